@@ -70,7 +70,7 @@ func (c *core) digestReceived(now instant, p *pendingPing, theirs uint64) {
 		c.antiEntropy.withoutAt = now
 	}
 	c.noteDifference(now, theirs)
-	c.partnerAnswered(m, theirs != 0 && !c.without.deltaExchange)
+	c.partnerAnswered(m, theirs)
 	if _, ok := p.purpose.(catchingUp); ok {
 		c.catchUpWith(m, theirs)
 		return
@@ -295,6 +295,15 @@ type periodicSync struct {
 	partners []*member // of one that waits for an answer
 }
 
+// partnerView is what the digest in the answer of a partner shows.
+type partnerView uint8
+
+const (
+	viewUnknown partnerView = iota // there was none, so the partner understands no delta exchange
+	viewEqual
+	viewDiffers
+)
+
 // syncDue begins a periodic push/pull.
 func (c *core) syncDue(now instant) {
 	c.due[dutySync] = now.add(jitter(c.rng, pushPullWait(c.cfg.PushPullInterval, c.table.known())))
@@ -324,7 +333,7 @@ func (c *core) startSync(now instant, answerSoon bool) {
 		c.due[dutySyncAnyway] = now.add(2 * c.cfg.ProbeInterval)
 		return
 	}
-	c.beginSync(false)
+	c.beginSync(viewUnknown)
 }
 
 // silenceEnded is called when an answer ends a long silence, or when this process runs again after a long stall. The
@@ -339,9 +348,8 @@ func (c *core) silenceEnded(now instant) {
 }
 
 // partnerAnswered is called when a member has answered a ping. If a push/pull is due, it is made with this member.
-// Since the ring of each round of probes gives another member, this is as good as a random choice. The answer also
-// shows whether the member understands delta exchanges.
-func (c *core) partnerAnswered(m *member, understands bool) {
+// Since the ring of each round of probes gives another member, this is as good as a random choice.
+func (c *core) partnerAnswered(m *member, digest uint64) {
 	if len(c.sync.partners) == 0 || !c.isPeer(m) {
 		return
 	}
@@ -350,7 +358,14 @@ func (c *core) partnerAnswered(m *member, understands bool) {
 		partners[i] = partners[0]
 	}
 	partners[0] = m
-	c.beginSync(understands)
+	switch {
+	case digest == 0 || c.without.deltaExchange:
+		c.beginSync(viewUnknown)
+	case digest == c.viewDigest():
+		c.beginSync(viewEqual)
+	default:
+		c.beginSync(viewDiffers)
+	}
 }
 
 // syncAnyway makes the push/pull that is due, since no member has answered a ping meanwhile. The partners may be dead,
@@ -363,9 +378,9 @@ func (c *core) syncAnyway() {
 	c.sync.running, c.sync.partners = false, nil
 }
 
-// beginSync makes the push/pull that is due. delta says that the first partner understands delta exchanges.
-func (c *core) beginSync(delta bool) {
-	round := streamTask{kind: streamSync, delta: delta}
+// beginSync makes the push/pull that is due.
+func (c *core) beginSync(first partnerView) {
+	round := streamTask{kind: streamSync, first: first}
 	for _, m := range c.sync.partners {
 		round.partners = append(round.partners, m.node)
 	}

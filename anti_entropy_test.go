@@ -181,7 +181,7 @@ func (c *testCore) deltas() []string {
 	var list []string
 	for _, s := range c.fx.streams {
 		for i, n := range s.partners {
-			if s.delta && i == 0 {
+			if s.first != viewUnknown && i == 0 {
 				list = append(list, "delta "+n.Name)
 			} else {
 				list = append(list, n.Name)

@@ -3,7 +3,6 @@ package memberlist
 import (
 	"context"
 	"encoding/binary"
-	"errors"
 	"math/bits"
 	"math/rand/v2"
 )
@@ -15,8 +14,9 @@ import (
 // side that knows the sums of both names the parts that differ and sends its records of them; the other one answers
 // with its own records. The first message of each side has the user state, if the exchange is a periodic one.
 //
-// A side whose transport may lose what it writes second only says whether the views are equal. If they are not, a full
-// exchange follows.
+// A transport of the program may lose what a side writes second (carriesReplies), so nothing depends on that. The side
+// that was called answers with its records at once, and does without those of the opener. A periodic exchange is a full
+// one there unless the views are equal, so that both sides learn as much as with hashicorp/memberlist.
 
 // Numbers of parts of a view. With more parts there are more sums to send, but fewer records that do not differ.
 const (
@@ -40,9 +40,6 @@ func partsFor(members int, many bool) int {
 // errNoDelta is the error for a message that a delta exchange does not expect.
 var errNoDelta = newKindError(ErrMalformed, "not a message that a delta exchange can go on with")
 
-// errOnlyCompared means that the views differ, and that the sides cannot exchange the difference on this stream.
-var errOnlyCompared = errors.New("the views differ")
-
 // compare makes a delta exchange with a member.
 func (x *exchanges) compare(ctx context.Context, n *Node, periodic, many bool) (comparison, error) {
 	result := comparison{periodic: periodic, failed: true}
@@ -56,16 +53,6 @@ func (x *exchanges) compare(ctx context.Context, n *Node, periodic, many bool) (
 	}
 	conv.readTable()
 	result.equal, err = conv.beginDelta(periodic, many)
-	if err == errOnlyCompared {
-		full, err := x.begin(ctx, n.FullAddress(), x.config.TCPTimeout, pushPullMsg)
-		if err != nil {
-			return result, err
-		}
-		defer full.close()
-		_, err = full.pushPull(false)
-		result.failed, result.learned = err != nil, full.exchange.learned
-		return result, err
-	}
 	result.failed = err != nil
 	if err == nil {
 		err = conv.admitNodes()
@@ -93,10 +80,8 @@ func (conv *conversation) beginDelta(periodic, many bool) (equal bool, err error
 	switch {
 	case ok && len(theirs) == 1 && theirs.total() == own.total():
 		return true, nil
-	case ok && len(theirs) == 1, !isProved(conv.node.transport):
-		return false, errOnlyCompared
 	case len(conv.exchange.delta.Differ) > 0:
-		return false, conv.sayDiffering(parts)
+		return false, conv.unlessLost(conv.sayDiffering(parts))
 	case !ok:
 		return false, errNoDelta
 	}
@@ -114,10 +99,10 @@ func (conv *conversation) answerDelta() error {
 	total, parts := conv.exchange.sums(1), partsFor(len(conv.exchange.local), false)
 	var err error
 	switch {
-	case total[0] == theirs.total(), !isProved(conv.node.transport):
+	case total[0] == theirs.total():
 		return conv.send(&deltaHeader{Sums: total.bytes()}, nil, first.Sync)
-	case len(theirs) > 1 || parts == 1:
-		err = conv.askDiffering(theirs, first.Sync)
+	case len(theirs) > 1 || parts == 1 || !carriesReplies(conv.node.transport):
+		err = conv.unlessLost(conv.askDiffering(theirs, first.Sync))
 	default: // the opener finds out which parts differ
 		err = conv.ask(&deltaHeader{Sums: conv.exchange.sums(parts).bytes()}, nil, first.Sync)
 		if err == nil {
@@ -128,6 +113,18 @@ func (conv *conversation) answerDelta() error {
 		return err
 	}
 	return conv.admitNodes()
+}
+
+// unlessLost returns the error of the opener's second message, unless that message only did not arrive. What each side
+// has heard before is whole without it.
+func (conv *conversation) unlessLost(err error) error {
+	if !closedByPeer(err) && (carriesReplies(conv.node.transport) || !isTimeout(err)) {
+		return err
+	}
+	if !conv.isOpener() {
+		conv.exchange.nodes = conv.exchange.nodes[:0]
+	}
+	return nil
 }
 
 // sums returns the digests of this node's view in the given number of parts.
@@ -148,12 +145,12 @@ func (conv *conversation) sayDiffering(parts int) error {
 	return conv.send(new(deltaHeader), set.recordsIn(nil, conv.exchange.local, conv.exchange.hashSeed, parts), false)
 }
 
-// periodicRound makes the exchanges of a push/pull round, one after the other. delta says that the first partner
-// understands delta exchanges.
-func (x *exchanges) periodicRound(partners []*Node, delta bool) {
+// periodicRound makes the exchanges of a push/pull round, one after the other. first is what the first partner has
+// said about its view.
+func (x *exchanges) periodicRound(partners []*Node, first partnerView) {
 	defer x.engine.step((*core).syncRoundEnded)
 	for i, n := range partners {
-		if delta && i == 0 {
+		if i == 0 && (first == viewEqual || first == viewDiffers && carriesReplies(x.transport)) {
 			x.compareWith(n, true, false)
 		} else {
 			x.syncWith(n, levelError)

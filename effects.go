@@ -102,8 +102,8 @@ type streamTask struct {
 	quiet   bool          // streamProbe: a failure is not logged as an error
 	many    bool          // streamCompare: the views may differ in many members
 
-	partners []*Node // streamSync; nil if a NodeSelectionDelegate selects them
-	delta    bool    // streamSync: the first partner understands delta exchanges
+	partners []*Node     // streamSync; nil if a NodeSelectionDelegate selects them
+	first    partnerView // streamSync: of the first partner
 
 	checkFor  *question     // streamProbe: whose target was asked at the same moment; nil if it is the target
 	check     *addressCheck // streamIdentify

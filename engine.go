@@ -249,7 +249,7 @@ func (p *performer) stream(t streamTask) {
 		if partners == nil {
 			partners = p.selectNodes(p.config.PushPullNodes, (*roster).syncsWith)
 		}
-		p.exchanges.periodicRound(partners, t.delta)
+		p.exchanges.periodicRound(partners, t.first)
 	}
 }
 

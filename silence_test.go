@@ -278,3 +278,40 @@ func TestTransportThatLosesSecondWrites(t *testing.T) {
 		require.NoError(t, n2.Shutdown())
 	})
 }
+
+// A node that was started again without seeds asks nobody. It finds its cluster when another node tells it everything.
+func TestLonelyNodeIsToldEverythingOnATransportThatLosesSecondWrites(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c, done := newMesh(t), make(chan struct{})
+		defer close(done)
+		lossy := func(cfg *Config) { cfg.Transport = newOneWrite(cfg.Transport, done) }
+		silent := func(cfg *Config) { cfg.GossipInterval, cfg.RetransmitMult = 0, 0 }
+		a, b := c.node("a", lossy, silent), c.node("b", lossy, silent)
+		n := b.LocalNode()
+		a.engine.step(func(c *core, now instant) {
+			c.alive(now, &alive{Incarnation: 1, Node: borrow("b"), Addr: n.Addr, Port: n.Port, Vsn: testVersions()})
+			c.queued().Reset()
+		})
+		within(t, 70*time.Second, "b knows a", func() bool { return b.NumMembers() == 2 })
+	})
+}
+
+// The state of a program can have megabytes. A wrong entry is no reason to send it, on any transport.
+func TestRepairOnATransportOfTheProgramLeavesItsStateAlone(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c, done, lines := newMesh(t), make(chan struct{}), new(logLines)
+		defer close(done)
+		var asked atomic.Int32
+		nodes := c.grow(20, func(cfg *Config) {
+			cfg.Transport = newOneWrite(cfg.Transport, done)
+			cfg.LogOutput, cfg.PushPullInterval = lines, time.Hour
+			cfg.Delegate = &hooks{local: func(bool) []byte { asked.Add(1); return []byte("state") }}
+		})
+		time.Sleep(time.Minute)
+		asked.Store(0)
+		nodes[0].engine.step(func(c *core, _ instant) { c.table.setIncarnation(c.table.find(borrow("n2")), 0) })
+		within(t, 10*time.Second, "n1 is right again", func() bool { return incarnationOf(nodes[0], "n2") > 0 })
+		require.Zero(t, asked.Load())
+		require.Empty(t, lines.with("[ERR]"))
+	})
+}

@@ -219,9 +219,9 @@ func takeAll[T comparable](ctx context.Context, channel <-chan T, handle func(T)
 	}
 }
 
-// isProved reports whether what a side writes on a stream after it has heard the other one is known to arrive.
+// carriesReplies reports whether what a side writes on a stream after it has heard the other one is known to arrive.
 // hashicorp/memberlist never writes twice, and some transports of programs rely on that.
-func isProved(t carrier) bool {
+func carriesReplies(t carrier) bool {
 	a, adapted := t.(*transportAdapter)
 	return !adapted || !a.mayBlock()
 }
