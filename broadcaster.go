@@ -133,6 +133,13 @@ func (b *Broadcaster) AttachMemberlist(m *Memberlist) error {
 	return nil
 }
 
+// attachLate tells a Broadcaster of its node if the program has set it after Create.
+func (m *Memberlist) attachLate(d Delegate) {
+	if b, ok := d.(*Broadcaster); ok && b.to.Load() == nil {
+		_ = b.AttachMemberlist(m) // fails if another goroutine was faster
+	}
+}
+
 // NodeMeta implements [Delegate].
 func (b *Broadcaster) NodeMeta(int) []byte {
 	if b.Meta == nil {

@@ -2,16 +2,19 @@ package memberlist
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"flag"
 	"fmt"
 	"io"
 	"iter"
 	"log/slog"
+	"math/rand/v2"
 	"net"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -42,10 +45,22 @@ type mesh struct {
 	t       *testing.T
 	network *MockNetwork
 	nodes   []*Memberlist
+	seed    uint64 // of the random numbers of the nodes
+	started atomic.Uint64
 }
 
+var meshSeed = flag.Uint64("seed", 0, "the random numbers of nodes in virtual time, as a failed test names them; 0 for new ones")
+
+// newMesh makes a cluster without nodes. If the test fails, it says how to play it again with the same random numbers.
+// Goroutines that wake up at the same instant can still run in another order.
 func newMesh(t *testing.T) *mesh {
-	return &mesh{t: t, network: new(MockNetwork)}
+	c := &mesh{t: t, network: new(MockNetwork), seed: cmp.Or(*meshSeed, rand.Uint64N(1e9)+1)}
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Logf("to play it again: go test -run '^%s$' -cpu 1 . -seed %d", t.Name(), c.seed)
+		}
+	})
+	return c
 }
 
 // config is the LAN preset for a silent node on the mesh's network.
@@ -60,7 +75,7 @@ func (c *mesh) config(name string) *Config {
 // start makes a node, which is alone, and ends it with the test.
 func (c *mesh) start(cfg *Config) *Memberlist {
 	c.t.Helper()
-	m, err := Create(cfg)
+	m, err := create(cfg, rand.New(rand.NewPCG(c.seed, c.started.Add(1))))
 	require.NoError(c.t, err)
 	turnOffParts(m, cfg)
 	c.t.Cleanup(func() { _ = m.Shutdown() })

@@ -828,3 +828,22 @@ func TestFailureOfTheTransportIsLogged(t *testing.T) {
 		require.Equal(t, []string{"[ERR] memberlist: Failed to shutdown transport: does not end well"}, lines.with("transport: "))
 	})
 }
+
+// A failure that depends on the random numbers of the nodes can be played again.
+func TestSameSeedChoosesTheSameMoments(t *testing.T) {
+	t.Parallel()
+	noticed := func(seed uint64) (after time.Duration) {
+		bubble(t, func(t *testing.T) {
+			c := newMesh(t)
+			c.seed = seed
+			m, p := c.node("m"), c.puppet("p", nil)
+			p.introduce(m)
+			start := time.Now()
+			within(t, time.Minute, "p is asked", func() bool { return len(p.heard(pingMsg)) > 0 })
+			after = p.heard(pingMsg)[0].at.Sub(start)
+		})
+		return after
+	}
+	require.Equal(t, noticed(1), noticed(1))
+	require.NotEqual(t, noticed(1), noticed(2))
+}

@@ -185,7 +185,7 @@ func (b *fuzzBounds) checkPending(c *core) {
 // checkQueues is about what waits for the program or to be sent.
 func (b *fuzzBounds) checkQueues() {
 	checkWorkQueue(b, b.m.inbound.users.queue)
-	checkWorkQueue(b, b.m.engine.performer.roundTrips)
+	checkWorkQueue(b, b.m.performer.roundTrips)
 	if b.m.inbound.held != nil {
 		checkWorkQueue(b, b.m.inbound.held)
 	}
@@ -292,7 +292,7 @@ func (b *fuzzBounds) answer(sent []byte, conn io.Reader) {
 
 // idle reports whether nothing waits to be done.
 func (b *fuzzBounds) idle() bool {
-	m, waiting := b.m, b.m.inbound.users.queue.waiting.Load()+b.m.engine.performer.roundTrips.waiting.Load()
+	m, waiting := b.m, b.m.inbound.users.queue.waiting.Load()+b.m.performer.roundTrips.waiting.Load()
 	if m.inbound.held != nil {
 		waiting += m.inbound.held.waiting.Load()
 	}
@@ -310,7 +310,7 @@ func (b *fuzzBounds) exchanges() int {
 // checkIdle is about what must be gone when nothing has come for a while.
 func (b *fuzzBounds) checkIdle() {
 	require.True(b.t, b.idle())
-	b.atMost(0, int(b.m.inbound.users.queue.bytes.Load()+b.m.engine.performer.roundTrips.bytes.Load()), "bytes in queues")
+	b.atMost(0, int(b.m.inbound.users.queue.bytes.Load()+b.m.performer.roundTrips.bytes.Load()), "bytes in queues")
 	b.atMost(0, int(b.m.exchanges.turnedAway.Load()), "streams that are turned away")
 	b.checkEmpty(b.m.exchanges.memory, "streams")
 	b.checkEmpty(b.m.exchanges.deliveries, "user messages from streams")

@@ -53,6 +53,7 @@ package memberlist
 import (
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"syscall"
 	"time"
 )
@@ -72,6 +73,7 @@ type Memberlist struct {
 	joining    *joining
 	peers      *peersFile
 	settling   *settling
+	performer  *performer
 }
 
 // Create starts a node and returns it. The node is alone until it joins others or others join it. Create copies conf; see
@@ -85,7 +87,10 @@ type Memberlist struct {
 // another node, or an [AttachableDelegate] objects. After a failure nothing is left running, and Config.Transport is
 // still open and can be passed to Create again. If this node's own AliveDelegate refuses it, Create succeeds, but the
 // node starts as one that has left: it is not a member, and Join tries again.
-func Create(conf *Config) (*Memberlist, error) {
+func Create(conf *Config) (*Memberlist, error) { return create(conf, newRandom()) }
+
+// create is Create with the random numbers of the protocol.
+func create(conf *Config, random *rand.Rand) (*Memberlist, error) {
 	if err := conf.validate(); err != nil {
 		return nil, err
 	}
@@ -97,7 +102,7 @@ func Create(conf *Config) (*Memberlist, error) {
 		return nil, err
 	}
 	conf.warnOfClearText(log)
-	m, err := newMemberlist(conf, log)
+	m, err := newMemberlist(conf, log, random)
 	if err != nil {
 		return nil, err
 	}
@@ -112,7 +117,7 @@ func Create(conf *Config) (*Memberlist, error) {
 }
 
 // newMemberlist makes a node with an open transport, of which no goroutine runs yet.
-func newMemberlist(conf *Config, log *logger) (*Memberlist, error) {
+func newMemberlist(conf *Config, log *logger, random *rand.Rand) (*Memberlist, error) {
 	m := &Memberlist{services: newServices(conf, log)}
 	transport, err := openTransport(conf, log)
 	if err != nil {
@@ -122,13 +127,13 @@ func newMemberlist(conf *Config, log *logger) (*Memberlist, error) {
 		log.write(transportPlain)
 	}
 	m.transport = carrierOf(transport, m.services)
-	m.makeParts()
+	m.makeParts(random)
 	return m, nil
 }
 
 // makeParts makes the parts of the node, each after those that it uses.
-func (m *Memberlist) makeParts() {
-	core := newCore(m.config, newRandom())
+func (m *Memberlist) makeParts(random *rand.Rand) {
+	core := newCore(m.config, random)
 	m.broadcasts = core.broadcasts()
 	m.events = &notifier{tasks: m.tasks, program: m.program}
 	m.engine = newEngine(core, m.events)
@@ -154,10 +159,11 @@ func (m *Memberlist) makeParts() {
 		services: m.services, engine: m.engine, joining: m.joining, peers: m.peers,
 		warned: make(map[string]time.Time), led: make(map[string]lead), asking: make(chan struct{}, 1),
 	}
-	m.engine.performer = &performer{
+	m.performer = &performer{
 		services: m.services, broadcasts: m.broadcasts, engine: m.engine,
 		outbound: m.outbound, exchanges: m.exchanges, rejoining: rejoining, roundTrips: newRoundTrips(m.services),
 	}
+	m.engine.perform, m.program.found = m.performer.perform, m.attachLate
 }
 
 // openTransport returns the configured transport, or a NetTransport on the bind address.

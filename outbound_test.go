@@ -82,7 +82,7 @@ func TestGossipRoundLeavesTogether(t *testing.T) {
 			}
 			said := (&suspect{Incarnation: 1, Node: borrow("somebody"), From: borrow("n1")}).appendTo(nil)
 			m.broadcasts.QueueBroadcast(&plainBroadcast{msg: said})
-			m.engine.performer.gossip(&round)
+			m.performer.gossip(&round)
 			require.Equal(t, []int{3}, *sizes)
 			for _, conn := range conns {
 				msgs := hear(t, m, conn)
@@ -125,7 +125,7 @@ func TestFailureInABatchIsLogged(t *testing.T) {
 	conn, at := listener(t)
 	good := &Node{Name: "good", Addr: at.Addr().AsSlice(), Port: at.Port()}
 	bad := &Node{Name: "bad", Addr: net.IPv6loopback, Port: 1}
-	m.engine.performer.gossip(&effects{news: []*Node{bad, good}})
+	m.performer.gossip(&effects{news: []*Node{bad, good}})
 	require.Equal(t, []int{2}, *sizes)
 	require.Equal(t, []byte{byte(userMsg), 1}, []byte(hear(t, m, conn)[0]))
 	requireLen(t, lines.with("[ERR] memberlist: ", "Failed to send gossip to bad ([::1]:1): "), 1)

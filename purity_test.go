@@ -31,7 +31,7 @@ var worldlyFiles = []string{
 	"push_pull.go",
 	"delta_exchange.go",
 	"conversation.go",
-	"engine.go",
+	"engine.go", "performer.go",
 	"experiments.go",
 	"exchange.go",
 	"join.go",

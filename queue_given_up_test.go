@@ -127,7 +127,7 @@ func TestPacketsAreNoLongerThanDatagrams(t *testing.T) {
 		to := &Node{Name: "p", Addr: net.IP(at.Addr().AsSlice()), Port: at.Port()}
 		heard := 0
 		for m.broadcasts.NumQueued() > 0 {
-			m.engine.performer.gossip(&effects{news: []*Node{to}})
+			m.performer.gossip(&effects{news: []*Node{to}})
 			heard += len(hear(t, m, conn))
 		}
 		require.Equal(t, count, heard)

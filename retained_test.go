@@ -100,7 +100,7 @@ func createPoisoned(cfg *Config) (*Memberlist, error) {
 	if err := cfg.complete(); err != nil {
 		return nil, err
 	}
-	m, err := newMemberlist(cfg, newLogger(cfg))
+	m, err := newMemberlist(cfg, newLogger(cfg), newRandom())
 	if err != nil {
 		return nil, err
 	}

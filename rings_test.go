@@ -350,7 +350,7 @@ func TestBurstCarriesWhatIsQueued(t *testing.T) {
 		m.broadcasts.Reset()
 		round := func() {
 			to := []*Node{statusNode(m, "p")}
-			m.engine.performer.gossip(&effects{news: to, shares: to})
+			m.performer.gossip(&effects{news: to, shares: to})
 			time.Sleep(time.Second)
 		}
 		queue.QueueBroadcast(&uniqueBroadcast{plainBroadcast{msg: []byte("a")}})
@@ -402,7 +402,7 @@ func TestDelegateThatAlwaysReturnsWhatItHasIsNotAskedOn(t *testing.T) {
 				m.broadcasts.Reset()
 				p.forget()
 				calls = 0
-				m.engine.performer.gossip(&effects{shares: []*Node{statusNode(m, "p")}})
+				m.performer.gossip(&effects{shares: []*Node{statusNode(m, "p")}})
 				time.Sleep(time.Second)
 				requireLen(t, p.heard(userMsg), test.most)
 				require.LessOrEqual(t, calls, 2)
@@ -431,7 +431,7 @@ func TestRepetitionsInCopiesGoToDifferentNodes(t *testing.T) {
 		}
 		m.broadcasts.Reset()
 		queue.QueueBroadcast(&uniqueBroadcast{plainBroadcast{msg: make([]byte, 1000)}})
-		m.engine.performer.gossip(&effects{shares: slices.DeleteFunc(m.Members(), func(n *Node) bool { return n.Name == "n1" })})
+		m.performer.gossip(&effects{shares: slices.DeleteFunc(m.Members(), func(n *Node) bool { return n.Name == "n1" })})
 		time.Sleep(time.Second)
 		for _, p := range puppets {
 			requireLen(t, p.heard(userMsg), 1, p.name)

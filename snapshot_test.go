@@ -299,7 +299,7 @@ func TestNodeSelectionPreferenceAndAll(t *testing.T) {
 			c.puppet(fmt.Sprint("p", i), nil).introduce(m)
 		}
 		names := func(k int) (names []string) {
-			for _, n := range m.engine.performer.selectNodes(k, (*roster).gossipsTo) {
+			for _, n := range m.performer.selectNodes(k, (*roster).gossipsTo) {
 				names = append(names, n.Name)
 			}
 			slices.Sort(names)

@@ -435,7 +435,7 @@ func TestLanesAreBoundedInBytes(t *testing.T) {
 		})
 		blocking.Store(true)
 		const limit, large = 1 << 20, 50 << 10
-		m.inbound.users.queue.byteLimit, m.inbound.held.byteLimit, m.engine.performer.roundTrips.byteLimit = limit, limit, limit
+		m.inbound.users.queue.byteLimit, m.inbound.held.byteLimit, m.performer.roundTrips.byteLimit = limit, limit, limit
 		in := newPacketHandler(m.inbound)
 		flood := func(msg []byte) {
 			packet, shorter := CompressionAlgorithmLZW.appendShorter(nil, msg)
@@ -454,9 +454,9 @@ func TestLanesAreBoundedInBytes(t *testing.T) {
 		rtt := roundTrip{payload: make([]byte, 5*large)}
 		m.config.Ping = &pingHooks{complete: func(*Node, time.Duration, []byte) { <-hold }}
 		for range 12 {
-			m.engine.performer.queueRoundTrips([]roundTrip{rtt})
+			m.performer.queueRoundTrips([]roundTrip{rtt})
 		}
-		require.InDelta(t, limit, m.engine.performer.roundTrips.bytes.Load(), 6*large)
+		require.InDelta(t, limit, m.performer.roundTrips.bytes.Load(), 6*large)
 	})
 }
 
