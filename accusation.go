@@ -1,60 +1,62 @@
 package memberlist
 
-// standing is what this node thinks of a member. Those between the first and the last end by themselves, after the
-// shortest time of a suspicion.
-type standing uint8
+// When does an accusation count? An accusation is a suspect or a dead message, from another node or made by this one.
+// All of them pass accusationCounts, which has the reasons against one in their order.
 
-const (
-	trusted  standing = iota // it is in good standing: its accusations of others count
-	newcomer                 // it has just joined
-	returned                 // it has just refuted or returned: it may have been cut off, and wrong about the others
-	cleared                  // it has just answered a last question: suspicions of this incarnation are out of date
-	moved                    // it is another process than before: suspicions and deaths of the former one do not concern it
-	accused                  // it is suspect
-)
-
-// timedStanding is a standing with its end.
-type timedStanding struct {
-	standing   // the last one counts: transition sets returned, and its callers say more
-	until      instant
-	ignoreUpTo uint32 // accusations up to this incarnation are out of date
-}
-
-// standing returns what this node thinks of m now.
-func (r *roster) standing(now instant, m *member) standing {
-	switch state := m.detectorView(); {
-	case state.suspicion != nil:
-		return accused
-	case now < state.standing.until:
-		return state.standing.standing
-	case now.sub(m.knownSince()) < r.shortestSuspicion():
-		return newcomer
+// accusationCounts reports whether an accusation may change m, the record of the accused. If not, it does what follows
+// instead. m is nil if the node is unknown.
+func (c *core) accusationCounts(now instant, m *member, kind messageType, said *suspect) bool {
+	if m == nil {
+		return false
 	}
-	return trusted
+	excused := m.detectorView().excuse.covers(now, said.Incarnation)
+	switch {
+	case said.Incarnation < m.incarnation: // it has been refuted
+		c.rebroadcastRefutation(now, m)
+	case !m.mayBeAccused(said.Incarnation): // it could not be refuted
+		c.ignoreFar(now, m, said.Incarnation)
+	case m == c.self && m.gone() && kind == deadMsg: // it is true
+		c.table.setIncarnation(m, said.Incarnation)
+	case m == c.self:
+		c.refuteAccusation(now, said.Incarnation, said.From, kind)
+	case m.gone():
+		return true
+	case !c.isWitness(now, said.From, m), excused && m.detector.excuse.moved: // only the accused hears it, and refutes
+		c.plan(now, warning(m, kind, said))
+	default: // a death has been judged by somebody who asked as well
+		return kind == deadMsg || !excused || m.suspicion() != nil
+	}
+	return false
 }
 
-// setStanding changes what this node thinks of m. Accusations up to an incarnation are out of date.
-func (r *roster) setStanding(now instant, m *member, is standing, ignoreUpTo uint32) {
-	m.detectorState().standing = timedStanding{is, now.add(r.shortestSuspicion()), ignoreUpTo}
-}
-
-// isExcused reports whether an accusation of m is out of date, because m has been cleared or has moved.
-func (m *member) isExcused(now instant, is standing, incarnation uint32) bool {
-	s := m.detectorView().standing
-	return !m.gone() && s.standing == is && now < s.until && incarnation <= s.ignoreUpTo
-}
-
-// untrusted reports whether an accusation does not count, and is only forwarded to the accused: the accuser is gone, or
-// not in good standing. It may have been cut off, and after a partition the two sides exchange what they believed about
-// each other. This must not kill nodes that are alive.
-func (r *roster) untrusted(now instant, from borrowed, about *member) bool {
+// isWitness reports whether a node may accuse a member. It may not if it is gone or suspect, or if it has joined,
+// returned or refuted a short time ago. Then it may have been cut off, and after a partition the two sides exchange what
+// they believed about each other. This must not kill nodes that are alive.
+func (r *roster) isWitness(now instant, from borrowed, accused *member) bool {
 	accuser := r.record(now, from)
 	switch {
-	case r.without.accuserCheck, about.gone(), accuser == nil, accuser == about, accuser == r.self:
-		return false
-	case accuser.gone():
+	case r.without.accuserCheck, accuser == nil, accuser == accused, accuser == r.self:
 		return true
+	case accuser.state() != StateAlive:
+		return false
 	}
-	is := r.standing(now, accuser)
-	return is != trusted && (is != newcomer || now.sub(r.met) >= r.shortestSuspicion()) // otherwise all are new here
+	shortTime := r.shortestSuspicion()
+	allAreNew := now.sub(r.met) < shortTime && accuser.since == accuser.knownSince()
+	return now.sub(accuser.since) >= shortTime || allAreNew
+}
+
+// excuse says that accusations of a member are out of date for a while, although it has not refuted them.
+type excuse struct {
+	until instant
+	upTo  uint32 // the highest incarnation of these accusations
+	moved bool   // they are about its former process; otherwise it has just answered a last question
+}
+
+func (e excuse) covers(now instant, incarnation uint32) bool {
+	return now < e.until && incarnation <= e.upTo
+}
+
+// excuse ignores accusations of m up to an incarnation, for the shortest time of a suspicion.
+func (r *roster) excuse(now instant, m *member, upTo uint32, moved bool) {
+	m.detectorState().excuse = excuse{until: now.add(r.shortestSuspicion()), upTo: upTo, moved: moved}
 }

@@ -115,7 +115,7 @@ func (r *roster) appendNamesakes(now instant, list []nodeRecord, own bool) []nod
 }
 
 // nameIsFree reports whether a node at another address may take the name of m without regard to the old address: m
-// left, died more than DeadNodeReclaimTime ago, or is not listed any more.
+// left, died more than DeadNodeReclaimTime ago, or is no longer recent.
 func (r *roster) nameIsFree(now instant, m *member) bool {
 	reclaim := r.cfg.DeadNodeReclaimTime
 	return m.state() == StateLeft ||
@@ -280,7 +280,7 @@ func (c *core) rejectClaim(now instant, k *addressCheck, conflict bool) {
 	c.reportConflict(k.m, k.latest)
 	switch {
 	case k.m != c.self && isNews: // m may not know of the other one
-		c.plan(now, warning(k.m, k.latest.appendTo(nil)))
+		c.plan(now, planned{errand: warnAccused, to: k.m, accusation: k.latest.appendTo(nil)})
 	case k.m == c.self && !c.identity.second && k.latest.Incarnation >= c.self.incarnation:
 		c.refute(now, k.latest.Incarnation) // so that the departure of the other one is old news for everybody
 	}

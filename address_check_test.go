@@ -642,8 +642,9 @@ func TestSuspectStrangerOfAPushPullIsAMember(t *testing.T) {
 // One that is known to be gone since does not come back by that.
 func TestSuspectStrangerThatIsKnownToBeGoneStaysGone(t *testing.T) {
 	c := newDetectorCore(t)
-	c.know("a")
+	c.know("a", "x")
 	c.hearDead("x", 3, "x")
+	c.settle()
 	c.merge(c.now, false, "", []pushNodeState{stateOf("x", 3, StateSuspect)})
 	require.Equal(t, "left@3", c.view("x"))
 	require.Empty(t, c.events())

@@ -2,7 +2,6 @@ package memberlist
 
 import (
 	"context"
-	"fmt"
 	"net"
 	"runtime"
 	"slices"
@@ -115,29 +114,6 @@ func TestMessagesOutOfBoundsAreDropped(t *testing.T) {
 		for _, line := range lines.with("[WARN]", "Ignoring") {
 			require.Less(t, len(line), 300)
 		}
-	})
-}
-
-// All the accusations that are kept about unknown nodes take little memory, however
-// long the names are that they come with.
-func TestMemoryOfAccusedNamesIsBounded(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		m, tr := recorded(t)
-		before := heapSize()
-		accuse := func(size, i int) {
-			name := borrow(fmt.Sprintf("%s%08d", strings.Repeat("n", size), i))
-			s := suspect{Incarnation: 1, Node: name, From: name}
-			tr.arrive("10.99.0.9:7946", appendLonger(nil, s.appendTo(nil)))
-		}
-		for i := range 2 * maxHearsay {
-			accuse(maxNameLen-10, i)
-			if i%128 == 0 {
-				accuse(1<<18, i)
-			}
-		}
-		requireLen(t, m.engine.locked.core.gone.byName, maxHearsay)
-		require.Less(t, heapSize()-before, int64(2<<20))
-		runtime.KeepAlive(m)
 	})
 }
 

@@ -9,52 +9,48 @@ import (
 	"time"
 )
 
-// goneNode is a node that is no member, with its record. It died, left, or was accused before it was known. Those that
-// died and are searched for are called lost.
+// What does this node remember of those that died or left? A record moves from the table to goneNodes, and there these
+// words describe it. A node can be several of them at once:
+//
+//	          how long                               what follows                               who tells
+//	recent    GossipToTheDeadTime                    it counts for the size of the cluster,     goneNode.recent
+//	                                                 and lists show it with its state
+//	searched  ReconnectTimeout if it died,           it is pinged from time to time             isSearched
+//	          GossipToTheDeadTime if it left
+//	lost      while it is searched, if it died       Memberlist.Lost has it, newcomers are told isLost
+//	expired   after all of these, and twice          it is as if unknown, and reap removes it   expired
+//	          GossipToTheDeadTime
+//
+// Until a record has expired, only a newer alive message makes the node a member, whatever the order of arrival. The
+// rules ask roster.record, which returns members and all of these but the expired. This node itself stays in the table
+// when it has left.
+
+// goneNode is a node that died or left, with its record.
 type goneNode struct {
-	*member         // its record, which the table does not have; with nothing but the name if it was accused first
+	*member
 	by      string  // who said that it is gone
 	due     instant // time of the next ping
 	index   int     // in goneNodes.order
-	listed  bool    // it went a short time ago: it counts, and is listed with its state
+	recent  bool    // reap ends that
 	hearsay bool    // it was gone before this node could know it
 	answers uint8   // to pings, after which it did not come back
 }
 
-// accusedFirst reports whether the accusation arrived before the node was known.
-func (g *goneNode) accusedFirst() bool { return g.node.Addr == nil }
-
-// accuse takes over an accusation if it is the newest. At the same incarnation the order is suspect < dead < left, so
-// that the order of arrival does not matter.
-func (g *goneNode) accuse(from borrowed, state NodeStateType, incarnation uint32) {
-	if !g.mayBeAccused(incarnation) || incarnation < g.incarnation || incarnation == g.incarnation && state <= g.state() {
-		return
-	}
-	if state != g.state() {
-		g.node = g.node.withState(state)
-	}
-	g.incarnation, g.by = incarnation, from.own()
-}
-
 const (
-	// maxGone is the maximum number of nodes that are remembered after they were listed.
+	// maxGone is the maximum number of nodes that are remembered when they are no longer recent.
 	maxGone = 4096
 
 	// maxHearsay is how many there may be before one that was never a member here takes the place of another one.
 	maxHearsay = 1024
 )
 
-// goneNodes holds the records of all nodes that are no members. The table has the others: a death or a departure moves
-// a record from there to here, and a return moves it back.
-//
-// An alive message has to be newer than the record to make the node a member, whatever the order of arrival. And since
-// the record may be false, or the node may be back, this node asks from time to time (healing.go).
+// goneNodes holds the records of all nodes that are no members.
 type goneNodes struct {
 	cfg    *Config
 	byName map[string]*goneNode
 	peak   int         // the most entries, for deleteFrom
 	order  []*goneNode // the same nodes, for choosing one at random
-	listed int         // how many of them are listed
+	recent int         // how many of them are
 }
 
 // get returns the node with that name, or nil.
@@ -63,7 +59,7 @@ func (l *goneNodes) get(name borrowed) *goneNode {
 	return g
 }
 
-// put adds a node, and reports whether there was room. One that is listed needs none.
+// put adds a node, and reports whether there was room. A recent one needs none.
 func (l *goneNodes) put(rng *rand.Rand, g *goneNode) bool {
 	if l.byName == nil {
 		l.byName = make(map[string]*goneNode)
@@ -72,17 +68,17 @@ func (l *goneNodes) put(rng *rand.Rand, g *goneNode) bool {
 		l.remove(old)
 	}
 	limit := maxGone
-	if g.accusedFirst() || g.hearsay {
+	if g.hearsay {
 		limit = maxHearsay
 	}
-	if !g.listed && len(l.order)-l.listed >= limit && !l.makeRoom(rng) {
+	if !g.recent && len(l.order)-l.recent >= limit && !l.makeRoom(rng) {
 		return false
 	}
 	g.index = len(l.order)
 	l.order = append(l.order, g)
 	l.byName[g.node.Name] = g
-	if g.listed {
-		l.listed++
+	if g.recent {
+		l.recent++
 	}
 	return true
 }
@@ -92,7 +88,7 @@ func (l *goneNodes) put(rng *rand.Rand, g *goneNode) bool {
 func (l *goneNodes) makeRoom(rng *rand.Rand) bool {
 	first := rng.IntN(len(l.order))
 	for i := range l.order {
-		if g := l.order[(first+i)%len(l.order)]; !g.listed && (!g.hasAnswered() || g.state() == StateLeft) {
+		if g := l.order[(first+i)%len(l.order)]; !g.recent && (!g.hasAnswered() || g.state() == StateLeft) {
 			l.remove(g)
 			return true
 		}
@@ -105,13 +101,13 @@ func (l *goneNodes) remove(g *goneNode) {
 	l.order[g.index], l.order[last].index = l.order[last], g.index
 	l.order[last] = nil
 	l.order = trimmed(l.order[:last])
-	if g.listed {
-		l.listed--
+	if g.recent {
+		l.recent--
 	}
 	deleteFrom(&l.byName, &l.peak, g.node.Name)
 }
 
-// reap ends the listing of those that have been gone for longer than GossipToTheDeadTime, and forgets what is too old.
+// reap ends the time in which nodes are recent, and forgets those that have expired.
 func (l *goneNodes) reap(rng *rand.Rand, now instant) {
 	room := true // if there is none for one, there is none for thousands, and each search would look at all of them
 	for _, g := range slices.Clone(l.order) {
@@ -120,9 +116,9 @@ func (l *goneNodes) reap(rng *rand.Rand, now instant) {
 		case l.expired(now, g):
 			l.remove(g)
 			room = true
-		case g.listed && now.sub(g.since) > l.cfg.GossipToTheDeadTime:
+		case g.recent && now.sub(g.since) > l.cfg.GossipToTheDeadTime:
 			l.remove(g)
-			g.listed = false
+			g.recent = false
 			room = room && l.put(rng, g)
 		}
 	}
@@ -131,12 +127,9 @@ func (l *goneNodes) reap(rng *rand.Rand, now instant) {
 // expired reports whether a record is too old to count. The last state of a former member counts as long as it is
 // searched for: until then, a part of the cluster can return that has not heard of its death.
 func (l *goneNodes) expired(now instant, g *goneNode) bool {
-	memory := l.cfg.GossipToTheDeadTime
-	if !g.accusedFirst() {
-		memory = times(memory, 2)
-		if l.cfg.ReconnectInterval > 0 {
-			memory = max(memory, l.cfg.searchLifetime())
-		}
+	memory := times(l.cfg.GossipToTheDeadTime, 2)
+	if l.cfg.ReconnectInterval > 0 {
+		memory = max(memory, l.cfg.searchLifetime())
 	}
 	return now.sub(g.since) > memory
 }
@@ -148,7 +141,7 @@ func (l *goneNodes) isSearched(now instant, g *goneNode) bool {
 	if g.state() == StateLeft {
 		limit = l.cfg.GossipToTheDeadTime
 	}
-	return l.cfg.ReconnectInterval > 0 && !g.accusedFirst() && now.sub(g.since) <= limit
+	return l.cfg.ReconnectInterval > 0 && now.sub(g.since) <= limit
 }
 
 // isLost reports whether g died, and this node searches for it.
@@ -166,7 +159,7 @@ func (l *goneNodes) lost(now instant) (lost []*goneNode) {
 	return lost
 }
 
-// appendLost appends the records of the lost nodes that are not listed. A newcomer takes over the search for them. While
+// appendLost appends the records of the lost nodes that are not recent. A newcomer takes over the search for them. While
 // there are any, it also hears who left: one that was cut off at that time still believes that they are members, and
 // would bring them back when it is found.
 func (r *roster) appendLost(now instant, list []nodeRecord, newcomer bool) []nodeRecord {
@@ -175,7 +168,7 @@ func (r *roster) appendLost(now instant, list []nodeRecord, newcomer bool) []nod
 		lost = r.gone.order
 	}
 	for _, g := range lost {
-		if !g.listed && !g.accusedFirst() {
+		if !g.recent {
 			list = append(list, g.toTell(now))
 		}
 	}
@@ -189,7 +182,7 @@ func (r *roster) appendOverruled(now instant, list []nodeRecord, said []pushNode
 	for i := range said {
 		s := &said[i]
 		g := r.gone.get(s.Name)
-		if g == nil || g.listed || r.gone.isLost(now, g) || r.record(now, s.Name) == nil || !isMember(s.State) || g.yieldsTo(s.Incarnation) {
+		if g == nil || g.recent || r.gone.isLost(now, g) || r.record(now, s.Name) == nil || !isMember(s.State) || g.yieldsTo(s.Incarnation) {
 			continue
 		}
 		told := g.toTell(now)
@@ -218,7 +211,7 @@ func secondsSince(now, then instant) uint32 {
 // reap forgets nodes that have been gone for long.
 func (r *roster) reap(now instant) {
 	r.gone.reap(r.rng, now)
-	r.table.countGone(r.gone.listed)
+	r.table.countGone(r.gone.recent)
 }
 
 // search schedules the first ping to a node that is gone.
@@ -229,39 +222,10 @@ func (c *core) search(now instant, g *goneNode) {
 	}
 }
 
-// accuseGone remembers an accusation of a node that is no member.
-func (r *roster) accuseGone(now instant, name, from borrowed, state NodeStateType, incarnation uint32) {
-	if g := r.gone.get(name); g != nil && !r.gone.expired(now, g) {
-		g.accuse(from, state, incarnation)
-	} else if refutable(incarnation) {
-		m := &member{node: &Node{Name: name.own(), State: state}, incarnation: incarnation, since: now}
-		r.gone.put(r.rng, &goneNode{member: m, by: from.own()})
-	}
-}
-
-// accusedBefore returns the accusation that overrules the first news of a node, or nil.
-func (r *roster) accusedBefore(now instant, name borrowed, incarnation uint32) *goneNode {
-	if g := r.gone.get(name); g != nil && g.accusedFirst() && !r.gone.expired(now, g) && !g.yieldsTo(incarnation) {
-		return g
-	}
-	return nil
-}
-
-// listAccusedFirst records who it is that was accused first, and lists it. The record is as old as the accusation, so
-// that it does not outlive its time.
-func (c *core) listAccusedFirst(now instant, g *goneNode, n *Node) {
-	c.gone.remove(g)
-	g.node, g.listed = n.withState(g.state()), true
-	g.detectorState().knownSince = max(now, 1)
-	c.gone.put(c.rng, g)
-	c.table.countGone(c.gone.listed)
-	c.due[dutySearch] = min(c.due[dutySearch], now.add(c.cfg.reconnectDelay()))
-}
-
 // hearOfGone takes over what another node remembers of one that was gone before this node could know it. from is
 // the one that told it.
 func (c *core) hearOfGone(now instant, s *pushNodeState, from borrowed) {
-	if c.record(now, s.Name) != nil || c.gone.get(s.Name) != nil || s.Incarnation == 0 || !refutable(s.Incarnation) {
+	if c.table.find(s.Name) != nil || c.gone.get(s.Name) != nil || s.Incarnation == 0 || !refutable(s.Incarnation) {
 		return
 	}
 	m := &member{

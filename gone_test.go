@@ -10,63 +10,30 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The newest word counts, and at one incarnation the gravest.
+// Of what is said about a node that is gone the newest counts, and at one incarnation a departure.
 func TestTheNewestWordCounts(t *testing.T) {
-	steps := []struct {
-		state       NodeStateType
+	c := newDetectorCore(t)
+	c.know("x")
+	for _, s := range []struct {
 		incarnation uint32
 		by, want    string
 	}{
-		{StateSuspect, 3, "a", "suspect@3 by a"},
-		{StateSuspect, 3, "b", "suspect@3 by a"},
-		{StateLeft, 2, "b", "suspect@3 by a"},
-		{StateDead, 3, "b", "dead@3 by b"},
-		{StateLeft, 3, "c", "left@3 by c"},
-		{StateDead, 3, "d", "left@3 by c"},
-		{StateSuspect, 4, "d", "suspect@4 by d"},
-		{StateDead, 1 << 30, "d", "suspect@4 by d"},
+		{3, "a", "dead@3 by a"},
+		{3, "b", "dead@3 by a"},
+		{2, "x", "dead@3 by a"},
+		{3, "x", "left@3 by x"},
+		{3, "d", "left@3 by x"},
+		{4, "d", "dead@4 by d"},
+		{1 << 30, "b", "dead@4 by d"},
+	} {
+		c.hearDead("x", s.incarnation, s.by)
+		require.Equal(t, s.want, c.view("x")+" by "+c.gone.get(borrow("x")).by)
 	}
-	c := newDetectorCore(t)
-	for _, s := range steps {
-		c.accuseGone(c.now, borrow("x"), borrow(s.by), s.state, s.incarnation)
-		g := c.gone.get(borrow("x"))
-		require.Equal(t, s.want, fmt.Sprintf("%s@%d by %s", g.state(), g.incarnation, g.by))
-	}
-}
-
-// An accusation of a node that nobody knows yet counts for GossipToTheDeadTime, and outlives the packet
-// that brought it.
-func TestAccusationsOfUnknownNodesExpire(t *testing.T) {
-	for after, want := range map[time.Duration]string{30 * time.Second: "dead@2", 30*time.Second + 1: "alive@1"} {
-		c := newDetectorCore(t)
-		name, from := []byte("x"), []byte("from")
-		for incarnation := range uint32(3) {
-			c.accuseGone(c.now, borrowBytes(name), borrowBytes(from), StateDead, incarnation)
-		}
-		clear(name)
-		clear(from)
-		c.now = c.now.add(after)
-		c.hearAlive("x", 1)
-		require.Equal(t, want, c.view("x"))
-		c.pass(time.Minute)
-		c.reap(c.now)
-		require.Equal(t, want == "dead@2", len(c.gone.byName) == 1)
-	}
-}
-
-// A node that was declared dead before it was known counts like the others that are listed.
-func TestNodeThatWasAccusedFirstCounts(t *testing.T) {
-	c := newDetectorCore(t)
-	c.hearDead("x", 2, "a")
-	require.Equal(t, 1, c.table.known())
-	c.hearAlive("x", 1)
-	require.Equal(t, "dead@2", c.view("x"))
-	require.Equal(t, 2, c.table.known())
 }
 
 // What was known of a reaped node overrules late news about it for as long as the
 // other side of a partition may come back with them; a newer incarnation does not
-// need to care. The weightier of tombstone and pending verdict counts.
+// need to care.
 func TestTombstonesOverruleLateNews(t *testing.T) {
 	reaped := func(t *testing.T, changes ...func(*Config)) *testCore {
 		c := newTestCore(t, append([]func(*Config){withDetector}, changes...)...)
@@ -200,14 +167,10 @@ func TestTombstonesAreBoundedInTime(t *testing.T) {
 	}
 }
 
-// At most 4096 nodes are remembered, and accusations of unknown nodes do not fill more than 1024 places.
+// At most 4096 nodes are remembered.
 func TestMemoryOfGoneNodesIsBounded(t *testing.T) {
 	t.Parallel()
 	c := newDetectorCore(t)
-	for _, name := range nodeNames("n", maxGone+100) {
-		c.hearDead("accused "+name, 1, "a")
-		require.LessOrEqual(t, len(c.gone.byName), maxHearsay)
-	}
 	for _, name := range nodeNames("n", maxGone+100) {
 		c.hearAlive(name, 1)
 		c.hearDead(name, 1, "a")

@@ -321,7 +321,7 @@ func (c *core) beginPass(now instant) {
 func (r *roster) newlyDead(now instant, k int) (dead []*member) {
 	if r.cfg.ReconnectInterval <= 0 {
 		for _, g := range r.gone.order {
-			if g.listed && r.gossipsTo(now, g.member) && r.rng.IntN(max(r.table.live(), 1)) < k {
+			if g.recent && r.gossipsTo(now, g.member) && r.rng.IntN(max(r.table.live(), 1)) < k {
 				dead = append(dead, g.member)
 			}
 		}

@@ -198,7 +198,7 @@ type detectorState struct {
 	address     *addressHistory // nil if no other address was ever claimed
 	knownSince  instant         // when the record was made, if that was not its last change of state
 	warnedUntil instant         // no accusation is forwarded to it before that
-	standing    timedStanding   // what this node thinks of it
+	excuse      excuse          // for accusations that it has not refuted
 	unmeasured  uint8           // answers in a row whose round trip time is unknown, up to maxUnmeasured
 }
 

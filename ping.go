@@ -298,7 +298,7 @@ func (c *core) relay(now instant, target destination, request relayRequest) {
 	c.registerPing(now, &p.pendingPing, p)
 	c.timers.set(now.add(c.cfg.nackTimeout()), &p.pendingPing)
 	c.fx.send(outPacket{
-		to: target, msg: c.pingMessage(p.seq, target.name), piggyback: c.isListedAt(borrow(target.name), target), urgent: urgentReply, seq: p.seq,
+		to: target, msg: c.pingMessage(p.seq, target.name), piggyback: c.isMemberAt(borrow(target.name), target), urgent: urgentReply, seq: p.seq,
 	})
 }
 
@@ -329,5 +329,5 @@ func (cfg *Config) nackTimeout() time.Duration { return cfg.answerTime() * 4 / 5
 
 // replyTo sends a message to a node that asked for it.
 func (c *core) replyTo(to destination, msg []byte) {
-	c.fx.send(outPacket{to: to, msg: msg, piggyback: c.isListedAt(borrow(to.name), to), urgent: urgentReply})
+	c.fx.send(outPacket{to: to, msg: msg, piggyback: c.isMemberAt(borrow(to.name), to), urgent: urgentReply})
 }

@@ -335,9 +335,6 @@ func TestAccusationsThatComeTooLateAreNotMade(t *testing.T) {
 		c.accuse(c.now, m, 1)
 		require.Equal(t, run.view, c.view("x"), what)
 		require.Equal(t, run.logged, len(c.logs(levelInfo)) > 0, what)
-		for _, g := range c.gone.byName {
-			require.False(t, g.accusedFirst(), what)
-		}
 	}
 }
 

@@ -27,7 +27,7 @@ func (r *roster) record(now instant, name borrowed) *member {
 		return m
 	}
 	g := r.gone.get(name)
-	if g == nil || g.accusedFirst() || r.gone.expired(now, g) || r.without.tombstones {
+	if g == nil || r.gone.expired(now, g) || r.without.tombstones {
 		return nil
 	}
 	return g.member
@@ -38,17 +38,17 @@ func (r *roster) memberOrRecent(name borrowed) *member {
 	if m := r.table.find(name); m != nil {
 		return m
 	}
-	if g := r.gone.get(name); g != nil && g.listed {
+	if g := r.gone.get(name); g != nil && g.recent {
 		return g.member
 	}
 	return nil
 }
 
-// listedRecords returns all of these.
-func (r *roster) listedRecords() []*member {
+// membersAndRecent returns all of these.
+func (r *roster) membersAndRecent() []*member {
 	all := slices.Clip(r.table.order)
 	for _, g := range r.gone.order {
-		if g.listed {
+		if g.recent {
 			all = append(all, g.member)
 		}
 	}
@@ -122,7 +122,7 @@ func (r *roster) nodeNamed(name string) *Node {
 
 // census returns the number of nodes in each state.
 func (r *roster) census() (counts [4]int) {
-	for _, m := range r.listedRecords() {
+	for _, m := range r.membersAndRecent() {
 		counts[m.state()]++
 	}
 	return counts
@@ -131,14 +131,14 @@ func (r *roster) census() (counts [4]int) {
 // checkRequester reports whether the answer to a ping may have a payload and broadcasts. back says that the answer goes
 // to the address from which the ping came.
 func (r *roster) checkRequester(name borrowed, to destination, back bool) (payload, piggyback bool) {
-	known := r.isListedAt(name, to)
+	known := r.isMemberAt(name, to)
 	return known || back, known
 }
 
 // appendRecords appends the records of all nodes, for a full exchange. This node comes first, so that the other side
 // knows who answered (W54).
 func (r *roster) appendRecords(now instant, list []nodeRecord) []nodeRecord {
-	all := r.listedRecords()
+	all := r.membersAndRecent()
 	list = slices.Grow(list, len(all))
 	for _, m := range all {
 		list = append(list, m.toTell(now))
@@ -152,7 +152,7 @@ func (r *roster) appendRecords(now instant, list []nodeRecord) []nodeRecord {
 // appendStatuses appends copies of all records. origin is the time of instant 0. The nodes share their addresses and
 // metadata with the table.
 func (r *roster) appendStatuses(list []NodeStatus, origin time.Time) []NodeStatus {
-	for _, m := range r.listedRecords() {
+	for _, m := range r.membersAndRecent() {
 		list = append(list, m.status(origin))
 	}
 	return list
@@ -164,7 +164,7 @@ func (r *roster) syncsWith(_ instant, m *member) bool { return r.isPeer(m) }
 // nodeStates returns copies of what a NodeSelectionDelegate sees of the records that fit.
 func (r *roster) nodeStates(now instant, origin time.Time, fits func(*roster, instant, *member) bool) []*NodeState {
 	list := make([]*NodeState, 0, len(r.table.order))
-	for _, m := range r.listedRecords() {
+	for _, m := range r.membersAndRecent() {
 		if fits(r, now, m) {
 			list = append(list, &NodeState{
 				Node: *m.node, Incarnation: m.incarnation, State: m.state(), StateChange: origin.Add(time.Duration(m.since)),
@@ -239,9 +239,9 @@ func (r *roster) othersThan(m *member) int {
 	return n
 }
 
-// isListedAt reports whether a name and an address are those of a node that is listed. Only such nodes get broadcasts with
+// isMemberAt reports whether a name and an address are those of a member or a recent one. Only such nodes get broadcasts with
 // an answer or a relayed ping: others may be in another cluster, or a third party.
-func (r *roster) isListedAt(name borrowed, to destination) bool {
+func (r *roster) isMemberAt(name borrowed, to destination) bool {
 	m := r.memberOrRecent(name)
 	if m == nil {
 		return false

@@ -1,6 +1,7 @@
 package memberlist
 
 import (
+	"cmp"
 	"flag"
 	"fmt"
 	"maps"
@@ -206,22 +207,16 @@ func (c *testCore) hear(w word) {
 	}
 }
 
-// ending is what a set of messages amounts to: the newest incarnation counts,
-// and of it the gravest word. Without an alive message the node is unknown, since
-// nobody has said where it is.
+// ending is what messages amount to: the newest incarnation counts, and of it the gravest word. Until an alive
+// message has come the node is unknown, since nobody has said where it is.
 func ending(words []word) string {
-	var best word
-	known := false
-	for _, w := range words {
-		known = known || w.state == StateAlive
-		if w.incarnation > best.incarnation || w.incarnation == best.incarnation && w.state > best.state {
-			best = w
-		}
-	}
-	if !known {
+	first := slices.IndexFunc(words, func(w word) bool { return w.state == StateAlive })
+	if first < 0 {
 		return "unknown"
 	}
-	return best.String()
+	return slices.MaxFunc(words[first:], func(a, b word) int {
+		return cmp.Or(cmp.Compare(a.incarnation, b.incarnation), cmp.Compare(a.state, b.state))
+	}).String()
 }
 
 // allWords are the messages of every kind with the incarnations from 1 to most.
@@ -275,8 +270,7 @@ func (p *wordsTester) checkEvents(c *testCore, words []word) {
 	}
 }
 
-// What is known of a node depends only on what was said about it, not on the
-// order in which it was heard; also when accusations come before the first alive.
+// Once a node is known, its record depends only on what was said about it, not on the order in which that was heard.
 func TestViewDoesNotDependOnTheOrder(t *testing.T) {
 	t.Parallel()
 	p := newWordsTester(t)
@@ -355,9 +349,8 @@ func TestOldNewsDoesNotRaiseTheReaped(t *testing.T) {
 	require.Equal(t, []string{"join x", "leave x"}, c.events())
 }
 
-// What is said about names that nobody has introduced has no effect that could
-// be seen.
-func TestAccusationsOfStrangersShowNowhere(t *testing.T) {
+// What is said about names that nobody has introduced has no effect, and takes no memory.
+func TestAccusationsOfUnknownNodesAreDropped(t *testing.T) {
 	c := newTestCore(t)
 	c.hearSuspect("x", 7, "a")
 	c.hearDead("x", 8, "a")
@@ -366,14 +359,7 @@ func TestAccusationsOfStrangersShowNowhere(t *testing.T) {
 	require.Empty(t, c.events())
 	require.Empty(t, c.broadcasts())
 	require.Zero(t, c.fx.metrics)
-	requireLen(t, c.table.order, 1)
-}
-
-func TestEarlySuspicionBeginsWithTheNode(t *testing.T) {
-	c := newTestCore(t)
-	c.hearSuspect("x", 3, "a")
-	c.hearAlive("x", 3)
-	require.Equal(t, "suspect@3", c.view("x"))
-	require.Equal(t, []string{"a"}, c.find("x").suspicion().accusers)
-	require.Equal(t, []string{"join x"}, c.events())
+	require.Empty(t, c.gone.byName)
+	c.hearAlive("x", 1)
+	require.Equal(t, "alive@1", c.view("x"))
 }

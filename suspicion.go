@@ -86,8 +86,8 @@ func (c *core) accuse(now instant, m *member, incarnation uint32) {
 		return
 	}
 	name := m.node.Name
-	if state := m.detectorView(); state.standing.standing == moved { // accusations count again
-		m.detector.standing.ignoreUpTo = 0
+	if m.detectorView().excuse.moved { // it is the new process that is silent
+		m.detector.excuse = excuse{}
 	}
 	c.suspect(now, &suspect{Incarnation: incarnation, Node: borrow(name), From: borrow(c.cfg.Name)})
 	s := m.suspicion()
@@ -210,9 +210,9 @@ func (r *roster) extendSuspicions(now instant, back time.Duration) {
 	}
 }
 
-// warning returns an accusation as the errand of sending it to the accused member, so that it can refute.
-func warning(m *member, accusation []byte) planned {
-	return planned{errand: warnAccused, to: m, accusation: accusation}
+// warning returns the errand of sending a suspect or dead message to the accused member, so that it can refute.
+func warning(m *member, kind messageType, said *suspect) planned {
+	return planned{errand: warnAccused, to: m, accusation: said.appendAs(nil, kind)}
 }
 
 // sendWarning sends a planned warning. With a ping, the refutation comes back with the ack, which itself has no effect.
@@ -250,9 +250,10 @@ func (c *core) warnOfRecord(now instant, m *member, ping bool) {
 		from = m.node.Name
 	}
 	said := suspect{Incarnation: m.incarnation, Node: borrow(m.node.Name), From: borrow(from)}
-	w := warning(m, said.appendTo(nil))
+	w := warning(m, suspectMsg, &said)
 	if m.gone() {
-		w.accusation, w.ping = (*dead)(&said).appendTo(nil), ping
+		w = warning(m, deadMsg, &said)
+		w.ping = ping
 	}
 	c.plan(now, w)
 }

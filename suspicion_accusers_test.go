@@ -162,7 +162,9 @@ func TestAccusedIsToldNowAndThen(t *testing.T) {
 		pause := max(interval, 100*time.Millisecond)
 		c := newDetectorCore(t, func(cfg *Config) { cfg.ProbeInterval = interval })
 		c.know("x", "y", "a")
-		say := func(name string) { c.plan(c.now, warning(c.find(name), (&ping{}).appendTo(nil))) }
+		say := func(name string) {
+			c.plan(c.now, planned{errand: warnAccused, to: c.find(name), accusation: (&ping{}).appendTo(nil)})
+		}
 		told := func() int { return len(c.targets("ping ")) }
 		for range 5 {
 			say("x")
@@ -189,15 +191,14 @@ func TestAccusedIsToldWhatIsHeldAgainstIt(t *testing.T) {
 		says uint32
 		want []string
 	}{
-		"nothing is held":         {nil, 2, nil},
-		"suspected":               {func(c *testCore) { c.hearSuspect("x", 2, "a") }, 2, []string{"x: suspect x@2 by me"}},
-		"dead":                    {func(c *testCore) { c.hearDead("x", 2, "a") }, 2, []string{"x: dead x@2 by me"}},
-		"left":                    {func(c *testCore) { c.hearDead("x", 2, "x") }, 2, []string{"x: dead x@2 by x"}},
-		"after a restart":         {func(c *testCore) { c.hearDead("x", 9, "a") }, 1, []string{"x: dead x@9 by me"}},
-		"it has refuted":          {func(c *testCore) { c.hearDead("x", 2, "a") }, 3, nil},
-		"dead and reaped":         {func(c *testCore) { c.hearDead("x", 2, "a"); c.pass(31 * time.Second); c.reap(c.now) }, 1, []string{"x: dead x@2 by me"}},
-		"said before it is known": {func(c *testCore) { forget(&c.table, c.find("x")); c.hearDead("x", 2, "a") }, 1, []string{"x: dead x@2 by me"}},
-		"a short time ago":        {func(c *testCore) { c.hearDead("x", 2, "a"); c.hearAlive("x", 1); c.settle() }, 1, nil},
+		"nothing is held":  {nil, 2, nil},
+		"suspected":        {func(c *testCore) { c.hearSuspect("x", 2, "a") }, 2, []string{"x: suspect x@2 by me"}},
+		"dead":             {func(c *testCore) { c.hearDead("x", 2, "a") }, 2, []string{"x: dead x@2 by me"}},
+		"left":             {func(c *testCore) { c.hearDead("x", 2, "x") }, 2, []string{"x: dead x@2 by x"}},
+		"after a restart":  {func(c *testCore) { c.hearDead("x", 9, "a") }, 1, []string{"x: dead x@9 by me"}},
+		"it has refuted":   {func(c *testCore) { c.hearDead("x", 2, "a") }, 3, nil},
+		"dead and reaped":  {func(c *testCore) { c.hearDead("x", 2, "a"); c.pass(31 * time.Second); c.reap(c.now) }, 1, []string{"x: dead x@2 by me"}},
+		"a short time ago": {func(c *testCore) { c.hearDead("x", 2, "a"); c.hearAlive("x", 1); c.settle() }, 1, nil},
 	} {
 		c := newDetectorCore(t)
 		c.know("a", "b")
@@ -404,19 +405,6 @@ func TestUnknownAccusersDoNotShortenASuspicion(t *testing.T) {
 	require.Empty(t, c.broadcasts())
 	c.hearSuspect("x", 1, "a")
 	require.Less(t, c.find("x").suspicion().deadline(), deadline)
-}
-
-// Who was accused before it was known, by a node that is not trusted, hears of that.
-func TestAccusationBeforeTheFirstNewsIsForwarded(t *testing.T) {
-	c := newDetectorCore(t)
-	c.know("a", "b")
-	c.live(time.Minute, c.othersThan())
-	c.hearSuspect("b", 1, "a")
-	c.hearSuspect("x", 1, "b")
-	c.settle()
-	c.hearAlive("x", 1)
-	require.Equal(t, []string{"x: suspect x@1 by b"}, c.packets())
-	require.Equal(t, "alive@1", c.view("x"))
 }
 
 // A node that was alone for a while before it joined hears of a death like the others.

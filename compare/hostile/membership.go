@@ -47,7 +47,7 @@ var membershipCases = []*Case{{
 	Title: "Accusations of nodes with long names",
 	Input: "Accusations of unknown nodes with names of 0.9 and 16 MiB, compressed",
 	Unit:  Bytes, What: "heap held a minute later", Limit: 2 << 20,
-	Bound: "A name has at most 512 bytes, and at most 1024 accusations of unknown nodes are kept. The buffer with the decompressed data of the last packet, at most 1 MiB, is kept until the next packet.",
+	Bound: "A name has at most 512 bytes, and accusations of unknown nodes are not kept. The buffer with the decompressed data of the last packet, at most 1 MiB, is kept until the next packet.",
 	Why:   "An accusation of an unknown node is kept, since the message that the node is alive may arrive later. v0.7.0 drops it.",
 	run: func(s *stage) Outcome {
 		return heldBy(s, each(s.count(12, 6), func(i int) []byte {
