@@ -88,16 +88,30 @@ func (n *note) isEnd() bool {
 
 func (n *note) isDeath() bool { return n.isEnd() && n.to == memberlist.StateDead }
 
-// reportsIn puts notes that belong together into one report.
+// isReturn reports whether the note says that a node which was gone is a member.
+func (n *note) isReturn() bool {
+	return !n.isSign() && n.to == memberlist.StateAlive && n.from > memberlist.StateSuspect
+}
+
+// mayHaveEnded reports whether a member does not answer, or its process has started after a time.
+func (w *witness) mayHaveEnded(since time.Duration) bool {
+	return w == nil || w.err != nil || w.keeps && w.started > since
+}
+
+// reportsIn puts notes that belong together into one report. A process that is taken for dead again and again has one
+// fault, and one report. But the ends of two processes are two, however soon they follow each other.
 func (q *inquiry) reportsIn(notes []*note, belongs func(*note) bool) (reports []*report) {
 	var latest *report
+	sawReturn := make(map[*witness]bool) // since the latest report began
 	for _, n := range notes {
 		if !belongs(n) {
+			sawReturn[n.by] = sawReturn[n.by] || n.isReturn()
 			continue
 		}
-		if latest == nil || n.at-latest.last > q.times(15) {
+		if latest == nil || n.at-latest.last > q.times(15) || sawReturn[n.by] && q.members[n.about].mayHaveEnded(latest.first) {
 			latest = &report{first: n.at}
 			reports = append(reports, latest)
+			clear(sawReturn)
 		}
 		latest.notes, latest.last = append(latest.notes, n), n.at
 	}
@@ -208,7 +222,7 @@ func (q *inquiry) deathsOf(name string) (deaths []*death, wrong []*note) {
 // returnOf returns when somebody first saw a member again after a time, or 0 if nobody did.
 func (q *inquiry) returnOf(name string, after time.Duration) time.Duration {
 	for _, n := range q.about[name] {
-		if !n.isSign() && n.to == memberlist.StateAlive && n.from > memberlist.StateSuspect && n.at > after {
+		if n.isReturn() && n.at > after {
 			return n.at
 		}
 	}

@@ -48,7 +48,6 @@ var membershipCases = []*Case{{
 	Input: "Accusations of unknown nodes with names of 0.9 and 16 MiB, compressed",
 	Unit:  Bytes, What: "heap held a minute later", Limit: 2 << 20,
 	Bound: "A name has at most 512 bytes, and accusations of unknown nodes are not kept. The buffer with the decompressed data of the last packet, at most 1 MiB, is kept until the next packet.",
-	Why:   "An accusation of an unknown node is kept, since the message that the node is alive may arrive later. v0.7.0 drops it.",
 	run: func(s *stage) Outcome {
 		return heldBy(s, each(s.count(12, 6), func(i int) []byte {
 			return wire.Compress(wire.Suspect(run(i/2, sizeOf(i)), 1, "x"))

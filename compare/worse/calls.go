@@ -110,8 +110,10 @@ const (
 func (w *world) flood(kind string, count int) {
 	var sending sync.WaitGroup
 	for _, s := range w.running()[1:] {
-		n := w.nodeOf(s.number)
-		if n == nil {
+		w.mu.Lock()
+		n, sick := s.node, s.sick
+		w.mu.Unlock()
+		if n == nil || sick { // one that has just been started again does not know the receiver yet
 			continue
 		}
 		for range count {

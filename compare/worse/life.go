@@ -93,7 +93,7 @@ const (
 // work lets the nodes send broadcasts, with the repeated calls and the faults of the program.
 func (w *world) work(n int) {
 	end := w.repeatCalls()
-	before, states, began := w.net.Traffic(), w.states(), w.net.Now()
+	before, states, began := w.net.Traffic(), w.states.Load(), w.net.Now()
 	w.faults(n)
 	w.rest(0, 2*time.Second)
 	sent := w.broadcast(n)
@@ -103,26 +103,16 @@ func (w *world) work(n int) {
 	end()
 	after, span := w.net.Traffic(), float64(n)*(w.net.Now()-began).Seconds()
 	if w.program.talks() {
-		w.note("states of other programs, per node and minute", 60*(w.states()-states)/span)
+		w.note("states of other programs, per node and minute", 60*float64(w.states.Load()-states)/span)
 	}
 	w.note("packets per node and second", float64(after.Packets+after.Streams-before.Packets-before.Streams)/span)
 	w.note("bytes per node and second", float64(after.PacketBytes+after.StreamBytes-before.PacketBytes-before.StreamBytes)/span)
 	w.note("wrong entries after the faults, %", w.wrongShare())
 	w.note("goroutines per node", float64(runtime.NumGoroutine())/float64(n))
 	w.note("memory per node, KB", report.HeapInUse()/1024/float64(n))
+	time.Sleep(time.Second) // what was sent last is still on its way
 	w.noteHeard(sent)
 	w.noteArrived()
-}
-
-// states returns how many states of other programs the programs have got. Many repair by them what broadcasts have missed.
-func (w *world) states() float64 {
-	states := 0
-	for _, s := range w.running() {
-		s.app.mu.Lock()
-		states += s.app.states
-		s.app.mu.Unlock()
-	}
-	return float64(states)
 }
 
 // message is a broadcast that was sent.
