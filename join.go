@@ -349,7 +349,7 @@ func (j *joining) explainSilence(ctx context.Context, addr Address, err error) e
 	}
 	ctx, cancel := context.WithTimeout(ctx, j.config.TCPTimeout)
 	defer cancel()
-	if target, parsed := parseJoinTarget(addr.Addr, 0); parsed == nil && newPeek(target, PeekOptions{}).speaksTLS(ctx) {
+	if p := (peek{addr: addr.Addr}); p.speaksTLS(ctx) {
 		return fmt.Errorf("%w: it speaks TLS, for which this node needs NewTLSTransport", errClosedSilently)
 	}
 	return err

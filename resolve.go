@@ -86,7 +86,7 @@ func parseJoinTarget(entry string, defaultPort int) (joinTarget, error) {
 		return joinTarget{}, err
 	}
 	number, err := strconv.ParseUint(port, 10, 16)
-	if err != nil || number == 0 && defaultPort != 0 {
+	if err != nil || number == 0 {
 		return joinTarget{}, withOddSign(fmt.Errorf("port %q is not a number from 1 to %d", port, maxPort), port)
 	}
 	t.host, t.port = host, uint16(number)
