@@ -150,6 +150,9 @@ func (e *UnreachableError) Is(target error) bool {
 	return target == ErrTimeout && isTimeout(e.Err)
 }
 
+// isUnreachable reports whether no connection could be made, or a name could not be resolved.
+func isUnreachable(err error) bool { return errors.As(err, new(*UnreachableError)) }
+
 // isTimeout reports whether an error of package net or context, or one of this package, means that time ran out.
 func isTimeout(err error) bool {
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, ErrTimeout) {

@@ -134,13 +134,7 @@ func (m *Memberlist) LeaveContext(ctx context.Context) error {
 	ctx, cancel := withDeadline(ctx, leaveLimit)
 	defer cancel()
 	written := m.peers.write()
-	defer func() {
-		select {
-		case <-written:
-		case <-ctx.Done():
-		case <-m.life.ctx.Done():
-		}
-	}()
+	defer func() { _ = m.waitFor(ctx, written, errLeaveTimeout) }() // a file that is late does not undo the departure
 	var done <-chan struct{}
 	eventSeq := m.engine.step(func(c *core, now instant) { done = c.leave(now) })
 	defer m.outbound.flush(ctx)

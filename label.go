@@ -52,10 +52,7 @@ func AddLabelHeaderToStream(conn net.Conn, label string) error {
 // compatibility.
 func RemoveLabelHeaderFromPacket(buf []byte) (newBuf []byte, label string, err error) {
 	rest, found, err := splitLabel(buf)
-	if err != nil {
-		return nil, "", err
-	}
-	return rest, string(found), nil
+	return rest, string(found), err
 }
 
 // RemoveLabelHeaderFromStream reads the label at the beginning of a stream. It waits for the first byte until the

@@ -101,16 +101,12 @@ func (n *MockNetwork) NewTransport(name string) *MockTransport {
 // packets can overtake each other; streams stay in order. Opening a stream takes one round trip. Packets that are
 // already on their way are not affected.
 func (n *MockNetwork) SetLatency(latency, jitter time.Duration) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.latency, n.jitter = bounded(latency, 0, longestPeriod), bounded(jitter, 0, longestPeriod)
+	n.change(func() { n.latency, n.jitter = bounded(latency, 0, longestPeriod), bounded(jitter, 0, longestPeriod) })
 }
 
 // SetLoss sets the probability, between 0 and 1, with which each packet is lost. Streams are reliable and lose nothing.
 func (n *MockNetwork) SetLoss(probability float64) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.loss = probability
+	n.change(func() { n.loss = probability })
 }
 
 // Seed restarts the random sequences of all endpoints, existing and future ones. The default seed is 0. Each endpoint

@@ -163,25 +163,20 @@ func (w *writeBatch) fill(batch []outDatagram) []ipv4.Message {
 // forbids that for packets that are short enough for the known path, and they vanish in a tunnel if the message that tells
 // of its length does not arrive. Routers never fragment IPv6 packets.
 func permitFragments(conn *net.UDPConn) {
-	if raw, err := conn.SyscallConn(); err == nil {
-		_ = raw.Control(func(fd uintptr) {
-			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, unix.IP_PMTUDISC_DONT)
-		})
-	}
+	setOption(conn, unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, unix.IP_PMTUDISC_DONT)
 }
 
 // forceBuffers enlarges the buffers of a socket beyond net.core.rmem_max and net.core.wmem_max. The system allows this
 // to processes with CAP_NET_ADMIN. forceBuffers reports whether it did. If not, the buffers do not change.
 func forceBuffers(conn *net.UDPConn) bool {
-	raw, err := conn.SyscallConn()
-	if err != nil {
-		return false
+	return setOption(conn, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, socketBuffer) &&
+		setOption(conn, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, socketBuffer)
+}
+
+// setOption sets an option of a socket, and reports whether the system has accepted it.
+func setOption(conn *net.UDPConn, level, option, value int) (ok bool) {
+	if raw, err := conn.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) { ok = unix.SetsockoptInt(int(fd), level, option, value) == nil })
 	}
-	refused := raw.Control(func(fd uintptr) {
-		err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, socketBuffer)
-		if err == nil {
-			err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, socketBuffer)
-		}
-	})
-	return refused == nil && err == nil
+	return ok
 }

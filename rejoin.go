@@ -3,7 +3,6 @@ package memberlist
 import (
 	"cmp"
 	"context"
-	"errors"
 	"maps"
 	"math/rand/v2"
 	"net/netip"
@@ -141,7 +140,7 @@ func (w *seedWork) resolved(seed string, err error) {
 		return
 	}
 	w.joining.failures.note(cmp.Or(seed, "Config.SeedSource"), err)
-	if unreachable := (*UnreachableError)(nil); seed == "" || errors.As(err, &unreachable) {
+	if seed == "" || isUnreachable(err) {
 		w.lookupFailed.Store(true)
 	}
 	if seed == "" {
@@ -269,8 +268,7 @@ func (w *seedWork) isOurs(a *Address) bool {
 	if a.Name != w.config.Name {
 		err := w.ask(*a, a.Name)
 		_, checksNames := w.config.Transport.(*TLSTransport) // so it may have failed because of the name
-		unreachable := (*UnreachableError)(nil)
-		if err == nil || isRefused(err) || isTimeout(err) || !checksNames && errors.As(err, &unreachable) {
+		if err == nil || isRefused(err) || isTimeout(err) || !checksNames && isUnreachable(err) {
 			return err == nil
 		}
 	}

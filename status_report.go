@@ -399,7 +399,7 @@ func (h *statusHandler) member(s *NodeStatus) memberReport {
 func newRTTReport(all []NodeStatus) rttReport {
 	var times []time.Duration
 	for i := range all {
-		if s := &all[i]; s.RTT > 0 && (s.Node.State == StateAlive || s.Node.State == StateSuspect) {
+		if s := &all[i]; s.RTT > 0 && isMember(s.Node.State) {
 			times = append(times, s.RTT)
 		}
 	}

@@ -75,7 +75,7 @@ func judgeItself(v *verdictReport, r *statusReport) {
 
 // judgeWarning looks for ways between the nodes that are blocked. overTLS says that packets go over TLS too.
 func (h *statusHandler) judgeWarning(v *verdictReport, r *statusReport, w *logWindow, overTLS bool) {
-	unreachable, age := (*UnreachableError)(nil), r.Time.Sub(w.warned)
+	age := r.Time.Sub(w.warned)
 	var answered time.Time // the member that the line is about
 	deaf := 0
 	h.list.engine.read(func(c *core, _ instant) {
@@ -86,7 +86,7 @@ func (h *statusHandler) judgeWarning(v *verdictReport, r *statusReport, w *logWi
 	})
 	ago := ", " + durationText(age) + " ago."
 	switch others := r.Living() - 1; {
-	case w.event == pushPullFailed && errors.As(w.err, &unreachable) && age < warningsShown && answered.After(w.warned) &&
+	case w.event == pushPullFailed && isUnreachable(w.err) && age < warningsShown && answered.After(w.warned) &&
 		(r.LastSync == nil || r.LastSync.Time.Before(w.warned) || r.LastSync.Peer != shown(w.node)):
 		v.worsen("warning", "TCP is blocked", shown(w.node)+" answers on UDP, but could not be reached on TCP"+ago+" Open its port for TCP.")
 	case w.event != udpBlocked || age >= time.Minute:

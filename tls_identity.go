@@ -306,7 +306,6 @@ func isAlert(err error) bool {
 // hasAnswered reports whether a node was there, although joining it failed: one side refused the other, perhaps because
 // of its certificate.
 func hasAnswered(err error) bool {
-	unreachable := (*UnreachableError)(nil)
-	return !errors.As(err, &unreachable) || isAlert(err) || errors.As(err, new(x509.UnknownAuthorityError)) ||
+	return !isUnreachable(err) || isAlert(err) || errors.As(err, new(x509.UnknownAuthorityError)) ||
 		errors.As(err, new(x509.CertificateInvalidError)) || errors.As(err, new(x509.HostnameError))
 }

@@ -309,7 +309,7 @@ func (t *TLSTransport) send(packet []byte, key peerKey) (time.Time, error) {
 func (t *TLSTransport) drop(packets int) {
 	if packets > 0 {
 		t.dropped.Add(uint64(packets))
-		t.emit.count(metricDropped, packets, "kind", "outgoing packet")
+		t.emit.count(metricDropped, packets, "kind", outgoingPacket)
 	}
 }
 
@@ -330,9 +330,9 @@ func (t *TLSTransport) dialNode(ctx context.Context, c *tlsConn, p *tlsPeer, to 
 	stop := context.AfterFunc(ctx, func() { _ = raw.Close() })
 	c.begin(tls.Client(raw, setup.dialing(to.Name, hostOnly(to.Addr))), setup)
 	err = c.Handshake()
-	if header := (tls.RecordHeaderError{}); err == nil {
+	if err == nil {
 		err = t.introduce(c, p, to.Name)
-	} else if errors.As(err, &header) || errors.Is(err, io.EOF) {
+	} else if errors.As(err, new(tls.RecordHeaderError)) || errors.Is(err, io.EOF) {
 		err = fmt.Errorf("the other side may not speak TLS: %w", err)
 	}
 	if !stop() {
