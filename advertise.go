@@ -372,8 +372,8 @@ func findAdvertiseAddr() (net.IP, error) {
 	// These addresses are reserved for documentation. So no machine has them, and the default route leads there, if
 	// there is one.
 	var routed []netip.Addr
-	for network, target := range map[string]string{"udp4": "203.0.113.1:9", "udp6": "[2001:db8::1]:9"} {
-		if source := sourceAddr(network, target); source.IsValid() {
+	for _, target := range []string{"203.0.113.1:9", "[2001:db8::1]:9"} {
+		if source := sourceAddr(netip.MustParseAddrPort(target)); source.IsValid() {
 			routed = append(routed, source)
 		}
 	}
@@ -423,11 +423,8 @@ func bestAddr(own []ownAddr, routed []netip.Addr) (best netip.Addr) {
 
 // sourceAddr returns the local address from which packets to target would be sent. If there is no route, it returns the
 // zero Addr. Nothing is sent: on every platform, connecting a UDP socket only asks the system for the route.
-func sourceAddr(network, target string) netip.Addr {
-	if _, err := netip.ParseAddrPort(target); err != nil { // a name would be looked up
-		return netip.Addr{}
-	}
-	conn, err := net.Dial(network, target)
+func sourceAddr(target netip.AddrPort) netip.Addr {
+	conn, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(target))
 	if err != nil {
 		return netip.Addr{}
 	}

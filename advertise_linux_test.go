@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/netip"
 	"os"
 	"os/exec"
 	"runtime"
@@ -339,7 +340,7 @@ func TestTemporaryAddressIsNotAdvertised(t *testing.T) {
 		isTemporary := func(a ownAddr) bool { return a.fleeting }
 		require.Eventually(t, func() bool {
 			own, err := ownAddrs()
-			return err == nil && slices.ContainsFunc(own, isTemporary) && sourceAddr("udp6", "[fd00:1::9]:9").IsValid()
+			return err == nil && slices.ContainsFunc(own, isTemporary) && sourceAddr(netip.MustParseAddrPort("[fd00:1::9]:9")).IsValid()
 		}, waitLimit, 20*time.Millisecond)
 		m, _ := networkNode(t, "a")
 		require.Equal(t, "fd00:1::5", addrOf(m, "a"))

@@ -105,9 +105,8 @@ func TestChooseAdvertiseAddr(t *testing.T) {
 }
 
 func TestSourceAddr(t *testing.T) {
-	require.Equal(t, netip.MustParseAddr("127.0.0.1"), sourceAddr("udp4", "127.0.0.1:9"))
-	require.False(t, sourceAddr("udp4", "[::1]:9").IsValid())
-	require.False(t, sourceAddr("udp4", "localhost:9").IsValid(), "no name is looked up")
+	require.Equal(t, netip.MustParseAddr("127.0.0.1"), sourceAddr(netip.MustParseAddrPort("127.0.0.1:9")))
+	require.False(t, sourceAddr(netip.MustParseAddrPort("[::1]:9")).Is4(), "it is ::1, or none without IPv6")
 }
 
 // What this machine has is not known, but the loopback interface is there.

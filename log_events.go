@@ -21,17 +21,12 @@ func newLogEvent(level logLevel, kind, format string, names ...string) *logEvent
 
 // value returns a value as a text that is not too long.
 func (e *logEvent) value(i int, values []any) string {
-	text := ""
-	switch v := values[i].(type) {
-	case error:
-		return errorText(v)
-	case string:
-		text = cut(v)
-	default:
-		text = cut(fmt.Sprint(v))
+	if err, ok := values[i].(error); ok {
+		return errorText(err)
 	}
+	text := cut(fmt.Sprint(values[i]))
 	if e.names[i] == "addr" {
-		return cmp.Or(text, "<unknown address>")
+		return cmp.Or(text, unknownAddress)
 	}
 	return text
 }

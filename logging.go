@@ -1,6 +1,7 @@
 package memberlist
 
 import (
+	"cmp"
 	"context"
 	"io"
 	"log"
@@ -323,11 +324,10 @@ func LogAddress(addr net.Addr) string {
 // LogStringAddress is like [LogAddress] for an address as text. An empty address is unknown. It exists for
 // compatibility.
 func LogStringAddress(addr string) string {
-	if addr == "" {
-		return "from=<unknown address>"
-	}
-	return "from=" + addr
+	return "from=" + cmp.Or(addr, unknownAddress)
 }
+
+const unknownAddress = "<unknown address>"
 
 // LogConn is like [LogAddress] for the remote address of a connection. A nil connection, or one without a remote
 // address, is unknown. It exists for compatibility.

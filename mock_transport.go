@@ -361,12 +361,10 @@ func (t *MockTransport) deliver(sender context.Context, p *Packet) bool {
 	if t.clogged.Load() {
 		return false
 	}
-	timeout := time.NewTimer(mockFullWait)
-	defer timeout.Stop()
 	select {
 	case t.packets <- p:
 		return true
-	case <-timeout.C:
+	case <-time.After(mockFullWait):
 		t.clogged.Store(true)
 	case <-sender.Done():
 	case <-t.ctx.Done():

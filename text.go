@@ -58,12 +58,7 @@ func escaped(text string, limit int) string {
 }
 
 func printable(text string) bool {
-	for _, r := range text {
-		if !strconv.IsPrint(r) {
-			return false
-		}
-	}
-	return utf8.ValidString(text)
+	return utf8.ValidString(text) && !strings.ContainsFunc(text, func(r rune) bool { return !strconv.IsPrint(r) })
 }
 
 // shown returns a text from another node in a form that is safe to show. It escapes characters that are not printable,

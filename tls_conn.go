@@ -9,6 +9,7 @@ import (
 	"io"
 	"net/netip"
 	"os"
+	"slices"
 	"sync/atomic"
 	"time"
 )
@@ -64,14 +65,12 @@ func (c *tlsConn) write(frames []byte) error {
 	if len(frames) > len(emptyFrame) { // an answer is not answered
 		c.unanswered.CompareAndSwap(0, max(1, int64(time.Since(c.began))))
 	}
-	for len(frames) > 0 {
+	for piece := range slices.Chunk(frames, writePiece) {
 		_ = c.SetWriteDeadline(time.Now().Add(writeTime))
-		n, err := c.Write(frames[:min(len(frames), writePiece)])
-		if err != nil {
+		if _, err := c.Write(piece); err != nil {
 			c.abort()
 			return err
 		}
-		frames = frames[n:]
 	}
 	return nil
 }

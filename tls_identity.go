@@ -135,9 +135,7 @@ func serverTLS(c *tls.Config) *tls.Config {
 	if server.ClientAuth == tls.NoClientCert {
 		server.ClientAuth = tls.RequireAndVerifyClientCert
 	}
-	if server.ClientCAs == nil {
-		server.ClientCAs = server.RootCAs
-	}
+	server.ClientCAs = cmp.Or(server.ClientCAs, server.RootCAs)
 	if server.ClientSessionCache == nil {
 		server.SessionTicketsDisabled = true // nodes do not use them
 	}

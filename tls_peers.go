@@ -187,7 +187,7 @@ func (p *tlsPeer) lost(c *tlsConn, accepted bool) bool {
 	if accepted && time.Since(c.began) >= serviceTime {
 		p.retry, p.until = 0, time.Time{}
 	} else {
-		p.retry = min(max(2*p.retry, firstRedial), lastRedial)
+		p.retry = bounded(2*p.retry, firstRedial, lastRedial)
 		pause := p.retry/2 + rand.N(p.retry/2)
 		p.until = time.Now().Add(pause)
 		time.AfterFunc(pause+failureMemory, func() {
