@@ -18,8 +18,7 @@ type journalFile struct {
 	engine *engine
 
 	mu      sync.Mutex // held while the file is written, which can take long
-	read    bool       // before that, the file is not written
-	foreign bool       // it has something else, and is left alone
+	ours    bool       // it was read, and has nothing else than a journal; otherwise it is left alone
 	written int        // journal.noted of its content
 }
 
@@ -42,10 +41,9 @@ func (f *journalFile) load() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	file := readFile(f.path(), 2*maxJournal, false)
-	f.read = true
-	f.foreign = file.err != nil && !errors.Is(file.err, fs.ErrNotExist) ||
-		!strings.HasPrefix(file.text, journalHeader) && !strings.HasPrefix(journalHeader, file.text)
-	if f.foreign {
+	f.ours = (file.err == nil || errors.Is(file.err, fs.ErrNotExist)) &&
+		(strings.HasPrefix(file.text, journalHeader) || strings.HasPrefix(journalHeader, file.text))
+	if !f.ours {
 		f.log.write(journalFileForeign, f.path(), file.err)
 		return
 	}
@@ -60,7 +58,7 @@ func (f *journalFile) load() {
 func (f *journalFile) save() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if !f.read || f.foreign {
+	if !f.ours {
 		return
 	}
 	var past sentJournal

@@ -48,7 +48,8 @@ func warnStandard(e *logEvent, values ...any) {
 type logger struct {
 	classic    *log.Logger  // nil if only structured is set, or if there is no output
 	structured *slog.Logger // nil if not configured
-	outlets    [2]outlet    // for the lines of each
+
+	lines, records outlet // to classic, and to structured
 
 	mu      sync.Mutex
 	windows map[*logEvent]*logWindow
@@ -100,7 +101,7 @@ func (l *logger) output(level logLevel, e *logEvent, values []any, pc uintptr) {
 	if l.recordEnabled(level) {
 		record := slog.NewRecord(time.Now(), level, e.kind, pc)
 		record.AddAttrs(e.attributes(values)...)
-		l.pass(structuredOutlet, e, func() {
+		l.pass(&l.records, e, func() {
 			_ = l.structured.Handler().Handle(context.Background(), record) // there is no place to report an error
 		})
 	}
@@ -125,21 +126,16 @@ func (l *logger) output(level logLevel, e *logEvent, values []any, pc uintptr) {
 		const sourceDepth = 4 // the caller of the method that calls put, which only this goroutine knows
 		_ = l.classic.Output(sourceDepth, text)
 	default:
-		l.pass(classicOutlet, e, func() { _ = l.classic.Output(0, text) })
+		l.pass(&l.lines, e, func() { _ = l.classic.Output(0, text) })
 	}
 }
 
-const (
-	classicOutlet = iota
-	structuredOutlet
-
-	// maxWaitingLines is how many lines wait for an output that hangs. Later ones are dropped and counted.
-	maxWaitingLines = 256
-)
+// maxWaitingLines is how many lines wait for an output that hangs. Later ones are dropped and counted.
+const maxWaitingLines = 256
 
 // pass writes a line about an event to an outlet.
-func (l *logger) pass(to int, e *logEvent, line func()) {
-	if l.outlets[to].write(line) {
+func (l *logger) pass(to *outlet, e *logEvent, line func()) {
+	if to.write(line) {
 		return
 	}
 	l.mu.Lock()
@@ -202,8 +198,7 @@ func (o *outlet) writeAll() {
 // flush reports what was left out, and waits for lines that are still to be written, but not for ever.
 func (l *logger) flush() {
 	l.reportWithheld(0)
-	for i := range l.outlets {
-		o := &l.outlets[i]
+	for _, o := range []*outlet{&l.lines, &l.records} {
 		o.hangs.Store(false)
 		o.write(func() {})
 	}
@@ -295,7 +290,7 @@ func (l *logger) lastWarnings() (found []logWindow) {
 // reportWithheld logs how many lines were left out in windows that are at least so old. At the end of the node, when no
 // later line would cause the report, age is 0.
 func (l *logger) reportWithheld(age time.Duration) {
-	if l.outlets[classicOutlet].hangs.Load() || l.outlets[structuredOutlet].hangs.Load() {
+	if l.lines.hangs.Load() || l.records.hangs.Load() {
 		return // the report would get lost as well
 	}
 	var reports []logWindow

@@ -60,9 +60,9 @@ func (b *batchIO) receive(handle func([]datagram)) error {
 		return b.plain.receive(handle)
 	}
 	batch := readBatches.Get().(*readBatch)
+	defer readBatches.Put(batch)
 	n, err := b.conn.ReadBatch(batch.messages[:], 0)
 	if err != nil {
-		readBatches.Put(batch)
 		b.readsRefused++
 		return b.plain.receive(handle) // returns the error if it is another one
 	}
@@ -72,7 +72,6 @@ func (b *batchIO) receive(handle func([]datagram)) error {
 		batch.datagrams[i] = datagram{buf: m.Buffers[0][:m.N], from: addrPortFrom(m.Addr), at: now}
 	}
 	handle(batch.datagrams[:n])
-	readBatches.Put(batch)
 	return nil
 }
 
@@ -113,13 +112,7 @@ type writeBatch struct {
 	ips      [batchSize][16]byte
 }
 
-var writeBatches = sync.Pool{New: func() any {
-	w := new(writeBatch)
-	for i := range w.messages {
-		w.messages[i].Buffers, w.messages[i].Addr = w.buffers[i][:], &w.to[i]
-	}
-	return w
-}}
+var writeBatches = sync.Pool{New: func() any { return new(writeBatch) }}
 
 func (b *batchIO) send(batch []outDatagram) {
 	if len(batch) == 1 || b.writesRefused.Load() >= refusals {
@@ -149,6 +142,7 @@ func (b *batchIO) send(batch []outDatagram) {
 func (w *writeBatch) fill(batch []outDatagram) []ipv4.Message {
 	n := min(len(batch), batchSize)
 	for i, d := range batch[:n] {
+		w.messages[i].Buffers, w.messages[i].Addr = w.buffers[i][:], &w.to[i]
 		w.buffers[i][0] = d.buf
 		w.to[i] = net.UDPAddr{Port: int(d.to.Port()), Zone: d.to.Addr().Zone()}
 		if d.to.IsValid() { // otherwise sending fails

@@ -177,7 +177,6 @@ const (
 	defaultStatusSort = "state" // nodes with problems come first
 	maxStatusPage     = 500
 	maxStatusSearch   = 1100 // longer than any name that is shown
-	shownChanges      = 20
 	warningsShown     = 5 * time.Minute
 	shownSuspects     = 8
 )

@@ -155,8 +155,6 @@ func (m metricReport) Text() string {
 		return bytesText(m.Value)
 	case m.Unit == "seconds" && m.Kind == "counter":
 		return durationText(time.Duration(m.Value * 1e9))
-	case m.Unit == "seconds" && m.Value == 0:
-		return "never"
 	case m.Unit == "seconds":
 		return time.Unix(int64(m.Value), 0).UTC().Format("2006-01-02 15:04")
 	}

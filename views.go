@@ -78,12 +78,12 @@ func (m *Memberlist) Views(ctx context.Context, interval time.Duration) iter.Seq
 		interval := min(interval, longestPeriod)
 		ctx, cancel := m.life.limit(ctx)
 		defer cancel()
-		var last View
+		var lastID uint64
 		var shown time.Time
 		for m.life.over(ctx) == nil {
 			changed := m.engine.viewChange() // before the list is read, so that no change is missed
-			if view := newView(m.Members()); shown.IsZero() || view.ID != last.ID {
-				last, shown = view, time.Now()
+			if view := newView(m.Members()); shown.IsZero() || view.ID != lastID {
+				lastID, shown = view.ID, time.Now()
 				if !yield(view) {
 					return
 				}
