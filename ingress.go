@@ -87,15 +87,15 @@ func (g *ingress) streamAddrs() []netip.AddrPort {
 // enough that no burst of packets is lost.
 const retryPause = 10 * time.Millisecond
 
-// repeat calls f until the transport is shut down. After an error it calls failed and waits.
-func (g *ingress) repeat(f func() error, failed func(error)) {
+// repeat calls f until the transport is shut down. After an error it logs the event and waits.
+func (g *ingress) repeat(failure *logEvent, f func() error) {
 	for {
 		err := f()
 		if g.stopped() {
 			return
 		}
 		if err != nil {
-			failed(err)
+			g.log.Load().write(failure, err)
 			pause(g.ctx, retryPause)
 		}
 	}
@@ -103,14 +103,12 @@ func (g *ingress) repeat(f func() error, failed func(error)) {
 
 // accept passes the connections of a listener to handle until the transport is shut down.
 func (g *ingress) accept(l net.Listener, handle func(net.Conn)) {
-	g.repeat(func() error {
+	g.repeat(acceptFailed, func() error {
 		conn, err := l.Accept()
 		if err == nil {
 			handle(conn)
 		}
 		return err
-	}, func(err error) {
-		g.log.Load().write(acceptFailed, err)
 	})
 }
 

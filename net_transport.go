@@ -218,10 +218,8 @@ func (t *NetTransport) renew(netip.AddrPort, string) {}
 
 // readPackets reads a socket until the transport is shut down.
 func (t *NetTransport) readPackets(s *udpSocket) {
-	take := t.take // bound once
-	t.repeat(func() error { return s.io.receive(take) }, func(err error) {
-		t.log.Load().write(readFailed, err)
-	})
+	handle := t.take // bound once
+	t.repeat(readFailed, func() error { return s.io.receive(handle) })
 }
 
 // take counts the bytes of each datagram, and delivers those that are not empty.
