@@ -15,11 +15,11 @@ import (
 )
 
 // Which address do others use to reach this node? Config.AdvertiseAddr with Config.AdvertisePort, unless nobody can reach
-// a node there (announcing.correct), or else the one that the node listens on. If that means all interfaces, the library
-// chooses an address of this machine (findAdvertiseAddr).
+// a node there (announcing.correctConfig), or else the one that the node listens on. If that means all interfaces, the
+// library chooses an address of this machine (findAdvertiseAddr).
 //
 // What others know changes only on proof, when this node and another one are about to tell each other about the members
-// (announcing.meet):
+// (announcing.reviseAddress):
 //
 //	proof                                                     the node advertises
 //	this machine has lost the address, and a stream to        the address of that stream, until the machine has the
@@ -46,7 +46,7 @@ func (a *announcing) address() (net.IP, uint16, error) {
 	if err != nil {
 		return nil, 0, fmt.Errorf("failed to get final advertise address: %w", err)
 	}
-	if a.correct(ip, port) {
+	if a.correctConfig(ip, port) {
 		if better, itsPort, err := ask(); err == nil { // else this machine has no other address, and the node can still ask others
 			ip, port = better, itsPort
 		}
@@ -58,9 +58,10 @@ func (a *announcing) address() (net.IP, uint16, error) {
 	return ip, uint16(port), nil
 }
 
-// correct changes a configured address if nobody can reach this node there, and reports whether it did. Port 0 stands
-// for the port that the node listens on. So does the port of the presets on a loopback address: nothing translates it.
-func (a *announcing) correct(ip net.IP, port int) bool {
+// correctConfig changes a configured address if nobody can reach this node there, and reports whether it did. Port 0
+// stands for the port that the node listens on. So does the port of the presets on a loopback address: nothing
+// translates it.
+func (a *announcing) correctConfig(ip net.IP, port int) bool {
 	given, bound := a.config.AdvertiseAddr, a.transport.streamAddrs()
 	switch {
 	case given == "":
@@ -81,10 +82,10 @@ func (a *announcing) correct(ip net.IP, port int) bool {
 	return false
 }
 
-// meet is called with an open stream, before this node tells the other one its address. other is where that receives
-// packets.
-func (a *announcing) meet(ctx context.Context, conn net.Conn, other Address) {
-	now, to := a.current(), a.second(conn)
+// reviseAddress is called with an open stream, before this node tells the other one its address. other is where that
+// receives packets.
+func (a *announcing) reviseAddress(ctx context.Context, conn net.Conn, other Address) {
+	now, to := a.current(), a.secondAddress(conn)
 	if !to.IsValid() || to == now {
 		return
 	}
@@ -114,8 +115,8 @@ func (a *announcing) returnHome() {
 	}
 }
 
-// second returns another address at which this node may be reached, or none.
-func (a *announcing) second(conn net.Conn) netip.AddrPort {
+// secondAddress returns another address at which this node may be reached, or none.
+func (a *announcing) secondAddress(conn net.Conn) netip.AddrPort {
 	now, local := a.current(), addrPortFrom(conn.LocalAddr()).Addr().WithZone("")
 	switch bound := a.transport.streamAddrs(); {
 	case a.choosesAddress() && local.IsGlobalUnicast() && local != addrPortFrom(conn.RemoteAddr()).Addr(): // it is no other machine

@@ -17,9 +17,9 @@ type announcing struct {
 	outbound  *outbound
 	home      netip.AddrPort // where this node has started
 
-	begun atomic.Uint64 // number of announcements that have asked for the metadata
-	made  uint64        // number of the latest one that was sent; guarded by the engine's lock
-	late  atomic.Int64  // number of callers that reached their timeout
+	asked  atomic.Uint64 // number of announcements that have asked for the metadata
+	latest uint64        // number of the latest one that was sent; guarded by the engine's lock
+	late   atomic.Int64  // number of callers that reached their timeout
 }
 
 // admitSelf applies the admission of alive messages to this node.
@@ -59,7 +59,7 @@ type announcement struct {
 // announce announces this node with new metadata. If returning is set, it brings back a node that has left.
 func (a *announcing) announce(ctx context.Context, returning bool) (announcement, error) {
 	return finish(&a.services, ctx, func(ctx context.Context) (made announcement, err error) {
-		number := a.begun.Add(1)
+		number := a.asked.Add(1)
 		self := a.engine.self.Load()
 		ip, port := self.Addr, self.Port // an update is no move
 		if returning {
@@ -83,13 +83,13 @@ func (a *announcing) announce(ctx context.Context, returning bool) (announcement
 			case left && !returning:
 				err = ErrLeft
 				return
-			case !left && number < a.made: // a later call has announced metadata that is as new or newer
+			case !left && number < a.latest: // a later call has announced metadata that is as new or newer
 				return
 			case !left: // it may have moved in the meantime
 				self := a.engine.self.Load()
 				ip, port = self.Addr, self.Port
 			}
-			a.made = max(a.made, number)
+			a.latest = max(a.latest, number)
 			sent := make(chan struct{})
 			c.announceSelf(now, ip, port, meta, func() { close(sent) })
 			if c.liveMembers() > 1 {

@@ -17,9 +17,9 @@ import (
 // watchedFiles are files that a program changes while a node uses what is in them.
 type watchedFiles struct {
 	names []string
-	most  int64 // bytes in each
+	limit int64 // bytes in each
 	seen  []fileText
-	taken []string // the texts that look reported last
+	texts []string // what poll reported last
 }
 
 // fileText is what was found in a file.
@@ -33,39 +33,39 @@ type fileText struct {
 // writingTime is how long after its last change a file may still be incomplete.
 const writingTime = 5 * time.Second
 
-// look reads the files, and reports once whether they have changed or cannot be read. What was written just now has to
-// be the same at two looks, since it can be incomplete.
-func (f *watchedFiles) look(now time.Time) (changed bool, err error) {
+// poll reads the files, and reports once whether they have changed or cannot be read. What was written just now has to
+// be the same at two polls, since it can be incomplete.
+func (f *watchedFiles) poll(now time.Time) (changed bool, err error) {
 	first := f.seen == nil
 	if first {
 		f.seen = make([]fileText, len(f.names))
 	}
-	texts, settled := make([]string, len(f.names)), true
+	found, settled := make([]string, len(f.names)), true
 	for i, name := range f.names {
 		before := f.seen[i]
 		if same := slices.Index(f.names, name); same < i {
 			f.seen[i] = f.seen[same]
 		} else if !before.pipe {
-			f.seen[i] = readFile(name, f.most, first)
+			f.seen[i] = readFile(name, f.limit, first)
 		}
-		found := &f.seen[i]
-		if found.err != nil {
-			found.text = found.err.Error()
+		file := &f.seen[i]
+		if file.err != nil {
+			file.text = file.err.Error()
 		}
-		texts[i], err = found.text, cmp.Or(err, found.err)
-		settled = settled && (found.text == before.text || found.err == nil && now.Sub(found.written) > writingTime)
+		found[i], err = file.text, cmp.Or(err, file.err)
+		settled = settled && (file.text == before.text || file.err == nil && now.Sub(file.written) > writingTime)
 	}
-	if !first && (!settled || slices.Equal(texts, f.taken)) {
+	if !first && (!settled || slices.Equal(found, f.texts)) {
 		return false, nil
 	}
-	f.taken = texts
+	f.texts = found
 	return true, err
 }
 
 var errNoPath = fmt.Errorf("the path of a file is empty, as that of a variable that is not set: %w", fs.ErrNotExist)
 
-// errContent stands for a path that is not shown, since it is secret.
-var errContent = fmt.Errorf("the path of a file is needed, and this looks like a key or a certificate itself: %w", fs.ErrNotExist)
+// errContentAsPath stands for a path that is not shown, since it is secret.
+var errContentAsPath = fmt.Errorf("the path of a file is needed, and this looks like a key or a certificate itself: %w", fs.ErrNotExist)
 
 // isContent reports whether a path looks like the content of a file.
 func isContent(path string) bool {
@@ -73,10 +73,10 @@ func isContent(path string) bool {
 }
 
 // readFile reads a regular file of limited length or, if orPipe is set, a pipe to its end. Devices are errors.
-func readFile(path string, most int64, orPipe bool) (found fileText) {
+func readFile(path string, limit int64, orPipe bool) (found fileText) {
 	info, err := os.Stat(path)
 	if err != nil && isContent(path) {
-		err = errContent
+		err = errContentAsPath
 	} else if sign := oddSign(path); err != nil && sign != "" {
 		err = fmt.Errorf("%w (the path has %s)", err, sign)
 	} else if path == "" {
@@ -94,9 +94,9 @@ func readFile(path string, most int64, orPipe bool) (found fileText) {
 		return fileText{err: err}
 	}
 	defer file.Close()
-	text, err := io.ReadAll(io.LimitReader(file, most+1))
-	if err == nil && int64(len(text)) > most {
-		err = newKindError(ErrTooLarge, "%s has more than %d bytes", path, most)
+	text, err := io.ReadAll(io.LimitReader(file, limit+1))
+	if err == nil && int64(len(text)) > limit {
+		err = newKindError(ErrTooLarge, "%s has more than %d bytes", path, limit)
 	}
 	if err != nil {
 		return fileText{err: err}

@@ -29,12 +29,12 @@ type ingress struct {
 	direct chan struct{}            // closed when there is one
 
 	program  atomic.Pointer[programListener] // for connections that are not from nodes; nil if there is none
-	unsorted *budget                         // connections that can be from nodes or for the program
+	unrouted *budget                         // connections that can be from nodes or for the program
 	reserved *budget                         // more of them, for addresses of members
 }
 
-// begin makes the ingress ready.
-func (g *ingress) begin(log *logger, dial func(context.Context, Address, time.Duration) (net.Conn, error), closeSockets func() error) {
+// prepare makes the ingress ready.
+func (g *ingress) prepare(log *logger, dial func(context.Context, Address, time.Duration) (net.Conn, error), closeSockets func() error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	g.ctx, g.end = ctx, sync.OnceValue(func() error {
 		cancel()
@@ -42,7 +42,7 @@ func (g *ingress) begin(log *logger, dial func(context.Context, Address, time.Du
 	})
 	g.log.Store(log)
 	g.connect = dial
-	g.unsorted, g.reserved = newBudget(maxVisitors, 0), newBudget(maxStrangers/8, 0)
+	g.unrouted, g.reserved = newBudget(maxVisitors, 0), newBudget(maxStrangers/8, 0)
 	g.packets, g.streams, g.direct = make(chan *Packet), make(chan net.Conn), make(chan struct{})
 }
 
@@ -138,9 +138,9 @@ func (g *ingress) DialAddressTimeout(addr Address, timeout time.Duration) (net.C
 	return g.connect(g.ctx, addr, timeout)
 }
 
-// passOn passes a connection to the handler, or waits until it is received from the channel. If the transport is shut
-// down, it closes the connection.
-func (g *ingress) passOn(conn net.Conn) error {
+// deliverStream passes a connection to the handler, or waits until it is received from the channel. If the transport is
+// shut down, it closes the connection.
+func (g *ingress) deliverStream(conn net.Conn) error {
 	if !g.stopped() {
 		select {
 		case g.streams <- conn:
@@ -155,9 +155,9 @@ func (g *ingress) passOn(conn net.Conn) error {
 	return net.ErrClosed
 }
 
-// deliver passes datagrams to the channel, or to the handler. It reports false if the transport was shut down before
-// that.
-func (g *ingress) deliver(batch []datagram) bool {
+// deliverPackets passes datagrams to the channel, or to the handler. It reports false if the transport was shut down
+// before that.
+func (g *ingress) deliverPackets(batch []datagram) bool {
 	for len(batch) > 0 {
 		if node := g.node.Load(); node != nil {
 			node.packets(batch)

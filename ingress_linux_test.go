@@ -56,12 +56,12 @@ func TestMembersHavePlacesBesideVisitors(t *testing.T) {
 						c.BindAddr, c.TLS, c.HandshakeTimeout = host, ca.config(host), waitLimit
 					})
 					transport.dialRaw = from(host).DialContext
-					transport.unsorted = newBudget(maxStrangers, 0)
+					transport.unrouted = newBudget(maxStrangers, 0)
 					cfg.Transport, l = transport, transport.Listener()
 				} else {
 					transport, err := NewNetTransport(&NetTransportConfig{BindAddrs: []string{host}, Logger: quietLogger()})
 					require.NoError(t, err)
-					transport.unsorted = newBudget(maxStrangers, 0)
+					transport.unrouted = newBudget(maxStrangers, 0)
 					cfg.Transport, l = transport, transport.Listener()
 				}
 				m, err := Create(cfg)

@@ -66,21 +66,21 @@ func (l *programListener) offer(conn *replayedConn) {
 	_ = conn.Close()
 }
 
-// sort passes a new connection to handle, or to the program if that listens and the connection is not from a node.
+// route passes a new connection to handle, or to the program if that listens and the connection is not from a node.
 // Nodes offer one of the protocols, or use no TLS if there are none.
-func (g *ingress) sort(conn net.Conn, timeout time.Duration, protocols []string, handle func(net.Conn)) {
+func (g *ingress) route(conn net.Conn, timeout time.Duration, protocols []string, handle func(net.Conn)) {
 	l := g.program.Load()
 	if l == nil || l.ctx.Err() != nil {
 		handle(conn)
 		return
 	}
-	free, ok := g.place(g.unsorted, conn)
+	free, ok := g.takePlace(g.unrouted, conn)
 	if !ok {
 		return
 	}
 	g.group.Go(func() {
 		_ = conn.SetReadDeadline(time.Now().Add(timeout))
-		again, node, err := g.begun(conn, protocols)
+		again, node, err := g.sniff(conn, protocols)
 		free()
 		_ = conn.SetReadDeadline(time.Time{})
 		switch {
@@ -94,8 +94,8 @@ func (g *ingress) sort(conn net.Conn, timeout time.Duration, protocols []string,
 	})
 }
 
-// begun reads a connection until it is clear whether it is from a node.
-func (g *ingress) begun(conn net.Conn, protocols []string) (again *replayedConn, node bool, err error) {
+// sniff reads a connection until it is clear whether it is from a node.
+func (g *ingress) sniff(conn net.Conn, protocols []string) (again *replayedConn, node bool, err error) {
 	defer context.AfterFunc(g.ctx, func() { _ = conn.Close() })()
 	var first []byte
 	for sure := false; !sure && err == nil && len(first) < 16<<10; node, sure = isFromNode(first, protocols) {
@@ -107,9 +107,9 @@ func (g *ingress) begun(conn net.Conn, protocols []string) (again *replayedConn,
 	return &replayedConn{conn, io.MultiReader(bytes.NewReader(first), conn)}, node, err
 }
 
-// place takes a place for a connection on which the other side is not known yet. If strangers have taken all of them,
-// there are some for the addresses of members. Without a place it closes the connection.
-func (g *ingress) place(from *budget, conn net.Conn) (free func(), ok bool) {
+// takePlace takes a place for a connection on which the other side is not known yet. If strangers have taken all of
+// them, there are some for the addresses of members. Without a place it closes the connection.
+func (g *ingress) takePlace(from *budget, conn net.Conn) (free func(), ok bool) {
 	free, ok = from.take(sourceOf(conn))
 	if node := g.node.Load(); !ok && node != nil && node.isMember(remoteAddrPort(conn).Addr()) {
 		free, ok = g.reserved.take(sourceOf(conn))

@@ -262,7 +262,7 @@ func TestTLSSilentVisitorsBlockNobody(t *testing.T) {
 			n.visit(a, "GET")
 		}
 		synctest.Wait()
-		require.Equal(t, 100, a.unsorted.inUse())
+		require.Equal(t, 100, a.unrouted.inUse())
 		tell(t, b, a.named(), "packet")
 		require.Equal(t, []string{"packet"}, atA.texts())
 		for _, conn := range silent {
@@ -271,7 +271,7 @@ func TestTLSSilentVisitorsBlockNobody(t *testing.T) {
 		}
 		require.Equal(t, a.config.HandshakeTimeout, time.Since(start))
 		synctest.Wait()
-		require.Zero(t, a.unsorted.inUse())
+		require.Zero(t, a.unrouted.inUse())
 		time.Sleep(time.Hour) // the others have no deadline
 		for range 100 {
 			conn, err := l.Accept()
@@ -409,14 +409,14 @@ func TestTLSNodesComeAndGoBesideAPage(t *testing.T) {
 func TestPortOfAProgramWaitsForALateNode(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var transport NetTransport
-		transport.begin(newLogger(&Config{Logger: quietLogger()}), nil, func() error { return nil })
+		transport.prepare(newLogger(&Config{Logger: quietLogger()}), nil, func() error { return nil })
 		transport.listeners = []net.Listener{mockListener{new(MockNetwork).NewTransport("a")}}
 		defer transport.Shutdown()
 		streams := make(chan net.Conn, 1)
 		require.NoError(t, transport.deliverTo(&receiver{patience: time.Minute, streams: func(conn net.Conn) { streams <- conn }}))
 		transport.Listener()
 		node, conn := net.Pipe()
-		transport.sort(conn, transport.patience(), nil, func(conn net.Conn) { _ = transport.passOn(conn) })
+		transport.route(conn, transport.patience(), nil, func(conn net.Conn) { _ = transport.deliverStream(conn) })
 		time.Sleep(59 * time.Second)
 		_, err := node.Write([]byte{byte(pushPullMsg), 0x83})
 		require.NoError(t, err)
@@ -455,7 +455,7 @@ func TestResetsOfSilentVisitorsAreNotLogged(t *testing.T) {
 // The beginning of a connection is read again, however it arrives.
 func TestFirstBytesAreReadAgain(t *testing.T) {
 	var g ingress
-	g.begin(newLogger(&Config{Logger: quietLogger()}), nil, func() error { return nil })
+	g.prepare(newLogger(&Config{Logger: quietLogger()}), nil, func() error { return nil })
 	defer g.Shutdown()
 	long := append([]byte{22, 3, 1, 0x40, 0, 1, 0, 0xff, 0xff}, bytes.Repeat([]byte("x"), 100_000)...)
 	for what, test := range map[string]struct {
@@ -474,7 +474,7 @@ func TestFirstBytesAreReadAgain(t *testing.T) {
 					}
 				}
 			}()
-			again, node, err := g.begun(server, []string{tlsProtocol})
+			again, node, err := g.sniff(server, []string{tlsProtocol})
 			require.NoError(t, err, what)
 			require.Equal(t, test.node, node, what)
 			all, err := io.ReadAll(again)

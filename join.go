@@ -133,7 +133,7 @@ func (m *Memberlist) LeaveContext(ctx context.Context) error {
 	}
 	ctx, cancel := withDeadline(ctx, leaveLimit)
 	defer cancel()
-	written := m.peers.write()
+	written := m.peers.startSave()
 	defer func() { _ = m.waitFor(ctx, written, errLeaveTimeout) }() // a file that is late does not undo the departure
 	var done <-chan struct{}
 	eventSeq := m.engine.step(func(c *core, now instant) { done = c.leave(now) })
@@ -259,10 +259,10 @@ type joinFailure struct {
 
 // note replaces what is remembered of an address. There are few, since a list of seeds can be long.
 func (f *joinFailures) note(addr string, err error) {
-	const most = 64
+	const limit = 64
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.last == nil || len(f.last) >= most && f.last[addr].err == nil {
+	if f.last == nil || len(f.last) >= limit && f.last[addr].err == nil {
 		f.last = make(map[string]joinFailure)
 	}
 	f.last[addr] = joinFailure{addr, time.Now(), err}
@@ -285,16 +285,16 @@ func (j *joining) contactAll(ctx context.Context, entries []string) (int, error)
 		}
 		return inSlot(ctx, slots, func() ([]Address, error) { return j.resolver.resolve(ctx, entry, again) })
 	}
-	exchange := once(func(addr Address) (uint64, error) {
+	exchange := oncePerArgument(func(addr Address) (uint64, error) {
 		eventSeq, err := inSlot(ctx, slots, func() (uint64, error) {
 			return finish(&j.services, ctx, func(ctx context.Context) (uint64, error) { return j.exchanges.pushPull(ctx, addr, true) })
 		})
 		if err != nil {
-			err = j.failed(ctx, addr, j.explainSilence(ctx, addr, err))
+			err = j.noteFailure(ctx, addr, j.explainSilence(ctx, addr, err))
 		}
 		return eventSeq, err
 	})
-	joined, errs := atOnce(entries, once(func(entry string) ([]uint64, error) { return j.contactEntry(entry, false, resolve, exchange) }))
+	joined, errs := atOnce(entries, oncePerArgument(func(entry string) ([]uint64, error) { return j.contactEntry(entry, false, resolve, exchange) }))
 	if len(joined) == 0 {
 		return 0, multierror.Append(nil, errs...).ErrorOrNil()
 	}
@@ -302,8 +302,8 @@ func (j *joining) contactAll(ctx context.Context, entries []string) (int, error)
 	return len(joined), nil
 }
 
-// once returns a function that calls f once for each argument.
-func once[T comparable, R any](f func(T) (R, error)) func(T) (R, error) {
+// oncePerArgument returns a function that calls f once for each argument.
+func oncePerArgument[T comparable, R any](f func(T) (R, error)) func(T) (R, error) {
 	var calls sync.Map
 	return func(arg T) (R, error) {
 		call, _ := calls.LoadOrStore(arg, sync.OnceValues(func() (R, error) { return f(arg) }))
@@ -360,8 +360,8 @@ func inSlot[R any](ctx context.Context, slots chan struct{}, f func() (R, error)
 	}
 }
 
-// failed logs and returns why an address was not joined.
-func (j *joining) failed(ctx context.Context, addr Address, err error) error {
+// noteFailure logs and returns why an address was not joined.
+func (j *joining) noteFailure(ctx context.Context, addr Address, err error) error {
 	err = j.life.explain(ctx, err)
 	j.failures.note(addr.Addr, err)
 	j.log.write(joinFailed, addr.Addr, err, addr.Name)

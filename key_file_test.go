@@ -60,7 +60,7 @@ func TestKeyFileNamesWhatIsWrong(t *testing.T) {
 	require.ErrorContains(t, err, "not a regular file")
 	good := hex.EncodeToString(secondKey)
 	_, err = KeyFile(good)
-	require.EqualError(t, err, errContent.Error(), "the key stays secret")
+	require.EqualError(t, err, errContentAsPath.Error(), "the key stays secret")
 	for text, want := range map[string]string{
 		"":                             "no key",
 		"# nothing\n\n":                "no key",
@@ -98,7 +98,7 @@ func TestKeyFileCanBeAPipe(t *testing.T) {
 	key := hex.EncodeToString(secondKey) + "\n"
 	ring, err := read(key)
 	require.NoError(t, err)
-	changed, err := ring.readFile()
+	changed, err := ring.reloadFile()
 	require.NoError(t, err)
 	require.False(t, changed)
 	require.Equal(t, [][]byte{secondKey}, ring.GetKeys())

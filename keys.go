@@ -48,13 +48,13 @@ func (m *Memberlist) RotateKey(ctx context.Context, key []byte, within time.Dura
 	defer cancel()
 	if indexOfKey(ring.load(), key) > 0 {
 		begun := time.Now()
-		err := ring.proceed(ctx, key, ring.use, func() time.Duration { return within - time.Since(begun) })
+		err := ring.rotationStep(ctx, key, ring.use, func() time.Duration { return within - time.Since(begun) })
 		if err != nil {
 			return err
 		}
 	}
 	rest, used, before := max(within, time.Minute), time.Now(), uint64(0)
-	return ring.proceed(ctx, key, ring.retire, func() time.Duration {
+	return ring.rotationStep(ctx, key, ring.retire, func() time.Duration {
 		opened := uint64(0) // by the other keys; the times of KeyStatus are those of a clock that can be set
 		for _, other := range m.KeyringStatus() {
 			if !other.Primary {
@@ -85,9 +85,9 @@ func (k *Keyring) beginRotation(key []byte) error {
 	return err
 }
 
-// proceed makes a step of a rotation when no time is left. If there is a rotation to another key before that, proceed
-// returns an error within a second.
-func (k *Keyring) proceed(ctx context.Context, key []byte, step func(key []byte) error, left func() time.Duration) error {
+// rotationStep makes a step of a rotation when no time is left. If there is a rotation to another key before that,
+// it returns an error within a second.
+func (k *Keyring) rotationStep(ctx context.Context, key []byte, step func(key []byte) error, left func() time.Duration) error {
 	for {
 		wait := left()
 		k.change.Lock()
@@ -167,8 +167,8 @@ func (m *Memberlist) KeyringStatus() []KeyStatus {
 //
 // KeyFile returns an error if the file cannot be read the first time.
 func KeyFile(path string) (*Keyring, error) {
-	ring := &Keyring{file: &keyFile{watchedFiles: watchedFiles{names: []string{path}, most: maxKeyFile}}}
-	if _, err := ring.readFile(); err != nil {
+	ring := &Keyring{file: &keyFile{watchedFiles: watchedFiles{names: []string{path}, limit: maxKeyFile}}}
+	if _, err := ring.reloadFile(); err != nil {
 		return nil, err
 	}
 	return ring, nil
@@ -183,16 +183,16 @@ type keyFile struct {
 	keys [][]byte // the last ones that the ring took over
 }
 
-// readFile takes over the keys of the file, and reports whether they have changed. If it cannot, it returns the reason
-// once.
-func (k *Keyring) readFile() (changed bool, err error) {
+// reloadFile takes over the keys of the file, and reports whether they have changed. If it cannot, it returns the
+// reason once.
+func (k *Keyring) reloadFile() (changed bool, err error) {
 	f := k.file
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if changed, err = f.look(time.Now()); err != nil || !changed {
+	if changed, err = f.poll(time.Now()); err != nil || !changed {
 		return false, err
 	}
-	keys, err := parseKeys(f.taken[0])
+	keys, err := parseKeys(f.texts[0])
 	if err != nil {
 		return false, fmt.Errorf("%s: %w", f.names[0], err)
 	}
@@ -239,7 +239,7 @@ func (k *Keyring) followFile(s *services) {
 	}
 	s.tasks.start(func() {
 		for pause(s.life.ctx, time.Second) {
-			changed, err := k.readFile()
+			changed, err := k.reloadFile()
 			if err != nil {
 				s.log.write(keyFileUnusable, err)
 			} else if changed {
@@ -248,7 +248,7 @@ func (k *Keyring) followFile(s *services) {
 					keys = append(keys, KeyFingerprint(key.key))
 				}
 				s.log.write(keysChanged, k.file.names[0], keys)
-				k.warn(s.log)
+				k.warnOfFlaws(s.log)
 			}
 		}
 	})

@@ -227,7 +227,7 @@ func (q *workQueue[T]) put(item T) bool {
 }
 
 func (q *workQueue[T]) work() {
-	defer q.take(nil) // drops what waits
+	defer q.nextBatch(nil) // drops what waits
 	var batch []T
 	for {
 		select {
@@ -235,7 +235,7 @@ func (q *workQueue[T]) work() {
 		case <-q.tasks.ctx.Done():
 			return
 		}
-		batch = q.take(batch)
+		batch = q.nextBatch(batch)
 		for i := range batch {
 			if q.tasks.isClosed() {
 				return
@@ -255,8 +255,8 @@ func (q *workQueue[T]) work() {
 // keepBatch is the capacity up to which the memory of a queue is reused.
 const keepBatch = 1024
 
-// take takes all items. Later ones go into the memory of those that have been served.
-func (q *workQueue[T]) take(served []T) []T {
+// nextBatch takes out all items. Later ones go into the memory of those that have been served.
+func (q *workQueue[T]) nextBatch(served []T) []T {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	batch := q.mu.queue

@@ -24,7 +24,7 @@ func (e *logEvent) value(i int, values []any) string {
 	if err, ok := values[i].(error); ok {
 		return errorText(err)
 	}
-	text := cut(fmt.Sprint(values[i]))
+	text := shortened(fmt.Sprint(values[i]))
 	if e.names[i] == "addr" {
 		return cmp.Or(text, unknownAddress)
 	}

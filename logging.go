@@ -87,7 +87,7 @@ func (l *logger) put(level logLevel, e *logEvent, values []any, pc uintptr) {
 		return
 	}
 	l.reportWithheld(logPeriod)
-	if !l.admit(level, e) {
+	if !l.mayWrite(level, e) {
 		return
 	}
 	if pc == 0 && l.structured != nil {
@@ -210,7 +210,7 @@ func (e *logEvent) attributes(values []any) (attrs []slog.Attr) {
 	for i, value := range values {
 		switch v := value.(type) {
 		case string:
-			value = escaped(cut(v), maxLogText)
+			value = escaped(shortened(v), maxLogText)
 		case error:
 			value = newKindError(v, "%s", escaped(errorText(v), maxLogText))
 		}
@@ -248,8 +248,8 @@ type logWindow struct {
 	warned   time.Time
 }
 
-// admit reports whether a line may be written.
-func (l *logger) admit(level logLevel, e *logEvent) bool {
+// mayWrite reports whether a line may be written.
+func (l *logger) mayWrite(level logLevel, e *logEvent) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	w := l.windows[e]
@@ -260,13 +260,13 @@ func (l *logger) admit(level logLevel, e *logEvent) bool {
 	if time.Since(w.start) >= logPeriod {
 		w.start, w.admitted = time.Now(), 0
 	}
-	most := quietBurst
+	limit := quietBurst
 	if level >= levelWarn {
-		most = logBurst
+		limit = logBurst
 		w.warnings++
 	}
 	w.level = level
-	if w.admitted >= most {
+	if w.admitted >= limit {
 		w.withheld++
 		return false
 	}

@@ -378,7 +378,7 @@ func TestTransportLinesReachTheStructuredLogger(t *testing.T) {
 	transport.log.Store(l)
 	from := netip.MustParseAddrPort("10.0.0.1:7946")
 	for range 30 {
-		transport.take([]datagram{{from: from}})
+		transport.countAndDeliver([]datagram{{from: from}})
 	}
 	const text = "UDP packet too short (0 bytes) from=10.0.0.1:7946"
 	require.Equal(t, strings.Repeat("[ERR] memberlist: "+text+"\n", logBurst), classic.String())

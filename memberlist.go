@@ -276,7 +276,7 @@ func (m *Memberlist) Shutdown() error {
 
 // end ends the node, and its transport if that is not to be used again.
 func (m *Memberlist) end(withTransport bool) {
-	written := m.peers.write()
+	written := m.peers.startSave()
 	m.tasks.close(m.log.flush, func() {
 		defer close(m.life.ended)
 		if !withTransport {

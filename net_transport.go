@@ -30,7 +30,7 @@ const (
 // NetTransportConfig holds the settings of a NetTransport.
 type NetTransportConfig struct {
 	// BindAddrs are the IP addresses to listen on, at least one. The empty string, "0.0.0.0" and "::" mean all
-	// interfaces. A host name, or an address with a port, is an error.
+	// interfaces. A host name stands for its address. An address with a port is an error.
 	BindAddrs []string
 
 	// BindPort is the UDP and TCP port for all addresses. Zero: the system chooses a port that is free for all of them,
@@ -76,13 +76,13 @@ func openNetTransport(config *NetTransportConfig, log *logger, newIO newDatagram
 		return nil, errors.New("at least one bind address is required")
 	}
 	t := &NetTransport{emit: newEmitter(config.MetricLabels, config.MetricSink)}
-	t.begin(log, t.dial, t.closeSockets)
+	t.prepare(log, t.dial, t.closeSockets)
 	if err := t.open(config, newIO); err != nil {
 		return nil, err
 	}
-	pass := func(conn net.Conn) { _ = t.passOn(conn) } // fails only when the transport is shut down
+	pass := func(conn net.Conn) { _ = t.deliverStream(conn) } // fails only when the transport is shut down
 	for _, l := range t.listeners {
-		t.group.Go(func() { t.accept(l, func(conn net.Conn) { t.sort(conn, t.patience(), nil, pass) }) })
+		t.group.Go(func() { t.accept(l, func(conn net.Conn) { t.route(conn, t.patience(), nil, pass) }) })
 	}
 	for _, s := range t.udp {
 		t.group.Go(func() { t.readPackets(s) })
@@ -218,12 +218,12 @@ func (t *NetTransport) renew(netip.AddrPort, string) {}
 
 // readPackets reads a socket until the transport is shut down.
 func (t *NetTransport) readPackets(s *udpSocket) {
-	handle := t.take // bound once
+	handle := t.countAndDeliver // bound once
 	t.repeat(readFailed, func() error { return s.io.receive(handle) })
 }
 
-// take counts the bytes of each datagram, and delivers those that are not empty.
-func (t *NetTransport) take(batch []datagram) {
+// countAndDeliver counts the bytes of each datagram, and delivers those that are not empty.
+func (t *NetTransport) countAndDeliver(batch []datagram) {
 	kept := batch[:0]
 	for _, d := range batch {
 		t.emit.count(metricUDPReceived, len(d.buf))
@@ -233,7 +233,7 @@ func (t *NetTransport) take(batch []datagram) {
 		}
 		kept = append(kept, d)
 	}
-	t.deliver(kept)
+	t.deliverPackets(kept)
 }
 
 // dial opens a TCP connection. It turns off keep-alives: streams are short, and setting up keep-alives takes three
@@ -249,7 +249,7 @@ func (t *NetTransport) IngestPacket(conn net.Conn, addr net.Addr, now time.Time,
 	if err != nil {
 		return err
 	}
-	if t.stopped() || !t.deliver([]datagram{{buf: packet.Buf, other: addr, at: now}}) {
+	if t.stopped() || !t.deliverPackets([]datagram{{buf: packet.Buf, other: addr, at: now}}) {
 		return net.ErrClosed
 	}
 	return nil
@@ -258,7 +258,7 @@ func (t *NetTransport) IngestPacket(conn net.Conn, addr net.Addr, now time.Time,
 // IngestStream delivers conn as if it had been accepted. It waits until the stream is received, and closes conn if the
 // transport is shut down.
 func (t *NetTransport) IngestStream(conn net.Conn) error {
-	return t.passOn(conn)
+	return t.deliverStream(conn)
 }
 
 // readIngested reads the packet of a connection.

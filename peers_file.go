@@ -113,13 +113,13 @@ func (p *peersFile) run() {
 	}
 }
 
-// write begins to write what has changed, if there is a file. The result is closed when that is done, but also if the
-// disk hangs for too long.
-func (p *peersFile) write() (done <-chan struct{}) {
+// startSave begins to write what has changed, if there is a file. The result is closed when that is done, but also if
+// the disk hangs for too long.
+func (p *peersFile) startSave() (done <-chan struct{}) {
 	ctx, cancel := context.WithTimeout(context.Background(), peersLastWrite)
 	wanted := p.known.Load() != nil
 	if wanted {
-		p.look() // now: this node may be about to leave
+		p.updateList() // now: this node may be about to leave
 	}
 	if !wanted || !p.tasks.start(func() { defer cancel(); p.save(); p.journal.save() }) {
 		cancel()
@@ -127,9 +127,9 @@ func (p *peersFile) write() (done <-chan struct{}) {
 	return ctx.Done()
 }
 
-// look reads the members. After this node has left, it does nothing: the peers to which the node can return are those
-// that it knew before.
-func (p *peersFile) look() {
+// updateList makes the list follow the members. After this node has left, it does nothing: the peers to which the node
+// can return are those that it knew before.
+func (p *peersFile) updateList() {
 	self := p.engine.self.Load()
 	if self == nil || self.State == StateLeft {
 		return
@@ -200,7 +200,7 @@ func (p *peersFile) seeds() (list []Address) {
 	if p.known.Load() == nil {
 		return nil
 	}
-	p.look()
+	p.updateList()
 	known := slices.Clone(*p.known.Load())
 	alone := !slices.ContainsFunc(known, func(p peer) bool { return !p.isLost() })
 	rand.Shuffle(len(known), func(i, j int) { known[i], known[j] = known[j], known[i] })
@@ -220,7 +220,7 @@ func (p *peersFile) remembers(name string) bool {
 // save writes the file if its content has changed, and reports whether it tried. While that fails, it says so once an
 // hour, and not before others can write: the log may hang.
 func (p *peersFile) save() (tried bool) {
-	p.look()
+	p.updateList()
 	p.file.Lock()
 	text, tell := encodePeers(*p.known.Load(), p.file.notes), false
 	var err error

@@ -80,7 +80,7 @@ func (r *rejoining) rejoin() {
 		found, err := finish(&r.services, ctx, func(ctx context.Context) ([]string, error) {
 			return inSlot(ctx, r.asking, func() ([]string, error) { return r.program.seeds(ctx) })
 		})
-		if w.resolved("", err); err == nil {
+		if w.noteLookup("", err); err == nil {
 			w.contactEntries(found, period/2)
 		}
 	})
@@ -101,7 +101,7 @@ func (w *seedWork) contactEntries(list []string, limit time.Duration) {
 			resolving, cancel := context.WithTimeout(w.ctx, limit)
 			defer cancel()
 			addrs, err := w.joining.resolver.resolve(resolving, seed, w.alone)
-			w.resolved(seed, err)
+			w.noteLookup(seed, err)
 			w.contact(addrs, false)
 		})
 	}
@@ -129,11 +129,11 @@ func (w *seedWork) start(f func()) {
 	}
 }
 
-// resolved notes whether an entry could be resolved or, if it is empty, whether the SeedSource has answered. It warns
+// noteLookup notes whether an entry could be resolved or, if it is empty, whether the SeedSource has answered. It warns
 // of each failure once in seedWarnings, since they tend to last; in between the lines are for debugging.
-func (w *seedWork) resolved(seed string, err error) {
+func (w *seedWork) noteLookup(seed string, err error) {
 	level := levelDebug
-	if w.isNew(seed, err) {
+	if w.isFirstFailure(seed, err) {
 		level = levelWarn
 	}
 	if err == nil || w.life.ctx.Err() != nil {
@@ -164,14 +164,14 @@ func (w *seedWork) contact(list []Address, ofPeers bool) {
 		}
 		w.start(func() {
 			if err := w.exchange(a, ofPeers); err != nil {
-				w.warnOfRefusal(a, w.joining.failed(w.life.ctx, a, err))
+				w.warnOfRefusal(a, w.joining.noteFailure(w.life.ctx, a, err))
 			}
 		})
 	}
 }
 
-// isNew reports whether something failed for the first time in seedWarnings, or since it worked.
-func (w *seedWork) isNew(what string, err error) bool {
+// isFirstFailure reports whether something failed for the first time in seedWarnings, or since it worked.
+func (w *seedWork) isFirstFailure(what string, err error) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	_, warned := w.warned[what]
@@ -189,7 +189,7 @@ func (w *seedWork) warnOfRefusal(a Address, err error) {
 		return
 	}
 	w.answered.Store(true)
-	if w.isNew("joining "+a.Addr, err) {
+	if w.isFirstFailure("joining "+a.Addr, err) {
 		w.log.write(seedRefuses, a.Addr, err)
 	}
 }
@@ -240,7 +240,7 @@ func (w *seedWork) ledToMember(a Address) bool {
 		l.rest--
 	case w.asked.Swap(true):
 		return true
-	case w.ask(a, l.node) != nil:
+	case w.pingByName(a, l.node) != nil:
 		return false
 	default:
 		l.pause /= 2
@@ -251,8 +251,8 @@ func (w *seedWork) ledToMember(a Address) bool {
 	return true
 }
 
-// ask asks the node at an address whether it has a name.
-func (w *seedWork) ask(a Address, name string) error {
+// pingByName asks the node at an address whether it has a name.
+func (w *seedWork) pingByName(a Address, name string) error {
 	ctx, cancel := context.WithTimeout(w.life.ctx, 2*w.config.TCPTimeout)
 	defer cancel()
 	return w.joining.exchanges.streamPing(ctx, Address{Addr: a.Addr, Name: name}, 0, w.config.TCPTimeout)
@@ -266,7 +266,7 @@ func (w *seedWork) isOurs(a *Address) bool {
 		return true
 	}
 	if a.Name != w.config.Name {
-		err := w.ask(*a, a.Name)
+		err := w.pingByName(*a, a.Name)
 		_, checksNames := w.config.Transport.(*TLSTransport) // so it may have failed because of the name
 		if err == nil || isRefused(err) || isTimeout(err) || !checksNames && isUnreachable(err) {
 			return err == nil
@@ -313,11 +313,11 @@ func (w *seedWork) ownerOf(at netip.AddrPort) (own, taken bool) {
 	}
 	self := w.engine.self.Load()
 	for _, bound := range append(w.joining.exchanges.transport.streamAddrs(), addrPortOf(self.Addr, self.Port)) {
-		own := []ownAddr{{Prefix: netip.PrefixFrom(bound.Addr().WithZone("").Unmap(), 0)}}
+		local := []ownAddr{{Prefix: netip.PrefixFrom(bound.Addr().WithZone("").Unmap(), 0)}}
 		if bound.Addr().IsUnspecified() {
-			own, _ = ownAddrs()
+			local, _ = ownAddrs()
 		}
-		for _, a := range own {
+		for _, a := range local {
 			book.own[netip.AddrPortFrom(a.Addr(), bound.Port())] = true
 		}
 	}

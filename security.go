@@ -143,9 +143,9 @@ func isKeyText(key []byte) bool {
 	return err == nil && !isWords(string(key))
 }
 
-// doubt says what is wrong with a key that works but is hardly meant, or returns the empty string.
+// keyFlaw says what is wrong with a key that works but is hardly meant, or returns the empty string.
 // Random bytes practically never look like that.
-func doubt(key []byte) string {
+func keyFlaw(key []byte) string {
 	switch {
 	case isKeyText(key):
 		return "is the text of another key, as if encoded twice: nodes that decode it do not understand this one"

@@ -163,7 +163,7 @@ func TestParseKeyRefusesWords(t *testing.T) {
 			parsed, err := ParseKey(base64.StdEncoding.EncodeToString(key))
 			require.NoError(t, err)
 			require.Equal(t, key, parsed)
-			require.Empty(t, doubt(key))
+			require.Empty(t, keyFlaw(key))
 		}
 	}
 }

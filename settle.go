@@ -110,7 +110,7 @@ func (s *settling) complete(o SettleOptions) SettleOptions {
 	return o
 }
 
-// viewAge returns what the core knows about the view of this node.
+// viewAge is what the core knows about the view of this node.
 type viewAge struct {
 	members int
 	changed time.Duration // since something changed
@@ -169,9 +169,9 @@ const maxSettled = 1000
 
 func (s *settling) settled(o SettleOptions) bool {
 	var since instant
-	var isMember bool
-	s.engine.read(func(c *core, _ instant) { since, isMember = c.memberSince() })
-	if !isMember || s.life.isDown() {
+	var member bool
+	s.engine.read(func(c *core, _ instant) { since, member = c.memberSince() })
+	if !member || s.life.isDown() {
 		return false
 	}
 	s.mu.Lock()

@@ -72,19 +72,19 @@ type listReport struct {
 }
 
 type memberReport struct {
-	Name             string      `json:"name"`
-	Address          string      `json:"address"`
-	State            string      `json:"state"`
-	Self             bool        `json:"self"`
-	Incarnation      uint32      `json:"incarnation"`
-	Since            time.Time   `json:"since"`
-	LastAck          *time.Time  `json:"last_ack"`
-	RTT              float64     `json:"rtt_seconds"`
-	Protocol         versionSpan `json:"protocol"`
-	DelegateProtocol versionSpan `json:"delegate_protocol"`
-	Meta             string      `json:"meta"`
-	MetaBytes        int         `json:"meta_bytes"`
-	Suspicion        *caseReport `json:"suspicion,omitempty"`
+	Name             string           `json:"name"`
+	Address          string           `json:"address"`
+	State            string           `json:"state"`
+	Self             bool             `json:"self"`
+	Incarnation      uint32           `json:"incarnation"`
+	Since            time.Time        `json:"since"`
+	LastAck          *time.Time       `json:"last_ack"`
+	RTT              float64          `json:"rtt_seconds"`
+	Protocol         versionSpan      `json:"protocol"`
+	DelegateProtocol versionSpan      `json:"delegate_protocol"`
+	Meta             string           `json:"meta"`
+	MetaBytes        int              `json:"meta_bytes"`
+	Suspicion        *suspicionReport `json:"suspicion,omitempty"`
 }
 
 // lostReport describes a member that died and is searched for.
@@ -117,7 +117,7 @@ type versionSpan struct {
 	Current uint8 `json:"current"`
 }
 
-type caseReport struct {
+type suspicionReport struct {
 	Accusers      []string  `json:"accusers"`
 	Confirmations int       `json:"confirmations"`
 	Wanted        int       `json:"confirmations_wanted"`
@@ -196,18 +196,18 @@ func parseStatusQuery(values url.Values, all bool) (q statusQuery, err error) {
 	if statusOrders[strings.TrimPrefix(q.Sort, "-")] == nil {
 		q.Sort = defaultStatusSort
 	}
-	q.Page = number(values.Get("page"), 1, 1<<30)
-	q.Size = number(values.Get("size"), 0, maxStatusPage)
+	q.Page = boundedNumber(values.Get("page"), 1, 1<<30)
+	q.Size = boundedNumber(values.Get("size"), 0, maxStatusPage)
 	if q.Size == 0 && !all {
 		q.Size = defaultStatusPage
 	}
 	q.AllChanges = all || values.Get("changes") == "all"
-	q.Refresh = number(values.Get("refresh"), 0, 3600)
+	q.Refresh = boundedNumber(values.Get("refresh"), 0, 3600)
 	return q, nil
 }
 
-// number reads a number within limits. If text is not a number, it returns low.
-func number(text string, low, high int) int {
+// boundedNumber reads a number within limits. If text is not a number, it returns low.
+func boundedNumber(text string, low, high int) int {
 	n, err := strconv.Atoi(text)
 	if err != nil {
 		return low
@@ -218,7 +218,7 @@ func number(text string, low, high int) int {
 // statusOrders are the orders of the list.
 var statusOrders = map[string]func(a, b *NodeStatus) int{
 	"name":  func(a, b *NodeStatus) int { return strings.Compare(a.Node.Name, b.Node.Name) },
-	"state": func(a, b *NodeStatus) int { return cmp.Compare(gravity[b.Node.State], gravity[a.Node.State]) },
+	"state": func(a, b *NodeStatus) int { return cmp.Compare(severity[b.Node.State], severity[a.Node.State]) },
 	"address": func(a, b *NodeStatus) int {
 		return addrPortOf(a.Node.Addr, a.Node.Port).Compare(addrPortOf(b.Node.Addr, b.Node.Port))
 	},
@@ -231,20 +231,20 @@ var statusOrders = map[string]func(a, b *NodeStatus) int{
 // statusStates are the states of nodes, the best first.
 var statusStates = []string{"alive", "suspect", "dead", "left"}
 
-// gravity is how important a state is for an operator.
-var gravity = [...]int{StateAlive: 0, StateLeft: 1, StateDead: 2, StateSuspect: 3}
+// severity is how important a state is for an operator.
+var severity = [...]int{StateAlive: 0, StateLeft: 1, StateDead: 2, StateSuspect: 3}
 
 func (h *statusHandler) report(q statusQuery) *statusReport {
 	m := h.list
 	all, lost := m.roomForAll(), []NodeStatus(nil)
 	var past []journalNote
-	var twins []nodeRecord
+	var namesakes []nodeRecord
 	var origin time.Time
 	counts := make(map[string]int)
 	m.engine.read(func(c *core, now instant) {
 		origin = m.engine.origin(now)
 		all, lost, past = c.appendStatuses(all, origin), c.lostStatuses(now, origin), c.past(now)
-		twins = c.appendNamesakes(now, nil, true)
+		namesakes = c.appendNamesakes(now, nil, true)
 		for state, n := range c.census() {
 			counts[NodeStateType(state).String()] = n
 		}
@@ -269,9 +269,9 @@ func (h *statusHandler) report(q statusQuery) *statusReport {
 			shown(l.Node.Name), l.Node.Address(), l.Since, timeOrNil(l.LastAck), shown(l.Accusers[0]), whyLost(past, l.Node.Name), l.Deadline,
 		})
 	}
-	for _, twin := range twins {
-		if n := m.engine.nodeNamed(twin.node.Name); n != nil {
-			report.Conflicts = append(report.Conflicts, conflictReport{shown(n.Name), n.Address(), twin.node.Address()})
+	for _, other := range namesakes {
+		if n := m.engine.nodeNamed(other.node.Name); n != nil {
+			report.Conflicts = append(report.Conflicts, conflictReport{shown(n.Name), n.Address(), other.node.Address()})
 		}
 	}
 	for _, v := range m.Metrics() {
@@ -387,7 +387,7 @@ func (h *statusHandler) member(s *NodeStatus) memberReport {
 		Meta: h.meta(n.Meta), MetaBytes: len(n.Meta),
 	}
 	if n.State == StateSuspect {
-		m.Suspicion = &caseReport{Confirmations: s.Confirmations(), Wanted: s.ConfirmationsWanted, Deadline: s.Deadline}
+		m.Suspicion = &suspicionReport{Confirmations: s.Confirmations(), Wanted: s.ConfirmationsWanted, Deadline: s.Deadline}
 		for _, name := range s.Accusers {
 			m.Suspicion.Accusers = append(m.Suspicion.Accusers, shown(name))
 		}

@@ -29,8 +29,8 @@ func (v *statusView) Age(t time.Time) string { return durationText(v.Time.Sub(t)
 // Left returns the time until t.
 func (v *statusView) Left(t time.Time) string { return durationText(t.Sub(v.Time)) }
 
-// happening is one line of the history: a change, or several of one kind.
-type happening struct {
+// historyLine is one line of the history: a change, or several of one kind.
+type historyLine struct {
 	changeReport           // the latest
 	first        time.Time // when the first one happened
 	Names        []string  // of all nodes
@@ -38,25 +38,25 @@ type happening struct {
 
 // History returns the lines of the history, newest first. What happened to several nodes at the same time is one line,
 // unless all changes were asked for.
-func (v *statusView) History() (lines []happening) {
+func (v *statusView) History() (lines []historyLine) {
 	for _, c := range v.Changes {
-		if at := slices.IndexFunc(lines, func(h happening) bool { return !v.AllChanges && h.joins(c) }); at >= 0 {
+		if at := slices.IndexFunc(lines, func(h historyLine) bool { return !v.AllChanges && h.joins(c) }); at >= 0 {
 			lines[at].Names, lines[at].first = append(lines[at].Names, c.Node), c.Time
 			continue
 		}
-		lines = append(lines, happening{c, c.Time, []string{c.Node}})
+		lines = append(lines, historyLine{c, c.Time, []string{c.Node}})
 	}
 	return lines
 }
 
 // joins reports whether an earlier change belongs to the same line.
-func (h *happening) joins(c changeReport) bool {
+func (h *historyLine) joins(c changeReport) bool {
 	const together = 5 * time.Second
 	return h.several == c.several && h.first.Sub(c.Time) < together && !slices.Contains(h.Names, c.Node)
 }
 
 // Several says what happened to the nodes of the line.
-func (h happening) Several() string { return plural(len(h.Names), "member") + " " + h.several }
+func (h historyLine) Several() string { return plural(len(h.Names), "member") + " " + h.several }
 
 func (r *statusReport) Living() int { return r.Counts["alive"] + r.Counts["suspect"] }
 
@@ -121,8 +121,8 @@ type figure struct {
 	Bad               bool
 }
 
-// elsewhere are metrics that the page shows in another place, or that only programs compare.
-var elsewhere = []string{
+// unlistedMetrics are metrics that the page shows in another place, or that only programs compare.
+var unlistedMetrics = []string{
 	"members", "lost", "view", "health score", "health score max", "up", "start time", "key last used", "push pull last success",
 	"tls certificate expiry", "tls certificate due", "warnings",
 }
@@ -133,7 +133,7 @@ func (v *statusView) Figures() (lines []figure) {
 		name := strings.TrimSuffix(strings.TrimPrefix(m.Name, "memberlist_"), "_total")
 		name = strings.ReplaceAll(strings.TrimSuffix(name, "_"+m.Unit), "_", " ")
 		kind := m.Labels["kind"]
-		if slices.Contains(elsewhere, name) || m.Value == 0 {
+		if slices.Contains(unlistedMetrics, name) || m.Value == 0 {
 			continue
 		}
 		if kind != "" {

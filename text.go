@@ -15,15 +15,15 @@ const maxLogText = 512
 
 // errorText returns the text of an error as one line, and cuts it. fmt handles a panic in Error.
 func errorText(err error) string {
-	text := cut(fmt.Sprint(err))
+	text := shortened(fmt.Sprint(err))
 	if !strings.Contains(text, "\n") {
 		return text
 	}
 	return strings.Join(strings.Fields(text), " ")
 }
 
-// cut shortens a text that is longer than maxLogText, and appends its original length.
-func cut(text string) string {
+// shortened cuts a text that is longer than maxLogText, and appends its original length.
+func shortened(text string) string {
 	if len(text) <= maxLogText {
 		return text
 	}

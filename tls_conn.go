@@ -52,14 +52,14 @@ type tlsConn struct {
 	unanswered atomic.Int64
 }
 
-// begin sets the fields for a connection that exists.
-func (c *tlsConn) begin(conn *tls.Conn, setup *tlsSetup) {
+// attach sets the fields for a connection that exists.
+func (c *tlsConn) attach(conn *tls.Conn, setup *tlsSetup) {
 	c.Conn, c.setup, c.from, c.began = conn, setup, remoteAddrPort(conn), time.Now()
 	c.writing = make(chan struct{}, 1)
 }
 
-// write writes frames. After an error it closes the connection.
-func (c *tlsConn) write(frames []byte) error {
+// writeFrames writes frames. After an error it closes the connection.
+func (c *tlsConn) writeFrames(frames []byte) error {
 	c.writing <- struct{}{}
 	defer func() { <-c.writing }()
 	if len(frames) > len(emptyFrame) { // an answer is not answered
@@ -79,14 +79,14 @@ func (c *tlsConn) write(frames []byte) error {
 var emptyFrame = make([]byte, frameHeader)
 
 // answer shows the other side that its packets arrive.
-func (c *tlsConn) answer() { _ = c.write(emptyFrame) }
+func (c *tlsConn) answer() { _ = c.writeFrames(emptyFrame) }
 
 // abort ends the connection without waiting for anything.
 func (c *tlsConn) abort() { _ = c.NetConn().Close() }
 
-// over reports whether the connection has to end: also when the certificate of the other side has expired, or the
+// mustEnd reports whether the connection has to end: also when the certificate of the other side has expired, or the
 // program has another configuration. heard is when the other side last sent something.
-func (c *tlsConn) over(heard time.Time, idle time.Duration, current *tlsSetup) bool {
+func (c *tlsConn) mustEnd(heard time.Time, idle time.Duration, current *tlsSetup) bool {
 	asked := time.Duration(c.unanswered.Load())
 	return time.Since(heard) > idle ||
 		asked != 0 && time.Since(c.began)-asked > answerTime ||
@@ -105,8 +105,8 @@ func (c *tlsConn) expired() bool {
 	return len(certs) > 0 && at.After(certs[0].NotAfter) && !at.Add(-time.Since(c.began)).After(certs[0].NotAfter)
 }
 
-// serve delivers the packets of a connection until it ends.
-func (t *TLSTransport) serve(c *tlsConn) {
+// readPackets delivers the packets of a connection until it ends.
+func (t *TLSTransport) readPackets(c *tlsConn) {
 	t.open.Add(1)
 	defer t.open.Add(-1)
 	defer c.abort()
@@ -133,11 +133,11 @@ func (t *TLSTransport) serve(c *tlsConn) {
 				owes = true
 				t.received.Add(uint64(len(batch)))
 				t.emit.count(metricUDPReceived, bytes)
-				t.deliver(batch)
+				t.deliverPackets(batch)
 				batch = batch[:0]
 			}
 		case errors.Is(err, os.ErrDeadlineExceeded):
-			if setup, _ := t.setup(); c.over(heard, t.config.IdleTimeout, setup) {
+			if setup, _ := t.currentSetup(); c.mustEnd(heard, t.config.IdleTimeout, setup) {
 				return
 			}
 			if owes && c.unanswered.Load() == 0 { // otherwise packets were the answer

@@ -30,7 +30,7 @@ import (
 // TLSFiles returns an error if the files cannot be read the first time.
 func TLSFiles(certFile, keyFile, caFile string) (func() (*tls.Config, error), error) {
 	if isContent(certFile) || isContent(keyFile) {
-		return nil, errContent
+		return nil, errContentAsPath
 	}
 	if caFile == "" || (certFile == "") != (keyFile == "") {
 		return nil, fmt.Errorf("%w: certFile is %q, keyFile %q, caFile %q (certificate and key can be in one file)",
@@ -63,7 +63,7 @@ func newTLSFiles(certFile, keyFile, caFile string) *tlsFiles {
 	if certFile+keyFile != "" {
 		names = append(names, certFile, keyFile)
 	}
-	return &tlsFiles{watchedFiles: watchedFiles{names: names, most: maxPEMFile}}
+	return &tlsFiles{watchedFiles: watchedFiles{names: names, limit: maxPEMFile}}
 }
 
 // get reads the files if it is time. While somebody else does so, which can take long, it does not wait.
@@ -84,7 +84,7 @@ func (f *tlsFiles) refresh(now time.Time) error {
 	f.looked = now
 	early := f.early
 	f.early = false
-	if changed, err := f.look(now); err != nil || !changed && !early {
+	if changed, err := f.poll(now); err != nil || !changed && !early {
 		return err
 	}
 	return f.parse(now)
@@ -98,10 +98,10 @@ const clockTolerance = time.Minute
 func (f *tlsFiles) parse(now time.Time) error {
 	var clean [3]string
 	for i, name := range f.names {
-		if strings.TrimSpace(f.taken[i]) == "" {
+		if strings.TrimSpace(f.texts[i]) == "" {
 			return fmt.Errorf("%s is empty", name)
 		}
-		blocks, err := cleanPEM(f.taken[i])
+		blocks, err := cleanPEM(f.texts[i])
 		if err != nil {
 			return fmt.Errorf("%s: %w", name, err)
 		}

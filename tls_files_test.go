@@ -293,7 +293,7 @@ func TestTLSFilesNameTheCause(t *testing.T) {
 
 	for _, content := range [][3]string{{certFile, read(keyFile), caFile}, {certFile, read(keyFile), ""}} {
 		_, err := TLSFiles(content[0], content[1], content[2])
-		require.EqualError(t, err, errContent.Error(), "the key stays secret")
+		require.EqualError(t, err, errContentAsPath.Error(), "the key stays secret")
 	}
 
 	get, err = TLSFiles("", "", caFile)

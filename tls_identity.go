@@ -67,9 +67,9 @@ func (c *TLSTransportConfig) setup(current *tlsSetup) (*tlsSetup, error) {
 	return &tlsSetup{source: source, server: serverTLS(source), verify: c.VerifyPeer}, nil
 }
 
-// setup returns the current configuration. GetTLS can read files on a disk that hangs. Then only one caller waits, and
-// not for long, and the former configuration counts until there is an answer.
-func (t *TLSTransport) setup() (*tlsSetup, error) {
+// currentSetup returns the current configuration. GetTLS can read files on a disk that hangs. Then only one caller
+// waits, and not for long, and the former configuration counts until there is an answer.
+func (t *TLSTransport) currentSetup() (*tlsSetup, error) {
 	former := t.current.Load()
 	if !t.asking.TryLock() {
 		return former, nil

@@ -62,8 +62,8 @@ func (t *TLSTransport) peer(key peerKey) *tlsPeer {
 	return p
 }
 
-// put queues a copy of a packet. It reports false if there was no room.
-func (t *TLSTransport) put(key peerKey, packet []byte) bool {
+// enqueue queues a copy of a packet. It reports false if there was no room.
+func (t *TLSTransport) enqueue(key peerKey, packet []byte) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	p := t.peer(key)
@@ -104,11 +104,11 @@ func (p *tlsPeer) dial(c *tlsConn) {
 	err := t.dialNode(t.ctx, c, p, to, t.config.HandshakeTimeout)
 	if err == nil {
 		if to.Name == "" {
-			t.group.Go(func() { p.write(c) })
+			t.group.Go(func() { p.writeQueue(c) })
 		}
-		t.serve(c)
+		t.readPackets(c)
 	}
-	if !p.lost(c, err == nil) || err == nil || t.stopped() {
+	if !p.connEnded(c, err == nil) || err == nil || t.stopped() {
 		return
 	}
 	t.failedDials.Add(1)
@@ -126,7 +126,7 @@ func (p *tlsPeer) greet(c *tlsConn, hello []byte) {
 		return
 	}
 	p.frames = append(hello, p.frames...)
-	p.transport.group.Go(func() { p.write(c) })
+	p.transport.group.Go(func() { p.writeQueue(c) })
 }
 
 // adopt lets a peer use a connection that its node has opened, and returns the peer. A former connection is only read
@@ -139,22 +139,22 @@ func (t *TLSTransport) adopt(key peerKey, c *tlsConn) *tlsPeer {
 	if p != nil {
 		p.conn = c
 		p.proceed()
-		t.group.Go(func() { p.write(c) })
+		t.group.Go(func() { p.writeQueue(c) })
 	}
 	return p
 }
 
-// write writes what is queued, until the peer has another connection or none.
-func (p *tlsPeer) write(c *tlsConn) {
-	frames := p.take(c, nil)
-	for frames != nil && c.write(frames) == nil {
-		frames = p.take(c, frames)
+// writeQueue writes what is queued, until the peer has another connection or none.
+func (p *tlsPeer) writeQueue(c *tlsConn) {
+	frames := p.dequeue(c, nil)
+	for frames != nil && c.writeFrames(frames) == nil {
+		frames = p.dequeue(c, frames)
 	}
 }
 
-// take waits for packets and removes them from the queue. It returns nil when the peer does not use the connection any
-// more. written is the memory of the last packets, for the next queue.
-func (p *tlsPeer) take(c *tlsConn, written []byte) []byte {
+// dequeue waits for packets and removes them from the queue. It returns nil when the peer does not use the connection
+// any more. written is the memory of the last packets, for the next queue.
+func (p *tlsPeer) dequeue(c *tlsConn, written []byte) []byte {
 	if cap(written) > keepQueue {
 		written = nil
 	}
@@ -172,10 +172,10 @@ func (p *tlsPeer) take(c *tlsConn, written []byte) []byte {
 	return frames
 }
 
-// lost is called when a connection has ended or could not be opened. It reports whether the peer was using it. If it
-// was not accepted, or ended soon, the next one would probably not be better. Then lost drops the queue, and packets
+// connEnded is called when a connection has ended or could not be opened. It reports whether the peer was using it. If
+// it was not accepted, or ended soon, the next one would probably not be better. Then it drops the queue, and packets
 // are dropped for a while. The node can still open a connection itself.
-func (p *tlsPeer) lost(c *tlsConn, accepted bool) bool {
+func (p *tlsPeer) connEnded(c *tlsConn, accepted bool) bool {
 	dropped := 0
 	defer func() { p.transport.drop(dropped) }()
 	p.transport.mu.Lock()

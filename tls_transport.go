@@ -200,7 +200,7 @@ func openTLSTransport(c *TLSTransportConfig, setup *tlsSetup, log *logger, l net
 	t.listeners = []net.Listener{l}
 	t.faults.logged = make(map[string]time.Time)
 	t.advertised.Store(uint32(t.GetAutoBindPort()))
-	t.begin(log, t.dial, func() error {
+	t.prepare(log, t.dial, func() error {
 		t.mu.Lock() // so that peers start no goroutines that Shutdown would miss
 		defer t.mu.Unlock()
 		return l.Close()
@@ -208,7 +208,7 @@ func openTLSTransport(c *TLSTransportConfig, setup *tlsSetup, log *logger, l net
 	t.mu.peers = make(map[peerKey]*tlsPeer)
 	t.group.Go(func() {
 		t.accept(l, func(conn net.Conn) {
-			t.sort(conn, c.HandshakeTimeout, t.current.Load().server.NextProtos, t.receive)
+			t.route(conn, c.HandshakeTimeout, t.current.Load().server.NextProtos, t.serveAccepted)
 		})
 	})
 	return t
@@ -300,7 +300,7 @@ func (t *TLSTransport) send(packet []byte, key peerKey) (time.Time, error) {
 		return now, nil // no other node would accept it
 	}
 	key.addr = unmapAddrPort(key.addr)
-	if !t.put(key, packet) {
+	if !t.enqueue(key, packet) {
 		t.drop(1)
 	}
 	return now, nil
@@ -316,7 +316,7 @@ func (t *TLSTransport) drop(packets int) {
 // dialNode connects to a node, for the packets of a peer or, without one, for a stream. It returns when both sides have
 // accepted each other.
 func (t *TLSTransport) dialNode(ctx context.Context, c *tlsConn, p *tlsPeer, to Address, timeout time.Duration) error {
-	setup, err := t.setup()
+	setup, err := t.currentSetup()
 	if err != nil {
 		return err
 	}
@@ -328,10 +328,10 @@ func (t *TLSTransport) dialNode(ctx context.Context, c *tlsConn, p *tlsPeer, to 
 		return err
 	}
 	stop := context.AfterFunc(ctx, func() { _ = raw.Close() })
-	c.begin(tls.Client(raw, setup.dialing(to.Name, hostOnly(to.Addr))), setup)
+	c.attach(tls.Client(raw, setup.dialing(to.Name, hostOnly(to.Addr))), setup)
 	err = c.Handshake()
 	if err == nil {
-		err = t.introduce(c, p, to.Name)
+		err = t.sendHello(c, p, to.Name)
 	} else if errors.As(err, new(tls.RecordHeaderError)) || errors.Is(err, io.EOF) {
 		err = fmt.Errorf("the other side may not speak TLS: %w", err)
 	}
@@ -345,9 +345,9 @@ func (t *TLSTransport) dialNode(ctx context.Context, c *tlsConn, p *tlsPeer, to 
 	return nil
 }
 
-// introduce sends a hello to the node with the given name, which can be empty, and reads the answer. If the name was
+// sendHello sends a hello to the node with the given name, which can be empty, and reads the answer. If the name was
 // not known, it then checks the certificate for it.
-func (t *TLSTransport) introduce(c *tlsConn, p *tlsPeer, to string) error {
+func (t *TLSTransport) sendHello(c *tlsConn, p *tlsPeer, to string) error {
 	named := strings.HasSuffix(c.ConnectionState().NegotiatedProtocol, namedProtocol)
 	h := hello{named: named, kind: kindStream, port: uint16(t.advertised.Load()), node: cmp.Or(t.config.Name, t.name()), to: to}
 	if p != nil {
@@ -420,23 +420,23 @@ func (f *tlsFaults) isNew(node string, err error) bool {
 	return true
 }
 
-// receive handles a new connection from another node.
-func (t *TLSTransport) receive(conn net.Conn) {
-	free, ok := t.place(t.strangers, conn)
+// serveAccepted handles a new connection from another node.
+func (t *TLSTransport) serveAccepted(conn net.Conn) {
+	free, ok := t.takePlace(t.strangers, conn)
 	if !ok {
 		t.refused.Add(1)
 		return
 	}
 	t.group.Go(func() {
 		c := new(tlsConn)
-		h, err := t.meet(c, conn)
+		h, err := t.acceptNode(c, conn)
 		free()
 		switch {
 		case err != nil:
 		case h.kind == kindStream:
-			_ = t.passOn(tlsStream{c.Conn}) // fails only when the transport is shut down
+			_ = t.deliverStream(tlsStream{c.Conn}) // fails only when the transport is shut down
 		default:
-			err = t.servePackets(c, h)
+			err = t.acceptPackets(c, h)
 		}
 		if err == nil {
 			return
@@ -452,15 +452,15 @@ func (t *TLSTransport) receive(conn net.Conn) {
 	})
 }
 
-// meet finds out which node has connected, and for what.
-func (t *TLSTransport) meet(c *tlsConn, raw net.Conn) (h hello, err error) {
-	setup, err := t.setup()
+// acceptNode finds out which node has connected, and for what.
+func (t *TLSTransport) acceptNode(c *tlsConn, raw net.Conn) (h hello, err error) {
+	setup, err := t.currentSetup()
 	if err != nil {
 		return h, err
 	}
 	defer context.AfterFunc(t.ctx, func() { _ = raw.Close() })()
 	_ = raw.SetDeadline(time.Now().Add(t.config.HandshakeTimeout))
-	c.begin(tls.Server(raw, setup.server), setup)
+	c.attach(tls.Server(raw, setup.server), setup)
 	if err := c.Handshake(); isReset(err) && c.ConnectionState().Version == 0 {
 		return h, io.EOF // it was silent, as a load balancer that has seen that the port is open
 	} else if err != nil {
@@ -471,14 +471,14 @@ func (t *TLSTransport) meet(c *tlsConn, raw net.Conn) (h hello, err error) {
 	}
 	h, err = readHello(c)
 	if err == nil {
-		err = t.reply(c, h)
+		err = t.answerHello(c, h)
 	}
 	_ = raw.SetDeadline(time.Time{})
 	return h, err
 }
 
-// reply answers a hello. It returns why this node refuses the other one, if it does.
-func (t *TLSTransport) reply(c *tlsConn, h hello) error {
+// answerHello answers a hello. It returns why this node refuses the other one, if it does.
+func (t *TLSTransport) answerHello(c *tlsConn, h hello) error {
 	reply := hello{named: true, kind: h.kind, node: t.name()}
 	refusal := c.setup.verifyStated(h.node, c.ConnectionState())
 	if h.kind == kindRefused {
@@ -498,9 +498,9 @@ func (t *TLSTransport) reply(c *tlsConn, h hello) error {
 	return refusal
 }
 
-// servePackets reads a connection for packets that another node has opened. If the certificate of that node is also
+// acceptPackets reads a connection for packets that another node has opened. If the certificate of that node is also
 // valid for connections to it, packets to it use the same connection.
-func (t *TLSTransport) servePackets(c *tlsConn, h hello) error {
+func (t *TLSTransport) acceptPackets(c *tlsConn, h hello) error {
 	free, ok := t.inbound.take(sourceOf(c))
 	if !ok {
 		return errors.New("too many connections")
@@ -515,10 +515,10 @@ func (t *TLSTransport) servePackets(c *tlsConn, h hello) error {
 		// The name is verified already. Without one it could be any of several nodes behind one address.
 		if _, err := c.setup.verifyServer("", c.ConnectionState()); err == nil && h.node != "" {
 			if p := t.adopt(peerKey{addr: c.from, node: h.node}, c); p != nil {
-				defer p.lost(c, true)
+				defer p.connEnded(c, true)
 			}
 		}
 	}
-	t.serve(c)
+	t.readPackets(c)
 	return nil
 }
