@@ -828,6 +828,36 @@ func TestUpdateNodeAnnouncesTheNewMeta(t *testing.T) {
 	})
 }
 
+// The AliveDelegate is busy with another node until after the timeout.
+func TestUpdateNodeSpreadsAfterItsTimeout(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newMesh(t)
+		meta, release := new(metaBox), make(chan struct{})
+		m := c.node("n1", func(cfg *Config) {
+			cfg.Delegate = meta
+			cfg.Alive = aliveFunc(func(n *Node) error {
+				if n.Name == "slow" {
+					<-release
+				}
+				return nil
+			})
+		})
+		other := c.node("n2")
+		joinNode(t, other, m)
+		slow := c.puppet("slow", nil)
+		slow.send(m, slow.alive(1).appendTo(nil))
+		synctest.Wait()
+
+		for _, text := range []string{"new", "newer"} {
+			meta.set(text)
+			require.ErrorIs(t, m.UpdateNode(100*time.Millisecond), ErrTimeout)
+		}
+		require.Empty(t, m.LocalNode().Meta)
+		close(release)
+		within(t, 2*time.Second, "the other node knows", func() bool { return string(statusOf(other, "n1").Node.Meta) == "newer" })
+	})
+}
+
 // Many programs without a Delegate set their metadata by writing to the local node before they
 // join. The others get it, as from v0.7.0.
 func TestMetaWrittenToTheLocalNodeIsSent(t *testing.T) {
