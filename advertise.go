@@ -15,11 +15,11 @@ import (
 )
 
 // Which address do others use to reach this node? Config.AdvertiseAddr with Config.AdvertisePort, unless nobody can reach
-// a node there (announcing.correct), or else the one that the node listens on. If that means all interfaces, the library
-// chooses an address of this machine (findAdvertiseAddr).
+// a node there (announcing.correctConfig), or else the one that the node listens on. If that means all interfaces, the
+// library chooses an address of this machine (findAdvertiseAddr).
 //
 // What others know changes only on proof, when this node and another one are about to tell each other about the members
-// (announcing.meet):
+// (announcing.reviseAddress):
 //
 //	proof                                                     the node advertises
 //	this machine has lost the address, and a stream to        the address of that stream, until the machine has the
@@ -46,7 +46,7 @@ func (a *announcing) address() (net.IP, uint16, error) {
 	if err != nil {
 		return nil, 0, fmt.Errorf("failed to get final advertise address: %w", err)
 	}
-	if a.correct(ip, port) {
+	if a.correctConfig(ip, port) {
 		if better, itsPort, err := ask(); err == nil { // else this machine has no other address, and the node can still ask others
 			ip, port = better, itsPort
 		}
@@ -58,9 +58,10 @@ func (a *announcing) address() (net.IP, uint16, error) {
 	return ip, uint16(port), nil
 }
 
-// correct changes a configured address if nobody can reach this node there, and reports whether it did. Port 0 stands
-// for the port that the node listens on. So does the port of the presets on a loopback address: nothing translates it.
-func (a *announcing) correct(ip net.IP, port int) bool {
+// correctConfig changes a configured address if nobody can reach this node there, and reports whether it did. Port 0
+// stands for the port that the node listens on. So does the port of the presets on a loopback address: nothing
+// translates it.
+func (a *announcing) correctConfig(ip net.IP, port int) bool {
 	given, bound := a.config.AdvertiseAddr, a.transport.streamAddrs()
 	switch {
 	case given == "":
@@ -81,10 +82,10 @@ func (a *announcing) correct(ip net.IP, port int) bool {
 	return false
 }
 
-// meet is called with an open stream, before this node tells the other one its address. other is where that receives
-// packets.
-func (a *announcing) meet(ctx context.Context, conn net.Conn, other Address) {
-	now, to := a.current(), a.second(conn)
+// reviseAddress is called with an open stream, before this node tells the other one its address. other is where that
+// receives packets.
+func (a *announcing) reviseAddress(ctx context.Context, conn net.Conn, other Address) {
+	now, to := a.current(), a.secondAddress(conn)
 	if !to.IsValid() || to == now {
 		return
 	}
@@ -114,8 +115,8 @@ func (a *announcing) returnHome() {
 	}
 }
 
-// second returns another address at which this node may be reached, or none.
-func (a *announcing) second(conn net.Conn) netip.AddrPort {
+// secondAddress returns another address at which this node may be reached, or none.
+func (a *announcing) secondAddress(conn net.Conn) netip.AddrPort {
 	now, local := a.current(), addrPortFrom(conn.LocalAddr()).Addr().WithZone("")
 	switch bound := a.transport.streamAddrs(); {
 	case a.choosesAddress() && local.IsGlobalUnicast() && local != addrPortFrom(conn.RemoteAddr()).Addr(): // it is no other machine
@@ -372,8 +373,8 @@ func findAdvertiseAddr() (net.IP, error) {
 	// These addresses are reserved for documentation. So no machine has them, and the default route leads there, if
 	// there is one.
 	var routed []netip.Addr
-	for network, target := range map[string]string{"udp4": "203.0.113.1:9", "udp6": "[2001:db8::1]:9"} {
-		if source := sourceAddr(network, target); source.IsValid() {
+	for _, target := range []string{"203.0.113.1:9", "[2001:db8::1]:9"} {
+		if source := sourceAddr(netip.MustParseAddrPort(target)); source.IsValid() {
 			routed = append(routed, source)
 		}
 	}
@@ -423,11 +424,8 @@ func bestAddr(own []ownAddr, routed []netip.Addr) (best netip.Addr) {
 
 // sourceAddr returns the local address from which packets to target would be sent. If there is no route, it returns the
 // zero Addr. Nothing is sent: on every platform, connecting a UDP socket only asks the system for the route.
-func sourceAddr(network, target string) netip.Addr {
-	if _, err := netip.ParseAddrPort(target); err != nil { // a name would be looked up
-		return netip.Addr{}
-	}
-	conn, err := net.Dial(network, target)
+func sourceAddr(target netip.AddrPort) netip.Addr {
+	conn, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(target))
 	if err != nil {
 		return netip.Addr{}
 	}

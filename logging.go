@@ -1,6 +1,7 @@
 package memberlist
 
 import (
+	"cmp"
 	"context"
 	"io"
 	"log"
@@ -47,7 +48,8 @@ func warnStandard(e *logEvent, values ...any) {
 type logger struct {
 	classic    *log.Logger  // nil if only structured is set, or if there is no output
 	structured *slog.Logger // nil if not configured
-	outlets    [2]outlet    // for the lines of each
+
+	lines, records outlet // to classic, and to structured
 
 	mu      sync.Mutex
 	windows map[*logEvent]*logWindow
@@ -85,7 +87,7 @@ func (l *logger) put(level logLevel, e *logEvent, values []any, pc uintptr) {
 		return
 	}
 	l.reportWithheld(logPeriod)
-	if !l.admit(level, e) {
+	if !l.mayWrite(level, e) {
 		return
 	}
 	if pc == 0 && l.structured != nil {
@@ -99,7 +101,7 @@ func (l *logger) output(level logLevel, e *logEvent, values []any, pc uintptr) {
 	if l.recordEnabled(level) {
 		record := slog.NewRecord(time.Now(), level, e.kind, pc)
 		record.AddAttrs(e.attributes(values)...)
-		l.pass(structuredOutlet, e, func() {
+		l.pass(&l.records, e, func() {
 			_ = l.structured.Handler().Handle(context.Background(), record) // there is no place to report an error
 		})
 	}
@@ -124,21 +126,16 @@ func (l *logger) output(level logLevel, e *logEvent, values []any, pc uintptr) {
 		const sourceDepth = 4 // the caller of the method that calls put, which only this goroutine knows
 		_ = l.classic.Output(sourceDepth, text)
 	default:
-		l.pass(classicOutlet, e, func() { _ = l.classic.Output(0, text) })
+		l.pass(&l.lines, e, func() { _ = l.classic.Output(0, text) })
 	}
 }
 
-const (
-	classicOutlet = iota
-	structuredOutlet
-
-	// maxWaitingLines is how many lines wait for an output that hangs. Later ones are dropped and counted.
-	maxWaitingLines = 256
-)
+// maxWaitingLines is how many lines wait for an output that hangs. Later ones are dropped and counted.
+const maxWaitingLines = 256
 
 // pass writes a line about an event to an outlet.
-func (l *logger) pass(to int, e *logEvent, line func()) {
-	if l.outlets[to].write(line) {
+func (l *logger) pass(to *outlet, e *logEvent, line func()) {
+	if to.write(line) {
 		return
 	}
 	l.mu.Lock()
@@ -201,8 +198,7 @@ func (o *outlet) writeAll() {
 // flush reports what was left out, and waits for lines that are still to be written, but not for ever.
 func (l *logger) flush() {
 	l.reportWithheld(0)
-	for i := range l.outlets {
-		o := &l.outlets[i]
+	for _, o := range []*outlet{&l.lines, &l.records} {
 		o.hangs.Store(false)
 		o.write(func() {})
 	}
@@ -214,7 +210,7 @@ func (e *logEvent) attributes(values []any) (attrs []slog.Attr) {
 	for i, value := range values {
 		switch v := value.(type) {
 		case string:
-			value = escaped(cut(v), maxLogText)
+			value = escaped(shortened(v), maxLogText)
 		case error:
 			value = newKindError(v, "%s", escaped(errorText(v), maxLogText))
 		}
@@ -252,8 +248,8 @@ type logWindow struct {
 	warned   time.Time
 }
 
-// admit reports whether a line may be written.
-func (l *logger) admit(level logLevel, e *logEvent) bool {
+// mayWrite reports whether a line may be written.
+func (l *logger) mayWrite(level logLevel, e *logEvent) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	w := l.windows[e]
@@ -264,13 +260,13 @@ func (l *logger) admit(level logLevel, e *logEvent) bool {
 	if time.Since(w.start) >= logPeriod {
 		w.start, w.admitted = time.Now(), 0
 	}
-	most := quietBurst
+	limit := quietBurst
 	if level >= levelWarn {
-		most = logBurst
+		limit = logBurst
 		w.warnings++
 	}
 	w.level = level
-	if w.admitted >= most {
+	if w.admitted >= limit {
 		w.withheld++
 		return false
 	}
@@ -294,7 +290,7 @@ func (l *logger) lastWarnings() (found []logWindow) {
 // reportWithheld logs how many lines were left out in windows that are at least so old. At the end of the node, when no
 // later line would cause the report, age is 0.
 func (l *logger) reportWithheld(age time.Duration) {
-	if l.outlets[classicOutlet].hangs.Load() || l.outlets[structuredOutlet].hangs.Load() {
+	if l.lines.hangs.Load() || l.records.hangs.Load() {
 		return // the report would get lost as well
 	}
 	var reports []logWindow
@@ -323,11 +319,10 @@ func LogAddress(addr net.Addr) string {
 // LogStringAddress is like [LogAddress] for an address as text. An empty address is unknown. It exists for
 // compatibility.
 func LogStringAddress(addr string) string {
-	if addr == "" {
-		return "from=<unknown address>"
-	}
-	return "from=" + addr
+	return "from=" + cmp.Or(addr, unknownAddress)
 }
+
+const unknownAddress = "<unknown address>"
 
 // LogConn is like [LogAddress] for the remote address of a connection. A nil connection, or one without a remote
 // address, is unknown. It exists for compatibility.

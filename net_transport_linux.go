@@ -60,9 +60,9 @@ func (b *batchIO) receive(handle func([]datagram)) error {
 		return b.plain.receive(handle)
 	}
 	batch := readBatches.Get().(*readBatch)
+	defer readBatches.Put(batch)
 	n, err := b.conn.ReadBatch(batch.messages[:], 0)
 	if err != nil {
-		readBatches.Put(batch)
 		b.readsRefused++
 		return b.plain.receive(handle) // returns the error if it is another one
 	}
@@ -72,7 +72,6 @@ func (b *batchIO) receive(handle func([]datagram)) error {
 		batch.datagrams[i] = datagram{buf: m.Buffers[0][:m.N], from: addrPortFrom(m.Addr), at: now}
 	}
 	handle(batch.datagrams[:n])
-	readBatches.Put(batch)
 	return nil
 }
 
@@ -113,13 +112,7 @@ type writeBatch struct {
 	ips      [batchSize][16]byte
 }
 
-var writeBatches = sync.Pool{New: func() any {
-	w := new(writeBatch)
-	for i := range w.messages {
-		w.messages[i].Buffers, w.messages[i].Addr = w.buffers[i][:], &w.to[i]
-	}
-	return w
-}}
+var writeBatches = sync.Pool{New: func() any { return new(writeBatch) }}
 
 func (b *batchIO) send(batch []outDatagram) {
 	if len(batch) == 1 || b.writesRefused.Load() >= refusals {
@@ -149,6 +142,7 @@ func (b *batchIO) send(batch []outDatagram) {
 func (w *writeBatch) fill(batch []outDatagram) []ipv4.Message {
 	n := min(len(batch), batchSize)
 	for i, d := range batch[:n] {
+		w.messages[i].Buffers, w.messages[i].Addr = w.buffers[i][:], &w.to[i]
 		w.buffers[i][0] = d.buf
 		w.to[i] = net.UDPAddr{Port: int(d.to.Port()), Zone: d.to.Addr().Zone()}
 		if d.to.IsValid() { // otherwise sending fails
@@ -163,25 +157,20 @@ func (w *writeBatch) fill(batch []outDatagram) []ipv4.Message {
 // forbids that for packets that are short enough for the known path, and they vanish in a tunnel if the message that tells
 // of its length does not arrive. Routers never fragment IPv6 packets.
 func permitFragments(conn *net.UDPConn) {
-	if raw, err := conn.SyscallConn(); err == nil {
-		_ = raw.Control(func(fd uintptr) {
-			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, unix.IP_PMTUDISC_DONT)
-		})
-	}
+	setOption(conn, unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, unix.IP_PMTUDISC_DONT)
 }
 
 // forceBuffers enlarges the buffers of a socket beyond net.core.rmem_max and net.core.wmem_max. The system allows this
 // to processes with CAP_NET_ADMIN. forceBuffers reports whether it did. If not, the buffers do not change.
 func forceBuffers(conn *net.UDPConn) bool {
-	raw, err := conn.SyscallConn()
-	if err != nil {
-		return false
+	return setOption(conn, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, socketBuffer) &&
+		setOption(conn, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, socketBuffer)
+}
+
+// setOption sets an option of a socket, and reports whether the system has accepted it.
+func setOption(conn *net.UDPConn, level, option, value int) (ok bool) {
+	if raw, err := conn.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) { ok = unix.SetsockoptInt(int(fd), level, option, value) == nil })
 	}
-	refused := raw.Control(func(fd uintptr) {
-		err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, socketBuffer)
-		if err == nil {
-			err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, socketBuffer)
-		}
-	})
-	return refused == nil && err == nil
+	return ok
 }

@@ -15,15 +15,15 @@ const maxLogText = 512
 
 // errorText returns the text of an error as one line, and cuts it. fmt handles a panic in Error.
 func errorText(err error) string {
-	text := cut(fmt.Sprint(err))
+	text := shortened(fmt.Sprint(err))
 	if !strings.Contains(text, "\n") {
 		return text
 	}
 	return strings.Join(strings.Fields(text), " ")
 }
 
-// cut shortens a text that is longer than maxLogText, and appends its original length.
-func cut(text string) string {
+// shortened cuts a text that is longer than maxLogText, and appends its original length.
+func shortened(text string) string {
 	if len(text) <= maxLogText {
 		return text
 	}
@@ -58,12 +58,7 @@ func escaped(text string, limit int) string {
 }
 
 func printable(text string) bool {
-	for _, r := range text {
-		if !strconv.IsPrint(r) {
-			return false
-		}
-	}
-	return utf8.ValidString(text)
+	return utf8.ValidString(text) && !strings.ContainsFunc(text, func(r rune) bool { return !strconv.IsPrint(r) })
 }
 
 // shown returns a text from another node in a form that is safe to show. It escapes characters that are not printable,

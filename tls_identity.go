@@ -67,9 +67,9 @@ func (c *TLSTransportConfig) setup(current *tlsSetup) (*tlsSetup, error) {
 	return &tlsSetup{source: source, server: serverTLS(source), verify: c.VerifyPeer}, nil
 }
 
-// setup returns the current configuration. GetTLS can read files on a disk that hangs. Then only one caller waits, and
-// not for long, and the former configuration counts until there is an answer.
-func (t *TLSTransport) setup() (*tlsSetup, error) {
+// currentSetup returns the current configuration. GetTLS can read files on a disk that hangs. Then only one caller
+// waits, and not for long, and the former configuration counts until there is an answer.
+func (t *TLSTransport) currentSetup() (*tlsSetup, error) {
 	former := t.current.Load()
 	if !t.asking.TryLock() {
 		return former, nil
@@ -135,9 +135,7 @@ func serverTLS(c *tls.Config) *tls.Config {
 	if server.ClientAuth == tls.NoClientCert {
 		server.ClientAuth = tls.RequireAndVerifyClientCert
 	}
-	if server.ClientCAs == nil {
-		server.ClientCAs = server.RootCAs
-	}
+	server.ClientCAs = cmp.Or(server.ClientCAs, server.RootCAs)
 	if server.ClientSessionCache == nil {
 		server.SessionTicketsDisabled = true // nodes do not use them
 	}
@@ -306,7 +304,6 @@ func isAlert(err error) bool {
 // hasAnswered reports whether a node was there, although joining it failed: one side refused the other, perhaps because
 // of its certificate.
 func hasAnswered(err error) bool {
-	unreachable := (*UnreachableError)(nil)
-	return !errors.As(err, &unreachable) || isAlert(err) || errors.As(err, new(x509.UnknownAuthorityError)) ||
+	return !isUnreachable(err) || isAlert(err) || errors.As(err, new(x509.UnknownAuthorityError)) ||
 		errors.As(err, new(x509.CertificateInvalidError)) || errors.As(err, new(x509.HostnameError))
 }
