@@ -3,6 +3,7 @@ package memberlist
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
 	"errors"
 	"net"
 	"slices"
@@ -159,9 +160,8 @@ func (m *Memberlist) PingContext(ctx context.Context, node string, addr net.Addr
 // userBatch is the user messages of one packet. They are delivered after the events of that packet and of earlier
 // packets, as in v0.7.0. So the program already knows the members that a message may refer to.
 type userBatch struct {
-	msgs  [][]byte
-	after uint64 // number of the last of these events
-	size  int    // bytes that the messages hold
+	packed []byte // see packMessages
+	after  uint64 // number of the last of these events
 }
 
 // userDelivery calls NotifyMsg with the user messages of packets, on a goroutine of its own. It holds no lock. The
@@ -176,37 +176,47 @@ type userDelivery struct {
 
 func newUserDelivery(s services, events *notifier) *userDelivery {
 	d := &userDelivery{services: s, events: events}
-	d.queue = newWorkQueue(s.tasks, s.config, func(b userBatch) int { return b.size }, d.deliver)
+	d.queue = newWorkQueue(s.tasks, s.config, func(b userBatch) int { return len(b.packed) }, d.deliver)
 	return d
 }
 
-// listEntry is how many bytes an entry of a list of messages takes.
-const listEntry = 24
+// packedHead is how many bytes the length of a packed message takes.
+const packedHead = 4
 
-// memoryOf returns how many bytes copies of the messages take, with their list.
-func memoryOf(msgs [][]byte) int {
-	size := listEntry * len(msgs)
+// packedSize returns how many bytes packMessages needs.
+func packedSize(msgs [][]byte) (size int) {
 	for _, msg := range msgs {
-		size += len(msg)
+		size += packedHead + len(msg)
 	}
 	return size
 }
 
-// copyTogether copies messages into one new piece of memory.
-func copyTogether(msgs [][]byte) [][]byte {
-	own, all := make([][]byte, len(msgs)), bytes.Join(msgs, nil)
-	for i, msg := range msgs {
-		own[i], all = all[:len(msg):len(msg)], all[len(msg):]
+// packMessages copies the user messages of one packet, each after its length. With a list of the copies, which the
+// garbage collector has to read, receiving messages of 60 bytes takes a third longer.
+//
+// The last one comes first: broadcasts are drawn newest first, so that this is the order in which the sender queued them.
+func packMessages(msgs [][]byte) []byte {
+	packed := make([]byte, 0, packedSize(msgs))
+	for _, msg := range slices.Backward(msgs) {
+		packed = append(binary.BigEndian.AppendUint32(packed, uint32(len(msg))), msg...)
 	}
-	return own
+	return packed
 }
 
-// deliver calls NotifyMsg for the user messages of one packet, the last one first: broadcasts are drawn newest first,
-// so that this is the order in which the sender queued them.
+// put queues a batch of count messages, or reports that they were dropped.
+func (d *userDelivery) put(b userBatch, count int, from destination) {
+	if !d.queue.put(b) {
+		d.reportFull(userMsg, count, from)
+	}
+}
+
+// deliver calls NotifyMsg for the user messages of one packet.
 func (d *userDelivery) deliver(b userBatch) {
 	d.awaitEventsBefore(d.life.ctx, b.after)
-	for _, msg := range slices.Backward(b.msgs) {
-		d.program.receive(msg)
+	for rest := b.packed; len(rest) > 0; {
+		end := packedHead + binary.BigEndian.Uint32(rest)
+		d.program.receive(rest[packedHead:end:end])
+		rest = rest[end:]
 	}
 }
 

@@ -389,3 +389,16 @@ func TestBestEffortOverTheLimitIsAnError(t *testing.T) {
 	}
 	require.NoError(t, m.SendBestEffort(m.LocalNode(), make([]byte, packetBudget-1)))
 }
+
+// The messages of a packet share their memory, but a program can append to each one.
+func TestUserMessagesOfOnePacketStayApart(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		var got []string
+		m := newMesh(t).node("n1", quiet, func(cfg *Config) {
+			cfg.Delegate = &hooks{msg: func(msg []byte) { got = append(got, string(append(msg, " and more"...))) }}
+		})
+		m.inbound.queueUserMessages([][]byte{[]byte("last"), {}, []byte("first")}, destination{})
+		synctest.Wait()
+		require.Equal(t, []string{"first and more", " and more", "last and more"}, got)
+	})
+}

@@ -78,17 +78,23 @@ func (n *inbound) hold(msg message, from destination) {
 	n.reportFull(msg.kind(), 1, from)
 }
 
-// holdUsers queues user messages behind the membership messages that wait for the AliveDelegate, and reports whether it
-// did. User messages can fill at most half of that queue.
-func (n *inbound) holdUsers(b userBatch, from destination) bool {
-	if n.held == nil || n.held.waiting.Load() == 0 || !n.held.halfEmpty() {
-		return false
+// queueUserMessages queues copies of the user messages of a packet for delivery. They wait behind membership messages
+// that wait for the AliveDelegate, but can fill at most half of that queue.
+func (n *inbound) queueUserMessages(msgs [][]byte, from destination) {
+	count := len(msgs)
+	if count == 0 || n.config.givenDelegate() == nil {
+		return
 	}
-	return n.held.put(heldWork{b.size, func() {
-		if !n.users.queue.put(userBatch{b.msgs, n.events.last(), b.size}) {
-			n.reportFull(userMsg, len(b.msgs), from)
-		}
-	}})
+	if !n.users.queue.hasRoom(packedSize(msgs)) {
+		n.reportFull(userMsg, count, from) // before a copy is made
+		return
+	}
+	packed := packMessages(msgs)
+	behind := n.held != nil && n.held.waiting.Load() > 0 && n.held.halfEmpty()
+	if behind && n.held.put(heldWork{len(packed), func() { n.users.put(userBatch{packed, n.events.last()}, count, from) }}) {
+		return
+	}
+	n.users.put(userBatch{packed, n.lastEvent.Load()}, count, from)
 }
 
 // packetHandler takes packets apart and passes their messages on. It reuses its buffers for the next packets. If none
@@ -178,7 +184,7 @@ func (in *packetHandler) packet(buf []byte, from destination, arrived time.Time)
 	for i := range in.pings {
 		in.answer(&in.pings[i], from)
 	}
-	in.queueUserMessages(from)
+	in.queueUserMessages(in.userMessages, from)
 }
 
 // forget clears what refers to the packet, which would keep its buffer in memory as long as no packet with as many
@@ -189,22 +195,6 @@ func (in *packetHandler) forget() {
 	clear(in.userMessages)
 	clear(in.reader.msgs)
 	in.items, in.pings, in.userMessages, in.direct = in.items[:0], in.pings[:0], in.userMessages[:0], 0
-}
-
-// queueUserMessages queues copies of the user messages of a packet for delivery.
-func (in *packetHandler) queueUserMessages(from destination) {
-	if len(in.userMessages) == 0 || in.config.givenDelegate() == nil {
-		return
-	}
-	size := memoryOf(in.userMessages)
-	if !in.users.queue.hasRoom(size) {
-		in.reportFull(userMsg, len(in.userMessages), from) // before a copy is made
-		return
-	}
-	b := userBatch{copyTogether(in.userMessages), in.lastEvent.Load(), size}
-	if !in.holdUsers(b, from) && !in.users.queue.put(b) {
-		in.reportFull(userMsg, len(b.msgs), from)
-	}
 }
 
 // logFault logs what is wrong with a packet. If the packet may have been damaged in transit, this is a warning. If no
