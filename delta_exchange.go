@@ -111,6 +111,7 @@ func (conv *conversation) answerDelta() error {
 		return errNoDelta
 	}
 	conv.exchange.hashSeed = binary.BigEndian.Uint64(first.Seed)
+	conv.readTable()
 	total, parts := conv.exchange.sums(1), partsFor(len(conv.exchange.local), false)
 	var err error
 	switch {
