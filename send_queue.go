@@ -18,8 +18,8 @@ type sendQueue struct {
 
 	mu     sync.Mutex
 	bytes  int
-	behind map[destination][]waitingPacket // by address: what waits for the packet that is being sent
-	peak   int                             // the most entries of behind, for deleteFrom
+	behind map[destination][]*waitingPacket // by address: what waits for the packet that is being sent
+	peak   int                              // the most entries of behind, for deleteFrom
 }
 
 type waitingPacket struct {
@@ -38,14 +38,14 @@ func (o *outbound) queueOutgoing() {
 		return
 	}
 	for i := range o.queues {
-		o.queues[i] = &sendQueue{outbound: o, behind: make(map[destination][]waitingPacket)}
+		o.queues[i] = &sendQueue{outbound: o, behind: make(map[destination][]*waitingPacket)}
 	}
 }
 
 // put queues a packet, and reports whether there was room.
 func (q *sendQueue) put(p *outPacket) bool {
 	to := destination{addr: p.to.addr, text: p.to.text}
-	queued := waitingPacket{*p, time.Now()}
+	queued := &waitingPacket{*p, time.Now()}
 	queued.msg = bytes.Clone(p.msg)
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -70,7 +70,7 @@ func (q *sendQueue) put(p *outPacket) bool {
 // work sends a packet, and those that come for the same node meanwhile. Pings, and what else is urgent at one moment
 // only, are dropped if they waited until nobody expects an answer any more: if sending was blocked for a minute,
 // hundreds of them would leave at once, from each node that was.
-func (q *sendQueue) work(to destination, p waitingPacket) {
+func (q *sendQueue) work(to destination, p *waitingPacket) {
 	for more := true; more; p, more = q.next(to, len(p.msg)) {
 		if p.urgent == urgentProbe && time.Since(p.since) > max(q.config.ProbeInterval, time.Second) {
 			q.meter.drop(outgoingPacket, 1)
@@ -83,7 +83,7 @@ func (q *sendQueue) work(to destination, p waitingPacket) {
 }
 
 // next returns the next packet for a node, after one of the given size.
-func (q *sendQueue) next(to destination, sent int) (p waitingPacket, more bool) {
+func (q *sendQueue) next(to destination, sent int) (p *waitingPacket, more bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.waiting.Add(-1)
