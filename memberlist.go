@@ -147,7 +147,9 @@ func (m *Memberlist) makeParts() {
 		services: m.services, engine: m.engine, events: m.events,
 		outbound: m.outbound, users: users, streams: m.exchanges.take,
 	}
-	m.inbound.holdBack()
+	if m.config.Alive != nil {
+		m.inbound.held = newWorkQueue(m.tasks, m.config, func(w heldWork) int { return w.size }, func(w heldWork) { w.do() })
+	}
 	m.joining = &joining{m.services, m.events, newResolver(m.config, m.log), m.exchanges, joinFailures{}}
 	m.settling = newSettling(m.services, m.engine)
 	rejoining := &rejoining{

@@ -10,12 +10,6 @@ import (
 // (W6), reads that form, and measures values of any form (W7). A node handles a packet of old gossip in 0.3 µs
 // (BenchmarkGossipInOld in compare/bench). With go-msgpack it takes 1.4 µs.
 
-const (
-	maxUint8  = math.MaxUint8
-	maxUint16 = math.MaxUint16
-	maxUint32 = math.MaxUint32
-)
-
 // First bytes of MessagePack values. The low bits of the fix forms contain a small size or value. mpForms has the others.
 const (
 	mpFixMap   = 0x80
@@ -35,9 +29,9 @@ func appendUint(dst []byte, v uint32) []byte {
 	switch {
 	case v < 0x80:
 		return append(dst, byte(v))
-	case v <= maxUint8:
+	case v <= math.MaxUint8:
 		return append(dst, mpUint8, byte(v))
-	case v <= maxUint16:
+	case v <= math.MaxUint16:
 		return append(dst, mpUint8+1, byte(v>>8), byte(v))
 	default:
 		return append(dst, mpUint32, byte(v>>24), byte(v>>16), byte(v>>8), byte(v))
@@ -60,7 +54,7 @@ func appendRawHeader(dst []byte, n int) []byte {
 	switch {
 	case n < 32:
 		return append(dst, mpFixRaw|byte(n))
-	case n <= maxUint16:
+	case n <= math.MaxUint16:
 		return append(dst, mpRaw16, byte(n>>8), byte(n))
 	default:
 		return binary.BigEndian.AppendUint32(append(dst, mpRaw32), uint32(n))
@@ -95,11 +89,6 @@ func readUint(b []byte, at int, limit uint32) (v uint32, next int) {
 	if len(b) > at && b[at] < 0x80 {
 		return uint32(b[at]), at + 1
 	}
-	return readWideUint(b, at, limit)
-}
-
-// readWideUint reads an unsigned field that takes more than one byte.
-func readWideUint(b []byte, at int, limit uint32) (v uint32, next int) {
 	if len(b) <= at || b[at] < mpUint8 || b[at] > mpUint32 {
 		return 0, nowhere
 	}

@@ -21,16 +21,9 @@ type inbound struct {
 	outbound  *outbound
 	users     *userDelivery
 	streams   func(net.Conn)       // serves a stream
-	held      *workQueue[heldWork] // only with an AliveDelegate
+	held      *workQueue[heldWork] // what waits for the AliveDelegate; nil without one
 	handlers  sync.Pool            // *packetHandler
 	lastEvent atomic.Uint64        // the number of the last event that a packet caused
-}
-
-// holdBack creates the queue of membership messages that wait for the AliveDelegate, if there is an AliveDelegate.
-func (n *inbound) holdBack() {
-	if n.config.Alive != nil {
-		n.held = newWorkQueue(n.tasks, n.config, func(w heldWork) int { return w.size }, func(w heldWork) { w.do() })
-	}
 }
 
 // listen begins to receive packets and streams.

@@ -154,10 +154,8 @@ func (t *table) setNode(m *member, n *Node, incarnation uint32, now instant) {
 	if cameOrWent || !n.sameAnnouncement(m.node) {
 		t.changed = now
 	}
-	if old := m.state(); old != n.State {
-		t.counts[old]--
-		t.counts[n.State]++
-	}
+	t.counts[m.state()]--
+	t.counts[n.State]++
 	m.become(n, incarnation, now)
 	if cameOrWent {
 		t.changes++

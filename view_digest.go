@@ -80,7 +80,7 @@ func sumsOf(records []nodeRecord, seed uint64, parts int) viewSums {
 	sums := make(viewSums, parts)
 	for i := range records {
 		n := records[i].node
-		if n.State != StateAlive && n.State != StateSuspect {
+		if !isMember(n.State) {
 			continue
 		}
 		name := hashText(seed, n.Name)
