@@ -75,6 +75,7 @@ func (a *announcing) correctConfig(ip net.IP, port int) bool {
 	}
 	listens := int(bound[0].Port())
 	if port == 0 || ip.IsLoopback() {
+		a.log.write(advertisePortReplaced, listens, given, port)
 		a.config.AdvertisePort = listens
 		return true
 	}

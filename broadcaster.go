@@ -98,17 +98,25 @@ func (b *Broadcaster) Broadcast(key string, msg []byte) error {
 	if limit := a.node.BroadcastLimit(); len(msg) > limit {
 		return newKindError(ErrTooLarge, "message of %d bytes does not fit into a gossip packet, which has room for %d", len(msg), limit)
 	}
+	if !a.queueOwn(key, msg) {
+		a.node.meter.drop(droppedBroadcast, 1)
+		return ErrQueueFull
+	}
+	return nil
+}
+
+// queueOwn queues a message of the program, and reports whether there was room.
+func (a *attachment) queueOwn(key string, msg []byte) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.queue.NumQueued() >= maxUserBroadcasts && !a.queue.has(key) {
-		a.node.meter.drop(droppedBroadcast, 1)
-		return ErrQueueFull
+		return false
 	}
 	if a.mu.newer != nil {
 		a.mu.newer[key] = true
 	}
 	a.queueMessage(key, msg)
-	return nil
+	return true
 }
 
 // queueMessage queues a message. The lock is held.
@@ -183,11 +191,10 @@ func (a *attachment) passOn(key string, msg []byte) {
 		return
 	}
 	a.mu.Lock()
-	defer a.mu.Unlock()
-	if key != "" && a.mu.newer[key] {
-		return
+	if key == "" || !a.mu.newer[key] {
+		a.queueMessage(key, msg)
 	}
-	a.queueMessage(key, msg)
+	a.mu.Unlock()
 	if surplus := a.queue.NumQueued() - maxUserBroadcasts; surplus > 0 {
 		a.queue.Prune(maxUserBroadcasts)
 		a.node.meter.drop(droppedBroadcast, surplus)

@@ -572,3 +572,19 @@ func TestEmptyKeysAreWarnedOf(t *testing.T) {
 		}
 	}
 }
+
+// What Create has written into a Config, or found there, does not tie a further node to the first one.
+func TestFurtherNodeOfAConfigLeavesTheFirstOneAlone(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newMesh(t)
+		first, second := []byte("q8Zr1xPv0LmA7uYe"), []byte("Hs4nW9cKd2TfB6oJ")
+		cfg := c.config("a")
+		cfg.SecretKey, cfg.NodeSelection = first, new(ZoneSelection)
+		a := c.start(cfg)
+		cfg.Name, cfg.Transport, cfg.SecretKey = "b", c.network.NewTransport("b"), second
+		b := c.start(cfg)
+		require.Equal(t, [][]byte{first}, a.config.Keyring.GetKeys())
+		require.Equal(t, second, b.config.Keyring.GetPrimaryKey())
+		require.Equal(t, "a", a.config.NodeSelection.(*ZoneSelection).Name)
+	})
+}

@@ -122,7 +122,7 @@ func (conv *conversation) unlessLost(err error) error {
 	if !closedByPeer(err) && (carriesReplies(conv.node.transport) || !isTimeout(err)) {
 		return err
 	}
-	if !conv.isOpener() {
+	if !conv.exchange.opener {
 		conv.exchange.nodes = conv.exchange.nodes[:0]
 	}
 	return nil

@@ -119,11 +119,17 @@ func (c *core) gossipDue(now instant) {
 		return
 	}
 	if c.gossip.waiting() > 0 {
-		for _, m := range append(c.chooseOnRings(now, c.cfg.GossipNodes), c.newlyDead(now, c.cfg.GossipNodes)...) {
-			c.fx.news = append(c.fx.news, m.node)
-		}
+		c.sendNews(now)
 	}
 	c.shareWith(now, c.cfg.GossipNodes)
+}
+
+// sendNews sends the news about members to the next few of them.
+func (c *core) sendNews(now instant) {
+	k := max(c.cfg.GossipNodes, 1)
+	for _, m := range append(c.chooseOnRings(now, k), c.newlyDead(now, k)...) {
+		c.fx.news = append(c.fx.news, m.node)
+	}
 }
 
 // shareWith sends broadcasts of the program to k random members, and now and then to a newly dead node. Forged members

@@ -30,7 +30,7 @@ const (
 // startHealing sets the time at which the seeds are contacted first. It is soon, since the node is alone until then.
 func (c *core) startHealing(now instant) {
 	c.healing.visits = c.rng.Float64()
-	if c.cfg.hasSeeds() && (c.cfg.RejoinInterval > 0 || c.cfg.ReconnectInterval > 0) {
+	if c.cfg.hasSeeds() {
 		c.due[dutySeeds] = c.withinPeriod(now, min(max(c.cfg.TCPTimeout/2, time.Millisecond), time.Second))
 		c.healing.settles = never
 	}
@@ -147,7 +147,9 @@ func (c *core) seedsDue(now instant) {
 	if often := c.cfg.ReconnectInterval; interval <= 0 || few && often > 0 && often < interval {
 		interval = often
 	}
-	c.due[dutySeeds] = now.add(jitter(c.rng, interval))
+	if interval > 0 { // otherwise only until it has found others, see seedsContacted
+		c.due[dutySeeds] = now.add(jitter(c.rng, interval))
+	}
 }
 
 // seedsContacted is called when the seeds have been contacted, except perhaps for some that could not be looked up, and

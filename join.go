@@ -1,6 +1,7 @@
 package memberlist
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -65,8 +66,8 @@ func (m *Memberlist) Sync(ctx context.Context, node *Node) error {
 	if err := m.life.usable(); err != nil {
 		return err
 	}
-	if known := m.engine.nodeNamed(node.Name); known != nil {
-		node = known
+	if node != nil {
+		node = cmp.Or(m.engine.nodeNamed(node.Name), node)
 	}
 	node, err := m.located(node)
 	if err != nil {
@@ -111,8 +112,8 @@ func withDeadline(ctx context.Context, limit time.Duration) (context.Context, co
 	return context.WithTimeout(ctx, limit)
 }
 
-// leaveLimit is how long Leave, UpdateNode and Forget wait without a deadline.
-const leaveLimit = 30 * time.Second
+// defaultWait is how long Leave, UpdateNode and Forget wait without a deadline.
+const defaultWait = 30 * time.Second
 
 // LeaveContext announces that this node leaves the cluster, so that the others do not have to detect a failure. It
 // returns nil when NotifyLeave has been called for this node and three live members that stay (all of them, if there
@@ -131,7 +132,7 @@ func (m *Memberlist) LeaveContext(ctx context.Context) error {
 	if err := m.life.usable(); err != nil {
 		return err
 	}
-	ctx, cancel := withDeadline(ctx, leaveLimit)
+	ctx, cancel := withDeadline(ctx, defaultWait)
 	defer cancel()
 	written := m.peers.startSave()
 	defer func() { _ = m.waitFor(ctx, written, errLeaveTimeout) }() // a file that is late does not undo the departure
@@ -172,17 +173,22 @@ func (m *Memberlist) Forget(ctx context.Context, name string) error {
 }
 
 // awaitGossip waits until the events before an announcement have been delivered, and it has been gossiped, or nobody is
-// left who could get it. While an event takes long, it does not wait for gossip either: a program may call this in each
-// of a thousand events.
+// left who could get it. While an event takes long, it sends the announcement to a few members at once and waits
+// no longer: a program may call this in each of a thousand events.
 func (m *Memberlist) awaitGossip(ctx context.Context, a announcement, timeout error) error {
-	ctx, cancel := withDeadline(ctx, max(leaveLimit, 100*m.config.GossipInterval))
+	ctx, cancel := withDeadline(ctx, max(defaultWait, 100*m.config.GossipInterval))
 	defer cancel()
 	if m.events.wait(ctx, a.eventSeq) != nil {
 		return waitError(ctx, timeout)
 	}
 	for {
 		changed := m.engine.viewChange()
-		if a.sent == nil || m.NumMembers() <= 1 || m.events.late.Load() {
+		if a.sent == nil || m.NumMembers() <= 1 {
+			return nil
+		}
+		if m.events.late.Load() {
+			m.engine.step((*core).sendNews)
+			m.outbound.flush(ctx)
 			return nil
 		}
 		select {
@@ -344,7 +350,7 @@ func (j *joining) explainSilence(ctx context.Context, addr Address, err error) e
 	ctx, cancel := context.WithTimeout(ctx, j.config.TCPTimeout)
 	defer cancel()
 	if p := (peek{addr: addr.Addr}); p.speaksTLS(ctx) {
-		return fmt.Errorf("%w: it speaks TLS, for which this node needs NewTLSTransport", errClosedSilently)
+		return fmt.Errorf("%w: it speaks TLS, for which this node needs Config.TLS", errClosedSilently)
 	}
 	return err
 }

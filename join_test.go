@@ -1144,3 +1144,36 @@ func TestNobodyIsWaitedForWhenTheLastOtherMemberHasLeft(t *testing.T) {
 		})
 	}
 }
+
+// A program says that it drains and ends, while one of its event callbacks takes long.
+func TestUpdateHasLeftWhenItReturnsDuringASlowEvent(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c, meta := newMesh(t), new(metaBox)
+		a := c.node("a", func(cfg *Config) {
+			cfg.Delegate = meta
+			cfg.Events = &trace{hook: func(_ string, n *Node) {
+				if n.Name == "b" {
+					time.Sleep(3 * time.Second)
+				}
+			}}
+		})
+		b := c.node("b")
+		joinNode(t, a, b)
+		meta.set("draining")
+		require.NoError(t, a.UpdateNode(10*time.Second))
+		synctest.Wait()
+		require.Equal(t, "draining", string(b.Member("a").Meta))
+		time.Sleep(3 * time.Second)
+	})
+}
+
+// Member returns nil for a node that has just gone, and programs pass its result on.
+func TestANodeThatIsNoMemberIsUnreachable(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		m := newMesh(t).node("m")
+		gone := m.Member("gone")
+		for _, err := range []error{m.SendBestEffort(gone, []byte("x")), m.SendReliable(gone, []byte("x")), m.Sync(t.Context(), gone)} {
+			require.ErrorAs(t, err, new(*UnreachableError))
+		}
+	})
+}

@@ -222,7 +222,7 @@ func (c *core) hurryDeparture(now instant) {
 // departing returns the members that have left so recently that their Leave may still wait.
 func (r *roster) departing(now instant) (list []*member) {
 	for _, g := range r.gone.order {
-		if g.recent && g.state() == StateLeft && now.sub(g.since) <= leaveLimit {
+		if g.recent && g.state() == StateLeft && now.sub(g.since) <= defaultWait {
 			list = append(list, g.member)
 		}
 	}

@@ -368,7 +368,7 @@ func TestDepartureIsToldToThoseWhoAreLeaving(t *testing.T) {
 	c := newTestCore(t)
 	c.know("long ago", "dead", "leaving")
 	c.hearDead("long ago", 1, "long ago")
-	c.now = c.now.add(leaveLimit + 1)
+	c.now = c.now.add(defaultWait + 1)
 	c.hearDead("leaving", 1, "leaving")
 	c.hearDead("dead", 1, "x")
 	c.hearDead("never a member", 1, "never a member")

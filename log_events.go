@@ -62,6 +62,7 @@ var (
 	advertisedUnreachable = newLogEvent(levelWarn, "Others cannot reach the advertised address", "Others cannot reach this node at %s: set AdvertiseAddr", "addr")
 	advertiseAddrIgnored  = newLogEvent(levelWarn, "AdvertiseAddr is no address at which others can reach a node", "Nobody can reach a node at AdvertiseAddr %s: another address is advertised", "addr")
 	advertisePortDiffers  = newLogEvent(levelWarn, "AdvertisePort is not the port that the node listens on", "Others are told to reach this node at port %s of %s, and it listens on %s: if nothing translates that, set Config.AdvertisePort", "port", "addr", "listens")
+	advertisePortReplaced = newLogEvent(levelInfo, "Advertising the port that the node listens on", "Advertising port %s of %s instead of %s: Config.AdvertisePort is 0, or that of the presets on a loopback address", "listens", "addr", "port")
 	addressChanged        = newLogEvent(levelWarn, "This node has another address", "Advertising the address %s instead of %s, since packets to other nodes leave from there", "addr", "old")
 	bindAddrIgnored       = newLogEvent(levelWarn, "BindAddr is a loopback address", "%s is %s on this machine, which others cannot reach: listening on all interfaces, of which %s is advertised", "host", "addr", "found")
 	selfRefused           = newLogEvent(levelWarn, "The own node was refused and takes no part", "", "err")

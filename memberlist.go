@@ -51,6 +51,7 @@
 package memberlist
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -109,7 +110,7 @@ func create(conf *Config, random *rand.Rand) (*Memberlist, error) {
 	bindPort, advertisePort := given.BindPort, given.AdvertisePort
 	conf.report()
 	if err := m.begin(); err != nil {
-		m.end(conf.Transport == nil) // that of the caller stays open, since nothing has been read from it yet
+		m.end(given.Transport == nil) // that of the caller stays open, since nothing has been read from it yet
 		given.BindPort, given.AdvertisePort = bindPort, advertisePort
 		return nil, err
 	}
@@ -168,21 +169,15 @@ func (m *Memberlist) makeParts(random *rand.Rand) {
 	m.engine.perform, m.program.found = m.performer.perform, m.attachLate
 }
 
-// openTransport returns the configured transport, or a NetTransport on the bind address.
+// openTransport returns the configured transport, or opens one on the bind address.
 func openTransport(conf *Config, log *logger) (Transport, error) {
 	if conf.Transport != nil {
 		return conf.Transport, nil
 	}
-	nc := &NetTransportConfig{
-		BindAddrs:    []string{conf.BindAddr},
-		BindPort:     conf.BindPort,
-		MetricLabels: conf.MetricLabels,
-		MetricSink:   conf.MetricSink,
-	}
-	t, err := openNetTransport(nc, log, newDatagramIO)
+	t, err := listen(conf, log)
 	if conf.BindPort != 0 && conf.BindPort == int(conf.chosenPort) && errors.Is(err, syscall.EADDRINUSE) {
-		conf.BindPort, nc.BindPort = 0, 0 // another node has it, from the same Config
-		t, err = openNetTransport(nc, log, newDatagramIO)
+		conf.BindPort = 0 // another node has it, from the same Config
+		t, err = listen(conf, log)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("could not set up network transport: failed to obtain an address: %w", err)
@@ -192,7 +187,30 @@ func openTransport(conf *Config, log *logger) (Transport, error) {
 		conf.BindPort, conf.AdvertisePort, conf.chosenPort = port, port, uint16(port)
 		log.write(portChosen, port)
 	}
+	if conf.TLS != nil {
+		conf.Transport = t // in the copy of the node
+	}
 	return t, nil
+}
+
+// listeningTransport is a transport that Create can make.
+type listeningTransport interface {
+	Transport
+	GetAutoBindPort() int
+}
+
+func listen(conf *Config, log *logger) (listeningTransport, error) {
+	if conf.TLS == nil {
+		return openNetTransport(&NetTransportConfig{
+			BindAddrs: []string{conf.BindAddr}, BindPort: conf.BindPort, MetricLabels: conf.MetricLabels, MetricSink: conf.MetricSink,
+		}, log, newDatagramIO)
+	}
+	c := *conf.TLS
+	c.BindAddr, c.BindPort = cmp.Or(c.BindAddr, conf.BindAddr), cmp.Or(c.BindPort, conf.BindPort)
+	if c.MetricSink == nil && c.MetricLabels == nil {
+		c.MetricSink, c.MetricLabels = conf.MetricSink, conf.MetricLabels
+	}
+	return NewTLSTransport(&c)
 }
 
 // begin starts to receive, starts the timer, and adds the node to its own table. It fails only before anything is

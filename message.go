@@ -26,6 +26,9 @@ func (m *Memberlist) SendBestEffort(to *Node, msg []byte) error {
 
 // located returns n, or the node of its name if n has no address.
 func (m *Memberlist) located(n *Node) (*Node, error) {
+	if n == nil {
+		return nil, &UnreachableError{Err: errors.New("the node is nil, which Member returns for one that is no member")}
+	}
 	if len(n.Addr) > 0 {
 		return n, nil
 	}

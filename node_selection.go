@@ -18,7 +18,7 @@ import (
 // a quarter of the bytes still cross zones, probes included, and a broadcast takes half as long again until the last
 // node has it.
 //
-// The fields must not be changed after Create. A ZoneSelection serves one node.
+// Create copies the fields.
 type ZoneSelection struct {
 	// Name is the name of this node. Create sets it to Config.Name.
 	Name string

@@ -666,3 +666,25 @@ func TestSeedsThatNameTheNodeItselfAreKnown(t *testing.T) {
 		require.NoError(t, m.Shutdown())
 	}
 }
+
+func TestSeedsAreJoinedWithoutAnyInterval(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newMesh(t)
+		a := c.node("a")
+		c.network.Partition([]string{"a"})
+		var asked atomic.Int32
+		b := c.node("b", func(cfg *Config) {
+			cfg.RejoinInterval, cfg.ReconnectInterval = 0, 0
+			cfg.SeedSource = func(context.Context) ([]string, error) {
+				asked.Add(1)
+				return []string{a.LocalNode().Address()}, nil
+			}
+		})
+		time.Sleep(5 * time.Second)
+		c.network.Partition()
+		within(t, time.Minute, "b has joined", func() bool { return b.NumMembers() == 2 })
+		before := asked.Load()
+		time.Sleep(10 * time.Minute)
+		require.Equal(t, before, asked.Load())
+	})
+}

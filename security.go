@@ -34,6 +34,7 @@ type Keyring struct {
 
 	rotation []byte   // the key of the latest call of RotateKey; guarded by change
 	file     *keyFile // nil if the ring follows none
+	madeOf   string   // the Config.SecretKey for which Create made it; empty if the program did
 	unset    bool     // it was made with an empty key, as that of a variable that is not set
 }
 

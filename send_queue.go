@@ -30,6 +30,9 @@ type waitingPacket struct {
 // maxSenders is how many nodes can have a packet in one queue. With more, somebody invents addresses.
 const maxSenders = 1024
 
+// leastBehind is how many packets for one node a queue takes at least: one step of the core can make several.
+const leastBehind = 4
+
 var errQueueFull = errors.New("memberlist: the queue of outgoing packets is full")
 
 // queueOutgoing makes the queues if the transport needs them.
@@ -53,7 +56,7 @@ func (q *sendQueue) put(p *outPacket) bool {
 	switch {
 	case q.bytes > 0 && q.bytes+len(p.msg) > q.config.queueBytes():
 		return false
-	case busy && len(behind)+1 >= q.config.HandoffQueueDepth, !busy && len(q.behind) >= maxSenders:
+	case busy && len(behind)+1 >= max(q.config.HandoffQueueDepth, leastBehind), !busy && len(q.behind) >= maxSenders:
 		return false
 	case busy:
 		q.behind[to] = append(behind, queued)

@@ -526,3 +526,17 @@ func TestSlowAnswersDoNotHoldUpReading(t *testing.T) {
 		require.Equal(t, []uint32{2}, p.acked())
 	})
 }
+
+// A program that keeps its queues for incoming packets short loses none of its own for that.
+func TestShortQueuesDropNothingThatIsSent(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c, lines := newMesh(t), new(logLines)
+		_, programs := growGossiping(c, 3, func() *gossiping { return withQueue(3) }, func(cfg *Config) {
+			cfg.Transport = &lameTransport{MockTransport: cfg.Transport.(*MockTransport)}
+			cfg.HandoffQueueDepth, cfg.LogOutput = 1, lines
+		})
+		programs[0].say("text")
+		require.NoError(t, c.nodes[0].UpdateNode(time.Minute))
+		require.Empty(t, lines.with("Outgoing queue full"))
+	})
+}

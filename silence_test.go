@@ -118,7 +118,7 @@ func TestEveryWaitHasAnEnd(t *testing.T) {
 					}
 					limit := 2*s.node.config.TCPTimeout + 2*callbackGrace
 					if slices.Contains(confirmed, method) {
-						limit = leaveLimit
+						limit = defaultWait
 					}
 					require.LessOrEqual(t, duration(func() { methods[method](s) }), limit)
 					close(done)

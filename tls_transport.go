@@ -100,7 +100,7 @@ type TLSTransportConfig struct {
 }
 
 // TLSTransport carries packets and streams over TLS on TCP, for networks where UDP is blocked or everything must be
-// encrypted and authenticated. Set it in Config.Transport. All nodes of a cluster must use one. Its methods are safe
+// encrypted and authenticated. Config.TLS makes one. All nodes of a cluster must use one. Its methods are safe
 // for concurrent use. A TLSTransport must not be copied.
 //
 // Two nodes share one connection for packets in both directions, which the first packet opens. If both nodes open one

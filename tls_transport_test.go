@@ -1120,3 +1120,46 @@ func TestTLSWrongCertificatesAreNamed(t *testing.T) {
 		})
 	}
 }
+
+// With Config.TLS the transport belongs to the node, which listens where its Config says.
+func TestCreateMakesAndEndsTheTLSTransport(t *testing.T) {
+	t.Parallel()
+	ca, lines := newTestCA(t), new(logLines)
+	config := func(name string) *Config {
+		cfg := DefaultLocalConfig()
+		cfg.Name, cfg.BindAddr, cfg.BindPort, cfg.LogOutput, cfg.TCPTimeout = name, "127.0.0.1", 0, lines, time.Minute
+		cfg.TLS = &TLSTransportConfig{TLS: ca.config(name), VerifyPeer: VerifyNodeName}
+		return cfg
+	}
+	first := config("a")
+	a, err := Create(first)
+	require.NoError(t, err)
+	defer a.Shutdown()
+	require.Equal(t, fmt.Sprint("127.0.0.1:", first.BindPort), a.LocalNode().Address())
+	b, err := Create(config("b"))
+	require.NoError(t, err)
+	defer b.Shutdown()
+	_, err = b.Join([]string{a.LocalNode().Address()})
+	require.NoError(t, err)
+	require.Equal(t, []string{"a", "b"}, memberNames(b))
+
+	plain := config("c")
+	plain.TLS = nil
+	c, err := Create(plain)
+	require.NoError(t, err)
+	defer c.Shutdown()
+	_, err = c.Join([]string{a.LocalNode().Address()})
+	require.ErrorContains(t, err, "it speaks TLS")
+
+	var refused *Memberlist
+	failing := config("d")
+	failing.Delegate = &attached{told: func(m *Memberlist) error { refused = m; return errors.New("no") }}
+	_, err = Create(failing)
+	require.Error(t, err)
+	require.True(t, refused.config.Transport.(*TLSTransport).stopped())
+
+	both := config("e")
+	both.Transport = new(MockNetwork).NewTransport("e")
+	_, err = Create(both)
+	require.ErrorContains(t, err, "set one of them")
+}

@@ -27,7 +27,7 @@ type edit struct{ files, find, put string }
 // addedFields are the exported fields of Config that v0.7.0 does not have.
 const addedFields = `"AdaptiveProbeTimeout", "CompressionAlgorithm", "Detector", "GossipBurst", "MetricSink", "MinEncryptionVersion", ` +
 	`"NodeSelection", "PeersFile", "PushPullNodes", "ReconnectInterval", "ReconnectTimeout", "RejoinInterval", ` +
-	`"SeedSource", "Seeds", "StructuredLogger",`
+	`"SeedSource", "Seeds", "StructuredLogger", "TLS",`
 
 // programs are all known programs that use memberlist, have tests for it, and are available
 // from the module proxy.
