@@ -96,3 +96,21 @@ func TestNodeThatCannotSendAccusesNobody(t *testing.T) {
 		require.Zero(t, traces["n1"].states(StateSuspect, names(nodes)...))
 	})
 }
+
+// The search for a lost machine goes on for a day. That it fails is no news.
+func TestSearchOnATransportThatDialsLogsNoErrors(t *testing.T) {
+	eachDial(t, func(t *testing.T, lost *atomic.Pointer[string], dials func(*Config)) {
+		c, lines, last := newMesh(t), new(logLines), "n3"
+		c.grow(3, dials, func(cfg *Config) {
+			if cfg.Name != last {
+				cfg.LogOutput = lines
+			}
+		})
+		lost.Store(&last)
+		c.network.Partition([]string{last})
+		time.Sleep(10 * time.Minute)
+		before := len(lines.with("[ERR]"))
+		time.Sleep(10 * time.Minute)
+		require.Empty(t, lines.with("[ERR]")[before:])
+	})
+}

@@ -64,15 +64,22 @@ func (p *outPacket) what() string {
 	case p.urgent == urgentReply:
 		return "ack"
 	}
-	return "packet"
+	return extraPacket
 }
+
+// extraPacket is a repeat, a question to a node that is gone, and whatever else may fail without being news: if this node
+// cannot send, its probes and its gossip say so.
+const extraPacket = "packet"
 
 func (o *outbound) logUnsent(what string, to destination, err error) {
 	if o.life.isDown() {
 		return
 	}
-	addr := o.address(to)
-	o.log.write(packetUnsent, what, addr.String(), err, to.name, addr.Addr)
+	addr, level := o.address(to), packetUnsent.level
+	if what == extraPacket {
+		level = levelDebug
+	}
+	o.log.writeAt(level, packetUnsent, what, addr.String(), err, to.name, addr.Addr)
 }
 
 // packetScratch is the memory for building packets: one after the other or, if batching is set, several that

@@ -298,6 +298,9 @@ func (w *world) visit(first int) error {
 
 // end lets one process and one machine die, and then many, if the program says so. The rest leaves.
 func (w *world) end(n int) {
+	if w.program.Get("events") != "" { // a slow program may still be busy with the visits
+		w.until(15*time.Minute, func() bool { return w.unread.Load() == 0 })
+	}
 	w.noteDeath("killed process: until all see it, s", n, false)
 	if n > 2 {
 		w.noteDeath("lost machine: until all see it, s", 2, true)

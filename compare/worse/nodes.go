@@ -129,7 +129,7 @@ func (w *world) beforeSend(to string) error {
 		return nil
 	}
 	w.mu.Lock()
-	up := slices.ContainsFunc(w.slots, func(s *slot) bool { return s.addr == to })
+	up := slices.ContainsFunc(w.slots, func(s *slot) bool { return s.addr == to || s.node != nil && s.endpoint.Addr().String() == to }) // also while it leaves
 	lost := slices.ContainsFunc(w.slots, func(s *slot) bool { return s.lost && s.endpoint.Addr().String() == to })
 	w.mu.Unlock()
 	switch {
