@@ -10,13 +10,13 @@ import (
 // was restarted there, a second node has the same name, or the sender missed a move and spreads old news. The message
 // does not show which. So this node pings the name at both addresses:
 //
-//	known    claimed
+//	recorded claimed
 //	silent   answers   the node has moved; the answer proves that this node is heard
 //	answers  silent    old news
 //	silent   silent    nothing is known, and nothing changes
 //	answers  answers   two nodes, or one that is reached at both addresses
 //
-// In the last case this node makes full exchanges, first with the claimed address and then with the known one: a node
+// In the last case this node makes full exchanges, first with the claimed address and then with the recorded one: a node
 // always lists itself at its own address. An ack is not enough. It does not name its sender, and its source address can
 // be translated, or be another address of the same host. If every such case were a conflict, a node that was restarted
 // at another port, and is still reached by its name at the old one, would never get its new address.
@@ -28,7 +28,7 @@ import (
 type addressCheck struct {
 	m           *member
 	latest      *alive    // the newest message with the claim
-	known       *question // to the known address; nil if none is needed
+	recorded    *question // to the address in the record; nil if none is needed
 	claimed     *question // to the claimed address, about the node as the claim describes it
 	onStreams   bool      // both are also asked on streams, if they do not answer to packets
 	identifying *Node     // the node that is asked for its own address in a full exchange
@@ -101,7 +101,7 @@ func (c *core) reportConflict(m *member, said *alive) {
 // appendNamesakes appends the other nodes that have the names of members, for as long as the conflicts go on. own says
 // whether this node's own namesake is among them.
 func (r *roster) appendNamesakes(now instant, list []nodeRecord, own bool) []nodeRecord {
-	lasting := 2 * pushPullWait(r.cfg.PushPullInterval, r.table.known())
+	lasting := 2 * pushPullWait(r.cfg.PushPullInterval, r.table.clusterSize())
 	for _, m := range r.table.order {
 		past := m.detectorView().address
 		if past == nil || !past.conflict || m.gone() || m == r.self && !own || now > past.until.add(lasting) {
@@ -157,7 +157,7 @@ func (c *core) startAddressCheck(now instant, m *member, said *alive) {
 	k := &addressCheck{m: m, latest: said, onStreams: m == c.self || history.unanswered || !c.loss.isLow()}
 	history.running = k
 	if m != c.self {
-		k.known = c.askForName(now, k, m.node)
+		k.recorded = c.askForName(now, k, m.node)
 	}
 	k.claimed = c.askForName(now, k, newNode(m.node.Name, said.Addr, said.Port, said.Meta, said.Vsn, StateAlive))
 }
@@ -178,12 +178,12 @@ func (c *core) askForName(now instant, k *addressCheck, n *Node) *question {
 
 func (cfg *Config) longestCheck() time.Duration { return 4 * cfg.answerTime() }
 
-// knownAnswered reports whether the known address was asked and has answered. Without an answer, a question is pending
+// recordedAnswered reports whether the recorded address was asked and has answered. Without an answer, a question is pending
 // until the check ends.
-func (k *addressCheck) knownAnswered() bool { return k.known != nil && !k.known.pending }
+func (k *addressCheck) recordedAnswered() bool { return k.recorded != nil && !k.recorded.pending }
 
 // isClear reports whether one of the addresses has answered.
-func (k *addressCheck) isClear() bool { return !k.claimed.pending || k.knownAnswered() }
+func (k *addressCheck) isClear() bool { return !k.claimed.pending || k.recordedAnswered() }
 
 // clearInTime reports whether the check of which q is a question can be decided before q is due: the usual time for an
 // answer is over, and one address has answered. After a stall, the answer of the other may still be unread.
@@ -214,9 +214,9 @@ func (c *core) addressAnswered(now instant, q *question) {
 	}
 	switch {
 	case k.claimed.pending:
-	case k.knownAnswered(), k.m == c.self:
+	case k.recordedAnswered(), k.m == c.self:
 		c.identify(now, k)
-	case k.known == nil || c.clearInTime(now, k.known):
+	case k.recorded == nil || c.clearInTime(now, k.recorded):
 		c.acceptClaim(now, k)
 	}
 }
@@ -238,8 +238,8 @@ func (c *core) addressCheckDue(now instant, k *addressCheck) {
 
 func (c *core) endAddressCheck(k *addressCheck) {
 	c.pings.forget(&k.claimed.pendingPing)
-	if k.known != nil {
-		c.pings.forget(&k.known.pendingPing)
+	if k.recorded != nil {
+		c.pings.forget(&k.recorded.pendingPing)
 	}
 	k.m.addressHistory().running = nil
 }
@@ -248,7 +248,7 @@ func (c *core) endAddressCheck(k *addressCheck) {
 func (c *core) acceptClaim(now instant, k *addressCheck) {
 	c.endAddressCheck(k)
 	m := k.m
-	asked := k.known == nil || m.node.at(k.known.node.Addr, k.known.node.Port)
+	asked := k.recorded == nil || m.node.at(k.recorded.node.Addr, k.recorded.node.Port)
 	if c.record(now, borrow(k.claimed.node.Name)) != m || !asked || m.node.at(k.latest.Addr, k.latest.Port) {
 		return
 	}
@@ -260,7 +260,7 @@ func (c *core) acceptClaim(now instant, k *addressCheck) {
 	m.answered(now)
 }
 
-// rejectClaim keeps the known address. If neither address answered, there is no pause before the next check.
+// rejectClaim keeps the recorded address. If neither address answered, there is no pause before the next check.
 func (c *core) rejectClaim(now instant, k *addressCheck, conflict bool) {
 	history := k.m.addressHistory()
 	history.unanswered = !k.isClear()
@@ -281,7 +281,7 @@ func (c *core) rejectClaim(now instant, k *addressCheck, conflict bool) {
 	switch {
 	case k.m != c.self && isNews: // m may not know of the other one
 		c.plan(now, planned{errand: warnAccused, to: k.m, accusation: k.latest.appendTo(nil)})
-	case k.m == c.self && !c.identity.second && k.latest.Incarnation >= c.self.incarnation:
+	case k.m == c.self && !c.identity.namesake && k.latest.Incarnation >= c.self.incarnation:
 		c.refute(now, k.latest.Incarnation) // so that the departure of the other one is old news for everybody
 	}
 }
@@ -291,7 +291,7 @@ func (c *core) rejectClaim(now instant, k *addressCheck, conflict bool) {
 // about the old process do not count against the new one.
 func (c *core) refuteClaim(now instant, k *addressCheck) {
 	c.endAddressCheck(k)
-	c.identity.second = false
+	c.identity.namesake = false
 	if k.latest.Incarnation >= c.self.incarnation {
 		c.refute(now, k.latest.Incarnation)
 	}
@@ -338,9 +338,9 @@ func (c *core) identified(now instant, k *addressCheck, own netip.AddrPort) {
 	case isClaimed && asked != k.claimed.node:
 		c.acceptClaim(now, k)
 	case asked == k.claimed.node && m != c.self:
-		c.identifyBy(k, k.known.node)
+		c.identifyBy(k, k.recorded.node)
 	default:
-		m.addressHistory().twoUntil = now.add(pushPullWait(max(c.cfg.PushPullInterval, 10*time.Second), c.table.known()))
+		m.addressHistory().twoUntil = now.add(pushPullWait(max(c.cfg.PushPullInterval, 10*time.Second), c.table.clusterSize()))
 		c.rejectClaim(now, k, true)
 	}
 }
@@ -354,7 +354,7 @@ func (m *alive) clone() *alive {
 }
 
 // departureClaim is a departure under a name that two nodes have. It does not show which of them has left. So the one at
-// the known address hears of it first. If that one is still a member, it refutes.
+// the recorded address hears of it first. If that one is still a member, it refutes.
 type departureClaim struct {
 	m           *member
 	incarnation uint32

@@ -47,7 +47,7 @@ func (a *announcing) introduce(ip net.IP, port uint16, meta []byte) {
 		a.engine.self.Store(c.ownNode()) // before others may ask for it
 		close(a.life.known)
 	})
-	_ = a.events.wait(a.life.ctx, eventSeq) // fails only after Shutdown, which cannot have been called yet
+	_ = a.events.wait(a.life.ctx, eventSeq) // fails only after Shutdown
 }
 
 // announcement is what a caller can wait for.

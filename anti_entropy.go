@@ -123,8 +123,8 @@ func (c *core) comparisonDue(now instant, theirs uint64) bool {
 	if c.antiEntropy.comparing || c.gossip.waiting() > 0 || c.without.deltaExchange {
 		return false
 	}
-	if known := c.antiEntropy.find(theirs ^ c.viewDigest()); known != nil {
-		return now >= known.notBefore
+	if unresolved := c.antiEntropy.find(theirs ^ c.viewDigest()); unresolved != nil {
+		return now >= unresolved.notBefore
 	}
 	return now >= c.antiEntropy.notBefore
 }
@@ -204,9 +204,9 @@ func (c *core) viewsCompared(now instant, result comparison) {
 // comparedInVain doubles the pause before this difference can cause another comparison. If the difference is new, the
 // pause also applies to all other new differences.
 func (c *core) comparedInVain(now instant) {
-	if known := c.antiEntropy.find(c.antiEntropy.looksInto); known != nil {
-		known.pause = c.doublePause(known.pause)
-		known.notBefore = now.add(known.pause)
+	if unresolved := c.antiEntropy.find(c.antiEntropy.looksInto); unresolved != nil {
+		unresolved.pause = c.doublePause(unresolved.pause)
+		unresolved.notBefore = now.add(unresolved.pause)
 		return
 	}
 	c.holdComparisons(now)
@@ -225,7 +225,7 @@ func (c *core) holdComparisons(now instant) {
 
 // doublePause returns twice the pause, but at least ProbeInterval and at most the time between periodic exchanges.
 func (r *roster) doublePause(pause time.Duration) time.Duration {
-	longest := pushPullWait(r.cfg.PushPullInterval, r.table.known())
+	longest := pushPullWait(r.cfg.PushPullInterval, r.table.clusterSize())
 	return min(max(2*pause, r.cfg.ProbeInterval), longest)
 }
 
@@ -239,7 +239,7 @@ func (c *core) answersSoon(now instant) bool {
 // allCompare reports whether all members seem to send digests: in the time that it takes to probe all members twice,
 // every answer had one.
 func (c *core) allCompare(now instant) bool {
-	return c.antiEntropy.withoutAt == 0 || now.sub(c.antiEntropy.withoutAt) > times(c.cfg.ProbeInterval, 2*c.table.known())
+	return c.antiEntropy.withoutAt == 0 || now.sub(c.antiEntropy.withoutAt) > times(c.cfg.ProbeInterval, 2*c.table.clusterSize())
 }
 
 // newsToGossip returns how many new entries of a list this node gossips on. They are few if all members compare views.
@@ -306,7 +306,7 @@ const (
 
 // syncDue begins a periodic push/pull.
 func (c *core) syncDue(now instant) {
-	c.due[dutySync] = now.add(jitter(c.rng, pushPullWait(c.cfg.PushPullInterval, c.table.known())))
+	c.due[dutySync] = now.add(jitter(c.rng, pushPullWait(c.cfg.PushPullInterval, c.table.clusterSize())))
 	c.startSync(now, c.answersSoon(now))
 }
 

@@ -157,7 +157,7 @@ func (c *core) freeAt(now instant, what errand, to *member) instant {
 	if c.manyJoin(now) {
 		factor = max(factor, priceWhenManyJoin)
 	}
-	return c.budget.freeAt(now, what, stranger, c.table.known(), factor)
+	return c.budget.freeAt(now, what, stranger, c.table.clusterSize(), factor)
 }
 
 // may reports whether this node may run an errand now, and counts it.

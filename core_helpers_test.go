@@ -460,3 +460,9 @@ func (c *testCore) targets(text string) []string {
 	slices.Sort(list)
 	return list
 }
+
+// requireInFile fails unless the text of a file has a part. Unlike require.Contains it does not show the whole file.
+func requireInFile(t *testing.T, file []byte, part string) {
+	t.Helper()
+	require.True(t, strings.Contains(string(file), part), "the file lacks:\n%s", part)
+}

@@ -136,7 +136,7 @@ func TestTimesOfTheLANPresetAreListed(t *testing.T) {
 		row := fmt.Sprintf("| %d | %.1f s | %.0f s | %d | %.0f s |\n", n, least.Seconds(),
 			(time.Duration(c.SuspicionMaxTimeoutMult) * least).Seconds(),
 			retransmitLimit(c.RetransmitMult, n), pushPullWait(c.PushPullInterval, n).Seconds())
-		require.Contains(t, string(text), row)
+		requireInFile(t, text, row)
 	}
 }
 
@@ -194,11 +194,11 @@ func TestExamplesOfTheWireFormatAreReal(t *testing.T) {
 
 	n := newNode("node", []byte{10, 0, 0, 1}, 7946, []byte("meta"), testVersions(), StateAlive)
 	name := hashText(0, n.Name)
-	require.Contains(t, string(text), fmt.Sprintf("`%016x`", name))
-	require.Contains(t, string(text), fmt.Sprintf("`%016x`", hashRest(name, n, 3)))
+	requireInFile(t, text, fmt.Sprintf("`%016x`", name))
+	requireInFile(t, text, fmt.Sprintf("`%016x`", hashRest(name, n, 3)))
 	for _, name := range []string{"a", "b", "c"} {
 		hash := hashName(name)
-		require.Contains(t, string(text), fmt.Sprintf("| `%s` | `%016x` | `%016x` | `%016x` |\n",
+		requireInFile(t, text, fmt.Sprintf("| `%s` | `%016x` | `%016x` | `%016x` |\n",
 			name, hash, placeOnRing(hash, 0), placeOnRing(hash, 3)))
 	}
 }
@@ -390,7 +390,7 @@ func TestPresetsAreListedSideBySide(t *testing.T) {
 			rows.WriteString(row + "\n")
 		}
 	}
-	require.Contains(t, string(text), "|--:|--:|--:|--:|\n"+rows.String()+"\n")
+	requireInFile(t, text, "|--:|--:|--:|--:|\n"+rows.String()+"\n")
 }
 
 // settingText writes a value as the documents do: "500 ms", "24 h".

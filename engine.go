@@ -104,7 +104,7 @@ func (e *engine) collectEffects() (fx *effects, eventSeq uint64) {
 	}
 	fx = e.spare.Get().(*effects)
 	*fx, *pending = *pending, *fx
-	e.health.Store(int64(c.health.score))
+	e.health.Store(int64(c.healthScore()))
 	return fx, eventSeq
 }
 

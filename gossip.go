@@ -38,7 +38,7 @@ type unqueued struct {
 
 func newGossip(cfg *Config, members *memberView) gossip {
 	return gossip{newsAllowed: allNews, queue: &TransmitLimitedQueue{
-		NumNodes:       func() int { return int(members.known.Load()) },
+		NumNodes:       func() int { return int(members.clusterSize.Load()) },
 		RetransmitMult: cfg.RetransmitMult,
 		news:           true,
 	}}
@@ -53,7 +53,7 @@ func (c *core) startGossip(now instant) {
 		c.due[dutyGossip] = c.withinPeriod(now, c.cfg.GossipInterval)
 	}
 	if c.cfg.PushPullInterval > 0 {
-		wait := pushPullWait(c.cfg.PushPullInterval, c.table.known())
+		wait := pushPullWait(c.cfg.PushPullInterval, c.table.clusterSize())
 		c.due[dutySync] = c.withinPeriod(now, c.cfg.PushPullInterval).add(wait)
 	}
 }
@@ -138,9 +138,9 @@ func (c *core) shareWith(now instant, k int) {
 	if c.cfg.givenDelegate() == nil {
 		return
 	}
-	onlyKnown := c.missedLately(now)
-	targets := c.takeTurns(k, func(m *member) bool { return c.gossipsTo(now, m) && !(onlyKnown && c.isStranger(m)) })
-	if onlyKnown {
+	onlyAnswered := c.missedLately(now)
+	targets := c.takeTurns(k, func(m *member) bool { return c.gossipsTo(now, m) && !(onlyAnswered && c.isStranger(m)) })
+	if onlyAnswered {
 		targets = append(targets, c.choose(1, c.isStranger)...)
 	}
 	for _, m := range append(targets, c.newlyDead(now, k)...) {
@@ -191,7 +191,7 @@ func (c *core) countEnough(now instant) {
 
 // hasGossip reports whether there may be something to send, and somebody to send it to.
 func (c *core) hasGossip() bool {
-	return (c.gossip.waiting() > 0 || c.cfg.givenDelegate() != nil) && c.table.known() > 1
+	return (c.gossip.waiting() > 0 || c.cfg.givenDelegate() != nil) && c.table.clusterSize() > 1
 }
 
 // wakeGossip sets the time of the next round when there is something to send again. The next round comes at the
@@ -255,7 +255,7 @@ func (c *core) ringCount() int {
 	if c.fewRingsSuffice() {
 		rings = fewRings
 	}
-	rings = min(rings, max(2, retransmitLimit(c.cfg.RetransmitMult, c.table.known())))
+	rings = min(rings, max(2, retransmitLimit(c.cfg.RetransmitMult, c.table.clusterSize())))
 	return max(rings, c.cfg.GossipNodes)
 }
 

@@ -30,7 +30,7 @@ const (
 // startHealing sets the time at which the seeds are contacted first. It is soon, since the node is alone until then.
 func (c *core) startHealing(now instant) {
 	c.healing.visits = c.rng.Float64()
-	if c.cfg.hasSeeds() {
+	if c.cfg.hasSeeds() && c.cfg.seedInterval() > 0 {
 		c.due[dutySeeds] = c.withinPeriod(now, min(max(c.cfg.TCPTimeout/2, time.Millisecond), time.Second))
 		c.healing.settles = never
 	}
@@ -147,9 +147,7 @@ func (c *core) seedsDue(now instant) {
 	if often := c.cfg.ReconnectInterval; interval <= 0 || few && often > 0 && often < interval {
 		interval = often
 	}
-	if interval > 0 { // otherwise only until it has found others, see seedsContacted
-		c.due[dutySeeds] = now.add(jitter(c.rng, interval))
-	}
+	c.due[dutySeeds] = now.add(jitter(c.rng, interval))
 }
 
 // seedsContacted is called when the seeds have been contacted, except perhaps for some that could not be looked up, and
@@ -181,6 +179,11 @@ func (c *core) seedsContacted(now instant, lookupFailed, sourceHangs, answered b
 
 func (cfg *Config) hasSeeds() bool {
 	return len(cfg.Seeds) > 0 || cfg.SeedSource != nil || cfg.PeersFile != ""
+}
+
+// seedInterval returns the time between two contacts with the seeds, or 0 if there are none.
+func (cfg *Config) seedInterval() time.Duration {
+	return cmp.Or(max(cfg.RejoinInterval, 0), max(cfg.ReconnectInterval, 0))
 }
 
 // fewLeft reports whether this node is alone, or has at most two others left and has lost more nodes than that. So a

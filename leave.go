@@ -162,8 +162,8 @@ const (
 )
 
 // callEnded handles the result of telling a member of the departure on a stream. If the connection was refused, the
-// process has ended. A missing answer means the same only if at least as many members have just left as do not answer.
-// Otherwise the fault may be here.
+// process has ended. A missing answer shows nothing. If at least as many members have just left as do not answer, this node
+// guesses that all are leaving. If that is wrong, Leave returns nil unheard, as that of hashicorp/memberlist always can.
 func (c *core) callEnded(now instant, t *streamTask, outcome callOutcome) {
 	d, n := t.departure, t.notice
 	n.calling = false

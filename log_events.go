@@ -77,6 +77,7 @@ var (
 	oddSetting            = newLogEvent(levelWarn, "A setting is hardly meant like that", "Config.%s is %s, with %s, which counts", "field", "quoted", "sign")
 	keyUnset              = newLogEvent(levelWarn, "The key is empty", "The key is empty, as that of a variable that is not set: this node sends clear text, and accepts it from everybody")
 	keyBesideFile         = newLogEvent(levelWarn, "A key is beside the key file", "Config.SecretKey is used only until the key file changes: write all keys into the file")
+	seedsUnused           = newLogEvent(levelWarn, "The seeds are never contacted", "The seeds are never contacted, since Config.RejoinInterval and ReconnectInterval are 0")
 	seedsUnset            = newLogEvent(levelWarn, "No seed is set", "Config.Seeds has only empty entries, as of a variable that is not set")
 	noPreset              = newLogEvent(levelWarn, "No interval is set", "ProbeInterval, GossipInterval and PushPullInterval are 0, so this node does not notice who fails, and passes nothing on: start from DefaultLANConfig")
 	bindAddrUnused        = newLogEvent(levelWarn, "The transport does not use BindAddr", "Config.BindAddr is %s, but the transport listens at %s: set the address there", "addr", "listens")

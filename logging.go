@@ -333,7 +333,7 @@ func LogConn(conn net.Conn) string {
 	return LogAddress(conn.RemoteAddr())
 }
 
-// checkDurations warns of such durations in a struct of settings. It takes a pointer.
+// checkDurations warns of durations that nobody can mean in a struct of settings. It takes a pointer.
 func (l *logger) checkDurations(settings any) {
 	v := reflect.ValueOf(settings).Elem()
 	for i := range v.NumField() {

@@ -500,7 +500,7 @@ func TestGuideExplainsEachLogLine(t *testing.T) {
 			values = append(values, strings.ToUpper(name))
 		}
 		line := newLogEvent(levelInfo, row.kind, row.format, row.names...).line(values)
-		require.Contains(t, string(guide), fmt.Sprintf("\n| %s | `%s` | `%s` | ", tag, row.kind, line))
+		requireInFile(t, guide, fmt.Sprintf("\n| %s | `%s` | `%s` | ", tag, row.kind, line))
 	}
 }
 

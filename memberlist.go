@@ -98,7 +98,7 @@ func create(conf *Config, random *rand.Rand) (*Memberlist, error) {
 	given, own := conf, *conf
 	own.given, conf = given, &own
 	log := newLogger(conf)
-	conf.warnOfTyped(log)
+	conf.warnOfLikelyMistakes(log)
 	if err := conf.complete(); err != nil {
 		return nil, err
 	}

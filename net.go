@@ -304,7 +304,7 @@ func (in *packetHandler) answer(p *ping, from destination) {
 	var payload, piggyback bool
 	var view uint64
 	in.engine.read(func(c *core, _ instant) {
-		payload, piggyback = c.checkRequester(p.SourceNode, to, back)
+		payload, piggyback = c.mayCarry(p.SourceNode, to, back)
 		view = c.viewDigest()
 	})
 	var data []byte

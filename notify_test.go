@@ -231,8 +231,8 @@ func (b *believer) told(n *Node, was, is bool) {
 	defer b.mu.Unlock()
 	b.calls++
 	before, here := b.holds[n.Name]
-	if here != was {
-		b.t.Errorf("%s: was here %v, expected %v", n.Name, here, was)
+	if here != was && !b.t.Failed() { // all further ones follow from the first
+		b.t.Errorf("the event is for a node that is a member (%v), and the events before say %v of %s", was, here, n.Name)
 	}
 	if newer, _ := strconv.Atoi(string(n.Meta)); here && newer <= atoi(before) {
 		b.t.Errorf("%s: %d after %s", n.Name, newer, before)

@@ -26,7 +26,7 @@ import (
 var worldlyFiles = []string{
 	// Life, goroutines, packets and streams of a node.
 	"admission.go",
-	"announce.go",
+	"announce.go", "announce_calls.go",
 	"advertise.go", "advertise_linux.go", "advertise_other.go",
 	"push_pull.go",
 	"delta_exchange.go",

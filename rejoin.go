@@ -67,7 +67,7 @@ type addressBook struct {
 // time. If a period is too short for all seeds, the next one continues, with the entries and the addresses in another
 // order.
 func (r *rejoining) rejoin() {
-	period := cmp.Or(r.config.RejoinInterval, r.config.ReconnectInterval, defaultWait)
+	period := r.config.seedInterval()
 	ctx, cancel := context.WithTimeout(r.life.ctx, period)
 	defer cancel()
 	w := &seedWork{rejoining: r, ctx: ctx}

@@ -667,24 +667,15 @@ func TestSeedsThatNameTheNodeItselfAreKnown(t *testing.T) {
 	}
 }
 
-func TestSeedsAreJoinedWithoutAnyInterval(t *testing.T) {
+func TestSeedsThatAreNeverContactedAreWarnedOf(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newMesh(t)
-		a := c.node("a")
-		c.network.Partition([]string{"a"})
-		var asked atomic.Int32
-		b := c.node("b", func(cfg *Config) {
-			cfg.RejoinInterval, cfg.ReconnectInterval = 0, 0
-			cfg.SeedSource = func(context.Context) ([]string, error) {
-				asked.Add(1)
-				return []string{a.LocalNode().Address()}, nil
-			}
-		})
-		time.Sleep(5 * time.Second)
-		c.network.Partition()
-		within(t, time.Minute, "b has joined", func() bool { return b.NumMembers() == 2 })
-		before := asked.Load()
-		time.Sleep(10 * time.Minute)
-		require.Equal(t, before, asked.Load())
+		for name, interval := range map[string]time.Duration{"off": 0, "on": time.Minute} {
+			lines := new(logLines)
+			c.node(name, func(cfg *Config) {
+				cfg.Seeds, cfg.RejoinInterval, cfg.ReconnectInterval, cfg.LogOutput = []string{"127.0.0.1:1"}, 0, interval, lines
+			})
+			require.Equal(t, interval == 0, len(lines.with("[WARN]", "never contacted")) > 0, name)
+		}
 	})
 }

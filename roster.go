@@ -44,7 +44,7 @@ func (r *roster) memberOrRecent(name borrowed) *member {
 	return nil
 }
 
-// membersAndRecent returns all of these.
+// membersAndRecent returns the records of the members, and of those that were members a short time ago.
 func (r *roster) membersAndRecent() []*member {
 	all := slices.Clip(r.table.order)
 	for _, g := range r.gone.order {
@@ -128,11 +128,11 @@ func (r *roster) census() (counts [4]int) {
 	return counts
 }
 
-// checkRequester reports whether the answer to a ping may have a payload and broadcasts. back says that the answer goes
+// mayCarry reports whether the answer to a ping may have a payload and broadcasts. back says that the answer goes
 // to the address from which the ping came.
-func (r *roster) checkRequester(name borrowed, to destination, back bool) (payload, piggyback bool) {
-	known := r.isMemberAt(name, to)
-	return known || back, known
+func (r *roster) mayCarry(name borrowed, to destination, back bool) (payload, piggyback bool) {
+	member := r.isMemberAt(name, to)
+	return member || back, member
 }
 
 // appendRecords appends the records of all nodes, for a full exchange. This node comes first, so that the other side
@@ -215,7 +215,7 @@ func (r *roster) departureMessage() []byte {
 // That is also the time for which a member that answered a last question is not suspected again, a node
 // that has just returned or joined is not trusted as an accuser, and accusations of a former process are not believed.
 func (r *roster) shortestSuspicion() time.Duration {
-	return suspicionTimeout(r.cfg.SuspicionMult, r.table.known(), r.cfg.ProbeInterval)
+	return suspicionTimeout(r.cfg.SuspicionMult, r.table.clusterSize(), r.cfg.ProbeInterval)
 }
 
 // chooseAnswered picks up to k different records at random among those that fit. Those that have answered before come
@@ -223,8 +223,8 @@ func (r *roster) shortestSuspicion() time.Duration {
 // at once, each of which needs helpers, and none can be one.
 func (r *roster) chooseAnswered(k int, fits func(*member) bool) []*member {
 	const looks = 1000
-	known := r.chooseIn(looks, k, func(m *member) bool { return m.hasAnswered() && fits(m) })
-	return append(known, r.chooseIn(looks, k-len(known), func(m *member) bool { return !m.hasAnswered() && fits(m) })...)
+	answered := r.chooseIn(looks, k, func(m *member) bool { return m.hasAnswered() && fits(m) })
+	return append(answered, r.chooseIn(looks, k-len(answered), func(m *member) bool { return !m.hasAnswered() && fits(m) })...)
 }
 
 // othersThan counts the members besides this node and m.

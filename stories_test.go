@@ -43,7 +43,7 @@ func TestStoryInTheDocumentsIsTrue(t *testing.T) {
 	require.NoError(t, err)
 	text, err := os.ReadFile("testdata/stories/2-a-node-dies.txt")
 	require.NoError(t, err)
-	require.Contains(t, string(page), string(text))
+	requireInFile(t, page, string(text))
 }
 
 // story tells what the nodes of a network do: what they report to their programs, in the words of "memberlist why", and how

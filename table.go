@@ -10,23 +10,23 @@ import (
 // table holds the members, in a random order. This node has a record here also after it has left; all others are then
 // in goneNodes.
 type table struct {
-	byName     map[string]*member
-	peak       int // the most entries of byName, for deleteFrom
-	order      []*member
-	hashes     []uint64 // of the names of those in order; 0 for the gone. To look at each member would take much longer
-	counts     [4]int   // by state
-	changes    uint32   // how often a member came or went
-	listedGone int      // how many others were members a short time ago
-	digest     uint64   // of the members and their announcements
-	changed    instant  // when a member last came, went or announced something else
-	view       memberView
+	byName       map[string]*member
+	peak         int // the most entries of byName, for deleteFrom
+	order        []*member
+	hashes       []uint64 // of the names of those in order; 0 for the gone. To look at each member would take much longer
+	counts       [4]int   // by state
+	changes      uint32   // how often a member came or went
+	recentlyGone int      // how many others were members a short time ago
+	digest       uint64   // of the members and their announcements
+	changed      instant  // when a member last came, went or announced something else
+	view         memberView
 }
 
 // memberView is the part of the table that can be read without its lock.
 type memberView struct {
 	list         atomic.Pointer[[]*Node] // the members; nil if they have changed since somebody asked for them
 	live         atomic.Int64            // their number
-	known        atomic.Int64            // with those that were members a short time ago: n of the scaling formulas
+	clusterSize  atomic.Int64            // with those that were members a short time ago: n of the scaling formulas
 	addressNames atomic.Int64            // records whose name is an IP address (W25)
 }
 
@@ -91,12 +91,12 @@ func (t *table) count(m *member, n int, now instant) {
 	t.publish()
 }
 
-// known returns the number of members and of those that were members a short time ago.
-func (t *table) known() int { return len(t.order) + t.listedGone }
+// clusterSize returns the number of members and of those that were members a short time ago.
+func (t *table) clusterSize() int { return len(t.order) + t.recentlyGone }
 
 // countGone sets how many others were members a short time ago.
 func (t *table) countGone(n int) {
-	t.listedGone = n
+	t.recentlyGone = n
 	t.publish()
 }
 
@@ -104,7 +104,7 @@ func (t *table) countGone(n int) {
 func (t *table) publish() {
 	t.view.list.Store(nil)
 	t.view.live.Store(int64(t.live()))
-	t.view.known.Store(int64(t.known()))
+	t.view.clusterSize.Store(int64(t.clusterSize()))
 }
 
 // members returns the members as a list that nobody may change.

@@ -85,7 +85,7 @@ func checkAgainstModel(t *testing.T, table *table, model map[string]NodeStateTyp
 	}
 	require.Equal(t, counts, table.counts)
 	require.Equal(t, len(shown), table.live())
-	require.EqualValues(t, len(model), table.view.known.Load(), "every state counts")
+	require.EqualValues(t, len(model), table.view.clusterSize.Load(), "every state counts")
 	require.EqualValues(t, len(shown), table.view.live.Load())
 	require.EqualValues(t, addresses, table.view.addressNames.Load())
 	var seen []string

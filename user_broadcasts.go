@@ -42,6 +42,41 @@ func (u *userBroadcasts) forNode(packet, longest int) [][]byte {
 	return msgs
 }
 
+// GetBroadcasts returns messages for one packet, in queue order. Each message costs its length plus overhead bytes, and
+// the sum does not exceed limit; messages that do not fit are skipped. The messages count as sent, and broadcasts that
+// reach the retransmit limit are finished. The result is nil if there is nothing to send. The messages must not be
+// modified.
+func (q *TransmitLimitedQueue) GetBroadcasts(overhead, limit int) [][]byte {
+	if q.size.Load() == 0 {
+		return nil
+	}
+	if !q.news { // news that is too long is sent alone
+		q.giveUp(limit - overhead)
+	}
+	msgs, _ := q.drawInto(nil, overhead, limit)
+	return marked(msgs)
+}
+
+// giveUp reports items for which the largest room is too small, and finishes them.
+func (q *TransmitLimitedQueue) giveUp(room int) {
+	q.mu.Lock()
+	hopeless := q.mu.dropHopeless(room)
+	q.unlock()
+	longest := 0
+	for _, it := range hopeless {
+		longest = max(longest, len(it.msg))
+	}
+	if q.GivenUp == nil && len(hopeless) > 0 {
+		warnStandard(broadcastsGivenUp, len(hopeless), longest, room)
+	}
+	for _, it := range hopeless {
+		if b, ok := it.owner.(Broadcast); ok && q.GivenUp != nil { // those of a Broadcaster are none
+			q.GivenUp(b)
+		}
+		it.owner.Finished()
+	}
+}
+
 // queueMark is in memory behind the first message that a TransmitLimitedQueue returns, and after it the number of all that
 // it returns. A node can see by it where the messages of a Delegate come from, which the result of GetBroadcasts cannot
 // say in another way.

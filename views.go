@@ -27,7 +27,8 @@ type View struct {
 //
 // A loop that is slow holds nobody up. It gets the newest state of each member, and nothing of a node that came and went
 // in the meantime. A suspect is still a member, so only an [EventReasonDelegate] is told of suspicions. The loop ends with
-// ctx and with Shutdown. Any number of loops can run.
+// ctx and with Shutdown. Any number of loops can run. It begins when Create has
+// introduced the node, so AttachMemberlist has to start it on a goroutine.
 func (m *Memberlist) Changes(ctx context.Context) iter.Seq[Change] {
 	return func(yield func(Change) bool) {
 		ctx, cancel := m.life.limit(ctx)
@@ -165,5 +166,15 @@ func (m *Memberlist) Snapshot() []NodeStatus {
 // roomForAll returns an empty list with room for all nodes, so that no memory is allocated under the lock of the node.
 func (m *Memberlist) roomForAll() []NodeStatus {
 	const more = 64 // that join in the meantime
-	return make([]NodeStatus, 0, int(m.engine.view.known.Load())+more)
+	return make([]NodeStatus, 0, int(m.engine.view.clusterSize.Load())+more)
+}
+
+// Lost returns the members that died and for which this node still searches, in the order of their names, for as long
+// as Config.ReconnectTimeout. In the result, Since is when a node died, LastAck when it last answered this node,
+// Accusers names who declared it dead, and Deadline is when the search for it ends. [Memberlist.Forget] ends it at
+// once.
+func (m *Memberlist) Lost() []NodeStatus {
+	var all []NodeStatus
+	m.engine.read(func(c *core, now instant) { all = c.lostStatuses(now, m.engine.origin(now)) })
+	return all
 }
