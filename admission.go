@@ -12,13 +12,16 @@ import (
 // this one, and its address must be in an allowed network. The AliveDelegate and, for a join, the
 // MergeDelegate can refuse it. The rules are plain functions. These methods apply them, and ask the program.
 
+// pipeAddress is the address of both ends of a net.Pipe. It is in no network, so only the announced address is checked.
+const pipeAddress = "pipe"
+
 // admitFrom decides about an alive message that came in a packet, and fills in its port (W74). The filter of networks
 // applies to the sender as well. Refusals are logged.
 func (s *services) admitFrom(from destination, a *alive) bool {
 	a.Port = s.config.knownPort(a.Port)
 	switch {
 	case !s.config.IPMustBeChecked():
-	case from.text != "pipe" && s.config.IPAllowed(from.ip().AsSlice()) != nil:
+	case from.text != pipeAddress && s.config.IPAllowed(from.ip().AsSlice()) != nil:
 		s.log.write(blockedSender, from.hostPort())
 		return false
 	case s.config.IPAllowed(a.Addr) != nil:

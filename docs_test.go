@@ -285,7 +285,7 @@ func TestExportedDocumentationNamesNoRules(t *testing.T) {
 // A reader chooses from more than sixty fields, so each says in at most five lines what it is,
 // when to change it, and what zero means. They are in groups, whose headings belong to the
 // comments of fields, since godoc shows no others.
-func TestConfigurationCanBeOverlooked(t *testing.T) {
+func TestConfigFieldsAreShortAndInGroups(t *testing.T) {
 	groups := 0
 	ast.Inspect(parseSource(t, "config.go").file, func(n ast.Node) bool {
 		spec, ok := n.(*ast.TypeSpec)

@@ -28,7 +28,7 @@ const ownNetwork = "MEMBERLIST_TEST_NETWORK"
 // TestMain fails the run when a goroutine of this package is left at its end:
 // every one has an owner that joins it.
 func TestMain(m *testing.M) {
-	seed.MustInit()
+	seed.MustInit() // keeps the module in go.mod, as in that of hashicorp/memberlist
 	flag.Parse()
 	if os.Getenv(ownNetwork) == "" { // there, a test has a hosts file of its own, and this one would be remembered
 		_, _ = net.LookupHost("localhost") // the first lookup makes a channel, which must not belong to a bubble

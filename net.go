@@ -183,7 +183,7 @@ func (in *packetHandler) packet(buf []byte, from destination, arrived time.Time)
 // forget clears what refers to the packet, which would keep its buffer in memory as long as no packet with as many
 // messages comes. A batch of datagrams has a buffer of a megabyte.
 func (in *packetHandler) forget() {
-	clear(in.items[:min(len(in.items)+1, cap(in.items))]) // and the place after them
+	clear(in.items)
 	clear(in.pings)
 	clear(in.userMessages)
 	clear(in.reader.msgs)
@@ -219,15 +219,15 @@ func (in *packetHandler) sort(msg message, from destination) {
 	in.admit(in.decode(msg), from)
 }
 
-// decode decodes a message, in the place after those that were admitted.
+// decode decodes a message into a further item.
 func (in *packetHandler) decode(msg message) *decodedMessage {
-	in.items = slices.Grow(in.items, 1)
-	item := &in.items[:len(in.items)+1][len(in.items)]
+	in.items = append(in.items, decodedMessage{})
+	item := &in.items[len(in.items)-1]
 	item.err = item.decode(msg)
 	return item
 }
 
-// admit keeps the message that was just decoded, if it may take effect. The AliveDelegate is asked here.
+// admit takes the item that was just decoded away again, unless it may take effect. The AliveDelegate is asked here.
 func (in *packetHandler) admit(item *decodedMessage, from destination) {
 	switch kind := item.msg.kind(); {
 	case item.err != nil:
@@ -235,8 +235,9 @@ func (in *packetHandler) admit(item *decodedMessage, from destination) {
 	case kind == pingMsg:
 		in.pings = append(in.pings, item.ping)
 	case kind != aliveMsg || in.admitFrom(from, &item.alive):
-		in.items = in.items[:len(in.items)+1]
+		return
 	}
+	in.items = slices.Delete(in.items, len(in.items)-1, len(in.items))
 }
 
 // apply passes the messages of one packet to the core in one step.

@@ -13,8 +13,8 @@ type Part struct {
 	Name  string
 	Title string
 	Off   string // the setting that turns it off
-	Needs string // the name of a part that it requires
 	Only  string // the only measure for it, if any, as experiment and key
+	Large bool   // it is measured with 1,250 nodes as well, since it seems to be worth little in small clusters
 }
 
 // Measure is a figure that shows the effect of parts.
@@ -23,13 +23,13 @@ type Measure struct{ Experiment, Key, Title string }
 // DetectorParts are the parts of the failure detector.
 var DetectorParts = []Part{
 	{Name: "self-check", Title: "self-check before a verdict", Off: "without=selfCheck"},
-	{Name: "final-probe", Title: "last question to a suspect", Off: "without=finalProbe"},
-	{Name: "witnesses", Title: "who only heard of a suspicion has more time", Off: "without=witnesses"},
+	{Name: "final-probe", Title: "last question to a suspect", Off: "without=finalProbe", Large: true},
+	{Name: "witnesses", Title: "who only heard of a suspicion has more time", Off: "without=witnesses", Large: true},
 	{Name: "turns", Title: "members are probed in turns", Off: "without=probeRing"},
 	{Name: "repeat", Title: "unanswered pings are repeated", Off: "without=repeatedPing"},
 	{Name: "stall", Title: "stall guard", Off: "without=stallGuard"},
 	{Name: "accusers", Title: "untrusted accusers are not believed", Off: "without=accuserCheck"},
-	{Name: "resync", Title: "full exchange after being cut off", Off: "without=resync"},
+	{Name: "resync", Title: "full exchange after being cut off", Off: "without=resync", Large: true},
 	{Name: "healing", Title: "lost nodes are looked for", Off: "ReconnectInterval=0s"},
 	{Name: "address", Title: "address check", Off: "without=addressCheck"},
 	{Name: "tombstones", Title: "tombstones of removed nodes", Off: "without=tombstones"},
@@ -53,6 +53,8 @@ var DetectorMeasures = []Measure{
 	{"deaf", "whole", "one deaf for 60 s: seconds until whole"},
 	{"churn", "wrong-60", "churn: wrong entries after 60 s"},
 	{"ghost", "ghosts", "one back after a death: dead raised again"},
+	{"large-1250", "killed", "one of 1,250 killed: seconds until all know"},
+	{"large-1250", "kill-packets", "the same: packets of a node meanwhile"},
 }
 
 // ForDetectorParts returns the experiments that the parts need: those of the detector, and some in which refutations are lost
@@ -77,12 +79,12 @@ func unheard(r *Run) {
 
 // ScaleParts are the parts for large clusters. Each has a figure that shows its effect best.
 var ScaleParts = []Part{
-	{"digests", "digests of views", "without=viewDigests", "", "repair-128 p99"},
-	{"deltas", "delta exchanges", "without=deltaExchange", "digests", "quiet-128 stream-bytes"},
-	{"catch-up", "asking again after a mass join", "without=catchUp", "digests", "join-256 whole"},
-	{"lists", "little gossip about what a list brought", "without=quietLists", "digests", "join-256 cpu"},
-	{"echoes", "news stops when it comes back", "without=feedback", "bursts", "join-256 cpu"},
-	{"bursts", "several packets in a round of gossip", "GossipBurst=1", "", "broadcast-200 delivered5"},
+	{Name: "digests", Title: "digests of views", Off: "without=viewDigests", Only: "repair-128 p99"},
+	{Name: "deltas", Title: "delta exchanges", Off: "without=deltaExchange", Only: "quiet-128 stream-bytes"},
+	{Name: "catch-up", Title: "asking again after a mass join", Off: "without=catchUp", Only: "join-256 whole"},
+	{Name: "lists", Title: "little gossip about what a list brought", Off: "without=quietLists", Only: "join-256 cpu"},
+	{Name: "echoes", Title: "news stops when it comes back", Off: "without=feedback", Only: "join-256 cpu"},
+	{Name: "bursts", Title: "several packets in a round of gossip", Off: "GossipBurst=1", Only: "broadcast-200 delivered5"},
 }
 
 // ScaleMeasures are these figures.
@@ -94,50 +96,31 @@ var ScaleMeasures = []Measure{
 	{"broadcast-200", "delivered5", "200 broadcasts a second: % delivered within 5 s"},
 }
 
-// withoutParts is the name of the variant without any of the parts.
-const withoutParts = "none"
-
-func only(part string) string    { return "only-" + part }
 func without(part string) string { return "no-" + part }
 
-func isPartVariant(name string) bool {
-	return name == withoutParts || strings.HasPrefix(name, "only-") || strings.HasPrefix(name, "no-")
-}
+func isPartVariant(name string) bool { return strings.HasPrefix(name, "no-") }
 
-// PartJobs returns the jobs that measure the effects of parts: without any of them, with only one of them
-// and those that it requires, with all except one, and with all.
+// PartJobs returns the jobs that measure the effects of parts: with all of them, and with all except one.
 func PartJobs(parts []Part, measures []Measure, seed uint64) []Job {
 	var jobs []Job
-	add := func(p Part, variants ...Variant) {
+	for _, p := range parts {
 		for _, m := range measures {
-			for _, v := range variants {
-				known := func(j Job) bool { return j.Experiment == m.Experiment && j.Variant.Name == v.Name }
-				if (p.Only == "" || p.Only == m.Experiment+" "+m.Key) && !slices.ContainsFunc(jobs, known) {
+			if p.Only != "" && p.Only != m.Experiment+" "+m.Key || m.Experiment == "large-1250" && !p.Large {
+				continue
+			}
+			for _, v := range []Variant{{Name: without(p.Name), Settings: []string{p.Off}}, {Name: Ours}} {
+				if !slices.ContainsFunc(jobs, func(j Job) bool { return j.Experiment == m.Experiment && j.Variant.Name == v.Name }) {
 					jobs = append(jobs, Job{m.Experiment, v, seed})
 				}
 			}
 		}
 	}
-	none := Variant{Name: withoutParts}
-	for _, p := range parts {
-		none.Settings = append(none.Settings, p.Off)
-	}
-	for _, p := range parts {
-		alone := Variant{Name: only(p.Name)}
-		for _, other := range parts {
-			if other.Name != p.Name && other.Name != p.Needs {
-				alone.Settings = append(alone.Settings, other.Off)
-			}
-		}
-		add(p, Variant{Name: Theirs, Theirs: true}, none, alone, Variant{Name: without(p.Name), Settings: []string{p.Off}}, Variant{Name: Ours})
-	}
 	return jobs
 }
 
-// PartTables returns two tables: the effect of each part alone, and the effect of turning off only this
-// part.
-func PartTables(parts []Part, measures []Measure, outcomes []Outcome) string {
-	head := []string{""}
+// PartTable returns the effect of turning off each part.
+func PartTable(parts []Part, measures []Measure, outcomes []Outcome) string {
+	head := []string{"switched off"}
 	for _, m := range measures {
 		head = append(head, m.Title)
 	}
@@ -148,12 +131,9 @@ func PartTables(parts []Part, measures []Measure, outcomes []Outcome) string {
 		}
 		return cells
 	}
-	alone := [][]string{head, line(Theirs, Theirs), line("none", withoutParts)}
-	off := [][]string{head, line("none", Ours)}
+	rows := [][]string{head, line("nothing", Ours)}
 	for _, p := range parts {
-		alone = append(alone, line(p.Title, only(p.Name)))
-		off = append(off, line(p.Title, without(p.Name)))
+		rows = append(rows, line(p.Title, without(p.Name)))
 	}
-	return "### Each part alone\n\n" + report.Table(1, append(alone, line("all", Ours))...) +
-		"\n### Each part switched off\n\n" + report.Table(1, off...)
+	return report.Table(1, rows...)
 }

@@ -277,8 +277,10 @@ func large(r *Run) {
 	time.Sleep(10 * time.Second)
 	r.Values["bytes"] = float64(c.Net.Traffic().PacketBytes-sent.PacketBytes) / float64(10*r.Size)
 	r.Values["heap"] = (report.HeapInUse() - heap) / float64(r.Size*r.Size)
+	sent = c.Net.Traffic()
 	c.Kill(r.Size / 2)
 	r.Values["killed"] = seconds(c.AwaitWhole(2 * time.Minute))
+	r.Values["kill-packets"] = float64(c.Net.Traffic().Packets-sent.Packets) / float64(r.Size)
 	r.Values["deaths"] = float64(len(c.Changes(func(change Change) bool { return !change.Present && change.Subject != r.Size/2 })))
 	for i := 1; i <= restarts; i++ {
 		c.Kill(i)

@@ -60,7 +60,7 @@ func main() {
 	})
 	report.OutVar(&o.out, "`directory` for the table, and the figures in JSON; without it only the table is printed")
 	flag.StringVar(&o.log, "log", "", "append the log lines of all nodes to this `file`; useful for a single run")
-	flag.BoolVar(&o.parts, "parts", false, "measure the effect of each part of our failure detector, alone and turned off")
+	flag.BoolVar(&o.parts, "parts", false, "measure the effect of turning off each part of our failure detector")
 	flag.IntVar(&o.frontier, "frontier", 0, "measure detection time and false deaths in clusters of this `number` of nodes, for many settings")
 	flag.BoolVar(&o.scale, "scale", false, "measure large clusters")
 	flag.IntVar(&o.workers, "workers", runtime.NumCPU(), "`number` of processes")
@@ -100,11 +100,11 @@ func find(o options, name string) *sim.Experiment {
 func result(o options, outcomes []sim.Outcome) (name, command, table string) {
 	switch {
 	case o.scale:
-		return "scale", "make compare-scale", sim.Table(sim.Scale(), outcomes) + "\n" + sim.PartTables(sim.ScaleParts, sim.ScaleMeasures, outcomes)
+		return "scale", "make compare-scale", sim.Table(sim.Scale(), outcomes) + "\n" + sim.PartTable(sim.ScaleParts, sim.ScaleMeasures, outcomes)
 	case o.frontier > 0:
 		return "frontier", fmt.Sprintf("make compare-frontier FRONTIER=%d", o.frontier), sim.FrontierTable(o.frontier, outcomes)
 	case o.parts:
-		return "parts", "make compare-parts", sim.PartTables(sim.DetectorParts, sim.DetectorMeasures, outcomes)
+		return "parts", "make compare-parts", sim.PartTable(sim.DetectorParts, sim.DetectorMeasures, outcomes)
 	}
 	return "detector", "make compare", sim.Table(sim.Detector(), outcomes)
 }
