@@ -1,5 +1,7 @@
 package memberlist
 
+import "slices"
+
 // departure is a Leave for which a caller waits. The dead message about this node is gossiped like any other. In
 // addition, this node sends it with pings to a few members, whose acks confirm it. Members that do not ack receive it
 // on a stream.
@@ -114,6 +116,11 @@ func (d *departure) count(after instant) (confirmed, settled, awaited int) {
 	return confirmed, settled, awaited
 }
 
+// hasAsked reports whether all members were told.
+func (d *departure) hasAsked(all []*member) bool {
+	return !slices.ContainsFunc(all, func(m *member) bool { return !m.gone() && d.notices[m] == nil })
+}
+
 // tellMembers pings up to k members that have not confirmed, first those that have not been asked. They also get the news
 // that waits here: if others leave at the same time, this node may be the only one that knows of it. If packets seem to
 // get lost, it also tells them on a stream at once.
@@ -162,8 +169,7 @@ const (
 )
 
 // callEnded handles the result of telling a member of the departure on a stream. If the connection was refused, the
-// process has ended. A missing answer shows nothing. If at least as many members have just left as do not answer, this node
-// guesses that all are leaving. If that is wrong, Leave returns nil unheard, as that of hashicorp/memberlist always can.
+// process has ended. A missing answer shows nothing.
 func (c *core) callEnded(now instant, t *streamTask, outcome callOutcome) {
 	d, n := t.departure, t.notice
 	n.calling = false
@@ -176,10 +182,16 @@ func (c *core) callEnded(now instant, t *streamTask, outcome callOutcome) {
 	case callRefused:
 		n.absent = true
 	case callSilent:
-		_, settled, _ := d.count(now)
-		n.absent = n.absent || len(c.departing(now)) >= c.table.live()-settled
+		n.absent = n.absent || c.allSeemToLeave(now)
 	}
 	c.hurryDeparture(now)
+}
+
+// allSeemToLeave reports whether at least as many members have just left as do not answer. That these need not confirm is
+// a guess. If it is wrong, Leave returns nil unheard, as that of hashicorp/memberlist always can.
+func (c *core) allSeemToLeave(now instant) bool {
+	_, settled, _ := c.departure.count(now)
+	return len(c.departing(now)) >= c.table.live()-settled
 }
 
 // departureAcked counts a member that acked the ping with the departure.
@@ -191,11 +203,17 @@ func (c *core) departureAcked(now instant, m *member, d *departure) {
 }
 
 // finishIfProved ends the departure if enough members have confirmed it, and reports whether it did. In a small cluster
-// one member has to do if the others were asked as well and are late. It spreads the news.
+// one member has to do if the others were asked as well and are late. It spreads the news. If all leave at this moment,
+// nobody may be left to confirm but machines that were lost.
 func (c *core) finishIfProved(now instant) bool {
 	confirmed, settled, awaited := c.departure.count(now.add(-c.cfg.answerTime()))
-	allAsked := len(c.departure.notices) >= c.table.live()
-	if confirmed < departureProofs && settled < c.table.live() && !(confirmed > 0 && allAsked && awaited == 0) {
+	allLate := awaited == 0 && c.departure.hasAsked(c.table.order)
+	leavesNow := func(m *member) bool { return now.sub(m.since) <= 2*c.cfg.answerTime() }
+	switch {
+	case confirmed >= departureProofs, settled >= c.table.live():
+	case allLate && confirmed > 0:
+	case allLate && c.allSeemToLeave(now) && slices.ContainsFunc(c.departing(now), leavesNow):
+	default:
 		return false
 	}
 	c.tellDeparting(now)

@@ -714,3 +714,21 @@ func TestLeaveDoesNotWaitForThoseWhoRefuse(t *testing.T) {
 		})
 	}
 }
+
+// A machine that was lost a moment ago is still a member. If all others leave, they wait for it as long as for a ping.
+func TestAllLeaveSoonBesideALostMachine(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newMesh(t)
+		nodes := c.grow(5, func(cfg *Config) { cfg.ProbeInterval, cfg.ProbeTimeout = time.Hour, 3*time.Second })
+		c.network.Partition([]string{"n5"})
+		var leaving sync.WaitGroup
+		for _, m := range nodes[:4] {
+			leaving.Go(func() {
+				if err := m.Leave(7 * time.Second); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		require.Less(t, duration(leaving.Wait), 7*time.Second)
+	})
+}
