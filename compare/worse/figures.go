@@ -9,7 +9,9 @@ import (
 type Figure struct {
 	Name  string
 	Floor float64 // a smaller difference does not matter
+	Times float64 // nor a smaller factor, if that is more than a third
 	More  bool    // more is better
+	Cost  bool    // it is a price, and no result
 }
 
 // Figures are all that a run measures. One that a program does not have, such as a share of messages that it does not
@@ -23,12 +25,12 @@ var Figures = []Figure{
 	{Name: "killed process: until all see it, s", Floor: 3},
 	{Name: "lost machine: until all see it, s", Floor: 3},
 	{Name: "crash of many: until all see it, s", Floor: 3},
-	{Name: "after the faults: until all see all, s", Floor: 3},
+	healing,
 	{Name: "false deaths", Floor: 2},
-	{Name: "wrong entries after the faults, %", Floor: 2},
+	wrongEntries,
 	{Name: "wrong entries at the end, %", Floor: 1},
 	{Name: "nodes whose events differ from Members, %", Floor: 5},
-	{Name: "events per node", Floor: 10},
+	{Name: "events per node", Floor: 10, Cost: true},
 
 	{Name: "broadcasts: heard, %", Floor: 3, More: true},
 	{Name: "broadcasts: missed, %", Floor: 1},
@@ -50,12 +52,12 @@ var Figures = []Figure{
 	{Name: "SendBestEffort: arrived, %", Floor: 3, More: true},
 	{Name: "SendBestEffort: lost, %", Floor: 2},
 
-	{Name: "packets per node and second", Floor: 5},
-	{Name: "bytes per node and second", Floor: 1000},
-	{Name: "processor time per node, %", Floor: 0.1},
-	{Name: "memory per node, KB", Floor: 300},
-	{Name: "goroutines per node", Floor: 10},
-	{Name: "warnings and errors in the log, per node", Floor: 10},
+	{Name: "packets per node and second", Floor: 5, Cost: true},
+	{Name: "bytes per node and second", Floor: 1000, Cost: true},
+	{Name: "processor time per node, %", Floor: 0.1, Cost: true},
+	{Name: "memory per node, KB", Floor: 300, Cost: true},
+	{Name: "goroutines per node", Floor: 10, Cost: true},
+	{Name: "warnings and errors in the log, per node", Floor: 10, Cost: true},
 
 	{Name: "Join: longest call, s", Floor: 0.5},
 	{Name: "Leave: longest call, s", Floor: 4},
@@ -72,6 +74,12 @@ var Figures = []Figure{
 	{Name: "Shutdown: errors, %", Floor: 5},
 }
 
+// These two show whether the cluster held together while its costs were measured.
+var (
+	healing      = Figure{Name: "after the faults: until all see all, s", Floor: 3}
+	wrongEntries = Figure{Name: "wrong entries after the faults, %", Floor: 2}
+)
+
 // Outcome has the figures of a run, by their names.
 type Outcome map[string]float64
 
@@ -84,15 +92,16 @@ func (o Outcome) note(name string, value float64) {
 }
 
 // Worse reports whether the figure of this library is worse than that of v0.7.0 by more than a third, and by more than
-// its floor.
+// its floor. A cluster that has fallen apart costs nothing, so costs do not count if only v0.7.0 has let that happen.
 func (f Figure) Worse(ours, theirs Outcome) bool {
 	a, hereToo := ours[f.Name]
 	b, thereToo := theirs[f.Name]
+	times := max(f.Times, 4.0/3)
 	switch {
-	case !hereToo || !thereToo:
+	case !hereToo || !thereToo, f.Cost && (healing.Worse(theirs, ours) || wrongEntries.Worse(theirs, ours)):
 		return false
 	case f.More:
-		return a < b*3/4 && b-a > f.Floor
+		return a*times < b && b-a > f.Floor
 	}
-	return a > b*4/3 && a-b > f.Floor
+	return a > b*times && a-b > f.Floor
 }

@@ -14,7 +14,8 @@ import (
 type hunter struct {
 	mu       sync.Mutex
 	known    worse.Known
-	ordinary []worse.Figure // those that are worse with the ordinary program, and so with many others
+	found    []worse.Program
+	ordinary []string // those that are worse with the ordinary program, and so with many others
 	tried    int
 	findings int
 }
@@ -60,35 +61,12 @@ func readKnown(file string) (worse.Known, error) {
 	return worse.ReadKnown(string(text))
 }
 
-// recheck runs the known programs again, and prints which figures are still worse.
-func recheck(o options) error {
-	known, err := readKnown(o.known)
-	if err != nil {
-		return err
-	}
-	o.each(0, len(known), func(i uint64, run worse.Both) {
-		found, err := worse.Compare(known[i], o.first, worse.Figures, run)
-		text := fmt.Sprintf("%s\n", known[i])
-		for _, f := range found {
-			text += fmt.Sprintf("    %s\n", f)
-		}
-		switch {
-		case err != nil:
-			text += fmt.Sprintf("    %.500v\n", err)
-		case len(found) == 0:
-			text += "    is not worse any more\n"
-		}
-		fmt.Print(text)
-	})
-	return nil
-}
-
 // try runs a program, and reports it if a figure is worse.
 func (h *hunter) try(p worse.Program, seed uint64, run worse.Both) {
 	h.mu.Lock()
 	h.tried++
-	p = h.known.Without(p)
-	figures := slices.DeleteFunc(slices.Clone(worse.Figures), func(f worse.Figure) bool { return slices.Contains(h.ordinary, f) })
+	p = p.Without(h.found)
+	figures := slices.DeleteFunc(h.known.FiguresOf(p), func(f worse.Figure) bool { return slices.Contains(h.ordinary, f.Name) })
 	h.mu.Unlock()
 	seed *= 1000 // the seeds of the runs
 	found, err := worse.Compare(p, seed, figures, run)
@@ -101,32 +79,32 @@ func (h *hunter) try(p worse.Program, seed uint64, run worse.Both) {
 	}
 	for len(found) > 0 {
 		explained := h.report(worse.Shrink(found[0], seed+500, run), seed+900, run)
-		found = slices.DeleteFunc(found[1:], func(f worse.Finding) bool { return slices.Contains(explained, f.Figure) })
+		found = slices.DeleteFunc(found[1:], func(f worse.Finding) bool { return slices.Contains(explained, f.Figure.Name) })
 	}
 }
 
 // report runs a program again, prints it with all figures that are worse, and returns those. A search tries so much that three
 // runs agree by chance now and then, so the figure has to be worse in six.
-func (h *hunter) report(f worse.Finding, seed uint64, run worse.Both) (figures []worse.Figure) {
+func (h *hunter) report(f worse.Finding, seed uint64, run worse.Both) (figures []string) {
 	if again, err := worse.Compare(f.Program, seed+50, []worse.Figure{f.Figure}, run); err != nil || len(again) == 0 {
 		return nil
 	}
-	all, _ := worse.Compare(f.Program, seed, worse.Figures, run)
+	all, _ := worse.Compare(f.Program, seed, h.known.FiguresOf(f.Program), run)
 	for _, f := range all {
-		figures = append(figures, f.Figure)
+		figures = append(figures, f.Figure.Name)
 	}
-	if !slices.Contains(figures, f.Figure) {
+	if !slices.Contains(figures, f.Figure.Name) {
 		return nil // it was worse by chance
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if slices.ContainsFunc(h.known, func(p worse.Program) bool { return slices.Equal(p, f.Program) }) {
+	if slices.ContainsFunc(h.found, func(p worse.Program) bool { return slices.Equal(p, f.Program) }) {
 		return figures // another worker was faster
 	}
 	if len(f.Program) == 0 {
 		h.ordinary = append(h.ordinary, figures...)
 	} else {
-		h.known = append(h.known, f.Program)
+		h.found = append(h.found, f.Program)
 	}
 	h.findings++
 	fmt.Printf("%s: go run ./worse/cmd/worse -program '%s'\n", time.Now().Format(time.TimeOnly), f.Program)
