@@ -172,6 +172,7 @@ func (c *testCore) pass(d time.Duration) {
 	for next := c.nextDeadline(c.now); next <= end; next = c.nextDeadline(c.now) {
 		c.now = max(c.now, next)
 		c.tick(c.now)
+		c.pingSent(0, c.now) // the transport takes what it gets
 	}
 	c.now = end
 }

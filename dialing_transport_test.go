@@ -114,3 +114,21 @@ func TestSearchOnATransportThatDialsLogsNoErrors(t *testing.T) {
 		require.Empty(t, lines.with("[ERR]")[before:])
 	})
 }
+
+// While its transport takes no packet, a node has asked nobody. So it takes nobody for dead, however short suspicions are.
+func TestNodeWhoseSendingStandsStillTakesNobodyForDead(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c, lost, closed := newMesh(t), new(atomic.Pointer[string]), make(chan struct{})
+		defer close(closed)
+		nodes, traces := c.watched(5, func(cfg *Config) {
+			cfg.SuspicionMult, cfg.DisableTcpPings = 2, true
+			if cfg.Name == "n1" {
+				cfg.Transport = &dialingTransport{MockTransport: cfg.Transport.(*MockTransport), lost: lost, closed: closed}
+			}
+		})
+		lost.Store(new(string))
+		c.network.Partition([]string{"n1"})
+		time.Sleep(time.Minute)
+		require.Zero(t, traces["n1"].states(StateDead, names(nodes[1:])...))
+	})
+}

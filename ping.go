@@ -36,6 +36,8 @@ type pings struct {
 	random  *rand.Rand
 	pending map[uint32]*pendingPing
 	peak    int // the most entries, for deleteFrom
+
+	lastTaken, lastRefused instant // by the transport
 }
 
 // await makes p pending. Its sequence number must be unused.
@@ -80,13 +82,16 @@ func (ps *pings) unusedSeq() uint32 {
 // pingSent records when the transport sent the packet of a ping.
 func (ps *pings) pingSent(seq uint32, at instant) {
 	if p := ps.pending[seq]; p != nil {
-		p.sent = max(p.sent, at)
+		at = max(p.sent, at) // the clock of a transport may be coarse
+		p.sent = at
 	}
+	ps.lastTaken = max(ps.lastTaken, at)
 }
 
 // pingUnsent ends or shortens a probe whose ping could not be sent. If remote is true, the other end may be the cause. This is also the
 // case if other members answer: then this node can send, but not to the target.
 func (c *core) pingUnsent(now instant, seq uint32, remote bool) {
+	c.pings.lastRefused = now
 	if q := c.round.ping; q != nil && q.seq == seq {
 		c.probeUnsent(now, q, remote || c.othersAnswer(now, q.m))
 	}

@@ -18,7 +18,7 @@ type Figure struct {
 // send, is left out.
 var Figures = []Figure{
 	{Name: "could not be created", Floor: 0.5},
-	{Name: "start: until all see all, s", Floor: 1},
+	forming,
 	{Name: "join: until all see it, s", Floor: 1},
 	{Name: "leave: until all see it, s", Floor: 1},
 	{Name: "update: until all see it, s", Floor: 1},
@@ -74,8 +74,9 @@ var Figures = []Figure{
 	{Name: "Shutdown: errors, %", Floor: 5},
 }
 
-// These two show whether the cluster held together while its costs were measured.
+// These show whether there was a cluster, and whether it held together while its costs were measured.
 var (
+	forming      = Figure{Name: "start: until all see all, s", Floor: 1}
 	healing      = Figure{Name: "after the faults: until all see all, s", Floor: 3}
 	wrongEntries = Figure{Name: "wrong entries after the faults, %", Floor: 2}
 )
@@ -98,6 +99,8 @@ func (f Figure) Worse(ours, theirs Outcome) bool {
 	b, thereToo := theirs[f.Name]
 	times := max(f.Times, 4.0/3)
 	switch {
+	case min(ours[forming.Name], theirs[forming.Name]) >= longestStart.Seconds(): // the program works with neither
+		return false
 	case !hereToo || !thereToo, f.Cost && (healing.Worse(theirs, ours) || wrongEntries.Worse(theirs, ours)):
 		return false
 	case f.More:

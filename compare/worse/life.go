@@ -45,7 +45,7 @@ func (w *world) live() error {
 	if err := w.form(n); err != nil {
 		return err
 	}
-	w.note("start: until all see all, s", w.until(90*time.Second, func() bool { return w.wrong() == 0 }))
+	w.note("start: until all see all, s", w.until(longestStart, func() bool { return w.wrong() == 0 }))
 	w.rest(15*time.Second, 30*time.Second)
 	w.work(n)
 	if err := w.change(n); err != nil {
@@ -86,6 +86,7 @@ func (w *world) form(n int) error {
 }
 
 const (
+	longestStart = 90 * time.Second // this long the nodes may take to find each other
 	broadcasting = 20 * time.Second // this long the nodes send broadcasts
 	faulty       = 40 * time.Second // and this long at most a fault lasts
 )
