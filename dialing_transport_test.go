@@ -132,3 +132,17 @@ func TestNodeWhoseSendingStandsStillTakesNobodyForDead(t *testing.T) {
 		require.Zero(t, traces["n1"].states(StateDead, names(nodes[1:])...))
 	})
 }
+
+// The time that a transport takes to send a ping is no reason to send another one.
+func TestSlowTransportGetsOnePingAndOneAckForAProbe(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		nodes := newMesh(t).grow(5, func(cfg *Config) {
+			cfg.Transport = &slowTransport{cfg.Transport.(*MockTransport), 300 * time.Millisecond}
+		})
+		time.Sleep(time.Minute)
+		sent := &nodes[0].meter.counts[packetsSent]
+		before := sent.Load()
+		time.Sleep(100 * time.Second)
+		require.InDelta(t, 200, sent.Load()-before, 40)
+	})
+}

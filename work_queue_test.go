@@ -366,7 +366,7 @@ func TestBlockedProbeHoldsUpNoAnswer(t *testing.T) {
 func TestOldPingsAreNotSent(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := newMesh(t)
-		m, b := c.blockedNode(func(cfg *Config) { cfg.GossipInterval = 0 })
+		m, b := c.blockedNode(func(cfg *Config) { cfg.GossipInterval, cfg.SuspicionMult, cfg.AwarenessMaxMultiplier = 0, 100, 1 })
 		stuck := c.puppet("stuck", nil)
 		stuck.introduce(m)
 		time.Sleep(time.Minute)

@@ -26,6 +26,7 @@ var sections = []section{
 			{"one of 64 nodes cut off for 2 minutes: all views right after", `^one against the rest for 120 s.*\| until every `},
 			{"256 nodes, churn with new addresses: wrong entries after 30 s", `^nodes leave, die.*\| wrong entries 30 s after `},
 			{"4 of 5 processes killed at once: the last one has found all after", `^all processes but one killed, N=5 \| all are `},
+			{"2 of 3 machines lost: the last one has found the first after", `^all machines but one lost, N=3 \| the first `},
 			{"128 nodes, 25 % of packets lost: bytes for a node and second", `^25 % loss.*\| packet bytes `},
 			{"128 nodes at rest: bytes in packets for a node and second", `^nothing happens.*\| packet bytes `},
 			{"128 nodes at rest: bytes on streams", `^nothing happens.*\| stream bytes `},
@@ -35,7 +36,8 @@ var sections = []section{
 	{
 		title: "Faster detection",
 		text: "128 nodes. Times until the first report of a death, in seconds. False deaths of healthy nodes while 16 or 32 others " +
-			"stall for 2 to 33 s at a time, in six experiments, by who reports them.",
+			"stall for 2 to 33 s at a time, in six experiments, by who reports them. One that hears nobody for longer than a " +
+			"suspicion lasts cannot tell that from being the last one, and takes others for dead.",
 		file: "frontier.txt", header: []string{"median", "99 %", "false deaths: healthy nodes report", "stalled nodes report", "bytes at rest"}, cells: []int{1, 2, 3, 4, 5},
 		rows: []pick{
 			{"v0.7.0, LAN preset", `^theirs mult 4 1s `},
@@ -48,9 +50,7 @@ var sections = []section{
 	{
 		title: "Large clusters",
 		text: "LAN preset, simulated network in virtual time. *Left out*: larger clusters of v0.7.0 take too long to simulate. " +
-			"The random faults are 9.2 million node-seconds; a longer run of 101 million had no false death either " +
-			"(`go run ./sim/cmd/compare -scale -run faults -seeds 11`). " +
-			"The 5,000 nodes took 9 minutes and 15 GB. From 1,250 nodes on, the time grows with their number to the power of 2.",
+			"The random faults are 9.2 million node-seconds. The 5,000 nodes need 15 GB of memory.",
 		file: "scale.txt", header: []string{"v0.7.0", "here"}, cells: []int{2, 3},
 		rows: []pick{
 			{"256 nodes join through one seed at once: all see all after", `^All join .*, N=256 \| everybody`},
