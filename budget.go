@@ -249,6 +249,15 @@ func (cfg *Config) answerTime() time.Duration {
 	return 500 * time.Millisecond
 }
 
+// questionTime returns how long a member that was silent may take to answer again. Like a probe, that is over after
+// ProbeInterval, also if ProbeTimeout is longer.
+func (cfg *Config) questionTime() time.Duration {
+	if cfg.ProbeInterval > 0 {
+		return min(cfg.answerTime(), cfg.ProbeInterval)
+	}
+	return cfg.answerTime()
+}
+
 // warningInterval returns the minimum time between two accusations that are forwarded to the same node.
 func warningInterval(cfg *Config) time.Duration {
 	return max(cfg.ProbeInterval, 100*time.Millisecond)

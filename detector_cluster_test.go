@@ -926,3 +926,13 @@ func TestDeathIsFoundWithoutPackets(t *testing.T) {
 		require.Equal(t, 2, nodes[1].NumMembers())
 	})
 }
+
+// A program shortens ProbeInterval, and leaves the long ProbeTimeout of its preset. hashicorp/memberlist then needs 2 s.
+func TestClusterFindsADeathByAShortIntervalWhateverTheTimeout(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newMesh(t)
+		nodes := c.grow(8, func(cfg *Config) { cfg.ProbeInterval, cfg.ProbeTimeout = 200*time.Millisecond, 3*time.Second })
+		c.network.Partition([]string{"n8"})
+		within(t, 3*time.Second, "n8 is dead", func() bool { return nodes[0].NumMembers() == 7 })
+	})
+}

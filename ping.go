@@ -248,10 +248,7 @@ func (c *core) pingFor(now instant, to destination, w *pingWaiter) outPacket {
 // patience returns how long Ping waits for a node. If probeTimeout follows the round trips of a member, it is twice
 // that: a probe accepts late answers too.
 func (c *core) patience(name string) time.Duration {
-	timeout := c.cfg.answerTime()
-	if c.cfg.ProbeInterval > 0 {
-		timeout = min(timeout, c.cfg.ProbeInterval)
-	}
+	timeout := c.cfg.questionTime()
 	if m := c.table.find(borrow(name)); m != nil && c.cfg.AdaptiveProbeTimeout {
 		timeout = max(timeout, 2*probeTimeout(c.cfg, m))
 	}

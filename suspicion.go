@@ -117,7 +117,7 @@ func (c *core) openSuspicion(now instant, m *member, from string) {
 	s.m = m
 	if from != c.cfg.Name && c.rng.IntN(c.table.live()) >= witnesses && !c.without.witnesses {
 		random := c.withinPeriod(0, max(2*c.cfg.ProbeInterval, times(2*time.Millisecond, c.table.live())))
-		s.grace = random.sub(0) + 2*c.cfg.answerTime()
+		s.grace = random.sub(0) + 2*c.cfg.questionTime()
 	}
 	m.detectorState().suspicion = s
 	c.setSuspicionTimer(now, s)
@@ -146,7 +146,7 @@ func (r *roster) questionAt(s *suspicion) instant {
 	if s.question == nil {
 		at = min(at, s.start.add(s.shortest+s.grace))
 	}
-	return at.add(-r.cfg.answerTime())
+	return at.add(-r.cfg.questionTime())
 }
 
 func (c *core) setSuspicionTimer(now instant, s *suspicion) {
@@ -195,7 +195,7 @@ func (c *core) askSuspect(now instant, s *suspicion) {
 		return
 	}
 	s.question = &question{pendingPing: pendingPing{m: s.m, node: s.m.node}}
-	c.ask(now, s.question, now, now.add(c.cfg.answerTime()))
+	c.ask(now, s.question, now, now.add(c.cfg.questionTime()))
 }
 
 // extendSuspicions gives more time to suspects whose deadline passed while this process did not run.

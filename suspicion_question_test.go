@@ -199,8 +199,8 @@ func TestLastQuestionMovesWithTheDeadline(t *testing.T) {
 	require.Equal(t, "5.881s", questionTimes(c.live(time.Minute, c.othersThan("x")))[0])
 }
 
-// Suspicions that are shorter than a ProbeTimeout begin with the last question, and wait
-// for the answer.
+// Suspicions that are no longer than a probe begin with the last question, and wait
+// for the answer as long as a probe does.
 func TestLastQuestionOfAShortSuspicion(t *testing.T) {
 	for _, mult := range []int{0, 1} {
 		c := newDetectorCore(t, func(cfg *Config) {
@@ -208,7 +208,7 @@ func TestLastQuestionOfAShortSuspicion(t *testing.T) {
 		})
 		c.know("x", "a", "b", "d")
 		c.suspectOf("x", "a", "b", "d")
-		sent := c.live(499*time.Millisecond, c.othersThan("x"))
+		sent := c.live(199*time.Millisecond, c.othersThan("x"))
 		require.Equal(t, "0s", questionTimes(sent)[0], "mult %d", mult)
 		require.Equal(t, "suspect@1", c.view("x"), "mult %d", mult)
 		c.live(2*time.Second, c.othersThan("x"))
