@@ -6,7 +6,7 @@ Each table is made by the command below it, which runs github.com/hashicorp/memb
 this library with the same input, and in turn or side by side. The complete results are in
 [compare/results](../compare/results). *Here* is this library. A number in brackets is that of the worst run; the one
 before it is the median. Ratios hold on other machines; times do not.
-` + "`make help`" + ` lists the commands, and ` + "`go run ./cmd/page`" + ` in ` + "`compare`" + ` writes this page.
+` + "`make help`" + ` lists the commands, and ` + "`go run ./cmd/page`" + ` in ` + "`compare`" + ` writes this page. ` + "`go doc ./sim`" + ` there has the methods of the simulation.
 `
 
 var sections = []section{
