@@ -114,14 +114,16 @@ func (o *outbound) sendNews(s *packetScratch, to destination) {
 	clear(s.burst)
 }
 
-// sendShares sends a node broadcasts of the program.
-func (o *outbound) sendShares(s *packetScratch, to destination) {
+// sendShares sends a node broadcasts of the program, and reports whether there were any.
+func (o *outbound) sendShares(s *packetScratch, to destination) bool {
 	space := o.wire.gossipSpace()
-	for msgs := o.users.forNode(space, o.wire.longestMessage()); len(msgs) > 0; {
+	msgs := o.users.forNode(space, o.wire.longestMessage())
+	for left := msgs; len(left) > 0; {
 		s.clearMessages()
-		msgs = s.addUsers(msgs, space)
+		left = s.addUsers(left, space)
 		o.sendGossip(s, to)
 	}
+	return len(msgs) > 0
 }
 
 // addUsers adds those broadcasts of the program that fit into a packet, and returns the others. One that is too long
@@ -257,7 +259,12 @@ func (o *outbound) gossip(news, shares []*Node) {
 		o.send(s, &outPacket{to: toNode(n), urgent: urgentGossip})
 	}
 	for _, n := range shares {
-		o.send(s, &outPacket{to: toNode(n), urgent: urgentGossip, shares: true})
+		p := outPacket{to: toNode(n), urgent: urgentGossip, shares: true}
+		if o.queues[p.urgent] != nil {
+			o.send(s, &p)
+		} else if s.what = p.what(); !o.sendShares(s, p.to) {
+			break // a program that has nothing is asked once a round
+		}
 	}
 }
 

@@ -216,7 +216,11 @@ func TestDelegateWithoutAQueueIsAskedForOnePacket(t *testing.T) {
 				mu.Lock()
 				defer mu.Unlock()
 				require.LessOrEqual(t, most, nodes[0].outbound.wire.gossipSpace())
-				require.InDelta(t, 300, calls, 30)
+				if name == "none" {
+					require.InDelta(t, 100, calls, 10, "once a round")
+				} else {
+					require.InDelta(t, 300, calls, 30)
+				}
 			})
 		})
 	}
