@@ -3,11 +3,13 @@ package main
 import (
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"os/exec"
+	"strconv"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -202,18 +204,9 @@ type process struct {
 	gossip, web string
 }
 
-// free returns an address on loopback that is free for TCP.
-func free(t *testing.T) string {
-	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	defer l.Close()
-	return l.Addr().String()
-}
-
 func run(t *testing.T, name string, join ...string) *process {
 	t.Helper()
-	p := &process{gossip: free(t), web: free(t)}
+	p := &process{gossip: free(), web: free()}
 	p.cmd = exec.Command(os.Args[0], "-name", name, "-gossip", p.gossip, "-http", p.web, "-join", strings.Join(join, ","))
 	p.cmd.Env = append(os.Environ(), asProgram+"=1", "MEMBERLIST_KEY=AAECAwQFBgcICQoLDA0ODw==")
 	require.NoError(t, p.cmd.Start())
@@ -294,4 +287,19 @@ func TestValuesMoveWithTheirKeys(t *testing.T) {
 	all(c)
 	status, _ := a.do(t, http.MethodGet, "/keys/none", "")
 	require.Contains(t, []int{http.StatusNotFound, http.StatusServiceUnavailable}, status)
+}
+
+var lastPort = 25000 + rand.IntN(4000)
+
+// free returns an address on loopback that is free. Its port is below those that the system hands out, so that no
+// connection of another test takes it before the program does.
+func free() string {
+	for {
+		lastPort++
+		addr := net.JoinHostPort("127.0.0.1", strconv.Itoa(lastPort))
+		if l, err := net.Listen("tcp", addr); err == nil {
+			_ = l.Close()
+			return addr
+		}
+	}
 }

@@ -2,10 +2,12 @@ package main
 
 import (
 	"io"
+	"math/rand/v2"
 	"net"
 	"net/http"
 	"os"
 	"os/exec"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -28,19 +30,11 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// free returns an address on loopback that is free for TCP.
-func free(t *testing.T) string {
-	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	defer l.Close()
-	return l.Addr().String()
-}
-
 func start(t *testing.T, key string, args ...string) {
 	t.Helper()
 	cmd := exec.Command(os.Args[0], args...)
 	cmd.Env = append(os.Environ(), asProgram+"=1", "MEMBERLIST_KEY="+key)
+	cmd.Stderr = t.Output()
 	require.NoError(t, cmd.Start())
 	t.Cleanup(func() {
 		require.NoError(t, cmd.Process.Signal(os.Interrupt))
@@ -66,7 +60,7 @@ func TestNodesShareTheMap(t *testing.T) {
 }
 
 func share(t *testing.T, key string) {
-	one, two, webOne, webTwo := free(t), free(t), free(t), free(t)
+	one, two, webOne, webTwo := free(), free(), free(), free()
 	start(t, key, "-name", "a", "-gossip", one, "-http", webOne)
 	start(t, key, "-name", "b", "-gossip", two, "-http", webTwo, "-join", one)
 	soon := func(condition func() bool) {
@@ -96,4 +90,19 @@ func share(t *testing.T, key string) {
 	require.NoError(t, err)
 	_, err = memberlist.Peek(t.Context(), one, memberlist.PeekOptions{Keyring: ring})
 	require.ErrorIs(t, err, memberlist.ErrLabelMismatch, "nor does another cluster")
+}
+
+var lastPort = 20000 + rand.IntN(4000)
+
+// free returns an address on loopback that is free. Its port is below those that the system hands out, so that no
+// connection of another test takes it before the program does.
+func free() string {
+	for {
+		lastPort++
+		addr := net.JoinHostPort("127.0.0.1", strconv.Itoa(lastPort))
+		if l, err := net.Listen("tcp", addr); err == nil {
+			_ = l.Close()
+			return addr
+		}
+	}
 }
