@@ -155,7 +155,7 @@ func (c *Cluster) rejoin(number int, n node.Node) {
 	time.Sleep(pause * time.Duration(number) / time.Duration(len(c.slots))) // processes do not start at the same moment
 	for ; c.Node(number) == n; time.Sleep(pause) {
 		for seed := range min(3, c.options.Size) {
-			if seed != number {
+			if seed != number && c.Endpoint(seed) != nil { // it may not have been started yet
 				n.Join(c.Addr(seed))
 			}
 		}
