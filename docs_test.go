@@ -118,7 +118,7 @@ func TestFiguresOfTheREADMEAreMeasured(t *testing.T) {
 	require.NoError(t, err)
 	measured, err := os.ReadFile("docs/measurements.md")
 	require.NoError(t, err)
-	_, table, _ := strings.Cut(string(readme), "|---|---:|---:|\n")
+	_, table, _ := strings.Cut(string(readme), "|---|---:|---:|---:|\n")
 	table, _, _ = strings.Cut(table, "\n\n")
 	require.NotEmpty(t, table)
 	for row := range strings.Lines(table) {

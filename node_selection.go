@@ -15,8 +15,8 @@ import (
 // without a zone contact all nodes, and all nodes contact them.
 //
 // Probes are not affected: failure detection covers all nodes. With three zones of 32 nodes and 20 broadcasts a second,
-// a quarter of the bytes still cross zones, probes included, and a broadcast takes half as long again until the last
-// node has it.
+// a sixth of the bytes still cross zones, probes included, and a broadcast takes an eighth longer until the last node
+// has it.
 //
 // Create copies the fields.
 type ZoneSelection struct {
