@@ -137,13 +137,18 @@ func (e *engine) arm(c *core) {
 	case next == e.locked.armed:
 	case next == never:
 		e.timer.Stop()
+	case next <= now:
+		// In a synctest bubble, a timer that is due at once runs on the caller's thread. If two threads do that at the same
+		// time, the race detector of Go 1.26 crashes (golang/go#78156), also in the tests of programs.
+		e.timer.Stop()
+		e.ring()
 	case next > e.locked.armed && e.locked.armed != never:
 		// The runtime wakes up at the old time of a timer that was moved to a later one: after each ping that was
 		// answered, at the time of its repeat. It does not do so for one that was stopped.
 		e.timer.Stop()
-		e.timer = time.AfterFunc(max(next.sub(now), 0), e.ring)
+		e.timer = time.AfterFunc(next.sub(now), e.ring)
 	default:
-		e.timer.Reset(max(next.sub(now), 0))
+		e.timer.Reset(next.sub(now))
 	}
 	e.locked.armed = next
 }

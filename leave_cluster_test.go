@@ -614,6 +614,7 @@ func TestLeaveGoesOverStreamsWherePacketsAreBlocked(t *testing.T) {
 				time.Sleep(blockedFor)
 				took := duration(func() { require.NoError(t, nodes[0].Leave(5*time.Second)) })
 				require.Less(t, took, limit)
+				synctest.Wait() // a node answers before it merges
 				require.GreaterOrEqual(t, knowing(nodes[1:], "n1", StateLeft), min(3, n-1))
 			})
 		}
