@@ -27,8 +27,9 @@ func (m *Memberlist) Leave(timeout time.Duration) error {
 // at the same time or whose processes have ended, so all nodes of a cluster can leave and shut down at once.
 //
 // If ctx ends before that, LeaveContext returns an error; after a deadline errors.Is finds [ErrTimeout]. The node has
-// left nevertheless, and a second call returns nil. A ctx without a deadline gets one of 30 seconds. The node answers
-// others until Shutdown, after which the error is [ErrShutdown].
+// left nevertheless, and a second call returns nil. A ctx without a deadline gets one of 30 seconds. A node that has had no
+// answer from anybody for three probes waits for a second at most. The node answers others until Shutdown, after which the
+// error is [ErrShutdown].
 func (m *Memberlist) LeaveContext(ctx context.Context) error {
 	if err := m.life.usable(); err != nil {
 		return err
@@ -38,9 +39,15 @@ func (m *Memberlist) LeaveContext(ctx context.Context) error {
 	written := m.peers.startSave()
 	defer func() { _ = m.waitFor(ctx, written, errLeaveTimeout) }() // a file that is late does not undo the departure
 	var done <-chan struct{}
-	eventSeq := m.engine.step(func(c *core, now instant) { done = c.leave(now) })
+	var worth time.Duration
+	eventSeq := m.engine.step(func(c *core, now instant) { done, worth = c.leave(now), c.leavePatience(now) })
 	defer m.outbound.flush(ctx)
-	if err := m.waitFor(ctx, done, errLeaveTimeout); err != nil {
+	confirming := ctx
+	if worth > 0 {
+		confirming, cancel = context.WithTimeout(ctx, worth)
+		defer cancel()
+	}
+	if err := m.waitFor(confirming, done, errLeaveTimeout); err != nil {
 		confirmed := false
 		m.engine.step(func(c *core, now instant) { confirmed = c.giveUpDeparture(now) })
 		// One confirmation is enough now: that member spreads the news, and the others may have died unnoticed.

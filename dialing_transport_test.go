@@ -146,3 +146,16 @@ func TestSlowTransportGetsOnePingAndOneAckForAProbe(t *testing.T) {
 		require.InDelta(t, 200, sent.Load()-before, 40)
 	})
 }
+
+// On a slow transport all answers take longer than ProbeTimeout. They still prove that a node hears.
+func TestDeathIsNoticedOnASlowTransport(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newMesh(t)
+		nodes := c.grow(8, func(cfg *Config) {
+			cfg.Transport, cfg.DisableTcpPings = &slowTransport{cfg.Transport.(*MockTransport), 300 * time.Millisecond}, true
+		})
+		time.Sleep(20 * time.Second)
+		c.network.Partition([]string{"n8"})
+		within(t, 15*time.Second, "all know", func() bool { return knowing(nodes[:7], "n8", StateDead) == 7 })
+	})
+}

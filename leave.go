@@ -1,6 +1,9 @@
 package memberlist
 
-import "slices"
+import (
+	"slices"
+	"time"
+)
 
 // departure is a Leave for which a caller waits. The dead message about this node is gossiped like any other. In
 // addition, this node sends it with pings to a few members, whose acks confirm it. Members that do not ack receive it
@@ -60,6 +63,15 @@ func (c *core) leave(now instant) <-chan struct{} {
 		return nil
 	}
 	return c.departure.done
+}
+
+// leavePatience returns how long a Leave is worth waiting for, or 0 if that is up to the caller. If nobody has answered for
+// several probes, only a network that has just come back would bring a confirmation.
+func (c *core) leavePatience(now instant) time.Duration {
+	if c.silence(now) == 0 {
+		return 0
+	}
+	return min(2*c.cfg.answerTime(), time.Second)
 }
 
 // spreadDeparture tells more members until enough have confirmed the departure. Those that were asked last and are late

@@ -123,7 +123,9 @@ type slowTransport struct {
 }
 
 func (s *slowTransport) WriteToAddress(b []byte, to Address) (time.Time, error) {
-	time.Sleep(s.wait)
+	if s.wait > 0 {
+		pause(s.ctx, s.wait)
+	}
 	return s.MockTransport.WriteToAddress(b, to)
 }
 
@@ -295,6 +297,18 @@ func TestLeaveTimesOutAndHasLeftAllTheSame(t *testing.T) {
 
 		c.network.Heal()
 		within(t, 20*time.Second, "gossip still tells the other", func() bool { return holdsFor(nodes[1], "n1", StateLeft) })
+	})
+}
+
+// A node that knows that nobody hears it does not hold up the end of its process.
+func TestLeaveOfANodeThatHearsNobodyEndsSoon(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newMesh(t)
+		nodes := c.grow(5)
+		time.Sleep(5 * time.Second)
+		c.network.Partition([]string{"n1"})
+		time.Sleep(5 * time.Second)
+		require.Equal(t, time.Second, duration(func() { require.ErrorIs(t, nodes[0].Leave(0), ErrTimeout) }))
 	})
 }
 

@@ -37,7 +37,8 @@ type pings struct {
 	pending map[uint32]*pendingPing
 	peak    int // the most entries, for deleteFrom
 
-	lastTaken, lastRefused instant // by the transport
+	lastTaken, lastRefused instant          // by the transport
+	took                   [2]time.Duration // how long it needed for the last two
 }
 
 // await makes p pending. Its sequence number must be unused.
@@ -64,7 +65,7 @@ func (ps *pings) registerPing(now instant, p *pendingPing, purpose any) {
 func (c *core) pingMember(now instant, m *member, purpose any) {
 	p := &pendingPing{m: m, node: m.node}
 	c.registerPing(now, p, purpose)
-	c.timers.set(now.add(c.cfg.answerTime()), p)
+	c.timers.set(now.add(c.cfg.answerTime()+c.sendingTime()), p)
 	to := toNode(m.node)
 	to.node = nil // W25: a plain ping carries no checksum
 	c.fx.send(outPacket{to: to, msg: c.pingMessage(p.seq, m.node.Name), piggyback: true, urgent: urgentProbe})
@@ -83,7 +84,7 @@ func (ps *pings) unusedSeq() uint32 {
 func (ps *pings) pingSent(seq uint32, at instant) {
 	if p := ps.pending[seq]; p != nil {
 		at = max(p.sent, at) // the clock of a transport may be coarse
-		p.sent = at
+		ps.took, p.sent = [2]time.Duration{ps.took[1], at.sub(p.sent)}, at
 	}
 	ps.lastTaken = max(ps.lastTaken, at)
 }

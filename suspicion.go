@@ -195,7 +195,7 @@ func (c *core) askSuspect(now instant, s *suspicion) {
 		return
 	}
 	s.question = &question{pendingPing: pendingPing{m: s.m, node: s.m.node}}
-	c.ask(now, s.question, now, now.add(c.cfg.questionTime()))
+	c.ask(now, s.question, now, now.add(c.cfg.questionTime()+c.sendingTime()))
 }
 
 // extendSuspicions gives more time to suspects whose deadline passed while this process did not run.
