@@ -66,7 +66,7 @@ type outPacket struct {
 	piggyback bool    // broadcasts may go with it
 	urgent    urgency // its queue, on transports whose sending may block
 	seq       uint32  // of the ping in it, 0 = none; the core is told when it was sent
-	shares    bool    // without a message: the broadcasts are those of the program, not news about members
+	share     *share  // without a message: the broadcasts are those of the program, not news about members
 }
 
 // urgency is the queue of a packet on transports whose sending may block, so that slow gossip does not hold up probes,

@@ -148,6 +148,24 @@ func (c *core) shareWith(now instant, k int) {
 	}
 }
 
+// sharersAfter returns up to k members that follow a member on a ring, for the further packets of its share. They are
+// other ones for each member, so that no member gets the same packet twice in a round. There are none if the program selects
+// the nodes, or if a broadcast is sent so often that each member gets it.
+func (c *core) sharersAfter(now instant, name string, k int) (next []*Node) {
+	if c.cfg.NodeSelection != nil || c.table.live() <= retransmitLimit(c.cfg.RetransmitMult, c.table.clusterSize()) {
+		return nil
+	}
+	hashes, taken := c.ringHashes(c.missedLately(now)), []*member{c.self}
+	for range k {
+		m := nextOnRing(0, hashName(name), c.table.order, hashes, taken)
+		if m == nil {
+			break
+		}
+		next, taken = append(next, m.node), append(taken, m)
+	}
+	return next
+}
+
 // takeTurns returns the next k members, or all if there are fewer. They come in random order, but nobody has a second
 // turn before all have had one. So if nobody passes on what a node sends, the one of 13 nodes that hears least hears half
 // of it, and not 38 %.

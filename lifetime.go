@@ -172,6 +172,7 @@ type workQueue[T any] struct {
 	byteLimit int64
 	size      func(T) int // bytes that an item holds
 	serve     func(T)
+	overtakes bool          // new items come first while old ones have waited longer than patience
 	waiting   atomic.Int64  // items that are not served yet
 	bytes     atomic.Int64  // what these hold
 	more      chan struct{} // there is work
@@ -236,20 +237,54 @@ func (q *workQueue[T]) work() {
 			return
 		}
 		batch = q.nextBatch(batch)
-		for i := range batch {
-			if q.tasks.isClosed() {
-				return
-			}
-			size := q.size(batch[i])
-			q.serve(batch[i])
-			batch[i] = *new(T) // the bytes that it holds count no more
-			q.waiting.Add(-1)
-			q.bytes.Add(-int64(size))
-		}
+		q.serveAll(batch)
 		if cap(batch) > keepBatch {
 			batch = nil
 		}
 	}
+}
+
+// serveAll serves a batch in its order. If that takes longer than patience, items that come from then on may overtake,
+// the newest first. So who cannot keep up misses old items, and is not late with all of them.
+func (q *workQueue[T]) serveAll(batch []T) {
+	var began time.Time
+	if q.overtakes && len(batch) > 1 {
+		began = time.Now()
+	}
+	inOrder := -1 // how many items of the next batch had come when this one was late; -1 while it is not
+	for i := range batch {
+		if inOrder < 0 && i > 0 && q.overtakes && time.Since(began) > patience {
+			inOrder = int(q.waiting.Load()) - len(batch[i:])
+		}
+		for inOrder >= 0 && q.serveNewest(inOrder) {
+		}
+		q.serveOne(batch[i])
+		batch[i] = *new(T) // the bytes that it holds count no more
+	}
+}
+
+// serveNewest serves the last item of the next batch, if that has more than so many.
+func (q *workQueue[T]) serveNewest(keep int) bool {
+	q.mu.Lock()
+	last := len(q.mu.queue) - 1
+	if last < keep {
+		q.mu.Unlock()
+		return false
+	}
+	item := q.mu.queue[last]
+	q.mu.queue = slices.Delete(q.mu.queue, last, last+1)
+	q.mu.Unlock()
+	q.serveOne(item)
+	return true
+}
+
+func (q *workQueue[T]) serveOne(item T) {
+	size := q.size(item)
+	if !q.tasks.isClosed() {
+		q.serve(item)
+	}
+	q.waiting.Add(-1)
+	q.bytes.Add(-int64(size))
 }
 
 // keepBatch is the capacity up to which the memory of a queue is reused.

@@ -180,6 +180,7 @@ type userDelivery struct {
 func newUserDelivery(s services, events *notifier) *userDelivery {
 	d := &userDelivery{services: s, events: events}
 	d.queue = newWorkQueue(s.tasks, s.config, func(b userBatch) int { return len(b.packed) }, d.deliver)
+	d.queue.overtakes = true
 	return d
 }
 

@@ -60,12 +60,14 @@ func (p *outPacket) what() string {
 	case p.seq != 0:
 		return "UDP ping"
 	case p.urgent == urgentGossip:
-		return "gossip"
+		return gossipPacket
 	case p.urgent == urgentReply:
 		return "ack"
 	}
 	return extraPacket
 }
+
+const gossipPacket = "gossip"
 
 // extraPacket is a repeat, a question to a node that is gone, and whatever else may fail without being news: if this node
 // cannot send, its probes and its gossip say so.

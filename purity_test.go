@@ -49,7 +49,7 @@ var worldlyFiles = []string{
 	"peek.go",
 	"peers_file.go", "journal_file.go",
 	"rejoin.go",
-	"send.go", "send_queue.go",
+	"send.go", "send_round.go", "send_queue.go",
 	"views.go",
 	"settle.go",
 	"status.go",

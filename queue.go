@@ -184,6 +184,11 @@ func (q *TransmitLimitedQueue) NumQueued() int {
 	return int(q.size.Load())
 }
 
+// fitsInto reports whether all messages have room in so many bytes of a packet, even if each is as long as the longest.
+func (q *TransmitLimitedQueue) fitsInto(room int) bool {
+	return q.size.Load()*(q.longest.Load()+compoundOverhead) <= int64(room)
+}
+
 // Prune drops broadcasts from the end of the queue order, those sent most often first, until at most maxRetain are
 // left.
 func (q *TransmitLimitedQueue) Prune(maxRetain int) {

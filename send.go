@@ -60,8 +60,8 @@ func (o *outbound) sendNow(s *packetScratch, p *outPacket) {
 func (o *outbound) transmit(s *packetScratch, p *outPacket) (time.Time, error) {
 	s.what = p.what()
 	switch {
-	case p.msg == nil && p.shares:
-		o.sendShares(s, p.to)
+	case p.share != nil:
+		o.sendShare(s, p.to, p.share)
 		return time.Time{}, nil
 	case p.msg == nil:
 		o.sendNews(s, p.to)
@@ -94,50 +94,6 @@ func (o *outbound) sendFor(f func(*packetScratch)) {
 		return
 	}
 	o.tasks.start(send)
-}
-
-// sendNews sends a node the news about members, in as many packets as that needs, up to GossipBurst. News that is too
-// long for a packet is sent in one of its own.
-func (o *outbound) sendNews(s *packetScratch, to destination) {
-	space := o.wire.gossipSpace()
-	s.burst, s.begins = o.broadcasts.drawRound(s.burst[:0], s.begins[:0], compoundOverhead, space, max(o.config.GossipBurst, 1))
-	for i, begin := range s.begins {
-		end := len(s.burst)
-		if i+1 < len(s.begins) {
-			end = s.begins[i+1]
-		}
-		s.clearMessages()
-		s.messages = append(s.messages, s.burst[begin:end]...)
-		o.sendGossip(s, to)
-	}
-	o.sendAlone(s, to, space)
-	clear(s.burst)
-}
-
-// sendShares sends a node broadcasts of the program, and reports whether there were any.
-func (o *outbound) sendShares(s *packetScratch, to destination) bool {
-	space := o.wire.gossipSpace()
-	msgs := o.users.forNode(space, o.wire.longestMessage())
-	for left := msgs; len(left) > 0; {
-		s.clearMessages()
-		left = s.addUsers(left, space)
-		o.sendGossip(s, to)
-	}
-	return len(msgs) > 0
-}
-
-// addUsers adds those broadcasts of the program that fit into a packet, and returns the others. One that is too long
-// for any packet is sent alone.
-func (s *packetScratch) addUsers(msgs [][]byte, left int) (rest [][]byte) {
-	s.user = s.user[:0]
-	for len(msgs) > 0 && (left >= userOverhead+len(msgs[0]) || len(s.messages) == 0) {
-		from := len(s.user)
-		s.user = append(append(s.user, byte(userMsg)), msgs[0]...)
-		s.messages = append(s.messages, s.user[from:len(s.user):len(s.user)])
-		left -= userOverhead + len(msgs[0])
-		msgs = msgs[1:]
-	}
-	return msgs
 }
 
 // sendWithBroadcasts sends a message, together with the broadcasts that fit into the same packet: those of the
@@ -245,27 +201,6 @@ func (o *outbound) reportPing(seq uint32, at time.Time, err error) {
 		return
 	}
 	o.engine.step(func(c *core, now instant) { c.pingUnsent(now, seq, remoteFailure(err)) })
-}
-
-// gossip makes a gossip round, in one batch if the transport can do that. Some nodes get news about members, and
-// some get broadcasts of the program.
-func (o *outbound) gossip(news, shares []*Node) {
-	s := o.takeBatching()
-	defer o.giveScratch(s)
-	for _, n := range news {
-		if o.broadcasts.NumQueued() == 0 {
-			break
-		}
-		o.send(s, &outPacket{to: toNode(n), urgent: urgentGossip})
-	}
-	for _, n := range shares {
-		p := outPacket{to: toNode(n), urgent: urgentGossip, shares: true}
-		if o.queues[p.urgent] != nil {
-			o.send(s, &p)
-		} else if s.what = p.what(); !o.sendShares(s, p.to) {
-			break // a program that has nothing is asked once a round
-		}
-	}
 }
 
 // remoteFailure reports whether the other end is the likely cause of a failure to send.

@@ -70,6 +70,16 @@ func (q *sendQueue) put(p *outPacket) bool {
 	return true
 }
 
+// length returns how many packets for a node are not sent yet.
+func (q *sendQueue) length(to destination) int {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if behind, busy := q.behind[destination{addr: to.addr, text: to.text}]; busy {
+		return 1 + len(behind)
+	}
+	return 0
+}
+
 // work sends a packet, and those that come for the same node meanwhile. Pings, and what else is urgent at one moment
 // only, are dropped if they waited until nobody expects an answer any more: if sending was blocked for a minute,
 // hundreds of them would leave at once, from each node that was.

@@ -17,6 +17,7 @@ type userBroadcasts struct {
 	program *program
 	queued  atomic.Bool // the Delegate has returned messages
 	others  atomic.Bool // some of them came from no queue
+	talks   atomic.Bool // it had some for the last node of a round
 }
 
 // take asks the Delegate for messages that have room together with their overhead.
@@ -29,16 +30,16 @@ func (u *userBroadcasts) take(room int) [][]byte {
 	return msgs
 }
 
-// forNode returns the broadcasts for a node of a gossip round. packet is the room in one packet, and longest the length
-// of a message that is sent alone. A queue that has none for up to GossipBurst packets is asked for longer ones.
-func (u *userBroadcasts) forNode(packet, longest int) [][]byte {
+// forNode returns the broadcasts for a node of a gossip round. packet is the room in one packet, of which used is taken in
+// the first one, and longest the length of a message that is sent alone. A queue that has none for up to GossipBurst packets is
+// asked for longer ones.
+func (u *userBroadcasts) forNode(packet, used, longest int) (msgs [][]byte) {
 	if !u.queued.Load() || u.others.Load() {
-		return u.take(packet)
-	}
-	msgs := u.take(packet * max(u.program.config.GossipBurst, 1))
-	if len(msgs) == 0 {
+		msgs = u.take(packet - used)
+	} else if msgs = u.take(packet*max(u.program.config.GossipBurst, 1) - used); len(msgs) == 0 {
 		msgs = u.take(longest + userOverhead)
 	}
+	u.talks.Store(len(msgs) > 0)
 	return msgs
 }
 

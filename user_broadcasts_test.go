@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -265,4 +266,97 @@ func TestQueuedBroadcastsAreSentInFewRounds(t *testing.T) {
 			time.Sleep(3 * time.Second)
 		}
 	})
+}
+
+// If nobody passes a burst on, each member hears a part of it.
+func TestEachMemberHearsAPartOfABurst(t *testing.T) {
+	for name, change := range map[string]func(*Config){"transport of the library": func(*Config) {}, "of the program": ownTransport} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				_, programs := growGossiping(newMesh(t), 8, func() *gossiping { return withQueue(8) }, noExchanges, change)
+				time.Sleep(5 * time.Second)
+				for i := range 600 {
+					programs[0].say(fmt.Sprintf("%030d", i))
+				}
+				time.Sleep(2 * time.Second)
+				for _, p := range programs[1:] {
+					require.Greater(t, p.hears(), 600/4)
+				}
+			})
+		})
+	}
+}
+
+// ownTransport makes the transport one of which the node does not know whether it blocks.
+func ownTransport(cfg *Config) { cfg.Transport = &slowTransport{cfg.Transport.(*MockTransport), 0} }
+
+// While the program has broadcasts, news about members needs no packets of its own, and still reaches everybody.
+func TestNewsTravelsWithBroadcastsOfTheProgram(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		nodes := newMesh(t).grow(8, noExchanges, func(cfg *Config) {
+			cfg.Delegate = &hooks{broadcasts: func(int, int) [][]byte { return [][]byte{[]byte("text")} }}
+		})
+		time.Sleep(5 * time.Second)
+		sent := &nodes[0].meter.counts[packetsSent]
+		before, began := sent.Load(), time.Now()
+		for range 50 {
+			require.NoError(t, nodes[0].UpdateNode(time.Second))
+		}
+		const rounds, probes = 5 * 3, 2 // packets of a second
+		require.InDelta(t, rounds+probes, float64(sent.Load()-before)/time.Since(began).Seconds(), 2)
+		time.Sleep(time.Second)
+		for _, m := range nodes {
+			require.Equal(t, incarnationOf(nodes[0], "n1"), incarnationOf(m, "n1"))
+		}
+	})
+}
+
+func TestProgramWithoutBroadcastsIsAskedOnceARound(t *testing.T) {
+	for _, change := range []func(*Config){func(*Config) {}, ownTransport} {
+		bubble(t, func(t *testing.T) {
+			var asked atomic.Int64
+			newMesh(t).grow(5, change, func(cfg *Config) {
+				cfg.Delegate = &hooks{broadcasts: func(int, int) [][]byte { asked.Add(1); return nil }}
+			})
+			time.Sleep(5 * time.Second)
+			asked.Store(0)
+			time.Sleep(10 * time.Second)
+			require.InDelta(t, 5*50, asked.Load(), 25)
+		})
+	}
+}
+
+// Messages are handled in order, also after a call that took long. A program that cannot keep up gets the newest first.
+func TestSlowProgramHearsNewMessagesFirst(t *testing.T) {
+	hear := func(t *testing.T, takes func(number int) time.Duration) (numbers []int) {
+		bubble(t, func(t *testing.T) {
+			heard := make(chan int, 100)
+			nodes := newMesh(t).grow(2, func(cfg *Config) {
+				cfg.Delegate = &hooks{msg: func(msg []byte) {
+					heard <- int(msg[0])
+					time.Sleep(takes(int(msg[0])))
+				}}
+			})
+			for i := range cap(heard) {
+				require.NoError(t, nodes[0].SendBestEffort(nodes[1].LocalNode(), []byte{byte(i)}))
+				time.Sleep(100 * time.Millisecond)
+			}
+			for range cap(heard) {
+				numbers = append(numbers, <-heard)
+			}
+			time.Sleep(time.Second)
+		})
+		return numbers
+	}
+	once := hear(t, func(number int) time.Duration {
+		if number == 10 {
+			return 5 * time.Second
+		}
+		return 0
+	})
+	require.True(t, slices.IsSorted(once), once)
+
+	always := hear(t, func(int) time.Duration { return 450 * time.Millisecond })
+	require.Less(t, slices.Index(always, 99), 25, "the last one is handled when it has come: %v", always)
+	requireLen(t, slices.Compact(slices.Sorted(slices.Values(always))), 100)
 }

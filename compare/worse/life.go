@@ -98,7 +98,7 @@ func (w *world) work(n int) {
 	w.faults(n)
 	w.rest(0, 2*time.Second)
 	sent := w.broadcast(n)
-	time.Sleep(began + faulty + 20*time.Second - w.net.Now())
+	time.Sleep(began + max(faulty+20*time.Second, w.sendingTime(sent)) - w.net.Now())
 	w.restarting.Wait()
 	w.note("after the faults: until all see all, s", w.until(time.Minute, func() bool { return w.wrong() == 0 }))
 	end()
@@ -114,6 +114,17 @@ func (w *world) work(n int) {
 	time.Sleep(time.Second) // what was sent last is still on its way
 	w.noteHeard(sent)
 	w.noteArrived()
+}
+
+// sendingTime returns how long a node takes to send all broadcasts with one packet at a time and the LAN preset, up to a limit. If
+// costs were counted for a shorter time, a library would seem cheap that has not finished.
+func (w *world) sendingTime(sent []message) time.Duration {
+	const packetsPerSecond, room, longest = 15, 1390, 4 * time.Minute
+	packets, copies := 0.0, float64(4*len(fmt.Sprint(w.count())))
+	for _, m := range sent {
+		packets += copies / float64(max(room/(len(m.text)+5), 1))
+	}
+	return min(time.Duration(packets/packetsPerSecond*float64(time.Second)), longest)
 }
 
 // message is a broadcast that was sent.
