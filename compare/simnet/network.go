@@ -65,7 +65,8 @@ type Network struct {
 	sleepUntil time.Duration // the time to which the timer is set; 0 while events are being handled
 	closed     bool
 	endpoints  map[string]*Endpoint
-	addrs      uint32 // number of addresses that NewAddr has returned
+	replaced   Traffic // of endpoints whose address another one has now
+	addrs      uint32  // number of addresses that NewAddr has returned
 	cuts       map[[2]*Endpoint]bool
 	streams    map[*stream]struct{}
 	filter     Filter
@@ -109,8 +110,11 @@ func (n *Network) Listen(addr netip.AddrPort) *Endpoint {
 	e := newEndpoint(n, addr)
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if old := n.endpoints[e.text]; old != nil && !old.closed {
-		panic("simnet: " + e.text + " is in use")
+	if old := n.endpoints[e.text]; old != nil {
+		if !old.closed {
+			panic("simnet: " + e.text + " is in use")
+		}
+		n.replaced.add(old.traffic)
 	}
 	n.endpoints[e.text] = e
 	return e
@@ -168,18 +172,15 @@ func (n *Network) watch(from *Endpoint, to string, packet []byte) error {
 	return nil
 }
 
-// Traffic returns the sum of what all endpoints have sent. It includes closed endpoints that
-// were not replaced.
+// Traffic returns the sum of what all endpoints have sent, also closed ones.
 func (n *Network) Traffic() Traffic {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	var sum Traffic
-	for _, e := range n.endpoints {
-		sum.Packets += e.traffic.Packets
-		sum.PacketBytes += e.traffic.PacketBytes
-		sum.Streams += e.traffic.Streams
-		sum.StreamBytes += e.traffic.StreamBytes
-		sum.Overflow += e.traffic.Overflow
+	sum := n.replaced
+	for addr, e := range n.endpoints {
+		if addr == e.text { // and no alias
+			sum.add(e.traffic)
+		}
 	}
 	return sum
 }
