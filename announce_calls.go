@@ -28,8 +28,8 @@ func (m *Memberlist) Leave(timeout time.Duration) error {
 //
 // If ctx ends before that, LeaveContext returns an error; after a deadline errors.Is finds [ErrTimeout]. The node has
 // left nevertheless, and a second call returns nil. A ctx without a deadline gets one of 30 seconds. A node that has had no
-// answer from anybody for three probes waits for a second at most. The node answers others until Shutdown, after which the
-// error is [ErrShutdown].
+// answer for three probes asks all members at once, unless there are more than 128, and waits for a second at most. The node
+// answers others until Shutdown, after which the error is [ErrShutdown].
 func (m *Memberlist) LeaveContext(ctx context.Context) error {
 	if err := m.life.usable(); err != nil {
 		return err
@@ -40,7 +40,7 @@ func (m *Memberlist) LeaveContext(ctx context.Context) error {
 	defer func() { _ = m.waitFor(ctx, written, errLeaveTimeout) }() // a file that is late does not undo the departure
 	var done <-chan struct{}
 	var worth time.Duration
-	eventSeq := m.engine.step(func(c *core, now instant) { done, worth = c.leave(now), c.leavePatience(now) })
+	eventSeq := m.engine.step(func(c *core, now instant) { done, worth = c.leave(now), c.leavePatience() })
 	defer m.outbound.flush(ctx)
 	confirming := ctx
 	if worth > 0 {

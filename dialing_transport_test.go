@@ -159,3 +159,23 @@ func TestDeathIsNoticedOnASlowTransport(t *testing.T) {
 		within(t, 15*time.Second, "all know", func() bool { return knowing(nodes[:7], "n8", StateDead) == 7 })
 	})
 }
+
+// On a slow transport a ping that is lost is sent once more before its target is suspected.
+func TestLostPingOnASlowTransportAccusesNobody(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newMesh(t)
+		nodes := c.grow(4, func(cfg *Config) {
+			cfg.Transport = &slowTransport{cfg.Transport.(*MockTransport), 200 * time.Millisecond}
+			cfg.DisableTcpPings, cfg.IndirectChecks = true, 0
+		})
+		time.Sleep(20 * time.Second)
+		before := incarnationOf(nodes[1], "n2")
+		for range 40 {
+			c.network.Partition([]string{"n2"})
+			time.Sleep(200 * time.Millisecond)
+			c.network.Heal()
+			time.Sleep(5130 * time.Millisecond)
+		}
+		require.Equal(t, before, incarnationOf(nodes[1], "n2"), "it had nothing to refute")
+	})
+}

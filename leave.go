@@ -18,6 +18,7 @@ type departure struct {
 	notices map[*member]*notice // members that were told
 	next    instant             // when those that were asked last are late
 	shared  bool                // the last broadcasts of the program were sent
+	cutOff  bool                // nobody had answered for long, and there are so few members that all are asked at once
 	done    chan struct{}
 	givenUp bool // a caller's time ran out
 }
@@ -35,8 +36,8 @@ const (
 	// are fewer.
 	departureProofs = 3
 
-	// departureWave limits how many members are asked at the same time.
-	departureWave = 16
+	// departureWave limits how many members are asked at the same time, and widestWave if this node is cut off.
+	departureWave, widestWave = 16, 128
 
 	// maxDeparting limits how many members that are leaving at the same time are told of this departure at the end.
 	maxDeparting = 32
@@ -55,7 +56,7 @@ func (c *core) leave(now instant) <-chan struct{} {
 		}
 		c.departure = &departure{
 			msg: msg, record: nodeRecord{node: c.self.node, incarnation: c.self.incarnation}, notices: make(map[*member]*notice),
-			next: now, done: make(chan struct{}),
+			next: now, done: make(chan struct{}), cutOff: c.silence(now) > 0 && c.table.live() <= widestWave,
 		}
 		c.due[dutyDepart] = now
 	}
@@ -66,9 +67,9 @@ func (c *core) leave(now instant) <-chan struct{} {
 }
 
 // leavePatience returns how long a Leave is worth waiting for, or 0 if that is up to the caller. If nobody has answered for
-// several probes, only a network that has just come back would bring a confirmation.
-func (c *core) leavePatience(now instant) time.Duration {
-	if c.silence(now) == 0 {
+// several probes, all members are asked at once. Then only a network that comes back would bring a later confirmation.
+func (c *core) leavePatience() time.Duration {
+	if c.departure == nil || !c.departure.cutOff {
 		return 0
 	}
 	return min(2*c.cfg.answerTime(), time.Second)
@@ -107,6 +108,9 @@ func (c *core) spreadDeparture(now instant) {
 	c.due[dutyDepart] = d.next
 	confirmed, _, awaited := d.count(now.add(-c.cfg.answerTime()))
 	wanted := min(max(departureProofs, len(d.notices)), departureWave) - confirmed - awaited
+	if d.cutOff && len(d.notices) == 0 {
+		wanted = c.table.live()
+	}
 	c.tellMembers(now, wanted)
 }
 

@@ -312,6 +312,20 @@ func TestLeaveOfANodeThatHearsNobodyEndsSoon(t *testing.T) {
 	})
 }
 
+// That nobody has answered does not show that nobody can: a member may be cut off together with this node.
+func TestLeaveFindsTheOneMemberThatCanHear(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newMesh(t)
+		nodes := c.grow(30)
+		time.Sleep(5 * time.Second)
+		c.network.Partition([]string{"n1", "n2"})
+		time.Sleep(4 * time.Second)
+		require.NoError(t, nodes[0].Leave(0))
+		synctest.Wait()
+		require.True(t, holdsFor(nodes[1], "n1", StateLeft))
+	})
+}
+
 // Without a limit, nobody to confirm and nothing that would find the others dead, Leave
 // ends all the same.
 func TestLeaveWithoutLimitEnds(t *testing.T) {

@@ -163,7 +163,7 @@ func (g *taskGroup) join() {
 	}
 }
 
-// workQueue is a bounded FIFO queue. A goroutine, which exists from the first item on, handles them one at a time.
+// workQueue is a bounded queue, in order unless new items may overtake. A goroutine, which exists from the first item on, handles them one at a time.
 // Their number and their bytes are limited. The queue refuses items that do not fit, but an empty queue accepts one
 // item of any size. When the task group is closed, it drops those that wait, and later ones.
 type workQueue[T any] struct {
@@ -244,8 +244,11 @@ func (q *workQueue[T]) work() {
 	}
 }
 
+// overtakers is how many new items may overtake an old one. So none waits for ever.
+const overtakers = 15
+
 // serveAll serves a batch in its order. If that takes longer than patience, items that come from then on may overtake,
-// the newest first. So who cannot keep up misses old items, and is not late with all of them.
+// the newest first. So who cannot keep up is late with some items, and not with all of them.
 func (q *workQueue[T]) serveAll(batch []T) {
 	var began time.Time
 	if q.overtakes && len(batch) > 1 {
@@ -256,7 +259,7 @@ func (q *workQueue[T]) serveAll(batch []T) {
 		if inOrder < 0 && i > 0 && q.overtakes && time.Since(began) > patience {
 			inOrder = int(q.waiting.Load()) - len(batch[i:])
 		}
-		for inOrder >= 0 && q.serveNewest(inOrder) {
+		for n := 0; n < overtakers && inOrder >= 0 && q.serveNewest(inOrder); n++ {
 		}
 		q.serveOne(batch[i])
 		batch[i] = *new(T) // the bytes that it holds count no more

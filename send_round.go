@@ -9,7 +9,7 @@ import "slices"
 // share is what a node gets of the broadcasts of the program.
 type share struct {
 	withNews bool     // news about members comes first in the packet
-	others   []*Node  // they get a share too, if there is anything
+	others   []*Node  // the rest of the round, for which the program is asked only if it has something for this node
 	taken    [][]byte // messages that were taken already, with their type byte
 }
 
@@ -18,7 +18,8 @@ type share struct {
 func (o *outbound) gossip(news, shares []*Node) {
 	s := o.takeBatching()
 	defer o.giveScratch(s)
-	together := len(news) > 0 && len(shares) > 0 && o.users.talks.Load() && o.broadcasts.fitsInto(o.wire.gossipSpace()/2)
+	together := len(news) > 0 && len(shares) > 0 && o.users.talks.Load() && o.broadcasts.fitsInto(o.wire.gossipSpace()/2) &&
+		o.config.RetransmitMult > 1 // a single copy gets further on a ring
 	for _, n := range news {
 		if together || o.broadcasts.NumQueued() == 0 {
 			break

@@ -36,7 +36,7 @@ func (u *userBroadcasts) take(room int) [][]byte {
 func (u *userBroadcasts) forNode(packet, used, longest int) (msgs [][]byte) {
 	if !u.queued.Load() || u.others.Load() {
 		msgs = u.take(packet - used)
-	} else if msgs = u.take(packet*max(u.program.config.GossipBurst, 1) - used); len(msgs) == 0 {
+	} else if msgs = u.take(packet*max(u.program.config.GossipBurst, 1) - used); len(msgs) == 0 && used == 0 {
 		msgs = u.take(longest + userOverhead)
 	}
 	u.talks.Store(len(msgs) > 0)

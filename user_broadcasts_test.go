@@ -357,6 +357,7 @@ func TestSlowProgramHearsNewMessagesFirst(t *testing.T) {
 	require.True(t, slices.IsSorted(once), once)
 
 	always := hear(t, func(int) time.Duration { return 450 * time.Millisecond })
-	require.Less(t, slices.Index(always, 99), 25, "the last one is handled when it has come: %v", always)
+	require.Less(t, slices.Index(always, 99), 30, "the last one is handled when it has come: %v", always)
+	require.Less(t, slices.Index(always, 4), 22, "an old one does not wait until no more come: %v", always)
 	requireLen(t, slices.Compact(slices.Sorted(slices.Values(always))), 100)
 }
