@@ -116,10 +116,10 @@ func (w *world) work(n int) {
 	w.noteArrived()
 }
 
-// sendingTime returns how long a node takes to send all broadcasts with one packet at a time and the LAN preset, up to a limit. If
+// sendingTime returns how long a node takes to send all broadcasts with one packet at a time and the WAN preset, up to a limit. If
 // costs were counted for a shorter time, a library would seem cheap that has not finished.
 func (w *world) sendingTime(sent []message) time.Duration {
-	const packetsPerSecond, room, longest = 15, 1390, 4 * time.Minute
+	const packetsPerSecond, room, longest = 8, 1390, 5 * time.Minute
 	packets, copies := 0.0, float64(4*len(fmt.Sprint(w.count())))
 	for _, m := range sent {
 		packets += copies / float64(max(room/(len(m.text)+5), 1))

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -70,6 +71,10 @@ func (h *hunter) try(p worse.Program, seed uint64, run worse.Both) {
 	h.mu.Unlock()
 	seed *= 1000 // the seeds of the runs
 	found, err := worse.Compare(p, seed, figures, run)
+	if errors.Is(err, errTheirs) {
+		fmt.Printf("'%s' cannot be compared: it does not end with v0.7.0\n", p)
+		return
+	}
 	if err != nil {
 		h.mu.Lock()
 		defer h.mu.Unlock()
