@@ -1,6 +1,7 @@
 package memberlist
 
 import (
+	"bytes"
 	"errors"
 	"math"
 	"net"
@@ -24,6 +25,9 @@ func (o *outbound) send(s *packetScratch, p *outPacket) {
 	if q == nil {
 		o.sendNow(s, p)
 		return
+	}
+	if p.piggyback && p.urgent == urgentReply && p.seq == 0 && o.pingsCarryShares() {
+		p = o.filledNow(s, p)
 	}
 	if q.put(p) {
 		return
@@ -96,24 +100,45 @@ func (o *outbound) sendFor(f func(*packetScratch)) {
 	o.tasks.start(send)
 }
 
-// sendWithBroadcasts sends a message, together with the broadcasts that fit into the same packet: those of the
-// program only if rounds of gossip are rare. If there are none, it also sends news that is too long for that, in a
-// packet of its own.
+// sendWithBroadcasts sends a message, together with the broadcasts that fit into the same packet. If there are no rounds of
+// gossip, it also sends news that is too long for that, in a packet of its own.
 func (o *outbound) sendWithBroadcasts(s *packetScratch, to destination, msg []byte) (time.Time, error) {
-	s.clearMessages()
-	s.messages = append(s.messages, msg)
-	space := o.wire.piggybackSpace(len(msg))
-	messages, used := o.broadcasts.drawInto(s.messages, compoundOverhead, space)
-	s.messages = messages
-	rounds := o.config.GossipInterval > 0 && o.config.GossipNodes > 0
-	if !rounds || o.config.GossipInterval >= o.config.ProbeInterval {
-		s.addUsers(o.users.take(space-used), math.MaxInt)
-	}
+	space := o.fill(s, msg)
 	at, err := o.sendTogether(s, to)
-	if !rounds {
+	if !o.hasRounds() {
 		o.sendAlone(s, to, space)
 	}
 	return at, err
+}
+
+// fill puts a message into s, and the broadcasts that fit beside it. It returns the room that there was for these.
+func (o *outbound) fill(s *packetScratch, msg []byte) (space int) {
+	s.clearMessages()
+	space = o.wire.piggybackSpace(len(msg))
+	var used int
+	s.messages, used = o.broadcasts.drawInto(append(s.messages, msg), compoundOverhead, space)
+	if o.pingsCarryShares() {
+		s.addUsers(o.users.take(space-used), math.MaxInt)
+	}
+	return space
+}
+
+// filledNow returns an answer with its broadcasts, for a queue. If they were taken when it leaves, the program would have
+// queued what came with the ping, and a copy of each would go back to where it came from.
+func (o *outbound) filledNow(s *packetScratch, answer *outPacket) *outPacket {
+	o.fill(s, answer.msg)
+	taken := make([][]byte, len(s.messages))
+	for i, msg := range s.messages {
+		taken[i] = bytes.Clone(msg)
+	}
+	return &outPacket{to: answer.to, urgent: answer.urgent, share: &share{taken: taken}}
+}
+
+func (o *outbound) hasRounds() bool { return o.config.GossipInterval > 0 && o.config.GossipNodes > 0 }
+
+// pingsCarryShares reports whether broadcasts of the program go with pings and their answers, since rounds of gossip are rare.
+func (o *outbound) pingsCarryShares() bool {
+	return (!o.hasRounds() || o.config.GossipInterval >= o.config.ProbeInterval) && o.config.givenDelegate() != nil
 }
 
 // sendAlone sends a membership broadcast that is too long for the space in a packet of its own, which is longer than

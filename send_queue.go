@@ -54,7 +54,7 @@ func (q *sendQueue) put(p *outPacket) bool {
 	defer q.mu.Unlock()
 	behind, busy := q.behind[to]
 	switch {
-	case q.bytes > 0 && q.bytes+len(p.msg) > q.config.queueBytes():
+	case q.bytes > 0 && q.bytes+p.size() > q.config.queueBytes():
 		return false
 	case busy && len(behind)+1 >= max(q.config.HandoffQueueDepth, leastBehind), !busy && len(q.behind) >= maxSenders:
 		return false
@@ -66,8 +66,19 @@ func (q *sendQueue) put(p *outPacket) bool {
 		return true // after Shutdown, packets are dropped
 	}
 	q.waiting.Add(1)
-	q.bytes += len(p.msg)
+	q.bytes += p.size()
 	return true
+}
+
+// size returns how many bytes of messages a packet holds while it waits.
+func (p *outPacket) size() int {
+	size := len(p.msg)
+	if p.share != nil {
+		for _, msg := range p.share.taken {
+			size += len(msg)
+		}
+	}
+	return size
 }
 
 // length returns how many packets for a node are not sent yet.
@@ -84,7 +95,7 @@ func (q *sendQueue) length(to destination) int {
 // only, are dropped if they waited until nobody expects an answer any more: if sending was blocked for a minute,
 // hundreds of them would leave at once, from each node that was.
 func (q *sendQueue) work(to destination, p *waitingPacket) {
-	for more := true; more; p, more = q.next(to, len(p.msg)) {
+	for more := true; more; p, more = q.next(to, p.size()) {
 		if p.urgent == urgentProbe && time.Since(p.since) > max(q.config.ProbeInterval, time.Second) {
 			q.meter.drop(outgoingPacket, 1)
 			continue

@@ -361,3 +361,21 @@ func TestSlowProgramHearsNewMessagesFirst(t *testing.T) {
 	require.Less(t, slices.Index(always, 4), 22, "an old one does not wait until no more come: %v", always)
 	requireLen(t, slices.Compact(slices.Sorted(slices.Values(always))), 100)
 }
+
+// If answers carry the broadcasts, what came with a ping does not go back with its answer.
+func TestAnswerDoesNotReturnWhatCameWithThePing(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c, g := newMesh(t), &gossiping{next: oneByOne, relays: true, heard: map[string]time.Time{}}
+		m := c.node("node", ownTransport, func(cfg *Config) { cfg.Delegate, cfg.GossipInterval, cfg.ProbeInterval = g, 0, 0 })
+		p := c.puppet("puppet", c.config("puppet"))
+		p.introduce(m)
+		self := p.self()
+		for i := range 20 {
+			asks := ping{SeqNo: uint32(i), SourceNode: self.Name, SourceAddr: self.Addr, SourcePort: self.Port}
+			p.send(m, appendCompound(nil, [][]byte{asks.appendTo(nil), {byte(userMsg), byte(i)}}))
+			time.Sleep(time.Millisecond)
+			requireLen(t, p.heard(ackMsg), i+1)
+			requireLen(t, p.heard(userMsg), i) // those of earlier pings
+		}
+	})
+}
