@@ -171,9 +171,19 @@ func (c *core) askForName(now instant, k *addressCheck, n *Node) *question {
 	if k.m == c.self {
 		c.ask(now, q, now, now.add(c.cfg.answerTime()))
 	} else {
-		c.ask(now, q, now.add(c.cfg.answerTime()), now.add(c.cfg.longestCheck()))
+		more := c.extraTimeFor(k.m)
+		c.ask(now, q, now.add(c.cfg.answerTime()+more), now.add(c.cfg.longestCheck()+more))
 	}
 	return q
+}
+
+// extraTimeFor returns how much longer than ProbeTimeout a member is known to need for an answer. Without it, a second node with
+// its name that answers sooner would take its place.
+func (c *core) extraTimeFor(m *member) time.Duration {
+	if m.detectorView().unmeasured > 0 { // its last answer came after a repeat
+		return c.sendingTime() + max(c.cfg.ProbeInterval, c.cfg.answerTime())
+	}
+	return c.sendingTime()
 }
 
 func (cfg *Config) longestCheck() time.Duration { return 4 * cfg.answerTime() }

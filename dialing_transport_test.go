@@ -179,3 +179,20 @@ func TestLostPingOnASlowTransportAccusesNobody(t *testing.T) {
 		require.Equal(t, before, incarnationOf(nodes[1], "n2"), "it had nothing to refute")
 	})
 }
+
+// A member whose answers take longer than ProbeTimeout keeps its name, although a second node with that name answers sooner.
+func TestSlowMemberKeepsItsName(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newMesh(t)
+		nodes := c.grow(4, func(cfg *Config) {
+			cfg.Transport = &slowTransport{cfg.Transport.(*MockTransport), 300 * time.Millisecond}
+		})
+		time.Sleep(20 * time.Second)
+		twin := c.node("twin", func(cfg *Config) { cfg.Name = "n4" })
+		_, _ = twin.Join([]string{nodes[0].LocalNode().Address()})
+		for range 100 {
+			time.Sleep(100 * time.Millisecond)
+			require.Equal(t, nodes[3].LocalNode().Address(), statusOf(nodes[0], "n4").Node.Address())
+		}
+	})
+}

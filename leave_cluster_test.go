@@ -7,6 +7,7 @@ import (
 	"math"
 	"math/rand/v2"
 	"net"
+	"os"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -310,6 +311,30 @@ func TestLeaveOfANodeThatHearsNobodyEndsSoon(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		require.Equal(t, time.Second, duration(func() { require.ErrorIs(t, nodes[0].Leave(0), ErrTimeout) }))
 	})
+}
+
+func TestLeaveIsConfirmedByLateAnswers(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		nodes := newMesh(t).grow(4, func(cfg *Config) {
+			cfg.Transport, cfg.ProbeTimeout = &slowTransport{cfg.Transport.(*MockTransport), 100 * time.Millisecond}, 10*time.Millisecond
+			cfg.Transport = noStreamsAfter{cfg.Transport.(*slowTransport), time.Now().Add(time.Second)}
+		})
+		time.Sleep(5 * time.Second)
+		require.NoError(t, nodes[0].Leave(time.Second))
+	})
+}
+
+// noStreamsAfter gets no connection from a moment on.
+type noStreamsAfter struct {
+	*slowTransport
+	moment time.Time
+}
+
+func (n noStreamsAfter) DialAddressTimeout(to Address, timeout time.Duration) (net.Conn, error) {
+	if time.Now().After(n.moment) {
+		return nil, os.ErrDeadlineExceeded
+	}
+	return n.slowTransport.DialAddressTimeout(to, timeout)
 }
 
 // That nobody has answered does not show that nobody can: a member may be cut off together with this node.

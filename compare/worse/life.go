@@ -214,6 +214,7 @@ func (w *world) noteHeard(sent []message) {
 // change lets a node join, another one change its metadata, and a third one leave. Those that come and go say something
 // just before and after.
 func (w *world) change(n int) error {
+	w.awaitSlowPrograms()
 	if err := w.start(n, netip.AddrPort{}); err != nil {
 		return err
 	}
@@ -310,9 +311,7 @@ func (w *world) visit(first int) error {
 
 // end lets one process and one machine die, and then many, if the program says so. The rest leaves.
 func (w *world) end(n int) {
-	if w.program.Get("events") != "" { // a slow program may still be busy with the visits
-		w.until(15*time.Minute, func() bool { return w.unread.Load() == 0 })
-	}
+	w.awaitSlowPrograms()
 	w.noteDeath("killed process: until all see it, s", n, false)
 	if n > 2 {
 		w.noteDeath("lost machine: until all see it, s", 2, true)
@@ -343,6 +342,11 @@ func (w *world) end(n int) {
 	}
 	leaving.Wait()
 	w.note("Leave of all at once: longest call, s", (w.net.Now() - began).Seconds())
+}
+
+// awaitSlowPrograms waits until all events have been read, so that what is measured next does not wait behind them.
+func (w *world) awaitSlowPrograms() {
+	w.until(15*time.Minute, func() bool { return w.unread.Load() == 0 })
 }
 
 // noteDeath kills a node and notes how long the others take to see it, if they all had seen the node.
