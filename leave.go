@@ -17,7 +17,7 @@ type departure struct {
 	record  nodeRecord          // of this node, which has left
 	notices map[*member]*notice // members that were told
 	next    instant             // when those that were asked last are late
-	shared  bool                // the last broadcasts of the program were sent
+	shares  int                 // how often the last broadcasts of the program are still to be sent
 	cutOff  bool                // nobody had answered for long, and there are so few members that all are asked at once
 	done    chan struct{}
 	givenUp bool // a caller's time ran out
@@ -58,6 +58,10 @@ func (c *core) leave(now instant) <-chan struct{} {
 			msg: msg, record: nodeRecord{node: c.self.node, incarnation: c.self.incarnation}, notices: make(map[*member]*notice),
 			next: now, done: make(chan struct{}), cutOff: c.silence(now) > 0 && c.table.live() <= widestWave,
 		}
+		sends := max(retransmitLimit(c.cfg.RetransmitMult, c.table.live()), c.table.live()) // in a small cluster, all hear it from here
+		if c.cfg.givenDelegate() != nil {
+			c.departure.shares = min(sends, departureWave)
+		}
 		c.due[dutyDepart] = now
 	}
 	if c.departure == nil || c.departure.givenUp {
@@ -85,14 +89,14 @@ func (c *core) spreadDeparture(now instant) {
 	switch {
 	case d == nil:
 		return
-	case !d.shared:
-		d.shared = true
+	case d.shares > 0:
 		members := max(c.table.live(), 1)
-		sends := max(retransmitLimit(c.cfg.RetransmitMult, members), members) // in a small cluster, all hear it from here
-		for left := min(sends, departureWave); left > 0; left -= members {
-			c.shareWith(now, min(left, members))
-		}
+		c.shareWith(now, min(d.shares, members))
+		d.shares -= members
 		c.due[dutyDepart] = now // after these have been sent
+		if d.shares > 0 {
+			c.due[dutyDepart] = now.add(time.Millisecond) // or a member may get its second copy before another has one
+		}
 		return
 	case c.finishIfProved(now):
 		return

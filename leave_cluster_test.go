@@ -117,6 +117,23 @@ func TestLastBroadcastBeforeLeaveIsHeard(t *testing.T) {
 	}
 }
 
+// The copies of the last broadcast go to different members, also if the program has fewer of them than the node would send.
+func TestLastBroadcastReachesAsManyAsItHasCopies(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		nodes, programs := growGossiping(newMesh(t), 6, func() *gossiping { return withQueue(6) }, ownTransport,
+			func(cfg *Config) { cfg.RetransmitMult = 10 })
+		time.Sleep(5 * time.Second)
+		programs[0].say("goodbye")
+		require.NoError(t, nodes[0].Leave(time.Second))
+		synctest.Wait()
+		heard := 0
+		for _, p := range programs {
+			heard += p.hears()
+		}
+		require.Equal(t, 4, heard)
+	})
+}
+
 // slowTransport needs some time for each packet.
 type slowTransport struct {
 	*MockTransport
