@@ -177,6 +177,14 @@ func (c *core) suspicionDue(now instant, s *suspicion) {
 	}
 }
 
+// suspectUnanswered confirms a suspicion if the suspect was silent when this node asked it. In a small cluster each member
+// has to confirm, and the turn of the last one to probe the suspect can be many rounds away.
+func (c *core) suspectUnanswered(now instant, q *question) {
+	if s := q.m.suspicion(); s != nil && s.question == q && s.wants(borrow(c.cfg.Name)) && c.outcomeOf(now, q) == silent {
+		c.accuse(now, q.m, q.m.incarnation)
+	}
+}
+
 // declareDead ends a suspicion without an answer.
 func (c *core) declareDead(now instant, s *suspicion) {
 	m, count := s.m, s.confirmations()

@@ -143,7 +143,7 @@ func TestLastQuestionDoesNotDelayTheVerdict(t *testing.T) {
 		})
 		c.know("x", "a", "b", "d")
 		began := c.now
-		c.suspectOf("x", "a")
+		c.suspectOf("x", c.cfg.Name) // so that its own question confirms nothing
 		for i, at := range confirmed {
 			c.live(began.add(at).sub(c.now), c.othersThan("x"))
 			c.hearSuspect("x", 1, []string{"b", "d"}[i])
@@ -181,11 +181,21 @@ func TestLastQuestionDoesNotDelayTheVerdict(t *testing.T) {
 	require.Equal(t, 15500*ms, died(false, 6, late...))
 }
 
+// A node need not wait for its turn to probe the suspect: silence after its question confirms the suspicion.
+func TestSilenceAfterTheQuestionConfirms(t *testing.T) {
+	c := newDetectorCore(t)
+	c.know("x", "a", "b", "d")
+	c.suspectOf("x", "a")
+	c.hearSuspect("x", 1, "b")
+	c.live(4100*time.Millisecond, c.othersThan("x"))
+	require.Equal(t, "dead@1", c.view("x"))
+}
+
 // It is asked before the earliest possible deadline, and again before a later one.
 func TestLastQuestionMovesWithTheDeadline(t *testing.T) {
 	c := newDetectorCore(t, func(cfg *Config) { cfg.ReconnectInterval = 0 })
 	c.know("x", "a", "b", "d")
-	c.suspectOf("x", "a")
+	c.suspectOf("x", c.cfg.Name)
 	require.Equal(t, []string{
 		"3.5s", "3.625s", "3.75s", "3.875s", "23.5s", "23.625s", "23.75s", "23.875s",
 	}, questionTimes(c.live(time.Minute, c.othersThan("x"))))
@@ -193,7 +203,7 @@ func TestLastQuestionMovesWithTheDeadline(t *testing.T) {
 
 	c = newDetectorCore(t)
 	c.know("x", "a", "b", "d")
-	c.suspectOf("x", "a")
+	c.suspectOf("x", c.cfg.Name)
 	c.live(5*time.Second, c.othersThan("x"))
 	c.hearSuspect("x", 1, "b") // 11.381 s in all
 	require.Equal(t, "5.881s", questionTimes(c.live(time.Minute, c.othersThan("x")))[0])
