@@ -47,6 +47,7 @@ type mesh struct {
 	nodes   []*Memberlist
 	seed    uint64 // of the random numbers of the nodes
 	started atomic.Uint64
+	adding  sync.Mutex // to nodes: some tests start them on several goroutines
 }
 
 var meshSeed = flag.Uint64("seed", 0, "the random numbers of nodes in virtual time, as a failed test names them; 0 for new ones")
@@ -79,6 +80,8 @@ func (c *mesh) start(cfg *Config) *Memberlist {
 	require.NoError(c.t, err)
 	turnOffParts(m, cfg)
 	c.t.Cleanup(func() { _ = m.Shutdown() })
+	c.adding.Lock()
+	defer c.adding.Unlock()
 	c.nodes = append(c.nodes, m)
 	return m
 }

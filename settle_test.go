@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -65,6 +66,7 @@ func TestNodesSettleWhileOthersChange(t *testing.T) {
 				nodes := c.grow(10, func(cfg *Config) {
 					cfg.Delegate = &Broadcaster{Meta: func() []byte { return fmt.Append(nil, changes.Add(1)) }}
 				})
+				nodes = slices.Clone(nodes) // some are replaced while the mesh grows
 				ctx, stop := context.WithCancel(t.Context())
 				stopped := make(chan struct{})
 				go func() {
