@@ -20,6 +20,10 @@ func (o *outbound) gossip(news, shares []*Node) {
 	defer o.giveScratch(s)
 	together := len(news) > 0 && len(shares) > 0 && o.users.talks.Load() && o.broadcasts.fitsInto(o.wire.gossipSpace()/2) &&
 		o.config.RetransmitMult > 1 // a single copy gets further on a ring
+	if o.queues[urgentGossip] != nil { // behind the news, the order of the rings would decide who gets the first copy
+		o.shareWith(s, shares, together)
+		shares = nil
+	}
 	for _, n := range news {
 		if together || o.broadcasts.NumQueued() == 0 {
 			break

@@ -379,3 +379,19 @@ func TestAnswerDoesNotReturnWhatCameWithThePing(t *testing.T) {
 		}
 	})
 }
+
+// While there is news, a message that the program hands out once still goes to each member as often.
+func TestNewsDoesNotDecideWhoGetsABroadcast(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		nodes, programs := growGossiping(newMesh(t), 4, func() *gossiping { return &gossiping{next: oneByOne} }, noExchanges, ownTransport)
+		const messages = 300
+		for i := range messages {
+			programs[0].say(fmt.Sprint(i))
+			require.NoError(t, nodes[0].UpdateNode(time.Second))
+			time.Sleep(time.Second)
+		}
+		for _, p := range programs[1:] {
+			require.Greater(t, p.hears(), messages/5)
+		}
+	})
+}
