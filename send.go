@@ -27,7 +27,8 @@ func (o *outbound) send(s *packetScratch, p *outPacket) {
 		return
 	}
 	if p.piggyback && p.urgent == urgentReply && p.seq == 0 && o.pingsCarryShares() {
-		p = o.filledNow(s, p)
+		o.fill(s, p.msg) // now: later the program has queued what came with the ping, and a copy would go back to its sender
+		p = s.packetFor(p.to, p.urgent)
 	}
 	if q.put(p) {
 		return
@@ -64,6 +65,9 @@ func (o *outbound) sendNow(s *packetScratch, p *outPacket) {
 func (o *outbound) transmit(s *packetScratch, p *outPacket) (time.Time, error) {
 	s.what = p.what()
 	switch {
+	case p.parts != nil:
+		s.messages = append(s.messages[:0], p.parts...)
+		return o.sendTogether(s, p.to)
 	case p.share != nil:
 		o.sendShare(s, p.to, p.share)
 		return time.Time{}, nil
@@ -123,15 +127,13 @@ func (o *outbound) fill(s *packetScratch, msg []byte) (space int) {
 	return space
 }
 
-// filledNow returns an answer with its broadcasts, for a queue. If they were taken when it leaves, the program would have
-// queued what came with the ping, and a copy of each would go back to where it came from.
-func (o *outbound) filledNow(s *packetScratch, answer *outPacket) *outPacket {
-	o.fill(s, answer.msg)
-	taken := make([][]byte, len(s.messages))
+// packetFor returns a packet with copies of the messages in s, for a queue.
+func (s *packetScratch) packetFor(to destination, urgent urgency) *outPacket {
+	p := &outPacket{to: to, urgent: urgent, parts: make([][]byte, len(s.messages))}
 	for i, msg := range s.messages {
-		taken[i] = bytes.Clone(msg)
+		p.parts[i] = bytes.Clone(msg)
 	}
-	return &outPacket{to: answer.to, urgent: answer.urgent, share: &share{taken: taken}}
+	return p
 }
 
 func (o *outbound) hasRounds() bool { return o.config.GossipInterval > 0 && o.config.GossipNodes > 0 }

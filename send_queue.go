@@ -73,10 +73,8 @@ func (q *sendQueue) put(p *outPacket) bool {
 // size returns how many bytes of messages a packet holds while it waits.
 func (p *outPacket) size() int {
 	size := len(p.msg)
-	if p.share != nil {
-		for _, msg := range p.share.taken {
-			size += len(msg)
-		}
+	for _, msg := range p.parts {
+		size += len(msg)
 	}
 	return size
 }

@@ -8,9 +8,8 @@ import "slices"
 
 // share is what a node gets of the broadcasts of the program.
 type share struct {
-	withNews bool     // news about members comes first in the packet
-	others   []*Node  // the rest of the round, for which the program is asked only if it has something for this node
-	taken    [][]byte // messages that were taken already, with their type byte
+	withNews bool    // news about members comes first in the packet
+	others   []*Node // the rest of the round, for which the program is asked only if it has something for this node
 }
 
 // gossip makes a gossip round, in one batch if the transport can do that. While the program has broadcasts, a little news goes
@@ -57,11 +56,6 @@ func (o *outbound) shareWith(s *packetScratch, nodes []*Node, withNews bool) {
 // sendShare sends a share, and reports whether there was anything in it.
 func (o *outbound) sendShare(s *packetScratch, to destination, sh *share) bool {
 	s.clearMessages()
-	if sh.taken != nil {
-		s.messages = append(s.messages, sh.taken...)
-		o.sendGossip(s, to)
-		return true
-	}
 	space, used := o.wire.gossipSpace(), 0
 	if sh.withNews {
 		s.messages, used = o.broadcasts.drawInto(s.messages, compoundOverhead, space)
@@ -98,8 +92,7 @@ func (o *outbound) sendBurst(s *packetScratch, first destination, msgs [][]byte)
 		case to.name == first.name, q.length(to) >= min(burst, o.config.HandoffQueueDepth/2): // it would grow old there
 			o.sendGossip(s, first)
 		default:
-			o.send(s, &outPacket{to: to, urgent: urgentGossip, share: &share{taken: slices.Clone(s.messages)}})
-			s.user = nil // the messages are in it
+			o.send(s, s.packetFor(to, urgentGossip))
 		}
 	}
 }
