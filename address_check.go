@@ -154,7 +154,7 @@ const conflictPauses = 10
 // startAddressCheck asks for the name at both addresses, but not at this node's own.
 func (c *core) startAddressCheck(now instant, m *member, said *alive) {
 	history := m.addressHistory()
-	k := &addressCheck{m: m, latest: said, onStreams: m == c.self || history.unanswered || !c.loss.isLow()}
+	k := &addressCheck{m: m, latest: said, onStreams: m == c.self || history.unanswered || !c.loss.isLow() || m.answersLate()}
 	history.running = k
 	if m != c.self {
 		k.recorded = c.askForName(now, k, m.node)
@@ -171,20 +171,15 @@ func (c *core) askForName(now instant, k *addressCheck, n *Node) *question {
 	if k.m == c.self {
 		c.ask(now, q, now, now.add(c.cfg.answerTime()))
 	} else {
-		more := c.extraTimeFor(k.m)
+		more := c.sendingTime()
 		c.ask(now, q, now.add(c.cfg.answerTime()+more), now.add(c.cfg.longestCheck()+more))
 	}
 	return q
 }
 
-// extraTimeFor returns how much longer than ProbeTimeout a member is known to need for an answer. Without it, a second node with
-// its name that answers sooner would take its place.
-func (c *core) extraTimeFor(m *member) time.Duration {
-	if m.detectorView().unmeasured > 0 { // its last answer came after a repeat
-		return c.sendingTime() + max(c.cfg.ProbeInterval, c.cfg.answerTime())
-	}
-	return c.sendingTime()
-}
+// answersLate reports whether the last answer of m to a probe came only after a repeat. Then its silence by packet shows
+// little, and a second node with its name that answers sooner must not take its place before it was asked on a stream.
+func (m *member) answersLate() bool { return m.detectorView().unmeasured > 0 }
 
 func (cfg *Config) longestCheck() time.Duration { return 4 * cfg.answerTime() }
 
@@ -204,7 +199,7 @@ func (r *roster) clearInTime(now instant, q *question) bool {
 	if q.wide > 0 {
 		return now.sub(q.wide) >= r.cfg.answerTime()
 	}
-	return now.sub(q.direct) <= timerTolerance(r.cfg)
+	return now.sub(q.direct) <= timerTolerance(r.cfg) && !q.check.m.answersLate()
 }
 
 // open reports whether the check is still running: it has not ended, and the member was not reaped.

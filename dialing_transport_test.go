@@ -182,10 +182,19 @@ func TestLostPingOnASlowTransportAccusesNobody(t *testing.T) {
 
 // A member whose answers take longer than ProbeTimeout keeps its name, although a second node with that name answers sooner.
 func TestSlowMemberKeepsItsName(t *testing.T) {
+	t.Run("all send slowly", func(t *testing.T) { slowMemberKeepsItsName(t, 300*time.Millisecond, 300*time.Millisecond) })
+	t.Run("only the member does", func(t *testing.T) { slowMemberKeepsItsName(t, 0, 700*time.Millisecond) })
+}
+
+func slowMemberKeepsItsName(t *testing.T, others, member time.Duration) {
 	inBubble(t, func(t *testing.T) {
 		c := newMesh(t)
 		nodes := c.grow(4, func(cfg *Config) {
-			cfg.Transport = &slowTransport{cfg.Transport.(*MockTransport), 300 * time.Millisecond}
+			slow := &slowTransport{cfg.Transport.(*MockTransport), others}
+			if cfg.Name == "n4" {
+				slow.wait = member
+			}
+			cfg.Transport = slow
 		})
 		time.Sleep(20 * time.Second)
 		twin := c.node("twin", func(cfg *Config) { cfg.Name = "n4" })
