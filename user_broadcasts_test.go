@@ -395,3 +395,41 @@ func TestNewsDoesNotDecideWhoGetsABroadcast(t *testing.T) {
 		}
 	})
 }
+
+// Broadcasts that have no room beside news wait for the next round. They are not taken for messages that are too long for a packet.
+func TestNewsDoesNotLiftGossipBurst(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		nodes, programs := growGossiping(newMesh(t), 4, func() *gossiping { return withQueue(4) }, noExchanges,
+			func(cfg *Config) { cfg.GossipBurst = 1 })
+		for i := range 300 {
+			programs[0].say(fmt.Sprintf("%0*d", nodes[0].BroadcastLimit()-20, i))
+		}
+		time.Sleep(time.Second)
+		sent := &nodes[0].meter.counts[packetsSent]
+		before := sent.Load()
+		require.NoError(t, nodes[0].UpdateNode(time.Second))
+		require.Less(t, sent.Load()-before, uint64(30))
+	})
+}
+
+// News of which each node sends a single copy goes round on a ring. Sent to random members, it would reach 40 % of them.
+func TestSingleCopyOfNewsStaysOnTheRings(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		nodes := newMesh(t).grow(9, noExchanges, func(cfg *Config) {
+			cfg.RetransmitMult, cfg.ProbeInterval = 1, 0
+			cfg.Delegate = &hooks{broadcasts: func(int, int) [][]byte { return [][]byte{[]byte("text")} }}
+		})
+		const updates = 100
+		reached := 0
+		for range updates {
+			require.NoError(t, nodes[0].UpdateNode(time.Second))
+			time.Sleep(3 * time.Second)
+			for _, m := range nodes[1:] {
+				if incarnationOf(m, "n1") == incarnationOf(nodes[0], "n1") {
+					reached++
+				}
+			}
+		}
+		require.Greater(t, reached, 8*updates*9/10)
+	})
+}

@@ -120,6 +120,18 @@ func TestAliasLeadsToTheSameEndpoint(t *testing.T) {
 	})
 }
 
+func TestTrafficCountsEachEndpointOnce(t *testing.T) {
+	inNetwork(t, Conditions{}, 2, func(t *testing.T, n *Network, b []*box) {
+		n.Alias(b[0].Endpoint, netip.MustParseAddrPort("10.9.0.2:1"))
+		_, err := b[0].Send([]byte("x"), b[1].Addr().String())
+		require.NoError(t, err)
+		require.Equal(t, 1, n.Traffic().Packets, "also with two addresses")
+		b[0].Close()
+		n.Listen(b[0].Addr())
+		require.Equal(t, 1, n.Traffic().Packets, "also when another one has its address")
+	})
+}
+
 func TestLaterWritesAreLost(t *testing.T) {
 	inNetwork(t, Conditions{}, 2, func(t *testing.T, n *Network, b []*box) {
 		b[0].LoseLaterWrites()
