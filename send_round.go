@@ -4,7 +4,7 @@ import "slices"
 
 // What goes into the packets of a round of gossip, and to whom? The core names two lists of nodes: those on the rings for
 // news about members, and those whose turn it is for broadcasts of the program. Messages are taken from their queues
-// only when a packet can leave, so that none grows old behind a transport that blocks.
+// when the first packet for a node can leave, so that few grow old behind a transport that blocks.
 
 // share is what a node gets of the broadcasts of the program.
 type share struct {
