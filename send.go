@@ -1,10 +1,10 @@
 package memberlist
 
 import (
-	"bytes"
 	"errors"
 	"math"
 	"net"
+	"slices"
 	"strings"
 	"time"
 )
@@ -130,8 +130,9 @@ func (o *outbound) fill(s *packetScratch, msg []byte) (space int) {
 // packetFor returns a packet with copies of the messages in s, for a queue.
 func (s *packetScratch) packetFor(to destination, urgent urgency) *outPacket {
 	p := &outPacket{to: to, urgent: urgent, parts: make([][]byte, len(s.messages))}
+	memory := slices.Concat(s.messages...)
 	for i, msg := range s.messages {
-		p.parts[i] = bytes.Clone(msg)
+		p.parts[i], memory = memory[:len(msg):len(msg)], memory[len(msg):]
 	}
 	return p
 }
