@@ -724,12 +724,8 @@ func TestJoinOfAnOverloadedNodeSaysNothingOfLabels(t *testing.T) {
 
 // An answer that does not come in time, or nobody who listens, says nothing of labels.
 func TestJoinErrorsThatSayNothingOfLabels(t *testing.T) {
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	address := listener.Addr().String()
-	require.NoError(t, listener.Close())
 	joiner := createOnLoopback(t, loopback("joiner"))
-	_, err = joiner.Join([]string{address})
+	_, err := joiner.Join([]string{closedPort(t)})
 	require.Error(t, err)
 	require.NotErrorIs(t, err, ErrLabelMismatch)
 

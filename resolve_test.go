@@ -536,7 +536,7 @@ func TestUselessFileOfNameServers(t *testing.T) {
 	}
 }
 
-// closedPort returns a loopback address on which nobody listens.
+// closedPort returns a loopback address on which nobody listens. A node that is created later may get it.
 func closedPort(t *testing.T) string {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
