@@ -137,7 +137,8 @@ func (q *inquiry) causeInJournal(me *witness, d *death, c cause, udp []*death) c
 }
 
 // heard returns from how many members one had news while it was taken for dead: from some that did so, and from others.
-// What a list had does not count, since it comes when the network works again.
+// What a list had does not count, since it comes when the network works again. Nor does what came just before its return: a
+// node that nobody has answered gossips slowly, so the others see it a while after it has heard them.
 func (q *inquiry) heard(me *witness, d *death) (accusers, others int) {
 	seen := map[string]bool{me.name: true, "": true}
 	mine := q.reportOf(d.name, d.first)
@@ -148,7 +149,7 @@ func (q *inquiry) heard(me *witness, d *death) (accusers, others int) {
 		if n.isSign() {
 			earliest = d.began + q.interval
 		}
-		if !news || seen[n.source] || n.since < earliest || n.since > d.back-q.interval {
+		if !news || seen[n.source] || n.since < earliest || n.since > d.back-3*q.interval {
 			continue
 		}
 		seen[n.source] = true
