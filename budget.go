@@ -20,6 +20,7 @@ const (
 	askAddress                 // a full exchange, to find out which address a node has
 	visitLost                  // a full exchange with a node that returned
 	visitAnybody               // a full exchange after a silence
+	tellLeft                   // that a lost node has left, for members that gossip may not reach
 	errands
 )
 
@@ -48,7 +49,7 @@ func (b *errandBudget) limitOf(what errand, nodes int) limit {
 	switch cfg := b.cfg; what {
 	case pingAgain:
 		return limit{price: pingPrice}
-	case askOthers, accuseMember:
+	case askOthers, accuseMember, tellLeft:
 		return limit{price: widePrice}
 	case warnAccused:
 		return limit{price: widePrice, atOnce: strangersAtOnce, pause: warningInterval(cfg), perNetwork: true}
@@ -167,7 +168,7 @@ func (c *core) may(now instant, what errand, to *member) bool { return c.freeAt(
 type planned struct {
 	errand
 	to         *member
-	accusation []byte // warnAccused
+	accusation []byte // warnAccused, tellLeft
 	ping       bool   // warnAccused: the member is pinged as well
 	inDoubt    bool   // warnAccused: its view is compared as well
 	claim      *alive // checkAddress
@@ -203,6 +204,8 @@ func (c *core) runErrands(now instant) {
 			}
 		case warnAccused:
 			c.sendWarning(now, e)
+		case tellLeft:
+			c.tellLeft(now, e.accusation)
 		}
 	}
 	c.errands = emptied(c.errands)
