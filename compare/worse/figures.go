@@ -44,7 +44,7 @@ var Figures = []Figure{
 	{Name: "visits: broadcasts just after Join that nobody heard, %", Floor: 1},
 	{Name: "visits: broadcasts just before Leave that nobody heard, %", Floor: 1},
 	{Name: "visits: SendBestEffort just before Leave that was lost, %", Floor: 1},
-	{Name: "visits: not seen by all 2 s after Join, %", Floor: 1},
+	unseen,
 	{Name: "visits: not seen by all 2 s after Leave, %", Floor: 1},
 	{Name: "states of other programs, per node and minute", Floor: 1, More: true},
 	{Name: "SendReliable: arrived, %", Floor: 3, More: true},
@@ -79,6 +79,7 @@ var (
 	forming      = Figure{Name: "start: until all see all, s", Floor: 1}
 	healing      = Figure{Name: "after the faults: until all see all, s", Floor: 3}
 	wrongEntries = Figure{Name: "wrong entries after the faults, %", Floor: 2}
+	unseen       = Figure{Name: "visits: not seen by all 2 s after Join, %", Floor: 1}
 )
 
 // Outcome has the figures of a run, by their names.
@@ -101,7 +102,7 @@ func (f Figure) Worse(ours, theirs Outcome) bool {
 	switch {
 	case min(ours[forming.Name], theirs[forming.Name]) >= longestStart.Seconds(): // the program works with neither
 		return false
-	case !hereToo || !thereToo, f.Cost && (healing.Worse(theirs, ours) || wrongEntries.Worse(theirs, ours)):
+	case !hereToo || !thereToo, f.Cost && (healing.Worse(theirs, ours) || wrongEntries.Worse(theirs, ours) || unseen.Worse(theirs, ours)):
 		return false
 	case f.More:
 		return a*times < b && b-a > f.Floor
