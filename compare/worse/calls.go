@@ -132,6 +132,13 @@ func (w *world) flood(kind string, count int) {
 	sending.Wait()
 }
 
+// flooded returns how many packets and streams the program has asked for itself. They are more if its nodes are back sooner.
+func (w *world) flooded() int {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.sent[reliably] + w.sent[directly]
+}
+
 func (w *world) farewells() int {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -106,7 +106,7 @@ func (w *world) work(n int) {
 	if w.program.talks() {
 		w.note("states of other programs, per node and minute", 60*float64(w.states.Load()-states)/span)
 	}
-	w.note("packets per node and second", float64(after.Packets+after.Streams-before.Packets-before.Streams)/span)
+	w.note("packets per node and second", float64(int(after.Packets+after.Streams-before.Packets-before.Streams)-w.flooded())/span)
 	w.note("bytes per node and second", float64(after.PacketBytes+after.StreamBytes-before.PacketBytes-before.StreamBytes)/span)
 	w.note("wrong entries after the faults, %", w.wrongShare())
 	w.note("goroutines per node", float64(runtime.NumGoroutine())/float64(n))
