@@ -20,7 +20,7 @@ const (
 	askAddress                 // a full exchange, to find out which address a node has
 	visitLost                  // a full exchange with a node that returned
 	visitAnybody               // a full exchange after a silence
-	tellLeft                   // that a lost node has left, for members that gossip may not reach
+	tellLeft                   // a departure, for members that gossip may not reach
 	errands
 )
 
@@ -205,7 +205,7 @@ func (c *core) runErrands(now instant) {
 		case warnAccused:
 			c.sendWarning(now, e)
 		case tellLeft:
-			c.tellLeft(now, e.accusation)
+			c.tellLeft(now, e.accusation, departureWave)
 		}
 	}
 	c.errands = emptied(c.errands)

@@ -282,14 +282,3 @@ func (c *core) forget(now instant, name string, done func()) error {
 	c.broadcast(name, d.appendTo(nil), done)
 	return nil
 }
-
-// tellLeft sends the departure of a lost node to random members, if some may be of hashicorp/memberlist. Those have dropped
-// the node and pass nothing on about it, so gossip would not reach the members that follow them on the rings.
-func (c *core) tellLeft(now instant, departure []byte) {
-	if c.allCompare(now) || !c.may(now, tellLeft, nil) {
-		return
-	}
-	for _, m := range c.chooseAnswered(departureWave, c.isPeer) {
-		c.fx.send(outPacket{to: toNode(m.node), msg: departure, urgent: urgentGossip})
-	}
-}

@@ -237,6 +237,7 @@ func (c *core) finishIfProved(now instant) bool {
 		return false
 	}
 	c.tellDeparting(now)
+	c.tellLeft(now, c.departure.msg, widestWave)
 	c.endDeparture()
 	return true
 }
@@ -286,4 +287,17 @@ func (c *core) giveUpDeparture(now instant) bool {
 	c.tellDeparting(now)
 	confirmed, _, _ := c.departure.count(0)
 	return confirmed > 0
+}
+
+// tellLeft sends a departure to up to k members, if some may be of hashicorp/memberlist. Gossip does not do for those:
+//   - They pass nothing on about a lost node, which they have dropped. So who follows them on the rings would not hear it.
+//   - They refuse a new address unless they have heard that the node left. If it is back at once, its alive message replaces the
+//     departure in the queues of the others.
+func (c *core) tellLeft(now instant, departure []byte, k int) {
+	if c.allCompare(now) || !c.may(now, tellLeft, nil) {
+		return
+	}
+	for _, m := range c.chooseAnswered(k, c.isPeer) {
+		c.fx.send(outPacket{to: toNode(m.node), msg: departure, urgent: urgentGossip})
+	}
 }

@@ -2,6 +2,7 @@ package interop_test
 
 import (
 	"net/netip"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -55,4 +56,26 @@ func TestEverybodyLeavesAtOnce(t *testing.T) {
 			work.Wait()
 		})
 	}
+}
+
+// Nodes of v0.7.0 accept a new address only if they have heard of the departure. So they have when Leave returns.
+func TestLeaveAndReturnAtAnotherAddressAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := setting{dressings[0], [2]uint8{2, 2}, [2]bool{true, true}}
+		c := mixed(t, 14, s.options)
+		defer c.stop()
+		time.Sleep(time.Minute)
+		for i := 1; i < len(c.peers); i += 2 {
+			p := c.peers[i]
+			require.NoError(t, p.node.Leave(5*time.Second))
+			c.kill(p)
+			p.addr = c.net.NewAddr()
+			c.start(p)
+			c.join(p, c.peers[0])
+			time.Sleep(10 * time.Second)
+			for _, other := range c.others(p) {
+				require.NotContains(t, strings.Join(other.app.Log.Lines(0), "\n"), "Conflicting address", other.name())
+			}
+		}
+	})
 }
