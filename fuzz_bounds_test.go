@@ -185,6 +185,7 @@ func (b *fuzzBounds) checkPending(c *core) {
 // checkQueues is about what waits for the program or to be sent.
 func (b *fuzzBounds) checkQueues() {
 	checkWorkQueue(b, b.m.inbound.users.queue)
+	b.atMost(2*b.m.config.HandoffQueueDepth, b.m.inbound.users.waiting(), "user messages")
 	checkWorkQueue(b, b.m.performer.roundTrips)
 	if b.m.inbound.held != nil {
 		checkWorkQueue(b, b.m.inbound.held)

@@ -163,7 +163,7 @@ func (g *taskGroup) join() {
 	}
 }
 
-// workQueue is a bounded queue, in order unless new items may overtake. A goroutine, which exists from the first item on, handles them one at a time.
+// workQueue is a bounded queue. A goroutine, which exists from the first item on, handles them in order, one at a time.
 // Their number and their bytes are limited. The queue refuses items that do not fit, but an empty queue accepts one
 // item of any size. When the task group is closed, it drops those that wait, and later ones.
 type workQueue[T any] struct {
@@ -172,7 +172,6 @@ type workQueue[T any] struct {
 	byteLimit int64
 	size      func(T) int // bytes that an item holds
 	serve     func(T)
-	overtakes bool          // new items come first while old ones have waited longer than patience
 	waiting   atomic.Int64  // items that are not served yet
 	bytes     atomic.Int64  // what these hold
 	more      chan struct{} // there is work
@@ -237,48 +236,14 @@ func (q *workQueue[T]) work() {
 			return
 		}
 		batch = q.nextBatch(batch)
-		q.serveAll(batch)
+		for i := range batch {
+			q.serveOne(batch[i])
+			batch[i] = *new(T) // the bytes that it holds count no more
+		}
 		if cap(batch) > keepBatch {
 			batch = nil
 		}
 	}
-}
-
-// overtakers is how many new items may overtake an old one. So none waits for ever.
-const overtakers = 15
-
-// serveAll serves a batch in its order. If that takes longer than patience, items that come from then on may overtake,
-// the newest first. So who cannot keep up is late with some items, and not with all of them.
-func (q *workQueue[T]) serveAll(batch []T) {
-	var began time.Time
-	if q.overtakes && len(batch) > 1 {
-		began = time.Now()
-	}
-	inOrder := -1 // how many items of the next batch had come when this one was late; -1 while it is not
-	for i := range batch {
-		if inOrder < 0 && i > 0 && q.overtakes && time.Since(began) > patience {
-			inOrder = int(q.waiting.Load()) - len(batch[i:])
-		}
-		for n := 0; n < overtakers && inOrder >= 0 && q.serveNewest(inOrder); n++ {
-		}
-		q.serveOne(batch[i])
-		batch[i] = *new(T) // the bytes that it holds count no more
-	}
-}
-
-// serveNewest serves the last item of the next batch, if that has more than so many.
-func (q *workQueue[T]) serveNewest(keep int) bool {
-	q.mu.Lock()
-	last := len(q.mu.queue) - 1
-	if last < keep {
-		q.mu.Unlock()
-		return false
-	}
-	item := q.mu.queue[last]
-	q.mu.queue = slices.Delete(q.mu.queue, last, last+1)
-	q.mu.Unlock()
-	q.serveOne(item)
-	return true
 }
 
 func (q *workQueue[T]) serveOne(item T) {

@@ -3,11 +3,8 @@ package memberlist
 import (
 	"bytes"
 	"context"
-	"encoding/binary"
 	"errors"
 	"net"
-	"slices"
-	"sync/atomic"
 	"time"
 )
 
@@ -158,84 +155,6 @@ func (m *Memberlist) PingContext(ctx context.Context, node string, addr net.Addr
 	}
 	m.engine.read(func(c *core, _ instant) { c.forgetWaiter(waiter) })
 	return 0, err
-}
-
-// userBatch is the user messages of one packet. They are delivered after the events of that packet and of earlier
-// packets, as in v0.7.0. So the program already knows the members that a message may refer to.
-type userBatch struct {
-	packed []byte // see packMessages
-	after  uint64 // number of the last of these events
-}
-
-// userDelivery calls NotifyMsg with the user messages of packets, on a goroutine of its own. It holds no lock. The
-// queue is bounded in packets and bytes; what does not fit is dropped when it arrives. User messages on streams do not
-// pass through it, see conversation.serveUserMessage.
-type userDelivery struct {
-	services
-	events *notifier
-	queue  *workQueue[userBatch]
-	hung   atomic.Uint64 // events up to this number were waited for until the timeout
-}
-
-func newUserDelivery(s services, events *notifier) *userDelivery {
-	d := &userDelivery{services: s, events: events}
-	d.queue = newWorkQueue(s.tasks, s.config, func(b userBatch) int { return len(b.packed) }, d.deliver)
-	d.queue.overtakes = true
-	return d
-}
-
-// packedHead is how many bytes the length of a packed message takes.
-const packedHead = 4
-
-// packedSize returns how many bytes packMessages needs.
-func packedSize(msgs [][]byte) (size int) {
-	for _, msg := range msgs {
-		size += packedHead + len(msg)
-	}
-	return size
-}
-
-// packMessages copies the user messages of one packet, each after its length. With a list of the copies, which the
-// garbage collector has to read, receiving messages of 60 bytes takes a third longer.
-//
-// The last one comes first: broadcasts are drawn newest first, so that this is the order in which the sender queued them.
-func packMessages(msgs [][]byte) []byte {
-	packed := make([]byte, 0, packedSize(msgs))
-	for _, msg := range slices.Backward(msgs) {
-		packed = append(binary.BigEndian.AppendUint32(packed, uint32(len(msg))), msg...)
-	}
-	return packed
-}
-
-// put queues a batch of count messages, or reports that they were dropped.
-func (d *userDelivery) put(b userBatch, count int, from destination) {
-	if !d.queue.put(b) {
-		d.reportFull(userMsg, count, from)
-	}
-}
-
-// deliver calls NotifyMsg for the user messages of one packet.
-func (d *userDelivery) deliver(b userBatch) {
-	d.awaitEventsBefore(d.life.ctx, b.after)
-	for rest := b.packed; len(rest) > 0; {
-		end := packedHead + binary.BigEndian.Uint32(rest)
-		d.program.receive(rest[packedHead:end:end])
-		rest = rest[end:]
-	}
-}
-
-// awaitEventsBefore waits until the events up to eventSeq have been delivered, for at most TCPTimeout. After a timeout
-// it does not wait for the same events again.
-func (d *userDelivery) awaitEventsBefore(ctx context.Context, eventSeq uint64) {
-	if eventSeq <= d.hung.Load() || d.events.reached(eventSeq) {
-		return
-	}
-	timeout, cancel := context.WithTimeout(ctx, d.config.TCPTimeout)
-	defer cancel()
-	if d.events.wait(timeout, eventSeq) == nil || ctx.Err() != nil {
-		return
-	}
-	storeMax(&d.hung, eventSeq)
 }
 
 // newRoundTrips returns the queue of round trips for the PingDelegate. It is told of answered probes on another

@@ -74,20 +74,20 @@ func (n *inbound) hold(msg message, from destination) {
 // queueUserMessages queues copies of the user messages of a packet for delivery. They wait behind membership messages
 // that wait for the AliveDelegate, but can fill at most half of that queue.
 func (n *inbound) queueUserMessages(msgs [][]byte, from destination) {
-	count := len(msgs)
-	if count == 0 || n.config.givenDelegate() == nil {
+	if len(msgs) == 0 || n.config.givenDelegate() == nil {
 		return
 	}
-	if !n.users.queue.hasRoom(packedSize(msgs)) {
-		n.reportFull(userMsg, count, from) // before a copy is made
-		return
+	if n.held != nil && n.held.waiting.Load() > 0 && n.held.halfEmpty() {
+		copies := make([][]byte, len(msgs))
+		for i, msg := range msgs {
+			copies[i] = bytes.Clone(msg)
+		}
+		const sliceSize = 24
+		if n.held.put(heldWork{packedSize(msgs) + sliceSize*len(msgs), func() { n.users.put(copies, n.events.last(), from) }}) {
+			return
+		}
 	}
-	packed := packMessages(msgs)
-	behind := n.held != nil && n.held.waiting.Load() > 0 && n.held.halfEmpty()
-	if behind && n.held.put(heldWork{len(packed), func() { n.users.put(userBatch{packed, n.events.last()}, count, from) }}) {
-		return
-	}
-	n.users.put(userBatch{packed, n.lastEvent.Load()}, count, from)
+	n.users.put(msgs, n.lastEvent.Load(), from)
 }
 
 // packetHandler takes packets apart and passes their messages on. It reuses its buffers for the next packets. If none

@@ -56,7 +56,7 @@ var worldlyFiles = []string{
 	"status_report.go",
 	"status_verdict.go",
 	"stream_quota.go",
-	"user_broadcasts.go",
+	"user_broadcasts.go", "user_delivery.go",
 
 	// What a program sets, implements and gets back.
 	"broadcaster.go",
