@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -54,6 +55,9 @@ func (q *sendQueue) put(p *outPacket) bool {
 	defer q.mu.Unlock()
 	behind, busy := q.behind[to]
 	switch {
+	case q.joinsEarlierTurn(behind, queued):
+		q.meter.drop(outgoingPacket, 1)
+		return true
 	case q.bytes > 0 && q.bytes+p.size() > q.config.queueBytes():
 		return false
 	case busy && len(behind)+1 >= max(q.config.HandoffQueueDepth, leastBehind), !busy && len(q.behind) >= maxSenders:
@@ -68,6 +72,27 @@ func (q *sendQueue) put(p *outPacket) bool {
 	q.waiting.Add(1)
 	q.bytes += p.size()
 	return true
+}
+
+// joinsEarlierTurn reports whether p is a node's turn in a round of gossip, while its turn of an earlier round still waits. That
+// one then stands for both, since it takes its messages when it leaves. Otherwise turns would pile up behind a transport that
+// is slower than the rounds, and news would wait behind all of them.
+func (q *sendQueue) joinsEarlierTurn(behind []*waitingPacket, p *waitingPacket) bool {
+	isTurn := func(p *waitingPacket) bool { return p.msg == nil && p.parts == nil }
+	if !isTurn(p) {
+		return false
+	}
+	for _, earlier := range slices.Backward(behind) {
+		if !isTurn(earlier) || (earlier.share == nil) != (p.share == nil) {
+			continue
+		}
+		if p.since.Sub(earlier.since) <= q.config.GossipInterval/2 { // Leave makes several turns at once
+			return false
+		}
+		*earlier = *p
+		return true
+	}
+	return false
 }
 
 // size returns how many bytes of messages a packet holds while it waits.

@@ -362,6 +362,78 @@ func TestSlowProgramHearsNewMessagesFirst(t *testing.T) {
 	requireLen(t, slices.Compact(slices.Sorted(slices.Values(always))), 100)
 }
 
+// A program that is behind for good hears a new message as soon as with hashicorp/memberlist, however many old ones a packet has, and also
+// when no packet has room any more. What waits is bounded, and each message is either heard or counted as dropped.
+func TestSlowProgramHearsTheFirstMessageOfAPacket(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		const depth, packets, parts, takes = 8, 200, 30, 100 * time.Millisecond
+		s, c := recordMetrics(t), newMesh(t)
+		var heard sync.Map // when
+		var count atomic.Int64
+		m := c.node("node", still, s.measured, func(cfg *Config) {
+			cfg.HandoffQueueDepth = depth
+			cfg.Delegate = &hooks{msg: func(msg []byte) {
+				heard.Store(string(msg), time.Now())
+				count.Add(1)
+				time.Sleep(takes)
+			}}
+		})
+		p, soon := c.puppet("puppet", nil), 0
+		for i := range packets {
+			var msgs [][]byte
+			for part := range parts {
+				msgs = append(msgs, fmt.Append([]byte{byte(userMsg)}, i, part))
+			}
+			p.send(m, appendCompound(nil, msgs))
+			time.Sleep(takes + time.Microsecond)
+			if _, is := heard.Load(fmt.Sprint(i, 0)); is {
+				soon++
+			}
+		}
+		require.Greater(t, soon, packets*3/4)
+		before := count.Load()
+		time.Sleep(time.Hour)
+		require.LessOrEqual(t, count.Load()-before, int64(depth*parts+depth))
+		require.EqualValues(t, packets*parts, count.Load()+int64(s.sum("msg.dropped")))
+
+		for i := range depth { // it has caught up, so messages come in order again
+			p.send(m, fmt.Append([]byte{byte(userMsg)}, "later", i))
+		}
+		time.Sleep(time.Minute)
+		var times []time.Time
+		for i := range depth {
+			at, _ := heard.Load(fmt.Sprint("later", i))
+			times = append(times, at.(time.Time))
+		}
+		require.True(t, slices.IsSortedFunc(times, time.Time.Compare))
+	})
+}
+
+// slowWrites is a transport that takes longer for a packet than a round of gossip lasts.
+type slowWrites struct{ NodeAwareTransport }
+
+func (s slowWrites) WriteToAddress(b []byte, to Address) (time.Time, error) {
+	time.Sleep(300 * time.Millisecond)
+	return s.NodeAwareTransport.WriteToAddress(b, to)
+}
+
+// While the program always has broadcasts, news does not wait behind the rounds that a slow transport has not made yet.
+func TestRoundsDoNotPileUpBehindASlowTransport(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		c := newMesh(t)
+		m := c.node("node", func(cfg *Config) {
+			cfg.ProbeInterval, cfg.PushPullInterval, cfg.GossipInterval = time.Hour, 0, 200*time.Millisecond
+			cfg.Transport = slowWrites{cfg.Transport.(NodeAwareTransport)}
+			cfg.Delegate = &hooks{broadcasts: func(int, int) [][]byte { return [][]byte{[]byte("always")} }}
+		})
+		c.puppet("puppet", nil).introduce(m)
+		time.Sleep(time.Minute)
+		require.NoError(t, m.UpdateNode(3*time.Second))
+		require.NoError(t, m.Shutdown())
+		time.Sleep(time.Second)
+	})
+}
+
 // If answers carry the broadcasts, what came with a ping does not go back with its answer.
 func TestAnswerDoesNotReturnWhatCameWithThePing(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
