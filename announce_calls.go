@@ -24,7 +24,8 @@ func (m *Memberlist) Leave(timeout time.Duration) error {
 // What the program has broadcast before is sent first, so the process may end afterwards.
 //
 // Members are told by packet, and on a stream if they do not confirm. LeaveContext does not wait for members that leave
-// at the same time or whose processes have ended, so all nodes of a cluster can leave and shut down at once.
+// at the same time or whose processes have ended, so all nodes of a cluster can leave and shut down at once. If others have
+// just left a cluster with nodes of hashicorp/memberlist, it then stays for three rounds of gossip, or a second at most.
 //
 // If ctx ends before that, LeaveContext returns an error; after a deadline errors.Is finds [ErrTimeout]. The node has
 // left nevertheless, and a second call returns nil. A ctx without a deadline gets one of 30 seconds. A node that has had no
@@ -40,7 +41,11 @@ func (m *Memberlist) LeaveContext(ctx context.Context) error {
 	defer func() { _ = m.waitFor(ctx, written, errLeaveTimeout) }() // a file that is late does not undo the departure
 	var done <-chan struct{}
 	var worth time.Duration
-	eventSeq := m.engine.step(func(c *core, now instant) { done, worth = c.leave(now), c.leavePatience() })
+	var first bool
+	eventSeq := m.engine.step(func(c *core, now instant) {
+		first = !c.hasLeft()
+		done, worth = c.leave(now), c.leavePatience()
+	})
 	defer m.outbound.flush(ctx)
 	confirming := ctx
 	if worth > 0 {
@@ -58,7 +63,23 @@ func (m *Memberlist) LeaveContext(ctx context.Context) error {
 	if m.events.wait(ctx, eventSeq) != nil {
 		return waitError(ctx, errLeaveTimeout)
 	}
+	if first {
+		m.stayAfterLeave(ctx)
+	}
 	return nil
+}
+
+// stayAfterLeave waits as long as core.leaveStay says, but leaves half of the caller's time for what has to be sent then.
+func (m *Memberlist) stayAfterLeave(ctx context.Context) {
+	var stay time.Duration
+	var stays bool
+	m.engine.read(func(c *core, now instant) { stay, stays = c.leaveStay(now) })
+	deadline, _ := ctx.Deadline()
+	ctx, cancel := m.life.limit(ctx)
+	defer cancel()
+	if stays && pause(ctx, min(stay, time.Until(deadline)/2)) {
+		m.engine.step((*core).endStay)
+	}
 }
 
 // Forget takes a member out of the cluster that died and will not come back: every node of this library drops it from

@@ -277,6 +277,35 @@ func (c *core) tellDeparting(now instant) {
 	}
 }
 
+// leaveStay reports whether this node stays after its departure was confirmed, and how long. It does if others have just
+// left a mixed cluster, for a few rounds of gossip, as a node of hashicorp/memberlist always does. See endStay.
+func (c *core) leaveStay(now instant) (time.Duration, bool) {
+	const rounds = 3
+	stays := !c.allCompare(now) && len(c.departing(now)) > 0
+	if c.table.live() == 0 {
+		return 0, stays
+	}
+	return min(times(c.cfg.GossipInterval, rounds), time.Second), stays
+}
+
+// endStay helps nodes of hashicorp/memberlist that have just left:
+//   - They may be back, at an address that was not known here when the members were told (tellLeft).
+//   - Their Leave waits until they have sent their departure often enough, and they gossip to nobody who has left. If all
+//     have, only answers to pings can carry it.
+func (c *core) endStay(now instant) {
+	switch others := c.departing(now); {
+	case !c.hasLeft():
+	case c.table.live() > 0:
+		c.tellLeft(now, c.departureMessage(), widestWave)
+	default:
+		for _, m := range others[:min(len(others), maxDeparting)] {
+			for range min(retransmitLimit(c.cfg.RetransmitMult, c.table.clusterSize()), departureWave) {
+				c.fx.send(outPacket{to: toNode(m.node), msg: c.pingMessage(c.pings.unusedSeq(), m.node.Name), urgent: urgentProbe})
+			}
+		}
+	}
+}
+
 // giveUpDeparture makes later calls of Leave return at once. The departure continues to spread. It reports whether a
 // member that stays has confirmed it.
 func (c *core) giveUpDeparture(now instant) bool {

@@ -58,6 +58,50 @@ func TestEverybodyLeavesAtOnce(t *testing.T) {
 	}
 }
 
+// A node of v0.7.0 that leaves together with the last other member does not wait for its timeout, as it does with its own kind.
+func TestLastTwoLeaveAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := setting{dressings[0], [2]uint8{2, 2}, [2]bool{true, true}}
+		c := mixed(t, 2, s.options)
+		defer c.stop()
+		time.Sleep(time.Minute)
+		var work sync.WaitGroup
+		for _, p := range c.peers {
+			work.Go(func() {
+				if err := p.node.Leave(5 * time.Second); err != nil {
+					t.Errorf("%s: %v", p.name(), err)
+				}
+			})
+		}
+		work.Wait()
+	})
+}
+
+// In a rolling update without pauses, a node of this library leaves before it has heard that one of v0.7.0 is back. That one accepts its
+// new address nevertheless.
+func TestLeaveWhileAnotherNodeReturns(t *testing.T) {
+	for range 5 {
+		synctest.Test(t, func(t *testing.T) {
+			s := setting{dressings[0], [2]uint8{2, 2}, [2]bool{true, true}}
+			c := mixed(t, 6, s.options)
+			defer c.stop()
+			time.Sleep(time.Minute)
+			theirs, ours := c.peers[2], c.peers[3]
+			require.Equal(t, ourside, ours.lib)
+			for _, p := range []*peer{theirs, ours} {
+				require.NoError(t, p.node.Leave(5*time.Second))
+				c.kill(p)
+				p.addr = c.net.NewAddr()
+				c.start(p)
+				_, err := p.node.Join(c.peers[0].addr.String())
+				require.NoError(t, err)
+			}
+			time.Sleep(10 * time.Second)
+			require.NotContains(t, strings.Join(theirs.app.Log.Lines(0), "\n"), "Conflicting address for "+ours.name())
+		})
+	}
+}
+
 // Nodes of v0.7.0 accept a new address only if they have heard of the departure. So they have when Leave returns.
 func TestLeaveAndReturnAtAnotherAddressAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
