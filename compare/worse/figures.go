@@ -3,6 +3,8 @@ package worse
 import (
 	"fmt"
 	"slices"
+
+	"github.com/memberlist/memberlist/compare/report"
 )
 
 // A Figure is something that a user would notice.
@@ -32,12 +34,12 @@ var Figures = []Figure{
 	{Name: "nodes whose events differ from Members, %", Floor: 5},
 	{Name: "events per node", Floor: 10, Cost: true},
 
-	{Name: "broadcasts: heard, %", Floor: 3, More: true},
+	heardShare,
 	{Name: "broadcasts: missed, %", Floor: 1},
 	{Name: "broadcasts: heard by the worst-off member, %", Floor: 5, More: true},
 	{Name: "broadcasts: members that hear nothing, %", Floor: 5},
-	{Name: "broadcasts: until heard, median, s", Floor: 0.5},
-	{Name: "broadcasts: until heard, 95 %, s", Floor: 1},
+	usualDelay,
+	longDelay,
 	{Name: "broadcast just before Join: heard by, %", Floor: 10, More: true},
 	{Name: "broadcast just after Join: heard by, %", Floor: 10, More: true},
 	{Name: "broadcast just before Leave: heard by, %", Floor: 10, More: true},
@@ -82,6 +84,13 @@ var (
 	unseen       = Figure{Name: "visits: not seen by all 2 s after Join, %", Floor: 90} // hardly anybody can join
 )
 
+// How many broadcasts are heard, and when.
+var (
+	heardShare = Figure{Name: "broadcasts: heard, %", Floor: 3, More: true}
+	usualDelay = Figure{Name: "broadcasts: until heard, median, s", Floor: 0.5}
+	longDelay  = Figure{Name: "broadcasts: until heard, 95 %, s", Floor: 1}
+)
+
 // Outcome has the figures of a run, by their names.
 type Outcome map[string]float64
 
@@ -91,6 +100,29 @@ func (o Outcome) note(name string, value float64) {
 		panic(fmt.Sprintf("worse: there is no figure %q", name))
 	}
 	o[name] = value
+}
+
+// noteDelays notes after which time each percent of the broadcasts that were heard had come.
+func (o Outcome) noteDelays(delays []float64) {
+	for percent := range 101 {
+		o[delayOf(float64(percent))] = report.Quantile(delays, float64(percent)/100)
+	}
+	o.useDelays(1)
+}
+
+func delayOf(percent float64) string { return fmt.Sprintf("delay of %.0f %%", percent) }
+
+// useDelays sets the figures for the fastest part of the broadcasts that were heard.
+func (o Outcome) useDelays(part float64) {
+	o[usualDelay.Name], o[longDelay.Name] = o[delayOf(50*part)], o[delayOf(95*part)]
+}
+
+// Level makes the delays of this outcome those of as many broadcasts as were heard in another one, if that has fewer. To hear
+// a broadcast late is not worse than to miss it.
+func (o Outcome) Level(other Outcome) {
+	if here, there := o[heardShare.Name], other[heardShare.Name]; here > there && there > 0 {
+		o.useDelays(there / here)
+	}
 }
 
 // Worse reports whether the figure of this library is worse than that of v0.7.0 by more than a third, and by more than

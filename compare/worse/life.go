@@ -201,13 +201,12 @@ func (w *world) noteHeard(sent []message) {
 		}
 	}
 	mean := sum / float64(len(shares))
-	w.note("broadcasts: heard, %", mean)
+	w.note(heardShare.Name, mean)
 	w.note("broadcasts: missed, %", 100-mean)
 	w.note("broadcasts: heard by the worst-off member, %", slices.Min(shares))
 	w.note("broadcasts: members that hear nothing, %", 100*float64(nothing)/float64(len(shares)))
 	if len(delays) > 0 {
-		w.note("broadcasts: until heard, median, s", report.Quantile(delays, 0.5))
-		w.note("broadcasts: until heard, 95 %, s", report.Quantile(delays, 0.95))
+		w.outcome.noteDelays(delays)
 	}
 }
 

@@ -17,6 +17,7 @@ func replay(o options) error {
 	)
 	o.each(o.first, o.times, func(seed uint64, run worse.Both) {
 		ours, theirs, err := run(*o.program, seed)
+		ours.Level(theirs)
 		mu.Lock()
 		defer mu.Unlock()
 		pairs = append(pairs, [2]worse.Outcome{ours, theirs})
