@@ -31,7 +31,7 @@ func (q *inquiry) causes() (found []*death) {
 	for _, survived := range []struct {
 		kind string
 		list []*death
-	}{{"udp-blocked", udp}, {"tcp-blocked", tcp}, {"loss", q.suspected()}} {
+	}{{"udp-blocked", udp}, {"loss", q.suspected()}, {"tcp-blocked", tcp}} { // where many packets are lost, streams fail too
 		for _, d := range survived.list {
 			if !slices.ContainsFunc(found, func(other *death) bool { return other.name == d.name && q.near(other, d.from) }) {
 				d.kind = survived.kind
