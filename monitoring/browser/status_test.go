@@ -119,7 +119,12 @@ func newBrowser(t *testing.T) *browser {
 	alloc, cancelAlloc := chromedp.NewExecAllocator(context.Background(), options...)
 	ctx, cancel := chromedp.NewContext(alloc)
 	ctx, cancelTime := context.WithTimeout(ctx, 40*time.Second)
-	t.Cleanup(func() { cancelTime(); cancel(); cancelAlloc() })
+	t.Cleanup(func() {
+		_ = chromedp.Cancel(ctx) // asks the browser to end; a signal would reach only the script that started it
+		cancelTime()
+		cancel()
+		cancelAlloc()
+	})
 	b := &browser{t: t, ctx: ctx}
 	chromedp.ListenTarget(ctx, func(event any) {
 		b.mu.Lock()
@@ -266,8 +271,8 @@ func TestPageLooksAsItShould(t *testing.T) {
 		if wide := eval[int64](b, `document.documentElement.scrollWidth`); wide > look.width {
 			t.Errorf("%d wide in a window of %d", wide, look.width)
 		}
-		if look.phone && !eval[bool](b, `document.querySelector(".count").offsetTop < document.querySelector(".state").offsetTop`) {
-			t.Error("on a phone the number of members comes first")
+		if look.phone && !eval[bool](b, `document.querySelector(".state").offsetTop < document.querySelector(".count").offsetTop`) {
+			t.Error("on a phone the verdict comes first")
 		}
 		if look.file != "" {
 			b.shot(look.file)
