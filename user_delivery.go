@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// In which order does NotifyMsg get the user messages of packets? In that of their arrival, as long as none has waited
-// for longer than patience. From then on, until the program has caught up, new ones go onto a stack as in
+// In which order does NotifyMsg get the user messages of packets? In that of their arrival, as long as it needs no longer
+// than patience for those that wait. From then on, until the program has caught up, new ones go onto a stack as in
 // hashicorp/memberlist, so that what is new is heard soon. Those for which the stack has no room are not dropped, but
 // queued behind the old ones.
 
@@ -23,6 +23,7 @@ type userDelivery struct {
 	events *notifier
 	queue  *workQueue[userBatch]
 	stack  userStack
+	began  time.Time     // when the goroutine began with the packets that had come by then
 	hung   atomic.Uint64 // events up to this number were waited for until the timeout
 }
 
@@ -84,13 +85,19 @@ func (d *userDelivery) waiting() int {
 // deliver calls NotifyMsg for the user messages of one packet, and between them for those that overtake.
 func (d *userDelivery) deliver(b userBatch) {
 	d.awaitEventsBefore(d.life.ctx, b.after)
+	if b.queued.After(d.began) {
+		d.began = time.Now()
+	}
 	for rest := b.packed; len(rest) > 0; {
+		if d.stack.open.Load() || time.Since(d.began) > patience {
+			d.deliverNewest(true)
+		}
 		end := packedHead + binary.BigEndian.Uint32(rest)
 		d.program.receive(rest[packedHead:end:end])
 		rest = rest[end:]
-		if d.stack.open.Load() || time.Since(b.queued) > patience {
-			d.deliverNewest(len(rest) > 0)
-		}
+	}
+	if d.stack.open.Load() && d.queue.waiting.Load() == 1 {
+		d.deliverNewest(false)
 	}
 }
 
