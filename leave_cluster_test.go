@@ -38,6 +38,29 @@ func knowing(nodes []*Memberlist, name string, state NodeStateType) int {
 	return n
 }
 
+// Behind a translation of addresses, an answer arrives only at the address that a ping names, or only where the ping came from.
+// Either confirms a departure.
+func TestLeaveIsConfirmedAtEitherAddress(t *testing.T) {
+	for _, named := range []bool{false, true} {
+		bubble(t, func(t *testing.T) {
+			c := newMesh(t)
+			m, p := c.node("n1", still), c.puppet("p", nil)
+			p.introduce(m)
+			left := make(chan error, 1)
+			go func() { left <- m.Leave(100 * time.Millisecond) }()
+			synctest.Wait()
+			for _, msg := range p.heard(pingMsg) {
+				var asked ping
+				require.NoError(t, asked.decode(msg.body))
+				if named == (len(asked.SourceAddr) > 0) {
+					p.send(m, appendAck(nil, asked.SeqNo, nil, 0))
+				}
+			}
+			require.NoError(t, <-left)
+		})
+	}
+}
+
 // Leave returns once the departure has provably arrived, and not before: as long as nothing that the node sends arrives,
 // it waits. In the reference it waits until the message was sent often enough.
 func TestLeaveReturnsWhenAnotherNodeProvablyKnows(t *testing.T) {

@@ -37,7 +37,7 @@ func (c *testCore) departurePings() map[string]uint32 {
 		require.False(c.t, p.piggyback)
 		require.Same(c.t, c.find(p.to.name).node, p.to.node)
 		text := inWords(c.t, p.msg)
-		require.Equal(c.t, "ping "+p.to.name+" + dead me@1 by me", text)
+		require.Equal(c.t, "ping "+p.to.name+" + ping "+p.to.name+" + dead me@1 by me", text)
 		pings[p.to.name] = firstPing(c.t, p.msg).SeqNo
 	}
 	c.fx.packets = nil

@@ -212,24 +212,29 @@ func (ps *pings) questionOf(seq uint32) *question {
 // pingMessage returns an encoded ping to the node with that name, with this node as its source. A node that is no
 // member names no address, so that the answer goes back to where the ping came from.
 func (r *roster) pingMessage(seq uint32, name string) []byte {
+	return r.encodePing(seq, name, !r.hasLeft())
+}
+
+func (r *roster) encodePing(seq uint32, name string, withAddress bool) []byte {
 	n := r.self.node
 	m := ping{SeqNo: seq, Node: borrow(name), SourceNode: borrow(n.Name)}
-	if !r.hasLeft() {
+	if withAddress {
 		m.SourceAddr, m.SourcePort = n.Addr, n.Port
 	}
 	const fixed = 80 // keys and numbers
 	return m.appendTo(make([]byte, 0, fixed+len(name)+len(n.Addr)+len(n.Name)))
 }
 
-// pingWith returns a ping together with another message.
-func (r *roster) pingWith(seq uint32, name string, msg []byte) []byte {
-	return appendCompound(nil, [][]byte{r.pingMessage(seq, name), msg})
+// pingWithDeparture returns this node's departure with two pings: one is answered to where it came from, the other one to the
+// advertised address. Behind a translation of addresses, only one of them may work.
+func (r *roster) pingWithDeparture(seq uint32, name string, departure []byte) []byte {
+	return appendCompound(nil, [][]byte{r.encodePing(seq, name, false), r.encodePing(seq, name, true), departure})
 }
 
 // pingWithSuspicion returns a ping together with the suspicion of the target.
 func (r *roster) pingWithSuspicion(seq uint32, m *member) []byte {
 	s := suspect{Incarnation: m.incarnation, Node: borrow(m.node.Name), From: borrow(r.cfg.Name)}
-	return r.pingWith(seq, m.node.Name, s.appendTo(nil))
+	return appendCompound(nil, [][]byte{r.pingMessage(seq, m.node.Name), s.appendTo(nil)})
 }
 
 // pingWaiter is a ping of Memberlist.Ping.
