@@ -99,6 +99,7 @@ func (w *world) work(n int) {
 	w.rest(0, 2*time.Second)
 	sent := w.broadcast(n)
 	time.Sleep(began + max(faulty+20*time.Second, w.sendingTime(sent)) - w.net.Now())
+	heardBy := w.net.Now() + time.Second // the same for both libraries, however long healing takes
 	w.restarting.Wait()
 	w.note("after the faults: until all see all, s", w.until(time.Minute, func() bool { return w.wrong() == 0 }))
 	end()
@@ -112,7 +113,7 @@ func (w *world) work(n int) {
 	w.note("goroutines per node", float64(runtime.NumGoroutine())/float64(n))
 	w.note("memory per node, KB", report.HeapInUse()/1024/float64(n))
 	time.Sleep(time.Second) // what was sent last is still on its way
-	w.noteHeard(sent)
+	w.noteHeard(sent, heardBy)
 	w.noteArrived()
 }
 
@@ -164,7 +165,7 @@ func (w *world) broadcast(n int) (sent []message) {
 }
 
 // noteHeard notes how many of the broadcasts the others have heard, and when. Nodes that had a fault do not count.
-func (w *world) noteHeard(sent []message) {
+func (w *world) noteHeard(sent []message, by time.Duration) {
 	sent = slices.DeleteFunc(sent, func(m message) bool {
 		return slices.ContainsFunc(w.slots, func(s *slot) bool { return s.touched && strings.HasPrefix(m.text, nameOf(s.number)) })
 	})
@@ -179,7 +180,7 @@ func (w *world) noteHeard(sent []message) {
 				continue
 			}
 			of++
-			if at, is := s.app.heardAfter(m.text, m.at); is {
+			if at, is := s.app.heardAfter(m.text, m.at); is && at <= by {
 				heard++
 				delays = append(delays, (at - m.at).Seconds())
 			} else {
