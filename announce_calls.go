@@ -162,6 +162,12 @@ func (m *Memberlist) awaitGossip(ctx context.Context, a announcement, timeout er
 	if m.events.wait(ctx, a.eventSeq) != nil {
 		return waitError(ctx, timeout)
 	}
+	var rounds <-chan time.Time
+	if m.outbound.hasRounds() {
+		ticker := time.NewTicker(m.config.GossipInterval)
+		defer ticker.Stop()
+		rounds = ticker.C
+	}
 	for {
 		changed := m.engine.viewChange()
 		if a.sent == nil || m.NumMembers() <= 1 {
@@ -176,6 +182,8 @@ func (m *Memberlist) awaitGossip(ctx context.Context, a announcement, timeout er
 		case <-a.sent:
 			return nil
 		case <-changed:
+		case <-rounds:
+			m.engine.step((*core).keepPace)
 		case <-ctx.Done():
 			return waitError(ctx, timeout)
 		case <-m.life.ctx.Done():

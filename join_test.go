@@ -824,6 +824,22 @@ func TestUpdateNodeAnnouncesTheNewMeta(t *testing.T) {
 	})
 }
 
+// A node that misses answers gossips less often, but not while a caller waits for that.
+func TestUpdateNodeOfAnUnhealthyNodeTakesNoLonger(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newMesh(t)
+		nodes := c.grow(8, func(cfg *Config) { cfg.SuspicionMult = 100 })
+		time.Sleep(time.Minute)
+		for _, m := range nodes[1:] {
+			c.cutOff("n1", m.config.Name)
+			c.cutOff(m.config.Name, "n1")
+		}
+		time.Sleep(time.Minute)
+		require.Greater(t, nodes[0].GetHealthScore(), 4)
+		require.NoError(t, nodes[0].UpdateNode(4*nodes[0].config.GossipInterval))
+	})
+}
+
 // The AliveDelegate is busy with another node until after the timeout.
 func TestUpdateNodeSpreadsAfterItsTimeout(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
