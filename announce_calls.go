@@ -162,12 +162,8 @@ func (m *Memberlist) awaitGossip(ctx context.Context, a announcement, timeout er
 	if m.events.wait(ctx, a.eventSeq) != nil {
 		return waitError(ctx, timeout)
 	}
-	var rounds <-chan time.Time
-	if m.outbound.hasRounds() {
-		ticker := time.NewTicker(m.config.GossipInterval)
-		defer ticker.Stop()
-		rounds = ticker.C
-	}
+	m.engine.read(func(c *core, _ instant) { c.awaitNews(1) })
+	defer m.engine.read(func(c *core, _ instant) { c.awaitNews(-1) })
 	for {
 		changed := m.engine.viewChange()
 		if a.sent == nil || m.NumMembers() <= 1 {
@@ -182,8 +178,6 @@ func (m *Memberlist) awaitGossip(ctx context.Context, a announcement, timeout er
 		case <-a.sent:
 			return nil
 		case <-changed:
-		case <-rounds:
-			m.engine.step((*core).keepPace)
 		case <-ctx.Done():
 			return waitError(ctx, timeout)
 		case <-m.life.ctx.Done():

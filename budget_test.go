@@ -110,7 +110,9 @@ func TestGossipForgetsLateness(t *testing.T) {
 	for range 4 {
 		c.budget.lateness.note(c.now, true)
 	}
+	c.gossip.lastNews = c.now
+	require.True(t, c.holdsNewsBack(c.now.add(c.cfg.GossipInterval)))
 	c.now = c.now.add(time.Hour)
-	c.gossipDue(c.now)
-	require.Less(t, c.gossip.nextRound.sub(c.now), 2*c.cfg.GossipInterval)
+	c.gossip.lastNews = c.now
+	require.False(t, c.holdsNewsBack(c.now.add(c.cfg.GossipInterval)))
 }

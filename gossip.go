@@ -25,6 +25,8 @@ type gossip struct {
 	memory      []byte                // the current block of memory for broadcasts
 	newsAllowed int64                 // how many more entries of a list are gossiped on
 	nextRound   instant               // a period after the last round of gossip
+	lastNews    instant               // the last round with news about members
+	awaited     int                   // by so many callers
 	asleep      bool
 	turns       []*member // who gets broadcasts of the program next
 }
@@ -104,7 +106,7 @@ func (c *core) gossipAlive(name string, a *alive) {
 // gossipDue begins a round of gossip. The broadcasts for each node are taken from the queue when its packet is
 // built.
 func (c *core) gossipDue(now instant) {
-	c.gossip.nextRound = now.add(c.gossipPause(now))
+	c.gossip.nextRound = now.add(jitter(c.rng, c.cfg.GossipInterval))
 	c.countEnough(now)
 	if c.gossip.waiting() == 0 {
 		c.gossip.memory = nil // there may be nothing to send for a long time
@@ -114,15 +116,22 @@ func (c *core) gossipDue(now instant) {
 		return
 	}
 	c.due[dutyGossip] = c.gossip.nextRound
+	news := c.gossip.waiting() > 0 && !c.holdsNewsBack(now)
+	if news {
+		c.gossip.lastNews = now
+	}
 	if c.cfg.NodeSelection != nil {
-		c.fx.selectGossip = true
+		c.fx.selectGossip = news || c.cfg.givenDelegate() != nil
 		return
 	}
-	if c.gossip.waiting() > 0 {
+	if news {
 		c.sendNews(now)
 	}
 	c.shareWith(now, c.cfg.GossipNodes)
 }
+
+// awaitNews counts callers that begin or end to wait until their news has been sent.
+func (q *gossip) awaitNews(callers int) { q.awaited += callers }
 
 // sendNews sends the news about members to the next few of them.
 func (c *core) sendNews(now instant) {

@@ -824,7 +824,7 @@ func TestUpdateNodeAnnouncesTheNewMeta(t *testing.T) {
 	})
 }
 
-// A node that misses answers gossips less often, but not while a caller waits for that.
+// A node that misses answers sends news less often, but not while a caller waits for that.
 func TestUpdateNodeOfAnUnhealthyNodeTakesNoLonger(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newMesh(t)

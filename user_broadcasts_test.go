@@ -409,6 +409,29 @@ func TestSlowProgramHearsTheFirstMessageOfAPacket(t *testing.T) {
 	})
 }
 
+// A node that misses answers sends the broadcasts of its program as often as ever.
+func TestUnhealthyNodeAsksForBroadcastsInEachRound(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newMesh(t)
+		var asked atomic.Int64
+		nodes := c.grow(8, func(cfg *Config) {
+			if cfg.SuspicionMult = 100; cfg.Name == "n1" {
+				cfg.Delegate = &hooks{broadcasts: func(int, int) [][]byte { asked.Add(1); return nil }}
+			}
+		})
+		time.Sleep(time.Minute)
+		for _, m := range nodes[1:] {
+			c.cutOff("n1", m.config.Name)
+			c.cutOff(m.config.Name, "n1")
+		}
+		time.Sleep(time.Minute)
+		require.Greater(t, nodes[0].GetHealthScore(), 4)
+		asked.Store(0)
+		time.Sleep(100 * nodes[0].config.GossipInterval)
+		require.Greater(t, asked.Load(), int64(90))
+	})
+}
+
 // slowWrites is a transport that takes longer for a packet than a round of gossip lasts.
 type slowWrites struct{ NodeAwareTransport }
 
