@@ -141,7 +141,8 @@ func (o *outbound) hasRounds() bool { return o.config.GossipInterval > 0 && o.co
 
 // pingsCarryShares reports whether broadcasts of the program go with pings and their answers, since rounds of gossip are rare.
 func (o *outbound) pingsCarryShares() bool {
-	return (!o.hasRounds() || o.config.GossipInterval >= o.config.ProbeInterval) && o.config.givenDelegate() != nil
+	c := o.config
+	return (!o.hasRounds() || c.ProbeInterval > 0 && c.GossipInterval >= c.ProbeInterval) && c.givenDelegate() != nil
 }
 
 // sendAlone sends a membership broadcast that is too long for the space in a packet of its own, which is longer than

@@ -475,6 +475,22 @@ func TestAnswerDoesNotReturnWhatCameWithThePing(t *testing.T) {
 	})
 }
 
+// Without probes, rounds of gossip are not rare beside them. So no broadcast is spent on an answer, as to a node that leaves.
+func TestAnswerCarriesNoBroadcastIfOnlyProbesAreOff(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c, g := newMesh(t), &gossiping{next: oneByOne, heard: map[string]time.Time{}}
+		m := c.node("node", func(cfg *Config) { cfg.Delegate, cfg.GossipInterval, cfg.ProbeInterval = g, time.Hour, 0 })
+		p := c.puppet("puppet", c.config("puppet"))
+		p.introduce(m)
+		g.say("once")
+		self := p.self()
+		p.send(m, (&ping{SeqNo: 1, SourceNode: self.Name, SourceAddr: self.Addr, SourcePort: self.Port}).appendTo(nil))
+		time.Sleep(time.Microsecond)
+		requireLen(t, p.heard(ackMsg), 1)
+		require.Empty(t, p.heard(userMsg))
+	})
+}
+
 // While there is news, a message that the program hands out once still goes to each member as often.
 func TestNewsDoesNotDecideWhoGetsABroadcast(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
