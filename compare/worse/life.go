@@ -67,6 +67,7 @@ func (w *world) rest(least, more time.Duration) {
 func (w *world) form(n int) error {
 	how := w.program.Get("start")
 	for i := range n {
+		w.rest(0, 500*time.Millisecond) // or all nodes of v0.7.0 would gossip and probe in the same nanosecond
 		if err := w.start(i, netip.AddrPort{}); err != nil {
 			return err
 		}
@@ -158,7 +159,8 @@ func (w *world) broadcast(n int) (sent []message) {
 			s.app.send(text)
 		}
 		if (i+1)%burst == 0 {
-			time.Sleep(time.Duration(float64(time.Second) * max(1/rate, float64(burst)/30)))
+			pause := time.Duration(float64(time.Second) * max(1/rate, float64(burst)/30))
+			w.rest(pause*3/4, pause/2) // or the program may be in step with the rounds of v0.7.0, which have no jitter
 		}
 	}
 	return sent
