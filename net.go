@@ -104,8 +104,8 @@ type packetHandler struct {
 	out *packetScratch // for answers to what was read together; nil if none
 }
 
-// maxDirect is how many pings, indirect pings, acks and nacks of one packet count. Nodes put only one of them into a
-// packet, together with broadcasts. With more, a small packet could request thousands of answers, or guess thousands of
+// maxDirect is how many pings, indirect pings, acks and nacks of one packet count. Nodes put one of them into a packet,
+// and two pings beside a departure. With more, a small packet could request thousands of answers, or guess thousands of
 // acks.
 const maxDirect = 2
 
