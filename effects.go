@@ -20,6 +20,7 @@ type effects struct {
 	answered []*pingWaiter
 	metrics  metricCounts
 
+	heldBack     bool // news waits, but this round has no targets for it
 	selectGossip bool // gossip targets are to be chosen by a NodeSelectionDelegate
 	sample       bool // the queue depth is to be reported
 }

@@ -128,6 +128,7 @@ func (c *core) gossipDue(now instant) {
 		c.sendNews(now)
 	}
 	c.shareWith(now, c.cfg.GossipNodes)
+	c.fx.heldBack = !news && c.gossip.waiting() > 0 && len(c.fx.shares) > 0
 }
 
 // awaitNews counts callers that begin or end to wait until their news has been sent.

@@ -47,7 +47,7 @@ func (p *performer) gossip(fx *effects) {
 		return
 	}
 	start := time.Now()
-	p.outbound.gossip(news, shares)
+	p.outbound.gossip(news, shares, fx.heldBack)
 	p.meter.since(gossipTime, start)
 }
 

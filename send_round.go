@@ -9,18 +9,19 @@ import "slices"
 // share is what a node gets of the broadcasts of the program.
 type share struct {
 	withNews bool    // news about members comes first in the packet
+	heldBack bool    // news that was held back is sent before, if there are broadcasts: they may speak of a member that it brings
 	others   []*Node // the rest of the round, for which the program is asked only if it has something for this node
 }
 
 // gossip makes a gossip round, in one batch if the transport can do that. While the program has broadcasts, a little news goes
 // in their packets, as in hashicorp/memberlist. On the rings it would double the number of packets.
-func (o *outbound) gossip(news, shares []*Node) {
+func (o *outbound) gossip(news, shares []*Node, heldBack bool) {
 	s := o.takeBatching()
 	defer o.giveScratch(s)
 	together := len(news) > 0 && len(shares) > 0 && o.users.talks.Load() && o.broadcasts.fitsInto(o.wire.gossipSpace()/2) &&
 		o.config.RetransmitMult > 1 // a single copy gets further on a ring
 	if o.queues[urgentGossip] != nil { // behind the news, the order of the rings would decide who gets the first copy
-		o.shareWith(s, shares, together)
+		o.shareWith(s, shares, share{withNews: together, heldBack: heldBack})
 		shares = nil
 	}
 	for _, n := range news {
@@ -29,22 +30,22 @@ func (o *outbound) gossip(news, shares []*Node) {
 		}
 		o.send(s, &outPacket{to: toNode(n), urgent: urgentGossip})
 	}
-	o.shareWith(s, shares, together)
+	o.shareWith(s, shares, share{withNews: together, heldBack: heldBack})
 }
 
 // shareWith sends broadcasts of the program to some nodes. A program that has nothing is asked once a round.
-func (o *outbound) shareWith(s *packetScratch, nodes []*Node, withNews bool) {
+func (o *outbound) shareWith(s *packetScratch, nodes []*Node, each share) {
 	q := o.queues[urgentGossip]
 	for i, n := range nodes {
-		to := toNode(n)
+		to, sh := toNode(n), each
 		if q == nil {
-			if s.what = gossipPacket; !o.sendShare(s, to, &share{withNews: withNews}) {
+			if s.what = gossipPacket; !o.sendShare(s, to, &sh) {
 				return
 			}
 			continue
 		}
-		p := outPacket{to: to, urgent: urgentGossip, share: &share{withNews: withNews}}
-		if !withNews && !o.users.talks.Load() && q.length(to) == 0 {
+		p := outPacket{to: to, urgent: urgentGossip, share: &sh}
+		if !sh.withNews && !o.users.talks.Load() && q.length(to) == 0 {
 			p.share.others = slices.Clone(nodes[i+1:])
 			o.send(s, &p)
 			return
@@ -64,8 +65,12 @@ func (o *outbound) sendShare(s *packetScratch, to destination, sh *share) bool {
 	if len(msgs) == 0 && used == 0 {
 		return false
 	}
+	if sh.heldBack && !sh.withNews {
+		o.sendNews(s, to)
+		s.clearMessages()
+	}
 	rest := s.addUsers(msgs, space-used)
-	o.shareWith(s, sh.others, false)
+	o.shareWith(s, sh.others, share{heldBack: sh.heldBack})
 	o.sendGossip(s, to)
 	if len(rest) > 0 {
 		o.sendBurst(s, to, rest)

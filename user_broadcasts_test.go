@@ -432,6 +432,33 @@ func TestUnhealthyNodeAsksForBroadcastsInEachRound(t *testing.T) {
 	})
 }
 
+// A broadcast may speak of a member. So it does not overtake news that an unhealthy node holds back.
+func TestBroadcastDoesNotOvertakeNews(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c, g := newMesh(t), &gossiping{next: oneByOne, heard: map[string]time.Time{}}
+		m := c.node("node", func(cfg *Config) { cfg.Delegate, cfg.ProbeInterval, cfg.PushPullInterval = g, 0, 0 })
+		p := c.puppet("puppet", c.config("puppet"))
+		p.introduce(m)
+		time.Sleep(time.Minute)
+		self := borrow("node")
+		for i := range uint32(7) { // each refutation raises the health score
+			p.send(m, (&suspect{Incarnation: 10 * (i + 1), Node: self, From: borrow("puppet")}).appendTo(nil))
+		}
+		time.Sleep(m.config.GossipInterval * 3 / 2)
+		require.Greater(t, m.GetHealthScore(), 4)
+		says := p.alive(1)
+		says.Node = borrow("new")
+		p.send(m, says.appendTo(nil))
+		time.Sleep(time.Microsecond)
+		p.forget()
+		g.say("one")
+		g.say("two")
+		time.Sleep(m.config.GossipInterval * 5 / 4)
+		require.NotEmpty(t, p.heard(userMsg))
+		require.NotEmpty(t, p.heard(aliveMsg))
+	})
+}
+
 // slowWrites is a transport that takes longer for a packet than a round of gossip lasts.
 type slowWrites struct{ NodeAwareTransport }
 
