@@ -829,13 +829,7 @@ func TestUpdateNodeOfAnUnhealthyNodeTakesNoLonger(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newMesh(t)
 		nodes := c.grow(8, func(cfg *Config) { cfg.SuspicionMult = 100 })
-		time.Sleep(time.Minute)
-		for _, m := range nodes[1:] {
-			c.cutOff("n1", m.config.Name)
-			c.cutOff(m.config.Name, "n1")
-		}
-		time.Sleep(time.Minute)
-		require.Greater(t, nodes[0].GetHealthScore(), 4)
+		c.makeUnhealthy(t, nodes[0])
 		require.NoError(t, nodes[0].UpdateNode(4*nodes[0].config.GossipInterval))
 	})
 }

@@ -27,6 +27,15 @@ func (c *mesh) cutOff(from string, to ...string) {
 	}
 }
 
+// makeUnhealthy parts a node from the others until it doubts its own health.
+func (c *mesh) makeUnhealthy(t *testing.T, m *Memberlist) {
+	t.Helper()
+	time.Sleep(time.Minute)
+	c.network.Partition([]string{m.config.Name})
+	time.Sleep(time.Minute)
+	require.Greater(t, m.GetHealthScore(), 4)
+}
+
 // knowing counts the nodes that hold the one of that name to be in a state.
 func knowing(nodes []*Memberlist, name string, state NodeStateType) int {
 	n := 0

@@ -419,13 +419,7 @@ func TestUnhealthyNodeAsksForBroadcastsInEachRound(t *testing.T) {
 				cfg.Delegate = &hooks{broadcasts: func(int, int) [][]byte { asked.Add(1); return nil }}
 			}
 		})
-		time.Sleep(time.Minute)
-		for _, m := range nodes[1:] {
-			c.cutOff("n1", m.config.Name)
-			c.cutOff(m.config.Name, "n1")
-		}
-		time.Sleep(time.Minute)
-		require.Greater(t, nodes[0].GetHealthScore(), 4)
+		c.makeUnhealthy(t, nodes[0])
 		asked.Store(0)
 		time.Sleep(100 * nodes[0].config.GossipInterval)
 		require.Greater(t, asked.Load(), int64(90))
