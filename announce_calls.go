@@ -25,7 +25,8 @@ func (m *Memberlist) Leave(timeout time.Duration) error {
 //
 // Members are told by packet, and on a stream if they do not confirm. LeaveContext does not wait for members that leave
 // at the same time or whose processes have ended, so all nodes of a cluster can leave and shut down at once. If others have
-// just left a cluster with nodes of hashicorp/memberlist, it then stays for three rounds of gossip, or a second at most.
+// just left a cluster with nodes of hashicorp/memberlist, it then stays for three rounds of gossip, but at most for a second or half of
+// the time that is left.
 //
 // If ctx ends before that, LeaveContext returns an error; after a deadline errors.Is finds [ErrTimeout]. The node has
 // left nevertheless, and a second call returns nil. A ctx without a deadline gets one of 30 seconds. A node that has had no

@@ -278,7 +278,7 @@ func (c *core) tellDeparting(now instant) {
 }
 
 // leaveStay reports whether this node stays after its departure was confirmed, and how long. It does if others have just
-// left a mixed cluster, for a few rounds of gossip, as a node of hashicorp/memberlist always does. See endStay.
+// left a mixed cluster, for a few rounds of gossip, as a node of hashicorp/memberlist does. See endStay.
 func (c *core) leaveStay(now instant) (time.Duration, bool) {
 	const rounds = 3
 	stays := !c.allCompare(now) && len(c.departing(now)) > 0

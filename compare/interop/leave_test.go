@@ -78,7 +78,7 @@ func TestLastTwoLeaveAtOnce(t *testing.T) {
 }
 
 // In a rolling update without pauses, a node of this library leaves before it has heard that one of v0.7.0 is back. That one accepts its
-// new address nevertheless, unless its own gossip has missed this node, as it does about once in a hundred times.
+// new address nevertheless, in about 99 of 100 runs.
 func TestLeaveWhileAnotherNodeReturns(t *testing.T) {
 	refused := 0
 	for range 10 {
