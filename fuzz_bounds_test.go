@@ -191,7 +191,7 @@ func (b *fuzzBounds) checkQueues() {
 		checkWorkQueue(b, b.m.inbound.held)
 	}
 	for _, q := range b.m.outbound.queues {
-		b.atMost(maxSenders, len(q.behind), "nodes in a queue of packets")
+		b.atMost(maxSenders, len(q.lanes), "nodes in a queue of packets")
 		b.atMost(b.m.config.queueBytes()+longestDatagram, q.bytes, "bytes in a queue of packets")
 	}
 	n := b.m.events

@@ -163,6 +163,36 @@ func (g *taskGroup) join() {
 	}
 }
 
+// standby starts the functions that there are for single packets. It keeps one goroutine for them: to start a new one and let
+// its stack grow takes as long as to answer a ping.
+type standby struct {
+	tasks *taskGroup
+	next  chan func()
+	kept  *atomic.Bool
+}
+
+func newStandby(tasks *taskGroup) standby { return standby{tasks, make(chan func()), new(atomic.Bool)} }
+
+// start runs f on another goroutine, without waiting for earlier ones, unless the group is closed.
+func (s standby) start(f func()) bool {
+	select {
+	case s.next <- f:
+		return true
+	default:
+	}
+	return s.tasks.start(func() {
+		f()
+		for stays := !s.kept.Swap(true); stays; {
+			select {
+			case f := <-s.next:
+				f()
+			case <-s.tasks.ctx.Done():
+				return
+			}
+		}
+	})
+}
+
 // workQueue is a bounded queue. A goroutine, which exists from the first item on, handles them in order, one at a time.
 // Their number and their bytes are limited. The queue refuses items that do not fit, but an empty queue accepts one
 // item of any size. When the task group is closed, it drops those that wait, and later ones.

@@ -335,6 +335,5 @@ func newServices(cfg *Config, log *logger) services {
 	meter := &meter{emitter: newEmitter(cfg.MetricLabels, cfg.MetricSink)}
 	tasks := newTaskGroup()
 	life := &lifetime{known: make(chan struct{}), ctx: tasks.ctx, ended: make(chan struct{})}
-	program := &program{config: cfg, life: life, log: log, tasks: tasks, alive: make(chan struct{}, 1)}
-	return services{config: cfg, log: log, meter: meter, life: life, tasks: tasks, program: program}
+	return services{config: cfg, log: log, meter: meter, life: life, tasks: tasks, program: newProgram(cfg, life, log, tasks)}
 }

@@ -118,43 +118,77 @@ func (m *Memberlist) PingContext(ctx context.Context, node string, addr net.Addr
 	if err := m.life.usable(); err != nil {
 		return 0, err
 	}
-	waiter, to := &pingWaiter{done: make(chan struct{}, 1)}, toAddr(addr)
+	call, to := m.outbound.takePingCall(), toAddr(addr)
 	to.name = node
-	var packet outPacket
-	var timeout time.Duration
-	m.engine.read(func(c *core, now instant) { timeout, packet = c.patience(node), c.pingFor(now, to, waiter) })
-	type sending struct {
-		at  time.Time
-		err error
-	}
-	sent := make(chan sending, 1)
-	m.outbound.sendFor(func(s *packetScratch) {
-		at, err := m.outbound.transmit(s, &packet)
-		sent <- sending{at, err}
+	m.engine.read(func(c *core, now instant) {
+		call.timeout, call.packet = c.patience(node), c.pingFor(now, to, &call.pingWaiter)
 	})
-	timer := time.NewTimer(timeout)
-	defer timer.Stop()
-	var began instant
-	var answered <-chan struct{} // not before it is known when the ping was sent
-	var err error
-	for err == nil {
-		select {
-		case s := <-sent:
-			began, err, answered = m.engine.instantOf(m.engine.now(), s.at), s.err, waiter.done
-			timer.Reset(timeout)
-		case <-answered:
-			return waiter.rtt(began), nil
-		case <-timer.C:
-			m.log.write(pingUnanswered, node, addr.String())
-			err = NoPingResponseError{node: node}
-		case <-ctx.Done():
-			err = waitError(ctx, NoPingResponseError{node: node})
-		case <-m.life.ctx.Done():
-			err = ErrShutdown
-		}
+	call.timer.Reset(call.timeout)
+	m.outbound.sendFor(call.send)
+	err := m.awaitPing(ctx, call, call.done)
+	if err == nil {
+		err = m.awaitPing(ctx, call, call.sent) // on one machine the answer can come first
 	}
-	m.engine.read(func(c *core, _ instant) { c.forgetWaiter(waiter) })
-	return 0, err
+	if err == nil {
+		err = call.err
+	}
+	inTime := call.timer.Stop()
+	if err != nil {
+		m.engine.read(func(c *core, _ instant) { c.forgetWaiter(&call.pingWaiter) })
+		return 0, err
+	}
+	if inTime {
+		defer m.outbound.pingCalls.Put(call)
+	}
+	return call.rtt(m.engine.instantOf(m.engine.now(), call.at)), nil
+}
+
+// awaitPing waits for a step of a ping.
+func (m *Memberlist) awaitPing(ctx context.Context, call *pingCall, step <-chan struct{}) error {
+	if len(step) > 0 {
+		<-step
+		return nil
+	}
+	select {
+	case <-step:
+		return nil
+	case <-call.timer.C:
+		m.log.write(pingUnanswered, call.packet.to.name, call.packet.to.hostPort())
+		return NoPingResponseError{node: call.packet.to.name}
+	case <-ctx.Done():
+		return waitError(ctx, NoPingResponseError{node: call.packet.to.name})
+	case <-m.life.ctx.Done():
+		return ErrShutdown
+	}
+}
+
+// pingCall is a call of Ping. If it was answered, the next one can use it.
+type pingCall struct {
+	pingWaiter // its done also says that the ping could not be sent
+	packet     outPacket
+	timeout    time.Duration // for the transport, and then as much for the answer
+	timer      *time.Timer
+	send       func()
+	sent       chan struct{} // send has set the following
+	at         time.Time
+	err        error
+}
+
+func (o *outbound) takePingCall() *pingCall {
+	if call, ok := o.pingCalls.Get().(*pingCall); ok {
+		return call
+	}
+	call := &pingCall{pingWaiter: pingWaiter{done: make(chan struct{}, 2)}, timer: time.NewTimer(time.Hour), sent: make(chan struct{}, 1)}
+	call.send = func() {
+		s := o.takeScratch()
+		defer o.giveScratch(s)
+		if call.at, call.err = o.transmit(s, &call.packet); call.err != nil {
+			call.done <- struct{}{}
+		}
+		call.timer.Reset(call.timeout)
+		call.sent <- struct{}{}
+	}
+	return call
 }
 
 // newRoundTrips returns the queue of round trips for the PingDelegate. It is told of answered probes on another

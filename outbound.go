@@ -11,8 +11,10 @@ type outbound struct {
 	transport  carrier
 	udp        *NetTransport         // the transport, or nil if it is another one
 	queues     [urgencies]*sendQueue // nil if sending cannot block
+	senders    standby               // for the queues, and for Ping
 	users      userBroadcasts
 	scratch    sync.Pool // *packetScratch
+	pingCalls  sync.Pool // *pingCall
 }
 
 func newOutbound(s services, e *engine, broadcasts *TransmitLimitedQueue, t carrier) *outbound {
@@ -22,7 +24,7 @@ func newOutbound(s services, e *engine, broadcasts *TransmitLimitedQueue, t carr
 	_, adapted := t.(*transportAdapter)
 	o.udp, _ = t.(*NetTransport)
 	o.wire.udp = !adapted // TLSTransport carries as much in a packet as UDP
-	o.users.program = s.program
+	o.users.program, o.senders = s.program, newStandby(s.tasks)
 	o.scratch.New = func() any { return new(packetScratch) }
 	return o
 }

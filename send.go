@@ -4,7 +4,6 @@ import (
 	"errors"
 	"math"
 	"net"
-	"slices"
 	"strings"
 	"time"
 )
@@ -28,7 +27,7 @@ func (o *outbound) send(s *packetScratch, p *outPacket) {
 	}
 	if p.piggyback && p.urgent == urgentReply && p.seq == 0 && o.pingsCarryShares() {
 		o.fill(s, p.msg) // now: later the program has queued what came with the ping, and a copy would go back to its sender
-		p = s.packetFor(p.to, p.urgent)
+		p = &outPacket{to: p.to, urgent: p.urgent, parts: s.messages}
 	}
 	if q.put(p) {
 		return
@@ -89,19 +88,14 @@ func (o *outbound) sendUser(to destination, msg []byte) error {
 	return err
 }
 
-// sendFor calls f, which sends something for a caller that waits for it. If the transport may block, f has a goroutine of
+// sendFor calls send, which sends something for a caller that waits for it. If the transport may block, it has a goroutine of
 // its own, which may go on when nobody waits any more.
-func (o *outbound) sendFor(f func(*packetScratch)) {
-	send := func() {
-		s := o.takeScratch()
-		defer o.giveScratch(s)
-		f(s)
-	}
+func (o *outbound) sendFor(send func()) {
 	if o.queues[0] == nil {
 		send()
 		return
 	}
-	o.tasks.start(send)
+	o.senders.start(send)
 }
 
 // sendWithBroadcasts sends a message, together with the broadcasts that fit into the same packet. If there are no rounds of
@@ -125,16 +119,6 @@ func (o *outbound) fill(s *packetScratch, msg []byte) (space int) {
 		s.addUsers(o.users.take(space-used), math.MaxInt)
 	}
 	return space
-}
-
-// packetFor returns a packet with copies of the messages in s, for a queue.
-func (s *packetScratch) packetFor(to destination, urgent urgency) *outPacket {
-	p := &outPacket{to: to, urgent: urgent, parts: make([][]byte, len(s.messages))}
-	memory := slices.Concat(s.messages...)
-	for i, msg := range s.messages {
-		p.parts[i], memory = memory[:len(msg):len(msg)], memory[len(msg):]
-	}
-	return p
 }
 
 func (o *outbound) hasRounds() bool { return o.config.GossipInterval > 0 && o.config.GossipNodes > 0 }

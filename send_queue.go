@@ -1,9 +1,9 @@
 package memberlist
 
 import (
-	"bytes"
 	"context"
 	"errors"
+	"net/netip"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -16,16 +16,62 @@ import (
 type sendQueue struct {
 	*outbound
 	waiting atomic.Int64 // packets that are not sent yet
+	spare   sync.Pool    // *waitingPacket
 
-	mu     sync.Mutex
-	bytes  int
-	behind map[destination][]*waitingPacket // by address: what waits for the packet that is being sent
-	peak   int                              // the most entries of behind, for deleteFrom
+	mu    sync.Mutex
+	bytes int
+	lanes map[laneKey]*lane
+	peak  int // the most lanes, for deleteFrom
+}
+
+// lane has the packets for one address, while one of them is being sent.
+type lane struct {
+	key    laneKey
+	behind []*waitingPacket // what waits for that one
+}
+
+type laneKey struct {
+	addr netip.AddrPort
+	text string
 }
 
 type waitingPacket struct {
 	outPacket
-	since time.Time
+	since  time.Time // not set for answers
+	memory []byte    // of its messages
+	list   [][]byte  // of its parts
+}
+
+// copyOf returns a copy of a packet, in the memory of one that has been sent.
+func (q *sendQueue) copyOf(p *outPacket) *waitingPacket {
+	w, ok := q.spare.Get().(*waitingPacket)
+	if !ok {
+		w = new(waitingPacket)
+	}
+	w.outPacket, w.memory, w.list = *p, slices.Grow(w.memory[:0], p.size()), w.list[:0]
+	keep := func(msg []byte) []byte {
+		w.memory = append(w.memory, msg...)
+		return slices.Clip(w.memory[len(w.memory)-len(msg):])
+	}
+	if p.msg != nil {
+		w.msg = keep(p.msg)
+	}
+	for _, msg := range p.parts {
+		w.list = append(w.list, keep(msg))
+		w.parts = w.list
+	}
+	if p.urgent != urgentReply {
+		w.since = time.Now()
+	}
+	return w
+}
+
+// release keeps the memory of a packet for another one, unless that would hold much more than the queue counts.
+func (q *sendQueue) release(w *waitingPacket) {
+	const usual = 2 << 10
+	if cap(w.memory) <= usual {
+		q.spare.Put(w)
+	}
 }
 
 // maxSenders is how many nodes can have a packet in one queue. With more, somebody invents addresses.
@@ -42,32 +88,32 @@ func (o *outbound) queueOutgoing() {
 		return
 	}
 	for i := range o.queues {
-		o.queues[i] = &sendQueue{outbound: o, behind: make(map[destination][]*waitingPacket)}
+		o.queues[i] = &sendQueue{outbound: o, lanes: make(map[laneKey]*lane)}
 	}
 }
 
-// put queues a packet, and reports whether there was room.
+// put queues a copy of a packet, and reports whether there was room.
 func (q *sendQueue) put(p *outPacket) bool {
-	to := destination{addr: p.to.addr, text: p.to.text}
-	queued := &waitingPacket{*p, time.Now()}
-	queued.msg = bytes.Clone(p.msg)
+	key, queued := laneKey{p.to.addr, p.to.text}, q.copyOf(p)
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	behind, busy := q.behind[to]
+	l, busy := q.lanes[key]
 	switch {
-	case q.joinsEarlierTurn(behind, queued):
+	case busy && q.joinsEarlierTurn(l.behind, queued):
 		q.meter.drop(outgoingPacket, 1)
 		return true
 	case q.bytes > 0 && q.bytes+p.size() > q.config.queueBytes():
 		return false
-	case busy && len(behind)+1 >= max(q.config.HandoffQueueDepth, leastBehind), !busy && len(q.behind) >= maxSenders:
+	case busy && len(l.behind)+1 >= max(q.config.HandoffQueueDepth, leastBehind), !busy && len(q.lanes) >= maxSenders:
 		return false
 	case busy:
-		q.behind[to] = append(behind, queued)
-	case q.tasks.start(func() { q.work(to, queued) }):
-		q.behind[to] = nil
+		l.behind = append(l.behind, queued)
 	default:
-		return true // after Shutdown, packets are dropped
+		l := &lane{key: key}
+		if !q.senders.start(func() { q.work(l, queued) }) {
+			return true // after Shutdown, packets are dropped
+		}
+		q.lanes[key] = l
 	}
 	q.waiting.Add(1)
 	q.bytes += p.size()
@@ -89,7 +135,7 @@ func (q *sendQueue) joinsEarlierTurn(behind []*waitingPacket, p *waitingPacket) 
 		if p.since.Sub(earlier.since) <= q.config.GossipInterval/2 { // Leave makes several turns at once
 			return false
 		}
-		*earlier = *p
+		earlier.outPacket, earlier.since = p.outPacket, p.since
 		return true
 	}
 	return false
@@ -108,8 +154,8 @@ func (p *outPacket) size() int {
 func (q *sendQueue) length(to destination) int {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if behind, busy := q.behind[destination{addr: to.addr, text: to.text}]; busy {
-		return 1 + len(behind)
+	if l, busy := q.lanes[laneKey{to.addr, to.text}]; busy {
+		return 1 + len(l.behind)
 	}
 	return 0
 }
@@ -117,8 +163,8 @@ func (q *sendQueue) length(to destination) int {
 // work sends a packet, and those that come for the same node meanwhile. Pings, and what else is urgent at one moment
 // only, are dropped if they waited until nobody expects an answer any more: if sending was blocked for a minute,
 // hundreds of them would leave at once, from each node that was.
-func (q *sendQueue) work(to destination, p *waitingPacket) {
-	for more := true; more; p, more = q.next(to, p.size()) {
+func (q *sendQueue) work(l *lane, p *waitingPacket) {
+	for ; p != nil; p = q.next(l, p) {
 		if p.urgent == urgentProbe && time.Since(p.since) > max(q.config.ProbeInterval, time.Second) {
 			q.meter.drop(outgoingPacket, 1)
 			continue
@@ -129,19 +175,20 @@ func (q *sendQueue) work(to destination, p *waitingPacket) {
 	}
 }
 
-// next returns the next packet for a node, after one of the given size.
-func (q *sendQueue) next(to destination, sent int) (p *waitingPacket, more bool) {
+// next returns the packet after one that is done with, or nil.
+func (q *sendQueue) next(l *lane, done *waitingPacket) (p *waitingPacket) {
+	size := done.size()
+	q.release(done)
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.waiting.Add(-1)
-	q.bytes -= sent
-	behind := q.behind[to]
-	if len(behind) == 0 || q.tasks.isClosed() {
-		deleteFrom(&q.behind, &q.peak, to)
-		return p, false
+	q.bytes -= size
+	if len(l.behind) == 0 || q.tasks.isClosed() {
+		deleteFrom(&q.lanes, &q.peak, l.key)
+		return nil
 	}
-	q.behind[to] = behind[1:]
-	return behind[0], true
+	p, l.behind = l.behind[0], l.behind[1:]
+	return p
 }
 
 func (o *outbound) waiting() (n int) {

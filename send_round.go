@@ -97,7 +97,7 @@ func (o *outbound) sendBurst(s *packetScratch, first destination, msgs [][]byte)
 		case to.name == first.name, q.length(to) >= min(burst, o.config.HandoffQueueDepth/2): // it would grow old there
 			o.sendGossip(s, first)
 		default:
-			o.send(s, s.packetFor(to, urgentGossip))
+			o.send(s, &outPacket{to: to, urgent: urgentGossip, parts: s.messages})
 		}
 	}
 }
