@@ -378,6 +378,18 @@ func (m *member) isContested() bool {
 	return past != nil && past.conflict
 }
 
+// checksNamesake reports whether a node that had this node's name first may still run. If so, its address is being checked.
+func (c *core) checksNamesake(now instant) bool {
+	if !c.identity.namesake {
+		return false
+	}
+	past := c.self.addressHistory()
+	if at := past.rejected; past.conflict && past.running == nil {
+		c.startAddressCheck(now, c.self, &alive{Node: borrow(c.self.node.Name), Addr: at.Addr().AsSlice(), Port: at.Port()})
+	}
+	return past.running != nil
+}
+
 // departureClaimed begins to find out whether m has left. The next tick asks it.
 func (c *core) departureClaimed(now instant, m *member, d *dead) {
 	past := m.addressHistory()

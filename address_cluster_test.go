@@ -304,7 +304,7 @@ func TestClusterTellsTwoNodesOfOneName(t *testing.T) {
 // changed. The member's own departure is believed soon, and so is its death.
 func TestClusterDepartureOfATwinIsNotThatOfTheMember(t *testing.T) {
 	for _, size := range []int{3, 10, 30} {
-		for _, lives := range []time.Duration{3 * time.Second, 8 * time.Second, 5 * time.Minute} {
+		for _, lives := range []time.Duration{0, 50 * time.Millisecond, 3 * time.Second, 8 * time.Second, 5 * time.Minute} {
 			for _, named := range []bool{false, true} {
 				t.Run(fmt.Sprint(size, lives, named), func(t *testing.T) {
 					inBubble(t, func(t *testing.T) {
@@ -315,6 +315,11 @@ func TestClusterDepartureOfATwinIsNotThatOfTheMember(t *testing.T) {
 						_, err := second.Join([]string{c.nodes[0].LocalNode().Address()})
 						require.NoError(t, err)
 						time.Sleep(lives)
+						if lives == 3*time.Second { // so its incarnation is higher than that of the member
+							for range 3 {
+								require.NoError(t, second.UpdateNode(5*time.Second))
+							}
+						}
 						require.NoError(t, second.Leave(5*time.Second))
 						require.NoError(t, second.Shutdown())
 						time.Sleep(10 * time.Second)
@@ -333,6 +338,23 @@ func TestClusterDepartureOfATwinIsNotThatOfTheMember(t *testing.T) {
 			}
 		}
 	}
+}
+
+// A node that came second, and has the name for itself by now, leaves as any other.
+func TestClusterTwinThatHasBecomeTheMemberLeaves(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newSettledMesh(t, 3, conditions{})
+		first := c.byName["n3"]
+		second := c.run("n3")
+		joinNode(t, second, c.nodes[0])
+		time.Sleep(3 * time.Second)
+		require.NoError(t, first.Shutdown())
+		within(t, 5*time.Minute, "the second one is the member", func() bool {
+			return holdsFor(c.nodes[0], "n3", StateAlive) && statusOf(c.nodes[0], "n3").Node.Address() == second.LocalNode().Address()
+		})
+		require.NoError(t, second.Leave(5*time.Second))
+		within(t, 3*time.Second, "it has left", func() bool { return holdsFor(c.nodes[0], "n3", StateLeft) })
+	})
 }
 
 // A joiner that gets to know a member as a suspect has it as a member at once.

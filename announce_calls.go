@@ -21,7 +21,8 @@ func (m *Memberlist) Leave(timeout time.Duration) error {
 // are fewer) have confirmed the departure. One confirmation is enough if all others were asked and do not answer. The
 // announcement continues to spread by gossip.
 //
-// What the program has broadcast before is sent first, so the process may end afterwards.
+// What the program has broadcast before is sent first, so the process may end afterwards. If a node that had this
+// node's name before it joined still runs, that one is the member, and nobody is told.
 //
 // Members are told by packet, and on a stream if they do not confirm. LeaveContext does not wait for members that leave
 // at the same time or whose processes have ended, so all nodes of a cluster can leave and shut down at once. If others have
@@ -43,6 +44,7 @@ func (m *Memberlist) LeaveContext(ctx context.Context) error {
 	var done <-chan struct{}
 	var worth time.Duration
 	var first bool
+	sentBefore := m.outbound.gossipBegun.Load()
 	eventSeq := m.engine.step(func(c *core, now instant) {
 		first = !c.hasLeft()
 		done, worth = c.leave(now), c.leavePatience()
@@ -66,6 +68,7 @@ func (m *Memberlist) LeaveContext(ctx context.Context) error {
 	}
 	if first {
 		m.stayAfterLeave(ctx)
+		m.outbound.awaitGossipAfter(ctx, sentBefore)
 	}
 	return nil
 }
@@ -172,7 +175,6 @@ func (m *Memberlist) awaitGossip(ctx context.Context, a announcement, timeout er
 		}
 		if m.events.late.Load() {
 			m.engine.step((*core).sendNews)
-			m.outbound.flush(ctx)
 			return nil
 		}
 		select {

@@ -29,6 +29,7 @@ type gossip struct {
 	awaited     int                   // by so many callers
 	asleep      bool
 	turns       []*member // who gets broadcasts of the program next
+	turnsOf     uint32    // table.changes when these were drawn
 }
 
 // unqueued is a message that goes into the queue at the end of the step.
@@ -178,15 +179,18 @@ func (c *core) sharersAfter(now instant, name string, k int) (next []*Node) {
 
 // takeTurns returns the next k members, or all if there are fewer. They come in random order, but nobody has a second
 // turn before all have had one. So if nobody passes on what a node sends, the one of 13 nodes that hears least hears half
-// of it, and not 38 %.
+// of it, and not 38 %. When a member comes, all begin anew, or it would hear nothing until then.
 func (c *core) takeTurns(k int, fits func(*member) bool) (chosen []*member) {
+	if c.gossip.turnsOf != c.table.changes {
+		c.gossip.turns, c.gossip.turnsOf = nil, c.table.changes
+	}
 	for begun := false; len(chosen) < k; {
 		if len(c.gossip.turns) == 0 {
 			if begun {
 				break // all have been chosen
 			}
 			begun = true
-			c.gossip.turns = c.choose(len(c.table.order), fits)
+			c.gossip.turns = c.choose(len(c.table.order), func(m *member) bool { return m != c.self })
 			continue
 		}
 		m := c.gossip.turns[0]

@@ -18,6 +18,7 @@ type departure struct {
 	notices map[*member]*notice // members that were told
 	next    instant             // when those that were asked last are late
 	shares  int                 // how often the last broadcasts of the program are still to be sent
+	inDoubt bool                // it is not known yet whether another node has this name; until then nobody is told
 	cutOff  bool                // nobody had answered for long, and there are so few members that all are asked at once
 	done    chan struct{}
 	givenUp bool // a caller's time ran out
@@ -47,8 +48,10 @@ const (
 // there are no members to tell, or nothing to wait for.
 func (c *core) leave(now instant) <-chan struct{} {
 	if !c.hasLeft() {
-		msg := c.departureMessage()
-		c.broadcast(c.self.node.Name, msg, nil)
+		msg, inDoubt := c.departureMessage(), c.checksNamesake(now)
+		if !inDoubt {
+			c.broadcast(c.self.node.Name, msg, nil)
+		}
 		c.markGone(now, c.self, c.self.incarnation, StateLeft, c.self.node.Name)
 		if c.table.live() == 0 {
 			c.tellDeparting(now)
@@ -56,7 +59,7 @@ func (c *core) leave(now instant) <-chan struct{} {
 		}
 		c.departure = &departure{
 			msg: msg, record: nodeRecord{node: c.self.node, incarnation: c.self.incarnation}, notices: make(map[*member]*notice),
-			next: now, done: make(chan struct{}), cutOff: c.silence(now) > 0 && c.table.live() <= widestWave,
+			next: now, done: make(chan struct{}), inDoubt: inDoubt, cutOff: c.silence(now) > 0 && c.table.live() <= widestWave,
 		}
 		sends := max(retransmitLimit(c.cfg.RetransmitMult, c.table.live()), c.table.live()) // in a small cluster, all hear it from here
 		if c.cfg.givenDelegate() != nil {
@@ -98,6 +101,9 @@ func (c *core) spreadDeparture(now instant) {
 			c.due[dutyDepart] = now.add(time.Millisecond) // or a member may get its second copy before another has one
 		}
 		return
+	case d.inDoubt:
+		c.resolveDoubt(now, d)
+		return
 	case c.finishIfProved(now):
 		return
 	}
@@ -116,6 +122,21 @@ func (c *core) spreadDeparture(now instant) {
 		wanted = c.table.live()
 	}
 	c.tellMembers(now, wanted)
+}
+
+// resolveDoubt waits for the check of the other address of this node's name. If a node runs there, that one is the member, and
+// others would take the departure for its own. If the address does not answer soon, this node was probably restarted.
+func (c *core) resolveDoubt(now instant, d *departure) {
+	soon := c.cfg.answerTime() / 5
+	switch k := c.self.addressHistory().running; {
+	case k != nil && (k.isClear() || now.sub(k.claimed.began) < soon):
+		c.due[dutyDepart] = now.add(soon / 4)
+	case k == nil && c.identity.namesake && c.self.isContested():
+		c.endDeparture()
+	default:
+		d.inDoubt, c.due[dutyDepart] = false, now
+		c.broadcast(c.self.node.Name, d.msg, nil)
+	}
 }
 
 // count counts the members that were told and are still members: how many have confirmed, how many need no further

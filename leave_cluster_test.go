@@ -124,6 +124,9 @@ func TestLastBroadcastBeforeLeaveIsHeard(t *testing.T) {
 		"slow transport": func(cfg *Config) {
 			cfg.Transport = &slowTransport{cfg.Transport.(*MockTransport), 100 * time.Millisecond}
 		},
+		"transport that needs seconds": func(cfg *Config) {
+			cfg.Transport = &slowTransport{cfg.Transport.(*MockTransport), 2 * time.Second}
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {

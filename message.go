@@ -71,7 +71,8 @@ func (m *Memberlist) sendUser(to destination, msg []byte) error {
 
 // SendReliable sends a user message to a node on a stream of its own. It blocks for at most Config.TCPTimeout to
 // connect, and then until the message is written. The receiver may read slowly, but has to take each 64 KiB within
-// Config.TCPTimeout. See [Memberlist.SendReliableContext].
+// Config.TCPTimeout. A Transport of the program gets the message in one write, which may take that time and a second for each
+// 64 KiB. See [Memberlist.SendReliableContext].
 func (m *Memberlist) SendReliable(to *Node, msg []byte) error {
 	return m.SendReliableContext(context.Background(), to, msg)
 }

@@ -45,6 +45,8 @@ type notifier struct {
 		sync.Mutex
 		queue     []event
 		current   event         // that is being delivered
+		since     time.Time     // when it began, or the first of those before it in which a caller's time ran out
+		outlasted bool          // a caller's time has run out in it
 		mergeAt   int           // events that may wait before they are merged, if that is more than manyEvents
 		progress  chan struct{} // closed when delivered changes; nil if nobody waits
 		busy      bool
@@ -67,7 +69,7 @@ func (n *notifier) push(events []event) uint64 {
 		}
 	}
 	if len(n.mu.queue) > 0 && !n.mu.busy {
-		n.mu.busy = n.tasks.start(n.work)
+		n.mu.busy, n.mu.since = n.tasks.start(n.work), time.Now()
 	}
 	for _, f := range n.mu.followers {
 		f.add(events)
@@ -98,6 +100,10 @@ func (n *notifier) work() {
 func (n *notifier) next() (e event, ok bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	if !n.mu.outlasted {
+		n.mu.since = time.Now()
+	}
+	n.mu.outlasted = false
 	if len(n.mu.queue) == 0 {
 		n.reach(n.last())
 		n.mu.busy, n.mu.queue, n.mu.mergeAt, n.mu.current = false, nil, 0, event{}
@@ -121,20 +127,27 @@ func (n *notifier) reach(number uint64) {
 }
 
 // wait returns when the events up to a number have been delivered, or when ctx or the node ends. It also returns if one event takes
-// longer than patience, since that may be waiting for the node itself.
+// longer than patience, since that may be waiting for the node itself. Such an event is shorter if its call has a short limit. So
+// those in which the time of a caller runs out, one after the other, count as one.
 func (n *notifier) wait(ctx context.Context, upTo uint64) error {
 	for !n.reached(upTo) {
-		progress := n.nextProgress()
-		if n.reached(upTo) || n.late.Load() {
+		progress, left := n.nextProgress()
+		if n.reached(upTo) || n.late.Load() || n.tasks.isClosed() {
 			break
+		}
+		if left <= 0 {
+			n.giveUp(progress)
+			continue
 		}
 		select {
 		case <-progress:
-		case <-time.After(patience):
-			n.giveUp(progress)
+		case <-time.After(left):
 		case <-n.tasks.ctx.Done():
 			return nil
 		case <-ctx.Done():
+			n.mu.Lock()
+			n.mu.outlasted = n.mu.busy
+			n.mu.Unlock()
 			return ctx.Err()
 		}
 	}
@@ -156,14 +169,14 @@ func (n *notifier) giveUp(progress <-chan struct{}) {
 	n.program.warnOfWait(n.program.callbackOf(&current))
 }
 
-// nextProgress returns a channel that is closed after the next delivery.
-func (n *notifier) nextProgress() <-chan struct{} {
+// nextProgress returns a channel that is closed after the next delivery, and how long that may still take.
+func (n *notifier) nextProgress() (<-chan struct{}, time.Duration) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.mu.progress == nil {
 		n.mu.progress = make(chan struct{})
 	}
-	return n.mu.progress
+	return n.mu.progress, patience - time.Since(n.mu.since)
 }
 
 // waiting returns the number of events that have not been delivered yet.

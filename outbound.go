@@ -1,6 +1,9 @@
 package memberlist
 
-import "sync"
+import (
+	"sync"
+	"sync/atomic"
+)
 
 // outbound builds and sends packets: messages of the core and of the program, to which it adds broadcasts, and gossip.
 type outbound struct {
@@ -15,6 +18,8 @@ type outbound struct {
 	users      userBroadcasts
 	scratch    sync.Pool // *packetScratch
 	pingCalls  sync.Pool // *pingCall
+
+	gossipBegun, gossipDone atomic.Uint64 // packets of gossip are numbered: the last one, and the highest that the transport is done with
 }
 
 func newOutbound(s services, e *engine, broadcasts *TransmitLimitedQueue, t carrier) *outbound {

@@ -427,6 +427,59 @@ func TestProgramWaitsForTheNodeInEachEvent(t *testing.T) {
 	}
 }
 
+// That is also so if the calls have less than a second, or if a packet waits for a dial all the time.
+func TestProgramUpdatesInEachEvent(t *testing.T) {
+	for name, tc := range map[string]struct{ limit, sending time.Duration }{
+		"short limit": {limit: 300 * time.Millisecond}, "slow transport": {limit: 5 * time.Second, sending: 400 * time.Millisecond},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				c := newMesh(t)
+				c.grow(20)
+				var m *Memberlist
+				var told atomic.Int32
+				m = c.node("x", func(cfg *Config) {
+					cfg.Transport = &slowTransport{cfg.Transport.(*MockTransport), tc.sending}
+					cfg.Events = &trace{hook: func(kind string, n *Node) {
+						if kind == "join" && n.Name != "x" {
+							_ = m.UpdateNode(tc.limit)
+							told.Add(1)
+						}
+					}}
+				})
+				require.Less(t, duration(func() {
+					joinNode(t, m, c.nodes[0])
+					within(t, time.Minute, "all events", func() bool { return told.Load() == 20 })
+				}), 2*patience)
+			})
+		})
+	}
+}
+
+type hangingInChange struct {
+	trace
+	end chan struct{}
+}
+
+func (h *hangingInChange) NotifyChange(c Change) {
+	if c.Node.Name != "x" {
+		<-h.end
+	}
+}
+
+// A callback that has hung for long does not take the time of a later call, and the log names it.
+func TestCallbackThatHasHungForLongHoldsNobodyUp(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c, lines, events := newMesh(t), new(logLines), &hangingInChange{end: make(chan struct{})}
+		defer close(events.end)
+		m := c.node("x", func(cfg *Config) { cfg.LogOutput, cfg.Events = lines, events })
+		joinNode(t, c.node("other"), m)
+		time.Sleep(time.Minute)
+		require.NoError(t, m.Leave(900*time.Millisecond))
+		require.NotEmpty(t, lines.with("Config.Events: NotifyChange"))
+	})
+}
+
 // A node that leaves and stops in a callback is one that has left, and not one that died.
 func TestDepartureInACallbackArrives(t *testing.T) {
 	inBubble(t, func(t *testing.T) {

@@ -143,6 +143,7 @@ func (o *outbound) sendAlone(s *packetScratch, to destination, space int) {
 
 // sendGossip is sendTogether for broadcasts alone. It logs a failure.
 func (o *outbound) sendGossip(s *packetScratch, to destination) {
+	defer storeMax(&o.gossipDone, o.gossipBegun.Add(1))
 	if _, err := o.sendTogether(s, to); err != nil {
 		o.logUnsent(s.what, to, err)
 	}

@@ -200,7 +200,7 @@ func (o *outbound) waiting() (n int) {
 	return n
 }
 
-// flushTimeout bounds the wait for packets on transports whose sending may block.
+// flushTimeout bounds the wait for packets on transports whose sending may block: some may be for lost machines.
 const flushTimeout = time.Second
 
 // flush waits until the queues are empty, but at most for flushTimeout. Shutdown would drop the packets in them, and
@@ -212,5 +212,13 @@ func (o *outbound) flush(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, flushTimeout)
 	defer cancel()
 	for o.waiting() > 0 && !o.tasks.isClosed() && pause(ctx, time.Millisecond) {
+	}
+}
+
+// awaitGossipAfter waits until the transport is done with a packet of gossip that has a higher number, or has nothing to
+// send. So one that is slow for all nodes gets the time that it needs.
+func (o *outbound) awaitGossipAfter(ctx context.Context, number uint64) {
+	q := o.queues[urgentGossip]
+	for q != nil && q.waiting.Load() > 0 && o.gossipDone.Load() <= number && !o.tasks.isClosed() && pause(ctx, time.Millisecond) {
 	}
 }

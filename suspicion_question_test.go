@@ -289,6 +289,26 @@ func TestLastQuestionsOfManySuspects(t *testing.T) {
 	require.Empty(t, c.pings.pending)
 }
 
+// A node that is slow itself has a small allowance for questions. It still asks each suspect in the end.
+func TestSlowNodeJudgesManySuspects(t *testing.T) {
+	c := newDetectorCore(t)
+	names := nodeNames("n", 100)
+	c.know(names...)
+	lost := names[:30]
+	for _, name := range lost {
+		for _, from := range names[97:] {
+			c.hearSuspect(name, 1, from)
+		}
+	}
+	for range 1200 {
+		c.health.score = 7
+		c.live(100*time.Millisecond, c.othersThan(lost...))
+	}
+	for _, name := range lost {
+		require.NotEqual(t, "suspect@1", c.view(name))
+	}
+}
+
 // largeDetectorCore knows a hundred members besides x, which somebody suspects.
 func largeDetectorCore(t *testing.T, seconds time.Duration, changes ...func(*Config)) (*testCore, []string) {
 	c := newDetectorCore(t, changes...)

@@ -227,6 +227,27 @@ func TestDelegateWithoutAQueueIsAskedForOnePacket(t *testing.T) {
 	}
 }
 
+// A new member hears what is said as soon as all list it.
+func TestNewMemberHearsBroadcastsAtOnce(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		const n = 60
+		c := newMesh(t)
+		relaying := func() *gossiping { return &gossiping{queue: newTestQueue(n, 6), relays: true} }
+		_, programs := growGossiping(c, n, relaying, noExchanges)
+		for i := range 10 {
+			g := relaying()
+			g.heard = make(map[string]time.Time)
+			joinNode(t, c.node(fmt.Sprint("new", i), noExchanges, func(cfg *Config) { cfg.Delegate = g }), c.nodes[0])
+			within(t, 10*time.Second, "all list it", func() bool {
+				return !slices.ContainsFunc(c.nodes, func(m *Memberlist) bool { return m.NumMembers() < len(c.nodes) })
+			})
+			programs[i].say(fmt.Sprint("text ", i))
+			within(t, 5*time.Second, "it hears", func() bool { return g.hears() > 0 })
+			time.Sleep(3 * time.Second)
+		}
+	})
+}
+
 // Pings carry broadcasts if gossip is not more frequent.
 func TestBroadcastsDoNotWaitForRareGossip(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
