@@ -161,9 +161,9 @@ func (c *core) shareWith(now instant, k int) {
 
 // sharersAfter returns up to k members that follow a member on a ring, for the further packets of its share. They are
 // other ones for each member, so that no member gets the same packet twice in a round. There are none if the program selects
-// the nodes, or if a broadcast is sent so often that each member gets it.
-func (c *core) sharersAfter(now instant, name string, k int) (next []*Node) {
-	if c.cfg.NodeSelection != nil || c.table.live() <= retransmitLimit(c.cfg.RetransmitMult, c.table.clusterSize()) {
+// the nodes, or if a broadcast has so many copies that each member gets one.
+func (c *core) sharersAfter(now instant, name string, k, copies int) (next []*Node) {
+	if c.cfg.NodeSelection != nil || c.table.live() <= copies {
 		return nil
 	}
 	hashes, taken := c.ringHashes(c.missedLately(now)), []*member{c.self}

@@ -302,10 +302,11 @@ func (in *packetHandler) answer(p *ping, from destination) {
 		to.name = p.SourceNode.own()
 	}
 	back := to.text != "" || to.addr.Addr() == from.ip()
-	var payload, piggyback bool
+	var payload, piggyback, leaver bool
 	var view uint64
 	in.engine.read(func(c *core, _ instant) {
 		payload, piggyback = c.mayCarry(p.SourceNode, to, back)
+		leaver = piggyback && c.memberOrRecent(p.SourceNode).state() == StateLeft
 		view = c.viewDigest()
 	})
 	var data []byte
@@ -318,7 +319,7 @@ func (in *packetHandler) answer(p *ping, from destination) {
 	if in.out == nil {
 		in.out = in.outbound.takeBatching()
 	}
-	in.outbound.send(in.out, &outPacket{to: to, msg: in.ack, piggyback: piggyback, urgent: urgentReply})
+	in.outbound.send(in.out, &outPacket{to: to, msg: in.ack, piggyback: piggyback, leaver: leaver, urgent: urgentReply})
 }
 
 // appendAck appends an ack, with the digest of this node's view unless it is 0.

@@ -26,7 +26,7 @@ func (o *outbound) send(s *packetScratch, p *outPacket) {
 		return
 	}
 	if p.piggyback && p.urgent == urgentReply && p.seq == 0 && o.pingsCarryShares() {
-		o.fill(s, p.msg) // now: later the program has queued what came with the ping, and a copy would go back to its sender
+		o.fill(s, p) // now: later the program has queued what came with the ping, and a copy would go back to its sender
 		p = &outPacket{to: p.to, urgent: p.urgent, parts: s.messages}
 	}
 	if q.put(p) {
@@ -74,7 +74,7 @@ func (o *outbound) transmit(s *packetScratch, p *outPacket) (time.Time, error) {
 		o.sendNews(s, p.to)
 		return time.Time{}, nil
 	case p.piggyback:
-		return o.sendWithBroadcasts(s, p.to, p.msg)
+		return o.sendWithBroadcasts(s, p)
 	}
 	return o.write(s, p.to, p.msg)
 }
@@ -100,22 +100,22 @@ func (o *outbound) sendFor(send func()) {
 
 // sendWithBroadcasts sends a message, together with the broadcasts that fit into the same packet. If there are no rounds of
 // gossip, it also sends news that is too long for that, in a packet of its own.
-func (o *outbound) sendWithBroadcasts(s *packetScratch, to destination, msg []byte) (time.Time, error) {
-	space := o.fill(s, msg)
-	at, err := o.sendTogether(s, to)
+func (o *outbound) sendWithBroadcasts(s *packetScratch, p *outPacket) (time.Time, error) {
+	space := o.fill(s, p)
+	at, err := o.sendTogether(s, p.to)
 	if !o.hasRounds() {
-		o.sendAlone(s, to, space)
+		o.sendAlone(s, p.to, space)
 	}
 	return at, err
 }
 
 // fill puts a message into s, and the broadcasts that fit beside it. It returns the room that there was for these.
-func (o *outbound) fill(s *packetScratch, msg []byte) (space int) {
+func (o *outbound) fill(s *packetScratch, p *outPacket) (space int) {
 	s.clearMessages()
-	space = o.wire.piggybackSpace(len(msg))
+	space = o.wire.piggybackSpace(len(p.msg))
 	var used int
-	s.messages, used = o.broadcasts.drawInto(append(s.messages, msg), compoundOverhead, space)
-	if o.pingsCarryShares() {
+	s.messages, used = o.broadcasts.drawInto(append(s.messages, p.msg), compoundOverhead, space)
+	if !p.leaver && o.pingsCarryShares() {
 		s.addUsers(o.users.take(space-used), math.MaxInt)
 	}
 	return space
@@ -123,10 +123,12 @@ func (o *outbound) fill(s *packetScratch, msg []byte) (space int) {
 
 func (o *outbound) hasRounds() bool { return o.config.GossipInterval > 0 && o.config.GossipNodes > 0 }
 
-// pingsCarryShares reports whether broadcasts of the program go with pings and their answers, since rounds of gossip are rare.
+// pingsCarryShares reports whether broadcasts of the program go with pings and their answers, as in hashicorp/memberlist. They do
+// if rounds of gossip are rare, or too few for the program. Otherwise no answer has to wait for GetBroadcasts.
 func (o *outbound) pingsCarryShares() bool {
 	c := o.config
-	return (!o.hasRounds() || c.ProbeInterval > 0 && c.GossipInterval >= c.ProbeInterval) && c.givenDelegate() != nil
+	rare := !o.hasRounds() || c.ProbeInterval > 0 && c.GossipInterval >= c.ProbeInterval
+	return (rare || o.users.needsRoom.Load()) && c.givenDelegate() != nil
 }
 
 // sendAlone sends a membership broadcast that is too long for the space in a packet of its own, which is longer than

@@ -83,7 +83,9 @@ func (o *outbound) sendShare(s *packetScratch, to destination, sh *share) bool {
 func (o *outbound) sendBurst(s *packetScratch, first destination, msgs [][]byte) {
 	var next []*Node
 	burst, q := max(o.config.GossipBurst, 1), o.queues[urgentGossip]
-	o.engine.read(func(c *core, now instant) { next = c.sharersAfter(now, first.name, min(burst, len(msgs))) })
+	o.engine.read(func(c *core, now instant) {
+		next = c.sharersAfter(now, first.name, min(burst, len(msgs)), int(o.users.copies.Load()))
+	})
 	for i := 0; len(msgs) > 0; i++ {
 		to := first
 		if len(next) > 0 {

@@ -3,7 +3,9 @@ package memberlist
 import (
 	"bytes"
 	"encoding/binary"
+	"math"
 	"sync/atomic"
+	"time"
 )
 
 // userBroadcasts takes the broadcasts of the program from its Delegate: once for each node of a gossip round, and once
@@ -15,9 +17,14 @@ import (
 // marks what it returns.
 type userBroadcasts struct {
 	program *program
-	queued  atomic.Bool // the Delegate has returned messages
-	others  atomic.Bool // some of them came from no queue
-	talks   atomic.Bool // it had some for the last node of a round
+	queued  atomic.Bool  // the Delegate has returned messages
+	others  atomic.Bool  // some of them came from no queue
+	copies  atomic.Int64 // how often the queue sends each message, by its last answer
+	talks   atomic.Bool  // it had some for the last node of a round
+
+	// needsRoom says that it had some although it is asked for one packet at a time, and so may have more than the rounds
+	// take. It returned them so quickly that an answer to a ping can wait for it.
+	needsRoom atomic.Bool
 }
 
 // take asks the Delegate for messages that have room together with their overhead.
@@ -25,7 +32,9 @@ func (u *userBroadcasts) take(room int) [][]byte {
 	msgs := u.program.broadcasts(room)
 	if len(msgs) > 0 && !u.others.Load() {
 		u.queued.Store(true)
-		u.others.Store(!fromQueues(msgs))
+		copies, all := fromQueues(msgs)
+		u.copies.Store(int64(copies))
+		u.others.Store(!all)
 	}
 	return msgs
 }
@@ -34,12 +43,15 @@ func (u *userBroadcasts) take(room int) [][]byte {
 // the first one, and longest the length of a message that is sent alone. A queue that has none for up to GossipBurst packets is
 // asked for longer ones.
 func (u *userBroadcasts) forNode(packet, used, longest int) (msgs [][]byte) {
+	const quick = 10 * time.Millisecond
+	began := time.Now()
 	if !u.queued.Load() || u.others.Load() {
 		msgs = u.take(packet - used)
 	} else if msgs = u.take(packet*max(u.program.config.GossipBurst, 1) - used); len(msgs) == 0 && used == 0 {
 		msgs = u.take(longest + userOverhead)
 	}
 	u.talks.Store(len(msgs) > 0)
+	u.needsRoom.Store(len(msgs) > 0 && (u.others.Load() || u.program.config.GossipBurst <= 1) && time.Since(began) < quick)
 	return msgs
 }
 
@@ -54,8 +66,12 @@ func (q *TransmitLimitedQueue) GetBroadcasts(overhead, limit int) [][]byte {
 	if !q.news { // news that is too long is sent alone
 		q.giveUp(limit - overhead)
 	}
-	msgs, _ := q.drawInto(nil, overhead, limit)
-	return marked(msgs)
+	var copies int
+	msgs := q.draw(nil, func(taken []*queueItem, transmits int) []*queueItem {
+		copies = transmits
+		return q.mu.order.take(taken, overhead, limit)
+	})
+	return marked(msgs, copies)
 }
 
 // giveUp reports items for which the largest room is too small, and finishes them.
@@ -78,30 +94,35 @@ func (q *TransmitLimitedQueue) giveUp(room int) {
 	}
 }
 
-// queueMark is in memory behind the first message that a TransmitLimitedQueue returns, and after it the number of all that
-// it returns. A node can see by it where the messages of a Delegate come from, which the result of GetBroadcasts cannot
-// say in another way.
+// queueMark is in memory behind the first message that a TransmitLimitedQueue returns. After it come the number of all that
+// it returns, and how often it sends each. A node can see by it where the messages of a Delegate come from, which the result of
+// GetBroadcasts cannot say in another way.
 const queueMark = "\x00queued\x00"
 
+// markNumbers is how many bytes these numbers take.
+const markNumbers = 4 + 1
+
 // marked puts a copy with the mark in the place of the first message.
-func marked(msgs [][]byte) [][]byte {
+func marked(msgs [][]byte, copies int) [][]byte {
 	if len(msgs) > 0 {
 		size := len(msgs[0])
-		first := append(make([]byte, 0, size+len(queueMark)+4), msgs[0]...)
+		first := append(make([]byte, 0, size+len(queueMark)+markNumbers), msgs[0]...)
 		first = binary.BigEndian.AppendUint32(append(first, queueMark...), uint32(len(msgs)))
-		msgs[0] = first[:size]
+		msgs[0] = append(first, byte(min(max(copies, 1), math.MaxUint8)))[:size]
 	}
 	return msgs
 }
 
-// fromQueues reports whether all messages come from queues.
-func fromQueues(msgs [][]byte) bool {
+// fromQueues reports whether all messages come from queues, and the fewest copies that one of these sends.
+func fromQueues(msgs [][]byte) (copies int, all bool) {
+	copies = math.MaxUint8
 	for len(msgs) > 0 {
-		count, isMarked := bytes.CutPrefix(msgs[0][len(msgs[0]):cap(msgs[0])], []byte(queueMark))
-		if !isMarked || len(count) != 4 {
-			return false
+		numbers, isMarked := bytes.CutPrefix(msgs[0][len(msgs[0]):cap(msgs[0])], []byte(queueMark))
+		if !isMarked || len(numbers) != markNumbers {
+			return 0, false
 		}
-		msgs = msgs[min(max(int(binary.BigEndian.Uint32(count)), 1), len(msgs)):]
+		copies = min(copies, int(numbers[4]))
+		msgs = msgs[min(max(int(binary.BigEndian.Uint32(numbers)), 1), len(msgs)):]
 	}
-	return true
+	return copies, true
 }

@@ -3,6 +3,7 @@ package memberlist
 import (
 	"fmt"
 	"math"
+	"net"
 	"slices"
 	"strings"
 	"sync"
@@ -160,7 +161,7 @@ func TestEachMemberHearsItsShareOfBroadcasts(t *testing.T) {
 	}
 }
 
-// A Delegate without a queue can fill any room. It is asked once for each node of a round, for what fits into a packet.
+// A Delegate without a queue can fill any room. It is asked once for each packet, for what fits into that.
 // The first messages may come from a queue.
 func TestDelegateWithoutAQueueIsAskedForOnePacket(t *testing.T) {
 	text := func(i, size int) []byte { return fmt.Appendf(nil, "%0*d", size, i) }
@@ -220,7 +221,7 @@ func TestDelegateWithoutAQueueIsAskedForOnePacket(t *testing.T) {
 				if name == "none" {
 					require.InDelta(t, 100, calls, 10, "once a round")
 				} else {
-					require.InDelta(t, 300, calls, 30)
+					require.InDelta(t, 340, calls, 30, "three times a round, and for each ping and answer")
 				}
 			})
 		})
@@ -258,6 +259,58 @@ func TestBroadcastsDoNotWaitForRareGossip(t *testing.T) {
 		within(t, 10*time.Second, "all hear it", func() bool {
 			return programs[1].hears()+programs[2].hears()+programs[3].hears() == 3
 		})
+	})
+}
+
+// A program that gives one packet at a time, and has more, is asked as often as by hashicorp/memberlist: for each node of a
+// round, and for each ping and answer. If it is slow, no answer waits for it.
+func TestPingsCarryWhatTheRoundsHaveNoRoomFor(t *testing.T) {
+	for takes, want := range map[time.Duration]float64{0: 17, 20 * time.Millisecond: 15} {
+		bubble(t, func(t *testing.T) {
+			var calls atomic.Int64
+			newMesh(t).grow(4, func(cfg *Config) {
+				cfg.Delegate = &hooks{broadcasts: func(int, int) [][]byte {
+					time.Sleep(takes)
+					calls.Add(1)
+					return [][]byte{[]byte("text")}
+				}}
+			})
+			time.Sleep(10 * time.Second)
+			calls.Store(0)
+			time.Sleep(100 * time.Second)
+			require.InDelta(t, want, float64(calls.Load())/400, 0.5)
+		})
+	}
+}
+
+// A node that has left may ask many times for a confirmation. The answers use up no copies of a broadcast.
+func TestNodeThatHasLeftGetsNoBroadcastsWithAnswers(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		nodes, programs := growGossiping(newMesh(t), 2, func() *gossiping { return withQueue(2) }, func(cfg *Config) { cfg.GossipNodes = 0 })
+		time.Sleep(5 * time.Second)
+		require.NoError(t, nodes[1].Leave(time.Second))
+		programs[0].say("text")
+		for range 10 {
+			_, err := nodes[1].Ping("n1", &net.UDPAddr{IP: nodes[0].LocalNode().Addr, Port: int(nodes[0].LocalNode().Port)})
+			require.NoError(t, err)
+		}
+		require.Equal(t, 1, programs[0].queue.NumQueued())
+	})
+}
+
+// Each member hears a part of a burst that nobody passes on, also if the queue makes fewer copies than the node does of its news.
+func TestBurstIsSpreadByTheCopiesOfItsQueue(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		_, programs := growGossiping(newMesh(t), 8, func() *gossiping { return withQueue(8) }, noExchanges, func(cfg *Config) { cfg.RetransmitMult = 10 })
+		programs[0].say("first") // now the node knows that there is a queue
+		time.Sleep(5 * time.Second)
+		for i := range 300 {
+			programs[0].say(fmt.Sprintf("%030d", i))
+		}
+		time.Sleep(5 * time.Second)
+		for _, p := range programs[1:] {
+			require.Greater(t, p.hears(), 20)
+		}
 	})
 }
 

@@ -54,8 +54,8 @@ var Figures = []Figure{
 	{Name: "SendBestEffort: arrived, %", Floor: 3, More: true},
 	{Name: "SendBestEffort: lost, %", Floor: 2},
 
-	{Name: "packets per node and second", Floor: 5, Cost: true},
-	{Name: "bytes per node and second", Floor: 1000, Cost: true},
+	{Name: "traffic: packets per node and second", Floor: 5, Cost: true},
+	{Name: "traffic: bytes per node and second", Floor: 1000, Cost: true},
 	{Name: "processor time per node, %", Floor: 0.1, Cost: true},
 	{Name: "memory per node, KB", Floor: 300, Cost: true},
 	{Name: "goroutines per node", Floor: 10, Cost: true},

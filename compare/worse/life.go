@@ -108,8 +108,8 @@ func (w *world) work(n int) {
 	if w.program.talks() {
 		w.note("states of other programs, per node and minute", 60*float64(w.states.Load()-states)/span)
 	}
-	w.note("packets per node and second", float64(int(after.Packets+after.Streams-before.Packets-before.Streams)-w.flooded())/span)
-	w.note("bytes per node and second", float64(after.PacketBytes+after.StreamBytes-before.PacketBytes-before.StreamBytes)/span)
+	w.note("traffic: packets per node and second", float64(int(after.Packets+after.Streams-before.Packets-before.Streams)-w.flooded())/span)
+	w.note("traffic: bytes per node and second", float64(after.PacketBytes+after.StreamBytes-before.PacketBytes-before.StreamBytes)/span)
 	w.note("wrong entries after the faults, %", w.wrongShare())
 	w.note("goroutines per node", float64(runtime.NumGoroutine())/float64(n))
 	w.note("memory per node, KB", report.HeapInUse()/1024/float64(n))
@@ -323,10 +323,13 @@ func (w *world) end(n int) {
 		if w.program.Get("crash") == "half" {
 			rest = (len(all) + 1) / 2
 		}
+		known := w.wrong() == 0 // who has lost a member before need not notice its death
 		for _, s := range all[rest:] {
 			w.kill(s.number, true)
 		}
-		w.note("crash of many: until all see it, s", w.until(3*time.Minute, func() bool { return w.wrong() == 0 }))
+		if took := w.until(3*time.Minute, func() bool { return w.wrong() == 0 }); known {
+			w.note("crash of many: until all see it, s", took)
+		}
 	}
 	time.Sleep(45 * time.Second)
 	w.mu.Lock()
