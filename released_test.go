@@ -93,6 +93,23 @@ func TestMetricsKeepTheirNames(t *testing.T) {
 	})
 }
 
+// Alerts compare the kinds of log lines, and filters their texts. In the list, "…" stands for the kind.
+func TestLogLinesKeepTheirKindsAndTexts(t *testing.T) {
+	found := make(map[string]bool)
+	for _, row := range logRows(t) {
+		var values []any
+		for _, name := range row.names {
+			values = append(values, "$"+name)
+		}
+		text := newLogEvent(levelInfo, row.kind, row.format, row.names...).line(values)
+		if rest, ok := strings.CutPrefix(text, row.kind); ok {
+			text = "…" + rest
+		}
+		found[row.kind+" | "+text] = true
+	}
+	requireReleased(t, "a91eba3/log-lines", found)
+}
+
 // A peers file of a released version leads to all of its peers, also after this version has
 // written it.
 func TestReleasedPeersFileIsRead(t *testing.T) {
