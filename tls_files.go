@@ -20,8 +20,8 @@ import (
 // files in PEM format, and returns a function for [TLSTransportConfig.GetTLS]. That function reads the files again when
 // it is called, at most once a second, and takes over what nobody is writing any more. While they cannot be read, or do
 // not belong together, it returns what it read before, and logs the reason once to log.Default(). A pipe is read only
-// once. A new certificate is shown when it has been valid for a minute, or when the former one ends: the clocks of other
-// nodes can be behind.
+// once. A new certificate is shown when it has been valid for a minute, since the clocks of other nodes can be behind, or
+// when the former one ends or its authority leaves caFile.
 //
 // Blocks may be indented and surrounded by other text, and lines that begin with "#" are comments. A file with a block
 // that is damaged or incomplete is an error, so that no certificate is left out. For a program that only asks nodes, as
@@ -127,7 +127,8 @@ func (f *tlsFiles) parse(now time.Time) error {
 			return err
 		}
 		age, left := now.Sub(leaf.NotBefore), f.ends.Sub(now)
-		if f.early = age < clockTolerance && left > clockTolerance || age < 0 && left > 0; f.early {
+		tooNew := age < clockTolerance && left > clockTolerance || age < 0 && left > 0
+		if f.early = tooNew && isTrusted(f.current.Load().Certificates[0], config.RootCAs, now); f.early {
 			config.Certificates = f.current.Load().Certificates
 			clean[1], clean[2] = f.clean[1], f.clean[2]
 		} else {
@@ -139,6 +140,22 @@ func (f *tlsFiles) parse(now time.Time) error {
 		f.clean = clean
 	}
 	return nil
+}
+
+// isTrusted reports whether nodes with these authorities accept a certificate, whatever its names and uses.
+func isTrusted(cert tls.Certificate, authorities *x509.CertPool, now time.Time) bool {
+	chain, err := x509.ParseCertificates(bytes.Join(cert.Certificate, nil))
+	if err != nil {
+		return false
+	}
+	options := x509.VerifyOptions{
+		Roots: authorities, Intermediates: x509.NewCertPool(), CurrentTime: now, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny},
+	}
+	for _, issuer := range chain[1:] {
+		options.Intermediates.AddCert(issuer)
+	}
+	_, err = chain[0].Verify(options)
+	return err == nil
 }
 
 // keyPair returns the certificate that belongs to a key, followed by the others of the file. Package tls wants it to be

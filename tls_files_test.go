@@ -221,6 +221,36 @@ func TestTLSFilesShowACertificateWhenAllNodesAcceptIt(t *testing.T) {
 	}
 }
 
+// Nodes that have the new authority refuse the former certificate, so nothing is won by showing it any longer.
+func TestTLSFilesShowACertificateAtOnceIfTheFormerOneLosesItsAuthority(t *testing.T) {
+	for name, authorityComes := range map[string]time.Duration{"together": 0, "the authority later": 10 * time.Second} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				old, ca, dir := newTestCA(t), newTestCA(t), t.TempDir()
+				get, err := TLSFiles(old.writePEM(dir, old.issue(old.template("a"))))
+				require.NoError(t, err)
+				after := func(d time.Duration) (config *tls.Config) {
+					for range d / time.Second {
+						time.Sleep(time.Second)
+						config, err = get()
+						require.NoError(t, err)
+					}
+					return config
+				}
+				template := ca.template("a")
+				template.NotBefore = time.Now()
+				next := ca.issue(template)
+				old.writePEM(dir, next)
+				after(authorityComes)
+				ca.writePEM(dir, next)
+				config := after(3 * time.Second)
+				require.True(t, ca.pool().Equal(config.RootCAs))
+				require.Equal(t, next.Certificate, config.Certificates[0].Certificate)
+			})
+		})
+	}
+}
+
 // A pipe has its content only once, and also if it stands for several files.
 func TestTLSFilesCanBePipes(t *testing.T) {
 	if _, err := os.Stat("/dev/fd"); err != nil {

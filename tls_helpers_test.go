@@ -37,6 +37,7 @@ func newTestCA(t *testing.T) *testCA {
 	require.NoError(t, err)
 	ca := &testCA{t: t, key: key, next: 1}
 	template := ca.template("authority")
+	template.NotAfter = time.Now().AddDate(1, 0, 0)
 	template.IsCA, template.BasicConstraintsValid, template.KeyUsage = true, true, x509.KeyUsageCertSign
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	require.NoError(t, err)
