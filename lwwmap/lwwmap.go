@@ -51,6 +51,9 @@
 //   - A node that starts learns from the others up to which time tombstones were dropped, and
 //     believes it after an hour. If all nodes have started within that hour, a node that was away
 //     brings its values back.
+//   - A node does not treat a value as deleted if it has refused one for that key, because it was
+//     full or Decode failed. It remembers 1,024 such keys. Beyond that, it accepts all values up to
+//     the time of the latest refused one. If all nodes do so, deleted values of that age come back.
 //
 // So TombstoneAge should be longer than any time for which nodes are cut off and return with
 // their old content. A node that restarts with an empty map causes no problem, and neither does a
@@ -144,8 +147,8 @@ type Map[V any] struct {
 		entries    map[string]*entry
 		bytes      int
 		tombstones tombstones
-		incomplete bool // an entry of another node was refused
-		full       bool // there was no room for one
+		refused    refusals
+		full       bool // there was no room for an entry of another node
 	}
 }
 
@@ -319,6 +322,7 @@ func (m *Map[V]) store(e *entry) {
 	m.drop(e.key)
 	m.mu.entries[e.key] = e
 	m.mu.bytes += e.size()
+	m.mu.refused.settle(e)
 	if e.deleted {
 		m.mu.tombstones.add(e, m.mu.wall(), m.options.TombstoneAge)
 	}
@@ -435,11 +439,13 @@ func (m *Map[V]) isNew() bool {
 // new. last is the latest time of the other node's clock.
 func (m *Map[V]) take(entries []entry, last int64) (taken []*entry) {
 	news, refused := m.readable(m.newer(entries))
-	if refused {
+	if len(refused) > 0 {
 		m.skip("an entry")
 	}
 	m.mu.Lock()
-	m.mu.incomplete = m.mu.incomplete || refused
+	for _, e := range refused {
+		m.mu.refused.add(e)
+	}
 	m.mu.observe(last)
 	for _, e := range news {
 		if e = m.merge(e); e != nil {
@@ -487,12 +493,11 @@ func (m *Map[V]) decodes(value []byte) bool {
 	return err == nil
 }
 
-// readable returns copies of the entries that this node understands, and reports whether there
-// are others.
-func (m *Map[V]) readable(entries []*entry) (good []*entry, others bool) {
+// readable returns copies of the entries that this node understands, and the others.
+func (m *Map[V]) readable(entries []*entry) (good, others []*entry) {
 	for _, e := range entries {
 		if e.unknown || !e.deleted && !m.decodes(e.value) {
-			others = true
+			others = append(others, e)
 			continue
 		}
 		own := *e
@@ -506,11 +511,20 @@ func (m *Map[V]) readable(entries []*entry) (good []*entry, others bool) {
 // the map, or nil if nothing has changed. The caller holds the lock.
 func (m *Map[V]) merge(e *entry) *entry {
 	m.mu.observe(e.time)
+	if e.deleted { // also if it is not stored
+		m.mu.refused.settle(e)
+	}
 	known := m.mu.entries[e.key]
+	if known == nil && e.time <= m.mu.tombstones.horizon {
+		if e.deleted {
+			return nil
+		}
+		if !m.mu.refused.mayHave(e) {
+			e = e.tombstone() // the key was deleted, and the tombstone has been dropped
+		}
+	}
 	switch {
 	case known != nil && known.compare(e) >= 0:
-		return nil
-	case known == nil && e.deleted && e.time <= m.mu.tombstones.horizon:
 		return nil
 	case known != nil && known.mistaken(e, m.options.Now(), m.options.TombstoneAge):
 		again := *known
@@ -518,10 +532,9 @@ func (m *Map[V]) merge(e *entry) *entry {
 			again.time, e = t, &again
 		}
 	case !m.fits(e):
-		m.mu.incomplete, m.mu.full = true, true
+		m.mu.refused.add(e)
+		m.mu.full = true
 		return nil
-	case known == nil && !e.deleted && e.time <= m.mu.tombstones.horizon && !m.mu.incomplete:
-		e = e.tombstone() // the key was deleted, and the tombstone has been dropped
 	}
 	m.store(e)
 	return e

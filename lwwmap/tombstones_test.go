@@ -135,8 +135,7 @@ func TestNewNodeTakesOldValues(t *testing.T) {
 	require.Equal(t, 1, a.Len())
 }
 
-// A node that has refused an entry does not know what was deleted, so it deletes nothing on
-// other nodes.
+// A node that has refused an entry does not take it for a deleted one later.
 func TestNodeThatHadToRefuseSomethingDeletesNothing(t *testing.T) {
 	for name, change := range map[string]func(*Options[string]){
 		"for want of room": func(o *Options[string]) { o.MaxBytes = 250 },
@@ -170,6 +169,73 @@ func TestNodeThatHadToRefuseSomethingDeletesNothing(t *testing.T) {
 			require.Equal(t, 2, small.Len())
 		})
 	}
+}
+
+// What a node has refused says nothing about other keys, nor about a key that was deleted afterwards.
+func TestNodeThatHadToRefuseSomethingBringsNothingBack(t *testing.T) {
+	offer := func(to *replica, clock *wallClock, n int, value string) {
+		for i := range n {
+			to.Receive(appendMessage(nil, &entry{key: fmt.Sprint("refused", i), time: clock.at.UnixMicro(), value: []byte(value)}))
+		}
+	}
+	large := `"` + strings.Repeat("x", 2000) + `"`
+	for name, test := range map[string]struct {
+		early, late, returning func(here, away *replica, clock *wallClock)
+	}{
+		"no room for a later one":   {late: func(here, _ *replica, c *wallClock) { offer(here, c, 1, large) }},
+		"a later one is unreadable": {late: func(here, _ *replica, c *wallClock) { offer(here, c, 1, "1") }},
+		"many earlier ones":         {early: func(here, _ *replica, c *wallClock) { offer(here, c, 2*maxRefused, large) }},
+		"the deleted one itself": {late: func(here, away *replica, _ *wallClock) {
+			require.NoError(t, away.Set("large", strings.Repeat("x", 2000)))
+			here.Merge(away.State())
+			require.NoError(t, here.Delete("large"))
+		}},
+		"full when the other returns": {returning: func(here, away *replica, _ *wallClock) {
+			here.options.MaxBytes = 1
+			here.Merge(away.State())
+			here.options.MaxBytes = 1000
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			here, away, clock := newPair()
+			here.options.MaxBytes = 1000
+			step := func(do func(here, away *replica, clock *wallClock)) {
+				if do != nil {
+					do(here, away, clock)
+				}
+				clock.pass(time.Second)
+			}
+			step(test.early)
+			require.NoError(t, here.Set("k", "x"))
+			exchange(here, away)
+			step(test.late)
+			require.NoError(t, here.Delete("k"))
+			require.NoError(t, here.Delete("later than k"))
+			clock.passTwoAges(here)
+			step(test.returning)
+			exchange(here, away)
+			exchange(here, away)
+			require.Empty(t, content(here.Map))
+			require.Empty(t, content(away.Map))
+		})
+	}
+}
+
+// A node has refused more keys than it remembers, and still deletes none of them.
+func TestNodeThatHadToRefuseMuchDeletesNothing(t *testing.T) {
+	a, small, clock := newPair()
+	small.options.MaxBytes = 1
+	for i := range 2 * maxRefused {
+		require.NoError(t, a.Set(fmt.Sprint(i), "x"))
+	}
+	exchange(a, small)
+	small.options.MaxBytes = 1 << 20
+	require.NoError(t, small.Delete("k"))
+	clock.passTwoAges(small)
+	exchange(a, small)
+	exchange(a, small)
+	require.Equal(t, 2*maxRefused, a.Len())
+	require.Equal(t, 2*maxRefused, small.Len())
 }
 
 // The clock of a node is wrong by days while others are cut off: from its start or for a moment, when it deletes, when it
