@@ -93,9 +93,8 @@ func ParseKey(text string) ([]byte, error) {
 	if text == "" {
 		return nil, errors.New("key is empty: 16, 24 or 32 bytes in hex or base64 are needed")
 	}
-	if parts := strings.FieldsFunc(text, func(r rune) bool { return unicode.IsSpace(r) || r == ':' || r == '-' }); len(parts) > 1 &&
-		!slices.ContainsFunc(parts, func(part string) bool { _, err := ParseKey(part); return err != nil }) {
-		return nil, fmt.Errorf("there are %d keys where one belongs", len(parts))
+	if n := countKeys(text); n > 1 {
+		return nil, fmt.Errorf("there are %d keys where one belongs", n)
 	}
 	digits := strings.ToLower(withoutGaps.Replace(text))
 	fromHex, notHex := hex.DecodeString(strings.TrimPrefix(digits, "0x"))
@@ -118,6 +117,23 @@ func ParseKey(text string) ([]byte, error) {
 		space = ", and has white space in it"
 	}
 	return nil, fmt.Errorf("key of %d characters is neither hex nor base64 of random bytes%s: the key itself is needed, not a passphrase or the path of a file", len(text), space)
+}
+
+// countKeys returns how many keys a text has if it is a list of them, and otherwise 1. Each kind of gap is also tried
+// alone, since the others can be inside of the keys. A part that ends with a colon or a hyphen goes on in the next one.
+func countKeys(text string) int {
+	text = strings.Join(strings.Fields(text), " ")
+	isNoKey := func(part string) bool {
+		_, err := ParseKey(part)
+		return err != nil || strings.Trim(part, ":-") != part
+	}
+	for _, gaps := range []string{" :-", " ", ":", "-"} {
+		parts := strings.FieldsFunc(text, func(r rune) bool { return strings.ContainsRune(gaps, r) })
+		if len(parts) > 1 && !slices.ContainsFunc(parts, isNoKey) {
+			return len(parts)
+		}
+	}
+	return 1
 }
 
 // trimKey removes what can surround the text of a key.

@@ -91,6 +91,31 @@ func TestParseKey(t *testing.T) {
 	requireLen(t, key, 16)
 }
 
+// Two keys of 16 bytes have as many digits as one of 32. Only what stands between them tells.
+func TestParseKeyTellsTwoKeysFromOne(t *testing.T) {
+	const plain, uuid = "a54a0102030405060708090a0b0ced15", "a54a0102-0304-0506-0708-090a0b0ced15"
+	half, err := hex.DecodeString(plain)
+	require.NoError(t, err)
+	spaces := fmt.Sprintf("% x", half)
+	colons, hyphens := strings.ReplaceAll(spaces, " ", ":"), strings.ToUpper(strings.ReplaceAll(spaces, " ", "-"))
+	for _, text := range []string{
+		colons + " " + colons, hyphens + "\t" + hyphens, uuid + "  " + uuid, plain + " " + uuid, "0x" + colons + " " + hyphens,
+		uuid + ":" + uuid, uuid + ": " + uuid, colons + "-" + colons, colons + " - " + colons, plain + " - " + plain,
+	} {
+		_, err := ParseKey(text)
+		require.ErrorContains(t, err, "there are 2 keys", text)
+	}
+	eights := spaces[:23] + "  " + spaces[24:] // as of hexdump
+	for _, text := range []string{
+		plain + plain, colons + ":" + colons, hyphens + "-" + hyphens, spaces + " " + spaces, uuid + "-" + uuid,
+		eights + "  " + eights, colons + ": " + colons, hyphens + "- " + hyphens, // lines that were joined
+	} {
+		key, err := ParseKey(text)
+		require.NoError(t, err, text)
+		require.Equal(t, slices.Concat(half, half), key, text)
+	}
+}
+
 func TestParseKeyDoesNotTellTheKey(t *testing.T) {
 	for text, want := range map[string]string{
 		"":    "key is empty",
