@@ -21,6 +21,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -42,7 +43,8 @@ func TestMain(m *testing.M) {
 
 func program(ctx context.Context, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, os.Args[0], args...)
-	cmd.Env = append(os.Environ(), asProgram+"=1", "MEMBERLIST_KEY=", "GORACE=atexit_sleep_ms=0")
+	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "MEMBERLIST_KEY=") })
+	cmd.Env = append(cmd.Env, asProgram+"=1", "GORACE=atexit_sleep_ms=0")
 	return cmd
 }
 
@@ -605,6 +607,32 @@ func TestAgentAndWatch(t *testing.T) {
 	require.Contains(t, next(t, seen), "b: left")
 	require.NoError(t, watch.Process.Signal(os.Interrupt))
 	require.NoError(t, watch.Wait())
+}
+
+// A script passes a variable that is not set. The agent runs, but not in clear text without a word.
+func TestAgentWarnsOfEmptySecrets(t *testing.T) {
+	t.Parallel()
+	ca, cert, private := pemFiles(t)
+	for _, test := range []struct {
+		env, args []string
+		warns     bool
+	}{
+		{nil, nil, false},
+		{[]string{"MEMBERLIST_KEY="}, nil, true},
+		{nil, []string{"-key="}, true},
+		{nil, []string{"-key-file="}, true},
+		{nil, []string{"-tls-ca=", "-tls-cert=", "-tls-key="}, true},
+		{[]string{"MEMBERLIST_KEY=a54a0102030405060708090a0b0ced15"}, []string{"-key-file=", "-tls-ca="}, false},
+		{[]string{"MEMBERLIST_KEY="}, []string{"-tls-ca", ca, "-tls-cert", cert, "-tls-key", private}, false},
+	} {
+		var logged strings.Builder
+		agent := program(t.Context(), append([]string{"agent", "-name", "a", "-bind", "127.0.0.1:0"}, test.args...)...)
+		agent.Env, agent.Stderr = append(agent.Env, test.env...), &logged
+		require.Contains(t, next(t, lines(t, agent)), "listens on")
+		require.NoError(t, agent.Process.Signal(os.Interrupt))
+		require.NoError(t, agent.Wait())
+		require.Equal(t, test.warns, strings.Contains(logged.String(), "clear text"), "%v: %s", test, &logged)
+	}
 }
 
 // lines starts a program and returns what it prints.
