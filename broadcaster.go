@@ -135,6 +135,7 @@ func (b *Broadcaster) AttachMemberlist(m *Memberlist) error {
 		return errDelegateInUse
 	}
 	queue := &TransmitLimitedQueue{NumNodes: m.NumMembers, RetransmitMult: m.config.RetransmitMult}
+	queue.quiet.Store(true)
 	if !b.to.CompareAndSwap(before, &attachment{node: m, queue: queue, receiving: make(chan struct{}, 1)}) {
 		return errDelegateInUse
 	}

@@ -71,6 +71,7 @@ var (
 	metadataUnannounced   = newLogEvent(levelWarn, "Failed to announce new metadata", "", "err")
 	userMessageTooLong    = newLogEvent(levelWarn, "A user message is too long to be passed on", "", "size", "limit")
 	broadcastsGivenUp     = newLogEvent(levelWarn, "Giving up broadcasts for which no packet has room", "", "count", "longest", "room")
+	queueSendsOnce        = newLogEvent(levelWarn, "A queue sends each broadcast only once", "TransmitLimitedQueue.RetransmitMult is %s, so each broadcast is sent only once, and many nodes miss it: set it to that of the Config", "mult")
 	nodeForgotten         = newLogEvent(levelInfo, "Dead node forgotten", "%s %s", "node", "how", "by")
 	membersChanged        = newLogEvent(levelInfo, "Members changed", "%s", "summary", "members", "joined", "left", "died")
 	spaceInSetting        = newLogEvent(levelWarn, "White space at an end of a name", "Config.%s is %s, with white space at an end: others do not see it, and it counts", "field", "quoted")

@@ -26,7 +26,7 @@ type TransmitLimitedQueue struct {
 	NumNodes func() int
 
 	// RetransmitMult scales the retransmit limit: each broadcast is sent RetransmitMult × ⌈log₁₀(n + 1)⌉ times in a
-	// cluster of n nodes, and at least once.
+	// cluster of n nodes, and at least once. If it is not positive, a warning goes to the standard logger once.
 	RetransmitMult int
 
 	// GivenUp, if not nil, is called for each broadcast that is given up, before its Finished method and with the queue
@@ -35,6 +35,7 @@ type TransmitLimitedQueue struct {
 	GivenUp func(b Broadcast)
 
 	news   bool         // this is the node's own queue, of news about members
+	quiet  atomic.Bool  // no warning of RetransmitMult is due: there was one, or the number is that of a Config
 	enough atomic.Int32 // see sendLimits
 
 	size    atomic.Int64 // length of the queue; written under mu, read without it

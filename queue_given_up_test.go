@@ -231,6 +231,32 @@ func TestBroadcastsThatNeverFitAreTold(t *testing.T) {
 	require.Empty(t, lines.String())
 }
 
+// A queue of the program without RetransmitMult sends each broadcast once, and says so once. The queues of a node
+// do not: their RetransmitMult is that of the Config.
+func TestQueueWithoutRetransmitMultWarns(t *testing.T) {
+	lines := new(logLines)
+	log.SetOutput(lines)
+	defer log.SetOutput(os.Stderr)
+	bubble(t, func(t *testing.T) {
+		c, b := newMesh(t), new(Broadcaster)
+		m := c.node("n1", func(cfg *Config) { cfg.RetransmitMult, cfg.Delegate = 0, b })
+		joinNode(t, c.node("n2"), m)
+		require.NoError(t, b.Broadcast("k", []byte("x")))
+		time.Sleep(time.Minute)
+		require.Empty(t, lines.with("RetransmitMult"))
+
+		for _, test := range []struct{ mult, warnings int }{{1, 0}, {0, 1}, {-1, 2}} {
+			q := &TransmitLimitedQueue{NumNodes: func() int { return 3 }, RetransmitMult: test.mult}
+			for range 3 {
+				q.QueueBroadcast(&plainBroadcast{msg: []byte("x")})
+				requireLen(t, q.GetBroadcasts(0, 100), 1)
+				require.Zero(t, q.NumQueued())
+			}
+			requireLen(t, lines.with("[WARN] memberlist: TransmitLimitedQueue.RetransmitMult"), test.warnings)
+		}
+	})
+}
+
 // A user broadcast that no packet can carry ends as well.
 func TestUserBroadcastThatNoPacketCarriesIsFinished(t *testing.T) {
 	inBubble(t, func(t *testing.T) {

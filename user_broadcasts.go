@@ -65,6 +65,9 @@ func (q *TransmitLimitedQueue) GetBroadcasts(overhead, limit int) [][]byte {
 	}
 	if !q.news { // news that is too long is sent alone
 		q.giveUp(limit - overhead)
+		if q.RetransmitMult <= 0 && !q.quiet.Swap(true) {
+			warnStandard(queueSendsOnce, q.RetransmitMult)
+		}
 	}
 	var copies int
 	msgs := q.draw(nil, func(taken []*queueItem, transmits int) []*queueItem {
