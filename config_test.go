@@ -573,6 +573,63 @@ func TestEmptyKeysAreWarnedOf(t *testing.T) {
 	}
 }
 
+// A Transport listens where it was told to. Where that is known, and the Config says something else, the log says so.
+func TestBindSettingsBesideATransportAreWarnedOf(t *testing.T) {
+	const addr, port = "Config.BindAddr is", "Config.BindPort is"
+	type wrapped struct{ *NetTransport } // it may listen elsewhere too
+	for name, test := range map[string]struct {
+		change func(*Config, *NetTransport)
+		want   string
+	}{
+		"the same":         {func(c *Config, t *NetTransport) { c.BindPort = t.GetAutoBindPort() }, ""},
+		"the preset":       {func(c *Config, _ *NetTransport) { c.BindAddr, c.BindPort = "0.0.0.0", defaultPort }, ""},
+		"another port":     {func(c *Config, _ *NetTransport) { c.BindPort = 1 }, port},
+		"another address":  {func(c *Config, _ *NetTransport) { c.BindAddr = "127.0.0.3" }, addr},
+		"in brackets":      {func(c *Config, _ *NetTransport) { c.BindAddr = "[::1]" }, addr},
+		"a name for it":    {func(c *Config, _ *NetTransport) { c.BindAddr = "localhost" }, ""},
+		"of the program":   {func(c *Config, t *NetTransport) { c.Transport, c.BindPort = wrapped{t}, 1 }, ""},
+		"a name elsewhere": {func(c *Config, _ *NetTransport) { c.BindAddr, c.Transport = "localhost", listensElsewhere(t) }, addr},
+		"a Config that was used": {func(c *Config, t *NetTransport) {
+			c.Transport = nil
+			if m, err := Create(c); err == nil { // it writes its port into the Config
+				_ = m.Shutdown()
+			}
+			c.Transport, c.AdvertisePort = t, 0
+		}, ""},
+	} {
+		transport, err := NewNetTransport(&NetTransportConfig{BindAddrs: []string{"127.0.0.1"}, Logger: quietLogger()})
+		require.NoError(t, err)
+		t.Cleanup(func() { _ = transport.Shutdown() })
+		cfg, lines := loopback("a"), new(logLines)
+		cfg.Transport, cfg.LogOutput = transport, lines
+		test.change(cfg, transport)
+		createOnLoopback(t, cfg)
+		if warnings := lines.with("the transport listens"); test.want == "" {
+			require.Empty(t, warnings, name)
+		} else {
+			requireLen(t, warnings, 1, name)
+			require.Contains(t, warnings[0], test.want, name)
+		}
+	}
+}
+
+// listensElsewhere returns a transport that says it listens at 127.0.0.3, which not every system has.
+func listensElsewhere(t *testing.T) *TLSTransport {
+	c := &TLSTransportConfig{TLS: newTestCA(t).config("a")}
+	c.complete()
+	setup, err := c.setup(nil)
+	require.NoError(t, err)
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	return openTLSTransport(c, setup, newLogger(&Config{Logger: quietLogger()}), elsewhere{l}, new(net.Dialer).DialContext)
+}
+
+type elsewhere struct{ net.Listener }
+
+func (e elsewhere) Addr() net.Addr {
+	return &net.TCPAddr{IP: net.IPv4(127, 0, 0, 3), Port: e.Listener.Addr().(*net.TCPAddr).Port}
+}
+
 // What Create has written into a Config, or found there, does not tie a further node to the first one.
 func TestFurtherNodeOfAConfigLeavesTheFirstOneAlone(t *testing.T) {
 	inBubble(t, func(t *testing.T) {

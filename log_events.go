@@ -82,6 +82,7 @@ var (
 	seedsUnset            = newLogEvent(levelWarn, "No seed is set", "Config.Seeds has only empty entries, as of a variable that is not set")
 	noPreset              = newLogEvent(levelWarn, "No interval is set", "ProbeInterval, GossipInterval and PushPullInterval are 0, so this node does not notice who fails, and passes nothing on: start from DefaultLANConfig")
 	bindAddrUnused        = newLogEvent(levelWarn, "The transport does not use BindAddr", "Config.BindAddr is %s, but the transport listens at %s: set the address there", "addr", "listens")
+	bindPortUnused        = newLogEvent(levelWarn, "The transport does not use BindPort", "Config.BindPort is %s, but the transport listens at %s: BindPort only completes addresses without a port", "port", "listens")
 	clearTextSent         = newLogEvent(levelWarn, "Clear text is sent in spite of keys", "This node has keys, but sends clear text: set Config.GossipVerifyOutgoing once all nodes have the keys")
 	clearTextAccepted     = newLogEvent(levelWarn, "Clear text is accepted in spite of keys", "This node has keys, but accepts clear text: set Config.GossipVerifyIncoming once all nodes encrypt")
 	doubtfulKey           = newLogEvent(levelWarn, "A key is hardly meant", "The key with the fingerprint %s %s", "key", "why")
