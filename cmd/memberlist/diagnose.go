@@ -163,7 +163,7 @@ func (p *patient) unreachable(patients []*patient) (finding, bool) {
 	case errors.Is(p.err, memberlist.ErrDecrypt), errors.Is(p.err, memberlist.ErrEncrypted), errors.Is(p.err, memberlist.ErrNotEncrypted):
 		return about("keys", who+" does not accept the key: "+p.reason()+"."+seen, "Give "+p.Name+" the keys of the others.")
 	case errors.Is(p.err, memberlist.ErrLabelMismatch):
-		return about("label", who+" closes the connection: "+p.reason()+"."+seen, "Give "+p.Name+" the Config.Label of the others.")
+		return about("label", who+" closes the connection: "+p.reason()+"."+seen, "Give "+p.Name+" the Config.Label of the others. "+orTunnel)
 	case p.err != nil && strings.Contains(p.err.Error(), "refuses the certificate"):
 		return about("certificate", who+" refuses the certificate of this program: "+p.reason()+"."+seen,
 			"If the other nodes accept it, the clock of "+p.Name+" is wrong, or its file of authorities differs. Compare both with those of the others.")
@@ -218,6 +218,9 @@ func (p *patient) adviceForSilent(patients []*patient) (advice string, remove *p
 		} else if !errors.As(p.err, &unreachable) {
 			advice = "The machine accepts connections, but the process does not answer: it may hang or be stopped. Look at it, or restart it."
 		}
+		if isReset(p.err) {
+			advice += " " + orTunnel
+		}
 		if !strings.HasSuffix(p.Addr, ":7946") {
 			advice += " Or the address is wrong: " + whichPort + "."
 		}
@@ -235,6 +238,12 @@ func (p *patient) adviceForSilent(patients []*patient) (advice string, remove *p
 	}
 	return "Its machine or the network may be down, or it runs at another address: find its machine, and give doctor that address too. " +
 		"Only if you know that it has ended, take it out:", p
+}
+
+// isReset reports whether a connection was accepted, and then broken off by the other side.
+func isReset(err error) bool {
+	const windows = syscall.Errno(10054)
+	return errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) || runtime.GOOS == "windows" && errors.Is(err, windows)
 }
 
 // isRefused reports whether nobody listens at an address. Windows has a number of its own for that.

@@ -353,6 +353,40 @@ func packetsOnly(t *testing.T, addr string) string {
 	return outer.LocalAddr().String()
 }
 
+// A tunnel whose node is down accepts a connection and closes it, as a node with another label does.
+func TestDoctorNamesATunnelThatLeadsNowhere(t *testing.T) {
+	t.Parallel()
+	ca, cert, key := pemFiles(t)
+	var resets atomic.Bool
+	tunnel, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	defer tunnel.Close()
+	go func() {
+		for conn, err := tunnel.Accept(); err == nil; conn, err = tunnel.Accept() {
+			go func() {
+				defer conn.Close()
+				if resets.Load() {
+					_, _ = conn.Read(make([]byte, 1))
+					_ = conn.(*net.TCPConn).SetLinger(0)
+					return
+				}
+				_ = conn.(*net.TCPConn).CloseWrite()
+				_, _ = io.Copy(io.Discard, conn) // what is left unread would reset the connection
+			}()
+		}
+	}()
+	named := func(args ...string) {
+		out, complaints, _ := output(t, append([]string{"doctor", "-timeout", "1s", tunnel.Addr().String()}, args...)...)
+		require.Contains(t, out+complaints, "leads through a tunnel", args)
+	}
+	named()
+	named("-label", "shop")
+	named("-tls-ca", ca, "-tls-cert", cert, "-tls-key", key)
+	named(node(t, "a").LocalNode().Address())
+	resets.Store(true)
+	named()
+}
+
 // Through a tunnel to one node, no member can be reached at its own address. That is no fault of theirs.
 func TestDoctorThroughATunnel(t *testing.T) {
 	t.Parallel()

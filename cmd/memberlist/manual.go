@@ -20,7 +20,7 @@ No problem found: these 3 nodes agree, and answer packets and streams.
 A node that is not in their lists was not checked. If an alert names one, add its address: memberlist doctor ADDR ADDR
 
 $ memberlist doctor -label shop 10.0.0.5
-memberlist doctor: 10.0.0.5:7946: the node closed the connection without an answer, as for a wrong label ("shop" was sent)
+memberlist doctor: 10.0.0.5:7946: the node closed the connection without an answer, as for a wrong label ("shop" was sent). If the address leads through a tunnel or a proxy, the node behind it may be down.
 `,
 	"why": `
 It asks the members for their journals of the last changes. With names it explains only what happened to these. A process
