@@ -89,7 +89,7 @@ func (h *hunter) try(p worse.Program, seed uint64, run worse.Both) {
 }
 
 // report runs a program again, prints it with all figures that are worse, and returns those. A search tries so much that three
-// runs agree by chance now and then, so the figure has to be worse in six.
+// runs agree by chance now and then, so the figure has to be worse in six, and in the mean of twelve more.
 func (h *hunter) report(f worse.Finding, seed uint64, run worse.Both) (figures []string) {
 	if again, err := worse.Compare(f.Program, seed+50, []worse.Figure{f.Figure}, run); err != nil || len(again) == 0 {
 		return nil
@@ -98,7 +98,7 @@ func (h *hunter) report(f worse.Finding, seed uint64, run worse.Both) (figures [
 	for _, f := range all {
 		figures = append(figures, f.Figure.Name)
 	}
-	if !slices.Contains(figures, f.Figure.Name) {
+	if !slices.Contains(figures, f.Figure.Name) || !worse.Confirm(f, seed+60, run) {
 		return nil // it was worse by chance
 	}
 	h.mu.Lock()
