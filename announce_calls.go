@@ -68,6 +68,8 @@ func (m *Memberlist) LeaveContext(ctx context.Context) error {
 	}
 	if first {
 		m.stayAfterLeave(ctx)
+	}
+	if done != nil { // otherwise nobody is there, and what waits is for lost machines
 		m.outbound.awaitGossipAfter(ctx, sentBefore)
 	}
 	return nil

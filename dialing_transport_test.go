@@ -82,6 +82,71 @@ func TestLostMachineIsFoundOnATransportThatDials(t *testing.T) {
 	}
 }
 
+// oneAtATime sends nothing else while it dials.
+type oneAtATime struct {
+	*dialingTransport
+	turn chan struct{}
+}
+
+func (o oneAtATime) WriteToAddress(b []byte, to Address) (time.Time, error) {
+	o.turn <- struct{}{}
+	defer func() { <-o.turn }()
+	return o.dialingTransport.WriteToAddress(b, to)
+}
+
+// withLostMachine returns the other nodes of a cluster in which the last machine has just been lost. Their dials take ten seconds.
+func withLostMachine(t *testing.T, c *mesh, n int) (others []*Memberlist, lost *atomic.Pointer[string]) {
+	lost, closed := new(atomic.Pointer[string]), make(chan struct{})
+	t.Cleanup(func() { close(closed); time.Sleep(time.Second) })
+	nodes := c.grow(n, func(cfg *Config) {
+		cfg.Transport = oneAtATime{&dialingTransport{cfg.Transport.(*MockTransport), lost, 10 * time.Second, errors.New("no connection"), closed}, make(chan struct{}, 1)}
+	})
+	time.Sleep(10 * time.Second)
+	last := nodes[n-1].LocalNode().Name
+	lost.Store(&last)
+	c.network.Partition([]string{last})
+	return nodes[:n-1], lost
+}
+
+// The search for a lost machine leaves the transport to the members most of the time, and still finds it.
+func TestSearchDoesNotOccupyATransportThatDials(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newMesh(t)
+		nodes, lost := withLostMachine(t, c, 3)
+		require.NoError(t, c.nodes[2].Shutdown())
+		time.Sleep(3 * time.Minute)
+		var blocked time.Duration
+		for end := time.Now().Add(20 * time.Minute); time.Now().Before(end); time.Sleep(time.Second) {
+			blocked += duration(func() { require.NoError(t, nodes[0].SendBestEffort(nodes[1].LocalNode(), []byte("x"))) })
+		}
+		require.Less(t, blocked, 2*time.Minute)
+		require.Positive(t, blocked, "the search goes on")
+		lost.Store(nil)
+	})
+}
+
+// The last node does not wait for the dials to those that it has lost.
+func TestLastSurvivorLeavesWithoutWaitingForDials(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		nodes, _ := withLostMachine(t, newMesh(t), 2)
+		within(t, time.Minute, "it is alone", func() bool { return nodes[0].NumMembers() == 1 })
+		require.LessOrEqual(t, duration(func() { require.NoError(t, nodes[0].Leave(time.Minute)) }), flushTimeout)
+	})
+}
+
+// The time for the answer to Ping begins when the transport has sent it.
+func TestPingWaitsForATransportThatDialsFirst(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newMesh(t)
+		a := c.node("a", func(cfg *Config) {
+			cfg.Transport = &slowTransport{cfg.Transport.(*MockTransport), 900 * time.Millisecond}
+		})
+		b := c.node("b").LocalNode()
+		_, err := a.Ping("b", &net.UDPAddr{IP: b.Addr, Port: int(b.Port)})
+		require.NoError(t, err)
+	})
+}
+
 // A node whose packets do not leave accuses nobody.
 func TestNodeThatCannotSendAccusesNobody(t *testing.T) {
 	eachDial(t, func(t *testing.T, lost *atomic.Pointer[string], dials func(*Config)) {

@@ -15,6 +15,9 @@ type healing struct {
 	seeding bool          // the seeds are being contacted
 	retry   time.Duration // the last pause between two tries while nobody was found
 	settles instant       // when this node may settle although it is alone
+
+	searched instant       // the last ping to a node that has been gone for long
+	heldUp   time.Duration // since then, the longest time that the transport needed to send a ping to a member
 }
 
 const (
@@ -102,6 +105,9 @@ func (c *core) searchDue(now instant) {
 	if g == nil || c.hasLeft() {
 		return
 	}
+	if !g.recent {
+		c.healing.searched, c.healing.heldUp = now, 0
+	}
 	if g.state() == StateLeft {
 		c.warnOfRecord(now, g.member, true)
 		return
@@ -129,10 +135,32 @@ func (c *core) nextSearch(now instant) instant {
 // each waits for its own period after any of them. An attacker may have forged them, to make this node ping a third
 // party or to delay the search for a real node.
 func (c *core) dueAt(now instant, g *goneNode) instant {
-	if g.hasAnswered() || c.budget.stranger == 0 {
-		return g.due
+	due := g.due
+	if !g.recent {
+		due = max(due, c.searchYields(now))
 	}
-	return max(g.due, c.budget.stranger.add(c.searchPeriod(now, g)))
+	if g.hasAnswered() || c.budget.stranger == 0 {
+		return due
+	}
+	return max(due, c.budget.stranger.add(c.searchPeriod(now, g)))
+}
+
+// searchYields returns until when no node is searched for that has been gone for long. A transport may send nothing else while it
+// dials a lost machine, to which hashicorp/memberlist sends nothing any more. So the search waits while a probe has not left, and
+// if one was held up, so long that it takes a thirtieth of the time.
+func (c *core) searchYields(now instant) instant {
+	const share, longest = 30, 10 * time.Minute
+	if q := c.round.ping; q != nil && q.began < now && q.began > max(c.pings.lastTaken, c.pings.lastRefused) {
+		return now.add(c.cfg.reconnectDelay())
+	}
+	return c.healing.searched.add(min(share*c.healing.heldUp, longest))
+}
+
+// pingTook records how long the transport needed to send a ping.
+func (c *core) pingTook(d time.Duration) {
+	if d > c.cfg.answerTime() {
+		c.healing.heldUp = max(c.healing.heldUp, d)
+	}
 }
 
 // seedsDue begins to resolve the seeds and to contact those that are not members. They may be in a part of the cluster

@@ -105,7 +105,7 @@ func (m *Memberlist) SendReliableContext(ctx context.Context, to *Node, msg []by
 // turned off, a message is sent only if it also fits beside a ping.
 func (m *Memberlist) BroadcastLimit() int { return m.outbound.wire.broadcastLimit() }
 
-// Ping measures the round trip time to a node, which need not be a known member. It waits at most Config.ProbeTimeout,
+// Ping measures the round trip time to a node, which need not be a known member. After sending, it waits at most Config.ProbeTimeout,
 // but with AdaptiveProbeTimeout longer for a member that is far away. See [Memberlist.PingContext].
 func (m *Memberlist) Ping(node string, addr net.Addr) (time.Duration, error) {
 	return m.PingContext(context.Background(), node, addr)
@@ -124,7 +124,7 @@ func (m *Memberlist) PingContext(ctx context.Context, node string, addr net.Addr
 	m.engine.read(func(c *core, now instant) {
 		call.timeout, call.packet = c.patience(node), c.pingFor(now, to, &call.pingWaiter)
 	})
-	call.timer.Reset(call.timeout)
+	call.timer.Reset(call.timeout + m.config.ProbeInterval) // for the transport, which may have to dial
 	m.outbound.sendFor(call.send)
 	err := m.awaitPing(ctx, call, call.done)
 	if err == nil {
@@ -167,7 +167,7 @@ func (m *Memberlist) awaitPing(ctx context.Context, call *pingCall, step <-chan 
 type pingCall struct {
 	pingWaiter // its done also says that the ping could not be sent
 	packet     outPacket
-	timeout    time.Duration // for the transport, and then as much for the answer
+	timeout    time.Duration // for the answer
 	timer      *time.Timer
 	send       func()
 	sent       chan struct{} // send has set the following

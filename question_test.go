@@ -204,6 +204,20 @@ func TestTimeOfALoneSurvivor(t *testing.T) {
 	}
 }
 
+// A node that hears nobody keeps its verdicts to itself: it may be the one that is cut off.
+func TestLoneNodeTellsNobodyOfDeaths(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newMesh(t)
+		nodes := c.grow(3)
+		time.Sleep(10 * time.Second)
+		c.network.Partition([]string{"n1"})
+		within(t, time.Minute, "it is alone", func() bool { return nodes[0].NumMembers() == 1 })
+		for _, msg := range nodes[0].broadcasts.GetBroadcasts(0, 1<<16) {
+			require.NotEqual(t, deadMsg, message(msg).kind())
+		}
+	})
+}
+
 // streamsTo takes the stream pings: whom they go to.
 func (c *testCore) streamsTo() []string {
 	var list []string

@@ -36,7 +36,7 @@ func (o *outbound) send(s *packetScratch, p *outPacket) {
 	o.meter.drop(outgoingPacket, 1)
 	o.log.write(outgoingQueueFull, to.Name, to.Addr)
 	if p.seq != 0 {
-		o.reportPing(p.seq, time.Time{}, errQueueFull)
+		o.reportPing(p.seq, 0, time.Time{}, errQueueFull)
 	}
 }
 
@@ -50,9 +50,13 @@ func (o *outbound) sendAll(packets []outPacket) {
 
 // sendNow sends a packet. It tells the core about a ping in it, and logs a failure.
 func (o *outbound) sendNow(s *packetScratch, p *outPacket) {
+	var began instant
+	if p.seq != 0 {
+		began = o.engine.now()
+	}
 	at, err := o.transmit(s, p)
 	if p.seq != 0 {
-		o.reportPing(p.seq, at, err)
+		o.reportPing(p.seq, began, at, err)
 	}
 	if err != nil {
 		o.logUnsent(s.what, p.to, err)
@@ -115,7 +119,8 @@ func (o *outbound) fill(s *packetScratch, p *outPacket) (space int) {
 	space = o.wire.piggybackSpace(len(p.msg))
 	var used int
 	s.messages, used = o.broadcasts.drawInto(append(s.messages, p.msg), compoundOverhead, space)
-	if !p.leaver && o.pingsCarryShares() {
+	forARound := o.hasRounds() && o.program.getBroadcasts.isLate() // it may be many packets long
+	if !p.leaver && o.pingsCarryShares() && !forARound {
 		s.addUsers(o.users.take(space-used), math.MaxInt)
 	}
 	return space
@@ -211,9 +216,12 @@ func (o *outbound) wantsChecksum(to destination) bool {
 }
 
 // reportPing reports to the core when a ping was sent, or that it could not be sent.
-func (o *outbound) reportPing(seq uint32, at time.Time, err error) {
+func (o *outbound) reportPing(seq uint32, began instant, at time.Time, err error) {
 	if err == nil {
-		o.engine.read(func(c *core, now instant) { c.pingSent(seq, o.engine.instantOf(now, at)) })
+		o.engine.read(func(c *core, now instant) {
+			c.pingSent(seq, o.engine.instantOf(now, at))
+			c.pingTook(now.sub(began))
+		})
 		return
 	}
 	o.engine.step(func(c *core, now instant) { c.pingUnsent(now, seq, remoteFailure(err)) })

@@ -185,13 +185,18 @@ func (c *core) suspectUnanswered(now instant, q *question) {
 	}
 }
 
-// declareDead ends a suspicion without an answer.
+// declareDead ends a suspicion without an answer. A node that hears nobody may be cut off, so its verdict is for itself alone:
+// afterwards nodes of hashicorp/memberlist would believe it. Without a search for lost nodes, it is how these get to refute.
 func (c *core) declareDead(now instant, s *suspicion) {
 	m, count := s.m, s.confirmations()
 	if !s.fullyConfirmed() {
 		c.fx.metrics.counted[suspicionsDegraded]++
 	}
 	c.fx.log(nodeFailed, m.node.Name, count, m.node.Address(), m.incarnation)
+	if c.isAlone(now) && c.cfg.ReconnectInterval > 0 {
+		c.markGone(now, m, m.incarnation, StateDead, c.cfg.Name)
+		return
+	}
 	c.dead(now, &dead{Incarnation: m.incarnation, Node: borrow(m.node.Name), From: borrow(c.cfg.Name)})
 }
 

@@ -314,6 +314,47 @@ func TestBurstIsSpreadByTheCopiesOfItsQueue(t *testing.T) {
 	})
 }
 
+// A burst that GetBroadcasts returns late does not go into the packet of a ping.
+func TestLateBurstKeepsToTheSizeOfPackets(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		queue := newTestQueue(2, 4)
+		var slow atomic.Bool
+		var longest atomic.Uint64
+		newMesh(t).grow(2, func(cfg *Config) {
+			cfg.GossipInterval, cfg.EnableCompression = 3*time.Second, false
+			if cfg.Name != "n1" {
+				return
+			}
+			cfg.Transport = measuring{cfg.Transport.(*MockTransport), &longest}
+			cfg.Delegate = &hooks{broadcasts: func(overhead, limit int) [][]byte {
+				if limit > 2*cfg.UDPBufferSize && slow.Swap(false) {
+					time.Sleep(patience + patience/10)
+				}
+				return queue.GetBroadcasts(overhead, limit)
+			}}
+		})
+		for range 3 {
+			for i := range 300 {
+				queue.QueueBroadcast(&uniqueBroadcast{plainBroadcast{msg: fmt.Appendf(nil, "%0100d", i)}})
+			}
+			slow.Store(true)
+			time.Sleep(time.Minute)
+		}
+		require.InDelta(t, 1300, longest.Load(), 100)
+	})
+}
+
+// measuring notes the length of the longest packet.
+type measuring struct {
+	*MockTransport
+	longest *atomic.Uint64
+}
+
+func (m measuring) WriteToAddress(b []byte, to Address) (time.Time, error) {
+	storeMax(m.longest, uint64(len(b)))
+	return m.MockTransport.WriteToAddress(b, to)
+}
+
 // What waits in a queue is sent in few rounds, also if the program adds it to that of another queue.
 func TestQueuedBroadcastsAreSentInFewRounds(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
