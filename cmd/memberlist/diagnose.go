@@ -16,30 +16,39 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-// diagnose returns what is wrong, the most serious first.
-func diagnose(patients []*patient) []finding {
+// diagnose returns what is wrong, the most serious first. asked are the addresses that were given and sent a list.
+func diagnose(patients []*patient, asked ...*patient) []finding {
 	findings := []finding{}
 	if outside(patients) {
 		for _, p := range patients {
 			findings = append(findings, p.lost()...)
+			if p.node.Name == "" { // the address was given, so it should answer from here
+				findings = append(findings, p.faults(patients)...)
+			}
 		}
-		return findings
+		return append(findings, missing(asked)...)
 	}
 	var healthy []string
 	for i, p := range patients {
 		if i == 0 || patients[i-1].Name != p.Name {
 			findings = append(findings, p.namesakes(patients)...)
 		}
-		if f, ok := p.unreachable(patients); ok && !p.invalid() { // otherwise that is why
-			findings = append(findings, f)
-		} else if !ok {
+		if _, ok := p.unreachable(patients); !ok {
 			healthy = append(healthy, p.Name)
 		}
-		findings = append(findings, p.certificate()...)
+		findings = append(findings, p.faults(patients)...)
 	}
 	findings = append(findings, accused(healthy, patients)...)
 	findings = append(findings, incompatible(patients)...)
 	return append(findings, missing(patients)...)
+}
+
+// faults finds what is wrong with the answers of a node, and with its certificate.
+func (p *patient) faults(patients []*patient) (findings []finding) {
+	if f, ok := p.unreachable(patients); ok && !p.invalid() { // otherwise that is why
+		findings = append(findings, f)
+	}
+	return append(findings, p.certificate()...)
 }
 
 // outside reports whether this program reaches none of the living members at its address, although one of them gave its

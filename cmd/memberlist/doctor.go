@@ -75,11 +75,11 @@ func (c *command) doctor(ctx context.Context, args []string) (int, error) {
 	}
 	defer pinger.Shutdown()
 	began := time.Now()
-	patients, members, err := c.examine(ctx, pinger, addrs, *sample, firstLook)
+	patients, asked, members, err := c.examine(ctx, pinger, addrs, *sample, firstLook)
 	if err != nil {
 		return 0, err
 	}
-	findings, forgetAt := diagnose(patients), addrs[0]
+	findings, forgetAt := diagnose(patients, asked...), addrs[0]
 	by := searcher(patients)
 	if by != "" {
 		forgetAt, addrs = by, append(addrs, by)
@@ -91,10 +91,10 @@ func (c *command) doctor(ctx context.Context, args []string) (int, error) {
 		case <-ctx.Done():
 			return 0, ctx.Err()
 		}
-		if patients, members, err = c.examine(ctx, pinger, addrs, *sample, c.timeout); err != nil {
+		if patients, asked, members, err = c.examine(ctx, pinger, addrs, *sample, c.timeout); err != nil {
 			return 0, err
 		}
-		findings = diagnose(patients)
+		findings = diagnose(patients, asked...)
 	}
 	for i := range findings { // only the second line of an advice is a command, whatever the names of nodes are
 		f := &findings[i]
@@ -106,6 +106,8 @@ func (c *command) doctor(ctx context.Context, args []string) (int, error) {
 	status, examined := exitGood, len(patients)
 	if outside(patients) {
 		examined = 0
+	} else if members > 0 { // an address that was given need not be of a member
+		examined = min(examined, members)
 	}
 	if len(findings) > 0 {
 		status = exitBad
@@ -115,7 +117,7 @@ func (c *command) doctor(ctx context.Context, args []string) (int, error) {
 			"version": jsonVersion, "addr": addrs[0], "members": members, "examined": examined, "findings": findings,
 		}, "  ")
 	}
-	c.printFindings(findings, addrs[0], members, examined)
+	c.printFindings(findings, asked, members, examined)
 	if slices.ContainsFunc(patients, func(p *patient) bool { return p.node.State == memberlist.StateDead }) {
 		fmt.Fprintf(c.out, "\nWhy members died: memberlist why %s%s\n", accessFlags(c.flags), quoted(forgetAt))
 	}
@@ -123,7 +125,7 @@ func (c *command) doctor(ctx context.Context, args []string) (int, error) {
 }
 
 // printFindings prints what was found, for people.
-func (c *command) printFindings(findings []finding, asked string, members, examined int) {
+func (c *command) printFindings(findings []finding, asked []*patient, members, examined int) {
 	were := "were"
 	if examined == 1 {
 		were = "was"
@@ -132,8 +134,13 @@ func (c *command) printFindings(findings []finding, asked string, members, exami
 	case members == 0:
 		fmt.Fprintln(c.out, "No member gave its list.")
 	case examined == 0:
-		fmt.Fprintf(c.out, "%s lists %s. The members cannot be reached from here at their own addresses, as through a tunnel.\n"+
-			"So this is only what that list says. To examine them, run doctor on a machine that reaches them.\n", printable(asked), count(members, "member"))
+		var at []string
+		for _, p := range asked {
+			at = append(at, printable(p.Name))
+		}
+		fmt.Fprintf(c.out, "%s %s %s. The members cannot be reached from here at their own addresses, as through a tunnel.\n"+
+			"So this is only what %s. To examine them, run doctor on a machine that reaches them.\n",
+			several(at), verb(at, "lists", "list"), count(members, "member"), verb(at, "that list says", "these lists say"))
 	default:
 		fmt.Fprintf(c.out, "Found %s, of which %d %s examined from here.\n", count(members, "member"), examined, were)
 	}
@@ -186,10 +193,10 @@ func accessFlags(flags *flag.FlagSet) string {
 	return text
 }
 
-// askAll asks nodes for their lists, all at the same time. It returns all members in these and
-// those that gave none, their number, which is 0 if there is no list at all, and the addresses that were given. The first
-// address that gives a list changes places with addrs[0].
-func (c *command) askAll(ctx context.Context, addrs []string, limit time.Duration) (members int, patients []*patient, given map[string]bool, err error) {
+// askAll asks nodes for their lists, all at the same time. It returns the number of members in these, the members
+// together with the nodes that gave no list, and all that were asked. The first address that gives a list changes places
+// with addrs[0].
+func (c *command) askAll(ctx context.Context, addrs []string, limit time.Duration) (members int, patients, asked []*patient, err error) {
 	began, found, asked := time.Now(), make([]*memberlist.PeekResult, len(addrs)), make([]*patient, len(addrs))
 	limited, cancel := context.WithTimeout(ctx, c.timeout) // without any list there is nothing to examine
 	defer cancel()
@@ -205,8 +212,11 @@ func (c *command) askAll(ctx context.Context, addrs []string, limit time.Duratio
 		})
 	}
 	all.Wait()
-	listed := make(map[[2]string]bool)
-	for _, list := range found {
+	listed, names := make(map[[2]string]bool), newRoll()
+	for i, list := range found {
+		if asked[i].err == nil {
+			asked[i].list = names.enter(list.Nodes)
+		}
 		for i := range nodes(list) {
 			n := &list.Nodes[i]
 			if at := [2]string{n.Name, n.Address()}; n.State != memberlist.StateLeft && !listed[at] {
@@ -215,14 +225,12 @@ func (c *command) askAll(ctx context.Context, addrs []string, limit time.Duratio
 			}
 		}
 	}
-	given = make(map[string]bool)
 	for _, p := range asked {
 		_, p.Addr, _ = target(p.Name)
 		to, unknown := net.ResolveTCPAddr("tcp", p.Addr)
 		if unknown == nil {
 			p.Addr = to.String()
 		}
-		given[p.Addr] = true
 		if len(listed) == 0 && (unknown != nil || !p.unanswered() && !p.invalid()) { // the address or a flag is wrong
 			return 0, nil, nil, p.err
 		}
@@ -233,10 +241,7 @@ func (c *command) askAll(ctx context.Context, addrs []string, limit time.Duratio
 	if first := slices.IndexFunc(asked, func(p *patient) bool { return p.err == nil }); first > 0 {
 		addrs[0], addrs[first] = addrs[first], addrs[0]
 	}
-	if len(listed) > 0 {
-		members = len(patients)
-	}
-	return members, patients, given, nil
+	return len(listed), patients, asked, nil
 }
 
 // nodes returns how many nodes a list has, which can be missing.
@@ -248,12 +253,18 @@ func nodes(list *memberlist.PeekResult) int {
 }
 
 // examine asks nodes for their lists, and the members in these for theirs. These nodes and those that
-// are not alive come first, and of the others a random sample. Each has some time to answer.
-func (c *command) examine(ctx context.Context, pinger *memberlist.Memberlist, addrs []string, sample int, limit time.Duration) ([]*patient, int, error) {
-	members, patients, given, err := c.askAll(ctx, addrs, limit)
+// are not alive come first, and of the others a random sample. Each has some time to answer. asked are those of the
+// addresses that gave a list.
+func (c *command) examine(ctx context.Context, pinger *memberlist.Memberlist, addrs []string, sample int, limit time.Duration) (patients, asked []*patient, members int, err error) {
+	members, patients, asked, err = c.askAll(ctx, addrs, limit)
 	if err != nil {
-		return nil, 0, err
+		return nil, nil, 0, err
 	}
+	given := make(map[string]bool)
+	for _, p := range asked {
+		given[p.Addr] = true
+	}
+	asked = slices.DeleteFunc(asked, func(p *patient) bool { return p.err != nil })
 	if members == 0 { // there is no second look
 		limit = c.timeout
 	}
@@ -284,7 +295,7 @@ func (c *command) examine(ctx context.Context, pinger *memberlist.Memberlist, ad
 	}
 	all.Wait()
 	slices.SortFunc(patients, func(a, b *patient) int { return strings.Compare(a.Name, b.Name) })
-	return patients, members, ctx.Err()
+	return patients, asked, members, ctx.Err()
 }
 
 // examination is one look at all members.

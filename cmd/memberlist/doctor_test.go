@@ -411,6 +411,15 @@ func TestDoctorThroughATunnel(t *testing.T) {
 	require.Zero(t, status, complaints)
 	require.Contains(t, out, "cannot be reached from here")
 
+	require.Empty(t, found(t, tunnel, streamsOnly(t, at)), "two tunnels to one cluster")
+	node(t, "apart", advertising(t, closed()), idle)
+	require.Contains(t, found(t, tunnel, streamsOnly(t, at)), "views")
+	nobody := closed()
+	out, _, status = output(t, "doctor", "-timeout", "500ms", nobody, tunnel)
+	require.Equal(t, exitBad, status, out)
+	require.Contains(t, out, tunnel+" lists 2 members")
+	require.Contains(t, out, nobody+" answers neither packets nor streams")
+
 	dead := &patient{line: line{Name: "c", Addr: "10.0.0.3:7946"}, node: listed("c", 7946, memberlist.StateDead), silent: true, err: memberlist.ErrTimeout}
 	living := &patient{line: line{Name: "a", Addr: "10.0.0.1:7946"}, node: listed("a", 7946, memberlist.StateAlive), silent: true, err: memberlist.ErrTimeout}
 	got := diagnose([]*patient{living, dead})
