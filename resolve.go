@@ -286,30 +286,47 @@ func (r *resolver) lookupServices(ctx context.Context, of joinTarget, again bool
 
 // ask asks the name servers of the file for records of some types. It tries the names of the search list in turn, as
 // the system's resolver does. extra are the records that the servers added. If the servers have answered, and there are
-// no such records, missing says so; otherwise it is nil.
+// no such records or only addresses that lead nowhere, missing says so; otherwise it is nil.
 func (r *resolver) ask(ctx context.Context, host string, types ...uint16) (records, extra []dns.RR, missing error) {
 	config, err := r.nameServers()
 	if err != nil {
 		return nil, nil, nil
 	}
-	isWanted := func(rr dns.RR) bool { return slices.Contains(types, rr.Header().Rrtype) }
+	isAsked := func(rr dns.RR) bool { return slices.Contains(types, rr.Header().Rrtype) }
+	isUseful := func(rr dns.RR) bool {
+		ips := addressesIn([]dns.RR{rr})
+		return isAsked(rr) && len(distinct(ips)) == len(ips)
+	}
+	// Some servers drop only the questions for AAAA. So one that is silent is still asked for the types before.
+	servers := make([][]string, len(types))
+	for i := range servers {
+		servers[i] = slices.Clone(config.Servers)
+	}
 	for _, name := range config.NameList(host) {
 		if _, valid := dns.IsDomainName(name); !valid {
 			continue
 		}
-		for _, t := range types {
-			answer, err := r.askServers(ctx, config, new(dns.Msg).SetQuestion(name, t).SetEdns0(maxDatagram, false))
+		answers := 0
+		for i, t := range types {
+			servers[i] = slices.DeleteFunc(servers[i], func(server string) bool { return !slices.Contains(servers[0], server) })
+			if len(servers[i]) == 0 {
+				continue
+			}
+			answer, err := r.askServers(ctx, &servers[i], new(dns.Msg).SetQuestion(name, t).SetEdns0(maxDatagram, false))
 			if err != nil {
 				r.log.write(nameServersSilent, host, err)
-				if len(config.Servers) == 0 {
+				if len(servers[0]) == 0 {
 					return records, extra, nil
 				}
 				continue
 			}
-			missing = &net.DNSError{Err: "no such host", Name: host, Server: config.Servers[0], IsNotFound: true}
+			// An empty answer says nothing about the other types. One that denies or blocks the name does.
+			if answers++; answers == len(types) || answer.Rcode == dns.RcodeNameError || slices.ContainsFunc(answer.Answer, isAsked) {
+				missing = &net.DNSError{Err: "no such host", Name: host, Server: servers[i][0], IsNotFound: true}
+			}
 			records, extra = append(records, answer.Answer...), append(extra, answer.Extra...)
 		}
-		if slices.ContainsFunc(records, isWanted) {
+		if slices.ContainsFunc(records, isUseful) {
 			return records, extra, nil
 		}
 	}
@@ -321,11 +338,11 @@ const maxDatagram = 1232
 
 // askServers sends a question to one server after the other, until one knows the answer: over TCP, since many addresses
 // do not fit into a datagram, and then by UDP. What is left of an answer that was cut off is better than nothing. A server
-// that is silent is not asked again, since each question would take as long.
-func (r *resolver) askServers(ctx context.Context, config *dns.ClientConfig, question *dns.Msg) (answer *dns.Msg, err error) {
-	for i := 0; i < len(config.Servers); {
+// that is silent is taken off the list, since each question would take as long.
+func (r *resolver) askServers(ctx context.Context, servers *[]string, question *dns.Msg) (answer *dns.Msg, err error) {
+	for i := 0; i < len(*servers); {
 		for _, network := range []string{"tcp", "udp"} {
-			if answer, err = r.askServer(ctx, network, config.Servers[i], question); answer != nil {
+			if answer, err = r.askServer(ctx, network, (*servers)[i], question); answer != nil {
 				break
 			}
 		}
@@ -333,7 +350,7 @@ func (r *resolver) askServers(ctx context.Context, config *dns.ClientConfig, que
 		case err == nil:
 			return answer, nil
 		case answer == nil:
-			config.Servers = slices.Delete(config.Servers, i, i+1)
+			*servers = slices.Delete(*servers, i, i+1)
 		default:
 			i++
 		}

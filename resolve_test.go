@@ -430,6 +430,9 @@ func TestWhoIsAskedForAName(t *testing.T) {
 		"a fault, then found":            {zone{first + "A": {"SERVFAIL"}, first + "AAAA": {"SERVFAIL"}, second + "A": found}, "10.0.0.1:7946"},
 		"a fault, then unknown":          {zone{first + "A": {"SERVFAIL"}, first + "AAAA": {"SERVFAIL"}}, "none"},
 		"a fault for one family":         {zone{first + "A": {"web.example.com. 60 IN A 10.0.0.2"}, first + "AAAA": {"SERVFAIL"}}, "10.0.0.2:7946"},
+		"blocked":                        {zone{first + "A": {"web.example.com. 60 IN A 0.0.0.0"}}, "none"},
+		"blocked, then found":            {zone{first + "A": {"web.example.com. 60 IN A 0.0.0.0"}, second + "A": found}, "10.0.0.1:7946"},
+		"faults, and no IPv6":            {zone{first + "A": {"SERVFAIL"}, first + "AAAA": {}, second + "A": {"SERVFAIL"}, second + "AAAA": {}}, ""},
 		"faults":                         {all("SERVFAIL"), ""},
 		"refused":                        {all("REFUSED"), ""},
 		"responsible for others":         {all("not responsible"), ""},
@@ -627,6 +630,32 @@ func TestSilentNameServerCostsFourSeconds(t *testing.T) {
 				return nil, ctx.Err()
 			}
 			silent()
+		})
+	}
+}
+
+// A server that drops the questions for AAAA is believed about A, and is waited for only once.
+func TestNameServerThatIsSilentAboutIPv6(t *testing.T) {
+	path := resolvConf(t, "192.0.2.1")
+	for want, records := range map[string]zone{
+		"no such host":  {},
+		"10.0.0.1:7946": {"web. A": {"web. 60 IN A 10.0.0.1"}},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s := new(system)
+			r, _ := testResolver(t, path, s)
+			overPipe(t, r, func(server net.Conn) {
+				conn := &dns.Conn{Conn: server}
+				if query, err := conn.ReadMsg(); err == nil && query.Question[0].Qtype == dns.TypeA {
+					_ = conn.WriteMsg(records.answer(query))
+				}
+				_, _ = io.Copy(io.Discard, server)
+			})
+			start := time.Now()
+			list, err := r.resolve(t.Context(), "web", false)
+			require.Contains(t, fmt.Sprint(addrs(list), err), want)
+			require.Empty(t, s.asked)
+			require.Equal(t, 2*lookupLimit, time.Since(start))
 		})
 	}
 }
