@@ -23,12 +23,13 @@ groups:
           runbook_url: https://github.com/memberlist/memberlist/blob/main/docs/operations.md#memberlistunhealthy
 
       # Nodes that end without Leave, and are back at once, have died too. So most have to be lost still. One crash is no
-      # emergency, however small the cluster is.
+      # emergency, however small the cluster is, and whoever was lost long ago. increase extrapolates, so it cannot count to two.
       - alert: MemberlistMembersLost
         expr: >-
           max by (cluster, namespace, job, pool) (
             (memberlist_lost > 1) > 0.1 * sum without (state) (memberlist_members{state=~"alive|suspect"})
             and increase(memberlist_deaths_total[10m]) > 0.1 * sum without (state) (memberlist_members{state=~"alive|suspect"})
+            and memberlist_deaths_total - min_over_time(memberlist_deaths_total[20m]) > 1
             unless memberlist_up == 0)
         for: 1m
         labels: {severity: critical}

@@ -83,6 +83,26 @@ tests:
       - {eval_time: 8m, alertname: MemberlistMembersLost, exp_alerts: []}
       - {eval_time: 12m, alertname: MemberlistMembersLost, exp_alerts: []}
 
+  - name: one crash, hours after a pod was replaced
+    interval: 1m
+    input_series:
+      - {series: 'memberlist_members{job="web",instance="a",state="alive"}', values: '9x129 8x20'}
+      - {series: 'memberlist_deaths_total{job="web",instance="a"}', values: '0x9 1x119 2x20'}
+      - {series: 'memberlist_lost{job="web",instance="a"}', values: '0x9 1x119 2x20'}
+    alert_rule_test:
+      - {eval_time: 134m, alertname: MemberlistMembersLost, exp_alerts: []}
+
+  - name: two of five nodes die, eight minutes apart
+    interval: 1m
+    input_series:
+      - {series: 'memberlist_members{job="web",instance="a",state="alive"}', values: '5x4 4x7 3x20'}
+      - {series: 'memberlist_deaths_total{job="web",instance="a"}', values: '0x4 1x7 2x20'}
+      - {series: 'memberlist_lost{job="web",instance="a"}', values: '0x4 1x7 2x20'}
+    promql_expr_test:
+      - expr: count_over_time(ALERTS{alertname="MemberlistMembersLost",alertstate="firing"}[30m]) >= bool 8
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="MemberlistMembersLost",alertstate="firing",job="web",severity="critical"}', value: 1}]
+
   # Its program goes on, and exports the last values. The others have changed since.
   - name: a node that was shut down on purpose
     interval: 1m
