@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"os"
 	"slices"
 	"time"
 )
@@ -94,7 +95,8 @@ func (g *ingress) route(conn net.Conn, timeout time.Duration, protocols []string
 	})
 }
 
-// sniff reads a connection until it is clear whether it is from a node.
+// sniff reads a connection until it is clear whether it is from a node. A few bytes without TLS after which
+// nothing follows are for the program, since a node does not stop there.
 func (g *ingress) sniff(conn net.Conn, protocols []string) (again *replayedConn, node bool, err error) {
 	defer context.AfterFunc(g.ctx, func() { _ = conn.Close() })()
 	var first []byte
@@ -103,6 +105,9 @@ func (g *ingress) sniff(conn net.Conn, protocols []string) (again *replayedConn,
 		first = slices.Grow(first, 2<<10)
 		n, err = conn.Read(first[len(first):cap(first)])
 		first = first[:len(first)+n]
+	}
+	if len(first) > 0 && first[0] != 22 && !node && (errors.Is(err, io.EOF) || errors.Is(err, os.ErrDeadlineExceeded)) {
+		err = nil
 	}
 	return &replayedConn{conn, io.MultiReader(bytes.NewReader(first), conn)}, node, err
 }

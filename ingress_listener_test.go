@@ -55,7 +55,7 @@ func TestNodesAreToldFromOthers(t *testing.T) {
 		"TLS, but nodes use none":     {clientHello(node...), nil, false},
 		"HTTP":                        {[]byte("GET / HTTP/1.1"), node, false},
 		"HTTP, nodes without TLS":     {[]byte("GET / HTTP/1.1"), nil, false},
-		"no TLS":                      {[]byte{byte(labelMsg), 1, 'x'}, node, true}, // so that the log says it
+		"no TLS":                      {appendUserMessage([]byte{byte(labelMsg), 1, 'x'}, nil), node, true}, // so that the log says it
 		"garbage":                     {append([]byte{22, 3, 1, 0, 9, 7}, "12345678"...), node, false},
 	} {
 		got, sure := isFromNode(test.first, test.protocols)
@@ -66,21 +66,37 @@ func TestNodesAreToldFromOthers(t *testing.T) {
 
 // A node begins a stream with few messages (W5). All else is for the program.
 func TestOtherProtocolsAreForTheProgram(t *testing.T) {
-	for what, first := range map[string][]byte{
-		"ping":                (&ping{Node: borrow("b")}).appendTo(nil),
-		"push/pull":           {byte(pushPullMsg), 0x83},
-		"user message":        appendUserMessage(nil, []byte("x")),
-		"delta":               {byte(deltaMsg), 0x84},
-		"compressed":          {byte(compressMsg), 0x82},
-		"encrypted":           {byte(encryptMsg), 0, 0, 1, 0, 1},
-		"the longest message": {byte(encryptMsg), maxFrame >> 24, 0x40},
-		"label":               {byte(labelMsg), 1, 'x'},
-	} {
-		got, sure := isFromNode(first, nil)
+	const box = "\x01twelve bytes"
+	openings := map[string][]byte{
+		"ping":             (&ping{Node: borrow("b")}).appendTo(nil),
+		"push/pull":        (&pushPullHeader{Past: []byte{1}}).appendTo(nil),
+		"user message":     appendUserMessage(nil, []byte("x")),
+		"delta":            (&deltaHeader{Seed: make([]byte, 8), Sums: make([]byte, 8), Sync: true, UserStateLen: 1}).appendTo(nil),
+		"encrypted":        []byte("\x0a\x00\x00\x01\x00" + box),
+		"too long a frame": []byte("\x0a\x03\x00\x00\x00" + box),
+		"label of a zero":  appendUserMessage([]byte{byte(labelMsg), 1, 0}, nil),
+	}
+	for _, v := range allVectors(t, "out") {
+		if v.Kind == "stream" {
+			openings[v.Name] = v.Hex
+		}
+	}
+	for what, first := range openings {
+		got, sure := false, false
+		for n := 0; !sure && n <= len(first); n++ { // byte by byte
+			got, sure = isFromNode(first[:n], nil)
+		}
 		require.True(t, got && sure, what)
 	}
 	for what, first := range map[string]string{
 		"PROXY protocol 2":            "\r\n\r\n\x00\r\nQUIT\n\x21\x11\x00\x0c",
+		"length of two bytes":         "\x00\xc8",
+		"DNS":                         "\x00\x85\xa4\x17\x01\x00",
+		"MongoDB, 244 bytes":          "\xf4\x00\x00\x00",
+		"MongoDB, 500 bytes":          "\xf4\x01\x00\x00\x01\x00",
+		"MongoDB, 266 bytes":          "\x0a\x01\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\xdd\x07\x00\x00\x00\x00",
+		"protobuf, a number":          "\x08\x96\x01",
+		"protobuf, a text":            "\x0a\x05alice",
 		"MQTT":                        "\x10\x0c\x00\x04MQTT",
 		"SOCKS 4":                     "\x04\x01\x00\x50",
 		"SOCKS 5":                     "\x05\x01\x00",
@@ -285,6 +301,29 @@ func TestTLSSilentVisitorsBlockNobody(t *testing.T) {
 	})
 }
 
+// A visitor whose few bytes could be those of a node reaches the program when no more follow. A label does not.
+func TestVisitorThatWaitsReachesTheProgram(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		n := newTLSNet(t)
+		a := n.open("a")
+		l := a.Listener()
+		n.visit(a, "\xf4\x01x")
+		for _, text := range []string{"\n", "\x0a\x03bob", "\x00\x85", "\xf4\x09"} {
+			n.visit(a, text)
+			time.Sleep(a.config.HandshakeTimeout)
+			synctest.Wait()
+			require.Equal(t, 1, a.program.Load().waiting.inUse(), "%q", text)
+			conn, err := l.Accept()
+			require.NoError(t, err)
+			got := make([]byte, len(text))
+			_, err = io.ReadFull(conn, got)
+			require.NoError(t, err)
+			require.Equal(t, text, string(got))
+			_ = conn.Close()
+		}
+	})
+}
+
 // The listener of a program ends with Close, with a further one, and with the transport. What the
 // program has accepted stays open.
 func TestTLSListenerOfTheProgramEnds(t *testing.T) {
@@ -418,7 +457,7 @@ func TestPortOfAProgramWaitsForALateNode(t *testing.T) {
 		node, conn := net.Pipe()
 		transport.route(conn, transport.patience(), nil, func(conn net.Conn) { _ = transport.deliverStream(conn) })
 		time.Sleep(59 * time.Second)
-		_, err := node.Write([]byte{byte(pushPullMsg), 0x83})
+		_, err := node.Write(new(pushPullHeader).appendTo(nil))
 		require.NoError(t, err)
 		_ = (<-streams).Close()
 	})
