@@ -27,6 +27,8 @@ type programListener struct {
 // Listener returns a listener for all connections that are not from nodes. So a program needs only one port for its
 // cluster and its own server: give the listener to [net/http.ServeTLS], for example. The program gets the connections
 // with all their bytes, and alone decides about their TLS. The client has to speak first, as in HTTP and TLS.
+// A client that offers one of the NextProtos of a TLSTransport counts as a node, except for those of HTTP and ACME. So
+// if the server has others, such as "mqtt", give the transport a tls.Config without them.
 //
 // Call it before others connect. Close leaves the transport open. Shutdown of the transport closes the listener, but no
 // connection that the program has accepted. A further call closes the former listener.

@@ -39,7 +39,7 @@ func (recordingConn) Close() error                  { return nil }
 // The first bytes tell whether a connection is from a node: with TLS by the protocols that it offers.
 func TestNodesAreToldFromOthers(t *testing.T) {
 	node := []string{tlsProtocol + namedProtocol, tlsProtocol}
-	copied := bothTLS(&tls.Config{NextProtos: []string{"h2", "http/1.1"}}).NextProtos // from a web server
+	copied := bothTLS(&tls.Config{NextProtos: []string{"h2", "http/1.1", "acme-tls/1"}}).NextProtos // from a web server
 	for what, test := range map[string]struct {
 		first     []byte
 		protocols []string
@@ -52,6 +52,7 @@ func TestNodesAreToldFromOthers(t *testing.T) {
 		"no protocols":                {clientHello(), node, false},
 		"node with copied settings":   {clientHello(copied...), copied, true},
 		"browser and copied settings": {clientHello("h2", "http/1.1"), copied, false},
+		"ACME and copied settings":    {clientHello("acme-tls/1"), copied, false},
 		"TLS, but nodes use none":     {clientHello(node...), nil, false},
 		"HTTP":                        {[]byte("GET / HTTP/1.1"), node, false},
 		"HTTP, nodes without TLS":     {[]byte("GET / HTTP/1.1"), nil, false},

@@ -9,10 +9,13 @@ import (
 	"slices"
 )
 
+// webProtocols are the names in TLS of HTTP, and of the challenge by which a web server gets its certificate.
+var webProtocols = []string{"h2", "http/1.1", "http/1.0", "acme-tls/1"}
+
 // isFromNode reports whether a connection that begins with these bytes is from a node, if that is sure already.
 // protocols are those that nodes offer in TLS, or none if they do not use it.
 //
-// TLS begins with 22. A program can have copied its protocols from a web server, so those of HTTP prove nothing.
+// TLS begins with 22. A program can have copied its protocols from a web server, so webProtocols prove nothing.
 func isFromNode(first []byte, protocols []string) (node, sure bool) {
 	switch {
 	case len(first) == 0:
@@ -25,7 +28,7 @@ func isFromNode(first []byte, protocols []string) (node, sure bool) {
 	errRead := errors.New("the first message was read")
 	err := tls.Server(firstBytes{rest: bytes.NewReader(first)}, &tls.Config{GetConfigForClient: func(client *tls.ClientHelloInfo) (*tls.Config, error) {
 		node = slices.ContainsFunc(client.SupportedProtos, func(offered string) bool {
-			return offered != "h2" && offered != "http/1.1" && slices.Contains(protocols, offered)
+			return !slices.Contains(webProtocols, offered) && slices.Contains(protocols, offered)
 		})
 		return nil, errRead
 	}}).Handshake()
