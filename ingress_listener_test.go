@@ -91,6 +91,7 @@ func TestOtherProtocolsAreForTheProgram(t *testing.T) {
 	}
 	for what, first := range map[string]string{
 		"PROXY protocol 2":            "\r\n\r\n\x00\r\nQUIT\n\x21\x11\x00\x0c",
+		"two labels":                  "\xf4\x01a\xf4",
 		"length of two bytes":         "\x00\xc8",
 		"DNS":                         "\x00\x85\xa4\x17\x01\x00",
 		"MongoDB, 244 bytes":          "\xf4\x00\x00\x00",

@@ -47,7 +47,9 @@ func opensStream(first []byte) (node, sure bool) {
 		if len(first) < 2 || len(first) < 2+int(first[1]) {
 			return false, false
 		}
-		if rest := first[2+int(first[1]):]; len(rest) > 0 {
+		if rest := first[2+int(first[1]):]; len(rest) > 0 && messageType(rest[0]) == labelMsg {
+			return false, true
+		} else if len(rest) > 0 {
 			node, sure = opensStream(rest)
 		}
 		return node || !sure, sure
