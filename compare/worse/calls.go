@@ -9,6 +9,19 @@ import (
 	"github.com/memberlist/memberlist/compare/node"
 )
 
+// callNext makes a call to the next node. If that one has a fault, the call does not count: it fails with both libraries, and the
+// one with which it fails sooner would make more of them.
+func (w *world) callNext(s *slot, kind string, f func(name string) error) {
+	to := w.next(s)
+	w.mu.Lock()
+	faulty := to.faulty
+	w.mu.Unlock()
+	if faulty {
+		s = to
+	}
+	w.call(s, kind, func() error { return f(nameOf(to.number)) })
+}
+
 // call records how long a call took, and whether it returned an error.
 func (w *world) call(s *slot, kind string, f func() error) {
 	start := w.net.Now()
@@ -50,10 +63,10 @@ func (w *world) repeatCalls() (end func()) {
 	repeat("rejoin", func(s *slot, _ node.Node) { w.join(s.number, 0) })
 	repeat("update", func(s *slot, n node.Node) { w.update(s, n, time.Second) })
 	repeat("reliable", func(s *slot, n node.Node) {
-		w.call(s, "SendReliable", func() error { return n.SendReliable(w.next(s), []byte("X")) })
+		w.callNext(s, "SendReliable", func(to string) error { return n.SendReliable(to, []byte("X")) })
 	})
 	repeat("ping", func(s *slot, n node.Node) {
-		w.call(s, "Ping", func() error { _, err := n.Ping(w.next(s)); return err })
+		w.callNext(s, "Ping", func(to string) error { _, err := n.Ping(to); return err })
 	})
 	for setting, kind := range map[string]string{"flood": reliably, "directs": directly} {
 		if count := int(w.program.number(setting, 0)); count > 0 {
@@ -87,10 +100,10 @@ func (w *world) every(d time.Duration, f func()) (end func()) {
 	return func() { close(done); <-ended }
 }
 
-// next returns the name of the running node after s.
-func (w *world) next(s *slot) string {
+// next returns the running node after s.
+func (w *world) next(s *slot) *slot {
 	all := w.running()
-	return nameOf(all[(slices.Index(all, s)+1)%len(all)].number)
+	return all[(slices.Index(all, s)+1)%len(all)]
 }
 
 // update lets a node change its metadata.
