@@ -35,6 +35,9 @@ func ExampleMemberlist_LeaveContext() {
 	if _, err := b.Join([]string{a.LocalNode().Address()}); err != nil {
 		fmt.Println(err)
 	}
+	for a.NumMembers() < 2 { // a answers first, and then takes b in
+		time.Sleep(time.Millisecond)
+	}
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
 	fmt.Println(b.LeaveContext(ctx)) // nil: a knows
