@@ -115,9 +115,10 @@ func (c *core) searchDue(now instant) {
 	p := &pendingPing{node: g.node}
 	c.registerPing(now, p, g)
 	c.timers.set(now.add(max(c.cfg.ProbeTimeout, c.cfg.ProbeInterval)), p)
-	// It names no address for the answer: this machine may have moved while it was cut off.
-	ask := ping{SeqNo: p.seq, Node: borrow(g.node.Name), SourceNode: borrow(c.cfg.Name)}
-	c.fx.send(outPacket{to: toNode(g.node), msg: ask.appendTo(nil), urgent: urgentProbe})
+	// Half of them name no address for the answer, since this machine may have moved while it was cut off. The others do: on streams, or
+	// behind a translation of addresses, nobody may listen where a packet came from.
+	msg := c.encodePing(p.seq, g.node.Name, p.seq%2 == 0)
+	c.fx.send(outPacket{to: toNode(g.node), msg: msg, urgent: urgentProbe})
 }
 
 // nextSearch returns when the next node that is gone is due, but not before reconnectDelay has passed.

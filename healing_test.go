@@ -5,6 +5,7 @@ import (
 	"maps"
 	"math"
 	"math/rand/v2"
+	"net"
 	"slices"
 	"strconv"
 	"strings"
@@ -372,18 +373,24 @@ func TestReconnectAnswerLeadsToAFullExchange(t *testing.T) {
 	require.Empty(t, c.gone.byName)
 }
 
-// A machine that was cut off can have another address when it is back. So lost nodes answer to where the ping came from.
-func TestLostNodesAreNotToldAnAddressToAnswerTo(t *testing.T) {
+// A machine that was cut off can have another address when it is back. So half of the time lost nodes answer to where the ping came from.
+func TestLostNodesAreNotAlwaysToldAnAddressToAnswerTo(t *testing.T) {
 	c := quietDetector(t)
 	c.dieAfterAnswer("x")
-	c.fx.packets = nil
-	c.searchNow()
-	c.searchDue(c.now)
-	requireLen(t, c.fx.packets, 1)
-	var p ping
-	require.NoError(t, p.decode(c.fx.packets[0].msg[1:]))
-	require.Empty(t, p.SourceAddr)
-	require.True(t, p.Node.is("x"))
+	without := 0
+	for range 400 {
+		c.fx.packets = nil
+		c.searchNow()
+		c.searchDue(c.now)
+		requireLen(t, c.fx.packets, 1)
+		var p ping
+		require.NoError(t, p.decode(c.fx.packets[0].msg[1:]))
+		require.True(t, p.Node.is("x"))
+		if len(p.SourceAddr) == 0 {
+			without++
+		}
+	}
+	require.InDelta(t, 200, without, 70)
 }
 
 // One that answers and never comes back is asked less and less: it may belong to another cluster, or be refused.
@@ -1051,5 +1058,36 @@ func TestReturnThroughANewcomerIsNoDeparture(t *testing.T) {
 		require.NoError(t, newcomer.Sync(t.Context(), c.nodes[1].LocalNode()))
 		time.Sleep(20 * time.Second)
 		require.Equal(t, []string{"join n5"}, events.take())
+	})
+}
+
+// fromAnyPort delivers packets with a source port at which nobody listens, as transports on streams do.
+type fromAnyPort struct {
+	*MockTransport
+	packets chan *Packet
+}
+
+func (f fromAnyPort) PacketCh() <-chan *Packet { return f.packets }
+
+// Parts find each other also if an answer arrives only at the advertised address.
+func TestPartsHealIfNobodyListensAtTheSourceOfPackets(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newMesh(t)
+		nodes := c.grow(4, func(cfg *Config) {
+			f := fromAnyPort{cfg.Transport.(*MockTransport), make(chan *Packet, 1024)}
+			go takeAll(f.ctx, f.MockTransport.PacketCh(), func(p *Packet) {
+				p.From = &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 40000}
+				f.packets <- p
+			})
+			cfg.Transport = struct{ Transport }{f} // by address, not by name
+		})
+		time.Sleep(10 * time.Second)
+		c.network.Partition([]string{"n1", "n2"})
+		time.Sleep(2 * time.Minute)
+		require.Equal(t, 2, nodes[0].NumMembers())
+		c.network.Heal()
+		within(t, time.Minute, "all see all", func() bool {
+			return !slices.ContainsFunc(nodes, func(m *Memberlist) bool { return m.NumMembers() != 4 })
+		})
 	})
 }
