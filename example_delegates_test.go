@@ -35,8 +35,8 @@ func ExampleMemberlist_LeaveContext() {
 	if _, err := b.Join([]string{a.LocalNode().Address()}); err != nil {
 		fmt.Println(err)
 	}
-	for a.NumMembers() < 2 { // a answers first, and then takes b in
-		time.Sleep(time.Millisecond)
+	if _, err := a.Join([]string{b.LocalNode().Address()}); err != nil { // now each is sure to know the other
+		fmt.Println(err)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
