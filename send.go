@@ -119,8 +119,10 @@ func (o *outbound) fill(s *packetScratch, p *outPacket) (space int) {
 	space = o.wire.piggybackSpace(len(p.msg))
 	var used int
 	s.messages, used = o.broadcasts.drawInto(append(s.messages, p.msg), compoundOverhead, space)
-	forARound := o.hasRounds() && o.program.getBroadcasts.isLate() // it may be many packets long
-	if !p.leaver && o.pingsCarryShares() && !forARound {
+	if p.leaver || !o.pingsCarryShares() {
+		return space
+	}
+	if !o.hasRounds() || !o.program.getBroadcasts.isLate() { // a late answer for a round may be many packets long
 		s.addUsers(o.users.take(space-used), math.MaxInt)
 	}
 	return space
