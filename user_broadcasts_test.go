@@ -283,6 +283,29 @@ func TestPingsCarryWhatTheRoundsHaveNoRoomFor(t *testing.T) {
 	}
 }
 
+// With a GossipBurst of 1, a queue that is kept full gets as many packets as from hashicorp/memberlist: 17 a second.
+func TestGossipBurstOfOneLimitsAQueueThatIsKeptFull(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		var taken atomic.Int64
+		newMesh(t).grow(4, func(cfg *Config) {
+			queue := newTestQueue(4, 4)
+			cfg.GossipBurst = 1
+			cfg.Delegate = &hooks{broadcasts: func(overhead, limit int) [][]byte {
+				for queue.NumQueued() < 20 {
+					queue.QueueBroadcast(&uniqueBroadcast{plainBroadcast{msg: make([]byte, 1000)}})
+				}
+				msgs := queue.GetBroadcasts(overhead, limit)
+				taken.Add(int64(len(msgs)))
+				return msgs
+			}}
+		})
+		time.Sleep(10 * time.Second)
+		taken.Store(0)
+		time.Sleep(20 * time.Second)
+		require.InDelta(t, 17, float64(taken.Load())/80, 1)
+	})
+}
+
 // A node that has left may ask many times for a confirmation. The answers use up no copies of a broadcast.
 func TestNodeThatHasLeftGetsNoBroadcastsWithAnswers(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
