@@ -148,7 +148,7 @@ func (c *core) dueAt(now instant, g *goneNode) instant {
 
 // searchYields returns until when no node is searched for that has been gone for long. A transport may send nothing else while it
 // dials a lost machine, to which hashicorp/memberlist sends nothing any more. So the search waits while a probe has not left, and
-// if one was held up, so long that it takes a thirtieth of the time.
+// if one was held up, thirty times as long as that.
 func (c *core) searchYields(now instant) instant {
 	const share, longest = 30, 10 * time.Minute
 	if q := c.round.ping; q != nil && q.began < now && q.began > max(c.pings.lastTaken, c.pings.lastRefused) {

@@ -106,7 +106,8 @@ func (m *Memberlist) SendReliableContext(ctx context.Context, to *Node, msg []by
 func (m *Memberlist) BroadcastLimit() int { return m.outbound.wire.broadcastLimit() }
 
 // Ping measures the round trip time to a node, which need not be a known member. After sending, it waits at most Config.ProbeTimeout,
-// but with AdaptiveProbeTimeout longer for a member that is far away. See [Memberlist.PingContext].
+// but with AdaptiveProbeTimeout longer for a member that is far away. A transport that blocks has that time and a ProbeInterval.
+// See [Memberlist.PingContext].
 func (m *Memberlist) Ping(node string, addr net.Addr) (time.Duration, error) {
 	return m.PingContext(context.Background(), node, addr)
 }
