@@ -180,7 +180,7 @@ func (c *core) tellMembers(now instant, k int) {
 		p := &pendingPing{m: m}
 		c.registerPing(now, p, d)
 		c.timers.set(now.add(max(4*c.cfg.answerTime(), 2*time.Second)), p) // a late answer confirms as well
-		c.fx.send(outPacket{to: toNode(m.node), msg: c.pingWithDeparture(p.seq, m.node.Name, d.msg), urgent: urgentProbe})
+		c.fx.send(outPacket{to: toNode(m.node), msg: c.pingWithDeparture(now, p.seq, m, d), urgent: urgentProbe})
 		c.fx.news = append(c.fx.news, m.node)
 		if c.packetsFail(now) {
 			c.tellOnStream(m, d.notices[m])

@@ -3,6 +3,7 @@ package memberlist
 import (
 	"maps"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -36,7 +37,7 @@ func (c *testCore) departurePings() map[string]uint32 {
 	for _, p := range c.fx.packets {
 		require.False(c.t, p.piggyback)
 		require.Same(c.t, c.find(p.to.name).node, p.to.node)
-		text := inWords(c.t, p.msg)
+		text := strings.Replace(inWords(c.t, p.msg), " + alive me@1", "", 1) // for members that are new
 		require.Equal(c.t, "ping "+p.to.name+" + ping "+p.to.name+" + dead me@1 by me", text)
 		pings[p.to.name] = firstPing(c.t, p.msg).SeqNo
 	}

@@ -227,8 +227,15 @@ func (r *roster) encodePing(seq uint32, name string, withAddress bool) []byte {
 
 // pingWithDeparture returns this node's departure with two pings: one is answered to where it came from, the other one to the
 // advertised address. Behind a translation of addresses, only one of them may work.
-func (r *roster) pingWithDeparture(seq uint32, name string, departure []byte) []byte {
-	return appendCompound(nil, [][]byte{r.encodePing(seq, name, false), r.encodePing(seq, name, true), departure})
+//
+// A node answers a Join before it merges, and ignores the departure of one that it does not know. So a member that is new here
+// first gets the alive message.
+func (r *roster) pingWithDeparture(now instant, seq uint32, m *member, d *departure) []byte {
+	msgs := [][]byte{r.encodePing(seq, m.node.Name, false), r.encodePing(seq, m.node.Name, true)}
+	if now.sub(m.knownSince()) < r.cfg.TCPTimeout && !r.self.isContested() {
+		msgs = append(msgs, aliveMessage(d.record.node, d.record.incarnation))
+	}
+	return appendCompound(nil, append(msgs, d.msg))
 }
 
 // pingWithSuspicion returns a ping together with the suspicion of the target.

@@ -40,6 +40,19 @@ type queue[B any] interface {
 	NumQueued() int
 }
 
+// askedQueue calls a function of the program each time that it is asked.
+type askedQueue[B any] struct {
+	queue[B]
+	asked func()
+}
+
+func (q askedQueue[B]) GetBroadcasts(overhead, limit int) [][]byte {
+	if q.asked != nil {
+		q.asked()
+	}
+	return q.queue.GetBroadcasts(overhead, limit)
+}
+
 type ring interface {
 	AddKey([]byte) error
 	UseKey([]byte) error
@@ -79,8 +92,8 @@ func (r *Running[N, B]) configure(config any) error {
 		if !delegate.MethodByName("GetBroadcasts").IsValid() {
 			delegate = reflect.ValueOf(struct {
 				Delegate
-				queue[B]
-			}{o.Delegate, r.Queues})
+				askedQueue[B]
+			}{o.Delegate, askedQueue[B]{r.Queues, o.Asked}})
 		}
 		to.FieldByName("Delegate").Set(delegate)
 	}

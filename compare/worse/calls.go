@@ -61,7 +61,7 @@ func (w *world) repeatCalls() (end func()) {
 		}))
 	}
 	repeat("rejoin", func(s *slot, _ node.Node) { w.join(s.number, 0) })
-	repeat("update", func(s *slot, n node.Node) { w.update(s, n, time.Second) })
+	ends = append(ends, w.repeatUpdates())
 	repeat("reliable", func(s *slot, n node.Node) {
 		w.callNext(s, "SendReliable", func(to string) error { return n.SendReliable(to, []byte("X")) })
 	})
@@ -78,6 +78,22 @@ func (w *world) repeatCalls() (end func()) {
 			end()
 		}
 	}
+}
+
+// repeatUpdates lets one node after the other change its metadata. None waits for the call before it, or there would be more
+// changes with the library whose calls return sooner.
+func (w *world) repeatUpdates() (end func()) {
+	var calls sync.WaitGroup
+	turn := 0
+	stop := w.every(w.program.duration("update"), func() {
+		all := w.running()
+		s := all[turn%len(all)]
+		turn++
+		if n := w.nodeOf(s.number); n != nil {
+			calls.Go(func() { w.update(s, n, time.Second) })
+		}
+	})
+	return func() { stop(); calls.Wait() }
 }
 
 // every repeats something until the returned function is called.

@@ -275,7 +275,10 @@ func (w *world) noteSaid(number int, word, call string) {
 // visit lets many nodes come and go, one after the other, and says something just after Join and just before Leave. So it
 // finds what goes wrong only now and then.
 func (w *world) visit(first int) error {
-	visits := int(w.program.number("visits", 0))
+	visits, short := int(w.program.number("visits", 0)), w.program.Get("stay") != ""
+	if short {
+		visits = max(visits, 30)
+	}
 	unheard, unseen := map[string]int{}, map[string]int{}
 	look := func(number int, word string) {
 		if heard, _ := w.heardBy(number, word); heard == 0 {
@@ -290,14 +293,21 @@ func (w *world) visit(first int) error {
 			return err
 		}
 		w.join(number, 0)
-		w.say(number, "after")
-		w.rest(2*time.Second, time.Second)
-		look(number, "after")
+		if short {
+			time.Sleep(w.program.duration("stay"))
+		} else {
+			w.say(number, "after")
+			w.rest(2*time.Second, time.Second)
+			look(number, "after")
+		}
 		w.say(number, "before")
 		w.nodeOf(number).SendBestEffort(nameOf(0), []byte(farewell))
 		w.leave(number)
 		time.Sleep(2 * time.Second)
 		look(number, "before")
+		if short {
+			w.rest(0, time.Second) // or all visits fall into the same moment of a round
+		}
 	}
 	if visits > 0 {
 		for word, call := range map[string]string{"after": "Join", "before": "Leave"} {

@@ -73,12 +73,15 @@ func (w *world) options(s *slot, e *simnet.Endpoint, a *app) node.Options {
 		Name: nameOf(s.number), Preset: p.Get("preset"), Endpoint: e, Streams: p.Get("streams") == "only", EnableCompression: true,
 		Settings: p.fields(), Log: &w.complaints,
 		Program: node.Program{
-			Delegate: a.delegate(), Changed: w.watcher(s, e),
+			Delegate: a.delegate(), Changed: w.watcher(s, e), Asked: func() { a.takes("ask") },
 			Seen: func(name string) node.Member { return w.seenBy(s, name) },
 		},
 	}
-	if size := int(p.number("payload", 0)); size > 0 {
-		o.AckPayload, o.Answered = make([]byte, size), func(string, time.Duration, []byte) {}
+	if size := int(p.number("payload", 0)); size > 0 || p.Get("timing") != "" {
+		o.AckPayload, o.Answered = make([]byte, size), func(string, time.Duration, []byte) { a.takes("timing") }
+	}
+	if p.Get("vet") != "" && s.number == 0 {
+		o.RefuseMerge = func([]node.Member) error { a.takes("vet"); return nil }
 	}
 	if refusal := p.duration("allow"); refusal > 0 && s.number%2 == 1 {
 		o.RefuseAlive = func(m node.Member) error {
