@@ -10,6 +10,9 @@ func (c *core) accusationCounts(now instant, m *member, kind messageType, said *
 		return false
 	}
 	excused := m.detectorView().excuse.covers(now, said.Incarnation)
+	if kind == suspectMsg && (excused || said.Incarnation < m.incarnation) {
+		c.confirmFormer(now, m, said)
+	}
 	switch {
 	case said.Incarnation < m.incarnation: // it has been refuted
 		c.rebroadcastRefutation(now, m)
@@ -59,4 +62,28 @@ func (e excuse) covers(now instant, incarnation uint32) bool {
 // excuse ignores accusations of m up to an incarnation, for the shortest time of a suspicion.
 func (r *roster) excuse(now instant, m *member, upTo uint32, moved bool) {
 	m.detectorState().excuse = excuse{until: now.add(r.shortestSuspicion()), upTo: upTo, moved: moved}
+}
+
+// A node of hashicorp/memberlist refuses the new address of a member until it has declared the former process dead. In a mixed
+// cluster, that death has to come as soon as among its own kind, and must not hit the new process.
+
+// excuseMoved keeps accusations of the former process of m, which had that incarnation, from the new one. They may come after
+// the excuse has ended, so the new one is made to refute them now.
+func (c *core) excuseMoved(now instant, m *member, former uint32) {
+	c.excuse(now, m, former, true)
+	if m.incarnation <= former && !c.allCompare(now) {
+		c.plan(now, warning(m, suspectMsg, c.ownSuspicion(m, former)))
+	}
+}
+
+// confirmFormer confirms a suspicion of the former process of m to the accuser. Without confirmations it lasts six times as long.
+func (c *core) confirmFormer(now instant, m *member, said *suspect) {
+	past, accuser := m.detectorView().excuse, c.table.find(said.From)
+	if past.moved && said.Incarnation <= past.upTo && accuser != nil && accuser != m && !c.allCompare(now) {
+		c.plan(now, warning(accuser, suspectMsg, c.ownSuspicion(m, said.Incarnation)))
+	}
+}
+
+func (r *roster) ownSuspicion(m *member, incarnation uint32) *suspect {
+	return &suspect{Incarnation: incarnation, Node: borrow(m.node.Name), From: borrow(r.cfg.Name)}
 }

@@ -628,6 +628,30 @@ func TestAccusationsOfTheFormerProcessArePassedOn(t *testing.T) {
 	require.Equal(t, "suspect@1", c.view("x"))
 }
 
+// Nodes of hashicorp/memberlist keep the old address until they have declared the former process dead.
+func TestMoveInAMixedClusterEndsTheFormerProcess(t *testing.T) {
+	for _, mixed := range []bool{false, true} {
+		c := newDetectorCore(t)
+		c.hearAlive("x", 4)
+		c.know("a", "b")
+		if mixed {
+			c.antiEntropy.withoutAt = c.now
+		}
+		c.claimed(1, otherPort)
+		sent := c.live(time.Second, c.upAt(otherPort))
+		require.Equal(t, mixed, slices.Contains(sent, "500ms x: suspect x@4 by me"), "so that the new one refutes: %v", sent)
+
+		c.hearAlive("x", 5, func(a *alive) { a.Port = otherPort })
+		c.settle()
+		c.hearSuspect("x", 4, "a")
+		require.Equal(t, mixed, slices.Equal([]string{"a"}, c.targets("suspect x@4 by me")), "a confirmation")
+
+		c.hearAlive("x", 6, func(a *alive) { a.Port = otherPort })
+		c.hearSuspect("x", 5, "b")
+		require.Empty(t, c.targets("suspect x@5 by me"), "that is about the new process")
+	}
+}
+
 // A suspect entry about a stranger makes a member of it that is suspect. It is a member
 // at once, and not only after it has refuted.
 func TestSuspectStrangerOfAPushPullIsAMember(t *testing.T) {

@@ -240,8 +240,7 @@ func (r *roster) pingWithDeparture(now instant, seq uint32, m *member, d *depart
 
 // pingWithSuspicion returns a ping together with the suspicion of the target.
 func (r *roster) pingWithSuspicion(seq uint32, m *member) []byte {
-	s := suspect{Incarnation: m.incarnation, Node: borrow(m.node.Name), From: borrow(r.cfg.Name)}
-	return appendCompound(nil, [][]byte{r.pingMessage(seq, m.node.Name), s.appendTo(nil)})
+	return appendCompound(nil, [][]byte{r.pingMessage(seq, m.node.Name), r.ownSuspicion(m, m.incarnation).appendTo(nil)})
 }
 
 // pingWaiter is a ping of Memberlist.Ping.
