@@ -14,6 +14,7 @@ type Figure struct {
 	Times float64 // nor a smaller factor, if that is more than a third
 	More  bool    // more is better
 	Cost  bool    // it is a price, and no result
+	Harm  bool    // it is mostly 0, and counts also if it is worse in few runs
 }
 
 // Figures are all that a run measures. One that a program does not have, such as a share of messages that it does not
@@ -28,10 +29,10 @@ var Figures = []Figure{
 	{Name: "lost machine: until all see it, s", Floor: 3},
 	{Name: "crash of many: until all see it, s", Floor: 3},
 	healing,
-	{Name: "false deaths", Floor: 2},
+	{Name: "false deaths", Floor: 2, Harm: true},
 	wrongEntries,
-	{Name: "wrong entries at the end, %", Floor: 1},
-	{Name: "nodes whose events differ from Members, %", Floor: 5},
+	{Name: "wrong entries at the end, %", Floor: 1, Harm: true},
+	{Name: "nodes whose events differ from Members, %", Floor: 5, Harm: true},
 	{Name: "events per node", Floor: 10, Cost: true},
 
 	heardShare,
@@ -80,7 +81,7 @@ var Figures = []Figure{
 var (
 	forming      = Figure{Name: "start: until all see all, s", Floor: 1}
 	healing      = Figure{Name: "after the faults: until all see all, s", Floor: 3}
-	wrongEntries = Figure{Name: "wrong entries after the faults, %", Floor: 2}
+	wrongEntries = Figure{Name: "wrong entries after the faults, %", Floor: 2, Harm: true}
 	unseen       = Figure{Name: "visits: not seen by all 2 s after Join, %", Floor: 90} // hardly anybody can join
 )
 

@@ -70,7 +70,16 @@ func (h *hunter) try(p worse.Program, seed uint64, run worse.Both) {
 	figures := slices.DeleteFunc(h.known.FiguresOf(p), func(f worse.Figure) bool { return slices.Contains(h.ordinary, f.Name) })
 	h.mu.Unlock()
 	seed *= 1000 // the seeds of the runs
-	found, err := worse.Compare(p, seed, figures, run)
+	var harm []worse.Figure // that was done in one of the runs
+	found, err := worse.Compare(p, seed, figures, func(p worse.Program, seed uint64) (ours, theirs worse.Outcome, err error) {
+		ours, theirs, err = run(p, seed)
+		for _, f := range figures {
+			if f.Harm && f.Worse(ours, theirs) {
+				harm = append(harm, f)
+			}
+		}
+		return ours, theirs, err
+	})
 	if errors.Is(err, errTheirs) {
 		fmt.Printf("'%s' cannot be compared: it does not end with v0.7.0\n", p)
 		return
@@ -81,6 +90,11 @@ func (h *hunter) try(p worse.Program, seed uint64, run worse.Both) {
 		h.findings++
 		fmt.Printf("'%s' does not end: %.500v\n", p, err)
 		return
+	}
+	if len(found) == 0 && len(harm) > 0 {
+		if f, is := worse.Seldom(p, harm[0], seed+100, run); is {
+			h.reportSeldom(worse.ShrinkSeldom(f, seed+200, run), seed+300, run)
+		}
 	}
 	for len(found) > 0 {
 		explained := h.report(worse.Shrink(found[0], seed+500, run), seed+900, run)
@@ -101,20 +115,34 @@ func (h *hunter) report(f worse.Finding, seed uint64, run worse.Both) (figures [
 	if !slices.Contains(figures, f.Figure.Name) || !worse.Confirm(f, seed+60, run) {
 		return nil // it was worse by chance
 	}
+	h.print(all, "")
+	return figures
+}
+
+// reportSeldom prints a figure that is worse in few runs, if that is so with other seeds too.
+func (h *hunter) reportSeldom(f worse.Finding, seed uint64, run worse.Both) {
+	if again, is := worse.Seldom(f.Program, f.Figure, seed, run); is {
+		h.print([]worse.Finding{again}, " -times 40")
+	}
+}
+
+// print prints the findings of one program, unless another worker was faster.
+func (h *hunter) print(all []worse.Finding, flags string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if slices.ContainsFunc(h.found, func(p worse.Program) bool { return slices.Equal(p, f.Program) }) {
-		return figures // another worker was faster
+	program := all[0].Program
+	if slices.ContainsFunc(h.found, func(p worse.Program) bool { return slices.Equal(p, program) }) {
+		return
 	}
-	if len(f.Program) == 0 {
-		h.ordinary = append(h.ordinary, figures...)
-	} else {
-		h.found = append(h.found, f.Program)
+	if len(program) > 0 {
+		h.found = append(h.found, program)
 	}
 	h.findings++
-	fmt.Printf("%s: go run ./worse/cmd/worse -program '%s'\n", time.Now().Format(time.TimeOnly), f.Program)
+	fmt.Printf("%s: go run ./worse/cmd/worse%s -program '%s'\n", time.Now().Format(time.TimeOnly), flags, program)
 	for _, f := range all {
+		if len(program) == 0 {
+			h.ordinary = append(h.ordinary, f.Figure.Name)
+		}
 		fmt.Println("    " + f.String())
 	}
-	return figures
 }
