@@ -57,3 +57,22 @@ func TestStreamIsClosedOnce(t *testing.T) {
 		require.EqualValues(t, 1, closes.Load())
 	})
 }
+
+// oneDeadline has no deadline for writing alone.
+type oneDeadline struct {
+	net.Conn
+	t *testing.T
+}
+
+func (c oneDeadline) SetWriteDeadline(time.Time) error {
+	c.t.Error("SetWriteDeadline was called")
+	return nil
+}
+
+func TestSendReliableNeedsOnlySetDeadline(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newMesh(t)
+		m := c.node("m", dressing(func(conn net.Conn) net.Conn { return oneDeadline{conn, t} }))
+		require.NoError(t, m.SendReliable(c.node("other").LocalNode(), []byte("hello")))
+	})
+}
