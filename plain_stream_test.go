@@ -1,6 +1,7 @@
 package memberlist
 
 import (
+	"bytes"
 	"context"
 	"io"
 	"net"
@@ -74,5 +75,53 @@ func TestSendReliableNeedsOnlySetDeadline(t *testing.T) {
 		c := newMesh(t)
 		m := c.node("m", dressing(func(conn net.Conn) net.Conn { return oneDeadline{conn, t} }))
 		require.NoError(t, m.SendReliable(c.node("other").LocalNode(), []byte("hello")))
+	})
+}
+
+// acceptingTransport changes the streams that others open.
+type acceptingTransport struct {
+	Transport
+	streams chan net.Conn
+}
+
+func (t acceptingTransport) StreamCh() <-chan net.Conn { return t.streams }
+
+func accepting(t *testing.T, dress func(net.Conn) net.Conn) func(*Config) {
+	return func(cfg *Config) {
+		inner, streams := cfg.Transport, make(chan net.Conn, 16)
+		cfg.Transport = acceptingTransport{inner, streams}
+		go takeAll(t.Context(), inner.StreamCh(), func(conn net.Conn) { streams <- dress(conn) })
+	}
+}
+
+// halfDuplex cannot write while it reads.
+type halfDuplex struct {
+	net.Conn
+	busy chan struct{}
+}
+
+func (c halfDuplex) Read(b []byte) (int, error) {
+	c.busy <- struct{}{}
+	defer func() { <-c.busy }()
+	return c.Conn.Read(b)
+}
+
+func (c halfDuplex) Write(b []byte) (int, error) {
+	time.Sleep(time.Millisecond) // a Read at the same time comes first
+	c.busy <- struct{}{}
+	defer func() { <-c.busy }()
+	return c.Conn.Write(b)
+}
+
+func TestRefusalArrivesOnAHalfDuplexStream(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		key := func(b byte) func(*Config) {
+			return func(cfg *Config) { cfg.SecretKey = bytes.Repeat([]byte{b}, 16) }
+		}
+		c := newMesh(t)
+		patient := func(cfg *Config) { cfg.TCPTimeout = time.Minute } // it would read for longer than the guest waits
+		seed := c.node("seed", key(1), patient, accepting(t, func(conn net.Conn) net.Conn { return halfDuplex{conn, make(chan struct{}, 1)} }))
+		_, err := c.node("guest", key(2)).Join([]string{seed.LocalNode().Address()})
+		require.ErrorIs(t, err, ErrDecrypt)
 	})
 }
