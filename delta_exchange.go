@@ -119,7 +119,7 @@ func (conv *conversation) answerDelta() error {
 // unlessLost returns the error of the opener's second message, unless that message only did not arrive. What each side
 // has heard before is whole without it.
 func (conv *conversation) unlessLost(err error) error {
-	if !closedByPeer(err) && (carriesReplies(conv.node.transport) || !isTimeout(err)) {
+	if err == nil || !closedByPeer(err) && (carriesReplies(conv.node.transport) || conv.reasonToTell(err) != "") {
 		return err
 	}
 	if !conv.exchange.opener {

@@ -3,6 +3,7 @@ package memberlist
 import (
 	"bytes"
 	"context"
+	"errors"
 	"io"
 	"net"
 	"sync/atomic"
@@ -124,4 +125,71 @@ func TestRefusalArrivesOnAHalfDuplexStream(t *testing.T) {
 		_, err := c.node("guest", key(2)).Join([]string{seed.LocalNode().Address()})
 		require.ErrorIs(t, err, ErrDecrypt)
 	})
+}
+
+// answerAtClose sends what was written when it is closed, and has no deadlines. After an answer, Read returns late at once, or
+// waits if that is nil.
+type answerAtClose struct {
+	net.Conn
+	late   error
+	answer atomic.Pointer[[]byte]
+}
+
+func (c *answerAtClose) SetDeadline(time.Time) error { return nil }
+
+func (c *answerAtClose) Read(b []byte) (int, error) {
+	if c.late != nil && c.answer.Load() != nil {
+		return 0, c.late
+	}
+	return c.Conn.Read(b)
+}
+
+func (c *answerAtClose) Write(b []byte) (int, error) {
+	answer := bytes.Clone(b)
+	c.answer.Store(&answer)
+	return len(b), nil
+}
+
+func (c *answerAtClose) Close() error {
+	if answer := c.answer.Load(); answer != nil {
+		_, _ = c.Conn.Write(*answer)
+	}
+	return c.Conn.Close()
+}
+
+// askOnce loses or refuses its second Write.
+type askOnce struct {
+	net.Conn
+	late  error
+	asked bool
+}
+
+func (c *askOnce) Write(b []byte) (int, error) {
+	if c.asked {
+		return len(b), c.late
+	}
+	c.asked = true
+	return c.Conn.Write(b)
+}
+
+// The views can differ although a digest has just said that they are equal.
+func TestDeltaExchangeOnStreamsOfOneRequestAndOneAnswer(t *testing.T) {
+	for name, late := range map[string]error{"silence": nil, "an error": errors.New("the request is over")} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				var merged atomic.Int32
+				state := func(cfg *Config) {
+					cfg.Delegate = &hooks{local: func(bool) []byte { return []byte("state") }, merge: func([]byte, bool) { merged.Add(1) }}
+				}
+				c := newMesh(t)
+				opener := c.node("opener", unmoved, state, dressing(func(conn net.Conn) net.Conn { return &askOnce{Conn: conn, late: late} }))
+				called := c.node("called", unmoved, state, accepting(t, func(conn net.Conn) net.Conn { return &answerAtClose{Conn: conn, late: late} }))
+				_, err := opener.exchanges.compare(t.Context(), called.LocalNode(), true, false)
+				require.NoError(t, err)
+				synctest.Wait()
+				require.EqualValues(t, 2, merged.Load())
+				require.Equal(t, 2, opener.NumMembers())
+			})
+		})
+	}
 }
