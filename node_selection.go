@@ -2,6 +2,7 @@ package memberlist
 
 import (
 	"cmp"
+	"slices"
 	"sync/atomic"
 )
 
@@ -10,9 +11,9 @@ import (
 // Config.NodeSelection on all nodes.
 //
 // Some nodes of each zone are bridges: one in BridgeShare, chosen by a hash of the name, so that all nodes choose the
-// same ones. In each round a bridge contacts one bridge of another zone, in addition to nodes of its own zone. All
-// other nodes contact only their own zone. In a zone with fewer than two living bridges, every node is a bridge. Nodes
-// without a zone contact all nodes, and all nodes contact them.
+// same ones. In each round a bridge contacts one bridge of another zone. That is one of Config.GossipNodes, which
+// therefore has to be 2 or more. All other nodes contact only their own zone. In a zone with fewer than two living bridges,
+// every node is a bridge. Nodes without a zone contact all nodes, and all nodes contact them.
 //
 // Probes are not affected: failure detection covers all nodes. With three zones of 32 nodes and 20 broadcasts a second,
 // a sixth of the bytes still cross zones, probes included, and a broadcast takes an eighth longer until the last node
@@ -27,7 +28,7 @@ type ZoneSelection struct {
 	// node in each gossip round, so it must be fast. It must return the same zone on all nodes.
 	Zone func(node *Node) string
 
-	// LocalZone is the zone of this node. With "" it contacts all nodes.
+	// LocalZone is what Zone returns for this node. With "", or if no other node has that zone, it contacts all nodes.
 	LocalZone string
 
 	// BridgeShare is the number of nodes for each bridge. Default: 4.
@@ -38,7 +39,7 @@ type ZoneSelection struct {
 
 // SelectNodes implements [NodeSelectionDelegate].
 func (z *ZoneSelection) SelectNodes(candidates []*NodeState) (selected []*NodeState, preferred *NodeState) {
-	if z.LocalZone == "" || z.Zone == nil {
+	if z == nil || z.LocalZone == "" || z.Zone == nil {
 		return candidates, nil
 	}
 	zones := make([]string, len(candidates))
@@ -51,6 +52,9 @@ func (z *ZoneSelection) SelectNodes(candidates []*NodeState) (selected []*NodeSt
 		if n.State == StateAlive && z.isChosen(n.Name) {
 			bridges[zones[i]]++
 		}
+	}
+	if !slices.Contains(zones, z.LocalZone) { // it may be misspelt
+		return candidates, nil
 	}
 	isBridge := func(name, zone string) bool { return bridges[zone] < 2 || z.isChosen(name) }
 	selected = make([]*NodeState, 0, len(candidates))

@@ -148,3 +148,12 @@ func TestNewsCrossZones(t *testing.T) {
 		})
 	})
 }
+
+// LocalZone can be misspelt, or have the line end of a file.
+func TestNodeThatKnowsNobodyInItsZoneContactsAll(t *testing.T) {
+	candidates := []*NodeState{{Node: Node{Name: "a", Meta: []byte("east")}}, {Node: Node{Name: "b", Meta: []byte("west")}}}
+	for _, z := range []*ZoneSelection{{Name: "c", Zone: zoneInMeta, LocalZone: "east\n"}, nil} {
+		selected, _ := z.SelectNodes(candidates)
+		require.Equal(t, candidates, selected)
+	}
+}
