@@ -257,8 +257,8 @@ func isOwnName(host string, ip netip.Addr) bool {
 
 // FinalAdvertiseAddr returns ip and port if ip is not empty. Otherwise it returns the address of the first listener. If
 // that means all interfaces, it returns the address of this machine that others can most likely reach: a private
-// address on an interface with a default route if there is one, else the first usable global unicast address. It fails
-// after Shutdown.
+// address if there is one, preferably on the interface with the default route, else a usable global unicast address. It
+// fails after Shutdown.
 //
 // An IPv4 address has 4 bytes if it was configured, and 16 if it was found.
 func (g *ingress) FinalAdvertiseAddr(ip string, port int) (net.IP, int, error) {
@@ -394,24 +394,29 @@ func findAdvertiseAddr() (net.IP, error) {
 	return b[:], nil
 }
 
-// bestAddr returns the best address that others can use, or none. The best ones are private addresses of an interface
-// with a default route, IPv4 before IPv6. routed has the addresses from which packets leave by such a route. A machine
-// without such an address has only public or IPv6 addresses, or is on an isolated network. Then any usable address is
-// chosen, again preferably one with the default route, and IPv4.
+// dockerBlock has the networks that Docker makes. The host has the first address of each, as have all other hosts.
+var dockerBlock = netip.MustParsePrefix("172.16.0.0/12")
+
+// bestAddr returns the best address that others can use, or none. routed has the addresses from which packets leave by a
+// default route. As in v0.7.0, the best ones are private: first those of the interface with the default route of IPv4, then
+// IPv4 before IPv6. A bridge of Docker is none of them if there is a default route. Without such an address, any usable one
+// is chosen, preferably at a default route, and IPv4.
 //
 // Among equals, the address of the largest network is chosen, and the first of these. An address with its own network
 // (/32) is often a virtual one that can move to another machine.
 func bestAddr(own []ownAddr, routed []netip.Addr) (best netip.Addr) {
-	links := make(map[int]bool)
+	links, links4 := make(map[int]bool), make(map[int]bool)
 	for _, a := range own {
 		if slices.Contains(routed, a.Addr()) {
-			links[a.link] = true
+			links[a.link], links4[a.link] = true, links4[a.link] || a.Addr().Is4()
 		}
 	}
 	least := math.MaxInt
 	for _, a := range own {
-		rank := a.Bits()
-		for i, worse := range []bool{a.Addr().Is6(), !isPrivate(a.Addr()), a.fleeting, !links[a.link]} {
+		rank, is6, private := a.Bits(), a.Addr().Is6(), isPrivate(a.Addr())
+		isBridge := len(routed) > 0 && !links[a.link] && dockerBlock.Contains(a.Addr()) && a.Addr().Prev() == a.Masked().Addr()
+		usual := private && !a.fleeting && !isBridge
+		for i, worse := range []bool{is6, !private, a.fleeting, !links[a.link], usual && is6, usual && !links4[a.link], !usual} {
 			if worse {
 				rank += 256 << i
 			}
