@@ -27,6 +27,8 @@ import (
 //	the other node does not reach this one at its address,    the second address
 //	but at a second one; and nobody else knows this node,
 //	or the second one is that of the start
+//	the other node reaches this one at the address of the     that address
+//	start; and it came there, or nobody else knows this node
 //	none                                                      the same as before, as hashicorp/memberlist does
 //
 // The second address is the one from which packets to the other node leave. If AdvertiseAddr is set, it is that with the
@@ -93,13 +95,18 @@ func (a *announcing) reviseAddress(ctx context.Context, conn net.Conn, other Add
 	own, err := ownAddrs()
 	isLost := err == nil && a.choosesAddress() && !hasAddr(own, now.Addr())
 	to = netip.AddrPortFrom(lasting(own, to.Addr()), to.Port())
-	isFree := func() bool { return a.engine.view.live.Load() <= 1 || to == a.home }
+	isAlone := func() bool { return a.engine.view.live.Load() <= 1 }
+	isFree := func() bool { return isAlone() || to == a.home }
 	switch {
 	case to == now:
 	case isLost:
 		a.move(to)
 		if now == a.home {
 			a.tasks.start(a.returnHome)
+		}
+	case to == a.home && (isAlone() || addrPortFrom(conn.LocalAddr()) == to):
+		if a.isReachedOnlyAt(ctx, to, netip.AddrPort{}, other) {
+			a.move(to)
 		}
 	case isFree() && a.isReachedOnlyAt(ctx, to, now, other) && isFree():
 		a.move(to)
@@ -128,8 +135,8 @@ func (a *announcing) secondAddress(conn net.Conn) netip.AddrPort {
 	return netip.AddrPort{}
 }
 
-// isReachedOnlyAt reports whether another node reaches this one at one address, and not at another one. It pings the
-// node with each of them as the source, to which the ack goes (W69).
+// isReachedOnlyAt reports whether another node reaches this one at one address, and not at another one, if that is
+// given. It pings the node with each of them as the source, to which the ack goes (W69).
 func (a *announcing) isReachedOnlyAt(ctx context.Context, at, not netip.AddrPort, other Address) bool {
 	var packets [2]outPacket
 	waiters := [2]*pingWaiter{{done: make(chan struct{}, 1)}, {done: make(chan struct{}, 1)}}
@@ -148,12 +155,16 @@ func (a *announcing) isReachedOnlyAt(ctx context.Context, at, not netip.AddrPort
 		c.forgetWaiter(waiters[0])
 		c.forgetWaiter(waiters[1])
 	})
+	asked, decides := packets[:], waiters[1]
+	if !not.IsValid() {
+		asked, decides = packets[:1], waiters[0]
+	}
 	const attempts = 3 // a packet can be lost
 	for range attempts {
-		a.outbound.sendAll(packets[:])
+		a.outbound.sendAll(asked)
 		select {
-		case <-waiters[1].done:
-			return false
+		case <-decides.done:
+			return !not.IsValid()
 		case <-time.After(a.config.answerTime() / attempts):
 		case <-ctx.Done():
 			return false

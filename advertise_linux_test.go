@@ -287,6 +287,57 @@ func TestNodeReturnsToItsFirstAddressForTheOthers(t *testing.T) {
 	})
 }
 
+// A machine starts at 10.0.0.5, at eth1. The machine there also reaches its other address, but not all its neighbours do.
+const (
+	besideVPN = `
+		addr add 10.8.0.1/24 dev eth0
+		addr add 10.0.0.5/16 dev eth1
+		link set eth0 up
+		link set eth1 up`
+	reachesBoth = `
+		addr add 10.0.0.6/16 dev eth0
+		link set eth0 up
+		route add 10.8.0.0/24 via 10.0.0.5`
+)
+
+// patient gives other nodes the time to answer on a busy machine.
+func patient(c *Config) { c.ProbeTimeout, c.ProbeInterval = time.Second, 2*time.Second }
+
+// The first guest reaches only the second address, and the next one both.
+func TestNodeReturnsToItsFirstAddressForWhoComesThere(t *testing.T) {
+	inOwnNetwork(t, func(t *testing.T) {
+		if isNeighbour(t) {
+			return
+		}
+		guest := startNeighbour(t, "addr add 10.8.0.2/24 dev eth0\nlink set eth0 up", "10.8.0.1", "")
+		other := startNeighbourAt(t, "eth1", "c", reachesBoth, "10.0.0.5", "")
+		configure(t, besideVPN)
+		m, _ := networkNode(t, "a", patient)
+		guest()
+		waitForAddr(t, m, "a", "10.8.0.1")
+		waitForAddr(t, m, "b", "10.8.0.2")
+		other()
+		waitForAddr(t, m, "c", "10.0.0.6")
+		require.Equal(t, "10.0.0.5", addrOf(m, "a"))
+	})
+}
+
+// The node has moved for a guest that was refused or has left. Nobody needs that address.
+func TestLoneNodeReturnsToItsFirstAddress(t *testing.T) {
+	inOwnNetwork(t, func(t *testing.T) {
+		if isNeighbour(t) {
+			return
+		}
+		other := startNeighbourAt(t, "eth1", "c", reachesBoth, "", "")
+		configure(t, "link add eth0 type veth peer name other"+besideVPN)
+		m, _ := networkNode(t, "a", patient)
+		m.announcing.move(netip.MustParseAddrPort("10.8.0.1:7946"))
+		other()
+		require.Eventually(t, func() bool { _, err := m.Join([]string{"10.0.0.6"}); return err == nil }, waitLimit, 20*time.Millisecond)
+		require.Equal(t, "10.0.0.5", addrOf(m, "a"))
+	})
+}
+
 // A machine loses an address for a while. That it cannot list its addresses proves nothing.
 func TestNodeReturnsWithTheAddressOfItsMachine(t *testing.T) {
 	inOwnNetwork(t, func(t *testing.T) {
