@@ -32,8 +32,8 @@ import (
 //	none                                                      the same as before, as hashicorp/memberlist does
 //
 // The second address is the one from which packets to the other node leave. If AdvertiseAddr is set, it is that with the
-// port on which this node listens: few programs change AdvertisePort together with BindPort. A transport of the program
-// decides itself, and nothing changes then.
+// port on which this node listens, and after that move with AdvertisePort: few programs change it together with BindPort.
+// A transport of the program decides itself, and nothing changes then.
 
 // address returns the address to advertise. A node keeps the one that it has. A transport of the program is asked again
 // when a node returns.
@@ -131,6 +131,8 @@ func (a *announcing) secondAddress(conn net.Conn) netip.AddrPort {
 		return netip.AddrPortFrom(local, now.Port())
 	case len(bound) > 0 && a.config.AdvertiseAddr != "" && now.Port() == defaultPort:
 		return netip.AddrPortFrom(now.Addr(), bound[0].Port())
+	case len(bound) > 0 && a.config.AdvertiseAddr != "":
+		return a.home
 	}
 	return netip.AddrPort{}
 }

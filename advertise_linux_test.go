@@ -420,6 +420,45 @@ func TestAdvertisePortCountsUntilItIsProvedWrong(t *testing.T) {
 	})
 }
 
+// The first guest comes from inside, where nothing translates the port. All others reach only the published one.
+func TestNodeReturnsToItsPublishedPort(t *testing.T) {
+	inOwnNetwork(t, func(t *testing.T) {
+		if isNeighbour(t) {
+			return
+		}
+		join := startNeighbour(t, `
+			addr add 10.7.0.2/24 dev eth0
+			link set eth0 up
+			rule add ipproto udp dport 17946 prohibit`, "10.7.0.1:17946", "")
+		configure(t, `
+			link set lo up
+			addr add 10.7.0.1/24 dev eth0
+			link set eth0 up`)
+		m, _ := networkNode(t, "a", patient, func(c *Config) { c.BindPort, c.AdvertiseAddr = 17946, "10.7.0.1" })
+		guest, _ := networkNode(t, "guest", func(c *Config) { c.BindPort = 18000 })
+		_, err := guest.Join([]string{"10.7.0.1:17946"})
+		require.NoError(t, err)
+		require.Equal(t, "10.7.0.1:17946", m.LocalNode().Address())
+
+		published, err := net.ListenPacket("udp", "10.7.0.1:7946")
+		require.NoError(t, err)
+		defer published.Close()
+		go func() {
+			packet := make([]byte, 1500)
+			for {
+				n, _, err := published.ReadFrom(packet)
+				if err != nil {
+					return
+				}
+				_, _ = published.WriteTo(packet[:n], &net.UDPAddr{IP: net.IPv4(10, 7, 0, 1), Port: 17946})
+			}
+		}()
+		join()
+		waitForAddr(t, m, "b", "10.7.0.2")
+		require.Equal(t, "10.7.0.1:7946", m.LocalNode().Address())
+	})
+}
+
 // A host of containers has thousands of interfaces. Asking the system for the addresses of each one takes minutes.
 func TestAddressesOfManyInterfacesAreReadTogether(t *testing.T) {
 	inOwnNetwork(t, func(t *testing.T) {
