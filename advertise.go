@@ -161,8 +161,9 @@ func (a *announcing) isReachedOnlyAt(ctx context.Context, at, not netip.AddrPort
 	if !not.IsValid() {
 		asked, decides = packets[:1], waiters[0]
 	}
-	const attempts = 3 // a packet can be lost
-	for range attempts {
+	const attempts = 5 // a packet can be lost
+	reached := false
+	for left := attempts; left > 0; left-- {
 		a.outbound.sendAll(asked)
 		select {
 		case <-decides.done:
@@ -171,8 +172,11 @@ func (a *announcing) isReachedOnlyAt(ctx context.Context, at, not netip.AddrPort
 		case <-ctx.Done():
 			return false
 		}
+		if !reached && len(waiters[0].done) > 0 { // only now does silence count: with TLS, each ack may need a connection
+			reached, left = true, attempts+1
+		}
 	}
-	return len(waiters[0].done) > 0
+	return reached
 }
 
 // choosesAddress reports whether the library has chosen the address that this node advertises.

@@ -3,7 +3,9 @@ package memberlist
 import (
 	"net"
 	"net/netip"
+	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -209,4 +211,51 @@ func TestLastingAddress(t *testing.T) {
 	} {
 		require.Equal(t, want, lasting(own, netip.MustParseAddr(addr)).String())
 	}
+}
+
+// ackRoutes is a transport whose packets to the addresses of another node take the ways that a test chooses.
+type ackRoutes struct {
+	*MockTransport
+	route func(addr string, deliver func())
+	to    Address
+}
+
+func (r *ackRoutes) WriteToAddress(b []byte, addr Address) (time.Time, error) {
+	b = slices.Clone(b)
+	r.route(addr.Addr, func() { _, _ = r.MockTransport.WriteToAddress(b, r.to) })
+	return time.Now(), nil
+}
+
+// movesFor reports whether a node finds the proof for a move from one address to a second one, if the acks of another node
+// are routed in that way.
+func movesFor(t *testing.T, route func(toSecond bool, deliver func()), changes ...func(*Config)) bool {
+	first, second := netip.MustParseAddrPort("10.0.0.5:1"), netip.MustParseAddrPort("10.8.0.1:1")
+	c := newMesh(t)
+	m := c.node("n1", changes...)
+	other := c.node("n2", func(cfg *Config) {
+		cfg.Transport = &ackRoutes{cfg.Transport.(*MockTransport), func(addr string, deliver func()) {
+			route(addr == second.String(), deliver)
+		}, m.LocalNode().FullAddress()}
+	})
+	defer time.Sleep(time.Second) // for what is under way
+	return m.announcing.isReachedOnlyAt(t.Context(), second, first, other.LocalNode().FullAddress())
+}
+
+// An ack that is lost or comes later is no proof. With TLS, the one to the first address needs a new connection.
+func TestAddressIsNotGivenUpForALateAck(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		firstAfter := func(lost int32) func(bool, func()) {
+			var sent atomic.Int32
+			return func(toSecond bool, deliver func()) {
+				if toSecond || sent.Add(1) > lost {
+					deliver()
+				}
+			}
+		}
+		require.True(t, movesFor(t, firstAfter(1000)))
+		require.False(t, movesFor(t, firstAfter(4)))
+		require.False(t, movesFor(t, func(toSecond bool, deliver func()) {
+			time.AfterFunc(map[bool]time.Duration{true: 400 * time.Millisecond, false: 700 * time.Millisecond}[toSecond], deliver)
+		}))
+	})
 }
