@@ -168,7 +168,7 @@ func (a *announcing) isReachedOnlyAt(ctx context.Context, at, not netip.AddrPort
 		select {
 		case <-decides.done:
 			return !not.IsValid()
-		case <-time.After(a.config.answerTime() / attempts):
+		case <-time.After(min(a.config.answerTime(), a.config.TCPTimeout/4) / attempts): // the stream waits
 		case <-ctx.Done():
 			return false
 		}
