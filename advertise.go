@@ -89,7 +89,7 @@ func (a *announcing) correctConfig(ip net.IP, port int) bool {
 // receives packets.
 func (a *announcing) reviseAddress(ctx context.Context, conn net.Conn, other Address) {
 	now, to := a.current(), a.secondAddress(conn)
-	if !to.IsValid() || to == now {
+	if !to.IsValid() || to == now || a.engine.self.Load().gone() {
 		return
 	}
 	own, err := ownAddrs()

@@ -146,6 +146,24 @@ func TestNodeThatLeftHasNoOtherAddress(t *testing.T) {
 	})
 }
 
+// A node that leaves on a stream does not wait for a proof, since it cannot move.
+func TestNodeThatLeftSeeksNoOtherAddress(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		m := newMesh(t).node("n1")
+		m.announcing.transport = onAllInterfaces{m.transport}
+		require.NoError(t, m.Leave(time.Second))
+		began := time.Now()
+		m.announcing.reviseAddress(t.Context(), fromVPN{}, Address{Addr: "10.8.0.2:7946"})
+		require.Zero(t, time.Since(began))
+	})
+}
+
+// fromVPN is a stream whose end has another address than the one that a node advertises.
+type fromVPN struct{ net.Conn }
+
+func (fromVPN) LocalAddr() net.Addr  { return &net.TCPAddr{IP: net.IPv4(10, 8, 0, 1), Port: 50000} }
+func (fromVPN) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(10, 8, 0, 2), Port: 7946} }
+
 // onAllInterfaces is a transport of a node for which the library chooses an address.
 type onAllInterfaces struct{ carrier }
 
