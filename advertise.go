@@ -125,13 +125,17 @@ func (a *announcing) returnHome() {
 
 // secondAddress returns another address at which this node may be reached, or none.
 func (a *announcing) secondAddress(conn net.Conn) netip.AddrPort {
+	bound := a.transport.streamAddrs()
+	if len(bound) == 0 { // a transport of the program
+		return netip.AddrPort{}
+	}
 	now, local := a.current(), addrPortFrom(conn.LocalAddr()).Addr().WithZone("")
-	switch bound := a.transport.streamAddrs(); {
+	switch {
 	case a.choosesAddress() && local.IsGlobalUnicast() && local != addrPortFrom(conn.RemoteAddr()).Addr(): // it is no other machine
 		return netip.AddrPortFrom(local, now.Port())
-	case len(bound) > 0 && a.config.AdvertiseAddr != "" && now.Port() == defaultPort:
+	case a.config.AdvertiseAddr != "" && now.Port() == defaultPort:
 		return netip.AddrPortFrom(now.Addr(), bound[0].Port())
-	case len(bound) > 0 && a.config.AdvertiseAddr != "":
+	case a.config.AdvertiseAddr != "":
 		return a.home
 	}
 	return netip.AddrPort{}

@@ -60,6 +60,26 @@ func TestStreamIsClosedOnce(t *testing.T) {
 	})
 }
 
+// anonymous does not know its own address.
+type anonymous struct {
+	net.Conn
+	t *testing.T
+}
+
+func (c anonymous) LocalAddr() net.Addr {
+	c.t.Error("LocalAddr was called")
+	return nil
+}
+
+func TestJoinNeedsNoLocalAddr(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newMesh(t)
+		m, other := c.node("m", dressing(func(conn net.Conn) net.Conn { return anonymous{conn, t} })), c.node("other")
+		_, err := m.Join([]string{other.LocalNode().Address()})
+		require.NoError(t, err)
+	})
+}
+
 // oneDeadline has no deadline for writing alone.
 type oneDeadline struct {
 	net.Conn
