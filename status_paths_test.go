@@ -17,14 +17,14 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// noStreams is a transport that opens no stream to one address while it is set.
+// noStreams is a transport that opens no stream to one address while it is set, or to any if that is empty.
 type noStreams struct {
 	*MockTransport
 	to atomic.Pointer[string]
 }
 
 func (n *noStreams) DialAddressTimeout(to Address, timeout time.Duration) (net.Conn, error) {
-	if cut := n.to.Load(); cut != nil && *cut == to.Addr {
+	if cut := n.to.Load(); cut != nil && (*cut == to.Addr || *cut == "") {
 		return nil, errors.New("i/o timeout")
 	}
 	return n.MockTransport.DialAddressTimeout(to, timeout)
@@ -68,6 +68,31 @@ func TestPageNamesTheNodeWhoseTCPIsBlocked(t *testing.T) {
 		require.Contains(t, verdictOf(t, h).Reasons[0], "n2 answers on UDP")
 		way.to.Store(nil)
 		within(t, 2*time.Minute, "a push/pull succeeds", func() bool { return verdictOf(t, h).Text == "Healthy" })
+	})
+}
+
+// A node that can open no stream at all names its own machine first, although the others reach it.
+func TestPageNamesTheNodeThatCannotConnect(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c, way := newMesh(t), new(noStreams)
+		m := c.node("x", func(cfg *Config) {
+			way.MockTransport = cfg.Transport.(*MockTransport)
+			cfg.Transport, cfg.LogOutput = way, new(bytes.Buffer)
+		})
+		joinNode(t, c.node("a"), m)
+		joinNode(t, c.node("b"), m)
+		time.Sleep(time.Minute)
+		h := m.StatusHandler(StatusOptions{})
+		way.to.Store(new(string))
+		within(t, time.Hour, "push/pulls with both fail", func() bool {
+			reasons := strings.Join(verdictOf(t, h).Reasons, " ")
+			require.NotContains(t, reasons, "Open its port")
+			return strings.Contains(reasons, "a and b answer on UDP") && strings.Contains(reasons, "this machine first")
+		})
+		require.Equal(t, "TCP is blocked", verdictOf(t, h).Text)
+		way.to.Store(nil)
+		time.Sleep(warningsShown)
+		require.Equal(t, "Healthy", verdictOf(t, h).Text)
 	})
 }
 

@@ -3,6 +3,7 @@ package memberlist
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 )
@@ -77,18 +78,26 @@ func judgeItself(v *verdictReport, r *statusReport) {
 func (h *statusHandler) judgeWarning(v *verdictReport, r *statusReport, w *logWindow, overTLS bool) {
 	age := r.Time.Sub(w.warned)
 	var answered time.Time // the member that the line is about
-	deaf := 0
-	h.list.engine.read(func(c *core, _ instant) {
+	var unreached []string
+	cfg, deaf := h.list.config, 0
+	h.list.engine.read(func(c *core, now instant) {
 		deaf = c.deaf
+		if w.event == pushPullFailed && isUnreachable(w.err) {
+			unreached = c.onlyByPacket(now)
+		}
 		if m := c.table.find(borrow(w.node)); m != nil && m.state() == StateAlive {
 			answered = m.status(h.list.engine.epoch).LastAck
 		}
 	})
 	ago := ", " + durationText(age) + " ago."
 	switch others := r.Living() - 1; {
+	case len(unreached) > 1 && len(unreached) >= min(others, 3) && age < 2*pushPullWait(cfg.PushPullInterval, others+1)+cfg.TCPTimeout:
+		v.worsen("warning", "TCP is blocked", firstNames(unreached)+" answer on UDP, but this node could not reach them on TCP"+ago+
+			" Look at this machine first: let it connect to their ports. If it may, open these for TCP.")
 	case w.event == pushPullFailed && isUnreachable(w.err) && age < warningsShown && answered.After(w.warned) &&
 		(r.LastSync == nil || r.LastSync.Time.Before(w.warned) || r.LastSync.Peer != shown(w.node)):
-		v.worsen("warning", "TCP is blocked", shown(w.node)+" answers on UDP, but could not be reached on TCP"+ago+" Open its port for TCP.")
+		v.worsen("warning", "TCP is blocked", shown(w.node)+" answers on UDP, but this node could not reach it on TCP"+ago+
+			" The firewall of either machine can be the cause: memberlist doctor "+r.Node.Address)
 	case w.event != udpBlocked || age >= time.Minute:
 	case overTLS:
 		v.worsen("warning", "Packets do not arrive", shown(w.node)+" answers on streams, but not on its connection for packets. "+
@@ -99,6 +108,22 @@ func (h *statusHandler) judgeWarning(v *verdictReport, r *statusReport, w *logWi
 	default:
 		v.worsen("warning", "UDP is blocked", w.warning+ago)
 	}
+}
+
+// onlyByPacket returns the members to which no stream could be opened lately, although they were alive before, and have
+// answered a packet since.
+func (c *core) onlyByPacket(now instant) (names []string) {
+	for _, n := range c.journal.deaths.notes {
+		at := instant(time.Duration(n.At) * time.Millisecond)
+		if n.Reason != ReasonNoStream && n.Reason != ReasonRefused || now.sub(at) > warningsShown {
+			continue
+		}
+		if m := c.table.find(borrow(n.Node)); m != nil && m.state() == StateAlive && m.since < at && m.contact.lastAck > at {
+			names = append(names, shown(n.Node))
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
 }
 
 // judgeCertificate judges the time in which the certificates of this node are valid.
