@@ -35,6 +35,9 @@ func (q *inquiry) causes() (found []*death) {
 		for _, d := range survived.list {
 			if !slices.ContainsFunc(found, func(other *death) bool { return other.name == d.name && q.near(other, d.from) }) {
 				d.kind = survived.kind
+				if d.kind == "tcp-blocked" && d.onlyNoted && len(d.others) > 1 {
+					d.detail = "outgoing"
+				}
 				if still, all, _ := q.members[d.name].spent(memberlist.ReasonPaused, d.from, d.to); d.kind == "loss" && still > 3*q.interval/2 {
 					d.kind, d.lasted = "slow", all
 				}
@@ -230,7 +233,7 @@ func (q *inquiry) mistakes(wrong []*note, deaths []*death) (found []*death) {
 
 // pair is a sign that something between two members did not work.
 type pair struct {
-	ends      [2]string
+	ends      [2]string // who noted it, and about whom
 	since, at time.Duration
 	times     int
 }
@@ -280,6 +283,7 @@ func (q *inquiry) shared(pairs []pair, enough int, rate float64) (found []*death
 			}
 		}
 		d.began, d.first, d.last, d.back = d.from, d.from, d.to, d.to
+		d.onlyNoted = !slices.ContainsFunc(pairs, func(p pair) bool { return p.ends[1] == worst })
 		pairs = slices.DeleteFunc(slices.Clone(pairs), func(p pair) bool { return slices.Contains(p.ends[:], worst) })
 		if float64(d.times) >= rate*float64(d.to-d.from)/float64(q.interval) {
 			found = append(found, d)

@@ -47,6 +47,8 @@ type cause struct {
 	times    int           // how often
 	former   string        // its address before, if it moved
 	detail   string        // what else is known
+
+	onlyNoted bool // it noted all the signs about others, and they none about it
 }
 
 func newInquiry(witnesses []*witness) *inquiry {

@@ -47,6 +47,8 @@ var wordings = map[string]struct{ text, advice string }{
 		"Open {its port|their ports} for UDP, in the firewall of the machine and on the way."},
 	"tcp-blocked": {"WHO could not be reached on TCP, but on UDP.",
 		"Open {its port|their ports} for TCP, in the firewall of the machine and on the way."},
+	"tcp-blocked outgoing": {"WHO could not reach other members on TCP.",
+		"Look at {its machine|their machines} first: let {it|them} connect to the ports of the others."},
 	"loss": {"Packets between WHO and others were lost.",
 		"Look at the network of {its machine|their machines}, and at how busy {it is|they are}."},
 	"unknown gone": {"WHO stopped answering, and {is|are} still out of reach: the process, the machine or its network.",
