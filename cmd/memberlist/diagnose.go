@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net"
 	"net/netip"
 	"runtime"
 	"slices"
@@ -38,9 +39,55 @@ func diagnose(patients []*patient, asked ...*patient) []finding {
 		}
 		findings = append(findings, p.faults(patients)...)
 	}
-	findings = append(findings, accused(healthy, patients)...)
+	findings = append(fromHere(findings, patients), accused(healthy, patients)...)
 	findings = append(findings, incompatible(patients)...)
 	return append(findings, missing(patients)...)
+}
+
+// fromHere names this machine first if all members on other machines fail in the same way. The findings about each of
+// them stay only if these may be down.
+func fromHere(findings []finding, patients []*patient) []finding {
+	var names []string
+	kind, reached := "", slices.ContainsFunc(patients, (*patient).answersFromAfar)
+	for _, p := range patients {
+		if p.node.Name == "" || p.here || p.isLocal() {
+			continue
+		}
+		f, _ := p.unreachable(patients)
+		if f.Kind == "silent" && reached { // this one is down, which says nothing about the way to the others
+			continue
+		}
+		if kind = cmp.Or(kind, f.Kind); f.Kind != kind || !slices.Contains([]string{"udp", "tcp", "silent"}, kind) || p.invalid() {
+			return findings
+		}
+		names = append(names, p.Name)
+	}
+	if len(names) < 2 {
+		return findings
+	}
+	first := finding{kind, names, "From here, no member on another machine answers: " + several(names) + ".",
+		"Look at the network and the firewall of this machine first, or run doctor on another one. Take nobody out before that.", nil}
+	if kind != "silent" {
+		fails, works := strings.ToUpper(kind), map[string]string{"udp": "TCP", "tcp": "UDP"}[kind]
+		first.Text = fmt.Sprintf("From here, no member on another machine answers on %s, though %s answer on %s.", fails, several(names), works)
+		first.Advice = fmt.Sprintf("Look at this machine first: let it reach their ports on %s. If doctor says the same on other machines, open these ports.", fails)
+		findings = slices.DeleteFunc(findings, func(f finding) bool { return f.Kind == kind && slices.Contains(names, f.Nodes[0]) })
+	}
+	return slices.Insert(findings, 0, first)
+}
+
+// answersFromAfar reports whether another machine has answered, even if only by refusing a connection.
+func (p *patient) answersFromAfar() bool {
+	return !p.here && !p.isLocal() && (!p.silent || isRefused(p.err) || !errors.As(p.err, new(*memberlist.UnreachableError)))
+}
+
+// isAt reports whether the address of a member is one of these, and other machines may reach it.
+func (p *patient) isAt(addrs []net.Addr) bool {
+	at, err := netip.ParseAddrPort(p.Addr)
+	return err == nil && !p.isLocal() && slices.ContainsFunc(addrs, func(addr net.Addr) bool {
+		own, ok := addr.(*net.IPNet)
+		return ok && own.IP.Equal(at.Addr().AsSlice())
+	})
 }
 
 // faults finds what is wrong with the answers of a node, and with its certificate.
@@ -111,6 +158,10 @@ func accused(healthy []string, patients []*patient) (findings []finding) {
 				fmt.Sprintf("%s %s from here, but %s %s %s dead or suspect: one side announces an IPv4 address, the other an IPv6 one.",
 					several(names), verb(names, "answers", "answer"), several(by), verb(by, "sees", "see"), verb(names, "it", "them")),
 				"Each node has to reach the addresses of all others. Set Config.AdvertiseAddr of " + several(names) + " to an address of the kind that " + several(by) + " can use.", nil})
+		case len(by) == 1 && len(names) > 1 && !slices.Equal(others, by):
+			findings = append(findings, finding{"accused", names,
+				fmt.Sprintf("%s answer from here, but %s sees them dead or suspect.", several(names), by[0]),
+				"No other examined member does, so look at " + by[0] + " first: at the firewall of its machine, also for what it sends, and at the limits of its container.", nil})
 		case !slices.Equal(others, by):
 			findings = append(findings, finding{"accused", names,
 				fmt.Sprintf("%s %s from here, but %s %s %s dead or suspect.", several(names), verb(names, "answers", "answer"), several(by), verb(by, "sees", "see"), verb(names, "it", "them")),

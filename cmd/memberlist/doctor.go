@@ -27,6 +27,7 @@ type patient struct {
 	err    error     // of asking for the list, on a stream
 	silent bool      // it did not answer a ping, by packet
 	other  bool      // a node with another name answered there
+	here   bool      // its address is one of this machine, and not for this machine alone
 	begins time.Time // its certificate; zero without TLS
 	ends   time.Time
 	runsAt string // where it answers, if it does not do so at the address that it announced
@@ -285,8 +286,10 @@ func (c *command) examine(ctx context.Context, pinger *memberlist.Memberlist, ad
 	unlisted := slices.Collect(maps.Keys(given)) // who answers there has announced another address
 	e := &examination{command: c, pinger: pinger, limit: limit, unlisted: unlisted, names: newRoll(), lists: make(chan struct{}, listsAtATime)}
 	places := make(chan struct{}, examinedAtATime)
+	own, _ := net.InterfaceAddrs() // without them, no member is known to be here
 	var all sync.WaitGroup
 	for _, p := range patients {
+		p.here = p.isAt(own)
 		all.Go(func() {
 			places <- struct{}{}
 			defer func() { <-places }()

@@ -596,6 +596,7 @@ func TestDoctorGroupsAccusations(t *testing.T) {
 		got := accused([]string{"a", "b", "c", "d", "e"}[:len(patients)], patients)
 		require.Len(t, got, 1)
 		require.Contains(t, got[0].Text, want)
+		require.Equal(t, len(patients) == 3, strings.Contains(got[0].Advice, "look at a first"))
 	}
 }
 
@@ -655,4 +656,41 @@ func TestDoctorNamesTheCommandWhy(t *testing.T) {
 	out, _, status := output(t, "doctor", at)
 	require.Equal(t, exitBad, status)
 	require.Contains(t, out, "\nWhy members died: memberlist why "+at+"\n")
+}
+
+// If all members on other machines fail in the same way, this machine comes first.
+func TestDoctorNamesThisMachineFirst(t *testing.T) {
+	own := []net.Addr{&net.IPNet{IP: net.IPv4(10, 0, 0, 1)}, &net.IPNet{IP: net.IPv4(127, 0, 0, 1)}}
+	require.False(t, (&patient{line: line{Addr: "127.0.0.1:7946"}}).isAt(own))
+	dropped, refused := &memberlist.UnreachableError{Err: os.ErrDeadlineExceeded}, &memberlist.UnreachableError{Err: syscall.ECONNREFUSED}
+	well, udp, tcp, silent, ended := patient{}, patient{silent: true}, patient{err: dropped}, patient{silent: true, err: dropped}, patient{silent: true, err: refused}
+	for name, c := range map[string]struct {
+		others   []patient
+		kind     string // of the finding that names this machine
+		findings int
+	}{
+		"udp":                {[]patient{udp, udp}, "udp", 1},
+		"tcp":                {[]patient{tcp, tcp}, "tcp", 1},
+		"both":               {[]patient{silent, silent}, "silent", 3},
+		"tcp, and one down":  {[]patient{tcp, tcp, silent}, "tcp", 2},
+		"one other":          {[]patient{tcp}, "", 1},
+		"one answers":        {[]patient{tcp, tcp, well}, "", 2},
+		"in different ways":  {[]patient{tcp, udp}, "", 2},
+		"a machine refuses":  {[]patient{silent, silent, ended}, "", 3},
+		"two down, one well": {[]patient{silent, silent, well}, "", 2},
+	} {
+		var patients []*patient
+		for i, p := range append([]patient{well}, c.others...) {
+			p.Name, p.Addr = fmt.Sprint("n", i+1), fmt.Sprintf("10.0.0.%d:7946", i+1)
+			p.node.Name, p.here = p.Name, p.isAt(own)
+			patients = append(patients, &p)
+		}
+		got := diagnose(patients)
+		require.Len(t, got, c.findings, name)
+		require.Equal(t, c.kind != "", strings.Contains(got[0].Advice, "this machine first"), name)
+		if c.kind != "" {
+			require.Equal(t, c.kind, got[0].Kind, name)
+			require.Equal(t, []string{"n2", "n3"}, got[0].Nodes, name)
+		}
+	}
 }
