@@ -50,12 +50,13 @@ type finding struct {
 }
 
 const (
-	examinedAtATime = 512
-	listsAtATime    = 32                  // a list can have megabytes
-	certificateEnds = 14 * 24 * time.Hour // from then on, its end is a finding, if no more than a fifth of its life is left
-	firstLook       = time.Second         // for an answer; who is slower is asked once more, with all of the timeout
-	secondLook      = 2 * time.Second     // news reaches everybody in this time
-	forPackets      = 2 * time.Second     // after the answer on a stream
+	examinedAtATime  = 512
+	listsAtATime     = 32                  // a list can have megabytes
+	journalsOfDoctor = 64                  // besides those of the members on this machine
+	certificateEnds  = 14 * 24 * time.Hour // from then on, its end is a finding, if no more than a fifth of its life is left
+	firstLook        = time.Second         // for an answer; who is slower is asked once more, with all of the timeout
+	secondLook       = 2 * time.Second     // news reaches everybody in this time
+	forPackets       = 2 * time.Second     // after the answer on a stream
 )
 
 func (c *command) doctor(ctx context.Context, args []string) (int, error) {
@@ -97,6 +98,11 @@ func (c *command) doctor(ctx context.Context, args []string) (int, error) {
 		}
 		findings = diagnose(patients, asked...)
 	}
+	if len(findings) == 0 && !outside(patients) {
+		if findings = c.askJournals(ctx, patients); ctx.Err() != nil {
+			return 0, ctx.Err()
+		}
+	}
 	for i := range findings { // only the second line of an advice is a command, whatever the names of nodes are
 		f := &findings[i]
 		f.Text, f.Advice = printable(f.Text), printable(f.Advice)
@@ -119,6 +125,9 @@ func (c *command) doctor(ctx context.Context, args []string) (int, error) {
 		}, "  ")
 	}
 	c.printFindings(findings, asked, members, examined)
+	if len(findings) == 0 && examined > 1 {
+		fmt.Fprint(c.out, untested(patients))
+	}
 	if slices.ContainsFunc(patients, func(p *patient) bool { return p.node.State == memberlist.StateDead }) {
 		fmt.Fprintf(c.out, "\nWhy members died: memberlist why %s%s\n", accessFlags(c.flags), quoted(forgetAt))
 	}
@@ -160,6 +169,60 @@ func (c *command) printFindings(findings []finding, asked []*patient, members, e
 		fmt.Fprintf(c.out, "No problem found: %s packets and streams.\n"+
 			"A node that is not in their lists was not checked. If an alert names one, add its address: memberlist doctor ADDR ADDR\n", checked)
 	}
+}
+
+// untested says which members were asked without passing the firewall of their machine, if others have to pass it.
+func untested(patients []*patient) string {
+	var names []string
+	for _, p := range patients {
+		if p.here {
+			names = append(names, printable(p.Name))
+		}
+	}
+	if len(names) == 0 || len(names) == len(patients) {
+		return ""
+	}
+	return "Not tested: whether other machines reach " + several(names) + " on this one. For that, run doctor on another machine.\n"
+}
+
+// askJournals asks members what they noted about the ways between them, which this program does not take.
+func (c *command) askJournals(ctx context.Context, patients []*patient) []finding {
+	if len(patients) < 3 { // a fault between two can be at either end
+		return []finding{}
+	}
+	var some []*witness
+	for _, k := range rand.Perm(len(patients)) {
+		if p := patients[k]; p.here || len(some) < journalsOfDoctor {
+			some = append(some, &witness{name: p.Name, addr: p.Addr})
+		}
+	}
+	limited, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	i := &interview{command: c, now: time.Now()}
+	i.ask(limited, some)
+	return newInquiry(i.witnesses).blocked()
+}
+
+// blocked finds members between which and several others UDP or TCP has failed until a moment ago.
+func (q *inquiry) blocked() []finding {
+	findings := []finding{}
+	for _, d := range q.causes() {
+		kind, is := strings.CutSuffix(d.kind, "-blocked")
+		recent := q.times(map[string]int{"udp": 15, "tcp": 120}[kind]) // push/pulls are rarer than probes
+		if !is || !d.survived() || len(d.others) < 2 || d.to < -recent || q.members[d.name].mayHaveEnded(d.to) {
+			continue
+		}
+		text, advice := "%[2]s could not reach %[1]s on TCP", "Open its port for TCP, in the firewall of its machine and on the way."
+		if kind == "udp" {
+			text, advice = "pings between %s and %s were answered on TCP, but not on UDP", "Let UDP pass the firewall of "+d.name+", in both directions."
+		} else if d.onlyNoted {
+			text, advice = "%s could not reach %s on TCP", "Look at the machine of "+d.name+" first: let it connect to their ports."
+		}
+		findings = append(findings, finding{kind, []string{d.name},
+			fmt.Sprintf("%s answers from here, but the members noted that %s, last %v ago.", d.name, fmt.Sprintf(text, d.name, several(d.others)), max(-d.to, 0).Round(time.Second)),
+			fmt.Sprintf("%s After a repair, this is reported for up to %.0f s more.", advice, recent.Seconds()), nil})
+	}
+	return findings
 }
 
 // searcher returns the address of a member that lists a dead one which the nodes that were asked first do not

@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"io"
 	"log"
+	"maps"
 	"math/big"
 	"net"
 	"os"
@@ -693,4 +694,61 @@ func TestDoctorNamesThisMachineFirst(t *testing.T) {
 			require.Equal(t, []string{"n2", "n3"}, got[0].Nodes, name)
 		}
 	}
+}
+
+// A member that can open no stream answers all that doctor sends. Its journal tells.
+func TestDoctorFindsWhoCannotConnect(t *testing.T) {
+	t.Parallel()
+	transport, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{BindAddrs: []string{"127.0.0.1"}, Logger: log.New(io.Discard, "", 0)})
+	require.NoError(t, err)
+	idle := func(cfg *memberlist.Config) { cfg.ProbeInterval = 0 }
+	x := node(t, "x", idle, func(cfg *memberlist.Config) {
+		cfg.Transport, cfg.PushPullInterval = noDial{transport}, 20*time.Millisecond
+	})
+	join(t, node(t, "a", idle), x)
+	b := node(t, "b", idle)
+	join(t, b, x)
+	var got finding
+	require.Eventually(t, func() bool {
+		got = found(t, "-timeout", "10s", b.LocalNode().Address())["tcp"]
+		return strings.Contains(got.Text, "x could not reach a and b on TCP")
+	}, time.Minute, 50*time.Millisecond)
+	require.Equal(t, []string{"x"}, got.Nodes)
+}
+
+// noDial is a transport that opens no stream.
+type noDial struct{ *memberlist.NetTransport }
+
+func (noDial) DialAddressTimeout(memberlist.Address, time.Duration) (net.Conn, error) {
+	return nil, os.ErrDeadlineExceeded
+}
+
+// What members noted counts if it is recent, of several, and about the process that runs now.
+func TestDoctorReadsJournals(t *testing.T) {
+	const now = 3600
+	blocked := func(reason memberlist.ChangeReason, last float64, started time.Duration, by ...string) []finding {
+		s := storyOf("a", "b", "c", "x")
+		s["x"].started = started
+		for i := range 10 {
+			s.sign(by[i%len(by)], last-float64(9-i), 0, reason, "x", "")
+		}
+		return newInquiry(slices.Collect(maps.Values(s))).blocked()
+	}
+	for kind, reason := range map[string]memberlist.ChangeReason{"udp": memberlist.ReasonOnlyStreams, "tcp": memberlist.ReasonNoStream} {
+		got := blocked(reason, now-3, -time.Hour, "a", "b")
+		require.Len(t, got, 1)
+		require.Equal(t, kind, got[0].Kind)
+		require.Equal(t, []string{"x"}, got[0].Nodes)
+		require.Contains(t, got[0].Text, "last 3s ago")
+		require.Empty(t, blocked(reason, now-130, -time.Hour, "a", "b"), "it is over")
+		require.Empty(t, blocked(reason, now-3, -time.Second, "a", "b"), "it was restarted")
+		require.Empty(t, blocked(reason, now-3, -time.Hour, "a"), "either end")
+	}
+}
+
+func TestDoctorSaysWhatItCannotTest(t *testing.T) {
+	here, there := &patient{line: line{Name: "a"}, here: true}, &patient{line: line{Name: "b"}}
+	require.Contains(t, untested([]*patient{here, there}), "whether other machines reach a ")
+	require.Empty(t, untested([]*patient{here, here}))
+	require.Empty(t, untested([]*patient{there, there}))
 }

@@ -4,8 +4,9 @@ package main
 // examples. docs/operations.md says which command is for what.
 var manuals = map[string]string{
 	"doctor": `
-It gets the lists of the members, compares them, and pings each one. Give a node that an alert names as a second address:
-it is examined even if no list has it. All addresses have to be of one cluster.
+It gets the lists of the members, compares them, and pings each one. If all is well from here, it reads in their journals
+whether UDP or TCP failed between them a moment ago. Give a node that an alert names as a second address: it is examined even
+if no list has it. All addresses have to be of one cluster.
 
 The exit status is 1 if the cluster has a problem, and 2 after an error.
 
