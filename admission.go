@@ -105,7 +105,7 @@ func (s *services) dropRefused(ctx context.Context, e *exchange, refusal error) 
 	admitted := false
 	var a alive // one for all of them: it moves to the heap
 	own := s.config.BuildVsnArray()
-	nobodyAsked := s.config.Alive == nil && !s.config.IPMustBeChecked() && checkVersions(own, [6]byte(own)) == nil
+	nobodyAsked := s.config.givenAlive() == nil && !s.config.IPMustBeChecked() && checkVersions(own, [6]byte(own)) == nil
 	e.nodes = slices.DeleteFunc(e.nodes, func(n pushNodeState) bool {
 		if !isMember(n.State) {
 			return s.config.IPAllowed(n.Addr) != nil // or this node would search for it there

@@ -2,6 +2,7 @@ package memberlist
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -883,6 +884,18 @@ func TestDelegatesMayBeSetAfterCreate(t *testing.T) {
 		require.Empty(t, events.take())
 		joinNode(t, c.node("n2"), m)
 		within(t, 5*time.Second, "the conflict", func() bool { return conflicts.Load() > 0 })
+	})
+}
+
+func TestAliveDelegateThatIsSetAfterCreateJudgesAJoin(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newMesh(t)
+		cfg := c.config("n1")
+		m := c.start(cfg)
+		cfg.Alive = aliveFunc(func(*Node) error { return errors.New("no guests") })
+		_, err := c.node("n2").Join([]string{m.LocalNode().Address()})
+		require.ErrorIs(t, err, ErrRejected)
+		require.Equal(t, 1, m.NumMembers())
 	})
 }
 
