@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"os"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -212,4 +213,39 @@ func TestDeltaExchangeOnStreamsOfOneRequestAndOneAnswer(t *testing.T) {
 			})
 		})
 	}
+}
+
+// keeper keeps the memory of its calls. What it writes goes nowhere, and its reads run out of time.
+type keeper struct {
+	net.Conn
+	written, read *[]byte
+}
+
+func (c keeper) Write(b []byte) (int, error) {
+	*c.written = b
+	return len(b), nil
+}
+
+func (c keeper) Read(b []byte) (int, error) {
+	*c.read = b
+	return 0, os.ErrDeadlineExceeded
+}
+
+func TestMemoryThatAStreamKeepsIsNotUsedAgain(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		var written, read []byte
+		c := newMesh(t)
+		uncompressed := func(cfg *Config) { cfg.EnableCompression = false }
+		m := c.node("m", uncompressed, dressing(func(conn net.Conn) net.Conn { return keeper{conn, &written, &read} }))
+		const spoilt = 0xc1
+		m.exchanges.wire = m.exchanges.wire.under(nil) // that of the packets is in use
+		m.exchanges.wire.spoil = func(b []byte) { copy(b, bytes.Repeat([]byte{spoilt}, len(b))) }
+		other, msg := c.node("other").LocalNode(), bytes.Repeat([]byte("x"), 2000)
+
+		require.NoError(t, m.SendReliable(other, msg))
+		require.True(t, bytes.HasSuffix(written, msg), "what was written has changed")
+
+		require.Error(t, m.Sync(t.Context(), other))
+		require.Less(t, bytes.Count(read, []byte{spoilt}), len(read), "the memory of the read was given back")
+	})
 }
