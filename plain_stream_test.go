@@ -249,3 +249,30 @@ func TestMemoryThatAStreamKeepsIsNotUsedAgain(t *testing.T) {
 		require.Less(t, bytes.Count(read, []byte{spoilt}), len(read), "the memory of the read was given back")
 	})
 }
+
+// halfClosing goes on reading after Close, as streams of multiplexers do.
+type halfClosing struct{ net.Conn }
+
+func (halfClosing) Close() error { return nil }
+
+func TestPingEndsOnAStreamThatReadsAfterClose(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newMesh(t)
+		m, p := c.node("m", unmoved, dressing(func(conn net.Conn) net.Conn { return halfClosing{conn} })), c.puppet("p", nil)
+		p.accept(func(conn net.Conn) {
+			_ = conn.SetDeadline(time.Now().Add(time.Minute))
+			_, _ = io.Copy(io.Discard, conn)
+			_ = conn.Close()
+		})
+		self := p.self()
+		var ended atomic.Bool
+		go func() {
+			_ = m.exchanges.streamPing(t.Context(), Address{Addr: addrPortOf(self.Addr, self.Port).String()}, 1, time.Second)
+			ended.Store(true)
+		}()
+		time.Sleep(2 * time.Second)
+		inTime := ended.Load()
+		time.Sleep(time.Minute)
+		require.True(t, inTime)
+	})
+}
