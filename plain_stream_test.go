@@ -276,3 +276,32 @@ func TestPingEndsOnAStreamThatReadsAfterClose(t *testing.T) {
 		require.True(t, inTime)
 	})
 }
+
+// awaitsHeader learns its remote address from the other side.
+type awaitsHeader struct {
+	net.Conn
+	header <-chan struct{}
+}
+
+func (c awaitsHeader) RemoteAddr() net.Addr {
+	<-c.header
+	return c.Conn.RemoteAddr()
+}
+
+func TestStreamThatWaitsForItsAddressHoldsUpNoOther(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		header := make(chan struct{})
+		defer close(header)
+		var streams atomic.Int32
+		c := newMesh(t)
+		seed := c.node("seed", accepting(t, func(conn net.Conn) net.Conn {
+			if streams.Add(1) == 1 {
+				return awaitsHeader{conn, header}
+			}
+			return conn
+		}))
+		c.puppet("silent", nil).dial(seed)
+		synctest.Wait()
+		joinNode(t, c.node("guest"), seed)
+	})
+}

@@ -198,7 +198,15 @@ func (a *transportAdapter) deliverTo(node *receiver) error {
 		handle(first)
 		takeAll(a.life.ctx, packets, handle)
 	})
-	a.tasks.start(func() { takeAll(a.life.ctx, a.StreamCh(), node.streams) })
+	serve := func(conn net.Conn) { // even RemoteAddr may wait for the other side, as behind a proxy
+		if !a.tasks.start(func() { node.streams(conn) }) {
+			_ = conn.Close()
+		}
+	}
+	if !a.mayBlock() {
+		serve = node.streams
+	}
+	a.tasks.start(func() { takeAll(a.life.ctx, a.StreamCh(), serve) })
 	return nil
 }
 
