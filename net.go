@@ -393,7 +393,7 @@ func (d *datagram) sender() destination {
 
 // toAddr returns the destination at an address. The text of the usual kind would cost more than the rest of an answer.
 func toAddr(addr net.Addr) destination {
-	if udp, ok := addr.(*net.UDPAddr); ok && len(udp.IP) > 0 {
+	if udp, ok := addr.(*net.UDPAddr); ok && udp != nil && len(udp.IP) > 0 {
 		return destination{addr: addrPortFrom(udp)}
 	}
 	return destination{text: addr.String()}

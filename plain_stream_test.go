@@ -305,3 +305,13 @@ func TestStreamThatWaitsForItsAddressHoldsUpNoOther(t *testing.T) {
 		joinNode(t, c.node("guest"), seed)
 	})
 }
+
+func TestPacketFromANilUDPAddrIsRead(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		heard := new(inbox)
+		m := newMesh(t).node("m", func(cfg *Config) { cfg.Delegate = heard })
+		m.inbound.receive([]datagram{{buf: []byte{byte(userMsg), 'x'}, other: (*net.UDPAddr)(nil)}})
+		synctest.Wait()
+		require.Equal(t, []string{"x"}, heard.all())
+	})
+}
