@@ -108,6 +108,7 @@ func (n *notifier) next() (e event, ok bool) {
 		n.reach(n.last())
 		n.mu.busy, n.mu.queue, n.mu.mergeAt, n.mu.current = false, nil, 0, event{}
 		n.late.Store(false)
+		n.program.members.overdue.Store(false)
 		return event{}, false
 	}
 	e = n.mu.queue[0]

@@ -934,3 +934,46 @@ func TestNilDelegatesAreSkipped(t *testing.T) {
 		require.Contains(t, memberNames(a), "n2")
 	})
 }
+
+// overlaps stands for delegates that share their data without a lock.
+type overlaps struct{ running, found atomic.Int32 }
+
+func (o *overlaps) call() {
+	if o.running.Add(1) > 1 {
+		o.found.Add(1)
+	}
+	time.Sleep(10 * time.Millisecond)
+	o.running.Add(-1)
+}
+
+func (o *overlaps) NotifyJoin(*Node)        { o.call() }
+func (o *overlaps) NotifyLeave(*Node)       { o.call() }
+func (o *overlaps) NotifyUpdate(*Node)      { o.call() }
+func (o *overlaps) NotifyAlive(*Node) error { o.call(); return nil }
+
+func TestNotifyAliveDoesNotOverlapEvents(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c, calls := newMesh(t), new(overlaps)
+		m := c.node("m", func(cfg *Config) { cfg.Alive, cfg.Events = calls, calls })
+		for _, name := range []string{"a", "b", "c"} {
+			c.puppet(name, nil).introduce(m)
+		}
+		time.Sleep(time.Second)
+		require.Equal(t, 4, m.NumMembers())
+		require.Zero(t, calls.found.Load())
+	})
+}
+
+// An event that waits for NotifyAlive does not use up the time of its call.
+func TestTurnIsAwaitedForHalfOfTheTime(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		members := turn{taken: make(chan struct{}, 1)}
+		defer members.take(t.Context())()
+		ctx, cancel := context.WithTimeout(t.Context(), patience/2)
+		defer cancel()
+		for range 1000 {
+			members.take(ctx)()
+		}
+		require.NoError(t, ctx.Err())
+	})
+}
