@@ -977,3 +977,16 @@ func TestTurnIsAwaitedForHalfOfTheTime(t *testing.T) {
 		require.NoError(t, ctx.Err())
 	})
 }
+
+func TestCallsOfDisableTcpPingsForNodeDoNotOverlap(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		calls := new(overlaps)
+		m := newMesh(t).node("m", func(cfg *Config) { cfg.DisableTcpPingsForNode = func(string) bool { calls.call(); return true } })
+		var probes sync.WaitGroup
+		for range 3 {
+			probes.Go(func() { m.program.wantsNoStreamPing("other") })
+		}
+		probes.Wait()
+		require.Zero(t, calls.found.Load())
+	})
+}
