@@ -157,13 +157,6 @@ func (c *core) searchYields(now instant) instant {
 	return c.healing.searched.add(min(share*c.healing.heldUp, longest))
 }
 
-// pingTook records how long the transport needed to send a ping.
-func (c *core) pingTook(d time.Duration) {
-	if d > c.cfg.answerTime() {
-		c.healing.heldUp = max(c.healing.heldUp, d)
-	}
-}
-
 // seedsDue begins to resolve the seeds and to contact those that are not members. They may be in a part of the cluster
 // that this node's part has never met. Without RejoinInterval, it does so only while few members are left, and
 // then as often as a lost node is pinged.

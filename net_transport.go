@@ -288,3 +288,11 @@ func (t *NetTransport) closeSockets() error {
 	}
 	return errors.Join(errs...)
 }
+
+// streamAddrs returns nothing for nil, which a transport of the program may embed.
+func (t *NetTransport) streamAddrs() []netip.AddrPort {
+	if t == nil {
+		return nil
+	}
+	return t.ingress.streamAddrs()
+}

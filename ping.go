@@ -39,6 +39,7 @@ type pings struct {
 
 	lastTaken, lastRefused instant          // by the transport
 	took                   [2]time.Duration // how long it needed for the last two
+	programTakes           time.Duration    // for an answer, in other nodes
 }
 
 // await makes p pending. Its sequence number must be unused.
@@ -87,6 +88,18 @@ func (ps *pings) pingSent(seq uint32, at instant) {
 		ps.took, p.sent = [2]time.Duration{ps.took[1], at.sub(p.sent)}, at
 	}
 	ps.lastTaken = max(ps.lastTaken, at)
+}
+
+// pingTook records how long the transport needed to send a ping, and how long AckPayload and GetBroadcasts take. Each answer
+// waits for the first of these, and that of a node of hashicorp/memberlist for both.
+func (c *core) pingTook(now instant, transport, payload, broadcasts time.Duration) {
+	if transport > c.cfg.answerTime() {
+		c.healing.heldUp = max(c.healing.heldUp, transport)
+	}
+	c.pings.programTakes = payload
+	if !c.allCompare(now) {
+		c.pings.programTakes += broadcasts
+	}
 }
 
 // pingUnsent ends or shortens a probe whose ping could not be sent. If remote is true, the other end may be the cause. This is also the

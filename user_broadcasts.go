@@ -44,14 +44,13 @@ func (u *userBroadcasts) take(room int) [][]byte {
 // asked for longer ones.
 func (u *userBroadcasts) forNode(packet, used, longest int) (msgs [][]byte) {
 	const quick = 10 * time.Millisecond
-	began := time.Now()
 	if !u.queued.Load() || u.others.Load() {
 		msgs = u.take(packet - used)
 	} else if msgs = u.take(packet*max(u.program.config.GossipBurst, 1) - used); len(msgs) == 0 && used == 0 {
 		msgs = u.take(longest + userOverhead)
 	}
 	u.talks.Store(len(msgs) > 0)
-	u.needsRoom.Store(len(msgs) > 0 && (u.others.Load() || u.program.config.GossipBurst <= 1) && time.Since(began) < quick)
+	u.needsRoom.Store(len(msgs) > 0 && (u.others.Load() || u.program.config.GossipBurst <= 1) && time.Duration(u.program.broadcastsTook.last.Load()) < quick)
 	return msgs
 }
 
@@ -120,10 +119,11 @@ func marked(msgs [][]byte, copies int) [][]byte {
 func fromQueues(msgs [][]byte) (copies int, all bool) {
 	copies = math.MaxUint8
 	for len(msgs) > 0 {
-		numbers, isMarked := bytes.CutPrefix(msgs[0][len(msgs[0]):cap(msgs[0])], []byte(queueMark))
-		if !isMarked || len(numbers) != markNumbers {
+		behind := msgs[0][len(msgs[0]):cap(msgs[0])] // it is read only if its size fits: the program may be writing there
+		if len(behind) != len(queueMark)+markNumbers || !bytes.HasPrefix(behind, []byte(queueMark)) {
 			return 0, false
 		}
+		numbers := behind[len(queueMark):]
 		copies = min(copies, int(numbers[4]))
 		msgs = msgs[min(max(int(binary.BigEndian.Uint32(numbers)), 1), len(msgs)):]
 	}

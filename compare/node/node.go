@@ -67,6 +67,7 @@ type Program struct {
 	Answered    func(from string, rtt time.Duration, payload []byte)
 	Finished    func(msg []byte) // a message of Queue
 	Asked       func()           // before the queue is asked for broadcasts
+	Answering   func()           // before AckPayload is returned
 	// Seen returns a member by its name, as in the last event about it. The nodes that the methods
 	// of v0.7.0 return change while the caller reads them.
 	Seen func(name string) Member

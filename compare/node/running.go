@@ -202,7 +202,12 @@ func (r *Running[N, B]) NotifyMerge(others []*N) error {
 	}
 	return r.Options.RefuseMerge(all)
 }
-func (r *Running[N, B]) AckPayload() []byte { return r.Options.AckPayload }
+func (r *Running[N, B]) AckPayload() []byte {
+	if r.Options.Answering != nil {
+		r.Options.Answering()
+	}
+	return r.Options.AckPayload
+}
 func (r *Running[N, B]) NotifyPingComplete(n *N, rtt time.Duration, payload []byte) {
 	r.Options.Answered(nameOf(n), rtt, payload)
 }

@@ -77,7 +77,8 @@ func (w *world) options(s *slot, e *simnet.Endpoint, a *app) node.Options {
 			Seen: func(name string) node.Member { return w.seenBy(s, name) },
 		},
 	}
-	if size := int(p.number("payload", 0)); size > 0 || p.Get("timing") != "" {
+	if size := int(p.number("payload", 0)); size > 0 || p.Get("timing") != "" || p.Get("ack") != "" {
+		o.Answering = func() { a.takes("ack") }
 		o.AckPayload, o.Answered = make([]byte, size), func(string, time.Duration, []byte) { a.takes("timing") }
 	}
 	if p.Get("vet") != "" && s.number == 0 {

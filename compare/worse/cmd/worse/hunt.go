@@ -69,7 +69,7 @@ func (h *hunter) try(p worse.Program, seed uint64, run worse.Both) {
 	p = p.Without(h.found)
 	figures := slices.DeleteFunc(h.known.FiguresOf(p), func(f worse.Figure) bool { return slices.Contains(h.ordinary, f.Name) })
 	h.mu.Unlock()
-	seed *= 1000 // the seeds of the runs
+	seed *= 1000            // the seeds of the runs
 	var harm []worse.Figure // that was done in one of the runs
 	found, err := worse.Compare(p, seed, figures, func(p worse.Program, seed uint64) (ours, theirs worse.Outcome, err error) {
 		ours, theirs, err = run(p, seed)
