@@ -35,11 +35,11 @@ func (w *world) start(number int, addr netip.AddrPort) error {
 	s := w.slots[number]
 	w.mu.Unlock()
 	e := w.net.Listen(addr)
-	w.shape(e)
 	a := &app{
 		w: w, number: number, meta: strings.Repeat("m", int(w.program.number("meta", 1))),
 		heard: map[string][]time.Duration{}, offers: map[string]int{}, waits: map[string]map[string]bool{},
 	}
+	w.shape(e, a)
 	o := w.options(s, e, a)
 	w.mu.Lock()
 	s.endpoint, s.app, s.view, s.addr, s.lost = e, a, map[string]seen{}, addr.String(), false
@@ -77,7 +77,10 @@ func (w *world) options(s *slot, e *simnet.Endpoint, a *app) node.Options {
 			Seen: func(name string) node.Member { return w.seenBy(s, name) },
 		},
 	}
-	if size := int(p.number("payload", 0)); size > 0 || p.Get("timing") != "" || p.Get("ack") != "" {
+	if s.number%3 == 2 && p.Get("third") != "" {
+		o.Preset = strings.TrimPrefix(p.Get("third"), "lan")
+	}
+	if size := int(p.number("payload", 0)); size > 0 || p.Get("timing") != "" || p.Get("ack") != "" || p.Get("alone") == "ack" {
 		o.Answering = func() { a.takes("ack") }
 		o.AckPayload, o.Answered = make([]byte, size), func(string, time.Duration, []byte) { a.takes("timing") }
 	}
@@ -99,8 +102,11 @@ func (w *world) options(s *slot, e *simnet.Endpoint, a *app) node.Options {
 }
 
 // shape gives an endpoint the transport and the gateway of the program.
-func (w *world) shape(e *simnet.Endpoint) {
-	e.BeforeSend(w.beforeSend)
+func (w *world) shape(e *simnet.Endpoint, a *app) {
+	e.BeforeSend(func(to string) error {
+		a.takes("write")
+		return w.dial(to)
+	})
 	if w.program.Get("streams") == "short" {
 		e.LoseLaterWrites()
 	}
@@ -125,9 +131,8 @@ func second(addr netip.AddrPort) netip.AddrPort {
 	return netip.AddrPortFrom(netip.AddrFrom4(ip), addr.Port())
 }
 
-// beforeSend is the part of a transport that takes time. One that dials keeps its connections.
-func (w *world) beforeSend(to string) error {
-	w.pause(w.program.duration("write"))
+// dial is what a transport does that needs a connection for a packet. It keeps its connections.
+func (w *world) dial(to string) error {
 	dial := w.program.duration("dial")
 	if dial == 0 {
 		return nil
