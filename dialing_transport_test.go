@@ -212,6 +212,25 @@ func TestSlowTransportGetsOnePingAndOneAckForAProbe(t *testing.T) {
 	})
 }
 
+type slowPayload struct{ pingHooks }
+
+func (*slowPayload) AckPayload() []byte {
+	time.Sleep(300 * time.Millisecond)
+	return nil
+}
+
+// Nor is the time for AckPayload: nodes that answer each repeat would never catch up.
+func TestSlowAckPayloadGetsOnePingAndOneAckForAProbe(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		nodes := newMesh(t).grow(3, func(cfg *Config) { cfg.Ping = new(slowPayload) })
+		time.Sleep(time.Minute)
+		sent := &nodes[0].meter.counts[packetsSent]
+		before := sent.Load()
+		time.Sleep(100 * time.Second)
+		require.InDelta(t, 200, sent.Load()-before, 40)
+	})
+}
+
 // On a slow transport all answers take longer than ProbeTimeout. They still prove that a node hears.
 func TestDeathIsNoticedOnASlowTransport(t *testing.T) {
 	inBubble(t, func(t *testing.T) {

@@ -265,7 +265,7 @@ func (m *member) recordRTT(rtt time.Duration) {
 	c.srtt += change / 8
 }
 
-// backOffRTT records an answer whose round trip time is unknown, since the ping was repeated.
+// backOffRTT records an answer whose round trip time is unknown, since the ping was repeated or answered on a stream.
 func (m *member) backOffRTT() {
 	d := m.detectorState()
 	d.unmeasured = min(d.unmeasured+1, maxUnmeasured)

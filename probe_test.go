@@ -870,14 +870,14 @@ func TestAskAgainSpoilsTheMeasurement(t *testing.T) {
 	c := newDetectorCore(t)
 	c.know("x")
 	c.probe("x")
-	c.live(249*time.Millisecond, nil)
+	c.live(100*time.Millisecond, nil)
 	c.answer(c.round.ping)
-	require.Equal(t, 249*time.Millisecond, srttOf(c.find("x")))
+	require.Equal(t, 100*time.Millisecond, srttOf(c.find("x")))
 	c.probe("x")
 	c.live(251*time.Millisecond, nil)
 	c.fx.rtts = nil
 	c.answer(c.round.ping)
-	require.Equal(t, 249*time.Millisecond, srttOf(c.find("x")))
+	require.Equal(t, 100*time.Millisecond, srttOf(c.find("x")))
 	requireLen(t, c.fx.rtts, 1)
 	require.Equal(t, 251*time.Millisecond, c.fx.rtts[0].rtt)
 }

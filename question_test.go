@@ -369,6 +369,38 @@ func TestAnswerToARepeatedPingIsAsNewAsTheRepetition(t *testing.T) {
 	}
 }
 
+// A node of hashicorp/memberlist that is slow would get slower with each further ping.
+func TestSlowMemberOfAMixedClusterGetsOnePingForAProbe(t *testing.T) {
+	pings := func(mixed bool, before func(*testCore)) (n int) {
+		c := newDetectorCore(t)
+		c.know("x", "a", "b", "d")
+		c.answers.last = c.now
+		before(c)
+		if mixed {
+			c.antiEntropy.withoutAt = c.now
+		}
+		c.probe("x")
+		c.live(time.Second-1, func(p outPacket) {
+			if p.to.name == "x" {
+				n++
+			}
+		})
+		return n
+	}
+	took := func(rtt time.Duration) func(*testCore) { return func(c *testCore) { c.find("x").recordRTT(rtt) } }
+	onlyOnAStream := func(c *testCore) {
+		q := c.probe("x")
+		c.live(time.Second-1, nil)
+		c.streamAnswered(c.now, q.seq)
+		c.live(1, nil)
+	}
+	require.Greater(t, pings(true, took(time.Millisecond)), 1)
+	for _, slow := range []func(*testCore){took(300 * time.Millisecond), onlyOnAStream} {
+		require.Equal(t, 1, pings(true, slow))
+		require.Greater(t, pings(false, slow), 1)
+	}
+}
+
 // A member that is asked gets more time if the process stood still: its answer may be unread.
 func TestNobodyIsSilentAfterAStall(t *testing.T) {
 	c := newDetectorCore(t, func(cfg *Config) { cfg.DisableTcpPings = true })
