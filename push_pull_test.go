@@ -808,3 +808,20 @@ func TestTooManyExchanges(t *testing.T) {
 		answered(open(full))
 	})
 }
+
+// The other side may give up after TCPTimeout. The verdict still decides what the node that is joined merges.
+func TestJoinDoesNotFailSinceTheOtherMergeDelegateIsSlow(t *testing.T) {
+	for _, verdict := range []error{nil, errors.New("no")} {
+		bubble(t, func(t *testing.T) {
+			c := newMesh(t)
+			seed := c.node("seed", unmoved, func(cfg *Config) {
+				cfg.Merge = mergeFunc(func([]*Node) error { time.Sleep(2 * cfg.TCPTimeout); return verdict })
+			})
+			_, err := c.node("m", unmoved).Join([]string{seed.LocalNode().Address()})
+			require.NoError(t, err)
+			require.Equal(t, 1, seed.NumMembers())
+			time.Sleep(2 * seed.config.TCPTimeout)
+			require.Equal(t, verdict == nil, seed.NumMembers() == 2)
+		})
+	}
+}
