@@ -212,22 +212,25 @@ func TestSlowTransportGetsOnePingAndOneAckForAProbe(t *testing.T) {
 	})
 }
 
-type slowPayload struct{ pingHooks }
+type slowPayloads struct{ pingHooks }
 
-func (*slowPayload) AckPayload() []byte {
+func (*slowPayloads) AckPayload() []byte {
 	time.Sleep(300 * time.Millisecond)
-	return nil
+	return []byte("late")
 }
 
-// Nor is the time for AckPayload: nodes that answer each repeat would never catch up.
-func TestSlowAckPayloadGetsOnePingAndOneAckForAProbe(t *testing.T) {
+// More pings come than the program can answer.
+func TestNodeWithASlowAckPayloadKeepsUp(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		nodes := newMesh(t).grow(3, func(cfg *Config) { cfg.Ping = new(slowPayload) })
+		nodes := newMesh(t).grow(3, func(cfg *Config) {
+			cfg.ProbeInterval = 200 * time.Millisecond
+			if cfg.Name == "n1" {
+				cfg.Ping = new(slowPayloads)
+			}
+		})
 		time.Sleep(time.Minute)
-		sent := &nodes[0].meter.counts[packetsSent]
-		before := sent.Load()
-		time.Sleep(100 * time.Second)
-		require.InDelta(t, 200, sent.Load()-before, 40)
+		_, err := nodes[1].Ping("n1", net.UDPAddrFromAddrPort(addrPortOf(nodes[0].LocalNode().Addr, nodes[0].LocalNode().Port)))
+		require.NoError(t, err)
 	})
 }
 

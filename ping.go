@@ -90,15 +90,15 @@ func (ps *pings) pingSent(seq uint32, at instant) {
 	ps.lastTaken = max(ps.lastTaken, at)
 }
 
-// pingTook records how long the transport needed to send a ping, and how long AckPayload and GetBroadcasts take. Each answer
-// waits for the first of these, and that of a node of hashicorp/memberlist for both.
-func (c *core) pingTook(now instant, transport, payload, broadcasts time.Duration) {
+// pingTook records how long the transport needed to send a ping, and how long AckPayload and GetBroadcasts take. A node of
+// hashicorp/memberlist calls both for each answer.
+func (c *core) pingTook(now instant, transport, program time.Duration) {
 	if transport > c.cfg.answerTime() {
 		c.healing.heldUp = max(c.healing.heldUp, transport)
 	}
-	c.pings.programTakes = payload
+	c.pings.programTakes = 0
 	if !c.allCompare(now) {
-		c.pings.programTakes += broadcasts
+		c.pings.programTakes = program
 	}
 }
 
