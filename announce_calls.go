@@ -44,12 +44,12 @@ func (m *Memberlist) LeaveContext(ctx context.Context) error {
 	var done <-chan struct{}
 	var worth time.Duration
 	var first bool
-	sentBefore := m.outbound.gossipBegun.Load()
+	nextGossip, awaited := m.outbound.gossipBegun.Load()+1, uint64(0)
 	eventSeq := m.engine.step(func(c *core, now instant) {
 		first = !c.hasLeft()
 		done, worth = c.leave(now), c.leavePatience()
 	})
-	defer m.outbound.flush(ctx)
+	defer func() { m.outbound.flush(ctx, awaited) }()
 	confirming := ctx
 	if worth > 0 {
 		confirming, cancel = context.WithTimeout(ctx, worth)
@@ -70,7 +70,7 @@ func (m *Memberlist) LeaveContext(ctx context.Context) error {
 		m.stayAfterLeave(ctx)
 	}
 	if done != nil { // otherwise nobody is there, and what waits is for lost machines
-		m.outbound.awaitGossipAfter(ctx, sentBefore)
+		awaited = nextGossip
 	}
 	return nil
 }

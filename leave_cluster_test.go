@@ -152,6 +152,26 @@ func TestLastBroadcastBeforeLeaveIsHeard(t *testing.T) {
 	}
 }
 
+// A second node of a name tells nobody, and behind a slow GetBroadcasts some turn of gossip always waits.
+func TestLeaveDoesNotWaitForGossipThatNeverComes(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newMesh(t)
+		nodes := c.grow(4)
+		second := c.node("second", func(cfg *Config) {
+			cfg.Name, cfg.Transport = "n3", &slowTransport{cfg.Transport.(*MockTransport), time.Millisecond}
+			cfg.Delegate = &hooks{broadcasts: func(int, int) [][]byte { time.Sleep(300 * time.Millisecond); return nil }}
+		})
+		_, err := second.Join([]string{nodes[0].LocalNode().Address()})
+		require.NoError(t, err)
+		time.Sleep(10 * time.Second)
+		began := time.Now()
+		require.NoError(t, second.Leave(time.Minute))
+		require.Less(t, time.Since(began), 3*time.Second)
+		require.NoError(t, second.Shutdown())
+		time.Sleep(time.Second) // the last call ends
+	})
+}
+
 // The copies of the last broadcast go to different members, also if the program has fewer of them than the node would send.
 func TestLastBroadcastReachesAsManyAsItHasCopies(t *testing.T) {
 	inBubble(t, func(t *testing.T) {

@@ -204,21 +204,12 @@ func (o *outbound) waiting() (n int) {
 const flushTimeout = time.Second
 
 // flush waits until the queues are empty, but at most for flushTimeout. Shutdown would drop the packets in them, and
-// with them perhaps the last broadcast of the program.
-func (o *outbound) flush(ctx context.Context) {
-	if o.waiting() == 0 {
-		return
-	}
-	ctx, cancel := context.WithTimeout(ctx, flushTimeout)
-	defer cancel()
-	for o.waiting() > 0 && !o.tasks.isClosed() && pause(ctx, time.Millisecond) {
-	}
-}
-
-// awaitGossipAfter waits until the transport is done with a packet of gossip that has a higher number, or has nothing to
-// send. So one that is slow for all nodes gets the time that it needs.
-func (o *outbound) awaitGossipAfter(ctx context.Context, number uint64) {
-	q := o.queues[urgentGossip]
-	for q != nil && q.waiting.Load() > 0 && o.gossipDone.Load() <= number && !o.tasks.isClosed() && pause(ctx, time.Millisecond) {
+// with them perhaps the last broadcast of the program. The time in which the transport is busy with gossip does not count until it
+// is done with a packet of that number or a higher one. So one that is slow for all nodes gets the time that it needs.
+func (o *outbound) flush(ctx context.Context, number uint64) {
+	for since := time.Now(); o.waiting() > 0 && time.Since(since) < flushTimeout && !o.tasks.isClosed() && pause(ctx, time.Millisecond); {
+		if done := o.gossipDone.Load(); done < number && o.gossipBegun.Load() > done {
+			since = time.Now()
+		}
 	}
 }
