@@ -91,15 +91,12 @@ func (ps *pings) pingSent(seq uint32, at instant) {
 }
 
 // pingTook records how long the transport needed to send a ping, and how long AckPayload and GetBroadcasts take. A node of
-// hashicorp/memberlist calls both for each answer.
-func (c *core) pingTook(now instant, transport, program time.Duration) {
+// hashicorp/memberlist calls both for each answer. If that is late, nothing shows of which library the node is.
+func (c *core) pingTook(transport, program time.Duration) {
 	if transport > c.cfg.answerTime() {
 		c.healing.heldUp = max(c.healing.heldUp, transport)
 	}
-	c.pings.programTakes = 0
-	if !c.allCompare(now) {
-		c.pings.programTakes = program
-	}
+	c.pings.programTakes = program
 }
 
 // pingUnsent ends or shortens a probe whose ping could not be sent. If remote is true, the other end may be the cause. This is also the

@@ -222,7 +222,7 @@ func (o *outbound) reportPing(seq uint32, began instant, at time.Time, err error
 	if err == nil {
 		o.engine.read(func(c *core, now instant) {
 			c.pingSent(seq, o.engine.instantOf(now, at))
-			c.pingTook(now, now.sub(began), o.program.payloadTook.least()+o.program.broadcastsTook.least())
+			c.pingTook(now.sub(began), o.program.payloadTook.least()+o.program.broadcastsTook.least())
 		})
 		return
 	}

@@ -51,21 +51,22 @@ func (w *world) noteCalls() {
 // repeatCalls starts the calls that the program repeats, on all nodes. They end with the returned function.
 func (w *world) repeatCalls() (end func()) {
 	var ends []func()
-	repeat := func(setting string, f func(s *slot, n node.Node)) {
+	repeat := func(setting string, packets int64, f func(s *slot, n node.Node)) {
 		ends = append(ends, w.every(w.program.duration(setting), func() {
 			for _, s := range w.running() {
 				if n := w.nodeOf(s.number); n != nil {
+					w.repeated.Add(packets)
 					f(s, n)
 				}
 			}
 		}))
 	}
-	repeat("rejoin", func(s *slot, _ node.Node) { w.join(s.number, 0) })
+	repeat("rejoin", 1, func(s *slot, _ node.Node) { w.join(s.number, 0) })
 	ends = append(ends, w.repeatUpdates())
-	repeat("reliable", func(s *slot, n node.Node) {
+	repeat("reliable", 1, func(s *slot, n node.Node) {
 		w.callNext(s, "SendReliable", func(to string) error { return n.SendReliable(to, []byte("X")) })
 	})
-	repeat("ping", func(s *slot, n node.Node) {
+	repeat("ping", 2, func(s *slot, n node.Node) {
 		w.callNext(s, "Ping", func(to string) error { _, err := n.Ping(to); return err })
 	})
 	for setting, kind := range map[string]string{"flood": reliably, "directs": directly} {
@@ -161,11 +162,12 @@ func (w *world) flood(kind string, count int) {
 	sending.Wait()
 }
 
-// flooded returns how many packets and streams the program has asked for itself. They are more if its nodes are back sooner.
+// flooded returns how many packets and streams the program has asked for itself. They are more if its nodes are back
+// sooner, or its calls return sooner.
 func (w *world) flooded() int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.sent[reliably] + w.sent[directly]
+	return w.sent[reliably] + w.sent[directly] + int(w.repeated.Load())
 }
 
 func (w *world) farewells() int {
