@@ -79,7 +79,8 @@ func (c *core) excuseMoved(now instant, m *member, former uint32) {
 // confirmFormer confirms a suspicion of the former process of m to the accuser. Without confirmations it lasts six times as long.
 func (c *core) confirmFormer(now instant, m *member, said *suspect) {
 	past, accuser := m.detectorView().excuse, c.table.find(said.From)
-	if past.moved && said.Incarnation <= past.upTo && accuser != nil && accuser != m && !c.allCompare(now) {
+	lately := now < past.until.add(times(c.shortestSuspicion(), c.cfg.SuspicionMaxTimeoutMult))
+	if past.moved && lately && said.Incarnation <= past.upTo && accuser != nil && accuser != m && !c.allCompare(now) {
 		c.plan(now, warning(accuser, suspectMsg, c.ownSuspicion(m, said.Incarnation)))
 	}
 }

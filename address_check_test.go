@@ -649,6 +649,11 @@ func TestMoveInAMixedClusterEndsTheFormerProcess(t *testing.T) {
 		c.hearAlive("x", 6, func(a *alive) { a.Port = otherPort })
 		c.hearSuspect("x", 5, "b")
 		require.Empty(t, c.targets("suspect x@5 by me"), "that is about the new process")
+
+		c.now = c.now.add(time.Hour)
+		c.antiEntropy.withoutAt = c.now
+		c.hearSuspect("x", 4, "b")
+		require.Empty(t, c.targets("suspect x@4 by me"), "no suspicion lasts so long")
 	}
 }
 

@@ -219,6 +219,18 @@ func (*slowPayloads) AckPayload() []byte {
 	return []byte("late")
 }
 
+// A pause of the process holds up all calls that are under way.
+func TestOnePauseDoesNotMakeACallbackSlow(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		var calls callTime
+		began := time.Now()
+		time.Sleep(time.Second)
+		calls.since(began)
+		calls.since(began)
+		require.Zero(t, calls.least())
+	})
+}
+
 // More pings come than the program can answer.
 func TestNodeWithASlowAckPayloadKeepsUp(t *testing.T) {
 	inBubble(t, func(t *testing.T) {

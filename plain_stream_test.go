@@ -317,9 +317,13 @@ func TestStreamThatWaitsForItsAddressHoldsUpNoOther(t *testing.T) {
 			}
 			return conn
 		}))
-		c.puppet("silent", nil).dial(seed)
+		silent := c.puppet("silent", nil).dial(seed)
 		synctest.Wait()
 		joinNode(t, c.node("guest"), seed)
+
+		require.NoError(t, silent.SetDeadline(time.Now().Add(2*seed.config.TCPTimeout)))
+		_, err := silent.Read(make([]byte, 1))
+		require.ErrorIs(t, err, io.EOF, "it does not wait for ever")
 	})
 }
 

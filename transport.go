@@ -198,8 +198,8 @@ func (a *transportAdapter) deliverTo(node *receiver) error {
 		handle(first)
 		takeAll(a.life.ctx, packets, handle)
 	})
-	serve := func(conn net.Conn) { // even RemoteAddr may wait for the other side, as behind a proxy
-		if !a.tasks.start(func() { node.streams(conn) }) {
+	serve := func(conn net.Conn) {
+		if !a.tasks.start(func() { a.passOn(conn, node) }) {
 			_ = conn.Close()
 		}
 	}
@@ -208,6 +208,17 @@ func (a *transportAdapter) deliverTo(node *receiver) error {
 	}
 	a.tasks.start(func() { takeAll(a.life.ctx, a.StreamCh(), serve) })
 	return nil
+}
+
+// passOn gives the node a stream once its address is known. Behind a proxy, that waits for the other side.
+func (a *transportAdapter) passOn(conn net.Conn, node *receiver) {
+	waiting, cancel := context.WithTimeout(a.life.ctx, a.config.TCPTimeout)
+	defer cancel()
+	keep := context.AfterFunc(waiting, func() { _ = conn.Close() })
+	_ = conn.RemoteAddr()
+	if keep() {
+		node.streams(conn)
+	}
 }
 
 // takeAll passes what comes from a channel of the transport to handle until ctx ends.

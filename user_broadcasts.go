@@ -44,13 +44,14 @@ func (u *userBroadcasts) take(room int) [][]byte {
 // asked for longer ones.
 func (u *userBroadcasts) forNode(packet, used, longest int) (msgs [][]byte) {
 	const quick = 10 * time.Millisecond
+	began := time.Now()
 	if !u.queued.Load() || u.others.Load() {
 		msgs = u.take(packet - used)
 	} else if msgs = u.take(packet*max(u.program.config.GossipBurst, 1) - used); len(msgs) == 0 && used == 0 {
 		msgs = u.take(longest + userOverhead)
 	}
 	u.talks.Store(len(msgs) > 0)
-	u.needsRoom.Store(len(msgs) > 0 && (u.others.Load() || u.program.config.GossipBurst <= 1) && time.Duration(u.program.broadcastsTook.last.Load()) < quick)
+	u.needsRoom.Store(len(msgs) > 0 && (u.others.Load() || u.program.config.GossipBurst <= 1) && time.Since(began) < quick)
 	return msgs
 }
 
