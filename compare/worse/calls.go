@@ -141,7 +141,7 @@ func (w *world) flood(kind string, count int) {
 	var sending sync.WaitGroup
 	for _, s := range w.running()[1:] {
 		w.mu.Lock()
-		n, sick := s.node, s.sick
+		n, sick := s.node, s.sick || s.faulty
 		w.mu.Unlock()
 		if n == nil || sick { // one that has just been started again does not know the receiver yet
 			continue
