@@ -281,13 +281,12 @@ func TestAddressIsNotGivenUpForALateAck(t *testing.T) {
 // The other side of the stream waits for its answer meanwhile, and only for TCPTimeout.
 func TestProofForAnAddressLeavesTimeForTheExchange(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		var waited time.Duration
-		var began time.Time
-		movesFor(t, func(bool, func()) { waited = time.Since(began) }, func(cfg *Config) {
+		var waited atomic.Int64
+		began := time.Now()
+		movesFor(t, func(bool, func()) { waited.Store(int64(time.Since(began))) }, func(cfg *Config) {
 			cfg.ProbeInterval, cfg.ProbeTimeout, cfg.TCPTimeout = 5*time.Second, 3*time.Second, 2*time.Second
-			began = time.Now()
 		})
-		require.Positive(t, waited)
-		require.Less(t, waited, time.Second)
+		require.Positive(t, waited.Load())
+		require.Less(t, time.Duration(waited.Load()), time.Second)
 	})
 }
