@@ -337,7 +337,7 @@ func (w *world) end(n int) {
 		for _, s := range all[rest:] {
 			w.kill(s.number, true)
 		}
-		if took := w.until(3*time.Minute, func() bool { return w.wrong() == 0 }); known {
+		if took := w.until(10*time.Minute, func() bool { return w.wrong() == 0 }); known {
 			w.note("crash of many: until all see it, s", took)
 		}
 	}
