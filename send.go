@@ -220,9 +220,10 @@ func (o *outbound) wantsChecksum(to destination) bool {
 // reportPing reports to the core when a ping was sent, or that it could not be sent.
 func (o *outbound) reportPing(seq uint32, began instant, at time.Time, err error) {
 	if err == nil {
+		program := o.program.payloadTook.least() + o.program.broadcastsTook.least()
 		o.engine.read(func(c *core, now instant) {
 			c.pingSent(seq, o.engine.instantOf(now, at))
-			c.pingTook(now.sub(began), o.program.payloadTook.least()+o.program.broadcastsTook.least())
+			c.pingTook(now.sub(began), program)
 		})
 		return
 	}
