@@ -512,3 +512,17 @@ func TestReturnEndsTheDeparture(t *testing.T) {
 	c.announceSelf(c.now, addrOfTestNode("me"), 7946, nil, nil)
 	require.True(t, c.isClosed(done))
 }
+
+// A member that was met a moment ago may not have merged the Join yet.
+func TestOnlyANewMemberGetsTheAliveMessageWithTheDeparture(t *testing.T) {
+	for known, want := range map[time.Duration]string{
+		time.Second: "ping x + ping x + alive me@1 + dead me@1 by me",
+		time.Hour:   "ping x + ping x + dead me@1 by me",
+	} {
+		c := newTestCore(t)
+		c.know("x")
+		c.now = c.now.add(known)
+		c.leaves()
+		require.Equal(t, []string{"x"}, c.targets(want), known)
+	}
+}
