@@ -76,7 +76,7 @@ func (c *core) excuseMoved(now instant, m *member, former uint32) {
 	}
 }
 
-// confirmFormer confirms a suspicion of the former process of m to the accuser. Without confirmations it lasts six times as long.
+// confirmFormer confirms a suspicion of the former process of m to the accuser. Without confirmations it lasts its longest time.
 func (c *core) confirmFormer(now instant, m *member, said *suspect) {
 	past, accuser := m.detectorView().excuse, c.table.find(said.From)
 	lately := now < past.until.add(times(c.shortestSuspicion(), c.cfg.SuspicionMaxTimeoutMult))
