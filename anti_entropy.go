@@ -69,6 +69,9 @@ func (c *core) digestReceived(now instant, p *pendingPing, theirs uint64) {
 	if theirs == 0 {
 		c.antiEntropy.withoutAt = now
 	}
+	if c.sendingTime() > 0 {
+		m.detectorState().sentDigest = theirs != 0
+	}
 	c.noteDifference(now, theirs)
 	c.partnerAnswered(m, theirs)
 	if _, ok := p.purpose.(catchingUp); ok {

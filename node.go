@@ -199,6 +199,7 @@ type detectorState struct {
 	knownSince  instant         // when the record was made, if that was not its last change of state
 	warnedUntil instant         // no accusation is forwarded to it before that
 	excuse      excuse          // for accusations that it has not refuted
+	sentDigest  bool            // with its last answer while sending was slow
 	unmeasured  uint8           // answers in a row whose round trip time is unknown, up to maxUnmeasured
 }
 

@@ -401,6 +401,37 @@ func TestSlowMemberOfAMixedClusterGetsOnePingForAProbe(t *testing.T) {
 	}
 }
 
+// Each relay pings the target, and a slow node of hashicorp/memberlist answers one ping at a time. So while sending is slow, relays
+// are asked only about a member whose answers have shown that it runs this library. Otherwise the probes slow down.
+func TestSlowNodeAsksRelaysOnlyAboutItsOwnKind(t *testing.T) {
+	probe := func(slow bool, view []byte) (requests, score int) {
+		c := newDetectorCore(t, func(cfg *Config) { cfg.PushPullInterval = time.Hour })
+		c.know("x", "a", "b", "d")
+		if slow {
+			c.pingTook(0, 300*time.Millisecond)
+		}
+		c.ack(c.now, &ack{SeqNo: c.probe("x").seq, View: view}, c.now)
+		c.probe("x")
+		c.live(10*time.Second, func(p outPacket) {
+			if messageType(p.msg[0]) == indirectPingMsg {
+				requests++
+			}
+			c.network("x")(p)
+			score = max(score, c.healthScore())
+		})
+		require.NotEqual(t, "alive@1", c.view("x"))
+		return requests, score
+	}
+	requests, score := probe(true, nil)
+	require.Equal(t, []int{0, 3}, []int{requests, score})
+	requests, score = probe(true, []byte{0, 0, 0, 0, 0, 0, 0, 7})
+	require.Positive(t, requests)
+	require.LessOrEqual(t, score, 1)
+	requests, score = probe(false, nil)
+	require.Positive(t, requests)
+	require.Zero(t, score)
+}
+
 // A member that is asked gets more time if the process stood still: its answer may be unread.
 func TestNobodyIsSilentAfterAStall(t *testing.T) {
 	c := newDetectorCore(t, func(cfg *Config) { cfg.DisableTcpPings = true })

@@ -33,7 +33,8 @@ func (o *outbound) gossip(news, shares []*Node, heldBack bool) {
 	o.shareWith(s, shares, share{withNews: together, heldBack: heldBack})
 }
 
-// shareWith sends broadcasts of the program to some nodes. A program that has nothing is asked once a round.
+// shareWith sends broadcasts of the program to some nodes. A program that has nothing is asked once a round. It is asked in the
+// order of the nodes: the first ones have waited longest, and should get the last copies.
 func (o *outbound) shareWith(s *packetScratch, nodes []*Node, each share) {
 	q := o.queues[urgentGossip]
 	for i, n := range nodes {
@@ -45,7 +46,7 @@ func (o *outbound) shareWith(s *packetScratch, nodes []*Node, each share) {
 			continue
 		}
 		p := outPacket{to: to, urgent: urgentGossip, share: &sh}
-		if !sh.withNews && !o.users.talks.Load() && q.length(to) == 0 {
+		if !sh.withNews && q.length(to) == 0 {
 			p.share.others = slices.Clone(nodes[i+1:])
 			o.send(s, &p)
 			return

@@ -666,6 +666,43 @@ func TestNewsDoesNotDecideWhoGetsABroadcast(t *testing.T) {
 	})
 }
 
+// Four copies for four members take two rounds. The last one goes to the member that has none, and so more are heard than the 81 %
+// that chance gives, also if each packet has a goroutine.
+func TestLastCopyGoesToWhoHasWaitedLongest(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		_, programs := growGossiping(newMesh(t), 5, func() *gossiping { return withQueue(5) }, noExchanges, ownTransport)
+		const messages = 200
+		for i := range messages {
+			programs[0].say(fmt.Sprint(i))
+			time.Sleep(time.Second)
+		}
+		heard := 0
+		for _, p := range programs[1:] {
+			heard += p.hears()
+		}
+		require.Greater(t, heard, 4*messages*85/100)
+	})
+}
+
+// As with hashicorp/memberlist, one message can wait while the program handles another one.
+func TestShortestQueueHasRoomForAMessage(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newMesh(t)
+		var heard atomic.Int64
+		m := c.node("node", func(cfg *Config) {
+			cfg.HandoffQueueDepth = 1
+			cfg.Delegate = &hooks{msg: func([]byte) { time.Sleep(100 * time.Millisecond); heard.Add(1) }}
+		})
+		p := c.puppet("puppet", nil)
+		for range 3 {
+			p.send(m, []byte{byte(userMsg), 'x'})
+			time.Sleep(time.Millisecond)
+		}
+		time.Sleep(time.Second)
+		require.EqualValues(t, 2, heard.Load())
+	})
+}
+
 // Broadcasts that have no room beside news wait for the next round. They are not taken for messages that are too long for a packet.
 func TestNewsDoesNotLiftGossipBurst(t *testing.T) {
 	inBubble(t, func(t *testing.T) {

@@ -155,7 +155,7 @@ func (w *world) dial(to string) error {
 func (w *world) join(number, through int) {
 	w.mu.Lock()
 	s := w.slots[number]
-	n, addr := s.node, w.slots[through].addr
+	n, addr, restarted := s.node, w.slots[through].addr, s.touched
 	w.mu.Unlock()
 	if n == nil || addr == "" {
 		return
@@ -167,7 +167,7 @@ func (w *world) join(number, through int) {
 		addr = nameOf(through) + "/" + addr
 	}
 	addrs := []string{addr}
-	if w.program.Get("contacts") == "dead" {
+	if w.program.Get("contacts") == "dead" && !restarted { // or the clusters would differ in size for as long as the calls differ
 		addrs = []string{"10.9.9.8:7946", "10.9.9.9:7946", addr}
 	}
 	w.call(s, "Join", func() error {
