@@ -139,7 +139,12 @@ func TestStreamsWaitUntilTheNodeIsIntroduced(t *testing.T) {
 		c := newMesh(t)
 		other := c.node("other")
 		cfg := c.config("slow")
-		cfg.Alive = aliveFunc(func(*Node) error { time.Sleep(time.Second); return nil })
+		cfg.Alive = aliveFunc(func(n *Node) error {
+			if n.Name == cfg.Name {
+				time.Sleep(time.Second)
+			}
+			return nil
+		})
 		addr := cfg.Transport.(*MockTransport).addr.String()
 		joined := make(chan []string, 1)
 		time.AfterFunc(500*time.Millisecond, func() {

@@ -809,7 +809,7 @@ func TestTooManyExchanges(t *testing.T) {
 	})
 }
 
-// The other side may give up after TCPTimeout. The verdict still decides what the node that is joined merges.
+// The other side may give up after its own TCPTimeout, which can be the shortest of the presets. The verdict still decides what the node that is joined merges.
 func TestJoinDoesNotFailSinceTheOtherMergeDelegateIsSlow(t *testing.T) {
 	for _, verdict := range []error{nil, errors.New("no")} {
 		bubble(t, func(t *testing.T) {
@@ -817,7 +817,8 @@ func TestJoinDoesNotFailSinceTheOtherMergeDelegateIsSlow(t *testing.T) {
 			seed := c.node("seed", unmoved, func(cfg *Config) {
 				cfg.Merge = mergeFunc(func([]*Node) error { time.Sleep(2 * cfg.TCPTimeout); return verdict })
 			})
-			_, err := c.node("m", unmoved).Join([]string{seed.LocalNode().Address()})
+			impatient := func(cfg *Config) { cfg.TCPTimeout = DefaultLocalConfig().TCPTimeout }
+			_, err := c.node("m", unmoved, impatient).Join([]string{seed.LocalNode().Address()})
 			require.NoError(t, err)
 			require.Equal(t, 1, seed.NumMembers())
 			time.Sleep(2 * seed.config.TCPTimeout)
