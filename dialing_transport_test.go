@@ -246,6 +246,33 @@ func TestNodeWithASlowAckPayloadKeepsUp(t *testing.T) {
 	})
 }
 
+// So it is if answers carry broadcasts, and GetBroadcasts is slow. Some answers still have them.
+func TestNodeWithSlowBroadcastsKeepsUp(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		const pings = 100
+		c := newMesh(t)
+		m := c.node("node", func(cfg *Config) {
+			cfg.GossipInterval, cfg.ProbeInterval = 0, 0
+			cfg.Delegate = &hooks{broadcasts: func(int, int) [][]byte {
+				time.Sleep(300 * time.Millisecond)
+				return [][]byte{[]byte("late")}
+			}}
+		})
+		p := c.puppet("puppet", c.config("puppet"))
+		p.introduce(m)
+		self := p.self()
+		for i := range pings {
+			p.send(m, (&ping{SeqNo: uint32(i), SourceNode: self.Name, SourceAddr: self.Addr, SourcePort: self.Port}).appendTo(nil))
+			time.Sleep(100 * time.Millisecond)
+		}
+		time.Sleep(time.Second)
+		answers := len(p.heard(ackMsg))
+		time.Sleep(time.Minute)
+		require.Equal(t, pings, answers)
+		require.Greater(t, len(p.heard(userMsg)), pings/5)
+	})
+}
+
 // On a slow transport all answers take longer than ProbeTimeout. They still prove that a node hears.
 func TestDeathIsNoticedOnASlowTransport(t *testing.T) {
 	inBubble(t, func(t *testing.T) {

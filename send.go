@@ -122,7 +122,11 @@ func (o *outbound) fill(s *packetScratch, p *outPacket) (space int) {
 	if p.leaver || !o.pingsCarryShares() {
 		return space
 	}
-	if !o.hasRounds() || !o.program.getBroadcasts.isLate() { // a late answer for a round may be many packets long
+	switch {
+	case o.hasRounds() && o.program.getBroadcasts.isLate(): // a late answer for a round may be many packets long
+	case p.urgent == urgentReply:
+		s.addUsers(o.users.forAnswer(space-used), math.MaxInt)
+	default:
 		s.addUsers(o.users.take(space-used), math.MaxInt)
 	}
 	return space

@@ -25,6 +25,8 @@ type userBroadcasts struct {
 	// needsRoom says that it had some although it is asked for one packet at a time, and so may have more than the rounds
 	// take. It returned them so quickly that an answer to a ping can wait for it.
 	needsRoom atomic.Bool
+
+	restsUntil atomic.Pointer[time.Time] // see forAnswer
 }
 
 // take asks the Delegate for messages that have room together with their overhead.
@@ -35,6 +37,20 @@ func (u *userBroadcasts) take(room int) [][]byte {
 		copies, all := fromQueues(msgs)
 		u.copies.Store(int64(copies))
 		u.others.Store(!all)
+	}
+	return msgs
+}
+
+// forAnswer returns the broadcasts for an answer to a ping. No packet is read meanwhile. So after a slow call, the pings that have
+// come during it are answered without one, or the node would never catch up.
+func (u *userBroadcasts) forAnswer(room int) [][]byte {
+	if until := u.restsUntil.Load(); until != nil && time.Now().Before(*until) {
+		return nil
+	}
+	msgs := u.take(room)
+	if took := u.program.broadcastsTook.least(); took > slowPayload {
+		until := time.Now().Add(took / 8)
+		u.restsUntil.Store(&until)
 	}
 	return msgs
 }
