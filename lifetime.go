@@ -213,7 +213,7 @@ type workQueue[T any] struct {
 	}
 }
 
-// newWorkQueue returns a queue with the limits of the configuration. The item that is being served counts, so there is room for two.
+// newWorkQueue returns a queue with the limits of the configuration. The item that is being served counts, so there is room for at least two.
 func newWorkQueue[T any](tasks *taskGroup, cfg *Config, size func(T) int, serve func(T)) *workQueue[T] {
 	return &workQueue[T]{
 		tasks: tasks, limit: max(cfg.HandoffQueueDepth, 2), byteLimit: int64(cfg.queueBytes()), size: size, serve: serve, more: make(chan struct{}, 1),

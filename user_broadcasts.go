@@ -48,8 +48,8 @@ func (u *userBroadcasts) forAnswer(room int) [][]byte {
 		return nil
 	}
 	msgs := u.take(room)
-	if took := u.program.broadcastsTook.least(); took > slowPayload {
-		until := time.Now().Add(took / 8)
+	if took := u.program.broadcastsTook.least(); took > slowCall {
+		until := time.Now().Add(took / 8) // to read what has piled up
 		u.restsUntil.Store(&until)
 	}
 	return msgs
