@@ -29,6 +29,7 @@ var modules = [][]string{{"..", ".", "./lwwmap", "./transporttest"}, {"../promet
 var programs = []string{
 	"cmd/memberlist peek", "cmd/memberlist diff", "cmd/memberlist watch", "cmd/memberlist ping",
 	"cmd/memberlist doctor", "cmd/memberlist forget", "cmd/memberlist keygen", "cmd/memberlist agent",
+	"cmd/memberlist why", "cmd/memberlist version", "cmd/memberlist completion",
 	"examples/cluster", "examples/kv", "examples/shared", "examples/shards",
 }
 
