@@ -1,6 +1,7 @@
 package memberlist
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -70,7 +71,11 @@ func TestStatusKeepsItsFields(t *testing.T) {
 		look()
 		within(t, time.Minute, "death", func() bool { return holdsFor(m, "n2", StateDead) })
 		look()
+		c.puppet("stranger", nil).send(m, []byte("causes a warning"))
+		time.Sleep(time.Second)
+		look()
 		requireReleased(t, "8fe12fc/status-fields", found)
+		requireReleased(t, "38488e6/status-fields", found)
 	})
 }
 
@@ -90,6 +95,7 @@ func TestMetricsKeepTheirNames(t *testing.T) {
 			found[line] = true
 		}
 		requireReleased(t, "8fe12fc/metrics", found)
+		requireReleased(t, "38488e6/metrics", found)
 	})
 }
 
@@ -110,30 +116,83 @@ func TestLogLinesKeepTheirKindsAndTexts(t *testing.T) {
 	requireReleased(t, "a91eba3/log-lines", found)
 }
 
-// A peers file of a released version leads to all of its peers, also after this version has
-// written it.
-func TestReleasedPeersFileIsRead(t *testing.T) {
-	text, err := os.ReadFile("testdata/released/8fe12fc/peers")
+// copyReleased copies a sample that a released version wrote to path.
+func copyReleased(t *testing.T, sample, path string) {
+	t.Helper()
+	content, err := os.ReadFile(filepath.Join("testdata", "released", sample))
 	require.NoError(t, err)
-	path := filepath.Join(t.TempDir(), "peers")
-	require.NoError(t, os.WriteFile(path, text, 0o600))
-	inBubble(t, func(t *testing.T) {
-		for range 2 {
-			c, peers := newMesh(t), new(dialTrace)
-			m := c.node("reader", func(cfg *Config) {
-				peers.MockTransport = cfg.Transport.(*MockTransport)
-				cfg.Transport, cfg.PeersFile = peers, path
-			})
-			time.Sleep(5 * time.Minute)
-			require.NoError(t, m.Shutdown())
-			peers.mu.Lock()
-			require.Equal(t, map[string]string{
-				"10.0.0.1:7946": "node-1", "10.0.0.2:7946": "node 2", "[fd00::3]:7946": `nœud "trois"`, "10.0.0.4:7946": "a/b",
-				"10.0.0.5:7946": "node-5", "[fd00::5]:7946": "NODE-5", "192.168.7.6:7946": "узел-6", "10.0.0.7:7946": "x\xff\x00y",
-			}, peers.dialed)
-			peers.mu.Unlock()
+	require.NoError(t, os.WriteFile(path, content, 0o600))
+}
+
+// A node dials every peer in the peers file of a released version, also after this version has
+// rewritten the file.
+func TestReleasedPeersFileIsRead(t *testing.T) {
+	for version, extra := range map[string]map[string]string{
+		"8fe12fc": nil,
+		"38488e6": {"127.0.0.1:1": "writer"}, // the file also lists the node that wrote it
+	} {
+		want := map[string]string{
+			"10.0.0.1:7946": "node-1", "10.0.0.2:7946": "node 2", "[fd00::3]:7946": `nœud "trois"`, "10.0.0.4:7946": "a/b",
+			"10.0.0.5:7946": "node-5", "[fd00::5]:7946": "NODE-5", "192.168.7.6:7946": "узел-6", "10.0.0.7:7946": "x\xff\x00y",
 		}
-	})
+		maps.Copy(want, extra)
+		path := filepath.Join(t.TempDir(), "peers")
+		copyReleased(t, version+"/peers", path)
+		t.Run(version, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				for range 2 {
+					c, peers := newMesh(t), new(dialTrace)
+					require.NoError(t, c.network.NewTransport("writer").Shutdown()) // takes 127.0.0.1:1
+					m := c.node("reader", func(cfg *Config) {
+						peers.MockTransport = cfg.Transport.(*MockTransport)
+						cfg.Transport, cfg.PeersFile = peers, path
+					})
+					time.Sleep(5 * time.Minute)
+					require.NoError(t, m.Shutdown())
+					peers.mu.Lock()
+					require.Equal(t, want, peers.dialed)
+					peers.mu.Unlock()
+				}
+			})
+		})
+	}
+}
+
+// A node loads the same entries from a journal file as the released version that wrote it. The
+// test compares entries, because an unreadable journal loads as an empty one.
+func TestReleasedJournalFileIsRead(t *testing.T) {
+	for sample, name := range map[string]string{"peers.journal": "web1", "paused.journal": "web4"} {
+		t.Run(sample, func(t *testing.T) {
+			path := filepath.Join(t.TempDir(), "peers")
+			copyReleased(t, "38488e6/"+sample, path+".journal")
+			want, err := os.ReadFile("testdata/released/38488e6/" + sample + "-content")
+			require.NoError(t, err)
+			inBubble(t, func(t *testing.T) {
+				restartAt := time.Date(2026, 12, 27, 0, 0, 0, 0, time.UTC) // after the file was written
+				time.Sleep(time.Until(restartAt))
+				c := newMesh(t)
+				m := c.node(name, func(cfg *Config) { cfg.PeersFile = path })
+				time.Sleep(time.Second)
+				client := c.network.NewTransport("client")
+				defer client.Shutdown()
+				journal, err := PeekJournal(t.Context(), m.LocalNode().Address(), PeekOptions{
+					Dial: func(_ context.Context, addr string) (net.Conn, error) { return client.DialTimeout(addr, time.Second) },
+				})
+				require.NoError(t, err)
+				require.NotEmpty(t, journal.Notes)
+				first := journal.Notes[0].Time
+				got := fmt.Sprintln("first entry", first.UTC().Format("2006-01-02 15:04"))
+				for _, n := range journal.Notes {
+					if n.Time.Before(restartAt) {
+						got += fmt.Sprintf("+%dms %s from=%d to=%d reason=%d by=%q incarnation=%d lasted=%dms times=%d\n",
+							n.Time.Sub(first).Milliseconds(), n.Node.Name, n.From, n.To, n.Reason, n.By,
+							n.Incarnation, n.SuspectFor.Milliseconds(), n.Times)
+					}
+				}
+				require.Equal(t, string(want), got)
+			})
+		})
+	}
 }
 
 // dialTrace is a transport that keeps the names by the addresses that were dialed.

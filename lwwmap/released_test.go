@@ -9,10 +9,16 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// What a released version stored and sent is read whole.
+// The states and messages of every released version are read completely.
 func TestReleasedFormatsAreRead(t *testing.T) {
+	for _, version := range []string{"8fe12fc", "38488e6"} {
+		t.Run(version, func(t *testing.T) { checkReleasedFormats(t, version) })
+	}
+}
+
+func checkReleasedFormats(t *testing.T, version string) {
 	read := func(name string) []byte {
-		content, err := os.ReadFile(filepath.Join("testdata", "released", "8fe12fc", name))
+		content, err := os.ReadFile(filepath.Join("testdata", "released", version, name))
 		require.NoError(t, err)
 		return content
 	}
