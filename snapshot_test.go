@@ -260,10 +260,10 @@ func TestNodeSelectionInARunningNode(t *testing.T) {
 		candidates = nil
 		mu.Unlock()
 		time.Sleep(time.Minute)
-		gossip := func(name string) int { return len(puppets[name].heard(userMsg)) - len(puppets[name].heard(pingMsg)) }
+		gossip := func(name string) int { return len(puppets[name].heard(userMsg)) }
 		require.Greater(t, gossip("chosen"), 200)
 		require.InDelta(t, gossip("chosen"), gossip("preferred"), 20)
-		require.LessOrEqual(t, gossip("other"), 0)
+		require.Zero(t, gossip("other"))
 		require.Greater(t, len(puppets["other"].heard(pingMsg)), 10, "probes cover everybody")
 		require.Greater(t, len(exchanges["chosen"]()), 8)
 		require.Greater(t, len(exchanges["preferred"]()), 8)
@@ -299,7 +299,7 @@ func TestNodeSelectionPreferenceAndAll(t *testing.T) {
 			c.puppet(fmt.Sprint("p", i), nil).introduce(m)
 		}
 		names := func(k int) (names []string) {
-			for _, n := range m.performer.selectNodes(k, (*roster).gossipsTo) {
+			for _, n := range m.performer.chooseFrom(m.performer.callSelectNodes((*roster).gossipsTo), k, (*roster).gossipsTo) {
 				names = append(names, n.Name)
 			}
 			slices.Sort(names)

@@ -1,0 +1,91 @@
+package test
+
+// This file tests Config.NodeSelection.
+
+import (
+	"bytes"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist"
+)
+
+// selectOnly is a NodeSelectionDelegate that selects the node with this name.
+type selectOnly string
+
+func (name selectOnly) SelectNodes(all []*memberlist.NodeState) ([]*memberlist.NodeState, *memberlist.NodeState) {
+	return slices.DeleteFunc(slices.Clone(all), func(n *memberlist.NodeState) bool { return n.Name != string(name) }), nil
+}
+
+func TestSelectionLimitsUserBroadcasts(t *testing.T) {
+	for name, configure := range map[string]option{
+		"gossip rounds": func(*memberlist.Config) {},
+		"probes only":   func(cfg *memberlist.Config) { cfg.GossipInterval = 0 },
+		"acks only":     func(cfg *memberlist.Config) { cfg.GossipInterval, cfg.ProbeInterval = 0, 0 },
+	} {
+		t.Run(name, func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *cluster) {
+				var selected, others atomic.Int64
+				c.grow(4, func(cfg *memberlist.Config) {
+					count := map[bool]*atomic.Int64{true: &selected, false: &others}[cfg.Name == "n2"]
+					cfg.Delegate = &delegateFuncs{notifyMsg: func([]byte) { count.Add(1) }}
+				})
+				sender := c.grow(1, configure, func(cfg *memberlist.Config) {
+					cfg.NodeSelection = selectOnly("n2")
+					cfg.Delegate = &delegateFuncs{getBroadcasts: func(int, int) [][]byte { return [][]byte{{1}} }}
+				})[4]
+				time.Sleep(time.Minute)
+				require.NoError(t, sender.Close())
+				require.Greater(t, selected.Load(), int64(20))
+				require.Zero(t, others.Load())
+			})
+		})
+	}
+}
+
+// packetSpy calls onSend for each packet that its node sends.
+type packetSpy struct {
+	memberlist.NodeAwareTransport
+	onSend func(packet []byte, to memberlist.Address)
+}
+
+func (s packetSpy) WriteToAddress(packet []byte, to memberlist.Address) (time.Time, error) {
+	s.onSend(packet, to)
+	return s.NodeAwareTransport.WriteToAddress(packet, to)
+}
+
+func TestSelectionIsReusedWhileGetBroadcastsBlocks(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var blocked atomic.Bool
+		var selected, others atomic.Int64
+		noProbes := func(cfg *memberlist.Config) { cfg.ProbeInterval, cfg.EnableCompression = 0, false }
+		c.grow(4, noProbes)
+		m := c.grow(1, noProbes, func(cfg *memberlist.Config) {
+			cfg.NodeSelection = selectOnly("n2")
+			cfg.Delegate = &delegateFuncs{
+				nodeMeta: func() []byte { return map[bool][]byte{true: []byte("updated")}[blocked.Load()] },
+				getBroadcasts: func(int, int) [][]byte {
+					if blocked.Load() {
+						time.Sleep(time.Minute)
+					}
+					return nil
+				},
+			}
+			cfg.Transport = packetSpy{cfg.Transport.(*memberlist.MockTransport), func(packet []byte, to memberlist.Address) {
+				if bytes.Contains(packet, []byte("updated")) {
+					map[bool]*atomic.Int64{true: &selected, false: &others}[to.Name == "n2"].Add(1)
+				}
+			}}
+		})[4]
+		time.Sleep(5 * time.Second)
+		blocked.Store(true)
+		time.Sleep(time.Second)
+		require.NoError(t, m.UpdateNode(5*time.Second))
+		require.Positive(t, selected.Load())
+		require.Zero(t, others.Load())
+	})
+}
