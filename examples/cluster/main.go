@@ -1,13 +1,13 @@
-// Command cluster shows the life of a cluster on one machine. Nodes join, one sends a broadcast, one
-// dies, one leaves, and the dead one returns. After each step it prints what every node sees.
+// Command cluster runs a demo cluster on loopback. The nodes join, one broadcasts a message, one
+// crashes, one leaves, and the crashed node restarts. After each step it prints every node's view.
 //
 //	go run ./examples/cluster            five nodes, less than ten seconds
 //	go run ./examples/cluster -nodes 12  more nodes
-//	go run ./examples/cluster -v         with the log of the library
+//	go run ./examples/cluster -v         with the library's log
 //	go run ./examples/cluster -http 127.0.0.1:0
 //
-// With -http it also serves the status page of each node, until it is interrupted. A program to copy is
-// in examples/shared.
+// With -http it also serves each node's status page until it is interrupted. For a starting point
+// for your own application, see examples/shared.
 package main
 
 import (
@@ -16,10 +16,12 @@ import (
 	"fmt"
 	"io"
 	"log"
+	"maps"
 	"net"
 	"net/http"
 	"os"
 	"os/signal"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -31,90 +33,108 @@ import (
 func main() {
 	count := flag.Int("nodes", 5, "`number` of nodes, 4 to 64")
 	web := flag.String("http", "", "`address` for the status pages, served until interrupted; port 0 means any free port")
-	verbose := flag.Bool("v", false, "print the log of the library to standard error")
+	verbose := flag.Bool("v", false, "print the library's log to standard error")
 	flag.Parse()
-	if flag.NArg() > 0 || *count < 4 || *count > 64 { // one dies and one leaves; two more observe them
+	if flag.NArg() > 0 || *count < 4 || *count > 64 { // one crashes, one leaves, two observe
 		flag.Usage()
 		os.Exit(2)
 	}
-	s := &show{out: os.Stdout, logs: io.Discard, nodes: map[string]*node{}}
+	d := &demo{out: os.Stdout, logs: io.Discard, nodes: map[string]*node{}}
 	if *verbose {
-		s.logs = os.Stderr
+		d.logs = os.Stderr
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
-	if err := s.run(ctx, *count, *web); err != nil {
+	if err := d.run(ctx, *count, *web); err != nil {
 		log.Fatal(err)
 	}
 }
 
-type show struct {
+// demo is the cluster and the destinations of its output.
+type demo struct {
 	out, logs io.Writer
-	nodes     map[string]*node // the running ones
-	pages     sync.Map         // status pages by name; that of a stopped node remains
+	nodes     map[string]*node // running nodes by name
+	pages     sync.Map         // status handlers by node name, including stopped nodes
 }
 
-// node is a member that keeps the last broadcast.
+// node is a member that remembers the last broadcast.
 type node struct {
 	*memberlist.Memberlist
-	data  *memberlist.Broadcaster
-	heard atomic.Pointer[string]
+	data *memberlist.Broadcaster
+	last atomic.Pointer[string]
 }
 
-func (n *node) hear(message []byte) (string, bool) {
+func (n *node) receive(message []byte) (string, bool) {
 	text := string(message)
-	before := n.heard.Swap(&text)
+	before := n.last.Swap(&text)
 	return text, before == nil || *before != text
 }
 
-// start starts a node on a free port, and lets it join the first one.
-func (s *show) start(name string) error {
+// view summarizes what the node knows, such as `4 alive, 1 dead; last broadcast "hello"`.
+func (n *node) view() string {
+	counts := map[memberlist.NodeStateType]int{}
+	for _, status := range n.Snapshot() {
+		counts[status.Node.State]++
+	}
+	var parts []string
+	for _, state := range slices.Sorted(maps.Keys(counts)) {
+		parts = append(parts, fmt.Sprintf("%d %s", counts[state], state))
+	}
+	view := strings.Join(parts, ", ")
+	if text := n.last.Load(); text != nil {
+		view += fmt.Sprintf("; last broadcast %q", *text)
+	}
+	return view
+}
+
+// start starts a node on a free port, and joins it to node-1.
+func (d *demo) start(name string) error {
 	n := &node{data: new(memberlist.Broadcaster)}
-	n.data.Receive = n.hear
-	n.data.State = func() []byte { // for nodes that come later
-		if text := n.heard.Load(); text != nil {
+	n.data.Receive = n.receive
+	n.data.State = func() []byte { // for nodes that join later
+		if text := n.last.Load(); text != nil {
 			return []byte(*text)
 		}
 		return nil
 	}
-	n.data.Merge = func(state []byte) { n.hear(state) }
+	n.data.Merge = func(state []byte) { n.receive(state) }
 
 	config := memberlist.DefaultLocalConfig()
 	config.Name, config.SecretKey = name, []byte("0123456789abcdef")
 	config.BindAddr, config.BindPort = "127.0.0.1", 0
-	config.Logger = log.New(s.logs, name+" ", log.Ltime|log.Lmicroseconds)
-	config.SuspicionMaxTimeoutMult = 2           // a death is found soon
-	config.GossipToTheDeadTime = 5 * time.Minute // and stays in the table until the end
+	config.Logger = log.New(d.logs, name+" ", log.Ltime|log.Lmicroseconds)
+	config.SuspicionMaxTimeoutMult = 2           // detects the crash sooner
+	config.GossipToTheDeadTime = 5 * time.Minute // keeps dead nodes in the views until the demo ends
 	config.Delegate = n.data
 	list, err := memberlist.Create(config)
 	if err != nil {
 		return err
 	}
 	n.Memberlist = list
-	s.nodes[name] = n
-	s.pages.Store(name, list.StatusHandler(memberlist.StatusOptions{}))
-	_, err = list.Join([]string{s.nodes["node-1"].LocalNode().Address()})
+	d.nodes[name] = n
+	d.pages.Store(name, list.StatusHandler(memberlist.StatusOptions{}))
+	_, err = list.Join([]string{d.nodes["node-1"].LocalNode().Address()})
 	return err
 }
 
-func (s *show) run(ctx context.Context, count int, web string) error {
+func (d *demo) run(ctx context.Context, count int, web string) error {
 	if web != "" {
 		listener, err := net.Listen("tcp", web)
 		if err != nil {
-			return fmt.Errorf("-http: %w (it has the form 127.0.0.1:8080 or :8080)", err)
+			return fmt.Errorf("-http: %w (use the form 127.0.0.1:8080 or :8080)", err)
 		}
 		defer listener.Close()
-		go func() { _ = http.Serve(listener, http.HandlerFunc(s.page)) }()
-		fmt.Fprintf(s.out, "Status pages at http://%s/\n", listener.Addr())
+		go func() { _ = http.Serve(listener, http.HandlerFunc(d.page)) }()
+		fmt.Fprintf(d.out, "Status pages at http://%s/\n", listener.Addr())
 	}
 	defer func() {
-		for _, n := range s.nodes {
+		for _, n := range d.nodes {
 			_ = n.Shutdown()
 		}
 	}()
 	stop := func(name string) error {
-		n := s.nodes[name]
-		delete(s.nodes, name)
+		n := d.nodes[name]
+		delete(d.nodes, name)
 		return n.Shutdown()
 	}
 	message := ""
@@ -122,30 +142,30 @@ func (s *show) run(ctx context.Context, count int, web string) error {
 		title string
 		do    func() error
 	}{
-		{fmt.Sprintf("%d nodes start, and join node-1", count), func() (err error) {
+		{fmt.Sprintf("%d nodes start and join node-1", count), func() (err error) {
 			for i := 1; i <= count && err == nil; i++ {
-				err = s.start(fmt.Sprint("node-", i))
+				err = d.start(fmt.Sprint("node-", i))
 			}
 			return err
 		}},
 		{"node-1 broadcasts a message", func() error {
 			message = "hello"
-			first := s.nodes["node-1"]
-			first.hear([]byte(message))
+			first := d.nodes["node-1"]
+			first.receive([]byte(message))
 			return first.data.Broadcast(message, []byte(message))
 		}},
-		{"node-3 dies without warning", func() error { return stop("node-3") }},
-		{"node-4 leaves", func() error {
-			if err := s.nodes["node-4"].Leave(10 * time.Second); err != nil {
+		{"node-3 crashes", func() error { return stop("node-3") }},
+		{"node-4 leaves gracefully", func() error {
+			if err := d.nodes["node-4"].Leave(10 * time.Second); err != nil {
 				return err
 			}
 			return stop("node-4")
 		}},
-		{"node-3 is back under its name at another port", func() error { return s.start("node-3") }},
+		{"node-3 restarts on another port", func() error { return d.start("node-3") }},
 	} {
 		began := time.Now()
 		err := step.do()
-		for err == nil && !s.agree(message) {
+		for err == nil && !d.agree(message) {
 			select {
 			case <-time.After(10 * time.Millisecond):
 			case <-ctx.Done():
@@ -155,49 +175,45 @@ func (s *show) run(ctx context.Context, count int, web string) error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", step.title, err)
 		}
-		fmt.Fprintf(s.out, "\n%s. After %.2f s all nodes agree:\n", step.title, time.Since(began).Seconds())
-		s.print(count)
+		fmt.Fprintf(d.out, "\n%s. After %.2f s, all nodes agree:\n", step.title, time.Since(began).Seconds())
+		d.print(count)
 	}
 	if web != "" {
-		fmt.Fprintln(s.out, "\nThe pages stay until you interrupt.")
+		fmt.Fprintln(d.out, "\nServing the status pages. Press Ctrl-C to stop.")
 		<-ctx.Done()
 	}
 	return nil
 }
 
-// agree reports whether every node lists exactly the running ones, and has the message.
-func (s *show) agree(message string) bool {
-	for _, n := range s.nodes {
-		if n.NumMembers() != len(s.nodes) || message != "" && (n.heard.Load() == nil || *n.heard.Load() != message) {
+// agree reports whether every node lists exactly the running nodes and has received the message.
+func (d *demo) agree(message string) bool {
+	for _, n := range d.nodes {
+		if n.NumMembers() != len(d.nodes) || message != "" && (n.last.Load() == nil || *n.last.Load() != message) {
 			return false
 		}
 	}
 	return true
 }
 
-// print prints a line for each running node, with the nodes that it knows by their states.
-func (s *show) print(count int) {
+// print prints each running node's view.
+func (d *demo) print(count int) {
 	for i := range count {
 		name := fmt.Sprint("node-", i+1)
-		if n := s.nodes[name]; n != nil {
-			states := map[memberlist.NodeStateType]int{}
-			for _, known := range n.Snapshot() {
-				states[known.Node.State]++
-			}
-			fmt.Fprintf(s.out, "  %-8s %v\n", name, states)
+		if n := d.nodes[name]; n != nil {
+			fmt.Fprintf(d.out, "  %-8s %s\n", name, n.view())
 		}
 	}
 }
 
-// page serves the page of the node in the path, and otherwise a list of all nodes.
-func (s *show) page(w http.ResponseWriter, r *http.Request) {
-	if page, ok := s.pages.Load(strings.Trim(r.URL.Path, "/")); ok {
+// page serves the status page of the node that the path names, or else an index of all nodes.
+func (d *demo) page(w http.ResponseWriter, r *http.Request) {
+	if page, ok := d.pages.Load(strings.Trim(r.URL.Path, "/")); ok {
 		page.(http.Handler).ServeHTTP(w, r)
 		return
 	}
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
 	fmt.Fprint(w, "<!DOCTYPE html><title>Nodes</title><h1>Nodes</h1>")
-	s.pages.Range(func(name, _ any) bool {
+	d.pages.Range(func(name, _ any) bool {
 		fmt.Fprintf(w, `<p><a href="/%s/">%s</a>`, name, name)
 		return true
 	})

@@ -15,7 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// With the variable, the test binary is the program.
+// TestMain runs the command instead of the tests if EXAMPLE is set.
 func TestMain(m *testing.M) {
 	if os.Getenv("EXAMPLE") != "" {
 		main()
@@ -38,34 +38,35 @@ func TestHelpAndWrongArguments(t *testing.T) {
 	}
 }
 
-func newShow(out io.Writer) *show {
-	return &show{out: out, logs: io.Discard, nodes: map[string]*node{}}
+func newDemo(out io.Writer) *demo {
+	return &demo{out: out, logs: io.Discard, nodes: map[string]*node{}}
 }
 
-func TestInterruptedShowFails(t *testing.T) {
+func TestDemoFailsWhenInterrupted(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	require.ErrorContains(t, newShow(io.Discard).run(ctx, 5, ""), "5 nodes start")
+	require.ErrorContains(t, newDemo(io.Discard).run(ctx, 5, ""), "5 nodes start")
 }
 
-// With pages, the program goes on until it is interrupted.
-func TestShowEndsWell(t *testing.T) {
+func TestDemoPrintsViewsAndServesPages(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	out, in := io.Pipe()
 	ended := make(chan error, 1)
 	go func() {
-		ended <- newShow(in).run(ctx, 9, "127.0.0.1:0")
+		ended <- newDemo(in).run(ctx, 9, "127.0.0.1:0")
 		in.Close()
 	}()
-	var said strings.Builder
+	var output strings.Builder
 	buf := make([]byte, 1<<16)
-	for !strings.Contains(said.String(), "until you interrupt") {
+	for !strings.Contains(output.String(), "Press Ctrl-C") {
 		n, err := out.Read(buf)
-		require.NoError(t, err, said.String())
-		said.Write(buf[:n])
+		require.NoError(t, err, output.String())
+		output.Write(buf[:n])
 	}
-	pages := regexp.MustCompile(`http://\S+`).FindString(said.String())
+	require.Contains(t, output.String(), "  node-1   9 alive\n")
+	require.Contains(t, output.String(), " 8 alive, 1 dead; last broadcast \"hello\"\n")
+	pages := regexp.MustCompile(`http://\S+`).FindString(output.String())
 	for path, want := range map[string]string{"": `<a href="/node-9/">`, "node-1/": "node-2", "node-4/": "left"} {
 		answer, err := (&http.Client{Timeout: time.Minute}).Get(pages + path)
 		require.NoError(t, err)
