@@ -40,6 +40,23 @@ func bubble(t *testing.T, f func(t *testing.T)) {
 	synctest.Test(t, f)
 }
 
+// configFor returns the Local preset for a node on the network that does not log.
+func configFor(network *MockNetwork, name string) *Config {
+	config := DefaultLocalConfig()
+	config.Name, config.Transport, config.LogOutput = name, network.NewTransport(name), io.Discard
+	return config
+}
+
+// startNode starts a node with the LAN preset on the network, and shuts it down when the test ends.
+func startNode(t *testing.T, network *MockNetwork, name string) *Memberlist {
+	config := DefaultLANConfig()
+	config.Name, config.Transport, config.LogOutput = name, network.NewTransport(name), io.Discard
+	list, err := Create(config)
+	require.NoError(t, err)
+	t.Cleanup(func() { list.Shutdown() })
+	return list
+}
+
 // mesh is a cluster on one mock network.
 type mesh struct {
 	t       *testing.T

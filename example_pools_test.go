@@ -11,14 +11,14 @@ import (
 	"time"
 )
 
-// pooled is a node of a data center. It is a member of the pool of its data center and, if
-// it is a bridge, of the one pool that spans the data centers.
+// pooled is a member of its data center's LAN pool. If it is a bridge, it is also a member of the
+// WAN pool, which spans the data centers.
 type pooled struct {
 	lan atomic.Pointer[Memberlist]
-	wan *Memberlist // nil if it is no bridge
+	wan *Memberlist // nil unless the node is a bridge
 }
 
-// meta is what the data center is told: where a bridge is found in the wide pool.
+// meta returns the node's metadata in the LAN pool: for a bridge, its WAN address.
 func (p *pooled) meta() []byte {
 	if p.wan == nil {
 		return nil
@@ -26,8 +26,7 @@ func (p *pooled) meta() []byte {
 	return []byte(p.wan.LocalNode().Address())
 }
 
-// bridges are the bridges of the data center, by their addresses in the wide pool. As seeds
-// of that pool they bring each of them in, and keep it in.
+// bridges returns the WAN addresses of the data center's bridges, as seeds for the WAN pool.
 func (p *pooled) bridges(context.Context) (addresses []string, err error) {
 	if lan := p.lan.Load(); lan != nil {
 		for _, node := range lan.Members() {
@@ -39,7 +38,7 @@ func (p *pooled) bridges(context.Context) (addresses []string, err error) {
 	return addresses, nil
 }
 
-// startPooled starts a node. Across data centers use DefaultWANConfig for the wide pool.
+// startPooled starts a node. Across real data centers, use DefaultWANConfig for the WAN pool.
 func startPooled(name, dc string, isBridge bool) *pooled {
 	p := &pooled{}
 	if isBridge {
@@ -51,8 +50,8 @@ func startPooled(name, dc string, isBridge bool) *pooled {
 	return p
 }
 
-// createPool creates a node of one pool. The label keeps the pools apart, should an address
-// of one be used in another.
+// createPool creates a node of one pool. The label keeps the pools from merging if an address is
+// used in the wrong pool.
 func createPool(label, name string, change func(*Config)) *Memberlist {
 	config := DefaultLocalConfig()
 	config.Name, config.Label = name, label
@@ -67,7 +66,7 @@ func createPool(label, name string, change func(*Config)) *Memberlist {
 	return list
 }
 
-// printPool waits until the pool has so many members, and prints their names.
+// printPool waits until the pool has the given number of members, and prints their names.
 func printPool(pool string, list *Memberlist, members int) {
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()
@@ -83,14 +82,15 @@ func printPool(pool string, list *Memberlist, members int) {
 	fmt.Printf("%s: %s\n", pool, strings.Join(names, " "))
 }
 
-// Two data centers have a pool each, and their bridges a third one, the wide pool. Three things hold them together:
+// Run one LAN pool per data center, and a WAN pool that connects a few bridges from each of them.
 //
-//   - Each pool has a cluster label, so it does no harm if an address of one is used in another.
-//   - A bridge has its address in the wide pool as metadata in the small one, so its data center knows it as a bridge.
-//   - These addresses are the SeedSource of the wide pool. Every RejoinInterval the library contacts those that are no
-//     members there. So a new bridge joins soon, and one that was lost comes back.
+//   - Each pool has its own label, so the pools cannot merge by accident.
+//   - A bridge publishes its WAN address as its metadata in the LAN pool.
+//   - Those addresses are the SeedSource of the WAN pool. Every RejoinInterval, the library contacts
+//     the bridges that are not WAN members, so new and recovered bridges join by themselves.
 //
-// Only one bridge has to Join one of another data center, once. To be safe, give each a few Seeds from the others.
+// Only one bridge has to join a bridge of another data center, and only once. For redundancy, give
+// each bridge a few Seeds from the other data centers.
 func Example_twoPools() {
 	first := []*pooled{
 		startPooled("bridge1", "dc1", true), startPooled("bridge2", "dc1", true), startPooled("worker", "dc1", false),

@@ -1,795 +1,439 @@
+// This file holds the examples that fit into one function. The documentation shows only the body
+// of such an example, so it must not use anything else in this file. An example that declares types
+// needs a file to itself, which the documentation then shows in full.
+
 package memberlist
 
 import (
 	"bytes"
 	"context"
+	"crypto/rand"
 	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
 	"log"
-	"log/slog"
-	"net"
 	"net/http"
-	"net/http/httptest"
-	"os"
-	"slices"
-	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 )
 
-// The examples run on a network in memory. Leave Config.Transport nil for UDP and
-// TCP.
-func configFor(network *MockNetwork, name string) *Config {
-	config := DefaultLocalConfig()
-	config.Name = name
-	config.Transport = network.NewTransport(name)
-	config.LogOutput = io.Discard
-	return config
+// Start from a preset, change what differs, and create the node. It is a cluster of one until it
+// joins other nodes or they join it.
+func ExampleCreate() {
+	config := DefaultLANConfig()
+	config.Name = "web-1"         // must be unique in the cluster; the default is the host name
+	config.BindAddr = "127.0.0.1" // the default is all interfaces
+	config.BindPort = 0           // any free port; the default is 7946
+	config.LogOutput = io.Discard // the default is standard error
+
+	list, err := Create(config)
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer list.Close() // leaves the cluster, then shuts down
+
+	fmt.Println(list.LocalNode().Name, "is", list.LocalNode().State)
+	// Output: web-1 is alive
 }
 
-// Make two nodes, and let one join the other.
-func ExampleCreate() {
-	network := new(MockNetwork)
-	first, err := Create(configFor(network, "first"))
-	if err != nil {
-		fmt.Println(err)
-		return
+// Join a cluster through any of its members, and list the members.
+func ExampleMemberlist_Join() {
+	start := func(name string) *Memberlist {
+		config := DefaultLANConfig()
+		config.Name, config.BindAddr, config.BindPort = name, "127.0.0.1", 0
+		config.LogOutput = io.Discard
+		list, err := Create(config)
+		if err != nil {
+			log.Fatal(err)
+		}
+		return list
 	}
-	defer first.Shutdown()
-	second, err := Create(configFor(network, "second"))
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	defer second.Shutdown()
+	a, b := start("a"), start("b")
+	defer a.Shutdown()
+	defer b.Shutdown()
 
-	contacted, err := second.Join([]string{first.LocalNode().Address()})
-	fmt.Println(contacted, err)
-	for _, node := range second.Members() {
-		fmt.Println(node.Name, node.Address())
+	contacted, err := b.Join([]string{a.LocalNode().Address()})
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println("contacted:", contacted)
+	for _, member := range b.Members() {
+		fmt.Println("member:", member.Name, member.Addr)
 	}
 	// Unordered output:
-	// 1 <nil>
-	// first 127.0.0.1:1
-	// second 127.0.0.1:2
+	// contacted: 1
+	// member: a 127.0.0.1
+	// member: b 127.0.0.1
 }
 
-// notes is a program's data: a set of texts that all nodes come to know.
-type notes struct {
-	queue TransmitLimitedQueue
-	got   chan string
-}
-
-func (n *notes) NodeMeta(int) []byte { return nil }
-
-func (n *notes) NotifyMsg(msg []byte) {
-	text := string(msg) // a copy, for the slice is valid only now
-	n.got <- text
-}
-
-func (n *notes) GetBroadcasts(overhead, limit int) [][]byte {
-	return n.queue.GetBroadcasts(overhead, limit)
-}
-
-// Those who come later get with their Join what was broadcast before.
-func (n *notes) LocalState(bool) []byte                { return []byte("everything so far") }
-func (n *notes) MergeRemoteState(state []byte, _ bool) { n.got <- string(state) }
-
-// note is one text as a broadcast.
-type note string
-
-func (n note) Invalidates(Broadcast) bool { return false }
-func (n note) Message() []byte            { return []byte(n) }
-func (n note) Finished()                  {}
-
-// Broadcast a message that rides on the gossip of the cluster, and exchange state.
-func ExampleDelegate() {
-	network := new(MockNetwork)
-	var data []*notes
-	var nodes []*Memberlist
-	for _, name := range []string{"a", "b"} {
-		n := &notes{got: make(chan string, 16)}
-		n.queue.NumNodes = func() int { return 2 }
-		n.queue.RetransmitMult = 2
-		config := configFor(network, name)
-		config.Delegate = n
-		node, err := Create(config)
+// Leave before shutting down, so that the other nodes do not have to detect a failure.
+func ExampleMemberlist_Leave() {
+	start := func(name string) *Memberlist {
+		config := DefaultLANConfig()
+		config.Name, config.BindAddr, config.BindPort = name, "127.0.0.1", 0
+		config.LogOutput = io.Discard
+		list, err := Create(config)
 		if err != nil {
-			fmt.Println(err)
-			return
+			log.Fatal(err)
 		}
-		defer node.Shutdown()
-		data, nodes = append(data, n), append(nodes, node)
+		return list
 	}
-	if _, err := nodes[1].Join([]string{nodes[0].LocalNode().Address()}); err != nil {
-		fmt.Println(err)
-		return
-	}
-	fmt.Println(<-data[1].got)
-	data[0].queue.QueueBroadcast(note("hello"))
-	fmt.Println(<-data[1].got)
-	// Output:
-	// everything so far
-	// hello
-}
-
-// announcer prints what happens, until somebody has left.
-type announcer struct{ done chan struct{} }
-
-func (a announcer) NotifyJoin(n *Node)   { fmt.Println("joined:", n.Name) }
-func (a announcer) NotifyUpdate(n *Node) { fmt.Println("updated:", n.Name) }
-func (a announcer) NotifyLeave(n *Node) {
-	fmt.Println("left:", n.Name, n.State == StateLeft)
-	close(a.done)
-}
-
-// Be told of those who come and go.
-func ExampleEventDelegate() {
-	network := new(MockNetwork)
-	done := make(chan struct{})
-	config := configFor(network, "a")
-	config.Events = announcer{done}
-	a, err := Create(config)
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
+	a, b := start("a"), start("b")
 	defer a.Shutdown()
-	b, err := Create(configFor(network, "b"))
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	defer b.Shutdown()
 
+	// Join can return before the other side has merged the state. The example leaves immediately,
+	// so it joins from both sides.
 	if _, err := a.Join([]string{b.LocalNode().Address()}); err != nil {
-		fmt.Println(err)
-	}
-	// The other one announces its departure, and waits until it has arrived.
-	if err := b.Leave(time.Second); err != nil {
-		fmt.Println(err)
-	}
-	<-done
-	// Output:
-	// joined: a
-	// joined: b
-	// left: b true
-}
-
-// reasons prints why the state of a node changed.
-type reasons struct{ announcer }
-
-func (reasons) NotifyChange(c Change) {
-	fmt.Printf("%s is %s, says %s\n", c.Node, c.To, c.By)
-}
-
-// Learn the reasons of changes too.
-func ExampleEventReasonDelegate() {
-	config := configFor(new(MockNetwork), "a")
-	config.Events = reasons{announcer{make(chan struct{})}}
-	a, err := Create(config)
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	defer a.Shutdown()
-	if err := a.Leave(time.Second); err != nil {
-		fmt.Println(err)
-	}
-	// Output:
-	// a is alive, says a
-	// joined: a
-	// a is left, says a
-	// left: a true
-}
-
-// Encrypt the traffic of a cluster, and replace its key while it runs.
-func ExampleKeyring() {
-	oldKey, newKey := bytes.Repeat([]byte{1}, 32), bytes.Repeat([]byte{2}, 32)
-	network := new(MockNetwork)
-	var nodes []*Memberlist
-	var rings []*Keyring
-	for _, name := range []string{"a", "b"} {
-		config := configFor(network, name)
-		config.SecretKey = oldKey
-		node, err := Create(config)
-		if err != nil {
-			fmt.Println(err)
-			return
-		}
-		defer node.Shutdown()
-		nodes, rings = append(nodes, node), append(rings, config.Keyring) // made by Create
-	}
-
-	// First all can read the new key, then all write it, then the old one goes.
-	for _, step := range []func(*Keyring) error{
-		func(ring *Keyring) error { return ring.AddKey(newKey) },
-		func(ring *Keyring) error { return ring.UseKey(newKey) },
-		func(ring *Keyring) error { return ring.RemoveKey(oldKey) },
-	} {
-		for _, ring := range rings {
-			if err := step(ring); err != nil {
-				fmt.Println(err)
-			}
-		}
-	}
-	contacted, err := nodes[1].Join([]string{nodes[0].LocalNode().Address()})
-	fmt.Println(contacted, err, len(rings[0].GetKeys()))
-
-	config := configFor(network, "late")
-	config.SecretKey = oldKey
-	late, err := Create(config)
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	defer late.Shutdown()
-	_, err = late.Join([]string{nodes[0].LocalNode().Address()})
-	fmt.Println(errors.Is(err, ErrDecrypt))
-	// Output:
-	// 1 <nil> 1
-	// true
-}
-
-// countingTransport is a transport of the program's own. This one counts packets
-// and leaves the rest to another.
-type countingTransport struct {
-	NodeAwareTransport
-	packets atomic.Int64
-}
-
-func (t *countingTransport) WriteToAddress(b []byte, to Address) (time.Time, error) {
-	t.packets.Add(1)
-	return t.NodeAwareTransport.WriteToAddress(b, to)
-}
-
-// Use a transport of one's own.
-func ExampleTransport() {
-	network := new(MockNetwork)
-	transport := &countingTransport{NodeAwareTransport: network.NewTransport("a")}
-	config := configFor(network, "a")
-	config.Transport = transport
-	node, err := Create(config)
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	defer node.Shutdown()
-
-	err = node.SendBestEffort(node.LocalNode(), []byte("note to myself"))
-	fmt.Println(err, transport.packets.Load())
-	// Output: <nil> 1
-}
-
-// Test a program's cluster on a network that misbehaves. Inside a bubble of
-// testing/synctest such a test takes no time.
-func ExampleMockNetwork() {
-	network := new(MockNetwork)
-	network.SetLatency(time.Millisecond, time.Millisecond)
-	network.SetLoss(0.01)
-	var nodes []*Memberlist
-	for _, name := range []string{"a", "b"} {
-		config := configFor(network, name)
-		config.TCPTimeout = 300 * time.Millisecond
-		node, err := Create(config)
-		if err != nil {
-			fmt.Println(err)
-			return
-		}
-		defer node.Shutdown()
-		nodes = append(nodes, node)
-	}
-
-	seeds := []string{nodes[0].LocalNode().Address()}
-	network.Partition([]string{"a"})
-	_, err := nodes[1].Join(seeds)
-	fmt.Println(errors.Is(err, ErrTimeout))
-
-	network.Heal()
-	_, err = nodes[1].Join(seeds)
-	fmt.Println(nodes[1].NumMembers(), err)
-	// Output:
-	// true
-	// 2 <nil>
-}
-
-// gatekeeper lets in only nodes whose metadata says that they are of this cluster.
-type gatekeeper struct{}
-
-func (gatekeeper) NotifyMerge(peers []*Node) error {
-	for _, peer := range peers {
-		if !strings.HasPrefix(string(peer.Meta), "cluster=blue") {
-			return fmt.Errorf("%s is not of the blue cluster", peer.Name)
-		}
-	}
-	return nil
-}
-
-// Give up when a context ends, and find out why a join failed.
-func ExampleMemberlist_JoinContext() {
-	network := new(MockNetwork)
-	config := configFor(network, "a")
-	config.Merge = gatekeeper{}
-	a, err := Create(config)
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	defer a.Shutdown()
-	b, err := Create(configFor(network, "b"))
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	defer b.Shutdown()
-	network.NewTransport("silent") // an endpoint that nobody serves
-
-	_, err = b.Join([]string{a.LocalNode().Address()})
-	var rejected *RejectedError
-	if errors.As(err, &rejected) {
-		fmt.Println("by", rejected.By, "because", rejected.Reason)
-	}
-
-	ctx, cancel := context.WithTimeout(context.Background(), 50*time.Millisecond)
-	defer cancel()
-	_, err = b.JoinContext(ctx, []string{"127.0.0.1:3"})
-	var unreachable *UnreachableError
-	if errors.As(err, &unreachable) {
-		fmt.Println("unreachable:", unreachable.Addr)
-	}
-	fmt.Println(errors.Is(err, ErrTimeout), errors.Is(err, context.DeadlineExceeded))
-
-	b.Shutdown()
-	_, err = b.Join([]string{a.LocalNode().Address()})
-	fmt.Println(errors.Is(err, ErrShutdown))
-	// Output:
-	// by 127.0.0.1:1 because b is not of the blue cluster
-	// unreachable: 127.0.0.1:3
-	// true true
-	// true
-}
-
-// See what a node knows about each node, those that left included.
-func ExampleMemberlist_Snapshot() {
-	network := new(MockNetwork)
-	var nodes []*Memberlist
-	for _, name := range []string{"a", "b", "c"} {
-		node, err := Create(configFor(network, name))
-		if err != nil {
-			fmt.Println(err)
-			return
-		}
-		defer node.Shutdown()
-		if len(nodes) > 0 {
-			node.Join([]string{nodes[0].LocalNode().Address()})
-		}
-		nodes = append(nodes, node)
-	}
-	if err := nodes[1].Leave(time.Second); err != nil {
-		fmt.Println(err)
-	}
-	for _, status := range nodes[0].Snapshot() {
-		if status.Node.Name != "c" { // it may still be on its way to becoming known
-			fmt.Println(status.Node.Name, status.Node.State, len(status.Accusers))
-		}
-	}
-	// Output:
-	// a alive 0
-	// b left 0
-}
-
-// Change the metadata that travels with the node.
-func ExampleMemberlist_UpdateNode() {
-	weight := "weight=1"
-	config := configFor(new(MockNetwork), "a")
-	config.Delegate = &metaDelegate{meta: func() string { return weight }}
-	node, err := Create(config)
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	defer node.Shutdown()
-	before := node.LocalNode()
-
-	weight = "weight=2"
-	if err := node.UpdateNode(time.Second); err != nil {
-		fmt.Println(err)
-	}
-	fmt.Println(string(node.LocalNode().Meta))
-	fmt.Println(string(before.Meta), "in the snapshot from before")
-	// Output:
-	// weight=2
-	// weight=1 in the snapshot from before
-}
-
-// metaDelegate is a Delegate that has only metadata.
-type metaDelegate struct {
-	notes
-	meta func() string
-}
-
-func (d *metaDelegate) NodeMeta(int) []byte { return []byte(d.meta()) }
-
-// Send a message to one node.
-func ExampleMemberlist_SendReliable() {
-	network := new(MockNetwork)
-	data := &notes{got: make(chan string, 16)}
-	config := configFor(network, "a")
-	config.Delegate = data
-	a, err := Create(config)
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	defer a.Shutdown()
-	b, err := Create(configFor(network, "b"))
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	defer b.Shutdown()
-
-	// On a stream: of any size, and with an error if it cannot be delivered.
-	if err := b.SendReliable(a.LocalNode(), []byte("by stream")); err != nil {
-		fmt.Println(err)
-	}
-	fmt.Println(<-data.got)
-	// In a packet: cheap, and without a promise.
-	if err := b.SendBestEffort(a.LocalNode(), []byte("by packet")); err != nil {
-		fmt.Println(err)
-	}
-	fmt.Println(<-data.got)
-	// Output:
-	// by stream
-	// by packet
-}
-
-// Measure the round trip to a node.
-func ExampleMemberlist_Ping() {
-	network := new(MockNetwork)
-	network.SetLatency(2*time.Millisecond, 0)
-	a, err := Create(configFor(network, "a"))
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	defer a.Shutdown()
-
-	self := a.LocalNode()
-	rtt, err := a.Ping("a", &net.UDPAddr{IP: self.Addr, Port: int(self.Port)})
-	fmt.Println(rtt >= 4*time.Millisecond, err)
-
-	_, err = a.Ping("nobody", &net.UDPAddr{IP: self.Addr, Port: 99})
-	fmt.Println(err)
-	// Output:
-	// true <nil>
-	// no route to nobody (127.0.0.1:99)
-}
-
-// sameZone keeps gossip inside a zone, except for one node that takes it further.
-type sameZone struct{ zone, bridge string }
-
-func (z sameZone) SelectNodes(candidates []*NodeState) (selected []*NodeState, preferred *NodeState) {
-	for _, c := range candidates {
-		switch {
-		case c.Name == z.bridge:
-			preferred = c
-		case string(c.Meta) == z.zone:
-			selected = append(selected, c)
-		}
-	}
-	return selected, preferred
-}
-
-// Keep gossip in this node's zone.
-func ExampleNodeSelectionDelegate() {
-	config := DefaultLANConfig()
-	config.NodeSelection = sameZone{zone: "eu-1", bridge: "router"}
-
-	// A running node makes this call.
-	pool, preferred := config.NodeSelection.SelectNodes([]*NodeState{
-		{Node: Node{Name: "near", Meta: []byte("eu-1")}},
-		{Node: Node{Name: "far", Meta: []byte("us-1")}},
-		{Node: Node{Name: "router", Meta: []byte("us-1")}},
-	})
-	names := []string{preferred.Name}
-	for _, s := range pool {
-		names = append(names, s.Name)
-	}
-	slices.Sort(names)
-	fmt.Println(names)
-	// Output: [near router]
-}
-
-// Tell a load balancer that the node is ready when it knows its cluster.
-func ExampleMemberlist_WaitSettled() {
-	network := new(MockNetwork)
-	list, err := Create(configFor(network, "first"))
-	if err != nil {
-		panic(err)
-	}
-	defer list.Shutdown()
-	ready := func(w http.ResponseWriter, _ *http.Request) {
-		if !list.Settled() {
-			http.Error(w, "not yet", http.StatusServiceUnavailable)
-		}
-	}
-	probe := func() int {
-		answer := httptest.NewRecorder()
-		ready(answer, nil)
-		return answer.Code
-	}
-	fmt.Println(probe())
-	options := SettleOptions{MinMembers: 1, Quiet: 50 * time.Millisecond}
-	if err := list.WaitSettled(context.Background(), options); err != nil {
-		panic(err)
-	}
-	fmt.Println(probe())
-	// Output:
-	// 503
-	// 200
-}
-
-// Look at the members of a cluster from outside.
-func ExamplePeek() {
-	config := DefaultLocalConfig()
-	config.Name, config.BindAddr, config.BindPort = "first", "127.0.0.1", 0
-	config.LogOutput = io.Discard
-	list, err := Create(config)
-	if err != nil {
-		panic(err)
-	}
-	defer list.Shutdown()
-
-	result, err := Peek(context.Background(), list.LocalNode().Address(), PeekOptions{})
-	if err != nil {
-		panic(err)
-	}
-	for _, node := range result.Nodes {
-		fmt.Println(node.Name, node.State)
-	}
-	// Output: first alive
-}
-
-// Replace the key of a cluster: each node does this when it gets the new key, which all have
-// within a quarter of an hour.
-func ExampleMemberlist_RotateKey() {
-	config := configFor(new(MockNetwork), "first")
-	config.SecretKey = []byte("0123456789abcdef")
-	list, err := Create(config)
-	if err != nil {
-		panic(err)
-	}
-	defer list.Shutdown()
-
-	newKey := []byte("fedcba9876543210")
-	if err := list.RotateKey(context.Background(), newKey, 15*time.Minute); err != nil {
-		log.Print("the key was not replaced: ", err)
-	}
-}
-
-// Take the steps of a rotation one by one, and see which keys are in use.
-func ExampleMemberlist_KeyringStatus() {
-	config := configFor(new(MockNetwork), "first")
-	config.SecretKey = []byte("0123456789abcdef")
-	list, err := Create(config)
-	if err != nil {
-		panic(err)
-	}
-	defer list.Shutdown()
-
-	newKey := []byte("fedcba9876543210")
-	if err := config.Keyring.AddKey(newKey); err != nil { // first on all nodes
-		panic(err)
-	}
-	if err := config.Keyring.UseKey(newKey); err != nil { // then on all nodes
-		panic(err)
-	}
-	for _, key := range list.KeyringStatus() {
-		fmt.Println(key.Fingerprint, key.Primary, key.LastPacket.Format(time.TimeOnly), key.LastStream.Format(time.TimeOnly))
-	}
-	// Output:
-	// 9d30a023 true 00:00:00 00:00:00
-	// 9ee3bdd9 false 00:00:00 00:00:00
-}
-
-// Start from a preset and change what has to differ.
-func ExampleDefaultLANConfig() {
-	config := DefaultLANConfig()
-	config.Name = "web-1"
-	config.BindPort = 0 // let the system choose
-	config.Label = "production"
-	config.StructuredLogger = slog.New(slog.NewJSONHandler(os.Stderr, nil))
-
-	fmt.Println(config.Name, "probes every", config.ProbeInterval)
-	// Output: web-1 probes every 1s
-}
-
-// Find dead nodes within about two seconds, on a network with short round trips.
-func ExampleDefaultFastConfig() {
-	config := DefaultFastConfig()
-	config.Name = "web-1"
-
-	fmt.Println(config.ProbeInterval, config.ProbeTimeout, config.SuspicionMult)
-	// Output: 500ms 250ms 1
-}
-
-// The presets differ in their timeout.
-func ExampleDefaultWANConfig() {
-	for _, config := range []*Config{
-		DefaultLocalConfig(),
-		DefaultLANConfig(),
-		DefaultWANConfig(),
-	} {
-		fmt.Println(config.ProbeInterval, config.ProbeTimeout, config.TCPTimeout)
-	}
-	// Output:
-	// 1s 200ms 1s
-	// 1s 500ms 10s
-	// 5s 3s 30s
-}
-
-// Accept members from certain networks only.
-func ExampleParseCIDRs() {
-	networks, err := ParseCIDRs([]string{"10.0.0.0/8", "fd00::/8"})
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	config := DefaultLANConfig()
-	config.CIDRsAllowed = networks
-
-	fmt.Println(config.IPAllowed(net.ParseIP("10.1.2.3")))
-	err = config.IPAllowed(net.ParseIP("192.0.2.1"))
-	fmt.Println(err, errors.Is(err, ErrRejected))
-	// Output:
-	// <nil>
-	// 192.0.2.1 is not allowed true
-}
-
-// Read events from a channel instead of implementing EventDelegate.
-func ExampleChannelEventDelegate() {
-	events := make(chan NodeEvent, 16)
-	config := DefaultLocalConfig()
-	config.Events = &ChannelEventDelegate{Ch: events}
-
-	// A running node makes this call.
-	config.Events.NotifyJoin(&Node{Name: "web-2"})
-
-	select {
-	case event := <-events:
-		fmt.Println(event.Node.Name, event.Event == NodeJoin)
-	case <-time.After(time.Second):
-		fmt.Println("nothing happened")
-	}
-	// Output: web-2 true
-}
-
-// Keep gossip inside availability zones, which nodes announce in their metadata.
-func ExampleZoneSelection() {
-	config := DefaultLANConfig()
-	config.Name = "web-1"
-	config.NodeSelection = &ZoneSelection{
-		Name:      config.Name,
-		LocalZone: "eu-west-1a",
-		Zone:      func(node *Node) string { return string(node.Meta) },
-	}
-	// config.Delegate, whose NodeMeta returns "eu-west-1a", is left out here.
-}
-
-// Serve the status of a node beside what the program serves.
-func ExampleMemberlist_StatusHandler() {
-	network := new(MockNetwork)
-	config := configFor(network, "node")
-	config.Delegate = &notes{}
-	node, err := Create(config)
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	defer node.Shutdown()
-
-	mux := http.NewServeMux()
-	mux.Handle("/cluster/", node.StatusHandler(StatusOptions{
-		Title: "example",
-		Meta:  func(meta []byte) string { return strings.ToUpper(string(meta)) },
-	}))
-
-	// A browser gets a page, and who asks for JSON gets JSON.
-	request := httptest.NewRequest("GET", "/cluster/", nil)
-	request.Header.Set("Accept", "application/json")
-	response := httptest.NewRecorder()
-	mux.ServeHTTP(response, request)
-	fmt.Println(response.Code, response.Header().Get("Content-Type"))
-	// Output: 200 application/json
-}
-
-// Metrics are read from the node itself, without any global.
-func ExampleMemberlist_Metrics() {
-	network := new(MockNetwork)
-	node, err := Create(configFor(network, "node"))
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	defer node.Shutdown()
-
-	for _, metric := range node.Metrics() {
-		if metric.Name == "memberlist_members" {
-			fmt.Println(metric.Name, metric.Kind, metric.Labels, metric.Value)
-		}
-	}
-	// Output:
-	// memberlist_members gauge [state alive] 1
-	// memberlist_members gauge [state suspect] 0
-	// memberlist_members gauge [state dead] 0
-	// memberlist_members gauge [state left] 0
-}
-
-// Take out members that died and will not come back, as after a cluster was made smaller.
-func ExampleMemberlist_Forget() {
-	network := new(MockNetwork)
-	config := configFor(network, "a")
-	config.ProbeInterval, config.ProbeTimeout = 50*time.Millisecond, 20*time.Millisecond // so that the example is short
-	a, err := Create(config)
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	defer a.Shutdown()
-	b, err := Create(configFor(network, "b"))
-	if err != nil {
-		fmt.Println(err)
-		return
+		log.Fatal(err)
 	}
 	if _, err := b.Join([]string{a.LocalNode().Address()}); err != nil {
-		fmt.Println(err)
+		log.Fatal(err)
+	}
+
+	if err := b.Leave(5 * time.Second); err != nil {
+		log.Print(err) // b has left anyway, but a may not know it
 	}
 	b.Shutdown()
 
-	for range a.Views(context.Background(), 10*time.Millisecond) {
-		if len(a.Lost()) > 0 {
-			break
-		}
+	for _, status := range a.Snapshot() {
+		fmt.Println(status.Node.Name, status.Node.State)
 	}
-	for _, member := range a.Lost() {
-		fmt.Println(member.Node.Name, "is lost until", member.Deadline.Sub(member.Since), "after its death")
-		if err := a.Forget(context.Background(), member.Node.Name); err != nil {
-			fmt.Println(err)
-		}
-	}
-	fmt.Println(len(a.Lost()), "are lost")
 	// Output:
-	// b is lost until 24h0m0s after its death
-	// 0 are lost
+	// a alive
+	// b left
 }
 
-// Place keys on the members by rendezvous hashing: each key belongs to the member with the highest
-// hash of both names. When a member comes or goes, only its own keys move. Hashes such as those of
-// hash/fnv differ too little for similar names, and one of three members would get half of the keys.
+// Let the library join the cluster through Config.Seeds, and follow the membership in a loop.
+func ExampleMemberlist_Changes() {
+	start := func(name string, seeds ...string) *Memberlist {
+		config := DefaultLANConfig()
+		config.Name, config.BindAddr, config.BindPort = name, "127.0.0.1", 0
+		config.LogOutput = io.Discard
+		config.Seeds = seeds
+		list, err := Create(config)
+		if err != nil {
+			log.Fatal(err)
+		}
+		return list
+	}
+	a := start("a")
+	defer a.Shutdown()
+	b := start("b", a.LocalNode().Address())
+	defer b.Shutdown()
+
+	for change := range b.Changes(context.Background()) {
+		fmt.Println(change.Node.Name, change.Node.State)
+		if change.Node.Name == "a" {
+			break // otherwise the loop runs until the context ends or b shuts down
+		}
+	}
+	// Output:
+	// b alive
+	// a alive
+}
+
+// Encrypt all traffic with a shared key, and name the cluster with a label. A node with another
+// key cannot join.
+func ExampleConfig_encryption() {
+	start := func(name string, key []byte) *Memberlist {
+		config := DefaultLANConfig()
+		config.Name, config.BindAddr, config.BindPort = name, "127.0.0.1", 0
+		config.LogOutput = io.Discard
+		config.Label = "shop"
+		config.SecretKey = key
+		config.MinEncryptionVersion = 1
+		list, err := Create(config)
+		if err != nil {
+			log.Fatal(err)
+		}
+		return list
+	}
+	// An application reads its key with ParseKey or KeyFile.
+	key, wrongKey := make([]byte, 32), make([]byte, 32)
+	rand.Read(key) // crypto/rand
+	rand.Read(wrongKey)
+
+	a, b, c := start("a", key), start("b", key), start("c", wrongKey)
+	defer a.Shutdown()
+	defer b.Shutdown()
+	defer c.Shutdown()
+
+	_, err := b.Join([]string{a.LocalNode().Address()})
+	fmt.Println("b joined:", err == nil)
+	_, err = c.Join([]string{a.LocalNode().Address()})
+	fmt.Println("c has the wrong key:", errors.Is(err, ErrDecrypt))
+	// Output:
+	// b joined: true
+	// c has the wrong key: true
+}
+
+// Rotate the key of a running cluster in three steps. Finish each step on every node before you
+// start the next one. Memberlist.RotateKey performs the same steps on a schedule.
+func ExampleKeyring() {
+	oldKey, newKey := make([]byte, 32), make([]byte, 32)
+	rand.Read(oldKey) // crypto/rand
+	rand.Read(newKey)
+
+	keyring, err := NewKeyring(nil, oldKey) // for Config.Keyring
+	if err != nil {
+		log.Fatal(err)
+	}
+	if err := keyring.AddKey(newKey); err != nil { // 1. Accept the new key.
+		log.Fatal(err)
+	}
+	if err := keyring.UseKey(newKey); err != nil { // 2. Encrypt with it.
+		log.Fatal(err)
+	}
+	if err := keyring.RemoveKey(oldKey); err != nil { // 3. Stop accepting the old key.
+		log.Fatal(err)
+	}
+	fmt.Println("keys:", len(keyring.GetKeys()))
+	fmt.Println("the new key is primary:", bytes.Equal(keyring.GetPrimaryKey(), newKey))
+	// Output:
+	// keys: 1
+	// the new key is primary: true
+}
+
+// Send all traffic over mutual TLS. Each node has a certificate for its name, which is reloaded
+// when the files change.
+func ExampleTLSFiles() {
+	files, err := TLSFiles("web-1.pem", "web-1.key", "ca.pem")
+	if err != nil {
+		log.Fatal(err)
+	}
+	config := DefaultLANConfig()
+	config.Name = "web-1"
+	config.TLS = &TLSTransportConfig{GetTLS: files, VerifyPeer: VerifyNodeName}
+
+	list, err := Create(config)
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer list.Close()
+}
+
+// Receive membership events from a channel instead of implementing EventDelegate.
+func ExampleChannelEventDelegate() {
+	events := make(chan NodeEvent, 64) // buffered, because Create reports the local node
+	config := DefaultLANConfig()
+	config.Name, config.BindAddr, config.BindPort = "a", "127.0.0.1", 0
+	config.LogOutput = io.Discard
+	config.Events = &ChannelEventDelegate{Ch: events}
+	list, err := Create(config)
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer list.Shutdown()
+
+	switch event := <-events; event.Event {
+	case NodeJoin:
+		fmt.Println("joined:", event.Node.Name)
+	case NodeLeave:
+		fmt.Println("left or failed:", event.Node.Name)
+	case NodeUpdate:
+		fmt.Println("new metadata:", event.Node.Name)
+	}
+	// Output: joined: a
+}
+
+// Keep most gossip inside an availability zone, which each node publishes as its metadata.
+func ExampleNodeSelectionDelegate() {
+	const zone = "eu-west-1a"
+	config := DefaultLANConfig()
+	config.Delegate = &Broadcaster{Meta: func() []byte { return []byte(zone) }}
+	config.NodeSelection = &ZoneSelection{
+		LocalZone: zone,
+		Zone:      func(node *Node) string { return string(node.Meta) },
+	}
+
+	list, err := Create(config)
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer list.Close()
+}
+
+// Change the metadata of the local node, and announce it to the cluster.
+func ExampleMemberlist_UpdateNode() {
+	var weight atomic.Int32
+	weight.Store(1)
+
+	config := DefaultLANConfig()
+	config.Name, config.BindAddr, config.BindPort = "a", "127.0.0.1", 0
+	config.LogOutput = io.Discard
+	config.Delegate = &Broadcaster{
+		Meta: func() []byte { return fmt.Appendf(nil, "weight=%d", weight.Load()) },
+	}
+	list, err := Create(config)
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer list.Shutdown()
+	fmt.Printf("%s\n", list.LocalNode().Meta)
+
+	weight.Store(2)
+	if err := list.UpdateNode(5 * time.Second); err != nil {
+		log.Fatal(err)
+	}
+	fmt.Printf("%s\n", list.LocalNode().Meta)
+	// Output:
+	// weight=1
+	// weight=2
+}
+
+// Send a message to one member over a stream.
+func ExampleMemberlist_SendReliable() {
+	start := func(name string, delegate Delegate) *Memberlist {
+		config := DefaultLANConfig()
+		config.Name, config.BindAddr, config.BindPort = name, "127.0.0.1", 0
+		config.LogOutput = io.Discard
+		config.Delegate = delegate
+		list, err := Create(config)
+		if err != nil {
+			log.Fatal(err)
+		}
+		return list
+	}
+	inbox := make(chan []byte, 1)
+	a := start("a", &Broadcaster{Receive: func(msg []byte) (key string, news bool) {
+		inbox <- msg
+		return "", false // do not rebroadcast it
+	}})
+	defer a.Shutdown()
+	b := start("b", nil)
+	defer b.Shutdown()
+	if _, err := b.Join([]string{a.LocalNode().Address()}); err != nil {
+		log.Fatal(err)
+	}
+
+	if err := b.SendReliable(b.Member("a"), []byte("hello")); err != nil {
+		log.Fatal(err)
+	}
+	fmt.Printf("a received %q\n", <-inbox)
+	// Output: a received "hello"
+}
+
+// Gossip a message to the whole cluster. Every node rebroadcasts a message the first time that it
+// receives it.
+func ExampleBroadcaster() {
+	start := func(name string, delegate Delegate) *Memberlist {
+		config := DefaultLANConfig()
+		config.Name, config.BindAddr, config.BindPort = name, "127.0.0.1", 0
+		config.LogOutput = io.Discard
+		config.Delegate = delegate
+		list, err := Create(config)
+		if err != nil {
+			log.Fatal(err)
+		}
+		return list
+	}
+	received := make(chan string, 1)
+	newBroadcaster := func(seen *sync.Map) *Broadcaster {
+		return &Broadcaster{Receive: func(msg []byte) (key string, news bool) {
+			if _, duplicate := seen.LoadOrStore(string(msg), true); duplicate {
+				return "", false
+			}
+			received <- string(msg)
+			return string(msg), true
+		}}
+	}
+	var seenByA, seenByB sync.Map
+	sender := newBroadcaster(&seenByB)
+	a, b := start("a", newBroadcaster(&seenByA)), start("b", sender)
+	defer a.Shutdown()
+	defer b.Shutdown()
+	if _, err := b.Join([]string{a.LocalNode().Address()}); err != nil {
+		log.Fatal(err)
+	}
+
+	seenByB.Store("hello", true) // because the message will be gossiped back to b
+	if err := sender.Broadcast("hello", []byte("hello")); err != nil {
+		log.Fatal(err)
+	}
+	fmt.Printf("a received %q\n", <-received)
+	// Output: a received "hello"
+}
+
+// Assign keys to members by rendezvous hashing: a key belongs to the member with the highest hash
+// of key and name. When a member joins or leaves, only its own keys move.
 func ExampleMemberlist_Views() {
 	owner := func(key string, members []*Node) (name string) {
 		var highest []byte
-		for _, node := range members {
-			hash := sha256.Sum256([]byte(key + "\x00" + node.Name))
+		for _, member := range members {
+			// A weak hash such as FNV would spread the keys unevenly over similar names.
+			hash := sha256.Sum256([]byte(key + "\x00" + member.Name))
 			if bytes.Compare(hash[:], highest) > 0 {
-				name, highest = node.Name, hash[:]
+				name, highest = member.Name, hash[:]
 			}
 		}
 		return name
 	}
 
-	list, err := Create(configFor(new(MockNetwork), "a"))
+	config := DefaultLANConfig()
+	config.Name, config.BindAddr, config.BindPort = "a", "127.0.0.1", 0
+	config.LogOutput = io.Discard
+	list, err := Create(config)
 	if err != nil {
-		fmt.Println(err)
-		return
+		log.Fatal(err)
 	}
 	defer list.Shutdown()
+
 	for view := range list.Views(context.Background(), time.Second) {
 		fmt.Println("apple belongs to", owner("apple", view.Members))
-		break // a program goes on until it ends
+		break // otherwise the loop runs until the context ends or the node shuts down
 	}
 	// Output: apple belongs to a
+}
+
+// Serve the status page and a readiness probe. The page has no access control, so serve it only to
+// operators.
+func ExampleMemberlist_StatusHandler() {
+	list, err := Create(DefaultLANConfig())
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer list.Close()
+
+	mux := http.NewServeMux()
+	mux.Handle("/cluster", list.StatusHandler(StatusOptions{Title: "shop"}))
+	mux.Handle("/ready", list.ReadyHandler(SettleOptions{MinMembers: 3}))
+	log.Print(http.ListenAndServe("127.0.0.1:8080", mux))
+}
+
+// Test an application on an in-memory network with faults. Inside a testing/synctest bubble, the
+// timeouts pass in virtual time.
+func ExampleMockNetwork() {
+	var network MockNetwork
+	network.SetLatency(time.Millisecond, 0)
+	start := func(name string) *Memberlist {
+		config := DefaultLANConfig()
+		config.Name, config.Transport = name, network.NewTransport(name)
+		config.LogOutput = io.Discard
+		list, err := Create(config)
+		if err != nil {
+			log.Fatal(err)
+		}
+		return list
+	}
+	a, b := start("a"), start("b")
+	defer a.Shutdown()
+	defer b.Shutdown()
+	seeds := []string{a.LocalNode().Address()}
+
+	network.Partition([]string{"a"}, []string{"b"})
+	ctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond)
+	defer cancel()
+	_, err := b.JoinContext(ctx, seeds)
+	fmt.Println("timed out during the partition:", errors.Is(err, ErrTimeout))
+
+	network.Heal()
+	if _, err := b.Join(seeds); err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println("members afterward:", b.NumMembers())
+	// Output:
+	// timed out during the partition: true
+	// members afterward: 2
 }

@@ -51,7 +51,7 @@ const (
 //		// a.NumMembers() is 1
 //	})
 //
-// The file example_synctest_test.go has the whole test.
+// docs/transports.md has a complete test.
 type MockNetwork struct {
 	dropped atomic.Uint64
 
