@@ -77,6 +77,8 @@ func (w *world) options(s *slot, e *simnet.Endpoint, a *app) node.Options {
 			Seen: func(name string) node.Member { return w.seenBy(s, name) },
 		},
 	}
+	writesBlock := p.Get("write") != "" || p.Get("dial") != "" || p.Get("alone") == "write"
+	o.DirectSend = p.Get("send") == "direct" && !writesBlock
 	if s.number%3 == 2 && p.Get("third") != "" {
 		o.Preset = strings.TrimPrefix(p.Get("third"), "lan")
 	}

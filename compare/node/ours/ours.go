@@ -39,7 +39,12 @@ func (Library) Start(o node.Options) (node.Node, error) {
 		}
 		config.Keyring, n.Ring = ring, ring
 	}
-	running, err := node.Start(n, config, memberlist.Create)
+	running, err := node.Start(n, config, func(config *memberlist.Config) (*memberlist.Memberlist, error) {
+		if o.DirectSend {
+			config.Events = directSender{config.Events}
+		}
+		return memberlist.Create(config)
+	})
 	if err != nil {
 		return nil, err
 	}
