@@ -60,6 +60,14 @@ func (h historyLine) Several() string { return plural(len(h.Names), "member") + 
 
 func (r *statusReport) Living() int { return r.Counts["alive"] + r.Counts["suspect"] }
 
+// Count returns the number of nodes that the page lists in a state.
+func (v *statusView) Count(state string) int {
+	if state == StateDead.String() {
+		return v.Counts[state] + v.reaped
+	}
+	return v.Counts[state]
+}
+
 // MoreSuspects returns the number of suspects that the top of the page does not show.
 func (v *statusView) MoreSuspects() int { return v.Counts["suspect"] - len(v.Suspects) }
 
@@ -87,8 +95,8 @@ func (v *statusView) Link(pairs ...string) string {
 // Columns returns the headings by which the list can be sorted.
 func (v *statusView) Columns() [][2]string {
 	return [][2]string{
-		{"name", "Name"}, {"state", "State"}, {"address", "Address"}, {"rtt", "Round trip"}, {"ack", "Last answer"},
-		{"since", "Since"}, {"version", "Protocol"},
+		{"name", "Name"}, {"state", "State"}, {"address", "Address"}, {"rtt", "RTT"}, {"ack", "Last ack"},
+		{"since", "State changed"}, {"version", "Protocol"},
 	}
 }
 
