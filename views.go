@@ -18,8 +18,8 @@ type View struct {
 	ID uint64
 }
 
-// Changes returns the present members, this node first, and then each change: a node that joined, left or died, or new
-// metadata. It is the simplest way to follow a cluster:
+// Changes returns the present members, this node first, and then each change: a node that joined, left or died, or an
+// update (see [EventDelegate]). It is the simplest way to follow a cluster:
 //
 //	for change := range list.Changes(ctx) {
 //		fmt.Println(change.Node.Name, "is", change.Node.State)
@@ -33,7 +33,7 @@ func (m *Memberlist) Changes(ctx context.Context) iter.Seq[Change] {
 	return func(yield func(Change) bool) {
 		ctx, cancel := m.life.limit(ctx)
 		defer cancel()
-		if !m.program.opens() {
+		if !m.awaitStart(ctx) {
 			return
 		}
 		var f *follower
@@ -49,6 +49,17 @@ func (m *Memberlist) Changes(ctx context.Context) iter.Seq[Change] {
 				return
 			}
 		}
+	}
+}
+
+// awaitStart waits until Create has added the local node to the member table, and reports whether
+// that happened before ctx ended.
+func (m *Memberlist) awaitStart(ctx context.Context) bool {
+	select {
+	case <-m.life.known:
+		return true
+	case <-ctx.Done():
+		return false
 	}
 }
 
@@ -73,12 +84,16 @@ func (r *roster) presentMembers(now instant) (all []event) {
 //
 // A change is a member that joined, left, died or moved to another address. Metadata does not count; the EventDelegate
 // is told of it. Nodes get the same view at slightly different times, so placement is a hint and not a lock. The loop
-// ends with ctx and with Shutdown. Any number of loops can run.
+// ends with ctx and with Shutdown. Any number of loops can run. Like [Memberlist.Changes], the
+// loop begins once Create has added the local node.
 func (m *Memberlist) Views(ctx context.Context, interval time.Duration) iter.Seq[View] {
 	return func(yield func(View) bool) {
 		interval := min(interval, longestPeriod)
 		ctx, cancel := m.life.limit(ctx)
 		defer cancel()
+		if !m.awaitStart(ctx) {
+			return
+		}
 		var lastID uint64
 		var shown time.Time
 		for m.life.over(ctx) == nil {
