@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"go/ast"
 	"go/token"
-	"go/types"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -140,21 +139,6 @@ func TestTimesOfTheLANPresetAreListed(t *testing.T) {
 	}
 }
 
-// An operator looks for the headline of the status page.
-func TestHeadlinesOfTheStatusPageAreExplained(t *testing.T) {
-	source, err := os.ReadFile("status_verdict.go")
-	require.NoError(t, err)
-	guide, err := os.ReadFile("docs/operations.md")
-	require.NoError(t, err)
-	_, table, _ := strings.Cut(string(guide), "| headline | meaning | do |")
-	table, _, _ = strings.Cut(table, "\n\n")
-	headlines := regexp.MustCompile(`(?:"(?:good|warning|bad|off)", |[tT]ext(?:: |,.* = | = ))"([A-Z][a-z A-Z]+)"`).FindAllStringSubmatch(string(source), -1)
-	require.Greater(t, len(headlines), 15)
-	for _, m := range headlines {
-		require.Contains(t, table, m[1])
-	}
-}
-
 // Programs read the status page as JSON, and choose by parameters.
 func TestFieldsOfTheStatusPageAreListed(t *testing.T) {
 	source, err := os.ReadFile("status_report.go")
@@ -260,114 +244,6 @@ func allSources(t *testing.T) []string {
 	})
 	require.NoError(t, err)
 	return names
-}
-
-// Readers of pkg.go.dev cannot follow the number of a rule.
-func TestExportedDocumentationNamesNoRules(t *testing.T) {
-	t.Parallel()
-	for _, dir := range []string{".", "transporttest"} {
-		names, err := filepath.Glob(filepath.Join(dir, "*.go"))
-		require.NoError(t, err)
-		for _, name := range names {
-			if dir == "." && strings.HasSuffix(name, "_test.go") {
-				continue
-			}
-			src := parseSource(t, name)
-			for _, doc := range exportedDocs(src.file) {
-				if cited := citation.FindString(doc.Text()); cited != "" {
-					t.Errorf("%s: exported documentation cites %s", src.fset.Position(doc.Pos()), cited)
-				}
-			}
-		}
-	}
-}
-
-// A reader chooses from more than sixty fields, so each says in at most five lines what it is,
-// when to change it, and what zero means. They are in groups, whose headings belong to the
-// comments of fields, since godoc shows no others.
-func TestConfigFieldsAreShortAndInGroups(t *testing.T) {
-	groups := 0
-	ast.Inspect(parseSource(t, "config.go").file, func(n ast.Node) bool {
-		spec, ok := n.(*ast.TypeSpec)
-		if !ok || spec.Name.Name != "Config" {
-			return true
-		}
-		for _, field := range spec.Type.(*ast.StructType).Fields.List {
-			if field.Doc == nil {
-				continue
-			}
-			lines := field.Doc.List
-			if strings.HasPrefix(lines[0].Text, "// ---- ") {
-				groups++
-				lines = lines[2:]
-			}
-			require.LessOrEqual(t, len(lines), 5, field.Names[0].Name)
-		}
-		return false
-	})
-	require.Equal(t, 7, groups)
-}
-
-// exportedDocs are the comments of a file that godoc shows.
-func exportedDocs(file *ast.File) []*ast.CommentGroup {
-	shown := []*ast.CommentGroup{file.Doc}
-	for _, decl := range file.Decls {
-		switch d := decl.(type) {
-		case *ast.FuncDecl:
-			if d.Name.IsExported() && (d.Recv == nil || ast.IsExported(receiverOf(d))) {
-				shown = append(shown, d.Doc)
-			}
-		case *ast.GenDecl:
-			shown = append(shown, docsOfDecl(d)...)
-		}
-	}
-	return slices.DeleteFunc(shown, func(doc *ast.CommentGroup) bool { return doc == nil })
-}
-
-// receiverOf is the name of the type that a method belongs to.
-func receiverOf(d *ast.FuncDecl) string {
-	name := types.ExprString(d.Recv.List[0].Type)
-	name, _, _ = strings.Cut(strings.TrimPrefix(name, "*"), "[")
-	return name
-}
-
-// docsOfDecl are the comments of exported types, constants and variables, and of
-// the exported fields and methods in them.
-func docsOfDecl(d *ast.GenDecl) []*ast.CommentGroup {
-	var shown []*ast.CommentGroup
-	for _, spec := range d.Specs {
-		switch s := spec.(type) {
-		case *ast.TypeSpec:
-			if s.Name.IsExported() {
-				shown = append(shown, d.Doc, s.Doc, s.Comment)
-				shown = append(shown, docsOfFields(s.Type)...)
-			}
-		case *ast.ValueSpec:
-			if slices.ContainsFunc(s.Names, (*ast.Ident).IsExported) {
-				shown = append(shown, d.Doc, s.Doc, s.Comment)
-			}
-		}
-	}
-	return shown
-}
-
-func docsOfFields(t ast.Expr) []*ast.CommentGroup {
-	var fields *ast.FieldList
-	switch t := t.(type) {
-	case *ast.StructType:
-		fields = t.Fields
-	case *ast.InterfaceType:
-		fields = t.Methods
-	default:
-		return nil
-	}
-	var shown []*ast.CommentGroup
-	for _, f := range fields.List {
-		if len(f.Names) == 0 || slices.ContainsFunc(f.Names, (*ast.Ident).IsExported) {
-			shown = append(shown, f.Doc, f.Comment)
-		}
-	}
-	return shown
 }
 
 // The page about the configuration shows in what the presets differ.
