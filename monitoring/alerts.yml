@@ -1,10 +1,10 @@
-# Alerts for memberlist nodes. They expect one scrape target for each node. A cluster is what has the same
-# labels cluster, namespace, job and pool; those that you do not have do no harm. If other labels tell your
-# clusters apart, add them wherever "pool" stands. The commands in the texts are for the hosts of the instances.
-# docs/operations.md says what to do about each alert.
+# Prometheus alerts for memberlist. They expect one scrape target per node. Nodes belong to the same
+# cluster if their cluster, namespace, job and pool labels match; missing labels are harmless. If you
+# distinguish clusters by other labels, add those wherever "pool" appears. The commands in the
+# descriptions use the host part of the instance label. docs/operations.md has the runbook.
 #
-# After Shutdown a program can go on, and then exports the last values of its node. So where these count, nodes are
-# left out whose memberlist_up is 0.
+# A process that outlives Shutdown keeps exporting its node's last values, so the rules that those
+# values would affect exclude nodes whose memberlist_up is 0.
 groups:
   - name: memberlist
     rules:
@@ -15,15 +15,15 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} doubts its own health (score {{ $value }})"
+          summary: "{{ $labels.instance }} is unhealthy (health score {{ $value }})"
           description: >-
-            Its probes fail although other nodes answer, or others suspect it. Check whether this
-            node lacks processor time, has a full network queue, or loses packets. This says if others
-            reach it: memberlist doctor {{ stripPort $labels.instance }}
+            The node's probes are failing, or other members suspect it. Check it for CPU starvation,
+            full network queues and packet loss. To test whether it is reachable, run: memberlist doctor {{ stripPort $labels.instance }}
           runbook_url: https://github.com/memberlist/memberlist/blob/main/docs/operations.md#memberlistunhealthy
 
-      # Nodes that end without Leave, and are back at once, have died too. So most have to be lost still. One crash is no
-      # emergency, however small the cluster is, and whoever was lost long ago. increase extrapolates, so it cannot count to two.
+      # A node that exits without Leave counts as a death even if it restarts immediately, so the rule
+      # also requires members that are still lost. A single crash is never critical, regardless of cluster
+      # size and earlier losses. increase() extrapolates, so a separate term checks for two deaths.
       - alert: MemberlistMembersLost
         expr: >-
           max by (cluster, namespace, job, pool) (
@@ -36,12 +36,12 @@ groups:
         annotations:
           summary: "More than a tenth of the members of {{ $labels.job }} have died: {{ $value }}"
           description: >-
-            Nodes crashed, or the network between them and the others is down. This names them: memberlist doctor
+            Either the nodes crashed or the network to them is down. To list them, run: memberlist doctor
             {{ printf "memberlist_lost{cluster=%q,namespace=%q,job=%q,pool=%q} == %v" $labels.cluster $labels.namespace $labels.job $labels.pool $value
             | query | sortByLabel "instance" | first | label "instance" | stripPort }}
           runbook_url: https://github.com/memberlist/memberlist/blob/main/docs/operations.md#memberlistmemberslost
 
-      # The maximum, since a node that was started after a death may not know of it.
+      # Use the maximum, because a node that started after a death may not know about it.
       - alert: MemberlistMemberLost
         expr: max by (cluster, namespace, job, pool) (memberlist_lost unless memberlist_up == 0) > 0
         for: 1h
@@ -49,13 +49,13 @@ groups:
         annotations:
           summary: "Members of {{ $labels.job }} that have been dead for an hour: {{ $value }}"
           description: >-
-            The cluster still searches for them. This names them, and says what to do: memberlist doctor
+            The cluster is still trying to reconnect to them. To list them and get advice, run: memberlist doctor
             {{ printf "memberlist_lost{cluster=%q,namespace=%q,job=%q,pool=%q} > 0" $labels.cluster $labels.namespace $labels.job $labels.pool
             | query | sortByLabel "instance" | first | label "instance" | stripPort }}
           runbook_url: https://github.com/memberlist/memberlist/blob/main/docs/operations.md#memberlistmemberlost
 
-      # While members come and go, each node is scraped at another moment and so shows another view. But then
-      # its view changes too. That of a node that is apart stays. The text also names a node that sees what most see.
+      # During churn, views differ because nodes are scraped at different moments, but they also keep
+      # changing. An isolated node's view stays the same. The description also names a majority node.
       - alert: MemberlistViewsDiffer
         expr: >-
           memberlist_view != on (cluster, namespace, job, pool) group_left
@@ -65,10 +65,11 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} has seen other members than most nodes of {{ $labels.job }} for 5 minutes"
+          summary: "{{ $labels.instance }} has had a different member list from most nodes of {{ $labels.job }} for 5 minutes"
           description: >-
-            The cluster is split, or this node never joined it, or it has another key, or two nodes have one name.
-            This says which (add -label and -key-file if the cluster has them): memberlist doctor
+            Possible causes are a network partition, a node that never joined, a wrong key, or two
+            nodes with the same name. To find out which, run (adding -label and -key-file if the
+            cluster uses them): memberlist doctor
             {{ $others := printf "memberlist_view{cluster=%q,namespace=%q,job=%q,pool=%q,instance!=%q}"
             $labels.cluster $labels.namespace $labels.job $labels.pool $labels.instance -}}
             {{ printf "%s == on () group_left quantile(0.5, %s) or on () %s" $others $others $others
@@ -80,9 +81,9 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} warns again and again: {{ $labels.kind }}"
+          summary: "{{ $labels.instance }} keeps logging a warning: {{ $labels.kind }}"
           description: >-
-            This says what is wrong; add the host that the log of the node names:
+            To diagnose the problem, run the following, adding the host named in the node's log:
             memberlist doctor {{ stripPort $labels.instance }}
           runbook_url: https://github.com/memberlist/memberlist/blob/main/docs/operations.md#memberlistwarns
 
@@ -94,7 +95,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has made no push/pull for 20 minutes"
+          summary: "{{ $labels.instance }} has not completed a push/pull for 20 minutes"
           description: TCP between the nodes is blocked, or PushPullInterval is longer than this rule expects.
           runbook_url: https://github.com/memberlist/memberlist/blob/main/docs/operations.md#memberlistnotinsync
 
@@ -105,10 +106,10 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} hears news about members faster than gossip sends them ({{ $value }} wait)"
+          summary: "{{ $labels.instance }} queues membership updates faster than it can gossip them ({{ $value }} queued)"
           description: >-
-            Nodes start and stop all the time, or programs call UpdateNode too often. If that has to be so,
-            raise GossipNodes or lower GossipInterval.
+            Nodes are constantly starting and stopping, or the application calls UpdateNode too often.
+            If that is expected, raise GossipNodes or lower GossipInterval.
           runbook_url: https://github.com/memberlist/memberlist/blob/main/docs/operations.md#memberlistqueuegrowing
 
       - alert: MemberlistDropping
@@ -116,15 +117,15 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} drops messages"
+          summary: "{{ $labels.instance }} is dropping messages"
           description: >-
-            The label kind of memberlist_dropped_total shows which. "user" means that messages
-            arrive faster than the program handles them. "out of bounds" and "surplus" mean that
-            somebody sends messages that no node would send.
+            The kind label of memberlist_dropped_total shows what is dropped. "user" means that
+            messages arrive faster than the application handles them. "out of bounds" and "surplus"
+            mean that a sender is producing messages that no correct node would send.
           runbook_url: https://github.com/memberlist/memberlist/blob/main/docs/operations.md#memberlistdropping
 
-      # Certificates that live for an hour are due when a fifth of their life is left. Nodes of an earlier version
-      # do not say when theirs are due.
+      # A short-lived certificate is due for renewal when a fifth of its lifetime remains. Older releases
+      # do not export the due time.
       - alert: MemberlistCertificateEnds
         expr: >-
           memberlist_tls_certificate_expiry_seconds - time() < 7 * 86400
@@ -135,5 +136,5 @@ groups:
           summary: >-
             The certificate of {{ $labels.instance }}
             {{ if gt $value 0.0 }}expires in {{ $value | humanizeDuration }}{{ else }}has expired{{ end }}
-          description: Replace it before it expires. Other nodes do not accept an expired certificate.
+          description: Replace the certificate. Other nodes reject it once it has expired.
           runbook_url: https://github.com/memberlist/memberlist/blob/main/docs/operations.md#memberlistcertificateends

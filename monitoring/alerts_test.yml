@@ -43,11 +43,10 @@ tests:
           - exp_labels: {job: web, instance: a, severity: warning}
             exp_annotations:
               runbook_url: https://github.com/memberlist/memberlist/blob/main/docs/operations.md#memberlistunhealthy
-              summary: a doubts its own health (score 4)
+              summary: a is unhealthy (health score 4)
               description: >-
-                Its probes fail although other nodes answer, or others suspect it. Check whether this
-                node lacks processor time, has a full network queue, or loses packets. This says if others
-                reach it: memberlist doctor a
+                The node's probes are failing, or other members suspect it. Check it for CPU starvation,
+                full network queues and packet loss. To test whether it is reachable, run: memberlist doctor a
 
   - name: two of five nodes die
     interval: 1m
@@ -70,7 +69,7 @@ tests:
               runbook_url: https://github.com/memberlist/memberlist/blob/main/docs/operations.md#memberlistmemberslost
               summary: "More than a tenth of the members of web have died: 2"
               description: >-
-                Nodes crashed, or the network between them and the others is down. This names them: memberlist doctor
+                Either the nodes crashed or the network to them is down. To list them, run: memberlist doctor
                 10.0.0.1
 
   - name: one of three nodes dies
@@ -143,17 +142,19 @@ tests:
           - exp_labels: {job: web, instance: "a:80", severity: critical}
             exp_annotations:
               runbook_url: https://github.com/memberlist/memberlist/blob/main/docs/operations.md#memberlistviewsdiffer
-              summary: a:80 has seen other members than most nodes of web for 5 minutes
+              summary: a:80 has had a different member list from most nodes of web for 5 minutes
               description: >-
-                The cluster is split, or this node never joined it, or it has another key, or two nodes have one name.
-                This says which (add -label and -key-file if the cluster has them): memberlist doctor c a
+                Possible causes are a network partition, a node that never joined, a wrong key, or two
+                nodes with the same name. To find out which, run (adding -label and -key-file if the
+                cluster uses them): memberlist doctor c a
           - exp_labels: {job: web, instance: "b:80", severity: critical}
             exp_annotations:
               runbook_url: https://github.com/memberlist/memberlist/blob/main/docs/operations.md#memberlistviewsdiffer
-              summary: b:80 has seen other members than most nodes of web for 5 minutes
+              summary: b:80 has had a different member list from most nodes of web for 5 minutes
               description: >-
-                The cluster is split, or this node never joined it, or it has another key, or two nodes have one name.
-                This says which (add -label and -key-file if the cluster has them): memberlist doctor c b
+                Possible causes are a network partition, a node that never joined, a wrong key, or two
+                nodes with the same name. To find out which, run (adding -label and -key-file if the
+                cluster uses them): memberlist doctor c b
 
   - name: a cluster in two halves
     interval: 1m
@@ -167,17 +168,19 @@ tests:
           - exp_labels: {job: web, instance: a, severity: critical}
             exp_annotations:
               runbook_url: https://github.com/memberlist/memberlist/blob/main/docs/operations.md#memberlistviewsdiffer
-              summary: a has seen other members than most nodes of web for 5 minutes
+              summary: a has had a different member list from most nodes of web for 5 minutes
               description: >-
-                The cluster is split, or this node never joined it, or it has another key, or two nodes have one name.
-                This says which (add -label and -key-file if the cluster has them): memberlist doctor b a
+                Possible causes are a network partition, a node that never joined, a wrong key, or two
+                nodes with the same name. To find out which, run (adding -label and -key-file if the
+                cluster uses them): memberlist doctor b a
           - exp_labels: {job: web, instance: b, severity: critical}
             exp_annotations:
               runbook_url: https://github.com/memberlist/memberlist/blob/main/docs/operations.md#memberlistviewsdiffer
-              summary: b has seen other members than most nodes of web for 5 minutes
+              summary: b has had a different member list from most nodes of web for 5 minutes
               description: >-
-                The cluster is split, or this node never joined it, or it has another key, or two nodes have one name.
-                This says which (add -label and -key-file if the cluster has them): memberlist doctor a b
+                Possible causes are a network partition, a node that never joined, a wrong key, or two
+                nodes with the same name. To find out which, run (adding -label and -key-file if the
+                cluster uses them): memberlist doctor a b
 
   - name: UDP is blocked
     interval: 1m
@@ -192,9 +195,9 @@ tests:
           - exp_labels: {job: web, instance: a, kind: UDP probes failed where a TCP connection succeeded, severity: warning}
             exp_annotations:
               runbook_url: https://github.com/memberlist/memberlist/blob/main/docs/operations.md#memberlistwarns
-              summary: "a warns again and again: UDP probes failed where a TCP connection succeeded"
+              summary: "a keeps logging a warning: UDP probes failed where a TCP connection succeeded"
               description: >-
-                This says what is wrong; add the host that the log of the node names:
+                To diagnose the problem, run the following, adding the host named in the node's log:
                 memberlist doctor a
 
   # Nodes b and c were started after the death, and do not know of it. The cluster in the other namespace is healthy.
@@ -215,7 +218,7 @@ tests:
               runbook_url: https://github.com/memberlist/memberlist/blob/main/docs/operations.md#memberlistmemberlost
               summary: "Members of web that have been dead for an hour: 1"
               description: >-
-                The cluster still searches for them. This names them, and says what to do: memberlist doctor a
+                The cluster is still trying to reconnect to them. To list them and get advice, run: memberlist doctor a
 
   - name: TCP is blocked
     interval: 1m
@@ -232,7 +235,7 @@ tests:
           - exp_labels: {job: web, instance: a, severity: warning}
             exp_annotations:
               runbook_url: https://github.com/memberlist/memberlist/blob/main/docs/operations.md#memberlistnotinsync
-              summary: a has made no push/pull for 20 minutes
+              summary: a has not completed a push/pull for 20 minutes
               description: TCP between the nodes is blocked, or PushPullInterval is longer than this rule expects.
 
   - name: more news than gossip can send
@@ -247,10 +250,10 @@ tests:
           - exp_labels: {job: web, instance: a, severity: warning}
             exp_annotations:
               runbook_url: https://github.com/memberlist/memberlist/blob/main/docs/operations.md#memberlistqueuegrowing
-              summary: a hears news about members faster than gossip sends them (2000 wait)
+              summary: a queues membership updates faster than it can gossip them (2000 queued)
               description: >-
-                Nodes start and stop all the time, or programs call UpdateNode too often. If that has to be so,
-                raise GossipNodes or lower GossipInterval.
+                Nodes are constantly starting and stopping, or the application calls UpdateNode too often.
+                If that is expected, raise GossipNodes or lower GossipInterval.
 
   - name: a program that is too slow for its messages
     interval: 1m
@@ -264,11 +267,11 @@ tests:
           - exp_labels: {job: web, instance: a, severity: warning}
             exp_annotations:
               runbook_url: https://github.com/memberlist/memberlist/blob/main/docs/operations.md#memberlistdropping
-              summary: a drops messages
+              summary: a is dropping messages
               description: >-
-                The label kind of memberlist_dropped_total shows which. "user" means that messages
-                arrive faster than the program handles them. "out of bounds" and "surplus" mean that
-                somebody sends messages that no node would send.
+                The kind label of memberlist_dropped_total shows what is dropped. "user" means that
+                messages arrive faster than the application handles them. "out of bounds" and "surplus"
+                mean that a sender is producing messages that no correct node would send.
 
   # Of b, which is of an earlier version, only the end is known. That of c has ended.
   - name: certificates that expire soon
@@ -287,17 +290,17 @@ tests:
             exp_annotations:
               runbook_url: https://github.com/memberlist/memberlist/blob/main/docs/operations.md#memberlistcertificateends
               summary: The certificate of a expires in 1d 0h 0m 0s
-              description: Replace it before it expires. Other nodes do not accept an expired certificate.
+              description: Replace the certificate. Other nodes reject it once it has expired.
           - exp_labels: {job: web, instance: b, severity: warning}
             exp_annotations:
               runbook_url: https://github.com/memberlist/memberlist/blob/main/docs/operations.md#memberlistcertificateends
               summary: The certificate of b expires in 1d 0h 0m 0s
-              description: Replace it before it expires. Other nodes do not accept an expired certificate.
+              description: Replace the certificate. Other nodes reject it once it has expired.
           - exp_labels: {job: web, instance: c, severity: warning}
             exp_annotations:
               runbook_url: https://github.com/memberlist/memberlist/blob/main/docs/operations.md#memberlistcertificateends
               summary: The certificate of c has expired
-              description: Replace it before it expires. Other nodes do not accept an expired certificate.
+              description: Replace the certificate. Other nodes reject it once it has expired.
 
   # They live for an hour, and are replaced after half of it.
   - name: certificates with a short life
@@ -353,10 +356,11 @@ tests:
           - exp_labels: {namespace: prod, job: web, instance: d, severity: critical}
             exp_annotations:
               runbook_url: https://github.com/memberlist/memberlist/blob/main/docs/operations.md#memberlistviewsdiffer
-              summary: d has seen other members than most nodes of web for 5 minutes
+              summary: d has had a different member list from most nodes of web for 5 minutes
               description: >-
-                The cluster is split, or this node never joined it, or it has another key, or two nodes have one name.
-                This says which (add -label and -key-file if the cluster has them): memberlist doctor b d
+                Possible causes are a network partition, a node that never joined, a wrong key, or two
+                nodes with the same name. To find out which, run (adding -label and -key-file if the
+                cluster uses them): memberlist doctor b d
 
   # The first query of docs/keys.md. Cluster "open" has no keys, and so one empty one that is never used.
   - name: keys
