@@ -237,6 +237,7 @@ func TestPodsOfTheManifestFindEachOther(t *testing.T) {
 
 // The same with IPv6 addresses, which loopback has only in a network of its own.
 func TestPodsOfTheManifestFindEachOtherByIPv6(t *testing.T) {
+	t.Parallel()
 	const inNetwork = "KV_TEST_IN_NETWORK"
 	if os.Getenv(inNetwork) != "" {
 		runPods(t, []string{"2001:db8::1", "2001:db8::2", "2001:db8::3"})

@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"flag"
 	"io"
 	"net/http"
 	"os"
@@ -22,6 +23,11 @@ const runAsNode = "KV_TEST_RUN_AS_NODE"
 func TestMain(m *testing.M) {
 	if os.Getenv(runAsNode) != "" {
 		main()
+	}
+	// These tests spend their time waiting, so the default of one test per core is far too low.
+	// A -parallel flag on the command line still takes precedence.
+	if err := flag.Set("test.parallel", "32"); err != nil {
+		panic(err)
 	}
 	os.Exit(m.Run())
 }

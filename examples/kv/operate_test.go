@@ -231,78 +231,116 @@ const (
 	secondKey = "101112131415161718191a1b1c1d1e1f"
 )
 
-func TestThreeProcessesThroughRestartsAndRotations(t *testing.T) {
-	t.Parallel()
-	first, second := newAuthority(t, "first"), newAuthority(t, "second")
-	nodes := []string{"a", "b", "c"}
-	d := &deployment{t: t, root: t.TempDir()}
-	d.certify(first, []*authority{first}, "a", "b", "c", "late")
-	d.setKeys(firstKey, "a", "b", "c", "late")
+// trio is a running deployment of the nodes a, b and c, with TLS and a key file.
+type trio struct {
+	*deployment
+	ca      *authority
+	a, b, c *process
+	content map[string]string // what every node should hold
+}
 
-	a := d.start("a")
-	require.False(t, a.isReady(), "two members are missing")
-	b := d.start("b", "-join", a.Gossip)
-	c := d.start("c", "-seeds", a.Gossip)
-	all := func() []*process { return []*process{a, b, c} }
-	content := map[string]string{}
-	set := func(on *process, key, value string) {
-		t.Helper()
-		on.put(key, value)
-		content[key] = value
-	}
-	same := func() {
-		t.Helper()
-		for _, p := range all() {
-			p.awaitMembers(3)
-			p.awaitContent(content)
-		}
-	}
-	set(a, "colour", `"blue"`)
-	set(b, "number", `7`)
-	set(c, "list", `[1,2]`)
-	same()
-	for _, p := range all() {
+// startTrio starts three nodes, stores a value on each, and waits until they agree and are ready.
+// It also prepares the files of a fourth node, "late".
+func startTrio(t *testing.T) *trio {
+	t.Helper()
+	s := &trio{deployment: &deployment{t: t, root: t.TempDir()}, ca: newAuthority(t, "first"), content: map[string]string{}}
+	s.certify(s.ca, []*authority{s.ca}, "a", "b", "c", "late")
+	s.setKeys(firstKey, "a", "b", "c", "late")
+	s.a = s.start("a")
+	require.False(t, s.a.isReady(), "two members are missing")
+	s.b = s.start("b", "-join", s.a.Gossip)
+	s.c = s.start("c", "-seeds", s.a.Gossip)
+	s.set(s.a, "color", `"blue"`)
+	s.set(s.b, "number", `7`)
+	s.set(s.c, "list", `[1,2]`)
+	s.awaitAgreement()
+	for _, p := range s.all() {
 		p.awaitReady()
 	}
+	return s
+}
 
-	// A node is stopped, and returns at another address. Its last change is not lost.
-	set(c, "last", `"word"`)
-	require.Equal(t, 0, c.terminate())
-	a.awaitMembers(2)
-	set(a, "meanwhile", `1`)
-	c = d.restart(c)
-	same()
-	c.awaitReady()
-	for _, p := range []*process{a, b} {
-		require.Equal(t, "0", p.deaths(), "it has left")
+func (s *trio) all() []*process { return []*process{s.a, s.b, s.c} }
+
+func (s *trio) set(on *process, key, value string) {
+	s.t.Helper()
+	on.put(key, value)
+	s.content[key] = value
+}
+
+func (s *trio) awaitAgreement() {
+	s.t.Helper()
+	for _, p := range s.all() {
+		p.awaitMembers(3)
+		p.awaitContent(s.content)
 	}
+}
 
-	// A node is killed and declared dead, and returns at yet another address.
-	c.kill()
-	require.Equal(t, -1, c.cmd.ProcessState.ExitCode())
-	set(b, "meanwhile", `2`)
-	for _, p := range []*process{a, b} {
+// finish checks that the nodes are ready, have seen these numbers of deaths, and exit cleanly.
+func (s *trio) finish(deaths ...string) {
+	s.t.Helper()
+	for i, p := range s.all() {
+		require.Equal(s.t, deaths[i], p.deaths(), p.Name)
+		require.True(s.t, p.isReady(), p.Name)
+	}
+	for _, p := range s.all() {
+		require.Equal(s.t, 0, p.terminate())
+	}
+}
+
+func TestStoppedNodeKeepsItsLastWriteAndRejoins(t *testing.T) {
+	t.Parallel()
+	s := startTrio(t)
+	s.set(s.c, "last", `"word"`)
+	require.Equal(t, 0, s.c.terminate())
+	s.a.awaitMembers(2)
+	s.set(s.a, "meanwhile", `1`)
+	s.c = s.restart(s.c)
+	s.awaitAgreement()
+	s.c.awaitReady()
+	s.finish("0", "0", "0")
+}
+
+func TestKilledNodeRejoinsAtAnotherAddress(t *testing.T) {
+	t.Parallel()
+	s := startTrio(t)
+	s.c.awaitThat(func() bool {
+		peers, _ := os.ReadFile(s.path("c", "peers"))
+		return strings.Contains(string(peers), s.a.Gossip)
+	}, func() string { return "the peers file does not list a" })
+	s.c.kill()
+	require.Equal(t, -1, s.c.cmd.ProcessState.ExitCode())
+	s.set(s.b, "meanwhile", `2`)
+	for _, p := range []*process{s.a, s.b} {
 		p.awaitMembers(2)
 		require.Equal(t, "1", p.deaths())
-		require.True(t, p.isReady(), "the death of another node is no reason to take this one out of service")
+		require.True(t, p.isReady(), "a peer's death must not take this node out of service")
 	}
-	c = d.restart(c)
-	same()
-	c.awaitReady()
+	s.c = s.restart(s.c)
+	s.awaitAgreement()
+	s.c.awaitReady()
+	s.finish("1", "1", "0")
+}
 
-	// The gossip key is replaced.
+func TestKeyRotationLosesNoMember(t *testing.T) {
+	t.Parallel()
+	s := startTrio(t)
 	for _, keys := range [][]string{{firstKey, secondKey}, {secondKey, firstKey}, {secondKey}} {
-		d.setKeys(strings.Join(keys, "\n")+"\n", nodes...)
-		for _, p := range all() {
+		s.setKeys(strings.Join(keys, "\n")+"\n", "a", "b", "c")
+		for _, p := range s.all() {
 			p.awaitKeys(keys...)
 		}
-		set(c, "key", `"`+keys[0]+`"`)
-		same()
+		s.set(s.c, "key", `"`+keys[0]+`"`)
+		s.awaitAgreement()
 	}
-	d.refused("late", a, "decrypt")
-	d.setKeys(secondKey, "late")
+	s.refused("late", s.a, "decrypt")
+	s.finish("0", "0", "0")
+}
 
-	// The certificates and their authority are replaced.
+func TestCARotationLosesNoMember(t *testing.T) {
+	t.Parallel()
+	s := startTrio(t)
+	first, second := s.ca, newAuthority(t, "second")
 	for _, step := range []struct {
 		by      *authority
 		trusted []*authority
@@ -311,24 +349,15 @@ func TestThreeProcessesThroughRestartsAndRotations(t *testing.T) {
 		{second, []*authority{first, second}},
 		{second, []*authority{second}},
 	} {
-		d.certify(step.by, step.trusted, nodes...)
-		for _, p := range all() {
-			p.awaitCertificate(d.serial)
+		s.certify(step.by, step.trusted, "a", "b", "c")
+		for _, p := range s.all() {
+			p.awaitCertificate(s.serial)
 		}
-		set(b, "authority", `"`+step.by.cert.Subject.CommonName+`"`)
-		same()
+		s.set(s.b, "authority", `"`+step.by.cert.Subject.CommonName+`"`)
+		s.awaitAgreement()
 	}
-	d.refused("late", a, "certificate")
-
-	require.Equal(t, "1", a.deaths(), "no rotation has cost a member")
-	require.Equal(t, "1", b.deaths())
-	require.Equal(t, "0", c.deaths())
-	for _, p := range all() {
-		require.True(t, p.isReady())
-	}
-	for _, p := range all() {
-		require.Equal(t, 0, p.terminate())
-	}
+	s.refused("late", s.a, "certificate")
+	s.finish("0", "0", "0")
 }
 
 // While cert-manager renews the authority, each node has another one in the secret of its certificate. With both
