@@ -12,7 +12,7 @@ type logEvent struct {
 	level  logLevel // unless the caller says another
 	kind   string   // groups lines: the message of a record, and the label of memberlist_warnings_total
 	format string   // the classic line, with a %s for each of the first values; empty: the kind and all values
-	names  []string // of the values, in a record
+	names  []string // attribute keys of the values; never one of slog's built-in keys
 }
 
 func newLogEvent(level logLevel, kind, format string, names ...string) *logEvent {
@@ -66,7 +66,8 @@ var (
 	addressChanged        = newLogEvent(levelWarn, "This node has another address", "Advertising the address %s instead of %s, since packets to other nodes leave from there", "addr", "old")
 	bindAddrIgnored       = newLogEvent(levelWarn, "BindAddr is a loopback address", "%s is %s on this machine, which others cannot reach: listening on all interfaces, of which %s is advertised", "host", "addr", "found")
 	selfRefused           = newLogEvent(levelWarn, "The own node was refused and takes no part", "", "err")
-	callbackLate          = newLogEvent(levelWarn, "A callback takes long", "%s has not returned for %s, and the node goes on without it", "callback", "time")
+	callbackLate          = newLogEvent(levelWarn, "A callback takes long", "%s has not returned for %s, and the node goes on without it", "callback", "duration")
+	processStalled        = newLogEvent(levelWarn, "The process was stalled", "This process did not run for %s, so other nodes may have declared it dead", "duration")
 	nodeNameless          = newLogEvent(levelWarn, "This node has no name", "This node has no name, so that others ignore it: set Config.Name")
 	metadataUnannounced   = newLogEvent(levelWarn, "Failed to announce new metadata", "", "err")
 	userMessageTooLong    = newLogEvent(levelWarn, "A user message is too long to be passed on", "", "size", "limit")

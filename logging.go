@@ -52,13 +52,13 @@ type logger struct {
 	lines, records outlet // to classic, and to structured
 
 	mu      sync.Mutex
-	windows map[*logEvent]*logWindow
+	windows map[logWindowKey]*logWindow
 }
 
 // newLogger returns the logger of a configuration. It uses LogOutput or Logger for classic lines, and StructuredLogger
 // for records. If none of them is set, it uses standard error.
 func newLogger(cfg *Config) *logger {
-	l := &logger{classic: cfg.Logger, structured: cfg.StructuredLogger, windows: make(map[*logEvent]*logWindow)}
+	l := &logger{classic: cfg.Logger, structured: cfg.StructuredLogger, windows: make(map[logWindowKey]*logWindow)}
 	switch {
 	case cfg.LogOutput == io.Discard:
 		// There is no output, so lines are not even formatted.
@@ -98,16 +98,17 @@ func (l *logger) put(level logLevel, e *logEvent, values []any, pc uintptr) {
 
 // output passes a line to the outputs that want it.
 func (l *logger) output(level logLevel, e *logEvent, values []any, pc uintptr) {
+	key := windowKey(level, e)
 	if l.recordEnabled(level) {
 		record := slog.NewRecord(time.Now(), level, e.kind, pc)
 		record.AddAttrs(e.attributes(values)...)
-		l.pass(&l.records, e, func() {
+		l.pass(&l.records, key, func() {
 			_ = l.structured.Handler().Handle(context.Background(), record) // there is no place to report an error
 		})
 	}
 	text := e.line(values)
 	l.mu.Lock()
-	if w := l.windows[e]; w != nil && level >= levelWarn {
+	if w := l.windows[key]; w != nil && key.isWarning {
 		w.warning, w.warned = text, time.Now()
 		for i, name := range e.names {
 			switch name {
@@ -126,21 +127,21 @@ func (l *logger) output(level logLevel, e *logEvent, values []any, pc uintptr) {
 		const sourceDepth = 4 // the caller of the method that calls put, which only this goroutine knows
 		_ = l.classic.Output(sourceDepth, text)
 	default:
-		l.pass(&l.lines, e, func() { _ = l.classic.Output(0, text) })
+		l.pass(&l.lines, key, func() { _ = l.classic.Output(0, text) })
 	}
 }
 
 // maxWaitingLines is how many lines wait for an output that hangs. Later ones are dropped and counted.
 const maxWaitingLines = 256
 
-// pass writes a line about an event to an outlet.
-func (l *logger) pass(to *outlet, e *logEvent, line func()) {
+// pass writes a line to an outlet, or counts it in its window if the outlet is full.
+func (l *logger) pass(to *outlet, key logWindowKey, line func()) {
 	if to.write(line) {
 		return
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if w := l.windows[e]; w != nil {
+	if w := l.windows[key]; w != nil {
 		w.withheld++
 	}
 }
@@ -232,6 +233,17 @@ const (
 	quietBurst = 1024
 )
 
+// logWindowKey identifies a rate limit. The warnings and errors of an event have their own, so
+// that debug lines of the same event cannot use it up.
+type logWindowKey struct {
+	event     *logEvent
+	isWarning bool
+}
+
+func windowKey(level logLevel, e *logEvent) logWindowKey {
+	return logWindowKey{e, level >= levelWarn}
+}
+
 // logWindow counts the lines about one event within logPeriod, so that a flood of bad packets does not become a flood of
 // log lines. It has no timer. When it has ended, the next line of any kind first causes a report of the lines that
 // were left out.
@@ -252,16 +264,17 @@ type logWindow struct {
 func (l *logger) mayWrite(level logLevel, e *logEvent) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	w := l.windows[e]
+	key := windowKey(level, e)
+	w := l.windows[key]
 	if w == nil {
 		w = &logWindow{event: e}
-		l.windows[e] = w
+		l.windows[key] = w
 	}
 	if time.Since(w.start) >= logPeriod {
 		w.start, w.admitted = time.Now(), 0
 	}
 	limit := quietBurst
-	if level >= levelWarn {
+	if key.isWarning {
 		limit = logBurst
 		w.warnings++
 	}

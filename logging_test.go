@@ -486,6 +486,38 @@ func TestKindsOfLogLines(t *testing.T) {
 	}
 }
 
+// A ReplaceAttr function assumes the types of slog's built-in attributes, and a JSON record must
+// not repeat a key.
+func TestLogAttributesHaveUniqueKeys(t *testing.T) {
+	for event, row := range logRows(t) {
+		keys := []string{slog.TimeKey, slog.LevelKey, slog.MessageKey, slog.SourceKey}
+		for _, name := range row.names {
+			require.NotContains(t, keys, name, event)
+			keys = append(keys, name)
+		}
+	}
+}
+
+// Some events are logged at several levels. Their debug lines must not hide their errors.
+func TestLogRateLimitsOfDebugLinesAndErrorsAreSeparate(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		lines := new(logLines)
+		l := newLogger(&Config{LogOutput: lines})
+		for range quietBurst + 5 {
+			l.writeAt(levelDebug, errorLine)
+		}
+		for range logBurst + 2 {
+			l.write(errorLine)
+		}
+		l.writeAt(levelDebug, errorLine)
+		l.flush()
+		requireLen(t, lines.with("[ERR] memberlist: cannot send"), logBurst)
+		requireLen(t, lines.with("[ERR] memberlist: 2 more like this"), 1)
+		requireLen(t, lines.with("[DEBUG] memberlist: 6 more like this"), 1)
+		requireLen(t, l.lastWarnings(), 1)
+	})
+}
+
 // Whoever reads a line in the log, or the kind in an alert, finds it in the guide.
 func TestGuideExplainsEachLogLine(t *testing.T) {
 	guide, err := os.ReadFile("docs/operations.md")
