@@ -41,10 +41,14 @@ func (f *journalFile) load() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	file := readFile(f.path(), 2*maxJournal, false)
-	f.ours = (file.err == nil || errors.Is(file.err, fs.ErrNotExist)) &&
-		(strings.HasPrefix(file.text, journalHeader) || strings.HasPrefix(journalHeader, file.text))
-	if !f.ours {
-		f.log.write(journalFileForeign, f.path(), file.err)
+	err := file.err
+	if errors.Is(err, fs.ErrNotExist) {
+		err = nil
+	} else if err == nil && !looksLikeJournal(file.text) {
+		err = errNotJournal
+	}
+	if f.ours = err == nil; !f.ours {
+		f.log.write(journalFileForeign, f.path(), err)
 		return
 	}
 	past, then, ok := decodeJournal(file.text)
@@ -52,6 +56,15 @@ func (f *journalFile) load() {
 		return
 	}
 	f.engine.read(func(c *core, now instant) { c.journal.recall(past, now.add(-max(time.Since(then), 0))) })
+}
+
+var errNotJournal = errors.New("its content is not a journal in a format that this version reads")
+
+// looksLikeJournal reports whether text is a journal or what a power loss has left of one: its
+// beginning, possibly followed by zeros in place of the blocks that were not written.
+func looksLikeJournal(text string) bool {
+	text = strings.TrimRight(text, "\x00")
+	return strings.HasPrefix(text, journalHeader) || strings.HasPrefix(journalHeader, text)
 }
 
 // save writes the journal if it has changed. A file that cannot be written is no harm, and is tried again.

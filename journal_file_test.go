@@ -65,19 +65,26 @@ func TestJournalFilesThatAreNone(t *testing.T) {
 		"damaged":      {strings.Replace(whole, "x", "y", 1), true},
 		"empty":        {"", true},
 		"beginning":    {journalHeader[:5], true},
+		"zeros":        {string(make([]byte, 4096)), true},
+		"partly zeros": {journalHeader[:5] + string(make([]byte, 300)), true},
+		"binary":       {"\x00\x00\x00\x18ftyp", false},
 		"a later form": {"memberlist journal 1 later\n", true},
 		"foreign":      {"my notes\n", false},
 		"huge":         {whole + strings.Repeat(" ", 1<<20), false},
 	} {
 		path := filepath.Join(t.TempDir(), "peers")
 		require.NoError(t, os.WriteFile(path+".journal", []byte(file.text), 0o600))
-		m := loopbackNode(t, "a", func(cfg *Config) { cfg.PeersFile = path })
+		lines := new(logLines)
+		m := loopbackNode(t, "a", func(cfg *Config) { cfg.PeersFile, cfg.LogOutput = path, lines })
 		if file.ours {
 			within(t, waitLimit, name, func() bool {
 				text, err := os.ReadFile(path + ".journal")
 				past, _, ok := decodeJournal(string(text))
 				return err == nil && ok && len(past.Notes) == 1 && past.Notes[0].Node == "a"
 			})
+		} else {
+			within(t, waitLimit, name, func() bool { return len(lines.with("Journal file cannot be used")) == 1 })
+			require.Empty(t, lines.with("<nil>"), name)
 		}
 		require.NoError(t, m.Shutdown())
 		text, err := os.ReadFile(path + ".journal")

@@ -27,6 +27,8 @@ const (
 	peersLastWrite = 5 * time.Second // how long Leave and Shutdown wait for the disk
 	maxPeers       = 1024
 	maxPeersFile   = 1 << 20 // bytes
+
+	peersCheckInterval = 100 * time.Millisecond // between two rebuilds of the list, per 100 peers
 )
 
 // peer is a node that is or was recently a member, with its last address.
@@ -56,13 +58,17 @@ type peersFile struct {
 	}
 }
 
-// start reads the file, and updates it until Shutdown.
+// start reads the file, and updates it until Shutdown. It does not keep a journal next to a file
+// that it has rejected, because the path is probably wrong.
 func (p *peersFile) start() {
-	if p.config.PeersFile != "" {
-		list := p.load(time.Now().UTC().Truncate(time.Second))
-		p.file.written = encodePeers(list, p.file.notes)
-		p.known.Store(&list)
-		p.tasks.start(p.run)
+	if p.config.PeersFile == "" {
+		return
+	}
+	list := p.load(time.Now().UTC().Truncate(time.Second))
+	p.file.written = encodePeers(list, p.file.notes)
+	p.known.Store(&list)
+	p.tasks.start(p.run)
+	if !p.file.foreign {
 		p.tasks.start(p.journal.run)
 	}
 }
@@ -106,6 +112,10 @@ func (p *peersFile) run() {
 			pause(p.life.ctx, peersPause*3/4+rand.N(peersPause/2))
 			continue // it may have failed
 		}
+		// Most changes, such as metadata updates, do not affect the file. Finding that out takes
+		// time in proportion to the number of peers, so large clusters check less often.
+		numPeers := max(len(*p.known.Load()), int(p.engine.view.live.Load()))
+		pause(p.life.ctx, times(peersCheckInterval, numPeers/100))
 		select {
 		case <-changed:
 		case <-p.life.ctx.Done():

@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -278,6 +279,7 @@ func TestForeignPeersFileIsLeftAlone(t *testing.T) {
 		require.Equal(t, content, after, name)
 		requireLen(t, lines.with("Peers file "+path+" cannot be used and is left as it is"), 1, name)
 		requireLen(t, lines.with("[ERR]"), 1, name)
+		require.NoFileExists(t, path+".journal", name)
 	}
 }
 
@@ -523,5 +525,38 @@ func TestPeersAreContactedAFewAtATime(t *testing.T) {
 			}
 		}
 		requireLen(t, seen, 100)
+	})
+}
+
+// Metadata updates do not change the file, so a node must not rebuild the list for each of them.
+func TestPeersFileIsNotRebuiltForEachUpdate(t *testing.T) {
+	// Not parallel, because it measures the allocations of the whole process.
+	bubble(t, func(t *testing.T) {
+		const numMembers, numUpdates = 1000, 500
+		c, path := newMesh(t), filepath.Join(t.TempDir(), "peers")
+		m := c.node("a", func(cfg *Config) {
+			cfg.PeersFile = path
+			cfg.ProbeInterval, cfg.GossipInterval, cfg.PushPullInterval = 0, 0, 0 // the members do not exist
+		})
+		sender := c.puppet("sender", nil)
+		announce := func(from, to int, incarnation uint32) {
+			for i := from; i < to; i++ {
+				sender.send(m, aliveOf(fmt.Sprint("n", i), incarnation, withPort(uint16(100+i))).appendTo(nil))
+				time.Sleep(10 * time.Millisecond)
+			}
+		}
+		announce(0, numMembers, 1)
+		time.Sleep(5 * time.Minute)
+		requireLen(t, peersIn(t, path), numMembers)
+
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		announce(0, numUpdates, 2)
+		runtime.ReadMemStats(&after)
+		require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(30<<20), "a rebuild takes 0.6 MB")
+
+		announce(numMembers, numMembers+1, 1)
+		time.Sleep(2 * time.Second)
+		requireLen(t, peersIn(t, path), numMembers+1, "a new member is still saved promptly")
 	})
 }
