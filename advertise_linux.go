@@ -39,9 +39,15 @@ func ownAddrs() (own []ownAddr, err error) {
 			}
 		}
 		link := int(binary.NativeEndian.Uint32(data[4:]))
-		if addr.IsValid() && isUp[link] {
-			fleeting := addr.Is6() && data[2]&(unix.IFA_F_TEMPORARY|unix.IFA_F_DEPRECATED) != 0
-			own = append(own, ownAddr{netip.PrefixFrom(addr, int(data[1])), link, fleeting})
+		flags := data[2]
+		if addr.IsValid() && isUp[link] && flags&unix.IFA_F_DADFAILED == 0 {
+			own = append(own, ownAddr{
+				Prefix:   netip.PrefixFrom(addr, int(data[1])),
+				link:     link,
+				fleeting: addr.Is6() && flags&(unix.IFA_F_TEMPORARY|unix.IFA_F_DEPRECATED) != 0,
+				// An optimistic address can be used during detection (RFC 4429).
+				tentative: flags&unix.IFA_F_TENTATIVE != 0 && flags&unix.IFA_F_OPTIMISTIC == 0,
+			})
 		}
 	}
 	return own, err

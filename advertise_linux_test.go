@@ -376,6 +376,65 @@ func TestNodeReturnsWithTheAddressOfItsMachine(t *testing.T) {
 	})
 }
 
+// A node that has lost its address and may not use the other one has nothing to return from.
+func TestForbiddenMoveStartsNoGoroutine(t *testing.T) {
+	inOwnNetwork(t, func(t *testing.T) {
+		if isNeighbour(t) {
+			return
+		}
+		join := startNeighbour(t, throughVPN, "10.0.0.5", "")
+		configure(t, twoNetworks)
+		allowed, err := ParseCIDRs([]string{"10.0.0.0/24", "10.8.0.2/32"})
+		require.NoError(t, err)
+		m, _ := networkNode(t, "a", func(c *Config) { c.CIDRsAllowed = allowed })
+		join()
+		waitForAddr(t, m, "b", "10.8.0.2")
+		b := m.Member("b")
+		configure(t, "addr del 10.0.0.5/24 dev eth1")
+		before := runtime.NumGoroutine()
+		for range 40 {
+			require.Eventually(t, func() bool { return m.Sync(t.Context(), b) == nil }, waitLimit, time.Millisecond)
+		}
+		require.Equal(t, "10.0.0.5", addrOf(m, "a"))
+		require.Less(t, runtime.NumGoroutine(), before+20)
+	})
+}
+
+// An IPv6 address cannot receive packets until it has passed duplicate address detection.
+func TestTentativeAddressIsTheLastResort(t *testing.T) {
+	inOwnNetwork(t, func(t *testing.T) {
+		advertised := func() string {
+			ip, _ := findAdvertiseAddr()
+			return ip.String()
+		}
+		configure(t, `
+			link add eth0 type veth peer name eth1
+			link set eth0 up
+			addr add fd00:1::5/64 dev eth0`) // without a carrier, detection does not finish
+		require.Equal(t, "fd00:1::5", advertised(), "a machine that is booting may have no other address")
+		configure(t, "addr add 2600:1::5/64 dev eth0 nodad")
+		require.Equal(t, "2600:1::5", advertised())
+	})
+}
+
+func TestDuplicateAddressIsNotAdvertised(t *testing.T) {
+	inOwnNetwork(t, func(t *testing.T) {
+		configure(t, `
+			link add eth0 type veth peer name eth1
+			link set eth0 up
+			link set eth1 up
+			addr add fd00:1::5/64 dev eth1 nodad
+			addr add fd00:1::5/64 dev eth0`)
+		require.Eventually(t, func() bool {
+			out, _ := exec.Command("ip", "addr", "show", "dev", "eth0").Output()
+			return strings.Contains(string(out), "dadfailed")
+		}, waitLimit, 20*time.Millisecond)
+		configure(t, "addr del fd00:1::5/64 dev eth1")
+		_, err := findAdvertiseAddr()
+		require.ErrorIs(t, err, errNoAdvertiseAddr)
+	})
+}
+
 // Desktops and many distributions have IPv6 addresses that live for a day, and the system prefers them.
 func TestTemporaryAddressIsNotAdvertised(t *testing.T) {
 	inOwnNetwork(t, func(t *testing.T) {
