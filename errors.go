@@ -266,11 +266,19 @@ const (
 	winConnReset   = 10054
 	winShutdown    = 10058
 	winConnRefused = 10061
+	winHostUnreach = 10065
 )
 
 // isRefused reports whether nobody listens at the address that was dialled.
 func isRefused(err error) bool {
 	return errors.Is(err, syscall.ECONNREFUSED) || isWindowsError(err, winConnRefused)
+}
+
+// isPeerAbsent reports whether a dial failed as it does when no process is listening at the
+// address, or the host is down.
+func isPeerAbsent(err error) bool {
+	return isRefused(err) || isTimeout(err) ||
+		errors.Is(err, syscall.EHOSTUNREACH) || isWindowsError(err, winHostUnreach)
 }
 
 // isReset reports whether the other side has closed a connection that was in use.

@@ -266,15 +266,12 @@ func (s *tlsSetup) verifyNode(node string, state tls.ConnectionState) error {
 	return nil
 }
 
-// validity returns from when on all certificates of this node are valid, when the first one should be replaced, and
-// when the first one expires. All are zero if its certificates are not known.
+// validity returns when all certificates that this node needs are valid, when the first one should
+// be replaced, and when the first one expires. All are zero if the certificates are not known.
 func (t *TLSTransport) validity() (begin, due, end time.Time) {
-	for _, chain := range t.current.Load().source.Certificates {
-		for _, der := range chain.Certificate {
-			cert, err := x509.ParseCertificate(der)
-			if err != nil {
-				continue
-			}
+	config := t.current.Load().source
+	for _, chain := range config.Certificates {
+		for _, cert := range neededCertificates(chain, cmp.Or(config.RootCAs, config.ClientCAs)) {
 			if cert.NotBefore.After(begin) {
 				begin = cert.NotBefore
 			}
@@ -287,6 +284,43 @@ func (t *TLSTransport) validity() (begin, due, end time.Time) {
 		}
 	}
 	return begin, due, end
+}
+
+// neededCertificates returns the certificates of a chain file that lie on the longest-lived path
+// from its leaf to one of the roots. Peers ignore the rest, such as an expired cross-signature. If
+// there is no valid path, any certificate may be the reason, so it returns all of them.
+func neededCertificates(chain tls.Certificate, roots *x509.CertPool) []*x509.Certificate {
+	var certs []*x509.Certificate
+	intermediates := x509.NewCertPool()
+	for _, der := range chain.Certificate {
+		if cert, err := x509.ParseCertificate(der); err == nil {
+			certs = append(certs, cert)
+			intermediates.AddCert(cert)
+		}
+	}
+	if len(certs) < 2 || roots == nil {
+		return certs
+	}
+	leaf, at := certs[0], time.Now()
+	if at.Before(leaf.NotBefore) {
+		at = leaf.NotBefore
+	} else if at.After(leaf.NotAfter) {
+		at = leaf.NotAfter
+	}
+	paths, err := leaf.Verify(x509.VerifyOptions{
+		Roots: roots, Intermediates: intermediates, CurrentTime: at,
+		KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny},
+	})
+	if err != nil {
+		return certs
+	}
+	byExpiry := func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }
+	best := slices.MaxFunc(paths, func(a, b []*x509.Certificate) int {
+		return byExpiry(slices.MinFunc(a, byExpiry), slices.MinFunc(b, byExpiry))
+	})
+	return slices.DeleteFunc(certs, func(cert *x509.Certificate) bool {
+		return !slices.ContainsFunc(best, cert.Equal)
+	})
 }
 
 // replaceBy returns the time from which a certificate ends soon: when a fifth of its life is left, but not earlier than

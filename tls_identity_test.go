@@ -1,6 +1,8 @@
 package memberlist
 
 import (
+	"crypto/ecdsa"
+	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
@@ -278,5 +280,43 @@ func TestTLSFaultsAreNotNewEachSecond(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 		require.Equal(t, 2, logged, "once a minute")
+	})
+}
+
+// Only the certificates that peers need to verify this node determine when it expires.
+func TestTLSExpiryIgnoresUnusedCertificates(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		n, start := newTLSNet(t), time.Now()
+		intermediate := func(name string, lifetime time.Duration) *testCA {
+			template := n.template(name)
+			template.IsCA, template.BasicConstraintsValid, template.KeyUsage = true, true, x509.KeyUsageCertSign
+			template.NotAfter = start.Add(lifetime)
+			issued := n.issue(template)
+			cert, err := x509.ParseCertificate(issued.Certificate[0])
+			require.NoError(t, err)
+			return &testCA{t: t, cert: cert, key: issued.PrivateKey.(*ecdsa.PrivateKey)}
+		}
+		expired, short := intermediate("expired", -time.Minute), intermediate("short", 30*time.Minute)
+		renewed := *short.cert // the same name and key with a longer life
+		renewed.NotAfter = start.Add(45 * time.Minute)
+		renewedDER, err := x509.CreateCertificate(rand.Reader, &renewed, n.cert, short.key.Public(), n.key)
+		require.NoError(t, err)
+		check := func(name string, issuer *testCA, want time.Duration, extra ...[]byte) {
+			template := issuer.template("a")
+			template.NotAfter = start.Add(time.Hour)
+			template.NotBefore = start.Add(-time.Hour)
+			cert := issuer.issue(template)
+			cert.Certificate = append(cert.Certificate, extra...)
+			transport := n.open(name, func(c *TLSTransportConfig) { c.TLS.Certificates = []tls.Certificate{cert} })
+			_, _, end := transport.validity()
+			require.Equal(t, want, end.Sub(start), name)
+		}
+		check("unused and expired", n.testCA, time.Hour, expired.cert.Raw)
+		check("unused and about to expire", n.testCA, time.Hour, short.cert.Raw)
+		check("needed", short, 30*time.Minute, expired.cert.Raw, short.cert.Raw)
+		check("needed and expired", expired, -time.Minute, expired.cert.Raw)
+		check("renewed", short, 45*time.Minute, short.cert.Raw, renewedDER)
+		time.Sleep(2 * time.Hour)
+		check("expired leaf", n.testCA, time.Hour, expired.cert.Raw)
 	})
 }

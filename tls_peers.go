@@ -112,8 +112,12 @@ func (p *tlsPeer) dial(c *tlsConn) {
 		return
 	}
 	t.failedDials.Add(1)
+	level := levelWarn
+	if isPeerAbsent(err) || closedByPeer(err) {
+		level = levelDebug // as with UDP, reporting a missing peer is the failure detector's job
+	}
 	if t.faults.isNew(to.Addr, err) {
-		t.log.Load().write(packetDialFailed, to.Addr, err, to.Name)
+		t.log.Load().writeAt(level, packetDialFailed, to.Addr, err, to.Name)
 	}
 }
 

@@ -974,14 +974,13 @@ func TestTLSLogsToTheNode(t *testing.T) {
 			nodes = append(nodes, m)
 			joinNode(t, m, nodes[0])
 		}
-		dead := nodes[2].LocalNode().Address()
-		require.NoError(t, nodes[2].Shutdown())
+		untrusted := n.open("untrusted", func(c *TLSTransportConfig) { c.TLS = newTestCA(t).config(loopbackName) }).addr()
 		const minutes = 5
 		for range minutes * 600 {
-			_, _ = nodes[0].config.Transport.WriteTo([]byte{byte(userMsg)}, dead)
+			_, _ = nodes[0].config.Transport.WriteTo([]byte{byte(userMsg)}, untrusted)
 			time.Sleep(100 * time.Millisecond)
 		}
-		found := len(lines.with("[WARN] memberlist: Failed to connect to " + dead))
+		found := len(lines.with("[WARN] memberlist: Failed to connect to " + untrusted))
 		require.GreaterOrEqual(t, found, minutes-1)
 		require.LessOrEqual(t, found, minutes+1)
 		records := 0
@@ -991,6 +990,37 @@ func TestTLSLogsToTheNode(t *testing.T) {
 			}
 		}
 		require.Equal(t, found, records)
+	})
+}
+
+// As over UDP, a peer that has left, crashed or become unreachable does not cause warnings.
+func TestTLSDoesNotWarnOfAbsentPeers(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		n, lines := newTLSNet(t), new(logLines)
+		var nodes []*Memberlist
+		for i := range 5 {
+			cfg := DefaultLANConfig()
+			cfg.Name, cfg.LogOutput = fmt.Sprint("n", i), lines
+			cfg.Transport = n.open(cfg.Name, func(c *TLSTransportConfig) { c.Logger = nil })
+			m, err := Create(cfg)
+			require.NoError(t, err)
+			t.Cleanup(func() { _ = m.Shutdown() })
+			nodes = append(nodes, m)
+			joinNode(t, m, nodes[0])
+		}
+		time.Sleep(10 * time.Second)
+		require.NoError(t, nodes[4].Close())
+		time.Sleep(time.Minute)
+		require.NoError(t, nodes[3].Shutdown())
+		silent := n.NewTransport("silent") // never accepts a connection, so dials time out
+		defer silent.Shutdown()
+		_, _ = nodes[0].config.Transport.WriteTo([]byte{byte(userMsg)}, silent.addr.String())
+		time.Sleep(5 * time.Minute)
+		require.Equal(t, 3, nodes[0].NumMembers())
+		require.Empty(t, lines.with("[WARN]"))
+		require.Empty(t, lines.with("[ERR]"))
+		require.NotEmpty(t, lines.with("[DEBUG] memberlist: Failed to connect to "+nodes[3].LocalNode().Address()))
+		require.NotEmpty(t, lines.with("[DEBUG] memberlist: Failed to connect to "+silent.addr.String()))
 	})
 }
 
