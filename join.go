@@ -152,12 +152,24 @@ func (j *joining) contactAll(ctx context.Context, entries []string) (int, error)
 	return len(joined), nil
 }
 
-// oncePerArgument returns a function that calls f once for each argument.
+// oncePerArgument returns a function that calls f once for each argument. Later callers wait on a
+// channel, because waiting on the mutex of a sync.Once would stop the clock of a synctest bubble.
 func oncePerArgument[T comparable, R any](f func(T) (R, error)) func(T) (R, error) {
+	type call struct {
+		done   chan struct{}
+		result R
+		err    error
+	}
 	var calls sync.Map
 	return func(arg T) (R, error) {
-		call, _ := calls.LoadOrStore(arg, sync.OnceValues(func() (R, error) { return f(arg) }))
-		return call.(func() (R, error))()
+		stored, started := calls.LoadOrStore(arg, &call{done: make(chan struct{})})
+		c := stored.(*call)
+		if !started {
+			c.result, c.err = f(arg)
+			close(c.done)
+		}
+		<-c.done
+		return c.result, c.err
 	}
 }
 
@@ -174,6 +186,11 @@ func (j *joining) contactEntry(
 	}
 	joined, errs := atOnce(addrs, func(addr Address) ([]uint64, error) {
 		eventSeq, err := exchange(addr)
+		if fallback, ok := j.resolver.fallback(entry, addr); ok && isPeerAbsent(err) {
+			if seq, fallbackErr := exchange(fallback); !isPeerAbsent(fallbackErr) {
+				addr, eventSeq, err = fallback, seq, fallbackErr
+			}
+		}
 		if err != nil {
 			return nil, &JoinError{Seed: entry, Addr: addr.Addr, Err: err}
 		}

@@ -197,6 +197,18 @@ func (r *resolver) resolve(ctx context.Context, entry string, again bool) ([]Add
 	return r.resolveTarget(ctx, target)
 }
 
+// fallback returns the address to try when no node is listening at addr, which entry resolved to.
+// There is one only if the entry has no port and the system chose this node's port: the peer is
+// then expected at the default port, but may have been given the same port as this node.
+func (r *resolver) fallback(entry string, addr Address) (Address, bool) {
+	target, err := parseJoinTarget(entry, r.cfg.BindPort)
+	at, _ := netip.ParseAddrPort(addr.Addr)
+	if err != nil || target.port == at.Port() || isServiceName(target.host) {
+		return Address{}, false
+	}
+	return Address{Addr: netip.AddrPortFrom(at.Addr(), target.port).String(), Name: addr.Name}, true
+}
+
 // resolveTarget returns the addresses of a host.
 func (r *resolver) resolveTarget(ctx context.Context, t joinTarget) (list []Address, err error) {
 	if len(t.ips) == 0 {

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -87,4 +88,51 @@ func TestNamesAreLookedUpAsTheSystemDoes(t *testing.T) {
 		require.ElementsMatch(t, test.want, got, test.entry)
 		require.LessOrEqual(t, len(asked())-before, test.questions, "%s: %s", test.entry, asked()[before:])
 	}
+}
+
+// For a node with BindPort 0, an address without a port means 7946 or the port that the system chose.
+func TestAddressWithoutPortWhenBindPortIsZero(t *testing.T) {
+	inOwnNetwork(t, func(t *testing.T) {
+		configure(t, "link set lo up")
+		start := func(addr string, port int, change func(*Config)) *Memberlist {
+			m, _ := networkNode(t, addr, change, func(cfg *Config) { cfg.BindAddr, cfg.BindPort = addr, port })
+			return m
+		}
+		for i, row := range []struct {
+			samePort, bySeeds bool
+			version           uint8
+		}{
+			{false, false, 2}, {true, false, 2}, {false, true, 2}, {true, true, 2}, {false, false, 1}, {true, false, 1},
+		} {
+			peerAddr := fmt.Sprintf("127.0.%d.2", i)
+			m := start(fmt.Sprintf("127.0.%d.1", i), 0, func(cfg *Config) {
+				cfg.ProtocolVersion = row.version
+				if row.bySeeds {
+					cfg.Seeds, cfg.RejoinInterval = []string{peerAddr}, 100*time.Millisecond
+				}
+			})
+			_, err := m.Join([]string{"127.0.99.1"})
+			require.ErrorContains(t, err, "1 error occurred")
+			require.ErrorContains(t, err, "127.0.99.1:7946")
+
+			port := 7946
+			if row.samePort {
+				port = int(m.LocalNode().Port)
+			}
+			start(peerAddr, port, func(*Config) {})
+			if !row.bySeeds {
+				n, err := m.Join([]string{peerAddr})
+				require.NoError(t, err, "%+v", row)
+				require.Equal(t, 1, n)
+			}
+			waitForAddr(t, m, peerAddr, peerAddr)
+			require.EqualValues(t, port, m.Member(peerAddr).Port, "%+v", row)
+		}
+
+		// A rejection at 7946 is reported, although the node could join itself at the other port.
+		start("127.0.50.1", 7946, func(cfg *Config) { cfg.Label = "other" })
+		m, _ := networkNode(t, "joiner", func(cfg *Config) { cfg.BindAddr, cfg.BindPort = "127.0.50.1", 0 })
+		_, err := m.Join([]string{"127.0.50.1"})
+		require.Error(t, err)
+	})
 }
