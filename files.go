@@ -67,9 +67,15 @@ var errNoPath = fmt.Errorf("the path of a file is empty, as that of a variable t
 // errContentAsPath stands for a path that is not shown, since it is secret.
 var errContentAsPath = fmt.Errorf("the path of a file is needed, and this looks like a key or a certificate itself: %w", fs.ErrNotExist)
 
-// isContent reports whether a path looks like the content of a file.
+// isContent reports whether a path looks like the content of a PEM file or a key file, in any format.
 func isContent(path string) bool {
-	return strings.Contains(path, "-----BEGIN") || !filepath.IsAbs(path) && isKeyText([]byte(path))
+	if strings.Contains(path, "-----BEGIN") || isRawBytes(path) {
+		return true
+	}
+	words := strings.FieldsFunc(path, func(r rune) bool { return isBlank(r) || strings.ContainsRune("=,[]{}#", r) })
+	return slices.ContainsFunc(append(words, path), func(word string) bool {
+		return !filepath.IsAbs(word) && isKeyText([]byte(word))
+	})
 }
 
 // readFile reads a regular file of limited length or, if orPipe is set, a pipe to its end. Devices are errors.

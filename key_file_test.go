@@ -5,6 +5,7 @@ import (
 	"encoding/hex"
 	"fmt"
 	"io/fs"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"strings"
@@ -77,6 +78,55 @@ func TestKeyFileNamesWhatIsWrong(t *testing.T) {
 		require.ErrorContains(t, err, want)
 		require.ErrorContains(t, err, path)
 		require.NotContains(t, err.Error(), good[:4])
+	}
+}
+
+// A key in the wrong format gets an error that names the format and does not reveal the key,
+// whether it is in a file, is given to ParseKey, or is given in place of a path.
+func TestKeyErrorsNameTheFormat(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "keys")
+	check := func(text, secret, want string) {
+		t.Helper()
+		require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
+		_, fileErr := KeyFile(path)
+		require.ErrorContains(t, fileErr, want, "%q", text)
+		_, parseErr := ParseKey(text)
+		require.ErrorContains(t, parseErr, want, "%q", text)
+		_, pathErr := KeyFile(text)
+		require.ErrorIs(t, pathErr, errContentAsPath, "%q", text)
+		require.NotContains(t, fmt.Sprint(fileErr, parseErr), secret[:8])
+	}
+	random := rand.NewChaCha8([32]byte{1})
+	for i := range 60 {
+		raw := make([]byte, 16+8*(i%3))
+		_, _ = random.Read(raw)
+		for _, text := range []string{string(raw), string(raw) + "\n", "#" + string(raw[1:])} {
+			check(text, string(raw), "raw bytes")
+		}
+		key := base64.StdEncoding.EncodeToString(raw)
+		if i%2 == 0 {
+			key = hex.EncodeToString(raw)
+		}
+		for format, want := range map[string]string{
+			"MEMBERLIST_KEY=%s\n":            "NAME=value",
+			"export KEY=\"%s\"\r\n":          "NAME=value",
+			"encrypt = '%s'":                 "NAME=value",
+			"[\n  // primary\n  \"%s\"\n]\n": "comment",
+			"[\"%s\"] // since June, 2026":   "comment",
+			"[\"%s\",//Old2\n]":              "comment",
+			"/* keys */ [\"%s\"]":            "comment",
+			"%s // primary":                  "comment",
+			"{\n  \"encrypt\": \"%s\"\n}":    "JSON object",
+		} {
+			check(fmt.Sprintf(format, key), key, want)
+		}
+	}
+	_, err := ParseKey("//" + strings.Repeat("A1", 15))
+	require.NoError(t, err, "base64 can begin like a comment")
+	for _, text := range []string{utf16Text("secret\n"), "# cl\xe9 principale\nsecret\n"} {
+		require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
+		_, err = KeyFile(path)
+		require.ErrorContains(t, err, "key of 6 characters", "text in another encoding is not raw bytes")
 	}
 }
 

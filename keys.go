@@ -25,6 +25,9 @@ import (
 // continue. It waits as long as any node encrypts with an old key; KeyringStatus shows the use of each key. A node that
 // starts during a rotation needs both keys.
 //
+// The key is the decoded bytes, as [ParseKey] returns them. Like [Create], RotateKey logs a warning
+// if the key is still hex or base64 text, or is easy to guess.
+//
 // If other nodes of the program share the Keyring, their key changes as well. The old keys stay as long as any of these
 // nodes decrypts something with them.
 //
@@ -44,6 +47,7 @@ func (m *Memberlist) RotateKey(ctx context.Context, key []byte, within time.Dura
 	if err := ring.beginRotation(key); err != nil {
 		return err
 	}
+	warnOfKeyFlaw(m.log, key)
 	ctx, cancel := m.life.limit(ctx)
 	defer cancel()
 	if indexOfKey(ring.load(), key) > 0 {
@@ -154,8 +158,8 @@ func (m *Memberlist) KeyringStatus() []KeyStatus {
 // node with this Keyring runs, the library reads the file once a second, and the Keyring follows its changes. While the
 // file cannot be read, or anything in it is no key, the Keyring keeps its keys, and the log of the node says why.
 //
-// The file has one key in each line, in a form that [ParseKey] reads. A Config.SecretKey is lost when the file changes. Empty lines and what follows a "#" are ignored. A
-// list of keys in JSON can be read as well.
+// The file has one key per line, in a form that [ParseKey] reads, or a JSON array of keys. Empty
+// lines and everything after a "#" are ignored. A Config.SecretKey is lost when the file changes.
 //
 // To rotate the key of a cluster, change the file in three steps, and finish each step on all nodes before you begin
 // the next one: add the new key behind the old one, put it first, and remove the old one when
@@ -193,6 +197,9 @@ func (k *Keyring) reloadFile() (changed bool, err error) {
 		return false, err
 	}
 	keys, err := parseKeys(f.texts[0])
+	if err != nil && isRawBytes(f.texts[0]) {
+		err = errRawKey // line numbers and comments are meaningless in binary data
+	}
 	if err != nil {
 		return false, fmt.Errorf("%s: %w", f.names[0], err)
 	}

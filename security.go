@@ -2,6 +2,7 @@ package memberlist
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/aes"
 	"crypto/cipher"
 	"crypto/sha256"
@@ -10,12 +11,14 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 	"unicode"
+	"unicode/utf8"
 )
 
 var errKeySize = errors.New("key size must be 16, 24 or 32 bytes")
@@ -85,6 +88,55 @@ var (
 // Some passphrases and paths of files are base64 of the right length, and so is a key that was encoded twice. ParseKey
 // reads them like other keys, and [Create] logs a warning. The error never contains any part of the key.
 func ParseKey(text string) ([]byte, error) {
+	key, err := decodeKey(text)
+	if err != nil {
+		return nil, cmp.Or(keyFormatError(text), err)
+	}
+	return key, nil
+}
+
+var (
+	errRawKey = errors.New("found raw bytes instead of text: encode the key in base64 or hex")
+
+	assignmentPattern = regexp.MustCompile(`^((?:\w+\s+)?[$A-Za-z_][\w.:-]*)\s*=\s*[^=\s]`)
+	commentPattern    = regexp.MustCompile(`/\*|(?:^|[\s",\[\]])//`)
+)
+
+// keyFormatError explains text that is not a key because it is in another common format. It
+// returns nil if it does not recognize the format. The error never quotes the text.
+func keyFormatError(text string) error {
+	if isRawBytes(text) {
+		return errRawKey
+	}
+	text = trimSpace(unmarked(text))
+	if strings.HasPrefix(text, "{") {
+		return errors.New("found a JSON object: write only the key, or in a key file an array of keys")
+	}
+	// A padded base64 key with anything after it also looks like an assignment.
+	if match := assignmentPattern.FindStringSubmatch(text); match != nil && !isKeyText([]byte(match[1])) {
+		return errors.New(`found NAME=value: remove the name and the "=", and keep only the key`)
+	}
+	if commentPattern.MatchString(text) {
+		return errors.New(`found a // or /* comment: remove it, or in a key file start it with "#"`)
+	}
+	return nil
+}
+
+// isRawBytes reports whether text is binary data. About half of all random bytes are control
+// characters or invalid UTF-8, whereas text in UTF-16 or a legacy encoding has few of those.
+func isRawBytes(text string) bool {
+	text = strings.TrimPrefix(strings.TrimPrefix(text, "\xff\xfe"), "\xfe\xff")
+	numBinary := 0
+	for _, r := range text {
+		if r == utf8.RuneError || r != 0 && unicode.IsControl(r) && !unicode.IsSpace(r) {
+			numBinary++
+		}
+	}
+	return 8*numBinary > len(text)
+}
+
+// decodeKey is ParseKey without the diagnosis of other formats.
+func decodeKey(text string) ([]byte, error) {
 	text = trimKey(text)
 	var unescaped string
 	if strings.Contains(text, `\`) && json.Unmarshal([]byte(`"`+text+`"`), &unescaped) == nil {
@@ -124,7 +176,7 @@ func ParseKey(text string) ([]byte, error) {
 func countKeys(text string) int {
 	text = strings.Join(strings.Fields(text), " ")
 	isNoKey := func(part string) bool {
-		_, err := ParseKey(part)
+		_, err := decodeKey(part)
 		return err != nil || strings.Trim(part, ":-") != part
 	}
 	for _, gaps := range []string{" :-", " ", ":", "-"} {
@@ -156,7 +208,7 @@ func isWords(text string) bool {
 
 // isKeyText reports whether a key, or what should be one, is the text of another key.
 func isKeyText(key []byte) bool {
-	_, err := ParseKey(string(key))
+	_, err := decodeKey(string(key))
 	return err == nil && !isWords(string(key))
 }
 
