@@ -1,329 +1,288 @@
 package main
 
+// This file finds the cause of each outage for the why command. Two rules keep it from claiming more
+// than the evidence shows:
+//
+//   - A claim that something worked needs evidence that is newer than the failure.
+//   - The absence of an entry is evidence only once the entry would have had time to appear. Until
+//     then, only direct evidence names a cause: a refused connection, a hung process, a stall or a
+//     restart.
+
 import (
 	"cmp"
-	"errors"
-	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/memberlist/memberlist"
 )
 
-// Why did it die? The cause follows from what the dead one noted itself, compared with what the others did. Where that
-// proves nothing, the cause is unknown.
+// cause is the explanation of an outage.
+type cause struct {
+	kind       string        // as in the JSON output
+	variant    string        // selects among the wordings of a kind
+	from, to   time.Duration // the period of the fault; to is never if it has not ended
+	lasted     time.Duration // total duration of a stall or silence
+	peers      []string      // the other side of a partition or link, or the members it accused
+	times      int           // occurrences of a link fault
+	formerAddr string        // the address from which the member moved
+}
 
-// causes returns all deaths with their causes, and what members survived.
-func (q *inquiry) causes() (found []*death) {
-	udp := q.unreached(5, .3, memberlist.ReasonOnlyStreams)
-	var wrong []*note
-	for _, name := range sortedKeys(q.about) {
-		deaths, others := q.deathsOf(name)
-		for _, d := range deaths {
-			d.cause = q.causeOf(d, udp)
-		}
-		found, wrong = append(found, deaths...), append(wrong, others...)
-	}
-	q.joinSplits(found)
-	found = append(found, q.mistakes(wrong, found)...)
-	tcp := q.unreached(2, 0, memberlist.ReasonNoStream, memberlist.ReasonRefused)
-	for _, survived := range []struct {
-		kind string
-		list []*death
-	}{{"udp-blocked", udp}, {"loss", q.suspected()}, {"tcp-blocked", tcp}} { // where many packets are lost, streams fail too
-		for _, d := range survived.list {
-			if !slices.ContainsFunc(found, func(other *death) bool { return other.name == d.name && q.near(other, d.from) }) {
-				d.kind = survived.kind
-				if d.kind == "tcp-blocked" && d.onlyNoted && len(d.others) > 1 {
-					d.detail = "outgoing"
-				}
-				if still, all, _ := q.members[d.name].spent(memberlist.ReasonPaused, d.from, d.to); d.kind == "loss" && still > 3*q.interval/2 {
-					d.kind, d.lasted = "slow", all
-				}
-				found = append(found, d)
+// isSettled reports whether the failure detector has had time to react to a failure at the given
+// time, so that the journals would show the reaction.
+func (ev *evidence) isSettled(failedAt time.Duration) bool { return failedAt <= -ev.intervals(8) }
+
+// diagnose returns all outages with their causes.
+func (ev *evidence) diagnose() (found []*outage) {
+	udpFaults := ev.udpFaults()
+	var mistaken []*journalEntry
+	for _, name := range sortedKeys(ev.about) {
+		outages, wrong := ev.outagesOf(name)
+		mistaken = append(mistaken, wrong...)
+		for _, o := range outages {
+			if o.cause = ev.causeOf(o, udpFaults); o.kind != "" {
+				found = append(found, o)
 			}
+		}
+	}
+	ev.extendPartitions(found)
+	// Lesser findings are usually symptoms of a nearby outage, so the order is that of precedence.
+	for _, o := range slices.Concat(ev.quickRestarts(), ev.selfReported(mistaken), udpFaults, ev.lossFaults(), ev.tcpFaults()) {
+		isSymptomOf := func(other *outage) bool {
+			if o.kind == "restarted" {
+				return other.name == o.name && other.onsetAt <= o.to && o.from <= other.to+ev.intervals(5)
+			}
+			return other.name == o.name && (ev.isNear(other, o.from) || ev.isNear(other, o.to)) && (o.to != never || other.to == never)
+		}
+		if !slices.ContainsFunc(found, isSymptomOf) {
+			found = append(found, o)
 		}
 	}
 	return found
 }
 
-// joinSplits adds those to a split that were cut off during it, and back when it ended: on a small side some hear nobody
-// at all.
-func (q *inquiry) joinSplits(deaths []*death) {
-	for _, d := range deaths {
-		if d.kind != "cut-off" && d.detail != "ran" || !d.isBack {
+// extendPartitions attributes an isolation to a partition that began before it and ended with it,
+// because members on a small side may receive no acks at all.
+func (ev *evidence) extendPartitions(outages []*outage) {
+	for _, o := range outages {
+		if o.kind != "cut-off" && o.variant != "ran" {
 			continue
 		}
-		for _, s := range deaths {
-			if s.kind == "split" && s.isBack && s.began < d.began+q.times(5) && max(s.back-d.back, d.back-s.back) <= q.times(3) {
-				d.cause = cause{kind: "split", from: d.began, to: d.back, others: s.others}
+		for _, split := range outages {
+			if split.kind == "split" && split.onsetAt < o.onsetAt+ev.intervals(5) && (split.rejoinedAt-o.rejoinedAt).Abs() <= ev.intervals(3) {
+				o.cause = cause{kind: "split", from: o.suspectedAt, to: o.rejoinedAt, peers: split.peers}
 				break
 			}
 		}
 	}
 }
 
-// causeOf returns the cause of a death: the first rule that fits.
-func (q *inquiry) causeOf(d *death, udp []*death) cause {
-	me, refused, former, left := q.members[d.name], false, "", 0
-	for _, n := range d.notes {
-		left += btoi(n.reason == memberlist.ReasonLeft)
+// causeOf returns the cause of an outage by the first rule that applies. The kind is empty for a
+// suspicion that nothing confirms, because the fault may as well be the accuser's.
+func (ev *evidence) causeOf(o *outage, udpFaults []*outage) cause {
+	m, c := ev.member(o.name), cause{from: o.suspectedAt, to: o.rejoinedAt}
+	if o.phase == phaseRejoined && o.rejoinedAt == never {
+		c.to = o.lastSeenAt
 	}
-	for _, n := range q.about[d.name] {
-		if n.at > d.began && n.since < d.last+q.times(5) {
-			refused = refused || n.reason == memberlist.ReasonRefused
-		}
-		if n.reason == memberlist.ReasonReplaced && n.at > d.began && n.at < d.back+q.times(5) {
-			former = n.source
+	numLeaves := 0
+	for _, e := range o.entries {
+		numLeaves += btoi(e.reason == memberlist.ReasonLeft)
+	}
+	for _, e := range ev.about[o.name] {
+		if e.reason == memberlist.ReasonReplaced && e.at > o.onsetAt && e.at < c.to+ev.intervals(5) {
+			c.formerAddr = e.source
 		}
 	}
-	c := cause{from: d.began, to: d.back}
-	answers := me != nil && me.err == nil
-	remembers := answers && me.keeps && me.started < d.began
-	startedThen := answers && me.keeps && !remembers && me.started < d.back+q.times(5)
+	refused := ev.refusedBetween(o.name, o.onsetAt, min(o.lastSeenAt+ev.intervals(5), c.to))
 	switch {
-	case 2*left > len(d.notes):
-		c.kind, c.to = "left", d.last
-	case former != "" && !remembers:
-		c.kind, c.former = "moved", former
-	case startedThen, refused && !remembers && d.isBack:
+	case 2*numLeaves > len(o.entries):
+		c.kind, c.from, c.to = "left", o.declaredAt, o.declaredAt
+	case m.ranSince(o.onsetAt):
+		return ev.causeInJournal(m, o, c, udpFaults)
+	case c.formerAddr != "":
+		c.kind = "moved"
+	case m.hasJournal && m.started < c.to+ev.intervals(5), refused && (o.phase == phaseRejoined || m.result == queryOK):
 		c.kind = "restarted"
-	case d.isBack && !answers:
-		c.kind, c.detail = "unknown", "mute"
-	case d.isBack && !remembers:
-		c.kind, c.detail = "unknown", "forgot"
-	case refused && !remembers, !answers && me != nil && isRefused(me.err):
+	case m.result == queryOK && o.phase == phaseSuspect:
+	case m.result == queryOK:
+		c.kind, c.variant = "unknown", "no journal"
+	case o.phase == phaseRejoined:
+		c.kind, c.variant = "unknown", "journal unavailable"
+	case m.result == queryRefused:
 		c.kind = "ended"
-	case !answers:
-		c.kind, c.detail = "unknown", "gone"
-		if unreachable := (*memberlist.UnreachableError)(nil); me != nil && !errors.As(me.err, &unreachable) {
-			c.kind, c.detail = "frozen", "hangs"
-		}
+	case refused:
+		c.kind, c.variant = "ended", "earlier"
+	case m.result == queryHung:
+		c.kind, c.variant = "frozen", "hung"
+	case m.result == queryUnreachable:
+		c.kind, c.variant = "unknown", "unreachable"
 	default:
-		return q.causeInJournal(me, d, c, udp)
+		c.kind, c.variant = "unknown", "journal unavailable"
 	}
 	return c
 }
 
-// causeInJournal returns the cause of the death of a member whose process ran before, and still does.
-func (q *inquiry) causeInJournal(me *witness, d *death, c cause, udp []*death) cause {
-	length := d.first - d.began
-	still, paused, pauses := me.spent(memberlist.ReasonPaused, d.began, d.first)
-	deaf, silence, _ := me.spent(memberlist.ReasonHeardNobody, d.began, d.first)
-	accusers, friends := q.heard(me, d)
+// causeInJournal returns the cause of an outage that the member's process outlived.
+func (ev *evidence) causeInJournal(m *observer, o *outage, c cause, udpFaults []*outage) cause {
+	until := min(o.declaredAt, max(o.lastSeenAt, 0))
+	length := until - o.onsetAt
+	stalled, stall := overlap(m.stalls, o.onsetAt, until)
+	silent, silence := overlap(m.silences, o.onsetAt, until)
+	if stalled >= 3*ev.interval/2 && 3*stalled > length {
+		return stallCause(stall)
+	}
+	if o.phase == phaseSuspect {
+		if silent == 0 {
+			return c
+		}
+		return ev.silenceCause(m, silence)
+	}
+	numAccusers, numFriends := ev.contacts(m, o.onsetAt, c.to)
+	udp := slices.IndexFunc(udpFaults, func(u *outage) bool { return u.name == o.name && u.from < until && u.to > o.onsetAt })
 	switch {
-	case still >= 3*q.interval/2 && 3*still > length:
-		c.kind, c.lasted = "frozen", paused
-		if pauses > 2 {
-			c.kind = "slow"
-		}
-		c.from, c.to = me.reach(memberlist.ReasonPaused, c.from, c.to)
-	case slices.ContainsFunc(udp, func(u *death) bool { return u.name == d.name && u.from < d.first && u.to > d.began }):
-		c.kind = "udp-blocked"
-	case friends > accusers, deaf > 0 && q.allDeaf(d):
+	case udp >= 0:
+		c.kind, c.variant = udpFaults[udp].kind, udpFaults[udp].variant
+		c.peers = udpFaults[udp].peers
+	case o.phase == phaseGone && !ev.isSettled(o.onsetAt):
+		c.kind, c.variant = "unknown", "too early"
+	case numFriends > numAccusers, silent > 0 && ev.reportersWereSilent(o):
 		c.kind = "split"
-		for _, n := range q.reportOf(d.name, d.first).notes {
-			c.others = append(c.others, n.by.name)
+		for _, e := range ev.reportNear(o.name, o.declaredAt).entries {
+			c.peers = append(c.peers, e.observer.name)
 		}
-	case accusers > 0 && deaf > 0:
-		c.kind, c.lasted = "one-way", silence
-	case 4*deaf > length:
-		c.kind, c.lasted = "cut-off", silence
-		c.from, c.to = me.reach(memberlist.ReasonHeardNobody, c.from, c.to)
-	case me.denied(d.began, d.first) > 0:
-		c.kind, c.detail = "loss", "died"
+	case numAccusers > 0 && silent > 0:
+		c.kind, c.lasted = "one-way", silence.lasted
+	case 4*silent > length:
+		c.kind, c.lasted, c.from = "cut-off", silence.lasted, silence.from
+	case m.refutedBetween(o.onsetAt, min(until, c.to-3*ev.interval)):
+		c.kind = "loss"
 	default:
-		c.kind, c.detail = "unknown", "ran"
+		c.kind, c.variant = "unknown", "ran"
 	}
 	return c
 }
 
-// heard returns from how many members one had news while it was taken for dead: from some that did so, and from others.
-// What a list had does not count, since it comes when the network works again. Nor does what came just before its return: a
-// node that nobody has answered gossips slowly, so the others see it a while after it has heard them.
-func (q *inquiry) heard(me *witness, d *death) (accusers, others int) {
-	seen := map[string]bool{me.name: true, "": true}
-	mine := q.reportOf(d.name, d.first)
-	for i := range me.notes {
-		n := &me.notes[i]
-		news := !n.isSign() && n.reason != memberlist.ReasonListed || n.reason == memberlist.ReasonDenied
-		earliest := d.began + 4*q.interval // what is older can be on its way
-		if n.isSign() {
-			earliest = d.began + q.interval
+// stallCause returns the cause for a period in which a member's process did not run.
+func stallCause(stall span) cause {
+	c := cause{kind: "frozen", from: stall.from, to: stall.to, lasted: stall.lasted}
+	if stall.times > 2 {
+		c.kind = "slow"
+	}
+	return c
+}
+
+// silenceCause returns the cause for a period in which a member received no acks.
+func (ev *evidence) silenceCause(m *observer, silence span) cause {
+	c := cause{kind: "unknown", variant: "no acks", from: silence.from, to: silence.to, lasted: silence.lasted}
+	if silence.isOpen() {
+		c.to = never
+	}
+	switch numAccusers, numFriends := ev.contacts(m, silence.from, silence.to); {
+	case numFriends > 0 || !ev.isSettled(-silence.lasted): // also seen on the small side of a partition
+	case numAccusers > 0:
+		c.kind, c.variant = "one-way", ""
+	default:
+		c.kind, c.variant = "cut-off", ""
+	}
+	return c
+}
+
+// contacts counts the members whose updates reached m during a fault: those that accused m, and those
+// that did not. It ignores updates from the start of the period, which may be older than the fault.
+// It also ignores push/pulls and the end of the period, when the network may have recovered already.
+// Accusers count only in the first half, because a member that can receive gets accusations promptly.
+func (ev *evidence) contacts(m *observer, from, to time.Duration) (numAccusers, numFriends int) {
+	end := min(to, 0)
+	middle := from + (end-from)/2
+	accusers := make(map[string]bool)
+	for _, e := range ev.about[m.name] {
+		if e.isAccusation() && e.at > from && e.at < middle {
+			accusers[e.observer.name] = true
 		}
-		if !news || seen[n.source] || n.since < earliest || n.since > d.back-3*q.interval {
+	}
+	seen := map[string]bool{m.name: true, "": true}
+	for i := range m.entries {
+		e, earliest, latest := &m.entries[i], from+4*ev.interval, end-3*ev.interval
+		isAccuser := accusers[e.source]
+		if e.reason == memberlist.ReasonDenied { // the fault caused it, so it cannot be much older
+			isAccuser, earliest = true, from+ev.interval
+		} else if e.isObservation() || e.reason == memberlist.ReasonListed {
 			continue
 		}
-		seen[n.source] = true
-		if mine.mentions(q.members[n.source]) {
-			accusers++
-		} else {
-			others++
+		if isAccuser {
+			latest = min(latest, middle)
+		}
+		isWithin := func(at time.Duration) bool { return at >= earliest && at <= latest }
+		if !seen[e.source] && (isWithin(e.firstAt) || isWithin(e.at)) {
+			seen[e.source] = true
+			numAccusers, numFriends = numAccusers+btoi(isAccuser), numFriends+btoi(!isAccuser)
 		}
 	}
-	return accusers, others
+	return numAccusers, numFriends
 }
 
-// allDeaf reports whether nobody answered those who took a member for dead either. Then it was no more alone than they.
-func (q *inquiry) allDeaf(d *death) bool {
-	return !slices.ContainsFunc(q.reportOf(d.name, d.first).notes, func(n *note) bool {
-		silence, _, _ := n.by.spent(memberlist.ReasonHeardNobody, d.began, n.at+q.interval)
-		return silence == 0
+// reportersWereSilent reports whether the members that recorded a death received no acks either. The
+// dead member was then no more isolated than they were.
+func (ev *evidence) reportersWereSilent(o *outage) bool {
+	return !slices.ContainsFunc(ev.reportNear(o.name, o.declaredAt).entries, func(e *journalEntry) bool {
+		silent, _ := overlap(e.observer.silences, o.onsetAt, e.at+ev.interval)
+		return silent == 0
 	})
 }
 
-// denied returns how often a member denied an accusation in a time.
-func (w *witness) denied(from, to time.Duration) (times int) {
-	for i := range w.notes {
-		if n := &w.notes[i]; n.reason == memberlist.ReasonDenied && n.at > from && n.since < to {
-			times += n.times
-		}
-	}
-	return times
+// refutedBetween reports whether the member refuted an accusation during a period.
+func (o *observer) refutedBetween(from, to time.Duration) bool {
+	return slices.ContainsFunc(o.entries, func(e journalEntry) bool {
+		return e.reason == memberlist.ReasonDenied && e.at > from && e.firstAt < to
+	})
 }
 
-// reach extends a time by what the member noted about itself in it.
-func (w *witness) reach(way memberlist.ChangeReason, from, to time.Duration) (time.Duration, time.Duration) {
-	first, last := to, from
-	for i := range w.notes {
-		if n := &w.notes[i]; n.reason == way && n.about == w.name && n.at > from && n.since < to {
-			first, last = min(first, n.since), max(last, n.at)
-		}
-	}
-	return min(first, to), max(last, from)
-}
-
-// mistakes returns those who took others for dead while they were at fault themselves, and did not die.
-func (q *inquiry) mistakes(wrong []*note, deaths []*death) (found []*death) {
-	by := make(map[*witness][]*note)
-	for _, n := range wrong {
-		by[n.by] = append(by[n.by], n)
-	}
-	for w, notes := range by {
-		slices.SortFunc(notes, func(a, b *note) int { return cmp.Compare(a.at, b.at) })
-		for _, r := range q.reportsIn(notes, func(*note) bool { return true }) {
-			if slices.ContainsFunc(deaths, func(d *death) bool { return d.name == w.name && q.near(d, r.first) }) {
-				continue
+// quickRestarts finds processes that restarted before they were declared dead: the host refused a
+// connection shortly before the current process started.
+func (ev *evidence) quickRestarts() (found []*outage) {
+	for _, name := range sortedKeys(ev.members) {
+		m := ev.members[name]
+		for _, e := range ev.about[name] {
+			if m.hasJournal && e.reason == memberlist.ReasonRefused && e.at < m.started+ev.interval &&
+				e.at > m.started-ev.intervals(5) && ev.reportNear(name, e.at) == nil {
+				found = append(found, survivedOutage(name, cause{kind: "restarted", from: e.firstAt, to: m.started}))
+				break
 			}
-			d := &death{name: w.name, began: r.first, first: r.first, last: r.last, isBack: true, back: r.last}
-			d.kind, d.detail = "unknown", "mistake"
-			for _, way := range []memberlist.ChangeReason{memberlist.ReasonPaused, memberlist.ReasonHeardNobody} {
-				if _, all, _ := w.spent(way, r.first-q.times(15), r.last+q.interval); all > d.lasted {
-					d.kind, d.detail, d.lasted = map[memberlist.ChangeReason]string{memberlist.ReasonPaused: "frozen", memberlist.ReasonHeardNobody: "cut-off"}[way], "", all
-					d.from, d.to = w.reach(way, r.first-q.times(15), r.last+q.interval)
-				}
-			}
-			if d.lasted == 0 {
-				d.from, d.to = r.first, r.last
-			}
-			for _, n := range r.notes {
-				d.others = append(d.others, n.about)
-			}
-			slices.Sort(d.others)
-			d.others = slices.Compact(d.others)
-			found = append(found, d)
 		}
 	}
 	return found
 }
 
-// Members that did not die may have had trouble as well. Each sign of that is between two members, and the fault can be
-// at either end: it is at the one that most signs have in common.
-
-// pair is a sign that something between two members did not work.
-type pair struct {
-	ends      [2]string // who noted it, and about whom
-	since, at time.Duration
-	times     int
-}
-
-// faultsOf finds the members that have most signs in common, as long as there are enough: so many, and so many in a probe
-// interval.
-func (q *inquiry) faultsOf(pairs []pair, enough int, rate float64) (found []*death) {
-	slices.SortFunc(pairs, func(a, b pair) int { return cmp.Compare(a.since, b.since) })
-	for len(pairs) > 0 {
-		end, last := 1, pairs[0].at
-		for ; end < len(pairs) && pairs[end].since < last+q.times(60); end++ {
-			last = max(last, pairs[end].at)
+// selfReported finds trouble that only the affected member's journal shows: it is receiving no acks
+// now, or it declared healthy members dead.
+func (ev *evidence) selfReported(mistaken []*journalEntry) (found []*outage) {
+	byObserver := make(map[*observer][]*journalEntry)
+	for _, e := range mistaken {
+		byObserver[e.observer] = append(byObserver[e.observer], e)
+	}
+	for _, name := range sortedKeys(ev.members) {
+		m := ev.members[name]
+		entries := byObserver[m]
+		slices.SortFunc(entries, func(a, b *journalEntry) int { return cmp.Compare(a.at, b.at) })
+		for _, r := range ev.groupReports(entries, func(*journalEntry) bool { return true }) {
+			from, to := r.firstAt-ev.intervals(15), r.lastAt+ev.interval
+			_, stall := overlap(m.stalls, from, to)
+			_, silence := overlap(m.silences, from, to)
+			c := cause{kind: "unknown", variant: "false positive", from: r.firstAt, to: r.lastAt}
+			if silence.lasted > stall.lasted {
+				c = ev.silenceCause(m, silence)
+			} else if stall.lasted > 0 {
+				c = stallCause(stall)
+			}
+			for _, e := range r.entries {
+				c.peers = append(c.peers, e.about)
+			}
+			slices.Sort(c.peers)
+			c.peers = slices.Compact(c.peers)
+			found = append(found, survivedOutage(name, c))
 		}
-		found = append(found, q.shared(pairs[:end], enough, rate)...)
-		pairs = pairs[end:]
+		if i := slices.IndexFunc(m.silences, span.isOpen); i >= 0 {
+			found = append(found, survivedOutage(name, ev.silenceCause(m, m.silences[i])))
+		}
 	}
 	return found
-}
-
-// shared does the same for the signs of one time.
-func (q *inquiry) shared(pairs []pair, enough int, rate float64) (found []*death) {
-	for {
-		times, partners := make(map[string]int), make(map[string]map[string]bool)
-		for _, p := range pairs {
-			for i, name := range p.ends {
-				if partners[name] == nil {
-					partners[name] = make(map[string]bool)
-				}
-				times[name] += p.times
-				partners[name][p.ends[1-i]] = true
-			}
-		}
-		worst := ""
-		for _, name := range sortedKeys(times) {
-			if worst == "" || times[name] > times[worst] {
-				worst = name
-			}
-		}
-		if worst == "" || times[worst] < enough {
-			return found
-		}
-		d := &death{name: worst, isBack: true}
-		d.from, d.to, d.times, d.others = 0, -1<<62, times[worst], sortedKeys(partners[worst])
-		for _, p := range pairs {
-			if slices.Contains(p.ends[:], worst) {
-				d.from, d.to = min(d.from, p.since), max(d.to, p.at)
-			}
-		}
-		d.began, d.first, d.last, d.back = d.from, d.from, d.to, d.to
-		d.onlyNoted = !slices.ContainsFunc(pairs, func(p pair) bool { return p.ends[1] == worst })
-		pairs = slices.DeleteFunc(slices.Clone(pairs), func(p pair) bool { return slices.Contains(p.ends[:], worst) })
-		if float64(d.times) >= rate*float64(d.to-d.from)/float64(q.interval) {
-			found = append(found, d)
-		}
-	}
-}
-
-// unreached finds members that could not be reached in one way, though they ran.
-func (q *inquiry) unreached(enough int, rate float64, signs ...memberlist.ChangeReason) []*death {
-	var pairs []pair
-	for _, name := range sortedKeys(q.about) {
-		for _, n := range q.about[name] {
-			ended := n.reason != memberlist.ReasonOnlyStreams && (q.reportOf(name, n.at) != nil || q.reportOf(n.by.name, n.at) != nil)
-			if slices.Contains(signs, n.reason) && !ended && q.isReliable(n.by, n.at) {
-				pairs = append(pairs, pair{[2]string{n.by.name, name}, n.since, n.at, n.times})
-			}
-		}
-	}
-	return q.faultsOf(pairs, enough, rate)
-}
-
-// suspected finds members that were suspected again and again, and denied it, and those who did that to others.
-func (q *inquiry) suspected() []*death {
-	const often = 5
-	type suspicion struct {
-		name        string
-		incarnation uint32 // it is raised by the denial
-	}
-	seen := make(map[suspicion]pair)
-	for name, notes := range q.about {
-		for _, n := range notes {
-			key := suspicion{name, n.incarnation}
-			_, known := seen[key]
-			if n.to == memberlist.StateSuspect && !n.isSign() && !known && n.source != name && q.reportOf(name, n.at) == nil && q.reportOf(n.source, n.at) == nil {
-				seen[key] = pair{[2]string{n.source, name}, n.at, n.at, 1}
-			}
-		}
-	}
-	pairs := slices.SortedFunc(maps.Values(seen), func(a, b pair) int {
-		return cmp.Or(cmp.Compare(a.at, b.at), strings.Compare(a.ends[1], b.ends[1]))
-	})
-	return slices.DeleteFunc(q.faultsOf(pairs, often, 0), func(d *death) bool { return d.to-d.from < 5*q.interval })
 }

@@ -1,237 +1,148 @@
 package main
 
+// This file finds the outages for the why command: which member was dead or suspect, from when to
+// when, and whether that is over. why_causes.go explains them.
+
 import (
-	"cmp"
 	"slices"
 	"time"
 
 	"github.com/memberlist/memberlist"
 )
 
-// Who died, and when? Members note a death at about the same time. But one that did not run, or heard nobody, takes others
-// for dead, or reads old news: its word counts only for itself.
+// phase is how far an outage has progressed.
+type phase uint8
 
-// inquiry is everything that the members noted.
-type inquiry struct {
-	interval time.Duration // the longest probe interval of a member: the detector waits for multiples of it
-	members  map[string]*witness
-	about    map[string][]*note   // what others noted about a member, by time
-	reports  map[string][]*report // of its deaths and departures, whoever made them
-}
+const (
+	phaseSurvived phase = iota // the member had trouble, but was not declared dead
+	phaseSuspect               // it is still suspect
+	phaseGone                  // it died or left, and has not rejoined
+	phaseRejoined              // it died or left, and is a member again
+)
 
-// report is what members noted at one time about the death of another one, right or wrong.
-type report struct {
-	notes       []*note
-	first, last time.Duration
-}
-
-// death is the end of a member, or what the others took for it.
-type death struct {
-	name   string
-	notes  []*note       // by reliable members
-	began  time.Duration // when it last answered, about
-	first  time.Duration // when the first one declared it dead
-	last   time.Duration
-	back   time.Duration // when it was a member again
-	isBack bool
+// outage is a period in which one member failed or had trouble.
+type outage struct {
+	name        string
+	phase       phase
+	entries     []*journalEntry // trusted records of the death or leave, or of the open suspicion
+	onsetAt     time.Duration   // the earliest time at which the failure is likely to have begun
+	suspectedAt time.Duration   // when a member first suspected it
+	declaredAt  time.Duration   // when a member first recorded the death or leave; never if none has
+	lastSeenAt  time.Duration   // the time of the last of the entries
+	rejoinedAt  time.Duration   // never if it has not rejoined, or if no journal has the time
 
 	cause
 }
 
-// cause is why it died.
-type cause struct {
-	kind     string
-	from, to time.Duration // of what was wrong
-	lasted   time.Duration // in all
-	others   []string      // whom it took for dead itself, or who suspected it
-	times    int           // how often
-	former   string        // its address before, if it moved
-	detail   string        // what else is known
-
-	onlyNoted bool // it noted all the signs about others, and they none about it
-}
-
-func newInquiry(witnesses []*witness) *inquiry {
-	q := &inquiry{
-		members: make(map[string]*witness), about: make(map[string][]*note), reports: make(map[string][]*report),
-	}
-	for _, w := range witnesses {
-		if before := q.members[w.name]; before != nil && (before.keeps || !w.keeps) {
-			continue // two nodes have the name
-		}
-		q.members[w.name], q.interval = w, max(q.interval, w.interval)
-	}
-	if q.interval == 0 {
-		q.interval = time.Second
-	}
-	for _, w := range q.members {
-		for i := range w.notes {
-			if n := &w.notes[i]; n.about != w.name {
-				q.about[n.about] = append(q.about[n.about], n)
+// outagesOf returns a member's outages, oldest first, and the death entries about it that were false
+// positives of members that were at fault themselves.
+func (ev *evidence) outagesOf(name string) (outages []*outage, mistaken []*journalEntry) {
+	for _, r := range ev.reports[name] {
+		entries := slices.DeleteFunc(slices.Clone(r.entries), func(e *journalEntry) bool {
+			return !ev.isTrusted(e) || ev.isOutvoted(e)
+		})
+		if len(entries) == 0 {
+			if !ev.isCorroborated(name, r) {
+				mistaken = append(mistaken, r.entries...)
+				continue
 			}
+			entries = r.entries
+		}
+		if n := len(outages); n > 0 && outages[n-1].rejoinedAt > r.firstAt && !ev.rejoinedBetween(name, outages[n-1].lastSeenAt, r.firstAt) {
+			continue // a member learned of the previous death late
+		}
+		o := ev.newOutage(name, phaseGone, entries)
+		o.declaredAt, o.rejoinedAt = entries[0].at, ev.returnAfter(entries)
+		if n := len(outages); n > 0 && outages[n-1].phase == phaseGone {
+			outages[n-1].phase = phaseRejoined
+		}
+		if o.rejoinedAt != never || ev.rejoinedUnrecorded(o) {
+			o.phase = phaseRejoined
+		}
+		outages = append(outages, o)
+	}
+	if len(outages) == 0 || outages[len(outages)-1].phase == phaseRejoined {
+		if suspicions := ev.openSuspicions(name); len(suspicions) > 0 {
+			outages = append(outages, ev.newOutage(name, phaseSuspect, suspicions))
 		}
 	}
-	for name, notes := range q.about {
-		slices.SortFunc(notes, func(a, b *note) int { return cmp.Compare(a.at, b.at) })
-		q.reports[name] = q.reportsIn(notes, (*note).isEnd)
+	return outages, mistaken
+}
+
+// newOutage returns the outage that some entries record.
+func (ev *evidence) newOutage(name string, p phase, entries []*journalEntry) *outage {
+	o := &outage{
+		name: name, phase: p, entries: entries, suspectedAt: entries[0].at,
+		lastSeenAt: entries[len(entries)-1].at, declaredAt: never, rejoinedAt: never,
 	}
-	return q
-}
-
-// times returns a multiple of the probe interval. Where members wait for one another, so short ones count as a second.
-func (q *inquiry) times(n int) time.Duration { return time.Duration(n) * max(q.interval, time.Second) }
-
-func (n *note) isSign() bool { return n.reason >= memberlist.ReasonPaused }
-
-// isEnd reports whether the note says that a member died or left.
-func (n *note) isEnd() bool {
-	return !n.isSign() && (n.to == memberlist.StateDead || n.to == memberlist.StateLeft && n.from != memberlist.StateDead)
-}
-
-func (n *note) isDeath() bool { return n.isEnd() && n.to == memberlist.StateDead }
-
-// isReturn reports whether the note says that a node which was gone is a member.
-func (n *note) isReturn() bool {
-	return !n.isSign() && n.to == memberlist.StateAlive && n.from > memberlist.StateSuspect
-}
-
-// mayHaveEnded reports whether a member does not answer, or its process has started after a time.
-func (w *witness) mayHaveEnded(since time.Duration) bool {
-	return w == nil || w.err != nil || w.keeps && w.started > since
-}
-
-// reportsIn puts notes that belong together into one report. A process that is taken for dead again and again has one
-// fault, and one report. But the ends of two processes are two, however soon they follow each other.
-func (q *inquiry) reportsIn(notes []*note, belongs func(*note) bool) (reports []*report) {
-	var latest *report
-	sawReturn := make(map[*witness]bool) // since the latest report began
-	for _, n := range notes {
-		if !belongs(n) {
-			sawReturn[n.by] = sawReturn[n.by] || n.isReturn()
-			continue
-		}
-		if latest == nil || n.at-latest.last > q.times(15) || sawReturn[n.by] && q.members[n.about].mayHaveEnded(latest.first) {
-			latest = &report{first: n.at}
-			reports = append(reports, latest)
-			clear(sawReturn)
-		}
-		latest.notes, latest.last = append(latest.notes, n), n.at
+	for _, e := range entries {
+		o.suspectedAt = min(o.suspectedAt, e.at-e.lasted)
 	}
-	return reports
-}
-
-// reportOf returns the report about a member that is nearest to a time, or nil if there is none near it.
-func (q *inquiry) reportOf(name string, at time.Duration) (nearest *report) {
-	least := q.times(30)
-	for _, r := range q.reports[name] {
-		if distance := max(r.first-at, at-r.last, 0); distance < least {
-			nearest, least = r, distance
+	// It takes up to two intervals until a member is probed and the probe fails. The failure cannot
+	// have begun before the member joined, though.
+	o.onsetAt = o.suspectedAt - ev.intervals(2)
+	for _, e := range ev.about[name] {
+		if e.isReturn() && e.observer == entries[0].observer && e.at < o.suspectedAt {
+			o.onsetAt = max(o.onsetAt, e.at)
 		}
 	}
-	return nearest
+	return o
 }
 
-// by returns how many members made the report.
-func (r *report) by() int {
-	by := make(map[*witness]bool)
-	for _, n := range r.notes {
-		by[n.by] = true
-	}
-	return len(by)
+// isCorroborated reports whether a member's own journal confirms a report that only untrusted members
+// made.
+func (ev *evidence) isCorroborated(name string, r *deathReport) bool {
+	from := r.firstAt - r.entries[0].lasted - ev.intervals(2)
+	stalled, _ := overlap(ev.member(name).stalls, from, r.lastAt)
+	silent, _ := overlap(ev.member(name).silences, from, r.lastAt)
+	return 3*(stalled+silent) >= r.lastAt-from
 }
 
-// mentions reports whether a member is among those who made the report.
-func (r *report) mentions(w *witness) bool {
-	return r != nil && slices.ContainsFunc(r.notes, func(n *note) bool { return n.by == w })
-}
-
-// spent returns how much of a time a member spent in a way that it noted itself, and how long that was in all, also
-// before and after.
-func (w *witness) spent(way memberlist.ChangeReason, from, to time.Duration) (inside, all time.Duration, times int) {
-	if w == nil {
-		return 0, 0, 0
-	}
-	for i := range w.notes {
-		n := &w.notes[i]
-		both := min(n.at, to) - max(n.since, from)
-		if n.reason != way || n.about != w.name || both <= 0 || n.at == n.since {
-			continue
-		}
-		inside += time.Duration(float64(both) * float64(n.lasted) / float64(n.at-n.since)) // there may be pauses
-		all, times = all+n.lasted, times+n.times
-	}
-	return inside, all, times
-}
-
-// isReliable reports whether a member could judge others at a time: it had run, and heard others.
-func (q *inquiry) isReliable(w *witness, at time.Duration) bool {
-	still, _, _ := w.spent(memberlist.ReasonPaused, at-10*q.interval, at)
-	deaf, _, _ := w.spent(memberlist.ReasonHeardNobody, at-10*q.interval, at+q.interval)
-	return still < 3*q.interval/2 && deaf < 5*q.interval
-}
-
-// isOutvoted reports whether far more members took the author of a note for dead at that time than the one that it is
-// about. The smaller side of a split cluster is not wrong, but the other one did not die.
-func (q *inquiry) isOutvoted(n *note) bool {
-	by := q.reportOf(n.about, n.at).by()
-	return slices.ContainsFunc(q.reports[n.by.name], func(r *report) bool {
-		back := q.returnOf(n.by.name, r.first)
-		return r.notes[0].isDeath() && r.first < n.at+q.times(15) && (back == 0 || back > n.at) && r.by() > 2*by
+// rejoinedBetween reports whether a member that had already recorded the named member as dead or left
+// saw it rejoin during a period.
+func (ev *evidence) rejoinedBetween(name string, from, to time.Duration) bool {
+	return slices.ContainsFunc(ev.about[name], func(e *journalEntry) bool {
+		return e.isReturn() && e.at > from && e.at <= to && ev.lastChange(e.observer, name, e.at-1) != nil
 	})
 }
 
-// deathsOf returns the deaths and departures of a member, and the notes that were wrong.
-func (q *inquiry) deathsOf(name string) (deaths []*death, wrong []*note) {
-	believed := func(n *note) bool { return n.isEnd() && q.isReliable(n.by, n.at) && !q.isOutvoted(n) }
-	for _, r := range q.reports[name] {
-		sure := q.reportsIn(r.notes, believed)
-		if len(sure) == 0 {
-			// All who noted it were at fault themselves. If it was as well, they are right.
-			began := r.first - r.notes[0].lasted - q.times(2)
-			still, _, _ := q.members[name].spent(memberlist.ReasonPaused, began, r.last)
-			deaf, _, _ := q.members[name].spent(memberlist.ReasonHeardNobody, began, r.last)
-			if 3*(still+deaf) < r.last-began {
-				wrong = append(wrong, r.notes...)
-				continue
-			}
-			sure = []*report{r}
-		}
-		if len(deaths) > 0 && q.returnOf(name, deaths[len(deaths)-1].first) > r.first {
-			continue // somebody noted it late
-		}
-		d := &death{name: name, first: sure[0].first, last: sure[len(sure)-1].last, began: sure[0].first}
-		for _, s := range sure {
-			d.notes = append(d.notes, s.notes...)
-		}
-		for _, n := range d.notes {
-			if n.at-n.lasted < d.first { // later ones may be about another suspicion
-				d.began = min(d.began, n.at-n.lasted)
-			}
-		}
-		d.began -= q.times(2) // from the first question to the suspicion
-		deaths = append(deaths, d)
-	}
-	for _, d := range deaths {
-		d.back = q.returnOf(name, d.first)
-		d.isBack = d.back < 0
-		if w := q.members[name]; !d.isBack && w != nil && w.err == nil && w.state != memberlist.StateDead {
-			d.isBack, d.back = true, d.last // nobody remembers when
-		}
-	}
-	return deaths, wrong
+// rejoinedUnrecorded reports whether a member is back although the journals have dropped that entry.
+// The member list shows it once the death has had time to spread, provided that the list also has the
+// reporting members as alive: otherwise it may come from the other side of a partition.
+func (ev *evidence) rejoinedUnrecorded(o *outage) bool {
+	m := ev.member(o.name)
+	return m.result != queryNotSent && m.state == memberlist.StateAlive && o.lastSeenAt < -ev.intervals(15) &&
+		!slices.ContainsFunc(m.silences, span.isOpen) &&
+		!slices.ContainsFunc(o.entries, func(e *journalEntry) bool { return e.observer.state != memberlist.StateAlive })
 }
 
-// returnOf returns when somebody first saw a member again after a time, or 0 if nobody did.
-func (q *inquiry) returnOf(name string, after time.Duration) time.Duration {
-	for _, n := range q.about[name] {
-		if n.isReturn() && n.at > after {
-			return n.at
+// openSuspicions returns the trusted suspicions of a member that no journal shows as resolved.
+func (ev *evidence) openSuspicions(name string) (open []*journalEntry) {
+	for _, e := range ev.about[name] {
+		switch {
+		case e.isObservation() || !ev.isTrusted(e):
+		case e.isSuspicion():
+			open = append(open, e)
+		default:
+			open = nil
 		}
 	}
-	return 0
+	// Journals drop entries, so an old suspicion is open only if the member list agrees.
+	if n := len(open); n > 0 && open[n-1].at < -ev.intervals(15) && ev.member(name).state != memberlist.StateSuspect {
+		return nil
+	}
+	return open
 }
 
-// near reports whether a time is within a minute of the death.
-func (q *inquiry) near(d *death, at time.Duration) bool {
-	return at > d.began-q.times(60) && at < max(d.last, d.back)+q.times(60)
+// isNear reports whether a time is within 60 probe intervals of an outage.
+func (ev *evidence) isNear(o *outage, at time.Duration) bool {
+	return at > o.onsetAt-ev.intervals(60) && at < max(o.lastSeenAt, o.to)+ev.intervals(60)
+}
+
+// survivedOutage returns an outage for trouble during which the member was not declared dead.
+func survivedOutage(name string, c cause) *outage {
+	return &outage{
+		name: name, phase: phaseSurvived, onsetAt: c.from, suspectedAt: c.from, lastSeenAt: c.to,
+		declaredAt: never, rejoinedAt: never, cause: c,
+	}
 }

@@ -1,0 +1,309 @@
+package main
+
+// This file tests the why command against whole clusters in virtual time. Each fault is examined at
+// many moments while it lasts and after it has ended.
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net"
+	"os"
+	"slices"
+	"sync"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist"
+)
+
+// faultyCluster is a cluster on an in-memory network that can drop packets and connections separately.
+type faultyCluster struct {
+	t     *testing.T
+	nodes []*memberlist.Memberlist
+
+	mu        sync.Mutex
+	rand      *rand.Rand
+	addrs     []string // the current address of each node
+	endpoints map[string]*faultyEndpoint
+	drops     func(from, to int, tcp bool) bool // called with mu held
+	hung      map[int]bool                      // nodes that accept connections but never read them
+}
+
+// faultyEndpoint is the transport of one process.
+type faultyEndpoint struct {
+	cluster *faultyCluster
+	node    int
+	addr    *net.UDPAddr
+	packets chan *memberlist.Packet
+	streams chan net.Conn
+	closed  chan struct{}
+}
+
+// outsider is the vantage point of a host that reaches every node, as over a management network.
+const outsider = -1
+
+func (e *faultyEndpoint) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
+	return e.addr.IP, e.addr.Port, nil
+}
+func (e *faultyEndpoint) PacketCh() <-chan *memberlist.Packet { return e.packets }
+func (e *faultyEndpoint) StreamCh() <-chan net.Conn           { return e.streams }
+func (e *faultyEndpoint) Shutdown() error                     { close(e.closed); return nil }
+
+func (e *faultyEndpoint) WriteTo(b []byte, addr string) (time.Time, error) {
+	if peer := e.cluster.route(e.node, addr, false); peer != nil {
+		select {
+		case peer.packets <- &memberlist.Packet{Buf: slices.Clone(b), From: e.addr, Timestamp: time.Now()}:
+		default:
+		}
+	}
+	return time.Now(), nil
+}
+
+func (e *faultyEndpoint) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	return e.cluster.dial(ctx, e.node, addr)
+}
+
+// route returns the endpoint at addr, or nil if the network drops the packet or the handshake.
+func (c *faultyCluster) route(from int, addr string, tcp bool) *faultyEndpoint {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	peer := c.endpoints[addr]
+	if peer == nil || c.drops == nil || from == outsider || from == peer.node {
+		return peer
+	}
+	if c.drops(from, peer.node, tcp) || tcp && c.drops(peer.node, from, tcp) {
+		return nil
+	}
+	return peer
+}
+
+func (c *faultyCluster) dial(ctx context.Context, from int, addr string) (net.Conn, error) {
+	peer := c.route(from, addr, true)
+	if peer == nil {
+		<-ctx.Done()
+		return nil, &net.OpError{Op: "dial", Err: os.ErrDeadlineExceeded}
+	}
+	near, far := net.Pipe()
+	c.mu.Lock()
+	hung := c.hung[peer.node]
+	c.mu.Unlock()
+	if hung {
+		return near, nil
+	}
+	select {
+	case peer.streams <- far:
+		return near, nil
+	case <-peer.closed:
+		return nil, &net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}
+	}
+}
+
+func (c *faultyCluster) change(apply func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	apply()
+}
+
+func faultyName(node int) string { return fmt.Sprintf("n%02d", node) }
+
+// start starts a process for a node in the given subnet. It joins the last node, which never fails.
+func (c *faultyCluster) start(node int, subnet byte) {
+	e := &faultyEndpoint{
+		cluster: c, node: node, addr: &net.UDPAddr{IP: net.IP{10, 0, subnet, byte(node + 1)}, Port: 7946},
+		packets: make(chan *memberlist.Packet, 256), streams: make(chan net.Conn), closed: make(chan struct{}),
+	}
+	c.change(func() { c.addrs[node], c.endpoints[e.addr.String()] = e.addr.String(), e })
+	cfg := memberlist.DefaultLANConfig()
+	cfg.Name, cfg.Transport, cfg.LogOutput, cfg.EnableCompression = faultyName(node), e, io.Discard, false
+	m, err := memberlist.Create(cfg)
+	require.NoError(c.t, err)
+	c.nodes[node] = m
+	if seed := len(c.nodes) - 1; node != seed {
+		_, err = m.Join([]string{c.addrs[seed]})
+		require.NoError(c.t, err)
+	}
+}
+
+// why runs the command's queries from a node's host, or from outside, and returns the incidents.
+func (c *faultyCluster) why(vantage int) ([]incident, error) {
+	s := newTestSurvey()
+	s.dial = func(ctx context.Context, addr string) (net.Conn, error) { return c.dial(ctx, vantage, addr) }
+	var addr string
+	c.change(func() { addr = c.addrs[(vantage+len(c.addrs))%len(c.addrs)] })
+	err := s.run(context.Background(), addr, nil, 0)
+	return s.explain(), err
+}
+
+// A clusterFault begins a fault at the first numVictims nodes, and returns the function that ends it.
+type clusterFault func(c *faultyCluster, numVictims int) (end func())
+
+// exits stops the victims' processes, and later starts new ones in the given subnet.
+func exits(graceful bool, subnet byte) clusterFault {
+	return func(c *faultyCluster, numVictims int) func() {
+		for node, m := range c.nodes[:numVictims] {
+			if graceful {
+				require.NoError(c.t, m.Leave(5*time.Second))
+			}
+			require.NoError(c.t, m.Shutdown())
+			if subnet != 0 {
+				c.change(func() { delete(c.endpoints, c.addrs[node]) })
+			}
+		}
+		return func() {
+			for node := range numVictims {
+				c.start(node, subnet)
+			}
+		}
+	}
+}
+
+// hangs makes the victims unresponsive while their hosts accept connections. Virtual time cannot stall
+// the timers of a single node, so the fault ends with a restart.
+func hangs(c *faultyCluster, numVictims int) func() {
+	end := exits(false, 0)(c, numVictims)
+	c.change(func() {
+		for node := range numVictims {
+			c.hung[node] = true
+		}
+	})
+	return func() {
+		c.change(func() { clear(c.hung) })
+		end()
+	}
+}
+
+// filters drops what the rule selects. The rule is told whether the sender and receiver are victims.
+func filters(rule func(from, to, tcp bool, r *rand.Rand) bool) clusterFault {
+	return func(c *faultyCluster, numVictims int) func() {
+		c.change(func() {
+			c.drops = func(from, to int, tcp bool) bool { return rule(from < numVictims, to < numVictims, tcp, c.rand) }
+		})
+		return func() { c.change(func() { c.drops = nil }) }
+	}
+}
+
+var (
+	isolates   = filters(func(from, to, _ bool, _ *rand.Rand) bool { return from || to })
+	partitions = filters(func(from, to, _ bool, _ *rand.Rand) bool { return from != to })
+	mutes      = filters(func(from, _, _ bool, _ *rand.Rand) bool { return from })
+	blocksUDP  = filters(func(from, to, tcp bool, _ *rand.Rand) bool { return (from || to) && !tcp })
+	blocksTCP  = filters(func(from, to, tcp bool, _ *rand.Rand) bool { return (from || to) && tcp })
+	losesMost  = filters(func(from, _, _ bool, r *rand.Rand) bool { return from && r.IntN(100) < 80 })
+)
+
+// faultTrial is a fault and what the why command may say about it.
+type faultTrial struct {
+	name             string
+	size, numVictims int
+	fault            clusterFault
+	seconds          int
+	kinds            []string // the true causes; "unknown" is never wrong
+	mustExplain      bool     // afterwards, every victim must have a true cause
+}
+
+func TestWhyNamesNoWrongCauseAtAnyMoment(t *testing.T) {
+	t.Parallel()
+	crash, loss := []string{"ended", "restarted"}, []string{"loss", "one-way", "udp-blocked"}
+	for _, trial := range []faultTrial{
+		{"leave", 8, 3, exits(true, 0), 15, []string{"left"}, true},
+		{"crash", 8, 3, exits(false, 0), 25, crash, true},
+		{"crash of 1 in 2", 2, 1, exits(false, 0), 25, crash, true},
+		{"crash of 1 in 3", 3, 1, exits(false, 0), 25, crash, true},
+		{"crash of 2 in 3", 3, 2, exits(false, 0), 25, crash, true},
+		{"quick restart", 3, 1, exits(false, 0), 3, crash, true},
+		{"move", 8, 3, exits(false, 1), 1, []string{"moved"}, true},
+		{"hang", 8, 3, hangs, 20, []string{"frozen", "restarted"}, true},
+		{"hang of 2 in 3", 3, 2, hangs, 20, []string{"frozen", "restarted"}, true},
+		{"isolation", 8, 1, isolates, 40, []string{"cut-off"}, true},
+		{"isolation of 1 in 3", 3, 1, isolates, 40, []string{"cut-off"}, true},
+		{"isolation of 3", 10, 3, isolates, 40, []string{"cut-off"}, true},
+		{"brief isolation", 8, 1, isolates, 4, []string{"cut-off"}, false},
+		{"halves", 10, 5, partitions, 60, []string{"split"}, true},
+		{"minority", 12, 3, partitions, 60, []string{"split"}, true},
+		{"brief partition", 10, 5, partitions, 5, []string{"split"}, false},
+		{"one-way", 8, 2, mutes, 40, []string{"one-way"}, true},
+		{"one-way of 1 in 3", 3, 1, mutes, 40, []string{"one-way"}, true},
+		{"UDP blocked", 8, 2, blocksUDP, 40, []string{"udp-blocked"}, true},
+		{"UDP blocked at 1 in 3", 3, 1, blocksUDP, 40, []string{"udp-blocked"}, true},
+		{"TCP blocked", 8, 1, blocksTCP, 120, []string{"tcp-blocked"}, false},
+		{"80% loss", 8, 1, losesMost, 60, loss, false},
+	} {
+		t.Run(trial.name, func(t *testing.T) { synctest.Test(t, trial.run) })
+	}
+}
+
+func (trial faultTrial) run(t *testing.T) {
+	c := &faultyCluster{
+		t: t, nodes: make([]*memberlist.Memberlist, trial.size), addrs: make([]string, trial.size),
+		rand: rand.New(rand.NewPCG(1, 2)), endpoints: make(map[string]*faultyEndpoint), hung: make(map[int]bool),
+	}
+	defer func() {
+		for _, m := range c.nodes {
+			_ = m.Shutdown()
+		}
+		time.Sleep(time.Minute) // pending dials time out
+	}()
+	for node := range slices.Backward(c.nodes) {
+		c.start(node, 0)
+	}
+	time.Sleep(40*time.Second + 300*time.Millisecond)
+
+	var queries sync.WaitGroup
+	examine := func(when string, seconds, limit int, vantages ...int) {
+		for _, vantage := range vantages {
+			if seconds < limit {
+				queries.Go(func() {
+					time.Sleep(time.Duration(seconds)*time.Second + 50*time.Millisecond)
+					if found, err := c.why(vantage); err == nil { // a victim may not be running
+						trial.check(t, fmt.Sprintf("%d s %s, from %d", seconds, when, vantage), found)
+					}
+				})
+			}
+		}
+	}
+	healthy, victim := trial.size-1, 0
+	end := trial.fault(c, trial.numVictims)
+	for _, seconds := range []int{0, 1, 2, 3, 4, 5, 6, 7, 9, 12, 18, 27, 38, 55, 100} {
+		examine("into the fault", seconds, trial.seconds, healthy, victim, outsider)
+	}
+	time.Sleep(time.Duration(trial.seconds) * time.Second)
+	end()
+	for _, seconds := range []int{0, 1, 2, 4, 8, 15} {
+		examine("after the fault", seconds, 60, healthy, victim)
+	}
+	time.Sleep(time.Minute)
+	queries.Wait()
+
+	found, err := c.why(healthy)
+	require.NoError(t, err)
+	trial.check(t, "a minute after the fault", found)
+	explained := make(map[string]bool)
+	for _, i := range found {
+		require.False(t, i.Open, i.Text)
+		for _, name := range i.Nodes {
+			explained[name] = explained[name] || slices.Contains(trial.kinds, i.Kind)
+		}
+	}
+	for node := range trial.numVictims {
+		require.True(t, explained[faultyName(node)] || !trial.mustExplain, "no cause for %s in %+v", faultyName(node), found)
+	}
+}
+
+// check fails if an incident has a wrong cause or names a healthy node. A partition affects all nodes.
+func (trial faultTrial) check(t *testing.T, when string, found []incident) {
+	for _, i := range found {
+		if i.Kind != "unknown" && !slices.Contains(trial.kinds, i.Kind) {
+			t.Errorf("%s: wrong cause %s: %s", when, i.Kind, i.Text)
+		} else if slices.Max(i.Nodes) >= faultyName(trial.numVictims) && trial.kinds[0] != "split" {
+			t.Errorf("%s: a healthy node is blamed: %s", when, i.Text)
+		}
+	}
+}

@@ -1,0 +1,327 @@
+package main
+
+// This file indexes the journals for the why command, and decides which entries can be trusted. A
+// member that was stalled or isolated accuses healthy peers, so its entries from that time are
+// evidence only about itself.
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/memberlist/memberlist"
+)
+
+// never is the end of a period that has not ended. It is later than any journal entry.
+const never = time.Duration(1 << 61)
+
+// evidence is the content of all journals.
+type evidence struct {
+	interval time.Duration // the longest probe interval; failure detection takes multiples of it
+	usesTLS  bool          // packets travel over TCP
+	members  map[string]*observer
+	about    map[string][]*journalEntry // what other members recorded about each member, oldest first
+	reports  map[string][]*deathReport  // each member's deaths and leaves, trusted or not
+}
+
+// deathReport is the entries with which members recorded one death or leave, rightly or wrongly.
+type deathReport struct {
+	entries         []*journalEntry
+	firstAt, lastAt time.Duration
+}
+
+func newEvidence(observers []*observer) *evidence {
+	ev := &evidence{
+		members: make(map[string]*observer),
+		about:   make(map[string][]*journalEntry),
+		reports: make(map[string][]*deathReport),
+	}
+	for _, o := range observers {
+		if other := ev.members[o.name]; other != nil && (other.hasJournal || !o.hasJournal) {
+			continue // two nodes have the same name
+		}
+		ev.members[o.name], ev.interval = o, max(ev.interval, o.interval)
+	}
+	ev.interval = cmp.Or(ev.interval, time.Second)
+	for _, name := range sortedKeys(ev.members) {
+		o := ev.members[name]
+		for i := range o.entries {
+			if e := &o.entries[i]; e.about != name {
+				ev.about[e.about] = append(ev.about[e.about], e)
+			}
+		}
+	}
+	for name, entries := range ev.about {
+		slices.SortStableFunc(entries, func(a, b *journalEntry) int { return cmp.Compare(a.at, b.at) })
+		ev.reports[name] = ev.groupReports(entries, (*journalEntry).isEnd)
+	}
+	for _, o := range ev.members {
+		o.findSelfObservations()
+	}
+	for _, o := range ev.members {
+		o.silences = append(o.silences, ev.inferSilences(o)...)
+		o.silences = slices.DeleteFunc(o.silences, func(s span) bool { return ev.peersWereDown(o, s) })
+	}
+	return ev
+}
+
+// intervals returns n probe intervals. An interval counts as at least a second, because some of the
+// delays between members do not shrink with it.
+func (ev *evidence) intervals(n int) time.Duration {
+	return time.Duration(n) * max(ev.interval, time.Second)
+}
+
+func (e *journalEntry) isObservation() bool { return e.reason >= memberlist.ReasonPaused }
+
+func (e *journalEntry) isChangeTo(state memberlist.NodeStateType) bool {
+	return !e.isObservation() && e.to == state
+}
+
+func (e *journalEntry) isSuspicion() bool { return e.isChangeTo(memberlist.StateSuspect) }
+
+func (e *journalEntry) isDeath() bool { return e.isChangeTo(memberlist.StateDead) }
+
+func (e *journalEntry) isAccusation() bool { return e.isSuspicion() || e.isDeath() }
+
+// isEnd reports whether the entry records that a member died or left.
+func (e *journalEntry) isEnd() bool {
+	return e.isDeath() || e.isChangeTo(memberlist.StateLeft) && e.from != memberlist.StateDead
+}
+
+// isReturn reports whether the entry records that a node joined or rejoined.
+func (e *journalEntry) isReturn() bool {
+	return e.isChangeTo(memberlist.StateAlive) && e.from > memberlist.StateSuspect
+}
+
+// member returns the named member. A member that was not queried has the result queryNotSent.
+func (ev *evidence) member(name string) *observer {
+	if o := ev.members[name]; o != nil {
+		return o
+	}
+	return &observer{name: name}
+}
+
+// groupReports groups the selected entries by the event that they record. A process that is declared
+// dead repeatedly has one fault and gets one report, but each process that exits gets its own.
+func (ev *evidence) groupReports(entries []*journalEntry, selected func(*journalEntry) bool) (reports []*deathReport) {
+	var latest *deathReport
+	sawReturn := make(map[*observer]bool) // since the latest report began
+	for _, e := range entries {
+		if !selected(e) {
+			sawReturn[e.observer] = sawReturn[e.observer] || e.isReturn()
+			continue
+		}
+		if latest == nil || e.at-latest.lastAt > ev.intervals(15) ||
+			sawReturn[e.observer] && ev.member(e.about).mayHaveExited(latest.firstAt) {
+			latest = &deathReport{firstAt: e.at}
+			reports = append(reports, latest)
+			clear(sawReturn)
+		}
+		latest.entries, latest.lastAt = append(latest.entries, e), e.at
+	}
+	return reports
+}
+
+// mayHaveExited reports whether the member's process may have exited after the given time.
+func (o *observer) mayHaveExited(after time.Duration) bool {
+	return o.result != queryOK || o.hasJournal && o.started > after
+}
+
+// ranSince reports whether the member's journal proves that one process has run since a time.
+func (o *observer) ranSince(at time.Duration) bool { return o.hasJournal && o.started < at }
+
+// reportNear returns the report about a member that is closest to a time, or nil if none is close.
+func (ev *evidence) reportNear(name string, at time.Duration) (nearest *deathReport) {
+	least := ev.intervals(30)
+	for _, r := range ev.reports[name] {
+		if distance := max(r.firstAt-at, at-r.lastAt, 0); distance < least {
+			nearest, least = r, distance
+		}
+	}
+	return nearest
+}
+
+// observersOf returns the set of members whose journals contain the entries.
+func observersOf(entries []*journalEntry) map[*observer]bool {
+	observers := make(map[*observer]bool)
+	for _, e := range entries {
+		observers[e.observer] = true
+	}
+	return observers
+}
+
+// returnAfter returns when the member that the given deaths are about rejoined, or never. Only the
+// members that recorded a death can record the return, and it must follow the latest repeated death.
+func (ev *evidence) returnAfter(deaths []*journalEntry) time.Duration {
+	after, observers := deaths[0].at, make(map[*observer]bool)
+	for _, e := range deaths {
+		if observers[e.observer] {
+			after = e.at
+		}
+		observers[e.observer] = true
+	}
+	for _, e := range ev.about[deaths[0].about] {
+		if e.isReturn() && e.at >= after && observers[e.observer] {
+			return e.at
+		}
+	}
+	return never
+}
+
+// span is a period in which a member was stalled or received no acks.
+type span struct {
+	from, to time.Duration
+	lasted   time.Duration // less than to-from if the condition was intermittent
+	times    int
+}
+
+// isOpen reports whether the span still lasted when the journal was read.
+func (s span) isOpen() bool { return s.to >= 0 }
+
+// findSelfObservations extracts the member's stalls and silences from its journal.
+func (o *observer) findSelfObservations() {
+	o.stalls, o.silences = nil, nil
+	for i := range o.entries {
+		e := &o.entries[i]
+		switch s := (span{e.firstAt, e.at, e.lasted, e.times}); {
+		case e.about != o.name || e.at <= e.firstAt:
+		case e.reason == memberlist.ReasonPaused:
+			o.stalls = append(o.stalls, s)
+		case e.reason == memberlist.ReasonHeardNobody:
+			o.silences = append(o.silences, s)
+		}
+	}
+}
+
+// overlap returns how much of a period the spans cover, and the union of the spans that touch it.
+func overlap(spans []span, from, to time.Duration) (inside time.Duration, union span) {
+	for _, s := range spans {
+		common := min(s.to, to) - max(s.from, from)
+		if common <= 0 {
+			continue
+		}
+		inside += time.Duration(float64(common) * float64(s.lasted) / float64(s.to-s.from))
+		if union.times == 0 {
+			union.from, union.to = s.from, s.to
+		}
+		union = span{min(union.from, s.from), max(union.to, s.to), union.lasted + s.lasted, union.times + max(s.times, 1)}
+	}
+	return inside, union
+}
+
+// lastChange returns the latest state change of a member that o recorded up to a time, or nil.
+func (ev *evidence) lastChange(o *observer, name string, until time.Duration) *journalEntry {
+	for _, e := range slices.Backward(ev.about[name]) {
+		if e.observer == o && e.at <= until && !e.isObservation() {
+			return e
+		}
+	}
+	return nil
+}
+
+// peersAt returns the queried members, other than o, that o did not consider gone at a time.
+func (ev *evidence) peersAt(o *observer, at time.Duration) (peers []*observer) {
+	for _, peer := range ev.members {
+		e := ev.lastChange(o, peer.name, at)
+		if peer != o && (e == nil || e.to <= memberlist.StateSuspect) {
+			peers = append(peers, peer)
+		}
+	}
+	return peers
+}
+
+// inferSilences returns the periods in which a member lost all of several peers. Its journal does not
+// have them, because a node that has declared its peers dead no longer expects acks.
+func (ev *evidence) inferSilences(o *observer) (silences []span) {
+	var run []*journalEntry // deaths that o declared with no return in between
+	finish := func(to time.Duration) {
+		if len(run) == 0 {
+			return
+		}
+		// A node without acks waits three intervals, and then for one more probe, before it accuses a peer.
+		from, last := run[0].at-run[0].lasted-4*ev.interval, run[len(run)-1].at
+		run = nil
+		isLost := func(peer *observer) bool {
+			ours, theirs := ev.lastChange(o, peer.name, last+ev.intervals(15)), ev.lastChange(peer, o.name, last)
+			return ours != nil && ours.isAccusation() && ours.at < to || theirs != nil && theirs.isAccusation() ||
+				peer.result == queryUnreachable && to >= 0 && last > -ev.intervals(15)
+		}
+		remaining := ev.peersAt(o, last)
+		if len(remaining) > 1 || len(remaining) == 1 && !isLost(remaining[0]) || len(ev.peersAt(o, from)) < 2 {
+			return
+		}
+		for _, r := range ev.reports[o.name] { // its peers may have noticed first
+			if r.firstAt < last && ev.returnAfter(r.entries) > last {
+				from = min(from, r.firstAt-r.entries[0].lasted-ev.interval)
+			}
+		}
+		if recorded, _ := overlap(o.silences, from, to); recorded == 0 && to > from {
+			silences = append(silences, span{from, to, to - from, 1})
+		}
+	}
+	for i := range o.entries {
+		switch e := &o.entries[i]; {
+		case e.isReturn():
+			finish(e.at)
+		case e.reason == memberlist.ReasonTimeout:
+			if len(run) > 0 && e.at-run[len(run)-1].at > ev.intervals(30) {
+				run = nil
+			}
+			run = append(run, e)
+		}
+	}
+	finish(0)
+	return silences
+}
+
+// peersWereDown reports whether none of a member's peers could have sent it an ack during a silence.
+// Such a silence is no evidence against the member's own network.
+func (ev *evidence) peersWereDown(o *observer, silence span) bool {
+	return !slices.ContainsFunc(ev.peersAt(o, silence.from), func(peer *observer) bool {
+		stalled, _ := overlap(peer.stalls, silence.from, silence.to)
+		last := ev.lastChange(o, peer.name, silence.to)
+		down := 2*stalled > silence.lasted || !silence.isOpen() && ev.neverRecovered(o, peer, silence.from) ||
+			peer.hasJournal && peer.started > silence.from && peer.started < silence.to ||
+			silence.isOpen() && (peer.result == queryRefused || peer.result == queryHung) ||
+			last != nil && last.to == memberlist.StateLeft ||
+			!peer.ranSince(silence.from) && ev.refusedBetween(peer.name, silence.from, silence.to)
+		return !down
+	})
+}
+
+// neverRecovered reports whether o accused a peer after the given time, and did not see that process
+// alive again.
+func (ev *evidence) neverRecovered(o, peer *observer, after time.Duration) bool {
+	until := never
+	if peer.hasJournal {
+		until = peer.started - 1
+	}
+	last := ev.lastChange(o, peer.name, until)
+	return last != nil && last.at > after && last.isAccusation()
+}
+
+// refusedBetween reports whether a member's host refused a peer's connection during a period.
+func (ev *evidence) refusedBetween(name string, from, to time.Duration) bool {
+	return slices.ContainsFunc(ev.about[name], func(e *journalEntry) bool {
+		return e.reason == memberlist.ReasonRefused && e.at > from && e.firstAt < to
+	})
+}
+
+// isTrusted reports whether the member that recorded an entry was running and receiving acks then.
+func (ev *evidence) isTrusted(e *journalEntry) bool {
+	stalled, _ := overlap(e.observer.stalls, e.at-10*ev.interval, e.at)
+	silent, _ := overlap(e.observer.silences, e.at-10*ev.interval, e.at+ev.interval)
+	_, current := overlap(e.observer.silences, e.at-1, e.at)
+	isolated := silent >= 5*ev.interval || current.lasted >= 5*ev.interval || current.lasted > 0 && current.isOpen()
+	return stalled < 3*ev.interval/2 && !isolated
+}
+
+// isOutvoted reports whether far more members considered the author of a death entry dead than its
+// subject. The minority side of a partition is not mistaken, but the majority has not failed.
+func (ev *evidence) isOutvoted(e *journalEntry) bool {
+	numVotes := len(observersOf(ev.reportNear(e.about, e.at).entries))
+	return slices.ContainsFunc(ev.reports[e.observer.name], func(r *deathReport) bool {
+		return r.entries[0].isDeath() && r.firstAt < e.at+ev.intervals(15) &&
+			len(observersOf(r.entries)) > 2*numVotes && ev.returnAfter(r.entries) > e.at
+	})
+}

@@ -1,0 +1,193 @@
+package main
+
+// This file finds network faults that members survived, for the why command. Each failure is between
+// two members and the fault can be at either end, so it is attributed to the member that the most
+// failures have in common.
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/memberlist/memberlist"
+)
+
+// linkFailure records that one member failed to reach another.
+type linkFailure struct {
+	from, to    string
+	firstAt, at time.Duration
+	times       int
+}
+
+func (f linkFailure) involves(name string) bool { return f.from == name || f.to == name }
+
+// udpFaults finds members whose probes succeeded only through the TCP fallback ping. Each such probe
+// proves by itself that TCP worked after the packets had failed.
+func (ev *evidence) udpFaults() []*outage {
+	var failures []linkFailure
+	for _, name := range sortedKeys(ev.about) {
+		for _, e := range ev.about[name] {
+			if e.reason == memberlist.ReasonOnlyStreams && ev.isTrusted(e) {
+				failures = append(failures, linkFailure{e.observer.name, name, e.firstAt, e.at, e.times})
+			}
+		}
+	}
+	kind := "udp-blocked"
+	if ev.usesTLS {
+		kind = "loss"
+	}
+	// Occasional fallbacks are normal, so require one in about every third probe interval.
+	return slices.DeleteFunc(ev.attribute(kind, failures, 5), func(o *outage) bool {
+		return time.Duration(o.times)*ev.interval < (o.lastSeenAt-o.from)*3/10
+	})
+}
+
+// tcpFaults finds members whose TCP connections failed while their probes kept succeeding. Journals
+// do not record successful probes, so the proof is that neither end was suspected in the time that the
+// failure detector needs. More recent failures extend a fault but do not count toward it.
+func (ev *evidence) tcpFaults() []*outage {
+	var failures []linkFailure
+	for _, name := range sortedKeys(ev.about) {
+		for _, e := range ev.about[name] {
+			if e.reason != memberlist.ReasonNoStream && e.reason != memberlist.ReasonRefused {
+				continue
+			}
+			f := linkFailure{e.observer.name, name, e.firstAt, e.at, e.times}
+			if !ev.isSettled(e.firstAt) {
+				f.times = 0
+			} else if !ev.isSettled(e.at) {
+				f.times--
+			}
+			from, to := e.firstAt-ev.intervals(30), e.at+ev.intervals(30)
+			if ev.wasHealthy(f.from, from, to) && ev.wasHealthy(f.to, from, to) {
+				failures = append(failures, f)
+			}
+		}
+	}
+	return ev.attribute("tcp-blocked", failures, 2)
+}
+
+// wasHealthy reports whether a member was neither accused, gone, stalled nor isolated during a period.
+func (ev *evidence) wasHealthy(name string, from, to time.Duration) bool {
+	m := ev.member(name)
+	stalled, _ := overlap(m.stalls, from, to)
+	silent, _ := overlap(m.silences, from, to)
+	if stalled >= 3*ev.interval/2 || silent > 0 || m.refutedBetween(from, to) {
+		return false
+	}
+	return !slices.ContainsFunc(ev.about[name], func(e *journalEntry) bool {
+		if e.at < from || e.at > to {
+			return false
+		}
+		restarted := e.reason == memberlist.ReasonRefused && m.hasJournal && m.started > e.firstAt && m.started < to
+		return e.isAccusation() || e.isEnd() || restarted
+	})
+}
+
+// lossFaults finds members that repeatedly refuted suspicions, or repeatedly raised suspicions that
+// were refuted.
+func (ev *evidence) lossFaults() []*outage {
+	var failures []linkFailure
+	for _, name := range sortedKeys(ev.about) {
+		var pending *journalEntry // the first record of the latest suspicion
+		seen := make(map[uint32]bool)
+		for _, e := range ev.about[name] {
+			switch {
+			case e.isSuspicion() && !seen[e.incarnation]: // a refutation raises the incarnation
+				seen[e.incarnation], pending = true, e
+			case pending != nil && e.isChangeTo(memberlist.StateAlive):
+				if pending.source != name && ev.reportNear(name, pending.at) == nil && ev.reportNear(pending.source, pending.at) == nil {
+					failures = append(failures, linkFailure{pending.source, name, pending.at, pending.at, 1})
+				}
+				pending = nil
+			}
+		}
+	}
+	faults := slices.DeleteFunc(ev.attribute("loss", failures, 5), func(o *outage) bool {
+		return o.lastSeenAt-o.from < 5*ev.interval
+	})
+	for _, o := range faults { // only the member's own journal can tell packet loss from stalls
+		m := ev.member(o.name)
+		if stalled, stall := overlap(m.stalls, o.from, o.lastSeenAt); stalled > 3*ev.interval/2 {
+			o.kind, o.variant, o.lasted = "slow", "", stall.lasted
+		} else if !m.ranSince(o.from) {
+			o.kind, o.variant = "unknown", "intermittent"
+		}
+	}
+	return faults
+}
+
+// attribute splits failures into episodes, and returns an outage of the given kind for each member
+// that is involved in at least minTimes failures of an episode.
+func (ev *evidence) attribute(kind string, failures []linkFailure, minTimes int) (found []*outage) {
+	slices.SortStableFunc(failures, func(a, b linkFailure) int { return cmp.Compare(a.firstAt, b.firstAt) })
+	for len(failures) > 0 {
+		end, lastAt := 1, failures[0].at
+		for ; end < len(failures) && failures[end].firstAt < lastAt+ev.intervals(60); end++ {
+			lastAt = max(lastAt, failures[end].at)
+		}
+		for episode := failures[:end]; ; {
+			name, times := ev.mostInvolved(episode)
+			if times < minTimes {
+				break
+			}
+			// A fault at one member soon involves a second peer, so a single link needs more evidence.
+			if o := ev.linkOutage(kind, name, episode); o.variant != "link" || times >= 2*minTimes {
+				found = append(found, o)
+			}
+			episode = slices.DeleteFunc(episode, func(f linkFailure) bool { return f.involves(name) })
+		}
+		failures = failures[end:]
+	}
+	return found
+}
+
+// mostInvolved returns the member with the most failures. In a tie, it prefers a member that stands
+// out.
+func (ev *evidence) mostInvolved(failures []linkFailure) (name string, times int) {
+	counts := make(map[string]int)
+	for _, f := range failures {
+		counts[f.from] += f.times
+		counts[f.to] += f.times
+	}
+	for _, candidate := range sortedKeys(counts) {
+		if n := counts[candidate]; n > times || n == times && ev.standsOut(candidate) {
+			name, times = candidate, n
+		}
+	}
+	return name, times
+}
+
+// standsOut reports whether the query failed for a member although it succeeded for most others.
+func (ev *evidence) standsOut(name string) bool {
+	numOK := 0
+	for _, m := range ev.members {
+		numOK += btoi(m.result == queryOK)
+	}
+	return ev.member(name).result > queryOK && 2*numOK > len(ev.members)
+}
+
+// linkOutage returns the outage that consists of a member's failures.
+func (ev *evidence) linkOutage(kind, name string, failures []linkFailure) *outage {
+	c := cause{kind: kind, from: never, to: -never}
+	peers, onlyOutgoing := make(map[string]bool), true
+	for _, f := range failures {
+		if f.involves(name) {
+			c.from, c.to, c.times = min(c.from, f.firstAt), max(c.to, f.at), c.times+f.times
+			peers[f.from], peers[f.to], onlyOutgoing = true, true, onlyOutgoing && f.from == name
+		}
+	}
+	delete(peers, name)
+	c.peers = sortedKeys(peers)
+	switch {
+	case len(c.peers) == 1 && !ev.standsOut(name): // either end may be at fault
+		c.variant = "link"
+	case kind == "tcp-blocked" && onlyOutgoing:
+		c.variant = "outgoing"
+	}
+	o := survivedOutage(name, c)
+	if !ev.isSettled(c.to) || kind == "tcp-blocked" && ev.member(name).result > queryOK && c.to > -ev.intervals(120) {
+		o.to = never // nothing shows that the fault has ended
+	}
+	return o
+}

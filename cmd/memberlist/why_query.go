@@ -1,0 +1,214 @@
+package main
+
+// This file fetches the members' journals for the why command, and classifies failed queries.
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"math/rand/v2"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/memberlist/memberlist"
+)
+
+const (
+	maxFailedQueried     = 200             // members queried in one round because they failed
+	maxConcurrentQueries = 32              // reading a journal takes a few hundred kilobytes
+	queryRoundTimeout    = 4 * time.Second // for a round of queries, unless -timeout is longer
+	minQueryTimeout      = time.Second     // a shorter wait would prove nothing about a member
+)
+
+// survey is one run of queries and their results.
+type survey struct {
+	*command
+	dial       dialer      // nil means TCP
+	now        time.Time   // when the run began; journal times are relative to it
+	numMembers int         // members that have not left
+	observers  []*observer // the members that were queried, sorted by name
+}
+
+// queryResult is how a query for a journal ended.
+type queryResult uint8
+
+const (
+	queryNotSent     queryResult = iota
+	queryOK                      // the member responded, with or without a journal
+	queryRefused                 // its host refused the connection
+	queryUnreachable             // the connection failed or timed out
+	queryHung                    // its host reliably accepts connections, but there was no response
+	queryFailed                  // something responded, but with an error such as a wrong key
+)
+
+// observer is a member that was queried for its journal.
+type observer struct {
+	name       string
+	addr       string
+	state      memberlist.NodeStateType // in the member list of the node given on the command line
+	result     queryResult
+	hasJournal bool
+	started    time.Duration  // when its process started, relative to survey.now
+	interval   time.Duration  // its Config.ProbeInterval
+	entries    []journalEntry // its journal, oldest first
+	stalls     []span         // periods in which its process did not run; set by newEvidence
+	silences   []span         // periods in which no running peer acked its probes; set by newEvidence
+}
+
+// journalEntry is a state change or an observation. Times are relative to survey.now.
+type journalEntry struct {
+	observer    *observer
+	about       string        // name of the member that the entry is about
+	source      string        // the accuser or, for ReasonReplaced, the former address
+	firstAt, at time.Duration // first and last occurrence; equal for a state change
+	lasted      time.Duration // total duration of an observation, or of the suspicion that ended
+	times       int           // occurrences of an observation
+	incarnation uint32
+	reason      memberlist.ChangeReason
+	from, to    memberlist.NodeStateType
+}
+
+// run gets the member list from addr and queries a sample of the members. It then queries the
+// members that those journals report as failed, because a member's own journal is the best evidence.
+func (s *survey) run(ctx context.Context, addr string, names []string, sample int) error {
+	name, addr, err := target(addr)
+	if err != nil {
+		return err
+	}
+	listed, err := s.lookNamed(ctx, name, addr, nil, s.dial)
+	if err != nil {
+		return err
+	}
+	var urgent, others []*observer
+	for i := range listed.Nodes {
+		n := &listed.Nodes[i]
+		switch o := (&observer{name: n.Name, addr: n.Address(), state: n.State}); {
+		case n.State == memberlist.StateLeft:
+		case n.State != memberlist.StateAlive || slices.Contains(names, n.Name):
+			urgent = append(urgent, o)
+		default:
+			others = append(others, o)
+		}
+	}
+	for _, group := range [][]*observer{urgent, others} {
+		rand.Shuffle(len(group), func(a, b int) { group[a], group[b] = group[b], group[a] })
+	}
+	all := slices.Concat(urgent, others)
+	s.numMembers = len(all)
+	numFirst := len(all)
+	if sample > 0 {
+		numFirst = min(len(all), min(len(urgent), maxFailedQueried)+min(sample, len(all)))
+	}
+	s.queryAll(ctx, all[:numFirst])
+
+	failedAt := make(map[string]time.Duration) // each member's latest death or suspicion
+	for _, o := range s.observers {
+		for i := range o.entries {
+			e := &o.entries[i]
+			if at, known := failedAt[e.about]; e.isAccusation() && (!known || e.at > at) {
+				failedAt[e.about] = e.at
+			}
+		}
+	}
+	rest := slices.DeleteFunc(all[numFirst:], func(o *observer) bool {
+		_, failed := failedAt[o.name]
+		return !failed
+	})
+	slices.SortFunc(rest, func(a, b *observer) int { return cmp.Compare(failedAt[b.name], failedAt[a.name]) })
+	s.queryAll(ctx, rest[:min(len(rest), maxFailedQueried)])
+	slices.SortFunc(s.observers, func(a, b *observer) int { return strings.Compare(a.name, b.name) })
+	return ctx.Err()
+}
+
+// queryAll queries members concurrently and adds them to s.observers. It skips the members for which
+// the round has too little time left, so that they are not mistaken for unreachable ones.
+func (s *survey) queryAll(ctx context.Context, members []*observer) {
+	deadline := time.Now().Add(max(queryRoundTimeout, s.timeout))
+	slots := make(chan struct{}, maxConcurrentQueries)
+	var queries sync.WaitGroup
+	for _, o := range members {
+		queries.Go(func() {
+			timeout := cmp.Or(s.timeout, queryRoundTimeout)
+			if o.state == memberlist.StateDead { // dead members must not delay the others
+				timeout = min(timeout, minQueryTimeout)
+			} else {
+				slots <- struct{}{}
+				defer func() { <-slots }()
+			}
+			if left := time.Until(deadline); left >= minQueryTimeout {
+				o.result = s.query(ctx, o, min(timeout, left))
+			}
+		})
+	}
+	queries.Wait()
+	for _, o := range members {
+		if o.result != queryNotSent {
+			s.observers = append(s.observers, o)
+		}
+	}
+}
+
+// query reads the journal of a member into o.
+func (s *survey) query(ctx context.Context, o *observer, timeout time.Duration) queryResult {
+	options, err := s.peekOptions(o.name, nil)
+	if err != nil {
+		return queryFailed
+	}
+	options.Dial, options.Timeout = s.dial, timeout
+	journal, err := memberlist.PeekJournal(ctx, o.addr, options)
+	switch {
+	case err == nil:
+		o.setJournal(journal, s.now)
+		return queryOK
+	case isRefused(err):
+		return queryRefused
+	case errors.As(err, new(*memberlist.UnreachableError)):
+		return queryUnreachable
+	case !errors.Is(err, memberlist.ErrTimeout):
+		return queryFailed
+	case s.acceptsConnections(ctx, o.addr):
+		return queryHung
+	}
+	return queryUnreachable
+}
+
+// acceptsConnections reports whether several connections in a row succeed before TCP would first
+// retransmit a SYN. That distinguishes a hung process from a lossy path on which one got through.
+func (s *survey) acceptsConnections(ctx context.Context, addr string) bool {
+	const attempts, timeout = 4, 900 * time.Millisecond
+	dial := s.dial
+	if dial == nil {
+		dial = func(ctx context.Context, addr string) (net.Conn, error) {
+			return new(net.Dialer).DialContext(ctx, "tcp", addr)
+		}
+	}
+	for range attempts {
+		attempt, cancel := context.WithTimeout(ctx, timeout)
+		conn, err := dial(attempt, addr)
+		cancel()
+		if err != nil {
+			return false
+		}
+		_ = conn.Close()
+	}
+	return true
+}
+
+// setJournal stores a journal, with its times converted to offsets from now.
+func (o *observer) setJournal(journal *memberlist.Journal, now time.Time) {
+	if journal.Started.IsZero() {
+		return
+	}
+	o.hasJournal, o.started, o.interval = true, journal.Started.Sub(now), journal.ProbeInterval
+	o.entries = make([]journalEntry, len(journal.Notes))
+	for i := range journal.Notes {
+		n := &journal.Notes[i]
+		o.entries[i] = journalEntry{
+			observer: o, about: n.Node.Name, source: n.By, firstAt: n.Since.Sub(now), at: n.Time.Sub(now),
+			lasted: n.SuspectFor, times: n.Times, incarnation: n.Incarnation, reason: n.Reason, from: n.From, to: n.To,
+		}
+	}
+}
