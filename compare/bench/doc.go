@@ -5,6 +5,7 @@
 //	go test -tags ours -bench GossipIn ./bench    measures this library
 //
 // The command cmd/report runs all of them, in turn for both libraries, and writes the results.
+// It also compares this library with an earlier commit, and measures idle clusters.
 //
 // The benchmarks measure the processor time of the whole process, cpu-ns/op, since a node uses
 // many goroutines. They leave out the time for preparation. They use only the interfaces that

@@ -247,24 +247,18 @@ func BenchmarkUserBroadcasts(b *testing.B) {
 }
 
 // BenchmarkCluster64 starts 64 nodes with the LAN defaults, which join through one of them and
-// gossip. Then it measures the cost of the idle cluster.
+// gossip.
 func BenchmarkCluster64(b *testing.B) {
-	const size, settle, watch = 64, 4 * time.Second, 10 * time.Second
-	var joining, idle time.Duration
+	var joining time.Duration
 	for range b.N {
 		start := report.ProcessTime()
-		nodes := startCluster(b, size, nil)
+		nodes := startCluster(b, 64, nil)
 		// Each message is sent only a few times. So one of the 4096 pieces of news often does not arrive
 		// before the next push/pull, a minute later.
 		joining += awaitMembers(nodes, time.Second) - start
-		time.Sleep(settle)
-		start = report.ProcessTime()
-		time.Sleep(watch)
-		idle += report.ProcessTime() - start
 		shutDownAll(nodes)
 	}
 	b.ReportMetric(float64(joining)/float64(b.N), "joining-cpu-ns")
-	b.ReportMetric(float64(idle)/float64(b.N)/size/watch.Seconds(), "idle-cpu-ns/node-s")
 }
 
 // BenchmarkCreate starts a node on loopback and shuts it down.

@@ -4,6 +4,8 @@
 //	go run ./bench/cmd/report -quick                      all benchmarks, some minutes, less exact
 //	go run ./bench/cmd/report -full -out results          all benchmarks; writes the results
 //	go run ./bench/cmd/report -run 'Queue'                only benchmarks whose name matches
+//	go run ./bench/cmd/report -ref 8fe12fc -rounds 9      compares with a commit of this library
+//	go run ./bench/cmd/report -idle 30s -rounds 4         measures idle clusters instead
 //	go run ./bench/cmd/report -against results/performance.json   fails if a row got worse
 //	go run ./bench/cmd/report -run 'PingIn' -profile dir  writes profiles of this library
 //
@@ -12,6 +14,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"flag"
 	"fmt"
@@ -19,6 +22,7 @@ import (
 	"os"
 	"os/signal"
 	"regexp"
+	"time"
 
 	"github.com/memberlist/memberlist/compare/report"
 )
@@ -31,22 +35,34 @@ type options struct {
 	out     string
 	profile string
 	against string
+	ref     string
+	idle    time.Duration // of a round; 0 runs the benchmarks instead
 }
 
 func main() {
 	log.SetFlags(0)
 	log.SetPrefix("report: ")
-	o := options{rounds: 3, time: "100ms"}
+	o := options{time: "100ms"}
 	flag.Bool("quick", true, "three short rounds (the default)")
 	flag.BoolVar(&o.full, "full", false, "seven longer rounds")
 	flag.StringVar(&o.run, "run", "", "only rows whose benchmark or description matches this `regexp`")
 	report.OutVar(&o.out, "`directory` for performance.txt and performance.json")
 	flag.StringVar(&o.profile, "profile", "", "do not compare, but write profiles of this library to `directory`")
 	flag.StringVar(&o.against, "against", "", "report the rows that cost over 10 % more, as a ratio to memberlist, than in this performance.json `file`")
+	flag.StringVar(&o.ref, "ref", "", "compare with this `commit` of this library instead of hashicorp/memberlist")
+	flag.IntVar(&o.rounds, "rounds", 0, "`number` of rounds, instead of three or seven")
+	flag.DurationVar(&o.idle, "idle", 0, "measure idle clusters in rounds of this `duration`, and write idle.txt")
 	flag.Parse()
-	if o.full {
-		o.rounds, o.time = 7, "500ms"
+	if o.rounds < 0 || o.idle < 0 || flag.NArg() > 0 {
+		log.Fatal("-rounds and -idle must not be negative, and there are no arguments besides flags")
 	}
+	if o.ref != "" && (o.out != "" || o.against != "") {
+		log.Fatal("-ref cannot be combined with -out or -against: recorded results are relative to hashicorp/memberlist")
+	}
+	if o.full {
+		o.rounds, o.time = cmp.Or(o.rounds, 7), "500ms"
+	}
+	o.rounds = cmp.Or(o.rounds, 3)
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
 	if err := measure(ctx, o); err != nil {
@@ -55,27 +71,45 @@ func main() {
 }
 
 func measure(ctx context.Context, o options) error {
-	selected, err := selectRows(o.run)
-	if err != nil {
-		return err
-	}
 	dir, err := os.MkdirTemp("", "bench")
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	r := &runner{dir: dir, time: o.time, samples: map[sampleKey][]float64{}}
-	if err := r.build(ctx); err != nil {
+	libraries := []library{hashicorp}
+	if o.ref != "" {
+		commit, err := checkOut(ctx, o.ref, dir)
+		if err != nil {
+			return err
+		}
+		libraries = append(libraries, commit)
+	}
+	if o.idle > 0 {
+		return measureIdle(ctx, o, dir, append(libraries, workingTree))
+	}
+	return runBenchmarks(ctx, o, dir, libraries[len(libraries)-1])
+}
+
+// runBenchmarks compares the working tree with the reference.
+func runBenchmarks(ctx context.Context, o options, dir string, reference library) error {
+	selected, err := selectRows(o.run)
+	if err != nil {
+		return err
+	}
+	r := &runner{dir: dir, time: o.time, ref: o.ref, samples: map[sampleKey][]float64{}}
+	if err := r.build(ctx, reference); err != nil {
 		return err
 	}
 	if o.profile != "" {
 		return r.profile(ctx, o.profile, selected)
 	}
-	if err := r.rounds(ctx, o.rounds, selected, !o.full); err != nil {
+	if err := r.rounds(ctx, o.rounds, selected, !o.full && o.ref == ""); err != nil {
 		return err
 	}
 	command := "make bench-quick"
-	if o.full {
+	if o.ref != "" {
+		command = "make bench-against REF=" + o.ref
+	} else if o.full {
 		command = "make bench-compare"
 	}
 	page := fmt.Sprintf("%s\nMedians of %d rounds of %s, in which the libraries take turns.\n\n", report.Made(command), o.rounds, o.time)

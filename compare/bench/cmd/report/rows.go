@@ -12,7 +12,6 @@ type row struct {
 const (
 	cpu        = "cpu-ns/op"
 	allocsUnit = "heap-allocs/op"
-	idle       = "idle-cpu-ns/node-s"
 	heap       = "heap-B/member"
 )
 
@@ -20,6 +19,7 @@ var rows = []row{
 	{work: "gossip in, news: plain", bench: "GossipInNews/plain", unit: cpu},
 	{work: "gossip in, news: LZW", bench: "GossipInNews/lzw", unit: cpu},
 	{work: "gossip in, news: AES", bench: "GossipInNews/aes", unit: cpu},
+	{work: "gossip in, new metadata", bench: "GossipInUpdate", unit: cpu},
 	{work: "gossip in, old: plain", bench: "GossipInOld/plain", unit: cpu},
 	{work: "gossip in, old: LZW", bench: "GossipInOld/lzw", unit: cpu},
 	{work: "gossip in, old: label + AES + LZW", bench: "GossipInOld/label+aes+lzw", unit: cpu},
@@ -54,12 +54,12 @@ var rows = []row{
 	{work: "`SendReliable`: 1 KiB", bench: "SendReliable/1KiB-default", unit: cpu},
 	{work: "`SendReliable`: 1 MiB, default", bench: "SendReliable/1MiB-default", unit: cpu},
 	{work: "`SendReliable`: 1 MiB, AES", bench: "SendReliable/1MiB-aes", unit: cpu},
+	{work: "`SendReliable`: 1 MiB, plain, custom transport", bench: "SendReliableCustom", unit: cpu},
 	{work: "`SendBestEffort`, 512 B: plain", bench: "SendBestEffort/plain", unit: cpu},
 	{work: "`SendBestEffort`, 512 B: LZW", bench: "SendBestEffort/lzw", unit: cpu},
 	{work: "`SendBestEffort`, 512 B: AES", bench: "SendBestEffort/aes", unit: cpu},
 	{work: "16 nodes on loopback: user broadcasts, per delivery", bench: "UserBroadcasts", unit: cpu, time: "10000x"},
 	{work: "64 nodes on loopback: joining", bench: "Cluster64", unit: "joining-cpu-ns", time: "1x", slow: true},
-	{work: "64 nodes on loopback: idle, per node and second", bench: "Cluster64", unit: idle, time: "1x", slow: true},
 	{work: "one node: create and shut down", bench: "Create", unit: cpu},
 	{work: "one node: heap", bench: "OneNode", unit: "heap-B/node", time: "1x"},
 	{work: "one node: goroutines", bench: "OneNode", unit: "goroutines/node", time: "1x"},

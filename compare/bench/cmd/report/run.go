@@ -20,6 +20,7 @@ import (
 type runner struct {
 	dir      string // of the binaries
 	time     string // -benchtime
+	ref      string // the commit that takes the place of hashicorp/memberlist, if any
 	samples  map[sampleKey][]float64
 	failures []string
 }
@@ -32,15 +33,11 @@ const (
 	ours   = "ours"
 )
 
-func (r *runner) build(ctx context.Context) error {
-	for library, tags := range map[string]string{theirs: "", ours: "ours"} {
-		cmd := exec.CommandContext(ctx, "go", "test", "-c", "-tags", tags, "-o", filepath.Join(r.dir, library),
-			"github.com/memberlist/memberlist/compare/bench")
-		if out, err := cmd.CombinedOutput(); err != nil {
-			return fmt.Errorf("building the benchmarks for %s: %w\n%s", library, err, out)
-		}
+func (r *runner) build(ctx context.Context, reference library) error {
+	if err := reference.build(ctx, filepath.Join(r.dir, theirs), benchPackage, "test", "-c"); err != nil {
+		return err
 	}
-	return nil
+	return workingTree.build(ctx, filepath.Join(r.dir, ours), benchPackage, "test", "-c")
 }
 
 // measure runs the benchmark of a row once and keeps its figures. If a benchmark fails, this is

@@ -1,0 +1,64 @@
+package main
+
+// This file builds a package with each of the libraries that are compared.
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+)
+
+const (
+	module       = "github.com/memberlist/memberlist"
+	benchPackage = module + "/compare/bench"
+)
+
+// library is a version of memberlist, and the build flags that select it.
+type library struct {
+	name  string
+	flags []string
+}
+
+var (
+	hashicorp   = library{name: "v0.7.0"}
+	workingTree = library{name: "working tree", flags: []string{"-tags=ours"}}
+)
+
+// checkOut extracts a commit of this repository into dir. The benchmarks remain those of the
+// working tree: only the replace directive for the library differs.
+func checkOut(ctx context.Context, ref, dir string) (library, error) {
+	archive, tree, modfile := filepath.Join(dir, "ref.tar"), filepath.Join(dir, "ref"), filepath.Join(dir, "ref.mod")
+	if err := os.Mkdir(tree, 0o755); err != nil {
+		return library{}, err
+	}
+	for _, args := range [][]string{
+		{"git", "-C", "..", "archive", "--output", archive, "--end-of-options", ref},
+		{"tar", "-xf", archive, "-C", tree},
+		{"cp", "go.mod", modfile},
+		{"cp", "go.sum", filepath.Join(dir, "ref.sum")},
+		{"go", "mod", "edit", "-replace", module + "=" + tree, modfile},
+	} {
+		if err := execute(ctx, args...); err != nil {
+			return library{}, err
+		}
+	}
+	return library{name: ref, flags: []string{"-tags=ours", "-mod=mod", "-modfile=" + modfile}}, nil
+}
+
+// build compiles a package to the file binary. command is "build", or "test" and "-c". With
+// -trimpath, the build cache serves a commit again although its directory is new.
+func (l library) build(ctx context.Context, binary, pkg string, command ...string) error {
+	return execute(ctx, slices.Concat([]string{"go"}, command, l.flags, []string{"-trimpath", "-o", binary, pkg})...)
+}
+
+// execute runs a command, and returns its output as part of the error if it fails.
+func execute(ctx context.Context, args ...string) error {
+	if out, err := exec.CommandContext(ctx, args[0], args[1:]...).CombinedOutput(); err != nil {
+		return fmt.Errorf("%s: %w\n%s", strings.Join(args, " "), err, out)
+	}
+	return nil
+}
