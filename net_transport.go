@@ -182,8 +182,7 @@ func (t *NetTransport) WriteToAddress(b []byte, addr Address) (time.Time, error)
 }
 
 func (t *NetTransport) sendDirect(buf []byte, to netip.AddrPort, _ string) (time.Time, error) {
-	to = unmapAddrPort(to)
-	_, err := t.socketFor(to.Addr()).conn.WriteToUDPAddrPort(buf, to)
+	err := t.socketFor(to.Addr().Unmap()).io.sendTo(buf, to)
 	return time.Now(), err
 }
 

@@ -1,13 +1,18 @@
 package memberlist
 
+// This file has the UDP system calls and socket options that are specific to Linux.
+
 import (
+	"encoding/binary"
 	"net"
+	"net/netip"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
+	"unsafe"
 
-	"golang.org/x/net/ipv4"
 	"golang.org/x/sys/unix"
 )
 
@@ -15,30 +20,32 @@ const (
 	// batchSize is the maximum number of datagrams that one system call reads or writes.
 	batchSize = 16
 
-	// burst is the number of datagrams in a row that are read one by one, before the next ones are read in batches,
-	// which needs a megabyte of buffers.
+	// burst is the number of datagrams in a row that are read one by one, before the next ones are
+	// read in batches, which needs a megabyte of buffers.
 	burst = 2
 
-	// refusals is how many refused calls in a row mean that the system refuses them all. A single one can be due to a
-	// full queue or a limit of the firewall.
+	// refusals is how many refused calls in a row mean that the system refuses them all. A single
+	// refusal can be due to a full queue or a limit of the firewall.
 	refusals = 8
 )
 
-// batchIO reads and writes many datagrams per system call (recvmmsg, sendmmsg), which is several times as fast under
-// load. Some sandboxes and systems refuse these calls. Then it goes on with plainIO. It borrows buffers only when there
-// is something to read, so an idle socket needs no memory for them.
+// batchIO reads and writes datagrams with recvmmsg and sendmmsg, which is several times as fast
+// under load as one system call per datagram. Where a sandbox refuses these calls, it falls back to
+// plainIO. It borrows buffers only while it reads, so an idle socket does not hold any.
+//
+// The socket is non-blocking, so the calls are made without notifying the Go scheduler. In an idle
+// process, that notification wakes the runtime's monitor thread, which costs more than the packet.
 type batchIO struct {
 	plain         plainIO
-	conn          *ipv4.PacketConn // also for IPv6, since the calls are the same
-	writesRefused atomic.Int32     // in a row
+	raw           syscall.RawConn
+	ipv6          bool         // the socket's address family
+	writesRefused atomic.Int32 // in a row
 
 	// Only the goroutine that receives uses these fields.
-	raw          syscall.RawConn
-	readable     func(fd uintptr) bool // pollNow, bound once
+	tryRead      func(fd uintptr) bool // read, bound once
+	received     *mmsgCall             // the result of read
 	readsRefused int                   // in a row
-	poll         [1]unix.PollFd
-	waiting      bool
-	streak       int // reads since there was nothing to read
+	streak       int                   // reads since there was nothing to read
 }
 
 // newDatagramIO returns the best datagramIO of the platform.
@@ -47,110 +54,188 @@ func newDatagramIO(conn *net.UDPConn) (datagramIO, error) {
 	if err != nil {
 		return nil, err
 	}
-	b := &batchIO{plain: plainIO{conn: conn}, conn: ipv4.NewPacketConn(conn), raw: raw}
-	b.readable = b.pollNow
+	b := &batchIO{plain: plainIO{conn: conn}, raw: raw, ipv6: isIPv6Socket(conn)}
+	b.tryRead = b.read
 	return b, nil
 }
 
 func (b *batchIO) receive(handle func([]datagram)) error {
-	if err := b.raw.Read(b.readable); err != nil {
-		return err
-	}
-	if b.streak++; b.streak <= burst || b.readsRefused >= refusals {
+	if b.readsRefused >= refusals {
 		return b.plain.receive(handle)
 	}
-	batch := readBatches.Get().(*readBatch)
-	defer readBatches.Put(batch)
-	n, err := b.conn.ReadBatch(batch.messages[:], 0)
-	if err != nil {
+	if err := b.raw.Read(b.tryRead); err != nil {
+		return err
+	}
+	call := b.received
+	b.received = nil
+	defer call.release()
+	if call.errno != 0 {
 		b.readsRefused++
-		return b.plain.receive(handle) // returns the error if it is another one
+		return b.plain.receive(handle) // returns the error if it persists
 	}
 	b.readsRefused = 0
-	now := time.Now()
-	for i, m := range batch.messages[:n] {
-		batch.datagrams[i] = datagram{buf: m.Buffers[0][:m.N], from: addrPortFrom(m.Addr), at: now}
-	}
-	handle(batch.datagrams[:n])
+	handle(call.datagrams[:call.done])
 	return nil
 }
 
-// pollNow reports whether there is something to read. If not, it is called again when there is.
-func (b *batchIO) pollNow(fd uintptr) bool {
-	if b.waiting {
-		b.waiting = false
-		return true
+// read sets b.received, or reports false if it has to be called again when the socket is readable.
+func (b *batchIO) read(fd uintptr) bool {
+	count := 1
+	if b.streak++; b.streak > burst {
+		count = batchSize
 	}
-	b.poll[0] = unix.PollFd{Fd: int32(fd), Events: unix.POLLIN}
-	n, err := unix.Poll(b.poll[:], 0)
-	if b.waiting = n == 0 && err == nil; b.waiting {
+	call := mmsgCalls.Get().(*mmsgCall)
+	for i := range count {
+		call.buffers[i] = datagramBuffers.Get().(*[readBufferSize]byte)
+		call.add(call.buffers[i][:], unix.SizeofSockaddrInet6)
+	}
+	if !call.invoke(unix.SYS_RECVMMSG, fd) {
+		call.release()
 		b.streak = 0
+		return false
 	}
-	return !b.waiting
-}
-
-// readBatch is the memory for one call of ReadBatch.
-type readBatch struct {
-	messages  [batchSize]ipv4.Message
-	datagrams [batchSize]datagram
-}
-
-var readBatches = sync.Pool{New: func() any {
-	batch := new(readBatch)
-	for i := range batch.messages {
-		batch.messages[i].Buffers = [][]byte{make([]byte, readBufferSize)}
+	now := time.Now()
+	for i := range call.done {
+		call.datagrams[i] = datagram{buf: call.buffers[i][:call.headers[i].length], from: call.sender(i, fd), at: now}
 	}
-	return batch
-}}
-
-// writeBatch is the memory for calls of WriteBatch. UDP segmentation offload would be faster for many datagrams of one
-// length to one address, but a node sends its datagrams to different ones.
-type writeBatch struct {
-	messages [batchSize]ipv4.Message
-	buffers  [batchSize][1][]byte
-	to       [batchSize]net.UDPAddr
-	ips      [batchSize][16]byte
+	b.received = call
+	return true
 }
-
-var writeBatches = sync.Pool{New: func() any { return new(writeBatch) }}
 
 func (b *batchIO) send(batch []outDatagram) {
-	if len(batch) == 1 || b.writesRefused.Load() >= refusals {
-		b.plain.send(batch)
-		return
-	}
-	w := writeBatches.Get().(*writeBatch)
-	defer writeBatches.Put(w)
-	defer clear(w.buffers[:]) // the references to what was sent
 	for len(batch) > 0 {
-		n, err := b.conn.WriteBatch(w.fill(batch), 0)
-		if err != nil {
-			// The error is that of the first datagram, unless that can be sent alone.
-			n = 1
-			b.plain.send(batch[:n])
-			if batch[0].err == nil {
-				b.writesRefused.Add(1)
-			}
-		} else if b.writesRefused.Load() > 0 {
-			b.writesRefused.Store(0)
-		}
-		batch = batch[n:]
+		batch = batch[b.sendSome(batch):]
 	}
 }
 
-// fill returns messages for as many datagrams as there is room for.
-func (w *writeBatch) fill(batch []outDatagram) []ipv4.Message {
-	n := min(len(batch), batchSize)
-	for i, d := range batch[:n] {
-		w.messages[i].Buffers, w.messages[i].Addr = w.buffers[i][:], &w.to[i]
-		w.buffers[i][0] = d.buf
-		w.to[i] = net.UDPAddr{Port: int(d.to.Port()), Zone: d.to.Addr().Zone()}
-		if d.to.IsValid() { // otherwise sending fails
-			w.ips[i] = d.to.Addr().As16()
-			w.to[i].IP = w.ips[i][:]
+func (b *batchIO) sendTo(buf []byte, to netip.AddrPort) error {
+	one := [1]outDatagram{{buf: buf, to: to}}
+	b.sendSome(one[:])
+	return one[0].err
+}
+
+// sendSome sends the first datagrams of a batch, at least one, and returns their number. It leaves
+// failures to package net, which tries again and describes the error, and also addresses with a zone.
+func (b *batchIO) sendSome(batch []outDatagram) int {
+	call := mmsgCalls.Get().(*mmsgCall)
+	defer call.release()
+	for _, d := range batch[:min(len(batch), batchSize)] {
+		if !d.to.IsValid() || d.to.Addr().Zone() != "" || b.writesRefused.Load() >= refusals {
+			break
 		}
+		call.addOutgoing(d.buf, d.to, b.ipv6)
 	}
-	return w.messages[:n]
+	if call.count > 0 && b.raw.Write(call.tryWrite) == nil && call.done > 0 {
+		if b.writesRefused.Load() > 0 {
+			b.writesRefused.Store(0)
+		}
+		return call.done
+	}
+	if batch[0].err = b.plain.sendTo(batch[0].buf, batch[0].to); batch[0].err == nil && call.errno != 0 {
+		b.writesRefused.Add(1)
+	}
+	return 1
+}
+
+// mmsgCall holds the arguments and the result of one call of recvmmsg or sendmmsg. UDP segmentation
+// offload would be faster for many datagrams to one address, but a node sends to different ones.
+type mmsgCall struct {
+	count, done int // datagrams that were added, and that were transferred
+	errno       syscall.Errno
+	tryWrite    func(fd uintptr) bool // bound once
+
+	headers   [batchSize]mmsghdr
+	vectors   [batchSize]unix.Iovec
+	addresses [batchSize]unix.RawSockaddrInet6 // large enough for IPv4 too
+
+	buffers   [batchSize]*[readBufferSize]byte // only for reading, from datagramBuffers
+	datagrams [batchSize]datagram              // only for reading
+}
+
+// mmsghdr is the struct of that name in recvmmsg(2).
+type mmsghdr struct {
+	unix.Msghdr
+	length uint32
+}
+
+var mmsgCalls = sync.Pool{New: func() any {
+	c := new(mmsgCall)
+	c.tryWrite = func(fd uintptr) bool { return c.invoke(unix.SYS_SENDMMSG, fd) }
+	return c
+}}
+
+// add adds a datagram whose address, of addressLen bytes, is the next element of c.addresses.
+func (c *mmsgCall) add(buf []byte, addressLen uint32) {
+	i := c.count
+	c.count++
+	c.vectors[i].Base = unsafe.SliceData(buf)
+	c.vectors[i].SetLen(len(buf))
+	c.headers[i].Msghdr = unix.Msghdr{Name: (*byte)(unsafe.Pointer(&c.addresses[i])), Namelen: addressLen, Iov: &c.vectors[i], Iovlen: 1}
+}
+
+// addOutgoing adds a datagram to send. An IPv6 socket takes IPv4 addresses in their mapped form.
+func (c *mmsgCall) addOutgoing(buf []byte, to netip.AddrPort, ipv6 bool) {
+	address := &c.addresses[c.count]
+	if ip := to.Addr().Unmap(); ip.Is4() && !ipv6 {
+		*asInet4(address) = unix.RawSockaddrInet4{Family: unix.AF_INET, Port: networkOrder(to.Port()), Addr: ip.As4()}
+		c.add(buf, unix.SizeofSockaddrInet4)
+	} else {
+		*address = unix.RawSockaddrInet6{Family: unix.AF_INET6, Port: networkOrder(to.Port()), Addr: ip.As16()}
+		c.add(buf, unix.SizeofSockaddrInet6)
+	}
+}
+
+// invoke makes the system call, and reports false if the socket is not ready.
+func (c *mmsgCall) invoke(trap, fd uintptr) bool {
+	n, _, errno := unix.RawSyscall6(trap, fd, uintptr(unsafe.Pointer(&c.headers)), uintptr(c.count), unix.MSG_DONTWAIT, 0, 0)
+	if c.errno = errno; errno == 0 {
+		c.done = int(n)
+	}
+	return errno != unix.EAGAIN
+}
+
+// sender returns the unmapped source address of a datagram that was read from the socket fd.
+func (c *mmsgCall) sender(i int, fd uintptr) netip.AddrPort {
+	address := &c.addresses[i]
+	ip := netip.AddrFrom16(address.Addr).Unmap()
+	if address.Family == unix.AF_INET {
+		ip = netip.AddrFrom4(asInet4(address).Addr)
+	} else if address.Scope_id != 0 {
+		ip = ip.WithZone(interfaceName(fd, address.Scope_id))
+	}
+	return netip.AddrPortFrom(ip, networkOrder(address.Port))
+}
+
+// release returns c and its buffers to their pools.
+func (c *mmsgCall) release() {
+	for i, buf := range c.buffers[:c.count] {
+		if buf != nil {
+			datagramBuffers.Put(buf)
+		}
+		c.buffers[i], c.vectors[i].Base, c.datagrams[i].buf = nil, nil, nil
+	}
+	c.count, c.done, c.errno = 0, 0, 0
+	mmsgCalls.Put(c)
+}
+
+func asInet4(address *unix.RawSockaddrInet6) *unix.RawSockaddrInet4 {
+	return (*unix.RawSockaddrInet4)(unsafe.Pointer(address))
+}
+
+// networkOrder converts a port between the byte orders of the machine and the network.
+func networkOrder(port uint16) uint16 {
+	return binary.NativeEndian.Uint16([]byte{byte(port >> 8), byte(port)})
+}
+
+// interfaceName returns the name of a network interface or, like package net, its index in decimal
+// if the name is unknown.
+func interfaceName(fd uintptr, index uint32) string {
+	var request unix.Ifreq
+	request.SetUint32(index)
+	if unix.IoctlIfreq(int(fd), unix.SIOCGIFNAME, &request) != nil {
+		return strconv.FormatUint(uint64(index), 10)
+	}
+	return request.Name()
 }
 
 // permitFragments lets routers fragment IPv4 packets that are too long for the next network. By default, the system

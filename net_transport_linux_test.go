@@ -391,3 +391,22 @@ func TestLinkLocalAddresses(t *testing.T) {
 		}
 	})
 }
+
+// The sender of a packet is reported as package net would report it, and can be answered there.
+func TestPacketSenderOfEachAddressKind(t *testing.T) {
+	inOwnNetwork(t, func(t *testing.T) {
+		configure(t, "link set lo up\naddr add fe80::1/64 dev lo nodad")
+		for _, ip := range []string{"127.0.0.1", "::1", "fe80::1%lo"} {
+			for _, bind := range []string{ip, ""} {
+				near, far := openTest(t, newDatagramIO, ip), openTest(t, newDatagramIO, bind)
+				_, err := near.WriteTo([]byte("ping"), net.JoinHostPort(ip, strconv.Itoa(far.GetAutoBindPort())))
+				require.NoError(t, err)
+				from := receive(t, far.PacketCh()).From.String()
+				require.Equal(t, net.JoinHostPort(ip, strconv.Itoa(near.GetAutoBindPort())), from)
+				_, err = far.WriteTo([]byte("ack"), from)
+				require.NoError(t, err)
+				require.Equal(t, "ack", string(receive(t, near.PacketCh()).Buf))
+			}
+		}
+	})
+}

@@ -299,6 +299,8 @@ func (s *scriptedIO) receive(func([]datagram)) error {
 
 func (s *scriptedIO) send([]outDatagram) {}
 
+func (s *scriptedIO) sendTo([]byte, netip.AddrPort) error { return nil }
+
 func TestReadErrorsAreLoggedAndReadingGoesOn(t *testing.T) {
 	var lines lockedBuffer
 	script := &scriptedIO{errs: []error{errNoIO, nil, errNoIO}, played: make(chan struct{}, 1)}

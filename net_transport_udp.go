@@ -33,6 +33,9 @@ type datagramIO interface {
 
 	// send tries to send all datagrams of a batch, and sets the errors of those that it could not send.
 	send(batch []outDatagram)
+
+	// sendTo sends one datagram.
+	sendTo(buf []byte, to netip.AddrPort) error
 }
 
 // outDatagram is a datagram to send, and the error after an attempt.
@@ -56,7 +59,7 @@ func openUDP(ip netip.Addr, port int, newIO newDatagramIOFunc) (*udpSocket, erro
 	permitFragments(conn)
 	s := &udpSocket{conn: conn}
 	// For all interfaces, the system chooses IPv6 if it has it, which includes IPv4.
-	s.ipv6 = conn.LocalAddr().(*net.UDPAddr).IP.To4() == nil
+	s.ipv6 = isIPv6Socket(conn)
 	s.ipv4 = !s.ipv6 || !ip.IsValid() || ip.IsUnspecified()
 	if err = enlargeBuffers(conn); err == nil {
 		s.io, err = newIO(conn)
@@ -67,6 +70,8 @@ func openUDP(ip netip.Addr, port int, newIO newDatagramIOFunc) (*udpSocket, erro
 	}
 	return s, nil
 }
+
+func isIPv6Socket(conn *net.UDPConn) bool { return conn.LocalAddr().(*net.UDPAddr).IP.To4() == nil }
 
 // enlargeBuffers makes the buffers of a socket as large as the system allows, up to socketBuffer, so that no burst is
 // lost while a node is busy. It fails if the system accepts no receive buffer. A larger send buffer makes writes wait
@@ -117,6 +122,11 @@ func (p *plainIO) receive(handle func([]datagram)) error {
 func (p *plainIO) send(batch []outDatagram) {
 	for i := range batch {
 		d := &batch[i]
-		_, d.err = p.conn.WriteToUDPAddrPort(d.buf, unmapAddrPort(d.to))
+		d.err = p.sendTo(d.buf, d.to)
 	}
+}
+
+func (p *plainIO) sendTo(buf []byte, to netip.AddrPort) error {
+	_, err := p.conn.WriteToUDPAddrPort(buf, unmapAddrPort(to))
+	return err
 }
