@@ -113,12 +113,25 @@ func (ev *evidence) causeOf(o *outage, udpFaults []*outage) cause {
 		c.kind, c.variant = "ended", "earlier"
 	case m.result == queryHung:
 		c.kind, c.variant = "frozen", "hung"
+	case m.result == queryUnreachable && o.phase == phaseSuspect && ev.queriesMostlyFail():
 	case m.result == queryUnreachable:
 		c.kind, c.variant = "unknown", "unreachable"
 	default:
 		c.kind, c.variant = "unknown", "journal unavailable"
 	}
 	return c
+}
+
+// queriesMostlyFail reports whether most members that are listed as alive were unreachable. A failed
+// query then points to this host's network rather than to the member.
+func (ev *evidence) queriesMostlyFail() bool {
+	balance := 0
+	for _, m := range ev.members {
+		if m.state == memberlist.StateAlive {
+			balance += btoi(m.result == queryUnreachable) - btoi(m.result == queryOK)
+		}
+	}
+	return balance > 0
 }
 
 // causeInJournal returns the cause of an outage that the member's process outlived.
@@ -142,7 +155,8 @@ func (ev *evidence) causeInJournal(m *observer, o *outage, c cause, udpFaults []
 	case udp >= 0:
 		c.kind, c.variant = udpFaults[udp].kind, udpFaults[udp].variant
 		c.peers = udpFaults[udp].peers
-	case o.phase == phaseGone && !ev.isSettled(o.onsetAt):
+	case o.phase == phaseGone && !ev.isSettled(o.onsetAt),
+		o.phase == phaseGone && numFriends == 0 && silent > 0 && !ev.isSettled(-silence.lasted):
 		c.kind, c.variant = "unknown", "too early"
 	case numFriends > numAccusers, silent > 0 && ev.reportersWereSilent(o):
 		c.kind = "split"

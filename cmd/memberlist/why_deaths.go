@@ -42,7 +42,9 @@ func (ev *evidence) outagesOf(name string) (outages []*outage, mistaken []*journ
 			return !ev.isTrusted(e) || ev.isOutvoted(e)
 		})
 		if len(entries) == 0 {
-			if !ev.isCorroborated(name, r) {
+			from := r.firstAt - r.entries[0].lasted - ev.intervals(2)
+			isRepeat := len(outages) > 0 && outages[len(outages)-1].rejoinedAt > from
+			if isRepeat || !ev.isCorroborated(name, from, r.lastAt) {
 				mistaken = append(mistaken, r.entries...)
 				continue
 			}
@@ -89,13 +91,11 @@ func (ev *evidence) newOutage(name string, p phase, entries []*journalEntry) *ou
 	return o
 }
 
-// isCorroborated reports whether a member's own journal confirms a report that only untrusted members
-// made.
-func (ev *evidence) isCorroborated(name string, r *deathReport) bool {
-	from := r.firstAt - r.entries[0].lasted - ev.intervals(2)
-	stalled, _ := overlap(ev.member(name).stalls, from, r.lastAt)
-	silent, _ := overlap(ev.member(name).silences, from, r.lastAt)
-	return 3*(stalled+silent) >= r.lastAt-from
+// isCorroborated reports whether a member's own journal confirms that it had trouble in a period.
+func (ev *evidence) isCorroborated(name string, from, to time.Duration) bool {
+	stalled, _ := overlap(ev.member(name).stalls, from, to)
+	silent, _ := overlap(ev.member(name).silences, from, to)
+	return 3*(stalled+silent) >= to-from
 }
 
 // rejoinedBetween reports whether a member that had already recorded the named member as dead or left
