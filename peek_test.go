@@ -99,15 +99,15 @@ func TestPeekTellsWhatIsWrong(t *testing.T) {
 		is   error
 		text string
 	}{
-		{plain, PeekOptions{Label: "lab"}, ErrLabelMismatch, `as for a wrong label ("lab" was sent)`},
-		{labelled, PeekOptions{}, ErrLabelMismatch, `as for a wrong label ("" was sent)`},
-		{plain, PeekOptions{Keyring: ring(key)}, ErrEncrypted, "the node does not encrypt: ask without a key"},
-		{sealed, PeekOptions{}, ErrEncrypted, "the node encrypts: its key is needed"},
-		{sealed, PeekOptions{Keyring: ring("fedcba9876543210")}, ErrDecrypt, "the key is not one of the node's"},
+		{plain, PeekOptions{Label: "lab"}, ErrLabelMismatch, `a wrong label (sent "lab")`},
+		{labelled, PeekOptions{}, ErrLabelMismatch, `a wrong label (sent "")`},
+		{plain, PeekOptions{Keyring: ring(key)}, ErrEncrypted, "the node does not use encryption: retry without a key"},
+		{sealed, PeekOptions{}, ErrEncrypted, "the node requires a key"},
+		{sealed, PeekOptions{Keyring: ring("fedcba9876543210")}, ErrDecrypt, "the key or the label does not match"},
 		{plain, PeekOptions{TLS: &tls.Config{}}, nil, "the node does not speak TLS"},
 		{secure.Listener.Addr().String(), PeekOptions{}, nil, "speaks TLS"},
-		{other, PeekOptions{}, ErrMalformed, `this is no memberlist: the answer begins with "SSH-2.0-OpenSSH_"`},
-		{silent, PeekOptions{Timeout: 50 * time.Millisecond}, ErrTimeout, "no answer in time"},
+		{other, PeekOptions{}, ErrMalformed, `not a memberlist node: the response begins with "SSH-2.0-OpenSSH_"`},
+		{silent, PeekOptions{Timeout: 50 * time.Millisecond}, ErrTimeout, "timed out waiting for a response"},
 		{"127.0.0.1:1", PeekOptions{}, nil, "connection refused"},
 	} {
 		_, err := Peek(context.Background(), c.addr, c.o)
@@ -162,7 +162,7 @@ func TestPeekOverTLS(t *testing.T) {
 	}{
 		{addr, nil, "speaks TLS"},
 		{plain, ca.config("operator"), "the node does not speak TLS"},
-		{addr, &tls.Config{RootCAs: ca.pool()}, "the node refuses the certificate, or wants one"},
+		{addr, &tls.Config{RootCAs: ca.pool()}, "the node rejected the client certificate, or requires one"},
 		{addr, newTestCA(t).config("operator"), "certificate signed by unknown authority"},
 		{addr, &tls.Config{RootCAs: ca.pool(), ServerName: "other"}, "other"},
 	} {

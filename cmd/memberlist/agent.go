@@ -22,7 +22,7 @@ import (
 )
 
 func (c *command) keygen(_ context.Context, args []string) (int, error) {
-	size := c.flags.Int("size", 32, "length of the key in `bytes`: 16, 24 or 32")
+	size := c.flags.Int("size", 32, "key length in `bytes`: 16, 24 or 32")
 	if _, err := c.parse(args, 0, 0); err != nil {
 		return 0, err
 	}
@@ -52,7 +52,7 @@ func (c *command) config(name, bind string) (*memberlist.Config, error) {
 	}
 	port, err := strconv.ParseUint(portText, 10, 16)
 	if err != nil {
-		return nil, fmt.Errorf("%q is no port", portText)
+		return nil, fmt.Errorf("invalid port %q", portText)
 	}
 	ring, err := c.keyring()
 	if err != nil {
@@ -97,7 +97,7 @@ func (c *command) create(config *memberlist.Config) (*memberlist.Memberlist, err
 // without one, for the name of each node.
 func (c *command) tlsTransport(config *memberlist.Config, secure *tls.Config) (*memberlist.TLSTransport, error) {
 	if len(secure.Certificates) == 0 {
-		return nil, errors.New("-tls-cert and -tls-key are missing: each node shows a certificate")
+		return nil, errors.New("-tls-cert and -tls-key are required, because TLS nodes authenticate each other")
 	}
 	options := &memberlist.TLSTransportConfig{
 		BindAddr: config.BindAddr, BindPort: config.BindPort, TLS: secure, Logger: log.New(config.LogOutput, "", log.LstdFlags),
@@ -111,10 +111,10 @@ func (c *command) tlsTransport(config *memberlist.Config, secure *tls.Config) (*
 func (c *command) agent(ctx context.Context, args []string) (int, error) {
 	c.clusterFlags()
 	host, _ := os.Hostname()
-	name := c.flags.String("name", host, "`name` of the node, unique in its cluster")
-	bind := c.flags.String("bind", "0.0.0.0:7946", "`address` to listen on; port 0 means any free port")
-	join := c.flags.String("join", "", "`addresses` of nodes to join, separated by commas")
-	page := c.flags.String("http", "", "`address` of the status page (default none)")
+	name := c.flags.String("name", host, "node `name`, which must be unique in the cluster")
+	bind := c.flags.String("bind", "0.0.0.0:7946", "`address` to listen on; port 0 picks a free port")
+	join := c.flags.String("join", "", "comma-separated `addresses` of nodes to join")
+	page := c.flags.String("http", "", "serve the status page on this `address`")
 	if _, err := c.parse(args, 0, 0); err != nil {
 		return 0, err
 	}
@@ -132,7 +132,7 @@ func (c *command) agent(ctx context.Context, args []string) (int, error) {
 	}
 	defer list.Shutdown()
 	at := list.LocalNode().Address()
-	c.report(map[string]any{"event": "listens", "name": *name, "addr": at}, "node %s listens on %s", printable(*name), at)
+	c.report(map[string]any{"event": "listens", "name": *name, "addr": at}, "node %s is listening on %s", printable(*name), at)
 	if *page != "" {
 		if err := c.serveStatus(list, *page); err != nil {
 			return 0, err
@@ -144,7 +144,7 @@ func (c *command) agent(ctx context.Context, args []string) (int, error) {
 		}
 		did := "joined"
 		if list.NumMembers() == 1 {
-			did = "only this node is at the addresses to join"
+			did = "no other node was found at the -join addresses"
 		}
 		c.report(map[string]any{"event": "joined", "members": list.NumMembers()}, "%s, %s", did, count(list.NumMembers(), "member"))
 	}
@@ -174,7 +174,7 @@ func targets(list string) (addrs []string, err error) {
 		addrs = append(addrs, addr)
 	}
 	if list != "" && len(addrs) == 0 {
-		return nil, errors.New("the list has no address, as that of a variable that is not set")
+		return nil, errors.New("the list does not contain an address; check for an unset variable")
 	}
 	return addrs, nil
 }
@@ -196,9 +196,10 @@ func inOneLine(err error) error {
 func (c *command) serveStatus(list *memberlist.Memberlist, addr string) error {
 	listener, err := net.Listen("tcp", strings.TrimSpace(addr))
 	if err != nil {
-		return fmt.Errorf("-http: %w (it has the form 127.0.0.1:8080 or :8080)", err)
+		return fmt.Errorf("-http: %w (expected an address such as 127.0.0.1:8080 or :8080)", err)
 	}
-	server := &http.Server{Handler: list.StatusHandler(memberlist.StatusOptions{}), ReadHeaderTimeout: 10 * time.Second}
+	options := memberlist.StatusOptions{TLSCertFile: c.tls.cert, TLSKeyFile: c.tls.key, TLSCAFile: c.tls.ca}
+	server := &http.Server{Handler: list.StatusHandler(options), ReadHeaderTimeout: 10 * time.Second}
 	go func() { _ = server.Serve(listener) }()
 	url := fmt.Sprintf("http://%s/", listener.Addr())
 	c.report(map[string]any{"event": "status page", "url": url}, "status page at %s", url)

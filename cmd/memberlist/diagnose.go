@@ -65,12 +65,12 @@ func fromHere(findings []finding, patients []*patient) []finding {
 	if len(names) < 2 {
 		return findings
 	}
-	first := finding{kind, names, "From here, no member on another machine answers: " + several(names) + ".",
-		"Look at the network and the firewall of this machine first, or run doctor on another one. Take nobody out before that.", nil}
+	first := finding{kind, names, "None of the members on other hosts is reachable from here: " + several(names) + ".",
+		"Check the network and firewall of this host first, or run doctor on another host. Do not remove any member until you have.", nil}
 	if kind != "silent" {
 		fails, works := strings.ToUpper(kind), map[string]string{"udp": "TCP", "tcp": "UDP"}[kind]
-		first.Text = fmt.Sprintf("From here, no member on another machine answers on %s, though %s answer on %s.", fails, several(names), works)
-		first.Advice = fmt.Sprintf("Look at this machine first: let it reach their ports on %s. If doctor says the same on other machines, open these ports.", fails)
+		first.Text = fmt.Sprintf("None of the members on other hosts is reachable from here over %s, although %s respond over %s.", fails, several(names), works)
+		first.Advice = fmt.Sprintf("Check this host first: it must allow outbound %s to their ports. If doctor reports the same on other hosts, open those ports.", fails)
 		findings = slices.DeleteFunc(findings, func(f finding) bool { return f.Kind == kind && slices.Contains(names, f.Nodes[0]) })
 	}
 	return slices.Insert(findings, 0, first)
@@ -114,14 +114,22 @@ func outside(patients []*patient) bool {
 	return apart
 }
 
+// restartOrRemove is the advice for a dead member. The forget command follows it.
+const restartOrRemove = "Restart it. If it is gone for good, remove it with:"
+
+// openPort returns the advice for a member whose port is blocked for a protocol.
+func openPort(protocol string) string {
+	return "Open its port for " + protocol + " in its host's firewall and in any firewall along the path."
+}
+
 // lost finds a member that did not answer the others, by the list that has it.
 func (p *patient) lost() []finding {
 	who := fmt.Sprintf("%s at %s", p.Name, p.Addr)
 	switch p.node.State {
 	case memberlist.StateDead:
-		return []finding{{"silent", []string{p.Name}, who + " is dead: it did not answer the other members.", "Start it again. If it will not come back, take it out:", p}}
+		return []finding{{"silent", []string{p.Name}, who + " is dead: it stopped responding to the other members.", restartOrRemove, p}}
 	case memberlist.StateSuspect:
-		return []finding{{"silent", []string{p.Name}, who + " is suspect: it did not answer another member.", "Look again in a minute. It is alive then, or dead.", nil}}
+		return []finding{{"silent", []string{p.Name}, who + " is suspect: it did not respond to another member's probe.", "Check again in a minute, when it will be either alive or dead.", nil}}
 	}
 	return nil
 }
@@ -152,24 +160,23 @@ func accused(healthy []string, patients []*patient) (findings []finding) {
 	}
 	for _, key := range slices.Sorted(maps.Keys(all)) {
 		names, by := all[key].names, all[key].by
+		text := fmt.Sprintf("%s %s reachable from here, but %s %s %s as dead or suspect.",
+			several(names), verb(names, "is", "are"), several(by), verb(by, "lists", "list"), verb(names, "it", "them"))
 		switch others := all.of(names).names; {
 		case differ(names, by, patients):
 			findings = append(findings, finding{"accused", names,
-				fmt.Sprintf("%s %s from here, but %s %s %s dead or suspect: one side announces an IPv4 address, the other an IPv6 one.",
-					several(names), verb(names, "answers", "answer"), several(by), verb(by, "sees", "see"), verb(names, "it", "them")),
-				"Each node has to reach the addresses of all others. Set Config.AdvertiseAddr of " + several(names) + " to an address of the kind that " + several(by) + " can use.", nil})
+				text + " One side advertises IPv4 addresses and the other IPv6.",
+				"Every node must be able to reach every advertised address. Set Config.AdvertiseAddr on " + several(names) + " to an address that " + several(by) + " can reach.", nil})
 		case len(by) == 1 && len(names) > 1 && !slices.Equal(others, by):
-			findings = append(findings, finding{"accused", names,
-				fmt.Sprintf("%s answer from here, but %s sees them dead or suspect.", several(names), by[0]),
-				"No other examined member does, so look at " + by[0] + " first: at the firewall of its machine, also for what it sends, and at the limits of its container.", nil})
+			findings = append(findings, finding{"accused", names, text,
+				"No other examined member does, so check " + by[0] + " first: its host's inbound and outbound firewall rules, and its container's resource limits.", nil})
 		case !slices.Equal(others, by):
-			findings = append(findings, finding{"accused", names,
-				fmt.Sprintf("%s %s from here, but %s %s %s dead or suspect.", several(names), verb(names, "answers", "answer"), several(by), verb(by, "sees", "see"), verb(names, "it", "them")),
-				fmt.Sprintf("Packets between these nodes and %s are lost, or it had no processor time. Check firewalls on that path, and the limits of its container.", several(names)), nil})
+			findings = append(findings, finding{"accused", names, text,
+				fmt.Sprintf("Either packets between these nodes are being lost, or %s %s starved of CPU. Check the firewalls along that path and the container resource limits.", several(names), verb(names, "was", "were")), nil})
 		case names[0] < by[0]:
 			findings = append(findings, finding{"accused", slices.Concat(names, by),
-				fmt.Sprintf("The cluster is split: %s on one side, %s on the other. All answer from here, but each side sees the other dead or suspect.", several(names), several(by)),
-				"Mend the network between the two sides: a firewall, a route or a switch. They then find each other by themselves.", nil})
+				fmt.Sprintf("The cluster is partitioned, with %s on one side and %s on the other. All are reachable from here, but each side lists the other as dead or suspect.", several(names), several(by)),
+				"Check the firewalls, routes and switches between the two sides. They reconnect automatically once the network is repaired.", nil})
 		}
 	}
 	return findings
@@ -196,7 +203,7 @@ func (p *patient) unreachable(patients []*patient) (finding, bool) {
 		return finding{kind, []string{p.Name}, text, advice, nil}, true
 	}
 	orRemove := func(kind, text, advice string) (finding, bool) {
-		return finding{kind, []string{p.Name}, text, advice + ", or take it out:", p}, true
+		return finding{kind, []string{p.Name}, text, advice + ", or remove it with:", p}, true
 	}
 	who := fmt.Sprintf("%s at %s", p.Name, p.Addr)
 	if p.node.Name == "" {
@@ -204,36 +211,36 @@ func (p *patient) unreachable(patients []*patient) (finding, bool) {
 	}
 	seen := ""
 	if by := accusers(p.Name, patients); len(by) > 0 {
-		seen = fmt.Sprintf(" %s %s it dead or suspect.", several(by), verb(by, "sees", "see"))
+		seen = fmt.Sprintf(" %s %s it as dead or suspect.", several(by), verb(by, "lists", "list"))
 	}
 	var otherName x509.HostnameError
 	switch {
 	case p.runsAt != "":
-		return about("address", fmt.Sprintf("%s announces the address %s, where it does not answer. It runs at %s.%s", p.Name, p.Addr, p.runsAt, seen),
-			"Set Config.AdvertiseAddr of "+p.Name+" to an address at which the others reach it.")
+		return about("address", fmt.Sprintf("%s advertises %s but does not respond there; it is running at %s.%s", p.Name, p.Addr, p.runsAt, seen),
+			"Set Config.AdvertiseAddr on "+p.Name+" to an address that the other members can reach.")
 	case errors.As(p.err, &otherName):
-		return orRemove("certificate", who+" shows a certificate for another name: "+p.reason()+"."+seen,
-			"If "+p.Name+" runs there, give it a certificate for its name. If another node has its address now, start "+p.Name+" again")
+		return orRemove("certificate", who+" presents a certificate for a different name: "+p.reason()+"."+seen,
+			"If "+p.Name+" is running there, give it a certificate for its name. If another node has taken over the address, restart "+p.Name)
 	case errors.As(p.err, new(x509.UnknownAuthorityError)):
-		return about("certificate", who+" shows a certificate of another authority: "+p.reason()+"."+seen,
-			"Give it a certificate of the authority that the others have.")
+		return about("certificate", who+" presents a certificate from an unknown CA: "+p.reason()+"."+seen,
+			"Give it a certificate issued by the cluster's CA.")
 	case p.other:
-		return orRemove("replaced", who+" does not answer: a node with another name is there."+seen,
-			"Its address was given to another node. Start "+p.Name+" again")
+		return orRemove("replaced", who+" does not respond, but a node with a different name does."+seen,
+			"Another node has taken over its address. Restart "+p.Name)
 	case errors.Is(p.err, memberlist.ErrDecrypt), errors.Is(p.err, memberlist.ErrEncrypted), errors.Is(p.err, memberlist.ErrNotEncrypted):
-		return about("keys", who+" does not accept the key: "+p.reason()+"."+seen, "Give "+p.Name+" the keys of the others.")
+		return about("keys", who+" does not accept the key: "+p.reason()+"."+seen, "Give "+p.Name+" the same keys as the other members.")
 	case errors.Is(p.err, memberlist.ErrLabelMismatch):
-		return about("label", who+" closes the connection: "+p.reason()+"."+seen, "Give "+p.Name+" the Config.Label of the others. "+orTunnel)
-	case p.err != nil && strings.Contains(p.err.Error(), "refuses the certificate"):
-		return about("certificate", who+" refuses the certificate of this program: "+p.reason()+"."+seen,
-			"If the other nodes accept it, the clock of "+p.Name+" is wrong, or its file of authorities differs. Compare both with those of the others.")
+		return about("label", who+" may have a different label: "+p.reason()+"."+seen, "Give "+p.Name+" the same Config.Label as the other members. "+orTunnel)
+	case p.err != nil && strings.Contains(p.err.Error(), "rejected the client certificate"):
+		return about("certificate", who+" does not accept this program's certificate: "+p.reason()+"."+seen,
+			"If the other nodes accept it, "+p.Name+" has a wrong clock or a different CA file. Compare both with another member's.")
 	case p.err != nil && p.silent:
 		advice, remove := p.adviceForSilent(patients)
-		return finding{"silent", []string{p.Name}, who + " answers neither packets nor streams: " + p.reason() + "." + seen, advice, remove}, true
+		return finding{"silent", []string{p.Name}, who + " does not respond to pings or streams: " + p.reason() + "." + seen, advice, remove}, true
 	case p.silent:
-		return about("udp", who+" answers on TCP but not on UDP."+seen, "Open its port for UDP, in the firewall of its machine and on the way.")
+		return about("udp", who+" is reachable over TCP but not over UDP."+seen, openPort("UDP"))
 	case p.err != nil:
-		return about("tcp", who+" answers on UDP but not on TCP: "+p.reason()+"."+seen, "Open its port for TCP, in the firewall of its machine and on the way.")
+		return about("tcp", who+" is reachable over UDP but not over TCP: "+p.reason()+"."+seen, openPort("TCP"))
 	}
 	return finding{}, false
 }
@@ -269,35 +276,38 @@ func (p *patient) isLocal() bool {
 
 // adviceForSilent also returns the member if it may have to be taken out.
 func (p *patient) adviceForSilent(patients []*patient) (advice string, remove *patient) {
+	const (
+		exited = "Its host is up, but nothing is listening on that port, so the process has probably exited. "
+		hung   = "Its host accepts connections, but the process does not respond. Check whether it is hung or stopped, or restart it."
+	)
 	unreachable := (*memberlist.UnreachableError)(nil)
 	switch {
 	case p.node.Name == "": // the address was given, and no list has it
-		advice = "Its machine or the network may be down."
+		advice = "Its host or the network may be down."
 		if isRefused(p.err) {
-			advice = "The machine answers, but nothing listens at this port: the process has most likely ended. Start it again."
+			advice = exited + "Restart it."
 		} else if !errors.As(p.err, &unreachable) {
-			advice = "The machine accepts connections, but the process does not answer: it may hang or be stopped. Look at it, or restart it."
+			advice = hung
 		}
 		if isReset(p.err) {
 			advice += " " + orTunnel
 		}
 		if !strings.HasSuffix(p.Addr, ":7946") {
-			advice += " Or the address is wrong: " + whichPort + "."
+			advice += " " + whichPort
 		}
 		if !slices.ContainsFunc(patients, func(other *patient) bool { return other.node.Name != "" }) {
-			advice += " To learn more, add the address of another member: memberlist doctor ADDR ADDR"
+			advice += " To learn more, add the address of another member to this command."
 		}
 		return advice, nil
 	case p.isLocal() && slices.ContainsFunc(patients, func(other *patient) bool { return other.err == nil && !other.isLocal() }):
-		return "Other machines cannot reach that address. Set Config.AdvertiseAddr of " + p.Name + ".", nil
+		return "Other hosts cannot reach that address. Set Config.AdvertiseAddr on " + p.Name + ".", nil
 	case isRefused(p.err):
-		return "The machine answers, but nothing listens at this port: the process has most likely ended. Start it again. " +
-			"If it will not come back, take it out:", p
+		return exited + restartOrRemove, p
 	case !errors.As(p.err, &unreachable):
-		return "The machine runs and accepts connections, but the process does not answer: it hangs, or somebody has stopped it. Look at it, or restart it.", nil
+		return hung, nil
 	}
-	return "Its machine or the network may be down, or it runs at another address: find its machine, and give doctor that address too. " +
-		"Only if you know that it has ended, take it out:", p
+	return "Its host or the network may be down. If the node has moved, add its new address to this command. " +
+		"If you are sure that it is gone for good, remove it with:", p
 }
 
 // isReset reports whether a connection was accepted, and then broken off by the other side.
@@ -333,31 +343,31 @@ func (p *patient) namesakes(patients []*patient) []finding {
 	if twin == "" {
 		return nil
 	}
-	advice, few, many := "Give each node a Config.Name of its own.", p.Addr, twin
+	advice, few, many := "Give each node a unique Config.Name.", p.Addr, twin
 	if lists[few] > lists[many] {
 		few, many = many, few
 	}
 	if lists[few] < lists[many] {
-		advice = fmt.Sprintf("Give the one at %s another Config.Name: most nodes list the one at %s.", few, many)
+		advice = fmt.Sprintf("Change Config.Name on the node at %s, because most members list the one at %s.", few, many)
 	}
 	return []finding{{"name", []string{p.Name},
-		fmt.Sprintf("Two nodes have the name %s: one is at %s, the other at %s.", p.Name, p.Addr, twin), advice, nil}}
+		fmt.Sprintf("Two nodes are named %s: one at %s and one at %s.", p.Name, p.Addr, twin), advice, nil}}
 }
 
 // certificate judges the time in which the certificate of a member is valid, by the clock of this machine.
 func (p *patient) certificate() []finding {
 	at := func(t time.Time) string { return t.UTC().Format("2006-01-02 at 15:04 UTC") }
-	text, advice := "", "Replace it."
+	text, advice := "", "Replace the certificate."
 	switch left := time.Until(p.ends); {
 	case p.ends.IsZero():
 		return nil
 	case left < 0:
-		text = fmt.Sprintf("The certificate of %s ended on %s. The other nodes refuse it.", p.Name, at(p.ends))
+		text = fmt.Sprintf("The certificate of %s expired on %s, so the other nodes reject it.", p.Name, at(p.ends))
 	case time.Now().Before(p.begins):
-		text = fmt.Sprintf("The certificate of %s is not valid before %s, and here it is %s.", p.Name, at(p.begins), at(time.Now()))
-		advice = "A clock is wrong: compare those of this machine, of " + p.Name + " and of the machine that issued the certificate. If it is the last one, replace the certificate."
+		text = fmt.Sprintf("The certificate of %s is not valid until %s, but this host's clock shows %s.", p.Name, at(p.begins), at(time.Now()))
+		advice = "A clock is wrong. Compare the clocks of this host, " + p.Name + " and the certificate's issuer. If the issuer's clock was wrong, replace the certificate."
 	case left <= min(p.ends.Sub(p.begins)/5, certificateEnds):
-		text = fmt.Sprintf("The certificate of %s ends on %s. Then the other nodes refuse it.", p.Name, at(p.ends))
+		text = fmt.Sprintf("The certificate of %s expires on %s. After that, the other nodes will reject it.", p.Name, at(p.ends))
 	default:
 		return nil
 	}
@@ -391,8 +401,8 @@ func incompatible(patients []*patient) (findings []finding) {
 			}
 			if a.PCur < b.PMin || a.PCur > b.PMax || a.DCur < b.DMin || a.DCur > b.DMax {
 				findings = append(findings, finding{"version", []string{p.Name, other.Name},
-					fmt.Sprintf("%s speaks protocol %d and version %d of the program, which %s does not understand.", p.Name, a.PCur, a.DCur, other.Name),
-					"Update the older program, or set Config.ProtocolVersion and DelegateProtocolVersion to what all understand.", nil})
+					fmt.Sprintf("%s uses protocol version %d and delegate protocol version %d, a combination that %s does not support.", p.Name, a.PCur, a.DCur, other.Name),
+					"Upgrade the older application, or set Config.ProtocolVersion and DelegateProtocolVersion to versions that all members support.", nil})
 				break
 			}
 		}
@@ -427,15 +437,15 @@ func missing(patients []*patient) (findings []finding) {
 	}
 	for _, key := range slices.Sorted(maps.Keys(all)) {
 		names, lost := all[key].names, all[key].by
-		text := fmt.Sprintf("%s %s not list %s, which others list.", several(names), verb(names, "does", "do"), several(lost))
+		text := fmt.Sprintf("%s %s not list %s, although other members do.", several(names), verb(names, "does", "do"), several(lost))
 		if slices.Equal(all.of(names).names, lost) {
 			if lost[0] < names[0] { // one finding for both sides
 				continue
 			}
-			text = fmt.Sprintf("There are two clusters, which do not list each other: %s on one side, %s on the other.", several(names), several(lost))
+			text = fmt.Sprintf("There are two separate clusters, one with %s and one with %s.", several(names), several(lost))
 		}
 		findings = append(findings, finding{"views", names, text,
-			"The cluster may be split: these parts cannot reach each other, or never met. Join one with the other, or set Config.Seeds. A Config.CIDRsAllowed that leaves a node out has the same effect.", nil})
+			"These nodes either cannot reach each other or never joined each other. Join them, or set Config.Seeds. Also check that Config.CIDRsAllowed includes every node.", nil})
 	}
 	return findings
 }

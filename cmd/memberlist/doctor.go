@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
-	"flag"
 	"fmt"
 	"maps"
 	"math"
@@ -87,7 +86,7 @@ func (c *command) doctor(ctx context.Context, args []string) (int, error) {
 		forgetAt, addrs = by, append(addrs, by)
 	}
 	if members > 0 && (by != "" || len(findings) > 0) { // a change may be on its way
-		c.progress("Something is wrong. Looking once more, for up to %v…", secondLook+c.timeout)
+		c.progress("Found a possible problem. Checking again, for up to %v…", secondLook+c.timeout)
 		select {
 		case <-time.After(time.Until(began.Add(secondLook))):
 		case <-ctx.Done():
@@ -129,30 +128,26 @@ func (c *command) doctor(ctx context.Context, args []string) (int, error) {
 		fmt.Fprint(c.out, untested(patients))
 	}
 	if slices.ContainsFunc(patients, func(p *patient) bool { return p.node.State == memberlist.StateDead }) {
-		fmt.Fprintf(c.out, "\nWhy members died: memberlist why %s%s\n", accessFlags(c.flags), quoted(forgetAt))
+		fmt.Fprintf(c.out, "\nTo find out why members died, run: memberlist why %s%s\n", accessFlags(c.flags), quoted(forgetAt))
 	}
 	return status, nil
 }
 
-// printFindings prints what was found, for people.
+// printFindings prints the findings as text.
 func (c *command) printFindings(findings []finding, asked []*patient, members, examined int) {
-	were := "were"
-	if examined == 1 {
-		were = "was"
-	}
 	switch {
 	case members == 0:
-		fmt.Fprintln(c.out, "No member gave its list.")
+		fmt.Fprintln(c.out, "No node returned a member list.")
 	case examined == 0:
 		var at []string
 		for _, p := range asked {
 			at = append(at, printable(p.Name))
 		}
-		fmt.Fprintf(c.out, "%s %s %s. The members cannot be reached from here at their own addresses, as through a tunnel.\n"+
-			"So this is only what %s. To examine them, run doctor on a machine that reaches them.\n",
-			several(at), verb(at, "lists", "list"), count(members, "member"), verb(at, "that list says", "these lists say"))
+		fmt.Fprintf(c.out, "%s %s %s, but their advertised addresses are unreachable from here, as is usual through a tunnel.\n"+
+			"This report is based only on %s. To examine the members, run doctor on a host that can reach them.\n",
+			several(at), verb(at, "lists", "list"), count(members, "member"), verb(at, "that list", "those lists"))
 	default:
-		fmt.Fprintf(c.out, "Found %s, of which %d %s examined from here.\n", count(members, "member"), examined, were)
+		fmt.Fprintf(c.out, "Found %s and examined %d from this host.\n", count(members, "member"), examined)
 	}
 	for _, f := range findings {
 		fmt.Fprintf(c.out, "\n%s\n  → %s\n", f.Text, strings.Replace(f.Advice, "\n", "\n    ", 1))
@@ -160,14 +155,14 @@ func (c *command) printFindings(findings []finding, asked []*patient, members, e
 	switch {
 	case len(findings) > 0:
 	case examined == 0:
-		fmt.Fprintln(c.out, "No problem found: it has nobody as suspect or dead.")
+		fmt.Fprintln(c.out, "No problem found: no member is listed as suspect or dead.")
 	default:
-		checked := "this node answers"
+		checked := "the node responds"
 		if examined > 1 {
-			checked = fmt.Sprintf("these %d nodes agree, and answer", examined)
+			checked = fmt.Sprintf("these %d nodes agree on the member list and respond", examined)
 		}
-		fmt.Fprintf(c.out, "No problem found: %s packets and streams.\n"+
-			"A node that is not in their lists was not checked. If an alert names one, add its address: memberlist doctor ADDR ADDR\n", checked)
+		fmt.Fprintf(c.out, "No problem found: %s to pings and streams.\n"+
+			"Nodes outside the member list were not checked. To check one, add its address to this command.\n", checked)
 	}
 }
 
@@ -182,7 +177,7 @@ func untested(patients []*patient) string {
 	if len(names) == 0 || len(names) == len(patients) {
 		return ""
 	}
-	return "Not tested: whether other machines reach " + several(names) + " on this one. For that, run doctor on another machine.\n"
+	return "To test whether other hosts can reach " + several(names) + " on this host, run doctor on another host.\n"
 }
 
 // askJournals asks members what they noted about the ways between them, which this program does not take.
@@ -212,15 +207,15 @@ func (q *inquiry) blocked() []finding {
 		if !is || !d.survived() || len(d.others) < 2 || d.to < -recent || q.members[d.name].mayHaveEnded(d.to) {
 			continue
 		}
-		text, advice := "%[2]s could not reach %[1]s on TCP", "Open its port for TCP, in the firewall of its machine and on the way."
+		text, advice := "%[2]s could not reach %[1]s over TCP", openPort("TCP")
 		if kind == "udp" {
-			text, advice = "pings between %s and %s were answered on TCP, but not on UDP", "Let UDP pass the firewall of "+d.name+", in both directions."
+			text, advice = "probes between %s and %s succeeded over TCP but not over UDP", "Allow UDP in both directions in the firewall of "+d.name+"."
 		} else if d.onlyNoted {
-			text, advice = "%s could not reach %s on TCP", "Look at the machine of "+d.name+" first: let it connect to their ports."
+			text, advice = "%s could not reach %s over TCP", "Check the host of "+d.name+" first: it must allow outbound TCP to their ports."
 		}
 		findings = append(findings, finding{kind, []string{d.name},
-			fmt.Sprintf("%s answers from here, but the members noted that %s, last %v ago.", d.name, fmt.Sprintf(text, d.name, several(d.others)), max(-d.to, 0).Round(time.Second)),
-			fmt.Sprintf("%s After a repair, this is reported for up to %.0f s more.", advice, recent.Seconds()), nil})
+			fmt.Sprintf("%s is reachable from here, but the journals show that %s, most recently %v ago.", d.name, fmt.Sprintf(text, d.name, several(d.others)), max(-d.to, 0).Round(time.Second)),
+			fmt.Sprintf("%s This finding can persist for up to %.0f s after the fix.", advice, recent.Seconds()), nil})
 	}
 	return findings
 }
@@ -240,21 +235,6 @@ func searcher(patients []*patient) string {
 		}
 	}
 	return ""
-}
-
-// accessFlags returns the flags that were set to reach the cluster, for advice to run another command. It does not
-// show a key.
-func accessFlags(flags *flag.FlagSet) string {
-	text := ""
-	flags.Visit(func(f *flag.Flag) {
-		switch {
-		case f.Name == "key":
-			text += "-key … "
-		case f.Name == "label", f.Name == "key-file", strings.HasPrefix(f.Name, "tls-"):
-			text += "-" + f.Name + " " + quoted(f.Value.String()) + " "
-		}
-	})
-	return text
 }
 
 // askAll asks nodes for their lists, all at the same time. It returns the number of members in these, the members
@@ -377,7 +357,7 @@ type examination struct {
 func (e *examination) examine(ctx context.Context, p *patient) {
 	at, err := netip.ParseAddrPort(p.Addr)
 	if err != nil {
-		p.silent, p.err = true, cmp.Or(p.err, fmt.Errorf("%s is no address", p.Addr))
+		p.silent, p.err = true, cmp.Or(p.err, fmt.Errorf("invalid address %s", p.Addr))
 		return
 	}
 	limited, cancel := context.WithTimeout(ctx, e.limit)

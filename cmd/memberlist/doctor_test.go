@@ -41,7 +41,7 @@ func join(t *testing.T, m, to *memberlist.Memberlist) {
 // found runs doctor, and returns its findings by kind.
 func found(t *testing.T, args ...string) map[string]finding {
 	t.Helper()
-	out, complaints, status := output(t, append([]string{"doctor", "-json", "-timeout", "500ms"}, args...)...)
+	out, complaints, status := output(t, append([]string{"doctor", "-json", "-timeout", "2s"}, args...)...)
 	var got struct{ Findings []finding }
 	require.NoError(t, json.Unmarshal([]byte(out), &got), out+complaints)
 	require.Equal(t, len(got.Findings) > 0, status == exitBad, complaints)
@@ -94,7 +94,7 @@ func TestDoctorFindsNothingInAHealthyCluster(t *testing.T) {
 	out, complaints, status := output(t, "doctor", a.LocalNode().Address())
 	require.Zero(t, status, out+complaints)
 	require.Contains(t, out, "these 3 nodes agree")
-	require.Contains(t, out, "was not checked")
+	require.Contains(t, out, "were not checked")
 }
 
 // The guide for whoever is on call shows what doctor prints when one of three nodes was killed.
@@ -111,7 +111,7 @@ func TestGuideShowsWhatDoctorPrints(t *testing.T) {
 	require.NoError(t, c.Shutdown())
 	address := regexp.MustCompile(`[0-9]+(\.[0-9]+){3}(:[0-9]+)?`)
 	want, got := address.ReplaceAllString(shown, "ADDR"), ""
-	for range 60 { // until the others have noticed
+	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); { // until the others have noticed
 		out, _, _ := output(t, "doctor", a.LocalNode().Address())
 		if got = address.ReplaceAllString(out, "ADDR"); got == want {
 			return
@@ -145,10 +145,10 @@ func TestAdviceForANodeThatDoesNotAnswer(t *testing.T) {
 		f, _ := p.unreachable([]*patient{p})
 		return f.Advice
 	}
-	require.Contains(t, silent(&net.OpError{Op: "dial", Err: os.NewSyscallError("connect", syscall.ECONNREFUSED)}), "Start it again.")
+	require.Contains(t, silent(&net.OpError{Op: "dial", Err: os.NewSyscallError("connect", syscall.ECONNREFUSED)}), "Restart it.")
 	advice := silent(os.ErrDeadlineExceeded)
-	require.Contains(t, advice, "give doctor that address too")
-	require.NotContains(t, advice, "tart it again")
+	require.Contains(t, advice, "add its new address")
+	require.NotContains(t, advice, "Restart it")
 }
 
 // listed is a node in a list, at a port of one machine.
@@ -164,9 +164,9 @@ func TestDoctorSaysWhichNodeToRename(t *testing.T) {
 	}
 	patients := []*patient{list("a", 1, 8), list("b", 2, 8), list("x", 8, 8), list("x", 9, 9)}
 	for _, x := range patients[2:] {
-		require.Contains(t, x.namesakes(patients)[0].Advice, "Give the one at 10.0.0.1:9 another Config.Name")
+		require.Contains(t, x.namesakes(patients)[0].Advice, "Change Config.Name on the node at 10.0.0.1:9")
 	}
-	require.Equal(t, "Give each node a Config.Name of its own.", patients[2].namesakes(patients[2:])[0].Advice)
+	require.Equal(t, "Give each node a unique Config.Name.", patients[2].namesakes(patients[2:])[0].Advice)
 }
 
 func TestDoctorSaysWhatIsWrong(t *testing.T) {
@@ -297,7 +297,8 @@ func TestDoctorSaysWhatIsWrong(t *testing.T) {
 			require.Contains(t, got, kind)
 			require.Equal(t, nodes, got[kind].Nodes)
 			require.NotEmpty(t, got[kind].Advice)
-			require.Equal(t, t.Name() == "TestDoctorSaysWhatIsWrong/frozen", strings.Contains(got[kind].Advice, "it hangs"))
+			hangs := strings.HasSuffix(t.Name(), "/frozen") || strings.HasSuffix(t.Name(), "/other_port")
+			require.Equal(t, hangs, strings.Contains(got[kind].Advice, "hung or stopped"))
 		})
 	}
 }
@@ -308,16 +309,19 @@ func TestDoctorExaminesTheIllNodeAlone(t *testing.T) {
 	ended := node(t, "ended")
 	require.NoError(t, ended.Shutdown())
 	for want, addr := range map[string]string{
-		"it may hang or be stopped":                deaf(t),
-		"the process has most likely ended":        ended.LocalNode().Address(),
-		"Open its port for TCP":                    packetsOnly(t, node(t, "a").LocalNode().Address()),
-		"add the address of another member":        deaf(t),
-		"by default 7946, and not that of metrics": deaf(t),
+		"hung or stopped":                   deaf(t),
+		"the process has probably exited":   ended.LocalNode().Address(),
+		"Open its port for TCP":             packetsOnly(t, node(t, "a").LocalNode().Address()),
+		"add the address of another member": deaf(t),
+		"not a metrics or HTTP port":        deaf(t),
 	} {
-		out, complaints, status := output(t, "doctor", "-timeout", "1s", addr)
-		require.Equal(t, exitBad, status, complaints)
-		require.Contains(t, out, want)
-		require.Contains(t, out, addr)
+		t.Run(want, func(t *testing.T) {
+			t.Parallel()
+			out, complaints, status := output(t, "doctor", "-timeout", "2s", addr)
+			require.Equal(t, exitBad, status, complaints)
+			require.Contains(t, out, want)
+			require.Contains(t, out, addr)
+		})
 	}
 	_, complaints, status := output(t, "doctor", "no such host")
 	require.Equal(t, exitError, status, complaints)
@@ -377,8 +381,8 @@ func TestDoctorNamesATunnelThatLeadsNowhere(t *testing.T) {
 		}
 	}()
 	named := func(args ...string) {
-		out, complaints, _ := output(t, append([]string{"doctor", "-timeout", "1s", tunnel.Addr().String()}, args...)...)
-		require.Contains(t, out+complaints, "leads through a tunnel", args)
+		out, complaints, _ := output(t, append([]string{"doctor", "-timeout", "2s", tunnel.Addr().String()}, args...)...)
+		require.Contains(t, out+complaints, "is a tunnel or a proxy", args)
 	}
 	named()
 	named("-label", "shop")
@@ -410,16 +414,16 @@ func TestDoctorThroughATunnel(t *testing.T) {
 	require.Empty(t, found(t, tunnel))
 	out, complaints, status := output(t, "doctor", tunnel)
 	require.Zero(t, status, complaints)
-	require.Contains(t, out, "cannot be reached from here")
+	require.Contains(t, out, "unreachable from here")
 
 	require.Empty(t, found(t, tunnel, streamsOnly(t, at)), "two tunnels to one cluster")
 	node(t, "apart", advertising(t, closed()), idle)
 	require.Contains(t, found(t, tunnel, streamsOnly(t, at)), "views")
 	nobody := closed()
-	out, _, status = output(t, "doctor", "-timeout", "500ms", nobody, tunnel)
+	out, _, status = output(t, "doctor", "-timeout", "2s", nobody, tunnel)
 	require.Equal(t, exitBad, status, out)
 	require.Contains(t, out, tunnel+" lists 2 members")
-	require.Contains(t, out, nobody+" answers neither packets nor streams")
+	require.Contains(t, out, nobody+" does not respond to pings or streams")
 
 	dead := &patient{line: line{Name: "c", Addr: "10.0.0.3:7946"}, node: listed("c", 7946, memberlist.StateDead), silent: true, err: memberlist.ErrTimeout}
 	living := &patient{line: line{Name: "a", Addr: "10.0.0.1:7946"}, node: listed("a", 7946, memberlist.StateAlive), silent: true, err: memberlist.ErrTimeout}
@@ -434,7 +438,7 @@ func TestDoctorReadsTheCertificateOfAStranger(t *testing.T) {
 	ca, cert, key := pemFiles(t)
 	private, err := tls.LoadX509KeyPair(cert, key)
 	require.NoError(t, err)
-	for want, begin := range map[string]time.Time{"ended on": time.Now().Add(-2 * time.Hour), "is not valid before": time.Now().Add(time.Hour)} {
+	for want, begin := range map[string]time.Time{"expired on": time.Now().Add(-2 * time.Hour), "is not valid until": time.Now().Add(time.Hour)} {
 		issuer, err := x509.ParseCertificate(private.Certificate[0])
 		require.NoError(t, err)
 		template := &x509.Certificate{SerialNumber: big.NewInt(2), NotBefore: begin, NotAfter: begin.Add(time.Hour), DNSNames: []string{"late"}}
@@ -456,9 +460,9 @@ func TestDoctorReadsTheCertificateOfAStranger(t *testing.T) {
 		}()
 		flags := []string{"-tls-ca", ca, "-tls-cert", cert, "-tls-key", key}
 		for _, beside := range [][]string{nil, {secureNode(t, ca, cert, key).LocalNode().Address()}} {
-			out, complaints, _ := output(t, slices.Concat([]string{"doctor", "-timeout", "1s"}, flags, beside, []string{listener.Addr().String()})...)
+			out, complaints, _ := output(t, slices.Concat([]string{"doctor", "-timeout", "2s"}, flags, beside, []string{listener.Addr().String()})...)
 			require.Contains(t, out, "The certificate of "+listener.Addr().String()+" "+want, complaints)
-			require.NotContains(t, out, "answers neither")
+			require.NotContains(t, out, "does not respond to pings")
 		}
 	}
 }
@@ -473,7 +477,7 @@ func TestNamesAreNoCommands(t *testing.T) {
 	for _, f := range found(t, a.LocalNode().Address()) {
 		lines := strings.Split(f.Advice, "\n")
 		require.Len(t, lines, 2)
-		require.Equal(t, "memberlist forget "+a.LocalNode().Address()+` $'db\necho this runs #'`, lines[1])
+		require.Equal(t, "memberlist forget "+a.LocalNode().Address()+` $'db\x0aecho this runs #'`, lines[1])
 		require.NotContains(t, f.Text, "\n")
 		require.Equal(t, []string{name}, f.Nodes)
 	}
@@ -481,7 +485,7 @@ func TestNamesAreNoCommands(t *testing.T) {
 	accuser := &patient{line: line{Name: name}, list: names.enter([]memberlist.NodeState{listed("x", 1, memberlist.StateDead)})}
 	got := accused([]string{"x"}, []*patient{accuser, {line: line{Name: "x"}, list: names.enter(nil)}})
 	require.Len(t, got, 1)
-	require.Contains(t, got[0].Text, name+" sees it dead")
+	require.Contains(t, got[0].Text, name+" lists it as dead")
 }
 
 func TestDoctorKnowsThatCertificatesCanLiveForAnHour(t *testing.T) {
@@ -527,7 +531,7 @@ func TestDoctorReadsCertificates(t *testing.T) {
 	p.err, p.begins, p.ends = errors.New("invalid"), time.Now().Add(time.Hour), time.Now().Add(2*time.Hour)
 	got = diagnose([]*patient{p})
 	require.Len(t, got, 1)
-	require.Contains(t, got[0].Text, "is not valid before")
+	require.Contains(t, got[0].Text, "is not valid until")
 	require.Contains(t, got[0].Advice, "A clock is wrong")
 }
 
@@ -538,8 +542,8 @@ func TestDoctorTellsAddressFamiliesApart(t *testing.T) {
 	b := &patient{line: line{Name: "b", Addr: "[fd00::2]:7946"}, list: names.enter([]memberlist.NodeState{listed("a", 7946, memberlist.StateDead)})}
 	got := accused([]string{"a", "b"}, []*patient{a, b})
 	require.Len(t, got, 1)
-	require.Contains(t, got[0].Text, "one side announces an IPv4 address, the other an IPv6 one")
-	require.Contains(t, got[0].Advice, "Config.AdvertiseAddr of a")
+	require.Contains(t, got[0].Text, "One side advertises IPv4 addresses and the other IPv6")
+	require.Contains(t, got[0].Advice, "Config.AdvertiseAddr on a")
 }
 
 // The lists of thousands of nodes are kept at the same time.
@@ -569,7 +573,7 @@ func TestAdviceCanBeCopied(t *testing.T) {
 	if err != nil {
 		t.Skip(err)
 	}
-	for _, name := range []string{"web-1", "Anna's Mac", "dep 1", "node $HOME", "a;b", "`id`", `back\slash`, `"`, "", "tab\there'", "\x1b[2J\xff\\", "[::1]:7946", "*", "~", "ü"} {
+	for _, name := range []string{"web-1", "Anna's Mac", "dep 1", "node $HOME", "a;b", "`id`", `back\slash`, `"`, "", "tab\there'", "\x1b[2J\xff\\", "[::1]:7946", "*", "~", "ü", "a\u202eb'!c"} {
 		word := quoted(name)
 		require.Equal(t, word, printable(word))
 		out, err := exec.CommandContext(t.Context(), bash, "-c", "printf '%s|' "+word).Output()
@@ -591,13 +595,13 @@ func TestDoctorGroupsAccusations(t *testing.T) {
 		return &patient{line: line{Name: name}, list: names.enter(nodes)}
 	}
 	for want, patients := range map[string][]*patient{
-		"The cluster is split: a and b on one side, c, d and e on the other.": {list("a", "cde"), list("b", "cde"), list("c", "ab"), list("d", "ab"), list("e", "ab")},
-		"b and c answer from here, but a sees them dead or suspect.":          {list("a", "bc"), list("b", ""), list("c", "")},
+		"The cluster is partitioned, with a and b on one side and c, d and e on the other.": {list("a", "cde"), list("b", "cde"), list("c", "ab"), list("d", "ab"), list("e", "ab")},
+		"b and c are reachable from here, but a lists them as dead or suspect.":             {list("a", "bc"), list("b", ""), list("c", "")},
 	} {
 		got := accused([]string{"a", "b", "c", "d", "e"}[:len(patients)], patients)
 		require.Len(t, got, 1)
 		require.Contains(t, got[0].Text, want)
-		require.Equal(t, len(patients) == 3, strings.Contains(got[0].Advice, "look at a first"))
+		require.Equal(t, len(patients) == 3, strings.Contains(got[0].Advice, "check a first"))
 	}
 }
 
@@ -605,8 +609,8 @@ func TestDoctorGroupsAccusations(t *testing.T) {
 func TestAdviceNamesTheFlagsOfTheCluster(t *testing.T) {
 	c := &command{flags: flag.NewFlagSet("doctor", flag.ContinueOnError)}
 	c.clusterFlags()
-	require.NoError(t, c.flags.Parse([]string{"-tls-ca", "my ca.pem", "-key", "secret", "-timeout", "1s", "addr"}))
-	require.Equal(t, "-key … -tls-ca 'my ca.pem' ", accessFlags(c.flags))
+	require.NoError(t, c.flags.Parse([]string{"-tls-ca", "my ca.pem", "-key", "secret", "-tls-key", "/dev/fd/63", "-timeout", "1s", "addr"}))
+	require.Equal(t, `-key "${MEMBERLIST_KEY:?}" -tls-ca 'my ca.pem' -tls-key "${TLS_KEY_FILE:?}" `, accessFlags(c.flags))
 }
 
 // A dead member is listed until it is forgotten.
@@ -622,10 +626,10 @@ func TestForget(t *testing.T) {
 	addr := a.LocalNode().Address()
 	_, complaints, status := output(t, "forget", addr, "b")
 	require.Equal(t, exitError, status)
-	require.Contains(t, complaints, "only a dead one")
+	require.Contains(t, complaints, "only a dead")
 	_, complaints, status = output(t, "forget", addr)
 	require.Equal(t, exitError, status)
-	require.Contains(t, complaints, "the name of the dead one")
+	require.Contains(t, complaints, "the name of the dead member")
 	require.NoError(t, b.Shutdown())
 	for await(t, changes) != memberlist.StateDead {
 	}
@@ -634,14 +638,14 @@ func TestForget(t *testing.T) {
 	require.Equal(t, exitBad, status)
 	require.Regexp(t, `(?m)^b .* dead `, out)
 	_, complaints, _ = output(t, "forget", addr, "B")
-	require.Contains(t, complaints, "The dead ones are b at "+b.LocalNode().Address())
+	require.Contains(t, complaints, "Dead members: b at "+b.LocalNode().Address())
 	elsewhere := node(t, "elsewhere").LocalNode().Address() // so the node does not forget, like one of hashicorp/memberlist
 	_, complaints, status = output(t, "forget", streamsOnly(t, addr, addr, elsewhere, addr), "b")
 	require.Equal(t, exitError, status)
-	require.Contains(t, complaints, "still searches for b")
-	out, complaints, status = output(t, "forget", addr, "b")
+	require.Contains(t, complaints, "still lists b as dead")
+	out, complaints, status = output(t, "force-leave", addr, "b")
 	require.Zero(t, status, complaints)
-	require.Equal(t, "b is forgotten\n", out)
+	require.Equal(t, "Removed b from the cluster.\n", out)
 	require.Eventually(t, func() bool { return len(a.Lost()) == 0 }, time.Minute, 5*time.Millisecond)
 	out, _, status = output(t, "peek", addr)
 	require.Zero(t, status, out)
@@ -649,6 +653,7 @@ func TestForget(t *testing.T) {
 
 // Who finds a dead member also wants to know why it died.
 func TestDoctorNamesTheCommandWhy(t *testing.T) {
+	t.Parallel()
 	a, b := node(t, "a"), node(t, "b")
 	join(t, b, a)
 	require.NoError(t, b.Shutdown())
@@ -656,7 +661,7 @@ func TestDoctorNamesTheCommandWhy(t *testing.T) {
 	require.Eventually(t, func() bool { return len(a.Lost()) == 1 }, time.Minute, 100*time.Millisecond)
 	out, _, status := output(t, "doctor", at)
 	require.Equal(t, exitBad, status)
-	require.Contains(t, out, "\nWhy members died: memberlist why "+at+"\n")
+	require.Contains(t, out, "\nTo find out why members died, run: memberlist why "+at+"\n")
 }
 
 // If all members on other machines fail in the same way, this machine comes first.
@@ -688,7 +693,7 @@ func TestDoctorNamesThisMachineFirst(t *testing.T) {
 		}
 		got := diagnose(patients)
 		require.Len(t, got, c.findings, name)
-		require.Equal(t, c.kind != "", strings.Contains(got[0].Advice, "this machine first"), name)
+		require.Equal(t, c.kind != "", strings.Contains(got[0].Advice, "this host first"), name)
 		if c.kind != "" {
 			require.Equal(t, c.kind, got[0].Kind, name)
 			require.Equal(t, []string{"n2", "n3"}, got[0].Nodes, name)
@@ -711,7 +716,7 @@ func TestDoctorFindsWhoCannotConnect(t *testing.T) {
 	var got finding
 	require.Eventually(t, func() bool {
 		got = found(t, "-timeout", "10s", b.LocalNode().Address())["tcp"]
-		return strings.Contains(got.Text, "x could not reach a and b on TCP")
+		return strings.Contains(got.Text, "x could not reach a and b over TCP")
 	}, time.Minute, 50*time.Millisecond)
 	require.Equal(t, []string{"x"}, got.Nodes)
 }
@@ -739,7 +744,7 @@ func TestDoctorReadsJournals(t *testing.T) {
 		require.Len(t, got, 1)
 		require.Equal(t, kind, got[0].Kind)
 		require.Equal(t, []string{"x"}, got[0].Nodes)
-		require.Contains(t, got[0].Text, "last 3s ago")
+		require.Contains(t, got[0].Text, "most recently 3s ago")
 		require.Empty(t, blocked(reason, now-130, -time.Hour, "a", "b"), "it is over")
 		require.Empty(t, blocked(reason, now-3, -time.Second, "a", "b"), "it was restarted")
 		require.Empty(t, blocked(reason, now-3, -time.Hour, "a"), "either end")
@@ -748,7 +753,7 @@ func TestDoctorReadsJournals(t *testing.T) {
 
 func TestDoctorSaysWhatItCannotTest(t *testing.T) {
 	here, there := &patient{line: line{Name: "a"}, here: true}, &patient{line: line{Name: "b"}}
-	require.Contains(t, untested([]*patient{here, there}), "whether other machines reach a ")
+	require.Contains(t, untested([]*patient{here, there}), "whether other hosts can reach a ")
 	require.Empty(t, untested([]*patient{here, here}))
 	require.Empty(t, untested([]*patient{there, there}))
 }

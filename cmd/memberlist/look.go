@@ -40,8 +40,8 @@ type filter struct{ state, name string }
 
 func (c *command) filterFlags() *filter {
 	f := new(filter)
-	c.flags.StringVar(&f.state, "state", "", "only nodes in these `states`, separated by commas: alive, suspect, dead, left")
-	c.flags.StringVar(&f.name, "name", "", "only nodes whose name matches this `regexp`")
+	c.flags.StringVar(&f.state, "state", "", "show only nodes in these comma-separated `states`: alive, suspect, dead, left")
+	c.flags.StringVar(&f.name, "name", "", "show only nodes whose name matches this `regexp`")
 	return f
 }
 
@@ -54,7 +54,7 @@ func (f *filter) selector() (func(line) bool, error) {
 	states := strings.FieldsFunc(strings.ToLower(f.state), func(r rune) bool { return r == ',' || r == ' ' })
 	for _, state := range states {
 		if !slices.Contains([]string{"alive", "suspect", "dead", "left"}, state) {
-			return nil, fmt.Errorf("-state: %q is none of alive, suspect, dead and left", state)
+			return nil, fmt.Errorf("-state: unknown state %q; use alive, suspect, dead or left", state)
 		}
 	}
 	return func(l line) bool {
@@ -87,7 +87,7 @@ func (c *command) printNodes(lines []line) error {
 	return c.table("NAME\tADDRESS\t"+c.coloured("STATE")+"\tINCARNATION\tPROTOCOL\tMETA", rows)
 }
 
-func (c *command) peek(ctx context.Context, args []string) (int, error) {
+func (c *command) members(ctx context.Context, args []string) (int, error) {
 	c.clusterFlags()
 	selection := c.filterFlags()
 	addrs, err := c.parse(args, 1, 1)
@@ -192,7 +192,7 @@ func (c *command) diff(ctx context.Context, args []string) (int, error) {
 		}
 	}
 	if len(found) == 0 && c.onTerminal() {
-		fmt.Fprintln(c.out, "The lists agree.")
+		fmt.Fprintln(c.out, "The member lists agree.")
 	}
 	return status, nil
 }
@@ -201,13 +201,13 @@ func (c *command) watch(ctx context.Context, args []string) (int, error) {
 	c.clusterFlags()
 	selection := c.filterFlags()
 	interval := time.Second
-	c.flags.Var((*period)(&interval), "interval", "`duration` between two requests")
+	c.flags.Var((*period)(&interval), "interval", "`duration` between requests")
 	addrs, err := c.parse(args, 1, 1)
 	if err != nil {
 		return 0, err
 	}
 	if interval <= 0 {
-		return 0, fmt.Errorf("the interval is %v", interval)
+		return 0, fmt.Errorf("-interval must be positive, got %v", interval)
 	}
 	wanted, err := selection.selector()
 	if err != nil {
@@ -289,7 +289,7 @@ func (c *command) printChanges(changes []change) error {
 
 // redraw clears the terminal, and prints the list and the last changes.
 func (c *command) redraw(addr string, now []line, recent []change) error {
-	fmt.Fprintf(c.out, "\x1b[H\x1b[2J%s  %d nodes  %s\n\n", printable(addr), len(now), time.Now().Format(time.TimeOnly))
+	fmt.Fprintf(c.out, "\x1b[H\x1b[2J%s  %s  %s\n\n", printable(addr), count(len(now), "node"), time.Now().Format(time.TimeOnly))
 	if err := c.printNodes(now); err != nil {
 		return err
 	}

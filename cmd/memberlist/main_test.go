@@ -38,6 +38,11 @@ func TestMain(m *testing.M) {
 	if os.Getenv(asProgram) != "" {
 		main()
 	}
+	// These tests spend their time waiting, so the default of one test per core is far too low.
+	// A -parallel flag on the command line still takes precedence.
+	if err := flag.Set("test.parallel", "32"); err != nil {
+		panic(err)
+	}
 	os.Exit(m.Run())
 }
 
@@ -126,7 +131,7 @@ func TestPortOfAWebServer(t *testing.T) {
 	require.NoError(t, err)
 	_, complaints, status := output(t, "doctor", "-label", "lab", "127.0.0.1:"+port, "127.0.0.2:"+port)
 	require.Equal(t, exitError, status)
-	require.Contains(t, complaints, "port of a web server")
+	require.Contains(t, complaints, "belongs to a web server")
 	require.Contains(t, complaints, ": memberlist doctor -label lab 127.0.0.1 127.0.0.2\n")
 	_, complaints, _ = output(t, "peek", "-timeout", "100ms", "127.0.0.1:"+port) // some wait for the rest of a request
 	require.Contains(t, complaints, ": memberlist peek 127.0.0.1\n")
@@ -182,18 +187,19 @@ func TestAgentAndPingOverTLS(t *testing.T) {
 
 	agent := program(t.Context(), append([]string{"agent", "-name", "other", "-bind", "127.0.0.1:0", "-join", addr}, flags...)...)
 	said := lines(t, agent)
-	require.Contains(t, next(t, said), "node other listens on 127.0.0.1:")
+	require.Contains(t, next(t, said), "node other is listening on 127.0.0.1:")
 	require.Equal(t, "joined, 2 members", next(t, said))
 	require.NoError(t, agent.Process.Signal(os.Interrupt))
 	require.NoError(t, agent.Wait())
 
 	_, complaints, status = output(t, "agent", "-bind", "127.0.0.1:0", "-tls-ca", ca)
 	require.Equal(t, exitError, status)
-	require.Contains(t, complaints, "-tls-cert and -tls-key are missing")
+	require.Contains(t, complaints, "-tls-cert and -tls-key are required")
 }
 
 // The TLS files can be pipes, which have their content only once.
 func TestTLSFilesAreReadOnce(t *testing.T) {
+	t.Parallel()
 	if _, err := os.Stat("/dev/fd"); err != nil {
 		t.Skip("the system has no names for pipes")
 	}
@@ -201,7 +207,7 @@ func TestTLSFilesAreReadOnce(t *testing.T) {
 	a := secureNode(t, ca, cert, key)
 	text, err := os.ReadFile(ca)
 	require.NoError(t, err)
-	for command, says := range map[string]string{"ping": "answer from", "doctor": "certificate of node"} {
+	for command, says := range map[string]string{"ping": "ack from", "doctor": "certificate of node"} {
 		r, w, err := os.Pipe()
 		require.NoError(t, err)
 		defer r.Close()
@@ -233,9 +239,9 @@ func TestPeekOverTLS(t *testing.T) {
 	for complaint, args := range map[string][]string{
 		"it speaks TLS":                       {"peek", addr},
 		"the node does not speak TLS":         append(append([]string{"peek"}, flags...), plain),
-		"refuses the certificate":             {"peek", "-tls-ca", ca, "-tls-name", "node", addr},
+		"rejected the client certificate":     {"peek", "-tls-ca", ca, "-tls-name", "node", addr},
 		"valid for node, other, not third":    {"peek", "-tls-ca", ca, "-tls-cert", cert, "-tls-key", key, "third/" + addr},
-		"-tls-ca is missing":                  {"peek", "-tls-name", "node", addr},
+		"require -tls-ca":                     {"peek", "-tls-name", "node", addr},
 		"no such file":                        {"peek", "-tls-ca", ca + "x", addr},
 		"has no certificate in PEM format":    {"peek", "-tls-ca", key, addr},
 		"failed to find certificate PEM data": {"peek", "-tls-ca", ca, "-tls-cert", key, "-tls-key", key, addr},
@@ -326,7 +332,7 @@ func TestSelection(t *testing.T) {
 	}
 	_, complaints, status := output(t, "peek", "-state", "lame", addr)
 	require.Equal(t, exitError, status)
-	require.Contains(t, complaints, "none of alive, suspect, dead and left")
+	require.Contains(t, complaints, "use alive, suspect, dead or left")
 }
 
 // The script for bash completes commands and flags.
@@ -338,7 +344,7 @@ func TestCompletion(t *testing.T) {
 	}
 	script, _, status := output(t, "completion", "bash")
 	require.Zero(t, status)
-	for typed, want := range map[string]string{"memberlist pe": "peek", "memberlist peek -tls-c": "-tls-ca\n-tls-cert"} {
+	for typed, want := range map[string]string{"memberlist pe": "peek", "memberlist for": "forget\nforce-leave", "memberlist peek -tls-c": "-tls-ca\n-tls-cert"} {
 		cmd := program(t.Context())
 		cmd.Path, cmd.Args = bash, []string{"bash", "-c", "memberlist() { " + os.Args[0] + ` "$@"; }` + "\n" + script + `
 COMP_WORDS=(` + typed + `) COMP_CWORD=$((${#COMP_WORDS[@]} - 1))
@@ -355,7 +361,7 @@ func TestPing(t *testing.T) {
 	m := node(t, "a")
 	out, complaints, status := output(t, "ping", m.LocalNode().Address())
 	require.Zero(t, status, complaints)
-	require.Contains(t, out, "answer from "+m.LocalNode().Address())
+	require.Contains(t, out, "ack from "+m.LocalNode().Address())
 	require.Equal(t, 1, m.NumMembers(), "who pings is no member")
 }
 
@@ -435,7 +441,7 @@ func TestAgentJoinsAtTheDefaultPort(t *testing.T) {
 		require.Equal(t, want, got)
 	}
 	_, err = targets(",") // "$SEEDS,"
-	require.ErrorContains(t, err, "a variable that is not set")
+	require.ErrorContains(t, err, "an unset variable")
 }
 
 // Keys can come from a pipe, so that they are on no disk.
@@ -480,8 +486,8 @@ func TestKeyFile(t *testing.T) {
 	}
 	for want, args := range map[string][]string{
 		"no such file":       {"-key-file", path + "x"},
-		"exclude each other": {"-key-file", path, "-key", "30313233343536373839616263646566"},
-		"-key-file takes":    {"-key", path},
+		"mutually exclusive": {"-key-file", path, "-key", "30313233343536373839616263646566"},
+		"use -key-file":      {"-key", path},
 	} {
 		_, complaints, status := output(t, append(append([]string{"peek"}, args...), addr)...)
 		require.Equal(t, exitError, status)
@@ -521,19 +527,22 @@ func TestPingExplainsSilence(t *testing.T) {
 	secure := secureNode(t, ca, cert, private).LocalNode().Address()
 	streams := streamsOnly(t, node(t, "streams").LocalNode().Address())
 	for want, args := range map[string][]string{
-		"connection refused":          {"127.0.0.1:1"},
-		"wrong label":                 {"-key", base64.StdEncoding.EncodeToString(key), sealed},
-		"its key is needed":           {"-label", "lab", sealed},
-		"the key is not one":          {"-label", "lab", "-key", base64.StdEncoding.EncodeToString([]byte("fedcba9876543210")), sealed},
-		"it speaks TLS":               {secure},
-		"UDP packets are lost":        {streams},
-		"with another name is there":  {"two/" + node(t, "one").LocalNode().Address()},
-		"the node does not speak TLS": {"-tls-ca", ca, "-tls-cert", cert, "-tls-key", private, streams},
+		"connection refused":            {"127.0.0.1:1"},
+		"wrong label":                   {"-key", base64.StdEncoding.EncodeToString(key), sealed},
+		"requires a key":                {"-label", "lab", sealed},
+		"the key or the label does not": {"-label", "lab", "-key", base64.StdEncoding.EncodeToString([]byte("fedcba9876543210")), sealed},
+		"it speaks TLS":                 {secure},
+		"not over UDP":                  {streams},
+		"is not named two":              {"two/" + node(t, "one").LocalNode().Address()},
+		"the node does not speak TLS":   {"-tls-ca", ca, "-tls-cert", cert, "-tls-key", private, streams},
 	} {
-		out, complaints, status := output(t, append([]string{"ping", "-timeout", "500ms"}, args...)...)
-		require.Equal(t, exitBad, status, complaints)
-		require.Contains(t, out, "no answer")
-		require.Contains(t, out, want)
+		t.Run(want, func(t *testing.T) {
+			t.Parallel()
+			out, complaints, status := output(t, append([]string{"ping", "-timeout", "2s"}, args...)...)
+			require.Equal(t, exitBad, status, complaints)
+			require.Contains(t, out, "no ack")
+			require.Contains(t, out, want)
+		})
 	}
 }
 
@@ -593,7 +602,7 @@ func TestAgentAndWatch(t *testing.T) {
 
 	agent := program(t.Context(), "agent", "-name", "b", "-bind", "127.0.0.1:0", "-join", addr, "-label", "lab", "-key", secret, "-http", "127.0.0.1:0")
 	said := lines(t, agent)
-	require.Contains(t, next(t, said), "node b listens on 127.0.0.1:")
+	require.Contains(t, next(t, said), "node b is listening on 127.0.0.1:")
 	_, page, _ := strings.Cut(next(t, said), "status page at ")
 	require.Equal(t, "joined, 2 members", next(t, said))
 	answer, err := http.Get(page)
@@ -628,7 +637,7 @@ func TestAgentWarnsOfEmptySecrets(t *testing.T) {
 		var logged strings.Builder
 		agent := program(t.Context(), append([]string{"agent", "-name", "a", "-bind", "127.0.0.1:0"}, test.args...)...)
 		agent.Env, agent.Stderr = append(agent.Env, test.env...), &logged
-		require.Contains(t, next(t, lines(t, agent)), "listens on")
+		require.Contains(t, next(t, lines(t, agent)), "is listening on")
 		require.NoError(t, agent.Process.Signal(os.Interrupt))
 		require.NoError(t, agent.Wait())
 		require.Equal(t, test.warns, strings.Contains(logged.String(), "clear text"), "%v: %s", test, &logged)
@@ -677,16 +686,14 @@ func TestUsage(t *testing.T) {
 		require.Contains(t, complaints, "names a protocol", command)
 	}
 	_, complaints, _ := output(t, "peek", "—json", addr)
-	require.Contains(t, complaints, "the dash of a word processor")
-	_, complaints, _ = output(t, "pek")
-	require.Contains(t, complaints, `unknown command "pek"`)
+	require.Contains(t, complaints, "a typographic dash")
 	out, complaints, status := output(t, "peek", "-help")
 	require.Zero(t, status)
 	require.Empty(t, complaints)
 	require.Contains(t, out, "-label")
 	out, _, status = output(t, "help")
 	require.Zero(t, status)
-	require.Contains(t, out, "print the members that a node lists")
+	require.Contains(t, out, "list the members that a node knows (alias: peek)")
 	_, complaints, status = output(t, "agent", "-bind", "127.0.0.1:0", "-join", "127.0.0.1:1")
 	require.Equal(t, exitError, status)
 	require.Regexp(t, `(?m)^memberlist agent: failed to join 127.0.0.1:1: .*refused$`, complaints)

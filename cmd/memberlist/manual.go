@@ -1,27 +1,27 @@
 package main
 
-// manuals are what "memberlist COMMAND -help" says after the flags: the exit statuses, the fields of the JSON output, and
-// examples. docs/operations.md says which command is for what.
+// manuals holds the text that "memberlist COMMAND -help" prints after the flags: exit statuses,
+// JSON fields and examples.
 var manuals = map[string]string{
 	"doctor": `
-It gets the lists of the members, compares them, and pings each one. If all is well from here, it reads in their journals
-whether UDP or TCP failed between them a moment ago. Give a node that an alert names as a second address: it is examined even
-if no list has it. All addresses have to be of one cluster.
+Doctor fetches and compares the members' lists, and pings each member. If that reveals no problem, it checks their
+journals for recent UDP or TCP failures between them. If an alert names a node, add its address: doctor examines it even
+if no member lists it. All addresses must belong to the same cluster.
 
-The exit status is 1 if the cluster has a problem, and 2 after an error.
+The exit status is 1 if the cluster has a problem, and 2 on error.
 
-With -json it prints "addr"; "members" and "examined", their numbers; and "findings", each with "kind", "nodes", "text" and
-"advice", whose second line is a command to copy.
+With -json it prints "addr"; the counts "members" and "examined"; and "findings", each with "kind", "nodes", "text" and
+"advice". If the advice has a second line, that line is a command to run.
 
 Examples:
 
 $ memberlist doctor 10.0.0.5
-Found 3 members, of which 3 were examined from here.
-No problem found: these 3 nodes agree, and answer packets and streams.
-A node that is not in their lists was not checked. If an alert names one, add its address: memberlist doctor ADDR ADDR
+Found 3 members and examined 3 from this host.
+No problem found: these 3 nodes agree on the member list and respond to pings and streams.
+Nodes outside the member list were not checked. To check one, add its address to this command.
 
 $ memberlist doctor -label shop 10.0.0.5
-memberlist doctor: 10.0.0.5:7946: the node closed the connection without an answer, as for a wrong label ("shop" was sent). If the address leads through a tunnel or a proxy, the node behind it may be down.
+memberlist doctor: 10.0.0.5:7946: the node closed the connection without responding, which suggests a wrong label (sent "shop"). If the address is a tunnel or a proxy, the node behind it may be down.
 `,
 	"why": `
 It asks the members for their journals of the last changes. With names it explains only what happened to these. A process
@@ -46,30 +46,30 @@ Asked 3 members what happened. It is 2026-12-22 13:45:10 UTC.
 c did not answer.
 Nothing happened to b since 2026-12-22 13:44:43.
 `,
-	"peek": `
-The exit status is 1 if a listed node is suspect or dead, and 2 after an error.
+	"members": `
+The exit status is 1 if a listed node is suspect or dead, and 2 on error.
 
-With -json it prints "addr"; "nodes", each with "name", "addr", "state", "incarnation", "protocol" and, if it has any, "meta"
-in base64; and "user_state_bytes", the length of the program state.
+With -json it prints "addr"; "nodes", each with "name", "addr", "state", "incarnation", "protocol" and "meta" (in base64,
+omitted if empty); and "user_state_bytes", the length of the user state.
 
 Examples:
 
-$ memberlist peek 10.0.0.5
+$ memberlist members 10.0.0.5
 NAME  ADDRESS        STATE  INCARNATION  PROTOCOL  META
 a     10.0.0.5:7946  alive  1            2
 b     10.0.0.6:7946  alive  1            2
 c     10.0.0.7:7946  dead   1            2
 
-$ memberlist peek 10.0.0.9
-memberlist peek: 10.0.0.9:7946: dial tcp 10.0.0.9:7946: connect: connection refused
+$ memberlist members 10.0.0.9
+memberlist members: 10.0.0.9:7946: dial tcp 10.0.0.9:7946: connect: connection refused
 `,
 	"diff": `
-It prints nothing if the lists agree.
+Diff prints each node on which the member lists disagree.
 
-The exit status is 1 if they differ, and 2 after an error.
+The exit status is 1 if the lists differ, and 2 on error.
 
-With -json it prints "differences", each with "name" and "lists"; these have "from", an address, and "node", as in "peek", or
-null.
+With -json it prints "differences", each with "name" and "lists". Each list entry has "from", the queried address, and
+"node", which is as in "members", or null if that list lacks the node.
 
 Example:
 
@@ -79,11 +79,13 @@ b
   10.0.0.6: alive at 10.0.0.6:7946, incarnation 1, meta ""
 `,
 	"watch": `
-On a terminal it shows the list and the last changes, otherwise a line for each change, until it is interrupted.
+Watch runs until it is interrupted. On a terminal it shows the member list and the latest changes; otherwise it prints
+one line per change.
 
-The exit status is 2 after an error, such as that the node does not answer any more, and otherwise 0.
+The exit status is 0 when interrupted, and 2 on error, for example if the node stops responding.
 
-With -json it prints a line for each change, with "time", "name", and "node", as in "peek", or null if it is no longer listed.
+With -json it prints one line per change, with "time", "name" and "node", which is as in "members", or null if the node is
+no longer listed.
 
 Example:
 
@@ -95,57 +97,58 @@ $ memberlist watch 10.0.0.5 | cat
 13:45:05 c: dead at 10.0.0.7:7946, incarnation 1, meta ""
 `,
 	"ping": `
-It sends a packet, as nodes do to each other.
+Ping sends the same packet that nodes use to probe each other, without joining the cluster.
 
-The exit status is 1 if there is no answer, and 2 after an error.
+The exit status is 1 if no ack arrives, and 2 on error.
 
 With -json it prints "addr", "answered", and "rtt_seconds" or "error".
 
 Examples:
 
 $ memberlist ping 10.0.0.5
-answer from 10.0.0.5:7946 in 10.898666ms
+ack from 10.0.0.5:7946 in 412µs
 
 $ memberlist ping 10.0.0.9
-no answer from 10.0.0.9:7946
+no ack from 10.0.0.9:7946
 10.0.0.9:7946: dial tcp 10.0.0.9:7946: connect: connection refused
 `,
 	"forget": `
-ADDR is any member, and NAME one that died and will not come back. All nodes stop searching for it, as after "serf
-force-leave". It is listed as left at first, and is a member again if it is started. If it lives, it stays.
+ADDR is any live member, and NAME is a dead member that is gone for good. As with "serf force-leave", all nodes stop trying
+to reconnect to it. It is briefly listed as left, and can rejoin if it is restarted. A running member cannot be removed.
 
-The exit status is 2 after an error, and otherwise 0.
+The exit status is 0 on success and 2 on error.
 
-With -json it prints "forgotten", the name.
+With -json it prints "forgotten", the name of the member.
 
 Examples:
 
 $ memberlist forget 10.0.0.5 c
-c is forgotten
+Removed c from the cluster.
 
 $ memberlist forget 10.0.0.5 b
 memberlist forget: node "b" is alive: only a dead one can be forgotten
 `,
 	"keygen": `
-The exit status is 2 after an error, and otherwise 0.
+The exit status is 0 on success and 2 on error.
 
 With -json it prints "key".
 
-Example, which makes a key file that only you can read:
+Example that creates a key file that only you can read:
 
 $ (umask 077; memberlist keygen >keys)
 `,
 	"agent": `
-It logs to the standard error, and leaves the cluster when it is interrupted.
+The agent logs to standard error, and leaves the cluster gracefully when it is interrupted.
 
-The exit status is 2 after an error, and otherwise 0.
+The exit status is 0 on success and 2 on error.
 
-With -json it prints a line for each "event": listens, with "name" and "addr"; status page, with "url"; joined, with "members".
+With -json it prints one line per "event": listens (with "name" and "addr"), status page (with "url") and joined (with
+"members").
 
 Examples:
 
 $ memberlist agent -name b -bind 10.0.0.6 -join 10.0.0.5 -http 127.0.0.1:8080
-node b listens on 10.0.0.6:7946
+node b is listening on 10.0.0.6:7946
 status page at http://127.0.0.1:8080/
 joined, 2 members
 
@@ -153,16 +156,16 @@ $ memberlist agent -name c -join 10.0.0.9
 memberlist agent: failed to join 10.0.0.9:7946: dial tcp 10.0.0.9:7946: connect: connection refused
 `,
 	"version": `
-The exit status is 2 after an error, and otherwise 0.
+The exit status is 0 on success and 2 on error.
 
 With -json it prints "program", "revision" and "go".
 `,
 	"completion": `
-The exit status is 2 after an error, and otherwise 0.
+The exit status is 0 on success and 2 on error.
 
 With -json it prints "script".
 
-Example, for the file that your shell reads when it starts:
+Example for your shell's startup file:
 
 source <(memberlist completion bash)
 `,

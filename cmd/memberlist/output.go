@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 	"text/tabwriter"
@@ -26,7 +24,7 @@ type sink struct {
 func (o *sink) Write(b []byte) (int, error) {
 	n, err := o.Writer.Write(b)
 	if err != nil && o.err == nil {
-		o.err = fmt.Errorf("the output is incomplete: %w", err)
+		o.err = fmt.Errorf("output is incomplete: %w", err)
 	}
 	return n, err
 }
@@ -44,24 +42,6 @@ func printable(s string) string {
 		s = s[size:]
 	}
 	return out.String()
-}
-
-// plain matches what a shell takes as it is.
-var plain = regexp.MustCompile(`^[A-Za-z0-9_@%+:,./-]+$`)
-
-// quoted returns words as a shell takes them, for a command that is copied.
-func quoted(words ...string) string {
-	words = slices.Clone(words)
-	for i, word := range words {
-		switch safe := printable(word); {
-		case plain.MatchString(word):
-		case safe == word:
-			words[i] = "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
-		default: // bash and zsh read the escapes
-			words[i] = "$'" + strings.NewReplacer(`'`, `\'`).Replace(printable(strings.ReplaceAll(word, `\`, `\\`))) + "'"
-		}
-	}
-	return strings.Join(words, " ")
 }
 
 // count returns a number with the right form of a noun.

@@ -85,7 +85,7 @@ func TestJSONIsDocumented(t *testing.T) {
 	}
 	for command, fields := range printed {
 		known := documented(command)
-		if at := slices.Index(known, "peek"); at >= 0 { // "as in peek"
+		if at := slices.Index(known, "members"); at >= 0 && (command == "diff" || command == "watch") { // "as in members"
 			known = append(slices.Delete(known, at, at+1), "name", "addr", "state", "incarnation", "protocol", "meta")
 		}
 		slices.Sort(fields)

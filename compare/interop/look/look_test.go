@@ -102,7 +102,7 @@ func TestCommandsAtTheReference(t *testing.T) {
 	require.Contains(t, out, two+": not listed")
 	out, status = run("ping", one)
 	require.Zero(t, status, out)
-	require.Contains(t, out, "answer from "+one)
+	require.Contains(t, out, "ack from "+one)
 	require.Equal(t, 1, a.NumMembers(), "who pings is no member")
 	_, err := b.Join([]string{one})
 	require.NoError(t, err)
@@ -156,10 +156,10 @@ func TestDeadMembersOfAMixedCluster(t *testing.T) {
 	require.Equal(t, 1, status, out)
 	at := of[0].LocalNode().Address()
 	for _, name := range []string{"b", "d"} {
-		require.Contains(t, out, "forget -key … -label "+label+" "+at+" "+name)
+		require.Contains(t, out, `forget -key "${MEMBERLIST_KEY:?}" -label `+label+" "+at+" "+name)
 		out, status := run("forget", seed, name)
 		require.Equal(t, 2, status, out)
-		require.Contains(t, out, "try the address of another one")
+		require.Contains(t, out, "try another node's address")
 		out, status = run("forget", at, name)
 		require.Zero(t, status, out)
 	}

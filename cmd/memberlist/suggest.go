@@ -1,0 +1,110 @@
+package main
+
+// This file builds what the program suggests to the user: the intended word after a typo, and
+// commands that can be pasted into a shell.
+
+import (
+	"flag"
+	"fmt"
+	"regexp"
+	"strings"
+)
+
+// nearestWord returns the word that the user most likely meant, or "" if none is similar. A word
+// that starts with the typed text takes precedence.
+func nearestWord(typed string, words []string) (nearest string) {
+	typed = strings.Trim(strings.ToLower(typed), "- ")
+	least := (len(typed) + 1) / 2 // at least half of the typed characters must be right
+	for _, word := range words {
+		if typed != "" && strings.HasPrefix(word, typed) {
+			return word
+		}
+		if d := editDistance(typed, word); d < least || d == least && nearest == "" {
+			nearest, least = word, d
+		}
+	}
+	return nearest
+}
+
+// editDistance returns the number of insertions, deletions, substitutions and swaps of adjacent
+// bytes that turn a into b.
+func editDistance(a, b string) int {
+	var twoAbove, above []int
+	for i := range len(a) + 1 {
+		row := make([]int, len(b)+1)
+		for j := range row {
+			switch {
+			case i == 0 || j == 0:
+				row[j] = i + j
+			case a[i-1] == b[j-1]:
+				row[j] = above[j-1]
+			case i > 1 && j > 1 && a[i-1] == b[j-2] && a[i-2] == b[j-1]:
+				row[j] = 1 + min(above[j], row[j-1], twoAbove[j-2])
+			default:
+				row[j] = 1 + min(above[j], row[j-1], above[j-1])
+			}
+		}
+		twoAbove, above = above, row
+	}
+	return above[len(b)]
+}
+
+// flagVariables maps flags to the environment variables that replace them in a suggested command
+// when their value cannot be repeated. The status page uses the same names.
+var flagVariables = map[string]string{
+	"key": "MEMBERLIST_KEY", "key-file": "KEY_FILE",
+	"tls-ca": "TLS_CA_FILE", "tls-cert": "TLS_CERT_FILE", "tls-key": "TLS_KEY_FILE",
+}
+
+// descriptorPath matches paths that are valid only in this process, such as those of "<(command)".
+var descriptorPath = regexp.MustCompile(`^/(dev/stdin$|dev/fd/|proc/self/)`)
+
+// accessFlags returns the flags that were given to reach the cluster, quoted for a shell and each
+// followed by a space. It never reveals a key. A key or a pipe is replaced by a variable, which the
+// shell reports by name if it is not set.
+func accessFlags(flags *flag.FlagSet) string {
+	text := ""
+	flags.Visit(func(f *flag.Flag) {
+		switch value, variable := f.Value.String(), flagVariables[f.Name]; {
+		case value == "":
+		case f.Name == "key", variable != "" && descriptorPath.MatchString(value):
+			text += "-" + f.Name + ` "${` + variable + `:?}" `
+		case f.Name == "label", f.Name == "tls-name", variable != "":
+			text += "-" + f.Name + " " + quoted(value) + " "
+		}
+	})
+	return text
+}
+
+// shellSafe matches words that need no quoting.
+var shellSafe = regexp.MustCompile(`^[A-Za-z0-9_@%+:,./-]+$`)
+
+// quoted quotes words for a shell, using only printable characters, and joins them with spaces.
+func quoted(words ...string) string {
+	out := make([]string, len(words))
+	for i, word := range words {
+		switch {
+		case shellSafe.MatchString(word):
+			out[i] = word
+		case printable(word) == word:
+			out[i] = "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
+		default:
+			out[i] = "$'" + escapeBytes(word) + "'"
+		}
+	}
+	return strings.Join(out, " ")
+}
+
+// escapeBytes escapes text for the $'...' syntax of bash and zsh. Unlike Unicode escapes, escapes
+// of single bytes do not depend on the shell's locale.
+func escapeBytes(text string) string {
+	var out []byte
+	for _, c := range []byte(text) {
+		if c < ' ' || c > '~' || c == '\'' || c == '\\' {
+			out = fmt.Appendf(out, `\x%02x`, c)
+		} else {
+			out = append(out, c)
+		}
+	}
+	return string(out)
+}

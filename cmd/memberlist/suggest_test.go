@@ -1,0 +1,133 @@
+package main
+
+// This file tests command names, and runs the commands that the status page and doctor suggest.
+
+import (
+	"encoding/base64"
+	"html"
+	"io"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestMembersAndPeekAreOneCommand(t *testing.T) {
+	t.Parallel()
+	addr := node(t, "a").LocalNode().Address()
+	members, complaints, status := output(t, "members", addr)
+	require.Zero(t, status, complaints)
+	require.Regexp(t, `(?m)^a +`+addr+` +alive`, members)
+	peek, _, _ := output(t, "peek", addr)
+	require.Equal(t, members, peek)
+}
+
+func TestUnknownCommandSuggestsNearest(t *testing.T) {
+	t.Parallel()
+	for typed, want := range map[string]string{
+		"member": "members", "memebrs": "members", "MEMBERS": "members", "--members": "members",
+		"doc": "doctor", "docter": "doctor", "pek": "peek", "wyh": "why", "force_leave": "force-leave",
+		"frogets": "forget", "": "", "-": "", "xyzzy": "", "10.0.0.5": "", strings.Repeat("a", 5000): "",
+	} {
+		require.Equal(t, want, nearestWord(typed, commandNames()), typed)
+	}
+	for _, args := range [][]string{{"memebrs", "10.0.0.5"}, {"help", "memebrs"}} {
+		_, complaints, status := output(t, args...)
+		require.Equal(t, exitError, status)
+		require.Contains(t, complaints, "unknown command \"memebrs\"\nDid you mean \"members\"?\n")
+	}
+}
+
+// paste runs a command line in bash, in an empty directory, and requires it to succeed.
+func paste(t *testing.T, line string, env []string) string {
+	t.Helper()
+	bash, err := exec.LookPath("bash")
+	if err != nil {
+		t.Skip(err)
+	}
+	self, err := os.Executable()
+	require.NoError(t, err)
+	cmd := program(t.Context())
+	cmd.Path, cmd.Args = bash, []string{"bash", "-c", `memberlist() { "$0" "$@"; }; ` + line, self}
+	cmd.Dir, cmd.Env = t.TempDir(), append(cmd.Env, env...)
+	out, err := cmd.CombinedOutput()
+	require.NoError(t, err, "%s\n%s", line, out)
+	return string(out)
+}
+
+// Two agents of three crash. One is removed with the status page's command, the other with doctor's.
+func TestSuggestedCommandsWorkWhenPasted(t *testing.T) {
+	t.Parallel()
+	key := base64.StdEncoding.EncodeToString([]byte("0123456789abcdef"))
+	dir := t.TempDir()
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "it's keys"), []byte(key), 0o600))
+	ca, cert, private := pemFiles(t)
+	tlsFlags := []string{"-tls-ca", ca, "-tls-cert", cert, "-tls-key", private, "-tls-name", "node"}
+	for name, c := range map[string]struct {
+		flags []string
+		env   []string // what the page tells the operator to export
+	}{
+		"label":    {flags: []string{"-label", `Anna's  "shop" $HOME <&>`}},
+		"key file": {flags: []string{"-label", "-a\tb", "-key-file", filepath.Join(dir, "it's keys")}},
+		"key":      {flags: []string{"-key", key}, env: []string{"MEMBERLIST_KEY=" + key}},
+		"TLS":      {flags: append([]string{"-label", "shop", "-key-file", filepath.Join(dir, "it's keys")}, tlsFlags...)},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			start := func(name string, more ...string) (*exec.Cmd, <-chan string) {
+				agent := program(t.Context(), slices.Concat([]string{"agent", "-name", name, "-bind", "127.0.0.1:0"}, c.flags, more)...)
+				t.Cleanup(func() { _ = agent.Wait() })
+				return agent, lines(t, agent)
+			}
+			_, said := start("a", "-http", "127.0.0.1:0")
+			_, addr, _ := strings.Cut(next(t, said), " is listening on ")
+			_, url, _ := strings.Cut(next(t, said), " at ")
+			page := func() string {
+				response, err := http.Get(url)
+				require.NoError(t, err)
+				defer response.Body.Close()
+				body, err := io.ReadAll(response.Body)
+				require.NoError(t, err)
+				return string(body)
+			}
+			var victims []*exec.Cmd
+			for _, name := range []string{"-b; it's  $(dead)", "c\u202e\n`x`"} {
+				agent, said := start(name, "-join", addr)
+				next(t, said)
+				require.Contains(t, next(t, said), "joined")
+				victims = append(victims, agent)
+			}
+			for _, agent := range victims {
+				require.NoError(t, agent.Process.Kill())
+			}
+			commands := func() (found []string) {
+				for _, m := range regexp.MustCompile(`<code[^>]*>([^<]*)</code>`).FindAllStringSubmatch(page(), -1) {
+					found = append(found, html.UnescapeString(m[1]))
+				}
+				return found
+			}
+			require.Eventually(t, func() bool { return len(commands()) == 3 }, time.Minute, 200*time.Millisecond)
+			require.NotContains(t, html.UnescapeString(page()), key)
+			require.Equal(t, c.env != nil, strings.Contains(page(), "Export MEMBERLIST_KEY before"))
+			fromPage := commands() // why, then forget for each victim
+			require.Contains(t, paste(t, fromPage[0], c.env), "it's  $(dead)")
+			require.Contains(t, paste(t, fromPage[1], c.env), "Removed -b; it's  $(dead) from")
+
+			out, _, _ := output(t, slices.Concat([]string{"doctor", addr}, c.flags)...)
+			require.NotContains(t, out, key)
+			fromDoctor := regexp.MustCompile(`(?m)memberlist (forget|why) .*$`).FindAllString(out, -1)
+			require.Len(t, fromDoctor, 2, out)
+			require.Contains(t, paste(t, fromDoctor[1], c.env), `c\u202e`)
+			require.Equal(t, fromPage[2][strings.Index(fromPage[2], addr):], fromDoctor[0][strings.Index(fromDoctor[0], addr):])
+			paste(t, fromDoctor[0], c.env)
+			require.Eventually(t, func() bool { return len(commands()) == 0 }, time.Minute, 50*time.Millisecond)
+		})
+	}
+}
