@@ -59,8 +59,8 @@ func (n *notifier) push(events []event) uint64 {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.merge()
-	if len(n.mu.queue) == 0 {
-		n.mu.queue = slices.Grow(n.mu.queue, len(events))
+	if queue := n.mu.queue; len(queue)+len(events) > cap(queue) { // append grows a long queue by only a quarter
+		n.mu.queue = slices.Grow(queue, len(queue)+len(events))
 	}
 	for i := range events {
 		if e := events[i]; n.program.wants(&e) && !n.tasks.isClosed() {
