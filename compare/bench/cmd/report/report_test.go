@@ -3,8 +3,11 @@ package main
 import (
 	"math"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"slices"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -24,5 +27,30 @@ func TestWhatGotWorseIsNamed(t *testing.T) {
 	require.NoError(t, before.checkRecord(t.Context(), options{against: file}, all))
 	require.ErrorContains(t, now.checkRecord(t.Context(), options{against: file}, all), "2 rows")
 	require.True(t, math.IsNaN(now.cost(row{bench: "gone", unit: cpu})))
-	require.Contains(t, now.table(all), "| slower | 100 ns | 11.1 ns | 0.111 | 3 → 3 |")
+	require.Contains(t, now.table(all), "| slower | 100 ns | 11.1 ns | 0.11 | 3 → 3 |")
+}
+
+func TestCheckOutReplacesTheLibrary(t *testing.T) {
+	t.Chdir("../../..")
+	dir := t.TempDir()
+	commit, err := checkOut(t.Context(), "HEAD", dir)
+	require.NoError(t, err)
+	out, err := exec.Command("go", slices.Concat([]string{"list", "-f={{.Dir}}"}, commit.flags, []string{module})...).Output()
+	require.NoError(t, err)
+	require.Equal(t, filepath.Join(dir, "ref")+"\n", string(out))
+
+	for _, ref := range []string{"no-such-commit", "--list"} {
+		_, err = checkOut(t.Context(), ref, t.TempDir())
+		require.ErrorContains(t, err, ref)
+	}
+}
+
+func TestIdleCostIsPerNodeAndSecond(t *testing.T) {
+	start := time.Now()
+	c := idleCluster{usage: []idleUsage{
+		{at: start, cpu: 5000, wakeUps: 70},
+		{at: start.Add(10 * time.Second), cpu: 5000 + 300*10*clusterSize, wakeUps: 70 + 4*10*clusterSize},
+	}}
+	cpu, wakeUps := c.cost(0, 1)
+	require.Equal(t, []float64{300, 4}, []float64{cpu, wakeUps})
 }
