@@ -8,17 +8,9 @@ import (
 	"time"
 )
 
-// Without is the beginning of a setting that takes a part of the protocol away from a node of this library, such as
-// without=selfCheck. That needs the build tag experiments.
-const Without = "without="
-
-// Apply changes fields of a configuration. A setting has the form Field=value. Those that begin with [Without] are left
-// to the library.
+// Apply changes fields of a configuration. A setting has the form Field=value.
 func Apply(config any, settings []string) error {
 	for _, setting := range settings {
-		if strings.HasPrefix(setting, Without) {
-			continue
-		}
 		name, value, found := strings.Cut(setting, "=")
 		if !found {
 			return fmt.Errorf("node: setting %q is not of the form Field=value", setting)

@@ -12,7 +12,7 @@ func TestSettingsReachFields(t *testing.T) {
 		Every  time.Duration
 		hidden bool
 	}{}
-	require.NoError(t, Apply(&config, []string{"Every=3s", "without=selfCheck"}))
+	require.NoError(t, Apply(&config, []string{"Every=3s"}))
 	require.Equal(t, 3*time.Second, config.Every)
 	require.ErrorContains(t, Apply(&config, []string{"Nothing=1"}), "no field Nothing")
 	require.ErrorContains(t, Apply(&config, []string{"hidden=true"}), "no field hidden")

@@ -88,25 +88,6 @@ func TestFiguresAreMedianAndWorstOfTheSums(t *testing.T) {
 	require.Equal(t, "", Row{Key: "fp"}.figure("grid/*", Theirs, outcomes).String())
 }
 
-// Every part has a measure, and every measure an experiment.
-func TestPartsAreMeasured(t *testing.T) {
-	for i, experiments := range [][]*Experiment{ForDetectorParts(), Scale()} {
-		names := map[string]bool{}
-		for _, e := range experiments {
-			names[e.Name] = true
-		}
-		parts := [][]Part{DetectorParts, ScaleParts}[i]
-		measured := map[string]bool{}
-		for _, job := range PartJobs(parts, [][]Measure{DetectorMeasures, ScaleMeasures}[i], 1) {
-			require.True(t, names[job.Experiment], job.Experiment)
-			measured[job.Variant.Name] = true
-		}
-		for _, p := range parts {
-			require.True(t, measured[without(p.Name)], p.Name)
-		}
-	}
-}
-
 // If there is too much to do for the processors, answers are late. That must end by itself.
 func TestClusterRecoversFromAnOverload(t *testing.T) {
 	limits := map[string]float64{"overload-256": 15, "overload-loss": 15, "overload-stop": 15, "overload-half": 30}

@@ -2,9 +2,7 @@
 package ours
 
 import (
-	"fmt"
 	"net"
-	"strings"
 
 	"github.com/memberlist/memberlist"
 
@@ -48,25 +46,7 @@ func (Library) Start(o node.Options) (node.Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	return running, without(Inside(running), o.Settings)
-}
-
-// without takes those parts of the protocol away that the settings name.
-func without(list any, settings []string) error {
-	for _, setting := range settings {
-		part, is := strings.CutPrefix(setting, node.Without)
-		if !is {
-			continue
-		}
-		experimental, can := list.(interface{ Without(parts ...string) error })
-		if !can {
-			return fmt.Errorf("%q needs the build tag experiments", setting)
-		}
-		if err := experimental.Without(part); err != nil {
-			return err
-		}
-	}
-	return nil
+	return running, nil
 }
 
 func describe(n *memberlist.Node) node.Member {

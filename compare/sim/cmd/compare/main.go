@@ -2,9 +2,8 @@
 // figures.
 //
 //	go run ./sim/cmd/compare -out results               the failure detector
-//	go run ./sim/cmd/compare -parts -out results        the effect of each part of it
 //	go run ./sim/cmd/compare -frontier 128 -out results detection time and false deaths, for many settings
-//	go run ./sim/cmd/compare -scale -out results        large clusters, and the parts for them
+//	go run ./sim/cmd/compare -scale -out results        large clusters
 //
 // Worker processes run the experiments, one for each processor. They are copies of this
 // program, so that each bubble of virtual time has its own processor and heap.
@@ -37,7 +36,7 @@ import (
 type options struct {
 	run, only, out, log string
 	seeds, frontier     int
-	parts, scale        bool
+	scale               bool
 	variants            []sim.Variant
 	workers             int
 	limit               time.Duration
@@ -60,7 +59,6 @@ func main() {
 	})
 	report.OutVar(&o.out, "`directory` for the table, and the figures in JSON; without it only the table is printed")
 	flag.StringVar(&o.log, "log", "", "append the log lines of all nodes to this `file`; useful for a single run")
-	flag.BoolVar(&o.parts, "parts", false, "measure the effect of turning off each part of our failure detector")
 	flag.IntVar(&o.frontier, "frontier", 0, "measure detection time and false deaths in clusters of this `number` of nodes, for many settings")
 	flag.BoolVar(&o.scale, "scale", false, "measure large clusters")
 	flag.IntVar(&o.workers, "workers", runtime.NumCPU(), "`number` of processes")
@@ -85,8 +83,6 @@ func experiments(o options) []*sim.Experiment {
 		return sim.Scale()
 	case o.frontier > 0:
 		return sim.Frontier(o.frontier)
-	case o.parts:
-		return sim.ForDetectorParts()
 	}
 	return sim.Detector()
 }
@@ -100,11 +96,9 @@ func find(o options, name string) *sim.Experiment {
 func result(o options, outcomes []sim.Outcome) (name, command, table string) {
 	switch {
 	case o.scale:
-		return "scale", "make compare-scale", sim.Table(sim.Scale(), outcomes) + "\n" + sim.PartTable(sim.ScaleParts, sim.ScaleMeasures, outcomes)
+		return "scale", "make compare-scale", sim.Table(sim.Scale(), outcomes)
 	case o.frontier > 0:
 		return "frontier", fmt.Sprintf("make compare-frontier FRONTIER=%d", o.frontier), sim.FrontierTable(o.frontier, outcomes)
-	case o.parts:
-		return "parts", "make compare-parts", sim.PartTable(sim.DetectorParts, sim.DetectorMeasures, outcomes)
 	}
 	return "detector", "make compare", sim.Table(sim.Detector(), outcomes)
 }
@@ -158,18 +152,8 @@ func plan(o options) ([]sim.Job, error) {
 	for seed := range uint64(o.seeds) {
 		for _, e := range experiments(o) {
 			for _, v := range variants {
-				if !o.parts && (v.Name != sim.Mixed || e.Mixed) && (!v.Theirs || !e.OnlyOurs) && (v.Name != sim.AsPeopleRunIt || !o.scale) {
+				if (v.Name != sim.Mixed || e.Mixed) && (!v.Theirs || !e.OnlyOurs) && (v.Name != sim.AsPeopleRunIt || !o.scale) {
 					jobs = append(jobs, sim.Job{Experiment: e.Name, Variant: v, Seed: seed + 1})
-				}
-			}
-		}
-		if o.parts {
-			jobs = append(jobs, sim.PartJobs(sim.DetectorParts, sim.DetectorMeasures, seed+1)...)
-		}
-		if o.scale {
-			for _, job := range sim.PartJobs(sim.ScaleParts, sim.ScaleMeasures, seed+1) {
-				if !slices.ContainsFunc(jobs, func(j sim.Job) bool { return same(j, job) }) {
-					jobs = append(jobs, job)
 				}
 			}
 		}
@@ -190,7 +174,7 @@ func same(a, b sim.Job) bool {
 func execute(o options, jobs []sim.Job) []sim.Outcome {
 	var mu sync.Mutex
 	var outcomes []sim.Outcome
-	args := []string{"-worker", "-log", o.log, fmt.Sprint("-frontier=", o.frontier), fmt.Sprint("-scale=", o.scale), fmt.Sprint("-parts=", o.parts)}
+	args := []string{"-worker", "-log", o.log, fmt.Sprint("-frontier=", o.frontier), fmt.Sprint("-scale=", o.scale)}
 	worker.Each(o.workers, args, o.limit, jobs, func(w *worker.Worker, job sim.Job) {
 		outcome := sim.Outcome{Experiment: job.Experiment, Variant: job.Variant.Name, Seed: job.Seed}
 		if err := w.Do(job, &outcome); err != nil {
