@@ -858,3 +858,52 @@ func TestAllLeaveSoonBesideALostMachine(t *testing.T) {
 		require.Less(t, duration(leaving.Wait), 7*time.Second)
 	})
 }
+
+// mixedCluster returns a node without gossip rounds and eight members that ack without a digest, as
+// nodes of hashicorp/memberlist do.
+func mixedCluster(t *testing.T) (m *Memberlist, members []*puppet) {
+	c := newMesh(t)
+	m = c.node("n1", func(cfg *Config) { cfg.GossipNodes, cfg.PushPullInterval = 0, time.Hour })
+	for _, name := range nodeNames("p", 8) {
+		p := c.puppet(name, nil)
+		p.introduce(m)
+		p.answerPings(m)
+		members = append(members, p)
+	}
+	time.Sleep(3 * time.Second)
+	return m, members
+}
+
+// hashicorp/memberlist refuses the new address of a restarted node unless it has received the leave
+// message, so in a mixed cluster that message goes directly to every member.
+func TestLeaveReachesEveryMemberOfAMixedCluster(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		m, members := mixedCluster(t)
+		require.NoError(t, m.Leave(5*time.Second))
+		synctest.Wait()
+		for _, p := range members {
+			require.NotEmpty(t, p.heard(deadMsg), p.name)
+		}
+	})
+}
+
+// In a mixed cluster, Leave lingers for members that have just left and may be restarting.
+func TestLeaveReachesAMemberThatIsRestarting(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		m, members := mixedCluster(t)
+		p := members[0]
+		p.send(m, (&dead{Incarnation: 1, Node: borrow(p.name), From: borrow(p.name)}).appendTo(nil))
+		synctest.Wait()
+		left := make(chan error)
+		go func() { left <- m.Leave(5 * time.Second) }()
+		time.Sleep(m.config.GossipInterval)
+		p.forget()
+		p.send(m, p.alive(2).appendTo(nil))
+		require.NoError(t, <-left)
+		synctest.Wait()
+		require.True(t, slices.ContainsFunc(p.heard(deadMsg), func(h heard) bool {
+			var d dead
+			return d.decode(h.body) == nil && d.Node.is("n1")
+		}))
+	})
+}

@@ -201,15 +201,13 @@ func newVectorNode(t *testing.T, vc *vectorConfig) *vectorNode {
 	cfg := n.config()
 	m, err := n.kept.create(cfg)
 	require.NoError(t, err)
-	turnOffParts(m, cfg)
 	n.m = m
 	t.Cleanup(func() { _ = m.Shutdown() })
 	synctest.Wait()
 	return n
 }
 
-// config is that of the recorded node. What the library adds to the failure
-// detector of v0.7.0 is off: it would ask back in some cases.
+// config returns the configuration of the recorded node.
 func (n *vectorNode) config() *Config {
 	cfg := DefaultLANConfig()
 	wired := n.cfg.wireConfig(n.t)
@@ -242,7 +240,6 @@ func (n *vectorNode) config() *Config {
 	cfg.ProbeInterval = 24 * time.Hour
 	cfg.GossipInterval, cfg.PushPullInterval, cfg.QueueCheckInterval, cfg.ReconnectInterval = 0, 0, 0, 0
 	cfg.RetransmitMult = 1
-	turnedOff(cfg).addressCheck = true
 	return cfg
 }
 
@@ -338,6 +335,8 @@ func (n *vectorNode) observe() inExpect {
 		reply.To, reply.ToName = p.to.Addr, p.to.Name
 		got.Replies = append(got.Replies, reply)
 	}
+	// Packets to different addresses are sent concurrently.
+	slices.SortStableFunc(got.Replies, func(a, b inReply) int { return strings.Compare(a.To, b.To) })
 	for _, msg := range n.m.broadcasts.GetBroadcasts(0, 1<<30) {
 		got.Rebroadcast = append(got.Rebroadcast, observed(n.t, msg))
 	}
