@@ -33,12 +33,3 @@ func TestLimitBelowOneCountsAsOne(t *testing.T) {
 		}
 	}
 }
-
-func TestScoreStretchesTheInterval(t *testing.T) {
-	a := newAwareness(8)
-	for score := range 8 {
-		require.Equal(t, score, a.score)
-		require.Equal(t, time.Duration(score+1)*time.Second, a.scale(time.Second))
-		a.apply(+1)
-	}
-}

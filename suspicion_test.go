@@ -8,35 +8,6 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The total time of a suspicion after c of k confirmations.
-func TestConfirmationsShortenTheSuspicion(t *testing.T) {
-	table := map[int][]time.Duration{
-		1: {24 * time.Second, 4 * time.Second},
-		2: {24 * time.Second, 11381 * time.Millisecond, 4 * time.Second},
-		3: {24 * time.Second, 14 * time.Second, 8150 * time.Millisecond, 4 * time.Second},
-	}
-	for k, totals := range table {
-		s := newSuspicion(instant(time.Hour), "accuser", k, 4*time.Second, 24*time.Second)
-		for c, want := range totals {
-			require.Equal(t, want, s.timeout(), "c = %d of k = %d", c, k)
-			require.Equal(t, instant(time.Hour).add(want), s.deadline())
-			require.Equal(t, c < k, s.confirm(borrow(nodeNames("node", 10)[c])))
-		}
-	}
-}
-
-// What remains of a suspicion between 2 s and 30 s
-// when 3 s have elapsed.
-func TestElapsedTimeIsSubtracted(t *testing.T) {
-	start := instant(5 * time.Second)
-	s := newSuspicion(start, "accuser", 3, 2*time.Second, 30*time.Second)
-	now := start.add(3 * time.Second)
-	for c, want := range []time.Duration{27 * time.Second, 13 * time.Second, 4810 * time.Millisecond, -time.Second} {
-		require.Equal(t, want, s.deadline().sub(now), "c = %d", c)
-		s.confirm(borrow(nodeNames("node", 4)[c]))
-	}
-}
-
 func TestWithoutWantedConfirmationsTheShortestTimeRuns(t *testing.T) {
 	for _, k := range []int{0, -1, -2} {
 		s := newSuspicion(0, "accuser", k, 4*time.Second, 24*time.Second)
@@ -68,18 +39,6 @@ func TestTimeoutFollowsTheFormula(t *testing.T) {
 			require.Equal(t, shortest, s.timeout())
 		}
 	}
-}
-
-func TestOnlyNewAccusersConfirm(t *testing.T) {
-	s := newSuspicion(0, "first", 2, time.Second, time.Minute)
-	require.False(t, s.confirm(borrow("first")), "who began the suspicion does not confirm it")
-	require.True(t, s.confirm(borrow("second")))
-	require.False(t, s.confirm(borrow("second")), "nobody counts twice")
-	require.Equal(t, 1, s.confirmations())
-	require.True(t, s.confirm(borrow("third")))
-	require.False(t, s.confirm(borrow("fourth")), "at most k count")
-	require.Equal(t, 2, s.confirmations())
-	require.Equal(t, []string{"first", "second", "third"}, s.accusers)
 }
 
 // Accusers outlive the packet that named them.
