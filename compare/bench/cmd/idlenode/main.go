@@ -1,9 +1,9 @@
 // Idlenode runs idle nodes on loopback sockets for the command report. With the build tag "ours"
 // they are nodes of this library, and otherwise of hashicorp/memberlist.
 //
-// It prints the addresses of its nodes on one line, and reads a line with the addresses of the
-// whole cluster. When its nodes have joined, and after each further input line, it prints its CPU
-// time in nanoseconds and how often its threads went to sleep. It exits at the end of the input.
+// It prints the addresses of its nodes on one line. An input line with the addresses of the whole
+// cluster makes the nodes join. After each input line, which may be empty, it prints its CPU time in
+// nanoseconds and how often its threads went to sleep. It exits at the end of the input.
 package main
 
 import (
@@ -49,14 +49,12 @@ func main() {
 	}
 	fmt.Println()
 
-	input := bufio.NewScanner(os.Stdin)
-	if !input.Scan() {
-		return
-	}
-	for _, n := range nodes {
-		n.join(strings.Fields(input.Text()))
-	}
-	for more := true; more; more = input.Scan() {
+	for input := bufio.NewScanner(os.Stdin); input.Scan(); {
+		if input.Text() != "" {
+			for _, n := range nodes {
+				n.join(strings.Fields(input.Text()))
+			}
+		}
 		var usage syscall.Rusage
 		check(syscall.Getrusage(syscall.RUSAGE_SELF, &usage))
 		fmt.Println(usage.Utime.Nano()+usage.Stime.Nano(), usage.Nvcsw)
@@ -105,6 +103,7 @@ func (idleDelegate) MergeRemoteState([]byte, bool)   {}
 type bareNode struct {
 	conn      *net.UDPConn
 	ping, ack []byte
+	joined    bool
 }
 
 func newBareNode(name string) *bareNode {
@@ -112,7 +111,7 @@ func newBareNode(name string) *bareNode {
 	conn, err := net.ListenUDP("udp", &net.UDPAddr{IP: ip})
 	check(err)
 	const seq = 1 << 30
-	n := &bareNode{conn, wire.Ping(seq, name, wire.Member{Name: name, Addr: ip, Port: 7946}), wire.Ack(seq)}
+	n := &bareNode{conn: conn, ping: wire.Ping(seq, name, wire.Member{Name: name, Addr: ip, Port: 7946}), ack: wire.Ack(seq)}
 	go n.ackPings()
 	return n
 }
@@ -132,6 +131,10 @@ func (n *bareNode) ackPings() {
 }
 
 func (n *bareNode) join(cluster []string) {
+	if n.joined {
+		return
+	}
+	n.joined = true
 	self := slices.Index(cluster, n.address())
 	peers := slices.Delete(cluster, self, self+1)
 	go func() {

@@ -80,6 +80,7 @@ func measureIdle(ctx context.Context, o options, dir string, libraries []library
 		if err != nil {
 			return fmt.Errorf("%s: %w", s.name, err)
 		}
+		log.Print("\n", report.Table(2, slices.Concat(lines[:1], rows)...))
 		lines = append(lines, rows...)
 	}
 	if len(lines) == 1 {
@@ -174,8 +175,14 @@ func (c *idleCluster) start(ctx context.Context, command []string, processes int
 		}
 		addresses = append(addresses, strings.Fields(line)...)
 	}
-	_, err := c.request(strings.Join(addresses, " "))
-	return err
+	// After the second join every node knows every member. Otherwise hashicorp/memberlist would learn
+	// of some members only from later push/pulls, and gossip about them during the measurement.
+	for range 2 {
+		if _, err := c.request(strings.Join(addresses, " ")); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (c *idleCluster) stop() {
@@ -222,7 +229,7 @@ func (c *idleCluster) ratioTo(other *idleCluster, from, to int) float64 {
 
 // systemCalls counts the system calls per node and second, and logs them by name. It returns NaN if
 // strace is missing or cannot attach. The count is an upper bound, because the Go runtime polls
-// while strace delays a thread.
+// while strace delays a thread, and long delays make probes time out.
 func (c *idleCluster) systemCalls(ctx context.Context) float64 {
 	ctx, cancel := context.WithTimeout(ctx, traceTime)
 	defer cancel()
