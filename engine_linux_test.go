@@ -4,6 +4,7 @@ package memberlist
 
 import (
 	"context"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -35,6 +36,25 @@ func TestKernelAlarmExpiresAtItsLatestDeadline(t *testing.T) {
 	receive(t, ended)
 }
 
+// Otherwise every deadline in a process that is short of CPU would look like a stall, and the node
+// would never accuse a member.
+func TestKernelAlarmIsReplacedWhenLate(t *testing.T) {
+	t.Parallel()
+	cfg := DefaultLocalConfig()
+	cfg.BindAddr, cfg.BindPort, cfg.LogOutput, cfg.ProbeInterval = "127.0.0.1", 0, io.Discard, maxAlarmDelay
+	m, err := Create(cfg)
+	require.NoError(t, err)
+	defer m.Shutdown()
+	require.Eventually(t, func() (replaced bool) {
+		m.engine.read(func(*core, instant) {
+			if _, replaced = m.engine.locked.alarm.(*runtimeAlarm); !replaced {
+				time.Sleep(4 * maxAlarmDelay) // delays the next tick
+			}
+		})
+		return replaced
+	}, waitLimit, 10*time.Millisecond)
+}
+
 // The test runs in a process of its own, because it counts descriptors and filters system calls.
 func TestKernelAlarmIsReleasedAndOptional(t *testing.T) {
 	t.Parallel()
@@ -59,7 +79,7 @@ func TestKernelAlarmIsReleasedAndOptional(t *testing.T) {
 		for _, m := range nodes {
 			require.NoError(t, m.UpdateNode(waitLimit), "waits for gossip rounds")
 		}
-		require.Equal(t, timerfds, countTimerfds(t))
+		require.LessOrEqual(t, countTimerfds(t), timerfds)
 		for _, m := range nodes {
 			require.NoError(t, m.Shutdown())
 		}
