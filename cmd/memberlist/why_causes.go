@@ -194,6 +194,7 @@ func (ev *evidence) silenceCause(m *observer, silence span) cause {
 	case numFriends > 0 || !ev.isSettled(-silence.lasted): // also seen on the small side of a partition
 	case numAccusers > 0:
 		c.kind, c.variant = "one-way", ""
+	case m.refutedBetween(silence.from-ev.intervals(30), silence.to): // some packets get through
 	default:
 		c.kind, c.variant = "cut-off", ""
 	}

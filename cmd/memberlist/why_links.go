@@ -67,20 +67,22 @@ func (ev *evidence) tcpFaults() []*outage {
 	return ev.attribute("tcp-blocked", failures, 2)
 }
 
-// wasHealthy reports whether a member was neither accused, gone, stalled nor isolated during a period.
+// wasHealthy reports whether probes to and from a member worked throughout a period: it was not
+// accused, gone, stalled or isolated, and none of its probes needed the TCP fallback.
 func (ev *evidence) wasHealthy(name string, from, to time.Duration) bool {
 	m := ev.member(name)
 	stalled, _ := overlap(m.stalls, from, to)
 	silent, _ := overlap(m.silences, from, to)
-	if stalled >= 3*ev.interval/2 || silent > 0 || m.refutedBetween(from, to) {
+	usedFallback := func(e *journalEntry) bool {
+		return e.reason == memberlist.ReasonOnlyStreams && e.at > from && e.firstAt < to
+	}
+	if stalled >= 3*ev.interval/2 || silent > 0 || m.refutedBetween(from, to) ||
+		slices.ContainsFunc(m.entries, func(e journalEntry) bool { return usedFallback(&e) }) {
 		return false
 	}
 	return !slices.ContainsFunc(ev.about[name], func(e *journalEntry) bool {
-		if e.at < from || e.at > to {
-			return false
-		}
 		restarted := e.reason == memberlist.ReasonRefused && m.hasJournal && m.started > e.firstAt && m.started < to
-		return e.isAccusation() || e.isEnd() || restarted
+		return usedFallback(e) || e.at >= from && e.at <= to && (e.isAccusation() || e.isEnd() || restarted)
 	})
 }
 
