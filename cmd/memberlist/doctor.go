@@ -185,36 +185,36 @@ func (c *command) askJournals(ctx context.Context, patients []*patient) []findin
 	if len(patients) < 3 { // a fault between two can be at either end
 		return []finding{}
 	}
-	var some []*witness
+	var some []*observer
 	for _, k := range rand.Perm(len(patients)) {
 		if p := patients[k]; p.here || len(some) < journalsOfDoctor {
-			some = append(some, &witness{name: p.Name, addr: p.Addr})
+			some = append(some, &observer{name: p.Name, addr: p.Addr})
 		}
 	}
 	limited, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	i := &interview{command: c, now: time.Now()}
-	i.ask(limited, some)
-	return newInquiry(i.witnesses).blocked()
+	s := &survey{command: c, now: time.Now()}
+	s.queryAll(limited, some)
+	return s.evidence().blocked()
 }
 
-// blocked finds members between which and several others UDP or TCP has failed until a moment ago.
-func (q *inquiry) blocked() []finding {
+// blocked finds members whose UDP or TCP traffic with several peers has failed until recently.
+func (ev *evidence) blocked() []finding {
 	findings := []finding{}
-	for _, d := range q.causes() {
-		kind, is := strings.CutSuffix(d.kind, "-blocked")
-		recent := q.times(map[string]int{"udp": 15, "tcp": 120}[kind]) // push/pulls are rarer than probes
-		if !is || !d.survived() || len(d.others) < 2 || d.to < -recent || q.members[d.name].mayHaveEnded(d.to) {
+	for _, o := range ev.diagnose() {
+		kind, is := strings.CutSuffix(o.kind, "-blocked")
+		recent := ev.intervals(map[string]int{"udp": 15, "tcp": 120}[kind]) // push/pulls are rarer than probes
+		if !is || o.phase != phaseSurvived || len(o.peers) < 2 || o.lastSeenAt < -recent || ev.member(o.name).mayHaveExited(o.lastSeenAt) {
 			continue
 		}
 		text, advice := "%[2]s could not reach %[1]s over TCP", openPort("TCP")
 		if kind == "udp" {
-			text, advice = "probes between %s and %s succeeded over TCP but not over UDP", "Allow UDP in both directions in the firewall of "+d.name+"."
-		} else if d.onlyNoted {
-			text, advice = "%s could not reach %s over TCP", "Check the host of "+d.name+" first: it must allow outbound TCP to their ports."
+			text, advice = "probes between %s and %s succeeded over TCP but not over UDP", "Allow UDP in both directions in the firewall of "+o.name+"."
+		} else if o.variant == "outgoing" {
+			text, advice = "%s could not reach %s over TCP", "Check the host of "+o.name+" first: it must allow outbound TCP to their ports."
 		}
-		findings = append(findings, finding{kind, []string{d.name},
-			fmt.Sprintf("%s is reachable from here, but the journals show that %s, most recently %v ago.", d.name, fmt.Sprintf(text, d.name, several(d.others)), max(-d.to, 0).Round(time.Second)),
+		findings = append(findings, finding{kind, []string{o.name},
+			fmt.Sprintf("%s is reachable from here, but the journals show that %s, most recently %v ago.", o.name, fmt.Sprintf(text, o.name, several(o.peers)), max(-o.lastSeenAt, 0).Round(time.Second)),
 			fmt.Sprintf("%s This finding can persist for up to %.0f s after the fix.", advice, recent.Seconds()), nil})
 	}
 	return findings

@@ -733,11 +733,11 @@ func TestDoctorReadsJournals(t *testing.T) {
 	const now = 3600
 	blocked := func(reason memberlist.ChangeReason, last float64, started time.Duration, by ...string) []finding {
 		s := storyOf("a", "b", "c", "x")
-		s["x"].started = started
+		s["x"].startedAt = started
 		for i := range 10 {
 			s.sign(by[i%len(by)], last-float64(9-i), 0, reason, "x", "")
 		}
-		return newInquiry(slices.Collect(maps.Values(s))).blocked()
+		return newEvidence(slices.Collect(maps.Values(s))).blocked()
 	}
 	for kind, reason := range map[string]memberlist.ChangeReason{"udp": memberlist.ReasonOnlyStreams, "tcp": memberlist.ReasonNoStream} {
 		got := blocked(reason, now-3, -time.Hour, "a", "b")

@@ -24,27 +24,29 @@ $ memberlist doctor -label shop 10.0.0.5
 memberlist doctor: 10.0.0.5:7946: the node closed the connection without responding, which suggests a wrong label (sent "shop"). If the address is a tunnel or a proxy, the node behind it may be down.
 `,
 	"why": `
-It asks the members for their journals of the last changes. With names it explains only what happened to these. A process
-that ended has forgotten its journal, unless it has a Config.PeersFile: the journal is in a file beside that.
+It reads the members' journals of recent changes, and prints each incident with its cause and what to do. With names, it
+prints only the incidents that involve those members. An incident is open while a member is suspect or has not rejoined,
+or while a network fault may still last. If the evidence does not show a cause, or not yet, the kind is unknown.
 
-The exit status is 2 after an error, and otherwise 0.
+A journal is lost when its process exits, unless Config.PeersFile is set: the journal is then saved next to that file.
 
-With -json it prints "incidents", each with "kind", "nodes", "from", "to", "text" and "advice". The kinds are ended,
+The exit status is 2 on error, and 0 otherwise.
+
+With -json it prints "incidents", each with "kind", "nodes", "from", "to", "open", "text" and "advice". The kinds are ended,
 restarted, moved, left, frozen, slow, cut-off, split, one-way, udp-blocked, tcp-blocked, loss and unknown.
 
 Examples:
 
 $ memberlist why -since 24h 10.0.0.5
-Asked 3 members what happened. It is 2026-12-22 13:45:09 UTC.
-c did not answer.
+Queried 3 members at 2026-12-22 13:45:09 UTC.
 
-2026-12-22 13:44:58  The process of c ended: its machine refuses connections. 2 members declared it dead at 13:45:04, 6 s after its last answer. It has not come back.
-  → Look for a crash: in the log of the program, and for lack of memory in that of the machine. Then start it again.
+2026-12-22 13:45:00  c is dead; its host refuses connections, so the process has probably exited. It became suspect at 13:45:00 and was declared dead at 13:45:04. It has not rejoined.
+  → Check the application's log for a crash and the kernel log for an out-of-memory kill. Then restart it.
 
 $ memberlist why 10.0.0.5 b
-Asked 3 members what happened. It is 2026-12-22 13:45:10 UTC.
-c did not answer.
-Nothing happened to b since 2026-12-22 13:44:43.
+Queried 3 members at 2026-12-22 13:45:10 UTC.
+c is listed as dead and refused the connection.
+The journals show no incident involving b since 2026-12-22 13:44:43.
 `,
 	"members": `
 The exit status is 1 if a listed node is suspect or dead, and 2 on error.

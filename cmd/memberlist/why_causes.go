@@ -100,7 +100,7 @@ func (ev *evidence) causeOf(o *outage, udpFaults []*outage) cause {
 		return ev.causeInJournal(m, o, c, udpFaults)
 	case c.formerAddr != "":
 		c.kind = "moved"
-	case m.hasJournal && m.started < c.to+ev.intervals(5), refused && (o.phase == phaseRejoined || m.result == queryOK):
+	case m.hasJournal && m.startedAt < c.to+ev.intervals(5), refused && (o.phase == phaseRejoined || m.result == queryOK):
 		c.kind = "restarted"
 	case m.result == queryOK && o.phase == phaseSuspect:
 	case m.result == queryOK:
@@ -257,9 +257,9 @@ func (ev *evidence) quickRestarts() (found []*outage) {
 	for _, name := range sortedKeys(ev.members) {
 		m := ev.members[name]
 		for _, e := range ev.about[name] {
-			if m.hasJournal && e.reason == memberlist.ReasonRefused && e.at < m.started+ev.interval &&
-				e.at > m.started-ev.intervals(5) && ev.reportNear(name, e.at) == nil {
-				found = append(found, survivedOutage(name, cause{kind: "restarted", from: e.firstAt, to: m.started}))
+			if m.hasJournal && e.reason == memberlist.ReasonRefused && e.at < m.startedAt+ev.interval &&
+				e.at > m.startedAt-ev.intervals(5) && ev.reportNear(name, e.at) == nil {
+				found = append(found, survivedOutage(name, cause{kind: "restarted", from: e.firstAt, to: m.startedAt}))
 				break
 			}
 		}

@@ -124,11 +124,11 @@ func (ev *evidence) groupReports(entries []*journalEntry, selected func(*journal
 
 // mayHaveExited reports whether the member's process may have exited after the given time.
 func (o *observer) mayHaveExited(after time.Duration) bool {
-	return o.result != queryOK || o.hasJournal && o.started > after
+	return o.result != queryOK || o.hasJournal && o.startedAt > after
 }
 
 // ranSince reports whether the member's journal proves that one process has run since a time.
-func (o *observer) ranSince(at time.Duration) bool { return o.hasJournal && o.started < at }
+func (o *observer) ranSince(at time.Duration) bool { return o.hasJournal && o.startedAt < at }
 
 // reportNear returns the report about a member that is closest to a time, or nil if none is close.
 func (ev *evidence) reportNear(name string, at time.Duration) (nearest *deathReport) {
@@ -281,7 +281,7 @@ func (ev *evidence) peersWereDown(o *observer, silence span) bool {
 		stalled, _ := overlap(peer.stalls, silence.from, silence.to)
 		last := ev.lastChange(o, peer.name, silence.to)
 		down := 2*stalled > silence.lasted || !silence.isOpen() && ev.neverRecovered(o, peer, silence.from) ||
-			peer.hasJournal && peer.started > silence.from && peer.started < silence.to ||
+			peer.hasJournal && peer.startedAt > silence.from && peer.startedAt < silence.to ||
 			silence.isOpen() && (peer.result == queryRefused || peer.result == queryHung) ||
 			last != nil && last.to == memberlist.StateLeft ||
 			!peer.ranSince(silence.from) && ev.refusedBetween(peer.name, silence.from, silence.to)
@@ -294,7 +294,7 @@ func (ev *evidence) peersWereDown(o *observer, silence span) bool {
 func (ev *evidence) neverRecovered(o, peer *observer, after time.Duration) bool {
 	until := never
 	if peer.hasJournal {
-		until = peer.started - 1
+		until = peer.startedAt - 1
 	}
 	last := ev.lastChange(o, peer.name, until)
 	return last != nil && last.at > after && last.isAccusation()

@@ -81,7 +81,7 @@ func (ev *evidence) wasHealthy(name string, from, to time.Duration) bool {
 		return false
 	}
 	return !slices.ContainsFunc(ev.about[name], func(e *journalEntry) bool {
-		restarted := e.reason == memberlist.ReasonRefused && m.hasJournal && m.started > e.firstAt && m.started < to
+		restarted := e.reason == memberlist.ReasonRefused && m.hasJournal && m.startedAt > e.firstAt && m.startedAt < to
 		return usedFallback(e) || e.at >= from && e.at <= to && (e.isAccusation() || e.isEnd() || restarted)
 	})
 }

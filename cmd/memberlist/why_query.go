@@ -51,7 +51,7 @@ type observer struct {
 	state      memberlist.NodeStateType // in the member list of the node given on the command line
 	result     queryResult
 	hasJournal bool
-	started    time.Duration  // when its process started, relative to survey.now
+	startedAt  time.Duration  // when its process started, relative to survey.now
 	interval   time.Duration  // its Config.ProbeInterval
 	entries    []journalEntry // its journal, oldest first
 	stalls     []span         // periods in which its process did not run; set by newEvidence
@@ -202,7 +202,7 @@ func (o *observer) setJournal(journal *memberlist.Journal, now time.Time) {
 	if journal.Started.IsZero() {
 		return
 	}
-	o.hasJournal, o.started, o.interval = true, journal.Started.Sub(now), journal.ProbeInterval
+	o.hasJournal, o.startedAt, o.interval = true, journal.Started.Sub(now), journal.ProbeInterval
 	o.entries = make([]journalEntry, len(journal.Notes))
 	for i := range journal.Notes {
 		n := &journal.Notes[i]
