@@ -1,7 +1,7 @@
 package main
 
-// This file finds the cause of each outage for the why command. Two rules keep it from claiming more
-// than the evidence shows:
+// This file finds the cause of each outage for the why command. Two rules keep it from claiming
+// more than the evidence shows:
 //
 //   - A claim that something worked needs evidence that is newer than the failure.
 //   - The absence of an entry is evidence only once the entry would have had time to appear. Until
@@ -122,8 +122,8 @@ func (ev *evidence) causeOf(o *outage, udpFaults []*outage) cause {
 	return c
 }
 
-// queriesMostlyFail reports whether most members that are listed as alive were unreachable. A failed
-// query then points to this host's network rather than to the member.
+// queriesMostlyFail reports whether most members that are listed as alive were unreachable. A
+// failed query then points to this host's network rather than to the member.
 func (ev *evidence) queriesMostlyFail() bool {
 	balance := 0
 	for _, m := range ev.members {
@@ -153,8 +153,7 @@ func (ev *evidence) causeInJournal(m *observer, o *outage, c cause, udpFaults []
 	udp := slices.IndexFunc(udpFaults, func(u *outage) bool { return u.name == o.name && u.from < until && u.to > o.onsetAt })
 	switch {
 	case udp >= 0:
-		c.kind, c.variant = udpFaults[udp].kind, udpFaults[udp].variant
-		c.peers = udpFaults[udp].peers
+		c.kind = udpFaults[udp].kind
 	case o.phase == phaseGone && !ev.isSettled(o.onsetAt),
 		o.phase == phaseGone && numFriends == 0 && silent > 0 && !ev.isSettled(-silence.lasted):
 		c.kind, c.variant = "unknown", "too early"
@@ -201,10 +200,11 @@ func (ev *evidence) silenceCause(m *observer, silence span) cause {
 	return c
 }
 
-// contacts counts the members whose updates reached m during a fault: those that accused m, and those
-// that did not. It ignores updates from the start of the period, which may be older than the fault.
-// It also ignores push/pulls and the end of the period, when the network may have recovered already.
-// Accusers count only in the first half, because a member that can receive gets accusations promptly.
+// contacts counts the members whose updates reached m during a fault: those that accused m, and
+// those that did not. It ignores updates from the start of the period, which may be older than the
+// fault. It also ignores push/pulls and the end of the period, when the network may have recovered
+// already. Accusers count only in the first half, because a member that can receive gets
+// accusations promptly.
 func (ev *evidence) contacts(m *observer, from, to time.Duration) (numAccusers, numFriends int) {
 	end := min(to, 0)
 	middle := from + (end-from)/2
@@ -235,8 +235,8 @@ func (ev *evidence) contacts(m *observer, from, to time.Duration) (numAccusers, 
 	return numAccusers, numFriends
 }
 
-// reportersWereSilent reports whether the members that recorded a death received no acks either. The
-// dead member was then no more isolated than they were.
+// reportersWereSilent reports whether the members that recorded a death received no acks either.
+// The dead member was then no more isolated than they were.
 func (ev *evidence) reportersWereSilent(o *outage) bool {
 	return !slices.ContainsFunc(ev.reportNear(o.name, o.declaredAt).entries, func(e *journalEntry) bool {
 		silent, _ := overlap(e.observer.silences, o.onsetAt, e.at+ev.interval)

@@ -22,7 +22,8 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-// faultyCluster is a cluster on an in-memory network that can drop packets and connections separately.
+// faultyCluster is a cluster on an in-memory network that can drop packets and connections
+// separately.
 type faultyCluster struct {
 	t     *testing.T
 	nodes []*memberlist.Memberlist
@@ -142,7 +143,8 @@ func (c *faultyCluster) why(vantage int) ([]incident, error) {
 	return s.explain(), err
 }
 
-// A clusterFault begins a fault at the first numVictims nodes, and returns the function that ends it.
+// A clusterFault begins a fault at the first numVictims nodes, and returns the function that ends
+// it.
 type clusterFault func(c *faultyCluster, numVictims int) (end func())
 
 // exits stops the victims' processes, and later starts new ones in the given subnet.
@@ -165,8 +167,8 @@ func exits(graceful bool, subnet byte) clusterFault {
 	}
 }
 
-// hangs makes the victims unresponsive while their hosts accept connections. Virtual time cannot stall
-// the timers of a single node, so the fault ends with a restart.
+// hangs makes the victims unresponsive while their hosts accept connections. Virtual time cannot
+// stall the timers of a single node, so the fault ends with a restart.
 func hangs(c *faultyCluster, numVictims int) func() {
 	end := exits(false, 0)(c, numVictims)
 	c.change(func() {
@@ -180,7 +182,8 @@ func hangs(c *faultyCluster, numVictims int) func() {
 	}
 }
 
-// filters drops what the rule selects. The rule is told whether the sender and receiver are victims.
+// filters drops what the rule selects. The rule is told whether the sender and receiver are
+// victims.
 func filters(rule func(from, to, tcp bool, r *rand.Rand) bool) clusterFault {
 	return func(c *faultyCluster, numVictims int) func() {
 		c.change(func() {
@@ -297,7 +300,8 @@ func (trial faultTrial) run(t *testing.T) {
 	}
 }
 
-// check fails if an incident has a wrong cause or names a healthy node. A partition affects all nodes.
+// check fails if an incident has a wrong cause or names a healthy node. A partition affects all
+// nodes.
 func (trial faultTrial) check(t *testing.T, when string, found []incident) {
 	for _, i := range found {
 		if i.Kind != "unknown" && !slices.Contains(trial.kinds, i.Kind) {

@@ -34,8 +34,8 @@ type outage struct {
 	cause
 }
 
-// outagesOf returns a member's outages, oldest first, and the death entries about it that were false
-// positives of members that were at fault themselves.
+// outagesOf returns a member's outages, oldest first, and the death entries about it that were
+// false positives of members that were at fault themselves.
 func (ev *evidence) outagesOf(name string) (outages []*outage, mistaken []*journalEntry) {
 	for _, r := range ev.reports[name] {
 		entries := slices.DeleteFunc(slices.Clone(r.entries), func(e *journalEntry) bool {
@@ -98,17 +98,18 @@ func (ev *evidence) isCorroborated(name string, from, to time.Duration) bool {
 	return 3*(stalled+silent) >= to-from
 }
 
-// rejoinedBetween reports whether a member that had already recorded the named member as dead or left
-// saw it rejoin during a period.
+// rejoinedBetween reports whether a member that had already recorded the named member as dead or
+// left saw it rejoin during a period.
 func (ev *evidence) rejoinedBetween(name string, from, to time.Duration) bool {
 	return slices.ContainsFunc(ev.about[name], func(e *journalEntry) bool {
-		return e.isReturn() && e.at > from && e.at <= to && ev.lastChange(e.observer, name, e.at-1) != nil
+		return e.isReturn() && e.at > from && e.at <= to && e.observer.lastChange(name, e.at-1) != nil
 	})
 }
 
-// rejoinedUnrecorded reports whether a member is back although the journals have dropped that entry.
-// The member list shows it once the death has had time to spread, provided that the list also has the
-// reporting members as alive: otherwise it may come from the other side of a partition.
+// rejoinedUnrecorded reports whether a member is back although the journals have dropped that
+// entry. The member list shows it once the death has had time to spread, provided that the list
+// also has the reporting members as alive: otherwise it may come from the other side of a
+// partition.
 func (ev *evidence) rejoinedUnrecorded(o *outage) bool {
 	m := ev.member(o.name)
 	return m.result != queryNotSent && m.state == memberlist.StateAlive && o.lastSeenAt < -ev.intervals(15) &&

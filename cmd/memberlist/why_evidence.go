@@ -101,8 +101,9 @@ func (ev *evidence) member(name string) *observer {
 	return &observer{name: name}
 }
 
-// groupReports groups the selected entries by the event that they record. A process that is declared
-// dead repeatedly has one fault and gets one report, but each process that exits gets its own.
+// groupReports groups the selected entries by the event that they record. A process that is
+// declared dead repeatedly has one fault and gets one report, but each process that exits gets its
+// own.
 func (ev *evidence) groupReports(entries []*journalEntry, selected func(*journalEntry) bool) (reports []*deathReport) {
 	var latest *deathReport
 	sawReturn := make(map[*observer]bool) // since the latest report began
@@ -151,7 +152,8 @@ func observersOf(entries []*journalEntry) map[*observer]bool {
 }
 
 // returnAfter returns when the member that the given deaths are about rejoined, or never. Only the
-// members that recorded a death can record the return, and it must follow the latest repeated death.
+// members that recorded a death can record the return, and it must follow the latest repeated
+// death.
 func (ev *evidence) returnAfter(deaths []*journalEntry) time.Duration {
 	after, observers := deaths[0].at, make(map[*observer]bool)
 	for _, e := range deaths {
@@ -210,9 +212,9 @@ func overlap(spans []span, from, to time.Duration) (inside time.Duration, union 
 }
 
 // lastChange returns the latest state change of a member that o recorded up to a time, or nil.
-func (ev *evidence) lastChange(o *observer, name string, until time.Duration) *journalEntry {
-	for _, e := range slices.Backward(ev.about[name]) {
-		if e.observer == o && e.at <= until && !e.isObservation() {
+func (o *observer) lastChange(name string, until time.Duration) *journalEntry {
+	for i := range slices.Backward(o.entries) {
+		if e := &o.entries[i]; e.at <= until && !e.isObservation() && e.about == name {
 			return e
 		}
 	}
@@ -221,28 +223,34 @@ func (ev *evidence) lastChange(o *observer, name string, until time.Duration) *j
 
 // peersAt returns the queried members, other than o, that o did not consider gone at a time.
 func (ev *evidence) peersAt(o *observer, at time.Duration) (peers []*observer) {
+	gone := make(map[string]bool)
+	for i := range o.entries {
+		if e := &o.entries[i]; e.at <= at && !e.isObservation() {
+			gone[e.about] = e.to > memberlist.StateSuspect
+		}
+	}
 	for _, peer := range ev.members {
-		e := ev.lastChange(o, peer.name, at)
-		if peer != o && (e == nil || e.to <= memberlist.StateSuspect) {
+		if peer != o && !gone[peer.name] {
 			peers = append(peers, peer)
 		}
 	}
 	return peers
 }
 
-// inferSilences returns the periods in which a member lost all of several peers. Its journal does not
-// have them, because a node that has declared its peers dead no longer expects acks.
+// inferSilences returns the periods in which a member lost all of several peers. Its journal does
+// not have them, because a node that has declared its peers dead no longer expects acks.
 func (ev *evidence) inferSilences(o *observer) (silences []span) {
 	var run []*journalEntry // deaths that o declared with no return in between
 	finish := func(to time.Duration) {
 		if len(run) == 0 {
 			return
 		}
-		// A node without acks waits three intervals, and then for one more probe, before it accuses a peer.
+		// A node without acks waits three intervals, and then for one more probe, before it accuses
+		// a peer.
 		from, last := run[0].at-run[0].lasted-4*ev.interval, run[len(run)-1].at
 		run = nil
 		isLost := func(peer *observer) bool {
-			ours, theirs := ev.lastChange(o, peer.name, last+ev.intervals(15)), ev.lastChange(peer, o.name, last)
+			ours, theirs := o.lastChange(peer.name, last+ev.intervals(15)), peer.lastChange(o.name, last)
 			return ours != nil && ours.isAccusation() && ours.at < to || theirs != nil && theirs.isAccusation() ||
 				peer.result == queryUnreachable && to >= 0 && last > -ev.intervals(15)
 		}
@@ -274,13 +282,13 @@ func (ev *evidence) inferSilences(o *observer) (silences []span) {
 	return silences
 }
 
-// peersWereDown reports whether none of a member's peers could have sent it an ack during a silence.
-// Such a silence is no evidence against the member's own network.
+// peersWereDown reports whether none of a member's peers could have sent it an ack during a
+// silence. Such a silence is no evidence against the member's own network.
 func (ev *evidence) peersWereDown(o *observer, silence span) bool {
 	return !slices.ContainsFunc(ev.peersAt(o, silence.from), func(peer *observer) bool {
 		stalled, _ := overlap(peer.stalls, silence.from, silence.to)
-		last := ev.lastChange(o, peer.name, silence.to)
-		down := 2*stalled > silence.lasted || !silence.isOpen() && ev.neverRecovered(o, peer, silence.from) ||
+		last := o.lastChange(peer.name, silence.to)
+		down := 2*stalled > silence.lasted || !silence.isOpen() && peer.neverRecovered(o, silence.from) ||
 			peer.hasJournal && peer.startedAt > silence.from && peer.startedAt < silence.to ||
 			silence.isOpen() && (peer.result == queryRefused || peer.result == queryHung) ||
 			last != nil && last.to == memberlist.StateLeft ||
@@ -289,14 +297,14 @@ func (ev *evidence) peersWereDown(o *observer, silence span) bool {
 	})
 }
 
-// neverRecovered reports whether o accused a peer after the given time, and did not see that process
-// alive again.
-func (ev *evidence) neverRecovered(o, peer *observer, after time.Duration) bool {
+// neverRecovered reports whether accuser accused o after the given time, and did not see that
+// process of o alive again.
+func (o *observer) neverRecovered(accuser *observer, after time.Duration) bool {
 	until := never
-	if peer.hasJournal {
-		until = peer.startedAt - 1
+	if o.hasJournal {
+		until = o.startedAt - 1
 	}
-	last := ev.lastChange(o, peer.name, until)
+	last := accuser.lastChange(o.name, until)
 	return last != nil && last.at > after && last.isAccusation()
 }
 

@@ -1,8 +1,8 @@
 package main
 
-// This file finds network faults that members survived, for the why command. Each failure is between
-// two members and the fault can be at either end, so it is attributed to the member that the most
-// failures have in common.
+// This file finds network faults that members survived, for the why command. Each failure is
+// between two members and the fault can be at either end, so it is attributed to the member that
+// the most failures have in common.
 
 import (
 	"cmp"
@@ -21,8 +21,8 @@ type linkFailure struct {
 
 func (f linkFailure) involves(name string) bool { return f.from == name || f.to == name }
 
-// udpFaults finds members whose probes succeeded only through the TCP fallback ping. Each such probe
-// proves by itself that TCP worked after the packets had failed.
+// udpFaults finds members whose probes succeeded only through the TCP fallback ping. Each such
+// probe proves by itself that TCP worked after the packets had failed.
 func (ev *evidence) udpFaults() []*outage {
 	var failures []linkFailure
 	for _, name := range sortedKeys(ev.about) {
@@ -43,8 +43,8 @@ func (ev *evidence) udpFaults() []*outage {
 }
 
 // tcpFaults finds members whose TCP connections failed while their probes kept succeeding. Journals
-// do not record successful probes, so the proof is that neither end was suspected in the time that the
-// failure detector needs. More recent failures extend a fault but do not count toward it.
+// do not record successful probes, so the proof is that neither end was suspected in the time that
+// the failure detector needs. More recent failures extend a fault but do not count toward it.
 func (ev *evidence) tcpFaults() []*outage {
 	var failures []linkFailure
 	for _, name := range sortedKeys(ev.about) {
@@ -133,7 +133,8 @@ func (ev *evidence) attribute(kind string, failures []linkFailure, minTimes int)
 			if times < minTimes {
 				break
 			}
-			// A fault at one member soon involves a second peer, so a single link needs more evidence.
+			// A fault at one member soon involves a second peer, so a single link needs more
+			// evidence.
 			if o := ev.linkOutage(kind, name, episode); o.variant != "link" || times >= 2*minTimes {
 				found = append(found, o)
 			}

@@ -72,7 +72,8 @@ type journalEntry struct {
 }
 
 // run gets the member list from addr and queries a sample of the members. It then queries the
-// members that those journals report as failed, because a member's own journal is the best evidence.
+// members that those journals report as failed, because a member's own journal is the best
+// evidence.
 func (s *survey) run(ctx context.Context, addr string, names []string, sample int) error {
 	name, addr, err := target(addr)
 	if err != nil {
@@ -123,8 +124,8 @@ func (s *survey) run(ctx context.Context, addr string, names []string, sample in
 	return ctx.Err()
 }
 
-// queryAll queries members concurrently and adds them to s.observers. It skips the members for which
-// the round has too little time left, so that they are not mistaken for unreachable ones.
+// queryAll queries members concurrently and adds them to s.observers. It skips the members for
+// which the round has too little time left, so that they are not mistaken for unreachable ones.
 func (s *survey) queryAll(ctx context.Context, members []*observer) {
 	deadline := time.Now().Add(max(queryRoundTimeout, s.timeout))
 	slots := make(chan struct{}, maxConcurrentQueries)

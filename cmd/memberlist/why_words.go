@@ -31,8 +31,8 @@ const (
 	tcpAdvice     = "Allow TCP to the memberlist port in the host's firewall and along the path."
 )
 
-// wordings has the summary and the advice for each kind, or kind and variant. {a|b} is a for one member
-// and b for several. Words in capitals are placeholders; STATE is "suspect" or "dead".
+// wordings has the summary and the advice for each kind, or kind and variant. {a|b} is a for one
+// member and b for several. Words in capitals are placeholders; STATE is "suspect" or "dead".
 var wordings = map[string]struct{ summary, advice string }{
 	"left": {
 		"WHO left the cluster gracefully",
@@ -191,8 +191,8 @@ func (ev *evidence) describe(group []*outage, now time.Time) incident {
 	}
 }
 
-// timeline returns the sentences, without periods, that tell how an incident progressed and whether it
-// is over. fill expands the notation of wordings.
+// timeline returns the sentences, without periods, that tell how an incident progressed and whether
+// it is over. fill expands the notation of wordings.
 func (ev *evidence) timeline(group []*outage, fill func(string) string, now time.Time) (sentences []string) {
 	add := func(format string, args ...any) { sentences = append(sentences, fill(fmt.Sprintf(format, args...))) }
 	clock := func(at time.Duration) string { return now.Add(at).UTC().Format(clockText) }
@@ -221,10 +221,12 @@ func (ev *evidence) timeline(group []*outage, fill func(string) string, now time
 		add("{It has|They have} been suspect since %s and {has|have} not been declared dead yet", clock(suspectedAt))
 		return sentences
 	case first.kind == "left":
+	case first.kind == "split" || len(group) > 1 && suspectedAt < declaredAt:
+		add("The first suspicion was at %s and the first death at %s", clock(suspectedAt), clock(declaredAt))
 	case suspectedAt < declaredAt:
-		add("{It|The first} became suspect at %s and was declared dead at %s", clock(suspectedAt), clock(declaredAt))
+		add("It became suspect at %s and was declared dead at %s", clock(suspectedAt), clock(declaredAt))
 	default:
-		add("{It|The first} was declared dead at %s", clock(declaredAt))
+		add("{It was|The first of them was} declared dead at %s", clock(declaredAt))
 	}
 	if len(group) == 1 && (first.kind == "restarted" || first.kind == "moved") { // from its journal file
 		if stalled, _ := overlap(ev.member(first.name).stalls, first.onsetAt-time.Minute, first.declaredAt); stalled >= ev.interval {
@@ -232,21 +234,24 @@ func (ev *evidence) timeline(group []*outage, fill func(string) string, now time
 		}
 	}
 	switch {
+	case first.kind == "split" && numGone > 0:
+		add("The two sides have not fully merged again")
+	case first.kind == "split" && rejoinedAt == never:
+		add("The two sides have since merged")
+	case first.kind == "split":
+		add("The two sides merged at %s", clock(rejoinedAt))
 	case numGone == 0 && rejoinedAt == never:
 		add("{It has|They have} since rejoined")
 	case numGone == 0:
-		add("{It|The last} rejoined at %s", clock(rejoinedAt))
-	case first.kind == "left":
-	case numGone < len(group):
-		add("So far, %d of them rejoined", len(group)-numGone)
-	default:
+		add("{It rejoined at|They had all rejoined by} %s", clock(rejoinedAt))
+	case first.kind != "left":
 		add("{It has|They have} not rejoined")
 	}
 	return sentences
 }
 
-// sides returns the two sides of a partition: a member and those that declared it dead are on opposite
-// sides.
+// sides returns the two sides of a partition: a member and those that declared it dead are on
+// opposite sides.
 func sides(group []*outage) (one, other []string) {
 	side := map[string]int{group[0].name: 1}
 	for changed := true; changed; {
