@@ -32,7 +32,7 @@ type Cluster struct {
 	processes []*process // nil for nodes without a process
 	addresses []string   // of all nodes, running or not
 	foreign   int        // so many nodes, the last ones, have the other library
-	victims   []int      // the nodes that a fault chose
+	victims   []int      // the nodes that a fault chose; written with mu held
 
 	mu     sync.Mutex
 	broken error // the first error of the lab or of a process
@@ -142,6 +142,8 @@ func (c *Cluster) all() []int {
 // pick chooses nodes at random, and also returns the others.
 func (c *Cluster) pick(count int) (picked, others []int) {
 	order := c.rand.Perm(len(c.processes))
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	c.victims = order[:count]
 	return order[:count], order[count:]
 }

@@ -2,6 +2,8 @@
 
 package kernel
 
+// This file tests the why command against real faults, while they last and after they have ended.
+
 import (
 	"bytes"
 	"context"
@@ -13,6 +15,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -21,13 +24,13 @@ import (
 )
 
 var (
-	allFaults = flag.Bool("why", false, "explain the deaths of 24 nodes with all faults, in a quarter of an hour")
-	chance    = flag.Uint64("chance", 0, "seed for the choice of nodes; 0 is another one each time")
+	allFaults = flag.Bool("why", false, "run the why command on 24 nodes with all faults; takes about 20 minutes")
+	chance    = flag.Uint64("chance", 0, "seed for the choice of nodes; 0 means a random seed")
 	onlyFault = flag.String("fault", "", "only faults whose name matches this `regexp`")
 )
 
-// trials are faults with the kinds that are true for who dies of them. Who hears nothing and who is cut off look the
-// same, and so do a machine without processor time and a process that was stopped again and again.
+// trials are the faults, each with the kinds of incident that are correct for it. A process that is
+// starved of CPU and one that is stopped repeatedly look the same.
 var trials = []struct {
 	name    string
 	fault   fault
@@ -52,7 +55,14 @@ var trials = []struct {
 	{"3 killed for good", kills(3), 20 * time.Second, []string{"ended"}},
 }
 
-// explained is an incident as the command prints it.
+// moments are the times after the start of a fault at which the command runs, if the fault still
+// lasts.
+var moments = []time.Duration{
+	500 * time.Millisecond, 2 * time.Second, 3500 * time.Millisecond, 5 * time.Second, 8 * time.Second,
+	13 * time.Second, 19 * time.Second, 35 * time.Second, 55 * time.Second, 85 * time.Second,
+}
+
+// explained is an incident in the command's JSON output.
 type explained struct {
 	Kind  string
 	Nodes []string
@@ -60,17 +70,26 @@ type explained struct {
 	Text  string
 }
 
-// why asks the cluster what happened in the last time, at the node with the given number.
-func (c *Cluster) why(t *testing.T, tool string, node int, since time.Duration, args ...string) (found []explained) {
-	args = append([]string{"netns", "exec", c.namespaces[node], tool, "why", "-json", "-since", since.String(), c.addresses[node]}, args...)
-	command := exec.CommandContext(t.Context(), "ip", args...)
-	var complaints bytes.Buffer
-	command.Stderr = &complaints
+// why runs the command on the host of a node, and returns the incidents since the given time.
+func (c *Cluster) why(ctx context.Context, tool string, node int, since time.Time) ([]explained, error) {
+	command := exec.CommandContext(ctx, "ip", "netns", "exec", c.namespaces[node],
+		tool, "why", "-json", "-since", since.Format(time.RFC3339), c.addresses[node])
+	var stderr bytes.Buffer
+	command.Stderr = &stderr
 	out, err := command.Output()
-	require.NoError(t, err, complaints.String())
+	if err != nil {
+		return nil, fmt.Errorf("%w: %s", err, &stderr)
+	}
 	var report struct{ Incidents []explained }
-	require.NoError(t, json.Unmarshal(out, &report))
-	return report.Incidents
+	err = json.Unmarshal(out, &report)
+	return report.Incidents, err
+}
+
+// healthyNode returns a node that the current fault did not choose.
+func (c *Cluster) healthyNode() int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.IndexFunc(c.all(), func(node int) bool { return !slices.Contains(c.victims, node) })
 }
 
 func buildTool(t *testing.T) string {
@@ -80,10 +99,9 @@ func buildTool(t *testing.T) string {
 	return tool
 }
 
-// score compares what the command says with what was done to the victims. A death is that of a victim that somebody
-// else reported. Everything else that is named was without fault.
-// If this machine stood still, so did its nodes, and that is no blame.
-func (c *Cluster) score(t *testing.T, name string, kinds []string, late time.Duration, found []explained) (right, deaths, blamed int) {
+// countExplained returns how many victims were reported dead by another node, and how many of those
+// deaths have an incident of a correct kind.
+func (c *Cluster) countExplained(t *testing.T, kinds []string, found []explained) (right, deaths int) {
 	gone := c.takeGone()
 	for _, node := range c.victims {
 		victim := nodeName(node)
@@ -95,46 +113,51 @@ func (c *Cluster) score(t *testing.T, name string, kinds []string, late time.Dur
 			continue
 		}
 		deaths++
-		at := slices.IndexFunc(found, func(e explained) bool { return slices.Contains(e.Nodes, victim) && slices.Contains(kinds, e.Kind) })
-		if at >= 0 {
+		if slices.ContainsFunc(found, func(e explained) bool { return slices.Contains(e.Nodes, victim) && slices.Contains(kinds, e.Kind) }) {
 			right++
 		} else {
-			t.Logf("%s: the death of %s is not explained", name, victim)
+			t.Logf("the death of %s is not explained by %+v", victim, found)
 		}
 	}
-	for _, e := range found {
-		stood := late > 500*time.Millisecond && (e.Kind == "frozen" || e.Kind == "slow")
-		for _, node := range e.Nodes {
-			if !stood && !slices.Contains(c.victims, numberOf(node)) && e.Kind != "split" {
-				blamed++
-				t.Logf("%s: %s is blamed", name, node)
-			}
-		}
-	}
-	if right < deaths || blamed > 0 || deaths == 0 {
-		for _, e := range found {
-			t.Logf("    %s %s %v: %s", e.From.Format(time.TimeOnly), e.Kind, e.Nodes, e.Text)
-		}
-	}
-	return right, deaths, blamed
+	return right, deaths
 }
 
-// The command why names the cause of each death, and blames nobody else. The nodes are others in each run.
+// countFalseClaims returns the number of incidents that have a wrong cause or name a healthy node.
+// The kind "unknown" is never a wrong cause, and a partition affects the nodes on both sides. If
+// the timers of this machine were late, its nodes have really stalled.
+func (c *Cluster) countFalseClaims(t *testing.T, when string, kinds []string, late time.Duration, found []explained) (n int) {
+	isHealthy := func(name string) bool { return !slices.Contains(c.victims, numberOf(name)) }
+	for _, e := range found {
+		switch {
+		case late > 500*time.Millisecond && (e.Kind == "frozen" || e.Kind == "slow"):
+		case e.Kind != "unknown" && !slices.Contains(kinds, e.Kind):
+			n++
+			t.Logf("%s: wrong cause %s: %s", when, e.Kind, e.Text)
+		case e.Kind != "split" && slices.ContainsFunc(e.Nodes, isHealthy):
+			n++
+			t.Logf("%s: a healthy node is blamed: %s", when, e.Text)
+		}
+	}
+	return n
+}
+
+// The why command names the cause of each death afterwards. Neither then nor during the fault does
+// it name a wrong cause or blame a healthy node. Each run chooses different victims.
 func TestEveryDeathIsExplained(t *testing.T) {
 	if !*allFaults {
-		t.Skip("takes a quarter of an hour: make why")
+		t.Skip("takes about 20 minutes: make why")
 	}
 	require.NoError(t, Missing())
 	seed := *chance
 	if seed == 0 {
 		seed = rand.Uint64()
 	}
-	t.Logf("to repeat it: -chance %d", seed)
+	t.Logf("to repeat this run: -chance %d", seed)
 	tool := buildTool(t)
 	c, err := newCluster(t.Context(), "ours", 24, rand.New(rand.NewPCG(seed, 0)), nil)
 	require.NoError(t, err)
 	defer c.close()
-	right, deaths, blamed := 0, 0, 0
+	right, deaths, falseClaims, calls := 0, 0, 0, 0
 	for _, trial := range trials {
 		if !regexp.MustCompile(*onlyFault).MatchString(trial.name) {
 			continue
@@ -144,22 +167,55 @@ func TestEveryDeathIsExplained(t *testing.T) {
 		began, late := time.Now(), make(chan time.Duration)
 		done, stop := context.WithCancel(t.Context())
 		go func() { late <- lateness(done) }()
+
+		var mu sync.Mutex
+		var running sync.WaitGroup
+		results := make(map[string][]explained)
+		examine := func(when string, delay time.Duration) {
+			running.Go(func() {
+				c.wait(delay)
+				found, err := c.why(t.Context(), tool, c.healthyNode(), began)
+				if err != nil {
+					c.fail(err)
+				}
+				mu.Lock()
+				defer mu.Unlock()
+				results[when] = found
+			})
+		}
+		for _, moment := range moments {
+			if moment < trial.lasting {
+				examine(fmt.Sprintf("%v into the fault", moment), moment)
+			}
+		}
 		trial.fault(c, trial.lasting)
-		require.NoError(t, c.err())
+		examine("at the end of the fault", 0)
+		examine("2s after the fault", 2*time.Second)
 		c.awaitRight(5*time.Second, time.Minute)
+		const last = "after recovery"
+		examine(last, 0)
+		running.Wait()
 		stop()
-		asked := slices.IndexFunc(c.processes, func(p *process) bool { return p != nil })
 		waited := <-late
-		r, d, b := c.score(t, trial.name, trial.kinds, waited, c.why(t, tool, asked, time.Since(began)))
-		t.Logf("%-40s %d of %d deaths, %d blamed; timers were up to %v late", trial.name, r, d, b, waited.Round(time.Millisecond))
-		right, deaths, blamed = right+r, deaths+d, blamed+b
+		require.NoError(t, c.err())
+
+		r, d := c.countExplained(t, trial.kinds, results[last])
+		wrong := 0
+		for when, found := range results {
+			wrong += c.countFalseClaims(t, when, trial.kinds, waited, found)
+		}
+		t.Logf("%-40s %d of %d deaths, %d false claims in %d calls; timers were up to %v late",
+			trial.name, r, d, wrong, len(results), waited.Round(time.Millisecond))
+		right, deaths, falseClaims, calls = right+r, deaths+d, falseClaims+wrong, calls+len(results)
 	}
-	fmt.Printf("The true cause of %d of %d deaths was named, and %d nodes without fault were blamed.\n", right, deaths, blamed)
+	fmt.Printf("The true cause was named for %d of %d deaths. In %d calls, %d incidents had a wrong cause or blamed a healthy node.\n",
+		right, deaths, calls, falseClaims)
 	require.GreaterOrEqual(t, 100*right, 95*deaths)
-	require.Zero(t, blamed)
+	require.Zero(t, falseClaims)
 }
 
-// Three members die at the same time, each in another way, in a cluster where one of the others is of hashicorp/memberlist.
+// Three members fail at the same time in different ways, in a cluster that includes a node of
+// hashicorp/memberlist.
 func TestWhyTellsDeathsApart(t *testing.T) {
 	if err := Missing(); err != nil {
 		t.Skip(err)
@@ -178,7 +234,9 @@ func TestWhyTellsDeathsApart(t *testing.T) {
 	c.awaitRight(3*time.Second, time.Minute)
 	require.NoError(t, c.err())
 	kinds := map[string]string{}
-	for _, e := range c.why(t, tool, 0, time.Hour) {
+	found, err := c.why(t.Context(), tool, 0, time.Time{})
+	require.NoError(t, err)
+	for _, e := range found {
 		for _, name := range e.Nodes {
 			kinds[name] = e.Kind
 		}
@@ -186,5 +244,5 @@ func TestWhyTellsDeathsApart(t *testing.T) {
 	require.Equal(t, map[string]string{nodeName(killed): "ended", nodeName(stopped): "frozen", nodeName(unplugged): "cut-off"}, kinds)
 	text, err := exec.Command("ip", "netns", "exec", c.namespaces[0], tool, "why", c.addresses[0]).Output()
 	require.NoError(t, err)
-	require.Contains(t, string(text), "n08 keeps no journal")
+	require.Contains(t, string(text), "n08 does not keep a journal")
 }
