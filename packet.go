@@ -168,15 +168,16 @@ type packetReader struct {
 	// faults contains the errors of parts of the last packet that were left out.
 	faults []error
 
-	wire     *wire
-	arrived  time.Time // time of the packet, if it is known
-	lastKey  int       // index of the key that opened the last packet
-	plain    []byte    // the decrypted packet
-	unpacked []byte    // the decompressed data
-	budget   int       // number of bytes that may still be decompressed, including failures
-	parts    int       // number of parts of compounds that are still accepted
-	msgs     []message
-	target   uint64 // the hash of the name of the node that the packet is for; 0 if it has none
+	wire      *wire
+	arrived   time.Time // time of the packet, if it is known
+	lastKey   int       // index of the key that opened the last packet
+	plain     []byte    // the decrypted packet
+	decrypted bool      // the last packet is in plain
+	unpacked  []byte    // the decompressed data
+	budget    int       // number of bytes that may still be decompressed, including failures
+	parts     int       // number of parts of compounds that are still accepted
+	msgs      []message
+	target    uint64 // the hash of the name of the node that the packet is for; 0 if it has none
 }
 
 // message is one message of a packet: its type byte and its body.
@@ -235,7 +236,11 @@ func (r *packetReader) forget() {
 		r.unpacked, r.msgs, r.plain = nil, nil, nil
 	}
 	r.faults, r.unpacked, r.msgs, r.target = r.faults[:0], r.unpacked[:0], r.msgs[:0], 0
+	r.decrypted = false
 }
+
+// inPlace reports whether all messages of the last packet are views of the packet itself.
+func (r *packetReader) inPlace() bool { return !r.decrypted && len(r.unpacked) == 0 }
 
 // packetBudget returns the number of bytes to which a packet of the given size may be decompressed. It includes all
 // parts and levels, even those that fail (W83). For a datagram it is 1 MiB. On transports with larger packets it is
@@ -262,7 +267,7 @@ func (r *packetReader) decrypt(buf, label []byte) ([]byte, error) {
 	}
 	switch {
 	case err == nil:
-		r.lastKey = used
+		r.lastKey, r.decrypted = used, true
 		keys[used].use.packets.add(r.arrived)
 		return plain, nil
 	case cfg.GossipVerifyIncoming:
