@@ -41,14 +41,18 @@ func TestKernelAlarmExpiresAtItsLatestDeadline(t *testing.T) {
 func TestKernelAlarmIsReplacedWhenLate(t *testing.T) {
 	t.Parallel()
 	cfg := DefaultLocalConfig()
-	cfg.BindAddr, cfg.BindPort, cfg.LogOutput, cfg.ProbeInterval = "127.0.0.1", 0, io.Discard, maxAlarmDelay
+	cfg.BindAddr, cfg.BindPort, cfg.LogOutput = "127.0.0.1", 0, io.Discard
 	m, err := Create(cfg)
 	require.NoError(t, err)
 	defer m.Shutdown()
 	require.Eventually(t, func() (replaced bool) {
-		m.engine.read(func(*core, instant) {
-			if _, replaced = m.engine.locked.alarm.(*runtimeAlarm); !replaced {
-				time.Sleep(4 * maxAlarmDelay) // delays the next tick
+		m.engine.read(func(_ *core, now instant) {
+			switch a := m.engine.locked.alarm.(type) {
+			case *runtimeAlarm:
+				replaced = true
+			case *kernelAlarm:
+				m.engine.locked.armed = now.add(-2 * maxAlarmDelay)
+				a.set(now, m.engine.locked.armed)
 			}
 		})
 		return replaced
