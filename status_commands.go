@@ -17,8 +17,11 @@ type commandBuilder struct {
 	variables []string // environment variables that the operator must set first
 }
 
-func (h *statusHandler) newCommandBuilder(addr string) *commandBuilder {
-	b, cfg := &commandBuilder{addr: addr}, h.list.config
+func (h *statusHandler) newCommandBuilder() *commandBuilder {
+	b, cfg := new(commandBuilder), h.list.config
+	if self := h.list.LocalNode(); self != nil { // nil during AttachMemberlist
+		b.addr = self.Address()
+	}
 	if cfg.Label != "" {
 		b.flags = append(b.flags, "-label", shellQuote(cfg.Label))
 	}
