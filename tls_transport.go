@@ -238,12 +238,12 @@ func (t *TLSTransport) EachMetric(yield func(name, help, kind, unit string, valu
 	}
 	stats := t.Stats()
 	put("connections", "Connections for packets.", "gauge", "", float64(stats.Connections))
-	put("dials_total", "Connections for packets that were begun.", "counter", "", float64(stats.Dials))
-	put("dials_failed_total", "Connections for packets that could not be made.", "counter", "", float64(stats.DialsFailed))
-	put("refused_total", "Connections of others that were refused.", "counter", "", float64(stats.Refused))
-	put("packets_dropped_total", "Packets for which there was no room or no connection.", "counter", "", float64(stats.PacketsDropped))
+	put("dials_total", "Attempts to open a packet connection.", "counter", "", float64(stats.Dials))
+	put("dials_failed_total", "Failed attempts to open a packet connection.", "counter", "", float64(stats.DialsFailed))
+	put("refused_total", "Inbound connections that were rejected.", "counter", "", float64(stats.Refused))
+	put("packets_dropped_total", "Packets dropped because the queue was full or there was no connection.", "counter", "", float64(stats.PacketsDropped))
 	if _, due, end := t.validity(); !end.IsZero() {
-		put("certificate_expiry_seconds", "When the first of this node's certificates ends, in seconds since 1970.", "gauge", "seconds", unixSeconds(end))
+		put("certificate_expiry_seconds", "Unix time at which the first of this node's certificates expires.", "gauge", "seconds", unixSeconds(end))
 		put("certificate_due_seconds", "When the first of this node's certificates should be replaced, in seconds since 1970.", "gauge", "seconds", unixSeconds(due))
 	}
 }
