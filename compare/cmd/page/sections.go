@@ -145,9 +145,28 @@ var sections = []section{
 			{"`SendBestEffort` of 512 bytes, encrypted", `^.SendBestEffort., 512 B: AES`},
 			{"`SendReliable` of 1 MiB", `^.SendReliable.: 1 MiB, default`},
 			{"Deliver a broadcast, 16 nodes on loopback", `^16 nodes on loopback`},
-			{"64 idle nodes on loopback: CPU time per node per second", `^64 nodes on loopback: idle`},
 			{"Single node: heap", `^one node: heap`},
 			{"Single node: goroutines", `^one node: goroutines`},
+		},
+	},
+	{
+		title: "Idle clusters",
+		text: "Cost per node and second of 64 idle nodes on loopback sockets, with the LAN preset. *Bare sockets* is a Go program\n" +
+			"that only exchanges one ping and one ack per node and second. A `Delegate` is polled for broadcasts five times per\n" +
+			"second, on a goroutine of its own. The ratio is this library's CPU time divided by that of the row, with the lowest\n" +
+			"and the highest of four rounds in brackets. The system calls, counted by strace, are an upper bound.",
+		file: "idle.txt", header: []string{"CPU time", "wake-ups", "system calls", "ratio"}, cells: []int{2, 3, 4, 5},
+		rows: []pick{
+			{"a process per node: bare sockets", `^a process per node \| bare`},
+			{"a process per node: v0.7.0", `^a process per node \| v0.7.0`},
+			{"a process per node: here", `^a process per node \| working tree`},
+			{"a process per node, with a Delegate: v0.7.0", `^a process per node, with a Delegate \| v0.7.0`},
+			{"a process per node, with a Delegate: here", `^a process per node, with a Delegate \| working tree`},
+			{"one process: bare sockets", `^one process \| bare`},
+			{"one process: v0.7.0", `^one process \| v0.7.0`},
+			{"one process: here", `^one process \| working tree`},
+			{"one process, with a Delegate: v0.7.0", `^one process, with a Delegate \| v0.7.0`},
+			{"one process, with a Delegate: here", `^one process, with a Delegate \| working tree`},
 		},
 	},
 	{

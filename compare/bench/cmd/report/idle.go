@@ -60,6 +60,7 @@ func measureIdle(ctx context.Context, o options, dir string, libraries []library
 	if err != nil {
 		return err
 	}
+	made := report.Made("make bench-idle") // the commit that is built, not the one a quarter of an hour later
 	var programs []idleProgram
 	for i, l := range libraries {
 		binary := filepath.Join(dir, fmt.Sprint("idlenode", i))
@@ -88,7 +89,7 @@ func measureIdle(ctx context.Context, o options, dir string, libraries []library
 	}
 	return report.Write(o.out, "idle.txt", fmt.Sprintf("%s\nMeans per node and second over %d rounds of %s. "+
 		"In brackets are the lowest and the highest ratio of a round.\n\n%s",
-		report.Made("make bench-idle"), o.rounds, o.idle, report.Table(2, lines...)))
+		made, o.rounds, o.idle, report.Table(2, lines...)))
 }
 
 // measure runs a cluster of each program and returns a table row for each. The last program is the
