@@ -191,6 +191,7 @@ func (ev *evidence) silenceCause(m *observer, silence span) cause {
 	}
 	switch numAccusers, numFriends := ev.contacts(m, silence.from, silence.to); {
 	case numFriends > 0 || !ev.isSettled(-silence.lasted): // also seen on the small side of a partition
+	case ev.hasTrustingPeer(m, silence):
 	case numAccusers > 0:
 		c.kind, c.variant = "one-way", ""
 	case m.refutedBetween(silence.from-ev.intervals(30), silence.to): // some packets get through
@@ -198,6 +199,16 @@ func (ev *evidence) silenceCause(m *observer, silence span) cause {
 		c.kind, c.variant = "cut-off", ""
 	}
 	return c
+}
+
+// hasTrustingPeer reports whether a peer's journal covers a member's silence without any accusation of
+// that member. The member's packets then still reached the peer or one of its relays. Journals drop
+// old entries, so this holds only for a recent silence.
+func (ev *evidence) hasTrustingPeer(m *observer, silence span) bool {
+	return silence.to > -ev.intervals(60) && slices.ContainsFunc(ev.peersAt(m, silence.from), func(peer *observer) bool {
+		last := peer.lastChange(m.name, silence.to-ev.interval)
+		return peer.ranSince(silence.from) && (last == nil || last.to == memberlist.StateAlive)
+	})
 }
 
 // contacts counts the members whose updates reached m during a fault: those that accused m, and

@@ -199,7 +199,9 @@ var (
 	mutes      = filters(func(from, _, _ bool, _ *rand.Rand) bool { return from })
 	blocksUDP  = filters(func(from, to, tcp bool, _ *rand.Rand) bool { return (from || to) && !tcp })
 	blocksTCP  = filters(func(from, to, tcp bool, _ *rand.Rand) bool { return (from || to) && tcp })
-	losesMost  = filters(func(from, _, _ bool, r *rand.Rand) bool { return from && r.IntN(100) < 80 })
+
+	// TCP is spared because this network does not model retransmission. compare/kernel drops both.
+	losesMost = filters(func(from, _, tcp bool, r *rand.Rand) bool { return from && !tcp && r.IntN(100) < 80 })
 )
 
 // faultTrial is a fault and what the why command may say about it.
@@ -236,8 +238,8 @@ func TestWhyNamesNoWrongCauseAtAnyMoment(t *testing.T) {
 		{"one-way of 1 in 3", 3, 1, mutes, 40, []string{"one-way"}, true},
 		{"UDP blocked", 8, 2, blocksUDP, 40, []string{"udp-blocked"}, true},
 		{"UDP blocked at 1 in 3", 3, 1, blocksUDP, 40, []string{"udp-blocked"}, true},
-		{"TCP blocked", 8, 1, blocksTCP, 120, []string{"tcp-blocked"}, false},
-		{"80% loss", 8, 1, losesMost, 60, loss, false},
+		{"TCP blocked", 8, 1, blocksTCP, 120, []string{"tcp-blocked"}, true},
+		{"80% UDP loss", 8, 1, losesMost, 60, loss, false},
 	} {
 		t.Run(trial.name, func(t *testing.T) { synctest.Test(t, trial.run) })
 	}

@@ -155,17 +155,19 @@ func observersOf(entries []*journalEntry) map[*observer]bool {
 // members that recorded a death can record the return, and it must follow the latest repeated
 // death.
 func (ev *evidence) returnAfter(deaths []*journalEntry) time.Duration {
-	after, observers := deaths[0].at, make(map[*observer]bool)
+	after, latest := deaths[0].at, make(map[*observer]*journalEntry)
 	for _, e := range deaths {
-		if observers[e.observer] {
+		if latest[e.observer] != nil {
 			after = e.at
 		}
-		observers[e.observer] = true
+		latest[e.observer] = e
 	}
+	sawDeath := make(map[*observer]bool) // only the order within one journal is exact
 	for _, e := range ev.about[deaths[0].about] {
-		if e.isReturn() && e.at >= after && observers[e.observer] {
+		if e.isReturn() && e.at >= after && sawDeath[e.observer] {
 			return e.at
 		}
+		sawDeath[e.observer] = sawDeath[e.observer] || e == latest[e.observer]
 	}
 	return never
 }
