@@ -168,7 +168,7 @@ func TestStreamsAreCounted(t *testing.T) {
 		require.Zero(t, s.sum("tcp.connect"), "only push/pulls count")
 		s.forget()
 		require.NoError(t, a.SendReliable(b.LocalNode(), []byte("0123456789")))
-		require.EqualValues(t, len(appendUserMessage(nil, []byte("0123456789"))), s.sum("tcp.sent"))
+		require.EqualValues(t, len((&userMsgHeader{UserMsgLen: 10, WantAck: true}).appendTo(nil))+10, s.sum("tcp.sent"))
 
 		sealed := func(cfg *Config) { cfg.SecretKey = bytes.Clone(key) }
 		a, b = c.node("n3", s.measured, still, plain, sealed), c.node("n4", still, plain, sealed)

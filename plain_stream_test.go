@@ -259,7 +259,7 @@ func TestMemoryThatAStreamKeepsIsNotUsedAgain(t *testing.T) {
 		m.exchanges.wire.spoil = func(b []byte) { copy(b, bytes.Repeat([]byte{spoilt}, len(b))) }
 		other, msg := c.node("other").LocalNode(), bytes.Repeat([]byte("x"), 2000)
 
-		require.NoError(t, m.SendReliable(other, msg))
+		require.ErrorIs(t, m.SendReliable(other, msg), ErrTimeout, "the message went nowhere")
 		require.True(t, bytes.HasSuffix(written, msg), "what was written has changed")
 
 		require.Error(t, m.Sync(t.Context(), other))

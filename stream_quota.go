@@ -39,10 +39,11 @@ const (
 	// not need more, so they never wait.
 	freeStreamMemory = 16 << 10
 
-	// maxDeliveryMemory is how many bytes the user messages from streams may hold until NotifyMsg returns. Each message
-	// counts for at least deliveryCost, which is about the memory of its goroutine.
-	maxDeliveryMemory = 64 << 20
-	deliveryCost      = 16 << 10
+	// maxDeliveryMemory is how many bytes the user messages from streams may hold until NotifyMsg
+	// returns. The upper half is reserved for legacy nodes, which cannot be told to retry. Each
+	// message counts as its length plus deliveryCost.
+	maxDeliveryMemory = 128 << 20
+	deliveryCost      = 256
 )
 
 // errNoRoom is the error of a stream that has waited too long for other streams to release memory.
@@ -74,14 +75,18 @@ func (b *budget) inUse() int {
 }
 
 // take takes a place for a source, if one is free. The caller gives it back with free.
-func (b *budget) take(source netip.Prefix) (free func(), ok bool) {
+func (b *budget) take(source netip.Prefix) (free func(), ok bool) { return b.reserve(source, 1, 0) }
+
+// reserve takes size units for a source, if there is capacity for them and for headroom more. It
+// does not wait. The caller returns the units with free.
+func (b *budget) reserve(source netip.Prefix, size, headroom int) (free func(), ok bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if !b.mu.fits(source, 1) {
+	if !b.mu.fits(source, size+headroom) {
 		return nil, false
 	}
-	b.mu.add(source, 1)
-	return (&account{budget: b, source: source, held: 1}).close, true
+	b.mu.add(source, size)
+	return (&account{budget: b, source: source, held: size}).close, true
 }
 
 // account is what one stream holds of a budget, until it is closed. One goroutine at a time uses it. Without a budget,

@@ -719,3 +719,11 @@ func readPushPull(r *stream) (header pushPullHeader, nodes []pushNodeState, user
 	err = s.read(r)
 	return pushPullHeader{Join: s.join, Nodes: len(s.nodes), UserStateLen: len(s.user)}, s.nodes, s.user, err
 }
+
+// appendUserMessage appends a user message as a legacy node writes it on a stream (W58).
+func appendUserMessage(dst, payload []byte) []byte {
+	header := userMsgHeader{UserMsgLen: len(payload)}
+	return append(header.appendTo(dst), payload...)
+}
+
+func readUserMessage(s *stream) ([]byte, error) { return new(userMsgHeader).readMessage(s) }

@@ -1,0 +1,375 @@
+package test
+
+// This file tests that SendReliable returns nil only for messages that are delivered.
+
+import (
+	"context"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	crand "crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/binary"
+	"fmt"
+	"io"
+	"math/big"
+	"net"
+	"runtime"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist"
+)
+
+const (
+	mebibyte = 1 << 20
+
+	// maxUndelivered is the documented limit on acked messages for which NotifyMsg has not returned.
+	maxUndelivered = 64 * mebibyte
+)
+
+// ledger numbers reliable messages, and records what their senders and their receiver report.
+type ledger struct {
+	mu              sync.Mutex
+	results         []error     // of SendReliable, by message number
+	deliveries      map[int]int // by message number
+	undelivered     int         // bytes that were accepted, minus bytes that were delivered
+	peakUndelivered int
+}
+
+func (l *ledger) send(from, to *memberlist.Memberlist, size int) error {
+	l.mu.Lock()
+	id := len(l.results)
+	l.results = append(l.results, nil)
+	l.mu.Unlock()
+	msg := make([]byte, max(size, 4))
+	binary.BigEndian.PutUint32(msg, uint32(id))
+	err := from.SendReliable(to.LocalNode(), msg)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.results[id] = err; err == nil {
+		l.undelivered += len(msg)
+		l.peakUndelivered = max(l.peakUndelivered, l.undelivered)
+	}
+	return err
+}
+
+// receiver returns the option for a node whose NotifyMsg calls handle and records the message.
+func (l *ledger) receiver(handle func()) option {
+	l.deliveries = make(map[int]int)
+	return notifyMsgOption(func(msg []byte) {
+		handle()
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.deliveries[int(binary.BigEndian.Uint32(msg))]++
+		l.undelivered -= len(msg)
+	})
+}
+
+// tally counts the calls that failed, and the messages that were accepted but not delivered once.
+func (l *ledger) tally() (failed, lost int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for id, err := range l.results {
+		if err != nil {
+			failed++
+		} else if l.deliveries[id] != 1 {
+			lost++
+		}
+	}
+	return failed, lost
+}
+
+func notifyMsgOption(f func([]byte)) option {
+	return func(cfg *memberlist.Config) { cfg.Delegate = &delegateFuncs{notifyMsg: f} }
+}
+
+func noCompression(cfg *memberlist.Config) { cfg.EnableCompression = false }
+
+// serially returns a handler that takes d for each message, one message at a time.
+func serially(d time.Duration) func() {
+	busy := make(chan struct{}, 1)
+	return func() {
+		busy <- struct{}{}
+		time.Sleep(d)
+		<-busy
+	}
+}
+
+func TestSendReliableLosesNothingUnderRandomLoad(t *testing.T) {
+	for i := range numRuns(4, 100) {
+		t.Run(fmt.Sprint(i), func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *cluster) {
+				pick := func(values ...int) int { return values[c.rand.IntN(len(values))] }
+				millis := func(values ...int) time.Duration { return time.Duration(pick(values...)) * time.Millisecond }
+				maxSize, numSenders, numGoroutines := pick(10, 40_000, mebibyte, 8*mebibyte), pick(1, 3, 24), pick(1, 8, 100)
+				numMessages := min(pick(50, 2000, 6000), 250*mebibyte/maxSize)
+				stall, handle := time.Now().Add(millis(0, 7000, 60_000)), serially(millis(0, 1, 200))
+				c.network.SetLatency(millis(0, 1, 40), millis(0, 5))
+
+				var l ledger
+				receiver := c.start("receiver", noCompression, l.receiver(func() {
+					time.Sleep(time.Until(stall))
+					handle()
+				}))
+				sizes := make(chan int, numMessages)
+				for range numMessages {
+					sizes <- c.rand.IntN(maxSize)
+				}
+				close(sizes)
+				var senders sync.WaitGroup
+				for i := range numSenders {
+					sender := c.start(fmt.Sprint("sender", i), noCompression)
+					for range numGoroutines {
+						senders.Go(func() {
+							for size := range sizes {
+								_ = l.send(sender, receiver, size)
+							}
+						})
+					}
+				}
+				senders.Wait()
+				time.Sleep(time.Hour)
+				failed, lost := l.tally()
+				require.Zero(t, lost)
+				require.Less(t, failed, numMessages)
+				require.LessOrEqual(t, l.peakUndelivered, maxUndelivered)
+			})
+		})
+	}
+}
+
+func TestSendReliableBurstOutlastsAStalledReceiver(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var l ledger
+		stall := time.Now().Add(20 * time.Second)
+		receiver := c.start("receiver", l.receiver(func() { time.Sleep(time.Until(stall)) }))
+		sender := c.start("sender")
+		for range 5500 {
+			require.NoError(t, l.send(sender, receiver, 20))
+		}
+		time.Sleep(time.Minute)
+		_, lost := l.tally()
+		require.Zero(t, lost)
+	})
+}
+
+func TestSendReliableWaitsForASlowReceiver(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var l ledger
+		receiver := c.start("receiver", noCompression, l.receiver(serially(time.Second)))
+		sender := c.start("sender", noCompression)
+		for range 30 {
+			require.NoError(t, l.send(sender, receiver, 4*mebibyte))
+		}
+		time.Sleep(time.Minute)
+		_, lost := l.tally()
+		require.Zero(t, lost)
+	})
+}
+
+// fill sends messages until the receiver's queue is full, and returns the error.
+func fill(t *testing.T, l *ledger, from, to *memberlist.Memberlist, size int) error {
+	for range 2 * maxUndelivered / size {
+		if err := l.send(from, to, size); err != nil {
+			return err
+		}
+	}
+	t.Fatal("the receiver accepts more than its limit")
+	return nil
+}
+
+func TestSendReliableFloodDoesNotStarveOtherStreams(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var l ledger
+		stuck, resume := context.WithCancel(t.Context())
+		defer resume()
+		receiver := c.start("receiver", noCompression, l.receiver(func() { <-stuck.Done() }))
+		sender := c.start("sender", noCompression)
+		join(t, sender, receiver)
+		require.ErrorIs(t, fill(t, &l, sender, receiver, mebibyte), memberlist.ErrTimeout)
+
+		c.network.SetLatency(5*time.Millisecond, 0)
+		c.network.SetLoss(1) // only TCP fallback pings succeed
+		var flood sync.WaitGroup
+		for range 2000 {
+			flood.Go(func() { _ = l.send(sender, receiver, 2000) })
+		}
+		for i := range 5 {
+			time.Sleep(12 * time.Millisecond << (2 * i))
+			join(t, c.start(fmt.Sprint("guest", i)), receiver)
+			require.NoError(t, sender.Sync(t.Context(), receiver.LocalNode()))
+		}
+		flood.Wait()
+		require.Equal(t, memberlist.StateAlive, sender.Member("receiver").State)
+		resume()
+		synctest.Wait()
+		failed, lost := l.tally()
+		require.Greater(t, failed, 1000)
+		require.Zero(t, lost)
+	})
+}
+
+// Receive calls do not overlap, so each reply is sent while the next messages wait.
+func TestSendReliableFromNotifyMsgDoesNotDeadlock(t *testing.T) {
+	for name, numNodes := range map[string]int{"to itself": 1, "to each other": 2} {
+		t.Run(name, func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *cluster) {
+				var numEnded atomic.Int32
+				for i := range numNodes {
+					b := &memberlist.Broadcaster{Receive: func(msg []byte) (string, bool) {
+						if len(msg) == 1 {
+							numEnded.Add(1)
+						} else if err := c.nodes[i].SendReliable(c.nodes[numNodes-1-i].LocalNode(), msg[1:]); err != nil {
+							t.Error(err)
+						}
+						return "", false
+					}}
+					c.start(fmt.Sprint("n", i), func(cfg *memberlist.Config) { cfg.Delegate = b })
+				}
+				for i := range 100 {
+					require.NoError(t, c.nodes[i%numNodes].SendReliable(c.nodes[0].LocalNode(), []byte("hops")))
+				}
+				synctest.Wait()
+				require.EqualValues(t, 100, numEnded.Load())
+			})
+		})
+	}
+}
+
+// serveAsLegacyNode handles streams like hashicorp/memberlist with a NotifyMsg that takes the given
+// time: it acks pings, and closes other streams without a response.
+func serveAsLegacyNode(t *testing.T, tr *memberlist.MockTransport, notifyMsg time.Duration, numMessages *atomic.Int32) {
+	for {
+		select {
+		case <-t.Context().Done():
+			return
+		case conn := <-tr.StreamCh():
+			go func() {
+				defer conn.Close()
+				buf := make([]byte, 4096)
+				if n, _ := conn.Read(buf); n > 0 && buf[0] == 0 {
+					_, _ = io.WriteString(conn, "\x02\x82\xa7Payload\xc0\xa5SeqNo\x00")
+					return
+				}
+				numMessages.Add(1)
+				time.Sleep(notifyMsg)
+			}()
+		}
+	}
+}
+
+func TestSendReliableDoesNotWaitForALegacyApplication(t *testing.T) {
+	for _, notifyMsg := range []time.Duration{0, 5 * time.Millisecond, time.Minute} {
+		t.Run(notifyMsg.String(), func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *cluster) {
+				var numMessages atomic.Int32
+				go serveAsLegacyNode(t, c.network.NewTransport("old"), notifyMsg, &numMessages)
+				old := &memberlist.Node{Name: "old", Addr: net.IPv4(127, 0, 0, 1), Port: 1}
+				sender, began := c.start("sender", noCompression), time.Now()
+				for range 100 {
+					require.NoError(t, sender.SendReliable(old, []byte("text")))
+				}
+				require.LessOrEqual(t, time.Since(began), 10*time.Millisecond)
+				synctest.Wait()
+				require.EqualValues(t, 100, numMessages.Load())
+			})
+		})
+	}
+}
+
+func TestSendReliableToANodeThatWasDowngraded(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		sender, receiver := c.start("sender", noCompression), c.start("receiver")
+		require.NoError(t, sender.SendReliable(receiver.LocalNode(), []byte("text")))
+		require.NoError(t, receiver.Shutdown())
+		var numMessages atomic.Int32
+		go serveAsLegacyNode(t, c.network.NewTransport("receiver"), 0, &numMessages)
+		require.NoError(t, sender.SendReliable(receiver.LocalNode(), []byte("text")))
+		require.EqualValues(t, 1, numMessages.Load())
+	})
+}
+
+func TestSendReliableReportsAWrongKey(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		receiver := c.start("receiver", func(cfg *memberlist.Config) { cfg.SecretKey = make([]byte, 16) })
+		require.ErrorIs(t, c.start("sender").SendReliable(receiver.LocalNode(), []byte("text")), memberlist.ErrEncrypted)
+	})
+}
+
+// selfSignedTLS returns a configuration with which nodes trust each other.
+func selfSignedTLS(t *testing.T) *tls.Config {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), crand.Reader)
+	require.NoError(t, err)
+	template := &x509.Certificate{SerialNumber: big.NewInt(1), DNSNames: []string{"cluster"}, NotAfter: time.Now().Add(time.Hour)}
+	der, err := x509.CreateCertificate(crand.Reader, template, template, key.Public(), key)
+	require.NoError(t, err)
+	cert, err := x509.ParseCertificate(der)
+	require.NoError(t, err)
+	roots := x509.NewCertPool()
+	roots.AddCert(cert)
+	return &tls.Config{
+		ServerName: "cluster", RootCAs: roots,
+		Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}},
+	}
+}
+
+// liveHeap returns the reachable bytes. The second collection empties the buffer pools.
+func liveHeap() int {
+	var stats runtime.MemStats
+	runtime.GC()
+	runtime.GC()
+	runtime.ReadMemStats(&stats)
+	return int(stats.HeapAlloc)
+}
+
+// The test is not parallel, because it measures the heap.
+func TestSendReliableLosesNothingOnLoopback(t *testing.T) {
+	for name, tlsConfig := range map[string]*tls.Config{"TCP": nil, "TLS": selfSignedTLS(t)} {
+		t.Run(name, func(t *testing.T) {
+			start := func(name string, apply option) *memberlist.Memberlist {
+				cfg := memberlist.DefaultLocalConfig()
+				cfg.Name, cfg.BindAddr, cfg.BindPort, cfg.LogOutput = name, "127.0.0.1", 0, io.Discard
+				cfg.EnableCompression = false
+				if tlsConfig != nil {
+					cfg.TLS = &memberlist.TLSTransportConfig{TLS: tlsConfig}
+				}
+				apply(cfg)
+				m, err := memberlist.Create(cfg)
+				require.NoError(t, err)
+				t.Cleanup(func() { _ = m.Shutdown() })
+				return m
+			}
+			var l ledger
+			stuck := make(chan struct{})
+			resume := sync.OnceFunc(func() { close(stuck) })
+			defer resume()
+			receiver := start("receiver", l.receiver(func() { <-stuck }))
+			sender := start("sender", noCompression)
+
+			before := liveHeap()
+			var senders sync.WaitGroup
+			for range 4 {
+				senders.Go(func() {
+					for i := 0; i < 60 && l.send(sender, receiver, mebibyte) == nil; i++ {
+					}
+				})
+			}
+			senders.Wait()
+			require.Less(t, liveHeap()-before, maxUndelivered+16*mebibyte)
+			resume()
+			eventually(t, 30*time.Second, "every accepted message is delivered", func() bool {
+				_, lost := l.tally()
+				return lost == 0
+			})
+			failed, _ := l.tally()
+			require.Equal(t, 4, failed)
+			require.Positive(t, l.peakUndelivered)
+		})
+	}
+}
