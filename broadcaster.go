@@ -5,6 +5,7 @@ import (
 	"errors"
 	"sync"
 	"sync/atomic"
+	"time"
 )
 
 // Broadcaster is a [Delegate] for programs that share data with the whole cluster: it broadcasts messages, passes on
@@ -63,12 +64,16 @@ type attachment struct {
 
 	mu struct {
 		sync.Mutex
-		newer map[string]bool // keys that the program has broadcast since Receive was called; nil if it does not run
+		newer  map[string]bool // keys that the program has broadcast since Receive was called; nil if it does not run
+		agedAt time.Time       // when the queue was last empty, or was trimmed by expireIfAlone
 	}
 }
 
 // maxUserBroadcasts is how many messages a Broadcaster holds at most.
 const maxUserBroadcasts = 8192
+
+// minLoneQueueAge is how long a node without other members keeps messages at least.
+const minLoneQueueAge = 100 * time.Millisecond
 
 var (
 	errDelegateInUse = errors.New("Config.Delegate serves another node already")
@@ -86,7 +91,8 @@ var (
 //
 // Broadcast fails with [ErrQueueFull] if 8192 messages wait already and msg replaces none of them, with [ErrTooLarge]
 // if it is longer than [Memberlist.BroadcastLimit], with [ErrShutdown] after Shutdown, and if the Broadcaster has not
-// been passed to Create yet.
+// been passed to Create yet. A node without other members keeps recent messages for the first
+// member that joins, and drops the older half of a full queue, at most ten times a second.
 func (b *Broadcaster) Broadcast(key string, msg []byte) error {
 	a := b.to.Load()
 	switch {
@@ -109,7 +115,7 @@ func (b *Broadcaster) Broadcast(key string, msg []byte) error {
 func (a *attachment) queueOwn(key string, msg []byte) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.queue.NumQueued() >= maxUserBroadcasts && !a.queue.has(key) {
+	if a.queue.NumQueued() >= maxUserBroadcasts && !a.queue.has(key) && !a.expireIfAlone() {
 		return false
 	}
 	if a.mu.newer != nil {
@@ -119,8 +125,24 @@ func (a *attachment) queueOwn(key string, msg []byte) bool {
 	return true
 }
 
+// expireIfAlone drops the older half of a full queue if there is no other member, and reports
+// whether it did. Gossip does not drain the queue of a lone node, which keeps recent messages for
+// the first member that joins. As in a cluster, a sudden burst can still fill the
+// queue. The lock is held.
+func (a *attachment) expireIfAlone() bool {
+	if a.node.NumMembers() > 1 || time.Since(a.mu.agedAt) < minLoneQueueAge {
+		return false
+	}
+	a.mu.agedAt = time.Now()
+	a.queue.keepNewest(maxUserBroadcasts / 2)
+	return true
+}
+
 // queueMessage queues a message. The lock is held.
 func (a *attachment) queueMessage(key string, msg []byte) {
+	if a.queue.NumQueued() == 0 {
+		a.mu.agedAt = time.Now()
+	}
 	if key == "" {
 		a.queue.queueUnique(msg)
 	} else {

@@ -41,6 +41,10 @@ type TransmitLimitedQueue struct {
 	size    atomic.Int64 // length of the queue; written under mu, read without it
 	longest atomic.Int64 // no message in the queue is longer; likewise
 
+	// idleSpace is the largest space that was offered while the queue was empty. A message that fits
+	// into it is not given up, although another queue of the Delegate may take the space for a while.
+	idleSpace atomic.Int64
+
 	mu struct {
 		sync.Mutex
 		queueState
@@ -203,6 +207,17 @@ func (q *TransmitLimitedQueue) Reset() {
 	finishAll(dropped)
 }
 
+// keepNewest drops all broadcasts but those among the last n that were queued.
+func (q *TransmitLimitedQueue) keepNewest(n uint64) {
+	var dropped []finisher
+	q.mu.Lock()
+	for _, it := range q.mu.order.filter(func(it *queueItem) bool { return it.id+n <= q.mu.lastID }) {
+		dropped = append(dropped, q.mu.drop(it))
+	}
+	q.unlock()
+	finishAll(dropped)
+}
+
 // cut drops broadcasts from the end of the queue order until at most maxRetain are left.
 func (q *TransmitLimitedQueue) cut(maxRetain int) (dropped []finisher) {
 	q.mu.Lock()
@@ -343,7 +358,7 @@ const numbersDiffer = 4
 
 // dropHopeless gives up messages that will never be sent: the largest room that was ever available has been too small
 // for them hopelessAfter times. It returns copies of their items.
-func (s *queueState) dropHopeless(room int) (hopeless []queueItem) {
+func (s *queueState) dropHopeless(room int, idleSpace int64) (hopeless []queueItem) {
 	if room > s.widest {
 		s.widest, s.offers, s.mark = room, 0, 0
 	}
@@ -354,7 +369,10 @@ func (s *queueState) dropHopeless(room int) (hopeless []queueItem) {
 	if s.offers%hopelessAfter != 0 {
 		return nil
 	}
-	for _, it := range s.order.filter(func(it *queueItem) bool { return len(it.msg) > s.widest && it.id <= s.mark }) {
+	tooLong := func(it *queueItem) bool {
+		return int64(len(it.msg)) > max(int64(s.widest), idleSpace) && it.id <= s.mark
+	}
+	for _, it := range s.order.filter(tooLong) {
 		hopeless = append(hopeless, *it)
 		s.drop(it)
 	}

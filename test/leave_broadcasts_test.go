@@ -1,0 +1,273 @@
+package test
+
+// This file tests that Leave and Close send the queued broadcasts before they report success.
+
+import (
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist"
+)
+
+// messageSet records the distinct user messages that some nodes receive.
+type messageSet struct {
+	mu       sync.Mutex
+	messages map[string]bool
+}
+
+// add records a message, and reports whether it is new.
+func (s *messageSet) add(msg []byte) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.messages == nil {
+		s.messages = make(map[string]bool)
+	}
+	known := s.messages[string(msg)]
+	s.messages[string(msg)] = true
+	return !known
+}
+
+func (s *messageSet) record(cfg *memberlist.Config) {
+	cfg.Delegate = &delegateFuncs{notifyMsg: func(msg []byte) { s.add(msg) }}
+}
+
+// numMissing counts the wanted messages that have not been received.
+func (s *messageSet) numMissing(wanted [][]byte) (n int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, msg := range wanted {
+		if !s.messages[string(msg)] {
+			n++
+		}
+	}
+	return n
+}
+
+type plainBroadcast []byte
+
+func (b plainBroadcast) Message() []byte                     { return b }
+func (plainBroadcast) Invalidates(memberlist.Broadcast) bool { return false }
+func (plainBroadcast) UniqueBroadcast()                      {}
+func (plainBroadcast) Finished()                             {}
+
+func newBroadcastQueue(numNodes int) *memberlist.TransmitLimitedQueue {
+	return &memberlist.TransmitLimitedQueue{NumNodes: func() int { return numNodes }, RetransmitMult: 4}
+}
+
+func getBroadcastsOption(f func(overhead, limit int) [][]byte) option {
+	return func(cfg *memberlist.Config) { cfg.Delegate = &delegateFuncs{getBroadcasts: f} }
+}
+
+// broadcastSources are ways in which applications queue broadcasts. Each returns the option for
+// the node and a function that queues a message.
+var broadcastSources = map[string]func(t *testing.T, numNodes int) (option, func([]byte)){
+	"Broadcaster": func(t *testing.T, _ int) (option, func([]byte)) {
+		b := new(memberlist.Broadcaster)
+		return func(cfg *memberlist.Config) { cfg.Delegate = b }, func(msg []byte) { require.NoError(t, b.Broadcast("", msg)) }
+	},
+	"queue": func(_ *testing.T, numNodes int) (option, func([]byte)) {
+		q := newBroadcastQueue(numNodes)
+		return getBroadcastsOption(q.GetBroadcasts), func(msg []byte) { q.QueueBroadcast(plainBroadcast(msg)) }
+	},
+	"two queues with heartbeats": func(_ *testing.T, numNodes int) (option, func([]byte)) {
+		queues, numQueued := []*memberlist.TransmitLimitedQueue{newBroadcastQueue(numNodes), newBroadcastQueue(numNodes)}, 0
+		get := func(overhead, limit int) (msgs [][]byte) {
+			queues[0].QueueBroadcast(plainBroadcast("heartbeat"))
+			for _, q := range queues {
+				for _, msg := range q.GetBroadcasts(overhead, limit) {
+					msgs, limit = append(msgs, msg), limit-overhead-len(msg)
+				}
+			}
+			return msgs
+		}
+		return getBroadcastsOption(get), func(msg []byte) {
+			queues[min(numQueued%5, 1)].QueueBroadcast(plainBroadcast(msg))
+			numQueued++
+		}
+	},
+}
+
+// delayedTransport takes some time for each packet.
+type delayedTransport struct {
+	memberlist.Transport
+	delay time.Duration
+}
+
+func (d delayedTransport) WriteTo(b []byte, addr string) (time.Time, error) {
+	time.Sleep(d.delay)
+	return d.Transport.WriteTo(b, addr)
+}
+
+func writeDelay(d time.Duration) option {
+	return func(cfg *memberlist.Config) { cfg.Transport = delayedTransport{cfg.Transport, d} }
+}
+
+func queueNumbered(queue func([]byte), count, size int) (msgs [][]byte) {
+	for i := range count {
+		msgs = append(msgs, fmt.Appendf(nil, "%0*d", size, i))
+		queue(msgs[i])
+	}
+	return msgs
+}
+
+func TestLeaveSendsTheBacklogOrFails(t *testing.T) {
+	for name, source := range broadcastSources {
+		for i := range numRuns(4, 100) {
+			t.Run(fmt.Sprint(name, "/", i), func(t *testing.T) {
+				runCluster(t, func(t *testing.T, c *cluster) {
+					pick := func(values ...int) int { return values[c.rand.IntN(len(values))] }
+					millis := func(values ...int) time.Duration { return time.Duration(pick(values...)) * time.Millisecond }
+					numPeers, burst, delay, timeout := pick(1, 2, 11), pick(1, 16), millis(0, 0, 2, 100), millis(50, 5000, 3600_000)
+					count, size := pick(1, 40, 1500), pick(8, 100, 1200)
+					c.network.SetLatency(millis(0, 2), 0)
+
+					var received messageSet
+					c.grow(numPeers, received.record, noCompression)
+					delegate, queue := source(t, numPeers+1)
+					m := c.grow(1, delegate, noCompression, writeDelay(delay), func(cfg *memberlist.Config) { cfg.GossipBurst = burst })[numPeers]
+					time.Sleep(time.Second + time.Duration(c.rand.Int64N(int64(2*time.Second))))
+					msgs := queueNumbered(queue, count, size)
+					err := m.Leave(timeout)
+					require.NoError(t, m.Shutdown())
+					time.Sleep(time.Second)
+					if err != nil && timeout < time.Hour {
+						require.ErrorIs(t, err, memberlist.ErrTimeout)
+						return
+					}
+					require.NoError(t, err)
+					require.Zero(t, received.numMissing(msgs), "%d peers, burst %d, delay %v, timeout %v, %d messages of %d bytes",
+						numPeers, burst, delay, timeout, count, size)
+				})
+			})
+		}
+	}
+}
+
+func TestCloseSendsALargeBacklog(t *testing.T) {
+	for name, source := range broadcastSources {
+		t.Run(name, func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *cluster) {
+				var received messageSet
+				c.grow(2, received.record)
+				delegate, queue := source(t, 3)
+				m := c.grow(1, delegate, noCompression)[2]
+				msgs := queueNumbered(queue, 3000, 100)
+				require.NoError(t, m.Close())
+				synctest.Wait()
+				require.Zero(t, received.numMissing(msgs))
+			})
+		})
+	}
+}
+
+func TestQueueKeepsMessagesWhileAnotherQueueTakesTheSpace(t *testing.T) {
+	q := newBroadcastQueue(3)
+	require.Empty(t, q.GetBroadcasts(3, 1400))
+	q.QueueBroadcast(make(plainBroadcast, 1200))
+	for range 2000 {
+		require.Empty(t, q.GetBroadcasts(3, 100))
+	}
+	require.Len(t, q.GetBroadcasts(3, 1400), 1)
+}
+
+func TestLeaveIsAnnouncedAlthoughTheBacklogTimesOut(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		peer, q := c.grow(1)[0], newBroadcastQueue(2)
+		m := c.grow(1, getBroadcastsOption(q.GetBroadcasts), noCompression, writeDelay(50*time.Millisecond))[1]
+		queueNumbered(func(msg []byte) { q.QueueBroadcast(plainBroadcast(msg)) }, 3000, 100)
+		require.ErrorIs(t, m.Close(), memberlist.ErrTimeout)
+		require.Equal(t, 1, peer.NumMembers())
+	})
+}
+
+func TestLeaveSucceedsIfGetBroadcastsNeverRunsEmpty(t *testing.T) {
+	refilled := func(count int, takes time.Duration) func(int, int) [][]byte {
+		q := newBroadcastQueue(4)
+		return func(overhead, limit int) [][]byte {
+			time.Sleep(takes)
+			for q.NumQueued() < count {
+				q.QueueBroadcast(make(plainBroadcast, 200))
+			}
+			return q.GetBroadcasts(overhead, limit)
+		}
+	}
+	for name, test := range map[string]struct {
+		get   func(overhead, limit int) [][]byte
+		limit time.Duration
+	}{
+		"heartbeat":       {func(int, int) [][]byte { return [][]byte{[]byte("beat")} }, 100 * time.Millisecond},
+		"full packets":    {func(overhead, limit int) [][]byte { return [][]byte{make([]byte, limit-overhead)} }, 100 * time.Millisecond},
+		"queue kept full": {refilled(500, 0), 100 * time.Millisecond},
+		"slow queue":      {refilled(2, 300*time.Millisecond), 2 * time.Second},
+		"stuck":           {func(int, int) [][]byte { time.Sleep(time.Hour); return nil }, time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *cluster) {
+				peer := c.grow(3)[0]
+				m := c.grow(1, getBroadcastsOption(test.get), noCompression)[3]
+				time.Sleep(2 * time.Second)
+				var numMembers atomic.Int64
+				time.AfterFunc(50*time.Millisecond, func() { numMembers.Store(int64(peer.NumMembers())) })
+				began := time.Now()
+				require.NoError(t, m.Leave(5*time.Second))
+				require.LessOrEqual(t, time.Since(began), test.limit)
+				time.Sleep(time.Second)
+				require.EqualValues(t, 3, numMembers.Load(), "the leave was announced late")
+			})
+		})
+	}
+}
+
+func TestMassLeaveLosesNoBroadcast(t *testing.T) {
+	for i := range numRuns(4, 100) {
+		t.Run(fmt.Sprint(i), func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *cluster) {
+				relay := i%2 == 0
+				c.network.SetLatency(time.Duration(c.rand.IntN(3))*time.Millisecond, 0)
+				var survivors messageSet
+				c.grow(3, survivors.record)
+				var broadcasters []*memberlist.Broadcaster
+				leavers := c.grow(17, func(cfg *memberlist.Config) {
+					var seen messageSet
+					b := &memberlist.Broadcaster{Receive: func(msg []byte) (string, bool) { return "", seen.add(msg) && relay }}
+					cfg.Delegate, broadcasters = b, append(broadcasters, b)
+				})[3:]
+				time.Sleep(10 * time.Second)
+				var msgs [][]byte
+				var leaving sync.WaitGroup
+				for i, m := range leavers {
+					msg, delay := fmt.Append(nil, "last message of ", i), time.Duration(c.rand.IntN(3))*time.Millisecond
+					msgs = append(msgs, msg)
+					leaving.Go(func() {
+						time.Sleep(delay)
+						if err := errors.Join(broadcasters[i].Broadcast("", msg), m.Close()); err != nil {
+							t.Error(err)
+						}
+					})
+				}
+				leaving.Wait()
+				time.Sleep(time.Second)
+				require.Zero(t, survivors.numMissing(msgs))
+			})
+		})
+	}
+}
+
+func TestBroadcastKeepsWorkingOnALoneNode(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		delegate, queue := broadcastSources["Broadcaster"](t, 1)
+		m := c.start("lone", delegate, noCompression, func(cfg *memberlist.Config) { cfg.ProbeInterval = time.Minute })
+		msgs := queueNumbered(func(msg []byte) { queue(msg); time.Sleep(time.Millisecond) }, 20_000, 8)
+		var received messageSet
+		join(t, c.start("second", received.record), m)
+		time.Sleep(time.Minute)
+		require.Zero(t, received.numMissing(msgs[len(msgs)-4096:]), "recent messages are kept")
+	})
+}
