@@ -95,7 +95,6 @@ func (c *mesh) start(cfg *Config) *Memberlist {
 	c.t.Helper()
 	m, err := create(cfg, rand.New(rand.NewPCG(c.seed, c.started.Add(1))))
 	require.NoError(c.t, err)
-	turnOffParts(m, cfg)
 	c.t.Cleanup(func() { _ = m.Shutdown() })
 	c.adding.Lock()
 	defer c.adding.Unlock()
