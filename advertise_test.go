@@ -189,6 +189,20 @@ func TestNodeReturnsAtTheAddressThatItFound(t *testing.T) {
 	})
 }
 
+// The proof of a new address comes during the Join, while the node still counts as left.
+func TestNodeMayMoveWhileItComesBack(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newMesh(t)
+		other, m := c.node("n1"), c.node("n2")
+		require.NoError(t, m.Leave(time.Second))
+		c.network.SetLatency(100*time.Millisecond, 0)
+		time.AfterFunc(time.Millisecond, func() { m.announcing.move(netip.MustParseAddrPort("10.9.9.9:2")) })
+		joinNode(t, m, other)
+		require.Equal(t, "10.9.9.9:2", other.Member("n2").Address())
+		require.Equal(t, "10.9.9.9:2", m.Member("n2").Address())
+	})
+}
+
 // An address of white space, as of an unset variable, is none: the library chooses one.
 func TestBlankAdvertiseAddrIsNone(t *testing.T) {
 	inBubble(t, func(t *testing.T) {

@@ -1,7 +1,9 @@
 package memberlist
 
 import (
+	"bytes"
 	"context"
+	"errors"
 	"net"
 	"net/netip"
 	"sync/atomic"
@@ -20,6 +22,9 @@ type announcing struct {
 	asked  atomic.Uint64 // number of announcements that have asked for the metadata
 	latest uint64        // number of the latest one that was sent; guarded by the engine's lock
 	late   atomic.Int64  // number of callers that reached their timeout
+
+	numLeavesBegun, numLeavesEnded atomic.Uint64 // calls of Leave; see comeback.isCanceled
+	numComebacks                   atomic.Int64  // comebacks in progress
 }
 
 // admitSelf applies the admission of alive messages to this node.
@@ -56,48 +61,47 @@ type announcement struct {
 	sent     chan struct{} // closed when it has been gossiped; nil if that is not needed
 }
 
-// announce announces this node with new metadata. If returning is set, it brings back a node that has left.
-func (a *announcing) announce(ctx context.Context, returning bool) (announcement, error) {
+// announce announces this node with new metadata.
+func (a *announcing) announce(ctx context.Context) (announcement, error) {
 	return finish(&a.services, ctx, func(ctx context.Context) (made announcement, err error) {
 		number := a.asked.Add(1)
-		self := a.engine.self.Load()
-		ip, port := self.Addr, self.Port // an update is no move
-		if returning {
-			if ip, port, err = a.address(); err != nil {
-				return made, err
-			}
-		}
 		meta, err := a.program.metadata()
 		if err != nil {
 			return made, err
 		}
-		if err := a.admitSelf(ctx, ip, port, meta); err != nil {
-			if ctx.Err() != nil && a.life.ctx.Err() == nil && !returning {
+		self := a.engine.self.Load()
+		if err := a.admitSelf(ctx, self.Addr, self.Port, meta); err != nil {
+			if ctx.Err() != nil && a.life.ctx.Err() == nil {
 				a.announceLater()
 				return made, waitError(ctx, errUpdateTimeout)
 			}
 			return made, err
 		}
 		made.eventSeq = a.engine.step(func(c *core, now instant) {
-			switch left := c.hasLeft(); {
-			case left && !returning:
+			if c.hasLeft() {
 				err = ErrLeft
 				return
-			case !left && number < a.latest: // a later call has announced metadata that is as new or newer
-				return
-			case !left: // it may have moved in the meantime
-				self := a.engine.self.Load()
-				ip, port = self.Addr, self.Port
 			}
-			a.latest = max(a.latest, number)
-			sent := make(chan struct{})
-			c.announceSelf(now, ip, port, meta, func() { close(sent) })
-			if c.liveMembers() > 1 {
-				made.sent = sent
-			}
+			made.sent = a.publish(c, now, number, meta)
 		})
 		return made, err
 	})
+}
+
+// publish announces the local node as alive, with the metadata of the announcement with the given
+// number, unless it is a member with metadata at least as new. It returns announcement.sent. The
+// engine's lock is held.
+func (a *announcing) publish(c *core, now instant, number uint64, meta []byte) chan struct{} {
+	if !c.hasLeft() && number <= a.latest {
+		return nil
+	}
+	a.latest = max(a.latest, number)
+	self, sent := c.ownNode(), make(chan struct{})
+	c.announceSelf(now, self.Addr, self.Port, meta, func() { close(sent) })
+	if c.liveMembers() <= 1 {
+		return nil
+	}
+	return sent
 }
 
 // announceLater announces this node when its AliveDelegate has answered. It is used after UpdateNode has reached its
@@ -109,10 +113,99 @@ func (a *announcing) announceLater() {
 	a.tasks.start(func() {
 		for callers := int64(0); !a.late.CompareAndSwap(callers, 0); {
 			callers = a.late.Load()
-			_, err := a.announce(a.life.ctx, false)
+			_, err := a.announce(a.life.ctx)
 			if err != nil && !a.life.isDown() {
 				a.log.write(metadataUnannounced, err)
 			}
 		}
 	})
+}
+
+// comeback is the attempt of one Join to bring back a node that has left. The push/pulls of that
+// Join offer the node as alive, but it becomes a member only when one of them has been accepted. A
+// Join that fails therefore leaves the node as it was.
+type comeback struct {
+	owner          *announcing
+	numLeavesEnded uint64 // when the Join began
+	number         uint64 // of the announcement
+	meta           []byte
+	offered        uint32 // highest incarnation offered, or 0; guarded by the engine's lock
+}
+
+// beginComeback calls the delegates for a Join, and returns a comeback that the caller must end. It
+// returns nil if the Join does not change the state of the node: it is a member, a Leave is in
+// progress, or its own AliveDelegate rejects it.
+func (a *announcing) beginComeback(ctx context.Context) (*comeback, error) {
+	cb := &comeback{owner: a, numLeavesEnded: a.numLeavesEnded.Load()}
+	if !a.engine.self.Load().gone() || cb.isCanceled() {
+		return nil, nil
+	}
+	cb.number = a.asked.Add(1)
+	self, err := finish(&a.services, ctx, func(ctx context.Context) (n Node, err error) {
+		if n.Addr, n.Port, err = a.address(); err != nil {
+			return n, err
+		}
+		if n.Meta, err = a.program.metadata(); err != nil {
+			return n, err
+		}
+		n.Meta = bytes.Clone(n.Meta)
+		return n, a.admitSelf(ctx, n.Addr, n.Port, n.Meta)
+	})
+	if errors.Is(err, ErrRejected) {
+		return nil, nil
+	} else if err != nil {
+		return nil, err
+	}
+	cb.meta = self.Meta
+	a.numComebacks.Add(1)
+	neverMember := false
+	a.engine.step(func(c *core, now instant) {
+		if neverMember = c.refuter.incarnation == 0; c.hasLeft() {
+			c.moveSelf(now, self.Addr, self.Port)
+		}
+	})
+	if neverMember { // its AliveDelegate rejected it in Create, so there is no leave to preserve
+		cb.commit()
+	}
+	return cb, nil
+}
+
+// isCanceled reports whether a call of Leave has overlapped the Join. The Leave then takes effect
+// last, so that a reconnect loop that keeps running cannot undo it.
+func (cb *comeback) isCanceled() bool { return cb.owner.numLeavesBegun.Load() != cb.numLeavesEnded }
+
+// offer sets the record of the local node in a push/pull to what commit would announce.
+func (cb *comeback) offer(self *nodeRecord) {
+	cb.owner.engine.read(func(c *core, _ instant) {
+		switch n := c.self.node; {
+		case !n.gone(): // another exchange has committed
+			*self = nodeRecord{node: n, incarnation: c.self.incarnation}
+		case !cb.isCanceled():
+			cb.offered = nextIncarnation(max(c.refuter.incarnation, c.self.incarnation))
+			n = newNode(n.Name, n.Addr, n.Port, cb.meta, n.vsn(), StateAlive)
+			*self = nodeRecord{node: n, incarnation: cb.offered}
+		}
+	})
+}
+
+// commit makes the node a member again.
+func (cb *comeback) commit() {
+	cb.owner.engine.step(func(c *core, now instant) {
+		if !cb.isCanceled() {
+			cb.owner.publish(c, now, cb.number, cb.meta)
+		}
+	})
+}
+
+// end withdraws the offer unless the node is a member again, because a peer may have merged it
+// although the exchange failed on this side.
+func (cb *comeback) end() {
+	cb.owner.numComebacks.Add(-1)
+	cb.owner.engine.step(func(c *core, now instant) { c.repeatLeave(now, cb.offered) })
+}
+
+// mayMove reports whether the address of the local node may change: it is a member, or a Join is
+// about to offer it.
+func (a *announcing) mayMove() bool {
+	return !a.engine.self.Load().gone() || a.numComebacks.Load() > 0
 }

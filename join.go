@@ -33,7 +33,11 @@ func (m *Memberlist) Join(existing []string) (int, error) {
 // When ctx ends, exchanges that have not finished fail.
 //
 // JoinContext may be called at any time and more than once. It returns after the events of the new members have been
-// delivered; see [EventDelegate]. If this node has left, it comes back with a higher incarnation.
+// delivered; see [EventDelegate].
+//
+// A node that has left becomes a member again, with a higher incarnation, as soon as both sides have
+// accepted one exchange. It stays left if no exchange gets that far, or if a call of Leave overlaps
+// the Join.
 func (m *Memberlist) JoinContext(ctx context.Context, existing []string) (int, error) {
 	if err := m.life.usable(); err != nil {
 		return 0, err
@@ -44,14 +48,16 @@ func (m *Memberlist) JoinContext(ctx context.Context, existing []string) (int, e
 	if entries := singleEntries(existing); len(entries) > 0 {
 		existing = entries
 	} // else they are empty, as that of a variable that is not set, and fail as in v0.7.0
-	if m.LocalNode().State == StateLeft { // it comes back, unless its own AliveDelegate refuses that
-		if _, err := m.announcing.announce(ctx, true); err != nil && !errors.Is(err, ErrRejected) {
-			return 0, err
-		}
+	cb, err := m.announcing.beginComeback(ctx)
+	if err != nil {
+		return 0, err
+	}
+	if cb != nil {
+		defer cb.end()
 	}
 	ctx, cancel := m.life.limit(ctx)
 	defer cancel()
-	return m.joining.contactAll(ctx, existing)
+	return m.joining.contactAll(ctx, existing, cb)
 }
 
 // Sync makes a push/pull with a node now, like the one that the library makes every Config.PushPullInterval: each side
@@ -126,8 +132,8 @@ func (f *joinFailures) all() []joinFailure {
 }
 
 // contactAll resolves the entries and makes the exchanges. What is in the list more than once counts as often, but is
-// contacted once.
-func (j *joining) contactAll(ctx context.Context, entries []string) (int, error) {
+// contacted once. cb may be nil.
+func (j *joining) contactAll(ctx context.Context, entries []string, cb *comeback) (int, error) {
 	slots := make(chan struct{}, maxJoins)
 	resolve := func(entry string, again bool) ([]Address, error) {
 		if target, err := parseJoinTarget(entry, maxPort); err != nil || len(target.ips) > 0 { // nothing is looked up
@@ -137,7 +143,7 @@ func (j *joining) contactAll(ctx context.Context, entries []string) (int, error)
 	}
 	exchange := oncePerArgument(func(addr Address) (uint64, error) {
 		eventSeq, err := inSlot(ctx, slots, func() (uint64, error) {
-			return finish(&j.services, ctx, func(ctx context.Context) (uint64, error) { return j.exchanges.pushPull(ctx, addr, true) })
+			return finish(&j.services, ctx, func(ctx context.Context) (uint64, error) { return j.exchanges.join(ctx, addr, cb) })
 		})
 		if err != nil {
 			err = j.noteFailure(ctx, addr, j.explainSilence(ctx, addr, err))

@@ -258,3 +258,16 @@ func TestReplicasAgreeAfterTheLocalNodeMoves(t *testing.T) {
 		requireReplicasAgree(t, n)
 	})
 }
+
+func TestChangeOfTheLocalAddressHasItsOwnReason(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		events := new(changeTrace)
+		m := newMesh(t).node("n1", func(cfg *Config) { cfg.Events = events })
+		m.announcing.move(netip.MustParseAddrPort("10.0.0.1:1"))
+		synctest.Wait()
+		changes := events.about("n1", StateAlive)
+		require.Len(t, changes, 2)
+		require.Equal(t, ReasonMoved, changes[1].Reason)
+		require.Equal(t, "moved to another address", changes[1].Text())
+	})
+}
