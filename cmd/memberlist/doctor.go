@@ -97,8 +97,8 @@ func (c *command) doctor(ctx context.Context, args []string) (int, error) {
 		}
 		findings = diagnose(patients, asked...)
 	}
-	if len(findings) == 0 && !outside(patients) {
-		if findings = c.askJournals(ctx, patients); ctx.Err() != nil {
+	if len(findings) == 0 {
+		if findings = c.checkJournals(ctx, patients, asked); ctx.Err() != nil {
 			return 0, ctx.Err()
 		}
 	}
@@ -178,46 +178,6 @@ func untested(patients []*patient) string {
 		return ""
 	}
 	return "To test whether other hosts can reach " + several(names) + " on this host, run doctor on another host.\n"
-}
-
-// askJournals asks members what they noted about the ways between them, which this program does not take.
-func (c *command) askJournals(ctx context.Context, patients []*patient) []finding {
-	if len(patients) < 3 { // a fault between two can be at either end
-		return []finding{}
-	}
-	var some []*observer
-	for _, k := range rand.Perm(len(patients)) {
-		if p := patients[k]; p.here || len(some) < journalsOfDoctor {
-			some = append(some, &observer{name: p.Name, addr: p.Addr})
-		}
-	}
-	limited, cancel := context.WithTimeout(ctx, c.timeout)
-	defer cancel()
-	s := &survey{command: c, now: time.Now()}
-	s.queryAll(limited, some)
-	return s.evidence().blocked()
-}
-
-// blocked finds members whose UDP or TCP traffic with several peers has failed until recently.
-func (ev *evidence) blocked() []finding {
-	findings := []finding{}
-	for _, o := range ev.diagnose() {
-		kind, is := strings.CutSuffix(o.kind, "-blocked")
-		recent := ev.intervals(map[string]int{"udp": 15, "tcp": 120}[kind]) // push/pulls are rarer than probes
-		if !is || o.phase != phaseSurvived || len(o.peers) < 2 || o.lastSeenAt < -recent || ev.member(o.name).mayHaveExited(o.lastSeenAt) {
-			continue
-		}
-		text, advice := "%[2]s could not reach %[1]s over TCP", openPort("TCP")
-		if kind == "udp" {
-			text, advice = "probes between %s and %s succeeded over TCP but not over UDP", "Allow UDP in both directions in the firewall of "+o.name+"."
-		} else if o.variant == "outgoing" {
-			text, advice = "%s could not reach %s over TCP", "Check the host of "+o.name+" first: it must allow outbound TCP to their ports."
-		}
-		findings = append(findings, finding{kind, []string{o.name},
-			fmt.Sprintf("%s is reachable from here, but the journals show that %s, most recently %v ago.", o.name, fmt.Sprintf(text, o.name, several(o.peers)), max(-o.lastSeenAt, 0).Round(time.Second)),
-			fmt.Sprintf("%s This finding can persist for up to %.0f s after the fix.", advice, recent.Seconds()), nil})
-	}
-	return findings
 }
 
 // searcher returns the address of a member that lists a dead one which the nodes that were asked first do not

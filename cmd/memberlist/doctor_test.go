@@ -52,6 +52,9 @@ func found(t *testing.T, args ...string) map[string]finding {
 	return byKind
 }
 
+// fixedTimeouts keeps failure detection fast on a busy machine, where the health score would rise.
+func fixedTimeouts(cfg *memberlist.Config) { cfg.AwarenessMaxMultiplier = 1 }
+
 // advertising makes a node tell others another address than its own.
 func advertising(t *testing.T, addr string) func(*memberlist.Config) {
 	host, port, err := net.SplitHostPort(addr)
@@ -104,7 +107,7 @@ func TestGuideShowsWhatDoctorPrints(t *testing.T) {
 	require.NoError(t, err)
 	_, shown, _ := strings.Cut(string(guide), "$ memberlist doctor 10.0.0.5 10.0.0.9\n")
 	shown, _, _ = strings.Cut(shown, "```")
-	a, b, c := node(t, "a"), node(t, "b"), node(t, "c")
+	a, b, c := node(t, "a", fixedTimeouts), node(t, "b", fixedTimeouts), node(t, "c", fixedTimeouts)
 	join(t, b, a)
 	join(t, c, a)
 	require.Eventually(t, func() bool { return b.NumMembers() == 3 }, time.Minute, 5*time.Millisecond)
@@ -135,6 +138,50 @@ func TestDoctorTakesTheAddressesInAnyOrder(t *testing.T) {
 	_, complaints, status := output(t, "doctor", flag, bad, bad)
 	require.Equal(t, exitError, status)
 	require.Contains(t, complaints, "no installed keys could decrypt")
+}
+
+// A peer with the wrong key appears in no member list. An operator's wrong key is not such a peer.
+func TestDoctorReportsPeerRejectedForItsKey(t *testing.T) {
+	t.Parallel()
+	const good, bad = "0123456789abcdef", "fedcba9876543210"
+	withKey := func(key string) func(*memberlist.Config) {
+		return func(cfg *memberlist.Config) {
+			if cfg.Label = "shop"; key != "" {
+				cfg.SecretKey = []byte(key)
+			}
+		}
+	}
+	flags := func(key, addr string) []string {
+		return []string{"-label", "shop", "-key=" + base64.StdEncoding.EncodeToString([]byte(key)), addr}
+	}
+	for name, keys := range map[string]struct{ cluster, peer string }{
+		"wrong key": {good, bad}, "peer without key": {good, ""}, "cluster without key": {"", bad},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			a := node(t, "a", withKey(keys.cluster))
+			addr := a.LocalNode().Address()
+			_, complaints, status := output(t, append([]string{"members"}, flags(keys.peer, addr)...)...)
+			require.Equal(t, exitError, status, complaints)
+			require.Empty(t, found(t, flags(keys.cluster, addr)...))
+
+			_, err := node(t, "b", withKey(keys.peer)).Join([]string{addr})
+			require.Error(t, err)
+			got := found(t, flags(keys.cluster, addr)...)["keys"]
+			require.Equal(t, []string{"127.0.0.1"}, got.Nodes)
+			require.Contains(t, got.Text, "a rejected a node at 127.0.0.1 because their encryption keys do not match")
+
+			join(t, node(t, "b", withKey(keys.cluster)), a)
+			require.Empty(t, found(t, flags(keys.cluster, addr)...), "the peer has the right key now")
+		})
+	}
+}
+
+func TestDoctorIgnoresOldRejections(t *testing.T) {
+	for at, want := range map[time.Duration]int{-time.Minute: 1, -3 * time.Minute: 0} {
+		rejection := journalEntry{about: "a", source: "10.0.0.9", at: at, reason: memberlist.ReasonKeyMismatch}
+		require.Len(t, rejectedPeers([]*observer{{entries: []journalEntry{rejection}}}, nil), want)
+	}
 }
 
 // Only a node whose port is closed has probably ended. One that gives no answer may run elsewhere.
@@ -654,7 +701,7 @@ func TestForget(t *testing.T) {
 // Who finds a dead member also wants to know why it died.
 func TestDoctorNamesTheCommandWhy(t *testing.T) {
 	t.Parallel()
-	a, b := node(t, "a"), node(t, "b")
+	a, b := node(t, "a", fixedTimeouts), node(t, "b")
 	join(t, b, a)
 	require.NoError(t, b.Shutdown())
 	at := a.LocalNode().Address()
@@ -737,7 +784,7 @@ func TestDoctorReadsJournals(t *testing.T) {
 		for i := range 10 {
 			s.sign(by[i%len(by)], last-float64(9-i), 0, reason, "x", "")
 		}
-		return newEvidence(slices.Collect(maps.Values(s))).blocked()
+		return blockedPorts(newEvidence(slices.Collect(maps.Values(s))))
 	}
 	for kind, reason := range map[string]memberlist.ChangeReason{"udp": memberlist.ReasonOnlyStreams, "tcp": memberlist.ReasonNoStream} {
 		got := blocked(reason, now-3, -time.Hour, "a", "b")

@@ -5,8 +5,8 @@ package main
 var manuals = map[string]string{
 	"doctor": `
 Doctor fetches and compares the members' lists, and pings each member. If that reveals no problem, it checks their
-journals for recent UDP or TCP failures between them. If an alert names a node, add its address: doctor examines it even
-if no member lists it. All addresses must belong to the same cluster.
+journals for recent UDP or TCP failures between them, and for peers that they reject because of a wrong key. If an alert
+names a node, add its address: doctor examines it even if no member lists it. All addresses must belong to the same cluster.
 
 The exit status is 1 if the cluster has a problem, and 2 on error.
 
@@ -128,7 +128,7 @@ $ memberlist forget 10.0.0.5 c
 Removed c from the cluster.
 
 $ memberlist forget 10.0.0.5 b
-memberlist forget: node "b" is alive: only a dead one can be forgotten
+memberlist forget: node "b" is alive: only a dead node can be forgotten
 `,
 	"keygen": `
 The exit status is 0 on success and 2 on error.

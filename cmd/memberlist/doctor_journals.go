@@ -1,0 +1,112 @@
+package main
+
+// This file finds the problems that doctor cannot see by contacting each member, because they lie
+// between two nodes. The evidence comes from the members' journals.
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/memberlist/memberlist"
+)
+
+// checkJournals reads the journals of a sample of the patients. If they cannot be reached at their
+// advertised addresses, it reads the journals at the addresses that were given instead.
+func (c *command) checkJournals(ctx context.Context, patients, asked []*patient) []finding {
+	sources := patients
+	if outside(patients) {
+		sources = asked
+	}
+	var sample []*observer
+	for _, i := range rand.Perm(len(sources)) {
+		p := sources[i]
+		given := slices.ContainsFunc(asked, func(a *patient) bool { return a.Addr == p.Addr })
+		if given || p.here || len(sample) < journalsOfDoctor {
+			sample = append(sample, &observer{name: p.node.Name, addr: p.Addr})
+		}
+	}
+	s := &survey{command: c, now: time.Now()}
+	s.queryAll(ctx, sample)
+	findings := rejectedPeers(s.observers, patients)
+	if len(patients) > 2 && !outside(patients) { // with two members, a fault could be at either end
+		findings = append(findings, blockedPorts(s.evidence())...)
+	}
+	return findings
+}
+
+// rejectionWindow is how long doctor reports a rejected peer: twice the longest RejoinInterval of
+// the presets, so a peer that keeps retrying is reported without gaps.
+const rejectionWindow = 2 * time.Minute
+
+// rejectedPeers reports the hosts whose connections members have recently rejected because of a key
+// mismatch, unless a node on that host has joined since.
+func rejectedPeers(observers []*observer, patients []*patient) []finding {
+	rejecters, lastAt := make(map[string][]string), make(map[string]time.Duration) // by host
+	for _, o := range observers {
+		for _, e := range o.entries {
+			if e.reason != memberlist.ReasonKeyMismatch || e.at < -rejectionWindow || joinedSince(o, e.source, e.at, patients) {
+				continue
+			}
+			if at, known := lastAt[e.source]; !known || e.at > at {
+				lastAt[e.source] = e.at
+			}
+			rejecters[e.source] = append(rejecters[e.source], e.about)
+		}
+	}
+	findings := []finding{}
+	for _, host := range slices.Sorted(maps.Keys(rejecters)) {
+		by := slices.Sorted(slices.Values(rejecters[host]))
+		findings = append(findings, finding{"keys", []string{host},
+			fmt.Sprintf("%s rejected a node at %s because their encryption keys do not match, most recently %v ago.", several(by), host, age(lastAt[host])),
+			"Give that node the same keys as the cluster, or stop it if it belongs to another cluster. " + persistsFor(rejectionWindow), nil})
+	}
+	return findings
+}
+
+// joinedSince reports whether o saw a member on host join or return after the given time.
+func joinedSince(o *observer, host string, at time.Duration, patients []*patient) bool {
+	return slices.ContainsFunc(o.entries, func(e journalEntry) bool {
+		return e.at > at && e.isReturn() && slices.ContainsFunc(patients, func(p *patient) bool {
+			memberHost, _, _ := net.SplitHostPort(p.Addr)
+			return p.Name == e.about && memberHost == host
+		})
+	})
+}
+
+// blockedPorts reports members whose UDP or TCP traffic with several peers has recently failed.
+func blockedPorts(ev *evidence) (findings []finding) {
+	for _, o := range ev.diagnose() {
+		kind, blocked := strings.CutSuffix(o.kind, "-blocked")
+		window := ev.intervals(map[string]int{"udp": 15, "tcp": 120}[kind]) // push/pulls are rarer than probes
+		if !blocked || o.phase != phaseSurvived || len(o.peers) < 2 || o.lastSeenAt < -window {
+			continue
+		}
+		if ev.member(o.name).mayHaveExited(o.lastSeenAt) {
+			continue
+		}
+		text, advice := "%[2]s could not reach %[1]s over TCP", openPort("TCP")
+		if kind == "udp" {
+			text, advice = "probes between %s and %s succeeded over TCP but not over UDP", "Allow UDP in both directions in the firewall of "+o.name+"."
+		} else if o.variant == "outgoing" {
+			text, advice = "%s could not reach %s over TCP", "Check the host of "+o.name+" first: it must allow outbound TCP to their ports."
+		}
+		text = fmt.Sprintf(text, o.name, several(o.peers))
+		findings = append(findings, finding{kind, []string{o.name},
+			fmt.Sprintf("%s is reachable from here, but the journals show that %s, most recently %v ago.", o.name, text, age(o.lastSeenAt)),
+			advice + " " + persistsFor(window), nil})
+	}
+	return findings
+}
+
+// age returns how long ago a journal time was, rounded to seconds.
+func age(at time.Duration) time.Duration { return max(-at, 0).Round(time.Second) }
+
+func persistsFor(d time.Duration) string {
+	return fmt.Sprintf("This finding can persist for up to %.0f s after the fix.", d.Seconds())
+}
