@@ -75,7 +75,7 @@ func (c *Case) Run(t *testing.T, lib node.Library, quick bool) Outcome {
 		s := newStage(lib, quick, heap)
 		o = c.run(s)
 		o.In, o.CPU = s.in, s.cpu
-		s.close()
+		s.Stop()
 		time.Sleep(afterwards)
 	}
 	if c.real {

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"math"
+	"net"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -89,7 +90,7 @@ func restored(s *stage, nodes []*victim) Outcome {
 	return whole(time.Now(), time.Duration(s.count(60, 10))*time.Minute, func() bool {
 		for _, v := range nodes {
 			for i, other := range nodes {
-				if m := v.record(fmt.Sprintf("n%d", i+1)); m.Addr != other.addr || m.Meta != "" {
+				if m := record(v, fmt.Sprintf("n%d", i+1)); m.Addr != other.Addr.String() || m.Meta != "" {
 					return false
 				}
 			}
@@ -156,17 +157,10 @@ func sentToThird(s *stage, once, often [][]byte) Outcome {
 	first, _ := wire.Fill(once, 60_000)
 	then, _ := wire.Fill(often, 60_000)
 	var connections atomic.Int64
-	go func() {
-		for {
-			select {
-			case conn := <-third.endpoint.Streams():
-				connections.Add(1)
-				_ = conn.Close()
-			case <-third.endpoint.Closed():
-				return
-			}
-		}
-	}()
+	go third.endpoint.Serve(func(conn net.Conn) {
+		connections.Add(1)
+		_ = conn.Close()
+	})
 	s.spend(func() {
 		attacker.sendAll(first, v)
 		for range 100 {
@@ -192,7 +186,7 @@ func growth(s *stage, states ...byte) Outcome {
 
 // listed returns the processor time of a minute in which a new node gets lists.
 func listed(s *stage, attacker *source, length int, states []byte) time.Duration {
-	v := s.loner(Setup{}, len(s.nodes)+1)
+	v := s.loner(Setup{}, len(s.Up())+1)
 	defer v.Shutdown()
 	var lists [][]byte
 	for i, state := range states {

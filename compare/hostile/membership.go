@@ -118,12 +118,11 @@ func unrefutable(s *stage, restart bool) Outcome {
 	start := time.Now()
 	if restart {
 		time.Sleep(time.Minute)
-		nodes[2].endpoint.Close()
-		nodes[2].Shutdown()
+		s.Kill(3)
 		time.Sleep(time.Second)
 		start = time.Now()
 		nodes[2] = s.loner(Setup{}, 3)
-		_ = nodes[2].Join(nodes[0].addr) // it may fail any number of times
+		_ = join(nodes[2], nodes[0].Addr) // it may fail any number of times
 	}
 	return s.third(nodes, start, 24*60)
 }
@@ -132,7 +131,7 @@ func unrefutable(s *stage, restart bool) Outcome {
 func (s *stage) third(nodes []*victim, start time.Time, most int) Outcome {
 	a, b, x := nodes[0], nodes[1], nodes[2]
 	return whole(start, time.Duration(s.count(most, 10))*time.Minute, func() bool {
-		return a.lists("n3") && b.lists("n3") && x.lists("n1") && x.lists("n2")
+		return lists(a, "n3") && lists(b, "n3") && lists(x, "n1") && lists(x, "n2")
 	})
 }
 
@@ -186,10 +185,8 @@ func madeUpDead(s *stage) Outcome {
 	}
 	packets, _ := wire.Fill(news, 1400)
 	s.spend(func() { attacker.sendAll(packets, a) })
-	b.endpoint.SetSide(1)
-	time.Sleep(5 * time.Minute)
-	b.endpoint.SetSide(0)
-	return whole(time.Now(), time.Hour, func() bool { return a.lists("n2") && b.lists("n1") })
+	s.Isolate(b.Number).For(5 * time.Minute)
+	return whole(time.Now(), time.Hour, func() bool { return lists(a, "n2") && lists(b, "n1") })
 }
 
 // heldBy measures the memory that a node holds a minute after it got the packets.
@@ -252,7 +249,7 @@ func madeUpVersions(s *stage) Outcome {
 	attacker.send(news, a)
 	late := s.loner(Setup{}, 3)
 	start := time.Now()
-	for late.Join(a.addr) != nil && time.Since(start) < time.Hour {
+	for join(late, a.Addr) != nil && time.Since(start) < time.Hour {
 		time.Sleep(100 * time.Millisecond)
 	}
 	return Outcome{Amount: time.Since(start).Seconds()}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/memberlist/memberlist/compare/bench/wire"
+	"github.com/memberlist/memberlist/compare/internal/cluster"
 	"github.com/memberlist/memberlist/compare/node"
 )
 
@@ -139,7 +140,7 @@ func relayPlaces(s *stage) Outcome {
 	request := indirectPing("\x0a\x09\x00\x02", 7946)
 	s.spend(func() {
 		for i := range 6000 {
-			_, err := attacker.endpoint.Send(request, v.addr)
+			_, err := attacker.endpoint.Send(request, v.Addr.String())
 			must(err)
 			s.in += len(request)
 			if i%100 == 99 { // all of them within the time that a relayed ping waits for its answer
@@ -213,20 +214,13 @@ func events(s *stage) Outcome {
 		attacker.sendAll(packets, v)
 		time.Sleep(500 * time.Millisecond)
 		honest.send(wire.Ping(1, "n1", wire.Member{Name: "honest", Addr: []byte{10, 9, 0, 2}, Port: 7946}), v)
-		awaitPacket(honest, 5*time.Second)
+		cluster.Until(5*time.Second, 10*time.Millisecond, func() bool { return honest.packets.Load() > 0 })
 	})
 	o.Note = "answered"
 	if honest.packets.Load() == 0 {
 		o.Note, o.Failed = "no answer", true
 	}
 	return o
-}
-
-// awaitPacket waits for a packet, but not longer than the limit.
-func awaitPacket(f *source, limit time.Duration) {
-	for start := time.Now(); f.packets.Load() == 0 && time.Since(start) < limit; {
-		time.Sleep(10 * time.Millisecond)
-	}
 }
 
 // logBytes counts the bytes that a node writes to its log.

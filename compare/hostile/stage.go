@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/memberlist/memberlist/compare/internal/cluster"
 	"github.com/memberlist/memberlist/compare/node"
 	"github.com/memberlist/memberlist/compare/report"
 	"github.com/memberlist/memberlist/compare/simnet"
@@ -21,19 +22,19 @@ const heapLimit = 2 << 30
 // stage is the environment of one experiment: a network, the nodes under attack, and a count of
 // what the attacker has sent.
 type stage struct {
+	*cluster.Cluster[struct{}]
 	lib   node.Library
 	quick bool
 	heap  *sampler
-	net   *simnet.Network
-	nodes []*victim
 
 	key []byte // of the nodes; may be nil
 	in  int    // bytes that the attacker has sent
 	cpu time.Duration
 }
 
-// Setup configures a node. Zero values mean the default.
+// Setup is the configuration and the application of a node. Zero values mean the default.
 type Setup struct {
+	node.NoDelegate
 	Key []byte
 	Log io.Writer
 	// OnMessage gets the user messages, and OnUpdate is called for each update of a member.
@@ -42,33 +43,24 @@ type Setup struct {
 	OnUpdate  func()
 }
 
-// program is the delegate of a node.
-type program struct {
-	node.NoDelegate
-	Setup
-}
-
-func (p program) NotifyMsg(msg []byte) {
+func (p Setup) NotifyMsg(msg []byte) {
 	if p.OnMessage != nil {
 		p.OnMessage(msg)
 	}
 }
 
-func (p program) changed(kind string, _ node.Member) {
+func (p Setup) changed(kind string, _ node.Member) {
 	if kind == "update" && p.OnUpdate != nil {
 		p.OnUpdate()
 	}
 }
 
-// victim is a node with its address.
-type victim struct {
-	node.Node
-	endpoint *simnet.Endpoint
-	addr     string
-}
+// victim is a node under attack.
+type victim = cluster.Process[struct{}]
 
 func newStage(lib node.Library, quick bool, heap *sampler) *stage {
-	return &stage{lib: lib, quick: quick, heap: heap, net: simnet.NewNetwork(simnet.Conditions{SocketQueue: 4096}, 1)}
+	c := cluster.New[struct{}](cluster.Options{Conditions: simnet.Conditions{SocketQueue: 4096}, Seed: 1})
+	return &stage{Cluster: c, lib: lib, quick: quick, heap: heap}
 }
 
 // must ends the program. An error in the setup of an experiment is not a result of the
@@ -89,44 +81,37 @@ func (s *stage) count(full, quick int) int {
 
 // node starts the next node of the cluster, which joins the first one.
 func (s *stage) node(setup Setup) *victim {
-	v := s.loner(setup, len(s.nodes)+1)
-	if first := s.nodes[0]; first != v {
-		must(v.Join(first.addr))
+	v := s.loner(setup, len(s.Up())+1)
+	if v.Number > 1 {
+		must(join(v, s.Process(1).Addr))
 	}
 	return v
 }
 
 // loner starts a node at 10.0.0.number that knows no other node.
 func (s *stage) loner(setup Setup, number int) *victim {
-	endpoint := s.net.Listen(netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, byte(number)}), 7946))
-	p := program{Setup: setup}
-	o := node.Options{
-		Name: fmt.Sprintf("n%d", number), Endpoint: endpoint, EnableCompression: true, Log: setup.Log,
-		Program: node.Program{Delegate: p, Changed: p.changed},
-	}
-	if setup.Key != nil {
-		o.Keys = [][]byte{setup.Key}
-	}
-	started, err := s.lib.Start(o)
+	addr := netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, byte(number)}), 7946)
+	v, err := s.Start(number, addr, func(v *victim, o *node.Options) {
+		v.Library = s.lib
+		o.Name, o.EnableCompression, o.Log = fmt.Sprintf("n%d", number), true, setup.Log
+		o.Delegate, o.Changed = setup, setup.changed
+		if setup.Key != nil {
+			o.Keys = [][]byte{setup.Key}
+		}
+	})
 	must(err)
-	v := &victim{started, endpoint, endpoint.Addr().String()}
-	s.nodes = append(s.nodes, v)
 	return v
 }
 
-// close stops the nodes and the network.
-func (s *stage) close() {
-	for _, v := range s.nodes {
-		v.endpoint.Close()
-		v.Shutdown()
-	}
-	s.net.Close()
+func join(v *victim, addr netip.AddrPort) error {
+	_, err := v.Join(addr.String())
+	return err
 }
 
 // source returns an address of the attacker.
 func (s *stage) source(number int) *source {
 	addr := netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 9, byte(number >> 8), byte(number)}), 7946)
-	f := &source{stage: s, endpoint: s.net.Listen(addr)}
+	f := &source{stage: s, endpoint: s.Net.Listen(addr)}
 	f.endpoint.OnPacket(func(buf []byte, _ net.Addr, _ time.Time) bool {
 		f.packets.Add(1)
 		f.bytes.Add(int64(len(buf)))
@@ -151,7 +136,7 @@ func (f *source) send(packet []byte, to *victim) {
 
 // post sends a packet.
 func (f *source) post(packet []byte, to *victim) {
-	_, err := f.endpoint.Send(packet, to.addr)
+	_, err := f.endpoint.Send(packet, to.Addr.String())
 	must(err)
 	f.stage.in += len(packet)
 }
@@ -169,7 +154,7 @@ func (f *source) sendAll(packets [][]byte, to *victim) (stopped bool) {
 
 // open opens a stream, writes to it, and leaves it open.
 func (f *source) open(bytes []byte, to *victim) net.Conn {
-	conn, err := f.endpoint.Dial(to.addr, time.Minute)
+	conn, err := f.endpoint.Dial(to.Addr.String(), time.Minute)
 	must(err)
 	_, err = conn.Write(bytes)
 	must(err)
@@ -234,14 +219,8 @@ func heapNow() uint64 {
 	return sample[0].Value.Uint64()
 }
 
-// Join joins one node.
-func (v *victim) Join(addr string) error {
-	_, err := v.Node.Join(addr)
-	return err
-}
-
 // record returns the entry of a member. It is empty if there is none.
-func (v *victim) record(name string) node.Member {
+func record(v *victim, name string) node.Member {
 	for _, m := range v.Members() {
 		if m.Name == name {
 			return m
@@ -251,4 +230,4 @@ func (v *victim) record(name string) node.Member {
 }
 
 // lists reports whether the node lists a member with that name.
-func (v *victim) lists(name string) bool { return v.record(name).Name != "" }
+func lists(v *victim, name string) bool { return record(v, name).Name != "" }

@@ -157,7 +157,7 @@ func largeLoads(s *stage) Outcome {
 			attacker := s.source(1 + i)
 			for kind, input := range inputs {
 				streams.Go(func() {
-					conn, err := attacker.endpoint.Dial(v.addr, time.Minute)
+					conn, err := attacker.endpoint.Dial(v.Addr.String(), time.Minute)
 					must(err)
 					defer conn.Close()
 					go func() { _, _ = conn.Write(input) }()
@@ -208,7 +208,7 @@ func longRefusals(s *stage) Outcome {
 	var errs []error
 	held := s.held(refusals, func() {
 		for range refusals {
-			errs = append(errs, v.Join(attacker.endpoint.Addr().String()))
+			errs = append(errs, join(v, attacker.endpoint.Addr()))
 		}
 		time.Sleep(time.Minute)
 	})
@@ -226,8 +226,8 @@ func unfinishedExchanges(s *stage) Outcome {
 	}
 	time.Sleep(100 * time.Millisecond)
 	start := time.Now()
-	first := joiner.Join(v.addr)
-	for err := first; err != nil; err = joiner.Join(v.addr) {
+	first := join(joiner, v.Addr)
+	for err := first; err != nil; err = join(joiner, v.Addr) {
 		time.Sleep(100 * time.Millisecond)
 	}
 	o := Outcome{Amount: time.Since(start).Seconds()}

@@ -80,7 +80,7 @@ func forgedDigests(s *stage) Outcome {
 			}
 		}
 	})
-	return Outcome{Amount: float64(exchanges), Failed: !v.lists("b")}
+	return Outcome{Amount: float64(exchanges), Failed: !lists(v, "b")}
 }
 
 // viewAck returns an ack with a digest of the sender's view.

@@ -10,44 +10,44 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	harness "github.com/memberlist/memberlist/compare/internal/cluster"
 	"github.com/memberlist/memberlist/compare/node"
 	"github.com/memberlist/memberlist/compare/simnet"
 )
 
 const latency = time.Millisecond
 
-// peer is a node of a cluster. It remains after the node has stopped.
+// peer is a node of a cluster: its latest process, and the configuration for its next start.
 type peer struct {
-	lib  node.Library
-	opts node.Options
-	addr netip.AddrPort
-	app  *node.App
-	node node.Node // nil if it is not running
+	*harness.Process[*node.App]
+	number int
+	lib    node.Library
+	opts   node.Options
+	addr   netip.AddrPort
 }
 
-func (p *peer) name() string { return p.opts.Name }
-
 // local returns the node as it sees itself.
-func (p *peer) local() node.Member { return p.app.Seen(p.name()) }
+func (p *peer) local() node.Member { return p.App.Seen(p.Name) }
 
 // cluster is a set of nodes on one simulated network, or on real sockets.
 type cluster struct {
+	*harness.Cluster[*node.App]
 	t     testing.TB
-	net   *simnet.Network
 	peers []*peer
 }
 
 func newCluster(t testing.TB) *cluster {
-	return &cluster{t: t, net: simnet.NewNetwork(simnet.Conditions{Latency: simnet.Fixed(latency), SocketQueue: 4096}, 1)}
+	conditions := simnet.Conditions{Latency: simnet.Fixed(latency), SocketQueue: 4096}
+	return &cluster{Cluster: harness.New[*node.App](harness.Options{Conditions: conditions, Seed: 1}), t: t}
 }
 
 // add starts a peer at the next address, or on a real socket if the options have its address. Hooks can
 // prepare its program first.
 func (c *cluster) add(lib node.Library, opts node.Options, hooks ...func(*node.App)) *peer {
-	p := &peer{lib: lib, opts: opts}
+	p := &peer{number: len(c.peers), lib: lib, opts: opts}
 	c.peers = append(c.peers, p)
 	if opts.BindAddr == "" {
-		p.addr = c.net.NewAddr()
+		p.addr = c.Net.NewAddr()
 	} else {
 		p.addr = netip.AddrPortFrom(netip.MustParseAddr(opts.BindAddr), uint16(opts.BindPort))
 	}
@@ -58,17 +58,20 @@ func (c *cluster) add(lib node.Library, opts node.Options, hooks ...func(*node.A
 // start starts the node of a peer, with a new program.
 func (c *cluster) start(p *peer, hooks ...func(*node.App)) {
 	c.t.Helper()
-	p.app = &node.App{AckPayload: []byte("payload of " + p.name())}
-	p.app.SetMeta("meta of " + p.name())
-	for _, hook := range hooks {
-		hook(p.app)
-	}
-	if p.opts.BindAddr == "" {
-		p.opts.Endpoint = c.net.Listen(p.addr)
-	}
 	var err error
-	p.node, err = p.app.Start(p.lib, p.opts)
-	require.NoError(c.t, err, p.name())
+	p.Process, err = c.Start(p.number, p.addr, func(proc *harness.Process[*node.App], o *node.Options) {
+		app := &node.App{AckPayload: []byte("payload of " + p.opts.Name)}
+		app.SetMeta("meta of " + p.opts.Name)
+		for _, hook := range hooks {
+			hook(app)
+		}
+		proc.Library, proc.App, *o = p.lib, app, p.opts
+		if o.BindAddr == "" {
+			o.Endpoint = proc.Endpoint
+		}
+		app.Configure(o)
+	})
+	require.NoError(c.t, err)
 }
 
 // join joins a peer to others, and checks that it reaches all of them.
@@ -78,34 +81,28 @@ func (c *cluster) join(p *peer, others ...*peer) {
 	for _, o := range others {
 		hosts = append(hosts, o.addr.String())
 	}
-	n, err := p.node.Join(hosts...)
-	require.NoError(c.t, err, "%s joins %v", p.name(), hosts)
-	require.Equal(c.t, len(hosts), n, "%s joins %v", p.name(), hosts)
+	n, err := p.Join(hosts...)
+	require.NoError(c.t, err, "%s joins %v", p.Name, hosts)
+	require.Equal(c.t, len(hosts), n, "%s joins %v", p.Name, hosts)
 }
 
 // kill stops a node without a leave.
 func (c *cluster) kill(p *peer) {
 	c.t.Helper()
-	p.app.End()
-	if p.opts.Endpoint != nil {
-		p.opts.Endpoint.Close()
-	}
-	require.NoError(c.t, p.node.Shutdown())
-	p.node = nil
+	p.App.End()
+	require.NoError(c.t, c.Kill(p.number))
 }
 
-// stop stops all running nodes, waits until the timeouts of their last actions have passed, and
-// closes the network.
+// stop stops all running nodes, and then the network.
 func (c *cluster) stop() {
 	for _, p := range c.running() {
 		c.kill(p)
 	}
-	time.Sleep(10 * time.Minute)
-	c.net.Close()
+	c.Close()
 }
 
 func (c *cluster) running() []*peer {
-	return slices.DeleteFunc(slices.Clone(c.peers), func(p *peer) bool { return p.node == nil })
+	return slices.DeleteFunc(slices.Clone(c.peers), func(p *peer) bool { return !p.IsUp() })
 }
 
 // others returns all running peers except one.
@@ -116,10 +113,8 @@ func (c *cluster) others(but *peer) []*peer {
 // within checks a condition every 50 ms until it holds.
 func (c *cluster) within(limit time.Duration, what string, holds func() bool) {
 	c.t.Helper()
-	for start := time.Now(); !holds(); time.Sleep(50 * time.Millisecond) {
-		if time.Since(start) > limit {
-			require.FailNow(c.t, "not within "+limit.String()+": "+what, c.dump())
-		}
+	if _, held := harness.Until(limit, 50*time.Millisecond, holds); !held {
+		require.FailNow(c.t, "not within "+limit.String()+": "+what, c.dump())
 	}
 }
 
@@ -129,7 +124,7 @@ func (c *cluster) whole(limit time.Duration) {
 	c.t.Helper()
 	c.within(limit, "every node lists every node", func() bool {
 		want := names(c.running())
-		return every(c.running(), func(p *peer) bool { return slices.Equal(memberNames(p.node.Members()), want) })
+		return every(c.running(), func(p *peer) bool { return slices.Equal(memberNames(p.Members()), want) })
 	})
 	time.Sleep(50 * time.Millisecond)
 }
@@ -142,7 +137,7 @@ func every(peers []*peer, holds func(*peer) bool) bool {
 func names(peers []*peer) []string {
 	var all []string
 	for _, p := range peers {
-		all = append(all, p.name())
+		all = append(all, p.Name)
 	}
 	slices.Sort(all)
 	return all
@@ -160,7 +155,7 @@ func memberNames(members []node.Member) []string {
 // kinds returns the types of a node's events about another.
 func kinds(p *peer, about string) string {
 	var all []string
-	for _, e := range p.app.Events(about) {
+	for _, e := range p.App.Events(about) {
 		all = append(all, e.Kind)
 	}
 	return strings.Join(all, " ")
@@ -170,12 +165,12 @@ func kinds(p *peer, about string) string {
 func (c *cluster) dump() string {
 	var b strings.Builder
 	for _, p := range c.peers {
-		if p.node == nil {
-			fmt.Fprintf(&b, "%s (%s): not running\n", p.name(), p.lib.Name())
+		if !p.IsUp() {
+			fmt.Fprintf(&b, "%s (%s): not running\n", p.Name, p.lib.Name())
 			continue
 		}
-		fmt.Fprintf(&b, "%s (%s) lists %v\n", p.name(), p.lib.Name(), memberNames(p.node.Members()))
-		lines := p.app.Log.Lines(0)
+		fmt.Fprintf(&b, "%s (%s) lists %v\n", p.Name, p.lib.Name(), memberNames(p.Members()))
+		lines := p.App.Log.Lines(0)
 		for _, line := range lines[max(0, len(lines)-12):] {
 			fmt.Fprintf(&b, "    %s\n", line)
 		}

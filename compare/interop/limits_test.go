@@ -49,15 +49,15 @@ func TestReliableMessageLimit(t *testing.T) {
 				defer c.stop()
 				c.join(from, to)
 				msg := node.Direct(strings.Repeat("x", limit.max-1))
-				require.NoError(t, from.node.SendReliable("to", msg))
-				c.within(time.Minute, "the longest message", func() bool { return to.app.DirectCount(string(msg[1:])) == 1 })
+				require.NoError(t, from.SendReliable("to", msg))
+				c.within(time.Minute, "the longest message", func() bool { return to.App.DirectCount(string(msg[1:])) == 1 })
 				c.noComplaints("Remote node state") // longer than 60 % of the limit
 
-				mark := to.app.Log.Len()
-				err := from.node.SendReliable("to", append(msg, 'x'))
+				mark := to.App.Log.Len()
+				err := from.SendReliable("to", append(msg, 'x'))
 				time.Sleep(time.Minute)
-				require.Zero(t, to.app.DirectCount(string(msg[1:])+"x"))
-				complained := slices.ContainsFunc(to.app.Log.Lines(mark), isComplaint)
+				require.Zero(t, to.App.DirectCount(string(msg[1:])+"x"))
+				complained := slices.ContainsFunc(to.App.Log.Lines(mark), isComplaint)
 				require.True(t, err != nil || complained, "no word about a message that is too long")
 			})
 		})
@@ -72,20 +72,20 @@ func TestUserStateLimit(t *testing.T) {
 		state := strings.Repeat("s", streamLimit-stateOverhead)
 		c.joinWithState(from, to, state)
 
-		from.app.SetState(state + "s")
-		_, err := from.node.Join(to.addr.String())
+		from.App.SetState(state + "s")
+		_, err := from.Join(to.addr.String())
 		require.Error(t, err)
-		require.Len(t, to.app.States(), 1)
+		require.Len(t, to.App.States(), 1)
 	})
 }
 
 // joinWithState joins a node to another one, which has to get its user state.
 func (c *cluster) joinWithState(from, to *peer, state string) {
 	c.t.Helper()
-	from.app.SetState(state)
+	from.App.SetState(state)
 	c.join(from, to)
-	c.within(time.Minute, "the state", func() bool { return len(to.app.States()) == 1 })
-	require.Equal(c.t, state, to.app.States()[0].Prefix)
+	c.within(time.Minute, "the state", func() bool { return len(to.App.States()) == 1 })
+	require.Equal(c.t, state, to.App.States()[0].Prefix)
 }
 
 // Compressed data that is longer than 64 KiB has a length of four bytes (W19).
@@ -126,11 +126,11 @@ func TestBestEffortLimit(t *testing.T) {
 			for i, from := range c.peers {
 				to := c.peers[1-i]
 				msg := node.Direct(strings.Repeat("x", limit.max-1))
-				require.NoError(t, from.node.SendBestEffort(to.name(), msg))
-				c.within(10*time.Second, "the longest packet to "+to.name(), func() bool {
-					return to.app.DirectCount(string(msg[1:])) == 1
+				require.NoError(t, from.SendBestEffort(to.Name, msg))
+				c.within(10*time.Second, "the longest packet to "+to.Name, func() bool {
+					return to.App.DirectCount(string(msg[1:])) == 1
 				})
-				require.ErrorIs(t, from.node.SendBestEffort(to.name(), append(msg, 'x')), syscall.EMSGSIZE)
+				require.ErrorIs(t, from.SendBestEffort(to.Name, append(msg, 'x')), syscall.EMSGSIZE)
 			}
 			c.noComplaints()
 		})

@@ -29,7 +29,7 @@ type complaints struct{ sync.Map }
 func (l *logCheck) begin() {
 	l.before, l.doubles = make(map[*node.App]int), nil
 	for _, p := range l.peers {
-		l.before[p.app] = p.app.Log.Len()
+		l.before[p.App] = p.App.Log.Len()
 	}
 }
 
@@ -37,9 +37,9 @@ func (l *logCheck) begin() {
 func (l *logCheck) end(step string, troubled bool) {
 	var found []string
 	for _, p := range slices.Concat(l.peers, l.doubles) {
-		for _, line := range p.app.Log.Lines(l.before[p.app]) {
+		for _, line := range p.App.Log.Lines(l.before[p.App]) {
 			if isComplaint(line) && !(troubled && l.accepts(p.lib.Name(), line)) {
-				found = append(found, p.name()+" ("+p.lib.Name()+"): "+line)
+				found = append(found, p.Name+" ("+p.lib.Name()+"): "+line)
 			}
 		}
 	}

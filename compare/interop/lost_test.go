@@ -17,7 +17,7 @@ import (
 // ofOurs returns the running nodes of this library.
 func (c *cluster) ofOurs() (all []*memberlist.Memberlist) {
 	for _, p := range c.running() {
-		if m := ours.Inside(p.node); m != nil {
+		if m := ours.Inside(p.Node); m != nil {
 			all = append(all, m)
 		}
 	}
@@ -68,10 +68,10 @@ func TestLostAndForgottenInAMixedCluster(t *testing.T) {
 		c.lost()
 
 		cutOff := func(p *peer, then func(names ...string)) {
-			p.opts.Endpoint.SetSide(1)
+			heal := c.Isolate(p.number)
 			time.Sleep(2 * time.Minute)
-			then(p.name())
-			p.opts.Endpoint.SetSide(0)
+			then(p.Name)
+			heal()
 		}
 		cutOff(c.peers[4], func(...string) {})
 		c.whole(30 * time.Second)
@@ -79,7 +79,7 @@ func TestLostAndForgottenInAMixedCluster(t *testing.T) {
 		c.whole(30 * time.Second)
 		cutOff(c.peers[4], forget)
 		time.Sleep(5 * time.Minute)
-		require.Equal(t, 1, c.peers[4].node.NumMembers())
+		require.Equal(t, 1, c.peers[4].NumMembers())
 		c.join(c.peers[4], c.peers[0])
 		c.whole(10 * time.Second)
 		c.lost()

@@ -225,7 +225,7 @@ type life struct {
 
 func newLife(t testing.TB, s setting, a, b node.Library) *life {
 	l := &life{cluster: newCluster(t), setting: s}
-	l.traffic = watch(l.net, s)
+	l.traffic = watch(l.Net, s)
 	for i := range 3 {
 		l.add(a, s.options(0, fmt.Sprintf("a%d", i+1)))
 		l.add(b, s.options(1, fmt.Sprintf("b%d", i+1)))
@@ -259,7 +259,7 @@ func (l *life) run() {
 		l.logs.end(step.name, step.troubled)
 	}
 	l.events()
-	require.Zero(l.t, l.net.Traffic().Overflow, "lost at sockets")
+	require.Zero(l.t, l.Net.Traffic().Overflow, "lost at sockets")
 	l.traffic.mu.Lock()
 	defer l.traffic.mu.Unlock()
 	require.Empty(l.t, l.traffic.problems, "packets that are not as the setting wants them")
@@ -278,20 +278,20 @@ func (l *life) events() {
 			"a2": "join leave", "b2": "join leave",
 			"a3": "join leave join", "b3": "join leave join",
 		} {
-			if p.name() == "a3" || p.name() == "b3" {
+			if p.Name == "a3" || p.Name == "b3" {
 				want = map[string]string{"a2": "join leave", "b2": "join leave"}[name]
 				if want == "" {
 					want = "join"
 				}
 			}
-			require.Equal(l.t, want, kinds(p, name), "what %s heard of %s", p.name(), name)
+			require.Equal(l.t, want, kinds(p, name), "what %s heard of %s", p.Name, name)
 		}
 	}
 }
 
 func (l *life) peer(name string) *peer {
 	for _, p := range l.peers {
-		if p.name() == name {
+		if p.Name == name {
 			return p
 		}
 	}
@@ -299,7 +299,7 @@ func (l *life) peer(name string) *peer {
 }
 
 // side returns 'a' for theirs and 'b' for ours.
-func side(p *peer) byte { return p.name()[0] }
+func side(p *peer) byte { return p.Name[0] }
 
 // pairs calls f for every ordered pair of running nodes of different kinds.
 func (l *life) pairs(f func(from, to *peer)) {
@@ -320,20 +320,20 @@ func (l *life) joinBothWays() {
 	l.whole(10 * time.Second)
 	for _, p := range l.peers {
 		for _, o := range l.peers {
-			require.Equal(l.t, "join", kinds(p, o.name()), "what %s heard of %s", p.name(), o.name())
+			require.Equal(l.t, "join", kinds(p, o.Name), "what %s heard of %s", p.Name, o.Name)
 		}
-		for _, m := range p.node.Members() {
+		for _, m := range p.Members() {
 			o := l.peer(m.Name)
-			require.Equal(l.t, o.local(), m, "%s as %s sees it", m.Name, p.name())
+			require.Equal(l.t, o.local(), m, "%s as %s sees it", m.Name, p.Name)
 			require.Equal(l.t, node.Member{
-				Name: o.name(), Addr: o.addr.String(), Meta: "meta of " + o.name(),
+				Name: o.Name, Addr: o.addr.String(), Meta: "meta of " + o.Name,
 				PMin: 1, PMax: 5, PCur: o.opts.ProtocolVersion,
 			}, m)
 		}
 	}
 	for _, p := range l.peers[1:] {
-		require.NotEmpty(l.t, p.app.States())
-		require.True(l.t, p.app.States()[0].Join, "first state of %s", p.name())
+		require.NotEmpty(l.t, p.App.States())
+		require.True(l.t, p.App.States()[0].Join, "first state of %s", p.Name)
 	}
 }
 
@@ -341,10 +341,10 @@ func (l *life) update() {
 	const metaMaxSize = 512
 	for _, name := range []string{"a1", "b1"} {
 		p, meta := l.peer(name), strings.Repeat(name, metaMaxSize/2)
-		p.app.SetMeta(meta)
-		require.NoError(l.t, p.node.Update(10*time.Second))
+		p.App.SetMeta(meta)
+		require.NoError(l.t, p.Update(10*time.Second))
 		l.within(time.Minute, "new meta of "+name+" everywhere", func() bool {
-			return every(l.others(p), func(o *peer) bool { return kinds(o, name) == "join update" && o.app.Events(name)[1].Node.Meta == meta })
+			return every(l.others(p), func(o *peer) bool { return kinds(o, name) == "join update" && o.App.Events(name)[1].Node.Meta == meta })
 		})
 	}
 }
@@ -357,28 +357,24 @@ var (
 )
 
 func (l *life) bestEffort() {
-	l.messages("best effort", bestEffortSizes, func(from node.Node, to string, b []byte) error {
-		return from.SendBestEffort(to, b)
-	})
+	l.messages("best effort", bestEffortSizes, node.Node.SendBestEffort)
 }
 
 func (l *life) reliable() {
-	l.messages("reliable", reliableSizes, func(from node.Node, to string, b []byte) error {
-		return from.SendReliable(to, b)
-	})
+	l.messages("reliable", reliableSizes, node.Node.SendReliable)
 }
 
 func (l *life) messages(how string, sizes []int, send func(from node.Node, to string, b []byte) error) {
 	l.pairs(func(from, to *peer) {
 		some := sizes
-		if from.name()[1:] != "1" || to.name()[1:] != "1" {
+		if from.Name[1:] != "1" || to.Name[1:] != "1" {
 			some = sizes[:len(sizes)-1]
 		}
 		for _, size := range some {
-			text := fmt.Sprintf("%s %s %s %d ", how, from.name(), to.name(), size)
+			text := fmt.Sprintf("%s %s %s %d ", how, from.Name, to.Name, size)
 			text += strings.Repeat("x", max(0, size-len(text)))
-			require.NoError(l.t, send(from.node, to.name(), node.Direct(text)))
-			l.within(2*time.Second, "message "+text[:min(40, len(text))], func() bool { return to.app.DirectCount(text) == 1 })
+			require.NoError(l.t, send(from, to.Name, node.Direct(text)))
+			l.within(2*time.Second, "message "+text[:min(40, len(text))], func() bool { return to.App.DirectCount(text) == 1 })
 		}
 	})
 }
@@ -389,13 +385,13 @@ func (l *life) messages(how string, sizes []int, send func(from node.Node, to st
 func (l *life) broadcast() {
 	byGossip := make(map[byte]int)
 	for _, from := range l.running() {
-		text := "broadcast of " + from.name()
-		from.app.Broadcast(text)
+		text := "broadcast of " + from.Name
+		from.App.Broadcast(text)
 		l.within(time.Minute, text+" everywhere", func() bool {
-			return every(l.others(from), func(o *peer) bool { return o.app.Received(text) != "" })
+			return every(l.others(from), func(o *peer) bool { return o.App.Received(text) != "" })
 		})
 		for _, o := range l.others(from) {
-			if side(o) != side(from) && o.app.Received(text) == node.ByGossip {
+			if side(o) != side(from) && o.App.Received(text) == node.ByGossip {
 				byGossip[side(o)]++
 			}
 		}
@@ -408,7 +404,7 @@ func (l *life) broadcast() {
 // of libraries.
 func (l *life) userState() {
 	for _, p := range l.running() {
-		p.app.SetState("state of side " + string(side(p)))
+		p.App.SetState("state of side " + string(side(p)))
 	}
 	for _, to := range []byte("ab") {
 		for _, from := range []byte("ab") {
@@ -425,7 +421,7 @@ func (l *life) userState() {
 }
 
 func hasState(p *peer, prefix string) bool {
-	for _, s := range p.app.States() {
+	for _, s := range p.App.States() {
 		if s.Prefix == prefix && !s.Join {
 			return true
 		}
@@ -436,17 +432,17 @@ func hasState(p *peer, prefix string) bool {
 func (l *life) pings() {
 	roundTrip := 2 * latency
 	l.pairs(func(from, to *peer) {
-		l.within(time.Minute, from.name()+" has pinged "+to.name(), func() bool {
-			for _, pong := range from.app.Pongs() {
-				if pong.From == to.name() {
-					require.Equal(l.t, "payload of "+to.name(), pong.Payload)
+		l.within(time.Minute, from.Name+" has pinged "+to.Name, func() bool {
+			for _, pong := range from.App.Pongs() {
+				if pong.From == to.Name {
+					require.Equal(l.t, "payload of "+to.Name, pong.Payload)
 					require.Equal(l.t, roundTrip, pong.RTT)
 					return true
 				}
 			}
 			return false
 		})
-		rtt, err := from.node.Ping(to.name())
+		rtt, err := from.Ping(to.Name)
 		require.NoError(l.t, err)
 		require.Equal(l.t, roundTrip, rtt)
 	})
@@ -458,7 +454,7 @@ func (l *life) pings() {
 func (l *life) relay() {
 	for _, apart := range []string{"a1", "b1"} {
 		p := l.peer(apart)
-		l.net.SetFilter(func(from, to netip.AddrPort, _ []byte) bool {
+		l.Net.SetFilter(func(from, to netip.AddrPort, _ []byte) bool {
 			return from != p.addr && to != p.addr || sideOf(from) == sideOf(to)
 		})
 		l.traffic.reset()
@@ -466,12 +462,12 @@ func (l *life) relay() {
 		relays, askers := side(p), 'a'+'b'-side(p)
 		require.Positive(l.t, l.traffic.count(wiretap.IndirectPing, askers, relays), "relays of the other kind were asked")
 		require.Zero(l.t, l.traffic.suspicions(), "a node was suspected while %s was apart", apart)
-		l.net.SetFilter(nil)
+		l.Net.SetFilter(nil)
 		time.Sleep(15 * time.Second)
 	}
 	for _, p := range l.running() {
 		for _, o := range l.running() {
-			require.NotContains(l.t, kinds(p, o.name()), "leave", "%s of %s", p.name(), o.name())
+			require.NotContains(l.t, kinds(p, o.Name), "leave", "%s of %s", p.Name, o.Name)
 		}
 	}
 }
@@ -496,7 +492,7 @@ func (l *life) death() {
 func (l *life) allMiss(victim string) bool {
 	missed := 0
 	for _, p := range l.running() {
-		require.Zero(l.t, p.node.HealthScore(), "all relays sent nacks: %s is well", p.name())
+		require.Zero(l.t, p.HealthScore(), "all relays sent nacks: %s is well", p.Name)
 		if strings.HasSuffix(kinds(p, victim), "leave") {
 			missed++
 		}
@@ -511,10 +507,10 @@ func (l *life) comeBack() {
 		l.join(p, l.peer(back.by))
 		l.whole(10 * time.Second)
 		for _, o := range l.others(p) {
-			if o.name() != "a3" {
-				require.Equal(l.t, "join leave join", kinds(o, back.name), "what %s heard", o.name())
+			if o.Name != "a3" {
+				require.Equal(l.t, "join leave join", kinds(o, back.name), "what %s heard", o.Name)
 			}
-			require.NotEmpty(l.t, p.app.Received("broadcast of "+o.name()), "what happened meanwhile")
+			require.NotEmpty(l.t, p.App.Received("broadcast of "+o.Name), "what happened meanwhile")
 		}
 	}
 }
@@ -522,8 +518,8 @@ func (l *life) comeBack() {
 func (l *life) leave() {
 	for _, leaver := range []string{"a2", "b2"} {
 		p := l.peer(leaver)
-		require.NoError(l.t, p.node.Leave(10*time.Second))
-		require.NotContains(l.t, memberNames(p.node.Members()), leaver)
+		require.NoError(l.t, p.Leave(10*time.Second))
+		require.NotContains(l.t, memberNames(p.Members()), leaver)
 		l.within(time.Minute, leaver+" has left everywhere", func() bool {
 			return every(l.others(p), func(o *peer) bool { return strings.HasSuffix(kinds(o, leaver), "leave") })
 		})
@@ -541,11 +537,11 @@ func (l *life) conflict() {
 			other = l.peer("a3")
 		}
 		double := l.add(other.lib, renamed(other.opts, name))
-		_, err := double.node.Join(other.addr.String())
+		_, err := double.Join(other.addr.String())
 		require.NoError(l.t, err)
-		l.within(5*time.Second, "conflict noticed by "+other.name(), func() bool {
+		l.within(5*time.Second, "conflict noticed by "+other.Name, func() bool {
 			seen := fmt.Sprintf("%s %s %s", name, holder.addr, double.addr)
-			return slices.Contains(other.app.Conflicts(), seen) && len(double.app.Conflicts()) > 0
+			return slices.Contains(other.App.Conflicts(), seen) && len(double.App.Conflicts()) > 0
 		})
 		l.kill(double)
 		l.peers = l.peers[:len(l.peers)-1]
@@ -554,8 +550,8 @@ func (l *life) conflict() {
 	time.Sleep(20 * time.Second)
 	l.whole(time.Second)
 	for _, p := range l.running() {
-		for _, m := range p.node.Members() {
-			require.Equal(l.t, l.peer(m.Name).addr.String(), m.Addr, "address of %s at %s", m.Name, p.name())
+		for _, m := range p.Members() {
+			require.Equal(l.t, l.peer(m.Name).addr.String(), m.Addr, "address of %s at %s", m.Name, p.Name)
 		}
 	}
 }

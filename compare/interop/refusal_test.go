@@ -55,13 +55,13 @@ func TestAliveRefused(t *testing.T) {
 		other := c.add(second, s.options(1, "other"))
 		third := c.add(first, s.options(0, "third"))
 		c.join(third, other)
-		_, _ = other.node.Join(strict.addr.String())
-		_, _ = strict.node.Join(third.addr.String())
+		_, _ = other.Join(strict.addr.String())
+		_, _ = strict.Join(third.addr.String())
 		time.Sleep(time.Minute)
-		require.Equal(t, []string{"strict"}, memberNames(strict.node.Members()))
+		require.Equal(t, []string{"strict"}, memberNames(strict.Members()))
 		require.Empty(t, kinds(strict, "other")+kinds(strict, "third"))
-		require.Contains(t, memberNames(other.node.Members()), "third")
-		require.Contains(t, memberNames(third.node.Members()), "other")
+		require.Contains(t, memberNames(other.Members()), "third")
+		require.Contains(t, memberNames(third.Members()), "other")
 	})
 }
 
@@ -82,21 +82,21 @@ func TestRefusalReachesTheJoiner(t *testing.T) {
 				if strict == "joiner" {
 					refuser = j
 				}
-				n, err := j.node.Join(a.addr.String())
+				n, err := j.Join(a.addr.String())
 				if refuser.lib == ourside && refuser == a || delegate == "merge" && refuser == j {
 					require.ErrorContains(t, err, words)
 					require.Zero(t, n)
-					require.Equal(t, []string{"joiner"}, memberNames(j.node.Members()))
+					require.Equal(t, []string{"joiner"}, memberNames(j.Members()))
 				} else {
 					require.NoError(t, err)
 					require.Equal(t, 1, n)
 				}
 				time.Sleep(time.Millisecond) // the acceptor merges after it has answered
 				if delegate == "merge" {     // members still arrive by gossip
-					require.Empty(t, refuser.app.States(), "user state merged all the same")
+					require.Empty(t, refuser.App.States(), "user state merged all the same")
 				} else {
-					require.Equal(t, []string{strict}, memberNames(refuser.node.Members()))
-					require.Contains(t, refuser.app.Log.String(), words)
+					require.Equal(t, []string{strict}, memberNames(refuser.Members()))
+					require.Contains(t, refuser.App.Log.String(), words)
 				}
 			}
 		}
@@ -137,15 +137,15 @@ func refuseStranger(t *testing.T, c *cluster, lib node.Library, hook func(*node.
 	c.whole(time.Minute)
 	members := names(c.running())
 	stranger := c.add(lib, s.options(0, "stranger"))
-	n, err := stranger.node.Join(gate.addr.String())
+	n, err := stranger.Join(gate.addr.String())
 	require.ErrorContains(t, err, words)
 	require.Zero(t, n)
 	time.Sleep(time.Minute)
-	require.Equal(t, []string{"stranger"}, memberNames(stranger.node.Members()))
+	require.Equal(t, []string{"stranger"}, memberNames(stranger.Members()))
 	for _, p := range c.others(stranger) {
-		require.Equal(t, members, memberNames(p.node.Members()), p.name())
-		require.Empty(t, kinds(p, "stranger"), p.name())
-		require.Empty(t, kinds(stranger, p.name()))
+		require.Equal(t, members, memberNames(p.Members()), p.Name)
+		require.Empty(t, kinds(p, "stranger"), p.Name)
+		require.Empty(t, kinds(stranger, p.Name))
 	}
 }
 
@@ -166,8 +166,8 @@ func TestJoinAcrossAllowedNetworks(t *testing.T) {
 					}
 					c.join(joiner, seed)
 					time.Sleep(5 * time.Minute)
-					require.Equal(t, []string{"strict"}, memberNames(strict.node.Members()))
-					require.Equal(t, []string{"outsider", "strict"}, memberNames(outsider.node.Members()))
+					require.Equal(t, []string{"strict"}, memberNames(strict.Members()))
+					require.Equal(t, []string{"outsider", "strict"}, memberNames(outsider.Members()))
 				})
 			})
 		}

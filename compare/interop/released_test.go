@@ -28,17 +28,16 @@ func TestHalfReleasedIsLikeWhole(t *testing.T) {
 				c := grown(t, libraries, nodes, func(_ int, name string) node.Options { return node.Options{Name: name} })
 				defer c.stop()
 				time.Sleep(time.Minute)
-				start := c.net.Traffic()
+				start := c.Net.Traffic()
 				for i := range 4 * nodes { // a node misses a change of another one
 					deaf, changed := c.peers[i%nodes], c.peers[(i+1+i/nodes)%nodes]
-					deaf.opts.Endpoint.SetLoss(1, 0)
-					changed.app.SetMeta(fmt.Sprint("change ", i))
-					require.NoError(t, changed.node.Update(time.Second))
-					time.Sleep(2 * time.Second)
-					deaf.opts.Endpoint.SetLoss(0, 0)
+					loss := c.Loss(deaf.number, 1, 0)
+					changed.App.SetMeta(fmt.Sprint("change ", i))
+					require.NoError(t, changed.Update(time.Second))
+					loss.For(2 * time.Second)
 					c.within(20*time.Second, "all know the change", func() bool {
-						for _, m := range deaf.node.Members() {
-							if m.Name == changed.name() {
+						for _, m := range deaf.Members() {
+							if m.Name == changed.Name {
 								return m.Meta == fmt.Sprint("change ", i)
 							}
 						}
@@ -46,7 +45,7 @@ func TestHalfReleasedIsLikeWhole(t *testing.T) {
 					})
 				}
 				time.Sleep(5 * time.Minute)
-				end := c.net.Traffic()
+				end := c.Net.Traffic()
 				spent[name] = [2]int{end.Streams - start.Streams, end.StreamBytes - start.StreamBytes}
 			})
 		})

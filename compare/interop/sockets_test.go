@@ -66,7 +66,7 @@ func socketLife(t *testing.T, s setting, index int) {
 		for _, p := range c.running() {
 			c.kill(p)
 		}
-		c.net.Close()
+		c.Stop()
 	}()
 	ip := func(i int) string { return fmt.Sprintf("127.%d.%d.1", 10+index, i) }
 	bind := freePort(t, ip(0))
@@ -95,10 +95,10 @@ func socketLife(t *testing.T, s setting, index int) {
 	c.socketMessages(patience)
 	c.socketUpdate(patience)
 	for _, p := range c.running() {
-		p.app.Broadcast("broadcast of " + p.name())
+		p.App.Broadcast("broadcast of " + p.Name)
 	}
 	c.within(patience, "broadcasts everywhere", func() bool {
-		return every(c.running(), func(p *peer) bool { return p.app.Broadcasts() == len(c.peers) })
+		return every(c.running(), func(p *peer) bool { return p.App.Broadcasts() == len(c.peers) })
 	})
 	c.noLeaves(nil)
 	c.noComplaints()
@@ -109,16 +109,16 @@ func (c *cluster) socketMessages(patience time.Duration) {
 	c.t.Helper()
 	for _, from := range c.running() {
 		for _, to := range c.others(from) {
-			small := fmt.Sprintf("small %s %s", from.name(), to.name())
-			packet := fmt.Sprintf("packet %s %s ", from.name(), to.name()) + strings.Repeat("x", 60000)
-			stream := fmt.Sprintf("stream %s %s ", from.name(), to.name()) + strings.Repeat("y", 1<<20)
-			require.NoError(c.t, from.node.SendBestEffort(to.name(), node.Direct(small)))
-			require.NoError(c.t, from.node.SendBestEffort(to.name(), node.Direct(packet)))
-			require.NoError(c.t, from.node.SendReliable(to.name(), node.Direct(stream)))
-			c.within(patience, "messages from "+from.name()+" to "+to.name(), func() bool {
-				return to.app.DirectCount(small) == 1 && to.app.DirectCount(packet) == 1 && to.app.DirectCount(stream) == 1
+			small := fmt.Sprintf("small %s %s", from.Name, to.Name)
+			packet := fmt.Sprintf("packet %s %s ", from.Name, to.Name) + strings.Repeat("x", 60000)
+			stream := fmt.Sprintf("stream %s %s ", from.Name, to.Name) + strings.Repeat("y", 1<<20)
+			require.NoError(c.t, from.SendBestEffort(to.Name, node.Direct(small)))
+			require.NoError(c.t, from.SendBestEffort(to.Name, node.Direct(packet)))
+			require.NoError(c.t, from.SendReliable(to.Name, node.Direct(stream)))
+			c.within(patience, "messages from "+from.Name+" to "+to.Name, func() bool {
+				return to.App.DirectCount(small) == 1 && to.App.DirectCount(packet) == 1 && to.App.DirectCount(stream) == 1
 			})
-			_, err := from.node.Ping(to.name())
+			_, err := from.Ping(to.Name)
 			require.NoError(c.t, err)
 		}
 	}
@@ -127,12 +127,12 @@ func (c *cluster) socketMessages(patience time.Duration) {
 func (c *cluster) socketUpdate(patience time.Duration) {
 	c.t.Helper()
 	for _, p := range c.peers[:2] {
-		meta := strings.Repeat(p.name(), 256)
-		p.app.SetMeta(meta)
-		require.NoError(c.t, p.node.Update(patience))
-		c.within(patience, "new meta of "+p.name(), func() bool {
+		meta := strings.Repeat(p.Name, 256)
+		p.App.SetMeta(meta)
+		require.NoError(c.t, p.Update(patience))
+		c.within(patience, "new meta of "+p.Name, func() bool {
 			return every(c.others(p), func(o *peer) bool {
-				events := o.app.Events(p.name())
+				events := o.App.Events(p.Name)
 				return events[len(events)-1].Node.Meta == meta
 			})
 		})
@@ -153,8 +153,8 @@ func (c *cluster) socketDeath(patience time.Duration) {
 	}
 	c.whole(patience)
 	for _, p := range victims {
-		require.Equal(c.t, len(c.peers), p.app.Broadcasts(), "what happened meanwhile")
-		require.NoError(c.t, p.node.Leave(patience))
+		require.Equal(c.t, len(c.peers), p.App.Broadcasts(), "what happened meanwhile")
+		require.NoError(c.t, p.Leave(patience))
 		c.kill(p)
 		c.whole(patience)
 	}

@@ -45,16 +45,16 @@ func handOver(t *testing.T, holderLib, joinerLib node.Library, s setting, holder
 	joiner := c.add(joinerLib, quiet(joinerOpts))
 	want := teach(t, c, holder, 300, s)
 
-	holder.app.SetState(strings.Repeat("state", 20000))
+	holder.App.SetState(strings.Repeat("state", 20000))
 	c.join(joiner, holder)
 	got := make(map[string]node.Member)
-	for _, m := range joiner.node.Members() {
+	for _, m := range joiner.Members() {
 		got[m.Name] = m
 	}
 	want["holder"], want["joiner"] = holder.local(), joiner.local()
 	require.Equal(t, want, got)
-	require.Len(t, joiner.app.Events(""), 302)
-	require.Equal(t, []node.State{{Prefix: strings.Repeat("state", 20000), Join: true}}, joiner.app.States())
+	require.Len(t, joiner.App.Events(""), 302)
+	require.Equal(t, []node.State{{Prefix: strings.Repeat("state", 20000), Join: true}}, joiner.App.States())
 	c.noComplaints()
 }
 
@@ -82,7 +82,7 @@ func teach(t *testing.T, c *cluster, p *peer, count int, s setting) map[string]n
 	if s.label != "" {
 		stream = wire.Label(s.label, stream)
 	}
-	end := c.net.Listen(netip.MustParseAddrPort("10.9.255.255:1"))
+	end := c.Net.Listen(netip.MustParseAddrPort("10.9.255.255:1"))
 	defer end.Close()
 	conn, err := end.Dial(p.addr.String(), time.Second)
 	require.NoError(t, err)
@@ -91,6 +91,6 @@ func teach(t *testing.T, c *cluster, p *peer, count int, s setting) map[string]n
 	require.NoError(t, err)
 	_, err = io.Copy(io.Discard, conn)
 	require.NoError(t, err)
-	c.within(time.Second, "states are merged", func() bool { return len(p.node.Members()) == count+1 })
+	c.within(time.Second, "states are merged", func() bool { return len(p.Members()) == count+1 })
 	return want
 }

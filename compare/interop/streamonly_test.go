@@ -25,7 +25,7 @@ func TestStreamOnlyTransport(t *testing.T) {
 			c.whole(time.Minute)
 		}
 		for _, p := range c.peers[2:4] {
-			require.NoError(t, p.node.Leave(10*time.Second))
+			require.NoError(t, p.Leave(10*time.Second))
 			c.kill(p)
 			c.whole(time.Minute)
 		}

@@ -83,22 +83,27 @@ func (a *App) SetState(prefix string) {
 	a.state = []byte(prefix)
 }
 
-// Start starts a node with this program, which must not be used for another one.
-func (a *App) Start(lib Library, o Options) (Node, error) {
-	a.broadcasts, a.direct, a.queued, a.view = map[string]string{}, map[string]int{}, map[string]int{}, map[string]Member{}
+// Configure makes a the application of the node with these options. An App serves only one node.
+func (a *App) Configure(o *Options) {
+	a.broadcasts, a.view = map[string]string{}, map[string]Member{}
+	a.direct, a.queued = map[string]int{}, map[string]int{}
 	o.Log = &a.Log
 	o.Program = Program{
-		Delegate: a, Changed: a.Changed, Conflicted: a.Conflicted, RefuseMerge: a.RefuseMerge, RefuseAlive: a.RefuseAlive,
-		AckPayload: a.AckPayload, Answered: a.Answered, Finished: a.Finished, Seen: a.Seen,
+		Delegate: a, Changed: a.Changed, Conflicted: a.Conflicted, Seen: a.Seen, Finished: a.Finished,
+		RefuseMerge: a.RefuseMerge, RefuseAlive: a.RefuseAlive,
+		AckPayload: a.AckPayload, Answered: a.Answered,
+		Started: func(n Node) {
+			a.mu.Lock()
+			defer a.mu.Unlock()
+			a.queue = n.Queue
+		},
 	}
-	n, err := lib.Start(o)
-	if err != nil {
-		return nil, err
-	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.queue = n.Queue
-	return n, nil
+}
+
+// Start starts a node with a as its application.
+func (a *App) Start(lib Library, o Options) (Node, error) {
+	a.Configure(&o)
+	return lib.Start(o)
 }
 
 // Direct encodes a message to one node.

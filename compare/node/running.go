@@ -70,6 +70,9 @@ func Start[N, B, C any, L list[N]](r *Running[N, B], config *C, create func(*C) 
 	}
 	l := list[N](created)
 	r.list.Store(&l)
+	if r.Options.Started != nil {
+		r.Options.Started(r)
+	}
 	return r, nil
 }
 

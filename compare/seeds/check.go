@@ -1,6 +1,7 @@
 package seeds
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -23,7 +24,6 @@ type seen struct {
 	incarnation uint32
 	state       memberlist.NodeStateType
 	addr        string
-	lives       int // of the subject
 }
 
 func (s seen) gone() bool {
@@ -33,75 +33,62 @@ func (s seen) gone() bool {
 // check checks the rules that hold whenever no goroutine is running. It checks only nodes of
 // this library.
 func (w *world) check() error {
-	var ours []*life
-	for _, l := range w.running() {
-		if l.inside != nil {
-			w.noteSaid(l)
-			ours = append(ours, l)
-		}
+	ours := w.Select(func(p *process) bool { return p.IsUp() && inside(p) != nil })
+	for _, p := range ours {
+		w.noteIncarnation(p)
 	}
-	for _, l := range ours {
-		if err := w.checkNode(l); err != nil {
-			return fmt.Errorf("%s: %w", nameOf(l.slot.number), err)
+	for _, p := range ours {
+		if err := w.checkNode(p); err != nil {
+			return fmt.Errorf("%s: %w", p.Name, err)
 		}
 	}
 	return nil
 }
 
-// noteSaid records the current incarnation of a node.
-func (w *world) noteSaid(l *life) {
-	if l.inside == nil {
+// noteIncarnation records the current incarnation of a node.
+func (w *world) noteIncarnation(p *process) {
+	if inside(p) == nil {
 		return
 	}
-	for _, n := range l.inside.Snapshot() {
-		if n.Node.Name == nameOf(l.slot.number) {
+	for _, n := range inside(p).Snapshot() {
+		if n.Node.Name == p.Name {
 			w.mu.Lock()
-			l.slot.said = max(l.slot.said, n.Incarnation)
+			s := w.slots[p.Number]
+			s.maxIncarnation = max(s.maxIncarnation, n.Incarnation)
 			w.mu.Unlock()
 		}
 	}
 }
 
-func (w *world) checkNode(l *life) error {
-	table := l.inside.Snapshot()
-	for _, check := range []func(*life, []memberlist.NodeStatus) error{
-		w.checkIncarnations, w.checkMembers, w.checkEvents, w.checkBroadcasts, w.checkBounds,
-	} {
-		if err := check(l, table); err != nil {
-			return err
-		}
-	}
-	return nil
+func (w *world) checkNode(p *process) error {
+	table := inside(p).Snapshot()
+	return cmp.Or(w.checkIncarnations(p, table), w.checkMembers(p, table), w.checkEvents(p, table),
+		w.checkBroadcasts(p), w.checkBounds(p, table))
 }
 
 // checkIncarnations compares the table with that of the last step.
-func (w *world) checkIncarnations(l *life, table []memberlist.NodeStatus) error {
+func (w *world) checkIncarnations(p *process, table []memberlist.NodeStatus) error {
 	now := make(map[string]seen, len(table))
 	for _, n := range table {
 		is := seen{incarnation: n.Incarnation, state: n.Node.State, addr: n.Node.Address()}
-		s := w.slotOf(n.Node.Name)
-		if s != nil {
-			w.mu.Lock()
-			is.lives = s.lives
-			w.mu.Unlock()
-		}
-		if err := w.checkEntry(s, n.Node.Name, l.watch.members, is); err != nil {
+		if err := w.checkEntry(n.Node.Name, p.App.watch.members, is); err != nil {
 			return err
 		}
 		now[n.Node.Name] = is
 	}
-	l.watch.members = now
+	p.App.watch.members = now
 	return nil
 }
 
-func (w *world) checkEntry(s *slot, name string, before map[string]seen, is seen) error {
+func (w *world) checkEntry(name string, before map[string]seen, is seen) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if s != nil && !w.forged && !w.plan.Theirs[s.number] && is.incarnation > s.said {
-		return fmt.Errorf("has %s with incarnation %d; it has only had %d itself", name, is.incarnation, s.said)
+	s, isTheirs := w.slotOf(name)
+	if s != nil && !w.forged && !isTheirs && is.incarnation > s.maxIncarnation {
+		return fmt.Errorf("has %s with incarnation %d; it has only had %d itself", name, is.incarnation, s.maxIncarnation)
 	}
 	was, known := before[name]
-	if !known || s != nil && time.Since(s.changed) < 2*time.Minute && s.lives > 1 {
+	if !known || s != nil && time.Since(s.changedAt) < 2*time.Minute && s.numStarts > 1 {
 		return nil // messages about the life before may be forgotten and received again
 	}
 	if is.addr != was.addr {
@@ -116,20 +103,20 @@ func (w *world) checkEntry(s *slot, name string, before map[string]seen, is seen
 	return nil
 }
 
-// slotOf returns the slot of a name, or nil if the name was forged.
-func (w *world) slotOf(name string) *slot {
-	for _, s := range w.slots {
-		if nameOf(s.number) == name {
-			return s
+// slotOf returns the slot of a name, or nil if the name was forged, and whether the node runs v0.7.0.
+func (w *world) slotOf(name string) (s *slot, isTheirs bool) {
+	for number, s := range w.slots {
+		if nameOf(number) == name {
+			return s, w.plan.Theirs[number]
 		}
 	}
-	return nil
+	return nil, false
 }
 
 // checkMembers compares Members and NumMembers with the table.
-func (w *world) checkMembers(l *life, table []memberlist.NodeStatus) error {
+func (w *world) checkMembers(p *process, table []memberlist.NodeStatus) error {
 	var listed, alive []string
-	for _, m := range l.inside.Members() {
+	for _, m := range inside(p).Members() {
 		listed = append(listed, m.Name)
 	}
 	for _, n := range table {
@@ -141,12 +128,10 @@ func (w *world) checkMembers(l *life, table []memberlist.NodeStatus) error {
 	if !slices.Equal(listed, alive) {
 		return fmt.Errorf("Members lists %v, the table %v", listed, alive)
 	}
-	if n := l.inside.NumMembers(); n != len(listed) {
+	if n := inside(p).NumMembers(); n != len(listed) {
 		return fmt.Errorf("NumMembers is %d of %v", n, listed)
 	}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if !l.leaving && !slices.Contains(listed, nameOf(l.slot.number)) {
+	if p.IsRunning() && !slices.Contains(listed, p.Name) {
 		return fmt.Errorf("Members does not list the node itself: %v", listed)
 	}
 	return nil
@@ -154,37 +139,37 @@ func (w *world) checkMembers(l *life, table []memberlist.NodeStatus) error {
 
 // checkEvents checks the order of the events. If none is waiting, they must agree with the
 // table.
-func (w *world) checkEvents(l *life, table []memberlist.NodeStatus) error {
-	events := l.app.Events("")
-	if l.watch.present == nil {
-		l.watch.present = make(map[string]bool)
+func (w *world) checkEvents(p *process, table []memberlist.NodeStatus) error {
+	events := p.App.Events("")
+	if p.App.watch.present == nil {
+		p.App.watch.present = make(map[string]bool)
 	}
-	for _, e := range events[l.watch.events:] {
-		if present := l.watch.present[e.Node.Name]; present != (e.Kind != "join") {
+	for _, e := range events[p.App.watch.events:] {
+		if present := p.App.watch.present[e.Node.Name]; present != (e.Kind != "join") {
 			return fmt.Errorf("event %s of %s, which is a member: %t", e.Kind, e.Node.Name, present)
 		}
-		l.watch.present[e.Node.Name] = e.Kind != "leave"
+		p.App.watch.present[e.Node.Name] = e.Kind != "leave"
 	}
-	l.watch.events = len(events)
-	if l.busy.Load() > 0 || metric(l.inside, "events_waiting") > 0 {
+	p.App.watch.events = len(events)
+	if p.App.numDelayed.Load() > 0 || metric(inside(p), "events_waiting") > 0 {
 		return nil
 	}
 	for _, n := range table {
 		name := n.Node.Name
 		member := n.Node.State == memberlist.StateAlive || n.Node.State == memberlist.StateSuspect
-		if l.watch.present[name] != member {
+		if p.App.watch.present[name] != member {
 			return fmt.Errorf("%s is a member: %t, by the events: %t", name, member, !member)
 		}
-		if last := l.app.Seen(name); member && (last.Meta != string(n.Node.Meta) || last.Addr != n.Node.Address()) {
+		if last := p.App.Seen(name); member && (last.Meta != string(n.Node.Meta) || last.Addr != n.Node.Address()) {
 			return fmt.Errorf("%s is at %s with %q, by the events at %s with %q", name, n.Node.Address(), n.Node.Meta, last.Addr, last.Meta)
 		}
 	}
-	return w.checkAbsent(l, table)
+	return w.checkAbsent(p, table)
 }
 
 // checkAbsent checks that all members in the events are in the table.
-func (w *world) checkAbsent(l *life, table []memberlist.NodeStatus) error {
-	for name, present := range l.watch.present {
+func (w *world) checkAbsent(p *process, table []memberlist.NodeStatus) error {
+	for name, present := range p.App.watch.present {
 		if present && !slices.ContainsFunc(table, func(n memberlist.NodeStatus) bool { return n.Node.Name == name }) {
 			return fmt.Errorf("%s is a member by the events, but not in the table", name)
 		}
@@ -193,8 +178,8 @@ func (w *world) checkAbsent(l *life, table []memberlist.NodeStatus) error {
 }
 
 // checkBroadcasts checks that no broadcast was finished twice.
-func (w *world) checkBroadcasts(l *life, _ []memberlist.NodeStatus) error {
-	for msg, times := range l.app.Queued() {
+func (w *world) checkBroadcasts(p *process) error {
+	for msg, times := range p.App.Queued() {
 		if times > 1 {
 			return fmt.Errorf("broadcast %.20q was finished %d times", msg, times)
 		}
@@ -203,7 +188,7 @@ func (w *world) checkBroadcasts(l *life, _ []memberlist.NodeStatus) error {
 }
 
 // checkBounds checks the limits of a node's data.
-func (w *world) checkBounds(l *life, table []memberlist.NodeStatus) error {
+func (w *world) checkBounds(p *process, table []memberlist.NodeStatus) error {
 	w.mu.Lock()
 	names := len(w.slots) + w.ghosts
 	w.mu.Unlock()
@@ -222,7 +207,7 @@ func (w *world) checkBounds(l *life, table []memberlist.NodeStatus) error {
 		{"streams_memory_bytes", 64 << 20},
 		{"health_score", 7},
 	} {
-		if value := metric(l.inside, b.name); value > float64(b.most) {
+		if value := metric(inside(p), b.name); value > float64(b.most) {
 			return fmt.Errorf("%s is %g, more than %d", b.name, value, b.most)
 		}
 	}
@@ -241,33 +226,34 @@ func metric(m *memberlist.Memberlist, name string) (value float64) {
 // right returns the first wrong entry in the view of a node. In a cluster of both libraries it
 // checks only what nodes of this library list about each other.
 func (w *world) right() error {
-	for _, l := range w.lives() {
-		if l.inside == nil {
+	for _, p := range w.Running() {
+		if inside(p) == nil {
 			continue
 		}
-		if err := w.rightAt(l); err != nil {
-			return fmt.Errorf("%s: %w", nameOf(l.slot.number), err)
+		if err := w.rightAt(p); err != nil {
+			return fmt.Errorf("%s: %w", p.Name, err)
 		}
 	}
 	return nil
 }
 
-func (w *world) rightAt(l *life) error {
+func (w *world) rightAt(p *process) error {
 	members := make(map[string]node.Member)
-	for _, m := range l.inside.Members() {
+	for _, m := range inside(p).Members() {
 		members[m.Name] = node.Member{Name: m.Name, Addr: m.Address(), Meta: string(m.Meta)}
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for _, s := range w.slots {
-		m, listed := members[nameOf(s.number)]
-		delete(members, nameOf(s.number))
-		switch runs := s.life != nil && !s.life.leaving; {
-		case w.plan.Theirs[s.number]:
+	for number, s := range w.slots {
+		peer := w.Process(number)
+		m, listed := members[peer.Name]
+		delete(members, peer.Name)
+		switch runs := peer.IsRunning(); {
+		case w.plan.Theirs[number]:
 		case listed != runs:
-			return fmt.Errorf("%s is a member: %t", nameOf(s.number), listed)
-		case runs && m.Addr != s.addr.String():
-			return fmt.Errorf("%s is at %s, not %s", m.Name, m.Addr, s.addr)
+			return fmt.Errorf("%s is a member: %t", peer.Name, listed)
+		case runs && m.Addr != peer.Addr.String():
+			return fmt.Errorf("%s is at %s, not %s", m.Name, m.Addr, peer.Addr)
 		case runs && m.Meta != s.meta:
 			return fmt.Errorf("%s has metadata %q, not %q", m.Name, m.Meta, s.meta)
 		}
@@ -283,48 +269,42 @@ func (w *world) rightAt(l *life) error {
 
 // idle checks that nodes have no work left after some time without events.
 func (w *world) idle() error {
-	for _, l := range w.lives() {
-		if l.inside == nil {
+	for _, p := range w.Running() {
+		if inside(p) == nil {
 			continue
 		}
 		for _, name := range []string{"broadcast_queue", "events_waiting", "user_messages_waiting", "packets_waiting", "streams_memory_bytes"} {
 			if name == "broadcast_queue" && w.plan.Mixed() {
 				continue // v0.7.0 continues to send
 			}
-			if value := metric(l.inside, name); value > 0 {
-				return fmt.Errorf("%s: %s is %g after half a minute of rest", nameOf(l.slot.number), name, value)
+			if value := metric(inside(p), name); value > 0 {
+				return fmt.Errorf("%s: %s is %g after half a minute of rest", p.Name, name, value)
 			}
 		}
-		if len(w.lives()) == 1 {
+		if len(w.Running()) == 1 {
 			continue
 		}
-		for msg, times := range l.app.Queued() {
+		for msg, times := range p.App.Queued() {
 			if times == 0 {
-				return fmt.Errorf("%s: broadcast %.20q was not finished", nameOf(l.slot.number), msg)
+				return fmt.Errorf("%s: broadcast %.20q was not finished", p.Name, msg)
 			}
 		}
 	}
 	return nil
 }
 
-// dump logs the tables and the logs of all nodes.
-func (w *world) dump() {
-	for _, l := range w.running() {
-		w.dumpNode(l)
-	}
-}
-
-func (w *world) dumpNode(l *life) {
+// dump writes a node's log lines and member table to the world's log.
+func (w *world) dump(p *process) {
 	if w.log == nil {
 		return
 	}
-	for _, line := range l.app.Log.Lines(0) {
-		fmt.Fprintf(w.log, "  %s: %s\n", nameOf(l.slot.number), line)
+	for _, line := range p.App.Log.Lines(0) {
+		fmt.Fprintf(w.log, "  %s: %s\n", p.Name, line)
 	}
-	if l.inside == nil {
+	if inside(p) == nil {
 		return
 	}
-	for _, n := range l.inside.Snapshot() {
-		fmt.Fprintf(w.log, "  %s has %s %s at %s, incarnation %d\n", nameOf(l.slot.number), n.Node.Name, n.Node.State, n.Node.Address(), n.Incarnation)
+	for _, n := range inside(p).Snapshot() {
+		fmt.Fprintf(w.log, "  %s has %s %s at %s, incarnation %d\n", p.Name, n.Node.Name, n.Node.State, n.Node.Address(), n.Incarnation)
 	}
 }

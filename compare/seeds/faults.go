@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/memberlist/memberlist/compare/internal/cluster"
 	"github.com/memberlist/memberlist/compare/simnet"
 )
 
@@ -13,7 +14,7 @@ var kinds = []struct {
 	name string
 	run  func(*world, Fault)
 }{
-	{"loss", (*world).loss},
+	{"loss", func(w *world, f Fault) { w.NetworkLoss(f.Size * 0.5).For(f.For) }},
 	{"loss of one", func(w *world, f Fault) { w.lossOfOne(f, f.Size*0.8, f.Size*0.8) }},
 	{"one-way cut", func(w *world, f Fault) { w.cut(f, false) }},
 	{"cut both ways", func(w *world, f Fault) { w.cut(f, true) }},
@@ -24,14 +25,14 @@ var kinds = []struct {
 	{"stall", (*world).stall},
 	{"stall", (*world).stall},
 	{"stall of many", (*world).stallMany},
-	{"restart", func(w *world, f Fault) { w.again(f, w.slot(f.A), w.kill, f.For, false) }},
-	{"restart", func(w *world, f Fault) { w.again(f, w.slot(f.A), w.kill, f.For, false) }},
-	{"restart at a new address", func(w *world, f Fault) { w.again(f, w.slot(f.A), w.kill, f.For, true) }},
-	{"restart at a new address", func(w *world, f Fault) { w.again(f, w.slot(f.A), w.kill, f.For, true) }},
+	{"restart", func(w *world, f Fault) { w.restart(f, w.number(f.A), w.kill, f.For, false) }},
+	{"restart", func(w *world, f Fault) { w.restart(f, w.number(f.A), w.kill, f.For, false) }},
+	{"restart at a new address", func(w *world, f Fault) { w.restart(f, w.number(f.A), w.kill, f.For, true) }},
+	{"restart at a new address", func(w *world, f Fault) { w.restart(f, w.number(f.A), w.kill, f.For, true) }},
 	{"restart of all", (*world).restartAll},
-	{"death", func(w *world, f Fault) { w.endForGood(w.slot(f.A), w.kill) }},
-	{"leave", func(w *world, f Fault) { w.endForGood(w.slot(f.A), w.leave) }},
-	{"leave and rejoin", func(w *world, f Fault) { w.again(f, w.slot(f.A), w.leave, f.For, f.Seed%2 == 1) }},
+	{"death", func(w *world, f Fault) { w.remove(w.number(f.A), w.kill) }},
+	{"leave", func(w *world, f Fault) { w.remove(w.number(f.A), w.leave) }},
+	{"leave and rejoin", func(w *world, f Fault) { w.restart(f, w.number(f.A), w.leave, f.For, f.Seed%2 == 1) }},
 	{"update", (*world).update},
 	{"broadcasts", (*world).broadcasts},
 	{"key rotation", (*world).rotate},
@@ -51,54 +52,36 @@ var kinds = []struct {
 // execute waits for the time of a fault and runs it.
 func (w *world) execute(f Fault) {
 	time.Sleep(f.At)
-	w.logf("begin %s", f)
+	w.Logf("begin %s", f)
 	for _, k := range kinds {
 		if k.name == f.Kind {
 			k.run(w, f)
 			break
 		}
 	}
-	w.logf("end #%d", f.Number)
-}
-
-func (w *world) loss(f Fault) {
-	w.net.SetLoss(f.Size * 0.5)
-	time.Sleep(f.For)
-	w.net.SetLoss(w.plan.Conditions.Loss)
+	w.Logf("end #%d", f.Number)
 }
 
 // lossOfOne lets a node lose a part of what it receives and sends.
 func (w *world) lossOfOne(f Fault, in, out float64) {
-	if l := w.life(f.A); l != nil {
-		l.endpoint.SetLoss(in, out)
-		time.Sleep(f.For)
-		l.endpoint.SetLoss(0, 0)
+	if p := w.target(f.A); p != nil {
+		w.Loss(p.Number, in, out).For(f.For)
 	}
 }
 
 // cut blocks packets from A to B and, depending on the size, to more nodes.
 func (w *world) cut(f Fault, both bool) {
-	a, rng := w.life(f.A), simnet.Random(f.Seed, "cut", 0)
+	a, rng := w.target(f.A), simnet.Random(f.Seed, "cut", 0)
 	if a == nil {
 		return
 	}
-	var others []*simnet.Endpoint
-	for _, l := range w.lives() {
-		if l != a && (l == w.life(f.B) || rng.Float64() < f.Size/2) {
-			others = append(others, l.endpoint)
+	var others []int
+	for _, p := range w.Running() {
+		if p != a && (p == w.target(f.B) || rng.Float64() < f.Size/2) {
+			others = append(others, p.Number)
 		}
 	}
-	set := func(on bool) {
-		for _, other := range others {
-			w.net.Cut(a.endpoint, other, on)
-			if both {
-				w.net.Cut(other, a.endpoint, on)
-			}
-		}
-	}
-	set(true)
-	time.Sleep(f.For)
-	set(false)
+	w.Cut(a.Number, others, both).For(f.For)
 }
 
 // partition divides the nodes into two or three sides, including nodes that start in the
@@ -106,54 +89,43 @@ func (w *world) cut(f Fault, both bool) {
 func (w *world) partition(f Fault) {
 	side := func(number int) int { return simnet.Random(f.Seed, number).IntN(2 + int(f.Seed%2)) }
 	for end := time.Now().Add(f.For); time.Now().Before(end); time.Sleep(min(time.Until(end), time.Second)) {
-		for _, l := range w.lives() {
-			l.endpoint.SetSide(side(l.slot.number))
-		}
+		w.Partition(side)
 	}
-	for _, l := range w.lives() {
-		l.endpoint.SetSide(0)
-	}
+	w.Reunite()
 }
 
 func (f Fault) stallMode() simnet.StallMode { return simnet.StallMode(f.Seed % 2) }
 
 func (w *world) stall(f Fault) {
-	if l := w.life(f.A); l != nil {
-		l.endpoint.Stall(f.For, f.stallMode())
-		time.Sleep(f.For)
+	if p := w.target(f.A); p != nil {
+		w.Stall(f.For, f.stallMode(), p.Number).For(f.For)
 	}
 }
 
 func (w *world) stallMany(f Fault) {
 	rng := simnet.Random(f.Seed, "stall", 0)
-	for _, l := range w.lives() {
+	for _, p := range w.Running() {
 		if rng.Float64() < f.Size {
-			l.endpoint.Stall(f.For, f.stallMode())
+			w.Stall(f.For, f.stallMode(), p.Number)
 		}
 	}
 	time.Sleep(f.For)
 }
 
-// again stops a node and starts it again after some time, at its old address or a new one.
-func (w *world) again(f Fault, s *slot, end func(*slot), away time.Duration, move bool) {
-	s.turn.take()
-	defer s.turn.give()
-	w.mu.Lock()
-	runs := s.life != nil
-	w.mu.Unlock()
-	if !runs {
+// restart stops a node and starts it again after the downtime, at its old address or a new one.
+func (w *world) restart(f Fault, number int, stop func(int), downtime time.Duration, move bool) {
+	defer w.slots[number].lock.acquire()()
+	p := w.Node(number)
+	if p == nil {
 		return
 	}
-	end(s)
-	time.Sleep(away)
-	addr := s.addr
+	stop(number)
+	time.Sleep(downtime)
+	addr := p.Addr
 	if move {
-		addr = w.net.NewAddr()
+		addr = w.Net.NewAddr()
 	}
-	if err := w.start(s, addr); err != nil {
-		panic(err)
-	}
-	w.find(s.life, f.Seed)
+	w.start(number, addr, f.Seed)
 }
 
 // restartAll restarts all nodes one after the other, as a deployment does.
@@ -162,32 +134,32 @@ func (w *world) restartAll(f Fault) {
 	if f.Seed%4 < 2 {
 		end = w.leave
 	}
-	for _, s := range w.slots {
-		w.again(f, s, end, f.For/time.Duration(len(w.slots)), f.Seed%2 == 1)
+	for number := range w.slots {
+		w.restart(f, number, end, f.For/time.Duration(len(w.slots)), f.Seed%2 == 1)
 	}
 }
 
-// endForGood stops a node, unless there would be too few.
-func (w *world) endForGood(s *slot, end func(*slot)) {
-	s.turn.take()
-	defer s.turn.give()
-	if len(w.lives()) > 2 {
-		end(s)
+// remove stops a node permanently, unless fewer than two would remain.
+func (w *world) remove(number int, stop func(int)) {
+	defer w.slots[number].lock.acquire()()
+	if len(w.Running()) > 2 {
+		stop(number)
 	}
 }
 
 // update changes the metadata of a node several times.
 func (w *world) update(f Fault) {
 	for i := range 1 + int(f.Size*5) {
-		l := w.life(f.A)
-		if l == nil {
+		p := w.target(f.A)
+		if p == nil {
 			return
 		}
 		w.mu.Lock()
-		l.slot.meta = fmt.Sprintf("life %d, update %d of #%d", l.slot.lives, i, f.Number)
-		l.app.SetMeta(l.slot.meta)
+		s := w.slots[p.Number]
+		s.meta = fmt.Sprintf("life %d, update %d of #%d", s.numStarts, i, f.Number)
+		p.App.SetMeta(s.meta)
 		w.mu.Unlock()
-		_ = l.node.Update(time.Second)
+		_ = p.Update(time.Second)
 		time.Sleep(f.For / 8)
 	}
 }
@@ -195,75 +167,46 @@ func (w *world) update(f Fault) {
 func (w *world) broadcasts(f Fault) {
 	rng := simnet.Random(f.Seed, "broadcasts", 0)
 	for i := range 1 + int(f.Size*40) {
-		if l := w.life(f.A); l != nil {
+		if p := w.target(f.A); p != nil {
 			text := fmt.Sprintf("#%d %d %s", f.Number, i, bytes.Repeat([]byte{'x'}, rng.IntN(600)))
-			l.app.Broadcast(text)
+			p.App.Broadcast(text)
 		}
 		time.Sleep(time.Duration(rng.Int64N(int64(time.Second / 4))))
 	}
 }
 
-// rotate replaces the key of the whole cluster, as operators do.
+// rotate replaces the key of the whole cluster, if it has one.
 func (w *world) rotate(f Fault) {
-	w.rotation.take()
-	defer w.rotation.give()
-	w.mu.Lock()
-	if len(w.keys) == 0 {
-		w.mu.Unlock()
+	defer w.rotation.acquire()()
+	keys := w.Keys()
+	if len(keys) == 0 {
 		return
 	}
-	old := w.keys[0]
-	key := bytes.Clone(old)
+	key := bytes.Clone(keys[0])
 	key[0], key[1] = byte(f.Number), byte(f.Seed)
-	w.keys = [][]byte{old, key}
-	w.mu.Unlock()
-	w.eachKey(func(l *life) error { return l.node.AddKey(key) })
-	time.Sleep(f.For / 2)
-	w.setKeys(key, old)
-	w.eachKey(func(l *life) error { return l.node.UseKey(key) })
-	time.Sleep(max(f.For/2, 3*time.Second))
-	w.setKeys(key)
-	w.eachKey(func(l *life) error { return l.node.RemoveKey(old) })
-}
-
-func (w *world) setKeys(keys ...[]byte) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.keys = keys
-}
-
-// eachKey changes the keys of all nodes, including those that are being stopped.
-func (w *world) eachKey(change func(*life) error) {
-	for _, s := range w.slots {
-		w.mu.Lock()
-		l := s.life
-		w.mu.Unlock()
-		if l == nil {
-			continue
-		}
-		if err := change(l); err != nil {
-			w.logf("key of %s: %v", nameOf(s.number), err)
-		}
+	pace := cluster.Rotation{AfterAdd: f.For / 2, AfterUse: max(f.For/2, 3*time.Second)}
+	if err := w.RotateKey(key, pace); err != nil {
+		w.Logf("key rotation: %v", err)
 	}
 }
 
 // slowDelegate delays all callbacks of a node.
 func (w *world) slowDelegate(f Fault) {
-	if l := w.life(f.A); l != nil && l.inside != nil {
-		l.slow.Store(int64(f.Size * float64(3*time.Second)))
+	if p := w.target(f.A); p != nil && inside(p) != nil {
+		p.App.delay.Store(int64(f.Size * float64(3*time.Second)))
 		time.Sleep(f.For)
-		l.slow.Store(0)
+		p.App.delay.Store(0)
 	}
 }
 
 // messages sends messages and pings to members.
 func (w *world) messages(f Fault) {
 	for range 1 + int(f.Size*10) {
-		from, to := w.life(f.A), nameOf(int(f.B)%len(w.slots))
-		if from != nil && from.app.Seen(to).Addr != "" {
-			_ = from.node.SendBestEffort(to, []byte("D best effort"))
-			_ = from.node.SendReliable(to, []byte("D reliable"))
-			_, _ = from.node.Ping(to)
+		from, to := w.target(f.A), nameOf(int(f.B)%len(w.slots))
+		if from != nil && from.App.Seen(to).Addr != "" {
+			_ = from.SendBestEffort(to, []byte("D best effort"))
+			_ = from.SendReliable(to, []byte("D reliable"))
+			_, _ = from.Ping(to)
 		}
 		time.Sleep(time.Second)
 	}
@@ -271,18 +214,18 @@ func (w *world) messages(f Fault) {
 
 // refusals lets the AliveDelegate of a node refuse others.
 func (w *world) refusals(f Fault) {
-	if l := w.life(f.A); l != nil {
-		l.refuses.Store(f.Size + 0.01)
+	if p := w.target(f.A); p != nil {
+		p.App.rejectedShare.Store(f.Size + 0.01)
 		time.Sleep(f.For)
-		l.refuses.Store(0.0)
+		p.App.rejectedShare.Store(0.0)
 	}
 }
 
 // refusedExchanges lets the MergeDelegate of a node refuse exchanges.
 func (w *world) refusedExchanges(f Fault) {
-	if l := w.life(f.A); l != nil {
-		l.closed.Store(true)
+	if p := w.target(f.A); p != nil {
+		p.App.rejectsMerges.Store(true)
 		time.Sleep(f.For)
-		l.closed.Store(false)
+		p.App.rejectsMerges.Store(false)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"math/rand/v2"
+	"net"
 	"net/netip"
 	"time"
 
@@ -19,26 +20,17 @@ type attacker struct {
 	sender simnet.Sender
 }
 
-func (w *world) attack(f Fault, act func(a *attacker, victim *life) []byte) {
-	end := w.net.Listen(w.net.NewAddr())
+func (w *world) attack(f Fault, act func(a *attacker, victim *process) []byte) {
+	end := w.Net.Listen(w.Net.NewAddr())
 	defer end.Close()
 	a := &attacker{world: w, rng: simnet.Random(f.Seed, "attack", 0), sender: end}
 	if w.plan.Options.Streams {
 		a.sender = simnet.StreamsOnly{Host: end}
 	}
-	go func() {
-		for {
-			select {
-			case c := <-end.Streams():
-				c.Close()
-			case <-end.Closed():
-				return
-			}
-		}
-	}()
+	go end.Serve(func(c net.Conn) { c.Close() })
 	for range 1 + int(f.Size*30) {
-		if lives := w.lives(); len(lives) > 0 {
-			victim := lives[a.rng.IntN(len(lives))]
+		if running := w.Running(); len(running) > 0 {
+			victim := running[a.rng.IntN(len(running))]
 			if msg := act(a, victim); msg != nil {
 				a.send(victim, msg)
 			}
@@ -48,9 +40,9 @@ func (w *world) attack(f Fault, act func(a *attacker, victim *life) []byte) {
 }
 
 // send encrypts and labels a message, and sends it.
-func (a *attacker) send(victim *life, msg []byte) {
+func (a *attacker) send(victim *process, msg []byte) {
 	w := a.world
-	w.logf("to %s: %.300q", nameOf(victim.slot.number), msg)
+	w.Logf("to %s: %.300q", victim.Name, msg)
 	label := w.plan.Options.Label
 	if key := w.key(); key != nil {
 		msg = wire.Seal(key, []byte(label), msg)
@@ -62,22 +54,20 @@ func (a *attacker) send(victim *life, msg []byte) {
 }
 
 // sendRaw sends a packet. Half of the packets come from the address of a member.
-func (a *attacker) sendRaw(victim *life, packet []byte) {
+func (a *attacker) sendRaw(victim *process, packet []byte) {
 	sender := a.sender
-	if lives := a.world.lives(); !a.world.plan.Options.Streams && len(lives) > 0 && a.rng.IntN(2) == 0 {
-		sender = lives[a.rng.IntN(len(lives))].endpoint
+	if running := a.world.Running(); !a.world.plan.Options.Streams && len(running) > 0 && a.rng.IntN(2) == 0 {
+		sender = running[a.rng.IntN(len(running))].Endpoint
 	}
-	_, _ = sender.Send(packet, victim.endpoint.Addr().String())
+	_, _ = sender.Send(packet, victim.Addr.String())
 }
 
 // key returns the primary key, or nil if there is none.
 func (w *world) key() []byte {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if len(w.keys) == 0 {
-		return nil
+	if keys := w.Keys(); len(keys) > 0 {
+		return keys[0]
 	}
-	return w.keys[0]
+	return nil
 }
 
 // subject returns a member with its address, and the highest incarnation that it has had.
@@ -85,8 +75,8 @@ func (a *attacker) subject() (name string, addr netip.AddrPort, incarnation uint
 	w := a.world
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	s := w.slots[a.rng.IntN(len(w.slots))]
-	return nameOf(s.number), s.addr, s.said
+	p := w.Process(a.rng.IntN(len(w.slots)))
+	return p.Name, p.Addr, w.slots[p.Number].maxIncarnation
 }
 
 // incarnation returns a value near the current incarnation, and rarely one far above it.
@@ -118,7 +108,7 @@ func (a *attacker) ghost() string {
 // accusations sends forged suspect and dead messages, and departures.
 func (w *world) accusations(f Fault) {
 	w.forge()
-	w.attack(f, func(a *attacker, _ *life) []byte {
+	w.attack(f, func(a *attacker, _ *process) []byte {
 		name, _, incarnation := a.subject()
 		from, _, _ := a.subject()
 		switch incarnation = a.incarnation(incarnation); a.rng.IntN(3) {
@@ -136,7 +126,7 @@ func (w *world) accusations(f Fault) {
 // identities sends forged alive messages about members, with other metadata or another address.
 func (w *world) identities(f Fault) {
 	w.forge()
-	w.attack(f, func(a *attacker, _ *life) []byte {
+	w.attack(f, func(a *attacker, _ *process) []byte {
 		name, addr, incarnation := a.subject()
 		ip := addr.Addr().AsSlice()
 		if a.rng.IntN(2) == 0 {
@@ -148,14 +138,14 @@ func (w *world) identities(f Fault) {
 
 // ghostNodes sends alive messages about nodes that do not exist.
 func (w *world) ghostNodes(f Fault) {
-	w.attack(f, func(a *attacker, _ *life) []byte {
+	w.attack(f, func(a *attacker, _ *process) []byte {
 		return wire.Alive(wire.Member{Name: a.ghost(), Addr: []byte{10, 99, 0, 1}, Port: 7946, Incarnation: 1 + a.rng.Uint32N(5)})
 	})
 }
 
 // replays sends earlier packets again.
 func (w *world) replays(f Fault) {
-	w.attack(f, func(a *attacker, victim *life) []byte {
+	w.attack(f, func(a *attacker, victim *process) []byte {
 		if packet := w.captured.draw(a.rng); packet != nil {
 			a.sendRaw(victim, packet)
 		}
@@ -169,7 +159,7 @@ func (w *world) mutations(f Fault) {
 	w.mu.Lock()
 	w.ghosts += 40 // a changed name is a new one
 	w.mu.Unlock()
-	w.attack(f, func(a *attacker, _ *life) []byte {
+	w.attack(f, func(a *attacker, _ *process) []byte {
 		msg := a.open(w.captured.draw(a.rng))
 		if len(msg) == 0 {
 			return nil
@@ -220,8 +210,8 @@ func (a *attacker) open(packet []byte) []byte {
 // states opens streams and sends forged states, with members and nodes that do not exist.
 func (w *world) states(f Fault) {
 	w.forge()
-	w.attack(f, func(a *attacker, victim *life) []byte {
-		conn, err := a.sender.Dial(victim.endpoint.Addr().String(), time.Second)
+	w.attack(f, func(a *attacker, victim *process) []byte {
+		conn, err := a.sender.Dial(victim.Addr.String(), time.Second)
 		if err != nil {
 			return nil
 		}

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/netip"
 	"slices"
 	"testing/synctest"
 	"time"
@@ -22,11 +23,13 @@ func Run(p *Plan, log io.Writer) Outcome {
 	w := newWorld(p, log)
 	var o Outcome
 	if err := w.run(&o); err != nil {
-		o.Failure = fmt.Sprintf("at %.1f s: %v", w.net.Now().Seconds(), err)
-		w.logf("FAILED %s", o.Failure)
-		w.dump()
+		o.Failure = fmt.Sprintf("at %.1f s: %v", w.Net.Now().Seconds(), err)
+		w.Logf("FAILED %s", o.Failure)
+		for _, up := range w.Up() {
+			w.dump(up)
+		}
 	}
-	o.Lived = w.net.Now() * time.Duration(p.Nodes)
+	o.Lived = w.Net.Now() * time.Duration(p.Nodes)
 	w.calm()
 	w.faults.Wait()
 	w.close()
@@ -34,16 +37,11 @@ func Run(p *Plan, log io.Writer) Outcome {
 }
 
 func (w *world) run(o *Outcome) error {
-	for _, s := range w.slots {
-		if err := w.start(s, w.net.NewAddr()); err != nil {
-			return err
-		}
-		w.find(s.life, w.plan.Case.Seed)
-	}
+	w.startAll()
 	if err := w.await(time.Now(), 5*time.Minute); err != nil {
 		return err
 	}
-	w.logf("whole")
+	w.Logf("whole")
 	for _, f := range w.plan.Faults {
 		w.faults.Go(func() { w.execute(f) })
 	}
@@ -54,9 +52,15 @@ func (w *world) run(o *Outcome) error {
 	}
 	w.calm()
 	w.faults.Wait()
-	w.logf("the last fault is over")
+	w.Logf("the last fault is over")
 	w.meetAgain()
 	return w.settle(o)
+}
+
+func (w *world) startAll() {
+	for number := range w.slots {
+		w.start(number, netip.AddrPort{}, w.plan.Case.Seed)
+	}
 }
 
 // meetAgain lets all nodes join the first one again, if all nodes were restarted. If this
@@ -65,9 +69,9 @@ func (w *world) meetAgain() {
 	if !slices.ContainsFunc(w.plan.Faults, func(f Fault) bool { return f.Kind == "restart of all" }) {
 		return
 	}
-	lives := w.lives()
-	for _, l := range lives[1:] {
-		w.joiners.Go(func() { l.node.Join(lives[0].endpoint.Addr().String()) })
+	running := w.Running()
+	for _, p := range running[1:] {
+		w.Go(func() { p.Join(running[0].Addr.String()) })
 	}
 }
 
@@ -157,13 +161,8 @@ func (w *world) rest() error {
 
 // calm ends all remaining effects of faults. The network is then as it was at first.
 func (w *world) calm() {
-	w.net.SetLoss(w.plan.Conditions.Loss)
-	for _, s := range w.slots {
-		w.mu.Lock()
-		l := s.life
-		w.mu.Unlock()
-		if l != nil {
-			l.slow.Store(0)
-		}
+	w.Net.SetLoss(w.plan.Conditions.Loss)
+	for _, p := range w.Up() {
+		p.App.delay.Store(0)
 	}
 }

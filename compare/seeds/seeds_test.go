@@ -2,7 +2,6 @@ package seeds
 
 import (
 	"slices"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -62,18 +61,15 @@ func TestABrokenRuleIsFound(t *testing.T) {
 		p := New(Case{Seed: 1, Nodes: 3, Faults: []int{}})
 		w := newWorld(p, nil)
 		defer w.close()
-		for _, s := range w.slots {
-			require.NoError(t, w.start(s, w.net.NewAddr()))
-			w.find(s.life, 1)
-		}
+		w.startAll()
 		require.NoError(t, w.await(time.Now(), w.limit()))
 		w.slots[1].meta = "something else"
 		require.ErrorContains(t, w.right(), "has metadata")
 		w.slots[1].meta = "life 1"
 		require.NoError(t, w.right())
-		w.slots[2].said = 0
-		require.ErrorContains(t, w.checkIncarnations(w.slots[0].life, w.slots[0].life.inside.Snapshot()), "has n2 with incarnation")
-		w.slots[0].life.app.Changed("join", w.slots[0].life.app.Seen("n1"))
-		require.True(t, strings.Contains(w.check().Error(), "event join"))
+		w.slots[2].maxIncarnation = 0
+		require.ErrorContains(t, w.checkIncarnations(w.Node(0), inside(w.Node(0)).Snapshot()), "has n2 with incarnation")
+		w.Node(0).App.Changed("join", w.Node(0).App.Seen("n1"))
+		require.ErrorContains(t, w.check(), "event join")
 	})
 }

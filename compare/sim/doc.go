@@ -1,9 +1,10 @@
 // Package sim compares two memberlist libraries in virtual time.
 //
-// A [Cluster] runs nodes on a network of package simnet. The nodes use the unmodified libraries through
-// package node. The cluster records what every node believes about every other. An [Experiment] applies
-// the same faults, with the same seed, to clusters of each library and to mixed ones. The tables show the
-// figures side by side.
+// An [Experiment] applies the same faults, with the same seed, to clusters of each library and to
+// mixed clusters, and the tables show the figures side by side. The subpackages are further suites:
+// seeds checks invariants under random faults, worse searches for applications that are better off
+// with v0.7.0, and hostile sends hostile input. All of them run the unmodified libraries on the
+// harness in internal/cluster.
 //
 // The command in cmd/compare runs the experiments and writes the tables. In compare/:
 //

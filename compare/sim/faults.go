@@ -64,11 +64,11 @@ func killed(r *Run) {
 		time.Sleep(time.Duration(r.Rand.Int64N(int64(time.Second))))
 		at := r.Net.Now()
 		r.Kill(victim)
-		r.AwaitWhole(time.Minute)
+		r.Views.Await(time.Minute)
 		r.noteDetection(at, victim)
 		must(r.Start(r.Size + i))
 		r.joinSomebody(r.Size + i)
-		r.AwaitWhole(20 * time.Second)
+		r.Views.Await(20 * time.Second)
 	}
 	r.Values["slowest"] = slices.Max(r.Samples["first"])
 	if slices.Contains(r.Samples["first"], notReached) {
@@ -85,7 +85,7 @@ func (r *Run) noteDetection(killedAt time.Duration, victim int) {
 		return
 	}
 	r.Sample("first", (reports[0].At - killedAt).Seconds())
-	r.Sample("all", seconds(reports[len(reports)-1].At-killedAt, r.Wrong() == 0))
+	r.Sample("all", seconds(reports[len(reports)-1].At-killedAt, r.Views.Converged()))
 }
 
 // stalls is a cell of the experiments in the Lifeguard paper. Several nodes stall at the same time,
@@ -101,11 +101,7 @@ func (s stalls) run(r *Run) {
 	sick, healthy := r.Pick(s.concurrent)
 	start, at := r.Net.Now(), time.Duration(0)
 	for ; at < span; at += s.duration + s.interval {
-		r.Net.After(at, func() {
-			for _, i := range sick {
-				r.Endpoint(i).Stall(s.duration, s.mode)
-			}
-		})
+		r.Net.After(at, func() { r.Stall(s.duration, s.mode, sick...) })
 	}
 	time.Sleep(at + 30*time.Second)
 	r.Values["fp"] = r.Deaths(start, healthy, r.all())
@@ -114,26 +110,18 @@ func (s stalls) run(r *Run) {
 
 // split divides the cluster into two halves. In a mixed cluster both have nodes of each library.
 func split(r *Run) {
-	for i := range r.Size {
-		r.Endpoint(i).SetSide(1 + i/2%2)
-	}
-	time.Sleep(2 * time.Minute)
-	for i := range r.Size {
-		r.Endpoint(i).SetSide(0)
-	}
+	r.Partition(func(i int) int { return 1 + i/2%2 }).For(2 * time.Minute)
 	r.noteWhole()
 }
 
 // noteWhole records the time until all views are right.
-func (r *Run) noteWhole() { r.Values["whole"] = seconds(r.AwaitWhole(2 * time.Minute)) }
+func (r *Run) noteWhole() { r.Values["whole"] = seconds(r.Views.Await(2 * time.Minute)) }
 
 // alone separates one node from all others for some time.
 func alone(d time.Duration) func(*Run) {
 	return func(r *Run) {
 		one, rest := r.Pick(1)
-		r.Endpoint(one[0]).SetSide(1)
-		time.Sleep(d)
-		r.Endpoint(one[0]).SetSide(0)
+		r.Isolate(one[0]).For(d)
 		healed := r.Net.Now()
 		r.noteWhole()
 		time.Sleep(time.Minute)
@@ -145,8 +133,7 @@ func alone(d time.Duration) func(*Run) {
 func lossySender(r *Run) {
 	one, rest := r.Pick(1)
 	start := r.Net.Now()
-	r.Endpoint(one[0]).SetLoss(0, 0.8)
-	time.Sleep(180 * time.Second)
+	r.Loss(one[0], 0, 0.8).For(180 * time.Second)
 	views := r.Changes(func(c Change) bool { return c.At >= start && c.Observer != one[0] })
 	r.Values["views-changed"] = float64(len(views)) / float64(len(rest))
 }
@@ -156,9 +143,7 @@ func flipFlop(r *Run) {
 	one, rest := r.Pick(1)
 	start := r.Net.Now()
 	for range 5 {
-		r.Endpoint(one[0]).SetSide(1)
-		time.Sleep(20 * time.Second)
-		r.Endpoint(one[0]).SetSide(0)
+		r.Isolate(one[0]).For(20 * time.Second)
 		time.Sleep(20 * time.Second)
 	}
 	r.Values["fp"] = r.Deaths(start, rest, r.all())
@@ -167,9 +152,7 @@ func flipFlop(r *Run) {
 // deaf lets one node receive nothing for a minute, while its own packets arrive.
 func deaf(r *Run) {
 	one, _ := r.Pick(1)
-	r.Endpoint(one[0]).SetLoss(1, 0)
-	time.Sleep(60 * time.Second)
-	r.Endpoint(one[0]).SetLoss(0, 0)
+	r.Loss(one[0], 1, 0).For(time.Minute)
 	r.noteWhole()
 }
 
@@ -177,7 +160,7 @@ func deaf(r *Run) {
 // suspicions that begin with the loss to time out, including those that nobody confirms.
 func heavyLoss(r *Run) {
 	start := r.Net.Now()
-	r.Net.SetLoss(0.25)
+	r.NetworkLoss(0.25)
 	r.noteTraffic(90 * time.Second)
 	r.Values["fp"] = r.Deaths(start, r.all(), r.all())
 }
@@ -210,9 +193,8 @@ func churn(r *Run) {
 		go func() {
 			if i%2 == 0 {
 				r.Leave(number, 5*time.Second)
-			} else {
-				r.Kill(number)
 			}
+			r.Kill(number)
 			if i%3 != 0 {
 				time.Sleep(away)
 				must(r.Start(number))
@@ -224,7 +206,7 @@ func churn(r *Run) {
 	time.Sleep(longest)
 	for _, after := range []int{30, 60} {
 		time.Sleep(30 * time.Second)
-		r.Values[fmt.Sprintf("wrong-%d", after)] = float64(r.Wrong())
+		r.Values[fmt.Sprintf("wrong-%d", after)] = float64(r.Views.Wrong())
 	}
 }
 
@@ -250,34 +232,24 @@ func faultsForLong(span time.Duration) func(*Run) {
 		for start := r.Net.Now(); r.Net.Now() < start+span; {
 			i, lasts := r.Rand.IntN(r.Size), time.Duration(1+r.Rand.IntN(60))*time.Second
 			ill[i] = r.Net.Now() + lasts + time.Minute
-			fault, heal := r.Endpoint(i), func() {}
 			switch r.Rand.IntN(4) {
 			case 0:
 				r.Kill(i)
-				heal = func() {
-					must(r.Start(i))
-					go r.joinSomebody(i)
-				}
+				time.Sleep(lasts)
+				must(r.Start(i))
+				go r.joinSomebody(i)
 			case 1:
-				fault.Stall(lasts, simnet.StallBlocks)
+				r.Stall(lasts, simnet.StallBlocks, i).For(lasts)
 			case 2:
-				fault.SetSide(1)
-				heal = func() { fault.SetSide(0) }
+				r.Isolate(i).For(lasts)
 			case 3:
-				fault.SetLoss(0.5, 0.5)
-				heal = func() { fault.SetLoss(0, 0) }
+				r.Loss(i, 0.5, 0.5).For(lasts)
 			}
-			time.Sleep(lasts)
-			heal()
 			time.Sleep(time.Duration(r.Rand.IntN(20)) * time.Second)
-			r.mu.Lock()
-			for _, c := range r.changes {
-				if !c.Present && c.At > ill[c.Subject] && c.At > ill[c.Observer] {
-					deaths++
-				}
-			}
-			r.changes = r.changes[:0]
-			r.mu.Unlock()
+			deaths += len(r.Changes(func(c Change) bool {
+				return !c.Present && c.At > max(ill[c.Subject], ill[c.Observer])
+			}))
+			r.clearChanges()
 		}
 		r.Values["node-seconds"], r.Values["deaths"] = (size*span).Seconds()/1e6, float64(deaths)
 	}
@@ -288,10 +260,9 @@ func faultsForLong(span time.Duration) func(*Run) {
 func ghost(r *Run) {
 	picked, rest := r.Pick(2)
 	away, victim := picked[0], picked[1]
-	r.Endpoint(away).SetSide(1)
+	isolation := r.Isolate(away)
 	r.Kill(victim)
-	time.Sleep(90 * time.Second)
-	r.Endpoint(away).SetSide(0)
+	isolation.For(90 * time.Second)
 	back := r.Net.Now()
 	time.Sleep(60 * time.Second)
 	r.Values["ghosts"] = float64(len(r.Changes(func(c Change) bool {

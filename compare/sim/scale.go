@@ -18,6 +18,7 @@ import (
 	"github.com/memberlist/memberlist"
 
 	"github.com/memberlist/memberlist/compare/bench/wire"
+	"github.com/memberlist/memberlist/compare/internal/cluster"
 	"github.com/memberlist/memberlist/compare/node"
 	"github.com/memberlist/memberlist/compare/node/ours"
 	"github.com/memberlist/memberlist/compare/report"
@@ -121,7 +122,7 @@ func joinStorm(r *Run) {
 	defer c.Close()
 	cpu := report.ProcessTime()
 	c.joinAtOnce(r.Rand)
-	r.Values["whole"] = seconds(c.AwaitWhole(5 * time.Minute))
+	r.Values["whole"] = seconds(c.Views.Await(5 * time.Minute))
 	time.Sleep(time.Minute - c.Net.Now())
 	r.Values["cpu"] = (report.ProcessTime() - cpu).Seconds()
 }
@@ -163,27 +164,21 @@ func overload(slow time.Duration, disturb func(*Cluster)) func(*Run) {
 			time.Sleep(time.Minute)
 			disturb(c)
 		}
-		begin, rest := c.Net.Now(), time.Duration(0)
-		for sent := c.Net.Traffic(); c.Net.Now() < begin+time.Minute; {
+		begin, rest := time.Now(), time.Duration(0)
+		for sent := c.Net.Traffic(); time.Since(begin) < time.Minute; {
 			time.Sleep(time.Second)
 			now := c.Net.Traffic()
 			if now.Packets+now.Streams-sent.Packets-sent.Streams > restTraffic*r.Size {
-				rest = c.Net.Now() - begin
+				rest = time.Since(begin)
 			}
 			sent = now
 		}
 		r.Values["rest"] = seconds(rest, rest < time.Minute)
-		c.mu.Lock()
-		r.Values["whole"] = seconds(max(0, c.wholeSince-begin), c.wrong == 0)
-		c.mu.Unlock()
+		r.Values["whole"] = seconds(c.Views.ConvergedAfter(begin))
 	}
 }
 
-func burstOfLoss(c *Cluster) {
-	c.Net.SetLoss(0.25)
-	time.Sleep(20 * time.Second)
-	c.Net.SetLoss(0)
-}
+func burstOfLoss(c *Cluster) { c.NetworkLoss(0.25).For(20 * time.Second) }
 
 func kill(number int) func(*Cluster) {
 	return func(c *Cluster) {
@@ -197,7 +192,7 @@ func kill(number int) func(*Cluster) {
 func stopped(nth int, d time.Duration) func(*Cluster) {
 	return func(c *Cluster) {
 		for i := 0; i < c.options.Size; i += nth {
-			c.Endpoint(i).Stall(d, simnet.StallBlocks)
+			c.Stall(d, simnet.StallBlocks, i)
 		}
 		time.Sleep(d)
 	}
@@ -216,7 +211,7 @@ func views(r *Run) {
 	var mu sync.Mutex
 	all := make([][]seen, r.Size+r.Spare)
 	watch := func(i int) {
-		for v := range ours.Inside(c.Node(i)).Views(context.Background(), time.Second) {
+		for v := range ours.Inside(c.Node(i).Node).Views(context.Background(), time.Second) {
 			mu.Lock()
 			all[i] = append(all[i], seen{c.Net.Now(), v.ID})
 			mu.Unlock()
@@ -268,10 +263,8 @@ func large(r *Run) {
 	c := NewCluster(r.options)
 	defer c.Close()
 	c.joinAtOnce(r.Rand)
-	r.Values["joined"] = seconds(c.AwaitWhole(5 * time.Minute))
-	c.mu.Lock()
-	c.changes = nil
-	c.mu.Unlock()
+	r.Values["joined"] = seconds(c.Views.Await(5 * time.Minute))
+	c.clearChanges()
 	time.Sleep(time.Minute)
 	sent := c.Net.Traffic()
 	time.Sleep(10 * time.Second)
@@ -279,7 +272,7 @@ func large(r *Run) {
 	r.Values["heap"] = (report.HeapInUse() - heap) / float64(r.Size*r.Size)
 	sent = c.Net.Traffic()
 	c.Kill(r.Size / 2)
-	r.Values["killed"] = seconds(c.AwaitWhole(2 * time.Minute))
+	r.Values["killed"] = seconds(c.Views.Await(2 * time.Minute))
 	r.Values["kill-packets"] = float64(c.Net.Traffic().Packets-sent.Packets) / float64(r.Size)
 	r.Values["deaths"] = float64(len(c.Changes(func(change Change) bool { return !change.Present && change.Subject != r.Size/2 })))
 	for i := 1; i <= restarts; i++ {
@@ -287,7 +280,7 @@ func large(r *Run) {
 		must(c.Start(i))
 		go c.Node(i).Join(c.Addr(0))
 	}
-	r.Values["restarted"] = seconds(c.AwaitWhole(2 * time.Minute))
+	r.Values["restarted"] = seconds(c.Views.Await(2 * time.Minute))
 	r.Values["cpu"] = (report.ProcessTime() - cpu).Seconds()
 }
 
@@ -300,9 +293,7 @@ func quiet(r *Run) {
 	time.Sleep(3 * time.Minute) // until all nodes have made probes and exchanges, and the first gossip has ended
 	healthyCost(r)
 	r.Values["sum"] = r.Values["bytes"] + r.Values["stream-bytes"]
-	r.mu.Lock()
-	r.changes = nil // what remains is that of the library
-	r.mu.Unlock()
+	r.clearChanges() // so that only the library's heap remains
 	r.Values["heap"] = (report.HeapInUse() - before) / float64(r.Size*r.Size)
 }
 
@@ -360,17 +351,11 @@ func repair(r *Run) {
 	time.Sleep(3 * time.Minute)
 	order := r.Rand.Perm(r.Size)
 	subjects, observers := order[:count], order[count:2*count]
-	names, learned := map[netip.AddrPort][]byte{}, map[[2]int]time.Duration{}
+	names := map[netip.AddrPort][]byte{}
 	for i, observer := range observers {
-		names[c.Endpoint(observer).Addr()] = []byte(nodeName(subjects[i]))
+		names[c.Process(observer).Addr] = []byte(nodeName(subjects[i]))
 	}
-	c.mu.Lock()
-	c.onChange = func(observer, subject int) {
-		if pair := [2]int{observer, subject}; learned[pair] == 0 {
-			learned[pair] = c.Net.Now()
-		}
-	}
-	c.mu.Unlock()
+	c.clearChanges()
 	c.Net.SetFilter(func(_, to netip.AddrPort, packet []byte) bool {
 		name := names[to]
 		return name == nil || !bytes.Contains(packet, name)
@@ -383,14 +368,12 @@ func repair(r *Run) {
 	time.Sleep(8 * time.Second) // until gossip has ended
 	c.Net.SetFilter(nil)
 	time.Sleep(5 * time.Minute)
-	c.mu.Lock()
-	defer c.mu.Unlock()
 	var took []float64
 	for i, observer := range observers {
-		at := learned[[2]int{observer, subjects[i]}]
-		took = append(took, seconds(at-changed, at > 0))
-		if at == 0 {
-			took[i] = 300
+		learned := c.Changes(func(c Change) bool { return c.Observer == observer && c.Subject == subjects[i] })
+		took = append(took, 300)
+		if len(learned) > 0 {
+			took[i] = (learned[0].At - changed).Seconds()
 		}
 	}
 	r.Values["p50"], r.Values["p99"] = report.Quantile(took, 0.5), report.Quantile(took, 0.99)
@@ -413,10 +396,17 @@ func bigExchange(r *Run) {
 	defer seed.Close()
 	members := make([]wire.Member, 10_000-2)
 	for i := range members {
-		addr := c.Endpoint(1).Addr()
+		addr := c.Process(1).Addr
 		members[i] = wire.Member{Name: nodeName(i + 2), Addr: addr.Addr().AsSlice(), Port: addr.Port(), Incarnation: 1}
 	}
-	go serveState(seed, wire.PushPull(members, false, nil))
+	state := wire.PushPull(members, false, nil)
+	go seed.Serve(func(conn net.Conn) {
+		go func() {
+			defer conn.Close()
+			conn.Write(state)
+			io.Copy(io.Discard, conn)
+		}()
+	})
 	for i := range 2 {
 		_, err := c.Node(i).Join(seed.Addr().String())
 		must(err)
@@ -430,28 +420,12 @@ func bigExchange(r *Run) {
 	r.Values["bytes"] = float64(now.StreamBytes-sent.StreamBytes) / float64(max(now.Streams-sent.Streams, 1))
 }
 
-// serveState answers each stream with the same state.
-func serveState(e *simnet.Endpoint, state []byte) {
-	for {
-		select {
-		case conn := <-e.Streams():
-			go func(conn net.Conn) {
-				conn.Write(state)
-				io.Copy(io.Discard, conn)
-				conn.Close()
-			}(conn)
-		case <-e.Closed():
-			return
-		}
-	}
-}
-
 const zoneCount = 3
 
 // zones compares gossip within zones with gossip in the whole cluster.
 func zones(r *Run) {
 	crossed, p99, missed := zonedBroadcasts(r)
-	zone := func(n *memberlist.Node) string { return strconv.Itoa(numberOf(n.Name) % zoneCount) }
+	zone := func(n *memberlist.Node) string { return strconv.Itoa(cluster.Number(n.Name) % zoneCount) }
 	r.options.Adjust = func(number int, config any) {
 		config.(*memberlist.Config).NodeSelection = &memberlist.ZoneSelection{
 			Name: nodeName(number), LocalZone: strconv.Itoa(number % zoneCount), Zone: zone,

@@ -23,26 +23,27 @@ func TestAccountFollowsTheViews(t *testing.T) {
 				require.NoError(t, c.Form())
 				whole := func(why string) {
 					t.Helper()
-					_, whole := c.AwaitWhole(5 * time.Minute) // v0.7.0 sometimes needs an exchange or two
+					_, whole := c.Views.Await(5 * time.Minute) // v0.7.0 sometimes needs an exchange or two
 					require.True(t, whole, why)
 					require.NoError(t, c.Check())
 				}
-				require.Zero(t, c.Wrong())
+				require.Zero(t, c.Views.Wrong())
 
 				killed := c.Net.Now()
 				c.Kill(3)
-				require.Equal(t, 5, c.Wrong(), "five views still have it")
+				require.Equal(t, 5, c.Views.Wrong(), "five views still have it")
 				whole("the dead one is gone")
 				require.Greater(t, c.Net.Now()-killed, 2*time.Second)
 				require.Len(t, c.Changes(func(c Change) bool { return !c.Present && c.Subject == 3 }), 5)
 
 				require.NoError(t, c.Start(6))
-				require.Equal(t, 5+5, c.Wrong(), "nobody knows the new one, and it knows nobody")
+				require.Equal(t, 5+5, c.Views.Wrong(), "nobody knows the new one, and it knows nobody")
 				_, err := c.Node(6).Join(c.Addr(0))
 				require.NoError(t, err)
 				whole("a new one")
 
 				c.Leave(2, 5*time.Second)
+				c.Kill(2)
 				whole("one that left") // a node can miss the message, and then needs a suspicion
 				require.NoError(t, c.Start(2))
 				_, err = c.Node(2).Join(c.Addr(0))
@@ -60,14 +61,8 @@ func TestRejoiningHealsAPartition(t *testing.T) {
 			c := NewCluster(ClusterOptions{Size: 8, Library: theirs.Library{}, Rejoin: rejoin, Seed: 1})
 			defer c.Close()
 			require.NoError(t, c.Form())
-			for i := range 4 {
-				c.Endpoint(i).SetSide(1)
-			}
-			time.Sleep(2 * time.Minute)
-			for i := range 4 {
-				c.Endpoint(i).SetSide(0)
-			}
-			_, whole := c.AwaitWhole(2 * time.Minute)
+			c.Separate(1, 0, 1, 2, 3).For(2 * time.Minute)
+			_, whole := c.Views.Await(2 * time.Minute)
 			require.Equal(t, rejoin, whole)
 		})
 	}

@@ -41,11 +41,11 @@ func survivor(machines bool) func(*Run) {
 		at := r.Net.Now()
 		for _, i := range others {
 			if machines {
-				r.Endpoint(i).SetSide(1)
+				r.Isolate(i)
 			}
 			r.Kill(i)
 		}
-		_, whole := r.AwaitWhole(5 * time.Minute)
+		_, whole := r.Views.Await(5 * time.Minute)
 		found := r.Changes(func(c Change) bool { return !c.Present && c.At >= at && c.Observer == one[0] })
 		r.Values["first"], r.Values["last"] = notReached, notReached
 		if len(found) > 0 {
@@ -61,19 +61,19 @@ func cutInTurn(refused bool) func(*Run) {
 		healthy, returned := 0.0, 0.0
 		for range 20 {
 			one, rest := r.Pick(1)
-			begun, e := r.Net.Now(), r.Endpoint(one[0])
-			e.SetSide(1)
-			e.RefuseStreams(refused)
-			time.Sleep(5*time.Second + time.Duration(r.Rand.Int64N(int64(55*time.Second))))
-			e.RefuseStreams(false)
-			e.SetSide(0)
+			begun, stopRejecting := r.Net.Now(), func() {}
+			if refused {
+				stopRejecting = r.RejectStreams(one[0])
+			}
+			r.Isolate(one[0]).For(5*time.Second + time.Duration(r.Rand.Int64N(int64(55*time.Second))))
+			stopRejecting()
 			back := r.Net.Now()
 			time.Sleep(10*time.Second + time.Duration(r.Rand.Int64N(int64(30*time.Second))))
 			healthy += r.Deaths(begun, rest, rest)
 			returned += r.Deaths(back, rest, one)
 		}
 		time.Sleep(30 * time.Second)
-		r.Values["fp"], r.Values["fp-one"], r.Values["wrong"] = healthy, returned, float64(r.Wrong())
+		r.Values["fp"], r.Values["fp-one"], r.Values["wrong"] = healthy, returned, float64(r.Views.Wrong())
 	}
 }
 

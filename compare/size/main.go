@@ -10,7 +10,6 @@ import (
 	"flag"
 	"fmt"
 	"log"
-	"net"
 	"os"
 	"runtime"
 	"slices"
@@ -20,19 +19,19 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/memberlist/memberlist/compare/internal/cluster"
 	"github.com/memberlist/memberlist/compare/node"
 	"github.com/memberlist/memberlist/compare/node/ours"
 	"github.com/memberlist/memberlist/compare/node/theirs"
 	"github.com/memberlist/memberlist/compare/report"
 )
 
-// cluster is a group of running nodes. A view is the port of each node as another one sees it, or 0 if it
-// is not a member there.
-type cluster struct {
+// sockets is a cluster on loopback sockets.
+type sockets struct {
 	library     node.Library
 	nodes       []node.Node
-	ports       []atomic.Uint32 // the truth; 0 for a node that does not run
-	views       [][]atomic.Uint32
+	addrs       []atomic.Pointer[string] // nil for a node that is not running
+	views       *cluster.Views
 	falseDeaths atomic.Int64
 	heard       atomic.Int64 // broadcasts
 }
@@ -40,7 +39,7 @@ type cluster struct {
 // program gossips each broadcast on that it has not heard before.
 type program struct {
 	node.NoDelegate
-	c     *cluster
+	c     *sockets
 	i     int
 	known sync.Map
 }
@@ -74,7 +73,7 @@ func main() {
 }
 
 func measure(what string, rest, limit time.Duration) []string {
-	c := &cluster{library: ours.Library{}}
+	c := &sockets{library: ours.Library{}}
 	text, isTheirs := strings.CutPrefix(what, "v0.7.0:")
 	if isTheirs {
 		c.library = theirs.Library{}
@@ -92,9 +91,8 @@ func measure(what string, rest, limit time.Duration) []string {
 	if isTheirs {
 		title += ", v0.7.0"
 	}
-	c.nodes, c.ports, c.views = make([]node.Node, n), make([]atomic.Uint32, n), make([][]atomic.Uint32, n)
+	c.nodes, c.addrs, c.views = make([]node.Node, n), make([]atomic.Pointer[string], n), cluster.NewViews(n)
 	for i := range n {
-		c.views[i] = make([]atomic.Uint32, n)
 		c.start(i)
 	}
 	defer c.stop(between(0, n))
@@ -161,43 +159,40 @@ func between(from, to int) (list []int) {
 func addrOf(i int) string { return fmt.Sprintf("127.1.%d.%d", i/250, i%250+1) }
 
 // start starts a node, which knows no other.
-func (c *cluster) start(i int) {
-	for j := range c.views[i] {
-		c.views[i][j].Store(0)
+func (c *sockets) start(i int) {
+	changed := func(kind string, m node.Member) {
+		switch j := cluster.Number(m.Name); {
+		case j == i && kind == "join": // the first event of a node tells its port
+			addr := m.Addr
+			c.addrs[i].Store(&addr)
+			c.views.Place(i, addr)
+		case j != i && kind == "leave" && c.addrs[i].Load() != nil && c.views.IsAt(j, m.Addr):
+			c.falseDeaths.Add(1)
+		}
+		c.views.Observe(i, kind, m)
 	}
 	n, err := c.library.Start(node.Options{
 		Name: strconv.Itoa(i), BindAddr: addrOf(i), Settings: []string{"BindPort=0"},
-		Program: node.Program{Delegate: &program{c: c, i: i}, Changed: func(kind string, m node.Member) {
-			j, _ := strconv.Atoi(m.Name)
-			_, port, _ := net.SplitHostPort(m.Addr)
-			number, _ := strconv.Atoi(port)
-			if kind == "leave" {
-				if uint32(number) == c.ports[j].Load() && i != j && c.ports[i].Load() != 0 {
-					c.falseDeaths.Add(1)
-				}
-				number = 0
-			}
-			c.views[i][j].Store(uint32(number))
-		}},
+		Program: node.Program{Delegate: &program{c: c, i: i}, Changed: changed},
 	})
 	if err != nil {
 		log.Fatal(err)
 	}
 	c.nodes[i] = n
-	c.ports[i].Store(c.views[i][i].Load())
 }
 
-func (c *cluster) join(i int) {
+func (c *sockets) join(i int) {
 	for range 100 {
-		if joined, _ := c.nodes[i].Join(net.JoinHostPort(addrOf(0), strconv.Itoa(int(c.ports[0].Load())))); joined > 0 {
+		if joined, _ := c.nodes[i].Join(*c.addrs[0].Load()); joined > 0 {
 			return
 		}
 	}
 }
 
-func (c *cluster) stop(list []int) {
+func (c *sockets) stop(list []int) {
 	for _, i := range list {
-		c.ports[i].Store(0)
+		c.addrs[i].Store(nil)
+		c.views.Place(i, "")
 	}
 	for _, i := range list {
 		_ = c.nodes[i].Shutdown()
@@ -210,22 +205,9 @@ const never = "never"
 const restartPause = 400 * time.Microsecond
 
 // await waits until all views are right.
-func (c *cluster) await(limit time.Duration) string {
-	for begin := time.Now(); time.Since(begin) < limit; time.Sleep(100 * time.Millisecond) {
-		if c.right() {
-			return fmt.Sprintf("%.1f s", time.Since(begin).Seconds())
-		}
+func (c *sockets) await(limit time.Duration) string {
+	if took, converged := c.views.Await(limit); converged {
+		return fmt.Sprintf("%.1f s", took.Seconds())
 	}
 	return never
-}
-
-func (c *cluster) right() bool {
-	for i := range c.views {
-		for j := range c.views[i] {
-			if c.ports[i].Load() != 0 && c.views[i][j].Load() != c.ports[j].Load() {
-				return false
-			}
-		}
-	}
-	return true
 }

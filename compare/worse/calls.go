@@ -5,36 +5,33 @@ import (
 	"slices"
 	"sync"
 	"time"
-
-	"github.com/memberlist/memberlist/compare/node"
 )
 
 // callNext makes a call to the next node. If that one has a fault, the call does not count: it fails with both libraries, and the
 // one with which it fails sooner would make more of them.
-func (w *world) callNext(s *slot, kind string, f func(name string) error) {
-	to := w.next(s)
-	w.mu.Lock()
-	faulty := to.faulty
-	w.mu.Unlock()
-	if faulty {
-		s = to
+func (w *world) callNext(number int, kind string, f func(name string) error) {
+	all := w.Running()
+	i := slices.IndexFunc(all, func(p *process) bool { return p.Number == number })
+	to := all[(i+1)%len(all)]
+	if w.slot(to.Number).faulty {
+		number = to.Number
 	}
-	w.call(s, kind, func() error { return f(nameOf(to.number)) })
+	w.call(number, kind, func() error { return f(to.Name) })
 }
 
 // call records how long a call took, and whether it returned an error.
-func (w *world) call(s *slot, kind string, f func() error) {
-	start := w.net.Now()
+func (w *world) call(number int, kind string, f func() error) {
+	start := w.Net.Now()
 	err := f()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if s.faulty {
+	if w.slots[number].faulty {
 		return
 	}
-	w.calls[kind] = append(w.calls[kind], w.net.Now()-start)
+	w.calls[kind] = append(w.calls[kind], w.Net.Now()-start)
 	if err != nil {
 		w.errors[kind]++
-		w.logf("%s: %s: %v", nameOf(s.number), kind, err)
+		w.Logf("%s: %s: %v", nameOf(number), kind, err)
 	}
 }
 
@@ -51,23 +48,23 @@ func (w *world) noteCalls() {
 // repeatCalls starts the calls that the program repeats, on all nodes. They end with the returned function.
 func (w *world) repeatCalls() (end func()) {
 	var ends []func()
-	repeat := func(setting string, packets int64, f func(s *slot, n node.Node)) {
+	repeat := func(setting string, packets int64, f func(*process)) {
 		ends = append(ends, w.every(w.program.duration(setting), func() {
-			for _, s := range w.running() {
-				if n := w.nodeOf(s.number); n != nil {
+			for _, p := range w.Running() {
+				if n := w.Node(p.Number); n != nil {
 					w.repeated.Add(packets)
-					f(s, n)
+					f(n)
 				}
 			}
 		}))
 	}
-	repeat("rejoin", 1, func(s *slot, _ node.Node) { w.join(s.number, 0) })
+	repeat("rejoin", 1, func(p *process) { w.join(p.Number, 0) })
 	ends = append(ends, w.repeatUpdates())
-	repeat("reliable", 1, func(s *slot, n node.Node) {
-		w.callNext(s, "SendReliable", func(to string) error { return n.SendReliable(to, []byte("X")) })
+	repeat("reliable", 1, func(n *process) {
+		w.callNext(n.Number, "SendReliable", func(to string) error { return n.SendReliable(to, []byte("X")) })
 	})
-	repeat("ping", 2, func(s *slot, n node.Node) {
-		w.callNext(s, "Ping", func(to string) error { _, err := n.Ping(to); return err })
+	repeat("ping", 2, func(n *process) {
+		w.callNext(n.Number, "Ping", func(to string) error { _, err := n.Ping(to); return err })
 	})
 	for setting, kind := range map[string]string{"flood": reliably, "directs": directly} {
 		if count := int(w.program.number(setting, 0)); count > 0 {
@@ -87,12 +84,10 @@ func (w *world) repeatUpdates() (end func()) {
 	var calls sync.WaitGroup
 	turn := 0
 	stop := w.every(w.program.duration("update"), func() {
-		all := w.running()
-		s := all[turn%len(all)]
+		all := w.Running()
+		p := all[turn%len(all)]
 		turn++
-		if n := w.nodeOf(s.number); n != nil {
-			calls.Go(func() { w.update(s, n, time.Second) })
-		}
+		calls.Go(func() { w.update(p, time.Second) })
 	})
 	return func() { stop(); calls.Wait() }
 }
@@ -103,7 +98,7 @@ func (w *world) every(d time.Duration, f func()) (end func()) {
 		return func() {}
 	}
 	done, ended := make(chan struct{}), make(chan struct{})
-	w.background.Go(func() {
+	w.Go(func() {
 		defer close(ended)
 		for {
 			select {
@@ -117,16 +112,10 @@ func (w *world) every(d time.Duration, f func()) (end func()) {
 	return func() { close(done); <-ended }
 }
 
-// next returns the running node after s.
-func (w *world) next(s *slot) *slot {
-	all := w.running()
-	return all[(slices.Index(all, s)+1)%len(all)]
-}
-
 // update lets a node change its metadata.
-func (w *world) update(s *slot, n node.Node, timeout time.Duration) {
-	s.app.setMetadata(fmt.Sprintf("%.3f", w.net.Now().Seconds()))
-	w.call(s, "UpdateNode", func() error { return n.Update(timeout) })
+func (w *world) update(p *process, timeout time.Duration) {
+	p.App.setMetadata(fmt.Sprintf("%.3f", w.Net.Now().Seconds()))
+	w.call(p.Number, "UpdateNode", func() error { return p.Update(timeout) })
 }
 
 // The kinds of messages to one node.
@@ -139,11 +128,8 @@ const (
 // flood lets all other nodes send messages to the first one, at the same moment.
 func (w *world) flood(kind string, count int) {
 	var sending sync.WaitGroup
-	for _, s := range w.running()[1:] {
-		w.mu.Lock()
-		n, sick := s.node, s.sick || s.faulty
-		w.mu.Unlock()
-		if n == nil || sick { // one that has just been started again does not know the receiver yet
+	for _, p := range w.Running()[1:] {
+		if s := w.slot(p.Number); s.sick || s.faulty { // one that has just been started again does not know the receiver yet
 			continue
 		}
 		for range count {
@@ -152,9 +138,9 @@ func (w *world) flood(kind string, count int) {
 				w.sent[kind]++
 				w.mu.Unlock()
 				if kind == reliably {
-					w.call(s, kind, func() error { return n.SendReliable(nameOf(0), []byte(kind)) })
+					w.call(p.Number, kind, func() error { return p.SendReliable(nameOf(0), []byte(kind)) })
 				} else {
-					n.SendBestEffort(nameOf(0), []byte(kind))
+					p.SendBestEffort(nameOf(0), []byte(kind))
 				}
 			})
 		}

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/memberlist/memberlist/compare/internal/cluster"
 	"github.com/memberlist/memberlist/compare/report"
 )
 
@@ -30,14 +31,14 @@ func (j Job) Run(log io.Writer, tell func(Outcome)) {
 	failed := 0.0
 	if err := w.live(); err != nil {
 		failed = 1
-		w.logf("%v", err)
+		w.Logf("%v", err)
 	}
 	w.note("could not be created", failed)
-	nodeTime := time.Duration(w.program.number("nodes", 8)) * w.net.Now()
+	nodeTime := time.Duration(w.program.number("nodes", 8)) * w.Net.Now()
 	w.note("processor time per node, %", 100*float64(report.ProcessTime()-began)/float64(nodeTime))
 	w.noteCalls()
 	tell(w.outcome)
-	w.close()
+	w.Close()
 }
 
 func (w *world) live() error {
@@ -45,7 +46,7 @@ func (w *world) live() error {
 	if err := w.form(n); err != nil {
 		return err
 	}
-	w.note("start: until all see all, s", w.until(longestStart, func() bool { return w.wrong() == 0 }))
+	w.note("start: until all see all, s", until(longestStart, w.Views.Converged))
 	w.rest(15*time.Second, 30*time.Second)
 	w.work(n)
 	if err := w.change(n); err != nil {
@@ -78,9 +79,9 @@ func (w *world) form(n int) error {
 	for i := range n {
 		switch {
 		case how == "together" && i > 0:
-			w.background.Go(func() { w.join(i, 0) })
+			w.Go(func() { w.join(i, 0) })
 		case how == "ring":
-			w.background.Go(func() { w.join(i, (i+1)%n) })
+			w.Go(func() { w.join(i, (i+1)%n) })
 		}
 	}
 	return nil
@@ -95,16 +96,16 @@ const (
 // work lets the nodes send broadcasts, with the repeated calls and the faults of the program.
 func (w *world) work(n int) {
 	end := w.repeatCalls()
-	before, states, began := w.net.Traffic(), w.states.Load(), w.net.Now()
+	before, states, began := w.Net.Traffic(), w.states.Load(), w.Net.Now()
 	w.faults(n)
 	w.rest(0, 2*time.Second)
 	sent := w.broadcast(n)
-	time.Sleep(began + max(faulty+20*time.Second, w.sendingTime(sent)) - w.net.Now())
-	heardBy := w.net.Now() + time.Second // the same for both libraries, however long healing takes
+	time.Sleep(began + max(faulty+20*time.Second, w.sendingTime(sent)) - w.Net.Now())
+	heardBy := w.Net.Now() + time.Second // the same for both libraries, however long healing takes
 	w.restarting.Wait()
-	w.note("after the faults: until all see all, s", w.until(time.Minute, func() bool { return w.wrong() == 0 }))
+	w.note("after the faults: until all see all, s", until(time.Minute, w.Views.Converged))
 	end()
-	after, span := w.net.Traffic(), float64(n)*(w.net.Now()-began).Seconds()
+	after, span := w.Net.Traffic(), float64(n)*(w.Net.Now()-began).Seconds()
 	if w.program.talks() {
 		w.note("states of other programs, per node and minute", 60*float64(w.states.Load()-states)/span)
 	}
@@ -148,15 +149,15 @@ func (w *world) broadcast(n int) (sent []message) {
 	}
 	burst := int(w.program.number("burst", 1))
 	for i := range max(2*burst, int(rate*broadcasting.Seconds())) {
-		s := w.slots[i/burst%senders]
-		text := fmt.Sprintf("%s %d ", nameOf(s.number), i)
+		p := w.Process(i / burst % senders)
+		text := fmt.Sprintf("%s %d ", p.Name, i)
 		if w.program.Get("text") == "equal" {
-			text = nameOf(s.number) + " "
+			text = p.Name + " "
 		}
 		text += strings.Repeat(".", max(0, size-len(text)))
-		if w.nodeOf(s.number) != nil {
-			sent = append(sent, message{text, w.net.Now()})
-			s.app.send(text)
+		if p.IsUp() {
+			sent = append(sent, message{text, w.Net.Now()})
+			p.App.send(text)
 		}
 		if (i+1)%burst == 0 {
 			pause := time.Duration(float64(time.Second) * max(1/rate, float64(burst)/30))
@@ -169,24 +170,25 @@ func (w *world) broadcast(n int) (sent []message) {
 // noteHeard notes how many of the broadcasts the others have heard, and when. Nodes that had a fault do not count.
 func (w *world) noteHeard(sent []message, by time.Duration) {
 	sent = slices.DeleteFunc(sent, func(m message) bool {
-		return slices.ContainsFunc(w.slots, func(s *slot) bool { return s.touched && strings.HasPrefix(m.text, nameOf(s.number)) })
+		sender, _, _ := strings.Cut(m.text, " ")
+		return w.slot(cluster.Number(sender)).touched
 	})
 	var shares, delays []float64
-	for _, s := range w.running() {
-		if s.touched {
+	for _, p := range w.Running() {
+		if w.slot(p.Number).touched {
 			continue
 		}
 		heard, of := 0, 0
 		for _, m := range sent {
-			if strings.HasPrefix(m.text, nameOf(s.number)) {
+			if strings.HasPrefix(m.text, p.Name) {
 				continue
 			}
 			of++
-			if at, is := s.app.heardAfter(m.text, m.at); is && at <= by {
+			if at, is := p.App.heardAfter(m.text, m.at); is && at <= by {
 				heard++
 				delays = append(delays, (at - m.at).Seconds())
 			} else {
-				w.logf("%s MISSED what was sent at %.3f: %.20s", nameOf(s.number), m.at.Seconds(), m.text)
+				w.Logf("%s MISSED what was sent at %.3f: %.20s", p.Name, m.at.Seconds(), m.text)
 			}
 		}
 		if of > 0 {
@@ -223,22 +225,23 @@ func (w *world) change(n int) error {
 	w.say(n, "before")
 	w.join(n, 0)
 	w.say(n, "after")
-	w.note("join: until all see it, s", w.until(time.Minute, func() bool { return w.agree(n) }))
+	w.note("join: until all see it, s", until(time.Minute, func() bool { return w.Views.Agree(n) }))
 	w.rest(5*time.Second, 2*time.Second)
 	w.noteSaid(n, "before", "Join")
 	w.noteSaid(n, "after", "Join")
 	if w.program.talks() {
-		s, before := w.slots[0], w.slots[0].app.metadata()
-		w.background.Go(func() { w.update(s, s.node, 5*time.Second) })
-		w.note("update: until all see it, s", w.until(time.Minute, func() bool { return w.allSeeOther(s, before) }))
+		p := w.Process(0)
+		before := p.App.metadata()
+		w.Go(func() { w.update(p, 5*time.Second) })
+		w.note("update: until all see it, s", until(time.Minute, func() bool { return w.allSeeUpdate(p.Name, before) }))
 	}
-	if w.nodeOf(1) == nil {
+	if w.Node(1) == nil {
 		return nil
 	}
 	w.say(1, "before")
-	w.background.Go(func() { w.leave(1) })
+	w.Go(func() { w.leave(1) })
 	time.Sleep(time.Millisecond)
-	w.note("leave: until all see it, s", w.until(time.Minute, func() bool { return w.agree(1) }))
+	w.note("leave: until all see it, s", until(time.Minute, func() bool { return w.Views.Agree(1) }))
 	w.rest(5*time.Second, 2*time.Second)
 	w.noteSaid(1, "before", "Leave")
 	return nil
@@ -247,18 +250,18 @@ func (w *world) change(n int) error {
 // say broadcasts a word of a node.
 func (w *world) say(number int, word string) {
 	if w.program.talks() {
-		w.slots[number].app.send(nameOf(number) + " " + word)
+		w.Process(number).App.send(nameOf(number) + " " + word)
 	}
 }
 
 // heardBy returns how many of the others have heard a word of a node.
 func (w *world) heardBy(number int, word string) (heard, others int) {
-	for _, s := range w.running() {
-		if s.number == number {
+	for _, p := range w.Running() {
+		if p.Number == number {
 			continue
 		}
 		others++
-		if _, is := s.app.heardAfter(nameOf(number)+" "+word, 0); is {
+		if _, is := p.App.heardAfter(nameOf(number)+" "+word, 0); is {
 			heard++
 		}
 	}
@@ -275,16 +278,13 @@ func (w *world) noteSaid(number int, word, call string) {
 // visit lets many nodes come and go, one after the other, and says something just after Join and just before Leave. So it
 // finds what goes wrong only now and then.
 func (w *world) visit(first int) error {
-	visits, short := int(w.program.number("visits", 0)), w.program.Get("stay") != ""
-	if short {
-		visits = max(visits, 30)
-	}
+	visits, short := w.program.numVisits(), w.program.Get("stay") != ""
 	unheard, unseen := map[string]int{}, map[string]int{}
 	look := func(number int, word string) {
 		if heard, _ := w.heardBy(number, word); heard == 0 {
 			unheard[word]++
 		}
-		if !w.agree(number) {
+		if !w.Views.Agree(number) {
 			unseen[word]++
 		}
 	}
@@ -301,7 +301,7 @@ func (w *world) visit(first int) error {
 			look(number, "after")
 		}
 		w.say(number, "before")
-		w.nodeOf(number).SendBestEffort(nameOf(0), []byte(farewell))
+		w.Node(number).SendBestEffort(nameOf(0), []byte(farewell))
 		w.leave(number)
 		time.Sleep(2 * time.Second)
 		look(number, "before")
@@ -328,16 +328,16 @@ func (w *world) end(n int) {
 	if n > 2 {
 		w.noteDeath("lost machine: until all see it, s", 2, true)
 	}
-	if all := w.running(); w.program.Get("crash") != "" {
+	if all := w.Running(); w.program.Get("crash") != "" {
 		rest := 1
 		if w.program.Get("crash") == "half" {
 			rest = (len(all) + 1) / 2
 		}
-		known := w.wrong() == 0 // who has lost a member before need not notice its death
-		for _, s := range all[rest:] {
-			w.kill(s.number, true)
+		known := w.Views.Converged() // who has lost a member before need not notice its death
+		for _, p := range all[rest:] {
+			w.kill(p.Number, true)
 		}
-		if took := w.until(10*time.Minute, func() bool { return w.wrong() == 0 }); known {
+		if took := until(10*time.Minute, w.Views.Converged); known {
 			w.note("crash of many: until all see it, s", took)
 		}
 	}
@@ -350,42 +350,42 @@ func (w *world) end(n int) {
 	w.note("wrong entries at the end, %", w.wrongShare())
 	w.note("nodes whose events differ from Members, %", w.differ())
 
-	began := w.net.Now()
+	began := w.Net.Now()
 	var leaving sync.WaitGroup
-	for _, s := range w.running() {
-		leaving.Go(func() { s.node.Leave(10 * time.Second) })
+	for _, p := range w.Running() {
+		leaving.Go(func() { p.Leave(10 * time.Second) })
 	}
 	leaving.Wait()
-	w.note("Leave of all at once: longest call, s", (w.net.Now() - began).Seconds())
+	w.note("Leave of all at once: longest call, s", (w.Net.Now() - began).Seconds())
 }
 
 // awaitSlowPrograms waits until all events have been read, so that what is measured next does not wait behind them.
 func (w *world) awaitSlowPrograms() {
-	w.until(15*time.Minute, func() bool { return w.unread.Load() == 0 })
+	until(15*time.Minute, func() bool { return w.unread.Load() == 0 })
 }
 
 // noteDeath kills a node and notes how long the others take to see it, if they all had seen the node.
 func (w *world) noteDeath(figure string, number int, machine bool) {
-	known := w.nodeOf(number) != nil && w.agree(number)
+	known := w.Node(number) != nil && w.Views.Agree(number)
 	w.kill(number, machine)
-	if took := w.until(90*time.Second, func() bool { return w.agree(number) }); known {
+	if took := until(90*time.Second, func() bool { return w.Views.Agree(number) }); known {
 		w.note(figure, took)
 	}
 }
 
 // differ returns the share of nodes that list other members than those that they told of.
 func (w *world) differ() float64 {
-	all := w.running()
+	all := w.Running()
 	differ := 0
-	for _, s := range all {
+	for _, p := range all {
 		var listed []string
-		for _, m := range s.node.Members() {
+		for _, m := range p.Members() {
 			listed = append(listed, m.Name)
 		}
 		slices.Sort(listed)
-		w.mu.Lock()
-		told := slices.Sorted(maps.Keys(s.view))
-		w.mu.Unlock()
+		p.App.mu.Lock()
+		told := slices.Sorted(maps.Keys(p.App.members))
+		p.App.mu.Unlock()
 		if !slices.Equal(listed, told) {
 			differ++
 		}

@@ -1,6 +1,7 @@
 package worse
 
 import (
+	"cmp"
 	"errors"
 	"net"
 	"net/netip"
@@ -13,94 +14,67 @@ import (
 	"github.com/memberlist/memberlist/compare/simnet"
 )
 
-var (
-	errEnded   = errors.New("worse: the world has ended")
-	errNoRoute = errors.New("worse: no connection")
-)
+var errNoRoute = errors.New("worse: no connection")
 
-// start starts the node of a number, at a new address if addr is the zero value.
+// start starts a node, at a new address if addr is the zero value.
 func (w *world) start(number int, addr netip.AddrPort) error {
-	select {
-	case <-w.stop:
-		return errEnded
-	default:
-	}
 	if !addr.IsValid() {
 		addr = w.newAddr()
 	}
-	w.mu.Lock()
-	for len(w.slots) <= number {
-		w.slots = append(w.slots, &slot{number: len(w.slots)})
-	}
-	s := w.slots[number]
-	w.mu.Unlock()
-	e := w.net.Listen(addr)
-	a := &app{
-		w: w, number: number, meta: strings.Repeat("m", int(w.program.number("meta", 1))),
-		heard: map[string][]time.Duration{}, offers: map[string]int{}, waits: map[string]map[string]bool{},
-	}
-	w.shape(e, a)
-	o := w.options(s, e, a)
-	w.mu.Lock()
-	s.endpoint, s.app, s.view, s.addr, s.lost = e, a, map[string]seen{}, addr.String(), false
-	w.mu.Unlock()
-	n, err := w.libraries[number%2].Start(o)
-	if err != nil {
-		return err
-	}
-	w.logf("%s starts at %s", nameOf(number), addr)
-	a.mu.Lock()
-	a.queue = n.Queue
-	a.mu.Unlock()
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	s.node = n
-	return nil
+	w.mark(number, func(s *slot) { s.lost = false })
+	_, err := w.Start(number, addr, w.configure)
+	return err
 }
 
 func (w *world) newAddr() netip.AddrPort {
-	addr := w.net.NewAddr()
+	addr := w.Net.NewAddr()
 	if w.program.Get("ip") == "same" {
 		return netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 1, 1, 1}), 7000+uint16(addr.Addr().As4()[3]))
 	}
 	return addr
 }
 
-// options returns the configuration of a node.
-func (w *world) options(s *slot, e *simnet.Endpoint, a *app) node.Options {
+// configure gives a process the application, the transport and the configuration of the program.
+func (w *world) configure(proc *process, o *node.Options) {
 	p := w.program
-	o := node.Options{
-		Name: nameOf(s.number), Preset: p.Get("preset"), Endpoint: e, Streams: p.Get("streams") == "only", EnableCompression: true,
-		Settings: p.fields(), Log: &w.complaints,
-		Program: node.Program{
-			Delegate: a.delegate(), Changed: w.watcher(s, e), Asked: func() { a.takes("ask") },
-			Seen: func(name string) node.Member { return w.seenBy(s, name) },
+	a := &app{
+		w: w, number: proc.Number, meta: strings.Repeat("m", int(p.number("meta", 1))),
+		members: map[string]node.Member{}, heard: map[string][]time.Duration{},
+		offers: map[string]int{}, waits: map[string]map[string]bool{},
+	}
+	proc.App, proc.Library = a, w.libraries[a.number%2]
+	w.shape(proc.Endpoint, a)
+	o.Name, o.Preset, o.Settings = nameOf(a.number), p.Get("preset"), p.fields()
+	o.Streams, o.EnableCompression, o.Log = p.Get("streams") == "only", true, &w.complaints
+	o.Program = node.Program{
+		Delegate: a.delegate(), Changed: w.watcher(proc), Seen: a.member,
+		Asked: func() { a.takes("ask") },
+		Started: func(n node.Node) {
+			a.mu.Lock()
+			defer a.mu.Unlock()
+			a.queue = n.Queue
 		},
 	}
 	writesBlock := p.Get("write") != "" || p.Get("dial") != "" || p.Get("alone") == "write"
 	o.DirectSend = p.Get("send") == "direct" && !writesBlock
-	if s.number%3 == 2 && p.Get("third") != "" {
+	if a.number%3 == 2 && p.Get("third") != "" {
 		o.Preset = strings.TrimPrefix(p.Get("third"), "lan")
 	}
 	if size := int(p.number("payload", 0)); size > 0 || p.Get("timing") != "" || p.Get("ack") != "" || p.Get("alone") == "ack" {
 		o.Answering = func() { a.takes("ack") }
 		o.AckPayload, o.Answered = make([]byte, size), func(string, time.Duration, []byte) { a.takes("timing") }
 	}
-	if p.Get("vet") != "" && s.number == 0 {
+	if p.Get("vet") != "" && a.number == 0 {
 		o.RefuseMerge = func([]node.Member) error { a.takes("vet"); return nil }
 	}
-	if refusal := p.duration("allow"); refusal > 0 && s.number%2 == 1 {
+	if refusal := p.duration("allow"); refusal > 0 && a.number%2 == 1 {
 		o.RefuseAlive = func(m node.Member) error {
-			if m.Name == nameOf(0) && w.net.Now() < refusal {
+			if m.Name == nameOf(0) && w.Net.Now() < refusal {
 				return errNoRoute
 			}
 			return nil
 		}
 	}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	o.Keys = slices.Clone(w.keys)
-	return o
 }
 
 // shape gives an endpoint the transport and the gateway of the program.
@@ -112,7 +86,7 @@ func (w *world) shape(e *simnet.Endpoint, a *app) {
 	if w.program.Get("streams") == "short" {
 		e.LoseLaterWrites()
 	}
-	w.net.Alias(e, second(e.Addr()))
+	w.Net.Alias(e, second(e.Addr()))
 	switch w.program.Get("from") {
 	case "second":
 		e.Disguise(second)
@@ -139,15 +113,14 @@ func (w *world) dial(to string) error {
 	if dial == 0 {
 		return nil
 	}
-	w.mu.Lock()
-	up := slices.ContainsFunc(w.slots, func(s *slot) bool { return s.addr == to || s.node != nil && s.endpoint.Addr().String() == to }) // also while it leaves
-	lost := slices.ContainsFunc(w.slots, func(s *slot) bool { return s.lost && s.endpoint.Addr().String() == to })
-	w.mu.Unlock()
+	there := w.Select(func(p *process) bool { return p.Addr.String() == to })
+	up := slices.ContainsFunc(there, func(p *process) bool { return p.IsMember() || p.IsUp() })
+	lost := slices.ContainsFunc(there, func(p *process) bool { return w.slot(p.Number).lost })
 	switch {
 	case up:
 		return nil
 	case lost:
-		w.pause(dial)
+		w.Sleep(dial)
 		return &net.OpError{Op: "dial", Net: "tcp", Err: os.ErrDeadlineExceeded}
 	}
 	return errNoRoute
@@ -155,13 +128,11 @@ func (w *world) dial(to string) error {
 
 // join lets a node join through another one.
 func (w *world) join(number, through int) {
-	w.mu.Lock()
-	s := w.slots[number]
-	n, addr, restarted := s.node, w.slots[through].addr, s.touched
-	w.mu.Unlock()
-	if n == nil || addr == "" {
+	n, restarted := w.Node(number), w.slot(number).touched
+	if n == nil || !w.Process(through).IsMember() {
 		return
 	}
+	addr := w.Addr(through)
 	if w.program.Get("contacts") == "second" {
 		addr = second(netip.MustParseAddrPort(addr)).String()
 	}
@@ -172,7 +143,7 @@ func (w *world) join(number, through int) {
 	if w.program.Get("contacts") == "dead" && !restarted { // or the clusters would differ in size for as long as the calls differ
 		addrs = []string{"10.9.9.8:7946", "10.9.9.9:7946", addr}
 	}
-	w.call(s, "Join", func() error {
+	w.call(number, "Join", func() error {
 		if joined, err := n.Join(addrs...); joined == 0 {
 			return err
 		}
@@ -180,42 +151,28 @@ func (w *world) join(number, through int) {
 	})
 }
 
-// kill ends a process, or a machine.
+// kill stops a node without a leave. If its machine fails, peers get no connection resets either.
 func (w *world) kill(number int, machine bool) {
-	w.mu.Lock()
-	s := w.slots[number]
-	n := s.node
-	s.node, s.addr, s.lost, s.touched = nil, "", machine, true
-	w.mu.Unlock()
-	if n == nil {
+	w.mark(number, func(s *slot) { s.lost, s.touched = machine, true })
+	p := w.Node(number)
+	if p == nil {
 		return
 	}
-	w.logf("%s ends", nameOf(number))
 	if machine {
-		s.endpoint.SetSide(1)
+		w.Isolate(number)
 	}
-	s.endpoint.Close()
-	w.background.Go(func() { n.Shutdown() })
+	p.Crash()
+	w.Go(func() { p.Shutdown() })
 }
 
-// leave lets a node leave and end, as programs do.
+// leave makes a node leave and shut down.
 func (w *world) leave(number int) {
-	w.mu.Lock()
-	s := w.slots[number]
-	n := s.node
-	s.addr, s.touched = "", true
-	w.mu.Unlock()
-	w.logf("%s leaves", nameOf(number))
-	patience := 5 * time.Second
-	if d := w.program.duration("patience"); d > 0 {
-		patience = d
+	w.mark(number, func(s *slot) { s.touched = true })
+	p, timeout := w.Process(number), cmp.Or(w.program.duration("patience"), 5*time.Second)
+	w.call(number, "Leave", func() error { return w.Leave(number, timeout) })
+	if timeout < time.Second { // an application in such a hurry does not wait for Shutdown either
+		p.Endpoint.Close()
 	}
-	w.call(s, "Leave", func() error { return n.Leave(patience) })
-	if patience < time.Second { // so impatient a program does not wait for Shutdown either
-		s.endpoint.Close()
-	}
-	w.call(s, "Shutdown", n.Shutdown)
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	s.node = nil
+	w.call(number, "Shutdown", p.Shutdown)
+	p.Crash()
 }
