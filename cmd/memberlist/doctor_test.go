@@ -664,8 +664,8 @@ func TestAdviceNamesTheFlagsOfTheCluster(t *testing.T) {
 func TestForget(t *testing.T) {
 	t.Parallel()
 	changes := make(chan memberlist.NodeStateType, 10)
-	a, b, c := node(t, "a", func(cfg *memberlist.Config) {
-		cfg.ProbeInterval, cfg.ProbeTimeout, cfg.GossipToTheDeadTime = 50*time.Millisecond, 20*time.Millisecond, time.Millisecond
+	a, b, c := node(t, "a", fixedTimeouts, func(cfg *memberlist.Config) {
+		cfg.ProbeInterval, cfg.ProbeTimeout, cfg.GossipToTheDeadTime = 300*time.Millisecond, 150*time.Millisecond, time.Millisecond
 		cfg.Events = watcher{changes}
 	}), node(t, "b"), node(t, "c")
 	join(t, b, a)

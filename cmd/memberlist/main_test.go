@@ -255,22 +255,16 @@ func TestPeekOverTLS(t *testing.T) {
 // peek exits with status 1 if a member is suspect or dead.
 func TestPeekTellsOfTheLostByItsStatus(t *testing.T) {
 	t.Parallel()
-	changes := make(chan memberlist.NodeStateType, 10)
-	a := node(t, "a", func(cfg *memberlist.Config) {
-		cfg.ProbeInterval, cfg.ProbeTimeout, cfg.SuspicionMult = 50*time.Millisecond, 20*time.Millisecond, 40
-		cfg.Events = watcher{changes}
-	})
-	b := node(t, "b")
+	a, b := node(t, "a", fixedTimeouts), node(t, "b")
+	join(t, b, a)
 	addr := a.LocalNode().Address()
-	_, err := b.Join([]string{addr})
-	require.NoError(t, err)
-	require.Eventually(t, func() bool { return a.NumMembers() == 2 }, time.Minute, 5*time.Millisecond)
 	_, complaints, status := output(t, "peek", addr)
 	require.Zero(t, status, complaints)
 	require.NoError(t, b.Shutdown())
 	for _, state := range []memberlist.NodeStateType{memberlist.StateSuspect, memberlist.StateDead} {
-		for await(t, changes) != state {
-		}
+		require.Eventually(t, func() bool {
+			return slices.ContainsFunc(a.Snapshot(), func(s memberlist.NodeStatus) bool { return s.Node.State >= state })
+		}, time.Minute, 20*time.Millisecond)
 		out, complaints, status := output(t, "peek", addr)
 		require.Equal(t, exitBad, status, complaints)
 		require.Regexp(t, `(?m)^b .* (suspect|dead) `, out)

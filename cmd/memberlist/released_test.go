@@ -40,8 +40,8 @@ func TestJSONIsDocumented(t *testing.T) {
 		return fields
 	}
 	changes := make(chan memberlist.NodeStateType, 10)
-	a := node(t, "a", func(cfg *memberlist.Config) {
-		cfg.Delegate, cfg.ProbeInterval, cfg.ProbeTimeout, cfg.Events = meta("m"), 50*time.Millisecond, 20*time.Millisecond, watcher{changes}
+	a := node(t, "a", fixedTimeouts, func(cfg *memberlist.Config) {
+		cfg.Delegate, cfg.ProbeInterval, cfg.ProbeTimeout, cfg.Events = meta("m"), 300*time.Millisecond, 150*time.Millisecond, watcher{changes}
 	})
 	b := node(t, "b")
 	join(t, b, a)
