@@ -287,12 +287,17 @@ func (ev *evidence) selfReported(mistaken []*journalEntry) (found []*outage) {
 	}
 	for _, name := range sortedKeys(ev.members) {
 		m := ev.members[name]
+		// After an outage, a raised local health score can slow the probes enough to look like a
+		// silence.
+		silences := slices.DeleteFunc(slices.Clone(m.silences), func(s span) bool {
+			return s.isOpen() && ev.hasTrustingPeer(m, s)
+		})
 		entries := byObserver[m]
 		slices.SortFunc(entries, func(a, b *journalEntry) int { return cmp.Compare(a.at, b.at) })
 		for _, r := range ev.groupReports(entries, func(*journalEntry) bool { return true }) {
 			from, to := r.firstAt-ev.intervals(15), r.lastAt+ev.interval
 			_, stall := overlap(m.stalls, from, to)
-			_, silence := overlap(m.silences, from, to)
+			_, silence := overlap(silences, from, to)
 			c := cause{kind: "unknown", variant: "false positive", from: r.firstAt, to: r.lastAt}
 			if silence.lasted > stall.lasted {
 				c = ev.silenceCause(m, silence)
@@ -306,8 +311,8 @@ func (ev *evidence) selfReported(mistaken []*journalEntry) (found []*outage) {
 			c.peers = slices.Compact(c.peers)
 			found = append(found, survivedOutage(name, c))
 		}
-		if i := slices.IndexFunc(m.silences, span.isOpen); i >= 0 {
-			found = append(found, survivedOutage(name, ev.silenceCause(m, m.silences[i])))
+		if i := slices.IndexFunc(silences, span.isOpen); i >= 0 {
+			found = append(found, survivedOutage(name, ev.silenceCause(m, silences[i])))
 		}
 	}
 	return found

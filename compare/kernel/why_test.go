@@ -241,7 +241,7 @@ func TestWhyTellsDeathsApart(t *testing.T) {
 			kinds[name] = e.Kind
 		}
 	}
-	require.Equal(t, map[string]string{nodeName(killed): "ended", nodeName(stopped): "frozen", nodeName(unplugged): "cut-off"}, kinds)
+	require.Equal(t, map[string]string{nodeName(killed): "ended", nodeName(stopped): "frozen", nodeName(unplugged): "cut-off"}, kinds, "%+v", found)
 	text, err := exec.Command("ip", "netns", "exec", c.namespaces[0], tool, "why", c.addresses[0]).Output()
 	require.NoError(t, err)
 	require.Contains(t, string(text), "n08 does not keep a journal")
