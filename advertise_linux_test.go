@@ -448,9 +448,11 @@ func TestTemporaryAddressIsNotAdvertised(t *testing.T) {
 			link set eth1 up
 			addr add fd00:1::5/64 dev eth0 mngtmpaddr`)
 		isTemporary := func(a ownAddr) bool { return a.fleeting }
+		isTentative := func(a ownAddr) bool { return a.tentative }
 		require.Eventually(t, func() bool {
 			own, err := ownAddrs()
-			return err == nil && slices.ContainsFunc(own, isTemporary) && sourceAddr(netip.MustParseAddrPort("[fd00:1::9]:9")).IsValid()
+			return err == nil && slices.ContainsFunc(own, isTemporary) && !slices.ContainsFunc(own, isTentative) &&
+				sourceAddr(netip.MustParseAddrPort("[fd00:1::9]:9")).IsValid()
 		}, waitLimit, 20*time.Millisecond)
 		m, _ := networkNode(t, "a")
 		require.Equal(t, "fd00:1::5", addrOf(m, "a"))
