@@ -1,4 +1,4 @@
-module github.com/memberlist/memberlist/compare/tls
+module github.com/memberlist/memberlist/compare/bench/tls
 
 go 1.26.0
 
@@ -60,9 +60,9 @@ require (
 	google.golang.org/protobuf v1.36.12 // indirect
 )
 
-replace github.com/memberlist/memberlist => ../..
+replace github.com/memberlist/memberlist => ../../..
 
-replace github.com/memberlist/memberlist/compare => ../
+replace github.com/memberlist/memberlist/compare => ../..
 
 // dskit needs Grafana's fork. The transports are the same with it.
 replace github.com/hashicorp/memberlist => github.com/grafana/memberlist v0.3.1-0.20260515134459-1798cf41aca7

@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+
+	"github.com/memberlist/memberlist/compare/report"
 )
 
 // section is a table of the page.
@@ -39,28 +41,28 @@ func page(results string) (string, error) {
 	var b strings.Builder
 	b.WriteString(intro)
 	for _, s := range sections {
-		fmt.Fprintf(&b, "\n## %s\n\n%s\n\n| | %s |\n|---|%s\n", s.title, s.text, strings.Join(s.header, " | "), strings.Repeat("--:|", len(s.header)))
 		text, err := os.ReadFile(filepath.Join(results, s.file))
 		if err != nil {
 			return "", err
 		}
 		rows := tableRows(string(text))
 		made, _, _ := strings.Cut(string(text), "\n")
+		table := [][]string{append([]string{""}, s.header...)}
 		for _, p := range s.rows {
 			cells, err := find(rows, p.pattern)
 			if err != nil {
 				return "", fmt.Errorf("%s: %w", s.file, err)
 			}
-			fmt.Fprintf(&b, "| %s |", p.name)
-			for _, column := range s.cells {
+			row := make([]string, 1+len(s.cells))
+			row[0] = p.name
+			for i, column := range s.cells {
 				if column < len(cells) { // a new column is empty until it has been measured
-					b.WriteString(" " + cells[column])
+					row[1+i] = cells[column]
 				}
-				b.WriteString(" |")
 			}
-			b.WriteString("\n")
+			table = append(table, row)
 		}
-		fmt.Fprintf(&b, "\n%s\n", made)
+		fmt.Fprintf(&b, "\n## %s\n\n%s\n\n%s\n%s\n", s.title, s.text, report.Table(1, table...), made)
 	}
 	return b.String(), nil
 }

@@ -8,7 +8,7 @@ The command named below each table produced it, by running github.com/hashicorp/
 the same input. A figure is the median of its runs, followed by the worst run in parentheses if that differs. CPU times
 depend on the machine. The complete results are in [compare/results](../compare/results).
 
-` + "`make help` lists the commands. In the directory `compare`, `go run ./cmd/page` writes this page, and `go doc ./sim`" + `
+` + "In the directory `compare`, `make help` lists the commands, `go run ./cmd/page` writes this page, and `go doc ./sim`" + `
 describes the simulation.
 `
 

@@ -2,7 +2,7 @@
 // hashicorp/memberlist v0.7.0, and measures how much they then hold in memory, send, log or
 // lose.
 //
-//	go run ./hostile/cmd/hostile -out results    all cases, three rounds; writes hostile.txt
+//	go run ./sim/cmd/hostile -out results    all cases, three rounds; writes hostile.txt
 //
 // Each [Case] is one kind of input. It goes through a network in memory. The figures come from
 // the API that both libraries share, the packets that the nodes send, their log, and the heap

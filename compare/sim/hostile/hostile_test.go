@@ -49,7 +49,7 @@ func TestDocumentListsEveryCase(t *testing.T) {
 	for i, c := range Cases() {
 		results[i] = Result{Case: c}
 	}
-	kept, err := os.ReadFile("../results/hostile.txt")
+	kept, err := os.ReadFile("../../results/hostile.txt")
 	require.NoError(t, err)
 	for _, c := range Cases() {
 		for _, text := range []string{Page(results), string(kept)} {

@@ -16,7 +16,7 @@ func TestFixedSeeds(t *testing.T) {
 		t.Run(c.Args(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				if o := Run(New(c), nil); o.Failure != "" {
-					t.Errorf("%s\ngo run ./seeds/cmd/seeds %s\n%s", o.Failure, c.Args(), New(c))
+					t.Errorf("%s\ngo run ./sim/cmd/seeds %s\n%s", o.Failure, c.Args(), New(c))
 				}
 			})
 		})

@@ -180,7 +180,7 @@ func TestNotWorse(t *testing.T) {
 			again, err := Compare(p, 1+repeats, []Figure{f.Figure}, run)
 			require.NoError(t, err)
 			if len(again) > 0 {
-				t.Errorf("go run ./worse/cmd/worse -program '%v': %v", p, f)
+				t.Errorf("go run ./sim/cmd/worse -program '%v': %v", p, f)
 			}
 		}
 	}

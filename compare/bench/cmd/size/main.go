@@ -1,6 +1,6 @@
 // Command size runs large clusters of nodes with real sockets in one process, and writes a table.
 //
-//	go run ./size -out results 1000 3000/60ms v0.7.0:300/60ms
+//	go run ./bench/cmd/size -out results 1000 3000/60ms v0.7.0:300/60ms
 //
 // Each argument is a cluster: its number of nodes and the pause between two joins; without one, all join
 // at once. Run it in the module compare/, on a machine that does nothing else.

@@ -1,8 +1,8 @@
 // Command hostile runs the cases of package hostile for both libraries in turn, and writes the
 // results.
 //
-//	go run ./hostile/cmd/hostile -out results           all cases; writes hostile.txt
-//	go run ./hostile/cmd/hostile -run 'ping' -rounds 1  cases whose name matches
+//	go run ./sim/cmd/hostile -out results           all cases; writes hostile.txt
+//	go run ./sim/cmd/hostile -run 'ping' -rounds 1  cases whose name matches
 //
 // Run it in the module compare/. Without -out it writes the page to the standard output. It
 // fails if this library exceeds a limit.
@@ -17,10 +17,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/memberlist/memberlist/compare/hostile"
 	ourlib "github.com/memberlist/memberlist/compare/node/ours"
 	theirlib "github.com/memberlist/memberlist/compare/node/theirs"
 	"github.com/memberlist/memberlist/compare/report"
+	"github.com/memberlist/memberlist/compare/sim/hostile"
 )
 
 type options struct {

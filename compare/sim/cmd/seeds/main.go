@@ -1,7 +1,7 @@
 // Command seeds runs clusters with the random faults of many seeds, see package seeds.
 //
-//	go run ./seeds/cmd/seeds -n 4096
-//	go run ./seeds/cmd/seeds -seed 17 -nodes 4 -faults 2,5 -log /dev/stderr
+//	go run ./sim/cmd/seeds -n 4096
+//	go run ./sim/cmd/seeds -seed 17 -nodes 4 -faults 2,5 -log /dev/stderr
 //
 // The first form runs seeds on all processors, and shrinks each case that fails. The second
 // form repeats one case and logs its events.
@@ -15,7 +15,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/memberlist/memberlist/compare/seeds"
+	"github.com/memberlist/memberlist/compare/sim/seeds"
 	"github.com/memberlist/memberlist/compare/worker"
 )
 

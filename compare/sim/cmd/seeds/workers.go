@@ -9,7 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/memberlist/memberlist/compare/seeds"
+	"github.com/memberlist/memberlist/compare/sim/seeds"
 	"github.com/memberlist/memberlist/compare/worker"
 )
 
@@ -71,7 +71,7 @@ func (t *tally) report(o options, w *worker.Worker, c seeds.Case, outcome seeds.
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	fmt.Printf("seed %d failed %s\n  go run ./seeds/cmd/seeds %s -times 5 -log /tmp/seed.log\n", c.Seed, outcome.Failure, small.Args())
+	fmt.Printf("seed %d failed %s\n  go run ./sim/cmd/seeds %s -times 5 -log /tmp/seed.log\n", c.Seed, outcome.Failure, small.Args())
 }
 
 // fails reports whether at least one of two runs of a case fails.

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/memberlist/memberlist/compare/worse"
+	"github.com/memberlist/memberlist/compare/sim/worse"
 )
 
 // hunter has what a search has found.
@@ -138,7 +138,7 @@ func (h *hunter) print(all []worse.Finding, flags string) {
 		h.found = append(h.found, program)
 	}
 	h.findings++
-	fmt.Printf("%s: go run ./worse/cmd/worse%s -program '%s'\n", time.Now().Format(time.TimeOnly), flags, program)
+	fmt.Printf("%s: go run ./sim/cmd/worse%s -program '%s'\n", time.Now().Format(time.TimeOnly), flags, program)
 	for _, f := range all {
 		if len(program) == 0 {
 			h.ordinary = append(h.ordinary, f.Figure.Name)

@@ -1,7 +1,7 @@
 // Command worse searches for programs that are better off with v0.7.0, see package worse.
 //
-//	go run ./worse/cmd/worse -for 10m -known worse/known.txt
-//	go run ./worse/cmd/worse -program 'nodes=30 relay=no'
+//	go run ./sim/cmd/worse -for 10m -known sim/worse/known.txt
+//	go run ./sim/cmd/worse -program 'nodes=30 relay=no'
 //
 // The first form tries one program after the other, and prints those that it finds, as few settings as possible in a
 // line. Its exit status is 1 if it finds any. The second form runs one program, and prints all figures. The empty program
@@ -18,8 +18,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/memberlist/memberlist/compare/sim/worse"
 	"github.com/memberlist/memberlist/compare/worker"
-	"github.com/memberlist/memberlist/compare/worse"
 )
 
 // errTheirs says that a run of v0.7.0 failed, for instance since a call of it never returns.

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/memberlist/memberlist/compare/worse"
+	"github.com/memberlist/memberlist/compare/sim/worse"
 )
 
 // replay runs one program several times and prints the figures, each list in order.

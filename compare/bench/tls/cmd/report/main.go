@@ -8,8 +8,8 @@ import (
 	"os"
 	"strings"
 
+	"github.com/memberlist/memberlist/compare/bench/tls"
 	"github.com/memberlist/memberlist/compare/report"
-	"github.com/memberlist/memberlist/compare/tls"
 )
 
 func main() {

@@ -1,0 +1,81 @@
+# Measurements and searches that run both libraries. The root Makefile forwards these targets.
+
+GO       ?= go
+BENCH    ?= .
+REF      ?= HEAD
+ROUNDS   ?= 5
+N        ?= 4096
+FIRST    ?= 1
+HUNT     ?= 10m
+FRONTIER ?= 32
+PROGRAMS ?= .
+
+.PHONY: help compare compare-frontier compare-scale compare-parts hostile seeds worse
+.PHONY: bench-quick bench-compare bench-against bench-idle bench-tls profile size
+.PHONY: kernel-quick kernel why serf-suite program-suites
+
+help: ## list the targets; those marked * write to results/
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  %-17s %s\n", $$1, $$2}' Makefile
+
+# Simulations in virtual time
+
+compare: ## * failure detection under simulated faults
+	$(GO) run ./sim/cmd/compare -seeds 2 -out results
+
+compare-frontier: ## * detection time against false positives with FRONTIER=32 nodes; FLAGS takes -run, -only, -seeds
+	$(GO) run ./sim/cmd/compare -frontier $(FRONTIER) -out results $(FLAGS)
+
+compare-scale: ## * large clusters; takes 30 minutes and 16 GB of memory
+	$(GO) run ./sim/cmd/compare -scale -out results
+
+compare-parts: ## tell where the effect of each mechanism is listed
+	@echo "The effect of each mechanism is listed in docs/protocol.md."
+
+hostile: ## * hostile input
+	$(GO) run ./sim/cmd/hostile -out results
+
+seeds: ## check invariants in N=4096 clusters with random faults, from seed FIRST=1
+	$(GO) run ./sim/cmd/seeds -n $(N) -first $(FIRST)
+
+worse: ## search for HUNT=10m for applications that are better off with v0.7.0
+	$(GO) run ./sim/cmd/worse -for $(HUNT) -known sim/worse/known.txt
+
+# Benchmarks, which need an otherwise idle machine
+
+bench-quick: ## * short benchmarks
+	$(GO) run ./bench/cmd/report -quick -out results
+
+bench-compare: ## * full benchmarks
+	$(GO) run ./bench/cmd/report -full -out results
+
+bench-against: ## compare the working tree with commit REF=HEAD, for BENCH=regexp in ROUNDS=5 rounds
+	$(GO) run ./bench/cmd/report -ref '$(REF)' -run '$(BENCH)' -rounds $(ROUNDS)
+
+bench-idle: ## * idle clusters and bare sockets; takes 15 minutes
+	$(GO) run ./bench/cmd/report -idle 30s -rounds 4 -out results
+
+bench-tls: ## * the TLS transports of this library, Alertmanager and dskit
+	cd bench/tls && $(GO) run ./cmd/report -out ../../results
+
+profile: ## CPU and allocation profiles for BENCH=regexp, in bin/profiles of the repository
+	$(GO) run ./bench/cmd/report -run '$(BENCH)' -profile ../bin/profiles
+
+size: ## * thousands of nodes on loopback sockets in one process; takes 15 minutes
+	$(GO) run ./bench/cmd/size -out results 1000 2000/40ms v0.7.0:300/60ms
+
+# Real processes
+
+kernel-quick: ## * processes under real faults; takes 10 minutes and needs root
+	$(GO) run ./kernel/cmd/kernel -quick -out results
+
+kernel: ## * kernel-quick with more faults; takes an hour
+	$(GO) run ./kernel/cmd/kernel -out results
+
+why: ## check that the why command names the true causes of real faults; takes 20 minutes and needs root
+	$(GO) test -count=1 -v -timeout 60m -run TestEveryDeathIsExplained ./kernel -why
+
+serf-suite: ## run Serf's tests with this library and compare with the recorded results
+	$(GO) run ./interop/cmd/suite -only '^Serf$$' -runs 1 -recorded
+
+program-suites: ## run the tests of PROGRAMS=regexp with both libraries; writes a table in docs/migrating.md
+	$(GO) run ./interop/cmd/suite -only '$(PROGRAMS)' -write
