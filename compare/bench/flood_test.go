@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/memberlist/memberlist/compare/bench/lib"
-	"github.com/memberlist/memberlist/compare/bench/wire"
+	"github.com/memberlist/memberlist/compare/internal/wire"
 )
 
 // A flood is a batch of packets with membership messages, most of which have no visible effect.

@@ -3,7 +3,7 @@ package bench
 import (
 	"testing"
 
-	"github.com/memberlist/memberlist/compare/report"
+	"github.com/memberlist/memberlist/compare/internal/report"
 )
 
 // meter measures the processor time and the allocations of the whole process while it runs. The

@@ -7,8 +7,8 @@ import (
 	"testing"
 
 	"github.com/memberlist/memberlist/compare/bench/lib"
-	"github.com/memberlist/memberlist/compare/bench/wire"
-	"github.com/memberlist/memberlist/compare/report"
+	"github.com/memberlist/memberlist/compare/internal/report"
+	"github.com/memberlist/memberlist/compare/internal/wire"
 )
 
 const manyMembers = 10_000

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/memberlist/memberlist/compare/bench/lib"
-	"github.com/memberlist/memberlist/compare/report"
+	"github.com/memberlist/memberlist/compare/internal/report"
 )
 
 // loopbackConfig returns the configuration of a node on real sockets.

@@ -11,8 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	harness "github.com/memberlist/memberlist/compare/internal/cluster"
-	"github.com/memberlist/memberlist/compare/node"
-	"github.com/memberlist/memberlist/compare/simnet"
+	"github.com/memberlist/memberlist/compare/internal/node"
+	"github.com/memberlist/memberlist/compare/internal/simnet"
 )
 
 const latency = time.Millisecond

@@ -1,9 +1,9 @@
 package interop_test
 
 import (
-	"github.com/memberlist/memberlist/compare/node"
-	"github.com/memberlist/memberlist/compare/node/ours"
-	reference "github.com/memberlist/memberlist/compare/node/theirs"
+	"github.com/memberlist/memberlist/compare/internal/node"
+	"github.com/memberlist/memberlist/compare/internal/node/ours"
+	reference "github.com/memberlist/memberlist/compare/internal/node/theirs"
 )
 
 // The two libraries of each pair.

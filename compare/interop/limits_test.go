@@ -12,7 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/memberlist/memberlist/compare/node"
+	"github.com/memberlist/memberlist/compare/internal/node"
 )
 
 // The limits of a receiver of v0.7.0 (W62), as the number of the user's bytes. There is one for

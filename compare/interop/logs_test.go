@@ -8,7 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/memberlist/memberlist/compare/node"
+	"github.com/memberlist/memberlist/compare/internal/node"
 )
 
 // logCheck checks the warnings and errors that nodes log in each step. In a step without

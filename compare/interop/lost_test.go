@@ -10,8 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/memberlist/memberlist"
-	"github.com/memberlist/memberlist/compare/node"
-	"github.com/memberlist/memberlist/compare/node/ours"
+	"github.com/memberlist/memberlist/compare/internal/node"
+	"github.com/memberlist/memberlist/compare/internal/node/ours"
 )
 
 // ofOurs returns the running nodes of this library.

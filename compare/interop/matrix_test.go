@@ -12,8 +12,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/memberlist/memberlist/compare/internal/node"
 	"github.com/memberlist/memberlist/compare/interop/wiretap"
-	"github.com/memberlist/memberlist/compare/node"
 )
 
 // dressing is a combination of encryption and label.

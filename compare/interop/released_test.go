@@ -10,7 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/memberlist/memberlist/compare/node"
+	"github.com/memberlist/memberlist/compare/internal/node"
 )
 
 // The other library is a released version of this one here. A cluster of both repairs differences

@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/memberlist/memberlist"
-	"github.com/memberlist/memberlist/compare/node"
+	"github.com/memberlist/memberlist/compare/internal/node"
 )
 
 // TestSockets runs 2+2 nodes on loopback with UDP and TCP. Those of this library share their ports with a web server. It uses every dressing, and each

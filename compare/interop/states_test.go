@@ -13,8 +13,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/memberlist/memberlist/compare/bench/wire"
-	"github.com/memberlist/memberlist/compare/node"
+	"github.com/memberlist/memberlist/compare/internal/node"
+	"github.com/memberlist/memberlist/compare/internal/wire"
 )
 
 // quiet returns options for a node without background work.

@@ -5,8 +5,8 @@ import (
 	"net/netip"
 	"sync"
 
+	"github.com/memberlist/memberlist/compare/internal/simnet"
 	"github.com/memberlist/memberlist/compare/interop/wiretap"
-	"github.com/memberlist/memberlist/compare/simnet"
 )
 
 // traffic observes the simulated network. It records which types of messages each side has sent

@@ -16,7 +16,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/memberlist/memberlist/compare/node/theirs"
+	"github.com/memberlist/memberlist/compare/internal/node/theirs"
 )
 
 // A Cluster is a group of nodes of one library. Each node is a process in a separate network

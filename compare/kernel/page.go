@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/memberlist/memberlist/compare/report"
+	"github.com/memberlist/memberlist/compare/internal/report"
 )
 
 // names has the names of the libraries, in the order of [Result.outcomes].

@@ -10,9 +10,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/memberlist/memberlist/compare/node/ours"
-	"github.com/memberlist/memberlist/compare/node/theirs"
-	"github.com/memberlist/memberlist/compare/simnet"
+	"github.com/memberlist/memberlist/compare/internal/node/ours"
+	"github.com/memberlist/memberlist/compare/internal/node/theirs"
+	"github.com/memberlist/memberlist/compare/internal/simnet"
 )
 
 // A Schedule applies a fault to an idle cluster for some time.

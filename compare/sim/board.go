@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/memberlist/memberlist/compare/node"
+	"github.com/memberlist/memberlist/compare/internal/node"
 )
 
 // board is a cluster whose nodes send on user broadcasts. It records when each was sent, and which nodes

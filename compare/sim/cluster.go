@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/memberlist/memberlist/compare/internal/cluster"
-	"github.com/memberlist/memberlist/compare/node"
-	"github.com/memberlist/memberlist/compare/simnet"
+	"github.com/memberlist/memberlist/compare/internal/node"
+	"github.com/memberlist/memberlist/compare/internal/simnet"
 )
 
 // Cluster is the cluster of an experiment.

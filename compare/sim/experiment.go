@@ -9,10 +9,10 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/memberlist/memberlist/compare/node/ours"
-	"github.com/memberlist/memberlist/compare/node/theirs"
-	"github.com/memberlist/memberlist/compare/report"
-	"github.com/memberlist/memberlist/compare/simnet"
+	"github.com/memberlist/memberlist/compare/internal/node/ours"
+	"github.com/memberlist/memberlist/compare/internal/node/theirs"
+	"github.com/memberlist/memberlist/compare/internal/report"
+	"github.com/memberlist/memberlist/compare/internal/simnet"
 )
 
 // Experiment is a measurement. It is done for each library and seed, with the same faults.

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/memberlist/memberlist/compare/report"
-	"github.com/memberlist/memberlist/compare/simnet"
+	"github.com/memberlist/memberlist/compare/internal/report"
+	"github.com/memberlist/memberlist/compare/internal/simnet"
 )
 
 // The durations in the Lifeguard paper are powers of two, in milliseconds.

@@ -17,12 +17,12 @@ import (
 
 	"github.com/memberlist/memberlist"
 
-	"github.com/memberlist/memberlist/compare/bench/wire"
 	"github.com/memberlist/memberlist/compare/internal/cluster"
-	"github.com/memberlist/memberlist/compare/node"
-	"github.com/memberlist/memberlist/compare/node/ours"
-	"github.com/memberlist/memberlist/compare/report"
-	"github.com/memberlist/memberlist/compare/simnet"
+	"github.com/memberlist/memberlist/compare/internal/node"
+	"github.com/memberlist/memberlist/compare/internal/node/ours"
+	"github.com/memberlist/memberlist/compare/internal/report"
+	"github.com/memberlist/memberlist/compare/internal/simnet"
+	"github.com/memberlist/memberlist/compare/internal/wire"
 )
 
 // Scale returns the experiments with large clusters. Clusters of v0.7.0 with more than 512 nodes take

@@ -7,9 +7,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/memberlist/memberlist/compare/node"
-	"github.com/memberlist/memberlist/compare/node/ours"
-	"github.com/memberlist/memberlist/compare/node/theirs"
+	"github.com/memberlist/memberlist/compare/internal/node"
+	"github.com/memberlist/memberlist/compare/internal/node/ours"
+	"github.com/memberlist/memberlist/compare/internal/node/theirs"
 )
 
 func TestAccountFollowsTheViews(t *testing.T) {

@@ -9,7 +9,7 @@ import (
 
 	"github.com/memberlist/memberlist"
 
-	"github.com/memberlist/memberlist/compare/report"
+	"github.com/memberlist/memberlist/compare/internal/report"
 )
 
 // Cost is the cost of a packet. It is that of the whole process, so it includes the sender and

@@ -10,7 +10,7 @@ import (
 	"regexp"
 	"strings"
 
-	"github.com/memberlist/memberlist/compare/report"
+	"github.com/memberlist/memberlist/compare/internal/report"
 )
 
 // section is a table of the page.

@@ -12,8 +12,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/memberlist/memberlist/compare/node"
-	"github.com/memberlist/memberlist/compare/simnet"
+	"github.com/memberlist/memberlist/compare/internal/node"
+	"github.com/memberlist/memberlist/compare/internal/simnet"
 )
 
 // Options configure a cluster.

@@ -9,8 +9,8 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/memberlist/memberlist/compare/node"
-	"github.com/memberlist/memberlist/compare/simnet"
+	"github.com/memberlist/memberlist/compare/internal/node"
+	"github.com/memberlist/memberlist/compare/internal/simnet"
 )
 
 // Fault is a fault that has begun. Calling it ends the fault.

@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/memberlist/memberlist/compare/node"
+	"github.com/memberlist/memberlist/compare/internal/node"
 )
 
 // Views tracks the member list of each node according to its events, and counts the wrong entries.

@@ -15,9 +15,9 @@ import (
 	"github.com/hashicorp/memberlist"
 	"github.com/stretchr/testify/require"
 
-	"github.com/memberlist/memberlist/compare/node"
-	"github.com/memberlist/memberlist/compare/node/theirs"
-	"github.com/memberlist/memberlist/compare/simnet"
+	"github.com/memberlist/memberlist/compare/internal/node"
+	"github.com/memberlist/memberlist/compare/internal/node/theirs"
+	"github.com/memberlist/memberlist/compare/internal/simnet"
 )
 
 // listener is a host that uses only TCP, or TLS over TCP. Programs that run gossip over TLS or through proxies

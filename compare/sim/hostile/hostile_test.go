@@ -6,8 +6,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	ourlib "github.com/memberlist/memberlist/compare/node/ours"
-	theirlib "github.com/memberlist/memberlist/compare/node/theirs"
+	ourlib "github.com/memberlist/memberlist/compare/internal/node/ours"
+	theirlib "github.com/memberlist/memberlist/compare/internal/node/theirs"
 )
 
 // With little input, this library keeps its documented limits. v0.7.0 exceeds them with the

@@ -6,7 +6,7 @@ import (
 	"math"
 	"time"
 
-	"github.com/memberlist/memberlist/compare/bench/wire"
+	"github.com/memberlist/memberlist/compare/internal/wire"
 )
 
 // Membership: messages about nodes.

@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"github.com/memberlist/memberlist/compare/internal/cluster"
-	"github.com/memberlist/memberlist/compare/node"
-	"github.com/memberlist/memberlist/compare/report"
-	"github.com/memberlist/memberlist/compare/simnet"
+	"github.com/memberlist/memberlist/compare/internal/node"
+	"github.com/memberlist/memberlist/compare/internal/report"
+	"github.com/memberlist/memberlist/compare/internal/simnet"
 )
 
 // heapLimit is the size of the heap at which an experiment is stopped.

@@ -12,7 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/memberlist/memberlist/compare/bench/wire"
+	"github.com/memberlist/memberlist/compare/internal/wire"
 )
 
 // Streams: input that causes a node to hold memory or connections, or to refuse streams.

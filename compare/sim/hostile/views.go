@@ -7,7 +7,7 @@ import (
 	"net"
 	"time"
 
-	"github.com/memberlist/memberlist/compare/bench/wire"
+	"github.com/memberlist/memberlist/compare/internal/wire"
 )
 
 // Digests of views, and the exchanges that they cause. v0.7.0 has neither.

@@ -9,7 +9,7 @@ import (
 
 	"github.com/memberlist/memberlist"
 
-	"github.com/memberlist/memberlist/compare/node"
+	"github.com/memberlist/memberlist/compare/internal/node"
 )
 
 // watch is the state of a node at the last step.

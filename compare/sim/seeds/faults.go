@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/memberlist/memberlist/compare/internal/cluster"
-	"github.com/memberlist/memberlist/compare/simnet"
+	"github.com/memberlist/memberlist/compare/internal/simnet"
 )
 
 // kinds are the types of faults.

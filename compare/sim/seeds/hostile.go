@@ -8,8 +8,8 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/memberlist/memberlist/compare/bench/wire"
-	"github.com/memberlist/memberlist/compare/simnet"
+	"github.com/memberlist/memberlist/compare/internal/simnet"
+	"github.com/memberlist/memberlist/compare/internal/wire"
 )
 
 // attacker has the key and the label of the cluster. It sends from its own address, or from

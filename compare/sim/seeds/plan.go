@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/memberlist/memberlist/compare/node"
-	"github.com/memberlist/memberlist/compare/simnet"
+	"github.com/memberlist/memberlist/compare/internal/node"
+	"github.com/memberlist/memberlist/compare/internal/simnet"
 )
 
 // A Case is a run of a seed. It has the whole cluster with all faults, or a part of them.

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/memberlist/memberlist/compare/internal/cluster"
-	"github.com/memberlist/memberlist/compare/node"
-	"github.com/memberlist/memberlist/compare/simnet"
+	"github.com/memberlist/memberlist/compare/internal/node"
+	"github.com/memberlist/memberlist/compare/internal/simnet"
 )
 
 // faults starts the faults of a program with n nodes. Most of them hit the last node.

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/memberlist/memberlist/compare/report"
+	"github.com/memberlist/memberlist/compare/internal/report"
 )
 
 // A Figure is something that a user would notice.

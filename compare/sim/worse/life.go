@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/memberlist/memberlist/compare/internal/cluster"
-	"github.com/memberlist/memberlist/compare/report"
+	"github.com/memberlist/memberlist/compare/internal/report"
 )
 
 // A Job is one run of a program.

@@ -10,8 +10,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/memberlist/memberlist/compare/node"
-	"github.com/memberlist/memberlist/compare/simnet"
+	"github.com/memberlist/memberlist/compare/internal/node"
+	"github.com/memberlist/memberlist/compare/internal/simnet"
 )
 
 var errNoRoute = errors.New("worse: no connection")

@@ -22,7 +22,7 @@ import (
 	"time"
 
 	"github.com/memberlist/memberlist/compare/bench/lib"
-	"github.com/memberlist/memberlist/compare/bench/wire"
+	"github.com/memberlist/memberlist/compare/internal/wire"
 )
 
 // node is a member of a cluster, or its imitation by a bare socket.

@@ -20,7 +20,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/memberlist/memberlist/compare/report"
+	"github.com/memberlist/memberlist/compare/internal/report"
 )
 
 const (

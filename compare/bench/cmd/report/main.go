@@ -24,7 +24,7 @@ import (
 	"regexp"
 	"time"
 
-	"github.com/memberlist/memberlist/compare/report"
+	"github.com/memberlist/memberlist/compare/internal/report"
 )
 
 type options struct {

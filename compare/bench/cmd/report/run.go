@@ -13,7 +13,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/memberlist/memberlist/compare/report"
+	"github.com/memberlist/memberlist/compare/internal/report"
 )
 
 // runner runs the two test binaries and collects their measurements.

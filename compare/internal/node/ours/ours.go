@@ -6,8 +6,8 @@ import (
 
 	"github.com/memberlist/memberlist"
 
-	"github.com/memberlist/memberlist/compare/node"
-	"github.com/memberlist/memberlist/compare/simnet"
+	"github.com/memberlist/memberlist/compare/internal/node"
+	"github.com/memberlist/memberlist/compare/internal/simnet"
 )
 
 // Library implements [node.Library].

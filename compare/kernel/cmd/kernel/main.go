@@ -23,8 +23,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/memberlist/memberlist/compare/internal/report"
 	"github.com/memberlist/memberlist/compare/kernel"
-	"github.com/memberlist/memberlist/compare/report"
 )
 
 type options struct {

@@ -27,9 +27,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/memberlist/memberlist/compare/report"
+	"github.com/memberlist/memberlist/compare/internal/report"
+	"github.com/memberlist/memberlist/compare/internal/worker"
 	"github.com/memberlist/memberlist/compare/sim"
-	"github.com/memberlist/memberlist/compare/worker"
 )
 
 // options are the values of the flags.

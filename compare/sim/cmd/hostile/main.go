@@ -17,9 +17,9 @@ import (
 	"testing"
 	"time"
 
-	ourlib "github.com/memberlist/memberlist/compare/node/ours"
-	theirlib "github.com/memberlist/memberlist/compare/node/theirs"
-	"github.com/memberlist/memberlist/compare/report"
+	ourlib "github.com/memberlist/memberlist/compare/internal/node/ours"
+	theirlib "github.com/memberlist/memberlist/compare/internal/node/theirs"
+	"github.com/memberlist/memberlist/compare/internal/report"
 	"github.com/memberlist/memberlist/compare/sim/hostile"
 )
 

@@ -15,8 +15,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/memberlist/memberlist/compare/internal/worker"
 	"github.com/memberlist/memberlist/compare/sim/seeds"
-	"github.com/memberlist/memberlist/compare/worker"
 )
 
 // options are the values of the flags.

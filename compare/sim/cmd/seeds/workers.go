@@ -9,8 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/memberlist/memberlist/compare/internal/worker"
 	"github.com/memberlist/memberlist/compare/sim/seeds"
-	"github.com/memberlist/memberlist/compare/worker"
 )
 
 // tally has the results of all runs.

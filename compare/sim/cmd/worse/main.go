@@ -18,8 +18,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/memberlist/memberlist/compare/internal/worker"
 	"github.com/memberlist/memberlist/compare/sim/worse"
-	"github.com/memberlist/memberlist/compare/worker"
 )
 
 // errTheirs says that a run of v0.7.0 failed, for instance since a call of it never returns.

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/memberlist/memberlist/compare/bench/tls"
-	"github.com/memberlist/memberlist/compare/report"
+	"github.com/memberlist/memberlist/compare/internal/report"
 )
 
 func main() {
