@@ -115,16 +115,6 @@ func eventually(t *testing.T, limit time.Duration, what string, holds func() boo
 	}
 }
 
-// memberNames returns the sorted names of m's members.
-func memberNames(m *memberlist.Memberlist) []string {
-	var names []string
-	for _, n := range m.Members() {
-		names = append(names, n.Name)
-	}
-	slices.Sort(names)
-	return names
-}
-
 // delegateFuncs is a Delegate made of functions. A nil function does nothing.
 type delegateFuncs struct {
 	nodeMeta         func() []byte
