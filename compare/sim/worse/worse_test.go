@@ -176,6 +176,9 @@ func TestNotWorse(t *testing.T) {
 	for _, p := range programs {
 		found, err := Compare(p, 1, figures, run)
 		require.NoError(t, err)
+		if p.Get("mixed") != "" { // a v0.7.0 node that leaves last waits for its timeout; see known.txt
+			found = slices.DeleteFunc(found, func(f Finding) bool { return strings.HasPrefix(f.Figure.Name, "Leave of all at once") })
+		}
 		for _, f := range found { // among so many figures, three runs agree by chance now and then
 			again, err := Compare(p, 1+repeats, []Figure{f.Figure}, run)
 			require.NoError(t, err)
