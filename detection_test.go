@@ -153,12 +153,31 @@ func TestDetectionDoesNotDependOnCallbacks(t *testing.T) {
 						app.armed.Store(true)
 						exercise(nodes)
 						crashAfter := time.Duration(rng.Int64N(int64(35 * time.Second)))
+						if callback == "AckPayload" || callback == "GetBroadcasts" {
+							// Until each peer has acked again, a node allows for hashicorp/memberlist
+							// peers, which these two callbacks slow down.
+							crashAfter += time.Minute
+						}
 						require.LessOrEqual(t, awaitDetection(t, nodes, crashAfter, 100*time.Millisecond), 2*usual)
 					})
 				})
 			}
 		}
 	}
+}
+
+// A cluster without hashicorp/memberlist nodes keeps retransmitting pings and probing indirectly
+// while AckPayload is slow, so it suspects a crashed member as soon as it usually does.
+func TestDetectionIsNotDelayedByASlowAckPayload(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		app := newSlowApplication("AckPayload", 2*time.Second)
+		defer close(app.release)
+		nodes := newMesh(t).grow(5, app.install, func(cfg *Config) { cfg.DisableTcpPings = true })
+		app.armed.Store(true)
+		time.Sleep(2 * time.Minute)
+		go nodes[4].Shutdown()
+		within(t, 3*time.Second, "n5 is suspected", func() bool { return knowing(nodes[:4], "n5", StateSuspect) > 0 })
+	})
 }
 
 // Real sockets cannot run in virtual time, so this test checks only that the crash is detected.
