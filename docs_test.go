@@ -143,7 +143,7 @@ func TestTimesOfTheLANPresetAreListed(t *testing.T) {
 func TestFieldsOfTheStatusPageAreListed(t *testing.T) {
 	source, err := os.ReadFile("status_report.go")
 	require.NoError(t, err)
-	guide, err := os.ReadFile("docs/operations.md")
+	guide, err := os.ReadFile("docs/monitoring.md")
 	require.NoError(t, err)
 	_, part, _ := strings.Cut(string(guide), "\n## The status page\n")
 	part, _, _ = strings.Cut(part, "\n## ")

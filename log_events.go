@@ -7,7 +7,7 @@ import (
 )
 
 // logEvent is a kind of line in the log. Who logs names the event and gives its values; all that a reader may see of it
-// is here. docs/operations.md says what to do about each, and the status page compares events.
+// is here. docs/monitoring.md says what to do about each, and the status page compares events.
 type logEvent struct {
 	level  logLevel // unless the caller says another
 	kind   string   // groups lines: the message of a record, and the label of memberlist_warnings_total

@@ -520,7 +520,7 @@ func TestLogRateLimitsOfDebugLinesAndErrorsAreSeparate(t *testing.T) {
 
 // Whoever reads a line in the log, or the kind in an alert, finds it in the guide.
 func TestGuideExplainsEachLogLine(t *testing.T) {
-	guide, err := os.ReadFile("docs/operations.md")
+	guide, err := os.ReadFile("docs/monitoring.md")
 	require.NoError(t, err)
 	for _, row := range logRows(t) {
 		tag := map[string]string{"levelInfo": "INFO", "levelWarn": "WARN", "levelError": "ERR"}[row.level]

@@ -529,7 +529,7 @@ func TestCertificateEndIsAMetric(t *testing.T) {
 
 // The guide explains the metrics that somebody acts on as a scrape does.
 func TestGuideExplainsMetricsAsAScrapeDoes(t *testing.T) {
-	text, err := os.ReadFile("docs/operations.md")
+	text, err := os.ReadFile("docs/monitoring.md")
 	require.NoError(t, err)
 	inBubble(t, func(t *testing.T) {
 		exist := make(map[string]bool)

@@ -362,7 +362,7 @@ tests:
                 nodes with the same name. To find out which, run (adding -label and -key-file if the
                 cluster uses them): memberlist doctor b d
 
-  # The first query of docs/keys.md. Cluster "open" has no keys, and so one empty one that is never used.
+  # The first query of docs/security.md. Cluster "open" has no keys, and so one empty one that is never used.
   - name: keys
     interval: 1m
     input_series:

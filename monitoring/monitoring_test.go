@@ -270,9 +270,9 @@ func TestEachAlertFires(t *testing.T) {
 			t.Errorf("no test that %s fires, or none that it does not", match[1])
 		}
 	}
-	query := regexp.MustCompile("(?m)^time.*memberlist_key.*$").FindString(read(t, "../docs/keys.md"))
+	query := regexp.MustCompile("(?m)^time.*memberlist_key.*$").FindString(read(t, "../docs/security.md"))
 	if query == "" || !strings.Contains(tests, "expr: "+query+"\n") {
-		t.Error("no test of the query in docs/keys.md:", query)
+		t.Error("no test of the query in docs/security.md:", query)
 	}
 	promtool(t, "test", "rules", "alerts_test.yml")
 }

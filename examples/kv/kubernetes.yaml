@@ -1,5 +1,5 @@
 # The key-value store on Kubernetes. Three pods find each other by the DNS name of a headless
-# service. docs/kubernetes.md explains this file.
+# service. docs/deployment.md explains this file.
 apiVersion: v1
 kind: Service
 metadata:

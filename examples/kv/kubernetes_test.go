@@ -287,7 +287,7 @@ func runPods(t *testing.T, ips []string) {
 
 // The manifest contains all quotations of the guide.
 func TestKubernetesGuideQuotesTheManifest(t *testing.T) {
-	page, err := os.ReadFile("../../docs/kubernetes.md")
+	page, err := os.ReadFile("../../docs/deployment.md")
 	require.NoError(t, err)
 	content, err := os.ReadFile("kubernetes.yaml")
 	require.NoError(t, err)

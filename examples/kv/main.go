@@ -20,7 +20,7 @@
 //
 // With -seeds and -peers a node finds the others by itself, also after a restart. With -tls the
 // nodes use TLS. The certificates, and the keys of -keys, can be replaced while the node runs.
-// docs/kubernetes.md shows how to run the store on Kubernetes.
+// docs/deployment.md shows how to run the store on Kubernetes.
 package main
 
 import (
