@@ -22,10 +22,10 @@ func newMeter(b *testing.B) *meter {
 	return m
 }
 
-func (m *meter) resume() { m.start = report.Used() }
+func (m *meter) resume() { m.start = report.CurrentUsage() }
 
 func (m *meter) pause() {
-	now := report.Used()
+	now := report.CurrentUsage()
 	m.spent.CPU += now.CPU - m.start.CPU
 	m.spent.Objects += now.Objects - m.start.Objects
 	m.spent.Bytes += now.Bytes - m.start.Bytes

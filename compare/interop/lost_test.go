@@ -17,7 +17,7 @@ import (
 // ofOurs returns the running nodes of this library.
 func (c *cluster) ofOurs() (all []*memberlist.Memberlist) {
 	for _, p := range c.running() {
-		if m := ours.Inside(p.Node); m != nil {
+		if m := ours.Unwrap(p.Node); m != nil {
 			all = append(all, m)
 		}
 	}

@@ -433,7 +433,7 @@ func (l *life) pings() {
 	roundTrip := 2 * latency
 	l.pairs(func(from, to *peer) {
 		l.within(time.Minute, from.Name+" has pinged "+to.Name, func() bool {
-			for _, pong := range from.App.Pongs() {
+			for _, pong := range from.App.Acks() {
 				if pong.From == to.Name {
 					require.Equal(l.t, "payload of "+to.Name, pong.Payload)
 					require.Equal(l.t, roundTrip, pong.RTT)

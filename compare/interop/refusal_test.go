@@ -17,13 +17,13 @@ import (
 const words = "no room for strangers"
 
 func refuseMerge(a *node.App) {
-	a.RefuseMerge = func([]node.Member) error { return errors.New(words) }
+	a.RejectMerge = func([]node.Member) error { return errors.New(words) }
 }
 
 // refuseAlive refuses all nodes except the node itself.
 func refuseAlive(self string) func(*node.App) {
 	return func(a *node.App) {
-		a.RefuseAlive = func(m node.Member) error {
+		a.RejectAlive = func(m node.Member) error {
 			if m.Name == self {
 				return nil
 			}
@@ -113,8 +113,8 @@ func TestRefusalKeepsAClusterApart(t *testing.T) {
 		return nil
 	}
 	for row, hook := range map[string]func(*node.App){
-		"merge delegate": func(a *node.App) { a.RefuseMerge = func(others []node.Member) error { return strangers(others...) } },
-		"alive delegate": func(a *node.App) { a.RefuseAlive = func(m node.Member) error { return strangers(m) } },
+		"merge delegate": func(a *node.App) { a.RejectMerge = func(others []node.Member) error { return strangers(others...) } },
+		"alive delegate": func(a *node.App) { a.RejectAlive = func(m node.Member) error { return strangers(m) } },
 	} {
 		for _, d := range dressings {
 			for _, lib := range []node.Library{theirs, ourside} {

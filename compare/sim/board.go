@@ -8,9 +8,9 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/node"
 )
 
-// board is a cluster whose nodes send on user broadcasts. It records when each was sent, and which nodes
+// broadcastCluster is a cluster whose nodes send on user broadcasts. It records when each was sent, and which nodes
 // have received it.
-type board struct {
+type broadcastCluster struct {
 	*Cluster
 
 	mu   sync.Mutex
@@ -30,25 +30,25 @@ type broadcast struct {
 // do.
 type gossiper struct {
 	node.NoDelegate
-	board  *board
-	number int
+	cluster *broadcastCluster
+	number  int
 }
 
-// newBoard starts a cluster.
-func newBoard(options ClusterOptions) *board {
-	b := &board{}
+// newBroadcastCluster starts a cluster.
+func newBroadcastCluster(options ClusterOptions) *broadcastCluster {
+	b := &broadcastCluster{}
 	for range options.Size {
 		b.seen = append(b.seen, map[int]bool{})
 	}
-	options.Program = func(number int) node.Delegate { return gossiper{board: b, number: number} }
+	options.Delegate = func(number int) node.Delegate { return gossiper{cluster: b, number: number} }
 	b.Cluster = NewCluster(options)
 	must(b.Form())
 	time.Sleep(30 * time.Second)
 	return b
 }
 
-// spread sends broadcasts of 64 bytes with pauses.
-func (b *board) spread(count int, pause time.Duration, from func() int) {
+// sendBroadcasts sends broadcasts of 64 bytes with pauses.
+func (b *broadcastCluster) sendBroadcasts(count int, pause time.Duration, from func() int) {
 	for i := range count {
 		msg := binary.BigEndian.AppendUint32(nil, uint32(i))
 		for k := 4; k < 64; k++ { // content that does not compress
@@ -66,7 +66,7 @@ func (b *board) spread(count int, pause time.Duration, from func() int) {
 
 // NotifyMsg sends on a message if it is new.
 func (g gossiper) NotifyMsg(msg []byte) {
-	b, number := g.board, int(binary.BigEndian.Uint32(msg))
+	b, number := g.cluster, int(binary.BigEndian.Uint32(msg))
 	b.mu.Lock()
 	isNew := !b.seen[g.number][number]
 	b.seen[g.number][number] = true

@@ -37,7 +37,7 @@ type ClusterOptions struct {
 	Preset   string                         // of both libraries: "" is LAN, see [node.Options]
 	Settings []string                       // for both libraries
 	Rejoin   bool                           // each node joins the first three again and again
-	Program  func(number int) node.Delegate // may be nil
+	Delegate func(number int) node.Delegate // may be nil
 	Adjust   func(number int, config any)   // changes the configuration of a node; may be nil
 
 	Processors []*simnet.Processor // each runs some of the nodes; without any, work takes no time
@@ -72,7 +72,7 @@ func (c *Cluster) Form() error {
 			return err
 		}
 	}
-	if _, whole := c.Views.Await(5 * time.Minute); !whole {
+	if _, converged := c.Views.Await(5 * time.Minute); !converged {
 		return fmt.Errorf("sim: %d nodes did not find together: %d wrong entries", c.options.Size, c.Views.Wrong())
 	}
 	return nil
@@ -101,8 +101,8 @@ func (c *Cluster) configure(p *process, o *node.Options) {
 	o.Name, o.EnableCompression = nodeName(p.Number), true
 	o.Preset, o.Settings, o.Log = options.Preset, options.Settings, options.Log
 	o.Changed = func(kind string, m node.Member) { c.record(p, kind, m) }
-	if options.Program != nil {
-		o.Delegate = options.Program(p.Number)
+	if options.Delegate != nil {
+		o.Delegate = options.Delegate(p.Number)
 	}
 	if options.Adjust != nil {
 		o.Adjust = func(config any) { options.Adjust(p.Number, config) }

@@ -46,21 +46,21 @@ type Variant struct {
 	Rejoin   bool     `json:"rejoin,omitempty"` // the program joins its seeds again and again
 }
 
-// asPeopleRunIt is v0.7.0 with what its users do about its weaknesses: MetalLB, Antrea, Weaviate and Serf join their seeds
+// tunedVariant is v0.7.0 with what its users do about its weaknesses: MetalLB, Antrea, Weaviate and Serf join their seeds
 // again and again, others let new addresses replace dead nodes soon, and give suspects more time.
-var asPeopleRunIt = Variant{Name: AsPeopleRunIt, Theirs: true, Rejoin: true, Settings: []string{"DeadNodeReclaimTime=1s", "SuspicionMult=10"}}
+var tunedVariant = Variant{Name: Tuned, Theirs: true, Rejoin: true, Settings: []string{"DeadNodeReclaimTime=1s", "SuspicionMult=10"}}
 
 // Variants returns the clusters that are compared.
 func Variants() []Variant {
-	return []Variant{{Name: Theirs, Theirs: true}, asPeopleRunIt, {Name: Ours}, {Name: Mixed}}
+	return []Variant{{Name: Theirs, Theirs: true}, tunedVariant, {Name: Ours}, {Name: Mixed}}
 }
 
 // The names of the clusters that are compared. Any other name is that of a variant.
 const (
-	Theirs        = "v0.7.0"
-	AsPeopleRunIt = "v0.7.0 as people run it"
-	Ours          = "here"
-	Mixed         = "half and half"
+	Theirs = "v0.7.0"
+	Tuned  = "v0.7.0 as people run it"
+	Ours   = "here"
+	Mixed  = "half and half"
 )
 
 // Job is a run of an experiment with a library and a seed.
@@ -85,7 +85,7 @@ type Outcome struct {
 // Do runs the job in a new synctest bubble. It writes the log lines of all nodes to log, unless
 // that is nil. It calls tell with the outcome before the end of the bubble, since the bubble
 // panics if goroutines remain.
-func (j Job) Do(t *testing.T, e *Experiment, log io.Writer, tell func(Outcome)) {
+func (j Job) Do(t *testing.T, e *Experiment, log io.Writer, deliver func(Outcome)) {
 	options := ClusterOptions{Size: e.Size, Spare: e.Spare, Seed: j.Seed, Log: log, Library: ours.Library{}, Preset: e.Preset, Settings: slices.Concat(e.Settings, j.Variant.Settings), Rejoin: j.Variant.Rejoin}
 	switch {
 	case j.Variant.Theirs:
@@ -103,7 +103,7 @@ func (j Job) Do(t *testing.T, e *Experiment, log io.Writer, tell func(Outcome)) 
 			r.Error = err.Error()
 		}
 		r.CPU = (report.ProcessTime() - started).Seconds()
-		tell(r.Outcome)
+		deliver(r.Outcome)
 	})
 }
 

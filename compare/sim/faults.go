@@ -17,57 +17,57 @@ const (
 
 // Detector returns the experiments with the failure detector.
 func Detector() []*Experiment {
-	whole := Row{Key: "whole", Figure: "until every view is whole", Unit: " s"}
+	convergence := Row{Key: "whole", Label: "until every view is whole", Unit: " s"}
 	return append([]*Experiment{
-		{Name: "kill", Title: "one node killed", Size: 128, Spare: 25, Run: killed, Rows: []Row{
-			{Key: "first", Figure: "first report, p50", Quantile: 0.5, Unit: " s"},
-			{Key: "first", Figure: "first report, p99", Quantile: 0.99, Unit: " s"},
-			{Key: "all", Figure: "all know, p50", Quantile: 0.5, Unit: " s"},
+		{Name: "kill", Title: "one node killed", Size: 128, Spare: 25, Run: killInTurn, Rows: []Row{
+			{Key: "first", Label: "first report, p50", Quantile: 0.5, Unit: " s"},
+			{Key: "first", Label: "first report, p99", Quantile: 0.99, Unit: " s"},
+			{Key: "all", Label: "all know, p50", Quantile: 0.5, Unit: " s"},
 		}},
 		{Name: "stall-32", Title: "32 nodes stall 32.8 s, live 1 s; sends queue up", Size: 128, Mixed: true,
-			Run:  stalls{32, stall32768, 1024 * time.Millisecond, simnet.StallQueues}.run,
-			Rows: []Row{{Key: "fp", Figure: "false deaths of healthy nodes"}, {Key: "fp-healthy", Figure: "the same at healthy nodes"}}},
+			Run:  stallScenario{32, stall32768, 1024 * time.Millisecond, simnet.StallQueues}.run,
+			Rows: []Row{{Key: "fp", Label: "false deaths of healthy nodes"}, {Key: "fp-healthy", Label: "the same at healthy nodes"}}},
 		{Name: "stall-mult2", Title: "32 nodes stall 16.4 s, live 1 s, SuspicionMult 2; sends block", Size: 128, Settings: []string{"SuspicionMult=2"},
-			Run:  stalls{32, stall16384, 1024 * time.Millisecond, simnet.StallBlocks}.run,
-			Rows: []Row{{Key: "fp", Figure: "false deaths of healthy nodes"}}},
-		{Name: "split", Title: "split in halves for 120 s", Size: 64, Mixed: true, Run: split, Rows: []Row{whole}},
-		{Name: "alone-short", Title: "one against the rest for 20 s", Size: 64, Run: alone(20 * time.Second), Rows: []Row{whole}},
-		{Name: "alone", Title: "one against the rest for 120 s", Size: 64, Run: alone(2 * time.Minute), Rows: []Row{
-			whole, {Key: "false-deaths", Figure: "false deaths among the rest after healing"},
+			Run:  stallScenario{32, stall16384, 1024 * time.Millisecond, simnet.StallBlocks}.run,
+			Rows: []Row{{Key: "fp", Label: "false deaths of healthy nodes"}}},
+		{Name: "split", Title: "split in halves for 120 s", Size: 64, Mixed: true, Run: split, Rows: []Row{convergence}},
+		{Name: "alone-short", Title: "one against the rest for 20 s", Size: 64, Run: isolateOne(20 * time.Second), Rows: []Row{convergence}},
+		{Name: "alone", Title: "one against the rest for 120 s", Size: 64, Run: isolateOne(2 * time.Minute), Rows: []Row{
+			convergence, {Key: "false-deaths", Label: "false deaths among the rest after healing"},
 		}},
 		{Name: "lossy", Title: "one node loses 80 % of what it sends, 180 s", Size: 100, Run: lossySender,
-			Rows: []Row{{Key: "views-changed", Figure: "views changed per healthy node"}}},
+			Rows: []Row{{Key: "views-changed", Label: "views changed per healthy node"}}},
 		{Name: "flip-flop", Title: "one node cut off and back, 20 s each, 180 s", Size: 128, Mixed: true, Run: flipFlop,
-			Rows: []Row{{Key: "fp", Figure: "false deaths of healthy nodes"}}},
-		{Name: "deaf", Title: "one node hears nothing for 60 s", Size: 128, Run: deaf, Rows: []Row{whole}},
+			Rows: []Row{{Key: "fp", Label: "false deaths of healthy nodes"}}},
+		{Name: "deaf", Title: "one node hears nothing for 60 s", Size: 128, Run: dropInbound, Rows: []Row{convergence}},
 		{Name: "loss", Title: "25 % loss everywhere", Size: 128, Run: heavyLoss, Rows: []Row{
-			{Key: "bytes", Figure: "packet bytes per node-second"}, {Key: "fp", Figure: "false deaths"},
+			{Key: "bytes", Label: "packet bytes per node-second"}, {Key: "fp", Label: "false deaths"},
 		}},
 		{Name: "churn", Title: "nodes leave, die, and return with the same name at another address", Size: 256, Run: churn, Rows: []Row{
-			{Key: "wrong-30", Figure: "wrong entries 30 s after the end"}, {Key: "wrong-60", Figure: "wrong entries after 60 s"},
+			{Key: "wrong-30", Label: "wrong entries 30 s after the end"}, {Key: "wrong-60", Label: "wrong entries after 60 s"},
 		}},
-		{Name: "ghost", Title: "one node dies while another is cut off for 90 s", Size: 32, Run: ghost,
-			Rows: []Row{{Key: "ghosts", Figure: "times that the dead node is taken for alive again"}}},
-		{Name: "healthy", Title: "nothing happens", Size: 128, Run: healthyCost, Rows: []Row{
-			{Key: "bytes", Figure: "packet bytes per node-second"},
-			{Key: "stream-bytes", Figure: "stream bytes per node-second"},
-			{Key: "cpu", Figure: "CPU per node-second, with the simulation", Unit: " µs"},
+		{Name: "ghost", Title: "one node dies while another is cut off for 90 s", Size: 32, Run: killDuringIsolation,
+			Rows: []Row{{Key: "ghosts", Label: "times that the dead node is taken for alive again"}}},
+		{Name: "healthy", Title: "nothing happens", Size: 128, Run: measureIdleCost, Rows: []Row{
+			{Key: "bytes", Label: "packet bytes per node-second"},
+			{Key: "stream-bytes", Label: "stream bytes per node-second"},
+			{Key: "cpu", Label: "CPU per node-second, with the simulation", Unit: " µs"},
 		}},
 	}, Small()...)
 }
 
-// killed measures how a healthy cluster detects the death of single nodes. They die one after
+// killInTurn measures how a healthy cluster detects the death of single nodes. They die one after
 // the other. A new node with another name replaces each of them.
-func killed(r *Run) {
+func killInTurn(r *Run) {
 	victims, _ := r.Pick(r.Spare)
 	for i, victim := range victims {
 		time.Sleep(time.Duration(r.Rand.Int64N(int64(time.Second))))
 		at := r.Net.Now()
 		r.Kill(victim)
 		r.Views.Await(time.Minute)
-		r.noteDetection(at, victim)
+		r.recordDetection(at, victim)
 		must(r.Start(r.Size + i))
-		r.joinSomebody(r.Size + i)
+		r.joinNextRunning(r.Size + i)
 		r.Views.Await(20 * time.Second)
 	}
 	r.Values["slowest"] = slices.Max(r.Samples["first"])
@@ -76,8 +76,8 @@ func killed(r *Run) {
 	}
 }
 
-// noteDetection records when the first and the last running node removed the victim.
-func (r *Run) noteDetection(killedAt time.Duration, victim int) {
+// recordDetection records when the first and the last running node removed the victim.
+func (r *Run) recordDetection(killedAt time.Duration, victim int) {
 	reports := r.Changes(func(c Change) bool { return !c.Present && c.At >= killedAt && c.Subject == victim })
 	if len(reports) == 0 {
 		r.Sample("first", notReached)
@@ -88,20 +88,20 @@ func (r *Run) noteDetection(killedAt time.Duration, victim int) {
 	r.Sample("all", seconds(reports[len(reports)-1].At-killedAt, r.Views.Converged()))
 }
 
-// stalls is a cell of the experiments in the Lifeguard paper. Several nodes stall at the same time,
+// stallScenario is a cell of the experiments in the Lifeguard paper. Several nodes stall at the same time,
 // each time for a certain duration. Between two stalls they run normally for the interval.
-type stalls struct {
+type stallScenario struct {
 	concurrent         int
 	duration, interval time.Duration
 	mode               simnet.StallMode
 }
 
-func (s stalls) run(r *Run) {
+func (s stallScenario) run(r *Run) {
 	const span = 120 * time.Second // as in the paper
-	sick, healthy := r.Pick(s.concurrent)
+	stalled, healthy := r.Pick(s.concurrent)
 	start, at := r.Net.Now(), time.Duration(0)
 	for ; at < span; at += s.duration + s.interval {
-		r.Net.After(at, func() { r.Stall(s.duration, s.mode, sick...) })
+		r.Net.After(at, func() { r.Stall(s.duration, s.mode, stalled...) })
 	}
 	time.Sleep(at + 30*time.Second)
 	r.Values["fp"] = r.Deaths(start, healthy, r.all())
@@ -111,19 +111,19 @@ func (s stalls) run(r *Run) {
 // split divides the cluster into two halves. In a mixed cluster both have nodes of each library.
 func split(r *Run) {
 	r.Partition(func(i int) int { return 1 + i/2%2 }).For(2 * time.Minute)
-	r.noteWhole()
+	r.recordConvergence()
 }
 
-// noteWhole records the time until all views are right.
-func (r *Run) noteWhole() { r.Values["whole"] = seconds(r.Views.Await(2 * time.Minute)) }
+// recordConvergence records the time until all views are right.
+func (r *Run) recordConvergence() { r.Values["whole"] = seconds(r.Views.Await(2 * time.Minute)) }
 
-// alone separates one node from all others for some time.
-func alone(d time.Duration) func(*Run) {
+// isolateOne separates one node from all others for some time.
+func isolateOne(d time.Duration) func(*Run) {
 	return func(r *Run) {
 		one, rest := r.Pick(1)
 		r.Isolate(one[0]).For(d)
 		healed := r.Net.Now()
-		r.noteWhole()
+		r.recordConvergence()
 		time.Sleep(time.Minute)
 		r.Values["false-deaths"] = r.Deaths(healed, rest, rest)
 	}
@@ -149,11 +149,11 @@ func flipFlop(r *Run) {
 	r.Values["fp"] = r.Deaths(start, rest, r.all())
 }
 
-// deaf lets one node receive nothing for a minute, while its own packets arrive.
-func deaf(r *Run) {
+// dropInbound lets one node receive nothing for a minute, while its own packets arrive.
+func dropInbound(r *Run) {
 	one, _ := r.Pick(1)
 	r.Loss(one[0], 1, 0).For(time.Minute)
-	r.noteWhole()
+	r.recordConvergence()
 }
 
 // heavyLoss lets the whole network lose a quarter of all packets. This is long enough for all
@@ -161,12 +161,12 @@ func deaf(r *Run) {
 func heavyLoss(r *Run) {
 	start := r.Net.Now()
 	r.NetworkLoss(0.25)
-	r.noteTraffic(90 * time.Second)
+	r.recordTraffic(90 * time.Second)
 	r.Values["fp"] = r.Deaths(start, r.all(), r.all())
 }
 
-// noteTraffic waits, and records the traffic per node and second in this time.
-func (r *Run) noteTraffic(span time.Duration) {
+// recordTraffic waits, and records the traffic per node and second in this time.
+func (r *Run) recordTraffic(span time.Duration) {
 	before := r.Net.Traffic()
 	time.Sleep(span)
 	after := r.Net.Traffic()
@@ -175,11 +175,11 @@ func (r *Run) noteTraffic(span time.Duration) {
 	r.Values["stream-bytes"] = float64(after.StreamBytes-before.StreamBytes) / nodeSeconds
 }
 
-// healthyCost measures the cost of an idle cluster.
-func healthyCost(r *Run) {
+// measureIdleCost measures the cost of an idle cluster.
+func measureIdleCost(r *Run) {
 	const span = 3 * time.Minute
 	cpu := report.ProcessTime()
-	r.noteTraffic(span)
+	r.recordTraffic(span)
 	r.Values["cpu"] = float64((report.ProcessTime() - cpu).Microseconds()) / float64(r.Size) / span.Seconds()
 }
 
@@ -198,7 +198,7 @@ func churn(r *Run) {
 			if i%3 != 0 {
 				time.Sleep(away)
 				must(r.Start(number))
-				r.joinSomebody(number)
+				r.joinNextRunning(number)
 			}
 		}()
 		time.Sleep(pause)
@@ -210,9 +210,9 @@ func churn(r *Run) {
 	}
 }
 
-// joinSomebody lets a node join the next running one. It tries this once per second until it
+// joinNextRunning lets a node join the next running one. It tries this once per second until it
 // succeeds.
-func (r *Run) joinSomebody(number int) {
+func (r *Run) joinNextRunning(number int) {
 	for n := r.Node(number); n == r.Node(number); time.Sleep(time.Second) {
 		seed := (number + 1) % r.Size
 		for r.Node(seed) == nil {
@@ -224,20 +224,20 @@ func (r *Run) joinSomebody(number int) {
 	}
 }
 
-// faultsForLong brings one random fault after the other, and counts the deaths of nodes that had none at
+// randomFaults brings one random fault after the other, and counts the deaths of nodes that had none at
 // that time and in the minute before.
-func faultsForLong(span time.Duration) func(*Run) {
+func randomFaults(span time.Duration) func(*Run) {
 	return func(r *Run) {
-		ill, deaths, size := make([]time.Duration, r.Size), 0, time.Duration(r.Size)
+		faultyUntil, deaths, size := make([]time.Duration, r.Size), 0, time.Duration(r.Size)
 		for start := r.Net.Now(); r.Net.Now() < start+span; {
 			i, lasts := r.Rand.IntN(r.Size), time.Duration(1+r.Rand.IntN(60))*time.Second
-			ill[i] = r.Net.Now() + lasts + time.Minute
+			faultyUntil[i] = r.Net.Now() + lasts + time.Minute
 			switch r.Rand.IntN(4) {
 			case 0:
 				r.Kill(i)
 				time.Sleep(lasts)
 				must(r.Start(i))
-				go r.joinSomebody(i)
+				go r.joinNextRunning(i)
 			case 1:
 				r.Stall(lasts, simnet.StallBlocks, i).For(lasts)
 			case 2:
@@ -247,7 +247,7 @@ func faultsForLong(span time.Duration) func(*Run) {
 			}
 			time.Sleep(time.Duration(r.Rand.IntN(20)) * time.Second)
 			deaths += len(r.Changes(func(c Change) bool {
-				return !c.Present && c.At > max(ill[c.Subject], ill[c.Observer])
+				return !c.Present && c.At > max(faultyUntil[c.Subject], faultyUntil[c.Observer])
 			}))
 			r.clearChanges()
 		}
@@ -255,9 +255,9 @@ func faultsForLong(span time.Duration) func(*Run) {
 	}
 }
 
-// ghost lets a node die while another node is separated, and so does not learn of the death.
+// killDuringIsolation lets a node die while another node is separated, and so does not learn of the death.
 // That node returns after the others have forgotten the dead one.
-func ghost(r *Run) {
+func killDuringIsolation(r *Run) {
 	picked, rest := r.Pick(2)
 	away, victim := picked[0], picked[1]
 	isolation := r.Isolate(away)
@@ -276,10 +276,10 @@ func ghost(r *Run) {
 // Frontier returns the experiments of the frontier for clusters of the given size.
 func Frontier(size int) []*Experiment {
 	list := []*Experiment{
-		{Name: fmt.Sprintf("frontier-%d/kill", size), Size: size, Spare: 12, Run: killed},
-		{Name: fmt.Sprintf("frontier-%d/healthy", size), Size: size, Run: healthyCost},
+		{Name: fmt.Sprintf("frontier-%d/kill", size), Size: size, Spare: 12, Run: killInTurn},
+		{Name: fmt.Sprintf("frontier-%d/healthy", size), Size: size, Run: measureIdleCost},
 	}
-	for i, s := range []stalls{
+	for i, s := range []stallScenario{
 		{size / 8, 2048 * time.Millisecond, 64 * time.Millisecond, simnet.StallBlocks},
 		{size / 8, stall16384, 64 * time.Millisecond, simnet.StallBlocks},
 		{size / 8, stall16384, 64 * time.Millisecond, simnet.StallQueues},
@@ -318,8 +318,8 @@ func FrontierVariants() []Variant {
 func FrontierTable(size int, outcomes []Outcome) string {
 	rows := [][]string{{"", "first report, p50", "p99", "false deaths, stalls: at healthy nodes", "at stalled nodes", "bytes at rest"}}
 	for _, v := range FrontierVariants() {
-		figure := func(what, key string, q float64) Figure {
-			return Row{Key: key, Quantile: q}.figure(fmt.Sprintf("frontier-%d/%s", size, what), v.Name, outcomes)
+		figure := func(what, key string, q float64) Summary {
+			return Row{Key: key, Quantile: q}.summarize(fmt.Sprintf("frontier-%d/%s", size, what), v.Name, outcomes)
 		}
 		all, healthy := figure("stall-*", "fp", 0), figure("stall-*", "fp-healthy", 0)
 		cells := []string{

@@ -31,85 +31,85 @@ func Scale() []*Experiment {
 	list := []*Experiment{
 		{Name: "repair-128", Title: "News of 48 members each lost on the way to one node", Size: 128, Unformed: true, Run: repair, Rows: repairRows},
 		{Name: "repair", Title: "News of 48 members each lost on the way to one node", Size: 512, Unformed: true, Run: repair, Rows: repairRows},
-		{Name: "exchange", Title: "A full push/pull between two nodes that know the same 10,000 members", Size: 2, Unformed: true, Run: bigExchange,
-			Rows: []Row{{Key: "bytes", Figure: "bytes of both", Unit: " B"}}},
+		{Name: "exchange", Title: "A full push/pull between two nodes that know the same 10,000 members", Size: 2, Unformed: true, Run: largePushPull,
+			Rows: []Row{{Key: "bytes", Label: "bytes of both", Unit: " B"}}},
 		{Name: "zones", Title: "ZoneSelection with three zones of 32 nodes, 20 user broadcasts a second", Size: 96, OnlyOurs: true, Unformed: true, Run: zones,
 			Rows: []Row{
-				{Key: "cross", Figure: "bytes between zones, of those without it"},
-				{Key: "p99", Figure: "time until a broadcast is everywhere, p99, of that without it"},
-				{Key: "missed", Figure: "deliveries missed of a million"},
-				{Key: "missed-without", Figure: "the same without it"},
+				{Key: "cross", Label: "bytes between zones, of those without it"},
+				{Key: "p99", Label: "time until a broadcast is everywhere, p99, of that without it"},
+				{Key: "missed", Label: "deliveries missed of a million"},
+				{Key: "missed-without", Label: "the same without it"},
 			}},
 		{Name: "redundancy", Title: "User broadcasts, one at a time", Size: 128, Unformed: true, Run: broadcasts(600, 250*time.Millisecond),
-			Rows: []Row{{Key: "copies", Figure: "times that a node receives one"}}},
+			Rows: []Row{{Key: "copies", Label: "times that a node receives one"}}},
 	}
 	for _, size := range []int{256, 1024} {
 		list = append(list, &Experiment{
 			Name: fmt.Sprintf("join-%d", size), Title: "All join through one seed within 10 ms", Size: size, OnlyOurs: size > 512, Unformed: true, Run: joinStorm,
-			Rows: []Row{{Key: "whole", Figure: "everybody sees everybody after", Unit: " s"}, {Key: "cpu", Figure: "CPU for the first minute", Unit: " s"}},
+			Rows: []Row{{Key: "whole", Label: "everybody sees everybody after", Unit: " s"}, {Key: "cpu", Label: "CPU for the first minute", Unit: " s"}},
 		})
 	}
 	for _, size := range []int{256, 1024} {
 		list = append(list, &Experiment{
 			Name: fmt.Sprintf("overload-%d", size), Title: "On two processors that are just fast enough, all join at once", Size: size, OnlyOurs: true, Unformed: true, Run: overload(1, nil),
-			Rows: restRows,
+			Rows: recoveryRows,
 		})
 	}
 	list = append(list,
-		&Experiment{Name: "overload-loss", Title: "On such processors, 25 % of all packets are lost for 20 s", Size: 256, OnlyOurs: true, Unformed: true, Run: overload(1, burstOfLoss), Rows: restRows},
-		&Experiment{Name: "overload-stop", Title: "On such processors, nobody runs for 20 s", Size: 256, OnlyOurs: true, Unformed: true, Run: overload(1, stopped(1, 20*time.Second)), Rows: restRows},
-		&Experiment{Name: "overload-half", Title: "On such processors, one is gone for a minute", Size: 256, OnlyOurs: true, Unformed: true, Run: overload(1, stopped(2, time.Minute)), Rows: restRows},
-		&Experiment{Name: "overload-half-1000", Title: "On such processors, one is gone for a minute", Size: 1000, OnlyOurs: true, Unformed: true, Run: overload(1, stopped(2, time.Minute)), Rows: restRows},
-		&Experiment{Name: "overload-killed", Title: "On processors half as fast, 10 are killed", Size: 256, OnlyOurs: true, Unformed: true, Run: overload(2, kill(10)), Rows: restRows},
+		&Experiment{Name: "overload-loss", Title: "On such processors, 25 % of all packets are lost for 20 s", Size: 256, OnlyOurs: true, Unformed: true, Run: overload(1, burstOfLoss), Rows: recoveryRows},
+		&Experiment{Name: "overload-stop", Title: "On such processors, nobody runs for 20 s", Size: 256, OnlyOurs: true, Unformed: true, Run: overload(1, stallEvery(1, 20*time.Second)), Rows: recoveryRows},
+		&Experiment{Name: "overload-half", Title: "On such processors, one is gone for a minute", Size: 256, OnlyOurs: true, Unformed: true, Run: overload(1, stallEvery(2, time.Minute)), Rows: recoveryRows},
+		&Experiment{Name: "overload-half-1000", Title: "On such processors, one is gone for a minute", Size: 1000, OnlyOurs: true, Unformed: true, Run: overload(1, stallEvery(2, time.Minute)), Rows: recoveryRows},
+		&Experiment{Name: "overload-killed", Title: "On processors half as fast, 10 are killed", Size: 256, OnlyOurs: true, Unformed: true, Run: overload(2, kill(10)), Rows: recoveryRows},
 	)
 	list = append(list, &Experiment{
-		Name: "views", Title: "50 nodes are killed at once, and 50 others join", Size: 1000, Spare: 50, OnlyOurs: true, Unformed: true, Run: views,
+		Name: "views", Title: "50 nodes are killed at once, and 50 others join", Size: 1000, Spare: 50, OnlyOurs: true, Unformed: true, Run: countViews,
 		Rows: []Row{
-			{Key: "events", Figure: "events on each node"},
-			{Key: "views", Figure: "views on each node, mean"},
-			{Key: "most", Figure: "views on the node with most"},
-			{Key: "same", Figure: "nodes with the same view a second after the last event", Unit: " %"},
+			{Key: "events", Label: "events on each node"},
+			{Key: "views", Label: "views on each node, mean"},
+			{Key: "most", Label: "views on the node with most"},
+			{Key: "same", Label: "nodes with the same view a second after the last event", Unit: " %"},
 		},
 	})
 	for _, size := range []int{1250, 5000} { // the larger one takes ten minutes and 15 GB
 		list = append(list, &Experiment{
-			Name: fmt.Sprintf("large-%d", size), Title: "A processor for 50 nodes each; all join at once, one is killed, 10 restart", Size: size, OnlyOurs: true, Unformed: true, Run: large,
+			Name: fmt.Sprintf("large-%d", size), Title: "A processor for 50 nodes each; all join at once, one is killed, 10 restart", Size: size, OnlyOurs: true, Unformed: true, Run: measureLarge,
 			Rows: []Row{
-				{Key: "joined", Figure: "all views right after the join", Unit: " s"},
-				{Key: "killed", Figure: "after the death", Unit: " s"},
-				{Key: "restarted", Figure: "after the restarts at other addresses", Unit: " s"},
-				{Key: "deaths", Figure: "false deaths"},
-				{Key: "bytes", Figure: "packets at rest: bytes per node-second", Unit: " B"},
-				{Key: "heap", Figure: "heap per node and member, with the simulation", Unit: " B"},
-				{Key: "cpu", Figure: "CPU for all that", Unit: " s"},
+				{Key: "joined", Label: "all views right after the join", Unit: " s"},
+				{Key: "killed", Label: "after the death", Unit: " s"},
+				{Key: "restarted", Label: "after the restarts at other addresses", Unit: " s"},
+				{Key: "deaths", Label: "false deaths"},
+				{Key: "bytes", Label: "packets at rest: bytes per node-second", Unit: " B"},
+				{Key: "heap", Label: "heap per node and member, with the simulation", Unit: " B"},
+				{Key: "cpu", Label: "CPU for all that", Unit: " s"},
 			},
 		})
 	}
 	list = append(list, &Experiment{
-		Name: "faults", Title: "One random fault after the other for 20 hours: a death, a stall, a cut, or half of the packets lost", Size: 128, OnlyOurs: true, Run: faultsForLong(20 * time.Hour),
-		Rows: []Row{{Key: "node-seconds", Figure: "node-seconds", Unit: " million"}, {Key: "deaths", Figure: "false deaths"}},
+		Name: "faults", Title: "One random fault after the other for 20 hours: a death, a stall, a cut, or half of the packets lost", Size: 128, OnlyOurs: true, Run: randomFaults(20 * time.Hour),
+		Rows: []Row{{Key: "node-seconds", Label: "node-seconds", Unit: " million"}, {Key: "deaths", Label: "false deaths"}},
 	})
 	for _, rate := range []int{50, 200, 500} {
 		list = append(list, &Experiment{
 			Name: fmt.Sprintf("broadcast-%d", rate), Title: fmt.Sprintf("%d user broadcasts a second from one node for 20 s", rate),
 			Size: 128, Unformed: true, Run: broadcasts(20*rate, time.Second/time.Duration(rate)),
 			Rows: []Row{
-				{Key: "within3", Figure: "complete at all nodes within 3 s", Unit: " %"},
-				{Key: "delivered5", Figure: "delivered within 5 s", Unit: " %"},
+				{Key: "within3", Label: "complete at all nodes within 3 s", Unit: " %"},
+				{Key: "delivered5", Label: "delivered within 5 s", Unit: " %"},
 			},
 		})
 	}
 	list = append(list, &Experiment{
-		Name: "broadcast-dead", Title: "20 user broadcasts a second for 8 s after a quarter of the nodes died at once", Size: 128, Unformed: true, Run: broadcastsAmongTheDead,
-		Rows: []Row{{Key: "missed", Figure: "deliveries to the living missed of a million"}},
+		Name: "broadcast-dead", Title: "20 user broadcasts a second for 8 s after a quarter of the nodes died at once", Size: 128, Unformed: true, Run: broadcastAfterCrash,
+		Rows: []Row{{Key: "missed", Label: "deliveries to the living missed of a million"}},
 	})
 	for _, size := range []int{128, 500} {
 		list = append(list, &Experiment{
-			Name: fmt.Sprintf("quiet-%d", size), Title: "A cluster in which nothing happens", Size: size, Unformed: true, Run: quiet,
+			Name: fmt.Sprintf("quiet-%d", size), Title: "A cluster in which nothing happens", Size: size, Unformed: true, Run: measureIdle,
 			Rows: []Row{
-				{Key: "cpu", Figure: "CPU per node-second, with the simulation", Unit: " µs"},
-				{Key: "heap", Figure: "heap per node and member", Unit: " B"},
-				{Key: "sum", Figure: "packets and streams: bytes per node-second", Unit: " B"},
+				{Key: "cpu", Label: "CPU per node-second, with the simulation", Unit: " µs"},
+				{Key: "heap", Label: "heap per node and member", Unit: " B"},
+				{Key: "sum", Label: "packets and streams: bytes per node-second", Unit: " B"},
 			},
 		})
 	}
@@ -121,14 +121,14 @@ func joinStorm(r *Run) {
 	c := NewCluster(r.options)
 	defer c.Close()
 	cpu := report.ProcessTime()
-	c.joinAtOnce(r.Rand)
+	c.joinConcurrently(r.Rand)
 	r.Values["whole"] = seconds(c.Views.Await(5 * time.Minute))
 	time.Sleep(time.Minute - c.Net.Now())
 	r.Values["cpu"] = (report.ProcessTime() - cpu).Seconds()
 }
 
-// joinAtOnce starts all nodes. They join the first one within 10 ms.
-func (c *Cluster) joinAtOnce(random *rand.Rand) {
+// joinConcurrently starts all nodes. They join the first one within 10 ms.
+func (c *Cluster) joinConcurrently(random *rand.Rand) {
 	for i := range c.options.Size {
 		must(c.Start(i))
 	}
@@ -146,34 +146,34 @@ func (c *Cluster) joinAtOnce(random *rand.Rand) {
 	}
 }
 
-var restRows = []Row{{Key: "whole", Figure: "everybody sees everybody after", Unit: " s"}, {Key: "rest", Figure: "the traffic is that of a quiet cluster after", Unit: " s"}}
+var recoveryRows = []Row{{Key: "whole", Label: "everybody sees everybody after", Unit: " s"}, {Key: "rest", Label: "the traffic is that of a quiet cluster after", Unit: " s"}}
 
 // overload is a joinStorm on two processors, or another disturbance a minute later. Answers are late
 // then, and what nodes do about that must not keep them late. The costs are those of real sockets in a
 // cluster of 1,000 nodes, times slow; in a smaller one they are higher, so that it is loaded as much.
 func overload(slow time.Duration, disturb func(*Cluster)) func(*Run) {
 	return func(r *Run) {
-		const nodes, restTraffic = 1000, 4 // packets and streams of a node each second
+		const nodes, idleTraffic = 1000, 4 // packets and streams of a node each second
 		unit := slow * nodes * time.Microsecond / time.Duration(r.Size)
 		cost := simnet.Cost{Packet: 40 * unit, Stream: 200 * unit}
 		r.options.Processors = []*simnet.Processor{simnet.NewProcessor(cost), simnet.NewProcessor(cost)}
 		c := NewCluster(r.options)
 		defer c.Close()
-		c.joinAtOnce(r.Rand)
+		c.joinConcurrently(r.Rand)
 		if disturb != nil {
 			time.Sleep(time.Minute)
 			disturb(c)
 		}
-		begin, rest := time.Now(), time.Duration(0)
+		begin, idleAfter := time.Now(), time.Duration(0)
 		for sent := c.Net.Traffic(); time.Since(begin) < time.Minute; {
 			time.Sleep(time.Second)
 			now := c.Net.Traffic()
-			if now.Packets+now.Streams-sent.Packets-sent.Streams > restTraffic*r.Size {
-				rest = time.Since(begin)
+			if now.Packets+now.Streams-sent.Packets-sent.Streams > idleTraffic*r.Size {
+				idleAfter = time.Since(begin)
 			}
 			sent = now
 		}
-		r.Values["rest"] = seconds(rest, rest < time.Minute)
+		r.Values["rest"] = seconds(idleAfter, idleAfter < time.Minute)
 		r.Values["whole"] = seconds(c.Views.ConvergedAfter(begin))
 	}
 }
@@ -188,8 +188,8 @@ func kill(number int) func(*Cluster) {
 	}
 }
 
-// stopped stops each nth node for d. Nodes with even numbers share a processor, as do the others.
-func stopped(nth int, d time.Duration) func(*Cluster) {
+// stallEvery stops each nth node for d. Nodes with even numbers share a processor, as do the others.
+func stallEvery(nth int, d time.Duration) func(*Cluster) {
 	return func(c *Cluster) {
 		for i := 0; i < c.options.Size; i += nth {
 			c.Stall(d, simnet.StallBlocks, i)
@@ -198,11 +198,11 @@ func stopped(nth int, d time.Duration) func(*Cluster) {
 	}
 }
 
-// views counts the views that a program gets from Memberlist.Views when many members change.
-func views(r *Run) {
+// countViews counts the views that a program gets from Memberlist.Views when many members change.
+func countViews(r *Run) {
 	c := NewCluster(r.options)
 	defer c.Close()
-	c.joinAtOnce(r.Rand)
+	c.joinConcurrently(r.Rand)
 	time.Sleep(2 * time.Minute)
 	type seen struct {
 		at time.Duration
@@ -211,7 +211,7 @@ func views(r *Run) {
 	var mu sync.Mutex
 	all := make([][]seen, r.Size+r.Spare)
 	watch := func(i int) {
-		for v := range ours.Inside(c.Node(i).Node).Views(context.Background(), time.Second) {
+		for v := range ours.Unwrap(c.Node(i).Node).Views(context.Background(), time.Second) {
 			mu.Lock()
 			all[i] = append(all[i], seen{c.Net.Now(), v.ID})
 			mu.Unlock()
@@ -252,8 +252,8 @@ func views(r *Run) {
 	r.Values["same"] = 100 * float64(same) / float64(r.Size)
 }
 
-// large measures what large clusters do on processors as in overload.
-func large(r *Run) {
+// measureLarge measures what large clusters do on processors as in overload.
+func measureLarge(r *Run) {
 	const onEach, restarts = 50, 10
 	debug.SetMemoryLimit(14 << 30) // 5,000 nodes fit into that, if the heap is not allowed to double
 	cpu, heap := report.ProcessTime(), report.HeapInUse()
@@ -262,7 +262,7 @@ func large(r *Run) {
 	}
 	c := NewCluster(r.options)
 	defer c.Close()
-	c.joinAtOnce(r.Rand)
+	c.joinConcurrently(r.Rand)
 	r.Values["joined"] = seconds(c.Views.Await(5 * time.Minute))
 	c.clearChanges()
 	time.Sleep(time.Minute)
@@ -284,14 +284,14 @@ func large(r *Run) {
 	r.Values["cpu"] = (report.ProcessTime() - cpu).Seconds()
 }
 
-// quiet measures an idle cluster.
-func quiet(r *Run) {
+// measureIdle measures an idle cluster.
+func measureIdle(r *Run) {
 	r.Cluster = NewCluster(r.options)
 	defer r.Close()
 	before := report.HeapInUse()
 	must(r.Form())
 	time.Sleep(3 * time.Minute) // until all nodes have made probes and exchanges, and the first gossip has ended
-	healthyCost(r)
+	measureIdleCost(r)
 	r.Values["sum"] = r.Values["bytes"] + r.Values["stream-bytes"]
 	r.clearChanges() // so that only the library's heap remains
 	r.Values["heap"] = (report.HeapInUse() - before) / float64(r.Size*r.Size)
@@ -300,13 +300,13 @@ func quiet(r *Run) {
 // broadcasts lets one node send user broadcasts.
 func broadcasts(count int, pause time.Duration) func(*Run) {
 	return func(r *Run) {
-		b := newBoard(r.options)
+		b := newBroadcastCluster(r.options)
 		defer b.Close()
 		from := func() int { return 1 }
 		if pause > 100*time.Millisecond { // one at a time
 			from = func() int { return r.Rand.IntN(r.Size) }
 		}
-		b.spread(count, pause, from)
+		b.sendBroadcasts(count, pause, from)
 		time.Sleep(5 * time.Second)
 		within3, delivered5, copies := 0, 0, 0
 		for _, m := range b.sent {
@@ -323,17 +323,17 @@ func broadcasts(count int, pause time.Duration) func(*Run) {
 	}
 }
 
-// announcer is a program whose metadata changes.
-type announcer struct {
+// metaDelegate is a program whose metadata changes.
+type metaDelegate struct {
 	node.NoDelegate
 	version atomic.Int64
 }
 
-func (a *announcer) NodeMeta(int) []byte { return strconv.AppendInt(nil, a.version.Load(), 10) }
+func (a *metaDelegate) NodeMeta(int) []byte { return strconv.AppendInt(nil, a.version.Load(), 10) }
 
 var repairRows = []Row{
-	{Key: "p50", Figure: "until it is right, p50", Unit: " s"},
-	{Key: "p99", Figure: "until it is right, p99", Unit: " s"},
+	{Key: "p50", Label: "until it is right, p50", Unit: " s"},
+	{Key: "p99", Label: "until it is right, p99", Unit: " s"},
 }
 
 // repair lets members change their metadata. Until the gossip about this has ended, packets
@@ -341,8 +341,8 @@ var repairRows = []Row{
 // time from the change until that node learns of it.
 func repair(r *Run) {
 	const count = 48
-	programs := make([]announcer, r.Size)
-	r.options.Program = func(number int) node.Delegate { return &programs[number] }
+	delegates := make([]metaDelegate, r.Size)
+	r.options.Delegate = func(number int) node.Delegate { return &delegates[number] }
 	// The filter finds the packets by the name in them, so they must not be compressed.
 	r.options.Settings = append(r.options.Settings, "EnableCompression=false")
 	c := NewCluster(r.options)
@@ -362,7 +362,7 @@ func repair(r *Run) {
 	})
 	changed := c.Net.Now()
 	for _, subject := range subjects {
-		programs[subject].version.Add(1)
+		delegates[subject].version.Add(1)
 		go c.Node(subject).Update(time.Minute) // without a limit v0.7.0 can wait forever
 	}
 	time.Sleep(8 * time.Second) // until gossip has ended
@@ -379,13 +379,13 @@ func repair(r *Run) {
 	r.Values["p50"], r.Values["p99"] = report.Quantile(took, 0.5), report.Quantile(took, 0.99)
 }
 
-// bigExchange measures a periodic push/pull between two nodes that know the same members. All
+// largePushPull measures a periodic push/pull between two nodes that know the same members. All
 // members except these two are artificial and have the address of the second node. So the
 // second node always answers, whichever member the first one chooses. The artificial members
 // would not answer pings, so no node sends any. Without acks the nodes do not know which
 // members support delta exchanges. So the result is the cost of an exchange with a node that
 // does not support them.
-func bigExchange(r *Run) {
+func largePushPull(r *Run) {
 	// Without any gossip, v0.7.0 leaves a goroutine behind.
 	r.options.Settings = append(r.options.Settings, "ProbeInterval=0s", "GossipInterval=24h", "PushPullInterval=5s")
 	c := NewCluster(r.options)
@@ -440,7 +440,7 @@ func zones(r *Run) {
 // in packets between nodes of different zones, the time until a broadcast is everywhere, and the
 // deliveries missed of a million.
 func zonedBroadcasts(r *Run) (crossed, p99, missed float64) {
-	b := newBoard(r.options)
+	b := newBroadcastCluster(r.options)
 	defer b.Close()
 	var bytes atomic.Int64
 	zoneOf := func(addr netip.AddrPort) int { return int(addr.Addr().As4()[3]) % zoneCount }
@@ -449,7 +449,7 @@ func zonedBroadcasts(r *Run) (crossed, p99, missed float64) {
 			bytes.Add(int64(len(packet)))
 		}
 	})
-	b.spread(600, 50*time.Millisecond, func() int { return r.Rand.IntN(r.Size) })
+	b.sendBroadcasts(600, 50*time.Millisecond, func() int { return r.Rand.IntN(r.Size) })
 	time.Sleep(10 * time.Second)
 	var took []float64
 	for _, m := range b.sent {

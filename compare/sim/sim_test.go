@@ -12,7 +12,7 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/node/theirs"
 )
 
-func TestAccountFollowsTheViews(t *testing.T) {
+func TestViewsTrackMembershipChanges(t *testing.T) {
 	for name, libraries := range map[string][2]node.Library{
 		Theirs: {theirs.Library{}, nil}, Ours: {ours.Library{}, nil}, Mixed: {theirs.Library{}, ours.Library{}},
 	} {
@@ -68,7 +68,7 @@ func TestRejoiningHealsAPartition(t *testing.T) {
 	}
 }
 
-func TestFiguresAreMedianAndWorstOfTheSums(t *testing.T) {
+func TestSummaryIsMedianAndWorstOfSums(t *testing.T) {
 	var outcomes []Outcome
 	for i, values := range [][2]float64{{1, 2}, {10, 20}} {
 		for k, value := range values[:] {
@@ -78,9 +78,9 @@ func TestFiguresAreMedianAndWorstOfTheSums(t *testing.T) {
 			})
 		}
 	}
-	require.Equal(t, "16.5 (30)", Row{Key: "fp"}.figure("grid/*", Ours, outcomes).String())
-	require.Equal(t, "never", Row{Key: "first", Quantile: 0.99}.figure("grid/a", Ours, outcomes).String())
-	require.Equal(t, "", Row{Key: "fp"}.figure("grid/*", Theirs, outcomes).String())
+	require.Equal(t, "16.5 (30)", Row{Key: "fp"}.summarize("grid/*", Ours, outcomes).String())
+	require.Equal(t, "never", Row{Key: "first", Quantile: 0.99}.summarize("grid/a", Ours, outcomes).String())
+	require.Equal(t, "", Row{Key: "fp"}.summarize("grid/*", Theirs, outcomes).String())
 }
 
 // If there is too much to do for the processors, answers are late. That must end by itself.

@@ -8,11 +8,11 @@ import (
 // Small returns the experiments with a few nodes, of which most fail at once, or one is cut off. There few
 // others can answer for a node that asks itself whether it is cut off.
 func Small() (list []*Experiment) {
-	found := []Row{{Key: "first", Figure: "the first is found dead", Unit: " s"}, {Key: "last", Figure: "all are", Unit: " s"}}
-	believed := []Row{
-		{Key: "fp", Figure: "false deaths of healthy nodes at healthy nodes"},
-		{Key: "fp-one", Figure: "false deaths at the one that was cut off, once it is back"},
-		{Key: "wrong", Figure: "wrong entries 30 s after the end"},
+	found := []Row{{Key: "first", Label: "the first is found dead", Unit: " s"}, {Key: "last", Label: "all are", Unit: " s"}}
+	accuracy := []Row{
+		{Key: "fp", Label: "false deaths of healthy nodes at healthy nodes"},
+		{Key: "fp-one", Label: "false deaths at the one that was cut off, once it is back"},
+		{Key: "wrong", Label: "wrong entries 30 s after the end"},
 	}
 	add := func(name, title, preset string, size int, mixed bool, run func(*Run), rows []Row) {
 		e := &Experiment{Name: fmt.Sprintf("%s-%d", name, size), Title: title, Preset: preset, Size: size, Mixed: mixed, Run: run, Rows: rows}
@@ -23,19 +23,19 @@ func Small() (list []*Experiment) {
 	}
 	for _, preset := range []string{"", "local"} {
 		for _, size := range []int{3, 5, 10} {
-			add("survivor", "all processes but one killed", preset, size, false, survivor(false), found)
-			add("survivor-machines", "all machines but one lost", preset, size, false, survivor(true), found)
+			add("survivor", "all processes but one killed", preset, size, false, killAllButOne(false), found)
+			add("survivor-machines", "all machines but one lost", preset, size, false, killAllButOne(true), found)
 		}
 	}
 	for _, size := range []int{3, 5, 10} {
-		add("cut", "one after the other cut off for 5 to 60 s, 20 times", "", size, true, cutInTurn(false), believed)
-		add("cut-refused", "the same by a firewall that refuses streams", "", size, true, cutInTurn(true), believed)
+		add("cut", "one after the other cut off for 5 to 60 s, 20 times", "", size, true, isolateInTurn(false), accuracy)
+		add("cut-refused", "the same by a firewall that refuses streams", "", size, true, isolateInTurn(true), accuracy)
 	}
 	return list
 }
 
-// survivor lets all nodes but one fail at once. A lost machine does not refuse streams either.
-func survivor(machines bool) func(*Run) {
+// killAllButOne lets all nodes but one fail at once. A lost machine does not refuse streams either.
+func killAllButOne(machines bool) func(*Run) {
 	return func(r *Run) {
 		one, others := r.Pick(1)
 		at := r.Net.Now()
@@ -45,18 +45,18 @@ func survivor(machines bool) func(*Run) {
 			}
 			r.Kill(i)
 		}
-		_, whole := r.Views.Await(5 * time.Minute)
+		_, converged := r.Views.Await(5 * time.Minute)
 		found := r.Changes(func(c Change) bool { return !c.Present && c.At >= at && c.Observer == one[0] })
 		r.Values["first"], r.Values["last"] = notReached, notReached
 		if len(found) > 0 {
 			r.Values["first"] = (found[0].At - at).Seconds()
-			r.Values["last"] = seconds(found[len(found)-1].At-at, whole)
+			r.Values["last"] = seconds(found[len(found)-1].At-at, converged)
 		}
 	}
 }
 
-// cutInTurn separates one node after the other from the rest, and lets them recover for 10 to 40 s.
-func cutInTurn(refused bool) func(*Run) {
+// isolateInTurn separates one node after the other from the rest, and lets them recover for 10 to 40 s.
+func isolateInTurn(refused bool) func(*Run) {
 	return func(r *Run) {
 		healthy, returned := 0.0, 0.0
 		for range 20 {
@@ -77,19 +77,19 @@ func cutInTurn(refused bool) func(*Run) {
 	}
 }
 
-// broadcastsAmongTheDead lets a quarter of the nodes die at once. The others send 20 user broadcasts a second for
+// broadcastAfterCrash lets a quarter of the nodes die at once. The others send 20 user broadcasts a second for
 // 8 s, in which they still gossip to the dead. A miss is rare, so it does this with several clusters.
-func broadcastsAmongTheDead(r *Run) {
+func broadcastAfterCrash(r *Run) {
 	const clusters = 8
 	missed, sent := 0, 0
 	for range clusters {
-		b := newBoard(r.options)
+		b := newBroadcastCluster(r.options)
 		order := r.Rand.Perm(r.Size)
 		living := order[r.Size/4:]
 		for _, i := range order[:r.Size/4] {
 			b.Kill(i)
 		}
-		b.spread(160, 50*time.Millisecond, func() int { return living[r.Rand.IntN(len(living))] })
+		b.sendBroadcasts(160, 50*time.Millisecond, func() int { return living[r.Rand.IntN(len(living))] })
 		time.Sleep(10 * time.Second)
 		for _, i := range living {
 			missed += len(b.sent) - len(b.seen[i])

@@ -126,11 +126,11 @@ func Sending(k Kind, f *Files, receivers, burst, rounds int) (Cost, error) {
 		return Cost{}, err
 	}
 	runtime.GC()
-	earlier, before := g.received.Load(), report.Used()
+	earlier, before := g.received.Load(), report.CurrentUsage()
 	for i := 0; i < rounds && err == nil; i++ {
 		err = round()
 	}
-	after := report.Used()
+	after := report.CurrentUsage()
 	n := float64(max(g.received.Load()-earlier, 1))
 	return Cost{float64(after.CPU-before.CPU) / n, float64(after.Objects-before.Objects) / n}, err
 }

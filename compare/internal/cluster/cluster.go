@@ -94,7 +94,7 @@ func (c *Cluster[A]) Start(
 		c.processes = append(c.processes, nil)
 	}
 	c.processes[number] = p
-	c.Views.Place(number, addr.String())
+	c.Views.SetAddr(number, addr.String())
 	c.mu.Unlock()
 
 	n, err := p.Library.Start(o)

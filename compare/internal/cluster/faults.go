@@ -58,11 +58,11 @@ func (c *Cluster[A]) Partition(side func(number int) int) Fault {
 	for _, p := range c.Running() {
 		p.Endpoint.SetSide(side(p.Number))
 	}
-	return c.Reunite
+	return c.Heal
 }
 
-// Reunite ends all partitions between running nodes.
-func (c *Cluster[A]) Reunite() { c.Partition(func(int) int { return 0 }) }
+// Heal ends all partitions between running nodes.
+func (c *Cluster[A]) Heal() { c.Partition(func(int) int { return 0 }) }
 
 // RejectStreams makes a firewall reject the streams that a node opens.
 func (c *Cluster[A]) RejectStreams(number int) Fault {
@@ -124,7 +124,7 @@ func (p *Process[A]) advance(to state, verb string) bool {
 		return false
 	}
 	p.state = to
-	c.Views.Place(p.Number, "")
+	c.Views.SetAddr(p.Number, "")
 	c.Logf("%s %s", p.Name, verb)
 	return true
 }

@@ -55,9 +55,9 @@ func (v *Views) id(addr string) addrID {
 	return id
 }
 
-// Place records that a node has started at addr with an empty view or, if addr is empty, that it is
+// SetAddr records that a node has started at addr with an empty view or, if addr is empty, that it is
 // no longer a member. It ignores nodes that are not tracked.
-func (v *Views) Place(number int, addr string) {
+func (v *Views) SetAddr(number int, addr string) {
 	if number >= len(v.truth) {
 		return
 	}

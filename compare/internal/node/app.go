@@ -28,8 +28,8 @@ const (
 // the library. All methods are safe for concurrent use.
 type App struct {
 	// Settings of the node. They must be set before Start.
-	RefuseMerge func(others []Member) error
-	RefuseAlive func(Member) error
+	RejectMerge func(others []Member) error
+	RejectAlive func(Member) error
 	AckPayload  []byte // if it is not nil, the node has a ping delegate
 	Before      func() // called at the start of each callback that may block; may be nil
 	Log         Log
@@ -44,7 +44,7 @@ type App struct {
 	queued     map[string]int // messages that were queued, with the number of calls of Finished
 	events     []Event
 	conflicts  []string
-	pongs      []Pong
+	acks       []Ack
 	states     []State
 	view       map[string]Member // according to the last event
 }
@@ -56,8 +56,8 @@ type Event struct {
 	At   time.Time
 }
 
-// Pong is one call of the ping delegate.
-type Pong struct {
+// Ack is one call of the ping delegate.
+type Ack struct {
 	From    string
 	RTT     time.Duration
 	Payload string
@@ -88,10 +88,10 @@ func (a *App) Configure(o *Options) {
 	a.broadcasts, a.view = map[string]string{}, map[string]Member{}
 	a.direct, a.queued = map[string]int{}, map[string]int{}
 	o.Log = &a.Log
-	o.Program = Program{
+	o.Callbacks = Callbacks{
 		Delegate: a, Changed: a.Changed, Conflicted: a.Conflicted, Seen: a.Seen, Finished: a.Finished,
-		RefuseMerge: a.RefuseMerge, RefuseAlive: a.RefuseAlive,
-		AckPayload: a.AckPayload, Answered: a.Answered,
+		RejectMerge: a.RejectMerge, RejectAlive: a.RejectAlive,
+		AckPayload: a.AckPayload, PingCompleted: a.PingCompleted,
 		Started: func(n Node) {
 			a.mu.Lock()
 			defer a.mu.Unlock()
@@ -110,11 +110,11 @@ func (a *App) Start(lib Library, o Options) (Node, error) {
 func Direct(text string) []byte { return []byte(directTag + text) }
 
 // Broadcast sends text to all nodes through the queue.
-func (a *App) Broadcast(text string) { a.learn(text, Own) }
+func (a *App) Broadcast(text string) { a.recordBroadcast(text, Own) }
 
-// learn records a broadcast and sends it on if it is new. It calls the queue without holding
+// recordBroadcast records a broadcast and sends it on if it is new. It calls the queue without holding
 // the lock, since a library may call back from its queue.
-func (a *App) learn(text, how string) {
+func (a *App) recordBroadcast(text, how string) {
 	msg := broadcastTag + text
 	a.mu.Lock()
 	_, known := a.broadcasts[text]
@@ -167,7 +167,7 @@ func (a *App) NodeMeta(limit int) []byte {
 func (a *App) NotifyMsg(msg []byte) {
 	a.before()
 	if text, is := strings.CutPrefix(string(msg), broadcastTag); is {
-		a.learn(text, ByGossip)
+		a.recordBroadcast(text, ByGossip)
 		return
 	}
 	a.mu.Lock()
@@ -200,7 +200,7 @@ func (a *App) MergeRemoteState(buf []byte, join bool) {
 		a.Log.Write([]byte("[ERR] test: user state: " + err.Error() + "\n"))
 	}
 	for _, text := range texts {
-		a.learn(text, ByState)
+		a.recordBroadcast(text, ByState)
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -245,11 +245,11 @@ func (a *App) Conflicted(existing, other Member) {
 	a.conflicts = append(a.conflicts, existing.Name+" "+existing.Addr+" "+other.Addr)
 }
 
-// Answered records a completed ping.
-func (a *App) Answered(from string, rtt time.Duration, payload []byte) {
+// PingCompleted records a completed ping.
+func (a *App) PingCompleted(from string, rtt time.Duration, payload []byte) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.pongs = append(a.pongs, Pong{From: from, RTT: rtt, Payload: string(payload)})
+	a.acks = append(a.acks, Ack{From: from, RTT: rtt, Payload: string(payload)})
 }
 
 // Received returns how a broadcast was received, or "" if it was not.
@@ -306,11 +306,11 @@ func (a *App) Conflicts() []string {
 	return slices.Clone(a.conflicts)
 }
 
-// Pongs returns the completed pings.
-func (a *App) Pongs() []Pong {
+// Acks returns the completed pings.
+func (a *App) Acks() []Ack {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return slices.Clone(a.pongs)
+	return slices.Clone(a.acks)
 }
 
 // States returns the received user states.

@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// Running is a node of a library. N is the library's type of nodes, and B that of broadcasts.
-type Running[N, B any] struct {
+// Adapter is a node of a library. N is the library's type of nodes, and B that of broadcasts.
+type Adapter[N, B any] struct {
 	Options  Options
 	Describe func(*N) Member
 	Entry    func(m Member, ip net.IP, port uint16) *N
@@ -40,15 +40,15 @@ type queue[B any] interface {
 	NumQueued() int
 }
 
-// askedQueue calls a function of the program each time that it is asked.
-type askedQueue[B any] struct {
+// hookedQueue calls a function of the program each time that it is asked.
+type hookedQueue[B any] struct {
 	queue[B]
-	asked func()
+	before func()
 }
 
-func (q askedQueue[B]) GetBroadcasts(overhead, limit int) [][]byte {
-	if q.asked != nil {
-		q.asked()
+func (q hookedQueue[B]) GetBroadcasts(overhead, limit int) [][]byte {
+	if q.before != nil {
+		q.before()
 	}
 	return q.queue.GetBroadcasts(overhead, limit)
 }
@@ -60,7 +60,7 @@ type ring interface {
 }
 
 // Start creates a node with a library's configuration and its function Create.
-func Start[N, B, C any, L list[N]](r *Running[N, B], config *C, create func(*C) (L, error)) (Node, error) {
+func Start[N, B, C any, L list[N]](r *Adapter[N, B], config *C, create func(*C) (L, error)) (Node, error) {
 	if err := r.configure(config); err != nil {
 		return nil, err
 	}
@@ -77,7 +77,7 @@ func Start[N, B, C any, L list[N]](r *Running[N, B], config *C, create func(*C) 
 }
 
 // configure sets the fields of a *Config that are named like those of the options, and the delegates.
-func (r *Running[N, B]) configure(config any) error {
+func (r *Adapter[N, B]) configure(config any) error {
 	o := &r.Options
 	to, from := reflect.ValueOf(config).Elem(), reflect.ValueOf(o).Elem()
 	for i := range from.NumField() {
@@ -95,14 +95,14 @@ func (r *Running[N, B]) configure(config any) error {
 		if !delegate.MethodByName("GetBroadcasts").IsValid() {
 			delegate = reflect.ValueOf(struct {
 				Delegate
-				askedQueue[B]
-			}{o.Delegate, askedQueue[B]{r.Queues, o.Asked}})
+				hookedQueue[B]
+			}{o.Delegate, hookedQueue[B]{r.Queues, o.BeforeGetBroadcasts}})
 		}
 		to.FieldByName("Delegate").Set(delegate)
 	}
 	for delegate, wanted := range map[string]bool{
 		"Events": o.Changed != nil, "Conflict": o.Conflicted != nil, "Ping": o.AckPayload != nil,
-		"Merge": o.RefuseMerge != nil, "Alive": o.RefuseAlive != nil,
+		"Merge": o.RejectMerge != nil, "Alive": o.RejectAlive != nil,
 	} {
 		if wanted {
 			to.FieldByName(delegate).Set(reflect.ValueOf(r))
@@ -115,35 +115,35 @@ func (r *Running[N, B]) configure(config any) error {
 }
 
 // List returns the library's Memberlist.
-func (r *Running[N, B]) List() any { return *r.list.Load() }
+func (r *Adapter[N, B]) List() any { return *r.list.Load() }
 
 // NumMembers implements [Node]. The queue calls it also while the node is being created.
-func (r *Running[N, B]) NumMembers() int {
+func (r *Adapter[N, B]) NumMembers() int {
 	if l := r.list.Load(); l != nil {
 		return (*l).NumMembers()
 	}
 	return 1
 }
 
-func (r *Running[N, B]) Join(hosts ...string) (int, error) { return (*r.list.Load()).Join(hosts) }
-func (r *Running[N, B]) Leave(timeout time.Duration) error { return (*r.list.Load()).Leave(timeout) }
-func (r *Running[N, B]) Update(timeout time.Duration) error {
+func (r *Adapter[N, B]) Join(hosts ...string) (int, error) { return (*r.list.Load()).Join(hosts) }
+func (r *Adapter[N, B]) Leave(timeout time.Duration) error { return (*r.list.Load()).Leave(timeout) }
+func (r *Adapter[N, B]) Update(timeout time.Duration) error {
 	return (*r.list.Load()).UpdateNode(timeout)
 }
-func (r *Running[N, B]) Shutdown() error            { return (*r.list.Load()).Shutdown() }
-func (r *Running[N, B]) HealthScore() int           { return (*r.list.Load()).GetHealthScore() }
-func (r *Running[N, B]) AddKey(key []byte) error    { return r.Ring.AddKey(key) }
-func (r *Running[N, B]) UseKey(key []byte) error    { return r.Ring.UseKey(key) }
-func (r *Running[N, B]) RemoveKey(key []byte) error { return r.Ring.RemoveKey(key) }
-func (r *Running[N, B]) Queued() int                { return r.Queues.NumQueued() }
+func (r *Adapter[N, B]) Shutdown() error            { return (*r.list.Load()).Shutdown() }
+func (r *Adapter[N, B]) HealthScore() int           { return (*r.list.Load()).GetHealthScore() }
+func (r *Adapter[N, B]) AddKey(key []byte) error    { return r.Ring.AddKey(key) }
+func (r *Adapter[N, B]) UseKey(key []byte) error    { return r.Ring.UseKey(key) }
+func (r *Adapter[N, B]) RemoveKey(key []byte) error { return r.Ring.RemoveKey(key) }
+func (r *Adapter[N, B]) Queued() int                { return r.Queues.NumQueued() }
 
 // Queue implements [Node].
-func (r *Running[N, B]) Queue(msg []byte) {
+func (r *Adapter[N, B]) Queue(msg []byte) {
 	r.Queues.QueueBroadcast(any(broadcast[B]{msg, r.Options.Finished}).(B))
 }
 
 // Members implements [Node].
-func (r *Running[N, B]) Members() []Member {
+func (r *Adapter[N, B]) Members() []Member {
 	nodes := (*r.list.Load()).Members()
 	all := make([]Member, len(nodes))
 	for i, n := range nodes {
@@ -160,7 +160,7 @@ func (r *Running[N, B]) Members() []Member {
 func nameOf(n any) string { return n.(fmt.Stringer).String() }
 
 // send calls f with the library's node of a member.
-func (r *Running[N, B]) send(to string, f func(l list[N], n *N, addr *net.UDPAddr) error) error {
+func (r *Adapter[N, B]) send(to string, f func(l list[N], n *N, addr *net.UDPAddr) error) error {
 	m := r.Options.Seen(to)
 	addr, err := netip.ParseAddrPort(m.Addr)
 	if err != nil {
@@ -171,17 +171,17 @@ func (r *Running[N, B]) send(to string, f func(l list[N], n *N, addr *net.UDPAdd
 }
 
 // SendBestEffort implements [Node].
-func (r *Running[N, B]) SendBestEffort(to string, msg []byte) error {
+func (r *Adapter[N, B]) SendBestEffort(to string, msg []byte) error {
 	return r.send(to, func(l list[N], n *N, _ *net.UDPAddr) error { return l.SendBestEffort(n, msg) })
 }
 
 // SendReliable implements [Node].
-func (r *Running[N, B]) SendReliable(to string, msg []byte) error {
+func (r *Adapter[N, B]) SendReliable(to string, msg []byte) error {
 	return r.send(to, func(l list[N], n *N, _ *net.UDPAddr) error { return l.SendReliable(n, msg) })
 }
 
 // Ping implements [Node].
-func (r *Running[N, B]) Ping(to string) (rtt time.Duration, err error) {
+func (r *Adapter[N, B]) Ping(to string) (rtt time.Duration, err error) {
 	err = r.send(to, func(l list[N], _ *N, addr *net.UDPAddr) (err error) {
 		rtt, err = l.Ping(to, addr)
 		return err
@@ -191,28 +191,28 @@ func (r *Running[N, B]) Ping(to string) (rtt time.Duration, err error) {
 
 // The delegates of the library.
 
-func (r *Running[N, B]) NotifyJoin(n *N)   { r.Options.Changed("join", r.Describe(n)) }
-func (r *Running[N, B]) NotifyLeave(n *N)  { r.Options.Changed("leave", r.Describe(n)) }
-func (r *Running[N, B]) NotifyUpdate(n *N) { r.Options.Changed("update", r.Describe(n)) }
-func (r *Running[N, B]) NotifyConflict(existing, other *N) {
+func (r *Adapter[N, B]) NotifyJoin(n *N)   { r.Options.Changed("join", r.Describe(n)) }
+func (r *Adapter[N, B]) NotifyLeave(n *N)  { r.Options.Changed("leave", r.Describe(n)) }
+func (r *Adapter[N, B]) NotifyUpdate(n *N) { r.Options.Changed("update", r.Describe(n)) }
+func (r *Adapter[N, B]) NotifyConflict(existing, other *N) {
 	r.Options.Conflicted(r.Describe(existing), r.Describe(other))
 }
-func (r *Running[N, B]) NotifyAlive(n *N) error { return r.Options.RefuseAlive(r.Describe(n)) }
-func (r *Running[N, B]) NotifyMerge(others []*N) error {
+func (r *Adapter[N, B]) NotifyAlive(n *N) error { return r.Options.RejectAlive(r.Describe(n)) }
+func (r *Adapter[N, B]) NotifyMerge(others []*N) error {
 	var all []Member
 	for _, n := range others {
 		all = append(all, r.Describe(n))
 	}
-	return r.Options.RefuseMerge(all)
+	return r.Options.RejectMerge(all)
 }
-func (r *Running[N, B]) AckPayload() []byte {
-	if r.Options.Answering != nil {
-		r.Options.Answering()
+func (r *Adapter[N, B]) AckPayload() []byte {
+	if r.Options.BeforeAck != nil {
+		r.Options.BeforeAck()
 	}
 	return r.Options.AckPayload
 }
-func (r *Running[N, B]) NotifyPingComplete(n *N, rtt time.Duration, payload []byte) {
-	r.Options.Answered(nameOf(n), rtt, payload)
+func (r *Adapter[N, B]) NotifyPingComplete(n *N, rtt time.Duration, payload []byte) {
+	r.Options.PingCompleted(nameOf(n), rtt, payload)
 }
 
 // broadcast is a queued user message that does not replace others.

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestSettingsReachFields(t *testing.T) {
+func TestApplySetsExportedFields(t *testing.T) {
 	config := struct {
 		Every  time.Duration
 		hidden bool

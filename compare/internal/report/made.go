@@ -38,16 +38,16 @@ func git(args ...string) string {
 	return strings.TrimSpace(string(out))
 }
 
-// Made is the first line of a result: the command that made it, when and where, and the versions.
-func Made(command string) string {
+// Provenance is the first line of a result: the command that made it, when and where, and the versions.
+func Provenance(command string) string {
 	commit := cmp.Or(git("rev-parse", "--short", "HEAD"), "unknown")
 	return fmt.Sprintf("Made by `%s` on %s at commit %s, with Go %s and %s on %s, %d cores, %s/%s.\n",
 		command, time.Now().Format(time.DateOnly), commit, strings.TrimPrefix(runtime.Version(), "go"),
-		theirVersion(), processor(), runtime.NumCPU(), runtime.GOOS, runtime.GOARCH)
+		referenceVersion(), cpuModel(), runtime.NumCPU(), runtime.GOOS, runtime.GOARCH)
 }
 
-// theirVersion returns the module to which this one compares the library. It may be a fork.
-func theirVersion() string {
+// referenceVersion returns the module to which this one compares the library. It may be a fork.
+func referenceVersion() string {
 	module, err := exec.Command("go", "list", "-m", "-f", "{{or .Replace .}}", "github.com/hashicorp/memberlist").Output()
 	if err != nil {
 		return "an unknown version of hashicorp/memberlist"
@@ -55,7 +55,7 @@ func theirVersion() string {
 	return strings.TrimSpace(string(module))
 }
 
-func processor() string {
+func cpuModel() string {
 	text, _ := os.ReadFile("/proc/cpuinfo")
 	for line := range strings.Lines(string(text)) {
 		if key, value, ok := strings.Cut(line, ":"); ok && strings.TrimSpace(key) == "model name" {

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestResultsNeedACommitThatOthersHave(t *testing.T) {
+func TestOutVarRequiresCleanPushedCommit(t *testing.T) {
 	t.Chdir(t.TempDir())
 	git := func(args ...string) {
 		t.Helper()

@@ -22,8 +22,8 @@ type Usage struct {
 	Objects, Bytes uint64
 }
 
-// Used returns the usage of this process since its start.
-func Used() Usage {
+// CurrentUsage returns the usage of this process since its start.
+func CurrentUsage() Usage {
 	s := []metrics.Sample{{Name: "/gc/heap/allocs:objects"}, {Name: "/gc/heap/allocs:bytes"}}
 	metrics.Read(s)
 	return Usage{CPU: ProcessTime(), Objects: s[0].Value.Uint64(), Bytes: s[1].Value.Uint64()}

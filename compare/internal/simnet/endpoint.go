@@ -39,26 +39,26 @@ func (t *Traffic) add(more Traffic) {
 // Endpoint is an address on the network, with a packet socket and a stream listener. Its faults
 // are those of its host or process.
 type Endpoint struct {
-	net   *Network
-	addr  netip.AddrPort
-	text  string
-	udp   *net.UDPAddr
-	tcp   *net.TCPAddr
-	place [2]float64
+	net      *Network
+	addr     netip.AddrPort
+	text     string
+	udp      *net.UDPAddr
+	tcp      *net.TCPAddr
+	position [2]float64
 
 	// receive takes a packet and reports whether there was room for it. The network calls it
 	// while it holds its mutex, so it must not block.
-	receive  func(buf []byte, from net.Addr, at time.Time) bool
-	accept   chan net.Conn
-	done     chan struct{}                       // closed by Close
-	before   func(to string) error               // may be nil
-	disguise func(netip.AddrPort) netip.AddrPort // may be nil
-	oneWrite bool
+	receive       func(buf []byte, from net.Addr, at time.Time) bool
+	accept        chan net.Conn
+	done          chan struct{}                       // closed by Close
+	beforeSend    func(to string) error               // may be nil
+	rewriteSource func(netip.AddrPort) netip.AddrPort // may be nil
+	oneWrite      bool
 
 	// protected by net.mu
 	closed          bool
 	side            int
-	refused         bool // no stream that it opens gets out
+	streamsRefused  bool // no stream that it opens gets out
 	lossIn, lossOut float64
 	traffic         Traffic
 	processor       *Processor // nil = its work takes no time
@@ -93,7 +93,7 @@ func newEndpoint(n *Network, addr netip.AddrPort) *Endpoint {
 		text:     addr.String(),
 		udp:      net.UDPAddrFromAddrPort(addr),
 		tcp:      net.TCPAddrFromAddrPort(addr),
-		place:    [2]float64{place.Float64(), place.Float64()},
+		position: [2]float64{place.Float64(), place.Float64()},
 		accept:   make(chan net.Conn, acceptBacklog),
 		done:     make(chan struct{}),
 		stallEnd: sync.NewCond(&n.mu),
@@ -120,22 +120,22 @@ func (e *Endpoint) OnPacket(receive func(buf []byte, from net.Addr, at time.Time
 
 // BeforeSend sets a function that is called before each packet is sent. It may block. If it returns an error, the
 // packet is not sent. It must be set before anything is sent.
-func (e *Endpoint) BeforeSend(f func(to string) error) { e.before = f }
+func (e *Endpoint) BeforeSend(f func(to string) error) { e.beforeSend = f }
 
-// Disguise lets all packets and streams that arrive seem to come from other addresses, as behind a gateway. It must be
+// RewriteSource lets all packets and streams that arrive seem to come from other addresses, as behind a gateway. It must be
 // set before anything arrives.
-func (e *Endpoint) Disguise(f func(from netip.AddrPort) netip.AddrPort) { e.disguise = f }
+func (e *Endpoint) RewriteSource(f func(from netip.AddrPort) netip.AddrPort) { e.rewriteSource = f }
 
 // LoseLaterWrites lets only the first Write to each stream arrive, as in a transport that makes a message of it. It must be
 // called before anything is sent.
 func (e *Endpoint) LoseLaterWrites() { e.oneWrite = true }
 
-// origin returns the address from which something seems to come.
-func (e *Endpoint) origin(from *Endpoint) netip.AddrPort {
-	if e.disguise == nil {
+// sourceAddr returns the address from which something seems to come.
+func (e *Endpoint) sourceAddr(from *Endpoint) netip.AddrPort {
+	if e.rewriteSource == nil {
 		return from.addr
 	}
-	return e.disguise(from.addr)
+	return e.rewriteSource(from.addr)
 }
 
 // Streams returns the channel of accepted streams.
@@ -187,7 +187,7 @@ func (e *Endpoint) SetSide(side int) {
 func (e *Endpoint) RefuseStreams(on bool) {
 	e.net.mu.Lock()
 	defer e.net.mu.Unlock()
-	e.refused = on
+	e.streamsRefused = on
 }
 
 // SetLoss sets loss rates for this endpoint, in addition to those of the network. With a rate of 1 it hears
@@ -210,13 +210,13 @@ func (e *Endpoint) Stall(d time.Duration, mode StallMode) {
 	e.stalled = true
 	e.stallMode = mode
 	e.stalledUntil = e.net.Now() + d
-	e.net.schedule(e.stalledUntil, (*stallOver)(e))
+	e.net.schedule(e.stalledUntil, (*stallEndEvent)(e))
 }
 
-// stallOver is the event that ends an endpoint's stall.
-type stallOver Endpoint
+// stallEndEvent is the event that ends an endpoint's stall.
+type stallEndEvent Endpoint
 
-func (o *stallOver) fire(n *Network, now time.Duration) {
+func (o *stallEndEvent) fire(n *Network, now time.Duration) {
 	e := (*Endpoint)(o)
 	if !e.stalled || now < e.stalledUntil {
 		return
@@ -225,13 +225,13 @@ func (o *stallOver) fire(n *Network, now time.Duration) {
 	out, in, streams := e.heldOut, e.heldIn, e.heldStreams
 	e.heldOut, e.heldIn, e.heldStreams = nil, nil, nil
 	for _, p := range out {
-		n.carry(e, p.peer, p.buf)
+		n.transmit(e, p.peer, p.buf)
 	}
 	for _, p := range in {
-		e.take(p.buf, p.peer)
+		e.deliver(p.buf, p.peer)
 	}
 	for _, conn := range streams {
-		e.handOver(conn)
+		e.enqueueStream(conn)
 	}
 	for s := range n.streams {
 		if s.local == e {
@@ -251,13 +251,13 @@ func (e *Endpoint) waitWhileBlocked() {
 // Send sends one packet to an address. Like a socket, it succeeds even if there is no receiver.
 // It copies the buffer.
 func (e *Endpoint) Send(buf []byte, to string) (time.Time, error) {
-	return e.give(bytes.Clone(buf), to)
+	return e.sendOwned(bytes.Clone(buf), to)
 }
 
-// give is like Send, but the network may keep the buffer.
-func (e *Endpoint) give(buf []byte, to string) (time.Time, error) {
-	if e.before != nil {
-		if err := e.before(to); err != nil {
+// sendOwned is like Send, but the network may keep the buffer.
+func (e *Endpoint) sendOwned(buf []byte, to string) (time.Time, error) {
+	if e.beforeSend != nil {
+		if err := e.beforeSend(to); err != nil {
 			return time.Time{}, err
 		}
 	}
@@ -271,7 +271,7 @@ func (e *Endpoint) give(buf []byte, to string) (time.Time, error) {
 	e.traffic.Packets++
 	e.traffic.PacketBytes += len(buf)
 	peer := n.endpoints[to]
-	if err := n.watch(e, to, buf); err != nil {
+	if err := n.callTaps(e, to, buf); err != nil {
 		return time.Time{}, err
 	}
 	switch {
@@ -279,13 +279,13 @@ func (e *Endpoint) give(buf []byte, to string) (time.Time, error) {
 	case e.stalled:
 		e.heldOut = append(e.heldOut, heldPacket{buf, peer})
 	default:
-		n.carry(e, peer, buf)
+		n.transmit(e, peer, buf)
 	}
 	return time.Now(), nil
 }
 
-// carry sends a packet. The caller holds n.mu, and the network owns buf.
-func (n *Network) carry(from, to *Endpoint, buf []byte) {
+// transmit sends a packet. The caller holds n.mu, and the network owns buf.
+func (n *Network) transmit(from, to *Endpoint, buf []byte) {
 	if !n.passes(from, to, buf) {
 		return
 	}
@@ -301,7 +301,7 @@ func (n *Network) carry(from, to *Endpoint, buf []byte) {
 		if n.happens(n.conditions.Reorder) {
 			delay += time.Duration(n.rng.Float64() * float64(n.conditions.ReorderBy))
 		}
-		n.schedule(from.handled(n.Now(), false)+delay, &datagram{buf: buf, from: from, to: to})
+		n.schedule(from.reserveCPU(n.Now(), false)+delay, &datagram{buf: buf, from: from, to: to})
 	}
 }
 
@@ -316,28 +316,28 @@ func (d *datagram) fire(n *Network, now time.Duration) {
 	switch {
 	case d.waiting:
 		d.to.unread--
-		d.to.take(d.buf, d.from)
-	case !n.open(d.from, d.to, d.buf):
+		d.to.deliver(d.buf, d.from)
+	case !n.reachable(d.from, d.to, d.buf):
 	case d.to.processor == nil:
-		d.to.take(d.buf, d.from)
+		d.to.deliver(d.buf, d.from)
 	case d.to.unread >= n.conditions.SocketQueue:
 		d.to.traffic.Overflow++
 	default:
 		d.waiting = true
 		d.to.unread++
-		n.schedule(d.to.handled(now, false), d)
+		n.schedule(d.to.reserveCPU(now, false), d)
 	}
 }
 
-// take adds an incoming packet to the socket queue. The caller holds net.mu.
-func (e *Endpoint) take(buf []byte, from *Endpoint) {
+// deliver adds an incoming packet to the socket queue. The caller holds net.mu.
+func (e *Endpoint) deliver(buf []byte, from *Endpoint) {
 	switch {
 	case e.closed:
 	case e.stalled && len(e.heldIn) < e.net.conditions.SocketQueue:
 		e.heldIn = append(e.heldIn, heldPacket{buf, from})
 	case e.stalled:
 		e.traffic.Overflow++
-	case e.receive == nil || !e.receive(buf, net.UDPAddrFromAddrPort(e.origin(from)), time.Now()):
+	case e.receive == nil || !e.receive(buf, net.UDPAddrFromAddrPort(e.sourceAddr(from)), time.Now()):
 		e.traffic.Overflow++
 	}
 }

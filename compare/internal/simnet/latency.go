@@ -34,7 +34,7 @@ type Plane struct {
 }
 
 func (p Plane) draw(rng *rand.Rand, from, to *Endpoint) time.Duration {
-	distance := math.Hypot(from.place[0]-to.place[0], from.place[1]-to.place[1]) / math.Sqrt2
+	distance := math.Hypot(from.position[0]-to.position[0], from.position[1]-to.position[1]) / math.Sqrt2
 	mean := float64(p.Base) + distance*float64(p.Diagonal)
 	return time.Duration(mean * math.Exp(p.Jitter*rng.NormFloat64()))
 }

@@ -157,8 +157,8 @@ func (n *Network) Watch(t Tap) {
 	n.taps = append(n.taps, t)
 }
 
-// watch calls the taps with a packet. The caller holds n.mu.
-func (n *Network) watch(from *Endpoint, to string, packet []byte) error {
+// callTaps calls the taps with a packet. The caller holds n.mu.
+func (n *Network) callTaps(from *Endpoint, to string, packet []byte) error {
 	if len(n.taps) == 0 {
 		return nil
 	}
@@ -269,9 +269,9 @@ func (n *Network) schedule(at time.Duration, e event) {
 	}
 }
 
-// open reports whether one endpoint can reach another with a packet, or with a stream if packet is nil. The caller
+// reachable reports whether one endpoint can reach another with a packet, or with a stream if packet is nil. The caller
 // holds n.mu.
-func (n *Network) open(from, to *Endpoint, packet []byte) bool {
+func (n *Network) reachable(from, to *Endpoint, packet []byte) bool {
 	if n.filter != nil && !n.filter(from.addr, to.addr, packet) {
 		return false
 	}
@@ -281,7 +281,7 @@ func (n *Network) open(from, to *Endpoint, packet []byte) bool {
 // passes chooses at random whether a packet or a segment of a stream arrives. The caller holds
 // n.mu.
 func (n *Network) passes(from, to *Endpoint, packet []byte) bool {
-	if !n.open(from, to, packet) {
+	if !n.reachable(from, to, packet) {
 		return false
 	}
 	pass := (1 - n.conditions.Loss) * (1 - from.lossOut) * (1 - to.lossIn)

@@ -21,62 +21,62 @@ type arrival struct {
 	at   time.Duration
 }
 
-// box collects the packets that an endpoint receives.
-type box struct {
+// receiver collects the packets that an endpoint receives.
+type receiver struct {
 	*Endpoint
 	arrivals []arrival
-	room     int // number of packets that still fit; negative means no limit
+	capacity int // number of packets that still fit; negative means no limit
 }
 
 // inNetwork runs a test in a bubble, with a network and the given number of endpoints.
-func inNetwork(t *testing.T, conditions Conditions, count int, test func(t *testing.T, n *Network, boxes []*box)) {
+func inNetwork(t *testing.T, conditions Conditions, count int, test func(t *testing.T, n *Network, receivers []*receiver)) {
 	synctest.Test(t, func(t *testing.T) {
 		n := NewNetwork(conditions, 1)
 		defer n.Close()
-		boxes := make([]*box, count)
-		for i := range boxes {
+		receivers := make([]*receiver, count)
+		for i := range receivers {
 			addr := netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, byte(i + 1)}), 7946)
-			b := &box{Endpoint: n.Listen(addr), room: -1}
+			b := &receiver{Endpoint: n.Listen(addr), capacity: -1}
 			b.OnPacket(func(buf []byte, from net.Addr, _ time.Time) bool {
-				if b.room == 0 {
+				if b.capacity == 0 {
 					return false
 				}
-				b.room--
+				b.capacity--
 				b.arrivals = append(b.arrivals, arrival{string(buf), from.String(), n.Now()})
 				return true
 			})
-			boxes[i] = b
+			receivers[i] = b
 		}
-		test(t, n, boxes)
+		test(t, n, receivers)
 	})
 }
 
-// pass lets virtual time pass, and waits until all events that are due have been handled.
-func pass(d time.Duration) {
+// advance lets virtual time pass, and waits until all events that are due have been handled.
+func advance(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
 }
 
-func (b *box) say(t *testing.T, to *box, text string) {
+func (b *receiver) send(t *testing.T, to *receiver, text string) {
 	t.Helper()
 	_, err := b.Send([]byte(text), to.Addr().String())
 	require.NoError(t, err)
 }
 
-func TestPacketArrivesAfterLatencyUnderItsSendersAddress(t *testing.T) {
-	inNetwork(t, Conditions{Latency: Fixed(3 * time.Millisecond)}, 2, func(t *testing.T, n *Network, b []*box) {
+func TestPacketArrivesAfterLatencyWithSourceAddress(t *testing.T) {
+	inNetwork(t, Conditions{Latency: Fixed(3 * time.Millisecond)}, 2, func(t *testing.T, n *Network, b []*receiver) {
 		buf := []byte("hello")
 		_, err := b[0].Send(buf, b[1].Addr().String())
 		require.NoError(t, err)
 		buf[0] = 'X' // the network has copied the buffer
-		pass(time.Second)
+		advance(time.Second)
 		require.Equal(t, []arrival{{"hello", "10.0.0.1:7946", 3 * time.Millisecond}}, b[1].arrivals)
 		require.Empty(t, b[0].arrivals)
 	})
 }
 
-func TestBeforeSendDelaysAndRefusesPackets(t *testing.T) {
-	inNetwork(t, Conditions{}, 2, func(t *testing.T, n *Network, b []*box) {
+func TestBeforeSendDelaysAndRejectsPackets(t *testing.T) {
+	inNetwork(t, Conditions{}, 2, func(t *testing.T, n *Network, b []*receiver) {
 		b[0].BeforeSend(func(to string) error {
 			time.Sleep(time.Second)
 			if to != b[1].Addr().String() {
@@ -84,20 +84,20 @@ func TestBeforeSendDelaysAndRefusesPackets(t *testing.T) {
 			}
 			return nil
 		})
-		b[0].say(t, b[1], "late")
+		b[0].send(t, b[1], "late")
 		_, err := b[0].Send([]byte("x"), "10.0.0.9:1")
 		require.ErrorIs(t, err, io.ErrClosedPipe)
-		pass(time.Second)
+		advance(time.Second)
 		require.Equal(t, []arrival{{"late", "10.0.0.1:7946", time.Second}}, b[1].arrivals)
 	})
 }
 
-func TestDisguiseHidesWhereThingsComeFrom(t *testing.T) {
-	inNetwork(t, Conditions{}, 2, func(t *testing.T, n *Network, b []*box) {
+func TestRewriteSourceAppliesToPacketsAndStreams(t *testing.T) {
+	inNetwork(t, Conditions{}, 2, func(t *testing.T, n *Network, b []*receiver) {
 		gateway := netip.MustParseAddrPort("10.255.0.1:40000")
-		b[1].Disguise(func(netip.AddrPort) netip.AddrPort { return gateway })
-		b[0].say(t, b[1], "x")
-		pass(time.Second)
+		b[1].RewriteSource(func(netip.AddrPort) netip.AddrPort { return gateway })
+		b[0].send(t, b[1], "x")
+		advance(time.Second)
 		require.Equal(t, gateway.String(), b[1].arrivals[0].from)
 		conn, err := b[0].Dial(b[1].Addr().String(), time.Second)
 		require.NoError(t, err)
@@ -107,7 +107,7 @@ func TestDisguiseHidesWhereThingsComeFrom(t *testing.T) {
 }
 
 func TestAliasLeadsToTheSameEndpoint(t *testing.T) {
-	inNetwork(t, Conditions{}, 2, func(t *testing.T, n *Network, b []*box) {
+	inNetwork(t, Conditions{}, 2, func(t *testing.T, n *Network, b []*receiver) {
 		second := netip.MustParseAddrPort("10.9.0.2:1")
 		n.Alias(b[1].Endpoint, second)
 		_, err := b[0].Send([]byte("x"), second.String())
@@ -121,7 +121,7 @@ func TestAliasLeadsToTheSameEndpoint(t *testing.T) {
 }
 
 func TestTrafficCountsEachEndpointOnce(t *testing.T) {
-	inNetwork(t, Conditions{}, 2, func(t *testing.T, n *Network, b []*box) {
+	inNetwork(t, Conditions{}, 2, func(t *testing.T, n *Network, b []*receiver) {
 		n.Alias(b[0].Endpoint, netip.MustParseAddrPort("10.9.0.2:1"))
 		_, err := b[0].Send([]byte("x"), b[1].Addr().String())
 		require.NoError(t, err)
@@ -132,8 +132,8 @@ func TestTrafficCountsEachEndpointOnce(t *testing.T) {
 	})
 }
 
-func TestLaterWritesAreLost(t *testing.T) {
-	inNetwork(t, Conditions{}, 2, func(t *testing.T, n *Network, b []*box) {
+func TestLoseLaterWritesDeliversOnlyFirstWrite(t *testing.T) {
+	inNetwork(t, Conditions{}, 2, func(t *testing.T, n *Network, b []*receiver) {
 		b[0].LoseLaterWrites()
 		conn, err := b[0].Dial(b[1].Addr().String(), time.Second)
 		require.NoError(t, err)
@@ -148,8 +148,8 @@ func TestLaterWritesAreLost(t *testing.T) {
 	})
 }
 
-func TestLANLatencyHasTheMeanAndBoundsThatItSays(t *testing.T) {
-	inNetwork(t, LAN(), 2, func(t *testing.T, n *Network, b []*box) {
+func TestLANLatencyHasExpectedMeanAndBounds(t *testing.T) {
+	inNetwork(t, LAN(), 2, func(t *testing.T, n *Network, b []*receiver) {
 		var sum time.Duration
 		const draws = 20000
 		for range draws {
@@ -163,9 +163,9 @@ func TestLANLatencyHasTheMeanAndBoundsThatItSays(t *testing.T) {
 }
 
 func TestWANLatencyGrowsWithTheDistance(t *testing.T) {
-	inNetwork(t, WAN(), 3, func(t *testing.T, n *Network, b []*box) {
-		b[0].place, b[1].place, b[2].place = [2]float64{0, 0}, [2]float64{0.1, 0}, [2]float64{1, 1}
-		mean := func(to *box) float64 {
+	inNetwork(t, WAN(), 3, func(t *testing.T, n *Network, b []*receiver) {
+		b[0].position, b[1].position, b[2].position = [2]float64{0, 0}, [2]float64{0.1, 0}, [2]float64{1, 1}
+		mean := func(to *receiver) float64 {
 			var sum time.Duration
 			for range 2000 {
 				sum += n.delay(b[0].Endpoint, to.Endpoint)
@@ -178,14 +178,14 @@ func TestWANLatencyGrowsWithTheDistance(t *testing.T) {
 }
 
 func TestLossRatesOfNetworkAndEndpointsMultiply(t *testing.T) {
-	inNetwork(t, Conditions{Loss: 0.25}, 2, func(t *testing.T, n *Network, b []*box) {
+	inNetwork(t, Conditions{Loss: 0.25}, 2, func(t *testing.T, n *Network, b []*receiver) {
 		const sent = 20000
 		count := func() float64 {
 			b[1].arrivals = nil
 			for range sent {
-				b[0].say(t, b[1], "x")
+				b[0].send(t, b[1], "x")
 			}
-			pass(time.Second)
+			advance(time.Second)
 			return float64(len(b[1].arrivals)) / sent
 		}
 		require.InDelta(t, 0.75, count(), 0.01)
@@ -200,15 +200,15 @@ func TestLossRatesOfNetworkAndEndpointsMultiply(t *testing.T) {
 	})
 }
 
-func TestDuplicatesAndReordering(t *testing.T) {
+func TestNetworkDuplicatesAndReordersPackets(t *testing.T) {
 	c := Conditions{Latency: Fixed(time.Millisecond), Duplicate: 0.1, Reorder: 0.2, ReorderBy: 100 * time.Millisecond}
-	inNetwork(t, c, 2, func(t *testing.T, n *Network, b []*box) {
+	inNetwork(t, c, 2, func(t *testing.T, n *Network, b []*receiver) {
 		const sent = 10000
 		for i := range sent {
-			b[0].say(t, b[1], fmt.Sprintf("%05d", i))
-			pass(time.Millisecond)
+			b[0].send(t, b[1], fmt.Sprintf("%05d", i))
+			advance(time.Millisecond)
 		}
-		pass(time.Second)
+		advance(time.Second)
 		require.InDelta(t, 1.1*sent, len(b[1].arrivals), 100)
 		highest, late := "", 0
 		for _, a := range b[1].arrivals {
@@ -221,32 +221,32 @@ func TestDuplicatesAndReordering(t *testing.T) {
 	})
 }
 
-func TestSocketQueueDropsWhatDoesNotFit(t *testing.T) {
-	inNetwork(t, Conditions{}, 2, func(t *testing.T, n *Network, b []*box) {
-		b[1].room = 10
+func TestSocketQueueDropsOnOverflow(t *testing.T) {
+	inNetwork(t, Conditions{}, 2, func(t *testing.T, n *Network, b []*receiver) {
+		b[1].capacity = 10
 		for range 25 {
-			b[0].say(t, b[1], "x")
+			b[0].send(t, b[1], "x")
 		}
-		pass(time.Second)
+		advance(time.Second)
 		require.Len(t, b[1].arrivals, 10)
 		require.Equal(t, 15, b[1].Traffic().Overflow)
 		require.Equal(t, Traffic{Packets: 25, PacketBytes: 25}, b[0].Traffic())
 	})
 }
 
-func TestWhatSharesAProcessorWaitsForIt(t *testing.T) {
-	inNetwork(t, Conditions{SocketQueue: 2}, 3, func(t *testing.T, n *Network, b []*box) {
+func TestProcessorSerializesWorkOfEndpoints(t *testing.T) {
+	inNetwork(t, Conditions{SocketQueue: 2}, 3, func(t *testing.T, n *Network, b []*receiver) {
 		p := NewProcessor(Cost{Packet: time.Second, Stream: 10 * time.Second})
 		b[1].RunOn(p)
 		b[2].RunOn(p)
-		b[0].say(t, b[1], "first")
-		pass(time.Second / 2)
-		b[2].say(t, b[0], "second")
-		pass(0)
+		b[0].send(t, b[1], "first")
+		advance(time.Second / 2)
+		b[2].send(t, b[0], "second")
+		advance(0)
 		for range 4 {
-			b[0].say(t, b[1], "third")
+			b[0].send(t, b[1], "third")
 		}
-		pass(time.Minute)
+		advance(time.Minute)
 		require.Len(t, b[1].arrivals, 2, "the socket holds 2 packets")
 		require.Equal(t, 1*time.Second, b[1].arrivals[0].at)
 		require.Equal(t, 2*time.Second, b[0].arrivals[0].at)
@@ -262,60 +262,60 @@ func TestWhatSharesAProcessorWaitsForIt(t *testing.T) {
 }
 
 func TestCutsAreOneWay(t *testing.T) {
-	inNetwork(t, Conditions{}, 3, func(t *testing.T, n *Network, b []*box) {
-		everybodySays := func() (heard [3]int) {
+	inNetwork(t, Conditions{}, 3, func(t *testing.T, n *Network, b []*receiver) {
+		sendAllToAll := func() (received [3]int) {
 			for i := range b {
 				b[i].arrivals = nil
 			}
 			for i := range b {
 				for j := range b {
 					if i != j {
-						b[i].say(t, b[j], "x")
+						b[i].send(t, b[j], "x")
 					}
 				}
 			}
-			pass(time.Second)
+			advance(time.Second)
 			for i := range b {
-				heard[i] = len(b[i].arrivals)
+				received[i] = len(b[i].arrivals)
 			}
-			return heard
+			return received
 		}
-		require.Equal(t, [3]int{2, 2, 2}, everybodySays())
+		require.Equal(t, [3]int{2, 2, 2}, sendAllToAll())
 		n.Cut(b[0].Endpoint, b[1].Endpoint, true)
-		require.Equal(t, [3]int{2, 1, 2}, everybodySays())
+		require.Equal(t, [3]int{2, 1, 2}, sendAllToAll())
 		n.Cut(b[0].Endpoint, b[1].Endpoint, false)
 		b[0].SetLoss(1, 0)
-		require.Equal(t, [3]int{0, 2, 2}, everybodySays())
+		require.Equal(t, [3]int{0, 2, 2}, sendAllToAll())
 		b[0].SetLoss(0, 0)
 		b[0].SetLoss(0, 1)
-		require.Equal(t, [3]int{2, 1, 1}, everybodySays())
+		require.Equal(t, [3]int{2, 1, 1}, sendAllToAll())
 		b[0].SetLoss(0, 0)
 		b[0].SetSide(1)
-		require.Equal(t, [3]int{0, 1, 1}, everybodySays())
+		require.Equal(t, [3]int{0, 1, 1}, sendAllToAll())
 		b[0].SetSide(0)
-		require.Equal(t, [3]int{2, 2, 2}, everybodySays())
+		require.Equal(t, [3]int{2, 2, 2}, sendAllToAll())
 	})
 }
 
-func TestPacketUnderWayIsLostWhenTheCutComes(t *testing.T) {
-	inNetwork(t, Conditions{Latency: Fixed(10 * time.Millisecond)}, 2, func(t *testing.T, n *Network, b []*box) {
-		b[0].say(t, b[1], "x")
-		pass(5 * time.Millisecond)
+func TestPartitionDropsPacketsInFlight(t *testing.T) {
+	inNetwork(t, Conditions{Latency: Fixed(10 * time.Millisecond)}, 2, func(t *testing.T, n *Network, b []*receiver) {
+		b[0].send(t, b[1], "x")
+		advance(5 * time.Millisecond)
 		b[1].SetSide(1)
-		pass(time.Second)
+		advance(time.Second)
 		require.Empty(t, b[1].arrivals)
 	})
 }
 
-func TestStalledProcessHearsAndSaysNothingUntilTheStallEnds(t *testing.T) {
+func TestStallDelaysPacketsInBothDirections(t *testing.T) {
 	for mode, name := range map[StallMode]string{StallBlocks: "blocks", StallQueues: "queues"} {
 		t.Run(name, func(t *testing.T) {
-			inNetwork(t, Conditions{Latency: Fixed(time.Millisecond)}, 2, func(t *testing.T, n *Network, b []*box) {
+			inNetwork(t, Conditions{Latency: Fixed(time.Millisecond)}, 2, func(t *testing.T, n *Network, b []*receiver) {
 				b[1].Stall(10*time.Second, mode)
-				b[0].say(t, b[1], "to")
-				b[1].say(t, b[0], "from")
+				b[0].send(t, b[1], "to")
+				b[1].send(t, b[0], "from")
 				returned := n.Now()
-				pass(20*time.Second - n.Now())
+				advance(20*time.Second - n.Now())
 				require.Equal(t, []arrival{{"to", "10.0.0.1:7946", 10 * time.Second}}, b[1].arrivals)
 				require.Equal(t, []arrival{{"from", "10.0.0.2:7946", 10*time.Second + time.Millisecond}}, b[0].arrivals)
 				if mode == StallBlocks {
@@ -328,28 +328,28 @@ func TestStalledProcessHearsAndSaysNothingUntilTheStallEnds(t *testing.T) {
 	}
 }
 
-func TestStalledProcessHoldsWhatItsSocketQueueHolds(t *testing.T) {
-	inNetwork(t, Conditions{SocketQueue: 5}, 2, func(t *testing.T, n *Network, b []*box) {
+func TestStallBuffersUpToSocketQueue(t *testing.T) {
+	inNetwork(t, Conditions{SocketQueue: 5}, 2, func(t *testing.T, n *Network, b []*receiver) {
 		b[1].Stall(10*time.Second, StallQueues)
 		for range 8 {
-			b[0].say(t, b[1], "x")
+			b[0].send(t, b[1], "x")
 		}
-		pass(20 * time.Second)
+		advance(20 * time.Second)
 		require.Len(t, b[1].arrivals, 5)
 		require.Equal(t, 3, b[1].Traffic().Overflow)
 	})
 }
 
-func TestStallsFollowEachOtherWithLifeBetween(t *testing.T) {
-	inNetwork(t, Conditions{}, 2, func(t *testing.T, n *Network, b []*box) {
+func TestStallDeliversPacketsBetweenRepeats(t *testing.T) {
+	inNetwork(t, Conditions{}, 2, func(t *testing.T, n *Network, b []*receiver) {
 		for i := range 3 {
 			n.After(time.Duration(i)*1500*time.Millisecond, func() { b[1].Stall(time.Second, StallBlocks) })
 		}
 		for range 45 {
-			pass(100 * time.Millisecond)
-			b[0].say(t, b[1], "x")
+			advance(100 * time.Millisecond)
+			b[0].send(t, b[1], "x")
 		}
-		pass(time.Second)
+		advance(time.Second)
 		require.Len(t, b[1].arrivals, 45)
 		for _, a := range b[1].arrivals {
 			phase := a.at % (1500 * time.Millisecond)
@@ -358,25 +358,25 @@ func TestStallsFollowEachOtherWithLifeBetween(t *testing.T) {
 	})
 }
 
-func TestClosedEndpointIsGone(t *testing.T) {
-	inNetwork(t, Conditions{}, 2, func(t *testing.T, n *Network, b []*box) {
+func TestEndpointCloseStopsTrafficAndFreesAddress(t *testing.T) {
+	inNetwork(t, Conditions{}, 2, func(t *testing.T, n *Network, b []*receiver) {
 		b[1].Close()
-		b[0].say(t, b[1], "x")
+		b[0].send(t, b[1], "x")
 		_, err := b[1].Send([]byte("x"), b[0].Addr().String())
 		require.ErrorIs(t, err, net.ErrClosed)
-		pass(time.Second)
+		advance(time.Second)
 		require.Empty(t, b[1].arrivals)
 		again := n.Listen(b[1].Addr())
-		var heard int
-		again.OnPacket(func([]byte, net.Addr, time.Time) bool { heard++; return true })
-		b[0].say(t, b[1], "x")
-		pass(time.Second)
-		require.Equal(t, 1, heard, "the address is free for the next process")
+		var received int
+		again.OnPacket(func([]byte, net.Addr, time.Time) bool { received++; return true })
+		b[0].send(t, b[1], "x")
+		advance(time.Second)
+		require.Equal(t, 1, received, "the address is free for the next process")
 	})
 }
 
 // accept waits for a stream.
-func accept(t *testing.T, b *box) net.Conn {
+func accept(t *testing.T, b *receiver) net.Conn {
 	t.Helper()
 	select {
 	case conn := <-b.Streams():
@@ -392,7 +392,7 @@ func TestStreamCarriesBytesBothWaysInOrder(t *testing.T) {
 		t.Run(fmt.Sprint(loss), func(t *testing.T) {
 			c := LAN()
 			c.Loss = loss
-			inNetwork(t, c, 2, func(t *testing.T, n *Network, b []*box) {
+			inNetwork(t, c, 2, func(t *testing.T, n *Network, b []*receiver) {
 				sent := make([]byte, 1<<20)
 				for i := range sent {
 					sent[i] = byte(i * i >> 8)
@@ -417,8 +417,8 @@ func TestStreamCarriesBytesBothWaysInOrder(t *testing.T) {
 	}
 }
 
-func TestStreamEndsAfterAllWasRead(t *testing.T) {
-	inNetwork(t, LAN(), 2, func(t *testing.T, n *Network, b []*box) {
+func TestStreamDeliversDataBeforeEOF(t *testing.T) {
+	inNetwork(t, LAN(), 2, func(t *testing.T, n *Network, b []*receiver) {
 		conn, err := b[0].Dial(b[1].Addr().String(), time.Second)
 		require.NoError(t, err)
 		_, err = conn.Write([]byte("all of it"))
@@ -434,8 +434,8 @@ func TestStreamEndsAfterAllWasRead(t *testing.T) {
 	})
 }
 
-func TestDialTakesARoundTripAndFailsAsItShould(t *testing.T) {
-	inNetwork(t, Conditions{Latency: Fixed(5 * time.Millisecond)}, 3, func(t *testing.T, n *Network, b []*box) {
+func TestDialTimingAndErrors(t *testing.T) {
+	inNetwork(t, Conditions{Latency: Fixed(5 * time.Millisecond)}, 3, func(t *testing.T, n *Network, b []*receiver) {
 		_, err := b[0].Dial(b[1].Addr().String(), time.Second)
 		require.NoError(t, err)
 		require.Equal(t, 10*time.Millisecond, n.Now())
@@ -464,7 +464,7 @@ func TestDialTakesARoundTripAndFailsAsItShould(t *testing.T) {
 }
 
 func TestStreamDeadlines(t *testing.T) {
-	inNetwork(t, LAN(), 2, func(t *testing.T, n *Network, b []*box) {
+	inNetwork(t, LAN(), 2, func(t *testing.T, n *Network, b []*receiver) {
 		conn, err := b[0].Dial(b[1].Addr().String(), time.Second)
 		require.NoError(t, err)
 		require.NoError(t, conn.SetReadDeadline(time.Now().Add(2*time.Second)))
@@ -490,7 +490,7 @@ func TestStreamDeadlines(t *testing.T) {
 }
 
 func TestStreamSurvivesAShortCut(t *testing.T) {
-	inNetwork(t, LAN(), 2, func(t *testing.T, n *Network, b []*box) {
+	inNetwork(t, LAN(), 2, func(t *testing.T, n *Network, b []*receiver) {
 		conn, err := b[0].Dial(b[1].Addr().String(), time.Second)
 		require.NoError(t, err)
 		far := accept(t, b[1])
@@ -506,8 +506,8 @@ func TestStreamSurvivesAShortCut(t *testing.T) {
 	})
 }
 
-func TestStreamOfAStalledProcess(t *testing.T) {
-	inNetwork(t, LAN(), 2, func(t *testing.T, n *Network, b []*box) {
+func TestStallBlocksStreams(t *testing.T) {
+	inNetwork(t, LAN(), 2, func(t *testing.T, n *Network, b []*receiver) {
 		b[1].Stall(10*time.Second, StallBlocks)
 		conn, err := b[0].Dial(b[1].Addr().String(), time.Second)
 		require.NoError(t, err, "the system accepts on behalf of the process")
@@ -526,8 +526,8 @@ func TestStreamOfAStalledProcess(t *testing.T) {
 	})
 }
 
-func TestStreamThatNobodyReadsAnyMoreFailsItsWriter(t *testing.T) {
-	inNetwork(t, LAN(), 2, func(t *testing.T, n *Network, b []*box) {
+func TestStreamWriteFailsAfterPeerCloses(t *testing.T) {
+	inNetwork(t, LAN(), 2, func(t *testing.T, n *Network, b []*receiver) {
 		conn, err := b[0].Dial(b[1].Addr().String(), time.Second)
 		require.NoError(t, err)
 		n.After(time.Second, func() { go accept(t, b[1]).Close() })
@@ -537,7 +537,7 @@ func TestStreamThatNobodyReadsAnyMoreFailsItsWriter(t *testing.T) {
 }
 
 func TestStreamIsResetWhenAProcessDies(t *testing.T) {
-	inNetwork(t, LAN(), 2, func(t *testing.T, n *Network, b []*box) {
+	inNetwork(t, LAN(), 2, func(t *testing.T, n *Network, b []*receiver) {
 		conn, err := b[0].Dial(b[1].Addr().String(), time.Second)
 		require.NoError(t, err)
 		far := accept(t, b[1])
@@ -549,7 +549,7 @@ func TestStreamIsResetWhenAProcessDies(t *testing.T) {
 	})
 }
 
-func TestClosingTheNetworkFailsWhoeverWaits(t *testing.T) {
+func TestNetworkCloseFailsBlockedCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := NewNetwork(LAN(), 1)
 		one := n.Listen(netip.MustParseAddrPort("10.0.0.1:1"))
@@ -566,7 +566,7 @@ func TestClosingTheNetworkFailsWhoeverWaits(t *testing.T) {
 			_, err := two.Send([]byte("x"), "10.0.0.1:1")
 			failed <- err
 		}()
-		pass(time.Second)
+		advance(time.Second)
 		n.Close()
 		require.Error(t, <-failed)
 		require.Error(t, <-failed)

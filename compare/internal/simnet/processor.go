@@ -6,8 +6,8 @@ import "time"
 // of its time, and waits until all earlier work is done. So if there is too much to do, packets
 // leave and arrive late, or are lost because the socket queue is full. Timers are not delayed.
 type Processor struct {
-	cost Cost
-	idle time.Duration // when all work so far will be done
+	cost   Cost
+	idleAt time.Duration // when all work so far will be done
 }
 
 // Cost is the processor time of one packet or segment of a stream, and of opening or accepting a
@@ -24,20 +24,20 @@ func (e *Endpoint) RunOn(p *Processor) {
 	e.processor = p
 }
 
-// work returns when something will be done that takes the given time. The caller holds net.mu.
-func (p *Processor) work(now, cost time.Duration) time.Duration {
-	p.idle = max(p.idle, now) + cost
-	return p.idle
+// reserve returns when something will be done that takes the given time. The caller holds net.mu.
+func (p *Processor) reserve(now, cost time.Duration) time.Duration {
+	p.idleAt = max(p.idleAt, now) + cost
+	return p.idleAt
 }
 
-// handled returns when the process of the endpoint will have handled one more packet, or a stream.
+// reserveCPU returns when the process of the endpoint will have handled one more packet, or a stream.
 // The caller holds net.mu.
-func (e *Endpoint) handled(now time.Duration, stream bool) time.Duration {
+func (e *Endpoint) reserveCPU(now time.Duration, stream bool) time.Duration {
 	switch {
 	case e.processor == nil:
 		return now
 	case stream:
-		return e.processor.work(now, e.processor.cost.Stream)
+		return e.processor.reserve(now, e.processor.cost.Stream)
 	}
-	return e.processor.work(now, e.processor.cost.Packet)
+	return e.processor.reserve(now, e.processor.cost.Packet)
 }

@@ -14,12 +14,12 @@ import (
 // the handshake is repeated after a second, and lost segments are repeated. There are also
 // ordered delivery, a window, deadlines, and resets.
 const (
-	segmentSize     = 1460
-	windowSize      = 256 << 10
-	handshakeRepeat = time.Second
-	segmentRepeat   = 200 * time.Millisecond
-	longestRepeat   = 60 * time.Second
-	mostRepeats     = 12
+	segmentSize      = 1460
+	windowSize       = 256 << 10
+	handshakeBackoff = time.Second
+	segmentBackoff   = 200 * time.Millisecond
+	maxBackoff       = 60 * time.Second
+	maxRetransmits   = 12
 )
 
 var errNetworkDown = errors.New("simnet: the network is closed")
@@ -62,7 +62,7 @@ const (
 func (e *Endpoint) Dial(to string, timeout time.Duration) (net.Conn, error) {
 	h := &handshake{from: e, to: to, result: make(chan dialResult, 1)}
 	e.net.mu.Lock()
-	e.net.schedule(e.handled(e.net.Now(), true), h)
+	e.net.schedule(e.reserveCPU(e.net.Now(), true), h)
 	e.net.mu.Unlock()
 	timer := time.NewTimer(timeout)
 	defer timer.Stop()
@@ -116,7 +116,7 @@ func (h *handshake) fire(n *Network, now time.Duration) {
 	case h.abandoned:
 	case h.from.closed:
 		h.result <- dialResult{err: net.ErrClosed}
-	case h.from.refused || h.arrived && peer.closed:
+	case h.from.streamsRefused || h.arrived && peer.closed:
 		h.result <- dialResult{err: syscall.ECONNREFUSED}
 	case h.arrived:
 		h.complete(n, peer, now)
@@ -127,7 +127,7 @@ func (h *handshake) fire(n *Network, now time.Duration) {
 		n.schedule(now+n.delay(h.from, peer)+n.delay(peer, h.from), h)
 	default:
 		h.tries++
-		n.schedule(now+repeatAfter(handshakeRepeat, h.tries), h)
+		n.schedule(now+backoff(handshakeBackoff, h.tries), h)
 	}
 }
 
@@ -139,32 +139,32 @@ func (h *handshake) complete(n *Network, peer *Endpoint, now time.Duration) {
 	n.streams[near], n.streams[far] = struct{}{}, struct{}{}
 	h.from.traffic.Streams++
 	h.result <- dialResult{conn: near}
-	n.schedule(now+n.delay(h.from, peer), (*accepted)(far))
+	n.schedule(now+n.delay(h.from, peer), (*streamArrival)(far))
 }
 
-// accepted is the event when a new stream reaches the listening side.
-type accepted stream
+// streamArrival is the event when a new stream reaches the listening side.
+type streamArrival stream
 
-func (a *accepted) fire(n *Network, now time.Duration) {
+func (a *streamArrival) fire(n *Network, now time.Duration) {
 	s := (*stream)(a)
 	if s.local.closed {
 		s.abort()
 		return
 	}
-	n.schedule(s.local.handled(now, true), (*noticed)(s))
+	n.schedule(s.local.reserveCPU(now, true), (*streamAccept)(s))
 }
 
-// noticed is the event when the process of the listening side has time for a new stream.
-type noticed stream
+// streamAccept is the event when the process of the listening side has time for a new stream.
+type streamAccept stream
 
-func (a *noticed) fire(*Network, time.Duration) {
+func (a *streamAccept) fire(*Network, time.Duration) {
 	if s := (*stream)(a); !s.local.closed {
-		s.local.handOver(s)
+		s.local.enqueueStream(s)
 	}
 }
 
-// handOver queues an accepted stream for the process. The caller holds net.mu.
-func (e *Endpoint) handOver(conn net.Conn) {
+// enqueueStream queues an accepted stream for the process. The caller holds net.mu.
+func (e *Endpoint) enqueueStream(conn net.Conn) {
 	if e.stalled {
 		e.heldStreams = append(e.heldStreams, conn)
 		return
@@ -176,9 +176,9 @@ func (e *Endpoint) handOver(conn net.Conn) {
 	}
 }
 
-// repeatAfter returns the pause after the given number of attempts.
-func repeatAfter(first time.Duration, tries int) time.Duration {
-	return min(first<<min(tries-1, 20), longestRepeat)
+// backoff returns the pause after the given number of attempts.
+func backoff(first time.Duration, tries int) time.Duration {
+	return min(first<<min(tries-1, 20), maxBackoff)
 }
 
 func (g *segment) fire(n *Network, now time.Duration) {
@@ -188,7 +188,7 @@ func (g *segment) fire(n *Network, now time.Duration) {
 		g.to.peer.discard(g.to)
 	case g.tries == arrived && to.processor != nil:
 		g.tries = handled
-		n.schedule(to.handled(now, false), g)
+		n.schedule(to.reserveCPU(now, false), g)
 	case g.tries < 0:
 		g.to.arrive(g)
 	case from.closed || to.closed:
@@ -197,9 +197,9 @@ func (g *segment) fire(n *Network, now time.Duration) {
 	case n.passes(from, to, nil):
 		g.tries = arrived
 		n.schedule(now+n.delay(from, to), g)
-	case g.tries < mostRepeats:
+	case g.tries < maxRetransmits:
 		g.tries++
-		n.schedule(now+repeatAfter(segmentRepeat, g.tries), g)
+		n.schedule(now+backoff(segmentBackoff, g.tries), g)
 	default:
 		g.to.peer.fail(syscall.ETIMEDOUT)
 	}
@@ -318,7 +318,7 @@ func (s *stream) send(data []byte) {
 	s.nextOut++
 	s.outstanding += len(data)
 	s.local.traffic.StreamBytes += len(data)
-	s.net.schedule(s.local.handled(s.net.Now(), false), g)
+	s.net.schedule(s.local.reserveCPU(s.net.Now(), false), g)
 }
 
 // Close implements net.Conn. What was written is still delivered.
@@ -349,7 +349,7 @@ func (s *stream) LocalAddr() net.Addr { return s.local.tcp }
 // RemoteAddr implements net.Conn.
 func (s *stream) RemoteAddr() net.Addr {
 	if s.incoming {
-		return net.TCPAddrFromAddrPort(s.local.origin(s.remote))
+		return net.TCPAddrFromAddrPort(s.local.sourceAddr(s.remote))
 	}
 	return s.remote.tcp
 }

@@ -41,12 +41,12 @@ func NewTransport[P packet, A address](e *Endpoint, streamsOnly, stripLabels boo
 	if streamsOnly {
 		return NewStreamTransport[P, A](e)
 	}
-	t := &Transport[P, A]{host: e, sender: owner{e}, packets: make(chan *P, e.net.conditions.SocketQueue), streams: e.accept}
+	t := &Transport[P, A]{host: e, sender: zeroCopySender{e}, packets: make(chan *P, e.net.conditions.SocketQueue), streams: e.accept}
 	if stripLabels {
-		t.sortStreams(stripLabel)
+		t.classifyStreams(stripLabel)
 	}
 	e.OnPacket(func(buf []byte, from net.Addr, at time.Time) bool {
-		if stripLabels && len(buf) > 1 && buf[0] == labelled {
+		if stripLabels && len(buf) > 1 && buf[0] == labelHeaderType {
 			buf = buf[min(len(buf), 2+int(buf[1])):]
 		}
 		select {
@@ -63,17 +63,17 @@ func NewTransport[P packet, A address](e *Endpoint, streamsOnly, stripLabels boo
 // nodes of a cluster must have one.
 func NewStreamTransport[P packet, A address](h Host) *Transport[P, A] {
 	t := &Transport[P, A]{host: h, sender: StreamsOnly{h}, packets: make(chan *P, DefaultSocketQueue)}
-	t.sortStreams(t.readPacket)
+	t.classifyStreams(t.readPacket)
 	return t
 }
 
-// sortStreams reads the first byte of each stream, and gives it to the library, unless take returns nil.
-func (t *Transport[P, A]) sortStreams(take func(c net.Conn, first byte) net.Conn) {
+// classifyStreams reads the first byte of each stream, and gives it to the library, unless take returns nil.
+func (t *Transport[P, A]) classifyStreams(take func(c net.Conn, first byte) net.Conn) {
 	streams := make(chan net.Conn)
 	t.streams = streams
 	sort := func(c net.Conn) {
 		first := make([]byte, 1)
-		c.SetReadDeadline(time.Now().Add(streamPatience))
+		c.SetReadDeadline(time.Now().Add(streamTimeout))
 		if _, err := io.ReadFull(c, first); err != nil {
 			c.Close()
 			return
@@ -117,8 +117,8 @@ func (t *Transport[P, A]) readPacket(c net.Conn, first byte) net.Conn {
 
 // stripLabel removes the label header of a stream, if it has one.
 func stripLabel(c net.Conn, first byte) net.Conn {
-	if first != labelled {
-		return begun{c, io.MultiReader(bytes.NewReader([]byte{first}), c)}
+	if first != labelHeaderType {
+		return prefixConn{c, io.MultiReader(bytes.NewReader([]byte{first}), c)}
 	}
 	length := make([]byte, 1)
 	io.ReadFull(c, length)
@@ -126,16 +126,16 @@ func stripLabel(c net.Conn, first byte) net.Conn {
 	return c
 }
 
-// labelled is the first byte of a label header. The length of the label follows.
-const labelled = 244
+// labelHeaderType is the first byte of a label header. The length of the label follows.
+const labelHeaderType = 244
 
-// begun is a stream of which some bytes have been read already.
-type begun struct {
+// prefixConn is a stream of which some bytes have been read already.
+type prefixConn struct {
 	net.Conn
 	rest io.Reader
 }
 
-func (b begun) Read(p []byte) (int, error) { return b.rest.Read(p) }
+func (b prefixConn) Read(p []byte) (int, error) { return b.rest.Read(p) }
 
 // FinalAdvertiseAddr returns the host's address and ignores the configuration.
 func (t *Transport[P, A]) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
@@ -181,14 +181,16 @@ type Sender interface {
 	Dial(to string, timeout time.Duration) (net.Conn, error)
 }
 
-// owner is the [Sender] whose packets the network may keep.
-type owner struct{ *Endpoint }
+// zeroCopySender is the [Sender] whose packets the network may keep.
+type zeroCopySender struct{ *Endpoint }
 
-func (o owner) Send(packet []byte, to string) (time.Time, error) { return o.give(packet, to) }
+func (o zeroCopySender) Send(packet []byte, to string) (time.Time, error) {
+	return o.sendOwned(packet, to)
+}
 
-// streamPatience is the maximum time to wait for the bytes of a packet on a stream, or for a connection
+// streamTimeout is the maximum time to wait for the bytes of a packet on a stream, or for a connection
 // to send one.
-const streamPatience = 5 * time.Second
+const streamTimeout = 5 * time.Second
 
 // The first byte of a stream between transports without datagrams is its type.
 const (
@@ -208,12 +210,12 @@ func (s StreamsOnly) Dial(to string, timeout time.Duration) (net.Conn, error) {
 func (s StreamsOnly) Send(packet []byte, to string) (time.Time, error) {
 	buf := bytes.Clone(packet)
 	go func() {
-		c, err := s.open(to, streamPatience, carriesPacket)
+		c, err := s.open(to, streamTimeout, carriesPacket)
 		if err != nil {
 			return
 		}
 		defer c.Close()
-		c.SetWriteDeadline(time.Now().Add(streamPatience))
+		c.SetWriteDeadline(time.Now().Add(streamTimeout))
 		c.Write(buf)
 	}()
 	return time.Now(), nil

@@ -14,18 +14,18 @@ import (
 
 // Message types (W5).
 const (
-	ping       = 0
-	ack        = 2
-	suspect    = 3
-	alive      = 4
-	dead       = 5
-	pushPull   = 6
-	compound   = 7
-	user       = 8
-	compressed = 9
-	encrypted  = 10
-	refusal    = 13
-	label      = 244
+	ping          = 0
+	ack           = 2
+	suspect       = 3
+	alive         = 4
+	dead          = 5
+	pushPull      = 6
+	compound      = 7
+	user          = 8
+	compressed    = 9
+	encrypted     = 10
+	errorResponse = 13
+	label         = 244
 )
 
 // Version has the version fields of a node with protocol version 2 (W66).
@@ -156,7 +156,7 @@ func User(payload []byte) []byte {
 
 // Error returns the answer of a node that refuses an exchange.
 func Error(text string) []byte {
-	return appendString(appendString([]byte{refusal, 0x81}, "Error"), text)
+	return appendString(appendString([]byte{errorResponse, 0x81}, "Error"), text)
 }
 
 // Compound returns a compound message (W16).

@@ -9,7 +9,7 @@ import (
 
 // The first packet of a new node, as recorded from a real one: a ping together with the node's
 // own alive message.
-func TestPingAndAliveAreWhatNodesSend(t *testing.T) {
+func TestPingAndAliveMatchRecordedPacket(t *testing.T) {
 	const sent = "07020045003e0085a44e6f6465a66e6f64652d62a55365714e6f01aa536f7572636541646472a40a000001aa536f7572" +
 		"63654e6f6465a66e6f64652d61aa536f75726365506f7274cd1f0a0486a441646472a40a000001ab496e6361726e6174696f6e01" +
 		"a44d657461a0a44e6f6465a66e6f64652d61a4506f7274cd1f0aa356736ea6010502000000"
@@ -24,7 +24,7 @@ func TestPingAndAliveAreWhatNodesSend(t *testing.T) {
 	require.Error(t, err)
 }
 
-func TestFillLosesNothing(t *testing.T) {
+func TestFillKeepsAllMessages(t *testing.T) {
 	msgs := make([][]byte, 1000)
 	for i := range msgs {
 		msgs[i] = make([]byte, 10+i%90)

@@ -24,11 +24,11 @@ type Worker struct {
 	Args  []string      // arguments of the process, which must call Serve
 	Limit time.Duration // maximum time for a job
 
-	process *exec.Cmd
-	jobs    io.WriteCloser
-	results *bufio.Reader
-	stderr  *bytes.Buffer
-	late    atomic.Bool // the limit has passed
+	process  *exec.Cmd
+	jobs     io.WriteCloser
+	results  *bufio.Reader
+	stderr   *bytes.Buffer
+	timedOut atomic.Bool // the limit has passed
 }
 
 func (w *Worker) start() error {
@@ -73,7 +73,7 @@ func (w *Worker) Do(job, outcome any) error {
 	}
 	process := w.process.Process
 	timer := time.AfterFunc(w.Limit, func() {
-		w.late.Store(true)
+		w.timedOut.Store(true)
 		// A Go program prints its goroutines after this signal.
 		if process.Signal(syscall.SIGQUIT) != nil {
 			process.Kill()
@@ -85,34 +85,34 @@ func (w *Worker) Do(job, outcome any) error {
 		return err
 	}
 	if _, err := w.jobs.Write(append(text, '\n')); err != nil {
-		return w.died(err)
+		return w.exitError(err)
 	}
 	// The second line means that the bubble has ended without a panic.
 	for _, into := range []any{outcome, new(bool)} {
-		answer, err := w.results.ReadBytes('\n')
+		line, err := w.results.ReadBytes('\n')
 		if err != nil {
-			return w.died(err)
+			return w.exitError(err)
 		}
-		if err := json.Unmarshal(answer, into); err != nil { // a test that panics first writes this here
-			return w.died(fmt.Errorf("it said %q", answer))
+		if err := json.Unmarshal(line, into); err != nil { // a test that panics first writes this here
+			return w.exitError(fmt.Errorf("it said %q", line))
 		}
 	}
 	return nil
 }
 
-// died stops the worker and returns an error with the end of its output.
-func (w *Worker) died(err error) error {
+// exitError stops the worker and returns an error with the end of its output.
+func (w *Worker) exitError(err error) error {
 	w.Stop()
-	if w.late.Swap(false) {
-		return fmt.Errorf("the job took longer than %s; the goroutines are in %s", w.Limit, w.saveWords())
+	if w.timedOut.Swap(false) {
+		return fmt.Errorf("the job took longer than %s; the goroutines are in %s", w.Limit, w.saveStderr())
 	}
-	words, _, _ := strings.Cut(w.stderr.String(), "\n\n")
-	return fmt.Errorf("the worker process ended: %w: %.2000s", err, words)
+	summary, _, _ := strings.Cut(w.stderr.String(), "\n\n")
+	return fmt.Errorf("the worker process ended: %w: %.2000s", err, summary)
 }
 
-// saveWords writes the last output of the worker to a file. It returns the name of the file, or
+// saveStderr writes the last output of the worker to a file. It returns the name of the file, or
 // the reason why there is none.
-func (w *Worker) saveWords() string {
+func (w *Worker) saveStderr() string {
 	f, err := os.CreateTemp("", "goroutines-*.txt")
 	if err != nil {
 		return err.Error()
@@ -151,7 +151,7 @@ func Each[J any](number int, args []string, limit time.Duration, jobs []J, do fu
 func Serve[J, O any](do func(t *testing.T, job J, report func(O))) {
 	serve := func(t *testing.T) {
 		jobs, results := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout)
-		say := func(what any) {
+		encode := func(what any) {
 			if err := results.Encode(what); err != nil {
 				t.Error(err)
 			}
@@ -164,8 +164,8 @@ func Serve[J, O any](do func(t *testing.T, job J, report func(O))) {
 				}
 				return
 			}
-			do(t, job, func(outcome O) { say(outcome) })
-			say(true)
+			do(t, job, func(outcome O) { encode(outcome) })
+			encode(true)
 		}
 	}
 	testing.Main(func(string, string) (bool, error) { return true, nil },

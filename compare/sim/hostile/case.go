@@ -23,7 +23,7 @@ type Case struct {
 	Bound string // the limit, as documented
 	Why   string // the effect on a node without the limit
 
-	run  func(*stage) Outcome
+	run  func(*testbed) Outcome
 	real bool // runs in real time, since virtual time stops while a goroutine waits for a mutex
 	// Slow reports whether the case takes minutes with v0.7.0. Such a case is not repeated, and
 	// the tests leave it out.
@@ -72,7 +72,7 @@ func (c *Case) Run(t *testing.T, lib node.Library, quick bool) Outcome {
 	defer close(heap.done)
 	var o Outcome
 	act := func(afterwards time.Duration) {
-		s := newStage(lib, quick, heap)
+		s := newTestbed(lib, quick, heap)
 		o = c.run(s)
 		o.In, o.CPU = s.in, s.cpu
 		s.Stop()

@@ -20,7 +20,7 @@ var claimCases = []*Case{{
 	Unit:  Seconds, What: "time until all nodes list each other again", Limit: 60,
 	Bound: "A node that has left is searched for like a lost one while it is in the member table, and gets its departure with each ping. If it is still there, it refutes.",
 	Why:   "Nothing is sent to a node that has left, so the node does not learn of its departure.",
-	run:   forgedDepartures,
+	run:   forgedLeaves,
 }, {
 	Name:  "stolen-name",
 	Title: "A name moved to another address",
@@ -36,7 +36,7 @@ var claimCases = []*Case{{
 	Unit:  Seconds, What: "time until no node lists it", Limit: 60,
 	Bound: "A node refutes messages that others send in its name. After the highest incarnation it continues with the lowest one.",
 	Why:   "Programs find their peers by the metadata. A node corrects it with a higher incarnation, but there is none above the highest.",
-	run:   madeUpMetadata,
+	run:   forgedMetadata,
 }, {
 	Name:  "claimed-addresses",
 	Title: "Claims to the address of a third party",
@@ -52,7 +52,7 @@ var claimCases = []*Case{{
 	Unit:  Number, What: "packets and connections sent there in a minute", Limit: 3000,
 	Bound: "Of the suspects at one address that never answered, 8 per second get the accusation. 8 are asked before they are declared dead in 16 times `ProbeTimeout`, and the others wait for their turn. The remaining packets are the probes and the gossip that all members get.",
 	Why:   "A suspect gets the accusation and another probe, so that it can refute. Thousands of suspects may have the address of a third party.",
-	run:   accusedStrangers, harmless: true,
+	run:   accusedUnverified, harmless: true,
 }, {
 	Name:  "list-of-departures",
 	Title: "A list of departures",
@@ -60,7 +60,7 @@ var claimCases = []*Case{{
 	Unit:  Times, What: "processor time of a minute, compared with 2,500 members", Limit: 24,
 	Bound: "The work is proportional to the length of the list, which gives ×8; its square would give ×64. However many members leave at once, one of them is asked per `ProbeInterval` whether it is still there.",
 	Why:   "If a node searches the whole list of members for each entry, the time grows with the square of their number. The lock is held during this time.",
-	run:   func(s *stage) Outcome { return growth(s, 0, left) }, harmless: true,
+	run:   func(s *testbed) Outcome { return cpuGrowth(s, 0, left) }, harmless: true,
 }, {
 	Name:  "list-of-suspects",
 	Title: "A list of suspects",
@@ -68,7 +68,7 @@ var claimCases = []*Case{{
 	Unit:  Times, What: "processor time of a minute, compared with 2,500 members", Limit: 24,
 	Bound: "As above. Relays are chosen from at most a thousand members.",
 	Why:   "A suspect is probed, also through relays, before it is declared dead. v0.7.0 drops suspects that it does not know.",
-	run:   func(s *stage) Outcome { return growth(s, suspect) }, harmless: true,
+	run:   func(s *testbed) Outcome { return cpuGrowth(s, suspect) }, harmless: true,
 }}
 
 // States of members in a full exchange.
@@ -77,20 +77,20 @@ const (
 	left    = 3
 )
 
-// three starts a cluster of three nodes.
-func (s *stage) three() []*victim {
-	nodes := []*victim{s.node(Setup{}), s.node(Setup{}), s.node(Setup{})}
+// startThree starts a cluster of three nodes.
+func (s *testbed) startThree() []*victim {
+	nodes := []*victim{s.startMember(Setup{}), s.startMember(Setup{}), s.startMember(Setup{})}
 	time.Sleep(10 * time.Second)
 	return nodes
 }
 
-// restored measures the time until three nodes list each other correctly again: at their own
+// awaitRestored measures the time until three nodes list each other correctly again: at their own
 // addresses, without metadata.
-func restored(s *stage, nodes []*victim) Outcome {
-	return whole(time.Now(), time.Duration(s.count(60, 10))*time.Minute, func() bool {
+func awaitRestored(s *testbed, nodes []*victim) Outcome {
+	return awaitStable(time.Now(), time.Duration(s.count(60, 10))*time.Minute, func() bool {
 		for _, v := range nodes {
 			for i, other := range nodes {
-				if m := record(v, fmt.Sprintf("n%d", i+1)); m.Addr != other.Addr.String() || m.Meta != "" {
+				if m := findMember(v, fmt.Sprintf("n%d", i+1)); m.Addr != other.Addr.String() || m.Meta != "" {
 					return false
 				}
 			}
@@ -99,35 +99,35 @@ func restored(s *stage, nodes []*victim) Outcome {
 	})
 }
 
-func forgedDepartures(s *stage) Outcome {
-	nodes, attacker := s.three(), s.source(1)
+func forgedLeaves(s *testbed) Outcome {
+	nodes, attacker := s.startThree(), s.source(1)
 	for i, v := range nodes {
-		var news [][]byte
+		var updates [][]byte
 		for _, gone := range slices.Delete([]string{"n1", "n2", "n3"}, i, i+1) {
-			news = append(news, wire.Dead(gone, 5, gone))
+			updates = append(updates, wire.Dead(gone, 5, gone))
 		}
-		attacker.post(wire.Compound(news), v)
+		attacker.post(wire.Compound(updates), v)
 	}
 	time.Sleep(time.Millisecond)
-	return restored(s, nodes)
+	return awaitRestored(s, nodes)
 }
 
-func stolenName(s *stage) Outcome {
-	nodes, attacker := s.three(), s.source(1)
+func stolenName(s *testbed) Outcome {
+	nodes, attacker := s.startThree(), s.source(1)
 	attacker.send(wire.Compound([][]byte{wire.Dead("n3", 5, "n3"), wire.Alive(member("n3", 6))}), nodes[0])
-	return restored(s, nodes)
+	return awaitRestored(s, nodes)
 }
 
-func madeUpMetadata(s *stage) Outcome {
-	nodes, attacker := s.three(), s.source(1)
+func forgedMetadata(s *testbed) Outcome {
+	nodes, attacker := s.startThree(), s.source(1)
 	claim := wire.Member{Name: "n3", Addr: []byte{10, 0, 0, 3}, Port: 7946, Meta: []byte("made up"), Incarnation: math.MaxUint32}
 	attacker.send(wire.Alive(claim), nodes[0])
-	return restored(s, nodes)
+	return awaitRestored(s, nodes)
 }
 
 // claimedAddresses sends messages in which forged members at the attacker's address move to
 // another one.
-func claimedAddresses(s *stage) Outcome {
+func claimedAddresses(s *testbed) Outcome {
 	var known, moved [][]byte
 	for i := range 500 {
 		m := member(name(i), 1)
@@ -138,8 +138,8 @@ func claimedAddresses(s *stage) Outcome {
 	return sentToThird(s, known, moved)
 }
 
-// accusedStrangers accuses forged members at the address of a third party.
-func accusedStrangers(s *stage) Outcome {
+// accusedUnverified accuses forged members at the address of a third party.
+func accusedUnverified(s *testbed) Outcome {
 	var known, accused [][]byte
 	for i := range 500 {
 		m := member(name(i), 1)
@@ -152,8 +152,8 @@ func accusedStrangers(s *stage) Outcome {
 
 // sentToThird counts the packets and connections that a third party gets in a minute. The node
 // gets some messages once, and others repeatedly for ten seconds.
-func sentToThird(s *stage, once, often [][]byte) Outcome {
-	v, attacker, third := s.three()[0], s.source(1), s.source(2)
+func sentToThird(s *testbed, once, often [][]byte) Outcome {
+	v, attacker, third := s.startThree()[0], s.source(1), s.source(2)
 	first, _ := wire.Fill(once, 60_000)
 	then, _ := wire.Fill(often, 60_000)
 	var connections atomic.Int64
@@ -161,7 +161,7 @@ func sentToThird(s *stage, once, often [][]byte) Outcome {
 		connections.Add(1)
 		_ = conn.Close()
 	})
-	s.spend(func() {
+	s.measureCPU(func() {
 		attacker.sendAll(first, v)
 		for range 100 {
 			attacker.sendAll(then, v)
@@ -173,20 +173,20 @@ func sentToThird(s *stage, once, often [][]byte) Outcome {
 	return Outcome{Amount: float64(third.packets.Load() + connections.Load())}
 }
 
-// growth compares the processor time for long lists with that for lists of an eighth of the
+// cpuGrowth compares the processor time for long lists with that for lists of an eighth of the
 // length. If the work is proportional to the length, the result is eight. The lists are full
 // exchanges of the same members in several states.
-func growth(s *stage, states ...byte) Outcome {
+func cpuGrowth(s *testbed, states ...byte) Outcome {
 	attacker := s.source(1)
-	few := listed(s, attacker, 2500, states)
+	few := pushPullCPU(s, attacker, 2500, states)
 	s.in, s.cpu = 0, 0
-	many := listed(s, attacker, 20_000, states)
+	many := pushPullCPU(s, attacker, 20_000, states)
 	return Outcome{Amount: many.Seconds() / few.Seconds()}
 }
 
-// listed returns the processor time of a minute in which a new node gets lists.
-func listed(s *stage, attacker *source, length int, states []byte) time.Duration {
-	v := s.loner(Setup{}, len(s.Up())+1)
+// pushPullCPU returns the processor time of a minute in which a new node gets lists.
+func pushPullCPU(s *testbed, attacker *source, length int, states []byte) time.Duration {
+	v := s.startUnjoined(Setup{}, len(s.Up())+1)
 	defer v.Shutdown()
 	var lists [][]byte
 	for i, state := range states {
@@ -197,7 +197,7 @@ func listed(s *stage, attacker *source, length int, states []byte) time.Duration
 		}
 		lists = append(lists, wire.PushPull(members, false, nil))
 	}
-	s.spend(func() {
+	s.measureCPU(func() {
 		for _, list := range lists {
 			_, _ = io.Copy(io.Discard, attacker.open(list, v))
 		}

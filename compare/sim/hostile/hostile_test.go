@@ -12,7 +12,7 @@ import (
 
 // With little input, this library keeps its documented limits. v0.7.0 exceeds them with the
 // same input, unless the case is harmless to it.
-func TestLimitsHoldHereAndNotInTheReference(t *testing.T) {
+func TestLimitsHoldUnderHostileInput(t *testing.T) {
 	for _, c := range Cases() {
 		if c.Slow || c.Unit == Times { // the ratio of two processor times depends on the load of the machine
 			continue
@@ -30,7 +30,7 @@ func TestLimitsHoldHereAndNotInTheReference(t *testing.T) {
 	}
 }
 
-func TestCheckRefusesWhatIsOverTheLimitWasStoppedOrFailed(t *testing.T) {
+func TestCheckRejectsExcessiveStoppedAndFailedOutcomes(t *testing.T) {
 	c := &Case{Name: "x", Limit: 10}
 	require.NoError(t, c.Check(Outcome{Amount: 10}))
 	require.Error(t, c.Check(Outcome{Amount: 11}))
@@ -38,7 +38,7 @@ func TestCheckRefusesWhatIsOverTheLimitWasStoppedOrFailed(t *testing.T) {
 	require.Error(t, c.Check(Outcome{Amount: 1, Failed: true}))
 }
 
-func TestMedianIsTheOutcomeInTheMiddle(t *testing.T) {
+func TestMedianSelectsMiddleOutcome(t *testing.T) {
 	m := Median([]Outcome{{Amount: 3, CPU: 1}, {Amount: 1, CPU: 2}, {Amount: 2, CPU: 3, Note: "middle"}})
 	require.Equal(t, Outcome{Amount: 2, CPU: 2, Note: "middle"}, m)
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/wire"
 )
 
-// run returns a text of one repeated letter, which compresses well.
-func run(i, length int) string { return strings.Repeat(string(rune('a'+i%26)), length) }
+// repeatLetter returns a text of one repeated letter, which compresses well.
+func repeatLetter(i, length int) string { return strings.Repeat(string(rune('a'+i%26)), length) }
 
 // sizeOf returns the size of the i-th value. v0.7.0 does not limit the decompressed size of a
 // packet. This library limits it in relation to the size of the packet, so there are values on
@@ -36,8 +36,8 @@ func each(n int, message func(i int) []byte) [][]byte {
 	return messages
 }
 
-// many returns a packet with n copies of a message: compounds of compounds, compressed.
-func many(n int, message []byte) []byte {
+// packCopies returns a packet with n copies of a message: compounds of compounds, compressed.
+func packCopies(n int, message []byte) []byte {
 	inner := each(255, func(int) []byte { return message })
 	return wire.Compress(wire.Compound(each(n/255, func(int) []byte { return wire.Compound(inner) })))
 }
@@ -67,7 +67,7 @@ func frameHead(size uint32) []byte { return binary.BigEndian.AppendUint32([]byte
 // the code for the longest run of a byte, and has no end. It is compressed twice.
 func bomb() []byte {
 	const unpacked, ramp = 40 << 20, 1010 // a longer ramp would make the message longer
-	w := &codes{width: 9, next: 257}
+	w := &lzwWriter{width: 9, next: 257}
 	w.put(256) // the clear code
 	w.put('a')
 	for have, longest := 1, 1; have <= unpacked; have += longest {
@@ -78,8 +78,8 @@ func bomb() []byte {
 	return wire.Compress(append(packed, w.out...))
 }
 
-// codes writes an LZW stream, one code at a time.
-type codes struct {
+// lzwWriter writes an LZW stream, one code at a time.
+type lzwWriter struct {
 	out   []byte
 	bits  uint64
 	have  int
@@ -87,7 +87,7 @@ type codes struct {
 	next  int // the entry that the decoder adds next
 }
 
-func (w *codes) put(code int) {
+func (w *lzwWriter) put(code int) {
 	w.bits |= uint64(code) << w.have
 	for w.have += w.width; w.have >= 8; w.have -= 8 {
 		w.out = append(w.out, byte(w.bits))
@@ -105,9 +105,9 @@ func (w *codes) put(code int) {
 	}
 }
 
-// relabelled returns an encrypted message whose version was changed from 1 to 0. The version is
+// downgrade returns an encrypted message whose version was changed from 1 to 0. The version is
 // not authenticated. The last bytes of the message look like padding.
-func relabelled(key []byte, length int) []byte {
+func downgrade(key []byte, length int) []byte {
 	text := append(bytes.Repeat([]byte{'x'}, length-1), 1)
 	box := wire.Seal(key, nil, wire.User(text))
 	box[0] = 0

@@ -17,7 +17,7 @@ var membershipCases = []*Case{{
 	Unit:  Seconds, What: "time until all nodes list it again", Limit: 60,
 	Bound: "An accusation counts only if it can be refuted: its incarnation is at most 2³² − 2, and at most 2²⁰ above the recorded one.",
 	Why:   "A node refutes an accusation with a higher incarnation, but there is none above the highest. In v0.7.0 the node continues with the lowest incarnation, which the others ignore.",
-	run:   func(s *stage) Outcome { return unrefutable(s, false) },
+	run:   func(s *testbed) Outcome { return unrefutable(s, false) },
 }, {
 	Name:  "unrefutable-restart",
 	Title: "An accusation that cannot be refuted, and a restart",
@@ -25,7 +25,7 @@ var membershipCases = []*Case{{
 	Unit:  Seconds, What: "time until all nodes list it again", Limit: 60,
 	Bound: "As above. If a node returns with an incarnation far below the recorded one, its record is replaced.",
 	Why:   "A restarted node begins with incarnation 1 again, which is below that of the accusation.",
-	run:   func(s *stage) Outcome { return unrefutable(s, true) }, harmless: true,
+	run:   func(s *testbed) Outcome { return unrefutable(s, true) }, harmless: true,
 }, {
 	Name:  "chain-of-accusations",
 	Title: "A chain of accusations",
@@ -41,16 +41,16 @@ var membershipCases = []*Case{{
 	Unit:  Seconds, What: "time from the end of the split until both list each other", Limit: 60,
 	Bound: "A node searches for at most 4096 lost nodes. When there is no room, one that never answered is replaced. `ReconnectInterval` and `ReconnectTimeout` control the search.",
 	Why:   "A node remembers lost nodes to search for them, and this memory can become full. v0.7.0 does not search for lost nodes.",
-	run:   madeUpDead,
+	run:   forgedDeadNodes,
 }, {
 	Name:  "long-names-accused",
 	Title: "Accusations of nodes with long names",
 	Input: "Accusations of unknown nodes with names of 0.9 and 16 MiB, compressed",
 	Unit:  Bytes, What: "heap held a minute later", Limit: 2 << 20,
 	Bound: "A name has at most 512 bytes, and accusations of unknown nodes are not kept. The buffer with the decompressed data of the last packet, at most 1 MiB, is kept until the next packet.",
-	run: func(s *stage) Outcome {
-		return heldBy(s, each(s.count(12, 6), func(i int) []byte {
-			return wire.Compress(wire.Suspect(run(i/2, sizeOf(i)), 1, "x"))
+	run: func(s *testbed) Outcome {
+		return retainedByPackets(s, each(s.count(12, 6), func(i int) []byte {
+			return wire.Compress(wire.Suspect(repeatLetter(i/2, sizeOf(i)), 1, "x"))
 		}))
 	},
 	harmless: true,
@@ -61,8 +61,8 @@ var membershipCases = []*Case{{
 	Unit:  Bytes, What: "heap held a minute later", Limit: 2 << 20,
 	Bound: "A name has at most 512 bytes, metadata at most 512 (`MetaMaxSize`), a list of versions at most 16, and the address is an IP address. The limit of the buffer is as above.",
 	Why:   "The member is kept. So is the broadcast about it, which does not fit into any packet and stays in the queue.",
-	run: func(s *stage) Outcome {
-		return heldBy(s, each(s.count(12, 6), func(i int) []byte {
+	run: func(s *testbed) Outcome {
+		return retainedByPackets(s, each(s.count(12, 6), func(i int) []byte {
 			m := member(name(i), 1)
 			m.Meta = bytes.Repeat([]byte{byte(i)}, sizeOf(i))
 			return wire.Compress(wire.Alive(m))
@@ -75,7 +75,7 @@ var membershipCases = []*Case{{
 	Unit:  Number, What: "such members listed at once, and ten minutes later", Limit: 0,
 	Bound: "An address has 4 or 16 bytes.",
 	Why:   "The program and all other nodes learn of members to which nothing can be sent.",
-	run:   absurdAddresses,
+	run:   invalidAddresses,
 }, {
 	Name:  "nameless-member",
 	Title: "A member without a name",
@@ -91,7 +91,7 @@ var membershipCases = []*Case{{
 	Unit:  Seconds, What: "time until a new node can join", Limit: 1,
 	Bound: "A node does not become a member if this node does not support its version. A full exchange checks only nodes that one side does not know yet.",
 	Why:   "In a full exchange the versions of all members must be compatible, so a single forged one makes all exchanges fail.",
-	run:   madeUpVersions,
+	run:   forgedVersions,
 }, {
 	Name:  "pinged-strangers",
 	Title: "Members at the address of a third party",
@@ -99,7 +99,7 @@ var membershipCases = []*Case{{
 	Unit:  Number, What: "packets sent there in three hours", Limit: 2500,
 	Bound: "Lost nodes are searched for during `ReconnectTimeout`. All those that never answered get half as many pings together as one other lost node. All other packets are sent in the first minute. There are more of them than with v0.7.0, because each member probes a suspect again, also through relays, before it declares it dead. This protects living members from being declared dead.",
 	Why:   "Members are pinged and suspected, and lost members are searched for. v0.7.0 does not search for lost members.",
-	run:   pingedStrangers, harmless: true,
+	run:   pingedUnverified, harmless: true,
 }, {
 	Name:  "suspicions",
 	Title: "Repeated suspicions",
@@ -112,8 +112,8 @@ var membershipCases = []*Case{{
 
 // unrefutable declares a member of a cluster of three dead with the highest incarnation, and
 // measures the time until all nodes list each other again for a minute.
-func unrefutable(s *stage, restart bool) Outcome {
-	nodes := s.three()
+func unrefutable(s *testbed, restart bool) Outcome {
+	nodes := s.startThree()
 	s.source(1).send(wire.Dead("n3", math.MaxUint32, "n2"), nodes[0])
 	start := time.Now()
 	if restart {
@@ -121,23 +121,23 @@ func unrefutable(s *stage, restart bool) Outcome {
 		s.Kill(3)
 		time.Sleep(time.Second)
 		start = time.Now()
-		nodes[2] = s.loner(Setup{}, 3)
+		nodes[2] = s.startUnjoined(Setup{}, 3)
 		_ = join(nodes[2], nodes[0].Addr) // it may fail any number of times
 	}
-	return s.third(nodes, start, 24*60)
+	return s.awaitThird(nodes, start, 24*60)
 }
 
-// third returns the time until the third node and the others list each other, at most some minutes.
-func (s *stage) third(nodes []*victim, start time.Time, most int) Outcome {
+// awaitThird returns the time until the third node and the others list each other, at most some minutes.
+func (s *testbed) awaitThird(nodes []*victim, start time.Time, most int) Outcome {
 	a, b, x := nodes[0], nodes[1], nodes[2]
-	return whole(start, time.Duration(s.count(most, 10))*time.Minute, func() bool {
+	return awaitStable(start, time.Duration(s.count(most, 10))*time.Minute, func() bool {
 		return lists(a, "n3") && lists(b, "n3") && lists(x, "n1") && lists(x, "n2")
 	})
 }
 
-func chainOfAccusations(s *stage) Outcome {
-	nodes, attacker := s.three(), s.source(1)
-	s.spend(func() {
+func chainOfAccusations(s *testbed) Outcome {
+	nodes, attacker := s.startThree(), s.source(1)
+	s.measureCPU(func() {
 		for _, incarnation := range chain() {
 			for _, v := range nodes {
 				attacker.send(wire.Suspect("n3", incarnation, "n2"), v)
@@ -145,7 +145,7 @@ func chainOfAccusations(s *stage) Outcome {
 			time.Sleep(200 * time.Millisecond) // until the refutation has spread
 		}
 	})
-	return s.third(nodes, time.Now(), 60)
+	return s.awaitThird(nodes, time.Now(), 60)
 }
 
 // chain returns incarnations up to the highest. None is far from the one before.
@@ -159,8 +159,8 @@ func chain() []uint32 {
 	return append(incarnations, math.MaxUint32-step, math.MaxUint32-2, math.MaxUint32-1, math.MaxUint32)
 }
 
-// whole returns the time until good returns true, and continues to do so for a minute.
-func whole(start time.Time, limit time.Duration, good func() bool) Outcome {
+// awaitStable returns the time until good returns true, and continues to do so for a minute.
+func awaitStable(start time.Time, limit time.Duration, good func() bool) Outcome {
 	since := time.Now()
 	for time.Since(start) < limit {
 		time.Sleep(100 * time.Millisecond)
@@ -174,35 +174,35 @@ func whole(start time.Time, limit time.Duration, good func() bool) Outcome {
 	return Outcome{Amount: limit.Seconds(), Stopped: true}
 }
 
-func madeUpDead(s *stage) Outcome {
-	a, b := s.node(Setup{}), s.node(Setup{})
+func forgedDeadNodes(s *testbed) Outcome {
+	a, b := s.startMember(Setup{}), s.startMember(Setup{})
 	attacker := s.source(1)
 	time.Sleep(10 * time.Second)
 	n := s.count(8192, 5000)
-	var news [][]byte
+	var updates [][]byte
 	for i := range n {
-		news = append(news, wire.Alive(member(name(i), 1)), wire.Dead(name(i), 1, "n2"))
+		updates = append(updates, wire.Alive(member(name(i), 1)), wire.Dead(name(i), 1, "n2"))
 	}
-	packets, _ := wire.Fill(news, 1400)
-	s.spend(func() { attacker.sendAll(packets, a) })
+	packets, _ := wire.Fill(updates, 1400)
+	s.measureCPU(func() { attacker.sendAll(packets, a) })
 	s.Isolate(b.Number).For(5 * time.Minute)
-	return whole(time.Now(), time.Hour, func() bool { return lists(a, "n2") && lists(b, "n1") })
+	return awaitStable(time.Now(), time.Hour, func() bool { return lists(a, "n2") && lists(b, "n1") })
 }
 
-// heldBy measures the memory that a node holds a minute after it got the packets.
-func heldBy(s *stage, packets [][]byte) Outcome {
-	v, attacker := s.node(Setup{}), s.source(1)
+// retainedByPackets measures the memory that a node holds a minute after it got the packets.
+func retainedByPackets(s *testbed, packets [][]byte) Outcome {
+	v, attacker := s.startMember(Setup{}), s.source(1)
 	var o Outcome
-	o.Amount = s.held(packets, func() {
+	o.Amount = s.retainedHeap(packets, func() {
 		o.Stopped = attacker.sendAll(packets, v)
 		time.Sleep(time.Minute)
 	})
 	return o
 }
 
-func absurdAddresses(s *stage) Outcome {
-	v, attacker := s.node(Setup{}), s.source(1)
-	s.spend(func() {
+func invalidAddresses(s *testbed) Outcome {
+	v, attacker := s.startMember(Setup{}), s.source(1)
+	s.measureCPU(func() {
 		for i, length := range []int{0, 3, 5, 1000, 65536} {
 			m := member(name(i), 1)
 			m.Addr = make([]byte, length)
@@ -214,21 +214,21 @@ func absurdAddresses(s *stage) Outcome {
 	return Outcome{Amount: float64(listed), Note: fmt.Sprintf("then %d", len(v.Members())-1)}
 }
 
-func suspicions(s *stage) Outcome {
-	v, attacker := s.node(Setup{}), s.source(1)
+func suspicions(s *testbed) Outcome {
+	v, attacker := s.startMember(Setup{}), s.source(1)
 	attacker.send(wire.Alive(member("b", 1)), v)
 	attacker.send(wire.Alive(member("c", 1)), v)
 	time.Sleep(100 * time.Millisecond)
-	var news [][]byte
+	var updates [][]byte
 	for i := range uint32(s.count(100_000, 10_000)) {
-		news = append(news, wire.Suspect("b", i+1, "c"), wire.Alive(member("b", i+2)))
+		updates = append(updates, wire.Suspect("b", i+1, "c"), wire.Alive(member("b", i+2)))
 	}
-	packets, _ := wire.Fill(news, 60_000)
-	return Outcome{Amount: s.held(packets, func() { attacker.sendAll(packets, v) })}
+	packets, _ := wire.Fill(updates, 60_000)
+	return Outcome{Amount: s.retainedHeap(packets, func() { attacker.sendAll(packets, v) })}
 }
 
-func namelessMember(s *stage) Outcome {
-	nodes := s.three()
+func namelessMember(s *testbed) Outcome {
+	nodes := s.startThree()
 	m := member("", 1)
 	m.Addr = []byte{10, 0, 0, 2}
 	s.source(1).send(wire.Alive(m), nodes[0])
@@ -240,14 +240,14 @@ func namelessMember(s *stage) Outcome {
 	return Outcome{Amount: float64(listed)}
 }
 
-func madeUpVersions(s *stage) Outcome {
-	a := s.node(Setup{})
-	s.node(Setup{})
+func forgedVersions(s *testbed) Outcome {
+	a := s.startMember(Setup{})
+	s.startMember(Setup{})
 	attacker := s.source(1)
 	time.Sleep(10 * time.Second)
-	news := bytes.Replace(wire.Alive(member("made-up", 1)), wire.Version, []byte{9, 9, 9, 0, 0, 0}, 1)
-	attacker.send(news, a)
-	late := s.loner(Setup{}, 3)
+	updates := bytes.Replace(wire.Alive(member("made-up", 1)), wire.Version, []byte{9, 9, 9, 0, 0, 0}, 1)
+	attacker.send(updates, a)
+	late := s.startUnjoined(Setup{}, 3)
 	start := time.Now()
 	for join(late, a.Addr) != nil && time.Since(start) < time.Hour {
 		time.Sleep(100 * time.Millisecond)
@@ -255,9 +255,9 @@ func madeUpVersions(s *stage) Outcome {
 	return Outcome{Amount: time.Since(start).Seconds()}
 }
 
-func pingedStrangers(s *stage) Outcome {
-	nodes, attacker := s.three(), s.source(1) // also the third party, whose packets it counts
-	s.spend(func() {
+func pingedUnverified(s *testbed) Outcome {
+	nodes, attacker := s.startThree(), s.source(1) // also the third party, whose packets it counts
+	s.measureCPU(func() {
 		for i := range 20 {
 			attacker.send(wire.Alive(member(name(i), 1)), nodes[0])
 		}

@@ -39,7 +39,7 @@ var packetCases = []*Case{{
 	Unit:  Number, What: "pings sent to the target, and result of the other request", Limit: 2048,
 	Bound: "At most 4096 pings are relayed at a time. A sender may have at most as many places as are still free, so a single one gets half of them.",
 	Why:   "A single sender can use up a limit that holds for all senders together. v0.7.0 has no limit.",
-	run:   relayPlaces,
+	run:   relaySlots,
 }, {
 	Name:  "failing-decompression",
 	Title: "Decompression that fails",
@@ -111,13 +111,13 @@ var packetCases = []*Case{{
 	Unit:  Number, What: "delivered with bytes missing", Limit: 2,
 	Bound: "Version 0 is accepted only with a length that is a multiple of 16. With `MinEncryptionVersion: 1` all are refused.",
 	Why:   "Version 0 removes padding, so such a message loses bytes that look like padding.",
-	run:   relabelledBoxes,
+	run:   downgradedPackets,
 }}
 
-func pings(s *stage) Outcome {
-	v, third := s.node(Setup{}), s.source(1)
-	packets := [][]byte{many(65025, ping), many(3825, ping)}
-	s.spend(func() {
+func pings(s *testbed) Outcome {
+	v, third := s.startMember(Setup{}), s.source(1)
+	packets := [][]byte{packCopies(65025, ping), packCopies(3825, ping)}
+	s.measureCPU(func() {
 		third.sendAll(packets, v)
 		time.Sleep(time.Second)
 	})
@@ -125,20 +125,20 @@ func pings(s *stage) Outcome {
 	return Outcome{Amount: sent, Note: fmt.Sprintf("%d packets, ×%.3g", third.packets.Load(), sent/float64(s.in))}
 }
 
-func indirectPings(s *stage) Outcome {
-	v, attacker, third := s.node(Setup{}), s.source(1), s.source(2)
-	packets := [][]byte{many(5100, indirectPing("\x0a\x09\x00\x02", 7946)), many(3825, indirectPing("\x0a\x09\x00\x02", 7946))}
-	s.spend(func() {
+func indirectPings(s *testbed) Outcome {
+	v, attacker, third := s.startMember(Setup{}), s.source(1), s.source(2)
+	packets := [][]byte{packCopies(5100, indirectPing("\x0a\x09\x00\x02", 7946)), packCopies(3825, indirectPing("\x0a\x09\x00\x02", 7946))}
+	s.measureCPU(func() {
 		attacker.sendAll(packets, v)
 		time.Sleep(time.Second)
 	})
 	return Outcome{Amount: float64(third.packets.Load())}
 }
 
-func relayPlaces(s *stage) Outcome {
-	v, attacker, third, honest, target := s.node(Setup{}), s.source(1), s.source(2), s.source(3), s.source(4)
+func relaySlots(s *testbed) Outcome {
+	v, attacker, third, honest, target := s.startMember(Setup{}), s.source(1), s.source(2), s.source(3), s.source(4)
 	request := indirectPing("\x0a\x09\x00\x02", 7946)
-	s.spend(func() {
+	s.measureCPU(func() {
 		for i := range 6000 {
 			_, err := attacker.endpoint.Send(request, v.Addr.String())
 			must(err)
@@ -157,60 +157,60 @@ func relayPlaces(s *stage) Outcome {
 	return o
 }
 
-func failingDecompression(s *stage) Outcome {
-	v, attacker := s.node(Setup{}), s.source(1)
+func failingDecompression(s *testbed) Outcome {
+	v, attacker := s.startMember(Setup{}), s.source(1)
 	part := bomb()
 	packet := wire.Compound(each(min(64_000/(len(part)+2), s.count(255, 4)), func(int) []byte { return part }))
-	return Outcome{Amount: s.peak(func() { attacker.send(packet, v) })}
+	return Outcome{Amount: s.peakHeap(func() { attacker.send(packet, v) })}
 }
 
-func oneLargePacket(s *stage) Outcome {
-	v, attacker := s.node(Setup{}), s.source(1)
+func oneLargePacket(s *testbed) Outcome {
+	v, attacker := s.startMember(Setup{}), s.source(1)
 	nack := wire.Ack(5)
 	attacker.sendAll(each(100, func(int) []byte { return nack }), v)
-	packets := [][]byte{many(4080, []byte{11, 0x80}), many(65025, []byte{11, 0x80})}
-	return Outcome{Amount: s.held(packets, func() {
+	packets := [][]byte{packCopies(4080, []byte{11, 0x80}), packCopies(65025, []byte{11, 0x80})}
+	return Outcome{Amount: s.retainedHeap(packets, func() {
 		attacker.sendAll(packets, v)
 		attacker.sendAll(each(1000, func(int) []byte { return nack }), v)
 		time.Sleep(time.Minute)
 	})}
 }
 
-func userMessages(s *stage) Outcome {
+func userMessages(s *testbed) Outcome {
 	release := make(chan struct{})
 	defer close(release)
-	v := s.node(Setup{OnMessage: func([]byte) { <-release }})
+	v := s.startMember(Setup{OnMessage: func([]byte) { <-release }})
 	attacker := s.source(1)
 	packets := each(s.count(200, 40), func(i int) []byte {
 		size := 900 << 10
 		if i%16 == 15 {
 			size = 16 << 20
 		}
-		return wire.Compress(wire.User([]byte(run(i, size))))
+		return wire.Compress(wire.User([]byte(repeatLetter(i, size))))
 	})
 	var o Outcome
-	o.Amount = s.held(packets, func() {
+	o.Amount = s.retainedHeap(packets, func() {
 		o.Stopped = attacker.sendAll(packets, v)
 		time.Sleep(time.Second)
 	})
 	return o
 }
 
-func events(s *stage) Outcome {
+func events(s *testbed) Outcome {
 	release := make(chan struct{})
 	defer close(release)
-	v := s.node(Setup{OnUpdate: func() { <-release }})
+	v := s.startMember(Setup{OnUpdate: func() { <-release }})
 	attacker, honest := s.source(1), s.source(2)
 	attacker.send(wire.Alive(member("x", 1)), v)
-	var news [][]byte
+	var updates [][]byte
 	for i := range uint32(s.count(200_000, 60_000)) {
 		m := member("x", i+2)
 		m.Meta = []byte(fmt.Sprint(i))
-		news = append(news, wire.Alive(m))
+		updates = append(updates, wire.Alive(m))
 	}
-	packets, _ := wire.Fill(news, 60_000)
+	packets, _ := wire.Fill(updates, 60_000)
 	var o Outcome
-	o.Amount = s.held(packets, func() {
+	o.Amount = s.retainedHeap(packets, func() {
 		attacker.sendAll(packets, v)
 		time.Sleep(500 * time.Millisecond)
 		honest.send(wire.Ping(1, "n1", wire.Member{Name: "honest", Addr: []byte{10, 9, 0, 2}, Port: 7946}), v)
@@ -231,41 +231,41 @@ func (l *logBytes) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func longLogLines(s *stage) Outcome {
+func longLogLines(s *testbed) Outcome {
 	var log logBytes
-	v, attacker := s.node(Setup{Log: &log}), s.source(1)
+	v, attacker := s.startMember(Setup{Log: &log}), s.source(1)
 	packets := each(s.count(16, 6), func(i int) []byte {
-		return wire.Compress(wire.Ping(1, run(i, sizeOf(i)), member("x", 1)))
+		return wire.Compress(wire.Ping(1, repeatLetter(i, sizeOf(i)), member("x", 1)))
 	})
-	s.spend(func() { attacker.sendAll(packets, v) })
+	s.measureCPU(func() { attacker.sendAll(packets, v) })
 	return Outcome{Amount: float64(log.Load())}
 }
 
-func logFlood(s *stage) Outcome {
+func logFlood(s *testbed) Outcome {
 	var log logBytes
-	v, attacker := s.node(Setup{Log: &log}), s.source(1)
+	v, attacker := s.startMember(Setup{Log: &log}), s.source(1)
 	junk := []byte{99, 1, 2, 3}
-	s.spend(func() { attacker.sendAll(each(s.count(50_000, 5_000), func(int) []byte { return junk }), v) })
+	s.measureCPU(func() { attacker.sendAll(each(s.count(50_000, 5_000), func(int) []byte { return junk }), v) })
 	return Outcome{Amount: float64(log.Load())}
 }
 
-func forgedLogLines(s *stage) Outcome {
+func forgedLogLines(s *testbed) Outcome {
 	var log node.Log
-	v, attacker := s.node(Setup{Log: &log}), s.source(1)
+	v, attacker := s.startMember(Setup{Log: &log}), s.source(1)
 	forged := "2026/01/01 00:00:00 [ERR] memberlist: forged"
-	s.spend(func() { attacker.send(wire.Ping(1, "x\n"+strings.Repeat(forged+"\n", 3), member("x", 1)), v) })
+	s.measureCPU(func() { attacker.send(wire.Ping(1, "x\n"+strings.Repeat(forged+"\n", 3), member("x", 1)), v) })
 	time.Sleep(time.Second)
 	lines := strings.Split(log.String(), "\n")
 	return Outcome{Amount: float64(len(slices.DeleteFunc(lines, func(line string) bool { return line != forged })))}
 }
 
-func unsendableBroadcasts(s *stage) Outcome {
+func unsendableBroadcasts(s *testbed) Outcome {
 	var arrived sync.Map // the lengths, since each message arrives several times
-	a := s.node(Setup{})
-	s.node(Setup{OnMessage: func(msg []byte) { arrived.Store(len(msg), true) }})
+	a := s.startMember(Setup{})
+	s.startMember(Setup{OnMessage: func(msg []byte) { arrived.Store(len(msg), true) }})
 	time.Sleep(time.Second)
 	rng := rand.NewChaCha8([32]byte{1}) // random bytes, which do not compress
-	s.spend(func() {
+	s.measureCPU(func() {
 		for _, size := range []int{1380, 1390, 1396, 1400, 1500, 3000, 30_000, 60_000, 66_000, 100_000} {
 			msg := make([]byte, size)
 			_, _ = rng.Read(msg)
@@ -279,11 +279,11 @@ func unsendableBroadcasts(s *stage) Outcome {
 	return Outcome{Amount: float64(a.Queued()), Note: fmt.Sprintf("%d of 10 arrived", different)}
 }
 
-func relabelledBoxes(s *stage) Outcome {
+func downgradedPackets(s *testbed) Outcome {
 	key := bytes.Repeat([]byte{9}, 16)
 	var delivered atomic.Int64
-	v, attacker := s.node(Setup{Key: key, OnMessage: func([]byte) { delivered.Add(1) }}), s.source(1)
-	s.spend(func() { attacker.sendAll(each(32, func(i int) []byte { return relabelled(key, 32+i) }), v) })
+	v, attacker := s.startMember(Setup{Key: key, OnMessage: func([]byte) { delivered.Add(1) }}), s.source(1)
+	s.measureCPU(func() { attacker.sendAll(each(32, func(i int) []byte { return downgrade(key, 32+i) }), v) })
 	time.Sleep(time.Second)
 	return Outcome{Amount: float64(delivered.Load())}
 }

@@ -19,9 +19,9 @@ import (
 // heapLimit is the size of the heap at which an experiment is stopped.
 const heapLimit = 2 << 30
 
-// stage is the environment of one experiment: a network, the nodes under attack, and a count of
+// testbed is the environment of one experiment: a network, the nodes under attack, and a count of
 // what the attacker has sent.
-type stage struct {
+type testbed struct {
 	*cluster.Cluster[struct{}]
 	lib   node.Library
 	quick bool
@@ -58,9 +58,9 @@ func (p Setup) changed(kind string, _ node.Member) {
 // victim is a node under attack.
 type victim = cluster.Process[struct{}]
 
-func newStage(lib node.Library, quick bool, heap *sampler) *stage {
+func newTestbed(lib node.Library, quick bool, heap *sampler) *testbed {
 	c := cluster.New[struct{}](cluster.Options{Conditions: simnet.Conditions{SocketQueue: 4096}, Seed: 1})
-	return &stage{Cluster: c, lib: lib, quick: quick, heap: heap}
+	return &testbed{Cluster: c, lib: lib, quick: quick, heap: heap}
 }
 
 // must ends the program. An error in the setup of an experiment is not a result of the
@@ -72,24 +72,24 @@ func must(err error) {
 }
 
 // count returns the amount of input for this run: full or quick.
-func (s *stage) count(full, quick int) int {
+func (s *testbed) count(full, quick int) int {
 	if s.quick {
 		return quick
 	}
 	return full
 }
 
-// node starts the next node of the cluster, which joins the first one.
-func (s *stage) node(setup Setup) *victim {
-	v := s.loner(setup, len(s.Up())+1)
+// startMember starts the next node of the cluster, which joins the first one.
+func (s *testbed) startMember(setup Setup) *victim {
+	v := s.startUnjoined(setup, len(s.Up())+1)
 	if v.Number > 1 {
 		must(join(v, s.Process(1).Addr))
 	}
 	return v
 }
 
-// loner starts a node at 10.0.0.number that knows no other node.
-func (s *stage) loner(setup Setup, number int) *victim {
+// startUnjoined starts a node at 10.0.0.number that knows no other node.
+func (s *testbed) startUnjoined(setup Setup, number int) *victim {
 	addr := netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, byte(number)}), 7946)
 	v, err := s.Start(number, addr, func(v *victim, o *node.Options) {
 		v.Library = s.lib
@@ -109,9 +109,9 @@ func join(v *victim, addr netip.AddrPort) error {
 }
 
 // source returns an address of the attacker.
-func (s *stage) source(number int) *source {
+func (s *testbed) source(number int) *source {
 	addr := netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 9, byte(number >> 8), byte(number)}), 7946)
-	f := &source{stage: s, endpoint: s.Net.Listen(addr)}
+	f := &source{testbed: s, endpoint: s.Net.Listen(addr)}
 	f.endpoint.OnPacket(func(buf []byte, _ net.Addr, _ time.Time) bool {
 		f.packets.Add(1)
 		f.bytes.Add(int64(len(buf)))
@@ -122,7 +122,7 @@ func (s *stage) source(number int) *source {
 
 // source sends packets for the attacker, and counts those that it receives.
 type source struct {
-	stage    *stage
+	testbed  *testbed
 	endpoint *simnet.Endpoint
 	packets  atomic.Int64
 	bytes    atomic.Int64
@@ -138,7 +138,7 @@ func (f *source) send(packet []byte, to *victim) {
 func (f *source) post(packet []byte, to *victim) {
 	_, err := f.endpoint.Send(packet, to.Addr.String())
 	must(err)
-	f.stage.in += len(packet)
+	f.testbed.in += len(packet)
 }
 
 // sendAll sends packets. It stops when the heap is too large, and reports whether it did.
@@ -158,38 +158,38 @@ func (f *source) open(bytes []byte, to *victim) net.Conn {
 	must(err)
 	_, err = conn.Write(bytes)
 	must(err)
-	f.stage.in += len(bytes)
+	f.testbed.in += len(bytes)
 	return conn
 }
 
-// spend adds the processor time of f to the outcome.
-func (s *stage) spend(f func()) {
+// measureCPU adds the processor time of f to the outcome.
+func (s *testbed) measureCPU(f func()) {
 	start := report.ProcessTime()
 	f()
 	s.cpu += report.ProcessTime() - start
 }
 
-// held returns how much the heap has grown after f has sent the input.
-func (s *stage) held(input [][]byte, f func()) float64 {
+// retainedHeap returns how much the heap has grown after f has sent the input.
+func (s *testbed) retainedHeap(input [][]byte, f func()) float64 {
 	before := report.HeapInUse()
-	s.spend(f)
+	s.measureCPU(f)
 	after := report.HeapInUse()
 	runtime.KeepAlive(input)
 	return max(0, after-before)
 }
 
-// peak returns the largest growth of the heap while f runs.
-func (s *stage) peak(f func()) float64 {
+// peakHeap returns the largest growth of the heap while f runs.
+func (s *testbed) peakHeap(f func()) float64 {
 	before := report.HeapInUse()
-	s.heap.most.Store(uint64(before))
-	s.spend(f)
-	return float64(s.heap.most.Load()) - before
+	s.heap.peak.Store(uint64(before))
+	s.measureCPU(f)
+	return float64(s.heap.peak.Load()) - before
 }
 
 // sampler records the maximum size of the heap. It runs outside the bubble of virtual time,
 // since time in the bubble stops while a node works.
 type sampler struct {
-	most atomic.Uint64
+	peak atomic.Uint64
 	done chan struct{}
 }
 
@@ -207,7 +207,7 @@ func (s *sampler) run() {
 		case <-s.done:
 			return
 		case <-tick.C:
-			s.most.Store(max(s.most.Load(), heapNow()))
+			s.peak.Store(max(s.peak.Load(), heapNow()))
 		}
 	}
 }
@@ -219,8 +219,8 @@ func heapNow() uint64 {
 	return sample[0].Value.Uint64()
 }
 
-// record returns the entry of a member. It is empty if there is none.
-func record(v *victim, name string) node.Member {
+// findMember returns the entry of a member. It is empty if there is none.
+func findMember(v *victim, name string) node.Member {
 	for _, m := range v.Members() {
 		if m.Name == name {
 			return m
@@ -230,4 +230,4 @@ func record(v *victim, name string) node.Member {
 }
 
 // lists reports whether the node lists a member with that name.
-func lists(v *victim, name string) bool { return record(v, name).Name != "" }
+func lists(v *victim, name string) bool { return findMember(v, name).Name != "" }

@@ -23,7 +23,7 @@ var streamCases = []*Case{{
 	Unit:  Bytes, What: "maximum heap", Limit: 128 << 20,
 	Bound: "A full exchange is refused if its entries have less than 16 bytes on average, or if it is compressed and has more entries than bytes. Memory grows only with the data that has arrived, up to 128 MiB of entries.",
 	Why:   "An empty entry has one byte, less than that when it is compressed, and takes a hundred times as much in memory.",
-	run:   func(s *stage) Outcome { return pushPullBombs(s, 4) },
+	run:   func(s *testbed) Outcome { return pushPullBombs(s, 4) },
 }, {
 	Name:  "push-pull-bombs",
 	Title: "127 such exchanges at once",
@@ -31,7 +31,7 @@ var streamCases = []*Case{{
 	Unit:  Bytes, What: "maximum heap", Limit: 192 << 20,
 	Bound: "As above. All streams of a node together may use 128 MiB, not counting the first 16 KiB of each.",
 	Why:   "The cost of one exchange is multiplied by the number of streams that are read at once.",
-	run:   func(s *stage) Outcome { return pushPullBombs(s, 127) },
+	run:   func(s *testbed) Outcome { return pushPullBombs(s, 127) },
 
 	Slow: true,
 }, {
@@ -51,8 +51,8 @@ var streamCases = []*Case{{
 	Unit:  Bytes, What: "heap held while they are open", Limit: 4 << 20,
 	Bound: "Memory is allocated only for data that has arrived.",
 	Why:   "If a node allocates memory for everything that is announced, the attacker needs only 40 bytes.",
-	run: func(s *stage) Outcome {
-		return heldByStreams(s, each(4, func(int) []byte { return pushPullHead(1<<20, 0) }))
+	run: func(s *testbed) Outcome {
+		return retainedByStreams(s, each(4, func(int) []byte { return pushPullHead(1<<20, 0) }))
 	},
 }, {
 	Name:  "unfinished-frames",
@@ -61,9 +61,9 @@ var streamCases = []*Case{{
 	Unit:  Bytes, What: "heap held while they are open", Limit: 5 * 19 << 20,
 	Bound: "A frame has at most 20 MiB, and memory grows only with the data that has arrived. All streams of a node together may use 128 MiB, not counting the first 16 KiB of each.",
 	Why:   "A frame can be decrypted only when it is complete, so the node has to keep it until then.",
-	run: func(s *stage) Outcome {
+	run: func(s *testbed) Outcome {
 		s.key = bytes.Repeat([]byte{9}, 16)
-		return heldByStreams(s, each(4, func(int) []byte { return append(frameHead(20<<20), make([]byte, 19<<20)...) }))
+		return retainedByStreams(s, each(4, func(int) []byte { return append(frameHead(20<<20), make([]byte, 19<<20)...) }))
 	},
 	harmless: true,
 }, {
@@ -73,10 +73,10 @@ var streamCases = []*Case{{
 	Unit:  Bytes, What: "heap held a minute later", Limit: 1 << 20,
 	Bound: "Memory is released after its data was delivered. Buffers of more than 4 MiB are not reused.",
 	Why:   "A buffer that is reused keeps the size of the largest exchange.",
-	run: func(s *stage) Outcome {
-		v, attacker := s.node(Setup{}), s.source(1)
+	run: func(s *testbed) Outcome {
+		v, attacker := s.startMember(Setup{}), s.source(1)
 		input := [][]byte{wire.PushPull([]wire.Member{member("x", 1)}, false, make([]byte, 15<<20))}
-		return Outcome{Amount: s.held(input, func() {
+		return Outcome{Amount: s.retainedHeap(input, func() {
 			_, _ = io.Copy(io.Discard, attacker.open(input[0], v))
 			time.Sleep(time.Minute)
 		})}
@@ -89,7 +89,7 @@ var streamCases = []*Case{{
 	Unit:  Bytes, What: "heap held by the errors of `Join`", Limit: 1 << 20,
 	Bound: "An error keeps at most 4096 bytes of the answer.",
 	Why:   "The program and the log get the error with which a node refuses a join.",
-	run:   longRefusals,
+	run:   longErrorResponses,
 }, {
 	Name:  "unfinished-exchanges",
 	Title: "Unfinished exchanges",
@@ -108,21 +108,21 @@ var streamCases = []*Case{{
 	run:   idleConnections,
 }}
 
-func pushPullBombs(s *stage, n int) Outcome {
+func pushPullBombs(s *testbed, n int) Outcome {
 	const entries = 1 << 20
 	return bombs(s, n, append(pushPullHead(entries, 0), bytes.Repeat([]byte{0x80}, entries)...))
 }
 
 // bombs sends a compressed message on n streams at once.
-func bombs(s *stage, n int, content []byte) Outcome {
-	v := s.node(Setup{})
+func bombs(s *testbed, n int, content []byte) Outcome {
+	v := s.startMember(Setup{})
 	var attackers []*source
 	for i := range 8 {
 		attackers = append(attackers, s.source(1+i))
 	}
 	message := wire.Compress(content)
 	var o Outcome
-	o.Amount = s.peak(func() {
+	o.Amount = s.peakHeap(func() {
 		var streams sync.WaitGroup
 		for i := range n {
 			if o.Stopped = heapNow() > heapLimit; o.Stopped {
@@ -137,9 +137,9 @@ func bombs(s *stage, n int, content []byte) Outcome {
 }
 
 // largeLoads sends the largest messages that a node accepts, all at once.
-func largeLoads(s *stage) Outcome {
-	var messages, answers atomic.Int64
-	v := s.node(Setup{OnMessage: func([]byte) { messages.Add(1) }})
+func largeLoads(s *testbed) Outcome {
+	var messages, responses atomic.Int64
+	v := s.startMember(Setup{OnMessage: func([]byte) { messages.Add(1) }})
 	members := make([]wire.Member, s.count(10_000, 1000))
 	for i := range members {
 		members[i] = member(name(i), 1)
@@ -151,7 +151,7 @@ func largeLoads(s *stage) Outcome {
 	}
 	n := s.count(12, 2)
 	var o Outcome
-	o.Amount = s.peak(func() {
+	o.Amount = s.peakHeap(func() {
 		var streams sync.WaitGroup
 		for i := range n {
 			attacker := s.source(1 + i)
@@ -161,9 +161,9 @@ func largeLoads(s *stage) Outcome {
 					must(err)
 					defer conn.Close()
 					go func() { _, _ = conn.Write(input) }()
-					answer, _ := io.ReadAll(conn)
-					if kind < 2 && len(answer) > 20 {
-						answers.Add(1)
+					response, _ := io.ReadAll(conn)
+					if kind < 2 && len(response) > 20 {
+						responses.Add(1)
 					}
 				})
 			}
@@ -172,7 +172,7 @@ func largeLoads(s *stage) Outcome {
 		time.Sleep(time.Minute)
 	})
 	s.in = n * (len(inputs[0]) + len(inputs[1]) + len(inputs[2]))
-	taken := int(messages.Load() + answers.Load())
+	taken := int(messages.Load() + responses.Load())
 	o.Failed, o.Note = taken != n*len(inputs), fmt.Sprintf("%d of %d", taken, n*len(inputs))
 	return o
 }
@@ -183,10 +183,10 @@ func userStream(length uint32) []byte {
 	return append(b, make([]byte, length)...)
 }
 
-// heldByStreams measures the memory that a node holds while streams with these inputs are open.
-func heldByStreams(s *stage, inputs [][]byte) Outcome {
-	v, attacker := s.node(Setup{Key: s.key}), s.source(1)
-	return Outcome{Amount: s.held(inputs, func() {
+// retainedByStreams measures the memory that a node holds while streams with these inputs are open.
+func retainedByStreams(s *testbed, inputs [][]byte) Outcome {
+	v, attacker := s.startMember(Setup{Key: s.key}), s.source(1)
+	return Outcome{Amount: s.retainedHeap(inputs, func() {
 		for _, input := range inputs {
 			attacker.open(input, v)
 		}
@@ -194,10 +194,10 @@ func heldByStreams(s *stage, inputs [][]byte) Outcome {
 	})}
 }
 
-// longRefusals keeps the errors of joins, as a program may do.
-func longRefusals(s *stage) Outcome {
-	v, attacker := s.node(Setup{}), s.source(1)
-	refusals := each(s.count(16, 4), func(i int) []byte { return wire.Compress(wire.Error(run(i, sizeOf(i)))) })
+// longErrorResponses keeps the errors of joins, as a program may do.
+func longErrorResponses(s *testbed) Outcome {
+	v, attacker := s.startMember(Setup{}), s.source(1)
+	refusals := each(s.count(16, 4), func(i int) []byte { return wire.Compress(wire.Error(repeatLetter(i, sizeOf(i)))) })
 	go func() {
 		for _, refusal := range refusals {
 			conn := <-attacker.endpoint.Streams()
@@ -206,7 +206,7 @@ func longRefusals(s *stage) Outcome {
 		}
 	}()
 	var errs []error
-	held := s.held(refusals, func() {
+	held := s.retainedHeap(refusals, func() {
 		for range refusals {
 			errs = append(errs, join(v, attacker.endpoint.Addr()))
 		}
@@ -215,9 +215,9 @@ func longRefusals(s *stage) Outcome {
 	return Outcome{Amount: held, Failed: slices.Contains(errs, nil)}
 }
 
-func unfinishedExchanges(s *stage) Outcome {
-	v := s.node(Setup{})
-	joiner := s.loner(Setup{}, 2)
+func unfinishedExchanges(s *testbed) Outcome {
+	v := s.startMember(Setup{})
+	joiner := s.startUnjoined(Setup{}, 2)
 	for i := range 13 {
 		attacker := s.source(1 + i)
 		for range 10 {
@@ -243,11 +243,11 @@ func innermost(err error) string {
 	return strings.TrimSpace(text[strings.LastIndex(text, ": ")+1:])
 }
 
-func idleConnections(s *stage) Outcome {
-	v := s.node(Setup{})
+func idleConnections(s *testbed) Outcome {
+	v := s.startMember(Setup{})
 	var open, longest atomic.Int64
 	var most int64
-	s.spend(func() {
+	s.measureCPU(func() {
 		for i := range 16 {
 			attacker := s.source(1 + i)
 			for range s.count(250, 100) {

@@ -28,7 +28,7 @@ var viewCases = []*Case{{
 	Unit:  Bytes, What: "maximum heap", Limit: 128 << 20,
 	Bound: "The limits are those of full exchanges.",
 	Why:   "The entries are the same as in a full exchange.",
-	run: func(s *stage) Outcome {
+	run: func(s *testbed) Outcome {
 		const entries = 1 << 20
 		return bombs(s, 4, append(deltaHead(entries, 1), bytes.Repeat([]byte{0x80}, entries)...))
 	},
@@ -40,7 +40,7 @@ var viewCases = []*Case{{
 	Unit:  Bytes, What: "bytes sent as answers", Limit: 1 << 20,
 	Bound: "A view has at most 4096 parts. The answer has one bit for each part that differs, and the records in these parts.",
 	Why:   "The node calculates as many checksums, and answers.",
-	run:   manySums,
+	run:   manyBucketDigests,
 
 	harmless: true,
 }}
@@ -54,23 +54,23 @@ func deltaHead(entries uint32, parts int) []byte {
 	return append(b, bytes.Repeat([]byte{1}, 8*parts)...)
 }
 
-func forgedDigests(s *stage) Outcome {
-	v, attacker := s.node(Setup{}), s.source(1)
+func forgedDigests(s *testbed) Outcome {
+	v, attacker := s.startMember(Setup{}), s.source(1)
 	digest := uint64(0)
-	answers := make(chan []byte, 16)
+	acks := make(chan []byte, 16)
 	attacker.endpoint.OnPacket(func(packet []byte, _ net.Addr, _ time.Time) bool {
 		if seq, err := wire.SeqNo(packet); err == nil {
 			digest++
-			answers <- viewAck(seq, digest)
+			acks <- viewAck(seq, digest)
 		}
 		return true
 	})
 	attacker.send(wire.Alive(member("b", 1)), v)
 	exchanges := 0
-	s.spend(func() {
+	s.measureCPU(func() {
 		for end := time.After(10 * time.Minute); ; {
 			select {
-			case ack := <-answers:
+			case ack := <-acks:
 				attacker.send(ack, v)
 			case conn := <-attacker.endpoint.Streams():
 				exchanges++
@@ -89,17 +89,17 @@ func viewAck(seq uint32, digest uint64) []byte {
 	return binary.BigEndian.AppendUint64(append(b, "\xa1V\xa8"...), digest)
 }
 
-func manySums(s *stage) Outcome {
-	v, attacker := s.node(Setup{}), s.source(1)
+func manyBucketDigests(s *testbed) Outcome {
+	v, attacker := s.startMember(Setup{}), s.source(1)
 	message := deltaHead(0, 4096)
-	var answered int64
-	s.spend(func() {
+	var responseBytes int64
+	s.measureCPU(func() {
 		for range s.count(1000, 50) {
 			conn := attacker.open(message, v)
 			n, _ := io.Copy(io.Discard, io.LimitReader(conn, 1<<20))
-			answered += n
+			responseBytes += n
 			_ = conn.Close()
 		}
 	})
-	return Outcome{Amount: float64(answered)}
+	return Outcome{Amount: float64(responseBytes)}
 }

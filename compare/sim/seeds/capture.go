@@ -14,16 +14,16 @@ type capture struct {
 	next    int
 }
 
-const mostCaptured = 512
+const maxCaptured = 512
 
-func (c *capture) take(_, _ netip.AddrPort, packet []byte) {
+func (c *capture) add(_, _ netip.AddrPort, packet []byte) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if len(c.packets) < mostCaptured {
+	if len(c.packets) < maxCaptured {
 		c.packets = append(c.packets, bytes.Clone(packet))
 		return
 	}
-	c.packets[c.next%mostCaptured] = bytes.Clone(packet)
+	c.packets[c.next%maxCaptured] = bytes.Clone(packet)
 	c.next++
 }
 

@@ -12,30 +12,30 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/node"
 )
 
-// watch is the state of a node at the last step.
-type watch struct {
-	members map[string]seen
+// checkState is the state of a node at the last step.
+type checkState struct {
+	members map[string]entry
 	events  int             // number of events that were checked
 	present map[string]bool // according to the events
 }
 
-// seen is an entry of a member table.
-type seen struct {
+// entry is an entry of a member table.
+type entry struct {
 	incarnation uint32
 	state       memberlist.NodeStateType
 	addr        string
 }
 
-func (s seen) gone() bool {
+func (s entry) gone() bool {
 	return s.state == memberlist.StateDead || s.state == memberlist.StateLeft
 }
 
 // check checks the rules that hold whenever no goroutine is running. It checks only nodes of
 // this library.
-func (w *world) check() error {
-	ours := w.Select(func(p *process) bool { return p.IsUp() && inside(p) != nil })
+func (w *simulation) check() error {
+	ours := w.Select(func(p *process) bool { return p.IsUp() && unwrap(p) != nil })
 	for _, p := range ours {
-		w.noteIncarnation(p)
+		w.recordIncarnation(p)
 	}
 	for _, p := range ours {
 		if err := w.checkNode(p); err != nil {
@@ -45,12 +45,12 @@ func (w *world) check() error {
 	return nil
 }
 
-// noteIncarnation records the current incarnation of a node.
-func (w *world) noteIncarnation(p *process) {
-	if inside(p) == nil {
+// recordIncarnation records the current incarnation of a node.
+func (w *simulation) recordIncarnation(p *process) {
+	if unwrap(p) == nil {
 		return
 	}
-	for _, n := range inside(p).Snapshot() {
+	for _, n := range unwrap(p).Snapshot() {
 		if n.Node.Name == p.Name {
 			w.mu.Lock()
 			s := w.slots[p.Number]
@@ -60,27 +60,27 @@ func (w *world) noteIncarnation(p *process) {
 	}
 }
 
-func (w *world) checkNode(p *process) error {
-	table := inside(p).Snapshot()
+func (w *simulation) checkNode(p *process) error {
+	table := unwrap(p).Snapshot()
 	return cmp.Or(w.checkIncarnations(p, table), w.checkMembers(p, table), w.checkEvents(p, table),
 		w.checkBroadcasts(p), w.checkBounds(p, table))
 }
 
 // checkIncarnations compares the table with that of the last step.
-func (w *world) checkIncarnations(p *process, table []memberlist.NodeStatus) error {
-	now := make(map[string]seen, len(table))
+func (w *simulation) checkIncarnations(p *process, table []memberlist.NodeStatus) error {
+	now := make(map[string]entry, len(table))
 	for _, n := range table {
-		is := seen{incarnation: n.Incarnation, state: n.Node.State, addr: n.Node.Address()}
-		if err := w.checkEntry(n.Node.Name, p.App.watch.members, is); err != nil {
+		is := entry{incarnation: n.Incarnation, state: n.Node.State, addr: n.Node.Address()}
+		if err := w.checkEntry(n.Node.Name, p.App.checked.members, is); err != nil {
 			return err
 		}
 		now[n.Node.Name] = is
 	}
-	p.App.watch.members = now
+	p.App.checked.members = now
 	return nil
 }
 
-func (w *world) checkEntry(name string, before map[string]seen, is seen) error {
+func (w *simulation) checkEntry(name string, before map[string]entry, is entry) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	s, isTheirs := w.slotOf(name)
@@ -104,7 +104,7 @@ func (w *world) checkEntry(name string, before map[string]seen, is seen) error {
 }
 
 // slotOf returns the slot of a name, or nil if the name was forged, and whether the node runs v0.7.0.
-func (w *world) slotOf(name string) (s *slot, isTheirs bool) {
+func (w *simulation) slotOf(name string) (s *slot, isTheirs bool) {
 	for number, s := range w.slots {
 		if nameOf(number) == name {
 			return s, w.plan.Theirs[number]
@@ -114,9 +114,9 @@ func (w *world) slotOf(name string) (s *slot, isTheirs bool) {
 }
 
 // checkMembers compares Members and NumMembers with the table.
-func (w *world) checkMembers(p *process, table []memberlist.NodeStatus) error {
+func (w *simulation) checkMembers(p *process, table []memberlist.NodeStatus) error {
 	var listed, alive []string
-	for _, m := range inside(p).Members() {
+	for _, m := range unwrap(p).Members() {
 		listed = append(listed, m.Name)
 	}
 	for _, n := range table {
@@ -128,7 +128,7 @@ func (w *world) checkMembers(p *process, table []memberlist.NodeStatus) error {
 	if !slices.Equal(listed, alive) {
 		return fmt.Errorf("Members lists %v, the table %v", listed, alive)
 	}
-	if n := inside(p).NumMembers(); n != len(listed) {
+	if n := unwrap(p).NumMembers(); n != len(listed) {
 		return fmt.Errorf("NumMembers is %d of %v", n, listed)
 	}
 	if p.IsRunning() && !slices.Contains(listed, p.Name) {
@@ -139,25 +139,25 @@ func (w *world) checkMembers(p *process, table []memberlist.NodeStatus) error {
 
 // checkEvents checks the order of the events. If none is waiting, they must agree with the
 // table.
-func (w *world) checkEvents(p *process, table []memberlist.NodeStatus) error {
+func (w *simulation) checkEvents(p *process, table []memberlist.NodeStatus) error {
 	events := p.App.Events("")
-	if p.App.watch.present == nil {
-		p.App.watch.present = make(map[string]bool)
+	if p.App.checked.present == nil {
+		p.App.checked.present = make(map[string]bool)
 	}
-	for _, e := range events[p.App.watch.events:] {
-		if present := p.App.watch.present[e.Node.Name]; present != (e.Kind != "join") {
+	for _, e := range events[p.App.checked.events:] {
+		if present := p.App.checked.present[e.Node.Name]; present != (e.Kind != "join") {
 			return fmt.Errorf("event %s of %s, which is a member: %t", e.Kind, e.Node.Name, present)
 		}
-		p.App.watch.present[e.Node.Name] = e.Kind != "leave"
+		p.App.checked.present[e.Node.Name] = e.Kind != "leave"
 	}
-	p.App.watch.events = len(events)
-	if p.App.numDelayed.Load() > 0 || metric(inside(p), "events_waiting") > 0 {
+	p.App.checked.events = len(events)
+	if p.App.numDelayed.Load() > 0 || metric(unwrap(p), "events_waiting") > 0 {
 		return nil
 	}
 	for _, n := range table {
 		name := n.Node.Name
 		member := n.Node.State == memberlist.StateAlive || n.Node.State == memberlist.StateSuspect
-		if p.App.watch.present[name] != member {
+		if p.App.checked.present[name] != member {
 			return fmt.Errorf("%s is a member: %t, by the events: %t", name, member, !member)
 		}
 		if last := p.App.Seen(name); member && (last.Meta != string(n.Node.Meta) || last.Addr != n.Node.Address()) {
@@ -168,8 +168,8 @@ func (w *world) checkEvents(p *process, table []memberlist.NodeStatus) error {
 }
 
 // checkAbsent checks that all members in the events are in the table.
-func (w *world) checkAbsent(p *process, table []memberlist.NodeStatus) error {
-	for name, present := range p.App.watch.present {
+func (w *simulation) checkAbsent(p *process, table []memberlist.NodeStatus) error {
+	for name, present := range p.App.checked.present {
 		if present && !slices.ContainsFunc(table, func(n memberlist.NodeStatus) bool { return n.Node.Name == name }) {
 			return fmt.Errorf("%s is a member by the events, but not in the table", name)
 		}
@@ -178,7 +178,7 @@ func (w *world) checkAbsent(p *process, table []memberlist.NodeStatus) error {
 }
 
 // checkBroadcasts checks that no broadcast was finished twice.
-func (w *world) checkBroadcasts(p *process) error {
+func (w *simulation) checkBroadcasts(p *process) error {
 	for msg, times := range p.App.Queued() {
 		if times > 1 {
 			return fmt.Errorf("broadcast %.20q was finished %d times", msg, times)
@@ -188,9 +188,9 @@ func (w *world) checkBroadcasts(p *process) error {
 }
 
 // checkBounds checks the limits of a node's data.
-func (w *world) checkBounds(p *process, table []memberlist.NodeStatus) error {
+func (w *simulation) checkBounds(p *process, table []memberlist.NodeStatus) error {
 	w.mu.Lock()
-	names := len(w.slots) + w.ghosts
+	names := len(w.slots) + w.numForgedNames
 	w.mu.Unlock()
 	if len(table) > names {
 		return fmt.Errorf("%d nodes in the table, where there are %d names", len(table), names)
@@ -207,7 +207,7 @@ func (w *world) checkBounds(p *process, table []memberlist.NodeStatus) error {
 		{"streams_memory_bytes", 64 << 20},
 		{"health_score", 7},
 	} {
-		if value := metric(inside(p), b.name); value > float64(b.most) {
+		if value := metric(unwrap(p), b.name); value > float64(b.most) {
 			return fmt.Errorf("%s is %g, more than %d", b.name, value, b.most)
 		}
 	}
@@ -223,23 +223,23 @@ func metric(m *memberlist.Memberlist, name string) (value float64) {
 	return value
 }
 
-// right returns the first wrong entry in the view of a node. In a cluster of both libraries it
+// checkViews returns the first wrong entry in the view of a node. In a cluster of both libraries it
 // checks only what nodes of this library list about each other.
-func (w *world) right() error {
+func (w *simulation) checkViews() error {
 	for _, p := range w.Running() {
-		if inside(p) == nil {
+		if unwrap(p) == nil {
 			continue
 		}
-		if err := w.rightAt(p); err != nil {
+		if err := w.checkView(p); err != nil {
 			return fmt.Errorf("%s: %w", p.Name, err)
 		}
 	}
 	return nil
 }
 
-func (w *world) rightAt(p *process) error {
+func (w *simulation) checkView(p *process) error {
 	members := make(map[string]node.Member)
-	for _, m := range inside(p).Members() {
+	for _, m := range unwrap(p).Members() {
 		members[m.Name] = node.Member{Name: m.Name, Addr: m.Address(), Meta: string(m.Meta)}
 	}
 	w.mu.Lock()
@@ -267,17 +267,17 @@ func (w *world) rightAt(p *process) error {
 	return nil
 }
 
-// idle checks that nodes have no work left after some time without events.
-func (w *world) idle() error {
+// checkIdle checks that nodes have no work left after some time without events.
+func (w *simulation) checkIdle() error {
 	for _, p := range w.Running() {
-		if inside(p) == nil {
+		if unwrap(p) == nil {
 			continue
 		}
 		for _, name := range []string{"broadcast_queue", "events_waiting", "user_messages_waiting", "packets_waiting", "streams_memory_bytes"} {
 			if name == "broadcast_queue" && w.plan.Mixed() {
 				continue // v0.7.0 continues to send
 			}
-			if value := metric(inside(p), name); value > 0 {
+			if value := metric(unwrap(p), name); value > 0 {
 				return fmt.Errorf("%s: %s is %g after half a minute of rest", p.Name, name, value)
 			}
 		}
@@ -294,17 +294,17 @@ func (w *world) idle() error {
 }
 
 // dump writes a node's log lines and member table to the world's log.
-func (w *world) dump(p *process) {
+func (w *simulation) dump(p *process) {
 	if w.log == nil {
 		return
 	}
 	for _, line := range p.App.Log.Lines(0) {
 		fmt.Fprintf(w.log, "  %s: %s\n", p.Name, line)
 	}
-	if inside(p) == nil {
+	if unwrap(p) == nil {
 		return
 	}
-	for _, n := range inside(p).Snapshot() {
+	for _, n := range unwrap(p).Snapshot() {
 		fmt.Fprintf(w.log, "  %s has %s %s at %s, incarnation %d\n", p.Name, n.Node.Name, n.Node.State, n.Node.Address(), n.Incarnation)
 	}
 }

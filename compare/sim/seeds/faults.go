@@ -12,45 +12,45 @@ import (
 // kinds are the types of faults.
 var kinds = []struct {
 	name string
-	run  func(*world, Fault)
+	run  func(*simulation, Fault)
 }{
-	{"loss", func(w *world, f Fault) { w.NetworkLoss(f.Size * 0.5).For(f.For) }},
-	{"loss of one", func(w *world, f Fault) { w.lossOfOne(f, f.Size*0.8, f.Size*0.8) }},
-	{"one-way cut", func(w *world, f Fault) { w.cut(f, false) }},
-	{"cut both ways", func(w *world, f Fault) { w.cut(f, true) }},
-	{"deaf", func(w *world, f Fault) { w.lossOfOne(f, 1, 0) }},
-	{"mute", func(w *world, f Fault) { w.lossOfOne(f, 0, 1) }},
-	{"partition", (*world).partition},
-	{"partition", (*world).partition},
-	{"stall", (*world).stall},
-	{"stall", (*world).stall},
-	{"stall of many", (*world).stallMany},
-	{"restart", func(w *world, f Fault) { w.restart(f, w.number(f.A), w.kill, f.For, false) }},
-	{"restart", func(w *world, f Fault) { w.restart(f, w.number(f.A), w.kill, f.For, false) }},
-	{"restart at a new address", func(w *world, f Fault) { w.restart(f, w.number(f.A), w.kill, f.For, true) }},
-	{"restart at a new address", func(w *world, f Fault) { w.restart(f, w.number(f.A), w.kill, f.For, true) }},
-	{"restart of all", (*world).restartAll},
-	{"death", func(w *world, f Fault) { w.remove(w.number(f.A), w.kill) }},
-	{"leave", func(w *world, f Fault) { w.remove(w.number(f.A), w.leave) }},
-	{"leave and rejoin", func(w *world, f Fault) { w.restart(f, w.number(f.A), w.leave, f.For, f.Seed%2 == 1) }},
-	{"update", (*world).update},
-	{"broadcasts", (*world).broadcasts},
-	{"key rotation", (*world).rotate},
-	{"slow delegate", (*world).slowDelegate},
-	{"messages", (*world).messages},
-	{"refusals", (*world).refusals},
-	{"refused exchanges", (*world).refusedExchanges},
-	{"forged accusations", (*world).accusations},
-	{"forged accusations", (*world).accusations},
-	{"forged identities", (*world).identities},
-	{"nodes that do not exist", (*world).ghostNodes},
-	{"replayed packets", (*world).replays},
-	{"mutated packets", (*world).mutations},
-	{"forged states", (*world).states},
+	{"loss", func(w *simulation, f Fault) { w.NetworkLoss(f.Size * 0.5).For(f.For) }},
+	{"loss of one", func(w *simulation, f Fault) { w.lossOfOne(f, f.Size*0.8, f.Size*0.8) }},
+	{"one-way cut", func(w *simulation, f Fault) { w.cut(f, false) }},
+	{"cut both ways", func(w *simulation, f Fault) { w.cut(f, true) }},
+	{"deaf", func(w *simulation, f Fault) { w.lossOfOne(f, 1, 0) }},
+	{"mute", func(w *simulation, f Fault) { w.lossOfOne(f, 0, 1) }},
+	{"partition", (*simulation).partition},
+	{"partition", (*simulation).partition},
+	{"stall", (*simulation).stall},
+	{"stall", (*simulation).stall},
+	{"stall of many", (*simulation).stallMany},
+	{"restart", func(w *simulation, f Fault) { w.restart(f, w.number(f.A), w.kill, f.For, false) }},
+	{"restart", func(w *simulation, f Fault) { w.restart(f, w.number(f.A), w.kill, f.For, false) }},
+	{"restart at a new address", func(w *simulation, f Fault) { w.restart(f, w.number(f.A), w.kill, f.For, true) }},
+	{"restart at a new address", func(w *simulation, f Fault) { w.restart(f, w.number(f.A), w.kill, f.For, true) }},
+	{"restart of all", (*simulation).restartAll},
+	{"death", func(w *simulation, f Fault) { w.remove(w.number(f.A), w.kill) }},
+	{"leave", func(w *simulation, f Fault) { w.remove(w.number(f.A), w.leave) }},
+	{"leave and rejoin", func(w *simulation, f Fault) { w.restart(f, w.number(f.A), w.leave, f.For, f.Seed%2 == 1) }},
+	{"update", (*simulation).update},
+	{"broadcasts", (*simulation).sendBroadcasts},
+	{"key rotation", (*simulation).rotate},
+	{"slow delegate", (*simulation).slowDelegate},
+	{"messages", (*simulation).sendMessages},
+	{"refusals", (*simulation).rejectAlives},
+	{"refused exchanges", (*simulation).rejectMerges},
+	{"forged accusations", (*simulation).forgeAccusations},
+	{"forged accusations", (*simulation).forgeAccusations},
+	{"forged identities", (*simulation).forgeIdentities},
+	{"nodes that do not exist", (*simulation).forgeNodes},
+	{"replayed packets", (*simulation).replayPackets},
+	{"mutated packets", (*simulation).mutatePackets},
+	{"forged states", (*simulation).forgeStates},
 }
 
 // execute waits for the time of a fault and runs it.
-func (w *world) execute(f Fault) {
+func (w *simulation) execute(f Fault) {
 	time.Sleep(f.At)
 	w.Logf("begin %s", f)
 	for _, k := range kinds {
@@ -63,14 +63,14 @@ func (w *world) execute(f Fault) {
 }
 
 // lossOfOne lets a node lose a part of what it receives and sends.
-func (w *world) lossOfOne(f Fault, in, out float64) {
+func (w *simulation) lossOfOne(f Fault, in, out float64) {
 	if p := w.target(f.A); p != nil {
 		w.Loss(p.Number, in, out).For(f.For)
 	}
 }
 
 // cut blocks packets from A to B and, depending on the size, to more nodes.
-func (w *world) cut(f Fault, both bool) {
+func (w *simulation) cut(f Fault, both bool) {
 	a, rng := w.target(f.A), simnet.Random(f.Seed, "cut", 0)
 	if a == nil {
 		return
@@ -86,23 +86,23 @@ func (w *world) cut(f Fault, both bool) {
 
 // partition divides the nodes into two or three sides, including nodes that start in the
 // meantime.
-func (w *world) partition(f Fault) {
+func (w *simulation) partition(f Fault) {
 	side := func(number int) int { return simnet.Random(f.Seed, number).IntN(2 + int(f.Seed%2)) }
 	for end := time.Now().Add(f.For); time.Now().Before(end); time.Sleep(min(time.Until(end), time.Second)) {
 		w.Partition(side)
 	}
-	w.Reunite()
+	w.Heal()
 }
 
 func (f Fault) stallMode() simnet.StallMode { return simnet.StallMode(f.Seed % 2) }
 
-func (w *world) stall(f Fault) {
+func (w *simulation) stall(f Fault) {
 	if p := w.target(f.A); p != nil {
 		w.Stall(f.For, f.stallMode(), p.Number).For(f.For)
 	}
 }
 
-func (w *world) stallMany(f Fault) {
+func (w *simulation) stallMany(f Fault) {
 	rng := simnet.Random(f.Seed, "stall", 0)
 	for _, p := range w.Running() {
 		if rng.Float64() < f.Size {
@@ -113,7 +113,7 @@ func (w *world) stallMany(f Fault) {
 }
 
 // restart stops a node and starts it again after the downtime, at its old address or a new one.
-func (w *world) restart(f Fault, number int, stop func(int), downtime time.Duration, move bool) {
+func (w *simulation) restart(f Fault, number int, stop func(int), downtime time.Duration, move bool) {
 	defer w.slots[number].lock.acquire()()
 	p := w.Node(number)
 	if p == nil {
@@ -129,7 +129,7 @@ func (w *world) restart(f Fault, number int, stop func(int), downtime time.Durat
 }
 
 // restartAll restarts all nodes one after the other, as a deployment does.
-func (w *world) restartAll(f Fault) {
+func (w *simulation) restartAll(f Fault) {
 	end := w.kill
 	if f.Seed%4 < 2 {
 		end = w.leave
@@ -140,7 +140,7 @@ func (w *world) restartAll(f Fault) {
 }
 
 // remove stops a node permanently, unless fewer than two would remain.
-func (w *world) remove(number int, stop func(int)) {
+func (w *simulation) remove(number int, stop func(int)) {
 	defer w.slots[number].lock.acquire()()
 	if len(w.Running()) > 2 {
 		stop(number)
@@ -148,7 +148,7 @@ func (w *world) remove(number int, stop func(int)) {
 }
 
 // update changes the metadata of a node several times.
-func (w *world) update(f Fault) {
+func (w *simulation) update(f Fault) {
 	for i := range 1 + int(f.Size*5) {
 		p := w.target(f.A)
 		if p == nil {
@@ -164,7 +164,7 @@ func (w *world) update(f Fault) {
 	}
 }
 
-func (w *world) broadcasts(f Fault) {
+func (w *simulation) sendBroadcasts(f Fault) {
 	rng := simnet.Random(f.Seed, "broadcasts", 0)
 	for i := range 1 + int(f.Size*40) {
 		if p := w.target(f.A); p != nil {
@@ -176,7 +176,7 @@ func (w *world) broadcasts(f Fault) {
 }
 
 // rotate replaces the key of the whole cluster, if it has one.
-func (w *world) rotate(f Fault) {
+func (w *simulation) rotate(f Fault) {
 	defer w.rotation.acquire()()
 	keys := w.Keys()
 	if len(keys) == 0 {
@@ -191,16 +191,16 @@ func (w *world) rotate(f Fault) {
 }
 
 // slowDelegate delays all callbacks of a node.
-func (w *world) slowDelegate(f Fault) {
-	if p := w.target(f.A); p != nil && inside(p) != nil {
+func (w *simulation) slowDelegate(f Fault) {
+	if p := w.target(f.A); p != nil && unwrap(p) != nil {
 		p.App.delay.Store(int64(f.Size * float64(3*time.Second)))
 		time.Sleep(f.For)
 		p.App.delay.Store(0)
 	}
 }
 
-// messages sends messages and pings to members.
-func (w *world) messages(f Fault) {
+// sendMessages sends messages and pings to members.
+func (w *simulation) sendMessages(f Fault) {
 	for range 1 + int(f.Size*10) {
 		from, to := w.target(f.A), nameOf(int(f.B)%len(w.slots))
 		if from != nil && from.App.Seen(to).Addr != "" {
@@ -212,8 +212,8 @@ func (w *world) messages(f Fault) {
 	}
 }
 
-// refusals lets the AliveDelegate of a node refuse others.
-func (w *world) refusals(f Fault) {
+// rejectAlives lets the AliveDelegate of a node refuse others.
+func (w *simulation) rejectAlives(f Fault) {
 	if p := w.target(f.A); p != nil {
 		p.App.rejectedShare.Store(f.Size + 0.01)
 		time.Sleep(f.For)
@@ -221,8 +221,8 @@ func (w *world) refusals(f Fault) {
 	}
 }
 
-// refusedExchanges lets the MergeDelegate of a node refuse exchanges.
-func (w *world) refusedExchanges(f Fault) {
+// rejectMerges lets the MergeDelegate of a node refuse exchanges.
+func (w *simulation) rejectMerges(f Fault) {
 	if p := w.target(f.A); p != nil {
 		p.App.rejectsMerges.Store(true)
 		time.Sleep(f.For)

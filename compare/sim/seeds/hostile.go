@@ -15,15 +15,15 @@ import (
 // attacker has the key and the label of the cluster. It sends from its own address, or from
 // those of members.
 type attacker struct {
-	world  *world
+	sim    *simulation
 	rng    *rand.Rand
 	sender simnet.Sender
 }
 
-func (w *world) attack(f Fault, act func(a *attacker, victim *process) []byte) {
+func (w *simulation) attack(f Fault, act func(a *attacker, victim *process) []byte) {
 	end := w.Net.Listen(w.Net.NewAddr())
 	defer end.Close()
-	a := &attacker{world: w, rng: simnet.Random(f.Seed, "attack", 0), sender: end}
+	a := &attacker{sim: w, rng: simnet.Random(f.Seed, "attack", 0), sender: end}
 	if w.plan.Options.Streams {
 		a.sender = simnet.StreamsOnly{Host: end}
 	}
@@ -41,7 +41,7 @@ func (w *world) attack(f Fault, act func(a *attacker, victim *process) []byte) {
 
 // send encrypts and labels a message, and sends it.
 func (a *attacker) send(victim *process, msg []byte) {
-	w := a.world
+	w := a.sim
 	w.Logf("to %s: %.300q", victim.Name, msg)
 	label := w.plan.Options.Label
 	if key := w.key(); key != nil {
@@ -56,14 +56,14 @@ func (a *attacker) send(victim *process, msg []byte) {
 // sendRaw sends a packet. Half of the packets come from the address of a member.
 func (a *attacker) sendRaw(victim *process, packet []byte) {
 	sender := a.sender
-	if running := a.world.Running(); !a.world.plan.Options.Streams && len(running) > 0 && a.rng.IntN(2) == 0 {
+	if running := a.sim.Running(); !a.sim.plan.Options.Streams && len(running) > 0 && a.rng.IntN(2) == 0 {
 		sender = running[a.rng.IntN(len(running))].Endpoint
 	}
 	_, _ = sender.Send(packet, victim.Addr.String())
 }
 
 // key returns the primary key, or nil if there is none.
-func (w *world) key() []byte {
+func (w *simulation) key() []byte {
 	if keys := w.Keys(); len(keys) > 0 {
 		return keys[0]
 	}
@@ -72,7 +72,7 @@ func (w *world) key() []byte {
 
 // subject returns a member with its address, and the highest incarnation that it has had.
 func (a *attacker) subject() (name string, addr netip.AddrPort, incarnation uint32) {
-	w := a.world
+	w := a.sim
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	p := w.Process(a.rng.IntN(len(w.slots)))
@@ -90,24 +90,24 @@ func (a *attacker) incarnation(now uint32) uint32 {
 	return now + a.rng.Uint32N(3)
 }
 
-// forge records that messages about members may be forged from now on.
-func (w *world) forge() {
+// markForged records that messages about members may be forged from now on.
+func (w *simulation) markForged() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.forged = true
 }
 
-// ghost returns a name that does not exist.
-func (a *attacker) ghost() string {
-	a.world.mu.Lock()
-	defer a.world.mu.Unlock()
-	a.world.ghosts++
-	return fmt.Sprintf("ghost%d", a.world.ghosts)
+// forgeName returns a name that does not exist.
+func (a *attacker) forgeName() string {
+	a.sim.mu.Lock()
+	defer a.sim.mu.Unlock()
+	a.sim.numForgedNames++
+	return fmt.Sprintf("ghost%d", a.sim.numForgedNames)
 }
 
-// accusations sends forged suspect and dead messages, and departures.
-func (w *world) accusations(f Fault) {
-	w.forge()
+// forgeAccusations sends forged suspect and dead messages, and departures.
+func (w *simulation) forgeAccusations(f Fault) {
+	w.markForged()
 	w.attack(f, func(a *attacker, _ *process) []byte {
 		name, _, incarnation := a.subject()
 		from, _, _ := a.subject()
@@ -123,9 +123,9 @@ func (w *world) accusations(f Fault) {
 	})
 }
 
-// identities sends forged alive messages about members, with other metadata or another address.
-func (w *world) identities(f Fault) {
-	w.forge()
+// forgeIdentities sends forged alive messages about members, with other metadata or another address.
+func (w *simulation) forgeIdentities(f Fault) {
+	w.markForged()
 	w.attack(f, func(a *attacker, _ *process) []byte {
 		name, addr, incarnation := a.subject()
 		ip := addr.Addr().AsSlice()
@@ -136,15 +136,15 @@ func (w *world) identities(f Fault) {
 	})
 }
 
-// ghostNodes sends alive messages about nodes that do not exist.
-func (w *world) ghostNodes(f Fault) {
+// forgeNodes sends alive messages about nodes that do not exist.
+func (w *simulation) forgeNodes(f Fault) {
 	w.attack(f, func(a *attacker, _ *process) []byte {
-		return wire.Alive(wire.Member{Name: a.ghost(), Addr: []byte{10, 99, 0, 1}, Port: 7946, Incarnation: 1 + a.rng.Uint32N(5)})
+		return wire.Alive(wire.Member{Name: a.forgeName(), Addr: []byte{10, 99, 0, 1}, Port: 7946, Incarnation: 1 + a.rng.Uint32N(5)})
 	})
 }
 
-// replays sends earlier packets again.
-func (w *world) replays(f Fault) {
+// replayPackets sends earlier packets again.
+func (w *simulation) replayPackets(f Fault) {
 	w.attack(f, func(a *attacker, victim *process) []byte {
 		if packet := w.captured.draw(a.rng); packet != nil {
 			a.sendRaw(victim, packet)
@@ -153,11 +153,11 @@ func (w *world) replays(f Fault) {
 	})
 }
 
-// mutations changes bytes of earlier packets, inside the encryption.
-func (w *world) mutations(f Fault) {
-	w.forge()
+// mutatePackets changes bytes of earlier packets, inside the encryption.
+func (w *simulation) mutatePackets(f Fault) {
+	w.markForged()
 	w.mu.Lock()
-	w.ghosts += 40 // a changed name is a new one
+	w.numForgedNames += 40 // a changed name is a new one
 	w.mu.Unlock()
 	w.attack(f, func(a *attacker, _ *process) []byte {
 		msg := a.open(w.captured.draw(a.rng))
@@ -183,7 +183,7 @@ func (w *world) mutations(f Fault) {
 
 // open removes the label and the encryption of a packet. It returns nil if that fails.
 func (a *attacker) open(packet []byte) []byte {
-	label := a.world.plan.Options.Label
+	label := a.sim.plan.Options.Label
 	if header := wire.Label(label, nil); label != "" {
 		rest, ok := bytes.CutPrefix(packet, header)
 		if !ok {
@@ -191,7 +191,7 @@ func (a *attacker) open(packet []byte) []byte {
 		}
 		packet = rest
 	}
-	key := a.world.key()
+	key := a.sim.key()
 	if key == nil {
 		return packet
 	}
@@ -207,9 +207,9 @@ func (a *attacker) open(packet []byte) []byte {
 	return msg
 }
 
-// states opens streams and sends forged states, with members and nodes that do not exist.
-func (w *world) states(f Fault) {
-	w.forge()
+// forgeStates opens streams and sends forged states, with members and nodes that do not exist.
+func (w *simulation) forgeStates(f Fault) {
+	w.markForged()
 	w.attack(f, func(a *attacker, victim *process) []byte {
 		conn, err := a.sender.Dial(victim.Addr.String(), time.Second)
 		if err != nil {
@@ -236,7 +236,7 @@ func (a *attacker) members() []wire.Member {
 	for range 1 + a.rng.IntN(4) {
 		name, addr, incarnation := a.subject()
 		if a.rng.IntN(3) == 0 {
-			name, addr = a.ghost(), netip.MustParseAddrPort("10.99.0.1:7946")
+			name, addr = a.forgeName(), netip.MustParseAddrPort("10.99.0.1:7946")
 		}
 		all = append(all, wire.Member{Name: name, Addr: addr.Addr().AsSlice(), Port: addr.Port(), Incarnation: a.incarnation(incarnation)})
 	}

@@ -67,7 +67,7 @@ type Plan struct {
 	Theirs     []bool // whether a number runs v0.7.0
 	Options    node.Options
 	Conditions simnet.Conditions
-	Weather    string // name of the network conditions
+	Network    string // name of the network conditions
 	Span       time.Duration
 	Faults     []Fault
 }
@@ -143,11 +143,11 @@ func (p *Plan) drawOptions(rng *rand.Rand) {
 }
 
 func (p *Plan) drawConditions(rng *rand.Rand) {
-	p.Weather = []string{"lan", "lan", "lossy", "disorder", "wan"}[rng.IntN(5)]
-	if p.Weather == "wan" && p.Options.Preset == "local" {
-		p.Weather = "lan" // its ProbeTimeout is shorter than the round trips
+	p.Network = []string{"lan", "lan", "lossy", "disorder", "wan"}[rng.IntN(5)]
+	if p.Network == "wan" && p.Options.Preset == "local" {
+		p.Network = "lan" // its ProbeTimeout is shorter than the round trips
 	}
-	switch p.Weather {
+	switch p.Network {
 	case "lan":
 		p.Conditions = simnet.LAN()
 	case "lossy":
@@ -180,7 +180,7 @@ func (p *Plan) String() string {
 		b.WriteString(", those with odd numbers of v0.7.0")
 	}
 	fmt.Fprintf(&b, "; preset %s, network %s, protocol %d, label %q, keys %d, streams only %t, reclaim %s; %s",
-		o.Preset, p.Weather, o.ProtocolVersion, o.Label, len(o.Keys), o.Streams, o.DeadNodeReclaimTime, p.Span)
+		o.Preset, p.Network, o.ProtocolVersion, o.Label, len(o.Keys), o.Streams, o.DeadNodeReclaimTime, p.Span)
 	for _, f := range p.Faults {
 		b.WriteString("\n  " + f.String())
 	}

@@ -12,15 +12,15 @@ import (
 
 // Outcome is the result of a run.
 type Outcome struct {
-	Failure string        `json:"failure,omitempty"` // the first broken rule
-	Whole   time.Duration `json:"whole,omitempty"`   // time from the last fault until all views were right
-	Lived   time.Duration `json:"lived,omitempty"`   // virtual time of the run, for each node
+	Failure     string        `json:"failure,omitempty"` // the first broken rule
+	Convergence time.Duration `json:"whole,omitempty"`   // time from the last fault until all views were right
+	NodeTime    time.Duration `json:"lived,omitempty"`   // virtual time of the run, for each node
 }
 
 // Run executes a plan. It must be called in a synctest bubble, which may end after it has
 // returned. It logs the events to log, which may be nil.
 func Run(p *Plan, log io.Writer) Outcome {
-	w := newWorld(p, log)
+	w := newSimulation(p, log)
 	var o Outcome
 	if err := w.run(&o); err != nil {
 		o.Failure = fmt.Sprintf("at %.1f s: %v", w.Net.Now().Seconds(), err)
@@ -29,14 +29,14 @@ func Run(p *Plan, log io.Writer) Outcome {
 			w.dump(up)
 		}
 	}
-	o.Lived = w.Net.Now() * time.Duration(p.Nodes)
-	w.calm()
+	o.NodeTime = w.Net.Now() * time.Duration(p.Nodes)
+	w.clearFaults()
 	w.faults.Wait()
 	w.close()
 	return o
 }
 
-func (w *world) run(o *Outcome) error {
+func (w *simulation) run(o *Outcome) error {
 	w.startAll()
 	if err := w.await(time.Now(), 5*time.Minute); err != nil {
 		return err
@@ -50,22 +50,22 @@ func (w *world) run(o *Outcome) error {
 			return err
 		}
 	}
-	w.calm()
+	w.clearFaults()
 	w.faults.Wait()
 	w.Logf("the last fault is over")
-	w.meetAgain()
+	w.rejoinAfterRestart()
 	return w.settle(o)
 }
 
-func (w *world) startAll() {
+func (w *simulation) startAll() {
 	for number := range w.slots {
 		w.start(number, netip.AddrPort{}, w.plan.Case.Seed)
 	}
 }
 
-// meetAgain lets all nodes join the first one again, if all nodes were restarted. If this
+// rejoinAfterRestart lets all nodes join the first one again, if all nodes were restarted. If this
 // happened during a partition, neither side knows the other.
-func (w *world) meetAgain() {
+func (w *simulation) rejoinAfterRestart() {
 	if !slices.ContainsFunc(w.plan.Faults, func(f Fault) bool { return f.Kind == "restart of all" }) {
 		return
 	}
@@ -77,36 +77,36 @@ func (w *world) meetAgain() {
 
 // settle waits until all views are right and remain so. Forged messages may still be on their
 // way at first, until the limit.
-func (w *world) settle(o *Outcome) error {
-	start, limit := time.Now(), w.limit()
+func (w *simulation) settle(o *Outcome) error {
+	start, limit := time.Now(), w.convergenceTimeout()
 	for {
 		if err := w.await(start, limit); err != nil {
 			return err
 		}
-		o.Whole = time.Since(start)
-		err := w.rest()
-		if !errors.Is(err, errRelapse) || !w.wasForged() || time.Since(start) > limit {
+		o.Convergence = time.Since(start)
+		err := w.checkStable()
+		if !errors.Is(err, errDiverged) || !w.wasForged() || time.Since(start) > limit {
 			return err
 		}
 	}
 }
 
-var errRelapse = errors.New("the views were right, and are no more")
+var errDiverged = errors.New("the views were right, and are no more")
 
-func (w *world) wasForged() bool {
+func (w *simulation) wasForged() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.forged
 }
 
-// limit returns the time within which all views have to be right after the last fault. Nodes
+// convergenceTimeout returns the time within which all views have to be right after the last fault. Nodes
 // that never existed have to be declared dead one by one. While most members are such nodes,
 // each failed probe delays the next one, by a factor of up to eight (Lifeguard's health score).
-func (w *world) limit() time.Duration {
+func (w *simulation) convergenceTimeout() time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	p := w.plan
-	limit := time.Minute + time.Duration(w.ghosts)*9*time.Second
+	limit := time.Minute + time.Duration(w.numForgedNames)*9*time.Second
 	if p.Options.Preset == "wan" {
 		limit *= 5
 	}
@@ -117,19 +117,19 @@ func (w *world) limit() time.Duration {
 }
 
 // step waits a second and checks the rules that always hold.
-func (w *world) step() error {
+func (w *simulation) step() error {
 	time.Sleep(time.Second)
 	synctest.Wait()
 	return w.check()
 }
 
 // await waits until all views are right, at most until limit has passed since start.
-func (w *world) await(start time.Time, limit time.Duration) error {
+func (w *simulation) await(start time.Time, limit time.Duration) error {
 	for {
 		if err := w.step(); err != nil {
 			return err
 		}
-		err := w.right()
+		err := w.checkViews()
 		if err == nil {
 			return nil
 		}
@@ -139,28 +139,28 @@ func (w *world) await(start time.Time, limit time.Duration) error {
 	}
 }
 
-// rest checks that all views remain right for half a minute, and that the nodes are idle then.
-func (w *world) rest() error {
+// checkStable checks that all views remain right for half a minute, and that the nodes are idle then.
+func (w *simulation) checkStable() error {
 	for range 30 {
 		if err := w.step(); err != nil {
 			return err
 		}
-		if err := w.right(); err != nil {
-			return fmt.Errorf("%w: %w", errRelapse, err)
+		if err := w.checkViews(); err != nil {
+			return fmt.Errorf("%w: %w", errDiverged, err)
 		}
 	}
-	err := w.idle()
+	err := w.checkIdle()
 	for waited := 0; err != nil && waited < 10; waited++ { // a periodic exchange may be running
 		if err := w.step(); err != nil {
 			return err
 		}
-		err = w.idle()
+		err = w.checkIdle()
 	}
 	return err
 }
 
-// calm ends all remaining effects of faults. The network is then as it was at first.
-func (w *world) calm() {
+// clearFaults ends all remaining effects of faults. The network is then as it was at first.
+func (w *simulation) clearFaults() {
 	w.Net.SetLoss(w.plan.Conditions.Loss)
 	for _, p := range w.Up() {
 		p.App.delay.Store(0)

@@ -23,15 +23,15 @@ func TestFixedSeeds(t *testing.T) {
 	}
 }
 
-func TestPlanFollowsFromItsSeed(t *testing.T) {
+func TestPlanIsDeterministic(t *testing.T) {
 	for seed := range uint64(100) {
 		require.Equal(t, New(Case{Seed: seed}), New(Case{Seed: seed}))
 	}
 	require.NotEqual(t, New(Case{Seed: 1}).String(), New(Case{Seed: 2}).String())
 }
 
-// TestLeavingOutFaultsKeepsTheOthers checks a condition for shrinking.
-func TestLeavingOutFaultsKeepsTheOthers(t *testing.T) {
+// TestPlanSubsetKeepsRemainingFaults checks a condition for shrinking.
+func TestPlanSubsetKeepsRemainingFaults(t *testing.T) {
 	all := New(Case{Seed: 3})
 	require.Greater(t, len(all.Faults), 2)
 	some := New(Case{Seed: 3, Nodes: 3, Faults: []int{0, 2}})
@@ -40,7 +40,7 @@ func TestLeavingOutFaultsKeepsTheOthers(t *testing.T) {
 	require.Equal(t, all.Options, some.Options)
 }
 
-func TestShrinkFindsTheFewest(t *testing.T) {
+func TestShrinkFindsMinimalCase(t *testing.T) {
 	c := Shrink(Case{Seed: 3}, func(c Case) bool {
 		return slices.Contains(c.Faults, 1) && slices.Contains(c.Faults, 3) && c.Nodes >= 4
 	})
@@ -55,20 +55,20 @@ func TestShrinkFindsTheFewest(t *testing.T) {
 	require.Empty(t, none)
 }
 
-// TestABrokenRuleIsFound removes the metadata of a node in a way that the node does not notice.
-func TestABrokenRuleIsFound(t *testing.T) {
+// TestChecksDetectViolations removes the metadata of a node in a way that the node does not notice.
+func TestChecksDetectViolations(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := New(Case{Seed: 1, Nodes: 3, Faults: []int{}})
-		w := newWorld(p, nil)
+		w := newSimulation(p, nil)
 		defer w.close()
 		w.startAll()
-		require.NoError(t, w.await(time.Now(), w.limit()))
+		require.NoError(t, w.await(time.Now(), w.convergenceTimeout()))
 		w.slots[1].meta = "something else"
-		require.ErrorContains(t, w.right(), "has metadata")
+		require.ErrorContains(t, w.checkViews(), "has metadata")
 		w.slots[1].meta = "life 1"
-		require.NoError(t, w.right())
+		require.NoError(t, w.checkViews())
 		w.slots[2].maxIncarnation = 0
-		require.ErrorContains(t, w.checkIncarnations(w.Node(0), inside(w.Node(0)).Snapshot()), "has n2 with incarnation")
+		require.ErrorContains(t, w.checkIncarnations(w.Node(0), unwrap(w.Node(0)).Snapshot()), "has n2 with incarnation")
 		w.Node(0).App.Changed("join", w.Node(0).App.Seen("n1"))
 		require.ErrorContains(t, w.check(), "event join")
 	})

@@ -21,8 +21,8 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/simnet"
 )
 
-// world is the cluster of a plan that is being executed.
-type world struct {
+// simulation is the cluster of a plan that is being executed.
+type simulation struct {
 	*cluster.Cluster[*app]
 	plan *Plan
 	log  io.Writer // may be nil
@@ -31,10 +31,10 @@ type world struct {
 	rotation lock           // allows one key rotation at a time
 	captured capture
 
-	mu     sync.Mutex // protects the following fields and those of the slots
-	slots  []*slot
-	ghosts int  // number of names that an attacker has forged
-	forged bool // an attacker has sent messages in the name of a member
+	mu             sync.Mutex // protects the following fields and those of the slots
+	slots          []*slot
+	numForgedNames int  // number of names that an attacker has forged
+	forged         bool // an attacker has sent messages in the name of a member
 }
 
 type process = cluster.Process[*app]
@@ -57,13 +57,13 @@ type app struct {
 	numDelayed    atomic.Int32 // callbacks that are waiting
 	rejectedShare atomic.Value // a float64: the share of names that the AliveDelegate rejects
 	rejectsMerges atomic.Bool
-	watch         watch
+	checked       checkState
 }
 
-func newWorld(p *Plan, log io.Writer) *world {
+func newSimulation(p *Plan, log io.Writer) *simulation {
 	o := cluster.Options{Conditions: p.Conditions, Seed: p.Case.Seed, Keys: p.Options.Keys, Log: log}
-	w := &world{Cluster: cluster.New[*app](o), plan: p, log: log, rotation: make(lock, 1)}
-	w.Net.Watch(w.captured.take)
+	w := &simulation{Cluster: cluster.New[*app](o), plan: p, log: log, rotation: make(lock, 1)}
+	w.Net.Watch(w.captured.add)
 	for range p.Nodes {
 		w.slots = append(w.slots, &slot{lock: make(lock, 1)})
 	}
@@ -81,12 +81,12 @@ func (l lock) acquire() (release func()) {
 
 func nameOf(number int) string { return fmt.Sprintf("n%d", number) }
 
-// inside returns the Memberlist of a process, or nil if the process runs v0.7.0.
-func inside(p *process) *memberlist.Memberlist { return ours.Inside(p.Node) }
+// unwrap returns the Memberlist of a process, or nil if the process runs v0.7.0.
+func unwrap(p *process) *memberlist.Memberlist { return ours.Unwrap(p.Node) }
 
 // start starts a node, at a new address if addr is the zero value, and joins it to the cluster in the
 // background. The caller holds the slot's lock.
-func (w *world) start(number int, addr netip.AddrPort, seed uint64) {
+func (w *simulation) start(number int, addr netip.AddrPort, seed uint64) {
 	p, err := w.Start(number, addr, w.configure)
 	if err != nil {
 		panic(err)
@@ -102,15 +102,15 @@ func (w *world) start(number int, addr netip.AddrPort, seed uint64) {
 	})
 }
 
-func (w *world) configure(p *process, o *node.Options) {
+func (w *simulation) configure(p *process, o *node.Options) {
 	a := &app{}
 	p.App, p.Library = a, ours.Library{}
 	if w.plan.Theirs[p.Number] {
 		p.Library = theirs.Library{}
 	}
-	a.Before, a.RefuseMerge = a.wait, a.notifyMerge
+	a.Before, a.RejectMerge = a.wait, a.notifyMerge
 	if (w.plan.Case.Seed+uint64(p.Number))%4 == 0 { // every fourth node has an AliveDelegate
-		a.RefuseAlive = func(m node.Member) error { return a.notifyAlive(p.Name, m.Name) }
+		a.RejectAlive = func(m node.Member) error { return a.notifyAlive(p.Name, m.Name) }
 	}
 	keys := o.Keys
 	*o = w.plan.Options
@@ -153,7 +153,7 @@ func (a *app) wait() {
 
 // join makes one attempt to join up to three nodes that have joined the cluster, and reports whether
 // it succeeded. If there are none, the first running node founds the cluster and the rest contact it.
-func (w *world) join(p *process, rng *rand.Rand) bool {
+func (w *simulation) join(p *process, rng *rand.Rand) bool {
 	running := w.Running()
 	var addrs []string
 	for _, peer := range running {
@@ -174,38 +174,38 @@ func (w *world) join(p *process, rng *rand.Rand) bool {
 }
 
 // kill stops a node without a leave, if it is up. The caller holds the slot's lock.
-func (w *world) kill(number int) {
-	w.touch(number)
+func (w *simulation) kill(number int) {
+	w.markChanged(number)
 	p := w.Node(number)
 	if p == nil {
 		return
 	}
 	p.App.delay.Store(0)
 	p.App.End()
-	w.noteIncarnation(p) // peers are checked against it while Shutdown is still running
+	w.recordIncarnation(p) // peers are checked against it while Shutdown is still running
 	w.Kill(number)
-	w.noteIncarnation(p)
+	w.recordIncarnation(p)
 	w.dump(p)
 }
 
 // leave makes a node leave and stops it. The caller holds the slot's lock.
-func (w *world) leave(number int) {
-	w.touch(number)
+func (w *simulation) leave(number int) {
+	w.markChanged(number)
 	w.Leave(number, 5*time.Second)
 	w.kill(number)
 }
 
-func (w *world) touch(number int) {
+func (w *simulation) markChanged(number int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.slots[number].changedAt = time.Now()
 }
 
 // number returns the node that a fault refers to.
-func (w *world) number(drawn uint32) int { return int(drawn % uint32(w.plan.Nodes)) }
+func (w *simulation) number(drawn uint32) int { return int(drawn % uint32(w.plan.Nodes)) }
 
 // target returns the process that a fault refers to, or nil if it is not running.
-func (w *world) target(drawn uint32) *process {
+func (w *simulation) target(drawn uint32) *process {
 	if p := w.Process(w.number(drawn)); p.IsRunning() {
 		return p
 	}
@@ -213,7 +213,7 @@ func (w *world) target(drawn uint32) *process {
 }
 
 // close stops all nodes, which writes their logs, and the network. No fault may be active.
-func (w *world) close() {
+func (w *simulation) close() {
 	for number := range w.slots {
 		w.kill(number)
 	}

@@ -9,7 +9,7 @@ import (
 
 // callNext makes a call to the next node. If that one has a fault, the call does not count: it fails with both libraries, and the
 // one with which it fails sooner would make more of them.
-func (w *world) callNext(number int, kind string, f func(name string) error) {
+func (w *simulation) callNext(number int, kind string, f func(name string) error) {
 	all := w.Running()
 	i := slices.IndexFunc(all, func(p *process) bool { return p.Number == number })
 	to := all[(i+1)%len(all)]
@@ -20,7 +20,7 @@ func (w *world) callNext(number int, kind string, f func(name string) error) {
 }
 
 // call records how long a call took, and whether it returned an error.
-func (w *world) call(number int, kind string, f func() error) {
+func (w *simulation) call(number int, kind string, f func() error) {
 	start := w.Net.Now()
 	err := f()
 	w.mu.Lock()
@@ -35,21 +35,21 @@ func (w *world) call(number int, kind string, f func() error) {
 	}
 }
 
-// noteCalls notes the longest time of each kind of call, and the share that returned an error.
-func (w *world) noteCalls() {
+// recordCalls notes the longest time of each kind of call, and the share that returned an error.
+func (w *simulation) recordCalls() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for kind, took := range w.calls {
-		w.note(kind+": longest call, s", slices.Max(took).Seconds())
-		w.note(kind+": errors, %", 100*float64(w.errors[kind])/float64(len(took)))
+		w.record(kind+": longest call, s", slices.Max(took).Seconds())
+		w.record(kind+": errors, %", 100*float64(w.errors[kind])/float64(len(took)))
 	}
 }
 
 // repeatCalls starts the calls that the program repeats, on all nodes. They end with the returned function.
-func (w *world) repeatCalls() (end func()) {
+func (w *simulation) repeatCalls() (end func()) {
 	var ends []func()
 	repeat := func(setting string, packets int64, f func(*process)) {
-		ends = append(ends, w.every(w.program.duration(setting), func() {
+		ends = append(ends, w.every(w.scenario.duration(setting), func() {
 			for _, p := range w.Running() {
 				if n := w.Node(p.Number); n != nil {
 					w.repeated.Add(packets)
@@ -66,8 +66,8 @@ func (w *world) repeatCalls() (end func()) {
 	repeat("ping", 2, func(n *process) {
 		w.callNext(n.Number, "Ping", func(to string) error { _, err := n.Ping(to); return err })
 	})
-	for setting, kind := range map[string]string{"flood": reliably, "directs": directly} {
-		if count := int(w.program.number(setting, 0)); count > 0 {
+	for setting, kind := range map[string]string{"flood": kindReliable, "directs": kindBestEffort} {
+		if count := int(w.scenario.number(setting, 0)); count > 0 {
 			ends = append(ends, w.every(3*time.Second, func() { w.flood(kind, count) }))
 		}
 	}
@@ -80,10 +80,10 @@ func (w *world) repeatCalls() (end func()) {
 
 // repeatUpdates lets one node after the other change its metadata. None waits for the call before it, or there would be more
 // changes with the library whose calls return sooner.
-func (w *world) repeatUpdates() (end func()) {
+func (w *simulation) repeatUpdates() (end func()) {
 	var calls sync.WaitGroup
 	turn := 0
-	stop := w.every(w.program.duration("update"), func() {
+	stop := w.every(w.scenario.duration("update"), func() {
 		all := w.Running()
 		p := all[turn%len(all)]
 		turn++
@@ -93,7 +93,7 @@ func (w *world) repeatUpdates() (end func()) {
 }
 
 // every repeats something until the returned function is called.
-func (w *world) every(d time.Duration, f func()) (end func()) {
+func (w *simulation) every(d time.Duration, f func()) (end func()) {
 	if d <= 0 {
 		return func() {}
 	}
@@ -113,23 +113,23 @@ func (w *world) every(d time.Duration, f func()) (end func()) {
 }
 
 // update lets a node change its metadata.
-func (w *world) update(p *process, timeout time.Duration) {
+func (w *simulation) update(p *process, timeout time.Duration) {
 	p.App.setMetadata(fmt.Sprintf("%.3f", w.Net.Now().Seconds()))
 	w.call(p.Number, "UpdateNode", func() error { return p.Update(timeout) })
 }
 
 // The kinds of messages to one node.
 const (
-	reliably = "SendReliable"
-	directly = "SendBestEffort"
-	farewell = "farewell" // SendBestEffort just before Leave
+	kindReliable    = "SendReliable"
+	kindBestEffort  = "SendBestEffort"
+	kindBeforeLeave = "farewell" // SendBestEffort just before Leave
 )
 
 // flood lets all other nodes send messages to the first one, at the same moment.
-func (w *world) flood(kind string, count int) {
+func (w *simulation) flood(kind string, count int) {
 	var sending sync.WaitGroup
 	for _, p := range w.Running()[1:] {
-		if s := w.slot(p.Number); s.sick || s.faulty { // one that has just been started again does not know the receiver yet
+		if s := w.slot(p.Number); s.impaired || s.faulty { // one that has just been started again does not know the receiver yet
 			continue
 		}
 		for range count {
@@ -137,7 +137,7 @@ func (w *world) flood(kind string, count int) {
 				w.mu.Lock()
 				w.sent[kind]++
 				w.mu.Unlock()
-				if kind == reliably {
+				if kind == kindReliable {
 					w.call(p.Number, kind, func() error { return p.SendReliable(nameOf(0), []byte(kind)) })
 				} else {
 					p.SendBestEffort(nameOf(0), []byte(kind))
@@ -148,27 +148,27 @@ func (w *world) flood(kind string, count int) {
 	sending.Wait()
 }
 
-// flooded returns how many packets and streams the program has asked for itself. They are more if its nodes are back
+// numAppSends returns how many packets and streams the program has asked for itself. They are more if its nodes are back
 // sooner, or its calls return sooner.
-func (w *world) flooded() int {
+func (w *simulation) numAppSends() int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.sent[reliably] + w.sent[directly] + int(w.repeated.Load())
+	return w.sent[kindReliable] + w.sent[kindBestEffort] + int(w.repeated.Load())
 }
 
-func (w *world) farewells() int {
+func (w *simulation) numBeforeLeave() int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.arrived[farewell]
+	return w.arrived[kindBeforeLeave]
 }
 
-// noteArrived notes how many of the messages to one node have arrived.
-func (w *world) noteArrived() {
+// recordArrivals notes how many of the messages to one node have arrived.
+func (w *simulation) recordArrivals() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for kind, sent := range w.sent {
 		arrived := 100 * float64(w.arrived[kind]) / float64(sent)
-		w.note(kind+": arrived, %", arrived)
-		w.note(kind+": lost, %", 100-arrived)
+		w.record(kind+": arrived, %", arrived)
+		w.record(kind+": lost, %", 100-arrived)
 	}
 }

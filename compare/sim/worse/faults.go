@@ -13,9 +13,9 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/simnet"
 )
 
-// faults starts the faults of a program with n nodes. Most of them hit the last node.
-func (w *world) faults(n int) {
-	p := w.program
+// startFaults starts the faults of a program with n nodes. Most of them hit the last node.
+func (w *simulation) startFaults(n int) {
+	p := w.scenario
 	if p.Get("rotate") != "" {
 		key := bytes.Repeat([]byte{2}, len(w.Keys()[0]))
 		w.Go(func() { w.RotateKey(key, cluster.Rotation{AfterNode: p.duration("rotate")}) })
@@ -24,21 +24,21 @@ func (w *world) faults(n int) {
 		return
 	}
 	last, rate := n-1, p.number("lossy", 0)
-	w.during(last, "cut", func() fault { return w.Isolate(last) })
-	w.during(last, "stall", func() fault { return w.Stall(p.duration("stall"), simnet.StallQueues, last) })
-	w.during(last, "deaf", func() fault { return w.Loss(last, 1, 0) })
-	w.during(last, "mute", func() fault { return w.Loss(last, 0, 1) })
-	w.during(last, "lossy", func() fault { return w.Loss(last, rate, rate) })
-	w.during(last, "oneway", func() fault { return w.Cut(last, []int{0}, false) })
-	w.during(last, "blocked", func() fault { return w.Block(last, blocked[p.Get("blocked")]) })
+	w.startFault(last, "cut", func() fault { return w.Isolate(last) })
+	w.startFault(last, "stall", func() fault { return w.Stall(p.duration("stall"), simnet.StallQueues, last) })
+	w.startFault(last, "deaf", func() fault { return w.Loss(last, 1, 0) })
+	w.startFault(last, "mute", func() fault { return w.Loss(last, 0, 1) })
+	w.startFault(last, "lossy", func() fault { return w.Loss(last, rate, rate) })
+	w.startFault(last, "oneway", func() fault { return w.Cut(last, []int{0}, false) })
+	w.startFault(last, "blocked", func() fault { return w.Block(last, blocked[p.Get("blocked")]) })
 	for number := max(n/2, 2); number < n; number++ {
-		w.during(number, "split", func() fault { return w.Separate(2, number) })
+		w.startFault(number, "split", func() fault { return w.Separate(2, number) })
 	}
 	if p.Get("swap") != "" { // this node will get the address that is blocked
-		w.during(n-2, "blocked", func() fault { return func() {} })
+		w.startFault(n-2, "blocked", func() fault { return func() {} })
 	}
 	if p.Get("twin") != "" {
-		w.twin(last)
+		w.startDuplicate(last)
 	}
 	w.restarting.Go(func() {
 		if p.Get("twin") == "early" {
@@ -57,64 +57,64 @@ var blocked = map[string]func(packet []byte) bool{
 	"long":    func(packet []byte) bool { return len(packet) > 1000 },
 }
 
-// during begins a network fault of a node if the program has the setting. The fault lasts for the
+// startFault begins a network fault of a node if the program has the setting. The fault lasts for the
 // value of the setting if that is a duration.
-func (w *world) during(number int, setting string, begin func() fault) {
-	value := w.program.Get(setting)
+func (w *simulation) startFault(number int, setting string, begin func() fault) {
+	value := w.scenario.Get(setting)
 	if value == "" {
 		return
 	}
 	lasts, err := time.ParseDuration(value)
 	if err != nil {
-		lasts = faulty
+		lasts = maxFaultDuration
 	}
-	w.setSick(number, true)
+	w.setImpaired(number, true)
 	w.mark(number, func(s *slot) { s.faulty = true })
 	active := begin()
 	w.Go(func() {
 		active.For(lasts)
 		time.Sleep(5 * time.Second)
-		w.setSick(number, false)
+		w.setImpaired(number, false)
 	})
 }
 
-// setSick records whether a node has a fault now.
-func (w *world) setSick(number int, sick bool) {
-	w.mark(number, func(s *slot) { s.sick, s.touched = sick, true })
+// setImpaired records whether a node has a fault now.
+func (w *simulation) setImpaired(number int, impaired bool) {
+	w.mark(number, func(s *slot) { s.impaired, s.disrupted = impaired, true })
 }
 
 // restarts stops nodes and starts them again, in each way that the program selects.
-func (w *world) restarts(n int) {
+func (w *simulation) restarts(n int) {
 	w.restartThrice(n-1, "returns", w.leave, true)
 	w.restartThrice(n-1, "restarts", w.crash, true)
 	w.restartThrice(n-1, "moves", w.crash, false)
-	if w.program.Get("rolling") != "" {
-		w.roll(n)
+	if w.scenario.Get("rolling") != "" {
+		w.restartRolling(n)
 	}
 	addrs := make([]netip.AddrPort, n)
 	for number := range n {
 		addrs[number] = w.Process(number).Addr
 	}
-	if w.program.Get("swap") != "" {
+	if w.scenario.Get("swap") != "" {
 		slices.Reverse(addrs[n-2:])
 		w.restartTogether("swap", n-2, addrs)
 	}
-	if w.program.Get("blackout") != "" {
+	if w.scenario.Get("blackout") != "" {
 		w.restartTogether("blackout", 1, addrs)
 	}
 }
 
-func (w *world) crash(number int) { w.kill(number, false) }
+func (w *simulation) crash(number int) { w.kill(number, false) }
 
 // restartThrice restarts a node three times if the program has the setting, which is the downtime.
-func (w *world) restartThrice(number int, setting string, stop func(number int), sameAddr bool) {
-	if w.program.Get(setting) == "" {
+func (w *simulation) restartThrice(number int, setting string, stop func(number int), sameAddr bool) {
+	if w.scenario.Get(setting) == "" {
 		return
 	}
-	w.setSick(number, true)
+	w.setImpaired(number, true)
 	for range 3 {
 		stop(number)
-		w.Sleep(w.program.duration(setting))
+		w.Sleep(w.scenario.duration(setting))
 		addr := netip.AddrPort{}
 		if sameAddr {
 			addr = w.Process(number).Addr
@@ -123,11 +123,11 @@ func (w *world) restartThrice(number int, setting string, stop func(number int),
 		w.Sleep(time.Second)
 	}
 	w.Sleep(5 * time.Second)
-	w.setSick(number, false)
+	w.setImpaired(number, false)
 }
 
 // rejoin starts a stopped node and joins it to the first node.
-func (w *world) rejoin(number int, addr netip.AddrPort) {
+func (w *simulation) rejoin(number int, addr netip.AddrPort) {
 	if err := w.start(number, addr); err != nil {
 		w.Logf("%v", err)
 		return
@@ -137,43 +137,43 @@ func (w *world) rejoin(number int, addr netip.AddrPort) {
 
 // restartTogether crashes the nodes from number first on, and starts each at its entry of addrs after
 // the downtime in a setting.
-func (w *world) restartTogether(setting string, first int, addrs []netip.AddrPort) {
+func (w *simulation) restartTogether(setting string, first int, addrs []netip.AddrPort) {
 	for number := first; number < len(addrs); number++ {
-		w.setSick(number, true)
+		w.setImpaired(number, true)
 		w.crash(number)
 	}
-	w.Sleep(w.program.duration(setting))
+	w.Sleep(w.scenario.duration(setting))
 	for number := first; number < len(addrs); number++ {
 		w.rejoin(number, addrs[number])
-		w.setSick(number, false)
+		w.setImpaired(number, false)
 	}
 }
 
-// roll is a rolling restart: each node but the first leaves and returns at a new address.
-func (w *world) roll(n int) {
-	deadline := w.Net.Now() + faulty
+// restartRolling is a rolling restart: each node but the first leaves and returns at a new address.
+func (w *simulation) restartRolling(n int) {
+	deadline := w.Net.Now() + maxFaultDuration
 	for number := 1; number < n && w.Net.Now() < deadline; number++ {
-		w.setSick(number, true)
+		w.setImpaired(number, true)
 		w.leave(number)
 		w.rejoin(number, netip.AddrPort{})
-		w.setSick(number, false)
-		w.Sleep(w.program.duration("rolling"))
+		w.setImpaired(number, false)
+		w.Sleep(w.scenario.duration("rolling"))
 	}
 }
 
-// twin runs a second node with the name of an existing one.
-func (w *world) twin(number int) {
+// startDuplicate runs a second node with the name of an existing one.
+func (w *simulation) startDuplicate(number int) {
 	e := w.Net.Listen(w.Net.NewAddr())
 	n, err := w.libraries[number%2].Start(node.Options{
 		Name: nameOf(number), Endpoint: e, EnableCompression: true,
-		Preset: w.program.Get("preset"), Settings: w.program.fields(),
+		Preset: w.scenario.Get("preset"), Settings: w.scenario.fields(),
 	})
 	if err != nil {
 		return
 	}
 	w.Go(func() {
 		n.Join(w.Addr(0))
-		time.Sleep(faulty)
+		time.Sleep(maxFaultDuration)
 		e.Close()
 		n.Shutdown()
 	})

@@ -17,7 +17,7 @@ import (
 var errNoRoute = errors.New("worse: no connection")
 
 // start starts a node, at a new address if addr is the zero value.
-func (w *world) start(number int, addr netip.AddrPort) error {
+func (w *simulation) start(number int, addr netip.AddrPort) error {
 	if !addr.IsValid() {
 		addr = w.newAddr()
 	}
@@ -26,29 +26,29 @@ func (w *world) start(number int, addr netip.AddrPort) error {
 	return err
 }
 
-func (w *world) newAddr() netip.AddrPort {
+func (w *simulation) newAddr() netip.AddrPort {
 	addr := w.Net.NewAddr()
-	if w.program.Get("ip") == "same" {
+	if w.scenario.Get("ip") == "same" {
 		return netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 1, 1, 1}), 7000+uint16(addr.Addr().As4()[3]))
 	}
 	return addr
 }
 
 // configure gives a process the application, the transport and the configuration of the program.
-func (w *world) configure(proc *process, o *node.Options) {
-	p := w.program
+func (w *simulation) configure(proc *process, o *node.Options) {
+	p := w.scenario
 	a := &app{
 		w: w, number: proc.Number, meta: strings.Repeat("m", int(p.number("meta", 1))),
-		members: map[string]node.Member{}, heard: map[string][]time.Duration{},
-		offers: map[string]int{}, waits: map[string]map[string]bool{},
+		members: map[string]node.Member{}, received: map[string][]time.Duration{},
+		offers: map[string]int{}, confirmations: map[string]map[string]bool{},
 	}
 	proc.App, proc.Library = a, w.libraries[a.number%2]
-	w.shape(proc.Endpoint, a)
+	w.configureEndpoint(proc.Endpoint, a)
 	o.Name, o.Preset, o.Settings = nameOf(a.number), p.Get("preset"), p.fields()
-	o.Streams, o.EnableCompression, o.Log = p.Get("streams") == "only", true, &w.complaints
-	o.Program = node.Program{
-		Delegate: a.delegate(), Changed: w.watcher(proc), Seen: a.member,
-		Asked: func() { a.takes("ask") },
+	o.Streams, o.EnableCompression, o.Log = p.Get("streams") == "only", true, &w.warnings
+	o.Callbacks = node.Callbacks{
+		Delegate: a.delegate(), Changed: w.eventHandler(proc), Seen: a.member,
+		BeforeGetBroadcasts: func() { a.delay("ask") },
 		Started: func(n node.Node) {
 			a.mu.Lock()
 			defer a.mu.Unlock()
@@ -61,14 +61,14 @@ func (w *world) configure(proc *process, o *node.Options) {
 		o.Preset = strings.TrimPrefix(p.Get("third"), "lan")
 	}
 	if size := int(p.number("payload", 0)); size > 0 || p.Get("timing") != "" || p.Get("ack") != "" || p.Get("alone") == "ack" {
-		o.Answering = func() { a.takes("ack") }
-		o.AckPayload, o.Answered = make([]byte, size), func(string, time.Duration, []byte) { a.takes("timing") }
+		o.BeforeAck = func() { a.delay("ack") }
+		o.AckPayload, o.PingCompleted = make([]byte, size), func(string, time.Duration, []byte) { a.delay("timing") }
 	}
 	if p.Get("vet") != "" && a.number == 0 {
-		o.RefuseMerge = func([]node.Member) error { a.takes("vet"); return nil }
+		o.RejectMerge = func([]node.Member) error { a.delay("vet"); return nil }
 	}
 	if refusal := p.duration("allow"); refusal > 0 && a.number%2 == 1 {
-		o.RefuseAlive = func(m node.Member) error {
+		o.RejectAlive = func(m node.Member) error {
 			if m.Name == nameOf(0) && w.Net.Now() < refusal {
 				return errNoRoute
 			}
@@ -77,39 +77,39 @@ func (w *world) configure(proc *process, o *node.Options) {
 	}
 }
 
-// shape gives an endpoint the transport and the gateway of the program.
-func (w *world) shape(e *simnet.Endpoint, a *app) {
+// configureEndpoint gives an endpoint the transport and the gateway of the program.
+func (w *simulation) configureEndpoint(e *simnet.Endpoint, a *app) {
 	e.BeforeSend(func(to string) error {
-		a.takes("write")
+		a.delay("write")
 		return w.dial(to)
 	})
-	if w.program.Get("streams") == "short" {
+	if w.scenario.Get("streams") == "short" {
 		e.LoseLaterWrites()
 	}
-	w.Net.Alias(e, second(e.Addr()))
-	switch w.program.Get("from") {
+	w.Net.Alias(e, secondAddr(e.Addr()))
+	switch w.scenario.Get("from") {
 	case "second":
-		e.Disguise(second)
+		e.RewriteSource(secondAddr)
 	case "port":
-		e.Disguise(func(from netip.AddrPort) netip.AddrPort {
+		e.RewriteSource(func(from netip.AddrPort) netip.AddrPort {
 			return netip.AddrPortFrom(from.Addr(), 40000+uint16(from.Addr().As4()[3]))
 		})
 	case "gateway":
 		gateway := netip.MustParseAddrPort("10.255.0.1:40000")
-		e.Disguise(func(netip.AddrPort) netip.AddrPort { return gateway })
+		e.RewriteSource(func(netip.AddrPort) netip.AddrPort { return gateway })
 	}
 }
 
-// second returns the address of a node's second interface.
-func second(addr netip.AddrPort) netip.AddrPort {
+// secondAddr returns the address of a node's second interface.
+func secondAddr(addr netip.AddrPort) netip.AddrPort {
 	ip := addr.Addr().As4()
 	ip[0] = 172
 	return netip.AddrPortFrom(netip.AddrFrom4(ip), addr.Port())
 }
 
 // dial is what a transport does that needs a connection for a packet. It keeps its connections.
-func (w *world) dial(to string) error {
-	dial := w.program.duration("dial")
+func (w *simulation) dial(to string) error {
+	dial := w.scenario.duration("dial")
 	if dial == 0 {
 		return nil
 	}
@@ -127,20 +127,20 @@ func (w *world) dial(to string) error {
 }
 
 // join lets a node join through another one.
-func (w *world) join(number, through int) {
-	n, restarted := w.Node(number), w.slot(number).touched
+func (w *simulation) join(number, through int) {
+	n, restarted := w.Node(number), w.slot(number).disrupted
 	if n == nil || !w.Process(through).IsMember() {
 		return
 	}
 	addr := w.Addr(through)
-	if w.program.Get("contacts") == "second" {
-		addr = second(netip.MustParseAddrPort(addr)).String()
+	if w.scenario.Get("contacts") == "second" {
+		addr = secondAddr(netip.MustParseAddrPort(addr)).String()
 	}
-	if w.program.Get("RequireNodeNames") == "true" {
+	if w.scenario.Get("RequireNodeNames") == "true" {
 		addr = nameOf(through) + "/" + addr
 	}
 	addrs := []string{addr}
-	if w.program.Get("contacts") == "dead" && !restarted { // or the clusters would differ in size for as long as the calls differ
+	if w.scenario.Get("contacts") == "dead" && !restarted { // or the clusters would differ in size for as long as the calls differ
 		addrs = []string{"10.9.9.8:7946", "10.9.9.9:7946", addr}
 	}
 	w.call(number, "Join", func() error {
@@ -152,8 +152,8 @@ func (w *world) join(number, through int) {
 }
 
 // kill stops a node without a leave. If its machine fails, peers get no connection resets either.
-func (w *world) kill(number int, machine bool) {
-	w.mark(number, func(s *slot) { s.lost, s.touched = machine, true })
+func (w *simulation) kill(number int, machine bool) {
+	w.mark(number, func(s *slot) { s.lost, s.disrupted = machine, true })
 	p := w.Node(number)
 	if p == nil {
 		return
@@ -166,9 +166,9 @@ func (w *world) kill(number int, machine bool) {
 }
 
 // leave makes a node leave and shut down.
-func (w *world) leave(number int) {
-	w.mark(number, func(s *slot) { s.touched = true })
-	p, timeout := w.Process(number), cmp.Or(w.program.duration("patience"), 5*time.Second)
+func (w *simulation) leave(number int) {
+	w.mark(number, func(s *slot) { s.disrupted = true })
+	p, timeout := w.Process(number), cmp.Or(w.scenario.duration("patience"), 5*time.Second)
 	w.call(number, "Leave", func() error { return w.Leave(number, timeout) })
 	if timeout < time.Second { // an application in such a hurry does not wait for Shutdown either
 		p.Endpoint.Close()

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestPrograms(t *testing.T) {
+func TestScenarioIsDeterministicAndParses(t *testing.T) {
 	for seed := range uint64(200) {
 		p := Draw(seed)
 		require.Equal(t, p, Draw(seed))
@@ -22,57 +22,57 @@ func TestPrograms(t *testing.T) {
 	require.ErrorContains(t, err, "nothing=1")
 }
 
-// TestKnownFile checks that all lines of known.txt can be read.
-func TestKnownFile(t *testing.T) {
+// TestKnownFileParses checks that all lines of known.txt can be read.
+func TestKnownFileParses(t *testing.T) {
 	text, err := os.ReadFile("known.txt")
 	require.NoError(t, err)
 	_, err = ReadKnown(string(text))
 	require.NoError(t, err)
 }
 
-func TestFoundProgramsAreLeftOut(t *testing.T) {
-	found := []Program{{"relay=no", "senders=1"}}
-	require.Equal(t, Program{"loss=0.2", "relay=no"}, Program{"loss=0.2", "relay=no", "senders=1"}.Without(found))
-	require.Equal(t, Program{"relay=no"}, Program{"relay=no"}.Without(found))
+func TestWithoutExcludesFoundScenarios(t *testing.T) {
+	found := []Scenario{{"relay=no", "senders=1"}}
+	require.Equal(t, Scenario{"loss=0.2", "relay=no"}, Scenario{"loss=0.2", "relay=no", "senders=1"}.Without(found))
+	require.Equal(t, Scenario{"relay=no"}, Scenario{"relay=no"}.Without(found))
 }
 
 // A known difference hides one figure of certain programs, up to its limit.
 func TestKnownDifferenceHasALimit(t *testing.T) {
 	known, err := ReadKnown("dial=* relay=no | false deaths | 10 # why\n")
 	require.NoError(t, err)
-	worse := func(p Program, figure string, by float64) bool {
-		return slices.ContainsFunc(known.FiguresOf(p), func(f Figure) bool { return f.Worse(Outcome{figure: by}, Outcome{figure: 0}) })
+	worse := func(p Scenario, metric string, by float64) bool {
+		return slices.ContainsFunc(known.MetricsOf(p), func(f Metric) bool { return f.Worse(Outcome{metric: by}, Outcome{metric: 0}) })
 	}
-	require.False(t, worse(Program{"dial=5s", "nodes=3", "relay=no"}, "false deaths", 10))
-	require.True(t, worse(Program{"dial=5s", "relay=no"}, "false deaths", 11))
-	require.True(t, worse(Program{"relay=no"}, "false deaths", 10))
-	require.True(t, worse(Program{"dial=5s", "relay=no"}, "Join: errors, %", 10))
+	require.False(t, worse(Scenario{"dial=5s", "nodes=3", "relay=no"}, "false deaths", 10))
+	require.True(t, worse(Scenario{"dial=5s", "relay=no"}, "false deaths", 11))
+	require.True(t, worse(Scenario{"relay=no"}, "false deaths", 10))
+	require.True(t, worse(Scenario{"dial=5s", "relay=no"}, "Join: errors, %", 10))
 
 	known, err = ReadKnown("relay=no | Join* | 10")
 	require.NoError(t, err)
-	require.False(t, worse(Program{"relay=no"}, "Join: errors, %", 10))
-	require.True(t, worse(Program{"relay=no"}, "Leave: errors, %", 10))
+	require.False(t, worse(Scenario{"relay=no"}, "Join: errors, %", 10))
+	require.True(t, worse(Scenario{"relay=no"}, "Leave: errors, %", 10))
 }
 
-func TestCostsOfAClusterThatFellApartDoNotCount(t *testing.T) {
-	packets := Figure{Name: "packets", Cost: true}
+func TestWorseIgnoresCostsOfBrokenCluster(t *testing.T) {
+	packets := Metric{Name: "packets", Cost: true}
 	ours := Outcome{"packets": 20, wrongEntries.Name: 0}
 	require.True(t, packets.Worse(ours, Outcome{"packets": 0, wrongEntries.Name: 0}))
-	require.True(t, packets.Worse(Outcome{"packets": 20, unseen.Name: 0}, Outcome{"packets": 0, unseen.Name: 10}))
-	require.False(t, packets.Worse(Outcome{"packets": 20, unseen.Name: 0}, Outcome{"packets": 0, unseen.Name: 100}))
+	require.True(t, packets.Worse(Outcome{"packets": 20, unseenJoins.Name: 0}, Outcome{"packets": 0, unseenJoins.Name: 10}))
+	require.False(t, packets.Worse(Outcome{"packets": 20, unseenJoins.Name: 0}, Outcome{"packets": 0, unseenJoins.Name: 100}))
 	require.False(t, packets.Worse(ours, Outcome{"packets": 0, wrongEntries.Name: 87}))
 }
 
 // What only this library hears may come late. What both hear may not.
-func TestDelaysOfAsManyBroadcastsAreCompared(t *testing.T) {
+func TestAlignDelaysComparesEqualShares(t *testing.T) {
 	outcome := func(soon, late int) Outcome {
-		o := Outcome{heardShare.Name: float64(soon + late)}
-		o.noteDelays(slices.Concat(slices.Repeat([]float64{1}, soon), slices.Repeat([]float64{30}, late)))
+		o := Outcome{deliveryRate.Name: float64(soon + late)}
+		o.recordDelays(slices.Concat(slices.Repeat([]float64{1}, soon), slices.Repeat([]float64{30}, late)))
 		return o
 	}
 	worse := func(ours, theirs Outcome) bool {
-		ours.Level(theirs)
-		return usualDelay.Worse(ours, theirs) || longDelay.Worse(ours, theirs)
+		ours.AlignDelays(theirs)
+		return medianDelay.Worse(ours, theirs) || p95Delay.Worse(ours, theirs)
 	}
 	require.False(t, worse(outcome(20, 60), outcome(20, 0)))
 	require.True(t, worse(outcome(15, 65), outcome(20, 0)))
@@ -81,38 +81,38 @@ func TestDelaysOfAsManyBroadcastsAreCompared(t *testing.T) {
 
 // TestShrinkFindsTheCause lets two settings out of five together be worse, with one seed in two also without them.
 func TestShrinkFindsTheCause(t *testing.T) {
-	run := func(p Program, seed uint64) (ours, theirs Outcome, err error) {
+	run := func(p Scenario, seed uint64) (ours, theirs Outcome, err error) {
 		took := 1.0
-		if p.has(Program{"loss=0.2", "relay=no"}) || seed%2 == 0 {
+		if p.has(Scenario{"loss=0.2", "relay=no"}) || seed%2 == 0 {
 			took = 50
 		}
-		return Outcome{Figures[0].Name: took}, Outcome{Figures[0].Name: 1}, nil
+		return Outcome{Metrics[0].Name: took}, Outcome{Metrics[0].Name: 1}, nil
 	}
-	p := Program{"loss=0.2", "nodes=30", "preset=wan", "relay=no", "write=1ms"}
-	found, err := Compare(p, 1, Figures, run)
+	p := Scenario{"loss=0.2", "nodes=30", "preset=wan", "relay=no", "write=1ms"}
+	found, err := Compare(p, 1, Metrics, run)
 	require.NoError(t, err)
 	require.Len(t, found, 1)
-	require.Equal(t, Program{"loss=0.2", "relay=no"}, Shrink(found[0], 1, run).Program)
+	require.Equal(t, Scenario{"loss=0.2", "relay=no"}, Shrink(found[0], 1, run).Scenario)
 }
 
 // A figure that is often worse, and as often better, is no finding. One that is mostly worse is.
-func TestConfirmJudgesByTheMean(t *testing.T) {
-	betterEach := func(nth uint64) Both {
-		return func(_ Program, seed uint64) (ours, theirs Outcome, err error) {
-			ours, theirs = Outcome{forming.Name: 10}, Outcome{forming.Name: 2}
+func TestConfirmComparesMeans(t *testing.T) {
+	betterEach := func(nth uint64) PairRunner {
+		return func(_ Scenario, seed uint64) (ours, theirs Outcome, err error) {
+			ours, theirs = Outcome{startupTime.Name: 10}, Outcome{startupTime.Name: 2}
 			if seed%nth == 0 {
 				ours, theirs = theirs, ours
 			}
 			return ours, theirs, nil
 		}
 	}
-	require.False(t, Confirm(Finding{Figure: forming}, 1, betterEach(2)))
-	require.True(t, Confirm(Finding{Figure: forming}, 1, betterEach(4)))
+	require.False(t, Confirm(Finding{Metric: startupTime}, 1, betterEach(2)))
+	require.True(t, Confirm(Finding{Metric: startupTime}, 1, betterEach(4)))
 }
 
 // Harm in one run of ten is found, and its cause. It is not if the other library does as much.
-func TestSeldomFindsRareHarm(t *testing.T) {
-	run := func(p Program, seed uint64) (ours, theirs Outcome, err error) {
+func TestFindRareDetectsOccasionalHarm(t *testing.T) {
+	run := func(p Scenario, seed uint64) (ours, theirs Outcome, err error) {
 		ours, theirs = Outcome{wrongEntries.Name: 0}, Outcome{wrongEntries.Name: 0}
 		if seed%10 == 0 && p.Get("swap") != "" {
 			ours[wrongEntries.Name] = 8
@@ -122,20 +122,20 @@ func TestSeldomFindsRareHarm(t *testing.T) {
 		}
 		return ours, theirs, nil
 	}
-	f, is := Seldom(Program{"nodes=5", "swap=0s"}, wrongEntries, 1, run)
+	f, is := FindRare(Scenario{"nodes=5", "swap=0s"}, wrongEntries, 1, run)
 	require.True(t, is)
-	require.Equal(t, Program{"swap=0s"}, ShrinkSeldom(f, 1, run).Program)
-	for _, p := range []Program{{"nodes=5"}, {"loss=0.2", "swap=0s"}} {
-		_, is = Seldom(p, wrongEntries, 1, run)
+	require.Equal(t, Scenario{"swap=0s"}, ShrinkRare(f, 1, run).Scenario)
+	for _, p := range []Scenario{{"nodes=5"}, {"loss=0.2", "swap=0s"}} {
+		_, is = FindRare(p, wrongEntries, 1, run)
 		require.False(t, is, p)
 	}
 }
 
-// TestOrdinaryProgram checks that both libraries do everything right if nothing is unusual.
-func TestOrdinaryProgram(t *testing.T) {
+// TestBaselineScenarioSucceeds checks that both libraries do everything right if nothing is unusual.
+func TestBaselineScenarioSucceeds(t *testing.T) {
 	for _, theirs := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
-			Job{Program: Program{"nodes=5", "visits=10"}, Theirs: theirs, Seed: 1}.Run(nil, func(o Outcome) {
+			Job{Scenario: Scenario{"nodes=5", "visits=10"}, Theirs: theirs, Seed: 1}.Run(nil, func(o Outcome) {
 				require.Zero(t, o["wrong entries at the end, %"])
 				require.Zero(t, o["false deaths"])
 				require.InDelta(t, 4.5, o["traffic: packets per node and second"], 1, "a ping and an ack, and 40 broadcasts four times in a minute")
@@ -147,9 +147,9 @@ func TestOrdinaryProgram(t *testing.T) {
 	}
 }
 
-// TestNotWorse runs programs that were better off with v0.7.0 once.
-func TestNotWorse(t *testing.T) {
-	programs := []Program{
+// TestPastRegressionsStayFixed runs programs that were better off with v0.7.0 once.
+func TestPastRegressionsStayFixed(t *testing.T) {
+	scenarios := []Scenario{
 		{"nodes=30", "relay=no"}, {"senders=1", "text=equal"}, {"app=once", "nodes=3"}, {"app=confirmed"}, {"app=fill"}, {"visits=50"},
 		{"GossipInterval=5s"}, {"GossipNodes=0"}, {"dial=20s"}, {"app=fill", "update=300ms"},
 		{"burst=300", "nodes=30", "relay=no"}, {"mixed=even", "write=300ms"}, {"dial=1s", "mixed=even", "nodes=4"},
@@ -158,8 +158,8 @@ func TestNotWorse(t *testing.T) {
 		{"from=port", "split=12s"}, {"mixed=even", "nodes=2", "stay=0s", "vet=20ms"}, {"ask=300ms", "mixed=odd"},
 		{"DisableTcpPings=true", "ack=300ms", "mixed=even"},
 	}
-	run := func(p Program, seed uint64) (ours, theirs Outcome, err error) {
-		for _, j := range []Job{{Program: p, Seed: seed}, {Program: p, Seed: seed, Theirs: true}} {
+	run := func(p Scenario, seed uint64) (ours, theirs Outcome, err error) {
+		for _, j := range []Job{{Scenario: p, Seed: seed}, {Scenario: p, Seed: seed, Theirs: true}} {
 			synctest.Test(t, func(*testing.T) {
 				j.Run(nil, func(o Outcome) {
 					if j.Theirs {
@@ -172,15 +172,15 @@ func TestNotWorse(t *testing.T) {
 		}
 		return ours, theirs, nil
 	}
-	figures := slices.DeleteFunc(slices.Clone(Figures), func(f Figure) bool { return strings.HasPrefix(f.Name, "processor time") })
-	for _, p := range programs {
-		found, err := Compare(p, 1, figures, run)
+	metrics := slices.DeleteFunc(slices.Clone(Metrics), func(f Metric) bool { return strings.HasPrefix(f.Name, "processor time") })
+	for _, p := range scenarios {
+		found, err := Compare(p, 1, metrics, run)
 		require.NoError(t, err)
 		if p.Get("mixed") != "" { // a v0.7.0 node that leaves last waits for its timeout; see known.txt
-			found = slices.DeleteFunc(found, func(f Finding) bool { return strings.HasPrefix(f.Figure.Name, "Leave of all at once") })
+			found = slices.DeleteFunc(found, func(f Finding) bool { return strings.HasPrefix(f.Metric.Name, "Leave of all at once") })
 		}
 		for _, f := range found { // among so many figures, three runs agree by chance now and then
-			again, err := Compare(p, 1+repeats, []Figure{f.Figure}, run)
+			again, err := Compare(p, 1+repeats, []Metric{f.Metric}, run)
 			require.NoError(t, err)
 			if len(again) > 0 {
 				t.Errorf("go run ./sim/cmd/worse -program '%v': %v", p, f)

@@ -60,7 +60,7 @@ func measureIdle(ctx context.Context, o options, dir string, libraries []library
 	if err != nil {
 		return err
 	}
-	made := report.Made("make bench-idle") // the commit that is built, not the one a quarter of an hour later
+	made := report.Provenance("make bench-idle") // the commit that is built, not the one a quarter of an hour later
 	var programs []idleProgram
 	for i, l := range libraries {
 		binary := filepath.Join(dir, fmt.Sprint("idlenode", i))

@@ -112,7 +112,7 @@ func runBenchmarks(ctx context.Context, o options, dir string, reference library
 	} else if o.full {
 		command = "make bench-compare"
 	}
-	page := fmt.Sprintf("%s\nMedians of %d rounds of %s, in which the libraries take turns.\n\n", report.Made(command), o.rounds, o.time)
+	page := fmt.Sprintf("%s\nMedians of %d rounds of %s, in which the libraries take turns.\n\n", report.Provenance(command), o.rounds, o.time)
 	if err := report.Write(o.out, "performance.txt", page+r.table(selected)); err != nil {
 		return err
 	}

@@ -58,7 +58,7 @@ func main() {
 	rest := flag.Duration("rest", time.Minute, "`time` at rest that is measured")
 	limit := flag.Duration("limit", 10*time.Minute, "`time` until a cluster that does not find together is given up")
 	flag.Parse()
-	made := report.Made("make size")
+	made := report.Provenance("make size")
 	rows := [][]string{{"nodes", "all see all after the last join", "CPU at rest, per node-second", "heap per node and member",
 		"1 % killed: all know after", "10 % restarted at other ports: all know after the last", "broadcasts, 10 a second: delivered", "false deaths", "bytes on the wire at rest, per node-second"}}
 	for _, what := range flag.Args() {
@@ -165,7 +165,7 @@ func (c *sockets) start(i int) {
 		case j == i && kind == "join": // the first event of a node tells its port
 			addr := m.Addr
 			c.addrs[i].Store(&addr)
-			c.views.Place(i, addr)
+			c.views.SetAddr(i, addr)
 		case j != i && kind == "leave" && c.addrs[i].Load() != nil && c.views.IsAt(j, m.Addr):
 			c.falseDeaths.Add(1)
 		}
@@ -173,7 +173,7 @@ func (c *sockets) start(i int) {
 	}
 	n, err := c.library.Start(node.Options{
 		Name: strconv.Itoa(i), BindAddr: addrOf(i), Settings: []string{"BindPort=0"},
-		Program: node.Program{Delegate: &program{c: c, i: i}, Changed: changed},
+		Callbacks: node.Callbacks{Delegate: &program{c: c, i: i}, Changed: changed},
 	})
 	if err != nil {
 		log.Fatal(err)
@@ -192,7 +192,7 @@ func (c *sockets) join(i int) {
 func (c *sockets) stop(list []int) {
 	for _, i := range list {
 		c.addrs[i].Store(nil)
-		c.views.Place(i, "")
+		c.views.SetAddr(i, "")
 	}
 	for _, i := range list {
 		_ = c.nodes[i].Shutdown()

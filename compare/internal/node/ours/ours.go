@@ -25,7 +25,7 @@ func (Library) Start(o node.Options) (node.Node, error) {
 	case "local":
 		config = memberlist.DefaultLocalConfig()
 	}
-	n := &node.Running[memberlist.Node, memberlist.Broadcast]{Options: o, Describe: describe, Entry: entry}
+	n := &node.Adapter[memberlist.Node, memberlist.Broadcast]{Options: o, Describe: describe, Entry: entry}
 	n.Queues = &memberlist.TransmitLimitedQueue{NumNodes: n.NumMembers, RetransmitMult: config.RetransmitMult}
 	if o.Endpoint != nil {
 		config.Transport = simnet.NewTransport[memberlist.Packet, memberlist.Address](o.Endpoint, o.Streams, o.StripLabels)
@@ -57,10 +57,10 @@ func entry(m node.Member, ip net.IP, port uint16) *memberlist.Node {
 	return &memberlist.Node{Name: m.Name, Addr: ip, Port: port, PMin: m.PMin, PMax: m.PMax, PCur: m.PCur}
 }
 
-// Inside returns the node in the type of this library, for features that the other one does not
+// Unwrap returns the node in the type of this library, for features that the other one does not
 // have. It returns nil for a node of the other library.
-func Inside(n node.Node) *memberlist.Memberlist {
-	if r, ok := n.(*node.Running[memberlist.Node, memberlist.Broadcast]); ok {
+func Unwrap(n node.Node) *memberlist.Memberlist {
+	if r, ok := n.(*node.Adapter[memberlist.Node, memberlist.Broadcast]); ok {
 		return r.List().(*memberlist.Memberlist)
 	}
 	return nil

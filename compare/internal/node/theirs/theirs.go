@@ -25,7 +25,7 @@ func (Library) Start(o node.Options) (node.Node, error) {
 	case "local":
 		config = memberlist.DefaultLocalConfig()
 	}
-	n := &node.Running[memberlist.Node, memberlist.Broadcast]{Options: o, Describe: describe, Entry: entry}
+	n := &node.Adapter[memberlist.Node, memberlist.Broadcast]{Options: o, Describe: describe, Entry: entry}
 	n.Queues = &memberlist.TransmitLimitedQueue{NumNodes: n.NumMembers, RetransmitMult: config.RetransmitMult}
 	if o.Endpoint != nil {
 		config.Transport = simnet.NewTransport[memberlist.Packet, memberlist.Address](o.Endpoint, o.Streams, o.StripLabels)

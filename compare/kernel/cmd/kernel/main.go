@@ -75,7 +75,7 @@ func measure(ctx context.Context, o options) error {
 	if o.quick {
 		command += "-quick"
 	}
-	if err := report.Write(o.out, "kernel.txt", report.Made(command)+kernel.Page(o.Options, results)); err != nil {
+	if err := report.Write(o.out, "kernel.txt", report.Provenance(command)+kernel.Page(o.Options, results)); err != nil {
 		return err
 	}
 	missed := 0

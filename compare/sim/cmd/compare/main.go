@@ -66,8 +66,8 @@ func main() {
 	isWorker := flag.Bool("worker", false, "run as a worker process (internal)")
 	flag.Parse()
 	if *isWorker {
-		worker.Serve(func(t *testing.T, job sim.Job, tell func(sim.Outcome)) {
-			job.Do(t, find(o, job.Experiment), worker.OpenLog(t, o.log), tell)
+		worker.Serve(func(t *testing.T, job sim.Job, deliver func(sim.Outcome)) {
+			job.Do(t, find(o, job.Experiment), worker.OpenLog(t, o.log), deliver)
 		})
 		return
 	}
@@ -120,7 +120,7 @@ func run(o options) error {
 		return cmp.Or(cmp.Compare(a.Experiment, b.Experiment), cmp.Compare(a.Variant, b.Variant), cmp.Compare(a.Seed, b.Seed))
 	})
 	_, command, table := result(o, outcomes)
-	text := report.Made(command) + "\nMedians over the seeds, with the worst in brackets, or quantiles of all samples; times are virtual.\n\n" + table
+	text := report.Provenance(command) + "\nMedians over the seeds, with the worst in brackets, or quantiles of all samples; times are virtual.\n\n" + table
 	if err := report.Write(o.out, name+".txt", text); err != nil {
 		return err
 	}
@@ -152,7 +152,7 @@ func plan(o options) ([]sim.Job, error) {
 	for seed := range uint64(o.seeds) {
 		for _, e := range experiments(o) {
 			for _, v := range variants {
-				if (v.Name != sim.Mixed || e.Mixed) && (!v.Theirs || !e.OnlyOurs) && (v.Name != sim.AsPeopleRunIt || !o.scale) {
+				if (v.Name != sim.Mixed || e.Mixed) && (!v.Theirs || !e.OnlyOurs) && (v.Name != sim.Tuned || !o.scale) {
 					jobs = append(jobs, sim.Job{Experiment: e.Name, Variant: v, Seed: seed + 1})
 				}
 			}
@@ -165,7 +165,7 @@ func plan(o options) ([]sim.Job, error) {
 	return jobs, nil
 }
 
-func same(a, b sim.Job) bool {
+func sameJob(a, b sim.Job) bool {
 	return a.Experiment == b.Experiment && a.Variant.Name == b.Variant.Name && a.Seed == b.Seed
 }
 
@@ -203,7 +203,7 @@ func readOutcomes(name string, jobs []sim.Job) ([]sim.Outcome, error) {
 	err = json.Unmarshal(data, &outcomes)
 	return slices.DeleteFunc(outcomes, func(o sim.Outcome) bool {
 		done := sim.Job{Experiment: o.Experiment, Variant: sim.Variant{Name: o.Variant}, Seed: o.Seed}
-		return slices.ContainsFunc(jobs, func(j sim.Job) bool { return same(j, done) })
+		return slices.ContainsFunc(jobs, func(j sim.Job) bool { return sameJob(j, done) })
 	}), err
 }
 

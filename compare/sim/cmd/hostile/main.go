@@ -66,7 +66,7 @@ func measure(t *testing.T, o options) error {
 		}
 		results = append(results, r)
 	}
-	if err := report.Write(o.out, "hostile.txt", report.Made("make hostile")+hostile.Page(results)); err != nil {
+	if err := report.Write(o.out, "hostile.txt", report.Provenance("make hostile")+hostile.Page(results)); err != nil {
 		return err
 	}
 	if exceeded > 0 {

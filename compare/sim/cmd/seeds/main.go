@@ -79,7 +79,7 @@ func replay(o options) error {
 	fmt.Println(seeds.New(o.one))
 	failed := 0
 	worker.Each(1, o.workerArgs(), o.limit, slices.Repeat([]seeds.Case{o.one}, o.times), func(w *worker.Worker, c seeds.Case) {
-		outcome := do(w, c)
+		outcome := runCase(w, c)
 		fmt.Println(describe(outcome))
 		if outcome.Failure != "" {
 			failed++
@@ -95,5 +95,5 @@ func describe(o seeds.Outcome) string {
 	if o.Failure != "" {
 		return "failed " + o.Failure
 	}
-	return fmt.Sprintf("passed: all views right %.0f s after the last fault", o.Whole.Seconds())
+	return fmt.Sprintf("passed: all views right %.0f s after the last fault", o.Convergence.Seconds())
 }

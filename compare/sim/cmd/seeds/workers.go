@@ -15,13 +15,13 @@ import (
 
 // tally has the results of all runs.
 type tally struct {
-	mu       sync.Mutex
-	done     uint64
-	failed   uint64
-	lived    time.Duration
-	slowest  time.Duration
-	slow     uint64 // the seed of the slowest run
-	reported time.Time
+	mu          sync.Mutex
+	done        uint64
+	failed      uint64
+	nodeTime    time.Duration
+	slowest     time.Duration
+	slowestSeed uint64 // the seed of the slowest run
+	reported    time.Time
 }
 
 // runSeeds runs many seeds.
@@ -33,10 +33,10 @@ func runSeeds(o options) error {
 	t := &tally{}
 	started := time.Now()
 	worker.Each(o.workers, o.workerArgs(), o.limit, cases, func(w *worker.Worker, c seeds.Case) {
-		t.add(o, w, c, do(w, c))
+		t.add(o, w, c, runCase(w, c))
 	})
 	fmt.Printf("%d seeds, %d failed; %.0f node-seconds in %s; the views were right at most %.0f s after the last fault (seed %d)\n",
-		t.done, t.failed, t.lived.Seconds(), time.Since(started).Round(time.Second), t.slowest.Seconds(), t.slow)
+		t.done, t.failed, t.nodeTime.Seconds(), time.Since(started).Round(time.Second), t.slowest.Seconds(), t.slowestSeed)
 	if t.failed > 0 {
 		return errors.New("seeds failed")
 	}
@@ -51,11 +51,11 @@ func (t *tally) add(o options, w *worker.Worker, c seeds.Case, outcome seeds.Out
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.done++
-	t.lived += outcome.Lived
+	t.nodeTime += outcome.NodeTime
 	if outcome.Failure != "" {
 		t.failed++
-	} else if outcome.Whole > t.slowest {
-		t.slowest, t.slow = outcome.Whole, c.Seed
+	} else if outcome.Convergence > t.slowest {
+		t.slowest, t.slowestSeed = outcome.Convergence, c.Seed
 	}
 	if time.Since(t.reported) > 10*time.Second {
 		t.reported = time.Now()
@@ -77,7 +77,7 @@ func (t *tally) report(o options, w *worker.Worker, c seeds.Case, outcome seeds.
 // fails reports whether at least one of two runs of a case fails.
 func fails(w *worker.Worker, c seeds.Case) bool {
 	for range 2 {
-		if do(w, c).Failure != "" {
+		if runCase(w, c).Failure != "" {
 			return true
 		}
 	}
@@ -86,8 +86,8 @@ func fails(w *worker.Worker, c seeds.Case) bool {
 
 func (o options) workerArgs() []string { return []string{"-worker", "-log", o.log} }
 
-// do runs a case. If the worker dies, the case has failed.
-func do(w *worker.Worker, c seeds.Case) seeds.Outcome {
+// runCase runs a case. If the worker dies, the case has failed.
+func runCase(w *worker.Worker, c seeds.Case) seeds.Outcome {
 	var o seeds.Outcome
 	if err := w.Do(c, &o); err != nil {
 		return seeds.Outcome{Failure: "by the end of the process: " + err.Error()}

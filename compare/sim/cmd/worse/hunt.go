@@ -11,31 +11,31 @@ import (
 	"github.com/memberlist/memberlist/compare/sim/worse"
 )
 
-// hunter has what a search has found.
-type hunter struct {
+// searcher has what a search has found.
+type searcher struct {
 	mu       sync.Mutex
-	known    worse.Known
-	found    []worse.Program
-	ordinary []string // those that are worse with the ordinary program, and so with many others
+	known    worse.KnownDifferences
+	found    []worse.Scenario
+	baseline []string // those that are worse with the ordinary program, and so with many others
 	tried    int
 	findings int
 }
 
-// manyPrograms are more than any search can try.
-const manyPrograms = 1_000_000
+// maxScenarios are more than any search can try.
+const maxScenarios = 1_000_000
 
-func hunt(o options) error {
+func search(o options) error {
 	known, err := readKnown(o.known)
 	if err != nil {
 		return err
 	}
-	h := &hunter{known: known}
-	var singles []worse.Program
+	h := &searcher{known: known}
+	var singles []worse.Scenario
 	if o.first == 0 {
 		singles = worse.Singles()
 	}
 	began := time.Now()
-	o.each(o.first, manyPrograms, func(seed uint64, run worse.Both) {
+	o.each(o.first, maxScenarios, func(seed uint64, run worse.PairRunner) {
 		switch {
 		case time.Since(began) >= o.span:
 		case seed < uint64(len(singles)):
@@ -51,7 +51,7 @@ func hunt(o options) error {
 	return nil
 }
 
-func readKnown(file string) (worse.Known, error) {
+func readKnown(file string) (worse.KnownDifferences, error) {
 	if file == "" {
 		return nil, nil
 	}
@@ -63,17 +63,17 @@ func readKnown(file string) (worse.Known, error) {
 }
 
 // try runs a program, and reports it if a figure is worse.
-func (h *hunter) try(p worse.Program, seed uint64, run worse.Both) {
+func (h *searcher) try(p worse.Scenario, seed uint64, run worse.PairRunner) {
 	h.mu.Lock()
 	h.tried++
 	p = p.Without(h.found)
-	figures := slices.DeleteFunc(h.known.FiguresOf(p), func(f worse.Figure) bool { return slices.Contains(h.ordinary, f.Name) })
+	metrics := slices.DeleteFunc(h.known.MetricsOf(p), func(f worse.Metric) bool { return slices.Contains(h.baseline, f.Name) })
 	h.mu.Unlock()
 	seed *= 1000            // the seeds of the runs
-	var harm []worse.Figure // that was done in one of the runs
-	found, err := worse.Compare(p, seed, figures, func(p worse.Program, seed uint64) (ours, theirs worse.Outcome, err error) {
+	var harm []worse.Metric // that was done in one of the runs
+	found, err := worse.Compare(p, seed, metrics, func(p worse.Scenario, seed uint64) (ours, theirs worse.Outcome, err error) {
 		ours, theirs, err = run(p, seed)
-		for _, f := range figures {
+		for _, f := range metrics {
 			if f.Harm && f.Worse(ours, theirs) {
 				harm = append(harm, f)
 			}
@@ -92,56 +92,56 @@ func (h *hunter) try(p worse.Program, seed uint64, run worse.Both) {
 		return
 	}
 	if len(found) == 0 && len(harm) > 0 {
-		if f, is := worse.Seldom(p, harm[0], seed+100, run); is {
-			h.reportSeldom(worse.ShrinkSeldom(f, seed+200, run), seed+300, run)
+		if f, is := worse.FindRare(p, harm[0], seed+100, run); is {
+			h.reportRare(worse.ShrinkRare(f, seed+200, run), seed+300, run)
 		}
 	}
 	for len(found) > 0 {
 		explained := h.report(worse.Shrink(found[0], seed+500, run), seed+900, run)
-		found = slices.DeleteFunc(found[1:], func(f worse.Finding) bool { return slices.Contains(explained, f.Figure.Name) })
+		found = slices.DeleteFunc(found[1:], func(f worse.Finding) bool { return slices.Contains(explained, f.Metric.Name) })
 	}
 }
 
 // report runs a program again, prints it with all figures that are worse, and returns those. A search tries so much that three
 // runs agree by chance now and then, so the figure has to be worse in six, and in the mean of twelve more.
-func (h *hunter) report(f worse.Finding, seed uint64, run worse.Both) (figures []string) {
-	if again, err := worse.Compare(f.Program, seed+50, []worse.Figure{f.Figure}, run); err != nil || len(again) == 0 {
+func (h *searcher) report(f worse.Finding, seed uint64, run worse.PairRunner) (metrics []string) {
+	if again, err := worse.Compare(f.Scenario, seed+50, []worse.Metric{f.Metric}, run); err != nil || len(again) == 0 {
 		return nil
 	}
-	all, _ := worse.Compare(f.Program, seed, h.known.FiguresOf(f.Program), run)
+	all, _ := worse.Compare(f.Scenario, seed, h.known.MetricsOf(f.Scenario), run)
 	for _, f := range all {
-		figures = append(figures, f.Figure.Name)
+		metrics = append(metrics, f.Metric.Name)
 	}
-	if !slices.Contains(figures, f.Figure.Name) || !worse.Confirm(f, seed+60, run) {
+	if !slices.Contains(metrics, f.Metric.Name) || !worse.Confirm(f, seed+60, run) {
 		return nil // it was worse by chance
 	}
 	h.print(all, "")
-	return figures
+	return metrics
 }
 
-// reportSeldom prints a figure that is worse in few runs, if that is so with other seeds too.
-func (h *hunter) reportSeldom(f worse.Finding, seed uint64, run worse.Both) {
-	if again, is := worse.Seldom(f.Program, f.Figure, seed, run); is {
+// reportRare prints a figure that is worse in few runs, if that is so with other seeds too.
+func (h *searcher) reportRare(f worse.Finding, seed uint64, run worse.PairRunner) {
+	if again, is := worse.FindRare(f.Scenario, f.Metric, seed, run); is {
 		h.print([]worse.Finding{again}, " -times 40")
 	}
 }
 
 // print prints the findings of one program, unless another worker was faster.
-func (h *hunter) print(all []worse.Finding, flags string) {
+func (h *searcher) print(all []worse.Finding, flags string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	program := all[0].Program
-	if slices.ContainsFunc(h.found, func(p worse.Program) bool { return slices.Equal(p, program) }) {
+	scenario := all[0].Scenario
+	if slices.ContainsFunc(h.found, func(p worse.Scenario) bool { return slices.Equal(p, scenario) }) {
 		return
 	}
-	if len(program) > 0 {
-		h.found = append(h.found, program)
+	if len(scenario) > 0 {
+		h.found = append(h.found, scenario)
 	}
 	h.findings++
-	fmt.Printf("%s: go run ./sim/cmd/worse%s -program '%s'\n", time.Now().Format(time.TimeOnly), flags, program)
+	fmt.Printf("%s: go run ./sim/cmd/worse%s -program '%s'\n", time.Now().Format(time.TimeOnly), flags, scenario)
 	for _, f := range all {
-		if len(program) == 0 {
-			h.ordinary = append(h.ordinary, f.Figure.Name)
+		if len(scenario) == 0 {
+			h.baseline = append(h.baseline, f.Metric.Name)
 		}
 		fmt.Println("    " + f.String())
 	}

@@ -27,14 +27,14 @@ var errTheirs = errors.New("v0.7.0")
 
 // options are the values of the flags.
 type options struct {
-	first   uint64
-	span    time.Duration
-	known   string
-	program *worse.Program
-	times   int
-	log     string
-	workers int
-	limit   time.Duration
+	first    uint64
+	span     time.Duration
+	known    string
+	scenario *worse.Scenario
+	times    int
+	log      string
+	workers  int
+	limit    time.Duration
 }
 
 func main() {
@@ -44,7 +44,7 @@ func main() {
 	flag.StringVar(&o.known, "known", "", "leave out the differences in this `file`")
 	flag.Func("program", "run this `program` alone", func(text string) error {
 		p, err := worse.Parse(text)
-		o.program = &p
+		o.scenario = &p
 		return err
 	})
 	flag.IntVar(&o.times, "times", 3, "with -program: `number` of runs")
@@ -53,12 +53,12 @@ func main() {
 	flag.DurationVar(&o.limit, "limit", 5*time.Minute, "maximum real `time` for a single run")
 	isWorker := flag.Bool("worker", false, "run as a worker process (internal)")
 	flag.Parse()
-	do := hunt
+	do := search
 	switch {
 	case *isWorker:
 		work(o.log)
 		return
-	case o.program != nil:
+	case o.scenario != nil:
 		do = replay
 	}
 	if err := do(o); err != nil {
@@ -69,24 +69,24 @@ func main() {
 
 // work is the main function of a worker process.
 func work(log string) {
-	worker.Serve(func(t *testing.T, j worse.Job, tell func(worse.Outcome)) {
+	worker.Serve(func(t *testing.T, j worse.Job, deliver func(worse.Outcome)) {
 		out := worker.OpenLog(t, log)
-		synctest.Test(t, func(*testing.T) { j.Run(out, tell) })
+		synctest.Test(t, func(*testing.T) { j.Run(out, deliver) })
 	})
 }
 
 // each runs do for each number from first on, with a function that runs programs on a worker.
-func (o options) each(first uint64, count int, do func(uint64, worse.Both)) {
+func (o options) each(first uint64, count int, do func(uint64, worse.PairRunner)) {
 	numbers := make([]uint64, count)
 	for i := range numbers {
 		numbers[i] = first + uint64(i)
 	}
 	worker.Each(o.workers, []string{"-worker", "-log", o.log}, o.limit, numbers, func(w *worker.Worker, number uint64) {
-		do(number, func(p worse.Program, seed uint64) (ours, theirs worse.Outcome, err error) {
-			if err := w.Do(worse.Job{Program: p, Seed: seed}, &ours); err != nil {
+		do(number, func(p worse.Scenario, seed uint64) (ours, theirs worse.Outcome, err error) {
+			if err := w.Do(worse.Job{Scenario: p, Seed: seed}, &ours); err != nil {
 				return nil, nil, fmt.Errorf("here: %w", err)
 			}
-			if err := w.Do(worse.Job{Program: p, Seed: seed, Theirs: true}, &theirs); err != nil {
+			if err := w.Do(worse.Job{Scenario: p, Seed: seed, Theirs: true}, &theirs); err != nil {
 				return nil, nil, fmt.Errorf("%w: %w", errTheirs, err)
 			}
 			return ours, theirs, nil

@@ -15,9 +15,9 @@ func replay(o options) error {
 		pairs  [][2]worse.Outcome // ours first
 		failed error
 	)
-	o.each(o.first, o.times, func(seed uint64, run worse.Both) {
-		ours, theirs, err := run(*o.program, seed)
-		ours.Level(theirs)
+	o.each(o.first, o.times, func(seed uint64, run worse.PairRunner) {
+		ours, theirs, err := run(*o.scenario, seed)
+		ours.AlignDelays(theirs)
 		mu.Lock()
 		defer mu.Unlock()
 		pairs = append(pairs, [2]worse.Outcome{ours, theirs})
@@ -28,7 +28,7 @@ func replay(o options) error {
 	if failed != nil {
 		return failed
 	}
-	for _, f := range worse.Figures {
+	for _, f := range worse.Metrics {
 		var values [2][]float64
 		times := 0
 		for _, pair := range pairs {

@@ -23,7 +23,7 @@ func main() {
 	}
 	table, err := measure(part)
 	if err == nil {
-		err = report.Write(out, "performance-tls.txt", fmt.Sprintf("%s\n%s %d measurements.\n\n%s", report.Made("make bench-tls"), intro, repetitions, table))
+		err = report.Write(out, "performance-tls.txt", fmt.Sprintf("%s\n%s %d measurements.\n\n%s", report.Provenance("make bench-tls"), intro, repetitions, table))
 	}
 	if err != nil {
 		log.Fatal(err)
