@@ -15,7 +15,6 @@ import (
 	"unsafe"
 
 	"github.com/stretchr/testify/require"
-	"golang.org/x/net/ipv4"
 	"golang.org/x/sys/unix"
 )
 
@@ -306,17 +305,17 @@ func TestRoutersMayFragment(t *testing.T) {
 	inOwnNetwork(t, func(t *testing.T) {
 		configure(t, "link set lo up")
 		for _, bind := range []string{"127.0.0.1", ""} {
-			raw, err := net.ListenPacket("ip4:udp", "127.0.0.1")
+			raw, err := net.ListenIP("ip4:udp", &net.IPAddr{IP: net.IPv4(127, 0, 0, 1)})
 			require.NoError(t, err)
 			defer raw.Close()
-			conn, err := ipv4.NewRawConn(raw)
-			require.NoError(t, err)
 			transport := openTest(t, newDatagramIO, bind)
 			_, err = transport.WriteTo([]byte("hello"), "127.0.0.1:9")
 			require.NoError(t, err)
-			header, _, _, err := conn.ReadFrom(make([]byte, 1500))
+			packet := make([]byte, 1500)
+			_, err = raw.Read(packet) // unlike ReadFrom, Read keeps the IP header
 			require.NoError(t, err)
-			require.Zero(t, header.Flags&ipv4.DontFragment, "%q", bind)
+			require.EqualValues(t, 4, packet[0]>>4, "IP version")
+			require.Zero(t, packet[6]&0x40, "Don't Fragment flag when bound to %q", bind)
 		}
 	})
 }
