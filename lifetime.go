@@ -172,6 +172,16 @@ func pause(ctx context.Context, d time.Duration) bool {
 	}
 }
 
+// trySignal sends on a buffered channel unless it is full, and reports whether it did.
+func trySignal(ch chan<- struct{}) bool {
+	select {
+	case ch <- struct{}{}:
+		return true
+	default:
+		return false
+	}
+}
+
 // atOnce calls f for all items at the same time. It returns the results of all calls in one list, and the error of
 // each.
 func atOnce[T, R any](items []T, f func(T) ([]R, error)) ([]R, []error) {

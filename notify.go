@@ -283,10 +283,7 @@ func (f *follower) add(events []event) {
 		f.last++
 		e.number = f.last
 		f.waiting = append(f.waiting, e)
-		select {
-		case f.more <- struct{}{}:
-		default:
-		}
+		trySignal(f.more)
 	}
 }
 

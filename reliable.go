@@ -110,6 +110,9 @@ func (ps *reliablePeers) release(p *reliablePeer) {
 // takeSlot waits until fewer than maxSendsPerPeer messages are being sent to the receiver. It gives
 // up if none of them has succeeded for a whole timeout.
 func (p *reliablePeer) takeSlot(ctx context.Context, timeout time.Duration) error {
+	if trySignal(p.slots) { // needs no timer
+		return nil
+	}
 	for {
 		numSent := p.numSent.Load()
 		select {
