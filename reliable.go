@@ -38,12 +38,6 @@ const (
 // errDeliveryQueueFull rejects a user message. Senders match its text (W89).
 var errDeliveryQueueFull = errors.New("too many user messages wait for the application")
 
-// reliableState is a node's state for sending and receiving reliable messages.
-type reliableState struct {
-	peers reliablePeers
-	queue deliveryQueue
-}
-
 // reliablePeer is what a sender knows about one receiver.
 type reliablePeer struct {
 	slots    chan struct{} // holds one element for each message that is being sent
@@ -132,8 +126,8 @@ func (p *reliablePeer) takeSlot(ctx context.Context, timeout time.Duration) erro
 // for TCPTimeout. A message that was rejected was not delivered, so retries cause no duplicates.
 func (x *exchanges) sendUserMessage(ctx context.Context, to Address, msg []byte) error {
 	timeout := x.config.TCPTimeout
-	peer := x.reliable.peers.acquire(to, timeout)
-	defer x.reliable.peers.release(peer)
+	peer := x.reliablePeers.acquire(to, timeout)
+	defer x.reliablePeers.release(peer)
 	if err := peer.takeSlot(ctx, timeout); err != nil {
 		return &UnreachableError{Addr: to.Addr, Err: err}
 	}
@@ -158,9 +152,8 @@ func (x *exchanges) sendUserMessage(ctx context.Context, to Address, msg []byte)
 // isOverloaded reports whether a node has rejected a stream for lack of capacity (W89).
 func isOverloaded(err error) bool {
 	var remote *RemoteError
-	return errors.As(err, &remote) && slices.ContainsFunc(
-		[]error{errDeliveryQueueFull, errTooManyStreams, errNoRoom},
-		func(reason error) bool { return remote.Message == reason.Error() })
+	return errors.As(err, &remote) && slices.Contains(
+		[]string{errDeliveryQueueFull.Error(), errTooManyStreams.Error(), errNoRoom.Error()}, remote.Message)
 }
 
 // trySendUserMessage makes one attempt to send a user message.
@@ -325,9 +318,12 @@ func (conv *conversation) serveUserMessage() error {
 		_ = conv.write(new(ack).appendTo(nil))
 	}
 	conv.close()
-	if x.reliable.queue.push(acceptedMessage{msg, release}) {
-		x.tasks.start(x.deliverUserMessages)
-	}
+	x.deliveryQueue.push(x.tasks, func() {
+		if len(msg) > 0 {
+			x.program.receive(msg)
+		}
+		release()
+	})
 	return nil
 }
 
@@ -338,52 +334,34 @@ func (conv *conversation) rejectUserMessage(reason error) {
 	conv.refuse(reason.Error(), maxFrame, conv.node.firstByteTimeout())
 }
 
-// deliverUserMessages calls NotifyMsg until the queue is empty.
-func (x *exchanges) deliverUserMessages() {
-	for d, ok := x.reliable.queue.pop(); ok; d, ok = x.reliable.queue.pop() {
-		if len(d.msg) > 0 {
-			x.program.receive(d.msg)
-		}
-		d.release()
-	}
-}
-
-// acceptedMessage is a user message that was accepted.
-type acceptedMessage struct {
-	msg     []byte
-	release func() // returns the message's memory to the budget
-}
-
-// deliveryQueue is a FIFO queue of messages for NotifyMsg. Each message starts a worker, up to
+// deliveryQueue is a FIFO queue of NotifyMsg calls. Each call starts a worker, up to
 // maxConcurrentDeliveries, and a worker ends when it finds the queue empty.
 type deliveryQueue struct {
 	mu         sync.Mutex
-	waiting    []acceptedMessage
+	waiting    []func()
 	numWorkers int
 }
 
-// push appends a message, and reports whether the caller must start a worker.
-func (q *deliveryQueue) push(d acceptedMessage) bool {
+func (q *deliveryQueue) push(tasks *taskGroup, deliver func()) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.waiting = append(q.waiting, d)
-	if q.numWorkers == maxConcurrentDeliveries {
-		return false
+	q.waiting = append(q.waiting, deliver)
+	if q.numWorkers < maxConcurrentDeliveries && tasks.start(q.work) {
+		q.numWorkers++
 	}
-	q.numWorkers++
-	return true
 }
 
-// pop removes the oldest message. If there is none, the calling worker must end.
-func (q *deliveryQueue) pop() (d acceptedMessage, ok bool) {
+func (q *deliveryQueue) work() {
 	q.mu.Lock()
-	defer q.mu.Unlock()
-	if len(q.waiting) == 0 {
-		q.waiting = nil
-		q.numWorkers--
-		return d, false
+	for len(q.waiting) > 0 {
+		deliver := q.waiting[0]
+		q.waiting[0] = nil
+		q.waiting = q.waiting[1:]
+		q.mu.Unlock()
+		deliver()
+		q.mu.Lock()
 	}
-	d, q.waiting[0] = q.waiting[0], acceptedMessage{}
-	q.waiting = q.waiting[1:]
-	return d, true
+	q.waiting = nil
+	q.numWorkers--
+	q.mu.Unlock()
 }
