@@ -44,7 +44,7 @@ type notifier struct {
 	mu struct {
 		sync.Mutex
 		queue     []event
-		current   event         // that is being delivered
+		current   eventKind     // of the event that is being delivered
 		since     time.Time     // when it began, or the first of those before it in which a caller's time ran out
 		outlasted bool          // a caller's time has run out in it
 		mergeAt   int           // events that may wait before they are merged, if that is more than manyEvents
@@ -106,7 +106,7 @@ func (n *notifier) next() (e event, ok bool) {
 	n.mu.outlasted = false
 	if len(n.mu.queue) == 0 {
 		n.reach(n.last())
-		n.mu.busy, n.mu.queue, n.mu.mergeAt, n.mu.current = false, nil, 0, event{}
+		n.mu.busy, n.mu.queue, n.mu.mergeAt = false, nil, 0
 		n.late.Store(false)
 		n.program.members.overdue.Store(false)
 		return event{}, false
@@ -114,7 +114,7 @@ func (n *notifier) next() (e event, ok bool) {
 	e = n.mu.queue[0]
 	n.reach(e.number - 1)
 	n.mu.queue[0] = event{}
-	n.mu.queue, n.mu.current = n.mu.queue[1:], e
+	n.mu.queue, n.mu.current = n.mu.queue[1:], e.kind
 	return e, true
 }
 
@@ -167,7 +167,7 @@ func (n *notifier) giveUp(progress <-chan struct{}) {
 	n.reach(0)
 	current := n.mu.current
 	n.mu.Unlock()
-	n.program.warnOfWait(n.program.callbackOf(&current))
+	n.program.warnOfWait(n.program.callbackOf(current))
 }
 
 // nextProgress returns a channel that is closed after the next delivery, and how long that may still take.

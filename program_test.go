@@ -477,7 +477,7 @@ func TestCallbackThatHasHungForLongHoldsNobodyUp(t *testing.T) {
 		joinNode(t, c.node("other"), m)
 		time.Sleep(time.Minute)
 		require.NoError(t, m.Leave(900*time.Millisecond))
-		require.NotEmpty(t, lines.with("Config.Events: NotifyChange"))
+		require.NotEmpty(t, lines.with("Config.Events has not returned"))
 	})
 }
 
