@@ -71,7 +71,7 @@ func (a *announcing) announce(ctx context.Context) (announcement, error) {
 		}
 		self := a.engine.self.Load()
 		if err := a.admitSelf(ctx, self.Addr, self.Port, meta); err != nil {
-			if ctx.Err() != nil && a.life.ctx.Err() == nil {
+			if ctx.Err() != nil && !a.life.isDown() {
 				a.announceLater()
 				return made, waitError(ctx, errUpdateTimeout)
 			}

@@ -31,7 +31,7 @@ func (f *journalFile) path() string { return f.config.PeersFile + ".journal" }
 func (f *journalFile) run() {
 	f.load()
 	f.program.opens() // or the first write would come before there is anything to write
-	for f.life.ctx.Err() == nil {
+	for !f.life.isDown() {
 		f.save()
 		pause(f.life.ctx, journalPause*3/4+rand.N(journalPause/2))
 	}

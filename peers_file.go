@@ -106,7 +106,7 @@ func (p *peersFile) load(now time.Time) []peer {
 
 // run writes the file when the members have changed, but not often.
 func (p *peersFile) run() {
-	for p.life.ctx.Err() == nil {
+	for !p.life.isDown() {
 		changed := p.engine.viewChange() // before the members are read, so that no change is missed
 		if p.save() {
 			pause(p.life.ctx, peersPause*3/4+rand.N(peersPause/2))

@@ -33,7 +33,7 @@ func (m *Memberlist) Changes(ctx context.Context) iter.Seq[Change] {
 	return func(yield func(Change) bool) {
 		ctx, cancel := m.life.limit(ctx)
 		defer cancel()
-		if !m.awaitStart(ctx) {
+		if m.waitFor(ctx, m.life.known, ErrTimeout) != nil {
 			return
 		}
 		var f *follower
@@ -49,17 +49,6 @@ func (m *Memberlist) Changes(ctx context.Context) iter.Seq[Change] {
 				return
 			}
 		}
-	}
-}
-
-// awaitStart waits until Create has added the local node to the member table, and reports whether
-// that happened before ctx ended.
-func (m *Memberlist) awaitStart(ctx context.Context) bool {
-	select {
-	case <-m.life.known:
-		return true
-	case <-ctx.Done():
-		return false
 	}
 }
 
@@ -91,7 +80,7 @@ func (m *Memberlist) Views(ctx context.Context, interval time.Duration) iter.Seq
 		interval := min(interval, longestPeriod)
 		ctx, cancel := m.life.limit(ctx)
 		defer cancel()
-		if !m.awaitStart(ctx) {
+		if m.waitFor(ctx, m.life.known, ErrTimeout) != nil {
 			return
 		}
 		var lastID uint64
