@@ -233,8 +233,8 @@ func TestClusterTwoNodesSwapAddresses(t *testing.T) {
 				c := newSettledMesh(t, 5, w)
 				c.stop("n4")
 				c.stop("n5")
-				n4 := c.runOn("n4", c.network.again("n4", 5))
-				n5 := c.runOn("n5", c.network.again("n5", 4))
+				n4 := c.runOn("n4", c.endpointAt("127.0.0.1:5", "n4"))
+				n5 := c.runOn("n5", c.endpointAt("127.0.0.1:4", "n5"))
 				began := time.Now()
 				joinNode(t, n4, c.nodes[0])
 				joinNode(t, n5, c.nodes[1])
@@ -247,17 +247,6 @@ func TestClusterTwoNodesSwapAddresses(t *testing.T) {
 			})
 		})
 	}
-}
-
-// again is a new endpoint at the address of one that was shut down.
-func (n *MockNetwork) again(name string, port int) *MockTransport {
-	t := n.NewTransport(name)
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	delete(n.byAddr, t.addr.addr)
-	t.port, t.addr.addr = port, fmt.Sprintf("127.0.0.1:%d", port)
-	n.byAddr[t.addr.addr] = t
-	return t
 }
 
 // A node that was restarted on the network in memory, within the time of a suspicion, is

@@ -36,7 +36,7 @@ func (c *twoClusters) reuse(name string, after time.Duration) {
 	require.NoError(c.t, c.x.Shutdown())
 	time.Sleep(after)
 	cfg := c.config(name)
-	cfg.Transport = c.endpointAt(c.x.config.Transport.(*MockTransport), name)
+	cfg.Transport = c.endpointAt(c.x.LocalNode().Address(), name)
 	c.network.Partition([]string{"a1", "a2"}, []string{name, "b1", "b2"})
 	joinNode(c.t, c.start(cfg), c.b)
 	c.network.Heal()
@@ -103,7 +103,7 @@ func TestAddressOfAPeerGoesToAnotherCluster(t *testing.T) {
 
 			start := func(name string, at *Memberlist) *Memberlist {
 				cfg := c.config(name)
-				cfg.Transport = c.endpointAt(at.config.Transport.(*MockTransport), name)
+				cfg.Transport = c.endpointAt(at.LocalNode().Address(), name)
 				return c.start(cfg)
 			}
 			b := start("b", x)

@@ -60,6 +60,7 @@ type MockNetwork struct {
 	byAddr  map[string]*MockTransport
 	byName  map[string]*MockTransport
 	seed    uint64
+	seeded  bool                   // whether Seed was called
 	streams map[*mockConn]struct{} // the open ends of all streams
 	latency time.Duration
 	jitter  time.Duration
@@ -81,14 +82,36 @@ func (n *MockNetwork) NewTransport(name string) *MockTransport {
 		n.byName = make(map[string]*MockTransport)
 		n.streams = make(map[*mockConn]struct{})
 	}
-	port := len(n.byAddr) + 1
+	return n.add(name, len(n.byAddr)+1, 0)
+}
+
+// NewTransportAt adds an endpoint at the address of one that was shut down, such as "127.0.0.1:2".
+// Use it to restart a node at its old address, or to give that address to another node. The name is
+// treated as in NewTransport. It fails if the network has never assigned the address, or if the
+// endpoint there is still running.
+func (n *MockNetwork) NewTransportAt(name, addr string) (*MockTransport, error) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	old := n.byAddr[addr]
+	switch {
+	case old == nil:
+		return nil, fmt.Errorf("mock network has no address %q", addr)
+	case !old.stopped():
+		return nil, fmt.Errorf("mock address %s is in use", addr)
+	}
+	return n.add(name, old.port, old.generation+1), nil
+}
+
+// add creates an endpoint and routes its name and address to it. n.mu is held.
+func (n *MockNetwork) add(name string, port int, generation uint32) *MockTransport {
 	t := &MockTransport{
-		network: n,
-		addr:    MockAddress{addr: net.JoinHostPort("127.0.0.1", strconv.Itoa(port)), name: name},
-		port:    port,
-		packets: make(chan *Packet, mockQueue),
-		streams: make(chan net.Conn),
-		arrival: make(chan struct{}, 1),
+		network:    n,
+		addr:       MockAddress{addr: net.JoinHostPort("127.0.0.1", strconv.Itoa(port)), name: name},
+		port:       port,
+		generation: generation,
+		packets:    make(chan *Packet, mockQueue),
+		streams:    make(chan net.Conn),
+		arrival:    make(chan struct{}, 1),
 	}
 	t.ctx, t.cancel = context.WithCancelCause(context.Background())
 	t.reseed(n.seed)
@@ -109,12 +132,17 @@ func (n *MockNetwork) SetLoss(probability float64) {
 	n.change(func() { n.loss = probability })
 }
 
-// Seed restarts the random sequences of all endpoints, existing and future ones. The default seed is 0. Each endpoint
-// has its own sequence for what it sends.
+// Seed restarts the random sequences of all endpoints, existing and future ones. The default seed
+// is 0. Each endpoint has its own sequence for what it sends.
+//
+// Nodes that are created after the call also derive the protocol's random choices, such as probe
+// order and gossip targets, from the seed and their endpoint. This requires that Config.Transport
+// is a *MockTransport or embeds one. It helps to reproduce a failure, but does not make a run
+// deterministic: goroutine scheduling, the order of seeds and retry delays still vary.
 func (n *MockNetwork) Seed(seed uint64) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.seed = seed
+	n.seed, n.seeded = seed, true
 	for _, t := range n.byAddr {
 		t.reseed(seed)
 	}
@@ -262,9 +290,10 @@ func (a *MockAddress) String() string { return a.addr }
 // MockTransport is an endpoint of a MockNetwork. Its methods may be called from several goroutines at once; it must not
 // be copied.
 type MockTransport struct {
-	network *MockNetwork
-	addr    MockAddress
-	port    int
+	network    *MockNetwork
+	addr       MockAddress
+	port       int
+	generation uint32 // how many endpoints had this address before
 
 	packets chan *Packet
 	streams chan net.Conn
@@ -487,7 +516,23 @@ func (t *MockTransport) stopped() bool { return t.ctx.Err() != nil }
 
 // reseed restarts the random sequence of the endpoint. The lock of the network is held.
 func (t *MockTransport) reseed(seed uint64) {
-	t.random = rand.New(rand.NewPCG(seed, uint64(t.port)))
+	t.random = rand.New(rand.NewPCG(seed, t.id()))
+}
+
+// id returns a number that no other endpoint of the network has, not even one at the same address.
+func (t *MockTransport) id() uint64 { return uint64(t.generation)<<32 | uint64(t.port) }
+
+// nodeRandom returns the random source for a node on this endpoint, or nil if Seed was not called.
+func (t *MockTransport) nodeRandom() *rand.Rand {
+	if t == nil || t.network == nil { // embedded in a custom transport, but unused
+		return nil
+	}
+	t.network.mu.Lock()
+	defer t.network.mu.Unlock()
+	if !t.network.seeded {
+		return nil
+	}
+	return rand.New(rand.NewPCG(t.network.seed, ^t.id())) // differs from the endpoint's own sequence
 }
 
 // mockConn is one end of a stream, based on net.Pipe. As there, a write waits until the other side has read everything.

@@ -239,7 +239,7 @@ func TestRestartedClusterWhoseNodesChangedPlaces(t *testing.T) {
 					}
 					cfg := c.config(name)
 					file(i)(cfg)
-					cfg.Transport = c.endpointAt(before[(i+1)%nodes].config.Transport.(*MockTransport), name)
+					cfg.Transport = c.endpointAt(before[(i+1)%nodes].LocalNode().Address(), name)
 					c.start(cfg)
 				}
 				within(t, 10*time.Second, fmt.Sprint(nodes, " nodes are one cluster again, with label ", label), func() bool { return whole(c.nodes) })
