@@ -1,35 +1,36 @@
 package lwwmap
 
+// This file implements the hybrid logical clock. A timestamp is in microseconds since 1970 by the
+// writing node's wall clock, but is always later than every timestamp that the node has seen. A
+// node that reads a value and then changes it therefore wins, whatever the wall clocks show.
+
 import (
 	"errors"
 	"time"
 )
 
-// The time of an entry is in microseconds since 1970, by the clock of the node that writes it.
-// It is always later than all times that the node has seen: a hybrid logical clock. So a node
-// that reads a value and changes it wins, whatever the clocks show.
+// Upper bounds for timestamps.
 const (
-	// latestClock limits the times that are accepted from the clocks of this and other nodes.
-	// It is far in the future, and leaves room for later times. So later writes win even after
-	// a clock was wrong.
+	// maxClock caps the times that are accepted from the local and remote clocks. It is far in the
+	// future but still below maxTimestamp, so later writes can win even after a clock was wrong.
 	latestClock = 1 << 61
 
-	// latestTime is the latest time that an entry can have.
+	// maxTimestamp is the largest timestamp that an entry can have.
 	latestTime = 1 << 62
 )
 
-var errNoLaterTime = errors.New("lwwmap: the key has the latest possible time, nothing can replace its value")
+var errNoLaterTime = errors.New("lwwmap: the key has the maximum timestamp, so its value cannot be replaced")
 
-// clock returns the times of changes.
+// clock is a hybrid logical clock that issues the timestamps of changes.
 type clock struct {
 	now  func() time.Time
-	last int64 // the latest time that was returned or seen, at most latestClock
+	last int64 // the latest timestamp issued or observed, at most maxClock
 }
 
-// observe records a time that another node has used.
+// observe advances the clock to a timestamp that another node has used.
 func (c *clock) observe(t int64) { c.last = max(c.last, min(t, latestClock)) }
 
-// next returns the time for a change of a key. before is the time of the key's current entry.
+// next returns the timestamp for a change to a key whose current entry has the timestamp before.
 func (c *clock) next(before int64) (int64, error) {
 	t := max(c.wall(), c.last+1, before+1)
 	if t > latestTime {
@@ -39,5 +40,5 @@ func (c *clock) next(before int64) (int64, error) {
 	return t, nil
 }
 
-// wall returns the time of the node's clock.
+// wall returns the wall clock's time as a timestamp.
 func (c *clock) wall() int64 { return min(max(c.now().UnixMicro(), 0), latestClock) }

@@ -1,5 +1,7 @@
 package lwwmap
 
+// This file encodes and decodes messages and states.
+
 import (
 	"bytes"
 	"encoding/binary"
@@ -20,11 +22,11 @@ import (
 //	length, key | time, 8 bytes | length, node | 0                for a deletion
 //	length, key | time, 8 bytes | length, node | 1 | length, value
 //
-// A later version may write other numbers than 0 and 1, followed by a length and as many bytes.
-// Such entries are skipped, and so are those that exceed the limits of this version.
+// A later version may write a kind other than 0 or 1, followed by a length and that many bytes.
+// This version skips such entries, as well as entries that exceed its size limits.
 //
-// Lengths and numbers without a given size are uvarints. Numbers of a fixed size are big
-// endian. Each value has exactly one encoding, so equal maps have equal states.
+// Lengths, and numbers whose size is not given, are uvarints. Fixed-size numbers are big endian.
+// Every value has exactly one encoding, so equal maps have equal states.
 const (
 	formatMessage = 0x01
 	formatState   = 0x02
@@ -46,7 +48,7 @@ func appendMessage(dst []byte, e *entry) []byte {
 	return appendEntry(append(dst, formatMessage), e)
 }
 
-// appendState appends a state. The entries must be in the order of their keys.
+// appendState appends an encoded state to dst. The entries must be sorted by key.
 func appendState(dst []byte, last int64, entries []*entry) []byte {
 	dst = append(dst, formatState)
 	dst = binary.BigEndian.AppendUint64(dst, uint64(last))
@@ -71,7 +73,7 @@ func appendBytes[T string | []byte](dst []byte, b T) []byte {
 	return append(binary.AppendUvarint(dst, uint64(len(b))), b...)
 }
 
-// decodeMessage decodes a message. The value of the entry refers to msg.
+// decodeMessage decodes a message. The entry's value aliases msg.
 func decodeMessage(msg []byte) (entry, error) {
 	d := decoder{rest: msg}
 	d.format(formatMessage)
@@ -79,9 +81,9 @@ func decodeMessage(msg []byte) (entry, error) {
 	return e, d.end()
 }
 
-// decodeState checks a state, and returns an iterator over its entries. The iterator decodes
-// one entry at a time, since many short entries take ten times as much memory as the state.
-// Their values refer to the state.
+// decodeState validates a state and returns an iterator over its entries, whose values alias the
+// state. The iterator decodes one entry at a time, because many short entries take ten times as
+// much memory decoded as encoded.
 func decodeState(state []byte) (last int64, entries iter.Seq[entry], err error) {
 	d := decoder{rest: state}
 	d.format(formatState)
@@ -106,7 +108,7 @@ func decodeState(state []byte) (last int64, entries iter.Seq[entry], err error) 
 	}, d.end()
 }
 
-// decoder reads from rest until it finds an error.
+// decoder consumes fields from rest, and sets bad if the input is malformed.
 type decoder struct {
 	rest []byte
 	bad  bool
@@ -125,7 +127,7 @@ func (d *decoder) format(want byte) {
 	}
 }
 
-// rawEntry is an entry whose fields refer to the input.
+// rawEntry is an entry whose fields alias the input.
 type rawEntry struct {
 	key, node, value []byte
 	time             int64
@@ -140,7 +142,7 @@ func (d *decoder) entry() entry {
 func (d *decoder) raw() (e rawEntry) {
 	e.key = d.bytes()
 	if e.time = d.time(); e.time == 0 {
-		d.bad = true // the clock of a node begins with 1
+		d.bad = true // timestamps start at 1
 	}
 	e.node = d.bytes()
 	kind := d.byte()
@@ -151,7 +153,8 @@ func (d *decoder) raw() (e rawEntry) {
 	return e
 }
 
-// take returns the next n bytes. If there are fewer, it returns n zeros.
+// take consumes and returns the next n bytes. If fewer remain, it marks the input as bad and
+// returns up to 8 zero bytes, enough for any fixed-size field.
 func (d *decoder) take(n int) []byte {
 	if n > len(d.rest) {
 		d.bad, d.rest = true, nil
@@ -173,7 +176,7 @@ func (d *decoder) time() int64 {
 	return int64(t)
 }
 
-// uvarint returns a number. The number must be at most limit, and in its shortest encoding.
+// uvarint consumes a number, which must be at most limit and use its shortest encoding.
 func (d *decoder) uvarint(limit int) int {
 	v, n := binary.Uvarint(d.rest)
 	if n <= 0 || v > uint64(limit) || n > 1 && d.rest[n-1] == 0 {

@@ -1,5 +1,7 @@
 package lwwmap
 
+// This file tests the encoding of messages, states and values, and the handling of malformed input.
+
 import (
 	"bytes"
 	"encoding/json"
@@ -34,18 +36,18 @@ func TestMalformedInputIsIgnored(t *testing.T) {
 	good := appendMessage(nil, e)
 	long := strings.Repeat("x", maxValueLen+1)
 	messages := map[string][]byte{
-		"empty":             {},
-		"other format":      append([]byte{9}, good[1:]...),
-		"a state":           appendState(nil, 1, []*entry{e}),
-		"more":              append(bytes.Clone(good), 0),
-		"kind":              []byte("\x01\x01k\x00\x00\x00\x00\x00\x00\x01\x02\x02n1\x02"),
-		"time":              appendMessage(nil, &entry{key: "k", time: latestTime + 1}),
-		"negative time":     appendMessage(nil, &entry{key: "k", time: math.MinInt64}),
-		"long key":          appendMessage(nil, &entry{key: long[:maxKeyLen+1]}),
-		"long node":         appendMessage(nil, &entry{node: long[:maxNodeLen+1]}),
-		"long value":        appendMessage(nil, &entry{value: []byte(long)}),
-		"longer than it is": []byte("\x01\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01"),
-		"two zeros for one": []byte("\x01\x80\x00\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00"),
+		"empty":            {},
+		"other format":     append([]byte{9}, good[1:]...),
+		"a state":          appendState(nil, 1, []*entry{e}),
+		"trailing byte":    append(bytes.Clone(good), 0),
+		"kind":             []byte("\x01\x01k\x00\x00\x00\x00\x00\x00\x01\x02\x02n1\x02"),
+		"time":             appendMessage(nil, &entry{key: "k", time: latestTime + 1}),
+		"negative time":    appendMessage(nil, &entry{key: "k", time: math.MinInt64}),
+		"long key":         appendMessage(nil, &entry{key: long[:maxKeyLen+1]}),
+		"long node":        appendMessage(nil, &entry{node: long[:maxNodeLen+1]}),
+		"long value":       appendMessage(nil, &entry{value: []byte(long)}),
+		"length too large": []byte("\x01\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01"),
+		"overlong uvarint": []byte("\x01\x80\x00\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00"),
 	}
 	for i := range good {
 		messages["cut "+string(rune('a'+i))] = good[:i]
@@ -55,7 +57,7 @@ func TestMalformedInputIsIgnored(t *testing.T) {
 		"a message":        good,
 		"out of order":     appendState(nil, 1, []*entry{other, e}),
 		"twice":            appendState(nil, 1, []*entry{e, e}),
-		"more":             append(appendState(nil, 1, []*entry{e}), 0),
+		"trailing byte":    append(appendState(nil, 1, []*entry{e}), 0),
 		"clock":            appendState(nil, latestTime+1, []*entry{e}),
 		"too many entries": []byte("\x02\x00\x00\x00\x00\x00\x00\x00\x01\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01"),
 		"one bad entry":    append(appendState(nil, 1, []*entry{e, other})[:30], 7),
@@ -72,8 +74,9 @@ func TestMalformedInputIsIgnored(t *testing.T) {
 	require.Zero(t, r.mu.last)
 }
 
-// Short entries take ten times their length in memory. So the decoder does not hold all of them
-// at once, and allocates no memory for entries that are announced but do not follow.
+// Short entries take ten times their encoded length in memory, so the decoder must not hold all of
+// them at the same time. Nor may it allocate memory for entries that a state announces but does not
+// contain.
 func TestStateOfManyEntriesTakesLittleMemory(t *testing.T) {
 	const size = 1 << 20
 	announced := append([]byte{formatState, 0, 0, 0, 0, 0, 0, 0, 1, 0x80, 0x80, 4}, make([]byte, size)...)
@@ -87,7 +90,7 @@ func TestStateOfManyEntriesTakesLittleMemory(t *testing.T) {
 	m := New(Options[string]{})
 	m.Merge(state)
 	require.Len(t, m.mu.entries, len(known))
-	require.Less(t, allocatedBy(func() { m.Merge(state) }), 2*size, "it knows them all")
+	require.Less(t, allocatedBy(func() { m.Merge(state) }), 2*size, "merging known entries should allocate little")
 }
 
 // allocatedBy returns the number of bytes that f allocates.
@@ -138,13 +141,14 @@ func FuzzMerge(f *testing.F) {
 		r.Merge(bytes.Clone(state))
 		before := r.State()
 		r.Merge(state)
-		require.Equal(t, before, r.State(), "once more changes nothing")
+		require.Equal(t, before, r.State(), "a second merge must not change the state")
 		require.LessOrEqual(t, r.mu.bytes, 1000)
-		require.Equal(t, before, merged(before), "its own state is one that others take")
+		require.Equal(t, before, merged(before), "other nodes must accept the resulting state")
 	})
 }
 
-// A later version may write entries of other kinds, and longer ones. They hide nothing else.
+// A later version may write new kinds of entries, or longer ones. Skipping them must not affect the
+// other entries.
 func TestEntriesOfALaterVersionAreSkipped(t *testing.T) {
 	clock := newWallClock()
 	newer := newReplica("newer", clock.now)
@@ -177,10 +181,10 @@ func TestEntriesOfALaterVersionAreSkipped(t *testing.T) {
 				require.False(t, news)
 			}
 			require.Equal(t, map[string]string{"own": "1", "b": "1", "c": "1"}, content(old.Map))
-			require.Len(t, old.spread, 2, "the others are passed on")
+			require.Len(t, old.spread, 2, "the other entries should be rebroadcast")
 			require.Equal(t, 1, strings.Count(log.String(), "level=WARN"), log.String())
 
-			// A later change of this node wins.
+			// A later change on the old node still wins.
 			require.NoError(t, old.Set("a", "2"))
 			newer.Merge(old.State())
 			value, _ := newer.Get("a")
@@ -194,7 +198,7 @@ func TestEntriesOfALaterVersionAreSkipped(t *testing.T) {
 func TestStateOfALaterVersionIsLogged(t *testing.T) {
 	var log bytes.Buffer
 	m := New(Options[string]{Logger: slog.New(slog.NewTextHandler(&log, nil))})
-	m.Merge(nil) // of a node without a map
+	m.Merge(nil) // from a node without a map
 	require.Empty(t, log.String())
 	m.Merge([]byte{9, 9})
 	require.Contains(t, log.String(), "a whole state")
@@ -214,17 +218,17 @@ func TestStringsAreKept(t *testing.T) {
 		require.Equal(t, map[string]any{"k": text}, content(free))
 		require.Equal(t, map[string]colour{"k": colour(text)}, content(named))
 
-		// Earlier versions decode with package json.
+		// Earlier versions decode values with package json.
 		var read string
 		require.NoError(t, json.Unmarshal(of.mu.entries["k"].value, &read))
 		require.Equal(t, string([]rune(text)), read)
 	}
 }
 
-// A value that could not be read again is refused by Set, and not lost without a word.
+// Set rejects a value that cannot be decoded again, rather than losing it silently.
 func TestSetRefusesWhatCannotBeReadAgain(t *testing.T) {
 	m := New(Options[struct{ Err error }]{Node: "a"})
-	require.ErrorContains(t, m.Set("k", struct{ Err error }{errors.New("x")}), "read again")
+	require.ErrorContains(t, m.Set("k", struct{ Err error }{errors.New("x")}), "cannot decode")
 	require.NoError(t, m.Set("k", struct{ Err error }{}))
 	require.Equal(t, 1, m.Len())
 }

@@ -1,5 +1,7 @@
 package lwwmap
 
+// This file defines the map's entries and the order that decides which of two entries wins.
+
 import (
 	"bytes"
 	"cmp"
@@ -7,25 +9,24 @@ import (
 	"time"
 )
 
-// entry is the latest known change of a key: a value was set, or the key was deleted. Entries
-// are immutable.
+// entry is the latest known change to a key, either a value or a tombstone. Entries are immutable.
 type entry struct {
 	key     string
-	time    int64  // by the clock of the writing node, in microseconds
-	node    string // the node that wrote it
-	deleted bool   // a tombstone
-	unknown bool   // from a later version; no map has such an entry
+	time    int64  // timestamp from the writer's clock, in microseconds
+	node    string // name of the node that wrote the entry
+	deleted bool   // the entry is a tombstone
+	unknown bool   // the entry was written by a later version; it is never stored
 	value   []byte
 
-	set time.Time // when this node set the value; zero if another one did
+	set time.Time // when the local node set the value; zero if another node set it
 
-	// When the tombstone can be dropped, as tombstones.passed counts: from due on if the wall clock agrees, from held on
-	// in any case.
+	// A tombstone can be dropped from expiresAt on if the wall clock confirms its age, and from
+	// expiryDeadline on regardless. Both are measured by tombstones.elapsed.
 	due, held time.Duration
 }
 
-// compare orders the entries of a key: the greater one wins. It is a total order, so all nodes
-// agree on the winner even if clocks are wrong or node names are not unique.
+// compare orders two entries for the same key; the greater one wins. The order is total, so all
+// nodes agree on the winner even if clocks are wrong or node names are not unique.
 func (e *entry) compare(other *entry) int {
 	return cmp.Or(
 		cmp.Compare(e.time, other.time),
@@ -42,22 +43,23 @@ func oneIf(set bool) int {
 	return 0
 }
 
-// size returns the number of bytes that an entry counts towards Options.MaxBytes. This is at
-// least its encoded length, and about its size in memory.
+// size returns the number of bytes that the entry counts toward Options.MaxBytes. This is at least
+// its encoded length, and approximately its size in memory.
 func (e *entry) size() int {
 	const fixed = 64
 	return fixed + len(e.key) + len(e.node) + len(e.value)
 }
 
-// tombstone returns a deletion that directly follows the entry. Nodes make it when they take a value
-// for an old one whose deletion they have forgotten.
+// tombstone returns a deletion whose timestamp immediately follows the entry's. A node creates one
+// when it infers that a value was deleted and that the original tombstone has been dropped.
 func (e *entry) tombstone() *entry {
 	return &entry{key: e.key, time: e.time + 1, node: e.node, deleted: true}
 }
 
-// mistaken reports whether another node took this value for an old one, although this node has set
-// it less than age ago. So its deletion, if there had been one, would be remembered. Without names
-// the deletion can be a real one of another node, whose clock is behind.
+// isWronglyDeletedBy reports whether deletion is a tombstone that another node inferred for this
+// value by mistake. That is the case if the local node set the value less than age ago, because a
+// real tombstone would not have expired yet. If nodes have no names, the result is false, because
+// the deletion could be a real one from a node whose clock is behind.
 func (e *entry) mistaken(deletion *entry, now time.Time, age time.Duration) bool {
 	return !e.deleted && !e.set.IsZero() && e.node != "" && now.Sub(e.set) < age && e.tombstone().compare(deletion) == 0
 }

@@ -2,12 +2,12 @@ package lwwmap
 
 import "fmt"
 
-// Two maps share their content. Here the example passes the messages from one to the other. In
-// a cluster a Broadcaster of package memberlist does this:
+// Two maps replicate their content. This example delivers the messages itself. In a cluster, a
+// Broadcaster from package memberlist does that:
 //
 //	b := new(memberlist.Broadcaster)
-//	colours := lwwmap.New(lwwmap.Options[string]{Node: config.Name, Spread: b.Broadcast})
-//	b.Receive, b.State, b.Merge = colours.Receive, colours.State, colours.Merge
+//	colors := lwwmap.New(lwwmap.Options[string]{Node: config.Name, Spread: b.Broadcast})
+//	b.Receive, b.State, b.Merge = colors.Receive, colors.State, colors.Merge
 //	config.Delegate = b
 func ExampleMap() {
 	var here, there *Map[string]
@@ -17,26 +17,26 @@ func ExampleMap() {
 	})
 	there = New(Options[string]{
 		Node:    "there",
-		Changed: func(key string) { fmt.Println("there has news of the", key) },
+		Changed: func(key string) { fmt.Println("there received a change to", key) },
 	})
 
 	if err := here.Set("sky", "blue"); err != nil {
 		fmt.Println(err)
 	}
-	if err := there.Set("sky", "grey"); err != nil { // this change is later, so it wins
+	if err := there.Set("sky", "gray"); err != nil { // the later change wins
 		fmt.Println(err)
 	}
 	if err := there.Set("grass", "green"); err != nil {
 		fmt.Println(err)
 	}
-	here.Merge(there.State()) // there has no Spread, so here needs its state
-	for key, colour := range here.All() {
-		fmt.Println(key, "is", colour)
+	here.Merge(there.State()) // there has no Spread, so its changes travel in its state
+	for key, color := range here.All() {
+		fmt.Println(key, "is", color)
 	}
 	// Output:
-	// there has news of the sky
+	// there received a change to sky
 	// grass is green
-	// sky is grey
+	// sky is gray
 }
 
 // Struct values are encoded as JSON. Each Get returns a new value.

@@ -1,5 +1,8 @@
 package lwwmap
 
+// This file implements the default encoding of values: JSON that preserves strings with invalid
+// UTF-8.
+
 import (
 	"bytes"
 	"encoding"
@@ -9,8 +12,8 @@ import (
 	"unicode/utf8"
 )
 
-// encodeJSON encodes a value as package json does, except that bytes of a string which are not
-// UTF-8 stay as they are. Package json replaces them, also when it decodes such a string.
+// encodeJSON encodes a value like json.Marshal, except that it preserves invalid UTF-8 if the value
+// is a string. Package json replaces such bytes, both when encoding and when decoding.
 func encodeJSON[V any](v V) ([]byte, error) {
 	text, ok := textOf(v)
 	if !ok || utf8.ValidString(text) {
@@ -23,6 +26,7 @@ func encodeJSON[V any](v V) ([]byte, error) {
 	return []byte(`"` + inside + `"`), err
 }
 
+// decodeJSON is the inverse of encodeJSON.
 func decodeJSON[V any](b []byte) (v V, err error) {
 	if err = json.Unmarshal(b, &v); err != nil || utf8.Valid(b) {
 		return v, err
@@ -39,7 +43,8 @@ func decodeJSON[V any](b []byte) (v V, err error) {
 	return v, err
 }
 
-// textOf returns a value that package json encodes as a string, without a method of its type.
+// plainString returns v as a string if package json would encode it as one without calling a
+// marshaling method of its type.
 func textOf(v any) (string, bool) {
 	value := reflect.ValueOf(v)
 	if value.Kind() != reflect.String {
@@ -56,11 +61,12 @@ func textOf(v any) (string, bool) {
 	return value.String(), true
 }
 
-// convertUTF8 converts the parts of a text that are UTF-8, and copies the bytes between them.
+// convertUTF8 applies convert to each run of valid UTF-8 in text, and copies the bytes between the
+// runs unchanged.
 func convertUTF8(text string, convert func(string) (string, error)) (string, error) {
 	var out strings.Builder
 	for len(text) > 0 {
-		end := strings.IndexRune(text, utf8.RuneError) // also U+FFFD itself, which may be copied
+		end := strings.IndexRune(text, utf8.RuneError) // also finds U+FFFD, which is safe to copy
 		if end < 0 {
 			end = len(text)
 		}

@@ -1,64 +1,68 @@
-// Package lwwmap provides a map that the nodes of a cluster share. Each node has the whole map,
-// and any node can change it at any time. Of two changes of the same key the later one wins.
-// The map works with the Broadcaster of package memberlist, but does not import that package.
-// It only exchanges byte slices, so it also works over other transports.
+// Package lwwmap provides a last-writer-wins map that is replicated across a cluster. Every node
+// holds the whole map and can change it at any time. When two changes affect the same key, the
+// later one wins. The map is designed for the Broadcaster of package memberlist, but does not
+// import that package. It exchanges only byte slices, so it also works over other transports.
 //
 //	b := new(memberlist.Broadcaster)
-//	colours := lwwmap.New(lwwmap.Options[string]{Node: config.Name, Spread: b.Broadcast})
-//	b.Receive, b.State, b.Merge = colours.Receive, colours.State, colours.Merge
+//	colors := lwwmap.New(lwwmap.Options[string]{Node: config.Name, Spread: b.Broadcast})
+//	b.Receive, b.State, b.Merge = colors.Receive, colors.State, colors.Merge
 //	config.Delegate = b
 //	list, err := memberlist.Create(config)
 //	…
-//	err = colours.Set("sky", "blue")
+//	err = colors.Set("sky", "blue")
 //
 // # Guarantees
 //
-// Maps converge: when all messages and states have been exchanged, in any order and any number
-// of times, all nodes have the same content. The node that makes a change sees it at once. The
-// others see it when it arrives.
+// Replicas converge: once all messages and states have been exchanged, in any order and any number
+// of times, every node has the same content. A change is visible immediately on the node that made
+// it, and on other nodes when it arrives.
 //
-// A hybrid logical clock decides which change is later. It is the clock of the node, but the
-// time of a change is always after those of all changes that the node has seen. So a node that
-// reads a value and changes it wins, even if its clock is behind. A clock that is wrong for a
-// while, even by years, does not prevent later writes from winning. If two nodes change a key
-// and do not know of each other's change, their clocks decide, and one of the changes is lost.
-// So a map is not suitable for counters, locks, or other data of which no change may be lost.
+// A hybrid logical clock decides which change is later. It follows the node's wall clock, but
+// always gives a change a later timestamp than any change that the node has seen. A node that reads
+// a value and then changes it therefore wins, even if its clock is behind. A clock that is
+// temporarily wrong, even by years, does not prevent later writes from winning. If two nodes change
+// a key without having seen each other's change, their clocks decide, and one of the changes is
+// lost. The map is therefore not suitable for counters, locks, or other data that must not lose an
+// update.
 //
 // # Sizes
 //
-// A key can have 1 KiB and a value, as Options.Encode returns it, 64 KiB. All nodes get a change
-// within a second if it fits into a gossip packet, of which it can fill about 1,300 bytes. A longer
-// one reaches them with the state, which takes some of the periods Config.PushPullInterval.
-// Options.MaxBytes limits the whole map.
+// A key can be up to 1 KiB long, and a value, as returned by Options.Encode, up to 64 KiB. A change
+// reaches all nodes within a second if it fits in a gossip packet, which has space for about 1,300
+// bytes. A larger change spreads through push/pull, which takes a few multiples of
+// Config.PushPullInterval. Options.MaxBytes limits the size of the whole map.
 //
 // # Deletions
 //
-// A map remembers deletions, since a node that has not heard of a deletion would bring the
-// value back. The record of a deletion, a tombstone, is kept for Options.TombstoneAge. It counts
-// towards Options.MaxBytes. By default that is enough for some 170,000 deletions a week. If they
-// leave no room, Set returns [ErrFull], and so does Delete for a key that the map does not have:
-// choose a shorter TombstoneAge for entries that come and go.
+// The map records each deletion as a tombstone, because otherwise a node that missed the deletion
+// would resurrect the value. Tombstones are kept for Options.TombstoneAge and count toward
+// Options.MaxBytes. The defaults allow for about 170,000 deletions a week. If tombstones fill the
+// map, Set returns [ErrFull], and so does Delete for a key that is not in the map. Choose a shorter
+// TombstoneAge if entries are short-lived.
 //
-// A node that was away for longer than TombstoneAge may still have the value. A map that has dropped
-// tombstones treats a value as deleted if it does not know the key, and the value is older than
-// one of these tombstones. It then deletes the value on all nodes. This has limits:
+// A node that was unreachable for longer than TombstoneAge may still hold a deleted value. A map
+// that has dropped tombstones therefore treats an incoming value as deleted if the key is unknown
+// and the value is older than one of the dropped tombstones. It then deletes the value on all
+// nodes. This inference has limits:
 //
-//   - Keys that were first set in a part of the cluster that was cut off for longer than
-//     TombstoneAge look the same. Those that are older than the other part's dropped
-//     tombstones are lost when the parts meet again.
-//   - The shortest TombstoneAge of the cluster counts. Only the node that has set a value can
-//     correct one that forgets sooner than itself: it sets the value again.
-//   - A node that starts learns from the others up to which time tombstones were dropped, and
-//     believes it after an hour. If all nodes have started within that hour, a node that was away
-//     brings its values back.
-//   - A node does not treat a value as deleted if it has refused one for that key, because it was
-//     full or Decode failed. It remembers 1,024 such keys. Beyond that, it accepts all values up to
-//     the time of the latest refused one. If all nodes do so, deleted values of that age come back.
+//   - Keys that were created on one side of a partition that lasted longer than TombstoneAge look
+//     like deleted keys. If they are older than a tombstone that the other side has dropped, they
+//     are lost when the partition heals.
+//   - The shortest TombstoneAge in the cluster is the one that takes effect. If a node that expires
+//     tombstones sooner deletes a value by mistake, only the node that set the value can correct
+//     that, which it does by setting the value again.
+//   - A node that has just started learns from its peers up to which timestamp tombstones have been
+//     dropped, and begins to rely on that an hour later. If every node has started within that
+//     hour, a returning node resurrects its values.
+//   - A node does not treat a value as deleted if it has previously rejected a value for that key,
+//     because the map was full or Decode failed. It tracks up to 1,024 such keys. Beyond that, it
+//     accepts all values up to the timestamp of the latest rejected one. If every node is in that
+//     state, deleted values of that age are resurrected.
 //
-// So TombstoneAge should be longer than any time for which nodes are cut off and return with
-// their old content. A node that restarts with an empty map causes no problem, and neither does a
-// clock that is wrong for a while: a tombstone is dropped only after this node has held it for as
-// long as its age was missing when it came.
+// TombstoneAge should therefore exceed the longest time for which a node can be isolated and still
+// return with its old content. A node that restarts with an empty map is harmless, and so is a
+// clock that is temporarily wrong: a node drops a tombstone only after holding it for the part of
+// TombstoneAge that remained when the tombstone arrived.
 package lwwmap
 
 import (
@@ -74,72 +78,76 @@ import (
 	"time"
 )
 
-// Errors of Set and Delete, for use with errors.Is.
+// Errors returned by Set and Delete, for use with errors.Is.
 var (
-	// ErrTooLarge means that the key has more than 1 KiB, the encoded value more than 64 KiB,
-	// or the name of the node more than 512 bytes.
+	// ErrTooLarge means that the key is longer than 1 KiB, the encoded value is longer than 64 KiB,
+	// or the node name is longer than 512 bytes.
 	ErrTooLarge = errors.New("lwwmap: over the size limit")
 
-	// ErrFull means that the map would exceed Options.MaxBytes, or that Options.MaxTombstones
-	// deletions are remembered.
+	// ErrFull means that the map would exceed Options.MaxBytes, or that it already holds
+	// Options.MaxTombstones tombstones.
 	ErrFull = errors.New("lwwmap: the map is full")
 )
 
-// Options configure a [Map]. They should be the same on all nodes, except Node.
+// Options configure a [Map]. Except for Node, they should be the same on all nodes.
 type Options[V any] struct {
-	// Node is the name of this node, with at most 512 bytes. It must be unique in the cluster.
-	// If two changes have the same time in microseconds, the names decide which one wins.
+	// Node is the name of the local node. It must be unique in the cluster and at most 512 bytes
+	// long. Node names break the tie between changes that were made in the same microsecond.
 	Node string
 
-	// Spread sends a message to all nodes. Of several messages with the same key, only the
-	// newest has to reach them. Most programs use Broadcaster.Broadcast. If Spread returns an
-	// error, the change is not made, unless the error has a method TooLarge that returns true, as
-	// ErrTooLarge of package memberlist has: then other nodes get the change with the state.
-	// Spread must not use the map, which is locked during the call. If Spread is nil, other nodes
-	// get all changes with the state.
+	// Spread sends a message to all nodes. If several messages have the same key, only the newest
+	// needs to be delivered. Most applications use Broadcaster.Broadcast.
+	//
+	// If Spread returns an error, the change is not made. The exception is an error with a TooLarge
+	// method that returns true, such as ErrTooLarge in package memberlist: the change is then made,
+	// and reaches other nodes through State and Merge. If Spread is nil, all changes travel that
+	// way. Spread must not use the map, which is locked during the call.
 	Spread func(key string, msg []byte) error
 
-	// Changed is called after a change by another node has been applied. Get returns the
-	// current value of the key, if there is one. Changed is called by the goroutine that calls
-	// Receive or Merge, without a lock. Calls can be concurrent. Changed may be nil.
+	// Changed, if not nil, is called after a change from another node has been applied. Use Get to
+	// read the key's current value, if any. Changed runs on the goroutine that called Receive or
+	// Merge, with no lock held. Calls may be concurrent.
 	Changed func(key string)
 
-	// Encode and Decode convert values. Decode must accept everything that Encode returns, and
-	// must not keep its argument. The map does not accept values from other nodes for which
-	// Decode returns an error. The default is JSON, as package encoding/json has it: text inside
-	// of other values has to be UTF-8, and a number in a value of type any is a float64.
+	// Encode and Decode convert values to and from bytes. Decode must accept everything that Encode
+	// returns, and must not retain its argument. The map rejects a value from another node if
+	// Decode fails on it. The default is JSON, with the restrictions of encoding/json: strings
+	// nested in other values must be valid UTF-8, and a number in a value of type any is decoded as
+	// a float64.
 	Encode func(V) ([]byte, error)
 	Decode func([]byte) (V, error)
 
-	// Logger is told once if another node sends something that this one does not understand,
-	// such as entries of a later version, and once if there is no room for an entry. The map skips it
-	// and uses the rest. The default is slog.Default().
+	// Logger receives a warning the first time that another node sends something that this node
+	// cannot decode, such as an entry written by a later version, and the first time that a
+	// received entry does not fit in the map. The map skips such input and applies the rest. The
+	// default is slog.Default().
 	Logger *slog.Logger
 
-	// MaxBytes limits the size of the map: the lengths of keys, values and node names, and 64
-	// bytes for each key, including tombstones. Deletions can exceed the limit by an eighth.
-	// Package memberlist exchanges at most 20 MiB, the list of members included: with a larger
-	// state no node can join. If MaxBytes is not positive, the limit is 16 MiB.
+	// MaxBytes limits the size of the map, which is the total length of its keys, values and node
+	// names plus 64 bytes per key, including tombstones. Deletions may exceed the limit by an
+	// eighth. If MaxBytes is not positive, the limit is 16 MiB. A push/pull in package memberlist
+	// carries at most 20 MiB, including the member list, so no node can join once the state is
+	// larger than that.
 	MaxBytes int
 
-	// MaxTombstones is the number of remembered deletions from which on Delete returns an error. If it
-	// is not positive, only MaxBytes limits them.
+	// MaxTombstones is the number of tombstones at which Delete starts to return an error. If it is
+	// not positive, only MaxBytes limits the number of tombstones.
 	MaxTombstones int
 
-	// TombstoneAge is the time for which a deletion is remembered. If it is not positive, or below
-	// a minute, which is logged, it is seven days.
+	// TombstoneAge is how long a tombstone is kept. If it is not positive, the default of seven
+	// days applies. A positive value below one minute is logged and also replaced by the default.
 	TombstoneAge time.Duration
 
-	// Now returns the time. The default is time.Now.
+	// Now returns the current time. The default is time.Now.
 	Now func() time.Time
 }
 
-// Map is a map from strings to values that the nodes of a cluster share. Use [New] to create
-// one. All methods are safe for concurrent use.
+// Map is a map with string keys that is replicated across a cluster. Use [New] to create one. All
+// methods are safe for concurrent use.
 type Map[V any] struct {
 	options Options[V]
-	skipped sync.Once // something of another node
-	crowded sync.Once // there was no room for an entry of another node
+	skipped sync.Once // warns once about input that could not be decoded
+	crowded sync.Once // warns once about a received entry that did not fit
 
 	mu struct {
 		sync.RWMutex
@@ -148,7 +156,7 @@ type Map[V any] struct {
 		bytes      int
 		tombstones tombstones
 		refused    refusals
-		full       bool // there was no room for an entry of another node
+		full       bool // an entry from another node has been rejected for lack of space
 	}
 }
 
@@ -169,12 +177,12 @@ func New[V any](options Options[V]) *Map[V] {
 		o.Logger = slog.Default()
 	}
 	if o.MaxBytes >= maxExchanged {
-		o.Logger.Warn("lwwmap: MaxBytes is as much as package memberlist exchanges, or more: no node can join once the map is that large",
+		o.Logger.Warn("lwwmap: MaxBytes is at or above the push/pull limit of package memberlist; no node can join once the map is that large",
 			"MaxBytes", o.MaxBytes, "limit", maxExchanged)
 	}
 	o.MaxBytes = positive(o.MaxBytes, 16<<20)
-	if o.TombstoneAge > 0 && o.TombstoneAge < time.Minute { // a number without a unit counts nanoseconds
-		o.Logger.Warn("lwwmap: TombstoneAge is too short, and the default is used: write 24 * time.Hour for hours",
+	if o.TombstoneAge > 0 && o.TombstoneAge < time.Minute { // a bare number means nanoseconds
+		o.Logger.Warn("lwwmap: TombstoneAge is too short, so the default is used; give it a unit, as in 24 * time.Hour",
 			"TombstoneAge", o.TombstoneAge)
 		o.TombstoneAge = 0
 	}
@@ -185,10 +193,11 @@ func New[V any](options Options[V]) *Map[V] {
 	return m
 }
 
-// maxExchanged is how much package memberlist exchanges at once, with the list of members.
+// maxPushPullBytes is the most that a push/pull of package memberlist carries, including the member
+// list.
 const maxExchanged = 20 << 20
 
-// positive returns n if it is positive, and the default otherwise.
+// positiveOr returns n if it is positive, and otherwise the given default.
 func positive[T int | time.Duration](n, otherwise T) T {
 	if n > 0 {
 		return n
@@ -196,8 +205,8 @@ func positive[T int | time.Duration](n, otherwise T) T {
 	return otherwise
 }
 
-// Get returns the value of a key, and reports whether there is one. Each call decodes the value
-// again, so the caller may change it.
+// Get returns the value of a key and reports whether the key is present. Each call decodes a new
+// copy of the value, so the caller may modify it.
 func (m *Map[V]) Get(key string) (value V, found bool) {
 	m.mu.RLock()
 	e := m.mu.entries[key]
@@ -209,15 +218,15 @@ func (m *Map[V]) Get(key string) (value V, found bool) {
 	return value, err == nil
 }
 
-// Len returns the number of keys with a value.
+// Len returns the number of keys that have a value.
 func (m *Map[V]) Len() int {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	return len(m.mu.entries) - len(m.mu.tombstones.keys)
 }
 
-// All returns an iterator over the keys and values, in the order of the keys. It uses the
-// content at the start of the iteration. The map may be used during the iteration.
+// All returns an iterator over the keys and values, sorted by key. It iterates over a snapshot
+// taken when the iteration begins, so the map may be used in the meantime.
 func (m *Map[V]) All() iter.Seq2[string, V] {
 	return func(yield func(string, V) bool) {
 		_, entries := m.snapshot()
@@ -232,7 +241,7 @@ func (m *Map[V]) All() iter.Seq2[string, V] {
 	}
 }
 
-// snapshot returns the latest time of the clock, and the entries in the order of their keys.
+// snapshot returns the clock's latest timestamp and all entries, sorted by key.
 func (m *Map[V]) snapshot() (last int64, entries []*entry) {
 	m.mu.RLock()
 	last, entries = m.mu.last, slices.Collect(maps.Values(m.mu.entries))
@@ -241,31 +250,32 @@ func (m *Map[V]) snapshot() (last int64, entries []*entry) {
 	return last, entries
 }
 
-// Set sets the value of a key on all nodes. If it returns an error, nothing has changed. The
-// error is that of Options.Encode, Decode or Spread, [ErrTooLarge] or [ErrFull].
+// Set sets the value of a key and replicates the change to all nodes. If it returns an error, the
+// map is unchanged. The error is [ErrTooLarge] or [ErrFull], or comes from Options.Encode,
+// Options.Decode or Options.Spread.
 func (m *Map[V]) Set(key string, value V) error {
 	encoded, err := m.options.Encode(value)
 	if err != nil {
 		return err
 	}
 	if _, err := m.options.Decode(encoded); err != nil {
-		return fmt.Errorf("lwwmap: the value could not be read again: %w", err)
+		return fmt.Errorf("lwwmap: cannot decode the encoded value: %w", err)
 	}
 	return m.change(&entry{key: key, value: encoded})
 }
 
-// Delete deletes a key on all nodes. It succeeds even if this node does not have the key, since
-// another node may just have set it. The errors are those of Set.
+// Delete deletes a key and replicates the deletion to all nodes. It succeeds even if the key is not
+// present locally, because another node may have just set it. It returns the same errors as Set.
 func (m *Map[V]) Delete(key string) error {
 	return m.change(&entry{key: key, deleted: true})
 }
 
-// change applies a change of this node. It calls Spread with the lock held, so that changes of
-// a key are sent in their order.
+// applyLocal applies a change made on this node. It calls Spread with the lock held, so that
+// changes to a key are sent in order.
 func (m *Map[V]) change(e *entry) error {
 	e.node = m.options.Node
 	if len(e.key) > maxKeyLen || len(e.value) > maxValueLen || len(e.node) > maxNodeLen {
-		return fmt.Errorf("%w: key of %d bytes, value of %d", ErrTooLarge, len(e.key), len(e.value))
+		return fmt.Errorf("%w: key is %d bytes, value is %d bytes", ErrTooLarge, len(e.key), len(e.value))
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -273,7 +283,7 @@ func (m *Map[V]) change(e *entry) error {
 	known := m.mu.entries[e.key]
 	held := len(m.mu.tombstones.keys)
 	if most := m.options.MaxTombstones; !m.fits(e) || e.deleted && most > 0 && held >= most && (known == nil || !known.deleted) {
-		return fmt.Errorf("%w: %d of its %d entries are deletions, remembered for %v (TombstoneAge)", ErrFull, held, len(m.mu.entries), m.options.TombstoneAge)
+		return fmt.Errorf("%w: %d of its %d entries are tombstones, which are kept for %v (TombstoneAge)", ErrFull, held, len(m.mu.entries), m.options.TombstoneAge)
 	}
 	before := int64(-1)
 	if known != nil {
@@ -291,7 +301,8 @@ func (m *Map[V]) change(e *entry) error {
 	return nil
 }
 
-// spread sends an entry to all nodes, unless it is too large. The caller holds the lock.
+// spread broadcasts an entry. An entry that is too large to broadcast is not an error. The caller
+// must hold the lock.
 func (m *Map[V]) spread(e *entry) error {
 	if m.options.Spread == nil {
 		return nil
@@ -304,8 +315,9 @@ func (m *Map[V]) spread(e *entry) error {
 	return err
 }
 
-// fits reports whether there is room for an entry. Deletions of existing entries have an eighth more, since they
-// are what makes room, and take more than a short value if the name of their node is longer. The caller holds the lock.
+// fits reports whether the map has space for an entry. Deleting an existing entry may exceed the
+// limit by an eighth: deletions are what eventually frees space, yet a tombstone is larger than a
+// short value if its node name is longer. The caller must hold the lock.
 func (m *Map[V]) fits(e *entry) bool {
 	more, most := e.size(), m.options.MaxBytes
 	if known := m.mu.entries[e.key]; known != nil {
@@ -317,7 +329,7 @@ func (m *Map[V]) fits(e *entry) bool {
 	return more <= 0 || m.mu.bytes+more <= most
 }
 
-// store makes e the entry of its key. The caller holds the lock.
+// store makes e the current entry for its key. The caller must hold the lock.
 func (m *Map[V]) store(e *entry) {
 	m.drop(e.key)
 	m.mu.entries[e.key] = e
@@ -328,7 +340,7 @@ func (m *Map[V]) store(e *entry) {
 	}
 }
 
-// drop removes the entry of a key. The caller holds the lock.
+// drop removes the entry for a key. The caller must hold the lock.
 func (m *Map[V]) drop(key string) {
 	if known := m.mu.entries[key]; known != nil {
 		m.mu.bytes -= known.size()
@@ -337,16 +349,16 @@ func (m *Map[V]) drop(key string) {
 	}
 }
 
-// collect drops tombstones that are no longer needed. The caller holds the lock.
+// dropExpired drops the tombstones that are no longer needed. The caller must hold the lock.
 func (m *Map[V]) collect() {
 	for _, key := range m.mu.tombstones.due(m.options.Now(), m.mu.wall(), m.options.TombstoneAge) {
 		m.drop(key)
 	}
 }
 
-// Receive applies a message that another node has sent with Spread. It returns the key, and
-// reports whether the message was new to this node. A new message should be sent on, with the
-// key. Receive ignores input that is not a message of a Map.
+// Receive applies a message that another node sent with Spread. It returns the message's key and
+// reports whether the message was new to this node. The caller should rebroadcast a new message
+// under that key. Receive ignores input that is not a Map message.
 func (m *Map[V]) Receive(msg []byte) (key string, news bool) {
 	e, err := decodeMessage(msg)
 	if err != nil {
@@ -356,14 +368,14 @@ func (m *Map[V]) Receive(msg []byte) (key string, news bool) {
 	if len(taken) == 0 {
 		return e.key, false
 	}
-	if taken[0].compare(&e) != 0 { // the entry became a deletion
+	if taken[0].compare(&e) != 0 { // the value was replaced by a tombstone
 		m.passOn(taken)
 		return e.key, false
 	}
 	return e.key, true
 }
 
-// State returns the whole map, for another node.
+// State returns the encoded content of the whole map, for another node to pass to Merge.
 func (m *Map[V]) State() []byte {
 	m.mu.Lock()
 	m.collect()
@@ -373,13 +385,14 @@ func (m *Map[V]) State() []byte {
 	return appendState(make([]byte, 0, size+16), last, entries)
 }
 
-// maxSpread is the maximum number of changes in a state that are sent on. If there are more,
-// they are usually a whole map that only this node did not have. Other nodes get them with the
-// state.
+// maxSpread is the largest number of changes from one state that Merge rebroadcasts. A state with
+// more changes is usually a whole map that only this node was missing. Any other node that lacks
+// them gets them through push/pull.
 const maxSpread = 256
 
-// Merge applies the state of another node. It sends new changes on if there are at most 256 and
-// this map was not empty. Merge ignores input that is not a state of a Map.
+// Merge applies the result of another node's State. It rebroadcasts the changes that were new,
+// provided that there are at most 256 and this map was not empty. Merge ignores input that is not
+// the state of a Map.
 func (m *Map[V]) Merge(state []byte) {
 	last, entries, err := decodeState(state)
 	if err != nil {
@@ -395,11 +408,11 @@ func (m *Map[V]) Merge(state []byte) {
 	}
 }
 
-// takenAtOnce is the number of entries of a state that are applied under one lock.
+// mergeBatchSize is the number of a state's entries that are applied per acquisition of the lock.
 const takenAtOnce = 1024
 
-// takeAll applies the entries of a state, and returns those that were new. If there are too
-// many to be sent on, it returns only some of them.
+// applyState applies the entries of a state in batches, and returns the entries that were new. If
+// there are too many to rebroadcast, the result is incomplete.
 func (m *Map[V]) takeAll(entries iter.Seq[entry], last int64) (taken []*entry) {
 	var some []entry
 	take := func() {
@@ -417,26 +430,26 @@ func (m *Map[V]) takeAll(entries iter.Seq[entry], last int64) (taken []*entry) {
 	return taken
 }
 
-// passOn sends the entries to all nodes, except those that have been replaced in the meantime.
+// rebroadcast sends entries to all nodes, skipping any that have been replaced in the meantime.
 func (m *Map[V]) passOn(taken []*entry) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, e := range taken {
 		if m.mu.entries[e.key] == e {
-			_ = m.spread(e) // after an error, others get it with the state
+			_ = m.spread(e) // if this fails, push/pull delivers the entry
 		}
 	}
 }
 
-// isNew reports whether the map is empty and does not remember any dropped tombstones.
+// isNew reports whether the map is empty and has never expired a tombstone.
 func (m *Map[V]) isNew() bool {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	return len(m.mu.entries) == 0 && m.mu.tombstones.horizon == 0
 }
 
-// take applies entries of another node. It returns the resulting entries for those that were
-// new. last is the latest time of the other node's clock.
+// applyRemote applies entries from another node, whose clock's latest timestamp is last. For each
+// entry that was new, it returns the entry that the map now holds.
 func (m *Map[V]) take(entries []entry, last int64) (taken []*entry) {
 	news, refused := m.readable(m.newer(entries))
 	if len(refused) > 0 {
@@ -456,7 +469,7 @@ func (m *Map[V]) take(entries []entry, last int64) (taken []*entry) {
 	m.mu.Unlock()
 	if full {
 		m.crowded.Do(func() {
-			m.options.Logger.Warn("lwwmap: the map is full, and left out an entry of another node: the maps differ until there is room",
+			m.options.Logger.Warn("lwwmap: the map is full, so an entry from another node was dropped; replicas will differ until space is freed",
 				"node", m.options.Node, "MaxBytes", m.options.MaxBytes)
 		})
 	}
@@ -468,7 +481,7 @@ func (m *Map[V]) take(entries []entry, last int64) (taken []*entry) {
 	return taken
 }
 
-// newer returns the entries that are newer than those in the map.
+// filterNewer returns the entries that are newer than what the map holds for their keys.
 func (m *Map[V]) newer(entries []entry) (news []*entry) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
@@ -481,19 +494,21 @@ func (m *Map[V]) newer(entries []entry) (news []*entry) {
 	return news
 }
 
-// skip logs, the first time, that something from another node was not understood.
+// warnSkipped logs that input from another node could not be decoded. It logs only once.
 func (m *Map[V]) skip(what string) {
 	m.skipped.Do(func() {
-		m.options.Logger.Warn("lwwmap: skipped "+what+" of another node, which may be of a later version: the maps differ", "node", m.options.Node)
+		m.options.Logger.Warn("lwwmap: skipped "+what+" from another node, which may run a later version; replicas will differ", "node", m.options.Node)
 	})
 }
 
+// canDecode reports whether Options.Decode accepts a value.
 func (m *Map[V]) decodes(value []byte) bool {
 	_, err := m.options.Decode(value)
 	return err == nil
 }
 
-// readable returns copies of the entries that this node understands, and the others.
+// splitDecodable returns copies of the entries that this node can decode, and separately the
+// entries that it cannot.
 func (m *Map[V]) readable(entries []*entry) (good, others []*entry) {
 	for _, e := range entries {
 		if e.unknown || !e.deleted && !m.decodes(e.value) {
@@ -507,11 +522,11 @@ func (m *Map[V]) readable(entries []*entry) (good, others []*entry) {
 	return good, others
 }
 
-// merge applies an entry of another node, and may keep it. It returns the resulting entry in
-// the map, or nil if nothing has changed. The caller holds the lock.
+// merge applies one entry from another node, and may retain it. It returns the entry that the map
+// now holds, or nil if nothing changed. The caller must hold the lock.
 func (m *Map[V]) merge(e *entry) *entry {
 	m.mu.observe(e.time)
-	if e.deleted { // also if it is not stored
+	if e.deleted { // even if the tombstone is not stored below
 		m.mu.refused.settle(e)
 	}
 	known := m.mu.entries[e.key]

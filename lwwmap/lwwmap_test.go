@@ -1,5 +1,7 @@
 package lwwmap
 
+// This file tests the map's API, its limits and its convergence.
+
 import (
 	"bytes"
 	"errors"
@@ -15,7 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// wallClock is a clock that tests can set.
+// wallClock is a wall clock that tests control.
 type wallClock struct{ at time.Time }
 
 func newWallClock() *wallClock { return &wallClock{time.Unix(1_000_000_000, 0)} }
@@ -24,7 +26,7 @@ func (c *wallClock) now() time.Time         { return c.at }
 func (c *wallClock) pass(d time.Duration)   { c.at = c.at.Add(d) }
 func content[V any](m *Map[V]) map[string]V { return maps.Collect(m.All()) }
 
-// replica is a map that records the messages that it spreads.
+// replica is a map that records its broadcasts and its calls of Changed.
 type replica struct {
 	*Map[string]
 	spread  [][]byte
@@ -69,7 +71,7 @@ func TestMapOfOneNode(t *testing.T) {
 	require.Equal(t, 1, m.Len())
 	require.NoError(t, m.Set("two", 22))
 	require.Equal(t, 2, m.Len())
-	require.NoError(t, m.Set("", 0), "an empty key is one like any other")
+	require.NoError(t, m.Set("", 0), "the empty key is valid")
 	require.Equal(t, 3, m.Len())
 }
 
@@ -82,7 +84,7 @@ func TestAllIsInOrderAndCanBeEnded(t *testing.T) {
 	var keys []string
 	for key := range m.All() {
 		keys = append(keys, key)
-		require.NoError(t, m.Delete(key), "the map may be used meanwhile")
+		require.NoError(t, m.Delete(key), "the map may be modified during iteration")
 		if key == "5" {
 			break
 		}
@@ -113,7 +115,7 @@ func TestNewsIsPassedOnOnceAndTold(t *testing.T) {
 	_, news = b.Receive(a.spread[0])
 	require.False(t, news)
 	require.Equal(t, []string{"k"}, b.changed)
-	require.Empty(t, b.spread, "who receives it passes it on")
+	require.Empty(t, b.spread, "rebroadcasting is up to the caller of Receive")
 
 	require.NoError(t, a.Delete("k"))
 	_, news = b.Receive(a.spread[1])
@@ -121,10 +123,10 @@ func TestNewsIsPassedOnOnceAndTold(t *testing.T) {
 	_, news = b.Receive(a.spread[0])
 	require.False(t, news, "the value is older than the deletion")
 	require.Zero(t, b.Len())
-	require.Empty(t, a.changed, "a's own changes are not told")
+	require.Empty(t, a.changed, "Changed must not report local changes")
 }
 
-// The map does not keep the memory of a message or state.
+// The map does not retain the buffer of a message or state.
 func TestInputIsCopied(t *testing.T) {
 	clock := newWallClock()
 	a, b := newReplica("a", clock.now), newReplica("b", clock.now)
@@ -139,7 +141,7 @@ func TestInputIsCopied(t *testing.T) {
 	require.Equal(t, map[string]string{"k": "value", "l": "value"}, content(b.Map))
 }
 
-// New changes in a state are sent on, unless it is the first state or has very many.
+// Merge rebroadcasts new changes, unless the map was empty or there are too many.
 func TestNewsOfAStateIsSpread(t *testing.T) {
 	clock := newWallClock()
 	a, b, fresh := newReplica("a", clock.now), newReplica("b", clock.now), newReplica("c", clock.now)
@@ -180,12 +182,12 @@ func TestWhoHasSeenAValueAndChangesItWins(t *testing.T) {
 	require.Equal(t, 1, a.Len())
 }
 
-// A clock that is wrong for a moment does not prevent later writes of any key from winning.
+// A clock that is briefly wrong does not prevent later writes to any key from winning.
 func TestJumpOfAClockLosesNoLaterWrite(t *testing.T) {
 	for name, wrong := range map[string]time.Time{
 		"ten years ahead": time.Unix(1_000_000_000, 0).AddDate(10, 0, 0),
 		"no clock":        {},
-		"the last time":   time.Unix(1<<62, 0),
+		"maximum time":    time.Unix(1<<62, 0),
 		"before 1970":     time.Unix(-1<<40, 0),
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -195,7 +197,7 @@ func TestJumpOfAClockLosesNoLaterWrite(t *testing.T) {
 			require.NoError(t, a.Set("k", "wrong"))
 			exchange(a, b)
 			broken.at = clock.at
-			for i, r := range []*replica{b, c, a, b} { // c gets it only with b's state
+			for i, r := range []*replica{b, c, a, b} { // c learns of the write only from b's state
 				exchange(b, c)
 				for _, key := range []string{"k", "other"} {
 					require.NoError(t, r.Set(key, fmt.Sprint(i)))
@@ -212,7 +214,7 @@ func TestJumpOfAClockLosesNoLaterWrite(t *testing.T) {
 	}
 }
 
-// Only a forged entry can have the latest time, and it blocks only its own key.
+// Only a forged entry can have the maximum timestamp, and it blocks only its own key.
 func TestLatestTimeBlocksOneKeyAlone(t *testing.T) {
 	a := newReplica("a", newWallClock().now)
 	_, news := a.Receive(appendMessage(nil, &entry{key: "k", time: latestTime, node: "z", value: []byte(`"x"`)}))
@@ -233,7 +235,7 @@ func TestLatestTimeBlocksOneKeyAlone(t *testing.T) {
 }
 
 func TestChangeThatIsNotSpreadIsNotMade(t *testing.T) {
-	failure := errors.New("no room")
+	failure := errors.New("queue full")
 	fail := false
 	m := New(Options[string]{Node: "a", Spread: func(string, []byte) error {
 		if fail {
@@ -265,7 +267,7 @@ func TestWhatIsTooLargeIsRefused(t *testing.T) {
 	require.ErrorIs(t, New(Options[string]{Encode: func(string) ([]byte, error) { return nil, encodes }}).Set("k", ""), encodes)
 }
 
-// The limit also holds for entries of other nodes.
+// MaxBytes also applies to entries from other nodes.
 func TestWhatOthersSendIsBounded(t *testing.T) {
 	clock := newWallClock()
 	a := newReplica("a", clock.now)
@@ -282,13 +284,14 @@ func TestWhatOthersSendIsBounded(t *testing.T) {
 		small.Receive(msg)
 	}
 	small.Merge(a.State())
-	require.Equal(t, 1, strings.Count(out.String(), "the map is full, and left out an entry of another node"), out.String())
+	require.Equal(t, 1, strings.Count(out.String(), "the map is full, so an entry from another node was dropped"), out.String())
 	require.LessOrEqual(t, small.mu.bytes, 1000)
 	require.Greater(t, small.Len(), 10)
 	require.LessOrEqual(t, len(small.State()), 1016)
 }
 
-// Deletions by a node with a long name are longer than short values. They exceed the limit by an eighth at most.
+// Tombstones from a node with a long name are larger than short values. They may exceed MaxBytes by
+// at most an eighth.
 func TestDeletionsOfOthersAreBounded(t *testing.T) {
 	const most = 100_000
 	clock := newWallClock()
@@ -303,7 +306,7 @@ func TestDeletionsOfOthersAreBounded(t *testing.T) {
 	require.Greater(t, m.mu.bytes, most)
 }
 
-// Values of another program, or of another version of it, are not accepted.
+// The map rejects values written by a different application, or by a different version of it.
 func TestValueThatCannotBeDecodedIsNotTaken(t *testing.T) {
 	clock := newWallClock()
 	text := newReplica("a", clock.now)
@@ -330,8 +333,8 @@ func TestOptionsDecideHowValuesAreEncoded(t *testing.T) {
 
 // ---- convergence
 
-// history makes random changes and exchanges of replicas whose clocks differ a little. It
-// returns all messages that were spread.
+// randomHistory performs random changes and exchanges on replicas whose clocks differ slightly. It
+// returns the replicas and all messages that they broadcast.
 func history(random *rand.Rand, names []string, steps int) (replicas []*replica, messages [][]byte) {
 	for _, name := range names {
 		clock := newWallClock()
@@ -359,7 +362,7 @@ func history(random *rand.Rand, names []string, steps int) (replicas []*replica,
 	return replicas, messages
 }
 
-// sameEntries reports whether two maps have equal entries: values, deletions and times.
+// sameEntries reports whether two maps have equal values, tombstones and timestamps.
 func sameEntries(a, b *replica) bool {
 	_, of := a.snapshot()
 	_, with := b.snapshot()
@@ -378,8 +381,8 @@ func eachSeed(t *testing.T, f func(t *testing.T, random *rand.Rand)) {
 	}
 }
 
-// The messages alone, in any order and any number of times, lead to the same map as an exchange
-// of states. This is also true if two nodes have the same name.
+// Messages alone, delivered in any order and any number of times, produce the same map as a state
+// exchange. This holds even if nodes share a name.
 func TestMapsConvergeInWhateverOrder(t *testing.T) {
 	t.Parallel()
 	for _, names := range [][]string{{"a", "b", "c"}, {"twin", "twin", "twin"}} {
@@ -402,7 +405,7 @@ func TestMapsConvergeInWhateverOrder(t *testing.T) {
 	}
 }
 
-// If messages are lost, an exchange of states along a chain and back repairs the maps.
+// After messages were lost, exchanging states along a chain of nodes and back repairs the maps.
 func TestStatesRepairLostMessages(t *testing.T) {
 	t.Parallel()
 	eachSeed(t, func(t *testing.T, random *rand.Rand) {
@@ -423,7 +426,7 @@ func TestStatesRepairLostMessages(t *testing.T) {
 	})
 }
 
-// merged returns the state of a map after it merged the given ones in that order.
+// merged returns the state of a new map after it has merged the given states in order.
 func merged(states ...[]byte) []byte {
 	r := newReplica("x", newWallClock().now)
 	for _, state := range states {
@@ -461,7 +464,8 @@ func TestNewsIsSaidOnce(t *testing.T) {
 	})
 }
 
-// Settings that nobody can mean are logged. An age without a unit would drop deletions at once, and delete what others keep.
+// Options that are probably mistakes are logged. A TombstoneAge without a unit would expire
+// tombstones immediately, and so delete values that other nodes still hold.
 func TestSettingsThatNobodyMeansAreLogged(t *testing.T) {
 	var out bytes.Buffer
 	log := slog.New(slog.NewTextHandler(&out, nil))

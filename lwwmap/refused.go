@@ -1,15 +1,20 @@
 package lwwmap
 
-// maxRefused is how many keys of refused values a map remembers.
+// This file tracks the values that the map has rejected, so that it does not mistake their keys for
+// deleted ones.
+
+// maxRejected is the number of keys for which a map tracks a rejected value.
 const maxRefused = 1024
 
-// refusals are the values of other nodes that the map did not take. That it lacks their keys is no sign of a deletion.
+// rejections records the values from other nodes that the map did not accept. The absence of their
+// keys from the map is not evidence of a deletion.
 type refusals struct {
-	times map[string]int64 // of the latest refused value of each key
-	upTo  int64            // the latest time of a refused value whose key had no room in times
+	times map[string]int64 // timestamp of the latest rejected value, by key
+	upTo  int64            // latest timestamp of a rejected value that did not fit in times
 }
 
-// add records that an entry was refused. Deletions and entries of later versions are never taken for old values.
+// add records that an entry was rejected. It ignores tombstones and entries from later versions,
+// which are never mistaken for deleted values.
 func (r *refusals) add(e *entry) {
 	if e.deleted || e.unknown {
 		return
@@ -25,14 +30,14 @@ func (r *refusals) add(e *entry) {
 	r.times[e.key] = max(before, e.time)
 }
 
-// settle forgets the refused value of a key, if the entry is that value or replaces it.
+// resolve stops tracking the rejected value for e's key if e is that value or supersedes it.
 func (r *refusals) settle(e *entry) {
 	if e.time >= r.times[e.key] {
 		delete(r.times, e.key)
 	}
 }
 
-// mayHave reports whether the map may lack the key of an entry because it refused a value.
+// mayInclude reports whether e's key may be missing from the map because a value was rejected.
 func (r *refusals) mayHave(e *entry) bool {
 	_, known := r.times[e.key]
 	return known || r.upTo > 0 && e.time <= r.upTo

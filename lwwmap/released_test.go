@@ -1,5 +1,7 @@
 package lwwmap
 
+// This file tests compatibility with data written by released versions.
+
 import (
 	"os"
 	"path/filepath"
@@ -9,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The states and messages of every released version are read completely.
+// The states and messages of every released version must decode completely.
 func TestReleasedFormatsAreRead(t *testing.T) {
 	for _, version := range []string{"8fe12fc", "38488e6"} {
 		t.Run(version, func(t *testing.T) { checkReleasedFormats(t, version) })

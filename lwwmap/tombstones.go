@@ -1,28 +1,32 @@
 package lwwmap
 
+// This file decides when tombstones expire.
+
 import "time"
 
-// tombstones are the deletions that are remembered, and what is still known of those that were
-// dropped. None is dropped before its age: a value whose deletion is forgotten comes back.
+// tombstones holds the map's tombstones, and what is still known about the dropped ones. A
+// tombstone is never dropped early, because a deleted value can be resurrected once its tombstone
+// is gone.
 type tombstones struct {
 	keys map[string]*entry
 
-	// horizon is the latest time of a tombstone that has reached its age. A value that is older,
-	// and whose key is unknown, was deleted. The tombstone with this time stays, so that nodes
-	// that start later get to know the horizon too.
+	// horizon is the latest timestamp of any expired tombstone. An older value whose key is unknown
+	// must have been deleted. The tombstone with this timestamp is kept, so that nodes that start
+	// later also learn the horizon.
 	horizon int64
 
-	looked time.Time     // when due last examined all of them
-	passed time.Duration // until then, however the clock jumped
+	looked time.Time     // when expire last scanned the tombstones
+	passed time.Duration // time elapsed up to scannedAt, excluding clock jumps
 }
 
-// leastHeld is the minimum time for which a tombstone is held, if its maximum age is not
+// minRetention is the minimum time for which a node holds a tombstone, unless TombstoneAge is
 // shorter.
 const leastHeld = time.Hour
 
-// add adds a tombstone. It has reached its age when this node has held it for as long. If it was older when it
-// came, the rest is enough, provided that the wall clock then still says so: a clock that is wrong
-// for a while drops none.
+// add adds a tombstone, which expires once this node has held it for age. If the tombstone already
+// had some age on arrival, holding it for the remainder is enough, provided that the wall clock
+// still confirms its age at that point. A clock that is temporarily wrong therefore does not expire
+// any tombstone.
 func (t *tombstones) add(e *entry, wall int64, age time.Duration) {
 	if t.keys == nil {
 		t.keys = make(map[string]*entry)
@@ -33,15 +37,15 @@ func (t *tombstones) add(e *entry, wall int64, age time.Duration) {
 	t.keys[e.key] = e
 }
 
-// due returns the keys of the tombstones that have to be dropped. It examines them once per
-// sixteenth of the maximum age.
+// expire advances the horizon and returns the keys of the tombstones to drop. It scans the
+// tombstones at most once per sixteenth of age.
 func (t *tombstones) due(now time.Time, wall int64, age time.Duration) (keys []string) {
 	since := now.Sub(t.looked)
 	if since.Abs() < age/16 {
 		return nil
 	}
 	t.looked = now
-	t.passed += min(max(since, 0), age/8) // more is a jump, if the clock has no monotonic reading
+	t.passed += min(max(since, 0), age/8) // more is a jump of a non-monotonic clock
 	var newest *entry
 	for _, e := range t.keys {
 		if t.passed < e.due || t.passed < e.held && wall-e.time < age.Microseconds() {

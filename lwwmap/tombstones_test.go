@@ -1,5 +1,8 @@
 package lwwmap
 
+// This file tests the expiry of tombstones: deleted values must stay deleted, and live values must
+// survive.
+
 import (
 	"fmt"
 	"strings"
@@ -11,14 +14,15 @@ import (
 
 const testAge = 24 * time.Hour
 
-// newPair returns two replicas with the same clock, whose tombstones are kept for a day.
+// newPair returns two replicas that share a clock and keep tombstones for a day.
 func newPair() (a, b *replica, clock *wallClock) {
 	clock = newWallClock()
 	aged := func(o *Options[string]) { o.TombstoneAge = testAge }
 	return newReplica("a", clock.now, aged), newReplica("b", clock.now, aged), clock
 }
 
-// passTwoAges lets two days go by, in which the replicas are used.
+// advanceTwoAges advances the clock by two days, using the replicas regularly so that they expire
+// their tombstones.
 func (c *wallClock) passTwoAges(used ...*replica) {
 	for range 20 {
 		c.pass(testAge / 10)
@@ -28,7 +32,7 @@ func (c *wallClock) passTwoAges(used ...*replica) {
 	}
 }
 
-// spreadTo sends to b all messages that a has spread.
+// spreadTo delivers all of a's pending broadcasts to b.
 func spreadTo(a, b *replica) {
 	for _, msg := range a.spread {
 		b.Receive(msg)
@@ -49,21 +53,21 @@ func TestTombstonesAreDroppedAfterTheirAge(t *testing.T) {
 	}
 	require.Len(t, a.mu.entries, 3)
 	clock.passTwoAges(a)
-	require.Len(t, a.mu.entries, 2, "the last one stays, and tells others how much was dropped")
+	require.Len(t, a.mu.entries, 2, "the newest tombstone is kept to carry the horizon")
 	size := 0
 	for _, e := range a.mu.entries {
 		size += e.size()
 	}
 	require.Equal(t, size, a.mu.bytes)
 
-	// Neither a node that still has the value nor a delayed message brings it back.
+	// Neither a delayed message nor a state that still has the tombstone adds the key again.
 	old := appendMessage(nil, b.mu.entries["k"])
 	a.Receive(old)
 	a.Merge(appendState(nil, 0, []*entry{b.mu.entries["k"]}))
 	require.Len(t, a.mu.entries, 2)
 	require.Empty(t, a.changed)
 
-	// But a node that has the value needs the deletion.
+	// A node that still holds the value does need the tombstone.
 	c := newReplica("c", clock.now)
 	require.NoError(t, c.Set("later", "x"))
 	c.Receive(appendMessage(nil, &entry{key: "k", time: 1, node: "a", value: []byte(`"x"`)}))
@@ -71,8 +75,8 @@ func TestTombstonesAreDroppedAfterTheirAge(t *testing.T) {
 	require.Equal(t, map[string]string{"later": "x"}, content(c.Map))
 }
 
-// A node that was away for longer than tombstones are kept still has the value. The value is
-// deleted there, and stays deleted everywhere.
+// A node that was away for longer than TombstoneAge still holds a deleted value. The value is
+// deleted on that node and stays deleted everywhere.
 func TestNodeThatWasAwayForLongDoesNotBringAValueBack(t *testing.T) {
 	for name, meet := range map[string]func(a, b *replica){
 		"by states": func(a, b *replica) {
@@ -100,7 +104,7 @@ func TestNodeThatWasAwayForLongDoesNotBringAValueBack(t *testing.T) {
 				clock.pass(testAge / 10)
 				exchange(here, third)
 			}
-			require.NotContains(t, here.mu.entries, "k", "nobody remembers")
+			require.NotContains(t, here.mu.entries, "k", "the tombstone should have been dropped")
 			here.spread = nil
 			require.NoError(t, away.Set("of its own", "y"), "this is newer than what was deleted")
 
@@ -112,7 +116,7 @@ func TestNodeThatWasAwayForLongDoesNotBringAValueBack(t *testing.T) {
 			for _, r := range []*replica{here, away, third} {
 				require.Equal(t, map[string]string{"of its own": "y"}, content(r.Map))
 			}
-			// The new tombstone is dropped too when its time has come.
+			// The inferred tombstone eventually expires too.
 			for range 20 {
 				clock.pass(testAge / 10)
 				exchange(here, third)
@@ -124,7 +128,7 @@ func TestNodeThatWasAwayForLongDoesNotBringAValueBack(t *testing.T) {
 	}
 }
 
-// A new node does not know of deletions, so it accepts all values, even old ones.
+// A new node has no horizon yet, so it accepts all values, however old.
 func TestNewNodeTakesOldValues(t *testing.T) {
 	a, b, clock := newPair()
 	require.NoError(t, a.Set("old", "x"))
@@ -135,11 +139,11 @@ func TestNewNodeTakesOldValues(t *testing.T) {
 	require.Equal(t, 1, a.Len())
 }
 
-// A node that has refused an entry does not take it for a deleted one later.
+// A node that has rejected a value does not later mistake it for a deleted one.
 func TestNodeThatHadToRefuseSomethingDeletesNothing(t *testing.T) {
 	for name, change := range map[string]func(*Options[string]){
-		"for want of room": func(o *Options[string]) { o.MaxBytes = 250 },
-		"for its values": func(o *Options[string]) {
+		"map is full": func(o *Options[string]) { o.MaxBytes = 250 },
+		"Decode fails": func(o *Options[string]) {
 			o.Decode = func(b []byte) (string, error) {
 				if len(b) > 50 {
 					return "", fmt.Errorf("%d bytes", len(b))
@@ -163,7 +167,7 @@ func TestNodeThatHadToRefuseSomethingDeletesNothing(t *testing.T) {
 			}
 			require.Positive(t, small.mu.tombstones.horizon)
 			require.NoError(t, a.Set("small", "x"))
-			small.options.MaxBytes, small.options.Decode = 1000, decodeJSON[string] // now the entries fit, and Decode accepts them
+			small.options.MaxBytes, small.options.Decode = 1000, decodeJSON[string] // accept everything
 			exchange(a, small)
 			require.Equal(t, 2, a.Len())
 			require.Equal(t, 2, small.Len())
@@ -171,7 +175,8 @@ func TestNodeThatHadToRefuseSomethingDeletesNothing(t *testing.T) {
 	}
 }
 
-// What a node has refused says nothing about other keys, nor about a key that was deleted afterwards.
+// A rejected value does not exempt other keys from inferred deletion, nor its own key if that key
+// was deleted afterward.
 func TestNodeThatHadToRefuseSomethingBringsNothingBack(t *testing.T) {
 	offer := func(to *replica, clock *wallClock, n int, value string) {
 		for i := range n {
@@ -182,10 +187,10 @@ func TestNodeThatHadToRefuseSomethingBringsNothingBack(t *testing.T) {
 	for name, test := range map[string]struct {
 		early, late, returning func(here, away *replica, clock *wallClock)
 	}{
-		"no room for a later one":   {late: func(here, _ *replica, c *wallClock) { offer(here, c, 1, large) }},
-		"a later one is unreadable": {late: func(here, _ *replica, c *wallClock) { offer(here, c, 1, "1") }},
-		"many earlier ones":         {early: func(here, _ *replica, c *wallClock) { offer(here, c, 2*maxRefused, large) }},
-		"the deleted one itself": {late: func(here, away *replica, _ *wallClock) {
+		"later value does not fit":      {late: func(here, _ *replica, c *wallClock) { offer(here, c, 1, large) }},
+		"later value cannot be decoded": {late: func(here, _ *replica, c *wallClock) { offer(here, c, 1, "1") }},
+		"many earlier values":           {early: func(here, _ *replica, c *wallClock) { offer(here, c, 2*maxRefused, large) }},
+		"the deleted value itself": {late: func(here, away *replica, _ *wallClock) {
 			require.NoError(t, away.Set("large", strings.Repeat("x", 2000)))
 			here.Merge(away.State())
 			require.NoError(t, here.Delete("large"))
@@ -221,7 +226,7 @@ func TestNodeThatHadToRefuseSomethingBringsNothingBack(t *testing.T) {
 	}
 }
 
-// A node has refused more keys than it remembers, and still deletes none of them.
+// A node that has rejected more keys than it can track still does not delete any of them.
 func TestNodeThatHadToRefuseMuchDeletesNothing(t *testing.T) {
 	a, small, clock := newPair()
 	small.options.MaxBytes = 1
@@ -238,22 +243,23 @@ func TestNodeThatHadToRefuseMuchDeletesNothing(t *testing.T) {
 	require.Equal(t, 2*maxRefused, small.Len())
 }
 
-// The clock of a node is wrong by days while others are cut off: from its start or for a moment, when it deletes, when it
-// merges, or on the other side. What the others set meanwhile stays, and what was deleted stays deleted.
+// A node's clock is wrong by days during a partition: from the start or briefly, during the
+// deletion, during the merge, or on the other side. Values set on the other side survive, and the
+// deleted value stays deleted.
 func TestWrongClocksDeleteNothing(t *testing.T) {
 	const off = 8 * testAge
 	for name, wrong := range map[string]func(step string) (a, b time.Duration){
-		"never":                  func(string) (_, _ time.Duration) { return },
-		"ahead for a look":       func(s string) (a, _ time.Duration) { return when(s == "look", off), 0 },
-		"years ahead for a look": func(s string) (a, _ time.Duration) { return when(s == "look", 4000*testAge), 0 },
-		"ahead at the deletion":  func(s string) (a, _ time.Duration) { return when(s == "delete", off), 0 },
-		"behind at the deletion": func(s string) (a, _ time.Duration) { return when(s == "delete", -off), 0 },
-		"ahead at the merge":     func(s string) (a, _ time.Duration) { return when(s == "look" || s == "merge", off), 0 },
-		"behind at the merge":    func(s string) (a, _ time.Duration) { return when(s == "merge", -off), 0 },
-		"ahead from the start":   func(string) (a, _ time.Duration) { return off, 0 },
-		"behind from the start":  func(string) (a, _ time.Duration) { return -off, 0 },
-		"others ahead":           func(s string) (_, b time.Duration) { return 0, when(s == "set" || s == "merge", off) },
-		"others behind":          func(s string) (_, b time.Duration) { return 0, when(s == "set" || s == "merge", -off) },
+		"never":                     func(string) (_, _ time.Duration) { return },
+		"ahead during a scan":       func(s string) (a, _ time.Duration) { return when(s == "scan", off), 0 },
+		"years ahead during a scan": func(s string) (a, _ time.Duration) { return when(s == "scan", 4000*testAge), 0 },
+		"ahead at the deletion":     func(s string) (a, _ time.Duration) { return when(s == "delete", off), 0 },
+		"behind at the deletion":    func(s string) (a, _ time.Duration) { return when(s == "delete", -off), 0 },
+		"ahead at the merge":        func(s string) (a, _ time.Duration) { return when(s == "scan" || s == "merge", off), 0 },
+		"behind at the merge":       func(s string) (a, _ time.Duration) { return when(s == "merge", -off), 0 },
+		"ahead from the start":      func(string) (a, _ time.Duration) { return off, 0 },
+		"behind from the start":     func(string) (a, _ time.Duration) { return -off, 0 },
+		"others ahead":              func(s string) (_, b time.Duration) { return 0, when(s == "set" || s == "merge", off) },
+		"others behind":             func(s string) (_, b time.Duration) { return 0, when(s == "set" || s == "merge", -off) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			clock, step := newWallClock(), "start"
@@ -262,14 +268,14 @@ func TestWrongClocksDeleteNothing(t *testing.T) {
 			b := newReplica("b", func() time.Time { _, b := wrong(step); return clock.at.Add(b) }, aged)
 			require.NoError(t, a.Set("session", "x"))
 			exchange(a, b)
-			step = "set" // b is cut off
+			step = "set" // b is isolated
 			for i := range 5 {
 				clock.pass(10 * time.Minute)
 				require.NoError(t, b.Set(fmt.Sprint("order", i), "paid"))
 			}
 			step = "delete"
 			require.NoError(t, a.Delete("session"))
-			step = "look"
+			step = "scan"
 			for range 4 {
 				clock.pass(time.Hour)
 				a.State()
@@ -292,8 +298,9 @@ func when(is bool, d time.Duration) time.Duration {
 	return 0
 }
 
-// A node that forgets deletions much sooner than the others, as released versions do after a jump of their clock, takes
-// newer values for old ones. The nodes that have set them know better, also before their first exchange.
+// A node that expires tombstones much sooner than its peers, as released versions do after a clock
+// jump, mistakes live values for deleted ones. The nodes that set those values restore them, even
+// if they were set before the first exchange.
 func TestValuesSurviveANodeThatForgetsTooSoon(t *testing.T) {
 	clock := newWallClock()
 	hasty := newReplica("hasty", clock.now, func(o *Options[string]) { o.TombstoneAge = time.Minute })
@@ -317,7 +324,7 @@ func TestValuesSurviveANodeThatForgetsTooSoon(t *testing.T) {
 	}
 }
 
-// Nodes whose names were forgotten delete each other's values, also with clocks that are behind.
+// Nodes that were not given names can delete each other's values, even if a clock is behind.
 func TestDeletionsOfNodesWithoutNames(t *testing.T) {
 	clock := newWallClock()
 	a, b := newReplica("", clock.now), newReplica("", func() time.Time { return clock.at.Add(-time.Hour) })
@@ -329,18 +336,18 @@ func TestDeletionsOfNodesWithoutNames(t *testing.T) {
 	require.Zero(t, a.Len()+b.Len())
 }
 
-// What is deleted stays deleted, whatever comes and goes meanwhile, and however full the map is. The node that has missed the
-// deletions, or hears of them late, brings nothing back.
+// Deleted keys stay deleted, however much churn follows and however full the map gets. A node that
+// missed the deletions, or receives them late, does not resurrect any value.
 func TestDeletedEntriesStayDeleted(t *testing.T) {
 	for name, test := range map[string]struct {
 		change   func(*Options[string])
 		sets     int
-		wantFull bool // before the end
+		wantFull bool // the map fills up before all keys have been set
 	}{
-		"more than 65,536":           {func(*Options[string]) {}, 70_000, false},
-		"near MaxBytes":              {func(o *Options[string]) { o.MaxBytes = 100_000 }, 5_000, true},
-		"with a limit of their own":  {func(o *Options[string]) { o.MaxTombstones = 500 }, 2_000, true},
-		"a time of wrong clocks ago": {func(o *Options[string]) { o.TombstoneAge = testAge }, 100, false},
+		"more than 65,536":            {func(*Options[string]) {}, 70_000, false},
+		"near MaxBytes":               {func(o *Options[string]) { o.MaxBytes = 100_000 }, 5_000, true},
+		"with MaxTombstones":          {func(o *Options[string]) { o.MaxTombstones = 500 }, 2_000, true},
+		"with a shorter TombstoneAge": {func(o *Options[string]) { o.TombstoneAge = testAge }, 100, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			clock := newWallClock()
@@ -353,7 +360,7 @@ func TestDeletedEntriesStayDeleted(t *testing.T) {
 				require.NoError(t, a.Delete(fmt.Sprint("session", i)))
 			}
 			full := false
-			for i := range test.sets { // while the other node is cut off
+			for i := range test.sets { // while the other node is isolated
 				key := fmt.Sprint("visitor", i)
 				clock.pass(time.Millisecond)
 				if err := a.Set(key, "x"); err == nil {
@@ -361,7 +368,7 @@ func TestDeletedEntriesStayDeleted(t *testing.T) {
 					if err != nil {
 						require.ErrorIs(t, err, ErrFull)
 						require.ErrorContains(t, err, "TombstoneAge")
-						require.Equal(t, 1, a.Len(), "nothing has changed")
+						require.Equal(t, 1, a.Len(), "a failed Delete must not change the map")
 						full = true
 						break
 					}
@@ -382,7 +389,7 @@ func TestDeletedEntriesStayDeleted(t *testing.T) {
 	}
 }
 
-// After a week there is room again, also if the clock of the node that deleted was years ahead.
+// Space is freed once TombstoneAge has passed, even if the deleting node's clock was years ahead.
 func TestDeletionsMakeRoomWhenTheirAgeIsReached(t *testing.T) {
 	for name, ahead := range map[string]time.Duration{"right clocks": 0, "a clock that was years ahead": 1000 * testAge} {
 		t.Run(name, func(t *testing.T) {
@@ -392,7 +399,7 @@ func TestDeletionsMakeRoomWhenTheirAgeIsReached(t *testing.T) {
 			for i := 0; err == nil; i++ {
 				key := fmt.Sprint("session", i)
 				if err = a.Set(key, "x"); err == nil {
-					require.NoError(t, a.Delete(key), "what exists can always be deleted")
+					require.NoError(t, a.Delete(key), "an existing key can always be deleted")
 				}
 			}
 			require.ErrorIs(t, err, ErrFull)
@@ -404,8 +411,8 @@ func TestDeletionsMakeRoomWhenTheirAgeIsReached(t *testing.T) {
 	}
 }
 
-// All nodes were restarted since a deletion was forgotten. They have learned from each other that there was one, so a node that
-// was away all the time brings nothing back.
+// Every node has restarted since a tombstone was dropped. They have passed the horizon on to each
+// other, so a node that was away the whole time does not resurrect the value.
 func TestForgottenDeletionsAreKnownAfterRestarts(t *testing.T) {
 	clock := newWallClock()
 	aged := func(o *Options[string]) { o.TombstoneAge = testAge }
@@ -428,8 +435,8 @@ func TestForgottenDeletionsAreKnownAfterRestarts(t *testing.T) {
 	require.Zero(t, a.Len()+away.Len())
 }
 
-// A node's clock may be far behind. After an exchange of states, the values that it sets do not
-// look deleted.
+// After a state exchange, values set by a node whose clock is far behind are not mistaken for
+// deleted ones.
 func TestSlowClockAfterTombstonesWereDropped(t *testing.T) {
 	a, _, clock := newPair()
 	require.NoError(t, a.Delete("k"))
@@ -442,8 +449,8 @@ func TestSlowClockAfterTombstonesWereDropped(t *testing.T) {
 	require.Equal(t, map[string]string{"k": "x"}, content(a.Map))
 }
 
-// A node returns with thousands of values that were deleted. This does not cause a flood of
-// messages: the deletions are sent with the state.
+// A node that returns with many deleted values does not cause a flood of broadcasts. The tombstones
+// travel in the state instead.
 func TestManyForgottenDeletionsAreNotSpread(t *testing.T) {
 	for _, values := range []int{maxSpread, maxSpread + 1} {
 		here, away, clock := newPair()

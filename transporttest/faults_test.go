@@ -1,5 +1,7 @@
 package transporttest
 
+// This file checks that the suite detects faulty transports.
+
 import (
 	"bytes"
 	"net"
@@ -10,11 +12,11 @@ import (
 	"time"
 )
 
-// faultyAs is an environment variable. It tells the test program to run the suite on a
-// transport with the fault of that name.
+// faultEnv names the environment variable that makes the test binary run the suite on a transport
+// with the given fault.
 const faultyAs = "TRANSPORTTEST_FAULT"
 
-// wrong is a correct transport, except for the fields that are not nil.
+// faultyTransport is a correct transport, except for the faults that its non-zero fields inject.
 type wrong struct {
 	*memoryTransport
 	write    func(b []byte)
@@ -22,7 +24,7 @@ type wrong struct {
 	sent     func(time.Time) time.Time
 	dial     func(net.Conn) net.Conn
 	shutdown func()
-	channel  bool // returns a new channel at each call
+	channel  bool // PacketCh returns a new channel on each call
 
 	packets chan *memoryPacket
 	ended   chan struct{}
@@ -87,12 +89,12 @@ func (w *wrong) Shutdown() error {
 	return w.memoryTransport.Shutdown()
 }
 
-// timeless is a connection that does not support deadlines.
+// noDeadlineConn is a connection that does not support deadlines.
 type timeless struct{ net.Conn }
 
 func (c timeless) SetDeadline(time.Time) error { return os.ErrNoDeadline }
 
-// faults are faults of transports, each with the test that must find it.
+// faults lists transport faults, each with the test that must detect it.
 var faults = map[string]struct {
 	test string
 	make func(*wrong)
@@ -104,17 +106,17 @@ var faults = map[string]struct {
 	"packets lose their last byte": {"PacketsArriveWhole", func(w *wrong) {
 		w.deliver = func(p *memoryPacket) { p.Buf = p.Buf[:max(0, len(p.Buf)-1)] }
 	}},
-	"sender's bytes are changed":  {"PacketBufferOfSenderIsNotChanged", func(w *wrong) { w.write = func(b []byte) { clear(b) } }},
-	"packets come from nowhere":   {"PacketTellsWhereToAnswer", func(w *wrong) { w.deliver = func(p *memoryPacket) { p.From = nil } }},
-	"packets carry no time":       {"TimesEncloseTheRoundTrip", func(w *wrong) { w.deliver = func(p *memoryPacket) { p.Timestamp = time.Time{} } }},
-	"packets are sent in future":  {"TimesEncloseTheRoundTrip", func(w *wrong) { w.sent = func(t time.Time) time.Time { return t.Add(time.Hour) } }},
-	"each call has a channel":     {"ChannelsAreAlwaysTheSame", func(w *wrong) { w.channel = true }},
-	"streams take no deadline":    {"StreamHonoursDeadlines", func(w *wrong) { w.dial = func(c net.Conn) net.Conn { return timeless{c} } }},
-	"a goroutine is left behind":  {"AdvertisedAddressIsStable", func(w *wrong) { w.shutdown = func() { go func() { select {} }() } }},
-	"nothing comes from Shutdown": {"AdvertisedAddressIsStable", func(w *wrong) { w.shutdown = func() { select {} } }},
+	"sender's bytes are changed": {"PacketBufferOfSenderIsNotChanged", func(w *wrong) { w.write = func(b []byte) { clear(b) } }},
+	"packets have no sender":     {"PacketTellsWhereToAnswer", func(w *wrong) { w.deliver = func(p *memoryPacket) { p.From = nil } }},
+	"packets have no timestamp":  {"TimesEncloseTheRoundTrip", func(w *wrong) { w.deliver = func(p *memoryPacket) { p.Timestamp = time.Time{} } }},
+	"send time is in the future": {"TimesEncloseTheRoundTrip", func(w *wrong) { w.sent = func(t time.Time) time.Time { return t.Add(time.Hour) } }},
+	"PacketCh changes":           {"ChannelsAreAlwaysTheSame", func(w *wrong) { w.channel = true }},
+	"streams reject deadlines":   {"StreamHonoursDeadlines", func(w *wrong) { w.dial = func(c net.Conn) net.Conn { return timeless{c} } }},
+	"a goroutine leaks":          {"AdvertisedAddressIsStable", func(w *wrong) { w.shutdown = func() { go func() { select {} }() } }},
+	"Shutdown never returns":     {"AdvertisedAddressIsStable", func(w *wrong) { w.shutdown = func() { select {} } }},
 }
 
-// Each fault is found by its test. Otherwise the suite would prove nothing.
+// Each fault must fail its test, or a passing suite would prove nothing.
 func TestFaultsAreFound(t *testing.T) {
 	for name, fault := range faults {
 		t.Run(name, func(t *testing.T) {
@@ -123,7 +125,7 @@ func TestFaultsAreFound(t *testing.T) {
 			cmd.Env = append(os.Environ(), faultyAs+"="+name)
 			out, err := cmd.CombinedOutput()
 			if err == nil {
-				t.Fatalf("the suite passes:\n%s", out)
+				t.Fatalf("the suite did not detect the fault:\n%s", out)
 			}
 			if !bytes.Contains(out, []byte("--- FAIL: TestTransportWithFault/"+fault.test)) {
 				t.Fatalf("another test failed:\n%s", out)
@@ -132,11 +134,11 @@ func TestFaultsAreFound(t *testing.T) {
 	}
 }
 
-// TestTransportWithFault runs the suite on a transport with the fault in faultyAs. Without that
-// variable the transport is wrapped, but has no fault.
+// TestTransportWithFault runs the suite on a transport with the fault that faultEnv selects. If the
+// variable is not set, the transport is wrapped but has no fault.
 func TestTransportWithFault(t *testing.T) {
 	fault := faults[os.Getenv(faultyAs)]
-	if fault.make != nil { // a shorter wait is enough, since lost data does not arrive later
+	if fault.make != nil { // lost data never arrives, so a shorter timeout is enough
 		patience = 500 * time.Millisecond
 		defer func() { patience = 10 * time.Second }()
 	}

@@ -1,5 +1,7 @@
 package transporttest
 
+// This file provides an in-memory transport for the suite's own tests.
+
 import (
 	"bytes"
 	"errors"
@@ -10,9 +12,9 @@ import (
 	"time"
 )
 
-// memoryNetwork connects transports whose types do not come from package memberlist. The suite
-// does not need that package. A program that imports the suite must not need it for the suite's
-// own tests either.
+// memoryNetwork connects transports whose types do not come from package memberlist. The suite does
+// not depend on that package, and its own tests must not impose the dependency on an application
+// either.
 type memoryNetwork struct {
 	mu         sync.Mutex
 	transports map[string]*memoryTransport
@@ -42,7 +44,7 @@ type memoryTransport struct {
 	done    chan struct{}
 }
 
-var errDown = errors.New("nobody is there")
+var errDown = errors.New("no transport is listening")
 
 func (n *memoryNetwork) open() *memoryTransport {
 	n.mu.Lock()
@@ -112,14 +114,14 @@ func (m *memoryTransport) Shutdown() error {
 	return nil
 }
 
-// The suite finds the methods with node names, whatever the type of an address is.
+// The suite detects the node-aware methods whatever their address type is.
 func TestNodeAwarenessIsSeen(t *testing.T) {
 	var network memoryNetwork
 	m := network.open()
 	if _, ok := nodeAwareOf(m); !ok {
-		t.Error("a transport that takes names is taken for one that does not")
+		t.Error("a node-aware transport was not detected")
 	}
 	if _, ok := nodeAwareOf(struct{ calls }{m}); ok {
-		t.Error("a transport without names is taken for one that takes them")
+		t.Error("a plain transport was detected as node-aware")
 	}
 }

@@ -1,5 +1,5 @@
-// Package transporttest tests implementations of memberlist.Transport. Authors of transports
-// can run it on their own:
+// Package transporttest is a conformance suite for implementations of memberlist.Transport. To test
+// a transport, call [Run]:
 //
 //	func TestTransport(t *testing.T) {
 //		transporttest.Run(t, func(t *testing.T) (a, b memberlist.Transport) {
@@ -7,15 +7,15 @@
 //		})
 //	}
 //
-// The package does not import memberlist. It uses the types of the module that the program
-// uses. So the same suite works for transports for this library, and for those for
-// github.com/hashicorp/memberlist. It also works if a replace directive puts this library in
-// the place of that one. Then the import path is github.com/hashicorp/memberlist/transporttest.
+// The package does not import memberlist. It infers the types from the module that the application
+// uses, so the same suite tests transports written for this library and for
+// github.com/hashicorp/memberlist. It also works when a replace directive substitutes this library
+// for that module. The import path is then github.com/hashicorp/memberlist/transporttest.
 //
-// The suite checks what the library relies on, and what the documentation of the interfaces
-// guarantees. It does not require a perfect network. Packets may be lost, so the suite sends
-// them again. But they must not be changed, truncated or mixed up. The suite runs in real time
-// and takes about a second.
+// The suite checks the behavior that the library relies on and that the interfaces document. It
+// does not require a perfect network: packets may be lost, in which case the suite retransmits
+// them, but they must not be corrupted, truncated or mixed with each other. The suite runs in real
+// time and takes about a second.
 package transporttest
 
 import (
@@ -36,20 +36,20 @@ import (
 	"time"
 )
 
-// patience is the maximum time for anything that must happen. Only the suite's own tests change
-// it.
+// waitTimeout is how long the suite waits for anything that must happen. Only the suite's own tests
+// change it.
 var patience = 10 * time.Second
 
 const (
-	// resendAfter is the time after which an unanswered packet is sent again.
+	// retransmitInterval is how long the suite waits for a packet before sending it again.
 	resendAfter = 50 * time.Millisecond
 
-	// packetSize is the size of the largest packet that is sent. The library expects by default
-	// that packets of this size arrive (Config.UDPBufferSize).
+	// packetSize is the size of the largest packet that the suite sends. By default, the library
+	// expects packets of this size to arrive (Config.UDPBufferSize).
 	packetSize = 1400
 )
 
-// Packet is the type memberlist.Packet of either module.
+// Packet matches the type memberlist.Packet of either module.
 type Packet interface {
 	~struct {
 		Buf       []byte
@@ -58,14 +58,14 @@ type Packet interface {
 	}
 }
 
-// Transport is the type memberlist.Transport of either module, with packets of type P.
+// Transport matches the interface memberlist.Transport of either module, with packets of type P.
 type Transport[P Packet] interface {
 	PacketCh() <-chan *P
 	calls
 }
 
-// calls has the methods of a transport that use only built-in types and types of the standard
-// library.
+// commonMethods lists the methods of a transport whose signatures use only built-in and standard
+// library types.
 type calls interface {
 	FinalAdvertiseAddr(ip string, port int) (net.IP, int, error)
 	WriteTo(b []byte, addr string) (time.Time, error)
@@ -74,12 +74,11 @@ type calls interface {
 	Shutdown() error
 }
 
-// NewPair returns two transports that can reach each other at the addresses that they
-// advertise. Nothing else may use them. The suite calls it once for each test, and shuts the
-// transports down.
+// NewPair returns two transports that can reach each other at their advertised addresses and that
+// nothing else uses. The suite calls it once per test, and shuts the transports down afterward.
 type NewPair[T any] func(t *testing.T) (a, b T)
 
-// Run runs the suite. Each test is a subtest of t with a new pair of transports. T is
+// Run runs the suite. Each test is a subtest of t and gets a new pair of transports. T is
 // memberlist.Transport or a type that implements it. Both type arguments are inferred.
 func Run[T Transport[P], P Packet](t *testing.T, newPair NewPair[T]) {
 	for _, test := range []struct {
@@ -119,15 +118,15 @@ func Run[T Transport[P], P Packet](t *testing.T, newPair NewPair[T]) {
 	}
 }
 
-// endpoint is a transport whose channels are read in the same way as by the library: by one
-// goroutine each, until Shutdown has returned.
+// endpoint wraps a transport and reads its channels as the library does: with one goroutine per
+// channel, until Shutdown has returned.
 type endpoint struct {
 	calls
 	name string
 	addr string // the advertised address
 
-	packetCh func() any                          // returns the channel of packets
-	received func(until <-chan struct{}) *packet // returns the next packet from that channel, or nil if until is closed first
+	packetCh func() any                          // returns the transport's packet channel
+	received func(until <-chan struct{}) *packet // returns the next packet from the transport, or nil if until is closed first
 
 	packets chan *packet // packets that the test has not read yet
 	streams chan net.Conn
@@ -137,7 +136,7 @@ type endpoint struct {
 	once    sync.Once
 }
 
-// packet has the content of a Packet in a type that this package can name.
+// packet holds the content of a Packet in a type that this package can name.
 type packet struct {
 	Buf       []byte
 	From      net.Addr
@@ -206,7 +205,7 @@ func (e *endpoint) readStreams() {
 	}
 }
 
-// shutdown calls Shutdown once, as the library does. It stops reading the channels only after
+// shutdown calls Shutdown exactly once, as the library does, and keeps reading the channels until
 // that call has returned.
 func (e *endpoint) shutdown(t *testing.T) {
 	t.Helper()
@@ -234,7 +233,8 @@ func (e *endpoint) shutdown(t *testing.T) {
 	})
 }
 
-// checkGoroutines fails if there are still more goroutines than before after some time.
+// checkGoroutines fails the test unless the number of goroutines falls back to before within
+// waitTimeout.
 func checkGoroutines(t *testing.T, before int) {
 	t.Helper()
 	tick := time.NewTicker(10 * time.Millisecond)
@@ -249,7 +249,7 @@ func checkGoroutines(t *testing.T, before int) {
 	}
 }
 
-// exchange sends a packet from e until to has received it, and returns the received packet.
+// deliver retransmits a packet from e until to has received it, and returns the received packet.
 func (e *endpoint) exchange(t *testing.T, to *endpoint, payload []byte) *packet {
 	t.Helper()
 	deadline := time.After(patience)
@@ -268,8 +268,8 @@ func (e *endpoint) exchange(t *testing.T, to *endpoint, payload []byte) *packet 
 	}
 }
 
-// await returns the next packet with this content, or nil after the limit. It ignores others,
-// which are repetitions of earlier packets.
+// await returns the next packet with the given payload, or nil if none arrives within limit. It
+// discards other packets, which are retransmissions of earlier ones.
 func (e *endpoint) await(payload []byte, limit time.Duration) *packet {
 	timer := time.NewTimer(limit)
 	defer timer.Stop()
@@ -309,7 +309,7 @@ func (e *endpoint) connect(t *testing.T, to *endpoint) (dialed, accepted net.Con
 	return dialed, to.accept(t)
 }
 
-// text returns content that is different for each seed and length.
+// randomBytes returns pseudorandom bytes that differ for each seed and length.
 func text(seed, length int) []byte {
 	var key [32]byte
 	binary.LittleEndian.PutUint64(key[:], uint64(seed))
@@ -319,10 +319,10 @@ func text(seed, length int) []byte {
 	return b
 }
 
-// The library asks for the address at least twice and uses the last answer.
+// The library calls FinalAdvertiseAddr at least twice and uses the last result.
 func testAdvertisedAddress(t *testing.T, a, b *endpoint) {
 	if a.addr == b.addr {
-		t.Errorf("both advertise %s", a.addr)
+		t.Errorf("both transports advertise %s", a.addr)
 	}
 	for _, e := range []*endpoint{a, b} {
 		ip, port, err := e.FinalAdvertiseAddr("", 0)
@@ -344,10 +344,10 @@ func testAdvertisedAddress(t *testing.T, a, b *endpoint) {
 func testChannels(t *testing.T, a, _ *endpoint) {
 	packets, streams := a.packetCh(), a.StreamCh()
 	if reflect.ValueOf(packets).IsNil() || packets != a.packetCh() {
-		t.Error("PacketCh is nil or changes")
+		t.Error("PacketCh must always return the same non-nil channel")
 	}
 	if streams == nil || streams != a.StreamCh() {
-		t.Error("StreamCh is nil or changes")
+		t.Error("StreamCh must always return the same non-nil channel")
 	}
 }
 
@@ -359,21 +359,21 @@ func testPacketsArriveWhole(t *testing.T, a, b *endpoint) {
 }
 
 func testPacketTellsWhereToAnswer(t *testing.T, a, b *endpoint) {
-	p := a.exchange(t, b, []byte("question"))
+	p := a.exchange(t, b, []byte("request"))
 	if p.From == nil {
 		t.Fatal("Packet.From is nil")
 	}
 	deadline := time.After(patience)
 	for {
-		if _, err := b.WriteTo([]byte("answer"), p.From.String()); err != nil {
+		if _, err := b.WriteTo([]byte("reply"), p.From.String()); err != nil {
 			t.Fatalf("WriteTo(%q): %v", p.From, err)
 		}
-		if a.await([]byte("answer"), resendAfter) != nil {
+		if a.await([]byte("reply"), resendAfter) != nil {
 			return
 		}
 		select {
 		case <-deadline:
-			t.Fatalf("an answer to %s does not arrive at %s", p.From, a.addr)
+			t.Fatalf("a reply to %s never arrived at %s", p.From, a.addr)
 		default:
 		}
 	}
@@ -387,27 +387,26 @@ func testPacketBufferBelongsToReceiver(t *testing.T, a, b *endpoint) {
 		_ = append(next.Buf, text(0, packetSize)...) // writes into the capacity, if there is any
 	}
 	if !bytes.Equal(first.Buf, text(1, packetSize)) {
-		t.Error("a packet was changed by later ones")
+		t.Error("a received packet was overwritten by a later packet")
 	}
 }
 
-// The library may pass the same broadcast several times.
+// The library may pass the same broadcast buffer to WriteTo several times.
 func testSenderBufferIsNotChanged(t *testing.T, a, b *endpoint) {
 	payload := text(1, packetSize)
 	for range 10 {
 		clear(a.exchange(t, b, payload).Buf) // as if it were decrypted in place
 	}
 	if !bytes.Equal(payload, text(1, packetSize)) {
-		t.Error("the bytes given to WriteTo were changed")
+		t.Error("the buffer passed to WriteTo was modified")
 	}
 }
 
-// The library calculates round trip times from the result of WriteTo and the timestamp of the
-// answer.
+// The library computes the round-trip time from the result of WriteTo and the ack's timestamp.
 func testTimes(t *testing.T, a, b *endpoint) {
 	before := time.Now()
-	p := a.exchange(t, b, []byte("question"))
-	sent, err := b.WriteTo([]byte("answer"), a.addr)
+	p := a.exchange(t, b, []byte("request"))
+	sent, err := b.WriteTo([]byte("reply"), a.addr)
 	if err != nil {
 		t.Fatalf("WriteTo: %v", err)
 	}
@@ -416,11 +415,11 @@ func testTimes(t *testing.T, a, b *endpoint) {
 		t.Errorf("the packet arrived at %v, not between %v and %v", p.Timestamp, before, after)
 	}
 	if sent.Before(p.Timestamp) || sent.After(after) {
-		t.Errorf("the answer was sent at %v, not between %v and %v", sent, p.Timestamp, after)
+		t.Errorf("the reply was sent at %v, not between %v and %v", sent, p.Timestamp, after)
 	}
 }
 
-// Many goroutines write packets concurrently.
+// The library calls WriteTo from many goroutines concurrently.
 func testConcurrentSenders(t *testing.T, a, b *endpoint) {
 	const senders, each = 8, 32
 	missing := make(map[string]bool)
@@ -450,8 +449,7 @@ func senderPacket(i int) []byte {
 	return append(fmt.Appendf(nil, "packet %d ", i), text(i, 10+i)...)
 }
 
-// tick removes received packets from missing, until nothing is missing or no more packets
-// arrive.
+// markReceived removes received packets from missing, until it is empty or packets stop arriving.
 func (e *endpoint) tick(t *testing.T, missing map[string]bool) {
 	t.Helper()
 	for len(missing) > 0 {
@@ -460,7 +458,7 @@ func (e *endpoint) tick(t *testing.T, missing map[string]bool) {
 			delete(missing, string(p.Buf))
 			var number int
 			if _, err := fmt.Sscanf(string(p.Buf), "packet %d ", &number); err != nil || !bytes.Equal(p.Buf, senderPacket(number)) {
-				t.Fatalf("a packet arrived that nobody sent: %q", p.Buf)
+				t.Fatalf("received a packet that was never sent: %q", p.Buf)
 			}
 		case <-time.After(resendAfter):
 			return
@@ -500,7 +498,7 @@ func transfer(t *testing.T, from, to net.Conn, data []byte) {
 		t.Fatalf("Write: %v", err)
 	}
 	if !bytes.Equal(got, data) {
-		t.Fatal("a stream changed what was written")
+		t.Fatal("the data read from the stream differs from the data written")
 	}
 }
 
@@ -579,7 +577,7 @@ func testDialGivesUp(t *testing.T, a, b *endpoint) {
 		t.Fatal("a stream was opened to an endpoint that is shut down")
 	}
 	if took := time.Since(before); took > timeout+patience/2 {
-		t.Errorf("with a timeout of %v the attempt took %v", timeout, took)
+		t.Errorf("DialTimeout with a timeout of %v took %v", timeout, took)
 	}
 }
 
@@ -606,12 +604,12 @@ func testNodeAware(t *testing.T, a, b *endpoint) {
 	transfer(t, conn, b.accept(t), []byte("no name"))
 }
 
-// nodeAware has the additional methods of memberlist.NodeAwareTransport. The suite calls them
-// with addresses without a name. The type of these addresses belongs to a module that this
-// package does not import, so it is known only from these methods.
+// nodeAware holds the methods that memberlist.NodeAwareTransport adds. The suite calls them with
+// addresses that have no node name. The address type belongs to a module that this package does not
+// import, so it is taken from the methods' signatures.
 type nodeAware struct{ writeToAddress, dialAddressTimeout reflect.Value }
 
-// nodeAwareOf returns the methods, and reports whether the transport has them.
+// nodeAwareOf returns a transport's node-aware methods, and reports whether it has them.
 func nodeAwareOf(transport calls) (nodeAware, bool) {
 	method := func(name string) reflect.Value { return reflect.ValueOf(transport).MethodByName(name) }
 	n := nodeAware{method("WriteToAddress"), method("DialAddressTimeout")}
@@ -641,13 +639,13 @@ func (n nodeAware) dial(addr string, timeout time.Duration) (net.Conn, error) {
 	return conn, err
 }
 
-// addressOf returns an address of the given type, without a name.
+// addressOf returns an address of the given type that has no node name.
 func addressOf(t reflect.Type, addr string) reflect.Value {
 	return reflect.ValueOf(struct{ Addr, Name string }{Addr: addr}).Convert(t)
 }
 
-// ingester is memberlist.IngestionAwareTransport. New code should not use it, but a transport
-// may still have it.
+// ingester matches memberlist.IngestionAwareTransport. New code should not use that interface, but
+// a transport may still implement it.
 type ingester interface {
 	IngestPacket(conn net.Conn, addr net.Addr, now time.Time, shouldClose bool) error
 	IngestStream(conn net.Conn) error
@@ -671,7 +669,7 @@ func testIngestion(t *testing.T, a, _ *endpoint) {
 		t.Errorf("the packet came from %v at %v, not from %v at %v", p.From, p.Timestamp, from, now)
 	}
 	if err := ingest(ingester, nil, from, now); err == nil {
-		t.Error("an empty packet was ingested")
+		t.Error("IngestPacket accepted an empty packet")
 	}
 	local, remote := net.Pipe()
 	defer local.Close()
@@ -681,7 +679,7 @@ func testIngestion(t *testing.T, a, _ *endpoint) {
 	transfer(t, local, a.accept(t), []byte("ingested"))
 }
 
-// ingest passes a connection with payload to a transport.
+// ingest calls IngestPacket with a connection that carries payload.
 func ingest(to ingester, payload []byte, from net.Addr, now time.Time) error {
 	local, remote := net.Pipe()
 	go func() {
@@ -695,12 +693,12 @@ func testShutdown(t *testing.T, a, b *endpoint) {
 	a.exchange(t, b, []byte("hello"))
 	a.connect(t, b)
 	b.shutdown(t)
-	// Nobody reads the channels of b now, and no call may wait for a reader.
+	// The endpoint no longer reads b's channels, and no call may block waiting for a reader.
 	ctx, sent := context.WithTimeout(context.Background(), patience)
 	go func() {
 		defer sent()
 		for range 1000 {
-			_, _ = a.WriteTo([]byte("to nobody"), b.addr)
+			_, _ = a.WriteTo([]byte("after shutdown"), b.addr)
 		}
 	}()
 	if b.received(ctx.Done()) != nil {
@@ -738,7 +736,7 @@ func testShutdownUnderLoad(t *testing.T, a, b *endpoint) {
 	})
 	b.accept(t)
 	if b.await(text(1, packetSize), patience) == nil {
-		t.Error("nothing arrives under load")
+		t.Error("no packet arrived under load")
 	}
 	b.shutdown(t)
 }

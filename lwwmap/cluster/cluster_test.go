@@ -1,4 +1,4 @@
-// Package cluster_test tests lwwmap on nodes of the library. It is a separate package, so that
+// Package cluster_test tests lwwmap on real memberlist nodes. It is a separate package so that
 // lwwmap itself does not import memberlist.
 package cluster_test
 
@@ -17,13 +17,13 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// node is a node with its map.
+// node is a cluster member and its replica of the map.
 type node struct {
 	*lwwmap.Map[string]
 	list *memberlist.Memberlist
 }
 
-// cluster is a group of nodes on one network in memory.
+// cluster is a group of nodes on one in-memory network.
 type cluster struct {
 	t       *testing.T
 	network memberlist.MockNetwork
@@ -31,7 +31,7 @@ type cluster struct {
 	nodes   []*node
 }
 
-// start creates a node that joins the first one.
+// start creates a node and joins it to the first node.
 func (c *cluster) start(name string) *node {
 	c.t.Helper()
 	config := memberlist.DefaultLANConfig()
@@ -69,25 +69,25 @@ func startCluster(t *testing.T, n int, change func(*memberlist.Config)) *cluster
 	return c
 }
 
-// holds reports whether all nodes have exactly this content.
+// hasContent reports whether every node has exactly the given content.
 func (c *cluster) holds(want map[string]string) bool {
 	return !slices.ContainsFunc(c.nodes, func(n *node) bool { return !maps.Equal(want, maps.Collect(n.All())) })
 }
 
-// await waits until all nodes have exactly this content, and returns how long it took.
+// await waits until every node has exactly the given content, and returns how long that took.
 func (c *cluster) await(limit time.Duration, want map[string]string) time.Duration {
 	c.t.Helper()
 	start := time.Now()
 	for !c.holds(want) {
 		if time.Since(start) > limit {
-			c.t.Fatalf("not within %v: %v", limit, want)
+			c.t.Fatalf("after %v, the nodes have not converged on %v", limit, want)
 		}
 		time.Sleep(10 * time.Millisecond)
 	}
 	return time.Since(start)
 }
 
-// noExchanges turns periodic exchanges off, so that only gossip remains.
+// noPushPull disables periodic push/pull, which leaves only gossip.
 func noExchanges(config *memberlist.Config) { config.PushPullInterval = 0 }
 
 func TestValueSetAtOneNodeIsEverywhereSoon(t *testing.T) {
@@ -99,11 +99,11 @@ func TestValueSetAtOneNodeIsEverywhereSoon(t *testing.T) {
 		c.await(3*time.Second, map[string]string{"k": "y"})
 		require.NoError(t, c.nodes[4].Delete("k"))
 		c.await(3*time.Second, nil)
-		t.Logf("a value was everywhere after %v", took)
+		t.Logf("the value reached all nodes after %v", took)
 	})
 }
 
-// Every node sends on what it receives, so a message that reaches a single node is enough.
+// Every node rebroadcasts what it receives, so a message only needs to reach one node.
 func TestValueTravelsOverNodesInBetween(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 4, noExchanges)
@@ -134,7 +134,7 @@ func TestBothSidesOfAPartitionAgreeAfterIt(t *testing.T) {
 
 		c.network.Heal()
 		took := c.await(time.Minute, map[string]string{"both": "of the other side, later", "left": "1", "stays": "before"})
-		t.Logf("all agreed %v after the partition", took)
+		t.Logf("the nodes converged %v after the partition healed", took)
 	})
 }
 
@@ -151,7 +151,7 @@ func TestNodeThatComesLateHasEverything(t *testing.T) {
 	})
 }
 
-// The others also get the values that a node had before it joined.
+// Values that a node had before it joined also reach the other nodes.
 func TestTwoClustersBecomeOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 2, nil)
@@ -168,7 +168,7 @@ func TestTwoClustersBecomeOne(t *testing.T) {
 	})
 }
 
-// An exchange can transfer a map of several megabytes.
+// A push/pull can transfer a map of several megabytes.
 func TestLargeState(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 2, nil)
@@ -186,7 +186,8 @@ func TestLargeState(t *testing.T) {
 	})
 }
 
-// A value that is too long for gossip reaches the others with the state, and replaces and is replaced like any other.
+// A value that is too large for gossip spreads through push/pull. It supersedes, and is superseded
+// by, other values as usual.
 func TestValueThatGossipCannotCarryComesWithTheState(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 5, nil)
@@ -199,12 +200,12 @@ func TestValueThatGossipCannotCarryComesWithTheState(t *testing.T) {
 		require.ErrorIs(t, c.nodes[0].Set("k", strings.Repeat("x", 64<<10)), lwwmap.ErrTooLarge)
 		require.NoError(t, c.nodes[0].list.Shutdown())
 		require.ErrorIs(t, c.nodes[0].Set("k", long), memberlist.ErrShutdown)
-		t.Logf("a long value was everywhere after %v", took)
+		t.Logf("the large value reached all nodes after %v", took)
 	})
 }
 
-// A node was cut off for longer than deletions are remembered, and has a value that the others
-// have deleted. It does not bring the value back.
+// A node that was isolated for longer than TombstoneAge still holds a value that its peers have
+// deleted. It must not resurrect the value.
 func TestNodeThatWasCutOffForLongDoesNotBringAValueBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3, nil)
@@ -215,7 +216,7 @@ func TestNodeThatWasCutOffForLongDoesNotBringAValueBack(t *testing.T) {
 		require.NoError(t, c.nodes[0].Delete("k"))
 		require.NoError(t, c.nodes[0].Delete("later"))
 		time.Sleep(30 * time.Minute)
-		require.NotContains(t, string(c.nodes[0].State()), "k", "nobody remembers")
+		require.NotContains(t, string(c.nodes[0].State()), "k", "the tombstone should have been dropped")
 		require.Equal(t, 1, c.nodes[2].Len())
 		c.network.Heal()
 		c.await(2*time.Minute, nil)

@@ -1,6 +1,6 @@
-// Package transports_test runs the suite on the transports of the library. It has its own
-// directory because of go mod tidy: a program that imports the suite must be able to find all
-// packages that the suite's own tests import, also with a replace directive.
+// Package transports_test runs the suite on the library's transports. It has its own directory
+// because of go mod tidy: an application that imports the suite must be able to resolve every
+// package that the suite's own tests import, even with a replace directive.
 package transports_test
 
 import (
@@ -67,8 +67,8 @@ func newTLSPair(t *testing.T) (a, b *memberlist.TLSTransport) {
 	return open(), open()
 }
 
-// tlsConfig returns a configuration with a self-signed certificate. This is enough if all nodes
-// share it.
+// tlsConfig returns a configuration with a self-signed certificate, which is sufficient when all
+// nodes share it.
 func tlsConfig(t *testing.T) *tls.Config {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -102,7 +102,7 @@ func TestTLSTransport(t *testing.T) {
 	transporttest.Run(t, newTLSPair)
 }
 
-// The suite also accepts the type of the transport itself.
+// The suite also accepts a concrete transport type.
 func TestMockTransport(t *testing.T) {
 	transporttest.Run(t, func(*testing.T) (a, b *memberlist.MockTransport) {
 		var network memberlist.MockNetwork
@@ -110,7 +110,7 @@ func TestMockTransport(t *testing.T) {
 	})
 }
 
-// A network that loses and delays packets is allowed.
+// The suite tolerates a network that drops and delays packets.
 func TestMockTransportOnBadNetwork(t *testing.T) {
 	transporttest.Run(t, func(*testing.T) (a, b memberlist.Transport) {
 		var network memberlist.MockNetwork
