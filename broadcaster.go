@@ -206,7 +206,7 @@ func (a *attachment) watchKeys(newer map[string]bool) {
 	a.mu.newer = newer
 }
 
-// passOn queues a message that was received, unless the program has broadcast under its key since: that is newer. If the
+// rebroadcast queues a message that was received, unless the program has broadcast under its key since: that is newer. If the
 // queue is full, the message that was sent most often makes room.
 func (a *attachment) passOn(key string, msg []byte) {
 	if limit := a.node.BroadcastLimit(); len(msg) > limit {

@@ -13,13 +13,13 @@ import (
 const (
 	// maxClock caps the times that are accepted from the local and remote clocks. It is far in the
 	// future but still below maxTimestamp, so later writes can win even after a clock was wrong.
-	latestClock = 1 << 61
+	maxClock = 1 << 61
 
 	// maxTimestamp is the largest timestamp that an entry can have.
-	latestTime = 1 << 62
+	maxTimestamp = 1 << 62
 )
 
-var errNoLaterTime = errors.New("lwwmap: the key has the maximum timestamp, so its value cannot be replaced")
+var errMaxTimestamp = errors.New("lwwmap: the key has the maximum timestamp, so its value cannot be replaced")
 
 // clock is a hybrid logical clock that issues the timestamps of changes.
 type clock struct {
@@ -28,17 +28,17 @@ type clock struct {
 }
 
 // observe advances the clock to a timestamp that another node has used.
-func (c *clock) observe(t int64) { c.last = max(c.last, min(t, latestClock)) }
+func (c *clock) observe(t int64) { c.last = max(c.last, min(t, maxClock)) }
 
 // next returns the timestamp for a change to a key whose current entry has the timestamp before.
 func (c *clock) next(before int64) (int64, error) {
 	t := max(c.wall(), c.last+1, before+1)
-	if t > latestTime {
-		return 0, errNoLaterTime
+	if t > maxTimestamp {
+		return 0, errMaxTimestamp
 	}
 	c.observe(t)
 	return t, nil
 }
 
 // wall returns the wall clock's time as a timestamp.
-func (c *clock) wall() int64 { return min(max(c.now().UnixMicro(), 0), latestClock) }
+func (c *clock) wall() int64 { return min(max(c.now().UnixMicro(), 0), maxClock) }

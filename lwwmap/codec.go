@@ -169,7 +169,7 @@ func (d *decoder) byte() byte { return d.take(1)[0] }
 
 func (d *decoder) time() int64 {
 	t := binary.BigEndian.Uint64(d.take(8))
-	if t > latestTime {
+	if t > maxTimestamp {
 		d.bad = true
 		return 0
 	}

@@ -18,7 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestEncodingOfMessages(t *testing.T) {
+func TestCodecMessageFormat(t *testing.T) {
 	value := entry{key: "k", time: 0x0102, node: "n1", value: []byte("v")}
 	require.Equal(t, []byte("\x01\x01k\x00\x00\x00\x00\x00\x00\x01\x02\x02n1\x01\x01v"), appendMessage(nil, &value))
 	deleted := entry{key: "k", time: 0x0102, node: "n1", deleted: true}
@@ -30,7 +30,7 @@ func TestEncodingOfMessages(t *testing.T) {
 	}
 }
 
-func TestMalformedInputIsIgnored(t *testing.T) {
+func TestCodecIgnoresMalformedInput(t *testing.T) {
 	e := &entry{key: "k", time: 1, node: "n", value: []byte(`"x"`)}
 	other := &entry{key: "l", time: 1, node: "n", deleted: true}
 	good := appendMessage(nil, e)
@@ -41,7 +41,7 @@ func TestMalformedInputIsIgnored(t *testing.T) {
 		"a state":          appendState(nil, 1, []*entry{e}),
 		"trailing byte":    append(bytes.Clone(good), 0),
 		"kind":             []byte("\x01\x01k\x00\x00\x00\x00\x00\x00\x01\x02\x02n1\x02"),
-		"time":             appendMessage(nil, &entry{key: "k", time: latestTime + 1}),
+		"time":             appendMessage(nil, &entry{key: "k", time: maxTimestamp + 1}),
 		"negative time":    appendMessage(nil, &entry{key: "k", time: math.MinInt64}),
 		"long key":         appendMessage(nil, &entry{key: long[:maxKeyLen+1]}),
 		"long node":        appendMessage(nil, &entry{node: long[:maxNodeLen+1]}),
@@ -58,14 +58,14 @@ func TestMalformedInputIsIgnored(t *testing.T) {
 		"out of order":     appendState(nil, 1, []*entry{other, e}),
 		"twice":            appendState(nil, 1, []*entry{e, e}),
 		"trailing byte":    append(appendState(nil, 1, []*entry{e}), 0),
-		"clock":            appendState(nil, latestTime+1, []*entry{e}),
+		"clock":            appendState(nil, maxTimestamp+1, []*entry{e}),
 		"too many entries": []byte("\x02\x00\x00\x00\x00\x00\x00\x00\x01\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01"),
 		"one bad entry":    append(appendState(nil, 1, []*entry{e, other})[:30], 7),
 	}
 	r := newReplica("r", newWallClock().now)
 	for name, msg := range messages {
-		_, news := r.Receive(msg)
-		require.False(t, news, name)
+		_, isNew := r.Receive(msg)
+		require.False(t, isNew, name)
 	}
 	for name, state := range states {
 		r.Merge(state)
@@ -77,7 +77,7 @@ func TestMalformedInputIsIgnored(t *testing.T) {
 // Short entries take ten times their encoded length in memory, so the decoder must not hold all of
 // them at the same time. Nor may it allocate memory for entries that a state announces but does not
 // contain.
-func TestStateOfManyEntriesTakesLittleMemory(t *testing.T) {
+func TestCodecAllocatesLittleForManyEntries(t *testing.T) {
 	const size = 1 << 20
 	announced := append([]byte{formatState, 0, 0, 0, 0, 0, 0, 0, 1, 0x80, 0x80, 4}, make([]byte, size)...)
 	require.Less(t, allocatedBy(func() { New(Options[string]{}).Merge(announced) }), 64<<10)
@@ -104,17 +104,17 @@ func allocatedBy(f func()) int {
 
 func FuzzReceive(f *testing.F) {
 	f.Add(appendMessage(nil, &entry{key: "k", time: 1, node: "n", value: []byte(`"x"`)}))
-	f.Add(appendMessage(nil, &entry{key: "k", time: latestTime, node: "n", deleted: true}))
+	f.Add(appendMessage(nil, &entry{key: "k", time: maxTimestamp, node: "n", deleted: true}))
 	f.Add(appendMessage(nil, &entry{key: "k", time: 0, node: "n", value: []byte(`"x"`)}))
 	f.Fuzz(func(t *testing.T, msg []byte) {
 		if e, err := decodeMessage(msg); err == nil && !e.unknown {
 			require.Equal(t, msg, appendMessage(nil, &e))
 		}
 		r := newReplica("r", newWallClock().now)
-		_, news := r.Receive(bytes.Clone(msg))
+		_, isNew := r.Receive(bytes.Clone(msg))
 		_, again := r.Receive(msg)
 		require.False(t, again)
-		require.Equal(t, news, len(r.mu.entries) == 1)
+		require.Equal(t, isNew, len(r.mu.entries) == 1)
 	})
 }
 
@@ -122,7 +122,7 @@ func FuzzMerge(f *testing.F) {
 	f.Add(appendState(nil, 5, []*entry{
 		{key: "a", time: 1, node: "n", value: []byte(`"x"`)}, {key: "b", time: 2, node: "n", deleted: true},
 	}), uint16(3))
-	f.Add(appendState(nil, latestTime, nil), uint16(100))
+	f.Add(appendState(nil, maxTimestamp, nil), uint16(100))
 	f.Fuzz(func(t *testing.T, state []byte, hours uint16) {
 		if last, entries, err := decodeState(state); err == nil {
 			var list []*entry
@@ -137,7 +137,7 @@ func FuzzMerge(f *testing.F) {
 		r := newReplica("r", clock.now, func(o *Options[string]) { o.MaxBytes = 1000 })
 		require.NoError(t, r.Set("own", "x"))
 		require.NoError(t, r.Delete("gone"))
-		clock.pass(time.Duration(hours) * time.Hour)
+		clock.advance(time.Duration(hours) * time.Hour)
 		r.Merge(bytes.Clone(state))
 		before := r.State()
 		r.Merge(state)
@@ -149,7 +149,7 @@ func FuzzMerge(f *testing.F) {
 
 // A later version may write new kinds of entries, or longer ones. Skipping them must not affect the
 // other entries.
-func TestEntriesOfALaterVersionAreSkipped(t *testing.T) {
+func TestCodecSkipsEntriesOfLaterVersion(t *testing.T) {
 	clock := newWallClock()
 	newer := newReplica("newer", clock.now)
 	for _, key := range []string{"a", "b", "c"} {
@@ -177,8 +177,8 @@ func TestEntriesOfALaterVersionAreSkipped(t *testing.T) {
 			state[9]++ // the number of entries
 			for range 2 {
 				old.Merge(state)
-				_, news := old.Receive(append([]byte{formatMessage}, strange...))
-				require.False(t, news)
+				_, isNew := old.Receive(append([]byte{formatMessage}, strange...))
+				require.False(t, isNew)
 			}
 			require.Equal(t, map[string]string{"own": "1", "b": "1", "c": "1"}, content(old.Map))
 			require.Len(t, old.spread, 2, "the other entries should be rebroadcast")
@@ -195,7 +195,7 @@ func TestEntriesOfALaterVersionAreSkipped(t *testing.T) {
 	}
 }
 
-func TestStateOfALaterVersionIsLogged(t *testing.T) {
+func TestMergeLogsStateOfLaterVersion(t *testing.T) {
 	var log bytes.Buffer
 	m := New(Options[string]{Logger: slog.New(slog.NewTextHandler(&log, nil))})
 	m.Merge(nil) // from a node without a map
@@ -204,19 +204,19 @@ func TestStateOfALaterVersionIsLogged(t *testing.T) {
 	require.Contains(t, log.String(), "a whole state")
 }
 
-type colour string
+type color string
 
-func TestStringsAreKept(t *testing.T) {
+func TestJSONPreservesInvalidUTF8(t *testing.T) {
 	for _, text := range []string{
 		"", "bl\xfce", "\xff", "\xff\"\\\xfe\"", "\\", "a\x00\n\u2028<&>", "\ufffd", "\ufffd\xff\ufffd", `\ufffd`, "\xed\xa0\xbd", "\xf0\x9f\x98", "😀\x80😀", " \xfc ",
 	} {
-		of, free, named := New(Options[string]{Node: "a"}), New(Options[any]{Node: "a"}), New(Options[colour]{Node: "a"})
+		of, free, named := New(Options[string]{Node: "a"}), New(Options[any]{Node: "a"}), New(Options[color]{Node: "a"})
 		require.NoError(t, of.Set("k", text))
 		require.NoError(t, free.Set("k", text))
-		require.NoError(t, named.Set("k", colour(text)))
+		require.NoError(t, named.Set("k", color(text)))
 		require.Equal(t, map[string]string{"k": text}, content(of))
 		require.Equal(t, map[string]any{"k": text}, content(free))
-		require.Equal(t, map[string]colour{"k": colour(text)}, content(named))
+		require.Equal(t, map[string]color{"k": color(text)}, content(named))
 
 		// Earlier versions decode values with package json.
 		var read string
@@ -226,7 +226,7 @@ func TestStringsAreKept(t *testing.T) {
 }
 
 // Set rejects a value that cannot be decoded again, rather than losing it silently.
-func TestSetRefusesWhatCannotBeReadAgain(t *testing.T) {
+func TestSetRejectsUndecodableValue(t *testing.T) {
 	m := New(Options[struct{ Err error }]{Node: "a"})
 	require.ErrorContains(t, m.Set("k", struct{ Err error }{errors.New("x")}), "cannot decode")
 	require.NoError(t, m.Set("k", struct{ Err error }{}))

@@ -18,11 +18,11 @@ type entry struct {
 	unknown bool   // the entry was written by a later version; it is never stored
 	value   []byte
 
-	set time.Time // when the local node set the value; zero if another node set it
+	setAt time.Time // when the local node set the value; zero if another node set it
 
 	// A tombstone can be dropped from expiresAt on if the wall clock confirms its age, and from
 	// expiryDeadline on regardless. Both are measured by tombstones.elapsed.
-	due, held time.Duration
+	expiresAt, expiryDeadline time.Duration
 }
 
 // compare orders two entries for the same key; the greater one wins. The order is total, so all
@@ -60,6 +60,6 @@ func (e *entry) tombstone() *entry {
 // value by mistake. That is the case if the local node set the value less than age ago, because a
 // real tombstone would not have expired yet. If nodes have no names, the result is false, because
 // the deletion could be a real one from a node whose clock is behind.
-func (e *entry) mistaken(deletion *entry, now time.Time, age time.Duration) bool {
-	return !e.deleted && !e.set.IsZero() && e.node != "" && now.Sub(e.set) < age && e.tombstone().compare(deletion) == 0
+func (e *entry) isWronglyDeletedBy(deletion *entry, now time.Time, age time.Duration) bool {
+	return !e.deleted && !e.setAt.IsZero() && e.node != "" && now.Sub(e.setAt) < age && e.tombstone().compare(deletion) == 0
 }

@@ -15,7 +15,7 @@ import (
 // encodeJSON encodes a value like json.Marshal, except that it preserves invalid UTF-8 if the value
 // is a string. Package json replaces such bytes, both when encoding and when decoding.
 func encodeJSON[V any](v V) ([]byte, error) {
-	text, ok := textOf(v)
+	text, ok := plainString(v)
 	if !ok || utf8.ValidString(text) {
 		return json.Marshal(v)
 	}
@@ -31,7 +31,7 @@ func decodeJSON[V any](b []byte) (v V, err error) {
 	if err = json.Unmarshal(b, &v); err != nil || utf8.Valid(b) {
 		return v, err
 	}
-	if _, ok := textOf(v); !ok {
+	if _, ok := plainString(v); !ok {
 		return v, nil
 	}
 	quoted := string(bytes.TrimSpace(b))
@@ -45,7 +45,7 @@ func decodeJSON[V any](b []byte) (v V, err error) {
 
 // plainString returns v as a string if package json would encode it as one without calling a
 // marshaling method of its type.
-func textOf(v any) (string, bool) {
+func plainString(v any) (string, bool) {
 	value := reflect.ValueOf(v)
 	if value.Kind() != reflect.String {
 		return "", false

@@ -145,9 +145,9 @@ type Options[V any] struct {
 // Map is a map with string keys that is replicated across a cluster. Use [New] to create one. All
 // methods are safe for concurrent use.
 type Map[V any] struct {
-	options Options[V]
-	skipped sync.Once // warns once about input that could not be decoded
-	crowded sync.Once // warns once about a received entry that did not fit
+	options     Options[V]
+	skipWarning sync.Once // warns once about input that could not be decoded
+	fullWarning sync.Once // warns once about a received entry that did not fit
 
 	mu struct {
 		sync.RWMutex
@@ -155,7 +155,7 @@ type Map[V any] struct {
 		entries    map[string]*entry
 		bytes      int
 		tombstones tombstones
-		refused    refusals
+		rejected   rejections
 		full       bool // an entry from another node has been rejected for lack of space
 	}
 }
@@ -176,29 +176,29 @@ func New[V any](options Options[V]) *Map[V] {
 	if o.Logger == nil {
 		o.Logger = slog.Default()
 	}
-	if o.MaxBytes >= maxExchanged {
+	if o.MaxBytes >= maxPushPullBytes {
 		o.Logger.Warn("lwwmap: MaxBytes is at or above the push/pull limit of package memberlist; no node can join once the map is that large",
-			"MaxBytes", o.MaxBytes, "limit", maxExchanged)
+			"MaxBytes", o.MaxBytes, "limit", maxPushPullBytes)
 	}
-	o.MaxBytes = positive(o.MaxBytes, 16<<20)
+	o.MaxBytes = positiveOr(o.MaxBytes, 16<<20)
 	if o.TombstoneAge > 0 && o.TombstoneAge < time.Minute { // a bare number means nanoseconds
 		o.Logger.Warn("lwwmap: TombstoneAge is too short, so the default is used; give it a unit, as in 24 * time.Hour",
 			"TombstoneAge", o.TombstoneAge)
 		o.TombstoneAge = 0
 	}
-	o.TombstoneAge = positive(o.TombstoneAge, 7*24*time.Hour)
+	o.TombstoneAge = positiveOr(o.TombstoneAge, 7*24*time.Hour)
 	m.mu.now = o.Now
-	m.mu.tombstones.looked = o.Now()
+	m.mu.tombstones.scannedAt = o.Now()
 	m.mu.entries = make(map[string]*entry)
 	return m
 }
 
 // maxPushPullBytes is the most that a push/pull of package memberlist carries, including the member
 // list.
-const maxExchanged = 20 << 20
+const maxPushPullBytes = 20 << 20
 
 // positiveOr returns n if it is positive, and otherwise the given default.
-func positive[T int | time.Duration](n, otherwise T) T {
+func positiveOr[T int | time.Duration](n, otherwise T) T {
 	if n > 0 {
 		return n
 	}
@@ -261,29 +261,29 @@ func (m *Map[V]) Set(key string, value V) error {
 	if _, err := m.options.Decode(encoded); err != nil {
 		return fmt.Errorf("lwwmap: cannot decode the encoded value: %w", err)
 	}
-	return m.change(&entry{key: key, value: encoded})
+	return m.applyLocal(&entry{key: key, value: encoded})
 }
 
 // Delete deletes a key and replicates the deletion to all nodes. It succeeds even if the key is not
 // present locally, because another node may have just set it. It returns the same errors as Set.
 func (m *Map[V]) Delete(key string) error {
-	return m.change(&entry{key: key, deleted: true})
+	return m.applyLocal(&entry{key: key, deleted: true})
 }
 
 // applyLocal applies a change made on this node. It calls Spread with the lock held, so that
 // changes to a key are sent in order.
-func (m *Map[V]) change(e *entry) error {
+func (m *Map[V]) applyLocal(e *entry) error {
 	e.node = m.options.Node
 	if len(e.key) > maxKeyLen || len(e.value) > maxValueLen || len(e.node) > maxNodeLen {
 		return fmt.Errorf("%w: key is %d bytes, value is %d bytes", ErrTooLarge, len(e.key), len(e.value))
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.collect()
+	m.dropExpired()
 	known := m.mu.entries[e.key]
-	held := len(m.mu.tombstones.keys)
-	if most := m.options.MaxTombstones; !m.fits(e) || e.deleted && most > 0 && held >= most && (known == nil || !known.deleted) {
-		return fmt.Errorf("%w: %d of its %d entries are tombstones, which are kept for %v (TombstoneAge)", ErrFull, held, len(m.mu.entries), m.options.TombstoneAge)
+	numTombstones := len(m.mu.tombstones.keys)
+	if limit := m.options.MaxTombstones; !m.fits(e) || e.deleted && limit > 0 && numTombstones >= limit && (known == nil || !known.deleted) {
+		return fmt.Errorf("%w: %d of its %d entries are tombstones, which are kept for %v (TombstoneAge)", ErrFull, numTombstones, len(m.mu.entries), m.options.TombstoneAge)
 	}
 	before := int64(-1)
 	if known != nil {
@@ -296,7 +296,7 @@ func (m *Map[V]) change(e *entry) error {
 	if err := m.spread(e); err != nil {
 		return err
 	}
-	e.set = m.options.Now()
+	e.setAt = m.options.Now()
 	m.store(e)
 	return nil
 }
@@ -319,14 +319,14 @@ func (m *Map[V]) spread(e *entry) error {
 // limit by an eighth: deletions are what eventually frees space, yet a tombstone is larger than a
 // short value if its node name is longer. The caller must hold the lock.
 func (m *Map[V]) fits(e *entry) bool {
-	more, most := e.size(), m.options.MaxBytes
+	growth, limit := e.size(), m.options.MaxBytes
 	if known := m.mu.entries[e.key]; known != nil {
-		more -= known.size()
+		growth -= known.size()
 		if e.deleted {
-			most += most / 8
+			limit += limit / 8
 		}
 	}
-	return more <= 0 || m.mu.bytes+more <= most
+	return growth <= 0 || m.mu.bytes+growth <= limit
 }
 
 // store makes e the current entry for its key. The caller must hold the lock.
@@ -334,7 +334,7 @@ func (m *Map[V]) store(e *entry) {
 	m.drop(e.key)
 	m.mu.entries[e.key] = e
 	m.mu.bytes += e.size()
-	m.mu.refused.settle(e)
+	m.mu.rejected.resolve(e)
 	if e.deleted {
 		m.mu.tombstones.add(e, m.mu.wall(), m.options.TombstoneAge)
 	}
@@ -350,8 +350,8 @@ func (m *Map[V]) drop(key string) {
 }
 
 // dropExpired drops the tombstones that are no longer needed. The caller must hold the lock.
-func (m *Map[V]) collect() {
-	for _, key := range m.mu.tombstones.due(m.options.Now(), m.mu.wall(), m.options.TombstoneAge) {
+func (m *Map[V]) dropExpired() {
+	for _, key := range m.mu.tombstones.expire(m.options.Now(), m.mu.wall(), m.options.TombstoneAge) {
 		m.drop(key)
 	}
 }
@@ -359,17 +359,17 @@ func (m *Map[V]) collect() {
 // Receive applies a message that another node sent with Spread. It returns the message's key and
 // reports whether the message was new to this node. The caller should rebroadcast a new message
 // under that key. Receive ignores input that is not a Map message.
-func (m *Map[V]) Receive(msg []byte) (key string, news bool) {
+func (m *Map[V]) Receive(msg []byte) (key string, isNew bool) {
 	e, err := decodeMessage(msg)
 	if err != nil {
 		return "", false
 	}
-	taken := m.take([]entry{e}, e.time)
-	if len(taken) == 0 {
+	applied := m.applyRemote([]entry{e}, e.time)
+	if len(applied) == 0 {
 		return e.key, false
 	}
-	if taken[0].compare(&e) != 0 { // the value was replaced by a tombstone
-		m.passOn(taken)
+	if applied[0].compare(&e) != 0 { // the value was replaced by a tombstone
+		m.rebroadcast(applied)
 		return e.key, false
 	}
 	return e.key, true
@@ -378,7 +378,7 @@ func (m *Map[V]) Receive(msg []byte) (key string, news bool) {
 // State returns the encoded content of the whole map, for another node to pass to Merge.
 func (m *Map[V]) State() []byte {
 	m.mu.Lock()
-	m.collect()
+	m.dropExpired()
 	size := m.mu.bytes
 	m.mu.Unlock()
 	last, entries := m.snapshot()
@@ -397,44 +397,44 @@ func (m *Map[V]) Merge(state []byte) {
 	last, entries, err := decodeState(state)
 	if err != nil {
 		if len(state) > 0 {
-			m.skip("a whole state")
+			m.warnSkipped("a whole state")
 		}
 		return
 	}
 	isNew := m.isNew()
-	taken := m.takeAll(entries, last)
-	if !isNew && len(taken) <= maxSpread {
-		m.passOn(taken)
+	applied := m.applyState(entries, last)
+	if !isNew && len(applied) <= maxSpread {
+		m.rebroadcast(applied)
 	}
 }
 
 // mergeBatchSize is the number of a state's entries that are applied per acquisition of the lock.
-const takenAtOnce = 1024
+const mergeBatchSize = 1024
 
 // applyState applies the entries of a state in batches, and returns the entries that were new. If
 // there are too many to rebroadcast, the result is incomplete.
-func (m *Map[V]) takeAll(entries iter.Seq[entry], last int64) (taken []*entry) {
-	var some []entry
-	take := func() {
-		if news := m.take(some, last); len(taken) <= maxSpread {
-			taken = append(taken, news...)
+func (m *Map[V]) applyState(entries iter.Seq[entry], last int64) (applied []*entry) {
+	var batch []entry
+	flush := func() {
+		if fresh := m.applyRemote(batch, last); len(applied) <= maxSpread {
+			applied = append(applied, fresh...)
 		}
-		some = some[:0]
+		batch = batch[:0]
 	}
 	for e := range entries {
-		if some = append(some, e); len(some) == takenAtOnce {
-			take()
+		if batch = append(batch, e); len(batch) == mergeBatchSize {
+			flush()
 		}
 	}
-	take()
-	return taken
+	flush()
+	return applied
 }
 
 // rebroadcast sends entries to all nodes, skipping any that have been replaced in the meantime.
-func (m *Map[V]) passOn(taken []*entry) {
+func (m *Map[V]) rebroadcast(applied []*entry) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for _, e := range taken {
+	for _, e := range applied {
 		if m.mu.entries[e.key] == e {
 			_ = m.spread(e) // if this fails, push/pull delivers the entry
 		}
@@ -450,68 +450,68 @@ func (m *Map[V]) isNew() bool {
 
 // applyRemote applies entries from another node, whose clock's latest timestamp is last. For each
 // entry that was new, it returns the entry that the map now holds.
-func (m *Map[V]) take(entries []entry, last int64) (taken []*entry) {
-	news, refused := m.readable(m.newer(entries))
-	if len(refused) > 0 {
-		m.skip("an entry")
+func (m *Map[V]) applyRemote(entries []entry, last int64) (applied []*entry) {
+	accepted, rejected := m.splitDecodable(m.filterNewer(entries))
+	if len(rejected) > 0 {
+		m.warnSkipped("an entry")
 	}
 	m.mu.Lock()
-	for _, e := range refused {
-		m.mu.refused.add(e)
+	for _, e := range rejected {
+		m.mu.rejected.add(e)
 	}
 	m.mu.observe(last)
-	for _, e := range news {
+	for _, e := range accepted {
 		if e = m.merge(e); e != nil {
-			taken = append(taken, e)
+			applied = append(applied, e)
 		}
 	}
 	full := m.mu.full
 	m.mu.Unlock()
 	if full {
-		m.crowded.Do(func() {
+		m.fullWarning.Do(func() {
 			m.options.Logger.Warn("lwwmap: the map is full, so an entry from another node was dropped; replicas will differ until space is freed",
 				"node", m.options.Node, "MaxBytes", m.options.MaxBytes)
 		})
 	}
 	if m.options.Changed != nil {
-		for _, e := range taken {
+		for _, e := range applied {
 			m.options.Changed(e.key)
 		}
 	}
-	return taken
+	return applied
 }
 
 // filterNewer returns the entries that are newer than what the map holds for their keys.
-func (m *Map[V]) newer(entries []entry) (news []*entry) {
+func (m *Map[V]) filterNewer(entries []entry) (newer []*entry) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	for i := range entries {
 		e := &entries[i]
 		if known := m.mu.entries[e.key]; known == nil || known.compare(e) < 0 {
-			news = append(news, e)
+			newer = append(newer, e)
 		}
 	}
-	return news
+	return newer
 }
 
 // warnSkipped logs that input from another node could not be decoded. It logs only once.
-func (m *Map[V]) skip(what string) {
-	m.skipped.Do(func() {
+func (m *Map[V]) warnSkipped(what string) {
+	m.skipWarning.Do(func() {
 		m.options.Logger.Warn("lwwmap: skipped "+what+" from another node, which may run a later version; replicas will differ", "node", m.options.Node)
 	})
 }
 
 // canDecode reports whether Options.Decode accepts a value.
-func (m *Map[V]) decodes(value []byte) bool {
+func (m *Map[V]) canDecode(value []byte) bool {
 	_, err := m.options.Decode(value)
 	return err == nil
 }
 
 // splitDecodable returns copies of the entries that this node can decode, and separately the
 // entries that it cannot.
-func (m *Map[V]) readable(entries []*entry) (good, others []*entry) {
+func (m *Map[V]) splitDecodable(entries []*entry) (good, others []*entry) {
 	for _, e := range entries {
-		if e.unknown || !e.deleted && !m.decodes(e.value) {
+		if e.unknown || !e.deleted && !m.canDecode(e.value) {
 			others = append(others, e)
 			continue
 		}
@@ -527,27 +527,27 @@ func (m *Map[V]) readable(entries []*entry) (good, others []*entry) {
 func (m *Map[V]) merge(e *entry) *entry {
 	m.mu.observe(e.time)
 	if e.deleted { // even if the tombstone is not stored below
-		m.mu.refused.settle(e)
+		m.mu.rejected.resolve(e)
 	}
 	known := m.mu.entries[e.key]
 	if known == nil && e.time <= m.mu.tombstones.horizon {
 		if e.deleted {
 			return nil
 		}
-		if !m.mu.refused.mayHave(e) {
+		if !m.mu.rejected.mayInclude(e) {
 			e = e.tombstone() // the key was deleted, and the tombstone has been dropped
 		}
 	}
 	switch {
 	case known != nil && known.compare(e) >= 0:
 		return nil
-	case known != nil && known.mistaken(e, m.options.Now(), m.options.TombstoneAge):
+	case known != nil && known.isWronglyDeletedBy(e, m.options.Now(), m.options.TombstoneAge):
 		again := *known
 		if t, err := m.mu.next(e.time); err == nil {
 			again.time, e = t, &again
 		}
 	case !m.fits(e):
-		m.mu.refused.add(e)
+		m.mu.rejected.add(e)
 		m.mu.full = true
 		return nil
 	}

@@ -22,9 +22,9 @@ type wallClock struct{ at time.Time }
 
 func newWallClock() *wallClock { return &wallClock{time.Unix(1_000_000_000, 0)} }
 
-func (c *wallClock) now() time.Time         { return c.at }
-func (c *wallClock) pass(d time.Duration)   { c.at = c.at.Add(d) }
-func content[V any](m *Map[V]) map[string]V { return maps.Collect(m.All()) }
+func (c *wallClock) now() time.Time          { return c.at }
+func (c *wallClock) advance(d time.Duration) { c.at = c.at.Add(d) }
+func content[V any](m *Map[V]) map[string]V  { return maps.Collect(m.All()) }
 
 // replica is a map that records its broadcasts and its calls of Changed.
 type replica struct {
@@ -54,7 +54,7 @@ func exchange(a, b *replica) {
 	b.Merge(ofA)
 }
 
-func TestMapOfOneNode(t *testing.T) {
+func TestMapSetGetDelete(t *testing.T) {
 	m := New(Options[int]{Node: "a"})
 	require.Zero(t, m.Len())
 	require.NoError(t, m.Set("two", 2))
@@ -75,7 +75,7 @@ func TestMapOfOneNode(t *testing.T) {
 	require.Equal(t, 3, m.Len())
 }
 
-func TestAllIsInOrderAndCanBeEnded(t *testing.T) {
+func TestAllIsSortedAndCanStopEarly(t *testing.T) {
 	m := New(Options[int]{Node: "a"})
 	for i := range 10 {
 		require.NoError(t, m.Set(fmt.Sprint(9-i), i))
@@ -93,7 +93,7 @@ func TestAllIsInOrderAndCanBeEnded(t *testing.T) {
 	require.Equal(t, 4, m.Len())
 }
 
-func TestValuesBelongToTheCaller(t *testing.T) {
+func TestMapCopiesValues(t *testing.T) {
 	m := New(Options[[]int]{Node: "a"})
 	value := []int{1, 2}
 	require.NoError(t, m.Set("k", value))
@@ -104,30 +104,30 @@ func TestValuesBelongToTheCaller(t *testing.T) {
 	require.Equal(t, []int{1, 2}, got)
 }
 
-func TestNewsIsPassedOnOnceAndTold(t *testing.T) {
+func TestReceiveReportsNewChangesOnce(t *testing.T) {
 	clock := newWallClock()
 	a, b := newReplica("a", clock.now), newReplica("b", clock.now)
 	require.NoError(t, a.Set("k", "1"))
 	require.Len(t, a.spread, 1)
-	key, news := b.Receive(a.spread[0])
+	key, isNew := b.Receive(a.spread[0])
 	require.Equal(t, "k", key)
-	require.True(t, news)
-	_, news = b.Receive(a.spread[0])
-	require.False(t, news)
+	require.True(t, isNew)
+	_, isNew = b.Receive(a.spread[0])
+	require.False(t, isNew)
 	require.Equal(t, []string{"k"}, b.changed)
 	require.Empty(t, b.spread, "rebroadcasting is up to the caller of Receive")
 
 	require.NoError(t, a.Delete("k"))
-	_, news = b.Receive(a.spread[1])
-	require.True(t, news)
-	_, news = b.Receive(a.spread[0])
-	require.False(t, news, "the value is older than the deletion")
+	_, isNew = b.Receive(a.spread[1])
+	require.True(t, isNew)
+	_, isNew = b.Receive(a.spread[0])
+	require.False(t, isNew, "the value is older than the deletion")
 	require.Zero(t, b.Len())
 	require.Empty(t, a.changed, "Changed must not report local changes")
 }
 
 // The map does not retain the buffer of a message or state.
-func TestInputIsCopied(t *testing.T) {
+func TestMapCopiesMessagesAndStates(t *testing.T) {
 	clock := newWallClock()
 	a, b := newReplica("a", clock.now), newReplica("b", clock.now)
 	require.NoError(t, a.Set("k", "value"))
@@ -142,7 +142,7 @@ func TestInputIsCopied(t *testing.T) {
 }
 
 // Merge rebroadcasts new changes, unless the map was empty or there are too many.
-func TestNewsOfAStateIsSpread(t *testing.T) {
+func TestMergeRebroadcastsNewChanges(t *testing.T) {
 	clock := newWallClock()
 	a, b, fresh := newReplica("a", clock.now), newReplica("b", clock.now), newReplica("c", clock.now)
 	require.NoError(t, b.Set("own", "x"))
@@ -164,9 +164,9 @@ func TestNewsOfAStateIsSpread(t *testing.T) {
 	require.Equal(t, maxSpread+3, b.Len())
 }
 
-func TestWhoHasSeenAValueAndChangesItWins(t *testing.T) {
+func TestClockOrdersWriteAfterRead(t *testing.T) {
 	ahead, behind := newWallClock(), newWallClock()
-	ahead.pass(20 * 365 * 24 * time.Hour)
+	ahead.advance(20 * 365 * 24 * time.Hour)
 	behind.at = time.Unix(0, 0)
 	a, b := newReplica("a", ahead.now), newReplica("b", behind.now)
 	require.NoError(t, a.Set("k", "of the fast clock"))
@@ -183,7 +183,7 @@ func TestWhoHasSeenAValueAndChangesItWins(t *testing.T) {
 }
 
 // A clock that is briefly wrong does not prevent later writes to any key from winning.
-func TestJumpOfAClockLosesNoLaterWrite(t *testing.T) {
+func TestClockJumpDoesNotBlockLaterWrites(t *testing.T) {
 	for name, wrong := range map[string]time.Time{
 		"ten years ahead": time.Unix(1_000_000_000, 0).AddDate(10, 0, 0),
 		"no clock":        {},
@@ -202,7 +202,7 @@ func TestJumpOfAClockLosesNoLaterWrite(t *testing.T) {
 				for _, key := range []string{"k", "other"} {
 					require.NoError(t, r.Set(key, fmt.Sprint(i)))
 				}
-				clock.pass(time.Second)
+				clock.advance(time.Second)
 				exchange(r, b)
 				exchange(b, c)
 				exchange(b, a)
@@ -215,12 +215,12 @@ func TestJumpOfAClockLosesNoLaterWrite(t *testing.T) {
 }
 
 // Only a forged entry can have the maximum timestamp, and it blocks only its own key.
-func TestLatestTimeBlocksOneKeyAlone(t *testing.T) {
+func TestClockMaxTimestampBlocksOnlyItsKey(t *testing.T) {
 	a := newReplica("a", newWallClock().now)
-	_, news := a.Receive(appendMessage(nil, &entry{key: "k", time: latestTime, node: "z", value: []byte(`"x"`)}))
-	require.True(t, news)
-	require.ErrorIs(t, a.Set("k", "y"), errNoLaterTime)
-	require.ErrorIs(t, a.Delete("k"), errNoLaterTime)
+	_, isNew := a.Receive(appendMessage(nil, &entry{key: "k", time: maxTimestamp, node: "z", value: []byte(`"x"`)}))
+	require.True(t, isNew)
+	require.ErrorIs(t, a.Set("k", "y"), errMaxTimestamp)
+	require.ErrorIs(t, a.Delete("k"), errMaxTimestamp)
 	b := newReplica("b", newWallClock().now)
 	for i := range 3 {
 		require.NoError(t, a.Set("other", fmt.Sprint(i)))
@@ -234,7 +234,7 @@ func TestLatestTimeBlocksOneKeyAlone(t *testing.T) {
 	}
 }
 
-func TestChangeThatIsNotSpreadIsNotMade(t *testing.T) {
+func TestSpreadErrorAbortsChange(t *testing.T) {
 	failure := errors.New("queue full")
 	fail := false
 	m := New(Options[string]{Node: "a", Spread: func(string, []byte) error {
@@ -250,7 +250,7 @@ func TestChangeThatIsNotSpreadIsNotMade(t *testing.T) {
 	require.Equal(t, map[string]string{"k": "old"}, content(m))
 }
 
-func TestWhatIsTooLargeIsRefused(t *testing.T) {
+func TestLimitsRejectOversizedChanges(t *testing.T) {
 	m := New(Options[string]{Node: "a", MaxBytes: 1000})
 	require.ErrorIs(t, m.Set(strings.Repeat("k", maxKeyLen+1), "x"), ErrTooLarge)
 	require.ErrorIs(t, m.Delete(strings.Repeat("k", maxKeyLen+1)), ErrTooLarge)
@@ -268,7 +268,7 @@ func TestWhatIsTooLargeIsRefused(t *testing.T) {
 }
 
 // MaxBytes also applies to entries from other nodes.
-func TestWhatOthersSendIsBounded(t *testing.T) {
+func TestLimitsApplyToRemoteEntries(t *testing.T) {
 	clock := newWallClock()
 	a := newReplica("a", clock.now)
 	var out bytes.Buffer
@@ -292,13 +292,13 @@ func TestWhatOthersSendIsBounded(t *testing.T) {
 
 // Tombstones from a node with a long name are larger than short values. They may exceed MaxBytes by
 // at most an eighth.
-func TestDeletionsOfOthersAreBounded(t *testing.T) {
+func TestLimitsApplyToRemoteTombstones(t *testing.T) {
 	const most = 100_000
 	clock := newWallClock()
 	m := newReplica("a", clock.now, func(o *Options[string]) { o.MaxBytes = most })
 	var deletions []*entry
 	for i := 0; m.Set(fmt.Sprint(10000+i), "") == nil; i++ {
-		deletions = append(deletions, &entry{key: fmt.Sprint(10000 + i), time: latestTime, node: strings.Repeat("n", maxNodeLen), deleted: true})
+		deletions = append(deletions, &entry{key: fmt.Sprint(10000 + i), time: maxTimestamp, node: strings.Repeat("n", maxNodeLen), deleted: true})
 	}
 	m.Merge(appendState(nil, 1, deletions))
 	require.Less(t, m.Len(), len(deletions))
@@ -307,18 +307,18 @@ func TestDeletionsOfOthersAreBounded(t *testing.T) {
 }
 
 // The map rejects values written by a different application, or by a different version of it.
-func TestValueThatCannotBeDecodedIsNotTaken(t *testing.T) {
+func TestReceiveRejectsUndecodableValue(t *testing.T) {
 	clock := newWallClock()
 	text := newReplica("a", clock.now)
 	number := New(Options[int]{Node: "b", Now: clock.now})
 	require.NoError(t, text.Set("k", "not a number"))
-	_, news := number.Receive(text.spread[0])
-	require.False(t, news)
+	_, isNew := number.Receive(text.spread[0])
+	require.False(t, isNew)
 	number.Merge(text.State())
 	require.Zero(t, number.Len())
 }
 
-func TestOptionsDecideHowValuesAreEncoded(t *testing.T) {
+func TestOptionsSelectEncoding(t *testing.T) {
 	asIs := func(b []byte) ([]byte, error) { return bytes.Clone(b), nil }
 	var sent []byte
 	m := New(Options[[]byte]{
@@ -335,10 +335,10 @@ func TestOptionsDecideHowValuesAreEncoded(t *testing.T) {
 
 // randomHistory performs random changes and exchanges on replicas whose clocks differ slightly. It
 // returns the replicas and all messages that they broadcast.
-func history(random *rand.Rand, names []string, steps int) (replicas []*replica, messages [][]byte) {
+func randomHistory(random *rand.Rand, names []string, steps int) (replicas []*replica, messages [][]byte) {
 	for _, name := range names {
 		clock := newWallClock()
-		clock.pass(time.Duration(random.IntN(5)) * time.Microsecond)
+		clock.advance(time.Duration(random.IntN(5)) * time.Microsecond)
 		replicas = append(replicas, newReplica(name, clock.now))
 	}
 	for range steps {
@@ -383,11 +383,11 @@ func eachSeed(t *testing.T, f func(t *testing.T, random *rand.Rand)) {
 
 // Messages alone, delivered in any order and any number of times, produce the same map as a state
 // exchange. This holds even if nodes share a name.
-func TestMapsConvergeInWhateverOrder(t *testing.T) {
+func TestMapsConvergeInAnyOrder(t *testing.T) {
 	t.Parallel()
 	for _, names := range [][]string{{"a", "b", "c"}, {"twin", "twin", "twin"}} {
 		eachSeed(t, func(t *testing.T, random *rand.Rand) {
-			replicas, messages := history(random, names, 60)
+			replicas, messages := randomHistory(random, names, 60)
 			byStates := newReplica("s", newWallClock().now)
 			for range 2 {
 				for _, i := range random.Perm(len(replicas)) {
@@ -406,10 +406,10 @@ func TestMapsConvergeInWhateverOrder(t *testing.T) {
 }
 
 // After messages were lost, exchanging states along a chain of nodes and back repairs the maps.
-func TestStatesRepairLostMessages(t *testing.T) {
+func TestMergeRepairsLostMessages(t *testing.T) {
 	t.Parallel()
 	eachSeed(t, func(t *testing.T, random *rand.Rand) {
-		replicas, messages := history(random, []string{"a", "b", "c"}, 60)
+		replicas, messages := randomHistory(random, []string{"a", "b", "c"}, 60)
 		for _, r := range replicas {
 			for _, msg := range messages {
 				if random.IntN(2) == 0 {
@@ -438,7 +438,7 @@ func merged(states ...[]byte) []byte {
 func TestMergeIsCommutativeAssociativeAndIdempotent(t *testing.T) {
 	t.Parallel()
 	eachSeed(t, func(t *testing.T, random *rand.Rand) {
-		replicas, _ := history(random, []string{"a", "b", "c"}, 40)
+		replicas, _ := randomHistory(random, []string{"a", "b", "c"}, 40)
 		a, b, c := replicas[0].State(), replicas[1].State(), replicas[2].State()
 		require.Equal(t, merged(a, b), merged(b, a))
 		require.Equal(t, merged(merged(a, b), c), merged(a, merged(b, c)))
@@ -447,10 +447,10 @@ func TestMergeIsCommutativeAssociativeAndIdempotent(t *testing.T) {
 	})
 }
 
-func TestNewsIsSaidOnce(t *testing.T) {
+func TestReceiveNeverReportsDuplicateAsNew(t *testing.T) {
 	t.Parallel()
 	eachSeed(t, func(t *testing.T, random *rand.Rand) {
-		_, messages := history(random, []string{"a", "b", "c"}, 40)
+		_, messages := randomHistory(random, []string{"a", "b", "c"}, 40)
 		r := newReplica("r", newWallClock().now)
 		for range 2 {
 			for _, msg := range messages {
@@ -458,15 +458,15 @@ func TestNewsIsSaidOnce(t *testing.T) {
 			}
 		}
 		for _, msg := range messages {
-			_, news := r.Receive(msg)
-			require.False(t, news)
+			_, isNew := r.Receive(msg)
+			require.False(t, isNew)
 		}
 	})
 }
 
 // Options that are probably mistakes are logged. A TombstoneAge without a unit would expire
 // tombstones immediately, and so delete values that other nodes still hold.
-func TestSettingsThatNobodyMeansAreLogged(t *testing.T) {
+func TestOptionsWarnOfLikelyMistakes(t *testing.T) {
 	var out bytes.Buffer
 	log := slog.New(slog.NewTextHandler(&out, nil))
 	m := New(Options[string]{TombstoneAge: 24, MaxBytes: 20 << 20, Logger: log})

@@ -37,8 +37,8 @@ func checkReleasedFormats(t *testing.T, version string) {
 
 	m = older()
 	for name, key := range map[string]string{"set": "colour", "delete": "gone"} {
-		got, news := m.Receive(read(name))
-		require.True(t, news)
+		got, isNew := m.Receive(read(name))
+		require.True(t, isNew)
 		require.Equal(t, key, got)
 	}
 	require.Equal(t, map[string]any{"colour": "blue"}, content(m))

@@ -15,13 +15,13 @@ type tombstones struct {
 	// later also learn the horizon.
 	horizon int64
 
-	looked time.Time     // when expire last scanned the tombstones
-	passed time.Duration // time elapsed up to scannedAt, excluding clock jumps
+	scannedAt time.Time     // when expire last scanned the tombstones
+	elapsed   time.Duration // time elapsed up to scannedAt, excluding clock jumps
 }
 
 // minRetention is the minimum time for which a node holds a tombstone, unless TombstoneAge is
 // shorter.
-const leastHeld = time.Hour
+const minRetention = time.Hour
 
 // add adds a tombstone, which expires once this node has held it for age. If the tombstone already
 // had some age on arrival, holding it for the remainder is enough, provided that the wall clock
@@ -32,23 +32,23 @@ func (t *tombstones) add(e *entry, wall int64, age time.Duration) {
 		t.keys = make(map[string]*entry)
 	}
 	old := time.Duration(min(max(wall-e.time, 0), age.Microseconds())) * time.Microsecond
-	e.due = t.passed + max(age-old, min(age, leastHeld))
-	e.held = t.passed + age
+	e.expiresAt = t.elapsed + max(age-old, min(age, minRetention))
+	e.expiryDeadline = t.elapsed + age
 	t.keys[e.key] = e
 }
 
 // expire advances the horizon and returns the keys of the tombstones to drop. It scans the
 // tombstones at most once per sixteenth of age.
-func (t *tombstones) due(now time.Time, wall int64, age time.Duration) (keys []string) {
-	since := now.Sub(t.looked)
+func (t *tombstones) expire(now time.Time, wall int64, age time.Duration) (keys []string) {
+	since := now.Sub(t.scannedAt)
 	if since.Abs() < age/16 {
 		return nil
 	}
-	t.looked = now
-	t.passed += min(max(since, 0), age/8) // more is a jump of a non-monotonic clock
+	t.scannedAt = now
+	t.elapsed += min(max(since, 0), age/8) // more is a jump of a non-monotonic clock
 	var newest *entry
 	for _, e := range t.keys {
-		if t.passed < e.due || t.passed < e.held && wall-e.time < age.Microseconds() {
+		if t.elapsed < e.expiresAt || t.elapsed < e.expiryDeadline && wall-e.time < age.Microseconds() {
 			continue
 		}
 		if newest == nil || newest.compare(e) < 0 {

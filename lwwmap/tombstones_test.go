@@ -23,9 +23,9 @@ func newPair() (a, b *replica, clock *wallClock) {
 
 // advanceTwoAges advances the clock by two days, using the replicas regularly so that they expire
 // their tombstones.
-func (c *wallClock) passTwoAges(used ...*replica) {
+func (c *wallClock) advanceTwoAges(used ...*replica) {
 	for range 20 {
-		c.pass(testAge / 10)
+		c.advance(testAge / 10)
 		for _, r := range used {
 			r.State()
 		}
@@ -40,7 +40,7 @@ func spreadTo(a, b *replica) {
 	a.spread = nil
 }
 
-func TestTombstonesAreDroppedAfterTheirAge(t *testing.T) {
+func TestTombstonesExpire(t *testing.T) {
 	a, b, clock := newPair()
 	require.NoError(t, a.Set("k", "x"))
 	require.NoError(t, a.Delete("k"))
@@ -48,11 +48,11 @@ func TestTombstonesAreDroppedAfterTheirAge(t *testing.T) {
 	require.NoError(t, a.Set("stays", "x"))
 	exchange(a, b)
 	for range 9 {
-		clock.pass(testAge / 10)
+		clock.advance(testAge / 10)
 		exchange(a, b)
 	}
 	require.Len(t, a.mu.entries, 3)
-	clock.passTwoAges(a)
+	clock.advanceTwoAges(a)
 	require.Len(t, a.mu.entries, 2, "the newest tombstone is kept to carry the horizon")
 	size := 0
 	for _, e := range a.mu.entries {
@@ -77,7 +77,7 @@ func TestTombstonesAreDroppedAfterTheirAge(t *testing.T) {
 
 // A node that was away for longer than TombstoneAge still holds a deleted value. The value is
 // deleted on that node and stays deleted everywhere.
-func TestNodeThatWasAwayForLongDoesNotBringAValueBack(t *testing.T) {
+func TestHorizonPreventsResurrection(t *testing.T) {
 	for name, meet := range map[string]func(a, b *replica){
 		"by states": func(a, b *replica) {
 			exchange(a, b)
@@ -101,7 +101,7 @@ func TestNodeThatWasAwayForLongDoesNotBringAValueBack(t *testing.T) {
 			require.NoError(t, here.Delete("later than k"))
 			exchange(here, third)
 			for range 20 {
-				clock.pass(testAge / 10)
+				clock.advance(testAge / 10)
 				exchange(here, third)
 			}
 			require.NotContains(t, here.mu.entries, "k", "the tombstone should have been dropped")
@@ -118,7 +118,7 @@ func TestNodeThatWasAwayForLongDoesNotBringAValueBack(t *testing.T) {
 			}
 			// The inferred tombstone eventually expires too.
 			for range 20 {
-				clock.pass(testAge / 10)
+				clock.advance(testAge / 10)
 				exchange(here, third)
 				exchange(here, away)
 			}
@@ -129,18 +129,18 @@ func TestNodeThatWasAwayForLongDoesNotBringAValueBack(t *testing.T) {
 }
 
 // A new node has no horizon yet, so it accepts all values, however old.
-func TestNewNodeTakesOldValues(t *testing.T) {
+func TestHorizonDoesNotApplyOnNewNode(t *testing.T) {
 	a, b, clock := newPair()
 	require.NoError(t, a.Set("old", "x"))
 	require.NoError(t, a.Delete("k"))
-	clock.passTwoAges(a)
+	clock.advanceTwoAges(a)
 	exchange(a, b)
 	require.Equal(t, 1, b.Len())
 	require.Equal(t, 1, a.Len())
 }
 
 // A node that has rejected a value does not later mistake it for a deleted one.
-func TestNodeThatHadToRefuseSomethingDeletesNothing(t *testing.T) {
+func TestRejectedValueIsNotTreatedAsDeleted(t *testing.T) {
 	for name, change := range map[string]func(*Options[string]){
 		"map is full": func(o *Options[string]) { o.MaxBytes = 250 },
 		"Decode fails": func(o *Options[string]) {
@@ -157,17 +157,18 @@ func TestNodeThatHadToRefuseSomethingDeletesNothing(t *testing.T) {
 			aged := func(o *Options[string]) { o.TombstoneAge = testAge }
 			a, small := newReplica("a", clock.now, aged), newReplica("b", clock.now, aged, change)
 			require.NoError(t, a.Set("big", fmt.Sprintf("%0200d", 0)))
-			clock.pass(time.Second)
+			clock.advance(time.Second)
 			require.NoError(t, a.Delete("k"))
 			exchange(a, small)
 			require.Zero(t, small.Len())
 			for range 20 {
-				clock.pass(testAge / 10)
+				clock.advance(testAge / 10)
 				exchange(a, small)
 			}
 			require.Positive(t, small.mu.tombstones.horizon)
 			require.NoError(t, a.Set("small", "x"))
-			small.options.MaxBytes, small.options.Decode = 1000, decodeJSON[string] // accept everything
+			// From now on the entries fit, and Decode accepts them.
+			small.options.MaxBytes, small.options.Decode = 1000, decodeJSON[string]
 			exchange(a, small)
 			require.Equal(t, 2, a.Len())
 			require.Equal(t, 2, small.Len())
@@ -177,7 +178,7 @@ func TestNodeThatHadToRefuseSomethingDeletesNothing(t *testing.T) {
 
 // A rejected value does not exempt other keys from inferred deletion, nor its own key if that key
 // was deleted afterward.
-func TestNodeThatHadToRefuseSomethingBringsNothingBack(t *testing.T) {
+func TestRejectedValueDoesNotCauseResurrection(t *testing.T) {
 	offer := func(to *replica, clock *wallClock, n int, value string) {
 		for i := range n {
 			to.Receive(appendMessage(nil, &entry{key: fmt.Sprint("refused", i), time: clock.at.UnixMicro(), value: []byte(value)}))
@@ -189,7 +190,7 @@ func TestNodeThatHadToRefuseSomethingBringsNothingBack(t *testing.T) {
 	}{
 		"later value does not fit":      {late: func(here, _ *replica, c *wallClock) { offer(here, c, 1, large) }},
 		"later value cannot be decoded": {late: func(here, _ *replica, c *wallClock) { offer(here, c, 1, "1") }},
-		"many earlier values":           {early: func(here, _ *replica, c *wallClock) { offer(here, c, 2*maxRefused, large) }},
+		"many earlier values":           {early: func(here, _ *replica, c *wallClock) { offer(here, c, 2*maxRejected, large) }},
 		"the deleted value itself": {late: func(here, away *replica, _ *wallClock) {
 			require.NoError(t, away.Set("large", strings.Repeat("x", 2000)))
 			here.Merge(away.State())
@@ -208,7 +209,7 @@ func TestNodeThatHadToRefuseSomethingBringsNothingBack(t *testing.T) {
 				if do != nil {
 					do(here, away, clock)
 				}
-				clock.pass(time.Second)
+				clock.advance(time.Second)
 			}
 			step(test.early)
 			require.NoError(t, here.Set("k", "x"))
@@ -216,7 +217,7 @@ func TestNodeThatHadToRefuseSomethingBringsNothingBack(t *testing.T) {
 			step(test.late)
 			require.NoError(t, here.Delete("k"))
 			require.NoError(t, here.Delete("later than k"))
-			clock.passTwoAges(here)
+			clock.advanceTwoAges(here)
 			step(test.returning)
 			exchange(here, away)
 			exchange(here, away)
@@ -227,39 +228,39 @@ func TestNodeThatHadToRefuseSomethingBringsNothingBack(t *testing.T) {
 }
 
 // A node that has rejected more keys than it can track still does not delete any of them.
-func TestNodeThatHadToRefuseMuchDeletesNothing(t *testing.T) {
+func TestRejectedValuesBeyondLimitAreNotDeleted(t *testing.T) {
 	a, small, clock := newPair()
 	small.options.MaxBytes = 1
-	for i := range 2 * maxRefused {
+	for i := range 2 * maxRejected {
 		require.NoError(t, a.Set(fmt.Sprint(i), "x"))
 	}
 	exchange(a, small)
 	small.options.MaxBytes = 1 << 20
 	require.NoError(t, small.Delete("k"))
-	clock.passTwoAges(small)
+	clock.advanceTwoAges(small)
 	exchange(a, small)
 	exchange(a, small)
-	require.Equal(t, 2*maxRefused, a.Len())
-	require.Equal(t, 2*maxRefused, small.Len())
+	require.Equal(t, 2*maxRejected, a.Len())
+	require.Equal(t, 2*maxRejected, small.Len())
 }
 
 // A node's clock is wrong by days during a partition: from the start or briefly, during the
 // deletion, during the merge, or on the other side. Values set on the other side survive, and the
 // deleted value stays deleted.
-func TestWrongClocksDeleteNothing(t *testing.T) {
+func TestClockErrorsDoNotDeleteValues(t *testing.T) {
 	const off = 8 * testAge
 	for name, wrong := range map[string]func(step string) (a, b time.Duration){
 		"never":                     func(string) (_, _ time.Duration) { return },
-		"ahead during a scan":       func(s string) (a, _ time.Duration) { return when(s == "scan", off), 0 },
-		"years ahead during a scan": func(s string) (a, _ time.Duration) { return when(s == "scan", 4000*testAge), 0 },
-		"ahead at the deletion":     func(s string) (a, _ time.Duration) { return when(s == "delete", off), 0 },
-		"behind at the deletion":    func(s string) (a, _ time.Duration) { return when(s == "delete", -off), 0 },
-		"ahead at the merge":        func(s string) (a, _ time.Duration) { return when(s == "scan" || s == "merge", off), 0 },
-		"behind at the merge":       func(s string) (a, _ time.Duration) { return when(s == "merge", -off), 0 },
+		"ahead during a scan":       func(s string) (a, _ time.Duration) { return durationIf(s == "scan", off), 0 },
+		"years ahead during a scan": func(s string) (a, _ time.Duration) { return durationIf(s == "scan", 4000*testAge), 0 },
+		"ahead at the deletion":     func(s string) (a, _ time.Duration) { return durationIf(s == "delete", off), 0 },
+		"behind at the deletion":    func(s string) (a, _ time.Duration) { return durationIf(s == "delete", -off), 0 },
+		"ahead at the merge":        func(s string) (a, _ time.Duration) { return durationIf(s == "scan" || s == "merge", off), 0 },
+		"behind at the merge":       func(s string) (a, _ time.Duration) { return durationIf(s == "merge", -off), 0 },
 		"ahead from the start":      func(string) (a, _ time.Duration) { return off, 0 },
 		"behind from the start":     func(string) (a, _ time.Duration) { return -off, 0 },
-		"others ahead":              func(s string) (_, b time.Duration) { return 0, when(s == "set" || s == "merge", off) },
-		"others behind":             func(s string) (_, b time.Duration) { return 0, when(s == "set" || s == "merge", -off) },
+		"others ahead":              func(s string) (_, b time.Duration) { return 0, durationIf(s == "set" || s == "merge", off) },
+		"others behind":             func(s string) (_, b time.Duration) { return 0, durationIf(s == "set" || s == "merge", -off) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			clock, step := newWallClock(), "start"
@@ -270,14 +271,14 @@ func TestWrongClocksDeleteNothing(t *testing.T) {
 			exchange(a, b)
 			step = "set" // b is isolated
 			for i := range 5 {
-				clock.pass(10 * time.Minute)
+				clock.advance(10 * time.Minute)
 				require.NoError(t, b.Set(fmt.Sprint("order", i), "paid"))
 			}
 			step = "delete"
 			require.NoError(t, a.Delete("session"))
 			step = "scan"
 			for range 4 {
-				clock.pass(time.Hour)
+				clock.advance(time.Hour)
 				a.State()
 				b.State()
 			}
@@ -291,7 +292,7 @@ func TestWrongClocksDeleteNothing(t *testing.T) {
 	}
 }
 
-func when(is bool, d time.Duration) time.Duration {
+func durationIf(is bool, d time.Duration) time.Duration {
 	if is {
 		return d
 	}
@@ -301,16 +302,16 @@ func when(is bool, d time.Duration) time.Duration {
 // A node that expires tombstones much sooner than its peers, as released versions do after a clock
 // jump, mistakes live values for deleted ones. The nodes that set those values restore them, even
 // if they were set before the first exchange.
-func TestValuesSurviveANodeThatForgetsTooSoon(t *testing.T) {
+func TestHorizonMistakeIsCorrectedByWriter(t *testing.T) {
 	clock := newWallClock()
 	hasty := newReplica("hasty", clock.now, func(o *Options[string]) { o.TombstoneAge = time.Minute })
 	third := newReplica("third", clock.now)
 	behind := newReplica("behind", func() time.Time { return clock.at.Add(-time.Hour) })
 	require.NoError(t, behind.Set("old", "x"))
-	clock.pass(time.Minute)
+	clock.advance(time.Minute)
 	require.NoError(t, hasty.Delete("k"))
 	for range 1000 {
-		clock.pass(5 * time.Second)
+		clock.advance(5 * time.Second)
 		hasty.State()
 	}
 	require.Positive(t, hasty.mu.tombstones.horizon)
@@ -325,7 +326,7 @@ func TestValuesSurviveANodeThatForgetsTooSoon(t *testing.T) {
 }
 
 // Nodes that were not given names can delete each other's values, even if a clock is behind.
-func TestDeletionsOfNodesWithoutNames(t *testing.T) {
+func TestDeleteWorksBetweenUnnamedNodes(t *testing.T) {
 	clock := newWallClock()
 	a, b := newReplica("", clock.now), newReplica("", func() time.Time { return clock.at.Add(-time.Hour) })
 	require.NoError(t, a.Set("k", "x"))
@@ -338,7 +339,7 @@ func TestDeletionsOfNodesWithoutNames(t *testing.T) {
 
 // Deleted keys stay deleted, however much churn follows and however full the map gets. A node that
 // missed the deletions, or receives them late, does not resurrect any value.
-func TestDeletedEntriesStayDeleted(t *testing.T) {
+func TestTombstonesSurviveChurn(t *testing.T) {
 	for name, test := range map[string]struct {
 		change   func(*Options[string])
 		sets     int
@@ -362,7 +363,7 @@ func TestDeletedEntriesStayDeleted(t *testing.T) {
 			full := false
 			for i := range test.sets { // while the other node is isolated
 				key := fmt.Sprint("visitor", i)
-				clock.pass(time.Millisecond)
+				clock.advance(time.Millisecond)
 				if err := a.Set(key, "x"); err == nil {
 					err = a.Delete(key)
 					if err != nil {
@@ -390,7 +391,7 @@ func TestDeletedEntriesStayDeleted(t *testing.T) {
 }
 
 // Space is freed once TombstoneAge has passed, even if the deleting node's clock was years ahead.
-func TestDeletionsMakeRoomWhenTheirAgeIsReached(t *testing.T) {
+func TestTombstonesFreeSpaceOnExpiry(t *testing.T) {
 	for name, ahead := range map[string]time.Duration{"right clocks": 0, "a clock that was years ahead": 1000 * testAge} {
 		t.Run(name, func(t *testing.T) {
 			clock, off := newWallClock(), ahead
@@ -405,7 +406,7 @@ func TestDeletionsMakeRoomWhenTheirAgeIsReached(t *testing.T) {
 			require.ErrorIs(t, err, ErrFull)
 			require.Greater(t, len(a.mu.tombstones.keys), 100)
 			off = 0
-			clock.passTwoAges(a)
+			clock.advanceTwoAges(a)
 			require.NoError(t, a.Set("new", strings.Repeat("x", 9_000)))
 		})
 	}
@@ -413,21 +414,21 @@ func TestDeletionsMakeRoomWhenTheirAgeIsReached(t *testing.T) {
 
 // Every node has restarted since a tombstone was dropped. They have passed the horizon on to each
 // other, so a node that was away the whole time does not resurrect the value.
-func TestForgottenDeletionsAreKnownAfterRestarts(t *testing.T) {
+func TestHorizonSurvivesRollingRestart(t *testing.T) {
 	clock := newWallClock()
 	aged := func(o *Options[string]) { o.TombstoneAge = testAge }
 	a, away := newReplica("a", clock.now, aged), newReplica("away", clock.now, aged)
 	require.NoError(t, a.Set("k", "x"))
 	exchange(a, away)
 	require.NoError(t, a.Delete("k"))
-	clock.pass(time.Second)
+	clock.advance(time.Second)
 	require.NoError(t, a.Delete("another"))
-	clock.passTwoAges(a)
+	clock.advanceTwoAges(a)
 	require.NotContains(t, a.mu.entries, "k")
 	for i := range 5 {
 		next := newReplica(fmt.Sprint("a", i), clock.now, aged)
 		exchange(a, next)
-		clock.passTwoAges(next)
+		clock.advanceTwoAges(next)
 		a = next
 	}
 	exchange(a, away)
@@ -437,10 +438,10 @@ func TestForgottenDeletionsAreKnownAfterRestarts(t *testing.T) {
 
 // After a state exchange, values set by a node whose clock is far behind are not mistaken for
 // deleted ones.
-func TestSlowClockAfterTombstonesWereDropped(t *testing.T) {
+func TestHorizonSparesWritesFromSlowClock(t *testing.T) {
 	a, _, clock := newPair()
 	require.NoError(t, a.Delete("k"))
-	clock.passTwoAges(a)
+	clock.advanceTwoAges(a)
 	require.Positive(t, a.mu.tombstones.horizon)
 	slow := newReplica("b", func() time.Time { return time.Unix(0, 0) })
 	exchange(a, slow)
@@ -451,7 +452,7 @@ func TestSlowClockAfterTombstonesWereDropped(t *testing.T) {
 
 // A node that returns with many deleted values does not cause a flood of broadcasts. The tombstones
 // travel in the state instead.
-func TestManyForgottenDeletionsAreNotSpread(t *testing.T) {
+func TestHorizonDeletionsDoNotFloodGossip(t *testing.T) {
 	for _, values := range []int{maxSpread, maxSpread + 1} {
 		here, away, clock := newPair()
 		require.NoError(t, here.Set("k", "x"))
@@ -462,7 +463,7 @@ func TestManyForgottenDeletionsAreNotSpread(t *testing.T) {
 		}
 		state := appendState(nil, 1, old)
 		away.Merge(state)
-		clock.passTwoAges(here)
+		clock.advanceTwoAges(here)
 		require.Positive(t, here.mu.tombstones.horizon)
 		here.spread = nil
 		here.Merge(state)

@@ -14,10 +14,10 @@ import (
 
 // faultEnv names the environment variable that makes the test binary run the suite on a transport
 // with the given fault.
-const faultyAs = "TRANSPORTTEST_FAULT"
+const faultEnv = "TRANSPORTTEST_FAULT"
 
 // faultyTransport is a correct transport, except for the faults that its non-zero fields inject.
-type wrong struct {
+type faultyTransport struct {
 	*memoryTransport
 	write    func(b []byte)
 	deliver  func(*memoryPacket)
@@ -31,7 +31,7 @@ type wrong struct {
 	once    atomic.Bool
 }
 
-func (w *wrong) start() *wrong {
+func (w *faultyTransport) start() *faultyTransport {
 	w.packets, w.ended = make(chan *memoryPacket), make(chan struct{})
 	go func() {
 		for {
@@ -53,14 +53,14 @@ func (w *wrong) start() *wrong {
 	return w
 }
 
-func (w *wrong) PacketCh() <-chan *memoryPacket {
+func (w *faultyTransport) PacketCh() <-chan *memoryPacket {
 	if w.channel {
 		return make(chan *memoryPacket)
 	}
 	return w.packets
 }
 
-func (w *wrong) WriteTo(b []byte, addr string) (time.Time, error) {
+func (w *faultyTransport) WriteTo(b []byte, addr string) (time.Time, error) {
 	at, err := w.memoryTransport.WriteTo(b, addr)
 	if w.write != nil {
 		w.write(b)
@@ -71,7 +71,7 @@ func (w *wrong) WriteTo(b []byte, addr string) (time.Time, error) {
 	return at, err
 }
 
-func (w *wrong) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
+func (w *faultyTransport) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
 	conn, err := w.memoryTransport.DialTimeout(addr, timeout)
 	if err == nil && w.dial != nil {
 		conn = w.dial(conn)
@@ -79,7 +79,7 @@ func (w *wrong) DialTimeout(addr string, timeout time.Duration) (net.Conn, error
 	return conn, err
 }
 
-func (w *wrong) Shutdown() error {
+func (w *faultyTransport) Shutdown() error {
 	if w.once.CompareAndSwap(false, true) {
 		close(w.ended)
 	}
@@ -90,39 +90,39 @@ func (w *wrong) Shutdown() error {
 }
 
 // noDeadlineConn is a connection that does not support deadlines.
-type timeless struct{ net.Conn }
+type noDeadlineConn struct{ net.Conn }
 
-func (c timeless) SetDeadline(time.Time) error { return os.ErrNoDeadline }
+func (c noDeadlineConn) SetDeadline(time.Time) error { return os.ErrNoDeadline }
 
 // faults lists transport faults, each with the test that must detect it.
 var faults = map[string]struct {
 	test string
-	make func(*wrong)
+	make func(*faultyTransport)
 }{
-	"receiver shares one buffer": {"PacketBufferBelongsToReceiver", func(w *wrong) {
+	"receiver shares one buffer": {"PacketBufferBelongsToReceiver", func(w *faultyTransport) {
 		shared := make([]byte, 1<<16)
 		w.deliver = func(p *memoryPacket) { p.Buf = shared[:copy(shared, p.Buf)] }
 	}},
-	"packets lose their last byte": {"PacketsArriveWhole", func(w *wrong) {
+	"packets lose their last byte": {"PacketsArriveWhole", func(w *faultyTransport) {
 		w.deliver = func(p *memoryPacket) { p.Buf = p.Buf[:max(0, len(p.Buf)-1)] }
 	}},
-	"sender's bytes are changed": {"PacketBufferOfSenderIsNotChanged", func(w *wrong) { w.write = func(b []byte) { clear(b) } }},
-	"packets have no sender":     {"PacketTellsWhereToAnswer", func(w *wrong) { w.deliver = func(p *memoryPacket) { p.From = nil } }},
-	"packets have no timestamp":  {"TimesEncloseTheRoundTrip", func(w *wrong) { w.deliver = func(p *memoryPacket) { p.Timestamp = time.Time{} } }},
-	"send time is in the future": {"TimesEncloseTheRoundTrip", func(w *wrong) { w.sent = func(t time.Time) time.Time { return t.Add(time.Hour) } }},
-	"PacketCh changes":           {"ChannelsAreAlwaysTheSame", func(w *wrong) { w.channel = true }},
-	"streams reject deadlines":   {"StreamHonoursDeadlines", func(w *wrong) { w.dial = func(c net.Conn) net.Conn { return timeless{c} } }},
-	"a goroutine leaks":          {"AdvertisedAddressIsStable", func(w *wrong) { w.shutdown = func() { go func() { select {} }() } }},
-	"Shutdown never returns":     {"AdvertisedAddressIsStable", func(w *wrong) { w.shutdown = func() { select {} } }},
+	"sender's bytes are changed": {"PacketBufferOfSenderIsNotChanged", func(w *faultyTransport) { w.write = func(b []byte) { clear(b) } }},
+	"packets have no sender":     {"PacketTellsWhereToAnswer", func(w *faultyTransport) { w.deliver = func(p *memoryPacket) { p.From = nil } }},
+	"packets have no timestamp":  {"TimesEncloseTheRoundTrip", func(w *faultyTransport) { w.deliver = func(p *memoryPacket) { p.Timestamp = time.Time{} } }},
+	"send time is in the future": {"TimesEncloseTheRoundTrip", func(w *faultyTransport) { w.sent = func(t time.Time) time.Time { return t.Add(time.Hour) } }},
+	"PacketCh changes":           {"ChannelsAreAlwaysTheSame", func(w *faultyTransport) { w.channel = true }},
+	"streams reject deadlines":   {"StreamHonoursDeadlines", func(w *faultyTransport) { w.dial = func(c net.Conn) net.Conn { return noDeadlineConn{c} } }},
+	"a goroutine leaks":          {"AdvertisedAddressIsStable", func(w *faultyTransport) { w.shutdown = func() { go func() { select {} }() } }},
+	"Shutdown never returns":     {"AdvertisedAddressIsStable", func(w *faultyTransport) { w.shutdown = func() { select {} } }},
 }
 
 // Each fault must fail its test, or a passing suite would prove nothing.
-func TestFaultsAreFound(t *testing.T) {
+func TestSuiteDetectsFaults(t *testing.T) {
 	for name, fault := range faults {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			cmd := exec.Command(os.Args[0], "-test.run=^TestTransportWithFault$/^"+fault.test+"$")
-			cmd.Env = append(os.Environ(), faultyAs+"="+name)
+			cmd.Env = append(os.Environ(), faultEnv+"="+name)
 			out, err := cmd.CombinedOutput()
 			if err == nil {
 				t.Fatalf("the suite did not detect the fault:\n%s", out)
@@ -137,16 +137,16 @@ func TestFaultsAreFound(t *testing.T) {
 // TestTransportWithFault runs the suite on a transport with the fault that faultEnv selects. If the
 // variable is not set, the transport is wrapped but has no fault.
 func TestTransportWithFault(t *testing.T) {
-	fault := faults[os.Getenv(faultyAs)]
+	fault := faults[os.Getenv(faultEnv)]
 	if fault.make != nil { // lost data never arrives, so a shorter timeout is enough
-		patience = 500 * time.Millisecond
-		defer func() { patience = 10 * time.Second }()
+		waitTimeout = 500 * time.Millisecond
+		defer func() { waitTimeout = 10 * time.Second }()
 	}
-	Run(t, func(*testing.T) (a, b *wrong) {
+	Run(t, func(*testing.T) (a, b *faultyTransport) {
 		var network memoryNetwork
-		var pair []*wrong
+		var pair []*faultyTransport
 		for range 2 {
-			w := &wrong{memoryTransport: network.open()}
+			w := &faultyTransport{memoryTransport: network.open()}
 			if fault.make != nil {
 				fault.make(w)
 			}

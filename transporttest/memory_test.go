@@ -115,13 +115,13 @@ func (m *memoryTransport) Shutdown() error {
 }
 
 // The suite detects the node-aware methods whatever their address type is.
-func TestNodeAwarenessIsSeen(t *testing.T) {
+func TestSuiteDetectsNodeAwareTransport(t *testing.T) {
 	var network memoryNetwork
 	m := network.open()
 	if _, ok := nodeAwareOf(m); !ok {
 		t.Error("a node-aware transport was not detected")
 	}
-	if _, ok := nodeAwareOf(struct{ calls }{m}); ok {
+	if _, ok := nodeAwareOf(struct{ commonMethods }{m}); ok {
 		t.Error("a plain transport was detected as node-aware")
 	}
 }

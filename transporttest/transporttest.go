@@ -38,11 +38,11 @@ import (
 
 // waitTimeout is how long the suite waits for anything that must happen. Only the suite's own tests
 // change it.
-var patience = 10 * time.Second
+var waitTimeout = 10 * time.Second
 
 const (
 	// retransmitInterval is how long the suite waits for a packet before sending it again.
-	resendAfter = 50 * time.Millisecond
+	retransmitInterval = 50 * time.Millisecond
 
 	// packetSize is the size of the largest packet that the suite sends. By default, the library
 	// expects packets of this size to arrive (Config.UDPBufferSize).
@@ -61,12 +61,12 @@ type Packet interface {
 // Transport matches the interface memberlist.Transport of either module, with packets of type P.
 type Transport[P Packet] interface {
 	PacketCh() <-chan *P
-	calls
+	commonMethods
 }
 
 // commonMethods lists the methods of a transport whose signatures use only built-in and standard
 // library types.
-type calls interface {
+type commonMethods interface {
 	FinalAdvertiseAddr(ip string, port int) (net.IP, int, error)
 	WriteTo(b []byte, addr string) (time.Time, error)
 	DialTimeout(addr string, timeout time.Duration) (net.Conn, error)
@@ -88,7 +88,7 @@ func Run[T Transport[P], P Packet](t *testing.T, newPair NewPair[T]) {
 		{"AdvertisedAddressIsStable", testAdvertisedAddress},
 		{"ChannelsAreAlwaysTheSame", testChannels},
 		{"PacketsArriveWhole", testPacketsArriveWhole},
-		{"PacketTellsWhereToAnswer", testPacketTellsWhereToAnswer},
+		{"PacketTellsWhereToAnswer", testReplyToSender},
 		{"PacketBufferBelongsToReceiver", testPacketBufferBelongsToReceiver},
 		{"PacketBufferOfSenderIsNotChanged", testSenderBufferIsNotChanged},
 		{"TimesEncloseTheRoundTrip", testTimes},
@@ -98,7 +98,7 @@ func Run[T Transport[P], P Packet](t *testing.T, newPair NewPair[T]) {
 		{"StreamEndsWhenTheOtherSideCloses", testStreamEnd},
 		{"StreamHonoursDeadlines", testStreamDeadlines},
 		{"ManyStreamsAtOnce", testManyStreams},
-		{"DialGivesUp", testDialGivesUp},
+		{"DialGivesUp", testDialTimeout},
 		{"NamesAreOptional", testNodeAware},
 		{"IngestedPacketsAndStreamsArrive", testIngestion},
 		{"ShutdownEndsEverything", testShutdown},
@@ -107,7 +107,7 @@ func Run[T Transport[P], P Packet](t *testing.T, newPair NewPair[T]) {
 		t.Run(test.name, func(t *testing.T) {
 			before := runtime.NumGoroutine()
 			a, b := newPair(t)
-			left, right := start[P](t, "a", a), start[P](t, "b", b)
+			left, right := newEndpoint[P](t, "a", a), newEndpoint[P](t, "b", b)
 			t.Cleanup(func() {
 				left.shutdown(t)
 				right.shutdown(t)
@@ -121,12 +121,14 @@ func Run[T Transport[P], P Packet](t *testing.T, newPair NewPair[T]) {
 // endpoint wraps a transport and reads its channels as the library does: with one goroutine per
 // channel, until Shutdown has returned.
 type endpoint struct {
-	calls
+	commonMethods
 	name string
 	addr string // the advertised address
 
-	packetCh func() any                          // returns the transport's packet channel
-	received func(until <-chan struct{}) *packet // returns the next packet from the transport, or nil if until is closed first
+	// packetCh returns the transport's packet channel.
+	packetCh func() any
+	// receive returns the next packet from the transport, or nil if until is closed first.
+	receive func(until <-chan struct{}) *packet
 
 	packets chan *packet // packets that the test has not read yet
 	streams chan net.Conn
@@ -143,21 +145,21 @@ type packet struct {
 	Timestamp time.Time
 }
 
-func start[P Packet](t *testing.T, name string, transport Transport[P]) *endpoint {
+func newEndpoint[P Packet](t *testing.T, name string, transport Transport[P]) *endpoint {
 	t.Helper()
 	ip, port, err := transport.FinalAdvertiseAddr("", 0)
 	if err != nil {
 		t.Fatalf("FinalAdvertiseAddr: %v", err)
 	}
 	e := &endpoint{
-		calls:    transport,
-		name:     name,
-		addr:     net.JoinHostPort(ip.String(), strconv.Itoa(port)),
-		packetCh: func() any { return transport.PacketCh() },
-		received: func(until <-chan struct{}) *packet { return receive(transport, until) },
-		packets:  make(chan *packet, 4096),
-		streams:  make(chan net.Conn, 64),
-		stop:     make(chan struct{}),
+		commonMethods: transport,
+		name:          name,
+		addr:          net.JoinHostPort(ip.String(), strconv.Itoa(port)),
+		packetCh:      func() any { return transport.PacketCh() },
+		receive:       func(until <-chan struct{}) *packet { return receive(transport, until) },
+		packets:       make(chan *packet, 4096),
+		streams:       make(chan net.Conn, 64),
+		stop:          make(chan struct{}),
 	}
 	e.readers.Go(e.readPackets)
 	e.readers.Go(e.readStreams)
@@ -179,7 +181,7 @@ func receive[P Packet](from Transport[P], until <-chan struct{}) *packet {
 
 func (e *endpoint) readPackets() {
 	for {
-		p := e.received(e.stop)
+		p := e.receive(e.stop)
 		if p == nil {
 			return
 		}
@@ -217,8 +219,8 @@ func (e *endpoint) shutdown(t *testing.T) {
 			if err != nil {
 				t.Errorf("%s: Shutdown: %v", e.name, err)
 			}
-		case <-time.After(patience):
-			t.Errorf("%s: Shutdown has not returned after %v", e.name, patience)
+		case <-time.After(waitTimeout):
+			t.Errorf("%s: Shutdown has not returned after %v", e.name, waitTimeout)
 		}
 		close(e.stop)
 		e.readers.Wait()
@@ -239,7 +241,7 @@ func checkGoroutines(t *testing.T, before int) {
 	t.Helper()
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
-	for deadline := time.Now().Add(patience); runtime.NumGoroutine() > before; <-tick.C {
+	for deadline := time.Now().Add(waitTimeout); runtime.NumGoroutine() > before; <-tick.C {
 		if time.Now().After(deadline) {
 			stacks := make([]byte, 1<<20)
 			stacks = stacks[:runtime.Stack(stacks, true)]
@@ -250,14 +252,14 @@ func checkGoroutines(t *testing.T, before int) {
 }
 
 // deliver retransmits a packet from e until to has received it, and returns the received packet.
-func (e *endpoint) exchange(t *testing.T, to *endpoint, payload []byte) *packet {
+func (e *endpoint) deliver(t *testing.T, to *endpoint, payload []byte) *packet {
 	t.Helper()
-	deadline := time.After(patience)
+	deadline := time.After(waitTimeout)
 	for {
 		if _, err := e.WriteTo(payload, to.addr); err != nil {
 			t.Fatalf("WriteTo(%q): %v", to.addr, err)
 		}
-		if p := to.await(payload, resendAfter); p != nil {
+		if p := to.await(payload, retransmitInterval); p != nil {
 			return p
 		}
 		select {
@@ -292,7 +294,7 @@ func (e *endpoint) accept(t *testing.T) net.Conn {
 	case conn := <-e.streams:
 		t.Cleanup(func() { conn.Close() })
 		return conn
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		t.Fatalf("%s: no stream arrived", e.name)
 		return nil
 	}
@@ -301,7 +303,7 @@ func (e *endpoint) accept(t *testing.T) net.Conn {
 // connect opens a stream and returns both ends.
 func (e *endpoint) connect(t *testing.T, to *endpoint) (dialed, accepted net.Conn) {
 	t.Helper()
-	dialed, err := e.DialTimeout(to.addr, patience)
+	dialed, err := e.DialTimeout(to.addr, waitTimeout)
 	if err != nil {
 		t.Fatalf("DialTimeout(%q): %v", to.addr, err)
 	}
@@ -310,7 +312,7 @@ func (e *endpoint) connect(t *testing.T, to *endpoint) (dialed, accepted net.Con
 }
 
 // randomBytes returns pseudorandom bytes that differ for each seed and length.
-func text(seed, length int) []byte {
+func randomBytes(seed, length int) []byte {
 	var key [32]byte
 	binary.LittleEndian.PutUint64(key[:], uint64(seed))
 	binary.LittleEndian.PutUint64(key[8:], uint64(length))
@@ -353,22 +355,22 @@ func testChannels(t *testing.T, a, _ *endpoint) {
 
 func testPacketsArriveWhole(t *testing.T, a, b *endpoint) {
 	for _, size := range []int{1, 2, 22, 512, 1399, packetSize} {
-		a.exchange(t, b, text(size, size))
-		b.exchange(t, a, text(-size, size))
+		a.deliver(t, b, randomBytes(size, size))
+		b.deliver(t, a, randomBytes(-size, size))
 	}
 }
 
-func testPacketTellsWhereToAnswer(t *testing.T, a, b *endpoint) {
-	p := a.exchange(t, b, []byte("request"))
+func testReplyToSender(t *testing.T, a, b *endpoint) {
+	p := a.deliver(t, b, []byte("request"))
 	if p.From == nil {
 		t.Fatal("Packet.From is nil")
 	}
-	deadline := time.After(patience)
+	deadline := time.After(waitTimeout)
 	for {
 		if _, err := b.WriteTo([]byte("reply"), p.From.String()); err != nil {
 			t.Fatalf("WriteTo(%q): %v", p.From, err)
 		}
-		if a.await([]byte("reply"), resendAfter) != nil {
+		if a.await([]byte("reply"), retransmitInterval) != nil {
 			return
 		}
 		select {
@@ -380,24 +382,25 @@ func testPacketTellsWhereToAnswer(t *testing.T, a, b *endpoint) {
 }
 
 func testPacketBufferBelongsToReceiver(t *testing.T, a, b *endpoint) {
-	first := a.exchange(t, b, text(1, packetSize))
+	first := a.deliver(t, b, randomBytes(1, packetSize))
 	for i := range 20 {
-		next := a.exchange(t, b, text(2+i, packetSize))
+		next := a.deliver(t, b, randomBytes(2+i, packetSize))
 		clear(next.Buf)
-		_ = append(next.Buf, text(0, packetSize)...) // writes into the capacity, if there is any
+		// Overwrite the buffer's spare capacity too, if it has any.
+		_ = append(next.Buf, randomBytes(0, packetSize)...)
 	}
-	if !bytes.Equal(first.Buf, text(1, packetSize)) {
+	if !bytes.Equal(first.Buf, randomBytes(1, packetSize)) {
 		t.Error("a received packet was overwritten by a later packet")
 	}
 }
 
 // The library may pass the same broadcast buffer to WriteTo several times.
 func testSenderBufferIsNotChanged(t *testing.T, a, b *endpoint) {
-	payload := text(1, packetSize)
+	payload := randomBytes(1, packetSize)
 	for range 10 {
-		clear(a.exchange(t, b, payload).Buf) // as if it were decrypted in place
+		clear(a.deliver(t, b, payload).Buf) // as if it were decrypted in place
 	}
-	if !bytes.Equal(payload, text(1, packetSize)) {
+	if !bytes.Equal(payload, randomBytes(1, packetSize)) {
 		t.Error("the buffer passed to WriteTo was modified")
 	}
 }
@@ -405,7 +408,7 @@ func testSenderBufferIsNotChanged(t *testing.T, a, b *endpoint) {
 // The library computes the round-trip time from the result of WriteTo and the ack's timestamp.
 func testTimes(t *testing.T, a, b *endpoint) {
 	before := time.Now()
-	p := a.exchange(t, b, []byte("request"))
+	p := a.deliver(t, b, []byte("request"))
 	sent, err := b.WriteTo([]byte("reply"), a.addr)
 	if err != nil {
 		t.Fatalf("WriteTo: %v", err)
@@ -426,7 +429,7 @@ func testConcurrentSenders(t *testing.T, a, b *endpoint) {
 	for i := range senders * each {
 		missing[string(senderPacket(i))] = true
 	}
-	for deadline := time.Now().Add(patience); len(missing) > 0; {
+	for deadline := time.Now().Add(waitTimeout); len(missing) > 0; {
 		var group sync.WaitGroup
 		for s := range senders {
 			group.Go(func() {
@@ -438,7 +441,7 @@ func testConcurrentSenders(t *testing.T, a, b *endpoint) {
 			})
 		}
 		group.Wait()
-		b.tick(t, missing)
+		b.markReceived(t, missing)
 		if time.Now().After(deadline) {
 			t.Fatalf("%d of %d packets never arrived", len(missing), senders*each)
 		}
@@ -446,11 +449,11 @@ func testConcurrentSenders(t *testing.T, a, b *endpoint) {
 }
 
 func senderPacket(i int) []byte {
-	return append(fmt.Appendf(nil, "packet %d ", i), text(i, 10+i)...)
+	return append(fmt.Appendf(nil, "packet %d ", i), randomBytes(i, 10+i)...)
 }
 
 // markReceived removes received packets from missing, until it is empty or packets stop arriving.
-func (e *endpoint) tick(t *testing.T, missing map[string]bool) {
+func (e *endpoint) markReceived(t *testing.T, missing map[string]bool) {
 	t.Helper()
 	for len(missing) > 0 {
 		select {
@@ -460,14 +463,14 @@ func (e *endpoint) tick(t *testing.T, missing map[string]bool) {
 			if _, err := fmt.Sscanf(string(p.Buf), "packet %d ", &number); err != nil || !bytes.Equal(p.Buf, senderPacket(number)) {
 				t.Fatalf("received a packet that was never sent: %q", p.Buf)
 			}
-		case <-time.After(resendAfter):
+		case <-time.After(retransmitInterval):
 			return
 		}
 	}
 }
 
 func testPacketsToItself(t *testing.T, a, _ *endpoint) {
-	a.exchange(t, a, []byte("note to self"))
+	a.deliver(t, a, []byte("note to self"))
 }
 
 func testStream(t *testing.T, a, b *endpoint) {
@@ -475,7 +478,7 @@ func testStream(t *testing.T, a, b *endpoint) {
 	if dialed.RemoteAddr() == nil || accepted.RemoteAddr() == nil {
 		t.Error("RemoteAddr is nil")
 	}
-	there, back := text(1, 1<<20), text(2, 1<<20)
+	there, back := randomBytes(1, 1<<20), randomBytes(2, 1<<20)
 	transfer(t, dialed, accepted, there)
 	transfer(t, accepted, dialed, back)
 }
@@ -483,8 +486,8 @@ func testStream(t *testing.T, a, b *endpoint) {
 // transfer writes data to one end and checks that it arrives at the other.
 func transfer(t *testing.T, from, to net.Conn, data []byte) {
 	t.Helper()
-	setDeadline(t, from, time.Now().Add(patience))
-	setDeadline(t, to, time.Now().Add(patience))
+	setDeadline(t, from, time.Now().Add(waitTimeout))
+	setDeadline(t, to, time.Now().Add(waitTimeout))
 	written := make(chan error, 1)
 	go func() {
 		_, err := from.Write(data)
@@ -542,13 +545,13 @@ func testManyStreams(t *testing.T, a, b *endpoint) {
 	defer group.Wait()
 	for i := range streams {
 		group.Go(func() {
-			conn, err := a.DialTimeout(b.addr, patience)
+			conn, err := a.DialTimeout(b.addr, waitTimeout)
 			if err != nil {
 				t.Errorf("DialTimeout: %v", err)
 				return
 			}
 			defer conn.Close()
-			_ = conn.SetDeadline(time.Now().Add(patience))
+			_ = conn.SetDeadline(time.Now().Add(waitTimeout))
 			if _, err := conn.Write([]byte{byte(i)}); err != nil {
 				t.Errorf("Write: %v", err)
 			}
@@ -561,13 +564,13 @@ func testManyStreams(t *testing.T, a, b *endpoint) {
 	for range streams {
 		conn := b.accept(t)
 		group.Go(func() {
-			_ = conn.SetDeadline(time.Now().Add(patience))
+			_ = conn.SetDeadline(time.Now().Add(waitTimeout))
 			_, _ = io.CopyN(conn, conn, 1)
 		})
 	}
 }
 
-func testDialGivesUp(t *testing.T, a, b *endpoint) {
+func testDialTimeout(t *testing.T, a, b *endpoint) {
 	b.shutdown(t)
 	const timeout = 100 * time.Millisecond
 	before := time.Now()
@@ -576,27 +579,27 @@ func testDialGivesUp(t *testing.T, a, b *endpoint) {
 		conn.Close()
 		t.Fatal("a stream was opened to an endpoint that is shut down")
 	}
-	if took := time.Since(before); took > timeout+patience/2 {
+	if took := time.Since(before); took > timeout+waitTimeout/2 {
 		t.Errorf("DialTimeout with a timeout of %v took %v", timeout, took)
 	}
 }
 
 func testNodeAware(t *testing.T, a, b *endpoint) {
-	aware, ok := nodeAwareOf(a.calls)
+	aware, ok := nodeAwareOf(a.commonMethods)
 	if !ok {
 		t.Skip("not a NodeAwareTransport")
 	}
 	arrived := false
-	for deadline := time.Now().Add(patience); !arrived && time.Now().Before(deadline); {
+	for deadline := time.Now().Add(waitTimeout); !arrived && time.Now().Before(deadline); {
 		if err := aware.write([]byte("no name"), b.addr); err != nil {
 			t.Fatalf("WriteToAddress without a name: %v", err)
 		}
-		arrived = b.await([]byte("no name"), resendAfter) != nil
+		arrived = b.await([]byte("no name"), retransmitInterval) != nil
 	}
 	if !arrived {
 		t.Error("a packet to an address without a name never arrived")
 	}
-	conn, err := aware.dial(b.addr, patience)
+	conn, err := aware.dial(b.addr, waitTimeout)
 	if err != nil {
 		t.Fatalf("DialAddressTimeout without a name: %v", err)
 	}
@@ -610,7 +613,7 @@ func testNodeAware(t *testing.T, a, b *endpoint) {
 type nodeAware struct{ writeToAddress, dialAddressTimeout reflect.Value }
 
 // nodeAwareOf returns a transport's node-aware methods, and reports whether it has them.
-func nodeAwareOf(transport calls) (nodeAware, bool) {
+func nodeAwareOf(transport commonMethods) (nodeAware, bool) {
 	method := func(name string) reflect.Value { return reflect.ValueOf(transport).MethodByName(name) }
 	n := nodeAware{method("WriteToAddress"), method("DialAddressTimeout")}
 	ok := n.writeToAddress.IsValid() && n.dialAddressTimeout.IsValid() &&
@@ -652,7 +655,7 @@ type ingester interface {
 }
 
 func testIngestion(t *testing.T, a, _ *endpoint) {
-	ingester, ok := a.calls.(ingester)
+	ingester, ok := a.commonMethods.(ingester)
 	if !ok {
 		t.Skip("not an IngestionAwareTransport")
 	}
@@ -661,7 +664,7 @@ func testIngestion(t *testing.T, a, _ *endpoint) {
 	if err := ingest(ingester, []byte("ingested"), from, now); err != nil {
 		t.Errorf("IngestPacket: %v", err)
 	}
-	p := a.await([]byte("ingested"), patience)
+	p := a.await([]byte("ingested"), waitTimeout)
 	if p == nil {
 		t.Fatal("an ingested packet never arrived")
 	}
@@ -690,18 +693,18 @@ func ingest(to ingester, payload []byte, from net.Addr, now time.Time) error {
 }
 
 func testShutdown(t *testing.T, a, b *endpoint) {
-	a.exchange(t, b, []byte("hello"))
+	a.deliver(t, b, []byte("hello"))
 	a.connect(t, b)
 	b.shutdown(t)
 	// The endpoint no longer reads b's channels, and no call may block waiting for a reader.
-	ctx, sent := context.WithTimeout(context.Background(), patience)
+	ctx, sent := context.WithTimeout(context.Background(), waitTimeout)
 	go func() {
 		defer sent()
 		for range 1000 {
 			_, _ = a.WriteTo([]byte("after shutdown"), b.addr)
 		}
 	}()
-	if b.received(ctx.Done()) != nil {
+	if b.receive(ctx.Done()) != nil {
 		t.Error("a packet was delivered after Shutdown")
 	}
 	<-ctx.Done()
@@ -715,7 +718,7 @@ func testShutdownUnderLoad(t *testing.T, a, b *endpoint) {
 	var group sync.WaitGroup
 	defer group.Wait()
 	defer close(stop)
-	keep := func(work func()) {
+	repeat := func(work func()) {
 		group.Go(func() {
 			for {
 				select {
@@ -727,15 +730,15 @@ func testShutdownUnderLoad(t *testing.T, a, b *endpoint) {
 			}
 		})
 	}
-	keep(func() { _, _ = a.WriteTo(text(1, packetSize), b.addr) })
-	keep(func() { _, _ = b.WriteTo(text(2, packetSize), a.addr) })
-	keep(func() {
-		if conn, err := a.DialTimeout(b.addr, resendAfter); err == nil {
+	repeat(func() { _, _ = a.WriteTo(randomBytes(1, packetSize), b.addr) })
+	repeat(func() { _, _ = b.WriteTo(randomBytes(2, packetSize), a.addr) })
+	repeat(func() {
+		if conn, err := a.DialTimeout(b.addr, retransmitInterval); err == nil {
 			conn.Close()
 		}
 	})
 	b.accept(t)
-	if b.await(text(1, packetSize), patience) == nil {
+	if b.await(randomBytes(1, packetSize), waitTimeout) == nil {
 		t.Error("no packet arrived under load")
 	}
 	b.shutdown(t)

@@ -70,7 +70,7 @@ func startCluster(t *testing.T, n int, change func(*memberlist.Config)) *cluster
 }
 
 // hasContent reports whether every node has exactly the given content.
-func (c *cluster) holds(want map[string]string) bool {
+func (c *cluster) hasContent(want map[string]string) bool {
 	return !slices.ContainsFunc(c.nodes, func(n *node) bool { return !maps.Equal(want, maps.Collect(n.All())) })
 }
 
@@ -78,7 +78,7 @@ func (c *cluster) holds(want map[string]string) bool {
 func (c *cluster) await(limit time.Duration, want map[string]string) time.Duration {
 	c.t.Helper()
 	start := time.Now()
-	for !c.holds(want) {
+	for !c.hasContent(want) {
 		if time.Since(start) > limit {
 			c.t.Fatalf("after %v, the nodes have not converged on %v", limit, want)
 		}
@@ -88,11 +88,11 @@ func (c *cluster) await(limit time.Duration, want map[string]string) time.Durati
 }
 
 // noPushPull disables periodic push/pull, which leaves only gossip.
-func noExchanges(config *memberlist.Config) { config.PushPullInterval = 0 }
+func noPushPull(config *memberlist.Config) { config.PushPullInterval = 0 }
 
-func TestValueSetAtOneNodeIsEverywhereSoon(t *testing.T) {
+func TestGossipReplicatesChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := startCluster(t, 5, noExchanges)
+		c := startCluster(t, 5, noPushPull)
 		require.NoError(t, c.nodes[0].Set("k", "x"))
 		took := c.await(3*time.Second, map[string]string{"k": "x"})
 		require.NoError(t, c.nodes[3].Set("k", "y"))
@@ -104,9 +104,9 @@ func TestValueSetAtOneNodeIsEverywhereSoon(t *testing.T) {
 }
 
 // Every node rebroadcasts what it receives, so a message only needs to reach one node.
-func TestValueTravelsOverNodesInBetween(t *testing.T) {
+func TestGossipRoutesAroundBrokenLinks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := startCluster(t, 4, noExchanges)
+		c := startCluster(t, 4, noPushPull)
 		c.network.Cut("n1", "n3")
 		c.network.Cut("n1", "n4")
 		require.NoError(t, c.nodes[0].Set("k", "x"))
@@ -114,7 +114,7 @@ func TestValueTravelsOverNodesInBetween(t *testing.T) {
 	})
 }
 
-func TestBothSidesOfAPartitionAgreeAfterIt(t *testing.T) {
+func TestPartitionConvergesAfterHealing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 4, nil)
 		for _, key := range []string{"both", "gone", "stays"} {
@@ -139,7 +139,7 @@ func TestBothSidesOfAPartitionAgreeAfterIt(t *testing.T) {
 }
 
 // A node that joins late has the whole map when Join returns.
-func TestNodeThatComesLateHasEverything(t *testing.T) {
+func TestJoinTransfersWholeMap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3, nil)
 		require.NoError(t, c.nodes[0].Set("k", "x"))
@@ -152,7 +152,7 @@ func TestNodeThatComesLateHasEverything(t *testing.T) {
 }
 
 // Values that a node had before it joined also reach the other nodes.
-func TestTwoClustersBecomeOne(t *testing.T) {
+func TestJoinMergesMapsOfTwoClusters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 2, nil)
 		require.NoError(t, c.nodes[0].Set("a", "1"))
@@ -169,7 +169,7 @@ func TestTwoClustersBecomeOne(t *testing.T) {
 }
 
 // A push/pull can transfer a map of several megabytes.
-func TestLargeState(t *testing.T) {
+func TestPushPullCarriesLargeState(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 2, nil)
 		value := strings.Repeat("x", 1000)
@@ -182,13 +182,13 @@ func TestLargeState(t *testing.T) {
 		late := c.start("late")
 		require.Equal(t, len(want), late.Len())
 		require.NoError(t, c.nodes[1].list.Sync(t.Context(), c.nodes[0].list.LocalNode()))
-		require.True(t, c.holds(want))
+		require.True(t, c.hasContent(want))
 	})
 }
 
 // A value that is too large for gossip spreads through push/pull. It supersedes, and is superseded
 // by, other values as usual.
-func TestValueThatGossipCannotCarryComesWithTheState(t *testing.T) {
+func TestPushPullCarriesValueTooLargeForGossip(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 5, nil)
 		long := strings.Repeat("x", 60_000)
@@ -206,7 +206,7 @@ func TestValueThatGossipCannotCarryComesWithTheState(t *testing.T) {
 
 // A node that was isolated for longer than TombstoneAge still holds a value that its peers have
 // deleted. It must not resurrect the value.
-func TestNodeThatWasCutOffForLongDoesNotBringAValueBack(t *testing.T) {
+func TestPartitionLongerThanTombstoneAgeResurrectsNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3, nil)
 		require.NoError(t, c.nodes[0].Set("k", "x"))
@@ -221,6 +221,6 @@ func TestNodeThatWasCutOffForLongDoesNotBringAValueBack(t *testing.T) {
 		c.network.Heal()
 		c.await(2*time.Minute, nil)
 		time.Sleep(2 * time.Minute)
-		require.True(t, c.holds(nil))
+		require.True(t, c.hasContent(nil))
 	})
 }

@@ -111,7 +111,7 @@ func TestMockTransport(t *testing.T) {
 }
 
 // The suite tolerates a network that drops and delays packets.
-func TestMockTransportOnBadNetwork(t *testing.T) {
+func TestMockTransportOnLossyNetwork(t *testing.T) {
 	transporttest.Run(t, func(*testing.T) (a, b memberlist.Transport) {
 		var network memberlist.MockNetwork
 		network.SetLatency(100_000, 200_000)
