@@ -284,7 +284,7 @@ func retransmitLimit(mult, n int) int {
 }
 
 // queueState is what the lock of a TransmitLimitedQueue guards. Every item is in order. An item with a name is also in
-// byName.
+// nameRoutingTransport.
 type queueState struct {
 	len     int
 	longest int // the longest message since the queue was empty

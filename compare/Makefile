@@ -72,7 +72,7 @@ kernel: ## * kernel-quick with more faults; takes an hour
 	$(GO) run ./kernel/cmd/kernel -out results
 
 why: ## check that the why command names the true causes of real faults; takes 20 minutes and needs root
-	$(GO) test -count=1 -v -timeout 60m -run TestEveryDeathIsExplained ./kernel -why
+	$(GO) test -count=1 -v -timeout 60m -run TestWhyExplainsEveryDeath ./kernel -why
 
 serf-suite: ## run Serf's tests with this library and compare with the recorded results
 	$(GO) run ./interop/cmd/suite -only '^Serf$$' -runs 1 -recorded

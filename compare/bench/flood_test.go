@@ -62,35 +62,35 @@ type flooder struct {
 	b           *testing.B
 	n           *node
 	incarnation uint32
-	harmless    []byte // a packet without effect
+	noop        []byte // a packet without effect
 }
 
 func newFlooder(b *testing.B, n *node) *flooder {
-	return &flooder{b: b, n: n, incarnation: uint32(n.events.joins) + 1, harmless: n.packet(wire.Ack(0))}
+	return &flooder{b: b, n: n, incarnation: uint32(n.events.joins) + 1, noop: n.packet(wire.Ack(0))}
 }
 
-// framed is a batch of packets with the markers of its start and end.
-type framed struct {
-	birth, first, last *lib.Packet
-	packets            []*lib.Packet
-	harmless           []*lib.Packet
+// flood is a batch of packets with the markers of its start and end.
+type flood struct {
+	markersAlive, firstMarkerDead, lastMarkerDead *lib.Packet
+	packets                                       []*lib.Packet
+	padding                                       []*lib.Packet
 }
 
 // prepare creates the packets around a batch. This is not the node's work.
-func (f *flooder) prepare(packets []*lib.Packet) framed {
+func (f *flooder) prepare(packets []*lib.Packet) flood {
 	a := wire.Member{Name: "marker-a", Addr: []byte{10, 9, 0, 1}, Port: 7946, Incarnation: f.incarnation}
 	b := wire.Member{Name: "marker-b", Addr: []byte{10, 9, 0, 2}, Port: 7946, Incarnation: f.incarnation}
 	f.incarnation++
-	fl := framed{
-		birth:   f.packet(wire.Compound([][]byte{wire.Alive(a), wire.Alive(b)})),
-		first:   f.packet(wire.Dead(a.Name, a.Incarnation, selfName)),
-		last:    f.packet(wire.Dead(b.Name, b.Incarnation, selfName)),
-		packets: packets,
+	fl := flood{
+		markersAlive:    f.packet(wire.Compound([][]byte{wire.Alive(a), wire.Alive(b)})),
+		firstMarkerDead: f.packet(wire.Dead(a.Name, a.Incarnation, selfName)),
+		lastMarkerDead:  f.packet(wire.Dead(b.Name, b.Incarnation, selfName)),
+		packets:         packets,
 	}
 	// Packets without effect fill the channel. When the last one is in the channel, the node
 	// has read all packets before them.
 	for range packetDepth + 1 {
-		fl.harmless = append(fl.harmless, newPacket(f.harmless))
+		fl.padding = append(fl.padding, newPacket(f.noop))
 	}
 	return fl
 }
@@ -98,16 +98,16 @@ func (f *flooder) prepare(packets []*lib.Packet) framed {
 func (f *flooder) packet(msg []byte) *lib.Packet { return newPacket(f.n.packet(msg)) }
 
 // run sends a flood and returns when the node has handled the last message.
-func (f *flooder) run(fl framed) {
+func (f *flooder) run(fl flood) {
 	in := f.n.transport.packets
-	in <- fl.birth
+	in <- fl.markersAlive
 	await(f.b, f.n.events.joined, "the markers")
-	in <- fl.first
+	in <- fl.firstMarkerDead
 	for _, p := range fl.packets {
 		in <- p
 	}
-	in <- fl.last
-	for _, p := range fl.harmless {
+	in <- fl.lastMarkerDead
+	for _, p := range fl.padding {
 		in <- p
 	}
 	f.n.events.release <- struct{}{}

@@ -28,10 +28,10 @@ type variant struct {
 }
 
 var (
-	plain    = variant{name: "plain"}
-	lzw      = variant{name: "lzw", lzw: true}
-	aes      = variant{name: "aes", keys: keys[:1]}
-	labelled = variant{name: "label+aes+lzw", lzw: true, keys: keys[:1], label: label}
+	plain   = variant{name: "plain"}
+	lzw     = variant{name: "lzw", lzw: true}
+	aes     = variant{name: "aes", keys: keys[:1]}
+	labeled = variant{name: "label+aes+lzw", lzw: true, keys: keys[:1], label: label}
 )
 
 // packet converts a message or compound to a packet (W2).
@@ -61,8 +61,8 @@ func (v variant) stream(msg []byte) []byte {
 	return msg
 }
 
-// openedStream returns a stream with the label header of the side that opened it.
-func (v variant) openedStream(msg []byte) []byte {
+// outboundStream returns a stream with the label header of the side that opened it.
+func (v variant) outboundStream(msg []byte) []byte {
 	if v.label == "" {
 		return v.stream(msg)
 	}
@@ -143,7 +143,7 @@ func members(count, metaLen int) []wire.Member {
 			Name:        fmt.Sprintf("node-%05d.dc1.example", i),
 			Addr:        []byte{10, 1, byte(i >> 8), byte(i)},
 			Port:        7946,
-			Meta:        someText(metaLen, i),
+			Meta:        sampleText(metaLen, i),
 			Incarnation: firstIncarnation,
 		}
 	}
@@ -153,9 +153,9 @@ func members(count, metaLen int) []wire.Member {
 // firstIncarnation is so large that all incarnations have the same encoded length.
 const firstIncarnation = 1 << 20
 
-// someText returns text similar to the metadata and messages of programs: words, numbers and
+// sampleText returns text similar to the metadata and messages of programs: words, numbers and
 // punctuation. It is compressible, but not extremely.
-func someText(size, seed int) []byte {
+func sampleText(size, seed int) []byte {
 	if size == 0 {
 		return nil
 	}
@@ -192,7 +192,7 @@ func (n *node) feed(b *testing.B, contents [][]byte, counter *counter, expected,
 	m := newMeter(b)
 	for done < b.N {
 		m.pause()
-		packets := feed.fresh()
+		packets := feed.reset()
 		counter.expect(expected)
 		m.resume()
 		for _, p := range packets {
@@ -221,17 +221,17 @@ func (d *countingDelegate) LocalState(bool) []byte          { return nil }
 func (d *countingDelegate) MergeRemoteState([]byte, bool)   { d.merged <- struct{}{} }
 
 // await waits for a signal that the node has done something, but not forever.
-func await(b *testing.B, sign <-chan struct{}, what string) {
+func await(b *testing.B, signal <-chan struct{}, what string) {
 	b.Helper()
 	select { // the timer is created only if it is needed
-	case <-sign:
+	case <-signal:
 		return
 	default:
 	}
 	t := time.NewTimer(30 * time.Second)
 	defer t.Stop()
 	select {
-	case <-sign:
+	case <-signal:
 	case <-t.C:
 		b.Fatalf("%s: no sign of %s after 30 s", lib.Name, what)
 	}

@@ -26,7 +26,7 @@ func BenchmarkPushPullIn(b *testing.B) {
 		{"meta+lzw", lzw, 100},
 	} {
 		b.Run(c.name, func(b *testing.B) {
-			stream := c.openedStream(wire.PushPull(members(manyMembers, c.meta), false, []byte{1}))
+			stream := c.outboundStream(wire.PushPull(members(manyMembers, c.meta), false, []byte{1}))
 			n := c.fixture(b, "pushpull", func() *node {
 				n := c.newNode(b, nil)
 				n.mergeMembers(b, stream)
@@ -41,9 +41,9 @@ func BenchmarkPushPullIn(b *testing.B) {
 	}
 }
 
-// dialledStream returns a function for the dials of a node. The other end answers with the
+// stubDialer returns a function for the dials of a node. The other end answers with the
 // given bytes.
-func dialledStream(content []byte) func() net.Conn {
+func stubDialer(content []byte) func() net.Conn {
 	return func() net.Conn { return &memConn{in: bytes.NewReader(content)} }
 }
 
@@ -54,7 +54,7 @@ func BenchmarkJoin10k(b *testing.B) {
 	for range b.N {
 		m.pause()
 		n := plain.newNode(b, nil)
-		n.transport.dial = dialledStream(state)
+		n.transport.dial = stubDialer(state)
 		runtime.GC()
 		m.resume()
 		n.joinPeer(b)
@@ -93,7 +93,7 @@ func BenchmarkHeapPerMember(b *testing.B) {
 				n := plain.newNode(b, func(c *lib.Config) { c.RetransmitMult = 0 })
 				n.drain(b)
 				before := report.HeapInUse()
-				n.transport.dial = dialledStream(wire.PushPull(withPeer(members(manyMembers, c.meta)), true, []byte{1}))
+				n.transport.dial = stubDialer(wire.PushPull(withPeer(members(manyMembers, c.meta)), true, []byte{1}))
 				n.joinPeer(b)
 				n.transport.dial = nil
 				n.drain(b)

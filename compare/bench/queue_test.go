@@ -12,35 +12,35 @@ import (
 
 const deepQueue = 100_000
 
-// rumour is a broadcast about a node, like those of the library itself.
-type rumour struct {
+// namedBroadcast is a broadcast about a node, like those of the library itself.
+type namedBroadcast struct {
 	name string
 	msg  []byte
 }
 
-func (r *rumour) Name() string                   { return r.name }
-func (r *rumour) Message() []byte                { return r.msg }
-func (r *rumour) Finished()                      {}
-func (r *rumour) Invalidates(lib.Broadcast) bool { return false }
+func (r *namedBroadcast) Name() string                   { return r.name }
+func (r *namedBroadcast) Message() []byte                { return r.msg }
+func (r *namedBroadcast) Finished()                      {}
+func (r *namedBroadcast) Invalidates(lib.Broadcast) bool { return false }
 
-// notice is a broadcast that does not replace others, like those of programs.
-type notice struct{ msg []byte }
+// uniqueBroadcast is a broadcast that does not replace others, like those of programs.
+type uniqueBroadcast struct{ msg []byte }
 
-func (n *notice) UniqueBroadcast()               {}
-func (n *notice) Message() []byte                { return n.msg }
-func (n *notice) Finished()                      {}
-func (n *notice) Invalidates(lib.Broadcast) bool { return false }
+func (n *uniqueBroadcast) UniqueBroadcast()               {}
+func (n *uniqueBroadcast) Message() []byte                { return n.msg }
+func (n *uniqueBroadcast) Finished()                      {}
+func (n *uniqueBroadcast) Invalidates(lib.Broadcast) bool { return false }
 
 // messages of 60 to 99 bytes, like alive messages with little metadata
-var rumourTexts = func() (texts [40][]byte) {
+var broadcastPayloads = func() (texts [40][]byte) {
 	for i := range texts {
-		texts[i] = someText(60+i, i)
+		texts[i] = sampleText(60+i, i)
 	}
 	return texts
 }()
 
-func newRumour(name string) *rumour {
-	return &rumour{name, rumourTexts[rand.IntN(len(rumourTexts))]}
+func newNamedBroadcast(name string) *namedBroadcast {
+	return &namedBroadcast{name, broadcastPayloads[rand.IntN(len(broadcastPayloads))]}
 }
 
 // filledQueue returns a queue with one rumour about each of 100,000 nodes. It sends each
@@ -50,7 +50,7 @@ func filledQueue(transmits int) (q *lib.TransmitLimitedQueue, names []string) {
 	names = make([]string, deepQueue)
 	for i := range names {
 		names[i] = fmt.Sprintf("node-%06d.dc1.example", i)
-		q.QueueBroadcast(newRumour(names[i]))
+		q.QueueBroadcast(newNamedBroadcast(names[i]))
 	}
 	runtime.GC()
 	return q, names
@@ -63,7 +63,7 @@ func BenchmarkQueuePut(b *testing.B) {
 	runtime.GC()
 	m := newMeter(b)
 	for i := range b.N {
-		q.QueueBroadcast(newRumour(names[i%len(names)]))
+		q.QueueBroadcast(newNamedBroadcast(names[i%len(names)]))
 	}
 	m.report(b.N)
 }
@@ -101,7 +101,7 @@ func contend(q *lib.TransmitLimitedQueue, ops int) {
 	for range 8 {
 		wg.Go(func() {
 			for i := range ops {
-				q.QueueBroadcast(&notice{rumourTexts[i%len(rumourTexts)]})
+				q.QueueBroadcast(&uniqueBroadcast{broadcastPayloads[i%len(broadcastPayloads)]})
 			}
 		})
 	}

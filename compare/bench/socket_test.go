@@ -69,7 +69,7 @@ func BenchmarkUDP(b *testing.B) {
 	}{{"default", true}, {"plain", false}} {
 		b.Run(c.name, func(b *testing.B) {
 			p := newPair(b, func(cfg *lib.Config) { cfg.EnableCompression = c.lzw })
-			msg := someText(512, 1)
+			msg := sampleText(512, 1)
 			m := newMeter(b)
 			p.sendWindowed(b, msg)
 			m.report(b.N)
@@ -96,7 +96,7 @@ func (p *pair) sendWindowed(b *testing.B, msg []byte) {
 // how many are lost.
 func BenchmarkUDPFlood(b *testing.B) {
 	p := newPair(b, func(c *lib.Config) { c.EnableCompression = false })
-	msg := someText(512, 1)
+	msg := sampleText(512, 1)
 	m := newMeter(b)
 	start := time.Now()
 	for range b.N {
@@ -116,9 +116,9 @@ func reportFlood(b *testing.B, arrived int64, took time.Duration) {
 
 // awaitCount waits until a count is as expected, or has not grown for some time: some messages may be lost. It
 // returns the count, and the time and the processor time at its last change.
-func awaitCount(expected int, patience time.Duration, count func() int64) (n int64, at time.Time, cpu time.Duration) {
+func awaitCount(expected int, idleTimeout time.Duration, count func() int64) (n int64, at time.Time, cpu time.Duration) {
 	at, cpu = time.Now(), report.ProcessTime()
-	for ; n < int64(expected) && time.Since(at) < patience; time.Sleep(patience / 200) {
+	for ; n < int64(expected) && time.Since(at) < idleTimeout; time.Sleep(idleTimeout / 200) {
 		if now := count(); now != n {
 			n, at, cpu = now, time.Now(), report.ProcessTime()
 		}
@@ -143,7 +143,7 @@ func BenchmarkSendReliable(b *testing.B) {
 				cfg.EnableCompression = c.lzw
 				cfg.SecretKey = c.key
 			})
-			msg := someText(c.size, 1)
+			msg := sampleText(c.size, 1)
 			m := newMeter(b)
 			for range b.N {
 				p.received.messages.expect(1)
@@ -178,8 +178,8 @@ func startCluster(b *testing.B, size int, adjust func(i int, c *lib.Config)) []*
 
 // awaitMembers waits until every node knows every other, or no node has learned of another for some time. It
 // returns the processor time at the last progress.
-func awaitMembers(nodes []*lib.Memberlist, patience time.Duration) time.Duration {
-	_, _, cpu := awaitCount(len(nodes)*len(nodes), patience, func() (sum int64) {
+func awaitMembers(nodes []*lib.Memberlist, idleTimeout time.Duration) time.Duration {
+	_, _, cpu := awaitCount(len(nodes)*len(nodes), idleTimeout, func() (sum int64) {
 		for _, n := range nodes {
 			sum += int64(n.NumMembers())
 		}
@@ -194,26 +194,26 @@ func shutDownAll(nodes []*lib.Memberlist) {
 	}
 }
 
-// spreader is the delegate of a program that spreads messages by gossip.
-type spreader struct {
+// gossipDelegate is the delegate of a program that spreads messages by gossip.
+type gossipDelegate struct {
 	*countingDelegate
-	queue *lib.TransmitLimitedQueue
-	seen  sync.Map
-	first *atomic.Int64 // deliveries that were the first for their node, in the whole cluster
+	queue        *lib.TransmitLimitedQueue
+	seen         sync.Map
+	numDelivered *atomic.Int64 // deliveries that were the first for their node, in the whole cluster
 }
 
-func (s *spreader) GetBroadcasts(overhead, limit int) [][]byte {
+func (s *gossipDelegate) GetBroadcasts(overhead, limit int) [][]byte {
 	return s.queue.GetBroadcasts(overhead, limit)
 }
 
 // NotifyMsg sends a message on if it is new.
-func (s *spreader) NotifyMsg(msg []byte) {
+func (s *gossipDelegate) NotifyMsg(msg []byte) {
 	text := string(msg)
 	if _, known := s.seen.LoadOrStore(text, true); known {
 		return
 	}
-	s.first.Add(1)
-	s.queue.QueueBroadcast(&notice{[]byte(text)})
+	s.numDelivered.Add(1)
+	s.queue.QueueBroadcast(&uniqueBroadcast{[]byte(text)})
 }
 
 // BenchmarkUserBroadcasts spreads user messages of 100 bytes in a cluster of 16 nodes. An
@@ -221,11 +221,11 @@ func (s *spreader) NotifyMsg(msg []byte) {
 func BenchmarkUserBroadcasts(b *testing.B) {
 	const size, burst = 16, 50
 	var delivered atomic.Int64
-	spreaders := make([]*spreader, size)
+	delegates := make([]*gossipDelegate, size)
 	nodes := startCluster(b, size, func(i int, c *lib.Config) {
-		s := &spreader{countingDelegate: newCountingDelegate(), first: &delivered}
+		s := &gossipDelegate{countingDelegate: newCountingDelegate(), numDelivered: &delivered}
 		s.queue = &lib.TransmitLimitedQueue{NumNodes: func() int { return size }, RetransmitMult: c.RetransmitMult}
-		spreaders[i], c.Delegate = s, s
+		delegates[i], c.Delegate = s, s
 		c.GossipInterval = 20 * time.Millisecond
 	})
 	defer shutDownAll(nodes)
@@ -234,10 +234,10 @@ func BenchmarkUserBroadcasts(b *testing.B) {
 	for done := 0; done < b.N; done += burst * (size - 1) {
 		expected := int(delivered.Load()) + burst*(size-1)
 		for i := range burst {
-			s := spreaders[i%size]
-			text := fmt.Sprintf("%d/%d %s", done, i, someText(100, done+i))[:100]
+			s := delegates[i%size]
+			text := fmt.Sprintf("%d/%d %s", done, i, sampleText(100, done+i))[:100]
 			s.seen.Store(text, true)
-			s.queue.QueueBroadcast(&notice{[]byte(text)})
+			s.queue.QueueBroadcast(&uniqueBroadcast{[]byte(text)})
 		}
 		if n, _, _ := awaitCount(expected, time.Second, delivered.Load); n < int64(expected) {
 			b.Logf("%d of %d messages arrived", n, expected)

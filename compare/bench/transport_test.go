@@ -62,8 +62,8 @@ func newBatch(contents [][]byte) *batch {
 	return b
 }
 
-// fresh restores the packets, since the node may have decrypted them in place.
-func (b *batch) fresh() []*lib.Packet {
+// reset restores the packets, since the node may have decrypted them in place.
+func (b *batch) reset() []*lib.Packet {
 	for i, p := range b.packets {
 		copy(b.memory[i], b.contents[i])
 		*p = lib.Packet{Buf: b.memory[i], From: peerAddr, Timestamp: processStart}

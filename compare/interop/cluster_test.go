@@ -106,23 +106,23 @@ func (c *cluster) running() []*peer {
 }
 
 // others returns all running peers except one.
-func (c *cluster) others(but *peer) []*peer {
-	return slices.DeleteFunc(c.running(), func(p *peer) bool { return p == but })
+func (c *cluster) others(except *peer) []*peer {
+	return slices.DeleteFunc(c.running(), func(p *peer) bool { return p == except })
 }
 
-// within checks a condition every 50 ms until it holds.
-func (c *cluster) within(limit time.Duration, what string, holds func() bool) {
+// waitFor checks a condition every 50 ms until it holds.
+func (c *cluster) waitFor(limit time.Duration, what string, holds func() bool) {
 	c.t.Helper()
 	if _, held := harness.Until(limit, 50*time.Millisecond, holds); !held {
 		require.FailNow(c.t, "not within "+limit.String()+": "+what, c.dump())
 	}
 }
 
-// whole waits until every running node lists exactly the running ones. Then it waits for the
+// awaitConvergence waits until every running node lists exactly the running ones. Then it waits for the
 // events about them, which our library delivers slightly later.
-func (c *cluster) whole(limit time.Duration) {
+func (c *cluster) awaitConvergence(limit time.Duration) {
 	c.t.Helper()
-	c.within(limit, "every node lists every node", func() bool {
+	c.waitFor(limit, "every node lists every node", func() bool {
 		want := names(c.running())
 		return every(c.running(), func(p *peer) bool { return slices.Equal(memberNames(p.Members()), want) })
 	})
@@ -152,8 +152,8 @@ func memberNames(members []node.Member) []string {
 	return all
 }
 
-// kinds returns the types of a node's events about another.
-func kinds(p *peer, about string) string {
+// eventKinds returns the types of a node's events about another.
+func eventKinds(p *peer, about string) string {
 	var all []string
 	for _, e := range p.App.Events(about) {
 		all = append(all, e.Kind)

@@ -8,6 +8,6 @@ import (
 
 // The two libraries of each pair.
 var (
-	theirs  node.Library = reference.Library{}
-	ourside node.Library = ours.Library{}
+	theirs      node.Library = reference.Library{}
+	thisLibrary node.Library = ours.Library{}
 )

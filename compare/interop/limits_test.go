@@ -19,17 +19,17 @@ import (
 // a user message or user state on a stream. In an encrypted frame, the overhead of the box and
 // the head of the message reduce it.
 const (
-	streamLimit   = 20 << 20
-	boxOverhead   = 29
-	userHead      = 18 // type, map, "UserMsgLen", an integer of five bytes
-	stateOverhead = len("\x00[]")
+	streamLimit        = 20 << 20
+	encryptionOverhead = 29
+	userHeaderLen      = 18 // type, map, "UserMsgLen", an integer of five bytes
+	stateOverhead      = len("\x00[]")
 )
 
-func quietPair(t *testing.T, fromLib, toLib node.Library, keys [][]byte, compress bool) (c *cluster, from, to *peer) {
-	s := setting{dressing{keys: keys}, [2]uint8{2, 2}, [2]bool{compress, compress}}
+func newIdlePair(t *testing.T, fromLib, toLib node.Library, keys [][]byte, compress bool) (c *cluster, from, to *peer) {
+	s := setting{security{keys: keys}, [2]uint8{2, 2}, [2]bool{compress, compress}}
 	c = newCluster(t)
-	from = c.add(fromLib, quiet(s.options(0, "from")))
-	to = c.add(toLib, quiet(s.options(1, "to")))
+	from = c.add(fromLib, withoutPeriodicTasks(s.options(0, "from")))
+	to = c.add(toLib, withoutPeriodicTasks(s.options(1, "to")))
 	return c, from, to
 }
 
@@ -41,23 +41,23 @@ func TestReliableMessageLimit(t *testing.T) {
 		max  int
 	}{
 		"plain": {nil, streamLimit},
-		"AES":   {aes(32), streamLimit - boxOverhead - userHead},
+		"AES":   {aes(32), streamLimit - encryptionOverhead - userHeaderLen},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bothWays(t, func(t *testing.T, fromLib, toLib node.Library) {
-				c, from, to := quietPair(t, fromLib, toLib, limit.keys, false)
+			runBothDirections(t, func(t *testing.T, fromLib, toLib node.Library) {
+				c, from, to := newIdlePair(t, fromLib, toLib, limit.keys, false)
 				defer c.stop()
 				c.join(from, to)
 				msg := node.Direct(strings.Repeat("x", limit.max-1))
 				require.NoError(t, from.SendReliable("to", msg))
-				c.within(time.Minute, "the longest message", func() bool { return to.App.DirectCount(string(msg[1:])) == 1 })
-				c.noComplaints("Remote node state") // longer than 60 % of the limit
+				c.waitFor(time.Minute, "the longest message", func() bool { return to.App.DirectCount(string(msg[1:])) == 1 })
+				c.requireNoWarnings("Remote node state") // longer than 60 % of the limit
 
 				mark := to.App.Log.Len()
 				err := from.SendReliable("to", append(msg, 'x'))
 				time.Sleep(time.Minute)
 				require.Zero(t, to.App.DirectCount(string(msg[1:])+"x"))
-				complained := slices.ContainsFunc(to.App.Log.Lines(mark), isComplaint)
+				complained := slices.ContainsFunc(to.App.Log.Lines(mark), isWarningOrError)
 				require.True(t, err != nil || complained, "no word about a message that is too long")
 			})
 		})
@@ -66,8 +66,8 @@ func TestReliableMessageLimit(t *testing.T) {
 
 // The same is true for user state in a push/pull, where the joining node sends too much.
 func TestUserStateLimit(t *testing.T) {
-	bothWays(t, func(t *testing.T, fromLib, toLib node.Library) {
-		c, from, to := quietPair(t, fromLib, toLib, nil, false)
+	runBothDirections(t, func(t *testing.T, fromLib, toLib node.Library) {
+		c, from, to := newIdlePair(t, fromLib, toLib, nil, false)
 		defer c.stop()
 		state := strings.Repeat("s", streamLimit-stateOverhead)
 		c.joinWithState(from, to, state)
@@ -84,17 +84,17 @@ func (c *cluster) joinWithState(from, to *peer, state string) {
 	c.t.Helper()
 	from.App.SetState(state)
 	c.join(from, to)
-	c.within(time.Minute, "the state", func() bool { return len(to.App.States()) == 1 })
+	c.waitFor(time.Minute, "the state", func() bool { return len(to.App.States()) == 1 })
 	require.Equal(c.t, state, to.App.States()[0].Prefix)
 }
 
 // Compressed data that is longer than 64 KiB has a length of four bytes (W19).
-func TestLongCompressedState(t *testing.T) {
+func TestUserStateCompressedBeyond64KiB(t *testing.T) {
 	random := make([]byte, 100_000)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(random)
 	state := hex.EncodeToString(random) // becomes shorter by a third
-	bothWays(t, func(t *testing.T, fromLib, toLib node.Library) {
-		c, from, to := quietPair(t, fromLib, toLib, nil, true)
+	runBothDirections(t, func(t *testing.T, fromLib, toLib node.Library) {
+		c, from, to := newIdlePair(t, fromLib, toLib, nil, true)
 		defer c.stop()
 		c.joinWithState(from, to, state)
 	})
@@ -110,29 +110,29 @@ func TestBestEffortLimit(t *testing.T) {
 		max  int
 	}{
 		"plain": {nil, datagram - checkedUser},
-		"AES":   {aes(32), datagram - checkedUser - boxOverhead},
+		"AES":   {aes(32), datagram - checkedUser - encryptionOverhead},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := newCluster(t)
-			s := setting{dressing{keys: limit.keys}, [2]uint8{2, 2}, [2]bool{false, false}}
+			s := setting{security{keys: limit.keys}, [2]uint8{2, 2}, [2]bool{false, false}}
 			bind := freePort(t, "127.9.0.1")
-			for i, lib := range []node.Library{theirs, ourside} {
-				opts := quiet(s.options(i, []string{"a1", "b1"}[i]))
+			for i, lib := range []node.Library{theirs, thisLibrary} {
+				opts := withoutPeriodicTasks(s.options(i, []string{"a1", "b1"}[i]))
 				opts.Preset, opts.BindAddr, opts.BindPort = "local", fmt.Sprintf("127.9.%d.1", i), bind
 				defer c.kill(c.add(lib, opts))
 			}
 			c.join(c.peers[1], c.peers[0])
-			c.whole(10 * time.Second)
+			c.awaitConvergence(10 * time.Second)
 			for i, from := range c.peers {
 				to := c.peers[1-i]
 				msg := node.Direct(strings.Repeat("x", limit.max-1))
 				require.NoError(t, from.SendBestEffort(to.Name, msg))
-				c.within(10*time.Second, "the longest packet to "+to.Name, func() bool {
+				c.waitFor(10*time.Second, "the longest packet to "+to.Name, func() bool {
 					return to.App.DirectCount(string(msg[1:])) == 1
 				})
 				require.ErrorIs(t, from.SendBestEffort(to.Name, append(msg, 'x')), syscall.EMSGSIZE)
 			}
-			c.noComplaints()
+			c.requireNoWarnings()
 		})
 	}
 }

@@ -16,29 +16,29 @@ import (
 // also logs in a cluster of its own (usual). If usual is nil, logCheck collects the messages.
 type logCheck struct {
 	*cluster
-	usual   *complaints
-	collect *complaints
-	before  map[*node.App]int // number of lines before the step; a restarted peer has a new program
-	doubles []*peer           // second nodes with the same name, which are no longer among the peers
+	baseline   *warningSet
+	collect    *warningSet
+	before     map[*node.App]int // number of lines before the step; a restarted peer has a new program
+	duplicates []*peer           // second nodes with the same name, which are no longer among the peers
 }
 
-// complaints are pairs of a library and one of its normalized warnings and errors.
-type complaints struct{ sync.Map }
+// warningSet are pairs of a library and one of its normalized warnings and errors.
+type warningSet struct{ sync.Map }
 
 // begin ignores everything that was logged before.
 func (l *logCheck) begin() {
-	l.before, l.doubles = make(map[*node.App]int), nil
+	l.before, l.duplicates = make(map[*node.App]int), nil
 	for _, p := range l.peers {
 		l.before[p.App] = p.App.Log.Len()
 	}
 }
 
 // end checks the lines that nodes have logged since begin, until the nodes stopped.
-func (l *logCheck) end(step string, troubled bool) {
+func (l *logCheck) end(step string, injectsFailures bool) {
 	var found []string
-	for _, p := range slices.Concat(l.peers, l.doubles) {
+	for _, p := range slices.Concat(l.peers, l.duplicates) {
 		for _, line := range p.App.Log.Lines(l.before[p.App]) {
-			if isComplaint(line) && !(troubled && l.accepts(p.lib.Name(), line)) {
+			if isWarningOrError(line) && !(injectsFailures && l.accepts(p.lib.Name(), line)) {
 				found = append(found, p.Name+" ("+p.lib.Name()+"): "+line)
 			}
 		}
@@ -50,23 +50,23 @@ func (l *logCheck) end(step string, troubled bool) {
 // step has cut connections, all operations that used them may report this. Which ones do so depends on
 // timing, so the collected messages cannot contain all of them.
 func (l *logCheck) accepts(library, line string) bool {
-	complaint := [2]string{library, normalize(line)}
+	warning := [2]string{library, normalize(line)}
 	if l.collect != nil {
-		l.collect.Store(complaint, true)
+		l.collect.Store(warning, true)
 		return true
 	}
-	_, usual := l.usual.Load(complaint)
-	return usual || strings.HasSuffix(complaint[1], connectionFailed)
+	_, inBaseline := l.baseline.Load(warning)
+	return inBaseline || strings.HasSuffix(warning[1], connectionFailed)
 }
 
 // connectionFailed replaces the end of a line with the reason why a connection failed.
 const connectionFailed = "the connection failed"
 
-func isComplaint(line string) bool {
+func isWarningOrError(line string) bool {
 	return strings.Contains(line, "[WARN]") || strings.Contains(line, "[ERR")
 }
 
-var volatile = []struct {
+var logNormalizers = []struct {
 	pattern *regexp.Regexp
 	by      string
 }{
@@ -81,7 +81,7 @@ var volatile = []struct {
 
 // normalize replaces names, addresses and numbers in a log line.
 func normalize(line string) string {
-	for _, v := range volatile {
+	for _, v := range logNormalizers {
 		line = v.pattern.ReplaceAllString(line, v.by)
 	}
 	return line

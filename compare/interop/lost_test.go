@@ -14,8 +14,8 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/node/ours"
 )
 
-// ofOurs returns the running nodes of this library.
-func (c *cluster) ofOurs() (all []*memberlist.Memberlist) {
+// ourNodes returns the running nodes of this library.
+func (c *cluster) ourNodes() (all []*memberlist.Memberlist) {
 	for _, p := range c.running() {
 		if m := ours.Unwrap(p.Node); m != nil {
 			all = append(all, m)
@@ -24,11 +24,11 @@ func (c *cluster) ofOurs() (all []*memberlist.Memberlist) {
 	return all
 }
 
-// lost checks that each node of this library searches for these members, and that all have one view.
-func (c *cluster) lost(want ...string) {
+// requireLost checks that each node of this library searches for these members, and that all have one view.
+func (c *cluster) requireLost(want ...string) {
 	c.t.Helper()
 	var ids []uint64
-	for _, m := range c.ofOurs() {
+	for _, m := range c.ourNodes() {
 		var names []string
 		for _, s := range m.Lost() {
 			names = append(names, s.Node.Name)
@@ -46,42 +46,42 @@ func (c *cluster) lost(want ...string) {
 // Among nodes of v0.7.0, those of this library know who is lost, whatever library it ran, have the same views, and
 // forget together. They find a node of v0.7.0 that was cut off. A node that was forgotten but lives returns, but one of
 // v0.7.0 has to join: nobody searches for it any more, and it does not search for others.
-func TestLostAndForgottenInAMixedCluster(t *testing.T) {
+func TestLostAndForgetInMixedCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := mixed(t, 8, func(_ int, name string) node.Options { return node.Options{Name: name} })
+		c := newMixedCluster(t, 8, func(_ int, name string) node.Options { return node.Options{Name: name} })
 		defer c.stop()
 		time.Sleep(time.Minute)
 		forget := func(names ...string) {
 			t.Helper()
 			for _, name := range names {
-				require.NoError(t, c.ofOurs()[0].Forget(t.Context(), name))
+				require.NoError(t, c.ourNodes()[0].Forget(t.Context(), name))
 			}
 			time.Sleep(5 * time.Second)
 		}
 		c.kill(c.peers[6])
 		c.kill(c.peers[7])
 		time.Sleep(2 * time.Minute)
-		c.whole(time.Second)
-		c.lost("n7", "n8")
+		c.awaitConvergence(time.Second)
+		c.requireLost("n7", "n8")
 		forget("n7", "n8")
-		c.whole(time.Second)
-		c.lost()
+		c.awaitConvergence(time.Second)
+		c.requireLost()
 
-		cutOff := func(p *peer, then func(names ...string)) {
+		isolate := func(p *peer, then func(names ...string)) {
 			heal := c.Isolate(p.number)
 			time.Sleep(2 * time.Minute)
 			then(p.Name)
 			heal()
 		}
-		cutOff(c.peers[4], func(...string) {})
-		c.whole(30 * time.Second)
-		cutOff(c.peers[5], forget)
-		c.whole(30 * time.Second)
-		cutOff(c.peers[4], forget)
+		isolate(c.peers[4], func(...string) {})
+		c.awaitConvergence(30 * time.Second)
+		isolate(c.peers[5], forget)
+		c.awaitConvergence(30 * time.Second)
+		isolate(c.peers[4], forget)
 		time.Sleep(5 * time.Minute)
 		require.Equal(t, 1, c.peers[4].NumMembers())
 		c.join(c.peers[4], c.peers[0])
-		c.whole(10 * time.Second)
-		c.lost()
+		c.awaitConvergence(10 * time.Second)
+		c.requireLost()
 	})
 }

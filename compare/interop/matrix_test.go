@@ -16,8 +16,8 @@ import (
 	"github.com/memberlist/memberlist/compare/interop/wiretap"
 )
 
-// dressing is a combination of encryption and label.
-type dressing struct {
+// security is a combination of encryption and label.
+type security struct {
 	name  string
 	keys  [][]byte
 	label string
@@ -25,7 +25,7 @@ type dressing struct {
 
 func aes(length int) [][]byte { return [][]byte{bytes.Repeat([]byte{byte(length)}, length)} }
 
-var dressings = []dressing{
+var securityModes = []security{
 	{name: "plain"},
 	{name: "AES-128", keys: aes(16)},
 	{name: "AES-192", keys: aes(24)},
@@ -34,9 +34,9 @@ var dressings = []dressing{
 	{name: "label AES-256", label: "blue", keys: aes(32)},
 }
 
-// inEachDressing runs a test in virtual time with each of these dressings. Both sides compress.
-func inEachDressing(t *testing.T, dressings []dressing, test func(t *testing.T, s setting)) {
-	for _, d := range dressings {
+// runEachSecurityMode runs a test in virtual time with each of these dressings. Both sides compress.
+func runEachSecurityMode(t *testing.T, modes []security, test func(t *testing.T, s setting)) {
+	for _, d := range modes {
 		t.Run(d.name, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) { test(t, setting{d, [2]uint8{2, 2}, [2]bool{true, true}}) })
@@ -44,9 +44,9 @@ func inEachDressing(t *testing.T, dressings []dressing, test func(t *testing.T, 
 	}
 }
 
-// bothWays runs a test in virtual time with a node of each library on either side.
-func bothWays(t *testing.T, test func(t *testing.T, from, to node.Library)) {
-	for _, pair := range [][2]node.Library{{theirs, ourside}, {ourside, theirs}} {
+// runBothDirections runs a test in virtual time with a node of each library on either side.
+func runBothDirections(t *testing.T, test func(t *testing.T, from, to node.Library)) {
+	for _, pair := range [][2]node.Library{{theirs, thisLibrary}, {thisLibrary, theirs}} {
 		t.Run(pair[0].Name()+" to "+pair[1].Name(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { test(t, pair[0], pair[1]) })
 		})
@@ -58,7 +58,7 @@ var compressions = [][2]bool{{false, false}, {true, false}, {false, true}, {true
 
 // setting is a row of the matrix: the settings of the two sides of a cluster.
 type setting struct {
-	dressing
+	security
 	protocols [2]uint8 // theirs, ours
 	compress  [2]bool
 }
@@ -73,20 +73,20 @@ func (s setting) compression() string {
 	}[s.compress]
 }
 
-// column returns the setting's column in the document's tables.
-func (s setting) column() string {
+// protocolName returns the setting's column in the document's tables.
+func (s setting) protocolName() string {
 	if s.protocols[0] != s.protocols[1] {
 		return "different"
 	}
 	return fmt.Sprint(s.protocols[0])
 }
 
-// settings returns the whole matrix. It has each protocol version with each dressing and each
+// allSettings returns the whole matrix. It has each protocol version with each dressing and each
 // combination of compression, and then all pairs of different versions.
-func settings() []setting {
+func allSettings() []setting {
 	var all []setting
 	for version := uint8(1); version <= 5; version++ {
-		for _, d := range dressings {
+		for _, d := range securityModes {
 			for _, compress := range compressions {
 				all = append(all, setting{d, [2]uint8{version, version}, compress})
 			}
@@ -95,49 +95,49 @@ func settings() []setting {
 	for a := uint8(1); a <= 5; a++ {
 		for b := uint8(1); b <= 5; b++ {
 			if a != b {
-				all = append(all, setting{dressings[len(dressings)-1], [2]uint8{a, b}, [2]bool{true, true}})
+				all = append(all, setting{securityModes[len(securityModes)-1], [2]uint8{a, b}, [2]bool{true, true}})
 			}
 		}
 	}
 	return all
 }
 
-// chosen returns the matrix. With -short it returns a part in which each pair of values of
+// pairwiseSettings returns the matrix. With -short it returns a part in which each pair of values of
 // version, dressing and compression occurs, and each version meets another one on either side.
-func chosen() []setting {
+func pairwiseSettings() []setting {
 	if !testing.Short() {
-		return settings()
+		return allSettings()
 	}
-	return slices.DeleteFunc(settings(), func(s setting) bool {
+	return slices.DeleteFunc(allSettings(), func(s setting) bool {
 		if a, b := s.protocols[0], s.protocols[1]; a != b {
 			return b != a%5+1
 		}
-		return compressions[(s.dressingIndex()+int(s.protocols[0]))%len(compressions)] != s.compress
+		return compressions[(s.securityIndex()+int(s.protocols[0]))%len(compressions)] != s.compress
 	})
 }
 
-// fewest returns the matrix. With -short it returns the part of chosen in which each value
+// minimalSettings returns the matrix. With -short it returns the part of chosen in which each value
 // occurs once.
-func fewest() []setting {
+func minimalSettings() []setting {
 	if !testing.Short() {
-		return settings()
+		return allSettings()
 	}
-	return slices.DeleteFunc(chosen(), func(s setting) bool {
+	return slices.DeleteFunc(pairwiseSettings(), func(s setting) bool {
 		if s.protocols[0] != s.protocols[1] {
 			return s.protocols[0] != 1
 		}
-		return s.dressingIndex()%5 != 2*int(s.protocols[0])%5
+		return s.securityIndex()%5 != 2*int(s.protocols[0])%5
 	})
 }
 
-func (s setting) dressingIndex() int {
-	return slices.IndexFunc(dressings, func(d dressing) bool { return d.name == s.name })
+func (s setting) securityIndex() int {
+	return slices.IndexFunc(securityModes, func(d security) bool { return d.name == s.name })
 }
 
 // With -short, the matrix has each pair of values, and the smallest part has each value.
-func TestPartsOfTheMatrixCoverIt(t *testing.T) {
+func TestMatrixSubsetsCoverAllValues(t *testing.T) {
 	values := func(s setting) [3]string {
-		return [3]string{s.column(), s.name, s.compression()}
+		return [3]string{s.protocolName(), s.name, s.compression()}
 	}
 	all, part, few := map[string]bool{}, map[string]bool{}, map[string]bool{}
 	note := func(found map[string]bool, of []setting, pairs bool) {
@@ -152,12 +152,12 @@ func TestPartsOfTheMatrixCoverIt(t *testing.T) {
 			}
 		}
 	}
-	note(all, settings(), true)
-	note(part, chosen(), true)
+	note(all, allSettings(), true)
+	note(part, pairwiseSettings(), true)
 	require.Equal(t, all, part)
 	clear(all)
-	note(all, settings(), false)
-	note(few, fewest(), false)
+	note(all, allSettings(), false)
+	note(few, minimalSettings(), false)
 	require.Equal(t, all, few)
 }
 
@@ -179,32 +179,32 @@ func (s setting) options(side int, name string) node.Options {
 // The clusters of TestMatrix run at the same time, each in a bubble of its own, as in programs with parallel
 // tests. So the libraries must not share anything between bubbles.
 func TestMatrix(t *testing.T) {
-	usual := usualComplaints(t)
-	for _, s := range chosen() {
+	baseline := collectBaselineWarnings(t)
+	for _, s := range pairwiseSettings() {
 		t.Run(s.String(), func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
-				l := newLife(t, s, theirs, ourside)
-				l.logs.usual = usual
+				l := newLifecycle(t, s, theirs, thisLibrary)
+				l.logs.baseline = baseline
 				l.run()
 			})
 		})
 	}
 }
 
-// usualComplaints runs each library in a cluster of its own, and collects the messages that it
+// collectBaselineWarnings runs each library in a cluster of its own, and collects the messages that it
 // logs.
-func usualComplaints(t *testing.T) *complaints {
-	var collect complaints
-	for _, lib := range []node.Library{theirs, ourside} {
+func collectBaselineWarnings(t *testing.T) *warningSet {
+	var collect warningSet
+	for _, lib := range []node.Library{theirs, thisLibrary} {
 		for _, s := range []setting{
-			{dressings[0], [2]uint8{2, 2}, [2]bool{true, true}},
-			{dressings[5], [2]uint8{1, 1}, [2]bool{false, false}},
-			{dressings[5], [2]uint8{5, 5}, [2]bool{true, true}},
+			{securityModes[0], [2]uint8{2, 2}, [2]bool{true, true}},
+			{securityModes[5], [2]uint8{1, 1}, [2]bool{false, false}},
+			{securityModes[5], [2]uint8{5, 5}, [2]bool{true, true}},
 		} {
 			for range 2 {
 				synctest.Test(t, func(t *testing.T) {
-					l := newLife(t, s, lib, lib)
+					l := newLifecycle(t, s, lib, lib)
 					l.logs.collect = &collect
 					l.run()
 				})
@@ -214,18 +214,18 @@ func usualComplaints(t *testing.T) *complaints {
 	return &collect
 }
 
-// life is a cluster of 3+3 nodes that goes through all events of a cluster's life. The nodes
+// lifecycle is a cluster of 3+3 nodes that goes through all events of a cluster's life. The nodes
 // are named a1–a3 (theirs) and b1–b3 (ours).
-type life struct {
+type lifecycle struct {
 	*cluster
 	setting
-	traffic *traffic
+	traffic *trafficMonitor
 	logs    *logCheck
 }
 
-func newLife(t testing.TB, s setting, a, b node.Library) *life {
-	l := &life{cluster: newCluster(t), setting: s}
-	l.traffic = watch(l.Net, s)
+func newLifecycle(t testing.TB, s setting, a, b node.Library) *lifecycle {
+	l := &lifecycle{cluster: newCluster(t), setting: s}
+	l.traffic = monitorTraffic(l.Net, s)
 	for i := range 3 {
 		l.add(a, s.options(0, fmt.Sprintf("a%d", i+1)))
 		l.add(b, s.options(1, fmt.Sprintf("b%d", i+1)))
@@ -234,7 +234,7 @@ func newLife(t testing.TB, s setting, a, b node.Library) *life {
 	return l
 }
 
-func (l *life) run() {
+func (l *lifecycle) run() {
 	defer l.stop()
 	for _, step := range []struct {
 		name     string
@@ -248,9 +248,9 @@ func (l *life) run() {
 		{"broadcast", l.broadcast, false},
 		{"state", l.userState, false},
 		{"ping", l.pings, false},
-		{"relay", l.relay, true},
-		{"death", l.death, true},
-		{"return", l.comeBack, true},
+		{"relay", l.probeIndirectly, true},
+		{"death", l.crash, true},
+		{"return", l.restart, true},
 		{"leave", l.leave, false},
 		{"conflict", l.conflict, true},
 	} {
@@ -258,20 +258,20 @@ func (l *life) run() {
 		step.run()
 		l.logs.end(step.name, step.troubled)
 	}
-	l.events()
+	l.checkEvents()
 	require.Zero(l.t, l.Net.Traffic().Overflow, "lost at sockets")
 	l.traffic.mu.Lock()
 	defer l.traffic.mu.Unlock()
 	require.Empty(l.t, l.traffic.problems, "packets that are not as the setting wants them")
 	for i, side := range []byte("ab") {
 		require.Equal(l.t, l.compress[i], l.traffic.compressed[side], "side %c compresses", side)
-		require.True(l.t, l.traffic.checked[side], "side %c sends checksums", side)
+		require.True(l.t, l.traffic.checksummed[side], "side %c sends checksums", side)
 	}
 }
 
-// events checks that each remaining node got the events about each name, and no others.
+// checkEvents checks that each remaining node got the events about each name, and no others.
 // Restarted nodes have missed earlier events.
-func (l *life) events() {
+func (l *lifecycle) checkEvents() {
 	for _, p := range l.running() {
 		for name, want := range map[string]string{
 			"a1": "join update", "b1": "join update",
@@ -284,12 +284,12 @@ func (l *life) events() {
 					want = "join"
 				}
 			}
-			require.Equal(l.t, want, kinds(p, name), "what %s heard of %s", p.Name, name)
+			require.Equal(l.t, want, eventKinds(p, name), "what %s heard of %s", p.Name, name)
 		}
 	}
 }
 
-func (l *life) peer(name string) *peer {
+func (l *lifecycle) peer(name string) *peer {
 	for _, p := range l.peers {
 		if p.Name == name {
 			return p
@@ -301,8 +301,8 @@ func (l *life) peer(name string) *peer {
 // side returns 'a' for theirs and 'b' for ours.
 func side(p *peer) byte { return p.Name[0] }
 
-// pairs calls f for every ordered pair of running nodes of different kinds.
-func (l *life) pairs(f func(from, to *peer)) {
+// forEachMixedPair calls f for every ordered pair of running nodes of different kinds.
+func (l *lifecycle) forEachMixedPair(f func(from, to *peer)) {
 	for _, from := range l.running() {
 		for _, to := range l.running() {
 			if side(from) != side(to) {
@@ -312,15 +312,15 @@ func (l *life) pairs(f func(from, to *peer)) {
 	}
 }
 
-func (l *life) joinBothWays() {
+func (l *lifecycle) joinBothWays() {
 	chain := []string{"a1", "b1", "a2", "b2", "a3", "b3"}
 	for i := 1; i < len(chain); i++ {
 		l.join(l.peer(chain[i]), l.peer(chain[i-1]))
 	}
-	l.whole(10 * time.Second)
+	l.awaitConvergence(10 * time.Second)
 	for _, p := range l.peers {
 		for _, o := range l.peers {
-			require.Equal(l.t, "join", kinds(p, o.Name), "what %s heard of %s", p.Name, o.Name)
+			require.Equal(l.t, "join", eventKinds(p, o.Name), "what %s heard of %s", p.Name, o.Name)
 		}
 		for _, m := range p.Members() {
 			o := l.peer(m.Name)
@@ -337,14 +337,16 @@ func (l *life) joinBothWays() {
 	}
 }
 
-func (l *life) update() {
+func (l *lifecycle) update() {
 	const metaMaxSize = 512
 	for _, name := range []string{"a1", "b1"} {
 		p, meta := l.peer(name), strings.Repeat(name, metaMaxSize/2)
 		p.App.SetMeta(meta)
 		require.NoError(l.t, p.Update(10*time.Second))
-		l.within(time.Minute, "new meta of "+name+" everywhere", func() bool {
-			return every(l.others(p), func(o *peer) bool { return kinds(o, name) == "join update" && o.App.Events(name)[1].Node.Meta == meta })
+		l.waitFor(time.Minute, "new meta of "+name+" everywhere", func() bool {
+			return every(l.others(p), func(o *peer) bool {
+				return eventKinds(o, name) == "join update" && o.App.Events(name)[1].Node.Meta == meta
+			})
 		})
 	}
 }
@@ -356,16 +358,16 @@ var (
 	reliableSizes   = []int{1, 200, 70000}
 )
 
-func (l *life) bestEffort() {
-	l.messages("best effort", bestEffortSizes, node.Node.SendBestEffort)
+func (l *lifecycle) bestEffort() {
+	l.sendMessages("best effort", bestEffortSizes, node.Node.SendBestEffort)
 }
 
-func (l *life) reliable() {
-	l.messages("reliable", reliableSizes, node.Node.SendReliable)
+func (l *lifecycle) reliable() {
+	l.sendMessages("reliable", reliableSizes, node.Node.SendReliable)
 }
 
-func (l *life) messages(how string, sizes []int, send func(from node.Node, to string, b []byte) error) {
-	l.pairs(func(from, to *peer) {
+func (l *lifecycle) sendMessages(how string, sizes []int, send func(from node.Node, to string, b []byte) error) {
+	l.forEachMixedPair(func(from, to *peer) {
 		some := sizes
 		if from.Name[1:] != "1" || to.Name[1:] != "1" {
 			some = sizes[:len(sizes)-1]
@@ -374,7 +376,7 @@ func (l *life) messages(how string, sizes []int, send func(from node.Node, to st
 			text := fmt.Sprintf("%s %s %s %d ", how, from.Name, to.Name, size)
 			text += strings.Repeat("x", max(0, size-len(text)))
 			require.NoError(l.t, send(from, to.Name, node.Direct(text)))
-			l.within(2*time.Second, "message "+text[:min(40, len(text))], func() bool { return to.App.DirectCount(text) == 1 })
+			l.waitFor(2*time.Second, "message "+text[:min(40, len(text))], func() bool { return to.App.DirectCount(text) == 1 })
 		}
 	})
 }
@@ -382,12 +384,12 @@ func (l *life) messages(how string, sizes []int, send func(from node.Node, to st
 // broadcast lets every node broadcast. A single broadcast may reach a node by push/pull, since
 // gossip may miss nodes. But some of all broadcasts must reach each library by gossip from the
 // other one.
-func (l *life) broadcast() {
+func (l *lifecycle) broadcast() {
 	byGossip := make(map[byte]int)
 	for _, from := range l.running() {
 		text := "broadcast of " + from.Name
 		from.App.Broadcast(text)
-		l.within(time.Minute, text+" everywhere", func() bool {
+		l.waitFor(time.Minute, text+" everywhere", func() bool {
 			return every(l.others(from), func(o *peer) bool { return o.App.Received(text) != "" })
 		})
 		for _, o := range l.others(from) {
@@ -402,13 +404,13 @@ func (l *life) broadcast() {
 
 // userState waits until periodic push/pulls have transferred a state between all combinations
 // of libraries.
-func (l *life) userState() {
+func (l *lifecycle) userState() {
 	for _, p := range l.running() {
 		p.App.SetState("state of side " + string(side(p)))
 	}
 	for _, to := range []byte("ab") {
 		for _, from := range []byte("ab") {
-			l.within(5*time.Minute, fmt.Sprintf("state from side %c at side %c", from, to), func() bool {
+			l.waitFor(5*time.Minute, fmt.Sprintf("state from side %c at side %c", from, to), func() bool {
 				for _, p := range l.running() {
 					if side(p) == to && hasState(p, "state of side "+string(from)) {
 						return true
@@ -429,10 +431,10 @@ func hasState(p *peer, prefix string) bool {
 	return false
 }
 
-func (l *life) pings() {
+func (l *lifecycle) pings() {
 	roundTrip := 2 * latency
-	l.pairs(func(from, to *peer) {
-		l.within(time.Minute, from.Name+" has pinged "+to.Name, func() bool {
+	l.forEachMixedPair(func(from, to *peer) {
+		l.waitFor(time.Minute, from.Name+" has pinged "+to.Name, func() bool {
 			for _, pong := range from.App.Acks() {
 				if pong.From == to.Name {
 					require.Equal(l.t, "payload of "+to.Name, pong.Payload)
@@ -448,107 +450,107 @@ func (l *life) pings() {
 	})
 }
 
-// relay separates one node from all nodes of the other library, for packets and streams. It
+// probeIndirectly separates one node from all nodes of the other library, for packets and streams. It
 // does this once for each library. Those nodes can then reach it only through relays, which use
 // the same library as the node. The relays must work so well that no node is even suspected.
-func (l *life) relay() {
-	for _, apart := range []string{"a1", "b1"} {
-		p := l.peer(apart)
+func (l *lifecycle) probeIndirectly() {
+	for _, isolated := range []string{"a1", "b1"} {
+		p := l.peer(isolated)
 		l.Net.SetFilter(func(from, to netip.AddrPort, _ []byte) bool {
 			return from != p.addr && to != p.addr || sideOf(from) == sideOf(to)
 		})
 		l.traffic.reset()
 		time.Sleep(30 * time.Second)
-		relays, askers := side(p), 'a'+'b'-side(p)
-		require.Positive(l.t, l.traffic.count(wiretap.IndirectPing, askers, relays), "relays of the other kind were asked")
-		require.Zero(l.t, l.traffic.suspicions(), "a node was suspected while %s was apart", apart)
+		relays, probers := side(p), 'a'+'b'-side(p)
+		require.Positive(l.t, l.traffic.count(wiretap.IndirectPing, probers, relays), "relays of the other kind were asked")
+		require.Zero(l.t, l.traffic.suspicions(), "a node was suspected while %s was apart", isolated)
 		l.Net.SetFilter(nil)
 		time.Sleep(15 * time.Second)
 	}
 	for _, p := range l.running() {
 		for _, o := range l.running() {
-			require.NotContains(l.t, kinds(p, o.Name), "leave", "%s of %s", p.Name, o.Name)
+			require.NotContains(l.t, eventKinds(p, o.Name), "leave", "%s of %s", p.Name, o.Name)
 		}
 	}
 }
 
-func (l *life) death() {
+func (l *lifecycle) crash() {
 	const minimum = 4 * time.Second // for up to ten nodes
 	l.traffic.reset()
 	for _, victim := range []string{"a3", "b3"} {
 		l.kill(l.peer(victim))
 		killed := time.Now()
-		l.within(time.Minute, victim+" is missed everywhere", func() bool { return l.allMiss(victim) })
+		l.waitFor(time.Minute, victim+" is missed everywhere", func() bool { return l.detectedByAll(victim) })
 		require.Greater(l.t, time.Since(killed), minimum, "a suspicion ran shorter than its minimum")
 		time.Sleep(5 * time.Second) // until the probes that use the next victim as a relay have ended
 	}
-	l.whole(time.Second)
+	l.awaitConvergence(time.Second)
 	require.Positive(l.t, l.traffic.count(wiretap.Nack, 'a', 'b'), "nacks from theirs to ours")
 	require.Positive(l.t, l.traffic.count(wiretap.Nack, 'b', 'a'), "nacks from ours to theirs")
 }
 
-// allMiss reports whether all nodes have noticed a death. Until then all relays send their
+// detectedByAll reports whether all nodes have noticed a death. Until then all relays send their
 // nacks, so no node may assume that the fault is its own.
-func (l *life) allMiss(victim string) bool {
-	missed := 0
+func (l *lifecycle) detectedByAll(victim string) bool {
+	detected := 0
 	for _, p := range l.running() {
 		require.Zero(l.t, p.HealthScore(), "all relays sent nacks: %s is well", p.Name)
-		if strings.HasSuffix(kinds(p, victim), "leave") {
-			missed++
+		if strings.HasSuffix(eventKinds(p, victim), "leave") {
+			detected++
 		}
 	}
-	return missed == len(l.running())
+	return detected == len(l.running())
 }
 
-func (l *life) comeBack() {
+func (l *lifecycle) restart() {
 	for _, back := range []struct{ name, by string }{{"a3", "b1"}, {"b3", "a1"}} {
 		p := l.peer(back.name)
 		l.start(p)
 		l.join(p, l.peer(back.by))
-		l.whole(10 * time.Second)
+		l.awaitConvergence(10 * time.Second)
 		for _, o := range l.others(p) {
 			if o.Name != "a3" {
-				require.Equal(l.t, "join leave join", kinds(o, back.name), "what %s heard", o.Name)
+				require.Equal(l.t, "join leave join", eventKinds(o, back.name), "what %s heard", o.Name)
 			}
 			require.NotEmpty(l.t, p.App.Received("broadcast of "+o.Name), "what happened meanwhile")
 		}
 	}
 }
 
-func (l *life) leave() {
+func (l *lifecycle) leave() {
 	for _, leaver := range []string{"a2", "b2"} {
 		p := l.peer(leaver)
 		require.NoError(l.t, p.Leave(10*time.Second))
 		require.NotContains(l.t, memberNames(p.Members()), leaver)
-		l.within(time.Minute, leaver+" has left everywhere", func() bool {
-			return every(l.others(p), func(o *peer) bool { return strings.HasSuffix(kinds(o, leaver), "leave") })
+		l.waitFor(time.Minute, leaver+" has left everywhere", func() bool {
+			return every(l.others(p), func(o *peer) bool { return strings.HasSuffix(eventKinds(o, leaver), "leave") })
 		})
 		l.kill(p)
 	}
-	l.whole(5 * time.Second)
+	l.awaitConvergence(5 * time.Second)
 }
 
 // conflict starts a second a1 with our library and a second b1 with theirs.
-func (l *life) conflict() {
+func (l *lifecycle) conflict() {
 	for _, name := range []string{"a1", "b1"} {
 		holder := l.peer(name)
 		other := l.peer("b3")
 		if name == "b1" {
 			other = l.peer("a3")
 		}
-		double := l.add(other.lib, renamed(other.opts, name))
-		_, err := double.Join(other.addr.String())
+		duplicate := l.add(other.lib, renamed(other.opts, name))
+		_, err := duplicate.Join(other.addr.String())
 		require.NoError(l.t, err)
-		l.within(5*time.Second, "conflict noticed by "+other.Name, func() bool {
-			seen := fmt.Sprintf("%s %s %s", name, holder.addr, double.addr)
-			return slices.Contains(other.App.Conflicts(), seen) && len(double.App.Conflicts()) > 0
+		l.waitFor(5*time.Second, "conflict noticed by "+other.Name, func() bool {
+			seen := fmt.Sprintf("%s %s %s", name, holder.addr, duplicate.addr)
+			return slices.Contains(other.App.Conflicts(), seen) && len(duplicate.App.Conflicts()) > 0
 		})
-		l.kill(double)
+		l.kill(duplicate)
 		l.peers = l.peers[:len(l.peers)-1]
-		l.logs.doubles = append(l.logs.doubles, double)
+		l.logs.duplicates = append(l.logs.duplicates, duplicate)
 	}
 	time.Sleep(20 * time.Second)
-	l.whole(time.Second)
+	l.awaitConvergence(time.Second)
 	for _, p := range l.running() {
 		for _, m := range p.Members() {
 			require.Equal(l.t, l.peer(m.Name).addr.String(), m.Addr, "address of %s at %s", m.Name, p.Name)

@@ -8,10 +8,10 @@ import (
 	"github.com/memberlist/memberlist/compare/interop/child"
 )
 
-// TestProgramsOnOurs runs package programs with this library. The package imports only
+// TestDropInApplicationsPassWithThisLibrary runs package programs with this library. The package imports only
 // github.com/hashicorp/memberlist, and one replace directive is enough.
-func TestProgramsOnOurs(t *testing.T) {
-	args := []string{"test", "-count=1", "-mod=mod", "-modfile", child.Swapped(t)}
+func TestDropInApplicationsPassWithThisLibrary(t *testing.T) {
+	args := []string{"test", "-count=1", "-mod=mod", "-modfile", child.DropInModfile(t)}
 	if build, ok := debug.ReadBuildInfo(); ok && slices.Contains(build.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
 		args = append(args, "-race")
 	}

@@ -14,29 +14,29 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/node"
 )
 
-const words = "no room for strangers"
+const rejectionText = "no room for strangers"
 
-func refuseMerge(a *node.App) {
-	a.RejectMerge = func([]node.Member) error { return errors.New(words) }
+func rejectMerge(a *node.App) {
+	a.RejectMerge = func([]node.Member) error { return errors.New(rejectionText) }
 }
 
-// refuseAlive refuses all nodes except the node itself.
-func refuseAlive(self string) func(*node.App) {
+// rejectAlive refuses all nodes except the node itself.
+func rejectAlive(self string) func(*node.App) {
 	return func(a *node.App) {
 		a.RejectAlive = func(m node.Member) error {
 			if m.Name == self {
 				return nil
 			}
-			return errors.New(words)
+			return errors.New(rejectionText)
 		}
 	}
 }
 
-// eachWay runs a test in each setting, with each library on either side. With -short it runs
+// runEachPairing runs a test in each setting, with each library on either side. With -short it runs
 // only enough settings to have each value once.
-func eachWay(t *testing.T, f func(t *testing.T, s setting, first, second node.Library)) {
-	for _, s := range fewest() {
-		for _, pair := range [][2]node.Library{{theirs, ourside}, {ourside, theirs}, {ourside, ourside}} {
+func runEachPairing(t *testing.T, f func(t *testing.T, s setting, first, second node.Library)) {
+	for _, s := range minimalSettings() {
+		for _, pair := range [][2]node.Library{{theirs, thisLibrary}, {thisLibrary, theirs}, {thisLibrary, thisLibrary}} {
 			t.Run(fmt.Sprintf("%v/%s-%s", s, pair[0].Name(), pair[1].Name()), func(t *testing.T) {
 				t.Parallel()
 				synctest.Test(t, func(t *testing.T) { f(t, s, pair[0], pair[1]) })
@@ -47,11 +47,11 @@ func eachWay(t *testing.T, f func(t *testing.T, s setting, first, second node.Li
 
 // An alive delegate refuses, on either side. The node never becomes a member on that side, and
 // there are no events about it.
-func TestAliveRefused(t *testing.T) {
-	eachWay(t, func(t *testing.T, s setting, first, second node.Library) {
+func TestAliveDelegateRejectsNode(t *testing.T) {
+	runEachPairing(t, func(t *testing.T, s setting, first, second node.Library) {
 		c := newCluster(t)
 		defer c.stop()
-		strict := c.add(first, s.options(0, "strict"), refuseAlive("strict"))
+		strict := c.add(first, s.options(0, "strict"), rejectAlive("strict"))
 		other := c.add(second, s.options(1, "other"))
 		third := c.add(first, s.options(0, "third"))
 		c.join(third, other)
@@ -59,7 +59,7 @@ func TestAliveRefused(t *testing.T) {
 		_, _ = strict.Join(third.addr.String())
 		time.Sleep(time.Minute)
 		require.Equal(t, []string{"strict"}, memberNames(strict.Members()))
-		require.Empty(t, kinds(strict, "other")+kinds(strict, "third"))
+		require.Empty(t, eventKinds(strict, "other")+eventKinds(strict, "third"))
 		require.Contains(t, memberNames(other.Members()), "third")
 		require.Contains(t, memberNames(third.Members()), "other")
 	})
@@ -69,22 +69,22 @@ func TestAliveRefused(t *testing.T) {
 // acceptor's library is ours, the error comes in an error answer, which the reference understands. The reference
 // answers before it calls the delegates (W57). It only logs their errors, except for that of the merge delegate of
 // the joining node.
-func TestRefusalReachesTheJoiner(t *testing.T) {
-	eachWay(t, func(t *testing.T, s setting, acceptor, joiner node.Library) {
+func TestJoinReturnsDelegateRejection(t *testing.T) {
+	runEachPairing(t, func(t *testing.T, s setting, acceptor, joiner node.Library) {
 		for _, strict := range []string{"acceptor", "joiner"} {
-			for delegate, hook := range map[string]func(*node.App){"merge": refuseMerge, "alive": refuseAlive(strict)} {
+			for delegate, hook := range map[string]func(*node.App){"merge": rejectMerge, "alive": rejectAlive(strict)} {
 				c := newCluster(t)
 				defer c.stop()
 				hooks := map[string][]func(*node.App){strict: {hook}}
 				a := c.add(acceptor, s.options(0, "acceptor"), hooks["acceptor"]...)
 				j := c.add(joiner, s.options(1, "joiner"), hooks["joiner"]...)
-				refuser := a
+				rejecter := a
 				if strict == "joiner" {
-					refuser = j
+					rejecter = j
 				}
 				n, err := j.Join(a.addr.String())
-				if refuser.lib == ourside && refuser == a || delegate == "merge" && refuser == j {
-					require.ErrorContains(t, err, words)
+				if rejecter.lib == thisLibrary && rejecter == a || delegate == "merge" && rejecter == j {
+					require.ErrorContains(t, err, rejectionText)
 					require.Zero(t, n)
 					require.Equal(t, []string{"joiner"}, memberNames(j.Members()))
 				} else {
@@ -93,10 +93,10 @@ func TestRefusalReachesTheJoiner(t *testing.T) {
 				}
 				time.Sleep(time.Millisecond) // the acceptor merges after it has answered
 				if delegate == "merge" {     // members still arrive by gossip
-					require.Empty(t, refuser.App.States(), "user state merged all the same")
+					require.Empty(t, rejecter.App.States(), "user state merged all the same")
 				} else {
-					require.Equal(t, []string{strict}, memberNames(refuser.Members()))
-					require.Contains(t, refuser.App.Log.String(), words)
+					require.Equal(t, []string{strict}, memberNames(rejecter.Members()))
+					require.Contains(t, rejecter.App.Log.String(), rejectionText)
 				}
 			}
 		}
@@ -105,24 +105,24 @@ func TestRefusalReachesTheJoiner(t *testing.T) {
 
 // In a cluster of both libraries, one of our nodes refuses a stranger that contacts it. The
 // stranger gets an error, and no node on either side ever learns of the other side.
-func TestRefusalKeepsAClusterApart(t *testing.T) {
-	strangers := func(others ...node.Member) error {
+func TestRejectedNodeStaysOutOfCluster(t *testing.T) {
+	checkNames := func(others ...node.Member) error {
 		if slices.ContainsFunc(others, func(m node.Member) bool { return m.Name == "stranger" }) {
-			return errors.New(words)
+			return errors.New(rejectionText)
 		}
 		return nil
 	}
 	for row, hook := range map[string]func(*node.App){
-		"merge delegate": func(a *node.App) { a.RejectMerge = func(others []node.Member) error { return strangers(others...) } },
-		"alive delegate": func(a *node.App) { a.RejectAlive = func(m node.Member) error { return strangers(m) } },
+		"merge delegate": func(a *node.App) { a.RejectMerge = func(others []node.Member) error { return checkNames(others...) } },
+		"alive delegate": func(a *node.App) { a.RejectAlive = func(m node.Member) error { return checkNames(m) } },
 	} {
-		for _, d := range dressings {
-			for _, lib := range []node.Library{theirs, ourside} {
+		for _, d := range securityModes {
+			for _, lib := range []node.Library{theirs, thisLibrary} {
 				t.Run(fmt.Sprintf("%s/%s/%s", row, d.name, lib.Name()), func(t *testing.T) {
 					t.Parallel()
 					synctest.Test(t, func(t *testing.T) {
 						s := setting{d, [2]uint8{2, 2}, [2]bool{true, true}}
-						refuseStranger(t, mixed(t, 6, s.options), lib, hook, s)
+						rejectOutsider(t, newMixedCluster(t, 6, s.options), lib, hook, s)
 					})
 				})
 			}
@@ -130,29 +130,29 @@ func TestRefusalKeepsAClusterApart(t *testing.T) {
 	}
 }
 
-func refuseStranger(t *testing.T, c *cluster, lib node.Library, hook func(*node.App), s setting) {
+func rejectOutsider(t *testing.T, c *cluster, lib node.Library, hook func(*node.App), s setting) {
 	defer c.stop()
-	gate := c.add(ourside, s.options(1, "gate"), hook)
+	gate := c.add(thisLibrary, s.options(1, "gate"), hook)
 	c.join(gate, c.peers[0])
-	c.whole(time.Minute)
+	c.awaitConvergence(time.Minute)
 	members := names(c.running())
-	stranger := c.add(lib, s.options(0, "stranger"))
-	n, err := stranger.Join(gate.addr.String())
-	require.ErrorContains(t, err, words)
+	outsider := c.add(lib, s.options(0, "stranger"))
+	n, err := outsider.Join(gate.addr.String())
+	require.ErrorContains(t, err, rejectionText)
 	require.Zero(t, n)
 	time.Sleep(time.Minute)
-	require.Equal(t, []string{"stranger"}, memberNames(stranger.Members()))
-	for _, p := range c.others(stranger) {
+	require.Equal(t, []string{"stranger"}, memberNames(outsider.Members()))
+	for _, p := range c.others(outsider) {
 		require.Equal(t, members, memberNames(p.Members()), p.Name)
-		require.Empty(t, kinds(p, "stranger"), p.Name)
-		require.Empty(t, kinds(stranger, p.Name))
+		require.Empty(t, eventKinds(p, "stranger"), p.Name)
+		require.Empty(t, eventKinds(outsider, p.Name))
 	}
 }
 
 // A node outside the networks that another one allows lists that node, which does not list
 // it, whoever of them joins. Both libraries agree, and so do nodes of both.
 func TestJoinAcrossAllowedNetworks(t *testing.T) {
-	for _, pair := range [][2]node.Library{{theirs, theirs}, {theirs, ourside}, {ourside, theirs}, {ourside, ourside}} {
+	for _, pair := range [][2]node.Library{{theirs, theirs}, {theirs, thisLibrary}, {thisLibrary, theirs}, {thisLibrary, thisLibrary}} {
 		for _, strictJoins := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s-%s/strict joins %v", pair[0].Name(), pair[1].Name(), strictJoins), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {

@@ -17,26 +17,26 @@ import (
 // as one of either does: with as many streams, and as many bytes on them. They would be more if
 // nodes of one version found a difference where there is none, or did not understand the other's
 // request for a part of the state.
-func TestHalfReleasedIsLikeWhole(t *testing.T) {
+func TestAntiEntropyCostMixedWithReleased(t *testing.T) {
 	spent := make(map[string][2]int)
 	for name, libraries := range map[string][2]node.Library{
-		"released": {theirs, theirs}, "new": {ourside, ourside}, "half": {theirs, ourside},
+		"released": {theirs, theirs}, "new": {thisLibrary, thisLibrary}, "half": {theirs, thisLibrary},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				const nodes = 16
-				c := grown(t, libraries, nodes, func(_ int, name string) node.Options { return node.Options{Name: name} })
+				c := newClusterOf(t, libraries, nodes, func(_ int, name string) node.Options { return node.Options{Name: name} })
 				defer c.stop()
 				time.Sleep(time.Minute)
 				start := c.Net.Traffic()
 				for i := range 4 * nodes { // a node misses a change of another one
-					deaf, changed := c.peers[i%nodes], c.peers[(i+1+i/nodes)%nodes]
-					loss := c.Loss(deaf.number, 1, 0)
+					lagging, changed := c.peers[i%nodes], c.peers[(i+1+i/nodes)%nodes]
+					loss := c.Loss(lagging.number, 1, 0)
 					changed.App.SetMeta(fmt.Sprint("change ", i))
 					require.NoError(t, changed.Update(time.Second))
 					loss.For(2 * time.Second)
-					c.within(20*time.Second, "all know the change", func() bool {
-						for _, m := range deaf.Members() {
+					c.waitFor(20*time.Second, "all know the change", func() bool {
+						for _, m := range lagging.Members() {
 							if m.Name == changed.Name {
 								return m.Meta == fmt.Sprint("change ", i)
 							}

@@ -26,28 +26,28 @@ func TestSerf(t *testing.T) {
 	dir := t.TempDir()
 	kinds := []string{filepath.Join(dir, "agent-theirs"), filepath.Join(dir, "agent-ours")}
 	child.Go(t, "", "build", "-o", kinds[0], agentPackage)
-	child.Go(t, "", "build", "-modfile", child.Swapped(t), "-mod=mod", "-o", kinds[1], agentPackage)
+	child.Go(t, "", "build", "-modfile", child.DropInModfile(t), "-mod=mod", "-o", kinds[1], agentPackage)
 
-	s := &serfs{t: t, top: t, dir: dir, keys: []string{testKey(1), testKey(2)}}
+	s := &serfCluster{t: t, top: t, dir: dir, keys: []string{testKey(1), testKey(2)}}
 	s.port = freePort(t, "127.200.0.1")
 	for i, name := range []string{"a1", "b1", "a2", "b2"} {
 		s.start(kinds[i%2], name, fmt.Sprintf("127.200.%d.1", i))
 		if i > 0 {
-			answer := s.must(name, "join", s.addr(s.order[i-1]))
-			require.Equal(t, 1, answer.Count)
+			response := s.mustRun(name, "join", s.addr(s.order[i-1]))
+			require.Equal(t, 1, response.Count)
 		}
 	}
-	s.statuses("", "alive", "alive", "alive", "alive")
+	s.awaitStatuses("", "alive", "alive", "alive", "alive")
 	for _, part := range []struct {
 		name string
 		run  func(*testing.T)
 	}{
-		{"looks from outside", s.looks},
+		{"looks from outside", s.peek},
 		{"user events", s.userEvents},
 		{"queries", s.queries},
 		{"tags", s.tags},
-		{"key rotation", s.rotation},
-		{"leave", s.leaving},
+		{"key rotation", s.rotateKeys},
+		{"leave", s.leave},
 		{"reconnect", s.reconnect},
 	} {
 		t.Run(part.name, func(t *testing.T) {
@@ -61,8 +61,8 @@ func testKey(fill byte) string {
 	return base64.StdEncoding.EncodeToString(bytes.Repeat([]byte{fill}, 32))
 }
 
-// serfs are the running agents.
-type serfs struct {
+// serfCluster are the running agents.
+type serfCluster struct {
 	t     *testing.T // the running subtest
 	top   *testing.T
 	dir   string
@@ -77,7 +77,7 @@ type serfProcess struct {
 	binary, name, ip string
 }
 
-type serfAnswer struct {
+type serfResponse struct {
 	Error   string
 	Lines   []string
 	Members map[string]struct {
@@ -87,10 +87,10 @@ type serfAnswer struct {
 	Count int
 }
 
-func (s *serfs) addr(name string) string { return fmt.Sprintf("%s:%d", s.procs[name].ip, s.port) }
+func (s *serfCluster) addr(name string) string { return fmt.Sprintf("%s:%d", s.procs[name].ip, s.port) }
 
 // start starts an agent. It may replace a stopped one with the same name.
-func (s *serfs) start(binary, name, ip string) {
+func (s *serfCluster) start(binary, name, ip string) {
 	s.t.Helper()
 	if s.procs == nil {
 		s.procs = make(map[string]*serfProcess)
@@ -102,28 +102,28 @@ func (s *serfs) start(binary, name, ip string) {
 	process := child.Start(s.top, binary, "-name", name, "-bind", ip, "-port", fmt.Sprint(s.port), "-key", s.keys[0],
 		"-tags", fmt.Sprintf(`{"kind":%q}`, name[:1]), "-snapshot", filepath.Join(s.dir, name+".snap"))
 	s.procs[name] = &serfProcess{process, binary, name, ip}
-	s.must(name, "members") // answers once it listens
+	s.mustRun(name, "members") // answers once it listens
 }
 
-// must sends a command, and fails the test if the command fails.
-func (s *serfs) must(name string, command ...string) (answer serfAnswer) {
+// mustRun sends a command, and fails the test if the command fails.
+func (s *serfCluster) mustRun(name string, command ...string) (response serfResponse) {
 	s.t.Helper()
 	p := s.procs[name]
 	p.command(s.t, command...)
-	p.Read(s.t, &answer, fmt.Sprint(name, command))
-	require.Empty(s.t, answer.Error, "%s %v\n%s", name, command, &p.Log)
-	return answer
+	p.Read(s.t, &response, fmt.Sprint(name, command))
+	require.Empty(s.t, response.Error, "%s %v\n%s", name, command, &p.Log)
+	return response
 }
 
 func (p *serfProcess) command(t *testing.T, command ...string) {
 	t.Helper()
 	line, err := json.Marshal(command)
 	require.NoError(t, err)
-	p.Tell(t, string(line))
+	p.WriteLine(t, string(line))
 }
 
 // poll sends a request repeatedly until the condition holds.
-func (s *serfs) poll(what string, holds func() bool) {
+func (s *serfCluster) poll(what string, holds func() bool) {
 	s.t.Helper()
 	deadline := time.Now().Add(time.Minute)
 	for !holds() {
@@ -137,15 +137,15 @@ func (s *serfs) poll(what string, holds func() bool) {
 	}
 }
 
-// statuses waits until all agents except one see the agents in these states.
-func (s *serfs) statuses(but string, want ...string) {
+// awaitStatuses waits until all agents except one see the agents in these states.
+func (s *serfCluster) awaitStatuses(except string, want ...string) {
 	s.t.Helper()
 	for _, name := range s.order {
-		if name == but {
+		if name == except {
 			continue
 		}
 		s.poll(fmt.Sprintf("%s sees %v", name, want), func() bool {
-			members := s.must(name, "members").Members
+			members := s.mustRun(name, "members").Members
 			for i, other := range s.order {
 				if members[other].Status != want[i] {
 					return false
@@ -156,9 +156,9 @@ func (s *serfs) statuses(but string, want ...string) {
 	}
 }
 
-// looks reads the member list of each agent from outside. It lists all agents, and they do not
+// peek reads the member list of each agent from outside. It lists all agents, and they do not
 // notice the request.
-func (s *serfs) looks(t *testing.T) {
+func (s *serfCluster) peek(t *testing.T) {
 	key, err := base64.StdEncoding.DecodeString(s.keys[0])
 	require.NoError(t, err)
 	ring, err := memberlist.NewKeyring(nil, key)
@@ -168,85 +168,85 @@ func (s *serfs) looks(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, got.Nodes, len(s.order))
 		require.NotZero(t, got.UserStateLen, "the clocks and events of Serf")
-		require.Len(t, s.must(name, "members").Members, len(s.order))
+		require.Len(t, s.mustRun(name, "members").Members, len(s.order))
 	}
 }
 
-func (s *serfs) userEvents(t *testing.T) {
+func (s *serfCluster) userEvents(t *testing.T) {
 	for _, from := range s.order {
-		s.must(from, "event", "deploy", "by "+from)
+		s.mustRun(from, "event", "deploy", "by "+from)
 		for _, name := range s.order {
 			s.poll(name+" hears of the deploy by "+from, func() bool {
-				return slices.Contains(s.must(name, "events").Lines, "user deploy by "+from)
+				return slices.Contains(s.mustRun(name, "events").Lines, "user deploy by "+from)
 			})
 		}
 	}
 }
 
-func (s *serfs) queries(t *testing.T) {
+func (s *serfCluster) queries(t *testing.T) {
 	for _, from := range s.order {
 		var want []string
 		for _, name := range s.order {
 			want = append(want, name+" heard hello from "+from)
 		}
 		slices.Sort(want)
-		answer := s.must(from, "query", "greet", "hello from "+from)
-		require.Equal(t, want, answer.Lines, from)
-		require.Equal(t, len(s.order), answer.Count, "acks to "+from)
+		response := s.mustRun(from, "query", "greet", "hello from "+from)
+		require.Equal(t, want, response.Lines, from)
+		require.Equal(t, len(s.order), response.Count, "acks to "+from)
 	}
 }
 
-func (s *serfs) tags(t *testing.T) {
+func (s *serfCluster) tags(t *testing.T) {
 	for _, from := range s.order {
 		want := "role of " + from
-		s.must(from, "tags", fmt.Sprintf(`{"role":%q,"long":%q}`, want, strings.Repeat("x", 400)))
+		s.mustRun(from, "tags", fmt.Sprintf(`{"role":%q,"long":%q}`, want, strings.Repeat("x", 400)))
 		for _, name := range s.order {
 			s.poll(name+" sees the tags of "+from, func() bool {
-				return s.must(name, "members").Members[from].Tags["role"] == want
+				return s.mustRun(name, "members").Members[from].Tags["role"] == want
 			})
 		}
 	}
 }
 
-// rotation changes to the second key through one of our agents, and back through one of theirs.
-func (s *serfs) rotation(t *testing.T) {
+// rotateKeys changes to the second key through one of our agents, and back through one of theirs.
+func (s *serfCluster) rotateKeys(t *testing.T) {
 	for i, from := range []string{"b1", "a1"} {
 		old, fresh := s.keys[i], s.keys[1-i]
 		for _, command := range [][]string{{"install-key", fresh}, {"use-key", fresh}, {"remove-key", old}} {
-			require.Equal(t, len(s.order), s.must(from, command...).Count, "%v asked by %s", command[0], from)
+			require.Equal(t, len(s.order), s.mustRun(from, command...).Count, "%v asked by %s", command[0], from)
 		}
-		require.Equal(t, []string{fmt.Sprintf("%s %d", fresh, len(s.order))}, s.must(from, "list-keys").Lines)
+		require.Equal(t, []string{fmt.Sprintf("%s %d", fresh, len(s.order))}, s.mustRun(from, "list-keys").Lines)
 	}
-	s.statuses("", "alive", "alive", "alive", "alive")
+	s.awaitStatuses("", "alive", "alive", "alive", "alive")
 }
 
-// leaving lets one agent of each library leave and start again.
-func (s *serfs) leaving(t *testing.T) {
+// leave lets one agent of each library leave and start again.
+func (s *serfCluster) leave(t *testing.T) {
 	for i, name := range []string{"a2", "b2"} {
 		p := s.procs[name]
-		s.must(name, "leave")
+		s.mustRun(name, "leave")
 		want := []string{"alive", "alive", "alive", "alive"}
 		want[2+i] = "left"
-		s.statuses(name, want...)
+		s.awaitStatuses(name, want...)
 		p.command(t, "quit")
 		require.NoError(t, p.Wait(), "%s", &p.Log)
 		s.start(p.binary, name, p.ip)
-		s.must(name, "join", s.addr([]string{"b1", "a1"}[i]))
-		s.statuses("", "alive", "alive", "alive", "alive")
+		s.mustRun(name, "join", s.addr([]string{"b1", "a1"}[i]))
+		s.awaitStatuses("", "alive", "alive", "alive", "alive")
 	}
 }
 
 // reconnect kills one agent of each library. The others see it fail and continue to contact it.
 // It returns without a join, through its own snapshot and those of the others.
-func (s *serfs) reconnect(t *testing.T) {
+func (s *serfCluster) reconnect(t *testing.T) {
 	for i, name := range []string{"a2", "b2"} {
 		p := s.procs[name]
 		p.Kill()
 		want := []string{"alive", "alive", "alive", "alive"}
 		want[2+i] = "failed"
-		s.statuses(name, want...)
+		s.awaitStatuses(name, want...)
 		require.NoError(t, os.Remove(filepath.Join(s.dir, name+".snap")))
 		s.start(p.binary, name, p.ip)
-		s.statuses("", "alive", "alive", "alive", "alive")
+		s.awaitStatuses("", "alive", "alive", "alive", "alive")
 	}
 }

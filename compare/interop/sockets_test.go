@@ -21,12 +21,12 @@ import (
 // version that changes bytes (1, and any other). With -short it uses only a few settings.
 func TestSockets(t *testing.T) {
 	all := []setting{
-		{dressings[0], [2]uint8{2, 2}, [2]bool{true, true}},
-		{dressings[5], [2]uint8{5, 1}, [2]bool{true, false}},
+		{securityModes[0], [2]uint8{2, 2}, [2]bool{true, true}},
+		{securityModes[5], [2]uint8{5, 1}, [2]bool{true, false}},
 	}
 	if !testing.Short() {
 		all = nil
-		for _, d := range dressings {
+		for _, d := range securityModes {
 			for _, protocols := range [][2]uint8{{1, 1}, {2, 2}, {5, 5}, {1, 5}} {
 				all = append(all, setting{d, protocols, [2]bool{true, true}}, setting{d, protocols, [2]bool{false, true}})
 			}
@@ -35,13 +35,13 @@ func TestSockets(t *testing.T) {
 	for i, s := range all {
 		t.Run(s.String(), func(t *testing.T) {
 			t.Parallel()
-			socketLife(t, s, i)
+			runSocketLifecycle(t, s, i)
 		})
 	}
 }
 
-// servePage lets a node of this library share its port with a server that has no pages.
-func servePage(t *testing.T, config *memberlist.Config) {
+// sharePortWithHTTP lets a node of this library share its port with a server that has no pages.
+func sharePortWithHTTP(t *testing.T, config *memberlist.Config) {
 	transport, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{
 		BindAddrs: []string{config.BindAddr}, BindPort: config.BindPort, Logger: log.New(io.Discard, "", 0),
 	})
@@ -60,7 +60,7 @@ func freePort(t *testing.T, ip string) int {
 	return l.Addr().(*net.TCPAddr).Port
 }
 
-func socketLife(t *testing.T, s setting, index int) {
+func runSocketLifecycle(t *testing.T, s setting, index int) {
 	c := newCluster(t)
 	defer func() {
 		for _, p := range c.running() {
@@ -77,35 +77,35 @@ func socketLife(t *testing.T, s setting, index int) {
 		opts.ProbeInterval, opts.ProbeTimeout = time.Second, 500*time.Millisecond
 		opts.TCPTimeout = 10 * time.Second // the machine may be busy
 		if side == 1 {
-			opts.Adjust = func(config any) { servePage(t, config.(*memberlist.Config)) }
+			opts.Adjust = func(config any) { sharePortWithHTTP(t, config.(*memberlist.Config)) }
 		}
-		c.add([]node.Library{theirs, ourside}[side], opts)
+		c.add([]node.Library{theirs, thisLibrary}[side], opts)
 		if i > 0 {
 			c.join(c.peers[i], c.peers[i-1])
 		}
 	}
-	const patience = 30 * time.Second
-	c.whole(patience)
+	const timeout = 30 * time.Second
+	c.awaitConvergence(timeout)
 	for _, i := range []int{1, 3} {
 		response, err := http.Get("http://" + net.JoinHostPort(ip(i), strconv.Itoa(bind)))
 		require.NoError(t, err)
 		require.Equal(t, http.StatusNotFound, response.StatusCode)
 		require.NoError(t, response.Body.Close())
 	}
-	c.socketMessages(patience)
-	c.socketUpdate(patience)
+	c.socketMessages(timeout)
+	c.socketUpdate(timeout)
 	for _, p := range c.running() {
 		p.App.Broadcast("broadcast of " + p.Name)
 	}
-	c.within(patience, "broadcasts everywhere", func() bool {
+	c.waitFor(timeout, "broadcasts everywhere", func() bool {
 		return every(c.running(), func(p *peer) bool { return p.App.Broadcasts() == len(c.peers) })
 	})
-	c.noLeaves(nil)
-	c.noComplaints()
-	c.socketDeath(patience)
+	c.requireNoLeaves(nil)
+	c.requireNoWarnings()
+	c.socketCrashAndLeave(timeout)
 }
 
-func (c *cluster) socketMessages(patience time.Duration) {
+func (c *cluster) socketMessages(timeout time.Duration) {
 	c.t.Helper()
 	for _, from := range c.running() {
 		for _, to := range c.others(from) {
@@ -115,7 +115,7 @@ func (c *cluster) socketMessages(patience time.Duration) {
 			require.NoError(c.t, from.SendBestEffort(to.Name, node.Direct(small)))
 			require.NoError(c.t, from.SendBestEffort(to.Name, node.Direct(packet)))
 			require.NoError(c.t, from.SendReliable(to.Name, node.Direct(stream)))
-			c.within(patience, "messages from "+from.Name+" to "+to.Name, func() bool {
+			c.waitFor(timeout, "messages from "+from.Name+" to "+to.Name, func() bool {
 				return to.App.DirectCount(small) == 1 && to.App.DirectCount(packet) == 1 && to.App.DirectCount(stream) == 1
 			})
 			_, err := from.Ping(to.Name)
@@ -124,13 +124,13 @@ func (c *cluster) socketMessages(patience time.Duration) {
 	}
 }
 
-func (c *cluster) socketUpdate(patience time.Duration) {
+func (c *cluster) socketUpdate(timeout time.Duration) {
 	c.t.Helper()
 	for _, p := range c.peers[:2] {
 		meta := strings.Repeat(p.Name, 256)
 		p.App.SetMeta(meta)
-		require.NoError(c.t, p.Update(patience))
-		c.within(patience, "new meta of "+p.Name, func() bool {
+		require.NoError(c.t, p.Update(timeout))
+		c.waitFor(timeout, "new meta of "+p.Name, func() bool {
 			return every(c.others(p), func(o *peer) bool {
 				events := o.App.Events(p.Name)
 				return events[len(events)-1].Node.Meta == meta
@@ -139,23 +139,23 @@ func (c *cluster) socketUpdate(patience time.Duration) {
 	}
 }
 
-// socketDeath kills one node of each library and restarts it. Then the others leave.
-func (c *cluster) socketDeath(patience time.Duration) {
+// socketCrashAndLeave kills one node of each library and restarts it. Then the others leave.
+func (c *cluster) socketCrashAndLeave(timeout time.Duration) {
 	c.t.Helper()
 	victims := c.peers[2:]
 	for _, p := range victims {
 		c.kill(p)
 	}
-	c.whole(patience)
+	c.awaitConvergence(timeout)
 	for i, p := range victims {
 		c.start(p)
 		c.join(p, c.peers[1-i])
 	}
-	c.whole(patience)
+	c.awaitConvergence(timeout)
 	for _, p := range victims {
 		require.Equal(c.t, len(c.peers), p.App.Broadcasts(), "what happened meanwhile")
-		require.NoError(c.t, p.Leave(patience))
+		require.NoError(c.t, p.Leave(timeout))
 		c.kill(p)
-		c.whole(patience)
+		c.awaitConvergence(timeout)
 	}
 }

@@ -17,33 +17,33 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/wire"
 )
 
-// quiet returns options for a node without background work.
-func quiet(o node.Options) node.Options {
+// withoutPeriodicTasks returns options for a node without background work.
+func withoutPeriodicTasks(o node.Options) node.Options {
 	o.ProbeInterval, o.GossipInterval, o.PushPullInterval = time.Hour, time.Hour, time.Hour
 	return o
 }
 
-// TestManyStates sends the states of 300 nodes from one library to the other in one push/pull.
+// TestPushPullTransfersManyMembers sends the states of 300 nodes from one library to the other in one push/pull.
 // It does this in each setting of the matrix and in both directions.
-func TestManyStates(t *testing.T) {
-	for _, s := range chosen() {
-		for side, libs := range [][2]node.Library{{theirs, ourside}, {ourside, theirs}} {
+func TestPushPullTransfersManyMembers(t *testing.T) {
+	for _, s := range pairwiseSettings() {
+		for side, libs := range [][2]node.Library{{theirs, thisLibrary}, {thisLibrary, theirs}} {
 			t.Run(fmt.Sprintf("%v/%s to %s", s, libs[0].Name(), libs[1].Name()), func(t *testing.T) {
 				t.Parallel()
 				synctest.Test(t, func(t *testing.T) {
-					handOver(t, libs[0], libs[1], s, s.options(side, "holder"), s.options(1-side, "joiner"))
+					transferStates(t, libs[0], libs[1], s, s.options(side, "holder"), s.options(1-side, "joiner"))
 				})
 			})
 		}
 	}
 }
 
-func handOver(t *testing.T, holderLib, joinerLib node.Library, s setting, holderOpts, joinerOpts node.Options) {
+func transferStates(t *testing.T, holderLib, joinerLib node.Library, s setting, holderOpts, joinerOpts node.Options) {
 	c := newCluster(t)
 	defer c.stop()
-	holder := c.add(holderLib, quiet(holderOpts))
-	joiner := c.add(joinerLib, quiet(joinerOpts))
-	want := teach(t, c, holder, 300, s)
+	holder := c.add(holderLib, withoutPeriodicTasks(holderOpts))
+	joiner := c.add(joinerLib, withoutPeriodicTasks(joinerOpts))
+	want := injectMembers(t, c, holder, 300, s)
 
 	holder.App.SetState(strings.Repeat("state", 20000))
 	c.join(joiner, holder)
@@ -55,11 +55,11 @@ func handOver(t *testing.T, holderLib, joinerLib node.Library, s setting, holder
 	require.Equal(t, want, got)
 	require.Len(t, joiner.App.Events(""), 302)
 	require.Equal(t, []node.State{{Prefix: strings.Repeat("state", 20000), Join: true}}, joiner.App.States())
-	c.noComplaints()
+	c.requireNoWarnings()
 }
 
-// teach adds many members to a node, with a push/pull that neither library has written.
-func teach(t *testing.T, c *cluster, p *peer, count int, s setting) map[string]node.Member {
+// injectMembers adds many members to a node, with a push/pull that neither library has written.
+func injectMembers(t *testing.T, c *cluster, p *peer, count int, s setting) map[string]node.Member {
 	var states []wire.Member
 	want := make(map[string]node.Member)
 	for i := range count {
@@ -91,6 +91,6 @@ func teach(t *testing.T, c *cluster, p *peer, count int, s setting) map[string]n
 	require.NoError(t, err)
 	_, err = io.Copy(io.Discard, conn)
 	require.NoError(t, err)
-	c.within(time.Second, "states are merged", func() bool { return len(p.Members()) == count+1 })
+	c.waitFor(time.Second, "states are merged", func() bool { return len(p.Members()) == count+1 })
 	return want
 }

@@ -12,22 +12,22 @@ import (
 // TestStreamOnlyTransport runs a mixed cluster whose transports send packets over streams, as
 // in programs that use only TCP or TLS.
 func TestStreamOnlyTransport(t *testing.T) {
-	inEachDressing(t, dressings, func(t *testing.T, s setting) {
-		c := mixed(t, 6, func(side int, name string) node.Options {
+	runEachSecurityMode(t, securityModes, func(t *testing.T, s setting) {
+		c := newMixedCluster(t, 6, func(side int, name string) node.Options {
 			o := s.options(side, name)
 			o.Streams, o.DisableTcpPings = true, true
 			return o
 		})
 		defer c.stop()
-		c.restsWell()
+		c.requireStable()
 		for _, victim := range c.peers[4:] {
 			c.kill(victim)
-			c.whole(time.Minute)
+			c.awaitConvergence(time.Minute)
 		}
 		for _, p := range c.peers[2:4] {
 			require.NoError(t, p.Leave(10*time.Second))
 			c.kill(p)
-			c.whole(time.Minute)
+			c.awaitConvergence(time.Minute)
 		}
 	})
 }

@@ -9,30 +9,30 @@ import (
 	"github.com/memberlist/memberlist/compare/interop/wiretap"
 )
 
-// traffic observes the simulated network. It records which types of messages each side has sent
+// trafficMonitor observes the simulated network. It records which types of messages each side has sent
 // to which side. In a life the odd addresses are theirs, and the even ones ours.
-type traffic struct {
+type trafficMonitor struct {
 	setting
 
-	mu         sync.Mutex
-	seen       map[passage]int
-	compressed map[byte]bool // whether a side has sent a compressed packet
-	checked    map[byte]bool // whether it has sent one with a checksum
-	problems   []string
+	mu          sync.Mutex
+	seen        map[flow]int
+	compressed  map[byte]bool // whether a side has sent a compressed packet
+	checksummed map[byte]bool // whether it has sent one with a checksum
+	problems    []string
 }
 
-// passage is a message type from one side to the other.
-type passage struct {
+// flow is a message type from one side to the other.
+type flow struct {
 	kind     byte
 	from, to byte
 }
 
-func watch(net *simnet.Network, s setting) *traffic {
-	tr := &traffic{
-		setting: s, seen: make(map[passage]int),
-		compressed: make(map[byte]bool), checked: make(map[byte]bool),
+func monitorTraffic(net *simnet.Network, s setting) *trafficMonitor {
+	tr := &trafficMonitor{
+		setting: s, seen: make(map[flow]int),
+		compressed: make(map[byte]bool), checksummed: make(map[byte]bool),
 	}
-	net.Watch(tr.packet)
+	net.Watch(tr.observe)
 	return tr
 }
 
@@ -43,8 +43,8 @@ func sideOf(a netip.AddrPort) byte {
 	return 'b'
 }
 
-func (tr *traffic) packet(from, to netip.AddrPort, b []byte) {
-	p, err := wiretap.Open(b, tr.keys)
+func (tr *trafficMonitor) observe(from, to netip.AddrPort, b []byte) {
+	p, err := wiretap.Decode(b, tr.keys)
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
 	if err != nil {
@@ -52,46 +52,46 @@ func (tr *traffic) packet(from, to netip.AddrPort, b []byte) {
 		return
 	}
 	if from.Addr().As4()[3] <= 6 { // nodes that were added later have a name of the other side
-		tr.dressed(from, p)
+		tr.checkFraming(from, p)
 	}
 	for _, kind := range p.Types() {
-		tr.seen[passage{kind, sideOf(from), sideOf(to)}]++
+		tr.seen[flow{kind, sideOf(from), sideOf(to)}]++
 	}
 }
 
-// dressed checks that a packet has the label and the encryption of the setting. The caller has
+// checkFraming checks that a packet has the label and the encryption of the setting. The caller has
 // already opened it with the keys.
-func (tr *traffic) dressed(from netip.AddrPort, p wiretap.Packet) {
+func (tr *trafficMonitor) checkFraming(from netip.AddrPort, p wiretap.Packet) {
 	side := sideOf(from)
 	tr.compressed[side] = tr.compressed[side] || p.Compressed
-	tr.checked[side] = tr.checked[side] || p.Checked
+	tr.checksummed[side] = tr.checksummed[side] || p.Checksummed
 	if p.Label != tr.label {
 		tr.problems = append(tr.problems, fmt.Sprintf("%v: label %q", from, p.Label))
 	}
-	seal := byte(1)
+	version := byte(1)
 	if tr.protocols[side-'a'] == 1 {
-		seal = 0
+		version = 0
 	}
-	if p.Sealed && p.SealedAs != seal {
-		tr.problems = append(tr.problems, fmt.Sprintf("%v: sealed as version %d", from, p.SealedAs))
+	if p.Encrypted && p.EncryptionVersion != version {
+		tr.problems = append(tr.problems, fmt.Sprintf("%v: sealed as version %d", from, p.EncryptionVersion))
 	}
 }
 
-func (tr *traffic) reset() {
+func (tr *trafficMonitor) reset() {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
 	clear(tr.seen)
 }
 
 // count returns the number of messages of a type that one side has sent to the other.
-func (tr *traffic) count(kind, from, to byte) int {
+func (tr *trafficMonitor) count(kind, from, to byte) int {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
-	return tr.seen[passage{kind, from, to}]
+	return tr.seen[flow{kind, from, to}]
 }
 
 // suspicions returns the number of accusations that all nodes have sent.
-func (tr *traffic) suspicions() int {
+func (tr *trafficMonitor) suspicions() int {
 	sum := 0
 	for _, from := range []byte("ab") {
 		for _, to := range []byte("ab") {

@@ -23,7 +23,7 @@ import (
 // namespace. The methods cause faults and record them in the account.
 type Cluster struct {
 	*network
-	*account
+	*groundTruth
 	rand    *rand.Rand // the same choices for both libraries
 	library string
 	logs    io.Writer
@@ -31,20 +31,20 @@ type Cluster struct {
 
 	processes []*process // nil for nodes without a process
 	addresses []string   // of all nodes, running or not
-	foreign   int        // so many nodes, the last ones, have the other library
+	numTheirs int        // so many nodes, the last ones, have the other library
 	victims   []int      // the nodes that a fault chose; written with mu held
 
-	mu     sync.Mutex
-	broken error // the first error of the lab or of a process
+	mu       sync.Mutex
+	firstErr error // the first error of the lab or of a process
 }
 
 // process is one process of a node.
 type process struct {
-	command *exec.Cmd
-	input   io.WriteCloser
-	answers chan message
-	ending  chan struct{} // closed when it is supposed to end
-	ended   chan struct{}
+	command      *exec.Cmd
+	input        io.WriteCloser
+	responses    chan message
+	exitExpected chan struct{} // closed when it is supposed to end
+	exited       chan struct{}
 }
 
 func nodeName(node int) string { return fmt.Sprintf("n%02d", node) }
@@ -55,20 +55,20 @@ func newCluster(ctx context.Context, library string, size int, random *rand.Rand
 }
 
 // newMixedCluster does the same, but the last nodes are of hashicorp/memberlist.
-func newMixedCluster(ctx context.Context, library string, size, foreign int, random *rand.Rand, logs io.Writer) (*Cluster, error) {
+func newMixedCluster(ctx context.Context, library string, size, numTheirs int, random *rand.Rand, logs io.Writer) (*Cluster, error) {
 	network, err := newNetwork(size)
 	if err != nil {
 		return nil, err
 	}
 	c := &Cluster{
-		network: network, account: newAccount(size), rand: random,
-		library: library, foreign: foreign, logs: logs, ctx: ctx, processes: make([]*process, size),
+		network: network, groundTruth: newGroundTruth(size), rand: random,
+		library: library, numTheirs: numTheirs, logs: logs, ctx: ctx, processes: make([]*process, size),
 	}
 	for node := range size {
 		c.addresses = append(c.addresses, addressOf(node))
 	}
 	c.start(c.all()...)
-	if !c.awaitRight(0, time.Minute) {
+	if !c.awaitConvergence(0, time.Minute) {
 		c.close()
 		return nil, fmt.Errorf("%d nodes did not find each other in a minute: %w", size, c.err())
 	}
@@ -80,13 +80,13 @@ func (c *Cluster) close() {
 	c.network.close()
 }
 
-// Unavailable is the error of a fault that this machine does not support.
-type Unavailable struct{ error }
+// UnsupportedError is the error of a fault that this machine does not support.
+type UnsupportedError struct{ error }
 
-// try records an error as Unavailable.
-func (c *Cluster) try(err error) {
+// failUnsupported records an error as Unavailable.
+func (c *Cluster) failUnsupported(err error) {
 	if err != nil {
-		c.fail(Unavailable{err})
+		c.fail(UnsupportedError{err})
 	}
 }
 
@@ -94,8 +94,8 @@ func (c *Cluster) try(err error) {
 func (c *Cluster) fail(err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.broken == nil {
-		c.broken = err
+	if c.firstErr == nil {
+		c.firstErr = err
 	}
 }
 
@@ -106,7 +106,7 @@ func (c *Cluster) err() error {
 	if c.ctx.Err() != nil {
 		return c.ctx.Err()
 	}
-	return c.broken
+	return c.firstErr
 }
 
 // wait waits for the given time, or until the run is interrupted.
@@ -117,12 +117,12 @@ func (c *Cluster) wait(d time.Duration) {
 	}
 }
 
-// awaitRight waits until all views have been right for the given time, starting now. It reports
+// awaitConvergence waits until all views have been right for the given time, starting now. It reports
 // whether this happened within the limit.
-func (c *Cluster) awaitRight(lasting, limit time.Duration) bool {
+func (c *Cluster) awaitConvergence(stableFor, limit time.Duration) bool {
 	start := time.Now()
-	for time.Since(start) < limit+lasting && c.err() == nil {
-		if since := c.right(); !since.IsZero() && time.Since(since) >= lasting && time.Since(start) >= lasting {
+	for time.Since(start) < limit+stableFor && c.err() == nil {
+		if since := c.convergedSince(); !since.IsZero() && time.Since(since) >= stableFor && time.Since(start) >= stableFor {
 			return true
 		}
 		c.wait(50 * time.Millisecond)
@@ -152,7 +152,7 @@ func (c *Cluster) pick(count int) (picked, others []int) {
 func (c *Cluster) start(nodes ...int) {
 	for _, node := range nodes {
 		spec := nodeSpec{Library: c.library, Name: nodeName(node), Address: c.addresses[node], Log: c.logs != nil}
-		if node >= len(c.addresses)-c.foreign {
+		if node >= len(c.addresses)-c.numTheirs {
 			spec.Library = theirs.Library{}.Name()
 		}
 		for seed := range min(3, len(c.addresses)) {
@@ -160,15 +160,15 @@ func (c *Cluster) start(nodes ...int) {
 				spec.Seeds = append(spec.Seeds, c.addresses[seed])
 			}
 		}
-		p := &process{answers: make(chan message, 1), ending: make(chan struct{}), ended: make(chan struct{})}
+		p := &process{responses: make(chan message, 1), exitExpected: make(chan struct{}), exited: make(chan struct{})}
 		output, err := c.launch(p, c.namespaces[node], spec)
 		if err != nil {
 			c.fail(err)
 			return
 		}
 		c.processes[node] = p
-		c.started(node, spec.Address)
-		go c.listen(node, p, output)
+		c.recordStart(node, spec.Address)
+		go c.readOutput(node, p, output)
 	}
 }
 
@@ -188,37 +188,37 @@ func (c *Cluster) launch(p *process, namespace string, spec nodeSpec) (output io
 	return output, p.command.Start()
 }
 
-// listen reads the messages of a process until it ends.
-func (c *Cluster) listen(node int, p *process, output io.Reader) {
-	defer close(p.ended)
+// readOutput reads the messages of a process until it ends.
+func (c *Cluster) readOutput(node int, p *process, output io.Reader) {
+	defer close(p.exited)
 	for lines := json.NewDecoder(output); ; {
 		var line message
 		if lines.Decode(&line) != nil {
 			break
 		}
 		switch {
-		case p.isEnding():
+		case p.isExitExpected():
 		case line.Usage != nil:
-			p.answers <- line
+			p.responses <- line
 		default:
-			c.told(node, line.Member, line.Address)
+			c.recordEvent(node, line.Member, line.Address)
 		}
 	}
-	if err := p.command.Wait(); !p.isEnding() {
+	if err := p.command.Wait(); !p.isExitExpected() {
 		c.fail(fmt.Errorf("the process of %s ended by itself: %v", nodeName(node), err))
 	}
 }
 
-func (p *process) isEnding() bool {
+func (p *process) isExitExpected() bool {
 	select {
-	case <-p.ending:
+	case <-p.exitExpected:
 		return true
 	default:
 		return false
 	}
 }
 
-func numberOf(name string) int {
+func nodeIndex(name string) int {
 	number, err := strconv.Atoi(strings.TrimPrefix(name, "n"))
 	if err != nil {
 		panic("a node has the name " + name)
@@ -232,14 +232,14 @@ func (c *Cluster) kill(nodes ...int) {
 	for _, node := range nodes {
 		if p := c.processes[node]; p != nil {
 			c.processes[node] = nil
-			close(p.ending)
+			close(p.exitExpected)
 			p.command.Process.Kill()
-			c.killed(node)
+			c.recordKill(node)
 			ending = append(ending, p)
 		}
 	}
 	for _, p := range ending {
-		<-p.ended
+		<-p.exited
 	}
 }
 
@@ -252,9 +252,9 @@ func (c *Cluster) signal(signal syscall.Signal, nodes ...int) {
 	}
 }
 
-// mostUsed returns the maximum usage over all nodes. Since nothing else happens at this time,
+// maxUsage returns the maximum usage over all nodes. Since nothing else happens at this time,
 // it also checks that the member lists of the nodes agree with their events.
-func (c *Cluster) mostUsed() (most Usage) {
+func (c *Cluster) maxUsage() (most Usage) {
 	for _, p := range c.processes {
 		if p != nil {
 			fmt.Fprintln(p.input)
@@ -270,14 +270,14 @@ func (c *Cluster) mostUsed() (most Usage) {
 			continue
 		}
 		select {
-		case answer := <-p.answers:
-			most.Goroutines = max(most.Goroutines, answer.Usage.Goroutines)
-			most.Heap = max(most.Heap, answer.Usage.Heap)
+		case response := <-p.responses:
+			most.Goroutines = max(most.Goroutines, response.Usage.Goroutines)
+			most.Heap = max(most.Heap, response.Usage.Heap)
 			most.Files = max(most.Files, len(files))
-			if lasting(c.right()) {
-				c.fail(c.lists(node, answer.Members))
+			if isPastGracePeriod(c.convergedSince()) {
+				c.fail(c.checkMembers(node, response.Members))
 			}
-		case <-p.ended:
+		case <-p.exited:
 		case <-c.ctx.Done():
 		}
 	}

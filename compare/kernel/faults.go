@@ -15,8 +15,8 @@ import (
 // A fault affects a cluster for some time. It chooses the affected nodes itself.
 type fault func(c *Cluster, d time.Duration)
 
-// kills kills nodes one after the other.
-func kills(count int) fault {
+// killNodes kills nodes one after the other.
+func killNodes(count int) fault {
 	return func(c *Cluster, d time.Duration) {
 		nodes, _ := c.pick(count)
 		for _, node := range nodes {
@@ -26,16 +26,16 @@ func kills(count int) fault {
 	}
 }
 
-// leaves lets nodes leave, and starts them again after some time.
-func leaves(count int) fault {
+// leaveAndRestart lets nodes leave, and starts them again after some time.
+func leaveAndRestart(count int) fault {
 	return func(c *Cluster, d time.Duration) {
 		nodes, _ := c.pick(count)
 		for _, node := range nodes {
 			p := c.processes[node]
-			close(p.ending)
-			c.killed(node)
+			close(p.exitExpected)
+			c.recordKill(node)
 			fmt.Fprintln(p.input, leaveLine)
-			<-p.ended
+			<-p.exited
 			c.processes[node] = nil
 		}
 		c.wait(d)
@@ -43,8 +43,8 @@ func leaves(count int) fault {
 	}
 }
 
-// restarts kills nodes and starts them again after some time.
-func restarts(count int) fault {
+// restartNodes kills nodes and starts them again after some time.
+func restartNodes(count int) fault {
 	return func(c *Cluster, d time.Duration) {
 		nodes, _ := c.pick(count)
 		c.kill(nodes...)
@@ -53,43 +53,43 @@ func restarts(count int) fault {
 	}
 }
 
-// moves restarts nodes at other addresses.
-func moves(count int) fault {
+// restartAtNewAddress restarts nodes at other addresses.
+func restartAtNewAddress(count int) fault {
 	return func(c *Cluster, d time.Duration) {
 		nodes, _ := c.pick(count)
 		c.kill(nodes...)
 		for _, node := range nodes {
 			old := c.addresses[node]
 			c.addresses[node] = fmt.Sprintf("10.0.%d.%d", 1+c.rand.IntN(250), node+1)
-			c.try(ip(c.namespaces[node], "address delete "+old+"/16 dev eth0", "address add "+c.addresses[node]+"/16 dev eth0"))
+			c.failUnsupported(ip(c.namespaces[node], "address delete "+old+"/16 dev eth0", "address add "+c.addresses[node]+"/16 dev eth0"))
 		}
 		c.wait(d)
 		c.start(nodes...)
 	}
 }
 
-// stops stops the processes of nodes. Later they continue as if nothing had happened.
-func stops(count int) fault {
+// stallNodes stops the processes of nodes. Later they continue as if nothing had happened.
+func stallNodes(count int) fault {
 	return func(c *Cluster, d time.Duration) {
 		nodes, _ := c.pick(count)
 		for _, node := range nodes {
-			c.stopped(node, true)
+			c.recordStopped(node, true)
 		}
 		c.signal(syscall.SIGSTOP, nodes...)
 		c.wait(d)
 		c.signal(syscall.SIGCONT, nodes...)
 		for _, node := range nodes {
-			c.stopped(node, false)
+			c.recordStopped(node, false)
 		}
 	}
 }
 
-// starves lets some nodes run for only 50 ms of each second, each at a different moment, like a
+// starveCPU lets some nodes run for only 50 ms of each second, each at a different moment, like a
 // quota of processor time. They count as running.
-func starves(count int) fault { return stutters(count, time.Second, 50*time.Millisecond) }
+func starveCPU(count int) fault { return stallPeriodically(count, time.Second, 50*time.Millisecond) }
 
-// stutters lets some nodes run for only a part of each period.
-func stutters(count int, period, part time.Duration) fault {
+// stallPeriodically lets some nodes run for only a part of each period.
+func stallPeriodically(count int, period, part time.Duration) fault {
 	return func(c *Cluster, d time.Duration) {
 		nodes, _ := c.pick(count)
 		end := time.Now().Add(d)
@@ -108,128 +108,128 @@ func stutters(count int, period, part time.Duration) fault {
 	}
 }
 
-// limitsFiles prevents nodes from opening files and sockets, and from accepting streams.
-func limitsFiles(count int) fault {
+// exhaustFiles prevents nodes from opening files and sockets, and from accepting streams.
+func exhaustFiles(count int) fault {
 	return func(c *Cluster, d time.Duration) {
 		nodes, _ := c.pick(count)
 		before := make([]unix.Rlimit, count)
 		for i, node := range nodes {
 			pid := c.processes[node].command.Process.Pid
-			c.try(unix.Prlimit(pid, unix.RLIMIT_NOFILE, nil, &before[i]))
-			c.try(unix.Prlimit(pid, unix.RLIMIT_NOFILE, &unix.Rlimit{Max: before[i].Max}, nil))
+			c.failUnsupported(unix.Prlimit(pid, unix.RLIMIT_NOFILE, nil, &before[i]))
+			c.failUnsupported(unix.Prlimit(pid, unix.RLIMIT_NOFILE, &unix.Rlimit{Max: before[i].Max}, nil))
 		}
 		c.wait(d)
 		for i, node := range nodes {
-			c.try(unix.Prlimit(c.processes[node].command.Process.Pid, unix.RLIMIT_NOFILE, &before[i], nil))
+			c.failUnsupported(unix.Prlimit(c.processes[node].command.Process.Pid, unix.RLIMIT_NOFILE, &before[i], nil))
 		}
 	}
 }
 
-// parts separates some nodes from the others.
-func parts(count int) fault {
+// partition separates some nodes from the others.
+func partition(count int) fault {
 	return func(c *Cluster, d time.Duration) {
 		group, others := c.pick(count)
-		c.together(func(i, j int) bool { return slices.Contains(group, i) == slices.Contains(group, j) })
-		c.filterFor(d, between(group, others)+"drop", between(others, group)+"drop")
-		c.together(func(int, int) bool { return true })
+		c.setReachable(func(i, j int) bool { return slices.Contains(group, i) == slices.Contains(group, j) })
+		c.filterFor(d, matchFrames(group, others)+"drop", matchFrames(others, group)+"drop")
+		c.setReachable(func(int, int) bool { return true })
 	}
 }
 
-// unplugs turns off the network interfaces of nodes.
-func unplugs(count int) fault {
+// disableInterfaces turns off the network interfaces of nodes.
+func disableInterfaces(count int) fault {
 	return func(c *Cluster, d time.Duration) {
 		nodes, _ := c.pick(count)
-		c.together(func(i, j int) bool { return i == j || !slices.Contains(nodes, i) && !slices.Contains(nodes, j) })
+		c.setReachable(func(i, j int) bool { return i == j || !slices.Contains(nodes, i) && !slices.Contains(nodes, j) })
 		for _, node := range nodes {
-			c.try(ip(c.namespaces[node], "link set eth0 down"))
+			c.failUnsupported(ip(c.namespaces[node], "link set eth0 down"))
 		}
 		c.wait(d)
 		for _, node := range nodes {
-			c.try(ip(c.namespaces[node], "link set eth0 up"))
+			c.failUnsupported(ip(c.namespaces[node], "link set eth0 up"))
 		}
-		c.together(func(int, int) bool { return true })
+		c.setReachable(func(int, int) bool { return true })
 	}
 }
 
-// loses drops a percentage of all packets, independently of each other.
-func loses(percent int) fault {
+// dropPackets drops a percentage of all packets, independently of each other.
+func dropPackets(percent int) fault {
 	return func(c *Cluster, d time.Duration) {
 		c.filterFor(d, fmt.Sprintf("numgen random mod 100 < %d drop", percent))
 	}
 }
 
-// cuts prevents nodes from sending to the same number of other nodes, which can still reach
+// blockOneWay prevents nodes from sending to the same number of other nodes, which can still reach
 // them. All nodes can still reach each other through the remaining ones.
-func cuts(count int) fault {
+func blockOneWay(count int) fault {
 	return func(c *Cluster, d time.Duration) {
 		from, others := c.pick(count)
-		c.filterFor(d, between(from, others[:count])+"drop")
+		c.filterFor(d, matchFrames(from, others[:count])+"drop")
 	}
 }
 
-// mutes drops a percentage of all that some nodes send.
-func mutes(count, percent int) fault {
+// dropOutbound drops a percentage of all that some nodes send.
+func dropOutbound(count, percent int) fault {
 	return func(c *Cluster, d time.Duration) {
 		nodes, _ := c.pick(count)
 		part := ""
 		if percent < 100 {
 			part = fmt.Sprintf("numgen random mod 100 < %d ", percent)
 		}
-		c.filterFor(d, between(nodes, c.all())+part+"drop")
+		c.filterFor(d, matchFrames(nodes, c.all())+part+"drop")
 	}
 }
 
-// closesTCP drops all segments from and to some nodes.
-func closesTCP(count int) fault {
+// blockTCP drops all segments from and to some nodes.
+func blockTCP(count int) fault {
 	return func(c *Cluster, d time.Duration) {
 		nodes, others := c.pick(count)
-		c.filterFor(d, between(nodes, c.all())+"ip protocol tcp drop", between(others, nodes)+"ip protocol tcp drop")
+		c.filterFor(d, matchFrames(nodes, c.all())+"ip protocol tcp drop", matchFrames(others, nodes)+"ip protocol tcp drop")
 	}
 }
 
-// closesUDP drops all datagrams from and to some nodes, which can still open streams.
-func closesUDP(count int) fault {
+// blockUDP drops all datagrams from and to some nodes, which can still open streams.
+func blockUDP(count int) fault {
 	return func(c *Cluster, d time.Duration) {
 		nodes, others := c.pick(count)
-		c.filterFor(d, between(nodes, c.all())+"ip protocol udp drop", between(others, nodes)+"ip protocol udp drop")
+		c.filterFor(d, matchFrames(nodes, c.all())+"ip protocol udp drop", matchFrames(others, nodes)+"ip protocol udp drop")
 	}
 }
 
-// swallowsTCP drops all segments, so attempts to connect get no answer.
-func swallowsTCP(c *Cluster, d time.Duration) { c.filterFor(d, "ip protocol tcp drop") }
+// blackholeTCP drops all segments, so attempts to connect get no answer.
+func blackholeTCP(c *Cluster, d time.Duration) { c.filterFor(d, "ip protocol tcp drop") }
 
-// refusesTCP answers all segments with a reset.
-func refusesTCP(c *Cluster, d time.Duration) {
-	c.filterInputs(reset)
+// rejectTCP answers all segments with a reset.
+func rejectTCP(c *Cluster, d time.Duration) {
+	c.filterInputs(tcpResetRule)
 	c.wait(d)
 	c.filterInputs()
 }
 
-// reset is the rule for that. Resets themselves have to arrive.
-const reset = "tcp flags & rst == 0 reject with tcp reset"
+// tcpResetRule is the rule for that. Resets themselves have to arrive.
+const tcpResetRule = "tcp flags & rst == 0 reject with tcp reset"
 
 // filterInputs replaces the rules for the packets that the nodes receive.
 func (c *Cluster) filterInputs(rules ...string) {
 	for node := range c.namespaces {
-		c.try(c.filterInput(node, rules...))
+		c.failUnsupported(c.filterInput(node, rules...))
 	}
 }
 
-// delays delays each packet by a random time, and delivers some of them twice.
-func delays(most time.Duration, duplicates float64) fault {
+// delayPackets delays each packet by a random time, and delivers some of them twice.
+func delayPackets(most time.Duration, duplicates float64) fault {
 	return func(c *Cluster, d time.Duration) {
 		restore, err := c.replaceBridge(switchSpec{MaxDelay: most, Duplicates: duplicates})
 		if err != nil {
-			c.try(err)
+			c.failUnsupported(err)
 			return
 		}
 		c.wait(d)
-		c.try(restore())
+		c.failUnsupported(restore())
 	}
 }
 
-// random runs the faults one after the other, with pauses.
-func random(faults ...fault) fault {
+// randomSequence runs the faults one after the other, with pauses.
+func randomSequence(faults ...fault) fault {
 	return func(c *Cluster, d time.Duration) {
 		between := func(low, high int) time.Duration {
 			return time.Duration(low+c.rand.IntN(high-low)) * time.Second
@@ -242,7 +242,7 @@ func random(faults ...fault) fault {
 
 // filterFor applies rules to the bridge for some time.
 func (c *Cluster) filterFor(d time.Duration, rules ...string) {
-	c.try(c.filter(rules...))
+	c.failUnsupported(c.filter(rules...))
 	c.wait(d)
-	c.try(c.filter())
+	c.failUnsupported(c.filter())
 }

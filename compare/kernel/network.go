@@ -20,8 +20,8 @@ import (
 // one.
 const namespacePrefix = "memberlist-"
 
-// Missing returns an error if this machine lacks something that the package needs.
-func Missing() error {
+// CheckRequirements returns an error if this machine lacks something that the package needs.
+func CheckRequirements() error {
 	if os.Geteuid() != 0 {
 		return errors.New("only root can make network namespaces")
 	}
@@ -45,11 +45,11 @@ type network struct {
 	namespaces []string // the namespaces of the nodes
 }
 
-var networks atomic.Int64
+var numNetworks atomic.Int64
 
 // newNetwork creates a network in which node i has the address addressOf(i).
 func newNetwork(size int) (*network, error) {
-	name := fmt.Sprintf("%s%d-%d", namespacePrefix, os.Getpid(), networks.Add(1))
+	name := fmt.Sprintf("%s%d-%d", namespacePrefix, os.Getpid(), numNetworks.Add(1))
 	n := &network{bridge: name}
 	commands := []string{"netns add " + n.bridge}
 	for i := range size {
@@ -125,8 +125,8 @@ func (n *network) filterInput(node int, rules ...string) error {
 	return nft(n.namespaces[node], "inet", "input", rules)
 }
 
-// between returns the first part of a rule for frames from some nodes to others.
-func between(from, to []int) string {
+// matchFrames returns the first part of a rule for frames from some nodes to others.
+func matchFrames(from, to []int) string {
 	return fmt.Sprintf("iifname { %s } oifname { %s } ", strings.Join(ports(from), ", "), strings.Join(ports(to), ", "))
 }
 

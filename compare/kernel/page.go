@@ -12,8 +12,8 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/report"
 )
 
-// names has the names of the libraries, in the order of [Result.outcomes].
-var names = [...]string{"v0.7.0", "here"}
+// libraryNames has the names of the libraries, in the order of [Result.outcomes].
+var libraryNames = [...]string{"v0.7.0", "here"}
 
 func (r Result) outcomes() [2]Outcome { return [2]Outcome{r.Theirs, r.Ours} }
 
@@ -22,25 +22,25 @@ func (r Result) String() string {
 	line := fmt.Sprintf("%s, %s:", r.Name, seconds(r.For))
 	for i, o := range r.outcomes() {
 		if o.Err != nil {
-			line += fmt.Sprintf(" %s: %v;", names[i], o.Err)
+			line += fmt.Sprintf(" %s: %v;", libraryNames[i], o.Err)
 		} else {
-			line += fmt.Sprintf(" %s: %d false deaths, all right after %s;", names[i], o.FalseDeaths, o.right())
+			line += fmt.Sprintf(" %s: %d false deaths, all right after %s;", libraryNames[i], o.FalsePositives, o.formatConvergence())
 		}
 	}
-	return line + fmt.Sprintf(" timers up to %d ms late", r.Late.Milliseconds())
+	return line + fmt.Sprintf(" timers up to %d ms late", r.MaxTimerDelay.Milliseconds())
 }
 
 // The goals for this library.
 const (
-	rightWithin = 15 * time.Second // after the last fault
-	moreFiles   = 8                // more than before the first fault; also for goroutines, since there may be open streams
-	moreHeap    = 1 << 20          // in bytes
+	maxConvergenceTime = 15 * time.Second // after the last fault
+	maxCountGrowth     = 8                // more than before the first fault; also for goroutines, since there may be open streams
+	maxHeapGrowth      = 1 << 20          // in bytes
 )
 
-// Misses returns the goals that this library has missed in a run.
-func (r Result) Misses() []string {
+// MissedGoals returns the goals that this library has missed in a run.
+func (r Result) MissedGoals() []string {
 	o := r.Ours
-	var unavailable Unavailable
+	var unavailable UnsupportedError
 	switch {
 	case errors.As(o.Err, &unavailable):
 		return nil
@@ -53,12 +53,12 @@ func (r Result) Misses() []string {
 			misses = append(misses, fmt.Sprintf(format, args...))
 		}
 	}
-	miss(o.FalseDeaths > 0, "%d false deaths", o.FalseDeaths)
-	miss(o.NeverRight, "some views never were right")
-	miss(o.Right > rightWithin, "the views were right after %.1f s", o.Right.Seconds())
-	miss(o.After.Goroutines > o.Before.Goroutines+moreFiles, "goroutines grew from %d to %d", o.Before.Goroutines, o.After.Goroutines)
-	miss(o.After.Files > o.Before.Files+moreFiles, "files grew from %d to %d", o.Before.Files, o.After.Files)
-	miss(o.After.Heap > o.Before.Heap+moreHeap, "the heap grew from %d to %d KiB", o.Before.Heap>>10, o.After.Heap>>10)
+	miss(o.FalsePositives > 0, "%d false deaths", o.FalsePositives)
+	miss(o.TimedOut, "some views never were right")
+	miss(o.ConvergenceTime > maxConvergenceTime, "the views were right after %.1f s", o.ConvergenceTime.Seconds())
+	miss(o.After.Goroutines > o.Before.Goroutines+maxCountGrowth, "goroutines grew from %d to %d", o.Before.Goroutines, o.After.Goroutines)
+	miss(o.After.Files > o.Before.Files+maxCountGrowth, "files grew from %d to %d", o.Before.Files, o.After.Files)
+	miss(o.After.Heap > o.Before.Heap+maxHeapGrowth, "the heap grew from %d to %d KiB", o.Before.Heap>>10, o.After.Heap>>10)
 	return misses
 }
 
@@ -79,37 +79,37 @@ same time on separate networks, and the same nodes get the same fault at the sam
 // Page returns results/kernel.txt, without its first line.
 func Page(o Options, results []Result) string {
 	page := &strings.Builder{}
-	fmt.Fprintf(page, intro, o.Size, grace.Seconds(), o.Quiet.Seconds(), o.Limit.Seconds())
+	fmt.Fprintf(page, intro, o.Size, gracePeriod.Seconds(), o.StableFor.Seconds(), o.Timeout.Seconds())
 	rows := [][]string{{"fault", "for", "false deaths: v0.7.0", "here", "all right after: v0.7.0", "here", "timers late"}}
 	for _, r := range results {
-		rows = append(rows, []string{r.Name, seconds(r.For), r.Theirs.deaths(), r.Ours.deaths(), r.Theirs.right(), r.Ours.right(),
-			fmt.Sprintf("%d ms", r.Late.Milliseconds())})
+		rows = append(rows, []string{r.Name, seconds(r.For), r.Theirs.formatFalsePositives(), r.Ours.formatFalsePositives(), r.Theirs.formatConvergence(), r.Ours.formatConvergence(),
+			fmt.Sprintf("%d ms", r.MaxTimerDelay.Milliseconds())})
 	}
-	page.WriteString(report.Table(1, rows...) + reportsIntro + firstReports(results) + usageIntro + usages(results))
-	writeMisses(page, results)
+	page.WriteString(report.Table(1, rows...) + detectionIntro + detectionTable(results) + usageIntro + usageTable(results))
+	writeMissedGoals(page, results)
 	return page.String()
 }
 
 func seconds(d time.Duration) string { return fmt.Sprintf("%.0f s", d.Seconds()) }
 
-func (o Outcome) deaths() string {
+func (o Outcome) formatFalsePositives() string {
 	if o.Err != nil {
 		return "–"
 	}
-	return fmt.Sprint(o.FalseDeaths)
+	return fmt.Sprint(o.FalsePositives)
 }
 
-func (o Outcome) right() string {
+func (o Outcome) formatConvergence() string {
 	switch {
 	case o.Err != nil:
 		return "–"
-	case o.NeverRight:
+	case o.TimedOut:
 		return "never"
 	}
-	return fmt.Sprintf("%.1f s", o.Right.Seconds())
+	return fmt.Sprintf("%.1f s", o.ConvergenceTime.Seconds())
 }
 
-const reportsIntro = `
+const detectionIntro = `
 ## First reports
 
 The time from the death of a process until the first node reports it. Kills are left out if a new
@@ -117,13 +117,13 @@ process started before the report.
 
 `
 
-// firstReports returns a table that shows how soon the deaths of killed processes were reported.
-func firstReports(results []Result) string {
+// detectionTable returns a table that shows how soon the deaths of killed processes were reported.
+func detectionTable(results []Result) string {
 	rows := [][]string{{"", "kills", "median", "longest"}}
-	for i, name := range names {
+	for i, name := range libraryNames {
 		var after []float64
 		for _, r := range results {
-			for _, d := range r.outcomes()[i].FirstReports {
+			for _, d := range r.outcomes()[i].DetectionTimes {
 				after = append(after, d.Seconds())
 			}
 		}
@@ -142,8 +142,8 @@ The highest figure of any node, before the fault → when all views were right a
 
 `
 
-// usages returns a table with the usage of resources by the processes.
-func usages(results []Result) string {
+// usageTable returns a table with the usage of resources by the processes.
+func usageTable(results []Result) string {
 	rows := [][]string{{"fault", "for", "goroutines: v0.7.0", "here", "heap in KiB: v0.7.0", "here", "files: v0.7.0", "here"}}
 	for _, r := range results {
 		row := []string{r.Name, seconds(r.For)}
@@ -169,13 +169,13 @@ process uses more and more memory, goroutines or files.
 
 `
 
-// writeMisses writes the goals that were missed, and the faults that this machine does not
+// writeMissedGoals writes the goals that were missed, and the faults that this machine does not
 // support.
-func writeMisses(page *strings.Builder, results []Result) {
-	fmt.Fprintf(page, goals, rightWithin.Seconds())
+func writeMissedGoals(page *strings.Builder, results []Result) {
+	fmt.Fprintf(page, goals, maxConvergenceTime.Seconds())
 	missed := false
 	for _, r := range results {
-		for _, miss := range r.Misses() {
+		for _, miss := range r.MissedGoals() {
 			fmt.Fprintf(page, "- missed: %s, %s: %s\n", r.Name, seconds(r.For), miss)
 			missed = true
 		}

@@ -27,72 +27,72 @@ type Schedule struct {
 // make the whole run shorter.
 func Schedules() []*Schedule {
 	const quick, long = true, false
-	anything := random(restarts(1), restarts(8), moves(2), stops(1), stops(8), stops(16), starves(8),
-		limitsFiles(8), parts(1), parts(12), unplugs(4), loses(25), loses(50), cuts(8), closesUDP(8),
-		swallowsTCP, refusesTCP, delays(late, 0.25))
-	const some = 30 * time.Second
+	randomFaults := randomSequence(restartNodes(1), restartNodes(8), restartAtNewAddress(2), stallNodes(1), stallNodes(8), stallNodes(16), starveCPU(8),
+		exhaustFiles(8), partition(1), partition(12), disableInterfaces(4), dropPackets(25), dropPackets(50), blockOneWay(8), blockUDP(8),
+		blackholeTCP, rejectTCP, delayPackets(maxPacketDelay, 0.25))
+	const halfMinute = 30 * time.Second
 	return []*Schedule{
-		{"faults at random, draw 1", 15 * time.Minute, long, anything},
-		{"faults at random, draw 2", 15 * time.Minute, long, anything},
-		{"faults at random, draw 3", 15 * time.Minute, long, anything},
-		{"faults at random, draw 4", 15 * time.Minute, long, anything},
-		{"faults at random, draw 5", 15 * time.Minute, long, anything},
-		{"faults at random, draw 6", 15 * time.Minute, long, anything},
-		{"faults at random, draw 7", 15 * time.Minute, long, anything},
-		{"faults at random, draw 8", 15 * time.Minute, long, anything},
-		{"faults at random", 2 * time.Minute, quick, anything},
-		{"halves parted", 90 * time.Second, quick, parts(12)},
-		{"halves parted", 20 * time.Second, quick, parts(12)},
-		{"1 node parted from the rest", 90 * time.Second, quick, parts(1)},
-		{"1 node parted from the rest", 20 * time.Second, quick, parts(1)},
-		{"8 nodes killed, one after the other", 16 * time.Second, quick, kills(8)},
-		{"4 nodes restarted at new addresses", time.Second, quick, moves(4)},
-		{"all nodes restarted", time.Second, quick, restarts(24)},
-		{"1 node stopped", 5 * time.Second, long, stops(1)},
-		{"1 node stopped", 40 * time.Second, quick, stops(1)},
-		{"8 nodes stopped", 5 * time.Second, long, stops(8)},
-		{"8 nodes stopped", 15 * time.Second, quick, stops(8)},
-		{"8 nodes stopped", 40 * time.Second, long, stops(8)},
-		{"16 nodes stopped", 5 * time.Second, quick, stops(16)},
-		{"16 nodes stopped", 15 * time.Second, long, stops(16)},
-		{"16 nodes stopped", 40 * time.Second, quick, stops(16)},
-		{"8 nodes with 5 % of a processor", some, quick, starves(8)},
-		{"all nodes with 5 % of a processor", some, long, starves(24)},
-		{"8 nodes without file descriptors", some, quick, limitsFiles(8)},
-		{"10 % of packets lost", some, long, loses(10)},
-		{"25 % of packets lost", some, quick, loses(25)},
-		{"40 % of packets lost", some, long, loses(40)},
-		{"50 % of packets lost", some, quick, loses(50)},
-		{"packets out of order, up to 100 ms late", some, quick, delays(late, 0)},
-		{"half of all packets delivered twice", some, quick, delays(time.Millisecond, 0.5)},
-		{"8 nodes cannot send to 8 others", some, quick, cuts(8)},
-		{"4 network interfaces down", some, quick, unplugs(4)},
-		{"UDP closed at 8 nodes", some, quick, closesUDP(8)},
-		{"TCP closed", some, quick, refusesTCP},
-		{"TCP black-holed", some, quick, swallowsTCP},
+		{"faults at random, draw 1", 15 * time.Minute, long, randomFaults},
+		{"faults at random, draw 2", 15 * time.Minute, long, randomFaults},
+		{"faults at random, draw 3", 15 * time.Minute, long, randomFaults},
+		{"faults at random, draw 4", 15 * time.Minute, long, randomFaults},
+		{"faults at random, draw 5", 15 * time.Minute, long, randomFaults},
+		{"faults at random, draw 6", 15 * time.Minute, long, randomFaults},
+		{"faults at random, draw 7", 15 * time.Minute, long, randomFaults},
+		{"faults at random, draw 8", 15 * time.Minute, long, randomFaults},
+		{"faults at random", 2 * time.Minute, quick, randomFaults},
+		{"halves parted", 90 * time.Second, quick, partition(12)},
+		{"halves parted", 20 * time.Second, quick, partition(12)},
+		{"1 node parted from the rest", 90 * time.Second, quick, partition(1)},
+		{"1 node parted from the rest", 20 * time.Second, quick, partition(1)},
+		{"8 nodes killed, one after the other", 16 * time.Second, quick, killNodes(8)},
+		{"4 nodes restarted at new addresses", time.Second, quick, restartAtNewAddress(4)},
+		{"all nodes restarted", time.Second, quick, restartNodes(24)},
+		{"1 node stopped", 5 * time.Second, long, stallNodes(1)},
+		{"1 node stopped", 40 * time.Second, quick, stallNodes(1)},
+		{"8 nodes stopped", 5 * time.Second, long, stallNodes(8)},
+		{"8 nodes stopped", 15 * time.Second, quick, stallNodes(8)},
+		{"8 nodes stopped", 40 * time.Second, long, stallNodes(8)},
+		{"16 nodes stopped", 5 * time.Second, quick, stallNodes(16)},
+		{"16 nodes stopped", 15 * time.Second, long, stallNodes(16)},
+		{"16 nodes stopped", 40 * time.Second, quick, stallNodes(16)},
+		{"8 nodes with 5 % of a processor", halfMinute, quick, starveCPU(8)},
+		{"all nodes with 5 % of a processor", halfMinute, long, starveCPU(24)},
+		{"8 nodes without file descriptors", halfMinute, quick, exhaustFiles(8)},
+		{"10 % of packets lost", halfMinute, long, dropPackets(10)},
+		{"25 % of packets lost", halfMinute, quick, dropPackets(25)},
+		{"40 % of packets lost", halfMinute, long, dropPackets(40)},
+		{"50 % of packets lost", halfMinute, quick, dropPackets(50)},
+		{"packets out of order, up to 100 ms late", halfMinute, quick, delayPackets(maxPacketDelay, 0)},
+		{"half of all packets delivered twice", halfMinute, quick, delayPackets(time.Millisecond, 0.5)},
+		{"8 nodes cannot send to 8 others", halfMinute, quick, blockOneWay(8)},
+		{"4 network interfaces down", halfMinute, quick, disableInterfaces(4)},
+		{"UDP closed at 8 nodes", halfMinute, quick, blockUDP(8)},
+		{"TCP closed", halfMinute, quick, rejectTCP},
+		{"TCP black-holed", halfMinute, quick, blackholeTCP},
 	}
 }
 
-const late = 100 * time.Millisecond
+const maxPacketDelay = 100 * time.Millisecond
 
 // Options configure the runs of schedules.
 type Options struct {
-	Size  int           // number of nodes in each cluster
-	Seed  uint64        // for the choice of nodes
-	Rest  time.Duration // time from the last join to the first fault
-	Quiet time.Duration // time for which all views have to be right at the end
-	Limit time.Duration // maximum time to wait for that
-	Logs  string        // directory for the logs of the nodes; empty for none
+	Size      int           // number of nodes in each cluster
+	Seed      uint64        // for the choice of nodes
+	Warmup    time.Duration // time from the last join to the first fault
+	StableFor time.Duration // time for which all views have to be right at the end
+	Timeout   time.Duration // maximum time to wait for that
+	Logs      string        // directory for the logs of the nodes; empty for none
 }
 
 // Outcome is the result of a schedule for one library.
 type Outcome struct {
 	Err error // an [Unavailable] fault is skipped
 
-	FalseDeaths  int
-	FirstReports []time.Duration // of a death, after each kill
-	Right        time.Duration   // time from the last fault until all views were right and remained so
-	NeverRight   bool            // not within the limit
+	FalsePositives  int
+	DetectionTimes  []time.Duration // of a death, after each kill
+	ConvergenceTime time.Duration   // time from the last fault until all views were right and remained so
+	TimedOut        bool            // not within the limit
 
 	Before, After Usage // the maximum usage of a node
 }
@@ -101,10 +101,10 @@ type Outcome struct {
 type Result struct {
 	*Schedule
 	Theirs, Ours Outcome
-	// Late is the longest delay of a timer in this process. A node gives others 500 ms to
+	// MaxTimerDelay is the longest delay of a timer in this process. A node gives others 500 ms to
 	// answer. If Late is near that, the machine is too busy to distinguish faults of the
 	// libraries from its own.
-	Late time.Duration
+	MaxTimerDelay time.Duration
 }
 
 // Run runs the schedule with a cluster of each library at the same time.
@@ -112,7 +112,7 @@ func (s *Schedule) Run(ctx context.Context, o Options) Result {
 	result := Result{Schedule: s}
 	done, cancel := context.WithCancel(ctx)
 	var timer, both sync.WaitGroup
-	timer.Go(func() { result.Late = lateness(done) })
+	timer.Go(func() { result.MaxTimerDelay = measureTimerDelay(done) })
 	both.Go(func() { result.Theirs = s.runOn(ctx, theirs.Library{}.Name(), o) })
 	both.Go(func() { result.Ours = s.runOn(ctx, ours.Library{}.Name(), o) })
 	both.Wait()
@@ -121,8 +121,8 @@ func (s *Schedule) Run(ctx context.Context, o Options) Result {
 	return result
 }
 
-// lateness returns the longest delay of a timer until the context is done.
-func lateness(ctx context.Context) (most time.Duration) {
+// measureTimerDelay returns the longest delay of a timer until the context is done.
+func measureTimerDelay(ctx context.Context) (most time.Duration) {
 	const period = 10 * time.Millisecond
 	for ctx.Err() == nil {
 		start := time.Now()
@@ -147,14 +147,14 @@ func (s *Schedule) runOn(ctx context.Context, library string, o Options) (outcom
 		return Outcome{Err: err}
 	}
 	defer c.close()
-	c.wait(o.Rest)
-	outcome.Before = c.mostUsed()
+	c.wait(o.Warmup)
+	outcome.Before = c.maxUsage()
 	s.fault(c, s.For)
 	end := time.Now()
-	outcome.NeverRight = !c.awaitRight(o.Quiet, o.Limit)
-	outcome.Right = max(0, c.right().Sub(end))
-	outcome.After = c.mostUsed()
-	outcome.FalseDeaths, outcome.FirstReports = c.figures()
+	outcome.TimedOut = !c.awaitConvergence(o.StableFor, o.Timeout)
+	outcome.ConvergenceTime = max(0, c.convergedSince().Sub(end))
+	outcome.After = c.maxUsage()
+	outcome.FalsePositives, outcome.DetectionTimes = c.detectionStats()
 	outcome.Err = c.err()
 	return outcome
 }

@@ -27,17 +27,17 @@ type learningSwitch struct {
 	switchSpec
 	ports []*os.File
 
-	mu    sync.Mutex
-	where map[[6]byte]*os.File // the port from which a hardware address was received
+	mu        sync.Mutex
+	portByMAC map[[6]byte]*os.File // the port from which a hardware address was received
 }
 
 // The header that the kernel writes before a frame. It says which checksums are missing, and
 // how to segment the frame.
-const virtioHeader = 10
+const virtioHeaderLen = 10
 
 // runSwitch forwards frames between the ports until the standard input ends.
 func runSwitch(spec switchSpec) error {
-	s := &learningSwitch{switchSpec: spec, where: map[[6]byte]*os.File{}}
+	s := &learningSwitch{switchSpec: spec, portByMAC: map[[6]byte]*os.File{}}
 	for _, name := range spec.Ports {
 		port, err := openPort(name)
 		if err != nil {
@@ -80,7 +80,7 @@ func (s *learningSwitch) read(from *os.File) {
 		if err != nil {
 			return // the device has gone
 		}
-		if n < virtioHeader+14 {
+		if n < virtioHeaderLen+14 {
 			continue
 		}
 		frame := append([]byte(nil), buffer[:n]...)
@@ -104,8 +104,8 @@ func (s *learningSwitch) deliver(from *os.File, frame []byte) {
 func (s *learningSwitch) route(from *os.File, frame []byte) []*os.File {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.where[[6]byte(frame[virtioHeader+6:])] = from
-	if port := s.where[[6]byte(frame[virtioHeader:])]; port != nil {
+	s.portByMAC[[6]byte(frame[virtioHeaderLen+6:])] = from
+	if port := s.portByMAC[[6]byte(frame[virtioHeaderLen:])]; port != nil {
 		return []*os.File{port}
 	}
 	var others []*os.File

@@ -24,9 +24,9 @@ import (
 )
 
 var (
-	allFaults = flag.Bool("why", false, "run the why command on 24 nodes with all faults; takes about 20 minutes")
-	chance    = flag.Uint64("chance", 0, "seed for the choice of nodes; 0 means a random seed")
-	onlyFault = flag.String("fault", "", "only faults whose name matches this `regexp`")
+	allFaults  = flag.Bool("why", false, "run the why command on 24 nodes with all faults; takes about 20 minutes")
+	victimSeed = flag.Uint64("chance", 0, "seed for the choice of nodes; 0 means a random seed")
+	onlyFault  = flag.String("fault", "", "only faults whose name matches this `regexp`")
 )
 
 // trials are the faults, each with the kinds of incident that are correct for it. A process that is
@@ -37,41 +37,41 @@ var trials = []struct {
 	lasting time.Duration
 	kinds   []string
 }{
-	{"3 nodes leave", leaves(3), 15 * time.Second, []string{"left"}},
-	{"3 processes killed and started later", restarts(3), 25 * time.Second, []string{"ended", "restarted"}},
-	{"4 restarted at new addresses", moves(4), time.Second, []string{"moved", "restarted"}},
-	{"1 stopped", stops(1), 30 * time.Second, []string{"frozen"}},
-	{"8 stopped", stops(8), 20 * time.Second, []string{"frozen"}},
-	{"8 with 5 % of a processor", starves(8), 40 * time.Second, []string{"slow", "frozen"}},
-	{"4 that run for half a second in 7", stutters(4, 7*time.Second, time.Second/2), 50 * time.Second, []string{"slow", "frozen"}},
-	{"1 cable", parts(1), 40 * time.Second, []string{"cut-off"}},
-	{"4 interfaces", unplugs(4), 40 * time.Second, []string{"cut-off"}},
-	{"halves", parts(12), 60 * time.Second, []string{"split"}},
-	{"5 parted from the rest", parts(5), 60 * time.Second, []string{"split"}},
-	{"2 are not heard", mutes(2, 100), 40 * time.Second, []string{"one-way"}},
-	{"UDP blocked at 2", closesUDP(2), 40 * time.Second, []string{"udp-blocked"}},
-	{"TCP blocked at 1", closesTCP(1), 90 * time.Second, []string{"tcp-blocked"}},
-	{"80 % of what 1 sends is lost", mutes(1, 80), 60 * time.Second, []string{"loss", "one-way", "udp-blocked"}},
-	{"3 killed for good", kills(3), 20 * time.Second, []string{"ended"}},
+	{"3 nodes leave", leaveAndRestart(3), 15 * time.Second, []string{"left"}},
+	{"3 processes killed and started later", restartNodes(3), 25 * time.Second, []string{"ended", "restarted"}},
+	{"4 restarted at new addresses", restartAtNewAddress(4), time.Second, []string{"moved", "restarted"}},
+	{"1 stopped", stallNodes(1), 30 * time.Second, []string{"frozen"}},
+	{"8 stopped", stallNodes(8), 20 * time.Second, []string{"frozen"}},
+	{"8 with 5 % of a processor", starveCPU(8), 40 * time.Second, []string{"slow", "frozen"}},
+	{"4 that run for half a second in 7", stallPeriodically(4, 7*time.Second, time.Second/2), 50 * time.Second, []string{"slow", "frozen"}},
+	{"1 cable", partition(1), 40 * time.Second, []string{"cut-off"}},
+	{"4 interfaces", disableInterfaces(4), 40 * time.Second, []string{"cut-off"}},
+	{"halves", partition(12), 60 * time.Second, []string{"split"}},
+	{"5 parted from the rest", partition(5), 60 * time.Second, []string{"split"}},
+	{"2 are not heard", dropOutbound(2, 100), 40 * time.Second, []string{"one-way"}},
+	{"UDP blocked at 2", blockUDP(2), 40 * time.Second, []string{"udp-blocked"}},
+	{"TCP blocked at 1", blockTCP(1), 90 * time.Second, []string{"tcp-blocked"}},
+	{"80 % of what 1 sends is lost", dropOutbound(1, 80), 60 * time.Second, []string{"loss", "one-way", "udp-blocked"}},
+	{"3 killed for good", killNodes(3), 20 * time.Second, []string{"ended"}},
 }
 
-// moments are the times after the start of a fault at which the command runs, if the fault still
+// sampleTimes are the times after the start of a fault at which the command runs, if the fault still
 // lasts.
-var moments = []time.Duration{
+var sampleTimes = []time.Duration{
 	500 * time.Millisecond, 2 * time.Second, 3500 * time.Millisecond, 5 * time.Second, 8 * time.Second,
 	13 * time.Second, 19 * time.Second, 35 * time.Second, 55 * time.Second, 85 * time.Second,
 }
 
-// explained is an incident in the command's JSON output.
-type explained struct {
+// incident is an incident in the command's JSON output.
+type incident struct {
 	Kind  string
 	Nodes []string
 	From  time.Time
 	Text  string
 }
 
-// why runs the command on the host of a node, and returns the incidents since the given time.
-func (c *Cluster) why(ctx context.Context, tool string, node int, since time.Time) ([]explained, error) {
+// runWhy runs the command on the host of a node, and returns the incidents since the given time.
+func (c *Cluster) runWhy(ctx context.Context, tool string, node int, since time.Time) ([]incident, error) {
 	command := exec.CommandContext(ctx, "ip", "netns", "exec", c.namespaces[node],
 		tool, "why", "-json", "-since", since.Format(time.RFC3339), c.addresses[node])
 	var stderr bytes.Buffer
@@ -80,7 +80,7 @@ func (c *Cluster) why(ctx context.Context, tool string, node int, since time.Tim
 	if err != nil {
 		return nil, fmt.Errorf("%w: %s", err, &stderr)
 	}
-	var report struct{ Incidents []explained }
+	var report struct{ Incidents []incident }
 	err = json.Unmarshal(out, &report)
 	return report.Incidents, err
 }
@@ -101,8 +101,8 @@ func buildTool(t *testing.T) string {
 
 // countExplained returns how many victims were reported dead by another node, and how many of those
 // deaths have an incident of a correct kind.
-func (c *Cluster) countExplained(t *testing.T, kinds []string, found []explained) (right, deaths int) {
-	gone := c.takeGone()
+func (c *Cluster) countExplained(t *testing.T, kinds []string, found []incident) (right, deaths int) {
+	gone := c.takeDeathReports()
 	for _, node := range c.victims {
 		victim := nodeName(node)
 		died := false
@@ -113,7 +113,7 @@ func (c *Cluster) countExplained(t *testing.T, kinds []string, found []explained
 			continue
 		}
 		deaths++
-		if slices.ContainsFunc(found, func(e explained) bool { return slices.Contains(e.Nodes, victim) && slices.Contains(kinds, e.Kind) }) {
+		if slices.ContainsFunc(found, func(e incident) bool { return slices.Contains(e.Nodes, victim) && slices.Contains(kinds, e.Kind) }) {
 			right++
 		} else {
 			t.Logf("the death of %s is not explained by %+v", victim, found)
@@ -125,8 +125,8 @@ func (c *Cluster) countExplained(t *testing.T, kinds []string, found []explained
 // countFalseClaims returns the number of incidents that have a wrong cause or name a healthy node.
 // The kind "unknown" is never a wrong cause, and a partition affects the nodes on both sides. If
 // the timers of this machine were late, its nodes have really stalled.
-func (c *Cluster) countFalseClaims(t *testing.T, when string, kinds []string, late time.Duration, found []explained) (n int) {
-	isHealthy := func(name string) bool { return !slices.Contains(c.victims, numberOf(name)) }
+func (c *Cluster) countFalseClaims(t *testing.T, when string, kinds []string, late time.Duration, found []incident) (n int) {
+	isHealthy := func(name string) bool { return !slices.Contains(c.victims, nodeIndex(name)) }
 	for _, e := range found {
 		switch {
 		case late > 500*time.Millisecond && (e.Kind == "frozen" || e.Kind == "slow"):
@@ -143,12 +143,12 @@ func (c *Cluster) countFalseClaims(t *testing.T, when string, kinds []string, la
 
 // The why command names the cause of each death afterwards. Neither then nor during the fault does
 // it name a wrong cause or blame a healthy node. Each run chooses different victims.
-func TestEveryDeathIsExplained(t *testing.T) {
+func TestWhyExplainsEveryDeath(t *testing.T) {
 	if !*allFaults {
 		t.Skip("takes about 20 minutes: make why")
 	}
-	require.NoError(t, Missing())
-	seed := *chance
+	require.NoError(t, CheckRequirements())
+	seed := *victimSeed
 	if seed == 0 {
 		seed = rand.Uint64()
 	}
@@ -163,18 +163,18 @@ func TestEveryDeathIsExplained(t *testing.T) {
 			continue
 		}
 		c.wait(20 * time.Second)
-		c.takeGone()
+		c.takeDeathReports()
 		began, late := time.Now(), make(chan time.Duration)
 		done, stop := context.WithCancel(t.Context())
-		go func() { late <- lateness(done) }()
+		go func() { late <- measureTimerDelay(done) }()
 
 		var mu sync.Mutex
 		var running sync.WaitGroup
-		results := make(map[string][]explained)
+		results := make(map[string][]incident)
 		examine := func(when string, delay time.Duration) {
 			running.Go(func() {
 				c.wait(delay)
-				found, err := c.why(t.Context(), tool, c.healthyNode(), began)
+				found, err := c.runWhy(t.Context(), tool, c.healthyNode(), began)
 				if err != nil {
 					c.fail(err)
 				}
@@ -183,7 +183,7 @@ func TestEveryDeathIsExplained(t *testing.T) {
 				results[when] = found
 			})
 		}
-		for _, moment := range moments {
+		for _, moment := range sampleTimes {
 			if moment < trial.lasting {
 				examine(fmt.Sprintf("%v into the fault", moment), moment)
 			}
@@ -191,7 +191,7 @@ func TestEveryDeathIsExplained(t *testing.T) {
 		trial.fault(c, trial.lasting)
 		examine("at the end of the fault", 0)
 		examine("2s after the fault", 2*time.Second)
-		c.awaitRight(5*time.Second, time.Minute)
+		c.awaitConvergence(5*time.Second, time.Minute)
 		const last = "after recovery"
 		examine(last, 0)
 		running.Wait()
@@ -216,8 +216,8 @@ func TestEveryDeathIsExplained(t *testing.T) {
 
 // Three members fail at the same time in different ways, in a cluster that includes a node of
 // hashicorp/memberlist.
-func TestWhyTellsDeathsApart(t *testing.T) {
-	if err := Missing(); err != nil {
+func TestWhyDistinguishesConcurrentFailures(t *testing.T) {
+	if err := CheckRequirements(); err != nil {
 		t.Skip(err)
 	}
 	tool := buildTool(t)
@@ -229,12 +229,12 @@ func TestWhyTellsDeathsApart(t *testing.T) {
 	others := []int{0, 1, 2, 3, 4, 6, 7, 8}
 	c.kill(killed)
 	c.signal(syscall.SIGSTOP, stopped)
-	c.filterFor(30*time.Second, between([]int{unplugged}, others)+"drop", between(others, []int{unplugged})+"drop")
+	c.filterFor(30*time.Second, matchFrames([]int{unplugged}, others)+"drop", matchFrames(others, []int{unplugged})+"drop")
 	c.signal(syscall.SIGCONT, stopped)
-	c.awaitRight(3*time.Second, time.Minute)
+	c.awaitConvergence(3*time.Second, time.Minute)
 	require.NoError(t, c.err())
 	kinds := map[string]string{}
-	found, err := c.why(t.Context(), tool, 0, time.Time{})
+	found, err := c.runWhy(t.Context(), tool, 0, time.Time{})
 	require.NoError(t, err)
 	for _, e := range found {
 		for _, name := range e.Nodes {

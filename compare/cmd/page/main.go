@@ -20,15 +20,15 @@ type section struct {
 	file   string // of the results
 	header []string
 	cells  []int // the column of the results for each header
-	rows   []pick
+	rows   []rowSelector
 }
 
-// pick is a row of the page: its name, and a pattern for the cells of the row in the results.
-type pick struct{ name, pattern string }
+// rowSelector is a row of the page: its name, and a pattern for the cells of the row in the results.
+type rowSelector struct{ label, pattern string }
 
 func main() {
 	log.SetFlags(0)
-	text, err := page("results")
+	text, err := renderPage("results")
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -37,7 +37,7 @@ func main() {
 	}
 }
 
-func page(results string) (string, error) {
+func renderPage(results string) (string, error) {
 	var b strings.Builder
 	b.WriteString(intro)
 	for _, s := range sections {
@@ -49,12 +49,12 @@ func page(results string) (string, error) {
 		made, _, _ := strings.Cut(string(text), "\n")
 		table := [][]string{append([]string{""}, s.header...)}
 		for _, p := range s.rows {
-			cells, err := find(rows, p.pattern)
+			cells, err := findRow(rows, p.pattern)
 			if err != nil {
 				return "", fmt.Errorf("%s: %w", s.file, err)
 			}
 			row := make([]string, 1+len(s.cells))
-			row[0] = p.name
+			row[0] = p.label
 			for i, column := range s.cells {
 				if column < len(cells) { // a new column is empty until it has been measured
 					row[1+i] = cells[column]
@@ -83,8 +83,8 @@ func tableRows(text string) (rows [][]string) {
 	return rows
 }
 
-// find returns the only row that a pattern matches.
-func find(rows [][]string, pattern string) ([]string, error) {
+// findRow returns the only row that a pattern matches.
+func findRow(rows [][]string, pattern string) ([]string, error) {
 	re, err := regexp.Compile(pattern)
 	if err != nil {
 		return nil, err

@@ -9,7 +9,7 @@ import (
 
 // The page shows the latest results.
 func TestPageIsUpToDate(t *testing.T) {
-	want, err := page("../../results")
+	want, err := renderPage("../../results")
 	require.NoError(t, err)
 	have, err := os.ReadFile("../../../docs/measurements.md")
 	require.NoError(t, err)

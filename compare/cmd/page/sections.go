@@ -23,7 +23,7 @@ var sections = []section{
 		file:   "detector.txt",
 		header: []string{"hashicorp v0.7.0", "This library", "v0.7.0, tuned", "Mixed"},
 		cells:  []int{2, 3, 5, 4},
-		rows: []pick{
+		rows: []rowSelector{
 			{"1 of 128 nodes crashes: time to first detection, median", `^one node killed, .*\| first report, p50 `},
 			{"1 of 128 nodes crashes: time to first detection, 99th percentile", `^one node killed, .*\| first report, p99 `},
 			{"32 of 128 nodes stall for 33 s at a time: `NotifyLeave` calls about healthy nodes", `^32 nodes stall 32.8 s.*\| false deaths of healthy nodes `},
@@ -49,7 +49,7 @@ var sections = []section{
 		file:   "frontier.txt",
 		header: []string{"Detection, median, s", "99th percentile, s", "False positives at healthy nodes", "At stalled nodes", "Idle traffic per node, bytes/s"},
 		cells:  []int{1, 2, 3, 4, 5},
-		rows: []pick{
+		rows: []rowSelector{
 			{"v0.7.0, LAN preset", `^theirs mult 4 1s `},
 			{"This library, LAN preset", `^ours mult 4 1s `},
 			{"This library, `SuspicionMult` 1", `^ours mult 1 1s `},
@@ -66,7 +66,7 @@ var sections = []section{
 		file:   "scale.txt",
 		header: []string{"hashicorp v0.7.0", "This library"},
 		cells:  []int{2, 3},
-		rows: []pick{
+		rows: []rowSelector{
 			{"256 nodes join through one seed at once: time to converge", `^All join .*, N=256 \| everybody`},
 			{"1,024 nodes join through one seed at once: time to converge", `^All join .*, N=1024 \| everybody`},
 			{"1,024 CPU-limited nodes join at once: time to converge", `^On two processors .*, N=1024 \| everybody`},
@@ -100,7 +100,7 @@ var sections = []section{
 		file:   "kernel.txt",
 		header: []string{"False positives, v0.7.0", "False positives, this library", "Recovery, v0.7.0", "Recovery, this library"},
 		cells:  []int{2, 3, 4, 5},
-		rows: []pick{
+		rows: []rowSelector{
 			{"Random faults for 2 min", `^faults at random \| 120 s \| \d+ \| \d+ \|`},
 			{"Split in half for 90 s", `^halves parted \| 90 s \| \d+ \| \d+ \|`},
 			{"1 node isolated for 90 s", `^1 node parted from the rest \| 90 s \| \d+ \| \d+ \|`},
@@ -118,7 +118,7 @@ var sections = []section{
 		file:   "size.txt",
 		header: []string{"Time to converge", "1% crash: time until all know", "10% restart in turn: time until all know", "False positives", "Idle CPU time per node per second", "Idle traffic per node per second"},
 		cells:  []int{1, 4, 5, 7, 2, 8},
-		rows: []pick{
+		rows: []rowSelector{
 			{"1,000 nodes join at once", `^1000, all`},
 			{"2,000 nodes, one joining every 40 ms", `^2000, one`},
 			{"300 nodes of v0.7.0, one joining every 60 ms", `^300, one`},
@@ -131,7 +131,7 @@ var sections = []section{
 		file:   "performance.txt",
 		header: []string{"hashicorp v0.7.0", "This library", "Allocations"},
 		cells:  []int{1, 2, 4},
-		rows: []pick{
+		rows: []rowSelector{
 			{"Receive gossip with new updates", `^gossip in, news: plain `},
 			{"Receive gossip with known updates", `^gossip in, old: plain `},
 			{"Receive a ping and send the ack", `^ping in, ack out: default`},
@@ -156,7 +156,7 @@ var sections = []section{
 			"second, on a goroutine of its own. The ratio is this library's CPU time divided by that of the row, with the lowest\n" +
 			"and the highest of four rounds in brackets. The system calls, counted by strace, are an upper bound.",
 		file: "idle.txt", header: []string{"CPU time", "wake-ups", "system calls", "ratio"}, cells: []int{2, 3, 4, 5},
-		rows: []pick{
+		rows: []rowSelector{
 			{"a process per node: bare sockets", `^a process per node \| bare`},
 			{"a process per node: v0.7.0", `^a process per node \| v0.7.0`},
 			{"a process per node: here", `^a process per node \| working tree`},
@@ -176,7 +176,7 @@ var sections = []section{
 		file:   "performance-tls.txt",
 		header: []string{"This library", "Alertmanager", "dskit", "Bare connection"},
 		cells:  []int{1, 2, 3, 4},
-		rows: []pick{
+		rows: []rowSelector{
 			{"One packet at a time", `^one packet at a time`},
 			{"One packet to each of 3 nodes", `^a round of gossip`},
 			{"64 packets to one node", `^64 packets`},
@@ -191,7 +191,7 @@ var sections = []section{
 		file:   "hostile.txt",
 		header: []string{"Input size", "Metric", "hashicorp v0.7.0", "This library"},
 		cells:  []int{1, 2, 3, 4},
-		rows: []pick{
+		rows: []rowSelector{
 			{"An accusation that cannot be refuted", `^An accusation that cannot be refuted \|`},
 			{"Forged metadata", `^Forged metadata`},
 			{"An unsupported protocol version", `^An unsupported protocol version`},

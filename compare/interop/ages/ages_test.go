@@ -14,29 +14,29 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	look "github.com/memberlist/memberlist"
+	"github.com/memberlist/memberlist"
 
 	"github.com/memberlist/memberlist/compare/interop/child"
 )
 
 const (
-	ours     = "ours"
-	wait     = 20 * time.Second // much more than any step needs
-	fork     = "github.com/grafana/memberlist@v0.3.1-0.20260515134459-1798cf41aca7"
-	checkout = "../../.."
-	released = "8fe12fc82ee1613c67dcad6033a06a4e6fdd2f71" // of this library
+	ours        = "ours"
+	stepTimeout = 20 * time.Second // much more than any step needs
+	fork        = "github.com/grafana/memberlist@v0.3.1-0.20260515134459-1798cf41aca7"
+	checkout    = "../../.."
+	released    = "8fe12fc82ee1613c67dcad6033a06a4e6fdd2f71" // of this library
 )
 
-// TestNodesOfAllAgesFormOneCluster takes nodes of all versions through joins, updates,
+// TestAllVersionsFormOneCluster takes nodes of all versions through joins, updates,
 // broadcasts, deaths, returns and leaves, with and without encryption. In each step every
 // version acts once, and all others have to see it.
-func TestNodesOfAllAgesFormOneCluster(t *testing.T) {
-	formOneCluster(t, []string{"v0.2.0", "v0.3.0", "v0.5.0", "v0.7.0", released, ours}, "plain.go")
+func TestAllVersionsFormOneCluster(t *testing.T) {
+	runLifecycle(t, []string{"v0.2.0", "v0.3.0", "v0.5.0", "v0.7.0", released, ours}, "plain.go")
 }
 
-// TestReleasedNodesAreNoStrangers runs the tests of mixed clusters in package interop with a
+// TestReleasedVersionPassesInteropTests runs the tests of mixed clusters in package interop with a
 // released version of this library in the place of hashicorp/memberlist.
-func TestReleasedNodesAreNoStrangers(t *testing.T) {
+func TestReleasedVersionPassesInteropTests(t *testing.T) {
 	if testing.Short() {
 		t.Skip("-short: it builds the tests of another package")
 	}
@@ -44,7 +44,7 @@ func TestReleasedNodesAreNoStrangers(t *testing.T) {
 	require.NoError(t, err)
 	modfile := child.Modfile(t, "-replace="+child.Ours+"="+root, "-replace="+child.Theirs+"="+releasedSource(t))
 	child.Go(t, "..", "test", "-short", "-modfile="+modfile, "-tags=released",
-		"-run=HalfReleased|Matrix|KeyRotation|StepByStep|RollingExchange|Leave", ".")
+		"-run=MixedWithReleased|Matrix|KeyRotation|Rollout|RollingUpgrade|Leave", ".")
 }
 
 // releasedSource returns a directory with the source of the released version. A clone without the
@@ -61,27 +61,27 @@ func releasedSource(t *testing.T) string {
 	return dir
 }
 
-// TestNodesOfTheForkFormOneCluster does the same with the fork that Mimir, Loki and Tempo use.
+// TestGrafanaForkFormsOneCluster does the same with the fork that Mimir, Loki and Tempo use.
 // All nodes compress with Snappy.
-func TestNodesOfTheForkFormOneCluster(t *testing.T) {
-	formOneCluster(t, []string{fork, ours, "another of ours"}, "snappy.go")
+func TestGrafanaForkFormsOneCluster(t *testing.T) {
+	runLifecycle(t, []string{fork, ours, "another of ours"}, "snappy.go")
 }
 
-// formOneCluster takes peers of the given versions through all steps. settings is the file with
+// runLifecycle takes peers of the given versions through all steps. settings is the file with
 // the settings that they share.
-func formOneCluster(t *testing.T, versions []string, settings string) {
+func runLifecycle(t *testing.T, versions []string, settings string) {
 	if testing.Short() {
 		t.Skip("-short: it builds a program with several versions of memberlist")
 	}
-	programs := build(t, versions, settings)
+	binaries := build(t, versions, settings)
 	for _, key := range []string{"", "0123456789abcdef"} {
 		t.Run(map[bool]string{true: "clear", false: "sealed"}[key == ""], func(t *testing.T) {
 			t.Parallel()
-			c := &cluster{t: t, versions: versions, programs: programs, key: key, members: map[string]string{}, peers: map[string]*peer{}}
+			c := &cluster{t: t, versions: versions, binaries: binaries, key: key, members: map[string]string{}, peers: map[string]*peer{}}
 			c.join()
 			c.update()
 			c.broadcast()
-			c.dieAndReturn()
+			c.crashAndRestart()
 			c.leave()
 		})
 	}
@@ -90,7 +90,7 @@ func formOneCluster(t *testing.T, versions []string, settings string) {
 // build builds the peer with each version and returns the programs.
 func build(t *testing.T, versions []string, settings string) map[string]string {
 	t.Helper()
-	programs := map[string]string{}
+	binaries := map[string]string{}
 	for _, version := range versions {
 		dir := t.TempDir()
 		for _, file := range []string{"main.go", settings} {
@@ -114,28 +114,28 @@ func build(t *testing.T, versions []string, settings string) map[string]string {
 		}
 		child.Go(t, dir, "mod", "tidy")
 		child.Go(t, dir, "build", "-o", "peer", ".")
-		programs[version] = filepath.Join(dir, "peer")
+		binaries[version] = filepath.Join(dir, "peer")
 	}
-	return programs
+	return binaries
 }
 
 // cluster has the running peers, and what each of them has to know.
 type cluster struct {
-	t        *testing.T
-	versions []string // the versions in the cluster; each has one node, with the version as its name
-	programs map[string]string
-	key      string
-	peers    map[string]*peer  // by name
-	members  map[string]string // the metadata of the running nodes, by name
-	heard    []string
+	t          *testing.T
+	versions   []string // the versions in the cluster; each has one node, with the version as its name
+	binaries   map[string]string
+	key        string
+	peers      map[string]*peer  // by name
+	members    map[string]string // the metadata of the running nodes, by name
+	broadcasts []string
 }
 
 // start starts a peer at a port. If a node returns quickly, some versions accept its name only at its
 // former address.
 func (c *cluster) start(version, port string) *peer {
 	c.t.Helper()
-	process := child.Start(c.t, c.programs[version], "-name", version, "-key", c.key, "-port", port)
-	p := &peer{Process: process, t: c.t, late: len(c.heard) > 0}
+	process := child.Start(c.t, c.binaries[version], "-name", version, "-key", c.key, "-port", port)
+	p := &peer{Process: process, t: c.t, startedLate: len(c.broadcasts) > 0}
 	p.address = p.read("start").Address
 	c.peers[version] = p
 	c.members[version] = "first"
@@ -147,129 +147,129 @@ func (c *cluster) join() {
 	for i, version := range c.versions {
 		p := c.start(version, "0")
 		if i > 0 {
-			p.must("join " + c.peers[c.versions[i-1]].address)
+			p.mustRun("join " + c.peers[c.versions[i-1]].address)
 		}
 	}
-	c.agree("join")
-	c.look()
+	c.awaitConvergence("join")
+	c.peek()
 }
 
-// look reads the member list of each peer from outside. The list is complete, and the nodes do
+// peek reads the member list of each peer from outside. The list is complete, and the nodes do
 // not notice the request.
-func (c *cluster) look() {
+func (c *cluster) peek() {
 	c.t.Helper()
-	options := look.PeekOptions{}
+	options := memberlist.PeekOptions{}
 	if c.key != "" {
-		ring, err := look.NewKeyring(nil, []byte(c.key))
+		ring, err := memberlist.NewKeyring(nil, []byte(c.key))
 		require.NoError(c.t, err)
 		options.Keyring = ring
 	}
 	for version, p := range c.peers {
-		got, err := look.Peek(c.t.Context(), p.address, options)
+		got, err := memberlist.Peek(c.t.Context(), p.address, options)
 		require.NoError(c.t, err, version)
 		seen := map[string]string{}
 		for i := range got.Nodes {
-			require.Equal(c.t, look.StateAlive, got.Nodes[i].State, version)
+			require.Equal(c.t, memberlist.StateAlive, got.Nodes[i].State, version)
 			seen[got.Nodes[i].Name] = string(got.Nodes[i].Meta)
 		}
 		require.Equal(c.t, c.members, seen, version)
 	}
-	c.agree("looks from outside")
+	c.awaitConvergence("looks from outside")
 }
 
 func (c *cluster) update() {
 	for _, version := range c.versions {
 		meta := "second of " + version
-		c.peers[version].must("meta " + meta)
+		c.peers[version].mustRun("meta " + meta)
 		c.members[version] = meta
 	}
-	c.agree("update")
+	c.awaitConvergence("update")
 }
 
 func (c *cluster) broadcast() {
 	for _, version := range c.versions {
 		text := "message of " + version
-		c.peers[version].must("cast " + text)
-		c.heard = append(c.heard, text)
+		c.peers[version].mustRun("cast " + text)
+		c.broadcasts = append(c.broadcasts, text)
 	}
-	c.agree("broadcast")
+	c.awaitConvergence("broadcast")
 }
 
-// dieAndReturn kills the peers one after the other. The others declare each of them dead, and
+// crashAndRestart kills the peers one after the other. The others declare each of them dead, and
 // accept it when it returns.
-func (c *cluster) dieAndReturn() {
+func (c *cluster) crashAndRestart() {
 	for i, version := range c.versions {
 		_, port, err := net.SplitHostPort(c.peers[version].address)
 		require.NoError(c.t, err)
 		c.peers[version].Kill()
 		delete(c.peers, version)
 		delete(c.members, version)
-		c.agree("death of " + version)
-		c.start(version, port).must("join " + c.peers[c.versions[(i+1)%len(c.versions)]].address)
-		c.agree("return of " + version)
+		c.awaitConvergence("death of " + version)
+		c.start(version, port).mustRun("join " + c.peers[c.versions[(i+1)%len(c.versions)]].address)
+		c.awaitConvergence("return of " + version)
 	}
 }
 
 // leave lets the peers leave one after the other, until one is left.
 func (c *cluster) leave() {
 	for _, version := range c.versions[:len(c.versions)-1] {
-		c.peers[version].must("leave")
+		c.peers[version].mustRun("leave")
 		delete(c.peers, version)
 		delete(c.members, version)
-		c.agree("departure of " + version)
+		c.awaitConvergence("departure of " + version)
 	}
 }
 
-// agree waits until all peers know the members and the messages that they should have. Peers
+// awaitConvergence waits until all peers know the members and the messages that they should have. Peers
 // that were started later need no messages.
-func (c *cluster) agree(step string) {
+func (c *cluster) awaitConvergence(step string) {
 	c.t.Helper()
 	for name, p := range c.peers {
-		var seen answer
+		var seen response
 		require.Eventually(c.t, func() bool {
-			seen = p.must("view")
-			return fmt.Sprint(seen.Members) == fmt.Sprint(c.members) && p.heardAll(seen, name, c.heard)
-		}, wait, 50*time.Millisecond, "%s: %s sees %v, expected %v", step, name, &seen, c.members)
+			seen = p.mustRun("view")
+			return fmt.Sprint(seen.Members) == fmt.Sprint(c.members) && p.receivedAll(seen, name, c.broadcasts)
+		}, stepTimeout, 50*time.Millisecond, "%s: %s sees %v, expected %v", step, name, &seen, c.members)
 	}
 }
 
 // peer is a running process.
 type peer struct {
 	*child.Process
-	t       *testing.T
-	address string
-	late    bool // started after the broadcasts
+	t           *testing.T
+	address     string
+	startedLate bool // started after the broadcasts
 }
 
-type answer struct {
-	Error   string
-	Address string
-	Members map[string]string
-	Heard   []string
+type response struct {
+	Error    string
+	Address  string
+	Members  map[string]string
+	Received []string
 }
 
-// must sends a command, and fails the test if the command fails.
-func (p *peer) must(command string) answer {
+// mustRun sends a command, and fails the test if the command fails.
+func (p *peer) mustRun(command string) response {
 	p.t.Helper()
-	p.Tell(p.t, command)
+	p.WriteLine(p.t, command)
 	return p.read(command)
 }
 
-func (p *peer) read(command string) (a answer) {
+func (p *peer) read(command string) (a response) {
 	p.t.Helper()
 	p.Read(p.t, &a, command)
 	require.Empty(p.t, a.Error, command)
 	return a
 }
 
-// heardAll reports whether the peer has received every message except its own. A process that
+// receivedAll reports whether the peer has received every message except its own. A process that
 // was started later need not have any.
-func (p *peer) heardAll(seen answer, name string, messages []string) bool {
-	if p.late {
+func (p *peer) receivedAll(seen response, name string, messages []string) bool {
+	if p.startedLate {
 		return true
 	}
 	for _, message := range messages {
-		if message != "message of "+name && !slices.Contains(seen.Heard, message) {
+		if message != "message of "+name && !slices.Contains(seen.Received, message) {
 			return false
 		}
 	}

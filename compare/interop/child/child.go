@@ -46,10 +46,10 @@ func Modfile(t *testing.T, edits ...string) string {
 	return name
 }
 
-// Swapped returns a module file with one replace directive, as the owner of a program would add it to use this
+// DropInModfile returns a module file with one replace directive, as the owner of a program would add it to use this
 // library. The requirement of the library under its own path is removed, since a directory can replace only one
 // path.
-func Swapped(t *testing.T) string {
+func DropInModfile(t *testing.T) string {
 	t.Helper()
 	checkout := Go(t, "", "list", "-m", "-f", "{{.Dir}}", Ours)
 	return Modfile(t, "-droprequire="+Ours, "-dropreplace="+Ours, "-replace="+Theirs+"="+checkout)
@@ -84,15 +84,15 @@ func (p *Process) Kill() {
 	_ = p.Wait()
 }
 
-// Tell writes a line to the program.
-func (p *Process) Tell(t *testing.T, line string) {
+// WriteLine writes a line to the program.
+func (p *Process) WriteLine(t *testing.T, line string) {
 	t.Helper()
 	_, err := fmt.Fprintln(p.in, line)
 	require.NoError(t, err)
 }
 
 // Read reads an answer.
-func (p *Process) Read(t *testing.T, answer any, to string) {
+func (p *Process) Read(t *testing.T, response any, request string) {
 	t.Helper()
-	require.NoError(t, p.out.Decode(answer), "%s\n%s", to, &p.Log)
+	require.NoError(t, p.out.Decode(response), "%s\n%s", request, &p.Log)
 }

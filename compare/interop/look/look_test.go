@@ -17,17 +17,17 @@ import (
 )
 
 const (
-	label  = "lab"
-	key    = "0123456789abcdef"
-	base64 = "MDEyMzQ1Njc4OWFiY2RlZg=="
+	label     = "lab"
+	key       = "0123456789abcdef"
+	keyBase64 = "MDEyMzQ1Njc4OWFiY2RlZg=="
 )
 
-// node starts a node of v0.7.0 on loopback.
-func node(t *testing.T, name string, sealed bool, changes ...func(*theirs.Config)) *theirs.Memberlist {
+// startNode starts a node of v0.7.0 on loopback.
+func startNode(t *testing.T, name string, encrypted bool, changes ...func(*theirs.Config)) *theirs.Memberlist {
 	t.Helper()
 	cfg := theirs.DefaultLocalConfig()
 	cfg.Name, cfg.BindAddr, cfg.BindPort, cfg.LogOutput, cfg.Label = name, "127.0.0.1", 0, io.Discard, label
-	if sealed {
+	if encrypted {
 		cfg.SecretKey = []byte(key)
 	}
 	for _, change := range changes {
@@ -46,20 +46,20 @@ func awaitMember(t *testing.T, m *theirs.Memberlist) {
 	require.Eventually(t, func() bool { return m.NumMembers() == 2 }, 10*time.Second, time.Millisecond)
 }
 
-func TestPeekAtTheReference(t *testing.T) {
+func TestPeekReadsHashicorpNode(t *testing.T) {
 	ring := func(key string) *ours.Keyring {
 		r, err := ours.NewKeyring(nil, []byte(key))
 		require.NoError(t, err)
 		return r
 	}
-	for _, sealed := range []bool{false, true} {
-		a, b := node(t, "a", sealed), node(t, "b", sealed)
+	for _, encrypted := range []bool{false, true} {
+		a, b := startNode(t, "a", encrypted), startNode(t, "b", encrypted)
 		addr := a.LocalNode().Address()
 		_, err := b.Join([]string{addr})
 		require.NoError(t, err)
 		awaitMember(t, a)
 		o := ours.PeekOptions{Label: label}
-		if sealed {
+		if encrypted {
 			o.Keyring = ring(key)
 		}
 		got, err := ours.Peek(t.Context(), addr, o)
@@ -70,7 +70,7 @@ func TestPeekAtTheReference(t *testing.T) {
 
 		_, err = ours.Peek(t.Context(), addr, ours.PeekOptions{Label: "other", Keyring: o.Keyring})
 		require.ErrorIs(t, err, ours.ErrLabelMismatch)
-		if !sealed {
+		if !encrypted {
 			_, err = ours.Peek(t.Context(), addr, ours.PeekOptions{Label: label, Keyring: ring(key)})
 			require.ErrorIs(t, err, ours.ErrEncrypted)
 			continue
@@ -82,20 +82,20 @@ func TestPeekAtTheReference(t *testing.T) {
 	}
 }
 
-// tool builds the command-line tool, and returns a function that runs it.
-func tool(t *testing.T) func(command string, args ...string) (out string, status int) {
+// buildCLI builds the command-line tool, and returns a function that runs it.
+func buildCLI(t *testing.T) func(command string, args ...string) (out string, status int) {
 	program := filepath.Join(t.TempDir(), "memberlist")
 	child.Go(t, "", "build", "-o", program, child.Ours+"/cmd/memberlist")
 	return func(command string, args ...string) (string, int) {
-		cmd := exec.Command(program, append([]string{command, "-label", label, "-key", base64}, args...)...)
+		cmd := exec.Command(program, append([]string{command, "-label", label, "-key", keyBase64}, args...)...)
 		out, _ := cmd.CombinedOutput()
 		return string(out), cmd.ProcessState.ExitCode()
 	}
 }
 
-func TestCommandsAtTheReference(t *testing.T) {
-	run := tool(t)
-	a, b := node(t, "a", true), node(t, "b", true)
+func TestCLIWorksWithHashicorpNodes(t *testing.T) {
+	run := buildCLI(t)
+	a, b := startNode(t, "a", true), startNode(t, "b", true)
 	one, two := a.LocalNode().Address(), b.LocalNode().Address()
 	out, status := run("diff", one, two)
 	require.Equal(t, 1, status, out)
@@ -114,18 +114,18 @@ func TestCommandsAtTheReference(t *testing.T) {
 
 // In a cluster of both libraries, those of v0.7.0 have soon dropped the dead. doctor finds them also if it is given the
 // address of such a node, and says at which one they can be forgotten.
-func TestDeadMembersOfAMixedCluster(t *testing.T) {
-	run := tool(t)
+func TestDoctorFindsDeadMembersInMixedCluster(t *testing.T) {
+	run := buildCLI(t)
 	short := func(cfg *theirs.Config) {
 		cfg.ProbeInterval, cfg.ProbeTimeout, cfg.GossipToTheDeadTime = 200*time.Millisecond, 100*time.Millisecond, time.Millisecond
 	}
-	a, b := node(t, "a", true, short), node(t, "b", true, short)
+	a, b := startNode(t, "a", true, short), startNode(t, "b", true, short)
 	seed := a.LocalNode().Address()
 	_, err := b.Join([]string{seed})
 	require.NoError(t, err)
 	ring, err := ours.NewKeyring(nil, []byte(key))
 	require.NoError(t, err)
-	var of []*ours.Memberlist
+	var ourNodes []*ours.Memberlist
 	for _, name := range []string{"c", "d"} {
 		cfg := ours.DefaultLocalConfig()
 		cfg.Name, cfg.BindAddr, cfg.BindPort, cfg.LogOutput, cfg.Label, cfg.Keyring = name, "127.0.0.1", 0, io.Discard, label, ring
@@ -134,27 +134,27 @@ func TestDeadMembersOfAMixedCluster(t *testing.T) {
 		t.Cleanup(func() { _ = m.Shutdown() })
 		_, err = m.Join([]string{seed})
 		require.NoError(t, err)
-		of = append(of, m)
+		ourNodes = append(ourNodes, m)
 	}
 	listed := func(n int) {
 		t.Helper()
 		require.Eventually(t, func() bool {
 			found, err := ours.Peek(t.Context(), seed, ours.PeekOptions{Label: label, Keyring: ring})
-			return err == nil && len(found.Nodes) == n && of[0].NumMembers() == n
+			return err == nil && len(found.Nodes) == n && ourNodes[0].NumMembers() == n
 		}, time.Minute, 10*time.Millisecond)
 	}
 	listed(4)
 	require.Eventually(t, func() bool { _, status := run("doctor", seed); return status == 0 }, time.Minute, time.Millisecond)
 
 	require.NoError(t, b.Shutdown())
-	require.NoError(t, of[1].Shutdown())
+	require.NoError(t, ourNodes[1].Shutdown())
 	listed(2)
-	require.Len(t, of[0].Lost(), 2)
+	require.Len(t, ourNodes[0].Lost(), 2)
 	out, status := run("peek", seed)
 	require.Zero(t, status, out)
 	out, status = run("doctor", seed)
 	require.Equal(t, 1, status, out)
-	at := of[0].LocalNode().Address()
+	at := ourNodes[0].LocalNode().Address()
 	for _, name := range []string{"b", "d"} {
 		require.Contains(t, out, `forget -key "${MEMBERLIST_KEY:?}" -label `+label+" "+at+" "+name)
 		out, status := run("forget", seed, name)

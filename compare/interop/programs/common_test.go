@@ -16,30 +16,30 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/simnet"
 )
 
-// lines collects log lines.
-type lines = node.Log
+// logBuffer collects log lines.
+type logBuffer = node.Log
 
-// bubbleTransport is a custom transport of a program, for virtual time.
-type bubbleTransport = simnet.Transport[memberlist.Packet, memberlist.Address]
+// simTransport is a custom transport of a program, for virtual time.
+type simTransport = simnet.Transport[memberlist.Packet, memberlist.Address]
 
-func newBubbleTransport(network *simnet.Network, addr string) *bubbleTransport {
+func newSimTransport(network *simnet.Network, addr string) *simTransport {
 	return simnet.NewTransport[memberlist.Packet, memberlist.Address](network.Listen(netip.MustParseAddrPort(addr)), false, false)
 }
 
-// keeper keeps the buffers that the library and a transport exchange, to check whether they are changed later.
-type keeper struct {
+// bufferTracker keeps the buffers that the library and a transport exchange, to check whether they are changed later.
+type bufferTracker struct {
 	mu   sync.Mutex
 	bufs [][]byte
 	sums []uint32
 }
 
-func (k *keeper) keep(buf []byte) {
+func (k *bufferTracker) track(buf []byte) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.bufs, k.sums = append(k.bufs, buf), append(k.sums, crc32.ChecksumIEEE(buf))
 }
 
-func (k *keeper) requireUnchanged(t *testing.T) {
+func (k *bufferTracker) requireUnchanged(t *testing.T) {
 	t.Helper()
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -49,8 +49,8 @@ func (k *keeper) requireUnchanged(t *testing.T) {
 	}
 }
 
-// hub is the delegate of these programs. Functions that are nil do nothing.
-type hub struct {
+// funcDelegate is the delegate of these programs. Functions that are nil do nothing.
+type funcDelegate struct {
 	notifyMsg     func([]byte)
 	localState    func(join bool) []byte
 	mergeState    func([]byte, bool)
@@ -58,48 +58,48 @@ type hub struct {
 	nodeMeta      func(limit int) []byte
 }
 
-func (h *hub) NodeMeta(limit int) []byte {
+func (h *funcDelegate) NodeMeta(limit int) []byte {
 	if h.nodeMeta == nil {
 		return nil
 	}
 	return h.nodeMeta(limit)
 }
 
-func (h *hub) NotifyMsg(b []byte) {
+func (h *funcDelegate) NotifyMsg(b []byte) {
 	if h.notifyMsg != nil {
 		h.notifyMsg(b)
 	}
 }
 
-func (h *hub) GetBroadcasts(overhead, limit int) [][]byte {
+func (h *funcDelegate) GetBroadcasts(overhead, limit int) [][]byte {
 	if h.getBroadcasts == nil {
 		return nil
 	}
 	return h.getBroadcasts(overhead, limit)
 }
 
-func (h *hub) LocalState(join bool) []byte {
+func (h *funcDelegate) LocalState(join bool) []byte {
 	if h.localState == nil {
 		return nil
 	}
 	return h.localState(join)
 }
 
-func (h *hub) MergeRemoteState(b []byte, join bool) {
+func (h *funcDelegate) MergeRemoteState(b []byte, join bool) {
 	if h.mergeState != nil {
 		h.mergeState(b, join)
 	}
 }
 
-// happening is an event delegate. It is called with "join", "leave" or "update".
-type happening func(kind string, n *memberlist.Node)
+// eventFunc is an event delegate. It is called with "join", "leave" or "update".
+type eventFunc func(kind string, n *memberlist.Node)
 
-func (h happening) NotifyJoin(n *memberlist.Node)   { h("join", n) }
-func (h happening) NotifyLeave(n *memberlist.Node)  { h("leave", n) }
-func (h happening) NotifyUpdate(n *memberlist.Node) { h("update", n) }
+func (h eventFunc) NotifyJoin(n *memberlist.Node)   { h("join", n) }
+func (h eventFunc) NotifyLeave(n *memberlist.Node)  { h("leave", n) }
+func (h eventFunc) NotifyUpdate(n *memberlist.Node) { h("update", n) }
 
-// within checks a condition repeatedly until it holds.
-func within(t *testing.T, limit time.Duration, what string, holds func() bool) {
+// waitFor checks a condition repeatedly until it holds.
+func waitFor(t *testing.T, limit time.Duration, what string, holds func() bool) {
 	t.Helper()
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
@@ -121,7 +121,7 @@ func memberNames(m *memberlist.Memberlist) []string {
 
 // loopbackConfig returns a configuration for nodes on real sockets: the local preset, with a
 // port that the system chooses.
-func loopbackConfig(name string, log *lines) *memberlist.Config {
+func loopbackConfig(name string, log *logBuffer) *memberlist.Config {
 	cfg := memberlist.DefaultLocalConfig()
 	cfg.Name, cfg.BindAddr, cfg.BindPort = name, "127.0.0.1", 0
 	cfg.LogOutput = log

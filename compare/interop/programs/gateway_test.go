@@ -18,30 +18,30 @@ import (
 // data to the transport: packets, with one connection for each, and streams.
 type gateway struct {
 	*memberlist.NetTransport
-	site  string
-	doors map[string]string // addresses by node name
+	site         string
+	gatewayAddrs map[string]string // addresses by node name
 
 	packets, streams atomic.Int64 // received through the door
 }
 
-// open opens a door for the node until the test ends.
-func (g *gateway) open(t *testing.T, name string) {
-	door, err := net.Listen("tcp", "127.0.0.1:0")
+// listen opens a door for the node until the test ends.
+func (g *gateway) listen(t *testing.T, name string) {
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	t.Cleanup(func() { door.Close() })
-	g.doors[name] = door.Addr().String()
+	t.Cleanup(func() { ln.Close() })
+	g.gatewayAddrs[name] = ln.Addr().String()
 	go func() {
 		for {
-			c, err := door.Accept()
+			c, err := ln.Accept()
 			if err != nil {
 				return
 			}
-			go g.admit(c)
+			go g.ingest(c)
 		}
 	}()
 }
 
-func (g *gateway) admit(c net.Conn) {
+func (g *gateway) ingest(c net.Conn) {
 	var kind [1]byte
 	if _, err := io.ReadFull(c, kind[:]); err != nil {
 		c.Close()
@@ -62,11 +62,11 @@ const (
 	streamConn = 's'
 )
 
-// far reports whether a node is in another site.
-func (g *gateway) far(a memberlist.Address) bool { return !strings.HasSuffix(a.Name, "."+g.site) }
+// isRemote reports whether a node is in another site.
+func (g *gateway) isRemote(a memberlist.Address) bool { return !strings.HasSuffix(a.Name, "."+g.site) }
 
-func (g *gateway) through(name string, kind byte, timeout time.Duration) (net.Conn, error) {
-	c, err := net.DialTimeout("tcp", g.doors[name], timeout)
+func (g *gateway) dialGateway(name string, kind byte, timeout time.Duration) (net.Conn, error) {
+	c, err := net.DialTimeout("tcp", g.gatewayAddrs[name], timeout)
 	if err != nil {
 		return nil, err
 	}
@@ -75,10 +75,10 @@ func (g *gateway) through(name string, kind byte, timeout time.Duration) (net.Co
 }
 
 func (g *gateway) WriteToAddress(b []byte, a memberlist.Address) (time.Time, error) {
-	if !g.far(a) {
+	if !g.isRemote(a) {
 		return g.NetTransport.WriteToAddress(b, a)
 	}
-	c, err := g.through(a.Name, packetConn, time.Second)
+	c, err := g.dialGateway(a.Name, packetConn, time.Second)
 	if err != nil {
 		return time.Time{}, err
 	}
@@ -88,33 +88,33 @@ func (g *gateway) WriteToAddress(b []byte, a memberlist.Address) (time.Time, err
 }
 
 func (g *gateway) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
-	if !g.far(a) {
+	if !g.isRemote(a) {
 		return g.NetTransport.DialAddressTimeout(a, timeout)
 	}
-	return g.through(a.Name, streamConn, timeout)
+	return g.dialGateway(a.Name, streamConn, timeout)
 }
 
-// TestGatewaysBetweenSites has three nodes in two sites. The node that is alone in its site can
+// TestGatewayTransportConnectsSites has three nodes in two sites. The node that is alone in its site can
 // be reached only through its door.
-func TestGatewaysBetweenSites(t *testing.T) {
-	var logged lines
-	var heard atomic.Int64
-	doors := make(map[string]string)
+func TestGatewayTransportConnectsSites(t *testing.T) {
+	var logged logBuffer
+	var received atomic.Int64
+	addrs := make(map[string]string)
 	nodes := make(map[string]*memberlist.Memberlist)
 	gates := make(map[string]*gateway)
 	for _, name := range []string{"one.east", "two.east", "three.west"} {
 		inner, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{BindAddrs: []string{"127.0.0.1"}})
 		require.NoError(t, err)
 		_, site, _ := strings.Cut(name, ".")
-		gates[name] = &gateway{NetTransport: inner, site: site, doors: doors}
-		gates[name].open(t, name)
+		gates[name] = &gateway{NetTransport: inner, site: site, gatewayAddrs: addrs}
+		gates[name].listen(t, name)
 	}
 	for name, gate := range gates {
 		cfg := loopbackConfig(name, &logged)
 		cfg.Transport, cfg.RequireNodeNames = gate, true
 		cfg.AdvertiseAddr, cfg.AdvertisePort = "127.0.0.1", gate.GetAutoBindPort()
 		cfg.ProbeInterval, cfg.ProbeTimeout = 200*time.Millisecond, 100*time.Millisecond
-		cfg.Delegate = &hub{notifyMsg: func([]byte) { heard.Add(1) }}
+		cfg.Delegate = &funcDelegate{notifyMsg: func([]byte) { received.Add(1) }}
 		nodes[name] = create(t, cfg)
 	}
 	one := nodes["one.east"].LocalNode()
@@ -124,13 +124,13 @@ func TestGatewaysBetweenSites(t *testing.T) {
 	}
 	west := nodes["three.west"].LocalNode()
 	for _, m := range nodes {
-		within(t, 20*time.Second, "three members", func() bool { return m.NumMembers() == 3 })
+		waitFor(t, 20*time.Second, "three members", func() bool { return m.NumMembers() == 3 })
 		require.NoError(t, m.SendReliable(west, []byte("hello")))
 		require.NoError(t, m.SendBestEffort(west, []byte("hello")))
 	}
-	within(t, 20*time.Second, "six messages", func() bool { return heard.Load() == 6 })
+	waitFor(t, 20*time.Second, "six messages", func() bool { return received.Load() == 6 })
 	for name, gate := range gates {
-		within(t, 20*time.Second, "packets through the door of "+name, func() bool { return gate.packets.Load() > 0 })
+		waitFor(t, 20*time.Second, "packets through the door of "+name, func() bool { return gate.packets.Load() > 0 })
 	}
 	require.Positive(t, gates["one.east"].streams.Load())
 	require.Positive(t, gates["three.west"].streams.Load())
@@ -140,6 +140,6 @@ func TestGatewaysBetweenSites(t *testing.T) {
 
 	require.NoError(t, nodes["three.west"].Shutdown())
 	for _, name := range []string{"one.east", "two.east"} {
-		within(t, 30*time.Second, "the lost node is missed", func() bool { return nodes[name].NumMembers() == 2 })
+		waitFor(t, 30*time.Second, "the lost node is missed", func() bool { return nodes[name].NumMembers() == 2 })
 	}
 }

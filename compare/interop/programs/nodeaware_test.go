@@ -11,36 +11,36 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// byName is a transport that uses node names for routing, as service meshes and relays do. The
+// nameRoutingTransport is a transport that uses node names for routing, as service meshes and relays do. The
 // addresses that nodes advertise do not work. Like MockTransport it keeps the slices that it
 // gets.
-type byName struct {
-	*bubbleTransport
-	keeper
-	book     map[string]string // real addresses by name
-	nameless atomic.Int64
+type nameRoutingTransport struct {
+	*simTransport
+	bufferTracker
+	addrs      map[string]string // real addresses by name
+	numUnnamed atomic.Int64
 }
 
-func (b *byName) find(a memberlist.Address) string {
-	if real, ok := b.book[a.Name]; ok {
+func (b *nameRoutingTransport) resolve(a memberlist.Address) string {
+	if real, ok := b.addrs[a.Name]; ok {
 		return real
 	}
-	b.nameless.Add(1)
+	b.numUnnamed.Add(1)
 	return a.Addr
 }
 
-func (b *byName) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
-	real, _, err := b.bubbleTransport.FinalAdvertiseAddr("", 0)
+func (b *nameRoutingTransport) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
+	real, _, err := b.simTransport.FinalAdvertiseAddr("", 0)
 	return net.IPv4(192, 0, 2, real[3]), 9, err
 }
 
-func (b *byName) WriteToAddress(p []byte, a memberlist.Address) (time.Time, error) {
-	b.keep(p)
-	return b.WriteTo(p, b.find(a))
+func (b *nameRoutingTransport) WriteToAddress(p []byte, a memberlist.Address) (time.Time, error) {
+	b.track(p)
+	return b.WriteTo(p, b.resolve(a))
 }
 
-func (b *byName) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
-	return b.DialTimeout(b.find(a), timeout)
+func (b *nameRoutingTransport) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
+	return b.DialTimeout(b.resolve(a), timeout)
 }
 
 // TestNodeAwareTransport checks that the library gives the name of the destination with every
@@ -48,12 +48,12 @@ func (b *byName) DialAddressTimeout(a memberlist.Address, timeout time.Duration)
 func TestNodeAwareTransport(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		network := newNetwork(t)
-		book := map[string]string{"one": "10.0.0.1:7", "two": "10.0.0.2:7", "three": "10.0.0.3:7", "four": "10.0.0.4:7"}
+		addrs := map[string]string{"one": "10.0.0.1:7", "two": "10.0.0.2:7", "three": "10.0.0.3:7", "four": "10.0.0.4:7"}
 		var nodes []*memberlist.Memberlist
-		var wraps []*byName
-		var logged lines
+		var wraps []*nameRoutingTransport
+		var logged logBuffer
 		for _, name := range []string{"one", "two", "three", "four"} {
-			wrap := &byName{bubbleTransport: newBubbleTransport(network, book[name]), book: book}
+			wrap := &nameRoutingTransport{simTransport: newSimTransport(network, addrs[name]), addrs: addrs}
 			cfg := memberlist.DefaultLANConfig()
 			cfg.Name, cfg.Transport, cfg.LogOutput = name, wrap, &logged
 			cfg.RequireNodeNames = true
@@ -68,7 +68,7 @@ func TestNodeAwareTransport(t *testing.T) {
 		time.Sleep(time.Minute)
 		for i, m := range nodes {
 			require.Equal(t, []string{"four", "one", "three", "two"}, memberNames(m))
-			require.Zero(t, wraps[i].nameless.Load(), "sent without a name")
+			require.Zero(t, wraps[i].numUnnamed.Load(), "sent without a name")
 			require.NoError(t, m.SendBestEffort(nodes[0].LocalNode(), []byte("by name")))
 			require.NoError(t, m.SendReliable(nodes[0].LocalNode(), []byte("by name")))
 			require.ErrorContains(t, m.SendToAddress(memberlist.Address{Addr: "192.0.2.1:9"}, nil),
@@ -83,7 +83,7 @@ func TestNodeAwareTransport(t *testing.T) {
 		time.Sleep(time.Minute)
 		for i, m := range nodes[:3] {
 			require.Equal(t, []string{"one", "three", "two"}, memberNames(m))
-			require.Zero(t, wraps[i].nameless.Load(), "sent without a name")
+			require.Zero(t, wraps[i].numUnnamed.Load(), "sent without a name")
 		}
 		for _, m := range nodes[:3] {
 			require.NoError(t, m.Leave(10*time.Second))

@@ -11,10 +11,10 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestStateComesAfterTheEvents has a program that creates something for each member in
+// TestNotifyJoinPrecedesMergeRemoteState has a program that creates something for each member in
 // NotifyJoin. It must find this when the member's state is merged, on both sides of the
 // exchange, even if NotifyJoin is slow.
-func TestStateComesAfterTheEvents(t *testing.T) {
+func TestNotifyJoinPrecedesMergeRemoteState(t *testing.T) {
 	var mu sync.Mutex
 	order := map[string][]string{}
 	note := func(at, what string) {
@@ -23,12 +23,12 @@ func TestStateComesAfterTheEvents(t *testing.T) {
 		order[at] = append(order[at], what)
 	}
 	start := func(name string) *memberlist.Memberlist {
-		cfg := loopbackConfig(name, new(lines))
-		cfg.Events = happening(func(kind string, n *memberlist.Node) {
+		cfg := loopbackConfig(name, new(logBuffer))
+		cfg.Events = eventFunc(func(kind string, n *memberlist.Node) {
 			<-time.After(100 * time.Millisecond)
 			note(name, kind+" "+n.Name)
 		})
-		cfg.Delegate = &hub{
+		cfg.Delegate = &funcDelegate{
 			localState: func(bool) []byte { return []byte("state of " + name) },
 			mergeState: func(b []byte, _ bool) { note(name, string(b)) },
 		}
@@ -37,7 +37,7 @@ func TestStateComesAfterTheEvents(t *testing.T) {
 	one, two := start("one"), start("two")
 	join(t, two, one)
 	for name, other := range map[string]string{"one": "two", "two": "one"} {
-		within(t, 10*time.Second, "the state is merged", func() bool {
+		waitFor(t, 10*time.Second, "the state is merged", func() bool {
 			mu.Lock()
 			defer mu.Unlock()
 			return slices.Contains(order[name], "state of "+other)

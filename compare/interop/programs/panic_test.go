@@ -11,9 +11,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// panicIn is an environment variable with the name of a callback. If it is set, the test binary
+// panicEnv is an environment variable with the name of a callback. If it is set, the test binary
 // runs the program whose callback panics.
-const panicIn = "INTEROP_PANIC_IN"
+const panicEnv = "INTEROP_PANIC_IN"
 
 // callbacks are the callbacks that a second node causes in the first one.
 var callbacks = []string{
@@ -22,59 +22,59 @@ var callbacks = []string{
 	"AckPayload", "NotifyPingComplete",
 }
 
-// TestPanicCrashes checks that a panic in a callback ends the program, as panics in Go do: at
+// TestCallbackPanicCrashesProcess checks that a panic in a callback ends the program, as panics in Go do: at
 // once, with the panic's message and the frame of the callback on stderr. If the library
 // recovered from it, the program would continue in an unexpected state.
-func TestPanicCrashes(t *testing.T) {
-	if where := os.Getenv(panicIn); where != "" {
-		panicProgram(t, where)
+func TestCallbackPanicCrashesProcess(t *testing.T) {
+	if where := os.Getenv(panicEnv); where != "" {
+		runPanickingNode(t, where)
 		return
 	}
 	for _, where := range callbacks {
 		t.Run(where, func(t *testing.T) {
 			t.Parallel()
-			cmd := exec.Command(os.Args[0], "-test.run=^TestPanicCrashes$", "-test.timeout=60s")
-			cmd.Env = append(os.Environ(), panicIn+"="+where)
+			cmd := exec.Command(os.Args[0], "-test.run=^TestCallbackPanicCrashesProcess$", "-test.timeout=60s")
+			cmd.Env = append(os.Environ(), panicEnv+"="+where)
 			out, err := cmd.CombinedOutput()
 			var exit *exec.ExitError
 			require.ErrorAs(t, err, &exit, "%s", out)
 			require.Equal(t, 2, exit.ExitCode(), "%s", out)
 			require.Contains(t, string(out), "panic: sour grapes")
-			require.Contains(t, string(out), "programs.sour")
+			require.Contains(t, string(out), "programs.panicInCallback")
 			require.NotContains(t, string(out), "test timed out")
 		})
 	}
 }
 
-func sour() { panic("sour grapes") }
+func panicInCallback() { panic("sour grapes") }
 
-// panicProgram runs a node whose callback panics, and another node that causes the call.
-func panicProgram(t *testing.T, where string) {
+// runPanickingNode runs a node whose callback panics, and another node that causes the call.
+func runPanickingNode(t *testing.T, where string) {
 	var joined bool // the node's own join comes first and does not panic
-	victim := loopbackConfig("victim", new(lines))
-	victim.Delegate = &hub{
-		notifyMsg:     func([]byte) { sourIf(where == "NotifyMsg" || where == "NotifyMsg stream") },
-		getBroadcasts: func(int, int) [][]byte { sourIf(where == "GetBroadcasts"); return nil },
-		localState:    func(bool) []byte { sourIf(where == "LocalState"); return []byte("x") },
-		mergeState:    func([]byte, bool) { sourIf(where == "MergeRemoteState") },
+	victim := loopbackConfig("victim", new(logBuffer))
+	victim.Delegate = &funcDelegate{
+		notifyMsg:     func([]byte) { panicIf(where == "NotifyMsg" || where == "NotifyMsg stream") },
+		getBroadcasts: func(int, int) [][]byte { panicIf(where == "GetBroadcasts"); return nil },
+		localState:    func(bool) []byte { panicIf(where == "LocalState"); return []byte("x") },
+		mergeState:    func([]byte, bool) { panicIf(where == "MergeRemoteState") },
 	}
-	victim.Events = happening(func(kind string, _ *memberlist.Node) {
-		sourIf(where == "NotifyJoin" && joined)
-		sourIf(where == "NotifyUpdate" && kind == "update" || where == "NotifyLeave" && kind == "leave")
+	victim.Events = eventFunc(func(kind string, _ *memberlist.Node) {
+		panicIf(where == "NotifyJoin" && joined)
+		panicIf(where == "NotifyUpdate" && kind == "update" || where == "NotifyLeave" && kind == "leave")
 		joined = true
 	})
-	victim.Conflict = conflictFunc(func() { sourIf(where == "NotifyConflict") })
-	victim.Alive = aliveFunc(func(n *memberlist.Node) error { sourIf(where == "NotifyAlive" && n.Name != "victim"); return nil })
-	victim.Merge = mergeFunc(func([]*memberlist.Node) error { sourIf(where == "NotifyMerge"); return nil })
+	victim.Conflict = conflictFunc(func() { panicIf(where == "NotifyConflict") })
+	victim.Alive = aliveFunc(func(n *memberlist.Node) error { panicIf(where == "NotifyAlive" && n.Name != "victim"); return nil })
+	victim.Merge = mergeFunc(func([]*memberlist.Node) error { panicIf(where == "NotifyMerge"); return nil })
 	victim.Ping = pingFuncs{
-		payload:  func() []byte { sourIf(where == "AckPayload"); return nil },
-		complete: func() { sourIf(where == "NotifyPingComplete") },
+		payload:  func() []byte { panicIf(where == "AckPayload"); return nil },
+		complete: func() { panicIf(where == "NotifyPingComplete") },
 	}
 	victim.ProbeInterval, victim.ProbeTimeout = 200*time.Millisecond, 100*time.Millisecond
 	m := create(t, victim)
 
-	other := loopbackConfig("other", new(lines))
-	other.Delegate = &hub{
+	other := loopbackConfig("other", new(logBuffer))
+	other.Delegate = &funcDelegate{
 		localState: func(bool) []byte { return []byte("y") },
 		nodeMeta:   func(int) []byte { return []byte(time.Now().String()) },
 	}
@@ -92,7 +92,7 @@ func panicProgram(t *testing.T, where string) {
 	case "NotifyLeave":
 		o.Leave(10 * time.Second)
 	case "NotifyConflict":
-		third := create(t, loopbackConfig("other", new(lines)))
+		third := create(t, loopbackConfig("other", new(logBuffer)))
 		third.Join([]string{m.LocalNode().Address()})
 	case "AckPayload":
 		o.Ping("victim", udpAddr(m.LocalNode()))
@@ -101,9 +101,9 @@ func panicProgram(t *testing.T, where string) {
 	require.Fail(t, "still running")
 }
 
-func sourIf(now bool) {
+func panicIf(now bool) {
 	if now {
-		sour()
+		panicInCallback()
 	}
 }
 
@@ -127,17 +127,17 @@ type pingFuncs struct {
 func (f pingFuncs) AckPayload() []byte                                         { return f.payload() }
 func (f pingFuncs) NotifyPingComplete(*memberlist.Node, time.Duration, []byte) { f.complete() }
 
-// TestPanicInOwnCall checks that a panic in a callback also ends the program while the caller
+// TestCallbackPanicDuringCreateCrashesProcess checks that a panic in a callback also ends the program while the caller
 // is waiting in Create.
-func TestPanicInOwnCall(t *testing.T) {
-	if os.Getenv(panicIn) == "NodeMeta" {
-		cfg := loopbackConfig("victim", new(lines))
-		cfg.Delegate = &hub{nodeMeta: func(int) []byte { sour(); return nil }}
+func TestCallbackPanicDuringCreateCrashesProcess(t *testing.T) {
+	if os.Getenv(panicEnv) == "NodeMeta" {
+		cfg := loopbackConfig("victim", new(logBuffer))
+		cfg.Delegate = &funcDelegate{nodeMeta: func(int) []byte { panicInCallback(); return nil }}
 		_, err := memberlist.Create(cfg)
 		require.NoError(t, errors.Join(err, errors.New("still running")))
 	}
-	cmd := exec.Command(os.Args[0], "-test.run=^TestPanicInOwnCall$")
-	cmd.Env = append(os.Environ(), panicIn+"=NodeMeta")
+	cmd := exec.Command(os.Args[0], "-test.run=^TestCallbackPanicDuringCreateCrashesProcess$")
+	cmd.Env = append(os.Environ(), panicEnv+"=NodeMeta")
 	out, err := cmd.CombinedOutput()
 	require.Error(t, err)
 	require.Contains(t, string(out), "panic: sour grapes")

@@ -19,7 +19,7 @@ type server struct {
 	left map[string]int // "lan name" or "wan name"
 }
 
-func (s *server) events(pool string) happening {
+func (s *server) events(pool string) eventFunc {
 	return func(kind string, n *memberlist.Node) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -29,14 +29,14 @@ func (s *server) events(pool string) happening {
 	}
 }
 
-// missed returns how often a member of a pool was reported as gone.
-func (s *server) missed(member string) int {
+// numLeaves returns how often a member of a pool was reported as gone.
+func (s *server) numLeaves(member string) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.left[member]
 }
 
-func newServer(t *testing.T, site, name string, logged *lines) *server {
+func newServer(t *testing.T, site, name string, logged *logBuffer) *server {
 	s := &server{left: make(map[string]int)}
 	lan := memberlist.DefaultLANConfig()
 	lan.Label = "lan-" + site
@@ -53,10 +53,10 @@ func newServer(t *testing.T, site, name string, logged *lines) *server {
 	return s
 }
 
-// TestTwoPoolsInOneProcess checks that the pools remain separate, even if a node of one pool
+// TestPoolsInOneProcessStaySeparate checks that the pools remain separate, even if a node of one pool
 // gets an address of the other.
-func TestTwoPoolsInOneProcess(t *testing.T) {
-	var logged lines
+func TestPoolsInOneProcessStaySeparate(t *testing.T) {
+	var logged logBuffer
 	var servers []*server
 	for _, at := range [][2]string{{"east", "e1"}, {"east", "e2"}, {"west", "w1"}} {
 		s := newServer(t, at[0], at[1], &logged)
@@ -78,17 +78,17 @@ func TestTwoPoolsInOneProcess(t *testing.T) {
 		require.NoError(t, wrong.from.SendToAddress(memberlist.Address{Addr: wrong.to.LocalNode().Address()}, []byte("stray")))
 	}
 	// The node that accepts an exchange answers before it merges.
-	within(t, 20*time.Second, "the LAN pool of the east is whole", func() bool { return e1.lan.NumMembers() == 2 })
+	waitFor(t, 20*time.Second, "the LAN pool of the east is whole", func() bool { return e1.lan.NumMembers() == 2 })
 	require.Equal(t, []string{"e1", "e2"}, memberNames(e1.lan))
 	require.Equal(t, []string{"e1", "e2"}, memberNames(e2.lan))
 	require.Equal(t, []string{"w1"}, memberNames(w1.lan))
 	for _, s := range servers {
-		within(t, 20*time.Second, "the WAN pool is whole", func() bool { return s.wan.NumMembers() == 3 })
+		waitFor(t, 20*time.Second, "the WAN pool is whole", func() bool { return s.wan.NumMembers() == 3 })
 	}
 
 	// A node that leaves one pool remains in the other.
 	require.NoError(t, e2.lan.Leave(10*time.Second))
-	within(t, 20*time.Second, "e2 has left the LAN pool", func() bool { return e1.missed("lan e2") == 1 })
+	waitFor(t, 20*time.Second, "e2 has left the LAN pool", func() bool { return e1.numLeaves("lan e2") == 1 })
 	require.Equal(t, 1, e1.lan.NumMembers())
 	require.Equal(t, []string{"e1", "e2", "w1"}, memberNames(e1.wan))
 	e1.mu.Lock()

@@ -8,15 +8,15 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestOneself has programs that give the same list of seeds to all nodes. The list contains the
+// TestJoinAndSendToSelf has programs that give the same list of seeds to all nodes. The list contains the
 // node itself, and some nodes twice. The programs also send to all members, including
 // themselves.
-func TestOneself(t *testing.T) {
-	var heard atomic.Int64
-	cfg := loopbackConfig("one", new(lines))
-	cfg.Delegate = &hub{notifyMsg: func([]byte) { heard.Add(1) }}
+func TestJoinAndSendToSelf(t *testing.T) {
+	var received atomic.Int64
+	cfg := loopbackConfig("one", new(logBuffer))
+	cfg.Delegate = &funcDelegate{notifyMsg: func([]byte) { received.Add(1) }}
 	one := create(t, cfg)
-	two := create(t, loopbackConfig("two", new(lines)))
+	two := create(t, loopbackConfig("two", new(logBuffer)))
 	self, other := one.LocalNode().Address(), two.LocalNode().Address()
 
 	for _, c := range []struct {
@@ -30,7 +30,7 @@ func TestOneself(t *testing.T) {
 	require.Equal(t, []string{"one", "two"}, memberNames(one))
 	require.NoError(t, one.SendReliable(one.LocalNode(), []byte("to myself")))
 	require.NoError(t, one.SendBestEffort(one.LocalNode(), []byte("to myself")))
-	within(t, 10*time.Second, "both messages", func() bool { return heard.Load() == 2 })
+	waitFor(t, 10*time.Second, "both messages", func() bool { return received.Load() == 2 })
 	_, err := one.Ping("one", udpAddr(one.LocalNode()))
 	require.NoError(t, err)
 }

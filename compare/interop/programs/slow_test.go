@@ -11,13 +11,13 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestSlowDelegate checks that a program with slow data callbacks remains a member, and gets
+// TestSlowDelegateStaysMember checks that a program with slow data callbacks remains a member, and gets
 // all reliable messages.
-func TestSlowDelegate(t *testing.T) {
+func TestSlowDelegateStaysMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		network := newNetwork(t)
 		var reliable, flood, left atomic.Int64
-		slow := &hub{
+		slow := &funcDelegate{
 			notifyMsg: func(b []byte) {
 				time.Sleep(100 * time.Millisecond)
 				if string(b) == "reliable" {
@@ -33,13 +33,13 @@ func TestSlowDelegate(t *testing.T) {
 		for i := range 4 {
 			cfg := memberlist.DefaultLANConfig()
 			cfg.Name = fmt.Sprint("node", i)
-			cfg.Transport = newBubbleTransport(network, fmt.Sprintf("10.0.0.%d:7946", i+1))
-			cfg.LogOutput = new(lines)
-			cfg.Delegate = &hub{}
+			cfg.Transport = newSimTransport(network, fmt.Sprintf("10.0.0.%d:7946", i+1))
+			cfg.LogOutput = new(logBuffer)
+			cfg.Delegate = &funcDelegate{}
 			if i == 0 {
 				cfg.Delegate = slow
 			}
-			cfg.Events = happening(func(kind string, n *memberlist.Node) {
+			cfg.Events = eventFunc(func(kind string, n *memberlist.Node) {
 				if kind == "leave" {
 					left.Add(1)
 				}
@@ -73,22 +73,22 @@ func TestSlowDelegate(t *testing.T) {
 	})
 }
 
-// TestHandlerUsesTheLibrary checks that a message handler may send, join, and read the member
+// TestNotifyMsgMayCallMemberlist checks that a message handler may send, join, and read the member
 // list.
-func TestHandlerUsesTheLibrary(t *testing.T) {
+func TestNotifyMsgMayCallMemberlist(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		network := newNetwork(t)
 		var nodes [3]*memberlist.Memberlist
-		var answers atomic.Int64
+		var replies atomic.Int64
 		for i := range nodes {
 			cfg := memberlist.DefaultLANConfig()
 			cfg.Name = fmt.Sprint("node", i)
-			cfg.Transport = newBubbleTransport(network, fmt.Sprintf("10.0.0.%d:7946", i+1))
-			cfg.LogOutput = new(lines)
-			cfg.Delegate = &hub{notifyMsg: func(b []byte) {
+			cfg.Transport = newSimTransport(network, fmt.Sprintf("10.0.0.%d:7946", i+1))
+			cfg.LogOutput = new(logBuffer)
+			cfg.Delegate = &funcDelegate{notifyMsg: func(b []byte) {
 				m := nodes[i]
 				if string(b) == "answer" {
-					answers.Add(1)
+					replies.Add(1)
 					return
 				}
 				if _, err := m.Join([]string{"10.0.0.3:7946"}); err != nil {
@@ -108,7 +108,7 @@ func TestHandlerUsesTheLibrary(t *testing.T) {
 		require.NoError(t, nodes[0].SendReliable(nodes[1].LocalNode(), []byte("node0")))
 		require.NoError(t, nodes[0].SendBestEffort(nodes[1].LocalNode(), []byte("node0")))
 		time.Sleep(10 * time.Second)
-		require.Equal(t, int64(4), answers.Load())
+		require.Equal(t, int64(4), replies.Load())
 		require.Equal(t, 3, nodes[0].NumMembers(), "the handler's join spread")
 	})
 }

@@ -72,14 +72,14 @@ func selfSigned() *tls.Config {
 	return &tls.Config{Certificates: server.TLS.Certificates, RootCAs: pool}
 }
 
-// TestStreamOnly runs a cluster without datagrams that replicates broadcasts.
-func TestStreamOnly(t *testing.T) {
+// TestStreamOnlyClusterDeliversBroadcasts runs a cluster without datagrams that replicates broadcasts.
+func TestStreamOnlyClusterDeliversBroadcasts(t *testing.T) {
 	for name, secure := range map[string]*tls.Config{"TCP": nil, "TLS": selfSigned()} {
-		t.Run(name, func(t *testing.T) { streamOnly(t, secure) })
+		t.Run(name, func(t *testing.T) { runStreamOnlyCluster(t, secure) })
 	}
 }
 
-func streamOnly(t *testing.T, secure *tls.Config) {
+func runStreamOnlyCluster(t *testing.T, secure *tls.Config) {
 	var nodes []node.Node
 	var apps []*node.App
 	for i := range 3 {
@@ -107,7 +107,7 @@ func streamOnly(t *testing.T, secure *tls.Config) {
 		app.Broadcast(fmt.Sprint(big, i))
 	}
 	for i, n := range nodes {
-		within(t, time.Minute, "three members and six messages", func() bool { // what gossip missed comes with a push/pull
+		waitFor(t, time.Minute, "three members and six messages", func() bool { // what gossip missed comes with a push/pull
 			return n.NumMembers() == 3 && apps[i].Broadcasts() == 6
 		})
 		require.Positive(t, apps[i].ByGossip())
@@ -115,11 +115,11 @@ func streamOnly(t *testing.T, secure *tls.Config) {
 	for i, n := range nodes {
 		to, text := (i+1)%3, fmt.Sprint("sent by ", i)
 		require.NoError(t, n.SendReliable(fmt.Sprint("node", to), node.Direct(text)))
-		within(t, 20*time.Second, text, func() bool { return apps[to].DirectCount(text) == 1 })
+		waitFor(t, 20*time.Second, text, func() bool { return apps[to].DirectCount(text) == 1 })
 	}
 	require.NoError(t, nodes[2].Leave(10*time.Second))
 	for i, n := range nodes[:2] {
-		within(t, 20*time.Second, "two members", func() bool { return n.NumMembers() == 2 })
+		waitFor(t, 20*time.Second, "two members", func() bool { return n.NumMembers() == 2 })
 		require.NotContains(t, apps[i].Log.String(), "[ERR]")
 	}
 }

@@ -16,13 +16,13 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// tagged is the pattern with which log filters parse a line.
-var tagged = regexp.MustCompile(`^(pre )?\[(DEBUG|INFO|WARN|ERR)\] memberlist: \S`)
+// logLinePattern is the pattern with which log filters parse a line.
+var logLinePattern = regexp.MustCompile(`^(pre )?\[(DEBUG|INFO|WARN|ERR)\] memberlist: \S`)
 
 // TestLogLinesHaveTags checks the log lines. Programs filter them by the word in brackets, and
 // recognise those of the library by its name.
 func TestLogLinesHaveTags(t *testing.T) {
-	var logged lines
+	var logged logBuffer
 	var nodes []*memberlist.Memberlist
 	for _, name := range []string{"one", "two", "three"} {
 		cfg := loopbackConfig(name, nil)
@@ -36,7 +36,7 @@ func TestLogLinesHaveTags(t *testing.T) {
 		}
 	}
 	require.NoError(t, nodes[2].Shutdown())
-	within(t, 30*time.Second, "the dead node is missed", func() bool { return nodes[0].NumMembers() == 2 && nodes[1].NumMembers() == 2 })
+	waitFor(t, 30*time.Second, "the dead node is missed", func() bool { return nodes[0].NumMembers() == 2 && nodes[1].NumMembers() == 2 })
 	stray, err := net.Dial("udp", nodes[0].LocalNode().Address())
 	require.NoError(t, err)
 	defer stray.Close()
@@ -51,18 +51,18 @@ func TestLogLinesHaveTags(t *testing.T) {
 		"[ERR] memberlist: ",
 		"from=127.0.0.1:",
 	} {
-		within(t, 20*time.Second, "a line with "+text, func() bool {
+		waitFor(t, 20*time.Second, "a line with "+text, func() bool {
 			return strings.Contains(logged.String(), text)
 		})
 	}
 	for _, line := range logged.Lines(0) {
-		require.Regexp(t, tagged, line)
+		require.Regexp(t, logLinePattern, line)
 	}
 }
 
-// TestErrorsThatProgramsMatch checks the texts and types of errors that programs handle.
-func TestErrorsThatProgramsMatch(t *testing.T) {
-	var logged lines
+// TestErrorTextsAreCompatible checks the texts and types of errors that programs handle.
+func TestErrorTextsAreCompatible(t *testing.T) {
+	var logged logBuffer
 	first := create(t, loopbackConfig("first", &logged))
 	port := int(first.LocalNode().Port)
 
@@ -96,8 +96,8 @@ func TestErrorsThatProgramsMatch(t *testing.T) {
 	require.ErrorContains(t, err, "connection refused")
 
 	_, err = first.Ping("nobody", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 1})
-	var silent memberlist.NoPingResponseError
-	require.True(t, errors.As(err, &silent))
+	var noResponse memberlist.NoPingResponseError
+	require.True(t, errors.As(err, &noResponse))
 	_, isValue := err.(memberlist.NoPingResponseError)
 	require.True(t, isValue, "a value, unwrapped: %T", err)
 	require.EqualError(t, err, "No response from node nobody")
@@ -105,12 +105,12 @@ func TestErrorsThatProgramsMatch(t *testing.T) {
 
 // TestJoinErrorsAcrossSettings checks the errors of Join when the settings of the nodes differ.
 func TestJoinErrorsAcrossSettings(t *testing.T) {
-	var logged lines
+	var logged logBuffer
 	key := func(b byte) []byte { return bytes.Repeat([]byte{b}, 16) }
 	plain := create(t, loopbackConfig("plain", &logged))
-	sealedCfg := loopbackConfig("sealed", &logged)
-	sealedCfg.SecretKey = key(1)
-	sealed := create(t, sealedCfg)
+	encryptedCfg := loopbackConfig("sealed", &logged)
+	encryptedCfg.SecretKey = key(1)
+	encrypted := create(t, encryptedCfg)
 	otherCfg := loopbackConfig("other", &logged)
 	otherCfg.SecretKey = key(2)
 	other := create(t, otherCfg)
@@ -122,15 +122,15 @@ func TestJoinErrorsAcrossSettings(t *testing.T) {
 		_, err := from.Join([]string{to.LocalNode().Address()})
 		return err
 	}
-	require.ErrorContains(t, join(plain, sealed), "remote state is encrypted and encryption is not configured")
-	require.ErrorContains(t, join(sealed, plain), "encryption is configured but remote state is not encrypted")
-	require.ErrorContains(t, join(other, sealed), "no installed keys could decrypt the message")
+	require.ErrorContains(t, join(plain, encrypted), "remote state is encrypted and encryption is not configured")
+	require.ErrorContains(t, join(encrypted, plain), "encryption is configured but remote state is not encrypted")
+	require.ErrorContains(t, join(other, encrypted), "no installed keys could decrypt the message")
 	require.ErrorContains(t, join(veto, plain), "not on my watch")
 }
 
 // TestConfigIsWrittenBack checks that programs can read the chosen values from their Config.
 func TestConfigIsWrittenBack(t *testing.T) {
-	cfg := loopbackConfig("node", new(lines))
+	cfg := loopbackConfig("node", new(logBuffer))
 	cfg.SecretKey = bytes.Repeat([]byte{1}, 24)
 	m := create(t, cfg)
 	require.NotZero(t, cfg.BindPort)
@@ -140,9 +140,9 @@ func TestConfigIsWrittenBack(t *testing.T) {
 	require.True(t, cfg.EncryptionEnabled())
 }
 
-// TestEventsBeforeReturn checks that Create, Join, UpdateNode and Leave return after the events
+// TestEventsAreDeliveredBeforeCallsReturn checks that Create, Join, UpdateNode and Leave return after the events
 // that they caused.
-func TestEventsBeforeReturn(t *testing.T) {
+func TestEventsAreDeliveredBeforeCallsReturn(t *testing.T) {
 	ch := make(chan memberlist.NodeEvent, 16)
 	next := func() string {
 		select {
@@ -156,12 +156,12 @@ func TestEventsBeforeReturn(t *testing.T) {
 		}
 	}
 	meta := "old"
-	cfg := loopbackConfig("one", new(lines))
+	cfg := loopbackConfig("one", new(logBuffer))
 	cfg.Events = &memberlist.ChannelEventDelegate{Ch: ch}
-	cfg.Delegate = &hub{nodeMeta: func(int) []byte { return []byte(meta) }}
+	cfg.Delegate = &funcDelegate{nodeMeta: func(int) []byte { return []byte(meta) }}
 	m := create(t, cfg)
 	require.Equal(t, "join one old", next())
-	other := create(t, loopbackConfig("two", new(lines)))
+	other := create(t, loopbackConfig("two", new(logBuffer)))
 	join(t, m, other)
 	require.Equal(t, "join two ", next())
 	meta = "new"
@@ -183,7 +183,7 @@ func TestMetricNames(t *testing.T) {
 	require.NoError(t, err)
 	var nodes []*memberlist.Memberlist
 	for _, name := range []string{"one", "two", "three"} {
-		cfg := loopbackConfig(name, new(lines))
+		cfg := loopbackConfig(name, new(logBuffer))
 		cfg.MetricLabels = []metrics.Label{{Name: "pool", Value: "blue"}}
 		cfg.QueueCheckInterval = 50 * time.Millisecond
 		cfg.ProbeInterval, cfg.ProbeTimeout = 200*time.Millisecond, 50*time.Millisecond
@@ -193,7 +193,7 @@ func TestMetricNames(t *testing.T) {
 		_, err := nodes[len(nodes)-1].Join([]string{nodes[0].LocalNode().Address()})
 		require.NoError(t, err)
 	}
-	within(t, 20*time.Second, "the first datagrams", func() bool {
+	waitFor(t, 20*time.Second, "the first datagrams", func() bool {
 		return metricNames(sink)["memberlist.udp.received;pool=blue"]
 	})
 	require.NoError(t, nodes[2].Shutdown())
@@ -214,7 +214,7 @@ func TestMetricNames(t *testing.T) {
 		return len(missing) == 0
 	}
 	defer func() { require.Empty(t, missing, "metrics") }()
-	within(t, 50*time.Second, "all metrics", found)
+	waitFor(t, 50*time.Second, "all metrics", found)
 }
 
 // metricNames returns the keys of all metrics with their labels in order.

@@ -11,23 +11,23 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// scrambled wraps a NetTransport. It scrambles outgoing packets and restores incoming ones, as
+// scramblingTransport wraps a NetTransport. It scrambles outgoing packets and restores incoming ones, as
 // programs do that add their own encryption or tags. It keeps all packets, to check whether
 // they are changed later.
-type scrambled struct {
+type scramblingTransport struct {
 	*memberlist.NetTransport
-	keeper
-	packets chan *memberlist.Packet
-	sent    atomic.Int64
-	mangled atomic.Int64 // received without the mark
+	bufferTracker
+	packets     chan *memberlist.Packet
+	sent        atomic.Int64
+	numUnmarked atomic.Int64 // received without the mark
 }
 
 const scrambleMark = 0xa5
 
-func newScrambled(t *testing.T, cfg *memberlist.NetTransportConfig) *scrambled {
+func newScramblingTransport(t *testing.T, cfg *memberlist.NetTransportConfig) *scramblingTransport {
 	inner, err := memberlist.NewNetTransport(cfg)
 	require.NoError(t, err)
-	s := &scrambled{NetTransport: inner, packets: make(chan *memberlist.Packet)}
+	s := &scramblingTransport{NetTransport: inner, packets: make(chan *memberlist.Packet)}
 	stop := make(chan struct{})
 	t.Cleanup(func() { close(stop) })
 	go func() {
@@ -48,13 +48,13 @@ func newScrambled(t *testing.T, cfg *memberlist.NetTransportConfig) *scrambled {
 	return s
 }
 
-func (s *scrambled) unscramble(p *memberlist.Packet) {
+func (s *scramblingTransport) unscramble(p *memberlist.Packet) {
 	if len(p.Buf) == 0 || p.Buf[0] != scrambleMark {
-		s.mangled.Add(1)
+		s.numUnmarked.Add(1)
 		return
 	}
 	p.Buf = flip(p.Buf[1:])
-	s.keep(p.Buf)
+	s.track(p.Buf)
 }
 
 func flip(b []byte) []byte {
@@ -65,13 +65,13 @@ func flip(b []byte) []byte {
 	return out
 }
 
-func (s *scrambled) PacketCh() <-chan *memberlist.Packet { return s.packets }
+func (s *scramblingTransport) PacketCh() <-chan *memberlist.Packet { return s.packets }
 
-func (s *scrambled) WriteTo(b []byte, addr string) (time.Time, error) {
+func (s *scramblingTransport) WriteTo(b []byte, addr string) (time.Time, error) {
 	return s.WriteToAddress(b, memberlist.Address{Addr: addr})
 }
 
-func (s *scrambled) WriteToAddress(b []byte, to memberlist.Address) (time.Time, error) {
+func (s *scramblingTransport) WriteToAddress(b []byte, to memberlist.Address) (time.Time, error) {
 	s.sent.Add(1)
 	return s.NetTransport.WriteToAddress(append([]byte{scrambleMark}, flip(b)...), to)
 }
@@ -79,11 +79,11 @@ func (s *scrambled) WriteToAddress(b []byte, to memberlist.Address) (time.Time, 
 // TestWrappedNetTransport checks that the library uses the overridden methods for everything,
 // and that the wrapper may keep the bytes of a packet.
 func TestWrappedNetTransport(t *testing.T) {
-	var wraps []*scrambled
+	var wraps []*scramblingTransport
 	var nodes []*memberlist.Memberlist
-	var logged lines
+	var logged logBuffer
 	for _, name := range []string{"one", "two", "three"} {
-		wrap := newScrambled(t, &memberlist.NetTransportConfig{
+		wrap := newScramblingTransport(t, &memberlist.NetTransportConfig{
 			BindAddrs: []string{"127.0.0.1"}, Logger: log.New(&logged, "", 0),
 		})
 		cfg := loopbackConfig(name, &logged)
@@ -99,10 +99,10 @@ func TestWrappedNetTransport(t *testing.T) {
 		}
 	}
 	for i, m := range nodes {
-		within(t, 20*time.Second, "three members", func() bool { return m.NumMembers() == 3 })
+		waitFor(t, 20*time.Second, "three members", func() bool { return m.NumMembers() == 3 })
 		for _, other := range m.Members() {
 			if other.Name != m.LocalNode().Name {
-				within(t, 20*time.Second, "an answer to a ping", func() bool {
+				waitFor(t, 20*time.Second, "an answer to a ping", func() bool {
 					_, err := m.Ping(other.Name, udpAddr(other))
 					return err == nil
 				})
@@ -111,7 +111,7 @@ func TestWrappedNetTransport(t *testing.T) {
 		require.Positive(t, wraps[i].sent.Load(), "packets sent through the wrapper")
 	}
 	for _, s := range wraps {
-		require.Zero(t, s.mangled.Load(), "packets that went past the wrapper")
+		require.Zero(t, s.numUnmarked.Load(), "packets that went past the wrapper")
 		s.requireUnchanged(t)
 	}
 	for _, line := range logged.Lines(0) {

@@ -24,8 +24,8 @@ import (
 	"github.com/hashicorp/serf/serf"
 )
 
-// Answer is the answer to a command. After a failure it has only Error.
-type Answer struct {
+// Response is the answer to a command. After a failure it has only Error.
+type Response struct {
 	Error   string            `json:",omitempty"`
 	Lines   []string          `json:",omitempty"`
 	Members map[string]Member `json:",omitempty"`
@@ -125,7 +125,7 @@ func (a *agent) collect(events <-chan serf.Event) {
 // serve answers commands until "quit" or the end of the input.
 func (a *agent) serve(in io.Reader, out io.Writer) error {
 	lines := bufio.NewScanner(in)
-	answers := json.NewEncoder(out)
+	encoder := json.NewEncoder(out)
 	for lines.Scan() {
 		var command []string
 		if err := json.Unmarshal(lines.Bytes(), &command); err != nil || len(command) == 0 {
@@ -134,82 +134,82 @@ func (a *agent) serve(in io.Reader, out io.Writer) error {
 		if command[0] == "quit" {
 			return a.serf.Shutdown()
 		}
-		answer, err := a.do(command[0], command[1:])
+		result, err := a.do(command[0], command[1:])
 		if err != nil {
-			answer = Answer{Error: err.Error()}
+			result = Response{Error: err.Error()}
 		}
-		if err := answers.Encode(answer); err != nil {
+		if err := encoder.Encode(result); err != nil {
 			return err
 		}
 	}
 	return errors.Join(lines.Err(), a.serf.Shutdown())
 }
 
-func (a *agent) do(command string, args []string) (Answer, error) {
+func (a *agent) do(command string, args []string) (Response, error) {
 	switch command {
 	case "join":
 		n, err := a.serf.Join(args, false)
-		return Answer{Count: n}, err
+		return Response{Count: n}, err
 	case "members":
 		return a.members(), nil
 	case "events":
 		a.mu.Lock()
 		defer a.mu.Unlock()
-		return Answer{Lines: slices.Clone(a.events)}, nil
+		return Response{Lines: slices.Clone(a.events)}, nil
 	case "event":
-		return Answer{}, a.serf.UserEvent(args[0], []byte(args[1]), false)
+		return Response{}, a.serf.UserEvent(args[0], []byte(args[1]), false)
 	case "query":
 		return a.query(args[0], args[1])
 	case "tags":
 		var tags map[string]string
 		if err := json.Unmarshal([]byte(args[0]), &tags); err != nil {
-			return Answer{}, err
+			return Response{}, err
 		}
-		return Answer{}, a.serf.SetTags(tags)
+		return Response{}, a.serf.SetTags(tags)
 	case "leave":
-		return Answer{}, a.serf.Leave()
+		return Response{}, a.serf.Leave()
 	case "force-leave":
-		return Answer{}, a.serf.RemoveFailedNode(args[0])
+		return Response{}, a.serf.RemoveFailedNode(args[0])
 	}
-	return a.key(command, args)
+	return a.runKeyCommand(command, args)
 }
 
-func (a *agent) members() Answer {
+func (a *agent) members() Response {
 	all := make(map[string]Member)
 	for _, m := range a.serf.Members() {
 		all[m.Name] = Member{Status: m.Status.String(), Tags: m.Tags}
 	}
-	return Answer{Members: all, Count: len(all)}
+	return Response{Members: all, Count: len(all)}
 }
 
 // query waits for the acks and answers of all nodes, or until its time is over.
-func (a *agent) query(name, payload string) (Answer, error) {
+func (a *agent) query(name, payload string) (Response, error) {
 	response, err := a.serf.Query(name, []byte(payload), &serf.QueryParam{RequestAck: true, Timeout: 10 * time.Second})
 	if err != nil {
-		return Answer{}, err
+		return Response{}, err
 	}
 	defer response.Close()
-	var answer Answer
-	everyone := len(a.serf.Members())
-	for answer.Count < everyone || len(answer.Lines) < everyone {
+	var result Response
+	numMembers := len(a.serf.Members())
+	for result.Count < numMembers || len(result.Lines) < numMembers {
 		select {
 		case _, open := <-response.AckCh():
 			if !open {
-				return answer, nil
+				return result, nil
 			}
-			answer.Count++
+			result.Count++
 		case r, open := <-response.ResponseCh():
 			if !open {
-				return answer, nil
+				return result, nil
 			}
-			answer.Lines = append(answer.Lines, string(r.Payload))
+			result.Lines = append(result.Lines, string(r.Payload))
 		}
 	}
-	slices.Sort(answer.Lines)
-	return answer, nil
+	slices.Sort(result.Lines)
+	return result, nil
 }
 
-func (a *agent) key(command string, args []string) (Answer, error) {
+func (a *agent) runKeyCommand(command string, args []string) (Response, error) {
 	manager := a.serf.KeyManager()
 	var response *serf.KeyResponse
 	var err error
@@ -223,15 +223,15 @@ func (a *agent) key(command string, args []string) (Answer, error) {
 	case "list-keys":
 		response, err = manager.ListKeys()
 	default:
-		return Answer{}, fmt.Errorf("no command %q", command)
+		return Response{}, fmt.Errorf("no command %q", command)
 	}
 	if err != nil {
-		return Answer{}, err
+		return Response{}, err
 	}
-	answer := Answer{Count: response.NumResp - response.NumErr}
+	result := Response{Count: response.NumResp - response.NumErr}
 	for key, holders := range response.Keys {
-		answer.Lines = append(answer.Lines, fmt.Sprintf("%s %d", key, holders))
+		result.Lines = append(result.Lines, fmt.Sprintf("%s %d", key, holders))
 	}
-	slices.Sort(answer.Lines)
-	return answer, nil
+	slices.Sort(result.Lines)
+	return result, nil
 }

@@ -36,12 +36,12 @@ var errShort = errors.New("wiretap: ends too early")
 
 // Packet is a decoded packet.
 type Packet struct {
-	Label      string
-	Sealed     bool
-	SealedAs   byte // version of the encrypted box
-	Checked    bool // whether there was a checksum
-	Compressed bool
-	Messages   [][]byte // each begins with its type
+	Label             string
+	Encrypted         bool
+	EncryptionVersion byte // version of the encrypted box
+	Checksummed       bool // whether there was a checksum
+	Compressed        bool
+	Messages          [][]byte // each begins with its type
 }
 
 // Types returns the types of the messages.
@@ -53,9 +53,9 @@ func (p Packet) Types() []byte {
 	return types
 }
 
-// Open decodes a packet. It tries the keys in their order. Without keys, the packet must not be
+// Decode decodes a packet. It tries the keys in their order. Without keys, the packet must not be
 // encrypted.
-func Open(b []byte, keys [][]byte) (Packet, error) {
+func Decode(b []byte, keys [][]byte) (Packet, error) {
 	var p Packet
 	if len(b) > 0 && b[0] == label {
 		if len(b) < 2 || len(b) < 2+int(b[1]) {
@@ -65,17 +65,17 @@ func Open(b []byte, keys [][]byte) (Packet, error) {
 		p.Label, b = string(b[2:n]), b[n:]
 	}
 	if len(keys) > 0 {
-		plain, err := unseal(b, keys, []byte(p.Label))
+		plain, err := decrypt(b, keys, []byte(p.Label))
 		if err != nil {
 			return p, err
 		}
-		p.Sealed, p.SealedAs, b = true, b[0], plain
+		p.Encrypted, p.EncryptionVersion, b = true, b[0], plain
 	}
 	if len(b) >= 5 && b[0] == checksum {
 		if crc32.ChecksumIEEE(b[5:]) != binary.BigEndian.Uint32(b[1:]) {
 			return p, errors.New("wiretap: checksum mismatch")
 		}
-		p.Checked, b = true, b[5:]
+		p.Checksummed, b = true, b[5:]
 	}
 	return p, p.unpack(b)
 }
@@ -123,15 +123,15 @@ func inflate(body []byte) ([]byte, error) {
 	if !ok {
 		return nil, errors.New("wiretap: unusual compressed message")
 	}
-	buf, err := raw(rest)
+	buf, err := readRaw(rest)
 	if err != nil {
 		return nil, err
 	}
 	return io.ReadAll(lzw.NewReader(bytes.NewReader(buf), lzw.LSB, 8))
 }
 
-// raw reads a byte string of the old MessagePack specification.
-func raw(b []byte) ([]byte, error) {
+// readRaw reads a byte string of the old MessagePack specification.
+func readRaw(b []byte) ([]byte, error) {
 	head, n := 1, 0
 	switch {
 	case len(b) > 0 && b[0]&0xe0 == 0xa0:
@@ -149,7 +149,7 @@ func raw(b []byte) ([]byte, error) {
 	return b[head : head+n], nil
 }
 
-func unseal(b []byte, keys [][]byte, aad []byte) ([]byte, error) {
+func decrypt(b []byte, keys [][]byte, aad []byte) ([]byte, error) {
 	if len(b) < 29 {
 		return nil, errShort
 	}

@@ -103,7 +103,7 @@ func runBenchmarks(ctx context.Context, o options, dir string, reference library
 	if o.profile != "" {
 		return r.profile(ctx, o.profile, selected)
 	}
-	if err := r.rounds(ctx, o.rounds, selected, !o.full && o.ref == ""); err != nil {
+	if err := r.runRounds(ctx, o.rounds, selected, !o.full && o.ref == ""); err != nil {
 		return err
 	}
 	command := "make bench-quick"
@@ -135,7 +135,7 @@ func selectRows(pattern string) ([]row, error) {
 	}
 	var selected []row
 	for _, r := range rows {
-		if re.MatchString(r.bench) || re.MatchString(r.work) {
+		if re.MatchString(r.bench) || re.MatchString(r.label) {
 			selected = append(selected, r)
 		}
 	}

@@ -47,7 +47,7 @@ func (r *runner) measure(ctx context.Context, library string, row row, extra ...
 	if row.time != "" {
 		benchtime = row.time
 	}
-	args := []string{"-test.run=^$", "-test.timeout=5m", "-test.bench=" + exactly(row.bench), "-test.benchtime=" + benchtime}
+	args := []string{"-test.run=^$", "-test.timeout=5m", "-test.bench=" + benchPattern(row.bench), "-test.benchtime=" + benchtime}
 	start := time.Now()
 	out, err := exec.CommandContext(ctx, filepath.Join(r.dir, library), append(args, extra...)...).CombinedOutput()
 	if ctx.Err() != nil {
@@ -59,13 +59,13 @@ func (r *runner) measure(ctx context.Context, library string, row row, extra ...
 		return nil
 	}
 	log.Printf("%-9s %-30s %5.1f s", library, row.bench, time.Since(start).Seconds())
-	r.keep(library, row.bench, string(out))
+	r.parseOutput(library, row.bench, string(out))
 	return nil
 }
 
-// exactly returns the pattern that selects one benchmark. The parts between slashes are matched
+// benchPattern returns the pattern that selects one benchmark. The parts between slashes are matched
 // separately.
-func exactly(bench string) string {
+func benchPattern(bench string) string {
 	parts := strings.Split("Benchmark"+bench, "/")
 	for i, p := range parts {
 		parts[i] = "^" + strings.ReplaceAll(p, "+", "[+]") + "$"
@@ -73,9 +73,9 @@ func exactly(bench string) string {
 	return strings.Join(parts, "/")
 }
 
-// keep reads the output of a benchmark: its name, the number of operations, and then each figure
+// parseOutput reads the output of a benchmark: its name, the number of operations, and then each figure
 // with its unit.
-func (r *runner) keep(library, bench, out string) {
+func (r *runner) parseOutput(library, bench, out string) {
 	for line := range strings.Lines(out) {
 		fields := strings.Fields(line)
 		if !strings.HasPrefix(line, "Benchmark") || len(fields) < 4 {
@@ -108,9 +108,9 @@ func (r *runner) cost(row row) float64 {
 	return ratio
 }
 
-// rounds measures the rows several times, with both libraries one after the other. The order
+// runRounds measures the rows several times, with both libraries one after the other. The order
 // changes from round to round.
-func (r *runner) rounds(ctx context.Context, count int, rows []row, quick bool) error {
+func (r *runner) runRounds(ctx context.Context, count int, rows []row, quick bool) error {
 	order := []string{theirs, ours}
 	for n := range count {
 		log.Printf("round %d of %d", n+1, count)

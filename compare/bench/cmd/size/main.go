@@ -26,27 +26,27 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/report"
 )
 
-// sockets is a cluster on loopback sockets.
-type sockets struct {
-	library     node.Library
-	nodes       []node.Node
-	addrs       []atomic.Pointer[string] // nil for a node that is not running
-	views       *cluster.Views
-	falseDeaths atomic.Int64
-	heard       atomic.Int64 // broadcasts
+// loopbackCluster is a cluster on loopback sockets.
+type loopbackCluster struct {
+	library        node.Library
+	nodes          []node.Node
+	addrs          []atomic.Pointer[string] // nil for a node that is not running
+	views          *cluster.Views
+	falsePositives atomic.Int64
+	numDelivered   atomic.Int64 // broadcasts
 }
 
-// program gossips each broadcast on that it has not heard before.
-type program struct {
+// gossipDelegate gossips each broadcast on that it has not heard before.
+type gossipDelegate struct {
 	node.NoDelegate
-	c     *sockets
+	c     *loopbackCluster
 	i     int
 	known sync.Map
 }
 
-func (p *program) NotifyMsg(msg []byte) {
+func (p *gossipDelegate) NotifyMsg(msg []byte) {
 	if _, known := p.known.LoadOrStore(string(msg), true); !known {
-		p.c.heard.Add(1)
+		p.c.numDelivered.Add(1)
 		p.c.nodes[p.i].Queue(slices.Clone(msg))
 	}
 }
@@ -55,14 +55,14 @@ func main() {
 	log.SetFlags(0)
 	var out string
 	report.OutVar(&out, "`directory` for size.txt")
-	rest := flag.Duration("rest", time.Minute, "`time` at rest that is measured")
+	idleTime := flag.Duration("rest", time.Minute, "`time` at rest that is measured")
 	limit := flag.Duration("limit", 10*time.Minute, "`time` until a cluster that does not find together is given up")
 	flag.Parse()
 	made := report.Provenance("make size")
 	rows := [][]string{{"nodes", "all see all after the last join", "CPU at rest, per node-second", "heap per node and member",
 		"1 % killed: all know after", "10 % restarted at other ports: all know after the last", "broadcasts, 10 a second: delivered", "false deaths", "bytes on the wire at rest, per node-second"}}
-	for _, what := range flag.Args() {
-		row := measure(what, *rest, *limit)
+	for _, spec := range flag.Args() {
+		row := measure(spec, *idleTime, *limit)
 		log.Print(strings.Join(row, " | "))
 		rows = append(rows, row)
 		if err := report.Write(out, "size.txt", made+"\n"+report.Table(1, rows...)); err != nil {
@@ -72,21 +72,21 @@ func main() {
 	}
 }
 
-func measure(what string, rest, limit time.Duration) []string {
-	c := &sockets{library: ours.Library{}}
-	text, isTheirs := strings.CutPrefix(what, "v0.7.0:")
+func measure(spec string, idleTime, limit time.Duration) []string {
+	c := &loopbackCluster{library: ours.Library{}}
+	text, isTheirs := strings.CutPrefix(spec, "v0.7.0:")
 	if isTheirs {
 		c.library = theirs.Library{}
 	}
 	number, steps, inSteps := strings.Cut(text, "/")
 	n, err := strconv.Atoi(number)
-	pause, err2 := time.ParseDuration(steps)
+	interval, err2 := time.ParseDuration(steps)
 	if err != nil || inSteps && err2 != nil {
-		log.Fatalf("%s is not of the form [v0.7.0:]NODES[/PAUSE]", what)
+		log.Fatalf("%s is not of the form [v0.7.0:]NODES[/PAUSE]", spec)
 	}
 	title := number + ", all join at once"
 	if inSteps {
-		title = fmt.Sprintf("%s, one joins each %v", number, pause)
+		title = fmt.Sprintf("%s, one joins each %v", number, interval)
 	}
 	if isTheirs {
 		title += ", v0.7.0"
@@ -95,49 +95,49 @@ func measure(what string, rest, limit time.Duration) []string {
 	for i := range n {
 		c.start(i)
 	}
-	defer c.stop(between(0, n))
+	defer c.stop(indexRange(0, n))
 	var joins sync.WaitGroup
-	places := make(chan bool, 64)
+	slots := make(chan bool, 64)
 	for i := 1; i < n; i++ {
-		time.Sleep(pause)
+		time.Sleep(interval)
 		joins.Go(func() {
-			places <- true
-			defer func() { <-places }()
+			slots <- true
+			defer func() { <-slots }()
 			c.join(i)
 		})
 	}
 	joins.Wait()
-	row := []string{title, c.await(limit)}
+	row := []string{title, c.awaitConvergence(limit)}
 	log.Print(row) // each result at once, since the next ones may take long
 	if row[1] == never {
-		return append(row, "", "", "", "", "", strconv.FormatInt(c.falseDeaths.Load(), 10), "")
+		return append(row, "", "", "", "", "", strconv.FormatInt(c.falsePositives.Load(), 10), "")
 	}
-	time.Sleep(rest / 2)
+	time.Sleep(idleTime / 2)
 	cpu, bytes, since := report.ProcessTime(), loopbackBytes(), time.Now()
-	time.Sleep(rest)
+	time.Sleep(idleTime)
 	nodeSeconds := time.Since(since).Seconds() * float64(n)
 	onWire := report.Bytes((loopbackBytes() - bytes) / nodeSeconds)
 	row = append(row, report.Nanoseconds(float64(report.ProcessTime()-cpu)/nodeSeconds), report.Bytes(report.HeapInUse()/float64(n*n)))
 
-	killed := between(1, 1+max(1, n/100))
+	killed := indexRange(1, 1+max(1, n/100))
 	c.stop(killed)
-	row = append(row, c.await(limit))
+	row = append(row, c.awaitConvergence(limit))
 	log.Print(row)
 	for i := n / 2; i < n/2+max(1, n/10); i++ {
 		c.stop([]int{i})
 		c.start(i)
 		c.join(i)
-		time.Sleep(time.Duration(n) * restartPause)
+		time.Sleep(time.Duration(n) * restartIntervalPerNode)
 	}
-	row = append(row, c.await(limit))
+	row = append(row, c.awaitConvergence(limit))
 	const broadcasts = 100
 	for i := range broadcasts {
 		c.nodes[0].Queue(fmt.Appendf(nil, "broadcast %d", i))
 		time.Sleep(100 * time.Millisecond)
 	}
 	time.Sleep(5 * time.Second)
-	delivered := float64(c.heard.Load()) / float64(broadcasts*(n-len(killed))) // also to the one that sent it
-	return append(row, fmt.Sprintf("%.2f %%", 100*delivered), strconv.FormatInt(c.falseDeaths.Load(), 10), onWire)
+	delivered := float64(c.numDelivered.Load()) / float64(broadcasts*(n-len(killed))) // also to the one that sent it
+	return append(row, fmt.Sprintf("%.2f %%", 100*delivered), strconv.FormatInt(c.falsePositives.Load(), 10), onWire)
 }
 
 // loopbackBytes returns how many bytes have passed the loopback interface of this network namespace.
@@ -148,7 +148,7 @@ func loopbackBytes() (received float64) {
 	return received
 }
 
-func between(from, to int) (list []int) {
+func indexRange(from, to int) (list []int) {
 	for ; from < to; from++ {
 		list = append(list, from)
 	}
@@ -159,7 +159,7 @@ func between(from, to int) (list []int) {
 func addrOf(i int) string { return fmt.Sprintf("127.1.%d.%d", i/250, i%250+1) }
 
 // start starts a node, which knows no other.
-func (c *sockets) start(i int) {
+func (c *loopbackCluster) start(i int) {
 	changed := func(kind string, m node.Member) {
 		switch j := cluster.Number(m.Name); {
 		case j == i && kind == "join": // the first event of a node tells its port
@@ -167,13 +167,13 @@ func (c *sockets) start(i int) {
 			c.addrs[i].Store(&addr)
 			c.views.SetAddr(i, addr)
 		case j != i && kind == "leave" && c.addrs[i].Load() != nil && c.views.IsAt(j, m.Addr):
-			c.falseDeaths.Add(1)
+			c.falsePositives.Add(1)
 		}
 		c.views.Observe(i, kind, m)
 	}
 	n, err := c.library.Start(node.Options{
 		Name: strconv.Itoa(i), BindAddr: addrOf(i), Settings: []string{"BindPort=0"},
-		Callbacks: node.Callbacks{Delegate: &program{c: c, i: i}, Changed: changed},
+		Callbacks: node.Callbacks{Delegate: &gossipDelegate{c: c, i: i}, Changed: changed},
 	})
 	if err != nil {
 		log.Fatal(err)
@@ -181,7 +181,7 @@ func (c *sockets) start(i int) {
 	c.nodes[i] = n
 }
 
-func (c *sockets) join(i int) {
+func (c *loopbackCluster) join(i int) {
 	for range 100 {
 		if joined, _ := c.nodes[i].Join(*c.addrs[0].Load()); joined > 0 {
 			return
@@ -189,7 +189,7 @@ func (c *sockets) join(i int) {
 	}
 }
 
-func (c *sockets) stop(list []int) {
+func (c *loopbackCluster) stop(list []int) {
 	for _, i := range list {
 		c.addrs[i].Store(nil)
 		c.views.SetAddr(i, "")
@@ -201,11 +201,11 @@ func (c *sockets) stop(list []int) {
 
 const never = "never"
 
-// restartPause is the time between two restarts, for each node: all of them have to take note of it.
-const restartPause = 400 * time.Microsecond
+// restartIntervalPerNode is the time between two restarts, for each node: all of them have to take note of it.
+const restartIntervalPerNode = 400 * time.Microsecond
 
-// await waits until all views are right.
-func (c *sockets) await(limit time.Duration) string {
+// awaitConvergence waits until all views are right.
+func (c *loopbackCluster) awaitConvergence(limit time.Duration) string {
 	if took, converged := c.views.Await(limit); converged {
 		return fmt.Sprintf("%.1f s", took.Seconds())
 	}

@@ -25,12 +25,12 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// answer is the answer to a command.
-type answer struct {
-	Error   string            `json:",omitempty"`
-	Address string            `json:",omitempty"`
-	Members map[string]string `json:",omitempty"` // metadata by name
-	Heard   []string          `json:",omitempty"`
+// response is the answer to a command.
+type response struct {
+	Error    string            `json:",omitempty"`
+	Address  string            `json:",omitempty"`
+	Members  map[string]string `json:",omitempty"` // metadata by name
+	Received []string          `json:",omitempty"`
 }
 
 func main() {
@@ -45,7 +45,7 @@ func main() {
 	}
 	out := json.NewEncoder(os.Stdout)
 	local := p.list.LocalNode()
-	_ = out.Encode(answer{Address: fmt.Sprintf("%s:%d", local.Addr, local.Port)})
+	_ = out.Encode(response{Address: fmt.Sprintf("%s:%d", local.Addr, local.Port)})
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		command, argument, _ := strings.Cut(lines.Text(), " ")
 		_ = out.Encode(p.do(command, argument))
@@ -57,9 +57,9 @@ type peer struct {
 	list  *memberlist.Memberlist
 	queue *memberlist.TransmitLimitedQueue
 
-	mu    sync.Mutex
-	meta  string
-	heard []string
+	mu       sync.Mutex
+	meta     string
+	received []string
 }
 
 // start creates a node with the LAN preset, but with a fifth of its times.
@@ -83,7 +83,7 @@ func start(name, key string, port int) (*peer, error) {
 	return p, err
 }
 
-func (p *peer) do(command, argument string) answer {
+func (p *peer) do(command, argument string) response {
 	var err error
 	switch command {
 	case "join":
@@ -94,7 +94,7 @@ func (p *peer) do(command, argument string) answer {
 		p.mu.Unlock()
 		err = p.list.UpdateNode(5 * time.Second)
 	case "cast":
-		p.queue.QueueBroadcast(text(argument))
+		p.queue.QueueBroadcast(textBroadcast(argument))
 	case "view":
 		return p.view()
 	case "leave":
@@ -103,19 +103,19 @@ func (p *peer) do(command, argument string) answer {
 		err = fmt.Errorf("unknown command %q", command)
 	}
 	if err != nil {
-		return answer{Error: err.Error()}
+		return response{Error: err.Error()}
 	}
-	return answer{}
+	return response{}
 }
 
-func (p *peer) view() answer {
+func (p *peer) view() response {
 	members := map[string]string{}
 	for _, node := range p.list.Members() {
 		members[node.Name] = string(node.Meta)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return answer{Members: members, Heard: slices.Clone(p.heard)}
+	return response{Members: members, Received: slices.Clone(p.received)}
 }
 
 // NodeMeta returns the metadata of the last meta command.
@@ -128,13 +128,13 @@ func (p *peer) NodeMeta(int) []byte {
 // NotifyMsg sends a message on if it is new.
 func (p *peer) NotifyMsg(message []byte) {
 	p.mu.Lock()
-	known := slices.Contains(p.heard, string(message))
+	known := slices.Contains(p.received, string(message))
 	if !known {
-		p.heard = append(p.heard, string(message))
+		p.received = append(p.received, string(message))
 	}
 	p.mu.Unlock()
 	if !known {
-		p.queue.QueueBroadcast(text(message))
+		p.queue.QueueBroadcast(textBroadcast(message))
 	}
 }
 
@@ -149,14 +149,14 @@ func (p *peer) LocalState(bool) []byte { return nil }
 // MergeRemoteState is not used.
 func (p *peer) MergeRemoteState([]byte, bool) {}
 
-// text is a broadcast.
-type text string
+// textBroadcast is a broadcast.
+type textBroadcast string
 
 // Invalidates returns false.
-func (t text) Invalidates(memberlist.Broadcast) bool { return false }
+func (t textBroadcast) Invalidates(memberlist.Broadcast) bool { return false }
 
 // Message returns the text.
-func (t text) Message() []byte { return []byte(t) }
+func (t textBroadcast) Message() []byte { return []byte(t) }
 
 // Finished does nothing.
-func (t text) Finished() {}
+func (t textBroadcast) Finished() {}

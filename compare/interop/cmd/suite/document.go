@@ -28,16 +28,16 @@ func writeDoc(file, records string) error {
 	if !ok || !ok2 {
 		return fmt.Errorf("%s has no lines %q and %q", file, docBegin, docEnd)
 	}
-	section, err := describe(programs, records)
+	section, err := resultTable(programs, records)
 	if err != nil {
 		return err
 	}
 	return os.WriteFile(file, []byte(head+docBegin+section+docEnd+tail), 0o644)
 }
 
-// describe writes a table with a row for each program that was run. The notes on them are in
+// resultTable writes a table with a row for each program that was run. The notes on them are in
 // programs.go, and the result of each test is in the records.
-func describe(all []program, records string) (string, error) {
+func resultTable(all []program, records string) (string, error) {
 	rows := [][]string{{"program", "packages", "passed here", "on v0.7.0"}}
 	for _, p := range all {
 		runs, err := readRecord(records, p)
@@ -58,13 +58,13 @@ func tableRow(p program, runs []*result) []string {
 	if p.tests != "" {
 		packages += ", a part"
 	}
-	before := fmt.Sprintf("%d of %d", len(runs[0].with("pass")), len(runs[0].action))
+	before := fmt.Sprintf("%d of %d", len(runs[0].testsWith("pass")), len(runs[0].action))
 	if p.fork != "" {
 		before += ", on its fork"
 	}
 	here := 0
 	for _, r := range runs[1:] {
-		here = max(here, len(r.with("pass")))
+		here = max(here, len(r.testsWith("pass")))
 	}
 	_, version, _ := strings.Cut(p.module, "@")
 	return []string{p.name + " " + version, packages, strconv.Itoa(here), before}

@@ -68,8 +68,8 @@ func main() {
 	}
 }
 
-// errLost means that tests pass with memberlist, but not with the checkout.
-var errLost = errors.New("tests got lost")
+// errRegression means that tests pass with memberlist, but not with the checkout.
+var errRegression = errors.New("tests got lost")
 
 // runAll runs the programs one after the other. If one fails, the others still run.
 func runAll(ctx context.Context, s settings, selected []program) error {
@@ -103,7 +103,7 @@ func compare(ctx context.Context, s settings, p program) error {
 			return err
 		}
 		base = runs[0]
-		fmt.Printf("on %s, as recorded: %d passed\n", p.reference(), len(base.with("pass")))
+		fmt.Printf("on %s, as recorded: %d passed\n", p.reference(), len(base.testsWith("pass")))
 	}
 	work, cleanup, err := prepare(ctx, s, p)
 	if err != nil {
@@ -124,15 +124,15 @@ func compare(ctx context.Context, s settings, p program) error {
 			return err
 		}
 		fmt.Printf("on this library, run %d of %d: %s\n", i+1, s.runs, got.summary())
-		same = base.keptBy(got, os.Stdout) && same
+		same = base.stillPassesIn(got, os.Stdout) && same
 		runs = append(runs, got)
 	}
-	base.listOthers(os.Stdout)
+	base.printNotPassed(os.Stdout)
 	if s.write {
 		err = writeRecord(recordDir, p, runs)
 	}
 	if !same {
-		err = errors.Join(errLost, err)
+		err = errors.Join(errRegression, err)
 	}
 	return err
 }

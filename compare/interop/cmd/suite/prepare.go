@@ -37,14 +37,14 @@ func prepare(ctx context.Context, s settings, p program) (*workspace, func(), er
 		ours:    suite{program: p, dir: filepath.Join(root, "ours")},
 		sandbox: findSandbox(),
 	}
-	if err := w.fill(ctx, s, p); err != nil {
+	if err := w.setUp(ctx, s, p); err != nil {
 		cleanup()
 		return nil, nil, err
 	}
 	return w, cleanup, nil
 }
 
-func (w *workspace) fill(ctx context.Context, s settings, p program) error {
+func (w *workspace) setUp(ctx context.Context, s settings, p program) error {
 	source, err := fetch(ctx, p.module)
 	if err != nil {
 		return err
@@ -55,16 +55,16 @@ func (w *workspace) fill(ctx context.Context, s settings, p program) error {
 			want, _, _ = strings.Cut(p.fork, "@")
 			replace = []string{"-replace", memberlistPath + "=" + p.fork}
 		}
-		if err := w.theirs.fill(ctx, source, want, replace); err != nil {
+		if err := w.theirs.setUp(ctx, source, want, replace); err != nil {
 			return err
 		}
 	}
-	return w.ours.fill(ctx, source, s.checkout, []string{"-replace", memberlistPath + "=" + s.checkout})
+	return w.ours.setUp(ctx, source, s.checkout, []string{"-replace", memberlistPath + "=" + s.checkout})
 }
 
-// fill makes one copy and builds it. After an edit of its go.mod, the program has to use the
+// setUp makes one copy and builds it. After an edit of its go.mod, the program has to use the
 // wanted memberlist.
-func (s *suite) fill(ctx context.Context, source, want string, goMod []string) error {
+func (s *suite) setUp(ctx context.Context, source, want string, goMod []string) error {
 	if err := os.CopyFS(s.dir, os.DirFS(source)); err != nil {
 		return err
 	}
@@ -89,7 +89,7 @@ func (s *suite) fill(ctx context.Context, source, want string, goMod []string) e
 	if err := s.build(ctx); err != nil {
 		return err
 	}
-	return s.mustUse(ctx, want)
+	return s.checkVersion(ctx, want)
 }
 
 // fetch downloads a module with the go command and returns its directory.

@@ -22,7 +22,7 @@ type program struct {
 }
 
 // edit replaces all matches of a regular expression in some files of a program.
-type edit struct{ files, find, put string }
+type edit struct{ files, find, replacement string }
 
 // addedFields are the exported fields of Config that v0.7.0 does not have.
 const addedFields = `"AdaptiveProbeTimeout", "CompressionAlgorithm", "Detector", "GossipBurst", "MetricSink", "MinEncryptionVersion", ` +
@@ -175,7 +175,7 @@ func (e edit) apply(dir string) error {
 			continue
 		}
 		changed = true
-		if err := os.WriteFile(file, find.ReplaceAllLiteral(text, []byte(e.put)), 0o644); err != nil {
+		if err := os.WriteFile(file, find.ReplaceAllLiteral(text, []byte(e.replacement)), 0o644); err != nil {
 			return err
 		}
 	}

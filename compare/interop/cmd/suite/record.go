@@ -73,7 +73,7 @@ func readRecord(dir string, p program) ([]*result, error) {
 			if i == len(runs) {
 				runs = append(runs, &result{module: p.path(), action: make(map[test]string)})
 			}
-			runs[i].note(test{pkg, name}, verdict)
+			runs[i].addVerdict(test{pkg, name}, verdict)
 		}
 	}
 	if len(runs) < 2 {
@@ -82,26 +82,26 @@ func readRecord(dir string, p program) ([]*result, error) {
 	return runs, nil
 }
 
-// alone is the result of a test that passed only when it was repeated alone.
-const alone = "alone"
+// passedAlone is the result of a test that passed only when it was repeated alone.
+const passedAlone = "alone"
 
 // verdict returns the result of a test as it is written in a record.
 func (r *result) verdict(t test) string {
 	switch {
 	case slices.Contains(r.retried, t):
-		return alone
+		return passedAlone
 	case r.action[t] == "":
 		return "missing"
 	}
 	return r.action[t]
 }
 
-// note adds a result from a record.
-func (r *result) note(t test, verdict string) {
+// addVerdict adds a result from a record.
+func (r *result) addVerdict(t test, verdict string) {
 	switch verdict {
 	case "missing":
 		return
-	case alone:
+	case passedAlone:
 		verdict = "pass"
 		r.retried = append(r.retried, t)
 	}

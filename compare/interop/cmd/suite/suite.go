@@ -40,7 +40,7 @@ func (s *suite) build(ctx context.Context) error {
 	for line := range strings.Lines(all) {
 		fields := strings.Fields(line)
 		if len(fields) > 0 && slices.Contains(fields[1:], memberlistPath) {
-			found[inside(s.path(), fields[0])] = true
+			found[relativePath(s.path(), fields[0])] = true
 		}
 	}
 	s.pkgs = slices.Sorted(maps.Keys(found))
@@ -50,13 +50,13 @@ func (s *suite) build(ctx context.Context) error {
 	return s.list(ctx)
 }
 
-// inside converts the import path of a package to one that begins with a dot, relative to the
+// relativePath converts the import path of a package to one that begins with a dot, relative to the
 // module.
-func inside(module, path string) string { return "." + strings.TrimPrefix(path, module) }
+func relativePath(module, path string) string { return "." + strings.TrimPrefix(path, module) }
 
-// mustUse checks that the program uses this version of memberlist, or this directory in its
+// checkVersion checks that the program uses this version of memberlist, or this directory in its
 // place. Other requirements in its go.mod may lead to another version.
-func (s suite) mustUse(ctx context.Context, want string) error {
+func (s suite) checkVersion(ctx context.Context, want string) error {
 	const format = "{{with .Replace}}{{.Path}}{{else}}{{.Version}}{{end}}"
 	got, err := output(ctx, s.dir, "go", "list", "-mod=mod", "-m", "-f", format, memberlistPath)
 	if err == nil && got != want {
@@ -118,7 +118,7 @@ func (s suite) run(ctx context.Context, box sandbox, o settings) (*result, error
 		return nil, err
 	}
 	for range o.retries {
-		if err := s.again(ctx, box, o, r); err != nil {
+		if err := s.retry(ctx, box, o, r); err != nil {
 			return nil, err
 		}
 	}
@@ -126,12 +126,12 @@ func (s suite) run(ctx context.Context, box sandbox, o settings) (*result, error
 	return r, nil
 }
 
-// again runs the tests that never started because another one ended the process. Then it
+// retry runs the tests that never started because another one ended the process. Then it
 // repeats each failed test alone.
-func (s suite) again(ctx context.Context, box sandbox, o settings, r *result) error {
+func (s suite) retry(ctx context.Context, box sandbox, o settings, r *result) error {
 	for _, pkg := range s.pkgs {
 		var names []string
-		for _, t := range r.with(unstarted) {
+		for _, t := range r.testsWith(unstarted) {
 			if t.pkg == pkg {
 				names = append(names, t.name)
 			}
@@ -189,7 +189,7 @@ func (r *result) read(report io.Reader) int {
 		if json.Unmarshal(lines.Bytes(), &event) != nil {
 			continue
 		}
-		t := test{inside(r.module, event.Package), event.Test}
+		t := test{relativePath(r.module, event.Package), event.Test}
 		switch event.Action {
 		case "run":
 			r.action[t] = "fail" // until there is another result
@@ -211,18 +211,18 @@ func (r *result) read(report io.Reader) int {
 	return verdicts
 }
 
-// with returns the tests with a result, in their order.
-func (r *result) with(action string) []test {
+// testsWith returns the tests with a result, in their order.
+func (r *result) testsWith(action string) []test {
 	all := slices.SortedFunc(maps.Keys(r.action), compareTests)
 	return slices.DeleteFunc(all, func(t test) bool { return r.action[t] != action })
 }
 
-func (r *result) failed() []test { return r.with("fail") }
+func (r *result) failed() []test { return r.testsWith("fail") }
 
 func (r *result) summary() string {
 	text := fmt.Sprintf("%d passed, %d failed, %d skipped in %v",
-		len(r.with("pass")), len(r.failed()), len(r.with("skip")), r.took.Round(time.Second))
-	if n := len(r.with(unstarted)); n > 0 {
+		len(r.testsWith("pass")), len(r.failed()), len(r.testsWith("skip")), r.took.Round(time.Second))
+	if n := len(r.testsWith(unstarted)); n > 0 {
 		text += fmt.Sprintf("; %d never began", n)
 	}
 	if len(r.retried) > 0 {
@@ -231,25 +231,25 @@ func (r *result) summary() string {
 	return text
 }
 
-// keptBy reports whether every test that passed in r also passed in got. It prints those that
+// stillPassesIn reports whether every test that passed in r also passed in got. It prints those that
 // did not.
-func (r *result) keptBy(got *result, w io.Writer) bool {
-	lost := slices.DeleteFunc(r.with("pass"), func(t test) bool { return got.action[t] == "pass" })
-	for _, t := range lost {
+func (r *result) stillPassesIn(got *result, w io.Writer) bool {
+	regressed := slices.DeleteFunc(r.testsWith("pass"), func(t test) bool { return got.action[t] == "pass" })
+	for _, t := range regressed {
 		fmt.Fprintf(w, "LOST %v: %s\n%s", t, got.verdict(t), got.output[t])
 	}
-	return len(lost) == 0
+	return len(regressed) == 0
 }
 
-// listOthers prints the tests that do not pass in r, for information.
-func (r *result) listOthers(w io.Writer) {
+// printNotPassed prints the tests that do not pass in r, for information.
+func (r *result) printNotPassed(w io.Writer) {
 	for _, t := range r.failed() {
 		fmt.Fprintf(w, "fails on memberlist itself: %v\n", t)
 	}
-	for _, t := range r.with(unstarted) {
+	for _, t := range r.testsWith(unstarted) {
 		fmt.Fprintf(w, "never began on memberlist itself: %v\n", t)
 	}
-	for _, t := range r.with("skip") {
+	for _, t := range r.testsWith("skip") {
 		fmt.Fprintf(w, "skipped: %v\n", t)
 	}
 }

@@ -64,7 +64,7 @@ func buildSample(t *testing.T, packages, tests string) suite {
 	return s
 }
 
-func TestOnlyPackagesThatDependOnMemberlistAreRun(t *testing.T) {
+func TestBuildSelectsPackagesThatUseMemberlist(t *testing.T) {
 	s := buildSample(t, "./...", "Fails|Plain")
 	require.Equal(t, []string{"./cluster"}, s.pkgs)
 	require.Equal(t, []test{{"./cluster", "TestFails"}, {"./cluster", "TestFailsOnce"}}, s.todo)
@@ -73,7 +73,7 @@ func TestOnlyPackagesThatDependOnMemberlistAreRun(t *testing.T) {
 	require.ErrorContains(t, s.build(t.Context()), "no package")
 }
 
-func TestFailedAndUnstartedTestsRunAgainAlone(t *testing.T) {
+func TestRunRetriesFailedAndUnstartedTests(t *testing.T) {
 	o := settings{retries: 1}
 	s := buildSample(t, "./...", "")
 	r, err := s.run(t.Context(), nil, o)
@@ -93,10 +93,10 @@ func TestFailedAndUnstartedTestsRunAgainAlone(t *testing.T) {
 	o.retries = 0
 	r, err = s.run(t.Context(), nil, o)
 	require.NoError(t, err)
-	require.Equal(t, []test{{"./cluster", "TestLast"}}, r.with(unstarted))
+	require.Equal(t, []test{{"./cluster", "TestLast"}}, r.testsWith(unstarted))
 }
 
-func TestTestsThatPassedMustPass(t *testing.T) {
+func TestComparisonReportsRegressions(t *testing.T) {
 	passes, fails, gone := test{"./a", "TestPasses"}, test{"./a", "TestFails"}, test{"./a", "TestGone"}
 	base := &result{action: map[test]string{passes: "pass", fails: "fail", gone: "pass"}}
 	for _, c := range []struct {
@@ -111,16 +111,16 @@ func TestTestsThatPassedMustPass(t *testing.T) {
 		{"missing", map[test]string{passes: "pass"}, "LOST ./a TestGone: missing\n"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			var told strings.Builder
-			require.Equal(t, c.lost == "", base.keptBy(&result{action: c.got}, &told))
-			require.Equal(t, c.lost, told.String())
+			var output strings.Builder
+			require.Equal(t, c.lost == "", base.stillPassesIn(&result{action: c.got}, &output))
+			require.Equal(t, c.lost, output.String())
 		})
 	}
 }
 
 // A record can be read again, but only for the same program. The document then has a row for
 // the program.
-func TestRecordIsReadAndShownAsItWasWritten(t *testing.T) {
+func TestRecordRoundTrips(t *testing.T) {
 	p := program{name: "A program (small)", module: "example.com/program@v1", packages: ".", note: "A note."}
 	dir := filepath.Join(t.TempDir(), "records")
 	one, two, failing := test{".", "TestOne"}, test{"./b", "TestTwo/with_part"}, test{"./b", "TestNot"}
@@ -135,7 +135,7 @@ func TestRecordIsReadAndShownAsItWasWritten(t *testing.T) {
 
 	file := filepath.Join(t.TempDir(), "doc.md")
 	require.NoError(t, os.WriteFile(file, []byte("before\n"+docBegin+"old\n"+docEnd+"\nafter\n"), 0o644))
-	section, err := describe([]program{p, {name: "never run"}}, dir)
+	section, err := resultTable([]program{p, {name: "never run"}}, dir)
 	require.NoError(t, err)
 	require.Contains(t, section, "| A program (small) v1 | `.` | 1 | 2 of 3 |\n")
 	require.NoError(t, writeDoc(file, t.TempDir()))

@@ -39,7 +39,7 @@ func main() {
 	kernel.RunChild()
 	log.SetFlags(0)
 	log.SetPrefix("kernel: ")
-	o := options{Options: kernel.Options{Size: 24, Rest: 10 * time.Second, Quiet: 30 * time.Second, Limit: time.Minute}}
+	o := options{Options: kernel.Options{Size: 24, Warmup: 10 * time.Second, StableFor: 30 * time.Second, Timeout: time.Minute}}
 	pattern := flag.String("run", "", "only schedules whose name matches this `regexp`")
 	flag.BoolVar(&o.quick, "quick", false, "only the schedules of the quick run")
 	flag.IntVar(&o.parallel, "parallel", 4, "`number` of schedules that run at the same time")
@@ -49,9 +49,9 @@ func main() {
 	flag.Parse()
 	o.run = regexp.MustCompile(*pattern)
 	if o.quick {
-		o.Rest, o.Quiet, o.Limit = 5*time.Second, 15*time.Second, 45*time.Second
+		o.Warmup, o.StableFor, o.Timeout = 5*time.Second, 15*time.Second, 45*time.Second
 	}
-	if err := kernel.Missing(); err != nil {
+	if err := kernel.CheckRequirements(); err != nil {
 		log.Printf("skipped: %v", err)
 		return
 	}
@@ -80,7 +80,7 @@ func measure(ctx context.Context, o options) error {
 	}
 	missed := 0
 	for _, r := range results {
-		missed += len(r.Misses())
+		missed += len(r.MissedGoals())
 	}
 	if missed > 0 {
 		return fmt.Errorf("%d goals were missed", missed)
@@ -98,11 +98,11 @@ func runAll(ctx context.Context, o options) []kernel.Result {
 		}
 	}
 	var running sync.WaitGroup
-	places := make(chan struct{}, o.parallel)
+	slots := make(chan struct{}, o.parallel)
 	for i := range results {
-		places <- struct{}{}
+		slots <- struct{}{}
 		running.Go(func() {
-			defer func() { <-places }()
+			defer func() { <-slots }()
 			if ctx.Err() == nil {
 				results[i] = results[i].Run(ctx, o.Options)
 				log.Print(results[i])
