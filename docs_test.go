@@ -174,7 +174,7 @@ func TestExamplesOfTheWireFormatAreReal(t *testing.T) {
 	ask := ping{SeqNo: 1, Node: borrow("b"), SourceAddr: []byte{10, 0, 0, 1}, SourcePort: 7946, SourceNode: borrow("a")}
 	require.Equal(t, hex.EncodeToString(ask.appendTo(nil)), bytesOf("| bytes | meaning |\n"))
 	answer := ack{SeqNo: 1}
-	require.Equal(t, hex.EncodeToString(answer.appendTo(nil)), bytesOf("answers with an ack (W11) without payload:"))
+	require.Equal(t, hex.EncodeToString(answer.appendTo(nil)), bytesOf("an ack (W11) without payload:"))
 
 	n := newNode("node", []byte{10, 0, 0, 1}, 7946, []byte("meta"), testVersions(), StateAlive)
 	name := hashText(0, n.Name)
