@@ -8,6 +8,7 @@ N        ?= 4096
 FIRST    ?= 1
 HUNT     ?= 10m
 FRONTIER ?= 32
+SEEDS    ?= 5
 PROGRAMS ?= .
 
 .PHONY: help compare compare-frontier compare-scale compare-parts hostile seeds worse
@@ -19,25 +20,25 @@ help: ## list the targets; those marked * write to results/
 
 # Simulations in virtual time
 
-compare: ## * failure detection under simulated faults
-	$(GO) run ./sim/cmd/compare -seeds 2 -out results
+compare: ## * failure detection under simulated faults, with SEEDS=5 seeds
+	$(GO) run ./sim/cmd/compare -seeds $(SEEDS) -out results
 
-compare-frontier: ## * detection time against false positives with FRONTIER=32 nodes; FLAGS takes -run, -only, -seeds
+compare-frontier: ## * detection time versus false positives with FRONTIER=32 nodes; FLAGS takes -run, -only, -seeds
 	$(GO) run ./sim/cmd/compare -frontier $(FRONTIER) -out results $(FLAGS)
 
 compare-scale: ## * large clusters; takes 30 minutes and 16 GB of memory
 	$(GO) run ./sim/cmd/compare -scale -out results
 
-compare-parts: ## tell where the effect of each mechanism is listed
+compare-parts: ## print where the effect of each mechanism is documented
 	@echo "The effect of each mechanism is listed in docs/protocol.md."
 
 hostile: ## * hostile input
 	$(GO) run ./sim/cmd/hostile -out results
 
-seeds: ## check invariants in N=4096 clusters with random faults, from seed FIRST=1
+seeds: ## check invariants in N=4096 clusters with random faults, starting at seed FIRST=1
 	$(GO) run ./sim/cmd/seeds -n $(N) -first $(FIRST)
 
-worse: ## search for HUNT=10m for applications that are better off with v0.7.0
+worse: ## spend HUNT=10m searching for scenarios in which v0.7.0 does better
 	$(GO) run ./sim/cmd/worse -for $(HUNT) -known sim/worse/known.txt
 
 # Benchmarks, which need an otherwise idle machine
@@ -71,7 +72,7 @@ kernel-quick: ## * processes under real faults; takes 10 minutes and needs root
 kernel: ## * kernel-quick with more faults; takes an hour
 	$(GO) run ./kernel/cmd/kernel -out results
 
-why: ## check that the why command names the true causes of real faults; takes 20 minutes and needs root
+why: ## check that the why command identifies the causes of real faults; takes 20 minutes and needs root
 	$(GO) test -count=1 -v -timeout 60m -run TestWhyExplainsEveryDeath ./kernel -why
 
 serf-suite: ## run Serf's tests with this library and compare with the recorded results
