@@ -1,5 +1,7 @@
 package sim
 
+// This file measures the dissemination of user broadcasts.
+
 import (
 	"encoding/binary"
 	"sync"
@@ -8,33 +10,33 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/node"
 )
 
-// broadcastCluster is a cluster whose nodes send on user broadcasts. It records when each was sent, and which nodes
-// have received it.
+// broadcastCluster is a cluster whose nodes rebroadcast user broadcasts. It records when each
+// broadcast was sent and which nodes have received it.
 type broadcastCluster struct {
 	*Cluster
 
 	mu   sync.Mutex
 	sent []broadcast
-	seen []map[int]bool // the numbers of the broadcasts that each node knows
+	seen []map[int]bool // for each node, the numbers of the broadcasts that it knows
 }
 
 // broadcast is the record of a user broadcast.
 type broadcast struct {
 	at       time.Duration
-	received int           // number of nodes that have it, without the sender
-	copies   int           // how often it was received
+	received int           // number of nodes that received it, excluding the sender
+	copies   int           // number of receptions, including duplicates
 	complete time.Duration // when the last node received it
 }
 
-// gossiper is a program that adds each new message to the library's queue, as Serf and Alertmanager
-// do.
+// gossiper is an application that adds each new message to the library's queue, as Serf and
+// Alertmanager do.
 type gossiper struct {
 	node.NoDelegate
 	cluster *broadcastCluster
 	number  int
 }
 
-// newBroadcastCluster starts a cluster.
+// newBroadcastCluster forms a cluster of gossipers and lets it settle.
 func newBroadcastCluster(options ClusterOptions) *broadcastCluster {
 	b := &broadcastCluster{}
 	for range options.Size {
@@ -47,11 +49,12 @@ func newBroadcastCluster(options ClusterOptions) *broadcastCluster {
 	return b
 }
 
-// sendBroadcasts sends broadcasts of 64 bytes with pauses.
+// sendBroadcasts sends count broadcasts of 64 bytes, each from the node that from returns, and
+// sleeps for pause after each.
 func (b *broadcastCluster) sendBroadcasts(count int, pause time.Duration, from func() int) {
 	for i := range count {
 		msg := binary.BigEndian.AppendUint32(nil, uint32(i))
-		for k := 4; k < 64; k++ { // content that does not compress
+		for k := 4; k < 64; k++ { // incompressible content
 			msg = append(msg, byte(uint32(i*k+k)*2654435761>>13))
 		}
 		sender := from()
@@ -64,7 +67,7 @@ func (b *broadcastCluster) sendBroadcasts(count int, pause time.Duration, from f
 	}
 }
 
-// NotifyMsg sends on a message if it is new.
+// NotifyMsg records a message and rebroadcasts it if it is new.
 func (g gossiper) NotifyMsg(msg []byte) {
 	b, number := g.cluster, int(binary.BigEndian.Uint32(msg))
 	b.mu.Lock()

@@ -28,38 +28,41 @@ type process = cluster.Process[struct{}]
 
 // ClusterOptions configure a cluster.
 type ClusterOptions struct {
-	Size     int
-	Spare    int // numbers for nodes that are started later
-	Library  node.Library
-	Other    node.Library // if set, it runs every second node
-	Seed     uint64
-	Log      io.Writer
-	Preset   string                         // of both libraries: "" is LAN, see [node.Options]
-	Settings []string                       // for both libraries
-	Rejoin   bool                           // each node joins the first three again and again
+	Size    int
+	Spare   int // number of additional nodes that may be started later
+	Library node.Library
+	Other   node.Library // if set, every second node runs this library
+	Seed    uint64
+	Log     io.Writer
+	// Preset applies to both libraries; "" means LAN. See [node.Options].
+	Preset   string
+	Settings []string // applied to both libraries
+	// Rejoin makes each node periodically rejoin the first three nodes.
+	Rejoin   bool
 	Delegate func(number int) node.Delegate // may be nil
-	Adjust   func(number int, config any)   // changes the configuration of a node; may be nil
+	Adjust   func(number int, config any)   // modifies a node's Config; may be nil
 
-	Processors []*simnet.Processor // each runs some of the nodes; without any, work takes no time
+	// Processors are shared among the nodes. Without any, work takes no time.
+	Processors []*simnet.Processor
 }
 
-// Change is an event that a node reported to its program.
+// Change is a membership event that a node reported to its application.
 type Change struct {
 	At       time.Duration
 	Observer int
 	Subject  int
-	Present  bool // joined or was updated; otherwise it left or died
+	Present  bool // true for a join or update, false for a leave or failure
 }
 
-// NewCluster creates a cluster without any running node.
+// NewCluster creates a cluster with no running nodes.
 func NewCluster(options ClusterOptions) *Cluster {
 	o := cluster.Options{Conditions: simnet.LAN(), Seed: options.Seed}
 	o.NumViews = options.Size + options.Spare
 	return &Cluster{Cluster: cluster.New[struct{}](o), options: options}
 }
 
-// Form lets all nodes join through the first one, one after the other. It returns an error if they do
-// not know each other five minutes later.
+// Form starts all nodes and joins them one at a time through the first node. It returns an error if
+// the views have not converged five minutes later.
 func (c *Cluster) Form() error {
 	for i := range c.options.Size {
 		if err := c.Start(i); err != nil {
@@ -73,7 +76,7 @@ func (c *Cluster) Form() error {
 		}
 	}
 	if _, converged := c.Views.Await(5 * time.Minute); !converged {
-		return fmt.Errorf("sim: %d nodes did not find together: %d wrong entries", c.options.Size, c.Views.Wrong())
+		return fmt.Errorf("sim: %d nodes did not converge: %d wrong entries", c.options.Size, c.Views.Wrong())
 	}
 	return nil
 }

@@ -1,5 +1,7 @@
 package sim
 
+// This file defines experiments and variants, and runs an experiment in a synctest bubble.
+
 import (
 	"fmt"
 	"io"
@@ -15,47 +17,48 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/simnet"
 )
 
-// Experiment is a measurement. It is done for each library and seed, with the same faults.
+// Experiment is a measurement that is run for each library and seed with the same faults.
 type Experiment struct {
 	Name        string
 	Title       string
-	Size, Spare int      // number of nodes at the start, and maximum number of later ones
-	Preset      string   // of both libraries; "" is LAN
-	Settings    []string // for both libraries
-	Mixed       bool     // also with a cluster in which each library runs half of the nodes
-	OnlyOurs    bool     // v0.7.0 cannot do it, or takes too long
-	Unformed    bool     // Run starts the nodes
+	Size, Spare int      // initial number of nodes, and maximum number added later
+	Preset      string   // applied to both libraries; "" means LAN
+	Settings    []string // applied to both libraries
+	Mixed       bool     // also run a cluster with half of the nodes on each library
+	OnlyOurs    bool     // v0.7.0 lacks the feature or takes too long
+	Unformed    bool     // Run forms the cluster itself
 	Run         func(*Run)
 	Rows        []Row
 }
 
-// Run is a run of an experiment.
+// Run is a single run of an experiment.
 type Run struct {
 	*Cluster
 	*Experiment
 	Outcome
-	Rand    *rand.Rand // the random source of the faults
+	Rand    *rand.Rand // random source for the faults
 	options ClusterOptions
 }
 
-// Variant is a library with a different configuration.
+// Variant is a library with a particular configuration.
 type Variant struct {
 	Name     string   `json:"name"`
 	Theirs   bool     `json:"theirs,omitempty"`
 	Settings []string `json:"settings,omitempty"`
-	Rejoin   bool     `json:"rejoin,omitempty"` // the program joins its seeds again and again
+	Rejoin   bool     `json:"rejoin,omitempty"` // rejoin the seed nodes periodically
 }
 
-// tunedVariant is v0.7.0 with what its users do about its weaknesses: MetalLB, Antrea, Weaviate and Serf join their seeds
-// again and again, others let new addresses replace dead nodes soon, and give suspects more time.
+// tunedVariant is v0.7.0 with the workarounds that its users apply. MetalLB, Antrea, Weaviate and
+// Serf rejoin their seed nodes periodically; other users let a new address replace a dead node
+// early, and lengthen the suspicion timeout.
 var tunedVariant = Variant{Name: Tuned, Theirs: true, Rejoin: true, Settings: []string{"DeadNodeReclaimTime=1s", "SuspicionMult=10"}}
 
-// Variants returns the clusters that are compared.
+// Variants returns the standard variants.
 func Variants() []Variant {
 	return []Variant{{Name: Theirs, Theirs: true}, tunedVariant, {Name: Ours}, {Name: Mixed}}
 }
 
-// The names of the clusters that are compared. Any other name is that of a variant.
+// The names of the standard variants. Any other name denotes a custom variant.
 const (
 	Theirs = "v0.7.0"
 	Tuned  = "v0.7.0 as people run it"
@@ -63,28 +66,28 @@ const (
 	Mixed  = "half and half"
 )
 
-// Job is a run of an experiment with a library and a seed.
+// Job identifies a run of an experiment with one variant and one seed.
 type Job struct {
 	Experiment string  `json:"experiment"`
 	Variant    Variant `json:"variant"`
 	Seed       uint64  `json:"seed"`
 }
 
-// Outcome is the result of a job. It has single figures, and samples, of which those of all seeds are
-// combined.
+// Outcome is the result of a job. It holds single values, and samples that are pooled across all
+// seeds.
 type Outcome struct {
 	Experiment string               `json:"experiment"`
 	Variant    string               `json:"variant"`
 	Seed       uint64               `json:"seed"`
 	Values     map[string]float64   `json:"values,omitempty"`
 	Samples    map[string][]float64 `json:"samples,omitempty"`
-	CPU        float64              `json:"cpu"`             // seconds
-	Error      string               `json:"error,omitempty"` // the other figures are then invalid
+	CPU        float64              `json:"cpu"`             // in seconds
+	Error      string               `json:"error,omitempty"` // if set, the results are invalid
 }
 
-// Do runs the job in a new synctest bubble. It writes the log lines of all nodes to log, unless
-// that is nil. It calls tell with the outcome before the end of the bubble, since the bubble
-// panics if goroutines remain.
+// Do runs the job in a new synctest bubble and writes the log lines of all nodes to log, which may
+// be nil. It calls deliver with the outcome before the bubble ends, because the bubble panics if
+// goroutines remain.
 func (j Job) Do(t *testing.T, e *Experiment, log io.Writer, deliver func(Outcome)) {
 	options := ClusterOptions{Size: e.Size, Spare: e.Spare, Seed: j.Seed, Log: log, Library: ours.Library{}, Preset: e.Preset, Settings: slices.Concat(e.Settings, j.Variant.Settings), Rejoin: j.Variant.Rejoin}
 	switch {
@@ -107,6 +110,7 @@ func (j Job) Do(t *testing.T, e *Experiment, log io.Writer, deliver func(Outcome
 	})
 }
 
+// execute forms the cluster unless the experiment does so itself, and runs the experiment.
 func (r *Run) execute() error {
 	if r.Unformed {
 		r.Experiment.Run(r)
@@ -117,40 +121,39 @@ func (r *Run) execute() error {
 	if err := r.Form(); err != nil {
 		return err
 	}
-	// Wait until the gossip about the joins has ended, and then for a random time of up to the
-	// longest push/pull interval. With the reference, the exchanges of all nodes take place in
-	// the same third of that interval. So the time until a cluster heals depends on the moment
-	// within the interval.
+	// Wait for the gossip about the joins to end, and then for a random time of up to the longest
+	// push/pull interval. With v0.7.0, all nodes push/pull in the same third of that interval, so
+	// the time that a cluster takes to heal depends on the phase of the fault.
 	time.Sleep(10*time.Second + time.Duration(simnet.Random(r.Seed, "phase").Int64N(int64(90*time.Second))))
 	r.Experiment.Run(r)
 	return r.Check()
 }
 
-// Sample adds a figure to a list.
+// Sample appends a value to the samples with the given key.
 func (r *Run) Sample(key string, value float64) { r.Samples[key] = append(r.Samples[key], value) }
 
-// Pick returns count different random nodes of those that ran at the start, and then the others.
+// Pick chooses count distinct nodes at random from the initial nodes, and also returns the rest.
 func (r *Run) Pick(count int) (picked, others []int) {
 	order := r.Rand.Perm(r.Size)
 	slices.Sort(order[:count])
 	return order[:count], order[count:]
 }
 
-// Deaths returns the number of reports since a time, by some nodes, that one of certain others has
-// died or left.
+// Deaths counts the events since the given time in which a node in at reported that another node in
+// of had failed or left.
 func (r *Run) Deaths(since time.Duration, of, at []int) float64 {
 	return float64(len(r.Changes(func(c Change) bool {
 		return !c.Present && c.At >= since && c.Observer != c.Subject && slices.Contains(of, c.Subject) && slices.Contains(at, c.Observer)
 	})))
 }
 
-// all returns the numbers of the nodes that ran at the start.
+// all returns the numbers of the initial nodes.
 func (r *Run) all() []int {
 	_, all := r.Pick(0)
 	return all
 }
 
-// must panics if the set-up fails, which is an error of this package.
+// must panics if setup fails, which indicates a bug in this package.
 func must(err error) {
 	if err != nil {
 		panic(fmt.Sprintf("sim: %v", err))

@@ -1,5 +1,7 @@
 package sim
 
+// This file defines the failure detector experiments and the frontier.
+
 import (
 	"fmt"
 	"slices"
@@ -15,7 +17,7 @@ const (
 	stall32768 = 32768 * time.Millisecond
 )
 
-// Detector returns the experiments with the failure detector.
+// Detector returns the failure detector experiments.
 func Detector() []*Experiment {
 	convergence := Row{Key: "whole", Label: "until every view is whole", Unit: " s"}
 	return append([]*Experiment{
@@ -56,8 +58,8 @@ func Detector() []*Experiment {
 	}, Small()...)
 }
 
-// killInTurn measures how a healthy cluster detects the death of single nodes. They die one after
-// the other. A new node with another name replaces each of them.
+// killInTurn measures how quickly a healthy cluster detects single crashes. It kills one node at a
+// time and replaces each with a node of a new name.
 func killInTurn(r *Run) {
 	victims, _ := r.Pick(r.Spare)
 	for i, victim := range victims {
@@ -88,8 +90,8 @@ func (r *Run) recordDetection(killedAt time.Duration, victim int) {
 	r.Sample("all", seconds(reports[len(reports)-1].At-killedAt, r.Views.Converged()))
 }
 
-// stallScenario is a cell of the experiments in the Lifeguard paper. Several nodes stall at the same time,
-// each time for a certain duration. Between two stalls they run normally for the interval.
+// stallScenario is one parameter combination of the experiments in the Lifeguard paper. Several
+// nodes repeatedly stall together for duration, and run normally for interval between stalls.
 type stallScenario struct {
 	concurrent         int
 	duration, interval time.Duration
@@ -108,16 +110,17 @@ func (s stallScenario) run(r *Run) {
 	r.Values["fp-healthy"] = r.Deaths(start, healthy, healthy)
 }
 
-// split divides the cluster into two halves. In a mixed cluster both have nodes of each library.
+// split partitions the cluster into halves. In a mixed cluster, each half has nodes of both
+// libraries.
 func split(r *Run) {
 	r.Partition(func(i int) int { return 1 + i/2%2 }).For(2 * time.Minute)
 	r.recordConvergence()
 }
 
-// recordConvergence records the time until all views are right.
+// recordConvergence records the time until all views have converged.
 func (r *Run) recordConvergence() { r.Values["whole"] = seconds(r.Views.Await(2 * time.Minute)) }
 
-// isolateOne separates one node from all others for some time.
+// isolateOne isolates one node from all others for d.
 func isolateOne(d time.Duration) func(*Run) {
 	return func(r *Run) {
 		one, rest := r.Pick(1)
@@ -129,7 +132,7 @@ func isolateOne(d time.Duration) func(*Run) {
 	}
 }
 
-// lossySender lets one node lose most of the packets that it sends.
+// lossySender makes one node lose most of the packets that it sends.
 func lossySender(r *Run) {
 	one, rest := r.Pick(1)
 	start := r.Net.Now()
@@ -138,7 +141,7 @@ func lossySender(r *Run) {
 	r.Values["views-changed"] = float64(len(views)) / float64(len(rest))
 }
 
-// flipFlop separates one node and connects it again, repeatedly.
+// flipFlop repeatedly isolates and reconnects one node.
 func flipFlop(r *Run) {
 	one, rest := r.Pick(1)
 	start := r.Net.Now()
@@ -149,15 +152,15 @@ func flipFlop(r *Run) {
 	r.Values["fp"] = r.Deaths(start, rest, r.all())
 }
 
-// dropInbound lets one node receive nothing for a minute, while its own packets arrive.
+// dropInbound drops all traffic to one node for a minute, while its own packets still arrive.
 func dropInbound(r *Run) {
 	one, _ := r.Pick(1)
 	r.Loss(one[0], 1, 0).For(time.Minute)
 	r.recordConvergence()
 }
 
-// heavyLoss lets the whole network lose a quarter of all packets. This is long enough for all
-// suspicions that begin with the loss to time out, including those that nobody confirms.
+// heavyLoss drops a quarter of all packets in the network. It runs long enough for all suspicions
+// that start with the loss to time out, including those without confirmations.
 func heavyLoss(r *Run) {
 	start := r.Net.Now()
 	r.NetworkLoss(0.25)
@@ -165,7 +168,7 @@ func heavyLoss(r *Run) {
 	r.Values["fp"] = r.Deaths(start, r.all(), r.all())
 }
 
-// recordTraffic waits, and records the traffic per node and second in this time.
+// recordTraffic waits for span and records the traffic per node and second during that time.
 func (r *Run) recordTraffic(span time.Duration) {
 	before := r.Net.Traffic()
 	time.Sleep(span)
@@ -183,8 +186,8 @@ func measureIdleCost(r *Run) {
 	r.Values["cpu"] = float64((report.ProcessTime() - cpu).Microseconds()) / float64(r.Size) / span.Seconds()
 }
 
-// churn lets a node leave or die every six seconds. Two of three return later with the same
-// name at another address. The third does not return.
+// churn makes a node leave or crash every six seconds. Two of every three nodes return later with
+// the same name at a new address; the third does not return.
 func churn(r *Run) {
 	const span, pause, longest = 120 * time.Second, 6 * time.Second, 30 * time.Second
 	numbers, _ := r.Pick(int(span / pause))
@@ -210,7 +213,7 @@ func churn(r *Run) {
 	}
 }
 
-// joinNextRunning lets a node join the next running one. It tries this once per second until it
+// joinNextRunning joins a node through the next running node, retrying once per second until it
 // succeeds.
 func (r *Run) joinNextRunning(number int) {
 	for n := r.Node(number); n == r.Node(number); time.Sleep(time.Second) {
@@ -224,8 +227,8 @@ func (r *Run) joinNextRunning(number int) {
 	}
 }
 
-// randomFaults brings one random fault after the other, and counts the deaths of nodes that had none at
-// that time and in the minute before.
+// randomFaults injects one random fault after another. It counts the failure reports in which
+// neither node had a fault at the time or in the preceding minute.
 func randomFaults(span time.Duration) func(*Run) {
 	return func(r *Run) {
 		faultyUntil, deaths, size := make([]time.Duration, r.Size), 0, time.Duration(r.Size)
@@ -255,8 +258,9 @@ func randomFaults(span time.Duration) func(*Run) {
 	}
 }
 
-// killDuringIsolation lets a node die while another node is separated, and so does not learn of the death.
-// That node returns after the others have forgotten the dead one.
+// killDuringIsolation kills a node while another node is isolated and cannot learn of the failure.
+// The isolated node returns after the rest have forgotten the dead node. The experiment counts how
+// often the dead node is then resurrected.
 func killDuringIsolation(r *Run) {
 	picked, rest := r.Pick(2)
 	away, victim := picked[0], picked[1]
@@ -270,8 +274,8 @@ func killDuringIsolation(r *Run) {
 	})))
 }
 
-// The frontier shows the trade-off of a failure detector between quick detection and few false
-// deaths. Both libraries run with the same settings, from slow to fast ones.
+// The frontier shows a failure detector's trade-off between fast detection and few false positives.
+// Both libraries run with the same range of settings, from slow to fast.
 
 // Frontier returns the experiments of the frontier for clusters of the given size.
 func Frontier(size int) []*Experiment {
@@ -314,7 +318,7 @@ func FrontierVariants() []Variant {
 	return variants
 }
 
-// FrontierTable returns a table with a line for each library and setting.
+// FrontierTable returns a table with a row for each library and setting.
 func FrontierTable(size int, outcomes []Outcome) string {
 	rows := [][]string{{"", "first report, p50", "p99", "false deaths, stalls: at healthy nodes", "at stalled nodes", "bytes at rest"}}
 	for _, v := range FrontierVariants() {

@@ -1,5 +1,7 @@
 package sim
 
+// This file defines the experiments with large clusters, overload and user broadcasts.
+
 import (
 	"bytes"
 	"context"
@@ -25,8 +27,8 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/wire"
 )
 
-// Scale returns the experiments with large clusters. Clusters of v0.7.0 with more than 512 nodes take
-// too long: one of 1024 needs 300 s of processor time for its first minute.
+// Scale returns the experiments with large clusters. v0.7.0 is too slow to simulate with more than
+// 512 nodes: a cluster of 1024 needs 300 s of CPU time for its first minute.
 func Scale() []*Experiment {
 	list := []*Experiment{
 		{Name: "repair-128", Title: "News of 48 members each lost on the way to one node", Size: 128, Unformed: true, Run: repair, Rows: repairRows},
@@ -71,7 +73,7 @@ func Scale() []*Experiment {
 			{Key: "same", Label: "nodes with the same view a second after the last event", Unit: " %"},
 		},
 	})
-	for _, size := range []int{1250, 5000} { // the larger one takes ten minutes and 15 GB
+	for _, size := range []int{1250, 5000} { // the larger size takes ten minutes and 15 GB
 		list = append(list, &Experiment{
 			Name: fmt.Sprintf("large-%d", size), Title: "A processor for 50 nodes each; all join at once, one is killed, 10 restart", Size: size, OnlyOurs: true, Unformed: true, Run: measureLarge,
 			Rows: []Row{
@@ -116,7 +118,7 @@ func Scale() []*Experiment {
 	return list
 }
 
-// joinStorm measures how long a cluster takes to form if all its nodes start at once.
+// joinStorm measures how long a cluster takes to form when all its nodes start simultaneously.
 func joinStorm(r *Run) {
 	c := NewCluster(r.options)
 	defer c.Close()
@@ -127,7 +129,7 @@ func joinStorm(r *Run) {
 	r.Values["cpu"] = (report.ProcessTime() - cpu).Seconds()
 }
 
-// joinConcurrently starts all nodes. They join the first one within 10 ms.
+// joinConcurrently starts all nodes and makes them join the first node within 10 ms.
 func (c *Cluster) joinConcurrently(random *rand.Rand) {
 	for i := range c.options.Size {
 		must(c.Start(i))
@@ -148,12 +150,14 @@ func (c *Cluster) joinConcurrently(random *rand.Rand) {
 
 var recoveryRows = []Row{{Key: "whole", Label: "everybody sees everybody after", Unit: " s"}, {Key: "rest", Label: "the traffic is that of a quiet cluster after", Unit: " s"}}
 
-// overload is a joinStorm on two processors, or another disturbance a minute later. Answers are late
-// then, and what nodes do about that must not keep them late. The costs are those of real sockets in a
-// cluster of 1,000 nodes, times slow; in a smaller one they are higher, so that it is loaded as much.
+// overload runs a join storm on two simulated CPUs, optionally followed by a disturbance a minute
+// later. Acks are then late, and the nodes' reaction must not keep them late. The CPU costs are
+// those of real sockets in a cluster of 1,000 nodes, multiplied by slow. They are scaled up for
+// smaller clusters to produce the same load.
 func overload(slow time.Duration, disturb func(*Cluster)) func(*Run) {
 	return func(r *Run) {
-		const nodes, idleTraffic = 1000, 4 // packets and streams of a node each second
+		// idleTraffic is in packets and streams per node and second.
+		const nodes, idleTraffic = 1000, 4
 		unit := slow * nodes * time.Microsecond / time.Duration(r.Size)
 		cost := simnet.Cost{Packet: 40 * unit, Stream: 200 * unit}
 		r.options.Processors = []*simnet.Processor{simnet.NewProcessor(cost), simnet.NewProcessor(cost)}
@@ -188,7 +192,8 @@ func kill(number int) func(*Cluster) {
 	}
 }
 
-// stallEvery stops each nth node for d. Nodes with even numbers share a processor, as do the others.
+// stallEvery stalls every nth node for d. The even-numbered nodes share one CPU, and the
+// odd-numbered nodes the other.
 func stallEvery(nth int, d time.Duration) func(*Cluster) {
 	return func(c *Cluster) {
 		for i := 0; i < c.options.Size; i += nth {
@@ -198,7 +203,8 @@ func stallEvery(nth int, d time.Duration) func(*Cluster) {
 	}
 }
 
-// countViews counts the views that a program gets from Memberlist.Views when many members change.
+// countViews counts the views that an application receives from Memberlist.Views when many members
+// change.
 func countViews(r *Run) {
 	c := NewCluster(r.options)
 	defer c.Close()
@@ -236,7 +242,7 @@ func countViews(r *Run) {
 	defer mu.Unlock()
 	final, count, most, same := all[others[0]][len(all[others[0]])-1].id, 0, 0, 0
 	for _, i := range others {
-		count, most = count+len(all[i])-1, max(most, len(all[i])-1) // without the present one
+		count, most = count+len(all[i])-1, max(most, len(all[i])-1) // exclude the initial view
 	}
 	for _, views := range all {
 		at := slices.IndexFunc(views, func(v seen) bool { return v.at > last+time.Second })
@@ -252,10 +258,10 @@ func countViews(r *Run) {
 	r.Values["same"] = 100 * float64(same) / float64(r.Size)
 }
 
-// measureLarge measures what large clusters do on processors as in overload.
+// measureLarge measures a large cluster on simulated CPUs with the same costs as in overload.
 func measureLarge(r *Run) {
 	const onEach, restarts = 50, 10
-	debug.SetMemoryLimit(14 << 30) // 5,000 nodes fit into that, if the heap is not allowed to double
+	debug.SetMemoryLimit(14 << 30) // 5,000 nodes fit, provided that the heap cannot double
 	cpu, heap := report.ProcessTime(), report.HeapInUse()
 	for range r.Size / onEach {
 		r.options.Processors = append(r.options.Processors, simnet.NewProcessor(simnet.Cost{Packet: 40 * time.Microsecond, Stream: 200 * time.Microsecond}))
@@ -290,20 +296,22 @@ func measureIdle(r *Run) {
 	defer r.Close()
 	before := report.HeapInUse()
 	must(r.Form())
-	time.Sleep(3 * time.Minute) // until all nodes have made probes and exchanges, and the first gossip has ended
+	// Wait until all nodes have probed and exchanged state, and the initial gossip has ended.
+	time.Sleep(3 * time.Minute)
 	measureIdleCost(r)
 	r.Values["sum"] = r.Values["bytes"] + r.Values["stream-bytes"]
 	r.clearChanges() // so that only the library's heap remains
 	r.Values["heap"] = (report.HeapInUse() - before) / float64(r.Size*r.Size)
 }
 
-// broadcasts lets one node send user broadcasts.
+// broadcasts measures the delivery of user broadcasts. They come from one node, or from random
+// nodes if they are more than 100 ms apart.
 func broadcasts(count int, pause time.Duration) func(*Run) {
 	return func(r *Run) {
 		b := newBroadcastCluster(r.options)
 		defer b.Close()
 		from := func() int { return 1 }
-		if pause > 100*time.Millisecond { // one at a time
+		if pause > 100*time.Millisecond { // one broadcast at a time
 			from = func() int { return r.Rand.IntN(r.Size) }
 		}
 		b.sendBroadcasts(count, pause, from)
@@ -323,7 +331,7 @@ func broadcasts(count int, pause time.Duration) func(*Run) {
 	}
 }
 
-// metaDelegate is a program whose metadata changes.
+// metaDelegate is an application whose metadata can be changed.
 type metaDelegate struct {
 	node.NoDelegate
 	version atomic.Int64
@@ -336,14 +344,14 @@ var repairRows = []Row{
 	{Key: "p99", Label: "until it is right, p99", Unit: " s"},
 }
 
-// repair lets members change their metadata. Until the gossip about this has ended, packets
-// that name such a member are lost on their way to one other node. The experiment measures the
-// time from the change until that node learns of it.
+// repair measures anti-entropy. Members change their metadata, and until the gossip about the
+// change has ended, packets that name such a member are dropped on the way to one other node. The
+// result is the time from the change until that node learns of it.
 func repair(r *Run) {
 	const count = 48
 	delegates := make([]metaDelegate, r.Size)
 	r.options.Delegate = func(number int) node.Delegate { return &delegates[number] }
-	// The filter finds the packets by the name in them, so they must not be compressed.
+	// The filter looks for the name in the packets, so they must not be compressed.
 	r.options.Settings = append(r.options.Settings, "EnableCompression=false")
 	c := NewCluster(r.options)
 	defer c.Close()
@@ -363,7 +371,7 @@ func repair(r *Run) {
 	changed := c.Net.Now()
 	for _, subject := range subjects {
 		delegates[subject].version.Add(1)
-		go c.Node(subject).Update(time.Minute) // without a limit v0.7.0 can wait forever
+		go c.Node(subject).Update(time.Minute) // without a timeout, v0.7.0 can block forever
 	}
 	time.Sleep(8 * time.Second) // until gossip has ended
 	c.Net.SetFilter(nil)
@@ -380,13 +388,12 @@ func repair(r *Run) {
 }
 
 // largePushPull measures a periodic push/pull between two nodes that know the same members. All
-// members except these two are artificial and have the address of the second node. So the
-// second node always answers, whichever member the first one chooses. The artificial members
-// would not answer pings, so no node sends any. Without acks the nodes do not know which
-// members support delta exchanges. So the result is the cost of an exchange with a node that
-// does not support them.
+// other members are artificial and have the second node's address, so the second node responds
+// whichever member the first node chooses. Probing is off, because the artificial members would not
+// ack. Without acks the nodes cannot tell which members support delta sync, so the result is the
+// cost of an exchange with a node that does not support it.
 func largePushPull(r *Run) {
-	// Without any gossip, v0.7.0 leaves a goroutine behind.
+	// With gossip turned off entirely, v0.7.0 leaks a goroutine.
 	r.options.Settings = append(r.options.Settings, "ProbeInterval=0s", "GossipInterval=24h", "PushPullInterval=5s")
 	c := NewCluster(r.options)
 	defer c.Close()
@@ -422,7 +429,7 @@ func largePushPull(r *Run) {
 
 const zoneCount = 3
 
-// zones compares gossip within zones with gossip in the whole cluster.
+// zones compares zone-aware gossip with gossip across the whole cluster.
 func zones(r *Run) {
 	crossed, p99, missed := zonedBroadcasts(r)
 	zone := func(n *memberlist.Node) string { return strconv.Itoa(cluster.Number(n.Name) % zoneCount) }
@@ -436,9 +443,9 @@ func zones(r *Run) {
 	r.Values["missed"], r.Values["missed-without"] = zonedMissed, missed
 }
 
-// zonedBroadcasts lets random nodes send 20 broadcasts per second for half a minute. It returns the bytes
-// in packets between nodes of different zones, the time until a broadcast is everywhere, and the
-// deliveries missed of a million.
+// zonedBroadcasts sends 20 broadcasts per second from random nodes for 30 s. It returns the packet
+// bytes sent between zones, the 99th percentile of the time until a broadcast has reached all
+// nodes, and the missed deliveries per million.
 func zonedBroadcasts(r *Run) (crossed, p99, missed float64) {
 	b := newBroadcastCluster(r.options)
 	defer b.Close()

@@ -23,7 +23,8 @@ func TestViewsTrackMembershipChanges(t *testing.T) {
 				require.NoError(t, c.Form())
 				whole := func(why string) {
 					t.Helper()
-					_, whole := c.Views.Await(5 * time.Minute) // v0.7.0 sometimes needs an exchange or two
+					// v0.7.0 sometimes needs a push/pull or two.
+					_, whole := c.Views.Await(5 * time.Minute)
 					require.True(t, whole, why)
 					require.NoError(t, c.Check())
 				}
@@ -31,30 +32,30 @@ func TestViewsTrackMembershipChanges(t *testing.T) {
 
 				killed := c.Net.Now()
 				c.Kill(3)
-				require.Equal(t, 5, c.Views.Wrong(), "five views still have it")
-				whole("the dead one is gone")
+				require.Equal(t, 5, c.Views.Wrong(), "five views still list the killed node")
+				whole("after a crash")
 				require.Greater(t, c.Net.Now()-killed, 2*time.Second)
 				require.Len(t, c.Changes(func(c Change) bool { return !c.Present && c.Subject == 3 }), 5)
 
 				require.NoError(t, c.Start(6))
-				require.Equal(t, 5+5, c.Views.Wrong(), "nobody knows the new one, and it knows nobody")
+				require.Equal(t, 5+5, c.Views.Wrong(), "the new node and its five peers do not know each other yet")
 				_, err := c.Node(6).Join(c.Addr(0))
 				require.NoError(t, err)
-				whole("a new one")
+				whole("after a join")
 
 				c.Leave(2, 5*time.Second)
 				c.Kill(2)
-				whole("one that left") // a node can miss the message, and then needs a suspicion
+				whole("after a leave") // a node that misses the message has to suspect it first
 				require.NoError(t, c.Start(2))
 				_, err = c.Node(2).Join(c.Addr(0))
 				require.NoError(t, err)
-				whole("one that left may return at another address")
+				whole("after the node that left returned at a new address")
 			})
 		})
 	}
 }
 
-// v0.7.0 does not heal a partition by itself. Its users let it.
+// v0.7.0 does not heal a partition by itself; its users rejoin periodically to achieve that.
 func TestRejoiningHealsAPartition(t *testing.T) {
 	for _, rejoin := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
@@ -83,7 +84,7 @@ func TestSummaryIsMedianAndWorstOfSums(t *testing.T) {
 	require.Equal(t, "", Row{Key: "fp"}.summarize("grid/*", Theirs, outcomes).String())
 }
 
-// If there is too much to do for the processors, answers are late. That must end by itself.
+// When the CPUs are overloaded, acks are late. The cluster must recover from that by itself.
 func TestClusterRecoversFromAnOverload(t *testing.T) {
 	limits := map[string]float64{"overload-256": 15, "overload-loss": 15, "overload-stop": 15, "overload-half": 30}
 	for _, e := range Scale() {

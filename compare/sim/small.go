@@ -1,12 +1,14 @@
 package sim
 
+// This file defines the experiments with small clusters and mass failures.
+
 import (
 	"fmt"
 	"time"
 )
 
-// Small returns the experiments with a few nodes, of which most fail at once, or one is cut off. There few
-// others can answer for a node that asks itself whether it is cut off.
+// Small returns the experiments with few nodes, in which most nodes fail simultaneously or one is
+// isolated. In such clusters, few peers are available to respond to a node's self-check.
 func Small() (list []*Experiment) {
 	found := []Row{{Key: "first", Label: "the first is found dead", Unit: " s"}, {Key: "last", Label: "all are", Unit: " s"}}
 	accuracy := []Row{
@@ -34,7 +36,8 @@ func Small() (list []*Experiment) {
 	return list
 }
 
-// killAllButOne lets all nodes but one fail at once. A lost machine does not refuse streams either.
+// killAllButOne makes all nodes but one fail simultaneously. If machines is true, their hosts fail
+// too, so connections to them are not even refused.
 func killAllButOne(machines bool) func(*Run) {
 	return func(r *Run) {
 		one, others := r.Pick(1)
@@ -55,7 +58,8 @@ func killAllButOne(machines bool) func(*Run) {
 	}
 }
 
-// isolateInTurn separates one node after the other from the rest, and lets them recover for 10 to 40 s.
+// isolateInTurn isolates one random node after another, and lets the cluster recover for 10 to 40 s
+// each time.
 func isolateInTurn(refused bool) func(*Run) {
 	return func(r *Run) {
 		healthy, returned := 0.0, 0.0
@@ -77,8 +81,9 @@ func isolateInTurn(refused bool) func(*Run) {
 	}
 }
 
-// broadcastAfterCrash lets a quarter of the nodes die at once. The others send 20 user broadcasts a second for
-// 8 s, in which they still gossip to the dead. A miss is rare, so it does this with several clusters.
+// broadcastAfterCrash kills a quarter of the nodes simultaneously. The survivors then send 20 user
+// broadcasts per second for 8 s, during which they still gossip to the dead nodes. Missed
+// deliveries are rare, so the experiment uses several clusters.
 func broadcastAfterCrash(r *Run) {
 	const clusters = 8
 	missed, sent := 0, 0

@@ -19,7 +19,7 @@ import (
 // Options configure a cluster.
 type Options struct {
 	Conditions simnet.Conditions
-	Seed       uint64    // of the network
+	Seed       uint64    // seeds the network's random source
 	Keys       [][]byte  // the initial keyring of every node, with the primary key first
 	Log        io.Writer // receives the output of Logf; may be nil
 	NumViews   int       // the number of nodes that Views tracks; see Number for their names
@@ -129,7 +129,7 @@ func (c *Cluster[A]) Node(number int) *Process[A] {
 // Addr returns the latest address of a node in the form that Join takes.
 func (c *Cluster[A]) Addr(number int) string { return c.Process(number).Addr.String() }
 
-// Select returns the latest process of each node, in the order of their numbers, if keep accepts it.
+// Select returns the latest process of each node for which keep returns true, ordered by number.
 func (c *Cluster[A]) Select(keep func(*Process[A]) bool) []*Process[A] {
 	c.mu.Lock()
 	all := slices.Clone(c.processes)
@@ -152,6 +152,7 @@ func (p *Process[A]) IsUp() bool { return p.in(running, leaving) }
 // IsMember reports whether peers should list the process: it is starting or running. p may be nil.
 func (p *Process[A]) IsMember() bool { return p.in(starting, running) }
 
+// in reports whether the process's state is between first and last, inclusive. p may be nil.
 func (p *Process[A]) in(first, last state) bool {
 	if p == nil {
 		return false
@@ -200,7 +201,7 @@ func (c *Cluster[A]) Sleep(d time.Duration) {
 	}
 }
 
-// Stop kills all processes, closes the network and waits for the goroutines of Go.
+// Stop kills all processes, closes the network and waits for the goroutines started with Go.
 func (c *Cluster[A]) Stop() {
 	close(c.closing)
 	for _, p := range c.Up() {
@@ -211,8 +212,8 @@ func (c *Cluster[A]) Stop() {
 	c.background.Wait()
 }
 
-// Close is Stop for virtual time. It also outwaits the goroutines and timers that v0.7.0 leaves
-// behind, because a synctest bubble must not end with any.
+// Close is Stop for use in virtual time. It also waits until the goroutines and timers that v0.7.0
+// leaves behind have ended, because none may remain at the end of a synctest bubble.
 func (c *Cluster[A]) Close() {
 	c.Stop()
 	time.Sleep(10 * time.Minute)

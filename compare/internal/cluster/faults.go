@@ -81,8 +81,8 @@ func (c *Cluster[A]) Cut(from int, to []int, bothWays bool) Fault {
 	})
 }
 
-// Block drops the traffic from and to a node's address that matches. For streams, the packet is nil.
-// It replaces the network's filter.
+// Block drops the traffic to and from a node's address for which matches returns true. For streams,
+// matches is called with a nil packet. Block replaces the network's filter.
 func (c *Cluster[A]) Block(number int, matches func(packet []byte) bool) Fault {
 	addr := c.Process(number).Addr
 	c.Net.SetFilter(func(from, to netip.AddrPort, packet []byte) bool {
@@ -158,11 +158,11 @@ func (c *Cluster[A]) Leave(number int, timeout time.Duration) error {
 	return nil
 }
 
-// Rotation is the pace of a key rotation.
+// Rotation sets the delays between the steps of a key rotation.
 type Rotation struct {
-	AfterNode time.Duration // pause after each node, in each step
-	AfterAdd  time.Duration // pause once all nodes have the new key
-	AfterUse  time.Duration // pause once all nodes use the new key
+	AfterNode time.Duration // delay after each node, in each step
+	AfterAdd  time.Duration // delay once all nodes have the new key
+	AfterUse  time.Duration // delay once all nodes use the new key
 }
 
 // RotateKey replaces the primary key as an operator does: all nodes add the new key, then all use

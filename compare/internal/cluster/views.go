@@ -1,6 +1,6 @@
 package cluster
 
-// This file compares what the nodes believe about each other with the truth.
+// This file compares each node's view of the membership with the actual state of the cluster.
 
 import (
 	"slices"
@@ -18,13 +18,13 @@ import (
 type Views struct {
 	mu          sync.Mutex
 	ids         map[string]addrID
-	truth       []addrID   // by number
-	views       [][]addrID // by the numbers of observer and subject
+	truth       []addrID   // actual address of each node, by number
+	views       [][]addrID // indexed by observer, then by subject
 	numWrong    int
 	convergedAt time.Time // when numWrong last became 0
 }
 
-// addrID stands for an address, so that the views of thousands of nodes fit into memory. 0 means
+// addrID is an interned address, which lets the views of thousands of nodes fit in memory. 0 means
 // that the node is not a member.
 type addrID int32
 
@@ -46,6 +46,7 @@ func Number(name string) int {
 	return number
 }
 
+// id interns an address. The caller holds v.mu.
 func (v *Views) id(addr string) addrID {
 	id, known := v.ids[addr]
 	if !known {
@@ -55,8 +56,8 @@ func (v *Views) id(addr string) addrID {
 	return id
 }
 
-// SetAddr records that a node has started at addr with an empty view or, if addr is empty, that it is
-// no longer a member. It ignores nodes that are not tracked.
+// SetAddr records that a node has started at addr with an empty view or, if addr is empty, that it
+// is no longer a member. It ignores nodes that are not tracked.
 func (v *Views) SetAddr(number int, addr string) {
 	if number >= len(v.truth) {
 		return
@@ -98,6 +99,7 @@ func (v *Views) wrongWith(number int) int {
 	return count
 }
 
+// addWrong adjusts the number of wrong entries and records when it reaches zero.
 func (v *Views) addWrong(change int) {
 	if v.numWrong += change; v.numWrong == 0 && change != 0 {
 		v.convergedAt = time.Now()
@@ -133,14 +135,15 @@ func (v *Views) IsAt(number int, addr string) bool {
 	return v.truth[number] != 0 && v.truth[number] == v.id(addr)
 }
 
-// ConvergedAfter returns how long after start the views last converged, and whether they still are.
+// ConvergedAfter returns how long after start the views last converged, and whether they are still
+// converged.
 func (v *Views) ConvergedAfter(start time.Time) (time.Duration, bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return max(0, v.convergedAt.Sub(start)), v.numWrong == 0
 }
 
-// Await waits for at most limit until the views have converged, and returns the time that took.
+// Await waits up to limit for the views to converge, and returns how long that took.
 func (v *Views) Await(limit time.Duration) (took time.Duration, converged bool) {
 	start := time.Now()
 	Until(limit, 100*time.Millisecond, v.Converged)

@@ -1,5 +1,7 @@
 package node
 
+// This file adapts the API of either library to the Node interface.
+
 import (
 	"fmt"
 	"io"
@@ -10,7 +12,8 @@ import (
 	"time"
 )
 
-// Adapter is a node of a library. N is the library's type of nodes, and B that of broadcasts.
+// Adapter implements [Node] and the delegates for either library. N is the library's Node type and
+// B its Broadcast type.
 type Adapter[N, B any] struct {
 	Options  Options
 	Describe func(*N) Member
@@ -20,7 +23,7 @@ type Adapter[N, B any] struct {
 	list     atomic.Pointer[list[N]]
 }
 
-// list has the methods that the Memberlist of both libraries has.
+// list is the set of Memberlist methods that both libraries share.
 type list[N any] interface {
 	Join([]string) (int, error)
 	Leave(time.Duration) error
@@ -40,7 +43,7 @@ type queue[B any] interface {
 	NumQueued() int
 }
 
-// hookedQueue calls a function of the program each time that it is asked.
+// hookedQueue is a broadcast queue that calls an application hook before each GetBroadcasts.
 type hookedQueue[B any] struct {
 	queue[B]
 	before func()
@@ -59,7 +62,7 @@ type ring interface {
 	RemoveKey([]byte) error
 }
 
-// Start creates a node with a library's configuration and its function Create.
+// Start creates a node from a library's Config and its Create function.
 func Start[N, B, C any, L list[N]](r *Adapter[N, B], config *C, create func(*C) (L, error)) (Node, error) {
 	if err := r.configure(config); err != nil {
 		return nil, err
@@ -76,7 +79,7 @@ func Start[N, B, C any, L list[N]](r *Adapter[N, B], config *C, create func(*C) 
 	return r, nil
 }
 
-// configure sets the fields of a *Config that are named like those of the options, and the delegates.
+// configure copies each option to the *Config field of the same name, and installs the delegates.
 func (r *Adapter[N, B]) configure(config any) error {
 	o := &r.Options
 	to, from := reflect.ValueOf(config).Elem(), reflect.ValueOf(o).Elem()
@@ -117,7 +120,7 @@ func (r *Adapter[N, B]) configure(config any) error {
 // List returns the library's Memberlist.
 func (r *Adapter[N, B]) List() any { return *r.list.Load() }
 
-// NumMembers implements [Node]. The queue calls it also while the node is being created.
+// NumMembers implements [Node]. The queue may call it while the node is still being created.
 func (r *Adapter[N, B]) NumMembers() int {
 	if l := r.list.Load(); l != nil {
 		return (*l).NumMembers()
@@ -156,10 +159,10 @@ func (r *Adapter[N, B]) Members() []Member {
 	return all
 }
 
-// nameOf returns the name of a library's node, which does not change.
+// nameOf returns the name of a library's Node. Unlike the other fields, the name never changes.
 func nameOf(n any) string { return n.(fmt.Stringer).String() }
 
-// send calls f with the library's node of a member.
+// send looks up a member, converts it to the library's Node type and calls f with it.
 func (r *Adapter[N, B]) send(to string, f func(l list[N], n *N, addr *net.UDPAddr) error) error {
 	m := r.Options.Seen(to)
 	addr, err := netip.ParseAddrPort(m.Addr)
@@ -189,7 +192,7 @@ func (r *Adapter[N, B]) Ping(to string) (rtt time.Duration, err error) {
 	return rtt, err
 }
 
-// The delegates of the library.
+// The following methods implement the library's delegates.
 
 func (r *Adapter[N, B]) NotifyJoin(n *N)   { r.Options.Changed("join", r.Describe(n)) }
 func (r *Adapter[N, B]) NotifyLeave(n *N)  { r.Options.Changed("leave", r.Describe(n)) }
@@ -215,7 +218,7 @@ func (r *Adapter[N, B]) NotifyPingComplete(n *N, rtt time.Duration, payload []by
 	r.Options.PingCompleted(nameOf(n), rtt, payload)
 }
 
-// broadcast is a queued user message that does not replace others.
+// broadcast is a queued user message that does not invalidate any other.
 type broadcast[B any] struct {
 	msg      []byte
 	finished func(msg []byte)

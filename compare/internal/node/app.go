@@ -1,5 +1,7 @@
 package node
 
+// This file implements a test application that replicates broadcasts and records callbacks.
+
 import (
 	"bytes"
 	"encoding/json"
@@ -10,7 +12,7 @@ import (
 	"time"
 )
 
-// The way in which a broadcast reached a node.
+// The ways in which a broadcast can reach a node.
 const (
 	ByGossip = "gossip" // as a user message
 	ByState  = "state"  // in the user state of a push/pull
@@ -23,14 +25,14 @@ const (
 	directTag    = "D"
 )
 
-// App is the program of a node. It replicates broadcasts as programs usually do: each node
-// sends on new ones, and push/pull transfers all known ones. It also records the callbacks of
-// the library. All methods are safe for concurrent use.
+// App is a node's application. It replicates broadcasts in the usual way: each node rebroadcasts
+// those that are new to it, and push/pull transfers all known broadcasts. It also records the
+// library's callbacks. All methods are safe for concurrent use.
 type App struct {
-	// Settings of the node. They must be set before Start.
+	// The exported settings must be assigned before Start.
 	RejectMerge func(others []Member) error
 	RejectAlive func(Member) error
-	AckPayload  []byte // if it is not nil, the node has a ping delegate
+	AckPayload  []byte // if not nil, the node has a ping delegate
 	Before      func() // called at the start of each callback that may block; may be nil
 	Log         Log
 
@@ -39,14 +41,14 @@ type App struct {
 	state      []byte // the first part of the user state
 	queue      func(msg []byte)
 	ended      bool
-	broadcasts map[string]string // by text: how it was received
+	broadcasts map[string]string // how each broadcast was received, by text
 	direct     map[string]int
-	queued     map[string]int // messages that were queued, with the number of calls of Finished
+	queued     map[string]int // number of Finished calls for each queued message
 	events     []Event
 	conflicts  []string
 	acks       []Ack
 	states     []State
-	view       map[string]Member // according to the last event
+	view       map[string]Member // each member as of its latest event
 }
 
 // Event is one call of the event delegate.
@@ -56,7 +58,7 @@ type Event struct {
 	At   time.Time
 }
 
-// Ack is one call of the ping delegate.
+// Ack records one call of the ping delegate.
 type Ack struct {
 	From    string
 	RTT     time.Duration
@@ -65,7 +67,7 @@ type Ack struct {
 
 // State is a received user state.
 type State struct {
-	Prefix string // the value of SetState at the sender
+	Prefix string // the value that the sender passed to SetState
 	Join   bool
 }
 
@@ -83,7 +85,7 @@ func (a *App) SetState(prefix string) {
 	a.state = []byte(prefix)
 }
 
-// Configure makes a the application of the node with these options. An App serves only one node.
+// Configure installs a as the application in a node's options. An App serves only one node.
 func (a *App) Configure(o *Options) {
 	a.broadcasts, a.view = map[string]string{}, map[string]Member{}
 	a.direct, a.queued = map[string]int{}, map[string]int{}
@@ -106,14 +108,14 @@ func (a *App) Start(lib Library, o Options) (Node, error) {
 	return lib.Start(o)
 }
 
-// Direct encodes a message to one node.
+// Direct encodes a direct message, which is addressed to a single node.
 func Direct(text string) []byte { return []byte(directTag + text) }
 
 // Broadcast sends text to all nodes through the queue.
 func (a *App) Broadcast(text string) { a.recordBroadcast(text, Own) }
 
-// recordBroadcast records a broadcast and sends it on if it is new. It calls the queue without holding
-// the lock, since a library may call back from its queue.
+// recordBroadcast records a broadcast and queues it for gossip if it is new and did not arrive by
+// push/pull. It calls the queue without holding the lock, because the queue may call back.
 func (a *App) recordBroadcast(text, how string) {
 	msg := broadcastTag + text
 	a.mu.Lock()
@@ -131,7 +133,7 @@ func (a *App) recordBroadcast(text, how string) {
 	}
 }
 
-// Finished records that the queue has finished a message.
+// Finished records that the queue is done with a message.
 func (a *App) Finished(msg []byte) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -152,8 +154,8 @@ func (a *App) before() {
 	}
 }
 
-// NodeMeta, NotifyMsg, LocalState and MergeRemoteState have the signatures of the delegates of
-// both libraries.
+// NodeMeta returns the metadata. Like NotifyMsg, LocalState and MergeRemoteState, it has the
+// signature that the Delegate interfaces of both libraries require.
 func (a *App) NodeMeta(limit int) []byte {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -186,7 +188,7 @@ func (a *App) LocalState(bool) []byte {
 	}
 	list, err := json.Marshal(texts)
 	if err != nil {
-		panic(err) // strings can always be marshalled
+		panic(err) // marshaling strings cannot fail
 	}
 	return bytes.Join([][]byte{a.state, list}, []byte{0})
 }
@@ -207,8 +209,8 @@ func (a *App) MergeRemoteState(buf []byte, join bool) {
 	a.states = append(a.states, State{Prefix: string(prefix), Join: join})
 }
 
-// End marks the node as killed. Later events are not recorded, for example those of suspicions
-// whose timers are still running.
+// End marks the node as killed. Later events, such as those from suspicion timers that are still
+// running, are not recorded.
 func (a *App) End() {
 	a.Log.end()
 	a.mu.Lock()
@@ -228,7 +230,7 @@ func (a *App) Changed(kind string, m Member) {
 	a.events = append(a.events, Event{Kind: kind, Node: m, At: time.Now()})
 }
 
-// Seen returns a member as in the last event about it, or with only its name.
+// Seen returns a member as of its latest event. If there was no event, only the name is set.
 func (a *App) Seen(name string) Member {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -286,7 +288,7 @@ func (a *App) DirectCount(text string) int {
 	return a.direct[text]
 }
 
-// Events returns the events of one node, or of all nodes if name is empty.
+// Events returns the events about the named node, or all events if name is empty.
 func (a *App) Events(name string) []Event {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -299,7 +301,8 @@ func (a *App) Events(name string) []Event {
 	return events
 }
 
-// Conflicts returns the conflicts as "name mine theirs".
+// Conflicts returns each name conflict as the name, the existing address and the other address,
+// separated by spaces.
 func (a *App) Conflicts() []string {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -1,5 +1,7 @@
 package node
 
+// This file sets Config fields from text, for either library.
+
 import (
 	"fmt"
 	"reflect"
@@ -8,7 +10,7 @@ import (
 	"time"
 )
 
-// Apply changes fields of a configuration. A setting has the form Field=value.
+// Apply sets fields of the struct that config points to. Each setting has the form Field=value.
 func Apply(config any, settings []string) error {
 	for _, setting := range settings {
 		name, value, found := strings.Cut(setting, "=")
@@ -26,7 +28,7 @@ func Apply(config any, settings []string) error {
 	return nil
 }
 
-// setField sets a field to the value of a text.
+// setField parses text according to the field's type and stores the result.
 func setField(field reflect.Value, text string) error {
 	if field.Type() == reflect.TypeFor[time.Duration]() {
 		d, err := time.ParseDuration(text)

@@ -1,4 +1,5 @@
-// Package report has what the commands of this module need to write their results.
+// Package report measures resource usage, and formats and writes the results of this module's
+// commands.
 package report
 
 import (
@@ -14,8 +15,9 @@ import (
 	"time"
 )
 
-// OutVar defines the flag -out, the directory for results. Those in compare/results say at which commit they were made. So
-// there it refuses a tree with other changes, and a commit that only this clone has, since a rebase gives it another name.
+// OutVar defines the -out flag, which names the directory for results. Files in compare/results
+// record the commit that produced them. For that directory, the flag therefore rejects a working
+// tree with other changes, and also an unpushed commit, whose hash a rebase would change.
 func OutVar(out *string, usage string) {
 	flag.Func("out", usage, func(dir string) error {
 		*out = dir
@@ -23,22 +25,23 @@ func OutVar(out *string, usage string) {
 			return nil
 		}
 		if changes := git("status", "--porcelain", "--", ":/", ":(top,exclude)compare/results", ":(top,exclude)docs/measurements.md"); changes != "" {
-			return fmt.Errorf("the results would name a commit without these changes: %.300s", changes)
+			return fmt.Errorf("uncommitted changes are not part of the commit that the results would record: %.300s", changes)
 		}
 		if git("remote") != "" && git("branch", "--remotes", "--contains", "HEAD") == "" {
-			return errors.New("push the commit first: a rebase would change the name that the results give it")
+			return errors.New("push the commit first: a rebase would change the hash that the results record")
 		}
 		return nil
 	})
 }
 
-// git returns the output of a command, or "" if it fails.
+// git returns the output of a git command, or "" if it fails.
 func git(args ...string) string {
 	out, _ := exec.Command("git", args...).Output()
 	return strings.TrimSpace(string(out))
 }
 
-// Provenance is the first line of a result: the command that made it, when and where, and the versions.
+// Provenance returns the first line of a result file: the command, the date, the commit, the
+// versions and the machine.
 func Provenance(command string) string {
 	commit := cmp.Or(git("rev-parse", "--short", "HEAD"), "unknown")
 	return fmt.Sprintf("Made by `%s` on %s at commit %s, with Go %s and %s on %s, %d cores, %s/%s.\n",
@@ -46,7 +49,8 @@ func Provenance(command string) string {
 		referenceVersion(), cpuModel(), runtime.NumCPU(), runtime.GOOS, runtime.GOARCH)
 }
 
-// referenceVersion returns the module to which this one compares the library. It may be a fork.
+// referenceVersion returns the path and version of the module that the library is compared with,
+// which may be a fork.
 func referenceVersion() string {
 	module, err := exec.Command("go", "list", "-m", "-f", "{{or .Replace .}}", "github.com/hashicorp/memberlist").Output()
 	if err != nil {
@@ -65,7 +69,7 @@ func cpuModel() string {
 	return "unknown processor"
 }
 
-// Write writes a result to a file in the directory out, or to the standard output if out is empty.
+// Write writes a result to a file in the directory out, or to standard output if out is empty.
 func Write(out, file, text string) error {
 	if out == "" {
 		_, err := os.Stdout.WriteString(text)

@@ -1,5 +1,7 @@
 package report
 
+// This file measures the CPU time and memory that the process uses.
+
 import (
 	"runtime"
 	"runtime/metrics"
@@ -7,7 +9,7 @@ import (
 	"time"
 )
 
-// ProcessTime returns the processor time that this process has used, in user and system mode.
+// ProcessTime returns the user and system CPU time that this process has used.
 func ProcessTime() time.Duration {
 	var usage syscall.Rusage
 	if syscall.Getrusage(syscall.RUSAGE_SELF, &usage) != nil {
@@ -16,7 +18,7 @@ func ProcessTime() time.Duration {
 	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
 }
 
-// Usage is what a process has used: processor time, and the objects and bytes that it allocated.
+// Usage is the CPU time that a process has used, and the objects and bytes it has allocated.
 type Usage struct {
 	CPU            time.Duration
 	Objects, Bytes uint64
@@ -32,7 +34,7 @@ func CurrentUsage() Usage {
 // HeapInUse returns the size of the reachable objects on the heap, in bytes.
 func HeapInUse() float64 {
 	runtime.GC()
-	runtime.GC() // one collection empties the pools only partly
+	runtime.GC() // it takes two collections to empty the pools
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	return float64(m.HeapAlloc)

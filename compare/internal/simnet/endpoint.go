@@ -1,5 +1,7 @@
 package simnet
 
+// This file implements endpoints: their faults, and how they send and receive packets.
+
 import (
 	"bytes"
 	"hash/fnv"
@@ -23,7 +25,7 @@ const (
 
 // Traffic counts what an endpoint has sent and lost.
 type Traffic struct {
-	Packets, PacketBytes int // passed to the network, whether they arrived or not
+	Packets, PacketBytes int // sent, whether or not they arrived
 	Streams, StreamBytes int // streams opened, and bytes written to streams
 	Overflow             int // packets dropped because the socket queue was full
 }
@@ -36,8 +38,8 @@ func (t *Traffic) add(more Traffic) {
 	t.Overflow += more.Overflow
 }
 
-// Endpoint is an address on the network, with a packet socket and a stream listener. Its faults
-// are those of its host or process.
+// Endpoint is an address on the network, with a packet socket and a stream listener. Faults set on
+// an endpoint model faults of its host or process.
 type Endpoint struct {
 	net      *Network
 	addr     netip.AddrPort
@@ -46,8 +48,8 @@ type Endpoint struct {
 	tcp      *net.TCPAddr
 	position [2]float64
 
-	// receive takes a packet and reports whether there was room for it. The network calls it
-	// while it holds its mutex, so it must not block.
+	// receive accepts a packet and reports whether there was space for it. The network calls it
+	// with its mutex held, so it must not block.
 	receive       func(buf []byte, from net.Addr, at time.Time) bool
 	accept        chan net.Conn
 	done          chan struct{}                       // closed by Close
@@ -55,14 +57,14 @@ type Endpoint struct {
 	rewriteSource func(netip.AddrPort) netip.AddrPort // may be nil
 	oneWrite      bool
 
-	// protected by net.mu
+	// The following fields are protected by net.mu.
 	closed          bool
 	side            int
-	streamsRefused  bool // no stream that it opens gets out
+	streamsRefused  bool // outgoing streams are refused
 	lossIn, lossOut float64
 	traffic         Traffic
-	processor       *Processor // nil = its work takes no time
-	unread          int        // packets that wait for the processor
+	processor       *Processor // if nil, work takes no time
+	unread          int        // packets waiting for the processor
 	stalled         bool
 	stallMode       StallMode
 	stalledUntil    time.Duration
@@ -78,8 +80,8 @@ type heldPacket struct {
 	peer *Endpoint
 }
 
-// acceptBacklog is the maximum number of streams that wait to be accepted. Further ones get no
-// answer.
+// acceptBacklog is the maximum number of streams waiting to be accepted. Further connection
+// attempts get no response.
 const acceptBacklog = 128
 
 func newEndpoint(n *Network, addr netip.AddrPort) *Endpoint {
@@ -110,27 +112,27 @@ func (e *Endpoint) Traffic() Traffic {
 	return e.traffic
 }
 
-// OnPacket sets the function that gets the incoming packets. The network's goroutine calls it,
-// so it must not block. It reports whether there was room for the packet.
+// OnPacket sets the handler for incoming packets, which reports whether it had space for the
+// packet. The handler runs on the network's goroutine, so it must not block.
 func (e *Endpoint) OnPacket(receive func(buf []byte, from net.Addr, at time.Time) bool) {
 	e.net.mu.Lock()
 	defer e.net.mu.Unlock()
 	e.receive = receive
 }
 
-// BeforeSend sets a function that is called before each packet is sent. It may block. If it returns an error, the
-// packet is not sent. It must be set before anything is sent.
+// BeforeSend sets a hook that runs before each packet is sent. The hook may block, and if it
+// returns an error the packet is not sent. BeforeSend must be called before anything is sent.
 func (e *Endpoint) BeforeSend(f func(to string) error) { e.beforeSend = f }
 
-// RewriteSource lets all packets and streams that arrive seem to come from other addresses, as behind a gateway. It must be
-// set before anything arrives.
+// RewriteSource changes the apparent source address of all incoming packets and streams, as a NAT
+// gateway does. It must be called before anything arrives.
 func (e *Endpoint) RewriteSource(f func(from netip.AddrPort) netip.AddrPort) { e.rewriteSource = f }
 
-// LoseLaterWrites lets only the first Write to each stream arrive, as in a transport that makes a message of it. It must be
-// called before anything is sent.
+// LoseLaterWrites discards all but the first Write to each stream, like a transport that turns that
+// write into a single message. It must be called before anything is sent.
 func (e *Endpoint) LoseLaterWrites() { e.oneWrite = true }
 
-// sourceAddr returns the address from which something seems to come.
+// sourceAddr returns the source address that e sees on traffic from another endpoint.
 func (e *Endpoint) sourceAddr(from *Endpoint) netip.AddrPort {
 	if e.rewriteSource == nil {
 		return from.addr
@@ -153,7 +155,7 @@ func (e *Endpoint) Serve(handle func(net.Conn)) {
 	}
 }
 
-// Closed returns a channel that Close closes.
+// Closed returns a channel that is closed by Close.
 func (e *Endpoint) Closed() <-chan struct{} { return e.done }
 
 // Close removes the endpoint from the network, as if its process had died. Packets to it are
@@ -175,32 +177,32 @@ func (e *Endpoint) Close() {
 	e.stallEnd.Broadcast()
 }
 
-// SetSide sets the endpoint's side of a partition. Only endpoints on the same side can reach
-// each other. At first all are on side 0.
+// SetSide sets the endpoint's side of a partition. Only endpoints on the same side can reach each
+// other. All endpoints start on side 0.
 func (e *Endpoint) SetSide(side int) {
 	e.net.mu.Lock()
 	defer e.net.mu.Unlock()
 	e.side = side
 }
 
-// RefuseStreams lets a firewall refuse all streams that the endpoint opens, or ends that.
+// RefuseStreams turns on or off a firewall that refuses all streams that the endpoint opens.
 func (e *Endpoint) RefuseStreams(on bool) {
 	e.net.mu.Lock()
 	defer e.net.mu.Unlock()
 	e.streamsRefused = on
 }
 
-// SetLoss sets loss rates for this endpoint, in addition to those of the network. With a rate of 1 it hears
-// nothing, or is not heard.
+// SetLoss sets the endpoint's inbound and outbound loss rates, which apply in addition to the
+// network's. A rate of 1 drops all traffic in that direction.
 func (e *Endpoint) SetLoss(in, out float64) {
 	e.net.mu.Lock()
 	defer e.net.mu.Unlock()
 	e.lossIn, e.lossOut = in, out
 }
 
-// Stall blocks the process of the endpoint for d, just before each send and just after each
-// receive. Its timers continue. Incoming packets wait in the socket queue while there is room.
-// Streams are accepted by the endpoint, but the process does not get or read them.
+// Stall blocks the endpoint's process for d, just before each send and just after each receive. Its
+// timers keep running. Incoming packets wait in the socket queue as long as it has space. Incoming
+// connections are established, but the process cannot accept or read them.
 func (e *Endpoint) Stall(d time.Duration, mode StallMode) {
 	e.net.mu.Lock()
 	defer e.net.mu.Unlock()
@@ -241,7 +243,7 @@ func (o *stallEndEvent) fire(n *Network, now time.Duration) {
 	e.stallEnd.Broadcast()
 }
 
-// waitWhileBlocked returns when the endpoint may send. The caller holds net.mu.
+// waitWhileBlocked waits until the endpoint may send. The caller holds net.mu.
 func (e *Endpoint) waitWhileBlocked() {
 	for e.stalled && e.stallMode == StallBlocks && !e.closed && !e.net.closed {
 		e.stallEnd.Wait()
@@ -254,7 +256,7 @@ func (e *Endpoint) Send(buf []byte, to string) (time.Time, error) {
 	return e.sendOwned(bytes.Clone(buf), to)
 }
 
-// sendOwned is like Send, but the network may keep the buffer.
+// sendOwned is like Send, but takes ownership of the buffer.
 func (e *Endpoint) sendOwned(buf []byte, to string) (time.Time, error) {
 	if e.beforeSend != nil {
 		if err := e.beforeSend(to); err != nil {
@@ -284,7 +286,8 @@ func (e *Endpoint) sendOwned(buf []byte, to string) (time.Time, error) {
 	return time.Now(), nil
 }
 
-// transmit sends a packet. The caller holds n.mu, and the network owns buf.
+// transmit applies loss, duplication and delay to a packet and schedules its arrival. The caller
+// holds n.mu, and the network owns buf.
 func (n *Network) transmit(from, to *Endpoint, buf []byte) {
 	if !n.passes(from, to, buf) {
 		return
@@ -305,11 +308,11 @@ func (n *Network) transmit(from, to *Endpoint, buf []byte) {
 	}
 }
 
-// datagram is a packet on its way.
+// datagram is a packet in flight.
 type datagram struct {
 	buf      []byte
 	from, to *Endpoint
-	waiting  bool // for the processor of the receiver
+	waiting  bool // it has arrived and is waiting for the receiver's processor
 }
 
 func (d *datagram) fire(n *Network, now time.Duration) {

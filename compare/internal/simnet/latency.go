@@ -1,5 +1,7 @@
 package simnet
 
+// This file defines the latency distributions.
+
 import (
 	"math"
 	"math/rand/v2"
@@ -16,7 +18,7 @@ type Fixed time.Duration
 
 func (f Fixed) draw(*rand.Rand, *Endpoint, *Endpoint) time.Duration { return time.Duration(f) }
 
-// ExponentialTail is Base plus an exponentially distributed time, and at most Max.
+// ExponentialTail is a delay of Base plus an exponentially distributed time, capped at Max.
 type ExponentialTail struct {
 	Base, Mean, Max time.Duration
 }
@@ -25,9 +27,9 @@ func (l ExponentialTail) draw(rng *rand.Rand, _, _ *Endpoint) time.Duration {
 	return min(l.Base+time.Duration(rng.ExpFloat64()*float64(l.Mean)), l.Max)
 }
 
-// Plane places each endpoint at a random point of a square, which depends only on its address.
-// The delay is Base plus a time for the distance, multiplied by a log-normal factor with the
-// deviation Jitter.
+// Plane places each endpoint at a random point in a square; the point depends only on the address.
+// The delay is Base plus a time proportional to the distance, multiplied by a log-normal factor
+// whose logarithm has the standard deviation Jitter.
 type Plane struct {
 	Base, Diagonal time.Duration
 	Jitter         float64

@@ -1,10 +1,9 @@
-// Package simnet is a network in memory for clusters in virtual time.
+// Package simnet is an in-memory network for clusters that run in virtual time.
 //
 // A [Network] transfers packets and streams between [Endpoint]s. It simulates latency, loss,
-// duplication, reordering, one-way cuts, partitions, socket queues of limited length, and
-// processes that stall. It does not depend on any library. Adapters convert an endpoint to the
-// transport of a library. A network belongs to the testing/synctest bubble in which it was
-// created.
+// duplication, reordering, one-way cuts, partitions, bounded socket queues and stalled processes.
+// It does not depend on either library; [Transport] adapts an endpoint to their transport
+// interfaces. A network belongs to the testing/synctest bubble in which it was created.
 package simnet
 
 import (
@@ -26,11 +25,11 @@ type Conditions struct {
 	Loss float64
 	// Duplicate is the probability that a packet arrives twice.
 	Duplicate float64
-	// Reorder is the probability that a packet is delayed by up to ReorderBy, so that later
-	// ones arrive before it.
+	// Reorder is the probability that a packet is delayed by up to ReorderBy, so that later packets
+	// overtake it.
 	Reorder   float64
 	ReorderBy time.Duration
-	// SocketQueue is the maximum number of packets in a socket. Further ones are dropped. 0
+	// SocketQueue is the number of packets that a socket holds before it drops new arrivals. 0
 	// means DefaultSocketQueue.
 	SocketQueue int
 }
@@ -39,33 +38,35 @@ type Conditions struct {
 // 208 KiB.
 const DefaultSocketQueue = 256
 
-// LAN returns the conditions of a quiet local network, with a fraction of a millisecond one
-// way.
+// LAN returns the conditions of an idle local network, whose one-way delay is a fraction of a
+// millisecond.
 func LAN() Conditions {
 	return Conditions{Latency: ExponentialTail{Base: 150 * time.Microsecond, Mean: 100 * time.Microsecond, Max: 5 * time.Millisecond}}
 }
 
-// WAN returns conditions that place the nodes on a plane. Its diagonal takes 120 ms one way.
+// WAN returns conditions that place the nodes on a plane with a one-way delay of 120 ms across its
+// diagonal.
 func WAN() Conditions {
 	return Conditions{Latency: Plane{Base: 2 * time.Millisecond, Diagonal: 120 * time.Millisecond, Jitter: 0.1}}
 }
 
-// Network connects endpoints. A single goroutine moves all packets and stream segments. It uses
-// one queue of events, ordered by time, so a packet needs neither a goroutine nor a timer. A
-// Network belongs to the synctest bubble in which it was created.
+// Network connects endpoints. A single goroutine moves all packets and stream segments, using one
+// event queue ordered by time, so a packet needs neither a goroutine nor a timer. A Network belongs
+// to the synctest bubble in which it was created.
 type Network struct {
 	start time.Time
 	timer *time.Timer // fires when the next event is due
 	done  chan struct{}
 
-	mu         sync.Mutex // protects all following fields, and the state of endpoints and streams
+	// mu protects the following fields and the state of endpoints and streams.
+	mu         sync.Mutex
 	rng        *rand.Rand
 	conditions Conditions
 	events     eventQueue
-	sleepUntil time.Duration // the time to which the timer is set; 0 while events are being handled
+	sleepUntil time.Duration // when the timer fires; 0 while events are being handled
 	closed     bool
 	endpoints  map[string]*Endpoint
-	replaced   Traffic // of endpoints whose address another one has now
+	replaced   Traffic // traffic of closed endpoints whose address has been reused
 	addrs      uint32  // number of addresses that NewAddr has returned
 	cuts       map[[2]*Endpoint]bool
 	streams    map[*stream]struct{}
@@ -73,11 +74,11 @@ type Network struct {
 	taps       []Tap
 }
 
-// Filter reports whether a packet may pass from one address to another, or streams if packet is nil. It must
-// not block or call the network.
+// Filter reports whether a packet may pass from one address to another. For streams, packet is nil.
+// A Filter must not block or call the network.
 type Filter func(from, to netip.AddrPort, packet []byte) bool
 
-// Tap gets each packet that is sent, including those that are lost later. It must not block or
+// Tap observes every packet that is sent, including those that are then lost. It must not block or
 // call the network.
 type Tap func(from, to netip.AddrPort, packet []byte)
 
@@ -104,8 +105,8 @@ func NewNetwork(conditions Conditions, seed uint64) *Network {
 // Now returns the virtual time since the network was started.
 func (n *Network) Now() time.Duration { return time.Since(n.start) }
 
-// Listen opens an endpoint at the given address, and replaces a closed one there. It panics if
-// the address is in use.
+// Listen opens an endpoint at the given address, replacing a closed endpoint if there is one. It
+// panics if the address is in use.
 func (n *Network) Listen(addr netip.AddrPort) *Endpoint {
 	e := newEndpoint(n, addr)
 	n.mu.Lock()
@@ -120,7 +121,7 @@ func (n *Network) Listen(addr netip.AddrPort) *Endpoint {
 	return e
 }
 
-// Alias gives an open endpoint another address, as that of a second interface.
+// Alias gives an open endpoint an additional address, like a second network interface.
 func (n *Network) Alias(e *Endpoint, addr netip.AddrPort) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -135,8 +136,8 @@ func (n *Network) NewAddr() netip.AddrPort {
 	return netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, byte(n.addrs >> 16), byte(n.addrs >> 8), byte(n.addrs)}), 7946)
 }
 
-// Random returns the random source of a seed for one purpose. So if one thing is left out, the random choices
-// for others do not change.
+// Random returns a random source derived from a seed and a purpose. Because each purpose has its
+// own source, omitting one part of a run does not change the random choices of the other parts.
 func Random(seed uint64, purpose ...any) *rand.Rand {
 	hash := fnv.New64a()
 	fmt.Fprint(hash, purpose...)
@@ -150,7 +151,7 @@ func (n *Network) SetFilter(f Filter) {
 	n.filter = f
 }
 
-// Watch adds a tap. Any goroutine that sends may call it.
+// Watch adds a tap, which may be called from any goroutine that sends.
 func (n *Network) Watch(t Tap) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -172,13 +173,13 @@ func (n *Network) callTaps(from *Endpoint, to string, packet []byte) error {
 	return nil
 }
 
-// Traffic returns the sum of what all endpoints have sent, also closed ones.
+// Traffic returns the total traffic of all endpoints, including closed ones.
 func (n *Network) Traffic() Traffic {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	sum := n.replaced
 	for addr, e := range n.endpoints {
-		if addr == e.text { // and no alias
+		if addr == e.text { // skip aliases
 			sum.add(e.traffic)
 		}
 	}
@@ -199,8 +200,8 @@ func (n *Network) SetLoss(rate float64) {
 	n.conditions.Loss = rate
 }
 
-// Cut blocks everything from one endpoint to another, but not in the other direction. If on is
-// false, it ends this.
+// Cut blocks all traffic from one endpoint to another, in that direction only. If on is false, it
+// removes the block.
 func (n *Network) Cut(from, to *Endpoint, on bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -211,8 +212,8 @@ func (n *Network) Cut(from, to *Endpoint, on bool) {
 	}
 }
 
-// Close stops the network. All streams fail, and nothing is delivered any more. When Close
-// returns, the network's goroutine has ended.
+// Close stops the network and waits for its goroutine to exit. All streams fail, and nothing more
+// is delivered.
 func (n *Network) Close() {
 	n.mu.Lock()
 	n.closed = true
@@ -269,8 +270,8 @@ func (n *Network) schedule(at time.Duration, e event) {
 	}
 }
 
-// reachable reports whether one endpoint can reach another with a packet, or with a stream if packet is nil. The caller
-// holds n.mu.
+// reachable reports whether one endpoint can reach another with a packet, or with a stream if
+// packet is nil. The caller holds n.mu.
 func (n *Network) reachable(from, to *Endpoint, packet []byte) bool {
 	if n.filter != nil && !n.filter(from.addr, to.addr, packet) {
 		return false
@@ -278,8 +279,7 @@ func (n *Network) reachable(from, to *Endpoint, packet []byte) bool {
 	return from.side == to.side && (len(n.cuts) == 0 || !n.cuts[[2]*Endpoint{from, to}])
 }
 
-// passes chooses at random whether a packet or a segment of a stream arrives. The caller holds
-// n.mu.
+// passes decides at random whether a packet or stream segment arrives. The caller holds n.mu.
 func (n *Network) passes(from, to *Endpoint, packet []byte) bool {
 	if !n.reachable(from, to, packet) {
 		return false
@@ -303,17 +303,17 @@ func (n *Network) happens(probability float64) bool {
 
 // An event is a change of the network at a certain time.
 type event interface {
-	// The network calls fire while it holds its mutex.
+	// fire is called with the network's mutex held.
 	fire(n *Network, now time.Duration)
 }
 
-// funcEvent is called without the mutex.
+// funcEvent is an event that runs without the network's mutex.
 type funcEvent func()
 
 func (f funcEvent) fire(*Network, time.Duration) { f() }
 
-// eventQueue is a binary heap with the earliest event first. Events with the same time are in
-// the order in which they were queued.
+// eventQueue is a binary heap with the earliest event first. Events with the same time keep the
+// order in which they were queued.
 type eventQueue struct {
 	heap   []queuedEvent
 	queued uint64

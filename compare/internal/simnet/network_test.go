@@ -51,7 +51,7 @@ func inNetwork(t *testing.T, conditions Conditions, count int, test func(t *test
 	})
 }
 
-// advance lets virtual time pass, and waits until all events that are due have been handled.
+// advance advances virtual time and waits until all events that are due have been handled.
 func advance(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
@@ -125,10 +125,10 @@ func TestTrafficCountsEachEndpointOnce(t *testing.T) {
 		n.Alias(b[0].Endpoint, netip.MustParseAddrPort("10.9.0.2:1"))
 		_, err := b[0].Send([]byte("x"), b[1].Addr().String())
 		require.NoError(t, err)
-		require.Equal(t, 1, n.Traffic().Packets, "also with two addresses")
+		require.Equal(t, 1, n.Traffic().Packets, "an alias must not count twice")
 		b[0].Close()
 		n.Listen(b[0].Addr())
-		require.Equal(t, 1, n.Traffic().Packets, "also when another one has its address")
+		require.Equal(t, 1, n.Traffic().Packets, "traffic must still count after the address is reused")
 	})
 }
 
@@ -191,7 +191,7 @@ func TestLossRatesOfNetworkAndEndpointsMultiply(t *testing.T) {
 		require.InDelta(t, 0.75, count(), 0.01)
 		b[0].SetLoss(0, 0.8)
 		require.InDelta(t, 0.75*0.2, count(), 0.01)
-		b[0].SetLoss(0.8, 0) // affects only what it receives
+		b[0].SetLoss(0.8, 0) // affects only inbound traffic
 		b[1].SetLoss(0.5, 0)
 		require.InDelta(t, 0.75*0.5, count(), 0.01)
 		n.SetLoss(0)
@@ -321,7 +321,7 @@ func TestStallDelaysPacketsInBothDirections(t *testing.T) {
 				if mode == StallBlocks {
 					require.Equal(t, 10*time.Second, returned, "the sender is blocked before its send")
 				} else {
-					require.Zero(t, returned, "the sender runs on")
+					require.Zero(t, returned, "the sender is not blocked")
 				}
 			})
 		})
@@ -382,7 +382,7 @@ func accept(t *testing.T, b *receiver) net.Conn {
 	case conn := <-b.Streams():
 		return conn
 	case <-time.After(time.Minute):
-		t.Fatal("no stream came")
+		t.Fatal("no stream arrived")
 		return nil
 	}
 }
@@ -449,7 +449,7 @@ func TestDialTimingAndErrors(t *testing.T) {
 		n.After(500*time.Millisecond, func() { b[1].SetSide(0) })
 		start = n.Now()
 		_, err = b[0].Dial(b[1].Addr().String(), 3*time.Second)
-		require.NoError(t, err, "the request is repeated after a second")
+		require.NoError(t, err, "the request is retransmitted after a second")
 		require.Equal(t, time.Second+10*time.Millisecond, n.Now()-start)
 
 		b[2].Close()
@@ -475,7 +475,7 @@ func TestStreamDeadlines(t *testing.T) {
 
 		require.NoError(t, conn.SetDeadline(time.Now().Add(2*time.Second)))
 		written, err := conn.Write(make([]byte, 1<<20))
-		require.ErrorIs(t, err, os.ErrDeadlineExceeded, "nobody reads: the window is full")
+		require.ErrorIs(t, err, os.ErrDeadlineExceeded, "the window fills because the peer does not read")
 		require.InDelta(t, windowSize, written, segmentSize)
 		var netError net.Error
 		require.ErrorAs(t, err, &netError)
@@ -485,7 +485,7 @@ func TestStreamDeadlines(t *testing.T) {
 		far := accept(t, b[1])
 		go far.Write([]byte("x"))
 		_, err = conn.Read(make([]byte, 1))
-		require.NoError(t, err, "a deadline can be taken back")
+		require.NoError(t, err, "a deadline can be cleared")
 	})
 }
 
@@ -510,7 +510,7 @@ func TestStallBlocksStreams(t *testing.T) {
 	inNetwork(t, LAN(), 2, func(t *testing.T, n *Network, b []*receiver) {
 		b[1].Stall(10*time.Second, StallBlocks)
 		conn, err := b[0].Dial(b[1].Addr().String(), time.Second)
-		require.NoError(t, err, "the system accepts on behalf of the process")
+		require.NoError(t, err, "the kernel accepts on behalf of the process")
 		_, err = conn.Write([]byte("x"))
 		require.NoError(t, err)
 		far := accept(t, b[1])

@@ -1,37 +1,39 @@
 package simnet
 
+// This file simulates limited CPU capacity.
+
 import "time"
 
-// Processor is a processor that several endpoints share. Whatever they send or receive takes some
-// of its time, and waits until all earlier work is done. So if there is too much to do, packets
-// leave and arrive late, or are lost because the socket queue is full. Timers are not delayed.
+// Processor is a simulated CPU that several endpoints share. Everything they send or receive takes
+// CPU time and waits for all earlier work. Under overload, packets therefore leave and arrive late,
+// or are dropped because the socket queue is full. Timers are not delayed.
 type Processor struct {
 	cost   Cost
-	idleAt time.Duration // when all work so far will be done
+	idleAt time.Duration // when all work queued so far will be done
 }
 
-// Cost is the processor time of one packet or segment of a stream, and of opening or accepting a
-// stream. Each side pays it.
+// Cost is the CPU time needed for one packet or stream segment, and for opening or accepting a
+// stream. It is charged to both sides.
 type Cost struct{ Packet, Stream time.Duration }
 
-// NewProcessor returns a processor. Only endpoints of one network may share it.
+// NewProcessor returns a processor. The endpoints that share it must belong to the same network.
 func NewProcessor(cost Cost) *Processor { return &Processor{cost: cost} }
 
-// RunOn makes the endpoint use a processor. Before, its work takes no time.
+// RunOn assigns the endpoint to a processor. Without a processor, its work takes no time.
 func (e *Endpoint) RunOn(p *Processor) {
 	e.net.mu.Lock()
 	defer e.net.mu.Unlock()
 	e.processor = p
 }
 
-// reserve returns when something will be done that takes the given time. The caller holds net.mu.
+// reserve queues work of the given cost and returns when it will be done. The caller holds net.mu.
 func (p *Processor) reserve(now, cost time.Duration) time.Duration {
 	p.idleAt = max(p.idleAt, now) + cost
 	return p.idleAt
 }
 
-// reserveCPU returns when the process of the endpoint will have handled one more packet, or a stream.
-// The caller holds net.mu.
+// reserveCPU charges the endpoint's processor for one packet, or for one stream, and returns when
+// that work will be done. The caller holds net.mu.
 func (e *Endpoint) reserveCPU(now time.Duration, stream bool) time.Duration {
 	switch {
 	case e.processor == nil:

@@ -1,5 +1,7 @@
 package simnet
 
+// This file simulates TCP connections.
+
 import (
 	"errors"
 	"io"
@@ -10,9 +12,9 @@ import (
 	"time"
 )
 
-// Streams have the properties of TCP that a failure detector can notice. The first packet of
-// the handshake is repeated after a second, and lost segments are repeated. There are also
-// ordered delivery, a window, deadlines, and resets.
+// Streams model the properties of TCP that a failure detector can observe. The first packet of the
+// handshake is retransmitted after a second, and lost segments after a shorter backoff.
+// Streams also have ordered delivery, a window, deadlines and resets.
 const (
 	segmentSize      = 1460
 	windowSize       = 256 << 10
@@ -29,33 +31,33 @@ type stream struct {
 	net           *Network
 	local, remote *Endpoint
 	peer          *stream
-	changed       *sync.Cond // uses net.mu; signals changes for which readers and writers wait
+	changed       *sync.Cond // uses net.mu; wakes blocked readers and writers
 	incoming      bool
 	written       bool
 
 	nextOut     int              // number of the next segment to send
-	outstanding int              // bytes that were sent and that the other end has not read yet
+	outstanding int              // bytes sent that the peer has not read yet
 	nextIn      int              // number of the next segment to deliver
-	early       map[int]*segment // segments that arrived too early
+	early       map[int]*segment // segments that arrived out of order
 	unread      []byte
-	ended       bool // the other end is closed, and unread has the rest of its data
+	ended       bool // the peer has closed, and unread holds the rest of its data
 	err         error
 	closed      bool
 
 	reading, writing deadline
 }
 
-// segment is a part of a stream on its way. An empty segment marks the end.
+// segment is a piece of a stream in flight. An empty segment marks the end of the stream.
 type segment struct {
 	to     *stream
 	number int
 	data   []byte
-	tries  int // to send it; then one of the following
+	tries  int // number of failed transmissions, or one of the constants below
 }
 
 const (
-	arrived = -1 // at the other host
-	handled = -2 // by the process there
+	arrived = -1 // the segment has reached the remote host
+	handled = -2 // the remote process has handled the segment
 )
 
 // Dial opens a stream to an address.
@@ -100,7 +102,7 @@ type handshake struct {
 	from      *Endpoint
 	to        string
 	tries     int
-	arrived   bool // the request has arrived, and the answer is on its way
+	arrived   bool // the request has arrived, and the response is in flight
 	result    chan dialResult
 	abandoned bool
 }
@@ -142,7 +144,7 @@ func (h *handshake) complete(n *Network, peer *Endpoint, now time.Duration) {
 	n.schedule(now+n.delay(h.from, peer), (*streamArrival)(far))
 }
 
-// streamArrival is the event when a new stream reaches the listening side.
+// streamArrival is the event in which a new stream reaches the listening host.
 type streamArrival stream
 
 func (a *streamArrival) fire(n *Network, now time.Duration) {
@@ -154,7 +156,7 @@ func (a *streamArrival) fire(n *Network, now time.Duration) {
 	n.schedule(s.local.reserveCPU(now, true), (*streamAccept)(s))
 }
 
-// streamAccept is the event when the process of the listening side has time for a new stream.
+// streamAccept is the event in which the listening process gets CPU time for a new stream.
 type streamAccept stream
 
 func (a *streamAccept) fire(*Network, time.Duration) {
@@ -176,7 +178,7 @@ func (e *Endpoint) enqueueStream(conn net.Conn) {
 	}
 }
 
-// backoff returns the pause after the given number of attempts.
+// backoff returns the exponential backoff after the given number of attempts.
 func backoff(first time.Duration, tries int) time.Duration {
 	return min(first<<min(tries-1, 20), maxBackoff)
 }
@@ -205,7 +207,7 @@ func (g *segment) fire(n *Network, now time.Duration) {
 	}
 }
 
-// arrive delivers a segment, and those that were waiting for it.
+// arrive delivers a segment, along with any later segments that were waiting for it.
 func (s *stream) arrive(g *segment) {
 	if s.early == nil {
 		s.early = make(map[int]*segment)
@@ -220,15 +222,15 @@ func (s *stream) arrive(g *segment) {
 	s.changed.Broadcast()
 }
 
-// discard handles data for a closed end. The sender gets an error, unless it is closed too, or
-// already knows of the end of the stream.
+// discard handles data sent to a closed end. The sender gets a reset, unless it is closed too or
+// has already seen the end of the stream.
 func (s *stream) discard(to *stream) {
 	if !s.closed && to.closed && s.err == nil && !s.ended {
 		s.fail(syscall.ECONNRESET)
 	}
 }
 
-// fail lets all further calls on the stream return err. The caller holds net.mu.
+// fail makes all further calls on the stream return err. The caller holds net.mu.
 func (s *stream) fail(err error) {
 	if s.err == nil {
 		s.err = err
@@ -246,7 +248,7 @@ func (s *stream) abort() {
 	}
 }
 
-// reset is the event when one end notices the abort of the other.
+// reset is the event in which one end learns that its peer has aborted.
 type reset stream
 
 func (r *reset) fire(*Network, time.Duration) { (*stream)(r).fail(syscall.ECONNRESET) }
@@ -300,7 +302,7 @@ func (s *stream) Write(p []byte) (int, error) {
 			return written, nil
 		case s.local.stalled && s.local.stallMode == StallBlocks:
 			s.changed.Wait()
-		case s.outstanding >= windowSize && s.ended: // nobody will read any more
+		case s.outstanding >= windowSize && s.ended: // the peer will not read any more
 			return written, s.opError("write", syscall.EPIPE)
 		case s.outstanding >= windowSize:
 			s.changed.Wait()
@@ -321,7 +323,7 @@ func (s *stream) send(data []byte) {
 	s.net.schedule(s.local.reserveCPU(s.net.Now(), false), g)
 }
 
-// Close implements net.Conn. What was written is still delivered.
+// Close implements net.Conn. Data that was already written is still delivered.
 func (s *stream) Close() error {
 	s.net.mu.Lock()
 	defer s.net.mu.Unlock()
@@ -365,7 +367,7 @@ func (s *stream) SetReadDeadline(t time.Time) error { return s.reading.set(s, t)
 // SetWriteDeadline implements net.Conn.
 func (s *stream) SetWriteDeadline(t time.Time) error { return s.writing.set(s, t) }
 
-// deadline is the time until which a stream can be read or written.
+// deadline is a stream's read or write deadline.
 type deadline struct {
 	timer   *time.Timer // nil if there is no deadline
 	expired bool
@@ -384,7 +386,7 @@ func (d *deadline) set(s *stream, t time.Time) error {
 	timer = time.AfterFunc(time.Until(t), func() {
 		s.net.mu.Lock()
 		defer s.net.mu.Unlock()
-		if d.timer == timer { // no other deadline was set meanwhile
+		if d.timer == timer { // the deadline has not been replaced
 			d.expired = true
 			s.changed.Broadcast()
 		}

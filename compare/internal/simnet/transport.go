@@ -1,5 +1,7 @@
 package simnet
 
+// This file adapts hosts to the transport interfaces of both libraries.
+
 import (
 	"bytes"
 	"io"
@@ -8,7 +10,7 @@ import (
 	"time"
 )
 
-// Host is where streams begin and end: an [Endpoint], or a real listener.
+// Host opens and accepts streams. It is an [Endpoint] or a real listener.
 type Host interface {
 	Addr() netip.AddrPort
 	Dial(to string, timeout time.Duration) (net.Conn, error)
@@ -17,7 +19,8 @@ type Host interface {
 	Close()
 }
 
-// Transport is a host as the transport of a library. P and A are the library's types of packets and addresses.
+// Transport adapts a host to a library's transport interface. P and A are the library's Packet and
+// Address types.
 type Transport[P packet, A address] struct {
 	host    Host
 	sender  Sender
@@ -35,8 +38,9 @@ type packet interface {
 
 type address interface{ ~struct{ Addr, Name string } }
 
-// NewTransport returns the transport of an endpoint. With streamsOnly it is that of [NewStreamTransport].
-// Otherwise stripLabels lets it remove the label header of all incoming data, like a proxy in front of the node.
+// NewTransport returns a transport for an endpoint. If streamsOnly is set, it is equivalent to
+// [NewStreamTransport]. Otherwise, if stripLabels is set, the transport removes the label header
+// from all incoming data, like a proxy in front of the node.
 func NewTransport[P packet, A address](e *Endpoint, streamsOnly, stripLabels bool) *Transport[P, A] {
 	if streamsOnly {
 		return NewStreamTransport[P, A](e)
@@ -59,15 +63,16 @@ func NewTransport[P packet, A address](e *Endpoint, streamsOnly, stripLabels boo
 	return t
 }
 
-// NewStreamTransport returns a transport without datagrams, like that of programs that use only TCP or TLS. All
-// nodes of a cluster must have one.
+// NewStreamTransport returns a transport without datagrams, as in applications that use only TCP or
+// TLS. Either all nodes of a cluster use it or none.
 func NewStreamTransport[P packet, A address](h Host) *Transport[P, A] {
 	t := &Transport[P, A]{host: h, sender: StreamsOnly{h}, packets: make(chan *P, DefaultSocketQueue)}
 	t.classifyStreams(t.readPacket)
 	return t
 }
 
-// classifyStreams reads the first byte of each stream, and gives it to the library, unless take returns nil.
+// classifyStreams reads the first byte of each incoming stream and calls take with it. The stream
+// that take returns is passed to the library, unless it is nil.
 func (t *Transport[P, A]) classifyStreams(take func(c net.Conn, first byte) net.Conn) {
 	streams := make(chan net.Conn)
 	t.streams = streams
@@ -100,7 +105,8 @@ func (t *Transport[P, A]) classifyStreams(take func(c net.Conn, first byte) net.
 	}()
 }
 
-// readPacket returns a stream, or reads the packet that it carries.
+// readPacket delivers the packet that a stream carries and returns nil. It returns any other stream
+// unchanged.
 func (t *Transport[P, A]) readPacket(c net.Conn, first byte) net.Conn {
 	if first != carriesPacket {
 		return c
@@ -129,7 +135,7 @@ func stripLabel(c net.Conn, first byte) net.Conn {
 // labelHeaderType is the first byte of a label header. The length of the label follows.
 const labelHeaderType = 244
 
-// prefixConn is a stream of which some bytes have been read already.
+// prefixConn is a stream that replays the bytes that were already read from it.
 type prefixConn struct {
 	net.Conn
 	rest io.Reader
@@ -175,24 +181,24 @@ func (t *Transport[P, A]) Shutdown() error {
 	return nil
 }
 
-// Sender sends for a host.
+// Sender sends packets and opens streams on behalf of a host.
 type Sender interface {
 	Send(packet []byte, to string) (time.Time, error)
 	Dial(to string, timeout time.Duration) (net.Conn, error)
 }
 
-// zeroCopySender is the [Sender] whose packets the network may keep.
+// zeroCopySender is a [Sender] that lets the network keep the packet's buffer.
 type zeroCopySender struct{ *Endpoint }
 
 func (o zeroCopySender) Send(packet []byte, to string) (time.Time, error) {
 	return o.sendOwned(packet, to)
 }
 
-// streamTimeout is the maximum time to wait for the bytes of a packet on a stream, or for a connection
-// to send one.
+// streamTimeout limits the wait for the bytes of a packet on a stream, and for the connection that
+// sends a packet.
 const streamTimeout = 5 * time.Second
 
-// The first byte of a stream between transports without datagrams is its type.
+// Between stream-only transports, the first byte of a stream gives its type.
 const (
 	carriesPacket = 'P'
 	carriesStream = 'S'
@@ -206,7 +212,8 @@ func (s StreamsOnly) Dial(to string, timeout time.Duration) (net.Conn, error) {
 	return s.open(to, timeout, carriesStream)
 }
 
-// Send does not wait for the connection, like the real transports.
+// Send sends a packet on a new stream. Like the real transports, it does not wait for the
+// connection.
 func (s StreamsOnly) Send(packet []byte, to string) (time.Time, error) {
 	buf := bytes.Clone(packet)
 	go func() {
@@ -221,6 +228,7 @@ func (s StreamsOnly) Send(packet []byte, to string) (time.Time, error) {
 	return time.Now(), nil
 }
 
+// open opens a stream and writes its type byte.
 func (s StreamsOnly) open(to string, timeout time.Duration, mark byte) (net.Conn, error) {
 	c, err := s.Host.Dial(to, timeout)
 	if err != nil {

@@ -1,5 +1,5 @@
-// Package wire creates messages without using either library. So the benchmarks can send both
-// libraries the same input. The numbers of rules refer to the wire format: W6 and so on.
+// Package wire encodes messages without using either library, so that benchmarks can send both
+// libraries the same input. Numbers such as W6 refer to rules of the wire format.
 package wire
 
 import (
@@ -28,7 +28,7 @@ const (
 	label         = 244
 )
 
-// Version has the version fields of a node with protocol version 2 (W66).
+// Version holds the version fields of a node that speaks protocol version 2 (W66).
 var Version = []byte{1, 5, 2, 0, 0, 0}
 
 // Member is a node as described in alive messages and push/pulls.
@@ -38,8 +38,8 @@ type Member struct {
 	Port        uint16
 	Meta        []byte
 	Incarnation uint32
-	State       byte // in a full exchange: alive, suspect, dead, left
-	Protocol    byte // in a full exchange; 0 means 2
+	State       byte // push/pull only: 0 to 3 for alive, suspect, dead and left
+	Protocol    byte // push/pull only; 0 means version 2
 }
 
 func appendString[T ~string | ~[]byte](dst []byte, s T) []byte {
@@ -154,7 +154,7 @@ func User(payload []byte) []byte {
 	return append([]byte{user}, payload...)
 }
 
-// Error returns the answer of a node that refuses an exchange.
+// Error returns the error response of a node that rejects a state exchange.
 func Error(text string) []byte {
 	return appendString(appendString([]byte{errorResponse, 0x81}, "Error"), text)
 }
@@ -168,7 +168,7 @@ func Compound(msgs [][]byte) []byte {
 	return append(b, bytes.Join(msgs, nil)...)
 }
 
-// Fill packs messages into compounds of at most size bytes. It keeps their order.
+// Fill packs messages, in order, into compound messages of at most size bytes.
 func Fill(msgs [][]byte, size int) (packets [][]byte, perPacket []int) {
 	for len(msgs) > 0 {
 		n, used := 0, 2
@@ -193,7 +193,7 @@ func Compress(msg []byte) []byte {
 	return appendBytes(appendString(b, "Buf"), buf.Bytes())
 }
 
-// Seal returns an encrypted box of version 1 with the given additional data (W27).
+// Seal encrypts a message with encryption version 1 and the given additional data (W27).
 func Seal(key, aad, msg []byte) []byte {
 	aead := AEAD(key)
 	nonce := make([]byte, aead.NonceSize())
@@ -201,11 +201,11 @@ func Seal(key, aad, msg []byte) []byte {
 	return aead.Seal(append([]byte{1}, nonce...), nonce, msg, aad)
 }
 
-// AEAD returns the cipher of boxes.
+// AEAD returns the AES-GCM cipher for a key.
 func AEAD(key []byte) cipher.AEAD {
 	block, err := aes.NewCipher(key)
 	if err != nil {
-		panic(err) // the keys of the benchmark are valid
+		panic(err) // callers pass only valid keys
 	}
 	aead, err := cipher.NewGCM(block)
 	if err != nil {

@@ -7,8 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The first packet of a new node, as recorded from a real one: a ping together with the node's
-// own alive message.
+// The expected bytes were recorded from a real node. They are its first packet: a ping with the
+// node's own alive message piggybacked.
 func TestPingAndAliveMatchRecordedPacket(t *testing.T) {
 	const sent = "07020045003e0085a44e6f6465a66e6f64652d62a55365714e6f01aa536f7572636541646472a40a000001aa536f7572" +
 		"63654e6f6465a66e6f64652d61aa536f75726365506f7274cd1f0a0486a441646472a40a000001ab496e6361726e6174696f6e01" +

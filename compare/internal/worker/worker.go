@@ -1,5 +1,5 @@
-// Package worker runs jobs in child processes. These are copies of the program, each on one
-// processor. Jobs and outcomes are values that can be encoded as JSON.
+// Package worker runs jobs in child processes, each of which is a copy of the current executable
+// limited to one CPU. Jobs and outcomes are values that can be encoded as JSON.
 package worker
 
 import (
@@ -18,8 +18,8 @@ import (
 	"time"
 )
 
-// Worker is a child process that does jobs one after the other. If it dies, only the current
-// job fails, and the next one gets a new process. A Worker is not safe for concurrent use.
+// Worker is a child process that runs jobs one at a time. If the process dies, only the current job
+// fails, and the next job gets a new process. A Worker is not safe for concurrent use.
 type Worker struct {
 	Args  []string      // arguments of the process, which must call Serve
 	Limit time.Duration // maximum time for a job
@@ -28,7 +28,7 @@ type Worker struct {
 	jobs     io.WriteCloser
 	results  *bufio.Reader
 	stderr   *bytes.Buffer
-	timedOut atomic.Bool // the limit has passed
+	timedOut atomic.Bool // the current job has exceeded Limit
 }
 
 func (w *Worker) start() error {
@@ -37,9 +37,9 @@ func (w *Worker) start() error {
 		return err
 	}
 	w.process = exec.Command(self, w.Args...)
-	// Virtual time continues when no goroutine can run, and a single processor detects this
-	// fastest. There is enough memory, and garbage collection would take most of the time. On a
-	// busy machine the signals that preempt goroutines would take a fifth of the time.
+	// Virtual time advances when no goroutine can run, which is detected fastest with one CPU. GOGC
+	// is raised because memory is plentiful and garbage collection would otherwise take most of the
+	// time. On a busy machine, preemption signals would take a fifth of the time.
 	w.process.Env = append(os.Environ(), "GOMAXPROCS=1", "GOGC=400", "GODEBUG=asyncpreemptoff=1,"+os.Getenv("GODEBUG"))
 	w.stderr = &bytes.Buffer{}
 	w.process.Stderr = w.stderr
@@ -74,7 +74,7 @@ func (w *Worker) Do(job, outcome any) error {
 	process := w.process.Process
 	timer := time.AfterFunc(w.Limit, func() {
 		w.timedOut.Store(true)
-		// A Go program prints its goroutines after this signal.
+		// SIGQUIT makes a Go program print its goroutines.
 		if process.Signal(syscall.SIGQUIT) != nil {
 			process.Kill()
 		}
@@ -87,20 +87,22 @@ func (w *Worker) Do(job, outcome any) error {
 	if _, err := w.jobs.Write(append(text, '\n')); err != nil {
 		return w.exitError(err)
 	}
-	// The second line means that the bubble has ended without a panic.
+	// The worker writes the outcome, and then a second line if its bubble ended without a panic.
 	for _, into := range []any{outcome, new(bool)} {
 		line, err := w.results.ReadBytes('\n')
 		if err != nil {
 			return w.exitError(err)
 		}
-		if err := json.Unmarshal(line, into); err != nil { // a test that panics first writes this here
-			return w.exitError(fmt.Errorf("it said %q", line))
+		// If the test panics before it reports an outcome, the line is not JSON.
+		if err := json.Unmarshal(line, into); err != nil {
+			return w.exitError(fmt.Errorf("unexpected output %q", line))
 		}
 	}
 	return nil
 }
 
-// exitError stops the worker and returns an error with the end of its output.
+// exitError stops the worker and returns an error that describes why it ended, based on its
+// standard error.
 func (w *Worker) exitError(err error) error {
 	w.Stop()
 	if w.timedOut.Swap(false) {
@@ -110,8 +112,8 @@ func (w *Worker) exitError(err error) error {
 	return fmt.Errorf("the worker process ended: %w: %.2000s", err, summary)
 }
 
-// saveStderr writes the last output of the worker to a file. It returns the name of the file, or
-// the reason why there is none.
+// saveStderr writes the worker's standard error to a temporary file. It returns the file's name, or
+// the error text if that fails.
 func (w *Worker) saveStderr() string {
 	f, err := os.CreateTemp("", "goroutines-*.txt")
 	if err != nil {
@@ -124,7 +126,8 @@ func (w *Worker) saveStderr() string {
 	return f.Name()
 }
 
-// Each runs do for each job, on the given number of workers with these arguments and limit.
+// Each calls do for each job, using the given number of workers with the given arguments and time
+// limit.
 func Each[J any](number int, args []string, limit time.Duration, jobs []J, do func(*Worker, J)) {
 	todo := make(chan J, len(jobs))
 	for _, job := range jobs {
@@ -144,10 +147,10 @@ func Each[J any](number int, args []string, limit time.Duration, jobs []J, do fu
 	workers.Wait()
 }
 
-// Serve is the main function of a worker process. It reads jobs from its input and writes their
-// outcomes to its output. do gets a *testing.T, since a synctest bubble needs one. Outside go
-// test, testing.Main provides it. do must call report with the outcome before its bubble ends,
-// since the bubble panics if goroutines remain.
+// Serve is the main function of a worker process. It reads jobs from standard input and writes
+// their outcomes to standard output. Because a synctest bubble needs a *testing.T, Serve obtains
+// one from testing.Main and passes it to do. do must call report with the outcome before its bubble
+// ends, because the bubble panics if goroutines remain.
 func Serve[J, O any](do func(t *testing.T, job J, report func(O))) {
 	serve := func(t *testing.T) {
 		jobs, results := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout)
@@ -172,7 +175,7 @@ func Serve[J, O any](do func(t *testing.T, job J, report func(O))) {
 		[]testing.InternalTest{{Name: "work", F: serve}}, nil, nil)
 }
 
-// OpenLog opens a file to append log lines. Without a name it returns nil.
+// OpenLog opens a log file for appending. It returns nil if name is empty.
 func OpenLog(t *testing.T, name string) io.Writer {
 	if name == "" {
 		return nil

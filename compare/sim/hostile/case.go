@@ -1,5 +1,7 @@
 package hostile
 
+// This file defines a case, and runs and checks it.
+
 import (
 	"cmp"
 	"fmt"
@@ -14,42 +16,44 @@ import (
 
 // Case is one kind of hostile input.
 type Case struct {
-	Name  string // for -run, and the anchor in the document
+	Name  string // matched by -run; also the anchor in the report
 	Title string
-	Input string // what is sent
+	Input string // describes what is sent
 	Unit  Unit
-	What  string // what the amount measures
+	What  string // describes what the amount measures
 	Limit float64
-	Bound string // the limit, as documented
-	Why   string // the effect on a node without the limit
+	Bound string // describes the limit, as documented
+	Why   string // describes the effect on a node without the limit
 
-	run  func(*testbed) Outcome
-	real bool // runs in real time, since virtual time stops while a goroutine waits for a mutex
-	// Slow reports whether the case takes minutes with v0.7.0. Such a case is not repeated, and
-	// the tests leave it out.
+	run func(*testbed) Outcome
+	// real makes the case run in real time, because virtual time cannot advance while a goroutine
+	// waits for a mutex.
+	real bool
+	// Slow marks a case that takes minutes with v0.7.0. Such a case is not repeated, and the tests
+	// skip it.
 	Slow bool
-	// harmless reports whether v0.7.0 stays within the limit too.
+	// harmless marks a case in which v0.7.0 also stays within the limit.
 	harmless bool
 }
 
 // Unit is the unit of an amount.
 type Unit int
 
-// The units.
+// The units of an amount.
 const (
 	Bytes   Unit = iota
-	Number       // the case says of what
-	Seconds      // of virtual time
-	Times        // multiples of another processor time
+	Number       // a count; Case.What names what is counted
+	Seconds      // virtual time
+	Times        // a ratio of CPU times
 )
 
 // Outcome is the result of an experiment.
 type Outcome struct {
-	In      int     // bytes that were received
+	In      int     // bytes of input that the node received
 	Amount  float64 // in the unit of the case
-	Stopped bool    // the experiment was stopped at this amount
+	Stopped bool    // the experiment was cut short at this amount
 	CPU     time.Duration
-	Failed  bool // the node did not do its work
+	Failed  bool // the node failed to do its regular work
 	Note    string
 }
 
@@ -61,12 +65,12 @@ func (c *Case) Check(o Outcome) error {
 	return nil
 }
 
-// Cases returns all cases in the order of the document.
+// Cases returns all cases in the order of the report.
 func Cases() []*Case {
 	return slices.Concat(membershipCases, claimCases, packetCases, streamCases, viewCases)
 }
 
-// Run runs the experiment with one library. With quick it gets less input.
+// Run runs the case with one library. If quick is set, it uses less input.
 func (c *Case) Run(t *testing.T, lib node.Library, quick bool) Outcome {
 	heap := startSampler()
 	defer close(heap.done)
@@ -82,14 +86,15 @@ func (c *Case) Run(t *testing.T, lib node.Library, quick bool) Outcome {
 		act(0)
 		return o
 	}
-	// All bubbles share the resolver, so it must not start in one of them.
+	// All bubbles share the resolver, so it must be initialized outside them.
 	_, _ = net.LookupHost("localhost")
-	// After two minutes, the timers that v0.7.0 leaves behind have ended.
+	// The timers that v0.7.0 leaves behind have all fired after two minutes.
 	synctest.Test(t, func(*testing.T) { act(2 * time.Minute) })
 	return o
 }
 
-// Median returns the outcome with the median amount, and the median of the processor times.
+// Median returns the outcome with the median amount, with its CPU time replaced by the median CPU
+// time.
 func Median(outcomes []Outcome) Outcome {
 	byAmount := slices.SortedFunc(slices.Values(outcomes), func(a, b Outcome) int { return cmp.Compare(a.Amount, b.Amount) })
 	byCPU := slices.SortedFunc(slices.Values(outcomes), func(a, b Outcome) int { return int(a.CPU - b.CPU) })

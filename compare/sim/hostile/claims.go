@@ -1,5 +1,7 @@
 package hostile
 
+// This file holds the cases with forged claims about members.
+
 import (
 	"fmt"
 	"io"
@@ -12,7 +14,7 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/wire"
 )
 
-// Claims: messages that are sent in the name of members, or about thousands of them.
+// claimCases send messages in the name of members, or about thousands of members.
 var claimCases = []*Case{{
 	Name:  "forged-departures",
 	Title: "Forged departures",
@@ -28,7 +30,7 @@ var claimCases = []*Case{{
 	Unit:  Seconds, What: "time until all nodes list it at its own address again", Limit: 10,
 	Bound: "A node that hears of its own name at another address asks there. If nobody answers, it refutes the message.",
 	Why:   "The name of a node that has left is free, and a departure can be forged.",
-	run:   stolenName, harmless: true, // not in each run
+	run:   stolenName, harmless: true, // v0.7.0 exceeds the limit only in some runs
 }, {
 	Name:  "made-up-metadata",
 	Title: "Forged metadata",
@@ -71,7 +73,7 @@ var claimCases = []*Case{{
 	run:   func(s *testbed) Outcome { return cpuGrowth(s, suspect) }, harmless: true,
 }}
 
-// States of members in a full exchange.
+// Member states as encoded in a push/pull.
 const (
 	suspect = 1
 	left    = 3
@@ -84,8 +86,8 @@ func (s *testbed) startThree() []*victim {
 	return nodes
 }
 
-// awaitRestored measures the time until three nodes list each other correctly again: at their own
-// addresses, without metadata.
+// awaitRestored measures the time until three nodes list each other correctly again, at their own
+// addresses and without metadata.
 func awaitRestored(s *testbed, nodes []*victim) Outcome {
 	return awaitStable(time.Now(), time.Duration(s.count(60, 10))*time.Minute, func() bool {
 		for _, v := range nodes {
@@ -125,8 +127,8 @@ func forgedMetadata(s *testbed) Outcome {
 	return awaitRestored(s, nodes)
 }
 
-// claimedAddresses sends messages in which forged members at the attacker's address move to
-// another one.
+// claimedAddresses claims that forged members have moved from the attacker's address to that of a
+// third party.
 func claimedAddresses(s *testbed) Outcome {
 	var known, moved [][]byte
 	for i := range 500 {
@@ -150,8 +152,8 @@ func accusedUnverified(s *testbed) Outcome {
 	return sentToThird(s, known, accused)
 }
 
-// sentToThird counts the packets and connections that a third party gets in a minute. The node
-// gets some messages once, and others repeatedly for ten seconds.
+// sentToThird counts the packets and connections that a third party receives in a minute. The node
+// receives the messages in once a single time, and those in often repeatedly for ten seconds.
 func sentToThird(s *testbed, once, often [][]byte) Outcome {
 	v, attacker, third := s.startThree()[0], s.source(1), s.source(2)
 	first, _ := wire.Fill(once, 60_000)
@@ -173,9 +175,9 @@ func sentToThird(s *testbed, once, often [][]byte) Outcome {
 	return Outcome{Amount: float64(third.packets.Load() + connections.Load())}
 }
 
-// cpuGrowth compares the processor time for long lists with that for lists of an eighth of the
-// length. If the work is proportional to the length, the result is eight. The lists are full
-// exchanges of the same members in several states.
+// cpuGrowth returns the ratio of the CPU time for long member lists to the CPU time for lists an
+// eighth as long, which is eight if the work is linear. The lists are push/pulls of the same
+// members in each of the given states.
 func cpuGrowth(s *testbed, states ...byte) Outcome {
 	attacker := s.source(1)
 	few := pushPullCPU(s, attacker, 2500, states)
@@ -184,7 +186,8 @@ func cpuGrowth(s *testbed, states ...byte) Outcome {
 	return Outcome{Amount: many.Seconds() / few.Seconds()}
 }
 
-// pushPullCPU returns the processor time of a minute in which a new node gets lists.
+// pushPullCPU returns the CPU time used during a minute in which a new node receives one push/pull
+// of length members for each state.
 func pushPullCPU(s *testbed, attacker *source, length int, states []byte) time.Duration {
 	v := s.startUnjoined(Setup{}, len(s.Up())+1)
 	defer v.Shutdown()

@@ -1,5 +1,7 @@
 package hostile
 
+// This file holds the cases with forged view digests and delta syncs.
+
 import (
 	"bytes"
 	"encoding/binary"
@@ -10,7 +12,7 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/wire"
 )
 
-// Digests of views, and the exchanges that they cause. v0.7.0 has neither.
+// viewCases target view digests and the delta syncs that they trigger. v0.7.0 has neither.
 var viewCases = []*Case{{
 	Name:  "forged-digests",
 	Title: "Forged digests",
@@ -45,8 +47,8 @@ var viewCases = []*Case{{
 	harmless: true,
 }}
 
-// deltaHead returns the header of a delta exchange with the given number of entries, and the
-// checksums of the given number of parts.
+// deltaHead returns a delta sync header that announces the given number of entries and carries the
+// digests of the given number of buckets.
 func deltaHead(entries uint32, parts int) []byte {
 	b := binary.BigEndian.AppendUint32([]byte("\xc8\x83\xa5Nodes\xce"), entries)
 	b = append(b, "\xa4Seed\xa8seedseed\xa4Sums\xda"...)

@@ -10,11 +10,12 @@ import (
 	theirlib "github.com/memberlist/memberlist/compare/internal/node/theirs"
 )
 
-// With little input, this library keeps its documented limits. v0.7.0 exceeds them with the
-// same input, unless the case is harmless to it.
+// With small inputs, this library stays within its documented limits. v0.7.0 exceeds them with the
+// same input, unless the case is marked harmless.
 func TestLimitsHoldUnderHostileInput(t *testing.T) {
 	for _, c := range Cases() {
-		if c.Slow || c.Unit == Times { // the ratio of two processor times depends on the load of the machine
+		// A ratio of CPU times depends on the machine's load.
+		if c.Slow || c.Unit == Times {
 			continue
 		}
 		t.Run(c.Name, func(t *testing.T) {
@@ -43,7 +44,7 @@ func TestMedianSelectsMiddleOutcome(t *testing.T) {
 	require.Equal(t, Outcome{Amount: 2, CPU: 2, Note: "middle"}, m)
 }
 
-// The document has a row and an explanation for each case.
+// The report has a row and an explanation for each case.
 func TestDocumentListsEveryCase(t *testing.T) {
 	results := make([]Result, len(Cases()))
 	for i, c := range Cases() {

@@ -1,5 +1,7 @@
 package hostile
 
+// This file holds the cases with hostile alive, suspect and dead messages.
+
 import (
 	"bytes"
 	"fmt"
@@ -9,7 +11,7 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/wire"
 )
 
-// Membership: messages about nodes.
+// membershipCases send membership messages about real and forged nodes.
 var membershipCases = []*Case{{
 	Name:  "unrefutable-accusation",
 	Title: "An accusation that cannot be refuted",
@@ -110,8 +112,8 @@ var membershipCases = []*Case{{
 	run:   suspicions, harmless: true,
 }}
 
-// unrefutable declares a member of a cluster of three dead with the highest incarnation, and
-// measures the time until all nodes list each other again for a minute.
+// unrefutable declares one of three members dead with the highest incarnation, and measures the
+// time until all nodes list each other again and keep doing so for a minute.
 func unrefutable(s *testbed, restart bool) Outcome {
 	nodes := s.startThree()
 	s.source(1).send(wire.Dead("n3", math.MaxUint32, "n2"), nodes[0])
@@ -122,12 +124,13 @@ func unrefutable(s *testbed, restart bool) Outcome {
 		time.Sleep(time.Second)
 		start = time.Now()
 		nodes[2] = s.startUnjoined(Setup{}, 3)
-		_ = join(nodes[2], nodes[0].Addr) // it may fail any number of times
+		_ = join(nodes[2], nodes[0].Addr) // the join is allowed to fail
 	}
 	return s.awaitThird(nodes, start, 24*60)
 }
 
-// awaitThird returns the time until the third node and the others list each other, at most some minutes.
+// awaitThird returns the time until the third node and the other two list each other. It gives up
+// after most minutes, or after ten in a quick run.
 func (s *testbed) awaitThird(nodes []*victim, start time.Time, most int) Outcome {
 	a, b, x := nodes[0], nodes[1], nodes[2]
 	return awaitStable(start, time.Duration(s.count(most, 10))*time.Minute, func() bool {
@@ -142,13 +145,13 @@ func chainOfAccusations(s *testbed) Outcome {
 			for _, v := range nodes {
 				attacker.send(wire.Suspect("n3", incarnation, "n2"), v)
 			}
-			time.Sleep(200 * time.Millisecond) // until the refutation has spread
+			time.Sleep(200 * time.Millisecond) // let the refutation spread
 		}
 	})
 	return s.awaitThird(nodes, time.Now(), 60)
 }
 
-// chain returns incarnations up to the highest. None is far from the one before.
+// chain returns increasing incarnations up to the highest, each close to the previous one.
 func chain() []uint32 {
 	const step = 1<<20 - 1
 	var incarnations []uint32
@@ -159,7 +162,7 @@ func chain() []uint32 {
 	return append(incarnations, math.MaxUint32-step, math.MaxUint32-2, math.MaxUint32-1, math.MaxUint32)
 }
 
-// awaitStable returns the time until good returns true, and continues to do so for a minute.
+// awaitStable returns the time from start until good becomes true and stays true for a minute.
 func awaitStable(start time.Time, limit time.Duration, good func() bool) Outcome {
 	since := time.Now()
 	for time.Since(start) < limit {
@@ -189,7 +192,7 @@ func forgedDeadNodes(s *testbed) Outcome {
 	return awaitStable(time.Now(), time.Hour, func() bool { return lists(a, "n2") && lists(b, "n1") })
 }
 
-// retainedByPackets measures the memory that a node holds a minute after it got the packets.
+// retainedByPackets measures the memory that a node retains a minute after receiving the packets.
 func retainedByPackets(s *testbed, packets [][]byte) Outcome {
 	v, attacker := s.startMember(Setup{}), s.source(1)
 	var o Outcome
@@ -256,7 +259,7 @@ func forgedVersions(s *testbed) Outcome {
 }
 
 func pingedUnverified(s *testbed) Outcome {
-	nodes, attacker := s.startThree(), s.source(1) // also the third party, whose packets it counts
+	nodes, attacker := s.startThree(), s.source(1) // the attacker doubles as the third party
 	s.measureCPU(func() {
 		for i := range 20 {
 			attacker.send(wire.Alive(member(name(i), 1)), nodes[0])

@@ -1,5 +1,7 @@
 package hostile
 
+// This file holds the cases with hostile packets.
+
 import (
 	"bytes"
 	"fmt"
@@ -15,7 +17,7 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/wire"
 )
 
-// Packets: input that causes work, answers, log lines or memory.
+// packetCases send packets that cost a node work, responses, log lines or memory.
 var packetCases = []*Case{{
 	Name:  "pings",
 	Title: "Pings in one packet",
@@ -143,7 +145,7 @@ func relaySlots(s *testbed) Outcome {
 			_, err := attacker.endpoint.Send(request, v.Addr.String())
 			must(err)
 			s.in += len(request)
-			if i%100 == 99 { // all of them within the time that a relayed ping waits for its answer
+			if i%100 == 99 { // send all of them before the first relayed ping times out
 				time.Sleep(time.Millisecond)
 			}
 		}
@@ -260,11 +262,11 @@ func forgedLogLines(s *testbed) Outcome {
 }
 
 func unsendableBroadcasts(s *testbed) Outcome {
-	var arrived sync.Map // the lengths, since each message arrives several times
+	var arrived sync.Map // keyed by length, because each message arrives several times
 	a := s.startMember(Setup{})
 	s.startMember(Setup{OnMessage: func(msg []byte) { arrived.Store(len(msg), true) }})
 	time.Sleep(time.Second)
-	rng := rand.NewChaCha8([32]byte{1}) // random bytes, which do not compress
+	rng := rand.NewChaCha8([32]byte{1}) // random bytes do not compress
 	s.measureCPU(func() {
 		for _, size := range []int{1380, 1390, 1396, 1400, 1500, 3000, 30_000, 60_000, 66_000, 100_000} {
 			msg := make([]byte, size)

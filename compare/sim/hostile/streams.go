@@ -1,5 +1,7 @@
 package hostile
 
+// This file holds the cases with hostile streams.
+
 import (
 	"bytes"
 	"encoding/binary"
@@ -15,7 +17,7 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/wire"
 )
 
-// Streams: input that causes a node to hold memory or connections, or to refuse streams.
+// streamCases make a node hold memory or connections, or reject streams.
 var streamCases = []*Case{{
 	Name:  "push-pull-bomb",
 	Title: "A decompression bomb in a full exchange",
@@ -113,7 +115,7 @@ func pushPullBombs(s *testbed, n int) Outcome {
 	return bombs(s, n, append(pushPullHead(entries, 0), bytes.Repeat([]byte{0x80}, entries)...))
 }
 
-// bombs sends a compressed message on n streams at once.
+// bombs sends a compressed message on n streams concurrently.
 func bombs(s *testbed, n int, content []byte) Outcome {
 	v := s.startMember(Setup{})
 	var attackers []*source
@@ -136,7 +138,7 @@ func bombs(s *testbed, n int, content []byte) Outcome {
 	return o
 }
 
-// largeLoads sends the largest messages that a node accepts, all at once.
+// largeLoads concurrently sends the largest messages that a node accepts.
 func largeLoads(s *testbed) Outcome {
 	var messages, responses atomic.Int64
 	v := s.startMember(Setup{OnMessage: func([]byte) { messages.Add(1) }})
@@ -177,13 +179,14 @@ func largeLoads(s *testbed) Outcome {
 	return o
 }
 
-// userStream returns a user message of the given length in its format on streams.
+// userStream returns a user message of the given length, encoded for a stream.
 func userStream(length uint32) []byte {
 	b := append([]byte("\x08\x81\xaaUserMsgLen\xd2"), binary.BigEndian.AppendUint32(nil, length)...)
 	return append(b, make([]byte, length)...)
 }
 
-// retainedByStreams measures the memory that a node holds while streams with these inputs are open.
+// retainedByStreams measures the memory that a node retains while streams with these inputs are
+// open.
 func retainedByStreams(s *testbed, inputs [][]byte) Outcome {
 	v, attacker := s.startMember(Setup{Key: s.key}), s.source(1)
 	return Outcome{Amount: s.retainedHeap(inputs, func() {
@@ -194,7 +197,8 @@ func retainedByStreams(s *testbed, inputs [][]byte) Outcome {
 	})}
 }
 
-// longErrorResponses keeps the errors of joins, as a program may do.
+// longErrorResponses responds to joins with long errors, and retains the errors that Join returns,
+// as an application might.
 func longErrorResponses(s *testbed) Outcome {
 	v, attacker := s.startMember(Setup{}), s.source(1)
 	refusals := each(s.count(16, 4), func(i int) []byte { return wire.Compress(wire.Error(repeatLetter(i, sizeOf(i)))) })
@@ -237,7 +241,7 @@ func unfinishedExchanges(s *testbed) Outcome {
 	return o
 }
 
-// innermost returns the last part of the text of a nested error.
+// innermost returns the text of the innermost error in a chain of wrapped errors.
 func innermost(err error) string {
 	text := err.Error()
 	return strings.TrimSpace(text[strings.LastIndex(text, ": ")+1:])
@@ -266,7 +270,7 @@ func idleConnections(s *testbed) Outcome {
 	return Outcome{Amount: float64(most), Note: fmt.Sprintf("for %.2g s", time.Duration(longest.Load()).Seconds())}
 }
 
-// awaitEnd reads until the other side ends the stream.
+// awaitEnd reads until the peer closes the stream, and then calls ended.
 func awaitEnd(conn net.Conn, ended func()) {
 	_, _ = io.Copy(io.Discard, conn)
 	ended()

@@ -1,5 +1,7 @@
 package hostile
 
+// This file provides the nodes, the attacker and the heap measurements of an experiment.
+
 import (
 	"fmt"
 	"io"
@@ -16,7 +18,7 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/simnet"
 )
 
-// heapLimit is the size of the heap at which an experiment is stopped.
+// heapLimit is the heap size at which an experiment is stopped.
 const heapLimit = 2 << 30
 
 // testbed is the environment of one experiment: a network, the nodes under attack, and a count of
@@ -27,18 +29,18 @@ type testbed struct {
 	quick bool
 	heap  *sampler
 
-	key []byte // of the nodes; may be nil
+	key []byte // the nodes' encryption key; may be nil
 	in  int    // bytes that the attacker has sent
 	cpu time.Duration
 }
 
-// Setup is the configuration and the application of a node. Zero values mean the default.
+// Setup is a node's configuration and application. Zero values select the defaults.
 type Setup struct {
 	node.NoDelegate
 	Key []byte
 	Log io.Writer
-	// OnMessage gets the user messages, and OnUpdate is called for each update of a member.
-	// Both may block.
+	// OnMessage receives the user messages, and OnUpdate is called for each member update. Both may
+	// block.
 	OnMessage func([]byte)
 	OnUpdate  func()
 }
@@ -63,15 +65,14 @@ func newTestbed(lib node.Library, quick bool, heap *sampler) *testbed {
 	return &testbed{Cluster: c, lib: lib, quick: quick, heap: heap}
 }
 
-// must ends the program. An error in the setup of an experiment is not a result of the
-// libraries.
+// must panics on a setup error, which must not be mistaken for a result of either library.
 func must(err error) {
 	if err != nil {
 		panic(err)
 	}
 }
 
-// count returns the amount of input for this run: full or quick.
+// count returns the input size for this run: quick in a quick run, and otherwise full.
 func (s *testbed) count(full, quick int) int {
 	if s.quick {
 		return quick
@@ -79,7 +80,7 @@ func (s *testbed) count(full, quick int) int {
 	return full
 }
 
-// startMember starts the next node of the cluster, which joins the first one.
+// startMember starts the cluster's next node and joins it to the first node.
 func (s *testbed) startMember(setup Setup) *victim {
 	v := s.startUnjoined(setup, len(s.Up())+1)
 	if v.Number > 1 {
@@ -88,7 +89,7 @@ func (s *testbed) startMember(setup Setup) *victim {
 	return v
 }
 
-// startUnjoined starts a node at 10.0.0.number that knows no other node.
+// startUnjoined starts a node without peers at 10.0.0.number.
 func (s *testbed) startUnjoined(setup Setup, number int) *victim {
 	addr := netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, byte(number)}), 7946)
 	v, err := s.Start(number, addr, func(v *victim, o *node.Options) {
@@ -108,7 +109,7 @@ func join(v *victim, addr netip.AddrPort) error {
 	return err
 }
 
-// source returns an address of the attacker.
+// source opens one of the attacker's endpoints.
 func (s *testbed) source(number int) *source {
 	addr := netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 9, byte(number >> 8), byte(number)}), 7946)
 	f := &source{testbed: s, endpoint: s.Net.Listen(addr)}
@@ -120,7 +121,7 @@ func (s *testbed) source(number int) *source {
 	return f
 }
 
-// source sends packets for the attacker, and counts those that it receives.
+// source is an endpoint of the attacker. It sends packets and counts the packets it receives.
 type source struct {
 	testbed  *testbed
 	endpoint *simnet.Endpoint
@@ -134,14 +135,14 @@ func (f *source) send(packet []byte, to *victim) {
 	time.Sleep(time.Millisecond)
 }
 
-// post sends a packet.
+// post sends a packet without waiting.
 func (f *source) post(packet []byte, to *victim) {
 	_, err := f.endpoint.Send(packet, to.Addr.String())
 	must(err)
 	f.testbed.in += len(packet)
 }
 
-// sendAll sends packets. It stops when the heap is too large, and reports whether it did.
+// sendAll sends packets until the heap exceeds heapLimit, and reports whether it stopped early.
 func (f *source) sendAll(packets [][]byte, to *victim) (stopped bool) {
 	for _, p := range packets {
 		f.send(p, to)
@@ -162,14 +163,14 @@ func (f *source) open(bytes []byte, to *victim) net.Conn {
 	return conn
 }
 
-// measureCPU adds the processor time of f to the outcome.
+// measureCPU runs f and adds its CPU time to the outcome.
 func (s *testbed) measureCPU(f func()) {
 	start := report.ProcessTime()
 	f()
 	s.cpu += report.ProcessTime() - start
 }
 
-// retainedHeap returns how much the heap has grown after f has sent the input.
+// retainedHeap returns how much the live heap has grown after f has sent the input.
 func (s *testbed) retainedHeap(input [][]byte, f func()) float64 {
 	before := report.HeapInUse()
 	s.measureCPU(f)
@@ -178,7 +179,7 @@ func (s *testbed) retainedHeap(input [][]byte, f func()) float64 {
 	return max(0, after-before)
 }
 
-// peakHeap returns the largest growth of the heap while f runs.
+// peakHeap returns the maximum growth of the heap while f runs.
 func (s *testbed) peakHeap(f func()) float64 {
 	before := report.HeapInUse()
 	s.heap.peak.Store(uint64(before))
@@ -186,8 +187,8 @@ func (s *testbed) peakHeap(f func()) float64 {
 	return float64(s.heap.peak.Load()) - before
 }
 
-// sampler records the maximum size of the heap. It runs outside the bubble of virtual time,
-// since time in the bubble stops while a node works.
+// sampler records the peak heap size. It runs outside the synctest bubble, because virtual time
+// does not advance while a node is working.
 type sampler struct {
 	peak atomic.Uint64
 	done chan struct{}
@@ -212,14 +213,14 @@ func (s *sampler) run() {
 	}
 }
 
-// heapNow returns the size of all objects, including unreachable ones.
+// heapNow returns the size of all heap objects, including unreachable ones.
 func heapNow() uint64 {
 	sample := []metrics.Sample{{Name: "/memory/classes/heap/objects:bytes"}}
 	metrics.Read(sample)
 	return sample[0].Value.Uint64()
 }
 
-// findMember returns the entry of a member. It is empty if there is none.
+// findMember returns the node's entry for a member, or the zero value if it has none.
 func findMember(v *victim, name string) node.Member {
 	for _, m := range v.Members() {
 		if m.Name == name {

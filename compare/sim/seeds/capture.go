@@ -1,5 +1,7 @@
 package seeds
 
+// This file records packets for the faults that replay or mutate them.
+
 import (
 	"bytes"
 	"math/rand/v2"
@@ -7,7 +9,7 @@ import (
 	"sync"
 )
 
-// capture keeps the last packets that were sent.
+// capture is a ring buffer of the most recently sent packets.
 type capture struct {
 	mu      sync.Mutex
 	packets [][]byte

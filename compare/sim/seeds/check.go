@@ -1,5 +1,7 @@
 package seeds
 
+// This file checks the invariants.
+
 import (
 	"cmp"
 	"fmt"
@@ -12,14 +14,14 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/node"
 )
 
-// checkState is the state of a node at the last step.
+// checkState is what the previous step's check recorded about a node.
 type checkState struct {
 	members map[string]entry
-	events  int             // number of events that were checked
-	present map[string]bool // according to the events
+	events  int             // number of events already checked
+	present map[string]bool // membership according to the events
 }
 
-// entry is an entry of a member table.
+// entry is an entry in a node's member table.
 type entry struct {
 	incarnation uint32
 	state       memberlist.NodeStateType
@@ -30,8 +32,8 @@ func (s entry) gone() bool {
 	return s.state == memberlist.StateDead || s.state == memberlist.StateLeft
 }
 
-// check checks the rules that hold whenever no goroutine is running. It checks only nodes of
-// this library.
+// check verifies the invariants that hold whenever all goroutines are blocked. It checks only nodes
+// of this library.
 func (w *simulation) check() error {
 	ours := w.Select(func(p *process) bool { return p.IsUp() && unwrap(p) != nil })
 	for _, p := range ours {
@@ -66,7 +68,7 @@ func (w *simulation) checkNode(p *process) error {
 		w.checkBroadcasts(p), w.checkBounds(p, table))
 }
 
-// checkIncarnations compares the table with that of the last step.
+// checkIncarnations compares the member table with the previous step's.
 func (w *simulation) checkIncarnations(p *process, table []memberlist.NodeStatus) error {
 	now := make(map[string]entry, len(table))
 	for _, n := range table {
@@ -80,19 +82,21 @@ func (w *simulation) checkIncarnations(p *process, table []memberlist.NodeStatus
 	return nil
 }
 
+// checkEntry checks that an entry's incarnation is one that the node has reached, that it has not
+// decreased, and that a dead or left node returns only with a higher incarnation.
 func (w *simulation) checkEntry(name string, before map[string]entry, is entry) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	s, isTheirs := w.slotOf(name)
 	if s != nil && !w.forged && !isTheirs && is.incarnation > s.maxIncarnation {
-		return fmt.Errorf("has %s with incarnation %d; it has only had %d itself", name, is.incarnation, s.maxIncarnation)
+		return fmt.Errorf("has %s with incarnation %d, but the node itself has only reached %d", name, is.incarnation, s.maxIncarnation)
 	}
 	was, known := before[name]
 	if !known || s != nil && time.Since(s.changedAt) < 2*time.Minute && s.numStarts > 1 {
-		return nil // messages about the life before may be forgotten and received again
+		return nil // state from before the restart may be forgotten and received again
 	}
 	if is.addr != was.addr {
-		return nil // regarded as another process
+		return nil // a new address counts as a different process
 	}
 	if is.incarnation < was.incarnation {
 		return fmt.Errorf("had %s with incarnation %d, now %d", name, was.incarnation, is.incarnation)
@@ -103,7 +107,8 @@ func (w *simulation) checkEntry(name string, before map[string]entry, is entry) 
 	return nil
 }
 
-// slotOf returns the slot of a name, or nil if the name was forged, and whether the node runs v0.7.0.
+// slotOf returns the slot of a name, or nil if the name was forged, and whether the node runs
+// v0.7.0.
 func (w *simulation) slotOf(name string) (s *slot, isTheirs bool) {
 	for number, s := range w.slots {
 		if nameOf(number) == name {
@@ -137,8 +142,8 @@ func (w *simulation) checkMembers(p *process, table []memberlist.NodeStatus) err
 	return nil
 }
 
-// checkEvents checks the order of the events. If none is waiting, they must agree with the
-// table.
+// checkEvents checks the order of the events. If no event is pending, they must also agree with the
+// member table.
 func (w *simulation) checkEvents(p *process, table []memberlist.NodeStatus) error {
 	events := p.App.Events("")
 	if p.App.checked.present == nil {
@@ -158,20 +163,20 @@ func (w *simulation) checkEvents(p *process, table []memberlist.NodeStatus) erro
 		name := n.Node.Name
 		member := n.Node.State == memberlist.StateAlive || n.Node.State == memberlist.StateSuspect
 		if p.App.checked.present[name] != member {
-			return fmt.Errorf("%s is a member: %t, by the events: %t", name, member, !member)
+			return fmt.Errorf("%s is a member: %t, according to the events: %t", name, member, !member)
 		}
 		if last := p.App.Seen(name); member && (last.Meta != string(n.Node.Meta) || last.Addr != n.Node.Address()) {
-			return fmt.Errorf("%s is at %s with %q, by the events at %s with %q", name, n.Node.Address(), n.Node.Meta, last.Addr, last.Meta)
+			return fmt.Errorf("%s is at %s with %q, according to the events at %s with %q", name, n.Node.Address(), n.Node.Meta, last.Addr, last.Meta)
 		}
 	}
 	return w.checkAbsent(p, table)
 }
 
-// checkAbsent checks that all members in the events are in the table.
+// checkAbsent checks that every node that is a member according to the events is in the table.
 func (w *simulation) checkAbsent(p *process, table []memberlist.NodeStatus) error {
 	for name, present := range p.App.checked.present {
 		if present && !slices.ContainsFunc(table, func(n memberlist.NodeStatus) bool { return n.Node.Name == name }) {
-			return fmt.Errorf("%s is a member by the events, but not in the table", name)
+			return fmt.Errorf("%s is a member according to the events, but not in the table", name)
 		}
 	}
 	return nil
@@ -187,13 +192,13 @@ func (w *simulation) checkBroadcasts(p *process) error {
 	return nil
 }
 
-// checkBounds checks the limits of a node's data.
+// checkBounds checks that a node's table, queues and other state stay within their limits.
 func (w *simulation) checkBounds(p *process, table []memberlist.NodeStatus) error {
 	w.mu.Lock()
 	names := len(w.slots) + w.numForgedNames
 	w.mu.Unlock()
 	if len(table) > names {
-		return fmt.Errorf("%d nodes in the table, where there are %d names", len(table), names)
+		return fmt.Errorf("%d nodes in the table, but only %d names exist", len(table), names)
 	}
 	for _, b := range []struct {
 		name string
@@ -214,6 +219,7 @@ func (w *simulation) checkBounds(p *process, table []memberlist.NodeStatus) erro
 	return nil
 }
 
+// metric returns the current value of one of a node's metrics.
 func metric(m *memberlist.Memberlist, name string) (value float64) {
 	m.EachMetric(func(n, _, _, _ string, v float64, _ []string) {
 		if strings.TrimPrefix(n, "memberlist_") == name {
@@ -223,7 +229,7 @@ func metric(m *memberlist.Memberlist, name string) (value float64) {
 	return value
 }
 
-// checkViews returns the first wrong entry in the view of a node. In a cluster of both libraries it
+// checkViews returns an error for the first wrong entry in any node's view. In a mixed cluster it
 // checks only what nodes of this library list about each other.
 func (w *simulation) checkViews() error {
 	for _, p := range w.Running() {
@@ -237,6 +243,7 @@ func (w *simulation) checkViews() error {
 	return nil
 }
 
+// checkView compares a node's member list with the actual state of the cluster.
 func (w *simulation) checkView(p *process) error {
 	members := make(map[string]node.Member)
 	for _, m := range unwrap(p).Members() {
@@ -260,14 +267,14 @@ func (w *simulation) checkView(p *process) error {
 	}
 	for name := range members {
 		if w.plan.Mixed() {
-			continue // v0.7.0 brings it back
+			continue // v0.7.0 nodes reintroduce forged members
 		}
-		return fmt.Errorf("%s is a member and does not exist", name)
+		return fmt.Errorf("%s is a member but does not exist", name)
 	}
 	return nil
 }
 
-// checkIdle checks that nodes have no work left after some time without events.
+// checkIdle checks that the nodes have no pending work after a period without events.
 func (w *simulation) checkIdle() error {
 	for _, p := range w.Running() {
 		if unwrap(p) == nil {
@@ -275,10 +282,10 @@ func (w *simulation) checkIdle() error {
 		}
 		for _, name := range []string{"broadcast_queue", "events_waiting", "user_messages_waiting", "packets_waiting", "streams_memory_bytes"} {
 			if name == "broadcast_queue" && w.plan.Mixed() {
-				continue // v0.7.0 continues to send
+				continue // v0.7.0 nodes keep sending updates
 			}
 			if value := metric(unwrap(p), name); value > 0 {
-				return fmt.Errorf("%s: %s is %g after half a minute of rest", p.Name, name, value)
+				return fmt.Errorf("%s: %s is %g after 30 s without faults", p.Name, name, value)
 			}
 		}
 		if len(w.Running()) == 1 {
@@ -293,7 +300,7 @@ func (w *simulation) checkIdle() error {
 	return nil
 }
 
-// dump writes a node's log lines and member table to the world's log.
+// dump writes a node's log lines and member table to the simulation's log.
 func (w *simulation) dump(p *process) {
 	if w.log == nil {
 		return

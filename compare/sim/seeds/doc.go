@@ -1,13 +1,12 @@
-// Package seeds runs clusters with random faults in virtual time. After each second, and at the
-// end, it checks rules that must always hold.
+// Package seeds runs clusters with random faults in virtual time, and checks invariants after every
+// second and at the end.
 //
-// A [Plan] follows from a seed. It has the cluster, its network, and the faults with their
-// times. [Run] executes it in a synctest bubble and returns the first broken rule. [Shrink]
-// removes faults and nodes as long as the case still fails.
+// A seed determines a [Plan]: the cluster, its network, and the faults with their times. [Run]
+// executes a plan in a synctest bubble and returns the first violated invariant. [Shrink] removes
+// faults and nodes for as long as the case still fails.
 //
-// Only the plan follows from the seed. The run also depends on the order of goroutines that
-// become ready at the same instant of virtual time, and on the random sources of the libraries,
-// which cannot be seeded from outside. So a replay has the same faults at the same times, but
-// not the same packets. A failure that depends on the packets occurs in only some of the
-// replays.
+// The seed determines only the plan. A run also depends on the order of goroutines that become
+// runnable at the same virtual instant, and on the libraries' random sources, which cannot be
+// seeded from outside. A replay therefore has the same faults at the same times but different
+// packets, and a failure that depends on the packets occurs in only some replays.
 package seeds

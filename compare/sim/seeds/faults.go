@@ -1,5 +1,7 @@
 package seeds
 
+// This file implements the faults of networks, processes and applications.
+
 import (
 	"bytes"
 	"fmt"
@@ -9,7 +11,7 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/simnet"
 )
 
-// kinds are the types of faults.
+// kinds lists the types of faults. A type that is listed twice is drawn twice as often.
 var kinds = []struct {
 	name string
 	run  func(*simulation, Fault)
@@ -49,7 +51,7 @@ var kinds = []struct {
 	{"forged states", (*simulation).forgeStates},
 }
 
-// execute waits for the time of a fault and runs it.
+// execute waits for a fault's start time and runs it.
 func (w *simulation) execute(f Fault) {
 	time.Sleep(f.At)
 	w.Logf("begin %s", f)
@@ -62,14 +64,14 @@ func (w *simulation) execute(f Fault) {
 	w.Logf("end #%d", f.Number)
 }
 
-// lossOfOne lets a node lose a part of what it receives and sends.
+// lossOfOne makes a node lose fractions of its inbound and outbound traffic.
 func (w *simulation) lossOfOne(f Fault, in, out float64) {
 	if p := w.target(f.A); p != nil {
 		w.Loss(p.Number, in, out).For(f.For)
 	}
 }
 
-// cut blocks packets from A to B and, depending on the size, to more nodes.
+// cut blocks traffic from node A to node B and, depending on the fault's size, to further nodes.
 func (w *simulation) cut(f Fault, both bool) {
 	a, rng := w.target(f.A), simnet.Random(f.Seed, "cut", 0)
 	if a == nil {
@@ -84,8 +86,7 @@ func (w *simulation) cut(f Fault, both bool) {
 	w.Cut(a.Number, others, both).For(f.For)
 }
 
-// partition divides the nodes into two or three sides, including nodes that start in the
-// meantime.
+// partition divides the nodes into two or three sides, including nodes that start during the fault.
 func (w *simulation) partition(f Fault) {
 	side := func(number int) int { return simnet.Random(f.Seed, number).IntN(2 + int(f.Seed%2)) }
 	for end := time.Now().Add(f.For); time.Now().Before(end); time.Sleep(min(time.Until(end), time.Second)) {
@@ -128,7 +129,7 @@ func (w *simulation) restart(f Fault, number int, stop func(int), downtime time.
 	w.start(number, addr, f.Seed)
 }
 
-// restartAll restarts all nodes one after the other, as a deployment does.
+// restartAll performs a rolling restart of all nodes, as a deployment does.
 func (w *simulation) restartAll(f Fault) {
 	end := w.kill
 	if f.Seed%4 < 2 {
@@ -175,7 +176,7 @@ func (w *simulation) sendBroadcasts(f Fault) {
 	}
 }
 
-// rotate replaces the key of the whole cluster, if it has one.
+// rotate rotates the cluster's encryption key, if it has one.
 func (w *simulation) rotate(f Fault) {
 	defer w.rotation.acquire()()
 	keys := w.Keys()
@@ -199,7 +200,7 @@ func (w *simulation) slowDelegate(f Fault) {
 	}
 }
 
-// sendMessages sends messages and pings to members.
+// sendMessages sends user messages and pings from node A to node B.
 func (w *simulation) sendMessages(f Fault) {
 	for range 1 + int(f.Size*10) {
 		from, to := w.target(f.A), nameOf(int(f.B)%len(w.slots))
@@ -212,7 +213,7 @@ func (w *simulation) sendMessages(f Fault) {
 	}
 }
 
-// rejectAlives lets the AliveDelegate of a node refuse others.
+// rejectAlives makes a node's AliveDelegate reject some of its peers.
 func (w *simulation) rejectAlives(f Fault) {
 	if p := w.target(f.A); p != nil {
 		p.App.rejectedShare.Store(f.Size + 0.01)
@@ -221,7 +222,7 @@ func (w *simulation) rejectAlives(f Fault) {
 	}
 }
 
-// rejectMerges lets the MergeDelegate of a node refuse exchanges.
+// rejectMerges makes a node's MergeDelegate reject state exchanges.
 func (w *simulation) rejectMerges(f Fault) {
 	if p := w.target(f.A); p != nil {
 		p.App.rejectsMerges.Store(true)

@@ -1,5 +1,7 @@
 package seeds
 
+// This file implements the faults that forge, replay or mutate messages.
+
 import (
 	"bytes"
 	"fmt"
@@ -12,14 +14,16 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/wire"
 )
 
-// attacker has the key and the label of the cluster. It sends from its own address, or from
-// those of members.
+// attacker knows the cluster's key and label. It sends from its own address or spoofs the address
+// of a member.
 type attacker struct {
 	sim    *simulation
 	rng    *rand.Rand
 	sender simnet.Sender
 }
 
+// attack repeatedly calls act with a random running node, and sends that node the message that act
+// returns, if any.
 func (w *simulation) attack(f Fault, act func(a *attacker, victim *process) []byte) {
 	end := w.Net.Listen(w.Net.NewAddr())
 	defer end.Close()
@@ -70,7 +74,7 @@ func (w *simulation) key() []byte {
 	return nil
 }
 
-// subject returns a member with its address, and the highest incarnation that it has had.
+// subject returns a random member's name, its address, and the highest incarnation it has had.
 func (a *attacker) subject() (name string, addr netip.AddrPort, incarnation uint32) {
 	w := a.sim
 	w.mu.Lock()
@@ -97,7 +101,7 @@ func (w *simulation) markForged() {
 	w.forged = true
 }
 
-// forgeName returns a name that does not exist.
+// forgeName returns a new name that does not belong to any node.
 func (a *attacker) forgeName() string {
 	a.sim.mu.Lock()
 	defer a.sim.mu.Unlock()
@@ -105,7 +109,7 @@ func (a *attacker) forgeName() string {
 	return fmt.Sprintf("ghost%d", a.sim.numForgedNames)
 }
 
-// forgeAccusations sends forged suspect and dead messages, and departures.
+// forgeAccusations sends forged suspect, dead and leave messages.
 func (w *simulation) forgeAccusations(f Fault) {
 	w.markForged()
 	w.attack(f, func(a *attacker, _ *process) []byte {
@@ -123,7 +127,8 @@ func (w *simulation) forgeAccusations(f Fault) {
 	})
 }
 
-// forgeIdentities sends forged alive messages about members, with other metadata or another address.
+// forgeIdentities sends forged alive messages that give members different metadata or a different
+// address.
 func (w *simulation) forgeIdentities(f Fault) {
 	w.markForged()
 	w.attack(f, func(a *attacker, _ *process) []byte {
@@ -143,7 +148,7 @@ func (w *simulation) forgeNodes(f Fault) {
 	})
 }
 
-// replayPackets sends earlier packets again.
+// replayPackets resends captured packets.
 func (w *simulation) replayPackets(f Fault) {
 	w.attack(f, func(a *attacker, victim *process) []byte {
 		if packet := w.captured.draw(a.rng); packet != nil {
@@ -153,11 +158,11 @@ func (w *simulation) replayPackets(f Fault) {
 	})
 }
 
-// mutatePackets changes bytes of earlier packets, inside the encryption.
+// mutatePackets decrypts captured packets, corrupts some bytes, and sends them encrypted again.
 func (w *simulation) mutatePackets(f Fault) {
 	w.markForged()
 	w.mu.Lock()
-	w.numForgedNames += 40 // a changed name is a new one
+	w.numForgedNames += 40 // a corrupted name counts as a new name
 	w.mu.Unlock()
 	w.attack(f, func(a *attacker, _ *process) []byte {
 		msg := a.open(w.captured.draw(a.rng))
@@ -181,7 +186,7 @@ func (w *simulation) mutatePackets(f Fault) {
 	})
 }
 
-// open removes the label and the encryption of a packet. It returns nil if that fails.
+// open strips a packet's label and decrypts it. It returns nil if that fails.
 func (a *attacker) open(packet []byte) []byte {
 	label := a.sim.plan.Options.Label
 	if header := wire.Label(label, nil); label != "" {
@@ -207,7 +212,7 @@ func (a *attacker) open(packet []byte) []byte {
 	return msg
 }
 
-// forgeStates opens streams and sends forged states, with members and nodes that do not exist.
+// forgeStates sends forged push/pulls that list both members and nonexistent nodes.
 func (w *simulation) forgeStates(f Fault) {
 	w.markForged()
 	w.attack(f, func(a *attacker, victim *process) []byte {

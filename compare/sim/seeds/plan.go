@@ -1,5 +1,7 @@
 package seeds
 
+// This file derives a cluster and its faults from a seed.
+
 import (
 	"bytes"
 	"fmt"
@@ -13,14 +15,14 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/simnet"
 )
 
-// A Case is a run of a seed. It has the whole cluster with all faults, or a part of them.
+// A Case identifies a run: a seed, optionally restricted to some of its nodes and faults.
 type Case struct {
 	Seed   uint64 `json:"seed"`
-	Nodes  int    `json:"nodes,omitempty"` // 0 means the number that follows from the seed
-	Faults []int  `json:"faults"`          // numbers of the faults to run; nil means all
+	Nodes  int    `json:"nodes,omitempty"` // 0 means as many as the seed determines
+	Faults []int  `json:"faults"`          // fault numbers to run; nil means all
 }
 
-// Args returns the arguments of the command that runs the case.
+// Args returns the command-line arguments that replay the case.
 func (c Case) Args() string {
 	args := fmt.Sprintf("-seed %d", c.Seed)
 	if c.Nodes > 0 {
@@ -32,7 +34,7 @@ func (c Case) Args() string {
 	return args
 }
 
-// FormatFaults formats the numbers of faults.
+// FormatFaults formats fault numbers for the -faults flag.
 func FormatFaults(numbers []int) string {
 	if len(numbers) == 0 {
 		return "none"
@@ -53,7 +55,7 @@ func ParseFaults(text string) ([]int, error) {
 	for field := range strings.SplitSeq(text, ",") {
 		n, err := strconv.Atoi(field)
 		if err != nil {
-			return nil, fmt.Errorf("seeds: %q is not a list of numbers of faults", text)
+			return nil, fmt.Errorf("seeds: %q is not a list of fault numbers", text)
 		}
 		numbers = append(numbers, n)
 	}
@@ -64,7 +66,7 @@ func ParseFaults(text string) ([]int, error) {
 type Plan struct {
 	Case       Case
 	Nodes      int
-	Theirs     []bool // whether a number runs v0.7.0
+	Theirs     []bool // whether each node runs v0.7.0
 	Options    node.Options
 	Conditions simnet.Conditions
 	Network    string // name of the network conditions
@@ -72,12 +74,12 @@ type Plan struct {
 	Faults     []Fault
 }
 
-// Fault is one of the faults.
+// Fault is one fault in a plan.
 type Fault struct {
 	Number  int
 	Kind    string
-	At, For time.Duration // start, from the time when the cluster was complete, and duration
-	A, B    uint32        // the affected nodes: numbers modulo that of the nodes
+	At, For time.Duration // start, relative to the initial convergence, and duration
+	A, B    uint32        // affected nodes, modulo the number of nodes
 	Size    float64       // severity, from 0 to 1
 	Seed    uint64        // for further random choices
 }
@@ -110,7 +112,7 @@ func New(c Case) *Plan {
 	return p
 }
 
-// drawLibraries lets v0.7.0 run about half of the nodes in every fourth cluster.
+// drawLibraries makes one cluster in four mixed, with about half of its nodes running v0.7.0.
 func (p *Plan) drawLibraries(rng *rand.Rand) {
 	p.Theirs = make([]bool, p.Nodes)
 	if rng.IntN(4) != 0 {
@@ -145,7 +147,7 @@ func (p *Plan) drawOptions(rng *rand.Rand) {
 func (p *Plan) drawConditions(rng *rand.Rand) {
 	p.Network = []string{"lan", "lan", "lossy", "disorder", "wan"}[rng.IntN(5)]
 	if p.Network == "wan" && p.Options.Preset == "local" {
-		p.Network = "lan" // its ProbeTimeout is shorter than the round trips
+		p.Network = "lan" // the local preset's ProbeTimeout is shorter than a WAN round trip
 	}
 	switch p.Network {
 	case "lan":
@@ -161,7 +163,7 @@ func (p *Plan) drawConditions(rng *rand.Rand) {
 	}
 }
 
-// drawFault returns a random fault that ends before the span does.
+// drawFault returns a random fault that ends within span.
 func drawFault(rng *rand.Rand, number int, span time.Duration) Fault {
 	at := time.Duration(rng.Float64() * float64(span))
 	return Fault{
@@ -177,7 +179,7 @@ func (p *Plan) String() string {
 	o := p.Options
 	fmt.Fprintf(&b, "%d nodes", p.Nodes)
 	if p.Mixed() {
-		b.WriteString(", those with odd numbers of v0.7.0")
+		b.WriteString(", the odd-numbered ones running v0.7.0")
 	}
 	fmt.Fprintf(&b, "; preset %s, network %s, protocol %d, label %q, keys %d, streams only %t, reclaim %s; %s",
 		o.Preset, p.Network, o.ProtocolVersion, o.Label, len(o.Keys), o.Streams, o.DeadNodeReclaimTime, p.Span)

@@ -1,5 +1,7 @@
 package seeds
 
+// This file executes a plan and waits for the cluster to converge.
+
 import (
 	"errors"
 	"fmt"
@@ -12,13 +14,16 @@ import (
 
 // Outcome is the result of a run.
 type Outcome struct {
-	Failure     string        `json:"failure,omitempty"` // the first broken rule
-	Convergence time.Duration `json:"whole,omitempty"`   // time from the last fault until all views were right
-	NodeTime    time.Duration `json:"lived,omitempty"`   // virtual time of the run, for each node
+	// Failure describes the first violated invariant.
+	Failure string `json:"failure,omitempty"`
+	// Convergence is the time from the last fault until all views were correct.
+	Convergence time.Duration `json:"whole,omitempty"`
+	// NodeTime is the virtual duration of the run multiplied by the number of nodes.
+	NodeTime time.Duration `json:"lived,omitempty"`
 }
 
-// Run executes a plan. It must be called in a synctest bubble, which may end after it has
-// returned. It logs the events to log, which may be nil.
+// Run executes a plan and logs its events to log, which may be nil. It must be called in a synctest
+// bubble, which may end once Run has returned.
 func Run(p *Plan, log io.Writer) Outcome {
 	w := newSimulation(p, log)
 	var o Outcome
@@ -41,7 +46,7 @@ func (w *simulation) run(o *Outcome) error {
 	if err := w.await(time.Now(), 5*time.Minute); err != nil {
 		return err
 	}
-	w.Logf("whole")
+	w.Logf("converged")
 	for _, f := range w.plan.Faults {
 		w.faults.Go(func() { w.execute(f) })
 	}
@@ -63,8 +68,8 @@ func (w *simulation) startAll() {
 	}
 }
 
-// rejoinAfterRestart lets all nodes join the first one again, if all nodes were restarted. If this
-// happened during a partition, neither side knows the other.
+// rejoinAfterRestart joins all nodes to the first node again if the plan restarts all nodes. If
+// that happened during a partition, neither side knows the other.
 func (w *simulation) rejoinAfterRestart() {
 	if !slices.ContainsFunc(w.plan.Faults, func(f Fault) bool { return f.Kind == "restart of all" }) {
 		return
@@ -75,8 +80,8 @@ func (w *simulation) rejoinAfterRestart() {
 	}
 }
 
-// settle waits until all views are right and remain so. Forged messages may still be on their
-// way at first, until the limit.
+// settle waits until all views have converged and stay converged. If messages were forged, some may
+// still be in flight, so the views may diverge again until the timeout.
 func (w *simulation) settle(o *Outcome) error {
 	start, limit := time.Now(), w.convergenceTimeout()
 	for {
@@ -91,7 +96,7 @@ func (w *simulation) settle(o *Outcome) error {
 	}
 }
 
-var errDiverged = errors.New("the views were right, and are no more")
+var errDiverged = errors.New("the views diverged after converging")
 
 func (w *simulation) wasForged() bool {
 	w.mu.Lock()
@@ -99,9 +104,9 @@ func (w *simulation) wasForged() bool {
 	return w.forged
 }
 
-// convergenceTimeout returns the time within which all views have to be right after the last fault. Nodes
-// that never existed have to be declared dead one by one. While most members are such nodes,
-// each failed probe delays the next one, by a factor of up to eight (Lifeguard's health score).
+// convergenceTimeout returns how soon after the last fault all views must have converged. Forged
+// nodes have to be declared dead one by one. While they are the majority, each failed probe delays
+// the next by a factor of up to eight (Lifeguard's local health multiplier).
 func (w *simulation) convergenceTimeout() time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -116,14 +121,14 @@ func (w *simulation) convergenceTimeout() time.Duration {
 	return limit
 }
 
-// step waits a second and checks the rules that always hold.
+// step advances time by one second and checks the invariants.
 func (w *simulation) step() error {
 	time.Sleep(time.Second)
 	synctest.Wait()
 	return w.check()
 }
 
-// await waits until all views are right, at most until limit has passed since start.
+// await waits until all views have converged. It fails once limit has passed since start.
 func (w *simulation) await(start time.Time, limit time.Duration) error {
 	for {
 		if err := w.step(); err != nil {
@@ -139,7 +144,7 @@ func (w *simulation) await(start time.Time, limit time.Duration) error {
 	}
 }
 
-// checkStable checks that all views remain right for half a minute, and that the nodes are idle then.
+// checkStable checks that all views stay converged for 30 s, and that the nodes are then idle.
 func (w *simulation) checkStable() error {
 	for range 30 {
 		if err := w.step(); err != nil {
@@ -150,7 +155,8 @@ func (w *simulation) checkStable() error {
 		}
 	}
 	err := w.checkIdle()
-	for waited := 0; err != nil && waited < 10; waited++ { // a periodic exchange may be running
+	// A periodic state exchange may be in progress.
+	for waited := 0; err != nil && waited < 10; waited++ {
 		if err := w.step(); err != nil {
 			return err
 		}
@@ -159,7 +165,7 @@ func (w *simulation) checkStable() error {
 	return err
 }
 
-// clearFaults ends all remaining effects of faults. The network is then as it was at first.
+// clearFaults ends all remaining effects of faults, which restores the initial network conditions.
 func (w *simulation) clearFaults() {
 	w.Net.SetLoss(w.plan.Conditions.Loss)
 	for _, p := range w.Up() {

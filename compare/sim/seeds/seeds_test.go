@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestFixedSeeds runs the first seeds. make seeds runs more.
+// TestFixedSeeds runs the first 20 seeds; make seeds runs more.
 func TestFixedSeeds(t *testing.T) {
 	for seed := range uint64(20) {
 		c := Case{Seed: seed + 1}
@@ -30,7 +30,7 @@ func TestPlanIsDeterministic(t *testing.T) {
 	require.NotEqual(t, New(Case{Seed: 1}).String(), New(Case{Seed: 2}).String())
 }
 
-// TestPlanSubsetKeepsRemainingFaults checks a condition for shrinking.
+// Shrinking relies on the remaining faults being unchanged when some are omitted.
 func TestPlanSubsetKeepsRemainingFaults(t *testing.T) {
 	all := New(Case{Seed: 3})
 	require.Greater(t, len(all.Faults), 2)
@@ -55,7 +55,8 @@ func TestShrinkFindsMinimalCase(t *testing.T) {
 	require.Empty(t, none)
 }
 
-// TestChecksDetectViolations removes the metadata of a node in a way that the node does not notice.
+// The test falsifies the expected metadata, an incarnation and an event, without the nodes'
+// knowledge, and expects the checks to notice.
 func TestChecksDetectViolations(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := New(Case{Seed: 1, Nodes: 3, Faults: []int{}})

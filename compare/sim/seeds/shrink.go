@@ -1,9 +1,12 @@
 package seeds
 
+// This file minimizes a failing case.
+
 import "slices"
 
-// Shrink removes faults one by one, and then nodes, as long as the case still fails. It returns
-// the smallest case. Since a replay is not exact, fails may run a case more than once.
+// Shrink removes faults one at a time, and then nodes, for as long as the case still fails, and
+// returns the smallest failing case. Because a replay is not exact, fails may need to run a case
+// more than once.
 func Shrink(c Case, fails func(Case) bool) Case {
 	p := New(c)
 	faults := []int{}

@@ -1,6 +1,7 @@
 package seeds
 
-// This file starts and stops the nodes of a plan, and gives them an application that faults control.
+// This file starts and stops the nodes of a plan, and gives them an application that the faults
+// control.
 
 import (
 	"errors"
@@ -27,7 +28,7 @@ type simulation struct {
 	plan *Plan
 	log  io.Writer // may be nil
 
-	faults   sync.WaitGroup // faults that are active
+	faults   sync.WaitGroup // tracks the active faults
 	rotation lock           // allows one key rotation at a time
 	captured capture
 
@@ -39,14 +40,14 @@ type simulation struct {
 
 type process = cluster.Process[*app]
 
-// slot is what the world records about a node across its restarts.
+// slot is what the simulation records about a node across its restarts.
 type slot struct {
 	lock lock // allows one start or stop at a time
 
 	numStarts      int
 	meta           string
 	maxIncarnation uint32    // the highest incarnation that the node has had
-	changedAt      time.Time // of the last start or stop
+	changedAt      time.Time // time of the latest start or stop
 }
 
 // app is the application of a process.
@@ -55,7 +56,7 @@ type app struct {
 	joined        atomic.Bool  // the node has joined the rest of the cluster
 	delay         atomic.Int64 // duration of each callback
 	numDelayed    atomic.Int32 // callbacks that are waiting
-	rejectedShare atomic.Value // a float64: the share of names that the AliveDelegate rejects
+	rejectedShare atomic.Value // float64: the fraction of names that the AliveDelegate rejects
 	rejectsMerges atomic.Bool
 	checked       checkState
 }
@@ -70,7 +71,8 @@ func newSimulation(p *Plan, log io.Writer) *simulation {
 	return w
 }
 
-// lock is a mutex that, unlike sync.Mutex, lets virtual time advance while a goroutine waits for it.
+// lock is a mutex that, unlike sync.Mutex, lets virtual time advance while a goroutine waits for
+// it.
 type lock chan struct{}
 
 // acquire takes the lock and returns the function that releases it.
@@ -84,8 +86,8 @@ func nameOf(number int) string { return fmt.Sprintf("n%d", number) }
 // unwrap returns the Memberlist of a process, or nil if the process runs v0.7.0.
 func unwrap(p *process) *memberlist.Memberlist { return ours.Unwrap(p.Node) }
 
-// start starts a node, at a new address if addr is the zero value, and joins it to the cluster in the
-// background. The caller holds the slot's lock.
+// start starts a node, at a new address if addr is the zero value, and joins it to the cluster in
+// the background. The caller holds the slot's lock.
 func (w *simulation) start(number int, addr netip.AddrPort, seed uint64) {
 	p, err := w.Start(number, addr, w.configure)
 	if err != nil {
@@ -151,8 +153,9 @@ func (a *app) wait() {
 	time.Sleep(time.Duration(a.delay.Load()))
 }
 
-// join makes one attempt to join up to three nodes that have joined the cluster, and reports whether
-// it succeeded. If there are none, the first running node founds the cluster and the rest contact it.
+// join makes one attempt to join up to three nodes that have joined the cluster, and reports
+// whether it succeeded. If there are none, the first running node founds the cluster and the rest
+// contact it.
 func (w *simulation) join(p *process, rng *rand.Rand) bool {
 	running := w.Running()
 	var addrs []string
@@ -182,7 +185,7 @@ func (w *simulation) kill(number int) {
 	}
 	p.App.delay.Store(0)
 	p.App.End()
-	w.recordIncarnation(p) // peers are checked against it while Shutdown is still running
+	w.recordIncarnation(p) // peers are checked against this value while Shutdown is running
 	w.Kill(number)
 	w.recordIncarnation(p)
 	w.dump(p)
@@ -201,7 +204,7 @@ func (w *simulation) markChanged(number int) {
 	w.slots[number].changedAt = time.Now()
 }
 
-// number returns the node that a fault refers to.
+// number maps a fault's A or B to a node number.
 func (w *simulation) number(drawn uint32) int { return int(drawn % uint32(w.plan.Nodes)) }
 
 // target returns the process that a fault refers to, or nil if it is not running.
@@ -212,7 +215,7 @@ func (w *simulation) target(drawn uint32) *process {
 	return nil
 }
 
-// close stops all nodes, which writes their logs, and the network. No fault may be active.
+// close stops all nodes, dumps their logs and closes the network. No fault may be active.
 func (w *simulation) close() {
 	for number := range w.slots {
 		w.kill(number)

@@ -1,5 +1,7 @@
 package worse
 
+// This file makes and times the API calls of a scenario.
+
 import (
 	"fmt"
 	"slices"
@@ -7,8 +9,9 @@ import (
 	"time"
 )
 
-// callNext makes a call to the next node. If that one has a fault, the call does not count: it fails with both libraries, and the
-// one with which it fails sooner would make more of them.
+// callNext makes a call that targets the next running node. The call does not count if that node
+// has had a fault: it fails with both libraries, and the library that fails sooner would make more
+// such calls.
 func (w *simulation) callNext(number int, kind string, f func(name string) error) {
 	all := w.Running()
 	i := slices.IndexFunc(all, func(p *process) bool { return p.Number == number })
@@ -19,7 +22,7 @@ func (w *simulation) callNext(number int, kind string, f func(name string) error
 	w.call(number, kind, func() error { return f(to.Name) })
 }
 
-// call records how long a call took, and whether it returned an error.
+// call runs f and records how long it took and whether it returned an error.
 func (w *simulation) call(number int, kind string, f func() error) {
 	start := w.Net.Now()
 	err := f()
@@ -35,7 +38,7 @@ func (w *simulation) call(number int, kind string, f func() error) {
 	}
 }
 
-// recordCalls notes the longest time of each kind of call, and the share that returned an error.
+// recordCalls records the longest duration and the error rate of each kind of call.
 func (w *simulation) recordCalls() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -45,7 +48,8 @@ func (w *simulation) recordCalls() {
 	}
 }
 
-// repeatCalls starts the calls that the program repeats, on all nodes. They end with the returned function.
+// repeatCalls starts the scenario's periodic calls on all nodes, and returns a function that stops
+// them.
 func (w *simulation) repeatCalls() (end func()) {
 	var ends []func()
 	repeat := func(setting string, packets int64, f func(*process)) {
@@ -78,8 +82,8 @@ func (w *simulation) repeatCalls() (end func()) {
 	}
 }
 
-// repeatUpdates lets one node after the other change its metadata. None waits for the call before it, or there would be more
-// changes with the library whose calls return sooner.
+// repeatUpdates changes the metadata of one node after another. An update does not wait for the
+// previous call, because the library whose calls return sooner would otherwise make more changes.
 func (w *simulation) repeatUpdates() (end func()) {
 	var calls sync.WaitGroup
 	turn := 0
@@ -92,7 +96,7 @@ func (w *simulation) repeatUpdates() (end func()) {
 	return func() { stop(); calls.Wait() }
 }
 
-// every repeats something until the returned function is called.
+// every calls f repeatedly, with d between calls, until the returned function is called.
 func (w *simulation) every(d time.Duration, f func()) (end func()) {
 	if d <= 0 {
 		return func() {}
@@ -112,24 +116,25 @@ func (w *simulation) every(d time.Duration, f func()) (end func()) {
 	return func() { close(done); <-ended }
 }
 
-// update lets a node change its metadata.
+// update changes a node's metadata.
 func (w *simulation) update(p *process, timeout time.Duration) {
 	p.App.setMetadata(fmt.Sprintf("%.3f", w.Net.Now().Seconds()))
 	w.call(p.Number, "UpdateNode", func() error { return p.Update(timeout) })
 }
 
-// The kinds of messages to one node.
+// The kinds of direct messages.
 const (
 	kindReliable    = "SendReliable"
 	kindBestEffort  = "SendBestEffort"
 	kindBeforeLeave = "farewell" // SendBestEffort just before Leave
 )
 
-// flood lets all other nodes send messages to the first one, at the same moment.
+// flood makes all other nodes send count messages to the first node simultaneously.
 func (w *simulation) flood(kind string, count int) {
 	var sending sync.WaitGroup
 	for _, p := range w.Running()[1:] {
-		if s := w.slot(p.Number); s.impaired || s.faulty { // one that has just been started again does not know the receiver yet
+		// A node that has just restarted does not know the receiver yet.
+		if s := w.slot(p.Number); s.impaired || s.faulty {
 			continue
 		}
 		for range count {
@@ -148,8 +153,8 @@ func (w *simulation) flood(kind string, count int) {
 	sending.Wait()
 }
 
-// numAppSends returns how many packets and streams the program has asked for itself. They are more if its nodes are back
-// sooner, or its calls return sooner.
+// numAppSends returns the number of packets and streams that the application itself requested. The
+// number is higher if the nodes recover sooner or the calls return sooner.
 func (w *simulation) numAppSends() int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -162,7 +167,7 @@ func (w *simulation) numBeforeLeave() int {
 	return w.arrived[kindBeforeLeave]
 }
 
-// recordArrivals notes how many of the messages to one node have arrived.
+// recordArrivals records the percentages of direct messages that arrived and that were lost.
 func (w *simulation) recordArrivals() {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -1,5 +1,8 @@
 package worse
 
+// This file compares the libraries over repeated runs, shrinks findings, and applies the known
+// differences.
+
 import (
 	"cmp"
 	"fmt"
@@ -8,14 +11,14 @@ import (
 	"strings"
 )
 
-// PairRunner runs a program with both libraries and a seed.
+// PairRunner runs a scenario with both libraries and the same seed.
 type PairRunner func(p Scenario, seed uint64) (ours, theirs Outcome, err error)
 
-// A Finding is a figure of a program that is worse with this library.
+// A Finding is a metric that is worse with this library in a scenario.
 type Finding struct {
 	Scenario     Scenario
 	Metric       Metric
-	Ours, Theirs []float64 // of each run
+	Ours, Theirs []float64 // the value in each run
 }
 
 func (f Finding) String() string {
@@ -30,10 +33,12 @@ func list(values []float64) string {
 	return strings.Join(texts, " ")
 }
 
-// repeats is in how many runs in a row this library has to be worse. Two runs agree by chance too often.
+// repeats is the number of consecutive runs in which this library must be worse. Two runs agree by
+// chance too often.
 const repeats = 3
 
-// Compare returns those figures that are worse in each of the repeated runs. It stops as soon as none is left.
+// Compare returns the metrics that are worse in every one of the repeated runs. It stops early when
+// no candidate remains.
 func Compare(p Scenario, seed uint64, among []Metric, run PairRunner) ([]Finding, error) {
 	var found []Finding
 	for _, f := range among {
@@ -57,8 +62,8 @@ func Compare(p Scenario, seed uint64, among []Metric, run PairRunner) ([]Finding
 	return found, nil
 }
 
-// Confirm reports whether a figure is also worse in the mean of many runs. Some are about a single message, and worse in every
-// third run by chance.
+// Confirm reports whether a metric is also worse in the mean of many runs. Some metrics depend on a
+// single message, and are worse by chance in one run out of three.
 func Confirm(f Finding, seed uint64, run PairRunner) bool {
 	const runs = 4 * repeats
 	var sums, counts [2]Outcome
@@ -68,7 +73,7 @@ func Confirm(f Finding, seed uint64, run PairRunner) bool {
 	for i := range uint64(runs) {
 		ours, theirs, err := run(f.Scenario, seed+i)
 		if err != nil {
-			return true // nothing speaks against it
+			return true // a failed run does not refute the finding
 		}
 		ours.AlignDelays(theirs)
 		for side, outcome := range []Outcome{ours, theirs} {
@@ -86,7 +91,8 @@ func Confirm(f Finding, seed uint64, run PairRunner) bool {
 	return f.Metric.Worse(sums[0], sums[1])
 }
 
-// FindRare reports whether a figure is worse now and then, and hardly ever better. The finding has the runs in which it was worse.
+// FindRare reports whether a metric is occasionally worse and almost never better. The finding
+// holds the runs in which it was worse.
 func FindRare(p Scenario, f Metric, seed uint64, run PairRunner) (Finding, bool) {
 	const runs, least, times = 40, 3, 4
 	found, better := Finding{Scenario: p, Metric: f}, 0
@@ -100,14 +106,14 @@ func FindRare(p Scenario, f Metric, seed uint64, run PairRunner) (Finding, bool)
 		case f.Worse(theirs, ours):
 			better++
 		}
-		if int(runs-1-i)+len(found.Ours) < least+times*better { // it cannot become so
+		if int(runs-1-i)+len(found.Ours) < least+times*better { // the remaining runs cannot suffice
 			return found, false
 		}
 	}
 	return found, true
 }
 
-// ShrinkRare leaves out one setting after the other, as long as [Seldom] finds the figure.
+// ShrinkRare removes one setting at a time for as long as [FindRare] still reports the metric.
 func ShrinkRare(f Finding, seed uint64, run PairRunner) Finding {
 	for i := len(f.Scenario) - 1; i >= 0; i-- {
 		if shorter, is := FindRare(slices.Delete(slices.Clone(f.Scenario), i, i+1), f.Metric, seed, run); is {
@@ -117,8 +123,8 @@ func ShrinkRare(f Finding, seed uint64, run PairRunner) Finding {
 	return f
 }
 
-// Shrink returns the finding with the fewest settings with which the figure is still worse. It tries each one alone,
-// and then leaves out one after the other.
+// Shrink returns the finding with the fewest settings for which the metric is still worse. It first
+// tries each setting alone, and then removes one setting at a time.
 func Shrink(f Finding, seed uint64, run PairRunner) Finding {
 	try := func(p Scenario) bool {
 		seed += repeats
@@ -145,12 +151,13 @@ func Shrink(f Finding, seed uint64, run PairRunner) Finding {
 	return f
 }
 
-// A Difference is known: a figure of the programs with certain settings is worse, by at most so much.
+// A Difference is a known regression: in scenarios with certain settings, a metric is worse by up
+// to a limit.
 type Difference struct {
-	Scenario Scenario // a value * stands for any
-	Metric   string   // with a * at its end, all that begin so
+	Scenario Scenario // the value * matches any value
+	Metric   string   // a trailing * matches all metrics with that prefix
 	Limit    float64
-	Factor   bool // Most is one, and is written with an x behind it
+	Factor   bool // Limit is a ratio, written with the suffix x
 }
 
 func (d Difference) matches(f Metric) bool {
@@ -158,10 +165,11 @@ func (d Difference) matches(f Metric) bool {
 	return f.Name == d.Metric || several && strings.HasPrefix(f.Name, begin)
 }
 
-// KnownDifferences are the differences that have a reason.
+// KnownDifferences are the differences that have an accepted reason.
 type KnownDifferences []Difference
 
-// ReadKnown reads a difference from each line: settings, figure and limit, with a | between them. A # begins a comment.
+// ReadKnown parses one difference per line, in the form "settings | metric | limit". A # starts a
+// comment.
 func ReadKnown(text string) (KnownDifferences, error) {
 	var known KnownDifferences
 	for line := range strings.Lines(text) {
@@ -170,11 +178,11 @@ func ReadKnown(text string) (KnownDifferences, error) {
 		}
 		parts := strings.Split(line, "|")
 		if len(parts) != 3 {
-			return nil, fmt.Errorf("worse: %q is not settings | figure | limit", line)
+			return nil, fmt.Errorf("worse: %q is not settings | metric | limit", line)
 		}
 		d := Difference{Metric: strings.TrimSpace(parts[1])}
 		if !slices.ContainsFunc(Metrics, d.matches) {
-			return nil, fmt.Errorf("worse: there is no figure %q", d.Metric)
+			return nil, fmt.Errorf("worse: unknown metric %q", d.Metric)
 		}
 		var badScenario, badLimit error
 		d.Scenario, badScenario = Parse(parts[0])
@@ -189,9 +197,10 @@ func ReadKnown(text string) (KnownDifferences, error) {
 	return known, nil
 }
 
-// MetricsOf returns the figures by which to judge a program. Those that are known to be worse count above their limit.
+// MetricsOf returns the metrics by which to judge a scenario. A metric with a known difference
+// counts only beyond that difference's limit.
 func (k KnownDifferences) MetricsOf(p Scenario) []Metric {
-	if p.Get("GossipNodes") == "0" { // either turns gossip off
+	if p.Get("GossipNodes") == "0" { // both settings turn gossip off
 		p = append(slices.Clone(p), "GossipInterval=0s")
 	}
 	metrics := slices.Clone(Metrics)
@@ -209,8 +218,9 @@ func (k KnownDifferences) MetricsOf(p Scenario) []Metric {
 	return metrics
 }
 
-// Without leaves settings out of a program until it has all those of none of the others. So a search finds each thing
-// once, and other things are not hidden behind it.
+// Without removes settings from a scenario until it no longer contains all the settings of any of
+// the others. A search therefore reports each finding once, and known findings do not mask new
+// ones.
 func (p Scenario) Without(others []Scenario) Scenario {
 	for _, other := range others {
 		if p.has(other) {

@@ -1,8 +1,9 @@
-// Package worse searches for programs that are better off with v0.7.0.
+// Package worse searches for scenarios in which v0.7.0 does better than this library.
 //
-// The other comparisons run programs that somebody thought of. Here a seed chooses the [Program]: the number of nodes,
-// the configuration, how the Delegate behaves, what the transport does, the calls, and a few faults. [Run] lets it live
-// with one of the libraries, on a simulated network in virtual time, and measures what a user would notice, the
-// [Figures]. If one is worse with this library in three runs in a row, [Shrink] looks for the fewest settings with which
-// it still is.
+// The other comparisons run scenarios that were designed in advance. Here a seed chooses the
+// [Scenario]: the number of nodes, the configuration, the behavior of the Delegate and the
+// transport, the API calls, and a few faults. [Job.Run] runs it with one library on a simulated
+// network in virtual time, and measures the [Metrics] that a user would notice. If a metric is
+// worse with this library in three consecutive runs, [Shrink] looks for the fewest settings that
+// reproduce the difference.
 package worse

@@ -1,6 +1,6 @@
 package worse
 
-// This file schedules the faults that the settings of a program select.
+// This file schedules the faults that a scenario's settings select.
 
 import (
 	"bytes"
@@ -13,7 +13,7 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/simnet"
 )
 
-// startFaults starts the faults of a program with n nodes. Most of them hit the last node.
+// startFaults starts the faults of a scenario with n nodes. Most of them hit the last node.
 func (w *simulation) startFaults(n int) {
 	p := w.scenario
 	if p.Get("rotate") != "" {
@@ -34,7 +34,7 @@ func (w *simulation) startFaults(n int) {
 	for number := max(n/2, 2); number < n; number++ {
 		w.startFault(number, "split", func() fault { return w.Separate(2, number) })
 	}
-	if p.Get("swap") != "" { // this node will get the address that is blocked
+	if p.Get("swap") != "" { // this node will take over the blocked address
 		w.startFault(n-2, "blocked", func() fault { return func() {} })
 	}
 	if p.Get("twin") != "" {
@@ -50,15 +50,15 @@ func (w *simulation) startFaults(n int) {
 
 type fault = cluster.Fault
 
-// blocked has the traffic that each value of the setting "blocked" drops.
+// blocked maps each value of the "blocked" setting to the traffic that it drops.
 var blocked = map[string]func(packet []byte) bool{
 	"packets": func(packet []byte) bool { return packet != nil },
 	"streams": func(packet []byte) bool { return packet == nil },
 	"long":    func(packet []byte) bool { return len(packet) > 1000 },
 }
 
-// startFault begins a network fault of a node if the program has the setting. The fault lasts for the
-// value of the setting if that is a duration.
+// startFault begins a network fault of a node if the scenario has the setting. The fault lasts for
+// the setting's value if that is a duration, and otherwise for maxFaultDuration.
 func (w *simulation) startFault(number int, setting string, begin func() fault) {
 	value := w.scenario.Get(setting)
 	if value == "" {
@@ -78,12 +78,12 @@ func (w *simulation) startFault(number int, setting string, begin func() fault) 
 	})
 }
 
-// setImpaired records whether a node has a fault now.
+// setImpaired records whether a node currently has a fault.
 func (w *simulation) setImpaired(number int, impaired bool) {
 	w.mark(number, func(s *slot) { s.impaired, s.disrupted = impaired, true })
 }
 
-// restarts stops nodes and starts them again, in each way that the program selects.
+// restarts stops and restarts nodes in each of the ways that the scenario selects.
 func (w *simulation) restarts(n int) {
 	w.restartThrice(n-1, "returns", w.leave, true)
 	w.restartThrice(n-1, "restarts", w.crash, true)
@@ -106,7 +106,8 @@ func (w *simulation) restarts(n int) {
 
 func (w *simulation) crash(number int) { w.kill(number, false) }
 
-// restartThrice restarts a node three times if the program has the setting, which is the downtime.
+// restartThrice restarts a node three times if the scenario has the setting, whose value is the
+// downtime.
 func (w *simulation) restartThrice(number int, setting string, stop func(number int), sameAddr bool) {
 	if w.scenario.Get(setting) == "" {
 		return
@@ -135,8 +136,8 @@ func (w *simulation) rejoin(number int, addr netip.AddrPort) {
 	w.join(number, 0)
 }
 
-// restartTogether crashes the nodes from number first on, and starts each at its entry of addrs after
-// the downtime in a setting.
+// restartTogether crashes the nodes numbered first and above. After the downtime given by a
+// setting, it starts each node at its entry in addrs.
 func (w *simulation) restartTogether(setting string, first int, addrs []netip.AddrPort) {
 	for number := first; number < len(addrs); number++ {
 		w.setImpaired(number, true)
@@ -149,7 +150,8 @@ func (w *simulation) restartTogether(setting string, first int, addrs []netip.Ad
 	}
 }
 
-// restartRolling is a rolling restart: each node but the first leaves and returns at a new address.
+// restartRolling performs a rolling restart: each node but the first leaves and returns at a new
+// address.
 func (w *simulation) restartRolling(n int) {
 	deadline := w.Net.Now() + maxFaultDuration
 	for number := 1; number < n && w.Net.Now() < deadline; number++ {

@@ -1,5 +1,7 @@
 package worse
 
+// This file defines the metrics, and when a metric counts as worse.
+
 import (
 	"fmt"
 	"slices"
@@ -7,18 +9,18 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/report"
 )
 
-// A Figure is something that a user would notice.
+// A Metric is a measurement that a user would notice.
 type Metric struct {
 	Name           string
-	MinDiff        float64 // a smaller difference does not matter
-	MinRatio       float64 // nor a smaller factor, if that is more than a third
-	HigherIsBetter bool    // more is better
-	Cost           bool    // it is a price, and no result
-	Harm           bool    // it is mostly 0, and counts also if it is worse in few runs
+	MinDiff        float64 // smaller differences are ignored
+	MinRatio       float64 // smaller ratios are ignored, as are all up to 4/3
+	HigherIsBetter bool    // by default, lower is better
+	Cost           bool    // measures resource use rather than a result
+	Harm           bool    // usually 0, so it counts even if it is worse in few runs
 }
 
-// Metrics are all that a run measures. One that a program does not have, such as a share of messages that it does not
-// send, is left out.
+// Metrics lists everything that a run measures. A run omits the metrics that do not apply to its
+// scenario, such as the delivery rate of messages that it does not send.
 var Metrics = []Metric{
 	{Name: "could not be created", MinDiff: 0.5},
 	startupTime,
@@ -77,33 +79,35 @@ var Metrics = []Metric{
 	{Name: "Shutdown: errors, %", MinDiff: 5},
 }
 
-// These show whether there was a cluster, and whether it held together while its costs were measured.
+// These metrics show whether the cluster formed, and whether it held together while its costs were
+// measured.
 var (
 	startupTime  = Metric{Name: "start: until all see all, s", MinDiff: 1}
 	recoveryTime = Metric{Name: "after the faults: until all see all, s", MinDiff: 3}
 	wrongEntries = Metric{Name: "wrong entries after the faults, %", MinDiff: 2, Harm: true}
-	unseenJoins  = Metric{Name: "visits: not seen by all 2 s after Join, %", MinDiff: 90} // hardly anybody can join
+	// A difference of this size means that almost no node can join.
+	unseenJoins = Metric{Name: "visits: not seen by all 2 s after Join, %", MinDiff: 90}
 )
 
-// How many broadcasts are heard, and when.
+// These metrics show how many broadcasts are delivered, and how quickly.
 var (
 	deliveryRate = Metric{Name: "broadcasts: heard, %", MinDiff: 3, HigherIsBetter: true}
 	medianDelay  = Metric{Name: "broadcasts: until heard, median, s", MinDiff: 0.5}
 	p95Delay     = Metric{Name: "broadcasts: until heard, 95 %, s", MinDiff: 1}
 )
 
-// Outcome has the figures of a run, by their names.
+// Outcome holds the metrics of a run by name.
 type Outcome map[string]float64
 
-// record adds a figure.
+// record stores the value of a metric, which must be listed in Metrics.
 func (o Outcome) record(name string, value float64) {
 	if !slices.ContainsFunc(Metrics, func(f Metric) bool { return f.Name == name }) {
-		panic(fmt.Sprintf("worse: there is no figure %q", name))
+		panic(fmt.Sprintf("worse: unknown metric %q", name))
 	}
 	o[name] = value
 }
 
-// recordDelays notes after which time each percent of the broadcasts that were heard had come.
+// recordDelays records every percentile of the delays of the delivered broadcasts.
 func (o Outcome) recordDelays(delays []float64) {
 	for percent := range 101 {
 		o[delayOf(float64(percent))] = report.Quantile(delays, float64(percent)/100)
@@ -113,27 +117,29 @@ func (o Outcome) recordDelays(delays []float64) {
 
 func delayOf(percent float64) string { return fmt.Sprintf("delay of %.0f %%", percent) }
 
-// useDelays sets the figures for the fastest part of the broadcasts that were heard.
+// useDelays sets the delay metrics from the fastest fraction part of the delivered broadcasts.
 func (o Outcome) useDelays(part float64) {
 	o[medianDelay.Name], o[p95Delay.Name] = o[delayOf(50*part)], o[delayOf(95*part)]
 }
 
-// AlignDelays makes the delays of this outcome those of as many broadcasts as were heard in another one, if that has fewer. To hear
-// a broadcast late is not worse than to miss it.
+// AlignDelays restricts the delay metrics to as many broadcasts as the other outcome delivered, if
+// it delivered fewer. Delivering a broadcast late is not worse than missing it.
 func (o Outcome) AlignDelays(other Outcome) {
 	if here, there := o[deliveryRate.Name], other[deliveryRate.Name]; here > there && there > 0 {
 		o.useDelays(there / here)
 	}
 }
 
-// Worse reports whether the figure of this library is worse than that of v0.7.0 by more than a third, and by more than
-// its floor. A cluster that has fallen apart costs nothing, so costs do not count if only v0.7.0 has let that happen.
+// Worse reports whether this library's value is worse than v0.7.0's by more than a third, or
+// MinRatio if that is higher, and by more than MinDiff. A cluster that has fallen apart costs
+// nothing, so costs do not count if only the v0.7.0 cluster fell apart.
 func (f Metric) Worse(ours, theirs Outcome) bool {
 	a, hereToo := ours[f.Name]
 	b, thereToo := theirs[f.Name]
 	times := max(f.MinRatio, 4.0/3)
 	switch {
-	case min(ours[startupTime.Name], theirs[startupTime.Name]) >= startupTimeout.Seconds(): // the program works with neither
+	// The scenario does not work with either library.
+	case min(ours[startupTime.Name], theirs[startupTime.Name]) >= startupTimeout.Seconds():
 		return false
 	case !hereToo || !thereToo, f.Cost && (recoveryTime.Worse(theirs, ours) || wrongEntries.Worse(theirs, ours) || unseenJoins.Worse(theirs, ours)):
 		return false

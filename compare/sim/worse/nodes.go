@@ -1,5 +1,7 @@
 package worse
 
+// This file configures, starts, joins and stops the nodes of a scenario.
+
 import (
 	"cmp"
 	"errors"
@@ -34,7 +36,7 @@ func (w *simulation) newAddr() netip.AddrPort {
 	return addr
 }
 
-// configure gives a process the application, the transport and the configuration of the program.
+// configure gives a process the scenario's application, transport and configuration.
 func (w *simulation) configure(proc *process, o *node.Options) {
 	p := w.scenario
 	a := &app{
@@ -77,7 +79,8 @@ func (w *simulation) configure(proc *process, o *node.Options) {
 	}
 }
 
-// configureEndpoint gives an endpoint the transport and the gateway of the program.
+// configureEndpoint applies the scenario's transport behavior and address translation to an
+// endpoint.
 func (w *simulation) configureEndpoint(e *simnet.Endpoint, a *app) {
 	e.BeforeSend(func(to string) error {
 		a.delay("write")
@@ -107,7 +110,8 @@ func secondAddr(addr netip.AddrPort) netip.AddrPort {
 	return netip.AddrPortFrom(netip.AddrFrom4(ip), addr.Port())
 }
 
-// dial is what a transport does that needs a connection for a packet. It keeps its connections.
+// dial simulates a transport that needs a connection to send a packet, and keeps its connections
+// open.
 func (w *simulation) dial(to string) error {
 	dial := w.scenario.duration("dial")
 	if dial == 0 {
@@ -126,7 +130,7 @@ func (w *simulation) dial(to string) error {
 	return errNoRoute
 }
 
-// join lets a node join through another one.
+// join joins a node through another node.
 func (w *simulation) join(number, through int) {
 	n, restarted := w.Node(number), w.slot(number).disrupted
 	if n == nil || !w.Process(through).IsMember() {
@@ -140,7 +144,9 @@ func (w *simulation) join(number, through int) {
 		addr = nameOf(through) + "/" + addr
 	}
 	addrs := []string{addr}
-	if w.scenario.Get("contacts") == "dead" && !restarted { // or the clusters would differ in size for as long as the calls differ
+	// Restarted nodes skip the dead addresses. Otherwise the two libraries' clusters would differ
+	// in size for as long as their Join calls differ in duration.
+	if w.scenario.Get("contacts") == "dead" && !restarted {
 		addrs = []string{"10.9.9.8:7946", "10.9.9.9:7946", addr}
 	}
 	w.call(number, "Join", func() error {
@@ -170,7 +176,8 @@ func (w *simulation) leave(number int) {
 	w.mark(number, func(s *slot) { s.disrupted = true })
 	p, timeout := w.Process(number), cmp.Or(w.scenario.duration("patience"), 5*time.Second)
 	w.call(number, "Leave", func() error { return w.Leave(number, timeout) })
-	if timeout < time.Second { // an application in such a hurry does not wait for Shutdown either
+	// An application with such a short timeout does not wait for Shutdown either.
+	if timeout < time.Second {
 		p.Endpoint.Close()
 	}
 	w.call(number, "Shutdown", p.Shutdown)

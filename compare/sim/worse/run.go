@@ -1,5 +1,7 @@
 package worse
 
+// This file runs the phases of a scenario and records their metrics.
+
 import (
 	"fmt"
 	"io"
@@ -15,16 +17,16 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/report"
 )
 
-// A Job is one run of a program.
+// A Job is one run of a scenario.
 type Job struct {
 	Scenario Scenario `json:"program"`
 	Theirs   bool     `json:"theirs"`
 	Seed     uint64   `json:"seed"`
 }
 
-// Run lets a program live with a library: the nodes start, send broadcasts while the program makes its calls and has
-// its faults, and then one joins, changes, leaves, and dies. Run must be called in a synctest bubble, and calls tell
-// before that has ended. log may be nil.
+// Run runs a scenario with one library. The nodes start and send broadcasts while the scenario's
+// calls and faults take place; then single nodes join, update, leave and crash. Run must be called
+// in a synctest bubble, and calls deliver before the bubble ends. log may be nil.
 func (j Job) Run(log io.Writer, deliver func(Outcome)) {
 	w := newSimulation(j, log)
 	began := report.ProcessTime()
@@ -59,16 +61,18 @@ func (w *simulation) runPhases() error {
 	return nil
 }
 
-// sleepRandom waits for a time that differs between seeds, so that what follows falls into another moment of all periods.
+// sleepRandom sleeps for least plus a seed-dependent time of up to more, so that the next step
+// falls at a different phase of all periodic tasks.
 func (w *simulation) sleepRandom(least, more time.Duration) {
 	time.Sleep(least + time.Duration(w.random.Int64N(int64(more))))
 }
 
-// form starts the nodes.
+// form starts the nodes and joins them as the "start" setting selects.
 func (w *simulation) form(n int) error {
 	how := w.scenario.Get("start")
 	for i := range n {
-		w.sleepRandom(0, 500*time.Millisecond) // or all nodes of v0.7.0 would gossip and probe in the same nanosecond
+		// Otherwise all v0.7.0 nodes would gossip and probe in the same nanosecond.
+		w.sleepRandom(0, 500*time.Millisecond)
 		if err := w.start(i, netip.AddrPort{}); err != nil {
 			return err
 		}
@@ -88,12 +92,12 @@ func (w *simulation) form(n int) error {
 }
 
 const (
-	startupTimeout    = 90 * time.Second // this long the nodes may take to find each other
-	broadcastDuration = 20 * time.Second // this long the nodes send broadcasts
-	maxFaultDuration  = 40 * time.Second // and this long at most a fault lasts
+	startupTimeout    = 90 * time.Second // time allowed for the initial convergence
+	broadcastDuration = 20 * time.Second // how long the nodes send broadcasts
+	maxFaultDuration  = 40 * time.Second // how long a fault lasts at most
 )
 
-// runWorkload lets the nodes send broadcasts, with the repeated calls and the faults of the program.
+// runWorkload sends broadcasts while the scenario's periodic calls and faults take place.
 func (w *simulation) runWorkload(n int) {
 	end := w.repeatCalls()
 	before, states, began := w.Net.Traffic(), w.states.Load(), w.Net.Now()
@@ -101,7 +105,8 @@ func (w *simulation) runWorkload(n int) {
 	w.sleepRandom(0, 2*time.Second)
 	sent := w.broadcast(n)
 	time.Sleep(began + max(maxFaultDuration+20*time.Second, w.sendingTime(sent)) - w.Net.Now())
-	deadline := w.Net.Now() + time.Second // the same for both libraries, however long healing takes
+	// The deadline is the same for both libraries, however long recovery takes.
+	deadline := w.Net.Now() + time.Second
 	w.restarting.Wait()
 	w.record("after the faults: until all see all, s", until(time.Minute, w.Views.Converged))
 	end()
@@ -114,13 +119,14 @@ func (w *simulation) runWorkload(n int) {
 	w.record("wrong entries after the faults, %", w.wrongShare())
 	w.record("goroutines per node", float64(runtime.NumGoroutine())/float64(n))
 	w.record("memory per node, KB", report.HeapInUse()/1024/float64(n))
-	time.Sleep(time.Second) // what was sent last is still on its way
+	time.Sleep(time.Second) // the last messages are still in flight
 	w.recordDeliveries(sent, deadline)
 	w.recordArrivals()
 }
 
-// sendingTime returns how long a node takes to send all broadcasts with one packet at a time and the WAN preset, up to a limit. If
-// costs were counted for a shorter time, a library would seem cheap that has not finished.
+// sendingTime returns how long a node needs to send all broadcasts, one packet at a time with the
+// WAN preset, up to a limit. If costs were measured over a shorter time, a library that has not
+// finished would appear cheap.
 func (w *simulation) sendingTime(sent []message) time.Duration {
 	const packetsPerSecond, payloadSize, longest = 8, 1390, 5 * time.Minute
 	packets, copies := 0.0, float64(4*len(fmt.Sprint(w.count())))
@@ -136,7 +142,7 @@ type message struct {
 	at   time.Duration
 }
 
-// broadcast sends messages, from one node after the other.
+// broadcast sends the scenario's broadcasts from the senders in turn.
 func (w *simulation) broadcast(n int) (sent []message) {
 	if !w.scenario.hasDelegate() {
 		return nil
@@ -161,13 +167,16 @@ func (w *simulation) broadcast(n int) (sent []message) {
 		}
 		if (i+1)%burst == 0 {
 			pause := time.Duration(float64(time.Second) * max(1/rate, float64(burst)/30))
-			w.sleepRandom(pause*3/4, pause/2) // or the program may be in step with the rounds of v0.7.0, which have no jitter
+			// The jitter keeps the application out of step with v0.7.0's gossip rounds, which have
+			// none.
+			w.sleepRandom(pause*3/4, pause/2)
 		}
 	}
 	return sent
 }
 
-// recordDeliveries notes how many of the broadcasts the others have heard, and when. Nodes that had a fault do not count.
+// recordDeliveries records how many broadcasts the other nodes received, and how quickly. Nodes
+// that had a fault do not count.
 func (w *simulation) recordDeliveries(sent []message, by time.Duration) {
 	sent = slices.DeleteFunc(sent, func(m message) bool {
 		sender, _, _ := strings.Cut(m.text, " ")
@@ -215,8 +224,8 @@ func (w *simulation) recordDeliveries(sent []message, by time.Duration) {
 	}
 }
 
-// changeMembership lets a node join, another one change its metadata, and a third one leave. Those that come and go say something
-// just before and after.
+// changeMembership makes one node join, another change its metadata, and a third leave. The joining
+// node broadcasts just before and after Join, and the leaving node just before Leave.
 func (w *simulation) changeMembership(n int) error {
 	w.awaitEvents()
 	if err := w.start(n, netip.AddrPort{}); err != nil {
@@ -247,14 +256,15 @@ func (w *simulation) changeMembership(n int) error {
 	return nil
 }
 
-// broadcastWord broadcasts a word of a node.
+// broadcastWord broadcasts a word from a node.
 func (w *simulation) broadcastWord(number int, word string) {
 	if w.scenario.hasDelegate() {
 		w.Process(number).App.send(nameOf(number) + " " + word)
 	}
 }
 
-// countReceivers returns how many of the others have heard a word of a node.
+// countReceivers returns how many other running nodes have received a node's word, and how many
+// there are.
 func (w *simulation) countReceivers(number int, word string) (received, others int) {
 	for _, p := range w.Running() {
 		if p.Number == number {
@@ -268,15 +278,15 @@ func (w *simulation) countReceivers(number int, word string) (received, others i
 	return received, others
 }
 
-// recordWord notes the share of the others that have heard it.
+// recordWord records the percentage of other nodes that have received a node's word.
 func (w *simulation) recordWord(number int, word, call string) {
 	if received, others := w.countReceivers(number, word); w.scenario.hasDelegate() {
 		w.record("broadcast just "+word+" "+call+": heard by, %", 100*float64(received)/float64(others))
 	}
 }
 
-// runVisits lets many nodes come and go, one after the other, and says something just after Join and just before Leave. So it
-// finds what goes wrong only now and then.
+// runVisits makes many short-lived nodes join and leave, one at a time. Each broadcasts just after
+// Join and just before Leave. The repetition exposes failures that occur only occasionally.
 func (w *simulation) runVisits(first int) error {
 	visits, short := w.scenario.numVisits(), w.scenario.Get("stay") != ""
 	undelivered, unseen := map[string]int{}, map[string]int{}
@@ -306,7 +316,7 @@ func (w *simulation) runVisits(first int) error {
 		time.Sleep(2 * time.Second)
 		look(number, "before")
 		if short {
-			w.sleepRandom(0, time.Second) // or all visits fall into the same moment of a round
+			w.sleepRandom(0, time.Second) // otherwise all visits fall at the same phase of a round
 		}
 	}
 	if visits > 0 {
@@ -321,7 +331,8 @@ func (w *simulation) runVisits(first int) error {
 	return nil
 }
 
-// crashAndLeave lets one process and one machine die, and then many, if the program says so. The rest leaves.
+// crashAndLeave kills one process and one machine, and then many machines if the scenario has the
+// "crash" setting. The remaining nodes leave.
 func (w *simulation) crashAndLeave(n int) {
 	w.awaitEvents()
 	w.recordDetection("killed process: until all see it, s", n, false)
@@ -333,7 +344,8 @@ func (w *simulation) crashAndLeave(n int) {
 		if w.scenario.Get("crash") == "half" {
 			rest = (len(all) + 1) / 2
 		}
-		known := w.Views.Converged() // who has lost a member before need not notice its death
+		// A node that has already lost a member would not have to detect its failure.
+		known := w.Views.Converged()
 		for _, p := range all[rest:] {
 			w.kill(p.Number, true)
 		}
@@ -359,12 +371,14 @@ func (w *simulation) crashAndLeave(n int) {
 	w.record("Leave of all at once: longest call, s", (w.Net.Now() - began).Seconds())
 }
 
-// awaitEvents waits until all events have been read, so that what is measured next does not wait behind them.
+// awaitEvents waits until the applications have handled all events, so that the next measurement
+// does not queue behind them.
 func (w *simulation) awaitEvents() {
 	until(15*time.Minute, func() bool { return w.unread.Load() == 0 })
 }
 
-// recordDetection kills a node and notes how long the others take to see it, if they all had seen the node.
+// recordDetection kills a node and records how long its peers take to detect the failure, provided
+// that all of them listed the node.
 func (w *simulation) recordDetection(metric string, number int, machine bool) {
 	known := w.Node(number) != nil && w.Views.Agree(number)
 	w.kill(number, machine)
@@ -373,7 +387,7 @@ func (w *simulation) recordDetection(metric string, number int, machine bool) {
 	}
 }
 
-// mismatchShare returns the share of nodes that list other members than those that they told of.
+// mismatchShare returns the percentage of nodes whose member list differs from their events.
 func (w *simulation) mismatchShare() float64 {
 	all := w.Running()
 	differ := 0

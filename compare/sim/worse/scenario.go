@@ -1,5 +1,7 @@
 package worse
 
+// This file defines the settings of a scenario, and draws and parses scenarios.
+
 import (
 	"fmt"
 	"math/rand/v2"
@@ -11,12 +13,13 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/simnet"
 )
 
-// A Program is what a user could have written, with its network. Its settings have the form name=value, and differ from
-// those of an ordinary program: eight nodes with the LAN preset, which pass on new broadcasts.
+// A Scenario describes an application that a user could have written, and its network. Each setting
+// has the form name=value and is a deviation from the baseline: eight nodes with the LAN preset
+// that rebroadcast new broadcasts.
 type Scenario []string
 
-// dimension is something in which programs differ, with the unusual values. Names with a capital letter are those of
-// fields of the Config of both libraries.
+// dimension is a setting in which scenarios differ, with its non-baseline values. Capitalized names
+// are fields of both libraries' Config.
 type dimension struct {
 	name   string
 	weight int
@@ -25,11 +28,11 @@ type dimension struct {
 
 var dimensions = []dimension{
 	{"nodes", 30, "2 3 3 4 5 5 6 13 13 20 40"},
-	{"mixed", 8, "even odd"}, // these nodes run v0.7.0, as in the middle of a switch
+	{"mixed", 8, "even odd"}, // these nodes run v0.7.0, as during a migration
 	{"preset", 8, "wan local"},
 	{"third", 4, "lan wan local"}, // the preset of every third node
 
-	// the configuration: neighbours of the presets' values, and what programs use
+	// Configuration: values near those of the presets, and values that applications use.
 	{"TCPTimeout", 2, "100ms 1s 3s 30s"},
 	{"IndirectChecks", 2, "0 1 2 5 10"},
 	{"RetransmitMult", 3, "1 2 3 6 10"},
@@ -53,77 +56,82 @@ var dimensions = []dimension{
 	{"QueueCheckInterval", 1, "1s"},
 	{"key", 2, "16 32"},
 
-	// what the program does with broadcasts
+	// How the application handles broadcasts.
 	{"app", 12, "none same list fill long confirmed once thrice"},
 	{"relay", 8, "no"},
 	{"senders", 6, "1"},
 	{"rate", 4, "10 30"},
 	{"size", 5, "300 1000 1350 2000"},
-	{"burst", 5, "30 300"},   // so many at the same moment
-	{"text", 4, "equal"},     // what a node sends is always the same
-	{"payload", 2, "20 500"}, // of the answers to pings
+	{"burst", 5, "30 300"},   // broadcasts sent simultaneously
+	{"text", 4, "equal"},     // each node always sends the same text
+	{"payload", 2, "20 500"}, // size of the ack payload
 	{"handle", 4, "1ms 50ms 1s"},
 	{"state", 4, "10000 200000"},
 	{"meta", 3, "100 500"},
 	{"events", 3, "10ms 300ms 3s"},
 
-	// how long other callbacks take
+	// How long other callbacks take.
 	{"ask", 4, "1ms 20ms 300ms"},  // GetBroadcasts
 	{"snapshot", 3, "100ms 3s"},   // LocalState
 	{"merge", 3, "100ms 3s"},      // MergeRemoteState
-	{"vet", 3, "20ms 2s"},         // NotifyMerge of the node that all join
+	{"vet", 3, "20ms 2s"},         // NotifyMerge on the node that all others join
 	{"ack", 3, "1ms 20ms 300ms"},  // AckPayload
 	{"timing", 2, "20ms 2s"},      // NotifyPingComplete
-	{"alone", 5, "write ask ack"}, // that takes 300 ms, only in the last node
+	{"alone", 5, "write ask ack"}, // this step takes 300 ms, on the last node only
 
-	// the transport and the network
+	// The transport and the network.
 	{"send", 40, "direct"}, // the send path of the built-in transports, unless writes block
 	{"write", 5, "1ms 20ms 300ms"},
 	{"dial", 6, "1s 5s 20s"},
-	{"streams", 4, "only short"},       // no datagrams; only the first Write to a stream arrives
-	{"ip", 4, "same"},                  // all nodes have one, with different ports
-	{"from", 6, "port gateway second"}, // what seems to be the sender's address: another port, one address for all, that of another interface
+	// only: no datagrams. short: only the first Write to a stream arrives.
+	{"streams", 4, "only short"},
+	{"ip", 4, "same"}, // all nodes share an IP address
+	// The apparent source address: another port, one address for all nodes, or a second interface.
+	{"from", 6, "port gateway second"},
 	{"net", 4, "wan"},
 	{"loss", 4, "0.01 0.05 0.2"},
 	{"double", 2, "0.2"},
 	{"reorder", 2, "0.2"},
 	{"sockets", 2, "8 32"},
 
-	// calls that the program repeats
+	// The calls that the application repeats.
 	{"start", 4, "together ring"},
-	{"contacts", 5, "dead second"}, // Join also gets two addresses of lost machines, or gets that of another interface
-	{"visits", 6, "100"},           // so many nodes come and go at the end, one after the other
-	{"stay", 5, "0s 50ms 300ms"},   // visitors leave so soon after Join
-	{"patience", 3, "1ms 100ms"},   // of Leave; the process then ends at once
+	// dead: Join also gets the addresses of two failed machines. second: Join gets the address of a
+	// second interface.
+	{"contacts", 5, "dead second"},
+	{"visits", 6, "100"},         // short-lived nodes that join and leave in turn at the end
+	{"stay", 5, "0s 50ms 300ms"}, // time after Join at which those nodes leave
+	{"patience", 3, "1ms 100ms"}, // Leave's timeout; the process then exits immediately
 	{"rejoin", 4, "1s 10s"},
-	{"update", 4, "300ms 3s"}, // one node after the other, with this time between them
+	{"update", 4, "300ms 3s"}, // interval between updates, from one node after another
 	{"reliable", 3, "200ms 2s"},
 	{"ping", 2, "200ms 2s"},
-	{"flood", 4, "10 100"},         // so many SendReliable of each node to the first one at the same moment
-	{"directs", 4, "10 100"},       // the same with SendBestEffort
-	{"allow", 4, "10s 40s"},        // half of the nodes refuse one with an AliveDelegate, until this time
-	{"rotate", 3, "100ms 3s"},      // of keys, with this time between the nodes
-	{"returns", 5, "100ms 3s 15s"}, // a node leaves, and is back after this time
+	{"flood", 4, "10 100"},         // simultaneous SendReliable calls per node to the first node
+	{"directs", 4, "10 100"},       // like flood, with SendBestEffort
+	{"allow", 4, "10s 40s"},        // until then, half of the AliveDelegates reject one node
+	{"rotate", 3, "100ms 3s"},      // key rotation, with this delay between nodes
+	{"returns", 5, "100ms 3s 15s"}, // a node leaves and returns after this time
 
-	// faults of one node that is not among the first two
+	// Faults of one node, which is never one of the first two.
 	{"cut", 3, "3s 12s 40s"},
-	{"split", 3, "12s 40s"}, // not of one node, but of the second half
+	{"split", 3, "12s 40s"}, // affects the second half of the nodes
 	{"stall", 3, "3s 12s 40s"},
 	{"deaf", 2, "12s 40s"},
 	{"mute", 2, "12s 40s"},
 	{"lossy", 2, "0.3 0.7"},
 	{"oneway", 2, "40s"},
-	{"blocked", 4, "packets streams long"}, // for that node; long packets have more than 1000 bytes
+	{"blocked", 4, "packets streams long"}, // long: packets of more than 1000 bytes
 	{"restarts", 4, "0s 1s 15s"},
 	{"moves", 3, "0s 1s 15s"},
 	{"crash", 4, "half most"},
-	{"blackout", 4, "3s 20s"}, // all but the first die, and return at once after this time
-	{"swap", 4, "0s 5s"},      // two restart, and get each other's address
-	{"rolling", 5, "0s 5s"},   // all leave and return at another address, one after the other
-	{"twin", 3, "yes early"},  // another node has the name of the last one, from the beginning of the restarts or 3 s before
+	{"blackout", 4, "3s 20s"}, // all nodes but the first crash, and return together after this time
+	{"swap", 4, "0s 5s"},      // two nodes restart with each other's address
+	{"rolling", 5, "0s 5s"},   // all nodes leave in turn and return at new addresses
+	// A second node has the last node's name, from the start of the restarts or 3 s earlier.
+	{"twin", 3, "yes early"},
 }
 
-// Singles returns all programs with a single unusual setting, and the ordinary one.
+// Singles returns the baseline and all scenarios with a single setting.
 func Singles() []Scenario {
 	all := []Scenario{{}}
 	for _, t := range dimensions {
@@ -136,7 +144,7 @@ func Singles() []Scenario {
 	return all
 }
 
-// Draw returns the program of a seed.
+// Draw returns the scenario that a seed determines.
 func Draw(seed uint64) Scenario {
 	rng := simnet.Random(seed, "program")
 	count := 2 + min(int(rng.ExpFloat64()*2.5), 8)
@@ -166,13 +174,13 @@ func drawDimension(rng *rand.Rand) dimension {
 	panic("unreachable")
 }
 
-// Parse reads the output of String.
+// Parse parses the output of String.
 func Parse(text string) (Scenario, error) {
 	p := Scenario(strings.Fields(text))
 	for _, setting := range p {
 		name, _, _ := strings.Cut(setting, "=")
 		if !slices.ContainsFunc(dimensions, func(t dimension) bool { return t.name == name }) {
-			return nil, fmt.Errorf("worse: there is no setting %q", setting)
+			return nil, fmt.Errorf("worse: unknown setting %q", setting)
 		}
 	}
 	return p, nil
@@ -180,7 +188,7 @@ func Parse(text string) (Scenario, error) {
 
 func (p Scenario) String() string { return strings.Join(p, " ") }
 
-// Get returns the value of a setting, or "" if the program does not have it.
+// Get returns the value of a setting, or "" if the scenario does not have it.
 func (p Scenario) Get(name string) string {
 	for _, setting := range p {
 		if value, is := strings.CutPrefix(setting, name+"="); is {
@@ -211,10 +219,10 @@ func (p Scenario) numVisits() int {
 	return visits
 }
 
-// hasDelegate reports whether the program sends broadcasts.
+// hasDelegate reports whether the application has a Delegate, and therefore sends broadcasts.
 func (p Scenario) hasDelegate() bool { return p.Get("app") != "none" }
 
-// fields returns the settings that are fields of the Config.
+// fields returns the settings that are Config fields.
 func (p Scenario) fields() (list []string) {
 	for _, setting := range p {
 		if setting[0] >= 'A' && setting[0] <= 'Z' {
@@ -224,7 +232,7 @@ func (p Scenario) fields() (list []string) {
 	return list
 }
 
-// has reports whether a program has all settings of another one, in which the value * stands for any.
+// has reports whether p contains all settings of other, in which the value * matches any value.
 func (p Scenario) has(other Scenario) bool {
 	return !slices.ContainsFunc(other, func(setting string) bool {
 		name, anyValue := strings.CutSuffix(setting, "=*")

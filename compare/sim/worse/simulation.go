@@ -19,36 +19,39 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/simnet"
 )
 
-// simulation is a cluster that runs a program.
+// simulation is a cluster that runs a scenario.
 type simulation struct {
 	*cluster.Cluster[*app]
 	scenario   Scenario
-	libraries  [2]node.Library // of the nodes with even and odd numbers
-	random     *rand.Rand      // of the program
-	restarting sync.WaitGroup  // of nodes
+	libraries  [2]node.Library // for the even-numbered and the odd-numbered nodes
+	random     *rand.Rand      // random source for the scenario's timing
+	restarting sync.WaitGroup  // tracks the restarts in progress
 	outcome    Outcome
 	warnings   warningCounter
-	repeated   atomic.Int64 // packets and streams of the calls that the program repeats
-	unread     atomic.Int64 // events that wait in the queues of slow programs
-	states     atomic.Int64 // that programs have got from others; many repair by them what broadcasts have missed
-	sentAt     sync.Map     // when each text was last broadcast by its sender
+	repeated   atomic.Int64 // packets and streams caused by the periodic calls
+	unread     atomic.Int64 // events queued in slow applications
+	// states counts the user states received. Many applications use them to repair missed
+	// broadcasts.
+	states atomic.Int64
+	sentAt sync.Map // when each text was last broadcast by its sender
 
-	mu             sync.Mutex // protects all following fields, and those of the slots
+	// mu protects the following fields and those of the slots.
+	mu             sync.Mutex
 	slots          []slot
 	events         int
-	falsePositives int            // deaths of healthy nodes that healthy nodes reported
-	sent           map[string]int // messages to one node, by kind
+	falsePositives int            // failures of healthy nodes that healthy nodes reported
+	sent           map[string]int // direct messages, by kind
 	arrived        map[string]int
 	calls          map[string][]time.Duration
-	errors         map[string]int // of calls
+	errors         map[string]int // failed calls, by kind
 }
 
 type process = cluster.Process[*app]
 
-// slot is what the world records about a node across its restarts.
+// slot is what the simulation records about a node across its restarts.
 type slot struct {
 	lost      bool // its machine has failed
-	impaired  bool // it has a fault, or is being restarted
+	impaired  bool // it has a fault or is being restarted
 	faulty    bool // it has had a network fault, so its calls do not count
 	disrupted bool // it has had a fault or has stopped, so its broadcasts do not count
 }
@@ -103,7 +106,7 @@ func (c *warningCounter) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// until returns the seconds until a condition holds, or the limit.
+// until returns the time in seconds until a condition holds, or the limit if it never does.
 func until(limit time.Duration, holds func() bool) float64 {
 	took, _ := cluster.Until(limit, 50*time.Millisecond, holds)
 	return took.Seconds()
@@ -116,7 +119,7 @@ func (w *simulation) slot(number int) slot {
 	return w.slots[number]
 }
 
-// mark changes a node's slot.
+// mark modifies a node's slot under the lock.
 func (w *simulation) mark(number int, change func(*slot)) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -125,7 +128,7 @@ func (w *simulation) mark(number int, change func(*slot)) {
 
 func (w *simulation) count() int { return len(w.Running()) }
 
-// eventHandler returns the function that gets the events of a node. A program that is slow has a queue for them.
+// eventHandler returns the function that receives a node's events. A slow application queues them.
 func (w *simulation) eventHandler(p *process) func(string, node.Member) {
 	type event struct {
 		kind string
@@ -160,12 +163,13 @@ func (w *simulation) eventHandler(p *process) func(string, node.Member) {
 	}
 }
 
-// isConstant reports whether the program causes events of a kind all the time. It wants as many as it can get, so they are no cost.
+// isConstant reports whether the scenario continuously causes events of this kind. The application
+// wants as many of those as possible, so they do not count as a cost.
 func (w *simulation) isConstant(kind string) bool {
 	return kind == "update" && w.scenario.Get("update") != ""
 }
 
-// countEvent counts an event, and whether it is a false positive.
+// countEvent counts an event, and also counts it as a false positive if it is one.
 func (w *simulation) countEvent(p *process, kind string, m node.Member) {
 	if !p.IsMember() {
 		return
@@ -180,7 +184,7 @@ func (w *simulation) countEvent(p *process, kind string, m node.Member) {
 	bothHealthy := !w.slots[subject].impaired && !w.slots[p.Number].impaired
 	if kind == "leave" && subject != p.Number && bothHealthy && w.Views.IsAt(subject, m.Addr) {
 		w.falsePositives++
-		w.Logf("FALSE DEATH of %s at %s", m.Name, p.Name)
+		w.Logf("FALSE POSITIVE about %s at %s", m.Name, p.Name)
 	}
 }
 
@@ -201,7 +205,8 @@ func (w *simulation) wrongShare() float64 {
 	return 100 * float64(w.Views.Wrong()) / float64(n*n)
 }
 
-// allSeeUpdate reports whether all running nodes list a member with other metadata than before.
+// allSeeUpdate reports whether all running nodes list a member with metadata that differs from
+// before.
 func (w *simulation) allSeeUpdate(name, before string) bool {
 	return !slices.ContainsFunc(w.Running(), func(p *process) bool {
 		m := p.App.member(name)

@@ -22,7 +22,7 @@ func TestScenarioIsDeterministicAndParses(t *testing.T) {
 	require.ErrorContains(t, err, "nothing=1")
 }
 
-// TestKnownFileParses checks that all lines of known.txt can be read.
+// TestKnownFileParses checks that every line of known.txt is valid.
 func TestKnownFileParses(t *testing.T) {
 	text, err := os.ReadFile("known.txt")
 	require.NoError(t, err)
@@ -36,7 +36,7 @@ func TestWithoutExcludesFoundScenarios(t *testing.T) {
 	require.Equal(t, Scenario{"relay=no"}, Scenario{"relay=no"}.Without(found))
 }
 
-// A known difference hides one figure of certain programs, up to its limit.
+// A known difference hides one metric in certain scenarios, up to its limit.
 func TestKnownDifferenceHasALimit(t *testing.T) {
 	known, err := ReadKnown("dial=* relay=no | false deaths | 10 # why\n")
 	require.NoError(t, err)
@@ -63,7 +63,7 @@ func TestWorseIgnoresCostsOfBrokenCluster(t *testing.T) {
 	require.False(t, packets.Worse(ours, Outcome{"packets": 0, wrongEntries.Name: 87}))
 }
 
-// What only this library hears may come late. What both hear may not.
+// Broadcasts that only this library delivers may be late, but those that both deliver may not.
 func TestAlignDelaysComparesEqualShares(t *testing.T) {
 	outcome := func(soon, late int) Outcome {
 		o := Outcome{deliveryRate.Name: float64(soon + late)}
@@ -79,7 +79,8 @@ func TestAlignDelaysComparesEqualShares(t *testing.T) {
 	require.True(t, worse(outcome(5, 5), outcome(20, 0)))
 }
 
-// TestShrinkFindsTheCause lets two settings out of five together be worse, with one seed in two also without them.
+// Two of the five settings together make a metric worse. With every second seed it is also worse
+// without them.
 func TestShrinkFindsTheCause(t *testing.T) {
 	run := func(p Scenario, seed uint64) (ours, theirs Outcome, err error) {
 		took := 1.0
@@ -95,7 +96,8 @@ func TestShrinkFindsTheCause(t *testing.T) {
 	require.Equal(t, Scenario{"loss=0.2", "relay=no"}, Shrink(found[0], 1, run).Scenario)
 }
 
-// A figure that is often worse, and as often better, is no finding. One that is mostly worse is.
+// A metric that is better as often as it is worse is not a finding. A metric that is usually worse
+// is.
 func TestConfirmComparesMeans(t *testing.T) {
 	betterEach := func(nth uint64) PairRunner {
 		return func(_ Scenario, seed uint64) (ours, theirs Outcome, err error) {
@@ -110,7 +112,8 @@ func TestConfirmComparesMeans(t *testing.T) {
 	require.True(t, Confirm(Finding{Metric: startupTime}, 1, betterEach(4)))
 }
 
-// Harm in one run of ten is found, and its cause. It is not if the other library does as much.
+// Harm in one run out of ten is found and shrunk to its cause, unless v0.7.0 suffers it just as
+// often.
 func TestFindRareDetectsOccasionalHarm(t *testing.T) {
 	run := func(p Scenario, seed uint64) (ours, theirs Outcome, err error) {
 		ours, theirs = Outcome{wrongEntries.Name: 0}, Outcome{wrongEntries.Name: 0}
@@ -131,7 +134,7 @@ func TestFindRareDetectsOccasionalHarm(t *testing.T) {
 	}
 }
 
-// TestBaselineScenarioSucceeds checks that both libraries do everything right if nothing is unusual.
+// TestBaselineScenarioSucceeds checks that both libraries work correctly without unusual settings.
 func TestBaselineScenarioSucceeds(t *testing.T) {
 	for _, theirs := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
@@ -147,7 +150,7 @@ func TestBaselineScenarioSucceeds(t *testing.T) {
 	}
 }
 
-// TestPastRegressionsStayFixed runs programs that were better off with v0.7.0 once.
+// TestPastRegressionsStayFixed runs scenarios in which v0.7.0 once did better.
 func TestPastRegressionsStayFixed(t *testing.T) {
 	scenarios := []Scenario{
 		{"nodes=30", "relay=no"}, {"senders=1", "text=equal"}, {"app=once", "nodes=3"}, {"app=confirmed"}, {"app=fill"}, {"visits=50"},
@@ -176,10 +179,12 @@ func TestPastRegressionsStayFixed(t *testing.T) {
 	for _, p := range scenarios {
 		found, err := Compare(p, 1, metrics, run)
 		require.NoError(t, err)
-		if p.Get("mixed") != "" { // a v0.7.0 node that leaves last waits for its timeout; see known.txt
+		// A v0.7.0 node that leaves last waits for its timeout; see known.txt.
+		if p.Get("mixed") != "" {
 			found = slices.DeleteFunc(found, func(f Finding) bool { return strings.HasPrefix(f.Metric.Name, "Leave of all at once") })
 		}
-		for _, f := range found { // among so many figures, three runs agree by chance now and then
+		// With this many metrics, three runs occasionally agree by chance.
+		for _, f := range found {
 			again, err := Compare(p, 1+repeats, []Metric{f.Metric}, run)
 			require.NoError(t, err)
 			if len(again) > 0 {

@@ -57,8 +57,8 @@ func entry(m node.Member, ip net.IP, port uint16) *memberlist.Node {
 	return &memberlist.Node{Name: m.Name, Addr: ip, Port: port, PMin: m.PMin, PMax: m.PMax, PCur: m.PCur}
 }
 
-// Unwrap returns the node in the type of this library, for features that the other one does not
-// have. It returns nil for a node of the other library.
+// Unwrap returns the underlying Memberlist, which gives access to the features that v0.7.0 lacks.
+// It returns nil for a v0.7.0 node.
 func Unwrap(n node.Node) *memberlist.Memberlist {
 	if r, ok := n.(*node.Adapter[memberlist.Node, memberlist.Broadcast]); ok {
 		return r.List().(*memberlist.Memberlist)

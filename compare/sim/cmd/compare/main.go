@@ -1,12 +1,12 @@
-// Command compare runs the experiments of package sim for both libraries, and writes a table and all
-// figures.
+// Command compare runs the experiments of package sim with both libraries, and writes a table and
+// the raw results.
 //
-//	go run ./sim/cmd/compare -out results               the failure detector
-//	go run ./sim/cmd/compare -frontier 128 -out results detection time and false deaths, for many settings
-//	go run ./sim/cmd/compare -scale -out results        large clusters
+//	go run ./sim/cmd/compare -out results                the failure detector
+//	go run ./sim/cmd/compare -frontier 128 -out results  detection time versus false positives
+//	go run ./sim/cmd/compare -scale -out results         large clusters
 //
-// Worker processes run the experiments, one for each processor. They are copies of this
-// program, so that each bubble of virtual time has its own processor and heap.
+// The experiments run in worker processes, one per CPU. The workers are copies of this executable,
+// so that each synctest bubble has its own CPU and heap.
 package main
 
 import (
@@ -46,22 +46,22 @@ func main() {
 	log.SetFlags(0)
 	log.SetPrefix("compare: ")
 	var o options
-	flag.StringVar(&o.run, "run", "", "only experiments whose name matches this regular `expression`; -out keeps the results of other runs")
-	flag.StringVar(&o.only, "only", "", "only these variants, separated by commas, such as v0.7.0, here, half and half")
+	flag.StringVar(&o.run, "run", "", "run only the experiments whose name matches this regular `expression`; -out keeps the results of other runs")
+	flag.StringVar(&o.only, "only", "", "run only these comma-separated variants, such as 'v0.7.0,here,half and half'")
 	flag.IntVar(&o.seeds, "seeds", 1, "`number` of seeds")
-	flag.Func("variant", "also run a library with another configuration, as `name:Field=value,…`, v0.7.0 if the name begins with that; can be repeated", func(text string) error {
+	flag.Func("variant", "add a variant, given as `name:Field=value,…`; it runs v0.7.0 if its name begins with v0.7.0; may be repeated", func(text string) error {
 		name, settings, found := strings.Cut(text, ":")
 		if !found {
-			return errors.New("it has no colon")
+			return errors.New("missing colon after the name")
 		}
 		o.variants = append(o.variants, sim.Variant{Name: name, Theirs: strings.HasPrefix(name, sim.Theirs), Settings: strings.Split(settings, ",")})
 		return nil
 	})
-	report.OutVar(&o.out, "`directory` for the table, and the figures in JSON; without it only the table is printed")
+	report.OutVar(&o.out, "`directory` for the table and the raw results in JSON; by default the table is only printed")
 	flag.StringVar(&o.log, "log", "", "append the log lines of all nodes to this `file`; useful for a single run")
-	flag.IntVar(&o.frontier, "frontier", 0, "measure detection time and false deaths in clusters of this `number` of nodes, for many settings")
+	flag.IntVar(&o.frontier, "frontier", 0, "measure detection time and false positives in clusters of this `number` of nodes, for many settings")
 	flag.BoolVar(&o.scale, "scale", false, "measure large clusters")
-	flag.IntVar(&o.workers, "workers", runtime.NumCPU(), "`number` of processes")
+	flag.IntVar(&o.workers, "workers", runtime.NumCPU(), "`number` of worker processes")
 	flag.DurationVar(&o.limit, "limit", time.Hour, "maximum `time` for a single run")
 	isWorker := flag.Bool("worker", false, "run as a worker process (internal)")
 	flag.Parse()
@@ -87,12 +87,13 @@ func experiments(o options) []*sim.Experiment {
 	return sim.Detector()
 }
 
+// find returns the experiment with the given name.
 func find(o options, name string) *sim.Experiment {
 	all := experiments(o)
 	return all[slices.IndexFunc(all, func(e *sim.Experiment) bool { return e.Name == name })]
 }
 
-// result returns the name of the files of a result, the command that makes it, and its table.
+// result returns the base name of the result files, the command that produces them, and the table.
 func result(o options, outcomes []sim.Outcome) (name, command, table string) {
 	switch {
 	case o.scale:
@@ -103,6 +104,8 @@ func result(o options, outcomes []sim.Outcome) (name, command, table string) {
 	return "detector", "make compare", sim.Table(sim.Detector(), outcomes)
 }
 
+// run runs the selected jobs, merges their outcomes with those already in the output directory, and
+// writes the results.
 func run(o options) error {
 	jobs, err := plan(o)
 	if err != nil {
@@ -169,7 +172,7 @@ func sameJob(a, b sim.Job) bool {
 	return a.Experiment == b.Experiment && a.Variant.Name == b.Variant.Name && a.Seed == b.Seed
 }
 
-// execute lets the workers do the jobs, and shows the progress. Each job gets a new process, so that its
+// execute runs the jobs on workers and logs the progress. Each job gets a new process, so that its
 // heap can be measured.
 func execute(o options, jobs []sim.Job) []sim.Outcome {
 	var mu sync.Mutex
@@ -190,7 +193,7 @@ func execute(o options, jobs []sim.Job) []sim.Outcome {
 	return outcomes
 }
 
-// readOutcomes reads the outcomes of an earlier run, except those of the given jobs.
+// readOutcomes reads the outcomes of earlier runs, omitting the jobs that are about to be rerun.
 func readOutcomes(name string, jobs []sim.Job) ([]sim.Outcome, error) {
 	data, err := os.ReadFile(name)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -207,7 +210,7 @@ func readOutcomes(name string, jobs []sim.Job) ([]sim.Outcome, error) {
 	}), err
 }
 
-// writeOutcomes writes each outcome on a line.
+// writeOutcomes writes the outcomes as a JSON array with one element per line.
 func writeOutcomes(dir, name string, outcomes []sim.Outcome) error {
 	lines := make([]string, len(outcomes))
 	for i, outcome := range outcomes {

@@ -1,11 +1,11 @@
-// Command hostile runs the cases of package hostile for both libraries in turn, and writes the
+// Command hostile runs the cases of package hostile with both libraries in turn, and writes the
 // results.
 //
 //	go run ./sim/cmd/hostile -out results           all cases; writes hostile.txt
 //	go run ./sim/cmd/hostile -run 'ping' -rounds 1  cases whose name matches
 //
-// Run it in the module compare/. Without -out it writes the page to the standard output. It
-// fails if this library exceeds a limit.
+// Run it in the compare directory. Without -out it writes the report to standard output. It fails
+// if this library exceeds a limit.
 package main
 
 import (
@@ -33,15 +33,15 @@ type options struct {
 func main() {
 	log.SetFlags(0)
 	log.SetPrefix("hostile: ")
-	pattern := flag.String("run", "", "only cases whose name matches this `regexp`")
+	pattern := flag.String("run", "", "run only the cases whose name matches this `regexp`")
 	var o options
 	flag.IntVar(&o.rounds, "rounds", 3, "`number` of rounds for each case")
-	flag.BoolVar(&o.quick, "quick", false, "use little input, as in the tests")
+	flag.BoolVar(&o.quick, "quick", false, "use small inputs, as in the tests")
 	report.OutVar(&o.out, "`directory` for hostile.txt")
 	flag.Parse()
 	o.run = regexp.MustCompile(*pattern)
-	// A bubble of virtual time needs a *testing.T. Outside go test, testing.Main provides it.
-	// That function does not return.
+	// A synctest bubble needs a *testing.T. Outside go test, testing.Main provides one; it does not
+	// return.
 	act := func(t *testing.T) {
 		if err := measure(t, o); err != nil {
 			t.Fatal(err)
@@ -51,7 +51,7 @@ func main() {
 		[]testing.InternalTest{{Name: "hostile", F: act}}, nil, nil)
 }
 
-// measure runs the cases and writes the page.
+// measure runs the cases and writes the report.
 func measure(t *testing.T, o options) error {
 	var results []hostile.Result
 	exceeded := 0
@@ -75,8 +75,8 @@ func measure(t *testing.T, o options) error {
 	return nil
 }
 
-// compare runs a case with both libraries in turn. It does not repeat a case that takes long or
-// was stopped.
+// compare runs a case with both libraries in turn. It does not repeat a case that is slow or was
+// stopped early.
 func compare(t *testing.T, c *hostile.Case, o options) hostile.Result {
 	var theirs, ours []hostile.Outcome
 	for round := range o.rounds {

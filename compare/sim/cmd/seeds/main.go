@@ -1,10 +1,11 @@
-// Command seeds runs clusters with the random faults of many seeds, see package seeds.
+// Command seeds checks invariants in clusters with random faults, for many seeds. See package
+// seeds.
 //
 //	go run ./sim/cmd/seeds -n 4096
 //	go run ./sim/cmd/seeds -seed 17 -nodes 4 -faults 2,5 -log /dev/stderr
 //
-// The first form runs seeds on all processors, and shrinks each case that fails. The second
-// form repeats one case and logs its events.
+// The first form runs seeds on all CPUs and shrinks each case that fails. The second form replays
+// one case and logs its events.
 package main
 
 import (
@@ -54,9 +55,9 @@ func parseFlags() options {
 	flag.Uint64Var(&o.n, "n", 64, "`number` of seeds")
 	flag.Uint64Var(&o.first, "first", 1, "the first `seed`")
 	flag.BoolVar(&o.noShrink, "no-shrink", false, "do not shrink failed cases")
-	flag.IntVar(&o.workers, "workers", runtime.NumCPU(), "`number` of processes")
+	flag.IntVar(&o.workers, "workers", runtime.NumCPU(), "`number` of worker processes")
 	flag.DurationVar(&o.limit, "limit", 3*time.Minute, "maximum real `time` for a single run")
-	flag.Uint64Var(&o.one.Seed, "seed", 0, "run this `seed` alone")
+	flag.Uint64Var(&o.one.Seed, "seed", 0, "run only this `seed`")
 	flag.IntVar(&o.one.Nodes, "nodes", 0, "with -seed: at most this `number` of nodes")
 	flag.StringVar(&o.faults, "faults", "", "with -seed: only the faults with these `numbers`, separated by commas, or none")
 	flag.IntVar(&o.times, "times", 1, "with -seed: run it this `number` of times")
@@ -95,5 +96,5 @@ func describe(o seeds.Outcome) string {
 	if o.Failure != "" {
 		return "failed " + o.Failure
 	}
-	return fmt.Sprintf("passed: all views right %.0f s after the last fault", o.Convergence.Seconds())
+	return fmt.Sprintf("passed: views converged %.0f s after the last fault", o.Convergence.Seconds())
 }

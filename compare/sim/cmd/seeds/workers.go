@@ -1,5 +1,7 @@
 package main
 
+// This file runs many seeds on worker processes and summarizes the outcomes.
+
 import (
 	"errors"
 	"fmt"
@@ -13,18 +15,18 @@ import (
 	"github.com/memberlist/memberlist/compare/sim/seeds"
 )
 
-// tally has the results of all runs.
+// tally accumulates the outcomes of all runs.
 type tally struct {
 	mu          sync.Mutex
 	done        uint64
 	failed      uint64
 	nodeTime    time.Duration
 	slowest     time.Duration
-	slowestSeed uint64 // the seed of the slowest run
+	slowestSeed uint64 // seed of the run that took longest to converge
 	reported    time.Time
 }
 
-// runSeeds runs many seeds.
+// runSeeds runs the range of seeds that the flags select and prints a summary.
 func runSeeds(o options) error {
 	cases := make([]seeds.Case, o.n)
 	for i := range cases {
@@ -35,7 +37,7 @@ func runSeeds(o options) error {
 	worker.Each(o.workers, o.workerArgs(), o.limit, cases, func(w *worker.Worker, c seeds.Case) {
 		t.add(o, w, c, runCase(w, c))
 	})
-	fmt.Printf("%d seeds, %d failed; %.0f node-seconds in %s; the views were right at most %.0f s after the last fault (seed %d)\n",
+	fmt.Printf("%d seeds, %d failed; %.0f node-seconds in %s; the views converged at most %.0f s after the last fault (seed %d)\n",
 		t.done, t.failed, t.nodeTime.Seconds(), time.Since(started).Round(time.Second), t.slowest.Seconds(), t.slowestSeed)
 	if t.failed > 0 {
 		return errors.New("seeds failed")
@@ -63,7 +65,7 @@ func (t *tally) add(o options, w *worker.Worker, c seeds.Case, outcome seeds.Out
 	}
 }
 
-// report shrinks a failed case and prints the command that runs it.
+// report shrinks a failed case and prints the command that replays it.
 func (t *tally) report(o options, w *worker.Worker, c seeds.Case, outcome seeds.Outcome) {
 	small := c
 	if !o.noShrink {
@@ -86,11 +88,11 @@ func fails(w *worker.Worker, c seeds.Case) bool {
 
 func (o options) workerArgs() []string { return []string{"-worker", "-log", o.log} }
 
-// runCase runs a case. If the worker dies, the case has failed.
+// runCase runs a case on a worker. If the worker dies, the case fails.
 func runCase(w *worker.Worker, c seeds.Case) seeds.Outcome {
 	var o seeds.Outcome
 	if err := w.Do(c, &o); err != nil {
-		return seeds.Outcome{Failure: "by the end of the process: " + err.Error()}
+		return seeds.Outcome{Failure: "because the worker exited:" + err.Error()}
 	}
 	return o
 }

@@ -1,11 +1,12 @@
-// Command worse searches for programs that are better off with v0.7.0, see package worse.
+// Command worse searches for scenarios in which v0.7.0 does better than this library. See package
+// worse.
 //
 //	go run ./sim/cmd/worse -for 10m -known sim/worse/known.txt
 //	go run ./sim/cmd/worse -program 'nodes=30 relay=no'
 //
-// The first form tries one program after the other, and prints those that it finds, as few settings as possible in a
-// line. Its exit status is 1 if it finds any. The second form runs one program, and prints all figures. The empty program
-// is the ordinary one.
+// The first form tries one scenario after another and prints each finding, reduced to as few
+// settings as possible. It exits with status 1 if there are any. The second form runs one scenario
+// and prints all metrics. The empty scenario is the baseline.
 package main
 
 import (
@@ -22,7 +23,7 @@ import (
 	"github.com/memberlist/memberlist/compare/sim/worse"
 )
 
-// errTheirs says that a run of v0.7.0 failed, for instance since a call of it never returns.
+// errTheirs marks a failed run of v0.7.0, for example one in which a call never returns.
 var errTheirs = errors.New("v0.7.0")
 
 // options are the values of the flags.
@@ -39,17 +40,17 @@ type options struct {
 
 func main() {
 	var o options
-	flag.Uint64Var(&o.first, "first", 0, "the first `seed`; with 0, programs with a single unusual setting come first")
-	flag.DurationVar(&o.span, "for", 10*time.Minute, "`time` after which no other program is tried")
-	flag.StringVar(&o.known, "known", "", "leave out the differences in this `file`")
-	flag.Func("program", "run this `program` alone", func(text string) error {
+	flag.Uint64Var(&o.first, "first", 0, "the first `seed`; with 0, the scenarios with a single setting come first")
+	flag.DurationVar(&o.span, "for", 10*time.Minute, "`time` after which no new scenario is started")
+	flag.StringVar(&o.known, "known", "", "ignore the known differences listed in this `file`")
+	flag.Func("program", "run only this `scenario`", func(text string) error {
 		p, err := worse.Parse(text)
 		o.scenario = &p
 		return err
 	})
 	flag.IntVar(&o.times, "times", 3, "with -program: `number` of runs")
 	flag.StringVar(&o.log, "log", "", "append the events, and the log lines of all nodes, to this `file`")
-	flag.IntVar(&o.workers, "workers", runtime.NumCPU(), "`number` of processes")
+	flag.IntVar(&o.workers, "workers", runtime.NumCPU(), "`number` of worker processes")
 	flag.DurationVar(&o.limit, "limit", 5*time.Minute, "maximum real `time` for a single run")
 	isWorker := flag.Bool("worker", false, "run as a worker process (internal)")
 	flag.Parse()
@@ -75,7 +76,8 @@ func work(log string) {
 	})
 }
 
-// each runs do for each number from first on, with a function that runs programs on a worker.
+// each calls do for count consecutive numbers starting at first, and passes it a function that runs
+// scenarios on a worker.
 func (o options) each(first uint64, count int, do func(uint64, worse.PairRunner)) {
 	numbers := make([]uint64, count)
 	for i := range numbers {

@@ -1,5 +1,7 @@
 package main
 
+// This file implements the -program flag.
+
 import (
 	"fmt"
 	"slices"
@@ -8,11 +10,11 @@ import (
 	"github.com/memberlist/memberlist/compare/sim/worse"
 )
 
-// replay runs one program several times and prints the figures, each list in order.
+// replay runs one scenario several times and prints the sorted values of each metric.
 func replay(o options) error {
 	var (
 		mu     sync.Mutex
-		pairs  [][2]worse.Outcome // ours first
+		pairs  [][2]worse.Outcome // this library's outcome comes first
 		failed error
 	)
 	o.each(o.first, o.times, func(seed uint64, run worse.PairRunner) {

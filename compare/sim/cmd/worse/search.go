@@ -1,5 +1,7 @@
 package main
 
+// This file searches for scenarios in which a metric is worse, and prints the findings.
+
 import (
 	"errors"
 	"fmt"
@@ -11,19 +13,20 @@ import (
 	"github.com/memberlist/memberlist/compare/sim/worse"
 )
 
-// searcher has what a search has found.
+// searcher holds the findings of a search.
 type searcher struct {
 	mu       sync.Mutex
 	known    worse.KnownDifferences
 	found    []worse.Scenario
-	baseline []string // those that are worse with the ordinary program, and so with many others
+	baseline []string // metrics that are worse in the baseline, and so in many scenarios
 	tried    int
 	findings int
 }
 
-// maxScenarios are more than any search can try.
+// maxScenarios is more scenarios than any search can try.
 const maxScenarios = 1_000_000
 
+// search tries scenarios until the time is up. It returns an error if there are findings.
 func search(o options) error {
 	known, err := readKnown(o.known)
 	if err != nil {
@@ -44,7 +47,7 @@ func search(o options) error {
 			h.try(worse.Draw(seed), seed, run)
 		}
 	})
-	fmt.Printf("%d programs in %s\n", h.tried, time.Since(began).Round(time.Second))
+	fmt.Printf("%d scenarios in %s\n", h.tried, time.Since(began).Round(time.Second))
 	if h.findings > 0 {
 		return fmt.Errorf("%d of them are better off with v0.7.0", h.findings)
 	}
@@ -62,15 +65,15 @@ func readKnown(file string) (worse.KnownDifferences, error) {
 	return worse.ReadKnown(string(text))
 }
 
-// try runs a program, and reports it if a figure is worse.
+// try runs a scenario and reports it if a metric is worse.
 func (h *searcher) try(p worse.Scenario, seed uint64, run worse.PairRunner) {
 	h.mu.Lock()
 	h.tried++
 	p = p.Without(h.found)
 	metrics := slices.DeleteFunc(h.known.MetricsOf(p), func(f worse.Metric) bool { return slices.Contains(h.baseline, f.Name) })
 	h.mu.Unlock()
-	seed *= 1000            // the seeds of the runs
-	var harm []worse.Metric // that was done in one of the runs
+	seed *= 1000            // base of the seeds of the runs
+	var harm []worse.Metric // Harm metrics that were worse in at least one run
 	found, err := worse.Compare(p, seed, metrics, func(p worse.Scenario, seed uint64) (ours, theirs worse.Outcome, err error) {
 		ours, theirs, err = run(p, seed)
 		for _, f := range metrics {
@@ -81,14 +84,14 @@ func (h *searcher) try(p worse.Scenario, seed uint64, run worse.PairRunner) {
 		return ours, theirs, err
 	})
 	if errors.Is(err, errTheirs) {
-		fmt.Printf("'%s' cannot be compared: it does not end with v0.7.0\n", p)
+		fmt.Printf("'%s' cannot be compared: it does not finish with v0.7.0\n", p)
 		return
 	}
 	if err != nil {
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		h.findings++
-		fmt.Printf("'%s' does not end: %.500v\n", p, err)
+		fmt.Printf("'%s' does not finish: %.500v\n", p, err)
 		return
 	}
 	if len(found) == 0 && len(harm) > 0 {
@@ -102,8 +105,9 @@ func (h *searcher) try(p worse.Scenario, seed uint64, run worse.PairRunner) {
 	}
 }
 
-// report runs a program again, prints it with all figures that are worse, and returns those. A search tries so much that three
-// runs agree by chance now and then, so the figure has to be worse in six, and in the mean of twelve more.
+// report verifies a finding, prints its scenario with all metrics that are worse, and returns their
+// names. A search tries so many scenarios that three runs occasionally agree by chance, so the
+// metric must be worse in six runs and in the mean of twelve more.
 func (h *searcher) report(f worse.Finding, seed uint64, run worse.PairRunner) (metrics []string) {
 	if again, err := worse.Compare(f.Scenario, seed+50, []worse.Metric{f.Metric}, run); err != nil || len(again) == 0 {
 		return nil
@@ -119,14 +123,14 @@ func (h *searcher) report(f worse.Finding, seed uint64, run worse.PairRunner) (m
 	return metrics
 }
 
-// reportRare prints a figure that is worse in few runs, if that is so with other seeds too.
+// reportRare prints a metric that is worse in only a few runs, if other seeds reproduce that.
 func (h *searcher) reportRare(f worse.Finding, seed uint64, run worse.PairRunner) {
 	if again, is := worse.FindRare(f.Scenario, f.Metric, seed, run); is {
 		h.print([]worse.Finding{again}, " -times 40")
 	}
 }
 
-// print prints the findings of one program, unless another worker was faster.
+// print prints the findings of one scenario, unless another worker has already done so.
 func (h *searcher) print(all []worse.Finding, flags string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
