@@ -16,9 +16,9 @@ import (
 var viewCases = []*Case{{
 	Name:  "forged-digests",
 	Title: "Forged digests",
-	Input: "For ten minutes a member answers each ping with another digest of its view, and closes each exchange at once",
+	Input: "For ten minutes, a member acks each ping with a different view digest and immediately closes each state exchange",
 	Unit:  Number, What: "exchanges that the node opens", Limit: 60,
-	Bound: "A digest causes at most one exchange. If an exchange brings nothing new, the pause before the next one for a new difference doubles, up to the time between periodic exchanges. There are 20 periodic exchanges in this time.",
+	Bound: "A digest triggers at most one exchange. If an exchange yields nothing new, the backoff before the next exchange for a new difference doubles, up to the interval of periodic exchanges. The ten minutes include 20 periodic exchanges.",
 	Why:   "When a digest differs, the node opens a stream to find the difference.",
 	run:   forgedDigests,
 
@@ -26,10 +26,10 @@ var viewCases = []*Case{{
 }, {
 	Name:  "delta-exchange-bomb",
 	Title: "A decompression bomb in a delta exchange",
-	Input: "Four delta exchanges with 2²⁰ empty entries, compressed",
+	Input: "Four delta syncs with 2²⁰ empty entries, compressed",
 	Unit:  Bytes, What: "maximum heap", Limit: 128 << 20,
-	Bound: "The limits are those of full exchanges.",
-	Why:   "The entries are the same as in a full exchange.",
+	Bound: "The limits are the same as for a push/pull.",
+	Why:   "The entries are the same as in a push/pull.",
 	run: func(s *testbed) Outcome {
 		const entries = 1 << 20
 		return bombs(s, 4, append(deltaHead(entries, 1), bytes.Repeat([]byte{0x80}, entries)...))
@@ -38,10 +38,10 @@ var viewCases = []*Case{{
 }, {
 	Name:  "sums-of-many-parts",
 	Title: "Checksums of many parts",
-	Input: "A thousand delta exchanges with the checksums of 4,096 parts of a view, one after the other",
+	Input: "A thousand consecutive delta syncs, each with the digests of 4,096 buckets of a view",
 	Unit:  Bytes, What: "bytes sent as answers", Limit: 1 << 20,
-	Bound: "A view has at most 4096 parts. The answer has one bit for each part that differs, and the records in these parts.",
-	Why:   "The node calculates as many checksums, and answers.",
+	Bound: "A view has at most 4096 buckets. The response has one bit for each bucket that differs, and the records in those buckets.",
+	Why:   "The node computes the same number of digests and responds.",
 	run:   manyBucketDigests,
 
 	harmless: true,

@@ -21,27 +21,27 @@ import (
 var streamCases = []*Case{{
 	Name:  "push-pull-bomb",
 	Title: "A decompression bomb in a full exchange",
-	Input: "Four full exchanges with 2²⁰ empty entries, compressed",
+	Input: "Four push/pulls with 2²⁰ empty entries, compressed",
 	Unit:  Bytes, What: "maximum heap", Limit: 128 << 20,
-	Bound: "A full exchange is refused if its entries have less than 16 bytes on average, or if it is compressed and has more entries than bytes. Memory grows only with the data that has arrived, up to 128 MiB of entries.",
-	Why:   "An empty entry has one byte, less than that when it is compressed, and takes a hundred times as much in memory.",
+	Bound: "A push/pull is rejected if its entries average less than 16 bytes, or if it is compressed and has more entries than bytes. Memory grows only with the data that has arrived, up to 128 MiB of entries.",
+	Why:   "An empty entry takes one byte on the wire, less when compressed, and a hundred times as much in memory.",
 	run:   func(s *testbed) Outcome { return pushPullBombs(s, 4) },
 }, {
 	Name:  "push-pull-bombs",
 	Title: "127 such exchanges at once",
-	Input: "127 full exchanges with 2²⁰ empty entries at once, compressed, from 8 addresses",
+	Input: "127 concurrent push/pulls with 2²⁰ empty entries, compressed, from 8 addresses",
 	Unit:  Bytes, What: "maximum heap", Limit: 192 << 20,
 	Bound: "As above. All streams of a node together may use 128 MiB, not counting the first 16 KiB of each.",
-	Why:   "The cost of one exchange is multiplied by the number of streams that are read at once.",
+	Why:   "The cost of one push/pull is multiplied by the number of streams that are read concurrently.",
 	run:   func(s *testbed) Outcome { return pushPullBombs(s, 127) },
 
 	Slow: true,
 }, {
 	Name:  "large-loads",
 	Title: "Large streams of honest nodes at once",
-	Input: "Twelve full exchanges with 10,000 members, twelve with 15 MiB of user state, and twelve user messages of 20 MiB, at once from 12 addresses",
+	Input: "Twelve push/pulls with 10,000 members, twelve with 15 MiB of user state, and twelve user messages of 20 MiB, concurrently from 12 addresses",
 	Unit:  Bytes, What: "maximum heap, and how many streams succeeded", Limit: 600 << 20,
-	Bound: "All streams together may use 128 MiB, and user messages that are being delivered 64 MiB. A stream waits until there is memory for it. Garbage comes on top.",
+	Bound: "All streams together may use 128 MiB, and user messages being delivered 64 MiB. A stream waits until memory is available. Uncollected garbage is not counted.",
 	Why:   "A limit must not affect honest nodes: everything has to arrive.",
 	run:   largeLoads,
 
@@ -49,7 +49,7 @@ var streamCases = []*Case{{
 }, {
 	Name:  "announced-entries",
 	Title: "Announced entries",
-	Input: "Four full exchanges that announce 2²⁰ entries and send none of them",
+	Input: "Four push/pulls that announce 2²⁰ entries but do not send any",
 	Unit:  Bytes, What: "heap held while they are open", Limit: 4 << 20,
 	Bound: "Memory is allocated only for data that has arrived.",
 	Why:   "If a node allocates memory for everything that is announced, the attacker needs only 40 bytes.",
@@ -71,10 +71,10 @@ var streamCases = []*Case{{
 }, {
 	Name:  "one-large-exchange",
 	Title: "One large exchange",
-	Input: "A full exchange with 15 MiB of user state",
+	Input: "A push/pull with 15 MiB of user state",
 	Unit:  Bytes, What: "heap held a minute later", Limit: 1 << 20,
-	Bound: "Memory is released after its data was delivered. Buffers of more than 4 MiB are not reused.",
-	Why:   "A buffer that is reused keeps the size of the largest exchange.",
+	Bound: "Memory is released once its data has been delivered. Buffers larger than 4 MiB are not reused.",
+	Why:   "A reused buffer stays as large as the largest push/pull.",
 	run: func(s *testbed) Outcome {
 		v, attacker := s.startMember(Setup{}), s.source(1)
 		input := [][]byte{wire.PushPull([]wire.Member{member("x", 1)}, false, make([]byte, 15<<20))}
@@ -87,25 +87,25 @@ var streamCases = []*Case{{
 }, {
 	Name:  "long-refusals",
 	Title: "Long error answers",
-	Input: "The answer to 16 joins is an error of 0.9 or 16 MiB, compressed",
+	Input: "16 joins each get a compressed error response of 0.9 or 16 MiB",
 	Unit:  Bytes, What: "heap held by the errors of `Join`", Limit: 1 << 20,
-	Bound: "An error keeps at most 4096 bytes of the answer.",
-	Why:   "The program and the log get the error with which a node refuses a join.",
+	Bound: "An error retains at most 4096 bytes of the response.",
+	Why:   "The error with which a node rejects a join is passed to the application and written to the log.",
 	run:   longErrorResponses,
 }, {
 	Name:  "unfinished-exchanges",
 	Title: "Unfinished exchanges",
-	Input: "130 full exchanges that begin and do not end",
+	Input: "130 push/pulls that start but never finish",
 	Unit:  Seconds, What: "time until a node can join, and its first error", Limit: 1,
-	Bound: "At most 127 exchanges are answered at a time. An exchange counts only after it has been read.",
-	Why:   "There is a limit for exchanges at one time. Exchanges that do not end use it up until `TCPTimeout`.",
+	Bound: "At most 127 state exchanges are served concurrently. An exchange counts toward this limit only after its request has been read.",
+	Why:   "The number of concurrent exchanges is limited, and unfinished exchanges hold their slots until `TCPTimeout`.",
 	run:   unfinishedExchanges,
 }, {
 	Name:  "idle-connections",
 	Title: "Idle connections",
 	Input: "4,000 connections from 16 addresses on which nothing is sent",
 	Unit:  Number, What: "open at once, and for how long", Limit: 1024 + 32,
-	Bound: "At most 1024 streams are open. One address may open as many as remain free. Up to 32 more get an error answer. While more than 256 are open, the first byte must arrive within a quarter of `TCPTimeout`.",
+	Bound: "At most 1024 streams may be open, and one address may open only as many as remain free. Up to 32 more get an error response. While more than 256 are open, the first byte must arrive within a quarter of `TCPTimeout`.",
 	Why:   "Each connection needs a goroutine, a descriptor and memory.",
 	run:   idleConnections,
 }}
