@@ -204,8 +204,8 @@ func (d *broadcastDrain) finish(ctx context.Context) error {
 		if len(msgs) == len(d.taken) || slices.ContainsFunc(stayers, idle) {
 			msgs = d.resendBurst(stayers, msgs)
 		}
-		if len(msgs) > 0 && !pause(ctx, backlogPassInterval) {
-			return waitError(ctx, errBroadcastsUnsent)
+		if d.backlog = len(msgs) > 0; d.backlog && (d.life.isDown() || !pause(ctx, backlogPassInterval)) {
+			return d.result(ctx)
 		}
 	}
 	return nil

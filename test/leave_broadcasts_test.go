@@ -271,3 +271,52 @@ func TestBroadcastKeepsWorkingOnALoneNode(t *testing.T) {
 		require.Zero(t, received.numMissing(msgs[len(msgs)-4096:]), "recent messages are kept")
 	})
 }
+
+// hookedTransport calls a function before it sends a packet.
+type hookedTransport struct {
+	memberlist.Transport
+	beforeWrite func()
+}
+
+func (h hookedTransport) WriteTo(b []byte, addr string) (time.Time, error) {
+	h.beforeWrite()
+	return h.Transport.WriteTo(b, addr)
+}
+
+// The transport hangs after a number of packets, which covers every phase of Leave. A second member
+// leaves as well, so the last phase sends all broadcasts once more.
+func TestLeaveEndsAtShutdownWhileTransportHangs(t *testing.T) {
+	for numPackets := int32(0); numPackets < 160; numPackets += 10 {
+		t.Run(fmt.Sprint(numPackets), func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *cluster) {
+				var remaining atomic.Int32
+				remaining.Store(1e6)
+				b := new(memberlist.Broadcaster)
+				other := c.grow(3)[0]
+				m := c.start("leaver", func(cfg *memberlist.Config) {
+					cfg.Delegate, cfg.GossipBurst = b, 1
+					cfg.Transport = hookedTransport{cfg.Transport, func() {
+						if remaining.Add(-1) < 0 {
+							time.Sleep(10 * time.Minute)
+						}
+					}}
+				})
+				join(t, m, other)
+				c.grow(0)
+				for i := range 20 {
+					require.NoError(t, b.Broadcast("", fmt.Appendf(nil, "%1000d", i)))
+				}
+				remaining.Store(numPackets)
+				left := make(chan error, 1)
+				go func() { left <- m.Leave(5 * time.Minute) }()
+				synctest.Wait()
+				require.NoError(t, other.Leave(time.Minute))
+				time.Sleep(time.Second)
+
+				go m.Shutdown()
+				time.Sleep(5 * time.Second)
+				require.Len(t, left, 1, "Leave has not returned")
+			})
+		})
+	}
+}
