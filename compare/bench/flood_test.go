@@ -1,5 +1,14 @@
 package bench
 
+// This file sends floods to a node, and detects when the node has processed them.
+//
+// A flood is a batch of packets with membership messages, most of which have no visible effect. Two
+// marker nodes reveal when all of them have been handled: one is declared dead before the batch and
+// one after it, and each death causes a leave event. The batch is handled between these events
+// whether the node handles messages in arrival order or, like hashicorp/memberlist, newest first,
+// provided that it handles none while the batch is arriving. To ensure that, the markers join
+// first, and the event delegate blocks the node in NotifyJoin until the whole batch has arrived.
+
 import (
 	"bytes"
 	"testing"
@@ -8,20 +17,12 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/wire"
 )
 
-// A flood is a batch of packets with membership messages, most of which have no visible effect.
-// Two marker nodes show when a node has handled all of them. Their deaths are announced before
-// and after the batch, and each causes a leave event. Everything else is handled between the
-// two. This is true if the node handles messages in the order of their arrival, and also if it
-// handles the last one first, like the reference, as long as it handles none while the batch
-// arrives. So the markers join first, and the event handler blocks the node at their join until
-// the whole batch has arrived.
-
-// markerEvents gets the join and leave events of the markers.
+// markerEvents is an event delegate that signals the markers' join and leave events.
 type markerEvents struct {
 	joins, leaves int
-	joined        chan struct{} // signalled when both have joined, while the node is blocked
+	joined        chan struct{} // signaled when both markers have joined and the node is blocked
 	release       chan struct{}
-	left          chan struct{} // signalled when both have left
+	left          chan struct{} // signaled when both markers have left
 }
 
 func newMarkerEvents() *markerEvents {
@@ -62,21 +63,21 @@ type flooder struct {
 	b           *testing.B
 	n           *node
 	incarnation uint32
-	noop        []byte // a packet without effect
+	noop        []byte // a packet that has no effect
 }
 
 func newFlooder(b *testing.B, n *node) *flooder {
 	return &flooder{b: b, n: n, incarnation: uint32(n.events.joins) + 1, noop: n.packet(wire.Ack(0))}
 }
 
-// flood is a batch of packets with the markers of its start and end.
+// flood is a batch of packets together with the marker packets that surround it.
 type flood struct {
 	markersAlive, firstMarkerDead, lastMarkerDead *lib.Packet
 	packets                                       []*lib.Packet
 	padding                                       []*lib.Packet
 }
 
-// prepare creates the packets around a batch. This is not the node's work.
+// prepare creates the marker packets around a batch. It is setup, not work of the node.
 func (f *flooder) prepare(packets []*lib.Packet) flood {
 	a := wire.Member{Name: "marker-a", Addr: []byte{10, 9, 0, 1}, Port: 7946, Incarnation: f.incarnation}
 	b := wire.Member{Name: "marker-b", Addr: []byte{10, 9, 0, 2}, Port: 7946, Incarnation: f.incarnation}
@@ -87,8 +88,8 @@ func (f *flooder) prepare(packets []*lib.Packet) flood {
 		lastMarkerDead:  f.packet(wire.Dead(b.Name, b.Incarnation, selfName)),
 		packets:         packets,
 	}
-	// Packets without effect fill the channel. When the last one is in the channel, the node
-	// has read all packets before them.
+	// Overfill the channel with no-op packets. Once the last one is in the channel, the node has
+	// read every packet before them.
 	for range packetDepth + 1 {
 		fl.padding = append(fl.padding, newPacket(f.noop))
 	}
@@ -101,7 +102,7 @@ func (f *flooder) packet(msg []byte) *lib.Packet { return newPacket(f.n.packet(m
 func (f *flooder) run(fl flood) {
 	in := f.n.transport.packets
 	in <- fl.markersAlive
-	await(f.b, f.n.events.joined, "the markers")
+	await(f.b, f.n.events.joined, "the markers' join events")
 	in <- fl.firstMarkerDead
 	for _, p := range fl.packets {
 		in <- p
@@ -111,5 +112,5 @@ func (f *flooder) run(fl flood) {
 		in <- p
 	}
 	f.n.events.release <- struct{}{}
-	await(f.b, f.n.events.left, "the markers' end")
+	await(f.b, f.n.events.left, "the markers' leave events")
 }

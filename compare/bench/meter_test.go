@@ -1,14 +1,16 @@
 package bench
 
+// This file measures the CPU time and allocations of a benchmark.
+
 import (
 	"testing"
 
 	"github.com/memberlist/memberlist/compare/internal/report"
 )
 
-// meter measures the processor time and the allocations of the whole process while it runs. The
-// timer of package testing starts with it and is never stopped. It only determines how often a
-// benchmark is repeated.
+// meter measures the CPU time and allocations of the whole process, except while it is paused.
+// Package testing's timer starts with the meter and is never stopped; it only determines the number
+// of iterations.
 type meter struct {
 	b     *testing.B
 	start report.Usage
@@ -36,7 +38,7 @@ func (m *meter) report(ops int) {
 	m.pause()
 	n := float64(ops)
 	m.b.ReportMetric(float64(m.spent.CPU)/n, "cpu-ns/op")
-	// With the names that package testing uses itself, fractions would be cut off.
+	// Use custom units, because package testing truncates fractions for its own.
 	m.b.ReportMetric(float64(m.spent.Objects)/n, "heap-allocs/op")
 	m.b.ReportMetric(float64(m.spent.Bytes)/n, "heap-B/op")
 }

@@ -1,5 +1,7 @@
 package bench
 
+// This file creates the node under test, and encodes the input that the benchmarks feed to it.
+
 import (
 	"bytes"
 	"fmt"
@@ -23,7 +25,7 @@ var keys = [][]byte{[]byte("0123456789abcdef"), []byte("fedcba9876543210"), []by
 type variant struct {
 	name  string
 	lzw   bool
-	keys  [][]byte // the peer uses the last one
+	keys  [][]byte // the peer encrypts with the last key
 	label string
 }
 
@@ -34,7 +36,7 @@ var (
 	labeled = variant{name: "label+aes+lzw", lzw: true, keys: keys[:1], label: label}
 )
 
-// packet converts a message or compound to a packet (W2).
+// packet frames a message or compound message as a packet (W2 in docs/wire.md).
 func (v variant) packet(msg []byte) []byte {
 	if v.lzw {
 		if c := wire.Compress(msg); len(c) < len(msg) {
@@ -50,7 +52,7 @@ func (v variant) packet(msg []byte) []byte {
 	return msg
 }
 
-// stream converts a message to the content of a stream (W3).
+// stream frames a message for a stream (W3 in docs/wire.md).
 func (v variant) stream(msg []byte) []byte {
 	if v.lzw {
 		msg = wire.Compress(msg)
@@ -61,7 +63,7 @@ func (v variant) stream(msg []byte) []byte {
 	return msg
 }
 
-// outboundStream returns a stream with the label header of the side that opened it.
+// outboundStream is like stream, but adds the label header that the initiating side sends.
 func (v variant) outboundStream(msg []byte) []byte {
 	if v.label == "" {
 		return v.stream(msg)
@@ -69,7 +71,7 @@ func (v variant) outboundStream(msg []byte) []byte {
 	return wire.Label(v.label, v.stream(msg))
 }
 
-// config returns the configuration of a node without any background work.
+// config returns a configuration with all periodic tasks disabled.
 func (v variant) config() *lib.Config {
 	c := lib.DefaultLANConfig()
 	c.Name = selfName
@@ -79,7 +81,7 @@ func (v variant) config() *lib.Config {
 	if len(v.keys) > 0 {
 		ring, err := lib.NewKeyring(v.keys, v.keys[0])
 		if err != nil {
-			panic(err) // the keys of the benchmark are valid
+			panic(err) // unreachable: the benchmark's keys are valid
 		}
 		c.Keyring = ring
 	}
@@ -88,8 +90,8 @@ func (v variant) config() *lib.Config {
 	return c
 }
 
-// node is a running node on a memTransport. Its delegates report to the benchmark what the node
-// has handled.
+// node is a running node on a memTransport. Its delegates let the benchmark observe what it has
+// handled.
 type node struct {
 	*lib.Memberlist
 	variant
@@ -112,8 +114,8 @@ func (v variant) newNode(b *testing.B, adjust func(*lib.Config)) *node {
 	return n
 }
 
-// fixture returns a node that all runs in the process share. Package testing runs a benchmark
-// several times, and it takes a while to create a cluster.
+// fixture returns a node that is shared by all runs in the process, because package testing runs a
+// benchmark several times and creating a cluster is slow.
 func (v variant) fixture(b *testing.B, kind string, make func() *node) *node {
 	b.Helper()
 	key := kind + "/" + v.name
@@ -125,8 +127,8 @@ func (v variant) fixture(b *testing.B, kind string, make func() *node) *node {
 
 var fixtures = map[string]*node{}
 
-// mergeMembers sends members to the node in a push/pull, as another node would do. It returns
-// when they are merged and the stream is closed.
+// mergeMembers sends the node a push/pull stream, as a peer would. It returns once the members have
+// been merged and the stream is closed.
 func (n *node) mergeMembers(b *testing.B, stream []byte) {
 	b.Helper()
 	closed := make(chan struct{})
@@ -135,7 +137,7 @@ func (n *node) mergeMembers(b *testing.B, stream []byte) {
 	await(b, closed, "the end of the stream")
 }
 
-// members returns the members of an artificial cluster.
+// members returns the members of a synthetic cluster.
 func members(count, metaLen int) []wire.Member {
 	ms := make([]wire.Member, count)
 	for i := range ms {
@@ -150,11 +152,11 @@ func members(count, metaLen int) []wire.Member {
 	return ms
 }
 
-// firstIncarnation is so large that all incarnations have the same encoded length.
+// firstIncarnation is large enough for all incarnations to have the same encoded length.
 const firstIncarnation = 1 << 20
 
-// sampleText returns text similar to the metadata and messages of programs: words, numbers and
-// punctuation. It is compressible, but not extremely.
+// sampleText returns text that resembles application metadata and messages: words, numbers and
+// punctuation. It is moderately compressible.
 func sampleText(size, seed int) []byte {
 	if size == 0 {
 		return nil
@@ -166,11 +168,11 @@ func sampleText(size, seed int) []byte {
 	return b[:size]
 }
 
-// counter counts what a node does.
+// counter counts a node's actions, and signals when a target is reached.
 type counter struct {
 	atomic.Int64
 	target  atomic.Int64
-	reached chan struct{} // signalled when the count reaches target
+	reached chan struct{} // signaled when the count reaches target
 }
 
 func newCounter() *counter { return &counter{reached: make(chan struct{}, 1)} }
@@ -184,8 +186,8 @@ func (c *counter) add() {
 	}
 }
 
-// feed sends packets to the node repeatedly. Each time it waits until the counter has grown by the expected
-// number. The packets are worth the given number of operations.
+// feed repeatedly sends a batch of packets to the node, and waits after each batch until counter
+// has grown by expected. A batch counts as ops operations.
 func (n *node) feed(b *testing.B, contents [][]byte, counter *counter, expected, ops int) {
 	feed := newBatch(contents)
 	done := 0
@@ -198,7 +200,7 @@ func (n *node) feed(b *testing.B, contents [][]byte, counter *counter, expected,
 		for _, p := range packets {
 			n.transport.packets <- p
 		}
-		await(b, counter.reached, "what the packets cause")
+		await(b, counter.reached, "the packets to be handled")
 		done += ops
 	}
 	m.report(done)
@@ -207,7 +209,7 @@ func (n *node) feed(b *testing.B, contents [][]byte, counter *counter, expected,
 // countingDelegate counts user messages and merges.
 type countingDelegate struct {
 	messages *counter
-	merged   chan struct{} // signalled after each push/pull with user state
+	merged   chan struct{} // signaled after each push/pull with user state
 }
 
 func newCountingDelegate() *countingDelegate {
@@ -220,10 +222,10 @@ func (d *countingDelegate) GetBroadcasts(int, int) [][]byte { return nil }
 func (d *countingDelegate) LocalState(bool) []byte          { return nil }
 func (d *countingDelegate) MergeRemoteState([]byte, bool)   { d.merged <- struct{}{} }
 
-// await waits for a signal that the node has done something, but not forever.
+// await waits for a signal from the node, and fails the benchmark after 30 seconds.
 func await(b *testing.B, signal <-chan struct{}, what string) {
 	b.Helper()
-	select { // the timer is created only if it is needed
+	select { // avoid creating a timer if the signal is already there
 	case <-signal:
 		return
 	default:
@@ -233,6 +235,6 @@ func await(b *testing.B, signal <-chan struct{}, what string) {
 	select {
 	case <-signal:
 	case <-t.C:
-		b.Fatalf("%s: no sign of %s after 30 s", lib.Name, what)
+		b.Fatalf("%s: timed out after 30 s waiting for %s", lib.Name, what)
 	}
 }

@@ -1,5 +1,7 @@
 package bench
 
+// This file benchmarks push/pull, joins and member list queries with 10,000 members.
+
 import (
 	"bytes"
 	"net"
@@ -13,8 +15,8 @@ import (
 
 const manyMembers = 10_000
 
-// BenchmarkPushPullIn measures an exchange with a node that knows the same 10,000 members. The
-// node reads the state, sends its own, and finds nothing new.
+// BenchmarkPushPullIn measures a push/pull from a peer that knows the same 10,000 members. The node
+// reads the remote state, sends its own, and finds nothing new.
 func BenchmarkPushPullIn(b *testing.B) {
 	for _, c := range []struct {
 		name string
@@ -41,8 +43,7 @@ func BenchmarkPushPullIn(b *testing.B) {
 	}
 }
 
-// stubDialer returns a function for the dials of a node. The other end answers with the
-// given bytes.
+// stubDialer returns a dial function whose connections respond with content.
 func stubDialer(content []byte) func() net.Conn {
 	return func() net.Conn { return &memConn{in: bytes.NewReader(content)} }
 }
@@ -80,8 +81,8 @@ func (n *node) stop(b *testing.B) {
 	}
 }
 
-// BenchmarkHeapPerMember adds 10,000 members to a node, waits until it has sent all its
-// broadcasts, and measures its memory.
+// BenchmarkHeapPerMember adds 10,000 members to a node, waits until its broadcast queue is empty,
+// and measures the heap.
 func BenchmarkHeapPerMember(b *testing.B) {
 	for _, c := range []struct {
 		name string
@@ -135,15 +136,15 @@ func BenchmarkLocalNode(b *testing.B) {
 	m := newMeter(b)
 	for range b.N {
 		if n.LocalNode().Name != selfName {
-			b.Fatal("not me")
+			b.Fatal("LocalNode returned another node")
 		}
 	}
 	m.report(b.N)
 }
 
-// newBallast returns memory that is held while slices of 80 KB are created and dropped. With a
-// small heap, most of the time would be spent on garbage collection, which runs more often for
-// the library with the smaller heap.
+// newBallast returns memory to hold while a benchmark allocates and discards 80 KB slices. With a
+// small heap, garbage collection would dominate the time, and would run more often for the library
+// with the smaller heap.
 func newBallast() []byte { return make([]byte, 64<<20) }
 
 func bigNode(b *testing.B) *node {

@@ -1,5 +1,7 @@
 package bench
 
+// This file benchmarks TransmitLimitedQueue with 100,000 queued broadcasts.
+
 import (
 	"fmt"
 	"math/rand/v2"
@@ -12,7 +14,7 @@ import (
 
 const deepQueue = 100_000
 
-// namedBroadcast is a broadcast about a node, like those of the library itself.
+// namedBroadcast is a broadcast about a node, like the library's membership updates.
 type namedBroadcast struct {
 	name string
 	msg  []byte
@@ -23,7 +25,7 @@ func (r *namedBroadcast) Message() []byte                { return r.msg }
 func (r *namedBroadcast) Finished()                      {}
 func (r *namedBroadcast) Invalidates(lib.Broadcast) bool { return false }
 
-// uniqueBroadcast is a broadcast that does not replace others, like those of programs.
+// uniqueBroadcast is a broadcast that never replaces another, like typical user broadcasts.
 type uniqueBroadcast struct{ msg []byte }
 
 func (n *uniqueBroadcast) UniqueBroadcast()               {}
@@ -31,7 +33,7 @@ func (n *uniqueBroadcast) Message() []byte                { return n.msg }
 func (n *uniqueBroadcast) Finished()                      {}
 func (n *uniqueBroadcast) Invalidates(lib.Broadcast) bool { return false }
 
-// messages of 60 to 99 bytes, like alive messages with little metadata
+// broadcastPayloads are 60 to 99 bytes long, like alive messages with little metadata.
 var broadcastPayloads = func() (texts [40][]byte) {
 	for i := range texts {
 		texts[i] = sampleText(60+i, i)
@@ -43,8 +45,8 @@ func newNamedBroadcast(name string) *namedBroadcast {
 	return &namedBroadcast{name, broadcastPayloads[rand.IntN(len(broadcastPayloads))]}
 }
 
-// filledQueue returns a queue with one rumour about each of 100,000 nodes. It sends each
-// broadcast the given number of times.
+// filledQueue returns a queue with one broadcast about each of 100,000 nodes. Each broadcast is
+// transmitted the given number of times.
 func filledQueue(transmits int) (q *lib.TransmitLimitedQueue, names []string) {
 	q = &lib.TransmitLimitedQueue{NumNodes: func() int { return 1 }, RetransmitMult: transmits}
 	names = make([]string, deepQueue)
@@ -56,7 +58,7 @@ func filledQueue(transmits int) (q *lib.TransmitLimitedQueue, names []string) {
 	return q, names
 }
 
-// BenchmarkQueuePut queues newer rumours about nodes that already have one in the queue.
+// BenchmarkQueuePut queues broadcasts that replace queued broadcasts about the same nodes.
 func BenchmarkQueuePut(b *testing.B) {
 	q, names := filledQueue(24)
 	rand.Shuffle(len(names), func(i, j int) { names[i], names[j] = names[j], names[i] })
@@ -68,22 +70,22 @@ func BenchmarkQueuePut(b *testing.B) {
 	m.report(b.N)
 }
 
-// BenchmarkQueueGet gets the broadcasts for many packets.
+// BenchmarkQueueGet measures getting enough broadcasts to fill a packet.
 func BenchmarkQueueGet(b *testing.B) {
 	q, _ := filledQueue(1 << 20)
 	m := newMeter(b)
 	for range b.N {
 		if len(q.GetBroadcasts(2, packetSize)) == 0 {
-			b.Fatal("empty")
+			b.Fatal("the queue is empty")
 		}
 	}
 	m.report(b.N)
 }
 
-// BenchmarkQueueContended has eight writers and one reader on a long queue. An operation is one
-// put for each writer, and one get that returns slightly fewer broadcasts, each of which is
-// sent once. So the queue grows slowly: by half of its length in 140,000 operations, with
-// either library.
+// BenchmarkQueueContended runs eight writers and one reader on a long queue. An operation is one
+// put per writer and one get that returns slightly fewer than eight broadcasts, each of which is
+// transmitted once. The queue therefore grows slowly: with either library, by half its length in
+// 140,000 operations.
 func BenchmarkQueueContended(b *testing.B) {
 	const round = 500 // in each round the reader waits for the writers
 	q, _ := filledQueue(1)

@@ -1,5 +1,7 @@
 package bench
 
+// This file has the benchmarks that use real loopback sockets.
+
 import (
 	"fmt"
 	"io"
@@ -31,14 +33,14 @@ func createNode(b *testing.B, c *lib.Config) *lib.Memberlist {
 	return m
 }
 
-// pair is two nodes on loopback. The second one counts the messages of the first.
+// pair is a sender and a receiver on loopback. The receiver counts the messages.
 type pair struct {
 	from     *lib.Memberlist
 	to       *lib.Node
 	received *countingDelegate
 }
 
-// newPair creates two nodes without any background work.
+// newPair creates two nodes with all periodic tasks disabled.
 func newPair(b *testing.B, adjust func(*lib.Config)) *pair {
 	b.Helper()
 	p := &pair{received: newCountingDelegate()}
@@ -60,8 +62,8 @@ func newPair(b *testing.B, adjust func(*lib.Config)) *pair {
 	return p
 }
 
-// BenchmarkUDP sends user messages of 512 bytes between two nodes, a few at a time, so that
-// none is lost.
+// BenchmarkUDP sends 512-byte user messages between two nodes, with few enough in flight that none
+// is dropped.
 func BenchmarkUDP(b *testing.B) {
 	for _, c := range []struct {
 		name string
@@ -92,8 +94,8 @@ func (p *pair) sendWindowed(b *testing.B, msg []byte) {
 	}
 }
 
-// BenchmarkUDPFlood sends without pauses. It reports how many messages per second arrive and
-// how many are lost.
+// BenchmarkUDPFlood sends as fast as it can. It reports how many messages arrive per second, and
+// the percentage lost.
 func BenchmarkUDPFlood(b *testing.B) {
 	p := newPair(b, func(c *lib.Config) { c.EnableCompression = false })
 	msg := sampleText(512, 1)
@@ -114,8 +116,8 @@ func reportFlood(b *testing.B, arrived int64, took time.Duration) {
 	b.ReportMetric(100-100*float64(arrived)/float64(b.N), "lost-%")
 }
 
-// awaitCount waits until a count is as expected, or has not grown for some time: some messages may be lost. It
-// returns the count, and the time and the processor time at its last change.
+// awaitCount waits until count reaches expected or, because messages may be lost, has not changed
+// for idleTimeout. It returns the count, and the wall-clock time and CPU time at its last change.
 func awaitCount(expected int, idleTimeout time.Duration, count func() int64) (n int64, at time.Time, cpu time.Duration) {
 	at, cpu = time.Now(), report.ProcessTime()
 	for ; n < int64(expected) && time.Since(at) < idleTimeout; time.Sleep(idleTimeout / 200) {
@@ -126,7 +128,7 @@ func awaitCount(expected int, idleTimeout time.Duration, count func() int64) (n 
 	return n, at, cpu
 }
 
-// BenchmarkSendReliable sends user messages over TCP, one after the other.
+// BenchmarkSendReliable sends user messages over TCP, one at a time.
 func BenchmarkSendReliable(b *testing.B) {
 	for _, c := range []struct {
 		name string
@@ -157,7 +159,7 @@ func BenchmarkSendReliable(b *testing.B) {
 	}
 }
 
-// startCluster starts nodes on loopback. All join through the first one.
+// startCluster starts size nodes on loopback, which all join through the first.
 func startCluster(b *testing.B, size int, adjust func(i int, c *lib.Config)) []*lib.Memberlist {
 	b.Helper()
 	nodes := make([]*lib.Memberlist, size)
@@ -176,8 +178,8 @@ func startCluster(b *testing.B, size int, adjust func(i int, c *lib.Config)) []*
 	return nodes
 }
 
-// awaitMembers waits until every node knows every other, or no node has learned of another for some time. It
-// returns the processor time at the last progress.
+// awaitMembers waits until the cluster has converged, or until no node has learned of a new member
+// for idleTimeout. It returns the CPU time at the last progress.
 func awaitMembers(nodes []*lib.Memberlist, idleTimeout time.Duration) time.Duration {
 	_, _, cpu := awaitCount(len(nodes)*len(nodes), idleTimeout, func() (sum int64) {
 		for _, n := range nodes {
@@ -194,19 +196,19 @@ func shutDownAll(nodes []*lib.Memberlist) {
 	}
 }
 
-// gossipDelegate is the delegate of a program that spreads messages by gossip.
+// gossipDelegate is the delegate of an application that spreads messages by gossip.
 type gossipDelegate struct {
 	*countingDelegate
 	queue        *lib.TransmitLimitedQueue
 	seen         sync.Map
-	numDelivered *atomic.Int64 // deliveries that were the first for their node, in the whole cluster
+	numDelivered *atomic.Int64 // first deliveries of a message to a node, summed over the cluster
 }
 
 func (s *gossipDelegate) GetBroadcasts(overhead, limit int) [][]byte {
 	return s.queue.GetBroadcasts(overhead, limit)
 }
 
-// NotifyMsg sends a message on if it is new.
+// NotifyMsg rebroadcasts a message the first time it arrives.
 func (s *gossipDelegate) NotifyMsg(msg []byte) {
 	text := string(msg)
 	if _, known := s.seen.LoadOrStore(text, true); known {
@@ -246,15 +248,14 @@ func BenchmarkUserBroadcasts(b *testing.B) {
 	m.report(int(delivered.Load()))
 }
 
-// BenchmarkCluster64 starts 64 nodes with the LAN defaults, which join through one of them and
-// gossip.
+// BenchmarkCluster64 starts 64 nodes with the LAN preset, which join through one seed and gossip.
 func BenchmarkCluster64(b *testing.B) {
 	var joining time.Duration
 	for range b.N {
 		start := report.ProcessTime()
 		nodes := startCluster(b, 64, nil)
-		// Each message is sent only a few times. So one of the 4096 pieces of news often does not arrive
-		// before the next push/pull, a minute later.
+		// Each update is retransmitted only a few times, so one of the 4096 deliveries is often
+		// missing until the next push/pull, a minute later.
 		joining += awaitMembers(nodes, time.Second) - start
 		shutDownAll(nodes)
 	}
@@ -273,7 +274,7 @@ func BenchmarkCreate(b *testing.B) {
 	m.report(b.N)
 }
 
-// BenchmarkOneNode measures the heap and the goroutines of a node.
+// BenchmarkOneNode measures the heap size and the number of goroutines of a single node.
 func BenchmarkOneNode(b *testing.B) {
 	const size = 20
 	var heap, goroutines float64
@@ -292,7 +293,8 @@ func BenchmarkOneNode(b *testing.B) {
 	b.ReportMetric(goroutines/float64(b.N), "goroutines/node")
 }
 
-// awaitGoroutines gives goroutines some time to end. Some may not end.
+// awaitGoroutines waits up to a second for the number of goroutines to fall to n. Some goroutines
+// may never exit.
 func awaitGoroutines(n int) {
 	for range 100 {
 		if runtime.NumGoroutine() <= n {

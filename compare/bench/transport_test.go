@@ -1,5 +1,7 @@
 package bench
 
+// This file implements the in-memory transport that feeds the node under test.
+
 import (
 	"bytes"
 	"errors"
@@ -10,42 +12,42 @@ import (
 	"github.com/memberlist/memberlist/compare/bench/lib"
 )
 
-// The node under test and its peer.
+// The addresses of the node under test and its peer.
 var (
 	selfIP   = net.IPv4(10, 255, 0, 1).To4()
 	selfPort = 7946
 	peerAddr = &net.UDPAddr{IP: net.IPv4(10, 255, 0, 2).To4(), Port: 7946}
 )
 
-// packetDepth is the length of the channel in front of the node. With a few packets, not each
-// one causes a switch of goroutines.
+// packetDepth is the capacity of the node's packet channel. A small buffer avoids a goroutine
+// switch for every packet.
 const packetDepth = 16
 
-// memTransport is a transport without a network. The benchmark provides the packets and
-// connections, and gets those that the node sends.
+// memTransport is a transport without a network. The benchmark supplies the incoming packets and
+// connections, and observes the outgoing ones.
 type memTransport struct {
 	packets chan *lib.Packet
 	streams chan net.Conn
 
-	dial   func() net.Conn // the connection that the node gets when it dials; nil if dials fail
-	onSend func([]byte)    // called for each packet; may be nil
+	dial   func() net.Conn // returns the connection for a dial; if nil, dials fail
+	onSend func([]byte)    // called for each outgoing packet; may be nil
 
-	sent     *counter     // packets
-	sentSize atomic.Int64 // length of the last one
+	sent     *counter     // the number of packets sent
+	sentSize atomic.Int64 // the length of the last packet sent
 }
 
 func newMemTransport() *memTransport {
 	return &memTransport{packets: make(chan *lib.Packet, packetDepth), streams: make(chan net.Conn), sent: newCounter()}
 }
 
-// newPacket returns a packet as a transport would deliver it. The node owns its memory.
+// newPacket returns a packet as a transport would deliver it. The node owns the buffer.
 func newPacket(content []byte) *lib.Packet {
 	return &lib.Packet{Buf: bytes.Clone(content), From: peerAddr, Timestamp: processStart}
 }
 
-// batch is a set of packets that are sent repeatedly. It reuses their memory, so that the
-// benchmark itself creates no garbage. A real transport could not do this. It is correct only
-// if the node keeps no part of a packet after it has handled it.
+// batch is a set of packets that is sent repeatedly. It reuses the buffers so that the benchmark
+// itself creates no garbage. A real transport could not do that, and it is correct only if the node
+// does not retain any part of a packet after handling it.
 type batch struct {
 	contents [][]byte
 	memory   [][]byte
@@ -62,7 +64,7 @@ func newBatch(contents [][]byte) *batch {
 	return b
 }
 
-// reset restores the packets, since the node may have decrypted them in place.
+// reset restores the packets and returns them. The node may have decrypted them in place.
 func (b *batch) reset() []*lib.Packet {
 	for i, p := range b.packets {
 		copy(b.memory[i], b.contents[i])
@@ -71,8 +73,8 @@ func (b *batch) reset() []*lib.Packet {
 	return b.packets
 }
 
-// processStart is used for all timestamps, so that the benchmark does not spend time on reading
-// the clock.
+// processStart serves as every timestamp, so that the benchmark does not spend time reading the
+// clock.
 var processStart = time.Now()
 
 func (t *memTransport) WriteTo(b []byte, _ string) (time.Time, error) {
@@ -90,7 +92,7 @@ func (t *memTransport) WriteToAddress(b []byte, a lib.Address) (time.Time, error
 
 func (t *memTransport) DialTimeout(string, time.Duration) (net.Conn, error) {
 	if t.dial == nil {
-		return nil, errors.New("nobody is there")
+		return nil, errors.New("no peer to dial")
 	}
 	return t.dial(), nil
 }
@@ -107,7 +109,8 @@ func (t *memTransport) PacketCh() <-chan *lib.Packet { return t.packets }
 func (t *memTransport) StreamCh() <-chan net.Conn    { return t.streams }
 func (t *memTransport) Shutdown() error              { return nil }
 
-// memConn is a connection whose other end has already written everything, and reads all data.
+// memConn is a connection whose peer has already written all its data, and discards what it
+// receives.
 type memConn struct {
 	in     *bytes.Reader
 	closed chan struct{} // closed by Close; may be nil

@@ -1,5 +1,7 @@
 package interop_test
 
+// This file is the cluster harness that the package's tests share.
+
 import (
 	"fmt"
 	"net/netip"
@@ -17,7 +19,7 @@ import (
 
 const latency = time.Millisecond
 
-// peer is a node of a cluster: its latest process, and the configuration for its next start.
+// peer is a node of a cluster: its most recent process, and the configuration for its next start.
 type peer struct {
 	*harness.Process[*node.App]
 	number int
@@ -26,7 +28,7 @@ type peer struct {
 	addr   netip.AddrPort
 }
 
-// local returns the node as it sees itself.
+// local returns the peer's own entry in its member list.
 func (p *peer) local() node.Member { return p.App.Seen(p.Name) }
 
 // cluster is a set of nodes on one simulated network, or on real sockets.
@@ -41,8 +43,8 @@ func newCluster(t testing.TB) *cluster {
 	return &cluster{Cluster: harness.New[*node.App](harness.Options{Conditions: conditions, Seed: 1}), t: t}
 }
 
-// add starts a peer at the next address, or on a real socket if the options have its address. Hooks can
-// prepare its program first.
+// add starts a new peer at the next simulated address, or on a real socket if opts has a bind
+// address. The hooks can modify its application before it starts.
 func (c *cluster) add(lib node.Library, opts node.Options, hooks ...func(*node.App)) *peer {
 	p := &peer{number: len(c.peers), lib: lib, opts: opts}
 	c.peers = append(c.peers, p)
@@ -55,7 +57,7 @@ func (c *cluster) add(lib node.Library, opts node.Options, hooks ...func(*node.A
 	return p
 }
 
-// start starts the node of a peer, with a new program.
+// start starts a peer's node with a fresh application.
 func (c *cluster) start(p *peer, hooks ...func(*node.App)) {
 	c.t.Helper()
 	var err error
@@ -74,7 +76,7 @@ func (c *cluster) start(p *peer, hooks ...func(*node.App)) {
 	require.NoError(c.t, err)
 }
 
-// join joins a peer to others, and checks that it reaches all of them.
+// join makes p join the others, and checks that it reached all of them.
 func (c *cluster) join(p *peer, others ...*peer) {
 	c.t.Helper()
 	var hosts []string
@@ -86,7 +88,7 @@ func (c *cluster) join(p *peer, others ...*peer) {
 	require.Equal(c.t, len(hosts), n, "%s joins %v", p.Name, hosts)
 }
 
-// kill stops a node without a leave.
+// kill stops a node without leaving the cluster.
 func (c *cluster) kill(p *peer) {
 	c.t.Helper()
 	p.App.End()
@@ -105,21 +107,21 @@ func (c *cluster) running() []*peer {
 	return slices.DeleteFunc(slices.Clone(c.peers), func(p *peer) bool { return !p.IsUp() })
 }
 
-// others returns all running peers except one.
+// others returns all running peers except the given one.
 func (c *cluster) others(except *peer) []*peer {
 	return slices.DeleteFunc(c.running(), func(p *peer) bool { return p == except })
 }
 
-// waitFor checks a condition every 50 ms until it holds.
+// waitFor polls a condition every 50 ms until it holds, and fails the test after limit.
 func (c *cluster) waitFor(limit time.Duration, what string, holds func() bool) {
 	c.t.Helper()
 	if _, held := harness.Until(limit, 50*time.Millisecond, holds); !held {
-		require.FailNow(c.t, "not within "+limit.String()+": "+what, c.dump())
+		require.FailNow(c.t, "timed out after "+limit.String()+" waiting for: "+what, c.dump())
 	}
 }
 
-// awaitConvergence waits until every running node lists exactly the running ones. Then it waits for the
-// events about them, which our library delivers slightly later.
+// awaitConvergence waits until every running node lists exactly the running nodes. It then waits
+// for the corresponding events, which this library delivers slightly later.
 func (c *cluster) awaitConvergence(limit time.Duration) {
 	c.t.Helper()
 	c.waitFor(limit, "every node lists every node", func() bool {
@@ -129,7 +131,7 @@ func (c *cluster) awaitConvergence(limit time.Duration) {
 	time.Sleep(50 * time.Millisecond)
 }
 
-// every reports whether something holds for each of the peers.
+// every reports whether the condition holds for all of the peers.
 func every(peers []*peer, holds func(*peer) bool) bool {
 	return !slices.ContainsFunc(peers, func(p *peer) bool { return !holds(p) })
 }
@@ -152,7 +154,7 @@ func memberNames(members []node.Member) []string {
 	return all
 }
 
-// eventKinds returns the types of a node's events about another.
+// eventKinds returns the kinds of p's events about the named node, separated by spaces.
 func eventKinds(p *peer, about string) string {
 	var all []string
 	for _, e := range p.App.Events(about) {
@@ -161,7 +163,7 @@ func eventKinds(p *peer, about string) string {
 	return strings.Join(all, " ")
 }
 
-// dump returns information about a failed test: the views and the last log lines of the nodes.
+// dump returns each node's member list and last log lines, to diagnose a failure.
 func (c *cluster) dump() string {
 	var b strings.Builder
 	for _, p := range c.peers {

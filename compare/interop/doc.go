@@ -1,11 +1,12 @@
 // Package interop tests clusters in which half of the nodes run github.com/hashicorp/memberlist
-// v0.7.0, and half run this library, and programs that were written for v0.7.0.
+// v0.7.0 and half run this library. It also tests applications that were written for v0.7.0.
 //
-// A mixed cluster in virtual time goes through joins in both directions, messages of all kinds,
-// user state, payloads of the ping delegate, a cut between one node of each kind and all nodes of
-// the other kind except through relays, the death and return of one node of each kind, a leave, and
-// a name conflict on each side. At the end each node has delivered exactly the events of these
-// steps, and has logged nothing that does not occur between nodes of one kind too. An independent
-// decoder reads every packet. This is done with each protocol version, with and without a label, keys
-// of each length and compression.
+// The main test takes a mixed cluster through these steps in virtual time: joins in both
+// directions, messages of every kind, user state, ping delegate payloads, a partition that leaves
+// one node of each library reachable by the other library only through relays, the crash and
+// restart of one node of each library, a leave, and a name conflict on each side. At the end, each
+// node must have delivered exactly the events of these steps, and must not have logged anything
+// that does not also occur in a single-library cluster. An independent decoder checks every packet.
+// The test runs with each protocol version and key length, with and without a label, and with and
+// without compression.
 package interop

@@ -1,5 +1,7 @@
 package interop_test
 
+// This file tests that the libraries agree on the maximum sizes of messages and user state.
+
 import (
 	"encoding/hex"
 	"fmt"
@@ -15,13 +17,13 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/node"
 )
 
-// The limits of a receiver of v0.7.0 (W62), as the number of the user's bytes. There is one for
-// a user message or user state on a stream. In an encrypted frame, the overhead of the box and
-// the head of the message reduce it.
+// The limits of a v0.7.0 receiver (W62 in docs/wire.md), in bytes of user data. streamLimit applies
+// to a user message or user state on a stream. In an encrypted frame, the encryption overhead and
+// the message header count against it.
 const (
 	streamLimit        = 20 << 20
 	encryptionOverhead = 29
-	userHeaderLen      = 18 // type, map, "UserMsgLen", an integer of five bytes
+	userHeaderLen      = 18 // type, map, "UserMsgLen" and a five-byte integer
 	stateOverhead      = len("\x00[]")
 )
 
@@ -33,8 +35,9 @@ func newIdlePair(t *testing.T, fromLib, toLib node.Library, keys [][]byte, compr
 	return c, from, to
 }
 
-// A reliable message of the maximum length arrives. With one more byte it is refused: our
-// library returns an error when it is sent. With v0.7.0 the receiver refuses it and logs this.
+// A reliable message of the maximum length is delivered, and one that is a byte longer is rejected.
+// This library returns an error to the sender; with v0.7.0, the receiver rejects the message and
+// logs that.
 func TestReliableMessageLimit(t *testing.T) {
 	for name, limit := range map[string]struct {
 		keys [][]byte
@@ -51,20 +54,21 @@ func TestReliableMessageLimit(t *testing.T) {
 				msg := node.Direct(strings.Repeat("x", limit.max-1))
 				require.NoError(t, from.SendReliable("to", msg))
 				c.waitFor(time.Minute, "the longest message", func() bool { return to.App.DirectCount(string(msg[1:])) == 1 })
-				c.requireNoWarnings("Remote node state") // longer than 60 % of the limit
+				c.requireNoWarnings("Remote node state") // logged above 60% of the limit
 
 				mark := to.App.Log.Len()
 				err := from.SendReliable("to", append(msg, 'x'))
 				time.Sleep(time.Minute)
 				require.Zero(t, to.App.DirectCount(string(msg[1:])+"x"))
 				complained := slices.ContainsFunc(to.App.Log.Lines(mark), isWarningOrError)
-				require.True(t, err != nil || complained, "no word about a message that is too long")
+				require.True(t, err != nil || complained, "an oversized message caused neither an error nor a log line")
 			})
 		})
 	}
 }
 
-// The same is true for user state in a push/pull, where the joining node sends too much.
+// User state of the maximum length is merged, and the join fails if the joining node sends one byte
+// more.
 func TestUserStateLimit(t *testing.T) {
 	runBothDirections(t, func(t *testing.T, fromLib, toLib node.Library) {
 		c, from, to := newIdlePair(t, fromLib, toLib, nil, false)
@@ -79,7 +83,7 @@ func TestUserStateLimit(t *testing.T) {
 	})
 }
 
-// joinWithState joins a node to another one, which has to get its user state.
+// joinWithState makes from join to, and checks that to receives the given user state.
 func (c *cluster) joinWithState(from, to *peer, state string) {
 	c.t.Helper()
 	from.App.SetState(state)
@@ -88,11 +92,11 @@ func (c *cluster) joinWithState(from, to *peer, state string) {
 	require.Equal(c.t, state, to.App.States()[0].Prefix)
 }
 
-// Compressed data that is longer than 64 KiB has a length of four bytes (W19).
+// Compressed data longer than 64 KiB is encoded with a four-byte length (W19).
 func TestUserStateCompressedBeyond64KiB(t *testing.T) {
 	random := make([]byte, 100_000)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(random)
-	state := hex.EncodeToString(random) // becomes shorter by a third
+	state := hex.EncodeToString(random) // compresses by a third
 	runBothDirections(t, func(t *testing.T, fromLib, toLib node.Library) {
 		c, from, to := newIdlePair(t, fromLib, toLib, nil, true)
 		defer c.stop()
@@ -100,11 +104,11 @@ func TestUserStateCompressedBeyond64KiB(t *testing.T) {
 	})
 }
 
-// On real sockets a best-effort message that fills the largest IPv4 datagram arrives. With one
-// more byte the sender gets an error.
+// On real sockets, a best-effort message that fills the largest IPv4 datagram is delivered. With
+// one more byte, the sender gets an error.
 func TestBestEffortLimit(t *testing.T) {
 	const datagram = 65507
-	const checkedUser = 5 + 1 // checksum, type
+	const checkedUser = 5 + 1 // checksum and message type
 	for name, limit := range map[string]struct {
 		keys [][]byte
 		max  int

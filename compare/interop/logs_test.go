@@ -1,5 +1,7 @@
 package interop_test
 
+// This file checks that nodes in a mixed cluster do not log unusual warnings or errors.
+
 import (
 	"regexp"
 	"slices"
@@ -11,21 +13,24 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/node"
 )
 
-// logCheck checks the warnings and errors that nodes log in each step. In a step without
-// failures there must be none. In other steps a node may log only the messages that its library
-// also logs in a cluster of its own (usual). If usual is nil, logCheck collects the messages.
+// logCheck checks the warnings and errors that nodes log in each step of a test. A step that does
+// not inject failures must not cause any. In the other steps, a node may log only what its library
+// also logs in a single-library cluster, the baseline. If collect is set, logCheck collects that
+// baseline instead.
 type logCheck struct {
 	*cluster
-	baseline   *warningSet
-	collect    *warningSet
-	before     map[*node.App]int // number of lines before the step; a restarted peer has a new program
-	duplicates []*peer           // second nodes with the same name, which are no longer among the peers
+	baseline *warningSet
+	collect  *warningSet
+	// before holds the length of each log at the start of the step. It is keyed by application,
+	// because a restarted peer has a new one.
+	before     map[*node.App]int
+	duplicates []*peer // nodes with a conflicting name, already removed from peers
 }
 
-// warningSet are pairs of a library and one of its normalized warnings and errors.
+// warningSet is a set of pairs of a library name and a normalized warning or error.
 type warningSet struct{ sync.Map }
 
-// begin ignores everything that was logged before.
+// begin starts a step. Lines logged earlier are ignored.
 func (l *logCheck) begin() {
 	l.before, l.duplicates = make(map[*node.App]int), nil
 	for _, p := range l.peers {
@@ -33,7 +38,7 @@ func (l *logCheck) begin() {
 	}
 }
 
-// end checks the lines that nodes have logged since begin, until the nodes stopped.
+// end checks the lines logged since begin, including those of nodes that have stopped since.
 func (l *logCheck) end(step string, injectsFailures bool) {
 	var found []string
 	for _, p := range slices.Concat(l.peers, l.duplicates) {
@@ -43,12 +48,12 @@ func (l *logCheck) end(step string, injectsFailures bool) {
 			}
 		}
 	}
-	require.Empty(l.t, found, "step %s: complaints that two of a kind do not print", step)
+	require.Empty(l.t, found, "step %s: warnings that a single-library cluster does not log", step)
 }
 
-// accepts reports whether a node of this library may log the line in a step with failures. When a
-// step has cut connections, all operations that used them may report this. Which ones do so depends on
-// timing, so the collected messages cannot contain all of them.
+// accepts reports whether a node of the given library may log the line in a step that injects
+// failures. Connection errors are always accepted: any operation on a broken connection may report
+// one, and which operations do depends on timing, so the baseline cannot contain them all.
 func (l *logCheck) accepts(library, line string) bool {
 	warning := [2]string{library, normalize(line)}
 	if l.collect != nil {
@@ -59,7 +64,7 @@ func (l *logCheck) accepts(library, line string) bool {
 	return inBaseline || strings.HasSuffix(warning[1], connectionFailed)
 }
 
-// connectionFailed replaces the end of a line with the reason why a connection failed.
+// connectionFailed replaces the cause of a connection error at the end of a normalized line.
 const connectionFailed = "the connection failed"
 
 func isWarningOrError(line string) bool {
@@ -79,7 +84,7 @@ var logNormalizers = []struct {
 	{regexp.MustCompile(`\b\d+(\.\d+)?(µs|ms|s)?\b`), "#"},
 }
 
-// normalize replaces names, addresses and numbers in a log line.
+// normalize replaces the names, addresses and numbers in a log line with placeholders.
 func normalize(line string) string {
 	for _, v := range logNormalizers {
 		line = v.pattern.ReplaceAllString(line, v.by)

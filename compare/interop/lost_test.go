@@ -1,5 +1,7 @@
 package interop_test
 
+// This file tests Lost, Forget and Views in a mixed cluster.
+
 import (
 	"context"
 	"slices"
@@ -14,7 +16,7 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/node/ours"
 )
 
-// ourNodes returns the running nodes of this library.
+// ourNodes returns the running nodes that use this library.
 func (c *cluster) ourNodes() (all []*memberlist.Memberlist) {
 	for _, p := range c.running() {
 		if m := ours.Unwrap(p.Node); m != nil {
@@ -24,7 +26,8 @@ func (c *cluster) ourNodes() (all []*memberlist.Memberlist) {
 	return all
 }
 
-// requireLost checks that each node of this library searches for these members, and that all have one view.
+// requireLost checks that every node of this library lists exactly the wanted members as lost, and
+// that all these nodes have the same view.
 func (c *cluster) requireLost(want ...string) {
 	c.t.Helper()
 	var ids []uint64
@@ -43,9 +46,10 @@ func (c *cluster) requireLost(want ...string) {
 	require.Len(c.t, slices.Compact(ids), 1)
 }
 
-// Among nodes of v0.7.0, those of this library know who is lost, whatever library it ran, have the same views, and
-// forget together. They find a node of v0.7.0 that was cut off. A node that was forgotten but lives returns, but one of
-// v0.7.0 has to join: nobody searches for it any more, and it does not search for others.
+// In a mixed cluster, the nodes of this library track lost members of either library, have the same
+// views, and all apply a Forget. They reconnect to a v0.7.0 node that was isolated. A forgotten
+// node that is still running comes back, unless it runs v0.7.0: then it has to join again, because
+// no peer tries to reconnect to it any longer and v0.7.0 does not reconnect by itself.
 func TestLostAndForgetInMixedCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newMixedCluster(t, 8, func(_ int, name string) node.Options { return node.Options{Name: name} })

@@ -1,5 +1,8 @@
 package interop_test
 
+// This file defines the matrix of settings, and takes a mixed cluster through its whole lifecycle
+// in each setting.
+
 import (
 	"bytes"
 	"fmt"
@@ -16,7 +19,7 @@ import (
 	"github.com/memberlist/memberlist/compare/interop/wiretap"
 )
 
-// security is a combination of encryption and label.
+// security is a combination of encryption keys and label.
 type security struct {
 	name  string
 	keys  [][]byte
@@ -34,7 +37,8 @@ var securityModes = []security{
 	{name: "label AES-256", label: "blue", keys: aes(32)},
 }
 
-// runEachSecurityMode runs a test in virtual time with each of these dressings. Both sides compress.
+// runEachSecurityMode runs a test in virtual time with each of the modes. Both sides use
+// compression.
 func runEachSecurityMode(t *testing.T, modes []security, test func(t *testing.T, s setting)) {
 	for _, d := range modes {
 		t.Run(d.name, func(t *testing.T) {
@@ -44,7 +48,7 @@ func runEachSecurityMode(t *testing.T, modes []security, test func(t *testing.T,
 	}
 }
 
-// runBothDirections runs a test in virtual time with a node of each library on either side.
+// runBothDirections runs a test in virtual time, from v0.7.0 to this library and the reverse.
 func runBothDirections(t *testing.T, test func(t *testing.T, from, to node.Library)) {
 	for _, pair := range [][2]node.Library{{theirs, thisLibrary}, {thisLibrary, theirs}} {
 		t.Run(pair[0].Name()+" to "+pair[1].Name(), func(t *testing.T) {
@@ -53,10 +57,10 @@ func runBothDirections(t *testing.T, test func(t *testing.T, from, to node.Libra
 	}
 }
 
-// compressions are the combinations of sides that compress: theirs, ours.
+// compressions lists the combinations of whether each side compresses: theirs, then ours.
 var compressions = [][2]bool{{false, false}, {true, false}, {false, true}, {true, true}}
 
-// setting is a row of the matrix: the settings of the two sides of a cluster.
+// setting is a row of the matrix: the configuration of both sides of a cluster.
 type setting struct {
 	security
 	protocols [2]uint8 // theirs, ours
@@ -73,7 +77,7 @@ func (s setting) compression() string {
 	}[s.compress]
 }
 
-// protocolName returns the setting's column in the document's tables.
+// protocolName returns the protocol version of both sides, or "different" if they differ.
 func (s setting) protocolName() string {
 	if s.protocols[0] != s.protocols[1] {
 		return "different"
@@ -81,8 +85,8 @@ func (s setting) protocolName() string {
 	return fmt.Sprint(s.protocols[0])
 }
 
-// allSettings returns the whole matrix. It has each protocol version with each dressing and each
-// combination of compression, and then all pairs of different versions.
+// allSettings returns the whole matrix: every combination of protocol version, security mode and
+// compression, followed by every pair of different versions.
 func allSettings() []setting {
 	var all []setting
 	for version := uint8(1); version <= 5; version++ {
@@ -102,8 +106,9 @@ func allSettings() []setting {
 	return all
 }
 
-// pairwiseSettings returns the matrix. With -short it returns a part in which each pair of values of
-// version, dressing and compression occurs, and each version meets another one on either side.
+// pairwiseSettings returns the whole matrix, or with -short a subset that covers every pair of
+// values of version, security mode and compression, and in which each version meets a different
+// version on either side.
 func pairwiseSettings() []setting {
 	if !testing.Short() {
 		return allSettings()
@@ -116,8 +121,8 @@ func pairwiseSettings() []setting {
 	})
 }
 
-// minimalSettings returns the matrix. With -short it returns the part of chosen in which each value
-// occurs once.
+// minimalSettings returns the whole matrix, or with -short a subset of pairwiseSettings that covers
+// every single value.
 func minimalSettings() []setting {
 	if !testing.Short() {
 		return allSettings()
@@ -134,7 +139,8 @@ func (s setting) securityIndex() int {
 	return slices.IndexFunc(securityModes, func(d security) bool { return d.name == s.name })
 }
 
-// With -short, the matrix has each pair of values, and the smallest part has each value.
+// With -short, pairwiseSettings covers every pair of values, and minimalSettings covers every
+// value.
 func TestMatrixSubsetsCoverAllValues(t *testing.T) {
 	values := func(s setting) [3]string {
 		return [3]string{s.protocolName(), s.name, s.compression()}
@@ -161,7 +167,7 @@ func TestMatrixSubsetsCoverAllValues(t *testing.T) {
 	require.Equal(t, all, few)
 }
 
-// options returns the options of a node on one side (0 theirs, 1 ours).
+// options returns the options for a node on the given side: 0 for theirs, 1 for ours.
 func (s setting) options(side int, name string) node.Options {
 	return node.Options{
 		Name:              name,
@@ -170,14 +176,15 @@ func (s setting) options(side int, name string) node.Options {
 		Label:             s.label,
 		Keys:              s.keys,
 		PushPullInterval:  5 * time.Second,
-		// A relay reports a failure after its ProbeTimeout. With the value of the preset, half
-		// an interval, all nacks would arrive too late.
+		// A relay sends its nack after its ProbeTimeout. With the preset's value, half the probe
+		// interval, every nack would arrive too late.
 		ProbeTimeout: 300 * time.Millisecond,
 	}
 }
 
-// The clusters of TestMatrix run at the same time, each in a bubble of its own, as in programs with parallel
-// tests. So the libraries must not share anything between bubbles.
+// TestMatrix runs the lifecycle in every setting. The clusters run concurrently, each in its own
+// synctest bubble, as in an application's parallel tests, so the libraries must not share anything
+// between bubbles.
 func TestMatrix(t *testing.T) {
 	baseline := collectBaselineWarnings(t)
 	for _, s := range pairwiseSettings() {
@@ -192,8 +199,8 @@ func TestMatrix(t *testing.T) {
 	}
 }
 
-// collectBaselineWarnings runs each library in a cluster of its own, and collects the messages that it
-// logs.
+// collectBaselineWarnings runs each library in a single-library cluster, and collects the warnings
+// and errors that it logs.
 func collectBaselineWarnings(t *testing.T) *warningSet {
 	var collect warningSet
 	for _, lib := range []node.Library{theirs, thisLibrary} {
@@ -214,8 +221,8 @@ func collectBaselineWarnings(t *testing.T) *warningSet {
 	return &collect
 }
 
-// lifecycle is a cluster of 3+3 nodes that goes through all events of a cluster's life. The nodes
-// are named a1–a3 (theirs) and b1–b3 (ours).
+// lifecycle is a six-node cluster that goes through everything that can happen to a cluster. The
+// nodes are named a1–a3 (theirs) and b1–b3 (ours).
 type lifecycle struct {
 	*cluster
 	setting
@@ -259,18 +266,18 @@ func (l *lifecycle) run() {
 		l.logs.end(step.name, step.troubled)
 	}
 	l.checkEvents()
-	require.Zero(l.t, l.Net.Traffic().Overflow, "lost at sockets")
+	require.Zero(l.t, l.Net.Traffic().Overflow, "packets dropped by full socket buffers")
 	l.traffic.mu.Lock()
 	defer l.traffic.mu.Unlock()
-	require.Empty(l.t, l.traffic.problems, "packets that are not as the setting wants them")
+	require.Empty(l.t, l.traffic.problems, "packets that do not match the setting")
 	for i, side := range []byte("ab") {
 		require.Equal(l.t, l.compress[i], l.traffic.compressed[side], "side %c compresses", side)
 		require.True(l.t, l.traffic.checksummed[side], "side %c sends checksums", side)
 	}
 }
 
-// checkEvents checks that each remaining node got the events about each name, and no others.
-// Restarted nodes have missed earlier events.
+// checkEvents checks that each remaining node received exactly the expected events about every
+// node. Restarted nodes have missed the earlier events.
 func (l *lifecycle) checkEvents() {
 	for _, p := range l.running() {
 		for name, want := range map[string]string{
@@ -284,7 +291,7 @@ func (l *lifecycle) checkEvents() {
 					want = "join"
 				}
 			}
-			require.Equal(l.t, want, eventKinds(p, name), "what %s heard of %s", p.Name, name)
+			require.Equal(l.t, want, eventKinds(p, name), "events at %s about %s", p.Name, name)
 		}
 	}
 }
@@ -295,13 +302,13 @@ func (l *lifecycle) peer(name string) *peer {
 			return p
 		}
 	}
-	panic("no peer " + name)
+	panic("unknown peer " + name)
 }
 
 // side returns 'a' for theirs and 'b' for ours.
 func side(p *peer) byte { return p.Name[0] }
 
-// forEachMixedPair calls f for every ordered pair of running nodes of different kinds.
+// forEachMixedPair calls f for every ordered pair of running nodes on different sides.
 func (l *lifecycle) forEachMixedPair(f func(from, to *peer)) {
 	for _, from := range l.running() {
 		for _, to := range l.running() {
@@ -320,7 +327,7 @@ func (l *lifecycle) joinBothWays() {
 	l.awaitConvergence(10 * time.Second)
 	for _, p := range l.peers {
 		for _, o := range l.peers {
-			require.Equal(l.t, "join", eventKinds(p, o.Name), "what %s heard of %s", p.Name, o.Name)
+			require.Equal(l.t, "join", eventKinds(p, o.Name), "events at %s about %s", p.Name, o.Name)
 		}
 		for _, m := range p.Members() {
 			o := l.peer(m.Name)
@@ -351,8 +358,8 @@ func (l *lifecycle) update() {
 	}
 }
 
-// Sizes of messages. Some fill a datagram, and some need the longer forms of lengths on
-// streams. Only one pair sends the last one.
+// The message sizes to test. Some fill a datagram, and some need the longer length encodings on
+// streams. Only a1 and b1 exchange the largest size.
 var (
 	bestEffortSizes = []int{0, 1, 1300, 60000}
 	reliableSizes   = []int{1, 200, 70000}
@@ -381,9 +388,9 @@ func (l *lifecycle) sendMessages(how string, sizes []int, send func(from node.No
 	})
 }
 
-// broadcast lets every node broadcast. A single broadcast may reach a node by push/pull, since
-// gossip may miss nodes. But some of all broadcasts must reach each library by gossip from the
-// other one.
+// broadcast makes every node send a broadcast. Any single broadcast may arrive by push/pull,
+// because gossip can miss a node, but each library must receive at least one from the other library
+// by gossip.
 func (l *lifecycle) broadcast() {
 	byGossip := make(map[byte]int)
 	for _, from := range l.running() {
@@ -402,7 +409,7 @@ func (l *lifecycle) broadcast() {
 	require.Positive(l.t, byGossip['b'], "broadcasts from theirs to ours by gossip")
 }
 
-// userState waits until periodic push/pulls have transferred a state between all combinations
+// userState waits until periodic push/pulls have transferred user state between every combination
 // of libraries.
 func (l *lifecycle) userState() {
 	for _, p := range l.running() {
@@ -450,9 +457,9 @@ func (l *lifecycle) pings() {
 	})
 }
 
-// probeIndirectly separates one node from all nodes of the other library, for packets and streams. It
-// does this once for each library. Those nodes can then reach it only through relays, which use
-// the same library as the node. The relays must work so well that no node is even suspected.
+// probeIndirectly blocks packets and streams between one node and all nodes of the other library,
+// once for each library. Those nodes can then probe it only indirectly, through relays that use its
+// own library. The indirect probes must succeed so reliably that no node is even suspected.
 func (l *lifecycle) probeIndirectly() {
 	for _, isolated := range []string{"a1", "b1"} {
 		p := l.peer(isolated)
@@ -462,39 +469,39 @@ func (l *lifecycle) probeIndirectly() {
 		l.traffic.reset()
 		time.Sleep(30 * time.Second)
 		relays, probers := side(p), 'a'+'b'-side(p)
-		require.Positive(l.t, l.traffic.count(wiretap.IndirectPing, probers, relays), "relays of the other kind were asked")
-		require.Zero(l.t, l.traffic.suspicions(), "a node was suspected while %s was apart", isolated)
+		require.Positive(l.t, l.traffic.count(wiretap.IndirectPing, probers, relays), "ping-reqs sent to relays of the other library")
+		require.Zero(l.t, l.traffic.suspicions(), "a node was suspected while %s was reachable only through relays", isolated)
 		l.Net.SetFilter(nil)
 		time.Sleep(15 * time.Second)
 	}
 	for _, p := range l.running() {
 		for _, o := range l.running() {
-			require.NotContains(l.t, eventKinds(p, o.Name), "leave", "%s of %s", p.Name, o.Name)
+			require.NotContains(l.t, eventKinds(p, o.Name), "leave", "events at %s about %s", p.Name, o.Name)
 		}
 	}
 }
 
 func (l *lifecycle) crash() {
-	const minimum = 4 * time.Second // for up to ten nodes
+	const minimum = 4 * time.Second // the minimum suspicion timeout for up to ten nodes
 	l.traffic.reset()
 	for _, victim := range []string{"a3", "b3"} {
 		l.kill(l.peer(victim))
 		killed := time.Now()
-		l.waitFor(time.Minute, victim+" is missed everywhere", func() bool { return l.detectedByAll(victim) })
-		require.Greater(l.t, time.Since(killed), minimum, "a suspicion ran shorter than its minimum")
-		time.Sleep(5 * time.Second) // until the probes that use the next victim as a relay have ended
+		l.waitFor(time.Minute, victim+" is declared dead by every node", func() bool { return l.detectedByAll(victim) })
+		require.Greater(l.t, time.Since(killed), minimum, "declared dead before the minimum suspicion timeout")
+		time.Sleep(5 * time.Second) // let probes that use the next victim as a relay finish
 	}
 	l.awaitConvergence(time.Second)
 	require.Positive(l.t, l.traffic.count(wiretap.Nack, 'a', 'b'), "nacks from theirs to ours")
 	require.Positive(l.t, l.traffic.count(wiretap.Nack, 'b', 'a'), "nacks from ours to theirs")
 }
 
-// detectedByAll reports whether all nodes have noticed a death. Until then all relays send their
-// nacks, so no node may assume that the fault is its own.
+// detectedByAll reports whether every running node has detected the victim's death. It also checks
+// that no node has raised its local health score, because all relays send their nacks.
 func (l *lifecycle) detectedByAll(victim string) bool {
 	detected := 0
 	for _, p := range l.running() {
-		require.Zero(l.t, p.HealthScore(), "all relays sent nacks: %s is well", p.Name)
+		require.Zero(l.t, p.HealthScore(), "health score of %s, although all relays sent nacks", p.Name)
 		if strings.HasSuffix(eventKinds(p, victim), "leave") {
 			detected++
 		}
@@ -510,9 +517,9 @@ func (l *lifecycle) restart() {
 		l.awaitConvergence(10 * time.Second)
 		for _, o := range l.others(p) {
 			if o.Name != "a3" {
-				require.Equal(l.t, "join leave join", eventKinds(o, back.name), "what %s heard", o.Name)
+				require.Equal(l.t, "join leave join", eventKinds(o, back.name), "events at %s", o.Name)
 			}
-			require.NotEmpty(l.t, p.App.Received("broadcast of "+o.Name), "what happened meanwhile")
+			require.NotEmpty(l.t, p.App.Received("broadcast of "+o.Name), "broadcast sent before the restart")
 		}
 	}
 }
@@ -530,7 +537,8 @@ func (l *lifecycle) leave() {
 	l.awaitConvergence(5 * time.Second)
 }
 
-// conflict starts a second a1 with our library and a second b1 with theirs.
+// conflict causes name conflicts by starting a second a1 with this library and a second b1 with
+// v0.7.0.
 func (l *lifecycle) conflict() {
 	for _, name := range []string{"a1", "b1"} {
 		holder := l.peer(name)

@@ -1,5 +1,7 @@
 package interop_test
 
+// This file tests that this library is a drop-in replacement.
+
 import (
 	"runtime/debug"
 	"slices"
@@ -8,8 +10,9 @@ import (
 	"github.com/memberlist/memberlist/compare/interop/child"
 )
 
-// TestDropInApplicationsPassWithThisLibrary runs package programs with this library. The package imports only
-// github.com/hashicorp/memberlist, and one replace directive is enough.
+// TestDropInApplicationsPassWithThisLibrary runs the tests of package dropin with this library.
+// That package imports only github.com/hashicorp/memberlist, so one replace directive must be
+// enough.
 func TestDropInApplicationsPassWithThisLibrary(t *testing.T) {
 	args := []string{"test", "-count=1", "-mod=mod", "-modfile", child.DropInModfile(t)}
 	if build, ok := debug.ReadBuildInfo(); ok && slices.Contains(build.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {

@@ -1,5 +1,7 @@
 package interop_test
 
+// This file tests the rejection of nodes by delegates and by CIDRsAllowed.
+
 import (
 	"errors"
 	"fmt"
@@ -14,13 +16,13 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/node"
 )
 
-const rejectionText = "no room for strangers"
+const rejectionText = "rejected by the test delegate"
 
 func rejectMerge(a *node.App) {
 	a.RejectMerge = func([]node.Member) error { return errors.New(rejectionText) }
 }
 
-// rejectAlive refuses all nodes except the node itself.
+// rejectAlive returns a hook that installs an alive delegate, which rejects every node except self.
 func rejectAlive(self string) func(*node.App) {
 	return func(a *node.App) {
 		a.RejectAlive = func(m node.Member) error {
@@ -32,8 +34,8 @@ func rejectAlive(self string) func(*node.App) {
 	}
 }
 
-// runEachPairing runs a test in each setting, with each library on either side. With -short it runs
-// only enough settings to have each value once.
+// runEachPairing runs a test in every setting, with each library on either side. With -short it
+// runs only enough settings to cover each value.
 func runEachPairing(t *testing.T, f func(t *testing.T, s setting, first, second node.Library)) {
 	for _, s := range minimalSettings() {
 		for _, pair := range [][2]node.Library{{theirs, thisLibrary}, {thisLibrary, theirs}, {thisLibrary, thisLibrary}} {
@@ -45,8 +47,8 @@ func runEachPairing(t *testing.T, f func(t *testing.T, s setting, first, second 
 	}
 }
 
-// An alive delegate refuses, on either side. The node never becomes a member on that side, and
-// there are no events about it.
+// A node that an alive delegate rejects never becomes a member on that side and causes no events
+// there, whichever library rejects it.
 func TestAliveDelegateRejectsNode(t *testing.T) {
 	runEachPairing(t, func(t *testing.T, s setting, first, second node.Library) {
 		c := newCluster(t)
@@ -65,10 +67,10 @@ func TestAliveDelegateRejectsNode(t *testing.T) {
 	})
 }
 
-// The joining node gets the error of a delegate that refuses on either side, and nothing is merged there. If the
-// acceptor's library is ours, the error comes in an error answer, which the reference understands. The reference
-// answers before it calls the delegates (W57). It only logs their errors, except for that of the merge delegate of
-// the joining node.
+// When a delegate on either side rejects a join, the joining node gets its error and does not merge
+// anything. If the accepting node runs this library, it sends the error in an error response, which
+// v0.7.0 understands. v0.7.0 responds before it calls its delegates (W57 in docs/wire.md) and only
+// logs their errors, except for an error from the joining node's merge delegate.
 func TestJoinReturnsDelegateRejection(t *testing.T) {
 	runEachPairing(t, func(t *testing.T, s setting, acceptor, joiner node.Library) {
 		for _, strict := range []string{"acceptor", "joiner"} {
@@ -91,9 +93,9 @@ func TestJoinReturnsDelegateRejection(t *testing.T) {
 					require.NoError(t, err)
 					require.Equal(t, 1, n)
 				}
-				time.Sleep(time.Millisecond) // the acceptor merges after it has answered
+				time.Sleep(time.Millisecond) // the acceptor merges after it has responded
 				if delegate == "merge" {     // members still arrive by gossip
-					require.Empty(t, rejecter.App.States(), "user state merged all the same")
+					require.Empty(t, rejecter.App.States(), "user state was merged despite the rejection")
 				} else {
 					require.Equal(t, []string{strict}, memberNames(rejecter.Members()))
 					require.Contains(t, rejecter.App.Log.String(), rejectionText)
@@ -103,11 +105,11 @@ func TestJoinReturnsDelegateRejection(t *testing.T) {
 	})
 }
 
-// In a cluster of both libraries, one of our nodes refuses a stranger that contacts it. The
-// stranger gets an error, and no node on either side ever learns of the other side.
+// In a mixed cluster, a node of this library rejects an outsider that tries to join through it. The
+// outsider gets an error, and neither it nor any member ever learns of the other.
 func TestRejectedNodeStaysOutOfCluster(t *testing.T) {
 	checkNames := func(others ...node.Member) error {
-		if slices.ContainsFunc(others, func(m node.Member) bool { return m.Name == "stranger" }) {
+		if slices.ContainsFunc(others, func(m node.Member) bool { return m.Name == "outsider" }) {
 			return errors.New(rejectionText)
 		}
 		return nil
@@ -136,21 +138,21 @@ func rejectOutsider(t *testing.T, c *cluster, lib node.Library, hook func(*node.
 	c.join(gate, c.peers[0])
 	c.awaitConvergence(time.Minute)
 	members := names(c.running())
-	outsider := c.add(lib, s.options(0, "stranger"))
+	outsider := c.add(lib, s.options(0, "outsider"))
 	n, err := outsider.Join(gate.addr.String())
 	require.ErrorContains(t, err, rejectionText)
 	require.Zero(t, n)
 	time.Sleep(time.Minute)
-	require.Equal(t, []string{"stranger"}, memberNames(outsider.Members()))
+	require.Equal(t, []string{"outsider"}, memberNames(outsider.Members()))
 	for _, p := range c.others(outsider) {
 		require.Equal(t, members, memberNames(p.Members()), p.Name)
-		require.Empty(t, eventKinds(p, "stranger"), p.Name)
+		require.Empty(t, eventKinds(p, "outsider"), p.Name)
 		require.Empty(t, eventKinds(outsider, p.Name))
 	}
 }
 
-// A node outside the networks that another one allows lists that node, which does not list
-// it, whoever of them joins. Both libraries agree, and so do nodes of both.
+// A node outside another node's CIDRsAllowed lists that node but is not listed by it, regardless of
+// which one joins. This holds for every combination of libraries.
 func TestJoinAcrossAllowedNetworks(t *testing.T) {
 	for _, pair := range [][2]node.Library{{theirs, theirs}, {theirs, thisLibrary}, {thisLibrary, theirs}, {thisLibrary, thisLibrary}} {
 		for _, strictJoins := range []bool{false, true} {

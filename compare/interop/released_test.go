@@ -2,6 +2,9 @@
 
 package interop_test
 
+// This file is built only by package versions, which replaces hashicorp/memberlist with a released
+// version of this library.
+
 import (
 	"fmt"
 	"testing"
@@ -13,10 +16,9 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/node"
 )
 
-// The other library is a released version of this one here. A cluster of both repairs differences
-// as one of either does: with as many streams, and as many bytes on them. They would be more if
-// nodes of one version found a difference where there is none, or did not understand the other's
-// request for a part of the state.
+// A cluster that mixes the released and the current version needs about as many streams and stream
+// bytes to repair differences as a cluster of either version. It would need more if one version saw
+// differences that do not exist, or did not understand the other's request for part of the state.
 func TestAntiEntropyCostMixedWithReleased(t *testing.T) {
 	spent := make(map[string][2]int)
 	for name, libraries := range map[string][2]node.Library{
@@ -29,13 +31,13 @@ func TestAntiEntropyCostMixedWithReleased(t *testing.T) {
 				defer c.stop()
 				time.Sleep(time.Minute)
 				start := c.Net.Traffic()
-				for i := range 4 * nodes { // a node misses a change of another one
+				for i := range 4 * nodes { // one node misses another's update
 					lagging, changed := c.peers[i%nodes], c.peers[(i+1+i/nodes)%nodes]
 					loss := c.Loss(lagging.number, 1, 0)
 					changed.App.SetMeta(fmt.Sprint("change ", i))
 					require.NoError(t, changed.Update(time.Second))
 					loss.For(2 * time.Second)
-					c.waitFor(20*time.Second, "all know the change", func() bool {
+					c.waitFor(20*time.Second, "the missed update is repaired", func() bool {
 						for _, m := range lagging.Members() {
 							if m.Name == changed.Name {
 								return m.Meta == fmt.Sprint("change ", i)

@@ -1,5 +1,7 @@
 package interop_test
 
+// This file tests a cluster of Serf agents that are built with different libraries.
+
 import (
 	"bytes"
 	"encoding/base64"
@@ -20,8 +22,8 @@ import (
 
 const agentPackage = "github.com/memberlist/memberlist/compare/interop/serfagent"
 
-// TestSerf runs one cluster of Serf agents, and uses all features of Serf. Two agents are built
-// with v0.7.0, and two with our library by a replace directive.
+// TestSerf exercises all of Serf's features in one cluster of four agents. Two are built with
+// v0.7.0, and two with this library through a replace directive.
 func TestSerf(t *testing.T) {
 	dir := t.TempDir()
 	kinds := []string{filepath.Join(dir, "agent-theirs"), filepath.Join(dir, "agent-ours")}
@@ -42,7 +44,7 @@ func TestSerf(t *testing.T) {
 		name string
 		run  func(*testing.T)
 	}{
-		{"looks from outside", s.peek},
+		{"peek", s.peek},
 		{"user events", s.userEvents},
 		{"queries", s.queries},
 		{"tags", s.tags},
@@ -61,7 +63,7 @@ func testKey(fill byte) string {
 	return base64.StdEncoding.EncodeToString(bytes.Repeat([]byte{fill}, 32))
 }
 
-// serfCluster are the running agents.
+// serfCluster holds the running agents.
 type serfCluster struct {
 	t     *testing.T // the running subtest
 	top   *testing.T
@@ -89,7 +91,7 @@ type serfResponse struct {
 
 func (s *serfCluster) addr(name string) string { return fmt.Sprintf("%s:%d", s.procs[name].ip, s.port) }
 
-// start starts an agent. It may replace a stopped one with the same name.
+// start starts an agent, which may replace a stopped agent of the same name.
 func (s *serfCluster) start(binary, name, ip string) {
 	s.t.Helper()
 	if s.procs == nil {
@@ -102,10 +104,10 @@ func (s *serfCluster) start(binary, name, ip string) {
 	process := child.Start(s.top, binary, "-name", name, "-bind", ip, "-port", fmt.Sprint(s.port), "-key", s.keys[0],
 		"-tags", fmt.Sprintf(`{"kind":%q}`, name[:1]), "-snapshot", filepath.Join(s.dir, name+".snap"))
 	s.procs[name] = &serfProcess{process, binary, name, ip}
-	s.mustRun(name, "members") // answers once it listens
+	s.mustRun(name, "members") // responds once the agent is listening
 }
 
-// mustRun sends a command, and fails the test if the command fails.
+// mustRun sends a command to the named agent, and fails the test if the command fails.
 func (s *serfCluster) mustRun(name string, command ...string) (response serfResponse) {
 	s.t.Helper()
 	p := s.procs[name]
@@ -122,7 +124,7 @@ func (p *serfProcess) command(t *testing.T, command ...string) {
 	p.WriteLine(t, string(line))
 }
 
-// poll sends a request repeatedly until the condition holds.
+// poll waits until the condition holds, and fails the test after a minute.
 func (s *serfCluster) poll(what string, holds func() bool) {
 	s.t.Helper()
 	deadline := time.Now().Add(time.Minute)
@@ -131,13 +133,14 @@ func (s *serfCluster) poll(what string, holds func() bool) {
 			for _, p := range s.procs {
 				s.t.Logf("%s:\n%s", p.name, &p.Log)
 			}
-			require.FailNow(s.t, "not within a minute: "+what)
+			require.FailNow(s.t, "timed out after a minute waiting for: "+what)
 		}
 		<-time.After(20 * time.Millisecond)
 	}
 }
 
-// awaitStatuses waits until all agents except one see the agents in these states.
+// awaitStatuses waits until every agent but the one named except reports the wanted statuses, in
+// the order of s.order.
 func (s *serfCluster) awaitStatuses(except string, want ...string) {
 	s.t.Helper()
 	for _, name := range s.order {
@@ -156,8 +159,8 @@ func (s *serfCluster) awaitStatuses(except string, want ...string) {
 	}
 }
 
-// peek reads the member list of each agent from outside. It lists all agents, and they do not
-// notice the request.
+// peek reads each agent's member list with Peek. The list must be complete, and the request must
+// not change the agent's members.
 func (s *serfCluster) peek(t *testing.T) {
 	key, err := base64.StdEncoding.DecodeString(s.keys[0])
 	require.NoError(t, err)
@@ -167,7 +170,7 @@ func (s *serfCluster) peek(t *testing.T) {
 		got, err := memberlist.Peek(t.Context(), s.addr(name), memberlist.PeekOptions{Keyring: ring})
 		require.NoError(t, err)
 		require.Len(t, got.Nodes, len(s.order))
-		require.NotZero(t, got.UserStateLen, "the clocks and events of Serf")
+		require.NotZero(t, got.UserStateLen, "Serf's user state (clocks and events)")
 		require.Len(t, s.mustRun(name, "members").Members, len(s.order))
 	}
 }
@@ -176,7 +179,7 @@ func (s *serfCluster) userEvents(t *testing.T) {
 	for _, from := range s.order {
 		s.mustRun(from, "event", "deploy", "by "+from)
 		for _, name := range s.order {
-			s.poll(name+" hears of the deploy by "+from, func() bool {
+			s.poll(name+" receives the deploy event from "+from, func() bool {
 				return slices.Contains(s.mustRun(name, "events").Lines, "user deploy by "+from)
 			})
 		}
@@ -187,7 +190,7 @@ func (s *serfCluster) queries(t *testing.T) {
 	for _, from := range s.order {
 		var want []string
 		for _, name := range s.order {
-			want = append(want, name+" heard hello from "+from)
+			want = append(want, name+" received hello from "+from)
 		}
 		slices.Sort(want)
 		response := s.mustRun(from, "query", "greet", "hello from "+from)
@@ -208,19 +211,20 @@ func (s *serfCluster) tags(t *testing.T) {
 	}
 }
 
-// rotateKeys changes to the second key through one of our agents, and back through one of theirs.
+// rotateKeys rotates to the second key through an agent of this library, and back through an agent
+// of v0.7.0.
 func (s *serfCluster) rotateKeys(t *testing.T) {
 	for i, from := range []string{"b1", "a1"} {
 		old, fresh := s.keys[i], s.keys[1-i]
 		for _, command := range [][]string{{"install-key", fresh}, {"use-key", fresh}, {"remove-key", old}} {
-			require.Equal(t, len(s.order), s.mustRun(from, command...).Count, "%v asked by %s", command[0], from)
+			require.Equal(t, len(s.order), s.mustRun(from, command...).Count, "%v sent through %s", command[0], from)
 		}
 		require.Equal(t, []string{fmt.Sprintf("%s %d", fresh, len(s.order))}, s.mustRun(from, "list-keys").Lines)
 	}
 	s.awaitStatuses("", "alive", "alive", "alive", "alive")
 }
 
-// leave lets one agent of each library leave and start again.
+// leave makes one agent of each library leave and then restart.
 func (s *serfCluster) leave(t *testing.T) {
 	for i, name := range []string{"a2", "b2"} {
 		p := s.procs[name]
@@ -236,8 +240,8 @@ func (s *serfCluster) leave(t *testing.T) {
 	}
 }
 
-// reconnect kills one agent of each library. The others see it fail and continue to contact it.
-// It returns without a join, through its own snapshot and those of the others.
+// reconnect kills one agent of each library. The others see it fail and keep trying to reconnect.
+// It restarts without its snapshot and does not join, so it returns only through those attempts.
 func (s *serfCluster) reconnect(t *testing.T) {
 	for i, name := range []string{"a2", "b2"} {
 		p := s.procs[name]

@@ -1,5 +1,7 @@
 package interop_test
 
+// This file tests mixed clusters on real sockets.
+
 import (
 	"fmt"
 	"io"
@@ -17,8 +19,10 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/node"
 )
 
-// TestSockets runs 2+2 nodes on loopback with UDP and TCP. Those of this library share their ports with a web server. It uses every dressing, and each
-// version that changes bytes (1, and any other). With -short it uses only a few settings.
+// TestSockets runs two nodes of each library on loopback with UDP and TCP. The nodes of this
+// library share their ports with an HTTP server. The test covers every security mode, and the
+// protocol versions whose encodings differ (1 and any other). With -short it covers only a few
+// settings.
 func TestSockets(t *testing.T) {
 	all := []setting{
 		{securityModes[0], [2]uint8{2, 2}, [2]bool{true, true}},
@@ -40,7 +44,8 @@ func TestSockets(t *testing.T) {
 	}
 }
 
-// sharePortWithHTTP lets a node of this library share its port with a server that has no pages.
+// sharePortWithHTTP makes a node of this library share its port with an HTTP server that always
+// responds with 404.
 func sharePortWithHTTP(t *testing.T, config *memberlist.Config) {
 	transport, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{
 		BindAddrs: []string{config.BindAddr}, BindPort: config.BindPort, Logger: log.New(io.Discard, "", 0),
@@ -50,9 +55,9 @@ func sharePortWithHTTP(t *testing.T, config *memberlist.Config) {
 	go http.Serve(transport.Listener(), http.NotFoundHandler())
 }
 
-// freePort returns a port that is currently free. All nodes of a test use the same port with
-// different loopback addresses, since nodes of protocol version 1 assume that all nodes have
-// their port.
+// freePort returns a port that is currently free. All nodes of a test use the same port on
+// different loopback addresses, because protocol version 1 assumes that every node uses the local
+// node's port.
 func freePort(t *testing.T, ip string) int {
 	l, err := net.Listen("tcp", net.JoinHostPort(ip, "0"))
 	require.NoError(t, err)
@@ -139,7 +144,8 @@ func (c *cluster) socketUpdate(timeout time.Duration) {
 	}
 }
 
-// socketCrashAndLeave kills one node of each library and restarts it. Then the others leave.
+// socketCrashAndLeave kills and restarts one node of each library, and then makes those two nodes
+// leave.
 func (c *cluster) socketCrashAndLeave(timeout time.Duration) {
 	c.t.Helper()
 	victims := c.peers[2:]
@@ -153,7 +159,7 @@ func (c *cluster) socketCrashAndLeave(timeout time.Duration) {
 	}
 	c.awaitConvergence(timeout)
 	for _, p := range victims {
-		require.Equal(c.t, len(c.peers), p.App.Broadcasts(), "what happened meanwhile")
+		require.Equal(c.t, len(c.peers), p.App.Broadcasts(), "broadcasts sent before the restart")
 		require.NoError(c.t, p.Leave(timeout))
 		c.kill(p)
 		c.awaitConvergence(timeout)

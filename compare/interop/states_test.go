@@ -1,5 +1,7 @@
 package interop_test
 
+// This file tests large push/pulls between the libraries.
+
 import (
 	"bytes"
 	"encoding/binary"
@@ -17,14 +19,15 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/wire"
 )
 
-// withoutPeriodicTasks returns options for a node without background work.
+// withoutPeriodicTasks returns o with intervals so long that no probe, gossip or push/pull runs
+// during a test.
 func withoutPeriodicTasks(o node.Options) node.Options {
 	o.ProbeInterval, o.GossipInterval, o.PushPullInterval = time.Hour, time.Hour, time.Hour
 	return o
 }
 
-// TestPushPullTransfersManyMembers sends the states of 300 nodes from one library to the other in one push/pull.
-// It does this in each setting of the matrix and in both directions.
+// TestPushPullTransfersManyMembers transfers 300 members from one library to the other in a single
+// push/pull, in both directions and in every setting of the matrix.
 func TestPushPullTransfersManyMembers(t *testing.T) {
 	for _, s := range pairwiseSettings() {
 		for side, libs := range [][2]node.Library{{theirs, thisLibrary}, {thisLibrary, theirs}} {
@@ -58,7 +61,8 @@ func transferStates(t *testing.T, holderLib, joinerLib node.Library, s setting, 
 	c.requireNoWarnings()
 }
 
-// injectMembers adds many members to a node, with a push/pull that neither library has written.
+// injectMembers adds count members to a node, through a push/pull that neither library has encoded.
+// It returns the members by name.
 func injectMembers(t *testing.T, c *cluster, p *peer, count int, s setting) map[string]node.Member {
 	var states []wire.Member
 	want := make(map[string]node.Member)

@@ -1,5 +1,7 @@
 package interop_test
 
+// This file tests a mixed cluster that does not use datagrams.
+
 import (
 	"testing"
 	"time"
@@ -9,8 +11,8 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/node"
 )
 
-// TestStreamOnlyTransport runs a mixed cluster whose transports send packets over streams, as
-// in programs that use only TCP or TLS.
+// TestStreamOnlyTransport runs a mixed cluster whose transports carry packets over streams, as in
+// applications that use only TCP or TLS.
 func TestStreamOnlyTransport(t *testing.T) {
 	runEachSecurityMode(t, securityModes, func(t *testing.T, s setting) {
 		c := newMixedCluster(t, 6, func(side int, name string) node.Options {

@@ -1,5 +1,7 @@
 package interop_test
 
+// This file decodes and checks the packets on the simulated network.
+
 import (
 	"fmt"
 	"net/netip"
@@ -9,19 +11,19 @@ import (
 	"github.com/memberlist/memberlist/compare/interop/wiretap"
 )
 
-// trafficMonitor observes the simulated network. It records which types of messages each side has sent
-// to which side. In a life the odd addresses are theirs, and the even ones ours.
+// trafficMonitor observes the simulated network, and counts the messages of each type between the
+// sides. In a lifecycle, odd addresses are theirs and even addresses are ours.
 type trafficMonitor struct {
 	setting
 
 	mu          sync.Mutex
 	seen        map[flow]int
 	compressed  map[byte]bool // whether a side has sent a compressed packet
-	checksummed map[byte]bool // whether it has sent one with a checksum
+	checksummed map[byte]bool // whether a side has sent a packet with a checksum
 	problems    []string
 }
 
-// flow is a message type from one side to the other.
+// flow identifies the messages of one type from one side to another.
 type flow struct {
 	kind     byte
 	from, to byte
@@ -51,7 +53,7 @@ func (tr *trafficMonitor) observe(from, to netip.AddrPort, b []byte) {
 		tr.problems = append(tr.problems, fmt.Sprintf("%v to %v: %v", from, to, err))
 		return
 	}
-	if from.Addr().As4()[3] <= 6 { // nodes that were added later have a name of the other side
+	if from.Addr().As4()[3] <= 6 { // nodes added later use a name from the other side
 		tr.checkFraming(from, p)
 	}
 	for _, kind := range p.Types() {
@@ -59,8 +61,8 @@ func (tr *trafficMonitor) observe(from, to netip.AddrPort, b []byte) {
 	}
 }
 
-// checkFraming checks that a packet has the label and the encryption of the setting. The caller has
-// already opened it with the keys.
+// checkFraming checks that a packet's label and encryption version match the setting. The caller
+// has already decrypted it with the setting's keys.
 func (tr *trafficMonitor) checkFraming(from netip.AddrPort, p wiretap.Packet) {
 	side := sideOf(from)
 	tr.compressed[side] = tr.compressed[side] || p.Compressed
@@ -73,7 +75,7 @@ func (tr *trafficMonitor) checkFraming(from netip.AddrPort, p wiretap.Packet) {
 		version = 0
 	}
 	if p.Encrypted && p.EncryptionVersion != version {
-		tr.problems = append(tr.problems, fmt.Sprintf("%v: sealed as version %d", from, p.EncryptionVersion))
+		tr.problems = append(tr.problems, fmt.Sprintf("%v: encryption version %d", from, p.EncryptionVersion))
 	}
 }
 
@@ -83,14 +85,14 @@ func (tr *trafficMonitor) reset() {
 	clear(tr.seen)
 }
 
-// count returns the number of messages of a type that one side has sent to the other.
+// count returns the number of messages of the given type from one side to another.
 func (tr *trafficMonitor) count(kind, from, to byte) int {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
 	return tr.seen[flow{kind, from, to}]
 }
 
-// suspicions returns the number of accusations that all nodes have sent.
+// suspicions returns the total number of suspect messages sent.
 func (tr *trafficMonitor) suspicions() int {
 	sum := 0
 	for _, from := range []byte("ab") {

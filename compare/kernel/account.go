@@ -2,6 +2,8 @@
 
 package kernel
 
+// This file tracks the true state of a cluster, to count false positives and to detect convergence.
+
 import (
 	"fmt"
 	"maps"
@@ -9,29 +11,32 @@ import (
 	"time"
 )
 
-// gracePeriod is the minimum time for which a node must have been running and reachable before its
-// death counts as false. Before that, the report may come from an earlier, real death.
+// gracePeriod is how long a node must have been running and reachable before a report of its death
+// counts as a false positive. An earlier report may stem from a previous, real failure.
 const gracePeriod = 2 * time.Second
 
-// groundTruth compares the reports of a cluster's nodes with the truth.
+// groundTruth records the true state of a cluster and compares the nodes' events with it.
 type groundTruth struct {
 	mu    sync.Mutex
 	nodes []nodeState
-	// reachableSince has the time since which two nodes can reach each other, in any way.
+	// reachableSince holds, for each pair of nodes, the time since which they have been able to
+	// reach each other by any path.
 	reachableSince [][]time.Time
 
-	deathReports   map[string]map[int]bool // who reported that a node is gone, since takeDeathReports
+	// deathReports maps a node's name to the observers that have reported it gone since the last
+	// call of takeDeathReports.
+	deathReports   map[string]map[int]bool
 	falsePositives int
-	detectionTimes []time.Duration // of a death, after each kill
-	convergedAt    time.Time       // when all views became right; zero if one is not right
+	detectionTimes []time.Duration // time from each kill to the first report of the death
+	convergedAt    time.Time       // when all views became correct; zero while any is wrong
 }
 
-// nodeState is the real state of a node, with the node's view of the others.
+// nodeState is the true state of a node, together with its view of the cluster.
 type nodeState struct {
-	address      string            // empty if there is no process
-	runningSince time.Time         // zero if it is not running, or is stopped
-	killedAt     time.Time         // zero if it was not killed, or its death has been reported
-	view         map[string]string // addresses by name, according to the events
+	address      string            // empty if the node has no process
+	runningSince time.Time         // zero if the process is not running or is stopped
+	killedAt     time.Time         // zero if not killed, or once the death has been reported
+	view         map[string]string // member addresses by name, according to the node's events
 }
 
 func newGroundTruth(size int) *groundTruth {
@@ -43,7 +48,7 @@ func newGroundTruth(size int) *groundTruth {
 	return a
 }
 
-// setReachable sets which nodes can reach each other from now on.
+// setReachable records which pairs of nodes can reach each other from now on.
 func (a *groundTruth) setReachable(can func(i, j int) bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -58,12 +63,12 @@ func (a *groundTruth) setReachable(can func(i, j int) bool) {
 	}
 }
 
-// recordStart records that a node has a new process.
+// recordStart records that a new process has started for a node.
 func (a *groundTruth) recordStart(node int, address string) {
 	a.setState(node, nodeState{address: address, runningSince: time.Now()})
 }
 
-// recordKill records that a node no longer has a process.
+// recordKill records that a node's process is gone.
 func (a *groundTruth) recordKill(node int) { a.setState(node, nodeState{killedAt: time.Now()}) }
 
 func (a *groundTruth) setState(node int, to nodeState) {
@@ -74,7 +79,7 @@ func (a *groundTruth) setState(node int, to nodeState) {
 	a.updateConvergence()
 }
 
-// recordStopped records that the process of a node was stopped, or continues.
+// recordStopped records that a node's process was stopped or resumed.
 func (a *groundTruth) recordStopped(node int, stopped bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -84,7 +89,8 @@ func (a *groundTruth) recordStopped(node int, stopped bool) {
 	}
 }
 
-// recordEvent records an event that a node has reported: a member is at an address, or has gone.
+// recordEvent applies an event to the observer's view: member is at address, or is gone if address
+// is empty.
 func (a *groundTruth) recordEvent(observer int, member, address string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -102,14 +108,15 @@ func (a *groundTruth) recordEvent(observer int, member, address string) {
 	a.updateConvergence()
 }
 
-// countDeath counts the report of a death at an address. The caller holds a.mu.
+// countDeath accounts for the observer's report that subject has died at address. The caller holds
+// a.mu.
 func (a *groundTruth) countDeath(observer, subject int, address string) {
 	s := &a.nodes[subject]
 	if !s.killedAt.IsZero() {
 		a.detectionTimes = append(a.detectionTimes, time.Since(s.killedAt))
 		s.killedAt = time.Time{}
 	}
-	// At a former address it has really died.
+	// A report about a former address is correct, because the process there did die.
 	if address == s.address && isPastGracePeriod(s.runningSince) && isPastGracePeriod(a.reachableSince[observer][subject]) {
 		a.falsePositives++
 	}
@@ -119,7 +126,8 @@ func isPastGracePeriod(since time.Time) bool {
 	return !since.IsZero() && time.Since(since) > gracePeriod
 }
 
-// updateConvergence records whether all views are right. The caller holds a.mu.
+// updateConvergence records whether every view lists exactly the nodes that have a process. The
+// caller holds a.mu.
 func (a *groundTruth) updateConvergence() {
 	want := map[string]string{}
 	for i := range a.nodes {
@@ -138,7 +146,8 @@ func (a *groundTruth) updateConvergence() {
 	}
 }
 
-// takeDeathReports returns who reported that a node is gone since the last call, by the name of that node.
+// takeDeathReports returns and resets the observers that have reported each node gone, keyed by
+// that node's name.
 func (a *groundTruth) takeDeathReports() map[string]map[int]bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -147,27 +156,27 @@ func (a *groundTruth) takeDeathReports() map[string]map[int]bool {
 	return gone
 }
 
-// convergedSince returns the time since which all views have been right, or zero if one is not.
+// convergedSince returns the time since which all views have been correct, or zero if any is wrong.
 func (a *groundTruth) convergedSince() time.Time {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.convergedAt
 }
 
-// detectionStats returns the number of false deaths, and the times of the first reports after each
-// kill.
+// detectionStats returns the number of false positives, and the time from each kill to its first
+// report.
 func (a *groundTruth) detectionStats() (falsePositives int, detectionTimes []time.Duration) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.falsePositives, a.detectionTimes
 }
 
-// checkMembers compares the member list of a node with its events.
+// checkMembers returns an error if the observer's member list disagrees with its events.
 func (a *groundTruth) checkMembers(observer int, members map[string]string) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if view := a.nodes[observer].view; !maps.Equal(view, members) {
-		return fmt.Errorf("%s lists %v, but told its program of %v", nodeName(observer), members, view)
+		return fmt.Errorf("%s lists %v, but its events describe %v", nodeName(observer), members, view)
 	}
 	return nil
 }

@@ -2,6 +2,8 @@
 
 package kernel
 
+// This file runs nodes and the software switch as child processes of the current executable.
+
 import (
 	"encoding/json"
 	"fmt"
@@ -10,15 +12,15 @@ import (
 	"syscall"
 )
 
-// The roles of a child process. The role is the first argument of its command line. The second
-// one has the parameters in JSON.
+// The roles of a child process. Its first argument is the role, and its second holds the role's
+// parameters as JSON.
 const (
 	nodeRole   = "run-node"
 	switchRole = "run-switch"
 )
 
-// RunChild does the work of a child process and does not return, if this process is one.
-// Programs that use the package must call it first.
+// RunChild runs the role of a child process and exits. In any other process it returns immediately.
+// Programs that use this package must call it first.
 func RunChild() {
 	if len(os.Args) != 3 {
 		return
@@ -47,8 +49,8 @@ func runAs[Spec any](run func(Spec) error) error {
 	return run(spec)
 }
 
-// childCommand returns a command for a child process in a namespace. The child is killed when
-// this process ends, for whatever reason.
+// childCommand returns a command that runs a child process in a network namespace. The child is
+// killed when this process exits for any reason.
 func childCommand(namespace, role string, spec any) (*exec.Cmd, error) {
 	self, err := os.Executable()
 	if err != nil {

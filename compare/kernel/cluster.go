@@ -2,6 +2,8 @@
 
 package kernel
 
+// This file starts, monitors and kills the processes of a cluster.
+
 import (
 	"context"
 	"encoding/json"
@@ -19,42 +21,42 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/node/theirs"
 )
 
-// A Cluster is a group of nodes of one library. Each node is a process in a separate network
-// namespace. The methods cause faults and record them in the account.
+// A Cluster is a group of nodes of one library. Each node is a process in its own network
+// namespace. The methods inject faults and record them in the ground truth.
 type Cluster struct {
 	*network
 	*groundTruth
-	rand    *rand.Rand // the same choices for both libraries
+	rand    *rand.Rand // seeded so that both libraries get the same faults
 	library string
 	logs    io.Writer
 	ctx     context.Context
 
 	processes []*process // nil for nodes without a process
-	addresses []string   // of all nodes, running or not
-	numTheirs int        // so many nodes, the last ones, have the other library
-	victims   []int      // the nodes that a fault chose; written with mu held
+	addresses []string   // the address of every node, running or not
+	numTheirs int        // how many nodes, counted from the last, run hashicorp/memberlist
+	victims   []int      // the nodes that the current fault affects; written with mu held
 
 	mu       sync.Mutex
-	firstErr error // the first error of the lab or of a process
+	firstErr error // the first error of the test setup or of a process
 }
 
-// process is one process of a node.
+// process is the operating system process that runs a node.
 type process struct {
 	command      *exec.Cmd
 	input        io.WriteCloser
 	responses    chan message
-	exitExpected chan struct{} // closed when it is supposed to end
+	exitExpected chan struct{} // closed when the process is meant to exit
 	exited       chan struct{}
 }
 
 func nodeName(node int) string { return fmt.Sprintf("n%02d", node) }
 
-// newCluster starts a cluster and waits until all nodes know each other.
+// newCluster starts a cluster and waits until it has converged.
 func newCluster(ctx context.Context, library string, size int, random *rand.Rand, logs io.Writer) (*Cluster, error) {
 	return newMixedCluster(ctx, library, size, 0, random, logs)
 }
 
-// newMixedCluster does the same, but the last nodes are of hashicorp/memberlist.
+// newMixedCluster is like newCluster, but the last numTheirs nodes run hashicorp/memberlist.
 func newMixedCluster(ctx context.Context, library string, size, numTheirs int, random *rand.Rand, logs io.Writer) (*Cluster, error) {
 	network, err := newNetwork(size)
 	if err != nil {
@@ -70,7 +72,7 @@ func newMixedCluster(ctx context.Context, library string, size, numTheirs int, r
 	c.start(c.all()...)
 	if !c.awaitConvergence(0, time.Minute) {
 		c.close()
-		return nil, fmt.Errorf("%d nodes did not find each other in a minute: %w", size, c.err())
+		return nil, fmt.Errorf("%d nodes did not converge within a minute: %w", size, c.err())
 	}
 	return c, nil
 }
@@ -80,17 +82,17 @@ func (c *Cluster) close() {
 	c.network.close()
 }
 
-// UnsupportedError is the error of a fault that this machine does not support.
+// An UnsupportedError reports that this machine cannot inject a fault.
 type UnsupportedError struct{ error }
 
-// failUnsupported records an error as Unavailable.
+// failUnsupported records err, unless it is nil, as an UnsupportedError.
 func (c *Cluster) failUnsupported(err error) {
 	if err != nil {
 		c.fail(UnsupportedError{err})
 	}
 }
 
-// fail records the first error.
+// fail records err unless an error has already been recorded.
 func (c *Cluster) fail(err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -99,7 +101,7 @@ func (c *Cluster) fail(err error) {
 	}
 }
 
-// err returns the first error, or that of the context.
+// err returns the context's error if there is one, and otherwise the first recorded error.
 func (c *Cluster) err() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -109,7 +111,7 @@ func (c *Cluster) err() error {
 	return c.firstErr
 }
 
-// wait waits for the given time, or until the run is interrupted.
+// wait sleeps for d, or until the run is interrupted.
 func (c *Cluster) wait(d time.Duration) {
 	select {
 	case <-time.After(d):
@@ -117,8 +119,8 @@ func (c *Cluster) wait(d time.Duration) {
 	}
 }
 
-// awaitConvergence waits until all views have been right for the given time, starting now. It reports
-// whether this happened within the limit.
+// awaitConvergence waits until all views have been correct for stableFor, counting from now at the
+// earliest. It reports whether that stable period began within limit.
 func (c *Cluster) awaitConvergence(stableFor, limit time.Duration) bool {
 	start := time.Now()
 	for time.Since(start) < limit+stableFor && c.err() == nil {
@@ -130,7 +132,7 @@ func (c *Cluster) awaitConvergence(stableFor, limit time.Duration) bool {
 	return false
 }
 
-// all returns the numbers of all nodes.
+// all returns the indexes of all nodes.
 func (c *Cluster) all() []int {
 	all := make([]int, len(c.processes))
 	for i := range all {
@@ -139,7 +141,7 @@ func (c *Cluster) all() []int {
 	return all
 }
 
-// pick chooses nodes at random, and also returns the others.
+// pick chooses count victims at random, and returns them and the remaining nodes.
 func (c *Cluster) pick(count int) (picked, others []int) {
 	order := c.rand.Perm(len(c.processes))
 	c.mu.Lock()
@@ -148,7 +150,7 @@ func (c *Cluster) pick(count int) (picked, others []int) {
 	return order[:count], order[count:]
 }
 
-// start starts the processes of nodes, which join some of the first nodes.
+// start starts a process for each of the nodes. The first three nodes of the cluster are the seeds.
 func (c *Cluster) start(nodes ...int) {
 	for _, node := range nodes {
 		spec := nodeSpec{Library: c.library, Name: nodeName(node), Address: c.addresses[node], Log: c.logs != nil}
@@ -188,7 +190,7 @@ func (c *Cluster) launch(p *process, namespace string, spec nodeSpec) (output io
 	return output, p.command.Start()
 }
 
-// readOutput reads the messages of a process until it ends.
+// readOutput handles the messages of a process until it exits.
 func (c *Cluster) readOutput(node int, p *process, output io.Reader) {
 	defer close(p.exited)
 	for lines := json.NewDecoder(output); ; {
@@ -205,7 +207,7 @@ func (c *Cluster) readOutput(node int, p *process, output io.Reader) {
 		}
 	}
 	if err := p.command.Wait(); !p.isExitExpected() {
-		c.fail(fmt.Errorf("the process of %s ended by itself: %v", nodeName(node), err))
+		c.fail(fmt.Errorf("the process of %s exited unexpectedly: %v", nodeName(node), err))
 	}
 }
 
@@ -221,12 +223,12 @@ func (p *process) isExitExpected() bool {
 func nodeIndex(name string) int {
 	number, err := strconv.Atoi(strings.TrimPrefix(name, "n"))
 	if err != nil {
-		panic("a node has the name " + name)
+		panic("unexpected node name " + name)
 	}
 	return number
 }
 
-// kill kills the processes of nodes, which cannot leave before.
+// kill kills the processes of the nodes without giving them a chance to leave.
 func (c *Cluster) kill(nodes ...int) {
 	var ending []*process
 	for _, node := range nodes {
@@ -243,7 +245,7 @@ func (c *Cluster) kill(nodes ...int) {
 	}
 }
 
-// signal sends a signal to the processes of nodes.
+// signal sends a signal to the processes of the nodes.
 func (c *Cluster) signal(signal syscall.Signal, nodes ...int) {
 	for _, node := range nodes {
 		if err := c.processes[node].command.Process.Signal(signal); err != nil {
@@ -252,8 +254,8 @@ func (c *Cluster) signal(signal syscall.Signal, nodes ...int) {
 	}
 }
 
-// maxUsage returns the maximum usage over all nodes. Since nothing else happens at this time,
-// it also checks that the member lists of the nodes agree with their events.
+// maxUsage returns the highest usage of each resource by any node. Because no fault is active when
+// it is called, it also checks that each node's member list agrees with its events.
 func (c *Cluster) maxUsage() (most Usage) {
 	for _, p := range c.processes {
 		if p != nil {

@@ -1,8 +1,8 @@
-// Package kernel compares this library with hashicorp/memberlist under real faults. Each node
-// is a process in a separate network namespace, and a bridge connects the namespaces of a
-// cluster. Processes are killed and stopped. The kernel drops, blocks, duplicates and reorders
-// packets. A cluster of each library gets the same faults at the same time.
+// Package kernel compares this library with hashicorp/memberlist under real faults. Each node is a
+// process in its own network namespace, and a bridge connects the namespaces of a cluster.
+// Processes are killed and stopped, and packets are dropped, blocked, duplicated and reordered. One
+// cluster of each library is subjected to the same faults at the same time.
 //
-// The package needs Linux, root, and the programs ip and nft; see [Missing]. The schedules of
-// the faults are in schedule.go.
+// The package requires Linux, root, and the ip and nft commands; see [CheckRequirements]. The fault
+// schedules are in schedule.go.
 package kernel

@@ -2,6 +2,8 @@
 
 package kernel
 
+// This file defines the faults that can be injected into a cluster.
+
 import (
 	"fmt"
 	"slices"
@@ -12,10 +14,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A fault affects a cluster for some time. It chooses the affected nodes itself.
+// A fault disturbs a cluster for the duration d. It chooses its own victims.
 type fault func(c *Cluster, d time.Duration)
 
-// killNodes kills nodes one after the other.
+// killNodes kills count nodes, one after another.
 func killNodes(count int) fault {
 	return func(c *Cluster, d time.Duration) {
 		nodes, _ := c.pick(count)
@@ -26,7 +28,7 @@ func killNodes(count int) fault {
 	}
 }
 
-// leaveAndRestart lets nodes leave, and starts them again after some time.
+// leaveAndRestart makes count nodes leave, and restarts them at the end of the fault.
 func leaveAndRestart(count int) fault {
 	return func(c *Cluster, d time.Duration) {
 		nodes, _ := c.pick(count)
@@ -43,7 +45,7 @@ func leaveAndRestart(count int) fault {
 	}
 }
 
-// restartNodes kills nodes and starts them again after some time.
+// restartNodes kills count nodes, and restarts them at the end of the fault.
 func restartNodes(count int) fault {
 	return func(c *Cluster, d time.Duration) {
 		nodes, _ := c.pick(count)
@@ -53,7 +55,7 @@ func restartNodes(count int) fault {
 	}
 }
 
-// restartAtNewAddress restarts nodes at other addresses.
+// restartAtNewAddress kills count nodes, and restarts them at new addresses.
 func restartAtNewAddress(count int) fault {
 	return func(c *Cluster, d time.Duration) {
 		nodes, _ := c.pick(count)
@@ -68,7 +70,8 @@ func restartAtNewAddress(count int) fault {
 	}
 }
 
-// stallNodes stops the processes of nodes. Later they continue as if nothing had happened.
+// stallNodes suspends count processes with SIGSTOP. At the end of the fault they resume where they
+// left off.
 func stallNodes(count int) fault {
 	return func(c *Cluster, d time.Duration) {
 		nodes, _ := c.pick(count)
@@ -84,11 +87,11 @@ func stallNodes(count int) fault {
 	}
 }
 
-// starveCPU lets some nodes run for only 50 ms of each second, each at a different moment, like a
-// quota of processor time. They count as running.
+// starveCPU imitates a CPU quota: count nodes run for only 50 ms of every second, each at a
+// different offset. The ground truth treats them as running.
 func starveCPU(count int) fault { return stallPeriodically(count, time.Second, 50*time.Millisecond) }
 
-// stallPeriodically lets some nodes run for only a part of each period.
+// stallPeriodically lets count nodes run for only part of every period.
 func stallPeriodically(count int, period, part time.Duration) fault {
 	return func(c *Cluster, d time.Duration) {
 		nodes, _ := c.pick(count)
@@ -108,7 +111,8 @@ func stallPeriodically(count int, period, part time.Duration) fault {
 	}
 }
 
-// exhaustFiles prevents nodes from opening files and sockets, and from accepting streams.
+// exhaustFiles takes away the file descriptors of count nodes, so that they cannot open files or
+// sockets, or accept streams.
 func exhaustFiles(count int) fault {
 	return func(c *Cluster, d time.Duration) {
 		nodes, _ := c.pick(count)
@@ -125,7 +129,7 @@ func exhaustFiles(count int) fault {
 	}
 }
 
-// partition separates some nodes from the others.
+// partition separates count nodes from the rest of the cluster.
 func partition(count int) fault {
 	return func(c *Cluster, d time.Duration) {
 		group, others := c.pick(count)
@@ -135,7 +139,7 @@ func partition(count int) fault {
 	}
 }
 
-// disableInterfaces turns off the network interfaces of nodes.
+// disableInterfaces takes down the network interfaces of count nodes.
 func disableInterfaces(count int) fault {
 	return func(c *Cluster, d time.Duration) {
 		nodes, _ := c.pick(count)
@@ -151,15 +155,15 @@ func disableInterfaces(count int) fault {
 	}
 }
 
-// dropPackets drops a percentage of all packets, independently of each other.
+// dropPackets drops each packet independently with the given probability in percent.
 func dropPackets(percent int) fault {
 	return func(c *Cluster, d time.Duration) {
 		c.filterFor(d, fmt.Sprintf("numgen random mod 100 < %d drop", percent))
 	}
 }
 
-// blockOneWay prevents nodes from sending to the same number of other nodes, which can still reach
-// them. All nodes can still reach each other through the remaining ones.
+// blockOneWay prevents count nodes from sending to count other nodes; the opposite direction still
+// works. Every pair of nodes can still communicate through the unaffected nodes.
 func blockOneWay(count int) fault {
 	return func(c *Cluster, d time.Duration) {
 		from, others := c.pick(count)
@@ -167,7 +171,7 @@ func blockOneWay(count int) fault {
 	}
 }
 
-// dropOutbound drops a percentage of all that some nodes send.
+// dropOutbound drops a percentage of everything that count nodes send.
 func dropOutbound(count, percent int) fault {
 	return func(c *Cluster, d time.Duration) {
 		nodes, _ := c.pick(count)
@@ -179,7 +183,7 @@ func dropOutbound(count, percent int) fault {
 	}
 }
 
-// blockTCP drops all segments from and to some nodes.
+// blockTCP drops all TCP segments to and from count nodes.
 func blockTCP(count int) fault {
 	return func(c *Cluster, d time.Duration) {
 		nodes, others := c.pick(count)
@@ -187,7 +191,7 @@ func blockTCP(count int) fault {
 	}
 }
 
-// blockUDP drops all datagrams from and to some nodes, which can still open streams.
+// blockUDP drops all UDP datagrams to and from count nodes, which can still use streams.
 func blockUDP(count int) fault {
 	return func(c *Cluster, d time.Duration) {
 		nodes, others := c.pick(count)
@@ -195,27 +199,29 @@ func blockUDP(count int) fault {
 	}
 }
 
-// blackholeTCP drops all segments, so attempts to connect get no answer.
+// blackholeTCP drops all TCP segments, so that connection attempts time out.
 func blackholeTCP(c *Cluster, d time.Duration) { c.filterFor(d, "ip protocol tcp drop") }
 
-// rejectTCP answers all segments with a reset.
+// rejectTCP responds to every TCP segment with a reset.
 func rejectTCP(c *Cluster, d time.Duration) {
 	c.filterInputs(tcpResetRule)
 	c.wait(d)
 	c.filterInputs()
 }
 
-// tcpResetRule is the rule for that. Resets themselves have to arrive.
+// tcpResetRule is the nftables rule for rejectTCP. It exempts resets, because they must reach the
+// sender.
 const tcpResetRule = "tcp flags & rst == 0 reject with tcp reset"
 
-// filterInputs replaces the rules for the packets that the nodes receive.
+// filterInputs replaces the input rules of every node.
 func (c *Cluster) filterInputs(rules ...string) {
 	for node := range c.namespaces {
 		c.failUnsupported(c.filterInput(node, rules...))
 	}
 }
 
-// delayPackets delays each packet by a random time, and delivers some of them twice.
+// delayPackets delays each packet by a random time, and delivers the fraction duplicates of them
+// twice.
 func delayPackets(most time.Duration, duplicates float64) fault {
 	return func(c *Cluster, d time.Duration) {
 		restore, err := c.replaceBridge(switchSpec{MaxDelay: most, Duplicates: duplicates})
@@ -228,7 +234,7 @@ func delayPackets(most time.Duration, duplicates float64) fault {
 	}
 }
 
-// randomSequence runs the faults one after the other, with pauses.
+// randomSequence injects randomly chosen faults one after another, with intervals between them.
 func randomSequence(faults ...fault) fault {
 	return func(c *Cluster, d time.Duration) {
 		between := func(low, high int) time.Duration {
@@ -240,7 +246,7 @@ func randomSequence(faults ...fault) fault {
 	}
 }
 
-// filterFor applies rules to the bridge for some time.
+// filterFor applies rules to the bridge for the duration d.
 func (c *Cluster) filterFor(d time.Duration, rules ...string) {
 	c.failUnsupported(c.filter(rules...))
 	c.wait(d)

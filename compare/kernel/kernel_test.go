@@ -2,6 +2,8 @@
 
 package kernel
 
+// This file has short tests of the fault injection itself.
+
 import (
 	"math/rand/v2"
 	"os"
@@ -16,7 +18,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// TestKilledProcessIsDetected runs a small cluster and kills one of four nodes.
+// TestKilledProcessIsDetected kills one of four nodes and checks the outcome for both libraries.
 func TestKilledProcessIsDetected(t *testing.T) {
 	if err := CheckRequirements(); err != nil {
 		t.Skip(err)
@@ -32,7 +34,7 @@ func TestKilledProcessIsDetected(t *testing.T) {
 	}
 }
 
-// A node that opens a stream while TCP is closed is refused at once, as by a firewall.
+// While the reset rule is active, a connection attempt is refused immediately, as by a firewall.
 func TestTCPResetRuleRefusesConnections(t *testing.T) {
 	if err := CheckRequirements(); err != nil {
 		t.Skip(err)

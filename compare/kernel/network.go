@@ -2,6 +2,8 @@
 
 package kernel
 
+// This file builds a cluster's network from namespaces and a bridge, and filters its traffic.
+
 import (
 	"bufio"
 	"errors"
@@ -15,31 +17,30 @@ import (
 	"syscall"
 )
 
-// namespacePrefix is the prefix of all network namespaces that this package creates. It is
-// followed by the id of the process, so that a later run can remove the namespaces of a killed
-// one.
+// namespacePrefix begins the name of every network namespace that this package creates. The process
+// ID follows it, so that a later run can remove the namespaces of a run that was killed.
 const namespacePrefix = "memberlist-"
 
 // CheckRequirements returns an error if this machine lacks something that the package needs.
 func CheckRequirements() error {
 	if os.Geteuid() != 0 {
-		return errors.New("only root can make network namespaces")
+		return errors.New("creating network namespaces requires root")
 	}
 	for program, source := range map[string]string{"ip": "iproute2", "nft": "nftables"} {
 		if _, err := exec.LookPath(program); err != nil {
-			return fmt.Errorf("the program %s is missing; Debian has it in the package %s", program, source)
+			return fmt.Errorf("command %s not found; on Debian, install the package %s", program, source)
 		}
 	}
 	n, err := newNetwork(1)
 	if err != nil {
-		return fmt.Errorf("this machine cannot have the networks: %w", err)
+		return fmt.Errorf("cannot create a test network: %w", err)
 	}
 	n.close()
 	return nil
 }
 
-// A network has a namespace for each node. A bridge in another namespace connects them, so the
-// machine's own network does not change.
+// A network has one namespace per node. The bridge that connects them is in a namespace of its own,
+// so the host's network is not changed.
 type network struct {
 	bridge     string   // the namespace of the bridge
 	namespaces []string // the namespaces of the nodes
@@ -79,7 +80,8 @@ func (n *network) connect() error {
 	}
 	for i, namespace := range n.namespaces {
 		commands := []string{"link set lo up", "link set eth0 up", "address add " + addressOf(i) + "/16 dev eth0"}
-		// All namespaces together can have only 1024 neighbors, unless these are permanent.
+		// The kernel allows only 1024 neighbor entries across all namespaces, but does not count
+		// permanent entries.
 		for other := range n.namespaces {
 			if other != i {
 				commands = append(commands, fmt.Sprintf("neighbor add %s lladdr %s dev eth0 nud permanent", addressOf(other), hardwareAddressOf(other)))
@@ -92,7 +94,7 @@ func (n *network) connect() error {
 	return nil
 }
 
-// port returns the device of the bridge that is connected to a node.
+// port returns the name of the bridge port to which a node is connected.
 func port(node int) string { return "port" + strconv.Itoa(node) }
 
 func ports(nodes []int) []string {
@@ -103,34 +105,34 @@ func ports(nodes []int) []string {
 	return names
 }
 
-// addressOf returns the first address of a node.
+// addressOf returns the initial address of a node.
 func addressOf(node int) string { return fmt.Sprintf("10.0.0.%d", node+1) }
 
 func hardwareAddressOf(node int) string { return fmt.Sprintf("02:00:00:00:00:%02x", node+1) }
 
 func (n *network) close() {
 	for _, name := range append(n.namespaces, n.bridge) {
-		ip("", "netns delete "+name) // an error only means that it was never created
+		ip("", "netns delete "+name) // fails only if the namespace was never created
 	}
 }
 
-// filter replaces the rules with which the bridge drops frames, and so all faults of the
-// network. Without rules nothing is dropped.
+// filter replaces the rules by which the bridge drops frames, which ends any earlier fault that
+// used them. With no rules, nothing is dropped.
 func (n *network) filter(rules ...string) error {
 	return nft(n.bridge, "bridge", "forward", rules)
 }
 
-// filterInput does the same for the packets that a node receives.
+// filterInput replaces the rules for the packets that a node receives.
 func (n *network) filterInput(node int, rules ...string) error {
 	return nft(n.namespaces[node], "inet", "input", rules)
 }
 
-// matchFrames returns the first part of a rule for frames from some nodes to others.
+// matchFrames returns the beginning of a rule that matches frames from one set of nodes to another.
 func matchFrames(from, to []int) string {
 	return fmt.Sprintf("iifname { %s } oifname { %s } ", strings.Join(ports(from), ", "), strings.Join(ports(to), ", "))
 }
 
-// nft replaces the table of faults in a namespace, in one transaction.
+// nft atomically replaces the table "faults" in a namespace.
 func nft(namespace, family, hook string, rules []string) error {
 	table := family + " faults"
 	script := fmt.Sprintf("table %s\ndelete table %s\ntable %s {\nchain faults {\ntype filter hook %s priority 0\n%s\n}\n}\n",
@@ -138,7 +140,8 @@ func nft(namespace, family, hook string, rules []string) error {
 	return run(script, "ip", "netns", "exec", namespace, "nft", "-f", "-")
 }
 
-// ip runs commands of the program ip in a namespace, or in that of this process.
+// ip runs a batch of ip commands in a namespace, or in this process's namespace if the name is
+// empty.
 func ip(namespace string, commands ...string) error {
 	args := []string{"-batch", "-"}
 	if namespace != "" {
@@ -150,7 +153,8 @@ func ip(namespace string, commands ...string) error {
 func run(input, program string, args ...string) error {
 	command := exec.Command(program, args...)
 	command.Stdin = strings.NewReader(input)
-	// An interrupt from the terminal must not stop a command that cleans up.
+	// Use a separate process group, so that an interrupt from the terminal cannot stop a cleanup
+	// command.
 	command.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if out, err := command.CombinedOutput(); err != nil {
 		return fmt.Errorf("%s %s: %w: %s", program, strings.Join(args, " "), err, out)
@@ -158,7 +162,7 @@ func run(input, program string, args ...string) error {
 	return nil
 }
 
-// replaceBridge replaces the bridge by a switch process until restore is called.
+// replaceBridge replaces the bridge with a software switch until restore is called.
 func (n *network) replaceBridge(spec switchSpec) (restore func() error, err error) {
 	var detach, attach []string
 	for i := range n.namespaces {

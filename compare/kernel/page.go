@@ -2,6 +2,8 @@
 
 package kernel
 
+// This file checks the results against this library's goals and formats the report.
+
 import (
 	"errors"
 	"fmt"
@@ -12,32 +14,34 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/report"
 )
 
-// libraryNames has the names of the libraries, in the order of [Result.outcomes].
-var libraryNames = [...]string{"v0.7.0", "here"}
+// libraryNames labels the libraries, in the order of [Result.outcomes].
+var libraryNames = [...]string{"v0.7.0", "this library"}
 
 func (r Result) outcomes() [2]Outcome { return [2]Outcome{r.Theirs, r.Ours} }
 
-// String returns the result in one line.
+// String returns a one-line summary of the result.
 func (r Result) String() string {
 	line := fmt.Sprintf("%s, %s:", r.Name, seconds(r.For))
 	for i, o := range r.outcomes() {
 		if o.Err != nil {
 			line += fmt.Sprintf(" %s: %v;", libraryNames[i], o.Err)
 		} else {
-			line += fmt.Sprintf(" %s: %d false deaths, all right after %s;", libraryNames[i], o.FalsePositives, o.formatConvergence())
+			line += fmt.Sprintf(" %s: %d false positives, converged after %s;", libraryNames[i], o.FalsePositives, o.formatConvergence())
 		}
 	}
 	return line + fmt.Sprintf(" timers up to %d ms late", r.MaxTimerDelay.Milliseconds())
 }
 
-// The goals for this library.
+// The goals that this library must meet.
 const (
-	maxConvergenceTime = 15 * time.Second // after the last fault
-	maxCountGrowth     = 8                // more than before the first fault; also for goroutines, since there may be open streams
-	maxHeapGrowth      = 1 << 20          // in bytes
+	maxConvergenceTime = 15 * time.Second // measured from the end of the last fault
+	// maxCountGrowth is how many more open files, and how many more goroutines, a process may have
+	// than before the first fault. It allows for open streams.
+	maxCountGrowth = 8
+	maxHeapGrowth  = 1 << 20 // in bytes
 )
 
-// MissedGoals returns the goals that this library has missed in a run.
+// MissedGoals describes the goals that this library missed in the run.
 func (r Result) MissedGoals() []string {
 	o := r.Ours
 	var unavailable UnsupportedError
@@ -53,34 +57,37 @@ func (r Result) MissedGoals() []string {
 			misses = append(misses, fmt.Sprintf(format, args...))
 		}
 	}
-	miss(o.FalsePositives > 0, "%d false deaths", o.FalsePositives)
-	miss(o.TimedOut, "some views never were right")
-	miss(o.ConvergenceTime > maxConvergenceTime, "the views were right after %.1f s", o.ConvergenceTime.Seconds())
+	miss(o.FalsePositives > 0, "%d false positives", o.FalsePositives)
+	miss(o.TimedOut, "the cluster did not converge")
+	miss(o.ConvergenceTime > maxConvergenceTime, "convergence took %.1f s", o.ConvergenceTime.Seconds())
 	miss(o.After.Goroutines > o.Before.Goroutines+maxCountGrowth, "goroutines grew from %d to %d", o.Before.Goroutines, o.After.Goroutines)
-	miss(o.After.Files > o.Before.Files+maxCountGrowth, "files grew from %d to %d", o.Before.Files, o.After.Files)
+	miss(o.After.Files > o.Before.Files+maxCountGrowth, "open files grew from %d to %d", o.Before.Files, o.After.Files)
 	miss(o.After.Heap > o.Before.Heap+maxHeapGrowth, "the heap grew from %d to %d KiB", o.Before.Heap>>10, o.After.Heap>>10)
 	return misses
 }
 
 const intro = `
-Each cluster has %d nodes with the LAN preset. Each node is a process in a network namespace of its
-own, and a bridge joins them. For each fault there is a new cluster of each library. Both run at the
-same time on separate networks, and the same nodes get the same fault at the same moment.
+Each cluster has %d nodes with the LAN preset. Each node is a process in its own network
+namespace, and a bridge connects them. Each fault is injected into a new cluster of each library.
+The two run concurrently on separate networks, and the fault hits the same nodes at the same time.
 
-- **False deaths**: how often a node reported the death of another node that had been running and
+- **False positives**: how often a node reported the death of a peer that had been running and
   reachable for at least %.0f seconds.
-- **All right after**: the time from the end of the last fault until every node lists exactly the
+- **Convergence**: the time from the end of the last fault until every node lists exactly the
   running nodes, at their addresses, and continues to do so for at least %.0f seconds. *Never* means
   that this took more than %.0f seconds.
-- **Timers late**: the longest delay of a timer in the program that makes the faults.
+- **Timer delay**: the longest delay of a timer in the process that injects the faults.
 
 `
 
-// Page returns results/kernel.txt, without its first line.
+// Page returns the contents of results/kernel.txt without the first line.
 func Page(o Options, results []Result) string {
 	page := &strings.Builder{}
 	fmt.Fprintf(page, intro, o.Size, gracePeriod.Seconds(), o.StableFor.Seconds(), o.Timeout.Seconds())
-	rows := [][]string{{"fault", "for", "false deaths: v0.7.0", "here", "all right after: v0.7.0", "here", "timers late"}}
+	rows := [][]string{{
+		"fault", "duration", "false positives: v0.7.0", "this library",
+		"convergence: v0.7.0", "this library", "timer delay",
+	}}
 	for _, r := range results {
 		rows = append(rows, []string{r.Name, seconds(r.For), r.Theirs.formatFalsePositives(), r.Ours.formatFalsePositives(), r.Theirs.formatConvergence(), r.Ours.formatConvergence(),
 			fmt.Sprintf("%d ms", r.MaxTimerDelay.Milliseconds())})
@@ -110,14 +117,14 @@ func (o Outcome) formatConvergence() string {
 }
 
 const detectionIntro = `
-## First reports
+## Time to first detection
 
-The time from the death of a process until the first node reports it. Kills are left out if a new
-process started before the report.
+The time from the death of a process until the first node reports it. A kill is not counted if a
+new process started before the report.
 
 `
 
-// detectionTable returns a table that shows how soon the deaths of killed processes were reported.
+// detectionTable returns a table of the times from a kill to its first report.
 func detectionTable(results []Result) string {
 	rows := [][]string{{"", "kills", "median", "longest"}}
 	for i, name := range libraryNames {
@@ -136,15 +143,18 @@ func detectionTable(results []Result) string {
 }
 
 const usageIntro = `
-## Resources of a process
+## Resource usage per process
 
-The highest figure of any node, before the fault → when all views were right again.
+The highest value of any node, before the fault → after convergence.
 
 `
 
-// usageTable returns a table with the usage of resources by the processes.
+// usageTable returns a table of the processes' resource usage.
 func usageTable(results []Result) string {
-	rows := [][]string{{"fault", "for", "goroutines: v0.7.0", "here", "heap in KiB: v0.7.0", "here", "files: v0.7.0", "here"}}
+	rows := [][]string{{
+		"fault", "duration", "goroutines: v0.7.0", "this library",
+		"heap in KiB: v0.7.0", "this library", "open files: v0.7.0", "this library",
+	}}
 	for _, r := range results {
 		row := []string{r.Name, seconds(r.For)}
 		for _, figure := range []func(Usage) int{
@@ -164,13 +174,12 @@ func usageTable(results []Result) string {
 const goals = `
 ## Goals
 
-No node reports a false death, all views are right within %.0f seconds after the last fault, and no
-process uses more and more memory, goroutines or files.
+There are no false positives, the cluster converges within %.0f seconds of the last fault, and no
+process leaks memory, goroutines or files.
 
 `
 
-// writeMissedGoals writes the goals that were missed, and the faults that this machine does not
-// support.
+// writeMissedGoals lists the missed goals, and the faults that this machine cannot inject.
 func writeMissedGoals(page *strings.Builder, results []Result) {
 	fmt.Fprintf(page, goals, maxConvergenceTime.Seconds())
 	missed := false
@@ -181,11 +190,11 @@ func writeMissedGoals(page *strings.Builder, results []Result) {
 		}
 		for _, outcome := range r.outcomes() {
 			if outcome.Err != nil {
-				fmt.Fprintf(page, "- no figures: %s, %s: %v\n", r.Name, seconds(r.For), outcome.Err)
+				fmt.Fprintf(page, "- no results: %s, %s: %v\n", r.Name, seconds(r.For), outcome.Err)
 			}
 		}
 	}
 	if !missed {
-		fmt.Fprintln(page, "This library reaches the goals under every fault above.")
+		fmt.Fprintln(page, "This library meets the goals under every fault above.")
 	}
 }

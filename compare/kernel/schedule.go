@@ -2,6 +2,8 @@
 
 package kernel
 
+// This file lists the fault schedules and runs a schedule against both libraries.
+
 import (
 	"context"
 	"io"
@@ -15,16 +17,16 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/simnet"
 )
 
-// A Schedule applies a fault to an idle cluster for some time.
+// A Schedule injects a fault into an idle cluster for a given duration.
 type Schedule struct {
 	Name  string
 	For   time.Duration
-	Quick bool // included in the quick run
+	Quick bool // whether the quick run includes the schedule
 	fault fault
 }
 
-// Schedules returns all schedules, for clusters of 24 nodes. The longest ones come first, to
-// make the whole run shorter.
+// Schedules returns all schedules, which are designed for clusters of 24 nodes. The longest come
+// first, which shortens a parallel run.
 func Schedules() []*Schedule {
 	const quick, long = true, false
 	randomFaults := randomSequence(restartNodes(1), restartNodes(8), restartAtNewAddress(2), stallNodes(1), stallNodes(8), stallNodes(16), starveCPU(8),
@@ -75,39 +77,39 @@ func Schedules() []*Schedule {
 
 const maxPacketDelay = 100 * time.Millisecond
 
-// Options configure the runs of schedules.
+// Options configure how schedules are run.
 type Options struct {
 	Size      int           // number of nodes in each cluster
-	Seed      uint64        // for the choice of nodes
+	Seed      uint64        // seed for choosing the affected nodes
 	Warmup    time.Duration // time from the last join to the first fault
-	StableFor time.Duration // time for which all views have to be right at the end
-	Timeout   time.Duration // maximum time to wait for that
-	Logs      string        // directory for the logs of the nodes; empty for none
+	StableFor time.Duration // how long all views must stay correct at the end
+	Timeout   time.Duration // how long to wait for convergence
+	Logs      string        // directory for the nodes' logs; empty disables logging
 }
 
 // Outcome is the result of a schedule for one library.
 type Outcome struct {
-	Err error // an [Unavailable] fault is skipped
+	Err error // an [UnsupportedError] means that the fault was skipped
 
 	FalsePositives  int
-	DetectionTimes  []time.Duration // of a death, after each kill
-	ConvergenceTime time.Duration   // time from the last fault until all views were right and remained so
-	TimedOut        bool            // not within the limit
+	DetectionTimes  []time.Duration // time from each kill to the first report of the death
+	ConvergenceTime time.Duration   // time from the last fault until all views stayed correct
+	TimedOut        bool            // whether convergence took longer than Options.Timeout
 
-	Before, After Usage // the maximum usage of a node
+	Before, After Usage // the highest usage of any node, before and after the fault
 }
 
-// Result is a schedule with its outcomes.
+// Result is a schedule together with the outcome for each library.
 type Result struct {
 	*Schedule
 	Theirs, Ours Outcome
-	// MaxTimerDelay is the longest delay of a timer in this process. A node gives others 500 ms to
-	// answer. If Late is near that, the machine is too busy to distinguish faults of the
-	// libraries from its own.
+	// MaxTimerDelay is the longest delay of a timer in this process. Nodes wait 500 ms for an ack,
+	// so a value close to that means the machine is too busy to tell the libraries' failures from
+	// its own.
 	MaxTimerDelay time.Duration
 }
 
-// Run runs the schedule with a cluster of each library at the same time.
+// Run runs the schedule concurrently on one cluster of each library.
 func (s *Schedule) Run(ctx context.Context, o Options) Result {
 	result := Result{Schedule: s}
 	done, cancel := context.WithCancel(ctx)
@@ -121,7 +123,7 @@ func (s *Schedule) Run(ctx context.Context, o Options) Result {
 	return result
 }
 
-// measureTimerDelay returns the longest delay of a timer until the context is done.
+// measureTimerDelay returns the longest delay of a timer that it observes until ctx is done.
 func measureTimerDelay(ctx context.Context) (most time.Duration) {
 	const period = 10 * time.Millisecond
 	for ctx.Err() == nil {

@@ -2,6 +2,8 @@
 
 package kernel
 
+// This file is the child process that delays, reorders and duplicates Ethernet frames.
+
 import (
 	"fmt"
 	"io"
@@ -14,28 +16,28 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// switchSpec configures a switch process. It delays each frame by a random time of up to
-// MaxDelay, which changes their order, and delivers the given part of them twice.
+// switchSpec configures a switch process. The switch delays each frame by a random time of up to
+// MaxDelay, which reorders frames, and delivers the fraction Duplicates of them twice.
 type switchSpec struct {
-	Ports      []string // the network devices
+	Ports      []string // the network devices to connect
 	MaxDelay   time.Duration
 	Duplicates float64
 }
 
-// A learningSwitch replaces the bridge if the kernel does not support netem.
+// A learningSwitch takes the place of the bridge, so that delays work on kernels without netem.
 type learningSwitch struct {
 	switchSpec
 	ports []*os.File
 
 	mu        sync.Mutex
-	portByMAC map[[6]byte]*os.File // the port from which a hardware address was received
+	portByMAC map[[6]byte]*os.File // the port on which each hardware address was last seen
 }
 
-// The header that the kernel writes before a frame. It says which checksums are missing, and
-// how to segment the frame.
+// virtioHeaderLen is the length of the header that the kernel puts before each frame. The header
+// describes which checksums are missing and how to segment the frame.
 const virtioHeaderLen = 10
 
-// runSwitch forwards frames between the ports until the standard input ends.
+// runSwitch forwards frames between the ports until standard input is closed.
 func runSwitch(spec switchSpec) error {
 	s := &learningSwitch{switchSpec: spec, portByMAC: map[[6]byte]*os.File{}}
 	for _, name := range spec.Ports {
@@ -53,7 +55,7 @@ func runSwitch(spec switchSpec) error {
 	return err
 }
 
-// openPort opens a packet socket for the incoming frames of a network device.
+// openPort opens a packet socket that receives the incoming frames of a network device.
 func openPort(name string) (*os.File, error) {
 	device, err := net.InterfaceByName(name)
 	if err != nil {
@@ -78,7 +80,7 @@ func (s *learningSwitch) read(from *os.File) {
 	for {
 		n, err := from.Read(buffer)
 		if err != nil {
-			return // the device has gone
+			return // the device is gone
 		}
 		if n < virtioHeaderLen+14 {
 			continue
@@ -95,12 +97,13 @@ func (s *learningSwitch) deliver(from *os.File, frame []byte) {
 	to := s.route(from, frame)
 	time.AfterFunc(rand.N(s.MaxDelay), func() {
 		for _, port := range to {
-			port.Write(frame) // frames that cannot be sent are lost
+			port.Write(frame) // a frame that cannot be sent is dropped
 		}
 	})
 }
 
-// route returns the ports for a frame. If the destination is unknown, these are all others.
+// route learns the frame's source address and returns the ports to forward it to. A frame for an
+// unknown destination is flooded to all other ports.
 func (s *learningSwitch) route(from *os.File, frame []byte) []*os.File {
 	s.mu.Lock()
 	defer s.mu.Unlock()

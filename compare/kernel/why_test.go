@@ -25,12 +25,12 @@ import (
 
 var (
 	allFaults  = flag.Bool("why", false, "run the why command on 24 nodes with all faults; takes about 20 minutes")
-	victimSeed = flag.Uint64("chance", 0, "seed for the choice of nodes; 0 means a random seed")
-	onlyFault  = flag.String("fault", "", "only faults whose name matches this `regexp`")
+	victimSeed = flag.Uint64("chance", 0, "seed for choosing the affected nodes; 0 means a random seed")
+	onlyFault  = flag.String("fault", "", "inject only faults whose name matches this `regexp`")
 )
 
-// trials are the faults, each with the kinds of incident that are correct for it. A process that is
-// starved of CPU and one that is stopped repeatedly look the same.
+// trials lists the faults, each with the incident kinds that are correct for it. A CPU-starved
+// process is indistinguishable from one that is stopped repeatedly.
 var trials = []struct {
 	name    string
 	fault   fault
@@ -55,14 +55,14 @@ var trials = []struct {
 	{"3 killed for good", killNodes(3), 20 * time.Second, []string{"ended"}},
 }
 
-// sampleTimes are the times after the start of a fault at which the command runs, if the fault still
-// lasts.
+// sampleTimes are the times after the start of a fault at which the command runs, provided that the
+// fault is still active.
 var sampleTimes = []time.Duration{
 	500 * time.Millisecond, 2 * time.Second, 3500 * time.Millisecond, 5 * time.Second, 8 * time.Second,
 	13 * time.Second, 19 * time.Second, 35 * time.Second, 55 * time.Second, 85 * time.Second,
 }
 
-// incident is an incident in the command's JSON output.
+// incident is an entry in the command's JSON output.
 type incident struct {
 	Kind  string
 	Nodes []string
@@ -70,7 +70,8 @@ type incident struct {
 	Text  string
 }
 
-// runWhy runs the command on the host of a node, and returns the incidents since the given time.
+// runWhy runs the why command in a node's namespace, and returns the incidents since the given
+// time.
 func (c *Cluster) runWhy(ctx context.Context, tool string, node int, since time.Time) ([]incident, error) {
 	command := exec.CommandContext(ctx, "ip", "netns", "exec", c.namespaces[node],
 		tool, "why", "-json", "-since", since.Format(time.RFC3339), c.addresses[node])
@@ -85,7 +86,7 @@ func (c *Cluster) runWhy(ctx context.Context, tool string, node int, since time.
 	return report.Incidents, err
 }
 
-// healthyNode returns a node that the current fault did not choose.
+// healthyNode returns a node that is not a victim of the current fault.
 func (c *Cluster) healthyNode() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -99,8 +100,8 @@ func buildTool(t *testing.T) string {
 	return tool
 }
 
-// countExplained returns how many victims were reported dead by another node, and how many of those
-// deaths have an incident of a correct kind.
+// countExplained returns how many deaths have an incident of a correct kind, and how many victims
+// were reported dead by another node.
 func (c *Cluster) countExplained(t *testing.T, kinds []string, found []incident) (right, deaths int) {
 	gone := c.takeDeathReports()
 	for _, node := range c.victims {
@@ -122,9 +123,9 @@ func (c *Cluster) countExplained(t *testing.T, kinds []string, found []incident)
 	return right, deaths
 }
 
-// countFalseClaims returns the number of incidents that have a wrong cause or name a healthy node.
+// countFalseClaims returns the number of incidents that have a wrong cause or blame a healthy node.
 // The kind "unknown" is never a wrong cause, and a partition affects the nodes on both sides. If
-// the timers of this machine were late, its nodes have really stalled.
+// this machine's timers were late, a reported stall is real.
 func (c *Cluster) countFalseClaims(t *testing.T, when string, kinds []string, late time.Duration, found []incident) (n int) {
 	isHealthy := func(name string) bool { return !slices.Contains(c.victims, nodeIndex(name)) }
 	for _, e := range found {
@@ -141,8 +142,8 @@ func (c *Cluster) countFalseClaims(t *testing.T, when string, kinds []string, la
 	return n
 }
 
-// The why command names the cause of each death afterwards. Neither then nor during the fault does
-// it name a wrong cause or blame a healthy node. Each run chooses different victims.
+// After a fault, the why command names the cause of each death. It never names a wrong cause or
+// blames a healthy node, during the fault or after it. Each run chooses different victims.
 func TestWhyExplainsEveryDeath(t *testing.T) {
 	if !*allFaults {
 		t.Skip("takes about 20 minutes: make why")
@@ -214,8 +215,8 @@ func TestWhyExplainsEveryDeath(t *testing.T) {
 	require.Zero(t, falseClaims)
 }
 
-// Three members fail at the same time in different ways, in a cluster that includes a node of
-// hashicorp/memberlist.
+// Three members fail concurrently in different ways, in a cluster that includes a
+// hashicorp/memberlist node.
 func TestWhyDistinguishesConcurrentFailures(t *testing.T) {
 	if err := CheckRequirements(); err != nil {
 		t.Skip(err)

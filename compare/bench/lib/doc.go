@@ -1,4 +1,4 @@
-// Package lib gives both libraries the same name. With the build tag "ours" it is the library
-// of this repository, and otherwise hashicorp/memberlist. The benchmarks import neither library
-// directly, so they exist once and measure both.
+// Package lib is an alias for one of the two libraries: this repository's with the build tag
+// "ours", and hashicorp/memberlist otherwise. The benchmarks import it instead of either library,
+// so the same code measures both.
 package lib

@@ -2,6 +2,8 @@
 
 package lib
 
+// This file selects this repository's library.
+
 import "github.com/memberlist/memberlist"
 
 // Name is the name of the library.

@@ -2,6 +2,8 @@
 
 package lib
 
+// This file selects hashicorp/memberlist.
+
 import "github.com/hashicorp/memberlist"
 
 // Name is the name of the library.

@@ -1,5 +1,7 @@
 package tls
 
+// This file implements a minimal TLS transport as a baseline.
+
 import (
 	"bufio"
 	cryptotls "crypto/tls"
@@ -15,9 +17,10 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-// bare is the simplest transport over TLS. Others can hardly be faster on this machine. It uses one
-// connection to each node. The sender writes each packet itself, with its length before it, and a
-// goroutine reads them. It has no other features: a node that does not read blocks all senders.
+// bare is the simplest possible TLS transport, so it approximates the lowest cost on this machine.
+// It keeps one connection to each node. The sender writes each length-prefixed packet directly, and
+// one goroutine per connection reads them. It has no other features: a node that stops reading
+// blocks all senders.
 type bare struct {
 	net.Listener
 	config  *cryptotls.Config
@@ -45,7 +48,7 @@ func openBare(f *Files) (memberlist.Transport, error) {
 	return t, nil
 }
 
-// config returns a configuration for both ends of a connection.
+// config returns a TLS configuration that works for both ends of a connection.
 func (f *Files) config() (*cryptotls.Config, error) {
 	cert, err := cryptotls.LoadX509KeyPair(f.Cert, f.Key)
 	if err != nil {

@@ -1,6 +1,6 @@
-// Package tls compares the TLS transport of this library with those of prometheus/alertmanager,
-// which keeps connections open, and of grafana/dskit, which opens a connection for each packet.
-// Command cmd/report writes the table.
+// Package tls compares this library's TLS transport with the transports of prometheus/alertmanager,
+// which keeps connections open, and grafana/dskit, which opens a connection for each packet. The
+// command cmd/report writes the table.
 //
-// The package is in a separate module because of the dependencies of the other two.
+// The package is a separate module because of those projects' dependencies.
 package tls

@@ -1,5 +1,7 @@
 package tls
 
+// This file generates the certificates for the benchmark.
+
 import (
 	"crypto/ecdsa"
 	"crypto/elliptic"
@@ -14,11 +16,11 @@ import (
 	"time"
 )
 
-// Files are the names of three files: a certificate for 127.0.0.1, which all nodes share, its
-// key, and the certificate of the authority that signed it.
+// Files holds three file names: a certificate for 127.0.0.1 that all nodes share, its key, and the
+// certificate of the CA that signed it.
 type Files struct{ Cert, Key, CA string }
 
-// WriteFiles creates the files in a directory.
+// WriteFiles generates the certificates and the key in dir.
 func WriteFiles(dir string) (*Files, error) {
 	authority := template(1)
 	authority.IsCA, authority.BasicConstraintsValid, authority.KeyUsage = true, true, x509.KeyUsageCertSign
@@ -62,8 +64,9 @@ func WriteFiles(dir string) (*Files, error) {
 func template(serial int64) *x509.Certificate {
 	return &x509.Certificate{
 		SerialNumber: big.NewInt(serial),
-		Subject:      pkix.Name{SerialNumber: big.NewInt(serial).String()}, // not that of the authority
-		NotBefore:    time.Now().Add(-time.Hour),
-		NotAfter:     time.Now().Add(24 * time.Hour),
+		// The node's subject must differ from the CA's.
+		Subject:   pkix.Name{SerialNumber: big.NewInt(serial).String()},
+		NotBefore: time.Now().Add(-time.Hour),
+		NotAfter:  time.Now().Add(24 * time.Hour),
 	}
 }

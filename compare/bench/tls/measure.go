@@ -1,5 +1,7 @@
 package tls
 
+// This file measures the cost of sending packets over a transport.
+
 import (
 	"fmt"
 	"runtime"
@@ -12,11 +14,11 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/report"
 )
 
-// Cost is the cost of a packet. It is that of the whole process, so it includes the sender and
-// the receiver.
+// Cost is the cost of one packet. It is measured for the whole process, so it includes both sender
+// and receiver.
 type Cost struct{ Nanoseconds, Allocs float64 }
 
-// group is a sender with receivers that count packets.
+// group is a sender and its receivers, which count the packets.
 type group struct {
 	from     memberlist.Transport
 	to       []memberlist.Transport
@@ -65,8 +67,8 @@ func (g *group) read(t memberlist.Transport) {
 	}
 }
 
-// shutdownTime is the maximum time to wait for the shutdown of transports. A transport that
-// holds a lock while it dials can take very long.
+// shutdownTime limits the wait for the transports to shut down, which can take very long for a
+// transport that holds a lock while it dials.
 const shutdownTime = 3 * time.Second
 
 func (g *group) close() {
@@ -88,7 +90,7 @@ func (g *group) close() {
 // longestWait is the maximum time to wait for packets.
 const longestWait = 5 * time.Second
 
-// await waits until n packets have arrived. It returns an error if this takes too long.
+// await waits until n packets have arrived in total. It returns an error after longestWait.
 func (g *group) await(n uint64) error {
 	g.patience.Reset(longestWait)
 	for g.received.Load() < n {
@@ -101,8 +103,8 @@ func (g *group) await(n uint64) error {
 	return nil
 }
 
-// Sending measures rounds in which a node sends packets of 200 bytes, burst times to each
-// receiver. Each round waits until all packets have arrived.
+// Sending measures the cost of a 200-byte packet. In each round, a node sends burst packets to each
+// receiver and waits until all have arrived.
 func Sending(k Kind, f *Files, receivers, burst, rounds int) (Cost, error) {
 	g, err := newGroup(k, f, receivers)
 	if err != nil {

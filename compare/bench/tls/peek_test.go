@@ -1,5 +1,7 @@
 package tls
 
+// This file tests Peek against Alertmanager, which only this module depends on.
+
 import (
 	"context"
 	"io"

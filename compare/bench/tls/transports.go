@@ -1,5 +1,7 @@
 package tls
 
+// This file creates the transports that are compared.
+
 import (
 	"context"
 	"fmt"
@@ -22,13 +24,13 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-// Kind is a type of transport to measure.
+// Kind is a transport implementation to measure.
 type Kind struct {
 	Name string
 	Open func(f *Files) (memberlist.Transport, error)
 }
 
-// Kinds are the types of transports to measure, with ours first.
+// Kinds lists the transports to measure, beginning with this library's.
 var Kinds = []Kind{
 	{"this library", openOurs},
 	{"alertmanager", openAlertmanager},
@@ -36,8 +38,8 @@ var Kinds = []Kind{
 	{"bare TLS", openBare},
 }
 
-// Rounds returns the number of rounds to measure: few for a transport that opens a connection for each
-// packet.
+// Rounds returns the number of rounds to measure: few for a transport that opens a connection for
+// each packet, and many otherwise.
 func (k Kind) Rounds(many, few int) int {
 	if k.Name == "dskit" {
 		return few
@@ -71,7 +73,8 @@ func openAlertmanager(f *Files) (memberlist.Transport, error) {
 	return adapt(t), nil
 }
 
-// openDskit does not verify client certificates, since dskit has no setting for that.
+// openDskit opens dskit's transport. It does not verify client certificates, because dskit has no
+// setting for that.
 func openDskit(f *Files) (memberlist.Transport, error) {
 	c := dskit.TCPTransportConfig{
 		BindAddrs:            []string{"127.0.0.1"},
@@ -89,8 +92,8 @@ func openDskit(f *Files) (memberlist.Transport, error) {
 	return adapt(t), nil
 }
 
-// adapted is a transport for hashicorp/memberlist, adapted to this library. Each packet goes
-// through one more channel.
+// adapted wraps a hashicorp/memberlist transport for use with this library. Each packet passes
+// through one extra channel.
 type adapted struct {
 	theirs.Transport
 	packets chan *memberlist.Packet
@@ -121,7 +124,7 @@ func (a *adapted) forward() {
 func (a *adapted) PacketCh() <-chan *memberlist.Packet { return a.packets }
 
 func (a *adapted) Shutdown() error {
-	defer a.once.Do(func() { close(a.done) }) // it may be waiting for a reader of its packets
+	defer a.once.Do(func() { close(a.done) }) // the transport may be blocked on its packet channel
 	return a.Transport.Shutdown()
 }
 

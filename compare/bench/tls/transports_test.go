@@ -1,8 +1,10 @@
 package tls
 
+// This file is a smoke test of the transports that are compared.
+
 import "testing"
 
-// Each transport works, and delivers the packets of a small load.
+// Each transport delivers every packet under a light load.
 func TestKindsCarryPackets(t *testing.T) {
 	files, err := WriteFiles(t.TempDir())
 	if err != nil {

@@ -1,5 +1,7 @@
 package ages_test
 
+// This file builds the peer command with several library versions, and runs them as one cluster.
+
 import (
 	"bytes"
 	"fmt"
@@ -21,21 +23,21 @@ import (
 
 const (
 	ours        = "ours"
-	stepTimeout = 20 * time.Second // much more than any step needs
+	stepTimeout = 20 * time.Second // much longer than any step needs
 	fork        = "github.com/grafana/memberlist@v0.3.1-0.20260515134459-1798cf41aca7"
 	checkout    = "../../.."
-	released    = "8fe12fc82ee1613c67dcad6033a06a4e6fdd2f71" // of this library
+	released    = "8fe12fc82ee1613c67dcad6033a06a4e6fdd2f71" // a commit of this library
 )
 
-// TestAllVersionsFormOneCluster takes nodes of all versions through joins, updates,
-// broadcasts, deaths, returns and leaves, with and without encryption. In each step every
-// version acts once, and all others have to see it.
+// TestAllVersionsFormOneCluster takes nodes of all versions through joins, updates, broadcasts,
+// crashes, restarts and leaves, with and without encryption. In each step every version acts once,
+// and all other nodes must observe the result.
 func TestAllVersionsFormOneCluster(t *testing.T) {
 	runLifecycle(t, []string{"v0.2.0", "v0.3.0", "v0.5.0", "v0.7.0", released, ours}, "plain.go")
 }
 
-// TestReleasedVersionPassesInteropTests runs the tests of mixed clusters in package interop with a
-// released version of this library in the place of hashicorp/memberlist.
+// TestReleasedVersionPassesInteropTests runs the mixed-cluster tests of package interop with a
+// released version of this library in place of hashicorp/memberlist.
 func TestReleasedVersionPassesInteropTests(t *testing.T) {
 	if testing.Short() {
 		t.Skip("-short: it builds the tests of another package")
@@ -47,8 +49,8 @@ func TestReleasedVersionPassesInteropTests(t *testing.T) {
 		"-run=MixedWithReleased|Matrix|KeyRotation|Rollout|RollingUpgrade|Leave", ".")
 }
 
-// releasedSource returns a directory with the source of the released version. A clone without the
-// whole history fetches it.
+// releasedSource returns a directory with the source of the released version. In a shallow clone it
+// fetches the commit first.
 func releasedSource(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -61,21 +63,21 @@ func releasedSource(t *testing.T) string {
 	return dir
 }
 
-// TestGrafanaForkFormsOneCluster does the same with the fork that Mimir, Loki and Tempo use.
-// All nodes compress with Snappy.
+// TestGrafanaForkFormsOneCluster runs the same steps as TestAllVersionsFormOneCluster with the fork
+// that Mimir, Loki and Tempo use. All nodes compress with Snappy.
 func TestGrafanaForkFormsOneCluster(t *testing.T) {
 	runLifecycle(t, []string{fork, ours, "another of ours"}, "snappy.go")
 }
 
-// runLifecycle takes peers of the given versions through all steps. settings is the file with
-// the settings that they share.
+// runLifecycle takes peers of the given versions through all steps. settings names the source file
+// with their shared configuration.
 func runLifecycle(t *testing.T, versions []string, settings string) {
 	if testing.Short() {
 		t.Skip("-short: it builds a program with several versions of memberlist")
 	}
 	binaries := build(t, versions, settings)
 	for _, key := range []string{"", "0123456789abcdef"} {
-		t.Run(map[bool]string{true: "clear", false: "sealed"}[key == ""], func(t *testing.T) {
+		t.Run(map[bool]string{true: "plaintext", false: "encrypted"}[key == ""], func(t *testing.T) {
 			t.Parallel()
 			c := &cluster{t: t, versions: versions, binaries: binaries, key: key, members: map[string]string{}, peers: map[string]*peer{}}
 			c.join()
@@ -87,7 +89,7 @@ func runLifecycle(t *testing.T, versions []string, settings string) {
 	}
 }
 
-// build builds the peer with each version and returns the programs.
+// build builds the peer command with each version, and returns the binaries by version.
 func build(t *testing.T, versions []string, settings string) map[string]string {
 	t.Helper()
 	binaries := map[string]string{}
@@ -119,19 +121,19 @@ func build(t *testing.T, versions []string, settings string) map[string]string {
 	return binaries
 }
 
-// cluster has the running peers, and what each of them has to know.
+// cluster holds the running peers and the state that each of them is expected to have.
 type cluster struct {
 	t          *testing.T
-	versions   []string // the versions in the cluster; each has one node, with the version as its name
+	versions   []string // one node runs each version, and is named after it
 	binaries   map[string]string
 	key        string
-	peers      map[string]*peer  // by name
+	peers      map[string]*peer  // the running peers, by name
 	members    map[string]string // the metadata of the running nodes, by name
 	broadcasts []string
 }
 
-// start starts a peer at a port. If a node returns quickly, some versions accept its name only at its
-// former address.
+// start starts a peer on the given port. The port matters because some versions accept a quickly
+// restarted node only at its former address.
 func (c *cluster) start(version, port string) *peer {
 	c.t.Helper()
 	process := child.Start(c.t, c.binaries[version], "-name", version, "-key", c.key, "-port", port)
@@ -142,7 +144,7 @@ func (c *cluster) start(version, port string) *peer {
 	return p
 }
 
-// join starts one node of each version. Each node joins through the one before it.
+// join starts one node of each version. Each joins through the previous one.
 func (c *cluster) join() {
 	for i, version := range c.versions {
 		p := c.start(version, "0")
@@ -154,8 +156,8 @@ func (c *cluster) join() {
 	c.peek()
 }
 
-// peek reads the member list of each peer from outside. The list is complete, and the nodes do
-// not notice the request.
+// peek reads each peer's member list with Peek. The list must be complete, and the request must not
+// change any node's members.
 func (c *cluster) peek() {
 	c.t.Helper()
 	options := memberlist.PeekOptions{}
@@ -174,7 +176,7 @@ func (c *cluster) peek() {
 		}
 		require.Equal(c.t, c.members, seen, version)
 	}
-	c.awaitConvergence("looks from outside")
+	c.awaitConvergence("peek")
 }
 
 func (c *cluster) update() {
@@ -195,8 +197,8 @@ func (c *cluster) broadcast() {
 	c.awaitConvergence("broadcast")
 }
 
-// crashAndRestart kills the peers one after the other. The others declare each of them dead, and
-// accept it when it returns.
+// crashAndRestart kills and restarts the peers one at a time. The others must declare each peer
+// dead, and accept it when it rejoins.
 func (c *cluster) crashAndRestart() {
 	for i, version := range c.versions {
 		_, port, err := net.SplitHostPort(c.peers[version].address)
@@ -206,22 +208,22 @@ func (c *cluster) crashAndRestart() {
 		delete(c.members, version)
 		c.awaitConvergence("death of " + version)
 		c.start(version, port).mustRun("join " + c.peers[c.versions[(i+1)%len(c.versions)]].address)
-		c.awaitConvergence("return of " + version)
+		c.awaitConvergence("restart of " + version)
 	}
 }
 
-// leave lets the peers leave one after the other, until one is left.
+// leave makes the peers leave one at a time, until one remains.
 func (c *cluster) leave() {
 	for _, version := range c.versions[:len(c.versions)-1] {
 		c.peers[version].mustRun("leave")
 		delete(c.peers, version)
 		delete(c.members, version)
-		c.awaitConvergence("departure of " + version)
+		c.awaitConvergence("leave of " + version)
 	}
 }
 
-// awaitConvergence waits until all peers know the members and the messages that they should have. Peers
-// that were started later need no messages.
+// awaitConvergence waits until every peer has the expected members and broadcasts. Peers that were
+// started after the broadcasts are not expected to have them.
 func (c *cluster) awaitConvergence(step string) {
 	c.t.Helper()
 	for name, p := range c.peers {
@@ -233,12 +235,12 @@ func (c *cluster) awaitConvergence(step string) {
 	}
 }
 
-// peer is a running process.
+// peer is a running process of the peer command.
 type peer struct {
 	*child.Process
 	t           *testing.T
 	address     string
-	startedLate bool // started after the broadcasts
+	startedLate bool // whether the process was started after the broadcasts
 }
 
 type response struct {
@@ -262,8 +264,8 @@ func (p *peer) read(command string) (a response) {
 	return a
 }
 
-// receivedAll reports whether the peer has received every message except its own. A process that
-// was started later need not have any.
+// receivedAll reports whether the peer has received every broadcast except its own. It is always
+// true for a process that was started after the broadcasts.
 func (p *peer) receivedAll(seen response, name string, messages []string) bool {
 	if p.startedLate {
 		return true

@@ -1,3 +1,3 @@
-// Package ages has a test with clusters of nodes of this library and of several versions of
-// github.com/hashicorp/memberlist. Each node is a process that was built with one version.
+// Package versions tests clusters that mix this library with several versions of
+// github.com/hashicorp/memberlist. Each node is a process built with one version.
 package ages

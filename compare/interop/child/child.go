@@ -1,5 +1,5 @@
-// Package child builds and runs programs for tests, with this library or another version in the place of
-// github.com/hashicorp/memberlist.
+// Package child builds and runs child processes for tests, with this library or another version in
+// place of github.com/hashicorp/memberlist.
 package child
 
 import (
@@ -17,7 +17,7 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/node"
 )
 
-// The paths of both libraries.
+// The module paths of the two libraries.
 const (
 	Theirs = "github.com/hashicorp/memberlist"
 	Ours   = "github.com/memberlist/memberlist"
@@ -33,7 +33,8 @@ func Go(t *testing.T, dir string, args ...string) string {
 	return strings.TrimSpace(string(out))
 }
 
-// Modfile returns a copy of this module's file, with edits, for the flag -modfile. Its sums are beside it.
+// Modfile copies this module's go.mod and go.sum, applies the "go mod edit" flags in edits, and
+// returns the file name to pass to -modfile.
 func Modfile(t *testing.T, edits ...string) string {
 	t.Helper()
 	own, name := Go(t, "", "list", "-m", "-f", "{{.GoMod}}"), filepath.Join(t.TempDir(), "edited.mod")
@@ -46,24 +47,24 @@ func Modfile(t *testing.T, edits ...string) string {
 	return name
 }
 
-// DropInModfile returns a module file with one replace directive, as the owner of a program would add it to use this
-// library. The requirement of the library under its own path is removed, since a directory can replace only one
-// path.
+// DropInModfile returns a module file with the one replace directive that an application's owner
+// would add to switch to this library. It drops the requirement of this library under its own path,
+// because a directory can replace only one module path.
 func DropInModfile(t *testing.T) string {
 	t.Helper()
 	checkout := Go(t, "", "list", "-m", "-f", "{{.Dir}}", Ours)
 	return Modfile(t, "-droprequire="+Ours, "-dropreplace="+Ours, "-replace="+Theirs+"="+checkout)
 }
 
-// Process is a running program that answers lines of input with JSON.
+// Process is a running child process that responds to lines of input with JSON.
 type Process struct {
 	*exec.Cmd
-	Log node.Log // its standard error
+	Log node.Log // the process's standard error
 	in  io.Writer
 	out *json.Decoder
 }
 
-// Start starts a program, which is killed at the end of the test.
+// Start starts a child process, which is killed at the end of the test.
 func Start(t *testing.T, program string, args ...string) *Process {
 	t.Helper()
 	p := &Process{Cmd: exec.Command(program, args...)}
@@ -78,20 +79,20 @@ func Start(t *testing.T, program string, args ...string) *Process {
 	return p
 }
 
-// Kill kills the program, if it is still running.
+// Kill kills the process if it is still running.
 func (p *Process) Kill() {
 	_ = p.Process.Kill()
 	_ = p.Wait()
 }
 
-// WriteLine writes a line to the program.
+// WriteLine writes a line to the process's standard input.
 func (p *Process) WriteLine(t *testing.T, line string) {
 	t.Helper()
 	_, err := fmt.Fprintln(p.in, line)
 	require.NoError(t, err)
 }
 
-// Read reads an answer.
+// Read decodes the next response. The request is used only in the failure message.
 func (p *Process) Read(t *testing.T, response any, request string) {
 	t.Helper()
 	require.NoError(t, p.out.Decode(response), "%s\n%s", request, &p.Log)

@@ -1,4 +1,4 @@
-// Package look reads the member lists of hashicorp/memberlist v0.7.0 nodes from outside.
+// Package peek tests Peek and the CLI against hashicorp/memberlist v0.7.0 nodes.
 package look
 
 import (
@@ -22,7 +22,7 @@ const (
 	keyBase64 = "MDEyMzQ1Njc4OWFiY2RlZg=="
 )
 
-// startNode starts a node of v0.7.0 on loopback.
+// startNode starts a v0.7.0 node on loopback.
 func startNode(t *testing.T, name string, encrypted bool, changes ...func(*theirs.Config)) *theirs.Memberlist {
 	t.Helper()
 	cfg := theirs.DefaultLocalConfig()
@@ -39,7 +39,7 @@ func startNode(t *testing.T, name string, encrypted bool, changes ...func(*their
 	return m
 }
 
-// awaitMember waits until a node lists a second one. With v0.7.0, Join can return before the other
+// awaitMember waits until m lists a second member. With v0.7.0, Join can return before the remote
 // node has merged the state.
 func awaitMember(t *testing.T, m *theirs.Memberlist) {
 	t.Helper()
@@ -82,7 +82,7 @@ func TestPeekReadsHashicorpNode(t *testing.T) {
 	}
 }
 
-// buildCLI builds the command-line tool, and returns a function that runs it.
+// buildCLI builds the memberlist command, and returns a function that runs it.
 func buildCLI(t *testing.T) func(command string, args ...string) (out string, status int) {
 	program := filepath.Join(t.TempDir(), "memberlist")
 	child.Go(t, "", "build", "-o", program, child.Ours+"/cmd/memberlist")
@@ -103,7 +103,7 @@ func TestCLIWorksWithHashicorpNodes(t *testing.T) {
 	out, status = run("ping", one)
 	require.Zero(t, status, out)
 	require.Contains(t, out, "ack from "+one)
-	require.Equal(t, 1, a.NumMembers(), "who pings is no member")
+	require.Equal(t, 1, a.NumMembers(), "a ping must not make the sender a member")
 	_, err := b.Join([]string{one})
 	require.NoError(t, err)
 	awaitMember(t, a)
@@ -112,8 +112,9 @@ func TestCLIWorksWithHashicorpNodes(t *testing.T) {
 	require.Contains(t, out, "b")
 }
 
-// In a cluster of both libraries, those of v0.7.0 have soon dropped the dead. doctor finds them also if it is given the
-// address of such a node, and says at which one they can be forgotten.
+// In a mixed cluster, v0.7.0 nodes soon drop dead members. The doctor command finds those members
+// even when it is given the address of a v0.7.0 node, and names a node at which they can be
+// forgotten.
 func TestDoctorFindsDeadMembersInMixedCluster(t *testing.T) {
 	run := buildCLI(t)
 	short := func(cfg *theirs.Config) {

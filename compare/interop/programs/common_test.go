@@ -1,5 +1,7 @@
 package programs
 
+// This file has the helpers that the package's tests share.
+
 import (
 	"hash/crc32"
 	"net"
@@ -19,14 +21,16 @@ import (
 // logBuffer collects log lines.
 type logBuffer = node.Log
 
-// simTransport is a custom transport of a program, for virtual time.
+// simTransport is an application's custom transport on the simulated network, for tests in virtual
+// time.
 type simTransport = simnet.Transport[memberlist.Packet, memberlist.Address]
 
 func newSimTransport(network *simnet.Network, addr string) *simTransport {
 	return simnet.NewTransport[memberlist.Packet, memberlist.Address](network.Listen(netip.MustParseAddrPort(addr)), false, false)
 }
 
-// bufferTracker keeps the buffers that the library and a transport exchange, to check whether they are changed later.
+// bufferTracker retains the buffers that pass between the library and a transport, to check that
+// they are not modified afterwards.
 type bufferTracker struct {
 	mu   sync.Mutex
 	bufs [][]byte
@@ -45,11 +49,12 @@ func (k *bufferTracker) requireUnchanged(t *testing.T) {
 	defer k.mu.Unlock()
 	require.NotEmpty(t, k.bufs)
 	for i, buf := range k.bufs {
-		require.Equal(t, k.sums[i], crc32.ChecksumIEEE(buf), "written to after it was handed over: %x", buf)
+		require.Equal(t, k.sums[i], crc32.ChecksumIEEE(buf), "buffer modified after it was handed over: %x", buf)
 	}
 }
 
-// funcDelegate is the delegate of these programs. Functions that are nil do nothing.
+// funcDelegate implements Delegate with optional functions. A callback whose function is nil does
+// nothing.
 type funcDelegate struct {
 	notifyMsg     func([]byte)
 	localState    func(join bool) []byte
@@ -91,21 +96,21 @@ func (h *funcDelegate) MergeRemoteState(b []byte, join bool) {
 	}
 }
 
-// eventFunc is an event delegate. It is called with "join", "leave" or "update".
+// eventFunc is an EventDelegate that is called with the kind "join", "leave" or "update".
 type eventFunc func(kind string, n *memberlist.Node)
 
 func (h eventFunc) NotifyJoin(n *memberlist.Node)   { h("join", n) }
 func (h eventFunc) NotifyLeave(n *memberlist.Node)  { h("leave", n) }
 func (h eventFunc) NotifyUpdate(n *memberlist.Node) { h("update", n) }
 
-// waitFor checks a condition repeatedly until it holds.
+// waitFor polls a condition until it holds, and fails the test after limit.
 func waitFor(t *testing.T, limit time.Duration, what string, holds func() bool) {
 	t.Helper()
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
 	for start := time.Now(); !holds(); <-tick.C {
 		if time.Since(start) > limit {
-			require.FailNow(t, "not within "+limit.String()+": "+what)
+			require.FailNow(t, "timed out after "+limit.String()+" waiting for: "+what)
 		}
 	}
 }
@@ -119,8 +124,8 @@ func memberNames(m *memberlist.Memberlist) []string {
 	return all
 }
 
-// loopbackConfig returns a configuration for nodes on real sockets: the local preset, with a
-// port that the system chooses.
+// loopbackConfig returns a configuration for a node on real sockets: the local preset, with a port
+// chosen by the operating system.
 func loopbackConfig(name string, log *logBuffer) *memberlist.Config {
 	cfg := memberlist.DefaultLocalConfig()
 	cfg.Name, cfg.BindAddr, cfg.BindPort = name, "127.0.0.1", 0
@@ -136,7 +141,7 @@ func create(t *testing.T, cfg *memberlist.Config) *memberlist.Memberlist {
 	return m
 }
 
-// join joins a node to another one.
+// join makes m join the cluster of to.
 func join(t *testing.T, m, to *memberlist.Memberlist) {
 	t.Helper()
 	n, err := m.Join([]string{to.LocalNode().Address()})
@@ -146,9 +151,9 @@ func join(t *testing.T, m, to *memberlist.Memberlist) {
 
 func udpAddr(n *memberlist.Node) net.Addr { return &net.UDPAddr{IP: n.Addr, Port: int(n.Port)} }
 
-// newNetwork creates a network for a bubble. Tests call it first, so its cleanup runs last,
-// after the nodes have been shut down. The cleanup waits until the timeouts of their last
-// actions have passed, and then closes the network.
+// newNetwork creates a simulated network in a synctest bubble. Tests call it first, so that its
+// cleanup runs last, after the nodes have shut down. The cleanup lets their remaining timeouts
+// expire, and then closes the network.
 func newNetwork(t *testing.T) *simnet.Network {
 	network := simnet.NewNetwork(simnet.Conditions{Latency: simnet.Fixed(time.Millisecond), SocketQueue: 4096}, 1)
 	t.Cleanup(func() {

@@ -1,5 +1,6 @@
-// Package programs has small programs that use github.com/hashicorp/memberlist in the same ways
-// as other projects, written as tests. They import the library only under that path. So they run with memberlist
-// itself (go test ./interop/programs), and with this library if there is a replace directive.
-// TestDropInApplicationsPassWithThisLibrary in package interop runs them in that way.
+// Package dropin contains small applications, written as tests, that use
+// github.com/hashicorp/memberlist the way other projects do. They import the library only under
+// that path, so they run with hashicorp/memberlist itself (go test ./interop/dropin) and, given a
+// replace directive, with this library. TestDropInApplicationsPassWithThisLibrary in package
+// interop does the latter.
 package programs

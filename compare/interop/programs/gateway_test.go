@@ -1,5 +1,7 @@
 package programs
 
+// This file tests a transport that reaches other sites through TCP gateways.
+
 import (
 	"fmt"
 	"io"
@@ -13,18 +15,18 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// gateway is a NetTransport for a node in one of several sites. Nodes of other sites can be
-// reached only through the door of their site. A door is a TCP listener that passes incoming
-// data to the transport: packets, with one connection for each, and streams.
+// gateway is a NetTransport for a node in one of several sites. Nodes in other sites are reachable
+// only through a gateway listener: a TCP listener that passes streams, and packets on one
+// connection each, to the transport.
 type gateway struct {
 	*memberlist.NetTransport
 	site         string
-	gatewayAddrs map[string]string // addresses by node name
+	gatewayAddrs map[string]string // gateway listener addresses by node name
 
-	packets, streams atomic.Int64 // received through the door
+	packets, streams atomic.Int64 // counts received through the gateway listener
 }
 
-// listen opens a door for the node until the test ends.
+// listen runs the node's gateway listener until the test ends.
 func (g *gateway) listen(t *testing.T, name string) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -56,13 +58,13 @@ func (g *gateway) ingest(c net.Conn) {
 	g.IngestStream(c)
 }
 
-// The first byte that comes through a door says what follows.
+// The first byte on a gateway connection indicates whether a packet or a stream follows.
 const (
 	packetConn = 'p'
 	streamConn = 's'
 )
 
-// isRemote reports whether a node is in another site.
+// isRemote reports whether the addressed node is in another site.
 func (g *gateway) isRemote(a memberlist.Address) bool { return !strings.HasSuffix(a.Name, "."+g.site) }
 
 func (g *gateway) dialGateway(name string, kind byte, timeout time.Duration) (net.Conn, error) {
@@ -94,8 +96,8 @@ func (g *gateway) DialAddressTimeout(a memberlist.Address, timeout time.Duration
 	return g.dialGateway(a.Name, streamConn, timeout)
 }
 
-// TestGatewayTransportConnectsSites has three nodes in two sites. The node that is alone in its site can
-// be reached only through its door.
+// TestGatewayTransportConnectsSites runs three nodes in two sites. The node that is alone in its
+// site is reachable only through its gateway listener.
 func TestGatewayTransportConnectsSites(t *testing.T) {
 	var logged logBuffer
 	var received atomic.Int64
@@ -130,7 +132,7 @@ func TestGatewayTransportConnectsSites(t *testing.T) {
 	}
 	waitFor(t, 20*time.Second, "six messages", func() bool { return received.Load() == 6 })
 	for name, gate := range gates {
-		waitFor(t, 20*time.Second, "packets through the door of "+name, func() bool { return gate.packets.Load() > 0 })
+		waitFor(t, 20*time.Second, "packets through the gateway of "+name, func() bool { return gate.packets.Load() > 0 })
 	}
 	require.Positive(t, gates["one.east"].streams.Load())
 	require.Positive(t, gates["three.west"].streams.Load())
@@ -140,6 +142,6 @@ func TestGatewayTransportConnectsSites(t *testing.T) {
 
 	require.NoError(t, nodes["three.west"].Shutdown())
 	for _, name := range []string{"one.east", "two.east"} {
-		waitFor(t, 30*time.Second, "the lost node is missed", func() bool { return nodes[name].NumMembers() == 2 })
+		waitFor(t, 30*time.Second, "the stopped node is declared dead", func() bool { return nodes[name].NumMembers() == 2 })
 	}
 }

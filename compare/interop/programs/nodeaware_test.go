@@ -1,5 +1,7 @@
 package programs
 
+// This file tests a transport that routes by node name.
+
 import (
 	"net"
 	"sync/atomic"
@@ -11,13 +13,12 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// nameRoutingTransport is a transport that uses node names for routing, as service meshes and relays do. The
-// addresses that nodes advertise do not work. Like MockTransport it keeps the slices that it
-// gets.
+// nameRoutingTransport routes by node name, as service meshes and relays do; the addresses that the
+// nodes advertise are unreachable. Like MockTransport, it retains the slices that it is given.
 type nameRoutingTransport struct {
 	*simTransport
 	bufferTracker
-	addrs      map[string]string // real addresses by name
+	addrs      map[string]string // real addresses by node name
 	numUnnamed atomic.Int64
 }
 
@@ -43,8 +44,8 @@ func (b *nameRoutingTransport) DialAddressTimeout(a memberlist.Address, timeout 
 	return b.DialTimeout(b.resolve(a), timeout)
 }
 
-// TestNodeAwareTransport checks that the library gives the name of the destination with every
-// packet and stream, and does not change the buffers afterwards.
+// TestNodeAwareTransport checks that the library passes the destination's name with every packet
+// and stream, and does not modify the buffers afterwards.
 func TestNodeAwareTransport(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		network := newNetwork(t)
@@ -78,7 +79,7 @@ func TestNodeAwareTransport(t *testing.T) {
 		_, err := nodes[1].Join([]string{"192.0.2.1:9"})
 		require.ErrorContains(t, err, "node names are required by configuration")
 
-		// One dies: its relays are asked by name too.
+		// When a node dies, the ping-reqs to the relays must be addressed by name too.
 		require.NoError(t, nodes[3].Shutdown())
 		time.Sleep(time.Minute)
 		for i, m := range nodes[:3] {

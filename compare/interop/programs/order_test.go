@@ -1,5 +1,7 @@
 package programs
 
+// This file tests the order of callbacks during a join.
+
 import (
 	"slices"
 	"strings"
@@ -11,9 +13,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestNotifyJoinPrecedesMergeRemoteState has a program that creates something for each member in
-// NotifyJoin. It must find this when the member's state is merged, on both sides of the
-// exchange, even if NotifyJoin is slow.
+// TestNotifyJoinPrecedesMergeRemoteState models an application that sets up per-member data in
+// NotifyJoin. That data must exist when the member's user state is merged, on both sides of the
+// push/pull, even if NotifyJoin is slow.
 func TestNotifyJoinPrecedesMergeRemoteState(t *testing.T) {
 	var mu sync.Mutex
 	order := map[string][]string{}

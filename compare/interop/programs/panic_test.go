@@ -1,5 +1,7 @@
 package programs
 
+// This file tests that the library does not recover from panics in callbacks.
+
 import (
 	"errors"
 	"os"
@@ -11,20 +13,20 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// panicEnv is an environment variable with the name of a callback. If it is set, the test binary
-// runs the program whose callback panics.
+// panicEnv is an environment variable that names a callback. If it is set, the test binary runs a
+// node that panics in that callback.
 const panicEnv = "INTEROP_PANIC_IN"
 
-// callbacks are the callbacks that a second node causes in the first one.
+// callbacks lists the callbacks that one node can trigger in another.
 var callbacks = []string{
 	"NotifyMsg", "NotifyMsg stream", "GetBroadcasts", "LocalState", "MergeRemoteState",
 	"NotifyJoin", "NotifyUpdate", "NotifyLeave", "NotifyConflict", "NotifyAlive", "NotifyMerge",
 	"AckPayload", "NotifyPingComplete",
 }
 
-// TestCallbackPanicCrashesProcess checks that a panic in a callback ends the program, as panics in Go do: at
-// once, with the panic's message and the frame of the callback on stderr. If the library
-// recovered from it, the program would continue in an unexpected state.
+// TestCallbackPanicCrashesProcess checks that a panic in a callback terminates the process like any
+// other panic: immediately, with the message and the callback's stack frame on standard error. If
+// the library recovered, the application would continue in an unexpected state.
 func TestCallbackPanicCrashesProcess(t *testing.T) {
 	if where := os.Getenv(panicEnv); where != "" {
 		runPanickingNode(t, where)
@@ -39,16 +41,17 @@ func TestCallbackPanicCrashesProcess(t *testing.T) {
 			var exit *exec.ExitError
 			require.ErrorAs(t, err, &exit, "%s", out)
 			require.Equal(t, 2, exit.ExitCode(), "%s", out)
-			require.Contains(t, string(out), "panic: sour grapes")
+			require.Contains(t, string(out), "panic: callback failed")
 			require.Contains(t, string(out), "programs.panicInCallback")
 			require.NotContains(t, string(out), "test timed out")
 		})
 	}
 }
 
-func panicInCallback() { panic("sour grapes") }
+func panicInCallback() { panic("callback failed") }
 
-// runPanickingNode runs a node whose callback panics, and another node that causes the call.
+// runPanickingNode runs a node that panics in the named callback, and a second node that triggers
+// the callback.
 func runPanickingNode(t *testing.T, where string) {
 	var joined bool // the node's own join comes first and does not panic
 	victim := loopbackConfig("victim", new(logBuffer))
@@ -127,8 +130,8 @@ type pingFuncs struct {
 func (f pingFuncs) AckPayload() []byte                                         { return f.payload() }
 func (f pingFuncs) NotifyPingComplete(*memberlist.Node, time.Duration, []byte) { f.complete() }
 
-// TestCallbackPanicDuringCreateCrashesProcess checks that a panic in a callback also ends the program while the caller
-// is waiting in Create.
+// TestCallbackPanicDuringCreateCrashesProcess checks that a panic in a callback also terminates the
+// process while the caller is waiting in Create.
 func TestCallbackPanicDuringCreateCrashesProcess(t *testing.T) {
 	if os.Getenv(panicEnv) == "NodeMeta" {
 		cfg := loopbackConfig("victim", new(logBuffer))
@@ -140,6 +143,6 @@ func TestCallbackPanicDuringCreateCrashesProcess(t *testing.T) {
 	cmd.Env = append(os.Environ(), panicEnv+"=NodeMeta")
 	out, err := cmd.CombinedOutput()
 	require.Error(t, err)
-	require.Contains(t, string(out), "panic: sour grapes")
+	require.Contains(t, string(out), "panic: callback failed")
 	require.NotContains(t, string(out), "still running")
 }

@@ -1,5 +1,7 @@
 package programs
 
+// This file tests a process that is a member of two clusters.
+
 import (
 	"bytes"
 	"sync"
@@ -10,13 +12,12 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// server is a process in two pools: that of its site (LAN), and the one that connects the sites
-// (WAN).
+// server is a process in two pools: its site's LAN pool, and the WAN pool that connects the sites.
 type server struct {
 	lan, wan *memberlist.Memberlist
 
 	mu   sync.Mutex
-	left map[string]int // "lan name" or "wan name"
+	left map[string]int // leave events, keyed by "lan NAME" or "wan NAME"
 }
 
 func (s *server) events(pool string) eventFunc {
@@ -29,7 +30,7 @@ func (s *server) events(pool string) eventFunc {
 	}
 }
 
-// numLeaves returns how often a member of a pool was reported as gone.
+// numLeaves returns the number of leave events for a member, given as a key of s.left.
 func (s *server) numLeaves(member string) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -53,8 +54,8 @@ func newServer(t *testing.T, site, name string, logged *logBuffer) *server {
 	return s
 }
 
-// TestPoolsInOneProcessStaySeparate checks that the pools remain separate, even if a node of one pool
-// gets an address of the other.
+// TestPoolsInOneProcessStaySeparate checks that the pools do not merge, even if a node of one pool
+// is given an address in the other.
 func TestPoolsInOneProcessStaySeparate(t *testing.T) {
 	var logged logBuffer
 	var servers []*server
@@ -77,13 +78,13 @@ func TestPoolsInOneProcessStaySeparate(t *testing.T) {
 		require.Zero(t, n)
 		require.NoError(t, wrong.from.SendToAddress(memberlist.Address{Addr: wrong.to.LocalNode().Address()}, []byte("stray")))
 	}
-	// The node that accepts an exchange answers before it merges.
-	waitFor(t, 20*time.Second, "the LAN pool of the east is whole", func() bool { return e1.lan.NumMembers() == 2 })
+	// The node that accepts a push/pull responds before it merges.
+	waitFor(t, 20*time.Second, "the east LAN pool has converged", func() bool { return e1.lan.NumMembers() == 2 })
 	require.Equal(t, []string{"e1", "e2"}, memberNames(e1.lan))
 	require.Equal(t, []string{"e1", "e2"}, memberNames(e2.lan))
 	require.Equal(t, []string{"w1"}, memberNames(w1.lan))
 	for _, s := range servers {
-		waitFor(t, 20*time.Second, "the WAN pool is whole", func() bool { return s.wan.NumMembers() == 3 })
+		waitFor(t, 20*time.Second, "the WAN pool has converged", func() bool { return s.wan.NumMembers() == 3 })
 	}
 
 	// A node that leaves one pool remains in the other.

@@ -1,5 +1,7 @@
 package programs
 
+// This file tests a node that addresses itself.
+
 import (
 	"sync/atomic"
 	"testing"
@@ -8,9 +10,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestJoinAndSendToSelf has programs that give the same list of seeds to all nodes. The list contains the
-// node itself, and some nodes twice. The programs also send to all members, including
-// themselves.
+// TestJoinAndSendToSelf models applications that give every node the same seed list, which includes
+// the node itself and may have duplicates. Such applications also send to all members, including
+// the local node.
 func TestJoinAndSendToSelf(t *testing.T) {
 	var received atomic.Int64
 	cfg := loopbackConfig("one", new(logBuffer))

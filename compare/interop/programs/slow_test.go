@@ -1,5 +1,7 @@
 package programs
 
+// This file tests delegates that are slow or that call back into the library.
+
 import (
 	"fmt"
 	"sync/atomic"
@@ -11,8 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestSlowDelegateStaysMember checks that a program with slow data callbacks remains a member, and gets
-// all reliable messages.
+// TestSlowDelegateStaysMember checks that a node with slow Delegate callbacks remains a member and
+// receives every reliable message.
 func TestSlowDelegateStaysMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		network := newNetwork(t)
@@ -55,7 +57,7 @@ func TestSlowDelegateStaysMember(t *testing.T) {
 		const rounds = 100
 		for i := range rounds {
 			require.NoError(t, nodes[1].SendReliable(target, []byte("reliable")))
-			for range 20 { // a flood: ten times as much as the program can handle
+			for range 20 { // ten times as many messages as the delegate can handle
 				require.NoError(t, nodes[2+i%2].SendBestEffort(target, []byte("flood")))
 			}
 			time.Sleep(200 * time.Millisecond)
@@ -63,7 +65,7 @@ func TestSlowDelegateStaysMember(t *testing.T) {
 		time.Sleep(5 * time.Minute)
 		require.Equal(t, int64(rounds), reliable.Load())
 		require.Positive(t, flood.Load())
-		require.Zero(t, left.Load(), "somebody was declared dead")
+		require.Zero(t, left.Load(), "a running node was declared dead")
 		for _, m := range nodes {
 			require.Equal(t, 4, m.NumMembers())
 		}
@@ -73,7 +75,7 @@ func TestSlowDelegateStaysMember(t *testing.T) {
 	})
 }
 
-// TestNotifyMsgMayCallMemberlist checks that a message handler may send, join, and read the member
+// TestNotifyMsgMayCallMemberlist checks that NotifyMsg may send messages, join, and read the member
 // list.
 func TestNotifyMsgMayCallMemberlist(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -87,7 +89,7 @@ func TestNotifyMsgMayCallMemberlist(t *testing.T) {
 			cfg.LogOutput = new(logBuffer)
 			cfg.Delegate = &funcDelegate{notifyMsg: func(b []byte) {
 				m := nodes[i]
-				if string(b) == "answer" {
+				if string(b) == "reply" {
 					replies.Add(1)
 					return
 				}
@@ -96,8 +98,8 @@ func TestNotifyMsgMayCallMemberlist(t *testing.T) {
 				}
 				for _, n := range m.Members() {
 					if n.Name == string(b) {
-						m.SendReliable(n, []byte("answer"))
-						m.SendBestEffort(n, []byte("answer"))
+						m.SendReliable(n, []byte("reply"))
+						m.SendBestEffort(n, []byte("reply"))
 					}
 				}
 			}}
@@ -109,6 +111,6 @@ func TestNotifyMsgMayCallMemberlist(t *testing.T) {
 		require.NoError(t, nodes[0].SendBestEffort(nodes[1].LocalNode(), []byte("node0")))
 		time.Sleep(10 * time.Second)
 		require.Equal(t, int64(4), replies.Load())
-		require.Equal(t, 3, nodes[0].NumMembers(), "the handler's join spread")
+		require.Equal(t, 3, nodes[0].NumMembers(), "members after the join made in NotifyMsg")
 	})
 }

@@ -1,5 +1,7 @@
 package programs
 
+// This file tests transports that carry packets over TCP or TLS.
+
 import (
 	"bytes"
 	"crypto/tls"
@@ -20,8 +22,8 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/simnet"
 )
 
-// listener is a host that uses only TCP, or TLS over TCP. Programs that run gossip over TLS or through proxies
-// send packets over streams in this way.
+// listener is an endpoint that uses only TCP, or TLS over TCP. Applications that gossip over TLS or
+// through proxies carry their packets over such streams.
 type listener struct {
 	net.Listener
 	secure  *tls.Config // nil means plain TCP
@@ -62,8 +64,8 @@ func (l *listener) Streams() <-chan net.Conn { return l.streams }
 func (l *listener) Closed() <-chan struct{}  { return l.closed }
 func (l *listener) Close()                   { l.Listener.Close() }
 
-// selfSigned returns a configuration for both ends of a connection, with the certificate of a test server and a pool
-// that trusts it.
+// selfSigned returns a TLS configuration for both ends of a connection, with the httptest
+// certificate and a pool that trusts it.
 func selfSigned() *tls.Config {
 	server := httptest.NewTLSServer(nil)
 	defer server.Close()
@@ -72,7 +74,8 @@ func selfSigned() *tls.Config {
 	return &tls.Config{Certificates: server.TLS.Certificates, RootCAs: pool}
 }
 
-// TestStreamOnlyClusterDeliversBroadcasts runs a cluster without datagrams that replicates broadcasts.
+// TestStreamOnlyClusterDeliversBroadcasts checks that broadcasts reach every node of a cluster that
+// does not use datagrams.
 func TestStreamOnlyClusterDeliversBroadcasts(t *testing.T) {
 	for name, secure := range map[string]*tls.Config{"TCP": nil, "TLS": selfSigned()} {
 		t.Run(name, func(t *testing.T) { runStreamOnlyCluster(t, secure) })
@@ -89,8 +92,10 @@ func runStreamOnlyCluster(t *testing.T, secure *tls.Config) {
 			Name: fmt.Sprint("node", i), Preset: "local", Label: "tcp", Keys: [][]byte{bytes.Repeat([]byte{7}, 32)}, DisableTcpPings: true,
 			Adjust: func(config any) {
 				c := config.(*memberlist.Config)
-				c.Transport = struct{ memberlist.Transport }{transport} // without the methods that get node names
-				c.UDPBufferSize = 10 << 20                              // packets are not datagrams, so they need not be small
+				// Hide the methods of NodeAwareTransport.
+				c.Transport = struct{ memberlist.Transport }{transport}
+				// Packets are not datagrams, so they can be large.
+				c.UDPBufferSize = 10 << 20
 			},
 		})
 		require.NoError(t, err)
@@ -103,11 +108,12 @@ func runStreamOnlyCluster(t *testing.T, secure *tls.Config) {
 	}
 	big := strings.Repeat("big ", 15000)
 	for i, app := range apps {
-		app.Broadcast(fmt.Sprint("said by ", i))
+		app.Broadcast(fmt.Sprint("broadcast by ", i))
 		app.Broadcast(fmt.Sprint(big, i))
 	}
 	for i, n := range nodes {
-		waitFor(t, time.Minute, "three members and six messages", func() bool { // what gossip missed comes with a push/pull
+		// Push/pull delivers any broadcast that gossip missed.
+		waitFor(t, time.Minute, "three members and six messages", func() bool {
 			return n.NumMembers() == 3 && apps[i].Broadcasts() == 6
 		})
 		require.Positive(t, apps[i].ByGossip())

@@ -1,5 +1,8 @@
 package programs
 
+// This file tests the observable details that applications depend on: log lines, error texts,
+// values written back to Config, event order and metric names.
+
 import (
 	"bytes"
 	"errors"
@@ -16,11 +19,11 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// logLinePattern is the pattern with which log filters parse a line.
+// logLinePattern is the format that log filters expect of a line.
 var logLinePattern = regexp.MustCompile(`^(pre )?\[(DEBUG|INFO|WARN|ERR)\] memberlist: \S`)
 
-// TestLogLinesHaveTags checks the log lines. Programs filter them by the word in brackets, and
-// recognise those of the library by its name.
+// TestLogLinesHaveTags checks the format of log lines. Applications filter them by the level in
+// brackets, and recognize the library's lines by its name.
 func TestLogLinesHaveTags(t *testing.T) {
 	var logged logBuffer
 	var nodes []*memberlist.Memberlist
@@ -36,7 +39,7 @@ func TestLogLinesHaveTags(t *testing.T) {
 		}
 	}
 	require.NoError(t, nodes[2].Shutdown())
-	waitFor(t, 30*time.Second, "the dead node is missed", func() bool { return nodes[0].NumMembers() == 2 && nodes[1].NumMembers() == 2 })
+	waitFor(t, 30*time.Second, "the stopped node is declared dead", func() bool { return nodes[0].NumMembers() == 2 && nodes[1].NumMembers() == 2 })
 	stray, err := net.Dial("udp", nodes[0].LocalNode().Address())
 	require.NoError(t, err)
 	defer stray.Close()
@@ -60,7 +63,7 @@ func TestLogLinesHaveTags(t *testing.T) {
 	}
 }
 
-// TestErrorTextsAreCompatible checks the texts and types of errors that programs handle.
+// TestErrorTextsAreCompatible checks the error texts and types that applications match on.
 func TestErrorTextsAreCompatible(t *testing.T) {
 	var logged logBuffer
 	first := create(t, loopbackConfig("first", &logged))
@@ -99,23 +102,24 @@ func TestErrorTextsAreCompatible(t *testing.T) {
 	var noResponse memberlist.NoPingResponseError
 	require.True(t, errors.As(err, &noResponse))
 	_, isValue := err.(memberlist.NoPingResponseError)
-	require.True(t, isValue, "a value, unwrapped: %T", err)
+	require.True(t, isValue, "want an unwrapped NoPingResponseError value, got %T", err)
 	require.EqualError(t, err, "No response from node nobody")
 }
 
-// TestJoinErrorsAcrossSettings checks the errors of Join when the settings of the nodes differ.
+// TestJoinErrorsAcrossSettings checks the errors that Join returns when the nodes' configurations
+// are incompatible.
 func TestJoinErrorsAcrossSettings(t *testing.T) {
 	var logged logBuffer
 	key := func(b byte) []byte { return bytes.Repeat([]byte{b}, 16) }
 	plain := create(t, loopbackConfig("plain", &logged))
-	encryptedCfg := loopbackConfig("sealed", &logged)
+	encryptedCfg := loopbackConfig("encrypted", &logged)
 	encryptedCfg.SecretKey = key(1)
 	encrypted := create(t, encryptedCfg)
 	otherCfg := loopbackConfig("other", &logged)
 	otherCfg.SecretKey = key(2)
 	other := create(t, otherCfg)
 	vetoCfg := loopbackConfig("veto", &logged)
-	vetoCfg.Merge = mergeFunc(func([]*memberlist.Node) error { return errors.New("not on my watch") })
+	vetoCfg.Merge = mergeFunc(func([]*memberlist.Node) error { return errors.New("merge rejected by the test") })
 	veto := create(t, vetoCfg)
 
 	join := func(from, to *memberlist.Memberlist) error {
@@ -125,10 +129,11 @@ func TestJoinErrorsAcrossSettings(t *testing.T) {
 	require.ErrorContains(t, join(plain, encrypted), "remote state is encrypted and encryption is not configured")
 	require.ErrorContains(t, join(encrypted, plain), "encryption is configured but remote state is not encrypted")
 	require.ErrorContains(t, join(other, encrypted), "no installed keys could decrypt the message")
-	require.ErrorContains(t, join(veto, plain), "not on my watch")
+	require.ErrorContains(t, join(veto, plain), "merge rejected by the test")
 }
 
-// TestConfigIsWrittenBack checks that programs can read the chosen values from their Config.
+// TestConfigIsWrittenBack checks that an application can read the values that Create chose from its
+// Config.
 func TestConfigIsWrittenBack(t *testing.T) {
 	cfg := loopbackConfig("node", new(logBuffer))
 	cfg.SecretKey = bytes.Repeat([]byte{1}, 24)
@@ -140,8 +145,8 @@ func TestConfigIsWrittenBack(t *testing.T) {
 	require.True(t, cfg.EncryptionEnabled())
 }
 
-// TestEventsAreDeliveredBeforeCallsReturn checks that Create, Join, UpdateNode and Leave return after the events
-// that they caused.
+// TestEventsAreDeliveredBeforeCallsReturn checks that Create, Join, UpdateNode and Leave return
+// only after the events that they caused have been delivered.
 func TestEventsAreDeliveredBeforeCallsReturn(t *testing.T) {
 	ch := make(chan memberlist.NodeEvent, 16)
 	next := func() string {
@@ -171,10 +176,10 @@ func TestEventsAreDeliveredBeforeCallsReturn(t *testing.T) {
 	require.Equal(t, "leave one new", next())
 	require.Equal(t, "nothing", next())
 	require.NoError(t, m.Shutdown())
-	require.NoError(t, m.Shutdown(), "twice")
+	require.NoError(t, m.Shutdown(), "second Shutdown")
 }
 
-// TestMetricNames checks the names and labels of the metrics, since dashboards use them.
+// TestMetricNames checks the metric names and labels, because dashboards depend on them.
 func TestMetricNames(t *testing.T) {
 	sink := metrics.NewInmemSink(time.Minute, 10*time.Minute)
 	conf := metrics.DefaultConfig("")
@@ -217,7 +222,7 @@ func TestMetricNames(t *testing.T) {
 	waitFor(t, 50*time.Second, "all metrics", found)
 }
 
-// metricNames returns the keys of all metrics with their labels in order.
+// metricNames returns the set of all metric keys, each with its labels sorted.
 func metricNames(sink *metrics.InmemSink) map[string]bool {
 	names := make(map[string]bool)
 	for _, interval := range sink.Data() {

@@ -1,5 +1,7 @@
 package programs
 
+// This file tests a transport that wraps NetTransport.
+
 import (
 	"log"
 	"slices"
@@ -11,15 +13,15 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// scramblingTransport wraps a NetTransport. It scrambles outgoing packets and restores incoming ones, as
-// programs do that add their own encryption or tags. It keeps all packets, to check whether
-// they are changed later.
+// scramblingTransport wraps a NetTransport. It scrambles outgoing packets and unscrambles incoming
+// ones, like an application that adds its own encryption or tags. It retains the incoming packets,
+// to check that they are not modified afterwards.
 type scramblingTransport struct {
 	*memberlist.NetTransport
 	bufferTracker
 	packets     chan *memberlist.Packet
 	sent        atomic.Int64
-	numUnmarked atomic.Int64 // received without the mark
+	numUnmarked atomic.Int64 // packets received without scrambleMark
 }
 
 const scrambleMark = 0xa5
@@ -76,8 +78,8 @@ func (s *scramblingTransport) WriteToAddress(b []byte, to memberlist.Address) (t
 	return s.NetTransport.WriteToAddress(append([]byte{scrambleMark}, flip(b)...), to)
 }
 
-// TestWrappedNetTransport checks that the library uses the overridden methods for everything,
-// and that the wrapper may keep the bytes of a packet.
+// TestWrappedNetTransport checks that the library sends and receives only through the overridden
+// methods, and that the wrapper may retain a packet's bytes.
 func TestWrappedNetTransport(t *testing.T) {
 	var wraps []*scramblingTransport
 	var nodes []*memberlist.Memberlist
@@ -89,7 +91,8 @@ func TestWrappedNetTransport(t *testing.T) {
 		cfg := loopbackConfig(name, &logged)
 		cfg.Transport = wrap
 		cfg.AdvertiseAddr, cfg.AdvertisePort = "127.0.0.1", wrap.GetAutoBindPort()
-		// Streams are not scrambled, so only packets may keep the nodes alive.
+		// Streams are not scrambled, so disable the TCP fallback ping: probes must succeed by
+		// packets alone.
 		cfg.DisableTcpPings = true
 		cfg.GossipInterval = 20 * time.Millisecond
 		m := create(t, cfg)
@@ -102,7 +105,7 @@ func TestWrappedNetTransport(t *testing.T) {
 		waitFor(t, 20*time.Second, "three members", func() bool { return m.NumMembers() == 3 })
 		for _, other := range m.Members() {
 			if other.Name != m.LocalNode().Name {
-				waitFor(t, 20*time.Second, "an answer to a ping", func() bool {
+				waitFor(t, 20*time.Second, "an ack", func() bool {
 					_, err := m.Ping(other.Name, udpAddr(other))
 					return err == nil
 				})
@@ -111,7 +114,7 @@ func TestWrappedNetTransport(t *testing.T) {
 		require.Positive(t, wraps[i].sent.Load(), "packets sent through the wrapper")
 	}
 	for _, s := range wraps {
-		require.Zero(t, s.numUnmarked.Load(), "packets that went past the wrapper")
+		require.Zero(t, s.numUnmarked.Load(), "packets that bypassed the wrapper")
 		s.requireUnchanged(t)
 	}
 	for _, line := range logged.Lines(0) {

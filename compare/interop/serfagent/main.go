@@ -1,9 +1,9 @@
-// Serfagent is a small program that runs a Serf agent. It reads commands from standard input
-// and writes answers to standard output. It is built with github.com/hashicorp/memberlist and
-// with this library, and agents of both form one cluster.
+// Serfagent runs a Serf agent that reads commands from standard input and writes responses to
+// standard output. The tests build it with both github.com/hashicorp/memberlist and this library,
+// and form one cluster from the two builds.
 //
-// Each command is a line with a JSON array of strings, which begins with the name of the
-// command. The answer is a JSON object. The command "events" returns the collected events.
+// Each command is a line with a JSON array of strings, the first of which is the command's name.
+// Each response is a JSON object. The command "events" returns the events collected so far.
 package main
 
 import (
@@ -24,7 +24,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 )
 
-// Response is the answer to a command. After a failure it has only Error.
+// Response is the result of a command. If the command failed, only Error is set.
 type Response struct {
 	Error   string            `json:",omitempty"`
 	Lines   []string          `json:",omitempty"`
@@ -58,7 +58,7 @@ func main() {
 	}
 }
 
-// agent is Serf with the events that it has reported.
+// agent is a Serf instance and the events that it has delivered.
 type agent struct {
 	serf *serf.Serf
 	name string
@@ -76,7 +76,8 @@ func newAgent(name, bind string, port int, key, tags, snapshot string) (*agent, 
 	conf.MemberlistConfig.Name = name
 	conf.MemberlistConfig.BindAddr, conf.MemberlistConfig.BindPort = bind, port
 	conf.MemberlistConfig.ProbeInterval, conf.MemberlistConfig.ProbeTimeout = 500*time.Millisecond, 250*time.Millisecond
-	conf.MemberlistConfig.RetransmitMult = 8 // there are few nodes, and a query must reach all of them
+	// Retransmit more often, because the cluster is small and a query must reach every node.
+	conf.MemberlistConfig.RetransmitMult = 8
 	conf.ReconnectInterval = 500 * time.Millisecond
 	conf.LeavePropagateDelay = 500 * time.Millisecond
 	conf.LogOutput, conf.MemberlistConfig.LogOutput = os.Stderr, os.Stderr
@@ -99,7 +100,7 @@ func newAgent(name, bind string, port int, key, tags, snapshot string) (*agent, 
 	return a, err
 }
 
-// collect records events, and answers queries with the node's name.
+// collect records events, and responds to queries with the node's name.
 func (a *agent) collect(events <-chan serf.Event) {
 	for e := range events {
 		var lines []string
@@ -108,7 +109,7 @@ func (a *agent) collect(events <-chan serf.Event) {
 			lines = append(lines, "user "+e.Name+" "+string(e.Payload))
 		case *serf.Query:
 			lines = append(lines, "query "+e.Name+" "+string(e.Payload))
-			if err := e.Respond([]byte(a.name + " heard " + string(e.Payload))); err != nil {
+			if err := e.Respond([]byte(a.name + " received " + string(e.Payload))); err != nil {
 				log.Print(err)
 			}
 		case serf.MemberEvent:
@@ -122,7 +123,7 @@ func (a *agent) collect(events <-chan serf.Event) {
 	}
 }
 
-// serve answers commands until "quit" or the end of the input.
+// serve executes commands until it reads "quit" or the input ends.
 func (a *agent) serve(in io.Reader, out io.Writer) error {
 	lines := bufio.NewScanner(in)
 	encoder := json.NewEncoder(out)
@@ -182,7 +183,7 @@ func (a *agent) members() Response {
 	return Response{Members: all, Count: len(all)}
 }
 
-// query waits for the acks and answers of all nodes, or until its time is over.
+// query sends a query, and waits until every node has acked and responded or the query times out.
 func (a *agent) query(name, payload string) (Response, error) {
 	response, err := a.serf.Query(name, []byte(payload), &serf.QueryParam{RequestAck: true, Timeout: 10 * time.Second})
 	if err != nil {
@@ -223,7 +224,7 @@ func (a *agent) runKeyCommand(command string, args []string) (Response, error) {
 	case "list-keys":
 		response, err = manager.ListKeys()
 	default:
-		return Response{}, fmt.Errorf("no command %q", command)
+		return Response{}, fmt.Errorf("unknown command %q", command)
 	}
 	if err != nil {
 		return Response{}, err

@@ -1,5 +1,5 @@
-// Package wiretap decodes packets into their messages, as far as the tests need this. It does not use
-// either library, so it can check both.
+// Package wiretap decodes packets into their messages, in as much detail as the tests need. It does
+// not depend on either library, so it can check both.
 package wiretap
 
 import (
@@ -14,7 +14,7 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/wire"
 )
 
-// Message types on packets.
+// The message types in packets.
 const (
 	Ping         byte = 0
 	IndirectPing byte = 1
@@ -32,16 +32,16 @@ const (
 	label        byte = 244
 )
 
-var errShort = errors.New("wiretap: ends too early")
+var errShort = errors.New("wiretap: packet is truncated")
 
 // Packet is a decoded packet.
 type Packet struct {
 	Label             string
 	Encrypted         bool
-	EncryptionVersion byte // version of the encrypted box
-	Checksummed       bool // whether there was a checksum
+	EncryptionVersion byte // meaningful only if Encrypted is set
+	Checksummed       bool // whether the packet had a checksum
 	Compressed        bool
-	Messages          [][]byte // each begins with its type
+	Messages          [][]byte // each message begins with its type byte
 }
 
 // Types returns the types of the messages.
@@ -53,7 +53,7 @@ func (p Packet) Types() []byte {
 	return types
 }
 
-// Decode decodes a packet. It tries the keys in their order. Without keys, the packet must not be
+// Decode decodes a packet, trying the keys in order. If there are no keys, the packet must not be
 // encrypted.
 func Decode(b []byte, keys [][]byte) (Packet, error) {
 	var p Packet
@@ -117,11 +117,12 @@ func (p *Packet) split(b []byte) error {
 	return nil
 }
 
-// inflate decompresses a body in the format that nodes write.
+// inflate decompresses the body of a compressed message. It accepts only the exact encoding that
+// the libraries write.
 func inflate(body []byte) ([]byte, error) {
 	rest, ok := bytes.CutPrefix(body, []byte("\x82\xa4Algo\x00\xa3Buf"))
 	if !ok {
-		return nil, errors.New("wiretap: unusual compressed message")
+		return nil, errors.New("wiretap: unexpected encoding of a compressed message")
 	}
 	buf, err := readRaw(rest)
 	if err != nil {
@@ -130,7 +131,7 @@ func inflate(body []byte) ([]byte, error) {
 	return io.ReadAll(lzw.NewReader(bytes.NewReader(buf), lzw.LSB, 8))
 }
 
-// readRaw reads a byte string of the old MessagePack specification.
+// readRaw reads a raw byte string as defined by the old MessagePack specification.
 func readRaw(b []byte) ([]byte, error) {
 	head, n := 1, 0
 	switch {
@@ -141,7 +142,7 @@ func readRaw(b []byte) ([]byte, error) {
 	case len(b) > 4 && b[0] == 0xdb:
 		head, n = 5, int(binary.BigEndian.Uint32(b[1:]))
 	default:
-		return nil, fmt.Errorf("wiretap: no byte string in % x", b[:min(8, len(b))])
+		return nil, fmt.Errorf("wiretap: expected a byte string at % x", b[:min(8, len(b))])
 	}
 	if len(b) < head+n {
 		return nil, errShort
@@ -163,5 +164,5 @@ func decrypt(b []byte, keys [][]byte, aad []byte) ([]byte, error) {
 		}
 		return plain, nil
 	}
-	return nil, errors.New("wiretap: no key opens it")
+	return nil, errors.New("wiretap: no key decrypts the packet")
 }

@@ -1,9 +1,9 @@
-// Idlenode runs idle nodes on loopback sockets for the command report. With the build tag "ours"
-// they are nodes of this library, and otherwise of hashicorp/memberlist.
+// Idlenode runs idle nodes on loopback sockets on behalf of the report command. It uses this
+// library if built with the tag "ours", and hashicorp/memberlist otherwise.
 //
 // It prints the addresses of its nodes on one line. An input line with the addresses of the whole
-// cluster makes the nodes join. After each input line, which may be empty, it prints its CPU time in
-// nanoseconds and how often its threads went to sleep. It exits at the end of the input.
+// cluster makes the nodes join. After each input line, which may be empty, it prints its CPU time
+// in nanoseconds and its number of voluntary context switches. It exits at the end of the input.
 package main
 
 import (
@@ -25,7 +25,7 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/wire"
 )
 
-// node is a member of a cluster, or its imitation by a bare socket.
+// node is a cluster member, or a bare socket that imitates one.
 type node interface {
 	address() string
 	join(cluster []string)
@@ -67,7 +67,7 @@ func check(err error) {
 	}
 }
 
-// member is a node of the library with the LAN preset.
+// member is a node of the library under test, with the LAN preset.
 type member struct{ list *lib.Memberlist }
 
 func newMember(name string, withDelegate bool) member {

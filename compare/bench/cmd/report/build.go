@@ -1,6 +1,6 @@
 package main
 
-// This file builds a package with each of the libraries that are compared.
+// This file builds a package against each of the libraries being compared.
 
 import (
 	"context"
@@ -49,13 +49,14 @@ func checkOut(ctx context.Context, ref, dir string) (library, error) {
 	return library{name: ref, flags: []string{"-tags=ours", "-mod=mod", "-modfile=" + modfile}}, nil
 }
 
-// build compiles a package to the file binary. command is "build", or "test" and "-c". With
-// -trimpath, the build cache serves a commit again although its directory is new.
+// build compiles pkg into the file binary. command is either "build", or "test" and "-c". The
+// -trimpath flag lets the build cache be reused for a commit that has been extracted to a new
+// directory.
 func (l library) build(ctx context.Context, binary, pkg string, command ...string) error {
 	return execute(ctx, slices.Concat([]string{"go"}, command, l.flags, []string{"-trimpath", "-o", binary, pkg})...)
 }
 
-// execute runs a command, and returns its output as part of the error if it fails.
+// execute runs a command. If it fails, the error includes its output.
 func execute(ctx context.Context, args ...string) error {
 	if out, err := exec.CommandContext(ctx, args[0], args[1:]...).CombinedOutput(); err != nil {
 		return fmt.Errorf("%s: %w\n%s", strings.Join(args, " "), err, out)

@@ -1,7 +1,7 @@
 package main
 
-// This file measures idle clusters. The clusters of all libraries, and their imitation by bare
-// sockets, run at the same time, so that other load on the machine affects them equally.
+// This file measures idle clusters. The clusters of all libraries and the bare-socket baseline run
+// concurrently, so that other load on the machine affects them equally.
 
 import (
 	"bufio"
@@ -34,11 +34,11 @@ const (
 	traceTime = 10 * time.Second
 )
 
-// idleScenario is a way to run a cluster.
+// idleScenario describes how the nodes of a cluster are configured and spread over processes.
 type idleScenario struct {
 	name      string
 	processes int
-	flags     []string // for idlenode
+	flags     []string // extra flags for idlenode
 }
 
 var idleScenarios = []idleScenario{
@@ -60,7 +60,8 @@ func measureIdle(ctx context.Context, o options, dir string, libraries []library
 	if err != nil {
 		return err
 	}
-	made := report.Provenance("make bench-idle") // the commit that is built, not the one a quarter of an hour later
+	// Record the commit that is built, because HEAD may move during the 15-minute run.
+	made := report.Provenance("make bench-idle")
 	var programs []idleProgram
 	for i, l := range libraries {
 		binary := filepath.Join(dir, fmt.Sprint("idlenode", i))
@@ -88,7 +89,7 @@ func measureIdle(ctx context.Context, o options, dir string, libraries []library
 		return fmt.Errorf("nothing matches %q", o.run)
 	}
 	return report.Write(o.out, "idle.txt", fmt.Sprintf("%s\nMeans per node and second over %d rounds of %s. "+
-		"In brackets are the lowest and the highest ratio of a round.\n\n%s",
+		"The range of the ratio over the rounds is in parentheses.\n\n%s",
 		made, o.rounds, o.idle, report.Table(2, lines...)))
 }
 
@@ -133,10 +134,10 @@ func (s idleScenario) measure(ctx context.Context, programs []idleProgram, round
 	return rows, nil
 }
 
-// idleCluster is the processes of one cluster.
+// idleCluster holds the processes of one cluster.
 type idleCluster struct {
 	processes []idleProcess
-	usage     []idleUsage // at the start of the first round, and at the end of each round
+	usage     []idleUsage // sampled at the start of the first round and at the end of each round
 }
 
 type idleProcess struct {
@@ -145,7 +146,7 @@ type idleProcess struct {
 	out *bufio.Reader
 }
 
-// idleUsage is what the processes of a cluster have used up to some time.
+// idleUsage is the cumulative resource usage of a cluster's processes at one point in time.
 type idleUsage struct {
 	at           time.Time
 	cpu, wakeUps int64
@@ -176,7 +177,7 @@ func (c *idleCluster) start(ctx context.Context, command []string, processes int
 		}
 		addresses = append(addresses, strings.Fields(line)...)
 	}
-	// After the second join every node knows every member. Otherwise hashicorp/memberlist would learn
+	// Join twice, so that every node knows every member. Otherwise hashicorp/memberlist would learn
 	// of some members only from later push/pulls, and gossip about them during the measurement.
 	for range 2 {
 		if _, err := c.request(strings.Join(addresses, " ")); err != nil {
@@ -215,7 +216,8 @@ func (c *idleCluster) sample() error {
 	return err
 }
 
-// cost returns the CPU time in nanoseconds and the wake-ups per node and second between two samples.
+// cost returns the CPU time in nanoseconds and the wake-ups per node and second between two
+// samples.
 func (c *idleCluster) cost(from, to int) (cpu, wakeUps float64) {
 	a, b := c.usage[from], c.usage[to]
 	nodeSeconds := clusterSize * b.at.Sub(a.at).Seconds()

@@ -1,7 +1,7 @@
-// Report runs the benchmarks of compare/bench for this library and for hashicorp/memberlist in
-// turn, and writes the results side by side.
+// Report runs the benchmarks of compare/bench alternately with this library and with
+// hashicorp/memberlist, and writes the results side by side.
 //
-//	go run ./bench/cmd/report -quick                      all benchmarks, some minutes, less exact
+//	go run ./bench/cmd/report -quick                      all benchmarks; faster but less precise
 //	go run ./bench/cmd/report -full -out results          all benchmarks; writes the results
 //	go run ./bench/cmd/report -run 'Queue'                only benchmarks whose name matches
 //	go run ./bench/cmd/report -ref 8fe12fc -rounds 9      compares with a commit of this library
@@ -9,8 +9,8 @@
 //	go run ./bench/cmd/report -against results/performance.json   fails if a row got worse
 //	go run ./bench/cmd/report -run 'PingIn' -profile dir  writes profiles of this library
 //
-// Run it in the module compare/. Without -out it writes the page to the standard output.
-// Nothing else should run on the machine at the same time.
+// Run it in the compare directory, on an otherwise idle machine. Without -out, the report goes to
+// standard output.
 package main
 
 import (
@@ -30,31 +30,31 @@ import (
 type options struct {
 	full    bool
 	rounds  int
-	time    string // for a benchmark in a round
+	time    string // -benchtime for each benchmark in each round
 	run     string
 	out     string
 	profile string
 	against string
 	ref     string
-	idle    time.Duration // of a round; 0 runs the benchmarks instead
+	idle    time.Duration // length of an idle round; 0 runs the benchmarks instead
 }
 
 func main() {
 	log.SetFlags(0)
 	log.SetPrefix("report: ")
 	o := options{time: "100ms"}
-	flag.Bool("quick", true, "three short rounds (the default)")
-	flag.BoolVar(&o.full, "full", false, "seven longer rounds")
-	flag.StringVar(&o.run, "run", "", "only rows whose benchmark or description matches this `regexp`")
+	flag.Bool("quick", true, "run three short rounds (the default)")
+	flag.BoolVar(&o.full, "full", false, "run seven longer rounds")
+	flag.StringVar(&o.run, "run", "", "run only rows whose benchmark or description matches this `regexp`")
 	report.OutVar(&o.out, "`directory` for performance.txt and performance.json")
-	flag.StringVar(&o.profile, "profile", "", "do not compare, but write profiles of this library to `directory`")
-	flag.StringVar(&o.against, "against", "", "report the rows that cost over 10 % more, as a ratio to memberlist, than in this performance.json `file`")
+	flag.StringVar(&o.profile, "profile", "", "write profiles of this library to `directory` instead of comparing")
+	flag.StringVar(&o.against, "against", "", "report rows whose cost relative to hashicorp/memberlist is over 10 % higher than in this performance.json `file`")
 	flag.StringVar(&o.ref, "ref", "", "compare with this `commit` of this library instead of hashicorp/memberlist")
 	flag.IntVar(&o.rounds, "rounds", 0, "`number` of rounds, instead of three or seven")
 	flag.DurationVar(&o.idle, "idle", 0, "measure idle clusters in rounds of this `duration`, and write idle.txt")
 	flag.Parse()
 	if o.rounds < 0 || o.idle < 0 || flag.NArg() > 0 {
-		log.Fatal("-rounds and -idle must not be negative, and there are no arguments besides flags")
+		log.Fatal("-rounds and -idle must not be negative, and positional arguments are not accepted")
 	}
 	if o.ref != "" && (o.out != "" || o.against != "") {
 		log.Fatal("-ref cannot be combined with -out or -against: recorded results are relative to hashicorp/memberlist")
@@ -90,7 +90,7 @@ func measure(ctx context.Context, o options) error {
 	return runBenchmarks(ctx, o, dir, libraries[len(libraries)-1])
 }
 
-// runBenchmarks compares the working tree with the reference.
+// runBenchmarks compares the working tree with the reference library.
 func runBenchmarks(ctx context.Context, o options, dir string, reference library) error {
 	selected, err := selectRows(o.run)
 	if err != nil {
@@ -112,7 +112,7 @@ func runBenchmarks(ctx context.Context, o options, dir string, reference library
 	} else if o.full {
 		command = "make bench-compare"
 	}
-	page := fmt.Sprintf("%s\nMedians of %d rounds of %s, in which the libraries take turns.\n\n", report.Provenance(command), o.rounds, o.time)
+	page := fmt.Sprintf("%s\nMedians of %d rounds of %s, alternating between the libraries.\n\n", report.Provenance(command), o.rounds, o.time)
 	if err := report.Write(o.out, "performance.txt", page+r.table(selected)); err != nil {
 		return err
 	}
@@ -127,7 +127,7 @@ func runBenchmarks(ctx context.Context, o options, dir string, reference library
 	return r.checkRecord(ctx, o, selected)
 }
 
-// selectRows returns the rows that match.
+// selectRows returns the rows whose benchmark name or label matches pattern.
 func selectRows(pattern string) ([]row, error) {
 	re, err := regexp.Compile(pattern)
 	if err != nil {

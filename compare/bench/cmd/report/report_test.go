@@ -1,5 +1,7 @@
 package main
 
+// This file tests the regression check, the checkout of a commit and the idle cost calculation.
+
 import (
 	"math"
 	"os"
@@ -12,8 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A row that costs over a tenth more than recorded is reported, also if a higher figure is better,
-// and if it can no longer be measured.
+// A row is reported if it costs over 10% more than recorded, even if higher values are better for
+// its unit, and if it can no longer be measured.
 func TestCheckRecordReportsRegressions(t *testing.T) {
 	all := []row{{label: "slower", bench: "A", unit: cpu}, {label: "the same", bench: "B", unit: cpu}, {label: "fewer arrive", bench: "C", unit: "arrived/s"}}
 	before, now := &runner{samples: map[sampleKey][]float64{}}, &runner{samples: map[sampleKey][]float64{}}

@@ -1,12 +1,15 @@
 package main
 
-// row is a line of the table: a piece of work and its benchmark.
+// This file lists the rows of the report. The labels are the keys of performance.json, and cmd/page
+// selects rows by them.
+
+// row is a line of the report: a label and the benchmark that measures it.
 type row struct {
 	label string
-	bench string // without the word Benchmark
-	unit  string // the unit that is compared
+	bench string // the benchmark's name without the prefix "Benchmark"
+	unit  string // the unit of the metric to compare
 	time  string // -benchtime, if the default is not suitable
-	slow  bool   // takes long, so a quick run measures it once
+	slow  bool   // whether a quick run measures the row only once
 }
 
 const (

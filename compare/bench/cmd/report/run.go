@@ -1,5 +1,7 @@
 package main
 
+// This file runs the benchmark binaries and parses their output.
+
 import (
 	"context"
 	"fmt"
@@ -18,16 +20,16 @@ import (
 
 // runner runs the two test binaries and collects their measurements.
 type runner struct {
-	dir      string // of the binaries
+	dir      string // the directory of the binaries
 	time     string // -benchtime
-	ref      string // the commit that takes the place of hashicorp/memberlist, if any
+	ref      string // the commit that replaces hashicorp/memberlist as the reference, if any
 	samples  map[sampleKey][]float64
 	failures []string
 }
 
 type sampleKey struct{ library, bench, unit string }
 
-// The binary of a library has the library's name.
+// The names of the libraries, which are also the file names of their binaries.
 const (
 	theirs = "reference"
 	ours   = "ours"
@@ -40,8 +42,8 @@ func (r *runner) build(ctx context.Context, reference library) error {
 	return workingTree.build(ctx, filepath.Join(r.dir, ours), benchPackage, "test", "-c")
 }
 
-// measure runs the benchmark of a row once and keeps its figures. If a benchmark fails, this is
-// recorded, and the others still run.
+// measure runs a row's benchmark once and stores its samples. A failed benchmark is recorded and
+// does not stop the run.
 func (r *runner) measure(ctx context.Context, library string, row row, extra ...string) error {
 	benchtime := r.time
 	if row.time != "" {
@@ -63,8 +65,8 @@ func (r *runner) measure(ctx context.Context, library string, row row, extra ...
 	return nil
 }
 
-// benchPattern returns the pattern that selects one benchmark. The parts between slashes are matched
-// separately.
+// benchPattern returns the -bench pattern that selects exactly one benchmark. Package testing
+// matches each slash-separated part separately.
 func benchPattern(bench string) string {
 	parts := strings.Split("Benchmark"+bench, "/")
 	for i, p := range parts {
@@ -73,8 +75,8 @@ func benchPattern(bench string) string {
 	return strings.Join(parts, "/")
 }
 
-// parseOutput reads the output of a benchmark: its name, the number of operations, and then each figure
-// with its unit.
+// parseOutput stores the samples in a benchmark's output. A result line holds the name, the number
+// of operations, and then pairs of value and unit.
 func (r *runner) parseOutput(library, bench, out string) {
 	for line := range strings.Lines(out) {
 		fields := strings.Fields(line)
@@ -90,13 +92,13 @@ func (r *runner) parseOutput(library, bench, out string) {
 	}
 }
 
-// median returns the median of the measurements, or NaN if there are none.
+// median returns the median of the samples, or NaN if there are none.
 func (r *runner) median(library, bench, unit string) float64 {
 	return report.Quantile(r.samples[sampleKey{library, bench, unit}], 0.5)
 }
 
-// cost returns the cost of a row as a ratio to memberlist: less is better. It returns NaN for a
-// row without a ratio.
+// cost returns a row's cost relative to the reference; lower is better. It returns NaN if the row
+// has no meaningful ratio.
 func (r *runner) cost(row row) float64 {
 	ratio := r.median(ours, row.bench, row.unit) / r.median(theirs, row.bench, row.unit)
 	if row.unit == "arrived/s" {
@@ -108,8 +110,7 @@ func (r *runner) cost(row row) float64 {
 	return ratio
 }
 
-// runRounds measures the rows several times, with both libraries one after the other. The order
-// changes from round to round.
+// runRounds measures the rows count times with each library, alternating which library runs first.
 func (r *runner) runRounds(ctx context.Context, count int, rows []row, quick bool) error {
 	order := []string{theirs, ours}
 	for n := range count {
@@ -130,9 +131,8 @@ func (r *runner) runRounds(ctx context.Context, count int, rows []row, quick boo
 	return nil
 }
 
-// profile writes profiles of this library's benchmarks into a directory. It uses one run for
-// the processor time and one for the allocations, since recording allocations takes processor
-// time.
+// profile writes profiles of this library's benchmarks to dir. CPU time and allocations are
+// profiled in separate runs, because recording allocations costs CPU time.
 func (r *runner) profile(ctx context.Context, dir string, rows []row) error {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err

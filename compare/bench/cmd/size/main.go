@@ -1,9 +1,11 @@
-// Command size runs large clusters of nodes with real sockets in one process, and writes a table.
+// Command size runs large clusters on real sockets in one process, and writes a table of the
+// results.
 //
 //	go run ./bench/cmd/size -out results 1000 3000/60ms v0.7.0:300/60ms
 //
-// Each argument is a cluster: its number of nodes and the pause between two joins; without one, all join
-// at once. Run it in the module compare/, on a machine that does nothing else.
+// Each argument describes a cluster: the number of nodes and, optionally, the interval between
+// joins. Without an interval, all nodes join concurrently. Run the command in the compare
+// directory, on an otherwise idle machine.
 package main
 
 import (
@@ -26,17 +28,17 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/report"
 )
 
-// loopbackCluster is a cluster on loopback sockets.
+// loopbackCluster is a cluster whose nodes use loopback sockets.
 type loopbackCluster struct {
 	library        node.Library
 	nodes          []node.Node
 	addrs          []atomic.Pointer[string] // nil for a node that is not running
 	views          *cluster.Views
 	falsePositives atomic.Int64
-	numDelivered   atomic.Int64 // broadcasts
+	numDelivered   atomic.Int64 // first deliveries of a broadcast, summed over all nodes
 }
 
-// gossipDelegate gossips each broadcast on that it has not heard before.
+// gossipDelegate rebroadcasts each user message the first time it receives it.
 type gossipDelegate struct {
 	node.NoDelegate
 	c     *loopbackCluster
@@ -55,12 +57,13 @@ func main() {
 	log.SetFlags(0)
 	var out string
 	report.OutVar(&out, "`directory` for size.txt")
-	idleTime := flag.Duration("rest", time.Minute, "`time` at rest that is measured")
-	limit := flag.Duration("limit", 10*time.Minute, "`time` until a cluster that does not find together is given up")
+	idleTime := flag.Duration("rest", time.Minute, "`time` for which the idle cluster is measured")
+	limit := flag.Duration("limit", 10*time.Minute, "maximum `time` to wait for a cluster to converge")
 	flag.Parse()
 	made := report.Provenance("make size")
-	rows := [][]string{{"nodes", "all see all after the last join", "CPU at rest, per node-second", "heap per node and member",
-		"1 % killed: all know after", "10 % restarted at other ports: all know after the last", "broadcasts, 10 a second: delivered", "false deaths", "bytes on the wire at rest, per node-second"}}
+	rows := [][]string{{"nodes", "convergence after the last join", "idle CPU time per node-second", "heap per node and member",
+		"convergence after 1 % are killed", "convergence after 10 % restart on new ports",
+		"deliveries of 10 broadcasts/s", "false positives", "idle traffic per node-second"}}
 	for _, spec := range flag.Args() {
 		row := measure(spec, *idleTime, *limit)
 		log.Print(strings.Join(row, " | "))
@@ -72,6 +75,7 @@ func main() {
 	}
 }
 
+// measure runs all phases on the cluster that spec describes, and returns its table row.
 func measure(spec string, idleTime, limit time.Duration) []string {
 	c := &loopbackCluster{library: ours.Library{}}
 	text, isTheirs := strings.CutPrefix(spec, "v0.7.0:")
@@ -82,7 +86,7 @@ func measure(spec string, idleTime, limit time.Duration) []string {
 	n, err := strconv.Atoi(number)
 	interval, err2 := time.ParseDuration(steps)
 	if err != nil || inSteps && err2 != nil {
-		log.Fatalf("%s is not of the form [v0.7.0:]NODES[/PAUSE]", spec)
+		log.Fatalf("%s is not of the form [v0.7.0:]NODES[/INTERVAL]", spec)
 	}
 	title := number + ", all join at once"
 	if inSteps {
@@ -108,7 +112,7 @@ func measure(spec string, idleTime, limit time.Duration) []string {
 	}
 	joins.Wait()
 	row := []string{title, c.awaitConvergence(limit)}
-	log.Print(row) // each result at once, since the next ones may take long
+	log.Print(row) // log partial results, because the next steps may be slow
 	if row[1] == never {
 		return append(row, "", "", "", "", "", strconv.FormatInt(c.falsePositives.Load(), 10), "")
 	}
@@ -136,11 +140,13 @@ func measure(spec string, idleTime, limit time.Duration) []string {
 		time.Sleep(100 * time.Millisecond)
 	}
 	time.Sleep(5 * time.Second)
-	delivered := float64(c.numDelivered.Load()) / float64(broadcasts*(n-len(killed))) // also to the one that sent it
+	// The expected deliveries include those to the sender.
+	delivered := float64(c.numDelivered.Load()) / float64(broadcasts*(n-len(killed)))
 	return append(row, fmt.Sprintf("%.2f %%", 100*delivered), strconv.FormatInt(c.falsePositives.Load(), 10), onWire)
 }
 
-// loopbackBytes returns how many bytes have passed the loopback interface of this network namespace.
+// loopbackBytes returns the number of bytes received on the loopback interface of this network
+// namespace.
 func loopbackBytes() (received float64) {
 	file, _ := os.ReadFile("/proc/net/dev")
 	_, counters, _ := strings.Cut(string(file), "lo:")
@@ -155,14 +161,15 @@ func indexRange(from, to int) (list []int) {
 	return list
 }
 
-// addrOf returns the loopback address of a node. Each has its own, as on machines of its own.
+// addrOf returns the loopback address of a node. Every node has its own address, as if it ran on
+// its own machine.
 func addrOf(i int) string { return fmt.Sprintf("127.1.%d.%d", i/250, i%250+1) }
 
-// start starts a node, which knows no other.
+// start starts node i without joining it to the cluster.
 func (c *loopbackCluster) start(i int) {
 	changed := func(kind string, m node.Member) {
 		switch j := cluster.Number(m.Name); {
-		case j == i && kind == "join": // the first event of a node tells its port
+		case j == i && kind == "join": // a node's first event reveals its port
 			addr := m.Addr
 			c.addrs[i].Store(&addr)
 			c.views.SetAddr(i, addr)
@@ -201,10 +208,11 @@ func (c *loopbackCluster) stop(list []int) {
 
 const never = "never"
 
-// restartIntervalPerNode is the time between two restarts, for each node: all of them have to take note of it.
+// restartIntervalPerNode times the cluster size is the interval between restarts, because every
+// node has to process each restart.
 const restartIntervalPerNode = 400 * time.Microsecond
 
-// awaitConvergence waits until all views are right.
+// awaitConvergence waits until all views are correct, and returns the time taken as a table cell.
 func (c *loopbackCluster) awaitConvergence(limit time.Duration) string {
 	if took, converged := c.views.Await(limit); converged {
 		return fmt.Sprintf("%.1f s", took.Seconds())

@@ -1,8 +1,7 @@
-// Command peer runs a node that is controlled through its standard input. It uses only
-// functions that all versions of memberlist since v0.2.0 have, so it can be built with each of
-// them.
+// Command peer runs a node that is controlled through standard input. It uses only the API that
+// every version of memberlist since v0.2.0 has, so it can be built with any of them.
 //
-// Each command is a line, and its answer is a line of JSON:
+// Each command is one line, and its response is one line of JSON:
 //
 //	join ADDR       contacts another node
 //	meta TEXT       changes the node's metadata
@@ -25,7 +24,7 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// response is the answer to a command.
+// response is the result of a command.
 type response struct {
 	Error    string            `json:",omitempty"`
 	Address  string            `json:",omitempty"`
@@ -62,7 +61,7 @@ type peer struct {
 	received []string
 }
 
-// start creates a node with the LAN preset, but with a fifth of its times.
+// start creates a node with the LAN preset, sped up by a factor of five.
 func start(name, key string, port int) (*peer, error) {
 	p := &peer{meta: "first"}
 	p.queue = &memberlist.TransmitLimitedQueue{NumNodes: func() int { return 8 }, RetransmitMult: 4}
@@ -125,7 +124,7 @@ func (p *peer) NodeMeta(int) []byte {
 	return []byte(p.meta)
 }
 
-// NotifyMsg sends a message on if it is new.
+// NotifyMsg rebroadcasts a message the first time it arrives.
 func (p *peer) NotifyMsg(message []byte) {
 	p.mu.Lock()
 	known := slices.Contains(p.received, string(message))
@@ -149,7 +148,7 @@ func (p *peer) LocalState(bool) []byte { return nil }
 // MergeRemoteState is not used.
 func (p *peer) MergeRemoteState([]byte, bool) {}
 
-// textBroadcast is a broadcast.
+// textBroadcast is a broadcast whose message is a string.
 type textBroadcast string
 
 // Invalidates returns false.

@@ -1,5 +1,7 @@
 package main
 
+// This file writes the table of results in docs/migrating.md.
+
 import (
 	"errors"
 	"fmt"
@@ -11,13 +13,13 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/report"
 )
 
-// These lines enclose the results in the document.
+// The markers that enclose the table in the document.
 const (
 	docBegin = "<!-- begin programs -->\n"
 	docEnd   = "<!-- end programs -->"
 )
 
-// writeDoc writes all recorded results into the document.
+// writeDoc replaces the table in file with the recorded results.
 func writeDoc(file, records string) error {
 	text, err := os.ReadFile(file)
 	if err != nil {
@@ -26,7 +28,7 @@ func writeDoc(file, records string) error {
 	head, rest, ok := strings.Cut(string(text), docBegin)
 	_, tail, ok2 := strings.Cut(rest, docEnd)
 	if !ok || !ok2 {
-		return fmt.Errorf("%s has no lines %q and %q", file, docBegin, docEnd)
+		return fmt.Errorf("%s lacks the markers %q and %q", file, docBegin, docEnd)
 	}
 	section, err := resultTable(programs, records)
 	if err != nil {
@@ -35,8 +37,8 @@ func writeDoc(file, records string) error {
 	return os.WriteFile(file, []byte(head+docBegin+section+docEnd+tail), 0o644)
 }
 
-// resultTable writes a table with a row for each program that was run. The notes on them are in
-// programs.go, and the result of each test is in the records.
+// resultTable returns a table with one row for each program that has a record. Notes on the
+// programs are in programs.go, and the results of individual tests are in the records.
 func resultTable(all []program, records string) (string, error) {
 	rows := [][]string{{"program", "packages", "passed here", "on v0.7.0"}}
 	for _, p := range all {
@@ -52,7 +54,8 @@ func resultTable(all []program, records string) (string, error) {
 	return report.Table(2, rows...), nil
 }
 
-// tableRow is the row of a program. A test counts as passed here if it passed in one of the runs.
+// tableRow returns the row for a program. For this library it shows the run in which the most tests
+// passed.
 func tableRow(p program, runs []*result) []string {
 	packages := "`" + strings.ReplaceAll(p.packages, " ", "`, `") + "`"
 	if p.tests != "" {

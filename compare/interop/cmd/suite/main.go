@@ -1,25 +1,24 @@
-// Suite runs the test suites of programs that use github.com/hashicorp/memberlist with the
-// library of this repository. It compares the result of each test with that of a run with
-// memberlist v0.7.0:
+// Suite runs the test suites of programs that use github.com/hashicorp/memberlist against the
+// library in this repository, and compares each test's result with its result on v0.7.0:
 //
 //	go run ./interop/cmd/suite                     all programs in programs.go
 //	go run ./interop/cmd/suite -only Serf,Weav     those whose names match
 //
-// It uses the go command to download each module, and copies it twice to a temporary directory.
-// Both copies require memberlist v0.7.0 and the other modules in the list, and one copy gets a
-// replace directive. Then it runs the packages that depend on memberlist: once with v0.7.0, and
-// -runs times with the checkout. A program that needs a fork of memberlist is compared with a
-// run with that fork. If the system allows it, the tests run in a separate network namespace
-// that has only a loopback interface.
+// It downloads each module with the go command, and makes two copies in a temporary directory. Both
+// copies require memberlist v0.7.0 and any other modules listed for the program, and one copy gets
+// a replace directive. It then tests the packages that depend on memberlist: once with v0.7.0, and
+// -runs times with the checkout. For a program that needs a fork of memberlist, the fork is the
+// reference. Where the system allows it, the tests run in a network namespace that has only a
+// loopback interface.
 //
-// The exit status is 0 if every test that passes with memberlist also passes with the checkout,
-// in each run. Some tests depend on timing, so a test that fails is repeated alone, up to
-// -retries times. If a test ends the process, the tests that have not started are run
-// afterwards. So no test is missed on either side.
+// The exit status is 0 if every test that passes with the reference also passes in every run with
+// the checkout. Because some tests depend on timing, a failed test is retried on its own up to
+// -retries times. If a test terminates the process, the tests that had not started are run
+// afterwards, so that neither side misses any.
 //
-// With -write the results are written to the directory records, one file for each program, and
-// from there into docs/migrating.md. With -recorded only the checkout is run, and compared with
-// the records.
+// With -write, the results are written to the records directory, one file per program, and
+// summarized in docs/migrating.md. With -recorded, only the checkout is tested, and its results are
+// compared with the records.
 package main
 
 import (
@@ -33,7 +32,7 @@ import (
 	"syscall"
 )
 
-// recordDir has a file with the results of each program.
+// recordDir holds one file of results per program.
 const recordDir = "interop/cmd/suite/records"
 
 type settings struct {
@@ -47,11 +46,11 @@ func main() {
 	log.SetFlags(0)
 	log.SetPrefix("suite: ")
 	var s settings
-	only := flag.String("only", "", "only programs whose name matches this `regexp`")
+	only := flag.String("only", "", "test only programs whose name matches this `regexp`")
 	flag.IntVar(&s.runs, "runs", 2, "`number` of runs with the checkout")
-	flag.IntVar(&s.retries, "retries", 3, "maximum `number` of times that a failed test is repeated alone, with either library")
-	flag.BoolVar(&s.recorded, "recorded", false, "compare with the records instead of running memberlist")
-	flag.BoolVar(&s.write, "write", false, "write the records and the document")
+	flag.IntVar(&s.retries, "retries", 3, "maximum `number` of times to retry a failed test on its own, with either library")
+	flag.BoolVar(&s.recorded, "recorded", false, "compare with the records instead of testing the reference library")
+	flag.BoolVar(&s.write, "write", false, "update the records and the table in docs/migrating.md")
 	flag.Parse()
 	if flag.NArg() > 0 || s.runs < 1 || s.recorded && s.write {
 		flag.Usage()
@@ -68,10 +67,10 @@ func main() {
 	}
 }
 
-// errRegression means that tests pass with memberlist, but not with the checkout.
-var errRegression = errors.New("tests got lost")
+// errRegression means that some tests pass with the reference but not with the checkout.
+var errRegression = errors.New("tests that pass with the reference do not pass with this library")
 
-// runAll runs the programs one after the other. If one fails, the others still run.
+// runAll tests the programs one after another, and continues after a failure.
 func runAll(ctx context.Context, s settings, selected []program) error {
 	var err error
 	if s.checkout, err = output(ctx, ".", "go", "list", "-m", "-f", "{{.Dir}}", ourPath); err != nil {
@@ -94,7 +93,7 @@ func runAll(ctx context.Context, s settings, selected []program) error {
 	return errors.Join(failures...)
 }
 
-// compare runs one program with both libraries.
+// compare runs one program's tests with both libraries and compares the results.
 func compare(ctx context.Context, s settings, p program) error {
 	var base *result
 	if s.recorded {

@@ -1,5 +1,7 @@
 package main
 
+// This file downloads a program, builds it with each library, and sets up the network sandbox.
+
 import (
 	"bytes"
 	"context"
@@ -19,13 +21,14 @@ const (
 	ourPath           = "github.com/memberlist/memberlist"
 )
 
-// workspace has the two compiled copies of the program, and the environment of their tests.
+// workspace holds the two compiled copies of a program, and the sandbox for their tests.
 type workspace struct {
 	theirs, ours suite
 	sandbox      sandbox
 }
 
-// prepare downloads the module, makes the copies, and builds them.
+// prepare downloads the module, and creates and builds the copies. The returned function removes
+// them.
 func prepare(ctx context.Context, s settings, p program) (*workspace, func(), error) {
 	root, err := os.MkdirTemp("", "suite")
 	if err != nil {
@@ -62,8 +65,8 @@ func (w *workspace) setUp(ctx context.Context, s settings, p program) error {
 	return w.ours.setUp(ctx, source, s.checkout, []string{"-replace", memberlistPath + "=" + s.checkout})
 }
 
-// setUp makes one copy and builds it. After an edit of its go.mod, the program has to use the
-// wanted memberlist.
+// setUp copies the source, applies the goMod edits and builds the copy. It fails unless the program
+// then uses the wanted memberlist.
 func (s *suite) setUp(ctx context.Context, source, want string, goMod []string) error {
 	if err := os.CopyFS(s.dir, os.DirFS(source)); err != nil {
 		return err
@@ -74,11 +77,12 @@ func (s *suite) setUp(ctx context.Context, source, want string, goMod []string) 
 		}
 	}
 	steps := [][]string{
-		{"mod", "edit", "-dropreplace", memberlistPath}, // the program replaces memberlist by a fork
+		// The go.mod may replace memberlist with a fork.
+		{"mod", "edit", "-dropreplace", memberlistPath},
 		append([]string{"get", memberlistPath + "@" + memberlistVersion}, strings.Fields(s.get)...),
 		slices.Concat([]string{"mod", "edit"}, goMod, []string{"-fmt"}),
 	}
-	if s.fork != "" { // a fork may need older modules than v0.7.0
+	if s.fork != "" { // a fork may need older modules than v0.7.0 does
 		steps = slices.Delete(steps, 1, 2)
 	}
 	for _, args := range steps {
@@ -108,7 +112,7 @@ func fetch(ctx context.Context, module string) (string, error) {
 	return found.Dir, nil
 }
 
-// output runs a command and returns its output without the last newline.
+// output runs a command and returns its output without trailing newlines.
 func output(ctx context.Context, dir, name string, args ...string) (string, error) {
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.Dir = dir
@@ -121,12 +125,13 @@ func output(ctx context.Context, dir, name string, args ...string) (string, erro
 	return strings.TrimRight(string(out), "\n"), nil
 }
 
-// sandbox is a command that runs the test command.
+// sandbox is a command prefix that runs the test command in a network namespace. It is nil if no
+// namespace is available.
 type sandbox []string
 
-// findSandbox checks whether a network namespace is available, for root or with a user
-// namespace. The loopback interface gets multicast for Serf's test of discovery. It also gets a
-// private address, since Alertmanager's cluster tests are skipped without one.
+// findSandbox tries to create a network namespace, first as root and then in a user namespace. The
+// loopback interface gets multicast for Serf's discovery test, and a private address because
+// Alertmanager skips its cluster tests without one.
 func findSandbox() sandbox {
 	const setUp = "ip link set lo up && { ip address add 10.0.0.1/32 dev lo; " +
 		"ip link set lo multicast on && ip route add 224.0.0.0/4 dev lo; :; } && exec \"$@\""
@@ -141,7 +146,7 @@ func findSandbox() sandbox {
 
 func (s sandbox) String() string {
 	if s == nil {
-		return "the machine's own (no namespace: unshare -n is not possible here)"
+		return "the host's (unshare -n is not available)"
 	}
-	return "a namespace with nothing but loopback"
+	return "a namespace with only a loopback interface"
 }

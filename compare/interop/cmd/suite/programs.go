@@ -1,5 +1,7 @@
 package main
 
+// This file lists the programs whose test suites are run.
+
 import (
 	"fmt"
 	"os"
@@ -12,13 +14,13 @@ import (
 type program struct {
 	name     string
 	module   string // path@version
-	renamed  string // the path in its go.mod, if it is different
-	packages string // patterns; only packages that depend on memberlist are run
-	tests    string // pattern for the tests that are run
-	get      string // other modules that it has to use, as path@version
+	renamed  string // the module path in its go.mod, if that differs
+	packages string // package patterns; only packages that depend on memberlist are tested
+	tests    string // -run pattern that selects the tests
+	get      string // other modules to require, as path@version
 	fork     string // path@version of the fork of memberlist that it needs, if any
-	shim     []edit // changes that it needs to build with a release of memberlist, or with this library
-	note     string // a note for the document
+	shim     []edit // edits needed to build with a memberlist release or with this library
+	note     string // printed before the program's tests run
 }
 
 // edit replaces all matches of a regular expression in some files of a program.
@@ -29,12 +31,12 @@ const addedFields = `"AdaptiveProbeTimeout", "CompressionAlgorithm", "Detector",
 	`"NodeSelection", "PeersFile", "PushPullNodes", "ReconnectInterval", "ReconnectTimeout", "RejoinInterval", ` +
 	`"SeedSource", "Seeds", "StructuredLogger", "TLS",`
 
-// programs are all known programs that use memberlist, have tests for it, and are available
-// from the module proxy.
+// programs lists the known programs that use memberlist, have tests for it, and are available from
+// the module proxy.
 var programs = []program{
 	{
 		name: "Serf", module: "github.com/hashicorp/serf@v0.11.0", packages: "./...",
-		note: "TestForceLeaveCommandRun_prune fails now and then on either library, since Serf removes " +
+		note: "TestForceLeaveCommandRun_prune occasionally fails with either library, because Serf removes " +
 			"the node in a goroutine for which the test does not wait: 4 of 320 runs on v0.7.0, 1 of 320 on this library.",
 	},
 	{
@@ -43,7 +45,7 @@ var programs = []program{
 	{
 		name: "Docker, NetworkDB", module: "github.com/moby/moby/v2@v2.0.0-beta.24", packages: "./daemon/libnetwork/networkdb",
 		get:  "github.com/hashicorp/serf@v0.11.0",
-		note: "It names an older Serf, which needs a part of go-metrics that the version required by v0.7.0 no longer has.",
+		note: "It requires an older Serf, which needs a part of go-metrics that the version required by v0.7.0 no longer has.",
 	},
 	{
 		name: "dskit (Mimir, Loki, Tempo)", module: "github.com/grafana/dskit@v0.0.0-20260909113722-8b24b9af5808", packages: "./kv/memberlist",
@@ -73,11 +75,11 @@ var programs = []program{
 	{
 		name: "Skipper", module: "github.com/zalando/skipper@v0.22.104", packages: "./swarm/... ./ratelimit",
 		tests: "Swarm|Message|Node|Ratelimit|calcTotalRequestRate",
-		note:  "Left out are the tests that start Redis in a container.",
+		note:  "The tests that start Redis in a container are excluded.",
 	},
 	{
 		name: "MetalLB", module: "go.universe.tf/metallb@v0.16.2", packages: "./internal/speakerlist",
-		note: "Its only test derives a key, so little more is shown than that it builds.",
+		note: "Its only test derives a key, so the run shows little more than that it builds.",
 	},
 	{
 		name: "Nomad, peers", module: "github.com/hashicorp/nomad@v1.11.1", packages: "./nomad/peers",
@@ -90,13 +92,14 @@ var programs = []program{
 		get:   "github.com/hashicorp/serf@v0.11.0",
 		shim: []edit{
 			{"go.mod", `(?ms)^replace \(.*?^\)$`, ``},
-			{"go.mod", `(?m)^\tgithub.com/hashicorp/consul/troubleshoot .*$`, ``}, // only its commands need it
+			// Only Consul's commands need the troubleshoot module.
+			{"go.mod", `(?m)^\tgithub.com/hashicorp/consul/troubleshoot .*$`, ``},
 			{"agent/consul/server_ce.go", `"github.com/armon/go-metrics"`, `"github.com/hashicorp/go-metrics"`},
 			{"agent/consul/server_serf.go", `"github.com/armon/go-metrics"`, `"github.com/hashicorp/go-metrics"`},
 			{"agent/consul/config_test.go", `"AwarenessMaxMultiplier",`, `"AwarenessMaxMultiplier", "MsgpackUseNewTimeFormat", ` + addedFields},
 			{"agent/consul/config_test.go", `"BroadcastTimeout",`, `"BroadcastTimeout", "MsgpackUseNewTimeFormat",`},
 		},
-		note: "It names older versions of memberlist and Serf. Two of its files use the type of metric labels from armon/go-metrics; " +
+		note: "It requires older versions of memberlist and Serf. Two of its files use the type of metric labels from armon/go-metrics; " +
 			"they are changed to use hashicorp/go-metrics, as v0.7.0 does. TestCloneSerfLANConfig lists the fields of the " +
 			"configurations, and fails if there are others. `MsgpackUseNewTimeFormat`, which v0.7.0 has, and the fields that only " +
 			"this library has are added to its lists. TestServer_Leave sometimes fails with either library, because its two servers " +
@@ -122,7 +125,7 @@ func selectPrograms(pattern string) ([]program, error) {
 	return selected, nil
 }
 
-// reference returns the memberlist version with which this library is compared.
+// reference describes the memberlist version with which this library is compared.
 func (p program) reference() string {
 	if p.fork != "" {
 		return "its fork of memberlist"
@@ -130,7 +133,7 @@ func (p program) reference() string {
 	return "memberlist " + memberlistVersion
 }
 
-// path returns the module path that the packages use.
+// path returns the module path under which the program's packages are imported.
 func (p program) path() string {
 	if p.renamed != "" {
 		return p.renamed
@@ -154,8 +157,8 @@ func (p program) heading() string {
 	return text
 }
 
-// apply makes the edits in a copy of the program. An edit that changes nothing is an error,
-// since it is out of date.
+// apply makes the edit in a copy of the program. An edit that matches nothing is out of date, and
+// is an error.
 func (e edit) apply(dir string) error {
 	find, err := regexp.Compile(e.find)
 	if err != nil {
@@ -180,7 +183,7 @@ func (e edit) apply(dir string) error {
 		}
 	}
 	if !changed {
-		return fmt.Errorf("no file %s has %q", e.files, e.find)
+		return fmt.Errorf("no file %s contains a match for %q", e.files, e.find)
 	}
 	return nil
 }

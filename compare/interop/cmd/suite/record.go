@@ -1,5 +1,7 @@
 package main
 
+// This file reads and writes the records of test results.
+
 import (
 	"errors"
 	"fmt"
@@ -11,9 +13,9 @@ import (
 	"time"
 )
 
-// recordFile returns the name of the file with the record of a program. A record has the result
-// of each test, first with memberlist and then for each run with this library. Its head names
-// the program, the versions and the date.
+// recordFile returns the name of a program's record. A record lists each test's result with the
+// reference, followed by its result in each run with this library. The header names the program,
+// the versions and the date.
 func recordFile(dir string, p program) string {
 	name := strings.Map(func(r rune) rune {
 		if strings.ContainsRune(" ,()", r) {
@@ -48,7 +50,8 @@ func writeRecord(dir string, p program, runs []*result) error {
 	return os.WriteFile(recordFile(dir, p), []byte(b.String()), 0o644)
 }
 
-// readRecord reads a record that writeRecord has written for the same version and packages.
+// readRecord reads a program's record, which must have been written for the same version and
+// packages.
 func readRecord(dir string, p program) ([]*result, error) {
 	file := recordFile(dir, p)
 	text, err := os.ReadFile(file)
@@ -57,17 +60,17 @@ func readRecord(dir string, p program) ([]*result, error) {
 	}
 	lines := strings.Split(strings.TrimSpace(string(text)), "\n")
 	if lines[0] != p.heading() {
-		return nil, fmt.Errorf("%s is of %q, not of %q: record it again", file, lines[0], p.heading())
+		return nil, fmt.Errorf("%s was recorded for %q, not for %q: record it again", file, lines[0], p.heading())
 	}
 	if len(lines) < 3 {
-		return nil, fmt.Errorf("%s names no test", file)
+		return nil, fmt.Errorf("%s does not list any tests", file)
 	}
 	var runs []*result
 	for _, line := range lines[2:] {
 		verdicts, name, _ := strings.Cut(line, " .")
 		pkg, name, ok := strings.Cut("."+name, " ")
 		if !ok {
-			return nil, fmt.Errorf("%s: %q names no test", file, line)
+			return nil, fmt.Errorf("%s: line %q has no test name", file, line)
 		}
 		for i, verdict := range strings.Fields(verdicts) {
 			if i == len(runs) {
@@ -82,10 +85,10 @@ func readRecord(dir string, p program) ([]*result, error) {
 	return runs, nil
 }
 
-// passedAlone is the result of a test that passed only when it was repeated alone.
+// passedAlone is the verdict of a test that passed only when it was retried on its own.
 const passedAlone = "alone"
 
-// verdict returns the result of a test as it is written in a record.
+// verdict returns a test's result as it appears in a record.
 func (r *result) verdict(t test) string {
 	switch {
 	case slices.Contains(r.retried, t):
@@ -96,7 +99,7 @@ func (r *result) verdict(t test) string {
 	return r.action[t]
 }
 
-// addVerdict adds a result from a record.
+// addVerdict adds a test's verdict, as read from a record, to r.
 func (r *result) addVerdict(t test, verdict string) {
 	switch verdict {
 	case "missing":

@@ -1,5 +1,7 @@
 package main
 
+// This file builds and runs the tests of one copy of a program, and compares results.
+
 import (
 	"bufio"
 	"bytes"
@@ -16,16 +18,16 @@ import (
 	"time"
 )
 
-// suite is one copy of the program.
+// suite is one copy of a program, built with one library.
 type suite struct {
 	program
 	dir  string
-	pkgs []string // the packages to run, as import paths that begin with a dot
+	pkgs []string // the packages to test, as paths relative to the module
 	todo []test   // all tests to run
 }
 
-// build compiles the program, finds the packages whose tests depend on memberlist, and lists
-// the tests that match the pattern. It may use the network. The tests may not.
+// build compiles the program, finds the packages whose tests depend on memberlist, and lists the
+// tests that match the pattern. Unlike the tests, it may use the network.
 func (s *suite) build(ctx context.Context) error {
 	packages := strings.Fields(s.packages)
 	if _, err := output(ctx, s.dir, "go", slices.Concat([]string{"build", "-mod=mod"}, packages)...); err != nil {
@@ -50,22 +52,21 @@ func (s *suite) build(ctx context.Context) error {
 	return s.list(ctx)
 }
 
-// relativePath converts the import path of a package to one that begins with a dot, relative to the
-// module.
+// relativePath converts an import path to a path relative to the module, beginning with a dot.
 func relativePath(module, path string) string { return "." + strings.TrimPrefix(path, module) }
 
-// checkVersion checks that the program uses this version of memberlist, or this directory in its
-// place. Other requirements in its go.mod may lead to another version.
+// checkVersion checks that the program uses the wanted memberlist version or replacement. Other
+// requirements in its go.mod could select a different version.
 func (s suite) checkVersion(ctx context.Context, want string) error {
 	const format = "{{with .Replace}}{{.Path}}{{else}}{{.Version}}{{end}}"
 	got, err := output(ctx, s.dir, "go", "list", "-mod=mod", "-m", "-f", format, memberlistPath)
 	if err == nil && got != want {
-		err = fmt.Errorf("the program would run on memberlist %s, not %s", got, want)
+		err = fmt.Errorf("the program would use memberlist %s, not %s", got, want)
 	}
 	return err
 }
 
-// list gets the names of the tests from each package, to detect tests that never start.
+// list collects the test names of each package, so that tests that never start can be detected.
 func (s *suite) list(ctx context.Context) error {
 	pattern, _, _ := strings.Cut(s.tests, "/") // the parts after the first slash select subtests
 	if pattern == "" {
@@ -88,7 +89,7 @@ func (s *suite) list(ctx context.Context) error {
 	return nil
 }
 
-// test is the name of a test.
+// test identifies a test by package and name.
 type test struct{ pkg, name string }
 
 func (t test) String() string { return t.pkg + " " + t.name }
@@ -98,16 +99,16 @@ func compareTests(a, b test) int { return strings.Compare(a.String(), b.String()
 // unstarted is the result of a test that never started.
 const unstarted = "unstarted"
 
-// result is one run of a suite.
+// result holds the outcome of one run of a suite.
 type result struct {
 	module  string
 	action  map[test]string // pass, fail, skip or unstarted
 	output  map[test]string // output of failed tests
-	retried []test          // passed only when they were repeated alone
+	retried []test          // tests that passed only when retried on their own
 	took    time.Duration
 }
 
-// run runs all tests, and repeats those that did not pass.
+// run runs all tests, and retries those that failed or never started.
 func (s suite) run(ctx context.Context, box sandbox, o settings) (*result, error) {
 	start := time.Now()
 	r := &result{module: s.path(), action: make(map[test]string), output: make(map[test]string)}
@@ -126,8 +127,8 @@ func (s suite) run(ctx context.Context, box sandbox, o settings) (*result, error
 	return r, nil
 }
 
-// retry runs the tests that never started because another one ended the process. Then it
-// repeats each failed test alone.
+// retry runs the tests that never started because another test terminated the process, and then
+// each failed test on its own.
 func (s suite) retry(ctx context.Context, box sandbox, o settings, r *result) error {
 	for _, pkg := range s.pkgs {
 		var names []string
@@ -145,7 +146,7 @@ func (s suite) retry(ctx context.Context, box sandbox, o settings, r *result) er
 	}
 	for _, t := range r.failed() {
 		if strings.Contains(t.name, "/") {
-			continue // it is repeated with its parent test
+			continue // a subtest is retried with its parent
 		}
 		if err := s.goTest(ctx, box, o, "^"+t.name+"$", []string{t.pkg}, r); err != nil {
 			return err
@@ -166,19 +167,19 @@ func (s suite) goTest(ctx context.Context, box sandbox, o settings, pattern stri
 	args = slices.Concat(box, args, packages)
 	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
 	cmd.Dir = s.dir
-	// Some tests are skipped if CI is set, but the records contain all tests.
+	// Clear CI, because some tests are skipped when it is set and the records include them.
 	cmd.Env = append(os.Environ(), "GOPROXY=off", "GOFLAGS=", "CI=")
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
-	out, err := cmd.Output() // a failed test is an error too, so only the report counts
+	out, err := cmd.Output() // a failed test also causes an error, so rely on the report
 	if bytes.Contains(out, []byte(`"Action":"build-fail"`)) || r.read(bytes.NewReader(out)) == 0 {
-		return fmt.Errorf("the tests do not run: %w\n%s%s", err, out, stderr.Bytes())
+		return fmt.Errorf("cannot run the tests: %w\n%s%s", err, out, stderr.Bytes())
 	}
 	return ctx.Err()
 }
 
-// read reads the output of go test -json and returns the number of results. A test that started
-// and has no result has failed.
+// read parses the output of go test -json and returns the number of results. A test that started
+// but has no result counts as failed.
 func (r *result) read(report io.Reader) int {
 	verdicts := 0
 	lines := bufio.NewScanner(report)
@@ -192,7 +193,7 @@ func (r *result) read(report io.Reader) int {
 		t := test{relativePath(r.module, event.Package), event.Test}
 		switch event.Action {
 		case "run":
-			r.action[t] = "fail" // until there is another result
+			r.action[t] = "fail" // until a result arrives
 		case "output":
 			if text[t] == nil {
 				text[t] = new(strings.Builder)
@@ -211,7 +212,7 @@ func (r *result) read(report io.Reader) int {
 	return verdicts
 }
 
-// testsWith returns the tests with a result, in their order.
+// testsWith returns the tests that have the given result, sorted by package and name.
 func (r *result) testsWith(action string) []test {
 	all := slices.SortedFunc(maps.Keys(r.action), compareTests)
 	return slices.DeleteFunc(all, func(t test) bool { return r.action[t] != action })
@@ -223,16 +224,16 @@ func (r *result) summary() string {
 	text := fmt.Sprintf("%d passed, %d failed, %d skipped in %v",
 		len(r.testsWith("pass")), len(r.failed()), len(r.testsWith("skip")), r.took.Round(time.Second))
 	if n := len(r.testsWith(unstarted)); n > 0 {
-		text += fmt.Sprintf("; %d never began", n)
+		text += fmt.Sprintf("; %d never started", n)
 	}
 	if len(r.retried) > 0 {
-		text += fmt.Sprintf("; passed only alone: %v", r.retried)
+		text += fmt.Sprintf("; passed only when retried: %v", r.retried)
 	}
 	return text
 }
 
-// stillPassesIn reports whether every test that passed in r also passed in got. It prints those that
-// did not.
+// stillPassesIn reports whether every test that passed in r also passed in got, and prints the
+// tests that did not.
 func (r *result) stillPassesIn(got *result, w io.Writer) bool {
 	regressed := slices.DeleteFunc(r.testsWith("pass"), func(t test) bool { return got.action[t] == "pass" })
 	for _, t := range regressed {
@@ -241,13 +242,13 @@ func (r *result) stillPassesIn(got *result, w io.Writer) bool {
 	return len(regressed) == 0
 }
 
-// printNotPassed prints the tests that do not pass in r, for information.
+// printNotPassed prints the tests that did not pass in r, for information.
 func (r *result) printNotPassed(w io.Writer) {
 	for _, t := range r.failed() {
-		fmt.Fprintf(w, "fails on memberlist itself: %v\n", t)
+		fmt.Fprintf(w, "fails with the reference library: %v\n", t)
 	}
 	for _, t := range r.testsWith(unstarted) {
-		fmt.Fprintf(w, "never began on memberlist itself: %v\n", t)
+		fmt.Fprintf(w, "never started with the reference library: %v\n", t)
 	}
 	for _, t := range r.testsWith("skip") {
 		fmt.Fprintf(w, "skipped: %v\n", t)

@@ -1,5 +1,7 @@
 package main
 
+// This file tests the suite runner on a small sample module.
+
 import (
 	"os"
 	"path/filepath"
@@ -14,7 +16,7 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-// sample is a module with all kinds of tests. Its memberlist is an empty package.
+// sample is a module with a test for every possible outcome. Its memberlist is an empty package.
 var sample = map[string]string{
 	"go.mod": `module example.com/program
 
@@ -118,8 +120,8 @@ func TestComparisonReportsRegressions(t *testing.T) {
 	}
 }
 
-// A record can be read again, but only for the same program. The document then has a row for
-// the program.
+// A record can be read back, but only for the same program. The table then has a row for that
+// program.
 func TestRecordRoundTrips(t *testing.T) {
 	p := program{name: "A program (small)", module: "example.com/program@v1", packages: ".", note: "A note."}
 	dir := filepath.Join(t.TempDir(), "records")
@@ -148,7 +150,7 @@ func TestRecordRoundTrips(t *testing.T) {
 	require.ErrorContains(t, err, "record it again")
 }
 
-// A test of Consul fails if addedFields is not complete.
+// One of Consul's tests fails if addedFields is incomplete.
 func TestAddedFieldsAreComplete(t *testing.T) {
 	var added []string
 	known := reflect.TypeFor[reference.Config]()

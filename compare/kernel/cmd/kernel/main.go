@@ -1,14 +1,14 @@
 //go:build linux
 
-// Command kernel runs the schedules of package kernel and writes the results.
+// Command kernel runs the fault schedules of package kernel and writes a report.
 //
-//	go run ./kernel/cmd/kernel -quick -out results      some schedules, ten minutes; writes kernel.txt
+//	go run ./kernel/cmd/kernel -quick -out results      quick run, ten minutes; writes kernel.txt
 //	go run ./kernel/cmd/kernel -out results             all schedules, one hour
 //	go run ./kernel/cmd/kernel -run stopped -logs /tmp  schedules whose name matches
 //
-// Run it in the module compare/, as root. Without -out it writes the page to the standard
-// output. It fails if this library misses a goal. If the machine cannot run it, it reports what
-// is missing.
+// Run it as root in the compare directory. Without -out, the report goes to standard output. The
+// command fails if this library misses a goal. If the machine lacks a requirement, the command
+// names it and does not run anything.
 package main
 
 import (
@@ -40,10 +40,10 @@ func main() {
 	log.SetFlags(0)
 	log.SetPrefix("kernel: ")
 	o := options{Options: kernel.Options{Size: 24, Warmup: 10 * time.Second, StableFor: 30 * time.Second, Timeout: time.Minute}}
-	pattern := flag.String("run", "", "only schedules whose name matches this `regexp`")
-	flag.BoolVar(&o.quick, "quick", false, "only the schedules of the quick run")
-	flag.IntVar(&o.parallel, "parallel", 4, "`number` of schedules that run at the same time")
-	flag.Uint64Var(&o.Seed, "seed", 1, "`seed` for the choice of nodes")
+	pattern := flag.String("run", "", "run only schedules whose name matches this `regexp`")
+	flag.BoolVar(&o.quick, "quick", false, "run only the quick schedules")
+	flag.IntVar(&o.parallel, "parallel", 4, "`number` of schedules to run concurrently")
+	flag.Uint64Var(&o.Seed, "seed", 1, "`seed` for choosing the affected nodes")
 	report.OutVar(&o.out, "`directory` for kernel.txt")
 	flag.StringVar(&o.Logs, "logs", "", "`directory` for the logs of all nodes")
 	flag.Parse()
@@ -62,7 +62,7 @@ func main() {
 	}
 }
 
-// measure runs the schedules and writes the page.
+// measure runs the schedules and writes the report.
 func measure(ctx context.Context, o options) error {
 	if err := kernel.RemoveLeftovers(); err != nil {
 		return err
@@ -88,7 +88,7 @@ func measure(ctx context.Context, o options) error {
 	return nil
 }
 
-// runAll runs the selected schedules, several at a time, and returns the results in their
+// runAll runs the selected schedules, o.parallel at a time, and returns the results in schedule
 // order.
 func runAll(ctx context.Context, o options) []kernel.Result {
 	var results []kernel.Result

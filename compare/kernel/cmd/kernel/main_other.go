@@ -2,6 +2,8 @@
 
 package main
 
+// This file lets the command build on systems without network namespaces.
+
 import "log"
 
 func main() { log.Print("kernel: skipped: network namespaces need Linux") }

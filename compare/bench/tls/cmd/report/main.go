@@ -32,11 +32,12 @@ func main() {
 
 const intro = "Processor time of sender and receiver for a packet of 200 bytes, and allocations. Medians of"
 
-// repetitions is the number of measurements for each transport and type of work. The transports
-// take turns.
+// repetitions is the number of measurements of each transport and workload. The transports are
+// measured in round-robin order.
 const repetitions = 5
 
-// measure returns a table with the cost of a packet for each type of work. It does one part of it in so many.
+// measure returns a table of the cost per packet for each workload. It divides the number of rounds
+// by parts.
 func measure(parts int) (string, error) {
 	dir, err := os.MkdirTemp("", "tls")
 	if err != nil {
