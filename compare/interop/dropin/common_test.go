@@ -1,4 +1,4 @@
-package programs
+package dropin
 
 // This file has the helpers that the package's tests share.
 

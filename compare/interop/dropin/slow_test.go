@@ -1,4 +1,4 @@
-package programs
+package dropin
 
 // This file tests delegates that are slow or that call back into the library.
 

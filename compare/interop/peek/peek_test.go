@@ -1,5 +1,5 @@
 // Package peek tests Peek and the CLI against hashicorp/memberlist v0.7.0 nodes.
-package look
+package peek
 
 import (
 	"io"

@@ -1,4 +1,4 @@
-package programs
+package dropin
 
 // This file tests the observable details that applications depend on: log lines, error texts,
 // values written back to Config, event order and metric names.

@@ -3,4 +3,4 @@
 // that path, so they run with hashicorp/memberlist itself (go test ./interop/dropin) and, given a
 // replace directive, with this library. TestDropInApplicationsPassWithThisLibrary in package
 // interop does the latter.
-package programs
+package dropin

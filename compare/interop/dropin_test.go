@@ -18,5 +18,5 @@ func TestDropInApplicationsPassWithThisLibrary(t *testing.T) {
 	if build, ok := debug.ReadBuildInfo(); ok && slices.Contains(build.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
 		args = append(args, "-race")
 	}
-	t.Log(child.Go(t, "", append(args, "./programs")...))
+	t.Log(child.Go(t, "", append(args, "./dropin")...))
 }

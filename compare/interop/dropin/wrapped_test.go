@@ -1,4 +1,4 @@
-package programs
+package dropin
 
 // This file tests a transport that wraps NetTransport.
 

@@ -1,4 +1,4 @@
-package programs
+package dropin
 
 // This file tests a process that is a member of two clusters.
 

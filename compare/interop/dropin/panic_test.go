@@ -1,4 +1,4 @@
-package programs
+package dropin
 
 // This file tests that the library does not recover from panics in callbacks.
 
@@ -42,7 +42,7 @@ func TestCallbackPanicCrashesProcess(t *testing.T) {
 			require.ErrorAs(t, err, &exit, "%s", out)
 			require.Equal(t, 2, exit.ExitCode(), "%s", out)
 			require.Contains(t, string(out), "panic: callback failed")
-			require.Contains(t, string(out), "programs.panicInCallback")
+			require.Contains(t, string(out), "dropin.panicInCallback")
 			require.NotContains(t, string(out), "test timed out")
 		})
 	}

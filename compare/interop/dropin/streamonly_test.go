@@ -1,4 +1,4 @@
-package programs
+package dropin
 
 // This file tests transports that carry packets over TCP or TLS.
 

@@ -1,4 +1,4 @@
-package programs
+package dropin
 
 // This file tests the order of callbacks during a join.
 

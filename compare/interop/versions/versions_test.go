@@ -1,4 +1,4 @@
-package ages_test
+package versions_test
 
 // This file builds the peer command with several library versions, and runs them as one cluster.
 
