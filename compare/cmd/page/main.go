@@ -1,29 +1,36 @@
-// Command page writes docs/measurements.md: rows that it picks from the results of the other
-// programs, which are in compare/results. Run it in the module compare/ after one of them.
+// Command page generates docs/measurements.md from selected rows of the files in compare/results.
+// Run it in the compare directory after a measurement has updated those files.
 package main
 
 import (
+	"encoding/json"
 	"fmt"
 	"log"
 	"os"
 	"path/filepath"
 	"regexp"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/memberlist/memberlist/compare/internal/report"
 )
 
-// section is a table of the page.
+// proseWidth is the column at which the page's prose is wrapped.
+const proseWidth = 120
+
+// section is one table of the page, with its heading and introduction.
 type section struct {
 	title  string
-	text   string // above the table
-	file   string // of the results
+	text   string // the paragraph above the table
+	file   string // the results file that holds the rows
+	runs   string // the JSON file that lists the runs of a simulation; empty for other results
 	header []string
-	cells  []int // the column of the results for each header
+	cells  []int // for each header, the index of its column in the results file
 	rows   []rowSelector
 }
 
-// rowSelector is a row of the page: its name, and a pattern for the cells of the row in the results.
+// rowSelector is a row of the page: its label, and a regular expression that selects one row of the
+// results file. The expression is matched against the row's cells, joined by " | ".
 type rowSelector struct{ label, pattern string }
 
 func main() {
@@ -37,16 +44,27 @@ func main() {
 	}
 }
 
+// renderPage returns the page for the files in the directory results.
 func renderPage(results string) (string, error) {
 	var b strings.Builder
-	b.WriteString(intro)
+	b.WriteString("# Measurements\n")
+	for _, paragraph := range intro {
+		fmt.Fprintf(&b, "\n%s\n", wrap(paragraph))
+	}
 	for _, s := range sections {
 		text, err := os.ReadFile(filepath.Join(results, s.file))
 		if err != nil {
 			return "", err
 		}
 		rows := tableRows(string(text))
-		made, _, _ := strings.Cut(string(text), "\n")
+		provenance, _, _ := strings.Cut(string(text), "\n")
+		if s.runs != "" {
+			n, err := countSeeds(filepath.Join(results, s.runs))
+			if err != nil {
+				return "", err
+			}
+			provenance += fmt.Sprintf(" Runs per scenario: %d.", n)
+		}
 		table := [][]string{append([]string{""}, s.header...)}
 		for _, p := range s.rows {
 			cells, err := findRow(rows, p.pattern)
@@ -62,12 +80,42 @@ func renderPage(results string) (string, error) {
 			}
 			table = append(table, row)
 		}
-		fmt.Fprintf(&b, "\n## %s\n\n%s\n\n%s\n%s\n", s.title, s.text, report.Table(1, table...), made)
+		fmt.Fprintf(&b, "\n## %s\n\n%s\n\n%s\n%s\n", s.title, wrap(s.text), report.Table(1, table...), wrap(provenance))
 	}
 	return b.String(), nil
 }
 
-// tableRows returns the cells of all tables.
+// countSeeds returns the number of distinct seeds among the simulation runs in a JSON file.
+func countSeeds(file string) (int, error) {
+	text, err := os.ReadFile(file)
+	if err != nil {
+		return 0, err
+	}
+	var runs []struct{ Seed uint64 }
+	if err := json.Unmarshal(text, &runs); err != nil {
+		return 0, fmt.Errorf("%s: %w", file, err)
+	}
+	seeds := map[uint64]bool{}
+	for _, run := range runs {
+		seeds[run.Seed] = true
+	}
+	return len(seeds), nil
+}
+
+// wrap breaks a paragraph into lines of at most proseWidth characters.
+func wrap(paragraph string) string {
+	var lines []string
+	for word := range strings.FieldsSeq(paragraph) {
+		if last := len(lines) - 1; last >= 0 && utf8.RuneCountInString(lines[last]+" "+word) <= proseWidth {
+			lines[last] += " " + word
+		} else {
+			lines = append(lines, word)
+		}
+	}
+	return strings.Join(lines, "\n")
+}
+
+// tableRows returns the rows of all Markdown tables in text, split into cells.
 func tableRows(text string) (rows [][]string) {
 	for line := range strings.Lines(text) {
 		line = strings.TrimSpace(line)
@@ -83,7 +131,7 @@ func tableRows(text string) (rows [][]string) {
 	return rows
 }
 
-// findRow returns the only row that a pattern matches.
+// findRow returns the row that matches pattern. It is an error if none or several do.
 func findRow(rows [][]string, pattern string) ([]string, error) {
 	re, err := regexp.Compile(pattern)
 	if err != nil {

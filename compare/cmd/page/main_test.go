@@ -1,5 +1,7 @@
 package main
 
+// This file checks that docs/measurements.md has been regenerated.
+
 import (
 	"os"
 	"testing"
@@ -7,11 +9,11 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The page shows the latest results.
+// The committed page matches the committed results.
 func TestPageIsUpToDate(t *testing.T) {
 	want, err := renderPage("../../results")
 	require.NoError(t, err)
 	have, err := os.ReadFile("../../../docs/measurements.md")
 	require.NoError(t, err)
-	require.Equal(t, want, string(have), "go run ./cmd/page")
+	require.Equal(t, want, string(have), "the page is out of date: go run ./cmd/page")
 }
