@@ -244,10 +244,10 @@ type peer struct {
 }
 
 type response struct {
-	Error    string
-	Address  string
-	Members  map[string]string
-	Received []string
+	Error   string
+	Address string
+	Members map[string]string
+	Heard   []string
 }
 
 // mustRun sends a command, and fails the test if the command fails.
@@ -271,7 +271,7 @@ func (p *peer) receivedAll(seen response, name string, messages []string) bool {
 		return true
 	}
 	for _, message := range messages {
-		if message != "message of "+name && !slices.Contains(seen.Received, message) {
+		if message != "message of "+name && !slices.Contains(seen.Heard, message) {
 			return false
 		}
 	}

@@ -26,10 +26,10 @@ import (
 
 // response is the result of a command.
 type response struct {
-	Error    string            `json:",omitempty"`
-	Address  string            `json:",omitempty"`
-	Members  map[string]string `json:",omitempty"` // metadata by name
-	Received []string          `json:",omitempty"`
+	Error   string            `json:",omitempty"`
+	Address string            `json:",omitempty"`
+	Members map[string]string `json:",omitempty"` // metadata by name
+	Heard   []string          `json:",omitempty"`
 }
 
 func main() {
@@ -114,7 +114,7 @@ func (p *peer) view() response {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return response{Members: members, Received: slices.Clone(p.received)}
+	return response{Members: members, Heard: slices.Clone(p.received)}
 }
 
 // NodeMeta returns the metadata of the last meta command.
