@@ -40,7 +40,7 @@ func writeDoc(file, records string) error {
 // resultTable returns a table with one row for each program that has a record. Notes on the
 // programs are in programs.go, and the results of individual tests are in the records.
 func resultTable(all []program, records string) (string, error) {
-	rows := [][]string{{"program", "packages", "passed here", "on v0.7.0"}}
+	rows := [][]string{{"program", "packages", "passed with this library", "passed with v0.7.0"}}
 	for _, p := range all {
 		runs, err := readRecord(records, p)
 		if errors.Is(err, fs.ErrNotExist) {
@@ -59,16 +59,16 @@ func resultTable(all []program, records string) (string, error) {
 func tableRow(p program, runs []*result) []string {
 	packages := "`" + strings.ReplaceAll(p.packages, " ", "`, `") + "`"
 	if p.tests != "" {
-		packages += ", a part"
+		packages += ", selected tests"
 	}
 	before := fmt.Sprintf("%d of %d", len(runs[0].testsWith("pass")), len(runs[0].action))
 	if p.fork != "" {
-		before += ", on its fork"
+		before += ", with its fork"
 	}
-	here := 0
+	passed := 0
 	for _, r := range runs[1:] {
-		here = max(here, len(r.testsWith("pass")))
+		passed = max(passed, len(r.testsWith("pass")))
 	}
 	_, version, _ := strings.Cut(p.module, "@")
-	return []string{p.name + " " + version, packages, strconv.Itoa(here), before}
+	return []string{p.name + " " + version, packages, strconv.Itoa(passed), before}
 }
