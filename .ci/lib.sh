@@ -38,8 +38,8 @@ before_create() {
 	awk -v lines="$1" '/memberlist\.Create\(/ {while ((getline line <lines) > 0) print line} {print}'
 }
 
-# start_nodes FILE runs the commands in FILE. Each "./hello -name X" runs in the background, reading
-# X.in if it exists and writing X.out and X.err, and its process ID is stored in pid[X].
+# start_nodes FILE runs the commands in FILE. Each "./hello -name X" runs in the background, reads
+# X.in if it exists, and writes X.out and X.err. Its process ID is stored in pid[X].
 declare -A pid
 start_nodes() {
 	local command name input

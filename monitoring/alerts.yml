@@ -21,9 +21,10 @@ groups:
             full network queues and packet loss. To test whether it is reachable, run: memberlist doctor {{ stripPort $labels.instance }}
           runbook_url: https://github.com/memberlist/memberlist/blob/main/docs/operations.md#memberlistunhealthy
 
-      # A node that exits without Leave counts as a death even if it restarts immediately, so the rule
-      # also requires members that are still lost. A single crash is never critical, regardless of cluster
-      # size and earlier losses. increase() extrapolates, so a separate term checks for two deaths.
+      # A node that exits without Leave counts as a death even if it restarts immediately, so the
+      # rule also requires members that are still lost. A single crash is never critical, regardless
+      # of cluster size and earlier losses. increase() extrapolates, so a separate term checks for
+      # two deaths.
       - alert: MemberlistMembersLost
         expr: >-
           max by (cluster, namespace, job, pool) (
@@ -124,8 +125,8 @@ groups:
             mean that a sender is producing messages that no correct node would send.
           runbook_url: https://github.com/memberlist/memberlist/blob/main/docs/operations.md#memberlistdropping
 
-      # A short-lived certificate is due for renewal when a fifth of its lifetime remains. Older releases
-      # do not export the due time.
+      # A short-lived certificate is due for renewal when a fifth of its lifetime remains. Older
+      # releases do not export the due time.
       - alert: MemberlistCertificateEnds
         expr: >-
           memberlist_tls_certificate_expiry_seconds - time() < 7 * 86400

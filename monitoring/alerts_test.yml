@@ -30,7 +30,7 @@ tests:
       - {eval_time: 30m, alertname: MemberlistDropping, exp_alerts: []}
       - {eval_time: 30m, alertname: MemberlistCertificateEnds, exp_alerts: []}
 
-  - name: a node without processor time
+  - name: a node starved of CPU
     interval: 1m
     input_series:
       - {series: 'memberlist_health_score{job="web",instance="a"}', values: '0 4x10'}
@@ -102,7 +102,8 @@ tests:
         eval_time: 30m
         exp_samples: [{labels: '{alertname="MemberlistMembersLost",alertstate="firing",job="web",severity="critical"}', value: 1}]
 
-  # Its program goes on, and exports the last values. The others have changed since.
+  # The application keeps running and exports the node's last values, while the values of the other
+  # nodes have changed.
   - name: a node that was shut down on purpose
     interval: 1m
     input_series:
@@ -125,7 +126,7 @@ tests:
       - {eval_time: 100m, alertname: MemberlistNotInSync, exp_alerts: []}
       - {eval_time: 100m, alertname: MemberlistCertificateEnds, exp_alerts: []}
 
-  - name: two nodes that are apart from the others
+  - name: two isolated nodes
     interval: 1m
     input_series:
       - {series: 'memberlist_view{job="web",instance="a:80"}', values: '123456x5 2x20'}
@@ -156,7 +157,7 @@ tests:
                 nodes with the same name. To find out which, run (adding -label and -key-file if the
                 cluster uses them): memberlist doctor c b
 
-  - name: a cluster in two halves
+  - name: a cluster partitioned into halves
     interval: 1m
     input_series:
       - {series: 'memberlist_view{job="web",instance="a"}', values: '3x20'}
@@ -200,8 +201,9 @@ tests:
                 To diagnose the problem, run the following, adding the host named in the node's log:
                 memberlist doctor a
 
-  # Nodes b and c were started after the death, and do not know of it. The cluster in the other namespace is healthy.
-  - name: one node is gone for good
+  # Nodes b and c started after the death and do not know about it. The cluster in the other
+  # namespace is healthy.
+  - name: one node stays dead
     interval: 1m
     input_series:
       - {series: 'memberlist_lost{namespace="prod",job="web",instance="a:80"}', values: '0 1x100'}
@@ -238,7 +240,7 @@ tests:
               summary: a has not completed a push/pull for 20 minutes
               description: TCP between the nodes is blocked, or PushPullInterval is longer than this rule expects.
 
-  - name: more news than gossip can send
+  - name: more membership updates than gossip can send
     interval: 1m
     input_series:
       - {series: 'memberlist_broadcast_queue{job="web",instance="a"}', values: '0+100x40'}
@@ -255,7 +257,7 @@ tests:
                 Nodes are constantly starting and stopping, or the application calls UpdateNode too often.
                 If that is expected, raise GossipNodes or lower GossipInterval.
 
-  - name: a program that is too slow for its messages
+  - name: an application that cannot keep up with its messages
     interval: 1m
     input_series:
       - {series: 'memberlist_dropped_total{job="web",instance="a",kind="user"}', values: '0+10x20'}
@@ -273,7 +275,8 @@ tests:
                 messages arrive faster than the application handles them. "out of bounds" and "surplus"
                 mean that a sender is producing messages that no correct node would send.
 
-  # Of b, which is of an earlier version, only the end is known. That of c has ended.
+  # Node b runs an older release, which exports only the expiry time. Node c's certificate has
+  # already expired.
   - name: certificates that expire soon
     interval: 1m
     input_series:
@@ -302,8 +305,8 @@ tests:
               summary: The certificate of c has expired
               description: Replace the certificate. Other nodes reject it once it has expired.
 
-  # They live for an hour, and are replaced after half of it.
-  - name: certificates with a short life
+  # The certificates are valid for an hour and are replaced after 30 minutes.
+  - name: short-lived certificates
     interval: 1m
     input_series:
       - {series: 'memberlist_tls_certificate_expiry_seconds{job="web",instance="a"}', values: '3600x30 5400x30'}
@@ -313,8 +316,8 @@ tests:
       - {eval_time: 29m, alertname: MemberlistCertificateEnds, exp_alerts: []}
       - {eval_time: 59m, alertname: MemberlistCertificateEnds, exp_alerts: []}
 
-  # One pod is replaced each minute, and everybody sees that. Of each node, the view is scraped at another moment.
-  # The last value of a node that has ended stays for five minutes if the metrics are pushed.
+  # One pod is replaced every minute. Every member sees the change, but each is scraped at a
+  # different moment. If metrics are pushed, a stopped node's last value remains for five minutes.
   - name: a rolling update
     interval: 1m
     input_series:
@@ -342,7 +345,7 @@ tests:
     alert_rule_test:
       - {eval_time: 15m, alertname: MemberlistViewsDiffer, exp_alerts: []}
 
-  - name: one of several clusters under one job is split
+  - name: one of several clusters under one job is partitioned
     interval: 1m
     input_series:
       - {series: 'memberlist_view{namespace="prod",job="web",instance="b"}', values: '1x20'}
@@ -362,8 +365,9 @@ tests:
                 nodes with the same name. To find out which, run (adding -label and -key-file if the
                 cluster uses them): memberlist doctor b d
 
-  # The first query of docs/security.md. Cluster "open" has no keys, and so one empty one that is never used.
-  - name: keys
+  # Tests the first query in docs/security.md. The cluster "open" is not encrypted, so it reports a
+  # single empty key that is never used.
+  - name: key usage
     interval: 1m
     input_series:
       - {series: 'memberlist_key_last_used_seconds{job="web",instance="a",key="1111"}', values: '60x20'}

@@ -1,5 +1,5 @@
-// Package monitoring has alerts and a dashboard for nodes, and tests both with the metrics of
-// real nodes.
+// Package monitoring contains Prometheus alerts and a Grafana dashboard, and tests them against the
+// metrics of real nodes.
 package monitoring
 
 import (
@@ -30,7 +30,7 @@ import (
 	"github.com/memberlist/memberlist/prometheus"
 )
 
-// start starts a node in a network in memory.
+// startNode starts a node on an in-memory network, and shuts it down when the test ends.
 func start(t *testing.T, network *memberlist.MockNetwork, endpoint string, config *memberlist.Config) *memberlist.Memberlist {
 	t.Helper()
 	config.Transport, config.LogOutput = network.NewTransport(endpoint), io.Discard
@@ -42,7 +42,7 @@ func start(t *testing.T, network *memberlist.MockNetwork, endpoint string, confi
 	return node
 }
 
-// pair starts two nodes that know each other, and returns one of them.
+// startPair starts a cluster of two nodes and returns one of them.
 func pair(t *testing.T) *memberlist.Memberlist {
 	t.Helper()
 	network := new(memberlist.MockNetwork)
@@ -71,7 +71,7 @@ func TestPrometheusScrapesANode(t *testing.T) {
 	if err := testutil.GatherAndCompare(registry, strings.NewReader(want), "memberlist_members"); err != nil {
 		t.Error(err)
 	}
-	// The two metrics that an alert compares have the same labels.
+	// An alert compares these two metrics, so their labels must be equal.
 	want = "# HELP memberlist_health_score memberlist_health_score\n# TYPE memberlist_health_score gauge\n" +
 		"memberlist_health_score{about=\"self\"} 0\n" +
 		"# HELP memberlist_health_score_max The highest value of the health score.\n# TYPE memberlist_health_score_max gauge\n" +
@@ -102,8 +102,9 @@ func TestOpenTelemetryObservesANode(t *testing.T) {
 	}
 }
 
-// doubting returns a node that has lost the others, so that its health score has changed, with its own
-// metrics and those of the sink that it emits to in one registry. In virtual time.
+// startIsolatedNode returns a node that is partitioned from its peers and has therefore raised its
+// health score. It also returns the registry of the go-metrics sink that the node emits to. It must
+// run in virtual time.
 func doubting(t *testing.T, set func(*metrics.Config), labels ...metrics.Label) (*memberlist.Memberlist, *client.Registry) {
 	t.Helper()
 	registry := client.NewRegistry()
@@ -133,14 +134,15 @@ func doubting(t *testing.T, set func(*metrics.Config), labels ...metrics.Label) 
 	network.Partition([]string{"a"}, []string{"b", "c", "d"})
 	for deadline := time.Now().Add(time.Minute); first.GetHealthScore() == 0; time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
-			t.Fatal("it does not doubt its health")
+			t.Fatal("the isolated node's health score is still 0")
 		}
 	}
 	return first, registry
 }
 
-// A program that comes from hashicorp/memberlist has this sink, and may add a collector. If one name has two
-// help texts, the registry refuses all metrics of the program.
+// An application that migrates from hashicorp/memberlist already has the go-metrics sink, and may
+// add a collector. If one metric name then has two help texts, the registry rejects all of the
+// application's metrics.
 func TestCollectorsShareARegistryWithTheSinkOfGoMetrics(t *testing.T) {
 	for name, set := range map[string]func(*metrics.Config){
 		"plain":         func(*metrics.Config) {},
@@ -174,7 +176,7 @@ func TestCollectorsShareARegistryWithTheSinkOfGoMetrics(t *testing.T) {
 	}
 }
 
-// observe registers a node with OpenTelemetry, and its exporter for Prometheus.
+// exportThroughOTel exports a node's metrics through OpenTelemetry's Prometheus exporter.
 func observe(t *testing.T, node *memberlist.Memberlist, options ...exporter.Option) {
 	t.Helper()
 	reader, err := exporter.New(options...)
@@ -186,7 +188,7 @@ func observe(t *testing.T, node *memberlist.Memberlist, options ...exporter.Opti
 	}
 }
 
-// Alerts and dashboards work for both ways.
+// The alerts and the dashboard must work with either collector.
 func TestMetricsHaveOneNameInPrometheusAndThroughOpenTelemetry(t *testing.T) {
 	node, registry := pair(t), client.NewRegistry()
 	observe(t, node, exporter.WithRegisterer(registry))
@@ -200,12 +202,12 @@ func TestMetricsHaveOneNameInPrometheusAndThroughOpenTelemetry(t *testing.T) {
 	}
 	for _, m := range node.Metrics() {
 		if !exists[m.Name] {
-			t.Error("it has another name through OpenTelemetry:", m.Name)
+			t.Error("metric has a different name when exported through OpenTelemetry:", m.Name)
 		}
 	}
 }
 
-// read returns the text of a file.
+// readFile returns the contents of a file.
 func read(t *testing.T, name string) string {
 	t.Helper()
 	text, err := os.ReadFile(name)
@@ -225,25 +227,25 @@ func TestAlertsAndDashboardNameMetricsThatExist(t *testing.T) {
 	for _, file := range []string{"alerts.yml", "alerts_test.yml", "dashboard.json"} {
 		names := regexp.MustCompile(`memberlist_[a-z_]+`).FindAllString(read(t, file), -1)
 		if len(names) == 0 {
-			t.Error(file, "names no metric")
+			t.Error(file, "does not use any metric")
 		}
 		for _, name := range names {
 			if !exists[name] {
-				t.Errorf("%s: no metric %s", file, name)
+				t.Errorf("%s: unknown metric %s", file, name)
 			}
 		}
 	}
 }
 
-// Each alert links to its heading in the guide.
+// Each alert has a section in the runbook and links to it.
 func TestGuideExplainsEachAlert(t *testing.T) {
 	guide, rules := read(t, "../docs/operations.md"), read(t, "alerts.yml")
 	for _, alert := range regexp.MustCompile(`- alert: (\w+)`).FindAllStringSubmatch(rules, -1) {
 		if !strings.Contains(guide, "\n### "+alert[1]+"\n") {
-			t.Error("the guide does not explain", alert[1])
+			t.Error("the runbook has no section for", alert[1])
 		}
 		if !strings.Contains(rules, "/docs/operations.md#"+strings.ToLower(alert[1])+"\n") {
-			t.Error("no link leads to the explanation of", alert[1])
+			t.Error("missing runbook link for", alert[1])
 		}
 	}
 }
@@ -253,7 +255,7 @@ func promtool(t *testing.T, args ...string) {
 	t.Helper()
 	path, err := exec.Command("./promtool").Output()
 	if err != nil {
-		t.Skip("promtool is not there and cannot be fetched; it is in Debian's package prometheus: ", err)
+		t.Skip("cannot find or download promtool (Debian package prometheus): ", err)
 	}
 	out, err := exec.Command(strings.TrimSpace(string(path)), args...).CombinedOutput()
 	if err != nil {
@@ -267,24 +269,25 @@ func TestEachAlertFires(t *testing.T) {
 		fires := regexp.MustCompile(`alertname: ` + match[1] + `\n\s+exp_alerts:\n\s+- exp_labels`)
 		quiet := regexp.MustCompile(`alertname: ` + match[1] + `, exp_alerts: \[\]`)
 		if !fires.MatchString(tests) || !quiet.MatchString(tests) {
-			t.Errorf("no test that %s fires, or none that it does not", match[1])
+			t.Errorf("%s needs a test in which it fires and one in which it does not", match[1])
 		}
 	}
 	query := regexp.MustCompile("(?m)^time.*memberlist_key.*$").FindString(read(t, "../docs/security.md"))
 	if query == "" || !strings.Contains(tests, "expr: "+query+"\n") {
-		t.Error("no test of the query in docs/security.md:", query)
+		t.Error("missing test for the query in docs/security.md:", query)
 	}
 	promtool(t, "test", "rules", "alerts_test.yml")
 }
 
-// scraped are the values of each series at each step, as the tests of rules have them.
+// scrapedSeries holds the value of each series at each step, in the notation of promtool's rule
+// tests.
 type scraped map[string][]string
 
-// scrape adds the metrics of a node.
+// scrape records a node's metrics for the given step.
 func (s scraped) scrape(node *memberlist.Memberlist, instance string, step int, began time.Time) {
 	for _, m := range node.Metrics() {
 		if m.Kind == "gauge" && m.Unit == "seconds" && m.Value > 0 {
-			m.Value -= float64(began.Unix()) // the tests of rules begin in 1970
+			m.Value -= float64(began.Unix()) // time in rule tests starts at the Unix epoch
 		}
 		series := fmt.Sprintf("%s{job=\"web\",instance=%q", m.Name, instance)
 		for i := 0; i+1 < len(m.Labels); i += 2 {
@@ -298,9 +301,10 @@ func (s scraped) scrape(node *memberlist.Memberlist, instance string, step int, 
 	}
 }
 
-// Prometheus scrapes real nodes while one after the other is replaced, as on Kubernetes. No alert fires.
+// No alert fires while real nodes are replaced one at a time, as in a Kubernetes rolling update.
 func TestRollingUpdateIsSilent(t *testing.T) {
-	const nodes, step, period, pause = 24, 5 * time.Second, 12, 8 // a scrape each minute, a new node each 40 s
+	// Each node is scraped once a minute, and a node is replaced every 40 s.
+	const nodes, step, period, pause = 24, 5 * time.Second, 12, 8
 	all := make(scraped)
 	steps := 0
 	synctest.Test(t, func(t *testing.T) {
@@ -309,7 +313,7 @@ func TestRollingUpdateIsSilent(t *testing.T) {
 		replace := func(i int) {
 			config := memberlist.DefaultLANConfig()
 			config.Name, config.Seeds = fmt.Sprint("web-", i), []string{running[(i+1)%nodes].LocalNode().Address()}
-			if i%2 == 0 { // the others are killed
+			if i%2 == 0 { // half of the nodes leave, and the rest crash
 				_ = running[i].Leave(5 * time.Second)
 			}
 			_ = running[i].Shutdown()
@@ -338,7 +342,7 @@ func TestRollingUpdateIsSilent(t *testing.T) {
 	checkSilence(t, all, step, steps)
 }
 
-// checkSilence checks that no alert fires at these values.
+// checkNoAlertFires evaluates every alert against the series, once per minute.
 func checkSilence(t *testing.T, all scraped, step time.Duration, steps int) {
 	t.Helper()
 	rules, err := filepath.Abs("alerts.yml")
@@ -364,7 +368,7 @@ func checkSilence(t *testing.T, all scraped, step time.Duration, steps int) {
 
 func TestAlertsAreValid(t *testing.T) { promtool(t, "check", "rules", "alerts.yml") }
 
-// panel has the fields of a dashboard panel that the tests need.
+// panel holds the fields of a dashboard panel that the tests need.
 type panel struct {
 	ID      int
 	Title   string
@@ -377,7 +381,7 @@ type panel struct {
 	}
 }
 
-// promtool checks the queries of the dashboard as if they were rules.
+// To check the dashboard's queries, the test passes them to promtool as recording rules.
 func TestDashboardIsValid(t *testing.T) {
 	var dashboard struct {
 		Title, UID string
@@ -386,17 +390,18 @@ func TestDashboardIsValid(t *testing.T) {
 	if err := json.Unmarshal([]byte(read(t, "dashboard.json")), &dashboard); err != nil {
 		t.Fatal(err)
 	}
-	const cluster = `{cluster="$cluster",namespace="$namespace",job="$job",pool="$pool"` // also if labels are missing
+	// This selector also matches series that lack some of the labels.
+	const cluster = `{cluster="$cluster",namespace="$namespace",job="$job",pool="$pool"`
 	rules := "groups:\n  - name: dashboard\n    rules:\n"
 	for i, p := range dashboard.Panels {
 		if p.Title == "" || len(p.Targets) == 0 || p.GridPos.X+p.GridPos.W > 24 {
 			t.Error(p)
 		}
 		if p.Type == "stat" && p.FieldConfig.Defaults.Thresholds == nil {
-			t.Error("Grafana shows it in red from 80 on:", p.Title)
+			t.Error("panel has no thresholds, so Grafana shows values of 80 and above in red:", p.Title)
 		}
 		if slices.ContainsFunc(dashboard.Panels[:i], func(q panel) bool { return q.ID == p.ID || q.GridPos == p.GridPos }) {
-			t.Error("panel is there twice:", p.Title)
+			t.Error("panel has the ID or position of another panel:", p.Title)
 		}
 		for j, target := range p.Targets {
 			if n := strings.Count(target.Expr, "memberlist_"); strings.Count(target.Expr, cluster) != n {

@@ -3,8 +3,8 @@
 //
 //	registration, err := otel.Register(provider.Meter("memberlist"), list)
 //
-// It uses an interface of built-in types to read the metrics. So it works with any module path
-// under which a program imports the library.
+// The package reads metrics through an interface that uses only built-in types, so it works
+// regardless of the module path under which the application imports the library.
 package otel
 
 import (
@@ -16,20 +16,20 @@ import (
 	"go.opentelemetry.io/otel/metric"
 )
 
-// Source is the interface of objects with metrics: a *memberlist.Memberlist, or one of its
+// Source is anything that reports metrics: a *memberlist.Memberlist or one of the library's
 // transports.
 type Source interface {
-	// EachMetric calls yield for each metric, on the calling goroutine. kind is "counter" or
-	// "gauge". labels has names and values in turn.
+	// EachMetric calls yield once per metric, on the calling goroutine. The kind is "counter" or
+	// "gauge", and labels holds alternating names and values.
 	EachMetric(yield func(name, help, kind, unit string, value float64, labels []string))
 }
 
-// Register creates an instrument for each metric that the source has at that time. It registers
-// a callback that observes all of them whenever the provider collects. The attributes are added
-// to each value. Use the registration to unregister the callback.
+// Register creates an instrument for each metric that source has at the time of the call, and
+// registers a callback that observes them whenever the provider collects. The attributes are added
+// to every observation. To stop observing, call Unregister on the result.
 //
-// The names are those of the source, with a dot after the first word and without the suffix
-// total. For example, memberlist_packets_sent_bytes_total becomes the counter
+// An instrument has the name of its metric, with a dot in place of the first underscore and without
+// the suffix _total. For example, memberlist_packets_sent_bytes_total becomes the counter
 // memberlist.packets_sent_bytes with the unit By.
 func Register(meter metric.Meter, source Source, attributes ...attribute.KeyValue) (metric.Registration, error) {
 	o := &observer{source: source, attributes: attributes, instruments: make(map[string]metric.Float64Observable)}
@@ -52,18 +52,18 @@ func Register(meter metric.Meter, source Source, attributes ...attribute.KeyValu
 	return meter.RegisterCallback(o.observe, all...)
 }
 
-// observer observes the values of a source.
+// observer reports a source's values to the instruments that Register created for it.
 type observer struct {
 	source      Source
 	attributes  []attribute.KeyValue
-	instruments map[string]metric.Float64Observable // by the name in the source
+	instruments map[string]metric.Float64Observable // keyed by the source's metric name
 }
 
 func (o *observer) observe(_ context.Context, out metric.Observer) error {
 	o.source.EachMetric(func(name, _, _, _ string, value float64, labels []string) {
 		i := o.instruments[name]
 		if i == nil {
-			return // the metric was added later
+			return // the source gained this metric after Register
 		}
 		attributes := append(make([]attribute.KeyValue, 0, len(o.attributes)+len(labels)/2), o.attributes...)
 		for j := 0; j+1 < len(labels); j += 2 {
@@ -77,13 +77,14 @@ func (o *observer) observe(_ context.Context, out metric.Observer) error {
 	return nil
 }
 
-// score is a metric that the library also emits to go-metrics, whose sink for Prometheus has the same name for
-// it. If OpenTelemetry's exporter for Prometheus is in the same registry, that accepts both only with the same
-// help text, which is the name there, and with other labels. Alerts compare the score with its maximum, so that
-// has the attribute as well.
+// healthScoreMetric needs special treatment because the library also emits it to go-metrics, whose
+// Prometheus sink exports it under the same name. If OpenTelemetry's Prometheus exporter shares a
+// registry with that sink, the registry accepts both only if their labels differ and their help
+// texts are equal, and the sink uses the name as the help text. The maximum score gets the extra
+// attribute too, because alerts compare the two.
 const score = "memberlist_health_score"
 
-// instrument creates the instrument of a metric.
+// newInstrument creates the observable counter or gauge for a metric.
 func instrument(meter metric.Meter, name, help, kind, unit string) (metric.Float64Observable, error) {
 	if name == score {
 		help = name
@@ -96,6 +97,6 @@ func instrument(meter metric.Meter, name, help, kind, unit string) (metric.Float
 	return meter.Float64ObservableGauge(name, metric.WithDescription(help), metric.WithUnit(code))
 }
 
-// unitCodes maps the units to their UCUM codes. A plain number has an annotation: "1" is for
-// ratios, and exporters for Prometheus add that word to the name.
+// unitCodes maps the library's units to UCUM codes. Plain counts use an annotation rather than "1",
+// which denotes a ratio and makes Prometheus exporters add "ratio" to the name.
 var unitCodes = map[string]string{"": "{item}", "bytes": "By", "seconds": "s"}

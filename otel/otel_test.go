@@ -13,7 +13,7 @@ import (
 	"go.opentelemetry.io/otel/sdk/metric/metricdata"
 )
 
-// fixed is a source with fixed values. later adds a metric that did not exist at first.
+// fixedSource reports fixed values. Setting later adds a metric that did not exist before.
 type fixed struct{ later bool }
 
 func (f *fixed) EachMetric(yield func(name, help, kind, unit string, value float64, labels []string)) {
@@ -21,11 +21,11 @@ func (f *fixed) EachMetric(yield func(name, help, kind, unit string, value float
 	yield("memberlist_members", "Nodes by state.", "gauge", "", 2, []string{"state", "alive"})
 	yield("memberlist_members", "Nodes by state.", "gauge", "", 1, []string{"state", "dead"})
 	if f.later {
-		yield("memberlist_later", "It came later.", "gauge", "", 1, nil)
+		yield("memberlist_later", "Added after Register.", "gauge", "", 1, nil)
 	}
 }
 
-// collect returns all metrics that the reader collects.
+// collect reads all metrics from reader and returns them by name.
 func collect(t *testing.T, reader *sdk.ManualReader) map[string]metricdata.Metrics {
 	t.Helper()
 	var got metricdata.ResourceMetrics
@@ -79,10 +79,10 @@ func TestValuesAreObserved(t *testing.T) {
 	}
 }
 
-// refusing is a meter that cannot create gauges.
+// failingMeter fails to create gauges.
 type refusing struct{ noop.Meter }
 
-var errRefused = errors.New("refused")
+var errRefused = errors.New("cannot create a gauge")
 
 func (refusing) Float64ObservableGauge(string, ...metric.Float64ObservableGaugeOption) (metric.Float64ObservableGauge, error) {
 	return nil, errRefused

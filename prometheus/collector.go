@@ -2,14 +2,15 @@
 //
 //	registry.MustRegister(prometheus.NewCollector(list))
 //
-// It uses an interface of built-in types to read the metrics. So it works with any module path
-// under which a program imports the library. If a program has several nodes, give each a label of its
-// own in Config.MetricLabels, or register it with one:
+// The package reads metrics through an interface that uses only built-in types, so it works
+// regardless of the module path under which the application imports the library. If the application
+// runs several nodes, give each a distinct label, either in Config.MetricLabels or when you
+// register it:
 //
 //	prometheus.WrapRegistererWith(prometheus.Labels{"pool": "gossip"}, registry).MustRegister(...)
 //
-// The Prometheus sink of go-metrics can be in the same registry, unless the name of its service is also the prefix
-// of a WrapRegistererWithPrefix here.
+// The collector can share a registry with go-metrics' Prometheus sink, unless you register it
+// through WrapRegistererWithPrefix with the sink's service name as the prefix.
 package prometheus
 
 import (
@@ -20,15 +21,15 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// Source is the interface of objects with metrics: a *memberlist.Memberlist, or one of its
+// Source is anything that reports metrics: a *memberlist.Memberlist or one of the library's
 // transports.
 type Source interface {
-	// EachMetric calls yield for each metric, on the calling goroutine. kind is "counter" or
-	// "gauge". labels has names and values in turn.
+	// EachMetric calls yield once per metric, on the calling goroutine. The kind is "counter" or
+	// "gauge", and labels holds alternating names and values.
 	EachMetric(yield func(name, help, kind, unit string, value float64, labels []string))
 }
 
-// Collector is a prometheus.Collector that reads a Source at each scrape. It is safe for
+// Collector is a prometheus.Collector that reads a Source on every scrape. It is safe for
 // concurrent use.
 type Collector struct {
 	source    Source
@@ -39,11 +40,11 @@ type Collector struct {
 
 var _ prometheus.Collector = (*Collector)(nil)
 
-// NewCollector returns a collector for the metrics of a source.
+// NewCollector returns a Collector for the metrics of source.
 func NewCollector(source Source) *Collector { return &Collector{source: source} }
 
-// Describe sends a description of each metric that the source had at the first call. A registry
-// recognizes the collector by them.
+// Describe implements prometheus.Collector. It always sends the descriptors of the metrics that the
+// source had when it was first read, because a registry identifies a collector by its descriptors.
 func (c *Collector) Describe(descriptions chan<- *prometheus.Desc) {
 	c.once.Do(c.prepare)
 	for _, d := range c.described {
@@ -51,15 +52,16 @@ func (c *Collector) Describe(descriptions chan<- *prometheus.Desc) {
 	}
 }
 
-// prepare finds the labels that all metrics of the source have, such as those of Config.MetricLabels,
-// and describes the metrics. For a registry, only constant labels tell two collectors apart.
+// prepare builds the descriptors. Labels that all of the source's metrics share, such as
+// Config.MetricLabels, become constant labels, because a registry distinguishes two collectors only
+// by their constant labels.
 func (c *Collector) prepare() {
 	type metric struct {
 		name, help string
 		labels     []string
 	}
 	var metrics []metric
-	have := make(map[[2]string]int) // how many metrics have a label
+	have := make(map[[2]string]int) // number of metrics with each label name and value
 	c.source.EachMetric(func(name, help, _, _ string, _ float64, labels []string) {
 		metrics = append(metrics, metric{name, help, labels})
 		for i := 0; i+1 < len(labels); i += 2 {
@@ -82,7 +84,7 @@ func (c *Collector) prepare() {
 	}
 }
 
-// describe returns the description of a metric, and the values of its variable labels.
+// describe returns a metric's descriptor and the values of its variable labels.
 func (c *Collector) describe(name, help string, labels []string) (*prometheus.Desc, []string) {
 	var names, values []string
 	constant := make(prometheus.Labels)
@@ -93,9 +95,10 @@ func (c *Collector) describe(name, help string, labels []string) (*prometheus.De
 			names, values = append(names, labels[i]), append(values, labels[i+1])
 		}
 	}
-	// The library also emits the health score to go-metrics, whose sink for Prometheus has the same name for it.
-	// One registry accepts both only with the same help text, which is the name there, and with other labels.
-	// Alerts compare the score with its maximum, so that has the label as well.
+	// The library also emits the health score to go-metrics, whose Prometheus sink exports it under
+	// the same name. A registry accepts both only if their labels differ and their help texts are
+	// equal, and the sink uses the name as the help text. The maximum score gets the extra label
+	// too, because alerts compare the two.
 	if name == "memberlist_health_score" {
 		help = name
 	}
@@ -105,8 +108,8 @@ func (c *Collector) describe(name, help string, labels []string) (*prometheus.De
 	return prometheus.NewDesc(name, help, names, constant), values
 }
 
-// Collect sends the values. If a metric is invalid for Prometheus, for example because a label
-// is not valid UTF-8, the scrape gets an error.
+// Collect implements prometheus.Collector. It sends the current values. If Prometheus cannot
+// represent a metric, for example because a label is not valid UTF-8, the scrape reports an error.
 func (c *Collector) Collect(values chan<- prometheus.Metric) {
 	c.once.Do(c.prepare)
 	c.source.EachMetric(func(name, help, kind, _ string, value float64, labels []string) {

@@ -8,7 +8,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil"
 )
 
-// fixed is a source with fixed values.
+// fixedSource reports fixed values. If bad is set, it adds a metric with an invalid label.
 type fixed struct{ bad bool }
 
 func (f fixed) EachMetric(yield func(name, help, kind, unit string, value float64, labels []string)) {
@@ -16,7 +16,7 @@ func (f fixed) EachMetric(yield func(name, help, kind, unit string, value float6
 	yield("memberlist_members", "Nodes by state.", "gauge", "", 2, []string{"state", "alive", "zone", "a"})
 	yield("memberlist_members", "Nodes by state.", "gauge", "", 1, []string{"state", "dead", "zone", "a"})
 	if f.bad {
-		yield("memberlist_bad", "A label that is no text.", "gauge", "", 1, []string{"zone", "\xff"})
+		yield("memberlist_bad", "Has a label that is not valid UTF-8.", "gauge", "", 1, []string{"zone", "\xff"})
 	}
 }
 
@@ -47,7 +47,7 @@ func TestNodesOfOneProgramAreToldApartByLabels(t *testing.T) {
 	}
 }
 
-// labelled is a node with Config.MetricLabels.
+// labeledSource stands for a node whose Config.MetricLabels name its pool.
 type labelled string
 
 func (l labelled) EachMetric(yield func(name, help, kind, unit string, value float64, labels []string)) {
@@ -68,16 +68,17 @@ memberlist_members{pool="wan",state="alive"} 2
 		t.Error(err)
 	}
 	if err := registry.Register(NewCollector(labelled("wan"))); err == nil {
-		t.Error("two nodes have the same metrics")
+		t.Error("a second node with the same labels was registered")
 	}
 }
 
-// The scrape fails, not the start of the program.
+// An invalid label on every metric makes the scrape fail, but not the registration, which would
+// keep the application from starting.
 func TestLabelOfAllMetricsCanBeInvalid(t *testing.T) {
 	registry := prometheus.NewPedanticRegistry()
 	registry.MustRegister(NewCollector(labelled("\xff")))
 	if _, err := registry.Gather(); err == nil {
-		t.Error("no error")
+		t.Error("Gather succeeded despite an invalid label")
 	}
 }
 
@@ -91,7 +92,7 @@ func TestMetricThatPrometheusCannotHaveIsAnError(t *testing.T) {
 	}
 }
 
-// growing is a source that gets another metric after the first call.
+// growingSource gains a metric after the first call of EachMetric.
 type growing struct{ calls int }
 
 func (g *growing) EachMetric(yield func(name, help, kind, unit string, value float64, labels []string)) {
@@ -102,7 +103,8 @@ func (g *growing) EachMetric(yield func(name, help, kind, unit string, value flo
 	}
 }
 
-// A registry finds a collector again by its descriptions.
+// A registry identifies a collector by its descriptors, so they must not change when the source
+// gains a metric.
 func TestCollectorCanBeReplaced(t *testing.T) {
 	registry, collector := prometheus.NewRegistry(), NewCollector(new(growing))
 	registry.MustRegister(collector)
@@ -110,6 +112,6 @@ func TestCollectorCanBeReplaced(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !registry.Unregister(collector) {
-		t.Error("it is not recognized")
+		t.Error("the registry did not recognize the collector")
 	}
 }

@@ -1,6 +1,6 @@
-// Command api lists what the packages of this repository export, a line for each name with its
-// type, and the flags of its programs. With recorded lists as arguments it prints their lines
-// that are missing now, and fails if there are any. New lines are allowed.
+// Command api prints this repository's public interface: one line for each exported name, with its
+// type, and one for each command-line flag. Given recorded lists as arguments, it prints the
+// recorded lines that are now missing, and fails if there are any. Additions are allowed.
 //
 //	cd .ci && go run ./api [LIST…]
 package main
@@ -22,10 +22,10 @@ import (
 	"strings"
 )
 
-// modules are the directories of the modules that programs import, with their packages.
+// modules lists the modules that applications import: each one's directory, then its packages.
 var modules = [][]string{{"..", ".", "./lwwmap", "./transporttest"}, {"../prometheus", "."}, {"../otel", "."}}
 
-// programs are those with flags, and their commands.
+// commands lists the executables and subcommands whose flags are checked.
 var programs = []string{
 	"cmd/memberlist peek", "cmd/memberlist diff", "cmd/memberlist watch", "cmd/memberlist ping",
 	"cmd/memberlist doctor", "cmd/memberlist forget", "cmd/memberlist keygen", "cmd/memberlist agent",
@@ -60,18 +60,19 @@ func main() {
 		}
 		for line := range strings.Lines(string(text)) {
 			if line = strings.TrimSpace(line); !slices.Contains(now, line) {
-				fmt.Printf("%s: gone or changed: %s\n", list, line)
+				fmt.Printf("%s: removed or changed: %s\n", list, line)
 				missing++
 			}
 		}
 	}
 	if missing > 0 {
-		log.Fatalf("%d lines are gone or changed: programs and scripts that need them no longer work", missing)
+		log.Fatalf("%d released names or flags were removed or changed, which breaks the applications and scripts that use them", missing)
 	}
-	fmt.Printf("everything that was released is among the %d lines of today\n", len(now))
+	fmt.Printf("the current API (%d lines) includes everything that was released\n", len(now))
 }
 
-// flags returns the flags in the help of a program, with VALUE after those that take one.
+// listFlags returns the flags in a command's help text, appending VALUE to each flag that takes
+// one.
 func flags(program string) (lines []string) {
 	help, err := exec.Command("go", append([]string{"-C", "..", "run"}, strings.Fields("./"+program+" -help")...)...).CombinedOutput()
 	if err != nil {
@@ -81,7 +82,8 @@ func flags(program string) (lines []string) {
 		if !strings.HasPrefix(line, "  -") {
 			continue
 		}
-		flag, _, _ := strings.Cut(strings.TrimSpace(line), "\t") // the help of short flags is in the same line
+		// A short flag's help text follows on the same line.
+		flag, _, _ := strings.Cut(strings.TrimSpace(line), "\t")
 		name, _, takesValue := strings.Cut(flag, " ")
 		if takesValue {
 			name += " VALUE"
@@ -91,7 +93,7 @@ func flags(program string) (lines []string) {
 	return lines
 }
 
-// load compiles packages of the module in dir, and returns what the compiler exports of them.
+// loadPackages compiles the matching packages of the module in dir and loads their export data.
 func load(dir string, patterns []string) ([]*types.Package, error) {
 	list := exec.Command("go", append([]string{"list", "-export", "-deps", "-json=ImportPath,Export,DepOnly"}, patterns...)...)
 	list.Dir, list.Stderr = dir, os.Stderr
@@ -126,8 +128,8 @@ func load(dir string, patterns []string) ([]*types.Package, error) {
 	return packages, nil
 }
 
-// exported returns a line for each exported name of a package, for each exported field, and for
-// each method, also for those of embedded types.
+// listExports returns a line for each of a package's exported names, fields and methods, including
+// promoted methods.
 func exported(p *types.Package) (lines []string) {
 	add := func(format string, args ...any) {
 		lines = append(lines, p.Name()+": "+fmt.Sprintf(format, args...))
@@ -177,7 +179,8 @@ func exported(p *types.Package) (lines []string) {
 	return lines
 }
 
-// kind returns what a type is made of, without what its users do not depend on.
+// formatUnderlying describes an underlying type, omitting the details that callers cannot depend
+// on.
 func kind(p *types.Package, t types.Type) string {
 	switch t := t.(type) {
 	case *types.Struct:
@@ -191,14 +194,14 @@ func kind(p *types.Package, t types.Type) string {
 		}
 		return "struct"
 	case *types.Interface:
-		if t.IsMethodSet() { // also the methods of embedded interfaces
+		if t.IsMethodSet() { // flatten embedded interfaces
 			return text(p, types.NewInterfaceType(slices.Collect(t.Methods()), nil).Complete())
 		}
 	}
 	return text(p, t)
 }
 
-// parameters returns the constraints of type parameters.
+// formatTypeParams formats a list of type parameters with their constraints.
 func parameters(p *types.Package, list *types.TypeParamList) string {
 	var all []string
 	for t := range list.TypeParams() {
@@ -210,13 +213,14 @@ func parameters(p *types.Package, list *types.TypeParamList) string {
 	return "[" + strings.Join(all, ", ") + "]"
 }
 
-// text returns a type as package p writes it, without the names of parameters and results, which
-// may change. In the paths of packages "_" stands for what is not allowed in a name.
+// formatType formats a type as it would be written in package p, but without parameter and result
+// names, which are free to change. In package paths, "_" replaces the characters that an identifier
+// cannot contain.
 func text(p *types.Package, t types.Type) string {
 	switch s := t.(type) {
-	case *types.Basic: // as "untyped int"
+	case *types.Basic: // for example "untyped int"
 		return s.String()
-	case *types.Signature: // type parameters are no part of an expression
+	case *types.Signature: // drop the type parameters, which an expression cannot contain
 		t = types.NewSignatureType(nil, nil, nil, s.Params(), s.Results(), s.Variadic())
 	}
 	written := types.TypeString(t, func(other *types.Package) string {

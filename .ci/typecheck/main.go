@@ -1,5 +1,6 @@
-// Command typecheck reports what would not compile in the packages of the given directories, with their tests, for the
-// system that GOOS and GOARCH name. It takes seconds, where compiling the standard library for a system takes a minute.
+// Command typecheck type-checks the packages in the given directories, including their tests, for
+// the target that GOOS and GOARCH select. It takes seconds, whereas compiling the standard library
+// for another target takes a minute.
 package main
 
 import (
@@ -40,7 +41,7 @@ func main() {
 				}
 				files = append(files, file)
 			}
-			_, _ = config.Check(dir, positions, files, nil) // Error gets all errors
+			_, _ = config.Check(dir, positions, files, nil) // config.Error receives every error
 		}
 	}
 	if failed {

@@ -1,5 +1,5 @@
-// Command dropin is a program for hashicorp/memberlist. It is built outside this module, with a
-// replace directive in its go.mod. So it shows that this one line is enough.
+// Command dropin is an application written for hashicorp/memberlist. It is built outside this
+// module with a replace directive in its go.mod, to show that no other change is needed.
 package main
 
 import (
@@ -17,7 +17,7 @@ func main() {
 		fmt.Fprintln(os.Stderr, "dropin:", err)
 		os.Exit(1)
 	}
-	fmt.Println("two nodes met, talked and parted")
+	fmt.Println("a node joined, sent a message and left")
 }
 
 type delegate struct {
@@ -60,7 +60,7 @@ func run() error {
 		return fmt.Errorf("joined %d nodes: %w", n, err)
 	}
 	if n := second.NumMembers(); n != 2 {
-		return fmt.Errorf("%d members", n)
+		return fmt.Errorf("%d members after the join, want 2", n)
 	}
 	if err := awaitEvent(events, memberlist.NodeJoin, "second"); err != nil {
 		return err
@@ -71,7 +71,7 @@ func run() error {
 	select {
 	case <-d.messages:
 	case <-time.After(10 * time.Second):
-		return errors.New("no message arrived")
+		return errors.New("timed out waiting for the message")
 	}
 	if err := second.Leave(10 * time.Second); err != nil {
 		return err
@@ -88,7 +88,7 @@ func awaitEvent(events <-chan memberlist.NodeEvent, kind memberlist.NodeEventTyp
 				return nil
 			}
 		case <-limit:
-			return fmt.Errorf("no event %d of %s", kind, name)
+			return fmt.Errorf("timed out waiting for event %d about node %s", kind, name)
 		}
 	}
 }

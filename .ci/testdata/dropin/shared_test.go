@@ -9,7 +9,7 @@ import (
 	"github.com/hashicorp/memberlist/lwwmap"
 )
 
-// Two nodes share a map.
+// Two nodes replicate a map, both in the join's state exchange and by broadcast.
 func TestSharedMap(t *testing.T) {
 	startWithMap := func(name string) (*memberlist.Memberlist, *lwwmap.Map[string]) {
 		config := memberlist.DefaultLocalConfig()

@@ -7,7 +7,7 @@ import (
 	"github.com/hashicorp/memberlist/transporttest"
 )
 
-// The suite for transports uses the types of the memberlist module that the program uses.
+// The transport suite works with the types of whichever memberlist module the application uses.
 func TestTransport(t *testing.T) {
 	transporttest.Run(t, func(t *testing.T) (a, b memberlist.Transport) {
 		return open(t), open(t)

@@ -1,7 +1,6 @@
-// Command compat uses github.com/hashicorp/go-metrics/compat together with memberlist, as
-// Nomad, raft and Serf do. It checks that the metrics of the library reach the sink of such a
-// program. It also checks that the package compat exists, since later versions of go-metrics do
-// not have it.
+// Command compat uses github.com/hashicorp/go-metrics/compat together with memberlist, as Nomad,
+// raft and Serf do, and checks that the library's metrics reach the application's sink. Building it
+// also checks that the compat package exists, which it does not in later versions of go-metrics.
 package main
 
 import (
@@ -41,10 +40,10 @@ func run() error {
 	for _, interval := range sink.Data() {
 		for name := range interval.Counters {
 			if name == "program.memberlist.msg.alive" {
-				fmt.Println("the metrics of memberlist arrived")
+				fmt.Println("the sink received memberlist's metrics")
 				return nil
 			}
 		}
 	}
-	return fmt.Errorf("no metrics of memberlist in %v", sink.Data())
+	return fmt.Errorf("no memberlist metrics in %v", sink.Data())
 }
