@@ -31,7 +31,7 @@ import (
 )
 
 // startNode starts a node on an in-memory network, and shuts it down when the test ends.
-func start(t *testing.T, network *memberlist.MockNetwork, endpoint string, config *memberlist.Config) *memberlist.Memberlist {
+func startNode(t *testing.T, network *memberlist.MockNetwork, endpoint string, config *memberlist.Config) *memberlist.Memberlist {
 	t.Helper()
 	config.Transport, config.LogOutput = network.NewTransport(endpoint), io.Discard
 	node, err := memberlist.Create(config)
@@ -43,14 +43,14 @@ func start(t *testing.T, network *memberlist.MockNetwork, endpoint string, confi
 }
 
 // startPair starts a cluster of two nodes and returns one of them.
-func pair(t *testing.T) *memberlist.Memberlist {
+func startPair(t *testing.T) *memberlist.Memberlist {
 	t.Helper()
 	network := new(memberlist.MockNetwork)
 	var nodes []*memberlist.Memberlist
 	for _, name := range []string{"a", "b"} {
 		config := memberlist.DefaultLocalConfig()
 		config.Name = name
-		nodes = append(nodes, start(t, network, name, config))
+		nodes = append(nodes, startNode(t, network, name, config))
 	}
 	if _, err := nodes[1].Join([]string{nodes[0].LocalNode().Address()}); err != nil {
 		t.Fatal(err)
@@ -58,8 +58,8 @@ func pair(t *testing.T) *memberlist.Memberlist {
 	return nodes[1]
 }
 
-func TestPrometheusScrapesANode(t *testing.T) {
-	node, registry := pair(t), client.NewPedanticRegistry()
+func TestPrometheusScrapesNode(t *testing.T) {
+	node, registry := startPair(t), client.NewPedanticRegistry()
 	registry.MustRegister(prometheus.NewCollector(node))
 	problems, err := testutil.GatherAndLint(registry)
 	if err != nil || len(problems) > 0 {
@@ -81,8 +81,8 @@ func TestPrometheusScrapesANode(t *testing.T) {
 	}
 }
 
-func TestOpenTelemetryObservesANode(t *testing.T) {
-	node, reader := pair(t), sdk.NewManualReader()
+func TestOpenTelemetryObservesNode(t *testing.T) {
+	node, reader := startPair(t), sdk.NewManualReader()
 	provider := sdk.NewMeterProvider(sdk.WithReader(reader))
 	if _, err := otel.Register(provider.Meter("memberlist"), node); err != nil {
 		t.Fatal(err)
@@ -105,7 +105,7 @@ func TestOpenTelemetryObservesANode(t *testing.T) {
 // startIsolatedNode returns a node that is partitioned from its peers and has therefore raised its
 // health score. It also returns the registry of the go-metrics sink that the node emits to. It must
 // run in virtual time.
-func doubting(t *testing.T, set func(*metrics.Config), labels ...metrics.Label) (*memberlist.Memberlist, *client.Registry) {
+func startIsolatedNode(t *testing.T, set func(*metrics.Config), labels ...metrics.Label) (*memberlist.Memberlist, *client.Registry) {
 	t.Helper()
 	registry := client.NewRegistry()
 	sink, err := sinks.NewPrometheusSinkFrom(sinks.PrometheusOpts{Registerer: registry})
@@ -124,7 +124,7 @@ func doubting(t *testing.T, set func(*metrics.Config), labels ...metrics.Label) 
 	for _, name := range []string{"a", "b", "c", "d"} {
 		config := memberlist.DefaultLocalConfig()
 		config.Name, config.MetricLabels = name, labels
-		node := start(t, network, name, config)
+		node := startNode(t, network, name, config)
 		if first == nil {
 			first = node
 		} else if _, err := node.Join([]string{first.LocalNode().Address()}); err != nil {
@@ -143,7 +143,7 @@ func doubting(t *testing.T, set func(*metrics.Config), labels ...metrics.Label) 
 // An application that migrates from hashicorp/memberlist already has the go-metrics sink, and may
 // add a collector. If one metric name then has two help texts, the registry rejects all of the
 // application's metrics.
-func TestCollectorsShareARegistryWithTheSinkOfGoMetrics(t *testing.T) {
+func TestCollectorsShareRegistryWithGoMetricsSink(t *testing.T) {
 	for name, set := range map[string]func(*metrics.Config){
 		"plain":         func(*metrics.Config) {},
 		"host":          func(c *metrics.Config) { c.HostName = "h" },
@@ -158,13 +158,13 @@ func TestCollectorsShareARegistryWithTheSinkOfGoMetrics(t *testing.T) {
 				registry.MustRegister(prometheus.NewCollector(node))
 			},
 			"OpenTelemetry": func(t *testing.T, node *memberlist.Memberlist, registry *client.Registry) {
-				observe(t, node, exporter.WithRegisterer(registry), exporter.WithoutScopeInfo())
+				exportThroughOTel(t, node, exporter.WithRegisterer(registry), exporter.WithoutScopeInfo())
 			},
 		} {
 			for _, labels := range [][]metrics.Label{nil, {{Name: "pool", Value: "lan"}}} {
 				t.Run(fmt.Sprint(kind, " ", name, " ", len(labels)), func(t *testing.T) {
 					synctest.Test(t, func(t *testing.T) {
-						node, registry := doubting(t, set, labels...)
+						node, registry := startIsolatedNode(t, set, labels...)
 						register(t, node, registry)
 						if _, err := registry.Gather(); err != nil {
 							t.Error(err)
@@ -177,7 +177,7 @@ func TestCollectorsShareARegistryWithTheSinkOfGoMetrics(t *testing.T) {
 }
 
 // exportThroughOTel exports a node's metrics through OpenTelemetry's Prometheus exporter.
-func observe(t *testing.T, node *memberlist.Memberlist, options ...exporter.Option) {
+func exportThroughOTel(t *testing.T, node *memberlist.Memberlist, options ...exporter.Option) {
 	t.Helper()
 	reader, err := exporter.New(options...)
 	if err != nil {
@@ -189,9 +189,9 @@ func observe(t *testing.T, node *memberlist.Memberlist, options ...exporter.Opti
 }
 
 // The alerts and the dashboard must work with either collector.
-func TestMetricsHaveOneNameInPrometheusAndThroughOpenTelemetry(t *testing.T) {
-	node, registry := pair(t), client.NewRegistry()
-	observe(t, node, exporter.WithRegisterer(registry))
+func TestMetricNamesMatchAcrossCollectors(t *testing.T) {
+	node, registry := startPair(t), client.NewRegistry()
+	exportThroughOTel(t, node, exporter.WithRegisterer(registry))
 	families, err := registry.Gather()
 	if err != nil {
 		t.Fatal(err)
@@ -208,7 +208,7 @@ func TestMetricsHaveOneNameInPrometheusAndThroughOpenTelemetry(t *testing.T) {
 }
 
 // readFile returns the contents of a file.
-func read(t *testing.T, name string) string {
+func readFile(t *testing.T, name string) string {
 	t.Helper()
 	text, err := os.ReadFile(name)
 	if err != nil {
@@ -217,15 +217,15 @@ func read(t *testing.T, name string) string {
 	return string(text)
 }
 
-func TestAlertsAndDashboardNameMetricsThatExist(t *testing.T) {
+func TestAlertsAndDashboardUseExistingMetrics(t *testing.T) {
 	exists := map[string]bool{ // metrics of TLSTransport
 		"memberlist_tls_certificate_expiry_seconds": true, "memberlist_tls_certificate_due_seconds": true,
 	}
-	for _, m := range pair(t).Metrics() {
+	for _, m := range startPair(t).Metrics() {
 		exists[m.Name] = true
 	}
 	for _, file := range []string{"alerts.yml", "alerts_test.yml", "dashboard.json"} {
-		names := regexp.MustCompile(`memberlist_[a-z_]+`).FindAllString(read(t, file), -1)
+		names := regexp.MustCompile(`memberlist_[a-z_]+`).FindAllString(readFile(t, file), -1)
 		if len(names) == 0 {
 			t.Error(file, "does not use any metric")
 		}
@@ -238,8 +238,8 @@ func TestAlertsAndDashboardNameMetricsThatExist(t *testing.T) {
 }
 
 // Each alert has a section in the runbook and links to it.
-func TestGuideExplainsEachAlert(t *testing.T) {
-	guide, rules := read(t, "../docs/operations.md"), read(t, "alerts.yml")
+func TestAlertsLinkToRunbook(t *testing.T) {
+	guide, rules := readFile(t, "../docs/operations.md"), readFile(t, "alerts.yml")
 	for _, alert := range regexp.MustCompile(`- alert: (\w+)`).FindAllStringSubmatch(rules, -1) {
 		if !strings.Contains(guide, "\n### "+alert[1]+"\n") {
 			t.Error("the runbook has no section for", alert[1])
@@ -263,16 +263,16 @@ func promtool(t *testing.T, args ...string) {
 	}
 }
 
-func TestEachAlertFires(t *testing.T) {
-	tests := read(t, "alerts_test.yml")
-	for _, match := range regexp.MustCompile(`- alert: (\w+)`).FindAllStringSubmatch(read(t, "alerts.yml"), -1) {
+func TestAlertsFireOnlyWhenExpected(t *testing.T) {
+	tests := readFile(t, "alerts_test.yml")
+	for _, match := range regexp.MustCompile(`- alert: (\w+)`).FindAllStringSubmatch(readFile(t, "alerts.yml"), -1) {
 		fires := regexp.MustCompile(`alertname: ` + match[1] + `\n\s+exp_alerts:\n\s+- exp_labels`)
 		quiet := regexp.MustCompile(`alertname: ` + match[1] + `, exp_alerts: \[\]`)
 		if !fires.MatchString(tests) || !quiet.MatchString(tests) {
 			t.Errorf("%s needs a test in which it fires and one in which it does not", match[1])
 		}
 	}
-	query := regexp.MustCompile("(?m)^time.*memberlist_key.*$").FindString(read(t, "../docs/security.md"))
+	query := regexp.MustCompile("(?m)^time.*memberlist_key.*$").FindString(readFile(t, "../docs/security.md"))
 	if query == "" || !strings.Contains(tests, "expr: "+query+"\n") {
 		t.Error("missing test for the query in docs/security.md:", query)
 	}
@@ -281,13 +281,13 @@ func TestEachAlertFires(t *testing.T) {
 
 // scrapedSeries holds the value of each series at each step, in the notation of promtool's rule
 // tests.
-type scraped map[string][]string
+type scrapedSeries map[string][]string
 
 // scrape records a node's metrics for the given step.
-func (s scraped) scrape(node *memberlist.Memberlist, instance string, step int, began time.Time) {
+func (s scrapedSeries) scrape(node *memberlist.Memberlist, instance string, step int, startedAt time.Time) {
 	for _, m := range node.Metrics() {
 		if m.Kind == "gauge" && m.Unit == "seconds" && m.Value > 0 {
-			m.Value -= float64(began.Unix()) // time in rule tests starts at the Unix epoch
+			m.Value -= float64(startedAt.Unix()) // time in rule tests starts at the Unix epoch
 		}
 		series := fmt.Sprintf("%s{job=\"web\",instance=%q", m.Name, instance)
 		for i := 0; i+1 < len(m.Labels); i += 2 {
@@ -302,13 +302,13 @@ func (s scraped) scrape(node *memberlist.Memberlist, instance string, step int, 
 }
 
 // No alert fires while real nodes are replaced one at a time, as in a Kubernetes rolling update.
-func TestRollingUpdateIsSilent(t *testing.T) {
+func TestAlertsDoNotFireDuringRollingUpdate(t *testing.T) {
 	// Each node is scraped once a minute, and a node is replaced every 40 s.
-	const nodes, step, period, pause = 24, 5 * time.Second, 12, 8
-	all := make(scraped)
+	const nodes, step, stepsPerScrape, stepsPerReplacement = 24, 5 * time.Second, 12, 8
+	all := make(scrapedSeries)
 	steps := 0
 	synctest.Test(t, func(t *testing.T) {
-		began, network := time.Now(), new(memberlist.MockNetwork)
+		startedAt, network := time.Now(), new(memberlist.MockNetwork)
 		running := make([]*memberlist.Memberlist, nodes)
 		replace := func(i int) {
 			config := memberlist.DefaultLANConfig()
@@ -317,33 +317,33 @@ func TestRollingUpdateIsSilent(t *testing.T) {
 				_ = running[i].Leave(5 * time.Second)
 			}
 			_ = running[i].Shutdown()
-			running[i] = start(t, network, fmt.Sprint("new ", i), config)
+			running[i] = startNode(t, network, fmt.Sprint("new ", i), config)
 		}
 		for i := range nodes {
 			config := memberlist.DefaultLANConfig()
 			config.Name = fmt.Sprint("web-", i)
-			running[i] = start(t, network, config.Name, config)
+			running[i] = startNode(t, network, config.Name, config)
 			if _, err := running[i].Join([]string{running[0].LocalNode().Address()}); err != nil {
 				t.Fatal(err)
 			}
 		}
-		for ; steps < 60+nodes*pause+120; steps++ {
-			if i := (steps - 60) / pause; steps >= 60 && steps%pause == 60%pause && i < nodes {
+		for ; steps < 60+nodes*stepsPerReplacement+120; steps++ {
+			if i := (steps - 60) / stepsPerReplacement; steps >= 60 && steps%stepsPerReplacement == 60%stepsPerReplacement && i < nodes {
 				replace(i)
 			}
 			for i, node := range running {
-				if steps%period == i%period {
-					all.scrape(node, node.LocalNode().Address(), steps, began)
+				if steps%stepsPerScrape == i%stepsPerScrape {
+					all.scrape(node, node.LocalNode().Address(), steps, startedAt)
 				}
 			}
 			time.Sleep(step)
 		}
 	})
-	checkSilence(t, all, step, steps)
+	checkNoAlertFires(t, all, step, steps)
 }
 
 // checkNoAlertFires evaluates every alert against the series, once per minute.
-func checkSilence(t *testing.T, all scraped, step time.Duration, steps int) {
+func checkNoAlertFires(t *testing.T, all scrapedSeries, step time.Duration, steps int) {
 	t.Helper()
 	rules, err := filepath.Abs("alerts.yml")
 	if err != nil {
@@ -354,7 +354,7 @@ func checkSilence(t *testing.T, all scraped, step time.Duration, steps int) {
 		tests += fmt.Sprintf("      - {series: '%s', values: '%s'}\n", series, strings.Join(values, " "))
 	}
 	tests += "    alert_rule_test:\n"
-	for _, alert := range regexp.MustCompile(`- alert: (\w+)`).FindAllStringSubmatch(read(t, "alerts.yml"), -1) {
+	for _, alert := range regexp.MustCompile(`- alert: (\w+)`).FindAllStringSubmatch(readFile(t, "alerts.yml"), -1) {
 		for at := time.Minute; at < time.Duration(steps)*step; at += time.Minute {
 			tests += fmt.Sprintf("      - {eval_time: %v, alertname: %s, exp_alerts: []}\n", at, alert[1])
 		}
@@ -387,7 +387,7 @@ func TestDashboardIsValid(t *testing.T) {
 		Title, UID string
 		Panels     []panel
 	}
-	if err := json.Unmarshal([]byte(read(t, "dashboard.json")), &dashboard); err != nil {
+	if err := json.Unmarshal([]byte(readFile(t, "dashboard.json")), &dashboard); err != nil {
 		t.Fatal(err)
 	}
 	// This selector also matches series that lack some of the labels.

@@ -33,17 +33,17 @@ type Source interface {
 // memberlist.packets_sent_bytes with the unit By.
 func Register(meter metric.Meter, source Source, attributes ...attribute.KeyValue) (metric.Registration, error) {
 	o := &observer{source: source, attributes: attributes, instruments: make(map[string]metric.Float64Observable)}
-	var failed error
+	var err error
 	source.EachMetric(func(name, help, kind, unit string, _ float64, _ []string) {
-		if o.instruments[name] != nil || failed != nil {
+		if o.instruments[name] != nil || err != nil {
 			return
 		}
-		if o.instruments[name], failed = instrument(meter, name, help, kind, unit); failed != nil {
-			failed = fmt.Errorf("metric %s: %w", name, failed)
+		if o.instruments[name], err = newInstrument(meter, name, help, kind, unit); err != nil {
+			err = fmt.Errorf("metric %s: %w", name, err)
 		}
 	})
-	if failed != nil {
-		return nil, failed
+	if err != nil {
+		return nil, err
 	}
 	all := make([]metric.Observable, 0, len(o.instruments))
 	for _, i := range o.instruments {
@@ -69,7 +69,7 @@ func (o *observer) observe(_ context.Context, out metric.Observer) error {
 		for j := 0; j+1 < len(labels); j += 2 {
 			attributes = append(attributes, attribute.String(labels[j], labels[j+1]))
 		}
-		if strings.HasPrefix(name, score) {
+		if strings.HasPrefix(name, healthScoreMetric) {
 			attributes = append(attributes, attribute.String("about", "self"))
 		}
 		out.ObserveFloat64(i, value, metric.WithAttributes(attributes...))
@@ -82,11 +82,11 @@ func (o *observer) observe(_ context.Context, out metric.Observer) error {
 // registry with that sink, the registry accepts both only if their labels differ and their help
 // texts are equal, and the sink uses the name as the help text. The maximum score gets the extra
 // attribute too, because alerts compare the two.
-const score = "memberlist_health_score"
+const healthScoreMetric = "memberlist_health_score"
 
 // newInstrument creates the observable counter or gauge for a metric.
-func instrument(meter metric.Meter, name, help, kind, unit string) (metric.Float64Observable, error) {
-	if name == score {
+func newInstrument(meter metric.Meter, name, help, kind, unit string) (metric.Float64Observable, error) {
+	if name == healthScoreMetric {
 		help = name
 	}
 	name = strings.Replace(strings.TrimSuffix(name, "_total"), "_", ".", 1)

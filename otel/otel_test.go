@@ -14,9 +14,9 @@ import (
 )
 
 // fixedSource reports fixed values. Setting later adds a metric that did not exist before.
-type fixed struct{ later bool }
+type fixedSource struct{ later bool }
 
-func (f *fixed) EachMetric(yield func(name, help, kind, unit string, value float64, labels []string)) {
+func (f *fixedSource) EachMetric(yield func(name, help, kind, unit string, value float64, labels []string)) {
 	yield("memberlist_packets_sent_bytes_total", "Bytes sent.", "counter", "bytes", 7, []string{"zone", "a"})
 	yield("memberlist_members", "Nodes by state.", "gauge", "", 2, []string{"state", "alive"})
 	yield("memberlist_members", "Nodes by state.", "gauge", "", 1, []string{"state", "dead"})
@@ -41,8 +41,8 @@ func collect(t *testing.T, reader *sdk.ManualReader) map[string]metricdata.Metri
 	return byName
 }
 
-func TestValuesAreObserved(t *testing.T) {
-	reader, source := sdk.NewManualReader(), new(fixed)
+func TestRegisterObservesValues(t *testing.T) {
+	reader, source := sdk.NewManualReader(), new(fixedSource)
 	provider := sdk.NewMeterProvider(sdk.WithReader(reader))
 	registration, err := Register(provider.Meter("memberlist"), source, attribute.String("pool", "p"))
 	if err != nil {
@@ -80,16 +80,16 @@ func TestValuesAreObserved(t *testing.T) {
 }
 
 // failingMeter fails to create gauges.
-type refusing struct{ noop.Meter }
+type failingMeter struct{ noop.Meter }
 
-var errRefused = errors.New("cannot create a gauge")
+var errNoGauge = errors.New("cannot create a gauge")
 
-func (refusing) Float64ObservableGauge(string, ...metric.Float64ObservableGaugeOption) (metric.Float64ObservableGauge, error) {
-	return nil, errRefused
+func (failingMeter) Float64ObservableGauge(string, ...metric.Float64ObservableGaugeOption) (metric.Float64ObservableGauge, error) {
+	return nil, errNoGauge
 }
 
-func TestMeterThatRefusesIsAnError(t *testing.T) {
-	if _, err := Register(refusing{}, new(fixed)); !errors.Is(err, errRefused) {
+func TestRegisterReturnsMeterError(t *testing.T) {
+	if _, err := Register(failingMeter{}, new(fixedSource)); !errors.Is(err, errNoGauge) {
 		t.Error(err)
 	}
 }

@@ -32,10 +32,10 @@ type Source interface {
 // Collector is a prometheus.Collector that reads a Source on every scrape. It is safe for
 // concurrent use.
 type Collector struct {
-	source    Source
-	once      sync.Once
-	constant  prometheus.Labels
-	described []*prometheus.Desc
+	source      Source
+	once        sync.Once
+	constLabels prometheus.Labels
+	descs       []*prometheus.Desc
 }
 
 var _ prometheus.Collector = (*Collector)(nil)
@@ -47,7 +47,7 @@ func NewCollector(source Source) *Collector { return &Collector{source: source} 
 // source had when it was first read, because a registry identifies a collector by its descriptors.
 func (c *Collector) Describe(descriptions chan<- *prometheus.Desc) {
 	c.once.Do(c.prepare)
-	for _, d := range c.described {
+	for _, d := range c.descs {
 		descriptions <- d
 	}
 }
@@ -61,24 +61,24 @@ func (c *Collector) prepare() {
 		labels     []string
 	}
 	var metrics []metric
-	have := make(map[[2]string]int) // number of metrics with each label name and value
+	labelCounts := make(map[[2]string]int) // number of metrics with each label name and value
 	c.source.EachMetric(func(name, help, _, _ string, _ float64, labels []string) {
 		metrics = append(metrics, metric{name, help, labels})
 		for i := 0; i+1 < len(labels); i += 2 {
-			have[[2]string(labels[i:])]++
+			labelCounts[[2]string(labels[i:])]++
 		}
 	})
-	c.constant = make(prometheus.Labels)
-	for label, n := range have {
+	c.constLabels = make(prometheus.Labels)
+	for label, n := range labelCounts {
 		if n == len(metrics) && utf8.ValidString(label[1]) {
-			c.constant[label[0]] = label[1]
+			c.constLabels[label[0]] = label[1]
 		}
 	}
 	last := ""
 	for _, m := range metrics {
 		if m.name != last {
 			d, _ := c.describe(m.name, m.help, m.labels)
-			c.described = append(c.described, d)
+			c.descs = append(c.descs, d)
 		}
 		last = m.name
 	}
@@ -89,7 +89,7 @@ func (c *Collector) describe(name, help string, labels []string) (*prometheus.De
 	var names, values []string
 	constant := make(prometheus.Labels)
 	for i := 0; i+1 < len(labels); i += 2 {
-		if value, ok := c.constant[labels[i]]; ok && value == labels[i+1] {
+		if value, ok := c.constLabels[labels[i]]; ok && value == labels[i+1] {
 			constant[labels[i]] = value
 		} else {
 			names, values = append(names, labels[i]), append(values, labels[i+1])
@@ -113,12 +113,12 @@ func (c *Collector) describe(name, help string, labels []string) (*prometheus.De
 func (c *Collector) Collect(values chan<- prometheus.Metric) {
 	c.once.Do(c.prepare)
 	c.source.EachMetric(func(name, help, kind, _ string, value float64, labels []string) {
-		description, texts := c.describe(name, help, labels)
+		description, labelValues := c.describe(name, help, labels)
 		valueType := prometheus.GaugeValue
 		if kind == "counter" {
 			valueType = prometheus.CounterValue
 		}
-		metric, err := prometheus.NewConstMetric(description, valueType, value, texts...)
+		metric, err := prometheus.NewConstMetric(description, valueType, value, labelValues...)
 		if err != nil {
 			metric = prometheus.NewInvalidMetric(description, err)
 		}

@@ -9,9 +9,9 @@ import (
 )
 
 // fixedSource reports fixed values. If bad is set, it adds a metric with an invalid label.
-type fixed struct{ bad bool }
+type fixedSource struct{ bad bool }
 
-func (f fixed) EachMetric(yield func(name, help, kind, unit string, value float64, labels []string)) {
+func (f fixedSource) EachMetric(yield func(name, help, kind, unit string, value float64, labels []string)) {
 	yield("memberlist_packets_sent_total", "Packets sent.", "counter", "", 7, []string{"zone", "a"})
 	yield("memberlist_members", "Nodes by state.", "gauge", "", 2, []string{"state", "alive", "zone", "a"})
 	yield("memberlist_members", "Nodes by state.", "gauge", "", 1, []string{"state", "dead", "zone", "a"})
@@ -20,7 +20,7 @@ func (f fixed) EachMetric(yield func(name, help, kind, unit string, value float6
 	}
 }
 
-func TestValuesAreCollected(t *testing.T) {
+func TestCollectorExportsValues(t *testing.T) {
 	const want = `
 # HELP memberlist_members Nodes by state.
 # TYPE memberlist_members gauge
@@ -31,16 +31,16 @@ memberlist_members{state="dead",zone="a"} 1
 memberlist_packets_sent_total{zone="a"} 7
 `
 	registry := prometheus.NewPedanticRegistry()
-	registry.MustRegister(NewCollector(fixed{}))
+	registry.MustRegister(NewCollector(fixedSource{}))
 	if err := testutil.GatherAndCompare(registry, strings.NewReader(want)); err != nil {
 		t.Error(err)
 	}
 }
 
-func TestNodesOfOneProgramAreToldApartByLabels(t *testing.T) {
+func TestCollectorsAreDistinguishedByRegistererLabels(t *testing.T) {
 	registry := prometheus.NewPedanticRegistry()
 	for _, pool := range []string{"a", "b"} {
-		prometheus.WrapRegistererWith(prometheus.Labels{"pool": pool}, registry).MustRegister(NewCollector(fixed{}))
+		prometheus.WrapRegistererWith(prometheus.Labels{"pool": pool}, registry).MustRegister(NewCollector(fixedSource{}))
 	}
 	if n, err := testutil.GatherAndCount(registry, "memberlist_members"); n != 4 || err != nil {
 		t.Error(n, err)
@@ -48,16 +48,16 @@ func TestNodesOfOneProgramAreToldApartByLabels(t *testing.T) {
 }
 
 // labeledSource stands for a node whose Config.MetricLabels name its pool.
-type labelled string
+type labeledSource string
 
-func (l labelled) EachMetric(yield func(name, help, kind, unit string, value float64, labels []string)) {
+func (l labeledSource) EachMetric(yield func(name, help, kind, unit string, value float64, labels []string)) {
 	yield("memberlist_up", "Up.", "gauge", "", 1, []string{"pool", string(l)})
 	yield("memberlist_members", "Nodes by state.", "gauge", "", 2, []string{"pool", string(l), "state", "alive"})
 }
 
-func TestNodesOfOneProgramAreToldApartByTheirOwnLabels(t *testing.T) {
+func TestCollectorsAreDistinguishedByMetricLabels(t *testing.T) {
 	registry := prometheus.NewPedanticRegistry()
-	registry.MustRegister(NewCollector(labelled("lan")), NewCollector(labelled("wan")))
+	registry.MustRegister(NewCollector(labeledSource("lan")), NewCollector(labeledSource("wan")))
 	const want = `
 # HELP memberlist_members Nodes by state.
 # TYPE memberlist_members gauge
@@ -67,24 +67,24 @@ memberlist_members{pool="wan",state="alive"} 2
 	if err := testutil.GatherAndCompare(registry, strings.NewReader(want), "memberlist_members"); err != nil {
 		t.Error(err)
 	}
-	if err := registry.Register(NewCollector(labelled("wan"))); err == nil {
+	if err := registry.Register(NewCollector(labeledSource("wan"))); err == nil {
 		t.Error("a second node with the same labels was registered")
 	}
 }
 
 // An invalid label on every metric makes the scrape fail, but not the registration, which would
 // keep the application from starting.
-func TestLabelOfAllMetricsCanBeInvalid(t *testing.T) {
+func TestInvalidSharedLabelFailsScrape(t *testing.T) {
 	registry := prometheus.NewPedanticRegistry()
-	registry.MustRegister(NewCollector(labelled("\xff")))
+	registry.MustRegister(NewCollector(labeledSource("\xff")))
 	if _, err := registry.Gather(); err == nil {
 		t.Error("Gather succeeded despite an invalid label")
 	}
 }
 
-func TestMetricThatPrometheusCannotHaveIsAnError(t *testing.T) {
+func TestInvalidMetricFailsScrape(t *testing.T) {
 	registry := prometheus.NewPedanticRegistry()
-	if err := registry.Register(NewCollector(fixed{bad: true})); err != nil {
+	if err := registry.Register(NewCollector(fixedSource{bad: true})); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := registry.Gather(); err == nil || !strings.Contains(err.Error(), "UTF-8") {
@@ -93,9 +93,9 @@ func TestMetricThatPrometheusCannotHaveIsAnError(t *testing.T) {
 }
 
 // growingSource gains a metric after the first call of EachMetric.
-type growing struct{ calls int }
+type growingSource struct{ calls int }
 
-func (g *growing) EachMetric(yield func(name, help, kind, unit string, value float64, labels []string)) {
+func (g *growingSource) EachMetric(yield func(name, help, kind, unit string, value float64, labels []string)) {
 	g.calls++
 	yield("memberlist_up", "Up.", "gauge", "", 1, nil)
 	if g.calls > 1 {
@@ -105,8 +105,8 @@ func (g *growing) EachMetric(yield func(name, help, kind, unit string, value flo
 
 // A registry identifies a collector by its descriptors, so they must not change when the source
 // gains a metric.
-func TestCollectorCanBeReplaced(t *testing.T) {
-	registry, collector := prometheus.NewRegistry(), NewCollector(new(growing))
+func TestCollectorUnregistersAfterSourceGainsMetric(t *testing.T) {
+	registry, collector := prometheus.NewRegistry(), NewCollector(new(growingSource))
 	registry.MustRegister(collector)
 	if _, err := registry.Gather(); err != nil {
 		t.Fatal(err)

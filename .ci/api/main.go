@@ -26,7 +26,7 @@ import (
 var modules = [][]string{{"..", ".", "./lwwmap", "./transporttest"}, {"../prometheus", "."}, {"../otel", "."}}
 
 // commands lists the executables and subcommands whose flags are checked.
-var programs = []string{
+var commands = []string{
 	"cmd/memberlist peek", "cmd/memberlist diff", "cmd/memberlist watch", "cmd/memberlist ping",
 	"cmd/memberlist doctor", "cmd/memberlist forget", "cmd/memberlist keygen", "cmd/memberlist agent",
 	"cmd/memberlist why", "cmd/memberlist version", "cmd/memberlist completion",
@@ -35,21 +35,21 @@ var programs = []string{
 
 func main() {
 	log.SetFlags(0)
-	var now []string
+	var current []string
 	for _, m := range modules {
-		packages, err := load(m[0], m[1:])
+		packages, err := loadPackages(m[0], m[1:])
 		if err != nil {
 			log.Fatal(err)
 		}
 		for _, p := range packages {
-			now = append(now, exported(p)...)
+			current = append(current, listExports(p)...)
 		}
 	}
-	for _, p := range programs {
-		now = append(now, flags(p)...)
+	for _, p := range commands {
+		current = append(current, listFlags(p)...)
 	}
 	if len(os.Args) == 1 {
-		fmt.Println(strings.Join(now, "\n"))
+		fmt.Println(strings.Join(current, "\n"))
 		return
 	}
 	missing := 0
@@ -59,7 +59,7 @@ func main() {
 			log.Fatal(err)
 		}
 		for line := range strings.Lines(string(text)) {
-			if line = strings.TrimSpace(line); !slices.Contains(now, line) {
+			if line = strings.TrimSpace(line); !slices.Contains(current, line) {
 				fmt.Printf("%s: removed or changed: %s\n", list, line)
 				missing++
 			}
@@ -68,15 +68,15 @@ func main() {
 	if missing > 0 {
 		log.Fatalf("%d released names or flags were removed or changed, which breaks the applications and scripts that use them", missing)
 	}
-	fmt.Printf("the current API (%d lines) includes everything that was released\n", len(now))
+	fmt.Printf("the current API (%d lines) includes everything that was released\n", len(current))
 }
 
 // listFlags returns the flags in a command's help text, appending VALUE to each flag that takes
 // one.
-func flags(program string) (lines []string) {
-	help, err := exec.Command("go", append([]string{"-C", "..", "run"}, strings.Fields("./"+program+" -help")...)...).CombinedOutput()
+func listFlags(command string) (lines []string) {
+	help, err := exec.Command("go", append([]string{"-C", "..", "run"}, strings.Fields("./"+command+" -help")...)...).CombinedOutput()
 	if err != nil {
-		log.Fatalf("%s: %v\n%s", program, err, help)
+		log.Fatalf("%s: %v\n%s", command, err, help)
 	}
 	for line := range strings.Lines(string(help)) {
 		if !strings.HasPrefix(line, "  -") {
@@ -88,13 +88,13 @@ func flags(program string) (lines []string) {
 		if takesValue {
 			name += " VALUE"
 		}
-		lines = append(lines, program+" "+name)
+		lines = append(lines, command+" "+name)
 	}
 	return lines
 }
 
 // loadPackages compiles the matching packages of the module in dir and loads their export data.
-func load(dir string, patterns []string) ([]*types.Package, error) {
+func loadPackages(dir string, patterns []string) ([]*types.Package, error) {
 	list := exec.Command("go", append([]string{"list", "-export", "-deps", "-json=ImportPath,Export,DepOnly"}, patterns...)...)
 	list.Dir, list.Stderr = dir, os.Stderr
 	out, err := list.Output()
@@ -130,7 +130,7 @@ func load(dir string, patterns []string) ([]*types.Package, error) {
 
 // listExports returns a line for each of a package's exported names, fields and methods, including
 // promoted methods.
-func exported(p *types.Package) (lines []string) {
+func listExports(p *types.Package) (lines []string) {
 	add := func(format string, args ...any) {
 		lines = append(lines, p.Name()+": "+fmt.Sprintf(format, args...))
 	}
@@ -141,38 +141,38 @@ func exported(p *types.Package) (lines []string) {
 		}
 		switch o := object.(type) {
 		case *types.Const:
-			add("const %s %s = %s", name, text(p, o.Type()), o.Val().ExactString())
+			add("const %s %s = %s", name, formatType(p, o.Type()), o.Val().ExactString())
 		case *types.Var:
-			add("var %s %s", name, text(p, o.Type()))
+			add("var %s %s", name, formatType(p, o.Type()))
 		case *types.Func:
-			add("func %s%s%s", name, parameters(p, o.Signature().TypeParams()), text(p, o.Type())[len("func"):])
+			add("func %s%s%s", name, formatTypeParams(p, o.Signature().TypeParams()), formatType(p, o.Type())[len("func"):])
 		case *types.TypeName:
 			named, ok := o.Type().(*types.Named)
 			if !ok || o.IsAlias() {
-				add("type %s = %s", name, text(p, o.Type()))
+				add("type %s = %s", name, formatType(p, o.Type()))
 				continue
 			}
-			add("type %s%s %s", name, parameters(p, named.TypeParams()), kind(p, named.Underlying()))
+			add("type %s%s %s", name, formatTypeParams(p, named.TypeParams()), formatUnderlying(p, named.Underlying()))
 			if s, ok := named.Underlying().(*types.Struct); ok {
 				for f := range s.Fields() {
 					if f.Exported() {
-						add("field %s.%s %s", name, f.Name(), text(p, f.Type()))
+						add("field %s.%s %s", name, f.Name(), formatType(p, f.Type()))
 					}
 				}
 			}
 			if types.IsInterface(named) {
 				continue
 			}
-			ofValue := types.NewMethodSet(named)
+			valueMethods := types.NewMethodSet(named)
 			for m := range types.NewMethodSet(types.NewPointer(named)).Methods() {
 				if !m.Obj().Exported() {
 					continue
 				}
 				receiver := "*" + name
-				if ofValue.Lookup(p, m.Obj().Name()) != nil {
+				if valueMethods.Lookup(p, m.Obj().Name()) != nil {
 					receiver = name
 				}
-				add("method (%s) %s%s", receiver, m.Obj().Name(), text(p, m.Type())[len("func"):])
+				add("method (%s) %s%s", receiver, m.Obj().Name(), formatType(p, m.Type())[len("func"):])
 			}
 		}
 	}
@@ -181,7 +181,7 @@ func exported(p *types.Package) (lines []string) {
 
 // formatUnderlying describes an underlying type, omitting the details that callers cannot depend
 // on.
-func kind(p *types.Package, t types.Type) string {
+func formatUnderlying(p *types.Package, t types.Type) string {
 	switch t := t.(type) {
 	case *types.Struct:
 		for f := range t.Fields() {
@@ -195,17 +195,17 @@ func kind(p *types.Package, t types.Type) string {
 		return "struct"
 	case *types.Interface:
 		if t.IsMethodSet() { // flatten embedded interfaces
-			return text(p, types.NewInterfaceType(slices.Collect(t.Methods()), nil).Complete())
+			return formatType(p, types.NewInterfaceType(slices.Collect(t.Methods()), nil).Complete())
 		}
 	}
-	return text(p, t)
+	return formatType(p, t)
 }
 
 // formatTypeParams formats a list of type parameters with their constraints.
-func parameters(p *types.Package, list *types.TypeParamList) string {
+func formatTypeParams(p *types.Package, list *types.TypeParamList) string {
 	var all []string
 	for t := range list.TypeParams() {
-		all = append(all, t.Obj().Name()+" "+text(p, t.Constraint()))
+		all = append(all, t.Obj().Name()+" "+formatType(p, t.Constraint()))
 	}
 	if all == nil {
 		return ""
@@ -216,7 +216,7 @@ func parameters(p *types.Package, list *types.TypeParamList) string {
 // formatType formats a type as it would be written in package p, but without parameter and result
 // names, which are free to change. In package paths, "_" replaces the characters that an identifier
 // cannot contain.
-func text(p *types.Package, t types.Type) string {
+func formatType(p *types.Package, t types.Type) string {
 	switch s := t.(type) {
 	case *types.Basic: // for example "untyped int"
 		return s.String()

@@ -18,9 +18,9 @@ import (
 )
 
 func main() {
-	positions, failed := token.NewFileSet(), false
+	fset, failed := token.NewFileSet(), false
 	config := types.Config{
-		Importer: importer.ForCompiler(positions, "source", nil),
+		Importer: importer.ForCompiler(fset, "source", nil),
 		Sizes:    types.SizesFor("gc", build.Default.GOARCH),
 		Error: func(err error) {
 			fmt.Fprintln(os.Stderr, err)
@@ -35,13 +35,13 @@ func main() {
 		for _, names := range [][]string{p.GoFiles, slices.Concat(p.GoFiles, p.TestGoFiles), p.XTestGoFiles} {
 			var files []*ast.File
 			for _, name := range names {
-				file, err := parser.ParseFile(positions, filepath.Join(dir, name), nil, parser.SkipObjectResolution)
+				file, err := parser.ParseFile(fset, filepath.Join(dir, name), nil, parser.SkipObjectResolution)
 				if err != nil {
 					log.Fatal(err)
 				}
 				files = append(files, file)
 			}
-			_, _ = config.Check(dir, positions, files, nil) // config.Error receives every error
+			_, _ = config.Check(dir, fset, files, nil) // config.Error receives every error
 		}
 	}
 	if failed {

@@ -10,7 +10,7 @@ import (
 )
 
 // Two nodes replicate a map, both in the join's state exchange and by broadcast.
-func TestSharedMap(t *testing.T) {
+func TestMapReplicates(t *testing.T) {
 	startWithMap := func(name string) (*memberlist.Memberlist, *lwwmap.Map[string]) {
 		config := memberlist.DefaultLocalConfig()
 		config.Name, config.BindAddr, config.BindPort, config.LogOutput = name, "127.0.0.1", 0, io.Discard
@@ -25,21 +25,21 @@ func TestSharedMap(t *testing.T) {
 		t.Cleanup(func() { _ = list.Shutdown() })
 		return list, m
 	}
-	first, here := startWithMap("first")
-	second, there := startWithMap("second")
-	if err := here.Set("early", "1"); err != nil {
+	first, firstMap := startWithMap("first")
+	second, secondMap := startWithMap("second")
+	if err := firstMap.Set("early", "1"); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := second.Join([]string{first.LocalNode().Address()}); err != nil {
 		t.Fatal(err)
 	}
-	if value, _ := there.Get("early"); value != "1" {
+	if value, _ := secondMap.Get("early"); value != "1" {
 		t.Fatalf("early is %q after the join", value)
 	}
-	if err := here.Set("late", "2"); err != nil {
+	if err := firstMap.Set("late", "2"); err != nil {
 		t.Fatal(err)
 	}
-	for deadline := time.Now().Add(20 * time.Second); there.Len() != 2; time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(20 * time.Second); secondMap.Len() != 2; time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatal("the change did not arrive")
 		}
