@@ -2,7 +2,6 @@ package memberlist
 
 import (
 	"bytes"
-	"errors"
 	"fmt"
 	"net"
 	"net/http/httptest"
@@ -119,45 +118,6 @@ func TestNewestBroadcastOfAKeyReplacesTheOlderOnes(t *testing.T) {
 		}
 		queued := bytes.Join(s.GetBroadcasts(0, 1000), []byte(" "))
 		require.ElementsMatch(t, strings.Fields("2 3 4 5"), strings.Fields(string(queued)))
-	})
-}
-
-// What a program says while it receives is newer than what it receives.
-func TestReceivedMessageDoesNotReplaceABroadcastOfMeanwhile(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		b := new(Broadcaster)
-		b.Receive = func(msg []byte) (string, bool) {
-			switch string(msg) {
-			case "older":
-				require.NoError(t, b.Broadcast("k", []byte("newer")))
-			case "slow":
-				require.NoError(t, b.Broadcast("k", []byte("sent meanwhile")))
-				for b.GetBroadcasts(0, 1000) != nil {
-				}
-			}
-			return "k", true
-		}
-		newMesh(t).node("n1", still, func(cfg *Config) { cfg.Delegate = b })
-		b.NotifyMsg([]byte("slow"))
-		require.Empty(t, b.GetBroadcasts(0, 1000))
-		b.NotifyMsg([]byte("older"))
-		require.Equal(t, [][]byte{[]byte("newer")}, b.GetBroadcasts(0, 1000))
-		b.NotifyMsg([]byte("newest"))
-		require.Equal(t, [][]byte{[]byte("newest")}, b.GetBroadcasts(0, 1000))
-	})
-}
-
-// The memory of a packet is used again; what Receive gets is not.
-func TestReceivedMessageBelongsToTheProgram(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		var kept []byte
-		b := &Broadcaster{Receive: func(msg []byte) (string, bool) { kept = msg; return "k", true }}
-		newMesh(t).node("n1", still, func(cfg *Config) { cfg.Delegate = b })
-		packet := []byte("text")
-		b.NotifyMsg(packet)
-		clear(packet)
-		require.Equal(t, "text", string(kept))
-		require.Equal(t, [][]byte{[]byte("text")}, b.GetBroadcasts(0, 1000))
 	})
 }
 
@@ -330,34 +290,6 @@ type attached struct {
 }
 
 func (a *attached) AttachMemberlist(m *Memberlist) error { return a.told(m) }
-
-func TestDelegateIsToldItsNodeBeforeAnythingElse(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		var calls []string
-		var told *Memberlist
-		a := &attached{told: func(m *Memberlist) error {
-			told, calls = m, append(calls, "attach")
-			return nil
-		}}
-		a.meta = func() []byte { calls = append(calls, "meta"); return nil }
-		m := newMesh(t).node("n1", still, func(cfg *Config) { cfg.Delegate = a })
-		require.Same(t, m, told)
-		require.Equal(t, []string{"attach", "meta"}, calls)
-	})
-}
-
-func TestDelegateCanObjectToItsNode(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		objection := errors.New("not this one")
-		cfg := c.config("n1")
-		cfg.Delegate = &attached{told: func(*Memberlist) error { return objection }}
-		_, err := Create(cfg)
-		require.ErrorIs(t, err, objection)
-		cfg.Delegate = nil
-		c.start(cfg) // the transport is free
-	})
-}
 
 // Methods may be called from any callback, AttachMemberlist too.
 func TestMethodsCanBeCalledWhileTheDelegateIsAttached(t *testing.T) {

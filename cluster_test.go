@@ -3,12 +3,10 @@ package memberlist
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"net"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -18,30 +16,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 )
-
-func TestFiveNodesFindEachOtherAndTheDead(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		events := new(trace)
-		c.node("n1", func(cfg *Config) { cfg.Events = events })
-		for i := 2; i <= 5; i++ {
-			joinNode(t, c.node("n"+strconv.Itoa(i)), c.nodes[0])
-		}
-		within(t, 5*time.Second, "all know all", func() bool {
-			return !slices.ContainsFunc(c.nodes, func(m *Memberlist) bool { return m.NumMembers() != 5 })
-		})
-		require.ElementsMatch(t, []string{"join n1", "join n2", "join n3", "join n4", "join n5"}, events.take())
-
-		require.NoError(t, c.nodes[4].Shutdown())
-		within(t, 30*time.Second, "the dead node is found", func() bool {
-			return !slices.ContainsFunc(c.nodes[:4], func(m *Memberlist) bool { return !holdsFor(m, "n5", StateDead) })
-		})
-		require.Equal(t, []string{"leave n5"}, events.take())
-		for _, m := range c.nodes[:4] {
-			require.Equal(t, []string{"n1", "n2", "n3", "n4"}, memberNames(m))
-		}
-	})
-}
 
 func TestMembersAreAliveOrSuspectInAFreshSlice(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
@@ -93,19 +67,6 @@ func TestNotifyLeaveTellsDeadFromLeft(t *testing.T) {
 			require.True(t, eventSeq, event)
 			require.Equal(t, want, state, event)
 		}
-	})
-}
-
-func TestQueriesTellTheOwnNode(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m := c.node("n1", func(cfg *Config) { cfg.ProtocolVersion = 3 })
-		require.EqualValues(t, 3, m.ProtocolVersion())
-		require.Zero(t, m.GetHealthScore())
-		n := m.LocalNode()
-		require.Equal(t, "n1", n.Name)
-		require.Equal(t, []uint8{1, 5, 3}, []uint8{n.PMin, n.PMax, n.PCur})
-		require.Same(t, n, m.Members()[0])
 	})
 }
 
@@ -624,103 +585,10 @@ func (d *deliveringTransport) Shutdown() error {
 	return d.Transport.Shutdown()
 }
 
-// A callback that hung during Shutdown may return later, and no other one begins then, so that a
-// program can release what its callbacks use.
-func TestNoCallbackBeginsAfterShutdown(t *testing.T) {
-	for name, join := range map[string]func(m, other *Memberlist) error{
-		"of the one who joins": func(m, other *Memberlist) error { _, err := m.Join([]string{other.LocalNode().Address()}); return err },
-		"of the one joined":    func(m, other *Memberlist) error { _, err := other.Join([]string{m.LocalNode().Address()}); return err },
-	} {
-		for _, hanging := range []string{"NotifyMerge", "NotifyAlive", "LocalState", "NotifyChange", "NotifyMsg", "GetBroadcasts"} {
-			t.Run(hanging+" "+name, func(t *testing.T) {
-				inBubble(t, func(t *testing.T) {
-					c := newMesh(t)
-					h := &hangingCallback{name: hanging, entered: make(chan struct{}), leave: make(chan struct{})}
-					m := c.node("n1", h.configure)
-					other := c.node("n2", func(cfg *Config) {
-						cfg.Delegate = &hooks{local: func(bool) []byte { return []byte("state") }}
-					})
-					h.armed.Store(true)
-					go func() { _ = join(m, other); _ = other.SendReliable(m.LocalNode(), []byte("x")) }()
-					<-h.entered
-					require.NoError(t, m.Shutdown())
-					h.late.Store(0)
-					close(h.leave)
-					synctest.Wait()
-					require.Zero(t, h.late.Load(), "callbacks began")
-				})
-			})
-		}
-	}
-}
-
-// hangingCallback has all callbacks, and hangs in the first call of one of them.
-type hangingCallback struct {
-	name           string
-	armed          atomic.Bool
-	entered, leave chan struct{}
-	late           atomic.Int32 // calls that began
-}
-
-func (h *hangingCallback) begin(name string) {
-	h.late.Add(1)
-	if name == h.name && h.armed.Swap(false) {
-		close(h.entered)
-		<-h.leave
-	}
-}
-
-func (h *hangingCallback) configure(cfg *Config) {
-	cfg.GossipBurst = 1
-	cfg.Merge = mergeFunc(func([]*Node) error { h.begin("NotifyMerge"); return nil })
-	cfg.Alive = aliveFunc(func(*Node) error { h.begin("NotifyAlive"); return nil })
-	cfg.Ping = &pingHooks{
-		payload:  func() []byte { h.begin("AckPayload"); return nil },
-		complete: func(*Node, time.Duration, []byte) { h.begin("NotifyPingComplete") },
-	}
-	cfg.Events = h
-	cfg.Delegate = &hooks{
-		msg:        func([]byte) { h.begin("NotifyMsg") },
-		broadcasts: func(int, int) [][]byte { h.begin("GetBroadcasts"); return nil },
-		local:      func(bool) []byte { h.begin("LocalState"); return nil },
-		merge:      func([]byte, bool) { h.begin("MergeRemoteState") },
-	}
-}
-
-func (h *hangingCallback) NotifyJoin(*Node)    { h.begin("NotifyJoin") }
-func (h *hangingCallback) NotifyLeave(*Node)   { h.begin("NotifyLeave") }
-func (h *hangingCallback) NotifyUpdate(*Node)  { h.begin("NotifyUpdate") }
-func (h *hangingCallback) NotifyChange(Change) { h.begin("NotifyChange") }
-
 // bubbleGoroutinesOf are those that are inside a method of a type.
 func bubbleGoroutinesOf(receiver string) []string {
 	return slices.DeleteFunc(bubbleGoroutines(), func(stack string) bool {
 		return !strings.Contains(stack, "memberlist.("+receiver+")")
-	})
-}
-
-// Two nodes that speak no common dialect in label or key stay apart, and those
-// with both together: the whole way through the shell.
-func TestLabelledEncryptedCluster(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		key := bytes.Repeat([]byte{7}, 16)
-		box := new(inbox)
-		nodes := c.grow(3, func(cfg *Config) {
-			cfg.Label, cfg.SecretKey = "team", bytes.Clone(key)
-			if cfg.Name == "n3" {
-				cfg.Delegate = box
-			}
-		})
-		require.NoError(t, nodes[0].SendBestEffort(statusNode(nodes[0], "n3"), []byte("packet")))
-		require.NoError(t, nodes[0].SendReliable(statusNode(nodes[0], "n3"), []byte("stream")))
-		synctest.Wait()
-		require.ElementsMatch(t, []string{"packet", "stream"}, box.all())
-
-		stranger := c.node("stranger", func(cfg *Config) { cfg.SecretKey = bytes.Clone(key) })
-		_, err := stranger.Join([]string{nodes[0].LocalNode().Address()})
-		require.Error(t, err)
-		require.Equal(t, 3, nodes[0].NumMembers())
 	})
 }
 
@@ -805,27 +673,6 @@ func TestStructuredLogOfARunningNode(t *testing.T) {
 		require.Equal(t, slog.LevelDebug, level)
 		require.Equal(t, "127.0.0.1:99", attrs["addr"])
 		require.ErrorContains(t, attrs["err"].(error), "no route to")
-	})
-}
-
-// brokenTransport fails to shut down.
-type brokenTransport struct{ *MockTransport }
-
-func (b *brokenTransport) Shutdown() error {
-	_ = b.MockTransport.Shutdown()
-	return errors.New("does not end well")
-}
-
-// Shutdown always returns nil; what goes wrong is logged.
-func TestFailureOfTheTransportIsLogged(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		lines := new(logLines)
-		m := c.node("n1", func(cfg *Config) {
-			cfg.Transport, cfg.LogOutput = &brokenTransport{cfg.Transport.(*MockTransport)}, lines
-		})
-		require.NoError(t, m.Shutdown())
-		require.Equal(t, []string{"[ERR] memberlist: Failed to shutdown transport: does not end well"}, lines.with("transport: "))
 	})
 }
 

@@ -3,7 +3,6 @@ package memberlist
 import (
 	"bytes"
 	"context"
-	"encoding/hex"
 	"fmt"
 	"go/ast"
 	"go/parser"
@@ -13,7 +12,6 @@ import (
 	"math"
 	"net"
 	"os"
-	"path/filepath"
 	"reflect"
 	"slices"
 	"strings"
@@ -535,41 +533,6 @@ func TestClearText(t *testing.T) {
 				require.Contains(t, out.String(), warning)
 			}
 		})
-	}
-}
-
-// A program can pass an empty key on purpose, so that is no error.
-func TestEmptyKeysAreWarnedOf(t *testing.T) {
-	empty, err := NewKeyring(nil, []byte(os.Getenv("MEMBERLIST_NO_SUCH_KEY")))
-	require.NoError(t, err)
-	none, err := NewKeyring(nil, nil)
-	require.NoError(t, err)
-	path := filepath.Join(t.TempDir(), "keys")
-	require.NoError(t, os.WriteFile(path, []byte(hex.EncodeToString(firstKey)), 0o600))
-	followed, err := KeyFile(path)
-	require.NoError(t, err)
-	copied := make([]byte, 32)
-	copy(copied, os.Getenv("MEMBERLIST_NO_SUCH_KEY"))
-	const clear, beside = "The key is empty", "write all keys into the file"
-	for _, test := range []struct {
-		ring *Keyring
-		key  []byte
-		want string
-	}{
-		{nil, nil, ""}, {none, nil, ""}, {nil, secondKey, ""}, {followed, nil, ""}, {followed, []byte{}, ""},
-		{nil, []byte(""), clear}, {empty, nil, clear}, {none, []byte(""), clear}, {followed, secondKey, beside},
-		{nil, copied, "ends with zeros"},
-	} {
-		lines := new(logLines)
-		cfg := loopback("a")
-		cfg.Keyring, cfg.SecretKey, cfg.LogOutput = test.ring, test.key, lines
-		createOnLoopback(t, cfg)
-		if warnings := lines.with("[WARN]"); test.want == "" {
-			require.Empty(t, warnings)
-		} else {
-			requireLen(t, warnings, 1)
-			require.Contains(t, warnings[0], test.want)
-		}
 	}
 }
 

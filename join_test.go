@@ -5,12 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"net"
 	"net/netip"
-	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -64,20 +61,6 @@ func TestEveryAddressOfAnEntryIsContacted(t *testing.T) {
 	require.Equal(t, 3, m.NumMembers())
 }
 
-// What is in the list more than once, in whatever form, is contacted once, and counts as often as it is there.
-func TestEqualSeedsAreContactedOnce(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		a := c.node("n1", noPushPull)
-		m := c.node("n2", noPushPull)
-		seed := a.LocalNode().Address()
-		n, err := m.Join(append(slices.Repeat([]string{seed}, 100), "["+strings.Replace(seed, ":", "]:", 1)))
-		require.NoError(t, err)
-		require.Equal(t, 101, n)
-		require.EqualValues(t, 1, exchangesOf(m))
-	})
-}
-
 func TestSomeOfTheEntriesFail(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newMesh(t)
@@ -120,34 +103,6 @@ func TestAllEntriesFail(t *testing.T) {
 		require.ErrorAs(t, err, &unreachable)
 		require.Equal(t, refused, unreachable.Addr)
 		require.NotErrorIs(t, err, ErrTimeout)
-	})
-}
-
-func TestJoiningNobodyIsNoError(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		m := newMesh(t).node("n1")
-		for _, entries := range [][]string{nil, {}} {
-			joined, err := m.Join(entries)
-			require.NoError(t, err)
-			require.Zero(t, joined)
-		}
-	})
-}
-
-// Join blocks until the exchange is over and its events are delivered, and can be
-// called again.
-func TestJoinReturnsAfterItsEvents(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		c.network.SetLatency(20*time.Millisecond, 0)
-		nodes := c.grow(3)
-		events := &trace{hook: func(string, *Node) { time.Sleep(100 * time.Millisecond) }}
-		m := c.node("n4", func(cfg *Config) { cfg.Events = events })
-		require.Equal(t, []string{"join n4"}, events.take())
-		joinNode(t, m, nodes[0])
-		require.ElementsMatch(t, []string{"join n1", "join n2", "join n3"}, events.take())
-		joinNode(t, m, nodes[1])
-		require.Empty(t, events.take(), "nothing new")
 	})
 }
 
@@ -281,88 +236,6 @@ func TestJoinContextIsCancelledAtEveryStage(t *testing.T) {
 	}
 }
 
-// An ended context beforehand: nobody is contacted.
-func TestJoinContextThatHasEnded(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		a, b := c.node("n1"), c.node("n2")
-		ctx, cancel := context.WithCancel(t.Context())
-		cancel()
-		joined, err := b.JoinContext(ctx, []string{a.LocalNode().Address()})
-		require.Zero(t, joined)
-		require.ErrorIs(t, err, context.Canceled)
-		synctest.Wait()
-		require.Equal(t, 1, a.NumMembers())
-	})
-}
-
-// The words of the delegate that refuses a join reach the joiner, whichever
-// delegate it is and on which side (W89).
-func TestJoinerLearnsWhyItWasRejected(t *testing.T) {
-	errVeto := errors.New("only on Thursdays")
-	veto := func(n *Node) error {
-		if n.Name == "joiner" {
-			return errVeto
-		}
-		return nil
-	}
-	for name, test := range map[string]struct {
-		seed, joiner func(*Config)
-		remote       bool
-	}{
-		"remote merge delegate": {
-			seed:   func(cfg *Config) { cfg.Merge = mergeFunc(func([]*Node) error { return errVeto }) },
-			remote: true,
-		},
-		"remote alive delegate": {
-			seed:   func(cfg *Config) { cfg.Alive = aliveFunc(veto) },
-			remote: true,
-		},
-		"own merge delegate": {
-			joiner: func(cfg *Config) { cfg.Merge = mergeFunc(func([]*Node) error { return errVeto }) },
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T) {
-				c := newMesh(t)
-				lines := new(logLines)
-				use := func(change func(*Config)) func(*Config) {
-					return func(cfg *Config) {
-						cfg.LogOutput, cfg.PushPullInterval = lines, 0
-						if change != nil {
-							change(cfg)
-						}
-					}
-				}
-				seed := c.node("seed", use(test.seed))
-				joiner := c.node("joiner", use(test.joiner))
-				joined, err := joiner.Join([]string{seed.LocalNode().Address()})
-				synctest.Wait()
-				require.Zero(t, joined)
-				require.ErrorIs(t, err, ErrRejected)
-				require.ErrorContains(t, err, "only on Thursdays")
-				var rejected *RejectedError
-				require.ErrorAs(t, err, &rejected)
-				var remote *RemoteError
-				require.Equal(t, test.remote, errors.As(err, &remote))
-				if test.remote {
-					require.Equal(t, seed.LocalNode().Address(), rejected.By)
-					require.Equal(t, seed.LocalNode().Address(), remote.Addr)
-					require.ErrorContains(t, err, "remote error: ")
-					require.NotEmpty(t, lines.with("[ERR] memberlist: ", "only on Thursdays", "from="))
-				} else {
-					require.Empty(t, rejected.By)
-					require.ErrorIs(t, err, errVeto, "the delegate's own error comes through")
-				}
-				require.Equal(t, []string{"joiner"}, memberNames(joiner), "nothing was merged")
-				if test.remote {
-					require.Equal(t, []string{"seed"}, memberNames(seed))
-				}
-			})
-		})
-	}
-}
-
 // A node outside the networks that another one allows can join it, or be joined by it: it
 // lists that node, which does not list it.
 func TestJoinAcrossAllowedNetworksSucceedsOneWay(t *testing.T) {
@@ -393,153 +266,6 @@ func TestJoinAcrossAllowedNetworksSucceedsOneWay(t *testing.T) {
 	}
 }
 
-// Every reason why a join fails can be told by errors.Is.
-func TestCausesOfAFailedJoin(t *testing.T) {
-	key, other := make([]byte, 16), []byte("another key, too")
-	for name, test := range map[string]struct {
-		seed, joiner func(*Config)
-		want         error
-		text         string
-	}{
-		"keys differ": {
-			seed:   func(cfg *Config) { cfg.SecretKey = key },
-			joiner: func(cfg *Config) { cfg.SecretKey = other },
-			// The refusal is sealed with the key that the joiner does not have.
-			want: ErrDecrypt, text: "no installed keys could decrypt the message",
-		},
-		"joiner has no keys": {
-			seed: func(cfg *Config) { cfg.SecretKey = key },
-			want: ErrEncrypted, text: "remote state is encrypted and encryption is not configured",
-		},
-		"seed has no keys": {
-			joiner: func(cfg *Config) { cfg.SecretKey = key },
-			// It says that it has none, in clear text.
-			want: ErrNotEncrypted, text: "encryption is configured but remote state is not encrypted",
-		},
-		"seed has no keys, and clear text is taken": {
-			joiner: func(cfg *Config) { cfg.SecretKey, cfg.GossipVerifyIncoming = key, false },
-			want:   ErrEncrypted, text: "remote error: remote state is encrypted and encryption is not configured",
-		},
-		"labels differ": {
-			seed: func(cfg *Config) { cfg.Label = "blue" }, joiner: func(cfg *Config) { cfg.Label = "red" },
-			want: io.EOF, text: "the labels differ",
-		},
-		"versions": {
-			seed: func(cfg *Config) {
-				cfg.DelegateProtocolMin, cfg.DelegateProtocolMax, cfg.DelegateProtocolVersion = 2, 3, 2
-			},
-			joiner: func(cfg *Config) {
-				cfg.DelegateProtocolMin, cfg.DelegateProtocolMax, cfg.DelegateProtocolVersion = 1, 3, 1
-			},
-			want: ErrVersion, text: "Node 'joiner' delegate protocol version (1) is incompatible: [2, 3]",
-		},
-		"names required": {
-			joiner: func(cfg *Config) { cfg.RequireNodeNames = true },
-			want:   ErrNodeNameRequired,
-			text:   "memberlist: node names are required by configuration but one was not provided",
-		},
-		"out of time": {
-			seed: func(cfg *Config) {
-				cfg.Delegate = &hooks{local: func(bool) []byte { time.Sleep(11 * time.Second); return nil }}
-			},
-			want: ErrTimeout, text: "i/o timeout",
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T) {
-				c := newMesh(t)
-				use := func(change func(*Config)) func(*Config) {
-					return func(cfg *Config) {
-						cfg.PushPullInterval = 0
-						if change != nil {
-							change(cfg)
-						}
-					}
-				}
-				seed := c.node("seed", use(test.seed))
-				joiner := c.node("joiner", use(test.joiner))
-				joined, err := joiner.Join([]string{seed.LocalNode().Address()})
-				require.Zero(t, joined)
-				require.ErrorIs(t, err, test.want)
-				require.ErrorContains(t, err, "failed to join "+seed.LocalNode().Address()+": ")
-				require.ErrorContains(t, err, test.text)
-				require.Equal(t, []string{"joiner"}, memberNames(joiner))
-				time.Sleep(2 * time.Second) // for the callback that is slow
-			})
-		})
-	}
-}
-
-func TestNamedSeedsPassWhereNamesAreRequired(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		named := func(cfg *Config) { cfg.RequireNodeNames = true }
-		a, b := c.node("n1", named), c.node("n2", named)
-		joined, err := b.Join([]string{"n1/" + a.LocalNode().Address()})
-		require.NoError(t, err)
-		require.Equal(t, 1, joined)
-		time.Sleep(10 * time.Second)
-		require.Equal(t, 2, a.NumMembers(), "probes name their targets")
-	})
-}
-
-// A node that left comes back with Join, with a higher incarnation than that of
-// its departure. The reference stays away.
-func TestNodeThatLeftJoinsAgain(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		events := new(trace)
-		nodes := c.grow(4, func(cfg *Config) {
-			if cfg.Name == "n1" {
-				cfg.Events = events
-			}
-		})
-		gone := nodes[3]
-		require.NoError(t, gone.Leave(5*time.Second))
-		within(t, 5*time.Second, "all know", func() bool {
-			return holdsFor(nodes[0], "n4", StateLeft) && holdsFor(nodes[1], "n4", StateLeft) && holdsFor(nodes[2], "n4", StateLeft)
-		})
-		synctest.Wait()
-		before := incarnationOf(nodes[0], "n4")
-		require.NotContains(t, memberNames(gone), "n4")
-		events.take()
-
-		joinNode(t, gone, nodes[1])
-		require.Contains(t, memberNames(gone), "n4")
-		within(t, 5*time.Second, "all see it again", func() bool {
-			for _, m := range nodes {
-				if !holdsFor(m, "n4", StateAlive) {
-					return false
-				}
-			}
-			return true
-		})
-		require.Greater(t, incarnationOf(nodes[0], "n4"), before)
-		require.Equal(t, []string{"join n4"}, events.take())
-		require.NoError(t, gone.UpdateNode(5*time.Second), "it is a member as before")
-		require.NoError(t, gone.Leave(5*time.Second), "and can leave again")
-		within(t, 5*time.Second, "n1 knows", func() bool { return holdsFor(nodes[0], "n4", StateLeft) })
-	})
-}
-
-// A node that returns contacts the seeds at once, also if its program takes long to hear that it is back.
-func TestReturnDoesNotWaitForASlowEventDelegate(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		events := new(trace)
-		other, m := c.node("n1"), c.node("n2", func(cfg *Config) { cfg.Events = events })
-		require.NoError(t, m.Leave(time.Second))
-		release := make(chan struct{})
-		defer close(release)
-		events.hook = func(string, *Node) { <-release }
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		joined, err := m.JoinContext(ctx, addresses(other))
-		require.NoError(t, err)
-		require.Equal(t, 1, joined)
-	})
-}
-
 // While a node is away somebody accuses it of worse; it comes back all the same.
 func TestNodeThatLeftComesBackAboveWhatWasSaid(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
@@ -555,16 +281,6 @@ func TestNodeThatLeftComesBackAboveWhatWasSaid(t *testing.T) {
 		joinNode(t, nodes[1], nodes[0])
 		within(t, 5*time.Second, "back", func() bool { return holdsFor(nodes[0], "n2", StateAlive) })
 		require.Greater(t, incarnationOf(nodes[0], "n2"), uint32(20))
-	})
-}
-
-// The texts of a multierror are those of its parts.
-func TestErrorListsAllFailures(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m := c.node("n1")
-		_, err := m.Join([]string{"/a", "/b"})
-		require.Equal(t, 2, strings.Count(err.Error(), "empty node name provided"))
 	})
 }
 
@@ -599,94 +315,6 @@ func TestSeedsAreTriedWhileANodeIsAlone(t *testing.T) {
 		time.Sleep(time.Minute)
 		require.Equal(t, tried, joins(), "a node that is not alone does not look for others")
 	})
-}
-
-// A node that cannot announce itself does not come back by Join.
-func TestNodeThatCannotComeBack(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		meta := new(metaBox)
-		a := c.node("n1")
-		m := c.node("n2", func(cfg *Config) { cfg.Delegate = meta })
-		joinNode(t, m, a)
-		require.NoError(t, m.Leave(time.Second))
-		meta.set(string(make([]byte, MetaMaxSize+1)))
-		_, err := m.Join([]string{a.LocalNode().Address()})
-		require.ErrorIs(t, err, ErrTooLarge)
-		require.Equal(t, StateLeft, m.LocalNode().State)
-		meta.set("fits")
-		joinNode(t, m, a)
-		require.Equal(t, "fits", string(statusOf(a, "n2").Node.Meta))
-	})
-}
-
-// Six nodes that join one after the other know each other before the first periodic
-// exchange, with the few sends of the Local preset too.
-func TestNodesThatJoinInTurnMissNobody(t *testing.T) {
-	t.Parallel()
-	clusters := runs(2, 50)
-	for name, preset := range map[string]func() *Config{"Local": DefaultLocalConfig, "LAN": DefaultLANConfig} {
-		missed := 0
-		for seed := range uint64(clusters) {
-			bubble(t, func(t *testing.T) {
-				c := newMesh(t)
-				c.network.SetLatency(50*time.Microsecond, 50*time.Microsecond)
-				rng := rand.New(rand.NewPCG(seed, 1))
-				for i := range 6 {
-					cfg := preset()
-					cfg.Name = fmt.Sprint("n", i+1)
-					cfg.Transport, cfg.LogOutput = c.network.NewTransport(cfg.Name), io.Discard
-					if m := c.start(cfg); i > 0 {
-						joinNode(t, m, c.nodes[0])
-					}
-					time.Sleep(time.Duration(rng.IntN(20)) * time.Millisecond)
-				}
-				time.Sleep(5 * time.Second)
-				if !whole(c.nodes) {
-					missed++
-				}
-			})
-		}
-		require.Zero(t, missed, "of %d with the %s preset", clusters, name)
-	}
-}
-
-// W41: a stream with another label is closed without an answer, so this is all that
-// a joiner gets to see. It can be told from other failures by errors.Is.
-func TestJoinerCanTellThatTheLabelsDiffer(t *testing.T) {
-	for name, labels := range map[string][2]string{
-		"another label":  {"blue", "red"},
-		"none where one": {"blue", ""},
-		"one where none": {"", "red"},
-	} {
-		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T) {
-				c := newMesh(t)
-				seed := c.node("seed", func(cfg *Config) { cfg.Label = labels[0] })
-				joiner := c.node("joiner", func(cfg *Config) { cfg.Label = labels[1] })
-				_, err := joiner.Join([]string{seed.LocalNode().Address()})
-				require.ErrorIs(t, err, ErrLabelMismatch)
-				require.ErrorIs(t, err, io.EOF)
-				require.ErrorContains(t, err, "the labels differ")
-			})
-		})
-	}
-}
-
-// Who closes a TCP connection with input that is not read resets it (W41).
-func TestJoinerWithALargeStateCanTellThatTheLabelsDiffer(t *testing.T) {
-	t.Parallel()
-	seed := loopback("seed")
-	seed.Label = "blue"
-	joiner := loopback("joiner")
-	joiner.Label = "red"
-	joiner.EnableCompression = false
-	state := make([]byte, 8<<20)
-	joiner.Delegate = &hooks{local: func(bool) []byte { return state }}
-
-	address := createOnLoopback(t, seed).LocalNode().Address()
-	_, err := createOnLoopback(t, joiner).Join([]string{address})
-	require.ErrorIs(t, err, ErrLabelMismatch)
 }
 
 // If only one of two nodes speaks TLS, the one that joins is told so.
@@ -759,35 +387,6 @@ func TestJoinErrorsThatSayNothingOfLabels(t *testing.T) {
 		require.ErrorIs(t, err, ErrTimeout)
 		require.NotErrorIs(t, err, ErrLabelMismatch)
 	})
-}
-
-// Who refuses a stream does not read the rest of it. What it said of the reason
-// reaches the joiner all the same (W48, W89).
-func TestRefusalReachesAJoinerWithALargeState(t *testing.T) {
-	t.Parallel()
-	key := []byte("sixteen bytes ok")
-	for name, test := range map[string]struct {
-		seed, joiner []byte
-		want         error
-	}{
-		"joiner has no keys": {key, nil, ErrEncrypted},
-		"seed has no keys":   {nil, key, ErrNotEncrypted},
-	} {
-		t.Run(name, func(t *testing.T) {
-			seed := loopback("seed")
-			seed.SecretKey = test.seed
-			joiner := loopback("joiner")
-			joiner.SecretKey = test.joiner
-			joiner.EnableCompression = false
-			state := make([]byte, 8<<20)
-			joiner.Delegate = &hooks{local: func(bool) []byte { return state }}
-
-			address := createOnLoopback(t, seed).LocalNode().Address()
-			_, err := createOnLoopback(t, joiner).Join([]string{address})
-			require.ErrorIs(t, err, test.want)
-			require.NotErrorIs(t, err, ErrLabelMismatch)
-		})
-	}
 }
 
 // UpdateNode asks for the meta again, announces it under the next incarnation, and
@@ -864,40 +463,6 @@ func TestUpdateNodeSpreadsAfterItsTimeout(t *testing.T) {
 	})
 }
 
-// Many programs without a Delegate set their metadata by writing to the local node before they
-// join. The others get it, as from v0.7.0.
-func TestMetaWrittenToTheLocalNodeIsSent(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		first, second, late := c.node("n1"), c.node("n2"), c.node("n3")
-		second.LocalNode().Meta = []byte("8080")
-		joinNode(t, second, first)
-		require.Equal(t, "8080", string(statusOf(first, "n2").Node.Meta))
-		joinNode(t, late, first)
-		require.Equal(t, "8080", string(statusOf(late, "n2").Node.Meta))
-		require.Equal(t, "8080", string(second.LocalNode().Meta))
-	})
-}
-
-// The same meta again is announced, but is no event.
-func TestUpdateWithTheSameMetaIsNoEvent(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		events := new(trace)
-		nodes := c.grow(2, func(cfg *Config) {
-			cfg.Delegate = &hooks{meta: func() []byte { return []byte("same") }}
-			if cfg.Name == "n1" {
-				cfg.Events = events
-			}
-		})
-		before := incarnationOf(nodes[0], "n1")
-		events.take()
-		require.NoError(t, nodes[0].UpdateNode(10*time.Second))
-		require.Equal(t, before+1, incarnationOf(nodes[0], "n1"))
-		require.Empty(t, events.take())
-	})
-}
-
 // An update that moved the node would be a conflict to nodes of v0.7.0. A
 // node that comes back after Leave may have moved.
 func TestUpdateKeepsTheAddress(t *testing.T) {
@@ -923,13 +488,6 @@ func TestUpdateKeepsTheAddress(t *testing.T) {
 	})
 }
 
-func TestUpdateOfALonelyNodeReturnsAtOnce(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		m := newMesh(t).node("n1")
-		require.Zero(t, duration(func() { require.NoError(t, m.UpdateNode(0)) }))
-	})
-}
-
 func TestUpdateTimesOut(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newMesh(t)
@@ -947,84 +505,6 @@ func TestUpdateTimesOut(t *testing.T) {
 		time.AfterFunc(time.Second, cancel)
 		took = duration(func() { require.ErrorIs(t, m.UpdateNodeContext(ctx), context.Canceled) })
 		require.InDelta(t, time.Second, took, float64(100*time.Millisecond))
-	})
-}
-
-// Meta over the limit is an error, where v0.7.0 panics, and changes nothing.
-func TestUpdateWithTooMuchMetaIsAnError(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		meta := new(metaBox)
-		m := newMesh(t).node("n1", func(cfg *Config) { cfg.Delegate = meta })
-		meta.set(string(make([]byte, MetaMaxSize)))
-		require.NoError(t, m.UpdateNode(time.Second))
-		meta.set(string(make([]byte, MetaMaxSize+1)))
-		err := m.UpdateNode(time.Second)
-		require.ErrorIs(t, err, ErrTooLarge)
-		require.ErrorContains(t, err, "Node meta data provided is longer than the limit")
-		requireLen(t, m.LocalNode().Meta, MetaMaxSize)
-		require.Equal(t, uint32(2), incarnationOf(m, "n1"))
-	})
-}
-
-// The library keeps a copy of the meta.
-func TestMetaIsCopied(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		buf := []byte("abc")
-		m := newMesh(t).node("n1", func(cfg *Config) { cfg.Delegate = &hooks{meta: func() []byte { return buf }} })
-		copy(buf, "xyz")
-		require.Equal(t, "abc", string(m.LocalNode().Meta))
-	})
-}
-
-// Of two updates at the same time the newest metadata remains, whichever is made first.
-func TestNewestMetaRemains(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		meta, events := new(metaBox), new(trace)
-		var slow atomic.Bool
-		m := c.node("n1", func(cfg *Config) {
-			cfg.Events = events
-			cfg.Delegate = &hooks{meta: func() []byte {
-				text := meta.NodeMeta(MetaMaxSize)
-				if slow.Swap(false) {
-					time.Sleep(time.Second)
-				}
-				return text
-			}}
-		})
-		meta.set("old")
-		slow.Store(true)
-		slower := make(chan error, 1)
-		go func() { slower <- m.UpdateNode(0) }()
-		synctest.Wait()
-		meta.set("new")
-		events.take()
-		require.NoError(t, m.UpdateNode(0))
-		require.NoError(t, <-slower)
-		require.Equal(t, "new", string(m.LocalNode().Meta))
-		require.Equal(t, []string{"update n1 new"}, events.take())
-	})
-}
-
-// A node may join others that its own AliveDelegate refuses: they list it, and it does not list them.
-func TestJoinOfNodesThatTheOwnDelegateRefuses(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		seed := c.node("seed")
-		m := c.node("m", func(cfg *Config) {
-			cfg.Alive = aliveFunc(func(n *Node) error {
-				if n.Name == "seed" {
-					return errors.New("not that one")
-				}
-				return nil
-			})
-		})
-		joined, err := m.Join([]string{seed.LocalNode().Address()})
-		require.NoError(t, err)
-		require.Equal(t, 1, joined)
-		synctest.Wait() // for the seed, which merges after it has answered
-		require.Equal(t, []string{"m"}, memberNames(m))
-		require.Equal(t, []string{"m", "seed"}, memberNames(seed))
 	})
 }
 
@@ -1062,124 +542,5 @@ func TestUpdatesThatTimedOutAreMadeTogether(t *testing.T) {
 		require.Equal(t, "last", string(m.LocalNode().Meta))
 		require.LessOrEqual(t, asked.Load(), int32(updates+1+2))
 		within(t, 10*time.Second, "the newest metadata", func() bool { return string(statusOf(other, "n1").Node.Meta) == "last" })
-	})
-}
-
-func TestUpdateThatTheAliveDelegateRefuses(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		meta := new(metaBox)
-		errVeto := errors.New("not with this meta")
-		m := newMesh(t).node("n1", func(cfg *Config) {
-			cfg.Delegate = meta
-			cfg.Alive = aliveFunc(func(n *Node) error {
-				if string(n.Meta) == "bad" {
-					return errVeto
-				}
-				return nil
-			})
-		})
-		meta.set("bad")
-		err := m.UpdateNode(time.Second)
-		require.ErrorIs(t, err, ErrRejected)
-		require.ErrorIs(t, err, errVeto)
-		require.Empty(t, m.LocalNode().Meta)
-	})
-}
-
-// After Leave an update is refused at once; in v0.7.0 it runs into its
-// timeout.
-func TestUpdateAfterLeaveIsAnError(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		nodes := newMesh(t).grow(2)
-		require.NoError(t, nodes[0].Leave(time.Second))
-		require.Zero(t, duration(func() { require.ErrorIs(t, nodes[0].UpdateNode(0), ErrLeft) }))
-	})
-}
-
-// An announcement that is done, or replaced by a newer one, before its caller
-// waits is not lost. Nobody here has a time limit.
-func TestFinishedUpdatesAreNeverMissed(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		nodes := c.grow(3, func(cfg *Config) {
-			// The event makes the callers wait for it while the broadcast is sent.
-			cfg.Events = &trace{hook: func(string, *Node) { time.Sleep(300 * time.Millisecond) }}
-			cfg.GossipInterval = time.Millisecond
-		})
-		var work sync.WaitGroup
-		for _, m := range nodes {
-			for range 4 {
-				work.Go(func() {
-					for range 5 {
-						require.NoError(t, m.UpdateNode(0))
-					}
-				})
-			}
-		}
-		work.Wait()
-		for _, m := range nodes {
-			// Each update of a caller takes one announcement, which callers may share.
-			announced := incarnationOf(m, m.LocalNode().Name) - 1
-			require.GreaterOrEqual(t, announced, uint32(5))
-			require.LessOrEqual(t, announced, uint32(4*5))
-		}
-	})
-}
-
-// UpdateNode and Forget wait until their news has been gossiped. If the last other member leaves before that, nobody is
-// left who could get it, and they return.
-func TestNobodyIsWaitedForWhenTheLastOtherMemberHasLeft(t *testing.T) {
-	for name, call := range map[string]func(*Memberlist, context.Context) error{
-		"UpdateNode": (*Memberlist).UpdateNodeContext,
-		"Forget":     func(m *Memberlist, ctx context.Context) error { return m.Forget(ctx, "n3") },
-	} {
-		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T) {
-				c := newMesh(t)
-				nodes := c.grow(3)
-				require.NoError(t, nodes[2].Shutdown())
-				time.Sleep(2 * time.Minute) // it is dead, and gets no more gossip
-				go func() {
-					_ = nodes[1].Leave(0)
-					_ = nodes[1].Shutdown()
-				}()
-				ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
-				defer cancel()
-				require.NoError(t, call(nodes[0], ctx))
-			})
-		})
-	}
-}
-
-// A program says that it drains and ends, while one of its event callbacks takes long.
-func TestUpdateHasLeftWhenItReturnsDuringASlowEvent(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c, meta := newMesh(t), new(metaBox)
-		a := c.node("a", func(cfg *Config) {
-			cfg.Delegate = meta
-			cfg.Events = &trace{hook: func(_ string, n *Node) {
-				if n.Name == "b" {
-					time.Sleep(3 * time.Second)
-				}
-			}}
-		})
-		b := c.node("b")
-		joinNode(t, a, b)
-		meta.set("draining")
-		require.NoError(t, a.UpdateNode(10*time.Second))
-		synctest.Wait()
-		require.Equal(t, "draining", string(b.Member("a").Meta))
-		time.Sleep(3 * time.Second)
-	})
-}
-
-// Member returns nil for a node that has just gone, and programs pass its result on.
-func TestANodeThatIsNoMemberIsUnreachable(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		m := newMesh(t).node("m")
-		gone := m.Member("gone")
-		for _, err := range []error{m.SendBestEffort(gone, []byte("x")), m.SendReliable(gone, []byte("x")), m.Sync(t.Context(), gone)} {
-			require.ErrorAs(t, err, new(*UnreachableError))
-		}
 	})
 }

@@ -2,7 +2,6 @@ package memberlist
 
 import (
 	"context"
-	"encoding/base64"
 	"slices"
 	"testing"
 	"time"
@@ -230,18 +229,4 @@ func TestRotationThatWasTakenBackRemovesNothing(t *testing.T) {
 func TestKeyFingerprint(t *testing.T) {
 	requireLen(t, KeyFingerprint([]byte("0123456789abcdef")), 8)
 	require.NotEqual(t, KeyFingerprint([]byte("0123456789abcdef")), KeyFingerprint([]byte("0123456789abcdee")))
-}
-
-// The base64 text of a 16-byte key has 24 characters, so it is a valid key itself.
-func TestRotateKeyWarnsOfUndecodedKey(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		lines := new(logLines)
-		m := newMesh(t).node("a", func(cfg *Config) { cfg.SecretKey, cfg.LogOutput = firstKey, lines })
-		require.NoError(t, m.RotateKey(t.Context(), secondKey, time.Minute))
-		require.Empty(t, lines.with("[WARN]"))
-		undecoded := []byte(base64.StdEncoding.EncodeToString(secondKey))
-		require.NoError(t, m.RotateKey(t.Context(), undecoded, time.Minute))
-		requireLen(t, lines.with("[WARN]", KeyFingerprint(undecoded), "the text of another key"), 1)
-		require.Empty(t, lines.with(string(undecoded)))
-	})
 }

@@ -10,7 +10,6 @@ import (
 	"os"
 	"runtime"
 	"runtime/debug"
-	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -257,43 +256,6 @@ func TestFailedCreateLeavesNothingBehind(t *testing.T) {
 	}
 }
 
-// A node that its own delegate refuses runs, but takes no part, and no method of
-// it panics. Serf relies on Create succeeding then.
-func TestNodeRefusedByItsOwnDelegateStandsAside(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		cfg := newMesh(t).config("n1")
-		veto := true
-		cfg.Alive = aliveFunc(func(*Node) error {
-			if veto {
-				return errors.New("not this one")
-			}
-			return nil
-		})
-		m, err := Create(cfg)
-		require.NoError(t, err)
-		defer m.Shutdown()
-		require.Empty(t, m.Members())
-		require.Equal(t, "n1", m.LocalNode().Name)
-		require.ErrorIs(t, m.UpdateNode(time.Second), ErrRejected)
-		require.NoError(t, m.Leave(time.Second))
-		veto = false
-		_, err = m.Join([]string{"127.0.0.1:99"})
-		require.Error(t, err)
-		requireLen(t, m.Members(), 1)
-	})
-}
-
-func TestLongestMetaAndLabelAreAccepted(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		meta := bytes.Repeat([]byte("m"), MetaMaxSize)
-		nodes := newMesh(t).grow(2, func(cfg *Config) {
-			cfg.Delegate = &hooks{meta: func() []byte { return meta }}
-			cfg.Label = string(bytes.Repeat([]byte("x"), LabelMaxSize))
-		})
-		require.Equal(t, meta, statusOf(nodes[0], "n2").Node.Meta)
-	})
-}
-
 // Create asks about this node first, tells of it before it returns, and starts
 // with incarnation 1.
 func TestCreateIntroducesTheOwnNode(t *testing.T) {
@@ -341,15 +303,6 @@ func TestCreateIntroducesTheOwnNode(t *testing.T) {
 	})
 }
 
-func TestNoDelegateNoMeta(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		m := newMesh(t).node("n1")
-		require.Nil(t, m.LocalNode().Meta)
-		require.NoError(t, m.UpdateNode(time.Second))
-		require.Nil(t, m.LocalNode().Meta)
-	})
-}
-
 func TestPublicAddressWithoutEncryptionIsWarnedOf(t *testing.T) {
 	const warning = "Binding to public address without encryption!"
 	for name, test := range map[string]struct {
@@ -383,19 +336,6 @@ func TestPublicAddressWithoutEncryptionIsWarnedOf(t *testing.T) {
 // nameless hides that a transport takes names.
 type nameless struct{ Transport }
 
-func TestTransportWithoutNamesIsWrapped(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		lines := new(logLines)
-		nodes := c.grow(3, func(cfg *Config) {
-			cfg.Transport = nameless{cfg.Transport}
-			cfg.LogOutput = lines
-		})
-		requireLen(t, lines.with("[DEBUG] memberlist: ", "not a NodeAwareTransport"), 3)
-		require.NoError(t, nodes[0].SendReliable(statusNode(nodes[0], "n2"), []byte("by address")))
-	})
-}
-
 // ---- on real sockets ----
 
 // loopback is a silent configuration on 127.0.0.1 and a port of the system's choice. Its
@@ -415,215 +355,6 @@ func createOnLoopback(t *testing.T, cfg *Config) *Memberlist {
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = m.Shutdown() })
 	return m
-}
-
-func TestChosenPortIsWrittenBack(t *testing.T) {
-	cfg := loopback("n1")
-	cfg.AdvertisePort = 4321
-	lines := new(logLines)
-	cfg.LogOutput = lines
-	m := createOnLoopback(t, cfg)
-	require.NotZero(t, cfg.BindPort)
-	require.Equal(t, cfg.BindPort, cfg.AdvertisePort, "what was set is overwritten")
-	require.EqualValues(t, cfg.BindPort, m.LocalNode().Port)
-	requireLen(t, lines.with("[DEBUG] memberlist: ", fmt.Sprint("dynamic bind port ", cfg.BindPort)), 1)
-
-	// The same port serves both protocols.
-	conn, err := net.Dial("tcp", m.LocalNode().Address())
-	require.NoError(t, err)
-	require.NoError(t, conn.Close())
-	_, err = m.Ping("n1", &net.UDPAddr{IP: m.LocalNode().Addr, Port: cfg.BindPort})
-	require.NoError(t, err)
-}
-
-func TestPortInUse(t *testing.T) {
-	first := loopback("n1")
-	createOnLoopback(t, first)
-	second := loopback("n2")
-	second.BindPort = first.BindPort
-	m, err := Create(second)
-	require.Nil(t, m)
-	require.ErrorContains(t, err, fmt.Sprintf(
-		`could not set up network transport: failed to obtain an address: failed to start TCP listener on "127.0.0.1" port %d: `, first.BindPort))
-	require.ErrorContains(t, err, "address already in use")
-	require.Equal(t, first.BindPort, second.BindPort)
-}
-
-// Few programs change AdvertisePort together with BindPort. A port at which nothing listens is not advertised where that
-// is certain, and warned of where an address translation may explain it.
-func TestAdvertisePort(t *testing.T) {
-	const bound = -1
-	for _, test := range []struct {
-		addr       string
-		port, want int
-		warned     bool
-	}{
-		{"127.0.0.1", defaultPort, bound, false},
-		{"127.0.0.9", 0, bound, false},
-		{"127.0.0.1", 4321, 4321, false},
-		{"10.1.2.3", 0, bound, false},
-		{"10.1.2.3", 4321, 4321, false},
-		{"10.1.2.3", defaultPort, defaultPort, true},
-		{"", defaultPort, bound, false},
-	} {
-		lines := new(logLines)
-		cfg := loopback("n1")
-		transport, err := NewNetTransport(&NetTransportConfig{BindAddrs: []string{"127.0.0.1"}, Logger: quietLogger()})
-		require.NoError(t, err)
-		cfg.Transport, cfg.BindPort, cfg.LogOutput = transport, defaultPort, lines
-		cfg.AdvertiseAddr, cfg.AdvertisePort = test.addr, test.port
-		m := createOnLoopback(t, cfg)
-		if test.want == bound {
-			test.want = transport.GetAutoBindPort()
-		}
-		require.EqualValues(t, test.want, m.LocalNode().Port, "%v", test)
-		require.Equal(t, test.warned, len(lines.with("[WARN]", "set Config.AdvertisePort")) == 1, "%v", test)
-	}
-}
-
-// The answer to a ping of a node that is no member goes back to where the ping came from, whatever that node advertises.
-func TestNodeThatIsNoMemberGetsAnswers(t *testing.T) {
-	other := createOnLoopback(t, loopback("n1"))
-	cfg := loopback("outsider")
-	cfg.AdvertiseAddr, cfg.ProbeInterval = "127.0.0.250", 0 // nobody is there
-	transport, err := NewNetTransport(&NetTransportConfig{BindAddrs: []string{"127.0.0.1"}, Logger: quietLogger()})
-	require.NoError(t, err)
-	cfg.Transport, cfg.ProbeTimeout = transport, waitLimit
-	cfg.Alive = aliveFunc(func(*Node) error { return errors.New("nobody") })
-	m := createOnLoopback(t, cfg)
-	_, err = m.PingContext(t.Context(), "", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1), Port: int(other.LocalNode().Port)})
-	require.NoError(t, err)
-}
-
-func TestAdvertiseAddressThatIsNone(t *testing.T) {
-	cfg := loopback("n1")
-	cfg.AdvertiseAddr = "nonsense"
-	_, err := Create(cfg)
-	require.ErrorContains(t, err, `failed to get final advertise address: failed to parse advertise address "nonsense"`)
-}
-
-// Everything once on real sockets: joining, messages both ways, an update and a
-// departure.
-func TestRealSocketsCarryACluster(t *testing.T) {
-	t.Parallel()
-	events := make(chan NodeEvent, 64)
-	got := make(chan string, 16)
-	key := bytes.Repeat([]byte{3}, 32)
-	var nodes []*Memberlist
-	meta := new(metaBox)
-	for i := range 3 {
-		cfg := loopback(fmt.Sprintf("n%d", i+1))
-		cfg.Label, cfg.SecretKey = "real", bytes.Clone(key)
-		cfg.RetransmitMult = 8 // so that chance does not leave somebody out
-		switch i {
-		case 0:
-			cfg.Events = &ChannelEventDelegate{Ch: events}
-			cfg.Delegate = &hooks{msg: func(msg []byte) { got <- string(msg) }}
-		case 2:
-			cfg.Delegate = meta
-		}
-		nodes = append(nodes, createOnLoopback(t, cfg))
-	}
-	var passed []NodeEvent // read, but not awaited so far
-	await := func(kind NodeEventType, name string) *Node {
-		t.Helper()
-		is := func(e NodeEvent) bool { return e.Event == kind && e.Node.Name == name }
-		if i := slices.IndexFunc(passed, is); i >= 0 {
-			return passed[i].Node
-		}
-		limit := time.NewTimer(10 * time.Second)
-		defer limit.Stop()
-		for {
-			select {
-			case e := <-events:
-				passed = append(passed, e)
-				if is(e) {
-					return e.Node
-				}
-			case <-limit.C:
-				t.Fatalf("no event %d about %s, only %v", kind, name, passed)
-			}
-		}
-	}
-	seed := nodes[0].LocalNode().Address()
-	for _, m := range nodes[1:] {
-		joined, err := m.Join([]string{seed})
-		require.NoError(t, err)
-		require.Equal(t, 1, joined)
-	}
-	await(NodeJoin, "n2")
-	await(NodeJoin, "n3")
-	require.Equal(t, 3, nodes[0].NumMembers())
-
-	to := nodes[0].LocalNode()
-	require.NoError(t, nodes[1].SendBestEffort(to, []byte("packet")))
-	require.Equal(t, "packet", <-got)
-	require.NoError(t, nodes[1].SendReliable(to, bytes.Repeat([]byte("s"), 1<<20)))
-	requireLen(t, <-got, 1<<20)
-	rtt, err := nodes[1].Ping("n1", &net.UDPAddr{IP: to.Addr, Port: int(to.Port)})
-	require.NoError(t, err)
-	require.Positive(t, rtt)
-
-	meta.set("changed")
-	require.NoError(t, nodes[2].UpdateNode(10*time.Second))
-	require.Equal(t, "changed", string(await(NodeUpdate, "n3").Meta))
-	require.NoError(t, nodes[2].Leave(10*time.Second))
-	require.Equal(t, StateLeft, await(NodeLeave, "n3").State)
-}
-
-// forbidden lets no node exist.
-func forbidden(cfg *Config) {
-	_, elsewhere, _ := net.ParseCIDR("203.0.113.0/24")
-	cfg.CIDRsAllowed = []net.IPNet{*elsewhere}
-}
-
-// What goes wrong in Create leaves the transport of the caller as it was: with the
-// mistake mended, the same configuration makes a node that is heard and hears.
-func TestCreateCanBeTriedAgainWithTheSameTransport(t *testing.T) {
-	for name, wrap := range map[string]func(Transport) Transport{
-		"in memory": func(t Transport) Transport { return t },
-		"foreign":   func(t Transport) Transport { return nameless{t} },
-	} {
-		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T) {
-				c := newMesh(t)
-				cfg := c.config("n1")
-				cfg.Transport = wrap(cfg.Transport)
-				for range 3 {
-					forbidden(cfg)
-					_, err := Create(cfg)
-					require.ErrorIs(t, err, ErrRejected)
-				}
-				cfg.CIDRsAllowed = nil
-				m := c.start(cfg)
-				other := c.node("n2")
-				joined, err := other.Join([]string{m.LocalNode().Address()})
-				require.NoError(t, err)
-				require.Equal(t, 1, joined)
-				time.Sleep(10 * time.Second)
-				require.Equal(t, 2, m.NumMembers())
-				require.Equal(t, StateAlive, statusNode(other, "n1").State)
-			})
-		})
-	}
-}
-
-func TestCreateCanBeTriedAgainWithTheSameNetTransport(t *testing.T) {
-	transport, err := NewNetTransport(&NetTransportConfig{BindAddrs: []string{"127.0.0.1"}})
-	require.NoError(t, err)
-	cfg := loopback("n1")
-	cfg.Transport = transport
-	forbidden(cfg)
-	_, err = Create(cfg)
-	require.ErrorIs(t, err, ErrRejected)
-	cfg.CIDRsAllowed = nil
-	m := createOnLoopback(t, cfg)
-	other := createOnLoopback(t, loopback("n2"))
-	joined, err := other.Join([]string{m.LocalNode().Address()})
-	require.NoError(t, err)
-	require.Equal(t, 1, joined)
-	_, err = other.Ping("n1", &net.UDPAddr{IP: m.LocalNode().Addr, Port: int(m.LocalNode().Port)})
-	require.NoError(t, err)
 }
 
 // A transport belongs to one node, and ends with it.
@@ -677,17 +408,6 @@ func TestCreateOnAClosedTransportInMemoryIsAnError(t *testing.T) {
 	})
 }
 
-// A Create that fails has decided nothing.
-func TestFailedCreateTakesBackTheChosenPort(t *testing.T) {
-	cfg := loopback("n1")
-	cfg.AdvertisePort = 4321
-	forbidden(cfg)
-	_, err := Create(cfg)
-	require.ErrorIs(t, err, ErrRejected)
-	require.Zero(t, cfg.BindPort)
-	require.Equal(t, 4321, cfg.AdvertisePort)
-}
-
 // A Config can be used again: for a second node beside the first one, with delegates of its own, and after Shutdown.
 func TestConfigCanBeUsedAgain(t *testing.T) {
 	t.Parallel()
@@ -720,26 +440,3 @@ func TestConfigCanBeUsedAgain(t *testing.T) {
 	defer m.Shutdown()
 	require.Equal(t, port, cfg.BindPort, "the port is free again")
 }
-
-// Serf replaces the PingDelegate of a running node.
-func TestPingDelegateCanBeReplaced(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		cfg := c.config("n1")
-		first, second := new(countingPing), new(countingPing)
-		cfg.Ping = first
-		m := c.start(cfg)
-		other := c.start(c.config("n2"))
-		joinNode(t, other, m)
-		synctest.Wait()
-		cfg.Ping = second
-		_, err := other.Ping("n1", &net.UDPAddr{IP: m.LocalNode().Addr, Port: int(m.LocalNode().Port)})
-		require.NoError(t, err)
-		require.Equal(t, int32(1), second.asked.Load())
-	})
-}
-
-type countingPing struct{ asked atomic.Int32 }
-
-func (p *countingPing) AckPayload() []byte                              { p.asked.Add(1); return nil }
-func (p *countingPing) NotifyPingComplete(*Node, time.Duration, []byte) {}

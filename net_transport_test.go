@@ -737,31 +737,6 @@ func TestBindAddressInBracketsIsTaken(t *testing.T) {
 	require.Equal(t, net.IPv6loopback, ip)
 }
 
-// A host name is listened on at its address alone, and not at all interfaces.
-func TestBindAddressCanBeAHostName(t *testing.T) {
-	cfg := loopback("n1")
-	cfg.BindAddr = " localhost\n"
-	m := createOnLoopback(t, cfg)
-	require.True(t, m.LocalNode().Addr.IsLoopback(), "%v", m.LocalNode())
-}
-
-// What is no address is an error that says what to do.
-func TestBindAddressThatIsNoneSaysSo(t *testing.T) {
-	for bind, want := range map[string]string{
-		"[::1":           `bind address "[::1" is no IP address, and no known host (lookup [::1: no such host): give an IP address, or nothing for all interfaces`,
-		"127.0.0.1:7946": `bind address "127.0.0.1:7946" has a port, which belongs into BindPort: give an IP address, or nothing for all interfaces`,
-		"[::1]:7946":     `bind address "[::1]:7946" has a port, which belongs into BindPort: give an IP address, or nothing for all interfaces`,
-		"host:7946":      `bind address "host:7946" has a port, which belongs into BindPort: give an IP address, or nothing for all interfaces`,
-	} {
-		_, err := NewNetTransport(&NetTransportConfig{BindAddrs: []string{bind}})
-		require.EqualError(t, err, want)
-	}
-	cfg := loopback("n1")
-	cfg.BindAddr = "[::1"
-	_, err := Create(cfg)
-	require.ErrorContains(t, err, `could not set up network transport: failed to obtain an address: bind address "[::1" is no IP address`)
-}
-
 func TestAdvertiseAddressOfAClosedTransportIsAnError(t *testing.T) {
 	transport := openTest(t, newDatagramIO, "127.0.0.1")
 	require.NoError(t, transport.Shutdown())

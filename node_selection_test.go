@@ -3,7 +3,6 @@ package memberlist
 import (
 	"fmt"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -105,48 +104,6 @@ func TestNodeWithoutAKnownNameIsABridge(t *testing.T) {
 	_, _, west := zoneOfTest("west")
 	_, preferred := (&ZoneSelection{Zone: zoneInMeta, LocalZone: "east"}).SelectNodes(append(east, west...))
 	require.NotNil(t, preferred)
-}
-
-// A change of metadata reaches all nodes of both zones, whatever name a program gives or forgets.
-func TestNewsCrossZones(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		box := &metaBox{}
-		const nodes = 30
-		for i := range nodes {
-			zone := fmt.Sprint("zone", i%2)
-			c.node(fmt.Sprint("n", i), func(cfg *Config) {
-				cfg.PushPullInterval = 0
-				cfg.NodeSelection = &ZoneSelection{Name: []string{"", "typo"}[i/2%2], LocalZone: zone, Zone: func(n *Node) string {
-					return fmt.Sprint("zone", (n.Name[len(n.Name)-1]-'0')%2)
-				}}
-				if i == 0 {
-					cfg.Delegate = box
-				}
-			})
-			if i > 0 {
-				joinNode(t, c.nodes[i], c.nodes[0])
-			}
-		}
-		within(t, 20*time.Second, "all know all", func() bool {
-			for _, m := range c.nodes {
-				if m.NumMembers() != nodes {
-					return false
-				}
-			}
-			return true
-		})
-		box.set("changed")
-		require.NoError(t, c.nodes[0].UpdateNode(10*time.Second))
-		within(t, 5*time.Second, "all have heard of the change", func() bool {
-			for _, m := range c.nodes[1:] {
-				if n := statusOf(m, "n0"); n == nil || string(n.Node.Meta) != "changed" {
-					return false
-				}
-			}
-			return true
-		})
-	})
 }
 
 // LocalZone can be misspelt, or have the line end of a file.

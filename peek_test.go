@@ -26,38 +26,6 @@ func loopbackNode(t *testing.T, name string, changes ...func(*Config)) *Memberli
 	return createOnLoopback(t, cfg)
 }
 
-// Peek returns what the node holds and leaves no trace in it.
-func TestPeekShowsTheListAndChangesNothing(t *testing.T) {
-	key := []byte("0123456789abcdef")
-	for _, sealed := range []bool{false, true} {
-		events := new(changeTrace)
-		state := &hooks{local: func(bool) []byte { return make([]byte, 321) }, meta: func() []byte { return []byte("m\x1b[2J") }}
-		config := func(cfg *Config) {
-			cfg.Label = "lab"
-			cfg.Events, cfg.Delegate = events, state
-			if sealed {
-				cfg.SecretKey = key
-			}
-		}
-		m := loopbackNode(t, "n1", config)
-		events.take()
-		before := m.Snapshot()
-		o := PeekOptions{Label: "lab"}
-		if sealed {
-			o.Keyring, _ = NewKeyring(nil, key)
-		}
-		got, err := Peek(t.Context(), m.LocalNode().Address(), o)
-		require.NoError(t, err)
-		requireLen(t, got.Nodes, 1)
-		require.Equal(t, *m.LocalNode(), got.Nodes[0].Node)
-		require.Equal(t, StateAlive, got.Nodes[0].State)
-		require.Equal(t, before[0].Incarnation, got.Nodes[0].Incarnation)
-		require.Equal(t, 321, got.UserStateLen)
-		require.Empty(t, events.take())
-		require.Equal(t, before, m.Snapshot())
-	}
-}
-
 // serveOnce accepts one connection, which is closed with the test.
 func serveOnce(t *testing.T, greet func(net.Conn)) string {
 	t.Helper()

@@ -206,48 +206,6 @@ func TestRestartedClusterFindsItselfByPeersFiles(t *testing.T) {
 	}
 }
 
-// After the restart, each node has the address of another one. Without a label, the names in the files prove that it is
-// the same cluster. With one, the names may have changed, too.
-func TestRestartedClusterWhoseNodesChangedPlaces(t *testing.T) {
-	for _, nodes := range []int{2, 3, 5} {
-		for _, label := range []string{"", "mine"} {
-			bubble(t, func(t *testing.T) {
-				dir := t.TempDir()
-				file := func(i int) func(*Config) {
-					return func(cfg *Config) {
-						cfg.PeersFile = filepath.Join(dir, fmt.Sprint(i))
-						cfg.Label = label
-					}
-				}
-				c := newMesh(t)
-				for i := range nodes {
-					m := c.node(fmt.Sprint("n", i), file(i))
-					if i > 0 {
-						joinNode(t, m, c.nodes[0])
-					}
-				}
-				time.Sleep(2 * time.Minute)
-				for _, m := range c.nodes {
-					require.NoError(t, m.Shutdown())
-				}
-				before := c.nodes
-				c.nodes = nil
-				for i := range nodes {
-					name := fmt.Sprint("n", i)
-					if label != "" {
-						name += " again"
-					}
-					cfg := c.config(name)
-					file(i)(cfg)
-					cfg.Transport = c.endpointAt(before[(i+1)%nodes].LocalNode().Address(), name)
-					c.start(cfg)
-				}
-				within(t, 10*time.Second, fmt.Sprint(nodes, " nodes are one cluster again, with label ", label), func() bool { return whole(c.nodes) })
-			})
-		}
-	}
-}
-
 // withPeersFile starts a node with a file of the given content and another one that joins it, and returns the
 // file after Shutdown.
 func withPeersFile(t *testing.T, path string) (after string, lines *logLines) {
@@ -302,22 +260,6 @@ func TestPeersFileIsMadeOrMended(t *testing.T) {
 		require.Empty(t, lines.with("[ERR]"))
 		requireLen(t, lines.with("Lines of the peers file"), len(want)-1)
 	}
-}
-
-// An address of one link is dialed with its zone, since it leads nowhere without.
-func TestPeerOnTheSameLinkIsReachedWithItsZone(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		path, peers := filepath.Join(t.TempDir(), "peers"), new(dialTrace)
-		require.NoError(t, os.WriteFile(path, []byte("[fe80::1%eth0]:7946 member \"n2\"\n"), 0o600))
-		newMesh(t).node("n1", func(cfg *Config) {
-			peers.MockTransport = cfg.Transport.(*MockTransport)
-			cfg.Transport, cfg.PeersFile = peers, path
-		})
-		time.Sleep(10 * time.Second)
-		peers.mu.Lock()
-		defer peers.mu.Unlock()
-		require.Equal(t, map[string]string{"[fe80::1%eth0]:7946": "n2"}, peers.dialed)
-	})
 }
 
 // Who may read the file decides the one who made it.

@@ -81,23 +81,6 @@ func TestJoinNeedsNoLocalAddr(t *testing.T) {
 	})
 }
 
-// The methods that count are one level above those of the NetTransport.
-type withUnusedNetTransport struct {
-	Transport
-	unusedNetTransport
-}
-
-type unusedNetTransport struct{ *NetTransport }
-
-func TestTransportMayEmbedANilNetTransport(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		m := newMesh(t).node("m", func(cfg *Config) {
-			cfg.Transport = withUnusedNetTransport{Transport: cfg.Transport}
-		})
-		require.Equal(t, 1, m.NumMembers())
-	})
-}
-
 // oneDeadline has no deadline for writing alone.
 type oneDeadline struct {
 	net.Conn

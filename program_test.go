@@ -2,7 +2,6 @@ package memberlist
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -368,26 +367,6 @@ func TestShutdownReleasesCallersWhileACallbackHangs(t *testing.T) {
 	}
 }
 
-// Whoever does not read the events, or reads them only after Create, does not hang, and learns why it takes a second.
-func TestNobodyReadsTheEvents(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c, lines, events := newMesh(t), new(logLines), make(chan NodeEvent)
-		other := c.node("n2")
-		var m *Memberlist
-		require.Equal(t, patience, duration(func() {
-			m = c.node("n1", func(cfg *Config) {
-				cfg.Events, cfg.LogOutput = &ChannelEventDelegate{Ch: events}, lines
-			})
-		}))
-		requireLen(t, lines.with("[WARN] memberlist: Config.Events, whose channel is full or not read, has not returned for 1s"), 1)
-		require.LessOrEqual(t, duration(func() { joinNode(t, m, other) }), patience)
-		require.LessOrEqual(t, duration(func() { require.NoError(t, m.UpdateNode(0)) }), patience)
-		require.LessOrEqual(t, duration(func() { require.NoError(t, m.Leave(0)) }), patience)
-		require.NoError(t, m.Shutdown())
-		<-events // releases the callback
-	})
-}
-
 // A program may wait for the node in each event, even if a thousand nodes join at once. That holds up the events for a
 // second in all, and nothing else.
 func TestProgramWaitsForTheNodeInEachEvent(t *testing.T) {
@@ -455,81 +434,6 @@ func TestProgramUpdatesInEachEvent(t *testing.T) {
 			})
 		})
 	}
-}
-
-type hangingInChange struct {
-	trace
-	end chan struct{}
-}
-
-func (h *hangingInChange) NotifyChange(c Change) {
-	if c.Node.Name != "x" {
-		<-h.end
-	}
-}
-
-// A callback that has hung for long does not take the time of a later call, and the log names it.
-func TestCallbackThatHasHungForLongHoldsNobodyUp(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c, lines, events := newMesh(t), new(logLines), &hangingInChange{end: make(chan struct{})}
-		defer close(events.end)
-		m := c.node("x", func(cfg *Config) { cfg.LogOutput, cfg.Events = lines, events })
-		joinNode(t, c.node("other"), m)
-		time.Sleep(time.Minute)
-		require.NoError(t, m.Leave(900*time.Millisecond))
-		require.NotEmpty(t, lines.with("Config.Events has not returned"))
-	})
-}
-
-// A node that leaves and stops in a callback is one that has left, and not one that died.
-func TestDepartureInACallbackArrives(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		events := new(changeTrace)
-		nodes := c.grow(5, func(cfg *Config) {
-			if cfg.Name == "n1" {
-				cfg.Events = events
-			}
-		})
-		var m *Memberlist
-		var ready atomic.Bool
-		m = c.node("guest", func(cfg *Config) {
-			cfg.Events = &trace{hook: func(string, *Node) {
-				if ready.Swap(false) {
-					_ = m.Leave(0)
-					_ = m.Shutdown()
-				}
-			}}
-		})
-		ready.Store(true)
-		joinNode(t, m, nodes[0])
-		time.Sleep(time.Minute)
-		requireLen(t, events.about("guest", StateLeft), 1)
-		require.Empty(t, events.about("guest", StateDead))
-	})
-}
-
-// What GetBroadcasts returns too late is sent all the same, since the program's queue has counted it.
-func TestLateBroadcastsAreSent(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c, heard := newMesh(t), new(inbox)
-		var calls atomic.Int32
-		m := c.node("n1", func(cfg *Config) {
-			cfg.Delegate = &hooks{broadcasts: func(int, int) [][]byte {
-				if calls.Add(1) > 1 {
-					return nil
-				}
-				time.Sleep(5 * time.Second)
-				return [][]byte{[]byte("late")}
-			}}
-		})
-		joinNode(t, c.node("n2", func(cfg *Config) { cfg.Delegate = heard }), m)
-		time.Sleep(4 * time.Second)
-		require.EqualValues(t, 1, calls.Load(), "it is not called again before it has returned")
-		require.NoError(t, m.UpdateNode(0), "other gossip goes on")
-		time.Sleep(2 * time.Second)
-		require.Equal(t, []string{"late"}, heard.all())
-	})
 }
 
 func TestTablesOfCallbacksAndMethodsAreComplete(t *testing.T) {
@@ -852,50 +756,6 @@ func TestConflictTellsBothNodes(t *testing.T) {
 		require.Zero(t, got.other.PMax)
 		require.NotEmpty(t, lines.with("[ERR] memberlist: Conflicting address for n2. Mine: 127.0.0.1:2 Theirs: 127.0.0.1:3 Old state: 0"))
 		require.Equal(t, "127.0.0.1:2", statusOf(m, "n2").Node.Address())
-	})
-}
-
-// A program that needs the Memberlist for its delegates may set them after Create.
-func TestDelegatesMayBeSetAfterCreate(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		cfg := c.config("n1")
-		m := c.start(cfg)
-		events, messages := new(trace), make(chan string, 1)
-		cfg.Events = events
-		cfg.Delegate = &hooks{
-			msg:        func(msg []byte) { messages <- string(msg) },
-			broadcasts: func(int, int) [][]byte { return [][]byte{[]byte("news")} },
-		}
-		var conflicts atomic.Int32
-		cfg.Conflict = conflictFunc(func(_, _ *Node) { conflicts.Add(1) })
-
-		heard := new(inbox)
-		other := c.node("n2", func(cfg *Config) { cfg.Delegate = heard })
-		joinNode(t, other, m)
-		require.Equal(t, []string{"join n2"}, events.take())
-		time.Sleep(time.Second)
-		require.Contains(t, heard.all(), "news")
-		require.NoError(t, other.SendReliable(m.LocalNode(), []byte("hello")))
-		require.Equal(t, "hello", <-messages)
-
-		cfg.Events = nil
-		joinNode(t, c.node("n3"), m)
-		require.Empty(t, events.take())
-		joinNode(t, c.node("n2"), m)
-		within(t, 5*time.Second, "the conflict", func() bool { return conflicts.Load() > 0 })
-	})
-}
-
-func TestAliveDelegateThatIsSetAfterCreateJudgesAJoin(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		cfg := c.config("n1")
-		m := c.start(cfg)
-		cfg.Alive = aliveFunc(func(*Node) error { return errors.New("no guests") })
-		_, err := c.node("n2").Join([]string{m.LocalNode().Address()})
-		require.ErrorIs(t, err, ErrRejected)
-		require.Equal(t, 1, m.NumMembers())
 	})
 }
 

@@ -889,16 +889,3 @@ func TestSystemResolverIsReal(t *testing.T) {
 		require.True(t, netip.MustParseAddrPort(a.Addr).Addr().IsLoopback(), a.Addr)
 	}
 }
-
-// Duplicates wait for the first exchange in a way that lets virtual time advance.
-func TestJoinWithDuplicateAddressesAndLatency(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		c.network.SetLatency(10*time.Millisecond, 0)
-		a, b := c.node("a"), c.node("b")
-		addr := a.LocalNode().Address()
-		n, err := b.Join([]string{addr, addr, "[::ffff:127.0.0.1]" + strings.TrimPrefix(addr, "127.0.0.1")})
-		require.NoError(t, err)
-		require.Equal(t, 3, n)
-	})
-}

@@ -5,12 +5,9 @@ import (
 	"encoding/base64"
 	"encoding/hex"
 	"fmt"
-	"io"
 	"log"
 	"math/rand/v2"
 	"net"
-	"os"
-	"os/exec"
 	"slices"
 	"strings"
 	"sync"
@@ -487,41 +484,6 @@ func requireOpened(t *testing.T, err error, opened bool) {
 	}
 	require.ErrorIs(t, err, ErrDecrypt)
 	require.ErrorContains(t, err, "encryption version 0 is refused")
-}
-
-// Nodes with keys also run in a program that Go restricts to approved cryptography. The test runs
-// itself again in that mode.
-func TestClusterInFIPS140OnlyMode(t *testing.T) {
-	t.Parallel()
-	if !strings.Contains(os.Getenv("GODEBUG"), "fips140=only") {
-		program, err := os.Executable()
-		require.NoError(t, err)
-		again := exec.Command(program, "-test.run=^"+t.Name()+"$")
-		again.Env = append(os.Environ(), "GODEBUG=fips140=only")
-		output, err := again.CombinedOutput()
-		require.NoError(t, err, string(output))
-		return
-	}
-	var nodes []*Memberlist
-	var err error
-	for _, size := range []int{16, 32} { // both nodes have both keys
-		cfg := DefaultLocalConfig()
-		cfg.Name, cfg.BindAddr, cfg.BindPort, cfg.LogOutput = fmt.Sprint("n", size), "127.0.0.1", 0, io.Discard
-		cfg.ProbeInterval, cfg.ProbeTimeout = 0, time.Minute // Ping waits that long
-		cfg.Keyring, err = NewKeyring([][]byte{testKey('k', 48-size)}, testKey('k', size))
-		require.NoError(t, err)
-		m, err := Create(cfg)
-		require.NoError(t, err)
-		defer m.Shutdown()
-		nodes = append(nodes, m)
-	}
-	_, err = nodes[0].Join([]string{nodes[1].LocalNode().Address()})
-	require.NoError(t, err)
-	for i, m := range nodes {
-		to := nodes[1-i].LocalNode()
-		_, err := m.Ping(to.Name, &net.UDPAddr{IP: to.Addr, Port: int(to.Port)})
-		require.NoError(t, err)
-	}
 }
 
 func TestSealingAndOpeningBoxesAllocatesNothing(t *testing.T) {

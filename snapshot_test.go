@@ -80,19 +80,6 @@ func TestSnapshotTellsEverythingAboutEveryone(t *testing.T) {
 	})
 }
 
-// The snapshot belongs to the caller.
-func TestSnapshotIsACopy(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m := c.node("n1", still, func(cfg *Config) { cfg.Delegate = &hooks{meta: func() []byte { return []byte("meta") }} })
-		s := m.Snapshot()
-		s[0].Node.Meta[0], s[0].Node.Addr[0], s[0].Node.Name = 'X', 99, "changed"
-		require.Equal(t, "meta", string(m.LocalNode().Meta))
-		require.Equal(t, "127.0.0.1:1", m.LocalNode().Address())
-		require.Equal(t, "meta", string(statusOf(m, "n1").Node.Meta))
-	})
-}
-
 // Each change of state comes with its reason (EventReasonDelegate).
 func TestReasonsOfChanges(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
@@ -145,28 +132,6 @@ func TestReasonsOfChanges(t *testing.T) {
 		require.False(t, events.about("p", StateAlive)[3].New, "it was known before")
 		step((&dead{Incarnation: 5, Node: borrow("p"), From: borrow("p")}).appendTo(nil), "p alive>left", "leave p")
 		require.Equal(t, "p", events.about("p", StateLeft)[0].By)
-	})
-}
-
-// A death that this node finds itself: its own word, after so long a suspicion.
-func TestReasonOfADeath(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		events := new(changeTrace)
-		nodes := c.grow(5, func(cfg *Config) {
-			if cfg.Name == "n1" {
-				cfg.Events = events
-			}
-		})
-		require.NoError(t, nodes[4].Shutdown())
-		within(t, time.Minute, "the death", func() bool { return len(events.about("n5", StateDead)) == 1 })
-		death := events.about("n5", StateDead)[0]
-		require.Equal(t, StateSuspect, death.From)
-		require.NotEmpty(t, death.By)
-		require.NotEqual(t, "n5", death.By)
-		// Three seconds, less what the suspicion took from whoever judges first to n1.
-		require.Greater(t, death.SuspectFor, 2*time.Second)
-		require.LessOrEqual(t, death.Confirmations, 2)
 	})
 }
 

@@ -115,26 +115,6 @@ func TestPageSaysThatPeersAreNotSaved(t *testing.T) {
 	})
 }
 
-// A seed that refuses this node has answered.
-func TestWhoIsAloneKnowsWhetherSeedsAnswer(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		locked := c.node("locked", func(cfg *Config) { cfg.SecretKey = []byte("0123456789abcdef") }).LocalNode().Address()
-		twin := c.node("alone").LocalNode().Address()
-		for seed, want := range map[string]string{
-			"127.0.0.1:9999": "Alone: none of the seeds answers",
-			locked:           "Alone: no seed could be joined",
-			twin:             "Alone: no seed could be joined",
-		} {
-			lines := new(logLines)
-			m := c.node("alone", func(cfg *Config) { cfg.Seeds, cfg.LogOutput = []string{seed}, lines })
-			time.Sleep(10 * time.Second)
-			require.Equal(t, []string{"[INFO] memberlist: " + want}, lines.with("Alone"), seed)
-			require.NoError(t, m.Shutdown())
-		}
-	})
-}
-
 // Load balancers end their health checks with a reset. That is no error, with and without TLS.
 func TestResetBeforeTheFirstByteIsNoError(t *testing.T) {
 	for wrong, transport := range map[string]func(*logLines) Transport{ // what is an error

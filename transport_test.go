@@ -61,25 +61,6 @@ func TestTransportThatEmbedsANetTransportIsNotBypassed(t *testing.T) {
 	require.Equal(t, carrier(embeds.NetTransport), carrierOf(embeds.NetTransport, services{}))
 }
 
-// What a transport has received before it gets its node is not lost.
-func TestPacketThatWaitsAtTheStartIsHandled(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		var network MockNetwork
-		early := startNode(t, &network, "early")
-		heard := make(chan string, 1)
-		config := DefaultLANConfig()
-		config.Name, config.Logger = "late", quietLogger()
-		config.Transport = network.NewTransport("late")
-		config.Delegate = &hooks{msg: func(msg []byte) { heard <- string(msg) }}
-		require.NoError(t, early.SendToAddress(Address{Addr: "127.0.0.1:2", Name: "late"}, []byte("hello")))
-		time.Sleep(time.Second)
-		late, err := Create(config)
-		require.NoError(t, err)
-		defer late.Shutdown()
-		require.Equal(t, "hello", <-heard)
-	})
-}
-
 // Packets that wait together are handled together, a limited number at a time. None is lost or overtakes another.
 func TestPacketsThatWaitTogetherArriveInOrder(t *testing.T) {
 	const size = 2*maxBatch + 1

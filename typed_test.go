@@ -51,19 +51,6 @@ func TestOddSignsInErrors(t *testing.T) {
 	require.ErrorContains(t, err, `invalid cidr: "10.0.0.0/8" has quotation marks`)
 }
 
-// A changed name would be another node, and a changed path another file.
-func TestSettingsThatCountAsTypedAreWarnedOf(t *testing.T) {
-	lines := new(logLines)
-	cfg := loopback("n1\n")
-	cfg.Label, cfg.PeersFile, cfg.LogOutput = "'prod'", t.TempDir()+"/$PEERS", lines
-	m := createOnLoopback(t, cfg)
-	require.Equal(t, "n1\n", m.LocalNode().Name)
-	requireLen(t, lines.with(`[WARN] memberlist: Config.Name is "n1\n", with white space at an end`), 1)
-	requireLen(t, lines.with(`[WARN] memberlist: Config.Label is "'prod'", with quotation marks`), 1)
-	requireLen(t, lines.with(`[WARN] memberlist: Config.PeersFile is "`, `with "$PEERS", which nobody has replaced`), 1)
-	requireLen(t, lines.with("counts"), 3)
-}
-
 // Each of these settings works, but hardly as it is meant.
 func TestSettingsThatAreHardlyMeantAreWarnedOf(t *testing.T) {
 	unset := strings.Split("", ",")
@@ -93,26 +80,4 @@ func TestSeedsWithoutAPortOfANodeWithAnyPort(t *testing.T) {
 	found, err := m.joining.resolver.resolve(t.Context(), "127.0.0.9", false)
 	require.NoError(t, err)
 	require.Equal(t, []Address{{Addr: "127.0.0.9:7946"}}, found)
-}
-
-// The variable with the addresses is not set.
-func TestJoinOfAnUnsetVariableIsAnError(t *testing.T) {
-	m := createOnLoopback(t, loopback("a"))
-	for _, list := range []string{"", " ", ",", "\n"} {
-		_, err := m.Join(strings.Split(list, ","))
-		require.Error(t, err, "%q", list)
-	}
-	_, err := m.Join(nil)
-	require.NoError(t, err)
-}
-
-// Versions with which nobody could join are an error before the node starts.
-func TestDelegateVersionsHaveToFit(t *testing.T) {
-	for _, versions := range [][3]uint8{{1, 0, 0}, {0, 1, 2}, {2, 3, 2}} {
-		cfg := loopback("a")
-		cfg.DelegateProtocolVersion, cfg.DelegateProtocolMin, cfg.DelegateProtocolMax = versions[0], versions[1], versions[2]
-		_, err := Create(cfg)
-		require.ErrorIs(t, err, ErrVersion)
-		require.ErrorContains(t, err, "DelegateProtocolMax")
-	}
 }

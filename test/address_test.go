@@ -1,7 +1,10 @@
-package memberlist
+package test
+
+// This file tests nodes that change their address, and nodes that share a name.
 
 import (
 	"fmt"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -10,6 +13,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist"
 )
 
 // Nodes that change their addresses, in whole clusters.
@@ -29,25 +34,25 @@ func (w conditions) String() string {
 	return fmt.Sprintf("%+v", plain(w))
 }
 
-// settledMesh is a cluster that has formed on a good network before it gets worse.
-type settledMesh struct {
-	*mesh
+// settledCluster is a cluster that has formed on a good network before it gets worse.
+type settledCluster struct {
+	*cluster
 	conditions
 	blocked atomic.Bool
-	traces  map[string]*changeTrace
-	lines   *logLines
-	byName  map[string]*Memberlist
+	traces  map[string]*changeRecorder
+	lines   *logRecorder
+	byName  map[string]*memberlist.Memberlist
 }
 
-func newSettledMesh(t *testing.T, n int, w conditions) *settledMesh {
-	c := &settledMesh{
-		mesh: newMesh(t), conditions: w, traces: map[string]*changeTrace{}, lines: new(logLines),
-		byName: map[string]*Memberlist{},
+func newSettledCluster(base *cluster, n int, w conditions) *settledCluster {
+	c := &settledCluster{
+		cluster: base, conditions: w, traces: map[string]*changeRecorder{}, lines: new(logRecorder),
+		byName: map[string]*memberlist.Memberlist{},
 	}
 	for i := range n {
 		m := c.run(fmt.Sprintf("n%d", i+1))
 		for _, other := range c.nodes[:i] {
-			joinNode(t, m, other)
+			join(c.t, m, other)
 		}
 	}
 	time.Sleep(5 * time.Second)
@@ -57,38 +62,38 @@ func newSettledMesh(t *testing.T, n int, w conditions) *settledMesh {
 }
 
 // run starts a node of that name at the next address.
-func (c *settledMesh) run(name string) *Memberlist {
+func (c *settledCluster) run(name string) *memberlist.Memberlist {
 	return c.runOn(name, c.network.NewTransport(name))
 }
 
-func (c *settledMesh) runOn(name string, tr *MockTransport) *Memberlist {
+func (c *settledCluster) runOn(name string, tr *memberlist.MockTransport) *memberlist.Memberlist {
 	if c.traces[name] == nil {
-		c.traces[name] = new(changeTrace)
+		c.traces[name] = new(changeRecorder)
 	}
-	cfg := DefaultLANConfig()
+	cfg := memberlist.DefaultLANConfig()
 	cfg.Name, cfg.LogOutput, cfg.Events = name, c.lines, c.traces[name]
 	cfg.DeadNodeReclaimTime = c.reclaim
 	if c.timeless {
 		cfg.ProbeTimeout = 0
 	}
-	cfg.Transport = mute{tr, &c.blocked}
+	cfg.Transport = packetDropper{tr, &c.blocked}
 	if !c.named {
 		byAddress(cfg)
 	}
-	m := c.start(cfg)
+	m := c.add(cfg)
 	c.byName[name] = m
 	return m
 }
 
 // stop ends the process of a node without a farewell.
-func (c *settledMesh) stop(name string) {
+func (c *settledCluster) stop(name string) {
 	m := c.byName[name]
 	require.NoError(c.t, m.Shutdown())
-	c.nodes = slices.DeleteFunc(c.nodes, func(other *Memberlist) bool { return other == m })
+	c.nodes = slices.DeleteFunc(c.nodes, func(other *memberlist.Memberlist) bool { return other == m })
 }
 
 // rejoin lets a node join all that run, or one.
-func (c *settledMesh) rejoin(m *Memberlist) {
+func (c *settledCluster) rejoin(m *memberlist.Memberlist) {
 	var addrs []string
 	for _, other := range c.nodes {
 		if other != m && !(c.oneSeed && len(addrs) > 0) {
@@ -100,12 +105,12 @@ func (c *settledMesh) rejoin(m *Memberlist) {
 }
 
 // right reports whether each node holds each for alive at its address.
-func (c *settledMesh) right() bool {
+func (c *settledCluster) right() bool {
 	for _, m := range c.nodes {
 		for _, other := range c.nodes {
 			self := other.LocalNode()
 			s := statusOf(m, self.Name)
-			if s == nil || s.Node.State == StateDead || s.Node.State == StateLeft || s.Node.Address() != self.Address() {
+			if s == nil || s.Node.State == memberlist.StateDead || s.Node.State == memberlist.StateLeft || s.Node.Address() != self.Address() {
 				return false
 			}
 		}
@@ -115,7 +120,7 @@ func (c *settledMesh) right() bool {
 
 // deaths are the leave events, of all nodes, about those that are named. Members can be
 // ahead of events, so those that are under way are awaited.
-func (c *settledMesh) deaths(names ...string) []string {
+func (c *settledCluster) deaths(names ...string) []string {
 	synctest.Wait()
 	var found []string
 	for observer, r := range c.traces {
@@ -134,14 +139,14 @@ func (c *settledMesh) deaths(names ...string) []string {
 // nothing is a conflict.
 func TestClusterTakesManyNodesThatMovedAtOnce(t *testing.T) {
 	t.Parallel()
-	n := runs(8, 24)
+	n := numRuns(8, 24)
 	for _, w := range []conditions{
 		{loss: 0.25, reclaim: time.Minute}, {oneSeed: true}, {}, {loss: 0.25}, {noUDP: true}, {named: true},
 		{reclaim: 30 * time.Second}, {oneSeed: true, named: true},
-	}[:runs(2, 8)] {
+	}[:numRuns(2, 8)] {
 		t.Run(w.String(), func(t *testing.T) {
-			inBubble(t, func(t *testing.T) {
-				c := newSettledMesh(t, n, w)
+			runCluster(t, func(t *testing.T, base *cluster) {
+				c := newSettledCluster(base, n, w)
 				var moved, stayed []string
 				for i := range n {
 					name := fmt.Sprintf("n%d", i+1)
@@ -152,7 +157,7 @@ func TestClusterTakesManyNodesThatMovedAtOnce(t *testing.T) {
 					moved = append(moved, name)
 					c.stop(name)
 				}
-				requireLen(t, moved, n/4)
+				require.Len(t, moved, n/4)
 				time.Sleep(time.Second)
 				c.deaths()
 				for _, name := range moved {
@@ -162,12 +167,12 @@ func TestClusterTakesManyNodesThatMovedAtOnce(t *testing.T) {
 				for _, name := range moved {
 					c.rejoin(c.byName[name])
 				}
-				within(t, 5*time.Second-time.Since(began), "all are right", c.right)
+				eventually(t, 5*time.Second-time.Since(began), "all are right", c.right)
 				took := time.Since(began)
 				synctest.Wait()
 				for observer, r := range c.traces { // the old ones leave, once
 					for _, name := range moved {
-						require.LessOrEqual(t, len(r.about(name, StateDead)), 1, "%s about %s", observer, name)
+						require.LessOrEqual(t, len(r.about(name, memberlist.StateDead)), 1, "%s about %s", observer, name)
 					}
 				}
 				c.deaths()
@@ -187,16 +192,16 @@ func TestClusterOldNewsOfAStoppedNodeDisplaceNobody(t *testing.T) {
 	t.Parallel()
 	for _, w := range []conditions{
 		{}, {noUDP: true, reclaim: time.Minute}, {loss: 0.25}, {noUDP: true}, {named: true}, {reclaim: 30 * time.Second},
-	}[:runs(2, 6)] {
+	}[:numRuns(2, 6)] {
 		t.Run(w.String(), func(t *testing.T) {
-			inBubble(t, func(t *testing.T) {
-				c := newSettledMesh(t, 6, conditions{named: w.named, reclaim: w.reclaim})
+			runCluster(t, func(t *testing.T, base *cluster) {
+				c := newSettledCluster(base, 6, conditions{named: w.named, reclaim: w.reclaim})
 				stopped := c.byName["n1"]
 				c.network.Partition([]string{"n1"})
 				c.stop("n6")
 				again := c.run("n6")
 				for _, other := range c.nodes[1:5] {
-					joinNode(t, again, other)
+					join(t, again, other)
 				}
 				time.Sleep(3 * time.Second)
 				c.network.Heal()
@@ -227,18 +232,18 @@ func TestClusterOldNewsOfAStoppedNodeDisplaceNobody(t *testing.T) {
 // Two nodes that swap their addresses are found within two seconds.
 func TestClusterTwoNodesSwapAddresses(t *testing.T) {
 	t.Parallel()
-	for _, w := range []conditions{{}, {reclaim: time.Minute}, {reclaim: 30 * time.Second}, {timeless: true}}[:runs(2, 4)] {
+	for _, w := range []conditions{{}, {reclaim: time.Minute}, {reclaim: 30 * time.Second}, {timeless: true}}[:numRuns(2, 4)] {
 		t.Run(w.String(), func(t *testing.T) {
-			inBubble(t, func(t *testing.T) {
-				c := newSettledMesh(t, 5, w)
+			runCluster(t, func(t *testing.T, base *cluster) {
+				c := newSettledCluster(base, 5, w)
 				c.stop("n4")
 				c.stop("n5")
 				n4 := c.runOn("n4", c.endpointAt("127.0.0.1:5", "n4"))
 				n5 := c.runOn("n5", c.endpointAt("127.0.0.1:4", "n5"))
 				began := time.Now()
-				joinNode(t, n4, c.nodes[0])
-				joinNode(t, n5, c.nodes[1])
-				within(t, 3*time.Second, "all are right", c.right)
+				join(t, n4, c.nodes[0])
+				join(t, n5, c.nodes[1])
+				eventually(t, 3*time.Second, "all are right", c.right)
 				t.Log(time.Since(began))
 				c.deaths()
 				time.Sleep(time.Minute)
@@ -253,13 +258,13 @@ func TestClusterTwoNodesSwapAddresses(t *testing.T) {
 // taken at its new port, and there is no conflict about it on either side.
 func TestClusterOnMockNetworkTakesARestartAtAnotherPort(t *testing.T) {
 	for _, after := range []time.Duration{0, time.Second, 4 * time.Second, 20 * time.Second} {
-		bubble(t, func(t *testing.T) {
-			c := newSettledMesh(t, 3, conditions{named: true})
+		runClusterSerial(t, func(t *testing.T, base *cluster) {
+			c := newSettledCluster(base, 3, conditions{named: true})
 			c.stop("n3")
 			time.Sleep(after)
 			again := c.run("n3")
-			joinNode(t, again, c.nodes[0])
-			within(t, 3*time.Second, "all are right", c.right)
+			join(t, again, c.nodes[0])
+			eventually(t, 3*time.Second, "all are right", c.right)
 			time.Sleep(time.Minute)
 			require.True(t, c.right())
 			require.Empty(t, c.lines.with("[ERR]"))
@@ -271,8 +276,8 @@ func TestClusterOnMockNetworkTakesARestartAtAnotherPort(t *testing.T) {
 // nodes by address only, and the first one stays.
 func TestClusterTellsTwoNodesOfOneName(t *testing.T) {
 	for _, named := range []bool{false, true} {
-		bubble(t, func(t *testing.T) {
-			c := newSettledMesh(t, 4, conditions{named: named})
+		runClusterSerial(t, func(t *testing.T, base *cluster) {
+			c := newSettledCluster(base, 4, conditions{named: named})
 			first := c.byName["n4"]
 			c.deaths()
 			second := c.run("n4")
@@ -296,8 +301,8 @@ func TestClusterDepartureOfATwinIsNotThatOfTheMember(t *testing.T) {
 		for _, lives := range []time.Duration{0, 50 * time.Millisecond, 3 * time.Second, 8 * time.Second, 5 * time.Minute} {
 			for _, named := range []bool{false, true} {
 				t.Run(fmt.Sprint(size, lives, named), func(t *testing.T) {
-					inBubble(t, func(t *testing.T) {
-						c := newSettledMesh(t, size, conditions{named: named})
+					runCluster(t, func(t *testing.T, base *cluster) {
+						c := newSettledCluster(base, size, conditions{named: named})
 						first := c.byName["n3"]
 						second := c.run("n3")
 						c.nodes = c.nodes[:size]
@@ -315,12 +320,12 @@ func TestClusterDepartureOfATwinIsNotThatOfTheMember(t *testing.T) {
 						seen := slices.DeleteFunc(c.deaths("n3"), func(e string) bool { return strings.HasPrefix(e, "n3: ") }) // the twin's own
 						require.Empty(t, seen)
 						for _, m := range c.nodes {
-							require.True(t, holdsFor(m, "n3", StateAlive))
+							require.True(t, sees(m, "n3", memberlist.StateAlive))
 							require.Equal(t, first.LocalNode().Address(), statusOf(m, "n3").Node.Address())
 						}
 						require.NoError(t, first.Leave(5*time.Second))
-						within(t, 10*time.Second, "the real one has left", func() bool {
-							return !slices.ContainsFunc(c.nodes, func(m *Memberlist) bool { return m != first && !holdsFor(m, "n3", StateLeft) })
+						eventually(t, 10*time.Second, "the real one has left", func() bool {
+							return !slices.ContainsFunc(c.nodes, func(m *memberlist.Memberlist) bool { return m != first && !sees(m, "n3", memberlist.StateLeft) })
 						})
 					})
 				})
@@ -331,31 +336,141 @@ func TestClusterDepartureOfATwinIsNotThatOfTheMember(t *testing.T) {
 
 // A node that came second, and has the name for itself by now, leaves as any other.
 func TestClusterTwinThatHasBecomeTheMemberLeaves(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newSettledMesh(t, 3, conditions{})
+	runCluster(t, func(t *testing.T, base *cluster) {
+		c := newSettledCluster(base, 3, conditions{})
 		first := c.byName["n3"]
 		second := c.run("n3")
-		joinNode(t, second, c.nodes[0])
+		join(t, second, c.nodes[0])
 		time.Sleep(3 * time.Second)
 		require.NoError(t, first.Shutdown())
-		within(t, 5*time.Minute, "the second one is the member", func() bool {
-			return holdsFor(c.nodes[0], "n3", StateAlive) && statusOf(c.nodes[0], "n3").Node.Address() == second.LocalNode().Address()
+		eventually(t, 5*time.Minute, "the second one is the member", func() bool {
+			return sees(c.nodes[0], "n3", memberlist.StateAlive) && statusOf(c.nodes[0], "n3").Node.Address() == second.LocalNode().Address()
 		})
 		require.NoError(t, second.Leave(5*time.Second))
-		within(t, 3*time.Second, "it has left", func() bool { return holdsFor(c.nodes[0], "n3", StateLeft) })
+		eventually(t, 3*time.Second, "it has left", func() bool { return sees(c.nodes[0], "n3", memberlist.StateLeft) })
 	})
 }
 
 // A joiner that gets to know a member as a suspect has it as a member at once.
 func TestClusterJoinerKnowsASuspectAtOnce(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newSettledMesh(t, 3, conditions{})
+	runCluster(t, func(t *testing.T, base *cluster) {
+		c := newSettledCluster(base, 3, conditions{})
 		c.network.Partition([]string{"n3"})
-		within(t, 20*time.Second, "n3 is suspect", func() bool { return holdsFor(c.nodes[0], "n3", StateSuspect) })
+		eventually(t, 20*time.Second, "n3 is suspect", func() bool { return sees(c.nodes[0], "n3", memberlist.StateSuspect) })
 		m := c.run("n4")
-		joinNode(t, m, c.nodes[0])
+		join(t, m, c.nodes[0])
 		synctest.Wait()
 		require.Equal(t, []string{"n1", "n2", "n3", "n4"}, memberNames(m))
-		require.True(t, holdsFor(m, "n3", StateSuspect))
+		require.True(t, sees(m, "n3", memberlist.StateSuspect))
 	})
+}
+
+// twoClusters are clusters without labels on one network. The names of their nodes begin with a
+// and b, except x, which is in a.
+type twoClusters struct {
+	*cluster
+	a, x, b *memberlist.Memberlist
+}
+
+func newTwoClusters(base *cluster, run int) *twoClusters {
+	t, c := base.t, &twoClusters{cluster: base}
+	c.network.SetLatency(time.Millisecond, time.Millisecond)
+	c.a, c.x, c.b = c.start("a1"), c.start("x"), c.start("b1")
+	join(t, c.x, c.a)
+	join(t, c.start("a2"), c.a)
+	join(t, c.start("b2"), c.b)
+	time.Sleep(10*time.Second + time.Duration(run)*137*time.Millisecond)
+	return c
+}
+
+// reuse ends x and starts a node of b at its address after a time. Cluster a cannot reach it before it has
+// joined b: nothing would tell it from the old node then.
+func (c *twoClusters) reuse(name string, after time.Duration) {
+	require.NoError(c.t, c.x.Shutdown())
+	time.Sleep(after)
+	cfg := c.config(name)
+	cfg.Transport = c.endpointAt(c.x.LocalNode().Address(), name)
+	c.network.Partition([]string{"a1", "a2"}, []string{name, "b1", "b2"})
+	join(c.t, c.add(cfg), c.b)
+	c.network.Heal()
+}
+
+// stayApart checks for two minutes that no member of b is one of a.
+func (c *twoClusters) stayApart(run ...any) {
+	c.t.Helper()
+	for range 120 {
+		time.Sleep(time.Second)
+		require.False(c.t, slices.ContainsFunc(memberNames(c.b), func(name string) bool { return strings.HasPrefix(name, "a") }), run...)
+		require.False(c.t, slices.ContainsFunc(memberNames(c.a), func(name string) bool { return strings.HasPrefix(name, "b") }), run...)
+	}
+}
+
+// The address of a node that died belongs to a node of another cluster now. News of the first
+// cluster do not get there (W16, W18).
+func TestAddressOfADeadNodeGoesToAnotherCluster(t *testing.T) {
+	t.Parallel()
+	for _, after := range []time.Duration{500 * time.Millisecond, 5 * time.Second, 20 * time.Second} {
+		for run := range numRuns(5, 200) {
+			runClusterSerial(t, func(t *testing.T, base *cluster) {
+				c := newTwoClusters(base, run)
+				c.reuse("b3", after)
+				join(t, c.start("a3"), c.a)
+				c.stayApart("after %v, run %d", after, run)
+				require.Equal(t, 3, c.a.NumMembers())
+				require.Equal(t, 3, c.b.NumMembers())
+			})
+		}
+	}
+}
+
+// The new node has the dead one's name as well, as in two namespaces with the same stateful set.
+// The search finds it, but asks it for its members first.
+func TestNameAndAddressOfADeadNodeGoToAnotherCluster(t *testing.T) {
+	t.Parallel()
+	for _, after := range []time.Duration{15 * time.Second, 5 * time.Minute} {
+		for run := range numRuns(5, 200) {
+			runClusterSerial(t, func(t *testing.T, base *cluster) {
+				c := newTwoClusters(base, run)
+				c.reuse("x", after)
+				join(t, c.start("a3"), c.a)
+				c.stayApart("after %v, run %d", after, run)
+			})
+		}
+	}
+}
+
+// The address of a remembered peer belongs to another cluster now. The peer itself is found when
+// it is back.
+func TestAddressOfAPeerGoesToAnotherCluster(t *testing.T) {
+	for _, name := range []string{"x", "dc1/x"} {
+		runClusterSerial(t, func(t *testing.T, c *cluster) {
+			remember := func(cfg *memberlist.Config) { cfg.PeersFile = filepath.Join(t.TempDir(), "peers") }
+			file := c.config("a")
+			remember(file)
+			a, x := c.add(file), c.start(name)
+			join(t, x, a)
+			time.Sleep(20 * time.Second)
+			require.NoError(t, a.Shutdown())
+			require.NoError(t, x.Shutdown())
+
+			start := func(name string, at *memberlist.Memberlist) *memberlist.Memberlist {
+				cfg := c.config(name)
+				cfg.Transport = c.endpointAt(at.LocalNode().Address(), name)
+				return c.add(cfg)
+			}
+			b := start("b", x)
+			join(t, c.start("b2"), b)
+			again := c.config("a")
+			again.PeersFile = file.PeersFile
+			a = c.add(again)
+			time.Sleep(2 * time.Minute)
+			require.Equal(t, []string{"a"}, memberNames(a), name)
+			require.Equal(t, 2, b.NumMembers())
+
+			require.NoError(t, b.Shutdown())
+			time.Sleep(time.Minute) // b2 makes no exchange at that address any more
+			x = start(name, b)
+			eventually(t, time.Minute, fmt.Sprint(name, " is back"), func() bool { return a.NumMembers() == 2 && x.NumMembers() == 2 })
+		})
+	}
 }

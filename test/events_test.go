@@ -57,24 +57,14 @@ func collect[T any](seq iter.Seq[T]) func() []T {
 	}
 }
 
-// attachFunc is a Delegate that receives its node during Create.
-type attachFunc struct {
-	delegateFuncs
-	attach func(*memberlist.Memberlist)
-}
-
-func (d *attachFunc) AttachMemberlist(m *memberlist.Memberlist) error {
-	d.attach(m)
-	return nil
-}
-
 func TestViewsBeginWithTheLocalNode(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		var views func() []memberlist.View
 		c.start("a", func(cfg *memberlist.Config) {
-			cfg.Delegate = &attachFunc{attach: func(m *memberlist.Memberlist) {
+			cfg.Delegate = &attachFunc{attach: func(m *memberlist.Memberlist) error {
 				views = collect(m.Views(t.Context(), time.Second))
 				require.Empty(t, views(), "during Create")
+				return nil
 			}}
 		})
 		require.Len(t, views(), 1)

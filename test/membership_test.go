@@ -3,10 +3,13 @@ package test
 // This file tests the state of the local node: its metadata, its health score, and Join after Leave.
 
 import (
+	"context"
 	"errors"
 	"net"
+	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -167,4 +170,213 @@ func TestJoinThatOverlapsLeaveDoesNotReviveTheNode(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Many programs without a Delegate set their metadata by writing to the local node before they
+// join. The others get it, as from v0.7.0.
+func TestMetaWrittenToTheLocalNodeIsSent(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		first, second, late := c.start("n1"), c.start("n2"), c.start("n3")
+		second.LocalNode().Meta = []byte("8080")
+		join(t, second, first)
+		require.Equal(t, "8080", string(statusOf(first, "n2").Node.Meta))
+		join(t, late, first)
+		require.Equal(t, "8080", string(statusOf(late, "n2").Node.Meta))
+		require.Equal(t, "8080", string(second.LocalNode().Meta))
+	})
+}
+
+// The same meta again is announced, but is no event.
+func TestUpdateWithTheSameMetaIsNoEvent(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		events := new(eventRecorder)
+		nodes := c.growSettled(2, func(cfg *memberlist.Config) {
+			cfg.Delegate = &delegateFuncs{nodeMeta: func() []byte { return []byte("same") }}
+			if cfg.Name == "n1" {
+				cfg.Events = events
+			}
+		})
+		before := incarnationOf(nodes[0], "n1")
+		events.take()
+		require.NoError(t, nodes[0].UpdateNode(10*time.Second))
+		require.Equal(t, before+1, incarnationOf(nodes[0], "n1"))
+		require.Empty(t, events.take())
+	})
+}
+
+func TestUpdateOfALonelyNodeReturnsAtOnce(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		m := c.start("n1")
+		require.Zero(t, elapsed(func() { require.NoError(t, m.UpdateNode(0)) }))
+	})
+}
+
+// Meta over the limit is an error, where v0.7.0 panics, and changes nothing.
+func TestUpdateWithTooMuchMetaIsAnError(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		meta := new(metaDelegate)
+		m := c.start("n1", func(cfg *memberlist.Config) { cfg.Delegate = meta })
+		meta.set(string(make([]byte, memberlist.MetaMaxSize)))
+		require.NoError(t, m.UpdateNode(time.Second))
+		meta.set(string(make([]byte, memberlist.MetaMaxSize+1)))
+		err := m.UpdateNode(time.Second)
+		require.ErrorIs(t, err, memberlist.ErrTooLarge)
+		require.ErrorContains(t, err, "Node meta data provided is longer than the limit")
+		require.Len(t, m.LocalNode().Meta, memberlist.MetaMaxSize)
+		require.Equal(t, uint32(2), incarnationOf(m, "n1"))
+	})
+}
+
+// The library keeps a copy of the meta.
+func TestMetaIsCopied(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		buf := []byte("abc")
+		m := c.start("n1", func(cfg *memberlist.Config) { cfg.Delegate = &delegateFuncs{nodeMeta: func() []byte { return buf }} })
+		copy(buf, "xyz")
+		require.Equal(t, "abc", string(m.LocalNode().Meta))
+	})
+}
+
+// Of two updates at the same time the newest metadata remains, whichever is made first.
+func TestNewestMetaRemains(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		meta, events := new(metaDelegate), new(eventRecorder)
+		var slow atomic.Bool
+		m := c.start("n1", func(cfg *memberlist.Config) {
+			cfg.Events = events
+			cfg.Delegate = &delegateFuncs{nodeMeta: func() []byte {
+				text := meta.NodeMeta(memberlist.MetaMaxSize)
+				if slow.Swap(false) {
+					time.Sleep(time.Second)
+				}
+				return text
+			}}
+		})
+		meta.set("old")
+		slow.Store(true)
+		slower := make(chan error, 1)
+		go func() { slower <- m.UpdateNode(0) }()
+		synctest.Wait()
+		meta.set("new")
+		events.take()
+		require.NoError(t, m.UpdateNode(0))
+		require.NoError(t, <-slower)
+		require.Equal(t, "new", string(m.LocalNode().Meta))
+		require.Equal(t, []string{"update n1 new"}, events.take())
+	})
+}
+
+func TestUpdateThatTheAliveDelegateRefuses(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		meta := new(metaDelegate)
+		errVeto := errors.New("not with this meta")
+		m := c.start("n1", func(cfg *memberlist.Config) {
+			cfg.Delegate = meta
+			cfg.Alive = aliveFunc(func(n *memberlist.Node) error {
+				if string(n.Meta) == "bad" {
+					return errVeto
+				}
+				return nil
+			})
+		})
+		meta.set("bad")
+		err := m.UpdateNode(time.Second)
+		require.ErrorIs(t, err, memberlist.ErrRejected)
+		require.ErrorIs(t, err, errVeto)
+		require.Empty(t, m.LocalNode().Meta)
+	})
+}
+
+// After Leave an update is refused at once; in v0.7.0 it runs into its
+// timeout.
+func TestUpdateAfterLeaveIsAnError(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		nodes := c.growSettled(2)
+		require.NoError(t, nodes[0].Leave(time.Second))
+		require.Zero(t, elapsed(func() { require.ErrorIs(t, nodes[0].UpdateNode(0), memberlist.ErrLeft) }))
+	})
+}
+
+// An announcement that is done, or replaced by a newer one, before its caller
+// waits is not lost. Nobody here has a time limit.
+func TestFinishedUpdatesAreNeverMissed(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		nodes := c.growSettled(3, func(cfg *memberlist.Config) {
+			// The event makes the callers wait for it while the broadcast is sent.
+			cfg.Events = &eventRecorder{hook: func(string, *memberlist.Node) { time.Sleep(300 * time.Millisecond) }}
+			cfg.GossipInterval = time.Millisecond
+		})
+		var work sync.WaitGroup
+		for _, m := range nodes {
+			for range 4 {
+				work.Go(func() {
+					for range 5 {
+						require.NoError(t, m.UpdateNode(0))
+					}
+				})
+			}
+		}
+		work.Wait()
+		for _, m := range nodes {
+			// Each update of a caller takes one announcement, which callers may share.
+			announced := incarnationOf(m, m.LocalNode().Name) - 1
+			require.GreaterOrEqual(t, announced, uint32(5))
+			require.LessOrEqual(t, announced, uint32(4*5))
+		}
+	})
+}
+
+// UpdateNode and Forget wait until their news has been gossiped. If the last other member leaves before that, nobody is
+// left who could get it, and they return.
+func TestNobodyIsWaitedForWhenTheLastOtherMemberHasLeft(t *testing.T) {
+	for name, call := range map[string]func(*memberlist.Memberlist, context.Context) error{
+		"UpdateNode": (*memberlist.Memberlist).UpdateNodeContext,
+		"Forget":     func(m *memberlist.Memberlist, ctx context.Context) error { return m.Forget(ctx, "n3") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *cluster) {
+				nodes := c.growSettled(3)
+				require.NoError(t, nodes[2].Shutdown())
+				time.Sleep(2 * time.Minute) // it is dead, and gets no more gossip
+				go func() {
+					_ = nodes[1].Leave(0)
+					_ = nodes[1].Shutdown()
+				}()
+				ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+				defer cancel()
+				require.NoError(t, call(nodes[0], ctx))
+			})
+		})
+	}
+}
+
+// A program says that it drains and ends, while one of its event callbacks takes long.
+func TestUpdateHasLeftWhenItReturnsDuringASlowEvent(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		meta := new(metaDelegate)
+		a := c.start("a", func(cfg *memberlist.Config) {
+			cfg.Delegate = meta
+			cfg.Events = &eventRecorder{hook: func(_ string, n *memberlist.Node) {
+				if n.Name == "b" {
+					time.Sleep(3 * time.Second)
+				}
+			}}
+		})
+		b := c.start("b")
+		join(t, a, b)
+		meta.set("draining")
+		require.NoError(t, a.UpdateNode(10*time.Second))
+		synctest.Wait()
+		require.Equal(t, "draining", string(b.Member("a").Meta))
+		time.Sleep(3 * time.Second)
+	})
+}
+
+func TestNoDelegateNoMeta(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		m := c.start("n1")
+		require.Nil(t, m.LocalNode().Meta)
+		require.NoError(t, m.UpdateNode(time.Second))
+		require.Nil(t, m.LocalNode().Meta)
+	})
 }

@@ -4,6 +4,7 @@ package test
 
 import (
 	"bytes"
+	"fmt"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -87,5 +88,46 @@ func TestSelectionIsReusedWhileGetBroadcastsBlocks(t *testing.T) {
 		require.NoError(t, m.UpdateNode(5*time.Second))
 		require.Positive(t, selected.Load())
 		require.Zero(t, others.Load())
+	})
+}
+
+// A change of metadata reaches all nodes of both zones, whatever name a program gives or forgets.
+func TestNewsCrossZones(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		box := &metaDelegate{}
+		const nodes = 30
+		for i := range nodes {
+			zone := fmt.Sprint("zone", i%2)
+			c.start(fmt.Sprint("n", i), func(cfg *memberlist.Config) {
+				cfg.PushPullInterval = 0
+				cfg.NodeSelection = &memberlist.ZoneSelection{Name: []string{"", "typo"}[i/2%2], LocalZone: zone, Zone: func(n *memberlist.Node) string {
+					return fmt.Sprint("zone", (n.Name[len(n.Name)-1]-'0')%2)
+				}}
+				if i == 0 {
+					cfg.Delegate = box
+				}
+			})
+			if i > 0 {
+				join(t, c.nodes[i], c.nodes[0])
+			}
+		}
+		eventually(t, 20*time.Second, "all know all", func() bool {
+			for _, m := range c.nodes {
+				if m.NumMembers() != nodes {
+					return false
+				}
+			}
+			return true
+		})
+		box.set("changed")
+		require.NoError(t, c.nodes[0].UpdateNode(10*time.Second))
+		eventually(t, 5*time.Second, "all have heard of the change", func() bool {
+			for _, m := range c.nodes[1:] {
+				if n := statusOf(m, "n0"); n == nil || string(n.Node.Meta) != "changed" {
+					return false
+				}
+			}
+			return true
+		})
 	})
 }

@@ -1,0 +1,208 @@
+package test
+
+// This file tests Create: what it accepts, what it reports, and what a failure leaves behind.
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"log"
+	"net"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist"
+)
+
+// defaultPort is the port of the presets.
+const defaultPort = 7946
+
+// A node that its own delegate refuses runs, but takes no part, and no method of
+// it panics. Serf relies on Create succeeding then.
+func TestNodeRefusedByItsOwnDelegateStandsAside(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		cfg := c.config("n1")
+		veto := true
+		cfg.Alive = aliveFunc(func(*memberlist.Node) error {
+			if veto {
+				return errors.New("not this one")
+			}
+			return nil
+		})
+		m, err := memberlist.Create(cfg)
+		require.NoError(t, err)
+		defer m.Shutdown()
+		require.Empty(t, m.Members())
+		require.Equal(t, "n1", m.LocalNode().Name)
+		require.ErrorIs(t, m.UpdateNode(time.Second), memberlist.ErrRejected)
+		require.NoError(t, m.Leave(time.Second))
+		veto = false
+		_, err = m.Join([]string{"127.0.0.1:99"})
+		require.Error(t, err)
+		require.Len(t, m.Members(), 1)
+	})
+}
+
+func TestLongestMetaAndLabelAreAccepted(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		meta := bytes.Repeat([]byte("m"), memberlist.MetaMaxSize)
+		nodes := c.growSettled(2, func(cfg *memberlist.Config) {
+			cfg.Delegate = &delegateFuncs{nodeMeta: func() []byte { return meta }}
+			cfg.Label = string(bytes.Repeat([]byte("x"), memberlist.LabelMaxSize))
+		})
+		require.Equal(t, meta, statusOf(nodes[0], "n2").Node.Meta)
+	})
+}
+
+func TestChosenPortIsWrittenBack(t *testing.T) {
+	cfg := loopbackConfig("n1")
+	cfg.AdvertisePort = 4321
+	lines := new(logRecorder)
+	cfg.LogOutput = lines
+	m := createNode(t, cfg)
+	require.NotZero(t, cfg.BindPort)
+	require.Equal(t, cfg.BindPort, cfg.AdvertisePort, "what was set is overwritten")
+	require.EqualValues(t, cfg.BindPort, m.LocalNode().Port)
+	require.Len(t, lines.with("[DEBUG] memberlist: ", fmt.Sprint("dynamic bind port ", cfg.BindPort)), 1)
+
+	// The same port serves both protocols.
+	conn, err := net.Dial("tcp", m.LocalNode().Address())
+	require.NoError(t, err)
+	require.NoError(t, conn.Close())
+	_, err = m.Ping("n1", &net.UDPAddr{IP: m.LocalNode().Addr, Port: cfg.BindPort})
+	require.NoError(t, err)
+}
+
+func TestPortInUse(t *testing.T) {
+	first := loopbackConfig("n1")
+	createNode(t, first)
+	second := loopbackConfig("n2")
+	second.BindPort = first.BindPort
+	m, err := memberlist.Create(second)
+	require.Nil(t, m)
+	require.ErrorContains(t, err, fmt.Sprintf(
+		`could not set up network transport: failed to obtain an address: failed to start TCP listener on "127.0.0.1" port %d: `, first.BindPort))
+	require.ErrorContains(t, err, "address already in use")
+	require.Equal(t, first.BindPort, second.BindPort)
+}
+
+// Few programs change AdvertisePort together with BindPort. A port at which nothing listens is not advertised where that
+// is certain, and warned of where an address translation may explain it.
+func TestAdvertisePort(t *testing.T) {
+	const bound = -1
+	for _, test := range []struct {
+		addr       string
+		port, want int
+		warned     bool
+	}{
+		{"127.0.0.1", defaultPort, bound, false},
+		{"127.0.0.9", 0, bound, false},
+		{"127.0.0.1", 4321, 4321, false},
+		{"10.1.2.3", 0, bound, false},
+		{"10.1.2.3", 4321, 4321, false},
+		{"10.1.2.3", defaultPort, defaultPort, true},
+		{"", defaultPort, bound, false},
+	} {
+		lines := new(logRecorder)
+		cfg := loopbackConfig("n1")
+		transport, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{BindAddrs: []string{"127.0.0.1"}, Logger: log.New(io.Discard, "", 0)})
+		require.NoError(t, err)
+		cfg.Transport, cfg.BindPort, cfg.LogOutput = transport, defaultPort, lines
+		cfg.AdvertiseAddr, cfg.AdvertisePort = test.addr, test.port
+		m := createNode(t, cfg)
+		if test.want == bound {
+			test.want = transport.GetAutoBindPort()
+		}
+		require.EqualValues(t, test.want, m.LocalNode().Port, "%v", test)
+		require.Equal(t, test.warned, len(lines.with("[WARN]", "set Config.AdvertisePort")) == 1, "%v", test)
+	}
+}
+
+// The answer to a ping of a node that is no member goes back to where the ping came from, whatever that node advertises.
+func TestNodeThatIsNoMemberGetsAnswers(t *testing.T) {
+	other := createNode(t, loopbackConfig("n1"))
+	cfg := loopbackConfig("outsider")
+	cfg.AdvertiseAddr, cfg.ProbeInterval = "127.0.0.250", 0 // nobody is there
+	transport, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{BindAddrs: []string{"127.0.0.1"}, Logger: log.New(io.Discard, "", 0)})
+	require.NoError(t, err)
+	cfg.Transport, cfg.ProbeTimeout = transport, socketTimeout
+	cfg.Alive = aliveFunc(func(*memberlist.Node) error { return errors.New("nobody") })
+	m := createNode(t, cfg)
+	_, err = m.PingContext(t.Context(), "", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1), Port: int(other.LocalNode().Port)})
+	require.NoError(t, err)
+}
+
+func TestAdvertiseAddressThatIsNone(t *testing.T) {
+	cfg := loopbackConfig("n1")
+	cfg.AdvertiseAddr = "nonsense"
+	_, err := memberlist.Create(cfg)
+	require.ErrorContains(t, err, `failed to get final advertise address: failed to parse advertise address "nonsense"`)
+}
+
+// forbidden lets no node exist.
+func forbidden(cfg *memberlist.Config) {
+	_, elsewhere, _ := net.ParseCIDR("203.0.113.0/24")
+	cfg.CIDRsAllowed = []net.IPNet{*elsewhere}
+}
+
+// What goes wrong in Create leaves the transport of the caller as it was: with the
+// mistake mended, the same configuration makes a node that is heard and hears.
+func TestCreateCanBeTriedAgainWithTheSameTransport(t *testing.T) {
+	for name, wrap := range map[string]func(memberlist.Transport) memberlist.Transport{
+		"in memory": func(t memberlist.Transport) memberlist.Transport { return t },
+		"foreign":   func(t memberlist.Transport) memberlist.Transport { return plainTransport{t} },
+	} {
+		t.Run(name, func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *cluster) {
+				cfg := c.config("n1")
+				cfg.Transport = wrap(cfg.Transport)
+				for range 3 {
+					forbidden(cfg)
+					_, err := memberlist.Create(cfg)
+					require.ErrorIs(t, err, memberlist.ErrRejected)
+				}
+				cfg.CIDRsAllowed = nil
+				m := c.add(cfg)
+				other := c.start("n2")
+				joined, err := other.Join([]string{m.LocalNode().Address()})
+				require.NoError(t, err)
+				require.Equal(t, 1, joined)
+				time.Sleep(10 * time.Second)
+				require.Equal(t, 2, m.NumMembers())
+				require.Equal(t, memberlist.StateAlive, nodeOf(other, "n1").State)
+			})
+		})
+	}
+}
+
+func TestCreateCanBeTriedAgainWithTheSameNetTransport(t *testing.T) {
+	transport, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{BindAddrs: []string{"127.0.0.1"}})
+	require.NoError(t, err)
+	cfg := loopbackConfig("n1")
+	cfg.Transport = transport
+	forbidden(cfg)
+	_, err = memberlist.Create(cfg)
+	require.ErrorIs(t, err, memberlist.ErrRejected)
+	cfg.CIDRsAllowed = nil
+	m := createNode(t, cfg)
+	other := createNode(t, loopbackConfig("n2"))
+	joined, err := other.Join([]string{m.LocalNode().Address()})
+	require.NoError(t, err)
+	require.Equal(t, 1, joined)
+	_, err = other.Ping("n1", &net.UDPAddr{IP: m.LocalNode().Addr, Port: int(m.LocalNode().Port)})
+	require.NoError(t, err)
+}
+
+// A Create that fails has decided nothing.
+func TestFailedCreateTakesBackTheChosenPort(t *testing.T) {
+	cfg := loopbackConfig("n1")
+	cfg.AdvertisePort = 4321
+	forbidden(cfg)
+	_, err := memberlist.Create(cfg)
+	require.ErrorIs(t, err, memberlist.ErrRejected)
+	require.Zero(t, cfg.BindPort)
+	require.Equal(t, 4321, cfg.AdvertisePort)
+}

@@ -1,0 +1,224 @@
+package test
+
+// This file tests how a node attaches delegates and copes with slow ones.
+
+import (
+	"errors"
+	"net"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist"
+)
+
+func TestDelegateIsToldItsNodeBeforeAnythingElse(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var calls []string
+		var told *memberlist.Memberlist
+		a := &attachFunc{attach: func(m *memberlist.Memberlist) error {
+			told, calls = m, append(calls, "attach")
+			return nil
+		}}
+		a.nodeMeta = func() []byte { calls = append(calls, "meta"); return nil }
+		m := c.start("n1", noPeriodicTasks, func(cfg *memberlist.Config) { cfg.Delegate = a })
+		require.Same(t, m, told)
+		require.Equal(t, []string{"attach", "meta"}, calls)
+	})
+}
+
+func TestDelegateCanObjectToItsNode(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		objection := errors.New("not this one")
+		cfg := c.config("n1")
+		cfg.Delegate = &attachFunc{attach: func(*memberlist.Memberlist) error { return objection }}
+		_, err := memberlist.Create(cfg)
+		require.ErrorIs(t, err, objection)
+		cfg.Delegate = nil
+		c.add(cfg) // the transport is free
+	})
+}
+
+// Serf replaces the PingDelegate of a running node.
+func TestPingDelegateCanBeReplaced(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		cfg := c.config("n1")
+		first, second := new(countingPing), new(countingPing)
+		cfg.Ping = first
+		m := c.add(cfg)
+		other := c.add(c.config("n2"))
+		join(t, other, m)
+		synctest.Wait()
+		cfg.Ping = second
+		_, err := other.Ping("n1", &net.UDPAddr{IP: m.LocalNode().Addr, Port: int(m.LocalNode().Port)})
+		require.NoError(t, err)
+		require.Equal(t, int32(1), second.asked.Load())
+	})
+}
+
+type countingPing struct{ asked atomic.Int32 }
+
+func (p *countingPing) AckPayload() []byte                                         { p.asked.Add(1); return nil }
+func (p *countingPing) NotifyPingComplete(*memberlist.Node, time.Duration, []byte) {}
+
+// Whoever does not read the events, or reads them only after Create, does not hang, and learns why it takes a second.
+func TestNobodyReadsTheEvents(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		lines, events := new(logRecorder), make(chan memberlist.NodeEvent)
+		other := c.start("n2")
+		var m *memberlist.Memberlist
+		require.Equal(t, callbackTimeout, elapsed(func() {
+			m = c.start("n1", func(cfg *memberlist.Config) {
+				cfg.Events, cfg.LogOutput = &memberlist.ChannelEventDelegate{Ch: events}, lines
+			})
+		}))
+		require.Len(t, lines.with("[WARN] memberlist: Config.Events, whose channel is full or not read, has not returned for 1s"), 1)
+		require.LessOrEqual(t, elapsed(func() { join(t, m, other) }), callbackTimeout)
+		require.LessOrEqual(t, elapsed(func() { require.NoError(t, m.UpdateNode(0)) }), callbackTimeout)
+		require.LessOrEqual(t, elapsed(func() { require.NoError(t, m.Leave(0)) }), callbackTimeout)
+		require.NoError(t, m.Shutdown())
+		<-events // releases the callback
+	})
+}
+
+type hangingInChange struct {
+	eventRecorder
+	end chan struct{}
+}
+
+func (h *hangingInChange) NotifyChange(c memberlist.Change) {
+	if c.Node.Name != "x" {
+		<-h.end
+	}
+}
+
+// A callback that has hung for long does not take the time of a later call, and the log names it.
+func TestCallbackThatHasHungForLongHoldsNobodyUp(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		lines, events := new(logRecorder), &hangingInChange{end: make(chan struct{})}
+		defer close(events.end)
+		m := c.start("x", func(cfg *memberlist.Config) { cfg.LogOutput, cfg.Events = lines, events })
+		join(t, c.start("other"), m)
+		time.Sleep(time.Minute)
+		require.NoError(t, m.Leave(900*time.Millisecond))
+		require.NotEmpty(t, lines.with("Config.Events has not returned"))
+	})
+}
+
+// A node that leaves and stops in a callback is one that has left, and not one that died.
+func TestDepartureInACallbackArrives(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		events := new(changeRecorder)
+		nodes := c.growSettled(5, func(cfg *memberlist.Config) {
+			if cfg.Name == "n1" {
+				cfg.Events = events
+			}
+		})
+		var m *memberlist.Memberlist
+		var ready atomic.Bool
+		m = c.start("guest", func(cfg *memberlist.Config) {
+			cfg.Events = &eventRecorder{hook: func(string, *memberlist.Node) {
+				if ready.Swap(false) {
+					_ = m.Leave(0)
+					_ = m.Shutdown()
+				}
+			}}
+		})
+		ready.Store(true)
+		join(t, m, nodes[0])
+		time.Sleep(time.Minute)
+		require.Len(t, events.about("guest", memberlist.StateLeft), 1)
+		require.Empty(t, events.about("guest", memberlist.StateDead))
+	})
+}
+
+// What GetBroadcasts returns too late is sent all the same, since the program's queue has counted it.
+func TestLateBroadcastsAreSent(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		heard := new(inbox)
+		var calls atomic.Int32
+		m := c.start("n1", func(cfg *memberlist.Config) {
+			cfg.Delegate = &delegateFuncs{getBroadcasts: func(int, int) [][]byte {
+				if calls.Add(1) > 1 {
+					return nil
+				}
+				time.Sleep(5 * time.Second)
+				return [][]byte{[]byte("late")}
+			}}
+		})
+		join(t, c.start("n2", func(cfg *memberlist.Config) { cfg.Delegate = heard }), m)
+		time.Sleep(4 * time.Second)
+		require.EqualValues(t, 1, calls.Load(), "it is not called again before it has returned")
+		require.NoError(t, m.UpdateNode(0), "other gossip goes on")
+		time.Sleep(2 * time.Second)
+		require.Equal(t, []string{"late"}, heard.all())
+	})
+}
+
+// A program that needs the Memberlist for its delegates may set them after Create.
+func TestDelegatesMayBeSetAfterCreate(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		cfg := c.config("n1")
+		m := c.add(cfg)
+		events, messages := new(eventRecorder), make(chan string, 1)
+		cfg.Events = events
+		cfg.Delegate = &delegateFuncs{
+			notifyMsg:     func(msg []byte) { messages <- string(msg) },
+			getBroadcasts: func(int, int) [][]byte { return [][]byte{[]byte("news")} },
+		}
+		var conflicts atomic.Int32
+		cfg.Conflict = conflictFunc(func(_, _ *memberlist.Node) { conflicts.Add(1) })
+
+		heard := new(inbox)
+		other := c.start("n2", func(cfg *memberlist.Config) { cfg.Delegate = heard })
+		join(t, other, m)
+		require.Equal(t, []string{"join n2"}, events.take())
+		time.Sleep(time.Second)
+		require.Contains(t, heard.all(), "news")
+		require.NoError(t, other.SendReliable(m.LocalNode(), []byte("hello")))
+		require.Equal(t, "hello", <-messages)
+
+		cfg.Events = nil
+		join(t, c.start("n3"), m)
+		require.Empty(t, events.take())
+		join(t, c.start("n2"), m)
+		eventually(t, 5*time.Second, "the conflict", func() bool { return conflicts.Load() > 0 })
+	})
+}
+
+func TestAliveDelegateThatIsSetAfterCreateJudgesAJoin(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		cfg := c.config("n1")
+		m := c.add(cfg)
+		cfg.Alive = aliveFunc(func(*memberlist.Node) error { return errors.New("no guests") })
+		_, err := c.start("n2").Join([]string{m.LocalNode().Address()})
+		require.ErrorIs(t, err, memberlist.ErrRejected)
+		require.Equal(t, 1, m.NumMembers())
+	})
+}
+
+// attachable is any delegate that wants to know its node.
+type attachable struct {
+	eventRecorder
+	told []*memberlist.Memberlist
+}
+
+func (a *attachable) AttachMemberlist(m *memberlist.Memberlist) error {
+	a.told = append(a.told, m)
+	return nil
+}
+func (a *attachable) NotifyAlive(*memberlist.Node) error   { return nil }
+func (a *attachable) NotifyConflict(_, _ *memberlist.Node) {}
+
+// Each delegate can learn of its node, and learns it once.
+func TestEveryDelegateCanLearnOfItsNode(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		both, conflict := new(attachable), new(attachable)
+		m := c.start("m", func(cfg *memberlist.Config) { cfg.Events, cfg.Alive, cfg.Conflict = both, both, conflict })
+		require.Equal(t, []*memberlist.Memberlist{m}, both.told)
+		require.Equal(t, []*memberlist.Memberlist{m}, conflict.told)
+	})
+}

@@ -1,0 +1,183 @@
+package test
+
+// This file tests clusters with encryption or a label.
+
+import (
+	"bytes"
+	"encoding/base64"
+	"encoding/hex"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist"
+)
+
+var (
+	firstKey  = []byte("\xfb\xff\x3e3456789abcdef0123456789abcdef")
+	secondKey = []byte("fedcba9876543210")
+)
+
+// The steps of docs/security.md introduce a label, or change it, without parting the cluster, with and without keys.
+func TestLabelIsIntroducedStepByStep(t *testing.T) {
+	t.Parallel()
+	for _, key := range [][]byte{nil, make([]byte, 16)} {
+		var steps []func(*memberlist.Config)
+		for _, step := range []struct {
+			label string
+			skip  bool
+		}{{"", true}, {"shop", true}, {"shop", false}, {"shop", true}, {"shop-2", true}, {"shop-2", false}} {
+			steps = append(steps, func(cfg *memberlist.Config) {
+				cfg.SecretKey, cfg.Label, cfg.SkipInboundLabelCheck = key, step.label, step.skip
+			})
+		}
+		restartStepByStep(t, func(cfg *memberlist.Config) { cfg.SecretKey = key }, steps)
+	}
+}
+
+// So do those that introduce encryption.
+func TestEncryptionIsIntroducedStepByStep(t *testing.T) {
+	t.Parallel()
+	var steps []func(*memberlist.Config)
+	for _, step := range []struct{ outgoing, incoming bool }{{false, false}, {true, false}, {true, true}} {
+		steps = append(steps, func(cfg *memberlist.Config) {
+			cfg.SecretKey, cfg.GossipVerifyOutgoing, cfg.GossipVerifyIncoming = make([]byte, 16), step.outgoing, step.incoming
+		})
+	}
+	restartStepByStep(t, func(*memberlist.Config) {}, steps)
+}
+
+// restartStepByStep restarts all nodes of a cluster for each step, one after the other. All have to list all.
+func restartStepByStep(t *testing.T, first func(*memberlist.Config), steps []func(*memberlist.Config)) {
+	runClusterSerial(t, func(t *testing.T, c *cluster) {
+		c.growSettled(4, first)
+		for _, step := range steps {
+			for i := range c.nodes {
+				join(t, c.restart(i, step), c.nodes[(i+1)%len(c.nodes)])
+				for range 40 {
+					time.Sleep(time.Second)
+					for _, m := range c.nodes {
+						require.Equal(t, len(c.nodes), m.NumMembers())
+					}
+				}
+			}
+		}
+	})
+}
+
+// Two nodes that speak no common dialect in label or key stay apart, and those
+// with both together: the whole way through the shell.
+func TestLabelledEncryptedCluster(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		key := bytes.Repeat([]byte{7}, 16)
+		box := new(inbox)
+		nodes := c.growSettled(3, func(cfg *memberlist.Config) {
+			cfg.Label, cfg.SecretKey = "team", bytes.Clone(key)
+			if cfg.Name == "n3" {
+				cfg.Delegate = box
+			}
+		})
+		require.NoError(t, nodes[0].SendBestEffort(nodeOf(nodes[0], "n3"), []byte("packet")))
+		require.NoError(t, nodes[0].SendReliable(nodeOf(nodes[0], "n3"), []byte("stream")))
+		synctest.Wait()
+		require.ElementsMatch(t, []string{"packet", "stream"}, box.all())
+
+		stranger := c.start("stranger", func(cfg *memberlist.Config) { cfg.SecretKey = bytes.Clone(key) })
+		_, err := stranger.Join([]string{nodes[0].LocalNode().Address()})
+		require.Error(t, err)
+		require.Equal(t, 3, nodes[0].NumMembers())
+	})
+}
+
+// A program can pass an empty key on purpose, so that is no error.
+func TestEmptyKeysAreWarnedOf(t *testing.T) {
+	empty, err := memberlist.NewKeyring(nil, []byte(os.Getenv("MEMBERLIST_NO_SUCH_KEY")))
+	require.NoError(t, err)
+	none, err := memberlist.NewKeyring(nil, nil)
+	require.NoError(t, err)
+	path := filepath.Join(t.TempDir(), "keys")
+	require.NoError(t, os.WriteFile(path, []byte(hex.EncodeToString(firstKey)), 0o600))
+	followed, err := memberlist.KeyFile(path)
+	require.NoError(t, err)
+	copied := make([]byte, 32)
+	copy(copied, os.Getenv("MEMBERLIST_NO_SUCH_KEY"))
+	const clear, beside = "The key is empty", "write all keys into the file"
+	for _, test := range []struct {
+		ring *memberlist.Keyring
+		key  []byte
+		want string
+	}{
+		{nil, nil, ""}, {none, nil, ""}, {nil, secondKey, ""}, {followed, nil, ""}, {followed, []byte{}, ""},
+		{nil, []byte(""), clear}, {empty, nil, clear}, {none, []byte(""), clear}, {followed, secondKey, beside},
+		{nil, copied, "ends with zeros"},
+	} {
+		lines := new(logRecorder)
+		cfg := loopbackConfig("a")
+		cfg.Keyring, cfg.SecretKey, cfg.LogOutput = test.ring, test.key, lines
+		createNode(t, cfg)
+		if warnings := lines.with("[WARN]"); test.want == "" {
+			require.Empty(t, warnings)
+		} else {
+			require.Len(t, warnings, 1)
+			require.Contains(t, warnings[0], test.want)
+		}
+	}
+}
+
+// The base64 text of a 16-byte key has 24 characters, so it is a valid key itself.
+func TestRotateKeyWarnsOfUndecodedKey(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		lines := new(logRecorder)
+		m := c.start("a", func(cfg *memberlist.Config) { cfg.SecretKey, cfg.LogOutput = firstKey, lines })
+		require.NoError(t, m.RotateKey(t.Context(), secondKey, time.Minute))
+		require.Empty(t, lines.with("[WARN]"))
+		undecoded := []byte(base64.StdEncoding.EncodeToString(secondKey))
+		require.NoError(t, m.RotateKey(t.Context(), undecoded, time.Minute))
+		require.Len(t, lines.with("[WARN]", memberlist.KeyFingerprint(undecoded), "the text of another key"), 1)
+		require.Empty(t, lines.with(string(undecoded)))
+	})
+}
+
+// Nodes with keys also run in a program that Go restricts to approved cryptography. The test runs
+// itself again in that mode.
+func TestClusterInFIPS140OnlyMode(t *testing.T) {
+	t.Parallel()
+	if !strings.Contains(os.Getenv("GODEBUG"), "fips140=only") {
+		program, err := os.Executable()
+		require.NoError(t, err)
+		again := exec.Command(program, "-test.run=^"+t.Name()+"$")
+		again.Env = append(os.Environ(), "GODEBUG=fips140=only")
+		output, err := again.CombinedOutput()
+		require.NoError(t, err, string(output))
+		return
+	}
+	var nodes []*memberlist.Memberlist
+	var err error
+	for _, size := range []int{16, 32} { // both nodes have both keys
+		cfg := memberlist.DefaultLocalConfig()
+		cfg.Name, cfg.BindAddr, cfg.BindPort, cfg.LogOutput = fmt.Sprint("n", size), "127.0.0.1", 0, io.Discard
+		cfg.ProbeInterval, cfg.ProbeTimeout = 0, time.Minute // Ping waits that long
+		cfg.Keyring, err = memberlist.NewKeyring([][]byte{bytes.Repeat([]byte("k"), 48-size)}, bytes.Repeat([]byte("k"), size))
+		require.NoError(t, err)
+		m, err := memberlist.Create(cfg)
+		require.NoError(t, err)
+		defer m.Shutdown()
+		nodes = append(nodes, m)
+	}
+	_, err = nodes[0].Join([]string{nodes[1].LocalNode().Address()})
+	require.NoError(t, err)
+	for i, m := range nodes {
+		to := nodes[1-i].LocalNode()
+		_, err := m.Ping(to.Name, &net.UDPAddr{IP: to.Addr, Port: int(to.Port)})
+		require.NoError(t, err)
+	}
+}

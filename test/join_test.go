@@ -1,0 +1,449 @@
+package test
+
+// This file tests Join.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist"
+)
+
+// numPushPulls returns how many push/pulls m has started.
+func numPushPulls(m *memberlist.Memberlist) (sum float64) {
+	for _, v := range m.Metrics() {
+		if v.Name == "memberlist_push_pull_connections_total" {
+			sum += v.Value
+		}
+	}
+	return sum
+}
+
+// What is in the list more than once, in whatever form, is contacted once, and counts as often as it is there.
+func TestEqualSeedsAreContactedOnce(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		a := c.start("n1", noPushPull)
+		m := c.start("n2", noPushPull)
+		seed := a.LocalNode().Address()
+		n, err := m.Join(append(slices.Repeat([]string{seed}, 100), "["+strings.Replace(seed, ":", "]:", 1)))
+		require.NoError(t, err)
+		require.Equal(t, 101, n)
+		require.EqualValues(t, 1, numPushPulls(m))
+	})
+}
+
+func TestJoiningNobodyIsNoError(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		m := c.start("n1")
+		for _, entries := range [][]string{nil, {}} {
+			joined, err := m.Join(entries)
+			require.NoError(t, err)
+			require.Zero(t, joined)
+		}
+	})
+}
+
+// Join blocks until the exchange is over and its events are delivered, and can be
+// called again.
+func TestJoinReturnsAfterItsEvents(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		c.network.SetLatency(20*time.Millisecond, 0)
+		nodes := c.growSettled(3)
+		events := &eventRecorder{hook: func(string, *memberlist.Node) { time.Sleep(100 * time.Millisecond) }}
+		m := c.start("n4", func(cfg *memberlist.Config) { cfg.Events = events })
+		require.Equal(t, []string{"join n4"}, events.take())
+		join(t, m, nodes[0])
+		require.ElementsMatch(t, []string{"join n1", "join n2", "join n3"}, events.take())
+		join(t, m, nodes[1])
+		require.Empty(t, events.take(), "nothing new")
+	})
+}
+
+// An ended context beforehand: nobody is contacted.
+func TestJoinContextThatHasEnded(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		a, b := c.start("n1"), c.start("n2")
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+		joined, err := b.JoinContext(ctx, []string{a.LocalNode().Address()})
+		require.Zero(t, joined)
+		require.ErrorIs(t, err, context.Canceled)
+		synctest.Wait()
+		require.Equal(t, 1, a.NumMembers())
+	})
+}
+
+// The words of the delegate that refuses a join reach the joiner, whichever
+// delegate it is and on which side (W89).
+func TestJoinerLearnsWhyItWasRejected(t *testing.T) {
+	errVeto := errors.New("only on Thursdays")
+	veto := func(n *memberlist.Node) error {
+		if n.Name == "joiner" {
+			return errVeto
+		}
+		return nil
+	}
+	for name, test := range map[string]struct {
+		seed, joiner func(*memberlist.Config)
+		remote       bool
+	}{
+		"remote merge delegate": {
+			seed:   func(cfg *memberlist.Config) { cfg.Merge = mergeFunc(func([]*memberlist.Node) error { return errVeto }) },
+			remote: true,
+		},
+		"remote alive delegate": {
+			seed:   func(cfg *memberlist.Config) { cfg.Alive = aliveFunc(veto) },
+			remote: true,
+		},
+		"own merge delegate": {
+			joiner: func(cfg *memberlist.Config) { cfg.Merge = mergeFunc(func([]*memberlist.Node) error { return errVeto }) },
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *cluster) {
+				lines := new(logRecorder)
+				use := func(change func(*memberlist.Config)) option {
+					return func(cfg *memberlist.Config) {
+						cfg.LogOutput, cfg.PushPullInterval = lines, 0
+						if change != nil {
+							change(cfg)
+						}
+					}
+				}
+				seed := c.start("seed", use(test.seed))
+				joiner := c.start("joiner", use(test.joiner))
+				joined, err := joiner.Join([]string{seed.LocalNode().Address()})
+				synctest.Wait()
+				require.Zero(t, joined)
+				require.ErrorIs(t, err, memberlist.ErrRejected)
+				require.ErrorContains(t, err, "only on Thursdays")
+				var rejected *memberlist.RejectedError
+				require.ErrorAs(t, err, &rejected)
+				var remote *memberlist.RemoteError
+				require.Equal(t, test.remote, errors.As(err, &remote))
+				if test.remote {
+					require.Equal(t, seed.LocalNode().Address(), rejected.By)
+					require.Equal(t, seed.LocalNode().Address(), remote.Addr)
+					require.ErrorContains(t, err, "remote error: ")
+					require.NotEmpty(t, lines.with("[ERR] memberlist: ", "only on Thursdays", "from="))
+				} else {
+					require.Empty(t, rejected.By)
+					require.ErrorIs(t, err, errVeto, "the delegate's own error comes through")
+				}
+				require.Equal(t, []string{"joiner"}, memberNames(joiner), "nothing was merged")
+				if test.remote {
+					require.Equal(t, []string{"seed"}, memberNames(seed))
+				}
+			})
+		})
+	}
+}
+
+// Every reason why a join fails can be told by errors.Is.
+func TestCausesOfAFailedJoin(t *testing.T) {
+	key, other := make([]byte, 16), []byte("another key, too")
+	for name, test := range map[string]struct {
+		seed, joiner func(*memberlist.Config)
+		want         error
+		text         string
+	}{
+		"keys differ": {
+			seed:   func(cfg *memberlist.Config) { cfg.SecretKey = key },
+			joiner: func(cfg *memberlist.Config) { cfg.SecretKey = other },
+			// The refusal is sealed with the key that the joiner does not have.
+			want: memberlist.ErrDecrypt, text: "no installed keys could decrypt the message",
+		},
+		"joiner has no keys": {
+			seed: func(cfg *memberlist.Config) { cfg.SecretKey = key },
+			want: memberlist.ErrEncrypted, text: "remote state is encrypted and encryption is not configured",
+		},
+		"seed has no keys": {
+			joiner: func(cfg *memberlist.Config) { cfg.SecretKey = key },
+			// It says that it has none, in clear text.
+			want: memberlist.ErrNotEncrypted, text: "encryption is configured but remote state is not encrypted",
+		},
+		"seed has no keys, and clear text is taken": {
+			joiner: func(cfg *memberlist.Config) { cfg.SecretKey, cfg.GossipVerifyIncoming = key, false },
+			want:   memberlist.ErrEncrypted, text: "remote error: remote state is encrypted and encryption is not configured",
+		},
+		"labels differ": {
+			seed: func(cfg *memberlist.Config) { cfg.Label = "blue" }, joiner: func(cfg *memberlist.Config) { cfg.Label = "red" },
+			want: io.EOF, text: "the labels differ",
+		},
+		"versions": {
+			seed: func(cfg *memberlist.Config) {
+				cfg.DelegateProtocolMin, cfg.DelegateProtocolMax, cfg.DelegateProtocolVersion = 2, 3, 2
+			},
+			joiner: func(cfg *memberlist.Config) {
+				cfg.DelegateProtocolMin, cfg.DelegateProtocolMax, cfg.DelegateProtocolVersion = 1, 3, 1
+			},
+			want: memberlist.ErrVersion, text: "Node 'joiner' delegate protocol version (1) is incompatible: [2, 3]",
+		},
+		"names required": {
+			joiner: func(cfg *memberlist.Config) { cfg.RequireNodeNames = true },
+			want:   memberlist.ErrNodeNameRequired,
+			text:   "memberlist: node names are required by configuration but one was not provided",
+		},
+		"out of time": {
+			seed: func(cfg *memberlist.Config) {
+				cfg.Delegate = &delegateFuncs{localState: func(bool) []byte { time.Sleep(11 * time.Second); return nil }}
+			},
+			want: memberlist.ErrTimeout, text: "i/o timeout",
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *cluster) {
+				use := func(change func(*memberlist.Config)) option {
+					return func(cfg *memberlist.Config) {
+						cfg.PushPullInterval = 0
+						if change != nil {
+							change(cfg)
+						}
+					}
+				}
+				seed := c.start("seed", use(test.seed))
+				joiner := c.start("joiner", use(test.joiner))
+				joined, err := joiner.Join([]string{seed.LocalNode().Address()})
+				require.Zero(t, joined)
+				require.ErrorIs(t, err, test.want)
+				require.ErrorContains(t, err, "failed to join "+seed.LocalNode().Address()+": ")
+				require.ErrorContains(t, err, test.text)
+				require.Equal(t, []string{"joiner"}, memberNames(joiner))
+				time.Sleep(2 * time.Second) // for the callback that is slow
+			})
+		})
+	}
+}
+
+func TestNamedSeedsPassWhereNamesAreRequired(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		named := func(cfg *memberlist.Config) { cfg.RequireNodeNames = true }
+		a, b := c.start("n1", named), c.start("n2", named)
+		joined, err := b.Join([]string{"n1/" + a.LocalNode().Address()})
+		require.NoError(t, err)
+		require.Equal(t, 1, joined)
+		time.Sleep(10 * time.Second)
+		require.Equal(t, 2, a.NumMembers(), "probes name their targets")
+	})
+}
+
+// A node that left comes back with Join, with a higher incarnation than that of
+// its departure. The reference stays away.
+func TestNodeThatLeftJoinsAgain(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		events := new(eventRecorder)
+		nodes := c.growSettled(4, func(cfg *memberlist.Config) {
+			if cfg.Name == "n1" {
+				cfg.Events = events
+			}
+		})
+		gone := nodes[3]
+		require.NoError(t, gone.Leave(5*time.Second))
+		eventually(t, 5*time.Second, "all know", func() bool {
+			return sees(nodes[0], "n4", memberlist.StateLeft) && sees(nodes[1], "n4", memberlist.StateLeft) && sees(nodes[2], "n4", memberlist.StateLeft)
+		})
+		synctest.Wait()
+		before := incarnationOf(nodes[0], "n4")
+		require.NotContains(t, memberNames(gone), "n4")
+		events.take()
+
+		join(t, gone, nodes[1])
+		require.Contains(t, memberNames(gone), "n4")
+		eventually(t, 5*time.Second, "all see it again", func() bool {
+			for _, m := range nodes {
+				if !sees(m, "n4", memberlist.StateAlive) {
+					return false
+				}
+			}
+			return true
+		})
+		require.Greater(t, incarnationOf(nodes[0], "n4"), before)
+		require.Equal(t, []string{"join n4"}, events.take())
+		require.NoError(t, gone.UpdateNode(5*time.Second), "it is a member as before")
+		require.NoError(t, gone.Leave(5*time.Second), "and can leave again")
+		eventually(t, 5*time.Second, "n1 knows", func() bool { return sees(nodes[0], "n4", memberlist.StateLeft) })
+	})
+}
+
+// A node that returns contacts the seeds at once, also if its program takes long to hear that it is back.
+func TestReturnDoesNotWaitForASlowEventDelegate(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		events := new(eventRecorder)
+		other, m := c.start("n1"), c.start("n2", func(cfg *memberlist.Config) { cfg.Events = events })
+		require.NoError(t, m.Leave(time.Second))
+		release := make(chan struct{})
+		defer close(release)
+		events.hook = func(string, *memberlist.Node) { <-release }
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		joined, err := m.JoinContext(ctx, addresses(other))
+		require.NoError(t, err)
+		require.Equal(t, 1, joined)
+	})
+}
+
+// The texts of a multierror are those of its parts.
+func TestErrorListsAllFailures(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		m := c.start("n1")
+		_, err := m.Join([]string{"/a", "/b"})
+		require.Equal(t, 2, strings.Count(err.Error(), "empty node name provided"))
+	})
+}
+
+// A node that cannot announce itself does not come back by Join.
+func TestNodeThatCannotComeBack(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		meta := new(metaDelegate)
+		a := c.start("n1")
+		m := c.start("n2", func(cfg *memberlist.Config) { cfg.Delegate = meta })
+		join(t, m, a)
+		require.NoError(t, m.Leave(time.Second))
+		meta.set(string(make([]byte, memberlist.MetaMaxSize+1)))
+		_, err := m.Join([]string{a.LocalNode().Address()})
+		require.ErrorIs(t, err, memberlist.ErrTooLarge)
+		require.Equal(t, memberlist.StateLeft, m.LocalNode().State)
+		meta.set("fits")
+		join(t, m, a)
+		require.Equal(t, "fits", string(statusOf(a, "n2").Node.Meta))
+	})
+}
+
+// Six nodes that join one after the other know each other before the first periodic
+// exchange, with the few sends of the Local preset too.
+func TestNodesThatJoinInTurnMissNobody(t *testing.T) {
+	t.Parallel()
+	clusters := numRuns(2, 50)
+	for name, preset := range map[string]func() *memberlist.Config{"Local": memberlist.DefaultLocalConfig, "LAN": memberlist.DefaultLANConfig} {
+		missed := 0
+		for seed := range uint64(clusters) {
+			runClusterSerial(t, func(t *testing.T, c *cluster) {
+				c.network.SetLatency(50*time.Microsecond, 50*time.Microsecond)
+				rng := rand.New(rand.NewPCG(seed, 1))
+				for i := range 6 {
+					cfg := preset()
+					cfg.Name = fmt.Sprint("n", i+1)
+					cfg.Transport, cfg.LogOutput = c.network.NewTransport(cfg.Name), io.Discard
+					if m := c.add(cfg); i > 0 {
+						join(t, m, c.nodes[0])
+					}
+					time.Sleep(time.Duration(rng.IntN(20)) * time.Millisecond)
+				}
+				time.Sleep(5 * time.Second)
+				if !allAlive(c.nodes) {
+					missed++
+				}
+			})
+		}
+		require.Zero(t, missed, "of %d with the %s preset", clusters, name)
+	}
+}
+
+// W41: a stream with another label is closed without an answer, so this is all that
+// a joiner gets to see. It can be told from other failures by errors.Is.
+func TestJoinerCanTellThatTheLabelsDiffer(t *testing.T) {
+	for name, labels := range map[string][2]string{
+		"another label":  {"blue", "red"},
+		"none where one": {"blue", ""},
+		"one where none": {"", "red"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *cluster) {
+				seed := c.start("seed", func(cfg *memberlist.Config) { cfg.Label = labels[0] })
+				joiner := c.start("joiner", func(cfg *memberlist.Config) { cfg.Label = labels[1] })
+				_, err := joiner.Join([]string{seed.LocalNode().Address()})
+				require.ErrorIs(t, err, memberlist.ErrLabelMismatch)
+				require.ErrorIs(t, err, io.EOF)
+				require.ErrorContains(t, err, "the labels differ")
+			})
+		})
+	}
+}
+
+// Who closes a TCP connection with input that is not read resets it (W41).
+func TestJoinerWithALargeStateCanTellThatTheLabelsDiffer(t *testing.T) {
+	t.Parallel()
+	seed := loopbackConfig("seed")
+	seed.Label = "blue"
+	joiner := loopbackConfig("joiner")
+	joiner.Label = "red"
+	joiner.EnableCompression = false
+	state := make([]byte, 8<<20)
+	joiner.Delegate = &delegateFuncs{localState: func(bool) []byte { return state }}
+
+	address := createNode(t, seed).LocalNode().Address()
+	_, err := createNode(t, joiner).Join([]string{address})
+	require.ErrorIs(t, err, memberlist.ErrLabelMismatch)
+}
+
+// Who refuses a stream does not read the rest of it. What it said of the reason
+// reaches the joiner all the same (W48, W89).
+func TestRefusalReachesAJoinerWithALargeState(t *testing.T) {
+	t.Parallel()
+	key := []byte("sixteen bytes ok")
+	for name, test := range map[string]struct {
+		seed, joiner []byte
+		want         error
+	}{
+		"joiner has no keys": {key, nil, memberlist.ErrEncrypted},
+		"seed has no keys":   {nil, key, memberlist.ErrNotEncrypted},
+	} {
+		t.Run(name, func(t *testing.T) {
+			seed := loopbackConfig("seed")
+			seed.SecretKey = test.seed
+			joiner := loopbackConfig("joiner")
+			joiner.SecretKey = test.joiner
+			joiner.EnableCompression = false
+			state := make([]byte, 8<<20)
+			joiner.Delegate = &delegateFuncs{localState: func(bool) []byte { return state }}
+
+			address := createNode(t, seed).LocalNode().Address()
+			_, err := createNode(t, joiner).Join([]string{address})
+			require.ErrorIs(t, err, test.want)
+			require.NotErrorIs(t, err, memberlist.ErrLabelMismatch)
+		})
+	}
+}
+
+// A node may join others that its own AliveDelegate refuses: they list it, and it does not list them.
+func TestJoinOfNodesThatTheOwnDelegateRefuses(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		seed := c.start("seed")
+		m := c.start("m", func(cfg *memberlist.Config) {
+			cfg.Alive = aliveFunc(func(n *memberlist.Node) error {
+				if n.Name == "seed" {
+					return errors.New("not that one")
+				}
+				return nil
+			})
+		})
+		joined, err := m.Join([]string{seed.LocalNode().Address()})
+		require.NoError(t, err)
+		require.Equal(t, 1, joined)
+		synctest.Wait() // for the seed, which merges after it has answered
+		require.Equal(t, []string{"m"}, memberNames(m))
+		require.Equal(t, []string{"m", "seed"}, memberNames(seed))
+	})
+}
+
+// Duplicates wait for the first exchange in a way that lets virtual time advance.
+func TestJoinWithDuplicateAddressesAndLatency(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		c.network.SetLatency(10*time.Millisecond, 0)
+		a, b := c.start("a"), c.start("b")
+		addr := a.LocalNode().Address()
+		n, err := b.Join([]string{addr, addr, "[::ffff:127.0.0.1]" + strings.TrimPrefix(addr, "127.0.0.1")})
+		require.NoError(t, err)
+		require.Equal(t, 3, n)
+	})
+}

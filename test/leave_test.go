@@ -1,0 +1,584 @@
+package test
+
+// This file tests Leave.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"net"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist"
+)
+
+// cutOff lets nothing that a node sends reach the others. They still reach it.
+func (c *cluster) cutOff(from string, to ...string) {
+	for _, name := range to {
+		c.network.Cut(from, name)
+	}
+}
+
+// Leave returns once the departure has provably arrived, and not before: as long as nothing that the node sends arrives,
+// it waits. In the reference it waits until the message was sent often enough.
+func TestLeaveReturnsWhenAnotherNodeProvablyKnows(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		nodes := c.growMeshed(6, func(cfg *memberlist.Config) { cfg.ProbeInterval = 0 })
+		c.cutOff("n1", "n2", "n3", "n4", "n5", "n6")
+		var done atomic.Bool
+		result := make(chan error, 1)
+		go func() {
+			result <- nodes[0].Leave(time.Hour)
+			done.Store(true)
+		}()
+		time.Sleep(20 * time.Second)
+		require.False(t, done.Load(), "nobody can know")
+		require.Zero(t, numSeeing(nodes[1:], "n1", memberlist.StateLeft))
+
+		c.network.Mend("n1", "n4")
+		require.NoError(t, <-result)
+		require.True(t, sees(nodes[3], "n1", memberlist.StateLeft))
+		eventually(t, 3*time.Second, "it tells the others", func() bool { return numSeeing(nodes[1:], "n1", memberlist.StateLeft) == 5 })
+	})
+}
+
+// A host that has just failed, which nobody knows yet, does not make a Leave fail that others
+// have confirmed.
+func TestLeaveSucceedsWhileAHostIsDown(t *testing.T) {
+	for size := 2; size <= 4; size++ {
+		runClusterSerial(t, func(t *testing.T, c *cluster) {
+			nodes := c.growSettled(size)
+			c.network.Partition([]string{"n2"})
+			err := nodes[0].Leave(3 * time.Second)
+			if size == 2 {
+				require.ErrorIs(t, err, memberlist.ErrTimeout, "nobody has confirmed it")
+				return
+			}
+			require.NoError(t, err)
+			require.Equal(t, size-2, numSeeing(nodes[2:], "n1", memberlist.StateLeft))
+		})
+	}
+}
+
+// In a small cluster one silent member does not hold up a Leave.
+func TestLeaveDoesNotWaitForASilentMember(t *testing.T) {
+	for size := 3; size <= 5; size++ {
+		runClusterSerial(t, func(t *testing.T, c *cluster) {
+			nodes := c.growSettled(size)
+			c.network.Partition([]string{"n2"})
+			took := elapsed(func() { require.NoError(t, nodes[0].Leave(10*time.Second)) })
+			require.Less(t, took, time.Second)
+			eventually(t, 3*time.Second, "the others know", func() bool { return numSeeing(nodes[2:], "n1", memberlist.StateLeft) == size-2 })
+		})
+	}
+}
+
+// A program can switch gossip off by an interval that never ends. Its departures are confirmed as
+// soon as those of others.
+func TestLeaveDoesNotWaitForGossip(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		nodes := c.growMeshed(3, func(cfg *memberlist.Config) { cfg.GossipInterval = math.MaxInt64 })
+		start := time.Now()
+		require.NoError(t, nodes[0].Leave(time.Minute))
+		require.Less(t, time.Since(start), time.Second)
+		require.Equal(t, 2, numSeeing(nodes[1:], "n1", memberlist.StateLeft))
+	})
+}
+
+// What arrives counts, not what is acknowledged on the way: as long as the acks
+// are lost nothing is proved.
+func TestLeaveNeedsTheAnswer(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		nodes := c.growSettled(3, func(cfg *memberlist.Config) { cfg.SuspicionMult = 100 })
+		c.network.Cut("n2", "n1")
+		c.network.Cut("n3", "n1")
+		err := nodes[0].Leave(5 * time.Second)
+		require.ErrorIs(t, err, memberlist.ErrTimeout)
+		require.Equal(t, 2, numSeeing(nodes[1:], "n1", memberlist.StateLeft))
+	})
+}
+
+// After Leave has returned the departure goes on spreading, to far more nodes than
+// have confirmed it.
+func TestLeaveGoesOnSpreadingByGossip(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		nodes := c.growSettled(10)
+		require.NoError(t, nodes[0].Leave(5*time.Second))
+		require.GreaterOrEqual(t, numSeeing(nodes[1:], "n1", memberlist.StateLeft), 3)
+		eventually(t, 3*time.Second, "all know", func() bool { return numSeeing(nodes[1:], "n1", memberlist.StateLeft) == 9 })
+	})
+}
+
+// With fewer than three others, all of them have to know.
+func TestLeaveOfSmallClusters(t *testing.T) {
+	for n := 1; n <= 4; n++ {
+		t.Run(fmt.Sprint(n, " nodes"), func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *cluster) {
+				nodes := c.growSettled(n)
+				took := elapsed(func() { require.NoError(t, nodes[0].Leave(10*time.Second)) })
+				require.Equal(t, n-1, numSeeing(nodes[1:], "n1", memberlist.StateLeft))
+				if n == 1 {
+					require.Zero(t, took)
+				}
+				require.Less(t, took, time.Second)
+			})
+		})
+	}
+}
+
+// A node that is dead need not confirm, and one that dies while Leave waits for
+// it neither.
+func TestLeaveDoesNotWaitForTheDead(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		nodes := c.growSettled(3)
+		require.NoError(t, nodes[2].Shutdown())
+		took := elapsed(func() { require.NoError(t, nodes[0].Leave(time.Minute)) })
+		require.Less(t, took, 30*time.Second)
+		require.True(t, sees(nodes[1], "n1", memberlist.StateLeft))
+	})
+}
+
+// The node counts as left at once, in its own table too, and tells its delegate
+// before Leave returns.
+func TestLeaveIsAppliedToTheOwnTable(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		events := new(changeRecorder)
+		nodes := c.growSettled(3, func(cfg *memberlist.Config) {
+			if cfg.Name == "n1" {
+				cfg.Events = events
+			}
+		})
+		events.take()
+		require.NoError(t, nodes[0].Leave(5*time.Second))
+		require.Equal(t, []string{"n1 alive>left", "leave n1"}, events.take())
+		require.Equal(t, []string{"n2", "n3"}, memberNames(nodes[0]))
+		require.Equal(t, memberlist.StateLeft, nodes[0].LocalNode().State)
+		require.Equal(t, "n1", events.about("n1", memberlist.StateLeft)[0].By)
+	})
+}
+
+func TestConcurrentLeavesAllWait(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		nodes := c.growSettled(4)
+		c.network.SetLatency(100*time.Millisecond, 0)
+		var work sync.WaitGroup
+		for range 5 {
+			work.Go(func() {
+				require.NoError(t, nodes[0].Leave(10*time.Second))
+				require.Equal(t, 3, numSeeing(nodes[1:], "n1", memberlist.StateLeft))
+			})
+		}
+		work.Wait()
+		require.Zero(t, elapsed(func() { require.NoError(t, nodes[0].Leave(0)) }), "it has left already")
+	})
+}
+
+func TestLeaveTimesOutAndHasLeftAllTheSame(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		nodes := c.growSettled(2, func(cfg *memberlist.Config) { cfg.SuspicionMult = 100 })
+		c.network.Partition([]string{"n1"})
+		var err error
+		took := elapsed(func() { err = nodes[0].Leave(3 * time.Second) })
+		require.Equal(t, 3*time.Second, took)
+		require.EqualError(t, err, "timeout waiting for leave broadcast")
+		require.ErrorIs(t, err, memberlist.ErrTimeout)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.Equal(t, []string{"n2"}, memberNames(nodes[0]))
+
+		took = elapsed(func() { require.NoError(t, nodes[0].Leave(3*time.Second)) })
+		require.Zero(t, took, "a second call returns nil")
+
+		c.network.Heal()
+		eventually(t, 20*time.Second, "gossip still tells the other", func() bool { return sees(nodes[1], "n1", memberlist.StateLeft) })
+	})
+}
+
+// A node that knows that nobody hears it does not hold up the end of its process.
+func TestLeaveOfANodeThatHearsNobodyEndsSoon(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		nodes := c.growSettled(5)
+		time.Sleep(5 * time.Second)
+		c.network.Partition([]string{"n1"})
+		time.Sleep(5 * time.Second)
+		require.Equal(t, time.Second, elapsed(func() { require.ErrorIs(t, nodes[0].Leave(0), memberlist.ErrTimeout) }))
+	})
+}
+
+// That nobody has answered does not show that nobody can: a member may be cut off together with this node.
+func TestLeaveFindsTheOneMemberThatCanHear(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		nodes := c.growSettled(30)
+		time.Sleep(5 * time.Second)
+		c.network.Partition([]string{"n1", "n2"})
+		time.Sleep(4 * time.Second)
+		require.NoError(t, nodes[0].Leave(0))
+		synctest.Wait()
+		require.True(t, sees(nodes[1], "n1", memberlist.StateLeft))
+	})
+}
+
+// Without a limit, nobody to confirm and nothing that would find the others dead, Leave
+// ends all the same.
+func TestLeaveWithoutLimitEnds(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		nodes := c.growSettled(2, func(cfg *memberlist.Config) { cfg.ProbeInterval = 0 })
+		c.network.Partition([]string{"n1"})
+		var err error
+		took := elapsed(func() { err = nodes[0].Leave(0) })
+		require.Equal(t, 30*time.Second, took)
+		require.ErrorIs(t, err, memberlist.ErrTimeout)
+		require.NoError(t, nodes[0].Leave(0))
+	})
+}
+
+func TestLeaveContextIsCancelled(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		nodes := c.growSettled(2, func(cfg *memberlist.Config) { cfg.SuspicionMult = 100 })
+		c.network.Partition([]string{"n1"})
+		ctx, cancel := context.WithCancel(t.Context())
+		time.AfterFunc(time.Second, cancel)
+		took := elapsed(func() {
+			err := nodes[0].LeaveContext(ctx)
+			require.ErrorIs(t, err, context.Canceled)
+			require.NotErrorIs(t, err, memberlist.ErrTimeout)
+		})
+		require.GreaterOrEqual(t, took, time.Second)
+		require.Less(t, took, 1100*time.Millisecond)
+	})
+}
+
+// Leave waits for the event that it causes, but no longer than it may.
+func TestLeaveContextIsCancelledWhileTheDelegateIsSlow(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		events := &eventRecorder{hook: func(kind string, _ *memberlist.Node) {
+			if kind == "leave" {
+				time.Sleep(5 * time.Second)
+			}
+		}}
+		m := c.start("n1", func(cfg *memberlist.Config) { cfg.Events = events })
+		require.Equal(t, callbackTimeout/2, elapsed(func() { require.ErrorIs(t, m.Leave(callbackTimeout/2), memberlist.ErrTimeout) }))
+		time.Sleep(5 * time.Second)
+	})
+}
+
+// V0.7.0 panics.
+func TestLeaveAfterShutdownIsAnError(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		m := c.start("n1")
+		require.NoError(t, m.Shutdown())
+		require.ErrorIs(t, m.Leave(time.Second), memberlist.ErrShutdown)
+		require.ErrorIs(t, m.LeaveContext(t.Context()), memberlist.ErrShutdown)
+	})
+}
+
+// After the time in which the dead are remembered this node's entry is still there;
+// in v0.7.0 LocalNode panics then.
+func TestOwnEntryIsKeptAfterLeave(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		box := new(inbox)
+		nodes := c.growSettled(3, func(cfg *memberlist.Config) {
+			cfg.GossipToTheDeadTime = time.Second
+			if cfg.Name == "n2" {
+				cfg.Delegate = box
+			}
+		})
+		gone := nodes[0]
+		require.NoError(t, gone.Leave(5*time.Second))
+		eventually(t, time.Minute, "the others have reaped it", func() bool {
+			return statusOf(nodes[1], "n1") == nil && statusOf(nodes[2], "n1") == nil
+		})
+		time.Sleep(time.Minute)
+		require.Equal(t, "n1", gone.LocalNode().Name)
+		require.Equal(t, memberlist.StateLeft, statusOf(gone, "n1").Node.State)
+		require.ErrorIs(t, gone.UpdateNode(time.Second), memberlist.ErrLeft)
+		require.NoError(t, gone.Leave(time.Second))
+		require.NoError(t, gone.SendBestEffort(nodeOf(gone, "n2"), []byte("packet")))
+		require.NoError(t, gone.SendReliable(nodeOf(gone, "n2"), []byte("stream")))
+		_, err := gone.Ping("n2", &net.UDPAddr{IP: nodeOf(gone, "n2").Addr, Port: int(nodeOf(gone, "n2").Port)})
+		require.NoError(t, err)
+		synctest.Wait()
+		require.ElementsMatch(t, []string{"packet", "stream"}, box.all())
+
+		join(t, gone, nodes[1])
+		synctest.Wait()
+		require.Contains(t, memberNames(nodes[1]), "n1")
+	})
+}
+
+// Every method after Shutdown: an error where there is something to fail, and
+// never a panic.
+func TestMethodsAfterShutdown(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		nodes := c.growSettled(2)
+		m, node := nodes[0], nodes[1].LocalNode()
+		addr := &net.UDPAddr{IP: node.Addr, Port: int(node.Port)}
+		require.NoError(t, m.Shutdown())
+		for name, call := range map[string]func() error{
+			"Join":                func() error { _, err := m.Join([]string{node.Address()}); return err },
+			"JoinContext":         func() error { _, err := m.JoinContext(t.Context(), []string{node.Address()}); return err },
+			"Join nobody":         func() error { _, err := m.Join(nil); return err },
+			"Leave":               func() error { return m.Leave(time.Second) },
+			"LeaveContext":        func() error { return m.LeaveContext(t.Context()) },
+			"UpdateNode":          func() error { return m.UpdateNode(time.Second) },
+			"UpdateNodeContext":   func() error { return m.UpdateNodeContext(t.Context()) },
+			"SendBestEffort":      func() error { return m.SendBestEffort(node, []byte("x")) },
+			"SendToUDP":           func() error { return m.SendToUDP(node, []byte("x")) },
+			"SendTo":              func() error { return m.SendTo(addr, []byte("x")) },
+			"SendToAddress":       func() error { return m.SendToAddress(node.FullAddress(), []byte("x")) },
+			"SendReliable":        func() error { return m.SendReliable(node, []byte("x")) },
+			"SendReliableContext": func() error { return m.SendReliableContext(t.Context(), node, []byte("x")) },
+			"SendToTCP":           func() error { return m.SendToTCP(node, []byte("x")) },
+			"Ping":                func() error { _, err := m.Ping("n2", addr); return err },
+			"PingContext":         func() error { _, err := m.PingContext(t.Context(), "n2", addr); return err },
+		} {
+			require.ErrorIs(t, call(), memberlist.ErrShutdown, name)
+		}
+		require.NoError(t, m.Shutdown())
+		require.Equal(t, "n1", m.LocalNode().Name)
+		require.Len(t, m.Members(), 2)
+		require.Equal(t, 2, m.NumMembers())
+		require.Len(t, m.Snapshot(), 2)
+		require.Zero(t, m.GetHealthScore())
+		require.EqualValues(t, 2, m.ProtocolVersion())
+	})
+}
+
+// Every method that needs a member after Leave.
+func TestMethodsAfterLeave(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		nodes := c.growSettled(2)
+		m, node := nodes[0], nodes[1].LocalNode()
+		addr := &net.UDPAddr{IP: node.Addr, Port: int(node.Port)}
+		require.NoError(t, m.Leave(time.Second))
+		require.ErrorIs(t, m.UpdateNode(time.Second), memberlist.ErrLeft)
+		require.ErrorIs(t, m.UpdateNodeContext(t.Context()), memberlist.ErrLeft)
+		require.NoError(t, m.Leave(time.Second))
+		require.NoError(t, m.LeaveContext(t.Context()))
+		for _, err := range []error{
+			m.SendBestEffort(node, []byte("x")), m.SendToUDP(node, []byte("x")), m.SendTo(addr, []byte("x")),
+			m.SendToAddress(node.FullAddress(), []byte("x")), m.SendReliable(node, []byte("x")),
+			m.SendReliableContext(t.Context(), node, []byte("x")), m.SendToTCP(node, []byte("x")),
+		} {
+			require.NoError(t, err)
+		}
+		_, err := m.Ping("n2", addr)
+		require.NoError(t, err)
+		require.Equal(t, "n1", m.LocalNode().Name)
+		require.Equal(t, 1, m.NumMembers())
+		require.NoError(t, m.Shutdown())
+		require.False(t, errors.Is(m.Leave(0), memberlist.ErrLeft))
+	})
+}
+
+// leaveAll lets the nodes leave within a time, each at a random moment, and shuts each
+// down as soon as its Leave has returned. It returns how long they took.
+func leaveAll(nodes []*memberlist.Memberlist, within, timeout time.Duration, random *rand.Rand, end func(*memberlist.Memberlist)) (took []time.Duration, failed int) {
+	var work sync.WaitGroup
+	var mu sync.Mutex
+	for _, m := range nodes {
+		wait := time.Duration(random.Int64N(int64(within) + 1))
+		work.Go(func() {
+			time.Sleep(wait)
+			var err error
+			d := elapsed(func() { err = m.Leave(timeout) })
+			end(m)
+			mu.Lock()
+			defer mu.Unlock()
+			took = append(took, d)
+			if err != nil {
+				failed++
+			}
+		})
+	}
+	work.Wait()
+	slices.Sort(took)
+	return took, failed
+}
+
+// vanish cuts a node off from the others and then ends it: nobody refuses a connection
+// to it, as when its host is taken down too.
+func (c *cluster) vanish(m *memberlist.Memberlist, from []*memberlist.Memberlist) {
+	name := m.LocalNode().Name
+	for _, other := range names(from) {
+		if other != name {
+			c.network.Cut(name, other)
+			c.network.Cut(other, name)
+		}
+	}
+	_ = m.Shutdown()
+}
+
+// Everybody leaves at once and is shut down at once, as when a deployment is taken
+// down: nobody waits in vain for those who are gone already.
+func TestEverybodyLeavesAtOnce(t *testing.T) {
+	t.Parallel()
+	same := func(*memberlist.Config) {}
+	for i, run := range []struct {
+		loss    float64
+		latency time.Duration
+		within  time.Duration
+		vanish  bool
+		change  func(*memberlist.Config)
+	}{
+		{0, 0, 0, false, same},
+		{0, time.Millisecond, 0, false, same},
+		{0, time.Millisecond, 300 * time.Millisecond, false, same},
+		{0, 20 * time.Millisecond, time.Second, false, same},
+		{0.25, time.Millisecond, 300 * time.Millisecond, false, same},
+		{0, time.Millisecond, 300 * time.Millisecond, true, same},
+		{0, time.Millisecond, 300 * time.Millisecond, true, byAddress}, // packets wait in queues
+	} {
+		for _, n := range []int{2, 5, 3, 8, 24}[:numRuns(2, 5)] {
+			t.Run(fmt.Sprintf("%d nodes, run %d", n, i), func(t *testing.T) {
+				runCluster(t, func(t *testing.T, c *cluster) {
+					seed := c.seed
+					nodes := c.growSettled(n, run.change)
+					end := func(m *memberlist.Memberlist) { _ = m.Shutdown() }
+					if run.vanish {
+						end = func(m *memberlist.Memberlist) { c.vanish(m, nodes) }
+					}
+					c.network.SetLatency(run.latency, run.latency)
+					c.network.SetLoss(run.loss)
+					took, failed := leaveAll(nodes, run.within, 5*time.Second, rand.New(rand.NewPCG(seed, 1)), end)
+					t.Logf("median %v, longest %v", took[n/2], took[n-1])
+					require.Zero(t, failed, "seed %d: %v", seed, took)
+				})
+			})
+		}
+	}
+}
+
+// Of those who leave at once, each has told a member that stays, though it is shut down
+// as soon as it may be.
+func TestThoseWhoStayLearnOfAllWhoLeaveAtOnce(t *testing.T) {
+	t.Parallel()
+	for seed := range uint64(5) {
+		runClusterSerial(t, func(t *testing.T, c *cluster) {
+			c.network.Seed(c.seed + seed)
+			nodes := c.growSettled(8)
+			c.network.SetLatency(time.Millisecond, time.Millisecond)
+			_, failed := leaveAll(nodes[:6], 300*time.Millisecond, 5*time.Second, rand.New(rand.NewPCG(seed, 1)),
+				func(m *memberlist.Memberlist) { _ = m.Shutdown() })
+			require.Zero(t, failed)
+			for _, m := range nodes[:6] {
+				require.NotZero(t, numSeeing(nodes[6:], m.LocalNode().Name, memberlist.StateLeft))
+			}
+		})
+	}
+}
+
+// Where packets are blocked and streams are not, the departure goes over streams: at
+// once if that is known, and when the pings have not been answered if it is not.
+func TestLeaveGoesOverStreamsWherePacketsAreBlocked(t *testing.T) {
+	t.Parallel()
+	for blockedFor, limit := range map[time.Duration]time.Duration{
+		time.Minute: 250 * time.Millisecond,
+		0:           750 * time.Millisecond,
+	} {
+		for _, n := range []int{2, 5} {
+			runClusterSerial(t, func(t *testing.T, c *cluster) {
+				var on atomic.Bool
+				nodes, _ := c.growRecorded(n, dropPackets(&on))
+				time.Sleep(5 * time.Second)
+				on.Store(true)
+				time.Sleep(blockedFor)
+				took := elapsed(func() { require.NoError(t, nodes[0].Leave(5*time.Second)) })
+				require.Less(t, took, limit)
+				synctest.Wait() // a node answers before it merges
+				require.GreaterOrEqual(t, numSeeing(nodes[1:], "n1", memberlist.StateLeft), min(3, n-1))
+			})
+		}
+	}
+}
+
+// proxied is a transport whose streams go through a proxy.
+type proxied struct{ *memberlist.MockTransport }
+
+func (p proxied) DialAddressTimeout(to memberlist.Address, timeout time.Duration) (net.Conn, error) {
+	conn, err := p.MockTransport.DialAddressTimeout(to, timeout)
+	if err != nil {
+		return resetConn{}, nil
+	}
+	return conn, nil
+}
+
+type resetConn struct{ net.Conn }
+
+func (resetConn) Write(b []byte) (int, error)   { return len(b), nil }
+func (resetConn) Read([]byte) (int, error)      { return 0, syscall.ECONNRESET }
+func (resetConn) Close() error                  { return nil }
+func (resetConn) SetDeadline(_ time.Time) error { return nil }
+func (resetConn) LocalAddr() net.Addr           { return &net.TCPAddr{} }
+func (resetConn) RemoteAddr() net.Addr          { return &net.TCPAddr{} }
+
+// A process that is gone, but not found dead yet, is not waited for: it refuses the
+// connection. One that cannot be reached is, unless as many have just left.
+func TestLeaveDoesNotWaitForThoseWhoRefuse(t *testing.T) {
+	runClusterSerial(t, func(t *testing.T, c *cluster) {
+		nodes := c.growSettled(2)
+		require.NoError(t, nodes[1].Shutdown())
+		took := elapsed(func() { require.NoError(t, nodes[0].Leave(5*time.Second)) })
+		require.Less(t, took, time.Second)
+	})
+	runClusterSerial(t, func(t *testing.T, c *cluster) { // nor behind a proxy that accepts each stream, and resets it if there is no node
+		a := c.start("a", func(cfg *memberlist.Config) { cfg.Transport = proxied{cfg.Transport.(*memberlist.MockTransport)} })
+		b := c.start("b")
+		join(t, a, b)
+		require.NoError(t, b.Shutdown())
+		took := elapsed(func() { require.NoError(t, a.Leave(5*time.Second)) })
+		require.Less(t, took, time.Second)
+	})
+	for left := range 3 {
+		runClusterSerial(t, func(t *testing.T, c *cluster) {
+			nodes := c.growSettled(2 + left + 1)
+			for _, m := range nodes[3:] {
+				require.NoError(t, m.Leave(5*time.Second))
+			}
+			eventually(t, 5*time.Second, "all know", func() bool { return nodes[0].NumMembers() == 3 })
+			c.network.Partition([]string{"n1"})
+			err := nodes[0].Leave(5 * time.Second)
+			require.Equal(t, left < 2, err != nil, "%d have left, two are silent: %v", left, err)
+		})
+	}
+}
+
+// A machine that was lost a moment ago is still a member. If all others leave, they wait for it as long as for a ping.
+func TestAllLeaveSoonBesideALostMachine(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		nodes := c.growSettled(5, func(cfg *memberlist.Config) { cfg.ProbeInterval, cfg.ProbeTimeout = time.Hour, 3*time.Second })
+		c.network.Partition([]string{"n5"})
+		var leaving sync.WaitGroup
+		for _, m := range nodes[:4] {
+			leaving.Go(func() {
+				if err := m.Leave(7 * time.Second); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		require.Less(t, elapsed(leaving.Wait), 7*time.Second)
+	})
+}
+
+// A node that really left and still runs gets a few packets, and stays what it is.
+func TestNodeThatLeftIsAskedAFewTimes(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		nodes := c.growSettled(3)
+		require.NoError(t, nodes[2].Leave(10*time.Second))
+		time.Sleep(time.Minute)
+		for _, m := range nodes {
+			require.Equal(t, 2, m.NumMembers(), "the two that stay")
+		}
+	})
+}
+
+//lint:file-ignore SA1019 The deprecated methods are tested too.

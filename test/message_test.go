@@ -1,0 +1,117 @@
+package test
+
+// This file tests messages and pings to a single node.
+
+import (
+	"errors"
+	"net"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist"
+)
+
+// Member returns nil for a node that has just gone, and programs pass its result on.
+func TestANodeThatIsNoMemberIsUnreachable(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		m := c.start("m")
+		gone := m.Member("gone")
+		for _, err := range []error{m.SendBestEffort(gone, []byte("x")), m.SendReliable(gone, []byte("x")), m.Sync(t.Context(), gone)} {
+			require.ErrorAs(t, err, new(*memberlist.UnreachableError))
+		}
+	})
+}
+
+func TestTooLargeForADatagram(t *testing.T) {
+	cfg := loopbackConfig("n1")
+	cfg.EnableCompression = false
+	m := createNode(t, cfg)
+	require.ErrorIs(t, m.SendBestEffort(m.LocalNode(), make([]byte, 70_000)), memberlist.ErrTooLarge)
+	require.ErrorIs(t, m.SendTo(udpAddr(m.LocalNode()), make([]byte, 70_000)), memberlist.ErrTooLarge)
+}
+
+// A program may know only the name of a member.
+func TestSendToANodeWithoutItsAddress(t *testing.T) {
+	heard := new(inbox)
+	cfg := loopbackConfig("b")
+	cfg.Delegate = heard
+	a, b := createNode(t, loopbackConfig("a")), createNode(t, cfg)
+	_, err := a.Join([]string{b.LocalNode().Address()})
+	require.NoError(t, err)
+	require.NoError(t, a.SendReliable(&memberlist.Node{Name: "b"}, []byte("stream")))
+	require.NoError(t, a.SendBestEffort(&memberlist.Node{Name: "b"}, []byte("packet")))
+	require.Eventually(t, func() bool { return len(heard.all()) == 2 }, socketTimeout, time.Millisecond)
+	require.ErrorContains(t, a.SendReliable(&memberlist.Node{Name: "c"}, []byte("x")), "no member has its name")
+	require.ErrorContains(t, a.SendBestEffort(&memberlist.Node{Name: "c"}, []byte("x")), "no member has its name")
+}
+
+func TestSendToUnknownAddressIsAnError(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		m := c.start("n1")
+		require.ErrorContains(t, m.SendToAddress(memberlist.Address{Addr: "127.0.0.1:99"}, []byte("x")), "no route to")
+		require.Error(t, m.SendToAddress(memberlist.Address{}, []byte("x")))
+		err := m.SendReliable(&memberlist.Node{Name: "x", Addr: net.IP{127, 0, 0, 1}, Port: 99}, []byte("x"))
+		var unreachable *memberlist.UnreachableError
+		require.ErrorAs(t, err, &unreachable)
+		require.Equal(t, "127.0.0.1:99", unreachable.Addr)
+	})
+}
+
+// W58: a message on a stream of its own; an empty one is delivered nowhere.
+func TestReliableMessages(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		box := new(inbox)
+		a := c.start("n1", func(cfg *memberlist.Config) { cfg.Delegate = box })
+		b := c.start("n2")
+		big := strings.Repeat("x", 1<<20)
+		for _, msg := range []string{"hello", "", "!", big} {
+			require.NoError(t, b.SendReliable(a.LocalNode(), []byte(msg)))
+			synctest.Wait()
+		}
+		require.NoError(t, b.SendToTCP(a.LocalNode(), []byte("old name")))
+		synctest.Wait()
+		require.Equal(t, []string{"hello", "!", big, "old name"}, box.all())
+	})
+}
+
+// Without a ProbeTimeout, Ping gives the answer half a second.
+func TestPingWithoutProbeTimeout(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		m, other := c.start("n1", func(cfg *memberlist.Config) { cfg.ProbeTimeout = 0 }), c.start("n2")
+		c.network.SetLatency(200*time.Millisecond, 0)
+		rtt, err := m.Ping("n2", udpAddr(other.LocalNode()))
+		require.NoError(t, err)
+		require.Equal(t, 400*time.Millisecond, rtt)
+	})
+}
+
+// With AdaptiveProbeTimeout, members that are far away are alive for the failure detector. So Ping waits for them too.
+func TestPingOfAMemberThatIsFarAway(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		nodes := c.growSettled(2, func(cfg *memberlist.Config) { cfg.AdaptiveProbeTimeout = true })
+		for _, latency := range []time.Duration{350 * time.Millisecond, 600 * time.Millisecond} {
+			c.network.SetLatency(latency, 0)
+			time.Sleep(5 * time.Minute)
+			require.True(t, allAlive(nodes))
+			rtt, err := nodes[0].Ping("n2", udpAddr(nodes[1].LocalNode()))
+			require.NoError(t, err)
+			require.Equal(t, 2*latency, rtt)
+		}
+	})
+}
+
+func TestPingThatCannotBeSent(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		m := c.start("n1")
+		var err error
+		require.Zero(t, elapsed(func() { _, err = m.Ping("x", &net.UDPAddr{IP: net.IP{127, 0, 0, 1}, Port: 99}) }))
+		require.ErrorContains(t, err, "no route to")
+		require.False(t, errors.As(err, new(memberlist.NoPingResponseError)))
+	})
+}
+
+//lint:file-ignore SA1019 The deprecated methods are tested too.

@@ -1,0 +1,422 @@
+package test
+
+// This file tests how a cluster recovers from partitions, and how it forgets lost nodes.
+
+import (
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist"
+)
+
+// searchers reports how many of the nodes still search for a name.
+func searchers(nodes []*memberlist.Memberlist, name string) (n int) {
+	for _, m := range nodes {
+		for _, s := range m.Lost() {
+			if s.Node.Name == name {
+				n++
+			}
+		}
+	}
+	return n
+}
+
+// A member that died stays visible for as long as it is searched for, with who declared it dead.
+// When one node forgets it, all do, whether it is still in their tables or not.
+func TestForgottenNodeIsForgottenByAll(t *testing.T) {
+	for _, after := range []time.Duration{20 * time.Second, 5 * time.Minute} {
+		runClusterSerial(t, func(t *testing.T, c *cluster) {
+			nodes := c.growSettled(5)
+			time.Sleep(time.Minute) // so that all have answered each other
+			died := time.Now()
+			require.NoError(t, nodes[4].Shutdown())
+			time.Sleep(after)
+			nodes = nodes[:4]
+			require.Equal(t, 4, searchers(nodes, "n5"))
+			lost := nodes[0].Lost()[0]
+			require.Equal(t, memberlist.StateDead, lost.Node.State)
+			require.WithinDuration(t, died, lost.Since, 20*time.Second)
+			require.WithinDuration(t, died, lost.LastAck, time.Minute)
+			require.Equal(t, 24*time.Hour, lost.Deadline.Sub(lost.Since))
+			require.Contains(t, memberNames(nodes[0]), lost.Accusers[0])
+
+			require.ErrorContains(t, nodes[0].Forget(t.Context(), "n2"), "only a dead node")
+			require.ErrorContains(t, nodes[0].Forget(t.Context(), "nobody"), "no dead node")
+			require.NoError(t, nodes[0].Forget(t.Context(), "n5"))
+			time.Sleep(time.Second)
+			require.Zero(t, searchers(nodes, "n5"))
+		})
+	}
+}
+
+// A node that was cut off while others left or were forgotten learns that when it is back.
+func TestNodeThatWasCutOffForgetsToo(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		nodes := c.growSettled(6)
+		time.Sleep(time.Minute)
+		require.NoError(t, nodes[5].Shutdown())
+		time.Sleep(time.Minute)
+		c.network.Partition([]string{"n1", "n2", "n3", "n5"}, []string{"n4"})
+		eventually(t, 5*time.Minute, "n4 searches for n5", func() bool { return searchers(nodes[3:4], "n5") == 1 })
+		require.NoError(t, nodes[0].Forget(t.Context(), "n6"))
+		require.NoError(t, nodes[4].Leave(time.Second))
+		require.NoError(t, nodes[4].Shutdown())
+		time.Sleep(5 * time.Minute)
+		c.network.Heal()
+		eventually(t, time.Minute, "nobody is lost", func() bool {
+			return nodes[3].NumMembers() == 4 && searchers(nodes[:4], "n5")+searchers(nodes[:4], "n6") == 0
+		})
+	})
+}
+
+// A node that was only cut off refutes that it has left, and is a member again.
+func TestForgottenNodeThatLivesReturns(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		nodes := c.growSettled(5)
+		c.network.Partition([]string{"n1", "n2", "n3", "n4"}, []string{"n5"})
+		time.Sleep(time.Minute)
+		require.NoError(t, nodes[0].Forget(t.Context(), "n5"))
+		c.network.Heal()
+		eventually(t, 20*time.Second, "all list all", func() bool {
+			for _, m := range nodes {
+				if m.NumMembers() != 5 {
+					return false
+				}
+			}
+			return true
+		})
+	})
+}
+
+// textSet is a Delegate whose state is a set of texts, which grows by merging.
+type textSet struct {
+	delegateFuncs
+	mu  sync.Mutex
+	set map[string]bool
+}
+
+func newTextSet() *textSet { return &textSet{set: map[string]bool{}} }
+
+func (d *textSet) write(text string) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.set[text] = true
+}
+
+func (d *textSet) has(texts ...string) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return !slices.ContainsFunc(texts, func(text string) bool { return !d.set[text] })
+}
+
+func (d *textSet) LocalState(bool) []byte {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return []byte(strings.Join(slices.Collect(maps.Keys(d.set)), " "))
+}
+
+func (d *textSet) MergeRemoteState(state []byte, _ bool) {
+	for text := range strings.FieldsSeq(string(state)) {
+		d.write(text)
+	}
+}
+
+// healingTimes is how long it takes, from the end of a partition, until …
+type healingTimes struct {
+	met     time.Duration // … user state of either side is on the other
+	members time.Duration // … everybody is a member everywhere
+	state   time.Duration // … everybody has everybody's user state
+}
+
+// heal parts a cluster in the middle for a time and measures how it becomes whole.
+func heal(t *testing.T, size int, apart time.Duration, seed uint64, changes ...option) (h healingTimes) {
+	runClusterSerial(t, func(t *testing.T, c *cluster) {
+		var pads []*textSet
+		nodes, _ := c.growRecorded(size, append(changes, func(cfg *memberlist.Config) {
+			pads = append(pads, newTextSet())
+			cfg.Delegate = pads[len(pads)-1]
+		})...)
+		c.network.SetLatency(time.Millisecond, time.Millisecond)
+		rng := rand.New(rand.NewPCG(seed, 1))
+		time.Sleep(time.Duration(rng.Int64N(int64(time.Minute))))
+		near := names(nodes)[:size/2]
+		c.network.Partition(near)
+		for i, d := range pads {
+			if i < size/2 {
+				d.write("near")
+			} else {
+				d.write("far")
+			}
+		}
+		time.Sleep(apart)
+		c.network.Heal()
+		began := time.Now()
+		note := func(at *time.Duration, holds bool) {
+			if *at == 0 && holds {
+				*at = max(time.Since(began), 1)
+			}
+		}
+		for h.members == 0 || h.state == 0 {
+			note(&h.met, anyHas(pads[:size/2], "far") && anyHas(pads[size/2:], "near"))
+			note(&h.members, allAlive(nodes))
+			note(&h.state, !slices.ContainsFunc(pads, func(d *textSet) bool { return !d.has("near", "far") }))
+			require.Less(t, time.Since(began), 10*time.Minute)
+			time.Sleep(20 * time.Millisecond)
+		}
+	})
+	return h
+}
+
+func anyHas(pads []*textSet, text string) bool {
+	return slices.ContainsFunc(pads, func(d *textSet) bool { return d.has(text) })
+}
+
+// However small the cluster, all are members everywhere soon after the end of a partition,
+// and have what programs keep. -v prints the figures: median, 90th percentile and worst.
+func TestPartedClusterIsWholeWithinSeconds(t *testing.T) {
+	for _, size := range []int{2, 5, 3, 8, 24}[:numRuns(2, 5)] {
+		for _, apart := range []time.Duration{30 * time.Second, 2 * time.Minute, 10 * time.Minute}[:numRuns(2, 3)] {
+			t.Run(fmt.Sprint(size, " nodes ", apart), func(t *testing.T) {
+				t.Parallel()
+				checkHealing(t, size, apart)
+			})
+		}
+	}
+}
+
+func checkHealing(t *testing.T, size int, apart time.Duration) {
+	count := numRuns(1, 6)
+	if size > 8 {
+		count = 1
+	}
+	var met, members, state []time.Duration
+	for seed := range count {
+		h := heal(t, size, apart, uint64(seed))
+		met, members, state = append(met, h.met), append(members, h.members), append(state, h.state)
+	}
+	t.Logf("%2d nodes, %5s apart: first user state %s, members %s, all user state %s",
+		size, apart, quantiles(met), quantiles(members), quantiles(state))
+	if count > 1 {
+		require.LessOrEqual(t, members[count/2], 3*time.Second, "the median")
+	}
+	require.LessOrEqual(t, members[count-1], 8*time.Second, "the worst")
+	require.LessOrEqual(t, met[count-1], 8*time.Second)
+	if apart > time.Minute { // before, some are still suspects on one side, and so not lost
+		require.LessOrEqual(t, state[count-1], 8*time.Second)
+	}
+}
+
+// A partition that begins right after the joins, before anybody was pinged, heals like any
+// other, however long it lasts.
+func TestClusterThatIsPartedAtOnceHeals(t *testing.T) {
+	t.Parallel()
+	for apart, limit := range map[time.Duration]time.Duration{time.Minute: 10 * time.Second, time.Hour: 45 * time.Second} {
+		for run := range numRuns(2, 200) {
+			runClusterSerial(t, func(t *testing.T, c *cluster) {
+				c.network.SetLatency(time.Millisecond, time.Millisecond)
+				size := 2 + run%4
+				for i := range size {
+					m := c.start(fmt.Sprintf("n%d", i+1))
+					if i > 0 {
+						join(t, m, c.nodes[run%i])
+					}
+				}
+				c.network.Partition(names(c.nodes)[:size/2])
+				time.Sleep(apart)
+				c.network.Heal()
+				eventually(t, limit, "the cluster is whole", func() bool { return allAlive(c.nodes) })
+			})
+		}
+	}
+}
+
+// quantiles sorts times and returns the median, the 90th percentile and the worst.
+func quantiles(times []time.Duration) string {
+	slices.Sort(times)
+	p := func(q float64) float64 { return times[min(int(q*float64(len(times))), len(times)-1)].Seconds() }
+	return fmt.Sprintf("%.1f/%.1f/%.1f s", p(.5), p(.9), p(1))
+}
+
+// A node that was away for an hour, and one that was away for longer, is found within the
+// time that searchAge and ReconnectInterval say.
+func TestLongLostNodeIsFoundWithinTheStatedTime(t *testing.T) {
+	t.Parallel()
+	for _, away := range []struct{ apart, limit time.Duration }{
+		{time.Hour, 18 * time.Second},
+		{12 * time.Hour, 35 * time.Second},
+	}[:numRuns(1, 2)] {
+		h := heal(t, 2, away.apart, 1, func(cfg *memberlist.Config) {
+			cfg.PushPullInterval, cfg.QueueCheckInterval, cfg.GossipInterval = 0, 0, time.Second
+		})
+		t.Logf("2 nodes, %s apart: members after %.1f s", away.apart, h.members.Seconds())
+		require.LessOrEqual(t, h.members, away.limit)
+	}
+}
+
+// A node is cut off while all others are replaced, one after the other. Each newcomer takes over the search for it, so it
+// is found when it is back. Members that left meanwhile do not come back with it, although it knows nothing of that.
+func TestNodeIsFoundAfterAllOthersWereReplaced(t *testing.T) {
+	for cut, pause := range map[time.Duration]time.Duration{15 * time.Second: time.Second, 10 * time.Minute: 20 * time.Second} {
+		t.Run(cut.String(), func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *cluster) {
+				events := new(eventRecorder)
+				nodes := slices.Clone(c.growSettled(4))
+				lost := nodes[3]
+				name := lost.LocalNode().Name
+				c.network.Partition([]string{name})
+				time.Sleep(cut)
+				for round := range 2 { // the second generation never met any of the first members
+					for i, m := range nodes[:3] {
+						next := c.start(fmt.Sprintf("r%d-%d", round, i), func(cfg *memberlist.Config) { cfg.Events = events })
+						join(t, next, nodes[(i+1)%3])
+						require.NoError(t, m.Leave(10*time.Second))
+						require.NoError(t, m.Shutdown())
+						nodes[i] = next
+						time.Sleep(pause)
+					}
+				}
+				for _, m := range nodes[:3] {
+					require.Len(t, m.Lost(), 1)
+					require.InDelta(t, cut+6*pause, time.Since(m.Lost()[0].Since), float64(15*time.Second))
+				}
+				events.take()
+				c.network.Heal()
+				eventually(t, time.Minute, "it is found", func() bool {
+					return !slices.ContainsFunc(nodes, func(m *memberlist.Memberlist) bool { return m.NumMembers() < 4 })
+				})
+				time.Sleep(time.Minute)
+				for _, m := range nodes {
+					require.Equal(t, 4, m.NumMembers())
+				}
+				for _, e := range events.take() {
+					require.Equal(t, "join "+name, e, "nobody else returned")
+				}
+			})
+		})
+	}
+}
+
+// A node was killed, starts at another address, and leaves a second later. It is gone, and nobody searches for it.
+func TestNodeThatLeavesSoonAfterAMoveIsGone(t *testing.T) {
+	runClusterSerial(t, func(t *testing.T, c *cluster) {
+		wan := func(cfg *memberlist.Config) {
+			w := memberlist.DefaultWANConfig()
+			w.Name, w.Transport, w.LogOutput = cfg.Name, cfg.Transport, cfg.LogOutput
+			*cfg = *w
+		}
+		isX := func(cfg *memberlist.Config) { cfg.Name = "x" }
+		nodes := c.growSettled(4, wan)
+		x := c.start("x-old", wan, isX)
+		join(t, x, nodes[0])
+		time.Sleep(20 * time.Second)
+		_ = x.Shutdown()
+		time.Sleep(time.Second)
+		x = c.start("x-new", wan, isX)
+		join(t, x, nodes[0])
+		time.Sleep(time.Second)
+		require.NoError(t, x.Leave(10*time.Second))
+		_ = x.Shutdown()
+		time.Sleep(3 * time.Second)
+		for _, n := range nodes {
+			require.NotContains(t, memberNames(n), "x")
+		}
+		time.Sleep(time.Minute)
+		require.Empty(t, nodes[0].Lost())
+	})
+}
+
+// A node is cut off while another one dies or leaves. It learns that soon after, and which of the two it was.
+func TestWhatHappenedDuringACutIsLearned(t *testing.T) {
+	for _, run := range []struct {
+		nodes  int
+		cut    time.Duration
+		leaves bool
+	}{{5, 15 * time.Second, false}, {9, 60 * time.Second, true}, {9, 65 * time.Second, true}, {9, 70 * time.Second, true}} {
+		runClusterSerial(t, func(t *testing.T, c *cluster) {
+			c.network.SetLatency(time.Millisecond, time.Millisecond)
+			nodes := c.growSettled(run.nodes)
+			time.Sleep(25 * time.Second)
+			c.network.Partition([]string{"n1"})
+			time.Sleep(5 * time.Second)
+			x := nodes[run.nodes-1]
+			if run.leaves {
+				_ = x.Leave(time.Second)
+			}
+			_ = x.Shutdown()
+			time.Sleep(run.cut - 5*time.Second)
+			c.network.Heal()
+			eventually(t, 20*time.Second, "n1 drops it", func() bool { return !slices.Contains(memberNames(nodes[0]), x.LocalNode().Name) })
+			time.Sleep(8 * time.Second)
+			require.Equal(t, run.leaves, len(nodes[0].Lost()) == 0)
+		})
+	}
+}
+
+type merged struct{ at atomic.Int64 }
+
+func (d *merged) NodeMeta(int) []byte             { return nil }
+func (d *merged) NotifyMsg([]byte)                {}
+func (d *merged) GetBroadcasts(int, int) [][]byte { return nil }
+func (d *merged) LocalState(bool) []byte          { return []byte("x") }
+func (d *merged) MergeRemoteState([]byte, bool)   { d.at.Store(time.Now().UnixNano()) }
+
+// Also two nodes exchange the state of their programs soon after a cut.
+func TestPairExchangesStateAfterACut(t *testing.T) {
+	runClusterSerial(t, func(t *testing.T, c *cluster) {
+		d := &merged{}
+		set := func(cfg *memberlist.Config) { cfg.PushPullInterval, cfg.Delegate = 5*time.Minute, d }
+		a, b := c.start("a", set), c.start("b", set)
+		join(t, b, a)
+		time.Sleep(30 * time.Second)
+		c.network.Partition([]string{"a"})
+		time.Sleep(4 * time.Second)
+		c.network.Heal()
+		healed := time.Now().UnixNano()
+		eventually(t, 5*time.Second, "an exchange", func() bool { return d.at.Load() > healed })
+	})
+}
+
+// Where packets are blocked, a node that left and is not listed any more hears of that on a stream when it is back.
+func TestNodeComesBackWherePacketsAreBlocked(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var on atomic.Bool
+		on.Store(true)
+		a, x := c.start("a", dropPackets(&on)), c.start("x", dropPackets(&on))
+		join(t, x, a)
+		time.Sleep(time.Minute)
+		require.NoError(t, x.Leave(5*time.Second))
+		require.NoError(t, x.Shutdown())
+		time.Sleep(5 * time.Minute)
+		join(t, c.restart(1, dropPackets(&on)), a)
+		eventually(t, 3*time.Minute, "it is a member", func() bool { return a.NumMembers() == 2 })
+	})
+}
+
+// A node that left returns through one that does not know that. If this one asks an old member before that has heard the
+// refutation, it does not believe that the node left again.
+func TestReturnThroughANewcomerIsNoDeparture(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		c.network.SetLatency(time.Millisecond, time.Millisecond)
+		c.growSettled(5)
+		require.NoError(t, c.nodes[4].Leave(5*time.Second))
+		require.NoError(t, c.nodes[4].Shutdown())
+		time.Sleep(3 * time.Minute)
+		events := new(eventRecorder)
+		newcomer := c.start("new", func(cfg *memberlist.Config) { cfg.Events = events })
+		join(t, newcomer, c.nodes[0])
+		events.take()
+		join(t, c.restart(4), newcomer)
+		require.NoError(t, newcomer.Sync(t.Context(), c.nodes[1].LocalNode()))
+		time.Sleep(20 * time.Second)
+		require.Equal(t, []string{"join n5"}, events.take())
+	})
+}

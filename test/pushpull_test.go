@@ -1,0 +1,178 @@
+package test
+
+// This file tests push/pull and Sync.
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist"
+)
+
+// What becomes known by the exchange has been told when Sync returns.
+func TestSyncReturnsAfterItsEvents(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		events := new(eventRecorder)
+		a := c.start("a", noPeriodicTasks, func(cfg *memberlist.Config) { cfg.Events = events })
+		b := c.start("b", noPeriodicTasks)
+		join(t, c.start("x", noPeriodicTasks), b)
+		events.take()
+		require.NoError(t, a.Sync(t.Context(), b.LocalNode()), "a node that is no member")
+		require.ElementsMatch(t, []string{"join b", "join x"}, events.take())
+	})
+}
+
+func TestSyncWithItself(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		m := c.start("n1")
+		require.NoError(t, m.Sync(t.Context(), m.LocalNode()))
+		require.Equal(t, 1, m.NumMembers())
+	})
+}
+
+func TestSyncFails(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		nodes := c.growSettled(2, func(cfg *memberlist.Config) { cfg.ProbeInterval = 0 })
+		m, other := nodes[0], nodes[1].LocalNode()
+
+		over, cancel := context.WithCancel(t.Context())
+		cancel()
+		require.ErrorIs(t, m.Sync(over, other), context.Canceled)
+
+		c.network.Partition([]string{"n1"}, []string{"n2"})
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		require.ErrorIs(t, m.Sync(ctx, other), memberlist.ErrTimeout)
+		c.network.Heal()
+
+		require.NoError(t, nodes[1].Shutdown())
+		var unreachable *memberlist.UnreachableError
+		require.True(t, errors.As(m.Sync(t.Context(), other), &unreachable))
+		require.NoError(t, m.Shutdown())
+		require.ErrorIs(t, m.Sync(t.Context(), other), memberlist.ErrShutdown)
+	})
+}
+
+// A node without an address is found by its name, as by SendReliable.
+func TestSyncWithANodeWithoutItsAddress(t *testing.T) {
+	a, b := createNode(t, loopbackConfig("a")), createNode(t, loopbackConfig("b"))
+	_, err := a.Join([]string{b.LocalNode().Address()})
+	require.NoError(t, err)
+	require.NoError(t, a.Sync(t.Context(), &memberlist.Node{Name: "b"}))
+	require.ErrorContains(t, a.Sync(t.Context(), &memberlist.Node{Name: "c"}), "no member has its name")
+}
+
+// Inside an event Sync cannot wait for the events behind it.
+func TestSyncFromAnEvent(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		b := c.start("b", noPeriodicTasks)
+		join(t, c.start("x", noPeriodicTasks), b)
+		outcome := make(chan error, 1)
+		events := new(eventRecorder)
+		var a *memberlist.Memberlist
+		events.hook = func(kind string, n *memberlist.Node) {
+			if n.Name == "starter" && kind == "join" {
+				outcome <- a.Sync(context.Background(), b.LocalNode())
+			}
+		}
+		a = c.start("a", noPeriodicTasks, func(cfg *memberlist.Config) { cfg.Events = events })
+		join(t, c.start("starter", noPeriodicTasks), a)
+		require.NoError(t, <-outcome)
+		eventually(t, time.Second, "the events follow", func() bool { return len(memberNames(a)) == 4 })
+	})
+}
+
+// happened is what a program was told, in order.
+type happened struct {
+	mu  sync.Mutex
+	all []string
+}
+
+func (h *happened) add(what string) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.all = append(h.all, what)
+}
+
+func (h *happened) String() string {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return strings.Join(h.all, ", ")
+}
+
+// toldSlowly makes a node whose events take their time, and which sends and gets
+// user state.
+func toldSlowly(c *cluster, name string, slow time.Duration) (*memberlist.Memberlist, *happened) {
+	h := new(happened)
+	m := c.start(name, func(cfg *memberlist.Config) {
+		cfg.PushPullInterval = 0
+		cfg.Events = &eventRecorder{hook: func(kind string, n *memberlist.Node) {
+			if n.Name != name {
+				time.Sleep(slow)
+			}
+			h.add(kind + " " + n.Name)
+		}}
+		cfg.Delegate = &delegateFuncs{
+			localState:       func(bool) []byte { return []byte("state of " + name) },
+			mergeRemoteState: func(state []byte, _ bool) { h.add(string(state)) },
+		}
+	})
+	return m, h
+}
+
+// A program that keeps something for each member, made by NotifyJoin, finds it
+// when the member's state is merged, on both sides of the exchange.
+func TestEventsComeBeforeTheUserState(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		one, atOne := toldSlowly(c, "one", callbackTimeout/2)
+		two, atTwo := toldSlowly(c, "two", callbackTimeout/2)
+		_, err := two.Join([]string{one.LocalNode().Address()})
+		require.NoError(t, err)
+		require.Equal(t, "join two, join one, state of one", atTwo.String())
+		time.Sleep(time.Second)
+		synctest.Wait()
+		require.Equal(t, "join one, join two, state of two", atOne.String())
+	})
+}
+
+// Events that hang hold up the user state of an exchange for a second, not longer.
+func TestUserStateDoesNotWaitForEver(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		one, atOne := toldSlowly(c, "one", time.Hour)
+		two, _ := toldSlowly(c, "two", 0)
+		_, err := two.Join([]string{one.LocalNode().Address()})
+		require.NoError(t, err)
+		time.Sleep(callbackTimeout / 2)
+		require.Equal(t, "join one", atOne.String())
+		time.Sleep(callbackTimeout)
+		require.Equal(t, "join one, state of two", atOne.String())
+		require.NoError(t, one.Shutdown())
+		time.Sleep(time.Hour) // for the callback
+	})
+}
+
+// Versions that do not go together, on both sides of a real exchange: nothing is merged anywhere, and only the
+// opener that finds it out itself has an error (W57).
+func TestIncompatibleNodesDoNotMerge(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		lines := new(logRecorder)
+		a := c.start("a", func(cfg *memberlist.Config) {
+			cfg.DelegateProtocolMax, cfg.DelegateProtocolVersion, cfg.LogOutput = 3, 3, lines
+		})
+		b := c.start("b", func(cfg *memberlist.Config) { cfg.DelegateProtocolMax, cfg.DelegateProtocolVersion = 2, 2 })
+		_, err := b.Join([]string{a.LocalNode().Address()})
+		synctest.Wait()
+		require.ErrorIs(t, err, memberlist.ErrVersion)
+		require.ErrorContains(t, err, "Node 'a' delegate protocol version (3) is incompatible: [0, 2]")
+		require.Equal(t, []string{"a"}, memberNames(a))
+		require.Equal(t, []string{"b"}, memberNames(b))
+		require.NotEmpty(t, lines.with("[ERR] memberlist: ", "is incompatible"))
+	})
+}

@@ -1,0 +1,222 @@
+package test
+
+// This file tests how a node finds its cluster through seeds and the peers file.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist"
+)
+
+// After the restart, each node has the address of another one. Without a label, the names in the files prove that it is
+// the same cluster. With one, the names may have changed, too.
+func TestRestartedClusterWhoseNodesChangedPlaces(t *testing.T) {
+	for _, nodes := range []int{2, 3, 5} {
+		for _, label := range []string{"", "mine"} {
+			runClusterSerial(t, func(t *testing.T, c *cluster) {
+				dir := t.TempDir()
+				file := func(i int) option {
+					return func(cfg *memberlist.Config) {
+						cfg.PeersFile = filepath.Join(dir, fmt.Sprint(i))
+						cfg.Label = label
+					}
+				}
+				for i := range nodes {
+					m := c.start(fmt.Sprint("n", i), file(i))
+					if i > 0 {
+						join(t, m, c.nodes[0])
+					}
+				}
+				time.Sleep(2 * time.Minute)
+				for _, m := range c.nodes {
+					require.NoError(t, m.Shutdown())
+				}
+				before := c.nodes
+				c.nodes = nil
+				for i := range nodes {
+					name := fmt.Sprint("n", i)
+					if label != "" {
+						name += " again"
+					}
+					cfg := c.config(name)
+					file(i)(cfg)
+					cfg.Transport = c.endpointAt(before[(i+1)%nodes].LocalNode().Address(), name)
+					c.add(cfg)
+				}
+				eventually(t, 10*time.Second, fmt.Sprint(nodes, " nodes are one cluster again, with label ", label), func() bool { return allAlive(c.nodes) })
+			})
+		}
+	}
+}
+
+// An address of one link is dialed with its zone, since it leads nowhere without.
+func TestPeerOnTheSameLinkIsReachedWithItsZone(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		path, peers := filepath.Join(t.TempDir(), "peers"), new(dialTrace)
+		require.NoError(t, os.WriteFile(path, []byte("[fe80::1%eth0]:7946 member \"n2\"\n"), 0o600))
+		c.start("n1", func(cfg *memberlist.Config) {
+			peers.MockTransport = cfg.Transport.(*memberlist.MockTransport)
+			cfg.Transport, cfg.PeersFile = peers, path
+		})
+		time.Sleep(10 * time.Second)
+		peers.mu.Lock()
+		defer peers.mu.Unlock()
+		require.Equal(t, map[string]string{"[fe80::1%eth0]:7946": "n2"}, peers.dialed)
+	})
+}
+
+// A SeedSource that fails, or hangs until its context ends, is asked again. It is warned of
+// once an hour, like a seed that cannot be resolved.
+func TestSeedSourceThatFailsIsAskedAgain(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		lines := new(logRecorder)
+		other := c.start("n1")
+		var asked atomic.Int64
+		m := c.start("n2", func(cfg *memberlist.Config) {
+			cfg.LogOutput = lines
+			cfg.Seeds = []string{"127.0.0.1:no port"}
+			cfg.SeedSource = func(ctx context.Context) ([]string, error) {
+				deadline, limited := ctx.Deadline()
+				require.True(t, limited)
+				require.Equal(t, cfg.RejoinInterval, time.Until(deadline))
+				switch n := asked.Add(1); {
+				case n == 1:
+					<-ctx.Done()
+					return nil, ctx.Err()
+				case n < 130:
+					return addresses(other), errors.New("no registry") // what comes with an error does not count
+				}
+				return addresses(other), nil
+			}
+		})
+		time.Sleep(40 * time.Minute)
+		require.Equal(t, 1, m.NumMembers())
+		require.Len(t, lines.with("[WARN] memberlist: Failed to get seeds: context deadline exceeded"), 1)
+		require.Len(t, lines.with("[WARN] memberlist: failed to resolve 127.0.0.1:no port: "), 1)
+		require.InDelta(t, 80, len(lines.with("[DEBUG] memberlist: Failed to get seeds: no registry")), 5)
+		time.Sleep(30 * time.Minute)
+		require.Len(t, lines.with("[WARN] memberlist: Failed to get seeds: "), 2)
+		require.Len(t, lines.with("[WARN] memberlist: failed to resolve 127.0.0.1:no port: "), 2)
+		require.Equal(t, 2, m.NumMembers())
+		require.Empty(t, lines.with("[ERR]"))
+	})
+}
+
+// With a wrong key or label, a node that is alone warns once that a seed answers, but cannot be joined.
+func TestSeedThatCannotBeJoinedIsWarnedOf(t *testing.T) {
+	for name, change := range map[string]func(*memberlist.Config){
+		"key":   func(cfg *memberlist.Config) { cfg.SecretKey = []byte("0123456789abcdef") },
+		"label": func(cfg *memberlist.Config) { cfg.Label = "other" },
+	} {
+		t.Run(name, func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *cluster) {
+				lines := new(logRecorder)
+				seeds := addresses(c.start("n1", change))
+				c.start("n2", func(cfg *memberlist.Config) { cfg.Seeds, cfg.LogOutput = seeds, lines })
+				time.Sleep(30 * time.Minute)
+				require.Len(t, lines.with("[WARN] memberlist: seed "+seeds[0]+" answers, but cannot be joined: "), 1)
+			})
+		})
+	}
+}
+
+// A seed that refuses, whatever the reason, is tried each time. That is no error.
+func TestSeedThatRefusesIsNoError(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		lines := new(logRecorder)
+		labelled := c.start("labelled", func(cfg *memberlist.Config) { cfg.Label = "other" })
+		refusing := c.start("refusing", func(cfg *memberlist.Config) {
+			cfg.Merge = mergeFunc(func([]*memberlist.Node) error { return errors.New("not you") })
+		})
+		m := c.start("n1", func(cfg *memberlist.Config) {
+			cfg.LogOutput, cfg.Seeds = lines, addresses(labelled, refusing)
+		})
+		picky := c.start("picky", func(cfg *memberlist.Config) {
+			cfg.LogOutput, cfg.Seeds = lines, addresses(m)
+			cfg.Alive = aliveFunc(func(n *memberlist.Node) error {
+				if n.Name != "picky" {
+					return errors.New("nobody else")
+				}
+				return nil
+			})
+		})
+		time.Sleep(10 * time.Minute)
+		require.Equal(t, 1, picky.NumMembers())
+		require.InDelta(t, 20, len(lines.with("failed to join "+addresses(labelled)[0])), 3)
+		require.InDelta(t, 20, len(lines.with("failed to join "+addresses(refusing)[0])), 3)
+		require.Empty(t, lines.with("[ERR]"))
+	})
+}
+
+// Without a RejoinInterval a SeedSource is asked when Seeds would be tried; after Leave not at
+// all, and after Join again.
+func TestSeedSourceIsAskedWhenSeedsAreWanted(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var asked atomic.Int64
+		source := func(cfg *memberlist.Config) {
+			cfg.SeedSource = func(context.Context) ([]string, error) { asked.Add(1); return nil, nil }
+		}
+		alone := c.start("n1", source, func(cfg *memberlist.Config) { cfg.RejoinInterval = 0 })
+		time.Sleep(5 * time.Minute)
+		require.InDelta(t, 15, asked.Load(), 2, "it is alone")
+		join(t, c.start("n2"), alone)
+		time.Sleep(time.Minute)
+		asked.Store(0)
+		time.Sleep(5 * time.Minute)
+		require.Zero(t, asked.Load())
+		require.NoError(t, alone.Shutdown())
+
+		m := c.start("n3", source)
+		join(t, m, c.nodes[1])
+		time.Sleep(5 * time.Minute)
+		require.InDelta(t, 10, asked.Load(), 2)
+		require.NoError(t, m.Leave(time.Second))
+		time.Sleep(time.Minute)
+		asked.Store(0)
+		time.Sleep(5 * time.Minute)
+		require.Zero(t, asked.Load())
+		join(t, m, c.nodes[1])
+		time.Sleep(5 * time.Minute)
+		require.InDelta(t, 10, asked.Load(), 2)
+	})
+}
+
+func TestSeedsThatAreNeverContactedAreWarnedOf(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		for name, interval := range map[string]time.Duration{"off": 0, "on": time.Minute} {
+			lines := new(logRecorder)
+			c.start(name, func(cfg *memberlist.Config) {
+				cfg.Seeds, cfg.RejoinInterval, cfg.ReconnectInterval, cfg.LogOutput = []string{"127.0.0.1:1"}, 0, interval, lines
+			})
+			require.Equal(t, interval == 0, len(lines.with("[WARN]", "never contacted")) > 0, name)
+		}
+	})
+}
+
+// dialTrace is a transport that keeps the names by the addresses that were dialed.
+type dialTrace struct {
+	*memberlist.MockTransport
+	mu     sync.Mutex
+	dialed map[string]string
+}
+
+func (d *dialTrace) DialAddressTimeout(to memberlist.Address, timeout time.Duration) (net.Conn, error) {
+	d.mu.Lock()
+	if d.dialed == nil {
+		d.dialed = make(map[string]string)
+	}
+	d.dialed[to.Addr] = to.Name
+	d.mu.Unlock()
+	return d.MockTransport.DialAddressTimeout(to, timeout)
+}

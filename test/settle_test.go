@@ -1,0 +1,226 @@
+package test
+
+// This file tests WaitSettled, Settled and the readiness handler.
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"net/http/httptest"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist"
+)
+
+// WaitSettled returns when this node has known enough members for the time of quiet. What they
+// announce meanwhile does not matter.
+func TestWaitSettledReturnsAfterQuiet(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		meta := &metaDelegate{}
+		n1 := c.start("n1")
+		done := make(chan time.Duration)
+		start := time.Now()
+		wait := func() {
+			require.NoError(t, n1.WaitSettled(t.Context(), memberlist.SettleOptions{MinMembers: 3, Quiet: 10 * time.Second}))
+			done <- time.Since(start)
+		}
+		go wait()
+		time.Sleep(time.Minute)
+		join(t, c.start("n2"), n1)
+		time.Sleep(20 * time.Second)
+		n3 := c.start("n3", func(cfg *memberlist.Config) { cfg.Delegate = meta })
+		join(t, n3, n1)
+		time.Sleep(7 * time.Second)
+		meta.set("changed")
+		require.NoError(t, n3.UpdateNode(time.Second))
+		require.False(t, n1.Settled())
+		require.InDelta(t, 90*time.Second, <-done, float64(time.Second))
+		require.True(t, n1.Settled())
+
+		start = time.Now()
+		go wait()
+		require.Zero(t, <-done, "it has settled already")
+	})
+}
+
+// SettledBy and ReadyHandler have options of their own, whatever WaitSettled is called with.
+func TestReadyHandler(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		n1 := c.start("n1")
+		two := memberlist.SettleOptions{MinMembers: 2}
+		status := func() int {
+			answer := httptest.NewRecorder()
+			n1.ReadyHandler(two).ServeHTTP(answer, httptest.NewRequest(http.MethodGet, "/ready", nil))
+			return answer.Code
+		}
+		require.NoError(t, n1.WaitSettled(t.Context(), memberlist.SettleOptions{}))
+		require.True(t, n1.Settled())
+		require.False(t, n1.SettledBy(two))
+		require.Equal(t, http.StatusServiceUnavailable, status())
+		n2 := c.start("n2")
+		join(t, n2, n1)
+		require.Equal(t, http.StatusServiceUnavailable, status(), "n2 has just come")
+		time.Sleep(3 * time.Second)
+		require.Equal(t, http.StatusOK, status())
+		require.NoError(t, n2.Leave(time.Second))
+		require.NoError(t, n2.Shutdown())
+		time.Sleep(time.Minute)
+		require.Equal(t, http.StatusOK, status(), "others do not make it unready")
+		require.True(t, n1.SettledBy(two))
+		require.NoError(t, n1.Leave(time.Second))
+		require.Equal(t, http.StatusServiceUnavailable, status())
+	})
+}
+
+// ReadyHandler says why a node is not ready, at any time.
+func TestReadyHandlerSaysWhatIsMissing(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		answer := func(m *memberlist.Memberlist) string {
+			r := httptest.NewRecorder()
+			m.ReadyHandler(memberlist.SettleOptions{}).ServeHTTP(r, httptest.NewRequest(http.MethodGet, "/ready", nil))
+			return r.Body.String()
+		}
+		early := ""
+		m := c.start("n1", func(cfg *memberlist.Config) {
+			cfg.Delegate = &attachFunc{attach: func(m *memberlist.Memberlist) error { early = answer(m); return nil }}
+			cfg.SeedSource = func(context.Context) ([]string, error) { return nil, errors.New("no registry") }
+		})
+		require.Contains(t, early, "this node is not running")
+		time.Sleep(5 * time.Second)
+		require.Contains(t, answer(m), "no seed has answered yet")
+		require.NoError(t, m.Leave(0))
+		require.Contains(t, answer(m), "this node has left")
+		require.NoError(t, m.Shutdown())
+		require.Contains(t, answer(m), "this node is not running")
+	})
+}
+
+// A node that settled stays so when others die, until it leaves.
+func TestSettledIsForReadinessProbes(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		n1 := c.start("n1")
+		require.False(t, n1.Settled())
+		time.Sleep(2 * time.Second)
+		require.True(t, n1.Settled(), "by the defaults")
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		err := n1.WaitSettled(ctx, memberlist.SettleOptions{MinMembers: 2})
+		require.ErrorIs(t, err, memberlist.ErrTimeout)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.ErrorContains(t, err, "1 of 2 are there, the last change was 1m2s ago")
+		require.False(t, n1.Settled())
+
+		n2 := c.start("n2")
+		join(t, n2, n1)
+		require.False(t, n1.Settled())
+		time.Sleep(3 * time.Second)
+		require.True(t, n1.Settled(), "the options of the call count")
+		require.NoError(t, n2.Shutdown())
+		time.Sleep(time.Minute)
+		require.Equal(t, 1, n1.NumMembers())
+		require.True(t, n1.Settled())
+		require.Zero(t, elapsed(func() { require.NoError(t, n1.WaitSettled(t.Context(), memberlist.SettleOptions{MinMembers: 2})) }))
+
+		require.NoError(t, n1.Leave(time.Second))
+		require.False(t, n1.Settled())
+		require.ErrorIs(t, n1.WaitSettled(t.Context(), memberlist.SettleOptions{}), memberlist.ErrLeft)
+		join(t, n1, c.start("n3"))
+		require.False(t, n1.Settled())
+		require.NoError(t, n1.WaitSettled(t.Context(), memberlist.SettleOptions{}))
+		require.NoError(t, n1.Shutdown())
+		require.False(t, n1.Settled())
+		require.ErrorIs(t, n1.WaitSettled(t.Context(), memberlist.SettleOptions{}), memberlist.ErrShutdown)
+	})
+}
+
+// Shutdown and the context end the waiting.
+func TestWaitSettledEndsWithShutdown(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		m := c.start("n1")
+		time.AfterFunc(3*time.Second, func() { _ = m.Shutdown() })
+		require.ErrorIs(t, m.WaitSettled(context.Background(), memberlist.SettleOptions{MinMembers: 2}), memberlist.ErrShutdown)
+
+		ctx, cancel := context.WithCancel(t.Context())
+		time.AfterFunc(time.Second, cancel)
+		require.Equal(t, context.Canceled, c.start("n2").WaitSettled(ctx, memberlist.SettleOptions{MinMembers: 2}))
+	})
+}
+
+// Who waits for nearly no quiet does not keep the node busy.
+func TestWaitSettledLooksSeldom(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		m := c.start("n1")
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		require.ErrorIs(t, m.WaitSettled(ctx, memberlist.SettleOptions{MinMembers: 2, Quiet: 1}), memberlist.ErrTimeout)
+	})
+}
+
+// WaitSettled can be called inside a callback. Others do not wait for that for long.
+func TestWaitSettledInACallback(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var m *memberlist.Memberlist
+		events := new(eventRecorder)
+		got := make(chan error, 1)
+		events.hook = func(kind string, n *memberlist.Node) {
+			if m != nil {
+				got <- m.WaitSettled(context.Background(), memberlist.SettleOptions{})
+			}
+		}
+		m = c.start("n1", func(cfg *memberlist.Config) { cfg.Events = events })
+		join(t, c.start("n2"), m)
+		require.NoError(t, <-got)
+	})
+}
+
+// A node that is alone has not settled before its seeds were tried.
+func TestNodeSettlesAfterItsSeedsWereTried(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		release := make(chan struct{})
+		m := c.start("n1", func(cfg *memberlist.Config) {
+			cfg.RejoinInterval = time.Hour
+			cfg.SeedSource = func(context.Context) ([]string, error) { <-release; return nil, errors.New("none") }
+		})
+		time.Sleep(90 * time.Minute)
+		require.False(t, m.Settled())
+		close(release)
+		time.Sleep(time.Second)
+		require.True(t, m.Settled())
+	})
+}
+
+// In a cluster a lasting difference delays settling by the exchange that looks into it.
+// Members that send no digests delay nothing.
+func TestNodesSettleDespiteMembersThatDiffer(t *testing.T) {
+	quiet := memberlist.SettleOptions{MinMembers: 3, Quiet: 5 * time.Second}
+	for name, test := range map[string]struct {
+		change   func(*memberlist.Config)
+		from, to time.Duration
+	}{
+		"all agree":  {func(*memberlist.Config) {}, 4 * time.Second, 6 * time.Second},
+		"no digests": {noPushPull, 4 * time.Second, 6 * time.Second},
+		"one refuses another": {func(cfg *memberlist.Config) {
+			cfg.Alive = aliveFunc(func(n *memberlist.Node) error {
+				if n.Name == "n2" {
+					return errors.New("refused")
+				}
+				return nil
+			})
+		}, 6 * time.Second, 36 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *cluster) {
+				n1 := c.start("n1")
+				join(t, c.start("n2"), n1)
+				join(t, c.start("n3", test.change), n1)
+				took := elapsed(func() { require.NoError(t, n1.WaitSettled(t.Context(), quiet)) })
+				require.GreaterOrEqual(t, took, test.from)
+				require.LessOrEqual(t, took, test.to)
+			})
+		})
+	}
+}

@@ -1,0 +1,176 @@
+package test
+
+// This file tests nodes on custom transports and on real sockets.
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist"
+)
+
+// brokenTransport fails to shut down.
+type brokenTransport struct{ *memberlist.MockTransport }
+
+func (b *brokenTransport) Shutdown() error {
+	_ = b.MockTransport.Shutdown()
+	return errors.New("does not end well")
+}
+
+// Shutdown always returns nil; what goes wrong is logged.
+func TestFailureOfTheTransportIsLogged(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		lines := new(logRecorder)
+		m := c.start("n1", func(cfg *memberlist.Config) {
+			cfg.Transport, cfg.LogOutput = &brokenTransport{cfg.Transport.(*memberlist.MockTransport)}, lines
+		})
+		require.NoError(t, m.Shutdown())
+		require.Equal(t, []string{"[ERR] memberlist: Failed to shutdown transport: does not end well"}, lines.with("transport: "))
+	})
+}
+
+func TestTransportWithoutNamesIsWrapped(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		lines := new(logRecorder)
+		nodes := c.growSettled(3, func(cfg *memberlist.Config) {
+			cfg.Transport = plainTransport{cfg.Transport}
+			cfg.LogOutput = lines
+		})
+		require.Len(t, lines.with("[DEBUG] memberlist: ", "not a NodeAwareTransport"), 3)
+		require.NoError(t, nodes[0].SendReliable(nodeOf(nodes[0], "n2"), []byte("by address")))
+	})
+}
+
+// Everything once on real sockets: joining, messages both ways, an update and a
+// departure.
+func TestRealSocketsCarryACluster(t *testing.T) {
+	t.Parallel()
+	events := make(chan memberlist.NodeEvent, 64)
+	got := make(chan string, 16)
+	key := bytes.Repeat([]byte{3}, 32)
+	var nodes []*memberlist.Memberlist
+	meta := new(metaDelegate)
+	for i := range 3 {
+		cfg := loopbackConfig(fmt.Sprintf("n%d", i+1))
+		cfg.Label, cfg.SecretKey = "real", bytes.Clone(key)
+		cfg.RetransmitMult = 8 // so that chance does not leave somebody out
+		switch i {
+		case 0:
+			cfg.Events = &memberlist.ChannelEventDelegate{Ch: events}
+			cfg.Delegate = &delegateFuncs{notifyMsg: func(msg []byte) { got <- string(msg) }}
+		case 2:
+			cfg.Delegate = meta
+		}
+		nodes = append(nodes, createNode(t, cfg))
+	}
+	var passed []memberlist.NodeEvent // read, but not awaited so far
+	await := func(kind memberlist.NodeEventType, name string) *memberlist.Node {
+		t.Helper()
+		is := func(e memberlist.NodeEvent) bool { return e.Event == kind && e.Node.Name == name }
+		if i := slices.IndexFunc(passed, is); i >= 0 {
+			return passed[i].Node
+		}
+		limit := time.NewTimer(10 * time.Second)
+		defer limit.Stop()
+		for {
+			select {
+			case e := <-events:
+				passed = append(passed, e)
+				if is(e) {
+					return e.Node
+				}
+			case <-limit.C:
+				t.Fatalf("no event %d about %s, only %v", kind, name, passed)
+			}
+		}
+	}
+	seed := nodes[0].LocalNode().Address()
+	for _, m := range nodes[1:] {
+		joined, err := m.Join([]string{seed})
+		require.NoError(t, err)
+		require.Equal(t, 1, joined)
+	}
+	await(memberlist.NodeJoin, "n2")
+	await(memberlist.NodeJoin, "n3")
+	require.Equal(t, 3, nodes[0].NumMembers())
+
+	to := nodes[0].LocalNode()
+	require.NoError(t, nodes[1].SendBestEffort(to, []byte("packet")))
+	require.Equal(t, "packet", <-got)
+	require.NoError(t, nodes[1].SendReliable(to, bytes.Repeat([]byte("s"), 1<<20)))
+	require.Len(t, <-got, 1<<20)
+	rtt, err := nodes[1].Ping("n1", &net.UDPAddr{IP: to.Addr, Port: int(to.Port)})
+	require.NoError(t, err)
+	require.Positive(t, rtt)
+
+	meta.set("changed")
+	require.NoError(t, nodes[2].UpdateNode(10*time.Second))
+	require.Equal(t, "changed", string(await(memberlist.NodeUpdate, "n3").Meta))
+	require.NoError(t, nodes[2].Leave(10*time.Second))
+	require.Equal(t, memberlist.StateLeft, await(memberlist.NodeLeave, "n3").State)
+}
+
+// A host name is listened on at its address alone, and not at all interfaces.
+func TestBindAddressCanBeAHostName(t *testing.T) {
+	cfg := loopbackConfig("n1")
+	cfg.BindAddr = " localhost\n"
+	m := createNode(t, cfg)
+	require.True(t, m.LocalNode().Addr.IsLoopback(), "%v", m.LocalNode())
+}
+
+// What is no address is an error that says what to do.
+func TestBindAddressThatIsNoneSaysSo(t *testing.T) {
+	for bind, want := range map[string]string{
+		"[::1":           `bind address "[::1" is no IP address, and no known host (lookup [::1: no such host): give an IP address, or nothing for all interfaces`,
+		"127.0.0.1:7946": `bind address "127.0.0.1:7946" has a port, which belongs into BindPort: give an IP address, or nothing for all interfaces`,
+		"[::1]:7946":     `bind address "[::1]:7946" has a port, which belongs into BindPort: give an IP address, or nothing for all interfaces`,
+		"host:7946":      `bind address "host:7946" has a port, which belongs into BindPort: give an IP address, or nothing for all interfaces`,
+	} {
+		_, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{BindAddrs: []string{bind}})
+		require.EqualError(t, err, want)
+	}
+	cfg := loopbackConfig("n1")
+	cfg.BindAddr = "[::1"
+	_, err := memberlist.Create(cfg)
+	require.ErrorContains(t, err, `could not set up network transport: failed to obtain an address: bind address "[::1" is no IP address`)
+}
+
+// The methods that count are one level above those of the NetTransport.
+type withUnusedNetTransport struct {
+	memberlist.Transport
+	unusedNetTransport
+}
+
+type unusedNetTransport struct{ *memberlist.NetTransport }
+
+func TestTransportMayEmbedANilNetTransport(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		m := c.start("m", func(cfg *memberlist.Config) {
+			cfg.Transport = withUnusedNetTransport{Transport: cfg.Transport}
+		})
+		require.Equal(t, 1, m.NumMembers())
+	})
+}
+
+// What a transport has received before it gets its node is not lost.
+func TestPacketThatWaitsAtTheStartIsHandled(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		early := c.start("early")
+		heard := make(chan string, 1)
+		config := c.config("late")
+		config.Delegate = &delegateFuncs{notifyMsg: func(msg []byte) { heard <- string(msg) }}
+		require.NoError(t, early.SendToAddress(memberlist.Address{Addr: "127.0.0.1:2", Name: "late"}, []byte("hello")))
+		time.Sleep(time.Second)
+		late, err := memberlist.Create(config)
+		require.NoError(t, err)
+		defer late.Shutdown()
+		require.Equal(t, "hello", <-heard)
+	})
+}

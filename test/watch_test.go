@@ -1,0 +1,152 @@
+package test
+
+// This file tests Snapshot, Views and Changes.
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist"
+)
+
+// The snapshot belongs to the caller.
+func TestSnapshotIsACopy(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		m := c.start("n1", noPeriodicTasks, func(cfg *memberlist.Config) {
+			cfg.Delegate = &delegateFuncs{nodeMeta: func() []byte { return []byte("meta") }}
+		})
+		s := m.Snapshot()
+		s[0].Node.Meta[0], s[0].Node.Addr[0], s[0].Node.Name = 'X', 99, "changed"
+		require.Equal(t, "meta", string(m.LocalNode().Meta))
+		require.Equal(t, "127.0.0.1:1", m.LocalNode().Address())
+		require.Equal(t, "meta", string(statusOf(m, "n1").Node.Meta))
+	})
+}
+
+// A death that this node finds itself: its own word, after so long a suspicion.
+func TestReasonOfADeath(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		events := new(changeRecorder)
+		nodes := c.growSettled(5, func(cfg *memberlist.Config) {
+			if cfg.Name == "n1" {
+				cfg.Events = events
+			}
+		})
+		require.NoError(t, nodes[4].Shutdown())
+		eventually(t, time.Minute, "the death", func() bool { return len(events.about("n5", memberlist.StateDead)) == 1 })
+		death := events.about("n5", memberlist.StateDead)[0]
+		require.Equal(t, memberlist.StateSuspect, death.From)
+		require.NotEmpty(t, death.By)
+		require.NotEqual(t, "n5", death.By)
+		// Three seconds, less what the suspicion took from whoever judges first to n1.
+		require.Greater(t, death.SuspectFor, 2*time.Second)
+		require.LessOrEqual(t, death.Confirmations, 2)
+	})
+}
+
+// viewsOf collects the views of a node in the background. The result returns them.
+func viewsOf(m *memberlist.Memberlist, interval time.Duration) (all func() []memberlist.View) {
+	var mu sync.Mutex
+	var views []memberlist.View
+	go func() {
+		for v := range m.Views(context.Background(), interval) {
+			mu.Lock()
+			views = append(views, v)
+			mu.Unlock()
+		}
+	}()
+	return func() []memberlist.View {
+		mu.Lock()
+		defer mu.Unlock()
+		return views
+	}
+}
+
+// When many members die and others join, every node gets a few views, and not an event for each.
+// Soon after the last report all have the same one.
+func TestManyChangesAreFewViews(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		nodes := c.growSettled(20)
+		var all []func() []memberlist.View
+		for _, m := range nodes[:16] {
+			all = append(all, viewsOf(m, time.Second))
+		}
+		synctest.Wait()
+		require.Len(t, all[0](), 1, "the present one comes at once")
+		for _, m := range nodes[16:] {
+			require.NoError(t, m.Shutdown())
+		}
+		time.Sleep(time.Minute)
+		for i := range 4 {
+			join(t, c.start(fmt.Sprintf("new%d", i)), nodes[0])
+		}
+		time.Sleep(2 * time.Second)
+		for _, views := range all {
+			require.LessOrEqual(t, len(views()), 4)
+			last := views()[len(views())-1]
+			require.Equal(t, all[0]()[len(all[0]())-1].ID, last.ID)
+			require.Len(t, last.Members, 20)
+			require.Equal(t, "n1", last.Members[0].Name)
+		}
+	})
+}
+
+// Nothing but the names and addresses of the members makes a new view.
+func TestViewsAreCalm(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		meta := []byte("0")
+		nodes := c.growSettled(3, func(cfg *memberlist.Config) {
+			cfg.Delegate = &memberlist.Broadcaster{Meta: func() []byte { return meta }}
+		})
+		views := viewsOf(nodes[0], time.Second)
+		for i := range 20 {
+			meta = fmt.Append(nil, i)
+			require.NoError(t, nodes[1].UpdateNode(time.Second))
+			time.Sleep(time.Second)
+		}
+		require.Len(t, views(), 1)
+		require.NoError(t, nodes[2].Leave(time.Second))
+		time.Sleep(2 * time.Second)
+		require.Len(t, views(), 2)
+		require.NotEqual(t, views()[0].ID, views()[1].ID)
+	})
+}
+
+func TestViewsOfTheLongestIntervalShowNoChange(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		nodes := c.growSettled(3)
+		views := viewsOf(nodes[0], math.MaxInt64)
+		time.Sleep(time.Second)
+		require.NoError(t, nodes[2].Leave(time.Second))
+		time.Sleep(time.Hour)
+		require.Len(t, views(), 1)
+	})
+}
+
+func TestViewsEnd(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		m := c.start("a")
+		for range m.Views(t.Context(), time.Second) {
+			break
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+		defer cancel()
+		require.Equal(t, 3*time.Second, elapsed(func() {
+			for range m.Views(ctx, time.Second) {
+			}
+		}))
+		time.AfterFunc(time.Second, func() { _ = m.Shutdown() })
+		for range m.Views(context.Background(), time.Second) {
+		}
+		for range m.Views(context.Background(), time.Second) {
+			t.Error("a view after Shutdown")
+		}
+	})
+}
