@@ -181,7 +181,7 @@ func (cb *comeback) offer(self *nodeRecord) {
 		case !n.gone(): // another exchange has committed
 			*self = nodeRecord{node: n, incarnation: c.self.incarnation}
 		case !cb.isCanceled():
-			cb.offered = nextIncarnation(max(c.refuter.incarnation, c.self.incarnation))
+			cb.offered = c.refuter.upcomingIncarnation()
 			n = newNode(n.Name, n.Addr, n.Port, cb.meta, n.vsn(), StateAlive)
 			*self = nodeRecord{node: n, incarnation: cb.offered}
 		}
