@@ -31,9 +31,9 @@ type relayedPing struct {
 // maxRelays is the maximum number of pending pings on behalf of others.
 const maxRelays = 4096
 
-// relay pings a target for a node that could not reach it, with a sequence number and a source of its own (W71).
+// handlePingReq pings a target for a node that could not reach it, with a sequence number and a source of its own (W71).
 // It does not change the member table.
-func (rl *relayer) relay(now instant, target destination, request relayRequest) {
+func (rl *relayer) handlePingReq(now instant, target destination, request relayRequest) {
 	if rl.self == nil {
 		return // not introduced yet
 	}
@@ -43,23 +43,23 @@ func (rl *relayer) relay(now instant, target destination, request relayRequest) 
 	}
 	rl.relays.add(request.source, 1)
 	p := &relayedPing{request: request}
-	rl.pinger.registerPing(now, &p.pendingPing, p)
+	rl.pinger.register(now, &p.pendingPing, p)
 	rl.timers.set(now.add(rl.cfg.nackTimeout()), &p.pendingPing)
 	rl.fx.send(outPacket{
-		to: target, msg: rl.pinger.pingMessage(p.seq, target.name), piggyback: rl.isMemberAt(borrow(target.name), target), urgent: urgentReply, seq: p.seq,
+		to: target, msg: rl.pinger.message(p.seq, target.name), piggyback: rl.isMemberAt(borrow(target.name), target), urgent: urgentReply, seq: p.seq,
 	})
 }
 
-// relayedPingAcked passes the answer on.
-func (rl *relayer) relayedPingAcked(now instant, p *relayedPing) {
+// handleAck passes the answer on.
+func (rl *relayer) handleAck(now instant, p *relayedPing) {
 	rl.relays.add(p.request.source, -1)
 	reply := ack{SeqNo: p.request.seq}
 	rl.replyTo(p.request.requester, reply.appendTo(nil))
 }
 
-// relayedPingTimedOut sends the nack, early enough to arrive before the requester's probe ends, and then waits a little
+// handleTimeout sends the nack, early enough to arrive before the requester's probe ends, and then waits a little
 // longer for a late answer.
-func (rl *relayer) relayedPingTimedOut(now instant, p *relayedPing) {
+func (rl *relayer) handleTimeout(now instant, p *relayedPing) {
 	if p.request.wantsNack && !p.nackSent {
 		p.nackSent = true
 		n := nack{SeqNo: p.request.seq}

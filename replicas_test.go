@@ -224,7 +224,7 @@ func playRandomMembership(t *testing.T) {
 // accuseAt applies a suspect message from an unknown accuser at m.
 func accuseAt(m *Memberlist, name string, incarnation uint32) {
 	m.engine.step(func(c *core, now instant) {
-		c.suspicions.suspect(now, &suspect{Incarnation: incarnation, Node: borrow(name), From: borrow("accuser")})
+		c.suspicions.handleSuspect(now, &suspect{Incarnation: incarnation, Node: borrow(name), From: borrow("accuser")})
 	})
 }
 
