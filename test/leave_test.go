@@ -2,6 +2,8 @@ package test
 
 // This file tests Leave.
 
+//lint:file-ignore SA1019 The deprecated methods are tested too.
+
 import (
 	"context"
 	"errors"
@@ -580,5 +582,3 @@ func TestNodeThatLeftIsAskedAFewTimes(t *testing.T) {
 		}
 	})
 }
-
-//lint:file-ignore SA1019 The deprecated methods are tested too.

@@ -2,6 +2,8 @@ package test
 
 // This file tests messages and pings to a single node.
 
+//lint:file-ignore SA1019 The deprecated methods are tested too.
+
 import (
 	"errors"
 	"net"
@@ -113,5 +115,3 @@ func TestPingThatCannotBeSent(t *testing.T) {
 		require.False(t, errors.As(err, new(memberlist.NoPingResponseError)))
 	})
 }
-
-//lint:file-ignore SA1019 The deprecated methods are tested too.
