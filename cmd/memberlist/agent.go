@@ -1,5 +1,7 @@
 package main
 
+// This file implements the agent and keygen commands, and creates the nodes that commands need.
+
 import (
 	"context"
 	"crypto/rand"
@@ -44,7 +46,7 @@ func (c *command) keygen(_ context.Context, args []string) (int, error) {
 	return exitGood, err
 }
 
-// config returns the configuration of a node that listens on an address.
+// config returns the configuration for a node that listens on bind.
 func (c *command) config(name, bind string) (*memberlist.Config, error) {
 	host, portText, err := net.SplitHostPort(withPort(bind))
 	if err != nil {
@@ -64,7 +66,7 @@ func (c *command) config(name, bind string) (*memberlist.Config, error) {
 	return config, nil
 }
 
-// withPort adds the default port to an address without one.
+// withPort adds the default port to an address that has none.
 func withPort(addr string) string {
 	addr = strings.TrimSpace(addr)
 	if _, _, err := net.SplitHostPort(addr); err == nil {
@@ -93,8 +95,8 @@ func (c *command) create(config *memberlist.Config) (*memberlist.Memberlist, err
 	return list, err
 }
 
-// tlsTransport returns a TLS transport. It accepts certificates for the name in the flags or,
-// without one, for the name of each node.
+// tlsTransport returns a TLS transport. It verifies peer certificates against -tls-name or, if that
+// flag is not set, against each node's name.
 func (c *command) tlsTransport(config *memberlist.Config, secure *tls.Config) (*memberlist.TLSTransport, error) {
 	if len(secure.Certificates) == 0 {
 		return nil, errors.New("-tls-cert and -tls-key are required, because TLS nodes authenticate each other")
@@ -155,8 +157,9 @@ func (c *command) agent(ctx context.Context, args []string) (int, error) {
 	return exitGood, nil
 }
 
-// targets returns the addresses in a list with commas, or else with spaces, each with a port. It is the default one,
-// whatever the port of this node is. A name can have spaces.
+// parseTargets splits a list of addresses and gives each one a port. A missing port is the default
+// port, regardless of this node's port. Spaces separate addresses only if the list has no other
+// separator, because a node name can contain spaces.
 func targets(list string) (addrs []string, err error) {
 	const separators = ",;\r\n"
 	spaces := !strings.ContainsAny(strings.TrimSpace(list), separators)
@@ -179,7 +182,7 @@ func targets(list string) (addrs []string, err error) {
 	return addrs, nil
 }
 
-// inOneLine joins the lines of an error of Join, which has one for each address.
+// flattenJoinError turns an error from Join, which has a line per address, into a single line.
 func inOneLine(err error) error {
 	all := (*multierror.Error)(nil)
 	if !errors.As(err, &all) {
@@ -192,7 +195,7 @@ func inOneLine(err error) error {
 	return errors.New(strings.Join(texts, "; "))
 }
 
-// serveStatus serves the status page until the program ends.
+// serveStatus serves the status page until the process exits.
 func (c *command) serveStatus(list *memberlist.Memberlist, addr string) error {
 	listener, err := net.Listen("tcp", strings.TrimSpace(addr))
 	if err != nil {
@@ -206,7 +209,7 @@ func (c *command) serveStatus(list *memberlist.Memberlist, addr string) error {
 	return nil
 }
 
-// report prints what the agent has done, on one line.
+// report prints one line about an agent event, as text or as JSON.
 func (c *command) report(fields map[string]any, format string, args ...any) {
 	if c.json {
 		fields["version"] = jsonVersion

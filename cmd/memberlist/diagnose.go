@@ -1,5 +1,7 @@
 package main
 
+// This file turns the results of doctor's checks into findings, each with advice.
+
 import (
 	"cmp"
 	"crypto/x509"
@@ -17,13 +19,14 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-// diagnose returns what is wrong, the most serious first. asked are the addresses that were given and sent a list.
+// diagnose returns the findings, the most serious first. seeds are the addresses from the command
+// line that returned a member list.
 func diagnose(patients []*patient, asked ...*patient) []finding {
 	findings := []finding{}
 	if outside(patients) {
 		for _, p := range patients {
 			findings = append(findings, p.lost()...)
-			if p.node.Name == "" { // the address was given, so it should answer from here
+			if p.node.Name == "" { // given on the command line, so it should be reachable
 				findings = append(findings, p.faults(patients)...)
 			}
 		}
@@ -44,8 +47,8 @@ func diagnose(patients []*patient, asked ...*patient) []finding {
 	return append(findings, missing(patients)...)
 }
 
-// fromHere names this machine first if all members on other machines fail in the same way. The findings about each of
-// them stay only if these may be down.
+// blameLocalHost puts a finding about this host first if all members on other hosts fail in the
+// same way. It keeps the findings about the individual members only if those members may be down.
 func fromHere(findings []finding, patients []*patient) []finding {
 	var names []string
 	kind, reached := "", slices.ContainsFunc(patients, (*patient).answersFromAfar)
@@ -54,7 +57,8 @@ func fromHere(findings []finding, patients []*patient) []finding {
 			continue
 		}
 		f, _ := p.unreachable(patients)
-		if f.Kind == "silent" && reached { // this one is down, which says nothing about the way to the others
+		if f.Kind == "silent" && reached {
+			// This member is down, which proves nothing about the path to the others.
 			continue
 		}
 		if kind = cmp.Or(kind, f.Kind); f.Kind != kind || !slices.Contains([]string{"udp", "tcp", "silent"}, kind) || p.invalid() {
@@ -76,12 +80,13 @@ func fromHere(findings []finding, patients []*patient) []finding {
 	return slices.Insert(findings, 0, first)
 }
 
-// answersFromAfar reports whether another machine has answered, even if only by refusing a connection.
+// respondedRemotely reports whether the member is on another host and that host responded, even if
+// only by refusing a connection.
 func (p *patient) answersFromAfar() bool {
 	return !p.here && !p.isLocal() && (!p.silent || isRefused(p.err) || !errors.As(p.err, new(*memberlist.UnreachableError)))
 }
 
-// isAt reports whether the address of a member is one of these, and other machines may reach it.
+// hasAddrIn reports whether the member's address is one of addrs and is routable from other hosts.
 func (p *patient) isAt(addrs []net.Addr) bool {
 	at, err := netip.ParseAddrPort(p.Addr)
 	return err == nil && !p.isLocal() && slices.ContainsFunc(addrs, func(addr net.Addr) bool {
@@ -90,16 +95,17 @@ func (p *patient) isAt(addrs []net.Addr) bool {
 	})
 }
 
-// faults finds what is wrong with the answers of a node, and with its certificate.
+// faults returns the findings about a node's reachability and its certificate.
 func (p *patient) faults(patients []*patient) (findings []finding) {
-	if f, ok := p.unreachable(patients); ok && !p.invalid() { // otherwise that is why
+	// An invalid certificate already explains why the node is unreachable.
+	if f, ok := p.unreachable(patients); ok && !p.invalid() {
 		findings = append(findings, f)
 	}
 	return append(findings, p.certificate()...)
 }
 
-// outside reports whether this program reaches none of the living members at its address, although one of them gave its
-// list: through a tunnel, or a port that is passed on.
+// isOutsideNetwork reports whether no live member is reachable at its advertised address although
+// one of them returned its member list, as happens through a tunnel or a forwarded port.
 func outside(patients []*patient) bool {
 	apart := false
 	for _, p := range patients {
@@ -122,7 +128,7 @@ func openPort(protocol string) string {
 	return "Open its port for " + protocol + " in its host's firewall and in any firewall along the path."
 }
 
-// lost finds a member that did not answer the others, by the list that has it.
+// stateFindings returns a finding if the member list has the member as suspect or dead.
 func (p *patient) lost() []finding {
 	who := fmt.Sprintf("%s at %s", p.Name, p.Addr)
 	switch p.node.State {
@@ -134,12 +140,14 @@ func (p *patient) lost() []finding {
 	return nil
 }
 
-// group is members about which the same others say the same.
+// group is a set of members (names) that are all related to the same set of other members (by),
+// such as their accusers.
 type group struct{ names, by []string }
 
-// groups are by the members that say it.
+// groups indexes groups by their by field.
 type groups map[string]*group
 
+// of returns the group for by, creating it if necessary.
 func (g groups) of(by []string) *group {
 	key := fmt.Sprintf("%q", by)
 	if g[key] == nil {
@@ -148,8 +156,9 @@ func (g groups) of(by []string) *group {
 	return g[key]
 }
 
-// accused finds members that answer from here, and that others see dead or suspect. Those with the same
-// accusers are one finding, and so are two groups that accuse each other.
+// findAccused finds members that are reachable from this host but that other members list as
+// suspect or dead. Members with the same accusers share a finding, and so do two groups that accuse
+// each other.
 func accused(healthy []string, patients []*patient) (findings []finding) {
 	all := make(groups)
 	for _, name := range healthy {
@@ -182,7 +191,8 @@ func accused(healthy []string, patients []*patient) (findings []finding) {
 	return findings
 }
 
-// differ reports whether the addresses of two groups of members are of different families.
+// familiesDiffer reports whether one set of members has only IPv4 addresses and the other only
+// IPv6.
 func differ(some, others []string, patients []*patient) bool {
 	families := func(names []string) (v4, v6 bool) {
 		for _, p := range patients {
@@ -197,7 +207,8 @@ func differ(some, others []string, patients []*patient) bool {
 	return a4 && !a6 && b6 && !b4 || a6 && !a4 && b4 && !b6
 }
 
-// unreachable describes a member that does not answer as it should.
+// unreachable returns a finding, and true, if the member did not respond correctly to the ping or
+// the member list request.
 func (p *patient) unreachable(patients []*patient) (finding, bool) {
 	about := func(kind, text, advice string) (finding, bool) {
 		return finding{kind, []string{p.Name}, text, advice, nil}, true
@@ -245,7 +256,7 @@ func (p *patient) unreachable(patients []*patient) (finding, bool) {
 	return finding{}, false
 }
 
-// reason returns the error of asking for the list. Errors repeat the address in front.
+// reason returns the error of the member list request, without the address that prefixes it.
 func (p *patient) reason() string {
 	text := p.err.Error()
 	if at := strings.LastIndex(text, p.Addr+": "); at >= 0 {
@@ -254,7 +265,7 @@ func (p *patient) reason() string {
 	return strings.TrimPrefix(text, "connect: ")
 }
 
-// asArgument returns the name as the last argument of a command, to be copied.
+// asArgument returns the member's name quoted as the last argument of a suggested command.
 func (p *patient) asArgument() string {
 	if strings.HasPrefix(p.Name, "-") {
 		return " -- " + quoted(p.Name)
@@ -262,19 +273,21 @@ func (p *patient) asArgument() string {
 	return " " + quoted(p.Name)
 }
 
-// unanswered reports whether the node gave no answer when it was asked for its list. An answer that cannot be read is one.
+// noResponse reports whether the member list request got no response at all. An unreadable response
+// counts as a response.
 func (p *patient) unanswered() bool {
 	unreachable := (*memberlist.UnreachableError)(nil)
 	return errors.Is(p.err, memberlist.ErrTimeout) || errors.As(p.err, &unreachable)
 }
 
-// isLocal reports whether only its own machine can reach the address of a member.
+// isLocal reports whether the member's address is reachable only from its own host.
 func (p *patient) isLocal() bool {
 	at, err := netip.ParseAddrPort(p.Addr)
 	return err == nil && (at.Addr().IsLoopback() || at.Addr().IsUnspecified() || at.Addr().IsLinkLocalUnicast())
 }
 
-// adviceForSilent also returns the member if it may have to be taken out.
+// adviceForUnresponsive returns the advice for a node that responds to neither pings nor streams.
+// It also returns the member if the advice is to consider removing it.
 func (p *patient) adviceForSilent(patients []*patient) (advice string, remove *patient) {
 	const (
 		exited = "Its host is up, but nothing is listening on that port, so the process has probably exited. "
@@ -282,7 +295,7 @@ func (p *patient) adviceForSilent(patients []*patient) (advice string, remove *p
 	)
 	unreachable := (*memberlist.UnreachableError)(nil)
 	switch {
-	case p.node.Name == "": // the address was given, and no list has it
+	case p.node.Name == "": // given on the command line, but not in any member list
 		advice = "Its host or the network may be down."
 		if isRefused(p.err) {
 			advice = exited + "Restart it."
@@ -310,22 +323,22 @@ func (p *patient) adviceForSilent(patients []*patient) (advice string, remove *p
 		"If you are sure that it is gone for good, remove it with:", p
 }
 
-// isReset reports whether a connection was accepted, and then broken off by the other side.
+// isReset reports whether the peer accepted a connection and then reset it.
 func isReset(err error) bool {
 	const windows = syscall.Errno(10054)
 	return errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) || runtime.GOOS == "windows" && errors.Is(err, windows)
 }
 
-// isRefused reports whether nobody listens at an address. Windows has a number of its own for that.
+// isRefused reports whether a connection was refused. Windows has its own error number for that.
 func isRefused(err error) bool {
 	const windows = syscall.Errno(10061)
 	return errors.Is(err, syscall.ECONNREFUSED) || runtime.GOOS == "windows" && errors.Is(err, windows)
 }
 
-// namesakes finds other addresses at which there is a node of the same name: it answers there, or lists have it. The
-// finding is with the first address.
+// nameConflicts returns a finding if a node with p's name exists at another address, because it
+// responds there or a member list has it there. The finding mentions the first such address.
 func (p *patient) namesakes(patients []*patient) []finding {
-	lists, twin := make(map[string]int), "" // how many have each address
+	lists, twin := make(map[string]int), "" // lists counts the member lists per address
 	found := func(addr string) {
 		if addr != p.Addr {
 			twin = cmp.Or(twin, addr)
@@ -354,7 +367,8 @@ func (p *patient) namesakes(patients []*patient) []finding {
 		fmt.Sprintf("Two nodes are named %s: one at %s and one at %s.", p.Name, p.Addr, twin), advice, nil}}
 }
 
-// certificate judges the time in which the certificate of a member is valid, by the clock of this machine.
+// certificateFindings checks the validity period of the member's certificate against this host's
+// clock.
 func (p *patient) certificate() []finding {
 	at := func(t time.Time) string { return t.UTC().Format("2006-01-02 at 15:04 UTC") }
 	text, advice := "", "Replace the certificate."
@@ -374,16 +388,17 @@ func (p *patient) certificate() []finding {
 	return []finding{{"certificate", []string{p.Name}, text, advice, nil}}
 }
 
-// invalid reports whether the certificate of a member is out of date, or not valid yet. That explains why it does not answer.
+// hasInvalidCert reports whether the member's certificate has expired or is not valid yet, which
+// explains why the member does not respond.
 func (p *patient) invalid() bool {
 	return !p.ends.IsZero() && (time.Now().After(p.ends) || time.Now().Before(p.begins))
 }
 
-// accusers returns the members whose lists have a node as suspect or dead.
+// accusers returns the members that list the named node as suspect or dead.
 func accusers(name string, patients []*patient) (by []string) {
 	for _, p := range patients {
 		if state, _, listed := p.list.get(name); listed && (state == memberlist.StateSuspect || state == memberlist.StateDead) {
-			if len(by) == 0 || by[len(by)-1] != p.Name { // two nodes can have one name
+			if len(by) == 0 || by[len(by)-1] != p.Name { // two nodes can share a name
 				by = append(by, p.Name)
 			}
 		}
@@ -391,12 +406,12 @@ func accusers(name string, patients []*patient) (by []string) {
 	return by
 }
 
-// incompatible finds members that speak a version that others do not understand.
+// findIncompatible finds members that use a protocol version that another member does not support.
 func incompatible(patients []*patient) (findings []finding) {
 	for _, p := range patients {
 		for _, other := range patients {
 			a, b := &p.node, &other.node
-			if a.Name == "" || b.Name == "" { // its list is unknown
+			if a.Name == "" || b.Name == "" { // versions are unknown without a list entry
 				continue
 			}
 			if a.PCur < b.PMin || a.PCur > b.PMax || a.DCur < b.DMin || a.DCur > b.DMax {
@@ -410,8 +425,8 @@ func incompatible(patients []*patient) (findings []finding) {
 	return findings
 }
 
-// missing finds living members that some lists do not have. Lists that lack the same members are
-// one finding.
+// findUnlisted finds live members that are missing from some member lists. Lists that lack the same
+// members share a finding.
 func missing(patients []*patient) (findings []finding) {
 	living := make(map[string]bool)
 	for _, p := range patients {
@@ -422,7 +437,7 @@ func missing(patients []*patient) (findings []finding) {
 		}
 	}
 	names := slices.Sorted(maps.Keys(living))
-	all := make(groups) // of those that lack the same
+	all := make(groups) // grouped by the members that they lack
 	for _, p := range patients {
 		var lost []string
 		for _, name := range names {
@@ -450,7 +465,7 @@ func missing(patients []*patient) (findings []finding) {
 	return findings
 }
 
-// several lists names in a sentence, at most five of them.
+// joinNames formats names as a list in a sentence, showing at most five of them.
 func several(names []string) string {
 	const shown = 5
 	switch n := len(names); {
@@ -462,6 +477,7 @@ func several(names []string) string {
 	return strings.Join(names[:len(names)-1], ", ") + " and " + names[len(names)-1]
 }
 
+// byNumber returns the singular form if who has one element, and otherwise the plural form.
 func verb(who []string, one, more string) string {
 	if len(who) == 1 {
 		return one

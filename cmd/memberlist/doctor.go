@@ -1,5 +1,8 @@
 package main
 
+// This file implements the doctor command: it pings the members, fetches their member lists and
+// prints the findings. diagnose.go interprets the results.
+
 import (
 	"cmp"
 	"context"
@@ -18,44 +21,56 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-// patient is a member that doctor examines from here, and what its own list says.
+// checkedNode is a node that doctor checks from this host, with the results of the checks.
 type patient struct {
 	line
 	node   memberlist.NodeState
-	list   *list     // nil if it did not send its list
-	err    error     // of asking for the list, on a stream
-	silent bool      // it did not answer a ping, by packet
-	other  bool      // a node with another name answered there
-	here   bool      // its address is one of this machine, and not for this machine alone
-	begins time.Time // its certificate; zero without TLS
+	list   *list     // its member list; nil if it did not return one
+	err    error     // why the member list request, which uses a stream, failed
+	silent bool      // it did not ack a ping
+	other  bool      // a node with a different name acked at its address
+	here   bool      // it has a routable address of this host
+	begins time.Time // validity period of its certificate; zero without TLS
 	ends   time.Time
-	runsAt string // where it answers, if it does not do so at the address that it announced
+	runsAt string // where it acks, if not at its advertised address
 }
 
-// inspect notes for how long the certificate of the node is valid.
+// recordCertificate records the validity period of the node's certificate.
 func (p *patient) inspect(state tls.ConnectionState) {
 	if len(state.PeerCertificates) > 0 {
 		p.begins, p.ends = state.PeerCertificates[0].NotBefore, state.PeerCertificates[0].NotAfter
 	}
 }
 
-// finding is a problem, in words.
+// finding describes a problem and what to do about it.
 type finding struct {
 	Kind   string   `json:"kind"`
 	Nodes  []string `json:"nodes"`
 	Text   string   `json:"text"`
 	Advice string   `json:"advice"`
-	remove *patient // the member to take out, as the advice says; nil if there is none
+	remove *patient // the member that the advice suggests removing, or nil
 }
 
 const (
-	examinedAtATime  = 512
-	listsAtATime     = 32                  // a list can have megabytes
-	journalsOfDoctor = 64                  // besides those of the members on this machine
-	certificateEnds  = 14 * 24 * time.Hour // from then on, its end is a finding, if no more than a fifth of its life is left
-	firstLook        = time.Second         // for an answer; who is slower is asked once more, with all of the timeout
-	secondLook       = 2 * time.Second     // news reaches everybody in this time
-	forPackets       = 2 * time.Second     // after the answer on a stream
+	// maxConcurrentChecks limits the members that are checked concurrently.
+	examinedAtATime = 512
+	// maxConcurrentLists limits the member lists that are read concurrently, because a list can be
+	// megabytes long.
+	listsAtATime = 32
+	// maxDoctorJournals is the size of the sample of journals. The journals of members on this host
+	// are read in any case.
+	journalsOfDoctor = 64
+	// certExpiryWarning is how long before its expiry a certificate is reported, provided that at
+	// most a fifth of its lifetime is left.
+	certificateEnds = 14 * 24 * time.Hour
+	// firstPassTimeout is how long the first pass waits for a response. A slower member is checked
+	// again with the full -timeout.
+	firstLook = time.Second
+	// secondPassDelay separates the starts of the two passes. It is long enough for an update to
+	// reach every member.
+	secondLook = 2 * time.Second
+	// ackGraceTimeout is how long to wait for an ack after the member list request has finished.
+	forPackets = 2 * time.Second
 )
 
 func (c *command) doctor(ctx context.Context, args []string) (int, error) {
@@ -85,7 +100,7 @@ func (c *command) doctor(ctx context.Context, args []string) (int, error) {
 	if by != "" {
 		forgetAt, addrs = by, append(addrs, by)
 	}
-	if members > 0 && (by != "" || len(findings) > 0) { // a change may be on its way
+	if members > 0 && (by != "" || len(findings) > 0) { // gossip may still be converging
 		c.progress("Found a possible problem. Checking again, for up to %v…", secondLook+c.timeout)
 		select {
 		case <-time.After(time.Until(began.Add(secondLook))):
@@ -102,7 +117,9 @@ func (c *command) doctor(ctx context.Context, args []string) (int, error) {
 			return 0, ctx.Err()
 		}
 	}
-	for i := range findings { // only the second line of an advice is a command, whatever the names of nodes are
+	// Escape the texts, so that no node name can add a line: only the second line of an advice is a
+	// command.
+	for i := range findings {
 		f := &findings[i]
 		f.Text, f.Advice = printable(f.Text), printable(f.Advice)
 		if f.remove != nil {
@@ -112,7 +129,7 @@ func (c *command) doctor(ctx context.Context, args []string) (int, error) {
 	status, examined := exitGood, len(patients)
 	if outside(patients) {
 		examined = 0
-	} else if members > 0 { // an address that was given need not be of a member
+	} else if members > 0 { // a given address may not belong to a member
 		examined = min(examined, members)
 	}
 	if len(findings) > 0 {
@@ -166,7 +183,8 @@ func (c *command) printFindings(findings []finding, asked []*patient, members, e
 	}
 }
 
-// untested says which members were asked without passing the firewall of their machine, if others have to pass it.
+// untestedNote returns a note that names the members on this host, whose checks bypassed the host's
+// firewall. It returns "" if there are none, or if no other member has to pass that firewall.
 func untested(patients []*patient) string {
 	var names []string
 	for _, p := range patients {
@@ -180,8 +198,8 @@ func untested(patients []*patient) string {
 	return "To test whether other hosts can reach " + several(names) + " on this host, run doctor on another host.\n"
 }
 
-// searcher returns the address of a member that lists a dead one which the nodes that were asked first do not
-// list, or "". Those may run hashicorp/memberlist, which soon drops the dead.
+// findListerOfDead returns the address of a member that lists a dead node which the seeds do not
+// list, or "". The seeds may run hashicorp/memberlist, which soon forgets dead nodes.
 func searcher(patients []*patient) string {
 	known := make(map[string]bool)
 	for _, p := range patients {
@@ -197,12 +215,14 @@ func searcher(patients []*patient) string {
 	return ""
 }
 
-// askAll asks nodes for their lists, all at the same time. It returns the number of members in these, the members
-// together with the nodes that gave no list, and all that were asked. The first address that gives a list changes places
-// with addrs[0].
+// querySeeds fetches the member lists from addrs concurrently. It returns the number of members in
+// those lists; the nodes to check, which are those members plus the addresses that returned no
+// list; and a seed for each address. It swaps the first address that returned a list into addrs[0].
 func (c *command) askAll(ctx context.Context, addrs []string, limit time.Duration) (members int, patients, asked []*patient, err error) {
 	began, found, asked := time.Now(), make([]*memberlist.PeekResult, len(addrs)), make([]*patient, len(addrs))
-	limited, cancel := context.WithTimeout(ctx, c.timeout) // without any list there is nothing to examine
+	// Wait for the full timeout until the first list arrives, because without a list there is
+	// nothing to check.
+	limited, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	var all sync.WaitGroup
 	for i, addr := range addrs {
@@ -235,10 +255,12 @@ func (c *command) askAll(ctx context.Context, addrs []string, limit time.Duratio
 		if unknown == nil {
 			p.Addr = to.String()
 		}
-		if len(listed) == 0 && (unknown != nil || !p.unanswered() && !p.invalid()) { // the address or a flag is wrong
+		if len(listed) == 0 && (unknown != nil || !p.unanswered() && !p.invalid()) {
+			// The address or a flag is wrong.
 			return 0, nil, nil, p.err
 		}
-		if p.err != nil && !slices.ContainsFunc(patients, func(other *patient) bool { return other.Addr == p.Addr }) { // this is what is wrong
+		if p.err != nil && !slices.ContainsFunc(patients, func(other *patient) bool { return other.Addr == p.Addr }) {
+			// This address failed, so check it too.
 			patients = append(patients, p)
 		}
 	}
@@ -248,7 +270,7 @@ func (c *command) askAll(ctx context.Context, addrs []string, limit time.Duratio
 	return len(listed), patients, asked, nil
 }
 
-// nodes returns how many nodes a list has, which can be missing.
+// numNodes returns the number of nodes in a member list, which may be nil.
 func nodes(list *memberlist.PeekResult) int {
 	if list == nil {
 		return 0
@@ -256,9 +278,10 @@ func nodes(list *memberlist.PeekResult) int {
 	return len(list.Nodes)
 }
 
-// examine asks nodes for their lists, and the members in these for theirs. These nodes and those that
-// are not alive come first, and of the others a random sample. Each has some time to answer. asked are those of the
-// addresses that gave a list.
+// examine fetches the member lists from addrs, and then checks the listed members, allowing each
+// one limit to respond. If there are more than sample, it prefers the given addresses and the
+// members that are not alive, and picks the rest at random. seeds are the addresses that returned a
+// list.
 func (c *command) examine(ctx context.Context, pinger *memberlist.Memberlist, addrs []string, sample int, limit time.Duration) (patients, asked []*patient, members int, err error) {
 	members, patients, asked, err = c.askAll(ctx, addrs, limit)
 	if err != nil {
@@ -269,7 +292,7 @@ func (c *command) examine(ctx context.Context, pinger *memberlist.Memberlist, ad
 		given[p.Addr] = true
 	}
 	asked = slices.DeleteFunc(asked, func(p *patient) bool { return p.err != nil })
-	if members == 0 { // there is no second look
+	if members == 0 { // there will be no second pass
 		limit = c.timeout
 	}
 	if sample > 0 && len(patients) > sample {
@@ -286,10 +309,11 @@ func (c *command) examine(ctx context.Context, pinger *memberlist.Memberlist, ad
 	for _, p := range patients {
 		delete(given, p.Addr)
 	}
-	unlisted := slices.Collect(maps.Keys(given)) // who answers there has announced another address
+	// A node that responds at one of the remaining addresses advertises a different one.
+	unlisted := slices.Collect(maps.Keys(given))
 	e := &examination{command: c, pinger: pinger, limit: limit, unlisted: unlisted, names: newRoll(), lists: make(chan struct{}, listsAtATime)}
 	places := make(chan struct{}, examinedAtATime)
-	own, _ := net.InterfaceAddrs() // without them, no member is known to be here
+	own, _ := net.InterfaceAddrs() // on error, no member counts as being on this host
 	var all sync.WaitGroup
 	for _, p := range patients {
 		p.here = p.isAt(own)
@@ -304,14 +328,14 @@ func (c *command) examine(ctx context.Context, pinger *memberlist.Memberlist, ad
 	return patients, asked, members, ctx.Err()
 }
 
-// examination is one look at all members.
+// examination is one pass of checks over the members.
 type examination struct {
 	*command
 	pinger   *memberlist.Memberlist
-	limit    time.Duration // for an answer
-	unlisted []string      // addresses that were given, and that no list has
+	limit    time.Duration // how long to wait for each response
+	unlisted []string      // given addresses that are not in any member list
 	names    *roll
-	lists    chan struct{} // a place for each list that is being read
+	lists    chan struct{} // semaphore for the member lists being read
 }
 
 func (e *examination) examine(ctx context.Context, p *patient) {
@@ -350,7 +374,8 @@ func (e *examination) examine(ctx context.Context, p *patient) {
 	}
 }
 
-// answers reports whether a node answers a ping. A packet can be lost, so there are several.
+// acksPing reports whether a node acks a ping. It retransmits the ping, because packets can be
+// lost.
 func (e *examination) answers(ctx context.Context, name string, at netip.AddrPort) bool {
 	for wait := 500 * time.Millisecond; ctx.Err() == nil; wait *= 2 {
 		ping, cancel := context.WithTimeout(ctx, wait)
@@ -363,8 +388,9 @@ func (e *examination) answers(ctx context.Context, name string, at netip.AddrPor
 	return false
 }
 
-// readList gets the list of a member. Few lists are read at the same time, but those who cannot be reached do not hold
-// up the others, and the time for an answer begins when it is asked for.
+// readList fetches a member's list. Only a few lists are read concurrently. It connects before
+// waiting for a slot, so that unreachable members do not delay the others, and starts the response
+// timeout only when it sends the request.
 func (e *examination) readList(ctx context.Context, p *patient) error {
 	limited, cancel := context.WithTimeout(ctx, e.limit)
 	defer cancel()
@@ -380,9 +406,9 @@ func (e *examination) readList(ctx context.Context, p *patient) error {
 			conn = nil
 			return first, failed
 		}
-		return new(net.Dialer).DialContext(ctx, "tcp", addr) // it is asked again, with another key
+		return new(net.Dialer).DialContext(ctx, "tcp", addr) // a retry with another key
 	})
-	if conn != nil { // it was not asked
+	if conn != nil { // the request was never sent
 		_ = conn.Close()
 	}
 	if err == nil {

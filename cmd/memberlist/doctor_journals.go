@@ -16,8 +16,8 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-// checkJournals reads the journals of a sample of the patients. If they cannot be reached at their
-// advertised addresses, it reads the journals at the addresses that were given instead.
+// checkJournals reads the journals of a sample of the checked nodes. If those cannot be reached at
+// their advertised addresses, it reads the journals at the given addresses instead.
 func (c *command) checkJournals(ctx context.Context, patients, asked []*patient) []finding {
 	sources := patients
 	if outside(patients) {

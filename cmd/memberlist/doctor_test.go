@@ -1,5 +1,7 @@
 package main
 
+// This file tests the doctor and forget commands.
+
 import (
 	"cmp"
 	"crypto/rand"
@@ -38,7 +40,7 @@ func join(t *testing.T, m, to *memberlist.Memberlist) {
 	require.Eventually(t, func() bool { return m.NumMembers() > 1 && to.NumMembers() > 1 }, time.Minute, 5*time.Millisecond)
 }
 
-// found runs doctor, and returns its findings by kind.
+// runDoctor runs doctor and returns its findings by kind.
 func found(t *testing.T, args ...string) map[string]finding {
 	t.Helper()
 	out, complaints, status := output(t, append([]string{"doctor", "-json", "-timeout", "2s"}, args...)...)
@@ -55,7 +57,7 @@ func found(t *testing.T, args ...string) map[string]finding {
 // fixedTimeouts keeps failure detection fast on a busy machine, where the health score would rise.
 func fixedTimeouts(cfg *memberlist.Config) { cfg.AwarenessMaxMultiplier = 1 }
 
-// advertising makes a node tell others another address than its own.
+// advertising makes a node advertise an address other than the one that it listens on.
 func advertising(t *testing.T, addr string) func(*memberlist.Config) {
 	host, port, err := net.SplitHostPort(addr)
 	require.NoError(t, err)
@@ -68,7 +70,7 @@ func advertising(t *testing.T, addr string) func(*memberlist.Config) {
 	}
 }
 
-// oneWay is a transport that does not reach one address once it is on.
+// oneWayTransport cannot reach the address cut while on is set.
 type oneWay struct {
 	*memberlist.NetTransport
 	cut string
@@ -100,7 +102,7 @@ func TestDoctorFindsNothingInAHealthyCluster(t *testing.T) {
 	require.Contains(t, out, "were not checked")
 }
 
-// The guide for whoever is on call shows what doctor prints when one of three nodes was killed.
+// The operations guide shows what doctor prints after one of three nodes has been killed.
 func TestGuideShowsWhatDoctorPrints(t *testing.T) {
 	t.Parallel()
 	guide, err := os.ReadFile("../../docs/operations.md")
@@ -114,7 +116,8 @@ func TestGuideShowsWhatDoctorPrints(t *testing.T) {
 	require.NoError(t, c.Shutdown())
 	address := regexp.MustCompile(`[0-9]+(\.[0-9]+){3}(:[0-9]+)?`)
 	want, got := address.ReplaceAllString(shown, "ADDR"), ""
-	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); { // until the others have noticed
+	// Repeat until the other nodes have detected the failure.
+	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); {
 		out, _, _ := output(t, "doctor", a.LocalNode().Address())
 		if got = address.ReplaceAllString(out, "ADDR"); got == want {
 			return
@@ -124,7 +127,8 @@ func TestGuideShowsWhatDoctorPrints(t *testing.T) {
 	require.Equal(t, want, got)
 }
 
-// A node that does not accept the key is found in any order of the addresses. If no node accepts it, that is the error.
+// Doctor finds a node that rejects the key regardless of the order of the addresses. If every node
+// rejects the key, doctor fails with that error.
 func TestDoctorTakesTheAddressesInAnyOrder(t *testing.T) {
 	t.Parallel()
 	key := func(key string) func(*memberlist.Config) {
@@ -184,7 +188,8 @@ func TestDoctorIgnoresOldRejections(t *testing.T) {
 	}
 }
 
-// Only a node whose port is closed has probably ended. One that gives no answer may run elsewhere.
+// Only a closed port suggests that the process has exited. A node that does not respond at all may
+// be running elsewhere.
 func TestAdviceForANodeThatDoesNotAnswer(t *testing.T) {
 	silent := func(err error) string {
 		p := &patient{line: line{Name: "a", Addr: "10.0.0.1:7946"}, err: &memberlist.UnreachableError{Err: err}, silent: true}
@@ -198,12 +203,12 @@ func TestAdviceForANodeThatDoesNotAnswer(t *testing.T) {
 	require.NotContains(t, advice, "Restart it")
 }
 
-// listed is a node in a list, at a port of one machine.
+// listed returns a member list entry for a node at a port of 10.0.0.1.
 func listed(name string, port uint16, state memberlist.NodeStateType) memberlist.NodeState {
 	return memberlist.NodeState{Node: memberlist.Node{Name: name, Addr: net.IPv4(10, 0, 0, 1), Port: port}, State: state}
 }
 
-// Of two nodes with one name, the one that fewer nodes list should get another.
+// If two nodes share a name, doctor advises renaming the one that fewer members list.
 func TestDoctorSaysWhichNodeToRename(t *testing.T) {
 	names := newRoll()
 	list := func(name string, port, twin uint16) *patient {
@@ -220,21 +225,22 @@ func TestDoctorSaysWhatIsWrong(t *testing.T) {
 	t.Parallel()
 	one, two := []byte("0123456789abcdef"), []byte("fedcba9876543210")
 	for kind, faulty := range map[string]func(t *testing.T) (args []string, nodes []string){
-		"silent": func(t *testing.T) ([]string, []string) { // a process that was killed
+		"silent": func(t *testing.T) ([]string, []string) { // the process was killed
 			a, b := node(t, "a"), node(t, "b")
 			join(t, b, a)
 			require.NoError(t, b.Shutdown())
 			return []string{a.LocalNode().Address()}, []string{"b"}
 		},
-		"udp": func(t *testing.T) ([]string, []string) { // a port that is open for TCP only
+		"udp": func(t *testing.T) ([]string, []string) { // the port is open only for TCP
 			a, b := node(t, "a"), node(t, "b")
 			c := node(t, "c", advertising(t, streamsOnly(t, b.LocalNode().Address())))
 			join(t, b, a)
 			join(t, c, a)
 			require.Eventually(t, func() bool { return b.NumMembers() == 3 }, time.Minute, 5*time.Millisecond)
-			return []string{"-sample", "1", c.LocalNode().Address()}, []string{"c"} // who was named is always examined
+			// Doctor always checks a given address, whatever the sample size.
+			return []string{"-sample", "1", c.LocalNode().Address()}, []string{"c"}
 		},
-		"address": func(t *testing.T) ([]string, []string) { // a node that announces an address at which nobody is
+		"address": func(t *testing.T) ([]string, []string) { // it advertises a dead address
 			a, ended := node(t, "a"), node(t, "ended")
 			require.NoError(t, ended.Shutdown())
 			var at string
@@ -244,14 +250,15 @@ func TestDoctorSaysWhatIsWrong(t *testing.T) {
 			join(t, c, a)
 			return []string{a.LocalNode().Address(), at}, []string{"c"}
 		},
-		"name": func(t *testing.T) ([]string, []string) { // two nodes with one name
+		"name": func(t *testing.T) ([]string, []string) { // two nodes share a name
 			a, b, x, y := node(t, "a"), node(t, "b"), node(t, "x"), node(t, "x")
 			join(t, x, a)
 			join(t, y, b)
 			join(t, b, a)
 			return []string{a.LocalNode().Address()}, []string{"x"}
 		},
-		"second name": func(t *testing.T) ([]string, []string) { // no list has it, but who asks is told
+		"second name": func(t *testing.T) ([]string, []string) {
+			// The second node is not a member, but Peek reports it.
 			a, x, y := node(t, "a"), node(t, "x"), node(t, "x")
 			join(t, x, a)
 			_, err := y.Join([]string{a.LocalNode().Address()})
@@ -262,12 +269,13 @@ func TestDoctorSaysWhatIsWrong(t *testing.T) {
 			}, time.Minute, 50*time.Millisecond)
 			return []string{a.LocalNode().Address()}, []string{"x"}
 		},
-		"frozen": func(t *testing.T) ([]string, []string) { // a process that was stopped: its machine accepts connections
+		"frozen": func(t *testing.T) ([]string, []string) {
+			// The process is stopped, but its host accepts connections.
 			a := node(t, "a")
 			join(t, node(t, "b", advertising(t, deaf(t))), a)
 			return []string{a.LocalNode().Address()}, []string{"b"}
 		},
-		"keys": func(t *testing.T) ([]string, []string) { // a node whose key was exchanged too early
+		"keys": func(t *testing.T) ([]string, []string) { // a key was rotated too early
 			ring, err := memberlist.NewKeyring(nil, one)
 			require.NoError(t, err)
 			a := node(t, "a", func(cfg *memberlist.Config) { cfg.SecretKey = one })
@@ -277,32 +285,33 @@ func TestDoctorSaysWhatIsWrong(t *testing.T) {
 			require.NoError(t, ring.RemoveKey(one))
 			return []string{"-key", base64.StdEncoding.EncodeToString(one), a.LocalNode().Address()}, []string{"b"}
 		},
-		"label": func(t *testing.T) ([]string, []string) { // a label that is not on all nodes yet
+		"label": func(t *testing.T) ([]string, []string) { // not all nodes have the label yet
 			lax := func(cfg *memberlist.Config) { cfg.SkipInboundLabelCheck = true }
 			a, b := node(t, "a", lax), node(t, "b", func(cfg *memberlist.Config) { cfg.Label = "lab" })
 			_, err := b.Join([]string{a.LocalNode().Address()})
 			require.NoError(t, err)
 			return []string{a.LocalNode().Address()}, []string{"b"}
 		},
-		"certificate": func(t *testing.T) ([]string, []string) { // it ends within an hour
+		"certificate": func(t *testing.T) ([]string, []string) { // it expires within an hour
 			ca, cert, key := pemFiles(t)
 			a := secureNode(t, ca, cert, key)
 			return []string{"-tls-ca", ca, "-tls-cert", cert, "-tls-key", key, a.LocalNode().Address()}, []string{"node"}
 		},
-		"other label": func(t *testing.T) ([]string, []string) { // so it could not join
+		"other label": func(t *testing.T) ([]string, []string) { // the node could not join
 			a, b := node(t, "a"), node(t, "b", func(cfg *memberlist.Config) { cfg.Label = "lab" }).LocalNode().Address()
 			return []string{a.LocalNode().Address(), b}, []string{b}
 		},
-		"other port": func(t *testing.T) ([]string, []string) { // of something that waits for more, such as a web server
+		"other port": func(t *testing.T) ([]string, []string) {
+			// The port belongs to a server that waits for more input, such as a web server.
 			listener, err := net.Listen("tcp", "127.0.0.1:0")
 			require.NoError(t, err)
 			t.Cleanup(func() { _ = listener.Close() })
 			return []string{node(t, "a").LocalNode().Address(), listener.Addr().String()}, []string{listener.Addr().String()}
 		},
-		"other cluster": func(t *testing.T) ([]string, []string) { // nobody joined it
+		"other cluster": func(t *testing.T) ([]string, []string) { // the nodes never joined
 			return []string{node(t, "a").LocalNode().Address(), node(t, "b").LocalNode().Address()}, []string{"a"}
 		},
-		"version": func(t *testing.T) ([]string, []string) { // a program that was not updated
+		"version": func(t *testing.T) ([]string, []string) { // an application was not upgraded
 			speaks := func(version uint8) func(*memberlist.Config) {
 				return func(cfg *memberlist.Config) {
 					cfg.DelegateProtocolMin, cfg.DelegateProtocolMax, cfg.DelegateProtocolVersion = version, version, version
@@ -310,7 +319,8 @@ func TestDoctorSaysWhatIsWrong(t *testing.T) {
 			}
 			return []string{node(t, "a", speaks(4)).LocalNode().Address(), node(t, "b", speaks(5)).LocalNode().Address()}, []string{"b", "a"}
 		},
-		"accused": func(t *testing.T) ([]string, []string) { // one that the others do not hear, but who asks does
+		"accused": func(t *testing.T) ([]string, []string) {
+			// The node can reach doctor, but not its peer.
 			changes := make(chan memberlist.NodeStateType, 10)
 			a := node(t, "a", func(cfg *memberlist.Config) {
 				cfg.DisableTcpPings, cfg.ProbeInterval, cfg.ProbeTimeout, cfg.Events = true, 100*time.Millisecond, 50*time.Millisecond, watcher{changes}
@@ -326,7 +336,7 @@ func TestDoctorSaysWhatIsWrong(t *testing.T) {
 			}
 			return []string{addr}, []string{"b"}
 		},
-		"views": func(t *testing.T) ([]string, []string) { // a list of networks without that of a node
+		"views": func(t *testing.T) ([]string, []string) { // CIDRsAllowed omits a node
 			networks, err := memberlist.ParseCIDRs([]string{"127.0.0.2/32"})
 			require.NoError(t, err)
 			a := node(t, "a")
@@ -350,7 +360,7 @@ func TestDoctorSaysWhatIsWrong(t *testing.T) {
 	}
 }
 
-// Whoever knows which node is ill gives its address alone.
+// An operator who knows which node is failing may give only that node's address.
 func TestDoctorExaminesTheIllNodeAlone(t *testing.T) {
 	t.Parallel()
 	ended := node(t, "ended")
@@ -374,7 +384,7 @@ func TestDoctorExaminesTheIllNodeAlone(t *testing.T) {
 	require.Equal(t, exitError, status, complaints)
 }
 
-// packetsOnly returns an address at which a node can be reached by packets, but not by streams.
+// packetsOnly returns the address of a proxy that forwards packets to a node, but not streams.
 func packetsOnly(t *testing.T, addr string) string {
 	t.Helper()
 	outer, err := net.ListenPacket("udp", "127.0.0.1:0")
@@ -405,7 +415,8 @@ func packetsOnly(t *testing.T, addr string) string {
 	return outer.LocalAddr().String()
 }
 
-// A tunnel whose node is down accepts a connection and closes it, as a node with another label does.
+// A tunnel to a node that is down accepts a connection and then closes it, just as a node with a
+// different label does.
 func TestDoctorNamesATunnelThatLeadsNowhere(t *testing.T) {
 	t.Parallel()
 	ca, cert, key := pemFiles(t)
@@ -423,7 +434,7 @@ func TestDoctorNamesATunnelThatLeadsNowhere(t *testing.T) {
 					return
 				}
 				_ = conn.(*net.TCPConn).CloseWrite()
-				_, _ = io.Copy(io.Discard, conn) // what is left unread would reset the connection
+				_, _ = io.Copy(io.Discard, conn) // unread data would reset the connection
 			}()
 		}
 	}()
@@ -439,7 +450,8 @@ func TestDoctorNamesATunnelThatLeadsNowhere(t *testing.T) {
 	named()
 }
 
-// Through a tunnel to one node, no member can be reached at its own address. That is no fault of theirs.
+// Through a tunnel to one node, no member is reachable at its advertised address. Doctor must not
+// blame the members for that.
 func TestDoctorThroughATunnel(t *testing.T) {
 	t.Parallel()
 	closed := func() string {
@@ -479,7 +491,7 @@ func TestDoctorThroughATunnel(t *testing.T) {
 	require.Equal(t, []string{"c"}, got[0].Nodes)
 }
 
-// A node that no list has can have a bad certificate too.
+// Doctor also checks the certificate of a node that is not in any member list.
 func TestDoctorReadsTheCertificateOfAStranger(t *testing.T) {
 	t.Parallel()
 	ca, cert, key := pemFiles(t)
@@ -514,7 +526,7 @@ func TestDoctorReadsTheCertificateOfAStranger(t *testing.T) {
 	}
 }
 
-// The name of a node puts no command where one stands to be copied.
+// A node name cannot inject a command into the advice that an operator copies.
 func TestNamesAreNoCommands(t *testing.T) {
 	t.Parallel()
 	const name = "db\necho this runs #"
@@ -543,7 +555,7 @@ func TestDoctorKnowsThatCertificatesCanLiveForAnHour(t *testing.T) {
 	}
 }
 
-// deaf returns an address that accepts connections, and never answers.
+// unresponsiveAddr returns an address that accepts connections but never responds.
 func deaf(t *testing.T) string {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -552,7 +564,7 @@ func deaf(t *testing.T) string {
 	return listener.Addr().String()
 }
 
-// Addresses that do not answer are asked at the same time.
+// Doctor queries unresponsive addresses concurrently.
 func TestDoctorIsAsQuickWithManyDeadAddresses(t *testing.T) {
 	t.Parallel()
 	args := []string{"-timeout", "1s", node(t, "a").LocalNode().Address()}
@@ -564,7 +576,8 @@ func TestDoctorIsAsQuickWithManyDeadAddresses(t *testing.T) {
 	require.Less(t, time.Since(began), 20*time.Second)
 }
 
-// A certificate that is for another name, or not valid by this clock, is named as the reason.
+// Doctor names the cause if a certificate is for another name, or is not valid by this host's
+// clock.
 func TestDoctorReadsCertificates(t *testing.T) {
 	p := &patient{line: line{Name: "lone", Addr: "10.0.0.1:7946"}, silent: true, other: true}
 	p.node.Name = "lone"
@@ -582,7 +595,8 @@ func TestDoctorReadsCertificates(t *testing.T) {
 	require.Contains(t, got[0].Advice, "A clock is wrong")
 }
 
-// Two sides that announce addresses of different kinds cannot reach each other, although no packet is lost.
+// Two sides that advertise different address families cannot reach each other, even without packet
+// loss.
 func TestDoctorTellsAddressFamiliesApart(t *testing.T) {
 	names := newRoll()
 	a := &patient{line: line{Name: "a", Addr: "10.0.0.1:7946"}, list: names.enter(nil)}
@@ -593,7 +607,7 @@ func TestDoctorTellsAddressFamiliesApart(t *testing.T) {
 	require.Contains(t, got[0].Advice, "Config.AdvertiseAddr on a")
 }
 
-// The lists of thousands of nodes are kept at the same time.
+// Doctor holds the member lists of thousands of nodes at the same time.
 func TestListsAreSmall(t *testing.T) {
 	nodes := make([]memberlist.NodeState, 2000)
 	for i := range nodes {
@@ -614,7 +628,7 @@ func TestListsAreSmall(t *testing.T) {
 	require.Equal(t, "alive 10.0.0.1:1999", state.String()+" "+addr)
 }
 
-// A shell takes a name in advice as one word, whatever is in it.
+// A shell parses a quoted name as one word, whatever the name contains.
 func TestAdviceCanBeCopied(t *testing.T) {
 	bash, err := exec.LookPath("bash")
 	if err != nil {
@@ -631,7 +645,7 @@ func TestAdviceCanBeCopied(t *testing.T) {
 	require.Equal(t, " -- '-x y'", p.asArgument())
 }
 
-// Those that the same members accuse are one finding, and so are the two sides of a split.
+// Members with the same accusers share a finding, and so do the two sides of a partition.
 func TestDoctorGroupsAccusations(t *testing.T) {
 	names := newRoll()
 	list := func(name, dead string) *patient {
@@ -652,7 +666,7 @@ func TestDoctorGroupsAccusations(t *testing.T) {
 	}
 }
 
-// Advice to run a command has the flags that it needs, but never a key.
+// A suggested command includes the flags that it needs, but never a key.
 func TestAdviceNamesTheFlagsOfTheCluster(t *testing.T) {
 	c := &command{flags: flag.NewFlagSet("doctor", flag.ContinueOnError)}
 	c.clusterFlags()
@@ -680,13 +694,15 @@ func TestForget(t *testing.T) {
 	require.NoError(t, b.Shutdown())
 	for await(t, changes) != memberlist.StateDead {
 	}
-	time.Sleep(500 * time.Millisecond) // until it has left the table
+	time.Sleep(500 * time.Millisecond) // until only its tombstone remains
 	out, _, status := output(t, "peek", addr)
 	require.Equal(t, exitBad, status)
 	require.Regexp(t, `(?m)^b .* dead `, out)
 	_, complaints, _ = output(t, "forget", addr, "B")
 	require.Contains(t, complaints, "Dead members: b at "+b.LocalNode().Address())
-	elsewhere := node(t, "elsewhere").LocalNode().Address() // so the node does not forget, like one of hashicorp/memberlist
+	// Send the request to another node, so that the first one keeps b, as hashicorp/memberlist
+	// would.
+	elsewhere := node(t, "elsewhere").LocalNode().Address()
 	_, complaints, status = output(t, "forget", streamsOnly(t, addr, addr, elsewhere, addr), "b")
 	require.Equal(t, exitError, status)
 	require.Contains(t, complaints, "still lists b as dead")
@@ -698,7 +714,7 @@ func TestForget(t *testing.T) {
 	require.Zero(t, status, out)
 }
 
-// Who finds a dead member also wants to know why it died.
+// After finding a dead member, doctor suggests the why command.
 func TestDoctorNamesTheCommandWhy(t *testing.T) {
 	t.Parallel()
 	a, b := node(t, "a", fixedTimeouts), node(t, "b")
@@ -711,7 +727,7 @@ func TestDoctorNamesTheCommandWhy(t *testing.T) {
 	require.Contains(t, out, "\nTo find out why members died, run: memberlist why "+at+"\n")
 }
 
-// If all members on other machines fail in the same way, this machine comes first.
+// If all members on other hosts fail in the same way, doctor suspects this host first.
 func TestDoctorNamesThisMachineFirst(t *testing.T) {
 	own := []net.Addr{&net.IPNet{IP: net.IPv4(10, 0, 0, 1)}, &net.IPNet{IP: net.IPv4(127, 0, 0, 1)}}
 	require.False(t, (&patient{line: line{Addr: "127.0.0.1:7946"}}).isAt(own))
@@ -719,7 +735,7 @@ func TestDoctorNamesThisMachineFirst(t *testing.T) {
 	well, udp, tcp, silent, ended := patient{}, patient{silent: true}, patient{err: dropped}, patient{silent: true, err: dropped}, patient{silent: true, err: refused}
 	for name, c := range map[string]struct {
 		others   []patient
-		kind     string // of the finding that names this machine
+		kind     string // kind of the finding that blames this host
 		findings int
 	}{
 		"udp":                {[]patient{udp, udp}, "udp", 1},
@@ -748,7 +764,8 @@ func TestDoctorNamesThisMachineFirst(t *testing.T) {
 	}
 }
 
-// A member that can open no stream answers all that doctor sends. Its journal tells.
+// A member that cannot open streams passes all of doctor's direct checks. Only its journal shows
+// the fault.
 func TestDoctorFindsWhoCannotConnect(t *testing.T) {
 	t.Parallel()
 	transport, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{BindAddrs: []string{"127.0.0.1"}, Logger: log.New(io.Discard, "", 0)})
@@ -768,14 +785,15 @@ func TestDoctorFindsWhoCannotConnect(t *testing.T) {
 	require.Equal(t, []string{"x"}, got.Nodes)
 }
 
-// noDial is a transport that opens no stream.
+// noDialTransport fails to open any stream.
 type noDial struct{ *memberlist.NetTransport }
 
 func (noDial) DialAddressTimeout(memberlist.Address, time.Duration) (net.Conn, error) {
 	return nil, os.ErrDeadlineExceeded
 }
 
-// What members noted counts if it is recent, of several, and about the process that runs now.
+// Journal entries count only if they are recent, involve several peers, and concern the current
+// process.
 func TestDoctorReadsJournals(t *testing.T) {
 	const now = 3600
 	blocked := func(reason memberlist.ChangeReason, last float64, started time.Duration, by ...string) []finding {
@@ -792,9 +810,9 @@ func TestDoctorReadsJournals(t *testing.T) {
 		require.Equal(t, kind, got[0].Kind)
 		require.Equal(t, []string{"x"}, got[0].Nodes)
 		require.Contains(t, got[0].Text, "most recently 3s ago")
-		require.Empty(t, blocked(reason, now-130, -time.Hour, "a", "b"), "it is over")
-		require.Empty(t, blocked(reason, now-3, -time.Second, "a", "b"), "it was restarted")
-		require.Empty(t, blocked(reason, now-3, -time.Hour, "a"), "either end")
+		require.Empty(t, blocked(reason, now-130, -time.Hour, "a", "b"), "the fault is over")
+		require.Empty(t, blocked(reason, now-3, -time.Second, "a", "b"), "the process has restarted since")
+		require.Empty(t, blocked(reason, now-3, -time.Hour, "a"), "with one peer, either end may be at fault")
 	}
 }
 

@@ -1,5 +1,7 @@
 package main
 
+// This file stores the member lists of many nodes compactly, for the doctor command.
+
 import (
 	"iter"
 	"sync"
@@ -7,25 +9,26 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-// roll numbers the nodes that any list has. So a list takes one byte for each of them, and thousands of lists of
-// thousands of nodes fit into memory.
+// nodeIndex numbers the nodes that appear in any member list. A list then takes one byte per node,
+// so thousands of lists of thousands of nodes fit in memory.
 type roll struct {
 	mu      sync.Mutex
 	numbers map[string]int
 	names   []string
-	addrs   []string // where the first list has them
+	addrs   []string // each node's address in the first list that had it
 }
 
 func newRoll() *roll { return &roll{numbers: make(map[string]int)} }
 
-// list is what one node lists.
+// nodeList is one node's member list.
 type list struct {
 	*roll
-	states []byte         // by number: 0 for a node that is not listed, otherwise its state plus 1
-	moved  map[int]string // the addresses that are others than in the roll
+	states []byte         // by node number: 0 if not listed, otherwise the state plus 1
+	moved  map[int]string // by node number: addresses that differ from the index
 }
 
-// enter returns the list with these nodes. Of two with one name, the first one counts.
+// addList indexes nodes and returns them as a list. If two nodes share a name, the first one
+// counts.
 func (r *roll) enter(nodes []memberlist.NodeState) *list {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -51,7 +54,7 @@ func (r *roll) enter(nodes []memberlist.NodeState) *list {
 	return l
 }
 
-// get returns what the list has about a node. A list that a node did not send has nothing.
+// get returns a node's state and address in the list. A nil list has no nodes.
 func (l *list) get(name string) (state memberlist.NodeStateType, addr string, listed bool) {
 	if l == nil {
 		return 0, "", false
@@ -67,7 +70,7 @@ func (l *list) get(name string) (state memberlist.NodeStateType, addr string, li
 	return memberlist.NodeStateType(l.states[number] - 1), addr, true
 }
 
-// all returns the names in the list with their states.
+// all iterates over the names and states in the list.
 func (l *list) all() iter.Seq2[string, memberlist.NodeStateType] {
 	return func(yield func(string, memberlist.NodeStateType) bool) {
 		if l == nil {

@@ -1,5 +1,7 @@
 package main
 
+// This file implements the commands that print member lists: members, diff and watch.
+
 import (
 	"context"
 	"errors"
@@ -14,7 +16,7 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-// line is the output for one node.
+// nodeInfo is the output for one node.
 type line struct {
 	Name        string `json:"name"`
 	Addr        string `json:"addr"`
@@ -30,7 +32,7 @@ func lineOf(n *memberlist.NodeState) line {
 	}
 }
 
-// says describes what a list has about the node.
+// describe returns the node's state, address, incarnation and metadata as text.
 func (l line) says() string {
 	return fmt.Sprintf("%s at %s, incarnation %d, meta %q", l.State, l.Addr, l.Incarnation, l.Meta)
 }
@@ -62,7 +64,7 @@ func (f *filter) selector() (func(line) bool, error) {
 	}, nil
 }
 
-// list gets the selected nodes that a node lists.
+// list fetches a node's member list. It returns the selected nodes and the complete result.
 func (c *command) list(ctx context.Context, addr string, wanted func(line) bool) ([]line, *memberlist.PeekResult, error) {
 	found, err := c.look(ctx, addr)
 	if err != nil {
@@ -114,13 +116,13 @@ func (c *command) members(ctx context.Context, args []string) (int, error) {
 	return status, c.printNodes(lines)
 }
 
-// difference is a node about which lists differ.
+// difference is a node on which member lists disagree.
 type difference struct {
 	Name  string  `json:"name"`
 	Lists []entry `json:"lists"`
 }
 
-// entry is what one list has about a node; nil if nothing.
+// listEntry is one member list's entry for a node. Node is nil if the list lacks the node.
 type entry struct {
 	From string `json:"from"`
 	Node *line  `json:"node"`
@@ -133,7 +135,7 @@ func (e entry) says() string {
 	return e.Node.says()
 }
 
-// differences compares lists, each of which is from the address in the same place.
+// differences compares member lists. lists[i] is the list from addrs[i].
 func differences(addrs []string, lists [][]line) []difference {
 	nodes := make(map[string][]*line)
 	for i, list := range lists {
@@ -142,7 +144,7 @@ func differences(addrs []string, lists [][]line) []difference {
 			if nodes[name] == nil {
 				nodes[name] = make([]*line, len(lists))
 			}
-			if nodes[name][i] == nil { // the second of two nodes with one name is not the one that is listed
+			if nodes[name][i] == nil { // of two nodes with one name, the first is the member
 				nodes[name][i] = &list[j]
 			}
 		}
@@ -219,7 +221,7 @@ func (c *command) watch(ctx context.Context, args []string) (int, error) {
 	defer ticker.Stop()
 	for {
 		now, _, err := c.list(ctx, addrs[0], wanted)
-		if errors.Is(err, memberlist.ErrDecrypt) && c.keyFile != "" { // its keys may have changed
+		if errors.Is(err, memberlist.ErrDecrypt) && c.keyFile != "" { // the keys may have been rotated
 			if c.ring, err = c.readKeys(); err == nil {
 				now, _, err = c.list(ctx, addrs[0], wanted)
 			}
@@ -250,7 +252,8 @@ func (c *command) watch(ctx context.Context, args []string) (int, error) {
 	}
 }
 
-// change is a node whose entry in a list has changed; Node is nil if it is no longer listed.
+// change records that a node's entry in a member list has changed. Node is nil if the node is no
+// longer listed.
 type change struct {
 	Version int       `json:"version"`
 	Time    time.Time `json:"time"`
@@ -287,7 +290,7 @@ func (c *command) printChanges(changes []change) error {
 	return nil
 }
 
-// redraw clears the terminal, and prints the list and the last changes.
+// redraw clears the terminal, and prints the member list and the latest changes.
 func (c *command) redraw(addr string, now []line, recent []change) error {
 	fmt.Fprintf(c.out, "\x1b[H\x1b[2J%s  %s  %s\n\n", printable(addr), count(len(now), "node"), time.Now().Format(time.TimeOnly))
 	if err := c.printNodes(now); err != nil {

@@ -1,5 +1,7 @@
 package main
 
+// This file runs the commands as processes against nodes on loopback, and has the helpers for that.
+
 import (
 	"bufio"
 	"context"
@@ -31,7 +33,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// If this variable is set, the test binary runs as the program.
+// If this environment variable is set, the test binary runs main instead of the tests.
 const asProgram = "MEMBERLIST_TEST_AS_PROGRAM"
 
 func TestMain(m *testing.M) {
@@ -53,7 +55,7 @@ func program(ctx context.Context, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// output runs the program and returns its output and exit status.
+// runCLI runs the command line tool and returns its output and exit status.
 func output(t *testing.T, args ...string) (out, complaints string, status int) {
 	t.Helper()
 	cmd := program(t.Context(), args...)
@@ -114,7 +116,8 @@ func TestPeek(t *testing.T) {
 	require.Contains(t, complaints, "set -label")
 }
 
-// An alert names the port of a web server. The tool says what to do instead.
+// An operator may copy a web server's port from an alert. The error suggests the gossip port
+// instead.
 func TestPortOfAWebServer(t *testing.T) {
 	t.Parallel()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -133,12 +136,12 @@ func TestPortOfAWebServer(t *testing.T) {
 	require.Equal(t, exitError, status)
 	require.Contains(t, complaints, "belongs to a web server")
 	require.Contains(t, complaints, ": memberlist doctor -label lab 127.0.0.1 127.0.0.2\n")
-	_, complaints, _ = output(t, "peek", "-timeout", "100ms", "127.0.0.1:"+port) // some wait for the rest of a request
+	// Some web servers do not respond, but wait for the rest of a request.
+	_, complaints, _ = output(t, "peek", "-timeout", "100ms", "127.0.0.1:"+port)
 	require.Contains(t, complaints, ": memberlist peek 127.0.0.1\n")
 }
 
-// pemFiles writes a certificate authority and a certificate signed by it, and returns the names
-// of the files.
+// pemFiles writes a CA certificate, a certificate signed by it and its key, and returns the paths.
 func pemFiles(t *testing.T) (ca, cert, key string) {
 	t.Helper()
 	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -162,7 +165,7 @@ func pemFiles(t *testing.T) (ca, cert, key string) {
 	return cert, cert, write("key.pem", "PRIVATE KEY", secret)
 }
 
-// secureNode returns a node with a TLS transport. The certificate is for the name of the node.
+// startTLSNode starts a node with a TLS transport and a certificate for its name.
 func secureNode(t *testing.T, ca, cert, key string) *memberlist.Memberlist {
 	t.Helper()
 	files, err := memberlist.TLSFiles(cert, key, ca)
@@ -183,7 +186,7 @@ func TestAgentAndPingOverTLS(t *testing.T) {
 	flags := []string{"-tls-ca", ca, "-tls-cert", cert, "-tls-key", key}
 	out, complaints, status := output(t, append(append([]string{"ping"}, flags...), addr)...)
 	require.Zero(t, status, out+complaints)
-	require.Equal(t, 1, m.NumMembers(), "who pings is no member")
+	require.Equal(t, 1, m.NumMembers(), "the pinger must not become a member")
 
 	agent := program(t.Context(), append([]string{"agent", "-name", "other", "-bind", "127.0.0.1:0", "-join", addr}, flags...)...)
 	said := lines(t, agent)
@@ -197,11 +200,11 @@ func TestAgentAndPingOverTLS(t *testing.T) {
 	require.Contains(t, complaints, "-tls-cert and -tls-key are required")
 }
 
-// The TLS files can be pipes, which have their content only once.
+// The TLS files can be pipes, which can be read only once.
 func TestTLSFilesAreReadOnce(t *testing.T) {
 	t.Parallel()
 	if _, err := os.Stat("/dev/fd"); err != nil {
-		t.Skip("the system has no names for pipes")
+		t.Skip("this system has no /dev/fd")
 	}
 	ca, cert, key := pemFiles(t)
 	a := secureNode(t, ca, cert, key)
@@ -221,7 +224,7 @@ func TestTLSFilesAreReadOnce(t *testing.T) {
 	}
 }
 
-// With the TLS files, peek reads the list of a node that uses TLS.
+// Given the TLS files, peek reads the member list of a node that uses TLS.
 func TestPeekOverTLS(t *testing.T) {
 	t.Parallel()
 	ca, cert, key := pemFiles(t)
@@ -271,7 +274,7 @@ func TestPeekTellsOfTheLostByItsStatus(t *testing.T) {
 	}
 }
 
-// watcher reports the states of members as they change.
+// watcher sends the new state of each member that changes to a channel.
 type watcher struct{ changes chan memberlist.NodeStateType }
 
 func (watcher) NotifyJoin(*memberlist.Node)        {}
@@ -285,7 +288,7 @@ func await(t *testing.T, changes <-chan memberlist.NodeStateType) memberlist.Nod
 	case state := <-changes:
 		return state
 	case <-time.After(time.Minute):
-		t.Fatal("no change")
+		t.Fatal("timed out waiting for a state change")
 		return 0
 	}
 }
@@ -356,11 +359,11 @@ func TestPing(t *testing.T) {
 	out, complaints, status := output(t, "ping", m.LocalNode().Address())
 	require.Zero(t, status, complaints)
 	require.Contains(t, out, "ack from "+m.LocalNode().Address())
-	require.Equal(t, 1, m.NumMembers(), "who pings is no member")
+	require.Equal(t, 1, m.NumMembers(), "the pinger must not become a member")
 }
 
-// The answer to a ping uses the address family of the question, even if the machine also has an
-// address of the other family.
+// The ack uses the address family of the ping, even if the host also has an address of the other
+// family.
 func TestPingReachesNodeThatHasOnlyIPv6(t *testing.T) {
 	t.Parallel()
 	l, err := net.Listen("tcp", "[::1]:0")
@@ -373,8 +376,8 @@ func TestPingReachesNodeThatHasOnlyIPv6(t *testing.T) {
 	require.Zero(t, status, out+complaints)
 }
 
-// The answer to a ping goes back to where the ping came from. The node may be unable to reach
-// the addresses of this machine, for example behind a VPN or address translation.
+// The ack goes to the ping's source address, because the node may be unable to reach this host's
+// own addresses, for example behind a VPN or NAT.
 func TestPingIsAnsweredWhereItCameFrom(t *testing.T) {
 	t.Parallel()
 	listener, err := net.ListenPacket("udp", "127.0.0.1:0")
@@ -407,7 +410,7 @@ func TestPingIsAnsweredWhereItCameFrom(t *testing.T) {
 	require.Zero(t, status, out+complaints)
 }
 
-// A time without a unit counts seconds, and all commands take 0 as the same one.
+// A timeout without a unit is in seconds, and 0 selects the same default for all commands.
 func TestTimeout(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]time.Duration{"5": 5 * time.Second, "0.5": time.Second / 2, "300ms": 300 * time.Millisecond, "0": 10 * time.Second} {
@@ -419,7 +422,7 @@ func TestTimeout(t *testing.T) {
 	}
 }
 
-// The port of the nodes to join is the default one, whatever the port of the agent is.
+// Addresses in -join get the default port, regardless of the agent's own port.
 func TestAgentJoinsAtTheDefaultPort(t *testing.T) {
 	got, err := targets("127.0.0.1, web/10.0.0.5:80,fd00::1")
 	require.NoError(t, err)
@@ -434,11 +437,11 @@ func TestAgentJoinsAtTheDefaultPort(t *testing.T) {
 		require.NoError(t, err, list)
 		require.Equal(t, want, got)
 	}
-	_, err = targets(",") // "$SEEDS,"
+	_, err = targets(",") // "$SEEDS," with SEEDS unset
 	require.ErrorContains(t, err, "an unset variable")
 }
 
-// Keys can come from a pipe, so that they are on no disk.
+// Keys can be read from a pipe, so that they never touch a disk.
 func TestKeysComeFromPipes(t *testing.T) {
 	t.Parallel()
 	addr := node(t, "a", func(cfg *memberlist.Config) { cfg.SecretKey = []byte("0123456789abcdef") }).LocalNode().Address()
@@ -450,7 +453,8 @@ func TestKeysComeFromPipes(t *testing.T) {
 	}
 }
 
-// Who only asks needs no address that others reach, with TLS neither. So it works on a machine without a network.
+// The pinger does not need a routable address, even with TLS, so it works on a host without a
+// network.
 func TestPingAnnouncesNoAddress(t *testing.T) {
 	t.Parallel()
 	ca, cert, key := pemFiles(t)
@@ -467,7 +471,7 @@ func TestPingAnnouncesNoAddress(t *testing.T) {
 	}
 }
 
-// All keys of a file are tried, so the commands work at any time while a key is exchanged.
+// Every key in the file is tried, so the commands work at any stage of a key rotation.
 func TestKeyFile(t *testing.T) {
 	t.Parallel()
 	addr := node(t, "a", func(cfg *memberlist.Config) { cfg.SecretKey = []byte("0123456789abcdef") }).LocalNode().Address()
@@ -489,7 +493,7 @@ func TestKeyFile(t *testing.T) {
 	}
 }
 
-// watch goes on when the cluster gets another key, if it is in the file.
+// watch survives a key rotation if the new key is in the key file.
 func TestWatchFollowsTheKeyFile(t *testing.T) {
 	t.Parallel()
 	before, after := []byte("0123456789abcdef"), []byte("fedcba9876543210")
@@ -512,7 +516,7 @@ func TestWatchFollowsTheKeyFile(t *testing.T) {
 	require.Contains(t, next(t, seen), "b: alive")
 }
 
-// ping explains why there may be no answer.
+// ping explains why it may not have received an ack.
 func TestPingExplainsSilence(t *testing.T) {
 	t.Parallel()
 	key := []byte("0123456789abcdef")
@@ -540,8 +544,9 @@ func TestPingExplainsSilence(t *testing.T) {
 	}
 }
 
-// streamsOnly returns an address at which a node can be reached by streams, but not by packets. With
-// several nodes, each stream leads to the next one, and then all to the last.
+// streamsOnly returns the address of a proxy that forwards streams to a node, but not packets.
+// Given several addresses, it uses each for one stream in order, and the last one for all further
+// streams.
 func streamsOnly(t *testing.T, addrs ...string) string {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -612,7 +617,8 @@ func TestAgentAndWatch(t *testing.T) {
 	require.NoError(t, watch.Wait())
 }
 
-// A script passes a variable that is not set. The agent runs, but not in clear text without a word.
+// If a script passes an unset variable as a secret, the agent still runs, but warns that its
+// traffic is plaintext.
 func TestAgentWarnsOfEmptySecrets(t *testing.T) {
 	t.Parallel()
 	ca, cert, private := pemFiles(t)
@@ -638,7 +644,7 @@ func TestAgentWarnsOfEmptySecrets(t *testing.T) {
 	}
 }
 
-// lines starts a program and returns what it prints.
+// startLines starts a command and returns a channel of its output lines.
 func lines(t *testing.T, cmd *exec.Cmd) <-chan string {
 	t.Helper()
 	out, err := cmd.StdoutPipe()
@@ -660,7 +666,7 @@ func next(t *testing.T, all <-chan string) string {
 	case text := <-all:
 		return text
 	case <-time.After(time.Minute):
-		t.Fatal("the program prints nothing")
+		t.Fatal("timed out waiting for a line of output")
 		return ""
 	}
 }

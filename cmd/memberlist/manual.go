@@ -1,5 +1,7 @@
 package main
 
+// This file contains the help text of each command.
+
 // manuals holds the text that "memberlist COMMAND -help" prints after the flags: exit statuses,
 // JSON fields and examples.
 var manuals = map[string]string{

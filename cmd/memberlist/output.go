@@ -1,5 +1,7 @@
 package main
 
+// This file formats output for terminals, pipes and JSON consumers.
+
 import (
 	"encoding/json"
 	"fmt"
@@ -15,7 +17,7 @@ import (
 // jsonVersion is the version of all JSON output. Later versions may add fields.
 const jsonVersion = 1
 
-// sink remembers that something could not be written, as on a full disk.
+// errWriter records the first write error, such as a full disk.
 type sink struct {
 	io.Writer
 	err error
@@ -29,7 +31,7 @@ func (o *sink) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// printable escapes text for a terminal, which might interpret some characters as commands.
+// printable escapes the characters that a terminal might interpret as commands.
 func printable(s string) string {
 	var out strings.Builder
 	for len(s) > 0 {
@@ -44,7 +46,7 @@ func printable(s string) string {
 	return out.String()
 }
 
-// count returns a number with the right form of a noun.
+// count returns a number followed by the singular or plural of a noun.
 func count(n int, what string) string {
 	if n == 1 {
 		return "1 " + what
@@ -52,8 +54,8 @@ func count(n int, what string) string {
 	return fmt.Sprintf("%d %ss", n, what)
 }
 
-// printJSON prints a value on one line, or indented. It escapes all characters that a terminal
-// interprets, while package json escapes only the ASCII ones.
+// printJSON prints a value as JSON, on one line if indent is empty. It escapes every character that
+// a terminal might interpret, whereas package json escapes only the ASCII ones.
 func (c *command) printJSON(value any, indent string) error {
 	text, err := json.MarshalIndent(value, "", indent)
 	if indent == "" {
@@ -76,10 +78,10 @@ func (c *command) printJSON(value any, indent string) error {
 	return err
 }
 
-// onTerminal reports whether a person reads the output, and not a program.
+// onTerminal reports whether standard output is a terminal.
 func (c *command) onTerminal() bool { return isTerminal(c.out) }
 
-// progress tells a person what the program does.
+// progress prints a progress message if standard error is a terminal.
 func (c *command) progress(format string, args ...any) {
 	if isTerminal(c.complaints) {
 		fmt.Fprintf(c.complaints, format+"\n", args...)
@@ -98,10 +100,11 @@ func isTerminal(out io.Writer) bool {
 	return err == nil && info.Mode()&os.ModeCharDevice != 0
 }
 
-// Colours of states on a terminal. All have the same length, so that columns stay aligned.
+// colors maps states to terminal escape sequences. All sequences have the same length, so that
+// columns stay aligned.
 var colours = map[string]string{"STATE": "\x1b[39m", "alive": "\x1b[32m", "suspect": "\x1b[33m", "dead": "\x1b[31m", "left": "\x1b[90m"}
 
-// coloured returns a state as the terminal shows it.
+// colorize returns a state in its color if the output is a terminal that should show colors.
 func (c *command) coloured(state string) string {
 	colour, ok := colours[state]
 	if !ok || !c.onTerminal() || os.Getenv("NO_COLOR") != "" {
@@ -110,7 +113,7 @@ func (c *command) coloured(state string) string {
 	return colour + state + "\x1b[0m"
 }
 
-// table prints rows in columns.
+// table prints rows in aligned columns.
 func (c *command) table(header string, rows [][]string) error {
 	table := tabwriter.NewWriter(c.out, 0, 8, 2, ' ', 0)
 	fmt.Fprintln(table, header)

@@ -1,5 +1,7 @@
 package main
 
+// This file tests the JSON fields that scripts rely on.
+
 import (
 	"encoding/json"
 	"regexp"
@@ -13,7 +15,7 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-// Scripts use these fields of a released version. There may be more.
+// Scripts rely on the fields that a released version printed. There may be more fields now.
 func TestPeekKeepsItsFields(t *testing.T) {
 	t.Parallel()
 	m := node(t, "n1", func(cfg *memberlist.Config) { cfg.Delegate = meta("blue") })
@@ -26,7 +28,7 @@ func TestPeekKeepsItsFields(t *testing.T) {
 	})
 }
 
-// The manual of each command lists the fields.
+// Each command's help lists exactly the JSON fields that the command prints.
 func TestJSONIsDocumented(t *testing.T) {
 	t.Parallel()
 	documented := func(command string) (fields []string) {

@@ -1,5 +1,7 @@
 package main
 
+// This file tests output to Linux devices: a pseudoterminal and /dev/full.
+
 import (
 	"fmt"
 	"os"
@@ -10,7 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// On a terminal, watch draws one table with colours, again and again. Elsewhere it prints lines, as TestAgentAndWatch shows.
+// On a terminal, watch repeatedly redraws a colored table. TestAgentAndWatch covers the line output
+// that it uses otherwise.
 func TestWatchOnATerminal(t *testing.T) {
 	t.Parallel()
 	screen, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
@@ -41,7 +44,7 @@ func TestWatchOnATerminal(t *testing.T) {
 	require.NoError(t, watch.Wait())
 }
 
-// Output that is lost, as on a full disk, is an error.
+// A failed write to standard output, as on a full disk, is an error.
 func TestFullDiskIsAnError(t *testing.T) {
 	t.Parallel()
 	full, err := os.OpenFile("/dev/full", os.O_WRONLY, 0)

@@ -1,5 +1,7 @@
 package main
 
+// This file tests the demo's flags, output and status pages.
+
 import (
 	"context"
 	"errors"

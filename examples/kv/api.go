@@ -1,5 +1,7 @@
 package main
 
+// This file implements the store's HTTP API.
+
 import (
 	"bytes"
 	"encoding/json"
@@ -33,7 +35,7 @@ func newAPI(values *lwwmap.Map[json.RawMessage], list *memberlist.Memberlist, o 
 	return mux
 }
 
-// listAll returns an object with all keys and values.
+// listAll responds with a JSON object that has all keys and values.
 func (a api) listAll(w http.ResponseWriter, _ *http.Request) {
 	answer(w, http.StatusOK, maps.Collect(a.values.All()))
 }
@@ -49,16 +51,17 @@ func (a api) get(w http.ResponseWriter, r *http.Request) {
 
 // put accepts any JSON value as the body.
 func (a api) put(w http.ResponseWriter, r *http.Request) {
-	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, 64<<10)) // the limit of lwwmap
-	body = bytes.TrimPrefix(body, []byte("\ufeff"))                 // the mark that some editors put before a text
+	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, 64<<10)) // lwwmap's limit
+	// Strip the byte order mark that some editors add.
+	body = bytes.TrimPrefix(body, []byte("\ufeff"))
 	var tooLarge *http.MaxBytesError
 	switch {
 	case errors.As(err, &tooLarge):
 		refuse(w, http.StatusRequestEntityTooLarge, lwwmap.ErrTooLarge)
 	case err != nil:
 		refuse(w, http.StatusBadRequest, err)
-	case !utf8.Valid(body): // package json accepts it
-		refuse(w, http.StatusBadRequest, errors.New("the body is not UTF-8, as JSON has to be"))
+	case !utf8.Valid(body): // json.Valid accepts invalid UTF-8
+		refuse(w, http.StatusBadRequest, errors.New("the body is not UTF-8, which JSON requires"))
 	case !json.Valid(body):
 		refuse(w, http.StatusBadRequest, errors.New("the body is not JSON"))
 	case !utf8.ValidString(r.PathValue("key")):
@@ -68,11 +71,12 @@ func (a api) put(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// remove deletes a key. A missing key is not an error, since another node may just have set it.
+// remove deletes a key. A missing key is not an error, because another node may have just set it.
 func (a api) remove(w http.ResponseWriter, r *http.Request) {
 	changed(w, a.values.Delete(r.PathValue("key")))
 }
 
+// writeResult responds with the status that corresponds to the result of Set or Delete.
 func changed(w http.ResponseWriter, err error) {
 	switch {
 	case err == nil:
@@ -103,7 +107,7 @@ func (a api) members(w http.ResponseWriter, _ *http.Request) {
 func answer(w http.ResponseWriter, status int, value any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
-	// After an error the client is gone.
+	// An error means that the client has disconnected.
 	_ = json.NewEncoder(w).Encode(value)
 }
 

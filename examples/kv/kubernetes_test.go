@@ -1,5 +1,8 @@
 package main
 
+// This file checks kubernetes.yaml against the program and the guide, and runs its pods as
+// processes.
+
 import (
 	"flag"
 	"fmt"
@@ -107,7 +110,7 @@ func (m manifest) args(name, ip string) []string {
 	return args
 }
 
-// zone is the first entry of the search list in a pod of the namespace "test".
+// zone is the first DNS search domain of a pod in the namespace "test".
 const zone = "test.svc.cluster.local"
 
 func TestKubernetesManifestAgreesWithTheProgram(t *testing.T) {
@@ -128,7 +131,7 @@ func TestKubernetesManifestAgreesWithTheProgram(t *testing.T) {
 		require.Equal(t, ip, config.BindAddr)
 	}
 
-	// The ports of the service, the container and the program are the same.
+	// The service, the container and the program use the same ports.
 	gossip := config.BindPort
 	require.Equal(t, []port{
 		{Name: "gossip-udp", Port: gossip, Protocol: "UDP"}, {Name: "gossip-tcp", Port: gossip, Protocol: "TCP"},
@@ -140,14 +143,14 @@ func TestKubernetesManifestAgreesWithTheProgram(t *testing.T) {
 	}, container.Ports)
 	require.Equal(t, ":8080", s.http, "kubectl port-forward connects to 127.0.0.1 in the pod, probes to its address")
 
-	// The pods find each other by the name of a headless service, which also has pods that are
-	// not ready. In each namespace it stands for the service there.
+	// The pods find each other through the name of a headless service, which includes pods that are
+	// not ready. The unqualified name resolves to the service in the pod's own namespace.
 	require.Equal(t, []string{fmt.Sprintf("%s:%d", m.service.Metadata.Name, gossip)}, config.Seeds)
 	for _, o := range []object{m.service, m.set, m.budget} {
 		require.Empty(t, o.Metadata.Namespace, o.Kind)
 	}
 	require.Equal(t, "None", m.service.Spec.ClusterIP)
-	require.True(t, m.service.Spec.PublishNotReadyAddresses, "a node is ready after it has found others")
+	require.True(t, m.service.Spec.PublishNotReadyAddresses, "a node becomes ready only after it has found its peers")
 	require.Equal(t, m.service.Metadata.Name, m.set.Spec.ServiceName)
 	require.Equal(t, m.set.Spec.Template.Metadata.Labels, m.service.Spec.Selector)
 
@@ -155,10 +158,10 @@ func TestKubernetesManifestAgreesWithTheProgram(t *testing.T) {
 	require.Equal(t, "/ready", container.ReadinessProbe.HTTPGet.Path)
 	require.Equal(t, "http", container.ReadinessProbe.HTTPGet.Port)
 	require.LessOrEqual(t, s.members, m.set.Spec.Replicas-m.budget.Spec.MaxUnavailable,
-		"a pod has to become ready while another one is away")
-	require.Greater(t, m.set.Spec.Template.Spec.TerminationGracePeriodSeconds, 5+1, "Leave and the server take that long")
+		"a pod has to become ready while another pod is down")
+	require.Greater(t, m.set.Spec.Template.Spec.TerminationGracePeriodSeconds, 5+1, "Leave and the server's shutdown can take this long")
 
-	// The level "restricted" of Pod Security Standards admits the pods.
+	// The pods satisfy the "restricted" level of the Pod Security Standards.
 	pod := m.set.Spec.Template.Spec
 	require.True(t, pod.SecurityContext.RunAsNonRoot)
 	require.NotZero(t, pod.SecurityContext.RunAsUser, "an image without a user runs as root")
@@ -184,8 +187,8 @@ func TestKubernetesManifestAgreesWithTheProgram(t *testing.T) {
 	}
 }
 
-// serveDNS answers each question about a name with the addresses. It returns a file like
-// /etc/resolv.conf.
+// serveDNS starts a DNS server that resolves name to ips. It returns the path of a resolv.conf file
+// that points to the server.
 func serveDNS(t *testing.T, name string, ips ...string) string {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -222,20 +225,21 @@ func serveDNS(t *testing.T, name string, ips ...string) string {
 	return path
 }
 
-// The pods of the manifest are processes with different loopback addresses. A DNS server
-// answers for the headless service.
+// The manifest's pods run as processes on different loopback addresses, with a DNS server in place
+// of the headless service.
 func TestPodsOfTheManifestFindEachOther(t *testing.T) {
 	t.Parallel()
 	ips := []string{"127.79.46.1", "127.79.46.2", "127.79.46.3"}
 	probe, err := net.Listen("tcp", net.JoinHostPort(ips[0], "7946"))
 	if err != nil {
-		t.Skip("loopback has no address but 127.0.0.1 here, or the port is taken: ", err)
+		t.Skip("loopback has only 127.0.0.1, or the port is in use: ", err)
 	}
 	probe.Close()
 	runPods(t, ips)
 }
 
-// The same with IPv6 addresses, which loopback has only in a network of its own.
+// The same test with IPv6 addresses, which can be added to loopback only in a separate network
+// namespace.
 func TestPodsOfTheManifestFindEachOtherByIPv6(t *testing.T) {
 	t.Parallel()
 	const inNetwork = "KV_TEST_IN_NETWORK"
@@ -245,7 +249,7 @@ func TestPodsOfTheManifestFindEachOtherByIPv6(t *testing.T) {
 	}
 	const setUp = "ip link set lo up && for i in 1 2 3; do ip addr add 2001:db8::$i/128 dev lo || exit; done"
 	if out, err := exec.Command("unshare", "-rn", "sh", "-c", setUp).CombinedOutput(); err != nil {
-		t.Skipf("no network with IPv6 can be made here: %v %s", err, out)
+		t.Skipf("cannot create a network namespace with IPv6: %v %s", err, out)
 	}
 	cmd := exec.Command("unshare", "-rn", "sh", "-c", setUp+` && exec "$0" "$1"`, os.Args[0], "-test.run=^"+t.Name()+"$")
 	cmd.Env = append(os.Environ(), inNetwork+"=1")
@@ -265,7 +269,7 @@ func runPods(t *testing.T, ips []string) {
 			switch {
 			case strings.HasPrefix(arg, "-keys="):
 				args[j] = "-keys=" + keys
-			case strings.HasPrefix(arg, "-http=:"): // all share one machine here
+			case strings.HasPrefix(arg, "-http=:"): // the pods share one host
 				args[j] = "-http=[" + ips[i] + "]:8080"
 			case strings.HasPrefix(arg, "-peers="):
 				args[j] = fmt.Sprintf("-peers=%s/peers-%d", directory, i)
@@ -285,7 +289,7 @@ func runPods(t *testing.T, ips []string) {
 	}
 }
 
-// The manifest contains all quotations of the guide.
+// Every YAML excerpt in the guide appears in the manifest.
 func TestKubernetesGuideQuotesTheManifest(t *testing.T) {
 	page, err := os.ReadFile("../../docs/deployment.md")
 	require.NoError(t, err)

@@ -1,6 +1,6 @@
-// Command kv is a small key-value store. Each node holds all the data. The store is a
-// lwwmap.Map on a memberlist.Broadcaster: changes spread by gossip, a new node gets everything
-// in a push/pull, and of two changes of the same key the later one wins.
+// Command kv is a small replicated key-value store in which every node holds all the data. It is an
+// lwwmap.Map on a memberlist.Broadcaster: changes spread by gossip, a new node receives the whole
+// map in a push/pull, and the later of two changes to a key wins.
 //
 //	go run ./examples/kv -name a -http 127.0.0.1:8001 -gossip 127.0.0.1:7001
 //	go run ./examples/kv -name b -http 127.0.0.1:8002 -gossip 127.0.0.1:7002 -join 127.0.0.1:7001
@@ -11,15 +11,18 @@
 //	curl -X DELETE http://127.0.0.1:8002/kv/colour
 //	curl           http://127.0.0.1:8001/members
 //
-// The page http://127.0.0.1:8001/status shows the status of the node. /ready is for readiness
-// probes, and /metrics for Prometheus. /keys shows when each encryption key was last used.
+// The node's status page is at http://127.0.0.1:8001/status. /ready serves readiness probes,
+// /metrics serves Prometheus metrics, and /keys shows when each encryption key was last used.
 //
-// A value can be any JSON of up to 64 KiB. One that does not fit into a gossip packet, of about 1,300
-// bytes, reaches the other nodes some minutes later. After its start a node prints one line of JSON with its addresses. It leaves the cluster when it is
-// interrupted. The data exists as long as one node of the cluster is running.
+// A value can be any JSON of up to 64 KiB. A value that does not fit in a gossip packet (about
+// 1,300 bytes) takes a few minutes to reach the other nodes. On startup, a node prints its
+// addresses as one line of JSON. It leaves the cluster when it is interrupted. The data survives as
+// long as at least one node is running.
 //
-// With -seeds and -peers a node finds the others by itself, also after a restart. With -tls the
-// nodes use TLS. The certificates, and the keys of -keys, can be replaced while the node runs.
+// With -seeds and -peers, a node discovers its peers automatically, even after a restart. With
+// -tls, the nodes use TLS. The certificates and the keys in -keys can be replaced while the node
+// runs.
+//
 // docs/deployment.md shows how to run the store on Kubernetes.
 package main
 
@@ -43,7 +46,7 @@ import (
 	"github.com/memberlist/memberlist/lwwmap"
 )
 
-// settings are the values of the flags.
+// settings holds the values of the flags.
 type settings struct {
 	name    string
 	http    string
@@ -60,7 +63,7 @@ type settings struct {
 	ca      string
 }
 
-// started is the output of a node when it is ready.
+// startupInfo is the line of JSON that a node prints once it is serving.
 type started struct {
 	Name   string `json:"name"`
 	HTTP   string `json:"http"`
@@ -102,15 +105,15 @@ func (s *settings) register(flags *flag.FlagSet) {
 	flags.StringVar(&s.http, "http", "127.0.0.1:0", "`address` for HTTP; port 0 means any free port")
 	flags.StringVar(&s.gossip, "gossip", "127.0.0.1:0", "IP `address` and port for the cluster; port 0 means any free port")
 	flags.StringVar(&s.network, "network", "local", "`type` of the network: local, lan or wan")
-	flags.StringVar(&s.join, "join", "", "comma-separated `addresses` of nodes; at least one of them must answer")
+	flags.StringVar(&s.join, "join", "", "comma-separated `addresses` of nodes; at least one must respond")
 	flags.StringVar(&s.seeds, "seeds", "", "comma-separated `addresses` and DNS names of nodes, contacted repeatedly")
 	flags.StringVar(&s.dns, "dns", "", "`file` like /etc/resolv.conf with the DNS server for -join and -seeds")
 	flags.StringVar(&s.peers, "peers", "", "`file` for the addresses of the members, used after a restart")
 	flags.IntVar(&s.members, "members", 1, "minimum `number` of members before this node is ready")
 	flags.StringVar(&s.key, "key", "", "encryption `key` of 16, 24 or 32 bytes, in hex or base64")
-	flags.StringVar(&s.keys, "keys", "", "`file` with one key in each line, the primary key first; changes apply at once")
-	flags.StringVar(&s.tls, "tls", "", "`directory` with tls.crt, tls.key and ca.crt; use TLS instead of UDP; read again after changes")
-	flags.StringVar(&s.ca, "ca", "", "`file` with the authorities of all nodes, instead of ca.crt in the directory of -tls")
+	flags.StringVar(&s.keys, "keys", "", "`file` with one key per line, the primary key first; changes apply immediately")
+	flags.StringVar(&s.tls, "tls", "", "`directory` with tls.crt, tls.key and ca.crt; use TLS instead of UDP; reloaded when they change")
+	flags.StringVar(&s.ca, "ca", "", "`file` with the CA certificates to trust, instead of ca.crt in the -tls directory")
 }
 
 // run starts a node, serves until ctx is done, and leaves the cluster.
@@ -137,7 +140,7 @@ func run(ctx context.Context, s settings, out, errOut io.Writer) error {
 	}
 	listener, err := net.Listen("tcp", s.http)
 	if err != nil {
-		return fmt.Errorf("-http: %w (it has the form 127.0.0.1:8080 or :8080)", err)
+		return fmt.Errorf("-http: %w (use the form 127.0.0.1:8080 or :8080)", err)
 	}
 	if err := json.NewEncoder(out).Encode(started{
 		Name:   config.Name,
@@ -152,7 +155,7 @@ func run(ctx context.Context, s settings, out, errOut io.Writer) error {
 	return leave(list)
 }
 
-// share returns the map that the node shares with the others.
+// newSharedMap returns the replicated map, and installs the delegate that replicates it.
 func share(config *memberlist.Config) *lwwmap.Map[json.RawMessage] {
 	b := new(memberlist.Broadcaster)
 	values := lwwmap.New(lwwmap.Options[json.RawMessage]{Node: config.Name, Spread: b.Broadcast})
@@ -161,7 +164,7 @@ func share(config *memberlist.Config) *lwwmap.Map[json.RawMessage] {
 	return values
 }
 
-// presets are the configurations of the library by the type of the network.
+// presets maps the values of -network to the library's default configurations.
 var presets = map[string]func() *memberlist.Config{
 	"local": memberlist.DefaultLocalConfig,
 	"lan":   memberlist.DefaultLANConfig,
@@ -180,7 +183,7 @@ func configure(s settings, errOut io.Writer) (*memberlist.Config, error) {
 	}
 	host, port, err := net.SplitHostPort(s.gossip)
 	if err != nil {
-		return nil, fmt.Errorf("-gossip: %w (it has the form 127.0.0.1:7946)", err)
+		return nil, fmt.Errorf("-gossip: %w (use the form 127.0.0.1:7946)", err)
 	}
 	if config.BindPort, err = strconv.Atoi(port); err != nil {
 		return nil, err
@@ -199,16 +202,17 @@ func configure(s settings, errOut io.Writer) (*memberlist.Config, error) {
 		config.DNSConfigPath = s.dns
 	}
 	config.PeersFile = s.peers
-	config.RejoinInterval = 5 * time.Second // a node is of no use until it has found the others
+	// Retry often, because the node is useless until it has found its peers.
+	config.RejoinInterval = 5 * time.Second
 	config.Logger = log.New(errOut, config.Name+" ", log.LstdFlags)
 	return config, nil
 }
 
-// create starts the node. If there is a directory with certificates, the node uses TLS.
+// create starts the node, with a TLS transport if -tls names a certificate directory.
 func create(config *memberlist.Config, s settings) (*memberlist.Memberlist, error) {
 	switch {
 	case s.tls == "" && s.ca != "":
-		return nil, errors.New("-ca is only of use with -tls")
+		return nil, errors.New("-ca requires -tls")
 	case s.tls == "":
 		return memberlist.Create(config)
 	}

@@ -1,5 +1,7 @@
 package main
 
+// This file runs the store's nodes as processes and tests the HTTP API.
+
 import (
 	"bufio"
 	"bytes"
@@ -17,7 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// If this variable is set, the test program runs as a node of the store.
+// If this environment variable is set, the test binary runs as a node of the store.
 const runAsNode = "KV_TEST_RUN_AS_NODE"
 
 func TestMain(m *testing.M) {
@@ -62,7 +64,7 @@ func startProcess(t *testing.T, args ...string) *process {
 	return p
 }
 
-// kill stops the process at once, so it cannot leave the cluster.
+// kill stops the process immediately, without letting it leave the cluster.
 func (p *process) kill() {
 	if p.cmd.ProcessState == nil {
 		_ = p.cmd.Process.Kill()
@@ -70,7 +72,7 @@ func (p *process) kill() {
 	}
 }
 
-// do sends a request and returns the status and body of the answer.
+// do sends a request and returns the status and body of the response.
 func (p *process) do(method, path, body string) (int, string) {
 	p.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
@@ -110,7 +112,7 @@ func (p *process) awaitContent(want map[string]string) {
 	defer pause.Stop()
 	for deadline := time.Now().Add(patience); !same(); <-pause.C {
 		if time.Now().After(deadline) {
-			p.kill() // the process must have ended before its log is read
+			p.kill() // the process must exit before its log is read
 			p.t.Fatalf("%s holds %s instead of %s\n%s", p.Name, have, want, p.logs)
 		}
 	}
@@ -154,7 +156,7 @@ func TestThreeProcessesHoldTheSame(t *testing.T) {
 		p.awaitContent(content)
 	}
 
-	// A node is killed, and returns without data at the same address.
+	// A node is killed, and restarts at the same address without its data.
 	c.kill()
 	a.put("meanwhile", `true`)
 	content["meanwhile"] = `true`
@@ -189,7 +191,7 @@ func TestRequestsOverHTTP(t *testing.T) {
 	require.JSONEq(t, `{}`, body)
 
 	p.put("k", `"`+strings.Repeat("x", 60_000)+`"`)
-	p.put("k", "\ufeff"+`{"a":1}`) // a file as some editors save it
+	p.put("k", "\ufeff"+`{"a":1}`) // with a byte order mark
 	status, body = p.do(http.MethodGet, "/kv/k", "")
 	require.Equal(t, http.StatusOK, status)
 	require.JSONEq(t, `{"a":1}`, body)

@@ -1,5 +1,7 @@
 package main
 
+// This file implements what operators need: readiness, key status, metrics and a graceful leave.
+
 import (
 	"context"
 	"fmt"
@@ -12,14 +14,14 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-// operator serves the pages for operators and their tools.
+// adminAPI serves the endpoints for operators and their tools.
 type operator struct {
 	list    *memberlist.Memberlist
-	members int // without which the node is not ready
+	members int // minimum number of members for the node to be ready
 }
 
 func (o *operator) handle(mux *http.ServeMux) {
-	// By the time the members have settled, the node has exchanged its values with another one.
+	// By the time membership has settled, the node has exchanged its values with a peer.
 	mux.Handle("GET /ready", o.list.ReadyHandler(memberlist.SettleOptions{MinMembers: o.members}))
 	mux.HandleFunc("GET /keys", o.keys)
 	mux.HandleFunc("GET /metrics", o.metrics)
@@ -32,7 +34,7 @@ type keyState struct {
 	LastUsed    time.Time `json:"last_used"`
 }
 
-// keys shows when each key last decrypted something. It does not show the keys themselves.
+// keys shows when each key last decrypted a message. It does not reveal the keys themselves.
 func (o *operator) keys(w http.ResponseWriter, _ *http.Request) {
 	keys := []keyState{}
 	for _, k := range o.list.KeyringStatus() {
@@ -41,8 +43,8 @@ func (o *operator) keys(w http.ResponseWriter, _ *http.Request) {
 	answer(w, http.StatusOK, keys)
 }
 
-// metrics writes the metrics in the text format of Prometheus. A program with a registry of the
-// Prometheus library can use the module prometheus of this repository instead.
+// metrics writes the metrics in the Prometheus text format. An application that has a Prometheus
+// registry can use this repository's prometheus module instead.
 func (o *operator) metrics(w http.ResponseWriter, _ *http.Request) {
 	w.Header().Set("Content-Type", "text/plain; version=0.0.4")
 	writeMetrics(w, o.list.EachMetric)
@@ -76,8 +78,8 @@ func labelText(labels []string) string {
 	return "{" + strings.Join(pairs, ",") + "}"
 }
 
-// leave leaves the cluster. Before that it sends the values to another member, since recent
-// changes may not have been sent yet.
+// leave leaves the cluster. It first pushes the values to another member, because recent changes
+// may not have been gossiped yet.
 func leave(list *memberlist.Memberlist) error {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()

@@ -1,5 +1,7 @@
 package main
 
+// This file tests operations on a running cluster: restarts, and the rotation of keys and CAs.
+
 import (
 	"crypto/ecdsa"
 	"crypto/elliptic"
@@ -25,7 +27,7 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-// authority signs certificates.
+// testCA is a certificate authority for tests.
 type authority struct {
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
@@ -48,7 +50,7 @@ func newAuthority(t *testing.T, name string) *authority {
 	return &authority{cert, key, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})}
 }
 
-// issue writes a certificate for a node, and the authorities that the node trusts.
+// issue writes a node's certificate and key, and the certificates of the CAs that the node trusts.
 func (ca *authority) issue(t *testing.T, directory, node string, serial int64, trusted ...*authority) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -83,7 +85,7 @@ type deployment struct {
 
 func (d *deployment) path(node, file string) string { return filepath.Join(d.root, node, file) }
 
-// certify gives new certificates to nodes, all with the same serial number.
+// issueCerts issues new certificates to nodes, all with the same serial number.
 func (d *deployment) certify(ca *authority, trusted []*authority, nodes ...string) {
 	d.t.Helper()
 	d.serial++
@@ -110,11 +112,12 @@ func (d *deployment) start(node string, more ...string) *process {
 	return startProcess(d.t, d.args(node, more...)...)
 }
 
-// restart starts a stopped node again. Its old address is in use, and it gets no address of
-// another node. So it has to find the others with its peers file.
+// restart starts a stopped node again. Its old address is occupied and it is not given any peer's
+// address, so it has to find its peers through its peers file.
 func (d *deployment) restart(ended *process) *process {
 	d.t.Helper()
-	if stranger, err := net.Listen("tcp", ended.Gossip); err == nil { // an error means that the address is in use already
+	// An error means that the address is already occupied.
+	if stranger, err := net.Listen("tcp", ended.Gossip); err == nil {
 		d.t.Cleanup(func() { stranger.Close() })
 	}
 	p := d.start(ended.Name)
@@ -122,7 +125,7 @@ func (d *deployment) restart(ended *process) *process {
 	return p
 }
 
-// terminate asks the process to stop, and returns its exit status.
+// terminate sends SIGTERM to the process and returns its exit status.
 func (p *process) terminate() int {
 	p.t.Helper()
 	require.NoError(p.t, p.cmd.Process.Signal(syscall.SIGTERM))
@@ -130,7 +133,7 @@ func (p *process) terminate() int {
 	return p.cmd.ProcessState.ExitCode()
 }
 
-// await waits until the answer to a request is the wanted one.
+// await polls path until wanted accepts the response.
 func (p *process) await(path string, wanted func(status int, body string) bool) {
 	p.t.Helper()
 	var status int
@@ -138,7 +141,7 @@ func (p *process) await(path string, wanted func(status int, body string) bool) 
 	p.awaitThat(func() bool {
 		status, body = p.do(http.MethodGet, path, "")
 		return wanted(status, body)
-	}, func() string { return path + " answers " + http.StatusText(status) + " " + body })
+	}, func() string { return path + " returns " + http.StatusText(status) + " " + body })
 }
 
 // awaitThat waits until holds returns true.
@@ -148,7 +151,7 @@ func (p *process) awaitThat(holds func() bool, otherwise func() string) {
 	defer pause.Stop()
 	for deadline := time.Now().Add(patience); !holds(); <-pause.C {
 		if time.Now().After(deadline) {
-			p.kill() // the process must have ended before its log is read
+			p.kill() // the process must exit before its log is read
 			p.t.Fatalf("%s: %s\n%s", p.Name, otherwise(), p.logs)
 		}
 	}
@@ -216,7 +219,7 @@ func (p *process) deaths() string {
 	return line
 }
 
-// refused starts a node that must not become a member, and checks its exit status.
+// requireRejected starts a node that must fail to join, and checks its exit status and error.
 func (d *deployment) refused(node string, join *process, reason string) {
 	d.t.Helper()
 	var out, errOut strings.Builder
@@ -360,8 +363,8 @@ func TestCARotationLosesNoMember(t *testing.T) {
 	s.finish("0", "0", "0")
 }
 
-// While cert-manager renews the authority, each node has another one in the secret of its certificate. With both
-// in a bundle, the nodes trust each other.
+// While cert-manager renews the CA, the nodes' certificate secrets contain different CAs. The nodes
+// still trust each other if both CAs are in a bundle.
 func TestNodesTrustABundleOfAuthorities(t *testing.T) {
 	t.Parallel()
 	first, second := newAuthority(t, "first"), newAuthority(t, "second")

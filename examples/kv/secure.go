@@ -1,5 +1,7 @@
 package main
 
+// This file sets up the TLS transport.
+
 import (
 	"cmp"
 	"log"
@@ -8,10 +10,10 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-// openTransport returns a TLS transport. The directory has the files of a Kubernetes secret of
-// type kubernetes.io/tls. The authorities that the node trusts can be in a file of their own: while the
-// authority is renewed, all nodes have to trust the old one and the new one. All files can be replaced while
-// the program runs.
+// openTransport returns a TLS transport. The directory holds the files of a Kubernetes secret of
+// type kubernetes.io/tls. The trusted CA certificates can come from a separate file, because all
+// nodes must trust both the old and the new CA while the CA is being renewed. All files can be
+// replaced while the node runs.
 func openTransport(directory, authorities, host string, port int, logger *log.Logger) (*memberlist.TLSTransport, error) {
 	file := func(name string) string { return filepath.Join(directory, name) }
 	files, err := memberlist.TLSFiles(file("tls.crt"), file("tls.key"), cmp.Or(authorities, file("ca.crt")))

@@ -1,5 +1,7 @@
 package main
 
+// This file runs the HTTP server and shuts it down.
+
 import (
 	"context"
 	"net"
@@ -7,7 +9,7 @@ import (
 	"time"
 )
 
-// serve answers HTTP requests until ctx is done.
+// serve serves HTTP requests until ctx is done.
 func serve(ctx context.Context, listener net.Listener, handler http.Handler) error {
 	server := &http.Server{Handler: handler, ReadHeaderTimeout: 5 * time.Second}
 	ended := make(chan error, 1)

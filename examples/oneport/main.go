@@ -1,4 +1,4 @@
-// Command oneport is a node of a cluster whose web page and gRPC service use the port of the cluster.
+// Command oneport runs a cluster node that serves a web page and a gRPC service on its gossip port.
 //
 //	cd examples/oneport
 //	go run . -name a -listen 127.0.0.1:8001
@@ -8,9 +8,10 @@
 //	curl http://127.0.0.1:8001/
 //	grpcurl -plaintext 127.0.0.1:8001 grpc.health.v1.Health/Check
 //
-// With -tls everything on the port uses TLS, and nothing uses UDP. The directory has the authority of the
-// nodes (ca.pem), the certificate of this node and its key (a.pem, a.key), and those for visitors
-// (web.pem, web.key), who need no certificate. docs/tls.md shows how to make them.
+// With -tls, all traffic on the port uses TLS, and UDP is not used. The directory holds the nodes'
+// CA certificate (ca.pem), this node's certificate and key (a.pem, a.key), and the certificate and
+// key presented to web and gRPC clients (web.pem, web.key). Those clients do not need a
+// certificate. docs/tls.md shows how to create the files.
 package main
 
 import (
@@ -52,18 +53,18 @@ func main() {
 	}
 }
 
-// settings are the values of the flags.
+// settings holds the values of the flags.
 type settings struct{ name, listen, join, tls string }
 
 func (s settings) file(name string) string { return filepath.Join(s.tls, name) }
 
-// transport is a transport of the library with a listener for the program.
+// transport is a library transport that also provides a listener for the application.
 type transport interface {
 	memberlist.Transport
 	Listener() net.Listener
 }
 
-// open opens the port.
+// open creates the transport, which opens the port.
 func (s settings) open() (transport, error) {
 	host, text, err := net.SplitHostPort(s.listen)
 	if err != nil {
@@ -85,24 +86,24 @@ func (s settings) open() (transport, error) {
 	})
 }
 
-// run serves until ctx ends, and leaves the cluster.
+// run serves until ctx is done, and then leaves the cluster.
 func run(ctx context.Context, s settings, out io.Writer) error {
 	port, err := s.open()
 	if err != nil {
 		return err
 	}
-	visitors := port.Listener() // before others connect
+	visitors := port.Listener() // before any client connects
 	config := memberlist.DefaultLANConfig()
 	config.Name, config.Transport = s.name, port
 	list, err := memberlist.Create(config)
 	if err != nil {
 		return errors.Join(err, port.Shutdown())
 	}
-	defer list.Shutdown() // the last step, since it closes the port
+	defer list.Shutdown() // must run last, because it closes the port
 
 	rpc := grpc.NewServer()
 	grpc_health_v1.RegisterHealthServer(rpc, health.NewServer())
-	reflection.Register(rpc) // grpcurl asks for the methods
+	reflection.Register(rpc) // lets grpcurl discover the methods
 	server := &http.Server{Handler: both(rpc, list.StatusHandler(memberlist.StatusOptions{})), Protocols: new(http.Protocols)}
 	server.Protocols.SetHTTP1(true)
 	server.Protocols.SetHTTP2(true)
@@ -132,8 +133,9 @@ func run(ctx context.Context, s settings, out io.Writer) error {
 	return errors.Join(server.Shutdown(late), list.LeaveContext(late))
 }
 
-// both returns a handler that passes calls of gRPC to rpc, and everything else to page. A server that has only
-// gRPC can use the listener itself, which is faster.
+// routeGRPC returns a handler that passes gRPC calls to rpc and all other requests to page. An
+// application that serves only gRPC can pass the listener to the gRPC server directly, which is
+// faster.
 func both(rpc *grpc.Server, page http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.ProtoMajor == 2 && strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc") {

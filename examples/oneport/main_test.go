@@ -1,5 +1,7 @@
 package main
 
+// This file runs three nodes and contacts each one's port with curl, gRPC and doctor.
+
 import (
 	"bytes"
 	"context"
@@ -27,7 +29,8 @@ import (
 	"google.golang.org/grpc/health/grpc_health_v1"
 )
 
-// certificates writes those of an authority, the nodes and the page, and returns the directory.
+// writeCertificates writes certificates for the CA, the nodes and the web server, and returns their
+// directory.
 func certificates(t *testing.T, nodes ...string) (directory string) {
 	t.Helper()
 	directory = t.TempDir()
@@ -76,7 +79,7 @@ func start(t *testing.T, s settings) string {
 	t.Cleanup(func() {
 		stop()
 		if err := <-ended; err != nil {
-			t.Error(s.name, "has ended: ", err)
+			t.Error(s.name, "exited with an error:", err)
 		}
 	})
 	line := make([]byte, 100)
@@ -86,10 +89,10 @@ func start(t *testing.T, s settings) string {
 	return addr
 }
 
-// Three nodes have one port each. Each of them serves a page with all versions of HTTP, and gRPC.
+// Three nodes have one port each, on which they serve gRPC and a page over HTTP/1.1 and HTTP/2.
 func TestEverythingUsesOnePort(t *testing.T) {
 	if _, err := exec.LookPath("curl"); err != nil {
-		t.Skip("no visitor: ", err)
+		t.Skip("curl is not installed: ", err)
 	}
 	names := []string{"a", "b", "c"}
 	for what, directory := range map[string]string{"plain": "", "TLS": certificates(t, names...)} {
@@ -109,19 +112,20 @@ func TestEverythingUsesOnePort(t *testing.T) {
 	}
 }
 
-// await waits until look returns what is wanted.
+// await polls get until it returns want.
 func await(t *testing.T, want string, look func() string) {
 	t.Helper()
 	got := look()
 	for late := time.Now().Add(time.Minute); got != want; got = look() {
 		if time.Now().After(late) {
-			t.Fatalf("%s, not %s", got, want)
+			t.Fatalf("got %s, want %s", got, want)
 		}
 		time.Sleep(100 * time.Millisecond)
 	}
 }
 
-// members gets the page of a node as a visitor does, and returns how many members it shows.
+// members fetches a node's status page with curl, and returns the number of live members and the
+// HTTP version.
 func members(t *testing.T, directory, addr, version string) string {
 	t.Helper()
 	url, option := "http://"+addr, map[string]string{"1.1": "--http1.1", "2": "--http2-prior-knowledge"}[version]
@@ -142,7 +146,7 @@ func members(t *testing.T, directory, addr, version string) string {
 	return fmt.Sprintf("%d with HTTP/%s", page.Counts["alive"], out[end+1:])
 }
 
-// checkHealth calls gRPC.
+// checkHealth calls the node's gRPC health service.
 func checkHealth(t *testing.T, directory, addr string) {
 	t.Helper()
 	creds := insecure.NewCredentials()
@@ -161,7 +165,7 @@ func checkHealth(t *testing.T, directory, addr string) {
 	}
 }
 
-// examine lets the tool of the library look for faults.
+// runDoctor runs "memberlist doctor", and fails the test if it finds a problem.
 func examine(t *testing.T, directory, addr string) {
 	t.Helper()
 	args := []string{"run", "github.com/memberlist/memberlist/cmd/memberlist", "doctor"}

@@ -1,4 +1,5 @@
-// Command shards is a store in which each key has an owner, the only node that keeps it. It is meant to be copied.
+// Command shards is a sharded store: each key has an owner, which is the only node that holds it.
+// It is meant to be copied.
 //
 //	export MEMBERLIST_KEY=$(go run ./cmd/memberlist keygen)
 //	go run ./examples/shards -name a -gossip 127.0.0.1:7201 -http 127.0.0.1:8201
@@ -6,11 +7,12 @@
 //	curl -X PUT -d blue http://127.0.0.1:8201/keys/sky
 //	curl -i http://127.0.0.1:8202/keys/sky
 //
-// All nodes need the same key, so start them in one terminal, or set the variable to the same text in the other.
-// Any node takes requests, and passes them on to the owner, which the header Owner of the answer names. If a node
-// joins or leaves, only the keys that it gets or had move. If it is killed, its values are gone. GET /ready answers
-// with 200 once the node knows the cluster, and /cluster shows its members. docs/data.md says what happens if the
-// cluster is divided.
+// All nodes need the same encryption key, so start them from one terminal, or set the variable to
+// the same value in each. Any node accepts requests and proxies them to the key's owner, which the
+// Owner response header names. When a node joins or leaves, only the keys that it gains or held are
+// moved. When a node is killed, its values are lost. GET /ready returns 200 once the node has
+// discovered the cluster, and /cluster shows the members. docs/data.md describes what happens
+// during a partition.
 package main
 
 import (
@@ -32,11 +34,11 @@ import (
 )
 
 func main() {
-	name := flag.String("name", "a", "name of this node, unique in the cluster; after a restart the same one")
+	name := flag.String("name", "a", "name of this node, unique in the cluster and stable across restarts")
 	gossip := flag.String("gossip", "127.0.0.1:7946", "address for the other nodes, UDP and TCP")
 	web := flag.String("http", "127.0.0.1:8080", "address for clients and the other nodes")
 	join := flag.String("join", "", "addresses of other nodes, separated by commas")
-	least := flag.Int("members", 1, "serve only with so many members; with more than half of all nodes, one part of a divided cluster at most")
+	least := flag.Int("members", 1, "minimum number of members to serve requests; with a majority, at most one side of a partition serves")
 	flag.Parse()
 
 	host, port, err := net.SplitHostPort(*gossip)
@@ -48,15 +50,15 @@ func main() {
 	if config.BindPort, err = strconv.Atoi(port); err != nil {
 		log.Fatal(err)
 	}
-	config.Label = "shards" // a name that no other cluster has
+	config.Label = "shards" // must differ from other clusters' labels
 	if config.SecretKey, err = memberlist.ParseKey(os.Getenv("MEMBERLIST_KEY")); err != nil {
 		log.Fatal("MEMBERLIST_KEY: ", err)
 	}
 	if *join != "" {
-		config.Seeds = strings.Split(*join, ",") // contacted until they are members
+		config.Seeds = strings.Split(*join, ",") // retried until they are members
 	}
 
-	// The others send requests as soon as this node is a member. So it listens before that.
+	// Listen first, because peers send requests as soon as this node is a member.
 	listener, err := net.Listen("tcp", *web)
 	if err != nil {
 		log.Fatal(err)
@@ -99,13 +101,13 @@ func (s *shards) get(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.WriteString(w, value)
 	case moving:
 		w.Header().Set("Retry-After", "1")
-		http.Error(w, "members have changed, and the value may be on its way", http.StatusServiceUnavailable)
+		http.Error(w, "membership has changed, and the value may still be in transit", http.StatusServiceUnavailable)
 	default:
 		http.NotFound(w, r)
 	}
 }
 
-// put sets a value. Values that come from their former owner do not replace newer ones.
+// put sets a value. A value handed over by its former owner does not replace a newer one.
 func (s *shards) put(w http.ResponseWriter, r *http.Request) {
 	value, err := io.ReadAll(http.MaxBytesReader(w, r.Body, 1<<20))
 	if err != nil {

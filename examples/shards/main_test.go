@@ -1,5 +1,7 @@
 package main
 
+// This file tests key ownership on clusters in virtual time, and the handover between processes.
+
 import (
 	"fmt"
 	"io"
@@ -20,7 +22,7 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-// If this variable is set, the test binary runs as the program.
+// If this environment variable is set, the test binary runs main instead of the tests.
 const asProgram = "MEMBERLIST_TEST_AS_PROGRAM"
 
 func TestMain(m *testing.M) {
@@ -31,7 +33,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// cluster is a cluster in memory, in virtual time.
+// cluster is an in-memory cluster in virtual time.
 type cluster struct {
 	t       *testing.T
 	network memberlist.MockNetwork
@@ -64,7 +66,8 @@ func (c *cluster) start(name string) {
 	})
 }
 
-// orphans returns the keys for which a node names an owner that does not run. Nodes with the same view have to agree.
+// orphans returns the keys that some node assigns to an owner that is not running. It also requires
+// nodes with the same view to agree on each owner.
 func (c *cluster) orphans() (keys []string) {
 	c.t.Helper()
 	for i := range 100 {
@@ -138,7 +141,7 @@ func TestRollingRestartLeavesNoKeyWithoutOwner(t *testing.T) {
 	})
 }
 
-// With more than half of all nodes as the least number, one part of a divided cluster serves.
+// If -members is a majority of the nodes, only one side of a partition serves requests.
 func TestSmallerPartOfADividedClusterRefuses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, "a", "b", "c", "d", "e")
@@ -161,7 +164,7 @@ func TestSmallerPartOfADividedClusterRefuses(t *testing.T) {
 	})
 }
 
-// ownKey returns a key that belongs to a node.
+// ownKey returns a key that the named node owns.
 func ownKey(name string, members []*memberlist.Node) string {
 	for i := 0; ; i++ {
 		if key := fmt.Sprint("key", i); owner(key, members).Name == name {
@@ -170,7 +173,7 @@ func ownKey(name string, members []*memberlist.Node) string {
 	}
 }
 
-// A value that comes from a former owner is older than what was written here.
+// A value handed over by its former owner is older than a value written on the new owner.
 func TestValueThatMovesReplacesNone(t *testing.T) {
 	s := &shards{values: map[string]string{"sky": "blue"}}
 	for header, want := range map[string]string{"*": "blue", "": "grey"} {
@@ -188,7 +191,8 @@ func TestKeysAreSpreadEvenly(t *testing.T) {
 	for i := range 5 {
 		members = append(members, &memberlist.Node{Name: fmt.Sprint("kv-", i), Meta: []byte("80")})
 	}
-	members = append(members, &memberlist.Node{Name: "memberlist agent"}) // which takes no requests
+	// The agent does not serve requests.
+	members = append(members, &memberlist.Node{Name: "memberlist agent"})
 	owned := make(map[string]int)
 	for i := range 10000 {
 		owned[owner(fmt.Sprint("key", i), members).Name]++
@@ -198,7 +202,7 @@ func TestKeysAreSpreadEvenly(t *testing.T) {
 	}
 }
 
-// process is a node of its own process.
+// process is a node that runs as a separate process.
 type process struct {
 	cmd         *exec.Cmd
 	gossip, web string
@@ -217,7 +221,8 @@ func run(t *testing.T, name string, join ...string) *process {
 	return p
 }
 
-// do returns the status and the body of an answer, or 0 if there is none yet.
+// do sends a request and returns the status and body of the response. The status is 0 if the node
+// does not respond yet.
 func (p *process) do(t *testing.T, method, path, body string) (int, string) {
 	t.Helper()
 	request, err := http.NewRequest(method, "http://"+p.web+path, strings.NewReader(body))
@@ -237,7 +242,7 @@ func soon(t *testing.T, holds func() bool) {
 	require.Eventually(t, holds, time.Minute, 20*time.Millisecond)
 }
 
-// A node is restarted, and a reader finds each value, or is asked to wait.
+// While a node restarts, every read either returns the value or asks the client to retry.
 func TestValuesMoveWithTheirKeys(t *testing.T) {
 	a := run(t, "a")
 	b := run(t, "b", a.gossip)
@@ -262,7 +267,7 @@ func TestValuesMoveWithTheirKeys(t *testing.T) {
 			soon(t, func() bool {
 				status, body := p.do(t, http.MethodGet, key, "")
 				if status == http.StatusNotFound {
-					t.Error(key, "is not found")
+					t.Error(key, "was not found")
 				}
 				return status == http.StatusOK && body == value
 			})
@@ -291,8 +296,8 @@ func TestValuesMoveWithTheirKeys(t *testing.T) {
 
 var lastPort = 25000 + rand.IntN(4000)
 
-// free returns an address on loopback that is free. Its port is below those that the system hands out, so that no
-// connection of another test takes it before the program does.
+// freeAddr returns an unused loopback address. Its port is below the ephemeral range, so that
+// another test's connection cannot take it before the program binds it.
 func free() string {
 	for {
 		lastPort++

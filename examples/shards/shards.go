@@ -1,5 +1,7 @@
 package main
 
+// This file assigns each key to an owner, and moves values when membership changes.
+
 import (
 	"bytes"
 	"context"
@@ -21,16 +23,16 @@ import (
 )
 
 const (
-	calm   = 500 * time.Millisecond // without a change of the members, before keys move
-	late   = 4 * calm               // by then every node has the new view
-	travel = 5 * time.Second        // after a change, a value may still be on its way
+	calm   = 500 * time.Millisecond // time without membership changes before keys move
+	late   = 4 * calm               // by then, every node has the new view
+	travel = 5 * time.Second        // how long after a change a value may still be in transit
 )
 
-// shards are the values that this node owns, and what it needs to find the owners of others.
+// shards holds the values that this node owns, and the view that determines each key's owner.
 type shards struct {
 	list  *memberlist.Memberlist
-	least int                // members without which no request is served
-	keep  context.CancelFunc // the present view, whatever happens
+	least int                // minimum number of members to serve requests
+	keep  context.CancelFunc // stops following membership changes
 
 	mu      sync.Mutex
 	view    memberlist.View
@@ -38,7 +40,7 @@ type shards struct {
 	values  map[string]string
 }
 
-// start creates the node. The others learn from its metadata at which port it takes requests.
+// start creates the node. Its metadata advertises the port on which it accepts requests.
 func start(config *memberlist.Config, port, least int) (*shards, error) {
 	config.Delegate = &memberlist.Broadcaster{Meta: func() []byte { return []byte(strconv.Itoa(port)) }}
 	list, err := memberlist.Create(config)
@@ -57,29 +59,32 @@ func start(config *memberlist.Config, port, least int) (*shards, error) {
 	return s, nil
 }
 
-// place makes the owners those of a view.
+// setView makes view the basis for assigning owners.
 func (s *shards) place(view memberlist.View) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.view, s.changed = view, time.Now()
 }
 
-// now returns the present view, and whether values may still move: because of it, or since there will be another one.
+// currentView returns the current view, and reports whether values may still be moving, either
+// because the view is recent or because another view is about to follow.
 func (s *shards) now() (view memberlist.View, moving bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.view, time.Since(s.changed) < travel || s.list.NumMembers() != len(s.view.Members)
 }
 
-// owner returns the member to which a key belongs: the one with the highest hash of its name and the key. All nodes
-// with the same view find the same one. If a member comes or goes, only its own keys get another owner.
+// owner returns the member that owns a key, by rendezvous hashing: the member with the highest hash
+// of its name and the key. All nodes with the same view pick the same owner. When a member joins or
+// leaves, only that member's keys change owner.
 func owner(key string, members []*memberlist.Node) (owner *memberlist.Node) {
 	var highest []byte
 	for _, node := range members {
 		if len(node.Meta) == 0 {
-			continue // it takes no requests, such as the command-line tool
+			continue // it does not serve requests; the CLI's agent, for example
 		}
-		hash := sha256.Sum256([]byte(node.Name + "\x00" + key)) // that of hash/fnv prefers some names
+		// Use SHA-256, because hash/fnv favors some names.
+		hash := sha256.Sum256([]byte(node.Name + "\x00" + key))
 		if bytes.Compare(hash[:], highest) > 0 {
 			owner, highest = node, hash[:]
 		}
@@ -87,15 +92,16 @@ func owner(key string, members []*memberlist.Node) (owner *memberlist.Node) {
 	return owner
 }
 
-// isOwn reports whether a node is this one.
+// isSelf reports whether node is the local node.
 func (s *shards) isOwn(node *memberlist.Node) bool { return node.Name == s.list.LocalNode().Name }
 
-// passedBy is a header with the names of the nodes that have passed a request on.
+// passedBy is the header that lists the nodes that have forwarded a request.
 const passedBy = "Passed-By"
 
 func (s *shards) headerName() string { return url.PathEscape(s.list.LocalNode().Name) }
 
-// address returns where a node takes requests. It may have come back with another port.
+// address returns the address at which a node accepts requests. It consults the current members,
+// because the node may have restarted on another port.
 func (s *shards) address(node *memberlist.Node) string {
 	for _, member := range s.list.Members() {
 		if member.Name == node.Name {
@@ -105,14 +111,15 @@ func (s *shards) address(node *memberlist.Node) string {
 	return net.JoinHostPort(node.Addr.String(), string(node.Meta))
 }
 
-// atOwner lets the owner of the key serve a request.
+// atOwner returns a handler that calls serve if this node owns the key, and otherwise proxies the
+// request to the owner.
 func (s *shards) atOwner(serve http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		view, _ := s.now()
-		passed := r.Header.Values(passedBy) // if it comes back to a node, the views differ
+		passed := r.Header.Values(passedBy) // a forwarding loop means that views differ
 		if len(view.Members) < s.least && len(passed) == 0 || slices.Contains(passed, s.headerName()) {
 			w.Header().Set("Retry-After", "1")
-			http.Error(w, "the members are too few, or do not agree on the owner", http.StatusServiceUnavailable)
+			http.Error(w, "there are too few members, or they disagree on the owner", http.StatusServiceUnavailable)
 			return
 		}
 		node := owner(r.PathValue("key"), view.Members)
@@ -136,7 +143,8 @@ func (s *shards) value(key string) (value string, found bool) {
 	return value, found
 }
 
-// set stores a value, unless only a new one is wanted and there is one already.
+// set stores a value and reports whether it did. With onlyNew, it does not replace an existing
+// value.
 func (s *shards) set(key, value string, onlyNew bool) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -147,8 +155,8 @@ func (s *shards) set(key, value string, onlyNew bool) bool {
 	return true
 }
 
-// move hands over what belongs to others in a view, until there is another view. It looks again for some time, since
-// a request can store a value while the view changes.
+// rebalance hands over the values that belong to other nodes in view, until the view is replaced.
+// It keeps checking for a while, because a request can store a value while the view changes.
 func (s *shards) move(ctx context.Context, view memberlist.View) {
 	for ctx.Err() == nil {
 		now, moving := s.now()
@@ -162,12 +170,13 @@ func (s *shards) move(ctx context.Context, view memberlist.View) {
 	}
 }
 
-// handOver sends each value to its owner, and returns how many of others are left.
+// handOver sends each value that belongs to another node to its owner, and returns the number of
+// values that it could not send.
 func (s *shards) handOver(members []*memberlist.Node) (left int) {
 	s.mu.Lock()
 	values := maps.Clone(s.values)
 	s.mu.Unlock()
-	failed := make(map[string]error) // by the name of the owner
+	failed := make(map[string]error) // by owner name
 	for key, value := range values {
 		to := owner(key, members)
 		if to == nil || s.isOwn(to) {
@@ -187,14 +196,15 @@ func (s *shards) handOver(members []*memberlist.Node) (left int) {
 		s.mu.Unlock()
 	}
 	if left > 0 {
-		log.Printf("%d values of other nodes are still here: %v", left, failed)
+		log.Printf("could not hand over %d values: %v", left, failed)
 	}
 	return left
 }
 
 var client = http.Client{Timeout: 5 * time.Second}
 
-// send gives a value to its owner. If that has a newer one, this one is of no use any more.
+// send hands a value over to its owner. If the owner already has a newer value, this one is
+// obsolete, which counts as success.
 func (s *shards) send(to *memberlist.Node, key, value string) error {
 	r, err := http.NewRequest(http.MethodPut, "http://"+s.address(to)+"/keys/"+url.PathEscape(key), strings.NewReader(value))
 	if err != nil {
@@ -213,8 +223,8 @@ func (s *shards) send(to *memberlist.Node, key, value string) error {
 	return nil
 }
 
-// leave takes the node out in good order. Soon the others place keys without it. Until then it serves them; then it
-// takes no more requests, and hands its values over.
+// leave removes the node gracefully. It keeps serving its keys until the other nodes have stopped
+// assigning keys to it. It then stops accepting requests and hands its values over.
 func (s *shards) leave(stopServing func()) {
 	s.keep()
 	if err := s.list.Leave(5 * time.Second); err != nil {

@@ -1,4 +1,4 @@
-// Command shared keeps a small map the same on all nodes of a cluster. It is meant to be copied.
+// Command shared replicates a small map across all nodes of a cluster. It is meant to be copied.
 //
 //	export MEMBERLIST_KEY=$(go run ./cmd/memberlist keygen)
 //	go run ./examples/shared -name a -gossip 127.0.0.1:7101 -http 127.0.0.1:8101
@@ -6,9 +6,10 @@
 //	curl -X PUT -d blue http://127.0.0.1:8101/map/sky
 //	curl http://127.0.0.1:8102/map/sky
 //
-// All nodes need the same key, so set the variable to the same text in each terminal. Without a key, everybody who
-// reaches the address can join and change the map. GET /ready answers with 200 once the node knows the cluster, and
-// /cluster shows its members. The program kv beside this one has what a service in production needs as well.
+// All nodes need the same encryption key, so set the variable to the same value in each terminal.
+// Without a key, anyone who can reach the address can join and change the map. GET /ready returns
+// 200 once the node has discovered the cluster, and /cluster shows the members. See examples/kv for
+// what a production service needs in addition.
 package main
 
 import (
@@ -48,17 +49,17 @@ func main() {
 		log.Fatal(err)
 	}
 	if key := os.Getenv("MEMBERLIST_KEY"); key == "" {
-		log.Print("MEMBERLIST_KEY is not set: this cluster is open to everybody who reaches ", *gossip)
+		log.Print("MEMBERLIST_KEY is not set: this cluster is open to anyone who can reach ", *gossip)
 	} else if config.SecretKey, err = memberlist.ParseKey(key); err != nil {
 		log.Fatal("MEMBERLIST_KEY: ", err)
 	} else {
-		config.Label = "shared" // a name that no other cluster has
+		config.Label = "shared" // must differ from other clusters' labels
 	}
 	if *join != "" {
-		config.Seeds = strings.Split(*join, ",") // contacted until they are members
+		config.Seeds = strings.Split(*join, ",") // retried until they are members
 	}
 
-	// The map tells the other nodes of its changes through the Broadcaster.
+	// The map sends its changes to the other nodes through the Broadcaster.
 	b := new(memberlist.Broadcaster)
 	values := lwwmap.New(lwwmap.Options[string]{Node: *name, Spread: b.Broadcast})
 	b.Receive, b.State, b.Merge = values.Receive, values.State, values.Merge
@@ -78,7 +79,8 @@ func main() {
 			http.NotFound(w, r)
 			return
 		}
-		w.Header().Set("Content-Type", "text/plain; charset=utf-8") // or a browser runs what looks like HTML
+		// Set the type, or a browser would render a value that looks like HTML.
+		w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 		w.Header().Set("X-Content-Type-Options", "nosniff")
 		_, _ = io.WriteString(w, value)
 	})

@@ -1,5 +1,7 @@
 package main
 
+// This file runs two nodes as processes and checks that they share the map.
+
 import (
 	"io"
 	"math/rand/v2"
@@ -17,7 +19,7 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-// If this variable is set, the test binary runs as the program.
+// If this environment variable is set, the test binary runs main instead of the tests.
 const asProgram = "MEMBERLIST_TEST_AS_PROGRAM"
 
 const key = "AAECAwQFBgcICQoLDA0ODw=="
@@ -42,7 +44,8 @@ func start(t *testing.T, key string, args ...string) {
 	})
 }
 
-// get returns status, type and body of the answer to a request, or an empty text if there is none yet.
+// get returns the status, content type and body of the response, or "" if the node does not respond
+// yet.
 func get(url string) string {
 	answer, err := http.Get(url)
 	if err != nil {
@@ -53,10 +56,10 @@ func get(url string) string {
 	return answer.Status + " " + answer.Header.Get("Content-Type") + " " + string(body)
 }
 
-// What one node gets can be read from the other one, with a key and without.
+// A value written to one node can be read from the other, with and without encryption.
 func TestNodesShareTheMap(t *testing.T) {
 	t.Run("with a key", func(t *testing.T) { share(t, key) })
-	t.Run("without", func(t *testing.T) { share(t, "") })
+	t.Run("without a key", func(t *testing.T) { share(t, "") })
 }
 
 func share(t *testing.T, key string) {
@@ -83,19 +86,19 @@ func share(t *testing.T, key string) {
 		return
 	}
 	_, err := memberlist.Peek(t.Context(), one, memberlist.PeekOptions{Label: "shared"})
-	require.ErrorIs(t, err, memberlist.ErrEncrypted, "who has no key learns nothing")
+	require.ErrorIs(t, err, memberlist.ErrEncrypted, "a client without the key must be rejected")
 	secret, err := memberlist.ParseKey(key)
 	require.NoError(t, err)
 	ring, err := memberlist.NewKeyring(nil, secret)
 	require.NoError(t, err)
 	_, err = memberlist.Peek(t.Context(), one, memberlist.PeekOptions{Keyring: ring})
-	require.ErrorIs(t, err, memberlist.ErrLabelMismatch, "nor does another cluster")
+	require.ErrorIs(t, err, memberlist.ErrLabelMismatch, "a client without the label must be rejected")
 }
 
 var lastPort = 20000 + rand.IntN(4000)
 
-// free returns an address on loopback that is free. Its port is below those that the system hands out, so that no
-// connection of another test takes it before the program does.
+// freeAddr returns an unused loopback address. Its port is below the ephemeral range, so that
+// another test's connection cannot take it before the program binds it.
 func free() string {
 	for {
 		lastPort++
