@@ -208,7 +208,7 @@ func (j *joining) contactEntry(
 	return joined, multierror.Append(nil, errs...).ErrorOrNil()
 }
 
-// explainSilence returns another error if a node has closed the stream because it speaks TLS, and this one does not.
+// explainNoAck returns another error if a node has closed the stream because it speaks TLS, and this one does not.
 func (j *joining) explainSilence(ctx context.Context, addr Address, err error) error {
 	_, plain := j.exchanges.transport.(*NetTransport)
 	if !plain || !errors.Is(err, ErrLabelMismatch) && !errors.Is(err, errResetEarly) {

@@ -40,10 +40,10 @@ func (c *command) keygen(_ context.Context, args []string) (int, error) {
 	}
 	text := base64.StdEncoding.EncodeToString(key)
 	if c.json {
-		return exitGood, c.printJSON(map[string]any{"version": jsonVersion, "key": text}, "")
+		return exitOK, c.printJSON(map[string]any{"version": jsonVersion, "key": text}, "")
 	}
 	_, err := fmt.Fprintln(c.out, text)
-	return exitGood, err
+	return exitOK, err
 }
 
 // config returns the configuration for a node that listens on bind.
@@ -120,7 +120,7 @@ func (c *command) agent(ctx context.Context, args []string) (int, error) {
 	if _, err := c.parse(args, 0, 0); err != nil {
 		return 0, err
 	}
-	others, err := targets(*join)
+	others, err := parseTargets(*join)
 	if err != nil {
 		return 0, fmt.Errorf("-join: %w", err)
 	}
@@ -142,7 +142,7 @@ func (c *command) agent(ctx context.Context, args []string) (int, error) {
 	}
 	if *join != "" {
 		if _, err := list.JoinContext(ctx, others); err != nil {
-			return 0, inOneLine(err)
+			return 0, flattenJoinError(err)
 		}
 		did := "joined"
 		if list.NumMembers() == 1 {
@@ -154,20 +154,20 @@ func (c *command) agent(ctx context.Context, args []string) (int, error) {
 	if err := list.Leave(5 * time.Second); err != nil {
 		return 0, err
 	}
-	return exitGood, nil
+	return exitOK, nil
 }
 
 // parseTargets splits a list of addresses and gives each one a port. A missing port is the default
 // port, regardless of this node's port. Spaces separate addresses only if the list has no other
 // separator, because a node name can contain spaces.
-func targets(list string) (addrs []string, err error) {
+func parseTargets(list string) (addrs []string, err error) {
 	const separators = ",;\r\n"
 	spaces := !strings.ContainsAny(strings.TrimSpace(list), separators)
 	for text := range strings.FieldsFuncSeq(list, func(r rune) bool { return strings.ContainsRune(separators, r) || spaces && unicode.IsSpace(r) }) {
 		if text = strings.TrimSpace(text); text == "" {
 			continue
 		}
-		name, addr, err := target(text)
+		name, addr, err := parseTarget(text)
 		if err != nil {
 			return nil, err
 		}
@@ -183,7 +183,7 @@ func targets(list string) (addrs []string, err error) {
 }
 
 // flattenJoinError turns an error from Join, which has a line per address, into a single line.
-func inOneLine(err error) error {
+func flattenJoinError(err error) error {
 	all := (*multierror.Error)(nil)
 	if !errors.As(err, &all) {
 		return err

@@ -21,47 +21,47 @@ import (
 
 // diagnose returns the findings, the most serious first. seeds are the addresses from the command
 // line that returned a member list.
-func diagnose(patients []*patient, asked ...*patient) []finding {
+func diagnose(nodes []*checkedNode, seeds ...*checkedNode) []finding {
 	findings := []finding{}
-	if outside(patients) {
-		for _, p := range patients {
-			findings = append(findings, p.lost()...)
+	if isOutsideNetwork(nodes) {
+		for _, p := range nodes {
+			findings = append(findings, p.stateFindings()...)
 			if p.node.Name == "" { // given on the command line, so it should be reachable
-				findings = append(findings, p.faults(patients)...)
+				findings = append(findings, p.faults(nodes)...)
 			}
 		}
-		return append(findings, missing(asked)...)
+		return append(findings, findUnlisted(seeds)...)
 	}
 	var healthy []string
-	for i, p := range patients {
-		if i == 0 || patients[i-1].Name != p.Name {
-			findings = append(findings, p.namesakes(patients)...)
+	for i, p := range nodes {
+		if i == 0 || nodes[i-1].Name != p.Name {
+			findings = append(findings, p.nameConflicts(nodes)...)
 		}
-		if _, ok := p.unreachable(patients); !ok {
+		if _, ok := p.unreachable(nodes); !ok {
 			healthy = append(healthy, p.Name)
 		}
-		findings = append(findings, p.faults(patients)...)
+		findings = append(findings, p.faults(nodes)...)
 	}
-	findings = append(fromHere(findings, patients), accused(healthy, patients)...)
-	findings = append(findings, incompatible(patients)...)
-	return append(findings, missing(patients)...)
+	findings = append(blameLocalHost(findings, nodes), findAccused(healthy, nodes)...)
+	findings = append(findings, findIncompatible(nodes)...)
+	return append(findings, findUnlisted(nodes)...)
 }
 
 // blameLocalHost puts a finding about this host first if all members on other hosts fail in the
 // same way. It keeps the findings about the individual members only if those members may be down.
-func fromHere(findings []finding, patients []*patient) []finding {
+func blameLocalHost(findings []finding, nodes []*checkedNode) []finding {
 	var names []string
-	kind, reached := "", slices.ContainsFunc(patients, (*patient).answersFromAfar)
-	for _, p := range patients {
-		if p.node.Name == "" || p.here || p.isLocal() {
+	kind, reached := "", slices.ContainsFunc(nodes, (*checkedNode).respondedRemotely)
+	for _, p := range nodes {
+		if p.node.Name == "" || p.onThisHost || p.isLocal() {
 			continue
 		}
-		f, _ := p.unreachable(patients)
+		f, _ := p.unreachable(nodes)
 		if f.Kind == "silent" && reached {
 			// This member is down, which proves nothing about the path to the others.
 			continue
 		}
-		if kind = cmp.Or(kind, f.Kind); f.Kind != kind || !slices.Contains([]string{"udp", "tcp", "silent"}, kind) || p.invalid() {
+		if kind = cmp.Or(kind, f.Kind); f.Kind != kind || !slices.Contains([]string{"udp", "tcp", "silent"}, kind) || p.hasInvalidCert() {
 			return findings
 		}
 		names = append(names, p.Name)
@@ -69,11 +69,11 @@ func fromHere(findings []finding, patients []*patient) []finding {
 	if len(names) < 2 {
 		return findings
 	}
-	first := finding{kind, names, "None of the members on other hosts is reachable from here: " + several(names) + ".",
+	first := finding{kind, names, "None of the members on other hosts is reachable from here: " + joinNames(names) + ".",
 		"Check the network and firewall of this host first, or run doctor on another host. Do not remove any member until you have.", nil}
 	if kind != "silent" {
 		fails, works := strings.ToUpper(kind), map[string]string{"udp": "TCP", "tcp": "UDP"}[kind]
-		first.Text = fmt.Sprintf("None of the members on other hosts is reachable from here over %s, although %s respond over %s.", fails, several(names), works)
+		first.Text = fmt.Sprintf("None of the members on other hosts is reachable from here over %s, although %s respond over %s.", fails, joinNames(names), works)
 		first.Advice = fmt.Sprintf("Check this host first: it must allow outbound %s to their ports. If doctor reports the same on other hosts, open those ports.", fails)
 		findings = slices.DeleteFunc(findings, func(f finding) bool { return f.Kind == kind && slices.Contains(names, f.Nodes[0]) })
 	}
@@ -82,12 +82,12 @@ func fromHere(findings []finding, patients []*patient) []finding {
 
 // respondedRemotely reports whether the member is on another host and that host responded, even if
 // only by refusing a connection.
-func (p *patient) answersFromAfar() bool {
-	return !p.here && !p.isLocal() && (!p.silent || isRefused(p.err) || !errors.As(p.err, new(*memberlist.UnreachableError)))
+func (p *checkedNode) respondedRemotely() bool {
+	return !p.onThisHost && !p.isLocal() && (!p.noAck || isRefused(p.err) || !errors.As(p.err, new(*memberlist.UnreachableError)))
 }
 
 // hasAddrIn reports whether the member's address is one of addrs and is routable from other hosts.
-func (p *patient) isAt(addrs []net.Addr) bool {
+func (p *checkedNode) hasAddrIn(addrs []net.Addr) bool {
 	at, err := netip.ParseAddrPort(p.Addr)
 	return err == nil && !p.isLocal() && slices.ContainsFunc(addrs, func(addr net.Addr) bool {
 		own, ok := addr.(*net.IPNet)
@@ -96,26 +96,26 @@ func (p *patient) isAt(addrs []net.Addr) bool {
 }
 
 // faults returns the findings about a node's reachability and its certificate.
-func (p *patient) faults(patients []*patient) (findings []finding) {
+func (p *checkedNode) faults(nodes []*checkedNode) (findings []finding) {
 	// An invalid certificate already explains why the node is unreachable.
-	if f, ok := p.unreachable(patients); ok && !p.invalid() {
+	if f, ok := p.unreachable(nodes); ok && !p.hasInvalidCert() {
 		findings = append(findings, f)
 	}
-	return append(findings, p.certificate()...)
+	return append(findings, p.certificateFindings()...)
 }
 
 // isOutsideNetwork reports whether no live member is reachable at its advertised address although
 // one of them returned its member list, as happens through a tunnel or a forwarded port.
-func outside(patients []*patient) bool {
+func isOutsideNetwork(nodes []*checkedNode) bool {
 	apart := false
-	for _, p := range patients {
+	for _, p := range nodes {
 		if p.node.Name == "" || p.node.State == memberlist.StateDead {
 			continue
 		}
-		if !p.silent || !p.unanswered() {
+		if !p.noAck || !p.noResponse() {
 			return false
 		}
-		apart = apart || p.runsAt == ""
+		apart = apart || p.actualAddr == ""
 	}
 	return apart
 }
@@ -129,7 +129,7 @@ func openPort(protocol string) string {
 }
 
 // stateFindings returns a finding if the member list has the member as suspect or dead.
-func (p *patient) lost() []finding {
+func (p *checkedNode) stateFindings() []finding {
 	who := fmt.Sprintf("%s at %s", p.Name, p.Addr)
 	switch p.node.State {
 	case memberlist.StateDead:
@@ -159,10 +159,10 @@ func (g groups) of(by []string) *group {
 // findAccused finds members that are reachable from this host but that other members list as
 // suspect or dead. Members with the same accusers share a finding, and so do two groups that accuse
 // each other.
-func accused(healthy []string, patients []*patient) (findings []finding) {
+func findAccused(healthy []string, nodes []*checkedNode) (findings []finding) {
 	all := make(groups)
 	for _, name := range healthy {
-		if by := accusers(name, patients); len(by) > 0 {
+		if by := accusers(name, nodes); len(by) > 0 {
 			g := all.of(by)
 			g.names = append(g.names, name)
 		}
@@ -170,21 +170,21 @@ func accused(healthy []string, patients []*patient) (findings []finding) {
 	for _, key := range slices.Sorted(maps.Keys(all)) {
 		names, by := all[key].names, all[key].by
 		text := fmt.Sprintf("%s %s reachable from here, but %s %s %s as dead or suspect.",
-			several(names), verb(names, "is", "are"), several(by), verb(by, "lists", "list"), verb(names, "it", "them"))
+			joinNames(names), byNumber(names, "is", "are"), joinNames(by), byNumber(by, "lists", "list"), byNumber(names, "it", "them"))
 		switch others := all.of(names).names; {
-		case differ(names, by, patients):
+		case familiesDiffer(names, by, nodes):
 			findings = append(findings, finding{"accused", names,
 				text + " One side advertises IPv4 addresses and the other IPv6.",
-				"Every node must be able to reach every advertised address. Set Config.AdvertiseAddr on " + several(names) + " to an address that " + several(by) + " can reach.", nil})
+				"Every node must be able to reach every advertised address. Set Config.AdvertiseAddr on " + joinNames(names) + " to an address that " + joinNames(by) + " can reach.", nil})
 		case len(by) == 1 && len(names) > 1 && !slices.Equal(others, by):
 			findings = append(findings, finding{"accused", names, text,
 				"No other examined member does, so check " + by[0] + " first: its host's inbound and outbound firewall rules, and its container's resource limits.", nil})
 		case !slices.Equal(others, by):
 			findings = append(findings, finding{"accused", names, text,
-				fmt.Sprintf("Either packets between these nodes are being lost, or %s %s starved of CPU. Check the firewalls along that path and the container resource limits.", several(names), verb(names, "was", "were")), nil})
+				fmt.Sprintf("Either packets between these nodes are being lost, or %s %s starved of CPU. Check the firewalls along that path and the container resource limits.", joinNames(names), byNumber(names, "was", "were")), nil})
 		case names[0] < by[0]:
 			findings = append(findings, finding{"accused", slices.Concat(names, by),
-				fmt.Sprintf("The cluster is partitioned, with %s on one side and %s on the other. All are reachable from here, but each side lists the other as dead or suspect.", several(names), several(by)),
+				fmt.Sprintf("The cluster is partitioned, with %s on one side and %s on the other. All are reachable from here, but each side lists the other as dead or suspect.", joinNames(names), joinNames(by)),
 				"Check the firewalls, routes and switches between the two sides. They reconnect automatically once the network is repaired.", nil})
 		}
 	}
@@ -193,9 +193,9 @@ func accused(healthy []string, patients []*patient) (findings []finding) {
 
 // familiesDiffer reports whether one set of members has only IPv4 addresses and the other only
 // IPv6.
-func differ(some, others []string, patients []*patient) bool {
+func familiesDiffer(some, others []string, nodes []*checkedNode) bool {
 	families := func(names []string) (v4, v6 bool) {
-		for _, p := range patients {
+		for _, p := range nodes {
 			if at, err := netip.ParseAddrPort(p.Addr); err == nil && slices.Contains(names, p.Name) {
 				v4, v6 = v4 || at.Addr().Unmap().Is4(), v6 || !at.Addr().Unmap().Is4()
 			}
@@ -209,7 +209,7 @@ func differ(some, others []string, patients []*patient) bool {
 
 // unreachable returns a finding, and true, if the member did not respond correctly to the ping or
 // the member list request.
-func (p *patient) unreachable(patients []*patient) (finding, bool) {
+func (p *checkedNode) unreachable(nodes []*checkedNode) (finding, bool) {
 	about := func(kind, text, advice string) (finding, bool) {
 		return finding{kind, []string{p.Name}, text, advice, nil}, true
 	}
@@ -221,13 +221,13 @@ func (p *patient) unreachable(patients []*patient) (finding, bool) {
 		who = p.Name
 	}
 	seen := ""
-	if by := accusers(p.Name, patients); len(by) > 0 {
-		seen = fmt.Sprintf(" %s %s it as dead or suspect.", several(by), verb(by, "lists", "list"))
+	if by := accusers(p.Name, nodes); len(by) > 0 {
+		seen = fmt.Sprintf(" %s %s it as dead or suspect.", joinNames(by), byNumber(by, "lists", "list"))
 	}
 	var otherName x509.HostnameError
 	switch {
-	case p.runsAt != "":
-		return about("address", fmt.Sprintf("%s advertises %s but does not respond there; it is running at %s.%s", p.Name, p.Addr, p.runsAt, seen),
+	case p.actualAddr != "":
+		return about("address", fmt.Sprintf("%s advertises %s but does not respond there; it is running at %s.%s", p.Name, p.Addr, p.actualAddr, seen),
 			"Set Config.AdvertiseAddr on "+p.Name+" to an address that the other members can reach.")
 	case errors.As(p.err, &otherName):
 		return orRemove("certificate", who+" presents a certificate for a different name: "+p.reason()+"."+seen,
@@ -235,20 +235,20 @@ func (p *patient) unreachable(patients []*patient) (finding, bool) {
 	case errors.As(p.err, new(x509.UnknownAuthorityError)):
 		return about("certificate", who+" presents a certificate from an unknown CA: "+p.reason()+"."+seen,
 			"Give it a certificate issued by the cluster's CA.")
-	case p.other:
+	case p.replaced:
 		return orRemove("replaced", who+" does not respond, but a node with a different name does."+seen,
 			"Another node has taken over its address. Restart "+p.Name)
 	case errors.Is(p.err, memberlist.ErrDecrypt), errors.Is(p.err, memberlist.ErrEncrypted), errors.Is(p.err, memberlist.ErrNotEncrypted):
 		return about("keys", who+" does not accept the key: "+p.reason()+"."+seen, "Give "+p.Name+" the same keys as the other members.")
 	case errors.Is(p.err, memberlist.ErrLabelMismatch):
-		return about("label", who+" may have a different label: "+p.reason()+"."+seen, "Give "+p.Name+" the same Config.Label as the other members. "+orTunnel)
+		return about("label", who+" may have a different label: "+p.reason()+"."+seen, "Give "+p.Name+" the same Config.Label as the other members. "+tunnelHint)
 	case p.err != nil && strings.Contains(p.err.Error(), "rejected the client certificate"):
 		return about("certificate", who+" does not accept this program's certificate: "+p.reason()+"."+seen,
 			"If the other nodes accept it, "+p.Name+" has a wrong clock or a different CA file. Compare both with another member's.")
-	case p.err != nil && p.silent:
-		advice, remove := p.adviceForSilent(patients)
+	case p.err != nil && p.noAck:
+		advice, remove := p.adviceForUnresponsive(nodes)
 		return finding{"silent", []string{p.Name}, who + " does not respond to pings or streams: " + p.reason() + "." + seen, advice, remove}, true
-	case p.silent:
+	case p.noAck:
 		return about("udp", who+" is reachable over TCP but not over UDP."+seen, openPort("UDP"))
 	case p.err != nil:
 		return about("tcp", who+" is reachable over UDP but not over TCP: "+p.reason()+"."+seen, openPort("TCP"))
@@ -257,7 +257,7 @@ func (p *patient) unreachable(patients []*patient) (finding, bool) {
 }
 
 // reason returns the error of the member list request, without the address that prefixes it.
-func (p *patient) reason() string {
+func (p *checkedNode) reason() string {
 	text := p.err.Error()
 	if at := strings.LastIndex(text, p.Addr+": "); at >= 0 {
 		text = text[at+len(p.Addr)+2:]
@@ -266,7 +266,7 @@ func (p *patient) reason() string {
 }
 
 // asArgument returns the member's name quoted as the last argument of a suggested command.
-func (p *patient) asArgument() string {
+func (p *checkedNode) asArgument() string {
 	if strings.HasPrefix(p.Name, "-") {
 		return " -- " + quoted(p.Name)
 	}
@@ -275,20 +275,20 @@ func (p *patient) asArgument() string {
 
 // noResponse reports whether the member list request got no response at all. An unreadable response
 // counts as a response.
-func (p *patient) unanswered() bool {
+func (p *checkedNode) noResponse() bool {
 	unreachable := (*memberlist.UnreachableError)(nil)
 	return errors.Is(p.err, memberlist.ErrTimeout) || errors.As(p.err, &unreachable)
 }
 
 // isLocal reports whether the member's address is reachable only from its own host.
-func (p *patient) isLocal() bool {
+func (p *checkedNode) isLocal() bool {
 	at, err := netip.ParseAddrPort(p.Addr)
 	return err == nil && (at.Addr().IsLoopback() || at.Addr().IsUnspecified() || at.Addr().IsLinkLocalUnicast())
 }
 
 // adviceForUnresponsive returns the advice for a node that responds to neither pings nor streams.
 // It also returns the member if the advice is to consider removing it.
-func (p *patient) adviceForSilent(patients []*patient) (advice string, remove *patient) {
+func (p *checkedNode) adviceForUnresponsive(nodes []*checkedNode) (advice string, remove *checkedNode) {
 	const (
 		exited = "Its host is up, but nothing is listening on that port, so the process has probably exited. "
 		hung   = "Its host accepts connections, but the process does not respond. Check whether it is hung or stopped, or restart it."
@@ -303,16 +303,16 @@ func (p *patient) adviceForSilent(patients []*patient) (advice string, remove *p
 			advice = hung
 		}
 		if isReset(p.err) {
-			advice += " " + orTunnel
+			advice += " " + tunnelHint
 		}
 		if !strings.HasSuffix(p.Addr, ":7946") {
-			advice += " " + whichPort
+			advice += " " + portHint
 		}
-		if !slices.ContainsFunc(patients, func(other *patient) bool { return other.node.Name != "" }) {
+		if !slices.ContainsFunc(nodes, func(other *checkedNode) bool { return other.node.Name != "" }) {
 			advice += " To learn more, add the address of another member to this command."
 		}
 		return advice, nil
-	case p.isLocal() && slices.ContainsFunc(patients, func(other *patient) bool { return other.err == nil && !other.isLocal() }):
+	case p.isLocal() && slices.ContainsFunc(nodes, func(other *checkedNode) bool { return other.err == nil && !other.isLocal() }):
 		return "Other hosts cannot reach that address. Set Config.AdvertiseAddr on " + p.Name + ".", nil
 	case isRefused(p.err):
 		return exited + restartOrRemove, p
@@ -337,15 +337,15 @@ func isRefused(err error) bool {
 
 // nameConflicts returns a finding if a node with p's name exists at another address, because it
 // responds there or a member list has it there. The finding mentions the first such address.
-func (p *patient) namesakes(patients []*patient) []finding {
-	lists, twin := make(map[string]int), "" // lists counts the member lists per address
+func (p *checkedNode) nameConflicts(nodes []*checkedNode) []finding {
+	lists, otherAddr := make(map[string]int), "" // lists counts the member lists per address
 	found := func(addr string) {
 		if addr != p.Addr {
-			twin = cmp.Or(twin, addr)
+			otherAddr = cmp.Or(otherAddr, addr)
 		}
 	}
-	for _, other := range patients {
-		if other.Name == p.Name && other.node.Name != "" && !other.silent {
+	for _, other := range nodes {
+		if other.Name == p.Name && other.node.Name != "" && !other.noAck {
 			found(other.Addr)
 		}
 		if state, addr, listed := other.list.get(p.Name); listed && state != memberlist.StateLeft && state != memberlist.StateDead {
@@ -353,10 +353,10 @@ func (p *patient) namesakes(patients []*patient) []finding {
 			found(addr)
 		}
 	}
-	if twin == "" {
+	if otherAddr == "" {
 		return nil
 	}
-	advice, few, many := "Give each node a unique Config.Name.", p.Addr, twin
+	advice, few, many := "Give each node a unique Config.Name.", p.Addr, otherAddr
 	if lists[few] > lists[many] {
 		few, many = many, few
 	}
@@ -364,24 +364,24 @@ func (p *patient) namesakes(patients []*patient) []finding {
 		advice = fmt.Sprintf("Change Config.Name on the node at %s, because most members list the one at %s.", few, many)
 	}
 	return []finding{{"name", []string{p.Name},
-		fmt.Sprintf("Two nodes are named %s: one at %s and one at %s.", p.Name, p.Addr, twin), advice, nil}}
+		fmt.Sprintf("Two nodes are named %s: one at %s and one at %s.", p.Name, p.Addr, otherAddr), advice, nil}}
 }
 
 // certificateFindings checks the validity period of the member's certificate against this host's
 // clock.
-func (p *patient) certificate() []finding {
+func (p *checkedNode) certificateFindings() []finding {
 	at := func(t time.Time) string { return t.UTC().Format("2006-01-02 at 15:04 UTC") }
 	text, advice := "", "Replace the certificate."
-	switch left := time.Until(p.ends); {
-	case p.ends.IsZero():
+	switch left := time.Until(p.notAfter); {
+	case p.notAfter.IsZero():
 		return nil
 	case left < 0:
-		text = fmt.Sprintf("The certificate of %s expired on %s, so the other nodes reject it.", p.Name, at(p.ends))
-	case time.Now().Before(p.begins):
-		text = fmt.Sprintf("The certificate of %s is not valid until %s, but this host's clock shows %s.", p.Name, at(p.begins), at(time.Now()))
+		text = fmt.Sprintf("The certificate of %s expired on %s, so the other nodes reject it.", p.Name, at(p.notAfter))
+	case time.Now().Before(p.notBefore):
+		text = fmt.Sprintf("The certificate of %s is not valid until %s, but this host's clock shows %s.", p.Name, at(p.notBefore), at(time.Now()))
 		advice = "A clock is wrong. Compare the clocks of this host, " + p.Name + " and the certificate's issuer. If the issuer's clock was wrong, replace the certificate."
-	case left <= min(p.ends.Sub(p.begins)/5, certificateEnds):
-		text = fmt.Sprintf("The certificate of %s expires on %s. After that, the other nodes will reject it.", p.Name, at(p.ends))
+	case left <= min(p.notAfter.Sub(p.notBefore)/5, certExpiryWarning):
+		text = fmt.Sprintf("The certificate of %s expires on %s. After that, the other nodes will reject it.", p.Name, at(p.notAfter))
 	default:
 		return nil
 	}
@@ -390,13 +390,13 @@ func (p *patient) certificate() []finding {
 
 // hasInvalidCert reports whether the member's certificate has expired or is not valid yet, which
 // explains why the member does not respond.
-func (p *patient) invalid() bool {
-	return !p.ends.IsZero() && (time.Now().After(p.ends) || time.Now().Before(p.begins))
+func (p *checkedNode) hasInvalidCert() bool {
+	return !p.notAfter.IsZero() && (time.Now().After(p.notAfter) || time.Now().Before(p.notBefore))
 }
 
 // accusers returns the members that list the named node as suspect or dead.
-func accusers(name string, patients []*patient) (by []string) {
-	for _, p := range patients {
+func accusers(name string, nodes []*checkedNode) (by []string) {
+	for _, p := range nodes {
 		if state, _, listed := p.list.get(name); listed && (state == memberlist.StateSuspect || state == memberlist.StateDead) {
 			if len(by) == 0 || by[len(by)-1] != p.Name { // two nodes can share a name
 				by = append(by, p.Name)
@@ -407,9 +407,9 @@ func accusers(name string, patients []*patient) (by []string) {
 }
 
 // findIncompatible finds members that use a protocol version that another member does not support.
-func incompatible(patients []*patient) (findings []finding) {
-	for _, p := range patients {
-		for _, other := range patients {
+func findIncompatible(nodes []*checkedNode) (findings []finding) {
+	for _, p := range nodes {
+		for _, other := range nodes {
 			a, b := &p.node, &other.node
 			if a.Name == "" || b.Name == "" { // versions are unknown without a list entry
 				continue
@@ -427,37 +427,37 @@ func incompatible(patients []*patient) (findings []finding) {
 
 // findUnlisted finds live members that are missing from some member lists. Lists that lack the same
 // members share a finding.
-func missing(patients []*patient) (findings []finding) {
-	living := make(map[string]bool)
-	for _, p := range patients {
+func findUnlisted(nodes []*checkedNode) (findings []finding) {
+	live := make(map[string]bool)
+	for _, p := range nodes {
 		for name, state := range p.list.all() {
 			if state == memberlist.StateAlive || state == memberlist.StateSuspect {
-				living[name] = true
+				live[name] = true
 			}
 		}
 	}
-	names := slices.Sorted(maps.Keys(living))
+	names := slices.Sorted(maps.Keys(live))
 	all := make(groups) // grouped by the members that they lack
-	for _, p := range patients {
-		var lost []string
+	for _, p := range nodes {
+		var unlisted []string
 		for _, name := range names {
 			if _, _, listed := p.list.get(name); !listed && p.list != nil {
-				lost = append(lost, name)
+				unlisted = append(unlisted, name)
 			}
 		}
-		if len(lost) > 0 {
-			g := all.of(lost)
+		if len(unlisted) > 0 {
+			g := all.of(unlisted)
 			g.names = append(g.names, p.Name)
 		}
 	}
 	for _, key := range slices.Sorted(maps.Keys(all)) {
-		names, lost := all[key].names, all[key].by
-		text := fmt.Sprintf("%s %s not list %s, although other members do.", several(names), verb(names, "does", "do"), several(lost))
-		if slices.Equal(all.of(names).names, lost) {
-			if lost[0] < names[0] { // one finding for both sides
+		names, unlisted := all[key].names, all[key].by
+		text := fmt.Sprintf("%s %s not list %s, although other members do.", joinNames(names), byNumber(names, "does", "do"), joinNames(unlisted))
+		if slices.Equal(all.of(names).names, unlisted) {
+			if unlisted[0] < names[0] { // one finding for both sides
 				continue
 			}
-			text = fmt.Sprintf("There are two separate clusters, one with %s and one with %s.", several(names), several(lost))
+			text = fmt.Sprintf("There are two separate clusters, one with %s and one with %s.", joinNames(names), joinNames(unlisted))
 		}
 		findings = append(findings, finding{"views", names, text,
 			"These nodes either cannot reach each other or never joined each other. Join them, or set Config.Seeds. Also check that Config.CIDRsAllowed includes every node.", nil})
@@ -466,7 +466,7 @@ func missing(patients []*patient) (findings []finding) {
 }
 
 // joinNames formats names as a list in a sentence, showing at most five of them.
-func several(names []string) string {
+func joinNames(names []string) string {
 	const shown = 5
 	switch n := len(names); {
 	case n <= 1:
@@ -478,9 +478,9 @@ func several(names []string) string {
 }
 
 // byNumber returns the singular form if who has one element, and otherwise the plural form.
-func verb(who []string, one, more string) string {
+func byNumber(who []string, singular, plural string) string {
 	if len(who) == 1 {
-		return one
+		return singular
 	}
-	return more
+	return plural
 }

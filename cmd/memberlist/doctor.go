@@ -22,55 +22,55 @@ import (
 )
 
 // checkedNode is a node that doctor checks from this host, with the results of the checks.
-type patient struct {
-	line
-	node   memberlist.NodeState
-	list   *list     // its member list; nil if it did not return one
-	err    error     // why the member list request, which uses a stream, failed
-	silent bool      // it did not ack a ping
-	other  bool      // a node with a different name acked at its address
-	here   bool      // it has a routable address of this host
-	begins time.Time // validity period of its certificate; zero without TLS
-	ends   time.Time
-	runsAt string // where it acks, if not at its advertised address
+type checkedNode struct {
+	nodeInfo
+	node       memberlist.NodeState
+	list       *nodeList // its member list; nil if it did not return one
+	err        error     // why the member list request, which uses a stream, failed
+	noAck      bool      // it did not ack a ping
+	replaced   bool      // a node with a different name acked at its address
+	onThisHost bool      // it has a routable address of this host
+	notBefore  time.Time // validity period of its certificate; zero without TLS
+	notAfter   time.Time
+	actualAddr string // where it acks, if not at its advertised address
 }
 
 // recordCertificate records the validity period of the node's certificate.
-func (p *patient) inspect(state tls.ConnectionState) {
+func (p *checkedNode) recordCertificate(state tls.ConnectionState) {
 	if len(state.PeerCertificates) > 0 {
-		p.begins, p.ends = state.PeerCertificates[0].NotBefore, state.PeerCertificates[0].NotAfter
+		p.notBefore, p.notAfter = state.PeerCertificates[0].NotBefore, state.PeerCertificates[0].NotAfter
 	}
 }
 
 // finding describes a problem and what to do about it.
 type finding struct {
-	Kind   string   `json:"kind"`
-	Nodes  []string `json:"nodes"`
-	Text   string   `json:"text"`
-	Advice string   `json:"advice"`
-	remove *patient // the member that the advice suggests removing, or nil
+	Kind   string       `json:"kind"`
+	Nodes  []string     `json:"nodes"`
+	Text   string       `json:"text"`
+	Advice string       `json:"advice"`
+	remove *checkedNode // the member that the advice suggests removing, or nil
 }
 
 const (
 	// maxConcurrentChecks limits the members that are checked concurrently.
-	examinedAtATime = 512
+	maxConcurrentChecks = 512
 	// maxConcurrentLists limits the member lists that are read concurrently, because a list can be
 	// megabytes long.
-	listsAtATime = 32
+	maxConcurrentLists = 32
 	// maxDoctorJournals is the size of the sample of journals. The journals of members on this host
 	// are read in any case.
-	journalsOfDoctor = 64
+	maxDoctorJournals = 64
 	// certExpiryWarning is how long before its expiry a certificate is reported, provided that at
 	// most a fifth of its lifetime is left.
-	certificateEnds = 14 * 24 * time.Hour
+	certExpiryWarning = 14 * 24 * time.Hour
 	// firstPassTimeout is how long the first pass waits for a response. A slower member is checked
 	// again with the full -timeout.
-	firstLook = time.Second
+	firstPassTimeout = time.Second
 	// secondPassDelay separates the starts of the two passes. It is long enough for an update to
 	// reach every member.
-	secondLook = 2 * time.Second
+	secondPassDelay = 2 * time.Second
 	// ackGraceTimeout is how long to wait for an ack after the member list request has finished.
-	forPackets = 2 * time.Second
+	ackGraceTimeout = 2 * time.Second
 )
 
 func (c *command) doctor(ctx context.Context, args []string) (int, error) {
@@ -81,39 +81,39 @@ func (c *command) doctor(ctx context.Context, args []string) (int, error) {
 		return 0, err
 	}
 	for _, addr := range addrs {
-		if _, _, err := target(addr); err != nil {
+		if _, _, err := parseTarget(addr); err != nil {
 			return 0, err
 		}
 	}
-	pinger, err := c.outsider()
+	pinger, err := c.newPinger()
 	if err != nil {
 		return 0, err
 	}
 	defer pinger.Shutdown()
 	began := time.Now()
-	patients, asked, members, err := c.examine(ctx, pinger, addrs, *sample, firstLook)
+	nodes, seeds, members, err := c.examine(ctx, pinger, addrs, *sample, firstPassTimeout)
 	if err != nil {
 		return 0, err
 	}
-	findings, forgetAt := diagnose(patients, asked...), addrs[0]
-	by := searcher(patients)
+	findings, forgetAt := diagnose(nodes, seeds...), addrs[0]
+	by := findListerOfDead(nodes)
 	if by != "" {
 		forgetAt, addrs = by, append(addrs, by)
 	}
 	if members > 0 && (by != "" || len(findings) > 0) { // gossip may still be converging
-		c.progress("Found a possible problem. Checking again, for up to %v…", secondLook+c.timeout)
+		c.progress("Found a possible problem. Checking again, for up to %v…", secondPassDelay+c.timeout)
 		select {
-		case <-time.After(time.Until(began.Add(secondLook))):
+		case <-time.After(time.Until(began.Add(secondPassDelay))):
 		case <-ctx.Done():
 			return 0, ctx.Err()
 		}
-		if patients, asked, members, err = c.examine(ctx, pinger, addrs, *sample, c.timeout); err != nil {
+		if nodes, seeds, members, err = c.examine(ctx, pinger, addrs, *sample, c.timeout); err != nil {
 			return 0, err
 		}
-		findings = diagnose(patients, asked...)
+		findings = diagnose(nodes, seeds...)
 	}
 	if len(findings) == 0 {
-		if findings = c.checkJournals(ctx, patients, asked); ctx.Err() != nil {
+		if findings = c.checkJournals(ctx, nodes, seeds); ctx.Err() != nil {
 			return 0, ctx.Err()
 		}
 	}
@@ -126,43 +126,43 @@ func (c *command) doctor(ctx context.Context, args []string) (int, error) {
 			f.Advice += "\nmemberlist forget " + accessFlags(c.flags) + quoted(forgetAt) + f.remove.asArgument()
 		}
 	}
-	status, examined := exitGood, len(patients)
-	if outside(patients) {
+	status, examined := exitOK, len(nodes)
+	if isOutsideNetwork(nodes) {
 		examined = 0
 	} else if members > 0 { // a given address may not belong to a member
 		examined = min(examined, members)
 	}
 	if len(findings) > 0 {
-		status = exitBad
+		status = exitProblem
 	}
 	if c.json {
 		return status, c.printJSON(map[string]any{
 			"version": jsonVersion, "addr": addrs[0], "members": members, "examined": examined, "findings": findings,
 		}, "  ")
 	}
-	c.printFindings(findings, asked, members, examined)
+	c.printFindings(findings, seeds, members, examined)
 	if len(findings) == 0 && examined > 1 {
-		fmt.Fprint(c.out, untested(patients))
+		fmt.Fprint(c.out, untestedNote(nodes))
 	}
-	if slices.ContainsFunc(patients, func(p *patient) bool { return p.node.State == memberlist.StateDead }) {
+	if slices.ContainsFunc(nodes, func(p *checkedNode) bool { return p.node.State == memberlist.StateDead }) {
 		fmt.Fprintf(c.out, "\nTo find out why members died, run: memberlist why %s%s\n", accessFlags(c.flags), quoted(forgetAt))
 	}
 	return status, nil
 }
 
 // printFindings prints the findings as text.
-func (c *command) printFindings(findings []finding, asked []*patient, members, examined int) {
+func (c *command) printFindings(findings []finding, seeds []*checkedNode, members, examined int) {
 	switch {
 	case members == 0:
 		fmt.Fprintln(c.out, "No node returned a member list.")
 	case examined == 0:
 		var at []string
-		for _, p := range asked {
+		for _, p := range seeds {
 			at = append(at, printable(p.Name))
 		}
 		fmt.Fprintf(c.out, "%s %s %s, but their advertised addresses are unreachable from here, as is usual through a tunnel.\n"+
 			"This report is based only on %s. To examine the members, run doctor on a host that can reach them.\n",
-			several(at), verb(at, "lists", "list"), count(members, "member"), verb(at, "that list", "those lists"))
+			joinNames(at), byNumber(at, "lists", "list"), count(members, "member"), byNumber(at, "that list", "those lists"))
 	default:
 		fmt.Fprintf(c.out, "Found %s and examined %d from this host.\n", count(members, "member"), examined)
 	}
@@ -185,27 +185,27 @@ func (c *command) printFindings(findings []finding, asked []*patient, members, e
 
 // untestedNote returns a note that names the members on this host, whose checks bypassed the host's
 // firewall. It returns "" if there are none, or if no other member has to pass that firewall.
-func untested(patients []*patient) string {
+func untestedNote(nodes []*checkedNode) string {
 	var names []string
-	for _, p := range patients {
-		if p.here {
+	for _, p := range nodes {
+		if p.onThisHost {
 			names = append(names, printable(p.Name))
 		}
 	}
-	if len(names) == 0 || len(names) == len(patients) {
+	if len(names) == 0 || len(names) == len(nodes) {
 		return ""
 	}
-	return "To test whether other hosts can reach " + several(names) + " on this host, run doctor on another host.\n"
+	return "To test whether other hosts can reach " + joinNames(names) + " on this host, run doctor on another host.\n"
 }
 
 // findListerOfDead returns the address of a member that lists a dead node which the seeds do not
 // list, or "". The seeds may run hashicorp/memberlist, which soon forgets dead nodes.
-func searcher(patients []*patient) string {
+func findListerOfDead(nodes []*checkedNode) string {
 	known := make(map[string]bool)
-	for _, p := range patients {
+	for _, p := range nodes {
 		known[p.Name] = true
 	}
-	for _, p := range patients {
+	for _, p := range nodes {
 		for name, state := range p.list.all() {
 			if state == memberlist.StateDead && !known[name] {
 				return p.Addr
@@ -218,60 +218,60 @@ func searcher(patients []*patient) string {
 // querySeeds fetches the member lists from addrs concurrently. It returns the number of members in
 // those lists; the nodes to check, which are those members plus the addresses that returned no
 // list; and a seed for each address. It swaps the first address that returned a list into addrs[0].
-func (c *command) askAll(ctx context.Context, addrs []string, limit time.Duration) (members int, patients, asked []*patient, err error) {
-	began, found, asked := time.Now(), make([]*memberlist.PeekResult, len(addrs)), make([]*patient, len(addrs))
+func (c *command) querySeeds(ctx context.Context, addrs []string, limit time.Duration) (members int, nodes, seeds []*checkedNode, err error) {
+	began, found, seeds := time.Now(), make([]*memberlist.PeekResult, len(addrs)), make([]*checkedNode, len(addrs))
 	// Wait for the full timeout until the first list arrives, because without a list there is
 	// nothing to check.
 	limited, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	var all sync.WaitGroup
 	for i, addr := range addrs {
-		p := &patient{line: line{Name: addr}}
-		asked[i] = p
+		p := &checkedNode{nodeInfo: nodeInfo{Name: addr}}
+		seeds[i] = p
 		all.Go(func() {
 			name, at := splitName(addr)
-			if found[i], p.err = c.lookNamed(limited, name, at, p.inspect, nil); p.err == nil {
+			if found[i], p.err = c.peekNamed(limited, name, at, p.recordCertificate, nil); p.err == nil {
 				time.AfterFunc(time.Until(began.Add(limit)), cancel)
 			}
 		})
 	}
 	all.Wait()
-	listed, names := make(map[[2]string]bool), newRoll()
+	listed, names := make(map[[2]string]bool), newNodeIndex()
 	for i, list := range found {
-		if asked[i].err == nil {
-			asked[i].list = names.enter(list.Nodes)
+		if seeds[i].err == nil {
+			seeds[i].list = names.addList(list.Nodes)
 		}
-		for i := range nodes(list) {
+		for i := range numNodes(list) {
 			n := &list.Nodes[i]
 			if at := [2]string{n.Name, n.Address()}; n.State != memberlist.StateLeft && !listed[at] {
 				listed[at] = true
-				patients = append(patients, &patient{line: lineOf(n), node: *n})
+				nodes = append(nodes, &checkedNode{nodeInfo: newNodeInfo(n), node: *n})
 			}
 		}
 	}
-	for _, p := range asked {
-		_, p.Addr, _ = target(p.Name)
-		to, unknown := net.ResolveTCPAddr("tcp", p.Addr)
-		if unknown == nil {
+	for _, p := range seeds {
+		_, p.Addr, _ = parseTarget(p.Name)
+		to, resolveErr := net.ResolveTCPAddr("tcp", p.Addr)
+		if resolveErr == nil {
 			p.Addr = to.String()
 		}
-		if len(listed) == 0 && (unknown != nil || !p.unanswered() && !p.invalid()) {
+		if len(listed) == 0 && (resolveErr != nil || !p.noResponse() && !p.hasInvalidCert()) {
 			// The address or a flag is wrong.
 			return 0, nil, nil, p.err
 		}
-		if p.err != nil && !slices.ContainsFunc(patients, func(other *patient) bool { return other.Addr == p.Addr }) {
+		if p.err != nil && !slices.ContainsFunc(nodes, func(other *checkedNode) bool { return other.Addr == p.Addr }) {
 			// This address failed, so check it too.
-			patients = append(patients, p)
+			nodes = append(nodes, p)
 		}
 	}
-	if first := slices.IndexFunc(asked, func(p *patient) bool { return p.err == nil }); first > 0 {
+	if first := slices.IndexFunc(seeds, func(p *checkedNode) bool { return p.err == nil }); first > 0 {
 		addrs[0], addrs[first] = addrs[first], addrs[0]
 	}
-	return len(listed), patients, asked, nil
+	return len(listed), nodes, seeds, nil
 }
 
 // numNodes returns the number of nodes in a member list, which may be nil.
-func nodes(list *memberlist.PeekResult) int {
+func numNodes(list *memberlist.PeekResult) int {
 	if list == nil {
 		return 0
 	}
@@ -282,81 +282,81 @@ func nodes(list *memberlist.PeekResult) int {
 // one limit to respond. If there are more than sample, it prefers the given addresses and the
 // members that are not alive, and picks the rest at random. seeds are the addresses that returned a
 // list.
-func (c *command) examine(ctx context.Context, pinger *memberlist.Memberlist, addrs []string, sample int, limit time.Duration) (patients, asked []*patient, members int, err error) {
-	members, patients, asked, err = c.askAll(ctx, addrs, limit)
+func (c *command) examine(ctx context.Context, pinger *memberlist.Memberlist, addrs []string, sample int, limit time.Duration) (nodes, seeds []*checkedNode, members int, err error) {
+	members, nodes, seeds, err = c.querySeeds(ctx, addrs, limit)
 	if err != nil {
 		return nil, nil, 0, err
 	}
 	given := make(map[string]bool)
-	for _, p := range asked {
+	for _, p := range seeds {
 		given[p.Addr] = true
 	}
-	asked = slices.DeleteFunc(asked, func(p *patient) bool { return p.err != nil })
+	seeds = slices.DeleteFunc(seeds, func(p *checkedNode) bool { return p.err != nil })
 	if members == 0 { // there will be no second pass
 		limit = c.timeout
 	}
-	if sample > 0 && len(patients) > sample {
-		rand.Shuffle(len(patients), func(i, j int) { patients[i], patients[j] = patients[j], patients[i] })
-		urgency := func(p *patient) int {
+	if sample > 0 && len(nodes) > sample {
+		rand.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
+		priority := func(p *checkedNode) int {
 			if given[p.Addr] {
 				return math.MaxInt
 			}
 			return int(p.node.State)
 		}
-		slices.SortStableFunc(patients, func(a, b *patient) int { return cmp.Compare(urgency(b), urgency(a)) })
-		patients = patients[:sample]
+		slices.SortStableFunc(nodes, func(a, b *checkedNode) int { return cmp.Compare(priority(b), priority(a)) })
+		nodes = nodes[:sample]
 	}
-	for _, p := range patients {
+	for _, p := range nodes {
 		delete(given, p.Addr)
 	}
 	// A node that responds at one of the remaining addresses advertises a different one.
 	unlisted := slices.Collect(maps.Keys(given))
-	e := &examination{command: c, pinger: pinger, limit: limit, unlisted: unlisted, names: newRoll(), lists: make(chan struct{}, listsAtATime)}
-	places := make(chan struct{}, examinedAtATime)
+	e := &examination{command: c, pinger: pinger, limit: limit, unlisted: unlisted, names: newNodeIndex(), listSlots: make(chan struct{}, maxConcurrentLists)}
+	slots := make(chan struct{}, maxConcurrentChecks)
 	own, _ := net.InterfaceAddrs() // on error, no member counts as being on this host
 	var all sync.WaitGroup
-	for _, p := range patients {
-		p.here = p.isAt(own)
+	for _, p := range nodes {
+		p.onThisHost = p.hasAddrIn(own)
 		all.Go(func() {
-			places <- struct{}{}
-			defer func() { <-places }()
+			slots <- struct{}{}
+			defer func() { <-slots }()
 			e.examine(ctx, p)
 		})
 	}
 	all.Wait()
-	slices.SortFunc(patients, func(a, b *patient) int { return strings.Compare(a.Name, b.Name) })
-	return patients, asked, members, ctx.Err()
+	slices.SortFunc(nodes, func(a, b *checkedNode) int { return strings.Compare(a.Name, b.Name) })
+	return nodes, seeds, members, ctx.Err()
 }
 
 // examination is one pass of checks over the members.
 type examination struct {
 	*command
-	pinger   *memberlist.Memberlist
-	limit    time.Duration // how long to wait for each response
-	unlisted []string      // given addresses that are not in any member list
-	names    *roll
-	lists    chan struct{} // semaphore for the member lists being read
+	pinger    *memberlist.Memberlist
+	limit     time.Duration // how long to wait for each response
+	unlisted  []string      // given addresses that are not in any member list
+	names     *nodeIndex
+	listSlots chan struct{} // semaphore for the member lists being read
 }
 
-func (e *examination) examine(ctx context.Context, p *patient) {
+func (e *examination) examine(ctx context.Context, p *checkedNode) {
 	at, err := netip.ParseAddrPort(p.Addr)
 	if err != nil {
-		p.silent, p.err = true, cmp.Or(p.err, fmt.Errorf("invalid address %s", p.Addr))
+		p.noAck, p.err = true, cmp.Or(p.err, fmt.Errorf("invalid address %s", p.Addr))
 		return
 	}
 	limited, cancel := context.WithTimeout(ctx, e.limit)
 	defer cancel()
 	var packets sync.WaitGroup
 	var byName, byAddress bool
-	packets.Go(func() { byName = e.answers(limited, p.node.Name, at) })
+	packets.Go(func() { byName = e.acksPing(limited, p.node.Name, at) })
 	if p.node.Name != "" {
-		packets.Go(func() { byAddress = e.answers(limited, "", at) })
+		packets.Go(func() { byAddress = e.acksPing(limited, "", at) })
 	}
 	elsewhere := make(chan string, len(e.unlisted))
 	for _, addr := range e.unlisted {
 		if at, err := netip.ParseAddrPort(addr); err == nil && p.node.Name != "" {
 			packets.Go(func() {
-				if e.answers(limited, p.node.Name, at) {
+				if e.acksPing(limited, p.node.Name, at) {
 					elsewhere <- addr
 				}
 			})
@@ -365,18 +365,18 @@ func (e *examination) examine(ctx context.Context, p *patient) {
 	if p.err == nil {
 		p.err = e.readList(ctx, p)
 	}
-	time.AfterFunc(forPackets, cancel)
+	time.AfterFunc(ackGraceTimeout, cancel)
 	packets.Wait()
-	p.silent = !byName
-	p.other = p.silent && byAddress
-	if p.silent && len(elsewhere) > 0 {
-		p.runsAt = <-elsewhere
+	p.noAck = !byName
+	p.replaced = p.noAck && byAddress
+	if p.noAck && len(elsewhere) > 0 {
+		p.actualAddr = <-elsewhere
 	}
 }
 
 // acksPing reports whether a node acks a ping. It retransmits the ping, because packets can be
 // lost.
-func (e *examination) answers(ctx context.Context, name string, at netip.AddrPort) bool {
+func (e *examination) acksPing(ctx context.Context, name string, at netip.AddrPort) bool {
 	for wait := 500 * time.Millisecond; ctx.Err() == nil; wait *= 2 {
 		ping, cancel := context.WithTimeout(ctx, wait)
 		_, err := e.pinger.PingContext(ping, name, udpAddr(at))
@@ -391,20 +391,20 @@ func (e *examination) answers(ctx context.Context, name string, at netip.AddrPor
 // readList fetches a member's list. Only a few lists are read concurrently. It connects before
 // waiting for a slot, so that unreachable members do not delay the others, and starts the response
 // timeout only when it sends the request.
-func (e *examination) readList(ctx context.Context, p *patient) error {
+func (e *examination) readList(ctx context.Context, p *checkedNode) error {
 	limited, cancel := context.WithTimeout(ctx, e.limit)
 	defer cancel()
-	conn, failed := new(net.Dialer).DialContext(limited, "tcp", p.Addr)
-	if failed == nil {
-		e.lists <- struct{}{}
-		defer func() { <-e.lists }()
+	conn, dialErr := new(net.Dialer).DialContext(limited, "tcp", p.Addr)
+	if dialErr == nil {
+		e.listSlots <- struct{}{}
+		defer func() { <-e.listSlots }()
 		limited, cancel = context.WithTimeout(ctx, e.limit)
 		defer cancel()
 	}
-	found, err := e.lookNamed(limited, p.node.Name, p.Addr, p.inspect, func(ctx context.Context, addr string) (net.Conn, error) {
-		if first := conn; first != nil || failed != nil {
+	found, err := e.peekNamed(limited, p.node.Name, p.Addr, p.recordCertificate, func(ctx context.Context, addr string) (net.Conn, error) {
+		if first := conn; first != nil || dialErr != nil {
 			conn = nil
-			return first, failed
+			return first, dialErr
 		}
 		return new(net.Dialer).DialContext(ctx, "tcp", addr) // a retry with another key
 	})
@@ -412,7 +412,7 @@ func (e *examination) readList(ctx context.Context, p *patient) error {
 		_ = conn.Close()
 	}
 	if err == nil {
-		p.list = e.names.enter(found.Nodes)
+		p.list = e.names.addList(found.Nodes)
 	}
 	return err
 }

@@ -18,23 +18,24 @@ import (
 
 // checkJournals reads the journals of a sample of the checked nodes. If those cannot be reached at
 // their advertised addresses, it reads the journals at the given addresses instead.
-func (c *command) checkJournals(ctx context.Context, patients, asked []*patient) []finding {
-	sources := patients
-	if outside(patients) {
-		sources = asked
+func (c *command) checkJournals(ctx context.Context, nodes, seeds []*checkedNode) []finding {
+	sources := nodes
+	if isOutsideNetwork(nodes) {
+		sources = seeds
 	}
 	var sample []*observer
 	for _, i := range rand.Perm(len(sources)) {
 		p := sources[i]
-		given := slices.ContainsFunc(asked, func(a *patient) bool { return a.Addr == p.Addr })
-		if given || p.here || len(sample) < journalsOfDoctor {
+		given := slices.ContainsFunc(seeds, func(a *checkedNode) bool { return a.Addr == p.Addr })
+		if given || p.onThisHost || len(sample) < maxDoctorJournals {
 			sample = append(sample, &observer{name: p.node.Name, addr: p.Addr})
 		}
 	}
 	s := &survey{command: c, now: time.Now()}
 	s.queryAll(ctx, sample)
-	findings := rejectedPeers(s.observers, patients)
-	if len(patients) > 2 && !outside(patients) { // with two members, a fault could be at either end
+	findings := rejectedPeers(s.observers, nodes)
+	if len(nodes) > 2 && !isOutsideNetwork(nodes) {
+		// This needs three members, because with two a fault could be at either end.
 		findings = append(findings, blockedPorts(s.evidence())...)
 	}
 	return findings
@@ -46,11 +47,11 @@ const rejectionWindow = 2 * time.Minute
 
 // rejectedPeers reports the hosts whose connections members have recently rejected because of a key
 // mismatch, unless a node on that host has joined since.
-func rejectedPeers(observers []*observer, patients []*patient) []finding {
+func rejectedPeers(observers []*observer, nodes []*checkedNode) []finding {
 	rejecters, lastAt := make(map[string][]string), make(map[string]time.Duration) // by host
 	for _, o := range observers {
 		for _, e := range o.entries {
-			if e.reason != memberlist.ReasonKeyMismatch || e.at < -rejectionWindow || joinedSince(o, e.source, e.at, patients) {
+			if e.reason != memberlist.ReasonKeyMismatch || e.at < -rejectionWindow || joinedSince(o, e.source, e.at, nodes) {
 				continue
 			}
 			if at, known := lastAt[e.source]; !known || e.at > at {
@@ -63,16 +64,16 @@ func rejectedPeers(observers []*observer, patients []*patient) []finding {
 	for _, host := range slices.Sorted(maps.Keys(rejecters)) {
 		by := slices.Sorted(slices.Values(rejecters[host]))
 		findings = append(findings, finding{"keys", []string{host},
-			fmt.Sprintf("%s rejected a node at %s because their encryption keys do not match, most recently %v ago.", several(by), host, age(lastAt[host])),
+			fmt.Sprintf("%s rejected a node at %s because their encryption keys do not match, most recently %v ago.", joinNames(by), host, age(lastAt[host])),
 			"Give that node the same keys as the cluster, or stop it if it belongs to another cluster. " + persistsFor(rejectionWindow), nil})
 	}
 	return findings
 }
 
 // joinedSince reports whether o saw a member on host join or return after the given time.
-func joinedSince(o *observer, host string, at time.Duration, patients []*patient) bool {
+func joinedSince(o *observer, host string, at time.Duration, nodes []*checkedNode) bool {
 	return slices.ContainsFunc(o.entries, func(e journalEntry) bool {
-		return e.at > at && e.isReturn() && slices.ContainsFunc(patients, func(p *patient) bool {
+		return e.at > at && e.isReturn() && slices.ContainsFunc(nodes, func(p *checkedNode) bool {
 			memberHost, _, _ := net.SplitHostPort(p.Addr)
 			return p.Name == e.about && memberHost == host
 		})
@@ -83,7 +84,8 @@ func joinedSince(o *observer, host string, at time.Duration, patients []*patient
 func blockedPorts(ev *evidence) (findings []finding) {
 	for _, o := range ev.diagnose() {
 		kind, blocked := strings.CutSuffix(o.kind, "-blocked")
-		window := ev.intervals(map[string]int{"udp": 15, "tcp": 120}[kind]) // push/pulls are rarer than probes
+		// TCP has the longer window because push/pulls are rarer than probes.
+		window := ev.intervals(map[string]int{"udp": 15, "tcp": 120}[kind])
 		if !blocked || o.phase != phaseSurvived || len(o.peers) < 2 || o.lastSeenAt < -window {
 			continue
 		}
@@ -96,7 +98,7 @@ func blockedPorts(ev *evidence) (findings []finding) {
 		} else if o.variant == "outgoing" {
 			text, advice = "%s could not reach %s over TCP", "Check the host of "+o.name+" first: it must allow outbound TCP to their ports."
 		}
-		text = fmt.Sprintf(text, o.name, several(o.peers))
+		text = fmt.Sprintf(text, o.name, joinNames(o.peers))
 		findings = append(findings, finding{kind, []string{o.name},
 			fmt.Sprintf("%s is reachable from here, but the journals show that %s, most recently %v ago.", o.name, text, age(o.lastSeenAt)),
 			advice + " " + persistsFor(window), nil})

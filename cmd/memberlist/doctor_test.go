@@ -41,12 +41,12 @@ func join(t *testing.T, m, to *memberlist.Memberlist) {
 }
 
 // runDoctor runs doctor and returns its findings by kind.
-func found(t *testing.T, args ...string) map[string]finding {
+func runDoctor(t *testing.T, args ...string) map[string]finding {
 	t.Helper()
-	out, complaints, status := output(t, append([]string{"doctor", "-json", "-timeout", "2s"}, args...)...)
+	out, stderr, status := runCLI(t, append([]string{"doctor", "-json", "-timeout", "2s"}, args...)...)
 	var got struct{ Findings []finding }
-	require.NoError(t, json.Unmarshal([]byte(out), &got), out+complaints)
-	require.Equal(t, len(got.Findings) > 0, status == exitBad, complaints)
+	require.NoError(t, json.Unmarshal([]byte(out), &got), out+stderr)
+	require.Equal(t, len(got.Findings) > 0, status == exitProblem, stderr)
 	byKind := make(map[string]finding)
 	for _, f := range got.Findings {
 		byKind[f.Kind] = f
@@ -71,45 +71,45 @@ func advertising(t *testing.T, addr string) func(*memberlist.Config) {
 }
 
 // oneWayTransport cannot reach the address cut while on is set.
-type oneWay struct {
+type oneWayTransport struct {
 	*memberlist.NetTransport
 	cut string
 	on  atomic.Bool
 }
 
-func (o *oneWay) WriteToAddress(b []byte, to memberlist.Address) (time.Time, error) {
+func (o *oneWayTransport) WriteToAddress(b []byte, to memberlist.Address) (time.Time, error) {
 	if o.on.Load() && to.Addr == o.cut {
 		return time.Now(), nil
 	}
 	return o.NetTransport.WriteToAddress(b, to)
 }
 
-func (o *oneWay) DialAddressTimeout(to memberlist.Address, timeout time.Duration) (net.Conn, error) {
+func (o *oneWayTransport) DialAddressTimeout(to memberlist.Address, timeout time.Duration) (net.Conn, error) {
 	if o.on.Load() && to.Addr == o.cut {
 		return nil, errors.New("cut")
 	}
 	return o.NetTransport.DialAddressTimeout(to, timeout)
 }
 
-func TestDoctorFindsNothingInAHealthyCluster(t *testing.T) {
+func TestDoctorPassesHealthyCluster(t *testing.T) {
 	t.Parallel()
-	a, b, c := node(t, "a"), node(t, "b"), node(t, "c")
+	a, b, c := startNode(t, "a"), startNode(t, "b"), startNode(t, "c")
 	join(t, b, a)
 	join(t, c, a)
-	out, complaints, status := output(t, "doctor", a.LocalNode().Address())
-	require.Zero(t, status, out+complaints)
+	out, stderr, status := runCLI(t, "doctor", a.LocalNode().Address())
+	require.Zero(t, status, out+stderr)
 	require.Contains(t, out, "these 3 nodes agree")
 	require.Contains(t, out, "were not checked")
 }
 
 // The operations guide shows what doctor prints after one of three nodes has been killed.
-func TestGuideShowsWhatDoctorPrints(t *testing.T) {
+func TestDoctorOutputMatchesGuide(t *testing.T) {
 	t.Parallel()
 	guide, err := os.ReadFile("../../docs/operations.md")
 	require.NoError(t, err)
 	_, shown, _ := strings.Cut(string(guide), "$ memberlist doctor 10.0.0.5 10.0.0.9\n")
 	shown, _, _ = strings.Cut(shown, "```")
-	a, b, c := node(t, "a", fixedTimeouts), node(t, "b", fixedTimeouts), node(t, "c", fixedTimeouts)
+	a, b, c := startNode(t, "a", fixedTimeouts), startNode(t, "b", fixedTimeouts), startNode(t, "c", fixedTimeouts)
 	join(t, b, a)
 	join(t, c, a)
 	require.Eventually(t, func() bool { return b.NumMembers() == 3 }, time.Minute, 5*time.Millisecond)
@@ -118,7 +118,7 @@ func TestGuideShowsWhatDoctorPrints(t *testing.T) {
 	want, got := address.ReplaceAllString(shown, "ADDR"), ""
 	// Repeat until the other nodes have detected the failure.
 	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); {
-		out, _, _ := output(t, "doctor", a.LocalNode().Address())
+		out, _, _ := runCLI(t, "doctor", a.LocalNode().Address())
 		if got = address.ReplaceAllString(out, "ADDR"); got == want {
 			return
 		}
@@ -129,19 +129,19 @@ func TestGuideShowsWhatDoctorPrints(t *testing.T) {
 
 // Doctor finds a node that rejects the key regardless of the order of the addresses. If every node
 // rejects the key, doctor fails with that error.
-func TestDoctorTakesTheAddressesInAnyOrder(t *testing.T) {
+func TestDoctorAcceptsAddressesInAnyOrder(t *testing.T) {
 	t.Parallel()
 	key := func(key string) func(*memberlist.Config) {
 		return func(cfg *memberlist.Config) { cfg.SecretKey = []byte(key) }
 	}
-	good, bad := node(t, "a", key("0123456789abcdef")).LocalNode().Address(), node(t, "b", key("fedcba9876543210")).LocalNode().Address()
+	good, bad := startNode(t, "a", key("0123456789abcdef")).LocalNode().Address(), startNode(t, "b", key("fedcba9876543210")).LocalNode().Address()
 	flag := "-key=" + base64.StdEncoding.EncodeToString([]byte("0123456789abcdef"))
-	want := found(t, flag, good, bad)
+	want := runDoctor(t, flag, good, bad)
 	require.Equal(t, []string{bad}, want["keys"].Nodes)
-	require.Equal(t, want, found(t, flag, bad, good))
-	_, complaints, status := output(t, "doctor", flag, bad, bad)
+	require.Equal(t, want, runDoctor(t, flag, bad, good))
+	_, stderr, status := runCLI(t, "doctor", flag, bad, bad)
 	require.Equal(t, exitError, status)
-	require.Contains(t, complaints, "no installed keys could decrypt")
+	require.Contains(t, stderr, "no installed keys could decrypt")
 }
 
 // A peer with the wrong key appears in no member list. An operator's wrong key is not such a peer.
@@ -163,20 +163,20 @@ func TestDoctorReportsPeerRejectedForItsKey(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			a := node(t, "a", withKey(keys.cluster))
+			a := startNode(t, "a", withKey(keys.cluster))
 			addr := a.LocalNode().Address()
-			_, complaints, status := output(t, append([]string{"members"}, flags(keys.peer, addr)...)...)
-			require.Equal(t, exitError, status, complaints)
-			require.Empty(t, found(t, flags(keys.cluster, addr)...))
+			_, stderr, status := runCLI(t, append([]string{"members"}, flags(keys.peer, addr)...)...)
+			require.Equal(t, exitError, status, stderr)
+			require.Empty(t, runDoctor(t, flags(keys.cluster, addr)...))
 
-			_, err := node(t, "b", withKey(keys.peer)).Join([]string{addr})
+			_, err := startNode(t, "b", withKey(keys.peer)).Join([]string{addr})
 			require.Error(t, err)
-			got := found(t, flags(keys.cluster, addr)...)["keys"]
+			got := runDoctor(t, flags(keys.cluster, addr)...)["keys"]
 			require.Equal(t, []string{"127.0.0.1"}, got.Nodes)
 			require.Contains(t, got.Text, "a rejected a node at 127.0.0.1 because their encryption keys do not match")
 
-			join(t, node(t, "b", withKey(keys.cluster)), a)
-			require.Empty(t, found(t, flags(keys.cluster, addr)...), "the peer has the right key now")
+			join(t, startNode(t, "b", withKey(keys.cluster)), a)
+			require.Empty(t, runDoctor(t, flags(keys.cluster, addr)...), "the peer has the right key now")
 		})
 	}
 }
@@ -190,11 +190,11 @@ func TestDoctorIgnoresOldRejections(t *testing.T) {
 
 // Only a closed port suggests that the process has exited. A node that does not respond at all may
 // be running elsewhere.
-func TestAdviceForANodeThatDoesNotAnswer(t *testing.T) {
+func TestDoctorAdvisesRestartOnlyForClosedPort(t *testing.T) {
 	silent := func(err error) string {
-		p := &patient{line: line{Name: "a", Addr: "10.0.0.1:7946"}, err: &memberlist.UnreachableError{Err: err}, silent: true}
+		p := &checkedNode{nodeInfo: nodeInfo{Name: "a", Addr: "10.0.0.1:7946"}, err: &memberlist.UnreachableError{Err: err}, noAck: true}
 		p.node.Name = "a"
-		f, _ := p.unreachable([]*patient{p})
+		f, _ := p.unreachable([]*checkedNode{p})
 		return f.Advice
 	}
 	require.Contains(t, silent(&net.OpError{Op: "dial", Err: os.NewSyscallError("connect", syscall.ECONNREFUSED)}), "Restart it.")
@@ -209,31 +209,31 @@ func listed(name string, port uint16, state memberlist.NodeStateType) memberlist
 }
 
 // If two nodes share a name, doctor advises renaming the one that fewer members list.
-func TestDoctorSaysWhichNodeToRename(t *testing.T) {
-	names := newRoll()
-	list := func(name string, port, twin uint16) *patient {
-		return &patient{line: line{Name: name, Addr: fmt.Sprint("10.0.0.1:", port)}, list: names.enter([]memberlist.NodeState{listed("x", twin, memberlist.StateAlive)})}
+func TestDoctorPicksNodeToRename(t *testing.T) {
+	names := newNodeIndex()
+	list := func(name string, port, twin uint16) *checkedNode {
+		return &checkedNode{nodeInfo: nodeInfo{Name: name, Addr: fmt.Sprint("10.0.0.1:", port)}, list: names.addList([]memberlist.NodeState{listed("x", twin, memberlist.StateAlive)})}
 	}
-	patients := []*patient{list("a", 1, 8), list("b", 2, 8), list("x", 8, 8), list("x", 9, 9)}
-	for _, x := range patients[2:] {
-		require.Contains(t, x.namesakes(patients)[0].Advice, "Change Config.Name on the node at 10.0.0.1:9")
+	checked := []*checkedNode{list("a", 1, 8), list("b", 2, 8), list("x", 8, 8), list("x", 9, 9)}
+	for _, x := range checked[2:] {
+		require.Contains(t, x.nameConflicts(checked)[0].Advice, "Change Config.Name on the node at 10.0.0.1:9")
 	}
-	require.Equal(t, "Give each node a unique Config.Name.", patients[2].namesakes(patients[2:])[0].Advice)
+	require.Equal(t, "Give each node a unique Config.Name.", checked[2].nameConflicts(checked[2:])[0].Advice)
 }
 
-func TestDoctorSaysWhatIsWrong(t *testing.T) {
+func TestDoctorDiagnosesFaults(t *testing.T) {
 	t.Parallel()
 	one, two := []byte("0123456789abcdef"), []byte("fedcba9876543210")
 	for kind, faulty := range map[string]func(t *testing.T) (args []string, nodes []string){
 		"silent": func(t *testing.T) ([]string, []string) { // the process was killed
-			a, b := node(t, "a"), node(t, "b")
+			a, b := startNode(t, "a"), startNode(t, "b")
 			join(t, b, a)
 			require.NoError(t, b.Shutdown())
 			return []string{a.LocalNode().Address()}, []string{"b"}
 		},
 		"udp": func(t *testing.T) ([]string, []string) { // the port is open only for TCP
-			a, b := node(t, "a"), node(t, "b")
-			c := node(t, "c", advertising(t, streamsOnly(t, b.LocalNode().Address())))
+			a, b := startNode(t, "a"), startNode(t, "b")
+			c := startNode(t, "c", advertising(t, streamsOnly(t, b.LocalNode().Address())))
 			join(t, b, a)
 			join(t, c, a)
 			require.Eventually(t, func() bool { return b.NumMembers() == 3 }, time.Minute, 5*time.Millisecond)
@@ -241,17 +241,17 @@ func TestDoctorSaysWhatIsWrong(t *testing.T) {
 			return []string{"-sample", "1", c.LocalNode().Address()}, []string{"c"}
 		},
 		"address": func(t *testing.T) ([]string, []string) { // it advertises a dead address
-			a, ended := node(t, "a"), node(t, "ended")
+			a, ended := startNode(t, "a"), startNode(t, "ended")
 			require.NoError(t, ended.Shutdown())
 			var at string
-			c := node(t, "c", advertising(t, ended.LocalNode().Address()), func(cfg *memberlist.Config) {
+			c := startNode(t, "c", advertising(t, ended.LocalNode().Address()), func(cfg *memberlist.Config) {
 				at = net.JoinHostPort("127.0.0.1", strconv.Itoa(cfg.Transport.(*memberlist.NetTransport).GetAutoBindPort()))
 			})
 			join(t, c, a)
 			return []string{a.LocalNode().Address(), at}, []string{"c"}
 		},
 		"name": func(t *testing.T) ([]string, []string) { // two nodes share a name
-			a, b, x, y := node(t, "a"), node(t, "b"), node(t, "x"), node(t, "x")
+			a, b, x, y := startNode(t, "a"), startNode(t, "b"), startNode(t, "x"), startNode(t, "x")
 			join(t, x, a)
 			join(t, y, b)
 			join(t, b, a)
@@ -259,7 +259,7 @@ func TestDoctorSaysWhatIsWrong(t *testing.T) {
 		},
 		"second name": func(t *testing.T) ([]string, []string) {
 			// The second node is not a member, but Peek reports it.
-			a, x, y := node(t, "a"), node(t, "x"), node(t, "x")
+			a, x, y := startNode(t, "a"), startNode(t, "x"), startNode(t, "x")
 			join(t, x, a)
 			_, err := y.Join([]string{a.LocalNode().Address()})
 			require.NoError(t, err)
@@ -271,15 +271,15 @@ func TestDoctorSaysWhatIsWrong(t *testing.T) {
 		},
 		"frozen": func(t *testing.T) ([]string, []string) {
 			// The process is stopped, but its host accepts connections.
-			a := node(t, "a")
-			join(t, node(t, "b", advertising(t, deaf(t))), a)
+			a := startNode(t, "a")
+			join(t, startNode(t, "b", advertising(t, unresponsiveAddr(t))), a)
 			return []string{a.LocalNode().Address()}, []string{"b"}
 		},
 		"keys": func(t *testing.T) ([]string, []string) { // a key was rotated too early
 			ring, err := memberlist.NewKeyring(nil, one)
 			require.NoError(t, err)
-			a := node(t, "a", func(cfg *memberlist.Config) { cfg.SecretKey = one })
-			join(t, node(t, "b", func(cfg *memberlist.Config) { cfg.Keyring = ring }), a)
+			a := startNode(t, "a", func(cfg *memberlist.Config) { cfg.SecretKey = one })
+			join(t, startNode(t, "b", func(cfg *memberlist.Config) { cfg.Keyring = ring }), a)
 			require.NoError(t, ring.AddKey(two))
 			require.NoError(t, ring.UseKey(two))
 			require.NoError(t, ring.RemoveKey(one))
@@ -287,18 +287,18 @@ func TestDoctorSaysWhatIsWrong(t *testing.T) {
 		},
 		"label": func(t *testing.T) ([]string, []string) { // not all nodes have the label yet
 			lax := func(cfg *memberlist.Config) { cfg.SkipInboundLabelCheck = true }
-			a, b := node(t, "a", lax), node(t, "b", func(cfg *memberlist.Config) { cfg.Label = "lab" })
+			a, b := startNode(t, "a", lax), startNode(t, "b", func(cfg *memberlist.Config) { cfg.Label = "lab" })
 			_, err := b.Join([]string{a.LocalNode().Address()})
 			require.NoError(t, err)
 			return []string{a.LocalNode().Address()}, []string{"b"}
 		},
 		"certificate": func(t *testing.T) ([]string, []string) { // it expires within an hour
 			ca, cert, key := pemFiles(t)
-			a := secureNode(t, ca, cert, key)
+			a := startTLSNode(t, ca, cert, key)
 			return []string{"-tls-ca", ca, "-tls-cert", cert, "-tls-key", key, a.LocalNode().Address()}, []string{"node"}
 		},
 		"other label": func(t *testing.T) ([]string, []string) { // the node could not join
-			a, b := node(t, "a"), node(t, "b", func(cfg *memberlist.Config) { cfg.Label = "lab" }).LocalNode().Address()
+			a, b := startNode(t, "a"), startNode(t, "b", func(cfg *memberlist.Config) { cfg.Label = "lab" }).LocalNode().Address()
 			return []string{a.LocalNode().Address(), b}, []string{b}
 		},
 		"other port": func(t *testing.T) ([]string, []string) {
@@ -306,10 +306,10 @@ func TestDoctorSaysWhatIsWrong(t *testing.T) {
 			listener, err := net.Listen("tcp", "127.0.0.1:0")
 			require.NoError(t, err)
 			t.Cleanup(func() { _ = listener.Close() })
-			return []string{node(t, "a").LocalNode().Address(), listener.Addr().String()}, []string{listener.Addr().String()}
+			return []string{startNode(t, "a").LocalNode().Address(), listener.Addr().String()}, []string{listener.Addr().String()}
 		},
 		"other cluster": func(t *testing.T) ([]string, []string) { // the nodes never joined
-			return []string{node(t, "a").LocalNode().Address(), node(t, "b").LocalNode().Address()}, []string{"a"}
+			return []string{startNode(t, "a").LocalNode().Address(), startNode(t, "b").LocalNode().Address()}, []string{"a"}
 		},
 		"version": func(t *testing.T) ([]string, []string) { // an application was not upgraded
 			speaks := func(version uint8) func(*memberlist.Config) {
@@ -317,30 +317,30 @@ func TestDoctorSaysWhatIsWrong(t *testing.T) {
 					cfg.DelegateProtocolMin, cfg.DelegateProtocolMax, cfg.DelegateProtocolVersion = version, version, version
 				}
 			}
-			return []string{node(t, "a", speaks(4)).LocalNode().Address(), node(t, "b", speaks(5)).LocalNode().Address()}, []string{"b", "a"}
+			return []string{startNode(t, "a", speaks(4)).LocalNode().Address(), startNode(t, "b", speaks(5)).LocalNode().Address()}, []string{"b", "a"}
 		},
 		"accused": func(t *testing.T) ([]string, []string) {
 			// The node can reach doctor, but not its peer.
 			changes := make(chan memberlist.NodeStateType, 10)
-			a := node(t, "a", func(cfg *memberlist.Config) {
+			a := startNode(t, "a", func(cfg *memberlist.Config) {
 				cfg.DisableTcpPings, cfg.ProbeInterval, cfg.ProbeTimeout, cfg.Events = true, 100*time.Millisecond, 50*time.Millisecond, watcher{changes}
 			})
 			addr := a.LocalNode().Address()
 			transport, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{BindAddrs: []string{"127.0.0.1"}, Logger: log.New(io.Discard, "", 0)})
 			require.NoError(t, err)
-			cut := &oneWay{NetTransport: transport, cut: addr}
-			b := node(t, "b", func(cfg *memberlist.Config) { cfg.Transport, cfg.ProbeInterval = cut, 0 })
+			cut := &oneWayTransport{NetTransport: transport, cut: addr}
+			b := startNode(t, "b", func(cfg *memberlist.Config) { cfg.Transport, cfg.ProbeInterval = cut, 0 })
 			join(t, b, a)
 			cut.on.Store(true)
-			for await(t, changes) != memberlist.StateDead {
+			for awaitChange(t, changes) != memberlist.StateDead {
 			}
 			return []string{addr}, []string{"b"}
 		},
 		"views": func(t *testing.T) ([]string, []string) { // CIDRsAllowed omits a node
 			networks, err := memberlist.ParseCIDRs([]string{"127.0.0.2/32"})
 			require.NoError(t, err)
-			a := node(t, "a")
-			b := node(t, "b", func(cfg *memberlist.Config) { cfg.BindAddr, cfg.CIDRsAllowed = "127.0.0.2", networks })
+			a := startNode(t, "a")
+			b := startNode(t, "b", func(cfg *memberlist.Config) { cfg.BindAddr, cfg.CIDRsAllowed = "127.0.0.2", networks })
 			_, err = b.Join([]string{a.LocalNode().Address()})
 			require.NoError(t, err)
 			return []string{a.LocalNode().Address()}, []string{"b"}
@@ -349,7 +349,7 @@ func TestDoctorSaysWhatIsWrong(t *testing.T) {
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
 			args, nodes := faulty(t)
-			got := found(t, args...)
+			got := runDoctor(t, args...)
 			kind := cmp.Or(map[string]string{"second name": "name", "frozen": "silent", "other label": "label", "other port": "silent", "other cluster": "views"}[kind], kind)
 			require.Contains(t, got, kind)
 			require.Equal(t, nodes, got[kind].Nodes)
@@ -361,27 +361,27 @@ func TestDoctorSaysWhatIsWrong(t *testing.T) {
 }
 
 // An operator who knows which node is failing may give only that node's address.
-func TestDoctorExaminesTheIllNodeAlone(t *testing.T) {
+func TestDoctorDiagnosesLoneFailingAddress(t *testing.T) {
 	t.Parallel()
-	ended := node(t, "ended")
+	ended := startNode(t, "ended")
 	require.NoError(t, ended.Shutdown())
 	for want, addr := range map[string]string{
-		"hung or stopped":                   deaf(t),
+		"hung or stopped":                   unresponsiveAddr(t),
 		"the process has probably exited":   ended.LocalNode().Address(),
-		"Open its port for TCP":             packetsOnly(t, node(t, "a").LocalNode().Address()),
-		"add the address of another member": deaf(t),
-		"not a metrics or HTTP port":        deaf(t),
+		"Open its port for TCP":             packetsOnly(t, startNode(t, "a").LocalNode().Address()),
+		"add the address of another member": unresponsiveAddr(t),
+		"not a metrics or HTTP port":        unresponsiveAddr(t),
 	} {
 		t.Run(want, func(t *testing.T) {
 			t.Parallel()
-			out, complaints, status := output(t, "doctor", "-timeout", "2s", addr)
-			require.Equal(t, exitBad, status, complaints)
+			out, stderr, status := runCLI(t, "doctor", "-timeout", "2s", addr)
+			require.Equal(t, exitProblem, status, stderr)
 			require.Contains(t, out, want)
 			require.Contains(t, out, addr)
 		})
 	}
-	_, complaints, status := output(t, "doctor", "no such host")
-	require.Equal(t, exitError, status, complaints)
+	_, stderr, status := runCLI(t, "doctor", "no such host")
+	require.Equal(t, exitError, status, stderr)
 }
 
 // packetsOnly returns the address of a proxy that forwards packets to a node, but not streams.
@@ -405,9 +405,9 @@ func packetsOnly(t *testing.T, addr string) string {
 			go func() {
 				defer inner.Close()
 				_ = inner.SetReadDeadline(time.Now().Add(10 * time.Second))
-				answer := make([]byte, 1<<16)
-				if n, err := inner.Read(answer); err == nil {
-					_, _ = outer.WriteTo(answer[:n], from)
+				response := make([]byte, 1<<16)
+				if n, err := inner.Read(response); err == nil {
+					_, _ = outer.WriteTo(response[:n], from)
 				}
 			}()
 		}
@@ -417,7 +417,7 @@ func packetsOnly(t *testing.T, addr string) string {
 
 // A tunnel to a node that is down accepts a connection and then closes it, just as a node with a
 // different label does.
-func TestDoctorNamesATunnelThatLeadsNowhere(t *testing.T) {
+func TestDoctorSuspectsTunnelToDeadNode(t *testing.T) {
 	t.Parallel()
 	ca, cert, key := pemFiles(t)
 	var resets atomic.Bool
@@ -439,23 +439,23 @@ func TestDoctorNamesATunnelThatLeadsNowhere(t *testing.T) {
 		}
 	}()
 	named := func(args ...string) {
-		out, complaints, _ := output(t, append([]string{"doctor", "-timeout", "2s", tunnel.Addr().String()}, args...)...)
-		require.Contains(t, out+complaints, "is a tunnel or a proxy", args)
+		out, stderr, _ := runCLI(t, append([]string{"doctor", "-timeout", "2s", tunnel.Addr().String()}, args...)...)
+		require.Contains(t, out+stderr, "is a tunnel or a proxy", args)
 	}
 	named()
 	named("-label", "shop")
 	named("-tls-ca", ca, "-tls-cert", cert, "-tls-key", key)
-	named(node(t, "a").LocalNode().Address())
+	named(startNode(t, "a").LocalNode().Address())
 	resets.Store(true)
 	named()
 }
 
 // Through a tunnel to one node, no member is reachable at its advertised address. Doctor must not
 // blame the members for that.
-func TestDoctorThroughATunnel(t *testing.T) {
+func TestDoctorWorksThroughTunnel(t *testing.T) {
 	t.Parallel()
 	closed := func() string {
-		m := node(t, "ended")
+		m := startNode(t, "ended")
 		require.NoError(t, m.Shutdown())
 		return m.LocalNode().Address()
 	}
@@ -464,35 +464,35 @@ func TestDoctorThroughATunnel(t *testing.T) {
 		cfg.ProbeInterval = 0
 		at = net.JoinHostPort("127.0.0.1", strconv.Itoa(cfg.Transport.(*memberlist.NetTransport).GetAutoBindPort()))
 	}
-	a := node(t, "a", advertising(t, closed()), idle)
+	a := startNode(t, "a", advertising(t, closed()), idle)
 	tunnel := streamsOnly(t, at)
-	b := node(t, "b", advertising(t, closed()), idle)
+	b := startNode(t, "b", advertising(t, closed()), idle)
 	_, err := b.Join([]string{tunnel})
 	require.NoError(t, err)
 	require.Equal(t, 2, a.NumMembers())
-	require.Empty(t, found(t, tunnel))
-	out, complaints, status := output(t, "doctor", tunnel)
-	require.Zero(t, status, complaints)
+	require.Empty(t, runDoctor(t, tunnel))
+	out, stderr, status := runCLI(t, "doctor", tunnel)
+	require.Zero(t, status, stderr)
 	require.Contains(t, out, "unreachable from here")
 
-	require.Empty(t, found(t, tunnel, streamsOnly(t, at)), "two tunnels to one cluster")
-	node(t, "apart", advertising(t, closed()), idle)
-	require.Contains(t, found(t, tunnel, streamsOnly(t, at)), "views")
-	nobody := closed()
-	out, _, status = output(t, "doctor", "-timeout", "2s", nobody, tunnel)
-	require.Equal(t, exitBad, status, out)
+	require.Empty(t, runDoctor(t, tunnel, streamsOnly(t, at)), "two tunnels to one cluster")
+	startNode(t, "apart", advertising(t, closed()), idle)
+	require.Contains(t, runDoctor(t, tunnel, streamsOnly(t, at)), "views")
+	closedAddr := closed()
+	out, _, status = runCLI(t, "doctor", "-timeout", "2s", closedAddr, tunnel)
+	require.Equal(t, exitProblem, status, out)
 	require.Contains(t, out, tunnel+" lists 2 members")
-	require.Contains(t, out, nobody+" does not respond to pings or streams")
+	require.Contains(t, out, closedAddr+" does not respond to pings or streams")
 
-	dead := &patient{line: line{Name: "c", Addr: "10.0.0.3:7946"}, node: listed("c", 7946, memberlist.StateDead), silent: true, err: memberlist.ErrTimeout}
-	living := &patient{line: line{Name: "a", Addr: "10.0.0.1:7946"}, node: listed("a", 7946, memberlist.StateAlive), silent: true, err: memberlist.ErrTimeout}
-	got := diagnose([]*patient{living, dead})
+	dead := &checkedNode{nodeInfo: nodeInfo{Name: "c", Addr: "10.0.0.3:7946"}, node: listed("c", 7946, memberlist.StateDead), noAck: true, err: memberlist.ErrTimeout}
+	alive := &checkedNode{nodeInfo: nodeInfo{Name: "a", Addr: "10.0.0.1:7946"}, node: listed("a", 7946, memberlist.StateAlive), noAck: true, err: memberlist.ErrTimeout}
+	got := diagnose([]*checkedNode{alive, dead})
 	require.Len(t, got, 1)
 	require.Equal(t, []string{"c"}, got[0].Nodes)
 }
 
 // Doctor also checks the certificate of a node that is not in any member list.
-func TestDoctorReadsTheCertificateOfAStranger(t *testing.T) {
+func TestDoctorChecksCertificateOfNonMember(t *testing.T) {
 	t.Parallel()
 	ca, cert, key := pemFiles(t)
 	private, err := tls.LoadX509KeyPair(cert, key)
@@ -518,45 +518,45 @@ func TestDoctorReadsTheCertificateOfAStranger(t *testing.T) {
 			}
 		}()
 		flags := []string{"-tls-ca", ca, "-tls-cert", cert, "-tls-key", key}
-		for _, beside := range [][]string{nil, {secureNode(t, ca, cert, key).LocalNode().Address()}} {
-			out, complaints, _ := output(t, slices.Concat([]string{"doctor", "-timeout", "2s"}, flags, beside, []string{listener.Addr().String()})...)
-			require.Contains(t, out, "The certificate of "+listener.Addr().String()+" "+want, complaints)
+		for _, beside := range [][]string{nil, {startTLSNode(t, ca, cert, key).LocalNode().Address()}} {
+			out, stderr, _ := runCLI(t, slices.Concat([]string{"doctor", "-timeout", "2s"}, flags, beside, []string{listener.Addr().String()})...)
+			require.Contains(t, out, "The certificate of "+listener.Addr().String()+" "+want, stderr)
 			require.NotContains(t, out, "does not respond to pings")
 		}
 	}
 }
 
 // A node name cannot inject a command into the advice that an operator copies.
-func TestNamesAreNoCommands(t *testing.T) {
+func TestDoctorEscapesNamesInAdvice(t *testing.T) {
 	t.Parallel()
 	const name = "db\necho this runs #"
-	a, b := node(t, "a"), node(t, name)
+	a, b := startNode(t, "a"), startNode(t, name)
 	join(t, b, a)
 	require.NoError(t, b.Shutdown())
-	for _, f := range found(t, a.LocalNode().Address()) {
+	for _, f := range runDoctor(t, a.LocalNode().Address()) {
 		lines := strings.Split(f.Advice, "\n")
 		require.Len(t, lines, 2)
 		require.Equal(t, "memberlist forget "+a.LocalNode().Address()+` $'db\x0aecho this runs #'`, lines[1])
 		require.NotContains(t, f.Text, "\n")
 		require.Equal(t, []string{name}, f.Nodes)
 	}
-	names := newRoll()
-	accuser := &patient{line: line{Name: name}, list: names.enter([]memberlist.NodeState{listed("x", 1, memberlist.StateDead)})}
-	got := accused([]string{"x"}, []*patient{accuser, {line: line{Name: "x"}, list: names.enter(nil)}})
+	names := newNodeIndex()
+	accuser := &checkedNode{nodeInfo: nodeInfo{Name: name}, list: names.addList([]memberlist.NodeState{listed("x", 1, memberlist.StateDead)})}
+	got := findAccused([]string{"x"}, []*checkedNode{accuser, {nodeInfo: nodeInfo{Name: "x"}, list: names.addList(nil)}})
 	require.Len(t, got, 1)
 	require.Contains(t, got[0].Text, name+" lists it as dead")
 }
 
-func TestDoctorKnowsThatCertificatesCanLiveForAnHour(t *testing.T) {
+func TestDoctorAllowsShortLivedCertificates(t *testing.T) {
 	for left, findings := range map[time.Duration]int{30 * time.Minute: 0, 5 * time.Minute: 1, -time.Minute: 1} {
 		end := time.Now().Add(left)
-		p := patient{begins: end.Add(-time.Hour), ends: end}
-		require.Len(t, p.certificate(), findings, left)
+		p := checkedNode{notBefore: end.Add(-time.Hour), notAfter: end}
+		require.Len(t, p.certificateFindings(), findings, left)
 	}
 }
 
 // unresponsiveAddr returns an address that accepts connections but never responds.
-func deaf(t *testing.T) string {
+func unresponsiveAddr(t *testing.T) string {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -565,31 +565,31 @@ func deaf(t *testing.T) string {
 }
 
 // Doctor queries unresponsive addresses concurrently.
-func TestDoctorIsAsQuickWithManyDeadAddresses(t *testing.T) {
+func TestDoctorQueriesAddressesConcurrently(t *testing.T) {
 	t.Parallel()
-	args := []string{"-timeout", "1s", node(t, "a").LocalNode().Address()}
+	args := []string{"-timeout", "1s", startNode(t, "a").LocalNode().Address()}
 	for range 40 {
-		args = append(args, deaf(t))
+		args = append(args, unresponsiveAddr(t))
 	}
 	began := time.Now()
-	require.Contains(t, found(t, args...), "silent")
+	require.Contains(t, runDoctor(t, args...), "silent")
 	require.Less(t, time.Since(began), 20*time.Second)
 }
 
 // Doctor names the cause if a certificate is for another name, or is not valid by this host's
 // clock.
-func TestDoctorReadsCertificates(t *testing.T) {
-	p := &patient{line: line{Name: "lone", Addr: "10.0.0.1:7946"}, silent: true, other: true}
+func TestDoctorReportsCertificateErrors(t *testing.T) {
+	p := &checkedNode{nodeInfo: nodeInfo{Name: "lone", Addr: "10.0.0.1:7946"}, noAck: true, replaced: true}
 	p.node.Name = "lone"
 	p.err = fmt.Errorf("TLS with the node failed: %w", x509.HostnameError{Certificate: &x509.Certificate{DNSNames: []string{"jobs-1"}}, Host: "lone"})
-	got := diagnose([]*patient{p})
+	got := diagnose([]*checkedNode{p})
 	require.Len(t, got, 1)
 	require.Equal(t, "certificate", got[0].Kind)
 	require.Contains(t, got[0].Text, "valid for jobs-1, not lone")
 	require.Contains(t, got[0].Advice, "give it a certificate for its name")
 
-	p.err, p.begins, p.ends = errors.New("invalid"), time.Now().Add(time.Hour), time.Now().Add(2*time.Hour)
-	got = diagnose([]*patient{p})
+	p.err, p.notBefore, p.notAfter = errors.New("invalid"), time.Now().Add(time.Hour), time.Now().Add(2*time.Hour)
+	got = diagnose([]*checkedNode{p})
 	require.Len(t, got, 1)
 	require.Contains(t, got[0].Text, "is not valid until")
 	require.Contains(t, got[0].Advice, "A clock is wrong")
@@ -597,28 +597,28 @@ func TestDoctorReadsCertificates(t *testing.T) {
 
 // Two sides that advertise different address families cannot reach each other, even without packet
 // loss.
-func TestDoctorTellsAddressFamiliesApart(t *testing.T) {
-	names := newRoll()
-	a := &patient{line: line{Name: "a", Addr: "10.0.0.1:7946"}, list: names.enter(nil)}
-	b := &patient{line: line{Name: "b", Addr: "[fd00::2]:7946"}, list: names.enter([]memberlist.NodeState{listed("a", 7946, memberlist.StateDead)})}
-	got := accused([]string{"a", "b"}, []*patient{a, b})
+func TestDoctorDetectsMixedAddressFamilies(t *testing.T) {
+	names := newNodeIndex()
+	a := &checkedNode{nodeInfo: nodeInfo{Name: "a", Addr: "10.0.0.1:7946"}, list: names.addList(nil)}
+	b := &checkedNode{nodeInfo: nodeInfo{Name: "b", Addr: "[fd00::2]:7946"}, list: names.addList([]memberlist.NodeState{listed("a", 7946, memberlist.StateDead)})}
+	got := findAccused([]string{"a", "b"}, []*checkedNode{a, b})
 	require.Len(t, got, 1)
 	require.Contains(t, got[0].Text, "One side advertises IPv4 addresses and the other IPv6")
 	require.Contains(t, got[0].Advice, "Config.AdvertiseAddr on a")
 }
 
 // Doctor holds the member lists of thousands of nodes at the same time.
-func TestListsAreSmall(t *testing.T) {
+func TestNodeListsAreCompact(t *testing.T) {
 	nodes := make([]memberlist.NodeState, 2000)
 	for i := range nodes {
 		nodes[i] = listed(fmt.Sprint("node-", i), uint16(i), memberlist.StateAlive)
 	}
 	var before, after runtime.MemStats
-	names, lists := newRoll(), make([]*list, len(nodes))
+	names, lists := newNodeIndex(), make([]*nodeList, len(nodes))
 	runtime.GC()
 	runtime.ReadMemStats(&before)
 	for i := range lists {
-		lists[i] = names.enter(nodes)
+		lists[i] = names.addList(nodes)
 	}
 	runtime.GC()
 	runtime.ReadMemStats(&after)
@@ -629,7 +629,7 @@ func TestListsAreSmall(t *testing.T) {
 }
 
 // A shell parses a quoted name as one word, whatever the name contains.
-func TestAdviceCanBeCopied(t *testing.T) {
+func TestAdviceQuotesNamesForShell(t *testing.T) {
 	bash, err := exec.LookPath("bash")
 	if err != nil {
 		t.Skip(err)
@@ -641,33 +641,33 @@ func TestAdviceCanBeCopied(t *testing.T) {
 		require.NoError(t, err, word)
 		require.Equal(t, name+"|", string(out), word)
 	}
-	p := &patient{line: line{Name: "-x y"}}
+	p := &checkedNode{nodeInfo: nodeInfo{Name: "-x y"}}
 	require.Equal(t, " -- '-x y'", p.asArgument())
 }
 
 // Members with the same accusers share a finding, and so do the two sides of a partition.
 func TestDoctorGroupsAccusations(t *testing.T) {
-	names := newRoll()
-	list := func(name, dead string) *patient {
+	names := newNodeIndex()
+	list := func(name, dead string) *checkedNode {
 		var nodes []memberlist.NodeState
 		for _, other := range dead {
 			nodes = append(nodes, listed(string(other), 1, memberlist.StateDead))
 		}
-		return &patient{line: line{Name: name}, list: names.enter(nodes)}
+		return &checkedNode{nodeInfo: nodeInfo{Name: name}, list: names.addList(nodes)}
 	}
-	for want, patients := range map[string][]*patient{
+	for want, checked := range map[string][]*checkedNode{
 		"The cluster is partitioned, with a and b on one side and c, d and e on the other.": {list("a", "cde"), list("b", "cde"), list("c", "ab"), list("d", "ab"), list("e", "ab")},
 		"b and c are reachable from here, but a lists them as dead or suspect.":             {list("a", "bc"), list("b", ""), list("c", "")},
 	} {
-		got := accused([]string{"a", "b", "c", "d", "e"}[:len(patients)], patients)
+		got := findAccused([]string{"a", "b", "c", "d", "e"}[:len(checked)], checked)
 		require.Len(t, got, 1)
 		require.Contains(t, got[0].Text, want)
-		require.Equal(t, len(patients) == 3, strings.Contains(got[0].Advice, "check a first"))
+		require.Equal(t, len(checked) == 3, strings.Contains(got[0].Advice, "check a first"))
 	}
 }
 
 // A suggested command includes the flags that it needs, but never a key.
-func TestAdviceNamesTheFlagsOfTheCluster(t *testing.T) {
+func TestAdviceRepeatsAccessFlagsWithoutKeys(t *testing.T) {
 	c := &command{flags: flag.NewFlagSet("doctor", flag.ContinueOnError)}
 	c.clusterFlags()
 	require.NoError(t, c.flags.Parse([]string{"-tls-ca", "my ca.pem", "-key", "secret", "-tls-key", "/dev/fd/63", "-timeout", "1s", "addr"}))
@@ -678,83 +678,83 @@ func TestAdviceNamesTheFlagsOfTheCluster(t *testing.T) {
 func TestForget(t *testing.T) {
 	t.Parallel()
 	changes := make(chan memberlist.NodeStateType, 10)
-	a, b, c := node(t, "a", fixedTimeouts, func(cfg *memberlist.Config) {
+	a, b, c := startNode(t, "a", fixedTimeouts, func(cfg *memberlist.Config) {
 		cfg.ProbeInterval, cfg.ProbeTimeout, cfg.GossipToTheDeadTime = 300*time.Millisecond, 150*time.Millisecond, time.Millisecond
 		cfg.Events = watcher{changes}
-	}), node(t, "b"), node(t, "c")
+	}), startNode(t, "b"), startNode(t, "c")
 	join(t, b, a)
 	join(t, c, a)
 	addr := a.LocalNode().Address()
-	_, complaints, status := output(t, "forget", addr, "b")
+	_, stderr, status := runCLI(t, "forget", addr, "b")
 	require.Equal(t, exitError, status)
-	require.Contains(t, complaints, "only a dead")
-	_, complaints, status = output(t, "forget", addr)
+	require.Contains(t, stderr, "only a dead")
+	_, stderr, status = runCLI(t, "forget", addr)
 	require.Equal(t, exitError, status)
-	require.Contains(t, complaints, "the name of the dead member")
+	require.Contains(t, stderr, "the name of the dead member")
 	require.NoError(t, b.Shutdown())
-	for await(t, changes) != memberlist.StateDead {
+	for awaitChange(t, changes) != memberlist.StateDead {
 	}
 	time.Sleep(500 * time.Millisecond) // until only its tombstone remains
-	out, _, status := output(t, "peek", addr)
-	require.Equal(t, exitBad, status)
+	out, _, status := runCLI(t, "peek", addr)
+	require.Equal(t, exitProblem, status)
 	require.Regexp(t, `(?m)^b .* dead `, out)
-	_, complaints, _ = output(t, "forget", addr, "B")
-	require.Contains(t, complaints, "Dead members: b at "+b.LocalNode().Address())
+	_, stderr, _ = runCLI(t, "forget", addr, "B")
+	require.Contains(t, stderr, "Dead members: b at "+b.LocalNode().Address())
 	// Send the request to another node, so that the first one keeps b, as hashicorp/memberlist
 	// would.
-	elsewhere := node(t, "elsewhere").LocalNode().Address()
-	_, complaints, status = output(t, "forget", streamsOnly(t, addr, addr, elsewhere, addr), "b")
+	elsewhere := startNode(t, "elsewhere").LocalNode().Address()
+	_, stderr, status = runCLI(t, "forget", streamsOnly(t, addr, addr, elsewhere, addr), "b")
 	require.Equal(t, exitError, status)
-	require.Contains(t, complaints, "still lists b as dead")
-	out, complaints, status = output(t, "force-leave", addr, "b")
-	require.Zero(t, status, complaints)
+	require.Contains(t, stderr, "still lists b as dead")
+	out, stderr, status = runCLI(t, "force-leave", addr, "b")
+	require.Zero(t, status, stderr)
 	require.Equal(t, "Removed b from the cluster.\n", out)
 	require.Eventually(t, func() bool { return len(a.Lost()) == 0 }, time.Minute, 5*time.Millisecond)
-	out, _, status = output(t, "peek", addr)
+	out, _, status = runCLI(t, "peek", addr)
 	require.Zero(t, status, out)
 }
 
 // After finding a dead member, doctor suggests the why command.
-func TestDoctorNamesTheCommandWhy(t *testing.T) {
+func TestDoctorSuggestsWhyCommand(t *testing.T) {
 	t.Parallel()
-	a, b := node(t, "a", fixedTimeouts), node(t, "b")
+	a, b := startNode(t, "a", fixedTimeouts), startNode(t, "b")
 	join(t, b, a)
 	require.NoError(t, b.Shutdown())
 	at := a.LocalNode().Address()
 	require.Eventually(t, func() bool { return len(a.Lost()) == 1 }, time.Minute, 100*time.Millisecond)
-	out, _, status := output(t, "doctor", at)
-	require.Equal(t, exitBad, status)
+	out, _, status := runCLI(t, "doctor", at)
+	require.Equal(t, exitProblem, status)
 	require.Contains(t, out, "\nTo find out why members died, run: memberlist why "+at+"\n")
 }
 
 // If all members on other hosts fail in the same way, doctor suspects this host first.
-func TestDoctorNamesThisMachineFirst(t *testing.T) {
+func TestDoctorBlamesLocalHostFirst(t *testing.T) {
 	own := []net.Addr{&net.IPNet{IP: net.IPv4(10, 0, 0, 1)}, &net.IPNet{IP: net.IPv4(127, 0, 0, 1)}}
-	require.False(t, (&patient{line: line{Addr: "127.0.0.1:7946"}}).isAt(own))
+	require.False(t, (&checkedNode{nodeInfo: nodeInfo{Addr: "127.0.0.1:7946"}}).hasAddrIn(own))
 	dropped, refused := &memberlist.UnreachableError{Err: os.ErrDeadlineExceeded}, &memberlist.UnreachableError{Err: syscall.ECONNREFUSED}
-	well, udp, tcp, silent, ended := patient{}, patient{silent: true}, patient{err: dropped}, patient{silent: true, err: dropped}, patient{silent: true, err: refused}
+	healthy, udp, tcp, silent, ended := checkedNode{}, checkedNode{noAck: true}, checkedNode{err: dropped}, checkedNode{noAck: true, err: dropped}, checkedNode{noAck: true, err: refused}
 	for name, c := range map[string]struct {
-		others   []patient
+		others   []checkedNode
 		kind     string // kind of the finding that blames this host
 		findings int
 	}{
-		"udp":                {[]patient{udp, udp}, "udp", 1},
-		"tcp":                {[]patient{tcp, tcp}, "tcp", 1},
-		"both":               {[]patient{silent, silent}, "silent", 3},
-		"tcp, and one down":  {[]patient{tcp, tcp, silent}, "tcp", 2},
-		"one other":          {[]patient{tcp}, "", 1},
-		"one answers":        {[]patient{tcp, tcp, well}, "", 2},
-		"in different ways":  {[]patient{tcp, udp}, "", 2},
-		"a machine refuses":  {[]patient{silent, silent, ended}, "", 3},
-		"two down, one well": {[]patient{silent, silent, well}, "", 2},
+		"udp":                   {[]checkedNode{udp, udp}, "udp", 1},
+		"tcp":                   {[]checkedNode{tcp, tcp}, "tcp", 1},
+		"both":                  {[]checkedNode{silent, silent}, "silent", 3},
+		"tcp, and one down":     {[]checkedNode{tcp, tcp, silent}, "tcp", 2},
+		"one other":             {[]checkedNode{tcp}, "", 1},
+		"one responds":          {[]checkedNode{tcp, tcp, healthy}, "", 2},
+		"in different ways":     {[]checkedNode{tcp, udp}, "", 2},
+		"a host refuses":        {[]checkedNode{silent, silent, ended}, "", 3},
+		"two down, one healthy": {[]checkedNode{silent, silent, healthy}, "", 2},
 	} {
-		var patients []*patient
-		for i, p := range append([]patient{well}, c.others...) {
+		var checked []*checkedNode
+		for i, p := range append([]checkedNode{healthy}, c.others...) {
 			p.Name, p.Addr = fmt.Sprint("n", i+1), fmt.Sprintf("10.0.0.%d:7946", i+1)
-			p.node.Name, p.here = p.Name, p.isAt(own)
-			patients = append(patients, &p)
+			p.node.Name, p.onThisHost = p.Name, p.hasAddrIn(own)
+			checked = append(checked, &p)
 		}
-		got := diagnose(patients)
+		got := diagnose(checked)
 		require.Len(t, got, c.findings, name)
 		require.Equal(t, c.kind != "", strings.Contains(got[0].Advice, "this host first"), name)
 		if c.kind != "" {
@@ -766,29 +766,29 @@ func TestDoctorNamesThisMachineFirst(t *testing.T) {
 
 // A member that cannot open streams passes all of doctor's direct checks. Only its journal shows
 // the fault.
-func TestDoctorFindsWhoCannotConnect(t *testing.T) {
+func TestDoctorFindsBlockedOutgoingTCP(t *testing.T) {
 	t.Parallel()
 	transport, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{BindAddrs: []string{"127.0.0.1"}, Logger: log.New(io.Discard, "", 0)})
 	require.NoError(t, err)
 	idle := func(cfg *memberlist.Config) { cfg.ProbeInterval = 0 }
-	x := node(t, "x", idle, func(cfg *memberlist.Config) {
-		cfg.Transport, cfg.PushPullInterval = noDial{transport}, 20*time.Millisecond
+	x := startNode(t, "x", idle, func(cfg *memberlist.Config) {
+		cfg.Transport, cfg.PushPullInterval = noDialTransport{transport}, 20*time.Millisecond
 	})
-	join(t, node(t, "a", idle), x)
-	b := node(t, "b", idle)
+	join(t, startNode(t, "a", idle), x)
+	b := startNode(t, "b", idle)
 	join(t, b, x)
 	var got finding
 	require.Eventually(t, func() bool {
-		got = found(t, "-timeout", "10s", b.LocalNode().Address())["tcp"]
+		got = runDoctor(t, "-timeout", "10s", b.LocalNode().Address())["tcp"]
 		return strings.Contains(got.Text, "x could not reach a and b over TCP")
 	}, time.Minute, 50*time.Millisecond)
 	require.Equal(t, []string{"x"}, got.Nodes)
 }
 
 // noDialTransport fails to open any stream.
-type noDial struct{ *memberlist.NetTransport }
+type noDialTransport struct{ *memberlist.NetTransport }
 
-func (noDial) DialAddressTimeout(memberlist.Address, time.Duration) (net.Conn, error) {
+func (noDialTransport) DialAddressTimeout(memberlist.Address, time.Duration) (net.Conn, error) {
 	return nil, os.ErrDeadlineExceeded
 }
 
@@ -797,10 +797,10 @@ func (noDial) DialAddressTimeout(memberlist.Address, time.Duration) (net.Conn, e
 func TestDoctorReadsJournals(t *testing.T) {
 	const now = 3600
 	blocked := func(reason memberlist.ChangeReason, last float64, started time.Duration, by ...string) []finding {
-		s := storyOf("a", "b", "c", "x")
+		s := newScenario("a", "b", "c", "x")
 		s["x"].startedAt = started
 		for i := range 10 {
-			s.sign(by[i%len(by)], last-float64(9-i), 0, reason, "x", "")
+			s.observe(by[i%len(by)], last-float64(9-i), 0, reason, "x", "")
 		}
 		return blockedPorts(newEvidence(slices.Collect(maps.Values(s))))
 	}
@@ -816,9 +816,9 @@ func TestDoctorReadsJournals(t *testing.T) {
 	}
 }
 
-func TestDoctorSaysWhatItCannotTest(t *testing.T) {
-	here, there := &patient{line: line{Name: "a"}, here: true}, &patient{line: line{Name: "b"}}
-	require.Contains(t, untested([]*patient{here, there}), "whether other hosts can reach a ")
-	require.Empty(t, untested([]*patient{here, here}))
-	require.Empty(t, untested([]*patient{there, there}))
+func TestDoctorNotesUntestedFirewall(t *testing.T) {
+	here, there := &checkedNode{nodeInfo: nodeInfo{Name: "a"}, onThisHost: true}, &checkedNode{nodeInfo: nodeInfo{Name: "b"}}
+	require.Contains(t, untestedNote([]*checkedNode{here, there}), "whether other hosts can reach a ")
+	require.Empty(t, untestedNote([]*checkedNode{here, here}))
+	require.Empty(t, untestedNote([]*checkedNode{there, there}))
 }

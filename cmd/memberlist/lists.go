@@ -11,28 +11,28 @@ import (
 
 // nodeIndex numbers the nodes that appear in any member list. A list then takes one byte per node,
 // so thousands of lists of thousands of nodes fit in memory.
-type roll struct {
+type nodeIndex struct {
 	mu      sync.Mutex
 	numbers map[string]int
 	names   []string
 	addrs   []string // each node's address in the first list that had it
 }
 
-func newRoll() *roll { return &roll{numbers: make(map[string]int)} }
+func newNodeIndex() *nodeIndex { return &nodeIndex{numbers: make(map[string]int)} }
 
 // nodeList is one node's member list.
-type list struct {
-	*roll
+type nodeList struct {
+	*nodeIndex
 	states []byte         // by node number: 0 if not listed, otherwise the state plus 1
 	moved  map[int]string // by node number: addresses that differ from the index
 }
 
 // addList indexes nodes and returns them as a list. If two nodes share a name, the first one
 // counts.
-func (r *roll) enter(nodes []memberlist.NodeState) *list {
+func (r *nodeIndex) addList(nodes []memberlist.NodeState) *nodeList {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	l := &list{roll: r, states: make([]byte, len(r.names), len(r.names)+len(nodes)), moved: make(map[int]string)}
+	l := &nodeList{nodeIndex: r, states: make([]byte, len(r.names), len(r.names)+len(nodes)), moved: make(map[int]string)}
 	for i := range nodes {
 		n := &nodes[i]
 		number, known := r.numbers[n.Name]
@@ -55,7 +55,7 @@ func (r *roll) enter(nodes []memberlist.NodeState) *list {
 }
 
 // get returns a node's state and address in the list. A nil list has no nodes.
-func (l *list) get(name string) (state memberlist.NodeStateType, addr string, listed bool) {
+func (l *nodeList) get(name string) (state memberlist.NodeStateType, addr string, listed bool) {
 	if l == nil {
 		return 0, "", false
 	}
@@ -71,7 +71,7 @@ func (l *list) get(name string) (state memberlist.NodeStateType, addr string, li
 }
 
 // all iterates over the names and states in the list.
-func (l *list) all() iter.Seq2[string, memberlist.NodeStateType] {
+func (l *nodeList) all() iter.Seq2[string, memberlist.NodeStateType] {
 	return func(yield func(string, memberlist.NodeStateType) bool) {
 		if l == nil {
 			return

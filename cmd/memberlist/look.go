@@ -17,7 +17,7 @@ import (
 )
 
 // nodeInfo is the output for one node.
-type line struct {
+type nodeInfo struct {
 	Name        string `json:"name"`
 	Addr        string `json:"addr"`
 	State       string `json:"state"`
@@ -26,14 +26,14 @@ type line struct {
 	Meta        []byte `json:"meta,omitempty"` // base64 in JSON
 }
 
-func lineOf(n *memberlist.NodeState) line {
-	return line{
+func newNodeInfo(n *memberlist.NodeState) nodeInfo {
+	return nodeInfo{
 		Name: n.Name, Addr: n.Address(), State: n.State.String(), Incarnation: n.Incarnation, Protocol: n.PCur, Meta: n.Meta,
 	}
 }
 
 // describe returns the node's state, address, incarnation and metadata as text.
-func (l line) says() string {
+func (l nodeInfo) describe() string {
 	return fmt.Sprintf("%s at %s, incarnation %d, meta %q", l.State, l.Addr, l.Incarnation, l.Meta)
 }
 
@@ -48,7 +48,7 @@ func (c *command) filterFlags() *filter {
 }
 
 // selector returns a function that reports whether a node is selected.
-func (f *filter) selector() (func(line) bool, error) {
+func (f *filter) selector() (func(nodeInfo) bool, error) {
 	name, err := regexp.Compile(f.name)
 	if err != nil {
 		return nil, fmt.Errorf("-name: %w", err)
@@ -59,34 +59,34 @@ func (f *filter) selector() (func(line) bool, error) {
 			return nil, fmt.Errorf("-state: unknown state %q; use alive, suspect, dead or left", state)
 		}
 	}
-	return func(l line) bool {
+	return func(l nodeInfo) bool {
 		return name.MatchString(l.Name) && (len(states) == 0 || slices.Contains(states, l.State))
 	}, nil
 }
 
 // list fetches a node's member list. It returns the selected nodes and the complete result.
-func (c *command) list(ctx context.Context, addr string, wanted func(line) bool) ([]line, *memberlist.PeekResult, error) {
-	found, err := c.look(ctx, addr)
+func (c *command) list(ctx context.Context, addr string, wanted func(nodeInfo) bool) ([]nodeInfo, *memberlist.PeekResult, error) {
+	found, err := c.peek(ctx, addr)
 	if err != nil {
 		return nil, nil, err
 	}
-	lines := []line{}
+	lines := []nodeInfo{}
 	for i := range found.Nodes {
-		if l := lineOf(&found.Nodes[i]); wanted(l) {
+		if l := newNodeInfo(&found.Nodes[i]); wanted(l) {
 			lines = append(lines, l)
 		}
 	}
 	return lines, found, nil
 }
 
-func (c *command) printNodes(lines []line) error {
+func (c *command) printNodes(lines []nodeInfo) error {
 	rows := make([][]string, len(lines))
 	for i, l := range lines {
 		rows[i] = []string{
-			printable(l.Name), l.Addr, c.coloured(l.State), strconv.Itoa(int(l.Incarnation)), strconv.Itoa(int(l.Protocol)), printable(string(l.Meta)),
+			printable(l.Name), l.Addr, c.colorize(l.State), strconv.Itoa(int(l.Incarnation)), strconv.Itoa(int(l.Protocol)), printable(string(l.Meta)),
 		}
 	}
-	return c.table("NAME\tADDRESS\t"+c.coloured("STATE")+"\tINCARNATION\tPROTOCOL\tMETA", rows)
+	return c.table("NAME\tADDRESS\t"+c.colorize("STATE")+"\tINCARNATION\tPROTOCOL\tMETA", rows)
 }
 
 func (c *command) members(ctx context.Context, args []string) (int, error) {
@@ -104,9 +104,9 @@ func (c *command) members(ctx context.Context, args []string) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	status := exitGood
-	if slices.ContainsFunc(lines, func(l line) bool { return l.State == "suspect" || l.State == "dead" }) {
-		status = exitBad
+	status := exitOK
+	if slices.ContainsFunc(lines, func(l nodeInfo) bool { return l.State == "suspect" || l.State == "dead" }) {
+		status = exitProblem
 	}
 	if c.json {
 		return status, c.printJSON(map[string]any{
@@ -118,31 +118,31 @@ func (c *command) members(ctx context.Context, args []string) (int, error) {
 
 // difference is a node on which member lists disagree.
 type difference struct {
-	Name  string  `json:"name"`
-	Lists []entry `json:"lists"`
+	Name  string      `json:"name"`
+	Lists []listEntry `json:"lists"`
 }
 
 // listEntry is one member list's entry for a node. Node is nil if the list lacks the node.
-type entry struct {
-	From string `json:"from"`
-	Node *line  `json:"node"`
+type listEntry struct {
+	From string    `json:"from"`
+	Node *nodeInfo `json:"node"`
 }
 
-func (e entry) says() string {
+func (e listEntry) describe() string {
 	if e.Node == nil {
 		return "not listed"
 	}
-	return e.Node.says()
+	return e.Node.describe()
 }
 
 // differences compares member lists. lists[i] is the list from addrs[i].
-func differences(addrs []string, lists [][]line) []difference {
-	nodes := make(map[string][]*line)
+func differences(addrs []string, lists [][]nodeInfo) []difference {
+	nodes := make(map[string][]*nodeInfo)
 	for i, list := range lists {
 		for j := range list {
 			name := list[j].Name
 			if nodes[name] == nil {
-				nodes[name] = make([]*line, len(lists))
+				nodes[name] = make([]*nodeInfo, len(lists))
 			}
 			if nodes[name][i] == nil { // of two nodes with one name, the first is the member
 				nodes[name][i] = &list[j]
@@ -153,9 +153,9 @@ func differences(addrs []string, lists [][]line) []difference {
 	for _, name := range slices.Sorted(maps.Keys(nodes)) {
 		d := difference{Name: name}
 		for i, addr := range addrs {
-			d.Lists = append(d.Lists, entry{From: addr, Node: nodes[name][i]})
+			d.Lists = append(d.Lists, listEntry{From: addr, Node: nodes[name][i]})
 		}
-		if slices.ContainsFunc(d.Lists, func(e entry) bool { return e.says() != d.Lists[0].says() }) {
+		if slices.ContainsFunc(d.Lists, func(e listEntry) bool { return e.describe() != d.Lists[0].describe() }) {
 			found = append(found, d)
 		}
 	}
@@ -173,16 +173,16 @@ func (c *command) diff(ctx context.Context, args []string) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	lists := make([][]line, len(addrs))
+	lists := make([][]nodeInfo, len(addrs))
 	for i, addr := range addrs {
 		if lists[i], _, err = c.list(ctx, addr, wanted); err != nil {
 			return 0, err
 		}
 	}
 	found := differences(addrs, lists)
-	status := exitGood
+	status := exitOK
 	if len(found) > 0 {
-		status = exitBad
+		status = exitProblem
 	}
 	if c.json {
 		return status, c.printJSON(map[string]any{"version": jsonVersion, "differences": found}, "  ")
@@ -190,7 +190,7 @@ func (c *command) diff(ctx context.Context, args []string) (int, error) {
 	for _, d := range found {
 		fmt.Fprintln(c.out, printable(d.Name))
 		for _, e := range d.Lists {
-			fmt.Fprintf(c.out, "  %s: %s\n", printable(e.From), e.says())
+			fmt.Fprintf(c.out, "  %s: %s\n", printable(e.From), e.describe())
 		}
 	}
 	if len(found) == 0 && c.onTerminal() {
@@ -203,7 +203,7 @@ func (c *command) watch(ctx context.Context, args []string) (int, error) {
 	c.clusterFlags()
 	selection := c.filterFlags()
 	interval := time.Second
-	c.flags.Var((*period)(&interval), "interval", "`duration` between requests")
+	c.flags.Var((*durationFlag)(&interval), "interval", "`duration` between requests")
 	addrs, err := c.parse(args, 1, 1)
 	if err != nil {
 		return 0, err
@@ -215,19 +215,20 @@ func (c *command) watch(ctx context.Context, args []string) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	var before []line
+	var before []nodeInfo
 	var recent []change
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
 	for {
 		now, _, err := c.list(ctx, addrs[0], wanted)
-		if errors.Is(err, memberlist.ErrDecrypt) && c.keyFile != "" { // the keys may have been rotated
+		if errors.Is(err, memberlist.ErrDecrypt) && c.keyFile != "" {
+			// The keys may have been rotated, so read the file again.
 			if c.ring, err = c.readKeys(); err == nil {
 				now, _, err = c.list(ctx, addrs[0], wanted)
 			}
 		}
 		if ctx.Err() != nil {
-			return exitGood, nil
+			return exitOK, nil
 		}
 		if err != nil {
 			return 0, err
@@ -247,7 +248,7 @@ func (c *command) watch(ctx context.Context, args []string) (int, error) {
 		select {
 		case <-ticker.C:
 		case <-ctx.Done():
-			return exitGood, nil
+			return exitOK, nil
 		}
 	}
 }
@@ -258,13 +259,13 @@ type change struct {
 	Version int       `json:"version"`
 	Time    time.Time `json:"time"`
 	Name    string    `json:"name"`
-	Node    *line     `json:"node"`
+	Node    *nodeInfo `json:"node"`
 }
 
-func (c change) says() string {
+func (c change) describe() string {
 	text := "no longer listed"
 	if c.Node != nil {
-		text = c.Node.says()
+		text = c.Node.describe()
 	}
 	return fmt.Sprintf("%s %s: %s", c.Time.Format(time.TimeOnly), printable(c.Name), text)
 }
@@ -272,8 +273,8 @@ func (c change) says() string {
 // recentChanges is how many changes watch shows below its table.
 const recentChanges = 10
 
-func changesBetween(before, now []line, at time.Time) (changes []change) {
-	for _, d := range differences([]string{"before", "now"}, [][]line{before, now}) {
+func changesBetween(before, now []nodeInfo, at time.Time) (changes []change) {
+	for _, d := range differences([]string{"before", "now"}, [][]nodeInfo{before, now}) {
 		changes = append(changes, change{Version: jsonVersion, Time: at, Name: d.Name, Node: d.Lists[1].Node})
 	}
 	return changes
@@ -282,7 +283,7 @@ func changesBetween(before, now []line, at time.Time) (changes []change) {
 func (c *command) printChanges(changes []change) error {
 	for _, changed := range changes {
 		if !c.json {
-			fmt.Fprintln(c.out, changed.says())
+			fmt.Fprintln(c.out, changed.describe())
 		} else if err := c.printJSON(changed, ""); err != nil {
 			return err
 		}
@@ -291,14 +292,14 @@ func (c *command) printChanges(changes []change) error {
 }
 
 // redraw clears the terminal, and prints the member list and the latest changes.
-func (c *command) redraw(addr string, now []line, recent []change) error {
+func (c *command) redraw(addr string, now []nodeInfo, recent []change) error {
 	fmt.Fprintf(c.out, "\x1b[H\x1b[2J%s  %s  %s\n\n", printable(addr), count(len(now), "node"), time.Now().Format(time.TimeOnly))
 	if err := c.printNodes(now); err != nil {
 		return err
 	}
 	fmt.Fprintln(c.out)
 	for _, changed := range slices.Backward(recent) {
-		fmt.Fprintln(c.out, changed.says())
+		fmt.Fprintln(c.out, changed.describe())
 	}
 	return nil
 }

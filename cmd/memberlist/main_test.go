@@ -34,10 +34,10 @@ import (
 )
 
 // If this environment variable is set, the test binary runs main instead of the tests.
-const asProgram = "MEMBERLIST_TEST_AS_PROGRAM"
+const runMainEnv = "MEMBERLIST_TEST_AS_PROGRAM"
 
 func TestMain(m *testing.M) {
-	if os.Getenv(asProgram) != "" {
+	if os.Getenv(runMainEnv) != "" {
 		main()
 	}
 	// These tests spend their time waiting, so the default of one test per core is far too low.
@@ -48,17 +48,17 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-func program(ctx context.Context, args ...string) *exec.Cmd {
+func cliCommand(ctx context.Context, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, os.Args[0], args...)
 	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "MEMBERLIST_KEY=") })
-	cmd.Env = append(cmd.Env, asProgram+"=1", "GORACE=atexit_sleep_ms=0")
+	cmd.Env = append(cmd.Env, runMainEnv+"=1", "GORACE=atexit_sleep_ms=0")
 	return cmd
 }
 
 // runCLI runs the command line tool and returns its output and exit status.
-func output(t *testing.T, args ...string) (out, complaints string, status int) {
+func runCLI(t *testing.T, args ...string) (out, stderr string, status int) {
 	t.Helper()
-	cmd := program(t.Context(), args...)
+	cmd := cliCommand(t.Context(), args...)
 	var errs strings.Builder
 	cmd.Stderr = &errs
 	text, err := cmd.Output()
@@ -68,15 +68,15 @@ func output(t *testing.T, args ...string) (out, complaints string, status int) {
 	return string(text), errs.String(), cmd.ProcessState.ExitCode()
 }
 
-type meta string
+type metaDelegate string
 
-func (m meta) NodeMeta(int) []byte                { return []byte(m) }
-func (meta) NotifyMsg([]byte)                     {}
-func (meta) GetBroadcasts(int, int) [][]byte      { return nil }
-func (meta) LocalState(bool) []byte               { return nil }
-func (meta) MergeRemoteState(_ []byte, join bool) {}
+func (m metaDelegate) NodeMeta(int) []byte                { return []byte(m) }
+func (metaDelegate) NotifyMsg([]byte)                     {}
+func (metaDelegate) GetBroadcasts(int, int) [][]byte      { return nil }
+func (metaDelegate) LocalState(bool) []byte               { return nil }
+func (metaDelegate) MergeRemoteState(_ []byte, join bool) {}
 
-func node(t *testing.T, name string, changes ...func(*memberlist.Config)) *memberlist.Memberlist {
+func startNode(t *testing.T, name string, changes ...func(*memberlist.Config)) *memberlist.Memberlist {
 	t.Helper()
 	cfg := memberlist.DefaultLocalConfig()
 	cfg.Name, cfg.BindAddr, cfg.BindPort, cfg.LogOutput = name, "127.0.0.1", 0, io.Discard
@@ -92,33 +92,33 @@ func node(t *testing.T, name string, changes ...func(*memberlist.Config)) *membe
 // peek prints the members, and escapes hostile names and metadata.
 func TestPeek(t *testing.T) {
 	t.Parallel()
-	m := node(t, "evil\x1b[2J\u009b2J", func(cfg *memberlist.Config) { cfg.Delegate = meta("\x1b]0;title\x07") })
+	m := startNode(t, "evil\x1b[2J\u009b2J", func(cfg *memberlist.Config) { cfg.Delegate = metaDelegate("\x1b]0;title\x07") })
 	addr := m.LocalNode().Address()
-	out, complaints, status := output(t, "peek", addr)
-	require.Zero(t, status, complaints)
+	out, stderr, status := runCLI(t, "peek", addr)
+	require.Zero(t, status, stderr)
 	require.NotContains(t, out, "\x1b")
 	require.Contains(t, out, `evil\x1b[2J\u009b2J`)
 	require.Contains(t, out, "alive")
 
-	out, _, status = output(t, "peek", "-json", addr)
+	out, _, status = runCLI(t, "peek", "-json", addr)
 	require.Zero(t, status)
 	require.NotContains(t, out, "\u009b")
-	var got struct{ Nodes []line }
+	var got struct{ Nodes []nodeInfo }
 	require.NoError(t, json.Unmarshal([]byte(out), &got))
 	require.Equal(t, "evil\x1b[2J\u009b2J", got.Nodes[0].Name)
 	require.Equal(t, 1, m.NumMembers())
 
-	_, complaints, status = output(t, "peek", "-label", "other", addr)
+	_, stderr, status = runCLI(t, "peek", "-label", "other", addr)
 	require.Equal(t, exitError, status)
-	require.Contains(t, complaints, "wrong label")
-	require.NotContains(t, complaints, "set -label")
-	_, complaints, _ = output(t, "peek", node(t, "a", func(cfg *memberlist.Config) { cfg.Label = "lab" }).LocalNode().Address())
-	require.Contains(t, complaints, "set -label")
+	require.Contains(t, stderr, "wrong label")
+	require.NotContains(t, stderr, "set -label")
+	_, stderr, _ = runCLI(t, "peek", startNode(t, "a", func(cfg *memberlist.Config) { cfg.Label = "lab" }).LocalNode().Address())
+	require.Contains(t, stderr, "set -label")
 }
 
 // An operator may copy a web server's port from an alert. The error suggests the gossip port
 // instead.
-func TestPortOfAWebServer(t *testing.T) {
+func TestHintForWebServerPort(t *testing.T) {
 	t.Parallel()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -132,13 +132,13 @@ func TestPortOfAWebServer(t *testing.T) {
 	}()
 	_, port, err := net.SplitHostPort(listener.Addr().String())
 	require.NoError(t, err)
-	_, complaints, status := output(t, "doctor", "-label", "lab", "127.0.0.1:"+port, "127.0.0.2:"+port)
+	_, stderr, status := runCLI(t, "doctor", "-label", "lab", "127.0.0.1:"+port, "127.0.0.2:"+port)
 	require.Equal(t, exitError, status)
-	require.Contains(t, complaints, "belongs to a web server")
-	require.Contains(t, complaints, ": memberlist doctor -label lab 127.0.0.1 127.0.0.2\n")
+	require.Contains(t, stderr, "belongs to a web server")
+	require.Contains(t, stderr, ": memberlist doctor -label lab 127.0.0.1 127.0.0.2\n")
 	// Some web servers do not respond, but wait for the rest of a request.
-	_, complaints, _ = output(t, "peek", "-timeout", "100ms", "127.0.0.1:"+port)
-	require.Contains(t, complaints, ": memberlist peek 127.0.0.1\n")
+	_, stderr, _ = runCLI(t, "peek", "-timeout", "100ms", "127.0.0.1:"+port)
+	require.Contains(t, stderr, ": memberlist peek 127.0.0.1\n")
 }
 
 // pemFiles writes a CA certificate, a certificate signed by it and its key, and returns the paths.
@@ -166,7 +166,7 @@ func pemFiles(t *testing.T) (ca, cert, key string) {
 }
 
 // startTLSNode starts a node with a TLS transport and a certificate for its name.
-func secureNode(t *testing.T, ca, cert, key string) *memberlist.Memberlist {
+func startTLSNode(t *testing.T, ca, cert, key string) *memberlist.Memberlist {
 	t.Helper()
 	files, err := memberlist.TLSFiles(cert, key, ca)
 	require.NoError(t, err)
@@ -174,30 +174,30 @@ func secureNode(t *testing.T, ca, cert, key string) *memberlist.Memberlist {
 		BindAddr: "127.0.0.1", GetTLS: files, VerifyPeer: memberlist.VerifyNodeName, Logger: log.New(io.Discard, "", 0),
 	})
 	require.NoError(t, err)
-	return node(t, "node", func(cfg *memberlist.Config) { cfg.Transport = transport })
+	return startNode(t, "node", func(cfg *memberlist.Config) { cfg.Transport = transport })
 }
 
 // An agent can join a cluster that uses TLS, and ping reaches its nodes.
 func TestAgentAndPingOverTLS(t *testing.T) {
 	t.Parallel()
 	ca, cert, key := pemFiles(t)
-	m := secureNode(t, ca, cert, key)
+	m := startTLSNode(t, ca, cert, key)
 	addr := m.LocalNode().Address()
 	flags := []string{"-tls-ca", ca, "-tls-cert", cert, "-tls-key", key}
-	out, complaints, status := output(t, append(append([]string{"ping"}, flags...), addr)...)
-	require.Zero(t, status, out+complaints)
+	out, stderr, status := runCLI(t, append(append([]string{"ping"}, flags...), addr)...)
+	require.Zero(t, status, out+stderr)
 	require.Equal(t, 1, m.NumMembers(), "the pinger must not become a member")
 
-	agent := program(t.Context(), append([]string{"agent", "-name", "other", "-bind", "127.0.0.1:0", "-join", addr}, flags...)...)
-	said := lines(t, agent)
-	require.Contains(t, next(t, said), "node other is listening on 127.0.0.1:")
-	require.Equal(t, "joined, 2 members", next(t, said))
+	agent := cliCommand(t.Context(), append([]string{"agent", "-name", "other", "-bind", "127.0.0.1:0", "-join", addr}, flags...)...)
+	printed := startLines(t, agent)
+	require.Contains(t, nextLine(t, printed), "node other is listening on 127.0.0.1:")
+	require.Equal(t, "joined, 2 members", nextLine(t, printed))
 	require.NoError(t, agent.Process.Signal(os.Interrupt))
 	require.NoError(t, agent.Wait())
 
-	_, complaints, status = output(t, "agent", "-bind", "127.0.0.1:0", "-tls-ca", ca)
+	_, stderr, status = runCLI(t, "agent", "-bind", "127.0.0.1:0", "-tls-ca", ca)
 	require.Equal(t, exitError, status)
-	require.Contains(t, complaints, "-tls-cert and -tls-key are required")
+	require.Contains(t, stderr, "-tls-cert and -tls-key are required")
 }
 
 // The TLS files can be pipes, which can be read only once.
@@ -207,20 +207,20 @@ func TestTLSFilesAreReadOnce(t *testing.T) {
 		t.Skip("this system has no /dev/fd")
 	}
 	ca, cert, key := pemFiles(t)
-	a := secureNode(t, ca, cert, key)
+	a := startTLSNode(t, ca, cert, key)
 	text, err := os.ReadFile(ca)
 	require.NoError(t, err)
-	for command, says := range map[string]string{"ping": "ack from", "doctor": "certificate of node"} {
+	for command, want := range map[string]string{"ping": "ack from", "doctor": "certificate of node"} {
 		r, w, err := os.Pipe()
 		require.NoError(t, err)
 		defer r.Close()
 		_, err = w.Write(text)
 		require.NoError(t, err)
 		require.NoError(t, w.Close())
-		cmd := program(t.Context(), command, "-tls-ca", "/dev/fd/3", "-tls-cert", cert, "-tls-key", key, a.LocalNode().Address())
+		cmd := cliCommand(t.Context(), command, "-tls-ca", "/dev/fd/3", "-tls-cert", cert, "-tls-key", key, a.LocalNode().Address())
 		cmd.ExtraFiles = []*os.File{r}
 		found, _ := cmd.CombinedOutput()
-		require.Contains(t, string(found), says)
+		require.Contains(t, string(found), want)
 	}
 }
 
@@ -228,18 +228,18 @@ func TestTLSFilesAreReadOnce(t *testing.T) {
 func TestPeekOverTLS(t *testing.T) {
 	t.Parallel()
 	ca, cert, key := pemFiles(t)
-	m := secureNode(t, ca, cert, key)
+	m := startTLSNode(t, ca, cert, key)
 	addr := m.LocalNode().Address()
 	flags := []string{"-tls-ca", ca, "-tls-cert", cert, "-tls-key", key, "-tls-name", "node"}
-	out, complaints, status := output(t, append(append([]string{"peek"}, flags...), addr)...)
-	require.Zero(t, status, complaints)
+	out, stderr, status := runCLI(t, append(append([]string{"peek"}, flags...), addr)...)
+	require.Zero(t, status, stderr)
 	require.Contains(t, out, "node")
 	flags = flags[:len(flags)-2]
-	out, complaints, status = output(t, append(append([]string{"diff"}, flags...), addr, "node/"+addr)...)
-	require.Zero(t, status, complaints+out)
+	out, stderr, status = runCLI(t, append(append([]string{"diff"}, flags...), addr, "node/"+addr)...)
+	require.Zero(t, status, stderr+out)
 
-	plain := node(t, "plain").LocalNode().Address()
-	for complaint, args := range map[string][]string{
+	plain := startNode(t, "plain").LocalNode().Address()
+	for want, args := range map[string][]string{
 		"it speaks TLS":                       {"peek", addr},
 		"the node does not speak TLS":         append(append([]string{"peek"}, flags...), plain),
 		"rejected the client certificate":     {"peek", "-tls-ca", ca, "-tls-name", "node", addr},
@@ -249,27 +249,27 @@ func TestPeekOverTLS(t *testing.T) {
 		"has no certificate in PEM format":    {"peek", "-tls-ca", key, addr},
 		"failed to find certificate PEM data": {"peek", "-tls-ca", ca, "-tls-cert", key, "-tls-key", key, addr},
 	} {
-		_, complaints, status := output(t, args...)
+		_, stderr, status := runCLI(t, args...)
 		require.Equal(t, exitError, status)
-		require.Contains(t, complaints, complaint)
+		require.Contains(t, stderr, want)
 	}
 }
 
 // peek exits with status 1 if a member is suspect or dead.
-func TestPeekTellsOfTheLostByItsStatus(t *testing.T) {
+func TestPeekExitStatusReportsFailedMembers(t *testing.T) {
 	t.Parallel()
-	a, b := node(t, "a", fixedTimeouts), node(t, "b")
+	a, b := startNode(t, "a", fixedTimeouts), startNode(t, "b")
 	join(t, b, a)
 	addr := a.LocalNode().Address()
-	_, complaints, status := output(t, "peek", addr)
-	require.Zero(t, status, complaints)
+	_, stderr, status := runCLI(t, "peek", addr)
+	require.Zero(t, status, stderr)
 	require.NoError(t, b.Shutdown())
 	for _, state := range []memberlist.NodeStateType{memberlist.StateSuspect, memberlist.StateDead} {
 		require.Eventually(t, func() bool {
 			return slices.ContainsFunc(a.Snapshot(), func(s memberlist.NodeStatus) bool { return s.Node.State >= state })
 		}, time.Minute, 20*time.Millisecond)
-		out, complaints, status := output(t, "peek", addr)
-		require.Equal(t, exitBad, status, complaints)
+		out, stderr, status := runCLI(t, "peek", addr)
+		require.Equal(t, exitProblem, status, stderr)
 		require.Regexp(t, `(?m)^b .* (suspect|dead) `, out)
 	}
 }
@@ -282,7 +282,7 @@ func (watcher) NotifyLeave(*memberlist.Node)       {}
 func (watcher) NotifyUpdate(*memberlist.Node)      {}
 func (w watcher) NotifyChange(c memberlist.Change) { w.changes <- c.To }
 
-func await(t *testing.T, changes <-chan memberlist.NodeStateType) memberlist.NodeStateType {
+func awaitChange(t *testing.T, changes <-chan memberlist.NodeStateType) memberlist.NodeStateType {
 	t.Helper()
 	select {
 	case state := <-changes:
@@ -296,20 +296,20 @@ func await(t *testing.T, changes <-chan memberlist.NodeStateType) memberlist.Nod
 // diff shows the members that only one of the nodes lists.
 func TestDiff(t *testing.T) {
 	t.Parallel()
-	a, b := node(t, "a"), node(t, "b")
+	a, b := startNode(t, "a"), startNode(t, "b")
 	one, two := a.LocalNode().Address(), b.LocalNode().Address()
-	out, _, status := output(t, "diff", one, two)
-	require.Equal(t, exitBad, status)
+	out, _, status := runCLI(t, "diff", one, two)
+	require.Equal(t, exitProblem, status)
 	require.Contains(t, out, two+": not listed")
-	out, _, status = output(t, "diff", one, one)
+	out, _, status = runCLI(t, "diff", one, one)
 	require.Zero(t, status)
 	require.Empty(t, out)
 }
 
 // Members can be selected by state and name.
-func TestSelection(t *testing.T) {
+func TestPeekFiltersByStateAndName(t *testing.T) {
 	t.Parallel()
-	a, b, c := node(t, "web-1"), node(t, "web-2"), node(t, "db-1")
+	a, b, c := startNode(t, "web-1"), startNode(t, "web-2"), startNode(t, "db-1")
 	join(t, b, a)
 	join(t, c, a)
 	require.NoError(t, b.Leave(time.Minute))
@@ -317,9 +317,9 @@ func TestSelection(t *testing.T) {
 	for args, want := range map[string][]string{
 		"-name ^web": {"web-1", "web-2"}, "-state left": {"web-2"}, "-state alive,suspect": {"db-1", "web-1"}, "-state alive -name ^web": {"web-1"},
 	} {
-		out, complaints, status := output(t, append(append([]string{"peek", "-json"}, strings.Fields(args)...), addr)...)
-		require.Zero(t, status, complaints)
-		var got struct{ Nodes []line }
+		out, stderr, status := runCLI(t, append(append([]string{"peek", "-json"}, strings.Fields(args)...), addr)...)
+		require.Zero(t, status, stderr)
+		var got struct{ Nodes []nodeInfo }
 		require.NoError(t, json.Unmarshal([]byte(out), &got))
 		var names []string
 		for _, n := range got.Nodes {
@@ -327,9 +327,9 @@ func TestSelection(t *testing.T) {
 		}
 		require.Equal(t, want, names, args)
 	}
-	_, complaints, status := output(t, "peek", "-state", "lame", addr)
+	_, stderr, status := runCLI(t, "peek", "-state", "lame", addr)
 	require.Equal(t, exitError, status)
-	require.Contains(t, complaints, "use alive, suspect, dead or left")
+	require.Contains(t, stderr, "use alive, suspect, dead or left")
 }
 
 // The script for bash completes commands and flags.
@@ -339,10 +339,10 @@ func TestCompletion(t *testing.T) {
 	if err != nil {
 		t.Skip(err)
 	}
-	script, _, status := output(t, "completion", "bash")
+	script, _, status := runCLI(t, "completion", "bash")
 	require.Zero(t, status)
 	for typed, want := range map[string]string{"memberlist pe": "peek", "memberlist for": "forget\nforce-leave", "memberlist peek -tls-c": "-tls-ca\n-tls-cert"} {
-		cmd := program(t.Context())
+		cmd := cliCommand(t.Context())
 		cmd.Path, cmd.Args = bash, []string{"bash", "-c", "memberlist() { " + os.Args[0] + ` "$@"; }` + "\n" + script + `
 COMP_WORDS=(` + typed + `) COMP_CWORD=$((${#COMP_WORDS[@]} - 1))
 _memberlist
@@ -355,9 +355,9 @@ printf '%s\n' "${COMPREPLY[@]}"`}
 
 func TestPing(t *testing.T) {
 	t.Parallel()
-	m := node(t, "a")
-	out, complaints, status := output(t, "ping", m.LocalNode().Address())
-	require.Zero(t, status, complaints)
+	m := startNode(t, "a")
+	out, stderr, status := runCLI(t, "ping", m.LocalNode().Address())
+	require.Zero(t, status, stderr)
 	require.Contains(t, out, "ack from "+m.LocalNode().Address())
 	require.Equal(t, 1, m.NumMembers(), "the pinger must not become a member")
 }
@@ -371,24 +371,24 @@ func TestPingReachesNodeThatHasOnlyIPv6(t *testing.T) {
 		t.Skip("no IPv6 loopback: ", err)
 	}
 	l.Close()
-	m := node(t, "a", func(cfg *memberlist.Config) { cfg.BindAddr = "::1" })
-	out, complaints, status := output(t, "ping", m.LocalNode().Address())
-	require.Zero(t, status, out+complaints)
+	m := startNode(t, "a", func(cfg *memberlist.Config) { cfg.BindAddr = "::1" })
+	out, stderr, status := runCLI(t, "ping", m.LocalNode().Address())
+	require.Zero(t, status, out+stderr)
 }
 
 // The ack goes to the ping's source address, because the node may be unable to reach this host's
 // own addresses, for example behind a VPN or NAT.
-func TestPingIsAnsweredWhereItCameFrom(t *testing.T) {
+func TestPingIsAckedAtSourceAddress(t *testing.T) {
 	t.Parallel()
 	listener, err := net.ListenPacket("udp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer listener.Close()
-	inside, err := net.Dial("udp", node(t, "a").LocalNode().Address())
+	inside, err := net.Dial("udp", startNode(t, "a").LocalNode().Address())
 	require.NoError(t, err)
 	defer inside.Close()
-	answers := make(chan error, 1)
+	proxied := make(chan error, 1)
 	go func() {
-		answers <- func() error {
+		proxied <- func() error {
 			buf := make([]byte, 1<<16)
 			n, from, err := listener.ReadFrom(buf)
 			if err != nil {
@@ -405,13 +405,13 @@ func TestPingIsAnsweredWhereItCameFrom(t *testing.T) {
 			return err
 		}()
 	}()
-	out, complaints, status := output(t, "ping", "-timeout", "20s", listener.LocalAddr().String())
-	require.NoError(t, <-answers)
-	require.Zero(t, status, out+complaints)
+	out, stderr, status := runCLI(t, "ping", "-timeout", "20s", listener.LocalAddr().String())
+	require.NoError(t, <-proxied)
+	require.Zero(t, status, out+stderr)
 }
 
 // A timeout without a unit is in seconds, and 0 selects the same default for all commands.
-func TestTimeout(t *testing.T) {
+func TestTimeoutFlagParsing(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]time.Duration{"5": 5 * time.Second, "0.5": time.Second / 2, "300ms": 300 * time.Millisecond, "0": 10 * time.Second} {
 		c := &command{flags: flag.NewFlagSet("peek", flag.ContinueOnError)}
@@ -424,7 +424,7 @@ func TestTimeout(t *testing.T) {
 
 // Addresses in -join get the default port, regardless of the agent's own port.
 func TestAgentJoinsAtTheDefaultPort(t *testing.T) {
-	got, err := targets("127.0.0.1, web/10.0.0.5:80,fd00::1")
+	got, err := parseTargets("127.0.0.1, web/10.0.0.5:80,fd00::1")
 	require.NoError(t, err)
 	require.Equal(t, []string{"127.0.0.1:7946", "web/10.0.0.5:80", "[fd00::1]:7946"}, got)
 	for list, want := range map[string][]string{
@@ -433,20 +433,20 @@ func TestAgentJoinsAtTheDefaultPort(t *testing.T) {
 		"one/127.0.0.1,Anna's Mac/127.0.0.9:80, ": {"one/127.0.0.1:7946", "Anna's Mac/127.0.0.9:80"},
 		"": nil,
 	} {
-		got, err := targets(list)
+		got, err := parseTargets(list)
 		require.NoError(t, err, list)
 		require.Equal(t, want, got)
 	}
-	_, err = targets(",") // "$SEEDS," with SEEDS unset
+	_, err = parseTargets(",") // "$SEEDS," with SEEDS unset
 	require.ErrorContains(t, err, "an unset variable")
 }
 
 // Keys can be read from a pipe, so that they never touch a disk.
-func TestKeysComeFromPipes(t *testing.T) {
+func TestKeyFileCanBePipe(t *testing.T) {
 	t.Parallel()
-	addr := node(t, "a", func(cfg *memberlist.Config) { cfg.SecretKey = []byte("0123456789abcdef") }).LocalNode().Address()
+	addr := startNode(t, "a", func(cfg *memberlist.Config) { cfg.SecretKey = []byte("0123456789abcdef") }).LocalNode().Address()
 	for _, command := range []string{"peek", "ping", "doctor"} {
-		run := program(t.Context(), command, "-key-file", "/dev/stdin", addr)
+		run := cliCommand(t.Context(), command, "-key-file", "/dev/stdin", addr)
 		run.Stdin = strings.NewReader("30313233343536373839616263646566\n")
 		out, err := run.CombinedOutput()
 		require.NoError(t, err, string(out))
@@ -455,16 +455,16 @@ func TestKeysComeFromPipes(t *testing.T) {
 
 // The pinger does not need a routable address, even with TLS, so it works on a host without a
 // network.
-func TestPingAnnouncesNoAddress(t *testing.T) {
+func TestPingDoesNotAdvertiseAddress(t *testing.T) {
 	t.Parallel()
 	ca, cert, key := pemFiles(t)
 	for _, args := range [][]string{nil, {"-tls-ca", ca, "-tls-cert", cert, "-tls-key", key}} {
 		c := &command{flags: flag.NewFlagSet("ping", flag.ContinueOnError)}
-		c.secure = sync.OnceValues(c.readTLS)
+		c.loadTLS = sync.OnceValues(c.readTLS)
 		c.clusterFlags()
 		_, err := c.parse(args, 0, 0)
 		require.NoError(t, err)
-		m, err := c.outsider()
+		m, err := c.newPinger()
 		require.NoError(t, err)
 		require.True(t, m.LocalNode().Addr.IsUnspecified())
 		require.NoError(t, m.Shutdown())
@@ -472,24 +472,24 @@ func TestPingAnnouncesNoAddress(t *testing.T) {
 }
 
 // Every key in the file is tried, so the commands work at any stage of a key rotation.
-func TestKeyFile(t *testing.T) {
+func TestKeyFileTriesEveryKey(t *testing.T) {
 	t.Parallel()
-	addr := node(t, "a", func(cfg *memberlist.Config) { cfg.SecretKey = []byte("0123456789abcdef") }).LocalNode().Address()
+	addr := startNode(t, "a", func(cfg *memberlist.Config) { cfg.SecretKey = []byte("0123456789abcdef") }).LocalNode().Address()
 	path := filepath.Join(t.TempDir(), "keys")
 	keys := "# next\nfedcba98765432100123456789abcdef\n\n# now\n30313233343536373839616263646566\n"
 	require.NoError(t, os.WriteFile(path, []byte(keys), 0o600))
 	for _, command := range []string{"peek", "ping", "doctor"} {
-		out, complaints, status := output(t, command, "-key-file", path, addr)
-		require.Zero(t, status, out+complaints)
+		out, stderr, status := runCLI(t, command, "-key-file", path, addr)
+		require.Zero(t, status, out+stderr)
 	}
 	for want, args := range map[string][]string{
 		"no such file":       {"-key-file", path + "x"},
 		"mutually exclusive": {"-key-file", path, "-key", "30313233343536373839616263646566"},
 		"use -key-file":      {"-key", path},
 	} {
-		_, complaints, status := output(t, append(append([]string{"peek"}, args...), addr)...)
+		_, stderr, status := runCLI(t, append(append([]string{"peek"}, args...), addr)...)
 		require.Equal(t, exitError, status)
-		require.Contains(t, complaints, want)
+		require.Contains(t, stderr, want)
 	}
 }
 
@@ -499,45 +499,45 @@ func TestWatchFollowsTheKeyFile(t *testing.T) {
 	before, after := []byte("0123456789abcdef"), []byte("fedcba9876543210")
 	ring, err := memberlist.NewKeyring(nil, before)
 	require.NoError(t, err)
-	sealed := func(cfg *memberlist.Config) { cfg.Keyring = ring }
-	addr := node(t, "a", sealed).LocalNode().Address()
+	encrypted := func(cfg *memberlist.Config) { cfg.Keyring = ring }
+	addr := startNode(t, "a", encrypted).LocalNode().Address()
 	path := filepath.Join(t.TempDir(), "keys")
 	write := func(key []byte) { require.NoError(t, os.WriteFile(path, []byte(hex.EncodeToString(key)), 0o600)) }
 	write(before)
-	seen := lines(t, program(t.Context(), "watch", "-key-file", path, "-interval", "50ms", addr))
-	require.Contains(t, next(t, seen), "a: alive")
+	seen := startLines(t, cliCommand(t.Context(), "watch", "-key-file", path, "-interval", "50ms", addr))
+	require.Contains(t, nextLine(t, seen), "a: alive")
 
 	write(after)
 	require.NoError(t, ring.AddKey(after))
 	require.NoError(t, ring.UseKey(after))
 	require.NoError(t, ring.RemoveKey(before))
-	_, err = node(t, "b", sealed).Join([]string{addr})
+	_, err = startNode(t, "b", encrypted).Join([]string{addr})
 	require.NoError(t, err)
-	require.Contains(t, next(t, seen), "b: alive")
+	require.Contains(t, nextLine(t, seen), "b: alive")
 }
 
 // ping explains why it may not have received an ack.
-func TestPingExplainsSilence(t *testing.T) {
+func TestPingExplainsMissingAck(t *testing.T) {
 	t.Parallel()
 	key := []byte("0123456789abcdef")
-	sealed := node(t, "sealed", func(cfg *memberlist.Config) { cfg.SecretKey, cfg.Label = key, "lab" }).LocalNode().Address()
+	encrypted := startNode(t, "sealed", func(cfg *memberlist.Config) { cfg.SecretKey, cfg.Label = key, "lab" }).LocalNode().Address()
 	ca, cert, private := pemFiles(t)
-	secure := secureNode(t, ca, cert, private).LocalNode().Address()
-	streams := streamsOnly(t, node(t, "streams").LocalNode().Address())
+	secure := startTLSNode(t, ca, cert, private).LocalNode().Address()
+	streams := streamsOnly(t, startNode(t, "streams").LocalNode().Address())
 	for want, args := range map[string][]string{
 		"connection refused":            {"127.0.0.1:1"},
-		"wrong label":                   {"-key", base64.StdEncoding.EncodeToString(key), sealed},
-		"requires a key":                {"-label", "lab", sealed},
-		"the key or the label does not": {"-label", "lab", "-key", base64.StdEncoding.EncodeToString([]byte("fedcba9876543210")), sealed},
+		"wrong label":                   {"-key", base64.StdEncoding.EncodeToString(key), encrypted},
+		"requires a key":                {"-label", "lab", encrypted},
+		"the key or the label does not": {"-label", "lab", "-key", base64.StdEncoding.EncodeToString([]byte("fedcba9876543210")), encrypted},
 		"it speaks TLS":                 {secure},
 		"not over UDP":                  {streams},
-		"is not named two":              {"two/" + node(t, "one").LocalNode().Address()},
+		"is not named two":              {"two/" + startNode(t, "one").LocalNode().Address()},
 		"the node does not speak TLS":   {"-tls-ca", ca, "-tls-cert", cert, "-tls-key", private, streams},
 	} {
 		t.Run(want, func(t *testing.T) {
 			t.Parallel()
-			out, complaints, status := output(t, append([]string{"ping", "-timeout", "2s"}, args...)...)
-			require.Equal(t, exitBad, status, complaints)
+			out, stderr, status := runCLI(t, append([]string{"ping", "-timeout", "2s"}, args...)...)
+			require.Equal(t, exitProblem, status, stderr)
 			require.Contains(t, out, "no ack")
 			require.Contains(t, out, want)
 		})
@@ -577,42 +577,42 @@ func streamsOnly(t *testing.T, addrs ...string) string {
 
 func TestKeygen(t *testing.T) {
 	t.Parallel()
-	out, _, status := output(t, "keygen", "-size", "16")
+	out, _, status := runCLI(t, "keygen", "-size", "16")
 	require.Zero(t, status)
 	key, err := base64.StdEncoding.DecodeString(strings.TrimSpace(out))
 	require.NoError(t, err)
 	require.Len(t, key, 16)
-	_, complaints, status := output(t, "keygen", "-size", "17")
+	_, stderr, status := runCLI(t, "keygen", "-size", "17")
 	require.Equal(t, exitError, status)
-	require.Contains(t, complaints, "16, 24 or 32")
+	require.Contains(t, stderr, "16, 24 or 32")
 }
 
 // An agent joins, serves its status page, appears in watch, and leaves when it is interrupted.
 func TestAgentAndWatch(t *testing.T) {
 	t.Parallel()
 	key := []byte("0123456789abcdef")
-	m := node(t, "a", func(cfg *memberlist.Config) { cfg.SecretKey, cfg.Label = key, "lab" })
+	m := startNode(t, "a", func(cfg *memberlist.Config) { cfg.SecretKey, cfg.Label = key, "lab" })
 	secret := base64.StdEncoding.EncodeToString(key)
 	addr := m.LocalNode().Address()
 
-	watch := program(t.Context(), "watch", "-label", "lab", "-key", secret, "-interval", "50ms", addr)
-	seen := lines(t, watch)
-	require.Contains(t, next(t, seen), "a: alive at "+addr)
+	watch := cliCommand(t.Context(), "watch", "-label", "lab", "-key", secret, "-interval", "50ms", addr)
+	seen := startLines(t, watch)
+	require.Contains(t, nextLine(t, seen), "a: alive at "+addr)
 
-	agent := program(t.Context(), "agent", "-name", "b", "-bind", "127.0.0.1:0", "-join", addr, "-label", "lab", "-key", secret, "-http", "127.0.0.1:0")
-	said := lines(t, agent)
-	require.Contains(t, next(t, said), "node b is listening on 127.0.0.1:")
-	_, page, _ := strings.Cut(next(t, said), "status page at ")
-	require.Equal(t, "joined, 2 members", next(t, said))
-	answer, err := http.Get(page)
+	agent := cliCommand(t.Context(), "agent", "-name", "b", "-bind", "127.0.0.1:0", "-join", addr, "-label", "lab", "-key", secret, "-http", "127.0.0.1:0")
+	printed := startLines(t, agent)
+	require.Contains(t, nextLine(t, printed), "node b is listening on 127.0.0.1:")
+	_, page, _ := strings.Cut(nextLine(t, printed), "status page at ")
+	require.Equal(t, "joined, 2 members", nextLine(t, printed))
+	response, err := http.Get(page)
 	require.NoError(t, err)
-	require.NoError(t, answer.Body.Close())
-	require.Equal(t, http.StatusOK, answer.StatusCode)
+	require.NoError(t, response.Body.Close())
+	require.Equal(t, http.StatusOK, response.StatusCode)
 
-	require.Contains(t, next(t, seen), "b: alive")
+	require.Contains(t, nextLine(t, seen), "b: alive")
 	require.NoError(t, agent.Process.Signal(os.Interrupt))
 	require.NoError(t, agent.Wait())
-	require.Contains(t, next(t, seen), "b: left")
+	require.Contains(t, nextLine(t, seen), "b: left")
 	require.NoError(t, watch.Process.Signal(os.Interrupt))
 	require.NoError(t, watch.Wait())
 }
@@ -635,9 +635,9 @@ func TestAgentWarnsOfEmptySecrets(t *testing.T) {
 		{[]string{"MEMBERLIST_KEY="}, []string{"-tls-ca", ca, "-tls-cert", cert, "-tls-key", private}, false},
 	} {
 		var logged strings.Builder
-		agent := program(t.Context(), append([]string{"agent", "-name", "a", "-bind", "127.0.0.1:0"}, test.args...)...)
+		agent := cliCommand(t.Context(), append([]string{"agent", "-name", "a", "-bind", "127.0.0.1:0"}, test.args...)...)
 		agent.Env, agent.Stderr = append(agent.Env, test.env...), &logged
-		require.Contains(t, next(t, lines(t, agent)), "is listening on")
+		require.Contains(t, nextLine(t, startLines(t, agent)), "is listening on")
 		require.NoError(t, agent.Process.Signal(os.Interrupt))
 		require.NoError(t, agent.Wait())
 		require.Equal(t, test.warns, strings.Contains(logged.String(), "clear text"), "%v: %s", test, &logged)
@@ -645,7 +645,7 @@ func TestAgentWarnsOfEmptySecrets(t *testing.T) {
 }
 
 // startLines starts a command and returns a channel of its output lines.
-func lines(t *testing.T, cmd *exec.Cmd) <-chan string {
+func startLines(t *testing.T, cmd *exec.Cmd) <-chan string {
 	t.Helper()
 	out, err := cmd.StdoutPipe()
 	require.NoError(t, err)
@@ -660,7 +660,7 @@ func lines(t *testing.T, cmd *exec.Cmd) <-chan string {
 	return all
 }
 
-func next(t *testing.T, all <-chan string) string {
+func nextLine(t *testing.T, all <-chan string) string {
 	t.Helper()
 	select {
 	case text := <-all:
@@ -673,28 +673,28 @@ func next(t *testing.T, all <-chan string) string {
 
 func TestUsage(t *testing.T) {
 	t.Parallel()
-	addr := node(t, "a").LocalNode().Address()
+	addr := startNode(t, "a").LocalNode().Address()
 	for _, args := range [][]string{
 		{"ping", ""}, {"ping", ":7946"}, {"doctor", addr, ""}, {"doctor", addr, "http://10.0.0.1"}, {"doctor", addr, "10.0.0.1:99999"},
 		{"agent", "-bind", "127.0.0.1:0", "-join", ":"}, {"peek", "-timeout", "soon", addr}, {"peek", "-timeout", "-1s", addr}, nil, {"unknown"}, {"peek"}, {"diff", "a"}, {"peek", "-unknown", "a"}, {"peek", "-key", "?", "127.0.0.1:1"}} {
-		_, complaints, status := output(t, args...)
+		_, stderr, status := runCLI(t, args...)
 		require.Equal(t, exitError, status, args)
-		require.NotEmpty(t, complaints)
+		require.NotEmpty(t, stderr)
 	}
 	for _, command := range []string{"peek", "watch", "why", "ping", "doctor"} {
-		_, complaints, _ := output(t, command, "127.0.0.1:7946/tcp") // as Docker writes ports
-		require.Contains(t, complaints, "names a protocol", command)
+		_, stderr, _ := runCLI(t, command, "127.0.0.1:7946/tcp") // as Docker writes ports
+		require.Contains(t, stderr, "names a protocol", command)
 	}
-	_, complaints, _ := output(t, "peek", "—json", addr)
-	require.Contains(t, complaints, "a typographic dash")
-	out, complaints, status := output(t, "peek", "-help")
+	_, stderr, _ := runCLI(t, "peek", "—json", addr)
+	require.Contains(t, stderr, "a typographic dash")
+	out, stderr, status := runCLI(t, "peek", "-help")
 	require.Zero(t, status)
-	require.Empty(t, complaints)
+	require.Empty(t, stderr)
 	require.Contains(t, out, "-label")
-	out, _, status = output(t, "help")
+	out, _, status = runCLI(t, "help")
 	require.Zero(t, status)
 	require.Contains(t, out, "list the members that a node knows (alias: peek)")
-	_, complaints, status = output(t, "agent", "-bind", "127.0.0.1:0", "-join", "127.0.0.1:1")
+	_, stderr, status = runCLI(t, "agent", "-bind", "127.0.0.1:0", "-join", "127.0.0.1:1")
 	require.Equal(t, exitError, status)
-	require.Regexp(t, `(?m)^memberlist agent: failed to join 127.0.0.1:1: .*refused$`, complaints)
+	require.Regexp(t, `(?m)^memberlist agent: failed to join 127.0.0.1:1: .*refused$`, stderr)
 }

@@ -18,12 +18,12 @@ import (
 const jsonVersion = 1
 
 // errWriter records the first write error, such as a full disk.
-type sink struct {
+type errWriter struct {
 	io.Writer
 	err error
 }
 
-func (o *sink) Write(b []byte) (int, error) {
+func (o *errWriter) Write(b []byte) (int, error) {
 	n, err := o.Writer.Write(b)
 	if err != nil && o.err == nil {
 		o.err = fmt.Errorf("output is incomplete: %w", err)
@@ -83,13 +83,13 @@ func (c *command) onTerminal() bool { return isTerminal(c.out) }
 
 // progress prints a progress message if standard error is a terminal.
 func (c *command) progress(format string, args ...any) {
-	if isTerminal(c.complaints) {
-		fmt.Fprintf(c.complaints, format+"\n", args...)
+	if isTerminal(c.errOut) {
+		fmt.Fprintf(c.errOut, format+"\n", args...)
 	}
 }
 
 func isTerminal(out io.Writer) bool {
-	if o, ok := out.(*sink); ok {
+	if o, ok := out.(*errWriter); ok {
 		out = o.Writer
 	}
 	file, ok := out.(*os.File)
@@ -102,15 +102,15 @@ func isTerminal(out io.Writer) bool {
 
 // colors maps states to terminal escape sequences. All sequences have the same length, so that
 // columns stay aligned.
-var colours = map[string]string{"STATE": "\x1b[39m", "alive": "\x1b[32m", "suspect": "\x1b[33m", "dead": "\x1b[31m", "left": "\x1b[90m"}
+var colors = map[string]string{"STATE": "\x1b[39m", "alive": "\x1b[32m", "suspect": "\x1b[33m", "dead": "\x1b[31m", "left": "\x1b[90m"}
 
 // colorize returns a state in its color if the output is a terminal that should show colors.
-func (c *command) coloured(state string) string {
-	colour, ok := colours[state]
+func (c *command) colorize(state string) string {
+	color, ok := colors[state]
 	if !ok || !c.onTerminal() || os.Getenv("NO_COLOR") != "" {
 		return state
 	}
-	return colour + state + "\x1b[0m"
+	return color + state + "\x1b[0m"
 }
 
 // table prints rows in aligned columns.

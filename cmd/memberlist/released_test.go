@@ -16,10 +16,10 @@ import (
 )
 
 // Scripts rely on the fields that a released version printed. There may be more fields now.
-func TestPeekKeepsItsFields(t *testing.T) {
+func TestPeekKeepsReleasedJSONFields(t *testing.T) {
 	t.Parallel()
-	m := node(t, "n1", func(cfg *memberlist.Config) { cfg.Delegate = meta("blue") })
-	out, _, _ := output(t, "peek", "-json", m.LocalNode().Address())
+	m := startNode(t, "n1", func(cfg *memberlist.Config) { cfg.Delegate = metaDelegate("blue") })
+	out, _, _ := runCLI(t, "peek", "-json", m.LocalNode().Address())
 	var got map[string]any
 	require.NoError(t, json.Unmarshal([]byte(out), &got))
 	require.Subset(t, got, map[string]any{"version": 1.0, "addr": m.LocalNode().Address(), "user_state_bytes": 0.0})
@@ -32,7 +32,7 @@ func TestPeekKeepsItsFields(t *testing.T) {
 func TestJSONIsDocumented(t *testing.T) {
 	t.Parallel()
 	documented := func(command string) (fields []string) {
-		manual, _, _ := output(t, command, "-help")
+		manual, _, _ := runCLI(t, command, "-help")
 		_, part, found := strings.Cut(manual, "\nWith -json ")
 		require.True(t, found, command)
 		part, _, _ = strings.Cut(part, "\n\n")
@@ -42,15 +42,15 @@ func TestJSONIsDocumented(t *testing.T) {
 		return fields
 	}
 	changes := make(chan memberlist.NodeStateType, 10)
-	a := node(t, "a", fixedTimeouts, func(cfg *memberlist.Config) {
-		cfg.Delegate, cfg.ProbeInterval, cfg.ProbeTimeout, cfg.Events = meta("m"), 300*time.Millisecond, 150*time.Millisecond, watcher{changes}
+	a := startNode(t, "a", fixedTimeouts, func(cfg *memberlist.Config) {
+		cfg.Delegate, cfg.ProbeInterval, cfg.ProbeTimeout, cfg.Events = metaDelegate("m"), 300*time.Millisecond, 150*time.Millisecond, watcher{changes}
 	})
-	b := node(t, "b")
+	b := startNode(t, "b")
 	join(t, b, a)
 	require.NoError(t, b.Shutdown())
-	for await(t, changes) != memberlist.StateDead {
+	for awaitChange(t, changes) != memberlist.StateDead {
 	}
-	at, dead, other := a.LocalNode().Address(), b.LocalNode().Address(), node(t, "c").LocalNode().Address()
+	at, dead, other := a.LocalNode().Address(), b.LocalNode().Address(), startNode(t, "c").LocalNode().Address()
 	printed := make(map[string][]string)
 	for _, args := range [][]string{
 		{"doctor", at}, {"peek", at}, {"diff", at, other}, {"watch", at}, {"ping", at}, {"ping", "-timeout", "100ms", dead}, {"forget", at, "b"},
@@ -70,7 +70,7 @@ func TestJSONIsDocumented(t *testing.T) {
 				}
 			}
 		}
-		run := program(t.Context(), append(args[:1:1], append([]string{"-json"}, args[1:]...)...)...)
+		run := cliCommand(t.Context(), append(args[:1:1], append([]string{"-json"}, args[1:]...)...)...)
 		out, err := run.StdoutPipe()
 		require.NoError(t, err)
 		require.NoError(t, run.Start())
@@ -87,7 +87,8 @@ func TestJSONIsDocumented(t *testing.T) {
 	}
 	for command, fields := range printed {
 		known := documented(command)
-		if at := slices.Index(known, "members"); at >= 0 && (command == "diff" || command == "watch") { // "as in members"
+		if at := slices.Index(known, "members"); at >= 0 && (command == "diff" || command == "watch") {
+			// The help describes the node fields with the words `as in "members"`.
 			known = append(slices.Delete(known, at, at+1), "name", "addr", "state", "incarnation", "protocol", "meta")
 		}
 		slices.Sort(fields)

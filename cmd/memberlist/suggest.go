@@ -1,6 +1,6 @@
 package main
 
-// This file builds what the program suggests to the user: the intended word after a typo, and
+// This file builds the suggestions that the user sees: the intended word after a typo, and
 // commands that can be pasted into a shell.
 
 import (
@@ -56,7 +56,7 @@ var flagVariables = map[string]string{
 	"tls-ca": "TLS_CA_FILE", "tls-cert": "TLS_CERT_FILE", "tls-key": "TLS_KEY_FILE",
 }
 
-// descriptorPath matches paths that are valid only in this process, such as those of "<(command)".
+// descriptorPath matches paths that are valid only in this process, as "<(command)" produces.
 var descriptorPath = regexp.MustCompile(`^/(dev/stdin$|dev/fd/|proc/self/)`)
 
 // accessFlags returns the flags that were given to reach the cluster, quoted for a shell and each

@@ -21,11 +21,11 @@ import (
 
 func TestMembersAndPeekAreOneCommand(t *testing.T) {
 	t.Parallel()
-	addr := node(t, "a").LocalNode().Address()
-	members, complaints, status := output(t, "members", addr)
-	require.Zero(t, status, complaints)
+	addr := startNode(t, "a").LocalNode().Address()
+	members, stderr, status := runCLI(t, "members", addr)
+	require.Zero(t, status, stderr)
 	require.Regexp(t, `(?m)^a +`+addr+` +alive`, members)
-	peek, _, _ := output(t, "peek", addr)
+	peek, _, _ := runCLI(t, "peek", addr)
 	require.Equal(t, members, peek)
 }
 
@@ -39,9 +39,9 @@ func TestUnknownCommandSuggestsNearest(t *testing.T) {
 		require.Equal(t, want, nearestWord(typed, commandNames()), typed)
 	}
 	for _, args := range [][]string{{"memebrs", "10.0.0.5"}, {"help", "memebrs"}} {
-		_, complaints, status := output(t, args...)
+		_, stderr, status := runCLI(t, args...)
 		require.Equal(t, exitError, status)
-		require.Contains(t, complaints, "unknown command \"memebrs\"\nDid you mean \"members\"?\n")
+		require.Contains(t, stderr, "unknown command \"memebrs\"\nDid you mean \"members\"?\n")
 	}
 }
 
@@ -54,7 +54,7 @@ func paste(t *testing.T, line string, env []string) string {
 	}
 	self, err := os.Executable()
 	require.NoError(t, err)
-	cmd := program(t.Context())
+	cmd := cliCommand(t.Context())
 	cmd.Path, cmd.Args = bash, []string{"bash", "-c", `memberlist() { "$0" "$@"; }; ` + line, self}
 	cmd.Dir, cmd.Env = t.TempDir(), append(cmd.Env, env...)
 	out, err := cmd.CombinedOutput()
@@ -62,7 +62,8 @@ func paste(t *testing.T, line string, env []string) string {
 	return string(out)
 }
 
-// Two agents of three crash. One is removed with the status page's command, the other with doctor's.
+// Two agents of three crash. One is removed with the status page's command, the other with
+// doctor's.
 func TestSuggestedCommandsWorkWhenPasted(t *testing.T) {
 	t.Parallel()
 	key := base64.StdEncoding.EncodeToString([]byte("0123456789abcdef"))
@@ -82,13 +83,13 @@ func TestSuggestedCommandsWorkWhenPasted(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			start := func(name string, more ...string) (*exec.Cmd, <-chan string) {
-				agent := program(t.Context(), slices.Concat([]string{"agent", "-name", name, "-bind", "127.0.0.1:0"}, c.flags, more)...)
+				agent := cliCommand(t.Context(), slices.Concat([]string{"agent", "-name", name, "-bind", "127.0.0.1:0"}, c.flags, more)...)
 				t.Cleanup(func() { _ = agent.Wait() })
-				return agent, lines(t, agent)
+				return agent, startLines(t, agent)
 			}
-			_, said := start("a", "-http", "127.0.0.1:0")
-			_, addr, _ := strings.Cut(next(t, said), " is listening on ")
-			_, url, _ := strings.Cut(next(t, said), " at ")
+			_, printed := start("a", "-http", "127.0.0.1:0")
+			_, addr, _ := strings.Cut(nextLine(t, printed), " is listening on ")
+			_, url, _ := strings.Cut(nextLine(t, printed), " at ")
 			page := func() string {
 				response, err := http.Get(url)
 				require.NoError(t, err)
@@ -99,9 +100,9 @@ func TestSuggestedCommandsWorkWhenPasted(t *testing.T) {
 			}
 			var victims []*exec.Cmd
 			for _, name := range []string{"-b; it's  $(dead)", "c\u202e\n`x`"} {
-				agent, said := start(name, "-join", addr)
-				next(t, said)
-				require.Contains(t, next(t, said), "joined")
+				agent, printed := start(name, "-join", addr)
+				nextLine(t, printed)
+				require.Contains(t, nextLine(t, printed), "joined")
 				victims = append(victims, agent)
 			}
 			for _, agent := range victims {
@@ -120,7 +121,7 @@ func TestSuggestedCommandsWorkWhenPasted(t *testing.T) {
 			require.Contains(t, paste(t, fromPage[0], c.env), "it's  $(dead)")
 			require.Contains(t, paste(t, fromPage[1], c.env), "Removed -b; it's  $(dead) from")
 
-			out, _, _ := output(t, slices.Concat([]string{"doctor", addr}, c.flags)...)
+			out, _, _ := runCLI(t, slices.Concat([]string{"doctor", addr}, c.flags)...)
 			require.NotContains(t, out, key)
 			fromDoctor := regexp.MustCompile(`(?m)memberlist (forget|why) .*$`).FindAllString(out, -1)
 			require.Len(t, fromDoctor, 2, out)

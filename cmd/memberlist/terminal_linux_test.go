@@ -28,7 +28,7 @@ func TestWatchOnATerminal(t *testing.T) {
 	require.NoError(t, err)
 	defer terminal.Close()
 
-	watch := program(t.Context(), "watch", "-interval", "50ms", node(t, "a").LocalNode().Address())
+	watch := cliCommand(t.Context(), "watch", "-interval", "50ms", startNode(t, "a").LocalNode().Address())
 	watch.Env = append(watch.Env, "TERM=xterm", "NO_COLOR=")
 	watch.Stdout = terminal
 	require.NoError(t, watch.Start())
@@ -45,16 +45,16 @@ func TestWatchOnATerminal(t *testing.T) {
 }
 
 // A failed write to standard output, as on a full disk, is an error.
-func TestFullDiskIsAnError(t *testing.T) {
+func TestOutputErrorFailsCommand(t *testing.T) {
 	t.Parallel()
 	full, err := os.OpenFile("/dev/full", os.O_WRONLY, 0)
 	require.NoError(t, err)
 	defer full.Close()
-	addr := node(t, "a").LocalNode().Address()
+	addr := startNode(t, "a").LocalNode().Address()
 	for _, command := range []string{"doctor", "peek", "ping", "help"} {
-		run := program(t.Context(), command, addr)
+		run := cliCommand(t.Context(), command, addr)
 		if command == "help" {
-			run = program(t.Context(), "help", "peek")
+			run = cliCommand(t.Context(), "help", "peek")
 		}
 		run.Stdout = full
 		_ = run.Run()

@@ -45,7 +45,8 @@ func (ev *evidence) diagnose() (found []*outage) {
 		}
 	}
 	ev.extendPartitions(found)
-	// Lesser findings are usually symptoms of a nearby outage, so the order is that of precedence.
+	// Lesser findings are usually symptoms of a nearby outage, so they are
+	// added last, in order of precedence.
 	for _, o := range slices.Concat(ev.quickRestarts(), ev.selfReported(mistaken), udpFaults, ev.lossFaults(), ev.tcpFaults()) {
 		isSymptomOf := func(other *outage) bool {
 			if o.kind == "restarted" {
@@ -149,15 +150,15 @@ func (ev *evidence) causeInJournal(m *observer, o *outage, c cause, udpFaults []
 		}
 		return ev.silenceCause(m, silence)
 	}
-	numAccusers, numFriends := ev.contacts(m, o.onsetAt, c.to)
+	numAccusers, numNonAccusers := ev.contacts(m, o.onsetAt, c.to)
 	udp := slices.IndexFunc(udpFaults, func(u *outage) bool { return u.name == o.name && u.from < until && u.to > o.onsetAt })
 	switch {
 	case udp >= 0:
 		c.kind = udpFaults[udp].kind
 	case o.phase == phaseGone && !ev.isSettled(o.onsetAt),
-		o.phase == phaseGone && numFriends == 0 && silent > 0 && !ev.isSettled(-silence.lasted):
+		o.phase == phaseGone && numNonAccusers == 0 && silent > 0 && !ev.isSettled(-silence.lasted):
 		c.kind, c.variant = "unknown", "too early"
-	case numFriends > numAccusers, silent > 0 && ev.reportersWereSilent(o):
+	case numNonAccusers > numAccusers, silent > 0 && ev.reportersWereSilent(o):
 		c.kind = "split"
 		for _, e := range ev.reportNear(o.name, o.declaredAt).entries {
 			c.peers = append(c.peers, e.observer.name)
@@ -189,8 +190,9 @@ func (ev *evidence) silenceCause(m *observer, silence span) cause {
 	if silence.isOpen() {
 		c.to = never
 	}
-	switch numAccusers, numFriends := ev.contacts(m, silence.from, silence.to); {
-	case numFriends > 0 || !ev.isSettled(-silence.lasted): // also seen on the small side of a partition
+	switch numAccusers, numNonAccusers := ev.contacts(m, silence.from, silence.to); {
+	case numNonAccusers > 0 || !ev.isSettled(-silence.lasted):
+		// The small side of a partition looks the same, so the cause stays unknown.
 	case ev.hasTrustingPeer(m, silence):
 	case numAccusers > 0:
 		c.kind, c.variant = "one-way", ""
@@ -201,9 +203,9 @@ func (ev *evidence) silenceCause(m *observer, silence span) cause {
 	return c
 }
 
-// hasTrustingPeer reports whether a peer's journal covers a member's silence without any accusation of
-// that member. The member's packets then still reached the peer or one of its relays. Journals drop
-// old entries, so this holds only for a recent silence.
+// hasTrustingPeer reports whether a peer's journal covers a member's silence without any accusation
+// of that member. The member's packets then still reached the peer or one of its relays. Journals
+// drop old entries, so this holds only for a recent silence.
 func (ev *evidence) hasTrustingPeer(m *observer, silence span) bool {
 	return silence.to > -ev.intervals(60) && slices.ContainsFunc(ev.peersAt(m, silence.from), func(peer *observer) bool {
 		last := peer.lastChange(m.name, silence.to-ev.interval)
@@ -216,7 +218,7 @@ func (ev *evidence) hasTrustingPeer(m *observer, silence span) bool {
 // fault. It also ignores push/pulls and the end of the period, when the network may have recovered
 // already. Accusers count only in the first half, because a member that can receive gets
 // accusations promptly.
-func (ev *evidence) contacts(m *observer, from, to time.Duration) (numAccusers, numFriends int) {
+func (ev *evidence) contacts(m *observer, from, to time.Duration) (numAccusers, numNonAccusers int) {
 	end := min(to, 0)
 	middle := from + (end-from)/2
 	accusers := make(map[string]bool)
@@ -240,10 +242,10 @@ func (ev *evidence) contacts(m *observer, from, to time.Duration) (numAccusers, 
 		isWithin := func(at time.Duration) bool { return at >= earliest && at <= latest }
 		if !seen[e.source] && (isWithin(e.firstAt) || isWithin(e.at)) {
 			seen[e.source] = true
-			numAccusers, numFriends = numAccusers+btoi(isAccuser), numFriends+btoi(!isAccuser)
+			numAccusers, numNonAccusers = numAccusers+btoi(isAccuser), numNonAccusers+btoi(!isAccuser)
 		}
 	}
-	return numAccusers, numFriends
+	return numAccusers, numNonAccusers
 }
 
 // reportersWereSilent reports whether the members that recorded a death received no acks either.

@@ -46,8 +46,9 @@ type faultyEndpoint struct {
 	closed  chan struct{}
 }
 
-// outsider is the vantage point of a host that reaches every node, as over a management network.
-const outsider = -1
+// externalHost is the vantage point of a host that reaches every node, as over a management
+// network.
+const externalHost = -1
 
 func (e *faultyEndpoint) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
 	return e.addr.IP, e.addr.Port, nil
@@ -77,7 +78,7 @@ func (c *faultyCluster) route(from int, addr string, tcp bool) *faultyEndpoint {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	peer := c.endpoints[addr]
-	if peer == nil || c.drops == nil || from == outsider || from == peer.node {
+	if peer == nil || c.drops == nil || from == externalHost || from == peer.node {
 		return peer
 	}
 	if c.drops(from, peer.node, tcp) || tcp && c.drops(peer.node, from, tcp) {
@@ -182,8 +183,8 @@ func hangs(c *faultyCluster, numVictims int) func() {
 	}
 }
 
-// filters drops what the rule selects. The rule is told whether the sender and receiver are
-// victims.
+// filters drops what the rule selects. Its arguments report whether the sender and the
+// receiver are victims.
 func filters(rule func(from, to, tcp bool, r *rand.Rand) bool) clusterFault {
 	return func(c *faultyCluster, numVictims int) func() {
 		c.change(func() {
@@ -204,7 +205,7 @@ var (
 	losesMost = filters(func(from, _, tcp bool, r *rand.Rand) bool { return from && !tcp && r.IntN(100) < 80 })
 )
 
-// faultTrial is a fault and what the why command may say about it.
+// faultTrial is a fault and what the why command may report about it.
 type faultTrial struct {
 	name             string
 	size, numVictims int
@@ -277,7 +278,7 @@ func (trial faultTrial) run(t *testing.T) {
 	healthy, victim := trial.size-1, 0
 	end := trial.fault(c, trial.numVictims)
 	for _, seconds := range []int{0, 1, 2, 3, 4, 5, 6, 7, 9, 12, 18, 27, 38, 55, 100} {
-		examine("into the fault", seconds, trial.seconds, healthy, victim, outsider)
+		examine("into the fault", seconds, trial.seconds, healthy, victim, externalHost)
 	}
 	time.Sleep(time.Duration(trial.seconds) * time.Second)
 	end()

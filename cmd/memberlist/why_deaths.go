@@ -27,9 +27,10 @@ type outage struct {
 	entries     []*journalEntry // trusted records of the death or leave, or of the open suspicion
 	onsetAt     time.Duration   // the earliest time at which the failure is likely to have begun
 	suspectedAt time.Duration   // when a member first suspected it
-	declaredAt  time.Duration   // when a member first recorded the death or leave; never if none has
-	lastSeenAt  time.Duration   // the time of the last of the entries
-	rejoinedAt  time.Duration   // never if it has not rejoined, or if no journal has the time
+	// declaredAt is when a member first recorded the death or leave, or never if none has.
+	declaredAt time.Duration
+	lastSeenAt time.Duration // the time of the last of the entries
+	rejoinedAt time.Duration // never if it has not rejoined, or if no journal has the time
 
 	cause
 }

@@ -20,8 +20,9 @@ type evidence struct {
 	interval time.Duration // the longest probe interval; failure detection takes multiples of it
 	usesTLS  bool          // packets travel over TCP
 	members  map[string]*observer
-	about    map[string][]*journalEntry // what other members recorded about each member, oldest first
-	reports  map[string][]*deathReport  // each member's deaths and leaves, trusted or not
+	// about holds what other members recorded about each member, oldest first.
+	about   map[string][]*journalEntry
+	reports map[string][]*deathReport // each member's deaths and leaves, trusted or not
 }
 
 // deathReport is the entries with which members recorded one death or leave, rightly or wrongly.

@@ -55,7 +55,8 @@ type observer struct {
 	interval   time.Duration  // its Config.ProbeInterval
 	entries    []journalEntry // its journal, oldest first
 	stalls     []span         // periods in which its process did not run; set by newEvidence
-	silences   []span         // periods in which no running peer acked its probes; set by newEvidence
+	// silences are the periods in which no running peer acked its probes. newEvidence sets them.
+	silences []span
 }
 
 // journalEntry is a state change or an observation. Times are relative to survey.now.
@@ -75,11 +76,11 @@ type journalEntry struct {
 // members that those journals report as failed, because a member's own journal is the best
 // evidence.
 func (s *survey) run(ctx context.Context, addr string, names []string, sample int) error {
-	name, addr, err := target(addr)
+	name, addr, err := parseTarget(addr)
 	if err != nil {
 		return err
 	}
-	listed, err := s.lookNamed(ctx, name, addr, nil, s.dial)
+	listed, err := s.peekNamed(ctx, name, addr, nil, s.dial)
 	if err != nil {
 		return err
 	}

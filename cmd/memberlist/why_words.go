@@ -180,8 +180,8 @@ func (ev *evidence) describe(group []*outage, now time.Time) incident {
 	nodes := sortedKeys(names)
 	oneSide, otherSide := sides(group)
 	placeholders := strings.NewReplacer(
-		"WHO", several(nodes), "STATE", state, "LASTED", lastedText(group), "WHERE", ev.moveText(group),
-		"ONESIDE", several(oneSide), "OTHERSIDE", several(otherSide), "ACCUSED", several(sortedKeys(accused)))
+		"WHO", joinNames(nodes), "STATE", state, "LASTED", lastedText(group), "WHERE", ev.moveText(group),
+		"ONESIDE", joinNames(oneSide), "OTHERSIDE", joinNames(otherSide), "ACCUSED", joinNames(sortedKeys(accused)))
 	fill := func(text string) string { return placeholders.Replace(inflect(text, nodes)) }
 	summary := fill(words.summary)
 	return incident{
@@ -228,7 +228,8 @@ func (ev *evidence) timeline(group []*outage, fill func(string) string, now time
 	default:
 		add("{It was|The first of them was} declared dead at %s", clock(declaredAt))
 	}
-	if len(group) == 1 && (first.kind == "restarted" || first.kind == "moved") { // from its journal file
+	if len(group) == 1 && (first.kind == "restarted" || first.kind == "moved") {
+		// from its journal file
 		if stalled, _ := overlap(ev.member(first.name).stalls, first.onsetAt-time.Minute, first.declaredAt); stalled >= ev.interval {
 			add("In the preceding minute it had stalled for %s", roundedText(stalled))
 		}

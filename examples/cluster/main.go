@@ -103,8 +103,9 @@ func (d *demo) start(name string) error {
 	config.Name, config.SecretKey = name, []byte("0123456789abcdef")
 	config.BindAddr, config.BindPort = "127.0.0.1", 0
 	config.Logger = log.New(d.logs, name+" ", log.Ltime|log.Lmicroseconds)
-	config.SuspicionMaxTimeoutMult = 2           // detects the crash sooner
-	config.GossipToTheDeadTime = 5 * time.Minute // keeps dead nodes in the views until the demo ends
+	config.SuspicionMaxTimeoutMult = 2 // detects the crash sooner
+	// Keep dead nodes in the views until the demo ends.
+	config.GossipToTheDeadTime = 5 * time.Minute
 	config.Delegate = n.data
 	list, err := memberlist.Create(config)
 	if err != nil {

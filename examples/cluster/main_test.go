@@ -26,7 +26,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-func TestHelpAndWrongArguments(t *testing.T) {
+func TestFlagsSetExitStatus(t *testing.T) {
 	for args, want := range map[string]int{"-h": 0, "-nodes 3": 2, "-nodes 65": 2, "-nodes x": 2, "-unknown": 2, "5": 2, "-http nowhere": 1} {
 		command := exec.Command(os.Args[0], strings.Fields(args)...)
 		command.Env = append(os.Environ(), "EXAMPLE=1")
@@ -70,11 +70,11 @@ func TestDemoPrintsViewsAndServesPages(t *testing.T) {
 	require.Contains(t, output.String(), " 8 alive, 1 dead; last broadcast \"hello\"\n")
 	pages := regexp.MustCompile(`http://\S+`).FindString(output.String())
 	for path, want := range map[string]string{"": `<a href="/node-9/">`, "node-1/": "node-2", "node-4/": "left"} {
-		answer, err := (&http.Client{Timeout: time.Minute}).Get(pages + path)
+		response, err := (&http.Client{Timeout: time.Minute}).Get(pages + path)
 		require.NoError(t, err)
-		body, err := io.ReadAll(answer.Body)
+		body, err := io.ReadAll(response.Body)
 		require.NoError(t, err)
-		require.NoError(t, answer.Body.Close())
+		require.NoError(t, response.Body.Close())
 		require.Contains(t, string(body), want)
 	}
 	cancel()

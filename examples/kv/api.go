@@ -23,7 +23,7 @@ type api struct {
 	list   *memberlist.Memberlist
 }
 
-func newAPI(values *lwwmap.Map[json.RawMessage], list *memberlist.Memberlist, o *operator) http.Handler {
+func newAPI(values *lwwmap.Map[json.RawMessage], list *memberlist.Memberlist, o *adminAPI) http.Handler {
 	a := api{values: values, list: list}
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /kv", a.listAll)
@@ -37,16 +37,16 @@ func newAPI(values *lwwmap.Map[json.RawMessage], list *memberlist.Memberlist, o 
 
 // listAll responds with a JSON object that has all keys and values.
 func (a api) listAll(w http.ResponseWriter, _ *http.Request) {
-	answer(w, http.StatusOK, maps.Collect(a.values.All()))
+	writeJSON(w, http.StatusOK, maps.Collect(a.values.All()))
 }
 
 func (a api) get(w http.ResponseWriter, r *http.Request) {
 	value, found := a.values.Get(r.PathValue("key"))
 	if !found {
-		refuse(w, http.StatusNotFound, errors.New("no such key"))
+		writeError(w, http.StatusNotFound, errors.New("no such key"))
 		return
 	}
-	answer(w, http.StatusOK, value)
+	writeJSON(w, http.StatusOK, value)
 }
 
 // put accepts any JSON value as the body.
@@ -57,36 +57,36 @@ func (a api) put(w http.ResponseWriter, r *http.Request) {
 	var tooLarge *http.MaxBytesError
 	switch {
 	case errors.As(err, &tooLarge):
-		refuse(w, http.StatusRequestEntityTooLarge, lwwmap.ErrTooLarge)
+		writeError(w, http.StatusRequestEntityTooLarge, lwwmap.ErrTooLarge)
 	case err != nil:
-		refuse(w, http.StatusBadRequest, err)
+		writeError(w, http.StatusBadRequest, err)
 	case !utf8.Valid(body): // json.Valid accepts invalid UTF-8
-		refuse(w, http.StatusBadRequest, errors.New("the body is not UTF-8, which JSON requires"))
+		writeError(w, http.StatusBadRequest, errors.New("the body is not UTF-8, which JSON requires"))
 	case !json.Valid(body):
-		refuse(w, http.StatusBadRequest, errors.New("the body is not JSON"))
+		writeError(w, http.StatusBadRequest, errors.New("the body is not JSON"))
 	case !utf8.ValidString(r.PathValue("key")):
-		refuse(w, http.StatusBadRequest, errors.New("the key is not UTF-8"))
+		writeError(w, http.StatusBadRequest, errors.New("the key is not UTF-8"))
 	default:
-		changed(w, a.values.Set(r.PathValue("key"), body))
+		writeResult(w, a.values.Set(r.PathValue("key"), body))
 	}
 }
 
 // remove deletes a key. A missing key is not an error, because another node may have just set it.
 func (a api) remove(w http.ResponseWriter, r *http.Request) {
-	changed(w, a.values.Delete(r.PathValue("key")))
+	writeResult(w, a.values.Delete(r.PathValue("key")))
 }
 
 // writeResult responds with the status that corresponds to the result of Set or Delete.
-func changed(w http.ResponseWriter, err error) {
+func writeResult(w http.ResponseWriter, err error) {
 	switch {
 	case err == nil:
 		w.WriteHeader(http.StatusNoContent)
 	case errors.Is(err, lwwmap.ErrTooLarge):
-		refuse(w, http.StatusRequestEntityTooLarge, err)
+		writeError(w, http.StatusRequestEntityTooLarge, err)
 	case errors.Is(err, lwwmap.ErrFull):
-		refuse(w, http.StatusInsufficientStorage, err)
+		writeError(w, http.StatusInsufficientStorage, err)
 	default:
-		refuse(w, http.StatusInternalServerError, err)
+		writeError(w, http.StatusInternalServerError, err)
 	}
 }
 
@@ -101,16 +101,16 @@ func (a api) members(w http.ResponseWriter, _ *http.Request) {
 		members = append(members, member{Name: node.Name, Address: node.Address()})
 	}
 	slices.SortFunc(members, func(a, b member) int { return strings.Compare(a.Name, b.Name) })
-	answer(w, http.StatusOK, members)
+	writeJSON(w, http.StatusOK, members)
 }
 
-func answer(w http.ResponseWriter, status int, value any) {
+func writeJSON(w http.ResponseWriter, status int, value any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
 	// An error means that the client has disconnected.
 	_ = json.NewEncoder(w).Encode(value)
 }
 
-func refuse(w http.ResponseWriter, status int, err error) {
-	answer(w, status, map[string]string{"error": err.Error()})
+func writeError(w http.ResponseWriter, status int, err error) {
+	writeJSON(w, status, map[string]string{"error": err.Error()})
 }

@@ -113,7 +113,7 @@ func (m manifest) args(name, ip string) []string {
 // zone is the first DNS search domain of a pod in the namespace "test".
 const zone = "test.svc.cluster.local"
 
-func TestKubernetesManifestAgreesWithTheProgram(t *testing.T) {
+func TestKubernetesManifestMatchesFlags(t *testing.T) {
 	m := readManifest(t)
 	container := m.set.Spec.Template.Spec.Containers[0]
 
@@ -227,7 +227,7 @@ func serveDNS(t *testing.T, name string, ips ...string) string {
 
 // The manifest's pods run as processes on different loopback addresses, with a DNS server in place
 // of the headless service.
-func TestPodsOfTheManifestFindEachOther(t *testing.T) {
+func TestKubernetesPodsDiscoverEachOther(t *testing.T) {
 	t.Parallel()
 	ips := []string{"127.79.46.1", "127.79.46.2", "127.79.46.3"}
 	probe, err := net.Listen("tcp", net.JoinHostPort(ips[0], "7946"))
@@ -240,7 +240,7 @@ func TestPodsOfTheManifestFindEachOther(t *testing.T) {
 
 // The same test with IPv6 addresses, which can be added to loopback only in a separate network
 // namespace.
-func TestPodsOfTheManifestFindEachOtherByIPv6(t *testing.T) {
+func TestKubernetesPodsDiscoverEachOtherOverIPv6(t *testing.T) {
 	t.Parallel()
 	const inNetwork = "KV_TEST_IN_NETWORK"
 	if os.Getenv(inNetwork) != "" {

@@ -5,10 +5,10 @@
 //	go run ./examples/kv -name a -http 127.0.0.1:8001 -gossip 127.0.0.1:7001
 //	go run ./examples/kv -name b -http 127.0.0.1:8002 -gossip 127.0.0.1:7002 -join 127.0.0.1:7001
 //
-//	curl -X PUT    -d '"blue"' http://127.0.0.1:8001/kv/colour
-//	curl           http://127.0.0.1:8002/kv/colour
+//	curl -X PUT    -d '"blue"' http://127.0.0.1:8001/kv/color
+//	curl           http://127.0.0.1:8002/kv/color
 //	curl           http://127.0.0.1:8002/kv
-//	curl -X DELETE http://127.0.0.1:8002/kv/colour
+//	curl -X DELETE http://127.0.0.1:8002/kv/color
 //	curl           http://127.0.0.1:8001/members
 //
 // The node's status page is at http://127.0.0.1:8001/status. /ready serves readiness probes,
@@ -64,7 +64,7 @@ type settings struct {
 }
 
 // startupInfo is the line of JSON that a node prints once it is serving.
-type started struct {
+type startupInfo struct {
 	Name   string `json:"name"`
 	HTTP   string `json:"http"`
 	Gossip string `json:"gossip"`
@@ -127,7 +127,7 @@ func run(ctx context.Context, s settings, out, errOut io.Writer) error {
 			return err
 		}
 	}
-	values := share(config)
+	values := newSharedMap(config)
 	list, err := create(config, s)
 	if err != nil {
 		return err
@@ -142,21 +142,21 @@ func run(ctx context.Context, s settings, out, errOut io.Writer) error {
 	if err != nil {
 		return fmt.Errorf("-http: %w (use the form 127.0.0.1:8080 or :8080)", err)
 	}
-	if err := json.NewEncoder(out).Encode(started{
+	if err := json.NewEncoder(out).Encode(startupInfo{
 		Name:   config.Name,
 		HTTP:   listener.Addr().String(),
 		Gossip: list.LocalNode().Address(),
 	}); err != nil {
 		return err
 	}
-	if err := serve(ctx, listener, newAPI(values, list, &operator{list, s.members})); err != nil {
+	if err := serve(ctx, listener, newAPI(values, list, &adminAPI{list, s.members})); err != nil {
 		return err
 	}
 	return leave(list)
 }
 
 // newSharedMap returns the replicated map, and installs the delegate that replicates it.
-func share(config *memberlist.Config) *lwwmap.Map[json.RawMessage] {
+func newSharedMap(config *memberlist.Config) *lwwmap.Map[json.RawMessage] {
 	b := new(memberlist.Broadcaster)
 	values := lwwmap.New(lwwmap.Options[json.RawMessage]{Node: config.Name, Spread: b.Broadcast})
 	b.Receive, b.State, b.Merge = values.Receive, values.State, values.Merge

@@ -34,11 +34,11 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-const patience = time.Minute
+const waitTimeout = time.Minute
 
 // process is a node that runs as a separate process.
 type process struct {
-	started
+	startupInfo
 	t    *testing.T
 	cmd  *exec.Cmd
 	logs *bytes.Buffer
@@ -60,7 +60,7 @@ func startProcess(t *testing.T, args ...string) *process {
 		p.kill()
 		t.Fatalf("the node did not start: %v\n%s", err, p.logs)
 	}
-	require.NoError(t, json.Unmarshal(line, &p.started))
+	require.NoError(t, json.Unmarshal(line, &p.startupInfo))
 	return p
 }
 
@@ -75,7 +75,7 @@ func (p *process) kill() {
 // do sends a request and returns the status and body of the response.
 func (p *process) do(method, path, body string) (int, string) {
 	p.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	request, err := http.NewRequestWithContext(ctx, method, "http://"+p.HTTP+path, strings.NewReader(body))
 	require.NoError(p.t, err)
@@ -108,9 +108,9 @@ func (p *process) awaitContent(want map[string]string) {
 		have = nil
 		return json.Unmarshal([]byte(body), &have) == nil && sameContent(have, want)
 	}
-	pause := time.NewTicker(10 * time.Millisecond)
-	defer pause.Stop()
-	for deadline := time.Now().Add(patience); !same(); <-pause.C {
+	ticker := time.NewTicker(10 * time.Millisecond)
+	defer ticker.Stop()
+	for deadline := time.Now().Add(waitTimeout); !same(); <-ticker.C {
 		if time.Now().After(deadline) {
 			p.kill() // the process must exit before its log is read
 			p.t.Fatalf("%s holds %s instead of %s\n%s", p.Name, have, want, p.logs)
@@ -130,21 +130,21 @@ func sameContent(have map[string]json.RawMessage, want map[string]string) bool {
 	return true
 }
 
-func TestThreeProcessesHoldTheSame(t *testing.T) {
+func TestStoreReplicatesAcrossProcesses(t *testing.T) {
 	t.Parallel()
 	const key = "AAECAwQFBgcICQoLDA0ODw=="
 	a := startProcess(t, "-name", "a", "-key", key)
 	b := startProcess(t, "-name", "b", "-key", key, "-join", a.Gossip)
 	c := startProcess(t, "-name", "c", "-key", key, "-join", a.Gossip+","+b.Gossip)
 
-	content := map[string]string{"colour": `"blue"`, "number": `7`, "list": `[1,{"x":null}]`}
+	content := map[string]string{"color": `"blue"`, "number": `7`, "list": `[1,{"x":null}]`}
 	for name, value := range content {
 		a.put(name, value)
 	}
 	a.put("gone", `1`)
 	for _, p := range []*process{a, b, c} {
 		p.awaitContent(map[string]string{
-			"colour": `"blue"`, "number": `7`, "list": `[1,{"x":null}]`, "gone": `1`,
+			"color": `"blue"`, "number": `7`, "list": `[1,{"x":null}]`, "gone": `1`,
 		})
 	}
 
@@ -171,7 +171,7 @@ func TestThreeProcessesHoldTheSame(t *testing.T) {
 	}
 }
 
-func TestRequestsOverHTTP(t *testing.T) {
+func TestAPIHandlesRequests(t *testing.T) {
 	t.Parallel()
 	p := startProcess(t, "-name", "alone")
 
@@ -180,9 +180,9 @@ func TestRequestsOverHTTP(t *testing.T) {
 	status, _ = p.do(http.MethodPut, "/kv/k", "not json")
 	require.Equal(t, http.StatusBadRequest, status)
 	for path, body := range map[string]string{"/kv/k": "\"bl\xfc\"", "/kv/%fc": "1"} { // Latin-1
-		status, answer := p.do(http.MethodPut, path, body)
+		status, response := p.do(http.MethodPut, path, body)
 		require.Equal(t, http.StatusBadRequest, status)
-		require.Contains(t, answer, "UTF-8")
+		require.Contains(t, response, "UTF-8")
 	}
 	status, _ = p.do(http.MethodPut, "/kv/k", `"`+strings.Repeat("x", 64<<10)+`"`)
 	require.Equal(t, http.StatusRequestEntityTooLarge, status)
@@ -208,7 +208,7 @@ func TestRequestsOverHTTP(t *testing.T) {
 	require.Contains(t, body, "<h1>alone</h1>")
 }
 
-func TestWrongArguments(t *testing.T) {
+func TestFlagsRejectInvalidValues(t *testing.T) {
 	for args, want := range map[string]int{
 		"-h":                        0,
 		"-unknown":                  2,

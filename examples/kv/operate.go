@@ -15,14 +15,14 @@ import (
 )
 
 // adminAPI serves the endpoints for operators and their tools.
-type operator struct {
-	list    *memberlist.Memberlist
-	members int // minimum number of members for the node to be ready
+type adminAPI struct {
+	list       *memberlist.Memberlist
+	minMembers int // minimum number of members for the node to be ready
 }
 
-func (o *operator) handle(mux *http.ServeMux) {
+func (o *adminAPI) handle(mux *http.ServeMux) {
 	// By the time membership has settled, the node has exchanged its values with a peer.
-	mux.Handle("GET /ready", o.list.ReadyHandler(memberlist.SettleOptions{MinMembers: o.members}))
+	mux.Handle("GET /ready", o.list.ReadyHandler(memberlist.SettleOptions{MinMembers: o.minMembers}))
 	mux.HandleFunc("GET /keys", o.keys)
 	mux.HandleFunc("GET /metrics", o.metrics)
 	mux.Handle("GET /status", o.list.StatusHandler(memberlist.StatusOptions{Title: "kv"}))
@@ -35,17 +35,17 @@ type keyState struct {
 }
 
 // keys shows when each key last decrypted a message. It does not reveal the keys themselves.
-func (o *operator) keys(w http.ResponseWriter, _ *http.Request) {
+func (o *adminAPI) keys(w http.ResponseWriter, _ *http.Request) {
 	keys := []keyState{}
 	for _, k := range o.list.KeyringStatus() {
 		keys = append(keys, keyState{k.Fingerprint, k.Primary, k.LastUsed()})
 	}
-	answer(w, http.StatusOK, keys)
+	writeJSON(w, http.StatusOK, keys)
 }
 
 // metrics writes the metrics in the Prometheus text format. An application that has a Prometheus
 // registry can use this repository's prometheus module instead.
-func (o *operator) metrics(w http.ResponseWriter, _ *http.Request) {
+func (o *adminAPI) metrics(w http.ResponseWriter, _ *http.Request) {
 	w.Header().Set("Content-Type", "text/plain; version=0.0.4")
 	writeMetrics(w, o.list.EachMetric)
 }

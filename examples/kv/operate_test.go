@@ -28,13 +28,13 @@ import (
 )
 
 // testCA is a certificate authority for tests.
-type authority struct {
+type testCA struct {
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
 	pem  []byte
 }
 
-func newAuthority(t *testing.T, name string) *authority {
+func newTestCA(t *testing.T, name string) *testCA {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	require.NoError(t, err)
@@ -47,11 +47,11 @@ func newAuthority(t *testing.T, name string) *authority {
 	require.NoError(t, err)
 	cert, err := x509.ParseCertificate(der)
 	require.NoError(t, err)
-	return &authority{cert, key, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})}
+	return &testCA{cert, key, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})}
 }
 
 // issue writes a node's certificate and key, and the certificates of the CAs that the node trusts.
-func (ca *authority) issue(t *testing.T, directory, node string, serial int64, trusted ...*authority) {
+func (ca *testCA) issue(t *testing.T, directory, node string, serial int64, trusted ...*testCA) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	require.NoError(t, err)
@@ -86,7 +86,7 @@ type deployment struct {
 func (d *deployment) path(node, file string) string { return filepath.Join(d.root, node, file) }
 
 // issueCerts issues new certificates to nodes, all with the same serial number.
-func (d *deployment) certify(ca *authority, trusted []*authority, nodes ...string) {
+func (d *deployment) issueCerts(ca *testCA, trusted []*testCA, nodes ...string) {
 	d.t.Helper()
 	d.serial++
 	for _, node := range nodes {
@@ -117,8 +117,8 @@ func (d *deployment) start(node string, more ...string) *process {
 func (d *deployment) restart(ended *process) *process {
 	d.t.Helper()
 	// An error means that the address is already occupied.
-	if stranger, err := net.Listen("tcp", ended.Gossip); err == nil {
-		d.t.Cleanup(func() { stranger.Close() })
+	if occupant, err := net.Listen("tcp", ended.Gossip); err == nil {
+		d.t.Cleanup(func() { occupant.Close() })
 	}
 	p := d.start(ended.Name)
 	require.NotEqual(d.t, ended.Gossip, p.Gossip)
@@ -147,9 +147,9 @@ func (p *process) await(path string, wanted func(status int, body string) bool) 
 // awaitThat waits until holds returns true.
 func (p *process) awaitThat(holds func() bool, otherwise func() string) {
 	p.t.Helper()
-	pause := time.NewTicker(20 * time.Millisecond)
-	defer pause.Stop()
-	for deadline := time.Now().Add(patience); !holds(); <-pause.C {
+	ticker := time.NewTicker(20 * time.Millisecond)
+	defer ticker.Stop()
+	for deadline := time.Now().Add(waitTimeout); !holds(); <-ticker.C {
 		if time.Now().After(deadline) {
 			p.kill() // the process must exit before its log is read
 			p.t.Fatalf("%s: %s\n%s", p.Name, otherwise(), p.logs)
@@ -220,7 +220,7 @@ func (p *process) deaths() string {
 }
 
 // requireRejected starts a node that must fail to join, and checks its exit status and error.
-func (d *deployment) refused(node string, join *process, reason string) {
+func (d *deployment) requireRejected(node string, join *process, reason string) {
 	d.t.Helper()
 	var out, errOut strings.Builder
 	code := command(d.t.Context(), d.args(node, "-join", join.Gossip), &out, &errOut)
@@ -237,7 +237,7 @@ const (
 // trio is a running deployment of the nodes a, b and c, with TLS and a key file.
 type trio struct {
 	*deployment
-	ca      *authority
+	ca      *testCA
 	a, b, c *process
 	content map[string]string // what every node should hold
 }
@@ -246,8 +246,8 @@ type trio struct {
 // It also prepares the files of a fourth node, "late".
 func startTrio(t *testing.T) *trio {
 	t.Helper()
-	s := &trio{deployment: &deployment{t: t, root: t.TempDir()}, ca: newAuthority(t, "first"), content: map[string]string{}}
-	s.certify(s.ca, []*authority{s.ca}, "a", "b", "c", "late")
+	s := &trio{deployment: &deployment{t: t, root: t.TempDir()}, ca: newTestCA(t, "first"), content: map[string]string{}}
+	s.issueCerts(s.ca, []*testCA{s.ca}, "a", "b", "c", "late")
 	s.setKeys(firstKey, "a", "b", "c", "late")
 	s.a = s.start("a")
 	require.False(t, s.a.isReady(), "two members are missing")
@@ -336,41 +336,41 @@ func TestKeyRotationLosesNoMember(t *testing.T) {
 		s.set(s.c, "key", `"`+keys[0]+`"`)
 		s.awaitAgreement()
 	}
-	s.refused("late", s.a, "decrypt")
+	s.requireRejected("late", s.a, "decrypt")
 	s.finish("0", "0", "0")
 }
 
 func TestCARotationLosesNoMember(t *testing.T) {
 	t.Parallel()
 	s := startTrio(t)
-	first, second := s.ca, newAuthority(t, "second")
+	first, second := s.ca, newTestCA(t, "second")
 	for _, step := range []struct {
-		by      *authority
-		trusted []*authority
+		by      *testCA
+		trusted []*testCA
 	}{
-		{first, []*authority{first, second}},
-		{second, []*authority{first, second}},
-		{second, []*authority{second}},
+		{first, []*testCA{first, second}},
+		{second, []*testCA{first, second}},
+		{second, []*testCA{second}},
 	} {
-		s.certify(step.by, step.trusted, "a", "b", "c")
+		s.issueCerts(step.by, step.trusted, "a", "b", "c")
 		for _, p := range s.all() {
 			p.awaitCertificate(s.serial)
 		}
 		s.set(s.b, "authority", `"`+step.by.cert.Subject.CommonName+`"`)
 		s.awaitAgreement()
 	}
-	s.refused("late", s.a, "certificate")
+	s.requireRejected("late", s.a, "certificate")
 	s.finish("0", "0", "0")
 }
 
 // While cert-manager renews the CA, the nodes' certificate secrets contain different CAs. The nodes
 // still trust each other if both CAs are in a bundle.
-func TestNodesTrustABundleOfAuthorities(t *testing.T) {
+func TestCABundleLetsNodesTrustEachOther(t *testing.T) {
 	t.Parallel()
-	first, second := newAuthority(t, "first"), newAuthority(t, "second")
+	first, second := newTestCA(t, "first"), newTestCA(t, "second")
 	d := &deployment{t: t, root: t.TempDir()}
-	d.certify(first, []*authority{first}, "a")
-	d.certify(second, []*authority{second}, "b", "late")
+	d.issueCerts(first, []*testCA{first}, "a")
+	d.issueCerts(second, []*testCA{second}, "b", "late")
 	d.setKeys(firstKey, "a", "b", "late")
 	bundle := d.path("a", "bundle")
 	require.NoError(t, os.WriteFile(bundle, slices.Concat(first.pem, second.pem), 0o600))
@@ -378,10 +378,10 @@ func TestNodesTrustABundleOfAuthorities(t *testing.T) {
 	b := d.start("b", "-ca", bundle, "-join", a.Gossip)
 	a.awaitMembers(2)
 	b.awaitMembers(2)
-	d.refused("late", a, "certificate")
+	d.requireRejected("late", a, "certificate")
 }
 
-func TestMetricsInTextForm(t *testing.T) {
+func TestMetricsUsePrometheusTextFormat(t *testing.T) {
 	var text strings.Builder
 	writeMetrics(&text, func(yield func(name, help, kind, unit string, value float64, labels []string)) {
 		yield("m_total", "Line\nand \\.", "counter", "", 3, nil)

@@ -14,9 +14,9 @@ import (
 // type kubernetes.io/tls. The trusted CA certificates can come from a separate file, because all
 // nodes must trust both the old and the new CA while the CA is being renewed. All files can be
 // replaced while the node runs.
-func openTransport(directory, authorities, host string, port int, logger *log.Logger) (*memberlist.TLSTransport, error) {
+func openTransport(directory, caFile, host string, port int, logger *log.Logger) (*memberlist.TLSTransport, error) {
 	file := func(name string) string { return filepath.Join(directory, name) }
-	files, err := memberlist.TLSFiles(file("tls.crt"), file("tls.key"), cmp.Or(authorities, file("ca.crt")))
+	files, err := memberlist.TLSFiles(file("tls.crt"), file("tls.key"), cmp.Or(caFile, file("ca.crt")))
 	if err != nil {
 		return nil, err
 	}

@@ -92,7 +92,7 @@ func run(ctx context.Context, s settings, out io.Writer) error {
 	if err != nil {
 		return err
 	}
-	visitors := port.Listener() // before any client connects
+	listener := port.Listener() // before any client connects
 	config := memberlist.DefaultLANConfig()
 	config.Name, config.Transport = s.name, port
 	list, err := memberlist.Create(config)
@@ -104,16 +104,16 @@ func run(ctx context.Context, s settings, out io.Writer) error {
 	rpc := grpc.NewServer()
 	grpc_health_v1.RegisterHealthServer(rpc, health.NewServer())
 	reflection.Register(rpc) // lets grpcurl discover the methods
-	server := &http.Server{Handler: both(rpc, list.StatusHandler(memberlist.StatusOptions{})), Protocols: new(http.Protocols)}
+	server := &http.Server{Handler: routeGRPC(rpc, list.StatusHandler(memberlist.StatusOptions{})), Protocols: new(http.Protocols)}
 	server.Protocols.SetHTTP1(true)
 	server.Protocols.SetHTTP2(true)
 	server.Protocols.SetUnencryptedHTTP2(true) // for gRPC without TLS
 	served := make(chan error, 1)
 	go func() {
 		if s.tls == "" {
-			served <- server.Serve(visitors)
+			served <- server.Serve(listener)
 		} else {
-			served <- server.ServeTLS(visitors, s.file("web.pem"), s.file("web.key"))
+			served <- server.ServeTLS(listener, s.file("web.pem"), s.file("web.key"))
 		}
 	}()
 	if s.join != "" {
@@ -128,15 +128,15 @@ func run(ctx context.Context, s settings, out io.Writer) error {
 		return err
 	case <-ctx.Done():
 	}
-	late, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+	shutdownCtx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
-	return errors.Join(server.Shutdown(late), list.LeaveContext(late))
+	return errors.Join(server.Shutdown(shutdownCtx), list.LeaveContext(shutdownCtx))
 }
 
 // routeGRPC returns a handler that passes gRPC calls to rpc and all other requests to page. An
 // application that serves only gRPC can pass the listener to the gRPC server directly, which is
 // faster.
-func both(rpc *grpc.Server, page http.Handler) http.Handler {
+func routeGRPC(rpc *grpc.Server, page http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.ProtoMajor == 2 && strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc") {
 			rpc.ServeHTTP(w, r)

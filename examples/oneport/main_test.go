@@ -31,14 +31,14 @@ import (
 
 // writeCertificates writes certificates for the CA, the nodes and the web server, and returns their
 // directory.
-func certificates(t *testing.T, nodes ...string) (directory string) {
+func writeCertificates(t *testing.T, nodes ...string) (directory string) {
 	t.Helper()
 	directory = t.TempDir()
 	var ca *x509.Certificate
 	var caKey *ecdsa.PrivateKey
 	for _, name := range append([]string{"ca", "web"}, nodes...) {
 		key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-		fail(t, err)
+		must(t, err)
 		template := &x509.Certificate{
 			SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: name}, NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour),
 			ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
@@ -49,16 +49,16 @@ func certificates(t *testing.T, nodes ...string) (directory string) {
 			ca, caKey = template, key
 		}
 		cert, err := x509.CreateCertificate(rand.Reader, template, ca, key.Public(), caKey)
-		fail(t, err)
+		must(t, err)
 		secret, err := x509.MarshalPKCS8PrivateKey(key)
-		fail(t, err)
-		fail(t, os.WriteFile(filepath.Join(directory, name+".pem"), pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert}), 0o600))
-		fail(t, os.WriteFile(filepath.Join(directory, name+".key"), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: secret}), 0o600))
+		must(t, err)
+		must(t, os.WriteFile(filepath.Join(directory, name+".pem"), pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert}), 0o600))
+		must(t, os.WriteFile(filepath.Join(directory, name+".key"), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: secret}), 0o600))
 	}
 	return directory
 }
 
-func fail(t *testing.T, err error) {
+func must(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
@@ -84,18 +84,18 @@ func start(t *testing.T, s settings) string {
 	})
 	line := make([]byte, 100)
 	n, err := r.Read(line)
-	fail(t, err)
+	must(t, err)
 	_, addr, _ := strings.Cut(strings.TrimSpace(string(line[:n])), "listens on ")
 	return addr
 }
 
 // Three nodes have one port each, on which they serve gRPC and a page over HTTP/1.1 and HTTP/2.
-func TestEverythingUsesOnePort(t *testing.T) {
+func TestOnePortServesGossipHTTPAndGRPC(t *testing.T) {
 	if _, err := exec.LookPath("curl"); err != nil {
 		t.Skip("curl is not installed: ", err)
 	}
 	names := []string{"a", "b", "c"}
-	for what, directory := range map[string]string{"plain": "", "TLS": certificates(t, names...)} {
+	for what, directory := range map[string]string{"plain": "", "TLS": writeCertificates(t, names...)} {
 		t.Run(what, func(t *testing.T) {
 			addrs := make([]string, len(names))
 			for i, name := range names {
@@ -107,17 +107,17 @@ func TestEverythingUsesOnePort(t *testing.T) {
 				}
 				checkHealth(t, directory, addr)
 			}
-			examine(t, directory, addrs[0])
+			runDoctor(t, directory, addrs[0])
 		})
 	}
 }
 
 // await polls get until it returns want.
-func await(t *testing.T, want string, look func() string) {
+func await(t *testing.T, want string, get func() string) {
 	t.Helper()
-	got := look()
-	for late := time.Now().Add(time.Minute); got != want; got = look() {
-		if time.Now().After(late) {
+	got := get()
+	for deadline := time.Now().Add(time.Minute); got != want; got = get() {
+		if time.Now().After(deadline) {
 			t.Fatalf("got %s, want %s", got, want)
 		}
 		time.Sleep(100 * time.Millisecond)
@@ -153,20 +153,20 @@ func checkHealth(t *testing.T, directory, addr string) {
 	if directory != "" {
 		var err error
 		creds, err = credentials.NewClientTLSFromFile(filepath.Join(directory, "ca.pem"), "web")
-		fail(t, err)
+		must(t, err)
 	}
 	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(creds))
-	fail(t, err)
+	must(t, err)
 	defer conn.Close()
-	answer, err := grpc_health_v1.NewHealthClient(conn).Check(t.Context(), new(grpc_health_v1.HealthCheckRequest))
-	fail(t, err)
-	if answer.Status != grpc_health_v1.HealthCheckResponse_SERVING {
-		t.Fatal(answer)
+	response, err := grpc_health_v1.NewHealthClient(conn).Check(t.Context(), new(grpc_health_v1.HealthCheckRequest))
+	must(t, err)
+	if response.Status != grpc_health_v1.HealthCheckResponse_SERVING {
+		t.Fatal(response)
 	}
 }
 
 // runDoctor runs "memberlist doctor", and fails the test if it finds a problem.
-func examine(t *testing.T, directory, addr string) {
+func runDoctor(t *testing.T, directory, addr string) {
 	t.Helper()
 	args := []string{"run", "github.com/memberlist/memberlist/cmd/memberlist", "doctor"}
 	if directory != "" {

@@ -38,7 +38,7 @@ func main() {
 	gossip := flag.String("gossip", "127.0.0.1:7946", "address for the other nodes, UDP and TCP")
 	web := flag.String("http", "127.0.0.1:8080", "address for clients and the other nodes")
 	join := flag.String("join", "", "addresses of other nodes, separated by commas")
-	least := flag.Int("members", 1, "minimum number of members to serve requests; with a majority, at most one side of a partition serves")
+	minMembers := flag.Int("members", 1, "minimum number of members to serve requests; with a majority, at most one side of a partition serves")
 	flag.Parse()
 
 	host, port, err := net.SplitHostPort(*gossip)
@@ -63,13 +63,13 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	s, err := start(config, listener.Addr().(*net.TCPAddr).Port, *least)
+	s, err := start(config, listener.Addr().(*net.TCPAddr).Port, *minMembers)
 	if err != nil {
 		log.Fatal(err)
 	}
 	mux := http.NewServeMux()
 	mux.Handle("/cluster", s.list.StatusHandler(memberlist.StatusOptions{}))
-	mux.Handle("GET /ready", s.list.ReadyHandler(memberlist.SettleOptions{MinMembers: *least}))
+	mux.Handle("GET /ready", s.list.ReadyHandler(memberlist.SettleOptions{MinMembers: *minMembers}))
 	mux.Handle("GET /keys/{key}", s.atOwner(s.get))
 	mux.Handle("PUT /keys/{key}", s.atOwner(s.put))
 	server := &http.Server{Handler: mux, ReadHeaderTimeout: 5 * time.Second}
@@ -94,7 +94,7 @@ func main() {
 
 func (s *shards) get(w http.ResponseWriter, r *http.Request) {
 	value, found := s.value(r.PathValue("key"))
-	_, moving := s.now()
+	_, moving := s.currentView()
 	switch {
 	case found:
 		w.Header().Set("Content-Type", "application/octet-stream")

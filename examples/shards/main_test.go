@@ -23,10 +23,10 @@ import (
 )
 
 // If this environment variable is set, the test binary runs main instead of the tests.
-const asProgram = "MEMBERLIST_TEST_AS_PROGRAM"
+const runMainEnv = "MEMBERLIST_TEST_AS_PROGRAM"
 
 func TestMain(m *testing.M) {
-	if os.Getenv(asProgram) != "" {
+	if os.Getenv(runMainEnv) != "" {
 		main()
 		os.Exit(0)
 	}
@@ -61,7 +61,7 @@ func (c *cluster) start(name string) {
 	require.NoError(c.t, err)
 	c.running[name] = s
 	c.t.Cleanup(func() {
-		s.keep()
+		s.stopWatching()
 		_ = s.list.Shutdown()
 	})
 }
@@ -73,7 +73,7 @@ func (c *cluster) orphans() (keys []string) {
 	for i := range 100 {
 		key, by := fmt.Sprint("key", i), make(map[uint64]string)
 		for name, s := range c.running {
-			view, _ := s.now()
+			view, _ := s.currentView()
 			to := owner(key, view.Members).Name
 			if c.running[to] == nil {
 				keys = append(keys, name+" "+key+" "+to)
@@ -85,7 +85,7 @@ func (c *cluster) orphans() (keys []string) {
 	return keys
 }
 
-func TestKeysOfADeadNodeGetAnOwnerWhenItsDeathIsFound(t *testing.T) {
+func TestKeysOfDeadNodeAreReassigned(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, "a", "b", "c", "d", "e")
 		require.NoError(t, c.running["c"].list.Shutdown())
@@ -104,7 +104,7 @@ func TestKeysOfADeadNodeGetAnOwnerWhenItsDeathIsFound(t *testing.T) {
 			time.Sleep(10 * time.Millisecond)
 		}
 		require.Less(t, time.Since(began), 15*time.Second)
-		time.Sleep(late)
+		time.Sleep(convergenceTimeout)
 		require.Empty(t, c.orphans())
 	})
 }
@@ -142,23 +142,23 @@ func TestRollingRestartLeavesNoKeyWithoutOwner(t *testing.T) {
 }
 
 // If -members is a majority of the nodes, only one side of a partition serves requests.
-func TestSmallerPartOfADividedClusterRefuses(t *testing.T) {
+func TestPartitionMinorityRejectsRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, "a", "b", "c", "d", "e")
 		c.network.Partition([]string{"a", "b"}, []string{"c", "d", "e"})
 		time.Sleep(time.Minute)
 		for name, s := range c.running {
-			view, _ := s.now()
+			view, _ := s.currentView()
 			key := ownKey(name, view.Members)
 			r := httptest.NewRequest(http.MethodGet, "/keys/"+key, nil)
 			r.SetPathValue("key", key)
-			answer := httptest.NewRecorder()
-			s.atOwner(s.get)(answer, r)
+			response := httptest.NewRecorder()
+			s.atOwner(s.get)(response, r)
 			if len(view.Members) == 2 {
-				require.Equal(t, http.StatusServiceUnavailable, answer.Code)
+				require.Equal(t, http.StatusServiceUnavailable, response.Code)
 			} else {
 				require.Len(t, view.Members, 3)
-				require.Equal(t, http.StatusNotFound, answer.Code)
+				require.Equal(t, http.StatusNotFound, response.Code)
 			}
 		}
 	})
@@ -174,7 +174,7 @@ func ownKey(name string, members []*memberlist.Node) string {
 }
 
 // A value handed over by its former owner is older than a value written on the new owner.
-func TestValueThatMovesReplacesNone(t *testing.T) {
+func TestHandoverDoesNotReplaceNewerValue(t *testing.T) {
 	s := &shards{values: map[string]string{"sky": "blue"}}
 	for header, want := range map[string]string{"*": "blue", "": "grey"} {
 		r := httptest.NewRequest(http.MethodPut, "/keys/sky", strings.NewReader("grey"))
@@ -208,11 +208,11 @@ type process struct {
 	gossip, web string
 }
 
-func run(t *testing.T, name string, join ...string) *process {
+func startProcess(t *testing.T, name string, join ...string) *process {
 	t.Helper()
-	p := &process{gossip: free(), web: free()}
+	p := &process{gossip: freeAddr(), web: freeAddr()}
 	p.cmd = exec.Command(os.Args[0], "-name", name, "-gossip", p.gossip, "-http", p.web, "-join", strings.Join(join, ","))
-	p.cmd.Env = append(os.Environ(), asProgram+"=1", "MEMBERLIST_KEY=AAECAwQFBgcICQoLDA0ODw==")
+	p.cmd.Env = append(os.Environ(), runMainEnv+"=1", "MEMBERLIST_KEY=AAECAwQFBgcICQoLDA0ODw==")
 	require.NoError(t, p.cmd.Start())
 	t.Cleanup(func() {
 		_ = p.cmd.Process.Kill()
@@ -227,28 +227,28 @@ func (p *process) do(t *testing.T, method, path, body string) (int, string) {
 	t.Helper()
 	request, err := http.NewRequest(method, "http://"+p.web+path, strings.NewReader(body))
 	require.NoError(t, err)
-	answer, err := http.DefaultClient.Do(request)
+	response, err := http.DefaultClient.Do(request)
 	if err != nil {
 		return 0, ""
 	}
-	defer answer.Body.Close()
-	text, err := io.ReadAll(answer.Body)
+	defer response.Body.Close()
+	text, err := io.ReadAll(response.Body)
 	require.NoError(t, err)
-	return answer.StatusCode, string(text)
+	return response.StatusCode, string(text)
 }
 
-func soon(t *testing.T, holds func() bool) {
+func eventually(t *testing.T, holds func() bool) {
 	t.Helper()
 	require.Eventually(t, holds, time.Minute, 20*time.Millisecond)
 }
 
 // While a node restarts, every read either returns the value or asks the client to retry.
-func TestValuesMoveWithTheirKeys(t *testing.T) {
-	a := run(t, "a")
-	b := run(t, "b", a.gossip)
-	c := run(t, "c", a.gossip)
+func TestHandoverPreservesValuesDuringRestart(t *testing.T) {
+	a := startProcess(t, "a")
+	b := startProcess(t, "b", a.gossip)
+	c := startProcess(t, "c", a.gossip)
 	agree := func(p *process) {
-		soon(t, func() bool {
+		eventually(t, func() bool {
 			_, page := p.do(t, http.MethodGet, "/cluster?format=json", "")
 			status, _ := p.do(t, http.MethodGet, "/ready", "")
 			return status == http.StatusOK && strings.Contains(page, `"alive": 3`)
@@ -260,11 +260,11 @@ func TestValuesMoveWithTheirKeys(t *testing.T) {
 	for i := range 20 {
 		key, value := fmt.Sprintf("/keys/k%%2F%d", i), fmt.Sprint("value ", i)
 		keys[key] = value
-		soon(t, func() bool { status, _ := a.do(t, http.MethodPut, key, value); return status == http.StatusOK })
+		eventually(t, func() bool { status, _ := a.do(t, http.MethodPut, key, value); return status == http.StatusOK })
 	}
 	all := func(p *process) {
 		for key, value := range keys {
-			soon(t, func() bool {
+			eventually(t, func() bool {
 				status, body := p.do(t, http.MethodGet, key, "")
 				if status == http.StatusNotFound {
 					t.Error(key, "was not found")
@@ -287,7 +287,7 @@ func TestValuesMoveWithTheirKeys(t *testing.T) {
 		}
 	}
 	all(a)
-	c = run(t, "c", b.gossip)
+	c = startProcess(t, "c", b.gossip)
 	agree(c)
 	all(c)
 	status, _ := a.do(t, http.MethodGet, "/keys/none", "")
@@ -298,7 +298,7 @@ var lastPort = 25000 + rand.IntN(4000)
 
 // freeAddr returns an unused loopback address. Its port is below the ephemeral range, so that
 // another test's connection cannot take it before the program binds it.
-func free() string {
+func freeAddr() string {
 	for {
 		lastPort++
 		addr := net.JoinHostPort("127.0.0.1", strconv.Itoa(lastPort))

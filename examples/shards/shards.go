@@ -23,16 +23,19 @@ import (
 )
 
 const (
-	calm   = 500 * time.Millisecond // time without membership changes before keys move
-	late   = 4 * calm               // by then, every node has the new view
-	travel = 5 * time.Second        // how long after a change a value may still be in transit
+	// quietPeriod is how long membership must be unchanged before keys move.
+	quietPeriod = 500 * time.Millisecond
+	// convergenceTimeout is how long it takes at most until every node has the new view.
+	convergenceTimeout = 4 * quietPeriod
+	// handoverTimeout is how long after a change a value may still be in transit.
+	handoverTimeout = 5 * time.Second
 )
 
 // shards holds the values that this node owns, and the view that determines each key's owner.
 type shards struct {
-	list  *memberlist.Memberlist
-	least int                // minimum number of members to serve requests
-	keep  context.CancelFunc // stops following membership changes
+	list         *memberlist.Memberlist
+	minMembers   int                // minimum number of members to serve requests
+	stopWatching context.CancelFunc // stops following membership changes
 
 	mu      sync.Mutex
 	view    memberlist.View
@@ -41,26 +44,26 @@ type shards struct {
 }
 
 // start creates the node. Its metadata advertises the port on which it accepts requests.
-func start(config *memberlist.Config, port, least int) (*shards, error) {
+func start(config *memberlist.Config, port, minMembers int) (*shards, error) {
 	config.Delegate = &memberlist.Broadcaster{Meta: func() []byte { return []byte(strconv.Itoa(port)) }}
 	list, err := memberlist.Create(config)
 	if err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	s := &shards{list: list, least: least, keep: cancel, values: make(map[string]string)}
-	s.place(memberlist.View{Members: list.Members()})
+	s := &shards{list: list, minMembers: minMembers, stopWatching: cancel, values: make(map[string]string)}
+	s.setView(memberlist.View{Members: list.Members()})
 	go func() { // until leave or Shutdown
-		for view := range list.Views(ctx, calm) {
-			s.place(view)
-			go s.move(ctx, view)
+		for view := range list.Views(ctx, quietPeriod) {
+			s.setView(view)
+			go s.rebalance(ctx, view)
 		}
 	}()
 	return s, nil
 }
 
 // setView makes view the basis for assigning owners.
-func (s *shards) place(view memberlist.View) {
+func (s *shards) setView(view memberlist.View) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.view, s.changed = view, time.Now()
@@ -68,10 +71,10 @@ func (s *shards) place(view memberlist.View) {
 
 // currentView returns the current view, and reports whether values may still be moving, either
 // because the view is recent or because another view is about to follow.
-func (s *shards) now() (view memberlist.View, moving bool) {
+func (s *shards) currentView() (view memberlist.View, moving bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.view, time.Since(s.changed) < travel || s.list.NumMembers() != len(s.view.Members)
+	return s.view, time.Since(s.changed) < handoverTimeout || s.list.NumMembers() != len(s.view.Members)
 }
 
 // owner returns the member that owns a key, by rendezvous hashing: the member with the highest hash
@@ -93,7 +96,7 @@ func owner(key string, members []*memberlist.Node) (owner *memberlist.Node) {
 }
 
 // isSelf reports whether node is the local node.
-func (s *shards) isOwn(node *memberlist.Node) bool { return node.Name == s.list.LocalNode().Name }
+func (s *shards) isSelf(node *memberlist.Node) bool { return node.Name == s.list.LocalNode().Name }
 
 // passedBy is the header that lists the nodes that have forwarded a request.
 const passedBy = "Passed-By"
@@ -115,15 +118,15 @@ func (s *shards) address(node *memberlist.Node) string {
 // request to the owner.
 func (s *shards) atOwner(serve http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		view, _ := s.now()
+		view, _ := s.currentView()
 		passed := r.Header.Values(passedBy) // a forwarding loop means that views differ
-		if len(view.Members) < s.least && len(passed) == 0 || slices.Contains(passed, s.headerName()) {
+		if len(view.Members) < s.minMembers && len(passed) == 0 || slices.Contains(passed, s.headerName()) {
 			w.Header().Set("Retry-After", "1")
 			http.Error(w, "there are too few members, or they disagree on the owner", http.StatusServiceUnavailable)
 			return
 		}
 		node := owner(r.PathValue("key"), view.Members)
-		if s.isOwn(node) {
+		if s.isSelf(node) {
 			w.Header().Set("Owner", node.Name)
 			serve(w, r)
 			return
@@ -157,9 +160,9 @@ func (s *shards) set(key, value string, onlyNew bool) bool {
 
 // rebalance hands over the values that belong to other nodes in view, until the view is replaced.
 // It keeps checking for a while, because a request can store a value while the view changes.
-func (s *shards) move(ctx context.Context, view memberlist.View) {
+func (s *shards) rebalance(ctx context.Context, view memberlist.View) {
 	for ctx.Err() == nil {
-		now, moving := s.now()
+		now, moving := s.currentView()
 		if now.ID != view.ID || s.handOver(view.Members) == 0 && !moving {
 			return
 		}
@@ -179,7 +182,7 @@ func (s *shards) handOver(members []*memberlist.Node) (left int) {
 	failed := make(map[string]error) // by owner name
 	for key, value := range values {
 		to := owner(key, members)
-		if to == nil || s.isOwn(to) {
+		if to == nil || s.isSelf(to) {
 			continue
 		}
 		if failed[to.Name] == nil {
@@ -212,13 +215,13 @@ func (s *shards) send(to *memberlist.Node, key, value string) error {
 	}
 	r.Header.Set("If-None-Match", "*")
 	r.Header.Set(passedBy, s.headerName())
-	answer, err := client.Do(r)
+	response, err := client.Do(r)
 	if err != nil {
 		return err
 	}
-	defer answer.Body.Close()
-	if answer.StatusCode != http.StatusOK && answer.StatusCode != http.StatusPreconditionFailed {
-		return errors.New(answer.Status)
+	defer response.Body.Close()
+	if response.StatusCode != http.StatusOK && response.StatusCode != http.StatusPreconditionFailed {
+		return errors.New(response.Status)
 	}
 	return nil
 }
@@ -226,14 +229,14 @@ func (s *shards) send(to *memberlist.Node, key, value string) error {
 // leave removes the node gracefully. It keeps serving its keys until the other nodes have stopped
 // assigning keys to it. It then stops accepting requests and hands its values over.
 func (s *shards) leave(stopServing func()) {
-	s.keep()
+	s.stopWatching()
 	if err := s.list.Leave(5 * time.Second); err != nil {
 		log.Print(err)
 	}
-	time.Sleep(late)
+	time.Sleep(convergenceTimeout)
 	stopServing()
-	view, _ := s.now()
-	others := slices.DeleteFunc(slices.Clone(view.Members), s.isOwn)
+	view, _ := s.currentView()
+	others := slices.DeleteFunc(slices.Clone(view.Members), s.isSelf)
 	for range 10 {
 		if s.handOver(others) == 0 {
 			return

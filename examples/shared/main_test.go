@@ -20,12 +20,12 @@ import (
 )
 
 // If this environment variable is set, the test binary runs main instead of the tests.
-const asProgram = "MEMBERLIST_TEST_AS_PROGRAM"
+const runMainEnv = "MEMBERLIST_TEST_AS_PROGRAM"
 
 const key = "AAECAwQFBgcICQoLDA0ODw=="
 
 func TestMain(m *testing.M) {
-	if os.Getenv(asProgram) != "" {
+	if os.Getenv(runMainEnv) != "" {
 		main()
 		os.Exit(0)
 	}
@@ -35,7 +35,7 @@ func TestMain(m *testing.M) {
 func start(t *testing.T, key string, args ...string) {
 	t.Helper()
 	cmd := exec.Command(os.Args[0], args...)
-	cmd.Env = append(os.Environ(), asProgram+"=1", "MEMBERLIST_KEY="+key)
+	cmd.Env = append(os.Environ(), runMainEnv+"=1", "MEMBERLIST_KEY="+key)
 	cmd.Stderr = t.Output()
 	require.NoError(t, cmd.Start())
 	t.Cleanup(func() {
@@ -47,40 +47,40 @@ func start(t *testing.T, key string, args ...string) {
 // get returns the status, content type and body of the response, or "" if the node does not respond
 // yet.
 func get(url string) string {
-	answer, err := http.Get(url)
+	response, err := http.Get(url)
 	if err != nil {
 		return ""
 	}
-	defer answer.Body.Close()
-	body, _ := io.ReadAll(answer.Body)
-	return answer.Status + " " + answer.Header.Get("Content-Type") + " " + string(body)
+	defer response.Body.Close()
+	body, _ := io.ReadAll(response.Body)
+	return response.Status + " " + response.Header.Get("Content-Type") + " " + string(body)
 }
 
 // A value written to one node can be read from the other, with and without encryption.
 func TestNodesShareTheMap(t *testing.T) {
-	t.Run("with a key", func(t *testing.T) { share(t, key) })
-	t.Run("without a key", func(t *testing.T) { share(t, "") })
+	t.Run("with a key", func(t *testing.T) { testSharing(t, key) })
+	t.Run("without a key", func(t *testing.T) { testSharing(t, "") })
 }
 
-func share(t *testing.T, key string) {
-	one, two, webOne, webTwo := free(), free(), free(), free()
+func testSharing(t *testing.T, key string) {
+	one, two, webOne, webTwo := freeAddr(), freeAddr(), freeAddr(), freeAddr()
 	start(t, key, "-name", "a", "-gossip", one, "-http", webOne)
 	start(t, key, "-name", "b", "-gossip", two, "-http", webTwo, "-join", one)
-	soon := func(condition func() bool) {
+	eventually := func(condition func() bool) {
 		t.Helper()
 		require.Eventually(t, condition, time.Minute, 20*time.Millisecond)
 	}
-	soon(func() bool { return strings.HasPrefix(get("http://"+webTwo+"/ready"), "200") })
-	soon(func() bool { return strings.Contains(get("http://"+webOne+"/cluster"), two) })
+	eventually(func() bool { return strings.HasPrefix(get("http://"+webTwo+"/ready"), "200") })
+	eventually(func() bool { return strings.Contains(get("http://"+webOne+"/cluster"), two) })
 	for value, status := range map[string]int{"<b>blue</b>": http.StatusOK, "bl\xfc": http.StatusBadRequest} {
 		put, err := http.NewRequest(http.MethodPut, "http://"+webOne+"/map/sky", strings.NewReader(value))
 		require.NoError(t, err)
-		answer, err := http.DefaultClient.Do(put)
+		response, err := http.DefaultClient.Do(put)
 		require.NoError(t, err)
-		require.NoError(t, answer.Body.Close())
-		require.Equal(t, status, answer.StatusCode)
+		require.NoError(t, response.Body.Close())
+		require.Equal(t, status, response.StatusCode)
 	}
-	soon(func() bool { return get("http://"+webTwo+"/map/sky") == "200 OK text/plain; charset=utf-8 <b>blue</b>" })
+	eventually(func() bool { return get("http://"+webTwo+"/map/sky") == "200 OK text/plain; charset=utf-8 <b>blue</b>" })
 	require.Contains(t, get("http://"+webTwo+"/map/grass"), "404")
 	if key == "" {
 		return
@@ -99,7 +99,7 @@ var lastPort = 20000 + rand.IntN(4000)
 
 // freeAddr returns an unused loopback address. Its port is below the ephemeral range, so that
 // another test's connection cannot take it before the program binds it.
-func free() string {
+func freeAddr() string {
 	for {
 		lastPort++
 		addr := net.JoinHostPort("127.0.0.1", strconv.Itoa(lastPort))
