@@ -84,43 +84,67 @@ func (ev *evidence) causeOf(o *outage, udpFaults []*outage) cause {
 	if o.phase == phaseRejoined && o.rejoinedAt == never {
 		c.to = o.lastSeenAt
 	}
-	numLeaves := 0
-	for _, e := range o.entries {
-		numLeaves += btoi(e.reason == memberlist.ReasonLeft)
-	}
-	for _, e := range ev.about[o.name] {
-		if e.reason == memberlist.ReasonReplaced && e.at > o.onsetAt && e.at < c.to+ev.intervals(5) {
-			c.formerAddr = e.source
-		}
-	}
+	restartDeadline := c.to + ev.intervals(5)
+	c.formerAddr = ev.replacedAddr(o.name, o.onsetAt, restartDeadline)
 	refused := ev.refusedBetween(o.name, o.onsetAt, min(o.lastSeenAt+ev.intervals(5), c.to))
+	isRunningAgain := o.phase == phaseRejoined || m.result == queryOK
 	switch {
-	case 2*numLeaves > len(o.entries):
+	case o.isLeave():
 		c.kind, c.from, c.to = "left", o.declaredAt, o.declaredAt
 	case m.ranSince(o.onsetAt):
 		return ev.causeInJournal(m, o, c, udpFaults)
 	case c.formerAddr != "":
 		c.kind = "moved"
-	case m.hasJournal && m.startedAt < c.to+ev.intervals(5), refused && (o.phase == phaseRejoined || m.result == queryOK):
+	case m.hasJournal && m.startedAt < restartDeadline, refused && isRunningAgain:
 		c.kind = "restarted"
-	case m.result == queryOK && o.phase == phaseSuspect:
-	case m.result == queryOK:
-		c.kind, c.variant = "unknown", "no journal"
-	case o.phase == phaseRejoined:
-		c.kind, c.variant = "unknown", "journal unavailable"
-	case m.result == queryRefused:
-		c.kind = "ended"
-	case refused:
-		c.kind, c.variant = "ended", "earlier"
-	case m.result == queryHung:
-		c.kind, c.variant = "frozen", "hung"
-	case m.result == queryUnreachable && o.phase == phaseSuspect && ev.queriesMostlyFail():
-	case m.result == queryUnreachable:
-		c.kind, c.variant = "unknown", "unreachable"
 	default:
-		c.kind, c.variant = "unknown", "journal unavailable"
+		c.kind, c.variant = ev.causeFromQuery(m.result, o.phase, refused)
 	}
 	return c
+}
+
+// isLeave reports whether most of the outage's entries record a graceful leave.
+func (o *outage) isLeave() bool {
+	numLeaves := 0
+	for _, e := range o.entries {
+		numLeaves += btoi(e.reason == memberlist.ReasonLeft)
+	}
+	return 2*numLeaves > len(o.entries)
+}
+
+// replacedAddr returns the address from which a member last moved during a period, or "".
+func (ev *evidence) replacedAddr(name string, from, to time.Duration) (addr string) {
+	for _, e := range ev.about[name] {
+		if e.reason == memberlist.ReasonReplaced && e.at > from && e.at < to {
+			addr = e.source
+		}
+	}
+	return addr
+}
+
+// causeFromQuery returns the cause of an outage that the member's own journal does not cover. The
+// remaining evidence is the result of the query for that journal, and whether the member's host
+// refused a peer's connection during the outage. The kind is empty for an unconfirmed suspicion.
+func (ev *evidence) causeFromQuery(result queryResult, p phase, refused bool) (kind, variant string) {
+	switch {
+	case result == queryOK && p == phaseSuspect:
+		return "", ""
+	case result == queryOK:
+		return "unknown", "no journal"
+	case p == phaseRejoined:
+		return "unknown", "journal unavailable"
+	case result == queryRefused:
+		return "ended", ""
+	case refused:
+		return "ended", "earlier"
+	case result == queryHung:
+		return "frozen", "hung"
+	case result == queryUnreachable && p == phaseSuspect && ev.queriesMostlyFail():
+		return "", ""
+	case result == queryUnreachable:
+		return "unknown", "unreachable"
+	}
+	return "unknown", "journal unavailable"
 }
 
 // queriesMostlyFail reports whether most members that are listed as alive were unreachable. A

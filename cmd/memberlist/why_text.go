@@ -191,64 +191,131 @@ func (ev *evidence) describe(group []*outage, now time.Time) incident {
 	}
 }
 
-// timeline returns the sentences, without periods, that tell how an incident progressed and whether
-// it is over. fill expands the notation of wordings.
+// timeline returns the sentences, without periods, that describe how an incident progressed and
+// whether it is over. fill expands the notation of wordings.
 func (ev *evidence) timeline(group []*outage, fill func(string) string, now time.Time) (sentences []string) {
-	add := func(format string, args ...any) { sentences = append(sentences, fill(fmt.Sprintf(format, args...))) }
-	clock := func(at time.Duration) string { return now.Add(at).UTC().Format(clockText) }
-	first := group[0]
-	suspectedAt, declaredAt, lastSeenAt, rejoinedAt := never, never, -never, -never
-	numGone, times := 0, 0
-	for _, o := range group {
-		suspectedAt, declaredAt = min(suspectedAt, o.suspectedAt), min(declaredAt, o.declaredAt)
-		lastSeenAt, rejoinedAt = max(lastSeenAt, o.lastSeenAt), max(rejoinedAt, o.rejoinedAt)
-		numGone, times = numGone+btoi(o.phase == phaseGone), times+o.times
-	}
-	switch {
-	case first.phase == phaseSurvived:
-		if times > 0 {
-			add("This happened at least %d times, most recently at %s", times, clock(lastSeenAt))
-		} else if len(first.peers) > 0 && first.variant != "false positive" {
-			add("During that time {it|they} declared ACCUSED dead")
-		} else if first.kind == "restarted" {
-			add("{It was|They were} back before being declared dead")
-		}
-		if slices.ContainsFunc(group, (*outage).isOpen) {
-			add("The problem may still be going on")
-		}
-		return sentences
-	case first.phase == phaseSuspect:
-		add("{It has|They have} been suspect since %s and {has|have} not been declared dead yet", clock(suspectedAt))
-		return sentences
-	case first.kind == "left":
-	case first.kind == "split" || len(group) > 1 && suspectedAt < declaredAt:
-		add("The first suspicion was at %s and the first death at %s", clock(suspectedAt), clock(declaredAt))
-	case suspectedAt < declaredAt:
-		add("It became suspect at %s and was declared dead at %s", clock(suspectedAt), clock(declaredAt))
+	h := newHistory(group, now)
+	var parts []string
+	switch h.first.phase {
+	case phaseSurvived:
+		parts = []string{h.survivalText(), h.ongoingText()}
+	case phaseSuspect:
+		parts = []string{h.suspicionText()}
 	default:
-		add("{It was|The first of them was} declared dead at %s", clock(declaredAt))
+		parts = []string{h.deathText(), ev.priorStallText(group), h.rejoinText()}
 	}
-	if len(group) == 1 && (first.kind == "restarted" || first.kind == "moved") {
-		// from its journal file
-		if stalled, _ := overlap(ev.member(first.name).stalls, first.onsetAt-time.Minute, first.declaredAt); stalled >= ev.interval {
-			add("In the preceding minute it had stalled for %s", roundedText(stalled))
+	for _, part := range parts {
+		if part != "" {
+			sentences = append(sentences, fill(part))
 		}
-	}
-	switch {
-	case first.kind == "split" && numGone > 0:
-		add("The two sides have not fully merged again")
-	case first.kind == "split" && rejoinedAt == never:
-		add("The two sides have since merged")
-	case first.kind == "split":
-		add("The two sides merged at %s", clock(rejoinedAt))
-	case numGone == 0 && rejoinedAt == never:
-		add("{It has|They have} since rejoined")
-	case numGone == 0:
-		add("{It rejoined at|They had all rejoined by} %s", clock(rejoinedAt))
-	case first.kind != "left":
-		add("{It has|They have} not rejoined")
 	}
 	return sentences
+}
+
+// history summarizes the course of a group of outages. Each of its Text methods returns one
+// sentence in the notation of wordings, or "" if there is nothing to report.
+type history struct {
+	first      *outage   // represents the group's kind and phase
+	now        time.Time // the time of the query, to which the other times are relative
+	numOutages int
+	numGone    int  // outages whose member has not rejoined
+	times      int  // total occurrences of link faults
+	open       bool // some outage may still be going on
+
+	suspectedAt, declaredAt time.Duration // the earliest in the group
+	lastSeenAt, rejoinedAt  time.Duration // the latest in the group
+}
+
+func newHistory(group []*outage, now time.Time) *history {
+	h := &history{
+		first: group[0], now: now, numOutages: len(group),
+		suspectedAt: never, declaredAt: never, lastSeenAt: -never, rejoinedAt: -never,
+	}
+	for _, o := range group {
+		h.suspectedAt, h.declaredAt = min(h.suspectedAt, o.suspectedAt), min(h.declaredAt, o.declaredAt)
+		h.lastSeenAt, h.rejoinedAt = max(h.lastSeenAt, o.lastSeenAt), max(h.rejoinedAt, o.rejoinedAt)
+		h.numGone += btoi(o.phase == phaseGone)
+		h.times += o.times
+		h.open = h.open || o.isOpen()
+	}
+	return h
+}
+
+// clock formats a journal time as a time of day in UTC.
+func (h *history) clock(at time.Duration) string { return h.now.Add(at).UTC().Format(clockText) }
+
+// survivalText describes trouble during which the members were not declared dead.
+func (h *history) survivalText() string {
+	switch {
+	case h.times > 0:
+		return fmt.Sprintf("This happened at least %d times, most recently at %s", h.times, h.clock(h.lastSeenAt))
+	case len(h.first.peers) > 0 && h.first.variant != "false positive":
+		return "During that time {it|they} declared ACCUSED dead"
+	case h.first.kind == "restarted":
+		return "{It was|They were} back before being declared dead"
+	}
+	return ""
+}
+
+// ongoingText warns if nothing shows that the trouble is over.
+func (h *history) ongoingText() string {
+	if h.open {
+		return "The problem may still be going on"
+	}
+	return ""
+}
+
+// suspicionText describes a suspicion that is still open.
+func (h *history) suspicionText() string {
+	return fmt.Sprintf("{It has|They have} been suspect since %s and {has|have} not been declared dead yet", h.clock(h.suspectedAt))
+}
+
+// deathText states when the members were suspected and declared dead.
+func (h *history) deathText() string {
+	suspected, declared := h.clock(h.suspectedAt), h.clock(h.declaredAt)
+	wasSuspect := h.suspectedAt < h.declaredAt
+	switch {
+	case h.first.kind == "left":
+		return ""
+	case h.first.kind == "split" || h.numOutages > 1 && wasSuspect:
+		return fmt.Sprintf("The first suspicion was at %s and the first death at %s", suspected, declared)
+	case wasSuspect:
+		return fmt.Sprintf("It became suspect at %s and was declared dead at %s", suspected, declared)
+	}
+	return "{It was|The first of them was} declared dead at " + declared
+}
+
+// rejoinText states whether and when the members rejoined.
+func (h *history) rejoinText() string {
+	switch isSplit := h.first.kind == "split"; {
+	case isSplit && h.numGone > 0:
+		return "The two sides have not fully merged again"
+	case isSplit && h.rejoinedAt == never:
+		return "The two sides have since merged"
+	case isSplit:
+		return "The two sides merged at " + h.clock(h.rejoinedAt)
+	case h.numGone > 0 && h.first.kind == "left":
+		return ""
+	case h.numGone > 0:
+		return "{It has|They have} not rejoined"
+	case h.rejoinedAt == never:
+		return "{It has|They have} since rejoined"
+	}
+	return "{It rejoined at|They had all rejoined by} " + h.clock(h.rejoinedAt)
+}
+
+// priorStallText returns a sentence if the group is a single member that stalled shortly before it
+// restarted, and otherwise "". Such a stall is known from the member's journal file.
+func (ev *evidence) priorStallText(group []*outage) string {
+	o := group[0]
+	if len(group) > 1 || o.kind != "restarted" && o.kind != "moved" {
+		return ""
+	}
+	stalled, _ := overlap(ev.member(o.name).stalls, o.onsetAt-time.Minute, o.declaredAt)
+	if stalled < ev.interval {
+		return ""
+	}
+	return "In the preceding minute it had stalled for " + roundedText(stalled)
 }
 
 // sides returns the two sides of a partition: a member and those that declared it dead are on
