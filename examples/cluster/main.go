@@ -104,6 +104,9 @@ func (d *demo) start(name string) error {
 	config.BindAddr, config.BindPort = "127.0.0.1", 0
 	config.Logger = log.New(d.logs, name+" ", log.Ltime|log.Lmicroseconds)
 	config.SuspicionMaxTimeoutMult = 2 // detects the crash sooner
+	// The local preset retransmits so little that a broadcast often misses a node, which then has
+	// to wait for a push/pull. Retransmit as on a LAN, and keep that wait short.
+	config.RetransmitMult, config.PushPullInterval = 4, 3*time.Second
 	// Keep dead nodes in the views until the demo ends.
 	config.GossipToTheDeadTime = 5 * time.Minute
 	config.Delegate = n.data
