@@ -241,10 +241,9 @@ func TestDoctorDiagnosesFaults(t *testing.T) {
 			return []string{"-sample", "1", c.LocalNode().Address()}, []string{"c"}
 		},
 		"address": func(t *testing.T) ([]string, []string) { // it advertises a dead address
-			a, ended := startNode(t, "a"), startNode(t, "ended")
-			require.NoError(t, ended.Shutdown())
+			a := startNode(t, "a")
 			var at string
-			c := startNode(t, "c", advertising(t, ended.LocalNode().Address()), func(cfg *memberlist.Config) {
+			c := startNode(t, "c", advertising(t, closedAddr(t)), func(cfg *memberlist.Config) {
 				at = net.JoinHostPort("127.0.0.1", strconv.Itoa(cfg.Transport.(*memberlist.NetTransport).GetAutoBindPort()))
 			})
 			join(t, c, a)
@@ -363,11 +362,9 @@ func TestDoctorDiagnosesFaults(t *testing.T) {
 // An operator who knows which node is failing may give only that node's address.
 func TestDoctorDiagnosesLoneFailingAddress(t *testing.T) {
 	t.Parallel()
-	ended := startNode(t, "ended")
-	require.NoError(t, ended.Shutdown())
 	for want, addr := range map[string]string{
 		"hung or stopped":                   unresponsiveAddr(t),
-		"the process has probably exited":   ended.LocalNode().Address(),
+		"the process has probably exited":   closedAddr(t),
 		"Open its port for TCP":             packetsOnly(t, startNode(t, "a").LocalNode().Address()),
 		"add the address of another member": unresponsiveAddr(t),
 		"not a metrics or HTTP port":        unresponsiveAddr(t),
@@ -454,35 +451,46 @@ func TestDoctorSuspectsTunnelToDeadNode(t *testing.T) {
 // blame the members for that.
 func TestDoctorWorksThroughTunnel(t *testing.T) {
 	t.Parallel()
-	closed := func() string {
-		m := startNode(t, "ended")
-		require.NoError(t, m.Shutdown())
-		return m.LocalNode().Address()
-	}
 	var at string
 	idle := func(cfg *memberlist.Config) {
 		cfg.ProbeInterval = 0
 		at = net.JoinHostPort("127.0.0.1", strconv.Itoa(cfg.Transport.(*memberlist.NetTransport).GetAutoBindPort()))
 	}
-	a := startNode(t, "a", advertising(t, closed()), idle)
+	a := startNode(t, "a", advertising(t, closedAddr(t)), idle)
 	tunnel := streamsOnly(t, at)
-	b := startNode(t, "b", advertising(t, closed()), idle)
+	b := startNode(t, "b", advertising(t, closedAddr(t)), idle)
 	_, err := b.Join([]string{tunnel})
 	require.NoError(t, err)
 	require.Equal(t, 2, a.NumMembers())
-	require.Empty(t, runDoctor(t, tunnel))
-	out, stderr, status := runCLI(t, "doctor", tunnel)
-	require.Zero(t, status, stderr)
-	require.Contains(t, out, "unreachable from here")
+	secondTunnel := streamsOnly(t, at)
+	startNode(t, "apart", advertising(t, closedAddr(t)), idle)
+	otherCluster, closed := streamsOnly(t, at), closedAddr(t)
 
-	require.Empty(t, runDoctor(t, tunnel, streamsOnly(t, at)), "two tunnels to one cluster")
-	startNode(t, "apart", advertising(t, closed()), idle)
-	require.Contains(t, runDoctor(t, tunnel, streamsOnly(t, at)), "views")
-	closedAddr := closed()
-	out, _, status = runCLI(t, "doctor", "-timeout", "2s", closedAddr, tunnel)
-	require.Equal(t, exitProblem, status, out)
-	require.Contains(t, out, tunnel+" lists 2 members")
-	require.Contains(t, out, closedAddr+" does not respond to pings or streams")
+	t.Run("JSON", func(t *testing.T) {
+		t.Parallel()
+		require.Empty(t, runDoctor(t, tunnel))
+	})
+	t.Run("text", func(t *testing.T) {
+		t.Parallel()
+		out, stderr, status := runCLI(t, "doctor", tunnel)
+		require.Zero(t, status, stderr)
+		require.Contains(t, out, "unreachable from here")
+	})
+	t.Run("two tunnels to one cluster", func(t *testing.T) {
+		t.Parallel()
+		require.Empty(t, runDoctor(t, tunnel, secondTunnel))
+	})
+	t.Run("tunnels to two clusters", func(t *testing.T) {
+		t.Parallel()
+		require.Contains(t, runDoctor(t, tunnel, otherCluster), "views")
+	})
+	t.Run("tunnel and closed port", func(t *testing.T) {
+		t.Parallel()
+		out, _, status := runCLI(t, "doctor", "-timeout", "2s", closed, tunnel)
+		require.Equal(t, exitProblem, status, out)
+		require.Contains(t, out, tunnel+" lists 2 members")
+		require.Contains(t, out, closed+" does not respond to pings or streams")
+	})
 
 	dead := &checkedNode{nodeInfo: nodeInfo{Name: "c", Addr: "10.0.0.3:7946"}, node: listed("c", 7946, memberlist.StateDead), noAck: true, err: memberlist.ErrTimeout}
 	alive := &checkedNode{nodeInfo: nodeInfo{Name: "a", Addr: "10.0.0.1:7946"}, node: listed("a", 7946, memberlist.StateAlive), noAck: true, err: memberlist.ErrTimeout}
@@ -507,7 +515,7 @@ func TestDoctorChecksCertificateOfNonMember(t *testing.T) {
 			Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: private.PrivateKey}}, NextProtos: []string{"memberlist-tls"},
 		})
 		require.NoError(t, err)
-		defer listener.Close()
+		t.Cleanup(func() { _ = listener.Close() })
 		go func() {
 			for {
 				conn, err := listener.Accept()
@@ -518,10 +526,13 @@ func TestDoctorChecksCertificateOfNonMember(t *testing.T) {
 			}
 		}()
 		flags := []string{"-tls-ca", ca, "-tls-cert", cert, "-tls-key", key}
-		for _, beside := range [][]string{nil, {startTLSNode(t, ca, cert, key).LocalNode().Address()}} {
-			out, stderr, _ := runCLI(t, slices.Concat([]string{"doctor", "-timeout", "2s"}, flags, beside, []string{listener.Addr().String()})...)
-			require.Contains(t, out, "The certificate of "+listener.Addr().String()+" "+want, stderr)
-			require.NotContains(t, out, "does not respond to pings")
+		for name, members := range map[string][]string{"alone": nil, "with a member": {startTLSNode(t, ca, cert, key).LocalNode().Address()}} {
+			t.Run(want+" "+name, func(t *testing.T) {
+				t.Parallel()
+				out, stderr, _ := runCLI(t, slices.Concat([]string{"doctor", "-timeout", "2s"}, flags, members, []string{listener.Addr().String()})...)
+				require.Contains(t, out, "The certificate of "+listener.Addr().String()+" "+want, stderr)
+				require.NotContains(t, out, "does not respond to pings")
+			})
 		}
 	}
 }
@@ -562,6 +573,16 @@ func unresponsiveAddr(t *testing.T) string {
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = listener.Close() })
 	return listener.Addr().String()
+}
+
+// closedAddr returns an address that refuses connections. It is the local end of an open
+// connection, which keeps the port from being assigned to another test's node.
+func closedAddr(t *testing.T) string {
+	t.Helper()
+	conn, err := net.Dial("tcp", unresponsiveAddr(t))
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = conn.Close() })
+	return conn.LocalAddr().String()
 }
 
 // Doctor queries unresponsive addresses concurrently.

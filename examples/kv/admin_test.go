@@ -194,19 +194,14 @@ func (p *process) awaitKeys(want ...string) {
 	})
 }
 
-// awaitCertificate waits until the node uses the certificate with this serial number.
-func (p *process) awaitCertificate(serial int64) {
-	p.t.Helper()
-	var shown *big.Int
-	p.awaitThat(func() bool {
-		conn, err := tls.Dial("tcp", p.Gossip, &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"memberlist-tls"}})
-		if err != nil {
-			return false
-		}
-		defer conn.Close()
-		shown = conn.ConnectionState().PeerCertificates[0].SerialNumber
-		return shown.Int64() == serial
-	}, func() string { return "the certificate is still " + shown.String() })
+// presentsCertificate reports whether the node presents the certificate with this serial number.
+func (p *process) presentsCertificate(serial int64) bool {
+	conn, err := tls.Dial("tcp", p.Gossip, &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"memberlist-tls"}})
+	if err != nil {
+		return false
+	}
+	defer conn.Close()
+	return conn.ConnectionState().PeerCertificates[0].SerialNumber.Int64() == serial
 }
 
 // deaths returns the number of deaths that the node has seen.
@@ -277,6 +272,22 @@ func (s *trio) awaitAgreement() {
 		p.awaitMembers(3)
 		p.awaitContent(s.content)
 	}
+}
+
+// awaitCertificates waits until every node presents its latest certificate. Each round contacts all
+// nodes, because a node reloads its files only when it needs them for a handshake.
+func (s *trio) awaitCertificates() {
+	s.t.Helper()
+	var stale []string
+	s.a.awaitThat(func() bool {
+		stale = nil
+		for _, p := range s.all() {
+			if !p.presentsCertificate(s.serial) {
+				stale = append(stale, p.Name)
+			}
+		}
+		return len(stale) == 0
+	}, func() string { return "no new certificate on " + strings.Join(stale, ", ") })
 }
 
 // finish checks that the nodes are ready, have seen these numbers of deaths, and exit cleanly.
@@ -353,9 +364,7 @@ func TestCARotationLosesNoMember(t *testing.T) {
 		{second, []*testCA{second}},
 	} {
 		s.issueCerts(step.by, step.trusted, "a", "b", "c")
-		for _, p := range s.all() {
-			p.awaitCertificate(s.serial)
-		}
+		s.awaitCertificates()
 		s.set(s.b, "authority", `"`+step.by.cert.Subject.CommonName+`"`)
 		s.awaitAgreement()
 	}
