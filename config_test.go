@@ -19,7 +19,7 @@ import (
 	"time"
 	"unsafe"
 
-	"github.com/hashicorp/go-multierror"
+	multierror "github.com/hashicorp/go-multierror"
 	"github.com/stretchr/testify/require"
 )
 
@@ -607,4 +607,55 @@ func TestFurtherNodeOfAConfigLeavesTheFirstOneAlone(t *testing.T) {
 		require.Equal(t, second, b.config.Keyring.GetPrimaryKey())
 		require.Equal(t, "a", a.config.NodeSelection.(*ZoneSelection).Name)
 	})
+}
+
+// The page about the configuration has a table of times by the size of the cluster.
+func TestTimesOfTheLANPresetAreListed(t *testing.T) {
+	text, err := os.ReadFile("docs/configuration.md")
+	require.NoError(t, err)
+	c := DefaultLANConfig()
+	for _, n := range []int{8, 32, 128, 512, 1024, 4096, 10000} {
+		least := suspicionTimeout(c.SuspicionMult, n, c.ProbeInterval)
+		row := fmt.Sprintf("| %d | %.1f s | %.0f s | %d | %.0f s |\n", n, least.Seconds(),
+			(time.Duration(c.SuspicionMaxTimeoutMult) * least).Seconds(),
+			retransmitLimit(c.RetransmitMult, n), pushPullWait(c.PushPullInterval, n).Seconds())
+		requireInFile(t, text, row)
+	}
+}
+
+// The page about the configuration shows in what the presets differ.
+func TestPresetsAreListedSideBySide(t *testing.T) {
+	text, err := os.ReadFile("docs/configuration.md")
+	require.NoError(t, err)
+	presets := []*Config{DefaultLANConfig(), DefaultWANConfig(), DefaultLocalConfig(), DefaultFastConfig()}
+	var rows strings.Builder
+	for _, field := range reflect.VisibleFields(reflect.TypeFor[Config]()) {
+		if !field.IsExported() {
+			continue
+		}
+		row, values := "| `"+field.Name+"` |", make(map[string]bool)
+		for _, preset := range presets {
+			value := settingText(reflect.ValueOf(preset).Elem().FieldByIndex(field.Index).Interface())
+			row += " " + value + " |"
+			values[value] = true
+		}
+		if len(values) > 1 {
+			rows.WriteString(row + "\n")
+		}
+	}
+	requireInFile(t, text, "|--:|--:|--:|--:|\n"+rows.String()+"\n")
+}
+
+// settingText writes a value as the documents do: "500 ms", "24 h".
+func settingText(value any) string {
+	d, ok := value.(time.Duration)
+	switch {
+	case !ok:
+		return fmt.Sprint(value)
+	case d >= time.Hour:
+		return fmt.Sprintf("%g h", d.Hours())
+	case d >= time.Second:
+		return fmt.Sprintf("%g s", d.Seconds())
+	}
+	return fmt.Sprintf("%d ms", d.Milliseconds())
 }

@@ -3,31 +3,292 @@ package memberlist
 import (
 	"cmp"
 	"context"
+	"reflect"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 )
 
-// Events wait in a queue until the program has handled those before them.
+// program is the application that embeds the library. Its delegates are called from the introduction of the node until
+// Shutdown, on the lanes of lane.go or on the goroutine of a stream or public method. What Create asks comes before:
+// AttachMemberlist, NodeMeta and NotifyAlive about this node.
+//
+// A callback may call any method, and so may be waiting for the node. Nothing therefore waits for
+// another callback indefinitely. docs/delegates.md has the table of concurrency rules and timeouts.
+//
+// Some programs set their delegates after Create, since these need the Memberlist (Config.givenDelegate).
+type program struct {
+	config *Config
+	life   *lifetime
+	log    *logger
+	found  func(Delegate) // is told of the Delegate, which may have been set after Create
 
-// eventKind says which delegate method an event goes to.
-type eventKind uint8
+	alive       chan struct{} // has an entry during a call of NotifyAlive
+	members     turn          // of NotifyAlive and the events
+	streamPings turn          // of DisableTcpPingsForNode
+	lastPayload atomic.Value  // []byte; nil until AckPayload has returned once
 
-const (
-	eventNone eventKind = iota // only a change of state, for EventReasonDelegate
-	eventJoin
-	eventLeave
-	eventUpdate
-	eventConflict
-)
+	broadcastsTook, payloadTook callTime
+}
 
-// event is a pending call of a delegate.
-type event struct {
-	Change // of a conflict it has only the node
-	kind   eventKind
-	other  *Node  // eventConflict: the other node of the name
-	number uint64 // events count from 1
+// callTime measures a callback that runs on one lane. It keeps the shorter of the last two calls: a single slow one may be
+// a pause of the process.
+type callTime struct {
+	last  time.Duration
+	least atomic.Int64
+}
+
+func (t *callTime) since(began time.Time) {
+	took := time.Since(began)
+	t.least.Store(int64(min(took, t.last)))
+	t.last = took
+}
+
+// ackTime returns how long a node of hashicorp/memberlist that runs this application takes for an ack. It reads no
+// packets meanwhile, so the core must not overload it with pings.
+func (p *program) ackTime() time.Duration {
+	return time.Duration(p.payloadTook.least.Load() + p.broadcastsTook.least.Load())
+}
+
+func newProgram(cfg *Config, life *lifetime, log *logger) *program {
+	p := &program{config: cfg, life: life, log: log, alive: make(chan struct{}, 1)}
+	p.members.taken, p.streamPings.taken = make(chan struct{}, 1), make(chan struct{}, 1)
+	return p
+}
+
+// patience is how long the node waits for a callback whose answer it does not need.
+const patience = time.Second
+
+// warnOfWait says for which callback the node does not wait any longer.
+func (p *program) warnOfWait(callback string) {
+	p.log.write(callbackLate, callback, patience)
+}
+
+// turn keeps callbacks apart that hashicorp/memberlist never calls at the same time, so that they need no lock.
+type turn struct {
+	taken   chan struct{} // has an entry during a call
+	overdue atomic.Bool   // somebody has waited in vain; as long as that is set, nobody waits
+}
+
+// take waits for the turn, and returns the function that ends it. The callback that has the turn may be waiting for the
+// caller. So that goes on without the turn after patience, or after half of its own time.
+func (t *turn) take(ctx context.Context) (end func()) {
+	end = func() { <-t.taken }
+	if trySignal(t.taken) {
+		return end
+	}
+	limit := patience
+	if deadline, ok := ctx.Deadline(); ok {
+		limit = min(limit, time.Until(deadline)/2)
+	}
+	if !t.overdue.Load() {
+		select {
+		case t.taken <- struct{}{}:
+			return end
+		case <-time.After(limit):
+			t.overdue.Store(true)
+		case <-ctx.Done():
+		}
+	}
+	return func() {}
+}
+
+// isOpen reports whether callbacks may be made.
+func (p *program) isOpen() bool { return p.life.usable() == nil }
+
+// opens waits until callbacks may be made, and reports false if they may not any more.
+func (p *program) opens() bool {
+	if err := p.life.usable(); err != errNotRunning {
+		return err == nil
+	}
+	select {
+	case <-p.life.known:
+	case <-p.life.ctx.Done():
+	}
+	return !p.life.isDown()
+}
+
+// attach tells the delegates of their node, each value once.
+func (p *program) attach(m *Memberlist) error {
+	c := p.config
+	told := make(map[any]bool)
+	for _, d := range []any{c.Delegate, c.Events, c.Conflict, c.Merge, c.Ping, c.Alive, c.NodeSelection} {
+		a, ok := d.(interface{ AttachMemberlist(*Memberlist) error })
+		if !ok || reflect.ValueOf(d).Comparable() && told[d] {
+			continue
+		}
+		if reflect.ValueOf(d).Comparable() {
+			told[d] = true
+		}
+		if err := a.AttachMemberlist(m); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// delegate returns the Delegate, or nil.
+func (p *program) delegate() Delegate {
+	d := p.config.givenDelegate()
+	p.found(d)
+	return d
+}
+
+// metadata returns the metadata of this node.
+func (p *program) metadata() ([]byte, error) {
+	d := p.delegate()
+	if d == nil {
+		return nil, nil
+	}
+	meta := d.NodeMeta(MetaMaxSize)
+	if len(meta) > MetaMaxSize {
+		return nil, newKindError(ErrTooLarge, "Node meta data provided is longer than the limit: %d bytes, at most %d", len(meta), MetaMaxSize)
+	}
+	return meta, nil
+}
+
+// refuses returns why the AliveDelegate refuses a node, if it does.
+func (p *program) refuses(ctx context.Context, n *Node) error {
+	if n.Name != p.config.Name && !p.opens() {
+		return ErrShutdown
+	}
+	select {
+	case p.alive <- struct{}{}:
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	end := p.members.take(ctx)
+	next := sync.OnceFunc(func() { end(); <-p.alive })
+	defer next()
+	if err := p.life.over(ctx); err != nil { // perhaps long ago: the turn may have been free
+		return err
+	}
+	defer time.AfterFunc(patience, func() {
+		next()
+		p.warnOfWait("Config.Alive: NotifyAlive")
+	}).Stop()
+	return p.config.givenAlive().NotifyAlive(n)
+}
+
+// receive passes on a user message.
+func (p *program) receive(msg []byte) {
+	if d := p.delegate(); d != nil && p.opens() {
+		d.NotifyMsg(msg)
+	}
+}
+
+// broadcasts returns messages that are to spread, together with their overhead not longer than limit.
+func (p *program) broadcasts(limit int) [][]byte {
+	d := p.delegate()
+	if d == nil || limit <= userOverhead || !p.isOpen() {
+		return nil
+	}
+	defer p.broadcastsTook.since(time.Now())
+	return d.GetBroadcasts(userOverhead, limit)
+}
+
+// state returns the state for an exchange.
+func (p *program) state(join bool) ([]byte, error) {
+	if err := p.life.usable(); err != nil {
+		return nil, err
+	}
+	return p.delegate().LocalState(join), nil
+}
+
+// merge passes on the state that came in an exchange.
+func (p *program) merge(state []byte, join bool) {
+	if d := p.delegate(); d != nil && p.isOpen() {
+		d.MergeRemoteState(state, join)
+	}
+}
+
+// seeds returns what the SeedSource returns.
+func (p *program) seeds(ctx context.Context) ([]string, error) {
+	if p.config.SeedSource == nil {
+		return nil, nil
+	}
+	return p.config.SeedSource(ctx)
+}
+
+// payload calls AckPayload, and keeps a copy for the pings that arrive during the next call.
+func (p *program) payload() []byte {
+	d := p.config.givenPing()
+	if d == nil || !p.isOpen() {
+		return nil
+	}
+	defer p.payloadTook.since(time.Now())
+	payload := slices.Clone(d.AckPayload())
+	p.lastPayload.Store(payload)
+	return payload
+}
+
+// answered tells of an answer to a ping.
+func (p *program) answered(n *Node, rtt time.Duration, payload []byte) {
+	if p.isOpen() {
+		p.config.givenPing().NotifyPingComplete(n, rtt, payload)
+	}
+}
+
+// wantsNoStreamPing reports whether a node must not be pinged on a stream.
+func (p *program) wantsNoStreamPing(node string) bool {
+	disabled := p.config.DisableTcpPingsForNode
+	if disabled == nil {
+		return false
+	}
+	defer p.streamPings.take(p.life.ctx)()
+	defer p.streamPings.overdue.Store(false)
+	return disabled(node)
+}
+
+// wants reports whether there is a delegate for an event.
+func (p *program) wants(e *event) bool {
+	if e.kind == eventConflict {
+		return p.config.givenConflict() != nil
+	}
+	events := p.config.givenEvents()
+	_, reasons := events.(EventReasonDelegate)
+	return reasons || events != nil && e.kind != eventNone
+}
+
+// tell passes on an event.
+func (p *program) tell(e *event) {
+	if p.config.givenAlive() != nil {
+		defer p.members.take(p.life.ctx)()
+	}
+	if !p.opens() || !p.wants(e) { // any more
+		return
+	}
+	if e.kind == eventConflict {
+		p.config.givenConflict().NotifyConflict(e.Node, e.other)
+		return
+	}
+	events := p.config.givenEvents()
+	if reasons, ok := events.(EventReasonDelegate); ok {
+		reasons.NotifyChange(e.Change)
+		if !p.isOpen() { // perhaps long ago
+			return
+		}
+	}
+	switch e.kind {
+	case eventJoin:
+		events.NotifyJoin(e.Node)
+	case eventLeave:
+		events.NotifyLeave(e.Node)
+	case eventUpdate:
+		events.NotifyUpdate(e.Node)
+	}
+}
+
+// callbackOf names the delegate that receives a kind of event, for the log.
+func (p *program) callbackOf(kind eventKind) string {
+	if kind == eventConflict {
+		return "Config.Conflict: NotifyConflict"
+	}
+	if _, channel := p.config.givenEvents().(*ChannelEventDelegate); channel {
+		return "Config.Events, whose channel is full or not read,"
+	}
+	return "Config.Events"
 }
 
 // notifier delivers events to the delegates, one at a time, in the order in which they happened. Events are
@@ -313,4 +574,99 @@ func (f *follower) end() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.mu.followers = slices.DeleteFunc(n.mu.followers, func(other *follower) bool { return other == f })
+}
+
+// userDelivery calls NotifyMsg with the user messages of packets, on a lane. What does not
+// fit is dropped when it arrives. User messages on streams do not pass through it, see conversation.serveUserMessage.
+type userDelivery struct {
+	services
+	events *notifier
+	queue  *lane[userBatch]
+	lists  sync.Pool // *[][]byte, empty; the messages themselves belong to the application
+}
+
+// userBatch is the user messages of one packet. They are delivered after the events of that packet and of earlier
+// packets, as in v0.7.0. So the program already knows the members that a message may refer to.
+type userBatch struct {
+	msgs  *[][]byte // in the order of delivery; from userDelivery.lists
+	size  int       // bytes that the batch holds
+	after uint64    // number of the last of these events
+}
+
+func newUserDelivery(s services, events *notifier) *userDelivery {
+	d := &userDelivery{services: s, events: events}
+	d.queue = newLane(s.tasks, s.config, func(b userBatch) int { return b.size }, d.deliver)
+	d.lists.New = func() any { return new([][]byte) }
+	d.queue.overtakes = true // or an application that cannot keep up would hear only stale messages
+	return d
+}
+
+// sliceSize is the memory of an element of a list of messages, in bytes.
+const sliceSize = 24
+
+// totalLen returns the sum of the lengths of messages.
+func totalLen(msgs [][]byte) (size int) {
+	for _, msg := range msgs {
+		size += len(msg)
+	}
+	return size
+}
+
+// detach replaces messages by copies that share one allocation.
+func detach(msgs [][]byte) {
+	memory := make([]byte, totalLen(msgs))
+	for i, msg := range msgs {
+		n := copy(memory, msg)
+		msgs[i], memory = memory[:n:n], memory[n:]
+	}
+}
+
+// put queues the messages of a packet for delivery after an event, or reports that they were dropped.
+// owned is the size of the buffer that holds the messages if the node may keep that buffer, and
+// otherwise 0. The messages are copied unless they may be kept and waste little of their buffer.
+func (d *userDelivery) put(msgs [][]byte, owned int, after uint64, from destination) {
+	size, listSize := totalLen(msgs), sliceSize*len(msgs)
+	keep := 0 < owned && owned <= 2*size+listSize
+	if keep {
+		size = owned
+	}
+	if size += listSize; d.queue.hasRoom(size) {
+		list := d.lists.Get().(*[][]byte)
+		*list = append(*list, msgs...)
+		if !keep {
+			detach(*list)
+		}
+		// Broadcasts are drawn newest first, so the reverse order is that in which the sender queued them.
+		if !d.queue.behind.Load() {
+			slices.Reverse(*list)
+		}
+		if d.queue.put(userBatch{list, size, after}) {
+			return
+		}
+	}
+	d.reportFull(userMsg, len(msgs), from)
+}
+
+// deliver calls NotifyMsg for the user messages of one packet.
+func (d *userDelivery) deliver(b userBatch) {
+	defer func() {
+		*b.msgs = emptied(*b.msgs)
+		d.lists.Put(b.msgs)
+	}()
+	_ = d.events.wait(d.life.ctx, b.after) // fails only after Shutdown
+	delegate := d.program.delegate()
+	if delegate == nil || !d.program.opens() {
+		return
+	}
+	for rest := *b.msgs; len(rest) > 0 && !d.life.isDown(); {
+		delegate.NotifyMsg(slices.Clip(rest[0]))
+		if rest = rest[1:]; len(rest) == 0 || !d.queue.behind.Load() {
+			continue
+		}
+		if !d.queue.hasRoom(b.size) { // drop these older messages instead of the next packet
+			d.reportFull(userMsg, len(rest), destination{})
+			return
+		}
+		d.queue.serveOvertakers()
+	}
 }

@@ -1,7 +1,5 @@
 package memberlist
 
-// This file has the engine's alarm for nodes on real sockets on Linux.
-
 import (
 	"context"
 	"math"

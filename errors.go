@@ -66,7 +66,8 @@ var (
 // sizeError is the type of ErrTooLarge. Package lwwmap, which does not import this one, finds it by its method.
 type sizeError struct{}
 
-func (sizeError) Error() string  { return "over the size limit" }
+func (sizeError) Error() string { return "over the size limit" }
+
 func (sizeError) TooLarge() bool { return true }
 
 // Causes with a text of their own, which programs match.
@@ -201,19 +202,6 @@ type RemoteError struct {
 // Error returns "remote error: " and the message.
 func (e *RemoteError) Error() string { return "remote error: " + e.Message }
 
-// maxRefusal is the maximum length of a refusal that is kept. A node can send up to a mebibyte, and programs show
-// errors to people.
-const maxRefusal = 4096
-
-// refusal returns the reply as an error.
-func (m *errorReply) refusal(addr string) *RemoteError {
-	text := m.Error.own()
-	if len(text) > maxRefusal {
-		text = text[:maxRefusal] + "…"
-	}
-	return &RemoteError{Addr: addr, Message: text}
-}
-
 // rejectionPrefix starts the answer to a node whose join a delegate refused; the delegate's words follow. Nodes that do
 // not know the prefix show the whole text.
 const rejectionPrefix = "rejected: "
@@ -291,3 +279,24 @@ func isWindowsError(err error, numbers ...syscall.Errno) bool {
 	var number syscall.Errno
 	return runtime.GOOS == "windows" && errors.As(err, &number) && slices.Contains(numbers, number)
 }
+
+// cause returns why ctx ended, or nil if it has not: ErrShutdown, or the error of ctx with the cause that its owner gave.
+// If its deadline has passed, the result is an ErrTimeout as well.
+func cause(ctx context.Context) error {
+	err, why := ctx.Err(), context.Cause(ctx)
+	switch {
+	case err == nil:
+		return nil
+	case why == ErrShutdown:
+		return why
+	case why != err:
+		why = fmt.Errorf("%w: %w", err, why)
+	}
+	if err == context.DeadlineExceeded {
+		return fmt.Errorf("%w: %w", ErrTimeout, why)
+	}
+	return why
+}
+
+// maxUserBroadcasts is how many messages a Broadcaster holds at most.
+const maxUserBroadcasts = 8192

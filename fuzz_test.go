@@ -2,11 +2,16 @@ package memberlist
 
 import (
 	"bytes"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
+	"math"
+	"math/rand/v2"
 	"net"
 	"net/netip"
+	"slices"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -15,6 +20,407 @@ import (
 
 	"github.com/stretchr/testify/require"
 )
+
+// fuzzBounds holds a node to what it may keep, send and log for what it was given. It
+// looks at the sizes of the structures, which says more than the size of the heap.
+type fuzzBounds struct {
+	*fuzzedNode
+	reader *packetReader
+
+	bytes  int // of all packets
+	direct int // pings, indirect pings, acks and nacks that count
+	words  int // alive, suspect and dead messages, and entries of push/pulls
+	logged map[string]int
+	looked int // at that many of what was kept
+}
+
+func newFuzzBounds(f *fuzzedNode) *fuzzBounds {
+	return &fuzzBounds{fuzzedNode: f, reader: newPacketReader(f.peer), logged: make(map[string]int)}
+}
+
+// packet counts what is in a packet that the node is going to get.
+func (b *fuzzBounds) packet(packet []byte) {
+	b.bytes += len(packet)
+	msgs, _ := b.reader.read(bytes.Clone(packet))
+	direct := 0
+	for _, msg := range msgs {
+		switch msg.kind() {
+		case pingMsg, indirectPingMsg, ackMsg, nackMsg:
+			direct++
+		case aliveMsg:
+			b.words++
+			var a alive
+			if err := a.decode(msg.body()); err == nil {
+				b.net.expect(a.Addr, b.portOf(a.Port))
+			}
+		case suspectMsg, deadMsg:
+			b.words++
+		}
+	}
+	b.direct += min(direct, maxDirect)
+}
+
+// stream counts what is in a stream that the node is going to get.
+func (b *fuzzBounds) stream(sent []byte) {
+	r, kind, err := b.peer.openInbound(bytes.NewReader(sent))
+	if err != nil || kind != pushPullMsg && kind != deltaMsg {
+		return
+	}
+	state := exchange{kind: kind}
+	_ = state.read(r)
+	b.words += len(state.nodes)
+	for _, n := range state.nodes {
+		b.net.expect(n.Addr, b.portOf(n.Port))
+	}
+}
+
+// portOf is the port that a message means: nodes of version 1 have all the same.
+func (b *fuzzBounds) portOf(port uint16) uint16 {
+	if port == 0 || b.m.config.ProtocolVersion == 1 {
+		return uint16(b.m.config.BindPort)
+	}
+	return port
+}
+
+// expect takes in that a member may be at an address.
+func (n *scriptedNetwork) expect(ip []byte, port uint16) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.sent.members[addrPortOf(ip, port)] = true
+}
+
+// atMost fails the test if there is more of something than may be.
+func (b *fuzzBounds) atMost(most, got int, what string) {
+	if got > most {
+		require.LessOrEqual(b.t, got, most, what)
+	}
+}
+
+// same fails the test if two counts of the same differ. It is cheaper than to assert.
+func (b *fuzzBounds) same(want, got int, what string) {
+	if got != want {
+		require.Equal(b.t, want, got, what)
+	}
+}
+
+func (b *fuzzBounds) check() {
+	b.m.engine.locked.Lock()
+	records := len(b.m.engine.locked.core.table.order)
+	b.checkTable(b.m.engine.locked.core)
+	b.checkMemory(b.m.engine.locked.core)
+	b.checkPending(b.m.engine.locked.core)
+	b.m.engine.locked.Unlock()
+	b.checkQueues()
+	b.checkBuffers()
+	b.checkSent(records)
+	b.checkLog()
+}
+
+// checkTable is about the members.
+func (b *fuzzBounds) checkTable(c *core) {
+	t := &c.table
+	b.atMost(1+b.words+hostileNames, len(t.order), "records")
+	b.same(len(t.order), t.byName.len(), "names")
+	b.same(t.live(), b.m.NumMembers(), "members")
+	b.atMost(len(t.order), len(c.gossip.rings.successors), "targets of gossip")
+	b.atMost(4*len(t.order)+4096, cap(t.order), "room for records")
+	b.atMost(b.words+hostileNames+2, b.m.broadcasts.NumQueued(), "broadcasts")
+	b.atMost(2*maxNameLen+MetaMaxSize+128, int(c.queued().longest.Load()), "length of a broadcast")
+	for _, m := range t.order {
+		b.checkMember(m)
+	}
+}
+
+// hostileNames is how many names the hostile one lists.
+const hostileNames = 5
+
+func (b *fuzzBounds) checkMember(m *member) {
+	b.atMost(maxNameLen, len(m.node.Name), "name")
+	b.atMost(MetaMaxSize, len(m.node.Meta), "meta data")
+	if n := len(m.node.Addr); n != 4 && n != 16 {
+		b.t.Fatalf("%q has an address of %d bytes", m.node.Name, n)
+	}
+	s := m.suspicion()
+	if (s != nil) != (m.state() == StateSuspect) {
+		b.t.Fatalf("%q is %s", m.node.Name, m.state())
+	}
+	if s != nil {
+		b.atMost(b.m.config.SuspicionMult, len(s.accusers), "accusers")
+	}
+}
+
+// checkMemory is about names that are not in the table.
+func (b *fuzzBounds) checkMemory(c *core) {
+	b.atMost(maxGone, len(c.gone.byName), "nodes that are gone")
+	for name, g := range c.gone.byName {
+		b.atMost(maxNameLen, len(name), "name of a node that is gone")
+		b.atMost(maxNameLen, len(g.by), "accuser")
+	}
+}
+
+// checkPending is about pings, timers and effects.
+func (b *fuzzBounds) checkPending(c *core) {
+	relayed, suspects := 0, 0
+	for _, p := range c.pinger.pending {
+		if _, ok := p.purpose.(*relayedPing); ok {
+			relayed++
+		}
+	}
+	for _, m := range c.table.order {
+		if s := m.suspicion(); s != nil && s.question != nil {
+			suspects++
+		}
+	}
+	sources := 0
+	for _, n := range c.relayer.relays.bySource {
+		sources += n
+	}
+	b.same(relayed, c.relayer.relays.held, "relays")
+	b.atMost(relayed, sources, "relays by source")
+	b.atMost(min(maxRelays, b.direct), relayed, "relays")
+	b.atMost(relayed+suspects+2*len(c.table.order)+16, len(c.pinger.pending), "pings")
+	b.atMost(max(minTimersToSweep, 2*c.timers.afterSweep), len(c.timers.list), "timers")
+	live := 0
+	for i := range c.timers.list {
+		if !c.timers.list[i].about.stale() {
+			live++
+		}
+	}
+	b.atMost(8*len(c.pinger.pending)+8*len(c.table.order)+32, live, "timers that are not stale")
+	if !c.fx.empty() {
+		b.t.Fatal("effects are left")
+	}
+	b.atMost(keepEffects, cap(c.fx.packets), "room for packets to be sent")
+}
+
+// checkQueues is about what waits for the program or to be sent.
+func (b *fuzzBounds) checkQueues() {
+	checkWorkQueue(b, b.m.inbound.users.queue)
+	checkWorkQueue(b, b.m.inbound.acks)
+	checkWorkQueue(b, b.m.performer.rounds)
+	checkWorkQueue(b, b.m.performer.roundTrips)
+	checkWorkQueue(b, b.m.inbound.held)
+	for _, q := range b.m.outbound.queues {
+		b.atMost(maxSenders, len(q.peers), "nodes in a queue of packets")
+		b.atMost(b.m.config.queueBytes()+longestDatagram, q.bytes, "bytes in a queue of packets")
+	}
+	n := b.m.events
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	b.atMost(max(manyEvents, n.mu.mergeAt), len(n.mu.queue), "events")
+}
+
+func checkWorkQueue[T any](b *fuzzBounds, q *lane[T]) {
+	b.atMost(q.limit, int(q.waiting.Load()), "items in a queue")
+	b.atMost(max(int(q.byteLimit), longestDatagram+24*maxPacketParts), int(q.bytes.Load()), "bytes in a queue")
+}
+
+// checkBuffers is about memory that is kept for the next time.
+func (b *fuzzBounds) checkBuffers() {
+	h := b.handler
+	b.atMost(promisedItems, max(cap(h.items), cap(h.pings), cap(h.userMessages), cap(h.reader.msgs)), "room for messages")
+	b.atMost(keepScratch, max(cap(h.reader.plain), cap(h.reader.unpacked)), "room for a packet")
+	b.atMost(maxFaults, len(h.reader.faults), "faults")
+	s := b.m.outbound.takeScratch()
+	b.atMost(4*maxCompoundParts, cap(s.messages), "room for messages that ride along")
+	b.atMost(256<<10, cap(s.user)+cap(s.msg)+cap(s.sealed), "room for packets")
+	b.m.outbound.giveScratch(s)
+}
+
+// Bounds as the documentation promises them. The checks name them again, so that a bound
+// of the code that is changed by mistake is found.
+const (
+	promisedItems  = 1024 // messages of a packet for which there is room afterwards
+	promisedRiding = 32   // packets to strangers with broadcasts, and two in a second
+)
+
+// checkSent is about what was sent: to each input its answers, to those who are no
+// members nothing that is more than they have asked for, and the node's own affairs.
+func (b *fuzzBounds) checkSent(records int) {
+	b.net.mu.Lock()
+	defer b.net.mu.Unlock()
+	sent, took := &b.net.sent, time.Since(b.net.begun)
+	b.atMost(b.direct, sent.acks, "acks")
+	b.atMost(b.direct, sent.nacks, "nacks")
+	b.atMost(b.m.config.UDPBufferSize+uncounted+paddingBlock, sent.longest, "length of a packet")
+	b.atMost(promisedRiding+1+int(2*took/time.Second), sent.riding, "packets to strangers with more than the answer")
+	b.atMost(b.bytes, sent.bare, "bytes to strangers")
+	rounds, probes := int(took/(100*time.Millisecond))+1, int(took/(500*time.Millisecond))+1
+	const perRound, perWord = 10, 12 // what timers may send, for the node and for each member
+	most := 2*b.direct + perWord*b.words + perRound*rounds + perWord*(records+hostileNames)*probes
+	b.atMost(most, sent.packets, "packets")
+}
+
+// checkLog is about lines: few of each kind, and none of them long.
+func (b *fuzzBounds) checkLog() {
+	b.kept.mu.Lock()
+	defer b.kept.mu.Unlock()
+	for _, text := range b.kept.kept[b.looked:] {
+		if text.what == "log record" {
+			b.logged[text.was]++
+			b.atMost(b.linesOf(text.was), b.logged[text.was], text.was)
+		}
+		if bytes.HasPrefix([]byte(text.what), []byte("log ")) {
+			b.atMost(maxLogText+64, len(text.was), text.what)
+			if bytes.ContainsAny([]byte(text.was), "\n\r\x1b") {
+				b.t.Fatalf("%s has what is not printable: %q", text.what, text.was)
+			}
+		}
+	}
+	b.looked = len(b.kept.kept)
+}
+
+// linesOf is how many lines of one kind may have been logged so far.
+func (b *fuzzBounds) linesOf(kind string) int {
+	l := b.m.log
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	b.atMost(100, len(l.windows), "kinds of lines")
+	windows := int(time.Since(b.net.begun)/logPeriod) + 2
+	burst := 0
+	for key := range l.windows {
+		switch {
+		case key.event.kind != kind:
+		case key.isWarning:
+			burst += logBurst
+		default:
+			burst += quietBurst
+		}
+	}
+	if burst > 0 {
+		return windows * burst
+	}
+	return windows * len(l.windows) // about lines that were withheld
+}
+
+// answer reads what the node answers on a stream: no more than a state, or a reason.
+func (b *fuzzBounds) answer(sent []byte, conn io.Reader) {
+	answer, _ := io.ReadAll(conn)
+	b.m.engine.locked.Lock()
+	records := len(b.m.engine.locked.core.table.order)
+	b.m.engine.locked.Unlock()
+	const state, record = 4 << 10, 2*maxNameLen + MetaMaxSize + 128
+	if len(answer) > state+record*(records+b.words) {
+		b.t.Errorf("%d bytes were answered with %d", len(sent), len(answer))
+	}
+}
+
+// idle reports whether nothing waits to be done.
+func (b *fuzzBounds) idle() bool {
+	m, waiting := b.m, b.m.inbound.users.queue.waiting.Load()+b.m.performer.roundTrips.waiting.Load()
+	if m.inbound.held != nil {
+		waiting += m.inbound.held.waiting.Load()
+	}
+	n := m.events
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return waiting == 0 && len(n.mu.queue) == 0 && !n.mu.busy && b.exchanges() == 0
+}
+
+// exchanges is how many full exchanges of others are being answered.
+func (b *fuzzBounds) exchanges() int {
+	return b.m.exchanges.answering.inUse()
+}
+
+// checkIdle is about what must be gone when nothing has come for a while.
+func (b *fuzzBounds) checkIdle() {
+	require.True(b.t, b.idle())
+	b.atMost(0, int(b.m.inbound.users.queue.bytes.Load()+b.m.performer.roundTrips.bytes.Load()), "bytes in queues")
+	b.atMost(0, int(b.m.exchanges.turnedAway.Load()), "streams that are turned away")
+	b.checkEmpty(b.m.exchanges.memory, "streams")
+	b.checkEmpty(b.m.exchanges.deliveries, "user messages from streams")
+	b.atMost(0, b.m.exchanges.inbound.inUse()+len(b.m.exchanges.inbound.mu.bySource), "streams")
+}
+
+// checkEmpty is about a budget of which everything must have been given back.
+func (b *fuzzBounds) checkEmpty(budget *budget, what string) {
+	budget.mu.Lock()
+	defer budget.mu.Unlock()
+	b.same(0, budget.mu.held, "memory of "+what)
+	b.same(0, len(budget.mu.bySource), "claims to memory of "+what)
+	require.Nil(b.t, budget.mu.beyond, what)
+}
+
+// fuzzNode is what the targets have in common: a node in a configuration that the input
+// chooses, then what the input says.
+func fuzzNode(t *testing.T, input []byte, run func(*fuzzedNode)) {
+	inBubble(t, func(t *testing.T) {
+		f := newFuzzedNode(t, &script{rest: input})
+		f.introduce()
+		run(f)
+		f.finish()
+	})
+}
+
+// maxFuzzSteps is how many inputs a node gets.
+const maxFuzzSteps = 24
+
+// Whatever packets a key holder sends to a node, it keeps its bounds and goes on working.
+func FuzzNodeGetsPackets(f *testing.F) {
+	addScriptSeeds(f, "packet")
+	f.Fuzz(func(t *testing.T, input []byte) {
+		fuzzNode(t, input, func(f *fuzzedNode) {
+			for step := 0; step < maxFuzzSteps && !f.s.empty(); step++ {
+				f.packets()
+			}
+		})
+	})
+}
+
+// Whatever somebody writes to streams, however slowly and however they end.
+func FuzzNodeGetsStreams(f *testing.F) {
+	addScriptSeeds(f, "stream")
+	f.Fuzz(func(t *testing.T, input []byte) {
+		fuzzNode(t, input, func(f *fuzzedNode) {
+			for step := 0; step < maxFuzzSteps && !f.s.empty(); step++ {
+				f.stream()
+			}
+		})
+	})
+}
+
+// The same over time, and in turns.
+func FuzzNodeOverTime(f *testing.F) {
+	addScriptSeeds(f, "packet")
+	f.Fuzz(func(t *testing.T, input []byte) {
+		fuzzNode(t, input, func(f *fuzzedNode) {
+			for step := 0; step < maxFuzzSteps && !f.s.empty(); step++ {
+				switch f.s.below(4) {
+				case 0, 1:
+					f.packets()
+				case 2:
+					f.stream()
+				case 3:
+					f.pass(f.s.somewhile())
+				}
+			}
+		})
+	})
+}
+
+// addScriptSeeds adds recorded input, scripts of one choice, and random ones, which get
+// furthest.
+func addScriptSeeds(f *testing.F, kind string) {
+	vectors := allVectors(f, "in")
+	for _, v := range vectors[:runs(0, len(vectors))] {
+		if v.Kind == kind && len(v.Hex) < 256 {
+			f.Add(append([]byte{0, 0, 0, 15, byte(len(v.Hex))}, v.Hex...))
+		}
+	}
+	for i := range byte(16) {
+		f.Add(bytes.Repeat([]byte{i, 3 * i, 0, 11}, 24))
+	}
+	f.Add(packetOfManyParts())
+	f.Add(pingsOfStrangers())
+	random := rand.New(rand.NewPCG(1, 2))
+	for range runs(16, 48) {
+		input := make([]byte, 64+random.IntN(512))
+		for i := range input {
+			input[i] = byte(random.Uint32())
+		}
+		f.Add(input)
+	}
+}
 
 // fuzzedNode is a whole node, with every delegate there is, between a scripted network
 // and an observing program. Whatever it is given, it has to keep its bounds and to go on
@@ -274,9 +680,11 @@ func (n *scriptedNetwork) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
 	return nodeAddr, int(scriptedPort), nil
 }
 
-func (n *scriptedNetwork) PacketCh() <-chan *Packet  { return n.packets }
+func (n *scriptedNetwork) PacketCh() <-chan *Packet { return n.packets }
+
 func (n *scriptedNetwork) StreamCh() <-chan net.Conn { return n.streams }
-func (n *scriptedNetwork) Shutdown() error           { return nil }
+
+func (n *scriptedNetwork) Shutdown() error { return nil }
 
 func (n *scriptedNetwork) WriteTo(b []byte, addr string) (time.Time, error) {
 	return n.WriteToAddress(b, Address{Addr: addr})
@@ -492,8 +900,10 @@ func (o *observer) event(kind string, n *Node, member bool) {
 	}
 }
 
-func (o *observer) NotifyJoin(n *Node)   { o.rest(); o.event("join", n, false) }
-func (o *observer) NotifyLeave(n *Node)  { o.rest(); o.event("leave", n, true) }
+func (o *observer) NotifyJoin(n *Node) { o.rest(); o.event("join", n, false) }
+
+func (o *observer) NotifyLeave(n *Node) { o.rest(); o.event("leave", n, true) }
+
 func (o *observer) NotifyUpdate(n *Node) { o.rest(); o.event("update", n, true) }
 
 func (o *observer) NotifyChange(c Change) {
@@ -528,7 +938,9 @@ func (o *observer) rest() {
 var errObserverRefuses = errors.New("the program does not want that node")
 
 func (o *observer) NodeMeta(int) []byte { return []byte("meta") }
-func (o *observer) NotifyMsg([]byte)    { o.rest() }
+
+func (o *observer) NotifyMsg([]byte) { o.rest() }
+
 func (o *observer) GetBroadcasts(overhead, limit int) [][]byte {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -538,13 +950,20 @@ func (o *observer) GetBroadcasts(overhead, limit int) [][]byte {
 	o.news++
 	return [][]byte{[]byte("news of the program")}
 }
-func (o *observer) LocalState(bool) []byte                          { return []byte("state of the program") }
-func (o *observer) MergeRemoteState([]byte, bool)                   { o.rest() }
-func (o *observer) AckPayload() []byte                              { return []byte("payload") }
+
+func (o *observer) LocalState(bool) []byte { return []byte("state of the program") }
+
+func (o *observer) MergeRemoteState([]byte, bool) { o.rest() }
+
+func (o *observer) AckPayload() []byte { return []byte("payload") }
+
 func (o *observer) NotifyPingComplete(*Node, time.Duration, []byte) { o.rest() }
-func (o *observer) NotifyConflict(*Node, *Node)                     {}
-func (o *observer) NotifyMerge(nodes []*Node) error                 { return refuseOdd(len(nodes)) }
-func (o *observer) NotifyAlive(n *Node) error                       { return refuseOdd(len(n.Name) / 3) }
+
+func (o *observer) NotifyConflict(*Node, *Node) {}
+
+func (o *observer) NotifyMerge(nodes []*Node) error { return refuseOdd(len(nodes)) }
+
+func (o *observer) NotifyAlive(n *Node) error { return refuseOdd(len(n.Name) / 3) }
 
 // refuseOdd refuses some, and "node", "friend" and "mute" never.
 func refuseOdd(n int) error {
@@ -552,4 +971,418 @@ func refuseOdd(n int) error {
 		return errObserverRefuses
 	}
 	return nil
+}
+
+// script turns the bytes of a fuzzer into choices. When they have run out every choice
+// is the first one.
+type script struct {
+	rest  []byte
+	fresh int // names that were made up
+}
+
+func (s *script) empty() bool { return len(s.rest) == 0 }
+
+func (s *script) next() byte {
+	if s.empty() {
+		return 0
+	}
+	b := s.rest[0]
+	s.rest = s.rest[1:]
+	return b
+}
+
+func (s *script) below(n int) int { return int(s.next()) % n }
+
+// once is true for one byte in n.
+func (s *script) once(n int) bool { return s.below(n) == n-1 }
+
+func (s *script) uint32() uint32 {
+	var b [4]byte
+	for i := range b {
+		b[i] = s.next()
+	}
+	return binary.BigEndian.Uint32(b[:])
+}
+
+// raw is the next bytes as they are, up to 255.
+func (s *script) raw() []byte {
+	n := min(int(s.next()), len(s.rest))
+	taken := s.rest[:n]
+	s.rest = s.rest[n:]
+	return bytes.Clone(taken)
+}
+
+// Whom the inputs speak of: the node under test, members that answer or do not, and
+// addresses that nobody has.
+var (
+	nodeAddr     = net.IP{127, 0, 0, 1}
+	friendAddr   = net.IP{127, 0, 0, 2}
+	muteAddr     = net.IP{127, 0, 0, 3}
+	hostileAddr  = net.IP{127, 0, 0, 4}
+	outsideAddr  = net.IP{192, 0, 2, 7}
+	noRouteAddr  = net.IP{192, 0, 2, 8}
+	scriptedPort = uint16(7946)
+)
+
+const hugeText = 20 << 10
+
+func (s *script) name() borrowed {
+	switch s.below(20) {
+	case 0, 1:
+		return borrow("node")
+	case 2, 3:
+		return borrow("friend")
+	case 4, 5:
+		return borrow("mute")
+	case 6:
+		return borrow("hostile")
+	case 7:
+		return borrow("")
+	case 8:
+		return borrow("127.0.0.3")
+	case 9:
+		return borrow("line\n[ERR] memberlist: forged\x1b[0m")
+	case 10:
+		return borrow(strings.Repeat("n", maxNameLen))
+	case 11:
+		return borrow(strings.Repeat("n", maxNameLen+1))
+	case 12:
+		return borrow(strings.Repeat("n", hugeText))
+	case 13, 14, 15:
+		s.fresh++
+		return borrow(fmt.Sprintf("fresh-%d", s.fresh))
+	}
+	return borrow(fmt.Sprintf("m%d", s.below(8)))
+}
+
+func (s *script) addr() []byte {
+	switch s.below(16) {
+	case 0, 1:
+		return friendAddr
+	case 2, 3:
+		return muteAddr
+	case 4:
+		return nodeAddr
+	case 5:
+		return hostileAddr
+	case 6:
+		return outsideAddr
+	case 7:
+		return noRouteAddr
+	case 8:
+		return friendAddr.To16()
+	case 9:
+		return net.IPv6loopback
+	case 10:
+		return nil
+	case 11:
+		return make([]byte, 3)
+	case 12:
+		return make([]byte, hugeText)
+	case 13:
+		return net.IPv4zero.To4()
+	}
+	return net.IP{10, 0, 0, s.next()}
+}
+
+func (s *script) port() uint16 {
+	if s.once(8) {
+		return []uint16{0, 1, 7947, math.MaxUint16}[s.below(4)]
+	}
+	return scriptedPort
+}
+
+func (s *script) incarnation() uint32 {
+	bounds := [...]uint32{1, 2, 3, 0, maxAdvance, maxAdvance + 1, maxAdvance + 2, lastIncarnation - 1, lastIncarnation, math.MaxUint32}
+	if i := s.below(len(bounds) + 2); i < len(bounds) {
+		return bounds[i]
+	}
+	return s.uint32()
+}
+
+func (s *script) meta() []byte {
+	switch s.below(8) {
+	case 0, 1, 2:
+		return nil
+	case 3:
+		return bytes.Repeat([]byte{s.next()}, MetaMaxSize)
+	case 4:
+		return make([]byte, MetaMaxSize+1)
+	case 5:
+		return make([]byte, hugeText)
+	}
+	return s.raw()
+}
+
+func (s *script) versions() []byte {
+	switch s.below(8) {
+	case 0:
+		return nil
+	case 1:
+		return []byte{1, 5, 9, 0, 0, 9}
+	case 2:
+		return make([]byte, maxVersionsLen+1)
+	case 3:
+		return []byte{1, 2, 2, 0, 0, 0}
+	case 4:
+		return s.raw()
+	}
+	return []byte{1, 5, 2, 0, 0, 0}
+}
+
+// message is one message as packets carry it.
+func (s *script) message() []byte {
+	switch s.below(12) {
+	case 0:
+		return s.ping().appendTo(nil)
+	case 1:
+		m := indirectPing{
+			SeqNo: s.uint32(), Target: s.addr(), Port: s.port(), Node: s.name(), Nack: s.once(2),
+			SourceAddr: s.addr(), SourcePort: s.port(), SourceNode: s.name(),
+		}
+		return m.appendTo(nil)
+	case 2:
+		return (&ack{SeqNo: s.uint32(), Payload: s.meta()}).appendTo(nil)
+	case 3:
+		return (&nack{SeqNo: s.uint32()}).appendTo(nil)
+	case 4:
+		return (&suspect{Incarnation: s.incarnation(), Node: s.name(), From: s.name()}).appendTo(nil)
+	case 5:
+		return (&dead{Incarnation: s.incarnation(), Node: s.name(), From: s.name()}).appendTo(nil)
+	case 6: // a departure
+		name := s.name()
+		return (&dead{Incarnation: s.incarnation(), Node: name, From: name}).appendTo(nil)
+	case 7:
+		return append([]byte{byte(userMsg)}, s.meta()...)
+	case 8:
+		return append([]byte{s.next()}, s.raw()...)
+	}
+	return s.alive().appendTo(nil)
+}
+
+func (s *script) ping() *ping {
+	return &ping{SeqNo: s.uint32(), Node: s.name(), SourceAddr: s.addr(), SourcePort: s.port(), SourceNode: s.name()}
+}
+
+func (s *script) alive() *alive {
+	return &alive{
+		Incarnation: s.incarnation(), Node: s.name(), Addr: s.addr(), Port: s.port(), Meta: s.meta(), Vsn: s.versions(),
+	}
+}
+
+// messages is one message, several, or many copies of one.
+func (s *script) messages() [][]byte {
+	msgs := [][]byte{s.message()}
+	switch s.below(6) {
+	case 0:
+		for range s.below(40) {
+			msgs = append(msgs, s.message())
+		}
+	case 1:
+		msgs = slices.Repeat(msgs, 1+s.below(256))
+	case 2: // many of one kind, about names that differ
+		for range s.below(256) {
+			a := aliveOf(fmt.Sprintf("fresh-%d", s.fresh), 1)
+			msgs = append(msgs, a.appendTo(nil))
+			s.fresh++
+		}
+	}
+	return msgs
+}
+
+// content wraps messages as the inside of a packet.
+func (s *script) content() []byte {
+	if s.once(16) {
+		return s.raw()
+	}
+	msgs := s.messages()
+	content := msgs[0]
+	if len(msgs) > 1 || s.once(4) {
+		content = s.compound(msgs)
+	}
+	for range s.below(4) {
+		content = s.wrap(content)
+	}
+	return content
+}
+
+// compound makes one compound of short messages, and compounds of compounds of many.
+func (s *script) compound(msgs [][]byte) []byte {
+	msgs = slices.DeleteFunc(msgs, func(m []byte) bool { return len(m) > maxPartLen })
+	if len(msgs) > maxCompoundParts {
+		half := len(msgs) / 2
+		msgs = [][]byte{s.compound(msgs[:half:half]), s.compound(msgs[half:])}
+		msgs = slices.DeleteFunc(msgs, func(m []byte) bool { return len(m) > maxPartLen })
+	}
+	return appendCompound(nil, msgs)
+}
+
+// wrap puts one more layer around content, sound or not.
+func (s *script) wrap(content []byte) []byte {
+	switch s.below(8) {
+	case 0:
+		return s.compound([][]byte{content})
+	case 1:
+		return s.compound([][]byte{content, content, content})
+	case 2, 3:
+		packed := appendLonger(nil, content)
+		return packed
+	case 4:
+		return (&compressed{Algo: s.next(), Buf: s.raw()}).appendTo(nil)
+	case 5:
+		sum := []byte{byte(checksumMsg), s.next(), 0, 0, 0}
+		return append(sum, content...)
+	case 6:
+		return content[:len(content)*s.below(17)/17]
+	}
+	if len(content) > 0 {
+		content = bytes.Clone(content)
+		content[s.uint32()%uint32(len(content))] ^= 1 << s.below(8)
+	}
+	return content
+}
+
+// dress seals content as a packet of a key holder does it, mostly.
+func (s *script) dress(w *wire, content []byte) []byte {
+	switch s.below(10) {
+	case 0:
+		return content
+	case 1: // with a key that nobody has
+		odd := *w.cfg
+		odd.Keyring, _ = NewKeyring(nil, bytes.Repeat([]byte{99}, 16))
+		w = newWire(&odd)
+	case 2:
+		odd := *w.cfg
+		odd.Label = "another"
+		w = newWire(&odd)
+	}
+	packet := w.sealPacket(nil, content, s.once(3))
+	if s.once(12) { // a box of version 1 called one of version 0
+		if at := len(w.header); len(packet) > at {
+			packet[at] = 0
+		}
+	}
+	return packet
+}
+
+// stream is what somebody writes to a stream.
+func (s *script) stream(w *wire) []byte {
+	var msg []byte
+	switch s.below(9) {
+	case 8:
+		msg = s.delta(deltaHeader{Sync: s.once(2)})
+	case 0:
+		msg = s.ping().appendTo(nil)
+	case 1:
+		msg = appendUserMessage(nil, s.meta())
+	case 2: // a length that is not true
+		msg = append((&userMsgHeader{UserMsgLen: int(int32(s.uint32()))}).appendTo(nil), s.raw()...)
+	case 3:
+		msg = append([]byte{s.next()}, s.raw()...)
+	case 4:
+		msg = (&errorReply{Error: s.name()}).appendTo(nil)
+	default:
+		msg = s.pushPull()
+	}
+	if s.once(4) {
+		msg = s.wrap(msg)
+	}
+	return s.dressStream(w, msg)
+}
+
+func (s *script) pushPull() []byte {
+	count := s.below(6)
+	if s.once(8) {
+		count = int(s.next()) * 8
+	}
+	user := s.meta()
+	header := pushPullHeader{Nodes: count, UserStateLen: len(user), Join: s.once(2)}
+	if s.once(8) {
+		header.Nodes = int(int32(s.uint32()))
+	}
+	if s.once(8) {
+		header.UserStateLen = int(int32(s.uint32()))
+	}
+	return append(s.nodes(header.appendTo(nil), count), user...)
+}
+
+// delta is a message of a delta exchange with the given fields and others.
+func (s *script) delta(head deltaHeader) []byte {
+	count, user := s.below(4), s.meta()
+	head.Nodes, head.UserStateLen = count, len(user)
+	if s.once(8) {
+		head.Nodes = int(int32(s.uint32()))
+	}
+	if !s.once(8) {
+		head.Seed = []byte("the seed")
+	}
+	head.Sums = bytes.Repeat([]byte{s.next()}, 8<<s.below(14)+s.below(2))
+	return append(s.nodes(head.appendTo(nil), count), user...)
+}
+
+// secondDelta is what the opener of a delta exchange may send when it has got an answer.
+func (s *script) secondDelta(w *wire) []byte {
+	if !s.once(2) {
+		return nil
+	}
+	set := bytes.Repeat([]byte{s.next()}, 1<<s.below(10))
+	return s.dressStream(w, s.delta(deltaHeader{Differ: set}))
+}
+
+// nodes appends that many entries.
+func (s *script) nodes(msg []byte, count int) []byte {
+	for i := range count {
+		a := s.alive()
+		n := pushNodeState{
+			Name: a.Node, Addr: a.Addr, Port: a.Port, Meta: a.Meta, Vsn: a.Vsn,
+			Incarnation: a.Incarnation, State: NodeStateType(s.below(6) - 1),
+		}
+		if i > 64 { // no choice is left that a fuzzer could make
+			n.Name = borrow(fmt.Sprintf("listed-%d", i))
+		}
+		msg = n.appendTo(msg)
+	}
+	return msg
+}
+
+// dressStream seals a message as a stream of a key holder, mostly.
+func (s *script) dressStream(w *wire, msg []byte) []byte {
+	switch s.below(10) {
+	case 0:
+		return msg
+	case 1:
+		return append([]byte{byte(encryptMsg)}, binary.BigEndian.AppendUint32(nil, s.uint32())...)
+	}
+	var sink bytes.Buffer
+	if _, err := w.writeStream(sinkConn{Writer: &sink}, msg, true); err != nil {
+		return msg
+	}
+	sent := sink.Bytes()
+	if s.once(8) {
+		return sent[:len(sent)*s.below(17)/17]
+	}
+	return sent
+}
+
+// packetOfManyParts is the script of a packet with 2304 user messages: 256 empty ones, in
+// a compound three times, and that three times.
+func packetOfManyParts() []byte {
+	const config, user, repeat, wraps, threeTimes, sealed = 0, 7, 1, 2, 1, 3
+	return []byte{config, config, 0, 0, user, 0, repeat, 255, wraps, threeTimes, threeTimes, sealed, 0, 0, 0, 0}
+}
+
+// pingsOfStrangers is the script of 48 pings from an address that no member has, each in
+// another name.
+func pingsOfStrangers() []byte {
+	const config, outside, ping, node, fresh, one, sealed, another = 0, 2, 0, 0, 13, 5, 3, 3
+	script := []byte{config, config}
+	for range 4 {
+		script = append(script, outside)
+		for i := range byte(12) {
+			script = append(script, 0, ping, 0, 0, 0, i, node, 6, 0, fresh, one, 0, 0, sealed, 0, 0, another)
+		}
+		script[len(script)-1] = 0 // that was the last one
+		script = append(script, 0)
+	}
+	return script
 }

@@ -6,88 +6,16 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math/rand/v2"
+	"net/netip"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
-	"github.com/hashicorp/go-multierror"
+	multierror "github.com/hashicorp/go-multierror"
 )
-
-// Join joins a cluster by exchanging state with the given nodes. It is like [Memberlist.JoinContext] with a context
-// that never ends: each address can take Config.TCPTimeout to connect, and as long again to answer.
-func (m *Memberlist) Join(existing []string) (int, error) {
-	return m.JoinContext(context.Background(), existing)
-}
-
-// JoinContext exchanges state with the given nodes, with up to 128 at a time. Each entry of existing is a host name or
-// an IP address, with an optional port (default Config.BindPort) and an optional node name in front: "name/host:port".
-// An entry can also be a list of these, separated by commas. White space and empty entries do not count, but a list with
-// nothing else is an error. A host name is
-// looked up as the system does it, see also Config.DNSConfigPath, and each of its addresses is contacted.
-// "_service._proto.name" stands for the hosts of DNS SRV records.
-//
-// It returns the number of addresses with which the exchange succeeded. This node's own address counts as one. If at
-// least one succeeded, the error is nil. Otherwise it is a *multierror.Error of [JoinError], in which errors.Is and
-// errors.As find the causes: [UnreachableError], [RemoteError], [RejectedError], [ErrVersion], [ErrDecrypt] and others.
-// When ctx ends, exchanges that have not finished fail.
-//
-// JoinContext may be called at any time and more than once. It returns after the events of the new members have been
-// delivered; see [EventDelegate].
-//
-// A node that has left becomes a member again, with a higher incarnation, as soon as both sides have
-// accepted one exchange. It stays left if no exchange gets that far, or if a call of Leave overlaps
-// the Join.
-func (m *Memberlist) JoinContext(ctx context.Context, existing []string) (int, error) {
-	if err := m.life.usable(); err != nil {
-		return 0, err
-	}
-	if len(existing) == 0 {
-		return 0, nil
-	}
-	if entries := singleEntries(existing); len(entries) > 0 {
-		existing = entries
-	} // else they are empty, as that of a variable that is not set, and fail as in v0.7.0
-	cb, err := m.announcing.beginComeback(ctx)
-	if err != nil {
-		return 0, err
-	}
-	if cb != nil {
-		defer cb.end()
-	}
-	ctx, cancel := m.life.limit(ctx)
-	defer cancel()
-	return m.joining.contactAll(ctx, existing, cb)
-}
-
-// Sync makes a push/pull with a node now, like the one that the library makes every Config.PushPullInterval: each side
-// learns what the other one knows about the nodes, and receives the state of the other's [Delegate]. node need not be
-// a member. If this node knows its name, it is contacted at the address that it has now, otherwise at that in node.
-//
-// Sync returns when MergeRemoteState has returned on this node and the events that the exchange caused have been
-// delivered; see [EventDelegate]. The other node may still be merging. Connecting, sending and receiving each take at
-// most Config.TCPTimeout. Errors are [UnreachableError], [RemoteError], [RejectedError], [ErrTooLarge], [ErrDecrypt] and
-// others as of Join, [ErrShutdown], [ErrTimeout], and the error of ctx.
-func (m *Memberlist) Sync(ctx context.Context, node *Node) error {
-	if err := m.life.usable(); err != nil {
-		return err
-	}
-	if node != nil {
-		node = cmp.Or(m.engine.nodeNamed(node.Name), node)
-	}
-	node, err := m.located(node)
-	if err != nil {
-		return err
-	}
-	_, err = finish(&m.services, ctx, func(ctx context.Context) (struct{}, error) {
-		eventSeq, err := m.exchanges.syncNow(ctx, node)
-		if err == nil {
-			_ = m.events.wait(ctx, eventSeq) // the exchange was made, whether or not there is time for that
-		}
-		return struct{}{}, m.life.explain(ctx, err)
-	})
-	return err
-}
 
 // maxJoins is how many seeds are contacted at the same time.
 const maxJoins = 128
@@ -239,4 +167,323 @@ func (j *joining) noteFailure(ctx context.Context, addr Address, err error) erro
 	j.failures.note(addr.Addr, err)
 	j.log.write(joinFailed, addr.Addr, err, addr.Name)
 	return err
+}
+
+const (
+	// maxSeeds is how many entries are resolved in one round. Each round chooses different ones.
+	maxSeeds = 4096
+
+	// seedWarnings is the time between two warnings of the same seed.
+	seedWarnings = time.Hour
+
+	// longestPause is the maximum number of rounds in which an address that leads to different members is left alone.
+	longestPause = 128
+)
+
+// rejoining contacts the configured seeds that are not members.
+type rejoining struct {
+	services
+	engine  *engine
+	joining *joining
+	peers   *peersFile
+	alone   bool          // nobody was found in the last round
+	asking  chan struct{} // has an entry during a call of the SeedSource
+
+	mu     sync.Mutex
+	warned map[string]time.Time // last warning by seed
+	led    map[string]lead      // by an address that the node there does not advertise
+}
+
+// lead is where an address has led.
+type lead struct {
+	node        string // that answered
+	pause, rest int    // rounds in which the address is left alone, and how many of them are left
+}
+
+// seedWork is one round of contacts. The seeds are worked on in turn, since one exchange mostly makes the others known.
+// But a seed that is slow to answer does not hold up the next one: all seeds of a round have their turn within
+// TCPTimeout.
+type seedWork struct {
+	*rejoining
+	ctx          context.Context
+	all          sync.WaitGroup
+	seen         sync.Map    // addresses in this round
+	asked        atomic.Bool // at an address that led to a member
+	lookupFailed atomic.Bool
+	answered     atomic.Bool // somebody has, although this node may be alone
+	book         atomic.Pointer[addressBook]
+}
+
+// addressBook has the addresses of the members.
+type addressBook struct {
+	view *[]*Node                // the members
+	own  map[netip.AddrPort]bool // whether an address is this node's own
+}
+
+// rejoin resolves the seeds and exchanges state with the addresses that no living member has. There is one call at a
+// time. If a period is too short for all seeds, the next one continues, with the entries and the addresses in another
+// order.
+func (r *rejoining) rejoin() {
+	period := r.config.seedInterval()
+	ctx, cancel := context.WithTimeout(r.life.ctx, period)
+	defer cancel()
+	w := &seedWork{rejoining: r, ctx: ctx}
+	if len(r.led) > maxSeeds { // a SeedSource can return new entries each time
+		clear(r.led)
+	}
+	maps.DeleteFunc(r.warned, func(_ string, at time.Time) bool { return time.Since(at) >= seedWarnings })
+	w.all.Go(func() { w.contact(r.peers.seeds(), true) })
+	w.all.Go(func() { // beside the others, since it may take all of the time, or hang
+		found, err := finish(&r.services, ctx, func(ctx context.Context) ([]string, error) {
+			return inSlot(ctx, r.asking, func() ([]string, error) { return r.program.seeds(ctx) })
+		})
+		if w.noteLookup("", err); err == nil {
+			w.contactEntries(found, period/2)
+		}
+	})
+	w.contactEntries(r.config.Seeds, period/2)
+	w.all.Wait()
+	r.alone = r.isAlone()
+	r.engine.step(func(c *core, now instant) {
+		c.reconnector.seedsContacted(now, w.lookupFailed.Load(), len(r.asking) > 0, w.answered.Load())
+	})
+}
+
+// contactEntries resolves a list of seeds, for at most the given time, and contacts them.
+func (w *seedWork) contactEntries(list []string, limit time.Duration) {
+	entries := singleEntries(list)
+	rand.Shuffle(len(entries), func(i, j int) { entries[i], entries[j] = entries[j], entries[i] })
+	for _, seed := range entries[:min(len(entries), maxSeeds)] {
+		w.start(func() {
+			resolving, cancel := context.WithTimeout(w.ctx, limit)
+			defer cancel()
+			addrs, err := w.joining.resolver.resolve(resolving, seed, w.alone)
+			w.noteLookup(seed, err)
+			for _, addr := range addrs {
+				if fallback, ok := w.joining.resolver.fallback(seed, addr); ok && w.isAlone() {
+					addrs = append(addrs, fallback)
+				}
+			}
+			w.contact(addrs, false)
+		})
+	}
+}
+
+// isAlone reports whether this node knows no other member.
+func (r *rejoining) isAlone() bool { return r.engine.view.live.Load() <= 1 }
+
+// hasMember reports whether there is a living member of that name.
+func (r *rejoining) hasMember(name string) bool {
+	n := r.engine.nodeNamed(name)
+	return n != nil && isMember(n.State)
+}
+
+// start calls f, and returns when f has returned or has taken too long.
+func (w *seedWork) start(f func()) {
+	done := make(chan struct{})
+	w.all.Go(func() {
+		defer close(done)
+		f()
+	})
+	select {
+	case <-done:
+	case <-time.After(w.config.TCPTimeout / maxSeeds):
+	}
+}
+
+// noteLookup notes whether an entry could be resolved or, if it is empty, whether the SeedSource has answered. It warns
+// of each failure once in seedWarnings, since they tend to last; in between the lines are for debugging.
+func (w *seedWork) noteLookup(seed string, err error) {
+	level := levelDebug
+	if w.isFirstFailure(seed, err) {
+		level = levelWarn
+	}
+	if err == nil || w.life.isDown() {
+		return
+	}
+	w.joining.failures.note(cmp.Or(seed, "Config.SeedSource"), err)
+	if seed == "" || isUnreachable(err) {
+		w.lookupFailed.Store(true)
+	}
+	if seed == "" {
+		w.log.writeAt(level, seedSourceFailed, err)
+		return
+	}
+	w.log.writeAt(level, seedUnresolved, seed, err)
+}
+
+// contact exchanges state with those addresses that no member has, in a random order. They are those of a seed or of
+// remembered peers.
+func (w *seedWork) contact(list []Address, ofPeers bool) {
+	list = slices.DeleteFunc(list, func(a Address) bool {
+		_, seen := w.seen.LoadOrStore([2]any{a, ofPeers}, true) // several names can have the same addresses
+		return seen || w.isKnown(a, ofPeers)
+	})
+	rand.Shuffle(len(list), func(i, j int) { list[i], list[j] = list[j], list[i] })
+	for _, a := range list {
+		if w.ctx.Err() != nil {
+			return
+		}
+		w.start(func() {
+			if err := w.exchange(a, ofPeers); err != nil {
+				w.warnOfRefusal(a, w.joining.noteFailure(w.life.ctx, a, err))
+			}
+		})
+	}
+}
+
+// isFirstFailure reports whether something failed for the first time in seedWarnings, or since it worked.
+func (w *seedWork) isFirstFailure(what string, err error) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	_, warned := w.warned[what]
+	if err == nil {
+		delete(w.warned, what)
+	} else if !warned {
+		w.warned[what] = time.Now()
+	}
+	return !warned
+}
+
+// warnOfRefusal warns, once in seedWarnings, that a node is alone although a seed answers: a key or a label is wrong.
+func (w *seedWork) warnOfRefusal(a Address, err error) {
+	if !w.isAlone() || !hasAnswered(err) || w.life.isDown() {
+		return
+	}
+	w.answered.Store(true)
+	if w.isFirstFailure("joining "+a.Addr, err) {
+		w.log.write(seedRefuses, a.Addr, err)
+	}
+}
+
+// exchange makes the exchange, unless the address leads to a member or perhaps into another cluster.
+func (w *seedWork) exchange(a Address, ofPeer bool) error {
+	isKnown := func() bool { return w.isKnown(a, ofPeer) } // an earlier exchange may have made the node known
+	if isKnown() || w.ledToMember(a) || ofPeer && !w.isOurs(&a) {
+		return nil
+	}
+	conv, err := w.joining.exchanges.begin(w.life.ctx, a, w.config.TCPTimeout, pushPullMsg)
+	if err != nil {
+		return err
+	}
+	defer conv.close()
+	if isKnown() {
+		return nil
+	}
+	if _, err = conv.pushPull(true, nil); err == nil {
+		w.answered.Store(true)
+	}
+	if len(conv.exchange.nodes) > 0 && !isKnown() { // nodes list themselves first
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		pause := 0
+		if before, again := w.led[a.Addr]; again && !conv.exchange.learned {
+			pause = min(32*before.pause+1, longestPause)
+		}
+		w.led[a.Addr] = lead{conv.exchange.nodes[0].Name.own(), pause, pause}
+	}
+	return err
+}
+
+// ledToMember reports whether a member answered at an address which it does not advertise, and still does. Without this
+// memory, a second address of each member, or that of a load balancer, would cause an exchange in each round. One such
+// address is asked in each round. Behind a load balancer, another member answers. That can join parts of a cluster that
+// never met, so then an exchange follows, but less and less often while this node learns nothing. Each time that the
+// same member answers again, the pause after the next change becomes shorter: the address of a machine that is replaced
+// from time to time is no load balancer.
+func (w *seedWork) ledToMember(a Address) bool {
+	w.mu.Lock()
+	l := w.led[a.Addr]
+	w.mu.Unlock()
+	switch {
+	case !w.hasMember(l.node) || w.isAlone():
+		return false
+	case l.rest > 0:
+		l.rest--
+	case w.asked.Swap(true):
+		return true
+	case w.pingByName(a, l.node) != nil:
+		return false
+	default:
+		l.pause /= 2
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.led[a.Addr] = l
+	return true
+}
+
+// pingByName asks the node at an address whether it has a name.
+func (w *seedWork) pingByName(a Address, name string) error {
+	ctx, cancel := context.WithTimeout(w.life.ctx, 2*w.config.TCPTimeout)
+	defer cancel()
+	return w.joining.exchanges.streamPing(ctx, Address{Addr: a.Addr, Name: name}, 0, w.config.TCPTimeout)
+}
+
+// isOurs reports whether a node of this cluster has the address of a remembered peer. The address may belong to another
+// cluster by now, and an exchange would merge the two. A label prevents that. Without it, one of the peers has to be
+// there: after a restart, they may have changed places.
+func (w *seedWork) isOurs(a *Address) bool {
+	if a.Name == "" { // somebody wrote that into the file
+		return true
+	}
+	if a.Name != w.config.Name {
+		err := w.pingByName(*a, a.Name)
+		_, checksNames := w.config.Transport.(*TLSTransport) // so it may have failed because of the name
+		if err == nil || isRefused(err) || isTimeout(err) || !checksNames && isUnreachable(err) {
+			return err == nil
+		}
+	}
+	a.Name = ""
+	if w.config.keepsApart() {
+		return true
+	}
+	at := comparableAddr(*a)
+	_ = w.joining.exchanges.show(w.life.ctx, *a, w.config.TCPTimeout, nil, func(theirs []pushNodeState) {
+		for i := range theirs {
+			if n := &theirs[i]; i == 0 || addrPortOf(n.Addr, n.Port) == at {
+				a.Name = n.Name.own()
+			}
+		}
+	})
+	return w.peers.remembers(a.Name)
+}
+
+// isKnown reports whether an address belongs to a living member or to this node. An entry with a node name refers to
+// the node with that name, whatever its address. A peer with the name of this node is where it was before.
+func (w *seedWork) isKnown(a Address, ofPeer bool) bool {
+	own, taken := w.ownerOf(comparableAddr(a))
+	if own || a.Name == "" || ofPeer && a.Name == w.config.Name {
+		return taken
+	}
+	return w.hasMember(a.Name)
+}
+
+// ownerOf reports whether an address belongs to this node, and whether it belongs to any member. It lists the addresses
+// again only for one that is not in the list. A list of seeds that is the same on all nodes may contain this node with
+// an address other than the advertised one, so all addresses of this machine count at which it accepts streams.
+func (w *seedWork) ownerOf(at netip.AddrPort) (own, taken bool) {
+	view := w.engine.view.list.Load()
+	if book := w.book.Load(); book != nil {
+		if own, taken = book.own[at]; taken || view != nil && view == book.view {
+			return own, taken
+		}
+	}
+	book := &addressBook{view: view, own: make(map[netip.AddrPort]bool)}
+	for _, n := range w.engine.members() {
+		book.own[addrPortOf(n.Addr, n.Port)] = false
+	}
+	self := w.engine.self.Load()
+	for _, bound := range append(w.joining.exchanges.transport.streamAddrs(), addrPortOf(self.Addr, self.Port)) {
+		local := []ownAddr{{Prefix: netip.PrefixFrom(bound.Addr().WithZone("").Unmap(), 0)}}
+		if bound.Addr().IsUnspecified() {
+			local, _ = ownAddrs()
+		}
+		for _, a := range local {
+			book.own[netip.AddrPortFrom(a.Addr(), bound.Port())] = true
+		}
+	}
+	w.book.Store(book)
+	own, taken = book.own[at]
+	return own, taken
 }

@@ -2,74 +2,380 @@ package memberlist
 
 import (
 	"bytes"
+	"cmp"
 	"context"
+	"crypto/aes"
+	"crypto/cipher"
+	"crypto/sha256"
+	"encoding/base64"
+	"encoding/hex"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
+	"unicode"
+	"unicode/utf8"
 )
 
-// RotateKey replaces the key of a running cluster without an outage. Call it on all nodes with the same key. Set within
-// to the longest time that can pass between the first call and the last one, such as the time in which a new
-// configuration reaches all machines. On each node it
+var errKeySize = errors.New("key size must be 16, 24 or 32 bytes")
+
+// Keyring holds the keys of a cluster. The primary key, which is the first one, encrypts messages; every key decrypts
+// them. To rotate the key of a running cluster, add the new key on all nodes, then make it primary on all nodes, then
+// remove the old key.
 //
-//  1. adds the key to Config.Keyring, so that this node can decrypt what others encrypt with it,
-//  2. makes it the primary key after the time within, when all nodes have it,
-//  3. removes the other keys when nothing has been decrypted with them for the time within,
-//     and for a minute at least.
-//
-// It returns when the key is the only one in the ring. If ctx ends earlier, or after Shutdown, it returns an error and
-// leaves the ring as it is, which does no harm; after a deadline errors.Is finds [ErrTimeout]. Call it again to
-// continue. It waits as long as any node encrypts with an old key; KeyringStatus shows the use of each key. A node that
-// starts during a rotation needs both keys.
-//
-// The key is the decoded bytes, as [ParseKey] returns them. Like [Create], RotateKey logs a warning
-// if the key is still hex or base64 text, or is easy to guess.
-//
-// If other nodes of the program share the Keyring, their key changes as well. The old keys stay as long as any of these
-// nodes decrypts something with them.
-//
-// A call with another key, such as the old one to go back, takes over from calls that have not returned yet: these
-// return an error.
-func (m *Memberlist) RotateKey(ctx context.Context, key []byte, within time.Duration) error {
-	if err := m.life.usable(); err != nil {
-		return err
+// A change applies to the next packet and the next stream. The zero value is an empty ring, which encrypts nothing. A
+// Keyring is safe for concurrent use and must not be copied.
+type Keyring struct {
+	change sync.Mutex // held while keys are replaced
+
+	// keys is always replaced as a whole, and its elements never change. So readers, one for each packet, need no lock.
+	keys atomic.Pointer[[]sealingKey]
+
+	rotation []byte   // the key of the latest call of RotateKey; guarded by change
+	file     *keyFile // nil if the ring follows none
+	madeOf   string   // the Config.SecretKey for which Create made it; empty if the program did
+	unset    bool     // it was made with an empty key, as that of a variable that is not set
+}
+
+// sealingKey is a key and its cipher. The cipher is made only once, since that costs more than sealing a small packet.
+type sealingKey struct {
+	key  []byte
+	aead cipher.AEAD
+	use  *keyUse
+}
+
+// NewKeyring returns a ring with the primary key and the others, in order and without duplicates. Keys of 16, 24 or 32
+// bytes select AES-128, AES-192 or AES-256. Without any key the ring is empty. It is an error to pass keys without a
+// primary key.
+func NewKeyring(keys [][]byte, primaryKey []byte) (*Keyring, error) {
+	ring := new(Keyring)
+	if len(primaryKey) == 0 {
+		if len(keys) > 0 {
+			return nil, errors.New("empty primary key not allowed")
+		}
+		ring.unset = primaryKey != nil
+		return ring, nil
 	}
-	if err := checkDuration("within", within); err != nil {
-		return err
+	if err := ring.set(slices.Concat([][]byte{primaryKey}, keys)); err != nil {
+		return nil, err
 	}
-	ring := m.config.Keyring
-	if len(ring.load()) == 0 {
-		return errNothingToRotate
+	return ring, nil
+}
+
+// ValidateKey returns an error unless the key has 16, 24 or 32 bytes.
+func ValidateKey(key []byte) error {
+	switch len(key) {
+	case 16, 24, 32:
+		return nil
 	}
-	if err := ring.beginRotation(key); err != nil {
-		return err
+	return errKeySize
+}
+
+var (
+	withoutGaps = strings.NewReplacer(" ", "", "\t", "", ":", "", "-", "")
+	usualBase64 = strings.NewReplacer("-", "+", "_", "/")
+)
+
+// ParseKey reads a key from text, such as a flag or an environment variable; [KeyFile] reads a file. A key has 16, 24
+// or 32 random bytes, written in hexadecimal digits or in base64 with either alphabet, with or without padding. Space,
+// quotes and byte-order marks around it are ignored, and so are "0x", spaces, colons and hyphens in hexadecimal digits.
+// Escapes of JSON are read. Two keys are an error. Text of 32 hexadecimal digits is read as 16 bytes, although it could be base64 as well.
+//
+// Some passphrases and paths of files are base64 of the right length, and so is a key that was encoded twice. ParseKey
+// reads them like other keys, and [Create] logs a warning. The error never contains any part of the key.
+func ParseKey(text string) ([]byte, error) {
+	key, err := decodeKey(text)
+	if err != nil {
+		return nil, cmp.Or(keyFormatError(text), err)
 	}
-	warnOfKeyFlaw(m.log, key)
-	ctx, cancel := m.life.limit(ctx)
-	defer cancel()
-	if indexOfKey(ring.load(), key) > 0 {
-		begun := time.Now()
-		err := ring.rotationStep(ctx, key, ring.use, func() time.Duration { return within - time.Since(begun) })
-		if err != nil {
-			return err
+	return key, nil
+}
+
+var (
+	errRawKey = errors.New("found raw bytes instead of text: encode the key in base64 or hex")
+
+	assignmentPattern = regexp.MustCompile(`^((?:\w+\s+)?[$A-Za-z_][\w.:-]*)\s*=\s*[^=\s]`)
+	commentPattern    = regexp.MustCompile(`/\*|(?:^|[\s",\[\]])//`)
+)
+
+// keyFormatError explains text that is not a key because it is in another common format. It
+// returns nil if it does not recognize the format. The error never quotes the text.
+func keyFormatError(text string) error {
+	if isRawBytes(text) {
+		return errRawKey
+	}
+	text = trimSpace(unmarked(text))
+	if strings.HasPrefix(text, "{") {
+		return errors.New("found a JSON object: write only the key, or in a key file an array of keys")
+	}
+	// A padded base64 key with anything after it also looks like an assignment.
+	if match := assignmentPattern.FindStringSubmatch(text); match != nil && !isKeyText([]byte(match[1])) {
+		return errors.New(`found NAME=value: remove the name and the "=", and keep only the key`)
+	}
+	if commentPattern.MatchString(text) {
+		return errors.New(`found a // or /* comment: remove it, or in a key file start it with "#"`)
+	}
+	return nil
+}
+
+// isRawBytes reports whether text is binary data. About half of all random bytes are control
+// characters or invalid UTF-8, whereas text in UTF-16 or a legacy encoding has few of those.
+func isRawBytes(text string) bool {
+	text = strings.TrimPrefix(strings.TrimPrefix(text, "\xff\xfe"), "\xfe\xff")
+	numBinary := 0
+	for _, r := range text {
+		if r == utf8.RuneError || r != 0 && unicode.IsControl(r) && !unicode.IsSpace(r) {
+			numBinary++
 		}
 	}
-	rest, used, before := max(within, time.Minute), time.Now(), uint64(0)
-	return ring.rotationStep(ctx, key, ring.retire, func() time.Duration {
-		opened := uint64(0) // by the other keys; the times of KeyStatus are those of a clock that can be set
-		for _, other := range m.KeyringStatus() {
-			if !other.Primary {
-				opened += other.Packets + other.Streams
+	return 8*numBinary > len(text)
+}
+
+// decodeKey is ParseKey without the diagnosis of other formats.
+func decodeKey(text string) ([]byte, error) {
+	text = trimKey(text)
+	var unescaped string
+	if strings.Contains(text, `\`) && json.Unmarshal([]byte(`"`+text+`"`), &unescaped) == nil {
+		text = trimKey(unescaped)
+	}
+	if text == "" {
+		return nil, errors.New("key is empty: 16, 24 or 32 bytes in hex or base64 are needed")
+	}
+	if n := countKeys(text); n > 1 {
+		return nil, fmt.Errorf("there are %d keys where one belongs", n)
+	}
+	digits := strings.ToLower(withoutGaps.Replace(text))
+	fromHex, notHex := hex.DecodeString(strings.TrimPrefix(digits, "0x"))
+	letters := usualBase64.Replace(strings.TrimRight(text, "="))
+	from64, not64 := base64.RawStdEncoding.Strict().DecodeString(letters)
+	switch {
+	case notHex == nil && ValidateKey(fromHex) == nil:
+		return fromHex, nil
+	case not64 == nil && ValidateKey(from64) == nil:
+		return from64, nil
+	case notHex == nil:
+		return nil, fmt.Errorf("%w, and these are %d bytes in hex", errKeySize, len(fromHex))
+	case not64 == nil && isKeyText(from64):
+		return nil, fmt.Errorf("%w, and this one was encoded twice: decode it from base64 once", errKeySize)
+	case not64 == nil && !isWords(text):
+		return nil, fmt.Errorf("%w, and these are %d bytes in base64", errKeySize, len(from64))
+	}
+	space := ""
+	if strings.ContainsFunc(text, unicode.IsSpace) {
+		space = ", and has white space in it"
+	}
+	return nil, fmt.Errorf("key of %d characters is neither hex nor base64 of random bytes%s: the key itself is needed, not a passphrase or the path of a file", len(text), space)
+}
+
+// countKeys returns how many keys a text has if it is a list of them, and otherwise 1. Each kind of gap is also tried
+// alone, since the others can be inside of the keys. A part that ends with a colon or a hyphen goes on in the next one.
+func countKeys(text string) int {
+	text = strings.Join(strings.Fields(text), " ")
+	isNoKey := func(part string) bool {
+		_, err := decodeKey(part)
+		return err != nil || strings.Trim(part, ":-") != part
+	}
+	for _, gaps := range []string{" :-", " ", ":", "-"} {
+		parts := strings.FieldsFunc(text, func(r rune) bool { return strings.ContainsRune(gaps, r) })
+		if len(parts) > 1 && !slices.ContainsFunc(parts, isNoKey) {
+			return len(parts)
+		}
+	}
+	return 1
+}
+
+// trimKey removes what can surround the text of a key.
+func trimKey(text string) string {
+	return strings.TrimFunc(unmarked(text), func(r rune) bool { return isBlank(r) || strings.ContainsRune(quotationMarks, r) })
+}
+
+// isWords reports whether a text is a passphrase or a path: it has no capital letter and no digit,
+// or begins with a slash and has at most two of them. Of the keys of 16 random bytes in base64, one
+// in five million looks like that, and of longer ones practically none.
+func isWords(text string) bool {
+	unusual := 0
+	for _, r := range text {
+		if unicode.IsUpper(r) || unicode.IsDigit(r) {
+			unusual++
+		}
+	}
+	return unusual == 0 || text[0] == '/' && unusual <= 2
+}
+
+// isKeyText reports whether a key, or what should be one, is the text of another key.
+func isKeyText(key []byte) bool {
+	_, err := decodeKey(string(key))
+	return err == nil && !isWords(string(key))
+}
+
+// keyFlaw says what is wrong with a key that works but is hardly meant, or returns the empty string.
+// Random bytes practically never look like that.
+func keyFlaw(key []byte) string {
+	switch {
+	case isKeyText(key):
+		return "is the text of another key, as if encoded twice: nodes that decode it do not understand this one"
+	case bytes.HasSuffix(key, make([]byte, 8)):
+		return "ends with zeros, as a buffer into which too little was copied, or nothing: others can guess it"
+	case isWords(base64.RawStdEncoding.EncodeToString(key)):
+		return "is a word or a path that was taken for base64: others can guess it, so exchange it for random bytes"
+	}
+	return ""
+}
+
+// AddKey adds a key, which from then on decrypts messages. The first key of an empty ring becomes the primary key.
+// Adding a key that is in the ring does nothing.
+func (k *Keyring) AddKey(key []byte) error {
+	k.change.Lock()
+	defer k.change.Unlock()
+	return k.add(key)
+}
+
+// add is AddKey. The lock is held.
+func (k *Keyring) add(key []byte) error {
+	keys := k.load()
+	if indexOfKey(keys, key) >= 0 {
+		return nil
+	}
+	added, err := newSealingKey(key)
+	if err == nil {
+		keys = append(slices.Clip(keys), added)
+		k.keys.Store(&keys)
+	}
+	return err
+}
+
+// set gives the ring these keys, each of them once. Keys that stay keep their counts. After an error
+// the ring is as before. The lock is held.
+func (k *Keyring) set(keys [][]byte) error {
+	held := make(map[string]*sealingKey) // nil for those that next has
+	for i, key := range k.load() {
+		held[string(key.key)] = &k.load()[i]
+	}
+	var next []sealingKey
+	for _, key := range keys {
+		found, known := held[string(key)]
+		if known && found == nil {
+			continue
+		}
+		if !known {
+			added, err := newSealingKey(key)
+			if err != nil {
+				return err
 			}
+			found = &added
 		}
-		if opened != before {
-			used, before = time.Now(), opened
-		}
-		return rest - time.Since(used)
-	})
+		held[string(key)], next = nil, append(next, *found)
+	}
+	k.keys.Store(&next)
+	return nil
+}
+
+// UseKey makes a key of the ring the primary key. The others keep their order. A key
+// that is not in the ring is an error.
+func (k *Keyring) UseKey(key []byte) error {
+	k.change.Lock()
+	defer k.change.Unlock()
+	return k.use(key)
+}
+
+// use makes a key the primary one. The lock is held.
+func (k *Keyring) use(key []byte) error {
+	if indexOfKey(k.load(), key) < 0 {
+		return errors.New("requested key is not in the keyring")
+	}
+	return k.set(slices.Concat([][]byte{key}, k.GetKeys()))
+}
+
+// RemoveKey removes a key from the ring. Removing the primary key is an error.
+// Removing a key that is not in the ring does nothing.
+func (k *Keyring) RemoveKey(key []byte) error {
+	k.change.Lock()
+	defer k.change.Unlock()
+	if indexOfKey(k.load(), key) == 0 {
+		return errors.New("removing the primary key is not allowed")
+	}
+	return k.set(slices.DeleteFunc(k.GetKeys(), func(other []byte) bool { return bytes.Equal(other, key) }))
+}
+
+// GetKeys returns copies of all keys, the primary one first.
+func (k *Keyring) GetKeys() [][]byte {
+	keys := k.load()
+	copies := make([][]byte, len(keys))
+	for i := range keys {
+		copies[i] = bytes.Clone(keys[i].key)
+	}
+	return copies
+}
+
+// GetPrimaryKey returns a copy of the primary key, or nil if the ring is empty.
+func (k *Keyring) GetPrimaryKey() []byte {
+	if keys := k.load(); len(keys) > 0 {
+		return bytes.Clone(keys[0].key)
+	}
+	return nil
+}
+
+// load returns the current keys. They must not be changed. A nil ring has none.
+func (k *Keyring) load() []sealingKey {
+	if k == nil {
+		return nil
+	}
+	if keys := k.keys.Load(); keys != nil {
+		return *keys
+	}
+	return nil
+}
+
+func newSealingKey(key []byte) (sealingKey, error) {
+	if err := ValidateKey(key); err != nil {
+		return sealingKey{}, err
+	}
+	block, err := aes.NewCipher(key)
+	if err != nil {
+		return sealingKey{}, err
+	}
+	aead, err := cipher.NewGCMWithRandomNonce(block) // the only GCM of package cipher in FIPS 140-only mode
+	if err != nil {
+		return sealingKey{}, err
+	}
+	return sealingKey{key: bytes.Clone(key), aead: aead, use: new(keyUse)}, nil
+}
+
+func indexOfKey(keys []sealingKey, key []byte) int {
+	return slices.IndexFunc(keys, func(k sealingKey) bool { return bytes.Equal(k.key, key) })
+}
+
+// keyUse counts what a key of a ring has decrypted, for all nodes that use the ring.
+type keyUse struct{ packets, streams openings }
+
+// openings is the number of decrypted packets or streams, and the time of the last one.
+type openings struct {
+	count atomic.Uint64
+	last  atomic.Int64 // in nanoseconds since 1970; 0 if never
+}
+
+func (o *openings) add(at time.Time) {
+	o.count.Add(1)
+	o.last.Store(at.UnixNano())
+}
+
+func (o *openings) read() (count uint64, last time.Time) {
+	if at := o.last.Load(); at != 0 {
+		last = time.Unix(0, at)
+	}
+	return o.count.Load(), last
+}
+
+// KeyFingerprint returns eight hexadecimal digits that identify a key. They are the
+// beginning of a SHA-256 sum and do not reveal the key.
+func KeyFingerprint(key []byte) string {
+	sum := sha256.Sum256(append([]byte("memberlist key "), key...))
+	return hex.EncodeToString(sum[:4])
 }
 
 var (
@@ -138,20 +444,6 @@ func (s *KeyStatus) LastUsed() time.Time {
 		return s.LastStream
 	}
 	return s.LastPacket
-}
-
-// KeyringStatus returns what each key of Config.Keyring has decrypted, and when, in the order of the ring. To rotate a
-// key, remove the old one when its LastUsed is some minutes old on all nodes: then no node encrypts with it any more.
-// The result is nil if there are no keys.
-func (m *Memberlist) KeyringStatus() []KeyStatus {
-	var all []KeyStatus
-	for i, key := range m.config.Keyring.load() {
-		s := KeyStatus{Fingerprint: KeyFingerprint(key.key), Primary: i == 0}
-		s.Packets, s.LastPacket = key.use.packets.read()
-		s.Streams, s.LastStream = key.use.streams.read()
-		all = append(all, s)
-	}
-	return all
 }
 
 // KeyFile returns a Keyring with the keys of a file, for Config.Keyring. The first key is the primary one. As long as a
@@ -237,26 +529,4 @@ func parseKeys(text string) (keys [][]byte, err error) {
 		return nil, errors.New("there is no key in it")
 	}
 	return keys, nil
-}
-
-// followFile keeps the ring in step with its file, if it has one, until Shutdown.
-func (k *Keyring) followFile(s *services) {
-	if k == nil || k.file == nil {
-		return
-	}
-	s.tasks.start(func() {
-		for pause(s.life.ctx, time.Second) {
-			changed, err := k.reloadFile()
-			if err != nil {
-				s.log.write(keyFileUnusable, err)
-			} else if changed {
-				var keys []string
-				for _, key := range k.load() {
-					keys = append(keys, KeyFingerprint(key.key))
-				}
-				s.log.write(keysChanged, k.file.names[0], keys)
-				k.warnOfFlaws(s.log)
-			}
-		}
-	})
 }

@@ -69,24 +69,6 @@ func withContext(ctx context.Context, err error) error {
 	return err
 }
 
-// cause returns why ctx ended, or nil if it has not: ErrShutdown, or the error of ctx with the cause that its owner gave.
-// If its deadline has passed, the result is an ErrTimeout as well.
-func cause(ctx context.Context) error {
-	err, why := ctx.Err(), context.Cause(ctx)
-	switch {
-	case err == nil:
-		return nil
-	case why == ErrShutdown:
-		return why
-	case why != err:
-		why = fmt.Errorf("%w: %w", err, why)
-	}
-	if err == context.DeadlineExceeded {
-		return fmt.Errorf("%w: %w", ErrTimeout, why)
-	}
-	return why
-}
-
 // over returns why work for ctx is no longer needed, or nil if it is.
 func (l *lifetime) over(ctx context.Context) error {
 	if l.isDown() {
@@ -162,16 +144,6 @@ func (g *taskGroup) join() {
 	}
 }
 
-// pause waits for d. It reports false if ctx ends before that.
-func pause(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}
-
 // trySignal sends on a buffered channel unless it is full, and reports whether it did.
 func trySignal(ch chan<- struct{}) bool {
 	select {
@@ -192,4 +164,54 @@ func atOnce[T, R any](items []T, f func(T) ([]R, error)) ([]R, []error) {
 	}
 	all.Wait()
 	return slices.Concat(results...), errs
+}
+
+// services are used by every part of a node.
+type services struct {
+	config  *Config
+	log     *logger
+	meter   *meter
+	life    *lifetime
+	tasks   *taskGroup
+	program *program
+}
+
+// waitFor waits until done is closed. Nil counts as closed.
+func (s *services) waitFor(ctx context.Context, done <-chan struct{}, timeout error) error {
+	if done == nil {
+		return nil
+	}
+	select {
+	case <-done:
+		return nil
+	case <-ctx.Done():
+		return waitError(ctx, timeout)
+	case <-s.life.ctx.Done():
+		return ErrShutdown
+	}
+}
+
+// finish calls f with a context that ends with ctx and with Shutdown, and returns its results. f may be inside a
+// callback that hangs. So when its context has ended, finish gives it only a moment to return.
+func finish[R any](s *services, ctx context.Context, f func(context.Context) (R, error)) (result R, err error) {
+	limited, cancel := s.life.limit(ctx)
+	returned := make(chan struct{})
+	var r R
+	var failed error
+	go func() {
+		defer cancel()
+		defer close(returned)
+		r, failed = f(limited)
+	}()
+	select {
+	case <-returned:
+		return r, failed
+	case <-limited.Done():
+	}
+	select {
+	case <-returned:
+		return r, failed
+	case <-time.After(callbackGrace):
+		return result, cause(limited)
+	}
 }

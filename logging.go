@@ -3,6 +3,7 @@ package memberlist
 import (
 	"cmp"
 	"context"
+	"errors"
 	"io"
 	"log"
 	"log/slog"
@@ -13,18 +14,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-)
-
-// A log line tells of an event of log_events.go. It goes to the program's slog.Logger as a record, and to the classic
-// outputs as text. Repeated lines are limited.
-
-type logLevel = slog.Level
-
-const (
-	levelDebug = slog.LevelDebug
-	levelInfo  = slog.LevelInfo
-	levelWarn  = slog.LevelWarn
-	levelError = slog.LevelError
 )
 
 // logHeads are the beginnings of classic lines. Log filters parse them.
@@ -222,9 +211,6 @@ func (e *logEvent) attributes(values []any) (attrs []slog.Attr) {
 	return attrs
 }
 
-// maxLogLine is the maximum length of a classic line without its prefix, in bytes.
-const maxLogLine = 4096
-
 const (
 	// logPeriod, logBurst and quietBurst limit repeated lines, since other machines cause many of them. Within
 	// logPeriod, logBurst warnings or errors of one kind are written, and quietBurst other lines.
@@ -335,8 +321,6 @@ func LogStringAddress(addr string) string {
 	return "from=" + cmp.Or(addr, unknownAddress)
 }
 
-const unknownAddress = "<unknown address>"
-
 // LogConn is like [LogAddress] for the remote address of a connection. A nil connection, or one without a remote
 // address, is unknown. It exists for compatibility.
 func LogConn(conn net.Conn) string {
@@ -358,4 +342,66 @@ func (l *logger) checkDurations(settings any) {
 			l.write(doubtfulDuration, err, name)
 		}
 	}
+}
+
+// maxRejectedHosts is the number of hosts that keyRejections remembers.
+const maxRejectedHosts = 8
+
+// keyRejections records the hosts that were most recently rejected for a key mismatch. They are
+// kept apart from the journal proper, because unauthenticated senders must not evict its entries.
+type keyRejections struct {
+	mu    sync.Mutex
+	hosts []rejectedHost // least recently rejected first
+}
+
+type rejectedHost struct {
+	host            string
+	firstAt, lastAt time.Time
+	count           uint32
+}
+
+// record notes that opening a stream from host failed with err, after size bytes of its message
+// were received. It ignores errors that are unrelated to keys, and messages too short to hold a
+// node's state: those come from [Peek] and [PeekJournal], whose callers get the error themselves.
+func (r *keyRejections) record(host string, size int, err error) {
+	if !isKeyMismatch(err) || size <= frameHeadLen+boxOverhead+len(journalRequest()) {
+		return
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	now := time.Now()
+	entry := rejectedHost{host: shortened(host), firstAt: now}
+	if i := slices.IndexFunc(r.hosts, func(h rejectedHost) bool { return h.host == entry.host }); i >= 0 {
+		entry = r.hosts[i]
+		r.hosts = slices.Delete(r.hosts, i, i+1)
+	} else if len(r.hosts) == maxRejectedHosts {
+		r.hosts = slices.Delete(r.hosts, 0, 1)
+	}
+	entry.lastAt, entry.count = now, entry.count+1
+	r.hosts = append(r.hosts, entry)
+}
+
+// appendNotes appends the rejections as observations about the node named self. nowMillis is the
+// current time on the journal's clock.
+func (r *keyRejections) appendNotes(notes []journalNote, self string, nowMillis int64) []journalNote {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, h := range r.hosts {
+		notes = append(notes, journalNote{
+			At: nowMillis - time.Since(h.lastAt).Milliseconds(), Span: millis32(h.lastAt.Sub(h.firstAt)),
+			Times: h.count, Reason: ReasonKeyMismatch, Node: self, By: h.host,
+		})
+	}
+	return notes
+}
+
+// isKeyMismatch reports whether err means that two nodes share no key, or that only one encrypts.
+func isKeyMismatch(err error) bool {
+	return errors.Is(err, ErrDecrypt) || errors.Is(err, ErrEncrypted) || errors.Is(err, ErrNotEncrypted)
+}
+
+// reportFull counts and logs n messages that did not fit into their queue.
+func (s *services) reportFull(kind messageType, n int, from destination) {
+	s.meter.drop(kind.String(), n)
+	s.log.write(handlerQueueFull, uint8(kind), from.hostPort(), kind.String())
 }

@@ -4,11 +4,162 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"iter"
 	"net/http"
+	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 )
+
+// View is a list of members for programs that place data by it, as on a hash ring.
+type View struct {
+	// Members are the nodes that are alive or suspect, this node included, in the order of their names. They are
+	// snapshots, as those of Memberlist.Members.
+	Members []*Node
+
+	// ID is equal on all nodes whose lists have the same names and addresses.
+	ID uint64
+}
+
+// Changes returns the present members, this node first, and then each change: a node that joined, left or died, or an
+// update (see [EventDelegate]). It is the simplest way to follow a cluster:
+//
+//	for change := range list.Changes(ctx) {
+//		fmt.Println(change.Node.Name, "is", change.Node.State)
+//	}
+//
+// A loop that is slow holds nobody up. It gets the newest state of each member, and nothing of a node that came and went
+// in the meantime. A suspect is still a member, so only an [EventReasonDelegate] is told of suspicions. The loop ends with
+// ctx and with Shutdown. Any number of loops can run. It begins when Create has
+// introduced the node, so AttachMemberlist has to start it on a goroutine.
+func (m *Memberlist) Changes(ctx context.Context) iter.Seq[Change] {
+	return func(yield func(Change) bool) {
+		ctx, cancel := m.life.limit(ctx)
+		defer cancel()
+		if m.waitFor(ctx, m.life.known, ErrTimeout) != nil {
+			return
+		}
+		var f *follower
+		m.engine.read(func(c *core, now instant) { f = m.events.follow(c.presentMembers(now)) })
+		defer f.end()
+		for m.life.over(ctx) == nil {
+			if change, ok := f.next(); !ok {
+				select {
+				case <-f.more:
+				case <-ctx.Done():
+				}
+			} else if !yield(change) {
+				return
+			}
+		}
+	}
+}
+
+// presentMembers returns the members as if they had just joined.
+func (r *roster) presentMembers(now instant) (all []event) {
+	for _, known := range r.appendRecords(now, nil) {
+		if n := known.node; isMember(n.State) {
+			change := Change{Node: n.withState(StateAlive), From: StateDead, New: true, By: n.Name, Incarnation: known.incarnation}
+			all = append(all, event{Change: change, kind: eventJoin})
+		}
+	}
+	return all
+}
+
+// Views returns the present list of members, and then each time that it has changed the new one. It waits until nothing
+// has changed for three quarters of an interval, but at most for four intervals, so many changes together are one view
+// or two. No two views are less than an interval apart.
+//
+//	for view := range list.Views(ctx, time.Second) {
+//		place(view.Members)
+//	}
+//
+// A change is a member that joined, left, died or moved to another address. Metadata does not count; the EventDelegate
+// is told of it. Nodes get the same view at slightly different times, so placement is a hint and not a lock. The loop
+// ends with ctx and with Shutdown. Any number of loops can run. Like [Memberlist.Changes], the
+// loop begins once Create has added the local node.
+func (m *Memberlist) Views(ctx context.Context, interval time.Duration) iter.Seq[View] {
+	return func(yield func(View) bool) {
+		interval := min(interval, longestPeriod)
+		ctx, cancel := m.life.limit(ctx)
+		defer cancel()
+		if m.waitFor(ctx, m.life.known, ErrTimeout) != nil {
+			return
+		}
+		var lastID uint64
+		var shown time.Time
+		for m.life.over(ctx) == nil {
+			changed := m.engine.viewChange() // before the list is read, so that no change is missed
+			if view := newView(m.Members()); shown.IsZero() || view.ID != lastID {
+				lastID, shown = view.ID, time.Now()
+				if !yield(view) {
+					return
+				}
+			}
+			select {
+			case <-changed:
+				m.awaitCalm(ctx, interval, shown)
+			case <-ctx.Done():
+			}
+		}
+	}
+}
+
+// awaitCalm waits until the next view may be shown.
+func (m *Memberlist) awaitCalm(ctx context.Context, interval time.Duration, shown time.Time) {
+	latest := time.After(4 * interval)
+	for {
+		select {
+		case <-m.engine.viewChange():
+		case <-time.After(max(interval*3/4, interval-time.Since(shown))):
+			return
+		case <-latest:
+			return
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+func newView(members []*Node) View {
+	v := View{Members: members}
+	slices.SortFunc(members, func(a, b *Node) int { return strings.Compare(a.Name, b.Name) })
+	for _, n := range members {
+		v.ID ^= hashStep(hashAddress(hashText(0, n.Name), n), uint64(n.Port))
+	}
+	return v
+}
+
+// Snapshot returns everything that this node knows about every node: the members, and the nodes that died or left and
+// are still in the member table. The result is consistent and sorted by name. Snapshot is meant for diagnosis; Members
+// is cheaper.
+func (m *Memberlist) Snapshot() []NodeStatus {
+	all := m.roomForAll()
+	m.engine.read(func(c *core, now instant) { all = c.appendStatuses(all, m.engine.origin(now)) })
+	for i := range all {
+		all[i].Node = *copyOfNode(&all[i].Node)
+	}
+	slices.SortFunc(all, func(a, b NodeStatus) int { return strings.Compare(a.Node.Name, b.Node.Name) })
+	return all
+}
+
+// roomForAll returns an empty list with room for all nodes, so that no memory is allocated under the lock of the node.
+func (m *Memberlist) roomForAll() []NodeStatus {
+	const more = 64 // that join in the meantime
+	return make([]NodeStatus, 0, int(m.engine.view.clusterSize.Load())+more)
+}
+
+// Lost returns the members that died and for which this node still searches, in the order of their names, for as long
+// as Config.ReconnectTimeout. In the result, Since is when a node died, LastAck when it last answered this node,
+// Accusers names who declared it dead, and Deadline is when the search for it ends. [Memberlist.Forget] ends it at
+// once.
+func (m *Memberlist) Lost() []NodeStatus {
+	var all []NodeStatus
+	m.engine.read(func(c *core, now instant) { all = c.lostStatuses(now, m.engine.origin(now)) })
+	return all
+}
 
 // SettleOptions say when a node has settled. The zero value stands for the defaults.
 type SettleOptions struct {
@@ -110,18 +261,6 @@ func (s *settling) complete(o SettleOptions) SettleOptions {
 	return o
 }
 
-// viewAge is what the core knows about the view of this node.
-type viewAge struct {
-	members int
-	changed time.Duration // since something changed
-	quiet   time.Duration // since this node learned of members that it should have known
-	agreed  time.Duration // since the view of a member differed
-	sync    time.Duration // between periodic exchanges: no difference counts for longer
-	waiting bool          // it is alone, and seeds have not been tried
-	since   instant       // when this node became a member
-	left    bool          // it has left
-}
-
 // rest returns the minimum time until the node has settled, or 0 if it has. A caller that checks again after that time
 // misses nothing: if there are too few members, the quiet time begins when there are enough.
 func (o SettleOptions) rest(v viewAge) time.Duration {
@@ -212,4 +351,85 @@ func (s *settling) missing(o SettleOptions) string {
 		return "no seed has answered yet"
 	}
 	return "the members changed a moment ago"
+}
+
+// Metrics returns everything that this node has counted since Create, and the current values of what it measures.
+// Metrics with the same name are adjacent. The method works with and without Config.MetricSink, blocks for microseconds
+// at most, and may be called after Shutdown.
+func (m *Memberlist) Metrics() []Metric {
+	all := make([]Metric, 0, 64)
+	m.EachMetric(func(name, help, kind, unit string, value float64, labels []string) {
+		all = append(all, Metric{name, help, kind, unit, value, labels})
+	})
+	return all
+}
+
+// EachMetric calls yield with the fields of each [Metric], on the calling goroutine. The method has only built-in
+// types, so that a package which does not import this one can accept a Memberlist as an interface. The collectors for
+// Prometheus and OpenTelemetry do that.
+//
+// A Config.Transport that has this method adds its values to those of the node.
+func (m *Memberlist) EachMetric(yield func(name, help, kind, unit string, value float64, labels []string)) {
+	put := func(name, help, kind, unit string, value float64, label ...string) {
+		yield("memberlist_"+name, help, kind, unit, value, m.meter.with(label))
+	}
+	for c, facts := range counterFacts {
+		value := float64(m.meter.counts[c].Load())
+		if facts.unit == "seconds" {
+			value /= 1e9
+		}
+		put(facts.name, facts.help, "counter", facts.unit, value)
+	}
+	const dropHelp = "Messages and other items dropped because they were invalid or a queue was full."
+	for i, kind := range dropKinds {
+		put("dropped_total", dropHelp, "counter", "", float64(m.meter.dropped[i].Load()), "kind", kind)
+	}
+	for _, w := range append(m.log.lastWarnings(), logWindow{event: new(logEvent)}) { // collectors want the metric before the first warning
+		put("warnings_total", "Warnings and errors in the log.", "counter", "", float64(w.warnings), "kind", w.event.kind)
+	}
+	m.eachGauge(func(name, help, unit string, value float64, label ...string) {
+		put(name, help, "gauge", unit, value, label...)
+	})
+	type source interface {
+		EachMetric(func(name, help, kind, unit string, value float64, labels []string))
+	}
+	if t, ok := m.config.Transport.(source); ok {
+		t.EachMetric(yield)
+	}
+}
+
+// eachGauge calls put with the current value of each gauge.
+func (m *Memberlist) eachGauge(put func(name, help, unit string, value float64, label ...string)) {
+	up := 1.0
+	if m.life.isDown() {
+		up = 0
+	}
+	var members [4]int
+	m.engine.read(func(c *core, _ instant) { members = c.census() })
+	for state, n := range members {
+		put("members", "Nodes in the member table, by state, this node included.", "", float64(n), "state", NodeStateType(state).String())
+	}
+	put("lost", "Dead members that this node is still trying to reconnect to.", "", float64(len(m.Lost())))
+	put("view", "Identifier of the member list; equal on nodes that see the same members.", "", float64(newView(m.Members()).ID>>12))
+	put("health_score", "Local health score (Lifeguard); 0 is healthy.", "", float64(m.GetHealthScore()))
+	put("health_score_max", "The highest value of the health score.", "", float64(m.config.AwarenessMaxMultiplier-1))
+	put("up", "1 from Create to Shutdown, 0 after that.", "", up)
+	put("start_time_seconds", "When the node was created, in seconds since 1970.", "seconds", unixSeconds(m.engine.epoch))
+	put("broadcast_queue", "Membership updates that this node is still retransmitting.", "", float64(m.broadcasts.NumQueued()))
+	put("events_waiting", "Events queued for the EventDelegate.", "", float64(m.events.waiting()))
+	put("user_messages_waiting", "Packets with user messages queued for the Delegate.", "", float64(m.inbound.users.queue.waiting.Load()))
+	put("packets_waiting", "Packets queued for a transport whose writes block.", "", float64(m.outbound.waiting()))
+	put("streams_open", "Open streams.", "", float64(m.exchanges.open.Load()))
+	put("streams_memory_bytes", "Memory that streams hold beyond their base allowance.", "bytes", float64(m.exchanges.memory.inUse()))
+	put("push_pull_sent_size_bytes", "Approximate size of this node's state in a push/pull.", "bytes", float64(m.meter.sent.Load()))
+	put("push_pull_last_success_seconds", "Unix time of the last successful push/pull or delta sync, or 0.", "seconds", unixSeconds(m.exchanges.lastTime()))
+	// The time of the last use of each key: one query of all nodes shows whether a key can be removed.
+	keys := m.KeyringStatus()
+	if len(keys) == 0 {
+		keys = []KeyStatus{{}} // collectors want the same metrics before and after the first key
+	}
+	for _, key := range keys {
+		put("key_last_used_seconds", "Unix time at which a key last decrypted a message, or 0.",
+			"seconds", unixSeconds(key.LastUsed()), "key", key.Fingerprint)
+	}
 }

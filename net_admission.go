@@ -128,23 +128,10 @@ func (s *services) dropRefused(ctx context.Context, e *exchange, refusal error) 
 	return cmp.Or(s.life.over(ctx), refusal)
 }
 
-// Data from the network is kept for a long time: in the table, in broadcasts, as verdicts about unknown nodes. So after
-// decoding, messages and entries of a push/pull are dropped if they are larger than those that a node can send about
-// itself.
-
-const (
-	// maxNameLen is the maximum length of a node name. An alive message with such a name, the longest metadata and an
-	// IPv6 address takes 1100 bytes of the 1400 of a default packet. It still fits with the longest label and
-	// encryption version 1.
-	maxNameLen = 512
-
-	// maxVersionsLen is the maximum length of a version array. Six bytes are in use (W66).
-	maxVersionsLen = 16
-)
-
 // checkBounds returns an error if a field of a message is out of bounds.
 
-func (m *alive) checkBounds() error         { return checkNode(m.Node, m.Addr, m.Meta, m.Vsn) }
+func (m *alive) checkBounds() error { return checkNode(m.Node, m.Addr, m.Meta, m.Vsn) }
+
 func (m *pushNodeState) checkBounds() error { return checkNode(m.Name, m.Addr, m.Meta, m.Vsn) }
 
 func checkNode(name borrowed, addr net.IP, meta, vsn []byte) error {
@@ -307,11 +294,4 @@ func checkSpoken(speakers, listeners []speaker) error {
 		}
 	}
 	return nil
-}
-
-// nodeRecord is the part of a record that a full exchange and Snapshot read.
-type nodeRecord struct {
-	node        *Node
-	incarnation uint32
-	goneFor     uint32 // for how many seconds it has been dead or left
 }

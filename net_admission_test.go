@@ -1,18 +1,23 @@
 package memberlist
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/netip"
+	"runtime"
+	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	metrics "github.com/hashicorp/go-metrics"
 	"github.com/stretchr/testify/require"
 )
 
@@ -390,4 +395,425 @@ func TestGoneNodesOfOtherNetworksAreDropped(t *testing.T) {
 	e := &exchange{nodes: []pushNodeState{there, elsewhere}}
 	require.NoError(t, s.judge(context.Background(), e))
 	require.Equal(t, []pushNodeState{there}, e.nodes)
+}
+
+// boundedMessage is a message that is held to bounds.
+type boundedMessage interface{ checkBounds() error }
+
+func TestBoundsOfMessages(t *testing.T) {
+	longest := borrow(strings.Repeat("n", maxNameLen))
+	tooLong := borrow(strings.Repeat("n", maxNameLen+1))
+	v4, v6 := make([]byte, 4), make([]byte, 16)
+	for name, m := range map[string]boundedMessage{
+		"alive, at its longest":    &alive{Node: longest, Addr: v6, Meta: make([]byte, MetaMaxSize), Vsn: make([]byte, maxVersionsLen)},
+		"alive, with little":       &alive{Node: borrow("n"), Addr: v4},
+		"entry, at its longest":    &pushNodeState{Name: longest, Addr: v6, Meta: make([]byte, MetaMaxSize), Vsn: make([]byte, maxVersionsLen)},
+		"accusation":               &suspect{Node: longest, From: longest},
+		"ping":                     &ping{Node: longest, SourceNode: longest, SourceAddr: v6},
+		"ping without a source":    &ping{},
+		"indirect ping":            &indirectPing{Node: longest, SourceNode: longest, Target: v4, SourceAddr: v6},
+		"indirect ping, no source": &indirectPing{Target: v6},
+	} {
+		require.NoError(t, m.checkBounds(), name)
+	}
+	for name, m := range map[string]boundedMessage{
+		"alive: name":        &alive{Node: tooLong, Addr: v4},
+		"alive: no name":     &alive{Addr: v4},
+		"alive: to many":     &alive{Node: borrow("n"), Addr: []byte{224, 0, 0, 1}},
+		"alive: to all":      &alive{Node: borrow("n"), Addr: net.IPv4bcast},
+		"alive: meta":        &alive{Node: borrow("n"), Addr: v4, Meta: make([]byte, MetaMaxSize+1)},
+		"alive: versions":    &alive{Node: borrow("n"), Addr: v4, Vsn: make([]byte, maxVersionsLen+1)},
+		"entry: name":        &pushNodeState{Name: tooLong, Addr: v4},
+		"entry: no name":     &pushNodeState{Addr: v4},
+		"entry: meta":        &pushNodeState{Name: borrow("n"), Addr: v4, Meta: make([]byte, MetaMaxSize+1)},
+		"accusation: node":   &suspect{Node: tooLong},
+		"accusation: nobody": &suspect{From: borrow("n")},
+		"accusation: from":   &suspect{Node: borrow("n"), From: tooLong},
+		"ping: name":         &ping{Node: tooLong},
+		"ping: source":       &ping{SourceNode: tooLong},
+		"indirect: name":     &indirectPing{Node: tooLong, Target: v4},
+		"indirect: source":   &indirectPing{SourceNode: tooLong, Target: v4},
+		"indirect: no place": &indirectPing{},
+	} {
+		require.Error(t, m.checkBounds(), name)
+	}
+	for _, n := range []int{0, 1, 3, 5, 8, 15, 17, 32, 65536} {
+		addr := make([]byte, n)
+		require.ErrorIs(t, (&alive{Node: borrow("n"), Addr: addr}).checkBounds(), ErrMalformed, "%d", n)
+		require.ErrorIs(t, (&pushNodeState{Name: borrow("n"), Addr: addr}).checkBounds(), ErrMalformed, "%d", n)
+		require.ErrorIs(t, (&indirectPing{Target: addr}).checkBounds(), ErrMalformed, "%d", n)
+		if n > 0 {
+			require.ErrorIs(t, (&ping{SourceAddr: addr}).checkBounds(), ErrMalformed, "%d", n)
+			require.ErrorIs(t, (&indirectPing{Target: v4, SourceAddr: addr}).checkBounds(), ErrMalformed, "%d", n)
+		}
+	}
+}
+
+// The longest alive message fits into a default packet, under the longest label and
+// encrypted.
+func TestWhatIsWithinTheBoundsCanBeGossiped(t *testing.T) {
+	cfg := DefaultLANConfig()
+	cfg.Label = strings.Repeat("l", LabelMaxSize)
+	cfg.Keyring = testRing(t, "a")
+	name := borrow(strings.Repeat("n", maxNameLen))
+	a := alive{Incarnation: 1 << 31, Node: name, Addr: make([]byte, 16), Port: 65535, Meta: make([]byte, MetaMaxSize), Vsn: make([]byte, 6)}
+	s := suspect{Incarnation: 1 << 31, Node: name, From: name}
+	for _, msg := range []coded{&a, &s} {
+		require.LessOrEqual(t, len(msg.appendTo(nil))+compoundOverhead, newWire(cfg).gossipSpace())
+	}
+}
+
+// What is out of bounds in a packet changes nothing and is not kept. It is counted
+// and logged.
+func TestMessagesOutOfBoundsAreDropped(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		huge := borrow(strings.Repeat("n", 100_000))
+		lines, s := new(logLines), recordMetrics(t)
+		m, tr := recorded(t, s.measured, func(cfg *Config) { cfg.LogOutput = lines })
+		tr.arrive("10.99.0.9:7946", aliveOf("x", 1).appendTo(nil))
+		m.broadcasts.Reset()
+		for i, msg := range []coded{
+			&alive{Incarnation: 1, Node: huge, Addr: make([]byte, 4), Vsn: testVersions()},
+			&alive{Incarnation: 1, Node: borrow("y"), Addr: make([]byte, 65_536), Vsn: testVersions()},
+			&alive{Incarnation: 1, Node: borrow("y"), Vsn: testVersions()},
+			&alive{Incarnation: 9, Node: borrow("x"), Addr: addrOfTestNode("x"), Port: 7946, Meta: make([]byte, 1000), Vsn: testVersions()},
+			&suspect{Incarnation: 1, Node: huge, From: borrow("x")},
+			&suspect{Incarnation: 1, Node: borrow("x"), From: huge},
+			&dead{Incarnation: 1, Node: huge, From: huge},
+			&dead{Incarnation: 1, Node: borrow("x"), From: huge},
+			&ping{Node: borrow("n1"), SourceNode: huge},
+			&ping{Node: huge},
+			&ping{SourceAddr: make([]byte, 100), SourcePort: 1},
+			&indirectPing{Node: huge, Target: make([]byte, 4), Port: 1},
+		} {
+			tr.arrive("10.99.0.9:7946", appendLonger(nil, msg.appendTo(nil)))
+			require.EqualValues(t, i+1, s.sum("msg.dropped", metrics.Label{Name: "kind", Value: outOfBounds}))
+		}
+		require.Empty(t, tr.takeSent())
+		require.Equal(t, []string{"n1", "x"}, memberNames(m))
+		require.Zero(t, m.broadcasts.NumQueued())
+		require.Empty(t, m.engine.locked.core.gone.byName)
+		requireLen(t, lines.with("[WARN]", "Ignoring", "over the limit of 512", "from=10.99.0.9:7946"), 9)
+		for _, line := range lines.with("[WARN]", "Ignoring") {
+			require.Less(t, len(line), 300)
+		}
+	})
+}
+
+// A list that names one member again and again makes no lasting room for as many.
+func TestRepeatedEntriesHoldNoMemory(t *testing.T) {
+	c := newTestCore(t)
+	c.know("a", "b")
+	entry, before := stateOf("x", 1, StateAlive), heapSize()
+	c.merger.merge(c.now, true, "", slices.Repeat([]pushNodeState{entry}, 200_000))
+	c.fx.reset()
+	require.Less(t, heapSize()-before, int64(1<<20))
+	require.NotNil(t, c.find("x"))
+}
+
+func heapSize() int64 {
+	var s runtime.MemStats
+	runtime.GC()
+	runtime.GC()
+	runtime.ReadMemStats(&s)
+	return int64(s.HeapAlloc)
+}
+
+// An entry of a push/pull that is out of bounds is dropped, and the others count; the
+// MergeDelegate does not see it either.
+func TestEntriesOutOfBoundsAreDropped(t *testing.T) {
+	merge := &refusingMerge{}
+	m := admissionOf(t, func(cfg *Config) { cfg.Merge = merge })
+	local := []nodeRecord{localNode("me", StateAlive, 1, 5, 2, 0, 0, 0)}
+	entries := func() []pushNodeState {
+		var list []pushNodeState
+		for state := StateAlive; state <= StateLeft; state++ {
+			noPlace, longMeta := stateOf("noPlace", 1, state), stateOf("longMeta", 1, state)
+			noPlace.Addr, longMeta.Meta = nil, make([]byte, MetaMaxSize+1)
+			list = append(list, noPlace, stateOf(strings.Repeat("n", maxNameLen+1), 1, state), longMeta)
+		}
+		return list
+	}
+	remote := exchange{local: local, join: true, nodes: append(entries(), stateOf("good", 1, StateAlive))}
+	require.NoError(t, m.judge(context.Background(), &remote))
+	requireLen(t, remote.nodes, 1)
+	require.True(t, remote.nodes[0].Name.is("good"))
+	require.Equal(t, []string{"good alive"}, merge.asked)
+
+	remote = exchange{local: local, join: true, nodes: entries()}
+	err := m.judge(context.Background(), &remote)
+	require.ErrorIs(t, err, ErrRejected, "a join that brings nobody tells why")
+	remote = exchange{local: local, nodes: entries()}
+	require.NoError(t, m.judge(context.Background(), &remote))
+	require.Empty(t, remote.nodes)
+}
+
+// A whole exchange with such entries succeeds without them.
+func TestExchangeWithEntriesOutOfBounds(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newMesh(t)
+		m := c.node("n1", still)
+		p := c.puppet("p", nil)
+		bad := stateOf(strings.Repeat("n", 5000), 1, StateAlive)
+		conn := p.dial(m)
+		_, err := p.wire.writeStream(conn, p.state(true, nil, bad, p.self()), true)
+		require.NoError(t, err)
+		kind, _, _, err := p.readReply(conn)
+		require.NoError(t, err)
+		require.Equal(t, pushPullMsg, kind)
+		synctest.Wait()
+		require.Equal(t, []string{"n1", "p"}, memberNames(m))
+	})
+}
+
+// Members that somebody makes up do not stay, wherever they are said to be: at the address of
+// a real node, of this one, of nobody, or where nothing can be sent.
+func TestMadeUpMembersDoNotStay(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newMesh(t)
+		nodes := c.grow(4, byAddress)
+		forger, gone := c.puppet("forger", nil), c.puppet("gone", nil)
+		require.NoError(t, gone.tr.Shutdown())
+		names := memberNames(nodes[0])
+		forge := func(name string, ip net.IP, port uint16) {
+			a := &alive{Incarnation: 1, Node: borrow(name), Addr: ip, Port: port, Vsn: testVersions()}
+			for _, m := range nodes {
+				forger.send(m, a.appendTo(nil))
+			}
+		}
+		for i, name := range []string{"", "N1", "n1 ", "n1\x00", "\xff"} {
+			at := nodes[i%2].LocalNode()
+			forge(name, at.Addr, at.Port)
+		}
+		forge("nobody", net.IPv4(127, 0, 0, 1), uint16(gone.tr.port))
+		forge("nowhere", net.IPv4(192, 0, 2, 1), 7946)
+		forge("unspecified", net.IPv4zero, 0)
+		forge("group", net.IPv4(224, 0, 0, 1), 7946)
+		synctest.Wait()
+		require.Equal(t, len(names)+7, nodes[0].NumMembers(), "but for the one without a name, and the group")
+		time.Sleep(2 * time.Minute)
+		for _, m := range nodes {
+			require.Equal(t, names, memberNames(m))
+		}
+	})
+}
+
+// W65: what the spoken version changes, and what that of the other side does
+// instead, which is tested with stream pings (W60), nacks and checksums (W25).
+func TestWhatTheSpokenVersionChanges(t *testing.T) {
+	for version := ProtocolVersionMin; version <= ProtocolVersionMax; version++ {
+		bubble(t, func(t *testing.T) {
+			m := newMesh(t).node("n", func(cfg *Config) {
+				cfg.ProtocolVersion, cfg.BindPort = version, 1234
+			})
+			require.Equal(t, version, m.ProtocolVersion())
+			require.Equal(t, []uint8{1, 5, version}, []uint8{m.LocalNode().PMin, m.LocalNode().PMax, m.LocalNode().PCur})
+			box, port := byte(boxPlain), uint16(99)
+			if version == 1 {
+				box, port = boxPadded, 1234
+			}
+			require.Equal(t, box, boxVersion(version))
+			require.Equal(t, port, m.config.knownPort(99))
+			require.EqualValues(t, 1234, m.config.knownPort(0))
+		})
+	}
+}
+
+// W8: nodes with the switch and without write the same and understand each other.
+func TestTimeFormatSwitchDoesNothing(t *testing.T) {
+	var packets [][]byte
+	for _, on := range []bool{false, true} {
+		cfg := plainConfig()
+		cfg.MsgpackUseNewTimeFormat = on
+		packet := newWire(cfg).sealPacket(nil, sampleCompound(3), true)
+		packets = append(packets, packet)
+	}
+	require.True(t, bytes.Equal(packets[0], packets[1]))
+
+	inBubble(t, func(t *testing.T) {
+		c := newMesh(t)
+		one := c.node("one", func(cfg *Config) { cfg.MsgpackUseNewTimeFormat = true })
+		two := c.node("two")
+		joinNode(t, two, one)
+		joinNode(t, one, two)
+		require.Equal(t, memberNames(one), memberNames(two))
+	})
+}
+
+// ---- versions of both sides
+
+func remoteNode(name string, state NodeStateType, vsn ...byte) pushNodeState {
+	return pushNodeState{Name: borrow(name), Addr: addrOfTestNode(name), State: state, Vsn: vsn}
+}
+
+func localNode(name string, state NodeStateType, vsn ...byte) nodeRecord {
+	return nodeRecord{node: newNode(name, nil, 0, nil, vsn, state)}
+}
+
+func TestVersionsOfBothSidesMustGoTogether(t *testing.T) {
+	me := localNode("me", StateAlive, 1, 5, 2, 0, 0, 0)
+	for name, row := range map[string]struct {
+		remote []pushNodeState
+		local  []nodeRecord
+		want   string
+	}{
+		"alike": {
+			remote: []pushNodeState{remoteNode("r", StateAlive, 1, 5, 2, 0, 0, 0)},
+		},
+		"nobody else": {},
+		"they speak what we do not understand": {
+			remote: []pushNodeState{remoteNode("r", StateAlive, 1, 7, 6, 0, 0, 0)},
+			want:   "Node 'r' protocol version (6) is incompatible: [1, 5]",
+		},
+		"we speak what they do not understand": {
+			remote: []pushNodeState{remoteNode("r", StateAlive, 3, 5, 4, 0, 0, 0)},
+			want:   "Node 'me' protocol version (2) is incompatible: [3, 5]",
+		},
+		"remote entries are checked first": {
+			remote: []pushNodeState{remoteNode("r", StateAlive, 3, 5, 6, 0, 0, 0)},
+			want:   "Node 'r' protocol version (6) is incompatible: [1, 5]",
+		},
+		"any node of theirs narrows the range": {
+			remote: []pushNodeState{
+				remoteNode("r", StateAlive, 1, 5, 4, 0, 0, 0), remoteNode("s", StateAlive, 3, 4, 3, 0, 0, 0),
+			},
+			want: "Node 'me' protocol version (2) is incompatible: [3, 4]",
+		},
+		"but not for their own": {
+			remote: []pushNodeState{
+				remoteNode("r", StateAlive, 1, 5, 4, 0, 0, 0), remoteNode("s", StateAlive, 1, 3, 2, 0, 0, 0),
+			},
+		},
+		"nor does one that both sides list": {
+			remote: []pushNodeState{remoteNode("r", StateAlive, 1, 5, 2, 0, 0, 0), remoteNode("s", StateAlive, 1, 2, 1, 0, 0, 0)},
+			local:  []nodeRecord{localNode("s", StateAlive, 1, 2, 1, 0, 0, 0), localNode("u", StateAlive, 2, 5, 2, 0, 0, 0)},
+		},
+		"unless it has other versions now": {
+			remote: []pushNodeState{remoteNode("s", StateAlive, 1, 2, 1, 0, 0, 0)},
+			local:  []nodeRecord{localNode("s", StateAlive, 1, 2, 2, 0, 0, 0), localNode("u", StateAlive, 2, 5, 2, 0, 0, 0)},
+			want:   "Node 's' protocol version (1) is incompatible: [2, 2]",
+		},
+		"one that is not alive does not": {
+			remote: []pushNodeState{
+				remoteNode("r", StateAlive, 1, 5, 4, 0, 0, 0), remoteNode("s", StateSuspect, 1, 3, 2, 0, 0, 0),
+				remoteNode("u", StateDead, 1, 3, 2, 0, 0, 0), remoteNode("v", StateLeft, 1, 3, 2, 0, 0, 0),
+			},
+		},
+		"but has to be in it": {
+			remote: []pushNodeState{
+				remoteNode("r", StateAlive, 1, 5, 2, 0, 0, 0), remoteNode("s", StateSuspect, 1, 7, 6, 0, 0, 0),
+			},
+			want: "Node 's' protocol version (6) is incompatible: [1, 5]",
+		},
+		"a local suspect has to be in it": {
+			remote: []pushNodeState{remoteNode("r", StateAlive, 1, 5, 2, 0, 0, 0)},
+			local:  []nodeRecord{localNode("s", StateSuspect, 1, 9, 9, 0, 0, 0)},
+			want:   "Node 's' protocol version (9) is incompatible: [1, 5]",
+		},
+		"those that are gone do not matter": {
+			remote: []pushNodeState{
+				remoteNode("r", StateAlive, 1, 5, 2, 0, 0, 0), remoteNode("s", StateDead, 1, 7, 6, 0, 0, 0),
+			},
+			local: []nodeRecord{localNode("gone", StateLeft, 1, 9, 9, 0, 0, 0)},
+		},
+		"a local one that is not alive does not narrow": {
+			local:  []nodeRecord{localNode("gone", StateDead, 2, 3, 2, 0, 0, 0)},
+			remote: []pushNodeState{remoteNode("r", StateAlive, 1, 5, 4, 0, 0, 0)},
+		},
+		"a short array speaks version 0": {
+			remote: []pushNodeState{remoteNode("r", StateAlive, 1, 5, 2, 0, 0)},
+			want:   "Node 'r' protocol version (0) is incompatible: [1, 5]",
+		},
+		"the users' protocol": {
+			remote: []pushNodeState{remoteNode("r", StateAlive, 1, 5, 2, 3, 7, 5)},
+			want:   "Node 'r' delegate protocol version (5) is incompatible: [0, 0]",
+		},
+		"the users' protocol, here": {
+			local:  []nodeRecord{localNode("l", StateSuspect, 1, 5, 2, 2, 4, 3)},
+			remote: []pushNodeState{remoteNode("r", StateAlive, 1, 5, 2, 0, 0, 0)},
+			want:   "Node 'l' delegate protocol version (3) is incompatible: [0, 0]",
+		},
+	} {
+		err := checkCompatible(row.remote, append([]nodeRecord{me}, row.local...))
+		if row.want == "" {
+			require.NoError(t, err, name)
+			continue
+		}
+		require.EqualError(t, err, row.want, name)
+		require.ErrorIs(t, err, ErrVersion, name)
+	}
+}
+
+// Versions of the users' protocols that overlap.
+func TestUsersProtocolsThatOverlap(t *testing.T) {
+	me := localNode("me", StateAlive, 1, 5, 2, 2, 4, 3)
+	for current, ok := range map[byte]bool{3: true, 4: true, 5: false} {
+		err := checkCompatible([]pushNodeState{remoteNode("r", StateAlive, 1, 5, 2, 3, 6, current)}, []nodeRecord{me})
+		require.Equal(t, ok, err == nil, "they speak %d: %v", current, err)
+	}
+}
+
+// A node without versions is not let in, so that exchanges go on working.
+func TestNodeWithoutVersionsSpoilsNothing(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newMesh(t)
+		m := c.node("n1")
+		p := c.puppet("p", nil)
+		bad := aliveOf("bad", 1)
+		bad.Vsn = nil
+		p.send(m, bad.appendTo(nil))
+		synctest.Wait()
+		require.Nil(t, statusOf(m, "bad"))
+		joinNode(t, c.node("n2"), m)
+		synctest.Wait() // the acceptor merges after it has answered
+		require.Equal(t, []string{"n1", "n2"}, memberNames(m))
+	})
+}
+
+// Members that somebody makes up, with versions that do not go with those of others, keep
+// nobody out of the cluster.
+func TestMadeUpVersionsKeepNobodyOut(t *testing.T) {
+	for what, forged := range map[string][][]byte{
+		"speaks what it does not understand":    {{1, 5, 99, 0, 0, 0}},
+		"the users' protocol":                   {{1, 5, 2, 0, 0, 1}, {1, 5, 2, 1, 2, 1}},
+		"speaks what nobody understands":        {{9, 9, 9, 0, 0, 0}},
+		"two that do not understand each other": {{1, 2, 1, 0, 0, 0}, {2, 5, 2, 0, 0, 0}},
+	} {
+		bubble(t, func(t *testing.T) {
+			c := newMesh(t)
+			nodes := c.grow(3)
+			forger := c.puppet("forger", nil)
+			for i, versions := range forged {
+				a := forger.alive(1)
+				a.Node, a.Vsn = borrow(fmt.Sprint("forged", i)), versions
+				for _, m := range nodes {
+					forger.send(m, a.appendTo(nil))
+				}
+			}
+			synctest.Wait()
+			late := c.node("late")
+			_, err := late.Join([]string{nodes[0].LocalNode().Address()})
+			require.NoError(t, err, what)
+			synctest.Wait()
+			require.True(t, holdsFor(nodes[0], "late", StateAlive), what)
+			require.NoError(t, nodes[1].Sync(t.Context(), nodes[2].LocalNode()), what)
+		})
+	}
+}
+
+// A lost node that has only members that are new here belongs to this cluster, if that has a label: a partition has lasted
+// long.
+func TestLabelTellsThatALostNodeIsStillInTheCluster(t *testing.T) {
+	for _, label := range []string{"", "mine"} {
+		bubble(t, func(t *testing.T) {
+			c := newMesh(t)
+			labelled := func(cfg *Config) { cfg.Label = label }
+			a, b := c.node("a", labelled), c.node("b", labelled)
+			joinNode(t, c.node("a2", labelled), a)
+			joinNode(t, c.node("b2", labelled), b)
+			a.exchanges.welcomeBack(b.LocalNode())
+			time.Sleep(10 * time.Second)
+			require.Equal(t, label != "", whole(c.nodes))
+		})
+	}
 }

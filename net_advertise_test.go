@@ -161,7 +161,8 @@ func TestNodeThatLeftSeeksNoOtherAddress(t *testing.T) {
 // fromVPN is a stream whose end has another address than the one that a node advertises.
 type fromVPN struct{ net.Conn }
 
-func (fromVPN) LocalAddr() net.Addr  { return &net.TCPAddr{IP: net.IPv4(10, 8, 0, 1), Port: 50000} }
+func (fromVPN) LocalAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(10, 8, 0, 1), Port: 50000} }
+
 func (fromVPN) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(10, 8, 0, 2), Port: 7946} }
 
 // onAllInterfaces is a transport of a node for which the library chooses an address.

@@ -1,14 +1,271 @@
 package memberlist
 
-// This file sends the application's remaining broadcasts during Leave, because the process may end
-// as soon as Leave returns.
-
 import (
+	"bytes"
 	"context"
+	"encoding/binary"
 	"errors"
+	"math"
+	"reflect"
 	"slices"
+	"sync/atomic"
 	"time"
 )
+
+// The core names two lists of nodes for a gossip round: those on the rings get membership news, and those whose turn it is
+// get the application's broadcasts. News is sent at once. The application is asked on a lane, see performer.gossip.
+
+// round is the part of a gossip round that calls the application.
+type round struct {
+	targets     []*Node
+	numToSelect int  // if positive, the NodeSelectionDelegate chooses this many targets, also for news
+	withNews    bool // news goes first into the same packets
+	heldBack    bool // news that was held back is sent before any broadcast, which may mention a new member
+
+	job func() // if set, it runs instead of a round; see broadcastDrain
+}
+
+// takeGossip returns a scratch for gossip, which is sent in one batch if the transport can do that.
+func (o *outbound) takeGossip() *packetScratch {
+	s := o.takeBatching()
+	s.info = packetInfo{urgent: urgentGossip}
+	return s
+}
+
+// gossipNews sends membership news to some nodes.
+func (o *outbound) gossipNews(nodes []*Node) {
+	s := o.takeGossip()
+	defer o.giveScratch(s)
+	for _, n := range nodes {
+		if o.broadcasts.NumQueued() > 0 {
+			o.sendNews(s, toNode(n))
+		}
+	}
+}
+
+// newsFitsBeside reports whether the news should travel in the application's packets, as in hashicorp/memberlist. Separate
+// packets on the rings would double the traffic of an application that always has broadcasts.
+func (o *outbound) newsFitsBeside() bool {
+	return o.users.talks.Load() && o.broadcasts.fitsInto(o.wire.gossipSpace()/2) &&
+		o.config.RetransmitMult > 1 // a single copy gets further on a ring
+}
+
+// gossipUsers sends the application's broadcasts to the targets of a round, until there are none. The first targets have
+// waited longest, and so get the last copies.
+func (o *outbound) gossipUsers(r round) {
+	s := o.takeGossip()
+	defer o.giveScratch(s)
+	for _, n := range r.targets {
+		space, used := o.wire.gossipSpace(), 0
+		if r.withNews {
+			s.messages, used = o.broadcasts.drawInto(s.messages, compoundOverhead, space)
+		}
+		msgs := o.users.forNode(space, used, o.wire.longestMessage())
+		if len(msgs) == 0 && used == 0 {
+			return
+		}
+		if r.heldBack {
+			o.sendNews(s, toNode(n))
+		}
+		o.sendUsers(s, n, msgs, space-used)
+	}
+}
+
+// sendUsers sends user broadcasts together with s.messages, whose packet has space bytes left.
+func (o *outbound) sendUsers(s *packetScratch, n *Node, msgs [][]byte, space int) {
+	rest := s.addUsers(msgs, space)
+	o.sendTogether(s, toNode(n))
+	if len(rest) > 0 {
+		o.sendBurst(s, n, rest)
+	}
+}
+
+// sendBurst sends what did not fit into the first packet for a node. Each further packet goes to the next member. If all
+// went to one, and nobody relays them, some members would hear the whole burst and the others nothing.
+func (o *outbound) sendBurst(s *packetScratch, first *Node, msgs [][]byte) {
+	var next []*Node
+	burst := max(o.config.GossipBurst, 1)
+	o.engine.read(func(c *core, now instant) {
+		next = c.gossip.sharersAfter(now, first.Name, min(burst, len(msgs)), o.users.copies)
+	})
+	for i := 0; len(msgs) > 0; i++ {
+		to := first
+		if len(next) > 0 && o.gossipBacklog(next[i%len(next)]) < min(burst, o.config.HandoffQueueDepth/2) {
+			to = next[i%len(next)]
+		}
+		msgs = s.addUsers(msgs, o.wire.gossipSpace())
+		o.sendTogether(s, toNode(to))
+	}
+}
+
+// addUsers adds those broadcasts of the program that fit into a packet, and returns the others. One that is too long
+// for any packet is sent alone.
+func (s *packetScratch) addUsers(msgs [][]byte, left int) (rest [][]byte) {
+	s.user = s.user[:0]
+	for len(msgs) > 0 && (left >= userOverhead+len(msgs[0]) || len(s.messages) == 0) {
+		from := len(s.user)
+		s.user = append(append(s.user, byte(userMsg)), msgs[0]...)
+		s.messages = append(s.messages, s.user[from:len(s.user):len(s.user)])
+		left -= userOverhead + len(msgs[0])
+		msgs = msgs[1:]
+	}
+	return msgs
+}
+
+// sendNews sends a node the news about members, in as many packets as that needs, up to GossipBurst. News that is too
+// long for a packet is sent in one of its own.
+func (o *outbound) sendNews(s *packetScratch, to destination) {
+	space := o.wire.gossipSpace()
+	s.burst, s.begins = o.broadcasts.drawRound(s.burst[:0], s.begins[:0], compoundOverhead, space, max(o.config.GossipBurst, 1))
+	for i, begin := range s.begins {
+		end := len(s.burst)
+		if i+1 < len(s.begins) {
+			end = s.begins[i+1]
+		}
+		s.messages = append(s.messages, s.burst[begin:end]...)
+		o.sendTogether(s, to)
+	}
+	o.sendAlone(s, to, space)
+	clear(s.burst)
+}
+
+// userBroadcasts takes the application's broadcasts from its Delegate, once for each node of a gossip round. It is used
+// only on the gossip lane. The Delegate is asked for what fits into one packet, since many fill whatever room they get.
+//
+// A queue that is asked for several packets at once is empty sooner: 300 broadcasts are on all of 8 nodes after 1 s, and
+// not after 11 s. So that is done if all that the Delegate has ever returned came from a [TransmitLimitedQueue], which
+// marks what it returns.
+type userBroadcasts struct {
+	program *program
+	copies  int  // how often the queue sends each message, by its last answer; 0 if there is no queue
+	others  bool // some messages came from no queue
+
+	talks     atomic.Bool // there were some for the last node; also read off the lane, as the next is
+	needsRoom atomic.Bool // and the Delegate was asked for only one packet, so it may have more
+}
+
+// take asks the Delegate for messages that have room together with their overhead.
+func (u *userBroadcasts) take(room int) [][]byte {
+	msgs := u.program.broadcasts(room)
+	if len(msgs) > 0 && !u.others {
+		u.copies = queuedCopies(msgs)
+		u.others = u.copies == 0
+	}
+	return msgs
+}
+
+// forNode returns the broadcasts for a node of a gossip round. packet is the room in one packet, of which used is taken in
+// the first one, and longest the length of a message that is sent alone. A queue that has none for up to GossipBurst packets is
+// asked for longer ones.
+func (u *userBroadcasts) forNode(packet, used, longest int) (msgs [][]byte) {
+	if u.copies == 0 {
+		msgs = u.take(packet - used)
+	} else if msgs = u.take(packet*max(u.program.config.GossipBurst, 1) - used); len(msgs) == 0 && used == 0 {
+		msgs = u.take(longest + userOverhead)
+	}
+	u.talks.Store(len(msgs) > 0)
+	u.needsRoom.Store(len(msgs) > 0 && (u.copies == 0 || u.program.config.GossipBurst <= 1))
+	return msgs
+}
+
+// GetBroadcasts returns messages for one packet, in queue order. Each message costs its length plus overhead bytes, and
+// the sum does not exceed limit; messages that do not fit are skipped. The messages count as sent, and broadcasts that
+// reach the retransmit limit are finished. The result is nil if there is nothing to send. The messages must not be
+// modified.
+func (q *TransmitLimitedQueue) GetBroadcasts(overhead, limit int) [][]byte {
+	if q.size.Load() == 0 {
+		if space := int64(limit) - int64(overhead); space > q.idleSpace.Load() {
+			q.idleSpace.Store(space)
+		}
+		return nil
+	}
+	if !q.news { // news that is too long is sent alone
+		q.giveUp(limit - overhead)
+		if q.RetransmitMult <= 0 && !q.quiet.Swap(true) {
+			warnStandard(queueSendsOnce, q.RetransmitMult)
+		}
+	}
+	draw := queueDraw{queueID: uint32(reflect.ValueOf(q).Pointer())}
+	msgs := q.draw(nil, func(taken []*queueItem, transmits int) []*queueItem {
+		taken = q.mu.order.take(taken, overhead, limit)
+		if draw.numMessages, draw.copies = len(taken), transmits; len(taken) < q.mu.len {
+			draw.backlog = int(min(int64(q.mu.len)*int64(q.mu.longest+userOverhead), math.MaxInt32))
+		}
+		return taken
+	})
+	if len(msgs) > 0 {
+		msgs[0] = draw.mark(msgs[0])
+	}
+	return msgs
+}
+
+// giveUp reports items for which the largest room is too small, and finishes them.
+func (q *TransmitLimitedQueue) giveUp(room int) {
+	q.mu.Lock()
+	hopeless := q.mu.dropHopeless(room, q.idleSpace.Load())
+	q.unlock()
+	longest := 0
+	for _, it := range hopeless {
+		longest = max(longest, len(it.msg))
+	}
+	if q.GivenUp == nil && len(hopeless) > 0 {
+		warnStandard(broadcastsGivenUp, len(hopeless), longest, room)
+	}
+	for _, it := range hopeless {
+		if b, ok := it.owner.(Broadcast); ok && q.GivenUp != nil { // those of a Broadcaster are none
+			q.GivenUp(b)
+		}
+		it.owner.Finished()
+	}
+}
+
+// queueDraw describes one result of TransmitLimitedQueue.GetBroadcasts. The Delegate interface has
+// no way to pass it on, so it travels in the spare capacity of the first message, after queueMark.
+type queueDraw struct {
+	queueID     uint32 // distinguishes the queues of one Delegate
+	numMessages int    // messages that were returned
+	backlog     int    // upper bound on the queued bytes; 0 if all messages were returned
+	copies      int    // how often the queue sends each message
+}
+
+const (
+	queueMark    = "\x00queued\x00"
+	queueMarkLen = len(queueMark) + 3*4 + 1 // with the fields of queueDraw
+)
+
+// mark returns a copy of msg that carries d.
+func (d queueDraw) mark(msg []byte) []byte {
+	b := append(append(make([]byte, 0, len(msg)+queueMarkLen), msg...), queueMark...)
+	for _, n := range [...]uint32{d.queueID, uint32(d.numMessages), uint32(d.backlog)} {
+		b = binary.BigEndian.AppendUint32(b, n)
+	}
+	return append(b, byte(bounded(d.copies, 1, math.MaxUint8)))[:len(msg)]
+}
+
+// readQueueMark returns the queueDraw that a message carries, if there is one.
+func readQueueMark(msg []byte) (queueDraw, bool) {
+	spare := msg[len(msg):cap(msg)] // read only if its size fits: the application may be writing there
+	if len(spare) != queueMarkLen || !bytes.HasPrefix(spare, []byte(queueMark)) {
+		return queueDraw{}, false
+	}
+	b, u32 := spare[len(queueMark):], binary.BigEndian.Uint32
+	return queueDraw{queueID: u32(b), numMessages: int(u32(b[4:])), backlog: int(u32(b[8:])), copies: int(b[12])}, true
+}
+
+// queuedCopies returns the fewest copies that the queues of these messages send, or 0 if a message
+// does not come from a queue.
+func queuedCopies(msgs [][]byte) (copies int) {
+	copies = math.MaxUint8
+	for len(msgs) > 0 {
+		draw, ok := readQueueMark(msgs[0])
+		if !ok {
+			return 0
+		}
+		copies = min(copies, draw.copies)
+		msgs = msgs[bounded(draw.numMessages, 1, len(msgs)):]
+	}
+	return copies
+}
 
 const (
 	// A pass calls GetBroadcasts once for each of up to departureWave members. The pause after a pass

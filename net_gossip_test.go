@@ -1,14 +1,19 @@
 package memberlist
 
 import (
+	"bytes"
 	"fmt"
+	"log"
 	"math"
 	"net"
+	"net/http/httptest"
+	"os"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -594,5 +599,624 @@ func TestNewsDoesNotLiftGossipBurst(t *testing.T) {
 		before := sent.Load()
 		require.NoError(t, nodes[0].UpdateNode(time.Second))
 		require.Less(t, sent.Load()-before, uint64(30))
+	})
+}
+
+// texts is a set of texts that a cluster shares by a Broadcaster. A text is news once.
+type texts struct {
+	Broadcaster
+	mu   sync.Mutex
+	have []string
+}
+
+func newTexts() *texts {
+	s := new(texts)
+	s.Receive = func(msg []byte) (string, bool) { return string(msg), s.add(string(msg)) }
+	s.State = func() []byte { return []byte(strings.Join(s.all(), " ")) }
+	s.Merge = func(state []byte) {
+		for text := range strings.FieldsSeq(string(state)) {
+			s.add(text)
+		}
+	}
+	return s
+}
+
+func (s *texts) add(text string) (news bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if slices.Contains(s.have, text) {
+		return false
+	}
+	s.have = append(s.have, text)
+	return true
+}
+
+func (s *texts) all() []string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Clone(s.have)
+}
+
+// growTexts makes a cluster whose nodes share texts.
+func growTexts(c *mesh, n int, changes ...func(*Config)) (nodes []*Memberlist, shared []*texts) {
+	share := func(cfg *Config) {
+		s := newTexts()
+		cfg.Delegate, shared = s, append(shared, s)
+	}
+	return c.grow(n, append(changes, share)...), shared
+}
+
+func noExchanges(cfg *Config) { cfg.PushPullInterval = 0 }
+
+func TestBroadcasterPassesOnWhatIsNews(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newMesh(t)
+		_, shared := growTexts(c, 4, noExchanges)
+		// What n1 sends reaches n2 alone.
+		c.network.Cut("n1", "n3")
+		c.network.Cut("n1", "n4")
+		require.NoError(t, shared[0].Broadcast("k", []byte("hello")))
+		within(t, 5*time.Second, "all have it", func() bool {
+			return len(shared[1].all()) == 1 && len(shared[2].all()) == 1 && len(shared[3].all()) == 1
+		})
+		// It comes to rest: each node sends it for a while, and no longer.
+		time.Sleep(20 * time.Second)
+		for _, s := range shared {
+			require.Zero(t, s.to.Load().queue.NumQueued())
+		}
+	})
+}
+
+func TestBroadcasterExchangesStateAndTellsMeta(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newMesh(t)
+		a, b := newTexts(), newTexts()
+		a.Meta = func() []byte { return []byte("meta of a") }
+		a.add("one")
+		b.add("two")
+		first := c.node("a", func(cfg *Config) { cfg.Delegate = a })
+		second := c.node("b", func(cfg *Config) { cfg.Delegate = b })
+		joinNode(t, second, first)
+		require.ElementsMatch(t, []string{"one", "two"}, a.all())
+		require.ElementsMatch(t, []string{"one", "two"}, b.all())
+		require.Equal(t, "meta of a", string(statusOf(second, "a").Node.Meta))
+	})
+}
+
+// All fields are optional.
+func TestBroadcasterWithoutCallbacks(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newMesh(t)
+		b := new(Broadcaster)
+		first := c.node("a", func(cfg *Config) { cfg.Delegate = b })
+		second := newTexts()
+		joinNode(t, first, c.node("b", func(cfg *Config) { cfg.Delegate = second }))
+		require.NoError(t, b.Broadcast("", []byte("hello")))
+		require.NoError(t, first.SendReliable(first.LocalNode(), []byte("to itself")))
+		within(t, 5*time.Second, "it arrives", func() bool { return len(second.all()) == 1 })
+	})
+}
+
+func TestNewestBroadcastOfAKeyReplacesTheOlderOnes(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newTexts()
+		newMesh(t).node("n1", still, func(cfg *Config) { cfg.Delegate = s })
+		for _, b := range [][2]string{{"k", "1"}, {"other", "2"}, {"k", "3"}, {"", "4"}, {"", "5"}} {
+			require.NoError(t, s.Broadcast(b[0], []byte(b[1])))
+		}
+		queued := bytes.Join(s.GetBroadcasts(0, 1000), []byte(" "))
+		require.ElementsMatch(t, strings.Fields("2 3 4 5"), strings.Fields(string(queued)))
+	})
+}
+
+func TestReceiveIsNotCalledConcurrently(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		running, calls := 0, 0 // not guarded: the race detector looks
+		b := &Broadcaster{Receive: func([]byte) (string, bool) {
+			running++
+			calls++
+			require.Equal(t, 1, running)
+			time.Sleep(time.Second)
+			running--
+			return "", false
+		}}
+		c := newMesh(t)
+		m := c.node("n1", func(cfg *Config) { cfg.Delegate = b })
+		sender := c.node("n2")
+		joinNode(t, sender, m)
+		for range 3 {
+			require.NoError(t, sender.SendReliable(m.LocalNode(), []byte("stream")))
+			require.NoError(t, sender.SendBestEffort(m.LocalNode(), []byte("packet")))
+		}
+		time.Sleep(10 * time.Second)
+		b.to.Load().receiving <- struct{}{} // all are done
+		require.Equal(t, 6, calls)
+	})
+}
+
+// BroadcastLimit is what one packet takes: such a message arrives in a packet of
+// the usual size, and a longer one is refused.
+func TestBroadcastLimitIsWhatAPacketTakes(t *testing.T) {
+	key := bytes.Repeat([]byte{1}, 16)
+	for name, change := range map[string]func(*Config){
+		"plain":       func(cfg *Config) { cfg.EnableCompression = false },
+		"compression": func(*Config) {},
+		"label":       func(cfg *Config) { cfg.Label = strings.Repeat("x", 100) },
+		"encryption":  func(cfg *Config) { cfg.SecretKey = key },
+		"version 1":   func(cfg *Config) { cfg.SecretKey, cfg.ProtocolVersion = key, 1 },
+		"all, small": func(cfg *Config) {
+			cfg.SecretKey, cfg.Label, cfg.UDPBufferSize = key, "label", 300
+		},
+		"large": func(cfg *Config) { cfg.UDPBufferSize = 1 << 20 },
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				c := newMesh(t)
+				s := newTexts()
+				m := c.node("n1", func(cfg *Config) {
+					cfg.Delegate, cfg.ProbeInterval = s, 0
+					change(cfg)
+				})
+				cfg := *m.config
+				p := c.puppet("p", &cfg)
+				p.introduce(m)
+				time.Sleep(10 * time.Second) // the news of p has been told
+				p.forget()
+
+				limit := m.BroadcastLimit()
+				require.ErrorIs(t, s.Broadcast("k", make([]byte, limit+1)), ErrTooLarge)
+				random := make([]byte, limit)
+				for i := range random {
+					random[i] = byte(i * i * 7 >> 3) // hardly compressible
+				}
+				require.NoError(t, s.Broadcast("k", random))
+				time.Sleep(2 * time.Second)
+				heard := p.heard(userMsg)
+				require.NotEmpty(t, heard)
+				for _, h := range heard {
+					require.Equal(t, random, h.body)
+					require.LessOrEqual(t, h.size, m.config.UDPBufferSize+uncounted)
+				}
+				require.NotEmpty(t, (&oneMessage{limit}).GetBroadcasts(userOverhead, m.outbound.wire.gossipSpace()))
+				if limit < maxPartLen-1 { // and one more byte would not fit
+					require.Empty(t, (&oneMessage{limit + 1}).GetBroadcasts(userOverhead, m.outbound.wire.gossipSpace()))
+				}
+			})
+		})
+	}
+}
+
+// oneMessage has one message of a size, if there is room for it.
+type oneMessage struct{ size int }
+
+func (o *oneMessage) GetBroadcasts(overhead, limit int) [][]byte {
+	if overhead+o.size > limit {
+		return nil
+	}
+	return [][]byte{make([]byte, o.size)}
+}
+
+func TestMessageThatIsTooLongIsNotPassedOn(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		b := &Broadcaster{Receive: func([]byte) (string, bool) { return "k", true }}
+		m := newMesh(t).node("n1", still, func(cfg *Config) { cfg.Delegate = b })
+		b.NotifyMsg(make([]byte, m.BroadcastLimit()+1))
+		require.Zero(t, b.to.Load().queue.NumQueued())
+		b.NotifyMsg(make([]byte, m.BroadcastLimit()))
+		require.Equal(t, 1, b.to.Load().queue.NumQueued())
+	})
+}
+
+// Without gossip, a message that does not fit beside a ping is given up in the end.
+func TestBroadcasterGivesUpWhatFitsBesideNoPing(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newMesh(t)
+		nodes, shared := growTexts(c, 2, noExchanges, func(cfg *Config) { cfg.GossipInterval = 0 })
+		require.NoError(t, shared[0].Broadcast("k", make([]byte, nodes[0].BroadcastLimit())))
+		time.Sleep(time.Hour)
+		require.Zero(t, shared[0].to.Load().queue.NumQueued())
+	})
+}
+
+func TestQueueOfABroadcasterIsBounded(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		b := &Broadcaster{Receive: func([]byte) (string, bool) { return "", true }}
+		m := newMesh(t).node("n1", still, func(cfg *Config) { cfg.Delegate = b })
+		for i := range maxUserBroadcasts {
+			require.NoError(t, b.Broadcast(fmt.Sprint(i), []byte("x")))
+		}
+		require.ErrorIs(t, b.Broadcast("one more", []byte("x")), ErrQueueFull)
+		require.NoError(t, b.Broadcast("7", []byte("newer")), "it replaces another one")
+		b.NotifyMsg([]byte("y"))
+		require.Equal(t, maxUserBroadcasts, b.to.Load().queue.NumQueued())
+		for _, metric := range m.Metrics() {
+			if metric.Name == "memberlist_dropped_total" && slices.Contains(metric.Labels, droppedBroadcast) {
+				require.EqualValues(t, 2, metric.Value)
+			}
+		}
+	})
+}
+
+func TestBroadcasterServesOneNode(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newMesh(t)
+		s := newTexts()
+		use := func(cfg *Config) { cfg.Delegate = s }
+		require.ErrorIs(t, s.Broadcast("k", nil), errNotAttached)
+		require.Nil(t, s.GetBroadcasts(0, 1000))
+		s.NotifyMsg([]byte("nobody hears"))
+
+		// A Create that fails leaves it free.
+		refused := c.config("n1")
+		use(refused)
+		_, network, err := net.ParseCIDR("192.0.2.0/24")
+		require.NoError(t, err)
+		refused.CIDRsAllowed = []net.IPNet{*network}
+		_, err = Create(refused)
+		require.ErrorIs(t, err, ErrRejected)
+		require.ErrorIs(t, s.Broadcast("k", nil), ErrShutdown)
+
+		m := c.node("n2", use)
+		require.NoError(t, s.Broadcast("k", []byte("x")))
+		second := c.config("n3")
+		use(second)
+		_, err = Create(second)
+		require.ErrorIs(t, err, errDelegateInUse)
+		require.NoError(t, s.Broadcast("k", []byte("x")), "it still serves the first one")
+
+		require.NoError(t, m.Shutdown())
+		require.ErrorIs(t, s.Broadcast("k", nil), ErrShutdown)
+		c.node("n4", use)
+		require.NoError(t, s.Broadcast("k", []byte("x")))
+	})
+}
+
+// attached is told its node, and does something with it.
+type attached struct {
+	hooks
+	told func(*Memberlist) error
+}
+
+func (a *attached) AttachMemberlist(m *Memberlist) error { return a.told(m) }
+
+// Methods may be called from any callback, AttachMemberlist too.
+func TestMethodsCanBeCalledWhileTheDelegateIsAttached(t *testing.T) {
+	for name, call := range map[string]func(*Memberlist){
+		"members": func(m *Memberlist) {
+			require.Empty(t, m.Members())
+			require.Zero(t, m.NumMembers())
+			require.Nil(t, m.LocalNode())
+		},
+		"reports": func(m *Memberlist) {
+			m.Snapshot()
+			m.GetHealthScore()
+			m.Metrics()
+			m.BroadcastLimit()
+			m.KeyringStatus()
+			require.False(t, m.Settled())
+			m.StatusHandler(StatusOptions{}).ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil))
+		},
+		"what sends or changes": func(m *Memberlist) {
+			to := newNode("n2", net.IPv4(127, 0, 0, 1), 1, nil, testVersions(), StateAlive)
+			require.ErrorIs(t, m.Leave(time.Second), errNotRunning)
+			_, err := m.Join([]string{"127.0.0.1:1"})
+			require.ErrorIs(t, err, errNotRunning)
+			require.ErrorIs(t, m.UpdateNode(time.Second), errNotRunning)
+			require.ErrorIs(t, m.Sync(t.Context(), to), errNotRunning)
+			require.ErrorIs(t, m.WaitSettled(t.Context(), SettleOptions{}), errNotRunning)
+			require.ErrorIs(t, m.RotateKey(t.Context(), nil, 0), errNotRunning)
+			require.ErrorIs(t, m.SendReliable(to, []byte("x")), errNotRunning)
+			require.ErrorIs(t, m.SendBestEffort(to, []byte("x")), errNotRunning)
+			_, err = m.Ping("n2", &net.UDPAddr{IP: to.Addr, Port: 1})
+			require.ErrorIs(t, err, errNotRunning)
+		},
+		"shutdown": func(m *Memberlist) { _ = m.Shutdown() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				cfg := newMesh(t).config("n1")
+				cfg.Delegate = &attached{told: func(m *Memberlist) error { call(m); return nil }}
+				m, err := Create(cfg)
+				if name == "shutdown" {
+					require.ErrorIs(t, err, ErrShutdown)
+					return
+				}
+				require.NoError(t, err)
+				require.NoError(t, m.Shutdown())
+			})
+		})
+	}
+}
+
+// News of this node reaches the others also if no packet of the wanted size has room for
+// them: name and metadata at their longest, packets at their smallest.
+func TestNewsThatFitNoPacketAreSentAlone(t *testing.T) {
+	for name, change := range map[string]func(*Config){
+		"by gossip":      func(*Config) {},
+		"without gossip": func(cfg *Config) { cfg.GossipInterval = 0 },
+		"sealed":         func(cfg *Config) { cfg.SecretKey = make([]byte, 32) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				c := newMesh(t)
+				meta := make([]byte, MetaMaxSize)
+				small := func(cfg *Config) {
+					cfg.UDPBufferSize = minBufferSize
+					cfg.PushPullInterval, cfg.ReconnectInterval = 0, 0
+					cfg.Delegate = &hooks{meta: func() []byte { return bytes.Clone(meta) }}
+					cfg.EnableCompression = false
+					change(cfg)
+				}
+				nodes := make([]*Memberlist, 3)
+				for i := range nodes {
+					nodes[i] = c.node(fmt.Sprint(i, strings.Repeat("n", maxNameLen-1)), small)
+				}
+				for _, m := range nodes[1:] {
+					joinNode(t, m, nodes[0])
+				}
+				time.Sleep(time.Minute)
+				meta[100] = 7
+				require.NoError(t, nodes[2].UpdateNode(time.Minute))
+				time.Sleep(time.Minute)
+				for _, m := range nodes {
+					requireLen(t, m.Members(), 3)
+					require.Equal(t, meta, statusOf(m, nodes[2].LocalNode().Name).Node.Meta)
+					require.Zero(t, m.broadcasts.NumQueued(), "nothing waits for ever")
+				}
+			})
+		})
+	}
+}
+
+// User broadcasts that fit no packet of the usual size are sent as well, each alone.
+func TestLongUserBroadcastsAreSentAlone(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newMesh(t)
+		var queue TransmitLimitedQueue
+		queue.RetransmitMult, queue.NumNodes = 1, func() int { return 2 }
+		cfgOf := func(cfg *Config) {
+			cfg.EnableCompression = false
+			cfg.Delegate = &hooks{broadcasts: queue.GetBroadcasts}
+		}
+		m := c.node("n1", cfgOf)
+		p := c.puppet("p", nil)
+		p.introduce(m)
+		p.answerPings(m)
+		time.Sleep(10 * time.Second)
+		p.forget()
+		var want []int
+		fits := m.outbound.wire.gossipSpace() - userOverhead
+		for _, size := range []int{100, fits, fits + 1, 1396, 9000, m.outbound.wire.longestMessage() - 1} {
+			queue.QueueBroadcast(&uniqueBroadcast{plainBroadcast{msg: make([]byte, size)}})
+			want = append(want, size)
+		}
+		time.Sleep(5 * time.Second)
+		var got []int
+		for _, h := range p.heard(userMsg) {
+			got = append(got, len(h.body))
+		}
+		require.ElementsMatch(t, want, got)
+		require.Zero(t, queue.NumQueued())
+	})
+}
+
+// What is sent alone over UDP is accepted by the system, under the longest label and
+// encryption.
+func TestLongestMessageFitsIntoADatagram(t *testing.T) {
+	for _, version := range []uint8{1, 2} {
+		cfg := loopback("n1")
+		cfg.Label, cfg.SecretKey, cfg.ProtocolVersion = strings.Repeat("l", LabelMaxSize), make([]byte, 16), version
+		cfg.EnableCompression, cfg.UDPBufferSize = false, 1<<20
+		still(cfg)
+		m := createOnLoopback(t, cfg)
+		require.LessOrEqual(t, m.outbound.wire.gossipSpace(), longestDatagram)
+		conn, at := listener(t)
+		to := &Node{Name: "p", Addr: at.Addr().AsSlice(), Port: at.Port(), PMax: 5}
+		require.NoError(t, m.SendBestEffort(to, make([]byte, m.outbound.wire.longestMessage()-1)))
+		n, err := conn.Read(make([]byte, readBufferSize))
+		require.NoError(t, err)
+		require.Greater(t, n, longestDatagram-50)
+	}
+}
+
+// Packets over UDP are no longer than UDP carries, whatever UDPBufferSize says, so
+// that nothing counts as sent that was not.
+func TestPacketsAreNoLongerThanDatagrams(t *testing.T) {
+	for _, size := range []int{65_535, 10 << 20} {
+		cfg := loopback("n1")
+		cfg.UDPBufferSize, cfg.EnableCompression, cfg.RetransmitMult = size, false, 1
+		cfg.GossipBurst = 1 // hear takes one packet
+		lines := new(logLines)
+		cfg.LogOutput = lines
+		still(cfg)
+		m := createOnLoopback(t, cfg)
+		m.broadcasts.Reset()
+		conn, at := listener(t)
+		_ = conn.SetReadBuffer(4 << 20)
+		const count, length = 300, 1000
+		for range count {
+			m.broadcasts.QueueBroadcast(&uniqueBroadcast{plainBroadcast{msg: user(strings.Repeat("x", length-1))}})
+		}
+		to := &Node{Name: "p", Addr: net.IP(at.Addr().AsSlice()), Port: at.Port()}
+		heard := 0
+		for m.broadcasts.NumQueued() > 0 {
+			m.performer.gossip(&effects{news: []*Node{to}})
+			heard += len(hear(t, m, conn))
+		}
+		require.Equal(t, count, heard)
+		require.Empty(t, lines.with("[ERR]"))
+	}
+}
+
+// drawAlone follows the order of the queue, counts, and finishes.
+func TestDrawAlone(t *testing.T) {
+	q := &TransmitLimitedQueue{NumNodes: func() int { return 1 }, RetransmitMult: 2}
+	require.Nil(t, q.drawAlone(0))
+	long, longer, short := &plainBroadcast{msg: make([]byte, 50)}, &plainBroadcast{msg: make([]byte, 60)}, &plainBroadcast{msg: make([]byte, 10)}
+	for _, b := range []*plainBroadcast{long, longer, short} {
+		q.QueueBroadcast(b)
+	}
+	require.Nil(t, q.drawAlone(60))
+	var sizes []int
+	for msg := q.drawAlone(40); msg != nil; msg = q.drawAlone(40) {
+		sizes = append(sizes, len(msg))
+	}
+	require.Equal(t, []int{60, 50, 60, 50}, sizes)
+	require.Equal(t, 1, q.NumQueued())
+	requireLen(t, q.GetBroadcasts(0, 100), 1)
+	requireLen(t, q.GetBroadcasts(0, 100), 1)
+	require.Zero(t, q.NumQueued())
+	require.Zero(t, q.longest.Load())
+}
+
+// A message that is sent alone is sent as often as the others.
+func TestDrawAloneHasTheSameLeastSends(t *testing.T) {
+	q := &TransmitLimitedQueue{NumNodes: func() int { return 20 }, RetransmitMult: 2, news: true}
+	q.QueueBroadcast(&plainBroadcast{msg: make([]byte, 50)})
+	sends := 0
+	for q.drawAlone(40) != nil {
+		sends++
+	}
+	require.Equal(t, leastSends, sends)
+}
+
+// What is longer than the most room that is ever offered is given up and finished,
+// however often less room is offered; what fits that room waits for it.
+func TestBroadcastsThatNeverFitAreFinished(t *testing.T) {
+	q := newTestQueue(1, 1)
+	finished := map[int]bool{}
+	add := func(size int) {
+		q.QueueBroadcast(&uniqueBroadcast{plainBroadcast{msg: make([]byte, size), finished: func() { finished[size] = true }}})
+	}
+	add(1000)
+	requireLen(t, q.GetBroadcasts(2, 1002), 1, "the most that is ever offered")
+	add(1001)
+	add(900)
+	for range 10 * hopelessAfter {
+		require.Empty(t, q.GetBroadcasts(2, 800))
+	}
+	require.Equal(t, 2, q.NumQueued())
+	for range hopelessAfter {
+		q.GetBroadcasts(2, 1002)
+	}
+	require.Equal(t, map[int]bool{1000: true, 900: true}, finished, "the other one has its chance")
+	add(2000)
+	for range hopelessAfter {
+		q.GetBroadcasts(2, 1002)
+	}
+	require.True(t, finished[1001])
+	require.False(t, finished[2000], "each one has it")
+	requireLen(t, q.GetBroadcasts(2, 2002), 1, "until more room is offered")
+	require.Zero(t, q.NumQueued())
+}
+
+// The program hears of a broadcast that is given up, before it is finished; or the log
+// does, once for all that are given up together.
+func TestBroadcastsThatNeverFitAreTold(t *testing.T) {
+	queue := func() *TransmitLimitedQueue {
+		q := newTestQueue(1, 1)
+		for _, size := range []int{3000, 2000} {
+			q.QueueBroadcast(&uniqueBroadcast{plainBroadcast{msg: make([]byte, size)}})
+		}
+		return q
+	}
+	drain := func(q *TransmitLimitedQueue) {
+		for range 2 * hopelessAfter {
+			q.GetBroadcasts(2, 1002)
+		}
+		require.Zero(t, q.NumQueued())
+	}
+	var lines bytes.Buffer
+	flags := log.Flags()
+	log.SetOutput(&lines)
+	log.SetFlags(0)
+	defer func() { log.SetOutput(os.Stderr); log.SetFlags(flags) }()
+	drain(queue())
+	require.Equal(t, "[WARN] memberlist: Giving up broadcasts for which no packet has room count=2 longest=3000 room=1000\n", lines.String())
+
+	lines.Reset()
+	var told []int
+	q := queue()
+	q.GivenUp = func(b Broadcast) { told = append(told, len(b.Message())) }
+	drain(q)
+	slices.Sort(told)
+	require.Equal(t, []int{2000, 3000}, told)
+	require.Empty(t, lines.String())
+}
+
+// A queue of the program without RetransmitMult sends each broadcast once, and says so once. The queues of a node
+// do not: their RetransmitMult is that of the Config.
+func TestQueueWithoutRetransmitMultWarns(t *testing.T) {
+	lines := new(logLines)
+	log.SetOutput(lines)
+	defer log.SetOutput(os.Stderr)
+	bubble(t, func(t *testing.T) {
+		c, b := newMesh(t), new(Broadcaster)
+		m := c.node("n1", func(cfg *Config) { cfg.RetransmitMult, cfg.Delegate = 0, b })
+		joinNode(t, c.node("n2"), m)
+		require.NoError(t, b.Broadcast("k", []byte("x")))
+		time.Sleep(time.Minute)
+		require.Empty(t, lines.with("RetransmitMult"))
+
+		for _, test := range []struct{ mult, warnings int }{{1, 0}, {0, 1}, {-1, 2}} {
+			q := &TransmitLimitedQueue{NumNodes: func() int { return 3 }, RetransmitMult: test.mult}
+			for range 3 {
+				q.QueueBroadcast(&plainBroadcast{msg: []byte("x")})
+				requireLen(t, q.GetBroadcasts(0, 100), 1)
+				require.Zero(t, q.NumQueued())
+			}
+			requireLen(t, lines.with("[WARN] memberlist: TransmitLimitedQueue.RetransmitMult"), test.warnings)
+		}
+	})
+}
+
+// A user broadcast that no packet can carry ends as well.
+func TestUserBroadcastThatNoPacketCarriesIsFinished(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newMesh(t)
+		queue := newTestQueue(2, 1)
+		m := c.node("n1", func(cfg *Config) { cfg.Delegate = &hooks{broadcasts: queue.GetBroadcasts} })
+		joinNode(t, c.node("n2"), m)
+		done := false
+		queue.QueueBroadcast(&uniqueBroadcast{plainBroadcast{msg: make([]byte, 70_000), finished: func() { done = true }}})
+		time.Sleep(5 * time.Minute)
+		synctest.Wait()
+		require.True(t, done)
+		require.Zero(t, queue.NumQueued())
+	})
+}
+
+func TestNameAndBufferSizeAreValidated(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newMesh(t)
+		create := func(change func(*Config)) error {
+			cfg := c.config("n")
+			still(cfg)
+			change(cfg)
+			m, err := Create(cfg)
+			if err == nil {
+				require.NoError(t, m.Shutdown())
+			}
+			return err
+		}
+		err := create(func(cfg *Config) { cfg.Name = strings.Repeat("n", maxNameLen+1) })
+		require.ErrorIs(t, err, ErrTooLarge)
+		require.ErrorContains(t, err, "node name of 513 bytes is over the limit of 512: change Config.Name")
+		err = create(func(cfg *Config) { cfg.UDPBufferSize = minBufferSize - 1 })
+		require.ErrorContains(t, err, "change Config.UDPBufferSize")
+		err = create(func(cfg *Config) { cfg.UDPBufferSize, cfg.Label = minBufferSize+6, "label" })
+		require.ErrorContains(t, err, "135 are needed")
+		for _, change := range []func(*Config){
+			func(cfg *Config) { cfg.Name = strings.Repeat("n", maxNameLen) },
+			func(cfg *Config) { cfg.Name = "" },
+			func(cfg *Config) { cfg.UDPBufferSize = minBufferSize },
+			func(cfg *Config) { cfg.UDPBufferSize, cfg.Label = minBufferSize+7, "label" },
+			func(cfg *Config) { cfg.UDPBufferSize = 0 },
+			func(cfg *Config) { cfg.UDPBufferSize = 65_536 },
+			func(cfg *Config) { cfg.UDPBufferSize = 10 << 20 },
+		} {
+			require.NoError(t, create(change))
+		}
+		synctest.Wait()
 	})
 }

@@ -1,14 +1,5 @@
 package memberlist
 
-// This file implements reliable user messages (W58, W98). The receiver acks a message once it has
-// queued the message for NotifyMsg, or rejects it if the queue is full; the sender then backs off
-// and retries. Neither side keeps a stream open while it waits for the application, so a slow
-// NotifyMsg cannot use up the streams that pings and state exchanges need, and NotifyMsg can send
-// messages itself.
-//
-// Legacy nodes (hashicorp/memberlist and earlier versions of this library) do not ack. A sender
-// that has identified a legacy node returns as soon as it has written the message.
-
 import (
 	"context"
 	"errors"

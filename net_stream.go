@@ -378,3 +378,36 @@ func (conv *conversation) servePing() error {
 	}
 	return conv.write(reply.appendTo(nil))
 }
+
+// Limits of the streams that others open to a node. A node needs few at a time. Many are open only in an attack, or if
+// very many nodes join at once.
+const (
+	// maxStreams is how many incoming streams may be open at once, and maxPushPulls how many incoming exchanges
+	// are answered at once.
+	maxStreams   = 1024
+	maxPushPulls = 127
+
+	// maxTurnedAway is how many excess streams are answered with an error at the same time. The others are closed
+	// without an answer.
+	maxTurnedAway = 32
+
+	// turnAwayTime is how long such an answer may take.
+	turnAwayTime = time.Second
+)
+
+// Bounds of the memory that streams take, for all of them together.
+const (
+	// maxStreamMemory is how many bytes the streams of a node may hold together: received data, what was decoded from
+	// it, and the answers.
+	maxStreamMemory = 128 << 20
+
+	// freeStreamMemory is how many bytes each stream may hold in addition. Pings and the exchanges of small clusters do
+	// not need more, so they never wait.
+	freeStreamMemory = 16 << 10
+
+	// maxDeliveryMemory is how many bytes the user messages from streams may hold until NotifyMsg
+	// returns. The upper half is reserved for legacy nodes, which cannot be told to retry. Each
+	// message counts as its length plus deliveryCost.
+	maxDeliveryMemory = 128 << 20
+	deliveryCost      = 256
+)

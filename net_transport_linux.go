@@ -1,7 +1,5 @@
 package memberlist
 
-// This file has the UDP system calls and socket options that are specific to Linux.
-
 import (
 	"encoding/binary"
 	"net"

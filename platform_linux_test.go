@@ -2,6 +2,7 @@ package memberlist
 
 import (
 	"bufio"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -9,12 +10,15 @@ import (
 	"net/netip"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"runtime"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
+	"unsafe"
 
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
@@ -618,4 +622,766 @@ func TestNodeWithoutAddressPingsOnAMachineWithoutNetwork(t *testing.T) {
 		_, err = asks.Ping("other", to)
 		require.NoError(t, err)
 	})
+}
+
+// inOwnSystem runs a test again in a process with its own network and its own files /etc/resolv.conf and
+// /etc/hosts. It reports whether this is that process.
+func inOwnSystem(t *testing.T, resolvConf, hosts string) bool {
+	t.Helper()
+	const variable = "MEMBERLIST_OWN_SYSTEM"
+	if os.Getenv(variable) != "" {
+		return true
+	}
+	if out, err := exec.Command("unshare", "-rnm", "ip", "link", "set", "lo", "up").CombinedOutput(); err != nil {
+		t.Skipf("no namespaces here: %v %s", err, out)
+	}
+	dir := t.TempDir()
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "resolv.conf"), []byte(resolvConf), 0o644))
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "hosts"), []byte(hosts), 0o644))
+	const setUp = `ip link set lo up && mount --bind "$1/resolv.conf" /etc/resolv.conf && mount --bind "$1/hosts" /etc/hosts && exec "$2" "$3"`
+	cmd := exec.Command("unshare", "-rnm", "sh", "-c", setUp, "sh", dir, os.Args[0], "-test.run=^"+t.Name()+"$")
+	cmd.Env = append(os.Environ(), variable+"=1")
+	out, err := cmd.CombinedOutput()
+	require.NoError(t, err, string(out))
+	return false
+}
+
+// Join and Seeds look names up as every other program of the machine does: with the hosts file, the search
+// list and ndots. They ask few questions.
+func TestNamesAreLookedUpAsTheSystemDoes(t *testing.T) {
+	t.Parallel()
+	const kubernetes = "nameserver 127.0.0.1\nsearch default.svc.cluster.local svc.cluster.local cluster.local\noptions ndots:5\n"
+	if !inOwnSystem(t, kubernetes, "127.0.0.1 localhost\n127.0.0.2 seed.example\n") {
+		return
+	}
+	const pods, few, many = "_gossip._tcp.kv.default.svc.cluster.local.", "kv.default.svc.cluster.local.", "many.default.svc.cluster.local."
+	records := zone{
+		"gossip.dev.svc.cluster.local. A": {"gossip.dev.svc.cluster.local. 5 IN A 127.0.0.2"},
+		"gossip.dev. A":                   {"gossip.dev. 5 IN A 127.0.0.99"},
+		"gossip.dev. ANY":                 {"gossip.dev. 5 IN A 127.0.0.99"},
+		"seed.example. A":                 {"seed.example. 5 IN A 127.0.0.99"},
+		"seed.example. ANY":               {"seed.example. 5 IN A 127.0.0.99"},
+		few + " A":                        {few + " 5 IN A 127.0.0.2", few + " 5 IN A 127.0.0.3"},
+		few + " AAAA":                     {few + " 5 IN AAAA ::1"},
+		few + " ANY":                      {few + " 5 IN A 127.0.0.99"},
+		many + " AAAA":                    {},
+	}
+	var addrs, extra []string
+	for i := range 50 {
+		ip := fmt.Sprintf("127.0.1.%d", i)
+		addrs = append(addrs, ip+":1")
+		records[many+" A"] = append(records[many+" A"], many+" 5 IN A "+ip)
+		records[pods+" SRV"] = append(records[pods+" SRV"], fmt.Sprintf("%s 5 IN SRV 0 2 1 pod-%d.%s", pods, i, few))
+		extra = append(extra, fmt.Sprintf("pod-%d.%s 5 IN A %s", i, few, ip))
+	}
+	records[pods+" SRV"] = append(append(records[pods+" SRV"], ""), extra...)
+	_, asked := startNameServer(t, "127.0.0.1:53", records, "tcp", "udp")
+
+	m := createOnLoopback(t, loopback("n1"))
+	for _, test := range []struct {
+		entry     string
+		want      []string
+		questions int
+	}{
+		{"gossip.dev:1", []string{"127.0.0.2:1"}, 4},
+		{"seed.example:1", []string{"127.0.0.2:1"}, 0},
+		{few + ":1", []string{"127.0.0.2:1", "127.0.0.3:1", "[::1]:1"}, 2},
+		{many + ":1", addrs, 8}, // half of them over TCP; a C library may ask twice
+		{pods, addrs, 1},
+		{strings.TrimSuffix(pods, "."), addrs, 1},
+	} {
+		before := len(asked())
+		found, err := m.joining.resolver.resolve(t.Context(), test.entry, false)
+		require.NoError(t, err)
+		var got []string
+		for _, a := range found {
+			got = append(got, a.Addr)
+		}
+		require.ElementsMatch(t, test.want, got, test.entry)
+		require.LessOrEqual(t, len(asked())-before, test.questions, "%s: %s", test.entry, asked()[before:])
+	}
+}
+
+// For a node with BindPort 0, an address without a port means 7946 or the port that the system chose.
+func TestAddressWithoutPortWhenBindPortIsZero(t *testing.T) {
+	inOwnNetwork(t, func(t *testing.T) {
+		configure(t, "link set lo up")
+		start := func(addr string, port int, change func(*Config)) *Memberlist {
+			m, _ := networkNode(t, addr, change, func(cfg *Config) { cfg.BindAddr, cfg.BindPort = addr, port })
+			return m
+		}
+		for i, row := range []struct {
+			samePort, bySeeds bool
+			version           uint8
+		}{
+			{false, false, 2}, {true, false, 2}, {false, true, 2}, {true, true, 2}, {false, false, 1}, {true, false, 1},
+		} {
+			peerAddr := fmt.Sprintf("127.0.%d.2", i)
+			m := start(fmt.Sprintf("127.0.%d.1", i), 0, func(cfg *Config) {
+				cfg.ProtocolVersion = row.version
+				if row.bySeeds {
+					cfg.Seeds, cfg.RejoinInterval = []string{peerAddr}, 100*time.Millisecond
+				}
+			})
+			_, err := m.Join([]string{"127.0.99.1"})
+			require.ErrorContains(t, err, "1 error occurred")
+			require.ErrorContains(t, err, "127.0.99.1:7946")
+
+			port := 7946
+			if row.samePort {
+				port = int(m.LocalNode().Port)
+			}
+			start(peerAddr, port, func(*Config) {})
+			if !row.bySeeds {
+				n, err := m.Join([]string{peerAddr})
+				require.NoError(t, err, "%+v", row)
+				require.Equal(t, 1, n)
+			}
+			waitForAddr(t, m, peerAddr, peerAddr)
+			require.EqualValues(t, port, m.Member(peerAddr).Port, "%+v", row)
+		}
+
+		// A rejection at 7946 is reported, although the node could join itself at the other port.
+		start("127.0.50.1", 7946, func(cfg *Config) { cfg.Label = "other" })
+		m, _ := networkNode(t, "joiner", func(cfg *Config) { cfg.BindAddr, cfg.BindPort = "127.0.50.1", 0 })
+		_, err := m.Join([]string{"127.0.50.1"})
+		require.Error(t, err)
+	})
+}
+
+// A file that is mounted by itself, as in a container, cannot be replaced.
+func TestPeersFileThatIsMounted(t *testing.T) {
+	t.Parallel()
+	if !inOwnSystem(t, "", "") {
+		return
+	}
+	dir := t.TempDir()
+	outside, inside := filepath.Join(dir, "outside"), filepath.Join(dir, "inside")
+	require.NoError(t, os.WriteFile(outside, nil, 0o600))
+	require.NoError(t, os.WriteFile(inside, nil, 0o600))
+	require.NoError(t, syscall.Mount(outside, inside, "", syscall.MS_BIND, ""))
+	defer func() { _ = syscall.Unmount(inside, 0) }()
+	_, lines := withPeersFile(t, inside)
+	require.Empty(t, lines.with("[ERR]"))
+	require.Equal(t, []string{"n2"}, namesOf(peersIn(t, outside)))
+}
+
+// Nobody writes into this pipe, so reading it would take for ever.
+func TestJournalFileThatHangs(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "peers")
+	if err := syscall.Mkfifo(path+".journal", 0o600); err != nil {
+		t.Skip(err)
+	}
+	m := loopbackNode(t, "a", func(cfg *Config) { cfg.PeersFile = path })
+	require.Less(t, duration(func() { require.NoError(t, m.Shutdown()) }), 20*time.Second)
+}
+
+func TestBatchReadsAllThatWaits(t *testing.T) {
+	conn, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	require.NoError(t, err)
+	defer conn.Close()
+	batched, err := newDatagramIO(conn)
+	require.NoError(t, err)
+	to := conn.LocalAddr().(*net.UDPAddr).AddrPort()
+	var sent []outDatagram
+	for i := range burst + batchSize + 3 {
+		sent = append(sent, outDatagram{buf: []byte{byte(i)}, to: to})
+	}
+	batched.send(sent)
+
+	var sizes []int
+	next := 0
+	for next < len(sent) {
+		require.NoError(t, batched.receive(func(batch []datagram) {
+			sizes = append(sizes, len(batch))
+			for _, d := range batch {
+				require.Equal(t, sent[next].buf, d.buf)
+				next++
+			}
+		}))
+	}
+	require.Equal(t, []int{1, 1, batchSize, 3}, sizes, "single ones first, which cost little memory")
+}
+
+// A process can have thousands of nodes, so a socket needs no buffers while nothing arrives,
+// also after a burst.
+func TestIdleSocketsNeedNoBuffers(t *testing.T) {
+	const sockets, many = 100, 3 * batchSize
+	heap := func() int {
+		runtime.GC()
+		runtime.GC() // the first one leaves what the pools contain
+		var stats runtime.MemStats
+		runtime.ReadMemStats(&stats)
+		return int(stats.HeapAlloc)
+	}
+	from := openTest(t, newDatagramIO, "127.0.0.1")
+	before := heap()
+	for range sockets {
+		to := openTest(t, newDatagramIO, "127.0.0.1")
+		arrived := make(chan bool, many)
+		takePackets(&to.ingress, func() func([]datagram) {
+			return func(batch []datagram) {
+				for range batch {
+					arrived <- true
+				}
+			}
+		})
+		burst := make([]outDatagram, many)
+		for i := range burst {
+			burst[i] = outDatagram{buf: []byte{1}, to: to.udpAddr()}
+		}
+		requireSent(t, from, burst...)
+		for range burst {
+			receive(t, arrived)
+		}
+	}
+	require.Less(t, (heap()-before)/sockets, readBufferSize/2)
+}
+
+func TestBatchReceiveTellsErrors(t *testing.T) {
+	conn, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	require.NoError(t, err)
+	batched, err := newDatagramIO(conn)
+	require.NoError(t, err)
+	// With IP_RECVERR the refusal of the other side becomes an error here.
+	raw, err := conn.SyscallConn()
+	require.NoError(t, err)
+	require.NoError(t, raw.Control(func(fd uintptr) {
+		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_RECVERR, 1)
+	}))
+	closed, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	require.NoError(t, err)
+	require.NoError(t, closed.Close())
+	received := make(chan error)
+	go func() { received <- batched.receive(func([]datagram) { t.Error("received something") }) }()
+	for err = nil; err == nil; { // one error can mean that only batches are refused
+		_, _ = conn.WriteToUDPAddrPort([]byte{1}, closed.LocalAddr().(*net.UDPAddr).AddrPort())
+		select {
+		case err = <-received:
+		default:
+			runtime.Gosched()
+		}
+	}
+	require.ErrorIs(t, err, unix.ECONNREFUSED)
+
+	require.NoError(t, conn.Close())
+	require.ErrorIs(t, batched.receive(nil), net.ErrClosed)
+	_, err = newDatagramIO(new(net.UDPConn))
+	require.ErrorIs(t, err, unix.EINVAL)
+	forceBuffers(new(net.UDPConn)) // does nothing
+}
+
+// Batches are sent on after single calls that were refused.
+func TestBatchesAreSentAfterARefusal(t *testing.T) {
+	conn, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	require.NoError(t, err)
+	defer conn.Close()
+	sender, err := newDatagramIO(conn)
+	require.NoError(t, err)
+	raw, err := conn.SyscallConn()
+	require.NoError(t, err)
+	require.NoError(t, raw.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_RECVERR, 1) }))
+	own := conn.LocalAddr().(*net.UDPAddr).AddrPort()
+	closed, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	require.NoError(t, err)
+	require.NoError(t, closed.Close())
+	batch := []outDatagram{{buf: []byte{1}, to: own}, {buf: []byte{2}, to: own}, {buf: []byte{3}, to: own}}
+	for range 100 { // the call after one to a port that is not open is refused
+		_, _ = conn.WriteToUDPAddrPort([]byte{1}, closed.LocalAddr().(*net.UDPAddr).AddrPort())
+		sender.send(batch)
+		for _, d := range batch {
+			require.NoError(t, d.err)
+		}
+	}
+	require.Zero(t, sender.(*batchIO).writesRefused.Load())
+}
+
+func TestBuffersAreLarge(t *testing.T) {
+	transport := openTest(t, newDatagramIO, "127.0.0.1")
+	small, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	require.NoError(t, err)
+	defer small.Close()
+	for _, option := range []int{unix.SO_RCVBUF, unix.SO_SNDBUF} {
+		size := socketOption(t, transport.udp[0].conn, option)
+		require.Greater(t, size, socketOption(t, small, option)-1)
+	}
+}
+
+func socketOption(t *testing.T, conn *net.UDPConn, option int) (value int) {
+	t.Helper()
+	raw, err := conn.SyscallConn()
+	require.NoError(t, err)
+	require.NoError(t, raw.Control(func(fd uintptr) {
+		value, err = unix.GetsockoptInt(int(fd), unix.SOL_SOCKET, option)
+	}))
+	require.NoError(t, err)
+	return value
+}
+
+// A listener whose queue is full swallows connections.
+func TestShutdownEndsDials(t *testing.T) {
+	full, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	defer full.Close()
+	raw, err := full.(*net.TCPListener).SyscallConn()
+	require.NoError(t, err)
+	require.NoError(t, raw.Control(func(fd uintptr) { _ = unix.Listen(int(fd), 0) }))
+
+	transport, err := openNetTransport(&NetTransportConfig{BindAddrs: []string{"127.0.0.1"}}, testLogger(io.Discard), newDatagramIO)
+	require.NoError(t, err)
+	const dials = 8
+	failed := make(chan error, dials)
+	for range dials {
+		go func() {
+			conn, err := transport.DialTimeout(full.Addr().String(), 0)
+			if err == nil {
+				conn.Close()
+			}
+			failed <- err
+		}()
+	}
+	require.NoError(t, transport.Shutdown())
+	succeeded := 0
+	for range dials {
+		if receive(t, failed) == nil {
+			succeeded++
+		}
+	}
+	require.Less(t, succeeded, dials)
+}
+
+// refusedCall is set in the process of TestPacketsWithoutBatches that has no batches: to the
+// error of the system calls for them.
+const refusedCall = "MEMBERLIST_TEST_REFUSED"
+
+// Sandboxes and other systems can refuse recvmmsg and sendmmsg, with various errors. Then all
+// packets arrive nevertheless, and no line in the log is about it.
+func TestPacketsWithoutBatches(t *testing.T) {
+	t.Parallel()
+	if errno, err := strconv.Atoi(os.Getenv(refusedCall)); err == nil {
+		passWithoutBatches(t, unix.Errno(errno))
+		return
+	}
+	for _, errno := range []unix.Errno{unix.EPERM, unix.ENOSYS, unix.EINVAL} {
+		t.Run(unix.ErrnoName(errno), func(t *testing.T) {
+			refused := exec.Command(os.Args[0], "-test.run=^TestPacketsWithoutBatches$", "-test.v")
+			refused.Env = append(os.Environ(), fmt.Sprintf("%s=%d", refusedCall, int(errno)))
+			out, err := refused.CombinedOutput()
+			require.NoError(t, err, "%s", out)
+			if strings.Contains(string(out), "--- SKIP") {
+				t.Skipf("%s", out)
+			}
+		})
+	}
+}
+
+func passWithoutBatches(t *testing.T, errno unix.Errno) {
+	var log lockedBuffer
+	newPair := func() (pass func()) {
+		open := func() *NetTransport {
+			transport, err := openNetTransport(&NetTransportConfig{BindAddrs: []string{"127.0.0.1"}}, testLogger(&log), newDatagramIO)
+			require.NoError(t, err)
+			t.Cleanup(func() { require.NoError(t, transport.Shutdown()) })
+			return transport
+		}
+		near, far := open(), open()
+		arrived := make(chan byte, 3*batchSize)
+		takePackets(&far.ingress, func() func([]datagram) {
+			return func(batch []datagram) {
+				for _, d := range batch {
+					arrived <- d.buf[0]
+				}
+			}
+		})
+		return func() {
+			var batch []outDatagram
+			for i := range cap(arrived) {
+				batch = append(batch, outDatagram{buf: []byte{byte(i)}, to: far.udpAddr()})
+			}
+			requireSent(t, near, batch...)
+			for i := range cap(arrived) {
+				require.EqualValues(t, i, receive(t, arrived))
+			}
+		}
+	}
+	before := newPair()
+	before()
+	refuseCalls(t, errno, unix.SYS_RECVMMSG, unix.SYS_SENDMMSG)
+	before() // a program can enter a sandbox later
+	before()
+	after := newPair()
+	after()
+	after()
+	require.Empty(t, log.String())
+}
+
+// refuseCalls makes system calls fail in all threads of this process, for ever.
+func refuseCalls(t *testing.T, errno unix.Errno, calls ...uint32) {
+	t.Helper()
+	filter := []unix.SockFilter{{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS}} // the number of the call
+	for _, call := range calls {
+		filter = append(filter,
+			unix.SockFilter{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: call, Jf: 1},
+			unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ERRNO | uint32(errno)})
+	}
+	install(t, filter)
+}
+
+// refuse makes a system call fail if its first argument has a certain value.
+func refuse(t *testing.T, errno unix.Errno, call, argument uint32) {
+	t.Helper()
+	const firstArgument = 16 // in struct seccomp_data, where the machine has its lower half first
+	install(t, []unix.SockFilter{
+		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS},
+		{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: call, Jf: 3},
+		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: firstArgument},
+		{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: argument, Jf: 1},
+		{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ERRNO | uint32(errno)},
+	})
+}
+
+// install filters the system calls of all threads of this process, for ever. The others are allowed.
+func install(t *testing.T, filter []unix.SockFilter) {
+	t.Helper()
+	filter = append(filter, unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ALLOW})
+	program := unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	require.NoError(t, unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0))
+	_, _, err := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, unix.SECCOMP_FILTER_FLAG_TSYNC, uintptr(unsafe.Pointer(&program)))
+	if err != 0 {
+		t.Skip("no filter for system calls: ", err)
+	}
+}
+
+func (t *NetTransport) udpAddr() netip.AddrPort {
+	return t.udp[0].conn.LocalAddr().(*net.UDPAddr).AddrPort()
+}
+
+// What is too long for a tunnel on the way arrives in fragments, also if nobody tells the sender how long it may be.
+func TestRoutersMayFragment(t *testing.T) {
+	inOwnNetwork(t, func(t *testing.T) {
+		configure(t, "link set lo up")
+		for _, bind := range []string{"127.0.0.1", ""} {
+			raw, err := net.ListenIP("ip4:udp", &net.IPAddr{IP: net.IPv4(127, 0, 0, 1)})
+			require.NoError(t, err)
+			defer raw.Close()
+			transport := openTest(t, newDatagramIO, bind)
+			_, err = transport.WriteTo([]byte("hello"), "127.0.0.1:9")
+			require.NoError(t, err)
+			packet := make([]byte, 1500)
+			_, err = raw.Read(packet) // unlike ReadFrom, Read keeps the IP header
+			require.NoError(t, err)
+			require.EqualValues(t, 4, packet[0]>>4, "IP version")
+			require.Zero(t, packet[6]&0x40, "Don't Fragment flag when bound to %q", bind)
+		}
+	})
+}
+
+// waitForPing pings a node until it answers in time, which a busy machine does not always do.
+func waitForPing(t *testing.T, m *Memberlist, name string, ip net.IP) {
+	t.Helper()
+	require.Eventually(t, func() bool {
+		_, err := m.Ping(name, &net.UDPAddr{IP: ip, Port: defaultPort})
+		return err == nil
+	}, waitLimit, 20*time.Millisecond, "%s at %s", name, ip)
+}
+
+// A loopback address among others leads to no other machine, wherever it is in the list.
+func TestLoopbackAddressAmongOthers(t *testing.T) {
+	inOwnNetwork(t, func(t *testing.T) {
+		if isNeighbour(t) {
+			return
+		}
+		join := startNeighbour(t, `
+			addr add 10.7.0.2/24 dev eth0
+			link set eth0 up`, "10.7.0.1", "")
+		configure(t, `
+			link set lo up
+			addr add 10.7.0.1/24 dev eth0
+			link set eth0 up`)
+		transport, err := NewNetTransport(&NetTransportConfig{BindAddrs: []string{"127.0.0.1", "10.7.0.1"}, BindPort: defaultPort})
+		require.NoError(t, err)
+		m, _ := networkNode(t, "a", func(c *Config) { c.Transport = transport })
+		require.Equal(t, "10.7.0.1", addrOf(m, "a"))
+		join()
+		waitForAddr(t, m, "b", "10.7.0.2")
+		for name, addr := range map[string]string{"b": "10.7.0.2", "a": "127.0.0.1"} {
+			waitForPing(t, m, name, net.ParseIP(addr))
+		}
+	})
+}
+
+// Nodes with link-local addresses know each other's without a zone.
+func TestLinkLocalAddresses(t *testing.T) {
+	inOwnNetwork(t, func(t *testing.T) {
+		configure(t, `
+			link set lo up
+			link add eth0 type veth peer name eth1
+			addr add fe80::a/64 dev eth0 nodad
+			addr add fe80::b/64 dev eth1 nodad
+			link set eth0 up
+			link set eth1 up`)
+		ca := newTestCA(t)
+		for _, secure := range []bool{false, true} {
+			node := func(name, bind string) *Memberlist {
+				m, lines := networkNode(t, name, func(c *Config) {
+					c.BindAddr = bind
+					if secure {
+						c.Transport = ca.tlsTransport(func(c *TLSTransportConfig) {
+							c.BindAddr, c.BindPort, c.TLS = bind, defaultPort, ca.config("a", "b", "fe80::a", "fe80::b")
+						})
+					}
+				})
+				require.Empty(t, lines.with("[WARN]", "Others cannot reach"))
+				return m
+			}
+			a, b := node("a", "fe80::a%eth0"), node("b", "fe80::b%eth1")
+			_, err := b.Join([]string{"[fe80::a%eth1]"})
+			require.NoError(t, err)
+			for from, to := range map[*Memberlist]*Memberlist{a: b, b: a} {
+				require.NoError(t, from.Sync(t.Context(), to.LocalNode()))
+				waitForPing(t, from, to.LocalNode().Name, to.LocalNode().Addr)
+			}
+			require.NoError(t, a.Shutdown())
+			require.NoError(t, b.Shutdown())
+		}
+	})
+}
+
+// The sender of a packet is reported as package net would report it, and can be answered there.
+func TestPacketSenderOfEachAddressKind(t *testing.T) {
+	inOwnNetwork(t, func(t *testing.T) {
+		configure(t, "link set lo up\naddr add fe80::1/64 dev lo nodad")
+		for _, ip := range []string{"127.0.0.1", "::1", "fe80::1%lo"} {
+			for _, bind := range []string{ip, ""} {
+				near, far := openTest(t, newDatagramIO, ip), openTest(t, newDatagramIO, bind)
+				_, err := near.WriteTo([]byte("ping"), net.JoinHostPort(ip, strconv.Itoa(far.GetAutoBindPort())))
+				require.NoError(t, err)
+				from := receive(t, far.PacketCh()).From.String()
+				require.Equal(t, net.JoinHostPort(ip, strconv.Itoa(near.GetAutoBindPort())), from)
+				_, err = far.WriteTo([]byte("ack"), from)
+				require.NoError(t, err)
+				require.Equal(t, "ack", string(receive(t, near.PacketCh()).Buf))
+			}
+		}
+	})
+}
+
+// A visitor can stay for long, so the system finds out when it is gone.
+func TestConnectionsOfTheProgramHaveKeepAlives(t *testing.T) {
+	transport := openTest(t, newDatagramIO, loopbackName)
+	l := transport.Listener()
+	client, err := net.Dial("tcp", l.Addr().String())
+	require.NoError(t, err)
+	defer client.Close()
+	_, err = io.WriteString(client, "GET")
+	require.NoError(t, err)
+	conn, err := l.Accept()
+	require.NoError(t, err)
+	defer conn.Close()
+	raw, err := conn.(*replayedConn).Conn.(*net.TCPConn).SyscallConn()
+	require.NoError(t, err)
+	require.NoError(t, raw.Control(func(fd uintptr) {
+		on, err := unix.GetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_KEEPALIVE)
+		require.NoError(t, err)
+		require.Equal(t, 1, on)
+	}))
+	require.NoError(t, conn.(*replayedConn).CloseWrite())
+	rest, err := io.ReadAll(client) // ends, although the connection is open
+	require.NoError(t, err)
+	require.Empty(t, rest)
+}
+
+// A port that is open to everybody can have any number of visitors who say nothing, or who begin like a
+// node, from one address or from many. They keep no member out, and those of one address nobody.
+func TestMembersHavePlacesBesideVisitors(t *testing.T) {
+	inOwnNetwork(t, func(t *testing.T) {
+		configure(t, "link set lo up\naddr add 10.0.0.1/8 dev lo")
+		ca := newTestCA(t)
+		from := func(host string) *net.Dialer {
+			return &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(host)}, Timeout: waitLimit}
+		}
+		for _, secure := range []bool{false, true} {
+			var lists []*Memberlist
+			var l net.Listener
+			for _, host := range []string{"10.0.0.3", "10.0.0.2"} {
+				cfg := DefaultLocalConfig()
+				cfg.Name, cfg.LogOutput = host, io.Discard
+				if secure {
+					transport := ca.tlsTransport(func(c *TLSTransportConfig) {
+						c.BindAddr, c.TLS, c.HandshakeTimeout = host, ca.config(host), waitLimit
+					})
+					transport.dialRaw = from(host).DialContext
+					transport.unrouted = newBudget(maxStrangers, 0)
+					cfg.Transport, l = transport, transport.Listener()
+				} else {
+					transport, err := NewNetTransport(&NetTransportConfig{BindAddrs: []string{host}, Logger: quietLogger()})
+					require.NoError(t, err)
+					transport.unrouted = newBudget(maxStrangers, 0)
+					cfg.Transport, l = transport, transport.Listener()
+				}
+				m, err := Create(cfg)
+				require.NoError(t, err)
+				t.Cleanup(func() { _ = m.Shutdown() })
+				lists = append(lists, m)
+			}
+			b, a := lists[0], lists[1]
+			_, err := b.Join([]string{a.LocalNode().Address()})
+			require.NoError(t, err)
+			member := addrPortOf(b.LocalNode().Addr, 0).Addr()
+			require.Eventually(t, func() bool { return a.inbound.isMember(member) }, waitLimit, 10*time.Millisecond, "it has answered")
+			visit := func(host, text string) net.Conn {
+				conn, err := from(host).Dial("tcp", a.LocalNode().Address())
+				require.NoError(t, err)
+				t.Cleanup(func() { _ = conn.Close() })
+				_, _ = io.WriteString(conn, text)
+				return conn
+			}
+			flood := func(sources int, text string) {
+				for i := range maxStrangers + 100 {
+					visit(fmt.Sprintf("10.1.%d.%d", i%sources/250, 1+i%sources%250), text)
+				}
+			}
+			accepts := func(host string) {
+				visit(host, "GET")
+				defer time.AfterFunc(waitLimit, func() { _ = l.Close() }).Stop()
+				conn, err := l.Accept()
+				require.NoError(t, err)
+				require.Equal(t, host, hostOf(addrText(conn)))
+				_ = conn.Close()
+			}
+			flood(1, "")
+			accepts("10.0.0.4")
+			flood(maxStrangers+100, "")
+			accepts("10.0.0.3")
+			if secure {
+				flood(maxStrangers+100, string(clientHello(tlsProtocol)))
+				start := time.Now()
+				stream, err := b.config.Transport.(*TLSTransport).DialTimeout(a.LocalNode().Address(), waitLimit)
+				require.NoError(t, err)
+				require.Less(t, time.Since(start), waitLimit/2)
+				_ = stream.Close()
+			}
+		}
+	})
+}
+
+// All visitors can have the address of one load balancer, and connect before any of them speaks.
+func TestVisitorsOfOneBalancerAreServed(t *testing.T) {
+	inOwnNetwork(t, func(t *testing.T) {
+		configure(t, "link set lo up\naddr add 10.0.0.1/8 dev lo")
+		transport, err := NewNetTransport(&NetTransportConfig{BindAddrs: []string{"10.0.0.1"}, Logger: quietLogger()})
+		require.NoError(t, err)
+		defer transport.Shutdown()
+		l := transport.Listener()
+		visitors := make([]net.Conn, 1500)
+		for i := range visitors {
+			visitors[i], err = net.Dial("tcp", l.Addr().String())
+			require.NoError(t, err)
+			defer visitors[i].Close()
+		}
+		for _, conn := range visitors {
+			_, err := io.WriteString(conn, "GET")
+			require.NoError(t, err)
+		}
+		defer time.AfterFunc(waitLimit, func() { _ = l.Close() }).Stop()
+		for range visitors {
+			conn, err := l.Accept()
+			require.NoError(t, err)
+			defer conn.Close()
+		}
+	})
+}
+
+func TestKernelAlarmExpiresAtItsLatestDeadline(t *testing.T) {
+	a := newKernelAlarm().(*kernelAlarm)
+	defer a.close()
+	expired, ended := make(chan time.Time), make(chan bool)
+	ctx, cancel := context.WithCancel(t.Context())
+	go func() {
+		a.run(ctx, func() { expired <- time.Now() })
+		ended <- true
+	}()
+	for _, d := range []time.Duration{-time.Second, 0, time.Nanosecond, 20 * time.Millisecond} {
+		for _, replaced := range []instant{never, never - 1, instant(time.Hour)} {
+			a.set(0, replaced)
+			start := time.Now()
+			a.set(0, instant(d))
+			require.GreaterOrEqual(t, receive(t, expired).Sub(start), d)
+		}
+	}
+	cancel()
+	receive(t, ended)
+}
+
+// Otherwise every deadline in a process that is short of CPU would look like a stall, and the node
+// would never accuse a member.
+func TestKernelAlarmIsReplacedWhenLate(t *testing.T) {
+	t.Parallel()
+	cfg := DefaultLocalConfig()
+	cfg.BindAddr, cfg.BindPort, cfg.LogOutput = "127.0.0.1", 0, io.Discard
+	m, err := Create(cfg)
+	require.NoError(t, err)
+	defer m.Shutdown()
+	require.Eventually(t, func() (replaced bool) {
+		m.engine.read(func(_ *core, now instant) {
+			switch a := m.engine.locked.alarm.(type) {
+			case *runtimeAlarm:
+				replaced = true
+			case *kernelAlarm:
+				m.engine.locked.armed = now.add(-2 * maxAlarmDelay)
+				a.set(now, m.engine.locked.armed)
+			}
+		})
+		return replaced
+	}, waitLimit, 10*time.Millisecond)
+}
+
+// The test runs in a process of its own, because it counts descriptors and filters system calls.
+func TestKernelAlarmIsReleasedAndOptional(t *testing.T) {
+	t.Parallel()
+	if os.Getenv(refusedCall) == "" {
+		child := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$")
+		child.Env = append(os.Environ(), refusedCall+"=1")
+		out, err := child.CombinedOutput()
+		require.NoError(t, err, "%s", out)
+		return
+	}
+	requireTimersRun := func(timerfds int) {
+		var nodes []*Memberlist
+		for _, name := range []string{"a", "b"} {
+			cfg := DefaultLocalConfig()
+			cfg.Name, cfg.BindAddr, cfg.BindPort, cfg.LogOutput = name, "127.0.0.1", 0, t.Output()
+			m, err := Create(cfg)
+			require.NoError(t, err)
+			nodes = append(nodes, m)
+			_, err = m.Join([]string{nodes[0].LocalNode().Address()})
+			require.NoError(t, err)
+		}
+		for _, m := range nodes {
+			require.NoError(t, m.UpdateNode(waitLimit), "waits for gossip rounds")
+		}
+		require.LessOrEqual(t, countTimerfds(t), timerfds)
+		for _, m := range nodes {
+			require.NoError(t, m.Shutdown())
+		}
+		require.Zero(t, countTimerfds(t))
+	}
+	requireTimersRun(2)
+	refuseCalls(t, unix.EPERM, unix.SYS_TIMERFD_SETTIME)
+	requireTimersRun(0)
+	refuseCalls(t, unix.EMFILE, unix.SYS_TIMERFD_CREATE)
+	requireTimersRun(0)
+}
+
+func countTimerfds(t *testing.T) (count int) {
+	links, err := filepath.Glob("/proc/self/fd/*")
+	require.NoError(t, err)
+	for _, link := range links {
+		if target, _ := os.Readlink(link); target == "anon_inode:[timerfd]" {
+			count++
+		}
+	}
+	return count
 }

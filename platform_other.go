@@ -7,6 +7,17 @@ import (
 	"net/netip"
 )
 
+// newDatagramIO returns the best datagramIO of the platform.
+func newDatagramIO(conn *net.UDPConn) (datagramIO, error) {
+	return &plainIO{conn: conn}, nil
+}
+
+// permitFragments does nothing: other systems permit it.
+func permitFragments(*net.UDPConn) {}
+
+// forceBuffers does nothing on this platform.
+func forceBuffers(*net.UDPConn) bool { return false }
+
 // ownAddrs returns the addresses of this machine's interfaces that are up, in the order of the system.
 func ownAddrs() (own []ownAddr, err error) {
 	links, err := net.Interfaces()
@@ -20,3 +31,6 @@ func ownAddrs() (own []ownAddr, err error) {
 	}
 	return own, err
 }
+
+// newKernelAlarm returns a runtimeAlarm, because only Linux has a cheaper alarm.
+func newKernelAlarm() alarm { return newRuntimeAlarm() }

@@ -3,8 +3,26 @@ package memberlist
 import (
 	"cmp"
 	"fmt"
+	"log/slog"
 	"strings"
 )
+
+// A log line tells of an event of log_events.go. It goes to the program's slog.Logger as a record, and to the classic
+// outputs as text. Repeated lines are limited.
+
+type logLevel = slog.Level
+
+const (
+	levelDebug = slog.LevelDebug
+	levelInfo  = slog.LevelInfo
+	levelWarn  = slog.LevelWarn
+	levelError = slog.LevelError
+)
+
+// maxLogLine is the maximum length of a classic line without its prefix, in bytes.
+const maxLogLine = 4096
+
+const unknownAddress = "<unknown address>"
 
 // logEvent is a kind of line in the log. Who logs names the event and gives its values; all that a reader may see of it
 // is here. docs/monitoring.md says what to do about each, and the status page compares events.
@@ -145,4 +163,34 @@ var (
 	connectionRefused     = newLogEvent(levelWarn, "Refused a connection", "Refused a connection: %s from=%s", "err", "addr")
 	doubtfulDuration      = newLogEvent(levelWarn, "A duration cannot be meant", "%s", "err", "field")
 	linesWithheld         = newLogEvent(levelWarn, "Lines were not logged", "%s more like this within %s were not logged: %s", "count", "period", "of")
+)
+
+// counter is a value that is counted from Create on.
+type counter uint8
+
+const (
+	packetsSent counter = iota
+	packetBytesSent
+	packetsReceived
+	packetBytesReceived
+	streamsAccepted
+	streamsOpened
+	exchangesConnected
+	streamBytesSent
+	streamBytesReceived
+	newsAlive
+	newsSuspect
+	newsDead
+	deaths
+	probesMade
+	probeTime // the counter of an activity's time follows that of the activity
+	probesFailed
+	probesDegraded
+	suspicionsDegraded
+	refutations
+	gossipRounds
+	gossipTime
+	exchangesMade
+	exchangeTime
+	counters // their number
 )

@@ -551,7 +551,8 @@ type mockWriting struct {
 	end context.CancelFunc
 }
 
-func (c *mockConn) LocalAddr() net.Addr  { return &c.local.addr }
+func (c *mockConn) LocalAddr() net.Addr { return &c.local.addr }
+
 func (c *mockConn) RemoteAddr() net.Addr { return &c.peer.local.addr }
 
 func (c *mockConn) Read(b []byte) (int, error) {

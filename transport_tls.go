@@ -16,7 +16,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/hashicorp/go-metrics"
+	metrics "github.com/hashicorp/go-metrics"
 )
 
 // TLSTransportConfig holds the settings of a TLSTransport. Either TLS or GetTLS must be set. The zero values of all

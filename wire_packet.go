@@ -411,3 +411,80 @@ func compoundSize(msgs [][]byte) int {
 	}
 	return most
 }
+
+// keepItems is the number of messages for which a handler keeps memory: a few times as many as nodes put into one
+// packet.
+const keepItems = 1024
+
+// A label separates clusters: everything that a node sends begins with it (W38).
+
+// LabelMaxSize is the maximum length of a label in bytes.
+const LabelMaxSize = 255
+
+// labelHeadLen is the length of a label header without the label: the type byte and the length.
+const labelHeadLen = 2
+
+var (
+	errLabelEmpty           = newKindError(ErrMalformed, "label header cannot be empty when present")
+	errLabelPacketTruncated = newKindError(ErrMalformed, "cannot decode label; packet has been truncated")
+	errLabelStreamTruncated = newKindError(ErrMalformed, "cannot decode label; stream has been truncated")
+)
+
+// AddLabelHeaderToPacket returns a new packet that starts with the label, or buf itself if the label is empty. A label
+// of more than LabelMaxSize bytes is an error ([ErrTooLarge]). Programs seldom need it; it exists for compatibility.
+func AddLabelHeaderToPacket(buf []byte, label string) ([]byte, error) {
+	if label == "" {
+		return buf, nil
+	}
+	if len(label) > LabelMaxSize {
+		return nil, newKindError(ErrTooLarge, "label %q is too long", label)
+	}
+	packet := append([]byte{byte(labelMsg), byte(len(label))}, label...) // W38
+	return append(packet, buf...), nil
+}
+
+// RemoveLabelHeaderFromPacket returns the label of a packet and the rest, which is a part of buf. Without a label it
+// returns buf and an empty label. A label header that is truncated or empty is an error ([ErrMalformed]). It exists for
+// compatibility.
+func RemoveLabelHeaderFromPacket(buf []byte) (newBuf []byte, label string, err error) {
+	rest, found, err := splitLabel(buf)
+	return rest, string(found), err
+}
+
+// splitLabel is RemoveLabelHeaderFromPacket, but does not copy the label. Without a header the label is nil (W40).
+func splitLabel(buf []byte) (rest, label []byte, err error) {
+	if len(buf) == 0 || messageType(buf[0]) != labelMsg {
+		return buf, nil, nil
+	}
+	if len(buf) < labelHeadLen || len(buf) < labelHeadLen+int(buf[1]) {
+		return nil, nil, errLabelPacketTruncated
+	}
+	if buf[1] == 0 {
+		return nil, nil, errLabelEmpty
+	}
+	end := labelHeadLen + int(buf[1])
+	return buf[end:], buf[labelHeadLen:end], nil
+}
+
+// checkLabel checks the label of a packet or stream. It is nil if there was no header (W40, W41). With
+// SkipInboundLabelCheck every label is accepted, so that it can be changed step by step (W42).
+//
+// what is "packet" or "stream". The text of the error is that of v0.7.0.
+func checkLabel(cfg *Config, label []byte, what string) error {
+	if cfg.SkipInboundLabelCheck || string(label) == cfg.Label {
+		return nil
+	}
+	return newKindError(ErrLabelMismatch, "discarding %s with unacceptable label %q", what, label)
+}
+
+// Packets are built and sealed on the goroutine that sends them. Only the write is deferred, and only on transports that
+// may block.
+
+// compoundOverhead is the overhead of a message in a compound: its length.
+const compoundOverhead = 2
+
+// userOverhead is compoundOverhead and the type byte of a user message.
+const userOverhead = 3
+
+// longestDatagram is the longest packet that UDP carries over IPv4.
+const longestDatagram = 65507

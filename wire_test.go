@@ -2,8 +2,16 @@ package memberlist
 
 import (
 	"bytes"
+	"compress/lzw"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io"
 	"math"
+	"math/rand/v2"
+	"os"
 	"reflect"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -76,21 +84,33 @@ const bigInt = math.MaxInt >> 62
 // Nodes decode these from streams or as a decodedMessage. The methods let the tests treat all
 // messages alike.
 
-func (m *indirectPing) decode(body []byte) error   { return decodeGeneral(body, m) }
-func (m *nack) decode(body []byte) error           { return decodeGeneral(body, m) }
-func (m *pushPullHeader) decode(body []byte) error { return decodeGeneral(body, m) }
-func (m *deltaHeader) decode(body []byte) error    { return decodeGeneral(body, m) }
-func (m *userMsgHeader) decode(body []byte) error  { return decodeGeneral(body, m) }
-func (m *errorReply) decode(body []byte) error     { return decodeGeneral(body, m) }
-func (m *dead) decode(body []byte) error           { return (*suspect)(m).decode(body) }
-func (m *pushNodeState) decode(body []byte) error  { return orDecodeGeneral(m.parse(body), body, m) }
+func (m *indirectPing) decode(body []byte) error { return decodeGeneral(body, m) }
 
-func (m *ping) decodeFrom(r *stream) error           { return decodeValue(r, m) }
-func (m *ack) decodeFrom(r *stream) error            { return decodeValue(r, m) }
+func (m *nack) decode(body []byte) error { return decodeGeneral(body, m) }
+
+func (m *pushPullHeader) decode(body []byte) error { return decodeGeneral(body, m) }
+
+func (m *deltaHeader) decode(body []byte) error { return decodeGeneral(body, m) }
+
+func (m *userMsgHeader) decode(body []byte) error { return decodeGeneral(body, m) }
+
+func (m *errorReply) decode(body []byte) error { return decodeGeneral(body, m) }
+
+func (m *dead) decode(body []byte) error { return (*suspect)(m).decode(body) }
+
+func (m *pushNodeState) decode(body []byte) error { return orDecodeGeneral(m.parse(body), body, m) }
+
+func (m *ping) decodeFrom(r *stream) error { return decodeValue(r, m) }
+
+func (m *ack) decodeFrom(r *stream) error { return decodeValue(r, m) }
+
 func (m *pushPullHeader) decodeFrom(r *stream) error { return decodeValue(r, m) }
-func (m *deltaHeader) decodeFrom(r *stream) error    { return decodeValue(r, m) }
-func (m *userMsgHeader) decodeFrom(r *stream) error  { return decodeValue(r, m) }
-func (m *errorReply) decodeFrom(r *stream) error     { return decodeValue(r, m) }
+
+func (m *deltaHeader) decodeFrom(r *stream) error { return decodeValue(r, m) }
+
+func (m *userMsgHeader) decodeFrom(r *stream) error { return decodeValue(r, m) }
+
+func (m *errorReply) decodeFrom(r *stream) error { return decodeValue(r, m) }
 
 // gossiped reports whether nodes pass the message on.
 func gossiped(m coded) bool {
@@ -386,4 +406,528 @@ func TestAcksWithDigests(t *testing.T) {
 	require.Equal(t, "payload", string(m.Payload))
 	m.View = m.View[:7]
 	require.Zero(t, m.digest(), "of another length")
+}
+
+// appendLonger appends msg in compressed form, no matter whether that is shorter.
+func appendLonger(dst, msg []byte) []byte {
+	packed, _ := appendLZW(nil, msg, 2*len(msg)+16)
+	m := compressed{Algo: algorithmLZW, Buf: packed}
+	return m.appendTo(dst)
+}
+
+// compressedWith makes a compressed message of data that need not be valid.
+func compressedWith(a uint8, data []byte) []byte {
+	m := compressed{Algo: a, Buf: data}
+	return m.appendTo(nil)
+}
+
+// TestCompressedMessage checks W19.
+func TestCompressedMessage(t *testing.T) {
+	for name, msg := range lzwSamples() {
+		t.Run(name, func(t *testing.T) {
+			want := compressedWith(algorithmLZW, standardLZW(t, msg))
+			got := appendLonger([]byte("before"), msg)
+			require.True(t, bytes.Equal(append([]byte("before"), want...), got))
+		})
+	}
+}
+
+// TestPacketsAreCompressedOnlyIfThatIsStrictlyShorter checks W20.
+func TestPacketsAreCompressedOnlyIfThatIsStrictlyShorter(t *testing.T) {
+	t.Parallel()
+	samples := lzwSamples()
+	for size := range 80 {
+		for name, msg := range map[string][]byte{
+			"run":      bytes.Repeat([]byte{'x'}, size),
+			"few":      samples["few"][:size],
+			"random":   samples["random"][:size],
+			"messages": sampleCompound(2)[:size],
+		} {
+			want := compressedWith(algorithmLZW, standardLZW(t, msg))
+			got, ok := CompressionAlgorithmLZW.appendShorter([]byte("before"), msg)
+			require.Equal(t, len(want) < len(msg), ok, "%s of %d", name, size)
+			if !ok {
+				want = nil
+			}
+			require.Equal(t, "before"+string(want), string(got))
+		}
+	}
+}
+
+// The message whose compressed form is exactly as long, and its neighbours (W20).
+func TestEqualLengthIsNotShorter(t *testing.T) {
+	run := bytes.Repeat([]byte{'x'}, leastCompressible)
+	_, ok := CompressionAlgorithmLZW.appendShorter(nil, run)
+	require.True(t, ok, "leastCompressible is too high")
+	_, ok = CompressionAlgorithmLZW.appendShorter(nil, run[:leastCompressible-1])
+	require.False(t, ok)
+	requireLen(t, appendLonger(nil, run[:leastCompressible-1]), leastCompressible-1, "leastCompressible is too low")
+}
+
+// TestBadCompression checks W23.
+func TestBadCompression(t *testing.T) {
+	valid := standardLZW(t, []byte("content"))
+	for name, tc := range map[string]struct {
+		m    compressed
+		text string
+		kind error
+	}{
+		"unknown algorithm": {compressed{Algo: 2, Buf: valid}, "cannot decompress unknown algorithm 2", ErrMalformed},
+		"no data":           {compressed{}, "lzw: data without end code", ErrMalformed},
+		"cut short":         {compressed{Buf: valid[:3]}, "lzw: data without end code", ErrMalformed},
+		"corrupt":           {compressed{Buf: []byte{0xff, 0xff, 0xff}}, "lzw: invalid code", ErrMalformed},
+		"nothing":           {compressed{Buf: standardLZW(t, nil)}, "decompressed message is empty", ErrMalformed},
+		"too much":          {compressed{Buf: standardLZW(t, make([]byte, 101))}, "decompressed message is larger than limit (100)", ErrTooLarge},
+	} {
+		t.Run(name, func(t *testing.T) {
+			got, err := tc.m.expand(growFreely, []byte("before"), 100)
+			require.EqualError(t, err, tc.text)
+			require.ErrorIs(t, err, tc.kind)
+			require.Equal(t, "before", string(got[:6]), "what stood there is untouched")
+		})
+	}
+}
+
+func FuzzDecompress(f *testing.F) {
+	for _, msg := range lzwSamples() {
+		f.Add(compressedWith(algorithmLZW, standardLZW(f, msg[:min(len(msg), 2000)]))[1:])
+	}
+	f.Add(compressedWith(1, nil)[1:])
+	f.Fuzz(func(t *testing.T, body []byte) {
+		const most = 1 << 14
+		var m compressed
+		if err := m.decode(body); err != nil {
+			require.ErrorIs(t, err, ErrMalformed)
+			return
+		}
+		got, err := m.expand(growFreely, nil, most)
+		want, wantErr := standardUnLZW(m.Buf, most)
+		if err != nil {
+			require.True(t, wantErr != nil || m.Algo != algorithmLZW || len(want) == 0)
+			return
+		}
+		require.NotEmpty(t, got)
+		if m.Algo != algorithmLZW {
+			return
+		}
+		require.NoError(t, wantErr)
+		require.True(t, bytes.Equal(want, got))
+
+		packed, ok := CompressionAlgorithmLZW.appendShorter(nil, got)
+		again := compressedWith(algorithmLZW, standardLZW(t, got))
+		require.Equal(t, len(again) < len(got), ok)
+		if ok {
+			require.True(t, bytes.Equal(again, packed))
+		}
+	})
+}
+
+// The configured algorithm is the one that is sent, and every node reads it (W19, W21).
+func TestConfiguredAlgorithmIsSent(t *testing.T) {
+	msg := bytes.Repeat([]byte("\x08content"), 50)
+	for configured, sent := range map[CompressionAlgorithm]uint8{
+		"":                         algorithmLZW,
+		CompressionAlgorithmLZW:    algorithmLZW,
+		CompressionAlgorithmSnappy: algorithmSnappy,
+	} {
+		w := newWire(&Config{EnableCompression: true, CompressionAlgorithm: configured})
+		for _, got := range [][]byte{w.appendContent(nil, msg, false), w.appendStreamContent(nil, msg)} {
+			require.Equal(t, byte(compressMsg), got[0])
+			var m compressed
+			err := m.decode(got[1:])
+			require.NoError(t, err)
+			require.EqualValues(t, sent, m.Algo, configured)
+			content, err := m.expand(growFreely, nil, len(msg))
+			require.NoError(t, err)
+			require.True(t, bytes.Equal(msg, content))
+		}
+	}
+}
+
+// standardLZW compresses with the coder of the standard library.
+func standardLZW(t testing.TB, src []byte) []byte {
+	t.Helper()
+	var out bytes.Buffer
+	w := lzw.NewWriter(&out, lzw.LSB, 8)
+	_, err := w.Write(src)
+	require.NoError(t, err)
+	require.NoError(t, w.Close())
+	return out.Bytes()
+}
+
+// standardUnLZW expands with the reader of the standard library, to at most
+// most bytes.
+func standardUnLZW(src []byte, most int) ([]byte, error) {
+	r := lzw.NewReader(bytes.NewReader(src), lzw.LSB, 8)
+	out, err := io.ReadAll(io.LimitReader(r, int64(most)+1))
+	if err == nil && len(out) > most {
+		err = errUnpacked
+	}
+	return out, err
+}
+
+// lzwSamples are inputs of every character: none, short, long runs, random,
+// enough different strings to fill the code table several times, and real
+// messages.
+func lzwSamples() map[string][]byte {
+	rng := rand.New(rand.NewPCG(1, 2))
+	random := make([]byte, 50_000)
+	few := make([]byte, 100_000)
+	for i := range random {
+		random[i] = byte(rng.Uint32())
+	}
+	for i := range few {
+		few[i] = "abcd"[rng.IntN(4)]
+	}
+	samples := map[string][]byte{
+		"nothing":  {},
+		"one byte": {0},
+		"run":      bytes.Repeat([]byte{'x'}, 100_000),
+		"random":   random,
+		"few":      few,
+		"messages": sampleCompound(40),
+	}
+	for _, n := range []int{2, 3, 255, 256, 257, 3838, 3839, 3840, 3841, 4096, 8192} {
+		samples[fmt.Sprintf("random %d", n)] = random[:n]
+		samples[fmt.Sprintf("run %d", n)] = samples["run"][:n]
+	}
+	return samples
+}
+
+// sampleCompound is a compound of n alive messages as a young cluster gossips
+// them.
+func sampleCompound(n int) []byte {
+	dst := []byte{byte(compoundMsg), byte(n)}
+	var parts []byte
+	for i := range n {
+		m := alive{
+			Incarnation: uint32(i),
+			Node:        borrow(fmt.Sprintf("node-%04d", i)),
+			Addr:        []byte{10, 0, byte(i >> 8), byte(i)},
+			Port:        7946,
+			Vsn:         []byte{1, 5, 2, 0, 0, 0},
+		}
+		before := len(parts)
+		parts = m.appendTo(parts)
+		size := len(parts) - before
+		dst = append(dst, byte(size>>8), byte(size))
+	}
+	return append(dst, parts...)
+}
+
+// TestLZWWritesWhatTheStandardLibraryWrites checks W19.
+func TestLZWWritesWhatTheStandardLibraryWrites(t *testing.T) {
+	for name, src := range lzwSamples() {
+		t.Run(name, func(t *testing.T) {
+			want := standardLZW(t, src)
+			got, ok := appendLZW([]byte("before"), src, len(want))
+			require.True(t, ok)
+			require.True(t, bytes.Equal(append([]byte("before"), want...), got))
+
+			back, err := expandLZW(growFreely, []byte("before"), want, len(src))
+			require.NoError(t, err)
+			require.True(t, bytes.Equal(append([]byte("before"), src...), back))
+		})
+	}
+}
+
+// TestLZWGivesUpWhenTheResultIsTooLong checks W20.
+func TestLZWGivesUpWhenTheResultIsTooLong(t *testing.T) {
+	for name, src := range lzwSamples() {
+		t.Run(name, func(t *testing.T) {
+			dst := []byte("before")
+			got, ok := appendLZW(dst, src, len(standardLZW(t, src))-1)
+			require.False(t, ok)
+			require.Equal(t, "before", string(got))
+		})
+	}
+}
+
+// TestLZWStopsAtTheLimit checks W63.
+func TestLZWStopsAtTheLimit(t *testing.T) {
+	src := standardLZW(t, bytes.Repeat([]byte{'x'}, 100_000))
+	out, err := expandLZW(growFreely, nil, src, 99_999)
+	require.ErrorIs(t, err, errUnpacked)
+	require.LessOrEqual(t, cap(out), 200_000)
+	_, err = expandLZW(growFreely, nil, src, 100_000)
+	require.NoError(t, err)
+}
+
+// TestLZWRefusesDataWithoutEndCode checks W23.
+func TestLZWRefusesDataWithoutEndCode(t *testing.T) {
+	src := standardLZW(t, sampleCompound(3))
+	for n := range len(src) {
+		_, err := expandLZW(growFreely, nil, src[:n], 1<<20)
+		require.ErrorIs(t, err, errLZWEnd, "%d bytes", n)
+	}
+	_, err := expandLZW(growFreely, nil, append(src, 1, 2, 3), 1<<20)
+	require.NoError(t, err, "bytes after the end code are ignored")
+}
+
+// TestLZWRefusesCodesThatAreNotInTheTable checks W23.
+func TestLZWRefusesCodesThatAreNotInTheTable(t *testing.T) {
+	_, err := expandLZW(growFreely, nil, []byte{0xff, 0xff, 0xff}, 1<<20)
+	require.ErrorIs(t, err, errLZWCode)
+}
+
+// A writer that never clears the table is allowed: the table stays as it is when
+// it is full, and codes keep 12 bits (W19).
+func TestLZWReadsOnWithAFullTable(t *testing.T) {
+	src := codesWithoutClear(20_000)
+	want, err := standardUnLZW(src, 1<<24)
+	require.NoError(t, err)
+	got, err := expandLZW(growFreely, nil, src, 1<<24)
+	require.NoError(t, err)
+	require.True(t, bytes.Equal(want, got))
+}
+
+// codesWithoutClear writes n random valid codes and the end code.
+func codesWithoutClear(n int) []byte {
+	rng := rand.New(rand.NewPCG(3, 4))
+	var out []byte
+	var bits uint64
+	var have, width uint = 0, 9
+	put := func(code uint32) {
+		bits |= uint64(code) << have
+		for have += width; have >= 8; have -= 8 {
+			out = append(out, byte(bits))
+			bits >>= 8
+		}
+	}
+	last := uint32(lzwEnd)
+	for range n {
+		code := rng.Uint32N(last + 1)
+		if code == lzwClear || code == lzwEnd {
+			code = last % 256
+		}
+		put(code)
+		if last < lzwCodes-1 {
+			last++
+			if last == 1<<width {
+				width++
+			}
+		}
+	}
+	put(lzwEnd)
+	return append(out, byte(bits))
+}
+
+// lzwOfRun is the compressed form of a byte repeated n times, made without looking
+// at each of them.
+func lzwOfRun(b byte, n int) []byte {
+	w := lzwWriter{bits: lzwClear, n: lzwMinWidth}
+	for n > 0 {
+		var codes []uint16
+		for size := 1; n > 0 && len(codes) < lzwFull; size++ {
+			size = min(size, n)
+			n -= size
+			if size == 1 {
+				codes = append(codes, uint16(b))
+			} else {
+				codes = append(codes, uint16(lzwEnd+size-1))
+			}
+		}
+		if len(codes) < lzwFull {
+			w.put(append(codes, lzwEnd))
+			w.finish()
+			return w.out
+		}
+		w.put(append(codes, lzwClear))
+	}
+	w.put([]uint16{lzwEnd})
+	w.finish()
+	return w.out
+}
+
+func TestLZWOfRun(t *testing.T) {
+	for _, n := range []int{0, 1, 2, 3, 4, 1000, 10_000_000 / 8} {
+		require.True(t, bytes.Equal(standardLZW(t, bytes.Repeat([]byte{'x'}, n)), lzwOfRun('x', n)), "%d", n)
+	}
+}
+
+func TestLZWAllocatesNothing(t *testing.T) {
+	src := sampleCompound(20)
+	packed := standardLZW(t, src)
+	dst := make([]byte, 0, 4096)
+	require.Zero(t, testing.AllocsPerRun(100, func() {
+		dst, _ = appendLZW(dst[:0], src, len(src))
+		dst, _ = expandLZW(growFreely, dst[:0], packed, len(src))
+	}))
+}
+
+func FuzzLZWCompress(f *testing.F) {
+	for _, src := range lzwSamples() {
+		f.Add(src[:min(len(src), 3000)], uint16(len(src)))
+	}
+	f.Fuzz(func(t *testing.T, src []byte, most uint16) {
+		want := standardLZW(t, src)
+		got, ok := appendLZW(nil, src, int(most))
+		require.Equal(t, len(want) <= int(most), ok)
+		if ok && !bytes.Equal(want, got) {
+			t.Fatalf("wrote %.200x, want %.200x", got, want)
+		}
+		back, err := expandLZW(growFreely, nil, want, len(src))
+		require.NoError(t, err)
+		if !bytes.Equal(src, back) {
+			t.Fatalf("read back %.200x, want %.200x", back, src)
+		}
+	})
+}
+
+func FuzzLZWExpand(f *testing.F) {
+	for _, src := range lzwSamples() {
+		f.Add(standardLZW(f, src[:min(len(src), 3000)]))
+	}
+	f.Add(codesWithoutClear(3000))
+	f.Add(codesWithoutClear(8000))
+	const most = 1 << 16
+	f.Fuzz(func(t *testing.T, src []byte) {
+		want, wantErr := standardUnLZW(src, most)
+		got, err := expandLZW(growFreely, nil, src, most)
+		require.ErrorIs(t, err, lzwErrorLike(wantErr))
+		require.LessOrEqual(t, cap(got), 2*most+lzwCodes)
+		if err != nil {
+			return
+		}
+		if !bytes.Equal(want, got) {
+			t.Fatalf("read %.200x, want %.200x", got, want)
+		}
+		_, err = expandLZW(growFreely, nil, src, len(got))
+		require.NoError(t, err, "the limit is inclusive (W63)")
+		if len(got) > 0 {
+			_, err = expandLZW(growFreely, nil, src, len(got)-1)
+			require.ErrorIs(t, err, errUnpacked)
+		}
+	})
+}
+
+// lzwErrorLike is our error for one of standardUnLZW.
+func lzwErrorLike(err error) error {
+	switch {
+	case err == nil, errors.Is(err, errUnpacked):
+		return err
+	case errors.Is(err, io.ErrUnexpectedEOF):
+		return errLZWEnd
+	}
+	return errLZWCode
+}
+
+// Elements as the description of the format gives them (W95).
+func TestSnappyElements(t *testing.T) {
+	long := strings.Repeat("abcdefghij", 7)
+	for name, row := range map[string]struct{ data, want string }{
+		"literal":                     {"\x03\x08abc", "abc"},
+		"literal with one more byte":  {"\x46\xf0\x45" + long, long},
+		"literal with two more bytes": {"\x46\xf4\x45\x00" + long, long},
+		"literal with four":           {"\x46\xfc\x45\x00\x00\x00" + long, long},
+		"short copy":                  {"\x08\x0cabcd\x01\x04", "abcdabcd"},
+		"copy":                        {"\x06\x0cabcd\x06\x03\x00", "abcdbc"},
+		"far copy":                    {"\x06\x0cabcd\x07\x04\x00\x00\x00", "abcdab"},
+		"a copy that repeats itself":  {"\x09\x04ab\x1a\x02\x00", "ababababa"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			got, err := expandSnappy(growFreely, []byte("before"), []byte(row.data), 100)
+			require.NoError(t, err)
+			require.Equal(t, "before"+row.want, string(got))
+		})
+	}
+}
+
+func TestCorruptSnappyIsRefused(t *testing.T) {
+	for name, row := range map[string]struct {
+		data string
+		want error
+	}{
+		"nothing":                        {"", errSnappy},
+		"a length without an end":        {"\x80\x80\x80", errSnappy},
+		"more than the data can hold":    {"\xff\xff\xff\xff\x0f\x00a", errSnappy},
+		"more than is allowed":           {"\x65\x00aaaaaaaa", errUnpacked},
+		"less than the length":           {"\x04\x08abc", errSnappy},
+		"more than the length":           {"\x02\x08abc", errSnappy},
+		"a literal that is cut short":    {"\x03\x08ab", errSnappy},
+		"a length that is cut short":     {"\x03\xf4\x02", errSnappy},
+		"a copy that is cut short":       {"\x08\x0cabcd\x01", errSnappy},
+		"a copy from itself":             {"\x08\x0cabcd\x01\x00", errSnappy},
+		"a copy from before the content": {"\x08\x0cabcd\x01\x05", errSnappy},
+		"a literal of 4 GiB":             {"\x03\xfc\xff\xff\xff\xffabc", errSnappy},
+		"a copy from 4 GiB before":       {"\x08\x0cabcd\x0f\xff\xff\xff\xff", errSnappy},
+	} {
+		t.Run(name, func(t *testing.T) {
+			got, err := expandSnappy(growFreely, []byte("before"), []byte(row.data), 100)
+			require.ErrorIs(t, err, row.want)
+			require.Equal(t, "before", string(got[:6]))
+			require.LessOrEqual(t, cap(got), 1024)
+		})
+	}
+}
+
+func TestSnappyBringsBackWhatItWasGiven(t *testing.T) {
+	for name, msg := range lzwSamples() {
+		for _, size := range []int{0, 1, 3, 4, 5, 59, 60, 61, 62, 255, 256, 257, 1400, 65_536, 65_600, 70_000, len(msg)} {
+			msg := msg[:min(size, len(msg))]
+			packed, ok := appendSnappy([]byte("before"), msg, 2*len(msg)+16)
+			require.True(t, ok, "%s of %d", name, size)
+			got, err := expandSnappy(growFreely, nil, packed[6:], len(msg))
+			require.NoError(t, err, "%s of %d", name, size)
+			require.True(t, bytes.Equal(msg, got), "%s of %d", name, size)
+
+			needed := len(packed) - 6
+			_, ok = appendSnappy(nil, msg, needed)
+			require.True(t, ok)
+			none, ok := appendSnappy([]byte("before"), msg, needed-1)
+			require.False(t, ok)
+			require.Equal(t, "before", string(none))
+		}
+	}
+}
+
+func FuzzSnappy(f *testing.F) {
+	for _, msg := range lzwSamples() {
+		packed, _ := appendSnappy(nil, msg[:min(len(msg), 2000)], 4000)
+		f.Add(packed)
+	}
+	f.Fuzz(func(t *testing.T, data []byte) {
+		const most = 1 << 14
+		got, err := expandSnappy(growFreely, nil, data, most)
+		require.LessOrEqual(t, len(got), most)
+		if err != nil {
+			require.True(t, errors.Is(err, errSnappy) || errors.Is(err, errUnpacked))
+			require.LessOrEqual(t, cap(got), 2*snappyMaxRatio*len(data)+1024)
+		}
+		packed, ok := appendSnappy(nil, data, 2*len(data)+16)
+		require.True(t, ok)
+		again, err := expandSnappy(growFreely, nil, packed, len(data))
+		require.NoError(t, err)
+		require.True(t, bytes.Equal(data, again))
+	})
+}
+
+// Whoever writes another implementation compares it with the examples.
+func TestExamplesOfTheWireFormatAreReal(t *testing.T) {
+	text, err := os.ReadFile("docs/wire.md")
+	require.NoError(t, err)
+	bytesOf := func(after string) string { // the hex digits in a part of the page
+		_, part, found := strings.Cut(string(text), after)
+		require.True(t, found, after)
+		part, _, _ = strings.Cut(part, "\n\n")
+		var all strings.Builder
+		for _, m := range regexp.MustCompile("`([0-9a-f ]+)`").FindAllStringSubmatch(part, -1) {
+			all.WriteString(strings.ReplaceAll(m[1], " ", ""))
+		}
+		return all.String()
+	}
+	ask := ping{SeqNo: 1, Node: borrow("b"), SourceAddr: []byte{10, 0, 0, 1}, SourcePort: 7946, SourceNode: borrow("a")}
+	require.Equal(t, hex.EncodeToString(ask.appendTo(nil)), bytesOf("| bytes | meaning |\n"))
+	answer := ack{SeqNo: 1}
+	require.Equal(t, hex.EncodeToString(answer.appendTo(nil)), bytesOf("an ack (W11) without payload:"))
+
+	n := newNode("node", []byte{10, 0, 0, 1}, 7946, []byte("meta"), testVersions(), StateAlive)
+	name := hashText(0, n.Name)
+	requireInFile(t, text, fmt.Sprintf("`%016x`", name))
+	requireInFile(t, text, fmt.Sprintf("`%016x`", hashRest(name, n, 3)))
+	for _, name := range []string{"a", "b", "c"} {
+		hash := hashName(name)
+		requireInFile(t, text, fmt.Sprintf("| `%s` | `%016x` | `%016x` | `%016x` |\n",
+			name, hash, placeOnRing(hash, 0), placeOnRing(hash, 3)))
+	}
 }

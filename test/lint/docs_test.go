@@ -1,0 +1,137 @@
+package lint
+
+// This file checks the links, names and figures in the Markdown pages.
+
+import (
+	"go/ast"
+	"go/token"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+var (
+	anchor  = regexp.MustCompile(`<a id="([^"]+)"></a>`)
+	heading = regexp.MustCompile(`(?m)^#+ +(.*)$`)
+	notWord = regexp.MustCompile(`[^\p{L}\p{N} _-]`)
+)
+
+// pages returns the paths of the Markdown pages.
+func pages() []string {
+	return slices.Concat(must(filepath.Glob("*.md")), must(filepath.Glob("docs/*.md")))
+}
+
+// fragments returns the link targets in a page: its anchors, and its headings as GitHub names them.
+func fragments(text string) (all []string) {
+	for _, m := range anchor.FindAllStringSubmatch(text, -1) {
+		all = append(all, m[1])
+	}
+	for _, m := range heading.FindAllStringSubmatch(text, -1) {
+		words := notWord.ReplaceAllString(strings.ToLower(m[1]), "")
+		all = append(all, strings.ReplaceAll(words, " ", "-"))
+	}
+	return all
+}
+
+// inMissingModule reports whether a path is in a nested module that is absent. A download of the
+// root module does not include nested modules.
+func inMissingModule(path string) bool {
+	return slices.ContainsFunc([]string{"compare", "monitoring", "examples/oneport"}, func(module string) bool {
+		return strings.HasPrefix(filepath.ToSlash(path)+"/", module+"/") && !exists(module)
+	})
+}
+
+func TestDocsLinksResolve(t *testing.T) {
+	link := regexp.MustCompile(`\]\(([^)#:]*)(?:#([^)]*))?\)`)
+	for _, page := range pages() {
+		for _, m := range link.FindAllStringSubmatch(readFile(t, page), -1) {
+			target, fragment := page, m[2]
+			if m[1] != "" {
+				target = filepath.Join(filepath.Dir(page), filepath.FromSlash(m[1]))
+			}
+			switch {
+			case inMissingModule(target):
+			case !exists(target):
+				t.Errorf("%s links to %s, which does not exist", page, m[1])
+			case fragment == "" || !strings.HasSuffix(target, ".md"):
+			case !slices.Contains(fragments(readFile(t, target)), fragment):
+				t.Errorf("%s links to #%s, which %s does not have", page, fragment, target)
+			}
+		}
+	}
+}
+
+// Every exported name in a page must exist in the code. Pages for maintainers also name unexported
+// declarations, so all their names are checked.
+func TestDocsNamesExist(t *testing.T) {
+	known := make(map[string]bool)
+	for _, file := range allFiles() {
+		for n := range ast.Preorder(file) {
+			if id, ok := n.(*ast.Ident); ok {
+				known[id.Name] = true
+			}
+		}
+	}
+	name := regexp.MustCompile("`([A-Za-z]\\w*(?:\\.[A-Za-z]\\w*)*)`")
+	exported := regexp.MustCompile(`^[A-Z][a-z]`)
+	for _, page := range pages() {
+		forMaintainers := page == "ARCHITECTURE.md" || filepath.Base(page) == "protocol.md"
+		for _, m := range name.FindAllStringSubmatch(readFile(t, page), -1) {
+			if !exported.MatchString(m[1]) && !forMaintainers || exists(m[1]) {
+				continue
+			}
+			if slices.ContainsFunc(strings.Split(m[1], "."), func(part string) bool { return !known[part] }) {
+				t.Errorf("%s names %s, which does not exist", page, m[1])
+			}
+		}
+	}
+}
+
+// The figures in the README repeat rows of the page that explains how they were measured.
+func TestDocsREADMEFiguresAreMeasured(t *testing.T) {
+	_, table, _ := strings.Cut(readFile(t, "README.md"), "|---|---:|---:|---:|\n")
+	table, _, _ = strings.Cut(table, "\n\n")
+	require.NotEmpty(t, table)
+	measurements := readFile(t, "docs/measurements.md")
+	for row := range strings.Lines(table) {
+		if !strings.Contains(measurements, "\n"+strings.TrimSpace(row)) {
+			t.Errorf("docs/measurements.md does not have the row %s", row)
+		}
+	}
+}
+
+// Comments, tests and pages cite the rules of docs/wire.md by number, such as W5.
+func TestDocsCitedWireRulesExist(t *testing.T) {
+	defined := make(map[string]bool)
+	for _, m := range anchor.FindAllStringSubmatch(readFile(t, "docs/wire.md"), -1) {
+		rule := strings.ToUpper(m[1])
+		require.False(t, defined[rule], "%s is defined twice", rule)
+		defined[rule] = true
+	}
+	citation := regexp.MustCompile(`\bW[1-9]\d*\b`)
+	check := func(text string, where any) {
+		for _, rule := range citation.FindAllString(text, -1) {
+			if !defined[rule] {
+				t.Errorf("%v: docs/wire.md does not have a rule %s", where, rule)
+			}
+		}
+	}
+	vectors := must(filepath.Glob("testdata/vectors/*.json"))
+	for _, name := range slices.Concat(pages(), vectors, []string{"testdata/vectors/README.md"}) {
+		check(readFile(t, name), name)
+	}
+	for _, file := range allFiles() {
+		for _, comment := range file.Comments {
+			check(comment.Text(), fset.Position(comment.Pos()))
+		}
+		for n := range ast.Preorder(file) {
+			if text, ok := n.(*ast.BasicLit); ok && text.Kind == token.STRING {
+				check(text.Value, fset.Position(text.Pos()))
+			}
+		}
+	}
+}

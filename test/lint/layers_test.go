@@ -1,0 +1,175 @@
+package lint
+
+// This file enforces the layers of ARCHITECTURE.md. The root package is flat, so the compiler
+// cannot do that.
+
+import (
+	"go/ast"
+	"go/types"
+	"maps"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+type layer int
+
+const (
+	base layer = iota
+	wire
+	core
+	shell
+	api
+)
+
+// layerFiles lists the file name patterns of each layer.
+var layerFiles = [...]string{
+	api:   "doc memberlist* join* broadcast status* peek persist*",
+	shell: "engine* net* transport* delegate_* lane lifecycle logging metrics platform_*",
+	core: "core* state* tombstone probe* suspicion awareness gossip queue anti_entropy reconnect " +
+		"address_change leave overload journal",
+	wire: "wire* security*",
+	base: "config delegate errors keyring node telemetry util",
+}
+
+// layerOf returns the layer of a file of the root package, or -1 if no pattern matches it.
+func layerOf(file string) layer {
+	return layer(slices.IndexFunc(layerFiles[:], func(patterns string) bool {
+		return slices.ContainsFunc(strings.Fields(patterns), func(pattern string) bool {
+			return must(path.Match(pattern+".go", file))
+		})
+	}))
+}
+
+// upwardReferences are the references to a higher layer that the exported API forces.
+var upwardReferences = map[string]string{
+	"Config -> Transport":              "Config.Transport plugs in a transport",
+	"Config -> TLSTransportConfig":     "Config.TLS configures the TLS transport",
+	"Config -> MetricSink":             "Config.MetricSink receives the metrics",
+	"Config -> CompressionAlgorithm":   "Config.CompressionAlgorithm selects a codec",
+	"AttachableDelegate -> Memberlist": "AttachMemberlist receives the node",
+	"program.attach -> Memberlist":     "it calls AttachMemberlist",
+}
+
+func TestLayersContainEveryFile(t *testing.T) {
+	for _, name := range must(filepath.Glob("*.go")) {
+		if !strings.HasSuffix(name, "_test.go") && layerOf(name) < 0 {
+			t.Errorf("%s is not in any layer; add it to layerFiles", name)
+		}
+	}
+}
+
+func TestLayersReferOnlyDownward(t *testing.T) {
+	p := rootPackage()
+	unused := maps.Clone(upwardReferences)
+	for _, decl := range p.declarations() {
+		p.references(decl, func(id *ast.Ident, to types.Object) {
+			if to.Pkg() != p.Package || layerOf(fileOf(to.Pos())) <= layerOf(fileOf(id.Pos())) {
+				return
+			}
+			reference := declarationName(decl) + " -> " + to.Name()
+			delete(unused, reference)
+			if upwardReferences[reference] == "" {
+				t.Errorf("%s: %s points up to %s", fset.Position(id.Pos()), reference, fileOf(to.Pos()))
+			}
+		})
+	}
+	require.Empty(t, unused, "exceptions that are no longer needed")
+}
+
+func TestLayersHaveOnlySmallCallCycles(t *testing.T) {
+	const maxFiles = 8
+	p := rootPackage()
+	callees := make(map[string][]string) // by file
+	for _, file := range p.files {
+		p.references(file, func(id *ast.Ident, to types.Object) {
+			if _, ok := to.(*types.Func); ok && to.Pkg() == p.Package {
+				callees[fileOf(id.Pos())] = append(callees[fileOf(id.Pos())], fileOf(to.Pos()))
+			}
+		})
+	}
+	reaches := make(map[string]map[string]bool)
+	for file := range callees {
+		reaches[file] = reachable([]string{file}, func(from string) []string { return callees[from] })
+	}
+	for file := range reaches {
+		cycle := slices.DeleteFunc(slices.Sorted(maps.Keys(reaches[file])), func(other string) bool {
+			return !reaches[other][file]
+		})
+		require.LessOrEqual(t, len(cycle), maxFiles, "these files call each other: %v", cycle)
+	}
+}
+
+// reachable returns the roots and all vertices that a path of edges leads to from a root.
+func reachable[V comparable](roots []V, edges func(from V) []V) map[V]bool {
+	seen := make(map[V]bool)
+	for queue := slices.Clone(roots); len(queue) > 0; queue = queue[1:] {
+		if v := queue[0]; !seen[v] {
+			seen[v] = true
+			queue = append(queue, edges(v)...)
+		}
+	}
+	return seen
+}
+
+// A component of the core refers only to components that struct core lists before it, so the
+// graph of components is acyclic.
+func TestCoreComponentsAreAcyclic(t *testing.T) {
+	coreType := rootPackage().Scope().Lookup("core").Type()
+	above := []types.Type{types.NewPointer(coreType)}
+	components := slices.Collect(coreType.Underlying().(*types.Struct).Fields())
+	for _, component := range slices.Backward(components) {
+		if component.Embedded() {
+			continue // the context that all components share
+		}
+		for field := range component.Type().(*types.Pointer).Elem().Underlying().(*types.Struct).Fields() {
+			if slices.ContainsFunc(above, func(a types.Type) bool { return types.Identical(a, field.Type()) }) {
+				t.Errorf("component %s refers to %s", component.Name(), field.Type())
+			}
+		}
+		above = append(above, component.Type())
+	}
+}
+
+func TestUnexportedTypesHaveFewMethods(t *testing.T) {
+	const maxMethods = 50
+	scope := rootPackage().Scope()
+	for _, name := range scope.Names() {
+		object, _ := scope.Lookup(name).(*types.TypeName)
+		if object == nil || object.Exported() {
+			continue
+		}
+		if named, ok := object.Type().(*types.Named); ok {
+			require.LessOrEqual(t, named.NumMethods(), maxMethods, "methods of %s", name)
+		}
+	}
+}
+
+// An application gets this module through a replace directive for another module path. Imports of
+// this module's own path do not resolve there. That includes imports in tests, because go mod tidy
+// loads the tests of the packages that an application imports.
+func TestImportablePackagesDoNotImportOwnModule(t *testing.T) {
+	module := strings.Fields(readFile(t, "go.mod"))[1]
+	importable := map[string]bool{"prometheus": true, "otel": true} // modules of their own
+	for name, file := range allFiles() {
+		inRootModule := true
+		for dir := path.Dir(name); dir != "."; dir = path.Dir(dir) {
+			inRootModule = inRootModule && !exists(dir+"/go.mod")
+		}
+		if inRootModule && file.Name.Name != "main" && !strings.HasSuffix(name, "_test.go") {
+			importable[path.Dir(name)] = true
+		}
+	}
+	require.Subset(t, slices.Collect(maps.Keys(importable)), []string{".", "transporttest"})
+	for name, file := range allFiles() {
+		for _, spec := range file.Imports {
+			if importable[path.Dir(name)] && strings.HasPrefix(strings.Trim(spec.Path.Value, `"`)+"/", module+"/") {
+				t.Errorf("%s imports %s", name, spec.Path.Value)
+			}
+		}
+	}
+}

@@ -1,0 +1,156 @@
+// Package lint checks the architecture of the root package and the consistency of the documents.
+// Its tests read the repository's files, and run in its root directory.
+package lint
+
+// This file parses and type-checks the sources for the other files.
+
+import (
+	"go/ast"
+	"go/build"
+	"go/importer"
+	"go/parser"
+	"go/token"
+	"go/types"
+	"io"
+	"io/fs"
+	"log"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestMain(m *testing.M) {
+	if err := os.Chdir("../.."); err != nil {
+		log.Fatal(err)
+	}
+	m.Run()
+}
+
+var fset = token.NewFileSet()
+
+func must[T any](value T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return value
+}
+
+// parse parses a Go file. If text is nil, it reads the file.
+func parse(name string, text any) *ast.File {
+	return must(parser.ParseFile(fset, name, text, parser.ParseComments|parser.SkipObjectResolution))
+}
+
+// fileOf returns the name of the file that contains pos.
+func fileOf(pos token.Pos) string { return fset.Position(pos).Filename }
+
+func readFile(t *testing.T, name string) string {
+	t.Helper()
+	text, err := os.ReadFile(name)
+	require.NoError(t, err)
+	return string(text)
+}
+
+func exists(name string) bool {
+	_, err := os.Stat(name)
+	return err == nil
+}
+
+// allFiles returns every Go file of the repository by its path, including those of other modules.
+var allFiles = sync.OnceValue(func() map[string]*ast.File {
+	files := make(map[string]*ast.File)
+	return must(files, filepath.WalkDir(".", func(name string, entry fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
+			return err
+		case entry.IsDir() && name != "." && strings.HasPrefix(entry.Name(), "."):
+			return filepath.SkipDir
+		case strings.HasSuffix(name, ".go"):
+			files[filepath.ToSlash(name)] = parse(name, nil)
+		}
+		return nil
+	}))
+})
+
+// checkedPackage is a type-checked package.
+type checkedPackage struct {
+	*types.Package
+	types.Info
+	files []*ast.File
+}
+
+// rootPackage returns the root package without its tests, as it is built for this platform.
+var rootPackage = sync.OnceValue(func() *checkedPackage {
+	var files []*ast.File
+	for _, name := range must(build.ImportDir(".", 0)).GoFiles {
+		files = append(files, allFiles()[name])
+	}
+	return typeCheck(files...)
+})
+
+// exportData maps the import path of each dependency of the root package to its compiled form.
+var exportData = sync.OnceValue(func() map[string]string {
+	list := exec.Command("go", "list", "-export", "-deps", "-f", "{{.ImportPath}}={{.Export}}", ".")
+	list.Stderr = os.Stderr
+	files := make(map[string]string)
+	for line := range strings.Lines(string(must(list.Output()))) {
+		path, file, _ := strings.Cut(strings.TrimSpace(line), "=")
+		files[path] = file
+	}
+	return files
+})
+
+// typeCheck checks a package that imports only dependencies of the root package.
+func typeCheck(files ...*ast.File) *checkedPackage {
+	p := &checkedPackage{files: files, Info: types.Info{
+		Types: make(map[ast.Expr]types.TypeAndValue),
+		Defs:  make(map[*ast.Ident]types.Object),
+		Uses:  make(map[*ast.Ident]types.Object),
+	}}
+	open := func(path string) (io.ReadCloser, error) { return os.Open(exportData()[path]) }
+	config := types.Config{Importer: importer.ForCompiler(fset, "gc", open)}
+	p.Package = must(config.Check("p", fset, files, &p.Info))
+	return p
+}
+
+// declarations returns the top-level declarations of all files.
+func (p *checkedPackage) declarations() (all []ast.Decl) {
+	for _, file := range p.files {
+		all = append(all, file.Decls...)
+	}
+	return all
+}
+
+// references calls visit for each identifier in node that refers to an object, with that object.
+// An instance of a generic function or method stands for the generic one.
+func (p *checkedPackage) references(node ast.Node, visit func(*ast.Ident, types.Object)) {
+	for n := range ast.Preorder(node) {
+		id, _ := n.(*ast.Ident)
+		switch object := p.Uses[id].(type) {
+		case nil:
+		case *types.Func:
+			visit(id, object.Origin())
+		default:
+			visit(id, object)
+		}
+	}
+}
+
+// declarationName returns "F", "T.method", or the first name that a declaration declares.
+func declarationName(decl ast.Decl) string {
+	if f, ok := decl.(*ast.FuncDecl); ok && f.Recv != nil {
+		receiver := strings.TrimPrefix(types.ExprString(f.Recv.List[0].Type), "*")
+		receiver, _, _ = strings.Cut(receiver, "[")
+		return receiver + "." + f.Name.Name
+	}
+	for n := range ast.Preorder(decl) {
+		if id, ok := n.(*ast.Ident); ok {
+			return id.Name
+		}
+	}
+	return ""
+}

@@ -1,0 +1,182 @@
+package lint
+
+// This file checks that the core has no clock, goroutine, log or I/O, and that clusters in one
+// process share no state.
+
+import (
+	"fmt"
+	"go/ast"
+	"go/token"
+	"go/types"
+	"path"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// impureNames lists the package-level names that give access to a clock, a log, I/O or an unseeded
+// random source. Both the import paths and the names are patterns.
+var impureNames = map[string]string{
+	"context":                         "*",
+	"fmt":                             "Print* Fprint* Scan* Fscan*",
+	"github.com/hashicorp/go-metrics": "*",
+	"github.com/miekg/dns":            "*",
+	"golang.org/x/*/*":                "*",
+	"log":                             "*",
+	"log/*":                           "*",
+	"math/rand":                       "*",
+	"math/rand/v2":                    "Float* Int* N NormFloat64 ExpFloat64 Perm Shuffle Uint*",
+	"net":                             "DefaultResolver Dial* File* Interface* Listen* Lookup* Resolve*",
+	"net/http":                        "*",
+	"os":                              "*",
+	"os/*":                            "*",
+	"syscall":                         "*",
+	"time":                            "After AfterFunc NewTicker NewTimer Now Since Sleep Tick Until",
+}
+
+// sharedStateNames lists the names with which a package-level variable would connect clusters.
+var sharedStateNames = map[string]string{
+	"sync":        "Cond Map Mutex NewCond RWMutex WaitGroup",
+	"sync/atomic": "*",
+	"time":        "AfterFunc NewTicker NewTimer Ticker Timer",
+}
+
+// isListed reports whether object is a package-level name that matches a pattern in names.
+func isListed(names map[string]string, object types.Object) bool {
+	if object == nil || object.Pkg() == nil || object.Parent() != object.Pkg().Scope() {
+		return false
+	}
+	for importPath, patterns := range names {
+		for pattern := range strings.FieldsSeq(patterns) {
+			if must(path.Match(importPath+"."+pattern, object.Pkg().Path()+"."+object.Name())) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// impurity returns what makes n impure by itself, or "" if nothing does.
+func (p *checkedPackage) impurity(n ast.Node) string {
+	switch n := n.(type) {
+	case *ast.GoStmt:
+		return "go statement"
+	case *ast.SelectStmt:
+		return "select statement"
+	case *ast.SendStmt:
+		return "channel send"
+	case *ast.UnaryExpr:
+		if n.Op == token.ARROW {
+			return "channel receive"
+		}
+	case *ast.Ident:
+		object := p.Uses[n]
+		if _, ok := object.(*types.Builtin); ok && strings.HasPrefix(n.Name, "print") {
+			return n.Name
+		}
+		if isListed(impureNames, object) {
+			return object.Pkg().Path() + "." + n.Name
+		}
+	}
+	return ""
+}
+
+// impurities returns the impure operations in the selected declarations, and in the functions of
+// the package that they use directly or indirectly.
+func (p *checkedPackage) impurities(selected func(ast.Decl) bool) (found []string) {
+	functions := make(map[types.Object]ast.Decl)
+	for _, decl := range p.declarations() {
+		if f, ok := decl.(*ast.FuncDecl); ok {
+			functions[p.Defs[f.Name]] = decl
+		}
+	}
+	callees := func(from ast.Decl) (all []ast.Decl) {
+		p.references(from, func(_ *ast.Ident, to types.Object) {
+			if decl, ok := functions[to]; ok {
+				all = append(all, decl)
+			}
+		})
+		return all
+	}
+	roots := slices.DeleteFunc(p.declarations(), func(decl ast.Decl) bool { return !selected(decl) })
+	for decl := range reachable(roots, callees) {
+		for n := range ast.Preorder(decl) {
+			if what := p.impurity(n); what != "" {
+				found = append(found, fmt.Sprintf("%s: %s", fset.Position(n.Pos()), what))
+			}
+		}
+	}
+	return found
+}
+
+// The codecs are pure as well, except for the one that reads from streams.
+func TestPurityOfCoreAndCodecs(t *testing.T) {
+	require.Empty(t, rootPackage().impurities(func(decl ast.Decl) bool {
+		file := fileOf(decl.Pos())
+		return layerOf(file) == core || layerOf(file) == wire && file != "wire_stream.go"
+	}))
+}
+
+func TestPurityCheckFindsViolations(t *testing.T) {
+	const head = `package p
+import ("fmt"; "math/rand/v2"; "net"; "os"; clock "time")
+var _, _, _, _, _ = fmt.Sprint, rand.New, net.IPv4len, os.Args, clock.Second
+func helper() { os.Exit(1) }
+func f(c chan int) {
+`
+	for body, want := range map[string]string{
+		"_ = clock.Now()":                   "time.Now",
+		"clock.AfterFunc(1, nil)":           "time.AfterFunc",
+		"go f(nil)":                         "go statement",
+		"c <- 1":                            "channel send",
+		"<-c":                               "channel receive",
+		"select {}":                         "select statement",
+		`net.Dial("tcp", "")`:               "net.Dial",
+		"var _ net.Resolver":                "net.Resolver",
+		"fmt.Println()":                     "fmt.Println",
+		"println()":                         "println",
+		"_ = rand.IntN(3)":                  "math/rand/v2.IntN",
+		"helper()":                          "os.Exit",
+		"rand.New(rand.NewPCG(1, 2)).Int()": "",
+		`_ = fmt.Sprintf("")`:               "",
+		"_ = clock.Second; close(c)":        "",
+	} {
+		p := typeCheck(parse("p.go", head+body+"\n}"))
+		found := p.impurities(func(decl ast.Decl) bool { return declarationName(decl) == "f" })
+		if want == "" {
+			require.Empty(t, found, body)
+			continue
+		}
+		require.Len(t, found, 1, body)
+		require.Contains(t, found[0], want, body)
+	}
+}
+
+// Several clusters can run in one process, each in its own synctest bubble, so no package-level
+// variable may carry state from one to another. Pools of plain buffers are allowed.
+func TestPackageVariablesHoldNoSharedState(t *testing.T) {
+	p := rootPackage()
+	for _, decl := range p.declarations() {
+		if declarationName(decl) == "init" {
+			t.Errorf("%s: init function", fset.Position(decl.Pos()))
+		}
+		if variables, ok := decl.(*ast.GenDecl); !ok || variables.Tok != token.VAR {
+			continue
+		}
+		ast.Inspect(decl, func(n ast.Node) bool {
+			switch n := n.(type) {
+			case *ast.FuncLit:
+				return false // what a function creates belongs to its caller
+			case *ast.ChanType:
+				t.Errorf("%s: channel at package level", fset.Position(n.Pos()))
+			case *ast.Ident:
+				if isListed(sharedStateNames, p.Uses[n]) {
+					t.Errorf("%s: %s at package level", fset.Position(n.Pos()), n.Name)
+				}
+			}
+			return true
+		})
+	}
+}
