@@ -80,7 +80,7 @@ func TestLogLinesNameTheirSource(t *testing.T) {
 	lines := strings.Split(strings.TrimSpace(classic.String()), "\n")
 	requireLen(t, lines, 5)
 	for _, line := range lines {
-		require.Regexp(t, `^logging_test\.go:\d+: `, line)
+		require.Regexp(t, `^telemetry_test\.go:\d+: `, line)
 	}
 	list := records(t, &structured)
 	requireLen(t, list, 5)
