@@ -30,7 +30,7 @@ func (c *testCore) upAt(ports ...uint16) func(outPacket) {
 	return func(p outPacket) {
 		others(p)
 		if p.to.name == "x" && slices.Contains(ports, p.to.addr.Port()) {
-			c.ack(c.now, &ack{SeqNo: p.seq}, c.now)
+			c.handleAck(c.now, &ack{SeqNo: p.seq}, c.now)
 		}
 	}
 }
@@ -38,8 +38,8 @@ func (c *testCore) upAt(ports ...uint16) func(outPacket) {
 // streamsUpAt lets x answer on streams at these ports.
 func (c *testCore) streamsUpAt(ports ...uint16) {
 	for _, s := range c.fx.streams {
-		if s.kind == streamProbe && slices.Contains(ports, s.node.Port) {
-			c.streamAnswered(c.now, s.seq)
+		if s.kind == streamFallbackPing && slices.Contains(ports, s.node.Port) {
+			c.handleFallbackAck(c.now, s.seq)
 		}
 	}
 	c.fx.streams = nil
@@ -55,10 +55,10 @@ func (c *testCore) identify(at, own uint16) {
 	asked := tasks[0].node
 	require.Equal(c.t, at, asked.Port)
 	if own == 0 {
-		c.addressChecker.identified(c.now, tasks[0].check, netip.AddrPort{})
+		c.addressChecker.handleIdentity(c.now, tasks[0].check, netip.AddrPort{})
 		return
 	}
-	c.addressChecker.identified(c.now, tasks[0].check, addrPortOf(asked.Addr, own))
+	c.addressChecker.handleIdentity(c.now, tasks[0].check, addrPortOf(asked.Addr, own))
 }
 
 // areTwo lets each of the nodes at the two addresses give its own.
@@ -371,7 +371,7 @@ func TestClaimsOfManyNames(t *testing.T) {
 	}
 	react := func(p outPacket) {
 		if p.to.addr.Port() == otherPort {
-			c.ack(c.now, &ack{SeqNo: p.seq}, c.now)
+			c.handleAck(c.now, &ack{SeqNo: p.seq}, c.now)
 		}
 	}
 	require.LessOrEqual(t, len(c.live(100*time.Millisecond, react)), 2*len(names))
@@ -401,7 +401,7 @@ func TestClaimsToASilentAddressAreFew(t *testing.T) {
 				}
 			})
 		}
-		require.LessOrEqual(t, asked, seconds*strangersAtOnce*4)
+		require.LessOrEqual(t, asked, seconds*unverifiedBurst*4)
 		require.Positive(t, asked)
 	}
 }
@@ -418,7 +418,7 @@ func TestManyNodesCanMoveToOneAddress(t *testing.T) {
 		}
 		c.live(200*time.Millisecond, func(p outPacket) {
 			if p.to.addr.Port() >= 1000 && p.to.addr.Addr() == netip.MustParseAddr("10.1.1.1") {
-				c.ack(c.now, &ack{SeqNo: p.seq}, c.now)
+				c.handleAck(c.now, &ack{SeqNo: p.seq}, c.now)
 			}
 		})
 	}
@@ -462,7 +462,7 @@ func TestClaimIsKept(t *testing.T) {
 	buf := a.appendTo(nil)
 	var borrowed alive
 	require.NoError(t, borrowed.decode(buf[1:]))
-	c.merger.alive(c.now, &borrowed)
+	c.merger.handleAlive(c.now, &borrowed)
 	clear(buf)
 	c.live(time.Second, c.upAt(otherPort))
 	node := c.find("x").node
@@ -531,7 +531,7 @@ func TestOwnNameThatAnswersElsewhere(t *testing.T) {
 		c := newTestCore(t)
 		c.know("a")
 		c.hearAlive("me", 5, withPort(otherPort))
-		c.live(0, func(p outPacket) { c.ack(c.now, &ack{SeqNo: p.seq}, c.now) })
+		c.live(0, func(p outPacket) { c.handleAck(c.now, &ack{SeqNo: p.seq}, c.now) })
 		c.identify(otherPort, own)
 		require.Equal(t, own == otherPort, len(c.events()) == 1)
 		require.Equal(t, own == otherPort, len(c.logs(levelError)) == 1)
@@ -551,7 +551,7 @@ func TestProbeOfANodeThatMovedAccusesNobody(t *testing.T) {
 			c.claimed(1, otherPort)
 			theOldOneIsSilent := func(p outPacket) {
 				if p.to.name != "x" || p.to.addr.Port() == otherPort {
-					c.ack(c.now, &ack{SeqNo: p.seq}, c.now)
+					c.handleAck(c.now, &ack{SeqNo: p.seq}, c.now)
 				}
 			}
 			c.live(c.cfg.ProbeTimeout, theOldOneIsSilent)
@@ -613,7 +613,7 @@ func TestMoveInAMixedClusterEndsTheFormerProcess(t *testing.T) {
 		c.hearAlive("x", 4)
 		c.know("a", "b")
 		if mixed {
-			c.cluster.withoutAt = c.now
+			c.cluster.ackWithoutDigestAt = c.now
 		}
 		c.claimed(1, otherPort)
 		sent := c.live(time.Second, c.upAt(otherPort))
@@ -697,25 +697,25 @@ func TestIdentificationsAreFew(t *testing.T) {
 			c.hearAlive(name, 1, withPort(otherPort))
 		}
 		c.live(30*time.Second, func(p outPacket) {
-			c.ack(c.now, &ack{SeqNo: p.seq}, c.now)
+			c.handleAck(c.now, &ack{SeqNo: p.seq}, c.now)
 			for len(c.fx.streams) > 0 {
 				next := c.fx.streams[0]
 				c.fx.streams = c.fx.streams[1:]
 				if next.kind == streamIdentify {
 					exchanges++
-					c.addressChecker.identified(c.now, next.check, addrPortOf(next.node.Addr, next.node.Port))
+					c.addressChecker.handleIdentity(c.now, next.check, addrPortOf(next.node.Addr, next.node.Port))
 				}
 			}
 		})
 	}
-	require.Greater(t, exchanges, 2*c.limiter.limitOf(askAddress, 0).atOnce)
-	require.Less(t, exchanges, 2*(c.limiter.limitOf(askAddress, 0).atOnce+10*60))
+	require.Greater(t, exchanges, 2*c.limiter.limitFor(sendIdentify, 0).burst)
+	require.Less(t, exchanges, 2*(c.limiter.limitFor(sendIdentify, 0).burst+10*60))
 }
 
 // fullNetwork uses up what strangers of a network get, and returns a change that claims an address there.
 func (c *testCore) fullNetwork() func(*alive) {
 	there := func(a *alive) { a.Addr = net.IP{203, 0, 113, 1} }
-	for _, name := range nodeNames("n", strangersAtOnce) {
+	for _, name := range nodeNames("n", unverifiedBurst) {
 		c.hearAlive(name, 1, there)
 	}
 	c.live(0, nil)
@@ -726,7 +726,7 @@ func (c *testCore) fullNetwork() func(*alive) {
 // next one in the packet.
 func TestRefusedClaimEndsNoCheck(t *testing.T) {
 	c := newTestCore(t)
-	c.know(append(nodeNames("n", strangersAtOnce), "x", "y")...)
+	c.know(append(nodeNames("n", unverifiedBurst), "x", "y")...)
 	c.claimed(2, otherPort)
 	c.live(c.cfg.ProbeTimeout+1, nil)
 	asked := c.pendingAt(otherPort)
@@ -734,7 +734,7 @@ func TestRefusedClaimEndsNoCheck(t *testing.T) {
 	c.hearAlive("x", 2, there)
 	c.live(0, nil)
 	c.answer(asked)
-	c.live(c.cfg.longestCheck(), nil)
+	c.live(c.cfg.addressCheckTimeout(), nil)
 	require.Equal(t, uint16(otherPort), c.portOf("x"))
 
 	c.fullNetwork()
@@ -763,7 +763,7 @@ func TestNodeThatMovedHasAnswered(t *testing.T) {
 	c.claimed(1, otherPort)
 	c.live(time.Second, c.upAt(otherPort))
 	require.Equal(t, uint16(otherPort), c.portOf("x"))
-	require.True(t, c.find("x").hasAnswered())
+	require.True(t, c.find("x").isVerified())
 }
 
 // A node that counts from 1 again, far from the incarnation with which it left, cannot refute that. It is believed.

@@ -17,7 +17,7 @@ func TestHealthScoreIsClampedAtBothEnds(t *testing.T) {
 	}
 	for _, s := range steps {
 		before := a.score
-		changed := a.apply(s.delta)
+		changed := a.addToScore(s.delta)
 		require.Equal(t, s.score, a.score, "%+d", s.delta)
 		require.Equal(t, before != s.score, changed, "%+d", s.delta)
 	}
@@ -29,9 +29,9 @@ func TestLimitBelowOneCountsAsOne(t *testing.T) {
 	for _, limit := range []int{1, 0, -1, math.MinInt} {
 		a := newAwareness(limit)
 		for _, delta := range []int{+1, -1, +5, -5} {
-			require.False(t, a.apply(delta), "limit %d", limit)
+			require.False(t, a.addToScore(delta), "limit %d", limit)
 			require.Zero(t, a.score, "limit %d", limit)
-			require.Equal(t, time.Second, a.scale(time.Second), "limit %d", limit)
+			require.Equal(t, time.Second, a.applyHealthMultiplier(time.Second), "limit %d", limit)
 		}
 	}
 }
@@ -54,7 +54,7 @@ func TestStallIsATimerThatGoesOffLate(t *testing.T) {
 	} {
 		c := newTestCore(t, func(cfg *Config) { cfg.GossipInterval = run.gossip })
 		c.know("x", "a")
-		c.due[dutyDepart] = c.now.add(time.Second) // nothing to do
+		c.nextRunAt[taskLeave] = c.now.add(time.Second) // nothing to do
 		c.wakeLate(run.late)
 		require.Equal(t, run.health, c.health.score, "%+v", run)
 		c.wakeOnTime()
@@ -69,7 +69,7 @@ func TestStallIsLogged(t *testing.T) {
 		20 * time.Second:       {"This process did not run for 20s, so other nodes may have declared it dead"},
 	} {
 		c := newTestCore(t)
-		c.due[dutyDepart] = c.now.add(time.Second) // nothing to do
+		c.nextRunAt[taskLeave] = c.now.add(time.Second) // nothing to do
 		c.wakeLate(late)
 		c.wakeOnTime()
 		require.Equal(t, want, c.logs(levelWarn))
@@ -78,7 +78,7 @@ func TestStallIsLogged(t *testing.T) {
 
 // wakeOnTime lets a further timer go off in time.
 func (c *testCore) wakeOnTime() {
-	c.due[dutyDepart] = c.now.add(time.Second)
+	c.nextRunAt[taskLeave] = c.now.add(time.Second)
 	c.pass(time.Second)
 }
 
@@ -104,19 +104,19 @@ func TestStallGivesTheRunningProbeItsTimeBack(t *testing.T) {
 	for _, phase := range []time.Duration{100 * time.Millisecond, 900 * time.Millisecond} {
 		c := newTestCore(t)
 		c.know("x", "a", "b", "d")
-		c.health.answers.last = c.now
+		c.health.acks.lastPacketAt = c.now
 		p := c.probe("x")
 		c.live(phase, nil)
-		ends := c.prober.round.ping.due
-		late := ends.sub(c.nextDue()) + 5*time.Second
+		ends := c.prober.round.probe.deadline
+		late := ends.sub(c.earliestDeadline()) + 5*time.Second
 		c.wakeLate(late)
-		require.Equal(t, p, c.prober.round.ping)
-		require.False(t, p.again, "the probe has not timed out")
-		require.Equal(t, c.now.add(c.cfg.ProbeTimeout), c.prober.round.ping.due)
+		require.Equal(t, p, c.prober.round.probe)
+		require.False(t, p.retried, "the probe has not timed out")
+		require.Equal(t, c.now.add(c.cfg.ProbeTimeout), c.prober.round.probe.deadline)
 		c.roundTrip("a", c.now) // there is a self-check
 		c.answer(p)             // but the answer is in the mail as well
 		require.Equal(t, "alive@1", c.view("x"))
-		require.Nil(t, c.prober.round.ping)
+		require.Nil(t, c.prober.round.probe)
 	}
 }
 
@@ -125,9 +125,9 @@ func TestStallLeavesARoundThatHasTimeAlone(t *testing.T) {
 	c := newTestCore(t)
 	c.know("x", "a", "b", "d")
 	c.probe("x")
-	ends := c.prober.round.ping.due
+	ends := c.prober.round.probe.deadline
 	c.wakeLate(300 * time.Millisecond)
-	require.Equal(t, ends, c.prober.round.ping.due)
+	require.Equal(t, ends, c.prober.round.probe.deadline)
 }
 
 // What was received during a stall is read after the timers went off. Nothing is
@@ -140,7 +140,7 @@ func TestStallUnreadMailIsReadFirst(t *testing.T) {
 			c.know("x", "a", "b", "d")
 			c.suspectOf("x", "a")
 			c.live(before, nil) // the last question goes out
-			asked := c.find("x").suspicion().question
+			asked := c.find("x").suspicion().probe
 			require.NotNil(t, asked)
 			c.roundTrip("a", c.now)
 			c.wakeLate(late)
@@ -168,11 +168,11 @@ func TestStallRefutationInTheMailCounts(t *testing.T) {
 func TestStallIsNotALateConfirmation(t *testing.T) {
 	c := newTestCore(t)
 	c.know("x", "a", "b", "d")
-	c.health.answers.last = c.now
+	c.health.acks.lastPacketAt = c.now
 	c.hearSuspect("x", 1, "a")
 	c.live(15*time.Second, nil)
 	c.health.score = 0
-	c.health.answers.last = c.now
+	c.health.acks.lastPacketAt = c.now
 	c.settle()
 	c.hearSuspect("x", 1, "b")
 	c.hearSuspect("x", 1, "d")
@@ -198,7 +198,7 @@ func TestStallOfSomeLengthEndsWithAFullExchange(t *testing.T) {
 		c.know("x", "a")
 		c.ackOf("a")
 		c.settle()
-		c.due[dutyDepart] = c.now
+		c.nextRunAt[taskLeave] = c.now
 		c.wakeLate(run.late)
 		c.ackOf("a")
 		requireLen(t, c.syncs(), run.want, "%v", run.late)
@@ -212,11 +212,11 @@ func TestStallOfSomeLengthEndsWithAFullExchange(t *testing.T) {
 func TestStallIsNoSilence(t *testing.T) {
 	c := newTestCore(t)
 	c.know("x", "a", "b", "d")
-	c.health.answers.last = c.now
+	c.health.acks.lastPacketAt = c.now
 	c.probe("x")
 	c.wakeLate(time.Hour)
 	c.live(2*time.Second, nil)
-	require.Nil(t, c.prober.round.ping)
+	require.Nil(t, c.prober.round.probe)
 	require.Equal(t, "alive@1", c.view("x"))
 }
 
@@ -227,7 +227,7 @@ func TestLateTicksDoNotMultiplyTimers(t *testing.T) {
 	c.know(append(names, "x")...)
 	c.start(c.now)
 	for _, name := range names {
-		c.find(name).answered(c.now)
+		c.find(name).markAcked(c.now)
 		c.hearSuspect(name, 1, "x")
 	}
 	most := 0
@@ -245,7 +245,7 @@ func TestStallIsInJournalBeforeTimersRun(t *testing.T) {
 	c.start(c.now)
 	c.live(10*time.Second, c.othersThan())
 	c.journal = journal{}
-	entries := c.health.journalNotes(c.nextDue().add(20 * time.Second))
+	entries := c.health.journalEntries(c.earliestDeadline().add(20 * time.Second))
 	require.Len(t, entries, 1)
 	require.Equal(t, ReasonPaused, entries[0].Reason)
 	require.EqualValues(t, 20_000, entries[0].Lasted)
@@ -313,14 +313,14 @@ func TestSuspectsAtASilentAddressAreAskedInTurn(t *testing.T) {
 	_, packets := suspectsAtOneAddress(c, names, func(outPacket) {})
 	require.Less(t, packets, 200)
 	c.live(10*time.Minute, c.othersThan(names...))
-	require.Equal(t, 4, c.table.live())
+	require.Equal(t, 4, c.table.numLive())
 }
 
 // Where members live each suspect is asked, and none that answers is declared dead.
 func TestSuspectsAreAllAskedWhereSomebodyAnswers(t *testing.T) {
 	c := newTestCore(t)
 	names := nodeNames("n", 500)
-	asked, _ := suspectsAtOneAddress(c, names, func(p outPacket) { c.ack(c.now, &ack{SeqNo: p.seq}, c.now) })
+	asked, _ := suspectsAtOneAddress(c, names, func(p outPacket) { c.handleAck(c.now, &ack{SeqNo: p.seq}, c.now) })
 	requireLen(t, asked, len(names))
 	for _, name := range names {
 		require.Equal(t, "alive@1", c.view(name))
@@ -329,14 +329,14 @@ func TestSuspectsAreAllAskedWhereSomebodyAnswers(t *testing.T) {
 
 // Whoever may not send something learns when to ask again, and soon may, however late answers are.
 func TestGateNeverSaysNever(t *testing.T) {
-	for what := range errands {
+	for what := range numSendKinds {
 		c := newTestCore(t)
 		c.know("x")
 		x, last := c.find("x"), c.now
 		for c.now < instant(3*time.Hour) {
-			c.health.lateness.level, c.health.lateness.last = mostLate, c.now
+			c.health.overload.level, c.health.overload.lastLateAt = maxOverloadLevel, c.now
 			c.health.score = 7
-			if next := c.limiter.freeAt(c.now, what, x); next > c.now {
+			if next := c.limiter.reserve(c.now, what, x); next > c.now {
 				c.now = next
 				require.LessOrEqual(t, c.now, last.add(5*time.Minute), "errand %d", what)
 				continue
@@ -350,11 +350,11 @@ func TestGateNeverSaysNever(t *testing.T) {
 func TestGossipForgetsLateness(t *testing.T) {
 	c := newTestCore(t)
 	for range 4 {
-		c.health.lateness.note(c.now, true)
+		c.health.overload.record(c.now, true)
 	}
-	c.gossip.lastNews = c.now
-	require.True(t, c.gossip.holdsNewsBack(c.now.add(c.cfg.GossipInterval)))
+	c.gossip.lastUpdateAt = c.now
+	require.True(t, c.gossip.gossipThrottled(c.now.add(c.cfg.GossipInterval)))
 	c.now = c.now.add(time.Hour)
-	c.gossip.lastNews = c.now
-	require.False(t, c.gossip.holdsNewsBack(c.now.add(c.cfg.GossipInterval)))
+	c.gossip.lastUpdateAt = c.now
+	require.False(t, c.gossip.gossipThrottled(c.now.add(c.cfg.GossipInterval)))
 }

@@ -51,16 +51,16 @@ type Broadcaster struct {
 	// Memberlist.UpdateNode when it changes. Nil: no metadata.
 	Meta func() []byte
 
-	to atomic.Pointer[attachment] // nil before Create
+	attached atomic.Pointer[broadcasterState] // nil before Create
 }
 
 var _ AttachableDelegate = (*Broadcaster)(nil)
 
-// attachment is the node of a Broadcaster, with its queue.
-type attachment struct {
-	node      *Memberlist
-	queue     *TransmitLimitedQueue
-	receiving chan struct{} // has an entry while Receive runs
+// broadcasterState is the node of a Broadcaster, with its queue.
+type broadcasterState struct {
+	node       *Memberlist
+	queue      *TransmitLimitedQueue
+	receiveSem chan struct{} // has an entry while Receive runs
 
 	mu struct {
 		sync.Mutex
@@ -69,8 +69,8 @@ type attachment struct {
 	}
 }
 
-// minLoneQueueAge is how long a node without other members keeps messages at least.
-const minLoneQueueAge = 100 * time.Millisecond
+// minExpiryInterval is how long a node without other members keeps messages at least.
+const minExpiryInterval = 100 * time.Millisecond
 
 var (
 	errDelegateInUse = errors.New("Config.Delegate serves another node already")
@@ -91,34 +91,34 @@ var (
 // been passed to Create yet. A node without other members keeps recent messages for the first
 // member that joins, and drops the older half of a full queue, at most ten times a second.
 func (b *Broadcaster) Broadcast(key string, msg []byte) error {
-	a := b.to.Load()
+	s := b.attached.Load()
 	switch {
-	case a == nil:
+	case s == nil:
 		return errNotAttached
-	case a.node.life.isDown():
+	case s.node.lifecycle.isShutdown():
 		return ErrShutdown
 	}
-	if limit := a.node.BroadcastLimit(); len(msg) > limit {
+	if limit := s.node.BroadcastLimit(); len(msg) > limit {
 		return newKindError(ErrTooLarge, "message of %d bytes does not fit into a gossip packet, which has room for %d", len(msg), limit)
 	}
-	if !a.queueOwn(key, msg) {
-		a.node.meter.drop(droppedBroadcast, 1)
+	if !s.queueLocal(key, msg) {
+		s.node.meter.drop(dropKindBroadcast, 1)
 		return ErrQueueFull
 	}
 	return nil
 }
 
-// queueOwn queues a message of the program, and reports whether there was room.
-func (a *attachment) queueOwn(key string, msg []byte) bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.queue.NumQueued() >= maxUserBroadcasts && !a.queue.has(key) && !a.expireIfAlone() {
+// queueLocal queues a message of the program, and reports whether there was room.
+func (s *broadcasterState) queueLocal(key string, msg []byte) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.queue.NumQueued() >= maxUserBroadcasts && !s.queue.has(key) && !s.expireIfAlone() {
 		return false
 	}
-	if a.mu.newer != nil {
-		a.mu.newer[key] = true
+	if s.mu.newer != nil {
+		s.mu.newer[key] = true
 	}
-	a.queueMessage(key, msg)
+	s.queueMessage(key, msg)
 	return true
 }
 
@@ -126,36 +126,36 @@ func (a *attachment) queueOwn(key string, msg []byte) bool {
 // whether it did. Gossip does not drain the queue of a lone node, which keeps recent messages for
 // the first member that joins. As in a cluster, a sudden burst can still fill the
 // queue. The lock is held.
-func (a *attachment) expireIfAlone() bool {
-	if a.node.NumMembers() > 1 || time.Since(a.mu.agedAt) < minLoneQueueAge {
+func (s *broadcasterState) expireIfAlone() bool {
+	if s.node.NumMembers() > 1 || time.Since(s.mu.agedAt) < minExpiryInterval {
 		return false
 	}
-	a.mu.agedAt = time.Now()
-	a.queue.keepNewest(maxUserBroadcasts / 2)
+	s.mu.agedAt = time.Now()
+	s.queue.keepNewest(maxUserBroadcasts / 2)
 	return true
 }
 
 // queueMessage queues a message. The lock is held.
-func (a *attachment) queueMessage(key string, msg []byte) {
-	if a.queue.NumQueued() == 0 {
-		a.mu.agedAt = time.Now()
+func (s *broadcasterState) queueMessage(key string, msg []byte) {
+	if s.queue.NumQueued() == 0 {
+		s.mu.agedAt = time.Now()
 	}
 	if key == "" {
-		a.queue.queueUnique(msg)
+		s.queue.queueUnique(msg)
 	} else {
-		a.queue.queueNamed(key, msg, whenDone(nil))
+		s.queue.queueNamed(key, msg, finishedFunc(nil))
 	}
 }
 
 // AttachMemberlist implements [AttachableDelegate].
 func (b *Broadcaster) AttachMemberlist(m *Memberlist) error {
-	before := b.to.Load()
-	if before != nil && !before.node.life.isDown() {
+	prev := b.attached.Load()
+	if prev != nil && !prev.node.lifecycle.isShutdown() {
 		return errDelegateInUse
 	}
 	queue := &TransmitLimitedQueue{NumNodes: m.NumMembers, RetransmitMult: m.config.RetransmitMult}
-	queue.quiet.Store(true)
-	if !b.to.CompareAndSwap(before, &attachment{node: m, queue: queue, receiving: make(chan struct{}, 1)}) {
+	queue.skipMultWarning.Store(true)
+	if !b.attached.CompareAndSwap(prev, &broadcasterState{node: m, queue: queue, receiveSem: make(chan struct{}, 1)}) {
 		return errDelegateInUse
 	}
 	return nil
@@ -163,7 +163,7 @@ func (b *Broadcaster) AttachMemberlist(m *Memberlist) error {
 
 // attachLate tells a Broadcaster of its node if the program has set it after Create.
 func (m *Memberlist) attachLate(d Delegate) {
-	if b, ok := d.(*Broadcaster); ok && b.to.Load() == nil {
+	if b, ok := d.(*Broadcaster); ok && b.attached.Load() == nil {
 		_ = b.AttachMemberlist(m) // fails if another goroutine was faster
 	}
 }
@@ -178,56 +178,56 @@ func (b *Broadcaster) NodeMeta(int) []byte {
 
 // NotifyMsg implements [Delegate].
 func (b *Broadcaster) NotifyMsg(msg []byte) {
-	a := b.to.Load()
-	if b.Receive == nil || a == nil {
+	s := b.attached.Load()
+	if b.Receive == nil || s == nil {
 		return
 	}
 	select {
-	case a.receiving <- struct{}{}:
-		defer func() { <-a.receiving }()
-	case <-a.node.life.ctx.Done():
+	case s.receiveSem <- struct{}{}:
+		defer func() { <-s.receiveSem }()
+	case <-s.node.lifecycle.ctx.Done():
 		return
 	}
 	msg = bytes.Clone(msg)
-	a.watchKeys(make(map[string]bool))
-	defer a.watchKeys(nil)
-	if key, news := b.Receive(msg); news {
-		a.passOn(key, msg)
+	s.trackNewerKeys(make(map[string]bool))
+	defer s.trackNewerKeys(nil)
+	if key, isNew := b.Receive(msg); isNew {
+		s.rebroadcast(key, msg)
 	}
 }
 
-// watchKeys begins or ends to note the keys that the program broadcasts.
-func (a *attachment) watchKeys(newer map[string]bool) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.mu.newer = newer
+// trackNewerKeys begins or ends to note the keys that the program broadcasts.
+func (s *broadcasterState) trackNewerKeys(newer map[string]bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.mu.newer = newer
 }
 
 // rebroadcast queues a message that was received, unless the program has broadcast under its key since: that is newer. If the
 // queue is full, the message that was sent most often makes room.
-func (a *attachment) passOn(key string, msg []byte) {
-	if limit := a.node.BroadcastLimit(); len(msg) > limit {
-		a.node.log.write(userMessageTooLong, len(msg), limit)
+func (s *broadcasterState) rebroadcast(key string, msg []byte) {
+	if limit := s.node.BroadcastLimit(); len(msg) > limit {
+		s.node.log.write(userMessageTooLong, len(msg), limit)
 		return
 	}
-	a.mu.Lock()
-	if key == "" || !a.mu.newer[key] {
-		a.queueMessage(key, msg)
+	s.mu.Lock()
+	if key == "" || !s.mu.newer[key] {
+		s.queueMessage(key, msg)
 	}
-	a.mu.Unlock()
-	if surplus := a.queue.NumQueued() - maxUserBroadcasts; surplus > 0 {
-		a.queue.Prune(maxUserBroadcasts)
-		a.node.meter.drop(droppedBroadcast, surplus)
+	s.mu.Unlock()
+	if excess := s.queue.NumQueued() - maxUserBroadcasts; excess > 0 {
+		s.queue.Prune(maxUserBroadcasts)
+		s.node.meter.drop(dropKindBroadcast, excess)
 	}
 }
 
 // GetBroadcasts implements [Delegate].
 func (b *Broadcaster) GetBroadcasts(overhead, limit int) [][]byte {
-	a := b.to.Load()
-	if a == nil {
+	s := b.attached.Load()
+	if s == nil {
 		return nil
 	}
-	return a.queue.GetBroadcasts(overhead, limit)
+	return s.queue.GetBroadcasts(overhead, limit)
 }
 
 // LocalState implements [Delegate].

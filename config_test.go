@@ -82,7 +82,7 @@ func TestPresetsPassValidation(t *testing.T) {
 	for _, preset := range []func() *Config{DefaultLANConfig, DefaultWANConfig, DefaultLocalConfig, DefaultFastConfig} {
 		c := preset()
 		require.NoError(t, c.validate())
-		require.NoError(t, c.complete())
+		require.NoError(t, c.normalize())
 		require.Equal(t, preset(), c, "a preset leaves nothing to fill in")
 		require.NotSame(t, preset(), preset())
 	}
@@ -270,13 +270,13 @@ func TestSecretKeyBecomesThePrimaryOfTheKeyring(t *testing.T) {
 			c.Keyring, before = testRing(t, "o"), [][]byte{old}
 		}
 		ring := c.Keyring
-		require.NoError(t, c.complete())
+		require.NoError(t, c.normalize())
 		require.Same(t, ring, c.Keyring)
 		c.SecretKey = []byte("short")
-		require.EqualError(t, c.complete(), "key size must be 16, 24 or 32 bytes")
+		require.EqualError(t, c.normalize(), "key size must be 16, 24 or 32 bytes")
 		requireLen(t, c.Keyring.GetKeys(), len(before))
 		c.SecretKey, c.Keyring = secret, ring
-		require.NoError(t, c.complete())
+		require.NoError(t, c.normalize())
 		require.Equal(t, append([][]byte{secret}, before...), c.Keyring.GetKeys())
 		require.True(t, !withRing || c.Keyring == ring, "the caller's ring stays in use")
 	}
@@ -288,7 +288,7 @@ func TestCompleteFillsInWhatCannotBeZero(t *testing.T) {
 			TCPTimeout: time.Duration(v), UDPBufferSize: v, HandoffQueueDepth: v,
 			AwarenessMaxMultiplier: v, PushPullNodes: v,
 		}
-		require.NoError(t, c.complete())
+		require.NoError(t, c.normalize())
 		require.Equal(t, &Config{
 			TCPTimeout: 10 * time.Second, UDPBufferSize: 1400, HandoffQueueDepth: 1024,
 			AwarenessMaxMultiplier: 1, PushPullNodes: 1,
@@ -296,7 +296,7 @@ func TestCompleteFillsInWhatCannotBeZero(t *testing.T) {
 	}
 	c := &Config{TCPTimeout: 1, UDPBufferSize: 2, HandoffQueueDepth: 3, AwarenessMaxMultiplier: 4, PushPullNodes: 5}
 	before := *c
-	require.NoError(t, c.complete())
+	require.NoError(t, c.normalize())
 	require.Equal(t, before, *c)
 }
 
@@ -344,13 +344,13 @@ func TestNumbersOfAConfigAreBounded(t *testing.T) {
 			setNumber(field, extreme)
 		}
 		cfg.UDPBufferSize = 1400
-		require.NoError(t, cfg.complete())
+		require.NoError(t, cfg.normalize())
 		for name, field := range numericFields(reflect.ValueOf(cfg).Elem()) {
 			switch {
 			case unbounded[name] || field.Kind() == reflect.Bool:
 			case field.Type() == reflect.TypeFor[time.Duration]():
 				require.GreaterOrEqual(t, field.Int(), int64(0), name)
-				require.LessOrEqual(t, field.Int(), int64(longestPeriod), name)
+				require.LessOrEqual(t, field.Int(), int64(maxPeriod), name)
 			default:
 				require.GreaterOrEqual(t, field.Int(), int64(0), name)
 				require.LessOrEqual(t, field.Int(), int64(maxFactor), name)
@@ -387,13 +387,13 @@ func detectionTime(cfg *Config) time.Duration {
 	if cfg.ProbeInterval <= 0 || cfg.ProbeInterval > 10*time.Second || cfg.ProbeTimeout > 10*time.Second {
 		return 0
 	}
-	shortest := suspicionTimeout(cfg.SuspicionMult, 2, cfg.ProbeInterval)
-	suspicion := max(shortest, times(shortest, cfg.SuspicionMaxTimeoutMult))
+	shortest := baseSuspicionTimeout(cfg.SuspicionMult, 2, cfg.ProbeInterval)
+	suspicion := max(shortest, mulDuration(shortest, cfg.SuspicionMaxTimeoutMult))
 	if suspicion > time.Minute {
 		return 0
 	}
 	// The score may be up when the node dies, which stretches the first round.
-	round := times(cfg.ProbeInterval, min(cfg.AwarenessMaxMultiplier, 8))
+	round := mulDuration(cfg.ProbeInterval, min(cfg.AwarenessMaxMultiplier, 8))
 	return time.Second + 4*round + 8*cfg.ProbeTimeout + 2*suspicion
 }
 
@@ -454,7 +454,7 @@ func sortedKeys(fields map[string]reflect.Value) []string {
 func TestDurationsThatNobodyMeansAreNamed(t *testing.T) {
 	warned := func(settings any) []string {
 		var out bytes.Buffer
-		newLogger(&Config{Logger: log.New(&out, "", 0)}).checkDurations(settings)
+		newLogger(&Config{Logger: log.New(&out, "", 0)}).warnSuspiciousDurations(settings)
 		return strings.Split(strings.TrimSuffix(out.String(), "\n"), "\n")
 	}
 	for _, settings := range []any{DefaultLANConfig(), &TLSTransportConfig{}, &SettleOptions{}, &PeekOptions{}} {
@@ -498,7 +498,7 @@ func TestCreateNamesDurationsWithoutAUnit(t *testing.T) {
 	requireLen(t, lines.with("SettleOptions.Quiet is 5ns: write 5 * time.Second for seconds"), 1)
 	_, err := Peek(t.Context(), m.LocalNode().Address(), PeekOptions{Timeout: 5})
 	require.EqualError(t, err, "PeekOptions.Timeout is 5ns: write 5 * time.Second for seconds")
-	err = withTimeout(5, func(ctx context.Context) error { // of Leave and UpdateNode
+	err = callWithTimeout(5, func(ctx context.Context) error { // of Leave and UpdateNode
 		<-ctx.Done()
 		return errLeaveTimeout
 	})
@@ -524,9 +524,9 @@ func TestClearText(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			var out bytes.Buffer
 			test.cfg.ProbeInterval = time.Second
-			require.NoError(t, test.cfg.complete())
-			test.cfg.warnOfClearText(newLogger(&Config{Logger: log.New(&out, "", 0)}))
-			sent, accepted := test.cfg.clearText()
+			require.NoError(t, test.cfg.normalize())
+			test.cfg.warnInsecureSettings(newLogger(&Config{Logger: log.New(&out, "", 0)}))
+			sent, accepted := test.cfg.plaintextUse()
 			require.Equal(t, []bool{test.sent, test.accepted}, []bool{sent, accepted})
 			require.Equal(t, len(test.warnings), strings.Count(out.String(), "\n"), out.String())
 			for _, warning := range test.warnings {
@@ -579,8 +579,8 @@ func TestBindSettingsBesideATransportAreWarnedOf(t *testing.T) {
 // listensElsewhere returns a transport that says it listens at 127.0.0.3, which not every system has.
 func listensElsewhere(t *testing.T) *TLSTransport {
 	c := &TLSTransportConfig{TLS: newTestCA(t).config("a")}
-	c.complete()
-	setup, err := c.setup(nil)
+	c.setDefaults()
+	setup, err := c.loadSetup(nil)
 	require.NoError(t, err)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -615,10 +615,10 @@ func TestTimesOfTheLANPresetAreListed(t *testing.T) {
 	require.NoError(t, err)
 	c := DefaultLANConfig()
 	for _, n := range []int{8, 32, 128, 512, 1024, 4096, 10000} {
-		least := suspicionTimeout(c.SuspicionMult, n, c.ProbeInterval)
+		least := baseSuspicionTimeout(c.SuspicionMult, n, c.ProbeInterval)
 		row := fmt.Sprintf("| %d | %.1f s | %.0f s | %d | %.0f s |\n", n, least.Seconds(),
 			(time.Duration(c.SuspicionMaxTimeoutMult) * least).Seconds(),
-			retransmitLimit(c.RetransmitMult, n), pushPullWait(c.PushPullInterval, n).Seconds())
+			retransmitLimit(c.RetransmitMult, n), scalePushPullInterval(c.PushPullInterval, n).Seconds())
 		requireInFile(t, text, row)
 	}
 }

@@ -85,7 +85,7 @@ func tellStory(t *testing.T, text string) string {
 		if isCommand {
 			s.do(strings.Fields(command))
 			for _, l := range s.lines {
-				fmt.Fprintf(&told, "%5.1f s  %s\n", l.at.sub(s.began).Seconds(), firstNames(l.who)+": "+l.what)
+				fmt.Fprintf(&told, "%5.1f s  %s\n", l.at.sub(s.began).Seconds(), abbreviateNames(l.who)+": "+l.what)
 			}
 			s.lines = nil
 		}
@@ -153,7 +153,7 @@ func (s *story) start(name string, ip net.IP) {
 	c.core.start(s.now)
 	if first := s.cores[s.names[0]]; first != c {
 		s.exchange(s.now, c, first, true)
-		c.reconnector.seedAnswered(s.now, first.address())
+		c.reconnector.markSeedVerified(s.now, first.address())
 	}
 }
 
@@ -166,7 +166,7 @@ func (c *testCore) inStates() string {
 	var text []string
 	for state := StateAlive; state <= StateLeft; state++ {
 		if names[state] != nil {
-			text = append(text, state.String()+": "+firstNames(names[state]))
+			text = append(text, state.String()+": "+abbreviateNames(names[state]))
 		}
 	}
 	return strings.Join(text, "; ")
@@ -191,10 +191,10 @@ func (s *story) see(c *testCore, fx *effects) {
 		ping := fmt.Sprint(me, item.ping.SeqNo)
 		switch {
 		case item.msg.kind() == indirectPingMsg:
-			s.say(me, "others are asked to ask "+item.ind.Node.own())
+			s.say(me, "others are asked to ask "+item.pingReq.Node.clone())
 		case item.msg.kind() != pingMsg:
 		case s.asked[ping]:
-			s.say(me, item.ping.Node.own()+" is asked again")
+			s.say(me, item.ping.Node.clone()+" is asked again")
 		}
 		s.asked[ping] = item.msg.kind() == pingMsg
 	}
@@ -270,7 +270,7 @@ func TestPoppedAlarmsAreForgotten(t *testing.T) {
 		a.pop()
 	}
 	for _, left := range all {
-		require.Nil(t, left.about)
+		require.Nil(t, left.target)
 	}
 }
 
@@ -463,14 +463,14 @@ func (n *coreNet) send(to *testCore, after time.Duration, arrives func(now insta
 
 // perform does what a core wants done.
 func (n *coreNet) perform(c *testCore) {
-	for c.nextDeadline(n.now); !c.fx.empty(); {
+	for c.nextDeadline(n.now); !c.fx.isEmpty(); {
 		fx := c.fx
 		c.fx = effects{}
 		n.watch(c, &fx)
 		for _, p := range fx.packets {
 			n.sendPacket(c, p)
 		}
-		for _, to := range fx.news {
+		for _, to := range fx.updateTargets {
 			n.sendPacket(c, outPacket{to: toNode(to), piggyback: true})
 		}
 		for _, s := range fx.streams {
@@ -512,7 +512,7 @@ func (n *coreNet) receive(from, to *testCore, msg message) {
 	require.NoError(n.t, item.decode(msg))
 	if msg.kind() != pingMsg {
 		n.apply(to, &item, destination{addr: from.address()})
-	} else if item.ping.Node.is(to.cfg.Name) {
+	} else if item.ping.Node.equals(to.cfg.Name) {
 		reply := appendAck(nil, item.ping.SeqNo, nil, to.antiEntropy.viewDigest())
 		n.sendPacket(to, outPacket{to: destination{addr: from.address()}, msg: reply, piggyback: true})
 	}
@@ -520,10 +520,10 @@ func (n *coreNet) receive(from, to *testCore, msg message) {
 
 // apply gives a core a message.
 func (n *coreNet) apply(c *testCore, item *decodedMessage, from destination) {
-	in := packetHandler{inbound: &inbound{services: services{config: c.cfg}}}
-	in.receive(c.core, n.now, item, n.now, from)
+	in := packetHandler{inbound: &inbound{nodeDeps: nodeDeps{config: c.cfg}}}
+	in.applyMessage(c.core, n.now, item, n.now, from)
 	if item.msg.isBroadcast() {
-		c.gossip.queue.heard(item.about(), item.msg)
+		c.gossip.queue.noteEcho(item.nodeName(), item.msg)
 	}
 }
 
@@ -568,46 +568,46 @@ func (n *coreNet) openStream(c *testCore, s streamTask) {
 			n.perform(c)
 		})
 	}
-	if s.kind == streamSync {
-		c.antiEntropy.syncRoundEnded()
+	if s.kind == streamPeriodicPushPull {
+		c.antiEntropy.endPushPullRound()
 	}
 }
 
 func (n *coreNet) endStream(now instant, c, to *testCore, s *streamTask, node *Node, answers bool) {
 	switch s.kind {
-	case streamProbe:
+	case streamFallbackPing:
 		switch {
-		case answers && s.checkFor == nil && to.cfg.Name == node.Name:
-			c.health.noteStreamContact(now, node)
-			c.streamAnswered(now, s.seq)
+		case answers && s.selfCheckFor == nil && to.cfg.Name == node.Name:
+			c.health.recordStreamResponse(now, node)
+			c.handleFallbackAck(now, s.seq)
 		case answers, to == nil:
-			c.pinger.streamsWork(*s)
+			c.pinger.passStreamSelfCheck(*s)
 		}
 	case streamIdentify:
 		var own netip.AddrPort
 		if answers {
 			own = to.address()
 		}
-		c.addressChecker.identified(now, s.check, own)
+		c.addressChecker.handleIdentity(now, s.check, own)
 	case streamLeave:
-		outcome := callSilent
+		outcome := noticeNoResponse
 		if answers {
-			outcome = callHeard
-			to.merger.merge(now, false, "", entriesOf([]nodeRecord{s.departure.record}))
+			outcome = noticeConfirmed
+			to.merger.merge(now, false, "", entriesOf([]nodeRecord{s.leave.record}))
 			n.perform(to)
 		} else if to == nil {
-			outcome = callRefused
+			outcome = noticeConnRefused
 		}
-		c.leaver.callEnded(now, s, outcome)
+		c.leaver.handleStreamResult(now, s, outcome)
 	case streamSeeds:
 	default:
-		result := comparison{failed: !answers}
-		if answers && (s.kind != streamReturn || c.reconnector.isOneOfUs(node, entriesOf(to.appendRecords(now, nil)))) {
-			result.learned = n.exchange(now, c, to, false)
-			c.health.noteStreamContact(now, node)
+		result := deltaSyncResult{failed: !answers}
+		if answers && (s.kind != streamReconnect || c.reconnector.inSameCluster(node, entriesOf(to.appendRecords(now, nil)))) {
+			result.changed = n.exchange(now, c, to, false)
+			c.health.recordStreamResponse(now, node)
 		}
-		if s.kind == streamCompare {
-			c.antiEntropy.viewsCompared(now, result)
+		if s.kind == streamDeltaSync {
+			c.antiEntropy.handleDeltaSyncResult(now, result)
 		}
 	}
 }
@@ -620,7 +620,7 @@ func (n *coreNet) exchange(now instant, from, to *testCore, join bool) (learned 
 		asked, partner = from.appendLost(now, asked, false), to.cfg.Name
 	}
 	said := entriesOf(asked)
-	answer := to.appendOverruled(now, to.appendLost(now, to.appendRecords(now, nil), join), said)
+	answer := to.appendMissedTombstones(now, to.appendLost(now, to.appendRecords(now, nil), join), said)
 	to.merger.merge(now, false, "", said)
 	learned = from.merger.merge(now, true, partner, entriesOf(answer))
 	n.perform(to)
@@ -634,7 +634,7 @@ func entriesOf(records []nodeRecord) []pushNodeState {
 	for i, r := range records {
 		list[i] = pushNodeState{
 			Name: borrow(r.node.Name), Addr: r.node.Addr, Port: r.node.Port, Vsn: testVersions(),
-			Incarnation: r.incarnation, State: r.node.State, Gone: r.goneFor,
+			Incarnation: r.incarnation, State: r.node.State, Gone: r.goneSeconds,
 		}
 	}
 	return list

@@ -332,10 +332,10 @@ func (s *stage) check(t *testing.T, method string) {
 		late.introduce(s.node)
 		require.NoError(t, s.node.SendReliable(s.other.LocalNode(), []byte("x")))
 	}
-	require.LessOrEqual(t, duration(func() { require.NoError(t, s.node.Shutdown()) }), callbackGrace)
+	require.LessOrEqual(t, duration(func() { require.NoError(t, s.node.Shutdown()) }), callbackGraceTimeout)
 	require.NoError(t, s.other.Shutdown())
 	time.Sleep(time.Second)
-	require.Zero(t, duration(func() { s.calls.Wait(); s.node.tasks.join(); s.other.tasks.join() }), "all have returned")
+	require.Zero(t, duration(func() { s.calls.Wait(); s.node.tasks.wait(); s.other.tasks.wait() }), "all have returned")
 }
 
 // A callback that never returns holds up callers of other methods, and those that are inside it
@@ -373,8 +373,8 @@ func TestShutdownReleasesCallersWhileACallbackHangs(t *testing.T) {
 					})
 				}
 				time.Sleep(time.Second)
-				require.LessOrEqual(t, duration(func() { require.NoError(t, s.node.Shutdown()) }), callbackGrace)
-				time.Sleep(2 * callbackGrace)
+				require.LessOrEqual(t, duration(func() { require.NoError(t, s.node.Shutdown()) }), callbackGraceTimeout)
+				time.Sleep(2 * callbackGraceTimeout)
 				mu.Lock()
 				late := slices.Sorted(maps.Keys(waiting))
 				mu.Unlock()
@@ -417,7 +417,7 @@ func TestProgramWaitsForTheNodeInEachEvent(t *testing.T) {
 					says.Node = borrow(fmt.Sprint("x", i))
 					s.p.send(node, says.appendTo(nil))
 				}
-				within(t, 3*patience, "all events", func() bool { return told.Load() == many })
+				within(t, 3*callbackTimeout, "all events", func() bool { return told.Load() == many })
 				require.NoError(t, node.Shutdown())
 			})
 		})
@@ -447,7 +447,7 @@ func TestProgramUpdatesInEachEvent(t *testing.T) {
 				require.Less(t, duration(func() {
 					joinNode(t, m, c.nodes[0])
 					within(t, time.Minute, "all events", func() bool { return told.Load() == 20 })
-				}), 2*patience)
+				}), 2*callbackTimeout)
 			})
 		})
 	}
@@ -521,7 +521,7 @@ func nestedCallbacks(t *testing.T, outer, inner string, methodNames []string) {
 		joinTo(s.node, s.other)
 	}
 	s.run(t, triggers[outer])
-	time.Sleep(callbackGrace) // Shutdown may still wait for the callback that called it
+	time.Sleep(callbackGraceTimeout) // Shutdown may still wait for the callback that called it
 	require.True(t, called.Load())
 	s.check(t, methodNames[0])
 }
@@ -847,12 +847,12 @@ func TestNotifyAliveDoesNotOverlapEvents(t *testing.T) {
 // An event that waits for NotifyAlive does not use up the time of its call.
 func TestTurnIsAwaitedForHalfOfTheTime(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		members := turn{taken: make(chan struct{}, 1)}
-		defer members.take(t.Context())()
-		ctx, cancel := context.WithTimeout(t.Context(), patience/2)
+		members := callbackGate{held: make(chan struct{}, 1)}
+		defer members.acquire(t.Context())()
+		ctx, cancel := context.WithTimeout(t.Context(), callbackTimeout/2)
 		defer cancel()
 		for range 1000 {
-			members.take(ctx)()
+			members.acquire(ctx)()
 		}
 		require.NoError(t, ctx.Err())
 	})
@@ -864,7 +864,7 @@ func TestCallsOfDisableTcpPingsForNodeDoNotOverlap(t *testing.T) {
 		m := newMesh(t).node("m", func(cfg *Config) { cfg.DisableTcpPingsForNode = func(string) bool { calls.call(); return true } })
 		var probes sync.WaitGroup
 		for range 3 {
-			probes.Go(func() { m.program.wantsNoStreamPing("other") })
+			probes.Go(func() { m.dispatcher.isFallbackPingDisabled("other") })
 		}
 		probes.Wait()
 		require.Zero(t, calls.found.Load())
@@ -968,13 +968,13 @@ func TestNobodyToTellNothingIsQueued(t *testing.T) {
 // Waiting ends with the delivery of the event that is waited for.
 func TestWaitForDelivery(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		log := &eventLog{t: t, during: func(string) { time.Sleep(patience / 2) }}
+		log := &eventLog{t: t, during: func(string) { time.Sleep(callbackTimeout / 2) }}
 		n := newTestNotifier(&Config{Events: log})
 		first := n.push([]event{eventOf(eventJoin, "a")})
 		second := n.push([]event{eventOf(eventJoin, "b"), eventOf(eventJoin, "c")})
 		n.push([]event{eventOf(eventJoin, "d")})
-		require.Equal(t, patience/2, duration(func() { require.NoError(t, n.wait(context.Background(), first)) }))
-		require.Equal(t, patience, duration(func() { require.NoError(t, n.wait(context.Background(), second)) }))
+		require.Equal(t, callbackTimeout/2, duration(func() { require.NoError(t, n.wait(context.Background(), first)) }))
+		require.Equal(t, callbackTimeout, duration(func() { require.NoError(t, n.wait(context.Background(), second)) }))
 		require.Equal(t, []string{"join a", "join b", "join c"}, log.all()[:3])
 		require.Zero(t, duration(func() { require.NoError(t, n.wait(context.Background(), second)) }), "done already")
 		endNotifier(n)
@@ -986,7 +986,7 @@ func TestWaitEndsWithItsContext(t *testing.T) {
 		log := &eventLog{t: t, during: func(string) { time.Sleep(time.Minute) }}
 		n := newTestNotifier(&Config{Events: log})
 		eventSeq := n.push([]event{eventOf(eventJoin, "a")})
-		ctx, cancel := context.WithTimeout(context.Background(), patience/2)
+		ctx, cancel := context.WithTimeout(context.Background(), callbackTimeout/2)
 		defer cancel()
 		require.ErrorIs(t, n.wait(ctx, eventSeq), context.DeadlineExceeded)
 		endNotifier(n)
@@ -1000,7 +1000,7 @@ func TestEventsThatWaitForEventsTakeASecondInAll(t *testing.T) {
 		log := &eventLog{t: t}
 		n := newTestNotifier(&Config{Events: log})
 		log.during = func(line string) {
-			if err := n.wait(context.Background(), n.last()); err != nil {
+			if err := n.wait(context.Background(), n.lastSeq()); err != nil {
 				t.Error(err)
 			}
 		}
@@ -1010,7 +1010,7 @@ func TestEventsThatWaitForEventsTakeASecondInAll(t *testing.T) {
 		}
 		for range 2 {
 			eventSeq := n.push(all)
-			require.Equal(t, patience, duration(func() { require.NoError(t, n.wait(context.Background(), eventSeq)) }))
+			require.Equal(t, callbackTimeout, duration(func() { require.NoError(t, n.wait(context.Background(), eventSeq)) }))
 			require.Zero(t, duration(synctest.Wait))
 		}
 		requireLen(t, log.all(), 2000)
@@ -1133,11 +1133,11 @@ func TestSlowProgramHearsWhatItHasToHear(t *testing.T) {
 				most = max(most, len(n.mu.queue))
 				n.mu.Unlock()
 			}
-			require.LessOrEqual(t, most, max(manyEvents, 4*nodes)+1)
+			require.LessOrEqual(t, most, max(maxUnmergedEvents, 4*nodes)+1)
 			close(b.gate)
-			require.NoError(t, n.wait(context.Background(), n.last()))
+			require.NoError(t, n.wait(context.Background(), n.lastSeq()))
 			require.Equal(t, w.present, b.holds)
-			require.Less(t, b.calls, max(manyEvents, 4*nodes)+400)
+			require.Less(t, b.calls, max(maxUnmergedEvents, 4*nodes)+400)
 			endNotifier(n)
 		})
 	}
@@ -1169,7 +1169,7 @@ func TestWaitingForAMergedEvent(t *testing.T) {
 		}
 		close(b.gate)
 		synctest.Wait()
-		require.True(t, n.reached(n.last()))
+		require.True(t, n.isDelivered(n.lastSeq()))
 		endNotifier(n)
 	})
 }
@@ -1208,7 +1208,7 @@ func eventsOf(text string) []event {
 	for i, words := range strings.Split(text, ", ") {
 		kind, name, _ := strings.Cut(words, " ")
 		e := kinds[kind]
-		e.Node, e.number = &Node{Name: name, Meta: fmt.Append(nil, i+1)}, uint64(i+1)
+		e.Node, e.seq = &Node{Name: name, Meta: fmt.Append(nil, i+1)}, uint64(i+1)
 		events = append(events, e)
 	}
 	return events
@@ -1230,7 +1230,7 @@ func inOneLine(events []event) string {
 // newTestNotifier returns a notifier for the delegates of a configuration, without a node.
 func newTestNotifier(cfg *Config) *notifier {
 	s := servicesAlone(cfg)
-	return &notifier{tasks: s.tasks, program: s.program}
+	return &notifier{tasks: s.tasks, dispatcher: s.dispatcher}
 }
 
 func TestChannelEventsAreCopiesInOrder(t *testing.T) {

@@ -239,7 +239,7 @@ func (c *mesh) makeUp(n int) {
 			for _, name := range nodeNames("made-up", n) {
 				a := silent.alive(1)
 				a.Node = borrow(name)
-				c.merger.alive(now, a)
+				c.merger.handleAlive(now, a)
 			}
 		})
 	}
@@ -311,12 +311,12 @@ func TestClusterFewThatAreLeftFindTheRestBySeeds(t *testing.T) {
 			nodes, _ := c.watched(5, withSeeds)
 			for _, m := range nodes {
 				m.engine.step(func(*core, instant) { // before anybody looks
-					m.joining.resolver.systemSRV = func(context.Context, string, string, string) (string, []*net.SRV, error) {
+					m.joiner.resolver.systemSRV = func(context.Context, string, string, string) (string, []*net.SRV, error) {
 						port := uint16(seedPort.Load())
 						return "", []*net.SRV{{Target: "v4.example.com.", Port: port}, {Target: "v6.example.com.", Port: port}}, nil
 					}
-					m.joining.resolver.dial = dialNobody
-					m.joining.resolver.systemIPs = func(_ context.Context, _, host string) ([]netip.Addr, error) {
+					m.joiner.resolver.dial = failDial
+					m.joiner.resolver.systemIPs = func(_ context.Context, _, host string) ([]netip.Addr, error) {
 						if strings.HasPrefix(host, "v6") {
 							return []netip.Addr{netip.IPv6Loopback()}, nil // nobody is there
 						}
@@ -431,7 +431,7 @@ func TestClusterOneThatIsCutOffWherePacketsAreBlockedAccusesNobody(t *testing.T)
 
 // selfCheckWaivedAfter is when a node takes itself for the survivor.
 func selfCheckWaivedAfter(m *Memberlist) (d time.Duration) {
-	m.engine.step(func(c *core, _ instant) { d = c.health.aloneAfter() })
+	m.engine.step(func(c *core, _ instant) { d = c.health.aloneTimeout() })
 	return d
 }
 
@@ -908,7 +908,7 @@ func playRandomMembership(t *testing.T) {
 	for step := range numSteps {
 		i := rng.IntN(numNodes)
 		n := nodes[i]
-		if n.life.isDown() {
+		if n.lifecycle.isShutdown() {
 			restart(i)
 			continue
 		}
@@ -924,7 +924,7 @@ func playRandomMembership(t *testing.T) {
 			_ = n.UpdateNode(time.Second)
 		case 5: // the mock network finds a node at an unknown address by its name
 			ip := netip.AddrFrom4([4]byte{10, 0, 0, byte(step)})
-			n.announcing.move(netip.AddrPortFrom(ip, n.LocalNode().Port))
+			n.announcer.changeAddr(netip.AddrPortFrom(ip, n.LocalNode().Port))
 		case 6:
 			c.network.Partition([]string{n.LocalNode().Name})
 		case 7:
@@ -938,7 +938,7 @@ func playRandomMembership(t *testing.T) {
 		time.Sleep([]time.Duration{0, 100 * time.Millisecond, 2 * time.Second, 15 * time.Second}[rng.IntN(4)])
 	}
 	for _, n := range nodes {
-		if !n.life.isDown() {
+		if !n.lifecycle.isShutdown() {
 			requireReplicasAgree(t, n)
 		}
 	}
@@ -963,7 +963,7 @@ func TestReplicasAgreeAfterANodeReturnsAsASuspect(t *testing.T) {
 		n.engine.step(func(c *core, now instant) {
 			a := aliveOf("n2", 10)
 			a.Addr, a.Port = peer.LocalNode().Addr, peer.LocalNode().Port
-			c.merger.alive(now, a)
+			c.merger.handleAlive(now, a)
 		})
 		synctest.Wait()
 		require.Equal(t, StateAlive, n.Member("n2").State)
@@ -976,7 +976,7 @@ func TestReplicasAgreeAfterTheLocalNodeMoves(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := startReplicated(newMesh(t), "n1", 0, false)
 		synctest.Wait()
-		n.announcing.move(netip.MustParseAddrPort("10.0.0.1:1"))
+		n.announcer.changeAddr(netip.MustParseAddrPort("10.0.0.1:1"))
 		require.Equal(t, "10.0.0.1:1", n.LocalNode().Address())
 		requireReplicasAgree(t, n)
 	})
@@ -986,7 +986,7 @@ func TestChangeOfTheLocalAddressHasItsOwnReason(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		events := new(changeTrace)
 		m := newMesh(t).node("n1", func(cfg *Config) { cfg.Events = events })
-		m.announcing.move(netip.MustParseAddrPort("10.0.0.1:1"))
+		m.announcer.changeAddr(netip.MustParseAddrPort("10.0.0.1:1"))
 		synctest.Wait()
 		changes := events.about("n1", StateAlive)
 		require.Len(t, changes, 2)

@@ -46,8 +46,8 @@ func (a *kernelAlarm) set(now, at instant) {
 
 // setTime arms the timerfd, or disarms it if d is 0, and reports whether the call succeeded.
 func (a *kernelAlarm) setTime(d time.Duration) bool {
-	const longest = math.MaxInt32 * time.Second // on 32-bit systems
-	spec := unix.ItimerSpec{Value: unix.NsecToTimespec(int64(min(d, longest)))}
+	const maxDelay = math.MaxInt32 * time.Second // on 32-bit systems
+	spec := unix.ItimerSpec{Value: unix.NsecToTimespec(int64(min(d, maxDelay)))}
 	_, _, errno := unix.RawSyscall6(unix.SYS_TIMERFD_SETTIME, a.fd, 0, uintptr(unsafe.Pointer(&spec)), 0, 0, 0)
 	return errno == 0
 }

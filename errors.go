@@ -223,8 +223,8 @@ var remoteRefusals = []struct {
 
 // Unwrap returns what the refusal means here, or nil if it is an unknown one.
 func (e *RemoteError) Unwrap() error {
-	if words, ok := strings.CutPrefix(e.Message, rejectionPrefix); ok {
-		return &RejectedError{By: e.Addr, Reason: errors.New(words)}
+	if reason, ok := strings.CutPrefix(e.Message, rejectionPrefix); ok {
+		return &RejectedError{By: e.Addr, Reason: errors.New(reason)}
 	}
 	for _, r := range remoteRefusals {
 		if strings.Contains(e.Message, r.text) {
@@ -249,53 +249,53 @@ func (e NoPingResponseError) Is(target error) bool { return target == ErrTimeout
 // The error numbers of files and sockets on Windows. There, those of package syscall that have the names of POSIX stand for
 // nothing that a socket returns.
 const (
-	winSharing     = 32 // another program has the file open
-	winConnAborted = 10053
-	winConnReset   = 10054
-	winShutdown    = 10058
-	winConnRefused = 10061
-	winHostUnreach = 10065
+	winSharingViolation = 32 // another program has the file open
+	winConnAborted      = 10053
+	winConnReset        = 10054
+	winShutdown         = 10058
+	winConnRefused      = 10061
+	winHostUnreach      = 10065
 )
 
-// isRefused reports whether nobody listens at the address that was dialled.
-func isRefused(err error) bool {
+// isConnRefused reports whether nobody listens at the address that was dialled.
+func isConnRefused(err error) bool {
 	return errors.Is(err, syscall.ECONNREFUSED) || isWindowsError(err, winConnRefused)
 }
 
 // isPeerAbsent reports whether a dial failed as it does when no process is listening at the
 // address, or the host is down.
 func isPeerAbsent(err error) bool {
-	return isRefused(err) || isTimeout(err) ||
+	return isConnRefused(err) || isTimeout(err) ||
 		errors.Is(err, syscall.EHOSTUNREACH) || isWindowsError(err, winHostUnreach)
 }
 
-// isReset reports whether the other side has closed a connection that was in use.
-func isReset(err error) bool {
+// isConnReset reports whether the other side has closed a connection that was in use.
+func isConnReset(err error) bool {
 	return errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) ||
 		isWindowsError(err, winConnAborted, winConnReset, winShutdown)
 }
 
-func isWindowsError(err error, numbers ...syscall.Errno) bool {
-	var number syscall.Errno
-	return runtime.GOOS == "windows" && errors.As(err, &number) && slices.Contains(numbers, number)
+func isWindowsError(err error, codes ...syscall.Errno) bool {
+	var code syscall.Errno
+	return runtime.GOOS == "windows" && errors.As(err, &code) && slices.Contains(codes, code)
 }
 
-// cause returns why ctx ended, or nil if it has not: ErrShutdown, or the error of ctx with the cause that its owner gave.
+// contextError returns why ctx ended, or nil if it has not: ErrShutdown, or the error of ctx with the cause that its owner gave.
 // If its deadline has passed, the result is an ErrTimeout as well.
-func cause(ctx context.Context) error {
-	err, why := ctx.Err(), context.Cause(ctx)
+func contextError(ctx context.Context) error {
+	err, cause := ctx.Err(), context.Cause(ctx)
 	switch {
 	case err == nil:
 		return nil
-	case why == ErrShutdown:
-		return why
-	case why != err:
-		why = fmt.Errorf("%w: %w", err, why)
+	case cause == ErrShutdown:
+		return cause
+	case cause != err:
+		cause = fmt.Errorf("%w: %w", err, cause)
 	}
 	if err == context.DeadlineExceeded {
-		return fmt.Errorf("%w: %w", ErrTimeout, why)
+		return fmt.Errorf("%w: %w", ErrTimeout, cause)
 	}
-	return why
+	return cause
 }
 
 // maxUserBroadcasts is how many messages a Broadcaster holds at most.

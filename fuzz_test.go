@@ -57,7 +57,7 @@ func (b *fuzzBounds) packet(packet []byte) {
 			b.words++
 		}
 	}
-	b.direct += min(direct, maxDirect)
+	b.direct += min(direct, maxProbeMessages)
 }
 
 // stream counts what is in a stream that the node is going to get.
@@ -66,10 +66,10 @@ func (b *fuzzBounds) stream(sent []byte) {
 	if err != nil || kind != pushPullMsg && kind != deltaMsg {
 		return
 	}
-	state := exchange{kind: kind}
+	state := stateExchange{kind: kind}
 	_ = state.read(r)
-	b.words += len(state.nodes)
-	for _, n := range state.nodes {
+	b.words += len(state.remote)
+	for _, n := range state.remote {
 		b.net.expect(n.Addr, b.portOf(n.Port))
 	}
 }
@@ -121,11 +121,11 @@ func (b *fuzzBounds) checkTable(c *core) {
 	t := &c.table
 	b.atMost(1+b.words+hostileNames, len(t.order), "records")
 	b.same(len(t.order), t.byName.len(), "names")
-	b.same(t.live(), b.m.NumMembers(), "members")
+	b.same(t.numLive(), b.m.NumMembers(), "members")
 	b.atMost(len(t.order), len(c.gossip.rings.successors), "targets of gossip")
 	b.atMost(4*len(t.order)+4096, cap(t.order), "room for records")
 	b.atMost(b.words+hostileNames+2, b.m.broadcasts.NumQueued(), "broadcasts")
-	b.atMost(2*maxNameLen+MetaMaxSize+128, int(c.queued().longest.Load()), "length of a broadcast")
+	b.atMost(2*maxNameLen+MetaMaxSize+128, int(c.queued().maxMsgLen.Load()), "length of a broadcast")
 	for _, m := range t.order {
 		b.checkMember(m)
 	}
@@ -151,10 +151,10 @@ func (b *fuzzBounds) checkMember(m *member) {
 
 // checkMemory is about names that are not in the table.
 func (b *fuzzBounds) checkMemory(c *core) {
-	b.atMost(maxGone, len(c.gone.byName), "nodes that are gone")
-	for name, g := range c.gone.byName {
+	b.atMost(maxTombstones, len(c.tombstones.byName), "nodes that are gone")
+	for name, g := range c.tombstones.byName {
 		b.atMost(maxNameLen, len(name), "name of a node that is gone")
-		b.atMost(maxNameLen, len(g.by), "accuser")
+		b.atMost(maxNameLen, len(g.reportedBy), "accuser")
 	}
 }
 
@@ -167,64 +167,64 @@ func (b *fuzzBounds) checkPending(c *core) {
 		}
 	}
 	for _, m := range c.table.order {
-		if s := m.suspicion(); s != nil && s.question != nil {
+		if s := m.suspicion(); s != nil && s.probe != nil {
 			suspects++
 		}
 	}
 	sources := 0
-	for _, n := range c.relayer.relays.bySource {
+	for _, n := range c.relayer.relays.bySubnet {
 		sources += n
 	}
-	b.same(relayed, c.relayer.relays.held, "relays")
+	b.same(relayed, c.relayer.relays.used, "relays")
 	b.atMost(relayed, sources, "relays by source")
 	b.atMost(min(maxRelays, b.direct), relayed, "relays")
 	b.atMost(relayed+suspects+2*len(c.table.order)+16, len(c.pinger.pending), "pings")
-	b.atMost(max(minTimersToSweep, 2*c.timers.afterSweep), len(c.timers.list), "timers")
+	b.atMost(max(minTimersToSweep, 2*c.timers.numAfterSweep), len(c.timers.list), "timers")
 	live := 0
 	for i := range c.timers.list {
-		if !c.timers.list[i].about.stale() {
+		if !c.timers.list[i].target.stale() {
 			live++
 		}
 	}
 	b.atMost(8*len(c.pinger.pending)+8*len(c.table.order)+32, live, "timers that are not stale")
-	if !c.fx.empty() {
+	if !c.fx.isEmpty() {
 		b.t.Fatal("effects are left")
 	}
-	b.atMost(keepEffects, cap(c.fx.packets), "room for packets to be sent")
+	b.atMost(maxRetainedEffects, cap(c.fx.packets), "room for packets to be sent")
 }
 
 // checkQueues is about what waits for the program or to be sent.
 func (b *fuzzBounds) checkQueues() {
 	checkWorkQueue(b, b.m.inbound.users.queue)
-	checkWorkQueue(b, b.m.inbound.acks)
-	checkWorkQueue(b, b.m.performer.rounds)
-	checkWorkQueue(b, b.m.performer.roundTrips)
-	checkWorkQueue(b, b.m.inbound.held)
+	checkWorkQueue(b, b.m.inbound.ackLane)
+	checkWorkQueue(b, b.m.runner.gossipLane)
+	checkWorkQueue(b, b.m.runner.roundTrips)
+	checkWorkQueue(b, b.m.inbound.aliveLane)
 	for _, q := range b.m.outbound.queues {
-		b.atMost(maxSenders, len(q.peers), "nodes in a queue of packets")
-		b.atMost(b.m.config.queueBytes()+longestDatagram, q.bytes, "bytes in a queue of packets")
+		b.atMost(maxPeerWriters, len(q.writers), "nodes in a queue of packets")
+		b.atMost(b.m.config.maxQueueBytes()+maxDatagramLen, q.numBytes, "bytes in a queue of packets")
 	}
 	n := b.m.events
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	b.atMost(max(manyEvents, n.mu.mergeAt), len(n.mu.queue), "events")
+	b.atMost(max(maxUnmergedEvents, n.mu.mergeThreshold), len(n.mu.queue), "events")
 }
 
 func checkWorkQueue[T any](b *fuzzBounds, q *lane[T]) {
-	b.atMost(q.limit, int(q.waiting.Load()), "items in a queue")
-	b.atMost(max(int(q.byteLimit), longestDatagram+24*maxPacketParts), int(q.bytes.Load()), "bytes in a queue")
+	b.atMost(q.maxItems, int(q.numPending.Load()), "items in a queue")
+	b.atMost(max(int(q.maxBytes), maxDatagramLen+24*maxPacketParts), int(q.numBytes.Load()), "bytes in a queue")
 }
 
 // checkBuffers is about memory that is kept for the next time.
 func (b *fuzzBounds) checkBuffers() {
 	h := b.handler
 	b.atMost(promisedItems, max(cap(h.items), cap(h.pings), cap(h.userMessages), cap(h.reader.msgs)), "room for messages")
-	b.atMost(keepScratch, max(cap(h.reader.plain), cap(h.reader.unpacked)), "room for a packet")
-	b.atMost(maxFaults, len(h.reader.faults), "faults")
-	s := b.m.outbound.takeScratch()
+	b.atMost(maxRetainedBytes, max(cap(h.reader.plaintext), cap(h.reader.decompressed)), "room for a packet")
+	b.atMost(maxPartErrors, len(h.reader.partErrors), "faults")
+	s := b.m.outbound.getScratch()
 	b.atMost(4*maxCompoundParts, cap(s.messages), "room for messages that ride along")
 	b.atMost(256<<10, cap(s.user)+cap(s.msg)+cap(s.sealed), "room for packets")
-	b.m.outbound.giveScratch(s)
+	b.m.outbound.releaseScratch(s)
 }
 
 // Bounds as the documentation promises them. The checks name them again, so that a bound
@@ -242,7 +242,7 @@ func (b *fuzzBounds) checkSent(records int) {
 	sent, took := &b.net.sent, time.Since(b.net.begun)
 	b.atMost(b.direct, sent.acks, "acks")
 	b.atMost(b.direct, sent.nacks, "nacks")
-	b.atMost(b.m.config.UDPBufferSize+uncounted+paddingBlock, sent.longest, "length of a packet")
+	b.atMost(b.m.config.UDPBufferSize+packetSlack+paddingBlock, sent.longest, "length of a packet")
 	b.atMost(promisedRiding+1+int(2*took/time.Second), sent.riding, "packets to strangers with more than the answer")
 	b.atMost(b.bytes, sent.bare, "bytes to strangers")
 	rounds, probes := int(took/(100*time.Millisecond))+1, int(took/(500*time.Millisecond))+1
@@ -276,15 +276,15 @@ func (b *fuzzBounds) linesOf(kind string) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	b.atMost(100, len(l.windows), "kinds of lines")
-	windows := int(time.Since(b.net.begun)/logPeriod) + 2
+	windows := int(time.Since(b.net.begun)/logWindowInterval) + 2
 	burst := 0
 	for key := range l.windows {
 		switch {
 		case key.event.kind != kind:
 		case key.isWarning:
-			burst += logBurst
+			burst += maxWarningsPerWindow
 		default:
-			burst += quietBurst
+			burst += maxInfoLinesPerWindow
 		}
 	}
 	if burst > 0 {
@@ -307,9 +307,9 @@ func (b *fuzzBounds) answer(sent []byte, conn io.Reader) {
 
 // idle reports whether nothing waits to be done.
 func (b *fuzzBounds) idle() bool {
-	m, waiting := b.m, b.m.inbound.users.queue.waiting.Load()+b.m.performer.roundTrips.waiting.Load()
-	if m.inbound.held != nil {
-		waiting += m.inbound.held.waiting.Load()
+	m, waiting := b.m, b.m.inbound.users.queue.numPending.Load()+b.m.runner.roundTrips.numPending.Load()
+	if m.inbound.aliveLane != nil {
+		waiting += m.inbound.aliveLane.numPending.Load()
 	}
 	n := m.events
 	n.mu.Lock()
@@ -319,25 +319,25 @@ func (b *fuzzBounds) idle() bool {
 
 // exchanges is how many full exchanges of others are being answered.
 func (b *fuzzBounds) exchanges() int {
-	return b.m.exchanges.answering.inUse()
+	return b.m.streams.responderSlots.inUse()
 }
 
 // checkIdle is about what must be gone when nothing has come for a while.
 func (b *fuzzBounds) checkIdle() {
 	require.True(b.t, b.idle())
-	b.atMost(0, int(b.m.inbound.users.queue.bytes.Load()+b.m.performer.roundTrips.bytes.Load()), "bytes in queues")
-	b.atMost(0, int(b.m.exchanges.turnedAway.Load()), "streams that are turned away")
-	b.checkEmpty(b.m.exchanges.memory, "streams")
-	b.checkEmpty(b.m.exchanges.deliveries, "user messages from streams")
-	b.atMost(0, b.m.exchanges.inbound.inUse()+len(b.m.exchanges.inbound.mu.bySource), "streams")
+	b.atMost(0, int(b.m.inbound.users.queue.numBytes.Load()+b.m.runner.roundTrips.numBytes.Load()), "bytes in queues")
+	b.atMost(0, int(b.m.streams.numRejecting.Load()), "streams that are turned away")
+	b.checkEmpty(b.m.streams.memory, "streams")
+	b.checkEmpty(b.m.streams.deliveryMemory, "user messages from streams")
+	b.atMost(0, b.m.streams.inboundSlots.inUse()+len(b.m.streams.inboundSlots.mu.bySubnet), "streams")
 }
 
 // checkEmpty is about a budget of which everything must have been given back.
-func (b *fuzzBounds) checkEmpty(budget *budget, what string) {
+func (b *fuzzBounds) checkEmpty(budget *streamBudget, what string) {
 	budget.mu.Lock()
 	defer budget.mu.Unlock()
-	b.same(0, budget.mu.held, "memory of "+what)
-	b.same(0, len(budget.mu.bySource), "claims to memory of "+what)
+	b.same(0, budget.mu.used, "memory of "+what)
+	b.same(0, len(budget.mu.bySubnet), "claims to memory of "+what)
 	require.Nil(b.t, budget.mu.beyond, what)
 }
 
@@ -432,7 +432,7 @@ type fuzzedNode struct {
 	kept    *retainer
 	program *observer
 	net     *scriptedNetwork
-	peer    *wire // of somebody who has the key
+	peer    *framer // of somebody who has the key
 	handler *packetHandler
 	bounds  *fuzzBounds
 	work    sync.WaitGroup // streams
@@ -488,7 +488,7 @@ func startFuzzedNode(t *testing.T, s *script, cfg *Config, gated, slow bool) *fu
 	f.m = m
 	peer := *cfg
 	peer.GossipVerifyOutgoing, peer.GossipVerifyIncoming = true, false
-	f.peer = newWire(&peer)
+	f.peer = newFramer(&peer)
 	f.net.wire = f.peer
 	f.net.reader = newPacketReader(f.peer)
 	f.net.begun = time.Now()
@@ -502,7 +502,7 @@ func (f *fuzzedNode) introduce() {
 	for name, addr := range map[string]net.IP{"friend": friendAddr, "mute": muteAddr} {
 		a := aliveOf(name, 1)
 		a.Addr, a.Port = addr, scriptedPort
-		packet := f.peer.sealPacket(nil, a.appendTo(nil), false)
+		packet := f.peer.appendPacket(nil, a.appendTo(nil), false)
 		f.receive(friendAddr, packet)
 	}
 }
@@ -513,10 +513,10 @@ func (f *fuzzedNode) receive(from net.IP, packets ...[]byte) {
 	batch := make([]datagram, len(packets))
 	for i, packet := range packets {
 		f.bounds.packet(packet)
-		batch[i] = datagram{buf: bytes.Clone(packet), from: addrPortOf(from, scriptedPort), at: time.Now()}
+		batch[i] = datagram{buf: bytes.Clone(packet), from: addrPortOf(from, scriptedPort), receivedAt: time.Now()}
 	}
 	f.net.sentBy(from)
-	f.handler.batch(batch)
+	f.handler.handleBatch(batch)
 	synctest.Wait()
 	f.bounds.check()
 }
@@ -544,7 +544,7 @@ func (f *fuzzedNode) packets() {
 // packet is no longer than a datagram can be.
 func (f *fuzzedNode) packet() []byte {
 	packet := f.s.dress(f.peer, f.s.content())
-	return packet[:min(len(packet), longestDatagram)]
+	return packet[:min(len(packet), maxDatagramLen)]
 }
 
 // stream opens a stream to the node, writes what the script says, in pieces or slowly,
@@ -638,7 +638,7 @@ func (f *fuzzedNode) stillAnswers() {
 	f.net.forget()
 	const seq = 12345
 	p := ping{SeqNo: seq, Node: borrow("node"), SourceAddr: friendAddr, SourcePort: scriptedPort, SourceNode: borrow("friend")}
-	packet := f.peer.sealPacket(nil, p.appendTo(nil), false)
+	packet := f.peer.appendPacket(nil, p.appendTo(nil), false)
 	f.receive(friendAddr, packet)
 	require.Contains(f.t, f.net.acked(), uint32(seq))
 }
@@ -650,7 +650,7 @@ type scriptedNetwork struct {
 	packets chan *Packet
 	streams chan net.Conn
 	done    chan struct{}
-	wire    *wire
+	wire    *framer
 	begun   time.Time
 
 	mu     sync.Mutex
@@ -671,7 +671,7 @@ type sentPackets struct {
 
 func newScriptedNetwork() *scriptedNetwork {
 	return &scriptedNetwork{
-		packets: make(chan *Packet, mockQueue), streams: make(chan net.Conn), done: make(chan struct{}),
+		packets: make(chan *Packet, mockQueueSize), streams: make(chan net.Conn), done: make(chan struct{}),
 		sent: sentPackets{members: make(map[netip.AddrPort]bool)},
 	}
 }
@@ -751,11 +751,11 @@ func (n *scriptedNetwork) answerPings(msgs []message, name string, from net.IP) 
 		if msg.kind() != pingMsg {
 			continue
 		}
-		if err := p.decode(msg.body()); err != nil || name != "" && !p.Node.is(name) {
+		if err := p.decode(msg.body()); err != nil || name != "" && !p.Node.equals(name) {
 			continue
 		}
 		reply := ack{SeqNo: p.SeqNo}
-		n.deliver(n.wire.sealPacket(nil, reply.appendTo(nil), false), from)
+		n.deliver(n.wire.appendPacket(nil, reply.appendTo(nil), false), from)
 	}
 }
 
@@ -1026,7 +1026,7 @@ var (
 
 const hugeText = 20 << 10
 
-func (s *script) name() borrowed {
+func (s *script) name() borrowedString {
 	switch s.below(20) {
 	case 0, 1:
 		return borrow("node")
@@ -1093,7 +1093,7 @@ func (s *script) port() uint16 {
 }
 
 func (s *script) incarnation() uint32 {
-	bounds := [...]uint32{1, 2, 3, 0, maxAdvance, maxAdvance + 1, maxAdvance + 2, lastIncarnation - 1, lastIncarnation, math.MaxUint32}
+	bounds := [...]uint32{1, 2, 3, 0, incarnationWindow, incarnationWindow + 1, incarnationWindow + 2, maxIncarnation - 1, maxIncarnation, math.MaxUint32}
 	if i := s.below(len(bounds) + 2); i < len(bounds) {
 		return bounds[i]
 	}
@@ -1243,22 +1243,22 @@ func (s *script) wrap(content []byte) []byte {
 }
 
 // dress seals content as a packet of a key holder does it, mostly.
-func (s *script) dress(w *wire, content []byte) []byte {
+func (s *script) dress(w *framer, content []byte) []byte {
 	switch s.below(10) {
 	case 0:
 		return content
 	case 1: // with a key that nobody has
 		odd := *w.cfg
 		odd.Keyring, _ = NewKeyring(nil, bytes.Repeat([]byte{99}, 16))
-		w = newWire(&odd)
+		w = newFramer(&odd)
 	case 2:
 		odd := *w.cfg
 		odd.Label = "another"
-		w = newWire(&odd)
+		w = newFramer(&odd)
 	}
-	packet := w.sealPacket(nil, content, s.once(3))
+	packet := w.appendPacket(nil, content, s.once(3))
 	if s.once(12) { // a box of version 1 called one of version 0
-		if at := len(w.header); len(packet) > at {
+		if at := len(w.labelHeader); len(packet) > at {
 			packet[at] = 0
 		}
 	}
@@ -1266,7 +1266,7 @@ func (s *script) dress(w *wire, content []byte) []byte {
 }
 
 // stream is what somebody writes to a stream.
-func (s *script) stream(w *wire) []byte {
+func (s *script) stream(w *framer) []byte {
 	var msg []byte
 	switch s.below(9) {
 	case 8:
@@ -1321,7 +1321,7 @@ func (s *script) delta(head deltaHeader) []byte {
 }
 
 // secondDelta is what the opener of a delta exchange may send when it has got an answer.
-func (s *script) secondDelta(w *wire) []byte {
+func (s *script) secondDelta(w *framer) []byte {
 	if !s.once(2) {
 		return nil
 	}
@@ -1346,7 +1346,7 @@ func (s *script) nodes(msg []byte, count int) []byte {
 }
 
 // dressStream seals a message as a stream of a key holder, mostly.
-func (s *script) dressStream(w *wire, msg []byte) []byte {
+func (s *script) dressStream(w *framer, msg []byte) []byte {
 	switch s.below(10) {
 	case 0:
 		return msg

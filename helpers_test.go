@@ -176,7 +176,7 @@ func memberNames(m *Memberlist) []string {
 func statusOf(m *Memberlist, name string) (s *NodeStatus) {
 	m.engine.read(func(c *core, now instant) {
 		if record := c.memberOrRecent(borrow(name)); record != nil {
-			status := record.status(m.engine.origin(now))
+			status := record.status(m.engine.wallEpoch(now))
 			s = &status
 		}
 	})
@@ -465,7 +465,7 @@ type puppet struct {
 	t    *testing.T
 	name string
 	tr   *MockTransport
-	wire *wire
+	wire *framer
 
 	mu       sync.Mutex
 	got      []heard
@@ -488,7 +488,7 @@ func (c *mesh) puppet(name string, cfg *Config) *puppet {
 	if cfg == nil {
 		cfg = &Config{ProtocolVersion: 2}
 	}
-	p := &puppet{t: c.t, name: name, tr: c.network.NewTransport(name), wire: newWire(cfg)}
+	p := &puppet{t: c.t, name: name, tr: c.network.NewTransport(name), wire: newFramer(cfg)}
 	done := make(chan struct{})
 	go p.listen(done)
 	c.t.Cleanup(func() {
@@ -560,7 +560,7 @@ func (p *puppet) forget() {
 // send sends a message to a node, dressed as the puppet's configuration says.
 func (p *puppet) send(to *Memberlist, msg []byte) {
 	p.t.Helper()
-	packet := p.wire.sealPacket(nil, msg, false)
+	packet := p.wire.appendPacket(nil, msg, false)
 	p.sendRaw(to, packet)
 }
 
@@ -605,7 +605,7 @@ func (p *puppet) answerPings(to *Memberlist) {
 			return
 		}
 		reply := ack{SeqNo: in.SeqNo}
-		_, _ = p.tr.WriteToAddress(p.wire.sealPacket(nil, reply.appendTo(nil), false), to.LocalNode().FullAddress())
+		_, _ = p.tr.WriteToAddress(p.wire.appendPacket(nil, reply.appendTo(nil), false), to.LocalNode().FullAddress())
 	})
 }
 
@@ -636,7 +636,7 @@ func (p *puppet) self() pushNodeState {
 }
 
 // remoteState is what a puppet has heard in an exchange.
-type remoteState = exchange
+type remoteState = stateExchange
 
 // readReply reads the answer on a stream that the puppet opened.
 func (p *puppet) readReply(conn net.Conn) (kind messageType, state remoteState, refusal string, err error) {
@@ -648,12 +648,12 @@ func (p *puppet) readReply(conn net.Conn) (kind messageType, state remoteState, 
 	switch kind {
 	case pushPullMsg:
 		header, nodes, user, err := readPushPull(r)
-		state.join, state.nodes, state.user = header.Join, nodes, user
+		state.join, state.remote, state.userState = header.Join, nodes, user
 		return kind, state, "", err
 	case errorMsg:
 		var e errorReply
 		err = e.decodeFrom(r)
-		return kind, state, e.Error.own(), err
+		return kind, state, e.Error.clone(), err
 	}
 	return kind, state, "", nil
 }
@@ -692,7 +692,7 @@ func (p *puppet) acceptState(answer func(remoteState) []byte) (received func() [
 		if err != nil {
 			return
 		}
-		s.join, s.nodes, s.user = header.Join, nodes, user
+		s.join, s.remote, s.userState = header.Join, nodes, user
 		mu.Lock()
 		list = append(list, s)
 		mu.Unlock()
@@ -789,7 +789,7 @@ func withPMax(pmax byte) func(*alive) { return func(a *alive) { a.Vsn = []byte{1
 // hearAlive, hearSuspect and hearDead apply a message as it came from the
 // network.
 func (c *testCore) hearAlive(name string, incarnation uint32, changes ...func(*alive)) {
-	c.merger.alive(c.now, aliveOf(name, incarnation, changes...))
+	c.merger.handleAlive(c.now, aliveOf(name, incarnation, changes...))
 }
 
 func (c *testCore) hearSuspect(name string, incarnation uint32, from string) {
@@ -896,7 +896,7 @@ func (c *testCore) logs(level logLevel) []string {
 	var list []string
 	for _, l := range c.fx.logs {
 		if l.event.level == level && l.event != membersChanged {
-			list = append(list, l.event.line(l.values))
+			list = append(list, l.event.formatLine(l.values))
 		}
 	}
 	c.fx.logs = nil
@@ -925,11 +925,11 @@ func inWords(t testing.TB, msg []byte) string {
 	case pingMsg:
 		var p ping
 		err = p.decode(body)
-		text = "ping " + p.Node.own()
+		text = "ping " + p.Node.clone()
 	case indirectPingMsg:
 		var p indirectPing
 		err = p.decode(body)
-		text = "indirect ping " + p.Node.own()
+		text = "indirect ping " + p.Node.clone()
 		if p.Nack {
 			text += " nack"
 		}
@@ -974,10 +974,10 @@ func sortedCopy(list []string) []string {
 }
 
 // probe lets a probe round of a certain member begin, and its ping go out.
-func (c *testCore) probe(name string) *question {
+func (c *testCore) probe(name string) *pendingProbe {
 	c.t.Helper()
-	c.core.prober.probe(c.now, c.find(name))
-	p := c.prober.round.ping
+	c.core.prober.startRoundWith(c.now, c.find(name))
+	p := c.prober.round.probe
 	require.Equal(c.t, name, p.node.Name)
 	c.pinger.noteSent(p.seq, c.now)
 	return p
@@ -985,16 +985,16 @@ func (c *testCore) probe(name string) *question {
 
 // roundTrip is an answer of a member, now, to something sent at the given time.
 func (c *testCore) roundTrip(name string, sent instant) {
-	c.health.answerReceived(c.now, c.find(name), sent, sent)
+	c.health.recordAck(c.now, c.find(name), sent, sent)
 }
 
 // answer is the ack for a ping.
 func (c *testCore) answer(p interface{ number() uint32 }) {
-	c.ack(c.now, &ack{SeqNo: p.number()}, c.now)
+	c.handleAck(c.now, &ack{SeqNo: p.number()}, c.now)
 }
 
 // refuse is a relay's nack for a ping.
-func (c *testCore) refuse(p *question) { c.prober.nack(c.now, &nack{SeqNo: p.seq}) }
+func (c *testCore) refuse(p *pendingProbe) { c.prober.handleNack(c.now, &nack{SeqNo: p.seq}) }
 
 // number is the sequence number of a ping of any kind.
 func (p *pendingPing) number() uint32 { return p.seq }
@@ -1050,18 +1050,18 @@ func (c *testCore) othersThan(silent ...string) func(outPacket) {
 			var in indirectPing
 			err := in.decode(p.msg[1:])
 			require.NoError(c.t, err)
-			c.prober.nack(c.now, &nack{SeqNo: in.SeqNo})
+			c.prober.handleNack(c.now, &nack{SeqNo: in.SeqNo})
 			return
 		}
-		c.ack(c.now, &ack{SeqNo: p.seq}, c.now)
+		c.handleAck(c.now, &ack{SeqNo: p.seq}, c.now)
 	}
 }
 
 // wakeLate does what is due next, and does it late.
 func (c *testCore) wakeLate(late time.Duration) {
 	c.t.Helper()
-	require.Less(c.t, c.nextDue(), never)
-	c.now = max(c.now, c.nextDue().add(late))
+	require.Less(c.t, c.earliestDeadline(), never)
+	c.now = max(c.now, c.earliestDeadline().add(late))
 	c.tick(c.now)
 }
 
@@ -1070,11 +1070,11 @@ func (c *testCore) syncs() []string {
 	var list []string
 	for _, s := range c.fx.streams {
 		switch {
-		case s.kind == streamVisit, s.kind == streamReturn:
+		case s.kind == streamPushPull, s.kind == streamReconnect:
 			list = append(list, s.node.Name)
-		case s.kind == streamSync && s.partners == nil:
+		case s.kind == streamPeriodicPushPull && s.partners == nil:
 			list = append(list, "anybody")
-		case s.kind == streamSync:
+		case s.kind == streamPeriodicPushPull:
 			for _, n := range s.partners {
 				list = append(list, n.Name)
 			}

@@ -17,22 +17,22 @@ import (
 	multierror "github.com/hashicorp/go-multierror"
 )
 
-// maxJoins is how many seeds are contacted at the same time.
-const maxJoins = 128
+// maxConcurrentJoins is how many seeds are contacted at the same time.
+const maxConcurrentJoins = 128
 
-// joining contacts the nodes of a list, to become a member of their cluster.
-type joining struct {
-	services
-	events    *notifier
-	resolver  *resolver
-	exchanges *exchanges
-	failures  joinFailures
+// joiner contacts the nodes of a list, to become a member of their cluster.
+type joiner struct {
+	nodeDeps
+	events   *notifier
+	resolver *resolver
+	streams  *streamManager
+	failures joinFailures
 }
 
 // joinFailures remembers why addresses could not be joined, for the status page.
 type joinFailures struct {
-	mu   sync.Mutex
-	last map[string]joinFailure // by address
+	mu     sync.Mutex
+	byAddr map[string]joinFailure // by address
 }
 
 type joinFailure struct {
@@ -41,44 +41,44 @@ type joinFailure struct {
 	err  error
 }
 
-// note replaces what is remembered of an address. There are few, since a list of seeds can be long.
-func (f *joinFailures) note(addr string, err error) {
-	const limit = 64
+// record replaces what is remembered of an address. There are few, since a list of seeds can be long.
+func (f *joinFailures) record(addr string, err error) {
+	const maxFailures = 64
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.last == nil || len(f.last) >= limit && f.last[addr].err == nil {
-		f.last = make(map[string]joinFailure)
+	if f.byAddr == nil || len(f.byAddr) >= maxFailures && f.byAddr[addr].err == nil {
+		f.byAddr = make(map[string]joinFailure)
 	}
-	f.last[addr] = joinFailure{addr, time.Now(), err}
+	f.byAddr[addr] = joinFailure{addr, time.Now(), err}
 }
 
-// all returns the failures in the order of their addresses.
-func (f *joinFailures) all() []joinFailure {
+// sorted returns the failures in the order of their addresses.
+func (f *joinFailures) sorted() []joinFailure {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return slices.SortedFunc(maps.Values(f.last), func(a, b joinFailure) int { return strings.Compare(a.addr, b.addr) })
+	return slices.SortedFunc(maps.Values(f.byAddr), func(a, b joinFailure) int { return strings.Compare(a.addr, b.addr) })
 }
 
-// contactAll resolves the entries and makes the exchanges. What is in the list more than once counts as often, but is
+// joinAll resolves the entries and makes the exchanges. What is in the list more than once counts as often, but is
 // contacted once. cb may be nil.
-func (j *joining) contactAll(ctx context.Context, entries []string, cb *comeback) (int, error) {
-	slots := make(chan struct{}, maxJoins)
-	resolve := func(entry string, again bool) ([]Address, error) {
+func (j *joiner) joinAll(ctx context.Context, entries []string, cb *reentry) (int, error) {
+	sem := make(chan struct{}, maxConcurrentJoins)
+	resolve := func(entry string, isRetry bool) ([]Address, error) {
 		if target, err := parseJoinTarget(entry, maxPort); err != nil || len(target.ips) > 0 { // nothing is looked up
-			return j.resolver.resolve(ctx, entry, again)
+			return j.resolver.resolve(ctx, entry, isRetry)
 		}
-		return inSlot(ctx, slots, func() ([]Address, error) { return j.resolver.resolve(ctx, entry, again) })
+		return withSemaphore(ctx, sem, func() ([]Address, error) { return j.resolver.resolve(ctx, entry, isRetry) })
 	}
-	exchange := oncePerArgument(func(addr Address) (uint64, error) {
-		eventSeq, err := inSlot(ctx, slots, func() (uint64, error) {
-			return finish(&j.services, ctx, func(ctx context.Context) (uint64, error) { return j.exchanges.join(ctx, addr, cb) })
+	pushPull := memoize(func(addr Address) (uint64, error) {
+		eventSeq, err := withSemaphore(ctx, sem, func() (uint64, error) {
+			return runDetached(&j.nodeDeps, ctx, func(ctx context.Context) (uint64, error) { return j.streams.join(ctx, addr, cb) })
 		})
 		if err != nil {
-			err = j.noteFailure(ctx, addr, j.explainSilence(ctx, addr, err))
+			err = j.recordFailure(ctx, addr, j.detectTLSMismatch(ctx, addr, err))
 		}
 		return eventSeq, err
 	})
-	joined, errs := atOnce(entries, oncePerArgument(func(entry string) ([]uint64, error) { return j.contactEntry(entry, false, resolve, exchange) }))
+	joined, errs := mapConcurrently(entries, memoize(func(entry string) ([]uint64, error) { return j.joinEntry(entry, false, resolve, pushPull) }))
 	if len(joined) == 0 {
 		return 0, multierror.Append(nil, errs...).ErrorOrNil()
 	}
@@ -86,9 +86,9 @@ func (j *joining) contactAll(ctx context.Context, entries []string, cb *comeback
 	return len(joined), nil
 }
 
-// oncePerArgument returns a function that calls f once for each argument. Later callers wait on a
+// memoize returns a function that calls f once for each argument. Later callers wait on a
 // channel, because waiting on the mutex of a sync.Once would stop the clock of a synctest bubble.
-func oncePerArgument[T comparable, R any](f func(T) (R, error)) func(T) (R, error) {
+func memoize[T comparable, R any](f func(T) (R, error)) func(T) (R, error) {
 	type call struct {
 		done   chan struct{}
 		result R
@@ -107,21 +107,21 @@ func oncePerArgument[T comparable, R any](f func(T) (R, error)) func(T) (R, erro
 	}
 }
 
-// contactEntry resolves one entry and exchanges state with each of its addresses. It returns the number of the last
+// joinEntry resolves one entry and exchanges state with each of its addresses. It returns the number of the last
 // event for each exchange that succeeded.
-func (j *joining) contactEntry(
-	entry string, again bool, resolve func(string, bool) ([]Address, error), exchange func(Address) (uint64, error),
+func (j *joiner) joinEntry(
+	entry string, isRetry bool, resolve func(string, bool) ([]Address, error), pushPull func(Address) (uint64, error),
 ) ([]uint64, error) {
-	addrs, err := resolve(entry, again)
+	addrs, err := resolve(entry, isRetry)
 	if err != nil {
-		j.failures.note(entry, err)
+		j.failures.record(entry, err)
 		j.log.write(seedUnresolved, entry, err)
 		return nil, &JoinError{Seed: entry, Err: err}
 	}
-	joined, errs := atOnce(addrs, func(addr Address) ([]uint64, error) {
-		eventSeq, err := exchange(addr)
+	joined, errs := mapConcurrently(addrs, func(addr Address) ([]uint64, error) {
+		eventSeq, err := pushPull(addr)
 		if fallback, ok := j.resolver.fallback(entry, addr); ok && isPeerAbsent(err) {
-			if seq, fallbackErr := exchange(fallback); !isPeerAbsent(fallbackErr) {
+			if seq, fallbackErr := pushPull(fallback); !isPeerAbsent(fallbackErr) {
 				addr, eventSeq, err = fallback, seq, fallbackErr
 			}
 		}
@@ -130,360 +130,360 @@ func (j *joining) contactEntry(
 		}
 		return []uint64{eventSeq}, nil
 	})
-	if target, _ := parseJoinTarget(entry, maxPort); len(joined) == 0 && !again && isServiceName(target.host) {
-		joined, _ = j.contactEntry(entry, true, resolve, exchange)
+	if target, _ := parseJoinTarget(entry, maxPort); len(joined) == 0 && !isRetry && isSRVName(target.host) {
+		joined, _ = j.joinEntry(entry, true, resolve, pushPull)
 	}
 	return joined, multierror.Append(nil, errs...).ErrorOrNil()
 }
 
 // explainNoAck returns another error if a node has closed the stream because it speaks TLS, and this one does not.
-func (j *joining) explainSilence(ctx context.Context, addr Address, err error) error {
-	_, plain := j.exchanges.transport.(*NetTransport)
-	if !plain || !errors.Is(err, ErrLabelMismatch) && !errors.Is(err, errResetEarly) {
+func (j *joiner) detectTLSMismatch(ctx context.Context, addr Address, err error) error {
+	_, isPlainTCP := j.streams.transport.(*NetTransport)
+	if !isPlainTCP || !errors.Is(err, ErrLabelMismatch) && !errors.Is(err, errResetEarly) {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, j.config.TCPTimeout)
 	defer cancel()
-	if p := (peek{addr: addr.Addr}); p.speaksTLS(ctx) {
+	if p := (peekRequest{addr: addr.Addr}); p.usesTLS(ctx) {
 		return fmt.Errorf("%w: it speaks TLS, for which this node needs Config.TLS", errClosedSilently)
 	}
 	return err
 }
 
-// inSlot calls f when there is a slot, unless ctx ends before that.
-func inSlot[R any](ctx context.Context, slots chan struct{}, f func() (R, error)) (result R, err error) {
+// withSemaphore calls f when there is a slot, unless ctx ends before that.
+func withSemaphore[R any](ctx context.Context, sem chan struct{}, f func() (R, error)) (result R, err error) {
 	select {
-	case slots <- struct{}{}:
-		defer func() { <-slots }()
+	case sem <- struct{}{}:
+		defer func() { <-sem }()
 		return f()
 	case <-ctx.Done():
-		return result, fmt.Errorf("not tried in time: %w", cause(ctx))
+		return result, fmt.Errorf("not tried in time: %w", contextError(ctx))
 	}
 }
 
-// noteFailure logs and returns why an address was not joined.
-func (j *joining) noteFailure(ctx context.Context, addr Address, err error) error {
-	err = j.life.explain(ctx, err)
-	j.failures.note(addr.Addr, err)
+// recordFailure logs and returns why an address was not joined.
+func (j *joiner) recordFailure(ctx context.Context, addr Address, err error) error {
+	err = j.lifecycle.wrapError(ctx, err)
+	j.failures.record(addr.Addr, err)
 	j.log.write(joinFailed, addr.Addr, err, addr.Name)
 	return err
 }
 
 const (
-	// maxSeeds is how many entries are resolved in one round. Each round chooses different ones.
-	maxSeeds = 4096
+	// maxSeedsPerRound is how many entries are resolved in one round. Each round chooses different ones.
+	maxSeedsPerRound = 4096
 
-	// seedWarnings is the time between two warnings of the same seed.
-	seedWarnings = time.Hour
+	// seedWarningInterval is the time between two warnings of the same seed.
+	seedWarningInterval = time.Hour
 
-	// longestPause is the maximum number of rounds in which an address that leads to different members is left alone.
-	longestPause = 128
+	// maxSeedBackoffRounds is the maximum number of rounds in which an address that leads to different members is left alone.
+	maxSeedBackoffRounds = 128
 )
 
-// rejoining contacts the configured seeds that are not members.
-type rejoining struct {
-	services
-	engine  *engine
-	joining *joining
-	peers   *peersFile
-	alone   bool          // nobody was found in the last round
-	asking  chan struct{} // has an entry during a call of the SeedSource
+// rejoiner contacts the configured seeds that are not members.
+type rejoiner struct {
+	nodeDeps
+	engine        *engine
+	joiner        *joiner
+	peers         *peersFile
+	wasAlone      bool          // nobody was found in the last round
+	seedSourceSem chan struct{} // has an entry during a call of the SeedSource
 
-	mu     sync.Mutex
-	warned map[string]time.Time // last warning by seed
-	led    map[string]lead      // by an address that the node there does not advertise
+	mu       sync.Mutex
+	warnedAt map[string]time.Time  // last warning by seed
+	results  map[string]seedResult // by an address that the node there does not advertise
 }
 
-// lead is where an address has led.
-type lead struct {
-	node        string // that answered
-	pause, rest int    // rounds in which the address is left alone, and how many of them are left
+// seedResult is where an address has led.
+type seedResult struct {
+	node                         string // that answered
+	backoffRounds, numRoundsLeft int    // rounds in which the address is left alone, and how many of them are left
 }
 
-// seedWork is one round of contacts. The seeds are worked on in turn, since one exchange mostly makes the others known.
+// seedRound is one round of contacts. The seeds are worked on in turn, since one exchange mostly makes the others known.
 // But a seed that is slow to answer does not hold up the next one: all seeds of a round have their turn within
 // TCPTimeout.
-type seedWork struct {
-	*rejoining
-	ctx          context.Context
-	all          sync.WaitGroup
-	seen         sync.Map    // addresses in this round
-	asked        atomic.Bool // at an address that led to a member
-	lookupFailed atomic.Bool
-	answered     atomic.Bool // somebody has, although this node may be alone
-	book         atomic.Pointer[addressBook]
+type seedRound struct {
+	*rejoiner
+	ctx           context.Context
+	wg            sync.WaitGroup
+	seen          sync.Map    // addresses in this round
+	pingedAlias   atomic.Bool // at an address that led to a member
+	lookupFailed  atomic.Bool
+	seedResponded atomic.Bool // somebody has, although this node may be alone
+	memberAddrs   atomic.Pointer[memberAddrSet]
 }
 
-// addressBook has the addresses of the members.
-type addressBook struct {
-	view *[]*Node                // the members
-	own  map[netip.AddrPort]bool // whether an address is this node's own
+// memberAddrSet has the addresses of the members.
+type memberAddrSet struct {
+	view    *[]*Node                // the members
+	isLocal map[netip.AddrPort]bool // whether an address is this node's own
 }
 
 // rejoin resolves the seeds and exchanges state with the addresses that no living member has. There is one call at a
 // time. If a period is too short for all seeds, the next one continues, with the entries and the addresses in another
 // order.
-func (r *rejoining) rejoin() {
-	period := r.config.seedInterval()
-	ctx, cancel := context.WithTimeout(r.life.ctx, period)
+func (r *rejoiner) rejoin() {
+	interval := r.config.seedInterval()
+	ctx, cancel := context.WithTimeout(r.lifecycle.ctx, interval)
 	defer cancel()
-	w := &seedWork{rejoining: r, ctx: ctx}
-	if len(r.led) > maxSeeds { // a SeedSource can return new entries each time
-		clear(r.led)
+	round := &seedRound{rejoiner: r, ctx: ctx}
+	if len(r.results) > maxSeedsPerRound { // a SeedSource can return new entries each time
+		clear(r.results)
 	}
-	maps.DeleteFunc(r.warned, func(_ string, at time.Time) bool { return time.Since(at) >= seedWarnings })
-	w.all.Go(func() { w.contact(r.peers.seeds(), true) })
-	w.all.Go(func() { // beside the others, since it may take all of the time, or hang
-		found, err := finish(&r.services, ctx, func(ctx context.Context) ([]string, error) {
-			return inSlot(ctx, r.asking, func() ([]string, error) { return r.program.seeds(ctx) })
+	maps.DeleteFunc(r.warnedAt, func(_ string, at time.Time) bool { return time.Since(at) >= seedWarningInterval })
+	round.wg.Go(func() { round.contactAddrs(r.peers.seeds(), true) })
+	round.wg.Go(func() { // beside the others, since it may take all of the time, or hang
+		found, err := runDetached(&r.nodeDeps, ctx, func(ctx context.Context) ([]string, error) {
+			return withSemaphore(ctx, r.seedSourceSem, func() ([]string, error) { return r.dispatcher.callSeedSource(ctx) })
 		})
-		if w.noteLookup("", err); err == nil {
-			w.contactEntries(found, period/2)
+		if round.recordLookup("", err); err == nil {
+			round.contactEntries(found, interval/2)
 		}
 	})
-	w.contactEntries(r.config.Seeds, period/2)
-	w.all.Wait()
-	r.alone = r.isAlone()
+	round.contactEntries(r.config.Seeds, interval/2)
+	round.wg.Wait()
+	r.wasAlone = r.isAlone()
 	r.engine.step(func(c *core, now instant) {
-		c.reconnector.seedsContacted(now, w.lookupFailed.Load(), len(r.asking) > 0, w.answered.Load())
+		c.reconnector.endSeedRound(now, round.lookupFailed.Load(), len(r.seedSourceSem) > 0, round.seedResponded.Load())
 	})
 }
 
 // contactEntries resolves a list of seeds, for at most the given time, and contacts them.
-func (w *seedWork) contactEntries(list []string, limit time.Duration) {
-	entries := singleEntries(list)
+func (r *seedRound) contactEntries(list []string, lookupTimeout time.Duration) {
+	entries := splitEntries(list)
 	rand.Shuffle(len(entries), func(i, j int) { entries[i], entries[j] = entries[j], entries[i] })
-	for _, seed := range entries[:min(len(entries), maxSeeds)] {
-		w.start(func() {
-			resolving, cancel := context.WithTimeout(w.ctx, limit)
+	for _, seed := range entries[:min(len(entries), maxSeedsPerRound)] {
+		r.startStaggered(func() {
+			ctx, cancel := context.WithTimeout(r.ctx, lookupTimeout)
 			defer cancel()
-			addrs, err := w.joining.resolver.resolve(resolving, seed, w.alone)
-			w.noteLookup(seed, err)
+			addrs, err := r.joiner.resolver.resolve(ctx, seed, r.wasAlone)
+			r.recordLookup(seed, err)
 			for _, addr := range addrs {
-				if fallback, ok := w.joining.resolver.fallback(seed, addr); ok && w.isAlone() {
+				if fallback, ok := r.joiner.resolver.fallback(seed, addr); ok && r.isAlone() {
 					addrs = append(addrs, fallback)
 				}
 			}
-			w.contact(addrs, false)
+			r.contactAddrs(addrs, false)
 		})
 	}
 }
 
 // isAlone reports whether this node knows no other member.
-func (r *rejoining) isAlone() bool { return r.engine.view.live.Load() <= 1 }
+func (r *rejoiner) isAlone() bool { return r.engine.view.numLive.Load() <= 1 }
 
 // hasMember reports whether there is a living member of that name.
-func (r *rejoining) hasMember(name string) bool {
+func (r *rejoiner) hasMember(name string) bool {
 	n := r.engine.nodeNamed(name)
 	return n != nil && isMember(n.State)
 }
 
-// start calls f, and returns when f has returned or has taken too long.
-func (w *seedWork) start(f func()) {
+// startStaggered calls f, and returns when f has returned or has taken too long.
+func (r *seedRound) startStaggered(f func()) {
 	done := make(chan struct{})
-	w.all.Go(func() {
+	r.wg.Go(func() {
 		defer close(done)
 		f()
 	})
 	select {
 	case <-done:
-	case <-time.After(w.config.TCPTimeout / maxSeeds):
+	case <-time.After(r.config.TCPTimeout / maxSeedsPerRound):
 	}
 }
 
-// noteLookup notes whether an entry could be resolved or, if it is empty, whether the SeedSource has answered. It warns
-// of each failure once in seedWarnings, since they tend to last; in between the lines are for debugging.
-func (w *seedWork) noteLookup(seed string, err error) {
+// recordLookup notes whether an entry could be resolved or, if it is empty, whether the SeedSource has answered. It warns
+// of each failure once in seedWarningInterval, since they tend to last; in between the lines are for debugging.
+func (r *seedRound) recordLookup(seed string, err error) {
 	level := levelDebug
-	if w.isFirstFailure(seed, err) {
+	if r.shouldWarn(seed, err) {
 		level = levelWarn
 	}
-	if err == nil || w.life.isDown() {
+	if err == nil || r.lifecycle.isShutdown() {
 		return
 	}
-	w.joining.failures.note(cmp.Or(seed, "Config.SeedSource"), err)
+	r.joiner.failures.record(cmp.Or(seed, "Config.SeedSource"), err)
 	if seed == "" || isUnreachable(err) {
-		w.lookupFailed.Store(true)
+		r.lookupFailed.Store(true)
 	}
 	if seed == "" {
-		w.log.writeAt(level, seedSourceFailed, err)
+		r.log.writeAt(level, seedSourceFailed, err)
 		return
 	}
-	w.log.writeAt(level, seedUnresolved, seed, err)
+	r.log.writeAt(level, seedUnresolved, seed, err)
 }
 
-// contact exchanges state with those addresses that no member has, in a random order. They are those of a seed or of
+// contactAddrs exchanges state with those addresses that no member has, in a random order. They are those of a seed or of
 // remembered peers.
-func (w *seedWork) contact(list []Address, ofPeers bool) {
+func (r *seedRound) contactAddrs(list []Address, fromPeersFile bool) {
 	list = slices.DeleteFunc(list, func(a Address) bool {
-		_, seen := w.seen.LoadOrStore([2]any{a, ofPeers}, true) // several names can have the same addresses
-		return seen || w.isKnown(a, ofPeers)
+		_, seen := r.seen.LoadOrStore([2]any{a, fromPeersFile}, true) // several names can have the same addresses
+		return seen || r.isKnown(a, fromPeersFile)
 	})
 	rand.Shuffle(len(list), func(i, j int) { list[i], list[j] = list[j], list[i] })
 	for _, a := range list {
-		if w.ctx.Err() != nil {
+		if r.ctx.Err() != nil {
 			return
 		}
-		w.start(func() {
-			if err := w.exchange(a, ofPeers); err != nil {
-				w.warnOfRefusal(a, w.joining.noteFailure(w.life.ctx, a, err))
+		r.startStaggered(func() {
+			if err := r.pushPullIfUnknown(a, fromPeersFile); err != nil {
+				r.warnIfRejected(a, r.joiner.recordFailure(r.lifecycle.ctx, a, err))
 			}
 		})
 	}
 }
 
-// isFirstFailure reports whether something failed for the first time in seedWarnings, or since it worked.
-func (w *seedWork) isFirstFailure(what string, err error) bool {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	_, warned := w.warned[what]
+// shouldWarn reports whether something failed for the first time in seedWarningInterval, or since it worked.
+func (r *seedRound) shouldWarn(key string, err error) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	_, warned := r.warnedAt[key]
 	if err == nil {
-		delete(w.warned, what)
+		delete(r.warnedAt, key)
 	} else if !warned {
-		w.warned[what] = time.Now()
+		r.warnedAt[key] = time.Now()
 	}
 	return !warned
 }
 
-// warnOfRefusal warns, once in seedWarnings, that a node is alone although a seed answers: a key or a label is wrong.
-func (w *seedWork) warnOfRefusal(a Address, err error) {
-	if !w.isAlone() || !hasAnswered(err) || w.life.isDown() {
+// warnIfRejected warns, once in seedWarningInterval, that a node is alone although a seed answers: a key or a label is wrong.
+func (r *seedRound) warnIfRejected(a Address, err error) {
+	if !r.isAlone() || !peerResponded(err) || r.lifecycle.isShutdown() {
 		return
 	}
-	w.answered.Store(true)
-	if w.isFirstFailure("joining "+a.Addr, err) {
-		w.log.write(seedRefuses, a.Addr, err)
+	r.seedResponded.Store(true)
+	if r.shouldWarn("joining "+a.Addr, err) {
+		r.log.write(seedNotJoinable, a.Addr, err)
 	}
 }
 
-// exchange makes the exchange, unless the address leads to a member or perhaps into another cluster.
-func (w *seedWork) exchange(a Address, ofPeer bool) error {
-	isKnown := func() bool { return w.isKnown(a, ofPeer) } // an earlier exchange may have made the node known
-	if isKnown() || w.ledToMember(a) || ofPeer && !w.isOurs(&a) {
+// pushPullIfUnknown makes the exchange, unless the address leads to a member or perhaps into another cluster.
+func (r *seedRound) pushPullIfUnknown(a Address, fromPeersFile bool) error {
+	isKnown := func() bool { return r.isKnown(a, fromPeersFile) } // an earlier exchange may have made the node known
+	if isKnown() || r.isMemberAlias(a) || fromPeersFile && !r.verifyPeerCluster(&a) {
 		return nil
 	}
-	conv, err := w.joining.exchanges.begin(w.life.ctx, a, w.config.TCPTimeout, pushPullMsg)
+	ps, err := r.joiner.streams.dialExchange(r.lifecycle.ctx, a, r.config.TCPTimeout, pushPullMsg)
 	if err != nil {
 		return err
 	}
-	defer conv.close()
+	defer ps.close()
 	if isKnown() {
 		return nil
 	}
-	if _, err = conv.pushPull(true, nil); err == nil {
-		w.answered.Store(true)
+	if _, err = ps.pushPull(true, nil); err == nil {
+		r.seedResponded.Store(true)
 	}
-	if len(conv.exchange.nodes) > 0 && !isKnown() { // nodes list themselves first
-		w.mu.Lock()
-		defer w.mu.Unlock()
-		pause := 0
-		if before, again := w.led[a.Addr]; again && !conv.exchange.learned {
-			pause = min(32*before.pause+1, longestPause)
+	if len(ps.exchange.remote) > 0 && !isKnown() { // nodes list themselves first
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		backoff := 0
+		if before, isRetry := r.results[a.Addr]; isRetry && !ps.exchange.viewChanged {
+			backoff = min(32*before.backoffRounds+1, maxSeedBackoffRounds)
 		}
-		w.led[a.Addr] = lead{conv.exchange.nodes[0].Name.own(), pause, pause}
+		r.results[a.Addr] = seedResult{ps.exchange.remote[0].Name.clone(), backoff, backoff}
 	}
 	return err
 }
 
-// ledToMember reports whether a member answered at an address which it does not advertise, and still does. Without this
+// isMemberAlias reports whether a member answered at an address which it does not advertise, and still does. Without this
 // memory, a second address of each member, or that of a load balancer, would cause an exchange in each round. One such
 // address is asked in each round. Behind a load balancer, another member answers. That can join parts of a cluster that
 // never met, so then an exchange follows, but less and less often while this node learns nothing. Each time that the
 // same member answers again, the pause after the next change becomes shorter: the address of a machine that is replaced
 // from time to time is no load balancer.
-func (w *seedWork) ledToMember(a Address) bool {
-	w.mu.Lock()
-	l := w.led[a.Addr]
-	w.mu.Unlock()
+func (r *seedRound) isMemberAlias(a Address) bool {
+	r.mu.Lock()
+	result := r.results[a.Addr]
+	r.mu.Unlock()
 	switch {
-	case !w.hasMember(l.node) || w.isAlone():
+	case !r.hasMember(result.node) || r.isAlone():
 		return false
-	case l.rest > 0:
-		l.rest--
-	case w.asked.Swap(true):
+	case result.numRoundsLeft > 0:
+		result.numRoundsLeft--
+	case r.pingedAlias.Swap(true):
 		return true
-	case w.pingByName(a, l.node) != nil:
+	case r.pingByName(a, result.node) != nil:
 		return false
 	default:
-		l.pause /= 2
+		result.backoffRounds /= 2
 	}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.led[a.Addr] = l
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.results[a.Addr] = result
 	return true
 }
 
 // pingByName asks the node at an address whether it has a name.
-func (w *seedWork) pingByName(a Address, name string) error {
-	ctx, cancel := context.WithTimeout(w.life.ctx, 2*w.config.TCPTimeout)
+func (r *seedRound) pingByName(a Address, name string) error {
+	ctx, cancel := context.WithTimeout(r.lifecycle.ctx, 2*r.config.TCPTimeout)
 	defer cancel()
-	return w.joining.exchanges.streamPing(ctx, Address{Addr: a.Addr, Name: name}, 0, w.config.TCPTimeout)
+	return r.joiner.streams.ping(ctx, Address{Addr: a.Addr, Name: name}, 0, r.config.TCPTimeout)
 }
 
-// isOurs reports whether a node of this cluster has the address of a remembered peer. The address may belong to another
+// verifyPeerCluster reports whether a node of this cluster has the address of a remembered peer. The address may belong to another
 // cluster by now, and an exchange would merge the two. A label prevents that. Without it, one of the peers has to be
 // there: after a restart, they may have changed places.
-func (w *seedWork) isOurs(a *Address) bool {
+func (r *seedRound) verifyPeerCluster(a *Address) bool {
 	if a.Name == "" { // somebody wrote that into the file
 		return true
 	}
-	if a.Name != w.config.Name {
-		err := w.pingByName(*a, a.Name)
-		_, checksNames := w.config.Transport.(*TLSTransport) // so it may have failed because of the name
-		if err == nil || isRefused(err) || isTimeout(err) || !checksNames && isUnreachable(err) {
+	if a.Name != r.config.Name {
+		err := r.pingByName(*a, a.Name)
+		_, checksNames := r.config.Transport.(*TLSTransport) // so it may have failed because of the name
+		if err == nil || isConnRefused(err) || isTimeout(err) || !checksNames && isUnreachable(err) {
 			return err == nil
 		}
 	}
 	a.Name = ""
-	if w.config.keepsApart() {
+	if r.config.enforcesLabel() {
 		return true
 	}
 	at := comparableAddr(*a)
-	_ = w.joining.exchanges.show(w.life.ctx, *a, w.config.TCPTimeout, nil, func(theirs []pushNodeState) {
-		for i := range theirs {
-			if n := &theirs[i]; i == 0 || addrPortOf(n.Addr, n.Port) == at {
-				a.Name = n.Name.own()
+	_ = r.joiner.streams.fetchRemoteState(r.lifecycle.ctx, *a, r.config.TCPTimeout, nil, func(remote []pushNodeState) {
+		for i := range remote {
+			if n := &remote[i]; i == 0 || addrPortOf(n.Addr, n.Port) == at {
+				a.Name = n.Name.clone()
 			}
 		}
 	})
-	return w.peers.remembers(a.Name)
+	return r.peers.hasPeer(a.Name)
 }
 
 // isKnown reports whether an address belongs to a living member or to this node. An entry with a node name refers to
 // the node with that name, whatever its address. A peer with the name of this node is where it was before.
-func (w *seedWork) isKnown(a Address, ofPeer bool) bool {
-	own, taken := w.ownerOf(comparableAddr(a))
-	if own || a.Name == "" || ofPeer && a.Name == w.config.Name {
-		return taken
+func (r *seedRound) isKnown(a Address, fromPeersFile bool) bool {
+	isLocal, isTaken := r.lookupAddr(comparableAddr(a))
+	if isLocal || a.Name == "" || fromPeersFile && a.Name == r.config.Name {
+		return isTaken
 	}
-	return w.hasMember(a.Name)
+	return r.hasMember(a.Name)
 }
 
-// ownerOf reports whether an address belongs to this node, and whether it belongs to any member. It lists the addresses
+// lookupAddr reports whether an address belongs to this node, and whether it belongs to any member. It lists the addresses
 // again only for one that is not in the list. A list of seeds that is the same on all nodes may contain this node with
 // an address other than the advertised one, so all addresses of this machine count at which it accepts streams.
-func (w *seedWork) ownerOf(at netip.AddrPort) (own, taken bool) {
-	view := w.engine.view.list.Load()
-	if book := w.book.Load(); book != nil {
-		if own, taken = book.own[at]; taken || view != nil && view == book.view {
-			return own, taken
+func (r *seedRound) lookupAddr(at netip.AddrPort) (isLocal, isTaken bool) {
+	view := r.engine.view.list.Load()
+	if set := r.memberAddrs.Load(); set != nil {
+		if isLocal, isTaken = set.isLocal[at]; isTaken || view != nil && view == set.view {
+			return isLocal, isTaken
 		}
 	}
-	book := &addressBook{view: view, own: make(map[netip.AddrPort]bool)}
-	for _, n := range w.engine.members() {
-		book.own[addrPortOf(n.Addr, n.Port)] = false
+	set := &memberAddrSet{view: view, isLocal: make(map[netip.AddrPort]bool)}
+	for _, n := range r.engine.members() {
+		set.isLocal[addrPortOf(n.Addr, n.Port)] = false
 	}
-	self := w.engine.self.Load()
-	for _, bound := range append(w.joining.exchanges.transport.streamAddrs(), addrPortOf(self.Addr, self.Port)) {
-		local := []ownAddr{{Prefix: netip.PrefixFrom(bound.Addr().WithZone("").Unmap(), 0)}}
+	self := r.engine.self.Load()
+	for _, bound := range append(r.joiner.streams.transport.streamAddrs(), addrPortOf(self.Addr, self.Port)) {
+		local := []interfaceAddr{{Prefix: netip.PrefixFrom(bound.Addr().WithZone("").Unmap(), 0)}}
 		if bound.Addr().IsUnspecified() {
-			local, _ = ownAddrs()
+			local, _ = interfaceAddrs()
 		}
 		for _, a := range local {
-			book.own[netip.AddrPortFrom(a.Addr(), bound.Port())] = true
+			set.isLocal[netip.AddrPortFrom(a.Addr(), bound.Port())] = true
 		}
 	}
-	w.book.Store(book)
-	own, taken = book.own[at]
-	return own, taken
+	r.memberAddrs.Store(set)
+	isLocal, isTaken = set.isLocal[at]
+	return isLocal, isTaken
 }

@@ -18,13 +18,13 @@ import (
 
 // Seeds are names, addresses or services. This file finds out which addresses they mean.
 
-// singleEntries returns the entries of a list for Join, without space around them and without empty ones. An entry with
+// splitEntries returns the entries of a list for Join, without space around them and without empty ones. An entry with
 // commas or line ends is a list of its own, as people type it into a flag or a file.
-func singleEntries(list []string) []string {
+func splitEntries(list []string) []string {
 	var entries []string
 	for _, text := range list {
 		parts := []string{text}
-		if !isSingle(text) {
+		if !isSingleEntry(text) {
 			parts = strings.FieldsFunc(text, isSeparator)
 		}
 		for _, part := range parts {
@@ -36,9 +36,9 @@ func singleEntries(list []string) []string {
 	return entries
 }
 
-// isSingle reports whether a text is one entry although it has separators: they are in the name of the node, before the
+// isSingleEntry reports whether a text is one entry although it has separators: they are in the name of the node, before the
 // slash, and what is in front of them is no entry.
-func isSingle(text string) bool {
+func isSingleEntry(text string) bool {
 	name, host, named := strings.Cut(text, "/")
 	parts := strings.FieldsFunc(name, isSeparator)
 	if !named || len(parts) == 0 || strings.ContainsFunc(host, isSeparator) {
@@ -63,17 +63,17 @@ func parseJoinTarget(entry string, defaultPort int) (joinTarget, error) {
 	if scheme, _, ok := strings.Cut(rest, "://"); ok {
 		return joinTarget{}, fmt.Errorf("%q is a URL: give the host and the port without %q", rest, scheme+"://")
 	}
-	if node, behind, ok := strings.Cut(rest, "/"); ok {
+	if node, afterSlash, ok := strings.Cut(rest, "/"); ok {
 		t.node = trimSpace(node)
 		ip, port, _ := splitHostPort(t.node, "")
-		_, notIP := netip.ParseAddr(ip)
-		if _, notLength := strconv.ParseUint(behind, 10, 8); notIP == nil && notLength == nil {
+		_, ipErr := netip.ParseAddr(ip)
+		if _, prefixLenErr := strconv.ParseUint(afterSlash, 10, 8); ipErr == nil && prefixLenErr == nil {
 			return joinTarget{}, fmt.Errorf("%q is a network: give the address of a node", rest)
 		}
-		if (notIP == nil || port != "") && (strings.EqualFold(behind, "tcp") || strings.EqualFold(behind, "udp")) {
-			return joinTarget{}, fmt.Errorf("%q names a protocol: give the host and the port without %q", rest, "/"+behind)
+		if (ipErr == nil || port != "") && (strings.EqualFold(afterSlash, "tcp") || strings.EqualFold(afterSlash, "udp")) {
+			return joinTarget{}, fmt.Errorf("%q names a protocol: give the host and the port without %q", rest, "/"+afterSlash)
 		}
-		rest = trimSpace(behind)
+		rest = trimSpace(afterSlash)
 		switch {
 		case t.node == "":
 			return joinTarget{}, errEmptyNodeName
@@ -87,7 +87,7 @@ func parseJoinTarget(entry string, defaultPort int) (joinTarget, error) {
 	}
 	number, err := strconv.ParseUint(port, 10, 16)
 	if err != nil || number == 0 {
-		return joinTarget{}, withOddSign(fmt.Errorf("port %q is not a number from 1 to %d", port, maxPort), port)
+		return joinTarget{}, withSuspiciousChar(fmt.Errorf("port %q is not a number from 1 to %d", port, maxPort), port)
 	}
 	t.host, t.port = host, uint16(number)
 	if ip, err := netip.ParseAddr(host); err == nil {
@@ -97,8 +97,8 @@ func parseJoinTarget(entry string, defaultPort int) (joinTarget, error) {
 	case host == "":
 		return t, errors.New("host name is empty")
 	case strings.ContainsAny(host, "[]\"',;/"), strings.ContainsFunc(host, isBlank),
-		len(t.ips) == 0 && (strings.Contains(host, ":") || oddSign(host) != ""):
-		return t, withOddSign(fmt.Errorf("%q is neither a host name nor an IP address", host), host)
+		len(t.ips) == 0 && (strings.Contains(host, ":") || suspiciousChar(host) != ""):
+		return t, withSuspiciousChar(fmt.Errorf("%q is neither a host name nor an IP address", host), host)
 	}
 	return t, nil
 }
@@ -127,16 +127,16 @@ func splitHostPort(s, defaultPort string) (host, port string, err error) {
 	return host, port, nil
 }
 
-// isServiceName reports whether a name has the form "_service._proto.name" of SRV records.
-func isServiceName(host string) bool {
+// isSRVName reports whether a name has the form "_service._proto.name" of SRV records.
+func isSRVName(host string) bool {
 	labels := strings.SplitN(host, ".", 3)
 	return len(labels) == 3 && strings.HasPrefix(labels[0], "_") && strings.HasPrefix(labels[1], "_") && labels[2] != ""
 }
 
 // Limits for one SRV name: the number of hosts that are used, and of their addresses.
 const (
-	maxServiceTargets   = 128
-	maxServiceAddresses = 1024
+	maxSRVTargets = 128
+	maxSRVAddrs   = 1024
 )
 
 // systemDNSConfig is the file that the system's resolver reads.
@@ -145,53 +145,53 @@ const systemDNSConfig = "/etc/resolv.conf"
 // resolver resolves entries of Join and Config.Seeds to addresses. It caches nothing, so each call gets the
 // current answers of the name servers. It is safe for concurrent use.
 type resolver struct {
-	cfg  *Config
-	log  *logger
-	file string // like resolv.conf
+	cfg        *Config
+	log        *logger
+	configPath string // like resolv.conf
 
 	// Tests replace these functions.
-	dial      func(ctx context.Context, network, addr string) (net.Conn, error)
-	systemIPs func(ctx context.Context, network, host string) ([]netip.Addr, error)
-	systemSRV func(ctx context.Context, service, proto, name string) (string, []*net.SRV, error)
-	hostsFile func(ctx context.Context, network, host string) ([]netip.Addr, error)
+	dial         func(ctx context.Context, network, addr string) (net.Conn, error)
+	systemIPs    func(ctx context.Context, network, host string) ([]netip.Addr, error)
+	systemSRV    func(ctx context.Context, service, proto, name string) (string, []*net.SRV, error)
+	hostsFileIPs func(ctx context.Context, network, host string) ([]netip.Addr, error)
 }
 
 func newResolver(cfg *Config, log *logger) *resolver {
 	r := &resolver{
-		cfg:       cfg,
-		log:       log,
-		file:      cmp.Or(cfg.DNSConfigPath, systemDNSConfig),
-		dial:      new(net.Dialer).DialContext,
-		systemIPs: net.DefaultResolver.LookupNetIP,
-		systemSRV: net.DefaultResolver.LookupSRV,
-		hostsFile: (&net.Resolver{PreferGo: true, Dial: dialNobody}).LookupNetIP,
+		cfg:          cfg,
+		log:          log,
+		configPath:   cmp.Or(cfg.DNSConfigPath, systemDNSConfig),
+		dial:         new(net.Dialer).DialContext,
+		systemIPs:    net.DefaultResolver.LookupNetIP,
+		systemSRV:    net.DefaultResolver.LookupSRV,
+		hostsFileIPs: (&net.Resolver{PreferGo: true, Dial: failDial}).LookupNetIP,
 	}
-	if !r.hasOwnServers() {
+	if !r.hasCustomServers() {
 		if net.DefaultResolver.Dial != nil {
 			r.dial = net.DefaultResolver.Dial
 		}
-	} else if _, err := r.nameServers(); err != nil {
+	} else if _, err := r.loadDNSConfig(); err != nil {
 		log.write(dnsConfigUnusable, err)
 	}
 	return r
 }
 
-// hasOwnServers reports whether the configuration names other name servers than those of the system.
-func (r *resolver) hasOwnServers() bool { return r.file != systemDNSConfig }
+// hasCustomServers reports whether the configuration names other name servers than those of the system.
+func (r *resolver) hasCustomServers() bool { return r.configPath != systemDNSConfig }
 
 // resolve returns the addresses of an entry of Join, all with the node name of the entry. If the name has the form of
 // SRV records and there are any, it uses their hosts and ports, not the port of the entry. It leaves out hosts that
 // cannot be found, and fails only if there are no others. If a lookup failed, the error is an *UnreachableError. With
 // again set, nobody answered at the result of the first call: the addresses that come with SRV records can be
 // incomplete, so the hosts are looked up.
-func (r *resolver) resolve(ctx context.Context, entry string, again bool) ([]Address, error) {
-	target, err := parseJoinTarget(entry, r.cfg.usualPort())
+func (r *resolver) resolve(ctx context.Context, entry string, isRetry bool) ([]Address, error) {
+	target, err := parseJoinTarget(entry, r.cfg.defaultPeerPort())
 	if err != nil {
 		return nil, err
 	}
-	if isServiceName(target.host) {
-		if hosts := r.lookupServices(ctx, target, again); len(hosts) > 0 {
-			return r.resolveServices(ctx, entry, hosts)
+	if isSRVName(target.host) {
+		if hosts := r.lookupSRV(ctx, target, isRetry); len(hosts) > 0 {
+			return r.resolveSRVTargets(ctx, entry, hosts)
 		}
 	}
 	return r.resolveTarget(ctx, target)
@@ -203,7 +203,7 @@ func (r *resolver) resolve(ctx context.Context, entry string, again bool) ([]Add
 func (r *resolver) fallback(entry string, addr Address) (Address, bool) {
 	target, err := parseJoinTarget(entry, r.cfg.BindPort)
 	at, _ := netip.ParseAddrPort(addr.Addr)
-	if err != nil || target.port == at.Port() || isServiceName(target.host) {
+	if err != nil || target.port == at.Port() || isSRVName(target.host) {
 		return Address{}, false
 	}
 	return Address{Addr: netip.AddrPortFrom(at.Addr(), target.port).String(), Name: addr.Name}, true
@@ -212,11 +212,11 @@ func (r *resolver) fallback(entry string, addr Address) (Address, bool) {
 // resolveTarget returns the addresses of a host.
 func (r *resolver) resolveTarget(ctx context.Context, t joinTarget) (list []Address, err error) {
 	if len(t.ips) == 0 {
-		if t.ips, err = r.lookup(ctx, t.host); err != nil {
+		if t.ips, err = r.lookupIPs(ctx, t.host); err != nil {
 			if strings.ContainsFunc(t.host, func(r rune) bool { return r > unicode.MaxASCII }) {
 				err = fmt.Errorf("%w (in DNS, a name with such letters begins with xn--: write it like that)", err)
 			}
-			return nil, &UnreachableError{Addr: t.host, Err: withContext(ctx, err)}
+			return nil, &UnreachableError{Addr: t.host, Err: wrapContextError(ctx, err)}
 		}
 	}
 	for _, ip := range t.ips {
@@ -225,9 +225,9 @@ func (r *resolver) resolveTarget(ctx context.Context, t joinTarget) (list []Addr
 	return list, nil
 }
 
-// resolveServices returns the addresses of the hosts of an entry, in order.
-func (r *resolver) resolveServices(ctx context.Context, entry string, hosts []joinTarget) ([]Address, error) {
-	found, errs := atOnce(hosts, func(t joinTarget) ([]Address, error) {
+// resolveSRVTargets returns the addresses of the hosts of an entry, in order.
+func (r *resolver) resolveSRVTargets(ctx context.Context, entry string, hosts []joinTarget) ([]Address, error) {
+	found, errs := mapConcurrently(hosts, func(t joinTarget) ([]Address, error) {
 		addrs, err := r.resolveTarget(ctx, t)
 		if err != nil {
 			r.log.write(hostUnresolved, t.host, entry, err)
@@ -237,77 +237,77 @@ func (r *resolver) resolveServices(ctx context.Context, entry string, hosts []jo
 	if len(found) == 0 {
 		return nil, errs[len(errs)-1]
 	}
-	return found[:min(len(found), maxServiceAddresses)], nil
+	return found[:min(len(found), maxSRVAddrs)], nil
 }
 
-// lookup returns the addresses of a name. The system's resolver knows them, unless the configuration has other name
+// lookupIPs returns the addresses of a name. The system's resolver knows them, unless the configuration has other name
 // servers. Then the order is: the hosts file, these servers, and the system if they do not answer. A name that they do not
 // know is asked of nobody else: elsewhere, another machine can have it.
-func (r *resolver) lookup(ctx context.Context, host string) ([]netip.Addr, error) {
-	if r.hasOwnServers() {
-		if ips, err := r.hostsFile(ctx, "ip", host); err == nil {
-			return distinct(ips), nil
+func (r *resolver) lookupIPs(ctx context.Context, host string) ([]netip.Addr, error) {
+	if r.hasCustomServers() {
+		if ips, err := r.hostsFileIPs(ctx, "ip", host); err == nil {
+			return usableAddrs(ips), nil
 		}
-		records, _, missing := r.ask(ctx, host, dns.TypeA, dns.TypeAAAA)
-		if ips := distinct(addressesIn(records)); len(ips) > 0 || missing != nil {
-			return ips, missing
+		records, _, notFound := r.query(ctx, host, dns.TypeA, dns.TypeAAAA)
+		if ips := usableAddrs(recordAddrs(records)); len(ips) > 0 || notFound != nil {
+			return ips, notFound
 		}
 	}
 	ips, err := r.systemIPs(ctx, "ip", host)
-	ips = distinct(ips)
+	ips = usableAddrs(ips)
 	if err == nil && len(ips) == 0 {
 		err = errors.New("no addresses found")
 	}
 	return ips, err
 }
 
-// dialNobody leaves a resolver nothing but the hosts file.
-func dialNobody(context.Context, string, string) (net.Conn, error) {
+// failDial leaves a resolver nothing but the hosts file.
+func failDial(context.Context, string, string) (net.Conn, error) {
 	return nil, errors.New("no name server is asked")
 }
 
-// lookupServices returns the hosts in the SRV records of a target. It asks the name servers itself, since the system's
+// lookupSRV returns the hosts in the SRV records of a target. It asks the name servers itself, since the system's
 // resolver does not return the addresses that come with the records.
-func (r *resolver) lookupServices(ctx context.Context, of joinTarget, again bool) []joinTarget {
-	records, extra, missing := r.ask(ctx, of.host, dns.TypeSRV)
-	if again {
+func (r *resolver) lookupSRV(ctx context.Context, target joinTarget, isRetry bool) []joinTarget {
+	records, extra, notFound := r.query(ctx, target.host, dns.TypeSRV)
+	if isRetry {
 		extra = nil
 	}
 	ips := make(map[string][]netip.Addr)
 	for _, rr := range extra {
 		host := strings.ToLower(rr.Header().Name)
-		ips[host] = append(ips[host], addressesIn([]dns.RR{rr})...)
+		ips[host] = append(ips[host], recordAddrs([]dns.RR{rr})...)
 	}
 	var found []joinTarget
 	for _, rr := range records {
 		if srv, ok := rr.(*dns.SRV); ok {
-			found = append(found, joinTarget{of.node, srv.Target, srv.Port, distinct(ips[strings.ToLower(srv.Target)])})
+			found = append(found, joinTarget{target.node, srv.Target, srv.Port, usableAddrs(ips[strings.ToLower(srv.Target)])})
 		}
 	}
-	if len(found) == 0 && missing == nil {
-		_, records, err := r.systemSRV(ctx, "", "", of.host)
+	if len(found) == 0 && notFound == nil {
+		_, records, err := r.systemSRV(ctx, "", "", target.host)
 		if err != nil {
-			r.log.write(noSRVRecords, of.host, err)
+			r.log.write(noSRVRecords, target.host, err)
 		}
 		for _, srv := range records {
-			found = append(found, joinTarget{node: of.node, host: srv.Target, port: srv.Port})
+			found = append(found, joinTarget{node: target.node, host: srv.Target, port: srv.Port})
 		}
 	}
-	return found[:min(len(found), maxServiceTargets)]
+	return found[:min(len(found), maxSRVTargets)]
 }
 
-// ask asks the name servers of the file for records of some types. It tries the names of the search list in turn, as
+// query asks the name servers of the file for records of some types. It tries the names of the search list in turn, as
 // the system's resolver does. extra are the records that the servers added. If the servers have answered, and there are
 // no such records or only addresses that lead nowhere, missing says so; otherwise it is nil.
-func (r *resolver) ask(ctx context.Context, host string, types ...uint16) (records, extra []dns.RR, missing error) {
-	config, err := r.nameServers()
+func (r *resolver) query(ctx context.Context, host string, types ...uint16) (records, extra []dns.RR, notFound error) {
+	config, err := r.loadDNSConfig()
 	if err != nil {
 		return nil, nil, nil
 	}
-	isAsked := func(rr dns.RR) bool { return slices.Contains(types, rr.Header().Rrtype) }
-	isUseful := func(rr dns.RR) bool {
-		ips := addressesIn([]dns.RR{rr})
-		return isAsked(rr) && len(distinct(ips)) == len(ips)
+	hasWantedType := func(rr dns.RR) bool { return slices.Contains(types, rr.Header().Rrtype) }
+	isUsable := func(rr dns.RR) bool {
+		ips := recordAddrs([]dns.RR{rr})
+		return hasWantedType(rr) && len(usableAddrs(ips)) == len(ips)
 	}
 	// Some servers drop only the questions for AAAA. So one that is silent is still asked for the types before.
 	servers := make([][]string, len(types))
@@ -318,50 +318,50 @@ func (r *resolver) ask(ctx context.Context, host string, types ...uint16) (recor
 		if _, valid := dns.IsDomainName(name); !valid {
 			continue
 		}
-		answers := 0
+		numResponses := 0
 		for i, t := range types {
 			servers[i] = slices.DeleteFunc(servers[i], func(server string) bool { return !slices.Contains(servers[0], server) })
 			if len(servers[i]) == 0 {
 				continue
 			}
-			answer, err := r.askServers(ctx, &servers[i], new(dns.Msg).SetQuestion(name, t).SetEdns0(maxDatagram, false))
+			resp, err := r.queryServers(ctx, &servers[i], new(dns.Msg).SetQuestion(name, t).SetEdns0(ednsUDPSize, false))
 			if err != nil {
-				r.log.write(nameServersSilent, host, err)
+				r.log.write(nameServersUnresponsive, host, err)
 				if len(servers[0]) == 0 {
 					return records, extra, nil
 				}
 				continue
 			}
 			// An empty answer says nothing about the other types. One that denies or blocks the name does.
-			if answers++; answers == len(types) || answer.Rcode == dns.RcodeNameError || slices.ContainsFunc(answer.Answer, isAsked) {
-				missing = &net.DNSError{Err: "no such host", Name: host, Server: servers[i][0], IsNotFound: true}
+			if numResponses++; numResponses == len(types) || resp.Rcode == dns.RcodeNameError || slices.ContainsFunc(resp.Answer, hasWantedType) {
+				notFound = &net.DNSError{Err: "no such host", Name: host, Server: servers[i][0], IsNotFound: true}
 			}
-			records, extra = append(records, answer.Answer...), append(extra, answer.Extra...)
+			records, extra = append(records, resp.Answer...), append(extra, resp.Extra...)
 		}
-		if slices.ContainsFunc(records, isUseful) {
+		if slices.ContainsFunc(records, isUsable) {
 			return records, extra, nil
 		}
 	}
-	return records, extra, missing
+	return records, extra, notFound
 }
 
-// maxDatagram is the length up to which name servers may answer by UDP (RFC 6891). Datagrams of that length pass all networks.
-const maxDatagram = 1232
+// ednsUDPSize is the length up to which name servers may answer by UDP (RFC 6891). Datagrams of that length pass all networks.
+const ednsUDPSize = 1232
 
-// askServers sends a question to one server after the other, until one knows the answer: over TCP, since many addresses
+// queryServers sends a question to one server after the other, until one knows the answer: over TCP, since many addresses
 // do not fit into a datagram, and then by UDP. What is left of an answer that was cut off is better than nothing. A server
 // that is silent is taken off the list, since each question would take as long.
-func (r *resolver) askServers(ctx context.Context, servers *[]string, question *dns.Msg) (answer *dns.Msg, err error) {
+func (r *resolver) queryServers(ctx context.Context, servers *[]string, req *dns.Msg) (resp *dns.Msg, err error) {
 	for i := 0; i < len(*servers); {
 		for _, network := range []string{"tcp", "udp"} {
-			if answer, err = r.askServer(ctx, network, (*servers)[i], question); answer != nil {
+			if resp, err = r.queryServer(ctx, network, (*servers)[i], req); resp != nil {
 				break
 			}
 		}
 		switch {
 		case err == nil:
-			return answer, nil
-		case answer == nil:
+			return resp, nil
+		case resp == nil:
 			*servers = slices.Delete(*servers, i, i+1)
 		default:
 			i++
@@ -370,16 +370,16 @@ func (r *resolver) askServers(ctx context.Context, servers *[]string, question *
 	return nil, err
 }
 
-// lookupLimit is the maximum time for a question. Many networks drop TCP to name servers, and then there must be time
+// dnsQueryTimeout is the maximum time for a question. Many networks drop TCP to name servers, and then there must be time
 // for other ways.
-const lookupLimit = 2 * time.Second
+const dnsQueryTimeout = 2 * time.Second
 
-// askServer sends a question to a server. It takes at most lookupLimit and Config.TCPTimeout. If ctx has a deadline, it
+// queryServer sends a question to a server. It takes at most dnsQueryTimeout and Config.TCPTimeout. If ctx has a deadline, it
 // takes at most a quarter of the time that is left. With an error, it returns the answer of a server that does not know
 // more: it has a fault, refuses the question, is responsible for other names, or had no room for any record.
-func (r *resolver) askServer(ctx context.Context, network, server string, question *dns.Msg) (*dns.Msg, error) {
-	timeout := min(r.cfg.TCPTimeout, lookupLimit)
-	if deadline, limited := ctx.Deadline(); limited {
+func (r *resolver) queryServer(ctx context.Context, network, server string, req *dns.Msg) (*dns.Msg, error) {
+	timeout := min(r.cfg.TCPTimeout, dnsQueryTimeout)
+	if deadline, ok := ctx.Deadline(); ok {
 		timeout = min(timeout, time.Until(deadline)/4)
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -390,45 +390,45 @@ func (r *resolver) askServer(ctx context.Context, network, server string, questi
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	answer, _, err := new(dns.Client).ExchangeWithConnContext(ctx, question, &dns.Conn{Conn: conn})
+	resp, _, err := new(dns.Client).ExchangeWithConnContext(ctx, req, &dns.Conn{Conn: conn})
 	switch {
 	case err != nil:
-		return nil, withContext(ctx, err)
-	case !answer.Response:
+		return nil, wrapContextError(ctx, err)
+	case !resp.Response:
 		return nil, fmt.Errorf("name server %s answered with a question", server)
-	case answer.Rcode == dns.RcodeNameError, len(answer.Answer) > 0 && answer.Rcode == dns.RcodeSuccess:
-		return answer, nil
-	case answer.Rcode != dns.RcodeSuccess, answer.Truncated, !answer.Authoritative && !answer.RecursionAvailable:
-		return answer, fmt.Errorf("name server %s answered %s, without the records", server, dns.RcodeToString[answer.Rcode])
+	case resp.Rcode == dns.RcodeNameError, len(resp.Answer) > 0 && resp.Rcode == dns.RcodeSuccess:
+		return resp, nil
+	case resp.Rcode != dns.RcodeSuccess, resp.Truncated, !resp.Authoritative && !resp.RecursionAvailable:
+		return resp, fmt.Errorf("name server %s answered %s, without the records", server, dns.RcodeToString[resp.Rcode])
 	}
-	return answer, nil
+	return resp, nil
 }
 
-// nameServers reads the file. Each server is "host:port", since an entry may have its own port.
-func (r *resolver) nameServers() (*dns.ClientConfig, error) {
-	file := readFile(r.file, maxPeersFile, false)
+// loadDNSConfig reads the file. Each server is "host:port", since an entry may have its own port.
+func (r *resolver) loadDNSConfig() (*dns.ClientConfig, error) {
+	file := readFile(r.configPath, maxPeersFileSize, false)
 	if file.err != nil {
 		return nil, file.err
 	}
-	config, err := dns.ClientConfigFromReader(strings.NewReader(strings.ReplaceAll(unmarked(file.text), "\r", "\n")))
+	config, err := dns.ClientConfigFromReader(strings.NewReader(strings.ReplaceAll(stripEncodingMarks(file.text), "\r", "\n")))
 	if err != nil {
 		return nil, err
 	}
 	if len(config.Servers) == 0 {
-		return nil, fmt.Errorf("no name server in %s", r.file)
+		return nil, fmt.Errorf("no name server in %s", r.configPath)
 	}
 	for i, server := range config.Servers {
 		host, port, err := splitHostPort(server, config.Port)
 		if err != nil {
-			return nil, fmt.Errorf("name server in %s: %w", r.file, err)
+			return nil, fmt.Errorf("name server in %s: %w", r.configPath, err)
 		}
 		config.Servers[i] = net.JoinHostPort(host, port)
 	}
 	return config, nil
 }
 
-// addressesIn returns the addresses in DNS records.
-func addressesIn(records []dns.RR) (ips []netip.Addr) {
+// recordAddrs returns the addresses in DNS records.
+func recordAddrs(records []dns.RR) (ips []netip.Addr) {
 	for _, rr := range records {
 		var raw net.IP
 		switch rr := rr.(type) {
@@ -444,10 +444,10 @@ func addressesIn(records []dns.RR) (ips []netip.Addr) {
 	return ips
 }
 
-// distinct returns each address once, in order, with IPv4 addresses in their short form. It leaves out addresses that
+// usableAddrs returns each address once, in order, with IPv4 addresses in their short form. It leaves out addresses that
 // lead to no other node. For example, a name server that blocks a name answers with 0.0.0.0, where this node itself
 // would answer.
-func distinct(ips []netip.Addr) []netip.Addr {
+func usableAddrs(ips []netip.Addr) []netip.Addr {
 	seen := make(map[netip.Addr]bool, len(ips))
 	var list []netip.Addr
 	for _, ip := range ips {

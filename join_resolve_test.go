@@ -139,8 +139,8 @@ func TestListsOfEntriesAsPeopleWriteThem(t *testing.T) {
 		"10.0.0.5,web/10.0.0.6":      {"10.0.0.5", "web/10.0.0.6"},
 		"10.0.0.5:80\nweb/[::1]":     {"10.0.0.5:80", "web/[::1]"},
 	} {
-		require.Equal(t, want, singleEntries([]string{text}), "%q", text)
-		require.Equal(t, append([]string{"first"}, want...), singleEntries([]string{"first", text}))
+		require.Equal(t, want, splitEntries([]string{text}), "%q", text)
+		require.Equal(t, append([]string{"first"}, want...), splitEntries([]string{"first", text}))
 	}
 }
 
@@ -179,10 +179,10 @@ func FuzzParseJoinTarget(f *testing.F) {
 
 func TestServiceNames(t *testing.T) {
 	for _, name := range []string{"_memberlist._udp.example.com", "_a._b.c", "_a._b.c."} {
-		require.True(t, isServiceName(name), name)
+		require.True(t, isSRVName(name), name)
 	}
 	for _, name := range []string{"", "host", "a.b.c", "_a.b.c", "a._b.c", "_a._b", "_a._b.", "10.0.0.1"} {
-		require.False(t, isServiceName(name), name)
+		require.False(t, isSRVName(name), name)
 	}
 }
 
@@ -326,9 +326,9 @@ func testResolver(t *testing.T, path string, s *system) (*resolver, *bytes.Buffe
 	l := newLogger(cfg)
 	r := newResolver(cfg, l)
 	r.systemIPs, r.systemSRV = s.lookupIPs, s.lookupSRV
-	r.hostsFile = func(context.Context, string, string) ([]netip.Addr, error) { return nil, errors.New("not there") }
+	r.hostsFileIPs = func(context.Context, string, string) ([]netip.Addr, error) { return nil, errors.New("not there") }
 	if path == "" {
-		r.dial = dialNobody
+		r.dial = failDial
 	}
 	return r, out
 }
@@ -368,7 +368,7 @@ func TestDefaultPortFollowsTheConfiguration(t *testing.T) {
 	for bindPort, want := range map[int]string{0: "10.0.0.1:7946", 12345: "10.0.0.1:12345"} {
 		cfg := loopback("n1")
 		cfg.BindPort = bindPort
-		list, err := createOnLoopback(t, cfg).joining.resolver.resolve(t.Context(), "10.0.0.1", false)
+		list, err := createOnLoopback(t, cfg).joiner.resolver.resolve(t.Context(), "10.0.0.1", false)
 		require.NoError(t, err)
 		require.Equal(t, []string{want}, addrs(list))
 	}
@@ -505,7 +505,7 @@ func TestFileOfNameServersAsPeopleSaveIt(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "resolv.conf")
 		require.NoError(t, os.WriteFile(path, []byte(saved), 0o600))
 		r, _ := testResolver(t, path, &system{})
-		config, err := r.nameServers()
+		config, err := r.loadDNSConfig()
 		require.NoError(t, err)
 		require.Equal(t, []string{"10.0.0.1:53", "10.0.0.2:53"}, config.Servers)
 	}
@@ -560,7 +560,7 @@ func TestNameServerEntryMayCarryAPort(t *testing.T) {
 		"[fe80::1%e]:853": "[fe80::1%e]:853",
 	} {
 		r, _ := testResolver(t, resolvConf(t, server), &system{})
-		config, err := r.nameServers()
+		config, err := r.loadDNSConfig()
 		require.NoError(t, err, server)
 		require.Equal(t, []string{want}, config.Servers)
 	}
@@ -655,7 +655,7 @@ func TestNameServerThatIsSilentAboutIPv6(t *testing.T) {
 			list, err := r.resolve(t.Context(), "web", false)
 			require.Contains(t, fmt.Sprint(addrs(list), err), want)
 			require.Empty(t, s.asked)
-			require.Equal(t, 2*lookupLimit, time.Since(start))
+			require.Equal(t, 2*dnsQueryTimeout, time.Since(start))
 		})
 	}
 }
@@ -787,8 +787,8 @@ func TestServiceRecordsWithSomeAddresses(t *testing.T) {
 			})
 			m.engine.step(func(*core, instant) {
 				nowhere := func(context.Context, string, string) ([]netip.Addr, error) { return nil, errors.New("not there") }
-				m.joining.resolver.hostsFile, m.joining.resolver.systemIPs = nowhere, nowhere
-				overPipe(t, m.joining.resolver, func(server net.Conn) {
+				m.joiner.resolver.hostsFileIPs, m.joiner.resolver.systemIPs = nowhere, nowhere
+				overPipe(t, m.joiner.resolver, func(server net.Conn) {
 					if query, err := (&dns.Conn{Conn: server}).ReadMsg(); err == nil {
 						_ = (&dns.Conn{Conn: server}).WriteMsg(records.answer(query))
 					}
@@ -866,7 +866,7 @@ func TestSeedWhoseHostsAreAllUnknownIsAnError(t *testing.T) {
 func TestServiceRecordsAreBounded(t *testing.T) {
 	const name = "_memberlist._udp.example.com"
 	s := &system{srv: map[string][]*net.SRV{}, ips: map[string][]string{}}
-	for i := range 3 * maxServiceTargets {
+	for i := range 3 * maxSRVTargets {
 		host := fmt.Sprintf("h%d.example.com.", i)
 		s.srv[name] = append(s.srv[name], &net.SRV{Target: host, Port: uint16(i)})
 		s.ips[host] = []string{fmt.Sprintf("10.0.%d.%d", i/250, i%250)}
@@ -874,7 +874,7 @@ func TestServiceRecordsAreBounded(t *testing.T) {
 	r, _ := testResolver(t, "", s)
 	list, err := r.resolve(t.Context(), name, false)
 	require.NoError(t, err)
-	requireLen(t, list, maxServiceTargets)
+	requireLen(t, list, maxSRVTargets)
 }
 
 // The resolver of the system answers for names that every machine knows.

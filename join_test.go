@@ -57,7 +57,7 @@ func TestEveryAddressOfAnEntryIsContacted(t *testing.T) {
 	third := loopback("n3")
 	m := createOnLoopback(t, third)
 	names := &system{ips: map[string][]string{"cluster": {"127.0.0.1", "127.0.0.2"}}}
-	m.joining.resolver.systemIPs = names.lookupIPs
+	m.joiner.resolver.systemIPs = names.lookupIPs
 	joined, err := m.Join([]string{fmt.Sprintf("cluster:%d", a.LocalNode().Port)})
 	require.NoError(t, err)
 	require.Equal(t, 2, joined)
@@ -157,7 +157,7 @@ func TestJoinSaysWhichAddressesWereNotTried(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newMesh(t)
 		var entries []string
-		for i := range maxJoins + 50 {
+		for i := range maxConcurrentJoins + 50 {
 			entries = append(entries, c.puppet(fmt.Sprint("deaf", i), nil).tr.addr.String())
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -188,7 +188,7 @@ func TestJoinContactsAtMost128SeedsAtATime(t *testing.T) {
 			require.ErrorAs(t, err, &all)
 			requireLen(t, all.Errors, 300)
 		})
-		require.EqualValues(t, maxJoins, dialer.most.Load())
+		require.EqualValues(t, maxConcurrentJoins, dialer.most.Load())
 		require.InDelta(t, 3*cfg.TCPTimeout.Seconds(), took.Seconds(), 0.5)
 	})
 }
@@ -340,12 +340,12 @@ func TestJoinerIsToldIfOnlyOneSideSpeaksTLS(t *testing.T) {
 func TestJoinOfAnOverloadedNodeSaysNothingOfLabels(t *testing.T) {
 	t.Parallel()
 	seed, joiner := createOnLoopback(t, loopback("seed")), createOnLoopback(t, loopback("joiner"))
-	seed.exchanges.turnedAway.Store(maxTurnedAway)
-	_, ok := seed.exchanges.inbound.take(netip.Prefix{})
+	seed.streams.numRejecting.Store(maxConcurrentRejections)
+	_, ok := seed.streams.inboundSlots.reserveSlot(netip.Prefix{})
 	require.True(t, ok)
-	seed.exchanges.inbound.mu.Lock()
-	seed.exchanges.inbound.mu.limit = 1
-	seed.exchanges.inbound.mu.Unlock()
+	seed.streams.inboundSlots.mu.Lock()
+	seed.streams.inboundSlots.mu.limit = 1
+	seed.streams.inboundSlots.mu.Unlock()
 	for range 50 {
 		_, err := joiner.Join([]string{seed.LocalNode().Address()})
 		require.Error(t, err)
@@ -619,7 +619,7 @@ func TestSeedThatComesLaterIsFoundSoon(t *testing.T) {
 			var known atomic.Bool
 			m := c.node("early", func(cfg *Config) { cfg.Seeds = []string{seed} })
 			m.engine.step(func(*core, instant) {
-				m.joining.resolver.systemIPs = func(_ context.Context, _, host string) ([]netip.Addr, error) {
+				m.joiner.resolver.systemIPs = func(_ context.Context, _, host string) ([]netip.Addr, error) {
 					if host != "later.example.com" || !known.Load() {
 						return nil, errors.New("no such host")
 					}
@@ -657,12 +657,12 @@ func TestSilentNameServerHoldsUpNoSeed(t *testing.T) {
 				cfg.Seeds = []string{"_gossip._tcp.example.com", known.LocalNode().Address()}
 			})
 			m.engine.step(func(*core, instant) {
-				r := m.joining.resolver
+				r := m.joiner.resolver
 				r.dial = func(ctx context.Context, _, _ string) (net.Conn, error) {
 					<-ctx.Done()
 					return nil, ctx.Err()
 				}
-				r.hostsFile = func(context.Context, string, string) ([]netip.Addr, error) { return nil, errors.New("not there") }
+				r.hostsFileIPs = func(context.Context, string, string) ([]netip.Addr, error) { return nil, errors.New("not there") }
 				r.systemSRV = func(context.Context, string, string, string) (string, []*net.SRV, error) {
 					_, port, _ := net.SplitHostPort(named.LocalNode().Address())
 					number, _ := strconv.Atoi(port)
@@ -694,7 +694,7 @@ func TestManyUnresolvableSeedsHoldUpNoOther(t *testing.T) {
 			cfg.Seeds = append(cfg.Seeds, "there.example.com:"+port)
 		})
 		m.engine.step(func(*core, instant) {
-			m.joining.resolver.systemIPs = func(ctx context.Context, _, host string) ([]netip.Addr, error) {
+			m.joiner.resolver.systemIPs = func(ctx context.Context, _, host string) ([]netip.Addr, error) {
 				if host == "there.example.com" {
 					return []netip.Addr{netip.MustParseAddr("127.0.0.1")}, ctx.Err()
 				}
@@ -715,7 +715,7 @@ func TestHugeSeedSourceIsBounded(t *testing.T) {
 			cfg.DNSConfigPath = ""
 			cfg.SeedSource = func(context.Context) ([]string, error) {
 				round := asked.Add(1)
-				entries := make([]string, 2*maxSeeds)
+				entries := make([]string, 2*maxSeedsPerRound)
 				for i := range entries {
 					entries[i] = fmt.Sprintf("host%d.round%d.example.com", i, round)
 				}
@@ -723,14 +723,14 @@ func TestHugeSeedSourceIsBounded(t *testing.T) {
 			}
 		})
 		m.engine.step(func(*core, instant) {
-			m.joining.resolver.systemIPs = func(context.Context, string, string) ([]netip.Addr, error) {
+			m.joiner.resolver.systemIPs = func(context.Context, string, string) ([]netip.Addr, error) {
 				looked.Add(1)
 				return nil, errors.New("no such host")
 			}
 		})
 		time.Sleep(100 * time.Second)
 		require.InDelta(t, 8, asked.Load(), 1)
-		require.LessOrEqual(t, looked.Load(), asked.Load()*maxSeeds)
+		require.LessOrEqual(t, looked.Load(), asked.Load()*maxSeedsPerRound)
 	})
 }
 
@@ -752,7 +752,7 @@ func TestKnownSeedsAreLeftInPeace(t *testing.T) {
 				}, nil
 			}
 		})
-		m.joining.resolver.systemIPs = func(context.Context, string, string) ([]netip.Addr, error) {
+		m.joiner.resolver.systemIPs = func(context.Context, string, string) ([]netip.Addr, error) {
 			return []netip.Addr{netip.MustParseAddr("::ffff:127.0.0.1"), netip.MustParseAddr("127.0.0.1")}, nil
 		}
 		var streams atomic.Int64
@@ -833,13 +833,13 @@ func TestSeedsThatSwallowPacketsHoldUpNobody(t *testing.T) {
 				other := c.node("there")
 				good := netip.MustParseAddrPort("10.1.0.1:7946")
 				c.reachAt(good.String(), other.config.Transport)
-				ips, peers := []netip.Addr{good.Addr()}, []peer{{name: "there", addr: good}}
+				ips, peers := []netip.Addr{good.Addr()}, []savedPeer{{name: "there", addr: good}}
 				entries := []string{good.String()}
 				hole := c.network.NewTransport("hole")
 				for i := range stale {
 					at := netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, byte(i / 250), byte(i % 250)}), 7946)
 					c.reachAt(at.String(), hole)
-					ips, peers, entries = append(ips, at.Addr()), append(peers, peer{name: fmt.Sprint("gone", i), addr: at}), append(entries, at.String())
+					ips, peers, entries = append(ips, at.Addr()), append(peers, savedPeer{name: fmt.Sprint("gone", i), addr: at}), append(entries, at.String())
 				}
 				m := c.node("new", func(cfg *Config) {
 					switch kind {
@@ -854,7 +854,7 @@ func TestSeedsThatSwallowPacketsHoldUpNobody(t *testing.T) {
 					cfg.BindPort = 7946
 				})
 				m.engine.step(func(*core, instant) {
-					m.joining.resolver.systemIPs = func(context.Context, string, string) ([]netip.Addr, error) { return ips, nil }
+					m.joiner.resolver.systemIPs = func(context.Context, string, string) ([]netip.Addr, error) { return ips, nil }
 				})
 				within(t, 2*m.config.TCPTimeout, fmt.Sprint("in, with ", kind), func() bool { return m.NumMembers() == 2 })
 			})
@@ -1002,17 +1002,17 @@ func TestSeedsThatAreAllMembersCostLittle(t *testing.T) {
 		}
 		m.engine.step(func(c *core, now instant) {
 			for i := range members {
-				c.merger.alive(now, &alive{Incarnation: 1, Node: borrow(fmt.Sprint("m", i)), Addr: at(i).Addr().AsSlice(), Port: 7946, Vsn: testVersions()})
+				c.merger.handleAlive(now, &alive{Incarnation: 1, Node: borrow(fmt.Sprint("m", i)), Addr: at(i).Addr().AsSlice(), Port: 7946, Vsn: testVersions()})
 			}
 		})
-		w := &seedWork{rejoining: m.rejoining}
+		w := &seedRound{rejoiner: m.rejoiner}
 		require.True(t, w.isKnown(Address{Addr: at(0).String()}, false))
 		var mark netip.AddrPort
-		w.book.Load().own[mark] = false
+		w.memberAddrs.Load().isLocal[mark] = false
 		for i := range members {
 			require.True(t, w.isKnown(Address{Addr: at(i).String()}, false))
 		}
-		require.Contains(t, w.book.Load().own, mark, "the members were listed once")
+		require.Contains(t, w.memberAddrs.Load().isLocal, mark, "the members were listed once")
 	})
 }
 
@@ -1069,7 +1069,7 @@ func TestSeedsThatNameTheNodeItselfAreKnown(t *testing.T) {
 			}
 			return all
 		}
-		w := &seedWork{rejoining: m.rejoining}
+		w := &seedRound{rejoiner: m.rejoiner}
 		for _, own := range list("127.0.0.1", "192.0.2.1", "::ffff:192.0.2.1") {
 			require.True(t, w.isKnown(own, false))
 		}

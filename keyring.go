@@ -31,22 +31,22 @@ var errKeySize = errors.New("key size must be 16, 24 or 32 bytes")
 // A change applies to the next packet and the next stream. The zero value is an empty ring, which encrypts nothing. A
 // Keyring is safe for concurrent use and must not be copied.
 type Keyring struct {
-	change sync.Mutex // held while keys are replaced
+	mu sync.Mutex // held while keys are replaced
 
 	// keys is always replaced as a whole, and its elements never change. So readers, one for each packet, need no lock.
-	keys atomic.Pointer[[]sealingKey]
+	keys atomic.Pointer[[]aeadKey]
 
-	rotation []byte   // the key of the latest call of RotateKey; guarded by change
-	file     *keyFile // nil if the ring follows none
-	madeOf   string   // the Config.SecretKey for which Create made it; empty if the program did
-	unset    bool     // it was made with an empty key, as that of a variable that is not set
+	rotationKey  []byte   // the key of the latest call of RotateKey; guarded by change
+	file         *keyFile // nil if the ring follows none
+	secretKey    string   // the Config.SecretKey for which Create made it; empty if the program did
+	fromEmptyKey bool     // it was made with an empty key, as that of a variable that is not set
 }
 
-// sealingKey is a key and its cipher. The cipher is made only once, since that costs more than sealing a small packet.
-type sealingKey struct {
-	key  []byte
-	aead cipher.AEAD
-	use  *keyUse
+// aeadKey is a key and its cipher. The cipher is made only once, since that costs more than sealing a small packet.
+type aeadKey struct {
+	key   []byte
+	aead  cipher.AEAD
+	usage *keyUsage
 }
 
 // NewKeyring returns a ring with the primary key and the others, in order and without duplicates. Keys of 16, 24 or 32
@@ -58,7 +58,7 @@ func NewKeyring(keys [][]byte, primaryKey []byte) (*Keyring, error) {
 		if len(keys) > 0 {
 			return nil, errors.New("empty primary key not allowed")
 		}
-		ring.unset = primaryKey != nil
+		ring.fromEmptyKey = primaryKey != nil
 		return ring, nil
 	}
 	if err := ring.set(slices.Concat([][]byte{primaryKey}, keys)); err != nil {
@@ -77,8 +77,8 @@ func ValidateKey(key []byte) error {
 }
 
 var (
-	withoutGaps = strings.NewReplacer(" ", "", "\t", "", ":", "", "-", "")
-	usualBase64 = strings.NewReplacer("-", "+", "_", "/")
+	hexSeparatorRemover = strings.NewReplacer(" ", "", "\t", "", ":", "", "-", "")
+	toStdBase64         = strings.NewReplacer("-", "+", "_", "/")
 )
 
 // ParseKey reads a key from text, such as a flag or an environment variable; [KeyFile] reads a file. A key has 16, 24
@@ -109,12 +109,12 @@ func keyFormatError(text string) error {
 	if isRawBytes(text) {
 		return errRawKey
 	}
-	text = trimSpace(unmarked(text))
+	text = trimSpace(stripEncodingMarks(text))
 	if strings.HasPrefix(text, "{") {
 		return errors.New("found a JSON object: write only the key, or in a key file an array of keys")
 	}
 	// A padded base64 key with anything after it also looks like an assignment.
-	if match := assignmentPattern.FindStringSubmatch(text); match != nil && !isKeyText([]byte(match[1])) {
+	if match := assignmentPattern.FindStringSubmatch(text); match != nil && !isEncodedKey([]byte(match[1])) {
 		return errors.New(`found NAME=value: remove the name and the "=", and keep only the key`)
 	}
 	if commentPattern.MatchString(text) {
@@ -149,21 +149,21 @@ func decodeKey(text string) ([]byte, error) {
 	if n := countKeys(text); n > 1 {
 		return nil, fmt.Errorf("there are %d keys where one belongs", n)
 	}
-	digits := strings.ToLower(withoutGaps.Replace(text))
-	fromHex, notHex := hex.DecodeString(strings.TrimPrefix(digits, "0x"))
-	letters := usualBase64.Replace(strings.TrimRight(text, "="))
-	from64, not64 := base64.RawStdEncoding.Strict().DecodeString(letters)
+	digits := strings.ToLower(hexSeparatorRemover.Replace(text))
+	fromHex, hexErr := hex.DecodeString(strings.TrimPrefix(digits, "0x"))
+	std := toStdBase64.Replace(strings.TrimRight(text, "="))
+	fromBase64, base64Err := base64.RawStdEncoding.Strict().DecodeString(std)
 	switch {
-	case notHex == nil && ValidateKey(fromHex) == nil:
+	case hexErr == nil && ValidateKey(fromHex) == nil:
 		return fromHex, nil
-	case not64 == nil && ValidateKey(from64) == nil:
-		return from64, nil
-	case notHex == nil:
+	case base64Err == nil && ValidateKey(fromBase64) == nil:
+		return fromBase64, nil
+	case hexErr == nil:
 		return nil, fmt.Errorf("%w, and these are %d bytes in hex", errKeySize, len(fromHex))
-	case not64 == nil && isKeyText(from64):
+	case base64Err == nil && isEncodedKey(fromBase64):
 		return nil, fmt.Errorf("%w, and this one was encoded twice: decode it from base64 once", errKeySize)
-	case not64 == nil && !isWords(text):
-		return nil, fmt.Errorf("%w, and these are %d bytes in base64", errKeySize, len(from64))
+	case base64Err == nil && !looksLikePassphrase(text):
+		return nil, fmt.Errorf("%w, and these are %d bytes in base64", errKeySize, len(fromBase64))
 	}
 	space := ""
 	if strings.ContainsFunc(text, unicode.IsSpace) {
@@ -176,13 +176,13 @@ func decodeKey(text string) ([]byte, error) {
 // alone, since the others can be inside of the keys. A part that ends with a colon or a hyphen goes on in the next one.
 func countKeys(text string) int {
 	text = strings.Join(strings.Fields(text), " ")
-	isNoKey := func(part string) bool {
+	isNotKey := func(part string) bool {
 		_, err := decodeKey(part)
 		return err != nil || strings.Trim(part, ":-") != part
 	}
-	for _, gaps := range []string{" :-", " ", ":", "-"} {
-		parts := strings.FieldsFunc(text, func(r rune) bool { return strings.ContainsRune(gaps, r) })
-		if len(parts) > 1 && !slices.ContainsFunc(parts, isNoKey) {
+	for _, separators := range []string{" :-", " ", ":", "-"} {
+		parts := strings.FieldsFunc(text, func(r rune) bool { return strings.ContainsRune(separators, r) })
+		if len(parts) > 1 && !slices.ContainsFunc(parts, isNotKey) {
 			return len(parts)
 		}
 	}
@@ -191,37 +191,37 @@ func countKeys(text string) int {
 
 // trimKey removes what can surround the text of a key.
 func trimKey(text string) string {
-	return strings.TrimFunc(unmarked(text), func(r rune) bool { return isBlank(r) || strings.ContainsRune(quotationMarks, r) })
+	return strings.TrimFunc(stripEncodingMarks(text), func(r rune) bool { return isBlank(r) || strings.ContainsRune(quotationMarks, r) })
 }
 
-// isWords reports whether a text is a passphrase or a path: it has no capital letter and no digit,
+// looksLikePassphrase reports whether a text is a passphrase or a path: it has no capital letter and no digit,
 // or begins with a slash and has at most two of them. Of the keys of 16 random bytes in base64, one
 // in five million looks like that, and of longer ones practically none.
-func isWords(text string) bool {
-	unusual := 0
+func looksLikePassphrase(text string) bool {
+	numUpperOrDigit := 0
 	for _, r := range text {
 		if unicode.IsUpper(r) || unicode.IsDigit(r) {
-			unusual++
+			numUpperOrDigit++
 		}
 	}
-	return unusual == 0 || text[0] == '/' && unusual <= 2
+	return numUpperOrDigit == 0 || text[0] == '/' && numUpperOrDigit <= 2
 }
 
-// isKeyText reports whether a key, or what should be one, is the text of another key.
-func isKeyText(key []byte) bool {
+// isEncodedKey reports whether a key, or what should be one, is the text of another key.
+func isEncodedKey(key []byte) bool {
 	_, err := decodeKey(string(key))
-	return err == nil && !isWords(string(key))
+	return err == nil && !looksLikePassphrase(string(key))
 }
 
-// keyFlaw says what is wrong with a key that works but is hardly meant, or returns the empty string.
+// keyWarning says what is wrong with a key that works but is hardly meant, or returns the empty string.
 // Random bytes practically never look like that.
-func keyFlaw(key []byte) string {
+func keyWarning(key []byte) string {
 	switch {
-	case isKeyText(key):
+	case isEncodedKey(key):
 		return "is the text of another key, as if encoded twice: nodes that decode it do not understand this one"
 	case bytes.HasSuffix(key, make([]byte, 8)):
 		return "ends with zeros, as a buffer into which too little was copied, or nothing: others can guess it"
-	case isWords(base64.RawStdEncoding.EncodeToString(key)):
+	case looksLikePassphrase(base64.RawStdEncoding.EncodeToString(key)):
 		return "is a word or a path that was taken for base64: others can guess it, so exchange it for random bytes"
 	}
 	return ""
@@ -230,8 +230,8 @@ func keyFlaw(key []byte) string {
 // AddKey adds a key, which from then on decrypts messages. The first key of an empty ring becomes the primary key.
 // Adding a key that is in the ring does nothing.
 func (k *Keyring) AddKey(key []byte) error {
-	k.change.Lock()
-	defer k.change.Unlock()
+	k.mu.Lock()
+	defer k.mu.Unlock()
 	return k.add(key)
 }
 
@@ -241,7 +241,7 @@ func (k *Keyring) add(key []byte) error {
 	if indexOfKey(keys, key) >= 0 {
 		return nil
 	}
-	added, err := newSealingKey(key)
+	added, err := newAEADKey(key)
 	if err == nil {
 		keys = append(slices.Clip(keys), added)
 		k.keys.Store(&keys)
@@ -252,24 +252,24 @@ func (k *Keyring) add(key []byte) error {
 // set gives the ring these keys, each of them once. Keys that stay keep their counts. After an error
 // the ring is as before. The lock is held.
 func (k *Keyring) set(keys [][]byte) error {
-	held := make(map[string]*sealingKey) // nil for those that next has
+	existing := make(map[string]*aeadKey) // nil for those that next has
 	for i, key := range k.load() {
-		held[string(key.key)] = &k.load()[i]
+		existing[string(key.key)] = &k.load()[i]
 	}
-	var next []sealingKey
+	var next []aeadKey
 	for _, key := range keys {
-		found, known := held[string(key)]
+		found, known := existing[string(key)]
 		if known && found == nil {
 			continue
 		}
 		if !known {
-			added, err := newSealingKey(key)
+			added, err := newAEADKey(key)
 			if err != nil {
 				return err
 			}
 			found = &added
 		}
-		held[string(key)], next = nil, append(next, *found)
+		existing[string(key)], next = nil, append(next, *found)
 	}
 	k.keys.Store(&next)
 	return nil
@@ -278,13 +278,13 @@ func (k *Keyring) set(keys [][]byte) error {
 // UseKey makes a key of the ring the primary key. The others keep their order. A key
 // that is not in the ring is an error.
 func (k *Keyring) UseKey(key []byte) error {
-	k.change.Lock()
-	defer k.change.Unlock()
-	return k.use(key)
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.makePrimary(key)
 }
 
-// use makes a key the primary one. The lock is held.
-func (k *Keyring) use(key []byte) error {
+// makePrimary makes a key the primary one. The lock is held.
+func (k *Keyring) makePrimary(key []byte) error {
 	if indexOfKey(k.load(), key) < 0 {
 		return errors.New("requested key is not in the keyring")
 	}
@@ -294,8 +294,8 @@ func (k *Keyring) use(key []byte) error {
 // RemoveKey removes a key from the ring. Removing the primary key is an error.
 // Removing a key that is not in the ring does nothing.
 func (k *Keyring) RemoveKey(key []byte) error {
-	k.change.Lock()
-	defer k.change.Unlock()
+	k.mu.Lock()
+	defer k.mu.Unlock()
 	if indexOfKey(k.load(), key) == 0 {
 		return errors.New("removing the primary key is not allowed")
 	}
@@ -321,7 +321,7 @@ func (k *Keyring) GetPrimaryKey() []byte {
 }
 
 // load returns the current keys. They must not be changed. A nil ring has none.
-func (k *Keyring) load() []sealingKey {
+func (k *Keyring) load() []aeadKey {
 	if k == nil {
 		return nil
 	}
@@ -331,44 +331,44 @@ func (k *Keyring) load() []sealingKey {
 	return nil
 }
 
-func newSealingKey(key []byte) (sealingKey, error) {
+func newAEADKey(key []byte) (aeadKey, error) {
 	if err := ValidateKey(key); err != nil {
-		return sealingKey{}, err
+		return aeadKey{}, err
 	}
 	block, err := aes.NewCipher(key)
 	if err != nil {
-		return sealingKey{}, err
+		return aeadKey{}, err
 	}
 	aead, err := cipher.NewGCMWithRandomNonce(block) // the only GCM of package cipher in FIPS 140-only mode
 	if err != nil {
-		return sealingKey{}, err
+		return aeadKey{}, err
 	}
-	return sealingKey{key: bytes.Clone(key), aead: aead, use: new(keyUse)}, nil
+	return aeadKey{key: bytes.Clone(key), aead: aead, usage: new(keyUsage)}, nil
 }
 
-func indexOfKey(keys []sealingKey, key []byte) int {
-	return slices.IndexFunc(keys, func(k sealingKey) bool { return bytes.Equal(k.key, key) })
+func indexOfKey(keys []aeadKey, key []byte) int {
+	return slices.IndexFunc(keys, func(k aeadKey) bool { return bytes.Equal(k.key, key) })
 }
 
-// keyUse counts what a key of a ring has decrypted, for all nodes that use the ring.
-type keyUse struct{ packets, streams openings }
+// keyUsage counts what a key of a ring has decrypted, for all nodes that use the ring.
+type keyUsage struct{ packets, streams decryptStats }
 
-// openings is the number of decrypted packets or streams, and the time of the last one.
-type openings struct {
-	count atomic.Uint64
-	last  atomic.Int64 // in nanoseconds since 1970; 0 if never
+// decryptStats is the number of decrypted packets or streams, and the time of the last one.
+type decryptStats struct {
+	count  atomic.Uint64
+	lastAt atomic.Int64 // in nanoseconds since 1970; 0 if never
 }
 
-func (o *openings) add(at time.Time) {
-	o.count.Add(1)
-	o.last.Store(at.UnixNano())
+func (s *decryptStats) record(at time.Time) {
+	s.count.Add(1)
+	s.lastAt.Store(at.UnixNano())
 }
 
-func (o *openings) read() (count uint64, last time.Time) {
-	if at := o.last.Load(); at != 0 {
+func (s *decryptStats) load() (count uint64, last time.Time) {
+	if at := s.lastAt.Load(); at != 0 {
 		last = time.Unix(0, at)
 	}
-	return o.count.Load(), last
+	return s.count.Load(), last
 }
 
 // KeyFingerprint returns eight hexadecimal digits that identify a key. They are the
@@ -379,46 +379,46 @@ func KeyFingerprint(key []byte) string {
 }
 
 var (
-	errNothingToRotate = errors.New("the node does not encrypt: there is no key to replace")
-	errOtherRotation   = errors.New("the key is being replaced by another one since")
-	errNoLongerPrimary = errors.New("the new key is not the primary one any more: the others remain")
+	errNothingToRotate    = errors.New("the node does not encrypt: there is no key to replace")
+	errRotationSuperseded = errors.New("the key is being replaced by another one since")
+	errNoLongerPrimary    = errors.New("the new key is not the primary one any more: the others remain")
 )
 
 // beginRotation adds the key that will replace all others, and ends rotations to other keys.
 func (k *Keyring) beginRotation(key []byte) error {
-	k.change.Lock()
-	defer k.change.Unlock()
+	k.mu.Lock()
+	defer k.mu.Unlock()
 	err := k.add(key)
 	if err == nil {
-		k.rotation = bytes.Clone(key)
+		k.rotationKey = bytes.Clone(key)
 	}
 	return err
 }
 
-// rotationStep makes a step of a rotation when no time is left. If there is a rotation to another key before that,
+// runRotationStep makes a step of a rotation when no time is left. If there is a rotation to another key before that,
 // it returns an error within a second.
-func (k *Keyring) rotationStep(ctx context.Context, key []byte, step func(key []byte) error, left func() time.Duration) error {
+func (k *Keyring) runRotationStep(ctx context.Context, key []byte, step func(key []byte) error, remaining func() time.Duration) error {
 	for {
-		wait := left()
-		k.change.Lock()
+		wait := remaining()
+		k.mu.Lock()
 		var err error
-		if !bytes.Equal(k.rotation, key) {
-			err = errOtherRotation
+		if !bytes.Equal(k.rotationKey, key) {
+			err = errRotationSuperseded
 		} else if wait <= 0 {
 			err = step(key)
 		}
-		k.change.Unlock()
+		k.mu.Unlock()
 		if err != nil || wait <= 0 {
 			return err
 		}
-		if !pause(ctx, min(wait, time.Second)) {
-			return cause(ctx)
+		if !sleepContext(ctx, min(wait, time.Second)) {
+			return contextError(ctx)
 		}
 	}
 }
 
-// retire removes all keys except the given one, which must be the primary one. The lock is held.
-func (k *Keyring) retire(key []byte) error {
+// removeOthers removes all keys except the given one, which must be the primary one. The lock is held.
+func (k *Keyring) removeOthers(key []byte) error {
 	if indexOfKey(k.load(), key) != 0 {
 		return errNoLongerPrimary
 	}
@@ -463,15 +463,15 @@ func (s *KeyStatus) LastUsed() time.Time {
 //
 // KeyFile returns an error if the file cannot be read the first time.
 func KeyFile(path string) (*Keyring, error) {
-	ring := &Keyring{file: &keyFile{watchedFiles: watchedFiles{names: []string{path}, limit: maxKeyFile}}}
+	ring := &Keyring{file: &keyFile{watchedFiles: watchedFiles{paths: []string{path}, maxSize: maxKeyFileSize}}}
 	if _, err := ring.reloadFile(); err != nil {
 		return nil, err
 	}
 	return ring, nil
 }
 
-// maxKeyFile is the maximum size of a file with keys.
-const maxKeyFile = 1 << 20
+// maxKeyFileSize is the maximum size of a file with keys.
+const maxKeyFileSize = 1 << 20
 
 type keyFile struct {
 	mu sync.Mutex // held while it is read, which can take long
@@ -488,41 +488,41 @@ func (k *Keyring) reloadFile() (changed bool, err error) {
 	if changed, err = f.poll(time.Now()); err != nil || !changed {
 		return false, err
 	}
-	keys, err := parseKeys(f.texts[0])
-	if err != nil && isRawBytes(f.texts[0]) {
+	keys, err := parseKeys(f.contents[0])
+	if err != nil && isRawBytes(f.contents[0]) {
 		err = errRawKey // line numbers and comments are meaningless in binary data
 	}
 	if err != nil {
-		return false, fmt.Errorf("%s: %w", f.names[0], err)
+		return false, fmt.Errorf("%s: %w", f.paths[0], err)
 	}
 	if slices.EqualFunc(keys, f.keys, bytes.Equal) {
 		return false, nil // so a comment does not undo what the program has changed
 	}
 	f.keys = keys
-	k.change.Lock()
-	defer k.change.Unlock()
+	k.mu.Lock()
+	defer k.mu.Unlock()
 	return true, k.set(keys)
 }
 
 // parseKeys reads the text of a file with keys. The tool od writes a key of 32 bytes as two lines with 16 pairs of digits.
 // These could be two keys as well.
 func parseKeys(text string) (keys [][]byte, err error) {
-	pairsBefore := false
-	for i, line := range linesOf(text) {
+	prevIsHexDump := false
+	for i, line := range splitLines(text) {
 		line, _, _ = strings.Cut(line, "#")
 		for entry := range strings.FieldsFuncSeq(line, func(r rune) bool { return strings.ContainsRune("[],", r) }) {
 			if trimSpace(entry) == "" {
 				continue
 			}
 			key, err := ParseKey(entry)
-			pairs := len(key) == 16 && len(strings.Fields(entry)) > 1
-			if pairs && pairsBefore {
+			isHexDump := len(key) == 16 && len(strings.Fields(entry)) > 1
+			if isHexDump && prevIsHexDump {
 				err = errors.New("this and the line before are one key of 32 bytes or two of 16: write each key without spaces")
 			}
 			if err != nil {
 				return nil, fmt.Errorf("line %d: %w", i+1, err)
 			}
-			keys, pairsBefore = append(keys, key), pairs
+			keys, prevIsHexDump = append(keys, key), isHexDump
 		}
 	}
 	if len(keys) == 0 {

@@ -30,7 +30,7 @@ func TestCrewJoinsItsGoroutines(t *testing.T) {
 	}))
 	close(release)
 	c.close()
-	c.join()
+	c.wait()
 	select {
 	case <-ended:
 	default:
@@ -46,7 +46,7 @@ func TestCrewDoesNotWaitForEver(t *testing.T) {
 		release := make(chan struct{})
 		c.start(func() { <-release })
 		c.close()
-		require.Equal(t, callbackGrace, duration(c.join))
+		require.Equal(t, callbackGraceTimeout, duration(c.wait))
 		close(release)
 		waitForAll(c)
 	})
@@ -177,7 +177,7 @@ func TestLaneIsBoundedInBytes(t *testing.T) {
 		c := newTaskGroup()
 		hold := make(chan struct{})
 		l := queueOf(c, 100, func(int) { <-hold })
-		l.byteLimit, l.size = 10, func(i int) int { return i }
+		l.maxBytes, l.size = 10, func(i int) int { return i }
 		require.Equal(t, []bool{true, true, false}, []bool{l.put(4), l.put(5), l.put(2)})
 		synctest.Wait()
 		require.True(t, l.put(1), "what is being served counts")
@@ -185,18 +185,18 @@ func TestLaneIsBoundedInBytes(t *testing.T) {
 		require.True(t, l.put(0))
 		close(hold)
 		synctest.Wait()
-		require.Zero(t, l.bytes.Load())
+		require.Zero(t, l.numBytes.Load())
 		require.True(t, l.put(1000), "it is empty")
 		synctest.Wait()
-		require.True(t, l.hasRoom(10))
+		require.True(t, l.hasCapacity(10))
 		closeLane(c)
 	})
 }
 
 // servicesAlone returns the services of a node that has been introduced, but has no other parts.
-func servicesAlone(cfg *Config) services {
-	s := newServices(cfg, newLogger(cfg))
-	close(s.life.known)
+func servicesAlone(cfg *Config) nodeDeps {
+	s := newNodeDeps(cfg, newLogger(cfg))
+	close(s.lifecycle.started)
 	return s
 }
 
@@ -207,7 +207,7 @@ func TestErrorsHaveTheCauseOfAContext(t *testing.T) {
 		m := c.node("n1", func(cfg *Config) {
 			cfg.ProbeInterval, cfg.GossipInterval, cfg.TCPTimeout = 0, 0, time.Hour // so that no update is ever sent
 		})
-		m.joining.resolver.systemIPs = func(ctx context.Context, _, _ string) ([]netip.Addr, error) { <-ctx.Done(); return nil, ctx.Err() }
+		m.joiner.resolver.systemIPs = func(ctx context.Context, _, _ string) ([]netip.Addr, error) { <-ctx.Done(); return nil, ctx.Err() }
 		member, silent, deaf := c.puppet("member", nil), c.puppet("silent", nil), c.puppet("deaf", nil)
 		member.introduce(m)
 		silent.accept(func(net.Conn) { <-t.Context().Done() })
@@ -280,10 +280,10 @@ func TestUserMessagesDoNotHoldUpMembership(t *testing.T) {
 			for i := range members {
 				says := p.alive(1)
 				says.Node = borrow(fmt.Sprint("m", i))
-				sent["join "+says.Node.own()] = time.Now()
+				sent["join "+says.Node.clone()] = time.Now()
 				p.send(m, says.appendTo(nil))
 				time.Sleep(2 * time.Millisecond)
-				sent["leave "+says.Node.own()] = time.Now()
+				sent["leave "+says.Node.clone()] = time.Now()
 				p.send(m, (&dead{Incarnation: 1, Node: says.Node, From: says.Node}).appendTo(nil))
 				time.Sleep(3 * time.Millisecond)
 			}
@@ -340,7 +340,7 @@ func TestUserLaneIsBounded(t *testing.T) {
 		require.True(t, l.put(8), "nobody is told of what comes too late")
 		synctest.Wait()
 		require.Empty(t, served)
-		c.join()
+		c.wait()
 	})
 }
 
@@ -359,7 +359,7 @@ func TestLaneCloseDropsWhatWaits(t *testing.T) {
 		synctest.Wait()
 		require.EqualValues(t, 1, served.Load())
 		require.Empty(t, bubbleGoroutines())
-		c.join()
+		c.wait()
 	})
 }
 
@@ -378,7 +378,7 @@ func TestLaneLosesNothingUnderLoad(t *testing.T) {
 		})
 	}
 	work.Wait()
-	for l.waiting.Load() > 0 {
+	for l.numPending.Load() > 0 {
 		runtime.Gosched()
 	}
 	closeLane(c)
@@ -440,13 +440,13 @@ func TestUserMessagesOutliveTheirPackets(t *testing.T) {
 					for i := range 50 {
 						texts := []string{strings.Repeat(fmt.Sprint(i, " "), 20), strings.Repeat(fmt.Sprint("and ", i), 20)}
 						parts := [][]byte{append([]byte{byte(userMsg)}, texts[1]...), append([]byte{byte(userMsg)}, texts[0]...)}
-						packet := m.outbound.wire.sealPacket(nil, appendCompound(nil, parts), false)
+						packet := m.outbound.framer.appendPacket(nil, appendCompound(nil, parts), false)
 						if lent {
-							in.batch([]datagram{{buf: packet}})
+							in.handleBatch([]datagram{{buf: packet}})
 							clear(packet)
 						} else {
-							in.packet(packet, destination{text: "192.0.2.1:1"}, time.Now())
-							in.finish()
+							in.handlePacket(packet, destination{text: "192.0.2.1:1"}, time.Now())
+							in.finishBatch()
 						}
 						want = append(want, texts...)
 					}
@@ -560,7 +560,7 @@ func TestBlockedGossipHoldsUpNothingElse(t *testing.T) {
 		stuck.introduce(m)
 		time.Sleep(5 * time.Second)
 		require.EqualValues(t, 1, b.waiting.Load())
-		require.LessOrEqual(t, m.outbound.waiting(), 2, "the peer misses the later rounds")
+		require.LessOrEqual(t, m.outbound.numQueuedPackets(), 2, "the peer misses the later rounds")
 
 		start := time.Now()
 		p.send(m, (&ping{SeqNo: 5, Node: borrow("n1")}).appendTo(nil))
@@ -598,7 +598,7 @@ func TestOldPingsAreNotSent(t *testing.T) {
 		stuck := c.puppet("stuck", nil)
 		stuck.introduce(m)
 		time.Sleep(time.Minute)
-		require.Greater(t, m.outbound.waiting(), 20)
+		require.Greater(t, m.outbound.numQueuedPackets(), 20)
 		close(b.release)
 		synctest.Wait()
 		require.LessOrEqual(t, len(stuck.heard(pingMsg)), 10)
@@ -612,7 +612,7 @@ func TestShutdownWhileSendingBlocks(t *testing.T) {
 		m, b := c.blockedNode()
 		c.puppet("stuck", nil).introduce(m)
 		time.Sleep(2 * time.Second)
-		require.LessOrEqual(t, duration(func() { require.NoError(t, m.Shutdown()) }), callbackGrace)
+		require.LessOrEqual(t, duration(func() { require.NoError(t, m.Shutdown()) }), callbackGraceTimeout)
 		close(b.release)
 		synctest.Wait()
 		require.Empty(t, bubbleGoroutinesOf("*Memberlist"))
@@ -632,7 +632,7 @@ func TestEventsThatWereGivenUpAreStillWaitedFor(t *testing.T) {
 		p := c.puppet("p", nil)
 		p.send(m, p.alive(1).appendTo(nil))
 		synctest.Wait()
-		eventSeq := m.events.last()
+		eventSeq := m.events.lastSeq()
 		gone, cancel := context.WithCancel(context.Background())
 		cancel()
 		require.ErrorIs(t, m.events.wait(gone, eventSeq), context.Canceled)
@@ -663,28 +663,28 @@ func TestLanesAreBoundedInBytes(t *testing.T) {
 		})
 		blocking.Store(true)
 		const limit, large = 1 << 20, 50 << 10
-		m.inbound.users.queue.byteLimit, m.inbound.held.byteLimit, m.performer.roundTrips.byteLimit = limit, limit, limit
+		m.inbound.users.queue.maxBytes, m.inbound.aliveLane.maxBytes, m.runner.roundTrips.maxBytes = limit, limit, limit
 		in := newPacketHandler(m.inbound)
 		flood := func(msg []byte) {
-			packet, shorter := CompressionAlgorithmLZW.appendShorter(nil, msg)
+			packet, shorter := CompressionAlgorithmLZW.appendCompressed(nil, msg)
 			require.True(t, shorter)
 			for range 40 {
-				in.packet(packet, destination{}, time.Now())
-				in.finish()
+				in.handlePacket(packet, destination{}, time.Now())
+				in.finishBatch()
 			}
 			synctest.Wait()
 		}
 		flood(append([]byte{byte(userMsg)}, make([]byte, large)...))
-		require.InDelta(t, limit, m.inbound.users.queue.bytes.Load(), 2*large)
+		require.InDelta(t, limit, m.inbound.users.queue.numBytes.Load(), 2*large)
 		says := alive{Incarnation: 1, Node: borrow("x"), Addr: []byte{10, 0, 0, 1}, Port: 1, Meta: make([]byte, large), Vsn: testVersions()}
 		flood(says.appendTo(nil))
-		require.LessOrEqual(t, m.inbound.held.bytes.Load(), int64(limit))
+		require.LessOrEqual(t, m.inbound.aliveLane.numBytes.Load(), int64(limit))
 		rtt := roundTrip{payload: make([]byte, 5*large)}
 		m.config.Ping = &pingHooks{complete: func(*Node, time.Duration, []byte) { <-hold }}
 		for range 12 {
-			m.performer.queueRoundTrips([]roundTrip{rtt})
+			m.runner.queueRoundTrips([]roundTrip{rtt})
 		}
-		require.InDelta(t, limit, m.performer.roundTrips.bytes.Load(), 6*large)
+		require.InDelta(t, limit, m.runner.roundTrips.numBytes.Load(), 6*large)
 	})
 }
 
@@ -695,13 +695,13 @@ func TestBurstOfLargeMessagesIsNotGathered(t *testing.T) {
 		m := newMesh(t).node("n1", quiet, func(cfg *Config) {
 			cfg.Delegate = &hooks{msg: func(msg []byte) { got.Add(int64(len(msg))) }}
 		})
-		packet, _ := CompressionAlgorithmLZW.appendShorter(nil, append([]byte{byte(userMsg)}, make([]byte, 800<<10)...))
+		packet, _ := CompressionAlgorithmLZW.appendCompressed(nil, append([]byte{byte(userMsg)}, make([]byte, 800<<10)...))
 		in := newPacketHandler(m.inbound)
 		for i := range 8 {
-			in.packet(packet, destination{}, time.Now())
+			in.handlePacket(packet, destination{}, time.Now())
 			synctest.Wait()
 			require.EqualValues(t, (i+1)*800<<10, got.Load())
 		}
-		in.finish()
+		in.finishBatch()
 	})
 }

@@ -16,16 +16,16 @@ import (
 	"time"
 )
 
-// logHeads are the beginnings of classic lines. Log filters parse them.
-var logHeads = map[logLevel]string{
+// logPrefixes are the beginnings of classic lines. Log filters parse them.
+var logPrefixes = map[logLevel]string{
 	levelDebug: "[DEBUG] memberlist: ",
 	levelInfo:  "[INFO] memberlist: ",
 	levelWarn:  "[WARN] memberlist: ",
 	levelError: "[ERR] memberlist: ",
 }
 
-// warnStandard logs an event where no node is known whose log could be used.
-func warnStandard(e *logEvent, values ...any) {
+// logWithoutNode logs an event where no node is known whose log could be used.
+func logWithoutNode(e *logEvent, values ...any) {
 	newLogger(&Config{Logger: log.Default()}).write(e, values...)
 }
 
@@ -38,7 +38,7 @@ type logger struct {
 	classic    *log.Logger  // nil if only structured is set, or if there is no output
 	structured *slog.Logger // nil if not configured
 
-	lines, records outlet // to classic, and to structured
+	lines, records logQueue // to classic, and to structured
 
 	mu      sync.Mutex
 	windows map[logWindowKey]*logWindow
@@ -64,19 +64,19 @@ func (l *logger) recordEnabled(level logLevel) bool {
 }
 
 // write logs an event, with the values that its row names.
-func (l *logger) write(e *logEvent, values ...any) { l.put(e.level, e, values, 0) }
+func (l *logger) write(e *logEvent, values ...any) { l.emit(e.level, e, values, 0) }
 
 // writeAt is like write, with a level that depends on more than the event.
-func (l *logger) writeAt(level logLevel, e *logEvent, values ...any) { l.put(level, e, values, 0) }
+func (l *logger) writeAt(level logLevel, e *logEvent, values ...any) { l.emit(level, e, values, 0) }
 
-// put writes a line unless there were too many like it. pc is the place that a record names, and 0 for the caller of
+// emit writes a line unless there were too many like it. pc is the place that a record names, and 0 for the caller of
 // the method that calls put. Warnings and errors count even if there is no output for them.
-func (l *logger) put(level logLevel, e *logEvent, values []any, pc uintptr) {
+func (l *logger) emit(level logLevel, e *logEvent, values []any, pc uintptr) {
 	if l.classic == nil && level < levelWarn && !l.recordEnabled(level) {
 		return
 	}
-	l.reportWithheld(logPeriod)
-	if !l.mayWrite(level, e) {
+	l.reportSuppressed(logWindowInterval)
+	if !l.allow(level, e) {
 		return
 	}
 	if pc == 0 && l.structured != nil {
@@ -91,106 +91,106 @@ func (l *logger) output(level logLevel, e *logEvent, values []any, pc uintptr) {
 	if l.recordEnabled(level) {
 		record := slog.NewRecord(time.Now(), level, e.kind, pc)
 		record.AddAttrs(e.attributes(values)...)
-		l.pass(&l.records, key, func() {
+		l.enqueue(&l.records, key, func() {
 			_ = l.structured.Handler().Handle(context.Background(), record) // there is no place to report an error
 		})
 	}
-	text := e.line(values)
+	text := e.formatLine(values)
 	l.mu.Lock()
 	if w := l.windows[key]; w != nil && key.isWarning {
-		w.warning, w.warned = text, time.Now()
+		w.lastWarning, w.lastWarningAt = text, time.Now()
 		for i, name := range e.names {
 			switch name {
 			case "node":
-				w.node = e.value(i, values)
+				w.node = e.formatValue(i, values)
 			case "err":
 				w.err, _ = values[i].(error)
 			}
 		}
 	}
 	l.mu.Unlock()
-	text = logHeads[level] + text
+	text = logPrefixes[level] + text
 	switch {
 	case l.classic == nil:
 	case l.classic.Flags()&(log.Lshortfile|log.Llongfile) != 0:
 		const sourceDepth = 4 // the caller of the method that calls put, which only this goroutine knows
 		_ = l.classic.Output(sourceDepth, text)
 	default:
-		l.pass(&l.lines, key, func() { _ = l.classic.Output(0, text) })
+		l.enqueue(&l.lines, key, func() { _ = l.classic.Output(0, text) })
 	}
 }
 
-// maxWaitingLines is how many lines wait for an output that hangs. Later ones are dropped and counted.
-const maxWaitingLines = 256
+// maxQueuedLogLines is how many lines wait for an output that hangs. Later ones are dropped and counted.
+const maxQueuedLogLines = 256
 
-// pass writes a line to an outlet, or counts it in its window if the outlet is full.
-func (l *logger) pass(to *outlet, key logWindowKey, line func()) {
-	if to.write(line) {
+// enqueue writes a line to an outlet, or counts it in its window if the outlet is full.
+func (l *logger) enqueue(queue *logQueue, key logWindowKey, line func()) {
+	if queue.write(line) {
 		return
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if w := l.windows[key]; w != nil {
-		w.withheld++
+		w.numSuppressed++
 	}
 }
 
-// outlet writes lines one after the other. Who logs waits until the line is written, so that a program finds it, and
+// logQueue writes lines one after the other. Who logs waits until the line is written, so that a program finds it, and
 // loses none when it ends. But if the output hangs, such as a pipe that nobody reads, the node has to go on. So nobody
-// waits longer than callbackGrace, and as long as lines are left after that, nobody waits for later ones.
-type outlet struct {
-	hangs atomic.Bool // somebody has waited in vain; written under mu
+// waits longer than callbackGraceTimeout, and as long as lines are left after that, nobody waits for later ones.
+type logQueue struct {
+	stalled atomic.Bool // somebody has waited in vain; written under mu
 
 	mu    sync.Mutex
 	lines []func() // that are not written yet. While there are any, a goroutine writes the first one
 }
 
 // write writes a line in its turn. It reports false if there is no room for it.
-func (o *outlet) write(line func()) bool {
+func (q *logQueue) write(line func()) bool {
 	written := make(chan struct{})
-	o.mu.Lock()
-	if o.hangs.Load() && len(o.lines) > maxWaitingLines { // otherwise each caller waits for its line
-		o.mu.Unlock()
+	q.mu.Lock()
+	if q.stalled.Load() && len(q.lines) > maxQueuedLogLines { // otherwise each caller waits for its line
+		q.mu.Unlock()
 		return false
 	}
-	o.lines = append(o.lines, func() { line(); close(written) })
-	if len(o.lines) == 1 {
-		go o.writeAll()
+	q.lines = append(q.lines, func() { line(); close(written) })
+	if len(q.lines) == 1 {
+		go q.drain()
 	}
-	o.mu.Unlock()
-	if o.hangs.Load() {
+	q.mu.Unlock()
+	if q.stalled.Load() {
 		return true
 	}
 	select {
 	case <-written:
-	case <-time.After(callbackGrace):
-		o.mu.Lock()
-		defer o.mu.Unlock()
-		o.hangs.Store(len(o.lines) > 0)
+	case <-time.After(callbackGraceTimeout):
+		q.mu.Lock()
+		defer q.mu.Unlock()
+		q.stalled.Store(len(q.lines) > 0)
 	}
 	return true
 }
 
-func (o *outlet) writeAll() {
-	o.mu.Lock()
-	for len(o.lines) > 0 {
-		line := o.lines[0]
-		o.mu.Unlock()
+func (q *logQueue) drain() {
+	q.mu.Lock()
+	for len(q.lines) > 0 {
+		line := q.lines[0]
+		q.mu.Unlock()
 		line()
-		o.mu.Lock()
-		o.lines = o.lines[1:]
+		q.mu.Lock()
+		q.lines = q.lines[1:]
 	}
-	o.lines = nil
-	o.hangs.Store(false)
-	o.mu.Unlock()
+	q.lines = nil
+	q.stalled.Store(false)
+	q.mu.Unlock()
 }
 
 // flush reports what was left out, and waits for lines that are still to be written, but not for ever.
 func (l *logger) flush() {
-	l.reportWithheld(0)
-	for _, o := range []*outlet{&l.lines, &l.records} {
-		o.hangs.Store(false)
-		o.write(func() {})
+	l.reportSuppressed(0)
+	for _, q := range []*logQueue{&l.lines, &l.records} {
+		q.stalled.Store(false)
+		q.write(func() {})
 	}
 }
 
@@ -200,9 +200,9 @@ func (e *logEvent) attributes(values []any) (attrs []slog.Attr) {
 	for i, value := range values {
 		switch v := value.(type) {
 		case string:
-			value = escaped(shortened(v), maxLogText)
+			value = escapeText(truncateText(v), maxLogText)
 		case error:
-			value = newKindError(v, "%s", escaped(errorText(v), maxLogText))
+			value = newKindError(v, "%s", escapeText(errorText(v), maxLogText))
 		}
 		if value != "" {
 			attrs = append(attrs, slog.Any(e.names[i], value))
@@ -212,11 +212,11 @@ func (e *logEvent) attributes(values []any) (attrs []slog.Attr) {
 }
 
 const (
-	// logPeriod, logBurst and quietBurst limit repeated lines, since other machines cause many of them. Within
-	// logPeriod, logBurst warnings or errors of one kind are written, and quietBurst other lines.
-	logPeriod  = 10 * time.Second
-	logBurst   = 16
-	quietBurst = 1024
+	// logWindowInterval, maxWarningsPerWindow and maxInfoLinesPerWindow limit repeated lines, since other machines cause many of them. Within
+	// logWindowInterval, maxWarningsPerWindow warnings or errors of one kind are written, and maxInfoLinesPerWindow other lines.
+	logWindowInterval     = 10 * time.Second
+	maxWarningsPerWindow  = 16
+	maxInfoLinesPerWindow = 1024
 )
 
 // logWindowKey identifies a rate limit. The warnings and errors of an event have their own, so
@@ -230,24 +230,24 @@ func windowKey(level logLevel, e *logEvent) logWindowKey {
 	return logWindowKey{e, level >= levelWarn}
 }
 
-// logWindow counts the lines about one event within logPeriod, so that a flood of bad packets does not become a flood of
+// logWindow counts the lines about one event within logWindowInterval, so that a flood of bad packets does not become a flood of
 // log lines. It has no timer. When it has ended, the next line of any kind first causes a report of the lines that
 // were left out.
 type logWindow struct {
-	event    *logEvent
-	start    time.Time
-	level    logLevel
-	admitted int
-	withheld int // since the last report
-	warnings int // and errors, also those that were left out, with the last one that was not
-	warning  string
-	node     string // that the warning is about, if it names one
-	err      error  // its cause, if it has one
-	warned   time.Time
+	event         *logEvent
+	startedAt     time.Time
+	level         logLevel
+	numAllowed    int
+	numSuppressed int // since the last report
+	numWarnings   int // and errors, also those that were left out, with the last one that was not
+	lastWarning   string
+	node          string // that the warning is about, if it names one
+	err           error  // its cause, if it has one
+	lastWarningAt time.Time
 }
 
-// mayWrite reports whether a line may be written.
-func (l *logger) mayWrite(level logLevel, e *logEvent) bool {
+// allow reports whether a line may be written.
+func (l *logger) allow(level logLevel, e *logEvent) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	key := windowKey(level, e)
@@ -256,20 +256,20 @@ func (l *logger) mayWrite(level logLevel, e *logEvent) bool {
 		w = &logWindow{event: e}
 		l.windows[key] = w
 	}
-	if time.Since(w.start) >= logPeriod {
-		w.start, w.admitted = time.Now(), 0
+	if time.Since(w.startedAt) >= logWindowInterval {
+		w.startedAt, w.numAllowed = time.Now(), 0
 	}
-	limit := quietBurst
+	limit := maxInfoLinesPerWindow
 	if key.isWarning {
-		limit = logBurst
-		w.warnings++
+		limit = maxWarningsPerWindow
+		w.numWarnings++
 	}
 	w.level = level
-	if w.admitted >= limit {
-		w.withheld++
+	if w.numAllowed >= limit {
+		w.numSuppressed++
 		return false
 	}
-	w.admitted++
+	w.numAllowed++
 	return true
 }
 
@@ -278,31 +278,31 @@ func (l *logger) lastWarnings() (found []logWindow) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, w := range l.windows {
-		if w.warnings > 0 {
+		if w.numWarnings > 0 {
 			found = append(found, *w)
 		}
 	}
-	slices.SortFunc(found, func(a, b logWindow) int { return b.warned.Compare(a.warned) })
+	slices.SortFunc(found, func(a, b logWindow) int { return b.lastWarningAt.Compare(a.lastWarningAt) })
 	return found
 }
 
-// reportWithheld logs how many lines were left out in windows that are at least so old. At the end of the node, when no
+// reportSuppressed logs how many lines were left out in windows that are at least so old. At the end of the node, when no
 // later line would cause the report, age is 0.
-func (l *logger) reportWithheld(age time.Duration) {
-	if l.lines.hangs.Load() || l.records.hangs.Load() {
+func (l *logger) reportSuppressed(minAge time.Duration) {
+	if l.lines.stalled.Load() || l.records.stalled.Load() {
 		return // the report would get lost as well
 	}
 	var reports []logWindow
 	l.mu.Lock()
 	for _, w := range l.windows {
-		if w.withheld > 0 && time.Since(w.start) >= age {
+		if w.numSuppressed > 0 && time.Since(w.startedAt) >= minAge {
 			reports = append(reports, *w)
-			w.withheld = 0
+			w.numSuppressed = 0
 		}
 	}
 	l.mu.Unlock()
 	for _, w := range reports {
-		l.output(w.level, linesWithheld, []any{w.withheld, logPeriod, w.event.kind}, callerPC(0))
+		l.output(w.level, linesWithheld, []any{w.numSuppressed, logWindowInterval, w.event.kind}, callerPC(0))
 	}
 }
 
@@ -330,8 +330,8 @@ func LogConn(conn net.Conn) string {
 	return LogAddress(conn.RemoteAddr())
 }
 
-// checkDurations warns of durations that nobody can mean in a struct of settings. It takes a pointer.
-func (l *logger) checkDurations(settings any) {
+// warnSuspiciousDurations warns of durations that nobody can mean in a struct of settings. It takes a pointer.
+func (l *logger) warnSuspiciousDurations(settings any) {
 	v := reflect.ValueOf(settings).Elem()
 	for i := range v.NumField() {
 		if v.Field(i).Type() != reflect.TypeFor[time.Duration]() {
@@ -339,7 +339,7 @@ func (l *logger) checkDurations(settings any) {
 		}
 		name := v.Type().Name() + "." + v.Type().Field(i).Name
 		if err := checkDuration(name, time.Duration(v.Field(i).Int())); err != nil {
-			l.write(doubtfulDuration, err, name)
+			l.write(suspiciousDuration, err, name)
 		}
 	}
 }
@@ -364,13 +364,13 @@ type rejectedHost struct {
 // were received. It ignores errors that are unrelated to keys, and messages too short to hold a
 // node's state: those come from [Peek] and [PeekJournal], whose callers get the error themselves.
 func (r *keyRejections) record(host string, size int, err error) {
-	if !isKeyMismatch(err) || size <= frameHeadLen+boxOverhead+len(journalRequest()) {
+	if !isKeyMismatch(err) || size <= frameHeaderLen+boxOverhead+len(journalRequest()) {
 		return
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := time.Now()
-	entry := rejectedHost{host: shortened(host), firstAt: now}
+	entry := rejectedHost{host: truncateText(host), firstAt: now}
 	if i := slices.IndexFunc(r.hosts, func(h rejectedHost) bool { return h.host == entry.host }); i >= 0 {
 		entry = r.hosts[i]
 		r.hosts = slices.Delete(r.hosts, i, i+1)
@@ -381,18 +381,18 @@ func (r *keyRejections) record(host string, size int, err error) {
 	r.hosts = append(r.hosts, entry)
 }
 
-// appendNotes appends the rejections as observations about the node named self. nowMillis is the
+// appendJournalEntries appends the rejections as observations about the node named self. nowMillis is the
 // current time on the journal's clock.
-func (r *keyRejections) appendNotes(notes []journalNote, self string, nowMillis int64) []journalNote {
+func (r *keyRejections) appendJournalEntries(entries []journalEntry, self string, nowMillis int64) []journalEntry {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, h := range r.hosts {
-		notes = append(notes, journalNote{
+		entries = append(entries, journalEntry{
 			At: nowMillis - time.Since(h.lastAt).Milliseconds(), Span: millis32(h.lastAt.Sub(h.firstAt)),
 			Times: h.count, Reason: ReasonKeyMismatch, Node: self, By: h.host,
 		})
 	}
-	return notes
+	return entries
 }
 
 // isKeyMismatch reports whether err means that two nodes share no key, or that only one encrypts.
@@ -400,8 +400,8 @@ func isKeyMismatch(err error) bool {
 	return errors.Is(err, ErrDecrypt) || errors.Is(err, ErrEncrypted) || errors.Is(err, ErrNotEncrypted)
 }
 
-// reportFull counts and logs n messages that did not fit into their queue.
-func (s *services) reportFull(kind messageType, n int, from destination) {
+// reportQueueFull counts and logs n messages that did not fit into their queue.
+func (s *nodeDeps) reportQueueFull(kind messageType, n int, from destination) {
 	s.meter.drop(kind.String(), n)
 	s.log.write(handlerQueueFull, uint8(kind), from.hostPort(), kind.String())
 }

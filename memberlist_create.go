@@ -23,30 +23,30 @@ import (
 // another node, or an [AttachableDelegate] objects. After a failure nothing is left running, and Config.Transport is
 // still open and can be passed to Create again. If this node's own AliveDelegate refuses it, Create succeeds, but the
 // node starts as one that has left: it is not a member, and Join tries again.
-func Create(conf *Config) (*Memberlist, error) { return create(conf, randomFor(conf)) }
+func Create(conf *Config) (*Memberlist, error) { return create(conf, newRandomFor(conf)) }
 
 // create is Create with the random numbers of the protocol.
 func create(conf *Config, random *rand.Rand) (*Memberlist, error) {
 	if err := conf.validate(); err != nil {
 		return nil, err
 	}
-	given, own := conf, *conf
-	own.given, conf = given, &own
+	original, copied := conf, *conf
+	copied.original, conf = original, &copied
 	log := newLogger(conf)
-	conf.warnOfLikelyMistakes(log)
-	if err := conf.complete(); err != nil {
+	conf.warnLikelyMistakes(log)
+	if err := conf.normalize(); err != nil {
 		return nil, err
 	}
-	conf.warnOfClearText(log)
+	conf.warnInsecureSettings(log)
 	m, err := newMemberlist(conf, log, random)
 	if err != nil {
 		return nil, err
 	}
-	bindPort, advertisePort := given.BindPort, given.AdvertisePort
-	conf.report()
-	if err := m.begin(); err != nil {
-		m.end(given.Transport == nil) // that of the caller stays open, since nothing has been read from it yet
-		given.BindPort, given.AdvertisePort = bindPort, advertisePort
+	bindPort, advertisePort := original.BindPort, original.AdvertisePort
+	conf.writeBack()
+	if err := m.start(); err != nil {
+		m.shutdown(original.Transport == nil) // that of the caller stays open, since nothing has been read from it yet
+		original.BindPort, original.AdvertisePort = bindPort, advertisePort
 		return nil, err
 	}
 	return m, nil
@@ -54,53 +54,53 @@ func create(conf *Config, random *rand.Rand) (*Memberlist, error) {
 
 // newMemberlist makes a node with an open transport, of which no goroutine runs yet.
 func newMemberlist(conf *Config, log *logger, random *rand.Rand) (*Memberlist, error) {
-	m := &Memberlist{services: newServices(conf, log)}
+	m := &Memberlist{nodeDeps: newNodeDeps(conf, log)}
 	transport, err := openTransport(conf, log)
 	if err != nil {
 		return nil, err
 	}
 	if _, aware := transport.(NodeAwareTransport); !aware {
-		log.write(transportPlain)
+		log.write(transportNotNodeAware)
 	}
-	m.transport = carrierOf(transport, m.services)
-	m.makeParts(random)
+	m.transport = asNodeTransport(transport, m.nodeDeps)
+	m.buildComponents(random)
 	return m, nil
 }
 
-// makeParts makes the parts of the node, each after those that it uses.
-func (m *Memberlist) makeParts(random *rand.Rand) {
+// buildComponents makes the parts of the node, each after those that it uses.
+func (m *Memberlist) buildComponents(random *rand.Rand) {
 	core := newCore(m.config, random)
-	m.broadcasts = core.gossip.broadcasts()
-	m.events = &notifier{tasks: m.tasks, program: m.program}
+	m.broadcasts = core.gossip.updateQueue()
+	m.events = &notifier{tasks: m.tasks, dispatcher: m.dispatcher}
 	m.engine = newEngine(core, m.events)
-	users := newUserDelivery(m.services, m.events)
-	m.outbound = newOutbound(m.services, m.engine, m.broadcasts, m.transport)
-	m.announcing = &announcing{services: m.services, transport: m.transport, engine: m.engine, events: m.events, outbound: m.outbound}
-	m.peers = &peersFile{services: m.services, engine: m.engine, journal: &journalFile{services: m.services, engine: m.engine}}
-	m.exchanges = &exchanges{
-		services: m.services, wire: m.outbound.wire, transport: m.transport, engine: m.engine,
-		announcing: m.announcing,
-		inbound:    newBudget(maxStreams, 0), answering: newBudget(maxPushPulls-1, 0), // one may be beyond that
-		memory: newBudget(maxStreamMemory, freeStreamMemory), deliveries: newBudget(maxDeliveryMemory, 0),
+	users := newUserDelivery(m.nodeDeps, m.events)
+	m.outbound = newOutbound(m.nodeDeps, m.engine, m.broadcasts, m.transport)
+	m.announcer = &selfAnnouncer{nodeDeps: m.nodeDeps, transport: m.transport, engine: m.engine, events: m.events, outbound: m.outbound}
+	m.peers = &peersFile{nodeDeps: m.nodeDeps, engine: m.engine, journal: &journalFile{nodeDeps: m.nodeDeps, engine: m.engine}}
+	m.streams = &streamManager{
+		nodeDeps: m.nodeDeps, framer: m.outbound.framer, transport: m.transport, engine: m.engine,
+		announcer:    m.announcer,
+		inboundSlots: newStreamBudget(maxStreams, 0), responderSlots: newStreamBudget(maxPushPulls-1, 0), // one may be beyond that
+		memory: newStreamBudget(maxStreamMemory, streamMemoryAllowance), deliveryMemory: newStreamBudget(maxDeliveryMemory, 0),
 	}
 	m.inbound = &inbound{
-		services: m.services, engine: m.engine, events: m.events,
-		outbound: m.outbound, users: users, streams: m.exchanges.take,
+		nodeDeps: m.nodeDeps, engine: m.engine, events: m.events,
+		outbound: m.outbound, users: users, serveStream: m.streams.accept,
 	}
-	m.inbound.acks = newLane(m.tasks, m.config, weightless, m.inbound.ackWithPayload)
-	m.inbound.held = newLane(m.tasks, m.config, func(w heldWork) int { return w.size }, func(w heldWork) { w.do() })
-	m.joining = &joining{m.services, m.events, newResolver(m.config, m.log), m.exchanges, joinFailures{}}
-	m.settling = newSettling(m.services, m.engine)
-	m.rejoining = &rejoining{
-		services: m.services, engine: m.engine, joining: m.joining, peers: m.peers,
-		warned: make(map[string]time.Time), led: make(map[string]lead), asking: make(chan struct{}, 1),
+	m.inbound.ackLane = newLane(m.tasks, m.config, zeroSize, m.inbound.ackWithPayload)
+	m.inbound.aliveLane = newLane(m.tasks, m.config, func(w queuedMessage) int { return w.size }, func(w queuedMessage) { w.handle() })
+	m.joiner = &joiner{m.nodeDeps, m.events, newResolver(m.config, m.log), m.streams, joinFailures{}}
+	m.settle = newSettleTracker(m.nodeDeps, m.engine)
+	m.rejoiner = &rejoiner{
+		nodeDeps: m.nodeDeps, engine: m.engine, joiner: m.joiner, peers: m.peers,
+		warnedAt: make(map[string]time.Time), results: make(map[string]seedResult), seedSourceSem: make(chan struct{}, 1),
 	}
-	m.performer = &performer{
-		services: m.services, engine: m.engine,
-		outbound: m.outbound, exchanges: m.exchanges, rejoin: m.rejoining.rejoin, roundTrips: newRoundTrips(m.services),
+	m.runner = &effectRunner{
+		nodeDeps: m.nodeDeps, engine: m.engine,
+		outbound: m.outbound, streams: m.streams, rejoin: m.rejoiner.rejoin, roundTrips: newRoundTripLane(m.nodeDeps),
 	}
-	m.performer.rounds = newLane(m.tasks, m.config, weightless, m.performer.askApplication)
-	m.engine.perform, m.program.found = m.performer.perform, m.attachLate
+	m.runner.gossipLane = newLane(m.tasks, m.config, zeroSize, m.runner.serveGossipRound)
+	m.engine.runEffects, m.dispatcher.onDelegate = m.runner.run, m.attachLate
 }
 
 // openTransport returns the configured transport, or opens one on the bind address.
@@ -109,7 +109,7 @@ func openTransport(conf *Config, log *logger) (Transport, error) {
 		return conf.Transport, nil
 	}
 	t, err := listen(conf, log)
-	if conf.BindPort != 0 && conf.BindPort == int(conf.chosenPort) && errors.Is(err, syscall.EADDRINUSE) {
+	if conf.BindPort != 0 && conf.BindPort == int(conf.autoPort) && errors.Is(err, syscall.EADDRINUSE) {
 		conf.BindPort = 0 // another node has it, from the same Config
 		t, err = listen(conf, log)
 	}
@@ -118,7 +118,7 @@ func openTransport(conf *Config, log *logger) (Transport, error) {
 	}
 	if conf.BindPort == 0 {
 		port := t.GetAutoBindPort()
-		conf.BindPort, conf.AdvertisePort, conf.chosenPort = port, port, uint16(port)
+		conf.BindPort, conf.AdvertisePort, conf.autoPort = port, port, uint16(port)
 		log.write(portChosen, port)
 	}
 	if conf.TLS != nil {
@@ -147,20 +147,20 @@ func listen(conf *Config, log *logger) (listeningTransport, error) {
 	return NewTLSTransport(&c)
 }
 
-// begin starts to receive, starts the timer, and adds the node to its own table. It fails only before anything is
+// start starts to receive, starts the timer, and adds the node to its own table. It fails only before anything is
 // received, so that a transport of the caller's can be used again.
-func (m *Memberlist) begin() error {
-	if err := m.program.attach(m); err != nil {
+func (m *Memberlist) start() error {
+	if err := m.dispatcher.attachDelegates(m); err != nil {
 		return err
 	}
-	if m.life.isDown() { // by the delegate
+	if m.lifecycle.isShutdown() { // by the delegate
 		return ErrShutdown
 	}
-	ip, port, err := m.announcing.address()
+	ip, port, err := m.announcer.resolveAddr()
 	if err != nil {
 		return err
 	}
-	meta, err := m.program.metadata()
+	meta, err := m.dispatcher.callNodeMeta()
 	if err != nil {
 		return err
 	}
@@ -172,31 +172,31 @@ func (m *Memberlist) begin() error {
 		return err
 	}
 	addr := addrPortOf(ip, 0).Addr()
-	if clear, _ := m.config.clearText(); clear && addr.IsValid() && !isPrivate(addr) {
-		m.log.write(publicClearText, ip.String())
+	if plaintext, _ := m.config.plaintextUse(); plaintext && addr.IsValid() && !isPrivate(addr) {
+		m.log.write(publicPlaintext, ip.String())
 	}
 	m.peers.start()
-	m.config.Keyring.followFile(&m.services)
-	m.tasks.start(func() { m.engine.run(m.life.ctx, m.outbound.transport) })
-	m.announcing.introduce(ip, port, meta)
+	m.config.Keyring.watchFile(&m.nodeDeps)
+	m.tasks.start(func() { m.engine.run(m.lifecycle.ctx, m.outbound.transport) })
+	m.announcer.bootstrap(ip, port, meta)
 	return nil
 }
 
-func newServices(cfg *Config, log *logger) services {
+func newNodeDeps(cfg *Config, log *logger) nodeDeps {
 	meter := &meter{emitter: newEmitter(cfg.MetricLabels, cfg.MetricSink)}
 	tasks := newTaskGroup()
-	life := &lifetime{known: make(chan struct{}), ctx: tasks.ctx, ended: make(chan struct{})}
-	return services{config: cfg, log: log, meter: meter, life: life, tasks: tasks, program: newProgram(cfg, life, log)}
+	lc := &lifecycle{started: make(chan struct{}), ctx: tasks.ctx, stopped: make(chan struct{})}
+	return nodeDeps{config: cfg, log: log, meter: meter, lifecycle: lc, tasks: tasks, dispatcher: newDispatcher(cfg, lc, log)}
 }
 
-// clearText reports whether this node sends clear text, and whether it accepts it. The answer can change while the node
+// plaintextUse reports whether this node sends clear text, and whether it accepts it. The answer can change while the node
 // runs, with the keys.
-func (c *Config) clearText() (sent, accepted bool) {
+func (c *Config) plaintextUse() (sent, accepted bool) {
 	if _, secure := c.Transport.(*TLSTransport); secure || c.TLS != nil {
 		return false, false
 	}
-	keys := c.EncryptionEnabled()
-	return !keys || !c.GossipVerifyOutgoing, !keys || !c.GossipVerifyIncoming
+	hasKeys := c.EncryptionEnabled()
+	return !hasKeys || !c.GossipVerifyOutgoing, !hasKeys || !c.GossipVerifyIncoming
 }
 
 // validate returns the first mistake that is known before anything is started, and changes nothing.
@@ -205,7 +205,7 @@ func (c *Config) validate() error {
 		badVersion = "protocol version '%d' too %s. Must be in range: [%d, %d]"
 		badPort    = "port %d is not in the range [0, %d]: change Config.%s"
 	)
-	leastBuffer := minBufferSize + len(newWire(c).header)
+	minBuffer := minBufferSize + len(newFramer(c).labelHeader)
 	switch {
 	case c.ProtocolVersion < ProtocolVersionMin:
 		return newKindError(ErrVersion, badVersion+": start from a preset, such as DefaultLANConfig()",
@@ -220,7 +220,7 @@ func (c *Config) validate() error {
 		return errors.New("Config.TLS is for a transport that Create makes, and Config.Transport is another one: set one of them")
 	case c.LogOutput != nil && c.Logger != nil:
 		return errTwoLogOutputs
-	case c.MinEncryptionVersion > boxPlain:
+	case c.MinEncryptionVersion > boxUnpadded:
 		return fmt.Errorf("encryption version %d is not known: Config.MinEncryptionVersion can be 0 or 1", c.MinEncryptionVersion)
 	case c.MinEncryptionVersion > boxVersion(c.ProtocolVersion): // this node would refuse its own packets (W86)
 		return newKindError(ErrVersion, "protocol version %d goes with encryption version %d, and Config.MinEncryptionVersion is %d",
@@ -235,9 +235,9 @@ func (c *Config) validate() error {
 	case !slices.Contains([]CompressionAlgorithm{"", CompressionAlgorithmLZW, CompressionAlgorithmSnappy}, c.CompressionAlgorithm):
 		return fmt.Errorf("compression algorithm %q is not known: Config.CompressionAlgorithm can be %q or %q",
 			c.CompressionAlgorithm, CompressionAlgorithmLZW, CompressionAlgorithmSnappy)
-	case c.UDPBufferSize > 0 && c.UDPBufferSize < leastBuffer:
+	case c.UDPBufferSize > 0 && c.UDPBufferSize < minBuffer:
 		return fmt.Errorf("packets of %d bytes have no room for broadcasts, %d are needed: change Config.UDPBufferSize",
-			c.UDPBufferSize, leastBuffer)
+			c.UDPBufferSize, minBuffer)
 	case c.BindPort < 0 || c.BindPort > maxPort:
 		return fmt.Errorf(badPort, c.BindPort, maxPort, "BindPort")
 	case c.AdvertiseAddr != "" && (c.AdvertisePort < 0 || c.AdvertisePort > maxPort):
@@ -249,163 +249,163 @@ func (c *Config) validate() error {
 // minBufferSize is the least UDPBufferSize beside the label. Sealed as version 0, it leaves 80 bytes for broadcasts.
 const minBufferSize = 128
 
-// warnOfLikelyMistakes logs settings that work, but hardly as they are meant. It is called before complete, which changes them.
-func (c *Config) warnOfLikelyMistakes(log *logger) {
-	log.checkDurations(c)
+// warnLikelyMistakes logs settings that work, but hardly as they are meant. It is called before complete, which changes them.
+func (c *Config) warnLikelyMistakes(log *logger) {
+	log.warnSuspiciousDurations(c)
 	for field, text := range map[string]string{"Name": c.Name, "Label": c.Label, "PeersFile": c.PeersFile, "DNSConfigPath": c.DNSConfigPath} {
-		if sign := oddSign(text); text != trimSpace(text) {
-			log.write(spaceInSetting, field, fmt.Sprintf("%q", text))
-		} else if sign != "" {
-			log.write(oddSetting, field, fmt.Sprintf("%q", text), sign)
+		if char := suspiciousChar(text); text != trimSpace(text) {
+			log.write(whitespaceInSetting, field, fmt.Sprintf("%q", text))
+		} else if char != "" {
+			log.write(suspiciousSetting, field, fmt.Sprintf("%q", text), char)
 		}
 	}
-	if len(c.Seeds) > 0 && len(singleEntries(c.Seeds)) == 0 {
-		log.write(seedsUnset)
+	if len(c.Seeds) > 0 && len(splitEntries(c.Seeds)) == 0 {
+		log.write(seedsEmpty)
 	}
 	if c.hasSeeds() && c.seedInterval() == 0 {
 		log.write(seedsUnused)
 	}
 	if max(c.ProbeInterval, c.GossipInterval, c.PushPullInterval) <= 0 {
-		log.write(noPreset)
+		log.write(noIntervalSet)
 	}
 	if t, ok := c.Transport.(interface{ streamAddrs() []netip.AddrPort }); ok && len(t.streamAddrs()) > 0 {
-		c.warnOfUnusedBind(log, t.streamAddrs())
+		c.warnUnusedBind(log, t.streamAddrs())
 	}
 }
 
-// warnOfUnusedBind logs if BindAddr or BindPort name another place than those at which the Transport listens. It looks up no name,
+// warnUnusedBind logs if BindAddr or BindPort name another place than those at which the Transport listens. It looks up no name,
 // since Create would wait for the resolver.
-func (c *Config) warnOfUnusedBind(log *logger, at []netip.AddrPort) {
+func (c *Config) warnUnusedBind(log *logger, listenAddrs []netip.AddrPort) {
 	host := strings.Trim(trimSpace(c.BindAddr), "[]")
-	var meant []netip.Addr
+	var bindIPs []netip.Addr
 	if ip, err := netip.ParseAddr(host); err == nil && !ip.IsUnspecified() {
-		meant = append(meant, ip.Unmap().WithZone(""))
+		bindIPs = append(bindIPs, ip.Unmap().WithZone(""))
 	}
 	switch c.Transport.(type) {
 	case *NetTransport, *TLSTransport: // a type of the program that embeds one may have its own use for a name or a port
 		if strings.EqualFold(host, "localhost") {
-			meant = append(meant, netip.AddrFrom4([4]byte{127, 0, 0, 1}), netip.IPv6Loopback())
+			bindIPs = append(bindIPs, netip.AddrFrom4([4]byte{127, 0, 0, 1}), netip.IPv6Loopback())
 		}
-		isSet := !slices.Contains([]int{0, defaultPort, int(c.chosenPort)}, c.BindPort)
-		if isSet && !slices.ContainsFunc(at, func(a netip.AddrPort) bool { return int(a.Port()) == c.BindPort }) {
-			log.write(bindPortUnused, c.BindPort, fmt.Sprint(at))
+		isSet := !slices.Contains([]int{0, defaultPort, int(c.autoPort)}, c.BindPort)
+		if isSet && !slices.ContainsFunc(listenAddrs, func(a netip.AddrPort) bool { return int(a.Port()) == c.BindPort }) {
+			log.write(bindPortUnused, c.BindPort, fmt.Sprint(listenAddrs))
 		}
 	}
-	isMeant := func(a netip.AddrPort) bool { return slices.Contains(meant, a.Addr().Unmap().WithZone("")) }
-	if len(meant) > 0 && !slices.ContainsFunc(at, isMeant) {
-		log.write(bindAddrUnused, host, fmt.Sprint(at))
+	matchesBindAddr := func(a netip.AddrPort) bool { return slices.Contains(bindIPs, a.Addr().Unmap().WithZone("")) }
+	if len(bindIPs) > 0 && !slices.ContainsFunc(listenAddrs, matchesBindAddr) {
+		log.write(bindAddrUnused, host, fmt.Sprint(listenAddrs))
 	}
 }
 
-// complete puts SecretKey into the keyring, fills in the fields whose zero value stands for a default, and replaces
+// normalize puts SecretKey into the keyring, fills in the fields whose zero value stands for a default, and replaces
 // values that the protocol cannot reckon with by the next ones that it can: the largest durations stand for never, and
 // would overflow. It is called once, after validate.
-func (c *Config) complete() error {
+func (c *Config) normalize() error {
 	if len(c.SecretKey) > 0 {
 		switch ring := c.Keyring; {
 		case ring == nil:
-			c.Keyring = &Keyring{madeOf: string(c.SecretKey)}
-		case ring.madeOf != "" && ring.madeOf != string(c.SecretKey): // it is that of another node, which keeps its keys
+			c.Keyring = &Keyring{secretKey: string(c.SecretKey)}
+		case ring.secretKey != "" && ring.secretKey != string(c.SecretKey): // it is that of another node, which keeps its keys
 			c.Keyring, _ = NewKeyring(ring.GetKeys(), c.SecretKey)
-			c.Keyring.madeOf = string(c.SecretKey)
+			c.Keyring.secretKey = string(c.SecretKey)
 		}
 		if err := cmp.Or(c.Keyring.AddKey(c.SecretKey), c.Keyring.UseKey(c.SecretKey)); err != nil {
 			return err
 		}
 	}
-	for _, period := range []*time.Duration{
+	for _, interval := range []*time.Duration{
 		&c.ProbeInterval, &c.GossipInterval, &c.PushPullInterval,
 		&c.ReconnectInterval, &c.RejoinInterval, &c.QueueCheckInterval,
 	} {
-		if *period > 0 { // else it is off
-			*period = max(*period, shortestPeriod)
+		if *interval > 0 { // else it is off
+			*interval = max(*interval, minPeriod)
 		}
-		*period = bounded(*period, 0, longestPeriod)
+		*interval = clamp(*interval, 0, maxPeriod)
 	}
-	for _, limit := range []*time.Duration{
+	for _, timeout := range []*time.Duration{
 		&c.TCPTimeout, &c.ProbeTimeout, &c.DeadNodeReclaimTime,
 		&c.GossipToTheDeadTime, &c.ReconnectTimeout,
 	} {
-		*limit = bounded(*limit, 0, longestPeriod)
+		*timeout = clamp(*timeout, 0, maxPeriod)
 	}
 	for _, factor := range []*int{
 		&c.IndirectChecks, &c.SuspicionMult, &c.SuspicionMaxTimeoutMult,
 		&c.GossipNodes, &c.GossipBurst, &c.RetransmitMult,
 	} {
-		*factor = bounded(*factor, 0, maxFactor)
+		*factor = clamp(*factor, 0, maxFactor)
 	}
-	c.AwarenessMaxMultiplier = bounded(c.AwarenessMaxMultiplier, 1, maxFactor)
-	c.PushPullNodes = bounded(c.PushPullNodes, 1, maxFactor)
+	c.AwarenessMaxMultiplier = clamp(c.AwarenessMaxMultiplier, 1, maxFactor)
+	c.PushPullNodes = clamp(c.PushPullNodes, 1, maxFactor)
 	if zones, ok := c.NodeSelection.(*ZoneSelection); ok && zones != nil {
 		zones.Name = c.Name // with another one, the other zones would rely on this node in vain
 		c.NodeSelection = &ZoneSelection{Name: c.Name, Zone: zones.Zone, LocalZone: zones.LocalZone, BridgeShare: zones.BridgeShare}
 	}
-	c.AdvertiseAddr, c.Seeds = trimSpace(c.AdvertiseAddr), singleEntries(c.Seeds)
+	c.AdvertiseAddr, c.Seeds = trimSpace(c.AdvertiseAddr), splitEntries(c.Seeds)
 	c.TCPTimeout = cmp.Or(c.TCPTimeout, 10*time.Second)
-	c.UDPBufferSize = cmp.Or(bounded(c.UDPBufferSize, 0, maxFrame), 1400)
+	c.UDPBufferSize = cmp.Or(clamp(c.UDPBufferSize, 0, maxFrameLen), 1400)
 	c.HandoffQueueDepth = cmp.Or(max(c.HandoffQueueDepth, 0), 1024)
 	return nil
 }
 
-// warnOfClearText logs what others can read or forge although it is hardly meant. It is called after complete.
-func (c *Config) warnOfClearText(log *logger) {
-	sent, accepted := c.clearText()
-	if unset := c.SecretKey != nil || c.Keyring != nil && c.Keyring.unset; unset && sent && !c.EncryptionEnabled() {
-		log.write(keyUnset)
+// warnInsecureSettings logs what others can read or forge although it is hardly meant. It is called after complete.
+func (c *Config) warnInsecureSettings(log *logger) {
+	sent, accepted := c.plaintextUse()
+	if emptyKey := c.SecretKey != nil || c.Keyring != nil && c.Keyring.fromEmptyKey; emptyKey && sent && !c.EncryptionEnabled() {
+		log.write(keyEmpty)
 	}
 	if len(c.SecretKey) > 0 && c.Keyring.file != nil {
-		log.write(keyBesideFile)
+		log.write(secretKeyWithKeyFile)
 	}
 	if sent && c.EncryptionEnabled() {
-		log.write(clearTextSent)
+		log.write(plaintextSent)
 	}
 	if accepted && c.EncryptionEnabled() {
-		log.write(clearTextAccepted)
+		log.write(plaintextAccepted)
 	}
-	c.Keyring.warnOfFlaws(log)
+	c.Keyring.warnWeakKeys(log)
 }
 
 // maxFactor limits numbers of nodes and factors. No cluster is that large.
 const maxFactor = 1 << 20
 
-// warnOfFlaws logs the keys of the ring that are probably mistakes.
-func (k *Keyring) warnOfFlaws(log *logger) {
+// warnWeakKeys logs the keys of the ring that are probably mistakes.
+func (k *Keyring) warnWeakKeys(log *logger) {
 	for _, key := range k.load() {
-		warnOfKeyFlaw(log, key.key)
+		warnWeakKey(log, key.key)
 	}
 }
 
-func warnOfKeyFlaw(log *logger, key []byte) {
-	if why := keyFlaw(key); why != "" {
-		log.write(doubtfulKey, KeyFingerprint(key), why)
+func warnWeakKey(log *logger, key []byte) {
+	if flaw := keyWarning(key); flaw != "" {
+		log.write(suspiciousKey, KeyFingerprint(key), flaw)
 	}
 }
 
-// followFile keeps the ring in step with its file, if it has one, until Shutdown.
-func (k *Keyring) followFile(s *services) {
+// watchFile keeps the ring in step with its file, if it has one, until Shutdown.
+func (k *Keyring) watchFile(deps *nodeDeps) {
 	if k == nil || k.file == nil {
 		return
 	}
-	s.tasks.start(func() {
-		for pause(s.life.ctx, time.Second) {
+	deps.tasks.start(func() {
+		for sleepContext(deps.lifecycle.ctx, time.Second) {
 			changed, err := k.reloadFile()
 			if err != nil {
-				s.log.write(keyFileUnusable, err)
+				deps.log.write(keyFileUnusable, err)
 			} else if changed {
 				var keys []string
 				for _, key := range k.load() {
 					keys = append(keys, KeyFingerprint(key.key))
 				}
-				s.log.write(keysChanged, k.file.names[0], keys)
-				k.warnOfFlaws(s.log)
+				deps.log.write(keysChanged, k.file.paths[0], keys)
+				k.warnWeakKeys(deps.log)
 			}
 		}
 	})
 }
 
-// randomFor returns the random source for a new node. It is unpredictable unless the node runs on a
+// newRandomFor returns the random source for a new node. It is unpredictable unless the node runs on a
 // seeded MockNetwork.
-func randomFor(conf *Config) *rand.Rand {
+func newRandomFor(conf *Config) *rand.Rand {
 	if conf != nil {
 		if mock, ok := conf.Transport.(interface{ nodeRandom() *rand.Rand }); ok {
 			return cmp.Or(mock.nodeRandom(), newRandom())

@@ -167,11 +167,11 @@ func TestLocalNodeIsThereWhenMethodsWork(t *testing.T) {
 	cfg := newMesh(t).config("n1")
 	attached, seen := new(Broadcaster), make(chan *Node, 1)
 	cfg.Delegate, cfg.Alive = attached, aliveFunc(func(*Node) error { // the last callback before
-		m := attached.to.Load().node
+		m := attached.attached.Load().node
 		m.broadcasts.mu.Lock() // which holds up the introduction
 		time.AfterFunc(20*time.Millisecond, m.broadcasts.mu.Unlock)
 		go func() {
-			<-m.life.known
+			<-m.lifecycle.started
 			seen <- m.LocalNode()
 		}()
 		return nil
@@ -192,7 +192,7 @@ func TestShutdownReleasesStreamsThatWaitForTheIntroduction(t *testing.T) {
 		release := make(chan struct{})
 		cfg.Delegate, cfg.Alive = attached, aliveFunc(func(*Node) error { <-release; return nil })
 		addr := cfg.Transport.(*MockTransport).addr.String()
-		time.AfterFunc(time.Second, func() { _ = attached.to.Load().node.Shutdown() })
+		time.AfterFunc(time.Second, func() { _ = attached.attached.Load().node.Shutdown() })
 		failed := make(chan time.Duration, 1)
 		go func() {
 			failed <- duration(func() {
@@ -303,7 +303,7 @@ func TestCreateIntroducesTheOwnNode(t *testing.T) {
 			var says alive
 			err := says.decode(h.body)
 			require.NoError(t, err)
-			eventSeq = eventSeq || says.Node.is("n1") && says.Incarnation == 1 && string(says.Meta) == "mine"
+			eventSeq = eventSeq || says.Node.equals("n1") && says.Incarnation == 1 && string(says.Meta) == "mine"
 		}
 		require.True(t, eventSeq)
 	})
@@ -437,7 +437,7 @@ func TestConfigCanBeUsedAgain(t *testing.T) {
 		}
 		told = append(told, events)
 	}
-	require.Eventually(t, func() bool { return nodes[0].NumMembers() == 3 && nodes[0].events.waiting() == 0 }, 10*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return nodes[0].NumMembers() == 3 && nodes[0].events.numQueued() == 0 }, 10*time.Second, time.Millisecond)
 	require.Equal(t, []string{"join a", "join b", "join c"}, told[0].take())
 	require.Contains(t, told[2].take(), "join c")
 	require.NoError(t, nodes[2].Close())
@@ -717,10 +717,10 @@ func TestPingsNameTheirSource(t *testing.T) {
 func TestBestEffortOverTheLimitIsAnError(t *testing.T) {
 	t.Parallel()
 	m := createOnLoopback(t, loopback("n1"))
-	for _, size := range []int{packetBudget, 4 * packetBudget} {
+	for _, size := range []int{basePacketDecompressedLen, 4 * basePacketDecompressedLen} {
 		require.Error(t, m.SendBestEffort(m.LocalNode(), make([]byte, size)))
 	}
-	require.NoError(t, m.SendBestEffort(m.LocalNode(), make([]byte, packetBudget-1)))
+	require.NoError(t, m.SendBestEffort(m.LocalNode(), make([]byte, basePacketDecompressedLen-1)))
 }
 
 // A message stays in the buffer of a custom transport, unless it would keep much more memory alive
@@ -736,7 +736,7 @@ func TestUserMessageIsCopiedUnlessItsPacketCanBeKept(t *testing.T) {
 			owned, kept bool
 		}{{16, true, true}, {16, false, false}, {readBufferSize, true, false}} {
 			buf := append(append(make([]byte, 0, c.capacity), byte(userMsg)), "message"...)
-			m.inbound.receive([]datagram{{buf: buf, owned: c.owned}})
+			m.inbound.handlePackets([]datagram{{buf: buf, owned: c.owned}})
 			synctest.Wait()
 			require.Equal(t, "message", string(got))
 			require.Equal(t, c.kept, &got[0] == &buf[1], "%+v", c)
@@ -897,7 +897,7 @@ func (k *keptNodes) add(n *Node) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.copies[n] == nil {
-		k.copies[n] = copyOfNode(n)
+		k.copies[n] = cloneNode(n)
 	}
 }
 
@@ -1186,7 +1186,7 @@ func TestShutdownDoesNotWaitForCallbacks(t *testing.T) {
 		p := c.puppet("p", nil)
 		p.send(m, []byte{byte(userMsg), 'x'})
 		<-entered
-		require.Equal(t, callbackGrace, duration(func() { require.NoError(t, m.Shutdown()) }))
+		require.Equal(t, callbackGraceTimeout, duration(func() { require.NoError(t, m.Shutdown()) }))
 		close(hold)
 		synctest.Wait()
 		require.Empty(t, bubbleGoroutinesOf("*Memberlist"))
@@ -1392,7 +1392,7 @@ func TestStructuredLogOfARunningNode(t *testing.T) {
 		same := *m.config
 		unsealed := same
 		unsealed.GossipVerifyOutgoing, unsealed.EnableCompression = false, false
-		c.puppet("unsealed", &unsealed).send(m, append([]byte{boxPlain}, make([]byte, 100)...))
+		c.puppet("unsealed", &unsealed).send(m, append([]byte{boxUnpadded}, make([]byte, 100)...))
 		silent := c.puppet("silent", &same)
 		silent.introduce(m)
 		within(t, 2*time.Minute, "silence is death", func() bool { return holdsFor(m, "silent", StateDead) })
@@ -1608,13 +1608,13 @@ func TestErrorsOfTheSystemAreKnown(t *testing.T) {
 		func(err error) error { return err },
 		func(err error) error { return &net.OpError{Op: "read", Err: os.NewSyscallError("read", err)} },
 	} {
-		require.True(t, isRefused(wrap(syscall.ECONNREFUSED)))
-		require.True(t, isReset(wrap(syscall.ECONNRESET)))
-		require.True(t, isReset(wrap(syscall.EPIPE)))
-		require.False(t, isReset(wrap(syscall.ECONNREFUSED)))
+		require.True(t, isConnRefused(wrap(syscall.ECONNREFUSED)))
+		require.True(t, isConnReset(wrap(syscall.ECONNRESET)))
+		require.True(t, isConnReset(wrap(syscall.EPIPE)))
+		require.False(t, isConnReset(wrap(syscall.ECONNREFUSED)))
 		for _, number := range []syscall.Errno{winConnAborted, winConnReset, winShutdown} {
-			require.Equal(t, runtime.GOOS == "windows", isReset(wrap(number)))
+			require.Equal(t, runtime.GOOS == "windows", isConnReset(wrap(number)))
 		}
-		require.Equal(t, runtime.GOOS == "windows", isRefused(wrap(syscall.Errno(winConnRefused))))
+		require.Equal(t, runtime.GOOS == "windows", isConnRefused(wrap(syscall.Errno(winConnRefused))))
 	}
 }

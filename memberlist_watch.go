@@ -36,18 +36,18 @@ type View struct {
 // introduced the node, so AttachMemberlist has to start it on a goroutine.
 func (m *Memberlist) Changes(ctx context.Context) iter.Seq[Change] {
 	return func(yield func(Change) bool) {
-		ctx, cancel := m.life.limit(ctx)
+		ctx, cancel := m.lifecycle.withShutdown(ctx)
 		defer cancel()
-		if m.waitFor(ctx, m.life.known, ErrTimeout) != nil {
+		if m.waitFor(ctx, m.lifecycle.started, ErrTimeout) != nil {
 			return
 		}
-		var f *follower
-		m.engine.read(func(c *core, now instant) { f = m.events.follow(c.presentMembers(now)) })
-		defer f.end()
-		for m.life.over(ctx) == nil {
-			if change, ok := f.next(); !ok {
+		var sub *subscriber
+		m.engine.read(func(c *core, now instant) { sub = m.events.subscribe(c.currentMemberEvents(now)) })
+		defer sub.unsubscribe()
+		for m.lifecycle.abortReason(ctx) == nil {
+			if change, ok := sub.next(); !ok {
 				select {
-				case <-f.more:
+				case <-sub.wake:
 				case <-ctx.Done():
 				}
 			} else if !yield(change) {
@@ -57,11 +57,11 @@ func (m *Memberlist) Changes(ctx context.Context) iter.Seq[Change] {
 	}
 }
 
-// presentMembers returns the members as if they had just joined.
-func (r *roster) presentMembers(now instant) (all []event) {
-	for _, known := range r.appendRecords(now, nil) {
-		if n := known.node; isMember(n.State) {
-			change := Change{Node: n.withState(StateAlive), From: StateDead, New: true, By: n.Name, Incarnation: known.incarnation}
+// currentMemberEvents returns the members as if they had just joined.
+func (ms *membership) currentMemberEvents(now instant) (all []event) {
+	for _, record := range ms.appendRecords(now, nil) {
+		if n := record.node; isMember(n.State) {
+			change := Change{Node: n.withState(StateAlive), From: StateDead, New: true, By: n.Name, Incarnation: record.incarnation}
 			all = append(all, event{Change: change, kind: eventJoin})
 		}
 	}
@@ -82,40 +82,40 @@ func (r *roster) presentMembers(now instant) (all []event) {
 // loop begins once Create has added the local node.
 func (m *Memberlist) Views(ctx context.Context, interval time.Duration) iter.Seq[View] {
 	return func(yield func(View) bool) {
-		interval := min(interval, longestPeriod)
-		ctx, cancel := m.life.limit(ctx)
+		interval := min(interval, maxPeriod)
+		ctx, cancel := m.lifecycle.withShutdown(ctx)
 		defer cancel()
-		if m.waitFor(ctx, m.life.known, ErrTimeout) != nil {
+		if m.waitFor(ctx, m.lifecycle.started, ErrTimeout) != nil {
 			return
 		}
 		var lastID uint64
-		var shown time.Time
-		for m.life.over(ctx) == nil {
-			changed := m.engine.viewChange() // before the list is read, so that no change is missed
-			if view := newView(m.Members()); shown.IsZero() || view.ID != lastID {
-				lastID, shown = view.ID, time.Now()
+		var yieldedAt time.Time
+		for m.lifecycle.abortReason(ctx) == nil {
+			changed := m.engine.viewChanged() // before the list is read, so that no change is missed
+			if view := newView(m.Members()); yieldedAt.IsZero() || view.ID != lastID {
+				lastID, yieldedAt = view.ID, time.Now()
 				if !yield(view) {
 					return
 				}
 			}
 			select {
 			case <-changed:
-				m.awaitCalm(ctx, interval, shown)
+				m.debounceView(ctx, interval, yieldedAt)
 			case <-ctx.Done():
 			}
 		}
 	}
 }
 
-// awaitCalm waits until the next view may be shown.
-func (m *Memberlist) awaitCalm(ctx context.Context, interval time.Duration, shown time.Time) {
-	latest := time.After(4 * interval)
+// debounceView waits until the next view may be shown.
+func (m *Memberlist) debounceView(ctx context.Context, interval time.Duration, yieldedAt time.Time) {
+	deadline := time.After(4 * interval)
 	for {
 		select {
-		case <-m.engine.viewChange():
-		case <-time.After(max(interval*3/4, interval-time.Since(shown))):
+		case <-m.engine.viewChanged():
+		case <-time.After(max(interval*3/4, interval-time.Since(yieldedAt))):
 			return
-		case <-latest:
+		case <-deadline:
 			return
 		case <-ctx.Done():
 			return
@@ -127,7 +127,7 @@ func newView(members []*Node) View {
 	v := View{Members: members}
 	slices.SortFunc(members, func(a, b *Node) int { return strings.Compare(a.Name, b.Name) })
 	for _, n := range members {
-		v.ID ^= hashStep(hashAddress(hashText(0, n.Name), n), uint64(n.Port))
+		v.ID ^= hashStep(hashAddress(hashBytes(0, n.Name), n), uint64(n.Port))
 	}
 	return v
 }
@@ -136,19 +136,19 @@ func newView(members []*Node) View {
 // are still in the member table. The result is consistent and sorted by name. Snapshot is meant for diagnosis; Members
 // is cheaper.
 func (m *Memberlist) Snapshot() []NodeStatus {
-	all := m.roomForAll()
-	m.engine.read(func(c *core, now instant) { all = c.appendStatuses(all, m.engine.origin(now)) })
+	all := m.preallocStatuses()
+	m.engine.read(func(c *core, now instant) { all = c.appendStatuses(all, m.engine.wallEpoch(now)) })
 	for i := range all {
-		all[i].Node = *copyOfNode(&all[i].Node)
+		all[i].Node = *cloneNode(&all[i].Node)
 	}
 	slices.SortFunc(all, func(a, b NodeStatus) int { return strings.Compare(a.Node.Name, b.Node.Name) })
 	return all
 }
 
-// roomForAll returns an empty list with room for all nodes, so that no memory is allocated under the lock of the node.
-func (m *Memberlist) roomForAll() []NodeStatus {
-	const more = 64 // that join in the meantime
-	return make([]NodeStatus, 0, int(m.engine.view.clusterSize.Load())+more)
+// preallocStatuses returns an empty list with room for all nodes, so that no memory is allocated under the lock of the node.
+func (m *Memberlist) preallocStatuses() []NodeStatus {
+	const headroom = 64 // that join in the meantime
+	return make([]NodeStatus, 0, int(m.engine.view.clusterSize.Load())+headroom)
 }
 
 // Lost returns the members that died and for which this node still searches, in the order of their names, for as long
@@ -157,7 +157,7 @@ func (m *Memberlist) roomForAll() []NodeStatus {
 // once.
 func (m *Memberlist) Lost() []NodeStatus {
 	var all []NodeStatus
-	m.engine.read(func(c *core, now instant) { all = c.lostStatuses(now, m.engine.origin(now)) })
+	m.engine.read(func(c *core, now instant) { all = c.lostStatuses(now, m.engine.wallEpoch(now)) })
 	return all
 }
 
@@ -189,15 +189,15 @@ type SettleOptions struct {
 // If ctx ends first, the error says how many members there are; after a deadline errors.Is finds [ErrTimeout]. After
 // Leave the error is [ErrLeft], after Shutdown [ErrShutdown].
 func (m *Memberlist) WaitSettled(ctx context.Context, o SettleOptions) error {
-	if err := m.life.usable(); err != nil {
+	if err := m.lifecycle.checkRunning(); err != nil {
 		return err
 	}
-	m.log.checkDurations(&o)
-	ctx, cancel := m.life.limit(ctx)
+	m.log.warnSuspiciousDurations(&o)
+	ctx, cancel := m.lifecycle.withShutdown(ctx)
 	defer cancel()
-	o = m.settling.complete(o)
-	m.settling.options.Store(&o)
-	return m.settling.wait(ctx, o)
+	o = m.settle.withDefaults(o)
+	m.settle.waitOptions.Store(&o)
+	return m.settle.wait(ctx, o)
 }
 
 // Settled reports whether this node has settled, according to the options of the latest call of
@@ -206,36 +206,36 @@ func (m *Memberlist) WaitSettled(ctx context.Context, o SettleOptions) error {
 // probe, the death of one member does not make the others unready. It never blocks.
 //
 // [Memberlist.SettledBy] has options of its own, and [Memberlist.ReadyHandler] answers readiness probes.
-func (m *Memberlist) Settled() bool { return m.settling.settled(*m.settling.options.Load()) }
+func (m *Memberlist) Settled() bool { return m.settle.isSettled(*m.settle.waitOptions.Load()) }
 
 // SettledBy is like [Memberlist.Settled] with options of its own, whatever WaitSettled was called with. Use the same
 // ones at each call.
 func (m *Memberlist) SettledBy(o SettleOptions) bool {
-	return m.settling.settled(m.settling.complete(o))
+	return m.settle.isSettled(m.settle.withDefaults(o))
 }
 
 // ReadyHandler answers readiness probes, such as those of Kubernetes: with status 200 if [Memberlist.SettledBy] is true
 // for the options, and with 503 if not.
 func (m *Memberlist) ReadyHandler(o SettleOptions) http.Handler {
-	m.log.checkDurations(&o)
-	o = m.settling.complete(o)
-	m.settling.probe.Store(&o)
+	m.log.warnSuspiciousDurations(&o)
+	o = m.settle.withDefaults(o)
+	m.settle.handlerOptions.Store(&o)
 	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Cache-Control", "no-store")
-		if missing := m.settling.missing(o); missing != "" {
-			http.Error(w, "the members have not settled: "+missing, http.StatusServiceUnavailable)
+		if reason := m.settle.unsettledReason(o); reason != "" {
+			http.Error(w, "the members have not settled: "+reason, http.StatusServiceUnavailable)
 			return
 		}
 		fmt.Fprintln(w, "ready")
 	})
 }
 
-type settling struct {
-	services
-	engine  *engine
-	quiet   time.Duration                 // unless another time is asked for
-	options atomic.Pointer[SettleOptions] // of the latest WaitSettled
-	probe   atomic.Pointer[SettleOptions] // of the latest ReadyHandler; nil if there is none
+type settleTracker struct {
+	nodeDeps
+	engine         *engine
+	defaultQuiet   time.Duration                 // unless another time is asked for
+	waitOptions    atomic.Pointer[SettleOptions] // of the latest WaitSettled
+	handlerOptions atomic.Pointer[SettleOptions] // of the latest ReadyHandler; nil if there is none
 
 	mu struct {
 		sync.Mutex
@@ -243,111 +243,113 @@ type settling struct {
 	}
 }
 
-func newSettling(s services, e *engine) *settling {
-	st := &settling{services: s, engine: e, quiet: max(10*s.config.GossipInterval, 2*s.config.ProbeInterval, time.Second)}
-	defaults := st.complete(SettleOptions{})
-	st.options.Store(&defaults)
+func newSettleTracker(deps nodeDeps, e *engine) *settleTracker {
+	st := &settleTracker{nodeDeps: deps, engine: e, defaultQuiet: max(10*deps.config.GossipInterval, 2*deps.config.ProbeInterval, time.Second)}
+	defaults := st.withDefaults(SettleOptions{})
+	st.waitOptions.Store(&defaults)
 	st.mu.settled = make(map[SettleOptions]instant)
 	return st
 }
 
-// complete sets the defaults. Who waits looks again after the time of quiet, so it has a minimum.
-func (s *settling) complete(o SettleOptions) SettleOptions {
+// withDefaults sets the defaults. Who waits looks again after the time of quiet, so it has a minimum.
+func (s *settleTracker) withDefaults(o SettleOptions) SettleOptions {
 	o.MinMembers = max(o.MinMembers, 1)
 	if o.Quiet <= 0 {
-		o.Quiet = s.quiet
+		o.Quiet = s.defaultQuiet
 	}
-	o.Quiet = max(o.Quiet, shortestPeriod)
+	o.Quiet = max(o.Quiet, minPeriod)
 	return o
 }
 
-// rest returns the minimum time until the node has settled, or 0 if it has. A caller that checks again after that time
+// timeToSettle returns the minimum time until the node has settled, or 0 if it has. A caller that checks again after that time
 // misses nothing: if there are too few members, the quiet time begins when there are enough.
-func (o SettleOptions) rest(v viewAge) time.Duration {
-	if v.members < o.MinMembers || v.waiting {
+func (o SettleOptions) timeToSettle(v viewAge) time.Duration {
+	if v.numMembers < o.MinMembers || v.awaitingSeeds {
 		return o.Quiet
 	}
-	own := o.Quiet - v.quiet
-	return max(own, min(o.Quiet-v.agreed, own+v.sync), 0)
+	quietLeft := o.Quiet - v.sinceDiscovery
+	return max(quietLeft, min(o.Quiet-v.sinceMismatch, quietLeft+v.pushPullInterval), 0)
 }
 
-func (s *settling) view(o SettleOptions) (v viewAge) {
+func (s *settleTracker) view(o SettleOptions) (v viewAge) {
 	s.engine.read(func(c *core, now instant) { v = c.viewAge(now, o.MinMembers) })
 	return v
 }
 
-func (s *settling) wait(ctx context.Context, o SettleOptions) error {
+func (s *settleTracker) wait(ctx context.Context, o SettleOptions) error {
 	for {
 		v := s.view(o)
 		switch {
-		case s.life.isDown():
+		case s.lifecycle.isShutdown():
 			return ErrShutdown
 		case v.left:
 			return ErrLeft
-		case s.settled(o):
+		case s.isSettled(o):
 			return nil
 		}
-		if !pause(ctx, o.rest(v)) && !s.life.isDown() {
-			return waitError(ctx, o.unsettled(s.view(o)))
+		if !sleepContext(ctx, o.timeToSettle(v)) && !s.lifecycle.isShutdown() {
+			return waitError(ctx, o.timeoutError(s.view(o)))
 		}
 	}
 }
 
-// unsettled returns the error for a view that has not settled.
-func (o SettleOptions) unsettled(v viewAge) error {
+// timeoutError returns the error for a view that has not settled.
+func (o SettleOptions) timeoutError(v viewAge) error {
 	differed := ""
-	if v.agreed < v.changed {
-		differed = fmt.Sprintf(", a member had a different view %v ago", v.agreed.Round(time.Millisecond))
+	if v.sinceMismatch < v.sinceChange {
+		differed = fmt.Sprintf(", a member had a different view %v ago", v.sinceMismatch.Round(time.Millisecond))
 	}
 	return newKindError(ErrTimeout, "timeout waiting for the members to settle: %d of %d are there, the last change was %v ago%s",
-		v.members, o.MinMembers, v.changed.Round(time.Millisecond), differed)
+		v.numMembers, o.MinMembers, v.sinceChange.Round(time.Millisecond), differed)
 }
 
-// maxSettled is for how many options it is remembered that the node has settled. Callers should use few.
-const maxSettled = 1000
+// maxSettledOptions is for how many options it is remembered that the node has settled. Callers should use few.
+const maxSettledOptions = 1000
 
-func (s *settling) settled(o SettleOptions) bool {
+func (s *settleTracker) isSettled(o SettleOptions) bool {
 	var since instant
-	var member bool
-	s.engine.read(func(c *core, _ instant) { since, member = c.memberSince() })
-	if !member || s.life.isDown() {
+	var inCluster bool
+	s.engine.read(func(c *core, _ instant) { since, inCluster = c.memberSince() })
+	if !inCluster || s.lifecycle.isShutdown() {
 		return false
 	}
 	s.mu.Lock()
-	at, known := s.mu.settled[o]
+	settledSince, known := s.mu.settled[o]
 	s.mu.Unlock()
-	if known && at == since { // the usual case, in which nobody looks at all members
+	if known && settledSince == since { // the usual case, in which nobody looks at all members
 		return true
 	}
-	if v := s.view(o); v.left || v.since != since || o.rest(v) > 0 {
+	if v := s.view(o); v.left || v.joinedAt != since || o.timeToSettle(v) > 0 {
 		return false
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(s.mu.settled) >= maxSettled {
+	if len(s.mu.settled) >= maxSettledOptions {
 		clear(s.mu.settled)
 	}
 	s.mu.settled[o] = since
 	return true
 }
 
-// unready says why a readiness probe fails, or nothing if it succeeds. Without a ReadyHandler, the options of
+// unreadyReason says why a readiness probe fails, or nothing if it succeeds. Without a ReadyHandler, the options of
 // WaitSettled count.
-func (s *settling) unready() string { return s.missing(*cmp.Or(s.probe.Load(), s.options.Load())) }
+func (s *settleTracker) unreadyReason() string {
+	return s.unsettledReason(*cmp.Or(s.handlerOptions.Load(), s.waitOptions.Load()))
+}
 
-// missing says what is missing until the node has settled, or nothing if it has.
-func (s *settling) missing(o SettleOptions) string {
-	if s.settled(o) {
+// unsettledReason says what is missing until the node has settled, or nothing if it has.
+func (s *settleTracker) unsettledReason(o SettleOptions) string {
+	if s.isSettled(o) {
 		return ""
 	}
 	switch v := s.view(o); {
-	case s.life.usable() != nil:
+	case s.lifecycle.checkRunning() != nil:
 		return "this node is not running"
 	case v.left:
 		return "this node has left"
-	case v.members < o.MinMembers:
-		return fmt.Sprintf("%s of %d", plural(v.members, "member"), o.MinMembers)
-	case v.waiting:
+	case v.numMembers < o.MinMembers:
+		return fmt.Sprintf("%s of %d", plural(v.numMembers, "member"), o.MinMembers)
+	case v.awaitingSeeds:
 		return "no seed has answered yet"
 	}
 	return "the members changed a moment ago"
@@ -371,9 +373,9 @@ func (m *Memberlist) Metrics() []Metric {
 // A Config.Transport that has this method adds its values to those of the node.
 func (m *Memberlist) EachMetric(yield func(name, help, kind, unit string, value float64, labels []string)) {
 	put := func(name, help, kind, unit string, value float64, label ...string) {
-		yield("memberlist_"+name, help, kind, unit, value, m.meter.with(label))
+		yield("memberlist_"+name, help, kind, unit, value, m.meter.labelsWith(label))
 	}
-	for c, facts := range counterFacts {
+	for c, facts := range counterDescs {
 		value := float64(m.meter.counts[c].Load())
 		if facts.unit == "seconds" {
 			value /= 1e9
@@ -385,7 +387,7 @@ func (m *Memberlist) EachMetric(yield func(name, help, kind, unit string, value 
 		put("dropped_total", dropHelp, "counter", "", float64(m.meter.dropped[i].Load()), "kind", kind)
 	}
 	for _, w := range append(m.log.lastWarnings(), logWindow{event: new(logEvent)}) { // collectors want the metric before the first warning
-		put("warnings_total", "Warnings and errors in the log.", "counter", "", float64(w.warnings), "kind", w.event.kind)
+		put("warnings_total", "Warnings and errors in the log.", "counter", "", float64(w.numWarnings), "kind", w.event.kind)
 	}
 	m.eachGauge(func(name, help, unit string, value float64, label ...string) {
 		put(name, help, "gauge", unit, value, label...)
@@ -401,11 +403,11 @@ func (m *Memberlist) EachMetric(yield func(name, help, kind, unit string, value 
 // eachGauge calls put with the current value of each gauge.
 func (m *Memberlist) eachGauge(put func(name, help, unit string, value float64, label ...string)) {
 	up := 1.0
-	if m.life.isDown() {
+	if m.lifecycle.isShutdown() {
 		up = 0
 	}
 	var members [4]int
-	m.engine.read(func(c *core, _ instant) { members = c.census() })
+	m.engine.read(func(c *core, _ instant) { members = c.countByState() })
 	for state, n := range members {
 		put("members", "Nodes in the member table, by state, this node included.", "", float64(n), "state", NodeStateType(state).String())
 	}
@@ -416,13 +418,13 @@ func (m *Memberlist) eachGauge(put func(name, help, unit string, value float64, 
 	put("up", "1 from Create to Shutdown, 0 after that.", "", up)
 	put("start_time_seconds", "When the node was created, in seconds since 1970.", "seconds", unixSeconds(m.engine.epoch))
 	put("broadcast_queue", "Membership updates that this node is still retransmitting.", "", float64(m.broadcasts.NumQueued()))
-	put("events_waiting", "Events queued for the EventDelegate.", "", float64(m.events.waiting()))
-	put("user_messages_waiting", "Packets with user messages queued for the Delegate.", "", float64(m.inbound.users.queue.waiting.Load()))
-	put("packets_waiting", "Packets queued for a transport whose writes block.", "", float64(m.outbound.waiting()))
-	put("streams_open", "Open streams.", "", float64(m.exchanges.open.Load()))
-	put("streams_memory_bytes", "Memory that streams hold beyond their base allowance.", "bytes", float64(m.exchanges.memory.inUse()))
-	put("push_pull_sent_size_bytes", "Approximate size of this node's state in a push/pull.", "bytes", float64(m.meter.sent.Load()))
-	put("push_pull_last_success_seconds", "Unix time of the last successful push/pull or delta sync, or 0.", "seconds", unixSeconds(m.exchanges.lastTime()))
+	put("events_waiting", "Events queued for the EventDelegate.", "", float64(m.events.numQueued()))
+	put("user_messages_waiting", "Packets with user messages queued for the Delegate.", "", float64(m.inbound.users.queue.numPending.Load()))
+	put("packets_waiting", "Packets queued for a transport whose writes block.", "", float64(m.outbound.numQueuedPackets()))
+	put("streams_open", "Open streams.", "", float64(m.streams.numOpen.Load()))
+	put("streams_memory_bytes", "Memory that streams hold beyond their base allowance.", "bytes", float64(m.streams.memory.inUse()))
+	put("push_pull_sent_size_bytes", "Approximate size of this node's state in a push/pull.", "bytes", float64(m.meter.localStateSize.Load()))
+	put("push_pull_last_success_seconds", "Unix time of the last successful push/pull or delta sync, or 0.", "seconds", unixSeconds(m.streams.lastExchangeAt()))
 	// The time of the last use of each key: one query of all nodes shows whether a key can be removed.
 	keys := m.KeyringStatus()
 	if len(keys) == 0 {

@@ -77,13 +77,13 @@ func TestSlowLoopsGetTheNewestChanges(t *testing.T) {
 			for i := range uint32(rounds) {
 				says := aliveOf("x", 2*i+1)
 				says.Meta = fmt.Append(nil, i)
-				core.merger.alive(now, says)
-				core.merger.alive(now, aliveOf(fmt.Sprint("guest", i), 1))
+				core.merger.handleAlive(now, says)
+				core.merger.handleAlive(now, aliveOf(fmt.Sprint("guest", i), 1))
 				core.suspicions.handleDead(now, &dead{Incarnation: 1, Node: borrow(fmt.Sprint("guest", i)), From: borrow(fmt.Sprint("guest", i))})
 			}
 		})
 		m.events.mu.Lock()
-		require.LessOrEqual(t, len(m.events.mu.followers[0].waiting), 2*manyEvents)
+		require.LessOrEqual(t, len(m.events.mu.subscribers[0].pending), 2*maxUnmergedEvents)
 		m.events.mu.Unlock()
 		for change := range m.Changes(t.Context()) {
 			if change.Node.Name == "x" {
@@ -123,7 +123,7 @@ func TestNodesSettleWhileOthersChange(t *testing.T) {
 				stopped := make(chan struct{})
 				go func() {
 					defer close(stopped)
-					for i := 0; pause(ctx, time.Second); i++ {
+					for i := 0; sleepContext(ctx, time.Second); i++ {
 						change(c, nodes, i)
 					}
 				}()
@@ -157,7 +157,7 @@ func listOf(names ...string) (states []pushNodeState) {
 func TestDifferentViewsHoldUpSettling(t *testing.T) {
 	c := newViewCore(t, "a", "b")
 	options := SettleOptions{MinMembers: 1, Quiet: 4 * time.Second}
-	rest := func() time.Duration { return options.rest(c.viewAge(c.now, 1)) }
+	rest := func() time.Duration { return options.timeToSettle(c.viewAge(c.now, 1)) }
 	c.merger.merge(c.now, true, "", listOf("a", "b", "c"))
 	c.settle()
 	require.Equal(t, options.Quiet, rest())
@@ -169,10 +169,10 @@ func TestDifferentViewsHoldUpSettling(t *testing.T) {
 
 	require.Equal(t, []string{"b"}, c.differ(7))
 	require.Equal(t, options.Quiet, rest())
-	require.ErrorContains(t, options.unsettled(c.viewAge(c.now, 1)), "4 of 1 are there, the last change was 4s ago, a member had a different view 0s ago")
+	require.ErrorContains(t, options.timeoutError(c.viewAge(c.now, 1)), "4 of 1 are there, the last change was 4s ago, a member had a different view 0s ago")
 	c.now = c.now.add(3 * time.Second)
 	require.Equal(t, time.Second, rest())
-	c.compared(comparison{})
+	c.compared(deltaSyncResult{})
 	c.answerView("a", 7)
 	require.Equal(t, time.Second, rest(), "comparing has shown that it remains")
 	c.now = c.now.add(time.Second)
@@ -186,7 +186,7 @@ func TestDifferentViewsHoldUpSettlingForABoundedTime(t *testing.T) {
 	c := newViewCore(t, "a", "b")
 	options := SettleOptions{MinMembers: 1, Quiet: 10 * time.Second}
 	waited := 0
-	for ; options.rest(c.viewAge(c.now, 1)) > 0; waited++ {
+	for ; options.timeToSettle(c.viewAge(c.now, 1)) > 0; waited++ {
 		c.now = c.now.add(time.Second)
 		c.answerView("a", uint64(1000+waited))
 	}
@@ -198,7 +198,7 @@ func TestDifferentViewsHoldUpSettlingForABoundedTime(t *testing.T) {
 func TestMissedMembersHoldUpSettling(t *testing.T) {
 	c := newTestCore(t)
 	rest := func() time.Duration {
-		return SettleOptions{MinMembers: 1, Quiet: 4 * time.Second}.rest(c.viewAge(c.now, 1))
+		return SettleOptions{MinMembers: 1, Quiet: 4 * time.Second}.timeToSettle(c.viewAge(c.now, 1))
 	}
 	c.now = c.now.add(time.Minute)
 	c.merger.merge(c.now, false, "", listOf("joins"))
@@ -224,10 +224,10 @@ func TestNodeThatReturnsHasNotSettled(t *testing.T) {
 		require.False(t, m.SettledBy(SettleOptions{MinMembers: 4}), "with other options")
 		time.Sleep(5 * time.Second)
 		require.True(t, m.Settled())
-		for i := range 3 * maxSettled {
+		for i := range 3 * maxSettledOptions {
 			m.SettledBy(SettleOptions{Quiet: time.Duration(i+1) * time.Millisecond})
 		}
-		require.LessOrEqual(t, len(m.settling.mu.settled), maxSettled)
+		require.LessOrEqual(t, len(m.settle.mu.settled), maxSettledOptions)
 	})
 }
 
@@ -484,7 +484,7 @@ func TestNodeSelectionPreferenceAndAll(t *testing.T) {
 			c.puppet(fmt.Sprint("p", i), nil).introduce(m)
 		}
 		names := func(k int) (names []string) {
-			for _, n := range m.performer.chooseFrom(m.performer.callSelectNodes((*roster).gossipsTo), k, (*roster).gossipsTo) {
+			for _, n := range m.runner.chooseFrom(m.runner.callSelectNodes((*membership).isGossipTarget), k, (*membership).isGossipTarget) {
 				names = append(names, n.Name)
 			}
 			slices.Sort(names)
@@ -516,7 +516,7 @@ func TestPublishedNodesNeverChange(t *testing.T) {
 	note := func() {
 		n := c.find("x").node
 		published = append(published, n)
-		copies = append(copies, *copyOfNode(n))
+		copies = append(copies, *cloneNode(n))
 	}
 	steps := []func(){
 		func() { c.hearAlive("x", 1, withMeta("a")) },
@@ -555,6 +555,6 @@ func TestTimesFollowTheClockOfTheMachine(t *testing.T) {
 		"it slept":          {time.Hour, 9 * time.Hour, 8 * time.Hour},
 		"its clock was set": {time.Hour, -time.Hour, -2 * time.Hour},
 	} {
-		require.Equal(t, began.Add(run.want), correctedStart(began, instant(run.now), began.Add(run.passed)), what)
+		require.Equal(t, began.Add(run.want), correctedEpoch(began, instant(run.now), began.Add(run.passed)), what)
 	}
 }

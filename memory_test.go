@@ -260,7 +260,7 @@ func newFloodedNode(t *testing.T) *floodedNode {
 	cfg.ReconnectTimeout = 3 * time.Minute
 	cfg.Transport, cfg.Events = f.net, slowEvents{f}
 	cfg.Delegate, cfg.Ping = &hooks{msg: func([]byte) { f.wait() }}, &pingHooks{complete: func(*Node, time.Duration, []byte) { f.wait() }}
-	f.net.wire = newWire(cfg)
+	f.net.wire = newFramer(cfg)
 	f.net.reader = newPacketReader(f.net.wire)
 	m, err := Create(cfg)
 	require.NoError(t, err)
@@ -304,7 +304,7 @@ func (f *floodedNode) say(from net.IP, msgs ...coded) {
 }
 
 func (f *floodedNode) packet(from net.IP, msg []byte) {
-	f.handler.batch([]datagram{{buf: msg, from: addrPortOf(from, scriptedPort), at: time.Now()}})
+	f.handler.handleBatch([]datagram{{buf: msg, from: addrPortOf(from, scriptedPort), receivedAt: time.Now()}})
 	synctest.Wait()
 }
 
@@ -372,7 +372,7 @@ func (f *floodedNode) requests() {
 		users[i] = []byte{byte(userMsg), 1, 2, 3}
 	}
 	f.packet(friendAddr, appendCompound(nil, users[:255]))
-	f.packet(friendAddr, bytes.Repeat([]byte{0xee}, longestDatagram))
+	f.packet(friendAddr, bytes.Repeat([]byte{0xee}, maxDatagramLen))
 }
 
 // streams are exchanges, messages and connections on which nothing comes.
@@ -433,11 +433,11 @@ func TestNothingKeepsTheSizeOfAFlood(t *testing.T) {
 
 // keptOnPurpose is the room that is kept for the next time.
 func keptOnPurpose(before *census) map[string]int {
-	queues := keepBatch * before.room["lane"]
+	queues := maxRetainedBatch * before.room["lane"]
 	return map[string]int{
-		"packetHandler.items": keepItems, "packetHandler.pings": keepItems, "packetHandler.userMessages": keepItems,
-		"packetReader.msgs": keepItems, "timers.list": minTimersToSweep,
-		"lane.mu.queue": queues, "shelf.notes": (maxDeaths + maxOthers) / int(unsafe.Sizeof(journalNote{})),
+		"packetHandler.items": maxRetainedMessages, "packetHandler.pings": maxRetainedMessages, "packetHandler.userMessages": maxRetainedMessages,
+		"packetReader.msgs": maxRetainedMessages, "timers.list": minTimersToSweep,
+		"lane.mu.queue": queues, "shelf.notes": (maxFailureBytes + maxRoutineBytes) / int(unsafe.Sizeof(journalEntry{})),
 	}
 }
 
@@ -530,7 +530,7 @@ func createPoisoned(cfg *Config) (*Memberlist, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
-	if err := cfg.complete(); err != nil {
+	if err := cfg.normalize(); err != nil {
 		return nil, err
 	}
 	m, err := newMemberlist(cfg, newLogger(cfg), newRandom())
@@ -542,8 +542,8 @@ func createPoisoned(cfg *Config) (*Memberlist, error) {
 			memory[i] = '!'
 		}
 	}
-	m.outbound.wire.spoil = spoil
-	return m, m.begin()
+	m.outbound.framer.poison = spoil
+	return m, m.start()
 }
 
 type retainingTransport struct {

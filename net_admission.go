@@ -15,10 +15,10 @@ import (
 // pipeAddress is the address of both ends of a net.Pipe. It is in no network, so only the announced address is checked.
 const pipeAddress = "pipe"
 
-// admitFrom decides about an alive message that came in a packet, and fills in its port (W74). The filter of networks
+// admitAliveFrom decides about an alive message that came in a packet, and fills in its port (W74). The filter of networks
 // applies to the sender as well. Refusals are logged.
-func (s *services) admitFrom(from destination, a *alive) bool {
-	a.Port = s.config.knownPort(a.Port)
+func (s *nodeDeps) admitAliveFrom(from destination, a *alive) bool {
+	a.Port = s.config.effectivePort(a.Port)
 	switch {
 	case !s.config.IPMustBeChecked():
 	case from.text != pipeAddress && s.config.IPAllowed(from.ip().AsSlice()) != nil:
@@ -28,29 +28,29 @@ func (s *services) admitFrom(from destination, a *alive) bool {
 		s.log.write(blockedAddress, net.IP(a.Addr).String(), from.hostPort())
 		return false
 	}
-	return s.admitOther(s.life.ctx, a) == nil
+	return s.admitPeer(s.lifecycle.ctx, a) == nil
 }
 
-// admitOther decides about an alive message of another node that is within the size limits. It logs a refusal.
-func (s *services) admitOther(ctx context.Context, a *alive) error {
+// admitPeer decides about an alive message of another node that is within the size limits. It logs a refusal.
+func (s *nodeDeps) admitPeer(ctx context.Context, a *alive) error {
 	err := checkVersions(a.Vsn, [6]byte(s.config.BuildVsnArray()))
 	if err == nil {
-		err = s.admit(ctx, a)
+		err = s.admitNode(ctx, a)
 	}
-	if err != nil && s.life.over(ctx) == nil {
-		s.log.write(aliveIgnored, a.Node.own(), joinHostPort(a.Addr, a.Port), err, a.Incarnation)
+	if err != nil && s.lifecycle.abortReason(ctx) == nil {
+		s.log.write(aliveIgnored, a.Node.clone(), joinHostPort(a.Addr, a.Port), err, a.Incarnation)
 	}
 	return err
 }
 
-// admit decides whether any node, this one included, may be a member. v0.7.0 checks the address only of nodes that are
+// admitNode decides whether any node, this one included, may be a member. v0.7.0 checks the address only of nodes that are
 // new or have moved. The result is the same, since the others have passed the check before.
-func (s *services) admit(ctx context.Context, a *alive) error {
+func (s *nodeDeps) admitNode(ctx context.Context, a *alive) error {
 	err := s.config.IPAllowed(a.Addr)
-	if err == nil && s.config.givenAlive() != nil {
-		err = s.program.refuses(ctx, newNode(a.Node.own(), a.Addr, a.Port, a.Meta, a.Vsn, StateAlive))
-		if over := s.life.over(ctx); err != nil && over != nil {
-			return over
+	if err == nil && s.config.effectiveAlive() != nil {
+		err = s.dispatcher.callNotifyAlive(ctx, newNode(a.Node.clone(), a.Addr, a.Port, a.Meta, a.Vsn, StateAlive))
+		if abortErr := s.lifecycle.abortReason(ctx); err != nil && abortErr != nil {
+			return abortErr
 		}
 	}
 	if err != nil {
@@ -59,73 +59,73 @@ func (s *services) admit(ctx context.Context, a *alive) error {
 	return err
 }
 
-// judge decides which entries from the other side of an exchange are merged. It first removes entries that exceed the
+// admitRemoteState decides which entries from the other side of an exchange are merged. It first removes entries that exceed the
 // size limits. Then the versions of both sides must be compatible and, for a join, the MergeDelegate must accept it.
 // After that, judge removes nodes that are not admitted. If a delegate leaves no living node, judge refuses
 // a join as a whole, so that the joining node learns the reason.
-func (s *services) judge(ctx context.Context, e *exchange) error {
-	refusal := s.dropOutOfBounds(e)
-	if err := cmp.Or(checkCompatible(e.nodes, e.local), s.life.over(ctx)); err != nil {
+func (s *nodeDeps) admitRemoteState(ctx context.Context, e *stateExchange) error {
+	rejection := s.dropOutOfBounds(e)
+	if err := cmp.Or(checkCompatible(e.remote, e.local), s.lifecycle.abortReason(ctx)); err != nil {
 		return err
 	}
-	if e.join && s.config.givenMerge() != nil {
-		nodes := make([]*Node, len(e.nodes))
-		for i, n := range e.nodes {
-			nodes[i] = newNode(n.Name.own(), n.Addr, n.Port, n.Meta, n.Vsn, n.State)
+	if e.join && s.config.effectiveMerge() != nil {
+		nodes := make([]*Node, len(e.remote))
+		for i, n := range e.remote {
+			nodes[i] = newNode(n.Name.clone(), n.Addr, n.Port, n.Meta, n.Vsn, n.State)
 		}
-		if err := s.config.givenMerge().NotifyMerge(nodes); err != nil {
+		if err := s.config.effectiveMerge().NotifyMerge(nodes); err != nil {
 			return &RejectedError{Reason: err}
 		}
 	}
-	return s.dropRefused(ctx, e, refusal)
+	return s.dropRejected(ctx, e, rejection)
 }
 
 // dropOutOfBounds removes the entries that exceed the size limits. It returns the error of the last one.
-func (s *services) dropOutOfBounds(e *exchange) (refusal error) {
-	before := len(e.nodes)
-	e.nodes = deleteWhere(e.nodes, func(n *pushNodeState) bool {
+func (s *nodeDeps) dropOutOfBounds(e *stateExchange) (rejection error) {
+	before := len(e.remote)
+	e.remote = deleteWhere(e.remote, func(n *pushNodeState) bool {
 		err := n.checkBounds()
 		if err != nil {
-			refusal = &RejectedError{Reason: err}
+			rejection = &RejectedError{Reason: err}
 		}
 		return err != nil
 	})
-	if refusal != nil {
-		surplus := before - len(e.nodes)
-		s.meter.drop(outOfBounds, surplus)
-		s.log.write(entriesIgnored, surplus, refusal)
+	if rejection != nil {
+		numDropped := before - len(e.remote)
+		s.meter.drop(dropKindOutOfBounds, numDropped)
+		s.log.write(entriesIgnored, numDropped, rejection)
 	}
-	return refusal
+	return rejection
 }
 
-// dropRefused removes the nodes that are not admitted. refusal is the reason why others were removed before, or nil. It
+// dropRejected removes the nodes that are not admitted. refusal is the reason why others were removed before, or nil. It
 // returns the reason if a join is refused. It is no reason that a node is outside the allowed networks, or that the
 // AliveDelegate of the joining node refuses it: that node lists this one all the same, and programs rely on that.
-func (s *services) dropRefused(ctx context.Context, e *exchange, refusal error) error {
+func (s *nodeDeps) dropRejected(ctx context.Context, e *stateExchange, rejection error) error {
 	admitted := false
 	var a alive // one for all of them: it moves to the heap
 	own := s.config.BuildVsnArray()
-	nobodyAsked := s.config.givenAlive() == nil && !s.config.IPMustBeChecked() && checkVersions(own, [6]byte(own)) == nil
-	e.nodes = deleteWhere(e.nodes, func(n *pushNodeState) bool {
+	unfiltered := s.config.effectiveAlive() == nil && !s.config.IPMustBeChecked() && checkVersions(own, [6]byte(own)) == nil
+	e.remote = deleteWhere(e.remote, func(n *pushNodeState) bool {
 		if !isMember(n.State) {
 			return s.config.IPAllowed(n.Addr) != nil // or this node would search for it there
 		}
-		if nobodyAsked && string(n.Vsn) == string(own) { // almost always: a tenth of an exchange less
+		if unfiltered && string(n.Vsn) == string(own) { // almost always: a tenth of an exchange less
 			admitted = true
 			return false
 		}
 		a = n.alive()
-		err := s.admitOther(ctx, &a)
-		if err != nil && s.config.IPAllowed(n.Addr) == nil && !(e.opener && errors.Is(err, ErrRejected)) {
-			refusal = err
+		err := s.admitPeer(ctx, &a)
+		if err != nil && s.config.IPAllowed(n.Addr) == nil && !(e.initiator && errors.Is(err, ErrRejected)) {
+			rejection = err
 		}
 		admitted = admitted || err == nil
 		return err != nil
 	})
 	if admitted || !e.join {
-		refusal = nil
+		rejection = nil
 	}
-	return cmp.Or(s.life.over(ctx), refusal)
+	return cmp.Or(s.lifecycle.abortReason(ctx), rejection)
 }
 
 // checkBounds returns an error if a field of a message is out of bounds.
@@ -134,15 +134,15 @@ func (m *alive) checkBounds() error { return checkNode(m.Node, m.Addr, m.Meta, m
 
 func (m *pushNodeState) checkBounds() error { return checkNode(m.Name, m.Addr, m.Meta, m.Vsn) }
 
-func checkNode(name borrowed, addr net.IP, meta, vsn []byte) error {
+func checkNode(name borrowedString, addr net.IP, meta, vsn []byte) error {
 	switch {
-	case name.empty():
-		return errNameless
+	case name.isEmpty():
+		return errNoNodeName
 	case len(meta) > MetaMaxSize:
 		return newKindError(ErrTooLarge, "meta data of %d bytes is over the limit of %d", len(meta), MetaMaxSize)
 	case len(vsn) > maxVersionsLen:
 		return newKindError(ErrTooLarge, "version array of %d bytes is over the limit of %d", len(vsn), maxVersionsLen)
-	case isGroupAddress(addr):
+	case isMulticastOrBroadcast(addr):
 		return newKindError(ErrMalformed, "%s is no address of a node", addr)
 	}
 	if err := checkName(name); err != nil {
@@ -151,8 +151,8 @@ func checkNode(name borrowed, addr net.IP, meta, vsn []byte) error {
 	return checkAddr(addr, 4, 16)
 }
 
-// isGroupAddress reports whether a packet to ip would reach many machines.
-func isGroupAddress(ip net.IP) bool {
+// isMulticastOrBroadcast reports whether a packet to ip would reach many machines.
+func isMulticastOrBroadcast(ip net.IP) bool {
 	if ip4 := ip.To4(); ip4 != nil {
 		return ip4[0]&0xf0 == 0xe0 || string(ip4) == "\xff\xff\xff\xff" // multicast or broadcast
 	}
@@ -160,8 +160,8 @@ func isGroupAddress(ip net.IP) bool {
 }
 
 func (m *suspect) checkBounds() error {
-	if m.Node.empty() {
-		return errNameless
+	if m.Node.isEmpty() {
+		return errNoNodeName
 	}
 	return cmp.Or(checkName(m.Node), checkName(m.From))
 }
@@ -174,11 +174,11 @@ func (m *indirectPing) checkBounds() error {
 	return cmp.Or(checkName(m.Node), checkName(m.SourceNode), checkAddr(m.Target, 4, 16), checkAddr(m.SourceAddr, 0, 4, 16))
 }
 
-// errNameless refuses messages about a node without a name. Every node answers a ping without a name, so a forged
+// errNoNodeName refuses messages about a node without a name. Every node answers a ping without a name, so a forged
 // member without a name would stay forever.
-var errNameless = newKindError(ErrMalformed, "node has no name")
+var errNoNodeName = newKindError(ErrMalformed, "node has no name")
 
-func checkName(name borrowed) error {
+func checkName(name borrowedString) error {
 	if name.len() > maxNameLen {
 		return newKindError(ErrTooLarge, "node name of %d bytes is over the limit of %d", name.len(), maxNameLen)
 	}
@@ -199,7 +199,7 @@ func checkVersions(vsn []byte, own [6]byte) error {
 	switch {
 	case len(vsn) < 6:
 		return newKindError(ErrVersion, "version array has %d bytes, 6 are needed", len(vsn))
-	case !speaks(vsn, vsn), !speaks(vsn, own[:]), !speaks(own[:], vsn):
+	case !isUnderstoodBy(vsn, vsn), !isUnderstoodBy(vsn, own[:]), !isUnderstoodBy(own[:], vsn):
 		return newKindError(ErrVersion, "its versions %v do not go with those of this node, %v", vsn, own)
 	case vsn[0] == 0:
 		return newKindError(ErrVersion, "protocol versions %v are no range", vsn[:3])
@@ -207,11 +207,11 @@ func checkVersions(vsn []byte, own [6]byte) error {
 	return nil
 }
 
-// speaks reports whether the listener understands the versions that the speaker speaks. Both arrays have six bytes
+// isUnderstoodBy reports whether the listener understands the versions that the speaker speaks. Both arrays have six bytes
 // (W66).
-func speaks(speaker, listener []byte) bool {
-	return listener[0] <= speaker[2] && speaker[2] <= listener[1] &&
-		listener[3] <= speaker[5] && speaker[5] <= listener[4]
+func isUnderstoodBy(sender, recipient []byte) bool {
+	return recipient[0] <= sender[2] && sender[2] <= recipient[1] &&
+		recipient[3] <= sender[5] && sender[5] <= recipient[4]
 }
 
 // checkCompatible checks whether the living nodes of both sides are compatible: each must speak a version that all
@@ -219,15 +219,15 @@ func speaks(speaker, listener []byte) bool {
 // members on both sides. Otherwise an attacker could forge two members that do not understand each other, and so keep
 // all new nodes out.
 func checkCompatible(remote []pushNodeState, local []nodeRecord) error {
-	if allAlike(remote, local) {
+	if haveUniformVersions(remote, local) {
 		return nil
 	}
-	var ours, theirs []speaker
+	var ours, theirs []memberVersions
 	known, shared := make(map[string][6]byte), make(map[string]bool)
 	for i := range local {
 		if n := local[i].node; isMember(n.State) {
 			known[n.Name] = n.versions()
-			ours = append(ours, speaker{borrow(n.Name), n.versions(), n.State == StateAlive})
+			ours = append(ours, memberVersions{borrow(n.Name), n.versions(), n.State == StateAlive})
 		}
 	}
 	for i := range remote {
@@ -235,23 +235,23 @@ func checkCompatible(remote []pushNodeState, local []nodeRecord) error {
 		if !isMember(r.State) {
 			continue
 		}
-		s := speaker{name: r.Name, listens: r.State == StateAlive && len(r.Vsn) >= 5}
+		s := memberVersions{name: r.Name, constrains: r.State == StateAlive && len(r.Vsn) >= 5}
 		if copy(s.versions[:], r.Vsn) < 6 {
 			s.versions[2] = 0 // W67: it does not say what it speaks
 		}
-		if versions, ok := lookUp(known, r.Name); ok && versions == s.versions {
-			shared[r.Name.own()] = true
+		if versions, ok := lookupBorrowed(known, r.Name); ok && versions == s.versions {
+			shared[r.Name.clone()] = true
 		}
 		theirs = append(theirs, s)
 	}
-	isShared := func(s speaker) bool { both, _ := lookUp(shared, s.name); return both }
+	isShared := func(s memberVersions) bool { both, _ := lookupBorrowed(shared, s.name); return both }
 	ours, theirs = slices.DeleteFunc(ours, isShared), slices.DeleteFunc(theirs, isShared)
-	return cmp.Or(checkSpoken(theirs, ours), checkSpoken(ours, theirs))
+	return cmp.Or(checkUnderstood(theirs, ours), checkUnderstood(ours, theirs))
 }
 
-// allAlike reports whether all nodes have the same versions, and speak what they understand. That is almost always so,
+// haveUniformVersions reports whether all nodes have the same versions, and speak what they understand. That is almost always so,
 // and quick to see.
-func allAlike(remote []pushNodeState, local []nodeRecord) bool {
+func haveUniformVersions(remote []pushNodeState, local []nodeRecord) bool {
 	if len(local) == 0 {
 		return false
 	}
@@ -266,30 +266,30 @@ func allAlike(remote []pushNodeState, local []nodeRecord) bool {
 			return false
 		}
 	}
-	return speaks(versions[:], versions[:])
+	return isUnderstoodBy(versions[:], versions[:])
 }
 
-// speaker is a member with its versions.
-type speaker struct {
-	name     borrowed
-	versions [6]byte
-	listens  bool // what it understands counts
+// memberVersions is a member with its versions.
+type memberVersions struct {
+	name       borrowedString
+	versions   [6]byte
+	constrains bool // what it understands counts
 }
 
-// checkSpoken returns an error that names the first speaker whose version some listener does not understand.
-func checkSpoken(speakers, listeners []speaker) error {
+// checkUnderstood returns an error that names the first speaker whose version some listener does not understand.
+func checkUnderstood(senders, recipients []memberVersions) error {
 	low, high := [2]byte{}, [2]byte{255, 255} // what all understand, of the protocol and of the program's own one
-	for _, l := range listeners {
+	for _, r := range recipients {
 		for i := range low {
-			if l.listens {
-				low[i], high[i] = max(low[i], l.versions[3*i]), min(high[i], l.versions[3*i+1])
+			if r.constrains {
+				low[i], high[i] = max(low[i], r.versions[3*i]), min(high[i], r.versions[3*i+1])
 			}
 		}
 	}
-	for _, s := range speakers {
+	for _, s := range senders {
 		for i, kind := range []string{"protocol", "delegate protocol"} {
-			if spoken := s.versions[3*i+2]; spoken < low[i] || spoken > high[i] {
-				return newKindError(ErrVersion, "Node '%s' %s version (%d) is incompatible: [%d, %d]", s.name.own(), kind, spoken, low[i], high[i])
+			if version := s.versions[3*i+2]; version < low[i] || version > high[i] {
+				return newKindError(ErrVersion, "Node '%s' %s version (%d) is incompatible: [%d, %d]", s.name.clone(), kind, version, low[i], high[i])
 			}
 		}
 	}

@@ -22,7 +22,7 @@ import (
 )
 
 // admissionOf is what decides about admission on a node.
-func admissionOf(t *testing.T, change func(*Config)) *services {
+func admissionOf(t *testing.T, change func(*Config)) *nodeDeps {
 	t.Helper()
 	cfg := DefaultLANConfig()
 	cfg.LogOutput = io.Discard
@@ -65,7 +65,7 @@ func TestSenselessVersionsAreRefused(t *testing.T) {
 	} {
 		a := aliveOf("x", 1)
 		a.Vsn = row.vsn
-		err := m.admitOther(context.Background(), a)
+		err := m.admitPeer(context.Background(), a)
 		if row.ok {
 			require.NoError(t, err, "%v", row.vsn)
 			continue
@@ -87,20 +87,20 @@ func TestAliveDelegateDecides(t *testing.T) {
 		})
 	})
 	a := aliveOf("good", 1, withMeta("meta"))
-	require.NoError(t, m.admit(context.Background(), a))
+	require.NoError(t, m.admitNode(context.Background(), a))
 	want := newNode("good", a.Addr, a.Port, a.Meta, a.Vsn, StateAlive)
 	require.Equal(t, want, asked, "it gets the data of the message")
 	clear(a.Meta)
 	require.Equal(t, "meta", string(asked.Meta), "in memory of its own")
 
-	err := m.admit(context.Background(), aliveOf("bad", 1))
+	err := m.admitNode(context.Background(), aliveOf("bad", 1))
 	require.ErrorIs(t, err, refusal)
 	require.ErrorIs(t, err, ErrRejected)
 
 	asked = nil
 	short := aliveOf("good", 1)
 	short.Vsn = short.Vsn[:5]
-	require.Error(t, m.admitOther(context.Background(), short))
+	require.Error(t, m.admitPeer(context.Background(), short))
 	require.Nil(t, asked, "it is not asked about arrays that are too short")
 }
 
@@ -157,7 +157,7 @@ func TestAddressMustBeAllowed(t *testing.T) {
 		for _, ip := range formsOf(text) {
 			a := aliveOf("x", 1)
 			a.Addr = ip
-			err := m.admit(context.Background(), a)
+			err := m.admitNode(context.Background(), a)
 			require.Equal(t, ok, err == nil, "%s in %d bytes", text, len(ip))
 			if !ok {
 				require.ErrorIs(t, err, ErrRejected)
@@ -166,8 +166,8 @@ func TestAddressMustBeAllowed(t *testing.T) {
 	}
 	nowhere := aliveOf("x", 1)
 	nowhere.Addr = nil
-	require.Error(t, m.admit(context.Background(), nowhere))
-	require.NoError(t, admissionOf(t, func(*Config) {}).admit(context.Background(), nowhere), "no filter, no check")
+	require.Error(t, m.admitNode(context.Background(), nowhere))
+	require.NoError(t, admissionOf(t, func(*Config) {}).admitNode(context.Background(), nowhere), "no filter, no check")
 }
 
 func formsOf(text string) []net.IP {
@@ -203,7 +203,7 @@ func TestNetworkFilterOnAlivePackets(t *testing.T) {
 		m := admissionOf(t, allowing(t, "10.0.0.0/24"))
 		a := aliveOf("x", 1)
 		a.Addr = row.addr
-		require.Equal(t, row.want, m.admitFrom(row.from, a), "%v about %v", row.from, row.addr)
+		require.Equal(t, row.want, m.admitAliveFrom(row.from, a), "%v about %v", row.from, row.addr)
 	}
 }
 
@@ -216,9 +216,9 @@ func TestOtherMessagesAreNotFiltered(t *testing.T) {
 		p.introduce(m)
 		s := suspect{Incarnation: 1, Node: borrow("p"), From: borrow("p")}
 		in := newPacketHandler(m.inbound)
-		in.packet(s.appendTo(nil), destination{text: "192.0.2.1:1"}, time.Now())
+		in.handlePacket(s.appendTo(nil), destination{text: "192.0.2.1:1"}, time.Now())
 		require.True(t, holdsFor(m, "p", StateSuspect))
-		in.packet(p.alive(9).appendTo(nil), destination{text: "192.0.2.1:1"}, time.Now())
+		in.handlePacket(p.alive(9).appendTo(nil), destination{text: "192.0.2.1:1"}, time.Now())
 		require.True(t, holdsFor(m, "p", StateSuspect), "from an address that is not allowed")
 	})
 }
@@ -238,9 +238,9 @@ func TestMissingPortsAreFilledIn(t *testing.T) {
 		{1, 5555, 8301, 5555},
 	} {
 		m := admissionOf(t, func(cfg *Config) { cfg.ProtocolVersion, cfg.BindPort = row.version, row.bindPort })
-		require.Equal(t, row.want, m.config.knownPort(row.port), "%+v", row)
+		require.Equal(t, row.want, m.config.effectivePort(row.port), "%+v", row)
 		a := aliveOf("x", 1, withPort(row.port))
-		require.True(t, m.admitFrom(destination{}, a))
+		require.True(t, m.admitAliveFrom(destination{}, a))
 		require.Equal(t, row.want, a.Port)
 	}
 }
@@ -261,7 +261,7 @@ func TestAliveDelegateIsAskedOneAtATime(t *testing.T) {
 	for range 8 {
 		callers.Go(func() {
 			for range 50 {
-				if err := g.program.refuses(context.Background(), new(Node)); err != nil {
+				if err := g.dispatcher.callNotifyAlive(context.Background(), new(Node)); err != nil {
 					t.Error(err)
 				}
 			}
@@ -274,7 +274,7 @@ func TestAliveDelegateIsAskedOneAtATime(t *testing.T) {
 // What the delegate causes while it is asked can ask it again, after a second.
 func TestAliveDelegateMayCauseFurtherQuestions(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		var m *services
+		var m *nodeDeps
 		var asked []string
 		m = admissionOf(t, func(cfg *Config) {
 			cfg.Alive = aliveFunc(func(n *Node) error {
@@ -282,11 +282,11 @@ func TestAliveDelegateMayCauseFurtherQuestions(t *testing.T) {
 				if n.Name != "outer" {
 					return nil
 				}
-				return m.admit(context.Background(), aliveOf("inner", 1))
+				return m.admitNode(context.Background(), aliveOf("inner", 1))
 			})
 		})
-		require.Equal(t, patience, duration(func() {
-			require.NoError(t, m.admit(context.Background(), aliveOf("outer", 1)))
+		require.Equal(t, callbackTimeout, duration(func() {
+			require.NoError(t, m.admitNode(context.Background(), aliveOf("outer", 1)))
 		}))
 		require.Equal(t, []string{"outer", "inner"}, asked)
 	})
@@ -300,14 +300,14 @@ func TestTurnAtTheAliveDelegateIsNotWaitedForForEver(t *testing.T) {
 			return nil
 		}))
 		first := make(chan error)
-		go func() { first <- g.program.refuses(context.Background(), new(Node)) }()
+		go func() { first <- g.dispatcher.callNotifyAlive(context.Background(), new(Node)) }()
 		synctest.Wait()
-		ctx, cancel := context.WithTimeout(context.Background(), patience/2)
+		ctx, cancel := context.WithTimeout(context.Background(), callbackTimeout/2)
 		defer cancel()
-		require.Equal(t, patience/2, duration(func() {
-			require.ErrorIs(t, g.program.refuses(ctx, new(Node)), context.DeadlineExceeded)
+		require.Equal(t, callbackTimeout/2, duration(func() {
+			require.ErrorIs(t, g.dispatcher.callNotifyAlive(ctx, new(Node)), context.DeadlineExceeded)
 		}))
-		require.NoError(t, g.program.refuses(context.Background(), new(Node)), "after the first")
+		require.NoError(t, g.dispatcher.callNotifyAlive(context.Background(), new(Node)), "after the first")
 		require.NoError(t, <-first)
 	})
 }
@@ -338,21 +338,21 @@ func TestJudgementsComeInOrder(t *testing.T) {
 	merge := &refusingMerge{}
 	m := admissionOf(t, func(cfg *Config) { cfg.Merge = merge })
 
-	require.NoError(t, m.judge(context.Background(), &exchange{local: local, join: true, nodes: nodes()}))
+	require.NoError(t, m.admitRemoteState(context.Background(), &stateExchange{local: local, join: true, remote: nodes()}))
 	require.Equal(t, []string{"a alive", "b dead", "d left"}, merge.asked, "about all nodes, with the sender's view")
 
 	merge.asked = nil
-	require.NoError(t, m.judge(context.Background(), &exchange{local: local, join: false, nodes: nodes()}))
+	require.NoError(t, m.admitRemoteState(context.Background(), &stateExchange{local: local, join: false, remote: nodes()}))
 	require.Empty(t, merge.asked, "only if this is a join")
 
 	merge.err = errors.New("our own words")
-	err := m.judge(context.Background(), &exchange{local: local, join: true, nodes: nodes()})
+	err := m.admitRemoteState(context.Background(), &stateExchange{local: local, join: true, remote: nodes()})
 	require.ErrorIs(t, err, merge.err)
 	require.ErrorIs(t, err, ErrRejected)
 
 	merge.asked = nil
 	wrong := append(nodes(), remoteNode("e", StateAlive, 1, 9, 9, 0, 0, 0))
-	err = m.judge(context.Background(), &exchange{local: local, join: true, nodes: wrong})
+	err = m.admitRemoteState(context.Background(), &stateExchange{local: local, join: true, remote: wrong})
 	require.ErrorIs(t, err, ErrVersion)
 	require.Empty(t, merge.asked, "versions come first")
 }
@@ -368,23 +368,23 @@ func TestRefusedNodesAreTakenOut(t *testing.T) {
 		})
 	})
 	local := []nodeRecord{localNode("me", StateAlive, 1, 5, 2, 0, 0, 0)}
-	remote := exchange{local: local, nodes: []pushNodeState{
+	remote := stateExchange{local: local, remote: []pushNodeState{
 		remoteNode("bad", StateAlive, testVersions()...), remoteNode("good", StateAlive, testVersions()...),
 		remoteNode("bad", StateDead, testVersions()...),
 	}}
-	require.NoError(t, m.judge(context.Background(), &remote))
+	require.NoError(t, m.admitRemoteState(context.Background(), &remote))
 	var kept []string
-	for _, n := range remote.nodes {
+	for _, n := range remote.remote {
 		kept = append(kept, fmt.Sprintf("%s %s", n.Name, n.State))
 	}
 	require.Equal(t, []string{"good alive", "bad dead"}, kept)
 
 	// A join of which nobody is let in fails, so that the joiner learns why.
-	only := exchange{local: local, join: true, nodes: []pushNodeState{remoteNode("bad", StateAlive, testVersions()...)}}
-	require.ErrorIs(t, m.judge(context.Background(), &only), ErrRejected)
-	only = exchange{local: local, nodes: []pushNodeState{remoteNode("bad", StateAlive, testVersions()...)}}
-	require.NoError(t, m.judge(context.Background(), &only))
-	require.Empty(t, only.nodes)
+	only := stateExchange{local: local, join: true, remote: []pushNodeState{remoteNode("bad", StateAlive, testVersions()...)}}
+	require.ErrorIs(t, m.admitRemoteState(context.Background(), &only), ErrRejected)
+	only = stateExchange{local: local, remote: []pushNodeState{remoteNode("bad", StateAlive, testVersions()...)}}
+	require.NoError(t, m.admitRemoteState(context.Background(), &only))
+	require.Empty(t, only.remote)
 }
 
 // A list can have dead nodes of other networks. This node would search for them there.
@@ -392,9 +392,9 @@ func TestGoneNodesOfOtherNetworksAreDropped(t *testing.T) {
 	s := admissionOf(t, allowing(t, "10.0.0.0/8"))
 	there, elsewhere := stateOf("a", 1, StateDead), stateOf("b", 1, StateDead)
 	elsewhere.Addr = []byte{192, 0, 2, 1}
-	e := &exchange{nodes: []pushNodeState{there, elsewhere}}
-	require.NoError(t, s.judge(context.Background(), e))
-	require.Equal(t, []pushNodeState{there}, e.nodes)
+	e := &stateExchange{remote: []pushNodeState{there, elsewhere}}
+	require.NoError(t, s.admitRemoteState(context.Background(), e))
+	require.Equal(t, []pushNodeState{there}, e.remote)
 }
 
 // boundedMessage is a message that is held to bounds.
@@ -459,7 +459,7 @@ func TestWhatIsWithinTheBoundsCanBeGossiped(t *testing.T) {
 	a := alive{Incarnation: 1 << 31, Node: name, Addr: make([]byte, 16), Port: 65535, Meta: make([]byte, MetaMaxSize), Vsn: make([]byte, 6)}
 	s := suspect{Incarnation: 1 << 31, Node: name, From: name}
 	for _, msg := range []coded{&a, &s} {
-		require.LessOrEqual(t, len(msg.appendTo(nil))+compoundOverhead, newWire(cfg).gossipSpace())
+		require.LessOrEqual(t, len(msg.appendTo(nil))+compoundOverhead, newFramer(cfg).gossipSpace())
 	}
 }
 
@@ -487,12 +487,12 @@ func TestMessagesOutOfBoundsAreDropped(t *testing.T) {
 			&indirectPing{Node: huge, Target: make([]byte, 4), Port: 1},
 		} {
 			tr.arrive("10.99.0.9:7946", appendLonger(nil, msg.appendTo(nil)))
-			require.EqualValues(t, i+1, s.sum("msg.dropped", metrics.Label{Name: "kind", Value: outOfBounds}))
+			require.EqualValues(t, i+1, s.sum("msg.dropped", metrics.Label{Name: "kind", Value: dropKindOutOfBounds}))
 		}
 		require.Empty(t, tr.takeSent())
 		require.Equal(t, []string{"n1", "x"}, memberNames(m))
 		require.Zero(t, m.broadcasts.NumQueued())
-		require.Empty(t, m.engine.locked.core.gone.byName)
+		require.Empty(t, m.engine.locked.core.tombstones.byName)
 		requireLen(t, lines.with("[WARN]", "Ignoring", "over the limit of 512", "from=10.99.0.9:7946"), 9)
 		for _, line := range lines.with("[WARN]", "Ignoring") {
 			require.Less(t, len(line), 300)
@@ -534,18 +534,18 @@ func TestEntriesOutOfBoundsAreDropped(t *testing.T) {
 		}
 		return list
 	}
-	remote := exchange{local: local, join: true, nodes: append(entries(), stateOf("good", 1, StateAlive))}
-	require.NoError(t, m.judge(context.Background(), &remote))
-	requireLen(t, remote.nodes, 1)
-	require.True(t, remote.nodes[0].Name.is("good"))
+	remote := stateExchange{local: local, join: true, remote: append(entries(), stateOf("good", 1, StateAlive))}
+	require.NoError(t, m.admitRemoteState(context.Background(), &remote))
+	requireLen(t, remote.remote, 1)
+	require.True(t, remote.remote[0].Name.equals("good"))
 	require.Equal(t, []string{"good alive"}, merge.asked)
 
-	remote = exchange{local: local, join: true, nodes: entries()}
-	err := m.judge(context.Background(), &remote)
+	remote = stateExchange{local: local, join: true, remote: entries()}
+	err := m.admitRemoteState(context.Background(), &remote)
 	require.ErrorIs(t, err, ErrRejected, "a join that brings nobody tells why")
-	remote = exchange{local: local, nodes: entries()}
-	require.NoError(t, m.judge(context.Background(), &remote))
-	require.Empty(t, remote.nodes)
+	remote = stateExchange{local: local, remote: entries()}
+	require.NoError(t, m.admitRemoteState(context.Background(), &remote))
+	require.Empty(t, remote.remote)
 }
 
 // A whole exchange with such entries succeeds without them.
@@ -608,13 +608,13 @@ func TestWhatTheSpokenVersionChanges(t *testing.T) {
 			})
 			require.Equal(t, version, m.ProtocolVersion())
 			require.Equal(t, []uint8{1, 5, version}, []uint8{m.LocalNode().PMin, m.LocalNode().PMax, m.LocalNode().PCur})
-			box, port := byte(boxPlain), uint16(99)
+			box, port := byte(boxUnpadded), uint16(99)
 			if version == 1 {
 				box, port = boxPadded, 1234
 			}
 			require.Equal(t, box, boxVersion(version))
-			require.Equal(t, port, m.config.knownPort(99))
-			require.EqualValues(t, 1234, m.config.knownPort(0))
+			require.Equal(t, port, m.config.effectivePort(99))
+			require.EqualValues(t, 1234, m.config.effectivePort(0))
 		})
 	}
 }
@@ -625,7 +625,7 @@ func TestTimeFormatSwitchDoesNothing(t *testing.T) {
 	for _, on := range []bool{false, true} {
 		cfg := plainConfig()
 		cfg.MsgpackUseNewTimeFormat = on
-		packet := newWire(cfg).sealPacket(nil, sampleCompound(3), true)
+		packet := newFramer(cfg).appendPacket(nil, sampleCompound(3), true)
 		packets = append(packets, packet)
 	}
 	require.True(t, bytes.Equal(packets[0], packets[1]))
@@ -811,7 +811,7 @@ func TestLabelTellsThatALostNodeIsStillInTheCluster(t *testing.T) {
 			a, b := c.node("a", labelled), c.node("b", labelled)
 			joinNode(t, c.node("a2", labelled), a)
 			joinNode(t, c.node("b2", labelled), b)
-			a.exchanges.welcomeBack(b.LocalNode())
+			a.streams.verifyAndPushPull(b.LocalNode())
 			time.Sleep(10 * time.Second)
 			require.Equal(t, label != "", whole(c.nodes))
 		})

@@ -16,50 +16,50 @@ import (
 	"time"
 )
 
-// announcing sends the cluster the data of this node: its address and the program's metadata. It keeps the
+// selfAnnouncer sends the cluster the data of this node: its address and the program's metadata. It keeps the
 // announcements in order, so that the newest metadata counts.
-type announcing struct {
-	services
-	transport carrier
-	engine    *engine
-	events    *notifier
-	outbound  *outbound
-	home      netip.AddrPort // where this node has started
+type selfAnnouncer struct {
+	nodeDeps
+	transport   nodeTransport
+	engine      *engine
+	events      *notifier
+	outbound    *outbound
+	initialAddr netip.AddrPort // where this node has started
 
-	asked  atomic.Uint64 // number of announcements that have asked for the metadata
-	latest uint64        // number of the latest one that was sent; guarded by the engine's lock
-	late   atomic.Int64  // number of callers that reached their timeout
+	lastSeq      atomic.Uint64 // number of announcements that have asked for the metadata
+	publishedSeq uint64        // number of the latest one that was sent; guarded by the engine's lock
+	numTimedOut  atomic.Int64  // number of callers that reached their timeout
 
 	numLeavesBegun, numLeavesEnded atomic.Uint64 // calls of Leave; see comeback.isCanceled
-	numComebacks                   atomic.Int64  // comebacks in progress
+	numReentries                   atomic.Int64  // comebacks in progress
 }
 
 // admitSelf applies the admission of alive messages to this node.
-func (a *announcing) admitSelf(ctx context.Context, ip net.IP, port uint16, meta []byte) error {
-	return a.admit(ctx, &alive{Node: borrow(a.config.Name), Addr: ip, Port: port, Meta: meta, Vsn: a.config.BuildVsnArray()})
+func (a *selfAnnouncer) admitSelf(ctx context.Context, ip net.IP, port uint16, meta []byte) error {
+	return a.admitNode(ctx, &alive{Node: borrow(a.config.Name), Addr: ip, Port: port, Meta: meta, Vsn: a.config.BuildVsnArray()})
 }
 
-// introduce makes the node a member of its own cluster, unless its AliveDelegate refuses.
-func (a *announcing) introduce(ip net.IP, port uint16, meta []byte) {
-	refusal := a.admitSelf(a.life.ctx, ip, port, meta)
-	if refusal != nil {
-		a.log.write(selfRefused, refusal)
+// bootstrap makes the node a member of its own cluster, unless its AliveDelegate refuses.
+func (a *selfAnnouncer) bootstrap(ip net.IP, port uint16, meta []byte) {
+	rejection := a.admitSelf(a.lifecycle.ctx, ip, port, meta)
+	if rejection != nil {
+		a.log.write(selfRejected, rejection)
 	}
 	if a.config.Name == "" {
-		a.log.write(nodeNameless)
+		a.log.write(nodeNameEmpty)
 	}
 	eventSeq := a.engine.step(func(c *core, now instant) {
-		if refusal != nil {
+		if rejection != nil {
 			c.startAsLeft(now, ip, port, meta)
 		} else {
 			c.announceSelf(now, ip, port, meta, nil)
 		}
 		c.start(now)
-		a.home = addrPortOf(ip, port)
-		a.engine.self.Store(c.ownNode()) // before others may ask for it
-		close(a.life.known)
+		a.initialAddr = addrPortOf(ip, port)
+		a.engine.self.Store(c.localNode()) // before others may ask for it
+		close(a.lifecycle.started)
 	})
-	_ = a.events.wait(a.life.ctx, eventSeq) // fails only after Shutdown
+	_ = a.events.wait(a.lifecycle.ctx, eventSeq) // fails only after Shutdown
 }
 
 // announcement is what a caller can wait for.
@@ -69,90 +69,90 @@ type announcement struct {
 }
 
 // announce announces this node with new metadata.
-func (a *announcing) announce(ctx context.Context) (announcement, error) {
-	return finish(&a.services, ctx, func(ctx context.Context) (made announcement, err error) {
-		number := a.asked.Add(1)
-		meta, err := a.program.metadata()
+func (a *selfAnnouncer) announce(ctx context.Context) (announcement, error) {
+	return runDetached(&a.nodeDeps, ctx, func(ctx context.Context) (result announcement, err error) {
+		seq := a.lastSeq.Add(1)
+		meta, err := a.dispatcher.callNodeMeta()
 		if err != nil {
-			return made, err
+			return result, err
 		}
 		self := a.engine.self.Load()
 		if err := a.admitSelf(ctx, self.Addr, self.Port, meta); err != nil {
-			if ctx.Err() != nil && !a.life.isDown() {
-				a.announceLater()
-				return made, waitError(ctx, errUpdateTimeout)
+			if ctx.Err() != nil && !a.lifecycle.isShutdown() {
+				a.announceInBackground()
+				return result, waitError(ctx, errUpdateTimeout)
 			}
-			return made, err
+			return result, err
 		}
-		made.eventSeq = a.engine.step(func(c *core, now instant) {
+		result.eventSeq = a.engine.step(func(c *core, now instant) {
 			if c.hasLeft() {
 				err = ErrLeft
 				return
 			}
-			made.sent = a.publish(c, now, number, meta)
+			result.sent = a.publish(c, now, seq, meta)
 		})
-		return made, err
+		return result, err
 	})
 }
 
 // publish announces the local node as alive, with the metadata of the announcement with the given
 // number, unless it is a member with metadata at least as new. It returns announcement.sent. The
 // engine's lock is held.
-func (a *announcing) publish(c *core, now instant, number uint64, meta []byte) chan struct{} {
-	if !c.hasLeft() && number <= a.latest {
+func (a *selfAnnouncer) publish(c *core, now instant, seq uint64, meta []byte) chan struct{} {
+	if !c.hasLeft() && seq <= a.publishedSeq {
 		return nil
 	}
-	a.latest = max(a.latest, number)
-	self, sent := c.ownNode(), make(chan struct{})
+	a.publishedSeq = max(a.publishedSeq, seq)
+	self, sent := c.localNode(), make(chan struct{})
 	c.announceSelf(now, self.Addr, self.Port, meta, func() { close(sent) })
-	if c.liveMembers() <= 1 {
+	if c.numLive() <= 1 {
 		return nil
 	}
 	return sent
 }
 
-// announceLater announces this node when its AliveDelegate has answered. It is used after UpdateNode has reached its
+// announceInBackground announces this node when its AliveDelegate has answered. It is used after UpdateNode has reached its
 // timeout, since the program's change must still spread. One goroutine does this for all such calls.
-func (a *announcing) announceLater() {
-	if a.late.Add(1) > 1 {
+func (a *selfAnnouncer) announceInBackground() {
+	if a.numTimedOut.Add(1) > 1 {
 		return
 	}
 	a.tasks.start(func() {
-		for callers := int64(0); !a.late.CompareAndSwap(callers, 0); {
-			callers = a.late.Load()
-			_, err := a.announce(a.life.ctx)
-			if err != nil && !a.life.isDown() {
-				a.log.write(metadataUnannounced, err)
+		for callers := int64(0); !a.numTimedOut.CompareAndSwap(callers, 0); {
+			callers = a.numTimedOut.Load()
+			_, err := a.announce(a.lifecycle.ctx)
+			if err != nil && !a.lifecycle.isShutdown() {
+				a.log.write(metadataAnnounceFailed, err)
 			}
 		}
 	})
 }
 
-// comeback is the attempt of one Join to bring back a node that has left. The push/pulls of that
+// reentry is the attempt of one Join to bring back a node that has left. The push/pulls of that
 // Join offer the node as alive, but it becomes a member only when one of them has been accepted. A
 // Join that fails therefore leaves the node as it was.
-type comeback struct {
-	owner          *announcing
-	numLeavesEnded uint64 // when the Join began
-	number         uint64 // of the announcement
-	meta           []byte
-	offered        uint32 // highest incarnation offered, or 0; guarded by the engine's lock
+type reentry struct {
+	announcer          *selfAnnouncer
+	numLeavesEnded     uint64 // when the Join began
+	seq                uint64 // of the announcement
+	meta               []byte
+	offeredIncarnation uint32 // highest incarnation offered, or 0; guarded by the engine's lock
 }
 
-// beginComeback calls the delegates for a Join, and returns a comeback that the caller must end. It
+// beginReentry calls the delegates for a Join, and returns a comeback that the caller must end. It
 // returns nil if the Join does not change the state of the node: it is a member, a Leave is in
 // progress, or its own AliveDelegate rejects it.
-func (a *announcing) beginComeback(ctx context.Context) (*comeback, error) {
-	cb := &comeback{owner: a, numLeavesEnded: a.numLeavesEnded.Load()}
-	if !a.engine.self.Load().gone() || cb.isCanceled() {
+func (a *selfAnnouncer) beginReentry(ctx context.Context) (*reentry, error) {
+	r := &reentry{announcer: a, numLeavesEnded: a.numLeavesEnded.Load()}
+	if !a.engine.self.Load().isGone() || r.isCanceled() {
 		return nil, nil
 	}
-	cb.number = a.asked.Add(1)
-	self, err := finish(&a.services, ctx, func(ctx context.Context) (n Node, err error) {
-		if n.Addr, n.Port, err = a.address(); err != nil {
+	r.seq = a.lastSeq.Add(1)
+	self, err := runDetached(&a.nodeDeps, ctx, func(ctx context.Context) (n Node, err error) {
+		if n.Addr, n.Port, err = a.resolveAddr(); err != nil {
 			return n, err
 		}
-		if n.Meta, err = a.program.metadata(); err != nil {
+		if n.Meta, err = a.dispatcher.callNodeMeta(); err != nil {
 			return n, err
 		}
 		n.Meta = bytes.Clone(n.Meta)
@@ -163,8 +163,8 @@ func (a *announcing) beginComeback(ctx context.Context) (*comeback, error) {
 	} else if err != nil {
 		return nil, err
 	}
-	cb.meta = self.Meta
-	a.numComebacks.Add(1)
+	r.meta = self.Meta
+	a.numReentries.Add(1)
 	neverMember := false
 	a.engine.step(func(c *core, now instant) {
 		if neverMember = c.refuter.incarnation == 0; c.hasLeft() {
@@ -172,49 +172,49 @@ func (a *announcing) beginComeback(ctx context.Context) (*comeback, error) {
 		}
 	})
 	if neverMember { // its AliveDelegate rejected it in Create, so there is no leave to preserve
-		cb.commit()
+		r.commit()
 	}
-	return cb, nil
+	return r, nil
 }
 
 // isCanceled reports whether a call of Leave has overlapped the Join. The Leave then takes effect
 // last, so that a reconnect loop that keeps running cannot undo it.
-func (cb *comeback) isCanceled() bool { return cb.owner.numLeavesBegun.Load() != cb.numLeavesEnded }
+func (r *reentry) isCanceled() bool { return r.announcer.numLeavesBegun.Load() != r.numLeavesEnded }
 
 // offer sets the record of the local node in a push/pull to what commit would announce.
-func (cb *comeback) offer(self *nodeRecord) {
-	cb.owner.engine.read(func(c *core, _ instant) {
+func (r *reentry) offer(self *nodeRecord) {
+	r.announcer.engine.read(func(c *core, _ instant) {
 		switch n := c.self.node; {
-		case !n.gone(): // another exchange has committed
+		case !n.isGone(): // another exchange has committed
 			*self = nodeRecord{node: n, incarnation: c.self.incarnation}
-		case !cb.isCanceled():
-			cb.offered = c.refuter.upcomingIncarnation()
-			n = newNode(n.Name, n.Addr, n.Port, cb.meta, n.vsn(), StateAlive)
-			*self = nodeRecord{node: n, incarnation: cb.offered}
+		case !r.isCanceled():
+			r.offeredIncarnation = c.refuter.peekIncarnation()
+			n = newNode(n.Name, n.Addr, n.Port, r.meta, n.vsn(), StateAlive)
+			*self = nodeRecord{node: n, incarnation: r.offeredIncarnation}
 		}
 	})
 }
 
 // commit makes the node a member again.
-func (cb *comeback) commit() {
-	cb.owner.engine.step(func(c *core, now instant) {
-		if !cb.isCanceled() {
-			cb.owner.publish(c, now, cb.number, cb.meta)
+func (r *reentry) commit() {
+	r.announcer.engine.step(func(c *core, now instant) {
+		if !r.isCanceled() {
+			r.announcer.publish(c, now, r.seq, r.meta)
 		}
 	})
 }
 
 // end withdraws the offer unless the node is a member again, because a peer may have merged it
 // although the exchange failed on this side.
-func (cb *comeback) end() {
-	cb.owner.numComebacks.Add(-1)
-	cb.owner.engine.step(func(c *core, now instant) { c.repeatLeave(now, cb.offered) })
+func (r *reentry) end() {
+	r.announcer.numReentries.Add(-1)
+	r.announcer.engine.step(func(c *core, now instant) { c.rebroadcastLeave(now, r.offeredIncarnation) })
 }
 
-// mayMove reports whether the address of the local node may change: it is a member, or a Join is
+// canChangeAddr reports whether the address of the local node may change: it is a member, or a Join is
 // about to offer it.
-func (a *announcing) mayMove() bool {
-	return !a.engine.self.Load().gone() || a.numComebacks.Load() > 0
+func (a *selfAnnouncer) canChangeAddr() bool {
+	return !a.engine.self.Load().isGone() || a.numReentries.Load() > 0
 }
 
 // Which address do others use to reach this node? Config.AdvertiseAddr with Config.AdvertisePort, unless nobody can reach
@@ -222,7 +222,7 @@ func (a *announcing) mayMove() bool {
 // library chooses an address of this machine (findAdvertiseAddr).
 //
 // What others know changes only on proof, when this node and another one are about to tell each other about the members
-// (announcing.reviseAddress):
+// (announcing.reviseAddr):
 //
 //	proof                                                     the node advertises
 //	this machine has lost the address, and a stream to        the address of that stream, until the machine has the
@@ -238,26 +238,26 @@ func (a *announcing) mayMove() bool {
 // port on which this node listens, and after that move with AdvertisePort: few programs change it together with BindPort.
 // A transport of the program decides itself, and nothing changes then.
 
-// address returns the address to advertise. A node keeps the one that it has. A transport of the program is asked again
+// resolveAddr returns the address to advertise. A node keeps the one that it has. A transport of the program is asked again
 // when a node returns.
-func (a *announcing) address() (net.IP, uint16, error) {
-	if self := a.engine.self.Load(); self != nil && (!self.gone() || len(a.transport.streamAddrs()) > 0) {
+func (a *selfAnnouncer) resolveAddr() (net.IP, uint16, error) {
+	if self := a.engine.self.Load(); self != nil && (!self.isGone() || len(a.transport.streamAddrs()) > 0) {
 		return self.Addr, self.Port, nil
 	}
-	ask := func() (net.IP, int, error) {
+	query := func() (net.IP, int, error) {
 		return a.transport.FinalAdvertiseAddr(a.config.AdvertiseAddr, a.config.AdvertisePort)
 	}
-	ip, port, err := ask()
+	ip, port, err := query()
 	if err != nil {
 		return nil, 0, fmt.Errorf("failed to get final advertise address: %w", err)
 	}
 	if a.correctConfig(ip, port) {
-		if better, itsPort, err := ask(); err == nil { // else this machine has no other address, and the node can still ask others
-			ip, port = better, itsPort
+		if newIP, newPort, err := query(); err == nil { // else this machine has no other address, and the node can still ask others
+			ip, port = newIP, newPort
 		}
 	}
 	bound := a.transport.streamAddrs()
-	if !reachable(ip) && (len(bound) == 0 || bound[0].Addr().Zone() == "") { // those in the network of its zone can
+	if !isAdvertisable(ip) && (len(bound) == 0 || bound[0].Addr().Zone() == "") { // those in the network of its zone can
 		a.log.write(advertisedUnreachable, ip.String())
 	}
 	return ip, uint16(port), nil
@@ -266,183 +266,183 @@ func (a *announcing) address() (net.IP, uint16, error) {
 // correctConfig changes a configured address if nobody can reach this node there, and reports whether it did. Port 0
 // stands for the port that the node listens on. So does the port of the presets on a loopback address: nothing
 // translates it.
-func (a *announcing) correctConfig(ip net.IP, port int) bool {
-	given, bound := a.config.AdvertiseAddr, a.transport.streamAddrs()
+func (a *selfAnnouncer) correctConfig(ip net.IP, port int) bool {
+	configured, bound := a.config.AdvertiseAddr, a.transport.streamAddrs()
 	switch {
-	case given == "":
+	case configured == "":
 		return false
-	case !reachable(ip):
-		a.log.write(advertiseAddrIgnored, given)
+	case !isAdvertisable(ip):
+		a.log.write(advertiseAddrIgnored, configured)
 		a.config.AdvertiseAddr = ""
 		return true
 	case len(bound) == 0 || port == int(bound[0].Port()) || port != 0 && port != defaultPort:
 		return false
 	}
-	listens := int(bound[0].Port())
+	boundPort := int(bound[0].Port())
 	if port == 0 || ip.IsLoopback() {
-		a.log.write(advertisePortReplaced, listens, given, port)
-		a.config.AdvertisePort = listens
+		a.log.write(advertisePortReplaced, boundPort, configured, port)
+		a.config.AdvertisePort = boundPort
 		return true
 	}
-	a.log.write(advertisePortDiffers, port, given, listens)
+	a.log.write(advertisePortDiffers, port, configured, boundPort)
 	return false
 }
 
-// reviseAddress is called with an open stream, before this node tells the other one its address. other is where that
+// reviseAddr is called with an open stream, before this node tells the other one its address. other is where that
 // receives packets.
-func (a *announcing) reviseAddress(ctx context.Context, conn net.Conn, other Address) {
-	now, to := a.current(), a.secondAddress(conn)
-	if !to.IsValid() || to == now || !a.mayMove() {
+func (a *selfAnnouncer) reviseAddr(ctx context.Context, conn net.Conn, peer Address) {
+	current, to := a.currentAddr(), a.candidateAddr(conn)
+	if !to.IsValid() || to == current || !a.canChangeAddr() {
 		return
 	}
-	own, err := ownAddrs()
-	isLost := err == nil && a.choosesAddress() && !hasAddr(own, now.Addr())
-	to = netip.AddrPortFrom(lasting(own, to.Addr()), to.Port())
+	own, err := interfaceAddrs()
+	addrRemoved := err == nil && a.isAddrAutoDetected() && !hasUsableAddr(own, current.Addr())
+	to = netip.AddrPortFrom(stableAddr(own, to.Addr()), to.Port())
 	isAlone := func() bool {
-		live := a.engine.view.live.Load()
-		return live == 0 || live == 1 && !a.engine.self.Load().gone()
+		live := a.engine.view.numLive.Load()
+		return live == 0 || live == 1 && !a.engine.self.Load().isGone()
 	}
-	isFree := func() bool { return isAlone() || to == a.home }
+	safeToMove := func() bool { return isAlone() || to == a.initialAddr }
 	switch {
-	case to == now:
-	case isLost:
-		if a.move(to) && now == a.home {
-			a.tasks.start(a.returnHome)
+	case to == current:
+	case addrRemoved:
+		if a.changeAddr(to) && current == a.initialAddr {
+			a.tasks.start(a.restoreInitialAddr)
 		}
-	case to == a.home && (isAlone() || addrPortFrom(conn.LocalAddr()) == to):
-		if a.isReachedOnlyAt(ctx, to, netip.AddrPort{}, other) {
-			a.move(to)
+	case to == a.initialAddr && (isAlone() || addrPortFrom(conn.LocalAddr()) == to):
+		if a.isReachableOnlyAt(ctx, to, netip.AddrPort{}, peer) {
+			a.changeAddr(to)
 		}
-	case isFree() && a.isReachedOnlyAt(ctx, to, now, other) && isFree():
-		a.move(to)
+	case safeToMove() && a.isReachableOnlyAt(ctx, to, current, peer) && safeToMove():
+		a.changeAddr(to)
 	}
 }
 
-// returnHome moves this node back once its machine has the first address again.
-func (a *announcing) returnHome() {
-	for pause(a.life.ctx, time.Second) {
-		if own, _ := ownAddrs(); hasAddr(own, a.home.Addr()) {
-			a.move(a.home)
+// restoreInitialAddr moves this node back once its machine has the first address again.
+func (a *selfAnnouncer) restoreInitialAddr() {
+	for sleepContext(a.lifecycle.ctx, time.Second) {
+		if own, _ := interfaceAddrs(); hasUsableAddr(own, a.initialAddr.Addr()) {
+			a.changeAddr(a.initialAddr)
 			return
 		}
 	}
 }
 
-// secondAddress returns another address at which this node may be reached, or none.
-func (a *announcing) secondAddress(conn net.Conn) netip.AddrPort {
+// candidateAddr returns another address at which this node may be reached, or none.
+func (a *selfAnnouncer) candidateAddr(conn net.Conn) netip.AddrPort {
 	bound := a.transport.streamAddrs()
 	if len(bound) == 0 { // a transport of the program
 		return netip.AddrPort{}
 	}
-	now, local := a.current(), addrPortFrom(conn.LocalAddr()).Addr().WithZone("")
+	current, local := a.currentAddr(), addrPortFrom(conn.LocalAddr()).Addr().WithZone("")
 	switch {
-	case a.choosesAddress() && local.IsGlobalUnicast() && local != addrPortFrom(conn.RemoteAddr()).Addr(): // it is no other machine
-		return netip.AddrPortFrom(local, now.Port())
-	case a.config.AdvertiseAddr != "" && now.Port() == defaultPort:
-		return netip.AddrPortFrom(now.Addr(), bound[0].Port())
+	case a.isAddrAutoDetected() && local.IsGlobalUnicast() && local != addrPortFrom(conn.RemoteAddr()).Addr(): // it is no other machine
+		return netip.AddrPortFrom(local, current.Port())
+	case a.config.AdvertiseAddr != "" && current.Port() == defaultPort:
+		return netip.AddrPortFrom(current.Addr(), bound[0].Port())
 	case a.config.AdvertiseAddr != "":
-		return a.home
+		return a.initialAddr
 	}
 	return netip.AddrPort{}
 }
 
-// isReachedOnlyAt reports whether another node reaches this one at one address, and not at another one, if that is
+// isReachableOnlyAt reports whether another node reaches this one at one address, and not at another one, if that is
 // given. It pings the node with each of them as the source, to which the ack goes (W69).
-func (a *announcing) isReachedOnlyAt(ctx context.Context, at, not netip.AddrPort, other Address) bool {
+func (a *selfAnnouncer) isReachableOnlyAt(ctx context.Context, at, notAt netip.AddrPort, peer Address) bool {
 	var packets [2]outPacket
 	waiters := [2]*pingWaiter{{done: make(chan struct{}, 1)}, {done: make(chan struct{}, 1)}}
-	to, _ := netip.ParseAddrPort(other.Addr)
+	to, _ := netip.ParseAddrPort(peer.Addr)
 	a.engine.read(func(c *core, now instant) {
-		for i, source := range [2]netip.AddrPort{at, not} {
+		for i, source := range [2]netip.AddrPort{at, notAt} {
 			c.pinger.register(now, &waiters[i].pendingPing, waiters[i])
 			p := ping{
-				SeqNo: waiters[i].seq, Node: borrow(other.Name),
+				SeqNo: waiters[i].seq, Node: borrow(peer.Name),
 				SourceAddr: source.Addr().AsSlice(), SourcePort: source.Port(), SourceNode: borrow(a.config.Name),
 			}
-			packets[i] = outPacket{to: destination{addr: to, name: other.Name}, msg: p.appendTo(nil)}
+			packets[i] = outPacket{to: destination{addr: to, name: peer.Name}, msg: p.appendTo(nil)}
 		}
 	})
 	defer a.engine.read(func(c *core, _ instant) {
-		c.pinger.forgetWaiter(waiters[0])
-		c.pinger.forgetWaiter(waiters[1])
+		c.pinger.cancelWaiter(waiters[0])
+		c.pinger.cancelWaiter(waiters[1])
 	})
-	asked, decides := packets[:], waiters[1]
-	if !not.IsValid() {
-		asked, decides = packets[:1], waiters[0]
+	pings, decisive := packets[:], waiters[1]
+	if !notAt.IsValid() {
+		pings, decisive = packets[:1], waiters[0]
 	}
 	const attempts = 5 // a packet can be lost
 	reached := false
-	for left := attempts; left > 0; left-- {
-		a.outbound.sendAll(asked)
+	for remaining := attempts; remaining > 0; remaining-- {
+		a.outbound.sendAll(pings)
 		select {
-		case <-decides.done:
-			return !not.IsValid()
-		case <-time.After(min(a.config.answerTime(), a.config.TCPTimeout/4) / attempts): // the stream waits
+		case <-decisive.done:
+			return !notAt.IsValid()
+		case <-time.After(min(a.config.ackTimeout(), a.config.TCPTimeout/4) / attempts): // the stream waits
 		case <-ctx.Done():
 			return false
 		}
 		if !reached && len(waiters[0].done) > 0 { // only now does silence count: with TLS, each ack may need a connection
-			reached, left = true, attempts+1
+			reached, remaining = true, attempts+1
 		}
 	}
 	return reached
 }
 
-// choosesAddress reports whether the library has chosen the address that this node advertises.
-func (a *announcing) choosesAddress() bool {
+// isAddrAutoDetected reports whether the library has chosen the address that this node advertises.
+func (a *selfAnnouncer) isAddrAutoDetected() bool {
 	bound := a.transport.streamAddrs()
 	return len(bound) > 0 && bound[0].Addr().IsUnspecified() && a.config.AdvertiseAddr == ""
 }
 
-// current returns the address that this node advertises.
-func (a *announcing) current() netip.AddrPort {
+// currentAddr returns the address that this node advertises.
+func (a *selfAnnouncer) currentAddr() netip.AddrPort {
 	self := a.engine.self.Load()
 	return addrPortOf(self.Addr, self.Port)
 }
 
-// move announces this node at another address, if that is allowed, and reports whether it did.
-func (a *announcing) move(to netip.AddrPort) (moved bool) {
-	from, ip := a.current(), to.Addr().As16()
+// changeAddr announces this node at another address, if that is allowed, and reports whether it did.
+func (a *selfAnnouncer) changeAddr(to netip.AddrPort) (moved bool) {
+	from, ip := a.currentAddr(), to.Addr().As16()
 	if a.config.IPAllowed(ip[:]) != nil {
 		return false
 	}
 	a.engine.step(func(c *core, now instant) {
-		if moved = a.mayMove() && !c.ownNode().at(ip[:], to.Port()); moved {
+		if moved = a.canChangeAddr() && !c.localNode().hasAddress(ip[:], to.Port()); moved {
 			c.moveSelf(now, ip[:], to.Port())
 		}
 	})
 	if !moved { // it has left, or another stream has led to the same result
 		return false
 	}
-	text, old := to.Addr().String(), from.Addr().String()
+	newText, oldText := to.Addr().String(), from.Addr().String()
 	if to.Port() != from.Port() {
-		text, old = to.String(), from.String()
+		newText, oldText = to.String(), from.String()
 		_, _, _ = a.transport.FinalAdvertiseAddr(a.config.AdvertiseAddr, int(to.Port())) // so that it knows the port
 	}
-	a.log.write(addressChanged, text, old)
+	a.log.write(addressChanged, newText, oldText)
 	return true
 }
 
-// bindIP returns the address to bind to. addr may have brackets. The zero Addr means all interfaces. A host name is
+// resolveBindIP returns the address to bind to. addr may have brackets. The zero Addr means all interfaces. A host name is
 // resolved. In v0.7.0 a host name means all interfaces, so a node with "localhost" is open to all networks.
-func bindIP(addr string, log *logger) (netip.Addr, error) {
+func resolveBindIP(addr string, log *logger) (netip.Addr, error) {
 	if addr = trimSpace(addr); addr == "" {
 		return netip.Addr{}, nil
 	}
-	ip, found, err := hostIP(addr, "BindPort")
+	ip, routable, err := resolveHostIP(addr, "BindPort")
 	if err != nil {
 		return netip.Addr{}, fmt.Errorf("bind address %q %w: give an IP address, or nothing for all interfaces", addr, err)
 	}
-	if found != nil {
-		log.write(bindAddrIgnored, addr, ip.String(), found.String())
+	if routable != nil {
+		log.write(bindAddrIgnored, addr, ip.String(), routable.String())
 		return netip.Addr{}, nil
 	}
 	return ip, nil
 }
 
-// hostIP returns the IP address in a setting, which may have brackets or be a host name. portField is where a port
+// resolveHostIP returns the IP address in a setting, which may have brackets or be a host name. portField is where a port
 // belongs. If others cannot reach the address, but another one of this machine, found is that one.
-func hostIP(addr, portField string) (ip netip.Addr, found net.IP, err error) {
+func resolveHostIP(addr, portField string) (ip netip.Addr, routable net.IP, err error) {
 	literal := addr
 	if strings.HasPrefix(addr, "[") && strings.HasSuffix(addr, "]") {
 		literal = addr[1 : len(addr)-1]
@@ -450,34 +450,34 @@ func hostIP(addr, portField string) (ip netip.Addr, found net.IP, err error) {
 	if ip, err := netip.ParseAddr(literal); err == nil {
 		return ip.Unmap(), nil, nil
 	}
-	if sign := oddSign(addr); sign != "" {
-		return ip, nil, fmt.Errorf("has %s", sign)
+	if char := suspiciousChar(addr); char != "" {
+		return ip, nil, fmt.Errorf("has %s", char)
 	}
 	if _, _, err := net.SplitHostPort(addr); err == nil {
 		return ip, nil, fmt.Errorf("has a port, which belongs into %s", portField)
 	}
-	named, err := net.ResolveIPAddr("ip", addr) // an IPv4 address, if there is one
+	resolved, err := net.ResolveIPAddr("ip", addr) // an IPv4 address, if there is one
 	if err != nil {
 		return ip, nil, fmt.Errorf("is no IP address, and no known host (%w)", err)
 	}
-	ip, _ = netip.AddrFromSlice(named.IP)
-	ip = ip.Unmap().WithZone(named.Zone)
-	if isOwnName(addr, ip) {
-		found, _ = findAdvertiseAddr()
+	ip, _ = netip.AddrFromSlice(resolved.IP)
+	ip = ip.Unmap().WithZone(resolved.Zone)
+	if isLoopbackHostname(addr, ip) {
+		routable, _ = findAdvertiseAddr()
 	}
-	return ip, found, nil
+	return ip, routable, nil
 }
 
-// isOwnName reports whether host, which has the address ip, is the name of this machine and the hosts file has only a
+// isLoopbackHostname reports whether host, which has the address ip, is the name of this machine and the hosts file has only a
 // loopback address for it. On Debian that is 127.0.1.1.
-func isOwnName(host string, ip netip.Addr) bool {
+func isLoopbackHostname(host string, ip netip.Addr) bool {
 	if ip == netip.AddrFrom4([4]byte{127, 0, 1, 1}) {
 		return true
 	}
-	own, _ := os.Hostname()
-	own, _, _ = strings.Cut(own, ".")
+	hostname, _ := os.Hostname()
+	hostname, _, _ = strings.Cut(hostname, ".")
 	host, _, _ = strings.Cut(host, ".")
-	return ip.IsLoopback() && strings.EqualFold(host, own) && !strings.EqualFold(host, "localhost")
+	return ip.IsLoopback() && strings.EqualFold(host, hostname) && !strings.EqualFold(host, "localhost")
 }
 
 // FinalAdvertiseAddr returns ip and port if ip is not empty. Otherwise it returns the address of the first listener. If
@@ -486,36 +486,36 @@ func isOwnName(host string, ip netip.Addr) bool {
 // fails after Shutdown.
 //
 // An IPv4 address has 4 bytes if it was configured, and 16 if it was found.
-func (g *ingress) FinalAdvertiseAddr(ip string, port int) (net.IP, int, error) {
-	if g.stopped() {
+func (t *baseTransport) FinalAdvertiseAddr(ip string, port int) (net.IP, int, error) {
+	if t.stopped() {
 		return nil, 0, errTransportClosed
 	}
-	final, err := g.boundAddr().IP, error(nil)
+	addr, err := t.boundAddr().IP, error(nil)
 	if ip = trimSpace(ip); ip != "" {
-		final, err = configuredIP(ip)
-	} else if port = g.boundAddr().Port; final.IsUnspecified() {
-		final, err = findAdvertiseAddr()
+		addr, err = resolveAdvertiseIP(ip)
+	} else if port = t.boundAddr().Port; addr.IsUnspecified() {
+		addr, err = findAdvertiseAddr()
 	}
 	if err != nil {
 		return nil, 0, err
 	}
 	if port > 0 {
-		g.advertised.Store(uint32(port))
+		t.advertisePort.Store(uint32(port))
 	}
-	return final, port, nil
+	return addr, port, nil
 }
 
-// configuredIP returns the IP address for a Config.AdvertiseAddr.
-func configuredIP(addr string) (net.IP, error) {
-	ip, found, err := hostIP(addr, "AdvertisePort")
+// resolveAdvertiseIP returns the IP address for a Config.AdvertiseAddr.
+func resolveAdvertiseIP(addr string) (net.IP, error) {
+	ip, routable, err := resolveHostIP(addr, "AdvertisePort")
 	if err == nil && ip.Zone() != "" {
 		err = errors.New("has a zone, which other machines do not know")
 	}
 	switch {
 	case err != nil:
 		return nil, fmt.Errorf("failed to parse advertise address %q: it %w", addr, err)
-	case found != nil:
-		return found, nil
+	case routable != nil:
+		return routable, nil
 	}
 	return ip.AsSlice(), nil
 }
@@ -551,10 +551,10 @@ func isPrivate(addr netip.Addr) bool {
 		slices.ContainsFunc(specialBlocks[:], func(block netip.Prefix) bool { return block.Contains(addr) })
 }
 
-// reachable reports whether ip can be the address of a node for others. It cannot if it stands for no machine or for
+// isAdvertisable reports whether ip can be the address of a node for others. It cannot if it stands for no machine or for
 // several, or if others would have to add a zone. An ip that is none belongs to a transport that has addresses of its
 // own.
-func reachable(ip net.IP) bool {
+func isAdvertisable(ip net.IP) bool {
 	addr := addrPortOf(ip, 0).Addr()
 	switch {
 	case !addr.IsValid():
@@ -565,30 +565,30 @@ func reachable(ip net.IP) bool {
 	if addr.Is6() || addr.As4()[3]&3 != 3 { // the last bits of a broadcast address are ones
 		return true
 	}
-	own, _ := ownAddrs()
-	return !slices.ContainsFunc(append(own, ownAddr{Prefix: netip.PrefixFrom(addr, 0)}), func(own ownAddr) bool {
+	own, _ := interfaceAddrs()
+	return !slices.ContainsFunc(append(own, interfaceAddr{Prefix: netip.PrefixFrom(addr, 0)}), func(own interfaceAddr) bool {
 		return own.Bits() < 31 && own.Contains(addr) && !own.Contains(addr.Next())
 	})
 }
 
-// ownAddr is an address of an interface that is up, with its network.
-type ownAddr struct {
+// interfaceAddr is an address of an interface that is up, with its network.
+type interfaceAddr struct {
 	netip.Prefix
-	link      int  // number of the interface
-	fleeting  bool // the address will end, as the temporary ones of IPv6 do (RFC 8981)
+	ifIndex   int  // number of the interface
+	temporary bool // the address will end, as the temporary ones of IPv6 do (RFC 8981)
 	tentative bool // duplicate address detection is in progress, so it cannot be used yet (RFC 4862)
 }
 
-// hasAddr reports whether this machine can use addr now.
-func hasAddr(own []ownAddr, addr netip.Addr) bool {
-	return slices.ContainsFunc(own, func(a ownAddr) bool { return a.Addr() == addr && !a.tentative })
+// hasUsableAddr reports whether this machine can use addr now.
+func hasUsableAddr(own []interfaceAddr, addr netip.Addr) bool {
+	return slices.ContainsFunc(own, func(a interfaceAddr) bool { return a.Addr() == addr && !a.tentative })
 }
 
-// lasting returns the address that stays when addr ends: another one in its network, if there is one.
-func lasting(own []ownAddr, addr netip.Addr) netip.Addr {
-	i := slices.IndexFunc(own, func(a ownAddr) bool { return a.Addr() == addr && a.fleeting })
+// stableAddr returns the address that stays when addr ends: another one in its network, if there is one.
+func stableAddr(own []interfaceAddr, addr netip.Addr) netip.Addr {
+	i := slices.IndexFunc(own, func(a interfaceAddr) bool { return a.Addr() == addr && a.temporary })
 	for _, a := range own {
-		if i >= 0 && !a.fleeting && !a.tentative && a.Masked() == own[i].Masked() {
+		if i >= 0 && !a.temporary && !a.tentative && a.Masked() == own[i].Masked() {
 			return a.Addr()
 		}
 	}
@@ -606,14 +606,14 @@ func findAdvertiseAddr() (net.IP, error) {
 			routed = append(routed, source)
 		}
 	}
-	own, err := ownAddrs()
+	own, err := interfaceAddrs()
 	if err != nil { // a sandbox may forbid that
 		err = fmt.Errorf("failed to list the addresses of this machine: %w", err)
 		for _, source := range routed {
-			own = append(own, ownAddr{Prefix: netip.PrefixFrom(source, source.BitLen())})
+			own = append(own, interfaceAddr{Prefix: netip.PrefixFrom(source, source.BitLen())})
 		}
 	}
-	chosen := bestAddr(own, routed)
+	chosen := bestAdvertiseAddr(own, routed)
 	if !chosen.IsValid() {
 		return nil, cmp.Or(err, errNoAdvertiseAddr)
 	}
@@ -624,7 +624,7 @@ func findAdvertiseAddr() (net.IP, error) {
 // dockerBlock has the networks that Docker makes. The host has the first address of each, as have all other hosts.
 var dockerBlock = netip.MustParsePrefix("172.16.0.0/12")
 
-// bestAddr returns the best address that others can use, or none. routed has the addresses from which packets leave by a
+// bestAdvertiseAddr returns the best address that others can use, or none. routed has the addresses from which packets leave by a
 // default route. As in v0.7.0, the best ones are private: first those of the interface with the default route of IPv4, then
 // IPv4 before IPv6. A bridge of Docker is none of them if there is a default route. Without such an address, any usable one
 // is chosen, preferably at a default route, and IPv4. A tentative address is the last resort, for a
@@ -632,25 +632,25 @@ var dockerBlock = netip.MustParsePrefix("172.16.0.0/12")
 //
 // Among equals, the address of the largest network is chosen, and the first of these. An address with its own network
 // (/32) is often a virtual one that can move to another machine.
-func bestAddr(own []ownAddr, routed []netip.Addr) (best netip.Addr) {
-	links, links4 := make(map[int]bool), make(map[int]bool)
+func bestAdvertiseAddr(own []interfaceAddr, routed []netip.Addr) (best netip.Addr) {
+	routedIfs, routedIfs4 := make(map[int]bool), make(map[int]bool)
 	for _, a := range own {
 		if slices.Contains(routed, a.Addr()) {
-			links[a.link], links4[a.link] = true, links4[a.link] || a.Addr().Is4()
+			routedIfs[a.ifIndex], routedIfs4[a.ifIndex] = true, routedIfs4[a.ifIndex] || a.Addr().Is4()
 		}
 	}
-	least := math.MaxInt
+	bestRank := math.MaxInt
 	for _, a := range own {
 		rank, is6, private := a.Bits(), a.Addr().Is6(), isPrivate(a.Addr())
-		isBridge := len(routed) > 0 && !links[a.link] && dockerBlock.Contains(a.Addr()) && a.Addr().Prev() == a.Masked().Addr()
-		usual := private && !a.fleeting && !isBridge
-		for i, worse := range []bool{is6, !private, a.fleeting, !links[a.link], usual && is6, usual && !links4[a.link], !usual, a.tentative} {
+		isBridge := len(routed) > 0 && !routedIfs[a.ifIndex] && dockerBlock.Contains(a.Addr()) && a.Addr().Prev() == a.Masked().Addr()
+		preferred := private && !a.temporary && !isBridge
+		for i, worse := range []bool{is6, !private, a.temporary, !routedIfs[a.ifIndex], preferred && is6, preferred && !routedIfs4[a.ifIndex], !preferred, a.tentative} {
 			if worse {
 				rank += 256 << i
 			}
 		}
-		if a.Addr().IsGlobalUnicast() && rank < least { // others cannot use loopback, link-local and multicast addresses
-			best, least = a.Addr(), rank
+		if a.Addr().IsGlobalUnicast() && rank < bestRank { // others cannot use loopback, link-local and multicast addresses
+			best, bestRank = a.Addr(), rank
 		}
 	}
 	return best

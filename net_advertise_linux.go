@@ -9,9 +9,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ownAddrs returns the addresses of this machine's interfaces that are up, in the order of the system. It asks for all of
+// interfaceAddrs returns the addresses of this machine's interfaces that are up, in the order of the system. It asks for all of
 // them at once: package net does so for each interface, which takes seconds where there are thousands.
-func ownAddrs() (own []ownAddr, err error) {
+func interfaceAddrs() (own []interfaceAddr, err error) {
 	links, err := net.Interfaces()
 	if err != nil {
 		return nil, err
@@ -41,10 +41,10 @@ func ownAddrs() (own []ownAddr, err error) {
 		link := int(binary.NativeEndian.Uint32(data[4:]))
 		flags := data[2]
 		if addr.IsValid() && isUp[link] && flags&unix.IFA_F_DADFAILED == 0 {
-			own = append(own, ownAddr{
-				Prefix:   netip.PrefixFrom(addr, int(data[1])),
-				link:     link,
-				fleeting: addr.Is6() && flags&(unix.IFA_F_TEMPORARY|unix.IFA_F_DEPRECATED) != 0,
+			own = append(own, interfaceAddr{
+				Prefix:    netip.PrefixFrom(addr, int(data[1])),
+				ifIndex:   link,
+				temporary: addr.Is6() && flags&(unix.IFA_F_TEMPORARY|unix.IFA_F_DEPRECATED) != 0,
 				// An optimistic address can be used during detection (RFC 4429).
 				tentative: flags&unix.IFA_F_TENTATIVE != 0 && flags&unix.IFA_F_OPTIMISTIC == 0,
 			})

@@ -87,7 +87,7 @@ func TestChooseAdvertiseAddr(t *testing.T) {
 		"nothing":                              {nil, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			var own []ownAddr
+			var own []interfaceAddr
 			var sources []netip.Addr
 			for _, a := range test.addrs {
 				a, isRouted := strings.CutPrefix(a, routed)
@@ -95,14 +95,14 @@ func TestChooseAdvertiseAddr(t *testing.T) {
 				if !strings.Contains(a, "/") {
 					a += "/24"
 				}
-				address := ownAddr{Prefix: netip.MustParsePrefix(a), fleeting: fleeting}
+				address := interfaceAddr{Prefix: netip.MustParsePrefix(a), temporary: fleeting}
 				if isRouted {
-					address.link = 1
+					address.ifIndex = 1
 					sources = append(sources[:0], address.Addr()) // one of them shows that the interface has the route
 				}
 				own = append(own, address)
 			}
-			got := bestAddr(own, sources)
+			got := bestAdvertiseAddr(own, sources)
 			require.Equal(t, test.want != "", got.IsValid())
 			if got.IsValid() {
 				require.Equal(t, netip.MustParseAddr(test.want), got)
@@ -118,17 +118,17 @@ func TestSourceAddr(t *testing.T) {
 
 // What this machine has is not known, but the loopback interface is there.
 func TestInterfaceAddrs(t *testing.T) {
-	own, err := ownAddrs()
+	own, err := interfaceAddrs()
 	require.NoError(t, err)
-	require.Contains(t, own, ownAddr{Prefix: netip.MustParsePrefix("127.0.0.1/8"), link: 1})
+	require.Contains(t, own, interfaceAddr{Prefix: netip.MustParsePrefix("127.0.0.1/8"), ifIndex: 1})
 	found, err := findAdvertiseAddr()
-	if !bestAddr(own, nil).IsValid() {
+	if !bestAdvertiseAddr(own, nil).IsValid() {
 		require.EqualError(t, err, "no private IP address found, and explicit IP not provided")
 		return
 	}
 	require.NoError(t, err)
 	requireLen(t, found, net.IPv6len, "W72: 16 bytes when found")
-	require.True(t, hasAddr(own, addrPortOf(found, 0).Addr()))
+	require.True(t, hasUsableAddr(own, addrPortOf(found, 0).Addr()))
 }
 
 // The log tells of another address only if the others are told as well.
@@ -137,11 +137,11 @@ func TestNodeThatLeftHasNoOtherAddress(t *testing.T) {
 		lines := new(logLines)
 		m := newMesh(t).node("n1", func(cfg *Config) { cfg.LogOutput = lines })
 		to := netip.MustParseAddrPort("10.9.9.9:1")
-		m.announcing.move(to)
-		m.announcing.move(to)
+		m.announcer.changeAddr(to)
+		m.announcer.changeAddr(to)
 		require.NoError(t, m.Leave(time.Second))
-		m.announcing.move(netip.MustParseAddrPort("10.9.9.8:1"))
-		require.Equal(t, to, m.announcing.current())
+		m.announcer.changeAddr(netip.MustParseAddrPort("10.9.9.8:1"))
+		require.Equal(t, to, m.announcer.currentAddr())
 		requireLen(t, lines.with("Advertising the address"), 1)
 	})
 }
@@ -150,10 +150,10 @@ func TestNodeThatLeftHasNoOtherAddress(t *testing.T) {
 func TestNodeThatLeftSeeksNoOtherAddress(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		m := newMesh(t).node("n1")
-		m.announcing.transport = onAllInterfaces{m.transport}
+		m.announcer.transport = onAllInterfaces{m.transport}
 		require.NoError(t, m.Leave(time.Second))
 		began := time.Now()
-		m.announcing.reviseAddress(t.Context(), fromVPN{}, Address{Addr: "10.8.0.2:7946"})
+		m.announcer.reviseAddr(t.Context(), fromVPN{}, Address{Addr: "10.8.0.2:7946"})
 		require.Zero(t, time.Since(began))
 	})
 }
@@ -166,7 +166,7 @@ func (fromVPN) LocalAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(10, 8, 0,
 func (fromVPN) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(10, 8, 0, 2), Port: 7946} }
 
 // onAllInterfaces is a transport of a node for which the library chooses an address.
-type onAllInterfaces struct{ carrier }
+type onAllInterfaces struct{ nodeTransport }
 
 func (onAllInterfaces) streamAddrs() []netip.AddrPort {
 	return []netip.AddrPort{netip.MustParseAddrPort("[::]:7946")}
@@ -180,12 +180,12 @@ func TestNodeReturnsAtTheAddressThatItFound(t *testing.T) {
 		a := advertise(cfg)
 		a.ip, a.port = net.IPv4(10, 9, 9, 9), 2
 		m := c.start(cfg)
-		m.announcing.transport = onAllInterfaces{m.transport}
+		m.announcer.transport = onAllInterfaces{m.transport}
 		found := netip.MustParseAddrPort("127.0.0.1:2")
-		m.announcing.move(found)
+		m.announcer.changeAddr(found)
 		require.NoError(t, m.Leave(time.Second))
 		joinNode(t, m, other)
-		require.Equal(t, found, m.announcing.current())
+		require.Equal(t, found, m.announcer.currentAddr())
 		require.Equal(t, "127.0.0.1:2", statusOf(other, "n2").Node.Address())
 	})
 }
@@ -197,7 +197,7 @@ func TestNodeMayMoveWhileItComesBack(t *testing.T) {
 		other, m := c.node("n1"), c.node("n2")
 		require.NoError(t, m.Leave(time.Second))
 		c.network.SetLatency(100*time.Millisecond, 0)
-		time.AfterFunc(time.Millisecond, func() { m.announcing.move(netip.MustParseAddrPort("10.9.9.9:2")) })
+		time.AfterFunc(time.Millisecond, func() { m.announcer.changeAddr(netip.MustParseAddrPort("10.9.9.9:2")) })
 		joinNode(t, m, other)
 		require.Equal(t, "10.9.9.9:2", other.Member("n2").Address())
 		require.Equal(t, "10.9.9.9:2", m.Member("n2").Address())
@@ -208,8 +208,8 @@ func TestNodeMayMoveWhileItComesBack(t *testing.T) {
 func TestBlankAdvertiseAddrIsNone(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		m := newMesh(t).node("n1", func(cfg *Config) { cfg.AdvertiseAddr = " " })
-		m.announcing.transport = onAllInterfaces{m.transport}
-		require.True(t, m.announcing.choosesAddress())
+		m.announcer.transport = onAllInterfaces{m.transport}
+		require.True(t, m.announcer.isAddrAutoDetected())
 	})
 }
 
@@ -221,28 +221,28 @@ func TestUpdateDoesNotUndoAMove(t *testing.T) {
 		m = newMesh(t).node("n1", func(cfg *Config) {
 			cfg.Delegate = &hooks{meta: func() []byte {
 				if m != nil {
-					m.announcing.move(to)
+					m.announcer.changeAddr(to)
 				}
 				return nil
 			}}
 		})
 		require.NoError(t, m.UpdateNode(0))
-		require.Equal(t, to, m.announcing.current())
+		require.Equal(t, to, m.announcer.currentAddr())
 	})
 }
 
 // A temporary address is replaced by one that stays, if there is one in its network.
 func TestLastingAddress(t *testing.T) {
-	own := []ownAddr{
-		{Prefix: netip.MustParsePrefix("fd00:1::a/64"), fleeting: true},
+	own := []interfaceAddr{
+		{Prefix: netip.MustParsePrefix("fd00:1::a/64"), temporary: true},
 		{Prefix: netip.MustParsePrefix("fd00:2::5/64")},
 		{Prefix: netip.MustParsePrefix("fd00:1::5/64")},
-		{Prefix: netip.MustParsePrefix("fd00:3::a/64"), fleeting: true},
+		{Prefix: netip.MustParsePrefix("fd00:3::a/64"), temporary: true},
 	}
 	for addr, want := range map[string]string{
 		"fd00:1::a": "fd00:1::5", "fd00:1::5": "fd00:1::5", "fd00:3::a": "fd00:3::a", "10.0.0.5": "10.0.0.5",
 	} {
-		require.Equal(t, want, lasting(own, netip.MustParseAddr(addr)).String())
+		require.Equal(t, want, stableAddr(own, netip.MustParseAddr(addr)).String())
 	}
 }
 
@@ -271,7 +271,7 @@ func movesFor(t *testing.T, route func(toSecond bool, deliver func()), changes .
 		}, m.LocalNode().FullAddress()}
 	})
 	defer time.Sleep(time.Second) // for what is under way
-	return m.announcing.isReachedOnlyAt(t.Context(), second, first, other.LocalNode().FullAddress())
+	return m.announcer.isReachableOnlyAt(t.Context(), second, first, other.LocalNode().FullAddress())
 }
 
 // An ack that is lost or comes later is no proof. With TLS, the one to the first address needs a new connection.

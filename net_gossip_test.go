@@ -222,7 +222,7 @@ func TestDelegateWithoutAQueueIsAskedForOnePacket(t *testing.T) {
 				time.Sleep(20 * time.Second)
 				mu.Lock()
 				defer mu.Unlock()
-				require.LessOrEqual(t, most, nodes[0].outbound.wire.gossipSpace())
+				require.LessOrEqual(t, most, nodes[0].outbound.framer.gossipSpace())
 				if name == "none" {
 					require.InDelta(t, 100, calls, 10, "once a round")
 				} else {
@@ -335,7 +335,7 @@ func TestLateBurstKeepsToTheSizeOfPackets(t *testing.T) {
 			cfg.Transport = measuring{cfg.Transport.(*MockTransport), &longest}
 			cfg.Delegate = &hooks{broadcasts: func(overhead, limit int) [][]byte {
 				if limit > 2*cfg.UDPBufferSize && slow.Swap(false) {
-					time.Sleep(patience + patience/10)
+					time.Sleep(callbackTimeout + callbackTimeout/10)
 				}
 				return queue.GetBroadcasts(overhead, limit)
 			}}
@@ -662,7 +662,7 @@ func TestBroadcasterPassesOnWhatIsNews(t *testing.T) {
 		// It comes to rest: each node sends it for a while, and no longer.
 		time.Sleep(20 * time.Second)
 		for _, s := range shared {
-			require.Zero(t, s.to.Load().queue.NumQueued())
+			require.Zero(t, s.attached.Load().queue.NumQueued())
 		}
 	})
 }
@@ -729,7 +729,7 @@ func TestReceiveIsNotCalledConcurrently(t *testing.T) {
 			require.NoError(t, sender.SendBestEffort(m.LocalNode(), []byte("packet")))
 		}
 		time.Sleep(10 * time.Second)
-		b.to.Load().receiving <- struct{}{} // all are done
+		b.attached.Load().receiveSem <- struct{}{} // all are done
 		require.Equal(t, 6, calls)
 	})
 }
@@ -775,11 +775,11 @@ func TestBroadcastLimitIsWhatAPacketTakes(t *testing.T) {
 				require.NotEmpty(t, heard)
 				for _, h := range heard {
 					require.Equal(t, random, h.body)
-					require.LessOrEqual(t, h.size, m.config.UDPBufferSize+uncounted)
+					require.LessOrEqual(t, h.size, m.config.UDPBufferSize+packetSlack)
 				}
-				require.NotEmpty(t, (&oneMessage{limit}).GetBroadcasts(userOverhead, m.outbound.wire.gossipSpace()))
+				require.NotEmpty(t, (&oneMessage{limit}).GetBroadcasts(userOverhead, m.outbound.framer.gossipSpace()))
 				if limit < maxPartLen-1 { // and one more byte would not fit
-					require.Empty(t, (&oneMessage{limit + 1}).GetBroadcasts(userOverhead, m.outbound.wire.gossipSpace()))
+					require.Empty(t, (&oneMessage{limit + 1}).GetBroadcasts(userOverhead, m.outbound.framer.gossipSpace()))
 				}
 			})
 		})
@@ -801,9 +801,9 @@ func TestMessageThatIsTooLongIsNotPassedOn(t *testing.T) {
 		b := &Broadcaster{Receive: func([]byte) (string, bool) { return "k", true }}
 		m := newMesh(t).node("n1", still, func(cfg *Config) { cfg.Delegate = b })
 		b.NotifyMsg(make([]byte, m.BroadcastLimit()+1))
-		require.Zero(t, b.to.Load().queue.NumQueued())
+		require.Zero(t, b.attached.Load().queue.NumQueued())
 		b.NotifyMsg(make([]byte, m.BroadcastLimit()))
-		require.Equal(t, 1, b.to.Load().queue.NumQueued())
+		require.Equal(t, 1, b.attached.Load().queue.NumQueued())
 	})
 }
 
@@ -814,7 +814,7 @@ func TestBroadcasterGivesUpWhatFitsBesideNoPing(t *testing.T) {
 		nodes, shared := growTexts(c, 2, noExchanges, func(cfg *Config) { cfg.GossipInterval = 0 })
 		require.NoError(t, shared[0].Broadcast("k", make([]byte, nodes[0].BroadcastLimit())))
 		time.Sleep(time.Hour)
-		require.Zero(t, shared[0].to.Load().queue.NumQueued())
+		require.Zero(t, shared[0].attached.Load().queue.NumQueued())
 	})
 }
 
@@ -828,9 +828,9 @@ func TestQueueOfABroadcasterIsBounded(t *testing.T) {
 		require.ErrorIs(t, b.Broadcast("one more", []byte("x")), ErrQueueFull)
 		require.NoError(t, b.Broadcast("7", []byte("newer")), "it replaces another one")
 		b.NotifyMsg([]byte("y"))
-		require.Equal(t, maxUserBroadcasts, b.to.Load().queue.NumQueued())
+		require.Equal(t, maxUserBroadcasts, b.attached.Load().queue.NumQueued())
 		for _, metric := range m.Metrics() {
-			if metric.Name == "memberlist_dropped_total" && slices.Contains(metric.Labels, droppedBroadcast) {
+			if metric.Name == "memberlist_dropped_total" && slices.Contains(metric.Labels, dropKindBroadcast) {
 				require.EqualValues(t, 2, metric.Value)
 			}
 		}
@@ -985,8 +985,8 @@ func TestLongUserBroadcastsAreSentAlone(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		p.forget()
 		var want []int
-		fits := m.outbound.wire.gossipSpace() - userOverhead
-		for _, size := range []int{100, fits, fits + 1, 1396, 9000, m.outbound.wire.longestMessage() - 1} {
+		fits := m.outbound.framer.gossipSpace() - userOverhead
+		for _, size := range []int{100, fits, fits + 1, 1396, 9000, m.outbound.framer.maxMessageLen() - 1} {
 			queue.QueueBroadcast(&uniqueBroadcast{plainBroadcast{msg: make([]byte, size)}})
 			want = append(want, size)
 		}
@@ -1009,13 +1009,13 @@ func TestLongestMessageFitsIntoADatagram(t *testing.T) {
 		cfg.EnableCompression, cfg.UDPBufferSize = false, 1<<20
 		still(cfg)
 		m := createOnLoopback(t, cfg)
-		require.LessOrEqual(t, m.outbound.wire.gossipSpace(), longestDatagram)
+		require.LessOrEqual(t, m.outbound.framer.gossipSpace(), maxDatagramLen)
 		conn, at := listener(t)
 		to := &Node{Name: "p", Addr: at.Addr().AsSlice(), Port: at.Port(), PMax: 5}
-		require.NoError(t, m.SendBestEffort(to, make([]byte, m.outbound.wire.longestMessage()-1)))
+		require.NoError(t, m.SendBestEffort(to, make([]byte, m.outbound.framer.maxMessageLen()-1)))
 		n, err := conn.Read(make([]byte, readBufferSize))
 		require.NoError(t, err)
-		require.Greater(t, n, longestDatagram-50)
+		require.Greater(t, n, maxDatagramLen-50)
 	}
 }
 
@@ -1040,7 +1040,7 @@ func TestPacketsAreNoLongerThanDatagrams(t *testing.T) {
 		to := &Node{Name: "p", Addr: net.IP(at.Addr().AsSlice()), Port: at.Port()}
 		heard := 0
 		for m.broadcasts.NumQueued() > 0 {
-			m.performer.gossip(&effects{news: []*Node{to}})
+			m.runner.runGossipRound(&effects{updateTargets: []*Node{to}})
 			heard += len(hear(t, m, conn))
 		}
 		require.Equal(t, count, heard)
@@ -1048,17 +1048,17 @@ func TestPacketsAreNoLongerThanDatagrams(t *testing.T) {
 	}
 }
 
-// drawAlone follows the order of the queue, counts, and finishes.
+// drawOversized follows the order of the queue, counts, and finishes.
 func TestDrawAlone(t *testing.T) {
 	q := &TransmitLimitedQueue{NumNodes: func() int { return 1 }, RetransmitMult: 2}
-	require.Nil(t, q.drawAlone(0))
+	require.Nil(t, q.drawOversized(0))
 	long, longer, short := &plainBroadcast{msg: make([]byte, 50)}, &plainBroadcast{msg: make([]byte, 60)}, &plainBroadcast{msg: make([]byte, 10)}
 	for _, b := range []*plainBroadcast{long, longer, short} {
 		q.QueueBroadcast(b)
 	}
-	require.Nil(t, q.drawAlone(60))
+	require.Nil(t, q.drawOversized(60))
 	var sizes []int
-	for msg := q.drawAlone(40); msg != nil; msg = q.drawAlone(40) {
+	for msg := q.drawOversized(40); msg != nil; msg = q.drawOversized(40) {
 		sizes = append(sizes, len(msg))
 	}
 	require.Equal(t, []int{60, 50, 60, 50}, sizes)
@@ -1066,18 +1066,18 @@ func TestDrawAlone(t *testing.T) {
 	requireLen(t, q.GetBroadcasts(0, 100), 1)
 	requireLen(t, q.GetBroadcasts(0, 100), 1)
 	require.Zero(t, q.NumQueued())
-	require.Zero(t, q.longest.Load())
+	require.Zero(t, q.maxMsgLen.Load())
 }
 
 // A message that is sent alone is sent as often as the others.
 func TestDrawAloneHasTheSameLeastSends(t *testing.T) {
-	q := &TransmitLimitedQueue{NumNodes: func() int { return 20 }, RetransmitMult: 2, news: true}
+	q := &TransmitLimitedQueue{NumNodes: func() int { return 20 }, RetransmitMult: 2, holdsUpdates: true}
 	q.QueueBroadcast(&plainBroadcast{msg: make([]byte, 50)})
 	sends := 0
-	for q.drawAlone(40) != nil {
+	for q.drawOversized(40) != nil {
 		sends++
 	}
-	require.Equal(t, leastSends, sends)
+	require.Equal(t, minUpdateTransmits, sends)
 }
 
 // What is longer than the most room that is ever offered is given up and finished,
@@ -1092,16 +1092,16 @@ func TestBroadcastsThatNeverFitAreFinished(t *testing.T) {
 	requireLen(t, q.GetBroadcasts(2, 1002), 1, "the most that is ever offered")
 	add(1001)
 	add(900)
-	for range 10 * hopelessAfter {
+	for range 10 * oversizedCheckPeriod {
 		require.Empty(t, q.GetBroadcasts(2, 800))
 	}
 	require.Equal(t, 2, q.NumQueued())
-	for range hopelessAfter {
+	for range oversizedCheckPeriod {
 		q.GetBroadcasts(2, 1002)
 	}
 	require.Equal(t, map[int]bool{1000: true, 900: true}, finished, "the other one has its chance")
 	add(2000)
-	for range hopelessAfter {
+	for range oversizedCheckPeriod {
 		q.GetBroadcasts(2, 1002)
 	}
 	require.True(t, finished[1001])
@@ -1121,7 +1121,7 @@ func TestBroadcastsThatNeverFitAreTold(t *testing.T) {
 		return q
 	}
 	drain := func(q *TransmitLimitedQueue) {
-		for range 2 * hopelessAfter {
+		for range 2 * oversizedCheckPeriod {
 			q.GetBroadcasts(2, 1002)
 		}
 		require.Zero(t, q.NumQueued())

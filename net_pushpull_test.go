@@ -115,7 +115,7 @@ func TestStreamsHoldNoMoreThanTheBudget(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newMesh(t)
 		m := c.node("n1", still)
-		m.exchanges.memory.mu.limit = 1 << 20
+		m.streams.memory.mu.limit = 1 << 20
 		p := c.puppet("p", nil)
 		const size = 600 << 10
 		full := p.state(false, make([]byte, size), p.self())
@@ -126,8 +126,8 @@ func TestStreamsHoldNoMoreThanTheBudget(t *testing.T) {
 			go func() { _, _ = conn.Write(full[:len(full)-1]) }()
 		}
 		synctest.Wait()
-		require.Greater(t, m.exchanges.memory.inUse(), 1<<20)
-		require.Less(t, m.exchanges.memory.inUse(), 1<<20+5*size)
+		require.Greater(t, m.streams.memory.inUse(), 1<<20)
+		require.Less(t, m.streams.memory.inUse(), 1<<20+5*size)
 
 		conn := p.dial(m)
 		_, err := conn.Write((&ping{SeqNo: 5}).appendTo(nil))
@@ -140,14 +140,14 @@ func TestStreamsHoldNoMoreThanTheBudget(t *testing.T) {
 		told := 0
 		for _, conn := range conns {
 			if kind, _, refusal, err := p.readReply(conn); err == nil && kind == errorMsg {
-				require.Contains(t, refusal, errNoRoom.Error())
+				require.Contains(t, refusal, errStreamMemory.Error())
 				told++
 			}
 		}
 		require.Greater(t, told, 10)
 		time.Sleep(2 * m.config.TCPTimeout)
 		synctest.Wait()
-		require.Zero(t, m.exchanges.memory.inUse())
+		require.Zero(t, m.streams.memory.inUse())
 	})
 }
 
@@ -165,7 +165,7 @@ func TestLargeStatesPassInTurn(t *testing.T) {
 			joiners = append(joiners, c.node(fmt.Sprintf("n%d", i+2), still, large))
 		}
 		for _, node := range c.nodes {
-			node.exchanges.memory.mu.limit = 200 << 10
+			node.streams.memory.mu.limit = 200 << 10
 		}
 		var joined atomic.Int32
 		for _, joiner := range joiners {
@@ -179,7 +179,7 @@ func TestLargeStatesPassInTurn(t *testing.T) {
 		require.EqualValues(t, len(joiners), joined.Load())
 		require.Equal(t, 9, m.NumMembers())
 		for _, node := range c.nodes {
-			require.Zero(t, node.exchanges.memory.inUse())
+			require.Zero(t, node.streams.memory.inUse())
 		}
 	})
 }
@@ -193,12 +193,12 @@ func TestLegacyUserMessagesHaveReservedCapacity(t *testing.T) {
 		m := c.node("n1", still, s.measured, func(cfg *Config) {
 			cfg.Delegate = &hooks{msg: func([]byte) { <-hold; delivered.Add(1) }}
 		})
-		release, ok := m.exchanges.deliveries.reserve(netip.Prefix{}, maxDeliveryMemory-10*(deliveryCost+4), 0)
+		release, ok := m.streams.deliveryMemory.reserve(netip.Prefix{}, maxDeliveryMemory-10*(deliveryOverhead+4), 0)
 		require.True(t, ok)
 		require.ErrorIs(t, c.node("n2", still).SendReliable(m.LocalNode(), []byte("text")), ErrTimeout)
 		for range 19 {
 			near, far := net.Pipe()
-			m.exchanges.take(near)
+			m.streams.accept(near)
 			_, err := far.Write(appendUserMessage(nil, []byte("text")))
 			require.NoError(t, err)
 		}
@@ -209,7 +209,7 @@ func TestLegacyUserMessagesHaveReservedCapacity(t *testing.T) {
 		release()
 		synctest.Wait()
 		require.EqualValues(t, 10, delivered.Load())
-		require.Zero(t, m.exchanges.deliveries.inUse())
+		require.Zero(t, m.streams.deliveryMemory.inUse())
 	})
 }
 
@@ -226,7 +226,7 @@ func TestNodesOfOneNetworkJoinAtOnce(t *testing.T) {
 		var joiners sync.WaitGroup
 		for i := range 300 {
 			near, there := net.Pipe()
-			m.exchanges.take(addressedConn{near, fmt.Sprintf("[2001:db8::%x]:7", i+1)})
+			m.streams.accept(addressedConn{near, fmt.Sprintf("[2001:db8::%x]:7", i+1)})
 			joiners.Go(func() {
 				_, err := there.Write(full)
 				require.NoError(t, err)
@@ -249,7 +249,7 @@ func TestPlacesForExchangesAreSharedBySource(t *testing.T) {
 		full := p.state(false, nil, p.self())
 		open := func(from string) net.Conn {
 			near, there := net.Pipe()
-			m.exchanges.take(addressedConn{near, from})
+			m.streams.accept(addressedConn{near, from})
 			_, err := there.Write(full)
 			require.NoError(t, err)
 			return there
@@ -270,11 +270,11 @@ func TestPlacesForExchangesAreSharedBySource(t *testing.T) {
 			open("127.0.0.1:7") // not counted by source
 		}
 		synctest.Wait()
-		require.InDelta(t, maxPushPulls, m.exchanges.answering.inUse(), 1)
+		require.InDelta(t, maxPushPulls, m.streams.responderSlots.inUse(), 1)
 		time.Sleep(2 * m.config.TCPTimeout)
 		synctest.Wait()
-		require.Zero(t, m.exchanges.answering.inUse())
-		require.Empty(t, m.exchanges.answering.mu.bySource)
+		require.Zero(t, m.streams.responderSlots.inUse())
+		require.Empty(t, m.streams.responderSlots.mu.bySubnet)
 	})
 }
 
@@ -299,18 +299,18 @@ func TestJoinerLearnsWhyItsStateCannotBeRead(t *testing.T) {
 		_ = conn.SetDeadline(time.Now().Add(time.Minute))
 		_, err = conn.Write(state)
 		require.NoError(t, err)
-		r, kind, err := newWire(plainConfig()).openReply(conn)
+		r, kind, err := newFramer(plainConfig()).openReply(conn)
 		require.NoError(t, err)
 		require.Equal(t, errorMsg, kind)
 		var reply errorReply
 		require.NoError(t, reply.decodeFrom(r))
-		require.Contains(t, reply.Error.own(), want)
+		require.Contains(t, reply.Error.clone(), want)
 		require.NoError(t, conn.Close())
 	}
 }
 
 // inboundStreams is how many streams are open that others opened.
-func inboundStreams(m *Memberlist) int { return m.exchanges.inbound.inUse() }
+func inboundStreams(m *Memberlist) int { return m.streams.inboundSlots.inUse() }
 
 // The periodic exchange: every PushPullInterval, give or take a tenth, with one
 // random node that is alive, without the join flag.
@@ -376,17 +376,17 @@ func TestOtherExchangesDoNotEndThePeriodicOne(t *testing.T) {
 		syncing := func() bool {
 			m.engine.locked.Lock()
 			defer m.engine.locked.Unlock()
-			return m.engine.locked.core.antiEntropy.syncing
+			return m.engine.locked.core.antiEntropy.pushPullRunning
 		}
 		m.engine.step(func(c *core, _ instant) {
-			c.antiEntropy.syncing = true
-			c.fx.streams = append(c.fx.streams, streamTask{kind: streamVisit, node: c.memberOrRecent(borrow("p")).node})
+			c.antiEntropy.pushPullRunning = true
+			c.fx.streams = append(c.fx.streams, streamTask{kind: streamPushPull, node: c.memberOrRecent(borrow("p")).node})
 		})
 		synctest.Wait()
 		requireLen(t, states(), 1)
 		require.True(t, syncing())
 		m.engine.step(func(c *core, _ instant) {
-			c.fx.streams = append(c.fx.streams, streamTask{kind: streamSync, partners: []*Node{c.memberOrRecent(borrow("p")).node}})
+			c.fx.streams = append(c.fx.streams, streamTask{kind: streamPeriodicPushPull, partners: []*Node{c.memberOrRecent(borrow("p")).node}})
 		})
 		synctest.Wait()
 		requireLen(t, states(), 2)
@@ -420,11 +420,11 @@ func TestAnswerOfTheAcceptor(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, pushPullMsg, kind)
 			require.Equal(t, join, answer.join)
-			require.Equal(t, "mine", string(answer.user))
+			require.Equal(t, "mine", string(answer.userState))
 			require.Equal(t, []bool{join}, flags)
 			states := map[string]NodeStateType{}
-			for _, n := range answer.nodes {
-				states[n.Name.own()] = n.State
+			for _, n := range answer.remote {
+				states[n.Name.clone()] = n.State
 				require.Equal(t, []byte{1, 5, 2, 0, 0, 0}, n.Vsn)
 			}
 			require.Equal(t, map[string]NodeStateType{
@@ -475,7 +475,7 @@ func TestUserState(t *testing.T) {
 			"b LocalState join", "a NotifyMerge b join", "a LocalState join", "b NotifyMerge a join", "b gets state of a join",
 		}, calls, "an empty state is not handed over")
 		calls = nil
-		_, err := b.exchanges.syncNow(t.Context(), a.LocalNode())
+		_, err := b.streams.pushPullWith(t.Context(), a.LocalNode())
 		require.NoError(t, err)
 		synctest.Wait()
 		require.ElementsMatch(t, []string{"b LocalState", "a LocalState", "b gets state of a"}, calls,
@@ -719,7 +719,7 @@ func TestErrorAnswers(t *testing.T) {
 	sealed := func(key []byte, label string) *Config {
 		return &Config{ProtocolVersion: 2, Keyring: ring(key), GossipVerifyIncoming: true, GossipVerifyOutgoing: true, Label: label}
 	}
-	tooLong := binary.BigEndian.AppendUint32([]byte{byte(encryptMsg)}, maxFrame+1)
+	tooLong := binary.BigEndian.AppendUint32([]byte{byte(encryptMsg)}, maxFrameLen+1)
 	for name, test := range map[string]struct {
 		node   func(*Config)
 		puppet *Config // how the answer is read
@@ -737,7 +737,7 @@ func TestErrorAnswers(t *testing.T) {
 			node: func(cfg *Config) { cfg.SecretKey = key }, puppet: sealed(key, ""), want: ErrDecrypt.Error(),
 			sent: func() []byte {
 				var conn memoryStream
-				_, err := newWire(sealed(other, "")).writeStream(&conn, []byte{byte(pingMsg), 0x80}, true)
+				_, err := newFramer(sealed(other, "")).writeStream(&conn, []byte{byte(pingMsg), 0x80}, true)
 				require.NoError(t, err)
 				return conn.Bytes()
 			}(),
@@ -782,7 +782,7 @@ func TestErrorAnswers(t *testing.T) {
 				} else {
 					reader := p
 					if name == "encrypted" { // the node has no keys
-						reader = &puppet{wire: newWire(&Config{ProtocolVersion: 2})}
+						reader = &puppet{wire: newFramer(&Config{ProtocolVersion: 2})}
 					}
 					kind, _, refusal, err := reader.readReply(conn)
 					require.NoError(t, err)
@@ -970,10 +970,10 @@ func TestLargeStatesAreWarnedOf(t *testing.T) {
 		m := c.node("n1", func(cfg *Config) { cfg.LogOutput = lines })
 		conn := c.puppet("p", nil).dial(m)
 		for _, size := range []int{0, 12_582_912} {
-			(&conversation{conn: conn, node: m.exchanges, stream: stream{remoteSize: size}}).noteRemoteSize()
+			(&peerStream{conn: conn, manager: m.streams, codec: streamCodec{frameLen: size}}).reportFrameSize()
 		}
 		require.Empty(t, lines.with("[WARN]"))
-		(&conversation{conn: conn, node: m.exchanges, stream: stream{remoteSize: 12_582_913}}).noteRemoteSize()
+		(&peerStream{conn: conn, manager: m.streams, codec: streamCodec{frameLen: 12_582_913}}).reportFrameSize()
 		requireLen(t, lines.with("[WARN] memberlist: ", "12582913", "60%", "from="), 1)
 	})
 }
@@ -1025,8 +1025,8 @@ func TestLostNodeThatSaysNothingIsGivenUp(t *testing.T) {
 		m, p := c.node("n1", still), c.puppet("p", nil)
 		p.accept(func(conn net.Conn) { _, _ = io.Copy(io.Discard, conn) })
 		self := p.self()
-		n := newNode(self.Name.own(), self.Addr, self.Port, nil, self.Vsn, StateDead)
-		require.Equal(t, m.config.TCPTimeout, duration(func() { m.exchanges.welcomeBack(n) }))
+		n := newNode(self.Name.clone(), self.Addr, self.Port, nil, self.Vsn, StateDead)
+		require.Equal(t, m.config.TCPTimeout, duration(func() { m.streams.verifyAndPushPull(n) }))
 	})
 }
 
@@ -1072,7 +1072,7 @@ func TestLargeStateThatDoesNotCompressArrives(t *testing.T) {
 					},
 				}
 			})
-			m.outbound.wire.longest = longest
+			m.outbound.framer.maxFrameLen = longest
 			if i > 0 {
 				_, err := m.Join([]string{"127.0.0.1:1"})
 				require.NoError(t, err)
@@ -1103,7 +1103,7 @@ func TestStateOverTheLimitFailsWithItsSize(t *testing.T) {
 				})
 			}
 			first, second := node("n1"), node("n2")
-			first.outbound.wire.longest, second.outbound.wire.longest = limit, limit
+			first.outbound.framer.maxFrameLen, second.outbound.framer.maxFrameLen = limit, limit
 			_, err := second.Join([]string{first.LocalNode().Address()})
 			require.ErrorContains(t, err, fmt.Sprint("over the limit of ", limit), "from %s", large)
 			if large == "n2" {
@@ -1127,17 +1127,17 @@ func TestOpenStreamsAreBounded(t *testing.T) {
 		var far []net.Conn
 		open := func(from string) net.Conn {
 			near, there := net.Pipe()
-			m.exchanges.take(addressedConn{near, from})
+			m.streams.accept(addressedConn{near, from})
 			far = append(far, there)
 			return there
 		}
 		answer := func(conn net.Conn) string {
-			r, kind, err := newWire(plainConfig()).openReply(conn)
+			r, kind, err := newFramer(plainConfig()).openReply(conn)
 			require.NoError(t, err)
 			require.Equal(t, errorMsg, kind)
 			var reply errorReply
 			require.NoError(t, reply.decodeFrom(r))
-			return reply.Error.own()
+			return reply.Error.clone()
 		}
 		for range maxStreams / 2 {
 			open("192.0.2.1:7")
@@ -1156,7 +1156,7 @@ func TestOpenStreamsAreBounded(t *testing.T) {
 		there := open("192.0.2.2:8")
 		_, err := there.Write((&ping{SeqNo: 5}).appendTo(nil))
 		require.NoError(t, err, "there is room again")
-		_, kind, err := newWire(plainConfig()).openReply(there)
+		_, kind, err := newFramer(plainConfig()).openReply(there)
 		require.NoError(t, err)
 		require.Equal(t, ackMsg, kind)
 		time.Sleep(m.config.TCPTimeout / 4)
@@ -1164,7 +1164,7 @@ func TestOpenStreamsAreBounded(t *testing.T) {
 		require.LessOrEqual(t, inboundStreams(m), maxStreams/4+1, "in a crowd those that are idle have less time")
 		time.Sleep(m.config.TCPTimeout)
 		require.Zero(t, inboundStreams(m))
-		require.Empty(t, m.exchanges.inbound.mu.bySource)
+		require.Empty(t, m.streams.inboundSlots.mu.bySubnet)
 	})
 }
 
@@ -1175,10 +1175,10 @@ func TestShutdownEndsStreamsThatAreTurnedAway(t *testing.T) {
 		for range maxStreams/2 + 1 {
 			near, far := net.Pipe()
 			defer far.Close()
-			m.exchanges.take(addressedConn{near, "192.0.2.1:7"})
+			m.streams.accept(addressedConn{near, "192.0.2.1:7"})
 		}
 		synctest.Wait()
-		require.EqualValues(t, 1, m.exchanges.turnedAway.Load())
+		require.EqualValues(t, 1, m.streams.numRejecting.Load())
 		require.Zero(t, duration(func() { _ = m.Shutdown() }))
 		synctest.Wait()
 		require.Empty(t, bubbleGoroutinesOf("*exchanges"))
@@ -1235,14 +1235,14 @@ func TestStreamProbesAtOnceAreBounded(t *testing.T) {
 			m.engine.step(func(c *core, _ instant) {
 				for i := range 5000 {
 					n := newNode(fmt.Sprint("n", i), net.IP{10, 0, byte(i >> 8), byte(i)}, 1, nil, testVersions(), StateAlive)
-					c.fx.openStream(streamTask{kind: streamProbe, node: n, timeout: time.Second, quiet: true})
+					c.fx.openStream(streamTask{kind: streamFallbackPing, node: n, timeout: time.Second, quiet: true})
 				}
 			})
 			time.Sleep(2 * time.Second)
 		}
 		require.Positive(t, hole.most.Load())
-		require.LessOrEqual(t, hole.most.Load(), int64(maxStreamProbes))
-		require.Zero(t, m.exchanges.probes.Load())
+		require.LessOrEqual(t, hole.most.Load(), int64(maxFallbackPings))
+		require.Zero(t, m.streams.numFallbackPings.Load())
 	})
 }
 
@@ -1256,7 +1256,7 @@ func unmoved(cfg *Config) {
 func hearAllOf(m *Memberlist, names []string, incarnation uint32) {
 	m.engine.step(func(c *core, now instant) {
 		for _, name := range names {
-			c.merger.alive(now, aliveOf(name, incarnation))
+			c.merger.handleAlive(now, aliveOf(name, incarnation))
 		}
 	})
 	m.broadcasts.Reset()
@@ -1302,19 +1302,19 @@ func testDeltaExchange(t *testing.T, size int, periodic, many bool) {
 		hearAllOf(b, names[:1], 2)
 	}
 	require.NotEqual(t, digestOf(a), digestOf(b))
-	before := a.exchanges.userStateLen.Load()
-	result, err := a.exchanges.compare(context.Background(), b.LocalNode(), periodic, many)
+	before := a.streams.userStateLen.Load()
+	result, err := a.streams.deltaSync(context.Background(), b.LocalNode(), periodic, many)
 	require.NoError(t, err)
-	require.Equal(t, comparison{periodic: periodic, learned: true}, result)
+	require.Equal(t, deltaSyncResult{periodic: periodic, changed: true}, result)
 	time.Sleep(time.Second)
 	require.Equal(t, digestOf(a), digestOf(b))
 	require.Equal(t, size+4, a.NumMembers())
 	require.Equal(t, size+4, b.NumMembers())
-	require.Equal(t, before, a.exchanges.userStateLen.Load())
+	require.Equal(t, before, a.streams.userStateLen.Load())
 
-	result, err = b.exchanges.compare(context.Background(), a.LocalNode(), periodic, many)
+	result, err = b.streams.deltaSync(context.Background(), a.LocalNode(), periodic, many)
 	require.NoError(t, err)
-	require.Equal(t, comparison{periodic: periodic, equal: true}, result)
+	require.Equal(t, deltaSyncResult{periodic: periodic, equal: true}, result)
 }
 
 // watchedTransport tells what is written to the streams that it opens.
@@ -1356,12 +1356,12 @@ func TestDeltaExchangeIsShorterThanAFullOne(t *testing.T) {
 				return sent() - before
 			}
 			delta := func() error {
-				_, err := a.exchanges.compare(context.Background(), b.LocalNode(), true, false)
+				_, err := a.streams.deltaSync(context.Background(), b.LocalNode(), true, false)
 				return err
 			}
 			differing := cost(delta)
 			full := cost(func() error {
-				_, err := a.exchanges.syncNow(context.Background(), b.LocalNode())
+				_, err := a.streams.pushPullWith(context.Background(), b.LocalNode())
 				return err
 			})
 			require.LessOrEqual(t, differing, full+100)
@@ -1429,13 +1429,13 @@ func TestDeltaExchangesCarryUserStateInTheirTurn(t *testing.T) {
 		hearAllOf(a, nodeNames("n", 40), 1)
 		for range 2 { // views that differ, then equal ones
 			take()
-			_, err := a.exchanges.compare(context.Background(), b.LocalNode(), true, false)
+			_, err := a.streams.deltaSync(context.Background(), b.LocalNode(), true, false)
 			require.NoError(t, err)
 			time.Sleep(time.Second)
 			require.ElementsMatch(t, []string{"A gets B false", "B gets A false"}, take())
 		}
 		hearAllOf(a, []string{"x"}, 1)
-		_, err := a.exchanges.compare(context.Background(), b.LocalNode(), false, false)
+		_, err := a.streams.deltaSync(context.Background(), b.LocalNode(), false, false)
 		require.NoError(t, err)
 		time.Sleep(time.Second)
 		require.Empty(t, take())
@@ -1464,10 +1464,10 @@ func TestPeriodicExchangesInAMixedCluster(t *testing.T) {
 		old := c.node("old", watched, noPushPull, func(cfg *Config) { cfg.LogOutput = lines }) // sends no digests
 		joinNode(t, old, nodes[0])
 		time.Sleep(10 * time.Minute)
-		require.Less(t, time.Since(old.exchanges.lastTime()), 9*time.Minute, "the others sync with it")
+		require.Less(t, time.Since(old.streams.lastExchangeAt()), 9*time.Minute, "the others sync with it")
 		for _, m := range nodes {
 			require.Equal(t, 4, m.NumMembers())
-			require.Less(t, time.Since(m.exchanges.lastTime()), time.Minute)
+			require.Less(t, time.Since(m.streams.lastExchangeAt()), time.Minute)
 		}
 		require.NotZero(t, deltas.Load())
 		require.Empty(t, lines.with("[ERR]"))
@@ -1494,7 +1494,7 @@ func TestDeltaExchangeRefusesWhatItCannotUse(t *testing.T) {
 		"no sums":             deltaOf(deltaHeader{Seed: someSeed}),
 		"sums for three":      deltaOf(deltaHeader{Seed: someSeed, Sums: make([]byte, 24)}),
 		"sums of half a byte": deltaOf(deltaHeader{Seed: someSeed, Sums: make([]byte, 9)}),
-		"too many sums":       deltaOf(deltaHeader{Seed: someSeed, Sums: make([]byte, 16*maxViewParts)}),
+		"too many sums":       deltaOf(deltaHeader{Seed: someSeed, Sums: make([]byte, 16*maxDigestBuckets)}),
 		"no seed":             deltaOf(deltaHeader{Sums: make([]byte, 8)}),
 		"a short seed":        deltaOf(deltaHeader{Seed: []byte{1}, Sums: make([]byte, 8)}),
 		"records at once":     deltaOf(deltaHeader{Seed: someSeed, Sums: make([]byte, 8)}, member),
@@ -1590,11 +1590,11 @@ func TestDeltaExchangeFailsOnAWrongAnswer(t *testing.T) {
 				})
 				time.Sleep(time.Second)
 				var n *Node
-				m.engine.read(func(c *core, _ instant) { n = c.nodeNamed("p") })
-				result, err := m.exchanges.compare(context.Background(), n, false, false)
+				m.engine.read(func(c *core, _ instant) { n = c.nodeByName("p") })
+				result, err := m.streams.deltaSync(context.Background(), n, false, false)
 				require.Error(t, err)
 				require.True(t, result.failed)
-				m.exchanges.compareWith(n, true, false)
+				m.streams.runDeltaSync(n, true, false)
 				require.Equal(t, 2, m.NumMembers())
 			})
 		})
@@ -1609,10 +1609,10 @@ func TestDeltaExchangeOfEqualViewsTakesNoRecords(t *testing.T) {
 		m, p := c.node("m", unmoved), c.puppet("p", nil)
 		var local []nodeRecord
 		m.engine.read(func(c *core, _ instant) { local = c.appendRecords(0, nil) })
-		sums := sumsOf(local, binary.BigEndian.Uint64(someSeed), 1)
+		sums := digestBuckets(local, binary.BigEndian.Uint64(someSeed), 1)
 		unseen := pushNodeState{Name: borrow("x"), Addr: []byte{1, 2, 3}, Incarnation: 1}
 		conn := p.dial(m)
-		_, err := p.wire.writeStream(conn, deltaOf(deltaHeader{Seed: someSeed, Sums: sums.bytes()}, unseen), true)
+		_, err := p.wire.writeStream(conn, deltaOf(deltaHeader{Seed: someSeed, Sums: sums.encode()}, unseen), true)
 		require.NoError(t, err)
 		kind, _, text, err := p.readReply(conn)
 		require.NoError(t, err)
@@ -1627,8 +1627,8 @@ func TestUnreachableMemberIsNoComparison(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		m := newMesh(t).node("m", unmoved)
 		nobody := &Node{Name: "x", Addr: net.IP{127, 0, 0, 1}, Port: 9999}
-		result, err := m.exchanges.compare(context.Background(), nobody, false, false)
+		result, err := m.streams.deltaSync(context.Background(), nobody, false, false)
 		require.Error(t, err)
-		require.Equal(t, comparison{failed: true}, result)
+		require.Equal(t, deltaSyncResult{failed: true}, result)
 	})
 }

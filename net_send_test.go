@@ -77,7 +77,7 @@ func TestSizeOfGossip(t *testing.T) {
 					longest = max(longest, h.size)
 				}
 				require.Greater(t, len(sizes), 10)
-				require.LessOrEqual(t, longest, m.config.UDPBufferSize+uncounted)
+				require.LessOrEqual(t, longest, m.config.UDPBufferSize+packetSlack)
 				require.Greater(t, longest, m.config.UDPBufferSize-60, "there was room")
 			})
 		})
@@ -288,7 +288,7 @@ func TestPingsThatCannotBeSent(t *testing.T) {
 		"mock write":  {refused("mock", "write"), false},
 		"plain error": {errors.New("my own fault"), false},
 	} {
-		require.Equal(t, test.remote, remoteFailure(test.err), name)
+		require.Equal(t, test.remote, isRemoteFailure(test.err), name)
 		for _, othersAnswer := range []bool{false, true} {
 			bubble(t, func(t *testing.T) {
 				c := newMesh(t)
@@ -544,7 +544,7 @@ func hear(t *testing.T, m *Memberlist, conn *net.UDPConn) []message {
 	buf := make([]byte, readBufferSize)
 	n, err := conn.Read(buf)
 	require.NoError(t, err)
-	msgs, err := newPacketReader(m.outbound.wire).read(buf[:n])
+	msgs, err := newPacketReader(m.outbound.framer).read(buf[:n])
 	require.NoError(t, err)
 	return msgs
 }
@@ -565,11 +565,11 @@ func TestGossipRoundLeavesTogether(t *testing.T) {
 			for range 3 {
 				conn, at := listener(t)
 				conns = append(conns, conn)
-				round.news = append(round.news, &Node{Addr: at.Addr().AsSlice(), Port: at.Port(), PMax: 5})
+				round.updateTargets = append(round.updateTargets, &Node{Addr: at.Addr().AsSlice(), Port: at.Port(), PMax: 5})
 			}
 			said := (&suspect{Incarnation: 1, Node: borrow("somebody"), From: borrow("n1")}).appendTo(nil)
 			m.broadcasts.QueueBroadcast(&plainBroadcast{msg: said})
-			m.performer.gossip(&round)
+			m.runner.runGossipRound(&round)
 			require.Equal(t, []int{3}, *sizes)
 			for _, conn := range conns {
 				msgs := hear(t, m, conn)
@@ -592,7 +592,7 @@ func TestAnswersToABurstLeaveTogether(t *testing.T) {
 		p := ping{SeqNo: uint32(i), Node: borrow("n1"), SourceNode: borrow("asker")}
 		burst = append(burst, datagram{buf: p.appendTo(nil), from: at})
 	}
-	newPacketHandler(m.inbound).batch(burst)
+	newPacketHandler(m.inbound).handleBatch(burst)
 	require.Equal(t, []int{16, 16, 8}, *sizes)
 	for seq := range uint32(packets * pings) {
 		var a ack
@@ -612,14 +612,14 @@ func TestFailureInABatchIsLogged(t *testing.T) {
 	conn, at := listener(t)
 	good := &Node{Name: "good", Addr: at.Addr().AsSlice(), Port: at.Port()}
 	bad := &Node{Name: "bad", Addr: net.IPv6loopback, Port: 1}
-	m.performer.gossip(&effects{news: []*Node{bad, good}})
+	m.runner.runGossipRound(&effects{updateTargets: []*Node{bad, good}})
 	require.Equal(t, []int{2}, *sizes)
 	require.Equal(t, []byte{byte(userMsg), 1}, []byte(hear(t, m, conn)[0]))
 	requireLen(t, lines.with("[ERR] memberlist: ", "Failed to send gossip to bad ([::1]:1): "), 1)
 
 	// The name of one who asks is not kept, for it lies in a buffer that is used again.
 	p := ping{SeqNo: 1, Node: borrow("n1"), SourceAddr: net.IPv6loopback, SourcePort: 2, SourceNode: borrow("asker")}
-	newPacketHandler(m.inbound).batch([]datagram{{buf: p.appendTo(nil), from: at}})
+	newPacketHandler(m.inbound).handleBatch([]datagram{{buf: p.appendTo(nil), from: at}})
 	requireLen(t, lines.with("[ERR] memberlist: ", "Failed to send ack to [::1]:2: "), 1)
 }
 
@@ -627,7 +627,7 @@ func TestFailureInABatchIsLogged(t *testing.T) {
 func TestRequireNodeNamesInBatches(t *testing.T) {
 	m, sizes := onBatches(t, func(cfg *Config) { cfg.RequireNodeNames = true })
 	_, at := listener(t)
-	newPacketHandler(m.inbound).batch([]datagram{
+	newPacketHandler(m.inbound).handleBatch([]datagram{
 		{buf: (&ping{SeqNo: 1, Node: borrow("n1")}).appendTo(nil), from: at},
 		{buf: (&ping{SeqNo: 2, Node: borrow("n1"), SourceNode: borrow("asker")}).appendTo(nil), from: at},
 	})
@@ -641,7 +641,7 @@ func TestBatchesDoNotAllocate(t *testing.T) {
 	in := newPacketHandler(m.inbound)
 	p := datagram{buf: (&ping{SeqNo: 1, Node: borrow("n1")}).appendTo(nil), from: at}
 	burst := []datagram{p, p, p}
-	require.Zero(t, fewestAllocs(func() { in.batch(burst) }))
+	require.Zero(t, fewestAllocs(func() { in.handleBatch(burst) }))
 }
 
 func TestAnswersGoToSendersOfAnyKind(t *testing.T) {

@@ -59,7 +59,7 @@ func TestStreamIsClosedOnce(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		self := p.self()
-		require.Error(t, m.exchanges.streamPing(ctx, Address{Addr: addrPortOf(self.Addr, self.Port).String()}, 1, time.Second))
+		require.Error(t, m.streams.ping(ctx, Address{Addr: addrPortOf(self.Addr, self.Port).String()}, 1, time.Second))
 		synctest.Wait()
 		require.EqualValues(t, 1, closes.Load())
 	})
@@ -116,7 +116,7 @@ func accepting(t *testing.T, dress func(net.Conn) net.Conn) func(*Config) {
 	return func(cfg *Config) {
 		inner, streams := cfg.Transport, make(chan net.Conn, 16)
 		cfg.Transport = acceptingTransport{inner, streams}
-		go takeAll(t.Context(), inner.StreamCh(), func(conn net.Conn) { streams <- dress(conn) })
+		go consumeChannel(t.Context(), inner.StreamCh(), func(conn net.Conn) { streams <- dress(conn) })
 	}
 }
 
@@ -209,7 +209,7 @@ func TestDeltaExchangeOnStreamsOfOneRequestAndOneAnswer(t *testing.T) {
 				c := newMesh(t)
 				opener := c.node("opener", unmoved, state, dressing(func(conn net.Conn) net.Conn { return &askOnce{Conn: conn, late: late} }))
 				called := c.node("called", unmoved, state, accepting(t, func(conn net.Conn) net.Conn { return &answerAtClose{Conn: conn, late: late} }))
-				_, err := opener.exchanges.compare(t.Context(), called.LocalNode(), true, false)
+				_, err := opener.streams.deltaSync(t.Context(), called.LocalNode(), true, false)
 				require.NoError(t, err)
 				synctest.Wait()
 				require.EqualValues(t, 2, merged.Load())
@@ -242,8 +242,8 @@ func TestMemoryThatAStreamKeepsIsNotUsedAgain(t *testing.T) {
 		uncompressed := func(cfg *Config) { cfg.EnableCompression = false }
 		m := c.node("m", uncompressed, dressing(func(conn net.Conn) net.Conn { return keeper{conn, &written, &read} }))
 		const spoilt = 0xc1
-		m.exchanges.wire = m.exchanges.wire.under(nil) // that of the packets is in use
-		m.exchanges.wire.spoil = func(b []byte) { copy(b, bytes.Repeat([]byte{spoilt}, len(b))) }
+		m.streams.framer = m.streams.framer.withLabel(nil) // that of the packets is in use
+		m.streams.framer.poison = func(b []byte) { copy(b, bytes.Repeat([]byte{spoilt}, len(b))) }
 		other, msg := c.node("other").LocalNode(), bytes.Repeat([]byte("x"), 2000)
 
 		require.ErrorIs(t, m.SendReliable(other, msg), ErrTimeout, "the message went nowhere")
@@ -271,7 +271,7 @@ func TestPingEndsOnAStreamThatReadsAfterClose(t *testing.T) {
 		self := p.self()
 		var ended atomic.Bool
 		go func() {
-			_ = m.exchanges.streamPing(t.Context(), Address{Addr: addrPortOf(self.Addr, self.Port).String()}, 1, time.Second)
+			_ = m.streams.ping(t.Context(), Address{Addr: addrPortOf(self.Addr, self.Port).String()}, 1, time.Second)
 			ended.Store(true)
 		}()
 		time.Sleep(2 * time.Second)
@@ -318,18 +318,18 @@ func TestPacketFromANilUDPAddrIsRead(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		heard := new(inbox)
 		m := newMesh(t).node("m", func(cfg *Config) { cfg.Delegate = heard })
-		m.inbound.receive([]datagram{{buf: []byte{byte(userMsg), 'x'}, other: (*net.UDPAddr)(nil)}})
+		m.inbound.handlePackets([]datagram{{buf: []byte{byte(userMsg), 'x'}, fromAddr: (*net.UDPAddr)(nil)}})
 		synctest.Wait()
 		require.Equal(t, []string{"x"}, heard.all())
 	})
 }
 
-func (b *budget) account(ctx context.Context, source netip.Prefix, until time.Time) *account {
-	return &account{budget: b, ctx: ctx, source: source, until: until}
+func (b *streamBudget) account(ctx context.Context, source netip.Prefix, until time.Time) *reservation {
+	return &reservation{budget: b, ctx: ctx, source: source, waitDeadline: until}
 }
 
 // chargeLater charges an account on a goroutine of its own.
-func chargeLater(a *account, size int) (result chan error) {
+func chargeLater(a *reservation, size int) (result chan error) {
 	result = make(chan error, 1)
 	go func() { result <- a.charge(size) }()
 	synctest.Wait()
@@ -339,15 +339,15 @@ func chargeLater(a *account, size int) (result chan error) {
 // Who needs more than there is waits for others to close; one at a time does not wait.
 func TestMemoryBudgetIsWaitedFor(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		b := newBudget(100, 0)
-		open := func() *account { return b.account(t.Context(), netip.Prefix{}, time.Now().Add(time.Minute)) }
+		b := newStreamBudget(100, 0)
+		open := func() *reservation { return b.account(t.Context(), netip.Prefix{}, time.Now().Add(time.Minute)) }
 		x, y, z := open(), open(), open()
 		require.NoError(t, x.charge(60))
 		require.NoError(t, y.charge(60), "one may go beyond the budget")
 		require.NoError(t, y.charge(1000), "and further")
 		waiting := chargeLater(z, 10)
 		require.Empty(t, waiting)
-		y.close()
+		y.release()
 		synctest.Wait()
 		require.NoError(t, <-waiting)
 		require.Equal(t, 70, b.inUse())
@@ -355,14 +355,14 @@ func TestMemoryBudgetIsWaitedFor(t *testing.T) {
 		first, second := chargeLater(x, 50), chargeLater(z, 50)
 		require.Empty(t, first)
 		require.Empty(t, second)
-		y.close()
+		y.release()
 		synctest.Wait()
 		require.Equal(t, 1, len(first)+len(second), "one of them may go beyond")
-		b.mu.beyond.close()
+		b.mu.beyond.release()
 		synctest.Wait()
 		require.Equal(t, 2, len(first)+len(second))
-		x.close()
-		z.close()
+		x.release()
+		z.release()
 		require.Zero(t, b.inUse())
 		require.Nil(t, b.mu.beyond)
 	})
@@ -371,23 +371,23 @@ func TestMemoryBudgetIsWaitedFor(t *testing.T) {
 // Waiting ends with the account's time, and with its context.
 func TestMemoryIsNotWaitedForForEver(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		b := newBudget(100, 0)
+		b := newStreamBudget(100, 0)
 		ctx, cancel := context.WithCancelCause(t.Context())
-		open := func(d time.Duration) *account { return b.account(ctx, netip.Prefix{}, time.Now().Add(d)) }
+		open := func(d time.Duration) *reservation { return b.account(ctx, netip.Prefix{}, time.Now().Add(d)) }
 		require.NoError(t, open(0).charge(100))
 		require.NoError(t, open(0).charge(100), "beyond")
 		x, y := open(time.Minute), open(time.Hour)
 		long := chargeLater(y, 1)
 		var err error
 		require.Equal(t, time.Minute, duration(func() { err = x.charge(1) }))
-		require.ErrorIs(t, err, errNoRoom)
+		require.ErrorIs(t, err, errStreamMemory)
 		require.Empty(t, long)
 		cancel(ErrShutdown)
 		synctest.Wait()
 		require.ErrorIs(t, <-long, ErrShutdown)
-		x.close()
-		y.close()
-		require.Equal(t, 200, b.mu.held)
+		x.release()
+		y.release()
+		require.Equal(t, 200, b.mu.used)
 	})
 }
 
@@ -395,8 +395,8 @@ func TestMemoryIsNotWaitedForForEver(t *testing.T) {
 // this machine, or was opened by the node itself, counts only for the whole.
 func TestMemoryIsSharedBySource(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		b := newBudget(100, 0)
-		open := func(s netip.Prefix) *account {
+		b := newStreamBudget(100, 0)
+		open := func(s netip.Prefix) *reservation {
 			return b.account(t.Context(), s, time.Now().Add(time.Minute))
 		}
 		greedy, other := netip.MustParsePrefix("192.0.2.1/32"), netip.MustParsePrefix("192.0.2.2/32")
@@ -406,51 +406,51 @@ func TestMemoryIsSharedBySource(t *testing.T) {
 		beyond := open(greedy)
 		require.NoError(t, beyond.charge(1), "the one")
 		require.Same(t, beyond, b.mu.beyond)
-		require.Equal(t, time.Minute, duration(func() { require.ErrorIs(t, open(greedy).charge(1), errNoRoom) }))
+		require.Equal(t, time.Minute, duration(func() { require.ErrorIs(t, open(greedy).charge(1), errStreamMemory) }))
 		a := open(other)
 		require.NoError(t, a.charge(24))
 		require.NoError(t, open(netip.Prefix{}).charge(25))
-		a.close()
-		require.NotContains(t, b.mu.bySource, other)
+		a.release()
+		require.NotContains(t, b.mu.bySubnet, other)
 	})
 }
 
 // A source that takes as many places as it can leaves as many to others.
 func TestPlacesAreSharedBySource(t *testing.T) {
-	far := func(ip int) netip.Prefix { return networkOf(netip.AddrFrom4([4]byte{10, 0, 0, byte(ip)})) }
-	p := newBudget(100, 0)
+	far := func(ip int) netip.Prefix { return subnetOf(netip.AddrFrom4([4]byte{10, 0, 0, byte(ip)})) }
+	p := newStreamBudget(100, 0)
 	var first func()
 	for range 50 {
-		free, ok := p.take(far(1))
+		free, ok := p.reserveSlot(far(1))
 		require.True(t, ok)
 		first = free
 	}
-	_, ok := p.take(far(1))
+	_, ok := p.reserveSlot(far(1))
 	require.False(t, ok)
 	for i := range 50 {
-		_, ok := p.take(far(2 + i))
+		_, ok := p.reserveSlot(far(2 + i))
 		require.True(t, ok)
 	}
 	for _, source := range []netip.Prefix{far(200), {}} {
-		_, ok := p.take(source)
+		_, ok := p.reserveSlot(source)
 		require.False(t, ok, "not from this machine either")
 	}
 	first()
-	_, ok = p.take(far(200))
+	_, ok = p.reserveSlot(far(200))
 	require.True(t, ok)
 	require.Equal(t, 100, p.inUse())
 }
 
 // The first bytes of each stream are free, so that small ones never wait.
 func TestSmallStreamsNeedNoBudget(t *testing.T) {
-	b := newBudget(1, 100)
+	b := newStreamBudget(1, 100)
 	a := b.account(t.Context(), netip.Prefix{}, time.Time{})
 	require.NoError(t, a.charge(100))
-	require.Zero(t, b.mu.held)
+	require.Zero(t, b.mu.used)
 	require.NoError(t, a.charge(7))
-	require.Equal(t, 7, b.mu.held)
-	a.close()
-	require.Zero(t, a.held+b.mu.held)
+	require.Equal(t, 7, b.mu.used)
+	a.release()
+	require.Zero(t, a.held+b.mu.used)
 }
 
 // A reader charges what it allocates, before it does: for frames, what is decompressed, lists of
@@ -465,10 +465,10 @@ func TestReaderChargesWhatItAllocates(t *testing.T) {
 		"sealed and compressed": {Keyring: testRing(t, "a"), ProtocolVersion: 2, EnableCompression: true, GossipVerifyOutgoing: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			b, w := newBudget(1<<30, 0), newWire(cfg)
-			r := &stream{wire: w, from: &memoryConn{unread: streamOf(t, cfg, content), most: 10_000}}
-			r.account = *b.account(t.Context(), netip.Prefix{}, time.Now())
-			_, err := r.openInbound()
+			b, w := newStreamBudget(1<<30, 0), newFramer(cfg)
+			r := &streamCodec{framer: w, src: &memoryConn{unread: streamOf(t, cfg, content), most: 10_000}}
+			r.reservation = *b.account(t.Context(), netip.Prefix{}, time.Now())
+			_, err := r.readLabelAndType()
 			require.NoError(t, err)
 			_, list, user, err := readPushPull(r)
 			require.NoError(t, err)
@@ -487,16 +487,16 @@ func TestReaderWithoutRoomAllocatesNothing(t *testing.T) {
 		"compressed": {EnableCompression: true},
 		"sealed":     {Keyring: testRing(t, "a"), ProtocolVersion: 2, GossipVerifyOutgoing: true},
 	} {
-		b := newBudget(0, 0)
+		b := newStreamBudget(0, 0)
 		require.NoError(t, b.account(t.Context(), netip.Prefix{}, time.Now()).charge(1), "somebody is beyond the budget")
-		w := newWire(cfg)
-		r := &stream{wire: w, from: &memoryConn{unread: streamOf(t, cfg, content)}}
-		r.account = *b.account(t.Context(), netip.Prefix{}, time.Now())
-		_, err := r.openInbound()
+		w := newFramer(cfg)
+		r := &streamCodec{framer: w, src: &memoryConn{unread: streamOf(t, cfg, content)}}
+		r.reservation = *b.account(t.Context(), netip.Prefix{}, time.Now())
+		_, err := r.readLabelAndType()
 		if err == nil {
 			_, _, _, err = readPushPull(r)
 		}
-		require.ErrorIs(t, err, errNoRoom, name)
+		require.ErrorIs(t, err, errStreamMemory, name)
 		require.Empty(t, r.buf, name)
 	}
 }
@@ -505,14 +505,14 @@ func TestReaderWithoutRoomAllocatesNothing(t *testing.T) {
 // smaller memory before.
 func TestReaderPaysOnlyForWhatItHolds(t *testing.T) {
 	const length = 4 << 20
-	b := newBudget(1<<30, 0)
-	r := &stream{wire: new(wire), from: bytes.NewReader(make([]byte, length))}
-	r.account = *b.account(t.Context(), netip.Prefix{}, time.Now())
+	b := newStreamBudget(1<<30, 0)
+	r := &streamCodec{framer: new(framer), src: bytes.NewReader(make([]byte, length))}
+	r.reservation = *b.account(t.Context(), netip.Prefix{}, time.Now())
 	value, err := r.Peek(length)
 	require.NoError(t, err)
 	requireLen(t, value, length)
 	require.LessOrEqual(t, b.inUse(), length+length/4)
-	r.giveAllBack()
+	r.releaseBuffers()
 	require.Zero(t, b.inUse())
 }
 
@@ -665,9 +665,9 @@ func TestEveryWaitHasAnEnd(t *testing.T) {
 					default:
 						its.hold.Store(&doesNotAnswer)
 					}
-					limit := 2*s.node.config.TCPTimeout + 2*callbackGrace
+					limit := 2*s.node.config.TCPTimeout + 2*callbackGraceTimeout
 					if slices.Contains(confirmed, method) {
-						limit = defaultWait
+						limit = defaultWaitTimeout
 					}
 					require.LessOrEqual(t, duration(func() { methods[method](s) }), limit)
 					close(done)
@@ -696,7 +696,7 @@ func TestTransportThatBlocksKeepsNobodyWaiting(t *testing.T) {
 		require.LessOrEqual(t, duration(func() {
 			_, err := m.PingContext(ctx, "n1", &own.addr)
 			require.ErrorIs(t, err, ErrTimeout)
-		}), 300*time.Millisecond+callbackGrace)
+		}), 300*time.Millisecond+callbackGraceTimeout)
 		var looked atomic.Bool
 		go func() {
 			for range m.Views(context.Background(), time.Second) {
@@ -715,7 +715,7 @@ func TestTransportThatBlocksKeepsNobodyWaiting(t *testing.T) {
 		require.LessOrEqual(t, duration(func() {
 			_, err := Create(again)
 			require.ErrorIs(t, err, ErrTimeout)
-		}), again.TCPTimeout+callbackGrace)
+		}), again.TCPTimeout+callbackGraceTimeout)
 	})
 }
 
@@ -727,17 +727,17 @@ func TestLongMessagesToSlowReaders(t *testing.T) {
 		go func() {
 			for range pieces {
 				time.Sleep(9 * time.Second)
-				_, _ = io.ReadFull(far, make([]byte, writePiece))
+				_, _ = io.ReadFull(far, make([]byte, tlsWriteChunkSize))
 			}
 		}()
-		c := &patientConn{Conn: near, limit: 10 * time.Second}
+		c := &chunkedWriteConn{Conn: near, timeout: 10 * time.Second}
 		require.Equal(t, pieces*9*time.Second, duration(func() {
-			n, err := c.Write(make([]byte, pieces*writePiece))
+			n, err := c.Write(make([]byte, pieces*tlsWriteChunkSize))
 			require.NoError(t, err)
-			require.Equal(t, pieces*writePiece, n)
+			require.Equal(t, pieces*tlsWriteChunkSize, n)
 		}))
 		require.LessOrEqual(t, duration(func() {
-			_, err := c.Write(make([]byte, pieces*writePiece))
+			_, err := c.Write(make([]byte, pieces*tlsWriteChunkSize))
 			require.True(t, isTimeout(err))
 		}), 11*time.Second)
 	})
@@ -838,7 +838,7 @@ func TestLonelyNodeIsToldEverythingOnATransportThatLosesSecondWrites(t *testing.
 		a, b := c.node("a", lossy, silent), c.node("b", lossy, silent)
 		n := b.LocalNode()
 		a.engine.step(func(c *core, now instant) {
-			c.merger.alive(now, &alive{Incarnation: 1, Node: borrow("b"), Addr: n.Addr, Port: n.Port, Vsn: testVersions()})
+			c.merger.handleAlive(now, &alive{Incarnation: 1, Node: borrow("b"), Addr: n.Addr, Port: n.Port, Vsn: testVersions()})
 			c.queued().Reset()
 		})
 		within(t, 70*time.Second, "b knows a", func() bool { return b.NumMembers() == 2 })

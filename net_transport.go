@@ -20,12 +20,12 @@ import (
 // this prefix.
 
 const (
-	// portAttempts is the number of ports of the system's choice that are tried. A port that is free for TCP can be in
+	// maxBindAttempts is the number of ports of the system's choice that are tried. A port that is free for TCP can be in
 	// use for UDP.
-	portAttempts = 10
+	maxBindAttempts = 10
 
-	// ingestLimit is the maximum length of a packet from IngestPacket. All datagrams are much shorter.
-	ingestLimit = 1 << 20
+	// maxIngestedPacketLen is the maximum length of a packet from IngestPacket. All datagrams are much shorter.
+	maxIngestedPacketLen = 1 << 20
 )
 
 // NetTransportConfig holds the settings of a NetTransport.
@@ -59,7 +59,7 @@ type NetTransport struct {
 	emit emitter
 	udp  []*udpSocket
 
-	ingress
+	baseTransport
 }
 
 var _ IngestionAwareTransport = (*NetTransport)(nil)
@@ -77,41 +77,41 @@ func openNetTransport(config *NetTransportConfig, log *logger, newIO newDatagram
 		return nil, errors.New("at least one bind address is required")
 	}
 	t := &NetTransport{emit: newEmitter(config.MetricLabels, config.MetricSink)}
-	t.prepare(log, t.dial, t.closeSockets)
-	if err := t.open(config, newIO); err != nil {
+	t.init(log, t.dial, t.closeSockets)
+	if err := t.listen(config, newIO); err != nil {
 		return nil, err
 	}
-	pass := func(conn net.Conn) { _ = t.deliverStream(conn) } // fails only when the transport is shut down
+	deliver := func(conn net.Conn) { _ = t.deliverStream(conn) } // fails only when the transport is shut down
 	for _, l := range t.listeners {
-		t.group.Go(func() { t.accept(l, func(conn net.Conn) { t.route(conn, t.patience(), nil, pass) }) })
+		t.wg.Go(func() { t.acceptLoop(l, func(conn net.Conn) { t.route(conn, t.firstByteTimeout(), nil, deliver) }) })
 	}
 	for _, s := range t.udp {
-		t.group.Go(func() { t.readPackets(s) })
+		t.wg.Go(func() { t.readPackets(s) })
 	}
 	return t, nil
 }
 
-// patience returns how long a connection may be silent at first, if it can be for the program. A node that joins calls its
+// firstByteTimeout returns how long a connection may be silent at first, if it can be for the program. A node that joins calls its
 // LocalState before it sends anything.
-func (t *NetTransport) patience() time.Duration {
-	if node := t.node.Load(); node != nil {
-		return node.patience
+func (t *NetTransport) firstByteTimeout() time.Duration {
+	if node := t.handler.Load(); node != nil {
+		return node.firstByteTimeout
 	}
 	return 10 * time.Second
 }
 
-// open binds all sockets. If the system chose a port for the first one, another socket may find it in use. Then open
+// listen binds all sockets. If the system chose a port for the first one, another socket may find it in use. Then open
 // tries the next port.
-func (t *NetTransport) open(config *NetTransportConfig, newIO newDatagramIOFunc) error {
+func (t *NetTransport) listen(config *NetTransportConfig, newIO newDatagramIOFunc) error {
 	for attempt := 1; ; attempt++ {
 		err := t.bind(config.BindAddrs, config.BindPort, newIO)
 		if err == nil {
 			return nil
 		}
-		chosen := config.BindPort == 0 && len(t.listeners) > 0
+		autoPort := config.BindPort == 0 && len(t.listeners) > 0
 		_ = t.closeSockets()
 		t.listeners, t.udp = nil, nil
-		if !chosen || attempt == portAttempts {
+		if !autoPort || attempt == maxBindAttempts {
 			return err
 		}
 	}
@@ -120,7 +120,7 @@ func (t *NetTransport) open(config *NetTransportConfig, newIO newDatagramIOFunc)
 // bind opens both sockets of each bind address. After an error, t has the sockets that were opened before.
 func (t *NetTransport) bind(addrs []string, port int, newIO newDatagramIOFunc) error {
 	for _, addr := range addrs {
-		ip, err := bindIP(addr, t.log.Load())
+		ip, err := resolveBindIP(addr, t.log.Load())
 		if err != nil {
 			return err
 		}
@@ -139,14 +139,14 @@ func (t *NetTransport) bind(addrs []string, port int, newIO newDatagramIOFunc) e
 		t.udp = append(t.udp, s)
 	}
 	// The first address is advertised, and the first socket sends to others.
-	order := func(a, b net.Addr) int { return loopbackLast(a) - loopbackLast(b) }
+	order := func(a, b net.Addr) int { return loopbackRank(a) - loopbackRank(b) }
 	slices.SortStableFunc(t.listeners, func(a, b net.Listener) int { return order(a.Addr(), b.Addr()) })
 	slices.SortStableFunc(t.udp, func(a, b *udpSocket) int { return order(a.conn.LocalAddr(), b.conn.LocalAddr()) })
 	return nil
 }
 
-// loopbackLast sorts addresses: from a loopback address, nothing can be sent to another machine.
-func loopbackLast(addr net.Addr) int {
+// loopbackRank sorts addresses: from a loopback address, nothing can be sent to another machine.
+func loopbackRank(addr net.Addr) int {
 	if addrPortFrom(addr).Addr().IsLoopback() {
 		return 1
 	}
@@ -165,7 +165,7 @@ func listenTCP(ip netip.Addr, port int) (net.Listener, error) {
 // b.
 func (t *NetTransport) WriteTo(b []byte, addr string) (time.Time, error) {
 	if to, err := netip.ParseAddrPort(addr); err == nil { // takes about 30 ns and no allocation
-		return t.sendDirect(b, to, "")
+		return t.sendPacket(b, to, "")
 	}
 	to, err := net.ResolveUDPAddr("udp", addr)
 	if err != nil {
@@ -174,7 +174,7 @@ func (t *NetTransport) WriteTo(b []byte, addr string) (time.Time, error) {
 	if len(to.IP) == 0 { // ":port" means this machine
 		to.IP = net.IPv4(127, 0, 0, 1)
 	}
-	return t.sendDirect(b, to.AddrPort(), "")
+	return t.sendPacket(b, to.AddrPort(), "")
 }
 
 // WriteToAddress is WriteTo; the name is ignored.
@@ -182,14 +182,14 @@ func (t *NetTransport) WriteToAddress(b []byte, addr Address) (time.Time, error)
 	return t.WriteTo(b, addr.Addr)
 }
 
-func (t *NetTransport) sendDirect(buf []byte, to netip.AddrPort, _ string) (time.Time, error) {
+func (t *NetTransport) sendPacket(buf []byte, to netip.AddrPort, _ string) (time.Time, error) {
 	err := t.socketFor(to.Addr().Unmap()).io.sendTo(buf, to)
 	return time.Now(), err
 }
 
-// sendDirectBatch sends datagrams in as few system calls as the platform allows. It tries all of them, and sets the
+// sendBatch sends datagrams in as few system calls as the platform allows. It tries all of them, and sets the
 // errors of those that could not be sent.
-func (t *NetTransport) sendDirectBatch(batch []outDatagram) {
+func (t *NetTransport) sendBatch(batch []outDatagram) {
 	for len(batch) > 0 {
 		// Mostly all datagrams leave from the same socket.
 		s := t.socketFor(batch[0].to.Addr().Unmap())
@@ -213,13 +213,13 @@ func (t *NetTransport) socketFor(addr netip.Addr) *udpSocket {
 	return t.udp[0]
 }
 
-// renew does nothing: UDP has no connections.
-func (t *NetTransport) renew(netip.AddrPort, string) {}
+// resetPacketConn does nothing: UDP has no connections.
+func (t *NetTransport) resetPacketConn(netip.AddrPort, string) {}
 
 // readPackets reads a socket until the transport is shut down.
 func (t *NetTransport) readPackets(s *udpSocket) {
 	handle := t.countAndDeliver // bound once
-	t.repeat(readFailed, func() error { return s.io.receive(handle) })
+	t.runUntilShutdown(readFailed, func() error { return s.io.receive(handle) })
 }
 
 // countAndDeliver counts the bytes of each datagram, and delivers those that are not empty.
@@ -240,7 +240,7 @@ func (t *NetTransport) countAndDeliver(batch []datagram) {
 // system calls.
 func (t *NetTransport) dial(ctx context.Context, addr Address, timeout time.Duration) (net.Conn, error) {
 	dialer := net.Dialer{Timeout: timeout, KeepAlive: -1}
-	return dialer.DialContext(ctx, "tcp", t.zoned(addr.Addr))
+	return dialer.DialContext(ctx, "tcp", t.withLocalZone(addr.Addr))
 }
 
 // IngestPacket implements [IngestionAwareTransport]. It waits until the packet is received.
@@ -249,7 +249,7 @@ func (t *NetTransport) IngestPacket(conn net.Conn, addr net.Addr, now time.Time,
 	if err != nil {
 		return err
 	}
-	if t.stopped() || !t.deliverPackets([]datagram{{buf: packet.Buf, other: addr, at: now}}) {
+	if t.stopped() || !t.deliverPackets([]datagram{{buf: packet.Buf, fromAddr: addr, receivedAt: now}}) {
 		return net.ErrClosed
 	}
 	return nil
@@ -266,14 +266,14 @@ func readIngested(conn net.Conn, addr net.Addr, now time.Time, shouldClose bool)
 	if shouldClose {
 		defer conn.Close()
 	}
-	buf, err := io.ReadAll(io.LimitReader(conn, ingestLimit+1))
+	buf, err := io.ReadAll(io.LimitReader(conn, maxIngestedPacketLen+1))
 	switch {
 	case err != nil:
 		return nil, fmt.Errorf("failed to read packet: %w", err)
 	case len(buf) == 0:
 		return nil, fmt.Errorf("packet is empty %s: %w", LogAddress(addr), ErrMalformed)
-	case len(buf) > ingestLimit:
-		return nil, fmt.Errorf("packet is longer than %d bytes %s: %w", ingestLimit, LogAddress(addr), ErrTooLarge)
+	case len(buf) > maxIngestedPacketLen:
+		return nil, fmt.Errorf("packet is longer than %d bytes %s: %w", maxIngestedPacketLen, LogAddress(addr), ErrTooLarge)
 	}
 	return &Packet{Buf: buf, From: addr, Timestamp: now}, nil
 }
@@ -294,15 +294,15 @@ func (t *NetTransport) streamAddrs() []netip.AddrPort {
 	if t == nil {
 		return nil
 	}
-	return t.ingress.streamAddrs()
+	return t.baseTransport.streamAddrs()
 }
 
 const (
 	// readBufferSize is larger than any UDP datagram.
 	readBufferSize = 65536
 
-	// socketBuffer is the requested size of the buffers of a UDP socket, in bytes.
-	socketBuffer = 2 << 20
+	// socketBufferSize is the requested size of the buffers of a UDP socket, in bytes.
+	socketBufferSize = 2 << 20
 )
 
 // udpSocket is one bound UDP socket.
@@ -345,7 +345,7 @@ func openUDP(ip netip.Addr, port int, newIO newDatagramIOFunc) (*udpSocket, erro
 	if err != nil {
 		return nil, err
 	}
-	permitFragments(conn)
+	allowFragmentation(conn)
 	s := &udpSocket{conn: conn}
 	// For all interfaces, the system chooses IPv6 if it has it, which includes IPv4.
 	s.ipv6 = isIPv6Socket(conn)
@@ -362,23 +362,23 @@ func openUDP(ip netip.Addr, port int, newIO newDatagramIOFunc) (*udpSocket, erro
 
 func isIPv6Socket(conn *net.UDPConn) bool { return conn.LocalAddr().(*net.UDPAddr).IP.To4() == nil }
 
-// enlargeBuffers makes the buffers of a socket as large as the system allows, up to socketBuffer, so that no burst is
+// enlargeBuffers makes the buffers of a socket as large as the system allows, up to socketBufferSize, so that no burst is
 // lost while a node is busy. It fails if the system accepts no receive buffer. A larger send buffer makes writes wait
 // less. On BSD systems and macOS it is also the limit for the length of a datagram.
 func enlargeBuffers(conn *net.UDPConn) error {
-	if forceBuffers(conn) {
+	if forceBufferSizes(conn) {
 		return nil
 	}
-	if err := enlarge(conn.SetReadBuffer); err != nil {
+	if err := setLargestBuffer(conn.SetReadBuffer); err != nil {
 		return fmt.Errorf("failed to set the UDP receive buffer: %w", err)
 	}
-	_ = enlarge(conn.SetWriteBuffer)
+	_ = setLargestBuffer(conn.SetWriteBuffer)
 	return nil
 }
 
-// enlarge halves the size until the system accepts it.
-func enlarge(set func(bytes int) error) (err error) {
-	for size := socketBuffer; size > 0; size /= 2 {
+// setLargestBuffer halves the size until the system accepts it.
+func setLargestBuffer(set func(bytes int) error) (err error) {
+	for size := socketBufferSize; size > 0; size /= 2 {
 		if err = set(size); err == nil {
 			return nil
 		}
@@ -391,8 +391,8 @@ var datagramBuffers = sync.Pool{New: func() any { return new([readBufferSize]byt
 
 // plainIO reads and writes single datagrams, which works on every platform.
 type plainIO struct {
-	conn *net.UDPConn
-	one  [1]datagram
+	conn  *net.UDPConn
+	batch [1]datagram
 }
 
 func (p *plainIO) receive(handle func([]datagram)) error {
@@ -402,9 +402,9 @@ func (p *plainIO) receive(handle func([]datagram)) error {
 	if err != nil {
 		return err
 	}
-	p.one[0] = datagram{buf: buf[:n], from: unmapAddrPort(from), at: time.Now()}
-	handle(p.one[:])
-	p.one[0] = datagram{} // the buffer is not this socket's any more
+	p.batch[0] = datagram{buf: buf[:n], from: unmapAddrPort(from), receivedAt: time.Now()}
+	handle(p.batch[:])
+	p.batch[0] = datagram{} // the buffer is not this socket's any more
 	return nil
 }
 

@@ -15,16 +15,16 @@ import (
 )
 
 const (
-	// batchSize is the maximum number of datagrams that one system call reads or writes.
-	batchSize = 16
+	// mmsgBatchSize is the maximum number of datagrams that one system call reads or writes.
+	mmsgBatchSize = 16
 
-	// burst is the number of datagrams in a row that are read one by one, before the next ones are
+	// maxSingleReads is the number of datagrams in a row that are read one by one, before the next ones are
 	// read in batches, which needs a megabyte of buffers.
-	burst = 2
+	maxSingleReads = 2
 
-	// refusals is how many refused calls in a row mean that the system refuses them all. A single
+	// maxMmsgFailures is how many refused calls in a row mean that the system refuses them all. A single
 	// refusal can be due to a full queue or a limit of the firewall.
-	refusals = 8
+	maxMmsgFailures = 8
 )
 
 // batchIO reads and writes datagrams with recvmmsg and sendmmsg, which is several times as fast
@@ -34,16 +34,16 @@ const (
 // The socket is non-blocking, so the calls are made without notifying the Go scheduler. In an idle
 // process, that notification wakes the runtime's monitor thread, which costs more than the packet.
 type batchIO struct {
-	plain         plainIO
-	raw           syscall.RawConn
-	ipv6          bool         // the socket's address family
-	writesRefused atomic.Int32 // in a row
+	plain            plainIO
+	raw              syscall.RawConn
+	ipv6             bool         // the socket's address family
+	numWriteFailures atomic.Int32 // in a row
 
 	// Only the goroutine that receives uses these fields.
-	tryRead      func(fd uintptr) bool // read, bound once
-	received     *mmsgCall             // the result of read
-	readsRefused int                   // in a row
-	streak       int                   // reads since there was nothing to read
+	tryRead         func(fd uintptr) bool // read, bound once
+	received        *mmsgCall             // the result of read
+	numReadFailures int                   // in a row
+	numReads        int                   // reads since there was nothing to read
 }
 
 // newDatagramIO returns the best datagramIO of the platform.
@@ -58,7 +58,7 @@ func newDatagramIO(conn *net.UDPConn) (datagramIO, error) {
 }
 
 func (b *batchIO) receive(handle func([]datagram)) error {
-	if b.readsRefused >= refusals {
+	if b.numReadFailures >= maxMmsgFailures {
 		return b.plain.receive(handle)
 	}
 	if err := b.raw.Read(b.tryRead); err != nil {
@@ -68,19 +68,19 @@ func (b *batchIO) receive(handle func([]datagram)) error {
 	b.received = nil
 	defer call.release()
 	if call.errno != 0 {
-		b.readsRefused++
+		b.numReadFailures++
 		return b.plain.receive(handle) // returns the error if it persists
 	}
-	b.readsRefused = 0
-	handle(call.datagrams[:call.done])
+	b.numReadFailures = 0
+	handle(call.datagrams[:call.numDone])
 	return nil
 }
 
 // read sets b.received, or reports false if it has to be called again when the socket is readable.
 func (b *batchIO) read(fd uintptr) bool {
 	count := 1
-	if b.streak++; b.streak > burst {
-		count = batchSize
+	if b.numReads++; b.numReads > maxSingleReads {
+		count = mmsgBatchSize
 	}
 	call := mmsgCalls.Get().(*mmsgCall)
 	for i := range count {
@@ -89,12 +89,12 @@ func (b *batchIO) read(fd uintptr) bool {
 	}
 	if !call.invoke(unix.SYS_RECVMMSG, fd) {
 		call.release()
-		b.streak = 0
+		b.numReads = 0
 		return false
 	}
 	now := time.Now()
-	for i := range call.done {
-		call.datagrams[i] = datagram{buf: call.buffers[i][:call.headers[i].length], from: call.sender(i, fd), at: now}
+	for i := range call.numDone {
+		call.datagrams[i] = datagram{buf: call.buffers[i][:call.headers[i].length], from: call.sender(i, fd), receivedAt: now}
 	}
 	b.received = call
 	return true
@@ -117,20 +117,20 @@ func (b *batchIO) sendTo(buf []byte, to netip.AddrPort) error {
 func (b *batchIO) sendSome(batch []outDatagram) int {
 	call := mmsgCalls.Get().(*mmsgCall)
 	defer call.release()
-	for _, d := range batch[:min(len(batch), batchSize)] {
-		if !d.to.IsValid() || d.to.Addr().Zone() != "" || b.writesRefused.Load() >= refusals {
+	for _, d := range batch[:min(len(batch), mmsgBatchSize)] {
+		if !d.to.IsValid() || d.to.Addr().Zone() != "" || b.numWriteFailures.Load() >= maxMmsgFailures {
 			break
 		}
 		call.addOutgoing(d.buf, d.to, b.ipv6)
 	}
-	if call.count > 0 && b.raw.Write(call.tryWrite) == nil && call.done > 0 {
-		if b.writesRefused.Load() > 0 {
-			b.writesRefused.Store(0)
+	if call.numAdded > 0 && b.raw.Write(call.tryWrite) == nil && call.numDone > 0 {
+		if b.numWriteFailures.Load() > 0 {
+			b.numWriteFailures.Store(0)
 		}
-		return call.done
+		return call.numDone
 	}
 	if batch[0].err = b.plain.sendTo(batch[0].buf, batch[0].to); batch[0].err == nil && call.errno != 0 {
-		b.writesRefused.Add(1)
+		b.numWriteFailures.Add(1)
 	}
 	return 1
 }
@@ -138,16 +138,16 @@ func (b *batchIO) sendSome(batch []outDatagram) int {
 // mmsgCall holds the arguments and the result of one call of recvmmsg or sendmmsg. UDP segmentation
 // offload would be faster for many datagrams to one address, but a node sends to different ones.
 type mmsgCall struct {
-	count, done int // datagrams that were added, and that were transferred
-	errno       syscall.Errno
-	tryWrite    func(fd uintptr) bool // bound once
+	numAdded, numDone int // datagrams that were added, and that were transferred
+	errno             syscall.Errno
+	tryWrite          func(fd uintptr) bool // bound once
 
-	headers   [batchSize]mmsghdr
-	vectors   [batchSize]unix.Iovec
-	addresses [batchSize]unix.RawSockaddrInet6 // large enough for IPv4 too
+	headers   [mmsgBatchSize]mmsghdr
+	vectors   [mmsgBatchSize]unix.Iovec
+	addresses [mmsgBatchSize]unix.RawSockaddrInet6 // large enough for IPv4 too
 
-	buffers   [batchSize]*[readBufferSize]byte // only for reading, from datagramBuffers
-	datagrams [batchSize]datagram              // only for reading
+	buffers   [mmsgBatchSize]*[readBufferSize]byte // only for reading, from datagramBuffers
+	datagrams [mmsgBatchSize]datagram              // only for reading
 }
 
 // mmsghdr is the struct of that name in recvmmsg(2).
@@ -164,8 +164,8 @@ var mmsgCalls = sync.Pool{New: func() any {
 
 // add adds a datagram whose address, of addressLen bytes, is the next element of c.addresses.
 func (c *mmsgCall) add(buf []byte, addressLen uint32) {
-	i := c.count
-	c.count++
+	i := c.numAdded
+	c.numAdded++
 	c.vectors[i].Base = unsafe.SliceData(buf)
 	c.vectors[i].SetLen(len(buf))
 	c.headers[i].Msghdr = unix.Msghdr{Name: (*byte)(unsafe.Pointer(&c.addresses[i])), Namelen: addressLen, Iov: &c.vectors[i], Iovlen: 1}
@@ -173,7 +173,7 @@ func (c *mmsgCall) add(buf []byte, addressLen uint32) {
 
 // addOutgoing adds a datagram to send. An IPv6 socket takes IPv4 addresses in their mapped form.
 func (c *mmsgCall) addOutgoing(buf []byte, to netip.AddrPort, ipv6 bool) {
-	address := &c.addresses[c.count]
+	address := &c.addresses[c.numAdded]
 	if ip := to.Addr().Unmap(); ip.Is4() && !ipv6 {
 		*asInet4(address) = unix.RawSockaddrInet4{Family: unix.AF_INET, Port: networkOrder(to.Port()), Addr: ip.As4()}
 		c.add(buf, unix.SizeofSockaddrInet4)
@@ -185,9 +185,9 @@ func (c *mmsgCall) addOutgoing(buf []byte, to netip.AddrPort, ipv6 bool) {
 
 // invoke makes the system call, and reports false if the socket is not ready.
 func (c *mmsgCall) invoke(trap, fd uintptr) bool {
-	n, _, errno := unix.RawSyscall6(trap, fd, uintptr(unsafe.Pointer(&c.headers)), uintptr(c.count), unix.MSG_DONTWAIT, 0, 0)
+	n, _, errno := unix.RawSyscall6(trap, fd, uintptr(unsafe.Pointer(&c.headers)), uintptr(c.numAdded), unix.MSG_DONTWAIT, 0, 0)
 	if c.errno = errno; errno == 0 {
-		c.done = int(n)
+		c.numDone = int(n)
 	}
 	return errno != unix.EAGAIN
 }
@@ -206,13 +206,13 @@ func (c *mmsgCall) sender(i int, fd uintptr) netip.AddrPort {
 
 // release returns c and its buffers to their pools.
 func (c *mmsgCall) release() {
-	for i, buf := range c.buffers[:c.count] {
+	for i, buf := range c.buffers[:c.numAdded] {
 		if buf != nil {
 			datagramBuffers.Put(buf)
 		}
 		c.buffers[i], c.vectors[i].Base, c.datagrams[i].buf = nil, nil, nil
 	}
-	c.count, c.done, c.errno = 0, 0, 0
+	c.numAdded, c.numDone, c.errno = 0, 0, 0
 	mmsgCalls.Put(c)
 }
 
@@ -236,22 +236,22 @@ func interfaceName(fd uintptr, index uint32) string {
 	return request.Name()
 }
 
-// permitFragments lets routers fragment IPv4 packets that are too long for the next network. By default, the system
+// allowFragmentation lets routers fragment IPv4 packets that are too long for the next network. By default, the system
 // forbids that for packets that are short enough for the known path, and they vanish in a tunnel if the message that tells
 // of its length does not arrive. Routers never fragment IPv6 packets.
-func permitFragments(conn *net.UDPConn) {
-	setOption(conn, unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, unix.IP_PMTUDISC_DONT)
+func allowFragmentation(conn *net.UDPConn) {
+	setSocketOption(conn, unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, unix.IP_PMTUDISC_DONT)
 }
 
-// forceBuffers enlarges the buffers of a socket beyond net.core.rmem_max and net.core.wmem_max. The system allows this
-// to processes with CAP_NET_ADMIN. forceBuffers reports whether it did. If not, the buffers do not change.
-func forceBuffers(conn *net.UDPConn) bool {
-	return setOption(conn, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, socketBuffer) &&
-		setOption(conn, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, socketBuffer)
+// forceBufferSizes enlarges the buffers of a socket beyond net.core.rmem_max and net.core.wmem_max. The system allows this
+// to processes with CAP_NET_ADMIN. forceBufferSizes reports whether it did. If not, the buffers do not change.
+func forceBufferSizes(conn *net.UDPConn) bool {
+	return setSocketOption(conn, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, socketBufferSize) &&
+		setSocketOption(conn, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, socketBufferSize)
 }
 
-// setOption sets an option of a socket, and reports whether the system has accepted it.
-func setOption(conn *net.UDPConn, level, option, value int) (ok bool) {
+// setSocketOption sets an option of a socket, and reports whether the system has accepted it.
+func setSocketOption(conn *net.UDPConn, level, option, value int) (ok bool) {
 	if raw, err := conn.SyscallConn(); err == nil {
 		_ = raw.Control(func(fd uintptr) { ok = unix.SetsockoptInt(int(fd), level, option, value) == nil })
 	}

@@ -157,7 +157,7 @@ var errNoIO = errors.New("no way to read")
 
 // A port that is not free for all listeners is given up for another one.
 func TestAnotherPortIsTriedIfTheSystemChoseIt(t *testing.T) {
-	for failures, works := range map[int]bool{1: true, portAttempts - 1: true, portAttempts: false} {
+	for failures, works := range map[int]bool{1: true, maxBindAttempts - 1: true, maxBindAttempts: false} {
 		ports := make(map[string]bool)
 		calls := 0
 		newIO := func(conn *net.UDPConn) (datagramIO, error) {
@@ -172,7 +172,7 @@ func TestAnotherPortIsTriedIfTheSystemChoseIt(t *testing.T) {
 		if !works {
 			require.ErrorIs(t, err, errNoIO)
 			require.ErrorContains(t, err, `failed to start UDP listener on "127.0.0.1" port `)
-			require.Equal(t, portAttempts, calls)
+			require.Equal(t, maxBindAttempts, calls)
 			continue
 		}
 		require.NoError(t, err)
@@ -210,7 +210,7 @@ func TestPortsThatCannotBeAreRefused(t *testing.T) {
 
 func TestBufferIsHalvedUntilAccepted(t *testing.T) {
 	var asked []int
-	require.NoError(t, enlarge(func(n int) error {
+	require.NoError(t, setLargestBuffer(func(n int) error {
 		asked = append(asked, n)
 		if n > 300<<10 {
 			return errNoIO
@@ -220,7 +220,7 @@ func TestBufferIsHalvedUntilAccepted(t *testing.T) {
 	require.Equal(t, []int{2 << 20, 1 << 20, 512 << 10, 256 << 10}, asked)
 
 	asked = nil
-	err := enlarge(func(n int) error {
+	err := setLargestBuffer(func(n int) error {
 		asked = append(asked, n)
 		return errNoIO
 	})
@@ -278,7 +278,7 @@ func TestEmptyDatagramIsLoggedAndDropped(t *testing.T) {
 		require.NoError(t, err)
 		defer b.Shutdown()
 		to := b.on("127.0.0.1")
-		require.NoError(t, sendError(a.sendDirect(nil, to, "")))
+		require.NoError(t, sendError(a.sendPacket(nil, to, "")))
 		requireSent(t, a, outDatagram{to: to}, outDatagram{buf: []byte{}, to: to}, outDatagram{buf: []byte("next"), to: to})
 		require.Equal(t, "next", string(receive(t, b.PacketCh()).Buf))
 		line := "[ERR] memberlist: UDP packet too short (0 bytes) from=" + a.on("127.0.0.1").String() + "\n"
@@ -402,13 +402,13 @@ func TestSocketForAllInterfacesSpeaksBothProtocols(t *testing.T) {
 				to := b.on(ip)
 				_, err := a.WriteTo([]byte("text"), to.String())
 				require.NoError(t, err, bind)
-				require.NoError(t, sendError(a.sendDirect([]byte("direct"), to, "")), bind)
+				require.NoError(t, sendError(a.sendPacket([]byte("direct"), to, "")), bind)
 				requireSent(t, a, outDatagram{buf: []byte("batch"), to: to}, outDatagram{buf: []byte("batch"), to: to})
 				for range 4 {
 					require.Equal(t, a.on("127.0.0.1").String(), receive(t, b.PacketCh()).From.String())
 				}
 			}
-			require.NoError(t, sendError(b.sendDirect([]byte("back"), a.on("127.0.0.1"), "")))
+			require.NoError(t, sendError(b.sendPacket([]byte("back"), a.on("127.0.0.1"), "")))
 			require.Equal(t, b.on("127.0.0.1").String(), receive(t, a.PacketCh()).From.String())
 		}
 	})
@@ -423,7 +423,7 @@ func TestWriteToUnusableAddress(t *testing.T) {
 		}
 		_, err := a.WriteTo(make([]byte, 65508), a.on("127.0.0.1").String())
 		require.Error(t, err, "longer than a datagram can be")
-		require.Error(t, sendError(a.sendDirect([]byte("x"), netip.AddrPort{}, "")))
+		require.Error(t, sendError(a.sendPacket([]byte("x"), netip.AddrPort{}, "")))
 	})
 }
 
@@ -447,12 +447,12 @@ func TestWriteToHostName(t *testing.T) {
 
 func TestWriteToDoesNotAllocate(t *testing.T) {
 	a := openTest(t, newDatagramIO, "127.0.0.1")
-	takePackets(&a.ingress, func() func([]datagram) { return func([]datagram) {} })
+	takePackets(&a.baseTransport, func() func([]datagram) { return func([]datagram) {} })
 	buf := make([]byte, 512)
 	to := a.on("127.0.0.1")
 	text := to.String()
 	require.Zero(t, fewestAllocs(func() { _, _ = a.WriteTo(buf, text) }))
-	require.Zero(t, fewestAllocs(func() { _, _ = a.sendDirect(buf, to, "") }))
+	require.Zero(t, fewestAllocs(func() { _, _ = a.sendPacket(buf, to, "") }))
 }
 
 // fewestAllocs is how often f allocates when the pools that it uses are full,
@@ -471,7 +471,7 @@ func fewestAllocs(f func()) float64 {
 // requireSent sends a batch, all of which must succeed.
 func requireSent(t *testing.T, from *NetTransport, batch ...outDatagram) {
 	t.Helper()
-	from.sendDirectBatch(batch)
+	from.sendBatch(batch)
 	for _, d := range batch {
 		require.NoError(t, d.err)
 	}
@@ -495,7 +495,7 @@ func TestSendDirectBatchTriesAll(t *testing.T) {
 			}
 			batch = append(batch, d)
 		}
-		a.sendDirectBatch(batch)
+		a.sendBatch(batch)
 		for i, d := range batch {
 			if d.to != good {
 				require.Error(t, d.err, i)
@@ -504,7 +504,7 @@ func TestSendDirectBatchTriesAll(t *testing.T) {
 			require.NoError(t, d.err, i)
 			require.Equal(t, []byte{byte(i)}, receive(t, a.PacketCh()).Buf)
 		}
-		a.sendDirectBatch(nil)
+		a.sendBatch(nil)
 	})
 }
 
@@ -514,7 +514,7 @@ func TestSendDirectBatchAfterShutdown(t *testing.T) {
 		to := a.on("127.0.0.1")
 		require.NoError(t, a.Shutdown())
 		batch := []outDatagram{{buf: []byte{1}, to: to}, {buf: []byte{2}, to: to}}
-		a.sendDirectBatch(batch)
+		a.sendBatch(batch)
 		for _, d := range batch {
 			require.ErrorIs(t, d.err, net.ErrClosed)
 		}
@@ -560,7 +560,7 @@ func TestReceiveDirectTakesOverFromTheChannel(t *testing.T) {
 		transport := openTest(t, newIO, "127.0.0.1")
 		to := transport.on("127.0.0.1")
 		for i := range 40 {
-			require.NoError(t, sendError(transport.sendDirect([]byte{byte(i)}, to, "")))
+			require.NoError(t, sendError(transport.sendPacket([]byte{byte(i)}, to, "")))
 		}
 		require.Equal(t, []byte{0}, receive(t, transport.PacketCh()).Buf)
 
@@ -570,10 +570,10 @@ func TestReceiveDirectTakesOverFromTheChannel(t *testing.T) {
 			at      time.Time
 		}
 		arrivals := make(chan arrival, 100)
-		takePackets(&transport.ingress, func() func([]datagram) {
+		takePackets(&transport.baseTransport, func() func([]datagram) {
 			return func(batch []datagram) {
 				for _, d := range batch {
-					arrivals <- arrival{d.buf[0], d.from, d.at}
+					arrivals <- arrival{d.buf[0], d.from, d.receivedAt}
 				}
 			}
 		})
@@ -600,7 +600,7 @@ func TestAcceptDirectTakesOverFromTheChannel(t *testing.T) {
 	}
 	waiting := dial()
 	accepted := make(chan net.Conn, 3)
-	require.NoError(t, transport.deliverTo(&receiver{streams: func(conn net.Conn) { accepted <- conn }}))
+	require.NoError(t, transport.attach(&transportHandler{handleStream: func(conn net.Conn) { accepted <- conn }}))
 	conn := receive(t, accepted)
 	require.Equal(t, waiting.LocalAddr().String(), conn.RemoteAddr().String())
 	require.NoError(t, conn.Close())
@@ -636,7 +636,7 @@ func TestIngestPacketRefuses(t *testing.T) {
 			require.Equal(t, shouldClose, broken.closed)
 		}
 		require.ErrorIs(t, ingestBytes(transport, nil), ErrMalformed)
-		require.ErrorIs(t, ingestBytes(transport, make([]byte, ingestLimit+1)), ErrTooLarge)
+		require.ErrorIs(t, ingestBytes(transport, make([]byte, maxIngestedPacketLen+1)), ErrTooLarge)
 	}
 	require.NoError(t, net_.Shutdown())
 	require.NoError(t, mock.Shutdown())
@@ -816,9 +816,9 @@ func TestDialTimeoutIsATimeout(t *testing.T) {
 }
 
 // takePackets takes the packets of a transport without the channel. Its streams still go there.
-func takePackets(g *ingress, newHandler func() func([]datagram)) {
-	_ = g.deliverTo(&receiver{packets: newHandler(), streams: func(conn net.Conn) {
-		g.group.Go(func() {
+func takePackets(g *baseTransport, newHandler func() func([]datagram)) {
+	_ = g.attach(&transportHandler{handlePackets: newHandler(), handleStream: func(conn net.Conn) {
+		g.wg.Go(func() {
 			select {
 			case g.streams <- conn:
 			case <-g.ctx.Done():
@@ -851,8 +851,8 @@ func (recordingConn) Close() error { return nil }
 
 // The first bytes tell whether a connection is from a node: with TLS by the protocols that it offers.
 func TestNodesAreToldFromOthers(t *testing.T) {
-	node := []string{tlsProtocol + namedProtocol, tlsProtocol}
-	copied := bothTLS(&tls.Config{NextProtos: []string{"h2", "http/1.1", "acme-tls/1"}}).NextProtos // from a web server
+	node := []string{tlsProtocol + helloV2Suffix, tlsProtocol}
+	copied := baseTLSConfig(&tls.Config{NextProtos: []string{"h2", "http/1.1", "acme-tls/1"}}).NextProtos // from a web server
 	for what, test := range map[string]struct {
 		first     []byte
 		protocols []string
@@ -872,7 +872,7 @@ func TestNodesAreToldFromOthers(t *testing.T) {
 		"no TLS":                      {appendUserMessage([]byte{byte(labelMsg), 1, 'x'}, nil), node, true}, // so that the log says it
 		"garbage":                     {append([]byte{22, 3, 1, 0, 9, 7}, "12345678"...), node, false},
 	} {
-		got, sure := isFromNode(test.first, test.protocols)
+		got, sure := sniffPrefix(test.first, test.protocols)
 		require.True(t, sure, what)
 		require.Equal(t, test.node, got, what)
 	}
@@ -898,7 +898,7 @@ func TestOtherProtocolsAreForTheProgram(t *testing.T) {
 	for what, first := range openings {
 		got, sure := false, false
 		for n := 0; !sure && n <= len(first); n++ { // byte by byte
-			got, sure = isFromNode(first[:n], nil)
+			got, sure = sniffPrefix(first[:n], nil)
 		}
 		require.True(t, got && sure, what)
 	}
@@ -923,7 +923,7 @@ func TestOtherProtocolsAreForTheProgram(t *testing.T) {
 		"an answer, not an opening":   "\x02\x82\xa7Payload",
 		"news, which opens no stream": "\x04\x86",
 	} {
-		got, sure := isFromNode([]byte(first), nil)
+		got, sure := sniffPrefix([]byte(first), nil)
 		require.True(t, !got && sure, what)
 	}
 }
@@ -936,8 +936,8 @@ func FuzzFirstBytes(f *testing.F) {
 	f.Add([]byte("GET /"), uint16(1))
 	f.Add([]byte{22, 3, 1, 0xff, 0xff, 1}, uint16(6))
 	f.Fuzz(func(t *testing.T, first []byte, n uint16) {
-		before, sure := isFromNode(first[:min(int(n), len(first))], protocols)
-		if after, stillSure := isFromNode(first, protocols); sure && (!stillSure || after != before) {
+		before, sure := sniffPrefix(first[:min(int(n), len(first))], protocols)
+		if after, stillSure := sniffPrefix(first, protocols); sure && (!stillSure || after != before) {
 			t.Fatalf("%x is %v, and %v after %d bytes", first, after, before, n)
 		}
 	})
@@ -1003,13 +1003,13 @@ func TestTLSPortIsSharedWithTheProgram(t *testing.T) {
 
 	for what, config := range map[string]*tls.Config{
 		"no certificate":              {RootCAs: ca.pool(), NextProtos: []string{tlsProtocol}},
-		"HTTP as well":                {RootCAs: ca.pool(), NextProtos: []string{"h2", tlsProtocol + namedProtocol}},
+		"HTTP as well":                {RootCAs: ca.pool(), NextProtos: []string{"h2", tlsProtocol + helloV2Suffix}},
 		"certificate of another kind": {RootCAs: ca.pool(), NextProtos: []string{tlsProtocol}, Certificates: web.config(loopbackName).Certificates},
 		"certificate of the page":     {RootCAs: web.pool(), NextProtos: []string{"h2"}, Certificates: web.config(loopbackName).Certificates},
 	} {
 		conn, err := tls.Dial("tcp", a.addr(), config)
 		if err == nil { // in TLS 1.3 the client learns it later
-			_, _ = conn.Write(hello{kind: kindStream, named: true, node: "intruder"}.appendTo(nil))
+			_, _ = conn.Write(tlsHello{kind: helloStream, v2: true, node: "intruder"}.appendTo(nil))
 			_ = conn.SetReadDeadline(time.Now().Add(waitLimit))
 			_, err = readHello(bufio.NewReader(conn))
 			_ = conn.Close()
@@ -1093,7 +1093,7 @@ func TestTLSSilentVisitorsBlockNobody(t *testing.T) {
 			n.visit(a, "GET")
 		}
 		synctest.Wait()
-		require.Equal(t, 100, a.unrouted.inUse())
+		require.Equal(t, 100, a.unroutedSlots.inUse())
 		tell(t, b, a.named(), "packet")
 		require.Equal(t, []string{"packet"}, atA.texts())
 		for _, conn := range silent {
@@ -1102,7 +1102,7 @@ func TestTLSSilentVisitorsBlockNobody(t *testing.T) {
 		}
 		require.Equal(t, a.config.HandshakeTimeout, time.Since(start))
 		synctest.Wait()
-		require.Zero(t, a.unrouted.inUse())
+		require.Zero(t, a.unroutedSlots.inUse())
 		time.Sleep(time.Hour) // the others have no deadline
 		for range 100 {
 			conn, err := l.Accept()
@@ -1112,7 +1112,7 @@ func TestTLSSilentVisitorsBlockNobody(t *testing.T) {
 			_ = conn.Close()
 		}
 		synctest.Wait()
-		require.Zero(t, a.program.Load().waiting.inUse())
+		require.Zero(t, a.appListener.Load().backlog.inUse())
 	})
 }
 
@@ -1127,7 +1127,7 @@ func TestVisitorThatWaitsReachesTheProgram(t *testing.T) {
 			n.visit(a, text)
 			time.Sleep(a.config.HandshakeTimeout)
 			synctest.Wait()
-			require.Equal(t, 1, a.program.Load().waiting.inUse(), "%q", text)
+			require.Equal(t, 1, a.appListener.Load().backlog.inUse(), "%q", text)
 			conn, err := l.Accept()
 			require.NoError(t, err)
 			got := make([]byte, len(text))
@@ -1263,14 +1263,14 @@ func TestTLSNodesComeAndGoBesideAPage(t *testing.T) {
 func TestPortOfAProgramWaitsForALateNode(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var transport NetTransport
-		transport.prepare(newLogger(&Config{Logger: quietLogger()}), nil, func() error { return nil })
+		transport.init(newLogger(&Config{Logger: quietLogger()}), nil, func() error { return nil })
 		transport.listeners = []net.Listener{mockListener{new(MockNetwork).NewTransport("a")}}
 		defer transport.Shutdown()
 		streams := make(chan net.Conn, 1)
-		require.NoError(t, transport.deliverTo(&receiver{patience: time.Minute, streams: func(conn net.Conn) { streams <- conn }}))
+		require.NoError(t, transport.attach(&transportHandler{firstByteTimeout: time.Minute, handleStream: func(conn net.Conn) { streams <- conn }}))
 		transport.Listener()
 		node, conn := net.Pipe()
-		transport.route(conn, transport.patience(), nil, func(conn net.Conn) { _ = transport.deliverStream(conn) })
+		transport.route(conn, transport.firstByteTimeout(), nil, func(conn net.Conn) { _ = transport.deliverStream(conn) })
 		time.Sleep(59 * time.Second)
 		_, err := node.Write(new(pushPullHeader).appendTo(nil))
 		require.NoError(t, err)
@@ -1308,8 +1308,8 @@ func TestResetsOfSilentVisitorsAreNotLogged(t *testing.T) {
 
 // The beginning of a connection is read again, however it arrives.
 func TestFirstBytesAreReadAgain(t *testing.T) {
-	var g ingress
-	g.prepare(newLogger(&Config{Logger: quietLogger()}), nil, func() error { return nil })
+	var g baseTransport
+	g.init(newLogger(&Config{Logger: quietLogger()}), nil, func() error { return nil })
 	defer g.Shutdown()
 	long := append([]byte{22, 3, 1, 0x40, 0, 1, 0, 0xff, 0xff}, bytes.Repeat([]byte("x"), 100_000)...)
 	for what, test := range map[string]struct {

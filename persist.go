@@ -22,33 +22,33 @@ import (
 )
 
 const (
-	peersPause     = time.Minute     // least time between two writes, jittered; Leave and Shutdown do not wait
-	peersMemory    = 24 * time.Hour  // least time for which a lost peer is remembered
-	peersAtOnce    = 16              // most peers that are contacted in a round, unless this node is alone
-	peersLastWrite = 5 * time.Second // how long Leave and Shutdown wait for the disk
-	maxPeers       = 1024
-	maxPeersFile   = 1 << 20 // bytes
+	peersWriteInterval = time.Minute     // least time between two writes, jittered; Leave and Shutdown do not wait
+	minPeerRetention   = 24 * time.Hour  // least time for which a lost peer is remembered
+	maxPeersPerRound   = 16              // most peers that are contacted in a round, unless this node is alone
+	finalSaveTimeout   = 5 * time.Second // how long Leave and Shutdown wait for the disk
+	maxPeers           = 1024
+	maxPeersFileSize   = 1 << 20 // bytes
 
 	peersCheckInterval = 100 * time.Millisecond // between two rebuilds of the list, per 100 peers
 )
 
-// peer is a node that is or was recently a member, with its last address.
-type peer struct {
-	name string
-	addr netip.AddrPort
-	lost time.Time // when it was lost, in whole seconds of UTC; zero while it is a member
+// savedPeer is a node that is or was recently a member, with its last address.
+type savedPeer struct {
+	name   string
+	addr   netip.AddrPort
+	lostAt time.Time // when it was lost, in whole seconds of UTC; zero while it is a member
 }
 
-func (p *peer) isLost() bool { return !p.lost.IsZero() }
+func (p *savedPeer) isLost() bool { return !p.lostAt.IsZero() }
 
 // peersFile stores the addresses of the members in a file, so that this node finds them after a restart. Without
 // Config.PeersFile it does nothing.
 type peersFile struct {
-	services
+	nodeDeps
 	engine  *engine
-	journal *journalFile           // beside this one
-	known   atomic.Pointer[[]peer] // while there are other members, this node comes first; nil without a file
-	fault   atomic.Pointer[error]  // why it cannot be written, if that is so
+	journal *journalFile                // beside this one
+	known   atomic.Pointer[[]savedPeer] // while there are other members, this node comes first; nil without a file
+	lastErr atomic.Pointer[error]       // why it cannot be written, if that is so
 
 	file struct {
 		sync.Mutex           // held while it is written, which can take long
@@ -75,9 +75,9 @@ func (p *peersFile) start() {
 }
 
 // load reads the file. Peers that were members count as lost until they are found.
-func (p *peersFile) load(now time.Time) []peer {
+func (p *peersFile) load(now time.Time) []savedPeer {
 	path := p.config.PeersFile
-	file := readFile(path, maxPeersFile, false)
+	file := readFile(path, maxPeersFileSize, false)
 	err := file.err
 	if errors.Is(err, fs.ErrNotExist) {
 		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
@@ -85,21 +85,21 @@ func (p *peersFile) load(now time.Time) []peer {
 		}
 		return nil
 	}
-	list, notes, headed, wrong := decodePeers(file.text, p.config.usualPort())
-	if err == nil && wrong != "" {
-		err = newKindError(ErrMalformed, "%.80q is no peer", wrong)
+	list, notes, hasHeader, firstBadLine := decodePeers(file.text, p.config.defaultPeerPort())
+	if err == nil && firstBadLine != "" {
+		err = newKindError(ErrMalformed, "%.80q is no peer", firstBadLine)
 	}
-	switch p.file.foreign = err != nil && !headed; {
+	switch p.file.foreign = err != nil && !hasHeader; {
 	case p.file.foreign:
-		p.fault.Store(&err)
+		p.lastErr.Store(&err)
 		p.log.write(peersFileUnusable, path, err)
 	case err != nil:
 		p.log.write(peersSkipped, path, err)
 	}
 	p.file.notes = notes
 	for i := range list {
-		if at := list[i].lost; at.IsZero() || at.After(now) {
-			list[i].lost = now
+		if at := list[i].lostAt; at.IsZero() || at.After(now) {
+			list[i].lostAt = now
 		}
 	}
 	return list
@@ -107,19 +107,19 @@ func (p *peersFile) load(now time.Time) []peer {
 
 // run writes the file when the members have changed, but not often.
 func (p *peersFile) run() {
-	for !p.life.isDown() {
-		changed := p.engine.viewChange() // before the members are read, so that no change is missed
+	for !p.lifecycle.isShutdown() {
+		changed := p.engine.viewChanged() // before the members are read, so that no change is missed
 		if p.save() {
-			pause(p.life.ctx, peersPause*3/4+rand.N(peersPause/2))
+			sleepContext(p.lifecycle.ctx, peersWriteInterval*3/4+rand.N(peersWriteInterval/2))
 			continue // it may have failed
 		}
 		// Most changes, such as metadata updates, do not affect the file. Finding that out takes
 		// time in proportion to the number of peers, so large clusters check less often.
-		numPeers := max(len(*p.known.Load()), int(p.engine.view.live.Load()))
-		pause(p.life.ctx, times(peersCheckInterval, numPeers/100))
+		numPeers := max(len(*p.known.Load()), int(p.engine.view.numLive.Load()))
+		sleepContext(p.lifecycle.ctx, mulDuration(peersCheckInterval, numPeers/100))
 		select {
 		case <-changed:
-		case <-p.life.ctx.Done():
+		case <-p.lifecycle.ctx.Done():
 		}
 	}
 }
@@ -127,12 +127,12 @@ func (p *peersFile) run() {
 // startSave begins to write what has changed, if there is a file. The result is closed when that is done, but also if
 // the disk hangs for too long.
 func (p *peersFile) startSave() (done <-chan struct{}) {
-	ctx, cancel := context.WithTimeout(context.Background(), peersLastWrite)
-	wanted := p.known.Load() != nil
-	if wanted {
+	ctx, cancel := context.WithTimeout(context.Background(), finalSaveTimeout)
+	enabled := p.known.Load() != nil
+	if enabled {
 		p.updateList() // now: this node may be about to leave
 	}
-	if !wanted || !p.tasks.start(func() { defer cancel(); p.save(); p.journal.save() }) {
+	if !enabled || !p.tasks.start(func() { defer cancel(); p.save(); p.journal.save() }) {
 		cancel()
 	}
 	return ctx.Done()
@@ -145,34 +145,34 @@ func (p *peersFile) updateList() {
 	if self == nil || self.State == StateLeft {
 		return
 	}
-	var members []peer
+	var members []savedPeer
 	for _, n := range p.engine.members() {
-		if addr := addrPortOf(n.Addr, n.Port); n.Name != self.Name && dialable(addr) {
-			members = append(members, peer{name: n.Name, addr: addr})
+		if addr := addrPortOf(n.Addr, n.Port); n.Name != self.Name && isDialable(addr) {
+			members = append(members, savedPeer{name: n.Name, addr: addr})
 		}
 	}
 	known := *p.known.Load()
 	if len(members) > 0 { // it does not matter any more where this node was before
-		known = slices.DeleteFunc(slices.Clone(known), func(known peer) bool { return known.name == self.Name })
+		known = slices.DeleteFunc(slices.Clone(known), func(known savedPeer) bool { return known.name == self.Name })
 	}
-	list := nextPeers(known, members, p.fate, time.Now(), max(p.config.ReconnectTimeout, peersMemory))
+	list := mergePeers(known, members, p.lastState, time.Now(), max(p.config.ReconnectTimeout, minPeerRetention))
 	if len(members) > 0 { // when this node starts again, one of the others may have its address
-		list = slices.Insert(list, 0, peer{name: self.Name, addr: addrPortOf(self.Addr, self.Port)})
+		list = slices.Insert(list, 0, savedPeer{name: self.Name, addr: addrPortOf(self.Addr, self.Port)})
 	}
 	p.known.Store(&list)
 }
 
-// fate asks the core why a node is no longer a member.
-func (p *peersFile) fate(name string) (fate NodeStateType) {
-	p.engine.read(func(c *core, now instant) { fate = c.fateOf(now, name) })
+// lastState asks the core why a node is no longer a member.
+func (p *peersFile) lastState(name string) (fate NodeStateType) {
+	p.engine.read(func(c *core, now instant) { fate = c.knownFate(now, name) })
 	return fate
 }
 
-// nextPeers returns the list that follows known, given the other members of the cluster. A member that died stays as a
+// mergePeers returns the list that follows known, given the other members of the cluster. A member that died stays as a
 // lost peer. A member that left is forgotten, and so is one that never answered, since names can be forged. While this
 // node is alone, it forgets no peer because of its age or of their number: an old address may be the only way back to
 // the cluster.
-func nextPeers(known, members []peer, fate func(name string) NodeStateType, now time.Time, keep time.Duration) []peer {
+func mergePeers(known, members []savedPeer, fate func(name string) NodeStateType, now time.Time, retention time.Duration) []savedPeer {
 	names, addrs := make(map[string]bool), make(map[netip.AddrPort]bool)
 	for _, p := range members {
 		names[p.name], addrs[p.addr] = true, true
@@ -187,18 +187,18 @@ func nextPeers(known, members []peer, fate func(name string) NodeStateType, now 
 		case fate == StateLeft, !p.isLost() && fate != StateDead:
 			continue
 		case !p.isLost():
-			p.lost = now.UTC().Truncate(time.Second)
-		case len(members) > 0 && now.Sub(p.lost) > keep:
+			p.lostAt = now.UTC().Truncate(time.Second)
+		case len(members) > 0 && now.Sub(p.lostAt) > retention:
 			continue
 		}
 		list = append(list, p)
 	}
 	// Members come first, and then those that were lost last.
-	slices.SortFunc(list, func(a, b peer) int {
+	slices.SortFunc(list, func(a, b savedPeer) int {
 		if a.isLost() != b.isLost() {
-			return a.lost.Compare(b.lost)
+			return a.lostAt.Compare(b.lostAt)
 		}
-		return cmp.Or(b.lost.Compare(a.lost), strings.Compare(a.name, b.name), a.addr.Compare(b.addr))
+		return cmp.Or(b.lostAt.Compare(a.lostAt), strings.Compare(a.name, b.name), a.addr.Compare(b.addr))
 	})
 	if len(members) == 0 {
 		return list
@@ -213,41 +213,41 @@ func (p *peersFile) seeds() (list []Address) {
 	}
 	p.updateList()
 	known := slices.Clone(*p.known.Load())
-	alone := !slices.ContainsFunc(known, func(p peer) bool { return !p.isLost() })
+	alone := !slices.ContainsFunc(known, func(p savedPeer) bool { return !p.isLost() })
 	rand.Shuffle(len(known), func(i, j int) { known[i], known[j] = known[j], known[i] })
 	for _, peer := range known {
-		if (alone || len(list) < peersAtOnce) && peer.isLost() && p.fate(peer.name) != StateDead {
+		if (alone || len(list) < maxPeersPerRound) && peer.isLost() && p.lastState(peer.name) != StateDead {
 			list = append(list, Address{Addr: peer.addr.String(), Name: peer.name})
 		}
 	}
 	return list
 }
 
-// remembers reports whether another node of that name is in the list.
-func (p *peersFile) remembers(name string) bool {
-	return name != "" && name != p.config.Name && slices.ContainsFunc(*p.known.Load(), func(known peer) bool { return known.name == name })
+// hasPeer reports whether another node of that name is in the list.
+func (p *peersFile) hasPeer(name string) bool {
+	return name != "" && name != p.config.Name && slices.ContainsFunc(*p.known.Load(), func(known savedPeer) bool { return known.name == name })
 }
 
 // save writes the file if its content has changed, and reports whether it tried. While that fails, it says so once an
 // hour, and not before others can write: the log may hang.
-func (p *peersFile) save() (tried bool) {
+func (p *peersFile) save() (attempted bool) {
 	p.updateList()
 	p.file.Lock()
-	text, tell := encodePeers(*p.known.Load(), p.file.notes), false
+	text, shouldLog := encodePeers(*p.known.Load(), p.file.notes), false
 	var err error
-	if tried = !p.file.foreign && p.file.written != text; tried {
+	if attempted = !p.file.foreign && p.file.written != text; attempted {
 		if err = replaceFile(p.config.PeersFile, text); err == nil {
 			p.file.written, p.file.told = text, time.Time{}
-			p.fault.Store(nil)
-		} else if p.fault.Store(&err); time.Since(p.file.told) >= time.Hour {
-			p.file.told, tell = time.Now(), true
+			p.lastErr.Store(nil)
+		} else if p.lastErr.Store(&err); time.Since(p.file.told) >= time.Hour {
+			p.file.told, shouldLog = time.Now(), true
 		}
 	}
 	p.file.Unlock()
-	if tell {
-		p.log.write(peersUnwritten, p.config.PeersFile, err)
+	if shouldLog {
+		p.log.write(peersWriteFailed, p.config.PeersFile, err)
 	}
-	return tried
+	return attempted
 }
 
 // A file of peers is text with one peer per line:
@@ -261,53 +261,53 @@ func (p *peersFile) save() (tried bool) {
 const peersHeader = "memberlist peers 1"
 
 // encodePeers returns the content of a file. It leaves out what is beyond the size limit.
-func encodePeers(list []peer, notes string) string {
+func encodePeers(list []savedPeer, comments string) string {
 	var text strings.Builder
 	fmt.Fprintln(&text, peersHeader)
 	for _, p := range list {
 		state := "member"
 		if p.isLost() {
-			state = "lost " + p.lost.Format(time.RFC3339)
+			state = "lost " + p.lostAt.Format(time.RFC3339)
 		}
 		line := fmt.Sprintf("%v %s %+q\n", p.addr, state, p.name)
-		if text.Len()+len(line) > maxPeersFile {
+		if text.Len()+len(line) > maxPeersFileSize {
 			break
 		}
 		text.WriteString(line)
 	}
-	if text.Len()+len(notes) <= maxPeersFile {
-		text.WriteString(notes)
+	if text.Len()+len(comments) <= maxPeersFileSize {
+		text.WriteString(comments)
 	}
 	return text.String()
 }
 
 // decodePeers returns the peers in a file, whether it has the header, and the first line that is no peer. notes are all
 // of these lines, as comments. The file may have been saved by any editor.
-func decodePeers(text string, defaultPort int) (list []peer, notes string, headed bool, wrong string) {
-	var comments strings.Builder
-	for _, line := range linesOf(text) {
+func decodePeers(text string, defaultPort int) (list []savedPeer, comments string, hasHeader bool, firstBadLine string) {
+	var kept strings.Builder
+	for _, line := range splitLines(text) {
 		line = trimSpace(line)
-		found := decodePeer(line, defaultPort)
+		found := decodePeerLine(line, defaultPort)
 		switch {
 		case strings.HasPrefix(line, "#"): // before peers: the name in an entry such as node5/10.0.0.5 could begin with it
-			fmt.Fprintln(&comments, line)
+			fmt.Fprintln(&kept, line)
 		case len(found) > 0:
 			list = append(list, found...)
 		case line == peersHeader:
-			headed = true
+			hasHeader = true
 		case line != "":
-			wrong = cmp.Or(wrong, line)
-			fmt.Fprintln(&comments, "#", line)
+			firstBadLine = cmp.Or(firstBadLine, line)
+			fmt.Fprintln(&kept, "#", line)
 		}
 	}
-	return list, comments.String(), headed, wrong
+	return list, kept.String(), hasHeader, firstBadLine
 }
 
-// decodePeer returns the peer in a line, or those in a list of addresses. There is none if anything is wrong.
-func decodePeer(line string, defaultPort int) (list []peer) {
-	at, rest := cutWord(line)
+// decodePeerLine returns the peer in a line, or those in a list of addresses. There is none if anything is wrong.
+func decodePeerLine(line string, defaultPort int) (list []savedPeer) {
+	addr, rest := cutWord(line)
 	state, rest := cutWord(rest)
-	entries, since := at, ""
+	entries, since := addr, ""
 	switch state {
 	case "lost":
 		since, rest = cutWord(rest)
@@ -316,18 +316,18 @@ func decodePeer(line string, defaultPort int) (list []peer) {
 		entries, _, _ = strings.Cut(line, " #")
 		rest = ""
 	}
-	lost, err := time.Parse(time.RFC3339, since)
-	name, ok := firstName(rest)
+	lostAt, err := time.Parse(time.RFC3339, since)
+	name, ok := parsePeerName(rest)
 	if !ok || err != nil && state == "lost" {
 		return nil
 	}
-	for _, entry := range singleEntries([]string{entries}) {
+	for _, entry := range splitEntries([]string{entries}) {
 		target, err := parseJoinTarget(entry, defaultPort)
 		if err != nil || len(target.ips) == 0 {
 			return nil
 		}
-		p := peer{name: cmp.Or(name, target.node), addr: netip.AddrPortFrom(target.ips[0], target.port), lost: lost.UTC()}
-		if !dialable(p.addr) || len(p.name) > maxNameLen {
+		p := savedPeer{name: cmp.Or(name, target.node), addr: netip.AddrPortFrom(target.ips[0], target.port), lostAt: lostAt.UTC()}
+		if !isDialable(p.addr) || len(p.name) > maxNameLen {
 			return nil
 		}
 		list = append(list, p)
@@ -335,17 +335,17 @@ func decodePeer(line string, defaultPort int) (list []peer) {
 	return list
 }
 
-// typedName matches a name in quotes of any kind, or else one word with nothing but a comment behind it.
-var typedName = regexp.MustCompile(`^(?:[` + quotationMarks + `](.*?)[` + quotationMarks + `](?:[\s\pZ]|$)|([^\s\pZ]*)(?:[\s\pZ]+#.*)?$)`)
+// peerNamePattern matches a name in quotes of any kind, or else one word with nothing but a comment behind it.
+var peerNamePattern = regexp.MustCompile(`^(?:[` + quotationMarks + `](.*?)[` + quotationMarks + `](?:[\s\pZ]|$)|([^\s\pZ]*)(?:[\s\pZ]+#.*)?$)`)
 
-// firstName returns the name at the beginning of a text. It reports false if nobody can tell where the name ends.
-func firstName(text string) (name string, ok bool) {
+// parsePeerName returns the name at the beginning of a text. It reports false if nobody can tell where the name ends.
+func parsePeerName(text string) (name string, ok bool) {
 	if quoted, err := strconv.QuotedPrefix(text); err == nil {
 		name, _ = strconv.Unquote(quoted)
 		return name, true
 	}
-	typed := typedName.FindStringSubmatch(text)
-	return strings.Join(typed[min(1, len(typed)):], ""), typed != nil
+	match := peerNamePattern.FindStringSubmatch(text)
+	return strings.Join(match[min(1, len(match)):], ""), match != nil
 }
 
 // cutWord returns the first word of a line, and what follows it.
@@ -356,56 +356,56 @@ func cutWord(line string) (word, rest string) {
 	return line, ""
 }
 
-// dialable reports whether a node can be reached at an address.
-func dialable(addr netip.AddrPort) bool {
+// isDialable reports whether a node can be reached at an address.
+func isDialable(addr netip.AddrPort) bool {
 	return addr.IsValid() && addr.Port() != 0 && !addr.Addr().IsUnspecified() && !addr.Addr().IsMulticast()
 }
 
 // journalFile keeps the journal in a file beside that of the peers, so that a node which was killed knows its last minutes
 // when it is back. Without Config.PeersFile there is none. The disk may hang, which holds up nothing else.
 type journalFile struct {
-	services
+	nodeDeps
 	engine *engine
 
-	mu      sync.Mutex // held while the file is written, which can take long
-	ours    bool       // it was read, and has nothing else than a journal; otherwise it is left alone
-	written int        // journal.noted of its content
+	mu       sync.Mutex // held while the file is written, which can take long
+	writable bool       // it was read, and has nothing else than a journal; otherwise it is left alone
+	numSaved int        // journal.noted of its content
 }
 
-// journalPause is the least time between two writes, jittered; Leave and Shutdown do not wait.
-const journalPause = 10 * time.Second
+// journalWriteInterval is the least time between two writes, jittered; Leave and Shutdown do not wait.
+const journalWriteInterval = 10 * time.Second
 
 func (f *journalFile) path() string { return f.config.PeersFile + ".journal" }
 
 // run reads the file, and writes it when something has happened, until Shutdown.
 func (f *journalFile) run() {
 	f.load()
-	f.program.opens() // or the first write would come before there is anything to write
-	for !f.life.isDown() {
+	f.dispatcher.waitUntilRunning() // or the first write would come before there is anything to write
+	for !f.lifecycle.isShutdown() {
 		f.save()
-		pause(f.life.ctx, journalPause*3/4+rand.N(journalPause/2))
+		sleepContext(f.lifecycle.ctx, journalWriteInterval*3/4+rand.N(journalWriteInterval/2))
 	}
 }
 
 func (f *journalFile) load() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	file := readFile(f.path(), 2*maxJournal, false)
+	file := readFile(f.path(), 2*maxJournalBytes, false)
 	err := file.err
 	if errors.Is(err, fs.ErrNotExist) {
 		err = nil
 	} else if err == nil && !looksLikeJournal(file.text) {
 		err = errNotJournal
 	}
-	if f.ours = err == nil; !f.ours {
-		f.log.write(journalFileForeign, f.path(), err)
+	if f.writable = err == nil; !f.writable {
+		f.log.write(journalFileUnusable, f.path(), err)
 		return
 	}
-	past, then, ok := decodeJournal(file.text)
+	saved, savedAt, ok := decodeJournal(file.text)
 	if !ok { // it is missing, or was cut off when the machine stopped
 		return
 	}
-	f.engine.read(func(c *core, now instant) { c.journal.recall(past, now.add(-max(time.Since(then), 0))) })
+	f.engine.read(func(c *core, now instant) { c.journal.restore(saved, now.add(-max(time.Since(savedAt), 0))) })
 }
 
 var errNotJournal = errors.New("its content is not a journal in a format that this version reads")
@@ -421,18 +421,18 @@ func looksLikeJournal(text string) bool {
 func (f *journalFile) save() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if !f.ours {
+	if !f.writable {
 		return
 	}
-	var past sentJournal
-	noted := 0
+	var snapshot journalSnapshot
+	numRecorded := 0
 	f.engine.read(func(c *core, now instant) {
-		if noted = c.journal.noted; noted != f.written {
-			past.Now, past.Notes = millis(now), c.journal.all()
+		if numRecorded = c.journal.numWrites; numRecorded != f.numSaved {
+			snapshot.Now, snapshot.Notes = millis(now), c.journal.entries()
 		}
 	})
-	if noted != f.written && replaceFile(f.path(), encodeJournal(past, time.Now())) == nil {
-		f.written = noted
+	if numRecorded != f.numSaved && replaceFile(f.path(), encodeJournal(snapshot, time.Now())) == nil {
+		f.numSaved = numRecorded
 	}
 }
 
@@ -440,19 +440,19 @@ func (f *journalFile) save() {
 // is sent (W97) follows.
 const journalHeader = "memberlist journal 1 "
 
-func encodeJournal(past sentJournal, at time.Time) string {
-	notes := past.appendTo(nil)
-	return fmt.Sprintf("%s%d %08x\n%s", journalHeader, at.UnixMilli(), crc32.ChecksumIEEE(notes), notes)
+func encodeJournal(snapshot journalSnapshot, at time.Time) string {
+	body := snapshot.appendTo(nil)
+	return fmt.Sprintf("%s%d %08x\n%s", journalHeader, at.UnixMilli(), crc32.ChecksumIEEE(body), body)
 }
 
 // decodeJournal returns the journal in a file, and when it was written, unless the file is damaged.
-func decodeJournal(text string) (past sentJournal, at time.Time, ok bool) {
-	head, notes, _ := strings.Cut(text, "\n")
-	var written int64
+func decodeJournal(text string) (snapshot journalSnapshot, at time.Time, ok bool) {
+	header, body, _ := strings.Cut(text, "\n")
+	var unixMillis int64
 	var sum uint32
-	if _, err := fmt.Sscanf(head, journalHeader+"%d %08x", &written, &sum); err != nil || sum != crc32.ChecksumIEEE([]byte(notes)) {
-		return past, at, false
+	if _, err := fmt.Sscanf(header, journalHeader+"%d %08x", &unixMillis, &sum); err != nil || sum != crc32.ChecksumIEEE([]byte(body)) {
+		return snapshot, at, false
 	}
-	past, err := readJournal([]byte(notes))
-	return past, time.UnixMilli(written), err == nil
+	snapshot, err := parseJournalSnapshot([]byte(body))
+	return snapshot, time.UnixMilli(unixMillis), err == nil
 }

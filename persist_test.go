@@ -25,12 +25,12 @@ import (
 
 var peersEpoch = time.Date(2026, 11, 28, 12, 0, 0, 0, time.UTC)
 
-func testPeer(name string, port uint16, lost time.Time) peer {
-	return peer{name: name, addr: netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), port), lost: lost}
+func testPeer(name string, port uint16, lost time.Time) savedPeer {
+	return savedPeer{name: name, addr: netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), port), lostAt: lost}
 }
 
 // peersIn are the peers in a file: while there are members, the first one is the node itself.
-func peersIn(t *testing.T, path string) []peer {
+func peersIn(t *testing.T, path string) []savedPeer {
 	t.Helper()
 	text, err := os.ReadFile(path)
 	require.NoError(t, err)
@@ -49,41 +49,41 @@ func TestPeersThatDiedAreRemembered(t *testing.T) {
 	fates := map[string]NodeStateType{"left": StateLeft, "died": StateDead}
 	fate := func(name string) NodeStateType { return fates[name] }
 	var none time.Time
-	there := []peer{testPeer("there", 1, none)}
-	known := []peer{
+	there := []savedPeer{testPeer("there", 1, none)}
+	known := []savedPeer{
 		testPeer("there", 9, none), testPeer("left", 2, none), testPeer("died", 3, none), testPeer("made up", 4, none),
 		testPeer("replaced", 1, peersEpoch), testPeer("of the file", 5, peersEpoch), testPeer("old", 6, peersEpoch.Add(-2*time.Hour)),
 	}
 	now := peersEpoch.Add(time.Minute + time.Millisecond)
-	require.Equal(t, []peer{
+	require.Equal(t, []savedPeer{
 		testPeer("there", 1, none), testPeer("died", 3, peersEpoch.Add(time.Minute)), testPeer("of the file", 5, peersEpoch),
-	}, nextPeers(known, there, fate, now, time.Hour))
-	require.Equal(t, []peer{
+	}, mergePeers(known, there, fate, now, time.Hour))
+	require.Equal(t, []savedPeer{
 		testPeer("died", 3, peersEpoch.Add(time.Minute)), testPeer("of the file", 5, peersEpoch),
 		testPeer("replaced", 1, peersEpoch), testPeer("old", 6, peersEpoch.Add(-2*time.Hour)),
-	}, nextPeers(known, nil, fate, now, time.Hour), "it is alone")
+	}, mergePeers(known, nil, fate, now, time.Hour), "it is alone")
 }
 
 // Of too many peers the members are kept, and then those that were lost last.
 func TestPeersAreBounded(t *testing.T) {
 	unknown := func(string) NodeStateType { return StateAlive }
-	var members, lost []peer
+	var members, lost []savedPeer
 	for i := range 2000 {
 		members = append(members, testPeer(fmt.Sprint("member", i), uint16(i+1), time.Time{}))
 		lost = append(lost, testPeer(fmt.Sprint("lost", i), uint16(i+3000), peersEpoch.Add(-time.Duration(i)*time.Second)))
 	}
-	first := nextPeers(lost, members, unknown, peersEpoch, time.Hour)
+	first := mergePeers(lost, members, unknown, peersEpoch, time.Hour)
 	requireLen(t, first, maxPeers)
 	require.False(t, first[maxPeers-1].isLost())
-	require.Equal(t, first, nextPeers(first, members, unknown, peersEpoch.Add(time.Minute), time.Hour))
-	few := nextPeers(lost, members[:24], unknown, peersEpoch, time.Hour)
+	require.Equal(t, first, mergePeers(first, members, unknown, peersEpoch.Add(time.Minute), time.Hour))
+	few := mergePeers(lost, members[:24], unknown, peersEpoch, time.Hour)
 	requireLen(t, few, maxPeers)
 	require.Contains(t, few, lost[999])
 	require.NotContains(t, few, lost[1000])
 }
 
 func TestPeersFileIsReadAsWritten(t *testing.T) {
-	list := []peer{
+	list := []savedPeer{
 		testPeer("n1", 1, time.Time{}), testPeer("ж \"\n\x00\xff", 2, peersEpoch), testPeer("", 3, peersEpoch),
 		{name: strings.Repeat("n", maxNameLen), addr: netip.MustParseAddrPort("[2001:db8::1]:7946")},
 	}
@@ -97,12 +97,12 @@ func TestPeersFileIsReadAsWritten(t *testing.T) {
 
 // Names that take much room do not make a file that is too long.
 func TestPeersFileIsBounded(t *testing.T) {
-	var list []peer
+	var list []savedPeer
 	for i := range maxPeers {
 		list = append(list, testPeer(strings.Repeat("\x00", maxNameLen-4)+fmt.Sprint(1000+i), uint16(i+1), time.Time{}))
 	}
 	text := encodePeers(list, "")
-	require.LessOrEqual(t, len(text), maxPeersFile)
+	require.LessOrEqual(t, len(text), maxPeersFileSize)
 	read, _, _, _ := decodePeers(text, 1)
 	require.Greater(t, len(read), 400)
 }
@@ -164,11 +164,11 @@ func TestPeersFileAsPeopleSaveIt(t *testing.T) {
 }
 
 func FuzzPeersFile(f *testing.F) {
-	f.Add(encodePeers([]peer{testPeer("n1", 1, time.Time{}), testPeer("\xff", 2, peersEpoch)}, "# note\n"))
+	f.Add(encodePeers([]savedPeer{testPeer("n1", 1, time.Time{}), testPeer("\xff", 2, peersEpoch)}, "# note\n"))
 	f.Add(peersHeader + "\n[::1%eth0]:7 lost 2026-11-28T12:00:00.5+01:00 \"\\u00e9\"\nn/10.0.0.1, [::1]:80")
 	f.Fuzz(func(t *testing.T, text string) {
 		list, notes, _, _ := decodePeers(text, 1)
-		list = nextPeers(list, nil, func(string) NodeStateType { return StateDead }, peersEpoch, time.Hour)
+		list = mergePeers(list, nil, func(string) NodeStateType { return StateDead }, peersEpoch, time.Hour)
 		again, _, headed, wrong := decodePeers(encodePeers(list, notes), 1)
 		require.True(t, headed)
 		require.Empty(t, wrong)
@@ -235,7 +235,7 @@ func TestForeignPeersFileIsLeftAlone(t *testing.T) {
 		"passwd": "root:x:0:0:root:/root:/bin/sh\n",
 		"hosts":  "127.0.0.1 localhost\n10.0.0.5 node5\n",
 		"later":  "memberlist peers 2\n10.0.0.5:7946 member \"node5\"\n",
-		"huge":   strings.Repeat("x", 3*maxPeersFile),
+		"huge":   strings.Repeat("x", 3*maxPeersFileSize),
 	} {
 		path := filepath.Join(t.TempDir(), name)
 		require.NoError(t, os.WriteFile(path, []byte(content), 0o600))
@@ -312,7 +312,7 @@ func TestLoggerMayLeaveWhenThePeersFileFails(t *testing.T) {
 		joinNode(t, c.node("n2"), m)
 		time.Sleep(time.Minute)
 		require.GreaterOrEqual(t, took, time.Duration(0))
-		require.Less(t, took, peersLastWrite)
+		require.Less(t, took, finalSaveTimeout)
 	})
 }
 
@@ -416,7 +416,7 @@ func TestPeersFileIsWrittenRarely(t *testing.T) {
 	})
 }
 
-func namesOf(list []peer) (names []string) {
+func namesOf(list []savedPeer) (names []string) {
 	for _, p := range list {
 		names = append(names, p.name)
 	}
@@ -438,7 +438,7 @@ func TestLostPeerIsLookedForAfterARestart(t *testing.T) {
 		list := peersIn(t, path)
 		require.Equal(t, []string{"n2", "n3"}, namesOf(list))
 		require.False(t, list[0].isLost())
-		require.InDelta(t, 0, time.Since(list[1].lost), float64(2*time.Minute))
+		require.InDelta(t, 0, time.Since(list[1].lostAt), float64(2*time.Minute))
 		require.NoError(t, n1.Shutdown())
 		require.NoError(t, n2.Shutdown())
 
@@ -455,7 +455,7 @@ func TestLostPeerIsLookedForAfterARestart(t *testing.T) {
 func TestPeersAreContactedAFewAtATime(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "peers")
-		var list []peer
+		var list []savedPeer
 		for i := range 100 {
 			list = append(list, testPeer(fmt.Sprint("gone", i), uint16(1000+i), time.Now().UTC().Truncate(time.Second)))
 		}
@@ -467,7 +467,7 @@ func TestPeersAreContactedAFewAtATime(t *testing.T) {
 		seen := make(map[string]bool)
 		for range 100 {
 			seeds := m.peers.seeds()
-			requireLen(t, seeds, peersAtOnce)
+			requireLen(t, seeds, maxPeersPerRound)
 			for _, s := range seeds {
 				seen[s.Name] = true
 			}
@@ -517,7 +517,7 @@ func TestNodeRemembersWhatItSawBeforeItWasKilled(t *testing.T) {
 		c := newMesh(t)
 		first := c.node("a", func(cfg *Config) { cfg.PeersFile = path })
 		first.engine.read(func(c *core, now instant) {
-			c.journal.sign(signOf(now, ReasonPaused, "a", "").during(3*time.Second, 3*time.Second))
+			c.journal.observe(newObservation(now, ReasonPaused, "a", "").withDuration(3*time.Second, 3*time.Second))
 		})
 		time.Sleep(20 * time.Second)
 		left, err := os.ReadFile(path + ".journal") // what there is when it is killed
@@ -535,8 +535,8 @@ func TestNodeRemembersWhatItSawBeforeItWasKilled(t *testing.T) {
 	})
 }
 
-func journalOf(m *Memberlist) (notes []journalNote) {
-	m.engine.read(func(c *core, _ instant) { notes = inOrder(c.journal.all()) })
+func journalOf(m *Memberlist) (notes []journalEntry) {
+	m.engine.read(func(c *core, _ instant) { notes = sortEntries(c.journal.entries()) })
 	return notes
 }
 
@@ -555,7 +555,7 @@ func journalIn(t *testing.T, path string) string {
 
 // A damaged file is replaced. One of somebody else is left as it is. None of them holds up the node.
 func TestJournalFilesThatAreNone(t *testing.T) {
-	whole := encodeJournal(sentJournal{Notes: []journalNote{{Node: "x", Reason: ReasonPaused}}}, time.Now())
+	whole := encodeJournal(journalSnapshot{Notes: []journalEntry{{Node: "x", Reason: ReasonPaused}}}, time.Now())
 	for name, file := range map[string]struct {
 		text string
 		ours bool
@@ -682,7 +682,7 @@ func TestLogLinesKeepTheirKindsAndTexts(t *testing.T) {
 		for _, name := range row.names {
 			values = append(values, "$"+name)
 		}
-		text := newLogEvent(levelInfo, row.kind, row.format, row.names...).line(values)
+		text := newLogEvent(levelInfo, row.kind, row.format, row.names...).formatLine(values)
 		if rest, ok := strings.CutPrefix(text, row.kind); ok {
 			text = "…" + rest
 		}

@@ -335,7 +335,7 @@ func TestLoneNodeReturnsToItsFirstAddress(t *testing.T) {
 		other := startNeighbourAt(t, "eth1", "c", reachesBoth, "", "")
 		configure(t, "link add eth0 type veth peer name other"+besideVPN)
 		m, _ := networkNode(t, "a", patient)
-		m.announcing.move(netip.MustParseAddrPort("10.8.0.1:7946"))
+		m.announcer.changeAddr(netip.MustParseAddrPort("10.8.0.1:7946"))
 		other()
 		require.Eventually(t, func() bool { _, err := m.Join([]string{"10.0.0.6"}); return err == nil }, waitLimit, 20*time.Millisecond)
 		require.Equal(t, "10.0.0.5", addrOf(m, "a"))
@@ -451,10 +451,10 @@ func TestTemporaryAddressIsNotAdvertised(t *testing.T) {
 			link set eth0 up
 			link set eth1 up
 			addr add fd00:1::5/64 dev eth0 mngtmpaddr`)
-		isTemporary := func(a ownAddr) bool { return a.fleeting }
-		isTentative := func(a ownAddr) bool { return a.tentative }
+		isTemporary := func(a interfaceAddr) bool { return a.temporary }
+		isTentative := func(a interfaceAddr) bool { return a.tentative }
 		require.Eventually(t, func() bool {
-			own, err := ownAddrs()
+			own, err := interfaceAddrs()
 			return err == nil && slices.ContainsFunc(own, isTemporary) && !slices.ContainsFunc(own, isTentative) &&
 				sourceAddr(netip.MustParseAddrPort("[fd00:1::9]:9")).IsValid()
 		}, waitLimit, 20*time.Millisecond)
@@ -555,7 +555,7 @@ func TestNodeMayNotListAddresses(t *testing.T) {
 			link set eth1 up
 			route add default via 10.1.2.1`)
 		refuse(t, unix.EAFNOSUPPORT, unix.SYS_SOCKET, unix.AF_NETLINK)
-		_, err := ownAddrs()
+		_, err := interfaceAddrs()
 		require.ErrorIs(t, err, unix.EAFNOSUPPORT)
 		m, _ := networkNode(t, "a")
 		require.Equal(t, "10.1.2.3", addrOf(m, "a"))
@@ -691,7 +691,7 @@ func TestNamesAreLookedUpAsTheSystemDoes(t *testing.T) {
 		{strings.TrimSuffix(pods, "."), addrs, 1},
 	} {
 		before := len(asked())
-		found, err := m.joining.resolver.resolve(t.Context(), test.entry, false)
+		found, err := m.joiner.resolver.resolve(t.Context(), test.entry, false)
 		require.NoError(t, err)
 		var got []string
 		for _, a := range found {
@@ -784,7 +784,7 @@ func TestBatchReadsAllThatWaits(t *testing.T) {
 	require.NoError(t, err)
 	to := conn.LocalAddr().(*net.UDPAddr).AddrPort()
 	var sent []outDatagram
-	for i := range burst + batchSize + 3 {
+	for i := range maxSingleReads + mmsgBatchSize + 3 {
 		sent = append(sent, outDatagram{buf: []byte{byte(i)}, to: to})
 	}
 	batched.send(sent)
@@ -800,13 +800,13 @@ func TestBatchReadsAllThatWaits(t *testing.T) {
 			}
 		}))
 	}
-	require.Equal(t, []int{1, 1, batchSize, 3}, sizes, "single ones first, which cost little memory")
+	require.Equal(t, []int{1, 1, mmsgBatchSize, 3}, sizes, "single ones first, which cost little memory")
 }
 
 // A process can have thousands of nodes, so a socket needs no buffers while nothing arrives,
 // also after a burst.
 func TestIdleSocketsNeedNoBuffers(t *testing.T) {
-	const sockets, many = 100, 3 * batchSize
+	const sockets, many = 100, 3 * mmsgBatchSize
 	heap := func() int {
 		runtime.GC()
 		runtime.GC() // the first one leaves what the pools contain
@@ -819,7 +819,7 @@ func TestIdleSocketsNeedNoBuffers(t *testing.T) {
 	for range sockets {
 		to := openTest(t, newDatagramIO, "127.0.0.1")
 		arrived := make(chan bool, many)
-		takePackets(&to.ingress, func() func([]datagram) {
+		takePackets(&to.baseTransport, func() func([]datagram) {
 			return func(batch []datagram) {
 				for range batch {
 					arrived <- true
@@ -868,7 +868,7 @@ func TestBatchReceiveTellsErrors(t *testing.T) {
 	require.ErrorIs(t, batched.receive(nil), net.ErrClosed)
 	_, err = newDatagramIO(new(net.UDPConn))
 	require.ErrorIs(t, err, unix.EINVAL)
-	forceBuffers(new(net.UDPConn)) // does nothing
+	forceBufferSizes(new(net.UDPConn)) // does nothing
 }
 
 // Batches are sent on after single calls that were refused.
@@ -893,7 +893,7 @@ func TestBatchesAreSentAfterARefusal(t *testing.T) {
 			require.NoError(t, d.err)
 		}
 	}
-	require.Zero(t, sender.(*batchIO).writesRefused.Load())
+	require.Zero(t, sender.(*batchIO).numWriteFailures.Load())
 }
 
 func TestBuffersAreLarge(t *testing.T) {
@@ -985,8 +985,8 @@ func passWithoutBatches(t *testing.T, errno unix.Errno) {
 			return transport
 		}
 		near, far := open(), open()
-		arrived := make(chan byte, 3*batchSize)
-		takePackets(&far.ingress, func() func([]datagram) {
+		arrived := make(chan byte, 3*mmsgBatchSize)
+		takePackets(&far.baseTransport, func() func([]datagram) {
 			return func(batch []datagram) {
 				for _, d := range batch {
 					arrived <- d.buf[0]
@@ -1213,12 +1213,12 @@ func TestMembersHavePlacesBesideVisitors(t *testing.T) {
 						c.BindAddr, c.TLS, c.HandshakeTimeout = host, ca.config(host), waitLimit
 					})
 					transport.dialRaw = from(host).DialContext
-					transport.unrouted = newBudget(maxStrangers, 0)
+					transport.unroutedSlots = newStreamBudget(maxTLSHandshakes, 0)
 					cfg.Transport, l = transport, transport.Listener()
 				} else {
 					transport, err := NewNetTransport(&NetTransportConfig{BindAddrs: []string{host}, Logger: quietLogger()})
 					require.NoError(t, err)
-					transport.unrouted = newBudget(maxStrangers, 0)
+					transport.unroutedSlots = newStreamBudget(maxTLSHandshakes, 0)
 					cfg.Transport, l = transport, transport.Listener()
 				}
 				m, err := Create(cfg)
@@ -1230,7 +1230,7 @@ func TestMembersHavePlacesBesideVisitors(t *testing.T) {
 			_, err := b.Join([]string{a.LocalNode().Address()})
 			require.NoError(t, err)
 			member := addrPortOf(b.LocalNode().Addr, 0).Addr()
-			require.Eventually(t, func() bool { return a.inbound.isMember(member) }, waitLimit, 10*time.Millisecond, "it has answered")
+			require.Eventually(t, func() bool { return a.inbound.isVerifiedSubnet(member) }, waitLimit, 10*time.Millisecond, "it has answered")
 			visit := func(host, text string) net.Conn {
 				conn, err := from(host).Dial("tcp", a.LocalNode().Address())
 				require.NoError(t, err)
@@ -1239,7 +1239,7 @@ func TestMembersHavePlacesBesideVisitors(t *testing.T) {
 				return conn
 			}
 			flood := func(sources int, text string) {
-				for i := range maxStrangers + 100 {
+				for i := range maxTLSHandshakes + 100 {
 					visit(fmt.Sprintf("10.1.%d.%d", i%sources/250, 1+i%sources%250), text)
 				}
 			}
@@ -1248,15 +1248,15 @@ func TestMembersHavePlacesBesideVisitors(t *testing.T) {
 				defer time.AfterFunc(waitLimit, func() { _ = l.Close() }).Stop()
 				conn, err := l.Accept()
 				require.NoError(t, err)
-				require.Equal(t, host, hostOf(addrText(conn)))
+				require.Equal(t, host, hostOf(remoteAddrString(conn)))
 				_ = conn.Close()
 			}
 			flood(1, "")
 			accepts("10.0.0.4")
-			flood(maxStrangers+100, "")
+			flood(maxTLSHandshakes+100, "")
 			accepts("10.0.0.3")
 			if secure {
-				flood(maxStrangers+100, string(clientHello(tlsProtocol)))
+				flood(maxTLSHandshakes+100, string(clientHello(tlsProtocol)))
 				start := time.Now()
 				stream, err := b.config.Transport.(*TLSTransport).DialTimeout(a.LocalNode().Address(), waitLimit)
 				require.NoError(t, err)
@@ -1330,8 +1330,8 @@ func TestKernelAlarmIsReplacedWhenLate(t *testing.T) {
 			case *runtimeAlarm:
 				replaced = true
 			case *kernelAlarm:
-				m.engine.locked.armed = now.add(-2 * maxAlarmDelay)
-				a.set(now, m.engine.locked.armed)
+				m.engine.locked.armedAt = now.add(-2 * maxAlarmDelay)
+				a.set(now, m.engine.locked.armedAt)
 			}
 		})
 		return replaced

@@ -12,20 +12,20 @@ func newDatagramIO(conn *net.UDPConn) (datagramIO, error) {
 	return &plainIO{conn: conn}, nil
 }
 
-// permitFragments does nothing: other systems permit it.
-func permitFragments(*net.UDPConn) {}
+// allowFragmentation does nothing: other systems permit it.
+func allowFragmentation(*net.UDPConn) {}
 
-// forceBuffers does nothing on this platform.
-func forceBuffers(*net.UDPConn) bool { return false }
+// forceBufferSizes does nothing on this platform.
+func forceBufferSizes(*net.UDPConn) bool { return false }
 
-// ownAddrs returns the addresses of this machine's interfaces that are up, in the order of the system.
-func ownAddrs() (own []ownAddr, err error) {
+// interfaceAddrs returns the addresses of this machine's interfaces that are up, in the order of the system.
+func interfaceAddrs() (own []interfaceAddr, err error) {
 	links, err := net.Interfaces()
 	for _, link := range links {
 		addrs, _ := link.Addrs() // none if it has just disappeared
 		for _, addr := range addrs {
 			if prefix, err := netip.ParsePrefix(addr.String()); err == nil && link.Flags&net.FlagUp != 0 {
-				own = append(own, ownAddr{Prefix: prefix, link: link.Index})
+				own = append(own, interfaceAddr{Prefix: prefix, link: link.Index})
 			}
 		}
 	}

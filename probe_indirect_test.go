@@ -20,7 +20,7 @@ func (c *testCore) network(silent ...string) func(outPacket) {
 		err := in.decode(p.msg[1:])
 		require.NoError(c.t, err)
 		if !slices.Contains(silent, p.to.name) {
-			c.ack(c.now, &ack{SeqNo: in.SeqNo}, c.now)
+			c.handleAck(c.now, &ack{SeqNo: in.SeqNo}, c.now)
 		}
 	}
 }
@@ -28,32 +28,32 @@ func (c *testCore) network(silent ...string) func(outPacket) {
 // A member that does not answer is silent only if somebody else answered something that was sent
 // no earlier than the first ping, and no later than the last.
 func TestSilenceIsProvedByAThirdNode(t *testing.T) {
-	before := func(c *testCore, q *question) instant { return q.sent - 1 }
-	same := func(c *testCore, q *question) instant { return q.sent }
-	later := func(c *testCore, q *question) instant { return c.now }
-	afterLast := func(c *testCore, q *question) instant { return c.now.add(200 * time.Millisecond) }
-	answers := func(name string, sent func(*testCore, *question) instant) func(*testCore, *question) {
-		return func(c *testCore, q *question) { c.roundTrip(name, sent(c, q)) }
+	before := func(c *testCore, q *pendingProbe) instant { return q.sentAt - 1 }
+	same := func(c *testCore, q *pendingProbe) instant { return q.sentAt }
+	later := func(c *testCore, q *pendingProbe) instant { return c.now }
+	afterLast := func(c *testCore, q *pendingProbe) instant { return c.now.add(200 * time.Millisecond) }
+	answers := func(name string, sent func(*testCore, *pendingProbe) instant) func(*testCore, *pendingProbe) {
+		return func(c *testCore, q *pendingProbe) { c.roundTrip(name, sent(c, q)) }
 	}
 	for what, run := range map[string]struct {
-		happens []func(*testCore, *question)
+		happens []func(*testCore, *pendingProbe)
 		want    string
 	}{
 		"nothing is heard":                           {want: "alive@1"},
-		"a relay refuses":                            {happens: []func(*testCore, *question){(*testCore).refuse}, want: "suspect@1"},
-		"somebody answers what was sent later":       {happens: []func(*testCore, *question){answers("a", later)}, want: "suspect@1"},
-		"somebody answers what was sent with it":     {happens: []func(*testCore, *question){answers("a", same)}, want: "suspect@1"},
-		"somebody answers what was sent before":      {happens: []func(*testCore, *question){answers("a", before)}, want: "alive@1"},
-		"somebody answers what was sent after all":   {happens: []func(*testCore, *question){answers("a", afterLast)}, want: "alive@1"},
-		"the accused answers something else":         {happens: []func(*testCore, *question){answers("x", later)}, want: "alive@1"},
-		"the accused answers and old mail comes":     {happens: []func(*testCore, *question){answers("x", later), answers("a", before)}, want: "alive@1"},
-		"an older answer comes after a later one":    {happens: []func(*testCore, *question){answers("a", later), answers("a", before)}, want: "suspect@1"},
-		"the accused answers, and others do as well": {happens: []func(*testCore, *question){answers("x", later), answers("a", later)}, want: "suspect@1"},
+		"a relay refuses":                            {happens: []func(*testCore, *pendingProbe){(*testCore).refuse}, want: "suspect@1"},
+		"somebody answers what was sent later":       {happens: []func(*testCore, *pendingProbe){answers("a", later)}, want: "suspect@1"},
+		"somebody answers what was sent with it":     {happens: []func(*testCore, *pendingProbe){answers("a", same)}, want: "suspect@1"},
+		"somebody answers what was sent before":      {happens: []func(*testCore, *pendingProbe){answers("a", before)}, want: "alive@1"},
+		"somebody answers what was sent after all":   {happens: []func(*testCore, *pendingProbe){answers("a", afterLast)}, want: "alive@1"},
+		"the accused answers something else":         {happens: []func(*testCore, *pendingProbe){answers("x", later)}, want: "alive@1"},
+		"the accused answers and old mail comes":     {happens: []func(*testCore, *pendingProbe){answers("x", later), answers("a", before)}, want: "alive@1"},
+		"an older answer comes after a later one":    {happens: []func(*testCore, *pendingProbe){answers("a", later), answers("a", before)}, want: "suspect@1"},
+		"the accused answers, and others do as well": {happens: []func(*testCore, *pendingProbe){answers("x", later), answers("a", later)}, want: "suspect@1"},
 	} {
 		t.Run(what, func(t *testing.T) {
 			c := newTestCore(t)
 			c.know("x", "a", "b", "c")
-			c.health.answers.last = c.now
+			c.health.acks.lastPacketAt = c.now
 			q := c.probe("x")
 			c.live(700*time.Millisecond, nil)
 			for _, happen := range run.happens {
@@ -80,7 +80,7 @@ func TestUnclearProbeIsMadeOnceMore(t *testing.T) {
 		t.Run(what, func(t *testing.T) {
 			c := newTestCore(t, func(cfg *Config) { cfg.ReconnectInterval = 0 })
 			c.know("x", "a", "b", "d")
-			c.health.answers.last = c.now
+			c.health.acks.lastPacketAt = c.now
 			q := c.probe("x")
 			c.live(time.Second-1, nil)
 			c.settle()
@@ -89,7 +89,7 @@ func TestUnclearProbeIsMadeOnceMore(t *testing.T) {
 			require.Equal(t, "alive@1", c.view("x"), "not before it had its time to answer")
 			c.live(1, nil)
 			require.Equal(t, run.want, c.view("x"))
-			require.Nil(t, c.prober.round.ping)
+			require.Nil(t, c.prober.round.probe)
 			require.Empty(t, c.pinger.pending[q.seq])
 		})
 	}
@@ -109,7 +109,7 @@ func TestSilenceInAClusterOfTwo(t *testing.T) {
 		c := newTestCore(t)
 		c.know("x")
 		c.know(others.names...)
-		c.health.answers.last = c.now
+		c.health.acks.lastPacketAt = c.now
 		if c.find("dead") != nil {
 			c.hearDead("dead", 1, "somebody")
 		}
@@ -130,7 +130,7 @@ func TestAccusedIsNoRelay(t *testing.T) {
 	c.hearSuspect("y", 1, "a")
 	c.settle()
 	c.probe("x")
-	c.suspicions.askSuspect(c.now, c.find("y").suspicion())
+	c.suspicions.probeSuspect(c.now, c.find("y").suspicion())
 	require.Equal(t, []string{"a"}, c.targets("indirect ping y nack"))
 }
 
@@ -145,10 +145,10 @@ func TestLoneSurvivorJudgesWithoutProofInTheEnd(t *testing.T) {
 	c.start(c.now)
 	c.live(5*time.Second, c.othersThan())
 	require.Zero(t, c.health.score)
-	last := c.health.answers.last
-	require.Equal(t, 20*time.Second, c.health.aloneAfter())
+	last := c.health.acks.lastPacketAt
+	require.Equal(t, 20*time.Second, c.health.aloneTimeout())
 
-	c.live(last.add(c.health.aloneAfter()).sub(c.now), nil)
+	c.live(last.add(c.health.aloneTimeout()).sub(c.now), nil)
 	require.Equal(t, []string{"alive@1", "alive@1", "alive@1", "alive@1"}, c.views(names...))
 	require.Equal(t, c.cfg.AwarenessMaxMultiplier-1, c.health.score)
 	c.live(2*time.Minute, nil)
@@ -194,7 +194,7 @@ func TestTimeOfALoneSurvivor(t *testing.T) {
 			cfg.SuspicionMult, cfg.SuspicionMaxTimeoutMult, cfg.ProbeInterval = run.mult, run.maxMult, run.interval
 		})
 		c.know(nodeNames("n", run.nodes-1)...)
-		require.Equal(t, run.want, c.health.aloneAfter(), "%+v", run)
+		require.Equal(t, run.want, c.health.aloneTimeout(), "%+v", run)
 	}
 }
 
@@ -216,7 +216,7 @@ func TestLoneNodeTellsNobodyOfDeaths(t *testing.T) {
 func (c *testCore) streamsTo() []string {
 	var list []string
 	for _, s := range c.fx.streams {
-		if s.kind == streamProbe {
+		if s.kind == streamFallbackPing {
 			list = append(list, s.node.Name)
 		}
 	}
@@ -227,9 +227,9 @@ func (c *testCore) streamsTo() []string {
 // othersAnswerOnStreams lets those who were asked on a stream together with a target answer now.
 func (c *testCore) othersAnswerOnStreams() {
 	for _, s := range c.fx.streams {
-		if s.checkFor != nil {
-			c.health.noteStreamContact(c.now, s.node)
-			c.pinger.streamsWork(s)
+		if s.selfCheckFor != nil {
+			c.health.recordStreamResponse(c.now, s.node)
+			c.pinger.passStreamSelfCheck(s)
 		}
 	}
 }
@@ -237,28 +237,28 @@ func (c *testCore) othersAnswerOnStreams() {
 // Where packets are blocked, the target is asked on a stream once more, together with others. It is
 // accused if one of them answers and it does not.
 func TestSilenceOnStreams(t *testing.T) {
-	nobody := func(*testCore, *question) {}
-	others := func(c *testCore, _ *question) { c.othersAnswerOnStreams() }
+	nobody := func(*testCore, *pendingProbe) {}
+	others := func(c *testCore, _ *pendingProbe) { c.othersAnswerOnStreams() }
 	for what, run := range map[string]struct {
-		inRound, after func(*testCore, *question)
+		inRound, after func(*testCore, *pendingProbe)
 		want           string
 	}{
 		"nobody answers":     {nobody, nobody, "alive@1"},
 		"another one does":   {nobody, others, "suspect@1"},
-		"the target answers": {nobody, func(c *testCore, q *question) { c.streamAnswered(c.now, q.seq) }, "alive@1"},
-		"both answer": {nobody, func(c *testCore, q *question) {
+		"the target answers": {nobody, func(c *testCore, q *pendingProbe) { c.handleFallbackAck(c.now, q.seq) }, "alive@1"},
+		"both answer": {nobody, func(c *testCore, q *pendingProbe) {
 			c.othersAnswerOnStreams()
-			c.streamAnswered(c.now, q.seq)
+			c.handleFallbackAck(c.now, q.seq)
 		}, "alive@1"},
-		"it was not asked after all": {nobody, func(c *testCore, q *question) {
-			c.pinger.streamUnanswered(q.seq)
+		"it was not asked after all": {nobody, func(c *testCore, q *pendingProbe) {
+			c.pinger.noteFallbackSkipped(q.seq)
 			c.othersAnswerOnStreams()
 		}, "alive@1"},
 	} {
 		t.Run(what, func(t *testing.T) {
 			c := newTestCore(t)
 			c.know("x", "a", "b", "d")
-			c.health.answers.last = c.now
+			c.health.acks.lastPacketAt = c.now
 			q := c.probe("x")
 			c.live(700*time.Millisecond, nil)
 			require.Equal(t, "x", c.fx.streams[0].node.Name)
@@ -290,7 +290,7 @@ func TestOthersAreAskedOnStreams(t *testing.T) {
 		c.hearDead("d", 1, "d")
 		c.hearSuspect("e", 1, "a")
 		c.hearAlive("f", 2, withPMax(2))
-		c.health.answers.last = c.now
+		c.health.acks.lastPacketAt = c.now
 		c.probe("x")
 		c.live(999*time.Millisecond, nil)
 		c.fx.streams = nil
@@ -305,14 +305,14 @@ func TestAnswerOnAStreamOfOneThatMoved(t *testing.T) {
 	c := newTestCore(t)
 	c.know("x", "a")
 	n := c.find("x").node
-	c.health.noteStreamContact(c.now, n)
-	require.Equal(t, c.now, c.find("x").contact.lastAck)
+	c.health.recordStreamResponse(c.now, n)
+	require.Equal(t, c.now, c.find("x").acks.lastAckAt)
 	c.now++
 	moved := newNode("x", n.Addr, n.Port+1, nil, testVersions(), StateAlive)
-	c.health.noteStreamContact(c.now, moved)
-	require.Equal(t, c.now-1, c.find("x").contact.lastAck)
-	c.health.noteStreamContact(c.now, newNode("stranger", n.Addr, n.Port, nil, testVersions(), StateAlive))
-	require.Equal(t, c.now-1, c.health.answers.lastStream)
+	c.health.recordStreamResponse(c.now, moved)
+	require.Equal(t, c.now-1, c.find("x").acks.lastAckAt)
+	c.health.recordStreamResponse(c.now, newNode("stranger", n.Addr, n.Port, nil, testVersions(), StateAlive))
+	require.Equal(t, c.now-1, c.health.acks.lastStreamAt)
 }
 
 // An accusation is not made, nor logged, if the table has moved on since the probe began.
@@ -350,15 +350,15 @@ func TestAccusationsThatComeTooLateAreNotMade(t *testing.T) {
 func TestAnswerToARepeatedPingIsAsNewAsTheRepetition(t *testing.T) {
 	for _, run := range []struct {
 		repeated time.Duration // after the last ping to x
-		want     outcome
-	}{{-time.Millisecond, silent}, {time.Millisecond, unclear}} {
+		want     probeResult
+	}{{-time.Millisecond, probeUnresponsive}, {time.Millisecond, probeInconclusive}} {
 		c := newTestCore(t, func(cfg *Config) { cfg.DisableTcpPings = true })
 		c.know("x", "a", "b", "d")
-		c.health.answers.last = c.now
+		c.health.acks.lastPacketAt = c.now
 		q := c.probe("x")
 		c.live(time.Second-1, nil)
-		c.health.answerReceived(c.now, c.find("a"), q.sent, q.lastAsked().add(run.repeated))
-		require.Equal(t, run.want, c.prober.outcomeOf(c.now, q))
+		c.health.recordAck(c.now, c.find("a"), q.sentAt, q.lastSentAt().add(run.repeated))
+		require.Equal(t, run.want, c.prober.resultOf(c.now, q))
 	}
 }
 
@@ -367,10 +367,10 @@ func TestSlowMemberOfAMixedClusterGetsOnePingForAProbe(t *testing.T) {
 	pings := func(mixed bool, before func(*testCore)) (n int) {
 		c := newTestCore(t)
 		c.know("x", "a", "b", "d")
-		c.health.answers.last = c.now
+		c.health.acks.lastPacketAt = c.now
 		before(c)
 		if mixed {
-			c.cluster.withoutAt = c.now
+			c.cluster.ackWithoutDigestAt = c.now
 		}
 		c.probe("x")
 		c.live(time.Second-1, func(p outPacket) {
@@ -384,7 +384,7 @@ func TestSlowMemberOfAMixedClusterGetsOnePingForAProbe(t *testing.T) {
 	onlyOnAStream := func(c *testCore) {
 		q := c.probe("x")
 		c.live(time.Second-1, nil)
-		c.streamAnswered(c.now, q.seq)
+		c.handleFallbackAck(c.now, q.seq)
 		c.live(1, nil)
 	}
 	require.Greater(t, pings(true, took(time.Millisecond)), 1)
@@ -401,9 +401,9 @@ func TestSlowNodeAsksRelaysOnlyAboutItsOwnKind(t *testing.T) {
 		c := newTestCore(t, func(cfg *Config) { cfg.PushPullInterval = time.Hour })
 		c.know("x", "a", "b", "d")
 		if slow {
-			c.pingTook(c.now, 0, 300*time.Millisecond)
+			c.recordPingCost(c.now, 0, 300*time.Millisecond)
 		}
-		c.ack(c.now, &ack{SeqNo: c.probe("x").seq, View: view}, c.now)
+		c.handleAck(c.now, &ack{SeqNo: c.probe("x").seq, View: view}, c.now)
 		c.probe("x")
 		c.live(10*time.Second, func(p outPacket) {
 			if messageType(p.msg[0]) == indirectPingMsg {
@@ -429,7 +429,7 @@ func TestSlowNodeAsksRelaysOnlyAboutItsOwnKind(t *testing.T) {
 func TestNobodyIsSilentAfterAStall(t *testing.T) {
 	c := newTestCore(t, func(cfg *Config) { cfg.DisableTcpPings = true })
 	c.know("x", "a", "b", "d")
-	c.health.answers.last = c.now
+	c.health.acks.lastPacketAt = c.now
 	q := c.probe("x")
 	c.live(999*time.Millisecond, c.othersThan("x"))
 	c.wakeLate(2 * time.Second)
@@ -445,22 +445,22 @@ func TestAnswerOfAnotherMemberProvesThatThisNodeHears(t *testing.T) {
 	c := newTestCore(t, func(cfg *Config) { cfg.DisableTcpPings = true })
 	c.know("x", "a", "b")
 	c.hearSuspect("x", 1, "a")
-	q := &question{pendingPing: pendingPing{m: c.find("x"), node: c.find("x").node}}
-	c.prober.ask(c.now, q, c.now, c.now.add(c.cfg.ProbeTimeout))
+	q := &pendingProbe{pendingPing: pendingPing{target: c.find("x"), node: c.find("x").node}}
+	c.prober.startProbe(c.now, q, c.now, c.now.add(c.cfg.ProbeTimeout))
 	c.live(c.cfg.ProbeTimeout, nil)
 
-	c.health.lateness, c.limiter.paid = lateness{level: mostLate - 1, last: c.now}, c.now // enough for three pings
-	c.prober.askAgain(c.now, q)
+	c.health.overload, c.limiter.debtClearsAt = overloadLevel{level: maxOverloadLevel - 1, lastLateAt: c.now}, c.now // enough for three pings
+	c.prober.retryProbe(c.now, q)
 	sent := c.live(c.cfg.ProbeTimeout/2, c.othersThan("x"))
 	require.Equal(t, []string{"0s a: ping a", "0s b: ping b"}, sortedCopy(sent[1:]), sent)
-	require.Equal(t, silent, c.prober.outcomeOf(c.now, q))
+	require.Equal(t, probeUnresponsive, c.prober.resultOf(c.now, q))
 }
 
 // relaysFor lets the relays for a target be chosen many times, and counts them.
 func (c *testCore) relaysFor(target string, times int) map[string]int {
 	counts := map[string]int{}
 	for range times {
-		chosen := c.chooseAnswered(c.cfg.IndirectChecks, func(m *member) bool { return c.prober.mayHelp(m, c.find(target)) })
+		chosen := c.pickVerifiedFirst(c.cfg.IndirectChecks, func(m *member) bool { return c.prober.canRelay(m, c.find(target)) })
 		seen := map[string]bool{}
 		for _, m := range chosen {
 			require.False(c.t, seen[m.node.Name], "nobody is asked twice")
@@ -492,7 +492,7 @@ func TestSearchForRelaysIsBounded(t *testing.T) {
 	c := newTestCore(t)
 	c.know(nodeNames("n", 5000)...)
 	looks := 0
-	c.chooseAnswered(3, func(*member) bool {
+	c.pickVerifiedFirst(3, func(*member) bool {
 		looks++
 		return false
 	})
@@ -523,7 +523,7 @@ func TestRelaysAreAliveAndThirdNodes(t *testing.T) {
 	c.hearDead("dead", 1, "a")
 	c.hearDead("left", 1, "left")
 	c.hearDead("old", 1, "a")
-	c.gone.remove(c.gone.get(borrow("old")))
+	c.tombstones.remove(c.tombstones.get(borrow("old")))
 	require.Equal(t, map[string]int{"a": 50}, c.relaysFor("x", 50))
 }
 
@@ -545,44 +545,44 @@ func TestRelaysAreAskedOnceInARound(t *testing.T) {
 func TestRetryBudgetLimitsWhoeverIsLate(t *testing.T) {
 	bought := func(late, inTime, score int) (n int) {
 		c := newCore(DefaultLANConfig(), nil)
-		c.health.apply(score)
+		c.health.addToScore(score)
 		for range late {
-			c.health.lateness.note(0, true)
+			c.health.overload.record(0, true)
 		}
 		for range inTime {
-			c.health.lateness.note(0, false)
+			c.health.overload.record(0, false)
 		}
 		for now := instant(0); now < instant(time.Minute); now = now.add(10 * time.Millisecond) {
-			c.health.lateness.last = now // answers go on to be late
-			if c.limiter.may(now, askOthers, nil) {
+			c.health.overload.lastLateAt = now // answers go on to be late
+			if c.limiter.allow(now, sendIndirectProbe, nil) {
 				n++
 			}
 		}
 		return n
 	}
 	require.Equal(t, 6000, bought(0, 0, 0), "there is no limit while answers are in time")
-	require.InDelta(t, (60+maxDebt)*packetsInInterval/widePrice/8, bought(1, 0, 0), 2)
-	require.InDelta(t, (60+maxDebt)*packetsInInterval/widePrice/2, bought(1, 2, 0), 2, "answers in time make it cheaper, but not as fast")
-	require.InDelta(t, (60+maxDebt)*packetsInInterval/widePrice/8, bought(0, 0, 7), 2)
+	require.InDelta(t, (60+maxDebtIntervals)*budgetPerInterval/fanoutCost/8, bought(1, 0, 0), 2)
+	require.InDelta(t, (60+maxDebtIntervals)*budgetPerInterval/fanoutCost/2, bought(1, 2, 0), 2, "answers in time make it cheaper, but not as fast")
+	require.InDelta(t, (60+maxDebtIntervals)*budgetPerInterval/fanoutCost/8, bought(0, 0, 7), 2)
 	require.LessOrEqual(t, bought(100, 0, 7), 4)
 }
 
 // A node that is alone gets no answers at all. It must find that out, although the last ones were late.
 func TestRetryBudgetForgetsLateAnswers(t *testing.T) {
 	c := newCore(DefaultLANConfig(), nil)
-	for range mostLate {
-		c.health.lateness.note(0, true)
+	for range maxOverloadLevel {
+		c.health.overload.record(0, true)
 	}
-	require.True(t, c.limiter.may(instant(9*time.Second), askOthers, nil), "whoever owes nothing may ask, whatever it costs")
-	require.False(t, c.limiter.may(instant(9*time.Second), askOthers, nil))
-	require.True(t, c.limiter.may(instant(11*time.Second), askOthers, nil))
+	require.True(t, c.limiter.allow(instant(9*time.Second), sendIndirectProbe, nil), "whoever owes nothing may ask, whatever it costs")
+	require.False(t, c.limiter.allow(instant(9*time.Second), sendIndirectProbe, nil))
+	require.True(t, c.limiter.allow(instant(11*time.Second), sendIndirectProbe, nil))
 }
 
 // During a mass join, acks are late because every node is busy, so a node makes few accusations.
 func TestMassJoinLimitsAccusations(t *testing.T) {
 	suspects := func(learn func(*testCore, ...string)) int {
 		c := newTestCore(t)
-		c.health.resetSilence(c.now)
+		c.health.resetIsolation(c.now)
 		names := nodeNames("n", 30)
 		learn(c, names...)
 		for _, name := range names {
@@ -600,7 +600,7 @@ func TestGossipSlowsDownUnderOverload(t *testing.T) {
 		c := newTestCore(t)
 		c.know("a")
 		c.health.adjustScore(score)
-		c.gossip.awaitNews(callers)
+		c.gossip.addWaiters(callers)
 		c.gossip.broadcast("x", []byte("update"), nil)
 		for range 20 {
 			c.now = c.now.add(c.cfg.GossipInterval)
@@ -622,13 +622,13 @@ func TestSuspectsThatWaitCauseFewWakeUps(t *testing.T) {
 	c.know("accuser")
 	c.know(names...)
 	for _, name := range names {
-		c.find(name).answered(c.now)
+		c.find(name).markAcked(c.now)
 		c.hearSuspect(name, 1, "accuser")
 	}
 	wakeUps := 0
 	for end := c.now.add(time.Minute); c.nextDeadline(c.now) <= end; wakeUps++ {
 		c.health.adjustScore(+8)
-		c.health.lateness.note(c.now, true)
+		c.health.overload.record(c.now, true)
 		c.now = max(c.now, c.nextDeadline(c.now))
 		c.tick(c.now)
 	}

@@ -46,13 +46,13 @@ type UniqueBroadcast interface {
 	UniqueBroadcast()
 }
 
-// whenDone is the owner of an encoded membership message in the library's own queue. Such a message is queued under the
+// finishedFunc is the owner of an encoded membership message in the library's own queue. Such a message is queued under the
 // name of the node it is about, and a refutation under an empty name, so that each replaces an older one of its kind.
 // It may be nil. Unlike a [NamedBroadcast] it takes no memory.
-type whenDone func()
+type finishedFunc func()
 
 // Finished calls the function.
-func (done whenDone) Finished() {
+func (done finishedFunc) Finished() {
 	if done != nil {
 		done()
 	}
@@ -84,12 +84,12 @@ type TransmitLimitedQueue struct {
 	// log, at most once in several hundred calls of GetBroadcasts.
 	GivenUp func(b Broadcast)
 
-	news   bool         // this is the node's own queue, of news about members
-	quiet  atomic.Bool  // no warning of RetransmitMult is due: there was one, or the number is that of a Config
-	enough atomic.Int32 // see sendLimits
+	holdsUpdates    bool         // this is the node's own queue, of news about members
+	skipMultWarning atomic.Bool  // no warning of RetransmitMult is due: there was one, or the number is that of a Config
+	feedbackLimit   atomic.Int32 // see transmitLimits
 
-	size    atomic.Int64 // length of the queue; written under mu, read without it
-	longest atomic.Int64 // no message in the queue is longer; likewise
+	size      atomic.Int64 // length of the queue; written under mu, read without it
+	maxMsgLen atomic.Int64 // no message in the queue is longer; likewise
 
 	// idleSpace is the largest space that was offered while the queue was empty. A message that fits
 	// into it is not given up, although another queue of the Delegate may take the space for a while.
@@ -112,7 +112,7 @@ func (q *TransmitLimitedQueue) QueueBroadcast(b Broadcast) {
 			return
 		}
 	}
-	finishAll(q.queueNameless(b, msg))
+	finishAll(q.queueUnnamed(b, msg))
 }
 
 // queueNamed queues a message that replaces a queued one of the same name, which may be empty here. It saves its
@@ -137,13 +137,13 @@ func (q *TransmitLimitedQueue) has(name string) bool {
 // queueUnique queues a message that replaces none and has no Finished method.
 func (q *TransmitLimitedQueue) queueUnique(msg []byte) {
 	q.mu.Lock()
-	q.mu.enter(q.mu.newItem(), msg, whenDone(nil), false)
+	q.mu.insert(q.mu.newItem(), msg, finishedFunc(nil), false)
 	q.unlock()
 }
 
-// queueNameless returns what the broadcast replaces. The lock is released even if Invalidates panics. A
+// queueUnnamed returns what the broadcast replaces. The lock is released even if Invalidates panics. A
 // [NamedBroadcast] without a name replaces others, but no other replaces it.
-func (q *TransmitLimitedQueue) queueNameless(b Broadcast, msg []byte) (replaced []finisher) {
+func (q *TransmitLimitedQueue) queueUnnamed(b Broadcast, msg []byte) (replaced []finisher) {
 	_, named := b.(NamedBroadcast)
 	_, unique := b.(UniqueBroadcast)
 	q.mu.Lock()
@@ -151,7 +151,7 @@ func (q *TransmitLimitedQueue) queueNameless(b Broadcast, msg []byte) (replaced 
 	if named || !unique {
 		replaced = q.mu.dropInvalidated(b)
 	}
-	q.mu.enter(q.mu.newItem(), msg, b, !named && !unique)
+	q.mu.insert(q.mu.newItem(), msg, b, !named && !unique)
 	return replaced
 }
 
@@ -168,46 +168,46 @@ func (q *TransmitLimitedQueue) drawInto(dst [][]byte, overhead, limit int) (out 
 // drawRound takes messages for up to the given number of packets, which a gossip round sends to one node. It appends
 // the messages to dst, and the index of the first message of each packet to begins. Messages that came back from others
 // leave the queue after enough rounds.
-func (q *TransmitLimitedQueue) drawRound(dst [][]byte, begins []int, overhead, limit, packets int) ([][]byte, []int) {
+func (q *TransmitLimitedQueue) drawRound(dst [][]byte, starts []int, overhead, limit, maxPackets int) ([][]byte, []int) {
 	first := len(dst)
-	dst = q.draw(dst, func(taken []*queueItem, transmits int) []*queueItem {
-		for range packets {
+	dst = q.draw(dst, func(taken []*queueItem, maxTransmits int) []*queueItem {
+		for range maxPackets {
 			before := len(taken)
 			if taken = q.mu.order.take(taken, overhead, limit); len(taken) == before {
 				break
 			}
-			begins = append(begins, first+before)
+			starts = append(starts, first+before)
 		}
-		q.mu.countRound(taken, int(q.enough.Load()), transmits)
+		q.mu.countRound(taken, int(q.feedbackLimit.Load()), maxTransmits)
 		return taken
 	})
-	return dst, begins
+	return dst, starts
 }
 
-// drawAlone returns the first message in queue order that is longer than the given length, or nil. Such a message does
+// drawOversized returns the first message in queue order that is longer than the given length, or nil. Such a message does
 // not fit into a packet with others and has to be sent alone. It counts as sent.
-func (q *TransmitLimitedQueue) drawAlone(above int) []byte {
-	if q.longest.Load() <= int64(above) {
+func (q *TransmitLimitedQueue) drawOversized(above int) []byte {
+	if q.maxMsgLen.Load() <= int64(above) {
 		return nil
 	}
-	alone := q.draw(nil, func(taken []*queueItem, _ int) []*queueItem { return q.mu.order.takeLonger(taken, above) })
-	if len(alone) == 0 {
+	msgs := q.draw(nil, func(taken []*queueItem, _ int) []*queueItem { return q.mu.order.takeLonger(taken, above) })
+	if len(msgs) == 0 {
 		return nil
 	}
-	return alone[0]
+	return msgs[0]
 }
 
 // draw appends messages to dst. take, which is called with the lock, takes their items out of the order and appends
 // them to taken. They count as sent, and those that were sent transmits times are finished.
-func (q *TransmitLimitedQueue) draw(dst [][]byte, take func(taken []*queueItem, transmits int) []*queueItem) [][]byte {
+func (q *TransmitLimitedQueue) draw(dst [][]byte, take func(taken []*queueItem, maxTransmits int) []*queueItem) [][]byte {
 	if q.size.Load() == 0 {
 		return dst
 	}
-	usual, transmits := q.sendLimits()
+	baseLimit, maxTransmits := q.transmitLimits()
 	var scratch [32]finisher
 
 	q.mu.Lock()
-	taken := take(q.mu.taken[:0], transmits)
+	taken := take(q.mu.taken[:0], maxTransmits)
 	q.mu.taken = taken
 	if cap(dst) == 0 && len(taken) > 0 {
 		dst = make([][]byte, 0, len(taken))
@@ -215,22 +215,22 @@ func (q *TransmitLimitedQueue) draw(dst [][]byte, take func(taken []*queueItem, 
 	for _, it := range taken {
 		dst = append(dst, it.msg)
 	}
-	finished := q.mu.putBack(taken, usual, transmits, scratch[:0])
+	finished := q.mu.requeue(taken, baseLimit, maxTransmits, scratch[:0])
 	q.unlock()
 
 	finishAll(finished)
 	return dst
 }
 
-// heard records that a message came from another node. If the message is also queued here, others spread it too.
-func (q *TransmitLimitedQueue) heard(name borrowed, msg []byte) {
+// noteEcho records that a message came from another node. If the message is also queued here, others spread it too.
+func (q *TransmitLimitedQueue) noteEcho(name borrowedString, msg []byte) {
 	if msg == nil || q.size.Load() == 0 {
 		return
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if it, ok := lookUp(q.mu.byName, name); ok && bytes.Equal(it.msg, msg) {
-		it.heard = min(it.heard, enoughCopies) + 1
+	if it, ok := lookupBorrowed(q.mu.byName, name); ok && bytes.Equal(it.msg, msg) {
+		it.numEchoes = min(it.numEchoes, minEchoes) + 1
 	}
 }
 
@@ -239,20 +239,20 @@ func (q *TransmitLimitedQueue) NumQueued() int {
 	return int(q.size.Load())
 }
 
-// fitsInto reports whether all messages have room in so many bytes of a packet, even if each is as long as the longest.
-func (q *TransmitLimitedQueue) fitsInto(room int) bool {
-	return q.size.Load()*(q.longest.Load()+compoundOverhead) <= int64(room)
+// fitsIn reports whether all messages have room in so many bytes of a packet, even if each is as long as the longest.
+func (q *TransmitLimitedQueue) fitsIn(space int) bool {
+	return q.size.Load()*(q.maxMsgLen.Load()+compoundOverhead) <= int64(space)
 }
 
 // Prune drops broadcasts from the end of the queue order, those sent most often first, until at most maxRetain are
 // left.
 func (q *TransmitLimitedQueue) Prune(maxRetain int) {
-	finishAll(q.cut(maxRetain))
+	finishAll(q.truncate(maxRetain))
 }
 
 // Reset drops all broadcasts, and finishes them in queue order.
 func (q *TransmitLimitedQueue) Reset() {
-	dropped := q.cut(0)
+	dropped := q.truncate(0)
 	slices.Reverse(dropped)
 	finishAll(dropped)
 }
@@ -268,8 +268,8 @@ func (q *TransmitLimitedQueue) keepNewest(n uint64) {
 	finishAll(dropped)
 }
 
-// cut drops broadcasts from the end of the queue order until at most maxRetain are left.
-func (q *TransmitLimitedQueue) cut(maxRetain int) (dropped []finisher) {
+// truncate drops broadcasts from the end of the queue order until at most maxRetain are left.
+func (q *TransmitLimitedQueue) truncate(maxRetain int) (dropped []finisher) {
 	q.mu.Lock()
 	defer q.unlock()
 	for q.mu.len > max(maxRetain, 0) {
@@ -281,7 +281,7 @@ func (q *TransmitLimitedQueue) cut(maxRetain int) (dropped []finisher) {
 // unlock publishes the size and releases the lock.
 func (q *TransmitLimitedQueue) unlock() {
 	q.size.Store(int64(q.mu.len))
-	q.longest.Store(int64(q.mu.longest))
+	q.maxMsgLen.Store(int64(q.mu.maxMsgLen))
 	q.mu.Unlock()
 }
 
@@ -296,29 +296,29 @@ func finishAll(broadcasts []finisher) {
 	}
 }
 
-// sendLimits returns how often a broadcast is sent in a cluster of the current size. It is asked for each packet, so a
+// transmitLimits returns how often a broadcast is sent in a cluster of the current size. It is asked for each packet, so a
 // broadcast is sent more often if the cluster grows in the meantime.
 //
 //	broadcast of a program        the usual number: RetransmitMult × ⌈log₁₀(nodes + 1)⌉
-//	news about members            the same, but at least leastSends times, or once for each node if these are fewer
-//	news that others sent back    in as many rounds as countEnough says, mostly one for each ring
+//	news about members            the same, but at least minUpdateTransmits times, or once for each node if these are fewer
+//	news that others sent back    in as many rounds as updateFeedbackLimit says, mostly one for each ring
 //
 // Callers that wait until news was sent wait for the usual number. With a RetransmitMult of 1, all is sent once for each
 // digit of the number of nodes.
-func (q *TransmitLimitedQueue) sendLimits() (usual, transmits int) {
+func (q *TransmitLimitedQueue) transmitLimits() (baseLimit, limit int) {
 	nodes := q.NumNodes()
-	usual = retransmitLimit(q.RetransmitMult, nodes)
-	if q.news && q.RetransmitMult > 1 {
-		return usual, max(usual, min(leastSends, nodes))
+	baseLimit = retransmitLimit(q.RetransmitMult, nodes)
+	if q.holdsUpdates && q.RetransmitMult > 1 {
+		return baseLimit, max(baseLimit, min(minUpdateTransmits, nodes))
 	}
-	return usual, usual
+	return baseLimit, baseLimit
 }
 
-// leastSends is how often news about members is sent at least. If each node sends a broadcast k times, one node in e^k
+// minUpdateTransmits is how often news about members is sent at least. If each node sends a broadcast k times, one node in e^k
 // misses it. With the two sends of the Local preset that is one in seven. With the eight of the LAN preset in 24 nodes,
 // one move of six was missed by a node in 3 of 160 runs, with twelve in none. A smaller cluster needs one send to each
 // other node, and one more, since pings also carry broadcasts to nodes that gossip reaches anyway.
-const leastSends = 12
+const minUpdateTransmits = 12
 
 // retransmitLimit returns how often a message is sent in a cluster of n nodes: mult × ⌈log₁₀(n + 1)⌉. The ceiling
 // is the number of decimal digits of n.
@@ -336,15 +336,15 @@ func retransmitLimit(mult, n int) int {
 // queueState is what the lock of a TransmitLimitedQueue guards. Every item is in order. An item with a name is also in
 // nameRoutingTransport.
 type queueState struct {
-	len     int
-	longest int // the longest message since the queue was empty
+	len       int
+	maxMsgLen int // the longest message since the queue was empty
 
-	widest int    // the largest room that was ever available for a message
-	offers uint64 // how often that room was available while a message did not fit
-	mark   uint64 // lastID when offers was last a multiple of hopelessAfter
-	lastID uint64
-	order  queueOrder
-	byName map[string]*queueItem
+	maxSpace  int    // the largest room that was ever available for a message
+	numOffers uint64 // how often that room was available while a message did not fit
+	checkedID uint64 // lastID when offers was last a multiple of oversizedCheckPeriod
+	lastID    uint64
+	order     queueOrder
+	byName    map[string]*queueItem
 
 	free  []*queueItem // for the next ones; given up when the queue has run empty
 	taken []*queueItem // scratch of draw
@@ -365,20 +365,20 @@ func (s *queueState) addNamed(name string, msg []byte, owner finisher) (replaced
 		}
 		s.byName[name] = it
 	}
-	s.enter(it, msg, owner, false)
+	s.insert(it, msg, owner, false)
 	return replaced
 }
 
 // Items are allocated in blocks. A block has as many items as the queue, within these limits. This is less work for the
 // garbage collector than single items: it saved a tenth of the time with eight writers and a reader.
 const (
-	minItemsAtOnce = 8
-	maxItemsAtOnce = 512
+	minItemsPerBlock = 8
+	maxItemsPerBlock = 512
 )
 
 func (s *queueState) newItem() *queueItem {
 	if len(s.free) == 0 {
-		items := make([]queueItem, min(max(s.len, minItemsAtOnce), maxItemsAtOnce))
+		items := make([]queueItem, min(max(s.len, minItemsPerBlock), maxItemsPerBlock))
 		for i := range items {
 			s.free = append(s.free, &items[i])
 		}
@@ -390,80 +390,80 @@ func (s *queueState) newItem() *queueItem {
 	return it
 }
 
-// enter puts an item into the order as the newest one. plain says that nameless ones can replace it.
-func (s *queueState) enter(it *queueItem, msg []byte, owner finisher, plain bool) {
+// insert puts an item into the order as the newest one. plain says that nameless ones can replace it.
+func (s *queueState) insert(it *queueItem, msg []byte, owner finisher, plain bool) {
 	s.lastID++
-	s.longest = max(s.longest, len(msg))
-	it.owner, it.msg, it.plain, it.id, it.sent, it.rounds, it.heard = owner, msg, plain, s.lastID, 0, 0, 0
+	s.maxMsgLen = max(s.maxMsgLen, len(msg))
+	it.owner, it.msg, it.plain, it.id, it.numTransmits, it.numRounds, it.numEchoes = owner, msg, plain, s.lastID, 0, 0, 0
 	s.order.bucketFor(0, len(msg)).insert(it)
 }
 
-// hopelessAfter is how often the largest room that was ever available must have been too small for a message before the
+// oversizedCheckPeriod is how often the largest room that was ever available must have been too small for a message before the
 // queue gives it up.
-const hopelessAfter = 256
+const oversizedCheckPeriod = 256
 
-// numbersDiffer is by how many bytes the room can differ because of a number beside the messages. That of a ping is
+// seqNoSlack is by how many bytes the room can differ because of a number beside the messages. That of a ping is
 // random, and shorter than usual once in 65,000 times.
-const numbersDiffer = 4
+const seqNoSlack = 4
 
-// dropHopeless gives up messages that will never be sent: the largest room that was ever available has been too small
-// for them hopelessAfter times. It returns copies of their items.
-func (s *queueState) dropHopeless(room int, idleSpace int64) (hopeless []queueItem) {
-	if room > s.widest {
-		s.widest, s.offers, s.mark = room, 0, 0
+// dropOversized gives up messages that will never be sent: the largest room that was ever available has been too small
+// for them oversizedCheckPeriod times. It returns copies of their items.
+func (s *queueState) dropOversized(space int, idleSpace int64) (dropped []queueItem) {
+	if space > s.maxSpace {
+		s.maxSpace, s.numOffers, s.checkedID = space, 0, 0
 	}
-	if room < s.widest-numbersDiffer || s.longest <= s.widest {
+	if space < s.maxSpace-seqNoSlack || s.maxMsgLen <= s.maxSpace {
 		return nil
 	}
-	s.offers++
-	if s.offers%hopelessAfter != 0 {
+	s.numOffers++
+	if s.numOffers%oversizedCheckPeriod != 0 {
 		return nil
 	}
 	tooLong := func(it *queueItem) bool {
-		return int64(len(it.msg)) > max(int64(s.widest), idleSpace) && it.id <= s.mark
+		return int64(len(it.msg)) > max(int64(s.maxSpace), idleSpace) && it.id <= s.checkedID
 	}
 	for _, it := range s.order.filter(tooLong) {
-		hopeless = append(hopeless, *it)
+		dropped = append(dropped, *it)
 		s.drop(it)
 	}
-	s.mark = s.lastID
-	return hopeless
+	s.checkedID = s.lastID
+	return dropped
 }
 
-// putBack returns taken items to the order, with one more transmission. It drops those that have reached the limit, and
+// requeue returns taken items to the order, with one more transmission. It drops those that have reached the limit, and
 // appends their owners to finished. Owners wait for no more than the usual number.
-func (s *queueState) putBack(taken []*queueItem, usual, transmits int, finished []finisher) []finisher {
-	var to *queueBucket // mostly the same for several in a row
+func (s *queueState) requeue(taken []*queueItem, baseLimit, limit int, finished []finisher) []finisher {
+	var bucket *queueBucket // mostly the same for several in a row
 	for _, it := range taken {
-		it.sent++
-		if int(it.sent) >= transmits {
-			finished = append(finished, s.forget(it))
+		it.numTransmits++
+		if int(it.numTransmits) >= limit {
+			finished = append(finished, s.release(it))
 			continue
 		}
-		if int(it.sent) == usual {
+		if int(it.numTransmits) == baseLimit {
 			finished = append(finished, it.owner)
-			it.owner = whenDone(nil)
+			it.owner = finishedFunc(nil)
 		}
-		if to == nil || !to.holds(it) {
-			to = s.order.bucketFor(int(it.sent), len(it.msg))
+		if bucket == nil || !bucket.matches(it) {
+			bucket = s.order.bucketFor(int(it.numTransmits), len(it.msg))
 		}
-		to.insert(it)
+		bucket.insert(it)
 	}
 	clear(taken) // so that scratch keeps nothing alive
 	return finished
 }
 
-// enoughCopies is how many copies of a broadcast must come from others before this node sends it only once on each
+// minEchoes is how many copies of a broadcast must come from others before this node sends it only once on each
 // ring. The copies show that others spread it too.
-const enoughCopies = 1
+const minEchoes = 1
 
 // countRound records that taken items are sent in a round. Items that came back and have been in enough rounds reach
 // the limit of transmits with this one.
-func (s *queueState) countRound(taken []*queueItem, enough, transmits int) {
+func (s *queueState) countRound(taken []*queueItem, feedbackLimit, limit int) {
 	for _, it := range taken {
-		it.rounds = min(it.rounds, 254) + 1
-		if enough > 0 && int(it.rounds) >= enough && it.heard >= enoughCopies {
-			it.sent = int32(max(int(it.sent), min(transmits, math.MaxInt32)-1))
+		it.numRounds = min(it.numRounds, 254) + 1
+		if feedbackLimit > 0 && int(it.numRounds) >= feedbackLimit && it.numEchoes >= minEchoes {
+			it.numTransmits = int32(max(int(it.numTransmits), min(limit, math.MaxInt32)-1))
 		}
 	}
 }
@@ -480,11 +480,11 @@ func (s *queueState) dropInvalidated(b Broadcast) (dropped []finisher) {
 
 func (s *queueState) drop(it *queueItem) finisher {
 	s.order.remove(it)
-	return s.forget(it)
+	return s.release(it)
 }
 
-// forget removes an item that is no longer in the order. It returns the owner, which the caller has to finish.
-func (s *queueState) forget(it *queueItem) finisher {
+// release removes an item that is no longer in the order. It returns the owner, which the caller has to finish.
+func (s *queueState) release(it *queueItem) finisher {
 	if it.named {
 		delete(s.byName, it.name)
 	}
@@ -493,16 +493,16 @@ func (s *queueState) forget(it *queueItem) finisher {
 	s.free = append(s.free, it)
 	s.len--
 	if s.len == 0 {
-		s.longest = 0
-		if len(s.free) > deepQueue { // maps and slices never shrink
+		s.maxMsgLen = 0
+		if len(s.free) > maxIdleItems { // maps and slices never shrink
 			*s = queueState{lastID: s.lastID}
 		}
 	}
 	return owner
 }
 
-// deepQueue is how many items an empty queue keeps at most. With more, it releases all its memory.
-const deepQueue = 2 * minItemsAtOnce
+// maxIdleItems is how many items an empty queue keeps at most. With more, it releases all its memory.
+const maxIdleItems = 2 * minItemsPerBlock
 
 // The order of the broadcast queue is: fewest transmissions first; with equal transmissions the longest message
 // first; with equal length the newest first.
@@ -519,23 +519,23 @@ const deepQueue = 2 * minItemsAtOnce
 
 // queueItem is a queued broadcast. Removed items are reused.
 type queueItem struct {
-	msg    []byte
-	id     uint64   // age: grows with each broadcast queued
-	sent   int32    // number of transmissions
-	owner  finisher // a Broadcast, if plain
-	heard  uint8    // copies received from other nodes
-	rounds uint8    // gossip rounds to a node in which it was sent
-	named  bool     // it is in the name index
-	plain  bool     // others can replace it
-	name   string   // key in the name index
+	msg          []byte
+	id           uint64   // age: grows with each broadcast queued
+	numTransmits int32    // number of transmissions
+	owner        finisher // a Broadcast, if plain
+	numEchoes    uint8    // copies received from other nodes
+	numRounds    uint8    // gossip rounds to a node in which it was sent
+	named        bool     // it is in the name index
+	plain        bool     // others can replace it
+	name         string   // key in the name index
 }
 
 // queueBucket contains the broadcasts that were sent equally often and have the same length.
 type queueBucket struct {
-	sent, length int
-	list         []queueEntry // list[first:] are the broadcasts, oldest first
-	first        int          // there is room for so many older ones
-	live         int          // entries that are not stale
+	numTransmits, length int
+	list                 []queueEntry // list[first:] are the broadcasts, oldest first
+	first                int          // there is room for so many older ones
+	numLive              int          // entries that are not stale
 }
 
 // queueEntry refers to an item. It is stale once the item has been removed, since ids are never reused.
@@ -546,15 +546,15 @@ type queueEntry struct {
 
 func (e queueEntry) stale() bool { return e.id != e.item.id }
 
-func (b *queueBucket) items() []queueEntry { return b.list[b.first:] }
+func (b *queueBucket) entries() []queueEntry { return b.list[b.first:] }
 
-func (b *queueBucket) holds(it *queueItem) bool {
-	return b.sent == int(it.sent) && b.length == len(it.msg)
+func (b *queueBucket) matches(it *queueItem) bool {
+	return b.numTransmits == int(it.numTransmits) && b.length == len(it.msg)
 }
 
 // position returns how many items are older than id.
 func (b *queueBucket) position(id uint64) int {
-	items := b.items()
+	items := b.entries()
 	switch n := len(items); {
 	case n == 0 || id <= items[0].id:
 		return 0
@@ -565,19 +565,19 @@ func (b *queueBucket) position(id uint64) int {
 	return i
 }
 
-// leastRoom is how many older items a bucket has room for, at least, after it got the first one.
-const leastRoom = 8
+// minHeadroom is how many older items a bucket has room for, at least, after it got the first one.
+const minHeadroom = 8
 
 // insert inserts an item at the place for its age.
 func (b *queueBucket) insert(it *queueItem) {
-	b.live++
-	n := len(b.items())
+	b.numLive++
+	n := len(b.entries())
 	if i := b.position(it.id); i > 0 || n == 0 {
 		b.list = slices.Insert(b.list, b.first+i, queueEntry{it.id, it})
 		return
 	}
 	if b.first == 0 {
-		b.first = n + leastRoom
+		b.first = n + minHeadroom
 		b.list = slices.Grow(b.list, b.first)[:b.first+n]
 		copy(b.list[b.first:], b.list)
 		clear(b.list[:b.first])
@@ -590,12 +590,12 @@ func (b *queueBucket) insert(it *queueItem) {
 // until the list is compacted.
 func (b *queueBucket) remove(it *queueItem) {
 	it.id = 0
-	b.live--
+	b.numLive--
 	if oldest := &b.list[b.first]; oldest.item == it {
 		*oldest = queueEntry{}
 		b.first++
 	}
-	if len(b.list) > 3*(b.live+leastRoom) {
+	if len(b.list) > 3*(b.numLive+minHeadroom) {
 		b.list, b.first = slices.DeleteFunc(slices.Delete(b.list, 0, b.first), queueEntry.stale), 0
 	}
 }
@@ -607,16 +607,16 @@ type queueOrder struct {
 }
 
 const (
-	keepBuckets     = 64   // most spare buckets
-	keepBucketItems = 4096 // most items for which a spare bucket keeps its memory
+	maxSpareBuckets   = 64   // most spare buckets
+	maxSpareBucketCap = 4096 // most items for which a spare bucket keeps its memory
 )
 
-// after returns the number of buckets before and at the place of such a bucket.
-func (o *queueOrder) after(sent, length int) int {
+// upperBound returns the number of buckets before and at the place of such a bucket.
+func (o *queueOrder) upperBound(numTransmits, length int) int {
 	lo, hi := 0, len(o.buckets)
 	for lo < hi {
 		mid := (lo + hi) / 2
-		if b := o.buckets[mid]; b.sent < sent || b.sent == sent && b.length <= length {
+		if b := o.buckets[mid]; b.numTransmits < numTransmits || b.numTransmits == numTransmits && b.length <= length {
 			lo = mid + 1
 		} else {
 			hi = mid
@@ -627,9 +627,9 @@ func (o *queueOrder) after(sent, length int) int {
 
 // bucketFor returns the bucket for the given number of transmissions and length. If there is none, it makes one, into
 // which the caller has to insert an item.
-func (o *queueOrder) bucketFor(sent, length int) *queueBucket {
-	i := o.after(sent, length)
-	if i > 0 && o.buckets[i-1].sent == sent && o.buckets[i-1].length == length {
+func (o *queueOrder) bucketFor(numTransmits, length int) *queueBucket {
+	i := o.upperBound(numTransmits, length)
+	if i > 0 && o.buckets[i-1].numTransmits == numTransmits && o.buckets[i-1].length == length {
 		return o.buckets[i-1]
 	}
 	var b *queueBucket
@@ -638,28 +638,28 @@ func (o *queueOrder) bucketFor(sent, length int) *queueBucket {
 	} else {
 		b = new(queueBucket)
 	}
-	b.sent, b.length = sent, length
+	b.numTransmits, b.length = numTransmits, length
 	o.buckets = slices.Insert(o.buckets, i, b)
 	return b
 }
 
 // remove removes an item, and its bucket if that is empty now.
 func (o *queueOrder) remove(it *queueItem) {
-	i := o.after(int(it.sent), len(it.msg)) - 1
+	i := o.upperBound(int(it.numTransmits), len(it.msg)) - 1
 	o.buckets[i].remove(it)
 	o.removeIfEmpty(i)
 }
 
 func (o *queueOrder) removeIfEmpty(i int) {
 	b := o.buckets[i]
-	if b.live > 0 {
+	if b.numLive > 0 {
 		return
 	}
 	o.buckets = slices.Delete(o.buckets, i, i+1)
-	if len(o.spare) < keepBuckets {
-		clear(b.items())
+	if len(o.spare) < maxSpareBuckets {
+		clear(b.entries())
 		b.list, b.first = b.list[:0], 0
-		if cap(b.list) > keepBucketItems {
+		if cap(b.list) > maxSpareBucketCap {
 			b.list = nil
 		}
 		o.spare = append(o.spare, b)
@@ -670,15 +670,15 @@ func (o *queueOrder) removeIfEmpty(i int) {
 // is the room for messages. Each takes its length and overhead.
 func (o *queueOrder) take(dst []*queueItem, overhead, free int) []*queueItem {
 	for i := 0; i < len(o.buckets) && free > overhead; {
-		sent := o.buckets[i].sent
-		fitting := o.after(sent, free-overhead)
+		numTransmits := o.buckets[i].numTransmits
+		fitting := o.upperBound(numTransmits, free-overhead)
 		if fitting == i { // all others that were sent as often are too long
-			i = o.after(sent, math.MaxInt)
+			i = o.upperBound(numTransmits, math.MaxInt)
 			continue
 		}
 		b := o.buckets[fitting-1]
 		n := 0
-		for n < b.live && free > overhead && b.length <= free-overhead {
+		for n < b.numLive && free > overhead && b.length <= free-overhead {
 			free -= b.length + overhead
 			n++
 		}
@@ -691,7 +691,7 @@ func (o *queueOrder) take(dst []*queueItem, overhead, free int) []*queueItem {
 func (o *queueOrder) takeNewest(dst []*queueItem, bucket, n int) []*queueItem {
 	b := o.buckets[bucket]
 	rest := len(b.list)
-	for b.live -= n; n > 0; {
+	for b.numLive -= n; n > 0; {
 		if rest--; !b.list[rest].stale() {
 			dst = append(dst, b.list[rest].item)
 			n--
@@ -707,7 +707,7 @@ func (o *queueOrder) takeNewest(dst []*queueItem, bucket, n int) []*queueItem {
 // none, it returns dst unchanged.
 func (o *queueOrder) takeLonger(dst []*queueItem, above int) []*queueItem {
 	for i, b := range o.buckets {
-		longest := i+1 == len(o.buckets) || o.buckets[i+1].sent > b.sent
+		longest := i+1 == len(o.buckets) || o.buckets[i+1].numTransmits > b.numTransmits
 		if longest && b.length > above {
 			return o.takeNewest(dst, i, 1)
 		}
@@ -715,10 +715,10 @@ func (o *queueOrder) takeLonger(dst []*queueItem, above int) []*queueItem {
 	return dst
 }
 
-func (o *queueOrder) filter(wanted func(*queueItem) bool) (found []*queueItem) {
+func (o *queueOrder) filter(match func(*queueItem) bool) (found []*queueItem) {
 	for _, b := range o.buckets {
-		for _, e := range b.items() {
-			if !e.stale() && wanted(e.item) {
+		for _, e := range b.entries() {
+			if !e.stale() && match(e.item) {
 				found = append(found, e.item)
 			}
 		}
@@ -728,8 +728,8 @@ func (o *queueOrder) filter(wanted func(*queueItem) bool) (found []*queueItem) {
 
 // last returns the item at the end of the order. There must be one.
 func (o *queueOrder) last() *queueItem {
-	most := o.buckets[len(o.buckets)-1].sent
-	b := o.buckets[o.after(most-1, math.MaxInt)]
+	maxTransmits := o.buckets[len(o.buckets)-1].numTransmits
+	b := o.buckets[o.upperBound(maxTransmits-1, math.MaxInt)]
 	for ; b.list[b.first].stale(); b.first++ {
 		b.list[b.first] = queueEntry{}
 	}

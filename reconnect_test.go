@@ -29,9 +29,9 @@ func quietDetector(t testing.TB, changes ...func(*Config)) *testCore {
 func (c *testCore) lookFor(d time.Duration) map[string][]instant {
 	c.t.Helper()
 	found := map[string][]instant{}
-	for end := c.now.add(d); c.due[dutySearch] <= end; {
-		c.now = max(c.now, c.due[dutySearch])
-		c.reconnector.searchDue(c.now)
+	for end := c.now.add(d); c.nextRunAt[taskReconnect] <= end; {
+		c.now = max(c.now, c.nextRunAt[taskReconnect])
+		c.reconnector.reconnectDue(c.now)
 		for i, p := range c.fx.packets {
 			if i == 0 && len(c.fx.packets) == 2 { // it left, and gets the departure as well
 				require.Equal(c.t, StateLeft, c.find(p.to.name).state())
@@ -48,9 +48,9 @@ func (c *testCore) lookFor(d time.Duration) map[string][]instant {
 
 // searchNow makes all lost nodes due.
 func (c *testCore) searchNow() {
-	c.due[dutySearch] = c.now
-	for _, g := range c.gone.byName {
-		g.due = c.now
+	c.nextRunAt[taskReconnect] = c.now
+	for _, g := range c.tombstones.byName {
+		g.nextPingAt = c.now
 	}
 }
 
@@ -109,10 +109,10 @@ func TestReconnectLooksForTheDeadAndNotForThoseThatLeft(t *testing.T) {
 		t.Run(what, func(t *testing.T) {
 			c := quietDetector(t)
 			c.know("x", "a", "b")
-			c.find("x").answered(c.now)
+			c.find("x").markAcked(c.now)
 			run.fate(c)
 			c.settle()
-			c.due[dutySearch] = c.now
+			c.nextRunAt[taskReconnect] = c.now
 			c.lookFor(time.Minute)
 			found := c.lookFor(10 * time.Minute)
 			require.Equal(t, run.want, len(found["x"]) > 0)
@@ -142,12 +142,12 @@ func TestSearchSlowsDownWithTheTimeSinceTheDeath(t *testing.T) {
 		c.know(nodeNames("n", run.others)...)
 		c.die("x")
 		c.lostHaveAnswered()
-		require.Equal(t, run.want, c.reconnector.searchPeriod(c.now.add(run.age), c.gone.byName["x"]), "%+v", run)
+		require.Equal(t, run.want, c.reconnector.pingInterval(c.now.add(run.age), c.tombstones.byName["x"]), "%+v", run)
 	}
 	for interval, want := range map[time.Duration]time.Duration{0: 30 * time.Second, -1: 30 * time.Second, time.Hour: 30 * time.Second, math.MaxInt64: 30 * time.Second, 5 * time.Second: 10 * time.Second} {
 		c := quietDetector(t, func(cfg *Config) { cfg.ProbeInterval = interval })
 		c.dieAfterAnswer("x")
-		require.Equal(t, want, c.reconnector.searchPeriod(c.now, c.gone.byName["x"]), "probes each %v", interval)
+		require.Equal(t, want, c.reconnector.pingInterval(c.now, c.tombstones.byName["x"]), "probes each %v", interval)
 	}
 }
 
@@ -197,7 +197,7 @@ func TestReconnectPauseFollowsTheProbes(t *testing.T) {
 		time.Second: time.Second, time.Hour: 30 * time.Second, 0: time.Millisecond,
 	} {
 		c := quietDetector(t, func(cfg *Config) { cfg.ProbeInterval = interval })
-		require.Equal(t, want, c.cfg.reconnectDelay())
+		require.Equal(t, want, c.cfg.minReconnectInterval())
 	}
 }
 
@@ -208,13 +208,13 @@ func TestReconnectBeginsSoonAfterManyWereLost(t *testing.T) {
 	c.start(c.now)
 	c.live(time.Minute, c.othersThan())
 	c.dieAfterAnswer("one")
-	require.LessOrEqual(t, c.due[dutySearch].sub(c.now), 4*time.Second)
+	require.LessOrEqual(t, c.nextRunAt[taskReconnect].sub(c.now), 4*time.Second)
 	c.dieAfterAnswer(nodeNames("n", 100)...)
 	var pings []instant
 	for i := range 60 {
 		c.live(time.Second, func(p outPacket) {
 			if p.to.name == "a" {
-				c.ack(c.now, &ack{SeqNo: p.seq}, c.now)
+				c.handleAck(c.now, &ack{SeqNo: p.seq}, c.now)
 				return
 			}
 			pings = append(pings, c.now)
@@ -276,7 +276,7 @@ func TestReconnectOrderIsRandom(t *testing.T) {
 		c.know(nodeNames("a", 20)...)
 		c.dieAfterAnswer(nodeNames("n", 10)...)
 		c.now = c.now.add(time.Minute)
-		firsts[c.reconnector.nextGone(c.now).node.Name]++
+		firsts[c.reconnector.nextTarget(c.now).node.Name]++
 	}
 	requireLen(t, firsts, 10)
 	for name, n := range firsts {
@@ -300,8 +300,8 @@ func TestReconnectPassesAreFair(t *testing.T) {
 
 // lostHaveAnswered makes the lost nodes such as have answered once.
 func (c *testCore) lostHaveAnswered() {
-	for _, g := range c.gone.byName {
-		g.answered(1)
+	for _, g := range c.tombstones.byName {
+		g.markAcked(1)
 	}
 }
 
@@ -327,10 +327,10 @@ func TestReconnectGivesUpInTheEnd(t *testing.T) {
 			c.lostHaveAnswered()
 		}
 		c.now = died.add(run.looks)
-		require.NotNil(t, c.reconnector.nextGone(c.now), "%v", run.timeout)
+		require.NotNil(t, c.reconnector.nextTarget(c.now), "%v", run.timeout)
 		c.now++
-		require.Nil(t, c.reconnector.nextGone(c.now), "%v", run.timeout)
-		require.Empty(t, c.gone.lost(c.now))
+		require.Nil(t, c.reconnector.nextTarget(c.now), "%v", run.timeout)
+		require.Empty(t, c.tombstones.lost(c.now))
 	}
 }
 
@@ -343,7 +343,7 @@ func TestReconnectIsOffWithoutAnInterval(t *testing.T) {
 	c.start(c.now)
 	c.die(nodeNames("n", 100)...)
 	c.hearDead("a", 1, "b")
-	require.Empty(t, c.gone.lost(c.now))
+	require.Empty(t, c.tombstones.lost(c.now))
 	for range 1000 {
 		c.now = c.now.add(time.Second)
 		c.tick(c.now)
@@ -358,7 +358,7 @@ func TestReconnectAnswerLeadsToAFullExchange(t *testing.T) {
 	c.know("a")
 	c.die("x")
 	c.searchNow()
-	c.reconnector.searchDue(c.now)
+	c.reconnector.reconnectDue(c.now)
 	p := c.pendingFor("goneNode", "x")
 	require.NotNil(t, p)
 	require.Empty(t, c.syncs())
@@ -368,7 +368,7 @@ func TestReconnectAnswerLeadsToAFullExchange(t *testing.T) {
 	c.answer(p)
 	require.Empty(t, c.syncs(), "it counts once")
 	c.hearAlive("x", 2)
-	require.Empty(t, c.gone.byName)
+	require.Empty(t, c.tombstones.byName)
 }
 
 // A machine that was cut off can have another address when it is back. So half of the time lost nodes answer to where the ping came from.
@@ -379,11 +379,11 @@ func TestLostNodesAreNotAlwaysToldAnAddressToAnswerTo(t *testing.T) {
 	for range 400 {
 		c.fx.packets = nil
 		c.searchNow()
-		c.reconnector.searchDue(c.now)
+		c.reconnector.reconnectDue(c.now)
 		requireLen(t, c.fx.packets, 1)
 		var p ping
 		require.NoError(t, p.decode(c.fx.packets[0].msg[1:]))
-		require.True(t, p.Node.is("x"))
+		require.True(t, p.Node.equals("x"))
 		if len(p.SourceAddr) == 0 {
 			without++
 		}
@@ -411,7 +411,7 @@ func TestReconnectWithoutAnswerChangesNothing(t *testing.T) {
 	c.know("a")
 	c.die("x")
 	c.searchNow()
-	c.reconnector.searchDue(c.now)
+	c.reconnector.reconnectDue(c.now)
 	c.settle()
 	c.pass(time.Second)
 	require.Empty(t, c.pinger.pending)
@@ -437,7 +437,7 @@ func TestThoseThatComeBackExchangeState(t *testing.T) {
 			if lost > others && others > 0 && changes == nil {
 				require.NotEmpty(t, visited, "each has its part if many return")
 			}
-			require.LessOrEqual(t, len(visited), reunionOfAll)
+			require.LessOrEqual(t, len(visited), maxSizeAllSync)
 			for _, name := range visited {
 				require.Contains(t, names, name)
 			}
@@ -473,7 +473,7 @@ func TestReconnectEndsWithLeave(t *testing.T) {
 	c.die("x")
 	c.lostHaveAnswered()
 	c.searchNow()
-	c.reconnector.searchDue(c.now)
+	c.reconnector.reconnectDue(c.now)
 	p := c.pendingFor("goneNode", "x")
 	c.leaver.leave(c.now)
 	c.settle()
@@ -535,7 +535,7 @@ func TestSeedsAreContactedEachRejoinInterval(t *testing.T) {
 		for range 3600 {
 			c.pass(time.Second)
 			tries += len(c.syncs())
-			c.reconnector.seeding = false // the attempt has ended
+			c.reconnector.seedRoundRunning = false // the attempt has ended
 		}
 		require.InDelta(t, run.want, tries, float64(run.want)/12, "%+v", run)
 	}
@@ -558,14 +558,14 @@ func TestSeedsAreTriedOncePerInterval(t *testing.T) {
 	for _, lost := range []int{0, 1, 100} {
 		c := quietDetector(t, seedsForFew)
 		c.die(nodeNames("n", lost)...)
-		c.due[dutySeeds] = c.now
+		c.nextRunAt[taskSeeds] = c.now
 		var tries []instant
 		for end := c.now.add(10 * time.Minute); c.now < end; {
-			c.now = c.due[dutySeeds]
+			c.now = c.nextRunAt[taskSeeds]
 			c.reconnector.seedsDue(c.now)
 			if len(c.syncs()) > 0 {
 				tries = append(tries, c.now)
-				c.reconnector.seeding = false // the attempt has ended
+				c.reconnector.seedRoundRunning = false // the attempt has ended
 			}
 		}
 		require.InDelta(t, 20, len(tries), 3, "%d lost", lost)
@@ -596,13 +596,13 @@ func TestMadeUpNodesDoNotEndTheSearchForARealOne(t *testing.T) {
 			c.pass(time.Hour)
 			c.reap(c.now)
 		}
-		c.die(nodeNames("made-up", maxGone+100)...)
+		c.die(nodeNames("made-up", maxTombstones+100)...)
 		c.hearDead("real", 1, "a")
 		c.now = c.now.add(c.cfg.GossipToTheDeadTime + 1)
 		c.reap(c.now)
-		requireLen(t, c.gone.byName, maxGone)
+		requireLen(t, c.tombstones.byName, maxTombstones)
 		c.settle()
-		c.due[dutySearch] = c.now
+		c.nextRunAt[taskReconnect] = c.now
 		require.NotEmpty(t, c.lookFor(time.Minute)["real"], when)
 	}
 }
@@ -610,27 +610,27 @@ func TestMadeUpNodesDoNotEndTheSearchForARealOne(t *testing.T) {
 // Among those that never answered it is chance who stays, so that nobody can fill the memory first. When
 // all have answered, a new one is left out, whoever it is.
 func TestLostNodesThatAnsweredStay(t *testing.T) {
-	l := goneNodes{cfg: DefaultLANConfig()}
+	l := tombstoneSet{cfg: DefaultLANConfig()}
 	rng := rand.New(rand.NewPCG(1, 1))
-	add := func(name string, lastAck instant) *goneNode {
-		l.put(rng, &goneNode{member: &member{node: testNode(name, StateDead), contact: contact{lastAck: lastAck}}})
+	add := func(name string, lastAck instant) *tombstone {
+		l.put(rng, &tombstone{member: &member{node: testNode(name, StateDead), acks: ackStats{lastAckAt: lastAck}}})
 		return l.byName[name]
 	}
-	for i := range 3 * maxGone {
+	for i := range 3 * maxTombstones {
 		add(strconv.Itoa(i), 0)
 	}
-	requireLen(t, l.byName, maxGone)
+	requireLen(t, l.byName, maxTombstones)
 	third := [3]int{}
-	for i := range 3 * maxGone {
+	for i := range 3 * maxTombstones {
 		if l.byName[strconv.Itoa(i)] != nil {
-			third[i/maxGone]++
+			third[i/maxTombstones]++
 		}
 	}
 	e := math.Exp(-1) // what is left of 4096 after 4096 were replaced at random
 	for i, share := range []float64{e * e, e * (1 - e), 1 - e} {
-		require.InDelta(t, share*maxGone, third[i], 150)
+		require.InDelta(t, share*maxTombstones, third[i], 150)
 	}
-	for i := range maxGone {
+	for i := range maxTombstones {
 		require.NotNil(t, add(fmt.Sprint("real", i), 1))
 	}
 	require.Nil(t, add("new", 0))
@@ -669,7 +669,7 @@ func TestLostNodesAreNotLookedForWhereAMemberLives(t *testing.T) {
 		c.hearAlive("y", 1, func(a *alive) { a.Addr = addrOfTestNode("x").To16() })
 		run.happens(c)
 		c.settle()
-		c.due[dutySearch] = c.now
+		c.nextRunAt[taskReconnect] = c.now
 		require.Equal(t, run.want, len(c.lookFor(10 * time.Minute)["x"]) > 0, what)
 		c.settle()
 		require.Equal(t, what == "one that died", len(c.lookFor(10 * time.Minute)["y"]) > 0, what)
@@ -688,7 +688,7 @@ func TestLostNodesWhoseAddressIsTakenArePassedOver(t *testing.T) {
 		c.hearDead(name, 1, "a")
 	}
 	c.settle()
-	c.due[dutySearch] = c.now
+	c.nextRunAt[taskReconnect] = c.now
 	found := c.lookFor(10 * time.Minute)
 	requireLen(t, found, 1)
 	require.Greater(t, len(found["real"]), 20)
@@ -725,7 +725,7 @@ func TestSearchForStrangersBeginsSoonAfterTheStart(t *testing.T) {
 	for _, name := range nodeNames("n", 50) {
 		young.hearDead(name, 1, "n099")
 	}
-	require.Less(t, young.reconnector.nextSearch(young.now), instant(time.Minute))
+	require.Less(t, young.reconnector.nextAttemptAt(young.now), instant(time.Minute))
 }
 
 // fromAnyPort delivers packets with a source port at which nobody listens, as transports on streams do.
@@ -742,7 +742,7 @@ func TestPartsHealIfNobodyListensAtTheSourceOfPackets(t *testing.T) {
 		c := newMesh(t)
 		nodes := c.grow(4, func(cfg *Config) {
 			f := fromAnyPort{cfg.Transport.(*MockTransport), make(chan *Packet, 1024)}
-			go takeAll(f.ctx, f.MockTransport.PacketCh(), func(p *Packet) {
+			go consumeChannel(f.ctx, f.MockTransport.PacketCh(), func(p *Packet) {
 				p.From = &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 40000}
 				f.packets <- p
 			})
@@ -776,7 +776,7 @@ func TestTheNewestWordCounts(t *testing.T) {
 		{1 << 30, "b", "dead@4 by d"},
 	} {
 		c.hearDead("x", s.incarnation, s.by)
-		require.Equal(t, s.want, c.view("x")+" by "+c.gone.get(borrow("x")).by)
+		require.Equal(t, s.want, c.view("x")+" by "+c.tombstones.get(borrow("x")).reportedBy)
 	}
 }
 
@@ -830,7 +830,7 @@ func TestMadeUpNamesDoNotPushOutRealNodes(t *testing.T) {
 	c.roundTrip("real", c.now)
 	c.buried("real", 3, "a")
 	for round := range 2 {
-		for _, name := range nodeNames(fmt.Sprint("made-up", round), maxGone) {
+		for _, name := range nodeNames(fmt.Sprint("made-up", round), maxTombstones) {
 			c.hearAlive(name, 1)
 			c.hearDead(name, 1, "a")
 			c.hearDead("accused "+name, 1, "a")
@@ -910,16 +910,16 @@ func TestTombstonesAreBoundedInTime(t *testing.T) {
 func TestMemoryOfGoneNodesIsBounded(t *testing.T) {
 	t.Parallel()
 	c := newTestCore(t)
-	for _, name := range nodeNames("n", maxGone+100) {
+	for _, name := range nodeNames("n", maxTombstones+100) {
 		c.hearAlive(name, 1)
 		c.hearDead(name, 1, "a")
 	}
 	c.now = c.now.add(c.cfg.GossipToTheDeadTime + 1)
 	c.reap(c.now)
-	requireLen(t, c.gone.byName, maxGone)
+	requireLen(t, c.tombstones.byName, maxTombstones)
 	c.now = c.now.add(25 * time.Hour)
 	c.reap(c.now)
-	require.Empty(t, c.gone.byName)
+	require.Empty(t, c.tombstones.byName)
 }
 
 // A member that is not gone is never reaped, and leaves no tombstone.
@@ -930,7 +930,7 @@ func TestTombstonesAreForTheReaped(t *testing.T) {
 	c.hearSuspect("suspect", 1, "alive")
 	c.reap(c.now)
 	require.Equal(t, []string{"alive@1", "suspect@1"}, c.views("alive", "suspect"))
-	require.Empty(t, c.gone.byName)
+	require.Empty(t, c.tombstones.byName)
 }
 
 // searchers reports how many of the nodes still search for a name.
@@ -1011,15 +1011,15 @@ func TestListsOfLostMembersAreBounded(t *testing.T) {
 	c := quietDetector(t)
 	c.dieAfterAnswer("real")
 	list := []pushNodeState{stateOf("b", 1, StateAlive)}
-	for _, name := range nodeNames("forged", 3*maxHearsay) {
+	for _, name := range nodeNames("forged", 3*maxSecondHandTombstones) {
 		list = append(list, stateOf(name, 1, StateDead))
 	}
 	old := stateOf("old", 1, StateDead)
 	old.Gone = uint32(c.cfg.ReconnectTimeout/time.Second) + 1
 	c.merger.merge(c.now, false, "", list)
-	requireLen(t, c.gone.lost(c.now), 1, "nobody asked for it")
+	requireLen(t, c.tombstones.lost(c.now), 1, "nobody asked for it")
 	c.merger.merge(c.now, true, "", append(list, old))
-	requireLen(t, c.gone.lost(c.now), maxHearsay+1)
-	require.NotNil(t, c.gone.get(borrow("real")))
-	require.Nil(t, c.gone.get(borrow("old")))
+	requireLen(t, c.tombstones.lost(c.now), maxSecondHandTombstones+1)
+	require.NotNil(t, c.tombstones.get(borrow("real")))
+	require.Nil(t, c.tombstones.get(borrow("old")))
 }

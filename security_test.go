@@ -159,8 +159,8 @@ func TestDoubtfulKeysWorkWithAWarning(t *testing.T) {
 		require.NoError(t, err, text)
 		var out bytes.Buffer
 		cfg := Config{SecretKey: key, GossipVerifyIncoming: true, GossipVerifyOutgoing: true, ProbeInterval: time.Second}
-		require.NoError(t, cfg.complete())
-		cfg.warnOfClearText(newLogger(&Config{Logger: log.New(&out, "", 0)}))
+		require.NoError(t, cfg.normalize())
+		cfg.warnInsecureSettings(newLogger(&Config{Logger: log.New(&out, "", 0)}))
 		require.Contains(t, out.String(), want, text)
 		require.Equal(t, want != "", out.Len() > 0, out.String())
 	}
@@ -189,7 +189,7 @@ func TestParseKeyRefusesWords(t *testing.T) {
 			parsed, err := ParseKey(base64.StdEncoding.EncodeToString(key))
 			require.NoError(t, err)
 			require.Equal(t, key, parsed)
-			require.Empty(t, keyFlaw(key))
+			require.Empty(t, keyWarning(key))
 		}
 	}
 }
@@ -286,11 +286,11 @@ func TestKeyringIsSafeForConcurrentUse(t *testing.T) {
 					_ = ring.UseKey(testKey(byte('a'+n%2), 16))
 				default:
 					key := ring.load()[0]
-					box := makeBox(t, boxPlain, key, []byte("content"), nil)
+					box := makeBox(t, boxUnpadded, key, []byte("content"), nil)
 					if letters(ring)[0] > 'b' {
 						t.Error("nobody made this key primary")
 					}
-					_, _, err := openBox(nil, box, []sealingKey{key}, 0, nil)
+					_, _, err := openBox(nil, box, []aeadKey{key}, 0, nil)
 					if err != nil {
 						t.Error(err)
 					}
@@ -301,20 +301,20 @@ func TestKeyringIsSafeForConcurrentUse(t *testing.T) {
 	wg.Wait()
 }
 
-func makeBox(t testing.TB, version byte, key sealingKey, content, additional []byte) []byte {
+func makeBox(t testing.TB, version byte, key aeadKey, content, additional []byte) []byte {
 	t.Helper()
-	return sealBox(append([]byte{version}, content...), 0, key, additional)
+	return encryptInPlace(append([]byte{version}, content...), 0, key, additional)
 }
 
-func openBox(dst, box []byte, keys []sealingKey, hint int, additional []byte) ([]byte, int, error) {
-	return newWire(plainConfig()).openBox(dst, box, keys, hint, additional)
+func openBox(dst, box []byte, keys []aeadKey, hint int, additional []byte) ([]byte, int, error) {
+	return newFramer(plainConfig()).decryptInto(dst, box, keys, hint, additional)
 }
 
 // TestBoxesOpenAgain checks W27.
 func TestBoxesOpenAgain(t *testing.T) {
-	for _, version := range []byte{boxPadded, boxPlain} {
+	for _, version := range []byte{boxPadded, boxUnpadded} {
 		for _, keySize := range []int{16, 24, 32} {
-			key, err := newSealingKey(testKey('k', keySize))
+			key, err := newAEADKey(testKey('k', keySize))
 			require.NoError(t, err)
 			for size := range 50 {
 				content := testKey('x', size)
@@ -323,32 +323,32 @@ func TestBoxesOpenAgain(t *testing.T) {
 				requireLen(t, box, boxLen(version, size), "version %d, %d bytes", version, size)
 				require.LessOrEqual(t, len(box)-size, boxLen(version, 0))
 
-				plain, used, err := openBox([]byte("before"), box, []sealingKey{key}, 0, []byte("label"))
+				plain, used, err := openBox([]byte("before"), box, []aeadKey{key}, 0, []byte("label"))
 				require.NoError(t, err)
 				require.Zero(t, used)
 				require.Equal(t, "before"+string(content), string(plain))
 
-				inPlace, _, err := openBox(box[1:1], box, []sealingKey{key}, 0, []byte("label"))
+				inPlace, _, err := openBox(box[1:1], box, []aeadKey{key}, 0, []byte("label"))
 				require.NoError(t, err)
 				require.Equal(t, content, append([]byte{}, inPlace...))
 			}
 		}
 	}
 	require.Equal(t, 45, boxLen(boxPadded, 0))
-	require.Equal(t, 29, boxLen(boxPlain, 0))
+	require.Equal(t, 29, boxLen(boxUnpadded, 0))
 }
 
 // TestVersionOfBoxes checks W28.
 func TestVersionOfBoxes(t *testing.T) {
 	for protocol := uint8(1); protocol <= 5; protocol++ {
-		want := byte(boxPlain)
+		want := byte(boxUnpadded)
 		if protocol == 1 {
 			want = boxPadded
 		}
 		require.Equal(t, want, boxVersion(protocol))
 	}
 	key := testRing(t, "a").load()
-	box := makeBox(t, boxPlain, key[0], []byte("content"), nil)
+	box := makeBox(t, boxUnpadded, key[0], []byte("content"), nil)
 	box[0] = 2
 	_, _, err := openBox(nil, box, key, 0, nil)
 	require.ErrorIs(t, err, ErrDecrypt)
@@ -359,7 +359,7 @@ func TestEachBoxHasItsNonce(t *testing.T) {
 	key := testRing(t, "a").load()[0]
 	seen := make(map[string]bool)
 	for range 100 {
-		box := makeBox(t, boxPlain, key, nil, nil)
+		box := makeBox(t, boxUnpadded, key, nil, nil)
 		seen[string(box[1:1+nonceLen])] = true
 	}
 	requireLen(t, seen, 100)
@@ -369,7 +369,7 @@ func TestEachBoxHasItsNonce(t *testing.T) {
 func TestAnyKeyOfTheRingOpens(t *testing.T) {
 	ring := testRing(t, "abc").load()
 	for i, key := range ring {
-		box := makeBox(t, boxPlain, key, []byte("content"), nil)
+		box := makeBox(t, boxUnpadded, key, []byte("content"), nil)
 		for hint := range 5 {
 			plain, used, err := openBox(nil, box, ring, hint, nil)
 			require.NoError(t, err)
@@ -387,7 +387,7 @@ func TestAnyKeyOfTheRingOpens(t *testing.T) {
 // TestEveryByteIsAuthenticatedButTheVersion checks W29.
 func TestEveryByteIsAuthenticatedButTheVersion(t *testing.T) {
 	ring := testRing(t, "a").load()
-	box := makeBox(t, boxPlain, ring[0], []byte("content"), []byte("label"))
+	box := makeBox(t, boxUnpadded, ring[0], []byte("content"), []byte("label"))
 	for i := 1; i < len(box); i++ {
 		box[i] ^= 1
 		_, _, err := openBox(nil, box, ring, 0, []byte("label"))
@@ -401,7 +401,7 @@ func TestEveryByteIsAuthenticatedButTheVersion(t *testing.T) {
 // TestShortBoxesAreRefused checks W35.
 func TestShortBoxesAreRefused(t *testing.T) {
 	ring := testRing(t, "a").load()
-	for version, least := range map[byte]int{boxPadded: 45, boxPlain: 29} {
+	for version, least := range map[byte]int{boxPadded: 45, boxUnpadded: 29} {
 		box := make([]byte, least)
 		box[0] = version
 		for size := range least {
@@ -426,7 +426,7 @@ func TestPaddingIsNotTrusted(t *testing.T) {
 		"not all equal":     "0123456789abc\x02\x03\x03",
 	} {
 		t.Run(name, func(t *testing.T) {
-			box := makeBox(t, boxPlain, ring[0], []byte(content), nil)
+			box := makeBox(t, boxUnpadded, ring[0], []byte(content), nil)
 			box[0] = boxPadded
 			_, _, err := openBox(nil, box, ring, 0, nil)
 			require.ErrorIs(t, err, ErrDecrypt)
@@ -440,7 +440,7 @@ func TestRelabelledBoxHasToHaveThePaddedLength(t *testing.T) {
 	ring := testRing(t, "a").load()
 	for size := 1; size <= 64; size++ {
 		content := append(make([]byte, size-1), 1)
-		box := makeBox(t, boxPlain, ring[0], content, nil)
+		box := makeBox(t, boxUnpadded, ring[0], content, nil)
 		box[0] = boxPadded
 		plain, _, err := openBox(nil, box, ring, 0, nil)
 		if size%paddingBlock == 0 {
@@ -464,14 +464,14 @@ func TestMinEncryptionVersion(t *testing.T) {
 			writer := *cfg
 			writer.ProtocolVersion = 1 + version
 			msg := append([]byte{byte(userMsg)}, "hello"...)
-			packet := newWire(&writer).sealPacket(nil, msg, false)
+			packet := newFramer(&writer).appendPacket(nil, msg, false)
 			require.Equal(t, version, packet[0])
-			_, err := newPacketReader(newWire(cfg)).read(packet)
+			_, err := newPacketReader(newFramer(cfg)).read(packet)
 			requireOpened(t, err, opens || version == 1)
 
 			near, far := net.Pipe()
-			go func() { _, _ = newWire(&writer).writeUserMessage(near, []byte("hello")) }()
-			_, kind, err := newWire(cfg).openInbound(far)
+			go func() { _, _ = newFramer(&writer).writeUserMessage(near, []byte("hello")) }()
+			_, kind, err := newFramer(cfg).openInbound(far)
 			requireOpened(t, err, opens || version == 1)
 			require.Equal(t, err == nil, kind == userMsg)
 			require.Equal(t, err != nil, answersWithError(err), "the writer is told")
@@ -496,10 +496,10 @@ func TestSealingAndOpeningBoxesAllocatesNothing(t *testing.T) {
 	plain := make([]byte, 0, 2000)
 	content := make([]byte, 1400)
 	label := []byte("label")
-	w := newWire(plainConfig())
+	w := newFramer(plainConfig())
 	require.Zero(t, testing.AllocsPerRun(50, func() {
-		box := sealBox(append(append(buf, boxPadded), content...), 0, keys[2], label)
-		if _, _, err := w.openBox(plain, box, keys, 0, label); err != nil {
+		box := encryptInPlace(append(append(buf, boxPadded), content...), 0, keys[2], label)
+		if _, _, err := w.decryptInto(plain, box, keys, 0, label); err != nil {
 			t.Error(err)
 		}
 	}))
@@ -510,14 +510,14 @@ func TestSealingAndOpeningBoxesAllocatesNothing(t *testing.T) {
 // nothing else.
 func FuzzOpenBox(f *testing.F) {
 	keys := testRing(f, "ab").load()
-	good := makeBox(f, boxPlain, keys[1], []byte("a user message"), []byte("label"))
+	good := makeBox(f, boxUnpadded, keys[1], []byte("a user message"), []byte("label"))
 	padded := makeBox(f, boxPadded, keys[0], []byte("a user message"), []byte("label"))
 	f.Add(good, []byte("label"), []byte("content"))
 	f.Add(padded, []byte("label"), []byte("content\x02\x02"))
 	f.Add(good[:20], []byte{}, []byte("0123456789abcdef\x10"))
 	f.Fuzz(func(t *testing.T, box, additional, content []byte) {
 		if plain, _, err := openBox(nil, bytes.Clone(box), keys, 1, additional); err == nil {
-			if box[0] == boxPlain {
+			if box[0] == boxUnpadded {
 				plain = bytes.TrimSuffix(plain, []byte("\x02\x02"))
 			}
 			require.Equal(t, "a user message", string(plain))
@@ -525,7 +525,7 @@ func FuzzOpenBox(f *testing.F) {
 			require.ErrorIs(t, err, ErrDecrypt)
 		}
 
-		sealed := makeBox(t, boxPlain, keys[0], content, additional)
+		sealed := makeBox(t, boxUnpadded, keys[0], content, additional)
 		sealed[0] = boxPadded
 		if plain, _, err := openBox(nil, sealed, keys, 0, additional); err == nil {
 			padding := content[len(plain):]
@@ -581,7 +581,7 @@ func TestKeyFileNamesWhatIsWrong(t *testing.T) {
 	require.ErrorContains(t, err, "not a regular file")
 	good := hex.EncodeToString(secondKey)
 	_, err = KeyFile(good)
-	require.EqualError(t, err, errContentAsPath.Error(), "the key stays secret")
+	require.EqualError(t, err, errKeyMaterialAsPath.Error(), "the key stays secret")
 	for text, want := range map[string]string{
 		"":                             "no key",
 		"# nothing\n\n":                "no key",
@@ -613,7 +613,7 @@ func TestKeyErrorsNameTheFormat(t *testing.T) {
 		_, parseErr := ParseKey(text)
 		require.ErrorContains(t, parseErr, want, "%q", text)
 		_, pathErr := KeyFile(text)
-		require.ErrorIs(t, pathErr, errContentAsPath, "%q", text)
+		require.ErrorIs(t, pathErr, errKeyMaterialAsPath, "%q", text)
 		require.NotContains(t, fmt.Sprint(fileErr, parseErr), secret[:8])
 	}
 	random := rand.NewChaCha8([32]byte{1})
@@ -672,7 +672,7 @@ func TestKeyFileCanBeAPipe(t *testing.T) {
 	require.NoError(t, err)
 	require.False(t, changed)
 	require.Equal(t, [][]byte{secondKey}, ring.GetKeys())
-	_, err = read(key + strings.Repeat("#\n", maxKeyFile))
+	_, err = read(key + strings.Repeat("#\n", maxKeyFileSize))
 	require.ErrorIs(t, err, ErrTooLarge)
 }
 
@@ -827,7 +827,7 @@ func TestRotateKeyKeepsTheClusterTogether(t *testing.T) {
 		for _, m := range nodes {
 			require.NoError(t, <-done)
 			require.Equal(t, [][]byte{newKey}, m.config.Keyring.GetKeys())
-			require.Zero(t, m.meter.counts[newsSuspect].Load())
+			require.Zero(t, m.meter.counts[suspectMessages].Load())
 		}
 	})
 }
@@ -865,11 +865,11 @@ func TestRotateKeyDoesNotDependOnTheClock(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		oldKey, newKey := []byte("0123456789abcdef"), []byte("fedcba9876543210")
 		m := newMesh(t).node("n1", func(cfg *Config) { cfg.SecretKey = oldKey })
-		old := m.config.Keyring.load()[0].use
+		old := m.config.Keyring.load()[0].usage
 		const inUse = 10 * time.Minute
 		go func() {
 			for start := time.Now(); time.Since(start) < inUse; time.Sleep(10 * time.Second) {
-				old.packets.add(time.Now().Add(-time.Hour))
+				old.packets.record(time.Now().Add(-time.Hour))
 			}
 		}()
 		took := duration(func() { require.NoError(t, m.RotateKey(t.Context(), newKey, time.Minute)) })
@@ -905,7 +905,7 @@ func TestLaterRotationTakesOver(t *testing.T) {
 					go func() { later <- m.RotateKey(t.Context(), test.key, 5*within) }()
 				}
 				for range nodes {
-					require.ErrorIs(t, <-earlier, errOtherRotation)
+					require.ErrorIs(t, <-earlier, errRotationSuperseded)
 				}
 				for range nodes {
 					require.NoError(t, <-later)

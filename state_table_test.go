@@ -26,7 +26,7 @@ func TestNewNodesGetARandomPlace(t *testing.T) {
 	const rounds, before = 3000, 4
 	var places [before + 1]int
 	for range rounds {
-		table := newTable()
+		table := newMemberTable()
 		for _, name := range nodeNames("old", before) {
 			table.add(rng, testNode(name, StateAlive), 1, 0)
 		}
@@ -42,7 +42,7 @@ func TestNewNodesGetARandomPlace(t *testing.T) {
 // agree with a plain map.
 func TestTableAgreesWithAModel(t *testing.T) {
 	rng := rand.New(rand.NewPCG(7, 8))
-	table := newTable()
+	table := newMemberTable()
 	model := map[string]NodeStateType{}
 	pool := append(nodeNames("n", 300), "10.0.0.1", "2001:db8::7")
 	for step := range 20_000 {
@@ -71,9 +71,9 @@ func TestTableAgreesWithAModel(t *testing.T) {
 func (x *nameIndex) len() int { return len(x.tags) - bytes.Count(x.tags, []byte{0}) }
 
 // forget removes a record by itself rather than its place.
-func forget(table *table, m *member) { table.remove(m, 0) }
+func forget(table *memberTable, m *member) { table.remove(m, 0) }
 
-func checkAgainstModel(t *testing.T, table *table, model map[string]NodeStateType) {
+func checkAgainstModel(t *testing.T, table *memberTable, model map[string]NodeStateType) {
 	t.Helper()
 	var shown []string
 	var counts [4]int
@@ -89,10 +89,10 @@ func checkAgainstModel(t *testing.T, table *table, model map[string]NodeStateTyp
 		}
 	}
 	require.Equal(t, counts, table.counts)
-	require.Equal(t, len(shown), table.live())
+	require.Equal(t, len(shown), table.numLive())
 	require.EqualValues(t, len(model), table.view.clusterSize.Load(), "every state counts")
-	require.EqualValues(t, len(shown), table.view.live.Load())
-	require.EqualValues(t, addresses, table.view.addressNames.Load())
+	require.EqualValues(t, len(shown), table.view.numLive.Load())
+	require.EqualValues(t, addresses, table.view.numIPNames.Load())
 	var seen []string
 	for _, n := range table.members() {
 		require.Equal(t, model[n.Name], n.State)
@@ -102,7 +102,7 @@ func checkAgainstModel(t *testing.T, table *table, model map[string]NodeStateTyp
 }
 
 // checkTable checks what ties the parts of a table together.
-func checkTable(t *testing.T, table *table) {
+func checkTable(t *testing.T, table *memberTable) {
 	t.Helper()
 	require.Equal(t, len(table.order), table.byName.len())
 	requireLen(t, table.hashes, len(table.order))
@@ -117,7 +117,7 @@ func checkTable(t *testing.T, table *table) {
 // When a record was made is known for as long as it is there, though it costs
 // nothing while it is also the time of the last change.
 func TestARecordRemembersWhenItWasMade(t *testing.T) {
-	table := newTable()
+	table := newMemberTable()
 	m := table.add(rand.New(rand.NewPCG(1, 1)), testNode("n", StateAlive), 1, 5)
 	require.Equal(t, instant(5), m.knownSince())
 	table.setNode(m, testNode("n", StateAlive), 1, 6)
@@ -127,7 +127,7 @@ func TestARecordRemembersWhenItWasMade(t *testing.T) {
 		table.setNode(m, testNode("n", state), 1, instant(7+i))
 		require.Equal(t, instant(5), m.knownSince())
 	}
-	require.Equal(t, instant(11), m.since)
+	require.Equal(t, instant(11), m.stateChangedAt)
 }
 
 // Readers need the lock only after a change. Under the race detector this
@@ -153,7 +153,7 @@ func TestMembersCanBeReadWhileTheTableChanges(t *testing.T) {
 			}
 		})
 	}
-	locked := func(f func(*table)) {
+	locked := func(f func(*memberTable)) {
 		e.locked.Lock()
 		defer e.locked.Unlock()
 		f(&c.table)
@@ -161,13 +161,15 @@ func TestMembersCanBeReadWhileTheTableChanges(t *testing.T) {
 	var added []*member
 	for i := range 2000 {
 		state := []NodeStateType{StateAlive, StateSuspect}[i%2]
-		locked(func(table *table) { table.setNode(table.find(borrow("first")), testNode("first", state), 1, 0) })
+		locked(func(table *memberTable) { table.setNode(table.find(borrow("first")), testNode("first", state), 1, 0) })
 		if i%3 != 0 && len(added) > 0 {
-			locked(func(table *table) { forget(table, added[0]) })
+			locked(func(table *memberTable) { forget(table, added[0]) })
 			added = added[1:]
 			continue
 		}
-		locked(func(table *table) { added = append(added, table.add(c.rng, testNode(fmt.Sprint(i), state), 1, 0)) })
+		locked(func(table *memberTable) {
+			added = append(added, table.add(c.rng, testNode(fmt.Sprint(i), state), 1, 0))
+		})
 	}
 	close(stop)
 	readers.Wait()
@@ -192,7 +194,7 @@ func checkSnapshot(nodes []*Node) error {
 // A node owns its bytes: what it was made from may be used again.
 func TestNodesOwnTheirBytes(t *testing.T) {
 	name, addr, meta, vsn := []byte("name"), []byte{10, 0, 0, 1}, []byte("meta"), testVersions()
-	n := newNode(borrowBytes(name).own(), addr, 1, meta, vsn, StateAlive)
+	n := newNode(borrowBytes(name).clone(), addr, 1, meta, vsn, StateAlive)
 	for _, b := range [][]byte{name, addr, meta, vsn} {
 		clear(b)
 	}
@@ -226,7 +228,7 @@ func TestShortVersionArraysCountAsZero(t *testing.T) {
 }
 
 func TestMembersOfAnEmptyTable(t *testing.T) {
-	table := newTable()
+	table := newMemberTable()
 	require.Empty(t, table.members())
 }
 
@@ -277,7 +279,7 @@ func TestMembersAreThoseOfTheLastChange(t *testing.T) {
 
 // Every probed member has a contact, and a record of it stays small.
 func TestContactIsSmall(t *testing.T) {
-	require.EqualValues(t, 16, unsafe.Sizeof(contact{}))
+	require.EqualValues(t, 16, unsafe.Sizeof(ackStats{}))
 	require.LessOrEqual(t, unsafe.Sizeof(member{}), uintptr(48))
 }
 
@@ -287,10 +289,10 @@ func TestAnsweringTakesNoMemory(t *testing.T) {
 	c.know("x")
 	c.probe("x")
 	c.live(time.Millisecond, nil)
-	c.answer(c.prober.round.ping)
+	c.answer(c.prober.round.probe)
 	m := c.find("x")
 	require.Equal(t, time.Millisecond, srttOf(m))
-	require.True(t, m.hasAnswered())
+	require.True(t, m.isVerified())
 	require.Nil(t, m.detector)
 }
 
@@ -318,7 +320,7 @@ func TestAdaptiveProbeTimeoutIsBounded(t *testing.T) {
 		c := newTestCore(t, func(cfg *Config) { cfg.AdaptiveProbeTimeout = run.on })
 		c.know("x", "a", "b")
 		if run.srtt != 0 {
-			c.find("x").contact = contact{srtt: run.srtt * ms, rttvar: run.rttvar * ms}
+			c.find("x").acks = ackStats{srtt: run.srtt * ms, rttvar: run.rttvar * ms}
 		}
 		require.Equal(t, run.want, probeTimeout(c.cfg, c.find("x")), "%+v", run)
 
@@ -328,10 +330,10 @@ func TestAdaptiveProbeTimeoutIsBounded(t *testing.T) {
 		require.Empty(t, c.targets("indirect ping x nack"), "%+v", run)
 		c.pass(1)
 		requireLen(t, c.targets("indirect ping x nack"), 2, "%+v", run)
-		relays := c.prober.round.ping.due.sub(c.now)
+		relays := c.prober.round.probe.deadline.sub(c.now)
 		require.GreaterOrEqual(t, relays, 500*time.Millisecond, "the relays have their time, %+v", run)
 		if run.want <= 500*time.Millisecond {
-			require.Equal(t, time.Second, c.prober.round.ping.due.sub(began), "%+v", run)
+			require.Equal(t, time.Second, c.prober.round.probe.deadline.sub(began), "%+v", run)
 		}
 	}
 }
@@ -349,7 +351,7 @@ func TestAdaptiveProbeTimeoutFollowsTheRoundTrips(t *testing.T) {
 	} {
 		c.probe("x")
 		c.live(step.rtt, nil)
-		c.answer(c.prober.round.ping)
+		c.answer(c.prober.round.probe)
 		require.InDelta(t, step.want, probeTimeout(c.cfg, c.find("x")), float64(time.Microsecond))
 		c.live(2*time.Second, nil)
 	}
@@ -370,8 +372,8 @@ func TestAdaptiveProbeTimeoutFindsTheTimeOfSlowMembers(t *testing.T) {
 				c.probe("x")
 				c.pass(rtt)
 				asked[i] = len(c.targets("indirect ping x nack")) > 0
-				c.answer(c.prober.round.ping)
-				require.Nil(t, c.prober.round.ping)
+				c.answer(c.prober.round.probe)
+				require.Nil(t, c.prober.round.probe)
 				c.pass(2 * time.Second)
 				c.fx.packets = nil
 			}
@@ -390,15 +392,15 @@ func TestAdaptiveProbeTimeoutForgetsALostPacket(t *testing.T) {
 	for range 20 {
 		c.probe("x")
 		c.live(time.Millisecond, nil)
-		c.answer(c.prober.round.ping)
+		c.answer(c.prober.round.probe)
 	}
 	require.Equal(t, 250*time.Millisecond, probeTimeout(c.cfg, x))
 	c.probe("x")
 	c.live(200*time.Millisecond, nil)
-	c.answer(c.prober.round.ping)
+	c.answer(c.prober.round.probe)
 	require.Equal(t, 500*time.Millisecond, probeTimeout(c.cfg, x))
 	c.probe("x")
 	c.live(time.Millisecond, nil)
-	c.answer(c.prober.round.ping)
+	c.answer(c.prober.round.probe)
 	require.Equal(t, 250*time.Millisecond, probeTimeout(c.cfg, x))
 }

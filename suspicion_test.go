@@ -116,7 +116,7 @@ func TestWitnessesConfirmInGoodStanding(t *testing.T) {
 		if good {
 			want = 1
 		}
-		require.Equal(t, want, c.find("x").suspicion().confirmations())
+		require.Equal(t, want, c.find("x").suspicion().numConfirmations())
 	}
 }
 
@@ -154,7 +154,7 @@ func TestAccusedIsToldNowAndThen(t *testing.T) {
 		c := newTestCore(t, func(cfg *Config) { cfg.ProbeInterval = interval })
 		c.know("x", "y", "a")
 		say := func(name string) {
-			c.refuter.warn(c.now, c.find(name), (&ping{}).appendTo(nil), false)
+			c.refuter.forwardAccusation(c.now, c.find(name), (&ping{}).appendTo(nil), false)
 		}
 		told := func() int { return len(c.targets("ping ")) }
 		for range 5 {
@@ -261,7 +261,7 @@ func TestFewStrangersOfOneAddressAreTold(t *testing.T) {
 				c.hearAlive(name, 1, withPort(uint16(1000+i)), at)
 			}
 		}
-		want := strangersAtOnce
+		want := unverifiedBurst
 		if answered {
 			want = len(names)
 		}
@@ -400,7 +400,7 @@ func TestUnknownAccusersDoNotShortenASuspicion(t *testing.T) {
 func TestWithoutWantedConfirmationsTheShortestTimeRuns(t *testing.T) {
 	for _, k := range []int{0, -1, -2} {
 		s := newSuspicion(0, "accuser", k, 4*time.Second, 24*time.Second)
-		require.Equal(t, 4*time.Second, s.timeout(), "k = %d", k)
+		require.Equal(t, 4*time.Second, s.suspicionTimeout(), "k = %d", k)
 		require.False(t, s.confirm(borrow("other")), "k = %d", k)
 	}
 }
@@ -413,10 +413,10 @@ func TestTimeoutFollowsTheFormula(t *testing.T) {
 		for _, shortest := range []time.Duration{100 * time.Millisecond, 4164 * time.Millisecond, 2 * time.Minute} {
 			longest := 6 * shortest
 			s := newSuspicion(0, "accuser", k, shortest, longest)
-			require.Equal(t, longest, s.timeout())
+			require.Equal(t, longest, s.suspicionTimeout())
 			before := longest + 1
 			for c := range k + 1 {
-				total := s.timeout()
+				total := s.suspicionTimeout()
 				formula := longest.Seconds() - (longest-shortest).Seconds()*math.Log(float64(c+1))/math.Log(float64(k+1))
 				require.InDelta(t, formula, total.Seconds(), 0.0011)
 				require.LessOrEqual(t, total, time.Duration(math.Round(formula*1e9)), "rounded down")
@@ -425,7 +425,7 @@ func TestTimeoutFollowsTheFormula(t *testing.T) {
 				before = total
 				s.confirm(borrow(nodeNames("node", k)[min(c, k-1)]))
 			}
-			require.Equal(t, shortest, s.timeout())
+			require.Equal(t, shortest, s.suspicionTimeout())
 		}
 	}
 }
@@ -469,7 +469,7 @@ func questionTimes(sent []string) []string {
 func TestLastQuestionIsAskedInEveryWay(t *testing.T) {
 	c := newTestCore(t)
 	c.know("x", "a", "b", "d")
-	c.health.answers.last = c.now.add(time.Second)
+	c.health.acks.lastPacketAt = c.now.add(time.Second)
 	c.suspectOf("x", "a", "b", "d")
 	sent := c.live(4*time.Second-1, nil)
 	requireLen(t, sent, 7)
@@ -483,10 +483,10 @@ func TestLastQuestionIsAskedInEveryWay(t *testing.T) {
 
 	requireLen(t, c.fx.streams, 1)
 	stream := c.fx.streams[0]
-	require.Equal(t, streamProbe, stream.kind)
+	require.Equal(t, streamFallbackPing, stream.kind)
 	require.Equal(t, "x", stream.node.Name)
 	require.Equal(t, c.cfg.ProbeTimeout, stream.timeout)
-	require.Equal(t, c.find("x").suspicion().question.seq, stream.seq)
+	require.Equal(t, c.find("x").suspicion().probe.seq, stream.seq)
 }
 
 // The final probe uses neither relays nor TCP if the configuration turns them off.
@@ -501,16 +501,16 @@ func TestLastQuestionCanBeShort(t *testing.T) {
 // An answer, in whatever way, ends the suspicion here and only here: no broadcast, no
 // event, no new incarnation. The suspect itself has to refute what others say.
 func TestLastQuestionAnsweredClearsHereOnly(t *testing.T) {
-	for what, answer := range map[string]func(c *testCore, p *question){
-		"directly or by a relay": func(c *testCore, p *question) { c.answer(p) },
-		"on the stream":          func(c *testCore, p *question) { c.streamAnswered(c.now, p.seq) },
+	for what, answer := range map[string]func(c *testCore, p *pendingProbe){
+		"directly or by a relay": func(c *testCore, p *pendingProbe) { c.answer(p) },
+		"on the stream":          func(c *testCore, p *pendingProbe) { c.handleFallbackAck(c.now, p.seq) },
 	} {
 		c := newTestCore(t)
 		c.know("x", "a", "b", "d")
 		s := c.suspectOf("x", "a", "b", "d")
 		c.live(3900*time.Millisecond, nil)
 		c.settle()
-		p := s.question
+		p := s.probe
 		answer(c, p)
 		require.Equal(t, "alive@1", c.view("x"), what)
 		require.Empty(t, c.broadcasts(), what)
@@ -530,7 +530,7 @@ func TestLastQuestionAnsweredIsAChange(t *testing.T) {
 	s := c.suspectOf("x", "a", "b", "d")
 	c.live(3900*time.Millisecond, nil)
 	c.settle()
-	c.answer(s.question)
+	c.answer(s.probe)
 	requireLen(t, c.fx.events, 1)
 	change := c.fx.events[0]
 	require.Equal(t, StateSuspect, change.From)
@@ -551,7 +551,7 @@ func TestLastQuestionOfAnotherCaseDoesNotCount(t *testing.T) {
 	c.hearAlive("x", 2)
 	c.hearSuspect("x", 2, "a")
 	require.Equal(t, "suspect@2", c.view("x"))
-	c.answer(first.question)
+	c.answer(first.probe)
 	require.Equal(t, "suspect@2", c.view("x"))
 }
 
@@ -669,7 +669,7 @@ func TestLastQuestionAnsweredLastsForAWhile(t *testing.T) {
 		c.know("x", "a", "b", "d")
 		s := c.suspectOf("x", "a", "b", "d")
 		c.live(3600*time.Millisecond, nil)
-		c.answer(s.question)
+		c.answer(s.probe)
 		c.live(run.after, nil)
 		run.hear(c)
 		require.Equal(t, run.want, c.view("x"), what)
@@ -771,7 +771,7 @@ func TestHearersOfALargeClusterAskInTurn(t *testing.T) {
 	for _, name := range names {
 		c.hearSuspect(name, 1, "n1")
 		if s := c.find(name).suspicion(); s != nil {
-			inSecond[c.suspicions.questionAt(s)/instant(time.Second)]++
+			inSecond[c.suspicions.nextProbeAt(s)/instant(time.Second)]++
 		}
 	}
 	for second, asked := range inSecond {

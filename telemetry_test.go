@@ -169,7 +169,7 @@ func TestStructuredLoggerAloneWritesNowhereElse(t *testing.T) {
 	quiet := slog.New(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: slog.LevelError + 1}))
 	l := newLogger(&Config{StructuredLogger: quiet})
 	allLevels(l)
-	l.reportWithheld(0)
+	l.reportSuppressed(0)
 	require.Empty(t, out.String())
 
 	l = newLogger(&Config{})
@@ -182,7 +182,7 @@ func TestStructuredLoggerAloneWritesNowhereElse(t *testing.T) {
 func TestDisabledLogLevelAllocatesNothing(t *testing.T) {
 	quiet := slog.New(slog.NewTextHandler(&bytes.Buffer{}, &slog.HandlerOptions{Level: slog.LevelError}))
 	l := newLogger(&Config{StructuredLogger: quiet})
-	for range logBurst { // the status page keeps the text of a warning
+	for range maxWarningsPerWindow { // the status page keeps the text of a warning
 		l.write(nodeLine, "b", os.ErrClosed)
 	}
 	allocations := testing.AllocsPerRun(100, func() {
@@ -196,7 +196,7 @@ func TestDiscardedLogCostsNothing(t *testing.T) {
 	l := newLogger(&Config{LogOutput: io.Discard})
 	require.Nil(t, l.classic)
 	allLevels(l)
-	l.reportWithheld(0)
+	l.reportSuppressed(0)
 
 	var out bytes.Buffer
 	l = newLogger(&Config{LogOutput: io.Discard, StructuredLogger: slog.New(slog.NewTextHandler(&out, nil))})
@@ -263,8 +263,8 @@ func TestFlushTellsWhatIsStillWithheld(t *testing.T) {
 		l.write(badLine, 1)
 	}
 	out.Reset()
-	l.reportWithheld(0)
-	l.reportWithheld(0)
+	l.reportSuppressed(0)
+	l.reportSuppressed(0)
 	require.Equal(t, "[WARN] memberlist: 1 more like this within 10s were not logged: bad packet\n", out.String())
 }
 
@@ -297,7 +297,7 @@ func TestLoggingIsSafeForConcurrentUse(t *testing.T) {
 			for range 20 {
 				l.write(badLine, "x")
 			}
-			l.reportWithheld(0)
+			l.reportSuppressed(0)
 		})
 	}
 	wg.Wait()
@@ -311,15 +311,15 @@ func TestLinesWaitWhileTheOutputHangs(t *testing.T) {
 		var out bytes.Buffer
 		release := make(chan struct{})
 		l := newLogger(&Config{LogOutput: writerFunc(func(line []byte) { <-release; out.Write(line) })})
-		require.Equal(t, callbackGrace, duration(func() {
-			for i := range maxWaitingLines + 11 {
+		require.Equal(t, callbackGraceTimeout, duration(func() {
+			for i := range maxQueuedLogLines + 11 {
 				l.writeAt(levelDebug, badLine, i)
 			}
 		}))
 		close(release)
 		synctest.Wait()
-		require.Equal(t, maxWaitingLines+1, strings.Count(out.String(), "memberlist: bad packet"))
-		time.Sleep(logPeriod)
+		require.Equal(t, maxQueuedLogLines+1, strings.Count(out.String(), "memberlist: bad packet"))
+		time.Sleep(logWindowInterval)
 		l.writeAt(levelDebug, badLine, "the last")
 		require.Contains(t, out.String(), "10 more like this within 10s were not logged: bad packet\n")
 		require.Contains(t, out.String(), "the last\n", "it is written when the call returns")
@@ -352,7 +352,7 @@ func TestNodeGoesOnWhileItsLogHangs(t *testing.T) {
 				require.Equal(t, []string{"a", "b"}, memberNames(a))
 				joinNode(t, c.node("c"), a)
 				within(t, 5*time.Second, "b learns of c", func() bool { return b.NumMembers() == 3 })
-				require.LessOrEqual(t, duration(func() { _ = b.Shutdown() }), callbackGrace)
+				require.LessOrEqual(t, duration(func() { _ = b.Shutdown() }), callbackGraceTimeout)
 			})
 		})
 	}
@@ -366,14 +366,14 @@ func TestWarningsCountWithoutAnOutput(t *testing.T) {
 		{LogOutput: new(bytes.Buffer)},
 	} {
 		l := newLogger(cfg)
-		for range 2 * logBurst {
+		for range 2 * maxWarningsPerWindow {
 			l.write(badLine, 1)
 		}
 		l.write(debugLine, "", "", nil)
 		found := l.lastWarnings()
 		requireLen(t, found, 1)
-		require.Equal(t, 2*logBurst, found[0].warnings)
-		require.Equal(t, "bad packet 1", found[0].warning)
+		require.Equal(t, 2*maxWarningsPerWindow, found[0].numWarnings)
+		require.Equal(t, "bad packet 1", found[0].lastWarning)
 	}
 }
 
@@ -387,9 +387,9 @@ func TestTransportLinesReachTheStructuredLogger(t *testing.T) {
 		transport.countAndDeliver([]datagram{{from: from}})
 	}
 	const text = "UDP packet too short (0 bytes) from=10.0.0.1:7946"
-	require.Equal(t, strings.Repeat("[ERR] memberlist: "+text+"\n", logBurst), classic.String())
+	require.Equal(t, strings.Repeat("[ERR] memberlist: "+text+"\n", maxWarningsPerWindow), classic.String())
 	list := records(t, &structured)
-	requireLen(t, list, logBurst)
+	requireLen(t, list, maxWarningsPerWindow)
 	require.Equal(t, "Empty UDP packet", list[0]["msg"])
 	require.Equal(t, "10.0.0.1:7946", list[0]["addr"])
 }
@@ -518,15 +518,15 @@ func TestLogRateLimitsOfDebugLinesAndErrorsAreSeparate(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		lines := new(logLines)
 		l := newLogger(&Config{LogOutput: lines})
-		for range quietBurst + 5 {
+		for range maxInfoLinesPerWindow + 5 {
 			l.writeAt(levelDebug, errorLine)
 		}
-		for range logBurst + 2 {
+		for range maxWarningsPerWindow + 2 {
 			l.write(errorLine)
 		}
 		l.writeAt(levelDebug, errorLine)
 		l.flush()
-		requireLen(t, lines.with("[ERR] memberlist: cannot send"), logBurst)
+		requireLen(t, lines.with("[ERR] memberlist: cannot send"), maxWarningsPerWindow)
 		requireLen(t, lines.with("[ERR] memberlist: 2 more like this"), 1)
 		requireLen(t, lines.with("[DEBUG] memberlist: 6 more like this"), 1)
 		requireLen(t, l.lastWarnings(), 1)
@@ -546,7 +546,7 @@ func TestGuideExplainsEachLogLine(t *testing.T) {
 		for _, name := range row.names {
 			values = append(values, strings.ToUpper(name))
 		}
-		line := newLogEvent(levelInfo, row.kind, row.format, row.names...).line(values)
+		line := newLogEvent(levelInfo, row.kind, row.format, row.names...).formatLine(values)
 		requireInFile(t, guide, fmt.Sprintf("\n| %s | `%s` | `%s` | ", tag, row.kind, line))
 	}
 }
@@ -599,7 +599,7 @@ func TestRecordsOfTheCoreNameTheirSource(t *testing.T) {
 		StructuredLogger: slog.New(slog.NewJSONHandler(&structured, &slog.HandlerOptions{AddSource: true})),
 	})
 	line := core.fx.logs[0]
-	l.put(levelWarn, line.event, line.values, line.pc)
+	l.emit(levelWarn, line.event, line.values, line.pc)
 	source := records(t, &structured)[0]["source"].(map[string]any)
 	require.Equal(t, "telemetry_test.go", filepath.Base(source["file"].(string)))
 	require.Contains(t, source["function"], t.Name())
@@ -851,7 +851,7 @@ func TestStreamsAreCounted(t *testing.T) {
 		require.Equal(t, "sample", s.all("size.remote")[0].kind)
 		// The answer has one node more, or as many: both sides know the same.
 		require.Greater(t, s.sum("size.remote"), s.last(t, "size.local"))
-		require.Equal(t, s.last(t, "size.local")+frameHeadLen+boxOverheadPlain, s.sum("tcp.sent"))
+		require.Equal(t, s.last(t, "size.local")+frameHeaderLen+boxOverheadPlain, s.sum("tcp.sent"))
 	})
 }
 
@@ -871,7 +871,7 @@ func TestSizeOfTheLocalState(t *testing.T) {
 		require.NoError(t, err)
 		_, state, _, err := p.readReply(conn)
 		require.NoError(t, err)
-		want := appendPushPull(nil, false, 1, slices.Values([]*pushNodeState{&state.nodes[0]}), state.user)
+		want := appendPushPull(nil, false, 1, slices.Values([]*pushNodeState{&state.remote[0]}), state.userState)
 		require.EqualValues(t, len(want), s.last(t, "size.local"))
 		require.Equal(t, "gauge", s.all("size.local")[0].kind)
 		synctest.Wait()
@@ -1057,7 +1057,7 @@ func TestDropsAreCountedByKind(t *testing.T) {
 func TestDropsOfANodeAreInItsMetrics(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		m, _ := recorded(t)
-		m.meter.drop(droppedRoundTrip, 1)
+		m.meter.drop(dropKindRoundTrip, 1)
 		require.EqualValues(t, 1, metricValues(m)["dropped_total round trip"])
 	})
 }
@@ -1095,8 +1095,8 @@ func TestMetricSinkTakesThePlaceOfTheGlobal(t *testing.T) {
 		m := c.node("n1", global.measured, still, func(cfg *Config) { cfg.MetricSink = own })
 		p := c.puppet("p", &Config{})
 		require.NoError(t, m.SendTo(&p.tr.addr, []byte("0123456789")))
-		m.meter.drop(droppedRoundTrip, 1)
-		m.meter.took(gossipTime, 1500*time.Microsecond)
+		m.meter.drop(dropKindRoundTrip, 1)
+		m.meter.observe(gossipTime, 1500*time.Microsecond)
 		m.meter.gauge(metricSizeLocal, 7)
 		synctest.Wait()
 		label := "test," + t.Name()

@@ -18,17 +18,17 @@ import (
 )
 
 const (
-	// mockQueue is the maximum number of packets that wait to be received from an endpoint, and mockInFlight that of
+	// mockQueueSize is the maximum number of packets that wait to be received from an endpoint, and mockMaxInFlight that of
 	// packets on their way to it.
-	mockQueue    = 256
-	mockInFlight = 4096
+	mockQueueSize   = 256
+	mockMaxInFlight = 4096
 
-	// mockFullWait is the time for which a full queue blocks a sender. Then the packet is dropped, so that two nodes
+	// mockSendTimeout is the time for which a full queue blocks a sender. Then the packet is dropped, so that two nodes
 	// that wait for each other can continue.
-	mockFullWait = 100 * time.Millisecond
+	mockSendTimeout = 100 * time.Millisecond
 
-	// mockDialLimit is the limit for a dial without a timeout.
-	mockDialLimit = 2 * time.Minute
+	// mockDialTimeout is the limit for a dial without a timeout.
+	mockDialTimeout = 2 * time.Minute
 )
 
 // MockNetwork is a network in memory for tests of programs that use this package. Its endpoints, made by NewTransport,
@@ -66,7 +66,7 @@ type MockNetwork struct {
 	jitter  time.Duration
 	loss    float64
 	cuts    map[mockLink]bool
-	sides   map[string]int // of a partition, by name; nil without one
+	groups  map[string]int // of a partition, by name; nil without one
 }
 
 // mockLink is one direction between two endpoints, by their names.
@@ -105,13 +105,13 @@ func (n *MockNetwork) NewTransportAt(name, addr string) (*MockTransport, error) 
 // add creates an endpoint and routes its name and address to it. n.mu is held.
 func (n *MockNetwork) add(name string, port int, generation uint32) *MockTransport {
 	t := &MockTransport{
-		network:    n,
-		addr:       MockAddress{addr: net.JoinHostPort("127.0.0.1", strconv.Itoa(port)), name: name},
-		port:       port,
-		generation: generation,
-		packets:    make(chan *Packet, mockQueue),
-		streams:    make(chan net.Conn),
-		arrival:    make(chan struct{}, 1),
+		network:     n,
+		addr:        MockAddress{addr: net.JoinHostPort("127.0.0.1", strconv.Itoa(port)), name: name},
+		port:        port,
+		generation:  generation,
+		packets:     make(chan *Packet, mockQueueSize),
+		streams:     make(chan net.Conn),
+		deliverySem: make(chan struct{}, 1),
 	}
 	t.ctx, t.cancel = context.WithCancelCause(context.Background())
 	t.reseed(n.seed)
@@ -124,12 +124,12 @@ func (n *MockNetwork) add(name string, port int, generation uint32) *MockTranspo
 // packets can overtake each other; streams stay in order. Opening a stream takes one round trip. Packets that are
 // already on their way are not affected.
 func (n *MockNetwork) SetLatency(latency, jitter time.Duration) {
-	n.change(func() { n.latency, n.jitter = bounded(latency, 0, longestPeriod), bounded(jitter, 0, longestPeriod) })
+	n.updateLinks(func() { n.latency, n.jitter = clamp(latency, 0, maxPeriod), clamp(jitter, 0, maxPeriod) })
 }
 
 // SetLoss sets the probability, between 0 and 1, with which each packet is lost. Streams are reliable and lose nothing.
 func (n *MockNetwork) SetLoss(probability float64) {
-	n.change(func() { n.loss = probability })
+	n.updateLinks(func() { n.loss = probability })
 }
 
 // Seed restarts the random sequences of all endpoints, existing and future ones. The default seed
@@ -151,7 +151,7 @@ func (n *MockNetwork) Seed(seed uint64) {
 // Cut interrupts one direction: packets from the endpoint named from to the endpoint named to are lost. A stream needs
 // both directions, so streams between the two fail with ECONNRESET, and new ones time out, whichever side opens them.
 func (n *MockNetwork) Cut(from, to string) {
-	n.change(func() {
+	n.updateLinks(func() {
 		if n.cuts == nil {
 			n.cuts = make(map[mockLink]bool)
 		}
@@ -161,18 +161,18 @@ func (n *MockNetwork) Cut(from, to string) {
 
 // Mend undoes a Cut of the same direction.
 func (n *MockNetwork) Mend(from, to string) {
-	n.change(func() { delete(n.cuts, mockLink{from, to}) })
+	n.updateLinks(func() { delete(n.cuts, mockLink{from, to}) })
 }
 
 // Partition splits the network: endpoints reach only those in the same group. Endpoints that are in no group, including
 // future ones, form one more group, so Partition([]string{"a"}) isolates a. It replaces an earlier partition. Cuts
 // remain.
 func (n *MockNetwork) Partition(groups ...[]string) {
-	n.change(func() {
-		n.sides = make(map[string]int)
+	n.updateLinks(func() {
+		n.groups = make(map[string]int)
 		for i, group := range groups {
 			for _, name := range group {
-				n.sides[name] = i + 1
+				n.groups[name] = i + 1
 			}
 		}
 	})
@@ -180,36 +180,36 @@ func (n *MockNetwork) Partition(groups ...[]string) {
 
 // Heal ends the partition and mends all cuts. Latency and loss remain. Streams that failed are not restored.
 func (n *MockNetwork) Heal() {
-	n.change(func() { n.cuts, n.sides = nil, nil })
+	n.updateLinks(func() { n.cuts, n.groups = nil, nil })
 }
 
 // Dropped returns the number of packets that were lost so far: by loss, cuts and partitions, because too many were
 // waiting, or because the receiver was shut down.
 func (n *MockNetwork) Dropped() uint64 { return n.dropped.Load() }
 
-// change applies a change of the links, and breaks the streams that it interrupts.
-func (n *MockNetwork) change(apply func()) {
+// updateLinks applies a change of the links, and breaks the streams that it interrupts.
+func (n *MockNetwork) updateLinks(apply func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	apply()
 	for c := range n.streams {
-		if n.severed(c.local, c.peer.local) {
+		if n.isSevered(c.local, c.peer.local) {
 			c.reset.Store(true)
 			c.peer.reset.Store(true)
-			_ = c.end()
+			_ = c.closeLocked()
 			delete(n.streams, c)
 		}
 	}
 }
 
-// cut reports whether packets from one endpoint to another are lost. n.mu is held.
-func (n *MockNetwork) cut(from, to *MockTransport) bool {
-	return n.sides[from.addr.name] != n.sides[to.addr.name] || n.cuts[mockLink{from.addr.name, to.addr.name}]
+// isCut reports whether packets from one endpoint to another are lost. n.mu is held.
+func (n *MockNetwork) isCut(from, to *MockTransport) bool {
+	return n.groups[from.addr.name] != n.groups[to.addr.name] || n.cuts[mockLink{from.addr.name, to.addr.name}]
 }
 
-// severed reports whether no stream is possible between two endpoints. n.mu is held.
-func (n *MockNetwork) severed(a, b *MockTransport) bool {
-	return n.cut(a, b) || n.cut(b, a)
+// isSevered reports whether no stream is possible between two endpoints. n.mu is held.
+func (n *MockNetwork) isSevered(a, b *MockTransport) bool {
+	return n.isCut(a, b) || n.isCut(b, a)
 }
 
 // lookup returns the endpoint for an address: the one at that host and port if it is running, and otherwise the one
@@ -227,24 +227,24 @@ func (n *MockNetwork) lookup(a Address) (*MockTransport, error) {
 	return t, nil
 }
 
-// depart puts a packet in flight, behind those that arrive earlier or at the same time. It returns the time until the
+// schedulePacket puts a packet in flight, behind those that arrive earlier or at the same time. It returns the time until the
 // packet arrives, or false if it is lost.
-func (n *MockNetwork) depart(p *Packet, from, to *MockTransport) (delay time.Duration, ok bool) {
+func (n *MockNetwork) schedulePacket(p *Packet, from, to *MockTransport) (delay time.Duration, ok bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	lost := n.cut(from, to) || n.loss > 0 && from.random.Float64() < n.loss
-	if lost || to.stopped() || len(to.inFlight) >= mockInFlight {
+	lost := n.isCut(from, to) || n.loss > 0 && from.random.Float64() < n.loss
+	if lost || to.stopped() || len(to.inFlight) >= mockMaxInFlight {
 		return 0, false
 	}
-	delay = n.delay(from)
+	delay = n.delayLocked(from)
 	p.Timestamp = time.Now().Add(delay)
 	i := sort.Search(len(to.inFlight), func(i int) bool { return to.inFlight[i].Timestamp.After(p.Timestamp) })
 	to.inFlight = slices.Insert(to.inFlight, i, p)
 	return delay, true
 }
 
-// delay returns the time that a packet or a write of an endpoint takes. n.mu is held.
-func (n *MockNetwork) delay(from *MockTransport) time.Duration {
+// delayLocked returns the time that a packet or a write of an endpoint takes. n.mu is held.
+func (n *MockNetwork) delayLocked(from *MockTransport) time.Duration {
 	if n.jitter <= 0 {
 		return n.latency
 	}
@@ -255,14 +255,14 @@ func (n *MockNetwork) delay(from *MockTransport) time.Duration {
 func (n *MockNetwork) streamDelay(from *MockTransport) time.Duration {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.delay(from)
+	return n.delayLocked(from)
 }
 
 // connect makes the two ends of a stream, unless no stream is possible between the endpoints.
 func (n *MockNetwork) connect(dialer, acceptor *MockTransport) (dialed, accepted *mockConn, ok bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.severed(dialer, acceptor) {
+	if n.isSevered(dialer, acceptor) {
 		return nil, nil, false
 	}
 	a, b := net.Pipe()
@@ -301,9 +301,9 @@ type MockTransport struct {
 	ctx    context.Context // ends with Shutdown
 	cancel context.CancelCauseFunc
 
-	clogged atomic.Bool   // no packets seem to be received
-	senders sync.RWMutex  // held for reading by senders to this endpoint; Shutdown waits for them
-	arrival chan struct{} // full while a packet is delivered, so that they stay in order
+	stalled     atomic.Bool   // no packets seem to be received
+	senders     sync.RWMutex  // held for reading by senders to this endpoint; Shutdown waits for them
+	deliverySem chan struct{} // full while a packet is delivered, so that they stay in order
 
 	// The lock of the network guards the following fields, and is held while ctx is ended.
 	random   *rand.Rand
@@ -347,7 +347,7 @@ func (t *MockTransport) WriteToAddress(b []byte, addr Address) (time.Time, error
 	// The time is read before the delivery, since an answer could arrive right after it.
 	now := time.Now()
 	packet := &Packet{Buf: bytes.Clone(b), From: &t.addr}
-	delay, ok := t.network.depart(packet, t, peer)
+	delay, ok := t.network.schedulePacket(packet, t, peer)
 	switch {
 	case !ok:
 		t.network.dropped.Add(1)
@@ -364,8 +364,8 @@ func (t *MockTransport) WriteToAddress(b []byte, addr Address) (time.Time, error
 func (t *MockTransport) deliverNext(sender context.Context) {
 	t.senders.RLock()
 	defer t.senders.RUnlock()
-	t.arrival <- struct{}{}
-	defer func() { <-t.arrival }()
+	t.deliverySem <- struct{}{}
+	defer func() { <-t.deliverySem }()
 	var first *Packet
 	t.network.mu.Lock()
 	if len(t.inFlight) > 0 { // otherwise the endpoint was shut down
@@ -383,18 +383,18 @@ func (t *MockTransport) deliverNext(sender context.Context) {
 func (t *MockTransport) deliver(sender context.Context, p *Packet) bool {
 	select {
 	case t.packets <- p:
-		t.clogged.Store(false)
+		t.stalled.Store(false)
 		return true
 	default:
 	}
-	if t.clogged.Load() {
+	if t.stalled.Load() {
 		return false
 	}
 	select {
 	case t.packets <- p:
 		return true
-	case <-time.After(mockFullWait):
-		t.clogged.Store(true)
+	case <-time.After(mockSendTimeout):
+		t.stalled.Store(true)
 	case <-sender.Done():
 	case <-t.ctx.Done():
 	}
@@ -410,7 +410,7 @@ func (t *MockTransport) IngestPacket(conn net.Conn, addr net.Addr, now time.Time
 	if err != nil {
 		return err
 	}
-	if passTo(t, context.Background(), t.packets, packet) != nil {
+	if sendToEndpoint(t, context.Background(), t.packets, packet) != nil {
 		return net.ErrClosed
 	}
 	return nil
@@ -422,7 +422,7 @@ func (t *MockTransport) StreamCh() <-chan net.Conn { return t.streams }
 // IngestStream delivers conn as a stream that somebody opened. It waits until the stream is taken, and closes conn if
 // the endpoint is shut down.
 func (t *MockTransport) IngestStream(conn net.Conn) error {
-	if passTo(t, context.Background(), t.streams, conn) != nil {
+	if sendToEndpoint(t, context.Background(), t.streams, conn) != nil {
 		_ = conn.Close()
 		return net.ErrClosed
 	}
@@ -442,7 +442,7 @@ func (t *MockTransport) DialAddressTimeout(addr Address, timeout time.Duration) 
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeoutCause(t.ctx, cmp.Or(timeout, mockDialLimit), os.ErrDeadlineExceeded)
+	ctx, cancel := context.WithTimeoutCause(t.ctx, cmp.Or(timeout, mockDialTimeout), os.ErrDeadlineExceeded)
 	defer cancel()
 	conn, err := t.dial(ctx, peer)
 	if err != nil {
@@ -453,7 +453,7 @@ func (t *MockTransport) DialAddressTimeout(addr Address, timeout time.Duration) 
 
 func (t *MockTransport) dial(ctx context.Context, peer *MockTransport) (net.Conn, error) {
 	delay := t.network.streamDelay(t) + t.network.streamDelay(peer)
-	if delay > 0 && !pause(ctx, delay) {
+	if delay > 0 && !sleepContext(ctx, delay) {
 		return nil, context.Cause(ctx)
 	}
 	dialed, accepted, ok := t.network.connect(t, peer)
@@ -461,7 +461,7 @@ func (t *MockTransport) dial(ctx context.Context, peer *MockTransport) (net.Conn
 		<-ctx.Done()
 		return nil, context.Cause(ctx)
 	}
-	if err := passTo(peer, ctx, peer.streams, net.Conn(accepted)); err != nil {
+	if err := sendToEndpoint(peer, ctx, peer.streams, net.Conn(accepted)); err != nil {
 		_ = dialed.Close()
 		_ = accepted.Close()
 		return nil, err
@@ -469,8 +469,8 @@ func (t *MockTransport) dial(ctx context.Context, peer *MockTransport) (net.Conn
 	return dialed, nil
 }
 
-// passTo sends a packet or one end of a stream to a channel of an endpoint. ctx is that of the sender.
-func passTo[T any](t *MockTransport, ctx context.Context, channel chan T, item T) error {
+// sendToEndpoint sends a packet or one end of a stream to a channel of an endpoint. ctx is that of the sender.
+func sendToEndpoint[T any](t *MockTransport, ctx context.Context, channel chan T, item T) error {
 	t.senders.RLock()
 	defer t.senders.RUnlock()
 	switch {
@@ -542,13 +542,13 @@ type mockConn struct {
 	peer  *mockConn
 	reset atomic.Bool // by a cut
 
-	writing atomic.Pointer[mockWriting]
+	writeDeadline atomic.Pointer[mockWriteDeadline]
 }
 
-// mockWriting ends at the deadline for writing, or when that changes.
-type mockWriting struct {
+// mockWriteDeadline ends at the deadline for writing, or when that changes.
+type mockWriteDeadline struct {
 	context.Context
-	end context.CancelFunc
+	cancel context.CancelFunc
 }
 
 func (c *mockConn) LocalAddr() net.Addr { return &c.local.addr }
@@ -557,19 +557,19 @@ func (c *mockConn) RemoteAddr() net.Addr { return &c.peer.local.addr }
 
 func (c *mockConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
-	return n, c.explain("read", err)
+	return n, c.wrapReset("read", err)
 }
 
 // Write takes as long as the delay to the other side.
 func (c *mockConn) Write(b []byte) (int, error) {
 	if delay := c.local.network.streamDelay(c.local); delay > 0 {
-		arrival, limit := time.Now().Add(delay), c.writing.Load()
-		for !pause(limit, time.Until(arrival)) && limit != c.writing.Load() {
-			limit = c.writing.Load() // the deadline has changed
+		arrival, deadline := time.Now().Add(delay), c.writeDeadline.Load()
+		for !sleepContext(deadline, time.Until(arrival)) && deadline != c.writeDeadline.Load() {
+			deadline = c.writeDeadline.Load() // the deadline has changed
 		}
 	}
 	n, err := c.Conn.Write(b) // fails after the deadline or the end of the stream
-	return n, c.explain("write", err)
+	return n, c.wrapReset("write", err)
 }
 
 func (c *mockConn) SetDeadline(t time.Time) error {
@@ -578,14 +578,14 @@ func (c *mockConn) SetDeadline(t time.Time) error {
 
 func (c *mockConn) SetWriteDeadline(t time.Time) error {
 	err := c.Conn.SetWriteDeadline(t)
-	writing := new(mockWriting)
+	deadline := new(mockWriteDeadline)
 	if t.IsZero() {
-		writing.Context, writing.end = context.WithCancel(context.Background())
+		deadline.Context, deadline.cancel = context.WithCancel(context.Background())
 	} else {
-		writing.Context, writing.end = context.WithDeadline(context.Background(), t)
+		deadline.Context, deadline.cancel = context.WithDeadline(context.Background(), t)
 	}
-	if former := c.writing.Swap(writing); former != nil {
-		former.end()
+	if prev := c.writeDeadline.Swap(deadline); prev != nil {
+		prev.cancel()
 	}
 	return err
 }
@@ -595,17 +595,17 @@ func (c *mockConn) Close() error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	delete(n.streams, c)
-	return c.end()
+	return c.closeLocked()
 }
 
-// end closes this end, also for a write on its way. The lock of the network is held.
-func (c *mockConn) end() error {
+// closeLocked closes this end, also for a write on its way. The lock of the network is held.
+func (c *mockConn) closeLocked() error {
 	defer c.SetWriteDeadline(time.Now())
 	return c.Conn.Close()
 }
 
-// explain returns the error of a broken stream if that is the cause of err, and otherwise err.
-func (c *mockConn) explain(op string, err error) error {
+// wrapReset returns the error of a broken stream if that is the cause of err, and otherwise err.
+func (c *mockConn) wrapReset(op string, err error) error {
 	if err == nil || !c.reset.Load() {
 		return err
 	}

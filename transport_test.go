@@ -46,7 +46,7 @@ func (p *plainTransport) DialTimeout(addr string, timeout time.Duration) (net.Co
 
 func TestPlainTransportGetsAddressesOnly(t *testing.T) {
 	plain := new(plainTransport)
-	adapted := carrierOf(plain, servicesAlone(new(Config)))
+	adapted := asNodeTransport(plain, servicesAlone(new(Config)))
 
 	at, err := adapted.WriteToAddress([]byte("hello"), Address{Addr: "10.0.0.1:7946", Name: "one"})
 	require.NoError(t, err)
@@ -63,8 +63,8 @@ func TestPlainTransportGetsAddressesOnly(t *testing.T) {
 func TestTransportThatEmbedsANetTransportIsNotBypassed(t *testing.T) {
 	type wrapper struct{ *NetTransport }
 	embeds := wrapper{new(NetTransport)}
-	require.NotEqual(t, carrier(embeds), carrierOf(embeds, services{}))
-	require.Equal(t, carrier(embeds.NetTransport), carrierOf(embeds.NetTransport, services{}))
+	require.NotEqual(t, nodeTransport(embeds), asNodeTransport(embeds, nodeDeps{}))
+	require.Equal(t, nodeTransport(embeds.NetTransport), asNodeTransport(embeds.NetTransport, nodeDeps{}))
 }
 
 // Packets that wait together are handled together, a limited number at a time. None is lost or overtakes another.
@@ -77,12 +77,12 @@ func TestPacketsThatWaitTogetherArriveInOrder(t *testing.T) {
 	s := servicesAlone(new(Config))
 	defer s.tasks.close()
 	got := make(chan byte, size)
-	node := &receiver{packets: func(batch []datagram) {
+	node := &transportHandler{handlePackets: func(batch []datagram) {
 		for _, d := range batch {
 			got <- d.buf[0]
 		}
 	}}
-	require.NoError(t, carrierOf(&closedChannels{packets: waiting}, s).deliverTo(node))
+	require.NoError(t, asNodeTransport(&closedChannels{packets: waiting}, s).attach(node))
 	for i := range size {
 		require.Equal(t, byte(i), <-got)
 	}
@@ -112,14 +112,14 @@ func TestTransportMayHoldALockWhileItDelivers(t *testing.T) {
 	defer s.tasks.close()
 	const packets = 3 * maxBatch
 	got := make(chan byte, packets)
-	node := &receiver{packets: func(batch []datagram) {
+	node := &transportHandler{handlePackets: func(batch []datagram) {
 		for _, d := range batch {
 			got <- d.buf[0]
 		}
 	}}
 	transport := &lockedTransport{closedChannels: closedChannels{packets: make(chan *Packet, 1)}}
 	transport.deliver(&Packet{Buf: []byte{0}})
-	require.NoError(t, carrierOf(transport, s).deliverTo(node))
+	require.NoError(t, asNodeTransport(transport, s).attach(node))
 	for len(got) == 0 { // now the channel is being read
 		time.Sleep(time.Millisecond)
 	}
@@ -274,7 +274,7 @@ func TestLastSurvivorLeavesWithoutWaitingForDials(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		nodes, _ := withLostMachine(t, newMesh(t), 2)
 		within(t, time.Minute, "it is alone", func() bool { return nodes[0].NumMembers() == 1 })
-		require.LessOrEqual(t, duration(func() { require.NoError(t, nodes[0].Leave(time.Minute)) }), flushTimeout)
+		require.LessOrEqual(t, duration(func() { require.NoError(t, nodes[0].Leave(time.Minute)) }), drainTimeout)
 	})
 }
 
@@ -570,7 +570,7 @@ func TestMockDeliversCopiesInOrder(t *testing.T) {
 	_, a, b := mockPair()
 	buf := []byte("0")
 	var want []string
-	for i := range mockQueue {
+	for i := range mockQueueSize {
 		buf[0] = byte(i)
 		want = append(want, string(buf))
 		_, err := a.WriteTo(buf, b.addr.String())
@@ -584,24 +584,24 @@ func TestMockFullQueueHoldsUpTheSenderForAWhile(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		network, a, b := mockPair()
 		fill := func() {
-			for range mockQueue {
+			for range mockQueueSize {
 				sendText(t, a, b, "fill")
 			}
 		}
 		fill()
-		require.Equal(t, mockFullWait, duration(func() { sendText(t, a, b, "too much") }))
+		require.Equal(t, mockSendTimeout, duration(func() { sendText(t, a, b, "too much") }))
 		require.EqualValues(t, 1, network.Dropped())
 		require.Zero(t, duration(func() { sendText(t, a, b, "too much") }), "nobody takes anything, as is known now")
 		require.EqualValues(t, 2, network.Dropped())
-		requireLen(t, received(b), mockQueue)
+		requireLen(t, received(b), mockQueueSize)
 
 		// Once there is room again, the sender waits again.
 		fill()
 		go func() {
-			time.Sleep(mockFullWait / 2)
+			time.Sleep(mockSendTimeout / 2)
 			<-b.PacketCh()
 		}()
-		require.Equal(t, mockFullWait/2, duration(func() { sendText(t, a, b, "last") }))
+		require.Equal(t, mockSendTimeout/2, duration(func() { sendText(t, a, b, "last") }))
 		texts := received(b)
 		require.Equal(t, "last", texts[len(texts)-1])
 		require.EqualValues(t, 2, network.Dropped())
@@ -613,15 +613,15 @@ func TestMockShutdownOfEitherEndReleasesTheSender(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				network, a, b := mockPair()
-				for range mockQueue {
+				for range mockQueueSize {
 					sendText(t, a, b, "fill")
 				}
 				ends := map[string]*MockTransport{"sender": a, "receiver": b}
 				go func() {
-					time.Sleep(mockFullWait / 2)
+					time.Sleep(mockSendTimeout / 2)
 					shutdownAll(t, ends[name])
 				}()
-				require.Equal(t, mockFullWait/2, duration(func() { sendText(t, a, b, "too much") }))
+				require.Equal(t, mockSendTimeout/2, duration(func() { sendText(t, a, b, "too much") }))
 				synctest.Wait()
 				require.NotZero(t, network.Dropped())
 			})
@@ -658,14 +658,14 @@ func TestMockShutdownDuringADelayedDelivery(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		network, a, b := mockPair()
 		network.SetLatency(time.Second, 0)
-		for range mockQueue + 2 {
+		for range mockQueueSize + 2 {
 			sendText(t, a, b, "delayed")
 		}
 		time.Sleep(time.Second)
 		synctest.Wait() // the queue is full, and the delivery waits for room
 		shutdownAll(t, b)
 		require.Empty(t, received(b))
-		require.EqualValues(t, mockQueue+2, network.Dropped())
+		require.EqualValues(t, mockQueueSize+2, network.Dropped())
 	})
 }
 
@@ -729,12 +729,12 @@ func TestMockInFlightIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		network, a, b := mockPair()
 		network.SetLatency(time.Hour, 0)
-		for range mockInFlight + 10 {
+		for range mockMaxInFlight + 10 {
 			sendText(t, a, b, "x")
 		}
 		require.EqualValues(t, 10, network.Dropped())
 		shutdownAll(t, b)
-		require.EqualValues(t, mockInFlight+10, network.Dropped())
+		require.EqualValues(t, mockMaxInFlight+10, network.Dropped())
 	})
 }
 
@@ -926,7 +926,7 @@ func TestMockDialAcrossACutTimesOut(t *testing.T) {
 			require.ErrorAs(t, err, &timeout)
 			require.True(t, timeout.Timeout())
 			require.EqualError(t, err, "dial mock 127.0.0.1:1->127.0.0.1:2: i/o timeout")
-			require.Equal(t, mockDialLimit, dial(0), "without a timeout it does not take for ever either")
+			require.Equal(t, mockDialTimeout, dial(0), "without a timeout it does not take for ever either")
 			require.Zero(t, dial(-1))
 			require.ErrorIs(t, err, os.ErrDeadlineExceeded)
 

@@ -114,19 +114,19 @@ type TLSTransportConfig struct {
 // It listens from NewTLSTransport until Shutdown. While nobody receives from PacketCh, the connections for packets are
 // not read.
 type TLSTransport struct {
-	ingress
-	config  *TLSTransportConfig
-	current atomic.Pointer[tlsSetup]
-	asking  sync.Mutex // held while GetTLS is called
-	faults  tlsFaults
-	emit    emitter
-	dialRaw func(ctx context.Context, network, addr string) (net.Conn, error)
+	baseTransport
+	config      *TLSTransportConfig
+	current     atomic.Pointer[tlsSetup]
+	reloadMu    sync.Mutex // held while GetTLS is called
+	errorFilter tlsErrorFilter
+	emit        emitter
+	dialRaw     func(ctx context.Context, network, addr string) (net.Conn, error)
 
-	strangers *budget // connections on which the other side has not identified itself yet
-	inbound   *budget // connections for packets that others have opened
+	handshakeSlots *streamBudget // connections on which the other side has not identified itself yet
+	inboundSlots   *streamBudget // connections for packets that others have opened
 
-	open                                                 atomic.Int64 // connections for packets
-	dials, failedDials, sent, received, dropped, refused atomic.Uint64
+	numConns                                                                atomic.Int64 // connections for packets
+	numDials, numFailedDials, numSent, numReceived, numDropped, numRejected atomic.Uint64
 
 	mu struct {
 		sync.Mutex
@@ -153,19 +153,19 @@ type TLSTransportStats struct {
 func NewTLSTransport(config *TLSTransportConfig) (*TLSTransport, error) {
 	c := *config
 	logger := newLogger(&Config{Logger: cmp.Or(c.Logger, log.Default())})
-	logger.checkDurations(&c)
+	logger.warnSuspiciousDurations(&c)
 	if c.TLS != nil && c.GetTLS != nil {
 		return nil, errors.New("TLSTransportConfig has both TLS and GetTLS: give one of them")
 	}
 	if c.MaxQueueBytes > 0 && c.MaxQueueBytes < 1400 {
 		return nil, fmt.Errorf("TLSTransportConfig.MaxQueueBytes is %d, and a packet can have 1400 bytes", c.MaxQueueBytes)
 	}
-	c.complete()
-	setup, err := c.setup(nil)
+	c.setDefaults()
+	setup, err := c.loadSetup(nil)
 	if err != nil {
 		return nil, err
 	}
-	ip, err := bindIP(c.BindAddr, logger)
+	ip, err := resolveBindIP(c.BindAddr, logger)
 	if err != nil {
 		return nil, err
 	}
@@ -178,13 +178,13 @@ func NewTLSTransport(config *TLSTransportConfig) (*TLSTransport, error) {
 	return openTLSTransport(&c, setup, logger, l, dialer.DialContext), nil
 }
 
-func (c *TLSTransportConfig) complete() {
+func (c *TLSTransportConfig) setDefaults() {
 	if c.GetTLS == nil {
 		source := c.TLS.Clone()
 		c.GetTLS = func() (*tls.Config, error) { return source, nil }
 	}
-	c.HandshakeTimeout = cmp.Or(bounded(c.HandshakeTimeout, 0, longestPeriod), 5*time.Second)
-	c.IdleTimeout = cmp.Or(bounded(c.IdleTimeout, 0, longestPeriod), 5*time.Minute)
+	c.HandshakeTimeout = cmp.Or(clamp(c.HandshakeTimeout, 0, maxPeriod), 5*time.Second)
+	c.IdleTimeout = cmp.Or(clamp(c.IdleTimeout, 0, maxPeriod), 5*time.Minute)
 	c.MaxQueueBytes = cmp.Or(max(c.MaxQueueBytes, 0), 1<<20)
 	c.MaxQueuePackets = cmp.Or(max(c.MaxQueuePackets, 0), 1024)
 	c.MaxPeers = cmp.Or(max(c.MaxPeers, 0), 16384)
@@ -194,20 +194,20 @@ func (c *TLSTransportConfig) complete() {
 func openTLSTransport(c *TLSTransportConfig, setup *tlsSetup, log *logger, l net.Listener, dial func(ctx context.Context, network, addr string) (net.Conn, error)) *TLSTransport {
 	t := &TLSTransport{
 		config: c, emit: newEmitter(c.MetricLabels, c.MetricSink),
-		dialRaw: dial, strangers: newBudget(maxStrangers, 0), inbound: newBudget(c.MaxPeers, 0),
+		dialRaw: dial, handshakeSlots: newStreamBudget(maxTLSHandshakes, 0), inboundSlots: newStreamBudget(c.MaxPeers, 0),
 	}
 	t.current.Store(setup)
 	t.listeners = []net.Listener{l}
-	t.faults.logged = make(map[string]time.Time)
-	t.advertised.Store(uint32(t.GetAutoBindPort()))
-	t.prepare(log, t.dial, func() error {
+	t.errorFilter.loggedAt = make(map[string]time.Time)
+	t.advertisePort.Store(uint32(t.GetAutoBindPort()))
+	t.init(log, t.dial, func() error {
 		t.mu.Lock() // so that peers start no goroutines that Shutdown would miss
 		defer t.mu.Unlock()
 		return l.Close()
 	})
 	t.mu.peers = make(map[peerKey]*tlsPeer)
-	t.group.Go(func() {
-		t.accept(l, func(conn net.Conn) {
+	t.wg.Go(func() {
+		t.acceptLoop(l, func(conn net.Conn) {
 			t.route(conn, c.HandshakeTimeout, t.current.Load().server.NextProtos, t.serveAccepted)
 		})
 	})
@@ -220,13 +220,13 @@ func (t *TLSTransport) Stats() TLSTransportStats {
 	defer t.mu.Unlock()
 	return TLSTransportStats{
 		Peers:           len(t.mu.peers),
-		Connections:     int(t.open.Load()),
-		Dials:           t.dials.Load(),
-		DialsFailed:     t.failedDials.Load(),
-		Refused:         t.refused.Load(),
-		PacketsSent:     t.sent.Load(),
-		PacketsReceived: t.received.Load(),
-		PacketsDropped:  t.dropped.Load(),
+		Connections:     int(t.numConns.Load()),
+		Dials:           t.numDials.Load(),
+		DialsFailed:     t.numFailedDials.Load(),
+		Refused:         t.numRejected.Load(),
+		PacketsSent:     t.numSent.Load(),
+		PacketsReceived: t.numReceived.Load(),
+		PacketsDropped:  t.numDropped.Load(),
 	}
 }
 
@@ -242,23 +242,23 @@ func (t *TLSTransport) EachMetric(yield func(name, help, kind, unit string, valu
 	put("dials_failed_total", "Failed attempts to open a packet connection.", "counter", "", float64(stats.DialsFailed))
 	put("refused_total", "Inbound connections that were rejected.", "counter", "", float64(stats.Refused))
 	put("packets_dropped_total", "Packets dropped because the queue was full or there was no connection.", "counter", "", float64(stats.PacketsDropped))
-	if _, due, end := t.validity(); !end.IsZero() {
-		put("certificate_expiry_seconds", "Unix time at which the first of this node's certificates expires.", "gauge", "seconds", unixSeconds(end))
-		put("certificate_due_seconds", "When the first of this node's certificates should be replaced, in seconds since 1970.", "gauge", "seconds", unixSeconds(due))
+	if _, renewAt, expiresAt := t.validity(); !expiresAt.IsZero() {
+		put("certificate_expiry_seconds", "Unix time at which the first of this node's certificates expires.", "gauge", "seconds", unixSeconds(expiresAt))
+		put("certificate_due_seconds", "When the first of this node's certificates should be replaced, in seconds since 1970.", "gauge", "seconds", unixSeconds(renewAt))
 	}
 }
 
-// name returns the name that this node states.
-func (t *TLSTransport) name() string {
-	if node := t.node.Load(); node != nil {
+// localName returns the name that this node states.
+func (t *TLSTransport) localName() string {
+	if node := t.handler.Load(); node != nil {
 		return cmp.Or(node.name, t.config.Name)
 	}
 	return t.config.Name
 }
 
-// deliverTo also takes the log of the node, if the configuration has none.
-func (t *TLSTransport) deliverTo(node *receiver) error {
-	if err := t.ingress.deliverTo(node); err != nil {
+// attach also takes the log of the node, if the configuration has none.
+func (t *TLSTransport) attach(node *transportHandler) error {
+	if err := t.baseTransport.attach(node); err != nil {
 		return err
 	}
 	if t.config.Logger == nil {
@@ -275,16 +275,16 @@ func (t *TLSTransport) WriteTo(b []byte, addr string) (time.Time, error) {
 
 // WriteToAddress is WriteTo for the node of that name; see TLSTransportConfig.VerifyPeer.
 func (t *TLSTransport) WriteToAddress(b []byte, addr Address) (time.Time, error) {
-	key := peerKey{text: addr.Addr, node: addr.Name}
+	key := peerKey{hostPort: addr.Addr, node: addr.Name}
 	if parsed, err := netip.ParseAddrPort(addr.Addr); err == nil {
-		key.addr, key.text = parsed, ""
+		key.addr, key.hostPort = parsed, ""
 	} else if _, _, err := net.SplitHostPort(addr.Addr); err != nil {
 		return time.Time{}, err
 	}
 	return t.send(b, key)
 }
 
-func (t *TLSTransport) sendDirect(packet []byte, to netip.AddrPort, node string) (time.Time, error) {
+func (t *TLSTransport) sendPacket(packet []byte, to netip.AddrPort, node string) (time.Time, error) {
 	return t.send(packet, peerKey{addr: to, node: node})
 }
 
@@ -292,8 +292,8 @@ func (t *TLSTransport) sendDirect(packet []byte, to netip.AddrPort, node string)
 func (t *TLSTransport) send(packet []byte, key peerKey) (time.Time, error) {
 	now := time.Now()
 	switch {
-	case len(packet) > longestFrame:
-		return now, newKindError(ErrTooLarge, "packet of %d bytes is over the limit of %d", len(packet), longestFrame)
+	case len(packet) > maxTLSFrameLen:
+		return now, newKindError(ErrTooLarge, "packet of %d bytes is over the limit of %d", len(packet), maxTLSFrameLen)
 	case t.stopped():
 		return now, &net.OpError{Op: "write", Net: "tls", Err: net.ErrClosed}
 	case len(packet) == 0:
@@ -301,15 +301,15 @@ func (t *TLSTransport) send(packet []byte, key peerKey) (time.Time, error) {
 	}
 	key.addr = unmapAddrPort(key.addr)
 	if !t.enqueue(key, packet) {
-		t.drop(1)
+		t.countDropped(1)
 	}
 	return now, nil
 }
 
-func (t *TLSTransport) drop(packets int) {
+func (t *TLSTransport) countDropped(packets int) {
 	if packets > 0 {
-		t.dropped.Add(uint64(packets))
-		t.emit.count(metricDropped, packets, "kind", outgoingPacket)
+		t.numDropped.Add(uint64(packets))
+		t.emit.count(metricDropped, packets, "kind", dropKindOutgoingPacket)
 	}
 }
 
@@ -320,18 +320,18 @@ func (t *TLSTransport) dialNode(ctx context.Context, c *tlsConn, p *tlsPeer, to 
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, cmp.Or(timeout, longestPeriod))
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(timeout, maxPeriod))
 	defer cancel()
 	defer context.AfterFunc(t.ctx, cancel)()
-	raw, err := t.dialRaw(ctx, "tcp", t.zoned(to.Addr))
+	raw, err := t.dialRaw(ctx, "tcp", t.withLocalZone(to.Addr))
 	if err != nil {
 		return err
 	}
 	stop := context.AfterFunc(ctx, func() { _ = raw.Close() })
-	c.attach(tls.Client(raw, setup.dialing(to.Name, hostOnly(to.Addr))), setup)
+	c.init(tls.Client(raw, setup.clientConfig(to.Name, hostWithoutZone(to.Addr))), setup)
 	err = c.Handshake()
 	if err == nil {
-		err = t.sendHello(c, p, to.Name)
+		err = t.exchangeHello(c, p, to.Name)
 	} else if errors.As(err, new(tls.RecordHeaderError)) || errors.Is(err, io.EOF) {
 		err = fmt.Errorf("the other side may not speak TLS: %w", err)
 	}
@@ -340,41 +340,41 @@ func (t *TLSTransport) dialNode(ctx context.Context, c *tlsConn, p *tlsPeer, to 
 	}
 	if err != nil {
 		_ = raw.Close()
-		return &net.OpError{Op: "dial", Net: "tls", Addr: raw.RemoteAddr(), Err: explainHandshake(err)}
+		return &net.OpError{Op: "dial", Net: "tls", Addr: raw.RemoteAddr(), Err: wrapHandshakeError(err)}
 	}
 	return nil
 }
 
-// sendHello sends a hello to the node with the given name, which can be empty, and reads the answer. If the name was
+// exchangeHello sends a hello to the node with the given name, which can be empty, and reads the answer. If the name was
 // not known, it then checks the certificate for it.
-func (t *TLSTransport) sendHello(c *tlsConn, p *tlsPeer, to string) error {
-	named := strings.HasSuffix(c.ConnectionState().NegotiatedProtocol, namedProtocol)
-	h := hello{named: named, kind: kindStream, port: uint16(t.advertised.Load()), node: cmp.Or(t.config.Name, t.name()), to: to}
+func (t *TLSTransport) exchangeHello(c *tlsConn, p *tlsPeer, to string) error {
+	v2 := strings.HasSuffix(c.ConnectionState().NegotiatedProtocol, helloV2Suffix)
+	h := tlsHello{v2: v2, kind: helloStream, port: uint16(t.advertisePort.Load()), node: cmp.Or(t.config.Name, t.localName()), to: to}
 	if p != nil {
-		h.kind = kindPackets
+		h.kind = helloPackets
 	}
 	if p != nil && to != "" {
-		p.greet(c, h.appendTo(nil))
+		p.queueHello(c, h.appendTo(nil))
 	} else { // packets have to wait until the name is verified
 		_, _ = c.Write(h.appendTo(nil)) // if it fails, the answer has the reason
 	}
 	switch {
-	case !named && p == nil:
+	case !v2 && p == nil:
 		return nil
-	case !named:
+	case !v2:
 		_, err := io.ReadFull(c, make([]byte, len(emptyFrame)))
 		return err
 	}
-	answer, err := readHello(c)
+	reply, err := readHello(c)
 	switch {
-	case isAlert(err):
+	case isTLSAlert(err):
 		return fmt.Errorf("the other side refuses the certificate of this node: %w", err)
 	case err != nil:
 		return err
-	case answer.kind == kindRefused:
-		return fmt.Errorf("the other side refuses this node: %s", answer.node)
+	case reply.kind == helloRejected:
+		return fmt.Errorf("the other side refuses this node: %s", reply.node)
 	case to == "":
-		return c.setup.verifyStated(answer.node, c.ConnectionState())
+		return c.setup.verifyClaimedName(reply.node, c.ConnectionState())
 	}
 	return nil
 }
@@ -387,56 +387,56 @@ func (t *TLSTransport) dial(ctx context.Context, addr Address, timeout time.Dura
 	return tlsStream{c.Conn}, nil
 }
 
-// tlsFaults remembers which faults of other nodes have been logged, since a node that is down causes the same one for
+// tlsErrorFilter remembers which faults of other nodes have been logged, since a node that is down causes the same one for
 // each packet.
-type tlsFaults struct {
-	mu     sync.Mutex
-	logged map[string]time.Time
+type tlsErrorFilter struct {
+	mu       sync.Mutex
+	loggedAt map[string]time.Time
 }
 
 const (
-	// faultInterval is the time after which the same fault of the same node is logged again.
-	faultInterval   = time.Minute
-	maxLoggedFaults = 1024 // that are remembered
+	// tlsErrorLogInterval is the time after which the same fault of the same node is logged again.
+	tlsErrorLogInterval = time.Minute
+	maxLoggedTLSErrors  = 1024 // that are remembered
 )
 
-// isNew reports whether a fault should be logged. Of an error only the innermost cause counts: the rest contains
+// shouldLog reports whether a fault should be logged. Of an error only the innermost cause counts: the rest contains
 // numbers that change, such as ports.
-func (f *tlsFaults) isNew(node string, err error) bool {
+func (f *tlsErrorFilter) shouldLog(node string, err error) bool {
 	for inner := err; inner != nil; inner = errors.Unwrap(inner) {
 		err = inner
 	}
 	text, _, _ := strings.Cut(err.Error(), "current time") // package x509 says which certificate has expired, and when it is now
-	now, fault := time.Now(), node+" "+text
+	now, key := time.Now(), node+" "+text
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if now.Sub(f.logged[fault]) < faultInterval {
+	if now.Sub(f.loggedAt[key]) < tlsErrorLogInterval {
 		return false
 	}
-	maps.DeleteFunc(f.logged, func(_ string, at time.Time) bool { return now.Sub(at) >= faultInterval })
-	if len(f.logged) < maxLoggedFaults {
-		f.logged[fault] = now
+	maps.DeleteFunc(f.loggedAt, func(_ string, at time.Time) bool { return now.Sub(at) >= tlsErrorLogInterval })
+	if len(f.loggedAt) < maxLoggedTLSErrors {
+		f.loggedAt[key] = now
 	}
 	return true
 }
 
 // serveAccepted handles a new connection from another node.
 func (t *TLSTransport) serveAccepted(conn net.Conn) {
-	free, ok := t.takePlace(t.strangers, conn)
+	release, ok := t.acquireSlot(t.handshakeSlots, conn)
 	if !ok {
-		t.refused.Add(1)
+		t.numRejected.Add(1)
 		return
 	}
-	t.group.Go(func() {
+	t.wg.Go(func() {
 		c := new(tlsConn)
 		h, err := t.acceptNode(c, conn)
-		free()
+		release()
 		switch {
 		case err != nil:
-		case h.kind == kindStream:
+		case h.kind == helloStream:
 			_ = t.deliverStream(tlsStream{c.Conn}) // fails only when the transport is shut down
 		default:
-			err = t.acceptPackets(c, h)
+			err = t.servePacketConn(c, h)
 		}
 		if err == nil {
 			return
@@ -445,76 +445,76 @@ func (t *TLSTransport) serveAccepted(conn net.Conn) {
 		if t.stopped() || closedByPeer(err) {
 			return // the other side did not need the connection any more
 		}
-		t.refused.Add(1)
-		if t.faults.isNew(hostOnly(addrText(conn)), err) {
-			t.log.Load().write(connectionRefused, err, addrText(conn))
+		t.numRejected.Add(1)
+		if t.errorFilter.shouldLog(hostWithoutZone(remoteAddrString(conn)), err) {
+			t.log.Load().write(connectionRejected, err, remoteAddrString(conn))
 		}
 	})
 }
 
 // acceptNode finds out which node has connected, and for what.
-func (t *TLSTransport) acceptNode(c *tlsConn, raw net.Conn) (h hello, err error) {
+func (t *TLSTransport) acceptNode(c *tlsConn, raw net.Conn) (h tlsHello, err error) {
 	setup, err := t.currentSetup()
 	if err != nil {
 		return h, err
 	}
 	defer context.AfterFunc(t.ctx, func() { _ = raw.Close() })()
 	_ = raw.SetDeadline(time.Now().Add(t.config.HandshakeTimeout))
-	c.attach(tls.Server(raw, setup.server), setup)
-	if err := c.Handshake(); isReset(err) && c.ConnectionState().Version == 0 {
+	c.init(tls.Server(raw, setup.server), setup)
+	if err := c.Handshake(); isConnReset(err) && c.ConnectionState().Version == 0 {
 		return h, io.EOF // it was silent, as a load balancer that has seen that the port is open
 	} else if err != nil {
-		return h, explainHandshake(err)
+		return h, wrapHandshakeError(err)
 	}
 	if c.ConnectionState().NegotiatedProtocol == "" {
-		return h, errNoNode
+		return h, errNotANode
 	}
 	h, err = readHello(c)
 	if err == nil {
-		err = t.answerHello(c, h)
+		err = t.replyToHello(c, h)
 	}
 	_ = raw.SetDeadline(time.Time{})
 	return h, err
 }
 
-// answerHello answers a hello. It returns why this node refuses the other one, if it does.
-func (t *TLSTransport) answerHello(c *tlsConn, h hello) error {
-	reply := hello{named: true, kind: h.kind, node: t.name()}
-	refusal := c.setup.verifyStated(h.node, c.ConnectionState())
-	if h.kind == kindRefused {
-		refusal = ErrMalformed
+// replyToHello answers a hello. It returns why this node refuses the other one, if it does.
+func (t *TLSTransport) replyToHello(c *tlsConn, h tlsHello) error {
+	reply := tlsHello{v2: true, kind: h.kind, node: t.localName()}
+	rejection := c.setup.verifyClaimedName(h.node, c.ConnectionState())
+	if h.kind == helloRejected {
+		rejection = ErrMalformed
 	}
 	if h.to != "" && reply.node != "" && h.to != reply.node && h.to != t.config.Name {
-		refusal = fmt.Errorf("this is node %q, not %q", reply.node, h.to)
+		rejection = fmt.Errorf("this is node %q, not %q", reply.node, h.to)
 	}
-	if refusal != nil {
-		reply.kind, reply.node = kindRefused, refusal.Error()
+	if rejection != nil {
+		reply.kind, reply.node = helloRejected, rejection.Error()
 		reply.node = reply.node[:min(len(reply.node), maxNameLen)]
 	}
-	if h.named {
+	if h.v2 {
 		_, err := c.Write(reply.appendTo(nil))
-		return cmp.Or(refusal, err)
+		return cmp.Or(rejection, err)
 	}
-	return refusal
+	return rejection
 }
 
-// acceptPackets reads a connection for packets that another node has opened. If the certificate of that node is also
+// servePacketConn reads a connection for packets that another node has opened. If the certificate of that node is also
 // valid for connections to it, packets to it use the same connection.
-func (t *TLSTransport) acceptPackets(c *tlsConn, h hello) error {
-	free, ok := t.inbound.take(sourceOf(c))
+func (t *TLSTransport) servePacketConn(c *tlsConn, h tlsHello) error {
+	release, ok := t.inboundSlots.reserveSlot(remoteSubnet(c))
 	if !ok {
 		return errors.New("too many connections")
 	}
-	defer free()
-	if !h.named {
-		c.answer()
+	defer release()
+	if !h.v2 {
+		c.sendKeepAlive()
 	}
 	if h.port != 0 {
 		// Only the port comes from the hello, so that no node can direct answers to another machine.
 		c.from = netip.AddrPortFrom(c.from.Addr(), h.port)
 		// The name is verified already. Without one it could be any of several nodes behind one address.
 		if _, err := c.setup.verifyServer("", c.ConnectionState()); err == nil && h.node != "" {
-			if p := t.adopt(peerKey{addr: c.from, node: h.node}, c); p != nil {
+			if p := t.adoptConn(peerKey{addr: c.from, node: h.node}, c); p != nil {
 				defer p.connEnded(c, true)
 			}
 		}

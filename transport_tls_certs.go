@@ -23,18 +23,18 @@ import (
 // Without both it is the name of the node or, while only an address is known, the IP address; see tlsSetup.expects.
 //
 // A node that connects verifies this before it sends anything (tlsSetup.dialing). The name that the other side states
-// is verified when a node accepts a connection, and when it has connected to an address (tlsSetup.verifyStated).
+// is verified when a node accepts a connection, and when it has connected to an address (tlsSetup.verifyClaimedName).
 
 // tlsProtocol is the ALPN protocol of all connections. Both sides require that one is agreed on. So another server or
 // client with a certificate of the same authority is not mistaken for a node.
 const tlsProtocol = "memberlist-tls"
 
-// namedProtocol is appended to the name of a protocol if the hello has version 2.
-const namedProtocol = "/2"
+// helloV2Suffix is appended to the name of a protocol if the hello has version 2.
+const helloV2Suffix = "/2"
 
 var (
 	errNoPeerCertificate = errors.New("the other side has shown no certificate")
-	errNoNode            = errors.New("the other side is not a node of this library, since it does not agree on the protocol")
+	errNotANode          = errors.New("the other side is not a node of this library, since it does not agree on the protocol")
 )
 
 // VerifyNodeName checks that the certificate of the other side is for node: one of its DNS names or IP addresses must
@@ -54,13 +54,13 @@ func VerifyNodeName(node string, state tls.ConnectionState) error {
 
 // tlsSetup is a configuration of the program, with the rules for the certificates of other nodes.
 type tlsSetup struct {
-	source *tls.Config
-	server *tls.Config                                        // for connections that others open
-	verify func(node string, state tls.ConnectionState) error // nil if only the chain is verified
+	source     *tls.Config
+	server     *tls.Config                                        // for connections that others open
+	verifyPeer func(node string, state tls.ConnectionState) error // nil if only the chain is verified
 }
 
-// setup prepares the configuration of the program, unless it is still that of current.
-func (c *TLSTransportConfig) setup(current *tlsSetup) (*tlsSetup, error) {
+// loadSetup prepares the configuration of the program, unless it is still that of current.
+func (c *TLSTransportConfig) loadSetup(current *tlsSetup) (*tlsSetup, error) {
 	source, err := c.GetTLS()
 	if err != nil {
 		return nil, fmt.Errorf("no TLS configuration: %w", err)
@@ -68,39 +68,39 @@ func (c *TLSTransportConfig) setup(current *tlsSetup) (*tlsSetup, error) {
 	if current != nil && current.source == source {
 		return current, nil
 	}
-	if err := checkTLS(source); err != nil {
+	if err := validateTLSConfig(source); err != nil {
 		return nil, fmt.Errorf("TLSTransportConfig: %w", err)
 	}
-	return &tlsSetup{source: source, server: serverTLS(source), verify: c.VerifyPeer}, nil
+	return &tlsSetup{source: source, server: serverTLSConfig(source), verifyPeer: c.VerifyPeer}, nil
 }
 
 // currentSetup returns the current configuration. GetTLS can read files on a disk that hangs. Then only one caller
 // waits, and not for long, and the former configuration counts until there is an answer.
 func (t *TLSTransport) currentSetup() (*tlsSetup, error) {
-	former := t.current.Load()
-	if !t.asking.TryLock() {
-		return former, nil
+	prev := t.current.Load()
+	if !t.reloadMu.TryLock() {
+		return prev, nil
 	}
 	var current *tlsSetup
 	var err error
-	answered := make(chan struct{})
+	done := make(chan struct{})
 	go func() {
-		defer t.asking.Unlock()
-		defer close(answered)
-		if current, err = t.config.setup(former); err == nil {
+		defer t.reloadMu.Unlock()
+		defer close(done)
+		if current, err = t.config.loadSetup(prev); err == nil {
 			t.current.Store(current)
 		}
 	}()
 	select {
-	case <-answered:
+	case <-done:
 		return current, err
-	case <-time.After(callbackGrace):
-		return former, nil
+	case <-time.After(callbackGraceTimeout):
+		return prev, nil
 	}
 }
 
-// checkTLS refuses a configuration with which nodes could not connect, or with which strangers could.
-func checkTLS(c *tls.Config) error {
+// validateTLSConfig refuses a configuration with which nodes could not connect, or with which strangers could.
+func validateTLSConfig(c *tls.Config) error {
 	if c == nil {
 		return errors.New("TLS is missing: the configuration is nil")
 	}
@@ -118,8 +118,8 @@ func checkTLS(c *tls.Config) error {
 	return nil
 }
 
-// bothTLS returns the settings for both ends of a connection.
-func bothTLS(c *tls.Config) *tls.Config {
+// baseTLSConfig returns the settings for both ends of a connection.
+func baseTLSConfig(c *tls.Config) *tls.Config {
 	c = c.Clone()
 	if c.MinVersion == 0 && (c.MaxVersion == 0 || c.MaxVersion >= tls.VersionTLS13) {
 		c.MinVersion = tls.VersionTLS13
@@ -129,16 +129,16 @@ func bothTLS(c *tls.Config) *tls.Config {
 	}
 	named := make([]string, len(c.NextProtos))
 	for i, protocol := range c.NextProtos {
-		named[i] = protocol + namedProtocol
+		named[i] = protocol + helloV2Suffix
 	}
 	c.NextProtos = append(named, c.NextProtos...)
 	c.DynamicRecordSizingDisabled = true // so that one write becomes one record
 	return c
 }
 
-// serverTLS returns the configuration for connections of other nodes, which have to show a certificate.
-func serverTLS(c *tls.Config) *tls.Config {
-	server := bothTLS(c)
+// serverTLSConfig returns the configuration for connections of other nodes, which have to show a certificate.
+func serverTLSConfig(c *tls.Config) *tls.Config {
+	server := baseTLSConfig(c)
 	if server.ClientAuth == tls.NoClientCert {
 		server.ClientAuth = tls.RequireAndVerifyClientCert
 	}
@@ -146,12 +146,12 @@ func serverTLS(c *tls.Config) *tls.Config {
 	if server.ClientSessionCache == nil {
 		server.SessionTicketsDisabled = true // nodes do not use them
 	}
-	choose := server.GetConfigForClient
-	if choose == nil {
+	getConfig := server.GetConfigForClient
+	if getConfig == nil {
 		return server
 	}
 	server.GetConfigForClient = func(client *tls.ClientHelloInfo) (*tls.Config, error) {
-		chosen, err := choose(client)
+		chosen, err := getConfig(client)
 		if chosen == nil || err != nil {
 			return nil, err
 		}
@@ -160,24 +160,24 @@ func serverTLS(c *tls.Config) *tls.Config {
 		if chosen.ClientCAs == nil && chosen.RootCAs == nil {
 			chosen.ClientCAs = server.ClientCAs
 		}
-		return serverTLS(chosen), nil
+		return serverTLSConfig(chosen), nil
 	}
 	return server
 }
 
-// expects returns the name for which the certificate of a node has to be valid. It is empty if VerifyPeer decides about
+// expectedName returns the name for which the certificate of a node has to be valid. It is empty if VerifyPeer decides about
 // the names.
-func (s *tlsSetup) expects(node, host string) string {
-	if s.source.ServerName == "" && s.verify != nil {
+func (s *tlsSetup) expectedName(node, host string) string {
+	if s.source.ServerName == "" && s.verifyPeer != nil {
 		return ""
 	}
 	return cmp.Or(s.source.ServerName, node, host)
 }
 
-// dialing returns the configuration for one connection to a node at a host. It calls the callbacks of the program as
+// clientConfig returns the configuration for one connection to a node at a host. It calls the callbacks of the program as
 // package tls does, but verifies the chain itself, with or without a name.
-func (s *tlsSetup) dialing(node, host string) *tls.Config {
-	c := bothTLS(s.source)
+func (s *tlsSetup) clientConfig(node, host string) *tls.Config {
+	c := baseTLSConfig(s.source)
 	c.ServerName = cmp.Or(c.ServerName, node, host)
 	if c.GetClientCertificate == nil {
 		// If the other side accepts none of the certificates, it gets the first one, so that it says why it refuses it.
@@ -189,33 +189,33 @@ func (s *tlsSetup) dialing(node, host string) *tls.Config {
 			return &c.Certificates[max(accepted, 0)], nil
 		}
 	}
-	var shown [][]byte // the certificates of the other side, unless a session is resumed
+	var rawCerts [][]byte // the certificates of the other side, unless a session is resumed
 	c.InsecureSkipVerify = true
-	c.VerifyPeerCertificate = func(certs [][]byte, _ [][]*x509.Certificate) error { shown = certs; return nil }
+	c.VerifyPeerCertificate = func(certs [][]byte, _ [][]*x509.Certificate) error { rawCerts = certs; return nil }
 	c.VerifyConnection = func(state tls.ConnectionState) (err error) {
 		if state.NegotiatedProtocol == "" {
-			return errNoNode
+			return errNotANode
 		}
-		state.VerifiedChains, err = s.verifyServer(s.expects(node, host), state)
-		if ask := s.source.VerifyPeerCertificate; err == nil && ask != nil && shown != nil {
-			err = ask(shown, state.VerifiedChains)
+		state.VerifiedChains, err = s.verifyServer(s.expectedName(node, host), state)
+		if verify := s.source.VerifyPeerCertificate; err == nil && verify != nil && rawCerts != nil {
+			err = verify(rawCerts, state.VerifiedChains)
 		}
-		if ask := s.source.VerifyConnection; err == nil && ask != nil {
-			err = ask(state)
+		if verify := s.source.VerifyConnection; err == nil && verify != nil {
+			err = verify(state)
 		}
 		if err == nil {
-			err = s.verifyNode(node, state)
+			err = s.callVerifyPeer(node, state)
 		}
 		return err
 	}
 	return c
 }
 
-// explainHandshake adds to the error of a handshake that the other side is no node, if it shares no protocol with this
+// wrapHandshakeError adds to the error of a handshake that the other side is no node, if it shares no protocol with this
 // one. Package tls has no type for that.
-func explainHandshake(err error) error {
+func wrapHandshakeError(err error) error {
 	if strings.Contains(err.Error(), "application protocol") {
-		return fmt.Errorf("%w: %w", errNoNode, err)
+		return fmt.Errorf("%w: %w", errNotANode, err)
 	}
 	return err
 }
@@ -248,26 +248,26 @@ func (s *tlsSetup) verifyServer(name string, state tls.ConnectionState) ([][]*x5
 	return chains, nil
 }
 
-// verifyStated verifies that a certificate is for the node that the other side says it is. If it were not, this node
+// verifyClaimedName verifies that a certificate is for the node that the other side says it is. If it were not, this node
 // could add the other one as a member, but never connect to it. A certificate that is only for clients need not have
 // the name.
-func (s *tlsSetup) verifyStated(node string, state tls.ConnectionState) error {
-	if name := s.expects(node, ""); node != "" && name != "" && !s.source.InsecureSkipVerify {
+func (s *tlsSetup) verifyClaimedName(node string, state tls.ConnectionState) error {
+	if name := s.expectedName(node, ""); node != "" && name != "" && !s.source.InsecureSkipVerify {
 		if _, err := s.verifyServer("", state); err == nil {
 			if err := state.PeerCertificates[0].VerifyHostname(name); err != nil {
 				return fmt.Errorf("not the certificate of node %q: %w", node, err)
 			}
 		}
 	}
-	return s.verifyNode(node, state)
+	return s.callVerifyPeer(node, state)
 }
 
-// verifyNode asks the program whether the certificate belongs to a node.
-func (s *tlsSetup) verifyNode(node string, state tls.ConnectionState) error {
-	if s.verify == nil {
+// callVerifyPeer asks the program whether the certificate belongs to a node.
+func (s *tlsSetup) callVerifyPeer(node string, state tls.ConnectionState) error {
+	if s.verifyPeer == nil {
 		return nil
 	}
-	if err := s.verify(node, state); err != nil {
+	if err := s.verifyPeer(node, state); err != nil {
 		return fmt.Errorf("not the certificate of node %q: %w", node, err)
 	}
 	return nil
@@ -275,22 +275,22 @@ func (s *tlsSetup) verifyNode(node string, state tls.ConnectionState) error {
 
 // validity returns when all certificates that this node needs are valid, when the first one should
 // be replaced, and when the first one expires. All are zero if the certificates are not known.
-func (t *TLSTransport) validity() (begin, due, end time.Time) {
+func (t *TLSTransport) validity() (validAt, renewAt, expiresAt time.Time) {
 	config := t.current.Load().source
 	for _, chain := range config.Certificates {
 		for _, cert := range neededCertificates(chain, cmp.Or(config.RootCAs, config.ClientCAs)) {
-			if cert.NotBefore.After(begin) {
-				begin = cert.NotBefore
+			if cert.NotBefore.After(validAt) {
+				validAt = cert.NotBefore
 			}
-			if end.IsZero() || cert.NotAfter.Before(end) {
-				end = cert.NotAfter
+			if expiresAt.IsZero() || cert.NotAfter.Before(expiresAt) {
+				expiresAt = cert.NotAfter
 			}
-			if replace := replaceBy(cert); due.IsZero() || replace.Before(due) {
-				due = replace
+			if replace := renewalDeadline(cert); renewAt.IsZero() || replace.Before(renewAt) {
+				renewAt = replace
 			}
 		}
 	}
-	return begin, due, end
+	return validAt, renewAt, expiresAt
 }
 
 // neededCertificates returns the certificates of a chain file that lie on the longest-lived path
@@ -330,22 +330,22 @@ func neededCertificates(chain tls.Certificate, roots *x509.CertPool) []*x509.Cer
 	})
 }
 
-// replaceBy returns the time from which a certificate ends soon: when a fifth of its life is left, but not earlier than
+// renewalDeadline returns the time from which a certificate ends soon: when a fifth of its life is left, but not earlier than
 // a week before its end. Many live for only an hour or a day.
-func replaceBy(cert *x509.Certificate) time.Time {
+func renewalDeadline(cert *x509.Certificate) time.Time {
 	return cert.NotAfter.Add(-min(cert.NotAfter.Sub(cert.NotBefore)/5, 7*24*time.Hour))
 }
 
-// isAlert reports whether err is an alert from the other side of a TLS connection.
-func isAlert(err error) bool {
-	var fault *net.OpError
-	return errors.As(err, &fault) && fault.Op == "remote error"
+// isTLSAlert reports whether err is an alert from the other side of a TLS connection.
+func isTLSAlert(err error) bool {
+	var opErr *net.OpError
+	return errors.As(err, &opErr) && opErr.Op == "remote error"
 }
 
-// hasAnswered reports whether a node was there, although joining it failed: one side refused the other, perhaps because
+// peerResponded reports whether a node was there, although joining it failed: one side refused the other, perhaps because
 // of its certificate.
-func hasAnswered(err error) bool {
-	return !isUnreachable(err) || isAlert(err) || errors.As(err, new(x509.UnknownAuthorityError)) ||
+func peerResponded(err error) bool {
+	return !isUnreachable(err) || isTLSAlert(err) || errors.As(err, new(x509.UnknownAuthorityError)) ||
 		errors.As(err, new(x509.CertificateInvalidError)) || errors.As(err, new(x509.HostnameError))
 }
 
@@ -362,8 +362,8 @@ func hasAnswered(err error) bool {
 //
 // TLSFiles returns an error if the files cannot be read the first time.
 func TLSFiles(certFile, keyFile, caFile string) (func() (*tls.Config, error), error) {
-	if isContent(certFile) || isContent(keyFile) {
-		return nil, errContentAsPath
+	if looksLikeKeyMaterial(certFile) || looksLikeKeyMaterial(keyFile) {
+		return nil, errKeyMaterialAsPath
 	}
 	if caFile == "" || (certFile == "") != (keyFile == "") {
 		return nil, fmt.Errorf("%w: certFile is %q, keyFile %q, caFile %q (certificate and key can be in one file)",
@@ -376,19 +376,19 @@ func TLSFiles(certFile, keyFile, caFile string) (func() (*tls.Config, error), er
 	return f.get, nil
 }
 
-// maxPEMFile is the maximum size of a file with certificates.
-const maxPEMFile = 4 << 20
+// maxPEMFileSize is the maximum size of a file with certificates.
+const maxPEMFileSize = 4 << 20
 
 // tlsFiles are the files of TLSFiles: that of the authorities and, if there are any, those of the certificate and of
 // its key.
 type tlsFiles struct {
 	watchedFiles
-	mu      sync.Mutex
-	looked  time.Time
-	current atomic.Pointer[tls.Config]
-	clean   [3]string // the blocks that current is from
-	ends    time.Time // when the certificate in current does
-	early   bool      // the files have one that is too new to be shown
+	mu           sync.Mutex
+	checkedAt    time.Time
+	current      atomic.Pointer[tls.Config]
+	blocks       [3]string // the blocks that current is from
+	expiresAt    time.Time // when the certificate in current does
+	certDeferred bool      // the files have one that is too new to be shown
 }
 
 func newTLSFiles(certFile, keyFile, caFile string) *tlsFiles {
@@ -396,16 +396,16 @@ func newTLSFiles(certFile, keyFile, caFile string) *tlsFiles {
 	if certFile+keyFile != "" {
 		names = append(names, certFile, keyFile)
 	}
-	return &tlsFiles{watchedFiles: watchedFiles{names: names, limit: maxPEMFile}}
+	return &tlsFiles{watchedFiles: watchedFiles{paths: names, maxSize: maxPEMFileSize}}
 }
 
 // get reads the files if it is time. While somebody else does so, which can take long, it does not wait.
 func (f *tlsFiles) get() (*tls.Config, error) {
 	if f.mu.TryLock() {
 		defer f.mu.Unlock()
-		if now := time.Now(); now.Sub(f.looked) >= time.Second {
+		if now := time.Now(); now.Sub(f.checkedAt) >= time.Second {
 			if err := f.refresh(now); err != nil {
-				warnStandard(tlsFilesUnusable, err)
+				logWithoutNode(tlsFilesUnusable, err)
 			}
 		}
 	}
@@ -414,75 +414,75 @@ func (f *tlsFiles) get() (*tls.Config, error) {
 
 // refresh reads the files. If they have changed and cannot be used, it returns the reason once.
 func (f *tlsFiles) refresh(now time.Time) error {
-	f.looked = now
-	early := f.early
-	f.early = false
-	if changed, err := f.poll(now); err != nil || !changed && !early {
+	f.checkedAt = now
+	deferred := f.certDeferred
+	f.certDeferred = false
+	if changed, err := f.poll(now); err != nil || !changed && !deferred {
 		return err
 	}
 	return f.parse(now)
 }
 
-// clockTolerance is how long a certificate has to be valid before all nodes accept it, although their clocks differ.
-const clockTolerance = time.Minute
+// maxClockSkew is how long a certificate has to be valid before all nodes accept it, although their clocks differ.
+const maxClockSkew = time.Minute
 
 // parse makes a configuration of the texts, unless their blocks are those of the current one: connections are replaced
 // when it changes.
 func (f *tlsFiles) parse(now time.Time) error {
 	var clean [3]string
-	for i, name := range f.names {
-		if strings.TrimSpace(f.texts[i]) == "" {
+	for i, name := range f.paths {
+		if strings.TrimSpace(f.contents[i]) == "" {
 			return fmt.Errorf("%s is empty", name)
 		}
-		blocks, err := cleanPEM(f.texts[i])
+		blocks, err := normalizePEM(f.contents[i])
 		if err != nil {
 			return fmt.Errorf("%s: %w", name, err)
 		}
 		clean[i] = string(blocks)
 	}
-	if f.current.Load() != nil && clean == f.clean {
+	if f.current.Load() != nil && clean == f.blocks {
 		return nil
 	}
 	config := &tls.Config{RootCAs: x509.NewCertPool()}
 	if !config.RootCAs.AppendCertsFromPEM([]byte(clean[0])) {
-		return fmt.Errorf("%s has no certificate in PEM format", f.names[0])
+		return fmt.Errorf("%s has no certificate in PEM format", f.paths[0])
 	}
-	if len(f.names) > 1 {
-		if strings.Contains(clean[2], encryptedKey) {
-			return fmt.Errorf("%s: the key is encrypted: store it without a password", f.names[2])
+	if len(f.paths) > 1 {
+		if strings.Contains(clean[2], encryptedKeyType) {
+			return fmt.Errorf("%s: the key is encrypted: store it without a password", f.paths[2])
 		}
-		cert, err := keyPair([]byte(clean[1]), []byte(clean[2]))
+		cert, err := parseKeyPair([]byte(clean[1]), []byte(clean[2]))
 		if err != nil {
-			return fmt.Errorf("%s with the key %s: %w", f.names[1], f.names[2], err)
+			return fmt.Errorf("%s with the key %s: %w", f.paths[1], f.paths[2], err)
 		}
 		leaf, err := x509.ParseCertificate(cert.Certificate[0])
 		if err != nil {
 			return err
 		}
-		age, left := now.Sub(leaf.NotBefore), f.ends.Sub(now)
-		tooNew := age < clockTolerance && left > clockTolerance || age < 0 && left > 0
-		if f.early = tooNew && isTrusted(f.current.Load().Certificates[0], config.RootCAs, now); f.early {
+		age, remaining := now.Sub(leaf.NotBefore), f.expiresAt.Sub(now)
+		tooNew := age < maxClockSkew && remaining > maxClockSkew || age < 0 && remaining > 0
+		if f.certDeferred = tooNew && isTrusted(f.current.Load().Certificates[0], config.RootCAs, now); f.certDeferred {
 			config.Certificates = f.current.Load().Certificates
-			clean[1], clean[2] = f.clean[1], f.clean[2]
+			clean[1], clean[2] = f.blocks[1], f.blocks[2]
 		} else {
-			config.Certificates, f.ends = []tls.Certificate{cert}, leaf.NotAfter
+			config.Certificates, f.expiresAt = []tls.Certificate{cert}, leaf.NotAfter
 		}
 	}
-	if clean != f.clean {
+	if clean != f.blocks {
 		f.current.Store(config)
-		f.clean = clean
+		f.blocks = clean
 	}
 	return nil
 }
 
 // isTrusted reports whether nodes with these authorities accept a certificate, whatever its names and uses.
-func isTrusted(cert tls.Certificate, authorities *x509.CertPool, now time.Time) bool {
+func isTrusted(cert tls.Certificate, roots *x509.CertPool, now time.Time) bool {
 	chain, err := x509.ParseCertificates(bytes.Join(cert.Certificate, nil))
 	if err != nil {
 		return false
 	}
 	options := x509.VerifyOptions{
-		Roots: authorities, Intermediates: x509.NewCertPool(), CurrentTime: now, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny},
+		Roots: roots, Intermediates: x509.NewCertPool(), CurrentTime: now, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny},
 	}
 	for _, issuer := range chain[1:] {
 		options.Intermediates.AddCert(issuer)
@@ -491,13 +491,13 @@ func isTrusted(cert tls.Certificate, authorities *x509.CertPool, now time.Time) 
 	return err == nil
 }
 
-// keyPair returns the certificate that belongs to a key, followed by the others of the file. Package tls wants it to be
+// parseKeyPair returns the certificate that belongs to a key, followed by the others of the file. Package tls wants it to be
 // the first one.
-func keyPair(certs, key []byte) (pair tls.Certificate, err error) {
+func parseKeyPair(certs, key []byte) (pair tls.Certificate, err error) {
 	_, err = tls.X509KeyPair(certs, key)
 	var others [][]byte
 	for block, rest := pem.Decode(certs); block != nil; block, rest = pem.Decode(rest) {
-		if found, wrong := tls.X509KeyPair(pem.EncodeToMemory(block), key); wrong == nil {
+		if found, mismatch := tls.X509KeyPair(pem.EncodeToMemory(block), key); mismatch == nil {
 			pair, err = found, nil
 		} else if block.Type == "CERTIFICATE" {
 			others = append(others, block.Bytes)
@@ -507,7 +507,7 @@ func keyPair(certs, key []byte) (pair tls.Certificate, err error) {
 	return pair, err
 }
 
-const encryptedKey = "ENCRYPTED PRIVATE KEY"
+const encryptedKeyType = "ENCRYPTED PRIVATE KEY"
 
 var (
 	backslashes = regexp.MustCompile(`\\+`)
@@ -515,31 +515,31 @@ var (
 	pemBlock    = regexp.MustCompile(`(?s)-----BEGIN ([^-\n]+)-----(.*?)-----END ([^-\n]+)-----`)
 	pemHeader   = regexp.MustCompile(`(?m)^.*:.*$`)
 
-	// pemRemains matches what is left of a certificate that pemBlock does not match: a line at its begin or end, or the
+	// pemFragment matches what is left of a certificate that pemBlock does not match: a line at its begin or end, or the
 	// first bytes in base64.
-	pemRemains = regexp.MustCompile(`-\s*(BEGIN|END)[A-Z0-9 ]* CERTIFICATE|(BEGIN|END)[A-Z0-9 ]* CERTIFICATE\s*-|\bMI[GHI][A-Za-z0-9+/]{20}`)
+	pemFragment = regexp.MustCompile(`-\s*(BEGIN|END)[A-Z0-9 ]* CERTIFICATE|(BEGIN|END)[A-Z0-9 ]* CERTIFICATE\s*-|\bMI[GHI][A-Za-z0-9+/]{20}`)
 
-	// pemOther matches the kinds of blocks that contain no certificate.
-	pemOther = regexp.MustCompile(`(KEY|PARAMETERS|REQUEST|CRL)$`)
+	// pemNonCertType matches the kinds of blocks that contain no certificate.
+	pemNonCertType = regexp.MustCompile(`(KEY|PARAMETERS|REQUEST|CRL)$`)
 )
 
-// cleanPEM returns all blocks of a text in PEM format, in the form that package tls expects. Package pem skips a block
+// normalizePEM returns all blocks of a text in PEM format, in the form that package tls expects. Package pem skips a block
 // that it cannot read, such as one after a byte order mark; here that is an error.
-func cleanPEM(text string) ([]byte, error) {
-	text = pemComment.ReplaceAllString(plainPEM(text), "")
+func normalizePEM(text string) ([]byte, error) {
+	text = pemComment.ReplaceAllString(unwrapPEM(text), "")
 	var clean []byte
 	for i, found := range pemBlock.FindAllStringSubmatch(text, -1) {
 		kind, body := found[1], found[2]
 		if kind != found[3] {
 			return nil, fmt.Errorf("after BEGIN %s there is END %s", kind, found[3])
 		}
-		block, err := parseBlock(kind, body)
+		block, err := parsePEMBlock(kind, body)
 		if err != nil {
 			return nil, fmt.Errorf("%s number %d: %w", strings.ToLower(kind), i+1, err)
 		}
 		clean = append(clean, pem.EncodeToMemory(block)...)
 	}
-	if rest := pemRemains.FindString(pemBlock.ReplaceAllString(text, "\n")); rest != "" {
+	if rest := pemFragment.FindString(pemBlock.ReplaceAllString(text, "\n")); rest != "" {
 		return nil, fmt.Errorf("a certificate is incomplete at %q", rest)
 	}
 	return clean, nil
@@ -549,20 +549,20 @@ func cleanPEM(text string) ([]byte, error) {
 var pemEscapes = strings.NewReplacer(`\n`, "\n", `\r`, "\n", `\t`, " ", `\/`, "/", `\u002b`, "+", `\u002B`, "+",
 	`\u002f`, "/", `\u002F`, "/", `\u003d`, "=", `\u003D`, "=", `\`, "")
 
-// plainPEM returns a text without a byte order mark, and without the base64 and the escapes in which secret stores and
+// unwrapPEM returns a text without a byte order mark, and without the base64 and the escapes in which secret stores and
 // settings files wrap it.
-func plainPEM(text string) string {
-	text = strings.ReplaceAll(unmarked(text), "\r", "\n")
+func unwrapPEM(text string) string {
+	text = strings.ReplaceAll(stripEncodingMarks(text), "\r", "\n")
 	if inner, err := base64.StdEncoding.DecodeString(strings.Join(strings.Fields(text), "")); err == nil && bytes.Contains(inner, []byte("-----BEGIN ")) {
-		return plainPEM(string(inner))
+		return unwrapPEM(string(inner))
 	}
 	return pemEscapes.Replace(backslashes.ReplaceAllString(text, `\`))
 }
 
-// parseBlock returns a block in the form that package tls expects.
-func parseBlock(kind, body string) (*pem.Block, error) {
+// parsePEMBlock returns a block in the form that package tls expects.
+func parsePEMBlock(kind, body string) (*pem.Block, error) {
 	if strings.Contains(body, "Proc-Type: 4,ENCRYPTED") {
-		kind = encryptedKey
+		kind = encryptedKeyType
 	}
 	body = strings.Join(strings.Fields(pemHeader.ReplaceAllString(body, "")), "")
 	der, err := base64.StdEncoding.DecodeString(body)
@@ -578,7 +578,7 @@ func parseBlock(kind, body string) (*pem.Block, error) {
 		der = cert.FullBytes
 	case "CERTIFICATE", "X509 CERTIFICATE":
 	default:
-		if !pemOther.MatchString(kind) {
+		if !pemNonCertType.MatchString(kind) {
 			return nil, errors.New("only certificates and keys can be read")
 		}
 		return &pem.Block{Type: kind, Bytes: der}, nil
@@ -587,13 +587,13 @@ func parseBlock(kind, body string) (*pem.Block, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &pem.Block{Type: "CERTIFICATE", Bytes: der}, checkRoot(cert)
+	return &pem.Block{Type: "CERTIFICATE", Bytes: der}, checkSelfSignature(cert)
 }
 
-// checkRoot returns an error if an authority has signed its own certificate, but the signature is wrong. It can be
+// checkSelfSignature returns an error if an authority has signed its own certificate, but the signature is wrong. It can be
 // damaged in a way that leaves it readable, but good for nothing. The certificate of a node can have the same name as
 // the authority that signed it, so it is not checked.
-func checkRoot(cert *x509.Certificate) error {
+func checkSelfSignature(cert *x509.Certificate) error {
 	signer := cert.AuthorityKeyId
 	if !cert.IsCA || !bytes.Equal(cert.RawIssuer, cert.RawSubject) || len(signer) > 0 && !bytes.Equal(signer, cert.SubjectKeyId) {
 		return nil

@@ -95,7 +95,7 @@ func TestCertificatesAreReplacedByTheirLife(t *testing.T) {
 	for life, before := range map[time.Duration]time.Duration{
 		time.Hour: 12 * time.Minute, day: day / 5, 35 * day: 7 * day, 90 * day: 7 * day, 3650 * day: 7 * day,
 	} {
-		require.Equal(t, end.Add(-before), replaceBy(&x509.Certificate{NotBefore: end.Add(-life), NotAfter: end}), life)
+		require.Equal(t, end.Add(-before), renewalDeadline(&x509.Certificate{NotBefore: end.Add(-life), NotAfter: end}), life)
 	}
 }
 
@@ -125,12 +125,12 @@ func TestTLSCertificatesAreForSomebody(t *testing.T) {
 		config := ca.config(test.cert)
 		config.ServerName = test.serverName
 		transport := TLSTransportConfig{TLS: config, VerifyPeer: test.verify}
-		transport.complete()
-		setup, err := transport.setup(nil)
+		transport.setDefaults()
+		setup, err := transport.loadSetup(nil)
 		require.NoError(t, err)
 		cert, err := x509.ParseCertificate(config.Certificates[0].Certificate[0])
 		require.NoError(t, err)
-		dialing := setup.dialing(test.node, "10.0.0.1")
+		dialing := setup.clientConfig(test.node, "10.0.0.1")
 		require.Equal(t, test.sni, dialing.ServerName)
 		err = dialing.VerifyConnection(tls.ConnectionState{NegotiatedProtocol: tlsProtocol, PeerCertificates: []*x509.Certificate{cert}})
 		require.Equal(t, test.ok, err == nil, "%+v: %v", test, err)
@@ -187,7 +187,7 @@ func TestTLSVerifyPeerCertificateIsNotCalledAgain(t *testing.T) {
 		}
 	})
 	b := ca.tlsTransport(func(c *TLSTransportConfig) { c.TLS.ClientSessionCache = tls.NewLRUClientSessionCache(1) })
-	require.NoError(t, b.deliverTo(&receiver{streams: func(conn net.Conn) { _, _ = conn.Write([]byte("x")); conn.Close() }}))
+	require.NoError(t, b.attach(&transportHandler{handleStream: func(conn net.Conn) { _, _ = conn.Write([]byte("x")); conn.Close() }}))
 	for range 3 {
 		stream, err := a.DialTimeout(b.addr(), time.Minute)
 		require.NoError(t, err)
@@ -227,7 +227,7 @@ func TestTLSOthersAreNoNodes(t *testing.T) {
 		client.NextProtos, client.ServerName = protocols, loopbackName
 		conn, err := tls.Dial("tcp", node.addr(), client)
 		if err == nil {
-			_, _ = conn.Write(hello{kind: kindStream}.appendTo(nil))
+			_, _ = conn.Write(tlsHello{kind: helloStream}.appendTo(nil))
 			_, err = conn.Read(make([]byte, 1))
 			conn.Close()
 		}
@@ -275,11 +275,11 @@ func TestTLSFaultsAreNotNewEachSecond(t *testing.T) {
 		template.NotAfter = time.Now().Add(-time.Minute)
 		cert, err := x509.ParseCertificate(ca.issue(template).Certificate[0])
 		require.NoError(t, err)
-		faults, logged := tlsFaults{logged: make(map[string]time.Time)}, 0
+		faults, logged := tlsErrorFilter{loggedAt: make(map[string]time.Time)}, 0
 		for range 120 {
 			_, err := cert.Verify(x509.VerifyOptions{Roots: ca.pool()})
 			require.ErrorContains(t, err, "expired")
-			if faults.isNew("a", err) {
+			if faults.shouldLog("a", err) {
 				logged++
 			}
 			time.Sleep(time.Second)
@@ -380,7 +380,7 @@ func TestTLSFilesReadAllAuthorities(t *testing.T) {
 		"other blocks":               pemText("PRIVATE KEY", key) + a + pemText("X509 CRL", nil) + b,
 		"one that is commented out":  a + b + indented(strings.ReplaceAll(a, "A", "B"), "# "),
 	} {
-		clean, err := cleanPEM(text)
+		clean, err := normalizePEM(text)
 		require.NoError(t, err, what)
 		both := x509.NewCertPool()
 		both.AppendCertsFromPEM(clean)
@@ -408,7 +408,7 @@ func TestTLSFilesReadAllAuthorities(t *testing.T) {
 		"unknown kind":                 a + renamed(b, "CERTIFICATES"),
 		"certificates in PKCS #7":      a + pemText("PKCS7", next.cert.Raw),
 	} {
-		_, err := cleanPEM(text)
+		_, err := normalizePEM(text)
 		require.Error(t, err, what)
 	}
 }
@@ -462,7 +462,7 @@ func TestTLSFilesAreTakenOverWhole(t *testing.T) {
 		require.NoError(t, f.refresh(begin.Add(after)))
 		return f.current.Load()
 	}
-	save := func(text string) { require.NoError(t, os.WriteFile(f.names[0], []byte(text), 0o600)) }
+	save := func(text string) { require.NoError(t, os.WriteFile(f.paths[0], []byte(text), 0o600)) }
 	one := pemText("CERTIFICATE", old.cert.Raw)
 	both := one + pemText("CERTIFICATE", next.cert.Raw)
 	save(both)
@@ -629,7 +629,7 @@ func TestTLSFilesNameTheCause(t *testing.T) {
 
 	for _, content := range [][3]string{{certFile, read(keyFile), caFile}, {certFile, read(keyFile), ""}} {
 		_, err := TLSFiles(content[0], content[1], content[2])
-		require.EqualError(t, err, errContentAsPath.Error(), "the key stays secret")
+		require.EqualError(t, err, errKeyMaterialAsPath.Error(), "the key stays secret")
 	}
 
 	get, err = TLSFiles("", "", caFile)
@@ -653,7 +653,7 @@ func TestTLSFilesNameTheCause(t *testing.T) {
 		{certFile, "", caFile, "", "keyFile \"\""},
 		{write("empty.pem", ""), write("empty.key", "\n"), write("empty-ca.pem", ""), "empty-ca.pem", "is empty"},
 		{filepath.Join(dir, "empty.pem"), keyFile, caFile, "empty.pem", "is empty"},
-		{certFile, keyFile, write("large.pem", strings.Repeat("#", maxPEMFile+1)), "large.pem", "more than"},
+		{certFile, keyFile, write("large.pem", strings.Repeat("#", maxPEMFileSize+1)), "large.pem", "more than"},
 	} {
 		_, err := TLSFiles(test.cert, test.key, test.ca)
 		require.ErrorContains(t, err, test.file)

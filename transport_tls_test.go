@@ -90,7 +90,7 @@ func (c countingConn) Write(b []byte) (int, error) {
 func holedNet(t *testing.T) (n *tlsNet, silent, deaf Address) {
 	n = newTLSNet(t)
 	s, d := n.open("silent"), n.open("deaf")
-	takePackets(&d.ingress, func() func([]datagram) {
+	takePackets(&d.baseTransport, func() func([]datagram) {
 		return func([]datagram) { <-d.ctx.Done() }
 	})
 	n.Cut("a", "silent")
@@ -142,7 +142,7 @@ func TestTLSStuckConnectionIsReplaced(t *testing.T) {
 func TestTLSFullQueueDrops(t *testing.T) {
 	for name, limit := range map[string]func(*TLSTransportConfig){
 		"packets": func(c *TLSTransportConfig) { c.MaxQueuePackets = 10 },
-		"bytes":   func(c *TLSTransportConfig) { c.MaxQueueBytes = 10 * (frameHeader + 100) },
+		"bytes":   func(c *TLSTransportConfig) { c.MaxQueueBytes = 10 * (tlsFrameHeaderLen + 100) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
@@ -198,12 +198,12 @@ func TestTLSRedialsBackOff(t *testing.T) {
 			}
 			time.Sleep(5 * time.Millisecond)
 		}
-		require.Less(t, at[1].Sub(at[0]), firstRedial+10*time.Millisecond)
+		require.Less(t, at[1].Sub(at[0]), minRedialBackoff+10*time.Millisecond)
 		gaps := make(map[time.Duration]bool)
 		for i := 10; i < len(at)-1; i++ {
 			gap := at[i+1].Sub(at[i])
-			require.GreaterOrEqual(t, gap, lastRedial/2)
-			require.LessOrEqual(t, gap, lastRedial+10*time.Millisecond)
+			require.GreaterOrEqual(t, gap, maxRedialBackoff/2)
+			require.LessOrEqual(t, gap, maxRedialBackoff+10*time.Millisecond)
 			gaps[gap] = true
 		}
 		require.Greater(t, len(gaps), 5, "they are jittered")
@@ -402,9 +402,9 @@ func TestTLSStrangersHaveADeadline(t *testing.T) {
 
 		start = time.Now()
 		raw := buffered(n.stranger(a))
-		client := tls.Client(raw, a.current.Load().dialing("", loopbackName))
+		client := tls.Client(raw, a.current.Load().clientConfig("", loopbackName))
 		require.NoError(t, client.Handshake())
-		_, err = client.Write([]byte{helloVersion, kindPackets, 0, 0, 0, 9, 'a'})
+		_, err = client.Write([]byte{helloV1, helloPackets, 0, 0, 0, 9, 'a'})
 		require.NoError(t, err)
 		_, err = client.Read(make([]byte, 1))
 		require.Error(t, err)
@@ -422,9 +422,9 @@ func TestTLSSenderIsWhereTheConnectionComesFrom(t *testing.T) {
 		a := n.open("a")
 		atA := collect(a)
 		raw := buffered(n.stranger(a))
-		client := tls.Client(raw, a.current.Load().dialing("", loopbackName))
+		client := tls.Client(raw, a.current.Load().clientConfig("", loopbackName))
 		require.NoError(t, client.Handshake())
-		greeting := hello{kind: kindPackets, port: 4711}.appendTo(nil)
+		greeting := tlsHello{kind: helloPackets, port: 4711}.appendTo(nil)
 		_, err := client.Write(appendFrame(greeting, []byte("who am I?")))
 		require.NoError(t, err)
 		synctest.Wait()
@@ -481,10 +481,10 @@ func TestTLSPacketIsRefusedIfTooLongOrTooLate(t *testing.T) {
 		n := newTLSNet(t)
 		a, b := n.open("a"), n.open("b")
 		atB := collect(b)
-		longest := strings.Repeat("x", longestFrame)
+		longest := strings.Repeat("x", maxTLSFrameLen)
 		tell(t, a, b.named(), longest, "", "short")
 		require.Equal(t, []string{longest, "short"}, atB.texts())
-		_, err := a.WriteTo(make([]byte, longestFrame+1), b.addr())
+		_, err := a.WriteTo(make([]byte, maxTLSFrameLen+1), b.addr())
 		require.ErrorIs(t, err, ErrTooLarge)
 		_, err = a.WriteTo([]byte("x"), "no port")
 		require.Error(t, err)
@@ -515,7 +515,7 @@ func TestTLSStreamIsClosedWithoutWaiting(t *testing.T) {
 	ca := newTestCA(t)
 	a, b := ca.tlsTransport(), ca.tlsTransport()
 	accepted := make(chan net.Conn, 1)
-	require.NoError(t, b.deliverTo(&receiver{streams: func(conn net.Conn) { accepted <- conn }}))
+	require.NoError(t, b.attach(&transportHandler{handleStream: func(conn net.Conn) { accepted <- conn }}))
 	stream, err := a.DialTimeout(b.addr(), time.Minute)
 	require.NoError(t, err)
 	other := <-accepted
@@ -590,9 +590,9 @@ func TestTLSCluster(t *testing.T) {
 func TestTLSSendingAllocatesNothing(t *testing.T) {
 	ca := newTestCA(t)
 	a, b := ca.tlsTransport(), ca.tlsTransport()
-	takePackets(&b.ingress, func() func([]datagram) { return func([]datagram) {} })
+	takePackets(&b.baseTransport, func() func([]datagram) { return func([]datagram) {} })
 	packet, to := make([]byte, 200), unmapAddrPort(addrPortFrom(b.listeners[0].Addr()))
-	require.Zero(t, fewestAllocs(func() { _, _ = a.sendDirect(packet, to, "") }))
+	require.Zero(t, fewestAllocs(func() { _, _ = a.sendPacket(packet, to, "") }))
 }
 
 // refusedBy tells how a stream from a to b fails.
@@ -733,7 +733,7 @@ func TestTLSConnectionOfOthersIsUsedForThemAlone(t *testing.T) {
 			c.TLS.Certificates = []tls.Certificate{n.issue(template)}
 		})
 		// It says that it is at the port of b.
-		clientOnly.advertised.Store(uint32(b.GetAutoBindPort()))
+		clientOnly.advertisePort.Store(uint32(b.GetAutoBindPort()))
 		atB, atClient := collect(b), collect(clientOnly)
 		tell(t, clientOnly, a.named(), "I am b")
 		tell(t, a, Address{Addr: b.addr()}, "without a name")
@@ -953,13 +953,13 @@ func TestTLSConnectionsMayIdleForEver(t *testing.T) {
 
 // The text of an expired certificate has the time of the attempt, so it is another one each second.
 func TestAnExpiredCertificateIsOneFault(t *testing.T) {
-	ca, faults := newTestCA(t), tlsFaults{logged: make(map[string]time.Time)}
+	ca, faults := newTestCA(t), tlsErrorFilter{loggedAt: make(map[string]time.Time)}
 	cert, err := x509.ParseCertificate(ca.issue(ca.template("a")).Certificate[0])
 	require.NoError(t, err)
 	for i := range 3 {
 		_, err := cert.Verify(x509.VerifyOptions{Roots: ca.pool(), CurrentTime: cert.NotAfter.Add(time.Duration(i+1) * time.Second)})
 		require.ErrorContains(t, err, "current time")
-		require.Equal(t, i == 0, faults.isNew("a", err))
+		require.Equal(t, i == 0, faults.shouldLog("a", err))
 	}
 }
 
@@ -1047,7 +1047,7 @@ func TestTLSPacketIsForTheNamedNode(t *testing.T) {
 		a, atA := open("a")
 		b, atB := open("b")
 		c, atC := open("c")
-		c.advertised.Store(uint32(b.GetAutoBindPort())) // as behind address translation
+		c.advertisePort.Store(uint32(b.GetAutoBindPort())) // as behind address translation
 		for range 3 {
 			tell(t, c, a.named(), "from c")
 			tell(t, b, a.named(), "from b")
@@ -1078,7 +1078,7 @@ func TestTLSNodeMayStateAnotherName(t *testing.T) {
 			}
 		})
 		b := n.open("stated", func(c *TLSTransportConfig) { c.TLS = shared })
-		require.NoError(t, b.deliverTo(&receiver{name: "b", streams: func(conn net.Conn) { _ = conn.Close() }}))
+		require.NoError(t, b.attach(&transportHandler{name: "b", handleStream: func(conn net.Conn) { _ = conn.Close() }}))
 		conn, err := b.DialAddressTimeout(a.named(), time.Second)
 		require.NoError(t, err)
 		require.NoError(t, conn.Close())
@@ -1219,7 +1219,7 @@ func readFrames(r *frameReader) (packets [][]byte, err error) {
 func TestFramesArriveWhole(t *testing.T) {
 	var stream []byte
 	var want [][]byte
-	for _, size := range []int{1, 0, 2, 1400, frameBuffer, 3, longestFrame, frameBuffer - frameHeader, 5} {
+	for _, size := range []int{1, 0, 2, 1400, frameBufferSize, 3, maxTLSFrameLen, frameBufferSize - tlsFrameHeaderLen, 5} {
 		packet := bytes.Repeat([]byte{byte(size)}, size)
 		want = append(want, packet)
 		stream = appendFrame(stream, packet)
@@ -1246,13 +1246,13 @@ func TestFramesAreNotTakenAtTheirWord(t *testing.T) {
 	require.NoError(t, r.fill())
 	require.Nil(t, r.next())
 	requireLen(t, r.buf, 5)
-	require.Equal(t, frameBuffer, cap(r.buf))
+	require.Equal(t, frameBufferSize, cap(r.buf))
 
-	r = frameReader{conn: bytes.NewReader(appendFrame(nil, make([]byte, longestFrame)))}
+	r = frameReader{conn: bytes.NewReader(appendFrame(nil, make([]byte, maxTLSFrameLen)))}
 	packets, err := readFrames(&r)
 	require.ErrorIs(t, err, io.EOF)
 	requireLen(t, packets, 1)
-	require.Equal(t, frameBuffer, cap(r.buf))
+	require.Equal(t, frameBufferSize, cap(r.buf))
 }
 
 // Whatever comes, no more is held than the longest frame takes, and what was read is what
@@ -1263,14 +1263,14 @@ func FuzzFrames(f *testing.F) {
 	f.Fuzz(func(t *testing.T, stream []byte, step int) {
 		r := frameReader{conn: &stepReader{stream, max(1, step)}}
 		packets, _ := readFrames(&r)
-		if cap(r.buf) > frameHeader+longestFrame {
+		if cap(r.buf) > tlsFrameHeaderLen+maxTLSFrameLen {
 			t.Fatalf("%d bytes are held", cap(r.buf))
 		}
 		var again []byte
 		for _, p := range packets {
 			again = appendFrame(again, p)
 		}
-		if !bytes.HasPrefix(stream, again) || len(stream)-len(again) > frameHeader+longestFrame {
+		if !bytes.HasPrefix(stream, again) || len(stream)-len(again) > tlsFrameHeaderLen+maxTLSFrameLen {
 			t.Fatalf("%x was read as %x", stream, again)
 		}
 	})
@@ -1293,8 +1293,8 @@ func (r *stepReader) Read(b []byte) (int, error) {
 
 // A hello is read as it was written, byte for byte, or refused.
 func FuzzHello(f *testing.F) {
-	f.Add(hello{kind: kindStream, port: 7946, node: "node"}.appendTo(nil))
-	f.Add(hello{kind: kindPackets}.appendTo(nil))
+	f.Add(tlsHello{kind: helloStream, port: 7946, node: "node"}.appendTo(nil))
+	f.Add(tlsHello{kind: helloPackets}.appendTo(nil))
 	f.Add([]byte{1, 'p', 0, 0, 0xff, 0xff})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		r := bytes.NewReader(b)
@@ -1310,13 +1310,13 @@ func FuzzHello(f *testing.F) {
 
 func TestHelloIsBounded(t *testing.T) {
 	for what, b := range map[string][]byte{
-		"version": {3, kindPackets, 0, 0, 0, 0},
-		"kind":    {helloVersion, 'x', 0, 0, 0, 0},
+		"version": {3, helloPackets, 0, 0, 0, 0},
+		"kind":    {helloV1, 'x', 0, 0, 0, 0},
 	} {
 		_, err := readHello(bytes.NewReader(b))
 		require.ErrorIs(t, err, ErrMalformed, what)
 	}
-	_, err := readHello(bytes.NewReader([]byte{helloVersion, kindPackets, 0, 0, 0xff, 0xff}))
+	_, err := readHello(bytes.NewReader([]byte{helloV1, helloPackets, 0, 0, 0xff, 0xff}))
 	require.ErrorIs(t, err, ErrTooLarge)
 }
 
@@ -1424,8 +1424,8 @@ func (n *tlsNet) open(name string, change ...func(*TLSTransportConfig)) *TLSTran
 	for _, f := range change {
 		f(&config)
 	}
-	config.complete()
-	setup, err := config.setup(nil)
+	config.setDefaults()
+	setup, err := config.loadSetup(nil)
 	require.NoError(n.t, err)
 	t := openTLSTransport(&config, setup, newLogger(&Config{Logger: config.Logger}), mockListener{endpoint}, func(ctx context.Context, _, addr string) (net.Conn, error) {
 		return n.dial(ctx, endpoint, addr)
@@ -1575,7 +1575,7 @@ type tlsPackets struct {
 // collect takes over the packets of a transport.
 func collect(t *TLSTransport) *tlsPackets {
 	r := new(tlsPackets)
-	takePackets(&t.ingress, func() func([]datagram) {
+	takePackets(&t.baseTransport, func() func([]datagram) {
 		return func(batch []datagram) {
 			r.mu.Lock()
 			defer r.mu.Unlock()
@@ -1608,7 +1608,7 @@ func (r *tlsPackets) last() Packet {
 func (t *TLSTransport) addr() string { return t.listeners[0].Addr().String() }
 
 // named is the address of a transport with the name that it says it has.
-func (t *TLSTransport) named() Address { return Address{Addr: t.addr(), Name: t.name()} }
+func (t *TLSTransport) named() Address { return Address{Addr: t.addr(), Name: t.localName()} }
 
 // tell sends packets and lets them arrive.
 func tell(t *testing.T, from *TLSTransport, to Address, packets ...string) {

@@ -26,17 +26,17 @@ func TestSuspicionTimeoutGrowsWithLogOfN(t *testing.T) {
 		{10000, 16 * time.Second},
 	}
 	for _, row := range table {
-		require.Equal(t, row.want, suspicionTimeout(4, row.n, time.Second), "n = %d", row.n)
+		require.Equal(t, row.want, baseSuspicionTimeout(4, row.n, time.Second), "n = %d", row.n)
 	}
-	require.Equal(t, 4*time.Second, suspicionTimeout(4, 0, time.Second), "an empty table counts as one node")
+	require.Equal(t, 4*time.Second, baseSuspicionTimeout(4, 0, time.Second), "an empty table counts as one node")
 }
 
 func TestSuspicionTimeoutScalesWithMultAndInterval(t *testing.T) {
-	require.Equal(t, 6*5*time.Second, suspicionTimeout(6, 5, 5*time.Second))
-	require.Equal(t, 3*200*time.Millisecond, suspicionTimeout(3, 10, 200*time.Millisecond))
-	require.Equal(t, 3*2*100*time.Millisecond, suspicionTimeout(3, 100, 100*time.Millisecond))
+	require.Equal(t, 6*5*time.Second, baseSuspicionTimeout(6, 5, 5*time.Second))
+	require.Equal(t, 3*200*time.Millisecond, baseSuspicionTimeout(3, 10, 200*time.Millisecond))
+	require.Equal(t, 3*2*100*time.Millisecond, baseSuspicionTimeout(3, 100, 100*time.Millisecond))
 	for n := 1; n < 100_000; n = n*3/2 + 1 {
-		require.LessOrEqual(t, suspicionTimeout(4, n, time.Second), suspicionTimeout(4, n+n/2+1, time.Second), "n = %d", n)
+		require.LessOrEqual(t, baseSuspicionTimeout(4, n, time.Second), baseSuspicionTimeout(4, n+n/2+1, time.Second), "n = %d", n)
 	}
 }
 
@@ -46,7 +46,7 @@ func TestConfirmationsWanted(t *testing.T) {
 		{6, 5, 0}, {6, 6, 4}, {3, 2, 0}, {3, 3, 1},
 		{2, 2, 0}, {2, 100, 0}, {1, 100, 0}, {0, 0, 0},
 	} {
-		require.Equal(t, row.want, confirmationsWanted(row.mult, row.n), "mult %d, n %d", row.mult, row.n)
+		require.Equal(t, row.want, expectedConfirmations(row.mult, row.n), "mult %d, n %d", row.mult, row.n)
 	}
 }
 
@@ -56,11 +56,11 @@ func TestPushPullWaitGrowsWithTheCluster(t *testing.T) {
 		257: 150, 1024: 180, 1025: 210,
 	}
 	for n, seconds := range table {
-		require.Equal(t, time.Duration(seconds)*time.Second, pushPullWait(30*time.Second, n), "n = %d", n)
+		require.Equal(t, time.Duration(seconds)*time.Second, scalePushPullInterval(30*time.Second, n), "n = %d", n)
 	}
 	for n := 33; n < 5000; n++ {
 		steps := math.Ceil(math.Log2(float64(n))-5) + 1
-		require.Equal(t, time.Duration(steps)*time.Second, pushPullWait(time.Second, n), "n = %d", n)
+		require.Equal(t, time.Duration(steps)*time.Second, scalePushPullInterval(time.Second, n), "n = %d", n)
 	}
 }
 
@@ -142,18 +142,18 @@ func TestTimesDoNotOverflow(t *testing.T) {
 	require.Equal(t, never, never.add(1))
 	require.Equal(t, never, instant(0).add(most))
 	require.Equal(t, instant(5), instant(8).add(-3))
-	require.Equal(t, longestProduct, times(most, 2))
-	require.Equal(t, longestProduct, times(time.Second, math.MaxInt))
-	require.Equal(t, 3*time.Hour, times(time.Hour, 3))
-	require.Zero(t, times(-1, -1))
-	require.Equal(t, 1500*time.Millisecond, ratio(time.Second, 3, 2))
-	require.Equal(t, longestPeriod, ratio(longestPeriod, 1000, 1000), "no overflow half way")
-	require.Equal(t, longestProduct, suspicionTimeout(math.MaxInt, math.MaxInt, most))
-	require.Equal(t, longestProduct, pushPullWait(most, 1<<20))
-	require.Positive(t, jitter(rand.New(rand.NewPCG(1, 2)), longestProduct))
+	require.Equal(t, maxScaledDuration, mulDuration(most, 2))
+	require.Equal(t, maxScaledDuration, mulDuration(time.Second, math.MaxInt))
+	require.Equal(t, 3*time.Hour, mulDuration(time.Hour, 3))
+	require.Zero(t, mulDuration(-1, -1))
+	require.Equal(t, 1500*time.Millisecond, scaleDuration(time.Second, 3, 2))
+	require.Equal(t, maxPeriod, scaleDuration(maxPeriod, 1000, 1000), "no overflow half way")
+	require.Equal(t, maxScaledDuration, baseSuspicionTimeout(math.MaxInt, math.MaxInt, most))
+	require.Equal(t, maxScaledDuration, scalePushPullInterval(most, 1<<20))
+	require.Positive(t, jitter(rand.New(rand.NewPCG(1, 2)), maxScaledDuration))
 	require.Equal(t, math.MaxInt, retransmitLimit(math.MaxInt, 10))
-	limit := awareness{score: math.MaxInt - 1, limit: math.MaxInt}
-	require.Equal(t, longestProduct, limit.scale(most))
+	limit := awareness{score: math.MaxInt - 1, maxMultiplier: math.MaxInt}
+	require.Equal(t, maxScaledDuration, limit.applyHealthMultiplier(most))
 }
 
 // A map from which most is deleted moves to less memory, and keeps what is left.
@@ -164,7 +164,7 @@ func TestDeletingShrinksALargeMap(t *testing.T) {
 	}
 	before := m
 	for i := 10; i < 5000; i++ {
-		deleteFrom(&m, &most, i)
+		deleteAndShrink(&m, &most, i)
 	}
 	requireLen(t, m, 10)
 	require.Greater(t, len(before), 10, "it is another map")
@@ -182,7 +182,7 @@ func TestDeletingFromASmallMapAllocatesNothing(t *testing.T) {
 			m[i] = i
 		}
 		for i := range 20 {
-			deleteFrom(&m, &most, i)
+			deleteAndShrink(&m, &most, i)
 		}
 	}))
 }
@@ -210,12 +210,12 @@ func TestOddSigns(t *testing.T) {
 		"１０.0.0.5":            `the wide sign "１" of another keyboard`,
 		"node–5":              `the dash "–" of a word processor`,
 	} {
-		require.Equal(t, want, oddSign(text), "%q", text)
+		require.Equal(t, want, suspiciousChar(text), "%q", text)
 	}
 	for _, text := range []string{
 		"", "node-5", "Anna's Mac", "café", "узел 7", "节点", "5 $", "100 %", "a_b.c:d", "/var/lib/peers~", `C:\peers`, "db/1", "spiffe://example.com/a",
 	} {
-		require.Empty(t, oddSign(text), text)
+		require.Empty(t, suspiciousChar(text), text)
 	}
 }
 
@@ -256,7 +256,7 @@ func TestSettingsThatAreHardlyMeantAreWarnedOf(t *testing.T) {
 // The port that the system has chosen for this node is not that of the others.
 func TestSeedsWithoutAPortOfANodeWithAnyPort(t *testing.T) {
 	m := createOnLoopback(t, loopback("a"))
-	found, err := m.joining.resolver.resolve(t.Context(), "127.0.0.9", false)
+	found, err := m.joiner.resolver.resolve(t.Context(), "127.0.0.9", false)
 	require.NoError(t, err)
 	require.Equal(t, []Address{{Addr: "127.0.0.9:7946"}}, found)
 }
@@ -266,13 +266,13 @@ func TestBorrowedTextIsComparedWithoutACopyAndKeptAsOne(t *testing.T) {
 	b := borrowBytes(memory)
 	m := map[string]int{"name": 7}
 	require.Zero(t, testing.AllocsPerRun(100, func() {
-		v, ok := lookUp(m, b)
-		if !ok || v != 7 || !b.is("name") || b.empty() || b.len() != 4 {
+		v, ok := lookupBorrowed(m, b)
+		if !ok || v != 7 || !b.equals("name") || b.isEmpty() || b.len() != 4 {
 			t.Fail()
 		}
 	}))
-	kept, text := b.own(), fmt.Sprint(b)
+	kept, text := b.clone(), fmt.Sprint(b)
 	copy(memory, "XXXX")
 	require.Equal(t, []string{"name", "name"}, []string{kept, text})
-	require.True(t, b.is("XXXX"))
+	require.True(t, b.equals("XXXX"))
 }

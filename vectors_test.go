@@ -229,10 +229,10 @@ func TestVectorsOutAreRead(t *testing.T) {
 			cfg := v.Config.wireConfig(t)
 			cfg.GossipVerifyIncoming = cfg.GossipVerifyOutgoing
 			if v.Kind == "packet" {
-				checkPacketVector(t, newWire(cfg), &v)
-				checkChecksumVector(t, newWire(cfg), &v)
+				checkPacketVector(t, newFramer(cfg), &v)
+				checkChecksumVector(t, newFramer(cfg), &v)
 			} else {
-				checkStreamVector(t, newWire(cfg), &v)
+				checkStreamVector(t, newFramer(cfg), &v)
 			}
 		})
 	}
@@ -241,7 +241,7 @@ func TestVectorsOutAreRead(t *testing.T) {
 func TestVectorsOutAreWrittenAgain(t *testing.T) {
 	for _, v := range allVectors(t, "out") {
 		t.Run(v.Kind+"/"+v.Name, func(t *testing.T) {
-			w := newWire(v.Config.wireConfig(t))
+			w := newFramer(v.Config.wireConfig(t))
 			content := encodeVector(t, &v)
 			require.Equal(t, []byte(v.Expect.Payload), content, "the content differs")
 
@@ -249,7 +249,7 @@ func TestVectorsOutAreWrittenAgain(t *testing.T) {
 			var got []byte
 			var err error
 			if v.Kind == "packet" {
-				got = w.sealPacket(nil, content, v.Expect.CRC32 != nil)
+				got = w.appendPacket(nil, content, v.Expect.CRC32 != nil)
 			} else {
 				_, err = w.writeStream(&conn, content, true)
 				got = conn.written
@@ -311,11 +311,11 @@ func (c *memoryConn) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func checkPacketVector(t *testing.T, w *wire, v *vector) {
+func checkPacketVector(t *testing.T, w *framer, v *vector) {
 	r := newPacketReader(w)
 	msgs, err := r.read(bytes.Clone(v.Hex))
 	require.NoError(t, err)
-	require.Empty(t, r.faults)
+	require.Empty(t, r.partErrors)
 	requireLen(t, msgs, len(v.Expect.Messages))
 	for i, msg := range msgs {
 		want := &v.Expect.Messages[i]
@@ -331,7 +331,7 @@ func checkPacketVector(t *testing.T, w *wire, v *vector) {
 }
 
 // checkChecksumVector looks behind label and encryption for the checksum (W24).
-func checkChecksumVector(t *testing.T, w *wire, v *vector) {
+func checkChecksumVector(t *testing.T, w *framer, v *vector) {
 	content, label, err := splitLabel(v.Hex)
 	require.NoError(t, err)
 	require.NoError(t, checkLabel(w.cfg, label, "packet"))
@@ -345,7 +345,7 @@ func checkChecksumVector(t *testing.T, w *wire, v *vector) {
 	require.Equal(t, *v.Expect.CRC32, hex.EncodeToString(content[1:checksumLen]))
 }
 
-func checkStreamVector(t *testing.T, w *wire, v *vector) {
+func checkStreamVector(t *testing.T, w *framer, v *vector) {
 	for _, most := range []int{0, 1, 1000} { // however the bytes come in
 		if most == 1 && len(v.Hex) > 10_000 {
 			continue
@@ -375,7 +375,7 @@ func checkStreamVector(t *testing.T, w *wire, v *vector) {
 	}
 }
 
-func checkPushPullVector(t *testing.T, r *stream, want *vectorMessage) {
+func checkPushPullVector(t *testing.T, r *streamCodec, want *vectorMessage) {
 	header, got, userState, err := readPushPull(r)
 	require.NoError(t, err)
 	require.Equal(t, want.Header["Join"], header.Join)
@@ -737,7 +737,7 @@ func (n *vectorNode) feed(packet []byte, from string) {
 	if n.lent {
 		addr, err := netip.ParseAddrPort(from)
 		require.NoError(n.t, err)
-		newPacketHandler(n.m.inbound).batch([]datagram{{buf: bytes.Clone(packet), from: addr, at: time.Now()}})
+		newPacketHandler(n.m.inbound).handleBatch([]datagram{{buf: bytes.Clone(packet), from: addr, receivedAt: time.Now()}})
 	} else {
 		n.tr.packets <- &Packet{Buf: bytes.Clone(packet), From: vectorAddr(from), Timestamp: time.Now()}
 	}

@@ -70,10 +70,10 @@ type (
 	// ping asks Node whether it is there. The source fields say where to send the answer (W9, W69).
 	ping struct {
 		SeqNo      uint32
-		Node       borrowed
-		SourceAddr []byte   `codec:",omitempty"`
-		SourcePort uint16   `codec:",omitempty"`
-		SourceNode borrowed `codec:",omitempty"`
+		Node       borrowedString
+		SourceAddr []byte         `codec:",omitempty"`
+		SourcePort uint16         `codec:",omitempty"`
+		SourceNode borrowedString `codec:",omitempty"`
 	}
 
 	// indirectPing asks its receiver to ping Node for the sender (W10).
@@ -81,11 +81,11 @@ type (
 		SeqNo      uint32
 		Target     []byte
 		Port       uint16
-		Node       borrowed
+		Node       borrowedString
 		Nack       bool
-		SourceAddr []byte   `codec:",omitempty"`
-		SourcePort uint16   `codec:",omitempty"`
-		SourceNode borrowed `codec:",omitempty"`
+		SourceAddr []byte         `codec:",omitempty"`
+		SourcePort uint16         `codec:",omitempty"`
+		SourceNode borrowedString `codec:",omitempty"`
 	}
 
 	// ack answers a ping (W11). It can have the digest of the sender's view (W91).
@@ -103,8 +103,8 @@ type (
 	// suspect says that From got no answer from Node (W13).
 	suspect struct {
 		Incarnation uint32
-		Node        borrowed
-		From        borrowed
+		Node        borrowedString
+		From        borrowedString
 	}
 
 	// dead says that Node has failed or, if Node equals From, that it has left (W13).
@@ -113,7 +113,7 @@ type (
 	// alive announces a node (W14).
 	alive struct {
 		Incarnation uint32
-		Node        borrowed
+		Node        borrowedString
 		Addr        []byte
 		Port        uint16
 		Meta        []byte
@@ -130,7 +130,7 @@ type (
 
 	// pushNodeState is one node in a push/pull (W53). It has no type byte.
 	pushNodeState struct {
-		Name        borrowed
+		Name        borrowedString
 		Addr        []byte
 		Meta        []byte
 		Vsn         []byte
@@ -142,10 +142,10 @@ type (
 
 	// deltaHeader describes what follows it in a message of a delta exchange (W94).
 	deltaHeader struct {
-		Differ       []byte `codec:",omitempty"` // a partSet
+		Differ       []byte `codec:",omitempty"` // a bucketSet
 		Nodes        int    `codec:",omitempty"`
 		Seed         []byte `codec:",omitempty"` // of the hash, eight bytes
-		Sums         []byte `codec:",omitempty"` // viewSums
+		Sums         []byte `codec:",omitempty"` // bucketDigests
 		Sync         bool   `codec:",omitempty"` // it is a periodic exchange, with user state
 		UserStateLen int    `codec:",omitempty"`
 	}
@@ -164,7 +164,7 @@ type (
 
 	// errorReply tells the opener of a stream why the stream was refused (W48).
 	errorReply struct {
-		Error borrowed
+		Error borrowedString
 	}
 
 	// compressed contains a whole message in compressed form (W19).
@@ -186,7 +186,7 @@ func (m *ping) appendTo(dst []byte) []byte {
 		dst[head]++
 		dst = appendBytes(append(dst, "\xaaSourceAddr"...), m.SourceAddr)
 	}
-	if !m.SourceNode.empty() {
+	if !m.SourceNode.isEmpty() {
 		dst[head]++
 		dst = appendText(append(dst, "\xaaSourceNode"...), m.SourceNode)
 	}
@@ -254,17 +254,17 @@ func (m *compressed) appendTo(dst []byte) []byte {
 	return appendBytes(append(dst, "\xa3Buf"...), m.Buf)
 }
 
-func (m *indirectPing) appendTo(dst []byte) []byte { return appendGeneral(dst, indirectPingMsg, m) }
+func (m *indirectPing) appendTo(dst []byte) []byte { return appendReflect(dst, indirectPingMsg, m) }
 
-func (m *nack) appendTo(dst []byte) []byte { return appendGeneral(dst, nackMsg, m) }
+func (m *nack) appendTo(dst []byte) []byte { return appendReflect(dst, nackMsg, m) }
 
-func (m *pushPullHeader) appendTo(dst []byte) []byte { return appendGeneral(dst, pushPullMsg, m) }
+func (m *pushPullHeader) appendTo(dst []byte) []byte { return appendReflect(dst, pushPullMsg, m) }
 
-func (m *deltaHeader) appendTo(dst []byte) []byte { return appendGeneral(dst, deltaMsg, m) }
+func (m *deltaHeader) appendTo(dst []byte) []byte { return appendReflect(dst, deltaMsg, m) }
 
-func (m *userMsgHeader) appendTo(dst []byte) []byte { return appendGeneral(dst, userMsg, m) }
+func (m *userMsgHeader) appendTo(dst []byte) []byte { return appendReflect(dst, userMsg, m) }
 
-func (m *errorReply) appendTo(dst []byte) []byte { return appendGeneral(dst, errorMsg, m) }
+func (m *errorReply) appendTo(dst []byte) []byte { return appendReflect(dst, errorMsg, m) }
 
 // decode reads the message from body, which begins after the type byte. It first reads the one form that nodes write.
 // That allocates nothing and takes a tenth of the time of go-msgpack, which reads all other forms that W7 allows. After
@@ -273,49 +273,49 @@ func (m *errorReply) appendTo(dst []byte) []byte { return appendGeneral(dst, err
 func (m *ping) decode(b []byte) error {
 	*m = ping{} // fields that are left out may still have values of an earlier message
 	fields, at := readMapSize(b, 0)
-	at = literal(b, at, "\xa4Node")
+	at = readLiteral(b, at, "\xa4Node")
 	m.Node, at = readText(b, at)
-	at = literal(b, at, "\xa5SeqNo")
+	at = readLiteral(b, at, "\xa5SeqNo")
 	m.SeqNo, at = readUint(b, at, math.MaxUint32)
-	read := 2
-	if next := literal(b, at, "\xaaSourceAddr"); next != nowhere {
+	numRead := 2
+	if next := readLiteral(b, at, "\xaaSourceAddr"); next != invalidPos {
 		m.SourceAddr, at = readBytes(b, next)
-		read++
+		numRead++
 	}
-	if next := literal(b, at, "\xaaSourceNode"); next != nowhere {
+	if next := readLiteral(b, at, "\xaaSourceNode"); next != invalidPos {
 		m.SourceNode, at = readText(b, next)
-		read++
+		numRead++
 	}
-	if next := literal(b, at, "\xaaSourcePort"); next != nowhere {
+	if next := readLiteral(b, at, "\xaaSourcePort"); next != invalidPos {
 		var port uint32
 		port, at = readUint(b, next, math.MaxUint16)
 		m.SourcePort = uint16(port)
-		read++
+		numRead++
 	}
-	if fields != read {
-		at = nowhere
+	if fields != numRead {
+		at = invalidPos
 	}
-	return orDecodeGeneral(at, b, m)
+	return finishDecode(at, b, m)
 }
 
 func (m *ack) decode(b []byte) error {
 	*m = ack{}
 	fields, at := readMapSize(b, 0)
-	read := 1
-	if next := literal(b, at, "\xa7Payload"); next != nowhere {
+	numRead := 1
+	if next := readLiteral(b, at, "\xa7Payload"); next != invalidPos {
 		m.Payload, at = readBytes(b, next)
-		read++
+		numRead++
 	}
-	at = literal(b, at, "\xa5SeqNo")
+	at = readLiteral(b, at, "\xa5SeqNo")
 	m.SeqNo, at = readUint(b, at, math.MaxUint32)
-	if next := literal(b, at, "\xa1V"); next != nowhere {
+	if next := readLiteral(b, at, "\xa1V"); next != invalidPos {
 		m.View, at = readBytes(b, next)
-		read++
+		numRead++
 	}
-	if fields != read {
-		at = nowhere
+	if fields != numRead {
+		at = invalidPos
 	}
-	return orDecodeGeneral(at, b, m)
+	return finishDecode(at, b, m)
 }
 
 // digest returns the digest in the ack, or 0 if it has none.
@@ -327,104 +327,104 @@ func (m *ack) digest() uint64 {
 }
 
 func (m *suspect) decode(b []byte) error {
-	at := literal(b, 0, "\x83\xa4From")
+	at := readLiteral(b, 0, "\x83\xa4From")
 	m.From, at = readText(b, at)
-	at = literal(b, at, "\xabIncarnation")
+	at = readLiteral(b, at, "\xabIncarnation")
 	m.Incarnation, at = readUint(b, at, math.MaxUint32)
-	at = literal(b, at, "\xa4Node")
+	at = readLiteral(b, at, "\xa4Node")
 	m.Node, at = readText(b, at)
-	return orDecodeGeneral(at, b, m)
+	return finishDecode(at, b, m)
 }
 
 func (m *alive) decode(b []byte) error {
-	at := literal(b, 0, "\x86\xa4Addr")
+	at := readLiteral(b, 0, "\x86\xa4Addr")
 	m.Addr, at = readBytes(b, at)
-	at = literal(b, at, "\xabIncarnation")
+	at = readLiteral(b, at, "\xabIncarnation")
 	m.Incarnation, at = readUint(b, at, math.MaxUint32)
-	at = literal(b, at, "\xa4Meta")
+	at = readLiteral(b, at, "\xa4Meta")
 	m.Meta, at = readBytes(b, at)
-	at = literal(b, at, "\xa4Node")
+	at = readLiteral(b, at, "\xa4Node")
 	m.Node, at = readText(b, at)
-	at = literal(b, at, "\xa4Port")
+	at = readLiteral(b, at, "\xa4Port")
 	port, at := readUint(b, at, math.MaxUint16)
 	m.Port = uint16(port)
-	at = literal(b, at, "\xa3Vsn")
+	at = readLiteral(b, at, "\xa3Vsn")
 	m.Vsn, at = readBytes(b, at)
-	return orDecodeGeneral(at, b, m)
+	return finishDecode(at, b, m)
 }
 
 // parse reads the state at the beginning of b in the one form that nodes write, and returns the position after it. If
 // that is nowhere, the content of the state is undefined.
 func (m *pushNodeState) parse(b []byte) int {
 	fields, at := readMapSize(b, 0)
-	at = literal(b, at, "\xa4Addr")
+	at = readLiteral(b, at, "\xa4Addr")
 	m.Addr, at = readBytes(b, at)
-	read := 7
+	numRead := 7
 	m.Gone = 0
-	if next := literal(b, at, "\xa4Gone"); next != nowhere {
+	if next := readLiteral(b, at, "\xa4Gone"); next != invalidPos {
 		m.Gone, at = readUint(b, next, math.MaxUint32)
-		read++
+		numRead++
 	}
-	at = literal(b, at, "\xabIncarnation")
+	at = readLiteral(b, at, "\xabIncarnation")
 	m.Incarnation, at = readUint(b, at, math.MaxUint32)
-	at = literal(b, at, "\xa4Meta")
+	at = readLiteral(b, at, "\xa4Meta")
 	m.Meta, at = readBytes(b, at)
-	at = literal(b, at, "\xa4Name")
+	at = readLiteral(b, at, "\xa4Name")
 	m.Name, at = readText(b, at)
-	at = literal(b, at, "\xa4Port")
+	at = readLiteral(b, at, "\xa4Port")
 	port, at := readUint(b, at, math.MaxUint16)
 	m.Port = uint16(port)
-	at = literal(b, at, "\xa5State")
+	at = readLiteral(b, at, "\xa5State")
 	state, at := readUint(b, at, math.MaxUint8)
 	m.State = NodeStateType(state)
-	at = literal(b, at, "\xa3Vsn")
+	at = readLiteral(b, at, "\xa3Vsn")
 	m.Vsn, at = readBytes(b, at)
-	if read != fields {
-		return nowhere
+	if numRead != fields {
+		return invalidPos
 	}
 	return at
 }
 
 func (m *compressed) decode(b []byte) error {
-	at := literal(b, 0, "\x82\xa4Algo")
+	at := readLiteral(b, 0, "\x82\xa4Algo")
 	algo, at := readUint(b, at, math.MaxUint8)
 	m.Algo = uint8(algo)
-	at = literal(b, at, "\xa3Buf")
+	at = readLiteral(b, at, "\xa3Buf")
 	m.Buf, at = readBytes(b, at)
-	return orDecodeGeneral(at, b, m)
+	return finishDecode(at, b, m)
 }
 
-// generalHandle configures go-msgpack for the old specification, whose raw type is used for both text and bytes (W6),
+// msgpackHandle configures go-msgpack for the old specification, whose raw type is used for both text and bytes (W6),
 // and for fields in the order of their names. It does not change after this, so all goroutines can use it, and it
 // caches what it learned about the message types.
-var generalHandle = func() *codec.MsgpackHandle {
+var msgpackHandle = func() *codec.MsgpackHandle {
 	h := new(codec.MsgpackHandle)
 	h.Canonical = true
 	return h
 }()
 
-// appendGeneral appends a message with its type byte.
-func appendGeneral(dst []byte, kind messageType, m any) []byte {
+// appendReflect appends a message with its type byte.
+func appendReflect(dst []byte, kind messageType, m any) []byte {
 	return appendValue(append(dst, byte(kind)), m)
 }
 
 func appendValue(dst []byte, m any) []byte {
 	var body []byte
-	_ = codec.NewEncoderBytes(&body, generalHandle).Encode(m) // never fails for these types
+	_ = codec.NewEncoderBytes(&body, msgpackHandle).Encode(m) // never fails for these types
 	return append(dst, body...)
 }
 
-// orDecodeGeneral completes the decoding of m. end is nowhere if the body has not the usual form.
-func orDecodeGeneral[M any](end int, body []byte, m *M) error {
-	if end != nowhere {
+// finishDecode completes the decoding of m. end is nowhere if the body has not the usual form.
+func finishDecode[M any](end int, body []byte, m *M) error {
+	if end != invalidPos {
 		return nil
 	}
-	return decodeGeneral(body, m)
+	return decodeReflect(body, m)
 }
 
-// decodeGeneral reads a message in any form that W7 allows. It measures the body first, so that go-msgpack never sees a
+// decodeReflect reads a message in any form that W7 allows. It measures the body first, so that go-msgpack never sees a
 // length beyond the end or deeply nested values.
-func decodeGeneral[M any](body []byte, m *M) error {
+func decodeReflect[M any](body []byte, m *M) error {
 	var zero M
 	*m = zero
 	n, err := valueSize(body)
@@ -432,7 +432,7 @@ func decodeGeneral[M any](body []byte, m *M) error {
 		return err
 	}
 	decoded := new(M) // the argument of the codec escapes; the caller's message does not
-	if err := codec.NewDecoderBytes(body[:n], generalHandle).Decode(decoded); err != nil {
+	if err := codec.NewDecoderBytes(body[:n], msgpackHandle).Decode(decoded); err != nil {
 		return fmt.Errorf("%w: %T: %w", ErrMalformed, zero, err)
 	}
 	*m = *decoded
@@ -455,21 +455,21 @@ func (n *Node) updatedBy(a *alive) *Node {
 	return &c
 }
 
-// says reports whether an alive message about n contains nothing new.
-func (n *Node) says(a *alive) bool {
-	return n.Port == a.Port && bytes.Equal(n.Addr, a.Addr) && n.sameContent(a.Meta, a.Vsn) &&
+// matchesAlive reports whether an alive message about n contains nothing new.
+func (n *Node) matchesAlive(a *alive) bool {
+	return n.Port == a.Port && bytes.Equal(n.Addr, a.Addr) && n.hasMetaAndVersions(a.Meta, a.Vsn) &&
 		(n.Meta == nil) == (a.Meta == nil)
 }
 
-// maxRefusal is the maximum length of a refusal that is kept. A node can send up to a mebibyte, and programs show
+// maxRemoteErrorLen is the maximum length of a refusal that is kept. A node can send up to a mebibyte, and programs show
 // errors to people.
-const maxRefusal = 4096
+const maxRemoteErrorLen = 4096
 
-// refusal returns the reply as an error.
-func (m *errorReply) refusal(addr string) *RemoteError {
-	text := m.Error.own()
-	if len(text) > maxRefusal {
-		text = text[:maxRefusal] + "…"
+// toError returns the reply as an error.
+func (m *errorReply) toError(addr string) *RemoteError {
+	text := m.Error.clone()
+	if len(text) > maxRemoteErrorLen {
+		text = text[:maxRemoteErrorLen] + "…"
 	}
 	return &RemoteError{Addr: addr, Message: text}
 }
@@ -478,7 +478,7 @@ func (m *errorReply) refusal(addr string) *RemoteError {
 type nodeRecord struct {
 	node        *Node
 	incarnation uint32
-	goneFor     uint32 // for how many seconds it has been dead or left
+	goneSeconds uint32 // for how many seconds it has been dead or left
 }
 
 // This file contains the part of MessagePack that the messages need. It writes values in the one form that nodes write
@@ -522,7 +522,9 @@ func appendBytes(dst, v []byte) []byte {
 }
 
 // appendText appends a text field.
-func appendText(dst []byte, v borrowed) []byte { return v.appendTo(appendRawHeader(dst, v.len())) }
+func appendText(dst []byte, v borrowedString) []byte {
+	return v.appendTo(appendRawHeader(dst, v.len()))
+}
 
 // appendRawHeader appends the header of a text or byte field of n bytes.
 func appendRawHeader(dst []byte, n int) []byte {
@@ -541,12 +543,12 @@ func appendRawHeader(dst []byte, n int) []byte {
 // position only once, at the end of a message. A position in registers, instead of a struct, saves a third of the time:
 // reading an alive message takes 23 ns.
 
-// nowhere is the position after an item that could not be read. It is beyond the end of any input.
-const nowhere = math.MaxInt32
+// invalidPos is the position after an item that could not be read. It is beyond the end of any input.
+const invalidPos = math.MaxInt32
 
-func literal(b []byte, at int, s string) int {
+func readLiteral(b []byte, at int, s string) int {
 	if len(b)-at < len(s) || string(b[at:at+len(s)]) != s {
-		return nowhere
+		return invalidPos
 	}
 	return at + len(s)
 }
@@ -554,7 +556,7 @@ func literal(b []byte, at int, s string) int {
 // readMapSize reads the header of a map with less than 16 entries.
 func readMapSize(b []byte, at int) (n, next int) {
 	if len(b) <= at || b[at]&0xf0 != mpFixMap {
-		return 0, nowhere
+		return 0, invalidPos
 	}
 	return int(b[at] & 0x0f), at + 1
 }
@@ -565,15 +567,15 @@ func readUint(b []byte, at int, limit uint32) (v uint32, next int) {
 		return uint32(b[at]), at + 1
 	}
 	if len(b) <= at || b[at] < mpUint8 || b[at] > mpUint32 {
-		return 0, nowhere
+		return 0, invalidPos
 	}
 	next = at + 1 + 1<<(b[at]-mpUint8)
 	if len(b) < next {
-		return 0, nowhere
+		return 0, invalidPos
 	}
 	wide := bigEndian(b[at+1 : next])
 	if wide > uint64(limit) {
-		return 0, nowhere
+		return 0, invalidPos
 	}
 	return uint32(wide), next
 }
@@ -594,7 +596,7 @@ func readBytes(b []byte, at int) (v []byte, next int) {
 }
 
 // readText reads a text field as a view of b.
-func readText(b []byte, at int) (v borrowed, next int) {
+func readText(b []byte, at int) (v borrowedString, next int) {
 	raw, next := readRaw(b, at)
 	return borrowBytes(raw), next
 }
@@ -606,7 +608,7 @@ func readRaw(b []byte, at int) (v []byte, next int) {
 	}
 	end := at + 1 + int(b[at]&0x1f)
 	if end > len(b) {
-		return nil, nowhere
+		return nil, invalidPos
 	}
 	return b[at+1 : end : end], end
 }
@@ -614,15 +616,15 @@ func readRaw(b []byte, at int) (v []byte, next int) {
 // readLongRaw reads a raw value of 32 bytes or more.
 func readLongRaw(b []byte, at int) (v []byte, next int) {
 	if len(b) <= at || b[at] != mpRaw16 && b[at] != mpRaw32 {
-		return nil, nowhere
+		return nil, invalidPos
 	}
 	start := at + 1 + 2<<(b[at]-mpRaw16)
 	if len(b) < start {
-		return nil, nowhere
+		return nil, invalidPos
 	}
 	size := bigEndian(b[at+1 : start])
 	if size > uint64(len(b)-start) {
-		return nil, nowhere
+		return nil, invalidPos
 	}
 	end := start + int(size)
 	return b[start:end:end], end
@@ -630,34 +632,34 @@ func readLongRaw(b []byte, at int) (v []byte, next int) {
 
 // valueSize returns the size of the value at the beginning of b, in any form.
 func valueSize(b []byte) (int, error) {
-	e := extent{missing: 1}
-	done, err := e.measure(b)
+	scanner := valueScanner{numPending: 1}
+	done, err := scanner.scan(b)
 	if err == nil && !done {
 		err = fmt.Errorf("%w: input ends inside a value", ErrMalformed)
 	}
-	return e.size, err
+	return scanner.size, err
 }
 
-// extent measures values while their bytes arrive. It counts the values that are still missing and does not recurse
+// valueScanner measures values while their bytes arrive. It counts the values that are still missing and does not recurse
 // into them, so nested values cost nothing extra.
-type extent struct {
-	size    int    // bytes of the parts that are complete
-	missing uint64 // number of values that are not complete
+type valueScanner struct {
+	size       int    // bytes of the parts that are complete
+	numPending uint64 // number of values that are not complete
 }
 
-// measure continues to measure. b contains everything from the first byte on. measure reports whether nothing is
+// scan continues to measure. b contains everything from the first byte on. measure reports whether nothing is
 // missing; then the values are b[:size].
-func (e *extent) measure(b []byte) (done bool, err error) {
-	for e.missing > 0 {
-		size, inner, err := headSize(b[e.size:])
+func (v *valueScanner) scan(b []byte) (done bool, err error) {
+	for v.numPending > 0 {
+		size, inner, err := shallowSize(b[v.size:])
 		if err != nil {
 			return false, err
 		}
-		if size == 0 || size > uint64(len(b)-e.size) {
+		if size == 0 || size > uint64(len(b)-v.size) {
 			return false, nil
 		}
-		e.size += int(size)
-		e.missing += inner - 1
+		v.size += int(size)
+		v.numPending += inner - 1
 	}
 	return true, nil
 }
@@ -679,9 +681,9 @@ var mpForms = [...]struct {
 	{length: 2, values: 2}, {length: 4, values: 2}, // maps
 }
 
-// headSize returns the size of the value at the beginning of b without the values inside it, and the number of those.
+// shallowSize returns the size of the value at the beginning of b without the values inside it, and the number of those.
 // Size 0 means that b is too short to tell. The size can be beyond the end of b.
-func headSize(b []byte) (size, inner uint64, err error) {
+func shallowSize(b []byte) (size, inner uint64, err error) {
 	if len(b) == 0 {
 		return 0, 0, nil
 	}

@@ -11,9 +11,9 @@ import (
 // Packets and streams are compressed if that makes them shorter. This file chooses the algorithm and limits what comes
 // out; lzw.go has the usual one, snappy.go the other.
 
-// maxUnpacked is the maximum size after decompression, inclusive (W62, W63). For packets, wire.packetBudget is another
+// maxDecompressedLen is the maximum size after decompression, inclusive (W62, W63). For packets, wire.packetBudget is another
 // limit.
-const maxUnpacked = 40 << 20
+const maxDecompressedLen = 40 << 20
 
 // CompressionAlgorithm is a way to compress messages, for [Config.CompressionAlgorithm].
 type CompressionAlgorithm string
@@ -33,34 +33,34 @@ const (
 	algorithmSnappy uint8 = 1
 )
 
-// compressedRoom is the maximum number of bytes of a compressed message before the data, and compressedLeast the
+// maxCompressedHeaderLen is the maximum number of bytes of a compressed message before the data, and minCompressedHeaderLen the
 // minimum.
 const (
-	compressedRoom  = compressedLeast + 4
-	compressedLeast = 13
+	maxCompressedHeaderLen = minCompressedHeaderLen + 4
+	minCompressedHeaderLen = 13
 )
 
-// leastCompressible is the length of the shortest message that can become shorter: 25 equal bytes become 9 codes of 9
+// minCompressibleLen is the length of the shortest message that can become shorter: 25 equal bytes become 9 codes of 9
 // bits and a header of 13 bytes. Most acks and nacks are shorter, and no attempt is made to compress them.
-const leastCompressible = 25
+const minCompressibleLen = 25
 
-// appendShorter appends msg in compressed form if that is strictly shorter (W20, packets). Otherwise it returns dst
+// appendCompressed appends msg in compressed form if that is strictly shorter (W20, packets). Otherwise it returns dst
 // unchanged. The empty algorithm is LZW.
-func (a CompressionAlgorithm) appendShorter(dst, msg []byte) ([]byte, bool) {
-	if len(msg) < leastCompressible {
+func (a CompressionAlgorithm) appendCompressed(dst, msg []byte) ([]byte, bool) {
+	if len(msg) < minCompressibleLen {
 		return dst, false
 	}
-	number, appendData := algorithmLZW, appendLZW
+	algo, appendData := algorithmLZW, appendLZW
 	if a == CompressionAlgorithmSnappy {
-		number, appendData = algorithmSnappy, appendSnappy
+		algo, appendData = algorithmSnappy, appendSnappy
 	}
 	// The size of the header depends on the length of the data. So the data is moved to its final place at the end.
-	room := slices.Grow(dst, compressedRoom)[:len(dst)+compressedRoom]
-	packed, ok := appendData(room, msg, len(msg)-1-compressedLeast)
+	buf := slices.Grow(dst, maxCompressedHeaderLen)[:len(dst)+maxCompressedHeaderLen]
+	packed, ok := appendData(buf, msg, len(msg)-1-minCompressedHeaderLen)
 	if !ok {
 		return dst, false
 	}
-	m := compressed{Algo: number, Buf: packed[len(room):]}
+	m := compressed{Algo: algo, Buf: packed[len(buf):]}
 	packed = m.appendTo(packed[:len(dst)])
 	if len(packed)-len(dst) >= len(msg) {
 		return dst, false
@@ -68,16 +68,16 @@ func (a CompressionAlgorithm) appendShorter(dst, msg []byte) ([]byte, bool) {
 	return packed, true
 }
 
-// promising reports whether msg is worth compressing: it is short, or one of eight samples becomes shorter. If a long
+// isWorthCompressing reports whether msg is worth compressing: it is short, or one of eight samples becomes shorter. If a long
 // message is random or already compressed, the attempt would waste a hundredth of a second per MiB, as much as all
 // other work on it.
-func (a CompressionAlgorithm) promising(msg []byte) bool {
-	const long, sample = 256 << 10, 8 << 10
-	if len(msg) < long {
+func (a CompressionAlgorithm) isWorthCompressing(msg []byte) bool {
+	const minSampledLen, sampleLen = 256 << 10, 8 << 10
+	if len(msg) < minSampledLen {
 		return true
 	}
-	for at := 0; at+sample <= len(msg); at += len(msg) / 8 {
-		if _, shorter := a.appendShorter(nil, msg[at:at+sample]); shorter {
+	for at := 0; at+sampleLen <= len(msg); at += len(msg) / 8 {
+		if _, shorter := a.appendCompressed(nil, msg[at:at+sampleLen]); shorter {
 			return true
 		}
 	}
@@ -87,24 +87,24 @@ func (a CompressionAlgorithm) promising(msg []byte) bool {
 // growFunc moves b to memory with room for size bytes.
 type growFunc func(b []byte, size int) ([]byte, error)
 
-func growFreely(b []byte, size int) ([]byte, error) { return slices.Grow(b, size-len(b)), nil }
+func growUnbudgeted(b []byte, size int) ([]byte, error) { return slices.Grow(b, size-len(b)), nil }
 
-// errUnpacked means that the content of a compressed message is longer than allowed.
-var errUnpacked = errors.New("too much data")
+// errDecompressionLimit means that the content of a compressed message is longer than allowed.
+var errDecompressionLimit = errors.New("too much data")
 
-// expand appends the content of a compressed message, which may have at most limit bytes (W23), in memory from grow.
+// decompress appends the content of a compressed message, which may have at most limit bytes (W23), in memory from grow.
 // After an error, the number of appended bytes shows how much work the attempt was, and the bytes have no meaning.
-func (m *compressed) expand(grow growFunc, dst []byte, limit int) (out []byte, err error) {
+func (m *compressed) decompress(grow growFunc, dst []byte, limit int) (out []byte, err error) {
 	switch m.Algo {
 	case algorithmLZW:
-		out, err = expandLZW(grow, dst, m.Buf, limit)
+		out, err = decompressLZW(grow, dst, m.Buf, limit)
 	case algorithmSnappy:
-		out, err = expandSnappy(grow, dst, m.Buf, limit)
+		out, err = decompressSnappy(grow, dst, m.Buf, limit)
 	default:
 		return dst, newKindError(ErrMalformed, "cannot decompress unknown algorithm %d", m.Algo)
 	}
 	switch {
-	case errors.Is(err, errUnpacked):
+	case errors.Is(err, errDecompressionLimit):
 		err = newKindError(ErrTooLarge, "decompressed message is larger than limit (%d)", limit)
 	case err == nil && len(out) == len(dst):
 		err = newKindError(ErrMalformed, "decompressed message is empty")
@@ -112,22 +112,22 @@ func (m *compressed) expand(grow growFunc, dst []byte, limit int) (out []byte, e
 	return out, err
 }
 
-// repeatRoom is the number of bytes after the end that appendAgain can overwrite.
-const repeatRoom = 16
+// backrefSlack is the number of bytes after the end that appendBackref can overwrite.
+const backrefSlack = 16
 
-// appendAgain appends size bytes that begin at from. If that is beyond the end, they repeat. There is room for
-// size+repeatRoom bytes.
-func appendAgain(out []byte, from, size int) []byte {
+// appendBackref appends size bytes that begin at from. If that is beyond the end, they repeat. There is room for
+// size+backrefSlack bytes.
+func appendBackref(out []byte, from, size int) []byte {
 	at := len(out)
-	if size <= min(repeatRoom, at-from) {
+	if size <= min(backrefSlack, at-from) {
 		// Most strings are short. Two fixed moves take half the time of a call of copy. What follows overwrites the
 		// bytes after the end.
-		room := out[:at+repeatRoom]
-		source, target := (*[repeatRoom]byte)(room[from:]), (*[repeatRoom]byte)(room[at:])
+		buf := out[:at+backrefSlack]
+		source, target := (*[backrefSlack]byte)(buf[from:]), (*[backrefSlack]byte)(buf[at:])
 		low, high := binary.LittleEndian.Uint64(source[:]), binary.LittleEndian.Uint64(source[8:])
 		binary.LittleEndian.PutUint64(target[:], low)
 		binary.LittleEndian.PutUint64(target[8:], high)
-		return room[:at+size]
+		return buf[:at+size]
 	}
 	for size > 0 {
 		n := min(size, len(out)-from)
@@ -194,7 +194,7 @@ func appendLZW(dst, src []byte, limit int) ([]byte, bool) {
 		last = len(codes) < lzwFull
 		if last {
 			w.put(append(codes, lzwEnd))
-			w.finish()
+			w.flush()
 		} else {
 			w.put(append(codes, lzwClear))
 		}
@@ -299,27 +299,27 @@ type lzwWriter struct {
 // put writes the codes that follow a clear code.
 func (w *lzwWriter) put(codes []uint16) {
 	at, bits, n := len(w.out), w.bits, w.n
-	room := slices.Grow(w.out, 2*len(codes)+8)
-	room = room[:cap(room)]
-	width, longer := lzwMinWidth, 1<<lzwMinWidth-lzwEnd
+	buf := slices.Grow(w.out, 2*len(codes)+8)
+	buf = buf[:cap(buf)]
+	width, widenAt := lzwMinWidth, 1<<lzwMinWidth-lzwEnd
 	for i, code := range codes {
-		if i == longer { // the newest entry no longer fits
+		if i == widenAt { // the newest entry no longer fits
 			width++
-			longer = 1<<width - lzwEnd
+			widenAt = 1<<width - lzwEnd
 		}
 		bits |= uint64(code) << (n % 64)
 		n += width
 		if n >= 32 {
-			binary.LittleEndian.PutUint32(room[at:], uint32(bits))
+			binary.LittleEndian.PutUint32(buf[at:], uint32(bits))
 			at += 4
 			bits >>= 32
 			n -= 32
 		}
 	}
-	w.out, w.bits, w.n = room[:at], bits, n
+	w.out, w.bits, w.n = buf[:at], bits, n
 }
 
-func (w *lzwWriter) finish() {
+func (w *lzwWriter) flush() {
 	for ; w.n > 0; w.n -= 8 {
 		w.out = append(w.out, byte(w.bits))
 		w.bits >>= 8
@@ -333,12 +333,12 @@ type lzwDecoder [lzwCodes]lzwString
 // lzwString is out[start:start+size].
 type lzwString struct{ start, size uint32 }
 
-// expandLZW appends the decompressed content of src, which may have at most limit bytes, in memory from grow. It ignores
+// decompressLZW appends the decompressed content of src, which may have at most limit bytes, in memory from grow. It ignores
 // bytes after the end code. After an error, the appended bytes have no meaning.
-func expandLZW(grow growFunc, dst, src []byte, limit int) ([]byte, error) {
+func decompressLZW(grow growFunc, dst, src []byte, limit int) ([]byte, error) {
 	d := lzwDecoders.Get().(*lzwDecoder)
 	defer lzwDecoders.Put(d)
-	const room = lzwCodes + repeatRoom // for the longest string
+	const headroom = lzwCodes + backrefSlack // for the longest string
 	out, end := dst, len(dst)+limit
 	var bits uint64                                   // unused bits of src; the next bit is the lowest
 	var n uint8                                       // number of bits
@@ -354,9 +354,9 @@ func expandLZW(grow growFunc, dst, src []byte, limit int) ([]byte, error) {
 		bits >>= width % 64
 		n -= width
 		at := len(out)
-		if cap(out)-at < room {
+		if cap(out)-at < headroom {
 			var err error // what follows rarely becomes more than three times as long
-			if out, err = grow(out, min(2*at+3*len(src), end)+room); err != nil {
+			if out, err = grow(out, min(2*at+3*len(src), end)+headroom); err != nil {
 				return out, err
 			}
 		}
@@ -375,10 +375,10 @@ func expandLZW(grow growFunc, dst, src []byte, limit int) ([]byte, error) {
 			return out, errLZWCode
 		default:
 			s := d[code%lzwCodes]
-			out = appendAgain(out, int(s.start), int(s.size))
+			out = appendBackref(out, int(s.start), int(s.size))
 		}
 		if len(out) > end {
-			return out[:end], errUnpacked
+			return out[:end], errDecompressionLimit
 		}
 		previous = lzwString{uint32(at), uint32(len(out) - at)}
 		if last++; last == 1<<(width%64) {
@@ -422,10 +422,10 @@ const (
 )
 
 const (
-	snappyReach    = 1<<16 - 1
-	snappyMaxCopy  = 64
-	snappyLeast    = 4  // bytes that have to be equal for a copy
-	snappyMaxRatio = 32 // more than a copy of 64 bytes in 3 bytes
+	snappyMaxOffset = 1<<16 - 1
+	snappyMaxCopy   = 64
+	snappyMinMatch  = 4  // bytes that have to be equal for a copy
+	snappyMaxRatio  = 32 // more than a copy of 64 bytes in 3 bytes
 )
 
 var errSnappy = newKindError(ErrMalformed, "snappy: corrupt data")
@@ -449,18 +449,18 @@ func appendSnappy(dst, src []byte, limit int) ([]byte, bool) {
 
 	out := binary.AppendUvarint(dst, uint64(len(src)))
 	written := 0 // bytes of src
-	for at := 0; at+snappyLeast <= len(src); {
+	for at := 0; at+snappyMinMatch <= len(src); {
 		word := binary.LittleEndian.Uint32(src[at:])
 		slot := &table[word*0x9e3779b1>>(32-tableBits)]
-		before := int(*slot) - 1
+		candidate := int(*slot) - 1
 		*slot = uint32(at + 1)
-		if before < 0 || at-before > snappyReach || binary.LittleEndian.Uint32(src[before:]) != word {
+		if candidate < 0 || at-candidate > snappyMaxOffset || binary.LittleEndian.Uint32(src[candidate:]) != word {
 			at += 1 + (at-written)/32 // larger steps in data without repetitions
 			continue
 		}
-		size := snappyLeast + equalBytes(src[before+snappyLeast:], src[at+snappyLeast:])
+		size := snappyMinMatch + commonPrefixLen(src[candidate+snappyMinMatch:], src[at+snappyMinMatch:])
 		out = appendSnappyLiteral(out, src[written:at])
-		out = appendSnappyCopy(out, at-before, size)
+		out = appendSnappyCopy(out, at-candidate, size)
 		at += size
 		written = at
 		if len(out)-len(dst) > limit {
@@ -476,8 +476,8 @@ func appendSnappy(dst, src []byte, limit int) ([]byte, bool) {
 	return out, true
 }
 
-// equalBytes returns the length of the common beginning of a and b. b must not be longer than a.
-func equalBytes(a, b []byte) int {
+// commonPrefixLen returns the length of the common beginning of a and b. b must not be longer than a.
+func commonPrefixLen(a, b []byte) int {
 	n := 0
 	for ; n+8 <= len(b); n += 8 {
 		if diff := binary.LittleEndian.Uint64(a[n:]) ^ binary.LittleEndian.Uint64(b[n:]); diff != 0 {
@@ -516,18 +516,18 @@ func appendSnappyCopy(dst []byte, offset, size int) []byte {
 	return append(dst, byte(size-1)<<2|snappyCopy, byte(offset), byte(offset>>8))
 }
 
-// expandSnappy appends the content of src, which may have at most limit bytes, in memory from grow.
-func expandSnappy(grow growFunc, dst, src []byte, limit int) ([]byte, error) {
+// decompressSnappy appends the content of src, which may have at most limit bytes, in memory from grow.
+func decompressSnappy(grow growFunc, dst, src []byte, limit int) ([]byte, error) {
 	length, n := binary.Uvarint(src)
 	src = src[max(n, 0):]
 	switch {
 	case n <= 0, length > snappyMaxRatio*uint64(len(src)): // before memory is allocated
 		return dst, errSnappy
 	case length > uint64(limit):
-		return dst, errUnpacked
+		return dst, errDecompressionLimit
 	}
 	end := len(dst) + int(length)
-	out, err := grow(dst, end+repeatRoom)
+	out, err := grow(dst, end+backrefSlack)
 	if err != nil {
 		return dst, err
 	}
@@ -559,7 +559,7 @@ func expandSnappy(grow growFunc, dst, src []byte, limit int) ([]byte, error) {
 			out = append(out, src[:size]...)
 			src = src[size:]
 		case kind != snappyLiteral && value > 0 && value <= len(out)-len(dst):
-			out = appendAgain(out, len(out)-value, size)
+			out = appendBackref(out, len(out)-value, size)
 		default:
 			return out, errSnappy
 		}

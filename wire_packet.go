@@ -8,91 +8,93 @@ import (
 	"time"
 )
 
-// wire adds and removes the layers around the messages in packets and streams, as configured. A packet is built from
+// framer adds and removes the layers around the messages in packets and streams, as configured. A packet is built from
 // the inside out (W2):
 //
 //	label( encrypt( checksum( compress( message or compound ) ) ) )
 //
 // A stream has the same layers except the checksum (W3). A wire does not change, so many goroutines can use it.
-type wire struct {
-	cfg     *Config
-	header  []byte // of the label, or nil
-	longest int    // frame of a stream: maxFrame, but less in some tests
-	udp     bool   // packets are datagrams, which carry no more than longestDatagram
+type framer struct {
+	cfg         *Config
+	labelHeader []byte // of the label, or nil
+	maxFrameLen int    // frame of a stream: maxFrameLen, but less in some tests
+	udp         bool   // packets are datagrams, which carry no more than maxDatagramLen
 
 	// spoil, if not nil, overwrites lent memory when the loan ends. Tests set it, to find code that still reads the
 	// memory.
-	spoil func([]byte)
+	poison func([]byte)
 }
 
-// reclaim ends the loan of memory of a packet or a stream.
-func (w *wire) reclaim(lent []byte) {
-	if w.spoil != nil {
-		w.spoil(lent[:cap(lent)])
+// poisonBuffer ends the loan of memory of a packet or a stream.
+func (f *framer) poisonBuffer(buf []byte) {
+	if f.poison != nil {
+		f.poison(buf[:cap(buf)])
 	}
 }
 
-func newWire(cfg *Config) *wire {
-	return (&wire{cfg: cfg, longest: maxFrame}).under([]byte(cfg.Label))
+func newFramer(cfg *Config) *framer {
+	return (&framer{cfg: cfg, maxFrameLen: maxFrameLen}).withLabel([]byte(cfg.Label))
 }
 
-// under returns a wire with another label, which may be empty.
-func (w *wire) under(label []byte) *wire {
-	other := *w
-	other.header, _ = AddLabelHeaderToPacket(nil, string(label)) // its length was checked
+// withLabel returns a wire with another label, which may be empty.
+func (f *framer) withLabel(label []byte) *framer {
+	other := *f
+	other.labelHeader, _ = AddLabelHeaderToPacket(nil, string(label)) // its length was checked
 	return &other
 }
 
 // labelBytes returns the label without its header. This is what is authenticated (W29).
-func (w *wire) labelBytes() []byte { return w.header[min(labelHeadLen, len(w.header)):] }
+func (f *framer) labelBytes() []byte { return f.labelHeader[min(labelPrefixLen, len(f.labelHeader)):] }
 
-// sealingKeys returns the keys if outgoing traffic is to be encrypted (W32, W33).
-func (w *wire) sealingKeys() []sealingKey {
-	if !w.cfg.GossipVerifyOutgoing {
+// encryptionKeys returns the keys if outgoing traffic is to be encrypted (W32, W33).
+func (f *framer) encryptionKeys() []aeadKey {
+	if !f.cfg.GossipVerifyOutgoing {
 		return nil
 	}
-	return w.cfg.Keyring.load()
+	return f.cfg.Keyring.load()
 }
 
-// sealingOverhead returns the maximum number of bytes that encryption adds.
-func (w *wire) sealingOverhead() int {
-	return boxLen(boxVersion(w.cfg.ProtocolVersion), 0)
+// encryptionOverhead returns the maximum number of bytes that encryption adds.
+func (f *framer) encryptionOverhead() int {
+	return boxLen(boxVersion(f.cfg.ProtocolVersion), 0)
 }
 
-// uncounted is the number of bytes by which a packet may exceed packetSize.
-const uncounted = 7 + targetLen
+// packetSlack is the number of bytes by which a packet may exceed packetSize.
+const packetSlack = 7 + targetLen
 
 // packetSize returns the size up to which packets are filled.
-func (w *wire) packetSize() int {
-	if w.udp {
-		return min(w.cfg.UDPBufferSize, longestDatagram-uncounted)
+func (f *framer) packetSize() int {
+	if f.udp {
+		return min(f.cfg.UDPBufferSize, maxDatagramLen-packetSlack)
 	}
-	return w.cfg.UDPBufferSize
+	return f.cfg.UDPBufferSize
 }
 
-// longestMessage returns the maximum length of a message that is sent alone, in a packet that is longer than others.
+// maxMessageLen returns the maximum length of a message that is sent alone, in a packet that is longer than others.
 // Other transports also get no more than UDP carries, unless their packets are larger anyway.
-func (w *wire) longestMessage() int {
-	most := max(longestDatagram, w.packetSize())
-	return max(most-uncounted-len(w.header)-w.sealingOverhead(), 0)
+func (f *framer) maxMessageLen() int {
+	limit := max(maxDatagramLen, f.packetSize())
+	return max(limit-packetSlack-len(f.labelHeader)-f.encryptionOverhead(), 0)
 }
 
 // gossipSpace returns the room for broadcasts in a gossip packet.
-func (w *wire) gossipSpace() int { return w.spaceBeside(0, w.cfg.Keyring.load()) }
+func (f *framer) gossipSpace() int { return f.remainingSpace(0, f.cfg.Keyring.load()) }
 
 // broadcastLimit returns the length of the longest user message that fits into a gossip packet.
-func (w *wire) broadcastLimit() int {
-	return max(min(w.gossipSpace()-userOverhead, maxPartLen-1), 0)
+func (f *framer) broadcastLimit() int {
+	return max(min(f.gossipSpace()-userOverhead, maxPartLen-1), 0)
 }
 
 // piggybackSpace returns the room for broadcasts in a packet with another message of the given length.
-func (w *wire) piggybackSpace(mainLen int) int { return w.spaceBeside(mainLen, w.sealingKeys()) }
+func (f *framer) piggybackSpace(mainLen int) int {
+	return f.remainingSpace(mainLen, f.encryptionKeys())
+}
 
-func (w *wire) spaceBeside(mainLen int, keys []sealingKey) int {
+func (f *framer) remainingSpace(mainLen int, keys []aeadKey) int {
 	const compoundHead = 2
-	space := w.packetSize() - compoundHead - len(w.header) - mainLen
+	space := f.packetSize() - compoundHead - len(f.labelHeader) - mainLen
 	if len(keys) > 0 {
-		space -= w.sealingOverhead()
+		space -= f.encryptionOverhead()
 	}
 	return max(space, 0)
 }
@@ -100,32 +102,32 @@ func (w *wire) spaceBeside(mainLen int, keys []sealingKey) int {
 // checksumLen is the length of a checksum header: the type byte and the CRC.
 const checksumLen = 5
 
-// sealPacket appends the packet with msg, which is a message or a compound. The packet begins with the label, if there
-// is one (W39, W43). If dst has enough room, sealPacket allocates nothing. It does not keep dst or msg.
-func (w *wire) sealPacket(dst, msg []byte, checksum bool) []byte {
-	dst = slices.Grow(dst, len(w.header)+boxOverhead+paddingBlock+checksumLen+compressedRoom+len(msg))
-	dst = append(dst, w.header...)
-	keys := w.sealingKeys()
+// appendPacket appends the packet with msg, which is a message or a compound. The packet begins with the label, if there
+// is one (W39, W43). If dst has enough room, appendPacket allocates nothing. It does not keep dst or msg.
+func (f *framer) appendPacket(dst, msg []byte, checksum bool) []byte {
+	dst = slices.Grow(dst, len(f.labelHeader)+boxOverhead+paddingBlock+checksumLen+maxCompressedHeaderLen+len(msg))
+	dst = append(dst, f.labelHeader...)
+	keys := f.encryptionKeys()
 	if len(keys) == 0 {
-		return w.appendContent(dst, msg, checksum)
+		return f.appendPacketContent(dst, msg, checksum)
 	}
 	start := len(dst)
-	dst = append(dst, boxVersion(w.cfg.ProtocolVersion))
-	dst = w.appendContent(dst, msg, checksum)
-	return sealBox(dst, start, keys[0], w.labelBytes())
+	dst = append(dst, boxVersion(f.cfg.ProtocolVersion))
+	dst = f.appendPacketContent(dst, msg, checksum)
+	return encryptInPlace(dst, start, keys[0], f.labelBytes())
 }
 
-// appendContent appends a checksum, if one is wanted (W24), and msg, compressed if that is shorter (W20).
-func (w *wire) appendContent(dst, msg []byte, checksum bool) []byte {
+// appendPacketContent appends a checksum, if one is wanted (W24), and msg, compressed if that is shorter (W20).
+func (f *framer) appendPacketContent(dst, msg []byte, checksum bool) []byte {
 	start := len(dst)
 	if checksum {
 		dst = append(dst, byte(checksumMsg), 0, 0, 0, 0)
 	}
 	head, shorter := len(dst), false
-	if w.cfg.EnableCompression {
-		dst, shorter = w.cfg.CompressionAlgorithm.appendShorter(dst, msg)
+	if f.cfg.EnableCompression {
+		dst, shorter = f.cfg.CompressionAlgorithm.appendCompressed(dst, msg)
 	}
-	if !shorter || len(msg) > w.packetBudget(len(dst)-head) { // the receiver would drop it
+	if !shorter || len(msg) > f.decompressionLimit(len(dst)-head) { // the receiver would drop it
 		dst = append(dst[:head], msg...)
 	}
 	if checksum {
@@ -148,36 +150,36 @@ const (
 	// at most maxCompoundParts.
 	maxPacketParts = 1 << 12
 
-	// packetBudget is the size to which one packet may be decompressed; see wire.packetBudget.
-	packetBudget = 1 << 20
+	// basePacketDecompressedLen is the size to which one packet may be decompressed; see wire.packetBudget.
+	basePacketDecompressedLen = 1 << 20
 
-	// packetRatio limits the decompressed size of a packet in relation to its own size. Compression makes gossip five
+	// maxPacketCompressionRatio limits the decompressed size of a packet in relation to its own size. Compression makes gossip five
 	// times shorter, and rarely ten times.
-	packetRatio = 16
+	maxPacketCompressionRatio = 16
 
-	// maxFaults is the maximum number of bad parts of one packet that are reported.
-	maxFaults = 8
+	// maxPartErrors is the maximum number of bad parts of one packet that are reported.
+	maxPartErrors = 8
 
-	// keepScratch is the maximum size of the buffers that a packetReader keeps.
-	keepScratch = 256 << 10
+	// maxRetainedBytes is the maximum size of the buffers that a packetReader keeps.
+	maxRetainedBytes = 256 << 10
 )
 
 // packetReader splits packets into messages. Each goroutine that receives packets has its own reader, since it reuses
 // its memory.
 type packetReader struct {
-	// faults contains the errors of parts of the last packet that were left out.
-	faults []error
+	// partErrors contains the errors of parts of the last packet that were left out.
+	partErrors []error
 
-	wire      *wire
-	arrived   time.Time // time of the packet, if it is known
-	lastKey   int       // index of the key that opened the last packet
-	plain     []byte    // the decrypted packet
-	decrypted bool      // the last packet is in plain
-	unpacked  []byte    // the decompressed data
-	budget    int       // number of bytes that may still be decompressed, including failures
-	parts     int       // number of parts of compounds that are still accepted
-	msgs      []message
-	target    uint64 // the hash of the name of the node that the packet is for; 0 if it has none
+	framer       *framer
+	receivedAt   time.Time // time of the packet, if it is known
+	lastKey      int       // index of the key that opened the last packet
+	plaintext    []byte    // the decrypted packet
+	decrypted    bool      // the last packet is in plain
+	decompressed []byte    // the decompressed data
+	bytesLeft    int       // number of bytes that may still be decompressed, including failures
+	partsLeft    int       // number of parts of compounds that are still accepted
+	msgs         []message
+	target       uint64 // the hash of the name of the node that the packet is for; 0 if it has none
 }
 
 // message is one message of a packet: its type byte and its body.
@@ -197,8 +199,8 @@ func (m message) isBroadcast() bool {
 	return false
 }
 
-func newPacketReader(w *wire) *packetReader {
-	return &packetReader{wire: w}
+func newPacketReader(f *framer) *packetReader {
+	return &packetReader{framer: f}
 }
 
 // read splits a packet into its messages. An error means that the whole packet is refused. If only a part is bad, read
@@ -206,13 +208,13 @@ func newPacketReader(w *wire) *packetReader {
 // alive, dead and user. They have the order of the packet, and are not decoded. They are views of buf and of the
 // reader's memory, and valid until buf is reused or read is called again.
 func (r *packetReader) read(buf []byte) ([]message, error) {
-	r.forget()
-	r.budget, r.parts = r.wire.packetBudget(len(buf)), maxPacketParts
+	r.reset()
+	r.bytesLeft, r.partsLeft = r.framer.decompressionLimit(len(buf)), maxPacketParts
 	content, label, err := splitLabel(buf)
 	if err != nil {
 		return nil, err
 	}
-	if err := checkLabel(r.wire.cfg, label, "packet"); err != nil {
+	if err := checkLabel(r.framer.cfg, label, "packet"); err != nil {
 		return nil, err
 	}
 	if content, err = r.decrypt(content, label); err != nil {
@@ -227,48 +229,48 @@ func (r *packetReader) read(buf []byte) ([]message, error) {
 	return r.msgs, nil
 }
 
-// forget ends the use of the messages of the last packet, and releases the memory that an unusually large packet
+// reset ends the use of the messages of the last packet, and releases the memory that an unusually large packet
 // needed.
-func (r *packetReader) forget() {
-	r.wire.reclaim(r.plain)
-	r.wire.reclaim(r.unpacked)
-	if cap(r.unpacked) > keepScratch || cap(r.msgs) > keepItems || cap(r.plain) > keepScratch {
-		r.unpacked, r.msgs, r.plain = nil, nil, nil
+func (r *packetReader) reset() {
+	r.framer.poisonBuffer(r.plaintext)
+	r.framer.poisonBuffer(r.decompressed)
+	if cap(r.decompressed) > maxRetainedBytes || cap(r.msgs) > maxRetainedMessages || cap(r.plaintext) > maxRetainedBytes {
+		r.decompressed, r.msgs, r.plaintext = nil, nil, nil
 	}
-	r.faults, r.unpacked, r.msgs, r.target = r.faults[:0], r.unpacked[:0], r.msgs[:0], 0
+	r.partErrors, r.decompressed, r.msgs, r.target = r.partErrors[:0], r.decompressed[:0], r.msgs[:0], 0
 	r.decrypted = false
 }
 
 // inPlace reports whether all messages of the last packet are views of the packet itself.
-func (r *packetReader) inPlace() bool { return !r.decrypted && len(r.unpacked) == 0 }
+func (r *packetReader) inPlace() bool { return !r.decrypted && len(r.decompressed) == 0 }
 
-// packetBudget returns the number of bytes to which a packet of the given size may be decompressed. It includes all
+// decompressionLimit returns the number of bytes to which a packet of the given size may be decompressed. It includes all
 // parts and levels, even those that fail (W83). For a datagram it is 1 MiB. On transports with larger packets it is
-// packetRatio times the size of the packet, or twice the size of the packets that this node sends, and at most
-// maxUnpacked (W87).
-func (w *wire) packetBudget(size int) int {
-	usual := 2 * min(w.cfg.UDPBufferSize, maxUnpacked)
-	return min(max(packetBudget, packetRatio*min(size, maxUnpacked), usual), maxUnpacked)
+// maxPacketCompressionRatio times the size of the packet, or twice the size of the packets that this node sends, and at most
+// maxDecompressedLen (W87).
+func (f *framer) decompressionLimit(size int) int {
+	configured := 2 * min(f.cfg.UDPBufferSize, maxDecompressedLen)
+	return min(max(basePacketDecompressedLen, maxPacketCompressionRatio*min(size, maxDecompressedLen), configured), maxDecompressedLen)
 }
 
 // decrypt decrypts a packet if there are keys. A packet that cannot be decrypted is refused, or handled as plain text
 // if the configuration allows that (W34). While the label is changed, a packet can be sealed under the one that it has
 // (W42).
 func (r *packetReader) decrypt(buf, label []byte) ([]byte, error) {
-	cfg := r.wire.cfg
+	cfg := r.framer.cfg
 	keys := cfg.Keyring.load()
 	if len(keys) == 0 {
 		return buf, nil
 	}
-	r.plain = slices.Grow(r.plain[:0], len(buf))
-	plain, used, err := r.wire.openBox(r.plain, buf, keys, r.lastKey, r.wire.labelBytes())
+	r.plaintext = slices.Grow(r.plaintext[:0], len(buf))
+	plain, keyIndex, err := r.framer.decryptInto(r.plaintext, buf, keys, r.lastKey, r.framer.labelBytes())
 	if err != nil && cfg.SkipInboundLabelCheck && string(label) != cfg.Label {
-		plain, used, err = r.wire.openBox(r.plain, buf, keys, r.lastKey, label)
+		plain, keyIndex, err = r.framer.decryptInto(r.plaintext, buf, keys, r.lastKey, label)
 	}
 	switch {
 	case err == nil:
-		r.lastKey, r.decrypted = used, true
-		keys[used].use.packets.add(r.arrived)
+		r.lastKey, r.decrypted = keyIndex, true
+		keys[keyIndex].usage.packets.record(r.receivedAt)
 		return plain, nil
 	case cfg.GossipVerifyIncoming:
 		return nil, err
@@ -324,16 +326,16 @@ func (r *packetReader) unpackCompound(body []byte, depth int) error {
 	for i := range n {
 		size := int(binary.BigEndian.Uint16(lengths[2*i:]))
 		if size > len(parts) {
-			r.fault(fmt.Errorf("%w: %d of %d parts are missing", errTruncatedCompound, n-i, n))
+			r.addPartError(fmt.Errorf("%w: %d of %d parts are missing", errTruncatedCompound, n-i, n))
 			return nil
 		}
-		if r.parts == 0 {
-			r.fault(newKindError(ErrTooLarge, "packet has more than %d parts", maxPacketParts))
+		if r.partsLeft == 0 {
+			r.addPartError(newKindError(ErrTooLarge, "packet has more than %d parts", maxPacketParts))
 			return nil
 		}
-		r.parts--
+		r.partsLeft--
 		if err := r.unpack(parts[:size:size], depth+1); err != nil {
-			r.fault(err)
+			r.addPartError(err)
 		}
 		parts = parts[size:]
 	}
@@ -350,19 +352,19 @@ func (r *packetReader) unpackCompressed(body []byte, depth int) error {
 	if err := m.decode(body); err != nil {
 		return err
 	}
-	start := len(r.unpacked)
+	start := len(r.decompressed)
 	var err error
-	r.unpacked, err = m.expand(growFreely, r.unpacked, r.budget)
-	r.budget -= len(r.unpacked) - start
+	r.decompressed, err = m.decompress(growUnbudgeted, r.decompressed, r.bytesLeft)
+	r.bytesLeft -= len(r.decompressed) - start
 	if err != nil {
 		return err
 	}
-	return r.unpack(slices.Clip(r.unpacked[start:]), depth+1)
+	return r.unpack(slices.Clip(r.decompressed[start:]), depth+1)
 }
 
-func (r *packetReader) fault(err error) {
-	if len(r.faults) < maxFaults {
-		r.faults = append(r.faults, err)
+func (r *packetReader) addPartError(err error) {
+	if len(r.partErrors) < maxPartErrors {
+		r.partErrors = append(r.partErrors, err)
 	}
 }
 
@@ -399,30 +401,30 @@ func appendTarget(compound []byte, name string) []byte {
 	return binary.BigEndian.AppendUint64(compound, hashName(name))
 }
 
-// compoundSize returns how many of the messages go into the first packet: as many as a compound can have (W17, W80). A
+// numFirstPacketParts returns how many of the messages go into the first packet: as many as a compound can have (W17, W80). A
 // message that is too long to be a part is sent alone, without a compound; as a part it would be cut. There must be at
 // least one message.
-func compoundSize(msgs [][]byte) int {
-	most := min(len(msgs), maxCompoundParts)
-	for i, msg := range msgs[:most] {
+func numFirstPacketParts(msgs [][]byte) int {
+	limit := min(len(msgs), maxCompoundParts)
+	for i, msg := range msgs[:limit] {
 		if len(msg) > maxPartLen {
 			return max(i, 1)
 		}
 	}
-	return most
+	return limit
 }
 
-// keepItems is the number of messages for which a handler keeps memory: a few times as many as nodes put into one
+// maxRetainedMessages is the number of messages for which a handler keeps memory: a few times as many as nodes put into one
 // packet.
-const keepItems = 1024
+const maxRetainedMessages = 1024
 
 // A label separates clusters: everything that a node sends begins with it (W38).
 
 // LabelMaxSize is the maximum length of a label in bytes.
 const LabelMaxSize = 255
 
-// labelHeadLen is the length of a label header without the label: the type byte and the length.
-const labelHeadLen = 2
+// labelPrefixLen is the length of a label header without the label: the type byte and the length.
+const labelPrefixLen = 2
 
 var (
 	errLabelEmpty           = newKindError(ErrMalformed, "label header cannot be empty when present")
@@ -456,14 +458,14 @@ func splitLabel(buf []byte) (rest, label []byte, err error) {
 	if len(buf) == 0 || messageType(buf[0]) != labelMsg {
 		return buf, nil, nil
 	}
-	if len(buf) < labelHeadLen || len(buf) < labelHeadLen+int(buf[1]) {
+	if len(buf) < labelPrefixLen || len(buf) < labelPrefixLen+int(buf[1]) {
 		return nil, nil, errLabelPacketTruncated
 	}
 	if buf[1] == 0 {
 		return nil, nil, errLabelEmpty
 	}
-	end := labelHeadLen + int(buf[1])
-	return buf[end:], buf[labelHeadLen:end], nil
+	end := labelPrefixLen + int(buf[1])
+	return buf[end:], buf[labelPrefixLen:end], nil
 }
 
 // checkLabel checks the label of a packet or stream. It is nil if there was no header (W40, W41). With
@@ -486,5 +488,5 @@ const compoundOverhead = 2
 // userOverhead is compoundOverhead and the type byte of a user message.
 const userOverhead = 3
 
-// longestDatagram is the longest packet that UDP carries over IPv4.
-const longestDatagram = 65507
+// maxDatagramLen is the longest packet that UDP carries over IPv4.
+const maxDatagramLen = 65507

@@ -45,13 +45,13 @@ func plainConfig() *Config { return &Config{ProtocolVersion: 2, UDPBufferSize: 1
 // messages.
 func userMessagesIn(t testing.TB, packet []byte) (texts []string, faults []error, err error) {
 	t.Helper()
-	r := newPacketReader(newWire(plainConfig()))
+	r := newPacketReader(newFramer(plainConfig()))
 	msgs, err := r.read(packet)
 	for _, msg := range msgs {
 		require.Equal(t, userMsg, msg.kind())
 		texts = append(texts, string(msg.body()))
 	}
-	return texts, r.faults, err
+	return texts, r.partErrors, err
 }
 
 func user(text string) []byte { return append([]byte{byte(userMsg)}, text...) }
@@ -66,15 +66,15 @@ func TestSealedPacketsAreReadBack(t *testing.T) {
 	contents := [][]byte{user(""), user("short"), user(strings.Repeat("long ", 300)), sampleCompound(3)}
 	for _, cfg := range wireConfigs(t) {
 		t.Run(describe(cfg), func(t *testing.T) {
-			w := newWire(cfg)
+			w := newFramer(cfg)
 			r := newPacketReader(w)
 			for _, content := range contents {
 				for _, checksum := range []bool{false, true} {
-					packet := w.sealPacket([]byte("before"), content, checksum)
+					packet := w.appendPacket([]byte("before"), content, checksum)
 					require.Equal(t, "before", string(packet[:6]))
 					msgs, err := r.read(packet[6:])
 					require.NoError(t, err)
-					require.Empty(t, r.faults)
+					require.Empty(t, r.partErrors)
 					var got []byte
 					for _, msg := range msgs {
 						got = append(got, msg...)
@@ -93,21 +93,21 @@ func TestSealedPacketsAreReadBack(t *testing.T) {
 // TestOutgoingPacketsArePlainWhenSealingIsOff checks W33.
 func TestOutgoingPacketsArePlainWhenSealingIsOff(t *testing.T) {
 	cfg := &Config{Keyring: testRing(t, "a"), ProtocolVersion: 2, GossipVerifyIncoming: true}
-	packet := newWire(cfg).sealPacket(nil, user("text"), false)
+	packet := newFramer(cfg).appendPacket(nil, user("text"), false)
 	require.Equal(t, user("text"), packet)
 }
 
 // Keys that are added at run time count from the next packet on (W32).
 func TestEncryptionFollowsTheKeyring(t *testing.T) {
 	cfg := &Config{Keyring: new(Keyring), ProtocolVersion: 2, GossipVerifyIncoming: true, GossipVerifyOutgoing: true}
-	w := newWire(cfg)
+	w := newFramer(cfg)
 	r := newPacketReader(w)
-	plain := w.sealPacket(nil, user("text"), false)
+	plain := w.appendPacket(nil, user("text"), false)
 	require.Equal(t, user("text"), plain)
 
 	require.NoError(t, cfg.Keyring.AddKey(testKey('a', 16)))
-	sealed := w.sealPacket(nil, user("text"), false)
-	requireLen(t, sealed, boxLen(boxPlain, len(plain)))
+	sealed := w.appendPacket(nil, user("text"), false)
+	requireLen(t, sealed, boxLen(boxUnpadded, len(plain)))
 	_, err := r.read(plain)
 	require.ErrorIs(t, err, ErrDecrypt)
 	msgs, err := r.read(sealed)
@@ -118,9 +118,9 @@ func TestEncryptionFollowsTheKeyring(t *testing.T) {
 // TestPlainPacketsPassIfIncomingIsNotVerified checks W34.
 func TestPlainPacketsPassIfIncomingIsNotVerified(t *testing.T) {
 	cfg := &Config{Keyring: testRing(t, "ab"), ProtocolVersion: 2, GossipVerifyOutgoing: true}
-	w := newWire(cfg)
+	w := newFramer(cfg)
 	r := newPacketReader(w)
-	sealed := w.sealPacket(nil, user("sealed"), false)
+	sealed := w.appendPacket(nil, user("sealed"), false)
 	for _, packet := range [][]byte{user("plain"), sealed, user(strings.Repeat("plain ", 20))} {
 		msgs, err := r.read(packet)
 		require.NoError(t, err)
@@ -142,7 +142,7 @@ func TestSpaceForBroadcasts(t *testing.T) {
 		{"blue", "a", 2, true, 1363, 1263},
 		{"", "a", 2, false, 1369, 1298},
 	} {
-		w := newWire(&Config{
+		w := newFramer(&Config{
 			Label: tc.label, Keyring: testRing(t, tc.keys), ProtocolVersion: tc.version,
 			GossipVerifyOutgoing: tc.sealing, UDPBufferSize: 1400,
 		})
@@ -150,7 +150,7 @@ func TestSpaceForBroadcasts(t *testing.T) {
 		require.Equal(t, tc.onHundred, w.piggybackSpace(100), "%+v", tc)
 		require.Zero(t, w.piggybackSpace(2000))
 	}
-	require.Zero(t, newWire(&Config{UDPBufferSize: 1}).gossipSpace())
+	require.Zero(t, newFramer(&Config{UDPBufferSize: 1}).gossipSpace())
 }
 
 // TestCompoundIsTakenApartInOrder checks W18.
@@ -211,10 +211,10 @@ func TestCompoundOddities(t *testing.T) {
 	}
 }
 
-// splitCompounds divides messages as sendTogether does.
+// splitCompounds divides messages as sendCompound does.
 func splitCompounds(msgs [][]byte) (groups [][][]byte) {
 	for len(msgs) > 0 {
-		n := compoundSize(msgs)
+		n := numFirstPacketParts(msgs)
 		groups = append(groups, msgs[:n])
 		msgs = msgs[n:]
 	}
@@ -308,30 +308,30 @@ func TestMessagesOfOnePacketAreBounded(t *testing.T) {
 	thousands := repeat(repeat(user(""), 255), 80)
 	bomb := appendLonger(nil, thousands) // 20,400 messages
 	require.Less(t, len(bomb), maxPartLen)
-	r := newPacketReader(newWire(plainConfig()))
+	r := newPacketReader(newFramer(plainConfig()))
 	msgs, err := r.read(bomb)
 	require.NoError(t, err)
 	require.Greater(t, len(msgs), maxPacketParts*9/10, "compounds count as parts")
 	require.LessOrEqual(t, len(msgs), maxPacketParts)
-	requireLen(t, r.faults, 1)
-	require.ErrorIs(t, r.faults[0], ErrTooLarge)
+	requireLen(t, r.partErrors, 1)
+	require.ErrorIs(t, r.partErrors[0], ErrTooLarge)
 
 	_, err = r.read(user("next"))
 	require.NoError(t, err)
-	require.Empty(t, r.faults)
-	require.LessOrEqual(t, cap(r.unpacked), keepScratch, "memory of the bomb is still held")
+	require.Empty(t, r.partErrors)
+	require.LessOrEqual(t, cap(r.decompressed), maxRetainedBytes, "memory of the bomb is still held")
 }
 
 // Parts that are bad cost time as well, and are bounded with the others (W83).
 func TestBadPartsOfOnePacketAreBounded(t *testing.T) {
 	empty := appendCompound(nil, make([][]byte, 255))
 	packet := appendCompound(nil, slices.Repeat([][]byte{empty}, 120))
-	r := newPacketReader(newWire(plainConfig()))
+	r := newPacketReader(newFramer(plainConfig()))
 	_, err := r.read(packet)
 	require.NoError(t, err)
-	requireLen(t, r.faults, maxFaults)
-	require.Zero(t, r.parts, "the bound was reached")
-	require.Zero(t, r.budget-packetBudget)
+	requireLen(t, r.partErrors, maxPartErrors)
+	require.Zero(t, r.partsLeft, "the bound was reached")
+	require.Zero(t, r.bytesLeft-basePacketDecompressedLen)
 
 	msgs, err := r.read(appendCompound(nil, slices.Repeat([][]byte{user("")}, 255)))
 	require.NoError(t, err)
@@ -340,47 +340,47 @@ func TestBadPartsOfOnePacketAreBounded(t *testing.T) {
 
 // What one packet unpacks to is held to the limit as a whole (W63, W83, W87).
 func TestUnpackedSizeIsBounded(t *testing.T) {
-	half := compressedWith(algorithmLZW, lzwOfRun(byte(userMsg), packetBudget/2))
-	r := newPacketReader(newWire(plainConfig()))
+	half := compressedWith(algorithmLZW, lzwOfRun(byte(userMsg), basePacketDecompressedLen/2))
+	r := newPacketReader(newFramer(plainConfig()))
 	more := compressedWith(algorithmLZW, lzwOfRun(byte(userMsg), 1))
 	msgs, err := r.read(appendCompound(nil, [][]byte{half, half, more, user("z")}))
 	require.NoError(t, err)
 	requireLen(t, msgs, 3, "all but the one that is over the limit")
-	requireLen(t, r.faults, 1)
-	require.ErrorIs(t, r.faults[0], ErrTooLarge)
+	requireLen(t, r.partErrors, 1)
+	require.ErrorIs(t, r.partErrors[0], ErrTooLarge)
 }
 
 // Data that fails to decompress is charged with what it produced until then, or a
 // packet of such parts would make a node unpack without end (W83, W87).
 func TestFailedDecompressionIsCharged(t *testing.T) {
-	tooMuch := lzwOfRun(byte(userMsg), maxUnpacked+1)
-	whole := lzwOfRun(byte(userMsg), packetBudget/2)
+	tooMuch := lzwOfRun(byte(userMsg), maxDecompressedLen+1)
+	whole := lzwOfRun(byte(userMsg), basePacketDecompressedLen/2)
 	for name, data := range map[string][]byte{
 		"over the limit":      tooMuch,
 		"without an end code": whole[:len(whole)-2],
 	} {
 		bad := compressedWith(algorithmLZW, data)
 		parts := slices.Repeat([][]byte{bad}, 60_000/len(bad))
-		r := newPacketReader(newWire(plainConfig()))
+		r := newPacketReader(newFramer(plainConfig()))
 		_, err := r.read(appendCompound(nil, append(parts, user("z"))))
 		require.NoError(t, err, name)
-		require.NotEmpty(t, r.faults, name)
-		require.Less(t, r.budget, packetBudget/100, "%s: the budget is used up", name)
-		require.GreaterOrEqual(t, r.budget, 0, name)
-		require.LessOrEqual(t, cap(r.unpacked), 2*packetBudget, "%s: it bounds the memory", name)
+		require.NotEmpty(t, r.partErrors, name)
+		require.Less(t, r.bytesLeft, basePacketDecompressedLen/100, "%s: the budget is used up", name)
+		require.GreaterOrEqual(t, r.bytesLeft, 0, name)
+		require.LessOrEqual(t, cap(r.decompressed), 2*basePacketDecompressedLen, "%s: it bounds the memory", name)
 	}
 }
 
 // A failure in one level of nesting leaves less for the next.
 func TestNestedDecompressionHasOneBudget(t *testing.T) {
-	bomb := compressedWith(algorithmLZW, lzwOfRun(byte(userMsg), packetBudget+1))
+	bomb := compressedWith(algorithmLZW, lzwOfRun(byte(userMsg), basePacketDecompressedLen+1))
 	twice := appendLonger(nil, bomb)
 	require.Less(t, len(twice), 10_000)
-	r := newPacketReader(newWire(plainConfig()))
+	r := newPacketReader(newFramer(plainConfig()))
 	_, err := r.read(appendCompound(nil, slices.Repeat([][]byte{twice}, 60_000/len(twice))))
 	require.NoError(t, err)
-	require.GreaterOrEqual(t, r.budget, 0)
-	require.Less(t, r.budget, packetBudget/100)
+	require.GreaterOrEqual(t, r.bytesLeft, 0)
+	require.Less(t, r.bytesLeft, basePacketDecompressedLen/100)
 }
 
 // A node takes packets as large as those that it sends, or that its transport
@@ -388,14 +388,14 @@ func TestNestedDecompressionHasOneBudget(t *testing.T) {
 func TestBudgetOfAPacketGrowsWithItsSize(t *testing.T) {
 	for _, tc := range []struct{ bufferSize, packet, want int }{
 		{1400, 100, 1 << 20},
-		{1400, longestDatagram, 1 << 20},
+		{1400, maxDatagramLen, 1 << 20},
 		{1400, 1 << 20, 16 << 20},
-		{1400, 100 << 20, maxUnpacked},
+		{1400, 100 << 20, maxDecompressedLen},
 		{10 << 20, 100, 20 << 20},
-		{math.MaxInt, math.MaxInt, maxUnpacked},
+		{math.MaxInt, math.MaxInt, maxDecompressedLen},
 	} {
-		w := newWire(&Config{UDPBufferSize: tc.bufferSize})
-		require.Equal(t, tc.want, w.packetBudget(tc.packet), "%+v", tc)
+		w := newFramer(&Config{UDPBufferSize: tc.bufferSize})
+		require.Equal(t, tc.want, w.decompressionLimit(tc.packet), "%+v", tc)
 	}
 }
 
@@ -427,7 +427,7 @@ func TestChecksum(t *testing.T) {
 // W4, W15 and W76: what the first byte of a message leads to.
 func TestTypesThatPacketsDoNotCarry(t *testing.T) {
 	carried := []messageType{pingMsg, indirectPingMsg, ackMsg, suspectMsg, aliveMsg, deadMsg, userMsg, nackMsg}
-	r := newPacketReader(newWire(plainConfig()))
+	r := newPacketReader(newFramer(plainConfig()))
 	for kind := range 256 {
 		if slices.Contains([]messageType{compoundMsg, compressMsg, labelMsg}, messageType(kind)) {
 			continue
@@ -446,14 +446,14 @@ func TestTypesThatPacketsDoNotCarry(t *testing.T) {
 func TestEmptyPackets(t *testing.T) {
 	label := &Config{Label: "blue", ProtocolVersion: 2}
 	sealed := &Config{Keyring: testRing(t, "a"), ProtocolVersion: 2, GossipVerifyIncoming: true}
-	box := makeBox(t, boxPlain, sealed.Keyring.load()[0], nil, nil)
+	box := makeBox(t, boxUnpadded, sealed.Keyring.load()[0], nil, nil)
 	for _, tc := range []struct {
 		cfg    *Config
 		packet []byte
 	}{
 		{plainConfig(), nil}, {label, []byte("\xf4\x04blue")}, {sealed, nil}, {sealed, box},
 	} {
-		_, err := newPacketReader(newWire(tc.cfg)).read(tc.packet)
+		_, err := newPacketReader(newFramer(tc.cfg)).read(tc.packet)
 		require.Error(t, err)
 		require.True(t, errors.Is(err, ErrMalformed) || errors.Is(err, ErrDecrypt))
 	}
@@ -461,7 +461,7 @@ func TestEmptyPackets(t *testing.T) {
 
 // TestBadLabelHeadersOnPackets checks W40.
 func TestBadLabelHeadersOnPackets(t *testing.T) {
-	r := newPacketReader(newWire(&Config{Label: "blue", ProtocolVersion: 2}))
+	r := newPacketReader(newFramer(&Config{Label: "blue", ProtocolVersion: 2}))
 	_, err := r.read([]byte("\xf4\x04blue\xf4\x04blue\x08text"))
 	require.ErrorIs(t, err, ErrMalformed, "a second label is a message of unknown type")
 }
@@ -473,14 +473,14 @@ func TestLabelIsAuthenticated(t *testing.T) {
 	config := func(label string, skip bool) *Config {
 		return &Config{Label: label, SkipInboundLabelCheck: skip, Keyring: ring, ProtocolVersion: 2, GossipVerifyIncoming: true, GossipVerifyOutgoing: true}
 	}
-	packet := newWire(config("blue", false)).sealPacket(nil, user("text"), false)
+	packet := newFramer(config("blue", false)).appendPacket(nil, user("text"), false)
 	stripped := packet[len("\xf4\x04blue"):]
 
-	_, err := newPacketReader(newWire(config("", false))).read(stripped)
+	_, err := newPacketReader(newFramer(config("", false))).read(stripped)
 	require.ErrorIs(t, err, ErrDecrypt)
-	_, err = newPacketReader(newWire(config("pink", true))).read(stripped)
+	_, err = newPacketReader(newFramer(config("pink", true))).read(stripped)
 	require.ErrorIs(t, err, ErrDecrypt)
-	msgs, err := newPacketReader(newWire(config("blue", true))).read(stripped)
+	msgs, err := newPacketReader(newFramer(config("blue", true))).read(stripped)
 	require.NoError(t, err, "W42: input without a header counts as carrying the configured label")
 	requireLen(t, msgs, 1)
 }
@@ -488,11 +488,11 @@ func TestLabelIsAuthenticated(t *testing.T) {
 func TestSealingAndReadingPacketsAllocatesNothing(t *testing.T) {
 	content := sampleCompound(10)
 	for _, cfg := range wireConfigs(t) {
-		w := newWire(cfg)
+		w := newFramer(cfg)
 		r := newPacketReader(w)
 		dst := make([]byte, 0, 4096)
 		allocs := testing.AllocsPerRun(50, func() {
-			packet := w.sealPacket(dst, content, true)
+			packet := w.appendPacket(dst, content, true)
 			msgs, err := r.read(packet)
 			if err != nil || len(msgs) != 10 {
 				t.Error(err, len(msgs))
@@ -507,7 +507,7 @@ func TestSealingAndReadingPacketsAllocatesNothing(t *testing.T) {
 func FuzzPacketRead(f *testing.F) {
 	configs := wireConfigs(f)
 	for i, cfg := range configs {
-		packet := newWire(cfg).sealPacket(nil, sampleCompound(3), i%2 == 0)
+		packet := newFramer(cfg).appendPacket(nil, sampleCompound(3), i%2 == 0)
 		f.Add(uint8(i), packet)
 	}
 	for _, v := range allVectors(f, "in") {
@@ -518,15 +518,15 @@ func FuzzPacketRead(f *testing.F) {
 	f.Fuzz(func(t *testing.T, which uint8, packet []byte) {
 		cfg := *configs[int(which)%len(configs)]
 		cfg.GossipVerifyIncoming = which < 128
-		r := newPacketReader(newWire(&cfg))
+		r := newPacketReader(newFramer(&cfg))
 		msgs, err := r.read(packet)
 		if err != nil && len(msgs) > 0 {
 			t.Fatal("messages in spite of an error")
 		}
 		require.LessOrEqual(t, len(msgs), maxPacketParts)
-		require.LessOrEqual(t, len(r.faults), maxFaults)
-		require.LessOrEqual(t, len(r.unpacked), r.wire.packetBudget(len(packet)))
-		require.GreaterOrEqual(t, r.budget, 0)
+		require.LessOrEqual(t, len(r.partErrors), maxPartErrors)
+		require.LessOrEqual(t, len(r.decompressed), r.framer.decompressionLimit(len(packet)))
+		require.GreaterOrEqual(t, r.bytesLeft, 0)
 		for _, msg := range msgs {
 			if msg.kind() != userMsg {
 				_ = newCoded(t, msg.kind()).decode(msg.body())
@@ -544,10 +544,10 @@ func FuzzPacketLayersAreTransparent(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, which uint8, content []byte, checksum bool) {
 		cfg := configs[int(which)%len(configs)]
-		w := newWire(cfg)
-		packet := w.sealPacket(nil, content, checksum)
+		w := newFramer(cfg)
+		packet := w.appendPacket(nil, content, checksum)
 
-		plain := newPacketReader(newWire(plainConfig()))
+		plain := newPacketReader(newFramer(plainConfig()))
 		want, wantErr := plain.read(withChecksum(content))
 		wrapped := newPacketReader(w)
 		if !checksum && len(content) > 0 && messageType(content[0]) == checksumMsg {
@@ -565,7 +565,7 @@ func FuzzPacketLayersAreTransparent(f *testing.F) {
 	})
 }
 
-func keysOf(cfg *Config) []sealingKey { return cfg.Keyring.load() }
+func keysOf(cfg *Config) []aeadKey { return cfg.Keyring.load() }
 
 // A compound gives back exactly the parts that were put in.
 func FuzzCompound(f *testing.F) {
@@ -627,7 +627,7 @@ func FuzzCompoundAgreesWithNaiveReader(f *testing.F) {
 	f.Add([]byte("\x03\x00\x01\x00\x01\x00\x01\x0c\x06\x0brest"))
 	f.Add([]byte("\x00"))
 	f.Add([]byte{})
-	r := newPacketReader(newWire(plainConfig()))
+	r := newPacketReader(newFramer(plainConfig()))
 	f.Fuzz(func(t *testing.T, body []byte) {
 		want, bad, nested, ok := naiveCompound(body)
 		if nested {
@@ -640,7 +640,7 @@ func FuzzCompoundAgreesWithNaiveReader(f *testing.F) {
 			return
 		}
 		require.NoError(t, err)
-		requireLen(t, r.faults, min(bad, maxFaults))
+		requireLen(t, r.partErrors, min(bad, maxPartErrors))
 		requireLen(t, got, len(want))
 		for i := range want {
 			require.Equal(t, want[i], []byte(got[i]))
@@ -798,11 +798,11 @@ func TestLabelsThatPass(t *testing.T) {
 			require.ErrorIs(t, err, ErrLabelMismatch)
 		}
 
-		r, kind, err := newWire(cfg).openInbound(&memoryConn{unread: append(header, byte(userMsg))})
+		r, kind, err := newFramer(cfg).openInbound(&memoryConn{unread: append(header, byte(userMsg))})
 		require.Equal(t, tc.ok, err == nil, "%+v: %v", tc, err)
 		if tc.ok {
 			require.Equal(t, userMsg, kind)
-			require.Zero(t, r.remoteSize)
+			require.Zero(t, r.frameLen)
 		} else {
 			require.ErrorIs(t, err, ErrLabelMismatch)
 			require.False(t, answersWithError(err), "W41: no answer")

@@ -21,7 +21,7 @@ import (
 // Limits of what is accepted on a stream (W62). Negative lengths are refused as well. The memory and the number of all
 // streams together are limited in stream_quota.go.
 const (
-	maxFrame       = 20 << 20 // length of an encrypted frame
+	maxFrameLen    = 20 << 20 // length of an encrypted frame
 	maxUserState   = 20 << 20
 	maxUserMessage = 20 << 20
 	maxStateNodes  = 1 << 20
@@ -31,38 +31,38 @@ const (
 // deadline of the stream.
 const (
 	maxStreamValue     = 1 << 20   // one MessagePack map
-	maxCompressedValue = 64 << 20  // the map around compressed data: at most 60 MiB for maxUnpacked
-	maxStates          = 128 << 20 // all nodes of a push/pull
+	maxCompressedValue = 64 << 20  // the map around compressed data: at most 60 MiB for maxDecompressedLen
+	maxNodeStatesLen   = 128 << 20 // all nodes of a push/pull
 )
 
-// frameHeadLen is the length of the head of a frame: the type byte and the length of the box (W36). frameRoom is by how
+// frameHeaderLen is the length of the head of a frame: the type byte and the length of the box (W36). maxFrameOverhead is by how
 // much a frame can be longer than its message.
 const (
-	frameHeadLen = 5
-	frameRoom    = frameHeadLen + boxOverhead + paddingBlock + compressedRoom
+	frameHeaderLen   = 5
+	maxFrameOverhead = frameHeaderLen + boxOverhead + paddingBlock + maxCompressedHeaderLen
 )
 
 // writeTo writes msg to the connection of the stream, compressed and sealed as configured (W44). sent is what was
 // written of the message, without the label.
-func (s *stream) writeTo(conn io.Writer, msg []byte) (sent int, err error) {
+func (s *streamCodec) writeTo(conn io.Writer, msg []byte) (sent int, err error) {
 	var label []byte
-	if s.silent {
-		label, s.silent = s.wire.header, false
+	if s.needsLabel {
+		label, s.needsLabel = s.framer.labelHeader, false
 	}
-	w, keys := s.wire, s.wire.sealingKeys()
-	if len(label) == 0 && len(keys) == 0 && !w.cfg.EnableCompression {
+	f, keys := s.framer, s.framer.encryptionKeys()
+	if len(label) == 0 && len(keys) == 0 && !f.cfg.EnableCompression {
 		return s.writeAll(conn, msg)
 	}
-	dressed, err := s.grow(label, len(label)+frameRoom+len(msg))
+	framed, err := s.grow(label, len(label)+maxFrameOverhead+len(msg))
 	if err != nil {
 		return 0, err
 	}
 	if len(keys) == 0 {
-		dressed = w.appendStreamContent(dressed, msg)
-	} else if dressed, err = w.appendFrame(dressed, msg, keys[0]); err != nil {
+		framed = f.appendStreamContent(framed, msg)
+	} else if framed, err = f.appendFrame(framed, msg, keys[0]); err != nil {
 		return 0, err
 	}
-	sent, err = s.writeAll(conn, dressed)
+	sent, err = s.writeAll(conn, framed)
 	return max(sent-len(label), 0), err
 }
 
@@ -71,37 +71,37 @@ func (s *stream) writeTo(conn io.Writer, msg []byte) (sent int, err error) {
 // label ends the stream.
 var errResetEarly = errors.New("the connection was reset before an answer")
 
-// awaitAnswer waits for the first byte from addr. The error is an UnreachableError if the stream was reset. The system
+// awaitResponse waits for the first byte from addr. The error is an UnreachableError if the stream was reset. The system
 // tells that once: when writing or when reading.
-func (s *stream) awaitAnswer(addr string) error {
+func (s *streamCodec) awaitResponse(addr string) error {
 	_, err := s.Peek(1)
-	if closedByPeer(err) && (isReset(err) || isReset(s.unsent)) {
-		return &UnreachableError{Addr: addr, Err: fmt.Errorf("%w: %w", errResetEarly, cmp.Or(s.unsent, err))}
+	if closedByPeer(err) && (isConnReset(err) || isConnReset(s.writeErr)) {
+		return &UnreachableError{Addr: addr, Err: fmt.Errorf("%w: %w", errResetEarly, cmp.Or(s.writeErr, err))}
 	}
 	return err
 }
 
 // closedByPeer reports whether a stream failed because the other side closed it.
 func closedByPeer(err error) bool {
-	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrClosedPipe) || isReset(err)
+	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrClosedPipe) || isConnReset(err)
 }
 
 // writeAll writes b. The streams of other transports may write less without an error.
-func (s *stream) writeAll(conn io.Writer, b []byte) (sent int, err error) {
+func (s *streamCodec) writeAll(conn io.Writer, b []byte) (sent int, err error) {
 	sent, err = conn.Write(b)
 	if err == nil && sent < len(b) {
 		err = io.ErrShortWrite
 	}
-	s.unsent = err
+	s.writeErr = err
 	return sent, err
 }
 
 // appendStreamContent appends msg, compressed if so configured and if that is shorter. Nodes of v0.7.0 send the
 // compressed form even if it is longer, and accept both (W20, W21). A message that is longer than they accept after
 // decompression is sent uncompressed.
-func (w *wire) appendStreamContent(dst, msg []byte) []byte {
-	if a := w.cfg.CompressionAlgorithm; w.cfg.EnableCompression && len(msg) <= maxUnpacked && a.promising(msg) {
-		if packed, shorter := a.appendShorter(dst, msg); shorter {
+func (f *framer) appendStreamContent(dst, msg []byte) []byte {
+	if a := f.cfg.CompressionAlgorithm; f.cfg.EnableCompression && len(msg) <= maxDecompressedLen && a.isWorthCompressing(msg) {
+		if packed, shorter := a.appendCompressed(dst, msg); shorter {
 			return packed
 		}
 	}
@@ -110,65 +110,65 @@ func (w *wire) appendStreamContent(dst, msg []byte) []byte {
 
 // appendFrame appends msg in an encrypted frame (W36). The head of the frame is authenticated together with the
 // message, so the length must be known before encryption. A frame that is too long for every node is an error (W62).
-func (w *wire) appendFrame(dst, msg []byte, key sealingKey) ([]byte, error) {
-	version := boxVersion(w.cfg.ProtocolVersion)
+func (f *framer) appendFrame(dst, msg []byte, key aeadKey) ([]byte, error) {
+	version := boxVersion(f.cfg.ProtocolVersion)
 	head := len(dst)
 	dst = append(dst, byte(encryptMsg), 0, 0, 0, 0)
 	box := len(dst)
 	dst = append(dst, version)
-	dst = w.appendStreamContent(dst, msg)
+	dst = f.appendStreamContent(dst, msg)
 	n := boxLen(version, len(dst)-box-1)
-	if n > w.longest {
-		return nil, newKindError(ErrTooLarge, "message of %d bytes takes an encrypted frame of %d, over the limit of %d", len(msg), n, w.longest)
+	if n > f.maxFrameLen {
+		return nil, newKindError(ErrTooLarge, "message of %d bytes takes an encrypted frame of %d, over the limit of %d", len(msg), n, f.maxFrameLen)
 	}
 	binary.BigEndian.PutUint32(dst[head+1:], uint32(n))
-	return sealBox(dst, box, key, slices.Concat(dst[head:box], w.labelBytes())), nil // W29
+	return encryptInPlace(dst, box, key, slices.Concat(dst[head:box], f.labelBytes())), nil // W29
 }
 
-// unreadable is the reason why a stream could not be read up to the type of its message: wrong encryption or bad
+// streamDecodeError is the reason why a stream could not be read up to the type of its message: wrong encryption or bad
 // compression. The other side gets an error answer, but not for a stream that ends, a wrong label or a failure of the
 // connection (W48).
-type unreadable struct{ error }
+type streamDecodeError struct{ error }
 
 // Unwrap returns the reason.
-func (u unreadable) Unwrap() error { return u.error }
+func (e streamDecodeError) Unwrap() error { return e.error }
 
-// openInbound reads the beginning of a stream that another node opened: label (W41), encryption and compression (W46).
+// readLabelAndType reads the beginning of a stream that another node opened: label (W41), encryption and compression (W46).
 // It returns the type of the message, whose body follows. If the stream ends there, the error is io.EOF.
-func (s *stream) openInbound() (messageType, error) {
+func (s *streamCodec) readLabelAndType() (messageType, error) {
 	label, err := readLabel(s)
 	if err != nil && !errors.Is(err, io.EOF) {
 		return 0, err
 	}
-	if err := checkLabel(s.wire.cfg, label, "stream"); err != nil {
+	if err := checkLabel(s.framer.cfg, label, "stream"); err != nil {
 		return 0, err
 	}
-	if string(label) != s.wire.cfg.Label {
-		s.wire = s.wire.under(label)
+	if string(label) != s.framer.cfg.Label {
+		s.framer = s.framer.withLabel(label)
 	}
-	return s.openContent()
+	return s.readType()
 }
 
-// openContent removes encryption and compression and reads the type byte. An answer on a stream that this node opened
+// readType removes encryption and compression and reads the type byte. An answer on a stream that this node opened
 // begins here: it has no label header (W61), but the label is authenticated with it (W49).
-func (s *stream) openContent() (messageType, error) {
+func (s *streamCodec) readType() (messageType, error) {
 	first, err := s.Peek(1)
 	if err != nil {
 		return 0, err
 	}
-	keys := s.wire.cfg.Keyring.load()
-	switch sealed := messageType(first[0]) == encryptMsg; {
-	case sealed && len(keys) == 0:
-		return 0, unreadable{ErrEncrypted}
-	case sealed:
-		if err := s.openFrame(keys); err != nil {
+	keys := s.framer.cfg.Keyring.load()
+	switch encrypted := messageType(first[0]) == encryptMsg; {
+	case encrypted && len(keys) == 0:
+		return 0, streamDecodeError{ErrEncrypted}
+	case encrypted:
+		if err := s.decryptFrame(keys); err != nil {
 			return 0, err
 		}
-	case len(keys) > 0 && s.wire.cfg.GossipVerifyIncoming:
-		return 0, unreadable{ErrNotEncrypted}
+	case len(keys) > 0 && s.framer.cfg.GossipVerifyIncoming:
+		return 0, streamDecodeError{ErrNotEncrypted}
 	}
 	if messageType(s.unread()[0]) == compressMsg { // no layer is empty
-		if err := s.expand(); err != nil {
+		if err := s.decompress(); err != nil {
 			return 0, err
 		}
 	}
@@ -177,66 +177,66 @@ func (s *stream) openContent() (messageType, error) {
 	return kind, nil
 }
 
-// openFrame decrypts the next frame, and continues with its content (W36, W37).
-func (s *stream) openFrame(keys []sealingKey) error {
-	head, err := s.Peek(frameHeadLen)
+// decryptFrame decrypts the next frame, and continues with its content (W36, W37).
+func (s *streamCodec) decryptFrame(keys []aeadKey) error {
+	head, err := s.Peek(frameHeaderLen)
 	if err != nil {
 		return err
 	}
 	n := binary.BigEndian.Uint32(head[1:])
-	if int64(n) > int64(s.wire.longest) {
-		return unreadable{newKindError(ErrTooLarge, "remote node state is larger than limit (%d)", n)}
+	if int64(n) > int64(s.framer.maxFrameLen) {
+		return streamDecodeError{newKindError(ErrTooLarge, "remote node state is larger than limit (%d)", n)}
 	}
-	s.remoteSize = int(n)
-	s.advance(frameHeadLen)
-	box, err := s.take(int(n))
+	s.frameLen = int(n)
+	s.advance(frameHeaderLen)
+	box, err := s.next(int(n))
 	if err != nil {
 		return err
 	}
-	own := []byte(s.wire.cfg.Label)
-	relabelled := !bytes.Equal(own, s.wire.labelBytes())
+	localLabel := []byte(s.framer.cfg.Label)
+	labelDiffers := !bytes.Equal(localLabel, s.framer.labelBytes())
 	// Decryption with a wrong key destroys the box. So it is done in place only if there is a single key, and a single
 	// label.
 	var dst []byte
-	if len(keys) == 1 && len(box) > 0 && !relabelled {
+	if len(keys) == 1 && len(box) > 0 && !labelDiffers {
 		dst = box[1:1]
 	} else if dst, err = s.grow(nil, len(box)); err != nil {
 		return err
 	}
-	plain, used, err := s.wire.openBox(dst, box, keys, 0, slices.Concat(head, s.wire.labelBytes()))
-	if err != nil && relabelled { // while the label is changed, the frame can be sealed under that of this node (W42)
-		plain, used, err = s.wire.openBox(dst, box, keys, 0, slices.Concat(head, own))
+	plain, keyIndex, err := s.framer.decryptInto(dst, box, keys, 0, slices.Concat(head, s.framer.labelBytes()))
+	if err != nil && labelDiffers { // while the label is changed, the frame can be sealed under that of this node (W42)
+		plain, keyIndex, err = s.framer.decryptInto(dst, box, keys, 0, slices.Concat(head, localLabel))
 		if err == nil {
-			s.wire = s.wire.under(own)
+			s.framer = s.framer.withLabel(localLabel)
 		}
 	}
 	switch {
 	case err != nil:
-		return unreadable{err}
+		return streamDecodeError{err}
 	case len(plain) == 0: // W81
-		return unreadable{newKindError(ErrMalformed, "encrypted message is empty")}
+		return streamDecodeError{newKindError(ErrMalformed, "encrypted message is empty")}
 	}
-	keys[used].use.streams.add(time.Now())
+	keys[keyIndex].usage.streams.record(time.Now())
 	s.continueWith(plain)
 	return nil
 }
 
-// stream reads and writes the messages of a stream, one at a time. It reads as much as one Read of the connection
+// streamCodec reads and writes the messages of a stream, one at a time. It reads as much as one Read of the connection
 // returns, which may be more than it needs, since the other side says no more until it has an answer (W45). What it
 // returns is lent: it is in memory that is used again when the stream is closed. It allocates more memory only as bytes
 // arrive, and not for an announced length (W82).
-type stream struct {
-	account          // pays for the memory
-	wire    *wire    // under the label of the other side
-	unsent  error    // why the last write failed
-	silent  bool     // this side opened the stream and has not written anything yet, so that the label comes first (W61)
-	lent    [][]byte // memory that is used again when the stream is closed
+type streamCodec struct {
+	reservation          // pays for the memory
+	framer      *framer  // under the label of the other side
+	writeErr    error    // why the last write failed
+	needsLabel  bool     // this side opened the stream and has not written anything yet, so that the label comes first (W61)
+	pooled      [][]byte // memory that is used again when the stream is closed
 
-	from       io.Reader // nil if all data is in buf
-	buf        []byte    // buf[at:] has been read and not been consumed
-	at         int
-	done       int // bytes of the message that were consumed
-	remoteSize int // length of the encrypted frame, 0 if there was none
+	src      io.Reader // nil if all data is in buf
+	buf      []byte    // buf[at:] has been read and not been consumed
+	pos      int
+	consumed int // bytes of the message that were consumed
+	frameLen int // length of the encrypted frame, 0 if there was none
 }
 
 // Sizes of a stream's memory. Most messages fit into the first chunk.
@@ -246,30 +246,30 @@ const (
 	maxChunk    = 1 << 20
 )
 
-// emptyReads is how often in a row a connection may return no data and no error.
-const emptyReads = 100
+// maxEmptyReads is how often in a row a connection may return no data and no error.
+const maxEmptyReads = 100
 
-func (s *stream) unread() []byte { return s.buf[s.at:] }
+func (s *streamCodec) unread() []byte { return s.buf[s.pos:] }
 
 // advance consumes n unread bytes.
-func (s *stream) advance(n int) {
-	s.at += n
-	s.done += n
+func (s *streamCodec) advance(n int) {
+	s.pos += n
+	s.consumed += n
 }
 
 // fill reads at least one more byte. want is the number of unread bytes that the caller will need, or 0 if it does not
 // know.
-func (s *stream) fill(want int) error {
-	if s.from == nil {
+func (s *streamCodec) fill(want int) error {
+	if s.src == nil {
 		return io.EOF
 	}
 	if len(s.buf) == cap(s.buf) {
-		if err := s.makeRoom(want); err != nil {
+		if err := s.growReadBuffer(want); err != nil {
 			return err
 		}
 	}
-	for range emptyReads {
-		n, err := s.from.Read(s.buf[len(s.buf):cap(s.buf)])
+	for range maxEmptyReads {
+		n, err := s.src.Read(s.buf[len(s.buf):cap(s.buf)])
 		s.buf = s.buf[:len(s.buf)+n]
 		if n > 0 {
 			return nil
@@ -281,8 +281,8 @@ func (s *stream) fill(want int) error {
 	return io.ErrNoProgress
 }
 
-// makeRoom continues with larger memory when the current one is full.
-func (s *stream) makeRoom(want int) error {
+// growReadBuffer continues with larger memory when the current one is full.
+func (s *streamCodec) growReadBuffer(want int) error {
 	have := len(s.unread())
 	size := firstChunk
 	if cap(s.buf) > 0 {
@@ -295,15 +295,15 @@ func (s *stream) makeRoom(want int) error {
 	if err != nil {
 		return err
 	}
-	if s.at == 0 { // nothing was consumed, so there are no views of this memory
-		s.giveBack(s.buf)
+	if s.pos == 0 { // nothing was consumed, so there are no views of this memory
+		s.releaseBuffer(s.buf)
 	}
-	s.buf, s.at = larger, 0
+	s.buf, s.pos = larger, 0
 	return nil
 }
 
 // Peek returns the next n bytes without consuming them. If the stream ends before that, the error is io.EOF.
-func (s *stream) Peek(n int) ([]byte, error) {
+func (s *streamCodec) Peek(n int) ([]byte, error) {
 	for len(s.unread()) < n {
 		if err := s.fill(n); err != nil {
 			return nil, err
@@ -313,13 +313,13 @@ func (s *stream) Peek(n int) ([]byte, error) {
 }
 
 // Discard consumes n bytes.
-func (s *stream) Discard(n int) (int, error) {
-	_, err := s.take(n)
+func (s *streamCodec) Discard(n int) (int, error) {
+	_, err := s.next(n)
 	return n, err
 }
 
-// take consumes and returns n bytes.
-func (s *stream) take(n int) ([]byte, error) {
+// next consumes and returns n bytes.
+func (s *streamCodec) next(n int) ([]byte, error) {
 	b, err := s.Peek(n)
 	if err != nil {
 		return nil, err
@@ -328,31 +328,31 @@ func (s *stream) take(n int) ([]byte, error) {
 	return b, nil
 }
 
-// own consumes n bytes and returns a copy, so that who keeps it does not keep the whole message.
-func (s *stream) own(n int) ([]byte, error) {
-	b, err := s.take(n)
+// nextCopy consumes n bytes and returns a copy, so that who keeps it does not keep the whole message.
+func (s *streamCodec) nextCopy(n int) ([]byte, error) {
+	b, err := s.next(n)
 	if err == nil {
 		err = s.charge(n)
 	}
 	if err != nil {
-		return nil, cutShort(err)
+		return nil, eofAsMalformed(err)
 	}
 	return append(make([]byte, 0, n), b...), nil
 }
 
-// value consumes and returns one MessagePack value of at most limit bytes. It consumes nothing after it (W7).
-func (s *stream) value(limit int) ([]byte, error) {
-	e := extent{missing: 1}
+// nextValue consumes and returns one MessagePack value of at most limit bytes. It consumes nothing after it (W7).
+func (s *streamCodec) nextValue(limit int) ([]byte, error) {
+	scanner := valueScanner{numPending: 1}
 	for {
-		complete, err := e.measure(s.unread())
+		complete, err := scanner.scan(s.unread())
 		if err != nil {
 			return nil, err
 		}
-		if e.size > limit || !complete && len(s.unread()) > limit {
+		if scanner.size > limit || !complete && len(s.unread()) > limit {
 			return nil, newKindError(ErrTooLarge, "a value of more than %d bytes is not accepted", limit)
 		}
 		if complete {
-			return s.take(e.size)
+			return s.next(scanner.size)
 		}
 		if err := s.fill(0); err != nil {
 			return nil, err
@@ -361,24 +361,24 @@ func (s *stream) value(limit int) ([]byte, error) {
 }
 
 // continueWith makes the reader continue with b alone, when there is no more data on the connection.
-func (s *stream) continueWith(b []byte) {
-	s.from, s.buf, s.at = nil, b, 0
+func (s *streamCodec) continueWith(b []byte) {
+	s.src, s.buf, s.pos = nil, b, 0
 }
 
-// expand reads the next compressed message, and continues with its content.
-func (s *stream) expand() error {
+// decompress reads the next compressed message, and continues with its content.
+func (s *streamCodec) decompress() error {
 	s.advance(1) // the type byte
 	var m compressed
-	value, err := s.value(maxCompressedValue)
+	value, err := s.nextValue(maxCompressedValue)
 	if err == nil {
 		err = m.decode(value)
 	}
 	if err == nil {
-		value, err = m.expand(s.grow, nil, maxUnpacked)
+		value, err = m.decompress(s.grow, nil, maxDecompressedLen)
 	}
 	switch {
 	case errors.Is(err, ErrMalformed), errors.Is(err, ErrTooLarge):
-		return unreadable{err}
+		return streamDecodeError{err}
 	case err == nil:
 		s.continueWith(value)
 	}
@@ -387,54 +387,54 @@ func (s *stream) expand() error {
 
 // decodeFrom is decodeValue for an entry of a push/pull. It does not measure an entry first if that is in the usual
 // form and has arrived completely.
-func (m *pushNodeState) decodeFrom(s *stream) error {
-	if size := m.parse(s.unread()); size != nowhere {
+func (m *pushNodeState) decodeFrom(s *streamCodec) error {
+	if size := m.parse(s.unread()); size != invalidPos {
 		s.advance(size)
 		return nil
 	}
-	value, err := s.body()
+	value, err := s.nextBody()
 	if err == nil {
-		err = orDecodeGeneral(m.parse(value), value, m)
+		err = finishDecode(m.parse(value), value, m)
 	}
 	return err
 }
 
 // decodeValue reads the body of a message from a stream, and consumes nothing after it.
-func decodeValue[M any](s *stream, m *M) error {
-	value, err := s.body()
+func decodeValue[M any](s *streamCodec, m *M) error {
+	value, err := s.nextBody()
 	if err != nil {
 		return err
 	}
-	return decodeGeneral(value, m)
+	return decodeReflect(value, m)
 }
 
-// body consumes and returns the body of a message.
-func (s *stream) body() ([]byte, error) {
-	value, err := s.value(maxStreamValue)
-	return value, cutShort(err)
+// nextBody consumes and returns the body of a message.
+func (s *streamCodec) nextBody() ([]byte, error) {
+	value, err := s.nextValue(maxStreamValue)
+	return value, eofAsMalformed(err)
 }
 
-// cutShort returns the error for a message whose end is missing.
-func cutShort(err error) error {
+// eofAsMalformed returns the error for a message whose end is missing.
+func eofAsMalformed(err error) error {
 	if errors.Is(err, io.EOF) {
 		return newKindError(ErrMalformed, "message ends early: %w", io.ErrUnexpectedEOF)
 	}
 	return err
 }
 
-// userHeadRoom is enough for the header of a user message.
-const userHeadRoom = 32
+// maxUserHeaderLen is enough for the header of a user message.
+const maxUserHeaderLen = 32
 
 // readMessage reads the header and the payload of a user message on a stream (W58). The result
 // belongs to the caller.
-func (header *userMsgHeader) readMessage(s *stream) ([]byte, error) {
+func (header *userMsgHeader) readMessage(s *streamCodec) ([]byte, error) {
 	if err := decodeValue(s, header); err != nil {
 		return nil, err
 	}
 	if header.UserMsgLen < 0 || header.UserMsgLen > maxUserMessage {
 		return nil, newKindError(ErrTooLarge, "user message length (%d) exceeds limit", header.UserMsgLen)
 	}
-	msg, err := s.own(header.UserMsgLen)
+	msg, err := s.nextCopy(header.UserMsgLen)
 	if err != nil {
 		return nil, fmt.Errorf("cannot read user message: %w", err)
 	}
@@ -458,15 +458,15 @@ func AddLabelHeaderToStream(conn net.Conn, label string) error {
 // empty is an error ([ErrMalformed]); other errors are those of conn. After an error the caller closes conn. It exists
 // for compatibility.
 func RemoveLabelHeaderFromStream(conn net.Conn) (net.Conn, string, error) {
-	ahead := bufio.NewReader(conn)
-	label, err := readLabel(ahead)
+	buffered := bufio.NewReader(conn)
+	label, err := readLabel(buffered)
 	switch {
 	case errors.Is(err, io.EOF):
 		return conn, "", nil
 	case err != nil:
 		return nil, "", err
 	}
-	return &replayedConn{conn, ahead}, string(label), nil
+	return &replayedConn{conn, buffered}, string(label), nil
 }
 
 // peeker is a reader that can look ahead. The bytes that Peek returns are valid until the next call, and only Discard
@@ -483,9 +483,9 @@ func readLabel(r peeker) (label []byte, err error) {
 	if err != nil || messageType(first[0]) != labelMsg {
 		return nil, err
 	}
-	header, err := r.Peek(labelHeadLen)
+	header, err := r.Peek(labelPrefixLen)
 	if err == nil {
-		header, err = r.Peek(labelHeadLen + int(header[1]))
+		header, err = r.Peek(labelPrefixLen + int(header[1]))
 	}
 	switch {
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
@@ -504,131 +504,133 @@ func readLabel(r peeker) (label []byte, err error) {
 // replayedConn is a connection whose first bytes were read already. They are read again.
 type replayedConn struct {
 	net.Conn
-	all io.Reader
+	reader io.Reader
 }
 
-func (c *replayedConn) Read(b []byte) (int, error) { return c.all.Read(b) }
+func (c *replayedConn) Read(b []byte) (int, error) { return c.reader.Read(b) }
 
 // CloseWrite ends one direction, as servers of HTTP do after an error.
 func (c *replayedConn) CloseWrite() error {
-	if half, ok := c.Conn.(interface{ CloseWrite() error }); ok {
-		return half.CloseWrite()
+	if halfCloser, ok := c.Conn.(interface{ CloseWrite() error }); ok {
+		return halfCloser.CloseWrite()
 	}
 	return errors.ErrUnsupported
 }
 
-// errNoRoom is the error of a stream that has waited too long for other streams to release memory.
-var errNoRoom = errors.New("too much memory is in use by streams")
+// errStreamMemory is the error of a stream that has waited too long for other streams to release memory.
+var errStreamMemory = errors.New("too much memory is in use by streams")
 
-// budget limits what all streams of a kind hold together: places, bytes or messages.
-type budget struct {
-	free int // what each account may hold without being counted
+// streamBudget limits what all streams of a kind hold together: places, bytes or messages.
+type streamBudget struct {
+	allowance int // what each account may hold without being counted
 
 	mu struct {
 		sync.Mutex
 		quota
-		beyond *account      // the one that may exceed the budget
+		beyond *reservation  // the one that may exceed the budget
 		shrunk chan struct{} // closed when an account shrinks; nil if nobody waits
 	}
 }
 
-func newBudget(limit, free int) *budget {
-	b := &budget{free: free}
+func newStreamBudget(limit, allowance int) *streamBudget {
+	b := &streamBudget{allowance: allowance}
 	b.mu.limit = limit
 	return b
 }
 
 // inUse returns how much is counted.
-func (b *budget) inUse() int {
+func (b *streamBudget) inUse() int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.mu.held
+	return b.mu.used
 }
 
-// take takes a place for a source, if one is free. The caller gives it back with free.
-func (b *budget) take(source netip.Prefix) (free func(), ok bool) { return b.reserve(source, 1, 0) }
+// reserveSlot takes a place for a source, if one is free. The caller gives it back with free.
+func (b *streamBudget) reserveSlot(source netip.Prefix) (release func(), ok bool) {
+	return b.reserve(source, 1, 0)
+}
 
 // reserve takes size units for a source, if there is capacity for them and for headroom more. It
 // does not wait. The caller returns the units with free.
-func (b *budget) reserve(source netip.Prefix, size, headroom int) (free func(), ok bool) {
+func (b *streamBudget) reserve(source netip.Prefix, size, headroom int) (release func(), ok bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if !b.mu.fits(source, size+headroom) {
 		return nil, false
 	}
 	b.mu.add(source, size)
-	return (&account{budget: b, source: source, held: size}).close, true
+	return (&reservation{budget: b, source: source, held: size}).release, true
 }
 
-// account is what one stream holds of a budget, until it is closed. One goroutine at a time uses it. Without a budget,
+// reservation is what one stream holds of a budget, until it is closed. One goroutine at a time uses it. Without a budget,
 // nothing is counted.
 //
 // An account that needs more than is left waits until others release some. One account at a time may exceed the budget
 // instead of waiting. So accounts that wait for each other cannot deadlock, and an account that needs most of the
 // budget can continue.
-type account struct {
-	budget *budget
-	ctx    context.Context // ends all waits
-	source netip.Prefix    // not valid for streams that this node opened
-	until  time.Time       // when waits give up
-	held   int
+type reservation struct {
+	budget       *streamBudget
+	ctx          context.Context // ends all waits
+	source       netip.Prefix    // not valid for streams that this node opened
+	waitDeadline time.Time       // when waits give up
+	held         int
 }
 
-// beside returns an account of the same stream with another budget.
-func (a *account) beside(b *budget) *account {
-	return &account{budget: b, ctx: a.ctx, source: a.source, until: a.until}
+// withBudget returns an account of the same stream with another budget.
+func (r *reservation) withBudget(b *streamBudget) *reservation {
+	return &reservation{budget: b, ctx: r.ctx, source: r.source, waitDeadline: r.waitDeadline}
 }
 
 // counted returns how much of what the account holds counts for the budget.
-func (a *account) counted() int {
-	if a.budget == nil {
+func (r *reservation) counted() int {
+	if r.budget == nil {
 		return 0
 	}
-	return max(0, a.held-a.budget.free)
+	return max(0, r.held-r.budget.allowance)
 }
 
 // charge adds size, before that is allocated. It waits until there is room.
-func (a *account) charge(size int) error {
-	shrunk := a.add(size)
-	if shrunk == nil {
+func (r *reservation) charge(size int) error {
+	released := r.tryAdd(size)
+	if released == nil {
 		return nil
 	}
-	ctx, cancel := context.WithDeadline(a.ctx, a.until)
+	ctx, cancel := context.WithDeadline(r.ctx, r.waitDeadline)
 	defer cancel()
-	for ; shrunk != nil; shrunk = a.add(size) {
+	for ; released != nil; released = r.tryAdd(size) {
 		select {
-		case <-shrunk:
+		case <-released:
 		case <-ctx.Done():
-			return cmp.Or(cause(a.ctx), errNoRoom)
+			return cmp.Or(contextError(r.ctx), errStreamMemory)
 		}
 	}
 	return nil
 }
 
-// add adds size if there is room, or if the account may exceed the budget. Otherwise it returns a channel that is
+// tryAdd adds size if there is room, or if the account may exceed the budget. Otherwise it returns a channel that is
 // closed when another account shrinks. A negative size is released.
-func (a *account) add(size int) (shrunk <-chan struct{}) {
-	b, before := a.budget, a.counted()
-	a.held += size
-	more := a.counted() - before
-	if more == 0 {
+func (r *reservation) tryAdd(size int) (released <-chan struct{}) {
+	b, before := r.budget, r.counted()
+	r.held += size
+	delta := r.counted() - before
+	if delta == 0 {
 		return nil
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if more > 0 && !b.mu.fits(a.source, more) {
-		if b.mu.beyond != nil && b.mu.beyond != a {
-			a.held -= size
+	if delta > 0 && !b.mu.fits(r.source, delta) {
+		if b.mu.beyond != nil && b.mu.beyond != r {
+			r.held -= size
 			if b.mu.shrunk == nil {
 				b.mu.shrunk = make(chan struct{})
 			}
 			return b.mu.shrunk
 		}
-		b.mu.beyond = a
+		b.mu.beyond = r
 	}
-	b.mu.add(a.source, more)
-	if more < 0 {
-		if b.mu.beyond == a && (a.held == 0 || b.mu.fits(a.source, 0)) {
+	b.mu.add(r.source, delta)
+	if delta < 0 {
+		if b.mu.beyond == r && (r.held == 0 || b.mu.fits(r.source, 0)) {
 			b.mu.beyond = nil
 		}
 		if b.mu.shrunk != nil {
@@ -639,21 +641,21 @@ func (a *account) add(size int) (shrunk <-chan struct{}) {
 	return nil
 }
 
-// close releases everything. The account may be used again.
-func (a *account) close() { a.add(-a.held) }
+// release releases everything. The account may be used again.
+func (r *reservation) release() { r.tryAdd(-r.held) }
 
 // streamBuffers holds memory that streams have given back: buffers of 2^i bytes at i, by their first byte. Without it,
 // an exchange takes an eighth more processor time with 100 members, and twice as much with 1000. Smaller buffers than
-// those at leastPooled are not worth it.
+// those at minPooledClass are not worth it.
 var streamBuffers [23]sync.Pool
 
-const leastPooled = 11
+const minPooledClass = 11
 
 // grow copies b to new memory of at least size bytes, which is charged first. It is lent to the stream until that is
 // closed.
-func (s *stream) grow(b []byte, size int) ([]byte, error) {
+func (s *streamCodec) grow(b []byte, size int) ([]byte, error) {
 	class := bits.Len(uint(max(size, 1) - 1))
-	pooled := leastPooled <= class && class < len(streamBuffers)
+	pooled := minPooledClass <= class && class < len(streamBuffers)
 	if pooled {
 		size = 1 << class
 	}
@@ -667,28 +669,28 @@ func (s *stream) grow(b []byte, size int) ([]byte, error) {
 	if !ok {
 		first = unsafe.SliceData(make([]byte, size))
 	}
-	s.lent = append(s.lent, unsafe.Slice(first, size))
+	s.pooled = append(s.pooled, unsafe.Slice(first, size))
 	return append(unsafe.Slice(first, size)[:0], b...), nil
 }
 
-// giveBack gives back memory from grow, of which nobody has a view any more.
-func (s *stream) giveBack(b []byte) {
-	s.add(-cap(b))
-	s.lent = slices.DeleteFunc(s.lent, func(lent []byte) bool {
-		first := unsafe.SliceData(lent)
+// releaseBuffer gives back memory from grow, of which nobody has a view any more.
+func (s *streamCodec) releaseBuffer(b []byte) {
+	s.tryAdd(-cap(b))
+	s.pooled = slices.DeleteFunc(s.pooled, func(buf []byte) bool {
+		first := unsafe.SliceData(buf)
 		if first != unsafe.SliceData(b) {
 			return false
 		}
-		s.wire.reclaim(lent)
-		streamBuffers[bits.Len(uint(len(lent)-1))].Put(first)
+		s.framer.poisonBuffer(buf)
+		streamBuffers[bits.Len(uint(len(buf)-1))].Put(first)
 		return true
 	})
 }
 
-// giveAllBack gives back all memory, and closes the account. Both may be used again.
-func (s *stream) giveAllBack() {
-	for len(s.lent) > 0 {
-		s.giveBack(s.lent[0])
+// releaseBuffers gives back all memory, and closes the account. Both may be used again.
+func (s *streamCodec) releaseBuffers() {
+	for len(s.pooled) > 0 {
+		s.releaseBuffer(s.pooled[0])
 	}
-	s.account.close()
+	s.reservation.release()
 }

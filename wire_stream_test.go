@@ -20,13 +20,13 @@ import (
 func streamOf(t testing.TB, cfg *Config, msg []byte) []byte {
 	t.Helper()
 	var conn memoryConn
-	_, err := newWire(cfg).writeStream(&conn, msg, true)
+	_, err := newFramer(cfg).writeStream(&conn, msg, true)
 	require.NoError(t, err)
 	return conn.written
 }
 
-func readerOf(text string) *stream {
-	return &stream{wire: new(wire), from: &memoryConn{unread: []byte(text)}}
+func readerOf(text string) *streamCodec {
+	return &streamCodec{framer: new(framer), src: &memoryConn{unread: []byte(text)}}
 }
 
 // TestStreamsAreReadBack checks W3.
@@ -37,17 +37,17 @@ func TestStreamsAreReadBack(t *testing.T) {
 	}
 	for _, cfg := range wireConfigs(t) {
 		t.Run(describe(cfg), func(t *testing.T) {
-			w := newWire(cfg)
+			w := newFramer(cfg)
 			for _, msg := range msgs {
 				stream := streamOf(t, cfg, msg)
 				for _, most := range []int{0, 1, 100} {
 					r, kind, err := w.openInbound(&memoryConn{unread: bytes.Clone(stream), most: most})
 					require.NoError(t, err)
 					require.Equal(t, messageType(msg[0]), kind)
-					rest, err := r.take(len(msg) - 1)
+					rest, err := r.next(len(msg) - 1)
 					require.NoError(t, err)
 					require.Equal(t, msg[1:], rest)
-					require.Equal(t, len(cfg.Keyring.load()) > 0, r.remoteSize > 0)
+					require.Equal(t, len(cfg.Keyring.load()) > 0, r.frameLen > 0)
 				}
 			}
 		})
@@ -60,18 +60,18 @@ func TestAnswersAuthenticateTheLabel(t *testing.T) {
 		return &Config{Label: label, Keyring: testRing(t, "a"), ProtocolVersion: 2, GossipVerifyIncoming: true, GossipVerifyOutgoing: true}
 	}
 	var conn memoryConn
-	_, err := newWire(config("blue")).writeStream(&conn, user("text"), false)
+	_, err := newFramer(config("blue")).writeStream(&conn, user("text"), false)
 	require.NoError(t, err)
-	_, _, err = newWire(config("blue")).openReply(&memoryConn{unread: bytes.Clone(conn.written)})
+	_, _, err = newFramer(config("blue")).openReply(&memoryConn{unread: bytes.Clone(conn.written)})
 	require.NoError(t, err)
-	_, _, err = newWire(config("pink")).openReply(&memoryConn{unread: bytes.Clone(conn.written)})
+	_, _, err = newFramer(config("pink")).openReply(&memoryConn{unread: bytes.Clone(conn.written)})
 	require.ErrorIs(t, err, ErrDecrypt)
 }
 
 // TestOnlyTheOpenerWritesTheLabel checks W61.
 func TestOnlyTheOpenerWritesTheLabel(t *testing.T) {
 	for _, cfg := range wireConfigs(t) {
-		w := newWire(cfg)
+		w := newFramer(cfg)
 		msg := (&ack{SeqNo: 5}).appendTo(nil)
 		var opened, answered memoryConn
 		sentFirst, err := w.writeStream(&opened, msg, true)
@@ -91,12 +91,12 @@ func TestOnlyTheOpenerWritesTheLabel(t *testing.T) {
 		require.NoError(t, got.decodeFrom(r))
 		require.EqualValues(t, 5, got.SeqNo)
 	}
-	r, kind, err := newWire(&Config{Label: "blue"}).openReply(&memoryConn{unread: []byte("\xf4\x04blue\x02")})
+	r, kind, err := newFramer(&Config{Label: "blue"}).openReply(&memoryConn{unread: []byte("\xf4\x04blue\x02")})
 	require.NoError(t, err)
 	require.NotNil(t, r)
 	require.Equal(t, labelMsg, kind, "an answer with a label is a message of type 244")
 
-	_, _, err = newWire(plainConfig()).openReply(&memoryConn{})
+	_, _, err = newFramer(plainConfig()).openReply(&memoryConn{})
 	require.ErrorIs(t, err, io.EOF)
 }
 
@@ -108,7 +108,7 @@ func TestVectorsThatAreRefused(t *testing.T) {
 			continue
 		}
 		t.Run(v.Name, func(t *testing.T) {
-			r, kind, err := newWire(v.Config.wireConfig(t)).openInbound(&memoryConn{unread: v.Hex})
+			r, kind, err := newFramer(v.Config.wireConfig(t)).openInbound(&memoryConn{unread: v.Hex})
 			if v.Expect.Outcome == "error reply" {
 				refused++
 				require.True(t, answersWithError(err), "%v", err)
@@ -165,7 +165,7 @@ func TestWhatIsAnsweredWithAnError(t *testing.T) {
 		{"half a label", &Config{Label: "blue"}, "\xf4\x04bl", false, ErrMalformed},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			_, _, err := newWire(tc.cfg).openInbound(&memoryConn{unread: []byte(tc.stream)})
+			_, _, err := newFramer(tc.cfg).openInbound(&memoryConn{unread: []byte(tc.stream)})
 			require.ErrorIs(t, err, tc.kind)
 			require.Equal(t, tc.answered, answersWithError(err))
 		})
@@ -179,7 +179,7 @@ func TestStreamsAreSealedWithThePrimaryKey(t *testing.T) {
 	}
 	stream := streamOf(t, with("abc"), user("text"))
 	for keys, want := range map[string]error{"a": nil, "ca": nil, "b": ErrDecrypt, "cb": ErrDecrypt} {
-		_, _, err := newWire(with(keys)).openInbound(&memoryConn{unread: stream})
+		_, _, err := newFramer(with(keys)).openInbound(&memoryConn{unread: stream})
 		require.ErrorIs(t, err, want, keys)
 	}
 }
@@ -187,11 +187,11 @@ func TestStreamsAreSealedWithThePrimaryKey(t *testing.T) {
 // A frame with nothing in it has no type; one with a single byte has nothing else (W81).
 func TestEmptyFrames(t *testing.T) {
 	sealed := &Config{Keyring: testRing(t, "ab"), ProtocolVersion: 2, GossipVerifyIncoming: true, GossipVerifyOutgoing: true}
-	_, _, err := newWire(sealed).openInbound(&memoryConn{unread: frameWith(t, sealed, nil)})
+	_, _, err := newFramer(sealed).openInbound(&memoryConn{unread: frameWith(t, sealed, nil)})
 	require.ErrorIs(t, err, ErrMalformed)
 	require.True(t, answersWithError(err))
 
-	r, kind, err := newWire(sealed).openInbound(&memoryConn{unread: frameWith(t, sealed, []byte{byte(userMsg)})})
+	r, kind, err := newFramer(sealed).openInbound(&memoryConn{unread: frameWith(t, sealed, []byte{byte(userMsg)})})
 	require.NoError(t, err)
 	require.Equal(t, userMsg, kind)
 	require.Empty(t, r.unread())
@@ -202,7 +202,7 @@ func frameWith(t testing.TB, cfg *Config, content []byte) []byte {
 	t.Helper()
 	plain := *cfg
 	plain.EnableCompression = false
-	frame, err := newWire(&plain).appendFrame(nil, content, cfg.Keyring.load()[0])
+	frame, err := newFramer(&plain).appendFrame(nil, content, cfg.Keyring.load()[0])
 	require.NoError(t, err)
 	return frame
 }
@@ -212,7 +212,7 @@ func TestConnectionFailuresAreNotAnswered(t *testing.T) {
 	for _, stream := range []string{"", "\xf4\x04", "\x0a\x00\x00", "\x09\x82"} {
 		for _, cause := range []error{os.ErrDeadlineExceeded, errors.New("reset")} {
 			cfg := &Config{Keyring: testRing(t, "a"), ProtocolVersion: 2}
-			_, _, err := newWire(cfg).openInbound(&failingConn{memoryConn{unread: []byte(stream)}, cause})
+			_, _, err := newFramer(cfg).openInbound(&failingConn{memoryConn{unread: []byte(stream)}, cause})
 			require.ErrorIs(t, err, cause)
 			require.False(t, answersWithError(err))
 		}
@@ -222,7 +222,7 @@ func TestConnectionFailuresAreNotAnswered(t *testing.T) {
 // TestPlainStreamsPassIfIncomingIsNotVerified checks W37.
 func TestPlainStreamsPassIfIncomingIsNotVerified(t *testing.T) {
 	cfg := &Config{Keyring: testRing(t, "a"), ProtocolVersion: 2, GossipVerifyOutgoing: true}
-	w := newWire(cfg)
+	w := newFramer(cfg)
 	_, kind, err := w.openInbound(&memoryConn{unread: user("text")})
 	require.NoError(t, err)
 	require.Equal(t, userMsg, kind)
@@ -236,7 +236,7 @@ func TestPlainStreamsPassIfIncomingIsNotVerified(t *testing.T) {
 // TestStreamCompressionDoesNotNest checks W22.
 func TestStreamCompressionDoesNotNest(t *testing.T) {
 	twice := appendLonger(nil, appendLonger(nil, user("text")))
-	_, kind, err := newWire(plainConfig()).openInbound(&memoryConn{unread: twice})
+	_, kind, err := newFramer(plainConfig()).openInbound(&memoryConn{unread: twice})
 	require.NoError(t, err)
 	require.Equal(t, compressMsg, kind)
 }
@@ -244,20 +244,20 @@ func TestStreamCompressionDoesNotNest(t *testing.T) {
 // TestFrameLimitIsInclusive checks W62.
 func TestFrameLimitIsInclusive(t *testing.T) {
 	cfg := &Config{Keyring: testRing(t, "a"), ProtocolVersion: 2, GossipVerifyOutgoing: true}
-	w := newWire(cfg)
+	w := newFramer(cfg)
 	const longest = 1000
-	w.longest = longest
+	w.maxFrameLen = longest
 	content := make([]byte, longest-boxOverhead)
 	content[0] = byte(userMsg)
 	r, kind, err := w.openInbound(&memoryConn{unread: streamOf(t, cfg, content)})
 	require.NoError(t, err)
 	require.Equal(t, userMsg, kind)
-	require.Equal(t, longest, r.remoteSize)
+	require.Equal(t, longest, r.frameLen)
 	_, _, err = w.openInbound(&memoryConn{unread: streamOf(t, cfg, append(content, 0))})
 	require.ErrorIs(t, err, ErrTooLarge)
 
-	w = newWire(cfg)
-	require.Equal(t, 20<<20, w.longest)
+	w = newFramer(cfg)
+	require.Equal(t, 20<<20, w.maxFrameLen)
 	_, _, err = w.openInbound(&memoryConn{unread: []byte("\x0a\x01\x40\x00\x01")})
 	require.ErrorIs(t, err, ErrTooLarge)
 	require.EqualError(t, err, "remote node state is larger than limit (20971521)")
@@ -265,7 +265,7 @@ func TestFrameLimitIsInclusive(t *testing.T) {
 
 func TestWriteStreamReportsFailures(t *testing.T) {
 	cfg := &Config{Keyring: testRing(t, "a"), ProtocolVersion: 2, GossipVerifyOutgoing: true, Label: "blue"}
-	w := newWire(cfg)
+	w := newFramer(cfg)
 	broken := errors.New("broken")
 	sent, err := w.writeStream(&failingConn{err: broken}, user("text"), true)
 	require.ErrorIs(t, err, broken)
@@ -300,7 +300,7 @@ func samplePushPull(n int, userState []byte) []byte {
 func TestPushPullIsReadBack(t *testing.T) {
 	msg := samplePushPull(1000, []byte("user state"))
 	for _, most := range []int{0, 1, 100} {
-		r := &stream{wire: new(wire), from: &memoryConn{unread: msg[1:], most: most}}
+		r := &streamCodec{framer: new(framer), src: &memoryConn{unread: msg[1:], most: most}}
 		header, states, userState, err := readPushPull(r)
 		require.NoError(t, err)
 		require.Equal(t, pushPullHeader{Nodes: 1000, UserStateLen: 10, Join: true}, header)
@@ -381,7 +381,7 @@ func TestUserMessages(t *testing.T) {
 		payload := bytes.Repeat([]byte{'x'}, size)
 		msg := appendUserMessage(nil, payload)
 		for _, most := range []int{0, 4000} {
-			got, err := readUserMessage(&stream{wire: new(wire), from: &memoryConn{unread: append(msg[1:len(msg):len(msg)], "rest"...), most: most}})
+			got, err := readUserMessage(&streamCodec{framer: new(framer), src: &memoryConn{unread: append(msg[1:len(msg):len(msg)], "rest"...), most: most}})
 			require.NoError(t, err)
 			require.True(t, bytes.Equal(payload, got))
 		}
@@ -412,7 +412,7 @@ func TestMemoryGrowsWithWhatArrives(t *testing.T) {
 			return err
 		},
 		"frame": func() error {
-			_, _, err := newWire(sealed).openInbound(&memoryConn{unread: []byte("\x0a\x01\x40\x00\x00few")})
+			_, _, err := newFramer(sealed).openInbound(&memoryConn{unread: []byte("\x0a\x01\x40\x00\x00few")})
 			return err
 		},
 		"text": func() error {
@@ -420,7 +420,7 @@ func TestMemoryGrowsWithWhatArrives(t *testing.T) {
 			return m.decodeFrom(readerOf("\x81\xa5Error\xdb\xff\xff\xff\xfffew"))
 		},
 		"compressed data": func() error {
-			_, _, err := newWire(plainConfig()).openInbound(&memoryConn{unread: []byte("\x09\x82\xa4Algo\x00\xa3Buf\xdb\xff\xff\xff\xfffew")})
+			_, _, err := newFramer(plainConfig()).openInbound(&memoryConn{unread: []byte("\x09\x82\xa4Algo\x00\xa3Buf\xdb\xff\xff\xff\xfffew")})
 			return err
 		},
 	} {
@@ -456,20 +456,20 @@ func (c *endlessConn) Read(p []byte) (int, error) {
 func TestStreamValuesAreBounded(t *testing.T) {
 	conn := &endlessConn{memoryConn: memoryConn{unread: []byte("\x81\xa1x")}, again: strings.Repeat("\x91", 4096)}
 	var p ping
-	require.ErrorIs(t, p.decodeFrom(&stream{wire: new(wire), from: conn}), ErrTooLarge)
+	require.ErrorIs(t, p.decodeFrom(&streamCodec{framer: new(framer), src: conn}), ErrTooLarge)
 	require.Less(t, conn.given, 4*maxStreamValue)
 
 	header := pushPullHeader{Nodes: maxStateNodes}
 	state := pushNodeState{Name: borrow("node")}
 	conn = &endlessConn{memoryConn: memoryConn{unread: header.appendTo(nil)[1:]}, again: string(state.appendTo(nil))}
-	r := &stream{wire: new(wire), from: conn, done: maxStates - 1<<16}
+	r := &streamCodec{framer: new(framer), src: conn, consumed: maxNodeStatesLen - 1<<16}
 	_, _, _, err := readPushPull(r)
 	require.ErrorIs(t, err, ErrTooLarge)
 	require.Less(t, conn.given, 2*maxStreamValue)
 }
 
 func TestStreamReaderGivesUpOnAConnectionThatGivesNothing(t *testing.T) {
-	_, err := (&stream{wire: new(wire), from: idleReader{}}).Peek(1)
+	_, err := (&streamCodec{framer: new(framer), src: idleReader{}}).Peek(1)
 	require.ErrorIs(t, err, io.ErrNoProgress)
 }
 
@@ -481,7 +481,7 @@ func (idleReader) Read([]byte) (int, error) { return 0, nil }
 func TestReadingPushPullAllocatesLittle(t *testing.T) {
 	body := samplePushPull(10_000, nil)[1:]
 	allocs := testing.AllocsPerRun(5, func() {
-		if _, _, _, err := readPushPull(&stream{wire: new(wire), from: &memoryConn{unread: body}}); err != nil {
+		if _, _, _, err := readPushPull(&streamCodec{framer: new(framer), src: &memoryConn{unread: body}}); err != nil {
 			t.Error(err)
 		}
 	})
@@ -512,7 +512,7 @@ func TestListOfNodesGrowsWithWhatComes(t *testing.T) {
 func TestUserMessagesFromStreamsAreTheReceiversOwn(t *testing.T) {
 	t.Parallel()
 	for i, cfg := range wireConfigs(t) {
-		w := newWire(cfg)
+		w := newFramer(cfg)
 		sizes := []int{1, 1000}
 		if i%5 == 0 { // each layer with it and without
 			sizes = append(sizes, 300_000, 1_100_000)
@@ -549,7 +549,7 @@ func FuzzStreamRead(f *testing.F) {
 	f.Fuzz(func(t *testing.T, which, most uint8, stream []byte) {
 		cfg := *configs[int(which)%len(configs)]
 		cfg.GossipVerifyIncoming = which < 128
-		w := newWire(&cfg)
+		w := newFramer(&cfg)
 		r, kind, err := w.openInbound(&memoryConn{unread: bytes.Clone(stream), most: int(most)})
 		whole, wholeKind, wholeErr := w.openInbound(&memoryConn{unread: stream})
 		require.Equal(t, fmt.Sprint(wholeErr), fmt.Sprint(err), "it matters how the bytes come in")
@@ -562,7 +562,7 @@ func FuzzStreamRead(f *testing.F) {
 }
 
 // readBody reads the rest of a stream as what its type says.
-func readBody(r *stream, kind messageType) (got []any) {
+func readBody(r *streamCodec, kind messageType) (got []any) {
 	var err error
 	switch kind {
 	case pingMsg:
@@ -598,7 +598,7 @@ func FuzzPushPull(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, body []byte) {
 		read := func(body []byte) (pushPullHeader, []pushNodeState, []byte, error) {
-			return readPushPull(&stream{wire: new(wire), from: &memoryConn{unread: body, most: 50}})
+			return readPushPull(&streamCodec{framer: new(framer), src: &memoryConn{unread: body, most: 50}})
 		}
 		header, states, userState, err := read(body)
 		if err != nil {
@@ -637,9 +637,9 @@ func TestStreamsNeverCarryTheLongerForm(t *testing.T) {
 		"text":            {bytes.Repeat([]byte("some text"), 100), true},
 	} {
 		var as, is memoryConn
-		_, err := newWire(compressing).writeUserMessage(&is, row.payload)
+		_, err := newFramer(compressing).writeUserMessage(&is, row.payload)
 		require.NoError(t, err)
-		_, err = newWire(plain).writeUserMessage(&as, row.payload)
+		_, err = newFramer(plain).writeUserMessage(&as, row.payload)
 		require.NoError(t, err)
 		require.Equal(t, row.compressed, len(is.written) < len(as.written), name)
 		require.LessOrEqual(t, len(is.written), len(as.written), name)
@@ -653,8 +653,8 @@ func TestFrameOverTheLimitFailsAtTheSender(t *testing.T) {
 	_, _ = rand.Read(random)
 	cfg := plainConfig()
 	cfg.Keyring, cfg.GossipVerifyOutgoing, cfg.EnableCompression = testRing(t, "a"), true, true
-	w := newWire(cfg)
-	w.longest = longest
+	w := newFramer(cfg)
+	w.maxFrameLen = longest
 	var conn memoryConn
 	_, err := w.writeUserMessage(&conn, random)
 	require.ErrorIs(t, err, ErrTooLarge)
@@ -675,49 +675,49 @@ func TestPushPullThatCannotHoldItsNodesIsRefused(t *testing.T) {
 		"sealed":     frameWith(t, sealing, content),
 		"plain":      content,
 	} {
-		r, kind, err := newWire(sealing).openInbound(&memoryConn{unread: stream})
+		r, kind, err := newFramer(sealing).openInbound(&memoryConn{unread: stream})
 		require.NoError(t, err)
 		require.Equal(t, pushPullMsg, kind)
 		_, list, _, err := readPushPull(r)
 		require.ErrorIs(t, err, ErrMalformed, name)
-		require.LessOrEqual(t, cap(list), 4*fewEntries, name)
+		require.LessOrEqual(t, cap(list), 4*initialNodeStates, name)
 	}
 }
 
 // openInbound reads the beginning of a stream that another node opened.
-func (w *wire) openInbound(conn io.Reader) (*stream, messageType, error) {
-	r := &stream{wire: w, from: conn}
-	kind, err := r.openInbound()
+func (w *framer) openInbound(conn io.Reader) (*streamCodec, messageType, error) {
+	r := &streamCodec{framer: w, src: conn}
+	kind, err := r.readLabelAndType()
 	return r, kind, err
 }
 
 // openReply reads the beginning of the answer on a stream that this node opened.
-func (w *wire) openReply(conn io.Reader) (*stream, messageType, error) {
-	r := &stream{wire: w, from: conn}
-	kind, err := r.openContent()
+func (w *framer) openReply(conn io.Reader) (*streamCodec, messageType, error) {
+	r := &streamCodec{framer: w, src: conn}
+	kind, err := r.readType()
 	return r, kind, err
 }
 
 // writeUserMessage writes a user message to a stream that this node opened.
-func (w *wire) writeUserMessage(conn net.Conn, payload []byte) (sent int, err error) {
+func (w *framer) writeUserMessage(conn net.Conn, payload []byte) (sent int, err error) {
 	return w.writeStream(conn, appendUserMessage(nil, payload), true)
 }
 
 // answersWithError reports whether a stream that cannot be read gets an error answer (W48).
-func answersWithError(err error) bool { return errors.As(err, new(unreadable)) }
+func answersWithError(err error) bool { return errors.As(err, new(streamDecodeError)) }
 
 // writeStream writes a message to a stream that this node opened or not.
-func (w *wire) writeStream(conn io.Writer, msg []byte, opener bool) (sent int, err error) {
-	s := stream{wire: w, silent: opener}
-	defer s.giveAllBack()
+func (w *framer) writeStream(conn io.Writer, msg []byte, opener bool) (sent int, err error) {
+	s := streamCodec{framer: w, needsLabel: opener}
+	defer s.releaseBuffers()
 	return s.writeTo(conn, msg)
 }
 
 // readPushPull reads the body of a push/pull.
-func readPushPull(r *stream) (header pushPullHeader, nodes []pushNodeState, userState []byte, err error) {
-	s := exchange{kind: pushPullMsg}
+func readPushPull(r *streamCodec) (header pushPullHeader, nodes []pushNodeState, userState []byte, err error) {
+	s := stateExchange{kind: pushPullMsg}
 	err = s.read(r)
-	return pushPullHeader{Join: s.join, Nodes: len(s.nodes), UserStateLen: len(s.user)}, s.nodes, s.user, err
+	return pushPullHeader{Join: s.join, Nodes: len(s.remote), UserStateLen: len(s.userState)}, s.remote, s.userState, err
 }
 
 // appendUserMessage appends a user message as a legacy node writes it on a stream (W58).
@@ -726,4 +726,4 @@ func appendUserMessage(dst, payload []byte) []byte {
 	return append(header.appendTo(dst), payload...)
 }
 
-func readUserMessage(s *stream) ([]byte, error) { return new(userMsgHeader).readMessage(s) }
+func readUserMessage(s *streamCodec) ([]byte, error) { return new(userMsgHeader).readMessage(s) }

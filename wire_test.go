@@ -84,33 +84,33 @@ const bigInt = math.MaxInt >> 62
 // Nodes decode these from streams or as a decodedMessage. The methods let the tests treat all
 // messages alike.
 
-func (m *indirectPing) decode(body []byte) error { return decodeGeneral(body, m) }
+func (m *indirectPing) decode(body []byte) error { return decodeReflect(body, m) }
 
-func (m *nack) decode(body []byte) error { return decodeGeneral(body, m) }
+func (m *nack) decode(body []byte) error { return decodeReflect(body, m) }
 
-func (m *pushPullHeader) decode(body []byte) error { return decodeGeneral(body, m) }
+func (m *pushPullHeader) decode(body []byte) error { return decodeReflect(body, m) }
 
-func (m *deltaHeader) decode(body []byte) error { return decodeGeneral(body, m) }
+func (m *deltaHeader) decode(body []byte) error { return decodeReflect(body, m) }
 
-func (m *userMsgHeader) decode(body []byte) error { return decodeGeneral(body, m) }
+func (m *userMsgHeader) decode(body []byte) error { return decodeReflect(body, m) }
 
-func (m *errorReply) decode(body []byte) error { return decodeGeneral(body, m) }
+func (m *errorReply) decode(body []byte) error { return decodeReflect(body, m) }
 
 func (m *dead) decode(body []byte) error { return (*suspect)(m).decode(body) }
 
-func (m *pushNodeState) decode(body []byte) error { return orDecodeGeneral(m.parse(body), body, m) }
+func (m *pushNodeState) decode(body []byte) error { return finishDecode(m.parse(body), body, m) }
 
-func (m *ping) decodeFrom(r *stream) error { return decodeValue(r, m) }
+func (m *ping) decodeFrom(r *streamCodec) error { return decodeValue(r, m) }
 
-func (m *ack) decodeFrom(r *stream) error { return decodeValue(r, m) }
+func (m *ack) decodeFrom(r *streamCodec) error { return decodeValue(r, m) }
 
-func (m *pushPullHeader) decodeFrom(r *stream) error { return decodeValue(r, m) }
+func (m *pushPullHeader) decodeFrom(r *streamCodec) error { return decodeValue(r, m) }
 
-func (m *deltaHeader) decodeFrom(r *stream) error { return decodeValue(r, m) }
+func (m *deltaHeader) decodeFrom(r *streamCodec) error { return decodeValue(r, m) }
 
-func (m *userMsgHeader) decodeFrom(r *stream) error { return decodeValue(r, m) }
+func (m *userMsgHeader) decodeFrom(r *streamCodec) error { return decodeValue(r, m) }
 
-func (m *errorReply) decodeFrom(r *stream) error { return decodeValue(r, m) }
+func (m *errorReply) decodeFrom(r *streamCodec) error { return decodeValue(r, m) }
 
 // gossiped reports whether nodes pass the message on.
 func gossiped(m coded) bool {
@@ -346,16 +346,16 @@ func FuzzDecodersAgreeWithGoMsgpack(f *testing.F) {
 
 // checkStreamedDecode reads the message from a stream that goes on behind it.
 func checkStreamedDecode(t *testing.T, got, want coded, body []byte) {
-	streamed, ok := got.(interface{ decodeFrom(*stream) error })
+	streamed, ok := got.(interface{ decodeFrom(*streamCodec) error })
 	if !ok {
 		return
 	}
 	size, err := valueSize(body)
 	require.NoError(t, err)
-	r := &stream{wire: new(wire), from: &memoryConn{unread: append(body[:size:size], "rest"...), most: 7}}
+	r := &streamCodec{framer: new(framer), src: &memoryConn{unread: append(body[:size:size], "rest"...), most: 7}}
 	require.NoError(t, streamed.decodeFrom(r))
 	require.Equal(t, want, got)
-	rest, err := r.take(4)
+	rest, err := r.next(4)
 	require.NoError(t, err)
 	require.Equal(t, "rest", string(rest))
 }
@@ -444,7 +444,7 @@ func TestPacketsAreCompressedOnlyIfThatIsStrictlyShorter(t *testing.T) {
 			"messages": sampleCompound(2)[:size],
 		} {
 			want := compressedWith(algorithmLZW, standardLZW(t, msg))
-			got, ok := CompressionAlgorithmLZW.appendShorter([]byte("before"), msg)
+			got, ok := CompressionAlgorithmLZW.appendCompressed([]byte("before"), msg)
 			require.Equal(t, len(want) < len(msg), ok, "%s of %d", name, size)
 			if !ok {
 				want = nil
@@ -456,12 +456,12 @@ func TestPacketsAreCompressedOnlyIfThatIsStrictlyShorter(t *testing.T) {
 
 // The message whose compressed form is exactly as long, and its neighbours (W20).
 func TestEqualLengthIsNotShorter(t *testing.T) {
-	run := bytes.Repeat([]byte{'x'}, leastCompressible)
-	_, ok := CompressionAlgorithmLZW.appendShorter(nil, run)
+	run := bytes.Repeat([]byte{'x'}, minCompressibleLen)
+	_, ok := CompressionAlgorithmLZW.appendCompressed(nil, run)
 	require.True(t, ok, "leastCompressible is too high")
-	_, ok = CompressionAlgorithmLZW.appendShorter(nil, run[:leastCompressible-1])
+	_, ok = CompressionAlgorithmLZW.appendCompressed(nil, run[:minCompressibleLen-1])
 	require.False(t, ok)
-	requireLen(t, appendLonger(nil, run[:leastCompressible-1]), leastCompressible-1, "leastCompressible is too low")
+	requireLen(t, appendLonger(nil, run[:minCompressibleLen-1]), minCompressibleLen-1, "leastCompressible is too low")
 }
 
 // TestBadCompression checks W23.
@@ -480,7 +480,7 @@ func TestBadCompression(t *testing.T) {
 		"too much":          {compressed{Buf: standardLZW(t, make([]byte, 101))}, "decompressed message is larger than limit (100)", ErrTooLarge},
 	} {
 		t.Run(name, func(t *testing.T) {
-			got, err := tc.m.expand(growFreely, []byte("before"), 100)
+			got, err := tc.m.decompress(growUnbudgeted, []byte("before"), 100)
 			require.EqualError(t, err, tc.text)
 			require.ErrorIs(t, err, tc.kind)
 			require.Equal(t, "before", string(got[:6]), "what stood there is untouched")
@@ -500,7 +500,7 @@ func FuzzDecompress(f *testing.F) {
 			require.ErrorIs(t, err, ErrMalformed)
 			return
 		}
-		got, err := m.expand(growFreely, nil, most)
+		got, err := m.decompress(growUnbudgeted, nil, most)
 		want, wantErr := standardUnLZW(m.Buf, most)
 		if err != nil {
 			require.True(t, wantErr != nil || m.Algo != algorithmLZW || len(want) == 0)
@@ -513,7 +513,7 @@ func FuzzDecompress(f *testing.F) {
 		require.NoError(t, wantErr)
 		require.True(t, bytes.Equal(want, got))
 
-		packed, ok := CompressionAlgorithmLZW.appendShorter(nil, got)
+		packed, ok := CompressionAlgorithmLZW.appendCompressed(nil, got)
 		again := compressedWith(algorithmLZW, standardLZW(t, got))
 		require.Equal(t, len(again) < len(got), ok)
 		if ok {
@@ -530,14 +530,14 @@ func TestConfiguredAlgorithmIsSent(t *testing.T) {
 		CompressionAlgorithmLZW:    algorithmLZW,
 		CompressionAlgorithmSnappy: algorithmSnappy,
 	} {
-		w := newWire(&Config{EnableCompression: true, CompressionAlgorithm: configured})
-		for _, got := range [][]byte{w.appendContent(nil, msg, false), w.appendStreamContent(nil, msg)} {
+		w := newFramer(&Config{EnableCompression: true, CompressionAlgorithm: configured})
+		for _, got := range [][]byte{w.appendPacketContent(nil, msg, false), w.appendStreamContent(nil, msg)} {
 			require.Equal(t, byte(compressMsg), got[0])
 			var m compressed
 			err := m.decode(got[1:])
 			require.NoError(t, err)
 			require.EqualValues(t, sent, m.Algo, configured)
-			content, err := m.expand(growFreely, nil, len(msg))
+			content, err := m.decompress(growUnbudgeted, nil, len(msg))
 			require.NoError(t, err)
 			require.True(t, bytes.Equal(msg, content))
 		}
@@ -561,7 +561,7 @@ func standardUnLZW(src []byte, most int) ([]byte, error) {
 	r := lzw.NewReader(bytes.NewReader(src), lzw.LSB, 8)
 	out, err := io.ReadAll(io.LimitReader(r, int64(most)+1))
 	if err == nil && len(out) > most {
-		err = errUnpacked
+		err = errDecompressionLimit
 	}
 	return out, err
 }
@@ -624,7 +624,7 @@ func TestLZWWritesWhatTheStandardLibraryWrites(t *testing.T) {
 			require.True(t, ok)
 			require.True(t, bytes.Equal(append([]byte("before"), want...), got))
 
-			back, err := expandLZW(growFreely, []byte("before"), want, len(src))
+			back, err := decompressLZW(growUnbudgeted, []byte("before"), want, len(src))
 			require.NoError(t, err)
 			require.True(t, bytes.Equal(append([]byte("before"), src...), back))
 		})
@@ -646,10 +646,10 @@ func TestLZWGivesUpWhenTheResultIsTooLong(t *testing.T) {
 // TestLZWStopsAtTheLimit checks W63.
 func TestLZWStopsAtTheLimit(t *testing.T) {
 	src := standardLZW(t, bytes.Repeat([]byte{'x'}, 100_000))
-	out, err := expandLZW(growFreely, nil, src, 99_999)
-	require.ErrorIs(t, err, errUnpacked)
+	out, err := decompressLZW(growUnbudgeted, nil, src, 99_999)
+	require.ErrorIs(t, err, errDecompressionLimit)
 	require.LessOrEqual(t, cap(out), 200_000)
-	_, err = expandLZW(growFreely, nil, src, 100_000)
+	_, err = decompressLZW(growUnbudgeted, nil, src, 100_000)
 	require.NoError(t, err)
 }
 
@@ -657,16 +657,16 @@ func TestLZWStopsAtTheLimit(t *testing.T) {
 func TestLZWRefusesDataWithoutEndCode(t *testing.T) {
 	src := standardLZW(t, sampleCompound(3))
 	for n := range len(src) {
-		_, err := expandLZW(growFreely, nil, src[:n], 1<<20)
+		_, err := decompressLZW(growUnbudgeted, nil, src[:n], 1<<20)
 		require.ErrorIs(t, err, errLZWEnd, "%d bytes", n)
 	}
-	_, err := expandLZW(growFreely, nil, append(src, 1, 2, 3), 1<<20)
+	_, err := decompressLZW(growUnbudgeted, nil, append(src, 1, 2, 3), 1<<20)
 	require.NoError(t, err, "bytes after the end code are ignored")
 }
 
 // TestLZWRefusesCodesThatAreNotInTheTable checks W23.
 func TestLZWRefusesCodesThatAreNotInTheTable(t *testing.T) {
-	_, err := expandLZW(growFreely, nil, []byte{0xff, 0xff, 0xff}, 1<<20)
+	_, err := decompressLZW(growUnbudgeted, nil, []byte{0xff, 0xff, 0xff}, 1<<20)
 	require.ErrorIs(t, err, errLZWCode)
 }
 
@@ -676,7 +676,7 @@ func TestLZWReadsOnWithAFullTable(t *testing.T) {
 	src := codesWithoutClear(20_000)
 	want, err := standardUnLZW(src, 1<<24)
 	require.NoError(t, err)
-	got, err := expandLZW(growFreely, nil, src, 1<<24)
+	got, err := decompressLZW(growUnbudgeted, nil, src, 1<<24)
 	require.NoError(t, err)
 	require.True(t, bytes.Equal(want, got))
 }
@@ -729,13 +729,13 @@ func lzwOfRun(b byte, n int) []byte {
 		}
 		if len(codes) < lzwFull {
 			w.put(append(codes, lzwEnd))
-			w.finish()
+			w.flush()
 			return w.out
 		}
 		w.put(append(codes, lzwClear))
 	}
 	w.put([]uint16{lzwEnd})
-	w.finish()
+	w.flush()
 	return w.out
 }
 
@@ -751,7 +751,7 @@ func TestLZWAllocatesNothing(t *testing.T) {
 	dst := make([]byte, 0, 4096)
 	require.Zero(t, testing.AllocsPerRun(100, func() {
 		dst, _ = appendLZW(dst[:0], src, len(src))
-		dst, _ = expandLZW(growFreely, dst[:0], packed, len(src))
+		dst, _ = decompressLZW(growUnbudgeted, dst[:0], packed, len(src))
 	}))
 }
 
@@ -766,7 +766,7 @@ func FuzzLZWCompress(f *testing.F) {
 		if ok && !bytes.Equal(want, got) {
 			t.Fatalf("wrote %.200x, want %.200x", got, want)
 		}
-		back, err := expandLZW(growFreely, nil, want, len(src))
+		back, err := decompressLZW(growUnbudgeted, nil, want, len(src))
 		require.NoError(t, err)
 		if !bytes.Equal(src, back) {
 			t.Fatalf("read back %.200x, want %.200x", back, src)
@@ -783,7 +783,7 @@ func FuzzLZWExpand(f *testing.F) {
 	const most = 1 << 16
 	f.Fuzz(func(t *testing.T, src []byte) {
 		want, wantErr := standardUnLZW(src, most)
-		got, err := expandLZW(growFreely, nil, src, most)
+		got, err := decompressLZW(growUnbudgeted, nil, src, most)
 		require.ErrorIs(t, err, lzwErrorLike(wantErr))
 		require.LessOrEqual(t, cap(got), 2*most+lzwCodes)
 		if err != nil {
@@ -792,11 +792,11 @@ func FuzzLZWExpand(f *testing.F) {
 		if !bytes.Equal(want, got) {
 			t.Fatalf("read %.200x, want %.200x", got, want)
 		}
-		_, err = expandLZW(growFreely, nil, src, len(got))
+		_, err = decompressLZW(growUnbudgeted, nil, src, len(got))
 		require.NoError(t, err, "the limit is inclusive (W63)")
 		if len(got) > 0 {
-			_, err = expandLZW(growFreely, nil, src, len(got)-1)
-			require.ErrorIs(t, err, errUnpacked)
+			_, err = decompressLZW(growUnbudgeted, nil, src, len(got)-1)
+			require.ErrorIs(t, err, errDecompressionLimit)
 		}
 	})
 }
@@ -804,7 +804,7 @@ func FuzzLZWExpand(f *testing.F) {
 // lzwErrorLike is our error for one of standardUnLZW.
 func lzwErrorLike(err error) error {
 	switch {
-	case err == nil, errors.Is(err, errUnpacked):
+	case err == nil, errors.Is(err, errDecompressionLimit):
 		return err
 	case errors.Is(err, io.ErrUnexpectedEOF):
 		return errLZWEnd
@@ -826,7 +826,7 @@ func TestSnappyElements(t *testing.T) {
 		"a copy that repeats itself":  {"\x09\x04ab\x1a\x02\x00", "ababababa"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			got, err := expandSnappy(growFreely, []byte("before"), []byte(row.data), 100)
+			got, err := decompressSnappy(growUnbudgeted, []byte("before"), []byte(row.data), 100)
 			require.NoError(t, err)
 			require.Equal(t, "before"+row.want, string(got))
 		})
@@ -841,7 +841,7 @@ func TestCorruptSnappyIsRefused(t *testing.T) {
 		"nothing":                        {"", errSnappy},
 		"a length without an end":        {"\x80\x80\x80", errSnappy},
 		"more than the data can hold":    {"\xff\xff\xff\xff\x0f\x00a", errSnappy},
-		"more than is allowed":           {"\x65\x00aaaaaaaa", errUnpacked},
+		"more than is allowed":           {"\x65\x00aaaaaaaa", errDecompressionLimit},
 		"less than the length":           {"\x04\x08abc", errSnappy},
 		"more than the length":           {"\x02\x08abc", errSnappy},
 		"a literal that is cut short":    {"\x03\x08ab", errSnappy},
@@ -853,7 +853,7 @@ func TestCorruptSnappyIsRefused(t *testing.T) {
 		"a copy from 4 GiB before":       {"\x08\x0cabcd\x0f\xff\xff\xff\xff", errSnappy},
 	} {
 		t.Run(name, func(t *testing.T) {
-			got, err := expandSnappy(growFreely, []byte("before"), []byte(row.data), 100)
+			got, err := decompressSnappy(growUnbudgeted, []byte("before"), []byte(row.data), 100)
 			require.ErrorIs(t, err, row.want)
 			require.Equal(t, "before", string(got[:6]))
 			require.LessOrEqual(t, cap(got), 1024)
@@ -867,7 +867,7 @@ func TestSnappyBringsBackWhatItWasGiven(t *testing.T) {
 			msg := msg[:min(size, len(msg))]
 			packed, ok := appendSnappy([]byte("before"), msg, 2*len(msg)+16)
 			require.True(t, ok, "%s of %d", name, size)
-			got, err := expandSnappy(growFreely, nil, packed[6:], len(msg))
+			got, err := decompressSnappy(growUnbudgeted, nil, packed[6:], len(msg))
 			require.NoError(t, err, "%s of %d", name, size)
 			require.True(t, bytes.Equal(msg, got), "%s of %d", name, size)
 
@@ -888,15 +888,15 @@ func FuzzSnappy(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
 		const most = 1 << 14
-		got, err := expandSnappy(growFreely, nil, data, most)
+		got, err := decompressSnappy(growUnbudgeted, nil, data, most)
 		require.LessOrEqual(t, len(got), most)
 		if err != nil {
-			require.True(t, errors.Is(err, errSnappy) || errors.Is(err, errUnpacked))
+			require.True(t, errors.Is(err, errSnappy) || errors.Is(err, errDecompressionLimit))
 			require.LessOrEqual(t, cap(got), 2*snappyMaxRatio*len(data)+1024)
 		}
 		packed, ok := appendSnappy(nil, data, 2*len(data)+16)
 		require.True(t, ok)
-		again, err := expandSnappy(growFreely, nil, packed, len(data))
+		again, err := decompressSnappy(growUnbudgeted, nil, packed, len(data))
 		require.NoError(t, err)
 		require.True(t, bytes.Equal(data, again))
 	})
@@ -922,12 +922,12 @@ func TestExamplesOfTheWireFormatAreReal(t *testing.T) {
 	require.Equal(t, hex.EncodeToString(answer.appendTo(nil)), bytesOf("an ack (W11) without payload:"))
 
 	n := newNode("node", []byte{10, 0, 0, 1}, 7946, []byte("meta"), testVersions(), StateAlive)
-	name := hashText(0, n.Name)
+	name := hashBytes(0, n.Name)
 	requireInFile(t, text, fmt.Sprintf("`%016x`", name))
-	requireInFile(t, text, fmt.Sprintf("`%016x`", hashRest(name, n, 3)))
+	requireInFile(t, text, fmt.Sprintf("`%016x`", hashNodeData(name, n, 3)))
 	for _, name := range []string{"a", "b", "c"} {
 		hash := hashName(name)
 		requireInFile(t, text, fmt.Sprintf("| `%s` | `%016x` | `%016x` | `%016x` |\n",
-			name, hash, placeOnRing(hash, 0), placeOnRing(hash, 3)))
+			name, hash, ringPosition(hash, 0), ringPosition(hash, 3)))
 	}
 }

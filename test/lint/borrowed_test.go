@@ -13,10 +13,10 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-const borrowedType = "borrowed"
+const borrowedType = "borrowedString"
 
 // borrowedHelpers are the functions that, like the type's methods, may access its field.
-var borrowedHelpers = []string{"borrow", "borrowBytes", "lookUp"}
+var borrowedHelpers = []string{"borrow", "borrowBytes", "lookupBorrowed"}
 
 // leaks returns the places where a borrowed string could be retained: its field is accessed, or it
 // is passed or stored as another type.

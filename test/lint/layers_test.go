@@ -47,12 +47,12 @@ func layerOf(file string) layer {
 
 // upwardReferences are the references to a higher layer that the exported API forces.
 var upwardReferences = map[string]string{
-	"Config -> Transport":              "Config.Transport plugs in a transport",
-	"Config -> TLSTransportConfig":     "Config.TLS configures the TLS transport",
-	"Config -> MetricSink":             "Config.MetricSink receives the metrics",
-	"Config -> CompressionAlgorithm":   "Config.CompressionAlgorithm selects a codec",
-	"AttachableDelegate -> Memberlist": "AttachMemberlist receives the node",
-	"program.attach -> Memberlist":     "it calls AttachMemberlist",
+	"Config -> Transport":                      "Config.Transport plugs in a transport",
+	"Config -> TLSTransportConfig":             "Config.TLS configures the TLS transport",
+	"Config -> MetricSink":                     "Config.MetricSink receives the metrics",
+	"Config -> CompressionAlgorithm":           "Config.CompressionAlgorithm selects a codec",
+	"AttachableDelegate -> Memberlist":         "AttachMemberlist receives the node",
+	"dispatcher.attachDelegates -> Memberlist": "it calls AttachMemberlist",
 }
 
 func TestLayersContainEveryFile(t *testing.T) {
