@@ -7,8 +7,8 @@
 //	go run ./kernel/cmd/kernel -run stopped -logs /tmp  schedules whose name matches
 //
 // Run it as root in the compare directory. Without -out, the report goes to standard output. The
-// command fails if this library misses a goal. If the machine lacks a requirement, the command
-// names it and does not run anything.
+// command fails if no schedule is selected, or if this library misses a goal. If the machine lacks
+// a requirement, the command names it and does not run anything.
 package main
 
 import (
@@ -19,6 +19,8 @@ import (
 	"os"
 	"os/signal"
 	"regexp"
+	"slices"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -29,10 +31,10 @@ import (
 
 type options struct {
 	kernel.Options
-	run      *regexp.Regexp
-	quick    bool
-	parallel int
-	out      string
+	schedules []*kernel.Schedule
+	quick     bool
+	parallel  int
+	out       string
 }
 
 func main() {
@@ -47,7 +49,10 @@ func main() {
 	report.OutVar(&o.out, "`directory` for kernel.txt")
 	flag.StringVar(&o.Logs, "logs", "", "`directory` for the logs of all nodes")
 	flag.Parse()
-	o.run = regexp.MustCompile(*pattern)
+	var err error
+	if o.schedules, err = selectSchedules(*pattern, o.quick); err != nil {
+		log.Fatal(err)
+	}
 	if o.quick {
 		o.Warmup, o.StableFor, o.Timeout = 5*time.Second, 15*time.Second, 45*time.Second
 	}
@@ -60,6 +65,29 @@ func main() {
 	if err := measure(ctx, o); err != nil {
 		log.Fatal(err)
 	}
+}
+
+// selectSchedules returns the schedules whose name matches pattern, and only the quick schedules if
+// quick is set. An empty selection is an error, because it would look like a successful run.
+func selectSchedules(pattern string, quick bool) ([]*kernel.Schedule, error) {
+	run, err := regexp.Compile(pattern)
+	if err != nil {
+		return nil, fmt.Errorf("-run: %w", err)
+	}
+	var selected []*kernel.Schedule
+	var names []string
+	for _, s := range kernel.Schedules() {
+		if s.Quick || !quick {
+			names = append(names, s.Name)
+			if run.MatchString(s.Name) {
+				selected = append(selected, s)
+			}
+		}
+	}
+	if len(selected) == 0 {
+		return nil, fmt.Errorf("no schedule matches -run %q; choose from:\n  %s", pattern, strings.Join(slices.Compact(names), "\n  "))
+	}
+	return selected, nil
 }
 
 // measure runs the schedules and writes the report.
@@ -92,10 +120,8 @@ func measure(ctx context.Context, o options) error {
 // order.
 func runAll(ctx context.Context, o options) []kernel.Result {
 	var results []kernel.Result
-	for _, s := range kernel.Schedules() {
-		if o.run.MatchString(s.Name) && (s.Quick || !o.quick) {
-			results = append(results, kernel.Result{Schedule: s})
-		}
+	for _, s := range o.schedules {
+		results = append(results, kernel.Result{Schedule: s})
 	}
 	var running sync.WaitGroup
 	slots := make(chan struct{}, o.parallel)
