@@ -49,6 +49,7 @@ $ memberlist why 10.0.0.5 b
 Queried 3 members at 2026-12-22 13:45:10 UTC.
 c is listed as dead and refused the connection.
 The journals show no incident involving b since 2026-12-22 13:44:43.
+A full journal drops entries, so the history may have gaps.
 `,
 	"members": `
 The exit status is 1 if a listed node is suspect or dead, and 2 on error.

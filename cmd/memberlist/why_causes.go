@@ -25,6 +25,7 @@ type cause struct {
 	peers      []string      // the other side of a partition or link, or the members it accused
 	times      int           // occurrences of a link fault
 	formerAddr string        // the address from which the member moved
+	newAddr    string        // the address to which the member moved, or "" if that is unknown
 }
 
 // isSettled reports whether the failure detector has had time to react to a failure at the given
@@ -61,20 +62,36 @@ func (ev *evidence) diagnose() (found []*outage) {
 	return found
 }
 
-// extendPartitions attributes an isolation to a partition that began before it and ended with it,
-// because members on a small side may receive no acks at all.
+// extendPartitions attributes an isolation to a partition that coincides with it, because members
+// on a small side may receive no acks at all.
 func (ev *evidence) extendPartitions(outages []*outage) {
+	splits := slices.DeleteFunc(slices.Clone(outages), func(o *outage) bool { return o.kind != "split" })
 	for _, o := range outages {
 		if o.kind != "cut-off" && o.variant != "ran" {
 			continue
 		}
-		for _, split := range outages {
-			if split.kind == "split" && split.onsetAt < o.onsetAt+ev.intervals(5) && (split.rejoinedAt-o.rejoinedAt).Abs() <= ev.intervals(3) {
+		for _, split := range splits {
+			if ev.beganWith(o, split) && ev.lastedAsLongAs(o, split) {
 				o.cause = cause{kind: "split", from: o.suspectedAt, to: o.rejoinedAt, peers: split.peers}
 				break
 			}
 		}
 	}
+}
+
+// beganWith reports whether an outage began with a partition. It may appear to begin later, because
+// the other side does not probe all members immediately.
+func (ev *evidence) beganWith(o, split *outage) bool {
+	return split.onsetAt < o.onsetAt+ev.intervals(5) && min(o.onsetAt, o.from) < split.onsetAt+ev.intervals(15)
+}
+
+// lastedAsLongAs reports whether two outages are both still open, or are known to have ended
+// together.
+func (ev *evidence) lastedAsLongAs(a, b *outage) bool {
+	if a.rejoinedAt == never || b.rejoinedAt == never {
+		return a.phase != phaseRejoined && b.phase != phaseRejoined
+	}
+	return (a.rejoinedAt - b.rejoinedAt).Abs() <= ev.intervals(3)
 }
 
 // causeOf returns the cause of an outage by the first rule that applies. The kind is empty for a
@@ -85,7 +102,7 @@ func (ev *evidence) causeOf(o *outage, udpFaults []*outage) cause {
 		c.to = o.lastSeenAt
 	}
 	restartDeadline := c.to + ev.intervals(5)
-	c.formerAddr = ev.replacedAddr(o.name, o.onsetAt, restartDeadline)
+	move := ev.moveNear(o.name, c.to, o.onsetAt, restartDeadline)
 	refused := ev.refusedBetween(o.name, o.onsetAt, min(o.lastSeenAt+ev.intervals(5), c.to))
 	isRunningAgain := o.phase == phaseRejoined || m.result == queryOK
 	switch {
@@ -93,8 +110,8 @@ func (ev *evidence) causeOf(o *outage, udpFaults []*outage) cause {
 		c.kind, c.from, c.to = "left", o.declaredAt, o.declaredAt
 	case m.ranSince(o.onsetAt):
 		return ev.causeInJournal(m, o, c, udpFaults)
-	case c.formerAddr != "":
-		c.kind = "moved"
+	case move != nil:
+		c.kind, c.formerAddr, c.newAddr = "moved", move.source, ev.addrAfter(move, restartDeadline)
 	case m.hasJournal && m.startedAt < restartDeadline, refused && isRunningAgain:
 		c.kind = "restarted"
 	default:
@@ -112,14 +129,36 @@ func (o *outage) isLeave() bool {
 	return 2*numLeaves > len(o.entries)
 }
 
-// replacedAddr returns the address from which a member last moved during a period, or "".
-func (ev *evidence) replacedAddr(name string, from, to time.Duration) (addr string) {
+// moveNear returns the entry about a member's change of address that is closest to the time at, or
+// nil if there is no such entry between from and to.
+func (ev *evidence) moveNear(name string, at, from, to time.Duration) (nearest *journalEntry) {
 	for _, e := range ev.about[name] {
-		if e.reason == memberlist.ReasonReplaced && e.at > from && e.at < to {
-			addr = e.source
+		if e.reason == memberlist.ReasonReplaced && e.at > from && e.at < to &&
+			(nearest == nil || (e.at-at).Abs() < (nearest.at-at).Abs()) {
+			nearest = e
 		}
 	}
-	return addr
+	return nearest
+}
+
+// addrAfter returns the address to which a member moved, or "" if that is unknown. An entry has
+// only the former address, so the new address comes from the next move in the same journal. The
+// member's current address is used only if nothing shows a later move or a later process.
+func (ev *evidence) addrAfter(move *journalEntry, restartDeadline time.Duration) string {
+	m := ev.member(move.about)
+	isOutdated := m.hasJournal && m.startedAt >= restartDeadline
+	for _, e := range ev.about[move.about] {
+		if e.reason == memberlist.ReasonReplaced && e.at > move.at && e.source != move.source {
+			if e.observer == move.observer {
+				return e.source
+			}
+			isOutdated = true
+		}
+	}
+	if isOutdated || m.addr == move.source { // the member list may not have the move yet
+		return ""
+	}
+	return m.addr
 }
 
 // causeFromQuery returns the cause of an outage that the member's own journal does not cover. The

@@ -153,14 +153,14 @@ func (s *survey) queryAll(ctx context.Context, members []*observer) {
 	}
 }
 
-// query reads the journal of a member into o.
+// query reads the journal of a member into o, trying each configured key.
 func (s *survey) query(ctx context.Context, o *observer, timeout time.Duration) queryResult {
 	options, err := s.peekOptions(o.name, nil)
 	if err != nil {
 		return queryFailed
 	}
 	options.Dial, options.Timeout = s.dial, timeout
-	journal, err := memberlist.PeekJournal(ctx, o.addr, options)
+	journal, _, err := tryEachKey(ctx, o.addr, options, memberlist.PeekJournal)
 	switch {
 	case err == nil:
 		o.setJournal(journal, s.now)

@@ -180,7 +180,7 @@ func (ev *evidence) describe(group []*outage, now time.Time) incident {
 	nodes := sortedKeys(names)
 	oneSide, otherSide := sides(group)
 	placeholders := strings.NewReplacer(
-		"WHO", joinNames(nodes), "STATE", state, "LASTED", lastedText(group), "WHERE", ev.moveText(group),
+		"WHO", joinNames(nodes), "STATE", state, "LASTED", lastedText(group), "WHERE", moveText(group),
 		"ONESIDE", joinNames(oneSide), "OTHERSIDE", joinNames(otherSide), "ACCUSED", joinNames(sortedKeys(accused)))
 	fill := func(text string) string { return placeholders.Replace(inflect(text, nodes)) }
 	summary := fill(words.summary)
@@ -196,7 +196,7 @@ func (ev *evidence) describe(group []*outage, now time.Time) incident {
 func (ev *evidence) timeline(group []*outage, fill func(string) string, now time.Time) (sentences []string) {
 	h := newHistory(group, now)
 	var parts []string
-	switch h.first.phase {
+	switch h.phase {
 	case phaseSurvived:
 		parts = []string{h.survivalText(), h.ongoingText()}
 	case phaseSuspect:
@@ -215,10 +215,11 @@ func (ev *evidence) timeline(group []*outage, fill func(string) string, now time
 // history summarizes the course of a group of outages. Each of its Text methods returns one
 // sentence in the notation of wordings, or "" if there is nothing to report.
 type history struct {
-	first      *outage   // represents the group's kind and phase
+	first      *outage   // represents the group's kind
+	phase      phase     // the most advanced in the group; only a partition mixes phases
 	now        time.Time // the time of the query, to which the other times are relative
 	numOutages int
-	numGone    int  // outages whose member has not rejoined
+	numPending int  // outages whose member is still suspect or has not rejoined
 	times      int  // total occurrences of link faults
 	open       bool // some outage may still be going on
 
@@ -234,7 +235,8 @@ func newHistory(group []*outage, now time.Time) *history {
 	for _, o := range group {
 		h.suspectedAt, h.declaredAt = min(h.suspectedAt, o.suspectedAt), min(h.declaredAt, o.declaredAt)
 		h.lastSeenAt, h.rejoinedAt = max(h.lastSeenAt, o.lastSeenAt), max(h.rejoinedAt, o.rejoinedAt)
-		h.numGone += btoi(o.phase == phaseGone)
+		h.phase = max(h.phase, o.phase)
+		h.numPending += btoi(o.phase == phaseSuspect || o.phase == phaseGone)
 		h.times += o.times
 		h.open = h.open || o.isOpen()
 	}
@@ -288,15 +290,15 @@ func (h *history) deathText() string {
 // rejoinText states whether and when the members rejoined.
 func (h *history) rejoinText() string {
 	switch isSplit := h.first.kind == "split"; {
-	case isSplit && h.numGone > 0:
+	case isSplit && h.numPending > 0:
 		return "The two sides have not fully merged again"
 	case isSplit && h.rejoinedAt == never:
 		return "The two sides have since merged"
 	case isSplit:
 		return "The two sides merged at " + h.clock(h.rejoinedAt)
-	case h.numGone > 0 && h.first.kind == "left":
+	case h.numPending > 0 && h.first.kind == "left":
 		return ""
-	case h.numGone > 0:
+	case h.numPending > 0:
 		return "{It has|They have} not rejoined"
 	case h.rejoinedAt == never:
 		return "{It has|They have} since rejoined"
@@ -356,12 +358,17 @@ func lastedText(group []*outage) string {
 	return "up to " + roundedText(most)
 }
 
-// moveText returns the new and the former address if the group is a single member that moved.
-func (ev *evidence) moveText(group []*outage) string {
-	if m := ev.members[group[0].name]; len(group) == 1 && m != nil && group[0].formerAddr != "" {
-		return ", " + m.addr + " instead of " + group[0].formerAddr
+// moveText returns the former address, and the new address if it is known, for a group that is a
+// single member that moved.
+func moveText(group []*outage) string {
+	o := group[0]
+	switch {
+	case len(group) > 1 || o.formerAddr == "":
+		return ""
+	case o.newAddr == "":
+		return " instead of " + o.formerAddr
 	}
-	return ""
+	return ", " + o.newAddr + " instead of " + o.formerAddr
 }
 
 // roundedText returns a duration in whole seconds, minutes or hours.
