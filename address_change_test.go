@@ -491,7 +491,7 @@ func TestClaimIsNotJudgedAfterAStall(t *testing.T) {
 func (c *testCore) pendingAt(port uint16) *pendingPing {
 	c.tick(c.now)
 	for _, p := range c.pinger.pending {
-		if kindOf(p.purpose) == "question" && p.node.Port == port {
+		if kindOf(p.purpose) == "pendingProbe" && p.node.Port == port {
 			return p
 		}
 	}

@@ -415,7 +415,7 @@ func TestNothingKeepsTheSizeOfAFlood(t *testing.T) {
 		during := takeCensus(f.m, f.handler)
 		for _, field := range []string{
 			"member", "detectorState", "nameIndex.members", "timers.list", "queueItem", "notifier.mu.queue",
-			"goneNodes.byName",
+			"tombstoneSet.byName",
 		} {
 			require.Greater(t, during.room[field], 3*before.room[field], field)
 		}
@@ -425,7 +425,7 @@ func TestNothingKeepsTheSizeOfAFlood(t *testing.T) {
 		synctest.Wait()
 		after := takeCensus(f.m, f.handler)
 		require.Empty(t, after.exceeds(before, keptOnPurpose(before)))
-		require.Equal(t, opaqueFields, slices.Sorted(maps.Keys(after.opaque)))
+		require.ElementsMatch(t, opaqueFields, slices.Collect(maps.Keys(after.opaque)))
 		require.NoError(t, f.m.Shutdown())
 		close(f.net.done)
 	})
@@ -437,14 +437,14 @@ func keptOnPurpose(before *census) map[string]int {
 	return map[string]int{
 		"packetHandler.items": maxRetainedMessages, "packetHandler.pings": maxRetainedMessages, "packetHandler.userMessages": maxRetainedMessages,
 		"packetReader.msgs": maxRetainedMessages, "timers.list": minTimersToSweep,
-		"lane.mu.queue": queues, "shelf.notes": (maxFailureBytes + maxRoutineBytes) / int(unsafe.Sizeof(journalEntry{})),
+		"lane.mu.queue": queues, "journalBuffer.entries": (maxFailureBytes + maxRoutineBytes) / int(unsafe.Sizeof(journalEntry{})),
 	}
 }
 
 // opaqueFields are what the census cannot look into: pools, which the garbage collector
 // empties.
 var opaqueFields = []string{
-	"engine.spare", "exchanges.spare", "inbound.handlers", "outbound.pingCalls", "outbound.scratch", "userDelivery.lists",
+	"engine.effectsPool", "streamManager.exchangePool", "inbound.handlers", "outbound.pingCalls", "outbound.scratch", "userDelivery.lists",
 }
 
 // retainer is a program that keeps whatever it is given: by a transport, a log handler,

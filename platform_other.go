@@ -25,7 +25,7 @@ func interfaceAddrs() (own []interfaceAddr, err error) {
 		addrs, _ := link.Addrs() // none if it has just disappeared
 		for _, addr := range addrs {
 			if prefix, err := netip.ParsePrefix(addr.String()); err == nil && link.Flags&net.FlagUp != 0 {
-				own = append(own, interfaceAddr{Prefix: prefix, link: link.Index})
+				own = append(own, interfaceAddr{Prefix: prefix, ifIndex: link.Index})
 			}
 		}
 	}

@@ -359,7 +359,7 @@ func TestReconnectAnswerLeadsToAFullExchange(t *testing.T) {
 	c.die("x")
 	c.searchNow()
 	c.reconnector.reconnectDue(c.now)
-	p := c.pendingFor("goneNode", "x")
+	p := c.pendingFor("tombstone", "x")
 	require.NotNil(t, p)
 	require.Empty(t, c.syncs())
 	c.answer(p)
@@ -398,7 +398,7 @@ func TestLostNodeThatStaysAwayIsLeftAloneMoreAndMore(t *testing.T) {
 	c.dieAfterAnswer("x")
 	exchanges := 0
 	c.live(24*time.Hour, func(outPacket) {
-		c.answer(c.pendingFor("goneNode", "x"))
+		c.answer(c.pendingFor("tombstone", "x"))
 		exchanges += len(c.syncs())
 	})
 	require.Greater(t, exchanges, 20)
@@ -474,7 +474,7 @@ func TestReconnectEndsWithLeave(t *testing.T) {
 	c.lostHaveAnswered()
 	c.searchNow()
 	c.reconnector.reconnectDue(c.now)
-	p := c.pendingFor("goneNode", "x")
+	p := c.pendingFor("tombstone", "x")
 	c.leaver.leave(c.now)
 	c.settle()
 	c.answer(p)
