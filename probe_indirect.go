@@ -55,39 +55,39 @@ const (
 // startProbe asks a node. Until direct only the node itself is asked, then others as well. The node may answer until due. A
 // suspect receives the suspicion with the ping, so that it can refute at once (Lifeguard §IV-C, "buddy system").
 // The packet to another member may also contain broadcasts.
-func (pr *prober) startProbe(now instant, q *pendingProbe, directDeadline, deadline instant) {
-	pr.pinger.register(now, &q.pendingPing, q)
-	p := outPacket{to: toNode(q.node), priority: priorityProbe, seq: q.seq}
-	if q.targetsMember() && q.target.state() == StateSuspect {
-		q.msg = pr.pinger.encodeBuddyPing(q.seq, q.target)
+func (pr *prober) startProbe(now instant, probe *pendingProbe, directDeadline, deadline instant) {
+	pr.pinger.register(now, &probe.pendingPing, probe)
+	p := outPacket{to: toNode(probe.node), priority: priorityProbe, seq: probe.seq}
+	if probe.targetsMember() && probe.target.state() == StateSuspect {
+		probe.msg = pr.pinger.encodeBuddyPing(probe.seq, probe.target)
 	} else {
-		q.msg = pr.pinger.encodePing(q.seq, q.node.Name)
-		if q.targetsMember() {
+		probe.msg = pr.pinger.encodePing(probe.seq, probe.node.Name)
+		if probe.targetsMember() {
 			p.piggyback, p.to.node = true, nil // W25: a plain ping carries no checksum
 		}
 	}
-	p.msg = q.msg
+	p.msg = probe.msg
 	pr.fx.send(p)
-	q.startedAt, q.directDeadline, q.deadline = now, directDeadline, deadline
-	pr.timers.set(deadline, &q.pendingPing)
+	probe.startedAt, probe.directDeadline, probe.deadline = now, directDeadline, deadline
+	pr.timers.set(deadline, &probe.pendingPing)
 	if directDeadline > now {
-		pr.timers.set(directDeadline, &q.pendingPing)
-		pr.scheduleRetransmits(now, q, directDeadline, q.numDirectRetransmits())
+		pr.timers.set(directDeadline, &probe.pendingPing)
+		pr.scheduleRetransmits(now, probe, directDeadline, probe.numDirectRetransmits())
 		return
 	}
-	pr.startIndirectProbe(now, q)
+	pr.startIndirectProbe(now, probe)
 }
 
 // retryProbe repeats a question whose result was unclear, or the one to a suspect before its deadline. What was answered
 // before does not count. It also pings two other members, if the budget permits. Their answers show that this node can
 // send and receive, even if the relays send no nacks. One of them may be dead.
-func (pr *prober) retryProbe(now instant, q *pendingProbe) {
-	q.retried, q.sentAt, q.deadline = true, now, now.add(pr.cfg.retryTimeout()+pr.pinger.slowSendAllowance())
-	pr.timers.set(q.deadline, &q.pendingPing)
-	pr.retransmit(now, q)
-	pr.startIndirectProbe(now, q)
-	for _, m := range pr.pickVerifiedFirst(2, func(m *member) bool { return pr.isPeer(m) && m != q.target }) {
-		if pr.allowSend(now, q, sendRetransmit) {
+func (pr *prober) retryProbe(now instant, probe *pendingProbe) {
+	probe.retried, probe.sentAt, probe.deadline = true, now, now.add(pr.cfg.retryTimeout()+pr.pinger.slowSendAllowance())
+	pr.timers.set(probe.deadline, &probe.pendingPing)
+	pr.retransmit(now, probe)
+	pr.startIndirectProbe(now, probe)
+	for _, m := range pr.pickVerifiedFirst(2, func(m *member) bool { return pr.isPeer(m) && m != probe.target }) {
+		if pr.allowSend(now, probe, sendRetransmit) {
 			pr.pinger.pingMember(now, m, nil)
 		}
 	}
@@ -107,9 +107,9 @@ func (p *pendingProbe) numDirectRetransmits() int {
 
 // scheduleRetransmits sets the times at which an unanswered ping is repeated, at equal distances. So the loss of a packet costs
 // a few more packets, and not a suspicion that spreads through the whole cluster.
-func (pr *prober) scheduleRetransmits(now instant, q *pendingProbe, until instant, n int) {
+func (pr *prober) scheduleRetransmits(now instant, probe *pendingProbe, until instant, n int) {
 	for i := range n {
-		pr.timers.set(now.add(until.sub(now)*time.Duration(i+1)/time.Duration(n+1)), &q.pendingPing)
+		pr.timers.set(now.add(until.sub(now)*time.Duration(i+1)/time.Duration(n+1)), &probe.pendingPing)
 	}
 }
 
@@ -119,8 +119,8 @@ func (m *member) acksLate() bool { return m.detectorView().rttBackoff > 0 }
 
 // canRetransmit reports whether further pings do no harm. They may if sending is slow, or in the probe of a member of a mixed
 // cluster that has been slow to answer.
-func (pr *prober) canRetransmit(now instant, q *pendingProbe) bool {
-	isSlow := pr.isPeriodic(q) && (q.target.acksLate() || time.Duration(q.target.acks.srtt) > pr.cfg.slowThreshold())
+func (pr *prober) canRetransmit(now instant, probe *pendingProbe) bool {
+	isSlow := pr.isPeriodic(probe) && (probe.target.acksLate() || time.Duration(probe.target.acks.srtt) > pr.cfg.slowThreshold())
 	return pr.pinger.slowSendAllowance() == 0 && (!isSlow || pr.cluster.allSendDigests(now))
 }
 
@@ -130,39 +130,39 @@ func (pr *prober) canProbeIndirectly(m *member) bool {
 }
 
 // retransmit sends the ping again, unless the first one has not left: the second would only wait behind it.
-func (pr *prober) retransmit(now instant, q *pendingProbe) {
-	if q.sendFailed || !pr.pinger.hasSentSince(q.startedAt) || !pr.allowSend(now, q, sendRetransmit) {
+func (pr *prober) retransmit(now instant, probe *pendingProbe) {
+	if probe.sendFailed || !pr.pinger.hasSentSince(probe.startedAt) || !pr.allowSend(now, probe, sendRetransmit) {
 		return
 	}
-	q.retransmitted, q.retransmittedAt = true, now
-	to := toNode(q.node)
+	probe.retransmitted, probe.retransmittedAt = true, now
+	to := toNode(probe.node)
 	to.node = nil
-	pr.fx.send(outPacket{to: to, msg: q.msg, priority: priorityProbe})
+	pr.fx.send(outPacket{to: to, msg: probe.msg, priority: priorityProbe})
 }
 
 // allowSend reports whether the limiter allows a further send for q, and counts the send if so.
-func (pr *prober) allowSend(now instant, q *pendingProbe, kind sendKind) bool {
-	return q.unlimited || pr.limiter.allow(now, kind, nil)
+func (pr *prober) allowSend(now instant, probe *pendingProbe, kind sendKind) bool {
+	return probe.unlimited || pr.limiter.allow(now, kind, nil)
 }
 
 // startIndirectProbe asks other members to ping the node, and pings it on a stream, since a misconfigured network may drop its
 // packets.
-func (pr *prober) startIndirectProbe(now instant, q *pendingProbe) {
-	q.indirectAt, q.relaysDeferred = now, pr.isPeriodic(q) && !q.retried && pr.pinger.slowSendAllowance() > 0
-	if !pr.allowSend(now, q, sendIndirectProbe) {
-		q.streamSelfCheckOK = false // what was answered before does not count
+func (pr *prober) startIndirectProbe(now instant, probe *pendingProbe) {
+	probe.indirectAt, probe.relaysDeferred = now, pr.isPeriodic(probe) && !probe.retried && pr.pinger.slowSendAllowance() > 0
+	if !pr.allowSend(now, probe, sendIndirectProbe) {
+		probe.streamSelfCheckOK = false // what was answered before does not count
 		return
 	}
-	q.retransmittedAt = now
-	if q.targetsMember() && !q.relaysDeferred && pr.canProbeIndirectly(q.target) {
-		for _, relay := range pr.pickVerifiedFirst(pr.cfg.IndirectChecks, func(m *member) bool { return pr.canRelay(m, q.target) }) {
-			pr.sendPingReq(q, relay)
+	probe.retransmittedAt = now
+	if probe.targetsMember() && !probe.relaysDeferred && pr.canProbeIndirectly(probe.target) {
+		for _, relay := range pr.pickVerifiedFirst(pr.cfg.IndirectChecks, func(m *member) bool { return pr.canRelay(m, probe.target) }) {
+			pr.sendPingReq(probe, relay)
 		}
 	}
-	if !pr.cfg.DisableTcpPings && q.node.PMax >= 3 && !q.noFallback { // W60
-		pr.sendFallbackPing(now, q)
+	if !pr.cfg.DisableTcpPings && probe.node.PMax >= 3 && !probe.noFallback { // W60
+		pr.sendFallbackPing(now, probe)
 	}
-	pr.scheduleRetransmits(now, q, q.deadline, maxRetransmits-q.numDirectRetransmits())
+	pr.scheduleRetransmits(now, probe, probe.deadline, maxRetransmits-probe.numDirectRetransmits())
 }
 
 // canRelay reports whether this node may ask m about a target. It may not ask a member that it is probing itself. A nack
@@ -171,14 +171,14 @@ func (pr *prober) canRelay(m, target *member) bool {
 	return pr.isPeer(m) && m != target && (pr.round.probe == nil || m != pr.round.probe.target)
 }
 
-func (pr *prober) sendPingReq(q *pendingProbe, relay *member) {
+func (pr *prober) sendPingReq(probe *pendingProbe, relay *member) {
 	self := pr.self.node
 	wantsNack := relay.node.PMax >= 4
 	if wantsNack {
-		q.numNacksExpected++
+		probe.numNacksExpected++
 	}
 	req := indirectPing{
-		SeqNo: q.seq, Target: q.node.Addr, Port: q.node.Port, Node: borrow(q.node.Name), Nack: wantsNack,
+		SeqNo: probe.seq, Target: probe.node.Addr, Port: probe.node.Port, Node: borrow(probe.node.Name), Nack: wantsNack,
 		SourceAddr: self.Addr, SourcePort: self.Port, SourceNode: borrow(self.Name),
 	}
 	to := toNode(relay.node)
@@ -192,50 +192,50 @@ func (pr *prober) sendPingReq(q *pendingProbe, relay *member) {
 // other members on streams: an answer of theirs shows that streams work. One of them may also be dead. A member that is
 // being probed may be asked too, since an answer on a stream shows from whom it is. In a cluster of three there is no
 // other.
-func (pr *prober) sendFallbackPing(now instant, q *pendingProbe) {
+func (pr *prober) sendFallbackPing(now instant, probe *pendingProbe) {
 	const numSelfChecks = 2
-	timeout := q.deadline.sub(now)
-	firstAttempt := pr.isPeriodic(q) && !q.retried // only its failure is logged as an error
-	q.fallbackSent, q.streamSelfCheckOK = true, false
-	pr.fx.openStream(streamTask{kind: streamFallbackPing, node: q.node, seq: q.seq, timeout: timeout, quiet: !firstAttempt})
-	if !q.targetsMember() || !q.retried && !pr.health.packetsBlocked(now) {
+	timeout := probe.deadline.sub(now)
+	firstAttempt := pr.isPeriodic(probe) && !probe.retried // only its failure is logged as an error
+	probe.fallbackSent, probe.streamSelfCheckOK = true, false
+	pr.fx.openStream(streamTask{kind: streamFallbackPing, node: probe.node, seq: probe.seq, timeout: timeout, quiet: !firstAttempt})
+	if !probe.targetsMember() || !probe.retried && !pr.health.packetsBlocked(now) {
 		return
 	}
-	for _, m := range pr.pickVerifiedFirst(numSelfChecks, func(m *member) bool { return pr.isPeer(m) && m != q.target && m.node.PMax >= 3 }) {
-		pr.fx.openStream(streamTask{kind: streamFallbackPing, node: m.node, seq: pr.pinger.unusedSeq(), timeout: timeout, quiet: true, selfCheckFor: q})
+	for _, m := range pr.pickVerifiedFirst(numSelfChecks, func(m *member) bool { return pr.isPeer(m) && m != probe.target && m.node.PMax >= 3 }) {
+		pr.fx.openStream(streamTask{kind: streamFallbackPing, node: m.node, seq: pr.pinger.unusedSeq(), timeout: timeout, quiet: true, selfCheckFor: probe})
 	}
 }
 
 // handleNack applies a message from a relay that could not reach the target either. The nack proves that packets reach
 // this node and the others.
 func (pr *prober) handleNack(now instant, n *nack) {
-	if q := pr.pinger.findProbe(n.SeqNo); q != nil && q.numNacks < q.numNacksExpected {
-		q.numNacks++
-		sentAt := max(q.indirectAt, q.sentAt) // the relays were asked after the target
+	if probe := pr.pinger.findProbe(n.SeqNo); probe != nil && probe.numNacks < probe.numNacksExpected {
+		probe.numNacks++
+		sentAt := max(probe.indirectAt, probe.sentAt) // the relays were asked after the target
 		pr.health.recordAck(now, nil, sentAt, sentAt)
 	}
 }
 
 // advanceProbe continues a question when one of its timers has expired, and reports whether the time for
 // an ack is over.
-func (pr *prober) advanceProbe(now instant, q *pendingProbe) bool {
+func (pr *prober) advanceProbe(now instant, probe *pendingProbe) bool {
 	switch {
-	case now >= q.deadline && now.sub(q.deadline) > timerTolerance(pr.cfg):
+	case now >= probe.deadline && now.sub(probe.deadline) > timerTolerance(pr.cfg):
 		// This process did not run, and its answers may still be unread.
-		q.deadline = now.add(pr.cfg.ackTimeout())
-		pr.timers.set(q.deadline, &q.pendingPing)
-	case now >= q.deadline:
+		probe.deadline = now.add(pr.cfg.ackTimeout())
+		pr.timers.set(probe.deadline, &probe.pendingPing)
+	case now >= probe.deadline:
 		return true
-	case q.indirectAt == 0 && now >= q.directDeadline && now < q.adjustedDirectDeadline():
-		pr.timers.set(q.adjustedDirectDeadline(), &q.pendingPing)
-	case q.indirectAt == 0 && now >= q.directDeadline:
-		pr.fx.log(pingTimedOut, q.node.Name, q.node.Address())
-		if pr.canRetransmit(now, q) {
-			pr.retransmit(now, q)
+	case probe.indirectAt == 0 && now >= probe.directDeadline && now < probe.adjustedDirectDeadline():
+		pr.timers.set(probe.adjustedDirectDeadline(), &probe.pendingPing)
+	case probe.indirectAt == 0 && now >= probe.directDeadline:
+		pr.fx.log(pingTimedOut, probe.node.Name, probe.node.Address())
+		if pr.canRetransmit(now, probe) {
+			pr.retransmit(now, probe)
 		}
-		pr.startIndirectProbe(now, q)
-	case pr.canRetransmit(now, q):
-		pr.retransmit(now, q)
+		pr.startIndirectProbe(now, probe)
+	case pr.canRetransmit(now, probe):
+		pr.retransmit(now, probe)
 	}
 	return false
 }
@@ -249,15 +249,15 @@ func (p *pendingProbe) adjustedDirectDeadline() instant {
 // something that was sent no earlier than the first ping to it, and no later than the last: the network may have begun
 // to work again in between. If packets are blocked, the same is true of streams. Without a third node no such
 // proof is possible.
-func (pr *prober) resultOf(now instant, q *pendingProbe) probeResult {
+func (pr *prober) resultOf(now instant, probe *pendingProbe) probeResult {
 	switch {
-	case q.fallbackAcked:
+	case probe.fallbackAcked:
 		return probeAcked
-	case !pr.needsSelfCheck(q.target):
+	case !pr.needsSelfCheck(probe.target):
 		return probeUnresponsive
-	case !q.relaysDeferred && pr.health.acks.hasAckBetween(q.sentAt, q.lastSentAt(), q.target), q.fallbackSent && q.streamSelfCheckOK:
+	case !probe.relaysDeferred && pr.health.acks.hasAckBetween(probe.sentAt, probe.lastSentAt(), probe.target), probe.fallbackSent && probe.streamSelfCheckOK:
 		return probeUnresponsive
-	case q.retried && pr.health.isAlone(now) && pr.transportProgressed(q):
+	case probe.retried && pr.health.isAlone(now) && pr.transportProgressed(probe):
 		return probeUnresponsive
 	}
 	return probeInconclusive
@@ -265,8 +265,8 @@ func (pr *prober) resultOf(now instant, q *pendingProbe) probeResult {
 
 // transportProgressed reports whether the transport has taken a ping since q began, or has refused one since the last answer: one
 // that dials takes longer for that than a question lasts. Otherwise it stands still, and this node has asked nobody.
-func (pr *prober) transportProgressed(q *pendingProbe) bool {
-	return pr.pinger.hasSentSince(q.startedAt) || pr.sendFailedAt > pr.health.acks.lastResponseAt()
+func (pr *prober) transportProgressed(probe *pendingProbe) bool {
+	return pr.pinger.hasSentSince(probe.startedAt) || pr.sendFailedAt > pr.health.acks.lastResponseAt()
 }
 
 // needsSelfCheck reports whether a silent member may only be accused if another node proves that this one can hear.
