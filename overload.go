@@ -1,53 +1,59 @@
 package memberlist
 
+// This file implements rate limits and overload control for triggered sends. Neither SWIM nor
+// Lifeguard has them. They keep forged messages from directing traffic at a third party, and keep
+// retries from sustaining an overload; see sendLimiter.
+
 import (
 	"net"
 	"net/netip"
 	"time"
 )
 
-// sendKind is something that this node sends on its own account, besides its duties: not as an answer, and not from time to
-// time.
+// sendKind identifies a kind of triggered send: traffic that the local node initiates in reaction
+// to an event, as opposed to a reply or a periodic task.
 type sendKind uint8
 
 const (
-	sendRetransmit          sendKind = iota // a repeated ping, or one that shows whether this node can hear
-	sendIndirectProbe                       // ping requests to relays, and a ping on a stream
-	sendAccusation                          // an accusation, which the others answer
-	sendForwardedAccusation                 // an accusation of a node, for the node itself
-	sendFinalProbe                          // a ping to a suspect
-	sendAddressCheck                        // pings to an address that somebody claims
-	sendIdentify                            // a full exchange, to find out which address a node has
-	sendReconnectSync                       // a full exchange with a node that returned
-	sendRecoverySync                        // a full exchange after a silence
-	sendDirectLeave                         // a departure, for members that gossip may not reach
+	sendRetransmit          sendKind = iota // a retransmitted ping, or a self-check ping
+	sendIndirectProbe                       // ping-reqs to relays, and the TCP fallback ping
+	sendAccusation                          // an accusation, to which other nodes react
+	sendForwardedAccusation                 // an accusation sent to the accused node itself
+	sendFinalProbe                          // a probe of a suspect
+	sendAddressCheck                        // pings to an address that a message claims
+	sendIdentify                            // a push/pull to find out a node's own address
+	sendReconnectSync                       // a push/pull with a node that has returned
+	sendRecoverySync                        // a push/pull after a period without acks
+	sendDirectLeave                         // a leave message for members that gossip may miss
 	numSendKinds
 )
 
-// rateLimit says how often an errand may be run. The zero value does not limit it.
+// rateLimit limits how often a kind of send may occur. The zero value imposes no limit.
 type rateLimit struct {
-	cost      int           // in packets, of the budget for times of overload
-	burst     int           // how many may begin at the same time
-	interval  time.Duration // after which there may be one more
-	perSubnet bool          // atOnce and pause count for each network of nodes that never answered
+	cost      int           // packets charged to the budget during overload
+	burst     int           // number of sends that may start at the same time
+	interval  time.Duration // time after which another send is allowed
+	perSubnet bool          // burst and interval apply to each subnet of unverified nodes
 }
 
-// Prices are in packets. In times of overload a node has budgetPerInterval for each ProbeInterval, and may be in debt
-// for maxDebtIntervals of them.
+// Costs are measured in packets. During overload, a node has a budget of budgetPerInterval packets
+// per ProbeInterval, and may run up a debt of maxDebtIntervals such budgets.
 const (
 	pingCost          = 1
-	fanoutCost        = 10 // relays and a stream; an accusation, since others answer it
+	fanoutCost        = 10 // ping-reqs plus a stream, or an accusation that other nodes react to
 	budgetPerInterval = 64
 	maxDebtIntervals  = 3
 )
 
-// massJoinCostFactor is the least factor of prices during a mass join, before the first ack is late.
+// massJoinCostFactor is the minimum cost factor during a mass join. It applies even before the
+// first ack is late.
 const massJoinCostFactor = 16
 
-// unverifiedBurst is how many nodes of one network that never answered may receive something at the same time.
+// unverifiedBurst is the number of unverified nodes in one subnet that may receive a triggered send
+// at the same time.
 const unverifiedBurst = 8
 
-// limitFor returns the limit in a cluster of so many nodes.
+// limitFor returns the rate limit for a kind of send in a cluster of the given size.
 func (lim *sendLimiter) limitFor(kind sendKind, clusterSize int) rateLimit {
 	switch cfg := lim.cfg; kind {
 	case sendRetransmit:
@@ -56,7 +62,7 @@ func (lim *sendLimiter) limitFor(kind sendKind, clusterSize int) rateLimit {
 		return rateLimit{cost: fanoutCost}
 	case sendForwardedAccusation:
 		return rateLimit{cost: fanoutCost, burst: unverifiedBurst, interval: accusationForwardInterval(cfg), perSubnet: true}
-	case sendFinalProbe: // each is some packets and a stream, so the pause is long
+	case sendFinalProbe: // each takes several packets and a stream, hence the long interval
 		return rateLimit{cost: pingCost, burst: unverifiedBurst, interval: mulDuration(cfg.ackTimeout(), 16), perSubnet: true}
 	case sendAddressCheck:
 		return rateLimit{burst: unverifiedBurst, interval: cfg.addressCheckTimeout(), perSubnet: true}
@@ -70,40 +76,46 @@ func (lim *sendLimiter) limitFor(kind sendKind, clusterSize int) rateLimit {
 	return rateLimit{}
 }
 
+// addressCheckTimeout returns how long an address check waits for acks, not counting any allowance
+// for slow sends.
 func (cfg *Config) addressCheckTimeout() time.Duration { return 4 * cfg.ackTimeout() }
 
-// sendLimiter decides when this node may run an errand. There are three reasons to wait:
+// sendLimiter decides when the local node may make a triggered send. There are three reasons to
+// delay one:
 //
-//   - Messages can claim any address, and one packet can contain thousands of them. So an attacker could direct all the
-//     traffic that they cause to a third party. A network in which nobody has answered yet gets little.
-//   - One event can be a reason for many exchanges.
-//   - A node that misses answers asks more. If answers are late because everybody has too much to do, this adds to the
-//     load, and the overload stays when its cause has gone (Bronson et al., "Metastable failures in distributed systems",
-//     2021). So all of this is paid from one budget, which does not grow with the need. Whoever sees that answers or its
-//     own timers are late pays more for each packet, and gossips in longer intervals.
+//   - A message can claim any address, and one packet can contain thousands of messages, so an
+//     attacker could direct all the resulting traffic at a third party. A subnet from which no node
+//     has acked yet therefore receives little traffic.
+//   - A single event can trigger many state exchanges.
+//   - A node that misses acks sends more probes. If the acks are late because all nodes are
+//     overloaded, the probes add to the load, and the overload outlasts its cause (Bronson et al.,
+//     "Metastable failures in distributed systems", 2021). All such sends therefore draw on one
+//     budget, which does not grow with demand. A node that observes late acks or late timers pays
+//     more for each packet, and gossips less often.
 type sendLimiter struct {
 	*coreContext
 	cluster *clusterConditions
 	health  *localHealth
 
-	debtClearsAt instant                     // when everything bought so far will be paid
-	refilledAt   [numSendKinds]instant       // when all that was used up is free again
-	subnets      [numSendKinds]*subnetCounts // of strangers; nil until one is limited
+	debtClearsAt instant                     // when the budget will have paid for all sends so far
+	refilledAt   [numSendKinds]instant       // when each kind's full burst is available again
+	subnets      [numSendKinds]*subnetCounts // sends to unverified nodes; nil until first needed
 }
 
-// subnetCounts counts the strangers of each network that received something since a time.
+// subnetCounts counts the sends to unverified nodes in each subnet since startedAt.
 type subnetCounts struct {
 	startedAt instant
 	counts    map[netip.Prefix]int
 }
 
-// reserveFor returns now if this node may run an errand now, and counts it. Otherwise it returns when to ask again, and
-// counts nothing. stranger is the address of the node if that never answered, or nil. factor raises the prices.
+// reserveFor counts a send of the given kind and returns now if the limits allow it. Otherwise it
+// counts nothing and returns when to try again. unverifiedIP is the recipient's address if the
+// recipient has never acked, and nil otherwise. costFactor multiplies the cost of the send.
 func (lim *sendLimiter) reserveFor(now instant, kind sendKind, unverifiedIP net.IP, clusterSize, costFactor int) instant {
 	l, at := lim.limitFor(kind, clusterSize), now
 	var subnet netip.Prefix
 	if l.perSubnet && unverifiedIP != nil {
-		subnet = subnetOfIP(unverifiedIP) // invalid for addresses of this machine, which have no limit
+		subnet = subnetOfIP(unverifiedIP) // invalid for loopback addresses, which have no limit
 	}
 	if subnet.IsValid() {
 		at = lim.subnetAvailableAt(now, kind, l, subnet)
@@ -116,7 +128,8 @@ func (lim *sendLimiter) reserveFor(now instant, kind sendKind, unverifiedIP net.
 	debtClearsAt := max(lim.debtClearsAt, now)
 	if l.cost > 0 && costFactor > 1 {
 		cost := mulDuration(interval/budgetPerInterval, costFactor*l.cost)
-		at = max(at, debtClearsAt.add(-max(mulDuration(interval, maxDebtIntervals)-cost, 0))) // a high price can be paid without a debt
+		// A send that costs more than the maximum debt is allowed once there is no debt.
+		at = max(at, debtClearsAt.add(-max(mulDuration(interval, maxDebtIntervals)-cost, 0)))
 		debtClearsAt = debtClearsAt.add(cost)
 	}
 	if at > now {
@@ -129,7 +142,7 @@ func (lim *sendLimiter) reserveFor(now instant, kind sendKind, unverifiedIP net.
 	return now
 }
 
-// subnetAvailableAt returns when one more stranger of a network may receive something.
+// subnetAvailableAt returns when the limit l allows the next send to an unverified node in subnet.
 func (lim *sendLimiter) subnetAvailableAt(now instant, kind sendKind, l rateLimit, subnet netip.Prefix) instant {
 	n := lim.subnets[kind]
 	if n == nil || now.sub(n.startedAt) >= l.interval {
@@ -137,13 +150,15 @@ func (lim *sendLimiter) subnetAvailableAt(now instant, kind sendKind, l rateLimi
 		lim.subnets[kind] = n
 	}
 	if n.counts[subnet] >= l.burst {
-		return min(n.startedAt.add(l.interval), now.add(lim.cfg.ackTimeout())) // an answer makes room earlier
+		// Check again before the interval ends, because an ack frees capacity earlier.
+		return min(n.startedAt.add(l.interval), now.add(lim.cfg.ackTimeout()))
 	}
 	return now
 }
 
-// creditSubnet is called when a stranger has answered, so that its network does contain nodes. It allows unverifiedBurst
-// more nodes there. So if many nodes start at once, none of them waits long.
+// creditSubnet allows unverifiedBurst more sends to the subnet of ip. It is called when an
+// unverified node has acked, which proves that its subnet does contain nodes. If many nodes start
+// at the same time, none of them therefore waits long.
 func (lim *sendLimiter) creditSubnet(kind sendKind, ip net.IP) {
 	if n, subnet := lim.subnets[kind], subnetOfIP(ip); n != nil {
 		if _, counted := n.counts[subnet]; counted {
@@ -152,8 +167,9 @@ func (lim *sendLimiter) creditSubnet(kind sendKind, ip net.IP) {
 	}
 }
 
-// reserve is reserve for an errand to a member, or to nobody in particular. Prices rise with the health score
-// too, since no answer is in time to be noticed as late if the overload is great.
+// reserve calls reserveFor with the current cluster size and cost factor, for a send to a member
+// or, if to is nil, to no particular recipient. Costs also rise with the health score, because
+// under severe overload no ack arrives soon enough even to be counted as late.
 func (lim *sendLimiter) reserve(now instant, kind sendKind, to *member) instant {
 	var unverifiedIP net.IP
 	if to != nil && !to.isVerified() {
@@ -166,19 +182,21 @@ func (lim *sendLimiter) reserve(now instant, kind sendKind, to *member) instant 
 	return lim.reserveFor(now, kind, unverifiedIP, lim.table.clusterSize(), factor)
 }
 
-// allow reports whether this node may run an errand now, and counts it.
+// allow reports whether the limits allow a send of the given kind now, and if so, counts the send.
+// to is the recipient, or nil if there is no particular one.
 func (lim *sendLimiter) allow(now instant, kind sendKind, to *member) bool {
 	return lim.reserve(now, kind, to) <= now
 }
 
-// verifiedSubnets are the networks in which a member has answered. There can be thousands of lookups at a time, so
-// the member table is searched only from time to time.
+// verifiedSubnets caches the subnets that contain a verified member. There can be thousands of
+// lookups at a time, so the member table is scanned only periodically.
 type verifiedSubnets struct {
 	builtAt instant
 	subnets map[netip.Prefix]bool
 }
 
-// inVerifiedSubnet reports whether a member of the network of an address has answered.
+// inVerifiedSubnet reports whether the subnet of ip contains the local node or a member that has
+// acked.
 func (ms *membership) inVerifiedSubnet(now instant, ip net.IP) bool {
 	cache := &ms.verifiedSubnets
 	if cache.subnets == nil || now.sub(cache.builtAt) >= ms.cfg.ackTimeout()/2 {
@@ -192,5 +210,5 @@ func (ms *membership) inVerifiedSubnet(now instant, ip net.IP) bool {
 	return cache.subnets[subnetOfIP(ip)]
 }
 
-// subnetOfIP returns the network of an address in the form in which nodes announce it.
+// subnetOfIP is like subnetOf for an address in the form in which nodes announce it.
 func subnetOfIP(ip net.IP) netip.Prefix { return subnetOf(addrPortOf(ip, 0).Addr()) }

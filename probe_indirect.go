@@ -1,36 +1,56 @@
 package memberlist
 
+// This file implements a single probe, from both sides. The prober sends a direct ping and then, if
+// no ack arrives, indirect probes (ping-req, SWIM §3.1) and a TCP fallback ping. The relayer serves
+// the ping-reqs of other nodes and sends nacks (Lifeguard §IV-A).
+//
+// This library adds two mechanisms that are not in the papers:
+//
+//   - Retransmission. An unacked ping is resent, so that a lost packet does not cause a suspicion.
+//   - Self-check. A failed probe counts against its target only if another node responded in the
+//     same period. Without this check, a node that had lost its own connectivity would suspect
+//     every peer.
+
 import (
 	"net/netip"
 	"time"
 )
 
-// pendingProbe asks a node whether it is alive: by packet, with repeats, through relays, and on a stream. There are three
-// kinds: the probe of a round (prober.round.ping), the question to a suspect (suspicion.question), and those of an address
-// check (question.owner), which go to an address and not to a member. unanswered and ack say what follows for each.
+// pendingProbe is a probe in progress. It tests whether a node is alive by direct ping,
+// retransmissions, indirect probes and a TCP fallback ping. There are three kinds:
 //
-// A node that does not answer is silent only if others have answered what they were asked at the same time. If nobody
-// did, the fault may be here, and the result is unclear: then the node is asked again.
+//   - the periodic probe of a round (probeRound.probe);
+//   - the probe of a suspect (suspicion.probe);
+//   - the probes of an address check (see owner), which target an address rather than a member.
+//
+// core.handleAck and core.handleProbeDeadline determine the consequences for each kind.
+//
+// A target that does not ack counts as unresponsive only if the self-check passes: other nodes have
+// responded to messages sent in the same period. If none has, the local node may be at fault, so
+// the result is inconclusive and the probe is retried.
 type pendingProbe struct {
 	pendingPing
 	probeOptions
-	msg   []byte // the ping, for sending it again
-	owner any    // lets core route the result of a probe of an address; the prober does not read it
+	msg   []byte // the encoded ping, for retransmission
+	owner any    // lets core route the result of an address probe; the prober does not read it
 
 	startedAt      instant
-	directDeadline instant // until then only the node itself is asked
-	deadline       instant // until then it may answer
-	indirectAt     instant // when relays and a stream were asked; 0 = not yet
-	retried        bool    // it has been asked again (retryProbe)
-	sendFailed     bool    // the ping could not be sent
-	relaysDeferred bool    // sending is slow, so relays are asked only with the second try
+	directDeadline instant // until then, the target is only pinged directly
+	deadline       instant // until then, the target may ack
+	indirectAt     instant // when the indirect probe and TCP fallback started; 0 if not yet
+	retried        bool    // retryProbe has started another attempt
+	sendFailed     bool    // the transport could not send the ping
+	relaysDeferred bool    // sending is slow, so only the second attempt uses relays
 
-	numNacksExpected int
-	numNacks         int
+	numNacksExpected int // ping-reqs that requested a nack
+	numNacks         int // nacks received
 
-	fallbackSent      bool // it was asked on a stream as well
-	fallbackAcked     bool // it answered there
-	streamSelfCheckOK bool // another member, which was asked on a stream at the same moment, did, or a machine refused
+	fallbackSent  bool // the target was also sent a TCP fallback ping
+	fallbackAcked bool // the target acked the TCP fallback ping
+
+	// streamSelfCheckOK is set if another member acked a stream ping that was sent at the same
+	// moment, or if a host refused the connection.
+	streamSelfCheckOK bool
 }
 
 // probeOptions adjusts a single probe. Probes of members use the zero value.
@@ -39,22 +59,24 @@ type probeOptions struct {
 	noFallback bool // no TCP fallback ping is sent
 }
 
-// targetsMember reports whether q probes a member rather than a bare address. Only the probe of a
-// member carries broadcasts, uses relays, and checks the local node's own connectivity.
+// targetsMember reports whether p probes a member rather than a bare address. Only the probe of a
+// member piggybacks broadcasts, uses relays, and performs the self-check.
 func (p *pendingProbe) targetsMember() bool { return p.target != nil }
 
-// probeResult is the result of a question.
+// probeResult is the outcome of a probe that has reached its deadline without an ack by packet.
 type probeResult uint8
 
 const (
-	probeInconclusive probeResult = iota
-	probeAcked
-	probeUnresponsive
+	probeInconclusive probeResult = iota // no ack, but the local node may be at fault
+	probeAcked                           // the target acked the TCP fallback ping
+	probeUnresponsive                    // no ack, and the target is held responsible
 )
 
-// startProbe asks a node. Until direct only the node itself is asked, then others as well. The node may answer until due. A
-// suspect receives the suspicion with the ping, so that it can refute at once (Lifeguard §IV-C, "buddy system").
-// The packet to another member may also contain broadcasts.
+// startProbe sends the direct ping of a probe (SWIM §3.1) and sets its timers. The indirect probe
+// starts at directDeadline, and the target may ack until deadline.
+//
+// A ping to a suspect includes the suspect message, so that the target can refute it immediately
+// (the buddy system, Lifeguard §IV-C). A ping to any other member may carry piggybacked broadcasts.
 func (pr *prober) startProbe(now instant, probe *pendingProbe, directDeadline, deadline instant) {
 	pr.pinger.register(now, &probe.pendingPing, probe)
 	p := outPacket{to: toNode(probe.node), priority: priorityProbe, seq: probe.seq}
@@ -78,9 +100,13 @@ func (pr *prober) startProbe(now instant, probe *pendingProbe, directDeadline, d
 	pr.startIndirectProbe(now, probe)
 }
 
-// retryProbe repeats a question whose result was unclear, or the one to a suspect before its deadline. What was answered
-// before does not count. It also pings two other members, if the budget permits. Their answers show that this node can
-// send and receive, even if the relays send no nacks. One of them may be dead.
+// retryProbe starts another attempt of a probe whose result was inconclusive, or of the probe of a
+// suspect before the suspicion's deadline. Responses to earlier attempts no longer count for the
+// self-check.
+//
+// If the limiter allows it, retryProbe also pings two other members. Their acks show that the local
+// node can send and receive, even if the relays do not send nacks. It pings two because one of them
+// may be dead.
 func (pr *prober) retryProbe(now instant, probe *pendingProbe) {
 	probe.retried, probe.sentAt, probe.deadline = true, now, now.add(pr.cfg.retryTimeout()+pr.pinger.slowSendAllowance())
 	pr.timers.set(probe.deadline, &probe.pendingPing)
@@ -93,11 +119,13 @@ func (pr *prober) retryProbe(now instant, probe *pendingProbe) {
 	}
 }
 
-// maxRetransmits is how often an unanswered ping is repeated, before and after others are asked.
+// maxRetransmits is the number of times that an unacked ping is retransmitted, in total before and
+// after the start of the indirect probe.
 const maxRetransmits = 4
 
-// numDirectRetransmits returns how many of the maxRetransmits retransmissions precede the indirect probe.
-// The probe of a bare address does not use relays, so most of its retransmissions come early.
+// numDirectRetransmits returns how many of the maxRetransmits retransmissions precede the indirect
+// probe. The probe of a bare address does not use relays, so most of its retransmissions come
+// early.
 func (p *pendingProbe) numDirectRetransmits() int {
 	if p.targetsMember() {
 		return 1
@@ -105,31 +133,36 @@ func (p *pendingProbe) numDirectRetransmits() int {
 	return 3
 }
 
-// scheduleRetransmits sets the times at which an unanswered ping is repeated, at equal distances. So the loss of a packet costs
-// a few more packets, and not a suspicion that spreads through the whole cluster.
+// scheduleRetransmits sets timers for n retransmissions of the ping, evenly spaced between now and
+// until. A lost packet then costs a few more packets rather than a suspicion that spreads through
+// the whole cluster.
 func (pr *prober) scheduleRetransmits(now instant, probe *pendingProbe, until instant, n int) {
 	for i := range n {
 		pr.timers.set(now.add(until.sub(now)*time.Duration(i+1)/time.Duration(n+1)), &probe.pendingPing)
 	}
 }
 
-// acksLate reports whether the last answer of m to a probe came only after a repeat. Then its silence by packet shows
-// little, and a second node with its name that answers sooner must not take its place before it was asked on a stream.
+// acksLate reports whether m acked its last probe only after a retransmission or over a stream. A
+// missing ack by packet then proves little, so a faster node that claims m's name must not replace
+// m before m has been sent a TCP fallback ping.
 func (m *member) acksLate() bool { return m.detectorView().rttBackoff > 0 }
 
-// canRetransmit reports whether further pings do no harm. They may if sending is slow, or in the probe of a member of a mixed
-// cluster that has been slow to answer.
+// canRetransmit reports whether it is safe to resend the ping. It is not when sending is slow, or
+// when a periodic probe targets a member that has been slow to ack and the cluster may include
+// hashicorp/memberlist nodes.
 func (pr *prober) canRetransmit(now instant, probe *pendingProbe) bool {
 	isSlow := pr.isPeriodic(probe) && (probe.target.acksLate() || time.Duration(probe.target.acks.srtt) > pr.cfg.slowThreshold())
 	return pr.pinger.slowSendAllowance() == 0 && (!isSlow || pr.cluster.allSendDigests(now))
 }
 
-// canProbeIndirectly reports whether others may be asked to ping m. If sending is slow, m must have shown that it runs this library.
+// canProbeIndirectly reports whether ping-reqs may be sent for m. If sending is slow, m must have
+// shown that it runs this library.
 func (pr *prober) canProbeIndirectly(m *member) bool {
 	return pr.pinger.slowSendAllowance() == 0 || m.detectorView().sentDigest
 }
 
-// retransmit sends the ping again, unless the first one has not left: the second would only wait behind it.
+// retransmit resends the ping of a probe, if the limiter allows it. It does nothing if the first
+// ping has not been sent yet, because the second would only queue up behind it.
 func (pr *prober) retransmit(now instant, probe *pendingProbe) {
 	if probe.sendFailed || !pr.pinger.hasSentSince(probe.startedAt) || !pr.allowSend(now, probe, sendRetransmit) {
 		return
@@ -140,17 +173,18 @@ func (pr *prober) retransmit(now instant, probe *pendingProbe) {
 	pr.fx.send(outPacket{to: to, msg: probe.msg, priority: priorityProbe})
 }
 
-// allowSend reports whether the limiter allows a further send for q, and counts the send if so.
+// allowSend reports whether the limiter allows another send for probe, and if so, counts the send.
 func (pr *prober) allowSend(now instant, probe *pendingProbe, kind sendKind) bool {
 	return probe.unlimited || pr.limiter.allow(now, kind, nil)
 }
 
-// startIndirectProbe asks other members to ping the node, and pings it on a stream, since a misconfigured network may drop its
-// packets.
+// startIndirectProbe sends a ping-req to up to IndirectChecks relays (the indirect probe of SWIM
+// §3.1). It also sends a TCP fallback ping, in case a misconfigured network drops the target's
+// packets, and schedules the remaining retransmissions.
 func (pr *prober) startIndirectProbe(now instant, probe *pendingProbe) {
 	probe.indirectAt, probe.relaysDeferred = now, pr.isPeriodic(probe) && !probe.retried && pr.pinger.slowSendAllowance() > 0
 	if !pr.allowSend(now, probe, sendIndirectProbe) {
-		probe.streamSelfCheckOK = false // what was answered before does not count
+		probe.streamSelfCheckOK = false // an earlier self-check no longer counts
 		return
 	}
 	probe.retransmittedAt = now
@@ -165,12 +199,15 @@ func (pr *prober) startIndirectProbe(now instant, probe *pendingProbe) {
 	pr.scheduleRetransmits(now, probe, probe.deadline, maxRetransmits-probe.numDirectRetransmits())
 }
 
-// canRelay reports whether this node may ask m about a target. It may not ask a member that it is probing itself. A nack
-// does not name its sender, so the nack of such a member could count as proof for an accusation of that same member.
+// canRelay reports whether m may serve as a relay for an indirect probe of target. The target of
+// the round in progress may not: a nack does not name its sender, so its nack could pass the
+// self-check for an accusation against that same member.
 func (pr *prober) canRelay(m, target *member) bool {
 	return pr.isPeer(m) && m != target && (pr.round.probe == nil || m != pr.round.probe.target)
 }
 
+// sendPingReq sends a ping-req for the probe's target to one relay (SWIM §3.1). It requests a nack
+// if the relay's protocol version supports nacks.
 func (pr *prober) sendPingReq(probe *pendingProbe, relay *member) {
 	self := pr.self.node
 	wantsNack := relay.node.PMax >= 4
@@ -188,14 +225,17 @@ func (pr *prober) sendPingReq(probe *pendingProbe, relay *member) {
 	})
 }
 
-// sendFallbackPing pings the node on a stream. If packets get no answers, or the question is asked again, it also asks two
-// other members on streams: an answer of theirs shows that streams work. One of them may also be dead. A member that is
-// being probed may be asked too, since an answer on a stream shows from whom it is. In a cluster of three there is no
-// other.
+// sendFallbackPing sends the TCP fallback ping to the probe's target.
+//
+// If packets are blocked or the probe is a retry, it also pings two other members over streams as a
+// self-check: an ack from either shows that streams work. It pings two because one of them may be
+// dead too. Unlike a relay, such a member may be the target of another probe, because an ack on a
+// stream identifies its sender, and in a cluster of three there is no other choice.
 func (pr *prober) sendFallbackPing(now instant, probe *pendingProbe) {
 	const numSelfChecks = 2
 	timeout := probe.deadline.sub(now)
-	firstAttempt := pr.isPeriodic(probe) && !probe.retried // only its failure is logged as an error
+	// Only a failure in the first attempt of a periodic probe is logged as an error.
+	firstAttempt := pr.isPeriodic(probe) && !probe.retried
 	probe.fallbackSent, probe.streamSelfCheckOK = true, false
 	pr.fx.openStream(streamTask{kind: streamFallbackPing, node: probe.node, seq: probe.seq, timeout: timeout, quiet: !firstAttempt})
 	if !probe.targetsMember() || !probe.retried && !pr.health.packetsBlocked(now) {
@@ -206,22 +246,24 @@ func (pr *prober) sendFallbackPing(now instant, probe *pendingProbe) {
 	}
 }
 
-// handleNack applies a message from a relay that could not reach the target either. The nack proves that packets reach
-// this node and the others.
+// handleNack counts a nack (Lifeguard §IV-A), with which a relay reports that it could not reach
+// the target either. A nack proves that packets pass between the local node and its peers, so it
+// counts for the self-check.
 func (pr *prober) handleNack(now instant, n *nack) {
 	if probe := pr.pinger.findProbe(n.SeqNo); probe != nil && probe.numNacks < probe.numNacksExpected {
 		probe.numNacks++
-		sentAt := max(probe.indirectAt, probe.sentAt) // the relays were asked after the target
+		sentAt := max(probe.indirectAt, probe.sentAt) // the ping-reqs followed the direct ping
 		pr.health.recordAck(now, nil, sentAt, sentAt)
 	}
 }
 
-// advanceProbe continues a question when one of its timers has expired, and reports whether the time for
-// an ack is over.
+// advanceProbe takes the next step of a probe when one of its timers expires: a retransmission, the
+// indirect probe, or an extension after a stall. It reports whether the probe has reached its
+// deadline.
 func (pr *prober) advanceProbe(now instant, probe *pendingProbe) bool {
 	switch {
 	case now >= probe.deadline && now.sub(probe.deadline) > timerTolerance(pr.cfg):
-		// This process did not run, and its answers may still be unread.
+		// The process was stalled, so the ack may have arrived without being read yet.
 		probe.deadline = now.add(pr.cfg.ackTimeout())
 		pr.timers.set(probe.deadline, &probe.pendingPing)
 	case now >= probe.deadline:
@@ -240,15 +282,19 @@ func (pr *prober) advanceProbe(now instant, probe *pendingProbe) bool {
 	return false
 }
 
-// adjustedDirectDeadline returns q.direct, later by the time that the transport took to send the ping.
+// adjustedDirectDeadline returns directDeadline, postponed by the time that the transport took to
+// send the ping.
 func (p *pendingProbe) adjustedDirectDeadline() instant {
 	return p.directDeadline.add(p.sentAt.sub(p.startedAt).Truncate(time.Millisecond))
 }
 
-// resultOf returns the result of a question whose time is over. A member is silent if another one has answered
-// something that was sent no earlier than the first ping to it, and no later than the last: the network may have begun
-// to work again in between. If packets are blocked, the same is true of streams. Without a third node no such
-// proof is possible.
+// resultOf evaluates a probe that has reached its deadline, and applies the self-check.
+//
+// The target is unresponsive if another node has responded to a message that was sent no earlier
+// than the first ping to the target and no later than the last. A message sent outside that period
+// proves nothing, because the network may have recovered in between. If packets are blocked,
+// streams provide the same evidence. Without a third node no self-check is possible, so none is
+// required. A node that is alone (see localHealth.isAlone) also does without it after a retry.
 func (pr *prober) resultOf(now instant, probe *pendingProbe) probeResult {
 	switch {
 	case probe.fallbackAcked:
@@ -263,50 +309,54 @@ func (pr *prober) resultOf(now instant, probe *pendingProbe) probeResult {
 	return probeInconclusive
 }
 
-// transportProgressed reports whether the transport has taken a ping since q began, or has refused one since the last answer: one
-// that dials takes longer for that than a question lasts. Otherwise it stands still, and this node has asked nobody.
+// transportProgressed reports whether the transport has sent a ping since the probe started, or has
+// rejected one since the last response from any peer. The second period is longer because a
+// transport that dials takes longer to fail than a probe lasts. If neither is true, the transport
+// is stalled and the local node has not actually pinged any peer.
 func (pr *prober) transportProgressed(probe *pendingProbe) bool {
 	return pr.pinger.hasSentSince(probe.startedAt) || pr.sendFailedAt > pr.health.acks.lastResponseAt()
 }
 
-// needsSelfCheck reports whether a silent member may only be accused if another node proves that this one can hear.
+// needsSelfCheck reports whether accusing m requires a third node's proof that the local node has
+// connectivity. It does whenever there is a third member.
 func (pr *prober) needsSelfCheck(m *member) bool {
 	return pr.numOthers(m) > 0
 }
 
-// relayer serves the indirect probes (ping-req) of other nodes.
+// relayer serves the indirect probes (ping-req, SWIM §3.1) of other nodes.
 type relayer struct {
 	*coreContext
 	pinger *pinger
 
-	relays quota // of pings on behalf of nodes that could not reach a target themselves
+	relays quota // limits pending pings on behalf of nodes that could not reach their target
 }
 
-// relayRequest is an indirect ping that another node requested.
+// relayRequest is a ping-req that the local node has received.
 type relayRequest struct {
-	seq       uint32
-	requester destination
-	source    netip.Prefix // the network from which the indirect ping came
+	seq       uint32       // the requester's sequence number, for the ack or nack
+	requester destination  // where to send the ack or nack
+	source    netip.Prefix // the subnet that the ping-req came from
 	wantsNack bool
 }
 
-// relayedPing is a ping that serves such a request.
+// relayedPing is the ping that a relay sends to serve a ping-req.
 type relayedPing struct {
 	pendingPing
 	request  relayRequest
 	nackSent bool
 }
 
-// maxRelays is the maximum number of pending pings on behalf of others.
+// maxRelays is the maximum number of pending pings on behalf of other nodes.
 const maxRelays = 4096
 
-// handlePingReq pings a target for a node that could not reach it, with a sequence number and a source of its own (W71).
-// It does not change the member table.
+// handlePingReq serves a ping-req (SWIM §3.1): it pings a target that the requester could not
+// reach. The ping has the relay's own sequence number and source (W71). The member table does not
+// change.
 func (rl *relayer) handlePingReq(now instant, target destination, request relayRequest) {
 	if rl.self == nil {
-		return // not introduced yet
+		return // the local node has not announced itself yet
 	}
-	if !rl.relays.fits(request.source, 1) { // so one network cannot use up all of them
+	if !rl.relays.fits(request.source, 1) { // keeps one subnet from using up the whole quota
 		rl.fx.metrics.numRelaysRejected++
 		return
 	}
@@ -319,15 +369,16 @@ func (rl *relayer) handlePingReq(now instant, target destination, request relayR
 	})
 }
 
-// handleAck passes the answer on.
+// handleAck forwards the target's ack to the requester.
 func (rl *relayer) handleAck(now instant, p *relayedPing) {
 	rl.relays.add(p.request.source, -1)
 	reply := ack{SeqNo: p.request.seq}
 	rl.reply(p.request.requester, reply.appendTo(nil))
 }
 
-// handleTimeout sends the nack, early enough to arrive before the requester's probe ends, and then waits a little
-// longer for a late answer.
+// handleTimeout sends a nack (Lifeguard §IV-A) if the requester wants one, early enough to arrive
+// before the requester's probe ends. It then waits a little longer for a late ack before it drops
+// the relayed ping.
 func (rl *relayer) handleTimeout(now instant, p *relayedPing) {
 	if p.request.wantsNack && !p.nackSent {
 		p.nackSent = true
@@ -340,11 +391,12 @@ func (rl *relayer) handleTimeout(now instant, p *relayedPing) {
 	rl.pinger.cancel(&p.pendingPing)
 }
 
-// nackTimeout is how long a relay waits before it sends a nack. The requester's round usually ends one
-// ProbeTimeout after it asked, so a nack after a full ProbeTimeout, as in v0.7.0, comes too late.
+// nackTimeout returns how long a relay waits before it sends a nack. The requester's round usually
+// ends one ProbeTimeout after the ping-req, so a nack that is sent after a full ProbeTimeout, as in
+// hashicorp/memberlist v0.7.0, arrives too late.
 func (cfg *Config) nackTimeout() time.Duration { return cfg.ackTimeout() * 4 / 5 }
 
-// reply sends a message to a node that asked for it.
+// reply sends an ack or nack to the sender of a ping-req.
 func (rl *relayer) reply(to destination, msg []byte) {
 	rl.fx.send(outPacket{to: to, msg: msg, piggyback: rl.isMemberAt(borrow(to.name), to), priority: priorityReply})
 }

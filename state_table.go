@@ -1,5 +1,9 @@
 package memberlist
 
+// This file defines the data structures behind SWIM's membership list: the record of a node
+// (member), everything that the local node knows about all nodes (membership), the table of current
+// members with its name index, and the digest with which two nodes compare their views.
+
 import (
 	"encoding/binary"
 	"hash/maphash"
@@ -11,44 +15,47 @@ import (
 	"time"
 )
 
-// member is the record of one node, in the table or, if it is no member any more, in tombstoneSet. The lock of the core
-// protects it. Readers without the lock see only its published Node, which includes the state. There is one record for
-// each node of the cluster, so data that only some of them need is in detector.
+// member is the record of one node. It is kept in the member table or, once the node is no longer a
+// member, in a tombstone. The core's lock protects it; readers without the lock see only its
+// published Node, which includes the state. Every node in the cluster has a record, so data that
+// only some nodes need is kept separately in detector.
 type member struct {
 	node           *Node          // immutable; an update replaces it
-	detector       *detectorState // nil if there is nothing to remember
-	stateChangedAt instant        // of the last change of state
-	acks           ackStats       // the answers of the member
+	detector       *detectorState // nil until the failure detector has something to record
+	stateChangedAt instant        // when the state last changed
+	acks           ackStats       // the member's last ack and round-trip time
 	incarnation    uint32
-	index          uint32 // in the order of the table
+	index          uint32 // position in memberTable.order
 }
 
 func (m *member) state() NodeStateType { return m.node.State }
 
+// gone reports whether m has died or left.
 func (m *member) gone() bool { return m.node.isGone() }
 
-// ackStats is what a record holds about the answers of its member.
+// ackStats summarizes the acks that a member has sent.
 type ackStats struct {
-	lastAckAt instant // last answer; 0 means never
-	srtt      float32 // smoothed round trip time in nanoseconds; 0 means not measured
-	rttvar    float32 // its smoothed deviation
+	lastAckAt instant // when the member last responded; 0 if never
+	srtt      float32 // smoothed round-trip time in nanoseconds; 0 if not measured
+	rttvar    float32 // smoothed deviation of the round-trip time, in nanoseconds
 }
 
-// detectorState is what the failure detector remembers about a member, apart from its contact. It is created on the
-// first write, so most members have none. A time of 0 means never.
+// detectorState is what the failure detector records about a member in addition to its ackStats. It
+// is allocated on the first write, so most members do not have one. An instant of 0 means never.
 type detectorState struct {
-	suspicion     *suspicion      // while the member is suspect
-	address       *addressHistory // nil if no other address was ever claimed
-	knownSince    instant         // when the record was made, if that was not its last change of state
-	nextForwardAt instant         // no accusation is forwarded to it before that
-	suppression   suppression     // for accusations that it has not refuted
-	sentDigest    bool            // with its last answer while sending was slow
-	rttBackoff    uint8           // answers in a row whose round trip time is unknown, up to maxRTTBackoff
+	suspicion     *suspicion      // non-nil while the member is suspect
+	address       *addressHistory // nil if no other address was ever claimed for the member
+	knownSince    instant         // when the record was created, if not at stateChangedAt
+	nextForwardAt instant         // earliest time to forward another accusation to the member
+	suppression   suppression     // covers accusations that the member has not refuted
+	sentDigest    bool            // the member's last ack while sending was slow had a digest
+	rttBackoff    uint8           // consecutive acks without an RTT sample, up to maxRTTBackoff
 }
 
+// maxRTTBackoff is the maximum number of times that the adaptive probe timeout is doubled.
 const maxRTTBackoff = 3
 
-// detectorView returns a copy of the state of m, for reading.
+// detectorView returns a copy of m's detector state for reading, without allocating it.
 func (m *member) detectorView() detectorState {
 	if m.detector == nil {
 		return detectorState{}
@@ -56,7 +63,7 @@ func (m *member) detectorView() detectorState {
 	return *m.detector
 }
 
-// detectorState returns the state of m, for writing.
+// detectorState returns m's detector state for writing, and allocates it if necessary.
 func (m *member) detectorState() *detectorState {
 	if m.detector == nil {
 		m.detector = new(detectorState)
@@ -67,12 +74,13 @@ func (m *member) detectorState() *detectorState {
 // suspicion returns the suspicion of m, or nil if there is none.
 func (m *member) suspicion() *suspicion { return m.detectorView().suspicion }
 
-// isVerified reports whether m has ever answered at its address. Names can be forged, answers cannot.
+// isVerified reports whether m has ever responded at its address. Names can be forged, but acks
+// cannot.
 func (m *member) isVerified() bool {
 	return m.acks.lastAckAt != 0
 }
 
-// knownSince returns when the record was made.
+// knownSince returns when the record was created.
 func (m *member) knownSince() instant {
 	if since := m.detectorView().knownSince; since != 0 {
 		return since
@@ -80,7 +88,8 @@ func (m *member) knownSince() instant {
 	return m.stateChangedAt
 }
 
-// setNode replaces the Node of m. If the state differs, it begins now.
+// setNode replaces the Node and incarnation of m. If the state differs, it records now as the time
+// of the change.
 func (m *member) setNode(n *Node, incarnation uint32, now instant) {
 	if m.state() != n.State {
 		if now != m.stateChangedAt && m.knownSince() == m.stateChangedAt {
@@ -91,10 +100,10 @@ func (m *member) setNode(n *Node, incarnation uint32, now instant) {
 	m.node, m.incarnation = n, incarnation
 }
 
-// markAcked records an answer from m.
+// markAcked records a response from m, which makes m verified.
 func (m *member) markAcked(now instant) { m.acks.lastAckAt = max(now, 1) }
 
-// recordRTT updates the member's smoothed round trip time with a new one (RFC 6298 §2).
+// recordRTT updates m's smoothed round-trip time with a new sample (RFC 6298 §2).
 func (m *member) recordRTT(rtt time.Duration) {
 	if m.detector != nil {
 		m.detector.rttBackoff = 0
@@ -109,15 +118,17 @@ func (m *member) recordRTT(rtt time.Duration) {
 	c.srtt += delta / 8
 }
 
-// backOffRTT records an answer whose round trip time is unknown, since the ping was repeated or answered on a stream.
+// backOffRTT records an ack whose round-trip time is unknown, because the ping was retransmitted or
+// was acked over a stream. This doubles m's adaptive probe timeout.
 func (m *member) backOffRTT() {
 	d := m.detectorState()
 	d.rttBackoff = min(d.rttBackoff+1, maxRTTBackoff)
 }
 
-// probeTimeout returns how long a direct answer of m may take: ProbeTimeout or, with AdaptiveProbeTimeout, a time
-// computed from its previous round trips (RFC 6298 §2). The timeout doubles while answers come only after repeats, so
-// that no round trip can be measured (§5.5).
+// probeTimeout returns how long m has to ack a direct ping. This is ProbeTimeout or, with
+// AdaptiveProbeTimeout, a timeout computed from m's previous round trips (RFC 6298 §2). The
+// adaptive timeout doubles while acks arrive only after retransmissions, when no round trip can be
+// measured (RFC 6298 §5.5).
 func probeTimeout(cfg *Config, m *member) time.Duration {
 	timeout := cfg.ProbeTimeout
 	if !cfg.AdaptiveProbeTimeout {
@@ -129,12 +140,14 @@ func probeTimeout(cfg *Config, m *member) time.Duration {
 	return min(max(timeout, cfg.ProbeTimeout/2)<<m.detectorView().rttBackoff, 4*cfg.ProbeTimeout)
 }
 
+// isMember reports whether a node in state s counts as a member.
 func isMember(s NodeStateType) bool { return s == StateAlive || s == StateSuspect }
 
 // outsideWindow reports whether two incarnations are too far apart to be compared.
 func outsideWindow(a, b uint32) bool { return max(a, b)-min(a, b) > incarnationWindow }
 
-// isSupersededBy reports whether an alive message about m takes effect.
+// isSupersededBy reports whether an alive message with the given incarnation overrides the record m
+// (SWIM §4.2). Outside the incarnation window, it does so only if m is not alive.
 func (m *member) isSupersededBy(incarnation uint32) bool {
 	if outsideWindow(incarnation, m.incarnation) {
 		return m.state() != StateAlive
@@ -142,21 +155,23 @@ func (m *member) isSupersededBy(incarnation uint32) bool {
 	return incarnation > m.incarnation
 }
 
-// membership is what this node knows of all nodes: who is a member, who is gone, and who it is itself. Each name has one
-// record. Its methods answer questions about nodes and keep their records, and touch nothing else of the core.
+// membership is what the local node knows about all nodes: the members, the nodes that are gone,
+// and itself. Each name has one record. Its methods query and maintain these records, and do not
+// touch any other part of the core.
 type membership struct {
 	cfg         *Config
 	rng         *rand.Rand
 	table       memberTable  // the members
-	tombstones  tombstoneSet // all others
-	self        *member      // the record of this node; nil until it is announced
-	firstPeerAt instant      // when this node came to know others
-	unixOffset  uint64       // the time of the machine's clock at instant 0, in ns since 1970
+	tombstones  tombstoneSet // the nodes that have died or left
+	self        *member      // the local node's record; nil until it is announced
+	firstPeerAt instant      // when the local node, having been the only member, learned of a peer
+	unixOffset  uint64       // wall-clock time at instant 0, in nanoseconds since the Unix epoch
 
 	verifiedSubnets verifiedSubnets
 }
 
-// lookup returns what is known of a node, or nil if that is nothing, or too old. The node may be gone.
+// lookup returns the record of the named node, which may be gone. It returns nil if the node is
+// unknown or its tombstone has expired.
 func (ms *membership) lookup(now instant, name borrowedString) *member {
 	if m := ms.memberOrRecent(name); m != nil {
 		return m
@@ -168,7 +183,8 @@ func (ms *membership) lookup(now instant, name borrowedString) *member {
 	return ts.member
 }
 
-// memberOrRecent returns the record of a member, or of one that was a member a short time ago, or nil.
+// memberOrRecent returns the record of the named node if it is a member or recently gone, and nil
+// otherwise.
 func (ms *membership) memberOrRecent(name borrowedString) *member {
 	if m := ms.table.find(name); m != nil {
 		return m
@@ -179,7 +195,7 @@ func (ms *membership) memberOrRecent(name borrowedString) *member {
 	return nil
 }
 
-// membersAndRecent returns the records of the members, and of those that were members a short time ago.
+// membersAndRecent returns the records of the members and of the recently gone nodes.
 func (ms *membership) membersAndRecent() []*member {
 	all := slices.Clip(ms.table.order)
 	for _, ts := range ms.tombstones.order {
@@ -190,21 +206,23 @@ func (ms *membership) membersAndRecent() []*member {
 	return all
 }
 
-// startAsLeft adds this node to its table as one that has left, because admission refused it.
+// startAsLeft adds the local node to the table in the left state, because admission has rejected
+// it.
 func (ms *membership) startAsLeft(now instant, ip []byte, port uint16, meta []byte) {
 	n := newNode(ms.cfg.Name, ip, port, meta, ms.cfg.BuildVsnArray(), StateLeft)
 	ms.self = ms.table.add(ms.rng, n, 0, now)
 }
 
-// hasLeft reports whether this node has left: Leave was called, and Join has not been called since, or admission
-// refused the node when it started.
+// hasLeft reports whether the local node has left: either Leave was called and Join has not been
+// called since, or admission rejected the node when it started.
 func (ms *membership) hasLeft() bool { return ms.self != nil && ms.self.gone() }
 
-// isPeer reports whether m is another node that is alive. Those are the partners for push/pull.
+// isPeer reports whether m is alive and is not the local node. Such members are the partners for
+// push/pull.
 func (ms *membership) isPeer(m *member) bool { return m.state() == StateAlive && m != ms.self }
 
-// memberSince returns when this node became a member, unless it is none. What it knew before it left is out of date
-// when it returns.
+// memberSince returns when the local node became a member, and false if it is not a member. What
+// the node knew before a leave is out of date when it rejoins.
 func (ms *membership) memberSince() (since instant, isMember bool) {
 	if ms.self == nil || ms.hasLeft() {
 		return 0, false
@@ -212,7 +230,8 @@ func (ms *membership) memberSince() (since instant, isMember bool) {
 	return ms.self.stateChangedAt, true
 }
 
-// reachedSizeAt returns when this node came to know so many of its present members.
+// reachedSizeAt returns when the local node first knew n of its current members, or 0 if it has
+// fewer members.
 func (ms *membership) reachedSizeAt(n int) instant {
 	var since []instant
 	for _, m := range ms.table.order {
@@ -227,7 +246,7 @@ func (ms *membership) reachedSizeAt(n int) instant {
 	return since[n-1]
 }
 
-// localNode returns this node, or nil until it is announced.
+// localNode returns the local node, or nil until it is announced.
 func (ms *membership) localNode() *Node {
 	if ms.self == nil {
 		return nil
@@ -235,14 +254,14 @@ func (ms *membership) localNode() *Node {
 	return ms.self.node
 }
 
-// members returns the members as a list that nobody may change.
+// members returns the current members. The caller must not modify the slice.
 func (ms *membership) members() []*Node { return ms.table.members() }
 
 // memberView returns the part of the table that can be read without the lock.
 func (ms *membership) memberView() *memberView { return &ms.table.view }
 
-// usesDigests reports whether this node sends and compares digests. It does not if periodic exchanges or probes are
-// turned off.
+// usesDigests reports whether the local node sends and compares view digests. It does not if
+// periodic push/pull or probing is disabled.
 func (ms *membership) usesDigests() bool {
 	return ms.cfg.PushPullInterval > 0 && ms.cfg.ProbeInterval > 0
 }
@@ -253,7 +272,8 @@ func (ms *membership) viewVersion() uint32 { return ms.table.version }
 // numLive returns the number of nodes that are alive or suspect.
 func (ms *membership) numLive() int { return ms.table.numLive() }
 
-// nodeByName returns the node with that name, in any state, or nil if there is none.
+// nodeByName returns the Node of the named member or recently gone node, whatever its state, or nil
+// if there is none.
 func (ms *membership) nodeByName(name string) *Node {
 	if m := ms.memberOrRecent(borrow(name)); m != nil {
 		return m.node
@@ -261,7 +281,7 @@ func (ms *membership) nodeByName(name string) *Node {
 	return nil
 }
 
-// countByState returns the number of nodes in each state.
+// countByState returns the number of nodes in each state, including the recently gone nodes.
 func (ms *membership) countByState() (counts [4]int) {
 	for _, m := range ms.membersAndRecent() {
 		counts[m.state()]++
@@ -269,15 +289,16 @@ func (ms *membership) countByState() (counts [4]int) {
 	return counts
 }
 
-// ackMayCarry reports whether the answer to a ping may have a payload and broadcasts. back says that the answer goes
-// to the address from which the ping came.
+// ackMayCarry reports whether the ack to a ping from the named node may carry a payload, and
+// whether it may carry piggybacked broadcasts. toSender is true if the ack goes to the address that
+// the ping came from.
 func (ms *membership) ackMayCarry(name borrowedString, to destination, toSender bool) (payload, piggyback bool) {
 	member := ms.isMemberAt(name, to)
 	return member || toSender, member
 }
 
-// appendRecords appends the records of all nodes, for a full exchange. This node comes first, so that the other side
-// knows who answered (W54).
+// appendRecords appends the records of the members and the recently gone nodes, for a push/pull.
+// The local node comes first, so that the peer knows which node responded (W54).
 func (ms *membership) appendRecords(now instant, list []nodeRecord) []nodeRecord {
 	all := ms.membersAndRecent()
 	list = slices.Grow(list, len(all))
@@ -290,10 +311,11 @@ func (ms *membership) appendRecords(now instant, list []nodeRecord) []nodeRecord
 	return list
 }
 
-// isPushPullCandidate is isPeer in the form that nodeStates needs.
+// isPushPullCandidate is isPeer in the form of a filter for nodeStates.
 func (ms *membership) isPushPullCandidate(_ instant, m *member) bool { return ms.isPeer(m) }
 
-// nodeStates returns copies of what a NodeSelectionDelegate sees of the records that fit.
+// nodeStates returns copies of the records that pass filter, in the form that a
+// NodeSelectionDelegate receives.
 func (ms *membership) nodeStates(now instant, origin time.Time, filter func(*membership, instant, *member) bool) []*NodeState {
 	list := make([]*NodeState, 0, len(ms.table.order))
 	for _, m := range ms.membersAndRecent() {
@@ -306,13 +328,14 @@ func (ms *membership) nodeStates(now instant, origin time.Time, filter func(*mem
 	return list
 }
 
-// pickRandom picks up to k different records at random among those that fit.
+// pickRandom picks up to k distinct random members that pass filter.
 func (ms *membership) pickRandom(k int, filter func(*member) bool) []*member {
 	return ms.pickRandomBounded(len(ms.table.order), k, filter)
 }
 
-// pickRandomBounded is like choose, but looks at no more than the given number of records. It moves them to the front of the
-// table, so that it looks at none of them twice, and misses nobody in a short table.
+// pickRandomBounded is like pickRandom, but scans at most maxScanned records. It moves each scanned
+// record to the front of the table, so that it never scans a record twice and does not miss any in
+// a small table.
 func (ms *membership) pickRandomBounded(maxScanned, k int, filter func(*member) bool) []*member {
 	order := ms.table.order
 	chosen := make([]*member, 0, max(min(k, len(order)), 0))
@@ -325,40 +348,46 @@ func (ms *membership) pickRandomBounded(maxScanned, k int, filter func(*member) 
 	return chosen
 }
 
-// randomInstant returns a random moment of the period that begins now.
+// randomInstant returns a random instant within the period of length d that starts at now.
 func (ms *membership) randomInstant(now instant, d time.Duration) instant {
 	return now.add(time.Duration(ms.rng.Int64N(int64(d)) + 1))
 }
 
-// setWallClock sets the time of the machine's clock.
+// setWallClock records that the wall clock reads unixNano at the instant now.
 func (ms *membership) setWallClock(now instant, unixNano int64) {
 	ms.unixOffset = uint64(unixNano) - uint64(now)
 }
 
-// unixNano returns the time of the machine's clock, in ns since 1970. The clock can be wrong, and it can jump.
+// unixNano returns the wall-clock time at now, in nanoseconds since the Unix epoch. The wall clock
+// can be wrong, and it can jump.
 func (ms *membership) unixNano(now instant) uint64 { return ms.unixOffset + uint64(now) }
 
+// newSuspectMsg returns a suspect message about m with the local node as the accuser.
 func (ms *membership) newSuspectMsg(m *member, incarnation uint32) *suspect {
 	return &suspect{Incarnation: incarnation, Node: borrow(m.node.Name), From: borrow(ms.cfg.Name)}
 }
 
-// minSuspicionTimeout returns how long a suspect has to refute in a cluster of the present size, with all confirmations.
-// That is also the time for which a member that answered a last question is not suspected again, a node
-// that has just returned or joined is not trusted as an accuser, and accusations of a former process are not believed.
+// minSuspicionTimeout returns the suspicion timeout of a fully confirmed suspicion at the current
+// cluster size (Lifeguard §IV-B). The same duration determines how long:
+//
+//   - a member that has acked a final probe is not suspected again;
+//   - a node that has just joined or returned is not trusted as an accuser;
+//   - accusations against the former process of a moved member are suppressed.
 func (ms *membership) minSuspicionTimeout() time.Duration {
 	return baseSuspicionTimeout(ms.cfg.SuspicionMult, ms.table.clusterSize(), ms.cfg.ProbeInterval)
 }
 
-// pickVerifiedFirst picks up to k different records at random among those that fit. Those that have answered before come
-// first, since others may be forged. It looks at a limited number of records: there may be thousands of suspects
-// at once, each of which needs helpers, and none can be one.
+// pickVerifiedFirst picks up to k distinct random members that pass filter. It prefers verified
+// members, because the others may be forged. It scans a bounded number of records, because there
+// may be thousands of suspects at the same time, each of which needs relays and none of which can
+// serve as one.
 func (ms *membership) pickVerifiedFirst(k int, filter func(*member) bool) []*member {
 	const maxScanned = 1000
 	verified := ms.pickRandomBounded(maxScanned, k, func(m *member) bool { return m.isVerified() && filter(m) })
 	return append(verified, ms.pickRandomBounded(maxScanned, k-len(verified), func(m *member) bool { return !m.isVerified() && filter(m) })...)
 }
 
-// numOthers counts the members besides this node and m.
+// numOthers returns the number of members other than the local node and m.
 func (ms *membership) numOthers(m *member) int {
 	n := ms.table.numLive()
 	if !ms.self.gone() {
@@ -370,8 +399,9 @@ func (ms *membership) numOthers(m *member) int {
 	return n
 }
 
-// isMemberAt reports whether a name and an address are those of a member or a recent one. Only such nodes get broadcasts with
-// an answer or a relayed ping: others may be in another cluster, or a third party.
+// isMemberAt reports whether a name and an address belong to a member or a recently gone node.
+// Broadcasts are piggybacked on replies and relayed pings only for such nodes, because any other
+// recipient may be in another cluster or be a third party.
 func (ms *membership) isMemberAt(name borrowedString, to destination) bool {
 	m := ms.memberOrRecent(name)
 	if m == nil {
@@ -383,52 +413,57 @@ func (ms *membership) isMemberAt(name borrowedString, to destination) bool {
 	return addrPortOf(m.node.Addr, m.node.Port) == to.addr
 }
 
-// memberTable holds the members, in a random order. This node has a record here also after it has left; all others are then
-// in tombstoneSet.
+// memberTable holds the members in random order. The local node keeps its record here even after it
+// has left; every other node that is gone moves to the tombstoneSet.
 type memberTable struct {
-	byName          nameIndex
-	order           []*member
-	hashes          []uint64 // of the names of those in order; 0 for the gone. To look at each member would take much longer
-	counts          [4]int   // by state
-	version         uint32   // how often a member came, went or moved
-	numRecentlyGone int      // how many others were members a short time ago
-	digest          uint64   // of the members and their announcements
-	changedAt       instant  // when a member last came, went or announced something else
+	byName nameIndex
+	order  []*member
+
+	// hashes holds the name hash of each member in order, or 0 for a node that is gone. Scanning it
+	// is much faster than visiting each member.
+	hashes          []uint64
+	counts          [4]int  // number of records in each state
+	version         uint32  // incremented when a member is added, is removed or moves
+	numRecentlyGone int     // number of recent tombstones
+	digest          uint64  // view digest of the members and their announced data
+	changedAt       instant // when a member was last added or removed, or changed its data
 	view            memberView
 }
 
-// memberView is the part of the table that can be read without its lock.
+// memberView is the part of the member table that can be read without the lock.
 type memberView struct {
-	list        atomic.Pointer[[]*Node] // the members; nil if they have changed since somebody asked for them
-	numLive     atomic.Int64            // their number
-	clusterSize atomic.Int64            // with those that were members a short time ago: n of the scaling formulas
-	numIPNames  atomic.Int64            // records whose name is an IP address (W25)
+	list        atomic.Pointer[[]*Node] // the members; nil if they changed since the last request
+	numLive     atomic.Int64            // number of members
+	clusterSize atomic.Int64            // n in the scaling formulas: includes recently gone nodes
+	numIPNames  atomic.Int64            // number of records whose name is an IP address (W25)
 }
 
 func newMemberTable() memberTable { return memberTable{byName: newNameIndex()} }
 
-// grow makes room for more members at once. Afterwards, trim releases what was not used.
+// grow reserves capacity for n more members in one step. Afterward, trim releases what was not
+// used.
 func (t *memberTable) grow(n int) {
 	t.order, t.hashes = slices.Grow(t.order, n), slices.Grow(t.hashes, n)
 	t.byName.reserve(len(t.order) + n)
 }
 
+// trim releases memory if the table's capacity is much larger than its members need.
 func (t *memberTable) trim() {
 	t.order, t.hashes = shrinkSlice(t.order), shrinkSlice(t.hashes)
 	t.byName.trim(len(t.order))
 }
 
-// find returns the record with that name, or nil.
+// find returns the record of the named member, or nil if there is none.
 func (t *memberTable) find(name borrowedString) *member { return t.byName.find(name) }
 
-// add makes a member.
+// add creates a record for n and inserts it.
 func (t *memberTable) add(rng *rand.Rand, n *Node, incarnation uint32, now instant) *member {
 	m := &member{node: n, stateChangedAt: now, incarnation: incarnation}
 	t.insert(rng, m, now)
 	return m
 }
 
-// insert adds a record at a random place.
+// insert adds a record at a random position (SWIM §4.3).
 func (t *memberTable) insert(rng *rand.Rand, m *member, now instant) {
 	m.index = uint32(len(t.order))
 	t.order, t.hashes = append(t.order, m), append(t.hashes, 0)
@@ -439,7 +474,7 @@ func (t *memberTable) insert(rng *rand.Rand, m *member, now instant) {
 	t.updateTotals(m, +1, now)
 }
 
-// remove removes a record. It moves the last one to its place.
+// remove deletes a record, and moves the last record to its position.
 func (t *memberTable) remove(m *member, now instant) {
 	last := len(t.order) - 1
 	t.swap(int(m.index), last)
@@ -450,7 +485,8 @@ func (t *memberTable) remove(m *member, now instant) {
 	t.updateTotals(m, -1, now)
 }
 
-// updateTotals adds a record to what is known of all of them, or takes it away.
+// updateTotals updates the digest, the counts and the version after m has been inserted (delta is
+// +1) or removed (delta is -1), and publishes the change.
 func (t *memberTable) updateTotals(m *member, delta int, now instant) {
 	t.digest ^= m.digest()
 	t.counts[m.state()] += delta
@@ -462,23 +498,23 @@ func (t *memberTable) updateTotals(m *member, delta int, now instant) {
 	t.publish()
 }
 
-// clusterSize returns the number of members and of those that were members a short time ago.
+// clusterSize returns the number of members plus the number of recently gone nodes.
 func (t *memberTable) clusterSize() int { return len(t.order) + t.numRecentlyGone }
 
-// setRecentlyGone sets how many others were members a short time ago.
+// setRecentlyGone sets the number of recently gone nodes, which count toward the cluster size.
 func (t *memberTable) setRecentlyGone(n int) {
 	t.numRecentlyGone = n
 	t.publish()
 }
 
-// publish updates what can be read without the lock.
+// publish updates the memberView, which can be read without the lock.
 func (t *memberTable) publish() {
 	t.view.list.Store(nil)
 	t.view.numLive.Store(int64(t.numLive()))
 	t.view.clusterSize.Store(int64(t.clusterSize()))
 }
 
-// members returns the members as a list that nobody may change.
+// members builds the list of members and caches it in the view. The caller must not modify it.
 func (t *memberTable) members() []*Node {
 	list := make([]*Node, 0, t.numLive())
 	for _, m := range t.order {
@@ -490,8 +526,8 @@ func (t *memberTable) members() []*Node {
 	return list
 }
 
-// isIPAddress reports whether a name is an IP address. For most names a look at the letters is enough, which avoids the
-// error that parsing would allocate.
+// isIPAddress reports whether name is an IP address. Checking the characters rules out most names,
+// and avoids allocating the error that parsing would return.
 func isIPAddress(name string) bool {
 	for i := range len(name) {
 		switch b := name[i]; {
@@ -504,13 +540,14 @@ func isIPAddress(name string) bool {
 	return err == nil
 }
 
+// swap exchanges the records at positions i and j.
 func (t *memberTable) swap(i, j int) {
 	t.order[i], t.order[j] = t.order[j], t.order[i]
 	t.hashes[i], t.hashes[j] = t.hashes[j], t.hashes[i]
 	t.order[i].index, t.order[j].index = uint32(i), uint32(j)
 }
 
-// updateHash sets the hash of a member.
+// updateHash recomputes the entry for m in t.hashes.
 func (t *memberTable) updateHash(m *member) {
 	t.hashes[m.index] = 0
 	if !m.gone() {
@@ -518,7 +555,7 @@ func (t *memberTable) updateHash(m *member) {
 	}
 }
 
-// setNode replaces the Node of m, and publishes the new one.
+// setNode replaces the Node of m, updates the totals, and publishes the change.
 func (t *memberTable) setNode(m *member, n *Node, incarnation uint32, now instant) {
 	t.digest ^= m.digest()
 	viewChanged := m.gone() != n.isGone() || !n.hasAddress(m.node.Addr, m.node.Port)
@@ -536,7 +573,7 @@ func (t *memberTable) setNode(m *member, n *Node, incarnation uint32, now instan
 	t.publish()
 }
 
-// setIncarnation sets the incarnation of m.
+// setIncarnation sets the incarnation of m and updates the digest.
 func (t *memberTable) setIncarnation(m *member, incarnation uint32) {
 	if incarnation == m.incarnation {
 		return
@@ -558,11 +595,12 @@ func (t *memberTable) recomputeDigest() {
 // numLive returns the number of nodes that are alive or suspect.
 func (t *memberTable) numLive() int { return t.counts[StateAlive] + t.counts[StateSuspect] }
 
-// nameIndex maps names to members. It is a hash table with linear probing that takes 12 to 15 bytes per member; a map
-// takes about 50. Tags are compared before names, since reading a name costs up to three cache misses.
+// nameIndex maps names to members. It is a hash table with linear probing that takes 12 to 15 bytes
+// per member, where a map takes about 50. Tags are compared before names, because reading a name
+// costs up to three cache misses.
 type nameIndex struct {
 	seed    maphash.Seed
-	tags    []uint8   // 0 for an empty slot, otherwise the high bit and seven bits of the hash
+	tags    []uint8   // 0 for an empty slot, otherwise the high bit plus seven bits of the hash
 	members []*member // parallel to tags
 }
 
@@ -572,7 +610,8 @@ func newNameIndex() nameIndex {
 	return x
 }
 
-// findSlot returns the slot that holds name, or the empty slot where it belongs, and the tag of the name.
+// findSlot returns the slot that holds name, or the empty slot where it belongs, and the name's
+// tag.
 func (x *nameIndex) findSlot(name borrowedString) (slot int, tag uint8) {
 	hash := name.hash(x.seed)
 	home, _ := bits.Mul64(hash, uint64(len(x.tags)))
@@ -585,18 +624,20 @@ func (x *nameIndex) findSlot(name borrowedString) (slot int, tag uint8) {
 	return slot, tag
 }
 
+// find returns the named member, or nil if there is none.
 func (x *nameIndex) find(name borrowedString) *member {
 	slot, _ := x.findSlot(name)
 	return x.members[slot]
 }
 
-// insert adds a member. The caller has reserved room for it.
+// insert adds a member. The caller must have reserved capacity for it.
 func (x *nameIndex) insert(m *member) {
 	slot, tag := x.findSlot(borrow(m.node.Name))
 	x.tags[slot], x.members[slot] = tag, m
 }
 
-// remove deletes a member, and reinserts the rest of its cluster so that no probe sequence has a gap.
+// remove deletes a member, and reinserts the rest of its run of occupied slots so that no probe
+// sequence has a gap.
 func (x *nameIndex) remove(m *member) {
 	slot, _ := x.findSlot(borrow(m.node.Name))
 	for ; x.tags[slot] != 0; slot = (slot + 1) % len(x.tags) {
@@ -608,7 +649,7 @@ func (x *nameIndex) remove(m *member) {
 	}
 }
 
-// reserve makes room for n members in total, at a load factor of at most 3/4.
+// reserve ensures capacity for n members in total, at a load factor of at most 3/4.
 func (x *nameIndex) reserve(n int) {
 	if 4*n > 3*len(x.tags) {
 		x.resize(n)
@@ -633,17 +674,8 @@ func (x *nameIndex) resize(n int) {
 	}
 }
 
-// Two nodes compare their views by digests of 64 bits. A view is the list of members with their data. Its digest is the
-// exclusive or of a hash of each living member (W91). So it does not depend on the order in which the members became
-// known, and a change of one member costs two hashes. Suspects count as living, since a suspicion does not change what
-// a node says about itself.
-//
-// The hash is not cryptographic. An attacker who can forge members can choose them so that a difference does not change
-// the digest in acks. This delays the repair until the next periodic exchange, which uses hashes with a random seed
-// that nobody can predict.
-
-// hashStep adds a word to a hash (W92). The function is the last step of SplitMix64 (Steele, Lea, Flood, "Fast
-// splittable pseudorandom number generators", 2014).
+// hashStep mixes a word into the hash h (W92). The function is the final step of SplitMix64
+// (Steele, Lea, Flood, "Fast splittable pseudorandom number generators", 2014).
 func hashStep(h, word uint64) uint64 {
 	h = (h + 0x9e3779b97f4a7c15) ^ word
 	h = (h ^ h>>30) * 0xbf58476d1ce4e5b9
@@ -651,8 +683,8 @@ func hashStep(h, word uint64) uint64 {
 	return h ^ h>>31
 }
 
-// hashBytes adds the length and the bytes of a text to a hash, eight bytes at a time. The last ones are padded with
-// zeros.
+// hashBytes mixes the length and the bytes of text into the hash h, eight bytes at a time. The last
+// word is padded with zeros.
 func hashBytes[T string | []byte](h uint64, text T) uint64 {
 	h = hashStep(h, uint64(len(text)))
 	for ; len(text) >= 8; text = text[8:] {
@@ -666,8 +698,8 @@ func hashBytes[T string | []byte](h uint64, text T) uint64 {
 	return h
 }
 
-// hashNodeData adds the other data of a node to the hash of its name: the metadata, the address, the incarnation and the
-// versions.
+// hashNodeData mixes a node's remaining data into h, the hash of its name: the metadata, the
+// address, the incarnation and the versions.
 func hashNodeData(h uint64, n *Node, incarnation uint32) uint64 {
 	h = hashAddress(hashBytes(h, n.Meta), n)
 	h = hashStep(h, uint64(n.Port)|uint64(incarnation)<<32)
@@ -675,7 +707,7 @@ func hashNodeData(h uint64, n *Node, incarnation uint32) uint64 {
 	return hashStep(h, binary.LittleEndian.Uint64([]byte{v[0], v[1], v[2], v[3], v[4], v[5], 0, 0}))
 }
 
-// hashAddress adds the IP address.
+// hashAddress mixes the IP address of n into the hash h.
 func hashAddress(h uint64, n *Node) uint64 {
 	if ip := addrPortOf(n.Addr, n.Port).Addr(); ip.IsValid() {
 		b := ip.As16()
@@ -685,7 +717,17 @@ func hashAddress(h uint64, n *Node) uint64 {
 	return h
 }
 
-// digest returns the part of m in the digest of the view.
+// View digests are this library's extension to anti-entropy: two nodes compare their views by
+// exchanging 64-bit digests. A view is the list of members with their data, and its digest is the
+// XOR of the hashes of all live members (W91). The digest therefore does not depend on the order in
+// which the members became known, and a change to one member costs two hashes. Suspects count as
+// live, because a suspicion does not change what a node announces about itself.
+//
+// The hash is not cryptographic. An attacker who can forge members can choose them so that a
+// difference does not change the digest in acks. That delays the repair until the next periodic
+// state exchange, whose hashes use an unpredictable random seed.
+
+// digest returns the contribution of m to the view digest.
 func (m *member) digest() uint64 {
 	if m.gone() {
 		return 0

@@ -1,5 +1,25 @@
 package memberlist
 
+// This file implements tombstones, the records of nodes that have died or left. Keeping them beyond
+// GossipToTheDeadTime is this library's extension: they let a node reconnect after a partition, and
+// keep outdated messages from resurrecting a member.
+//
+// When a member dies or leaves, its record moves from the member table to the tombstoneSet. The
+// following terms describe a tombstone, and several can apply at the same time:
+//
+//   - Recent (tombstone.recent), for GossipToTheDeadTime. The node counts toward the cluster size,
+//     and node lists include it with its state.
+//   - Reconnect target (isReconnectTarget), for ReconnectTimeout if the node died and for
+//     GossipToTheDeadTime if it left. The node is pinged periodically.
+//   - Lost (isLost), while a node that died is a reconnect target. Memberlist.Lost returns it, and
+//     joining nodes are informed of it.
+//   - Expired (isExpired), once all of the above have ended and twice GossipToTheDeadTime has
+//     passed. The node is treated as unknown, and reap removes the tombstone.
+//
+// Until a tombstone has expired, only a newer alive message makes its node a member again, whatever
+// the order of arrival. The protocol's rules use membership.lookup, which returns members and all
+// unexpired tombstones. The local node stays in the member table after it has left.
+
 import (
 	"math"
 	"math/rand/v2"
@@ -8,57 +28,44 @@ import (
 	"time"
 )
 
-// What does this node remember of those that died or left? A record moves from the table to tombstoneSet, and there these
-// words describe it. A node can be several of them at once:
-//
-//	          how long                               what follows                               who tells
-//	recent    GossipToTheDeadTime                    it counts for the size of the cluster,     tombstone.recent
-//	                                                 and lists show it with its state
-//	searched  ReconnectTimeout if it died,           it is pinged from time to time             isReconnectTarget
-//	          GossipToTheDeadTime if it left
-//	lost      while it is searched, if it died       Memberlist.Lost has it, newcomers are told isLost
-//	expired   after all of these, and twice          it is as if unknown, and reap removes it   expired
-//	          GossipToTheDeadTime
-//
-// Until a record has expired, only a newer alive message makes the node a member, whatever the order of arrival. The
-// rules ask roster.record, which returns members and all of these but the expired. This node itself stays in the table
-// when it has left.
-
-// tombstone is a node that died or left, with its record.
+// tombstone is the record of a node that has died or left.
 type tombstone struct {
 	*member
-	reportedBy    string  // who said that it is gone
-	nextPingAt    instant // time of the next ping
-	index         int     // in tombstoneSet.order
-	recent        bool    // reap ends that
-	secondHand    bool    // it was gone before this node could know it
-	numFutileAcks uint8   // to pings, after which it did not come back
+	reportedBy    string  // the node that reported the death or leave
+	nextPingAt    instant // when the next reconnect ping is due
+	index         int     // position in tombstoneSet.order
+	recent        bool    // the node was a member a short time ago; cleared by reap
+	secondHand    bool    // the node was gone before the local node could know it
+	numFutileAcks uint8   // acks to reconnect pings after which the node did not return
 }
 
 const (
-	// maxTombstones is the maximum number of nodes that are remembered when they are no longer recent.
+	// maxTombstones is the maximum number of tombstones that are kept once they are no longer
+	// recent.
 	maxTombstones = 4096
 
-	// maxSecondHandTombstones is how many there may be before one that was never a member here takes the place of another one.
+	// maxSecondHandTombstones replaces maxTombstones when a second-hand tombstone is added: from
+	// this number on, it has to evict another tombstone.
 	maxSecondHandTombstones = 1024
 )
 
-// tombstoneSet holds the records of all nodes that are no members.
+// tombstoneSet holds the records of all known nodes that are not members.
 type tombstoneSet struct {
 	cfg       *Config
 	byName    map[string]*tombstone
-	peak      int          // the most entries, for deleteAndShrink
-	order     []*tombstone // the same nodes, for choosing one at random
-	numRecent int          // how many of them are
+	peak      int          // largest size of byName, for deleteAndShrink
+	order     []*tombstone // the same tombstones as in byName, for random selection
+	numRecent int          // number of recent tombstones
 }
 
-// get returns the node with that name, or nil.
+// get returns the tombstone of the named node, or nil if there is none.
 func (set *tombstoneSet) get(name borrowedString) *tombstone {
 	ts, _ := lookupBorrowed(set.byName, name)
 	return ts
 }
 
-// put adds a node, and reports whether there was room. A recent one needs none.
+// put adds ts, replacing any tombstone of the same name, and reports whether there was space for
+// it. A recent tombstone does not count against the limit.
 func (set *tombstoneSet) put(rng *rand.Rand, ts *tombstone) bool {
 	if set.byName == nil {
 		set.byName = make(map[string]*tombstone)
@@ -82,8 +89,9 @@ func (set *tombstoneSet) put(rng *rand.Rand, ts *tombstone) bool {
 	return true
 }
 
-// evictOne forgets a random node of those that left, or that never answered and may be forged. If there is none, the
-// new one is ignored: the others lead back to a lost part of the cluster just as well.
+// evictOne removes a random tombstone of a node that has left, or that is unverified and may be
+// forged, and reports whether it found one. If not, put drops the new tombstone, because the
+// existing ones lead back to a lost part of the cluster just as well.
 func (set *tombstoneSet) evictOne(rng *rand.Rand) bool {
 	first := rng.IntN(len(set.order))
 	for i := range set.order {
@@ -95,6 +103,7 @@ func (set *tombstoneSet) evictOne(rng *rand.Rand) bool {
 	return false
 }
 
+// remove deletes ts, which must be in the set.
 func (set *tombstoneSet) remove(ts *tombstone) {
 	last := len(set.order) - 1
 	set.order[ts.index], set.order[last].index = set.order[last], ts.index
@@ -106,12 +115,14 @@ func (set *tombstoneSet) remove(ts *tombstone) {
 	deleteAndShrink(&set.byName, &set.peak, ts.node.Name)
 }
 
-// reap ends the time in which nodes are recent, and forgets those that have expired.
+// reap removes expired tombstones, and clears the recent flag of those older than
+// GossipToTheDeadTime.
 func (set *tombstoneSet) reap(rng *rand.Rand, now instant) {
-	hasSpace := true // if there is none for one, there is none for thousands, and each search would look at all of them
+	// Once one put has failed, thousands more would fail too, and each would scan the whole set.
+	hasSpace := true
 	for _, ts := range slices.Clone(set.order) {
 		switch {
-		case set.byName[ts.node.Name] != ts: // another one took its place
+		case set.byName[ts.node.Name] != ts: // evicted earlier in this loop
 		case set.isExpired(now, ts):
 			set.remove(ts)
 			hasSpace = true
@@ -123,8 +134,9 @@ func (set *tombstoneSet) reap(rng *rand.Rand, now instant) {
 	}
 }
 
-// isExpired reports whether a record is too old to count. The last state of a former member counts as long as it is
-// searched for: until then, a part of the cluster can return that has not heard of its death.
+// isExpired reports whether a tombstone is too old to count. The last state of a former member
+// counts for as long as reconnect attempts last, because until then a part of the cluster that has
+// not learned of its death can return.
 func (set *tombstoneSet) isExpired(now instant, ts *tombstone) bool {
 	retention := mulDuration(set.cfg.GossipToTheDeadTime, 2)
 	if set.cfg.ReconnectInterval > 0 {
@@ -133,8 +145,8 @@ func (set *tombstoneSet) isExpired(now instant, ts *tombstone) bool {
 	return now.sub(ts.stateChangedAt) > retention
 }
 
-// isReconnectTarget reports whether this node asks from time to time where g is: whether it is back after its death, or
-// whether it really left.
+// isReconnectTarget reports whether the local node periodically pings the node of ts, to find out
+// whether it is back after its death or whether it has really left.
 func (set *tombstoneSet) isReconnectTarget(now instant, ts *tombstone) bool {
 	limit := set.cfg.reconnectTimeout()
 	if ts.state() == StateLeft {
@@ -143,12 +155,12 @@ func (set *tombstoneSet) isReconnectTarget(now instant, ts *tombstone) bool {
 	return set.cfg.ReconnectInterval > 0 && now.sub(ts.stateChangedAt) <= limit
 }
 
-// isLost reports whether g died, and this node searches for it.
+// isLost reports whether the node of ts has died and is still a reconnect target. ts may be nil.
 func (set *tombstoneSet) isLost(now instant, ts *tombstone) bool {
 	return ts != nil && ts.state() != StateLeft && set.isReconnectTarget(now, ts)
 }
 
-// lost returns the nodes that died and are searched for.
+// lost returns the tombstones of the nodes that have died and are still reconnect targets.
 func (set *tombstoneSet) lost(now instant) (lost []*tombstone) {
 	for _, ts := range set.order {
 		if set.isLost(now, ts) {
@@ -158,9 +170,12 @@ func (set *tombstoneSet) lost(now instant) (lost []*tombstone) {
 	return lost
 }
 
-// appendLost appends the records of the lost nodes that are not recent. A newcomer takes over the search for them. While
-// there are any, it also hears who left: one that was cut off at that time still believes that they are members, and
-// would bring them back when it is found.
+// appendLost appends the records of the lost nodes that are no longer recent, so that a joining
+// node can reconnect to them too.
+//
+// While any node is lost, a newcomer also receives the tombstones of the nodes that have left. A
+// lost node that was isolated when they left still considers them members, and would resurrect them
+// when it is reconnected.
 func (ms *membership) appendLost(now instant, list []nodeRecord, newcomer bool) []nodeRecord {
 	lost := ms.tombstones.lost(now)
 	if newcomer && len(lost) > 0 {
@@ -174,10 +189,11 @@ func (ms *membership) appendLost(now instant, list []nodeRecord, newcomer bool) 
 	return list
 }
 
-// appendMissedTombstones appends the records of nodes that are gone and not told otherwise, but are members in the list of the
-// other side: it was cut off when they went, or is such a node itself, which was started again.
+// appendMissedTombstones appends the tombstones of nodes that the remote state still lists as
+// members, unless the response includes them anyway. The peer either was isolated when those nodes
+// died or left, or is one of them and has restarted.
 func (ms *membership) appendMissedTombstones(now instant, list []nodeRecord, remote []pushNodeState) []nodeRecord {
-	maxLen := len(list) + len(ms.tombstones.order) // a list may repeat a name
+	maxLen := len(list) + len(ms.tombstones.order) // the remote state may repeat a name
 	for i := range remote {
 		s := &remote[i]
 		ts := ms.tombstones.get(s.Name)
@@ -185,7 +201,8 @@ func (ms *membership) appendMissedTombstones(now instant, list []nodeRecord, rem
 			continue
 		}
 		record := ts.toNodeRecord(now)
-		record.node = record.node.withState(StateDead) // it may have just returned: a death is a reason to ask it first
+		// The node may have just returned. Reporting it as dead makes the peer probe it first.
+		record.node = record.node.withState(StateDead)
 		if list = append(list, record); len(list) >= maxLen {
 			break
 		}
@@ -193,7 +210,7 @@ func (ms *membership) appendMissedTombstones(now instant, list []nodeRecord, rem
 	return list
 }
 
-// toNodeRecord returns what a full exchange tells of m.
+// toNodeRecord returns the entry for m in the state that a push/pull sends.
 func (m *member) toNodeRecord(now instant) nodeRecord {
 	r := nodeRecord{node: m.node, incarnation: m.incarnation}
 	if m.gone() {
@@ -202,12 +219,13 @@ func (m *member) toNodeRecord(now instant) nodeRecord {
 	return r
 }
 
-// secondsSince rounds up: otherwise each node that passes on the age of a death would make it younger.
+// secondsSince returns the number of seconds from then to now, rounded up. Otherwise, each node
+// that forwards the age of a death would make it younger.
 func secondsSince(now, then instant) uint32 {
 	return uint32(min((now.sub(then)+time.Second-1)/time.Second, math.MaxUint32))
 }
 
-// reconnectTimeout returns how long this node searches for a node that died.
+// reconnectTimeout returns how long the local node tries to reconnect to a dead node.
 func (cfg *Config) reconnectTimeout() time.Duration {
 	if cfg.ReconnectTimeout <= 0 {
 		return cfg.GossipToTheDeadTime
@@ -215,7 +233,8 @@ func (cfg *Config) reconnectTimeout() time.Duration {
 	return cfg.ReconnectTimeout
 }
 
-// removeTombstone removes a node from those that are gone, since it is a member again. It reports whether it was lost.
+// removeTombstone removes the tombstone of a node that is a member again, and reports whether the
+// node was lost.
 func (ms *membership) removeTombstone(now instant, name string) (lost bool) {
 	ts := ms.tombstones.get(borrow(name))
 	if ts != nil {
@@ -225,13 +244,14 @@ func (ms *membership) removeTombstone(now instant, name string) (lost bool) {
 	return lost
 }
 
-// reap forgets nodes that have been gone for long.
+// reap ages the tombstones, removes the expired ones, and updates the cluster size.
 func (ms *membership) reap(now instant) {
 	ms.tombstones.reap(ms.rng, now)
 	ms.table.setRecentlyGone(ms.tombstones.numRecent)
 }
 
-// lostStatuses returns what Memberlist.Lost does.
+// lostStatuses returns the result of Memberlist.Lost: the status of each lost node, sorted by name.
+// origin is the wall-clock time of instant 0.
 func (ms *membership) lostStatuses(now instant, origin time.Time) []NodeStatus {
 	found := ms.tombstones.lost(now)
 	all := make([]NodeStatus, 0, len(found))
