@@ -10,76 +10,6 @@ import (
 	"time"
 )
 
-// sendKind identifies a kind of triggered send: traffic that the local node initiates in reaction
-// to an event, as opposed to a reply or a periodic task.
-type sendKind uint8
-
-const (
-	sendRetransmit          sendKind = iota // a retransmitted ping, or a self-check ping
-	sendIndirectProbe                       // ping-reqs to relays, and the TCP fallback ping
-	sendAccusation                          // an accusation, to which other nodes react
-	sendForwardedAccusation                 // an accusation sent to the accused node itself
-	sendFinalProbe                          // a probe of a suspect
-	sendAddressCheck                        // pings to an address that a message claims
-	sendIdentify                            // a push/pull to find out a node's own address
-	sendReconnectSync                       // a push/pull with a node that has returned
-	sendRecoverySync                        // a push/pull after a period without acks
-	sendDirectLeave                         // a leave message for members that gossip may miss
-	numSendKinds
-)
-
-// rateLimit limits how often a kind of send may occur. The zero value imposes no limit.
-type rateLimit struct {
-	cost      int           // packets charged to the budget during overload
-	burst     int           // number of sends that may start at the same time
-	interval  time.Duration // time after which another send is allowed
-	perSubnet bool          // burst and interval apply to each subnet of unverified nodes
-}
-
-// Costs are measured in packets. During overload, a node has a budget of budgetPerInterval packets
-// per ProbeInterval, and may run up a debt of maxDebtIntervals such budgets.
-const (
-	pingCost          = 1
-	fanoutCost        = 10 // ping-reqs plus a stream, or an accusation that other nodes react to
-	budgetPerInterval = 64
-	maxDebtIntervals  = 3
-)
-
-// massJoinCostFactor is the minimum cost factor during a mass join. It applies even before the
-// first ack is late.
-const massJoinCostFactor = 16
-
-// unverifiedBurst is the number of unverified nodes in one subnet that may receive a triggered send
-// at the same time.
-const unverifiedBurst = 8
-
-// limitFor returns the rate limit for a kind of send in a cluster of the given size.
-func (lim *sendLimiter) limitFor(kind sendKind, clusterSize int) rateLimit {
-	switch cfg := lim.cfg; kind {
-	case sendRetransmit:
-		return rateLimit{cost: pingCost}
-	case sendIndirectProbe, sendAccusation, sendDirectLeave:
-		return rateLimit{cost: fanoutCost}
-	case sendForwardedAccusation:
-		return rateLimit{cost: fanoutCost, burst: unverifiedBurst, interval: accusationForwardInterval(cfg), perSubnet: true}
-	case sendFinalProbe: // each takes several packets and a stream, hence the long interval
-		return rateLimit{cost: pingCost, burst: unverifiedBurst, interval: mulDuration(cfg.ackTimeout(), 16), perSubnet: true}
-	case sendAddressCheck:
-		return rateLimit{burst: unverifiedBurst, interval: cfg.addressCheckTimeout(), perSubnet: true}
-	case sendIdentify:
-		return rateLimit{burst: 64, interval: accusationForwardInterval(cfg)}
-	case sendReconnectSync:
-		return rateLimit{burst: maxSizeAllSync, interval: accusationForwardInterval(cfg)}
-	case sendRecoverySync:
-		return rateLimit{burst: 2, interval: scalePushPullInterval(max(cfg.PushPullInterval, 30*time.Second), clusterSize)}
-	}
-	return rateLimit{}
-}
-
-// addressCheckTimeout returns how long an address check waits for acks, not counting any allowance
-// for slow sends.
-func (cfg *Config) addressCheckTimeout() time.Duration { return 4 * cfg.ackTimeout() }
-
 // sendLimiter decides when the local node may make a triggered send. There are three reasons to
 // delay one:
 //
@@ -102,10 +32,25 @@ type sendLimiter struct {
 	subnets      [numSendKinds]*subnetCounts // sends to unverified nodes; nil until first needed
 }
 
-// subnetCounts counts the sends to unverified nodes in each subnet since startedAt.
-type subnetCounts struct {
-	startedAt instant
-	counts    map[netip.Prefix]int
+// allow reports whether the limits allow a send of the given kind now, and if so, counts the send.
+// to is the recipient, or nil if there is no particular one.
+func (lim *sendLimiter) allow(now instant, kind sendKind, to *member) bool {
+	return lim.reserve(now, kind, to) <= now
+}
+
+// reserve calls reserveFor with the current cluster size and cost factor, for a send to a member
+// or, if to is nil, to no particular recipient. Costs also rise with the health score, because
+// under severe overload no ack arrives soon enough even to be counted as late.
+func (lim *sendLimiter) reserve(now instant, kind sendKind, to *member) instant {
+	var unverifiedIP net.IP
+	if to != nil && !to.isVerified() {
+		unverifiedIP = to.node.Addr
+	}
+	factor := lim.health.costFactor(now)
+	if lim.cluster.inMassJoin(now) {
+		factor = max(factor, massJoinCostFactor)
+	}
+	return lim.reserveFor(now, kind, unverifiedIP, lim.table.clusterSize(), factor)
 }
 
 // reserveFor counts a send of the given kind and returns now if the limits allow it. Otherwise it
@@ -167,25 +112,80 @@ func (lim *sendLimiter) creditSubnet(kind sendKind, ip net.IP) {
 	}
 }
 
-// reserve calls reserveFor with the current cluster size and cost factor, for a send to a member
-// or, if to is nil, to no particular recipient. Costs also rise with the health score, because
-// under severe overload no ack arrives soon enough even to be counted as late.
-func (lim *sendLimiter) reserve(now instant, kind sendKind, to *member) instant {
-	var unverifiedIP net.IP
-	if to != nil && !to.isVerified() {
-		unverifiedIP = to.node.Addr
+// limitFor returns the rate limit for a kind of send in a cluster of the given size.
+func (lim *sendLimiter) limitFor(kind sendKind, clusterSize int) rateLimit {
+	switch cfg := lim.cfg; kind {
+	case sendRetransmit:
+		return rateLimit{cost: pingCost}
+	case sendIndirectProbe, sendAccusation, sendDirectLeave:
+		return rateLimit{cost: fanoutCost}
+	case sendForwardedAccusation:
+		return rateLimit{cost: fanoutCost, burst: unverifiedBurst, interval: accusationForwardInterval(cfg), perSubnet: true}
+	case sendFinalProbe: // each takes several packets and a stream, hence the long interval
+		return rateLimit{cost: pingCost, burst: unverifiedBurst, interval: mulDuration(cfg.ackTimeout(), 16), perSubnet: true}
+	case sendAddressCheck:
+		return rateLimit{burst: unverifiedBurst, interval: cfg.addressCheckTimeout(), perSubnet: true}
+	case sendIdentify:
+		return rateLimit{burst: 64, interval: accusationForwardInterval(cfg)}
+	case sendReconnectSync:
+		return rateLimit{burst: maxSizeAllSync, interval: accusationForwardInterval(cfg)}
+	case sendRecoverySync:
+		return rateLimit{burst: 2, interval: scalePushPullInterval(max(cfg.PushPullInterval, 30*time.Second), clusterSize)}
 	}
-	factor := lim.health.costFactor(now)
-	if lim.cluster.inMassJoin(now) {
-		factor = max(factor, massJoinCostFactor)
-	}
-	return lim.reserveFor(now, kind, unverifiedIP, lim.table.clusterSize(), factor)
+	return rateLimit{}
 }
 
-// allow reports whether the limits allow a send of the given kind now, and if so, counts the send.
-// to is the recipient, or nil if there is no particular one.
-func (lim *sendLimiter) allow(now instant, kind sendKind, to *member) bool {
-	return lim.reserve(now, kind, to) <= now
+// sendKind identifies a kind of triggered send: traffic that the local node initiates in reaction
+// to an event, as opposed to a reply or a periodic task.
+type sendKind uint8
+
+const (
+	sendRetransmit          sendKind = iota // a retransmitted ping, or a self-check ping
+	sendIndirectProbe                       // ping-reqs to relays, and the TCP fallback ping
+	sendAccusation                          // an accusation, to which other nodes react
+	sendForwardedAccusation                 // an accusation sent to the accused node itself
+	sendFinalProbe                          // a probe of a suspect
+	sendAddressCheck                        // pings to an address that a message claims
+	sendIdentify                            // a push/pull to find out a node's own address
+	sendReconnectSync                       // a push/pull with a node that has returned
+	sendRecoverySync                        // a push/pull after a period without acks
+	sendDirectLeave                         // a leave message for members that gossip may miss
+	numSendKinds
+)
+
+// rateLimit limits how often a kind of send may occur. The zero value imposes no limit.
+type rateLimit struct {
+	cost      int           // packets charged to the budget during overload
+	burst     int           // number of sends that may start at the same time
+	interval  time.Duration // time after which another send is allowed
+	perSubnet bool          // burst and interval apply to each subnet of unverified nodes
+}
+
+// Costs are measured in packets. During overload, a node has a budget of budgetPerInterval packets
+// per ProbeInterval, and may run up a debt of maxDebtIntervals such budgets.
+const (
+	pingCost          = 1
+	fanoutCost        = 10 // ping-reqs plus a stream, or an accusation that other nodes react to
+	budgetPerInterval = 64
+	maxDebtIntervals  = 3
+)
+
+// massJoinCostFactor is the minimum cost factor during a mass join. It applies even before the
+// first ack is late.
+const massJoinCostFactor = 16
+
+// unverifiedBurst is the number of unverified nodes in one subnet that may receive a triggered send
+// at the same time.
+const unverifiedBurst = 8
+
+// addressCheckTimeout returns how long an address check waits for acks, not counting any allowance
+// for slow sends.
+func (cfg *Config) addressCheckTimeout() time.Duration { return 4 * cfg.ackTimeout() }
+
+// subnetCounts counts the sends to unverified nodes in each subnet since startedAt.
+type subnetCounts struct {
+	startedAt instant
+	counts    map[netip.Prefix]int
 }
 
 // verifiedSubnets caches the subnets that contain a verified member. There can be thousands of

@@ -63,14 +63,25 @@ type probeOptions struct {
 // member piggybacks broadcasts, uses relays, and performs the self-check.
 func (p *pendingProbe) targetsMember() bool { return p.target != nil }
 
-// probeResult is the outcome of a probe that has reached its deadline without an ack by packet.
-type probeResult uint8
+// adjustedDirectDeadline returns directDeadline, postponed by the time that the transport took to
+// send the ping.
+func (p *pendingProbe) adjustedDirectDeadline() instant {
+	return p.directDeadline.add(p.sentAt.sub(p.startedAt).Truncate(time.Millisecond))
+}
 
-const (
-	probeInconclusive probeResult = iota // no ack, but the local node may be at fault
-	probeAcked                           // the target acked the TCP fallback ping
-	probeUnresponsive                    // no ack, and the target is held responsible
-)
+// maxRetransmits is the number of times that an unacked ping is retransmitted, in total before and
+// after the start of the indirect probe.
+const maxRetransmits = 4
+
+// numDirectRetransmits returns how many of the maxRetransmits retransmissions precede the indirect
+// probe. The probe of a bare address does not use relays, so most of its retransmissions come
+// early.
+func (p *pendingProbe) numDirectRetransmits() int {
+	if p.targetsMember() {
+		return 1
+	}
+	return 3
+}
 
 // startProbe sends the direct ping of a probe (SWIM §3.1) and sets its timers. The indirect probe
 // starts at directDeadline, and the target may ack until deadline.
@@ -100,6 +111,31 @@ func (pr *prober) startProbe(now instant, probe *pendingProbe, directDeadline, d
 	pr.startIndirectProbe(now, probe)
 }
 
+// advanceProbe takes the next step of a probe when one of its timers expires: a retransmission, the
+// indirect probe, or an extension after a stall. It reports whether the probe has reached its
+// deadline.
+func (pr *prober) advanceProbe(now instant, probe *pendingProbe) bool {
+	switch {
+	case now >= probe.deadline && now.sub(probe.deadline) > timerTolerance(pr.cfg):
+		// The process was stalled, so the ack may have arrived without being read yet.
+		probe.deadline = now.add(pr.cfg.ackTimeout())
+		pr.timers.set(probe.deadline, &probe.pendingPing)
+	case now >= probe.deadline:
+		return true
+	case probe.indirectAt == 0 && now >= probe.directDeadline && now < probe.adjustedDirectDeadline():
+		pr.timers.set(probe.adjustedDirectDeadline(), &probe.pendingPing)
+	case probe.indirectAt == 0 && now >= probe.directDeadline:
+		pr.fx.log(pingTimedOut, probe.node.Name, probe.node.Address())
+		if pr.canRetransmit(now, probe) {
+			pr.retransmit(now, probe)
+		}
+		pr.startIndirectProbe(now, probe)
+	case pr.canRetransmit(now, probe):
+		pr.retransmit(now, probe)
+	}
+	return false
+}
+
 // retryProbe starts another attempt of a probe whose result was inconclusive, or of the probe of a
 // suspect before the suspicion's deadline. Responses to earlier attempts no longer count for the
 // self-check.
@@ -119,20 +155,6 @@ func (pr *prober) retryProbe(now instant, probe *pendingProbe) {
 	}
 }
 
-// maxRetransmits is the number of times that an unacked ping is retransmitted, in total before and
-// after the start of the indirect probe.
-const maxRetransmits = 4
-
-// numDirectRetransmits returns how many of the maxRetransmits retransmissions precede the indirect
-// probe. The probe of a bare address does not use relays, so most of its retransmissions come
-// early.
-func (p *pendingProbe) numDirectRetransmits() int {
-	if p.targetsMember() {
-		return 1
-	}
-	return 3
-}
-
 // scheduleRetransmits sets timers for n retransmissions of the ping, evenly spaced between now and
 // until. A lost packet then costs a few more packets rather than a suspicion that spreads through
 // the whole cluster.
@@ -140,25 +162,6 @@ func (pr *prober) scheduleRetransmits(now instant, probe *pendingProbe, until in
 	for i := range n {
 		pr.timers.set(now.add(until.sub(now)*time.Duration(i+1)/time.Duration(n+1)), &probe.pendingPing)
 	}
-}
-
-// acksLate reports whether m acked its last probe only after a retransmission or over a stream. A
-// missing ack by packet then proves little, so a faster node that claims m's name must not replace
-// m before m has been sent a TCP fallback ping.
-func (m *member) acksLate() bool { return m.detectorView().rttBackoff > 0 }
-
-// canRetransmit reports whether it is safe to resend the ping. It is not when sending is slow, or
-// when a periodic probe targets a member that has been slow to ack and the cluster may include
-// hashicorp/memberlist nodes.
-func (pr *prober) canRetransmit(now instant, probe *pendingProbe) bool {
-	isSlow := pr.isPeriodic(probe) && (probe.target.acksLate() || time.Duration(probe.target.acks.srtt) > pr.cfg.slowThreshold())
-	return pr.pinger.slowSendAllowance() == 0 && (!isSlow || pr.cluster.allSendDigests(now))
-}
-
-// canProbeIndirectly reports whether ping-reqs may be sent for m. If sending is slow, m must have
-// shown that it runs this library.
-func (pr *prober) canProbeIndirectly(m *member) bool {
-	return pr.pinger.slowSendAllowance() == 0 || m.detectorView().sentDigest
 }
 
 // retransmit resends the ping of a probe, if the limiter allows it. It does nothing if the first
@@ -173,10 +176,18 @@ func (pr *prober) retransmit(now instant, probe *pendingProbe) {
 	pr.fx.send(outPacket{to: to, msg: probe.msg, priority: priorityProbe})
 }
 
-// allowSend reports whether the limiter allows another send for probe, and if so, counts the send.
-func (pr *prober) allowSend(now instant, probe *pendingProbe, kind sendKind) bool {
-	return probe.unlimited || pr.limiter.allow(now, kind, nil)
+// canRetransmit reports whether it is safe to resend the ping. It is not when sending is slow, or
+// when a periodic probe targets a member that has been slow to ack and the cluster may include
+// hashicorp/memberlist nodes.
+func (pr *prober) canRetransmit(now instant, probe *pendingProbe) bool {
+	isSlow := pr.isPeriodic(probe) && (probe.target.acksLate() || time.Duration(probe.target.acks.srtt) > pr.cfg.slowThreshold())
+	return pr.pinger.slowSendAllowance() == 0 && (!isSlow || pr.cluster.allSendDigests(now))
 }
+
+// acksLate reports whether m acked its last probe only after a retransmission or over a stream. A
+// missing ack by packet then proves little, so a faster node that claims m's name must not replace
+// m before m has been sent a TCP fallback ping.
+func (m *member) acksLate() bool { return m.detectorView().rttBackoff > 0 }
 
 // startIndirectProbe sends a ping-req to up to IndirectChecks relays (the indirect probe of SWIM
 // §3.1). It also sends a TCP fallback ping, in case a misconfigured network drops the target's
@@ -197,6 +208,12 @@ func (pr *prober) startIndirectProbe(now instant, probe *pendingProbe) {
 		pr.sendFallbackPing(now, probe)
 	}
 	pr.scheduleRetransmits(now, probe, probe.deadline, maxRetransmits-probe.numDirectRetransmits())
+}
+
+// canProbeIndirectly reports whether ping-reqs may be sent for m. If sending is slow, m must have
+// shown that it runs this library.
+func (pr *prober) canProbeIndirectly(m *member) bool {
+	return pr.pinger.slowSendAllowance() == 0 || m.detectorView().sentDigest
 }
 
 // canRelay reports whether m may serve as a relay for an indirect probe of target. The target of
@@ -225,6 +242,17 @@ func (pr *prober) sendPingReq(probe *pendingProbe, relay *member) {
 	})
 }
 
+// handleNack counts a nack (Lifeguard §IV-A), with which a relay reports that it could not reach
+// the target either. A nack proves that packets pass between the local node and its peers, so it
+// counts for the self-check.
+func (pr *prober) handleNack(now instant, n *nack) {
+	if probe := pr.pinger.findProbe(n.SeqNo); probe != nil && probe.numNacks < probe.numNacksExpected {
+		probe.numNacks++
+		sentAt := max(probe.indirectAt, probe.sentAt) // the ping-reqs followed the direct ping
+		pr.health.recordAck(now, nil, sentAt, sentAt)
+	}
+}
+
 // sendFallbackPing sends the TCP fallback ping to the probe's target.
 //
 // If packets are blocked or the probe is a retry, it also pings two other members over streams as a
@@ -246,47 +274,19 @@ func (pr *prober) sendFallbackPing(now instant, probe *pendingProbe) {
 	}
 }
 
-// handleNack counts a nack (Lifeguard §IV-A), with which a relay reports that it could not reach
-// the target either. A nack proves that packets pass between the local node and its peers, so it
-// counts for the self-check.
-func (pr *prober) handleNack(now instant, n *nack) {
-	if probe := pr.pinger.findProbe(n.SeqNo); probe != nil && probe.numNacks < probe.numNacksExpected {
-		probe.numNacks++
-		sentAt := max(probe.indirectAt, probe.sentAt) // the ping-reqs followed the direct ping
-		pr.health.recordAck(now, nil, sentAt, sentAt)
-	}
+// allowSend reports whether the limiter allows another send for probe, and if so, counts the send.
+func (pr *prober) allowSend(now instant, probe *pendingProbe, kind sendKind) bool {
+	return probe.unlimited || pr.limiter.allow(now, kind, nil)
 }
 
-// advanceProbe takes the next step of a probe when one of its timers expires: a retransmission, the
-// indirect probe, or an extension after a stall. It reports whether the probe has reached its
-// deadline.
-func (pr *prober) advanceProbe(now instant, probe *pendingProbe) bool {
-	switch {
-	case now >= probe.deadline && now.sub(probe.deadline) > timerTolerance(pr.cfg):
-		// The process was stalled, so the ack may have arrived without being read yet.
-		probe.deadline = now.add(pr.cfg.ackTimeout())
-		pr.timers.set(probe.deadline, &probe.pendingPing)
-	case now >= probe.deadline:
-		return true
-	case probe.indirectAt == 0 && now >= probe.directDeadline && now < probe.adjustedDirectDeadline():
-		pr.timers.set(probe.adjustedDirectDeadline(), &probe.pendingPing)
-	case probe.indirectAt == 0 && now >= probe.directDeadline:
-		pr.fx.log(pingTimedOut, probe.node.Name, probe.node.Address())
-		if pr.canRetransmit(now, probe) {
-			pr.retransmit(now, probe)
-		}
-		pr.startIndirectProbe(now, probe)
-	case pr.canRetransmit(now, probe):
-		pr.retransmit(now, probe)
-	}
-	return false
-}
+// probeResult is the outcome of a probe that has reached its deadline without an ack by packet.
+type probeResult uint8
 
-// adjustedDirectDeadline returns directDeadline, postponed by the time that the transport took to
-// send the ping.
-func (p *pendingProbe) adjustedDirectDeadline() instant {
-	return p.directDeadline.add(p.sentAt.sub(p.startedAt).Truncate(time.Millisecond))
-}
+const (
+	probeInconclusive probeResult = iota // no ack, but the local node may be at fault
+	probeAcked                           // the target acked the TCP fallback ping
+	probeUnresponsive                    // no ack, and the target is held responsible
+)
 
 // resultOf evaluates a probe that has reached its deadline, and applies the self-check.
 //
@@ -309,18 +309,18 @@ func (pr *prober) resultOf(now instant, probe *pendingProbe) probeResult {
 	return probeInconclusive
 }
 
+// needsSelfCheck reports whether accusing m requires a third node's proof that the local node has
+// connectivity. It does whenever there is a third member.
+func (pr *prober) needsSelfCheck(m *member) bool {
+	return pr.numOthers(m) > 0
+}
+
 // transportProgressed reports whether the transport has sent a ping since the probe started, or has
 // rejected one since the last response from any peer. The second period is longer because a
 // transport that dials takes longer to fail than a probe lasts. If neither is true, the transport
 // is stalled and the local node has not actually pinged any peer.
 func (pr *prober) transportProgressed(probe *pendingProbe) bool {
 	return pr.pinger.hasSentSince(probe.startedAt) || pr.sendFailedAt > pr.health.acks.lastResponseAt()
-}
-
-// needsSelfCheck reports whether accusing m requires a third node's proof that the local node has
-// connectivity. It does whenever there is a third member.
-func (pr *prober) needsSelfCheck(m *member) bool {
-	return pr.numOthers(m) > 0
 }
 
 // relayer serves the indirect probes (ping-req, SWIM §3.1) of other nodes.
@@ -330,6 +330,9 @@ type relayer struct {
 
 	relays quota // limits pending pings on behalf of nodes that could not reach their target
 }
+
+// maxRelays is the maximum number of pending pings on behalf of other nodes.
+const maxRelays = 4096
 
 // relayRequest is a ping-req that the local node has received.
 type relayRequest struct {
@@ -345,9 +348,6 @@ type relayedPing struct {
 	request  relayRequest
 	nackSent bool
 }
-
-// maxRelays is the maximum number of pending pings on behalf of other nodes.
-const maxRelays = 4096
 
 // handlePingReq serves a ping-req (SWIM §3.1): it pings a target that the requester could not
 // reach. The ping has the relay's own sequence number and source (W71). The member table does not
@@ -391,12 +391,12 @@ func (rl *relayer) handleTimeout(now instant, p *relayedPing) {
 	rl.pinger.cancel(&p.pendingPing)
 }
 
-// nackTimeout returns how long a relay waits before it sends a nack. The requester's round usually
-// ends one ProbeTimeout after the ping-req, so a nack that is sent after a full ProbeTimeout, as in
-// hashicorp/memberlist v0.7.0, arrives too late.
-func (cfg *Config) nackTimeout() time.Duration { return cfg.ackTimeout() * 4 / 5 }
-
 // reply sends an ack or nack to the sender of a ping-req.
 func (rl *relayer) reply(to destination, msg []byte) {
 	rl.fx.send(outPacket{to: to, msg: msg, piggyback: rl.isMemberAt(borrow(to.name), to), priority: priorityReply})
 }
+
+// nackTimeout returns how long a relay waits before it sends a nack. The requester's round usually
+// ends one ProbeTimeout after the ping-req, so a nack that is sent after a full ProbeTimeout, as in
+// hashicorp/memberlist v0.7.0, arrives too late.
+func (cfg *Config) nackTimeout() time.Duration { return cfg.ackTimeout() * 4 / 5 }

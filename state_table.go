@@ -28,11 +28,6 @@ type member struct {
 	index          uint32 // position in memberTable.order
 }
 
-func (m *member) state() NodeStateType { return m.node.State }
-
-// gone reports whether m has died or left.
-func (m *member) gone() bool { return m.node.isGone() }
-
 // ackStats summarizes the acks that a member has sent.
 type ackStats struct {
 	lastAckAt instant // when the member last responded; 0 if never
@@ -55,6 +50,37 @@ type detectorState struct {
 // maxRTTBackoff is the maximum number of times that the adaptive probe timeout is doubled.
 const maxRTTBackoff = 3
 
+func (m *member) state() NodeStateType { return m.node.State }
+
+// gone reports whether m has died or left.
+func (m *member) gone() bool { return m.node.isGone() }
+
+// isVerified reports whether m has ever responded at its address. Names can be forged, but acks
+// cannot.
+func (m *member) isVerified() bool {
+	return m.acks.lastAckAt != 0
+}
+
+// suspicion returns the suspicion of m, or nil if there is none.
+func (m *member) suspicion() *suspicion { return m.detectorView().suspicion }
+
+// knownSince returns when the record was created.
+func (m *member) knownSince() instant {
+	if since := m.detectorView().knownSince; since != 0 {
+		return since
+	}
+	return m.stateChangedAt
+}
+
+// isSupersededBy reports whether an alive message with the given incarnation overrides the record m
+// (SWIM §4.2). Outside the incarnation window, it does so only if m is not alive.
+func (m *member) isSupersededBy(incarnation uint32) bool {
+	if outsideWindow(incarnation, m.incarnation) {
+		return m.state() != StateAlive
+	}
+	return incarnation > m.incarnation
+}
+
 // detectorView returns a copy of m's detector state for reading, without allocating it.
 func (m *member) detectorView() detectorState {
 	if m.detector == nil {
@@ -69,23 +95,6 @@ func (m *member) detectorState() *detectorState {
 		m.detector = new(detectorState)
 	}
 	return m.detector
-}
-
-// suspicion returns the suspicion of m, or nil if there is none.
-func (m *member) suspicion() *suspicion { return m.detectorView().suspicion }
-
-// isVerified reports whether m has ever responded at its address. Names can be forged, but acks
-// cannot.
-func (m *member) isVerified() bool {
-	return m.acks.lastAckAt != 0
-}
-
-// knownSince returns when the record was created.
-func (m *member) knownSince() instant {
-	if since := m.detectorView().knownSince; since != 0 {
-		return since
-	}
-	return m.stateChangedAt
 }
 
 // setNode replaces the Node and incarnation of m. If the state differs, it records now as the time
@@ -146,15 +155,6 @@ func isMember(s NodeStateType) bool { return s == StateAlive || s == StateSuspec
 // outsideWindow reports whether two incarnations are too far apart to be compared.
 func outsideWindow(a, b uint32) bool { return max(a, b)-min(a, b) > incarnationWindow }
 
-// isSupersededBy reports whether an alive message with the given incarnation overrides the record m
-// (SWIM §4.2). Outside the incarnation window, it does so only if m is not alive.
-func (m *member) isSupersededBy(incarnation uint32) bool {
-	if outsideWindow(incarnation, m.incarnation) {
-		return m.state() != StateAlive
-	}
-	return incarnation > m.incarnation
-}
-
 // membership is what the local node knows about all nodes: the members, the nodes that are gone,
 // and itself. Each name has one record. Its methods query and maintain these records, and do not
 // touch any other part of the core.
@@ -195,6 +195,80 @@ func (ms *membership) memberOrRecent(name borrowedString) *member {
 	return nil
 }
 
+// nodeByName returns the Node of the named member or recently gone node, whatever its state, or nil
+// if there is none.
+func (ms *membership) nodeByName(name string) *Node {
+	if m := ms.memberOrRecent(borrow(name)); m != nil {
+		return m.node
+	}
+	return nil
+}
+
+// isMemberAt reports whether a name and an address belong to a member or a recently gone node.
+// Broadcasts are piggybacked on replies and relayed pings only for such nodes, because any other
+// recipient may be in another cluster or be a third party.
+func (ms *membership) isMemberAt(name borrowedString, to destination) bool {
+	m := ms.memberOrRecent(name)
+	if m == nil {
+		return false
+	}
+	if to.text != "" {
+		return m.node.Address() == to.text
+	}
+	return addrPortOf(m.node.Addr, m.node.Port) == to.addr
+}
+
+// ackMayCarry reports whether the ack to a ping from the named node may carry a payload, and
+// whether it may carry piggybacked broadcasts. toSender is true if the ack goes to the address that
+// the ping came from.
+func (ms *membership) ackMayCarry(name borrowedString, to destination, toSender bool) (payload, piggyback bool) {
+	member := ms.isMemberAt(name, to)
+	return member || toSender, member
+}
+
+// isPeer reports whether m is alive and is not the local node. Such members are the partners for
+// push/pull.
+func (ms *membership) isPeer(m *member) bool { return m.state() == StateAlive && m != ms.self }
+
+// isPushPullCandidate is isPeer in the form of a filter for nodeStates.
+func (ms *membership) isPushPullCandidate(_ instant, m *member) bool { return ms.isPeer(m) }
+
+// localNode returns the local node, or nil until it is announced.
+func (ms *membership) localNode() *Node {
+	if ms.self == nil {
+		return nil
+	}
+	return ms.self.node
+}
+
+// hasLeft reports whether the local node has left: either Leave was called and Join has not been
+// called since, or admission rejected the node when it started.
+func (ms *membership) hasLeft() bool { return ms.self != nil && ms.self.gone() }
+
+// startAsLeft adds the local node to the table in the left state, because admission has rejected
+// it.
+func (ms *membership) startAsLeft(now instant, ip []byte, port uint16, meta []byte) {
+	n := newNode(ms.cfg.Name, ip, port, meta, ms.cfg.BuildVsnArray(), StateLeft)
+	ms.self = ms.table.add(ms.rng, n, 0, now)
+}
+
+// memberSince returns when the local node became a member, and false if it is not a member. What
+// the node knew before a leave is out of date when it rejoins.
+func (ms *membership) memberSince() (since instant, isMember bool) {
+	if ms.self == nil || ms.hasLeft() {
+		return 0, false
+	}
+	return ms.self.stateChangedAt, true
+}
+
+// newSuspectMsg returns a suspect message about m with the local node as the accuser.
+func (ms *membership) newSuspectMsg(m *member, incarnation uint32) *suspect {
+	return &suspect{Incarnation: incarnation, Node: borrow(m.node.Name), From: borrow(ms.cfg.Name)}
+}
+
+// members returns the current members. The caller must not modify the slice.
+func (ms *membership) members() []*Node { return ms.table.members() }
+
 // membersAndRecent returns the records of the members and of the recently gone nodes.
 func (ms *membership) membersAndRecent() []*member {
 	all := slices.Clip(ms.table.order)
@@ -206,28 +280,58 @@ func (ms *membership) membersAndRecent() []*member {
 	return all
 }
 
-// startAsLeft adds the local node to the table in the left state, because admission has rejected
-// it.
-func (ms *membership) startAsLeft(now instant, ip []byte, port uint16, meta []byte) {
-	n := newNode(ms.cfg.Name, ip, port, meta, ms.cfg.BuildVsnArray(), StateLeft)
-	ms.self = ms.table.add(ms.rng, n, 0, now)
+// memberView returns the part of the table that can be read without the lock.
+func (ms *membership) memberView() *memberView { return &ms.table.view }
+
+// appendRecords appends the records of the members and the recently gone nodes, for a push/pull.
+// The local node comes first, so that the peer knows which node responded (W54).
+func (ms *membership) appendRecords(now instant, list []nodeRecord) []nodeRecord {
+	all := ms.membersAndRecent()
+	list = slices.Grow(list, len(all))
+	for _, m := range all {
+		list = append(list, m.toNodeRecord(now))
+		if m == ms.self {
+			list[0], list[len(list)-1] = list[len(list)-1], list[0]
+		}
+	}
+	return list
 }
 
-// hasLeft reports whether the local node has left: either Leave was called and Join has not been
-// called since, or admission rejected the node when it started.
-func (ms *membership) hasLeft() bool { return ms.self != nil && ms.self.gone() }
-
-// isPeer reports whether m is alive and is not the local node. Such members are the partners for
-// push/pull.
-func (ms *membership) isPeer(m *member) bool { return m.state() == StateAlive && m != ms.self }
-
-// memberSince returns when the local node became a member, and false if it is not a member. What
-// the node knew before a leave is out of date when it rejoins.
-func (ms *membership) memberSince() (since instant, isMember bool) {
-	if ms.self == nil || ms.hasLeft() {
-		return 0, false
+// nodeStates returns copies of the records that pass filter, in the form that a
+// NodeSelectionDelegate receives.
+func (ms *membership) nodeStates(now instant, origin time.Time, filter func(*membership, instant, *member) bool) []*NodeState {
+	list := make([]*NodeState, 0, len(ms.table.order))
+	for _, m := range ms.membersAndRecent() {
+		if filter(ms, now, m) {
+			list = append(list, &NodeState{
+				Node: *m.node, Incarnation: m.incarnation, State: m.state(), StateChange: origin.Add(time.Duration(m.stateChangedAt)),
+			})
+		}
 	}
-	return ms.self.stateChangedAt, true
+	return list
+}
+
+// numLive returns the number of nodes that are alive or suspect.
+func (ms *membership) numLive() int { return ms.table.numLive() }
+
+// numOthers returns the number of members other than the local node and m.
+func (ms *membership) numOthers(m *member) int {
+	n := ms.table.numLive()
+	if !ms.self.gone() {
+		n--
+	}
+	if !m.gone() {
+		n--
+	}
+	return n
+}
+
+// countByState returns the number of nodes in each state, including the recently gone nodes.
+func (ms *membership) countByState() (counts [4]int) {
+	for _, m := range ms.membersAndRecent() {
+		counts[m.state()]++
+	}
+	return counts
 }
 
 // reachedSizeAt returns when the local node first knew n of its current members, or 0 if it has
@@ -246,19 +350,8 @@ func (ms *membership) reachedSizeAt(n int) instant {
 	return since[n-1]
 }
 
-// localNode returns the local node, or nil until it is announced.
-func (ms *membership) localNode() *Node {
-	if ms.self == nil {
-		return nil
-	}
-	return ms.self.node
-}
-
-// members returns the current members. The caller must not modify the slice.
-func (ms *membership) members() []*Node { return ms.table.members() }
-
-// memberView returns the part of the table that can be read without the lock.
-func (ms *membership) memberView() *memberView { return &ms.table.view }
+// viewVersion returns a counter that advances whenever a member joins, leaves, dies or moves.
+func (ms *membership) viewVersion() uint32 { return ms.table.version }
 
 // usesDigests reports whether the local node sends and compares view digests. It does not if
 // periodic push/pull or probing is disabled.
@@ -266,66 +359,24 @@ func (ms *membership) usesDigests() bool {
 	return ms.cfg.PushPullInterval > 0 && ms.cfg.ProbeInterval > 0
 }
 
-// viewVersion returns a counter that advances whenever a member joins, leaves, dies or moves.
-func (ms *membership) viewVersion() uint32 { return ms.table.version }
-
-// numLive returns the number of nodes that are alive or suspect.
-func (ms *membership) numLive() int { return ms.table.numLive() }
-
-// nodeByName returns the Node of the named member or recently gone node, whatever its state, or nil
-// if there is none.
-func (ms *membership) nodeByName(name string) *Node {
-	if m := ms.memberOrRecent(borrow(name)); m != nil {
-		return m.node
-	}
-	return nil
+// minSuspicionTimeout returns the suspicion timeout of a fully confirmed suspicion at the current
+// cluster size (Lifeguard §IV-B). The same duration determines how long:
+//
+//   - a member that has acked a final probe is not suspected again;
+//   - a node that has just joined or returned is not trusted as an accuser;
+//   - accusations against the former process of a moved member are suppressed.
+func (ms *membership) minSuspicionTimeout() time.Duration {
+	return baseSuspicionTimeout(ms.cfg.SuspicionMult, ms.table.clusterSize(), ms.cfg.ProbeInterval)
 }
 
-// countByState returns the number of nodes in each state, including the recently gone nodes.
-func (ms *membership) countByState() (counts [4]int) {
-	for _, m := range ms.membersAndRecent() {
-		counts[m.state()]++
-	}
-	return counts
-}
-
-// ackMayCarry reports whether the ack to a ping from the named node may carry a payload, and
-// whether it may carry piggybacked broadcasts. toSender is true if the ack goes to the address that
-// the ping came from.
-func (ms *membership) ackMayCarry(name borrowedString, to destination, toSender bool) (payload, piggyback bool) {
-	member := ms.isMemberAt(name, to)
-	return member || toSender, member
-}
-
-// appendRecords appends the records of the members and the recently gone nodes, for a push/pull.
-// The local node comes first, so that the peer knows which node responded (W54).
-func (ms *membership) appendRecords(now instant, list []nodeRecord) []nodeRecord {
-	all := ms.membersAndRecent()
-	list = slices.Grow(list, len(all))
-	for _, m := range all {
-		list = append(list, m.toNodeRecord(now))
-		if m == ms.self {
-			list[0], list[len(list)-1] = list[len(list)-1], list[0]
-		}
-	}
-	return list
-}
-
-// isPushPullCandidate is isPeer in the form of a filter for nodeStates.
-func (ms *membership) isPushPullCandidate(_ instant, m *member) bool { return ms.isPeer(m) }
-
-// nodeStates returns copies of the records that pass filter, in the form that a
-// NodeSelectionDelegate receives.
-func (ms *membership) nodeStates(now instant, origin time.Time, filter func(*membership, instant, *member) bool) []*NodeState {
-	list := make([]*NodeState, 0, len(ms.table.order))
-	for _, m := range ms.membersAndRecent() {
-		if filter(ms, now, m) {
-			list = append(list, &NodeState{
-				Node: *m.node, Incarnation: m.incarnation, State: m.state(), StateChange: origin.Add(time.Duration(m.stateChangedAt)),
-			})
-		}
-	}
-	return list
+// pickVerifiedFirst picks up to k distinct random members that pass filter. It prefers verified
+// members, because the others may be forged. It scans a bounded number of records, because there
+// may be thousands of suspects at the same time, each of which needs relays and none of which can
+// serve as one.
+func (ms *membership) pickVerifiedFirst(k int, filter func(*member) bool) []*member {
+	const maxScanned = 1000
+	verified := ms.pickRandomBounded(maxScanned, k, func(m *member) bool { return m.isVerified() && filter(m) })
+	return append(verified, ms.pickRandomBounded(maxScanned, k-len(verified), func(m *member) bool { return !m.isVerified() && filter(m) })...)
 }
 
 // pickRandom picks up to k distinct random members that pass filter.
@@ -362,57 +413,6 @@ func (ms *membership) setWallClock(now instant, unixNano int64) {
 // can be wrong, and it can jump.
 func (ms *membership) unixNano(now instant) uint64 { return ms.unixOffset + uint64(now) }
 
-// newSuspectMsg returns a suspect message about m with the local node as the accuser.
-func (ms *membership) newSuspectMsg(m *member, incarnation uint32) *suspect {
-	return &suspect{Incarnation: incarnation, Node: borrow(m.node.Name), From: borrow(ms.cfg.Name)}
-}
-
-// minSuspicionTimeout returns the suspicion timeout of a fully confirmed suspicion at the current
-// cluster size (Lifeguard §IV-B). The same duration determines how long:
-//
-//   - a member that has acked a final probe is not suspected again;
-//   - a node that has just joined or returned is not trusted as an accuser;
-//   - accusations against the former process of a moved member are suppressed.
-func (ms *membership) minSuspicionTimeout() time.Duration {
-	return baseSuspicionTimeout(ms.cfg.SuspicionMult, ms.table.clusterSize(), ms.cfg.ProbeInterval)
-}
-
-// pickVerifiedFirst picks up to k distinct random members that pass filter. It prefers verified
-// members, because the others may be forged. It scans a bounded number of records, because there
-// may be thousands of suspects at the same time, each of which needs relays and none of which can
-// serve as one.
-func (ms *membership) pickVerifiedFirst(k int, filter func(*member) bool) []*member {
-	const maxScanned = 1000
-	verified := ms.pickRandomBounded(maxScanned, k, func(m *member) bool { return m.isVerified() && filter(m) })
-	return append(verified, ms.pickRandomBounded(maxScanned, k-len(verified), func(m *member) bool { return !m.isVerified() && filter(m) })...)
-}
-
-// numOthers returns the number of members other than the local node and m.
-func (ms *membership) numOthers(m *member) int {
-	n := ms.table.numLive()
-	if !ms.self.gone() {
-		n--
-	}
-	if !m.gone() {
-		n--
-	}
-	return n
-}
-
-// isMemberAt reports whether a name and an address belong to a member or a recently gone node.
-// Broadcasts are piggybacked on replies and relayed pings only for such nodes, because any other
-// recipient may be in another cluster or be a third party.
-func (ms *membership) isMemberAt(name borrowedString, to destination) bool {
-	m := ms.memberOrRecent(name)
-	if m == nil {
-		return false
-	}
-	if to.text != "" {
-		return m.node.Address() == to.text
-	}
-	return addrPortOf(m.node.Addr, m.node.Port) == to.addr
-}
-
 // memberTable holds the members in random order. The local node keeps its record here even after it
 // has left; every other node that is gone moves to the tombstoneSet.
 type memberTable struct {
@@ -440,21 +440,26 @@ type memberView struct {
 
 func newMemberTable() memberTable { return memberTable{byName: newNameIndex()} }
 
-// grow reserves capacity for n more members in one step. Afterward, trim releases what was not
-// used.
-func (t *memberTable) grow(n int) {
-	t.order, t.hashes = slices.Grow(t.order, n), slices.Grow(t.hashes, n)
-	t.byName.reserve(len(t.order) + n)
-}
-
-// trim releases memory if the table's capacity is much larger than its members need.
-func (t *memberTable) trim() {
-	t.order, t.hashes = shrinkSlice(t.order), shrinkSlice(t.hashes)
-	t.byName.trim(len(t.order))
-}
-
 // find returns the record of the named member, or nil if there is none.
 func (t *memberTable) find(name borrowedString) *member { return t.byName.find(name) }
+
+// members builds the list of members and caches it in the view. The caller must not modify it.
+func (t *memberTable) members() []*Node {
+	list := make([]*Node, 0, t.numLive())
+	for _, m := range t.order {
+		if !m.gone() {
+			list = append(list, m.node)
+		}
+	}
+	t.view.list.Store(&list)
+	return list
+}
+
+// numLive returns the number of nodes that are alive or suspect.
+func (t *memberTable) numLive() int { return t.counts[StateAlive] + t.counts[StateSuspect] }
+
+// clusterSize returns the number of members plus the number of recently gone nodes.
+func (t *memberTable) clusterSize() int { return len(t.order) + t.numRecentlyGone }
 
 // add creates a record for n and inserts it.
 func (t *memberTable) add(rng *rand.Rand, n *Node, incarnation uint32, now instant) *member {
@@ -485,76 +490,6 @@ func (t *memberTable) remove(m *member, now instant) {
 	t.updateTotals(m, -1, now)
 }
 
-// updateTotals updates the digest, the counts and the version after m has been inserted (delta is
-// +1) or removed (delta is -1), and publishes the change.
-func (t *memberTable) updateTotals(m *member, delta int, now instant) {
-	t.digest ^= m.digest()
-	t.counts[m.state()] += delta
-	if isIPAddress(m.node.Name) {
-		t.view.numIPNames.Add(int64(delta))
-	}
-	t.version++
-	t.changedAt = now
-	t.publish()
-}
-
-// clusterSize returns the number of members plus the number of recently gone nodes.
-func (t *memberTable) clusterSize() int { return len(t.order) + t.numRecentlyGone }
-
-// setRecentlyGone sets the number of recently gone nodes, which count toward the cluster size.
-func (t *memberTable) setRecentlyGone(n int) {
-	t.numRecentlyGone = n
-	t.publish()
-}
-
-// publish updates the memberView, which can be read without the lock.
-func (t *memberTable) publish() {
-	t.view.list.Store(nil)
-	t.view.numLive.Store(int64(t.numLive()))
-	t.view.clusterSize.Store(int64(t.clusterSize()))
-}
-
-// members builds the list of members and caches it in the view. The caller must not modify it.
-func (t *memberTable) members() []*Node {
-	list := make([]*Node, 0, t.numLive())
-	for _, m := range t.order {
-		if !m.gone() {
-			list = append(list, m.node)
-		}
-	}
-	t.view.list.Store(&list)
-	return list
-}
-
-// isIPAddress reports whether name is an IP address. Checking the characters rules out most names,
-// and avoids allocating the error that parsing would return.
-func isIPAddress(name string) bool {
-	for i := range len(name) {
-		switch b := name[i]; {
-		case '0' <= b && b <= '9', 'a' <= b && b <= 'f', 'A' <= b && b <= 'F', b == '.', b == ':':
-		default:
-			return false
-		}
-	}
-	_, err := netip.ParseAddr(name)
-	return err == nil
-}
-
-// swap exchanges the records at positions i and j.
-func (t *memberTable) swap(i, j int) {
-	t.order[i], t.order[j] = t.order[j], t.order[i]
-	t.hashes[i], t.hashes[j] = t.hashes[j], t.hashes[i]
-	t.order[i].index, t.order[j].index = uint32(i), uint32(j)
-}
-
-// updateHash recomputes the entry for m in t.hashes.
-func (t *memberTable) updateHash(m *member) {
-	t.hashes[m.index] = 0
-	if !m.gone() {
-		t.hashes[m.index] = hashName(m.node.Name)
-	}
-}
-
 // setNode replaces the Node of m, updates the totals, and publishes the change.
 func (t *memberTable) setNode(m *member, n *Node, incarnation uint32, now instant) {
 	t.digest ^= m.digest()
@@ -583,6 +518,25 @@ func (t *memberTable) setIncarnation(m *member, incarnation uint32) {
 	t.digest ^= m.digest()
 }
 
+// setRecentlyGone sets the number of recently gone nodes, which count toward the cluster size.
+func (t *memberTable) setRecentlyGone(n int) {
+	t.numRecentlyGone = n
+	t.publish()
+}
+
+// grow reserves capacity for n more members in one step. Afterward, trim releases what was not
+// used.
+func (t *memberTable) grow(n int) {
+	t.order, t.hashes = slices.Grow(t.order, n), slices.Grow(t.hashes, n)
+	t.byName.reserve(len(t.order) + n)
+}
+
+// trim releases memory if the table's capacity is much larger than its members need.
+func (t *memberTable) trim() {
+	t.order, t.hashes = shrinkSlice(t.order), shrinkSlice(t.hashes)
+	t.byName.trim(len(t.order))
+}
+
 // recomputeDigest rebuilds the digest from the records. The incremental updates go wrong if the
 // application writes to a shared Node, as many do with LocalNode().Meta.
 func (t *memberTable) recomputeDigest() {
@@ -592,8 +546,54 @@ func (t *memberTable) recomputeDigest() {
 	}
 }
 
-// numLive returns the number of nodes that are alive or suspect.
-func (t *memberTable) numLive() int { return t.counts[StateAlive] + t.counts[StateSuspect] }
+// updateTotals updates the digest, the counts and the version after m has been inserted (delta is
+// +1) or removed (delta is -1), and publishes the change.
+func (t *memberTable) updateTotals(m *member, delta int, now instant) {
+	t.digest ^= m.digest()
+	t.counts[m.state()] += delta
+	if isIPAddress(m.node.Name) {
+		t.view.numIPNames.Add(int64(delta))
+	}
+	t.version++
+	t.changedAt = now
+	t.publish()
+}
+
+// publish updates the memberView, which can be read without the lock.
+func (t *memberTable) publish() {
+	t.view.list.Store(nil)
+	t.view.numLive.Store(int64(t.numLive()))
+	t.view.clusterSize.Store(int64(t.clusterSize()))
+}
+
+// swap exchanges the records at positions i and j.
+func (t *memberTable) swap(i, j int) {
+	t.order[i], t.order[j] = t.order[j], t.order[i]
+	t.hashes[i], t.hashes[j] = t.hashes[j], t.hashes[i]
+	t.order[i].index, t.order[j].index = uint32(i), uint32(j)
+}
+
+// updateHash recomputes the entry for m in t.hashes.
+func (t *memberTable) updateHash(m *member) {
+	t.hashes[m.index] = 0
+	if !m.gone() {
+		t.hashes[m.index] = hashName(m.node.Name)
+	}
+}
+
+// isIPAddress reports whether name is an IP address. Checking the characters rules out most names,
+// and avoids allocating the error that parsing would return.
+func isIPAddress(name string) bool {
+	for i := range len(name) {
+		switch b := name[i]; {
+		case '0' <= b && b <= '9', 'a' <= b && b <= 'f', 'A' <= b && b <= 'F', b == '.', b == ':':
+		default:
+			return false
+		}
+	}
+	_, err := netip.ParseAddr(name)
+	return err == nil
+}
 
 // nameIndex maps names to members. It is a hash table with linear probing that takes 12 to 15 bytes
 // per member, where a map takes about 50. Tags are compared before names, because reading a name
@@ -608,20 +608,6 @@ func newNameIndex() nameIndex {
 	x := nameIndex{seed: maphash.MakeSeed()}
 	x.resize(0)
 	return x
-}
-
-// findSlot returns the slot that holds name, or the empty slot where it belongs, and the name's
-// tag.
-func (x *nameIndex) findSlot(name borrowedString) (slot int, tag uint8) {
-	hash := name.hash(x.seed)
-	home, _ := bits.Mul64(hash, uint64(len(x.tags)))
-	slot, tag = int(home), uint8(hash)|0x80
-	for x.tags[slot] != 0 && (x.tags[slot] != tag || !name.equals(x.members[slot].node.Name)) {
-		if slot++; slot == len(x.tags) {
-			slot = 0
-		}
-	}
-	return slot, tag
 }
 
 // find returns the named member, or nil if there is none.
@@ -674,28 +660,36 @@ func (x *nameIndex) resize(n int) {
 	}
 }
 
-// hashStep mixes a word into the hash h (W92). The function is the final step of SplitMix64
-// (Steele, Lea, Flood, "Fast splittable pseudorandom number generators", 2014).
-func hashStep(h, word uint64) uint64 {
-	h = (h + 0x9e3779b97f4a7c15) ^ word
-	h = (h ^ h>>30) * 0xbf58476d1ce4e5b9
-	h = (h ^ h>>27) * 0x94d049bb133111eb
-	return h ^ h>>31
+// findSlot returns the slot that holds name, or the empty slot where it belongs, and the name's
+// tag.
+func (x *nameIndex) findSlot(name borrowedString) (slot int, tag uint8) {
+	hash := name.hash(x.seed)
+	home, _ := bits.Mul64(hash, uint64(len(x.tags)))
+	slot, tag = int(home), uint8(hash)|0x80
+	for x.tags[slot] != 0 && (x.tags[slot] != tag || !name.equals(x.members[slot].node.Name)) {
+		if slot++; slot == len(x.tags) {
+			slot = 0
+		}
+	}
+	return slot, tag
 }
 
-// hashBytes mixes the length and the bytes of text into the hash h, eight bytes at a time. The last
-// word is padded with zeros.
-func hashBytes[T string | []byte](h uint64, text T) uint64 {
-	h = hashStep(h, uint64(len(text)))
-	for ; len(text) >= 8; text = text[8:] {
-		h = hashStep(h, binary.LittleEndian.Uint64([]byte(text[:8])))
+// View digests are this library's extension to anti-entropy: two nodes compare their views by
+// exchanging 64-bit digests. A view is the list of members with their data, and its digest is the
+// XOR of the hashes of all live members (W91). The digest therefore does not depend on the order in
+// which the members became known, and a change to one member costs two hashes. Suspects count as
+// live, because a suspicion does not change what a node announces about itself.
+//
+// The hash is not cryptographic. An attacker who can forge members can choose them so that a
+// difference does not change the digest in acks. That delays the repair until the next periodic
+// state exchange, whose hashes use an unpredictable random seed.
+
+// digest returns the contribution of m to the view digest.
+func (m *member) digest() uint64 {
+	if m.gone() {
+		return 0
 	}
-	if len(text) > 0 {
-		var word [8]byte
-		copy(word[:], text)
-		h = hashStep(h, binary.LittleEndian.Uint64(word[:]))
-	}
-	return h
+	return hashNodeData(hashBytes(0, m.node.Name), m.node, m.incarnation)
 }
 
 // hashNodeData mixes a node's remaining data into h, the hash of its name: the metadata, the
@@ -717,20 +711,26 @@ func hashAddress(h uint64, n *Node) uint64 {
 	return h
 }
 
-// View digests are this library's extension to anti-entropy: two nodes compare their views by
-// exchanging 64-bit digests. A view is the list of members with their data, and its digest is the
-// XOR of the hashes of all live members (W91). The digest therefore does not depend on the order in
-// which the members became known, and a change to one member costs two hashes. Suspects count as
-// live, because a suspicion does not change what a node announces about itself.
-//
-// The hash is not cryptographic. An attacker who can forge members can choose them so that a
-// difference does not change the digest in acks. That delays the repair until the next periodic
-// state exchange, whose hashes use an unpredictable random seed.
-
-// digest returns the contribution of m to the view digest.
-func (m *member) digest() uint64 {
-	if m.gone() {
-		return 0
+// hashBytes mixes the length and the bytes of text into the hash h, eight bytes at a time. The last
+// word is padded with zeros.
+func hashBytes[T string | []byte](h uint64, text T) uint64 {
+	h = hashStep(h, uint64(len(text)))
+	for ; len(text) >= 8; text = text[8:] {
+		h = hashStep(h, binary.LittleEndian.Uint64([]byte(text[:8])))
 	}
-	return hashNodeData(hashBytes(0, m.node.Name), m.node, m.incarnation)
+	if len(text) > 0 {
+		var word [8]byte
+		copy(word[:], text)
+		h = hashStep(h, binary.LittleEndian.Uint64(word[:]))
+	}
+	return h
+}
+
+// hashStep mixes a word into the hash h (W92). The function is the final step of SplitMix64
+// (Steele, Lea, Flood, "Fast splittable pseudorandom number generators", 2014).
+func hashStep(h, word uint64) uint64 {
+	h = (h + 0x9e3779b97f4a7c15) ^ word
+	h = (h ^ h>>30) * 0xbf58476d1ce4e5b9
+	h = (h ^ h>>27) * 0x94d049bb133111eb
+	return h ^ h>>31
 }

@@ -170,6 +170,52 @@ func (set *tombstoneSet) lost(now instant) (lost []*tombstone) {
 	return lost
 }
 
+// reconnectTimeout returns how long the local node tries to reconnect to a dead node.
+func (cfg *Config) reconnectTimeout() time.Duration {
+	if cfg.ReconnectTimeout <= 0 {
+		return cfg.GossipToTheDeadTime
+	}
+	return cfg.ReconnectTimeout
+}
+
+// reap ages the tombstones, removes the expired ones, and updates the cluster size.
+func (ms *membership) reap(now instant) {
+	ms.tombstones.reap(ms.rng, now)
+	ms.table.setRecentlyGone(ms.tombstones.numRecent)
+}
+
+// removeTombstone removes the tombstone of a node that is a member again, and reports whether the
+// node was lost.
+func (ms *membership) removeTombstone(now instant, name string) (lost bool) {
+	ts := ms.tombstones.get(borrow(name))
+	if ts != nil {
+		lost = ms.tombstones.isLost(now, ts)
+		ms.tombstones.remove(ts)
+	}
+	return lost
+}
+
+// lostStatuses returns the result of Memberlist.Lost: the status of each lost node, sorted by name.
+// origin is the wall-clock time of instant 0.
+func (ms *membership) lostStatuses(now instant, origin time.Time) []NodeStatus {
+	found := ms.tombstones.lost(now)
+	all := make([]NodeStatus, 0, len(found))
+	for _, ts := range found {
+		end := ts.stateChangedAt.add(ms.cfg.reconnectTimeout())
+		s := NodeStatus{
+			Node: *cloneNode(ts.node), Incarnation: ts.incarnation, Accusers: []string{ts.reportedBy},
+			Since: origin.Add(time.Duration(ts.stateChangedAt)), Deadline: origin.Add(time.Duration(end)),
+		}
+		s.Node.State = StateDead
+		if ts.isVerified() {
+			s.LastAck = origin.Add(time.Duration(ts.acks.lastAckAt))
+		}
+		all = append(all, s)
+	}
+	slices.SortFunc(all, func(a, b NodeStatus) int { return strings.Compare(a.Node.Name, b.Node.Name) })
+	return all
+}
+
 // appendLost appends the records of the lost nodes that are no longer recent, so that a joining
 // node can reconnect to them too.
 //
@@ -223,50 +269,4 @@ func (m *member) toNodeRecord(now instant) nodeRecord {
 // that forwards the age of a death would make it younger.
 func secondsSince(now, then instant) uint32 {
 	return uint32(min((now.sub(then)+time.Second-1)/time.Second, math.MaxUint32))
-}
-
-// reconnectTimeout returns how long the local node tries to reconnect to a dead node.
-func (cfg *Config) reconnectTimeout() time.Duration {
-	if cfg.ReconnectTimeout <= 0 {
-		return cfg.GossipToTheDeadTime
-	}
-	return cfg.ReconnectTimeout
-}
-
-// removeTombstone removes the tombstone of a node that is a member again, and reports whether the
-// node was lost.
-func (ms *membership) removeTombstone(now instant, name string) (lost bool) {
-	ts := ms.tombstones.get(borrow(name))
-	if ts != nil {
-		lost = ms.tombstones.isLost(now, ts)
-		ms.tombstones.remove(ts)
-	}
-	return lost
-}
-
-// reap ages the tombstones, removes the expired ones, and updates the cluster size.
-func (ms *membership) reap(now instant) {
-	ms.tombstones.reap(ms.rng, now)
-	ms.table.setRecentlyGone(ms.tombstones.numRecent)
-}
-
-// lostStatuses returns the result of Memberlist.Lost: the status of each lost node, sorted by name.
-// origin is the wall-clock time of instant 0.
-func (ms *membership) lostStatuses(now instant, origin time.Time) []NodeStatus {
-	found := ms.tombstones.lost(now)
-	all := make([]NodeStatus, 0, len(found))
-	for _, ts := range found {
-		end := ts.stateChangedAt.add(ms.cfg.reconnectTimeout())
-		s := NodeStatus{
-			Node: *cloneNode(ts.node), Incarnation: ts.incarnation, Accusers: []string{ts.reportedBy},
-			Since: origin.Add(time.Duration(ts.stateChangedAt)), Deadline: origin.Add(time.Duration(end)),
-		}
-		s.Node.State = StateDead
-		if ts.isVerified() {
-			s.LastAck = origin.Add(time.Duration(ts.acks.lastAckAt))
-		}
-		all = append(all, s)
-	}
-	slices.SortFunc(all, func(a, b NodeStatus) int { return strings.Compare(a.Node.Name, b.Node.Name) })
-	return all
 }
