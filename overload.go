@@ -56,7 +56,9 @@ func (lim *sendLimiter) reserve(now instant, kind sendKind, to *member) instant 
 // reserveFor counts a send of the given kind and returns now if the limits allow it. Otherwise it
 // counts nothing and returns when to try again. unverifiedIP is the recipient's address if the
 // recipient has never acked, and nil otherwise. costFactor multiplies the cost of the send.
-func (lim *sendLimiter) reserveFor(now instant, kind sendKind, unverifiedIP net.IP, clusterSize, costFactor int) instant {
+func (lim *sendLimiter) reserveFor(
+	now instant, kind sendKind, unverifiedIP net.IP, clusterSize, costFactor int,
+) instant {
 	l, at := lim.limitFor(kind, clusterSize), now
 	var subnet netip.Prefix
 	if l.perSubnet && unverifiedIP != nil {
@@ -120,9 +122,13 @@ func (lim *sendLimiter) limitFor(kind sendKind, clusterSize int) rateLimit {
 	case sendIndirectProbe, sendAccusation, sendDirectLeave:
 		return rateLimit{cost: fanoutCost}
 	case sendForwardedAccusation:
-		return rateLimit{cost: fanoutCost, burst: unverifiedBurst, interval: accusationForwardInterval(cfg), perSubnet: true}
+		return rateLimit{
+			cost: fanoutCost, burst: unverifiedBurst, interval: accusationForwardInterval(cfg), perSubnet: true,
+		}
 	case sendFinalProbe: // each takes several packets and a stream, hence the long interval
-		return rateLimit{cost: pingCost, burst: unverifiedBurst, interval: mulDuration(cfg.ackTimeout(), 16), perSubnet: true}
+		return rateLimit{
+			cost: pingCost, burst: unverifiedBurst, interval: mulDuration(cfg.ackTimeout(), 16), perSubnet: true,
+		}
 	case sendAddressCheck:
 		return rateLimit{burst: unverifiedBurst, interval: cfg.addressCheckTimeout(), perSubnet: true}
 	case sendIdentify:
@@ -130,7 +136,9 @@ func (lim *sendLimiter) limitFor(kind sendKind, clusterSize int) rateLimit {
 	case sendReconnectSync:
 		return rateLimit{burst: maxSizeAllSync, interval: accusationForwardInterval(cfg)}
 	case sendRecoverySync:
-		return rateLimit{burst: 2, interval: scalePushPullInterval(max(cfg.PushPullInterval, 30*time.Second), clusterSize)}
+		return rateLimit{
+			burst: 2, interval: scalePushPullInterval(max(cfg.PushPullInterval, 30*time.Second), clusterSize),
+		}
 	}
 	return rateLimit{}
 }

@@ -144,7 +144,8 @@ func (pr *prober) advanceProbe(now instant, probe *pendingProbe) bool {
 // node can send and receive, even if the relays do not send nacks. It pings two because one of them
 // may be dead.
 func (pr *prober) retryProbe(now instant, probe *pendingProbe) {
-	probe.retried, probe.sentAt, probe.deadline = true, now, now.add(pr.cfg.retryTimeout()+pr.pinger.slowSendAllowance())
+	probe.retried, probe.sentAt = true, now
+	probe.deadline = now.add(pr.cfg.retryTimeout() + pr.pinger.slowSendAllowance())
 	pr.timers.set(probe.deadline, &probe.pendingPing)
 	pr.retransmit(now, probe)
 	pr.startIndirectProbe(now, probe)
@@ -180,7 +181,8 @@ func (pr *prober) retransmit(now instant, probe *pendingProbe) {
 // when a periodic probe targets a member that has been slow to ack and the cluster may include
 // hashicorp/memberlist nodes.
 func (pr *prober) canRetransmit(now instant, probe *pendingProbe) bool {
-	isSlow := pr.isPeriodic(probe) && (probe.target.acksLate() || time.Duration(probe.target.acks.srtt) > pr.cfg.slowThreshold())
+	isSlow := pr.isPeriodic(probe) &&
+		(probe.target.acksLate() || time.Duration(probe.target.acks.srtt) > pr.cfg.slowThreshold())
 	return pr.pinger.slowSendAllowance() == 0 && (!isSlow || pr.cluster.allSendDigests(now))
 }
 
@@ -193,14 +195,16 @@ func (m *member) acksLate() bool { return m.detectorView().rttBackoff > 0 }
 // §3.1). It also sends a TCP fallback ping, in case a misconfigured network drops the target's
 // packets, and schedules the remaining retransmissions.
 func (pr *prober) startIndirectProbe(now instant, probe *pendingProbe) {
-	probe.indirectAt, probe.relaysDeferred = now, pr.isPeriodic(probe) && !probe.retried && pr.pinger.slowSendAllowance() > 0
+	probe.indirectAt = now
+	probe.relaysDeferred = pr.isPeriodic(probe) && !probe.retried && pr.pinger.slowSendAllowance() > 0
 	if !pr.allowSend(now, probe, sendIndirectProbe) {
 		probe.streamSelfCheckOK = false // an earlier self-check no longer counts
 		return
 	}
 	probe.retransmittedAt = now
 	if probe.targetsMember() && !probe.relaysDeferred && pr.canProbeIndirectly(probe.target) {
-		for _, relay := range pr.pickVerifiedFirst(pr.cfg.IndirectChecks, func(m *member) bool { return pr.canRelay(m, probe.target) }) {
+		eligible := func(m *member) bool { return pr.canRelay(m, probe.target) }
+		for _, relay := range pr.pickVerifiedFirst(pr.cfg.IndirectChecks, eligible) {
 			pr.sendPingReq(probe, relay)
 		}
 	}
@@ -232,7 +236,8 @@ func (pr *prober) sendPingReq(probe *pendingProbe, relay *member) {
 		probe.numNacksExpected++
 	}
 	req := indirectPing{
-		SeqNo: probe.seq, Target: probe.node.Addr, Port: probe.node.Port, Node: borrow(probe.node.Name), Nack: wantsNack,
+		SeqNo: probe.seq, Target: probe.node.Addr, Port: probe.node.Port, Node: borrow(probe.node.Name),
+		Nack:       wantsNack,
 		SourceAddr: self.Addr, SourcePort: self.Port, SourceNode: borrow(self.Name),
 	}
 	to := toNode(relay.node)
@@ -265,12 +270,18 @@ func (pr *prober) sendFallbackPing(now instant, probe *pendingProbe) {
 	// Only a failure in the first attempt of a periodic probe is logged as an error.
 	firstAttempt := pr.isPeriodic(probe) && !probe.retried
 	probe.fallbackSent, probe.streamSelfCheckOK = true, false
-	pr.fx.openStream(streamTask{kind: streamFallbackPing, node: probe.node, seq: probe.seq, timeout: timeout, quiet: !firstAttempt})
+	pr.fx.openStream(streamTask{
+		kind: streamFallbackPing, node: probe.node, seq: probe.seq, timeout: timeout, quiet: !firstAttempt,
+	})
 	if !probe.targetsMember() || !probe.retried && !pr.health.packetsBlocked(now) {
 		return
 	}
-	for _, m := range pr.pickVerifiedFirst(numSelfChecks, func(m *member) bool { return pr.isPeer(m) && m != probe.target && m.node.PMax >= 3 }) {
-		pr.fx.openStream(streamTask{kind: streamFallbackPing, node: m.node, seq: pr.pinger.unusedSeq(), timeout: timeout, quiet: true, selfCheckFor: probe})
+	eligible := func(m *member) bool { return pr.isPeer(m) && m != probe.target && m.node.PMax >= 3 }
+	for _, m := range pr.pickVerifiedFirst(numSelfChecks, eligible) {
+		pr.fx.openStream(streamTask{
+			kind: streamFallbackPing, node: m.node, seq: pr.pinger.unusedSeq(), timeout: timeout,
+			quiet: true, selfCheckFor: probe,
+		})
 	}
 }
 
@@ -301,7 +312,8 @@ func (pr *prober) resultOf(now instant, probe *pendingProbe) probeResult {
 		return probeAcked
 	case !pr.needsSelfCheck(probe.target):
 		return probeUnresponsive
-	case !probe.relaysDeferred && pr.health.acks.hasAckBetween(probe.sentAt, probe.lastSentAt(), probe.target), probe.fallbackSent && probe.streamSelfCheckOK:
+	case !probe.relaysDeferred && pr.health.acks.hasAckBetween(probe.sentAt, probe.lastSentAt(), probe.target),
+		probe.fallbackSent && probe.streamSelfCheckOK:
 		return probeUnresponsive
 	case probe.retried && pr.health.isAlone(now) && pr.transportProgressed(probe):
 		return probeUnresponsive
@@ -365,7 +377,8 @@ func (rl *relayer) handlePingReq(now instant, target destination, request relayR
 	rl.pinger.register(now, &p.pendingPing, p)
 	rl.timers.set(now.add(rl.cfg.nackTimeout()), &p.pendingPing)
 	rl.fx.send(outPacket{
-		to: target, msg: rl.pinger.encodePing(p.seq, target.name), piggyback: rl.isMemberAt(borrow(target.name), target), priority: priorityReply, seq: p.seq,
+		to: target, msg: rl.pinger.encodePing(p.seq, target.name),
+		piggyback: rl.isMemberAt(borrow(target.name), target), priority: priorityReply, seq: p.seq,
 	})
 }
 

@@ -299,12 +299,15 @@ func (ms *membership) appendRecords(now instant, list []nodeRecord) []nodeRecord
 
 // nodeStates returns copies of the records that pass filter, in the form that a
 // NodeSelectionDelegate receives.
-func (ms *membership) nodeStates(now instant, origin time.Time, filter func(*membership, instant, *member) bool) []*NodeState {
+func (ms *membership) nodeStates(
+	now instant, origin time.Time, filter func(*membership, instant, *member) bool,
+) []*NodeState {
 	list := make([]*NodeState, 0, len(ms.table.order))
 	for _, m := range ms.membersAndRecent() {
 		if filter(ms, now, m) {
 			list = append(list, &NodeState{
-				Node: *m.node, Incarnation: m.incarnation, State: m.state(), StateChange: origin.Add(time.Duration(m.stateChangedAt)),
+				Node: *m.node, Incarnation: m.incarnation, State: m.state(),
+				StateChange: origin.Add(time.Duration(m.stateChangedAt)),
 			})
 		}
 	}
@@ -376,7 +379,10 @@ func (ms *membership) minSuspicionTimeout() time.Duration {
 func (ms *membership) pickVerifiedFirst(k int, filter func(*member) bool) []*member {
 	const maxScanned = 1000
 	verified := ms.pickRandomBounded(maxScanned, k, func(m *member) bool { return m.isVerified() && filter(m) })
-	return append(verified, ms.pickRandomBounded(maxScanned, k-len(verified), func(m *member) bool { return !m.isVerified() && filter(m) })...)
+	unverified := ms.pickRandomBounded(maxScanned, k-len(verified), func(m *member) bool {
+		return !m.isVerified() && filter(m)
+	})
+	return append(verified, unverified...)
 }
 
 // pickRandom picks up to k distinct random members that pass filter.

@@ -243,7 +243,8 @@ func (ms *membership) appendMissedTombstones(now instant, list []nodeRecord, rem
 	for i := range remote {
 		s := &remote[i]
 		ts := ms.tombstones.get(s.Name)
-		if ts == nil || ts.recent || ms.tombstones.isLost(now, ts) || ms.lookup(now, s.Name) == nil || !isMember(s.State) || ts.isSupersededBy(s.Incarnation) {
+		if ts == nil || ts.recent || ms.tombstones.isLost(now, ts) || ms.lookup(now, s.Name) == nil ||
+			!isMember(s.State) || ts.isSupersededBy(s.Incarnation) {
 			continue
 		}
 		record := ts.toNodeRecord(now)
