@@ -59,11 +59,11 @@ type addressHistory struct {
 }
 
 func (m *member) addressHistory() *addressHistory {
-	history := m.detectorState()
-	if history.address == nil {
-		history.address = new(addressHistory)
+	state := m.detectorState()
+	if state.address == nil {
+		state.address = new(addressHistory)
 	}
-	return history.address
+	return state.address
 }
 
 // handleClaim handles an alive message about m at another address. If the name is free, a message that is newer
@@ -175,14 +175,14 @@ func (ac *addressChecker) startCheck(now instant, m *member, claim *alive) {
 // packets are lost, or in the next check. The answer about this node's own name is needed soon, since others may
 // believe the claim.
 func (ac *addressChecker) probeAddress(now instant, check *addressCheck, n *Node, opts probeOptions) *pendingProbe {
-	q := &pendingProbe{pendingPing: pendingPing{node: n}, probeOptions: opts, owner: check}
+	probe := &pendingProbe{pendingPing: pendingPing{node: n}, probeOptions: opts, owner: check}
 	if check.m == ac.self {
-		ac.prober.startProbe(now, q, now, now.add(ac.cfg.ackTimeout()))
+		ac.prober.startProbe(now, probe, now, now.add(ac.cfg.ackTimeout()))
 	} else {
 		allowance := ac.pinger.slowSendAllowance()
-		ac.prober.startProbe(now, q, now.add(ac.cfg.ackTimeout()+allowance), now.add(ac.cfg.addressCheckTimeout()+allowance))
+		ac.prober.startProbe(now, probe, now.add(ac.cfg.ackTimeout()+allowance), now.add(ac.cfg.addressCheckTimeout()+allowance))
 	}
-	return q
+	return probe
 }
 
 // recordedAcked reports whether the recorded address was asked and has answered. Without an answer, a question is pending
@@ -201,12 +201,12 @@ func (check *addressCheck) isRunning() bool {
 }
 
 // handleResponse handles an answer from one of the addresses. It ends the check early if the result is clear.
-func (ac *addressChecker) handleResponse(now instant, check *addressCheck, q *pendingProbe) {
+func (ac *addressChecker) handleResponse(now instant, check *addressCheck, probe *pendingProbe) {
 	if !check.isRunning() {
 		return
 	}
-	if q == check.claimed {
-		ac.limiter.creditSubnet(sendAddressCheck, q.node.Addr)
+	if probe == check.claimed {
+		ac.limiter.creditSubnet(sendAddressCheck, probe.node.Addr)
 	}
 	switch {
 	case check.claimed.pending:
@@ -220,14 +220,14 @@ func (ac *addressChecker) handleResponse(now instant, check *addressCheck, q *pe
 // canDecideEarly reports whether k can be decided before the deadline of its pending probe q: the
 // usual time for an ack is over, and the other address has responded. After a stall, the ack for q
 // may still be unread.
-func (ac *addressChecker) canDecideEarly(now instant, check *addressCheck, q *pendingProbe) bool {
-	if !check.anyAcked() || now < q.directDeadline {
+func (ac *addressChecker) canDecideEarly(now instant, check *addressCheck, probe *pendingProbe) bool {
+	if !check.anyAcked() || now < probe.directDeadline {
 		return false
 	}
-	if q.indirectAt > 0 {
-		return now.sub(q.indirectAt) >= ac.cfg.ackTimeout()
+	if probe.indirectAt > 0 {
+		return now.sub(probe.indirectAt) >= ac.cfg.ackTimeout()
 	}
-	return now.sub(q.directDeadline) <= timerTolerance(ac.cfg) && !check.m.acksLate()
+	return now.sub(probe.directDeadline) <= timerTolerance(ac.cfg) && !check.m.acksLate()
 }
 
 // decide concludes the check, based on the answers that have arrived.

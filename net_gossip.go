@@ -117,12 +117,12 @@ func (s *packetScratch) addUserBroadcasts(msgs [][]byte, space int) (rest [][]by
 func (o *outbound) sendUpdates(s *packetScratch, to destination) {
 	space := o.framer.gossipSpace()
 	s.burst, s.burstStarts = o.broadcasts.drawRound(s.burst[:0], s.burstStarts[:0], compoundOverhead, space, max(o.config.GossipBurst, 1))
-	for i, begin := range s.burstStarts {
+	for i, start := range s.burstStarts {
 		end := len(s.burst)
 		if i+1 < len(s.burstStarts) {
 			end = s.burstStarts[i+1]
 		}
-		s.messages = append(s.messages, s.burst[begin:end]...)
+		s.messages = append(s.messages, s.burst[start:end]...)
 		o.sendCompound(s, to)
 	}
 	o.sendOversized(s, to, space)
@@ -309,8 +309,8 @@ type broadcastDrain struct {
 	seen                map[string]bool  // the contents of taken
 }
 
-func (p *effectRunner) newDrain() *broadcastDrain {
-	return &broadcastDrain{effectRunner: p, startedAt: p.engine.now(), allowance: map[uint32]int64{}, seen: map[string]bool{}}
+func (r *effectRunner) newDrain() *broadcastDrain {
+	return &broadcastDrain{effectRunner: r, startedAt: r.engine.now(), allowance: map[uint32]int64{}, seen: map[string]bool{}}
 }
 
 // run sends broadcasts until the Delegate has no more. It returns an error if a backlog remains.

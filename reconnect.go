@@ -74,26 +74,26 @@ const (
 // Together they find a node that was away for a time t within t / reconnectAgeDivisor. The period is at most ReconnectInterval,
 // since this member may be the only one that can reach the lost node. This is not so for nodes that never answered,
 // which get half as many pings: together, the members could flood a third party whose address they were given.
-func (rc *reconnector) pingInterval(now instant, g *tombstone) time.Duration {
+func (rc *reconnector) pingInterval(now instant, ts *tombstone) time.Duration {
 	interval := rc.cfg.ReconnectInterval
 	period := interval
 	if rc.cfg.ProbeInterval > 0 && rc.cfg.ProbeInterval < interval/minReconnectProbeIntervals {
-		period = max(minReconnectProbeIntervals*rc.cfg.ProbeInterval, now.sub(g.stateChangedAt)/reconnectAgeDivisor)
+		period = max(minReconnectProbeIntervals*rc.cfg.ProbeInterval, now.sub(ts.stateChangedAt)/reconnectAgeDivisor)
 		period = mulDuration(period, max(rc.table.numLive(), 1))
-		if g.isVerified() {
+		if ts.isVerified() {
 			period = min(period, interval)
 		} else {
 			period = mulDuration(period, 2)
 		}
 	}
-	return mulDuration(period, 1<<g.numFutileAcks)
+	return mulDuration(period, 1<<ts.numFutileAcks)
 }
 
 // schedule schedules the first ping to a node that is gone.
-func (rc *reconnector) schedule(now instant, g *tombstone) {
+func (rc *reconnector) schedule(now instant, ts *tombstone) {
 	if rc.cfg.ReconnectInterval > 0 {
-		g.nextPingAt = rc.randomInstant(now, rc.pingInterval(now, g))
-		rc.nextRunAt[taskReconnect] = min(rc.nextRunAt[taskReconnect], max(rc.dueAt(now, g), now.add(jitter(rc.rng, rc.cfg.minReconnectInterval()))))
+		ts.nextPingAt = rc.randomInstant(now, rc.pingInterval(now, ts))
+		rc.nextRunAt[taskReconnect] = min(rc.nextRunAt[taskReconnect], max(rc.dueAt(now, ts), now.add(jitter(rc.rng, rc.cfg.minReconnectInterval()))))
 	}
 }
 
@@ -107,9 +107,9 @@ func (rc *reconnector) adoptTombstone(now instant, s *pushNodeState, from borrow
 		node:        newNode(s.Name.clone(), s.Addr, s.Port, s.Meta, s.Vsn, s.State),
 		incarnation: s.Incarnation, stateChangedAt: now.add(-time.Duration(s.Gone) * time.Second),
 	}
-	if g := (&tombstone{member: m, reportedBy: from.clone(), secondHand: true}); !rc.tombstones.isExpired(now, g) {
-		rc.tombstones.put(rc.rng, g)
-		rc.schedule(now, g)
+	if ts := (&tombstone{member: m, reportedBy: from.clone(), secondHand: true}); !rc.tombstones.isExpired(now, ts) {
+		rc.tombstones.put(rc.rng, ts)
+		rc.schedule(now, ts)
 	}
 }
 
@@ -119,11 +119,11 @@ const maxReconnectDoublings = 7
 // handleAck makes an exchange with a lost node that answered. It learns what others say about it and refutes that,
 // and each side learns the members of the other. It may not come back after all: another cluster may have its
 // name and address now, or an AliveDelegate may refuse it.
-func (rc *reconnector) handleAck(now instant, g *tombstone) {
+func (rc *reconnector) handleAck(now instant, ts *tombstone) {
 	if !rc.hasLeft() {
-		rc.fx.openStream(streamTask{kind: streamReconnect, node: g.node})
-		g.numFutileAcks = min(g.numFutileAcks+1, maxReconnectDoublings)
-		g.nextPingAt = now.add(jitter(rc.rng, rc.pingInterval(now, g)))
+		rc.fx.openStream(streamTask{kind: streamReconnect, node: ts.node})
+		ts.numFutileAcks = min(ts.numFutileAcks+1, maxReconnectDoublings)
+		ts.nextPingAt = now.add(jitter(rc.rng, rc.pingInterval(now, ts)))
 	}
 }
 
@@ -131,33 +131,33 @@ func (rc *reconnector) handleAck(now instant, g *tombstone) {
 // it, and the node itself may not hear of it, since the others send little gossip to a node that left. If it is still
 // running, it refutes, and the refutation comes back with the ack.
 func (rc *reconnector) reconnectDue(now instant) {
-	g := rc.nextTarget(now)
+	ts := rc.nextTarget(now)
 	rc.nextRunAt[taskReconnect] = rc.nextAttemptAt(now)
-	if g == nil || rc.hasLeft() {
+	if ts == nil || rc.hasLeft() {
 		return
 	}
-	if !g.recent {
+	if !ts.recent {
 		rc.lastOldPingAt, rc.maxSendDelay = now, 0
 	}
-	if g.state() == StateLeft {
-		rc.refuter.promptRefutation(now, g.member, true)
+	if ts.state() == StateLeft {
+		rc.refuter.promptRefutation(now, ts.member, true)
 		return
 	}
-	p := &pendingPing{node: g.node}
-	rc.pinger.register(now, p, g)
+	p := &pendingPing{node: ts.node}
+	rc.pinger.register(now, p, ts)
 	rc.timers.set(now.add(max(rc.cfg.ProbeTimeout, rc.cfg.ProbeInterval)), p)
 	// Half of them name no address for the answer, since this machine may have moved while it was cut off. The others do: on streams, or
 	// behind a translation of addresses, nobody may listen where a packet came from.
-	msg := rc.pinger.encode(p.seq, g.node.Name, p.seq%2 == 0)
-	rc.fx.send(outPacket{to: toNode(g.node), msg: msg, priority: priorityProbe})
+	msg := rc.pinger.encode(p.seq, ts.node.Name, p.seq%2 == 0)
+	rc.fx.send(outPacket{to: toNode(ts.node), msg: msg, priority: priorityProbe})
 }
 
 // nextAttemptAt returns when the next node that is gone is due, but not before minReconnectInterval has passed.
 func (rc *reconnector) nextAttemptAt(now instant) instant {
 	at := never
-	for _, g := range rc.tombstones.order {
-		if rc.tombstones.isReconnectTarget(now, g) {
-			at = min(at, rc.dueAt(now, g))
+	for _, ts := range rc.tombstones.order {
+		if rc.tombstones.isReconnectTarget(now, ts) {
+			at = min(at, rc.dueAt(now, ts))
 		}
 	}
 	return max(at, now.add(jitter(rc.rng, rc.cfg.minReconnectInterval())))
@@ -166,15 +166,15 @@ func (rc *reconnector) nextAttemptAt(now instant) instant {
 // dueAt returns the time of the next ping to a node that is gone. All nodes that never answered share the pings of one:
 // each waits for its own period after any of them. An attacker may have forged them, to make this node ping a third
 // party or to delay the search for a real node.
-func (rc *reconnector) dueAt(now instant, g *tombstone) instant {
-	due := g.nextPingAt
-	if !g.recent {
+func (rc *reconnector) dueAt(now instant, ts *tombstone) instant {
+	due := ts.nextPingAt
+	if !ts.recent {
 		due = max(due, rc.yieldDeadline(now))
 	}
-	if g.isVerified() || rc.lastUnverifiedPingAt == 0 {
+	if ts.isVerified() || rc.lastUnverifiedPingAt == 0 {
 		return due
 	}
-	return max(due, rc.lastUnverifiedPingAt.add(rc.pingInterval(now, g)))
+	return max(due, rc.lastUnverifiedPingAt.add(rc.pingInterval(now, ts)))
 }
 
 // noteSendTime records how long the transport needed to send a ping, if that was slow.
@@ -261,9 +261,9 @@ const maxReconnectCandidates = 8
 // one. It postpones nodes whose address belongs to a member now.
 func (rc *reconnector) nextTarget(now instant) *tombstone {
 	var due []*tombstone
-	for _, g := range rc.tombstones.order {
-		if rc.dueAt(now, g) <= now && rc.tombstones.isReconnectTarget(now, g) {
-			due = append(due, g)
+	for _, ts := range rc.tombstones.order {
+		if rc.dueAt(now, ts) <= now && rc.tombstones.isReconnectTarget(now, ts) {
+			due = append(due, ts)
 		}
 	}
 	slices.SortFunc(due, func(a, b *tombstone) int { return cmp.Compare(a.nextPingAt, b.nextPingAt) })
@@ -301,7 +301,7 @@ func (rc *reconnector) inSameCluster(n *Node, states []pushNodeState) bool {
 		if m := rc.table.find(s.Name); m != nil && m.node.hasAddress(s.Addr, s.Port) {
 			return true
 		}
-		if g := rc.tombstones.get(s.Name); g != nil && g.node.hasAddress(s.Addr, s.Port) {
+		if ts := rc.tombstones.get(s.Name); ts != nil && ts.node.hasAddress(s.Addr, s.Port) {
 			return true
 		}
 	}
