@@ -1,31 +1,38 @@
 package memberlist
 
+// This file handles a known name that appears at a different address. The check is an extension of
+// this library: SWIM does not cover the case, but a restarted container usually has a new address,
+// and a second node with the same name looks exactly the same.
+//
+// A claim is an alive message with a known name and a different address. It has three possible
+// causes: the node has moved or was restarted there, a second node has the same name, or the sender
+// missed a move and is spreading a stale update. The message does not reveal which, so the local
+// node pings the name at both addresses:
+//
+//	recorded  claimed   conclusion
+//	no ack    ack       the node has moved; the ack proves that the local node has connectivity
+//	ack       no ack    the claim is stale
+//	no ack    no ack    inconclusive; nothing changes
+//	ack       ack       two nodes, or one node that is reachable at both addresses
+//
+// In the last case, the local node identifies the responders with a push/pull, first with the
+// claimed address and then with the recorded one, because a node always lists itself at its own
+// address. An ack is not enough: it does not name its sender, and its source address may have been
+// translated or may be another address of the same host. If two acks always counted as a conflict,
+// a node that was restarted on another port, but can still be reached by name at the old one, would
+// never get its new address.
+//
+// During a check, the member's record does not change and the member is probed as usual. If it
+// turns out to have moved, its record then describes a new process.
+
 import (
 	"bytes"
 	"net/netip"
 	"time"
 )
 
-// A claim is an alive message with a known name and another address. It has three possible causes: the node moved or
-// was restarted there, a second node has the same name, or the sender missed a move and spreads old news. The message
-// does not show which. So this node pings the name at both addresses:
-//
-//	recorded claimed
-//	silent   answers   the node has moved; the answer proves that this node is heard
-//	answers  silent    old news
-//	silent   silent    nothing is known, and nothing changes
-//	answers  answers   two nodes, or one that is reached at both addresses
-//
-// In the last case this node makes full exchanges, first with the claimed address and then with the recorded one: a node
-// always lists itself at its own address. An ack is not enough. It does not name its sender, and its source address can
-// be translated, or be another address of the same host. If every such case were a conflict, a node that was restarted
-// at another port, and is still reached by its name at the old one, would never get its new address.
-//
-// During a check the member keeps its address, its state and everything else, and is probed as usual. If it has moved,
-// its record is afterwards that of a new process.
-
-// addressChecker decides whether a claim is a move or a name conflict. The state of each
-// check is in the member's record.
+// addressChecker decides whether a claim is a move or a name conflict. The state of each check is
+// kept in the member's record.
 type addressChecker struct {
 	*coreContext
 	cluster     *clusterConditions
@@ -35,29 +42,34 @@ type addressChecker struct {
 	refuter     *refuter
 	transitions *transitions
 
-	joinedAsDuplicate bool // another member had the name of the local node when the local node joined
+	// joinedAsDuplicate is set if another member already had the local node's name when the local
+	// node joined. That member is called the name's owner.
+	joinedAsDuplicate bool
 }
 
-// addressCheck is a running check of a claim.
+// addressCheck is the state of a running check of one claim.
 type addressCheck struct {
-	m              *member
-	latest         *alive        // the newest message with the claim
-	recorded       *pendingProbe // to the address in the record; nil if none is needed
-	claimed        *pendingProbe // to the claimed address, about the node as the claim describes it
-	identifyTarget *Node         // the node that is asked for its own address in a full exchange
+	m              *member       // the member whose name is claimed
+	latest         *alive        // newest alive message that makes the claim
+	recorded       *pendingProbe // probe of the recorded address; nil if none is needed
+	claimed        *pendingProbe // probe of the claimed address; its node is built from the claim
+	identifyTarget *Node         // node whose own address is being requested in a push/pull, if any
 }
 
-// addressHistory records claims to the name of a member, and when the member moved.
+// addressHistory records the claims to a member's name and the results of checking them.
 type addressHistory struct {
-	running *addressCheck // the claim that is being checked; nil if there is none
+	running *addressCheck // the check in progress, or nil
 
-	inconclusive bool           // nobody answered in the last check
-	rejected     netip.AddrPort // the address that was claimed last without success
-	recheckAt    instant        // it is not checked again before that
-	conflict     bool           // since both addresses answered
-	reidentifyAt instant        // full exchanges found two nodes of the name, and are not repeated before that
+	inconclusive bool           // neither address acked in the last check
+	rejected     netip.AddrPort // the most recently rejected address
+	recheckAt    instant        // earliest time at which the rejected address is checked again
+	conflict     bool           // the address was rejected as a conflict: both addresses acked
+	// reidentifyAt is the earliest time at which identification is repeated after it has found two
+	// nodes with this name.
+	reidentifyAt instant
 }
 
+// addressHistory returns the address history of m, and allocates it on first use.
 func (m *member) addressHistory() *addressHistory {
 	state := m.detectorState()
 	if state.address == nil {
@@ -66,8 +78,10 @@ func (m *member) addressHistory() *addressHistory {
 	return state.address
 }
 
-// handleClaim handles an alive message about m at another address. If the name is free, a message that is newer
-// than the record takes effect at once, and otherwise the claimant is told of the record. All other claims are checked.
+// handleClaim handles an alive message about m that has a different address. If the name can be
+// reclaimed, a claim that is newer than the record takes effect immediately, and for any other
+// claim, m's tombstone is sent to the claimant. If the name cannot be reclaimed, the claim is
+// checked.
 func (ac *addressChecker) handleClaim(now instant, m *member, claim *alive) {
 	switch reclaimable := ac.canReclaimName(now, m); {
 	case reclaimable && m.isSupersededBy(claim.Incarnation):
@@ -79,8 +93,9 @@ func (ac *addressChecker) handleClaim(now instant, m *member, claim *alive) {
 	}
 }
 
-// sendTombstoneToClaimant sends the recorded end of m to the address that somebody claims. A node that lives there refutes it, and
-// is newer then. One that has left as well only answers pings, so an answer would not show that it is a member.
+// sendTombstoneToClaimant sends the dead or leave message for m to the claimed address. A live node
+// at that address refutes the message, which makes its claim newer than the tombstone. A ping would
+// not do, because a node that has left still acks, so an ack does not show that it is a member.
 func (ac *addressChecker) sendTombstoneToClaimant(now instant, m *member, claim *alive) {
 	if now >= m.detectorView().nextForwardAt {
 		m.detectorState().nextForwardAt = now.add(accusationForwardInterval(ac.cfg))
@@ -89,14 +104,15 @@ func (ac *addressChecker) sendTombstoneToClaimant(now instant, m *member, claim 
 	}
 }
 
-// applyMove gives a node its new address, which is true.
+// applyMove moves m to the address in an accepted claim.
 func (ac *addressChecker) applyMove(now instant, m *member, claim *alive) {
-	// The text is that of hashicorp/memberlist, also if the node is alive: programs look for it.
+	// Applications search the log for hashicorp/memberlist's text, so it is used even if the node
+	// is alive.
 	ac.fx.log(nodeMoved, m.node.Name, m.node.Address(), joinHostPort(claim.Addr, claim.Port))
 	ac.transitions.changeAddress(now, m, claim)
 }
 
-// reportConflict reports that another node has the name of m.
+// reportConflict logs that the claimant has the same name as m, and emits a conflict event.
 func (ac *addressChecker) reportConflict(m *member, claim *alive) {
 	claimedAddr := joinHostPort(claim.Addr, claim.Port)
 	ac.fx.log(nameConflict, m.node.Name, m.node.Address(), claimedAddr, int(m.state()))
@@ -104,8 +120,9 @@ func (ac *addressChecker) reportConflict(m *member, claim *alive) {
 	ac.fx.events = append(ac.fx.events, event{Change: Change{Node: m.node}, kind: eventConflict, other: other})
 }
 
-// appendConflicts appends the other nodes that have the names of members, for as long as the conflicts go on. own says
-// whether this node's own namesake is among them.
+// appendConflicts appends to list a record for each node that has the same name as a member, for as
+// long as that conflict persists. includeSelf selects whether a duplicate of the local node is
+// included.
 func (ac *addressChecker) appendConflicts(now instant, list []nodeRecord, includeSelf bool) []nodeRecord {
 	retention := 2 * scalePushPullInterval(ac.cfg.PushPullInterval, ac.table.clusterSize())
 	for _, m := range ac.table.order {
@@ -120,17 +137,21 @@ func (ac *addressChecker) appendConflicts(now instant, list []nodeRecord, includ
 	return list
 }
 
-// canReclaimName reports whether a node at another address may take the name of m without regard to the old address: m
-// left, died more than DeadNodeReclaimTime ago, or is no longer recent.
+// canReclaimName reports whether a node at another address may take the name of m without a check
+// of the old address. It may if m has left, has been dead for longer than DeadNodeReclaimTime, or
+// has a tombstone that is no longer recent.
 func (ac *addressChecker) canReclaimName(now instant, m *member) bool {
 	reclaim := ac.cfg.DeadNodeReclaimTime
 	return m.state() == StateLeft ||
 		m.state() == StateDead && (reclaim > 0 && now.sub(m.stateChangedAt) > reclaim || ac.memberOrRecent(borrow(m.node.Name)) == nil)
 }
 
-// checkClaim starts an address check; there is one per name at a time. A claim of a third address replaces one that
-// nobody has answered in the usual time: the node may have been restarted twice. A rejected address is not checked again
-// for a while. A claim beyond the rate limit is dropped; a true one arrives again.
+// checkClaim starts an address check for a claim. Only one check runs per name at a time. A claim
+// for a third address replaces a check that has had no ack within the usual time, because the node
+// may have been restarted twice.
+//
+// A rejected address is not checked again for a while. A claim that exceeds the rate limit is
+// dropped; if it is true, it will arrive again.
 func (ac *addressChecker) checkClaim(now instant, m *member, claim *alive) {
 	history := m.addressHistory()
 	check := history.running
@@ -151,16 +172,17 @@ func (ac *addressChecker) checkClaim(now instant, m *member, claim *alive) {
 	}
 }
 
-// conflictBackoffMult is how many times as long an address is not checked again after a conflict. After old news the pause is
-// short, since a node can move back.
+// conflictBackoffMult multiplies the time for which a rejected address is not checked again if the
+// check found a conflict. After a stale claim the backoff is short, because a node can move back.
 const conflictBackoffMult = 10
 
-// startCheck asks for the name at both addresses, but not at this node's own.
+// startCheck probes the name of m at the recorded address and at the claimed address. If m is the
+// local node, it probes only the claimed address.
 func (ac *addressChecker) startCheck(now instant, m *member, claim *alive) {
 	history := m.addressHistory()
 	check := &addressCheck{m: m, latest: claim}
 	fallback := m == ac.self || history.inconclusive || !ac.cluster.loss.isLow() || m.acksLate()
-	// A check is never rate-limited once it runs: it sends little, and a node that has moved is
+	// A running check is never rate-limited, because it sends little and a node that has moved is
 	// unreachable until the check ends.
 	opts := probeOptions{unlimited: true, noFallback: !fallback}
 	history.running = check
@@ -170,10 +192,13 @@ func (ac *addressChecker) startCheck(now instant, m *member, claim *alive) {
 	check.claimed = ac.probeAddress(now, check, newNode(m.node.Name, claim.Addr, claim.Port, claim.Meta, claim.Vsn, StateAlive), opts)
 }
 
-// probeAddress asks a node by packet. If neither address answers, both have much more time: many nodes may have been
-// restarted together, and have to answer everybody. Asking on streams would add to that, so this is done only if many
-// packets are lost, or in the next check. The answer about this node's own name is needed soon, since others may
-// believe the claim.
+// probeAddress starts the probe of one address in a check.
+//
+// If neither address acks, both get much more time than usual, because many nodes may have been
+// restarted together and must now respond to every member. A TCP fallback ping would add to that
+// load, so startCheck enables it only in special cases, such as high packet loss or a repeated
+// check. A claim to the local node's own name gets no extra time, because peers may accept the
+// claim in the meantime.
 func (ac *addressChecker) probeAddress(now instant, check *addressCheck, n *Node, opts probeOptions) *pendingProbe {
 	probe := &pendingProbe{pendingPing: pendingPing{node: n}, probeOptions: opts, owner: check}
 	if check.m == ac.self {
@@ -185,22 +210,23 @@ func (ac *addressChecker) probeAddress(now instant, check *addressCheck, n *Node
 	return probe
 }
 
-// recordedAcked reports whether the recorded address was asked and has answered. Without an answer, a question is pending
-// until the check ends.
+// recordedAcked reports whether the recorded address was probed and has acked. A probe that is not
+// acked stays pending until the check ends.
 func (check *addressCheck) recordedAcked() bool {
 	return check.recorded != nil && !check.recorded.pending
 }
 
-// anyAcked reports whether one of the addresses has answered.
+// anyAcked reports whether at least one of the two addresses has acked.
 func (check *addressCheck) anyAcked() bool { return !check.claimed.pending || check.recordedAcked() }
 
-// isRunning reports whether the check is still running: it has not ended, and the member was not reaped.
+// isRunning reports whether the check has not ended and its member has not been reaped.
 func (check *addressCheck) isRunning() bool {
 	history := check.m.detectorView().address
 	return history != nil && history.running == check
 }
 
-// handleResponse handles an answer from one of the addresses. It ends the check early if the result is clear.
+// handleResponse handles a response from one of the two addresses in a check. It ends the check
+// early if the result is already clear.
 func (ac *addressChecker) handleResponse(now instant, check *addressCheck, probe *pendingProbe) {
 	if !check.isRunning() {
 		return
@@ -217,9 +243,9 @@ func (ac *addressChecker) handleResponse(now instant, check *addressCheck, probe
 	}
 }
 
-// canDecideEarly reports whether k can be decided before the deadline of its pending probe q: the
-// usual time for an ack is over, and the other address has responded. After a stall, the ack for q
-// may still be unread.
+// canDecideEarly reports whether a check can be decided before the deadline of its pending probe.
+// It can once the other address has acked and the usual time for an ack has passed, but not right
+// after a stall, when the ack for the probe may still be unread.
 func (ac *addressChecker) canDecideEarly(now instant, check *addressCheck, probe *pendingProbe) bool {
 	if !check.anyAcked() || now < probe.directDeadline {
 		return false
@@ -230,7 +256,8 @@ func (ac *addressChecker) canDecideEarly(now instant, check *addressCheck, probe
 	return now.sub(probe.directDeadline) <= timerTolerance(ac.cfg) && !check.m.acksLate()
 }
 
-// decide concludes the check, based on the answers that have arrived.
+// decide concludes a check from the acks that have arrived so far. It does nothing while the
+// responders are being identified.
 func (ac *addressChecker) decide(now instant, check *addressCheck) {
 	if check.identifyTarget != nil {
 		return
@@ -245,6 +272,7 @@ func (ac *addressChecker) decide(now instant, check *addressCheck) {
 	}
 }
 
+// endCheck cancels the probes of a check and removes the check from the member's record.
 func (ac *addressChecker) endCheck(check *addressCheck) {
 	ac.pinger.cancel(&check.claimed.pendingPing)
 	if check.recorded != nil {
@@ -253,7 +281,8 @@ func (ac *addressChecker) endCheck(check *addressCheck) {
 	check.m.addressHistory().running = nil
 }
 
-// acceptClaim gives m the new address, unless m was reaped or moved during the check.
+// acceptClaim ends a check and moves the member to the claimed address, unless the member was
+// reaped or moved during the check.
 func (ac *addressChecker) acceptClaim(now instant, check *addressCheck) {
 	ac.endCheck(check)
 	m := check.m
@@ -261,7 +290,8 @@ func (ac *addressChecker) acceptClaim(now instant, check *addressCheck) {
 	if ac.lookup(now, borrow(check.claimed.node.Name)) != m || !sameAddress || m.node.hasAddress(check.latest.Addr, check.latest.Port) {
 		return
 	}
-	if ac.canReclaimName(now, m) && !m.isSupersededBy(check.latest.Incarnation) { // it left meanwhile, perhaps from there
+	if ac.canReclaimName(now, m) && !m.isSupersededBy(check.latest.Incarnation) {
+		// The node left during the check, possibly from the claimed address.
 		ac.sendTombstoneToClaimant(now, m, check.latest)
 		return
 	}
@@ -269,7 +299,9 @@ func (ac *addressChecker) acceptClaim(now instant, check *addressCheck) {
 	m.markAcked(now)
 }
 
-// rejectClaim keeps the recorded address. If neither address answered, there is no pause before the next check.
+// rejectClaim ends a check and keeps the recorded address. If conflict is set, it also reports a
+// name conflict. The claimed address is not checked again until a backoff has passed, except if
+// neither address acked.
 func (ac *addressChecker) rejectClaim(now instant, check *addressCheck, conflict bool) {
 	history := check.m.addressHistory()
 	history.inconclusive = !check.anyAcked()
@@ -288,16 +320,18 @@ func (ac *addressChecker) rejectClaim(now instant, check *addressCheck, conflict
 	}
 	ac.reportConflict(check.m, check.latest)
 	switch {
-	case check.m != ac.self && isNewConflict: // m may not know of the other one
+	case check.m != ac.self && isNewConflict: // the member may be unaware of its duplicate
 		ac.refuter.forwardAccusation(now, check.m, check.latest.appendTo(nil), false)
 	case check.m == ac.self && !ac.joinedAsDuplicate && check.latest.Incarnation >= ac.self.incarnation:
-		ac.refuter.refute(now, check.latest.Incarnation) // so that the departure of the other one is old news for everybody
+		// With a higher incarnation, every member will treat the duplicate's leave as stale.
+		ac.refuter.refute(now, check.latest.Incarnation)
 	}
 }
 
-// refuteClaim handles a claim to this node's own name at an address where nobody answers. Such a claim is about an
-// earlier process of this node. This node refutes the claim if it is newer than its own announcement, so that messages
-// about the old process do not count against the new one.
+// refuteClaim ends the check of a claim to the local node's own name when no other node responds at
+// the claimed address. Such a claim describes an earlier process of the local node. Unless the
+// claim is older than the node's own announcement, the node refutes it, so that messages about the
+// old process do not count against the new one.
 func (ac *addressChecker) refuteClaim(now instant, check *addressCheck) {
 	ac.endCheck(check)
 	ac.joinedAsDuplicate = false
@@ -306,10 +340,12 @@ func (ac *addressChecker) refuteClaim(now instant, check *addressCheck) {
 	}
 }
 
-// startIdentify is called when both addresses have answered. It begins to find out whether they belong to the same node.
-// That takes full exchanges, which every member makes with both addresses. So this node does not repeat them before a
-// periodic exchange would be due, and there is an allowance for all names together: a claim is a small packet, but a
-// full exchange can take megabytes.
+// startIdentify begins to determine whether the two addresses, which have both acked, belong to the
+// same node.
+//
+// Every member runs a push/pull with both addresses for this, and while a claim is a small packet,
+// a push/pull can take megabytes. The local node therefore does not repeat the exchanges for a name
+// before a periodic push/pull would be due, and all names share one rate limit.
 func (ac *addressChecker) startIdentify(now instant, check *addressCheck) {
 	history := check.m.addressHistory()
 	if now < history.reidentifyAt {
@@ -323,13 +359,15 @@ func (ac *addressChecker) startIdentify(now instant, check *addressCheck) {
 	ac.requestIdentity(check, check.claimed.node)
 }
 
+// requestIdentity starts a push/pull with n to learn the address at which n lists itself.
 func (ac *addressChecker) requestIdentity(check *addressCheck, n *Node) {
 	check.identifyTarget = n
 	ac.fx.openStream(streamTask{kind: streamIdentify, node: n, timeout: 2 * ac.cfg.ackTimeout(), check: check})
 }
 
-// handleIdentity handles the result of such an exchange. own is the address at which the other node lists itself, or the
-// zero value if the exchange failed.
+// handleIdentity handles the result of requestIdentity, and either concludes the check or goes on
+// to the recorded address. reported is the address at which the responder lists itself, or the zero
+// value if the exchange failed.
 func (ac *addressChecker) handleIdentity(now instant, check *addressCheck, reported netip.AddrPort) {
 	if !check.isRunning() {
 		return
@@ -341,7 +379,7 @@ func (ac *addressChecker) handleIdentity(now instant, check *addressCheck, repor
 	case !reported.IsValid():
 		ac.rejectClaim(now, check, true)
 	case !isClaimed && m == ac.self:
-		ac.refuteClaim(now, check) // the transport finds nodes by name, and has found this one
+		ac.refuteClaim(now, check) // the transport routes by name, and reached the local node
 	case !isClaimed && target == check.claimed.node:
 		ac.rejectClaim(now, check, false)
 	case isClaimed && target != check.claimed.node:
@@ -354,7 +392,7 @@ func (ac *addressChecker) handleIdentity(now instant, check *addressCheck, repor
 	}
 }
 
-// clone returns a copy that does not borrow from the packet.
+// clone returns a copy of m that does not share memory with the packet.
 func (m *alive) clone() *alive {
 	return &alive{
 		Incarnation: m.Incarnation, Node: borrow(m.Node.clone()), Addr: bytes.Clone(m.Addr),
@@ -362,20 +400,20 @@ func (m *alive) clone() *alive {
 	}
 }
 
-// hasNameConflict reports whether another node has, or had, the name of m.
+// hasNameConflict reports whether another node has, or had, the same name as m.
 func (m *member) hasNameConflict() bool {
 	history := m.detectorView().address
 	return history != nil && history.conflict
 }
 
-// noteSelfEntry handles the entry with the local node's name in a seed's state. If the local node was
-// alone and the entry has another address, the node at that address had the name first.
+// noteSelfEntry handles the entry with the local node's name in a seed's state. If the local node
+// was alone and the entry has a different address, the node at that address had the name first.
 func (ac *addressChecker) noteSelfEntry(s *pushNodeState, alone bool) {
 	ac.joinedAsDuplicate = ac.joinedAsDuplicate || alone && !ac.self.node.hasAddress(s.Addr, s.Port)
 }
 
-// isAwaitingNameOwner reports whether a check of the local node's name is running and worth waiting for:
-// the other address has responded, or was pinged less than timeout ago.
+// isAwaitingNameOwner reports whether a check of the local node's name is running and is worth
+// waiting for, because the other address has responded or was pinged less than timeout ago.
 func (ac *addressChecker) isAwaitingNameOwner(now instant, timeout time.Duration) bool {
 	check := ac.self.addressHistory().running
 	return check != nil && (check.anyAcked() || now.sub(check.claimed.startedAt) < timeout)
@@ -387,7 +425,9 @@ func (ac *addressChecker) isNameOwnerAlive() bool {
 	return ac.joinedAsDuplicate && ac.self.hasNameConflict() && ac.self.addressHistory().running == nil
 }
 
-// recheckNameOwner reports whether a node that had this node's name first may still run. If so, its address is being checked.
+// recheckNameOwner reports whether a node that had the local node's name first may still be
+// running. If it returns true, a check of that node's address is in progress, which
+// recheckNameOwner starts if necessary.
 func (ac *addressChecker) recheckNameOwner(now instant) bool {
 	if !ac.joinedAsDuplicate {
 		return false

@@ -1,5 +1,17 @@
 package memberlist
 
+// This file is the shell's side of dissemination: it builds and sends the packets of a gossip
+// round, fetches user broadcasts from the Delegate, and drains them when the node leaves.
+//
+// For each round, the core chooses two lists of targets (see gossip.go): ring successors for
+// membership updates, and members in round-robin order for user broadcasts. Updates are sent
+// immediately, while the Delegate is called on the gossip lane; see effectRunner.runGossipRound.
+// Piggybacking on pings and acks is done by outbound.send.
+//
+// Two mechanisms here are extensions of this library. A round may send a burst of up to GossipBurst
+// packets per target, so that a backlog clears quickly. And Leave drains the queued user
+// broadcasts, because the process may exit soon afterward.
+
 import (
 	"bytes"
 	"context"
@@ -12,27 +24,31 @@ import (
 	"time"
 )
 
-// The core names two lists of nodes for a gossip round: those on the rings get membership news, and those whose turn it is
-// get the application's broadcasts. News is sent at once. The application is asked on a lane, see performer.gossip.
-
-// gossipRound is the part of a gossip round that calls the application.
+// gossipRound is the part of a gossip round that calls the application, and so runs on the gossip
+// lane.
 type gossipRound struct {
-	targets     []*Node
-	numToSelect int  // if positive, the NodeSelectionDelegate chooses this many targets, also for news
-	withUpdates bool // news goes first into the same packets
-	throttled   bool // news that was held back is sent before any broadcast, which may mention a new member
+	targets []*Node // recipients of user broadcasts
+	// numToSelect, if positive, is the number of targets that the NodeSelectionDelegate chooses.
+	// They receive both updates and user broadcasts.
+	numToSelect int
+	// withUpdates is set if updates are piggybacked on the packets, ahead of the user broadcasts.
+	withUpdates bool
+	// throttled is set if this round held back the queued updates. They are still sent before any
+	// user broadcast, which may mention a new member.
+	throttled bool
 
-	job func() // if set, it runs instead of a round; see broadcastDrain
+	job func() // if set, runs on the lane instead of a round; see broadcastDrain
 }
 
-// getGossipScratch returns a scratch for gossip, which is sent in one batch if the transport can do that.
+// getGossipScratch returns scratch space for building gossip packets. They are sent in one batch if
+// the transport supports that.
 func (o *outbound) getGossipScratch() *packetScratch {
 	s := o.getBatchingScratch()
 	s.info = packetInfo{priority: priorityGossip}
 	return s
 }
 
-// gossipUpdates sends membership news to some nodes.
+// gossipUpdates sends the queued membership updates to each of the given nodes.
 func (o *outbound) gossipUpdates(nodes []*Node) {
 	s := o.getGossipScratch()
 	defer o.releaseScratch(s)
@@ -43,15 +59,17 @@ func (o *outbound) gossipUpdates(nodes []*Node) {
 	}
 }
 
-// canPiggybackUpdates reports whether the news should travel in the application's packets, as in hashicorp/memberlist. Separate
-// packets on the rings would double the traffic of an application that always has broadcasts.
+// canPiggybackUpdates reports whether membership updates should be piggybacked on the packets that
+// carry user broadcasts, as in hashicorp/memberlist. Separate packets on the rings would double the
+// traffic of an application that always has broadcasts to send.
 func (o *outbound) canPiggybackUpdates() bool {
 	return o.users.active.Load() && o.broadcasts.fitsIn(o.framer.gossipSpace()/2) &&
-		o.config.RetransmitMult > 1 // a single copy gets further on a ring
+		o.config.RetransmitMult > 1 // an update that is sent only once spreads further on a ring
 }
 
-// gossipUserBroadcasts sends the application's broadcasts to the targets of a round, until there are none. The first targets have
-// waited longest, and so get the last copies.
+// gossipUserBroadcasts sends user broadcasts to the targets of a round, and stops when there are
+// none left. The first targets have waited longest, so they are the ones that get a broadcast's
+// last transmissions.
 func (o *outbound) gossipUserBroadcasts(r gossipRound) {
 	s := o.getGossipScratch()
 	defer o.releaseScratch(s)
@@ -71,7 +89,8 @@ func (o *outbound) gossipUserBroadcasts(r gossipRound) {
 	}
 }
 
-// sendUserBroadcasts sends user broadcasts together with s.messages, whose packet has space bytes left.
+// sendUserBroadcasts sends msgs to n in the same packet as s.messages, which has space bytes left.
+// Messages that do not fit are sent as a burst.
 func (o *outbound) sendUserBroadcasts(s *packetScratch, n *Node, msgs [][]byte, space int) {
 	rest := s.addUserBroadcasts(msgs, space)
 	o.sendCompound(s, toNode(n))
@@ -80,8 +99,9 @@ func (o *outbound) sendUserBroadcasts(s *packetScratch, n *Node, msgs [][]byte, 
 	}
 }
 
-// sendBurst sends what did not fit into the first packet for a node. Each further packet goes to the next member. If all
-// went to one, and nobody relays them, some members would hear the whole burst and the others nothing.
+// sendBurst sends the user broadcasts that did not fit into the packet for the first target. Each
+// additional packet goes to a different member. If they all went to one member and the application
+// does not rebroadcast, some members would receive the whole burst and others nothing.
 func (o *outbound) sendBurst(s *packetScratch, first *Node, msgs [][]byte) {
 	var next []*Node
 	burst := max(o.config.GossipBurst, 1)
@@ -98,8 +118,8 @@ func (o *outbound) sendBurst(s *packetScratch, first *Node, msgs [][]byte) {
 	}
 }
 
-// addUserBroadcasts adds those broadcasts of the program that fit into a packet, and returns the others. One that is too long
-// for any packet is sent alone.
+// addUserBroadcasts adds user broadcasts to the packet in s for as long as they fit into space
+// bytes, and returns the rest. A broadcast that is too long for any packet gets a packet to itself.
 func (s *packetScratch) addUserBroadcasts(msgs [][]byte, space int) (rest [][]byte) {
 	s.user = s.user[:0]
 	for len(msgs) > 0 && (space >= userOverhead+len(msgs[0]) || len(s.messages) == 0) {
@@ -112,8 +132,8 @@ func (s *packetScratch) addUserBroadcasts(msgs [][]byte, space int) (rest [][]by
 	return msgs
 }
 
-// sendUpdates sends a node the news about members, in as many packets as that needs, up to GossipBurst. News that is too
-// long for a packet is sent in one of its own.
+// sendUpdates sends the queued membership updates to one node, in as many packets as they need, up
+// to GossipBurst. An update that is too long to share a packet is sent in a packet of its own.
 func (o *outbound) sendUpdates(s *packetScratch, to destination) {
 	space := o.framer.gossipSpace()
 	s.burst, s.burstStarts = o.broadcasts.drawRound(s.burst[:0], s.burstStarts[:0], compoundOverhead, space, max(o.config.GossipBurst, 1))
@@ -129,22 +149,25 @@ func (o *outbound) sendUpdates(s *packetScratch, to destination) {
 	clear(s.burst)
 }
 
-// userBroadcastSource takes the application's broadcasts from its Delegate, once for each node of a gossip round. It is used
-// only on the gossip lane. The Delegate is asked for what fits into one packet, since many fill whatever room they get.
+// userBroadcastSource fetches user broadcasts from the Delegate, once for each target of a gossip
+// round. It is used only on the gossip lane, except for its atomic fields.
 //
-// A queue that is asked for several packets at once is empty sooner: 300 broadcasts are on all of 8 nodes after 1 s, and
-// not after 11 s. So that is done if all that the Delegate has ever returned came from a [TransmitLimitedQueue], which
-// marks what it returns.
+// By default it requests one packet's worth of messages, because many delegates fill whatever space
+// they are offered. However, a queue drains much sooner if it is offered several packets at a time:
+// 300 broadcasts reach all of 8 nodes in 1 s instead of 11 s. The source therefore requests a whole
+// burst if every message that the Delegate has ever returned came from a [TransmitLimitedQueue],
+// which marks its results (see queueDraw).
 type userBroadcastSource struct {
 	dispatcher    *dispatcher
-	transmitLimit int  // how often the queue sends each message, by its last answer; 0 if there is no queue
-	sawUnqueued   bool // some messages came from no queue
+	transmitLimit int  // retransmit limit in the queue's last result; 0 if there is no queue
+	sawUnqueued   bool // the Delegate has returned messages that did not come from a queue
 
-	active      atomic.Bool // there were some for the last node; also read off the lane, as the next is
-	mayHaveMore atomic.Bool // and the Delegate was asked for only one packet, so it may have more
+	active      atomic.Bool // the Delegate returned messages for the last target
+	mayHaveMore atomic.Bool // active is set, and the Delegate was offered only one packet
 }
 
-// fetch asks the Delegate for messages that have room together with their overhead.
+// fetch calls the Delegate for messages that fit into space bytes, including their overhead, and
+// records whether they came from a queue.
 func (u *userBroadcastSource) fetch(space int) [][]byte {
 	msgs := u.dispatcher.callGetBroadcasts(space)
 	if len(msgs) > 0 && !u.sawUnqueued {
@@ -154,9 +177,10 @@ func (u *userBroadcastSource) fetch(space int) [][]byte {
 	return msgs
 }
 
-// fetchForTarget returns the broadcasts for a node of a gossip round. packet is the room in one packet, of which used is taken in
-// the first one, and longest the length of a message that is sent alone. A queue that has none for up to GossipBurst packets is
-// asked for longer ones.
+// fetchForTarget returns the user broadcasts for one target of a gossip round. packetSpace is the
+// space in one packet, and used is how much of the first packet is already taken. If a queue has
+// nothing that fits into GossipBurst packets, fetchForTarget also offers it space for one message
+// of maxMsgLen bytes, the limit for a message that is sent by itself.
 func (u *userBroadcastSource) fetchForTarget(packetSpace, used, maxMsgLen int) (msgs [][]byte) {
 	if u.transmitLimit == 0 {
 		msgs = u.fetch(packetSpace - used)
@@ -168,10 +192,12 @@ func (u *userBroadcastSource) fetchForTarget(packetSpace, used, maxMsgLen int) (
 	return msgs
 }
 
-// GetBroadcasts returns messages for one packet, in queue order. Each message costs its length plus overhead bytes, and
-// the sum does not exceed limit; messages that do not fit are skipped. The messages count as sent, and broadcasts that
-// reach the retransmit limit are finished. The result is nil if there is nothing to send. The messages must not be
-// modified.
+// GetBroadcasts returns the messages to send in one packet, in queue order, or nil if there is
+// nothing to send. Each message uses its length plus overhead bytes, and the total does not exceed
+// limit. Messages that do not fit are skipped.
+//
+// Each returned message counts as transmitted once, and broadcasts that reach the retransmit limit
+// are removed and finished. The caller must not modify the messages.
 func (q *TransmitLimitedQueue) GetBroadcasts(overhead, limit int) [][]byte {
 	if q.size.Load() == 0 {
 		if space := int64(limit) - int64(overhead); space > q.idleSpace.Load() {
@@ -179,7 +205,7 @@ func (q *TransmitLimitedQueue) GetBroadcasts(overhead, limit int) [][]byte {
 		}
 		return nil
 	}
-	if !q.holdsUpdates { // news that is too long is sent alone
+	if !q.holdsUpdates { // an oversized update is sent by itself instead
 		q.giveUpOversized(limit - overhead)
 		if q.RetransmitMult <= 0 && !q.skipMultWarning.Swap(true) {
 			logWithoutNode(queueSendsOnce, q.RetransmitMult)
@@ -199,7 +225,8 @@ func (q *TransmitLimitedQueue) GetBroadcasts(overhead, limit int) [][]byte {
 	return msgs
 }
 
-// giveUpOversized reports items for which the largest room is too small, and finishes them.
+// giveUpOversized drops the broadcasts that never fit into the space offered to GetBroadcasts,
+// reports them to GivenUp or the log, and finishes them.
 func (q *TransmitLimitedQueue) giveUpOversized(space int) {
 	q.mu.Lock()
 	dropped := q.mu.dropOversized(space, q.idleSpace.Load())
@@ -212,7 +239,8 @@ func (q *TransmitLimitedQueue) giveUpOversized(space int) {
 		logWithoutNode(oversizedBroadcastsDropped, len(dropped), longest, space)
 	}
 	for _, it := range dropped {
-		if b, ok := it.owner.(Broadcast); ok && q.GivenUp != nil { // those of a Broadcaster are none
+		// The messages of a Broadcaster are not owned by a Broadcast.
+		if b, ok := it.owner.(Broadcast); ok && q.GivenUp != nil {
 			q.GivenUp(b)
 		}
 		it.owner.Finished()
@@ -220,20 +248,21 @@ func (q *TransmitLimitedQueue) giveUpOversized(space int) {
 }
 
 // queueDraw describes one result of TransmitLimitedQueue.GetBroadcasts. The Delegate interface has
-// no way to pass it on, so it travels in the spare capacity of the first message, after queueMark.
+// no way to return this information, so it is stored in the spare capacity of the first message,
+// after queueMark.
 type queueDraw struct {
 	queueID       uint32 // distinguishes the queues of one Delegate
-	numMessages   int    // messages that were returned
+	numMessages   int    // number of messages in the result
 	backlog       int    // upper bound on the queued bytes; 0 if all messages were returned
-	transmitLimit int    // how often the queue sends each message
+	transmitLimit int    // the queue's retransmit limit
 }
 
 const (
-	queueMark    = "\x00queued\x00"
-	queueMarkLen = len(queueMark) + 3*4 + 1 // with the fields of queueDraw
+	queueMark    = "\x00queued\x00"         // precedes an encoded queueDraw
+	queueMarkLen = len(queueMark) + 3*4 + 1 // length of queueMark plus the encoded queueDraw
 )
 
-// mark returns a copy of msg that carries d.
+// mark returns a copy of msg that carries d in its spare capacity.
 func (d queueDraw) mark(msg []byte) []byte {
 	b := append(append(make([]byte, 0, len(msg)+queueMarkLen), msg...), queueMark...)
 	for _, n := range [...]uint32{d.queueID, uint32(d.numMessages), uint32(d.backlog)} {
@@ -244,7 +273,9 @@ func (d queueDraw) mark(msg []byte) []byte {
 
 // readQueueMark returns the queueDraw that a message carries, if there is one.
 func readQueueMark(msg []byte) (queueDraw, bool) {
-	spare := msg[len(msg):cap(msg)] // read only if its size fits: the application may be writing there
+	// The spare capacity is read only if it has exactly the size of a mark, because the application
+	// may otherwise be writing to it.
+	spare := msg[len(msg):cap(msg)]
 	if len(spare) != queueMarkLen || !bytes.HasPrefix(spare, []byte(queueMark)) {
 		return queueDraw{}, false
 	}
@@ -252,8 +283,8 @@ func readQueueMark(msg []byte) (queueDraw, bool) {
 	return queueDraw{queueID: u32(b), numMessages: int(u32(b[4:])), backlog: int(u32(b[8:])), transmitLimit: int(b[12])}, true
 }
 
-// minTransmitLimit returns the fewest copies that the queues of these messages send, or 0 if a message
-// does not come from a queue.
+// minTransmitLimit returns the lowest retransmit limit among the queues that msgs came from, or 0
+// if any message did not come from a queue.
 func minTransmitLimit(msgs [][]byte) (limit int) {
 	limit = math.MaxUint8
 	for len(msgs) > 0 {
@@ -268,52 +299,55 @@ func minTransmitLimit(msgs [][]byte) (limit int) {
 }
 
 const (
-	// A pass calls GetBroadcasts once for each of up to leaveFanout members. The pause after a pass
-	// limits the rate at which one member receives packets. It is longer if the calls returned bursts.
+	// drainPassInterval is the wait after each pass of a drain, which calls GetBroadcasts once for
+	// each of up to leaveFanout members. It limits the rate at which a member receives packets. The
+	// longer drainBacklogInterval applies if the calls returned bursts.
 	drainPassInterval, drainBacklogInterval = 250 * time.Microsecond, time.Millisecond
 
-	// maxSpeculativeCalls limits the calls of GetBroadcasts without a known backlog. Some delegates
-	// never run empty.
+	// maxSpeculativeCalls limits the calls to GetBroadcasts that a drain makes without a known
+	// backlog, because some delegates never run out of messages.
 	maxSpeculativeCalls = 512
 
 	// leaveNoticeDelay is how long a node that has broadcasts to send delays its leave notices. The
 	// broadcasts then arrive first, and members that leave at about the same time are not mistaken
-	// for members that stay.
+	// for members that remain.
 	leaveNoticeDelay = 25 * time.Millisecond
 
-	// drainTimeout is how long Leave waits for a Delegate or transport that makes no progress, unless
-	// they are known to be slow.
+	// drainTimeout is how long Leave waits for a Delegate or transport that makes no progress,
+	// unless it is known to be slow.
 	drainTimeout = time.Second
 )
 
 var errBroadcastsUnsent = errors.New("timeout while sending the queued broadcasts before leaving")
 
-// broadcastDrain takes broadcasts from the Delegate until it has no more. Only the goroutine that
-// calls Leave uses it.
+// broadcastDrain sends the Delegate's remaining user broadcasts when the node leaves. Only the
+// goroutine that calls Leave uses it.
 //
-// A TransmitLimitedQueue reports whether it has a backlog: messages for which a call had no space.
-// The drain continues while there is a backlog, and fails if the context ends first. Any other
-// result may come from a Delegate that never runs empty, so further calls are speculative: they are
-// limited in number and time, and reaching a limit is not an error.
+// A TransmitLimitedQueue reports whether it has a backlog, meaning messages that did not fit into
+// the last call. The drain continues while there is a backlog, and fails if the context ends first.
+// Any other result may come from a Delegate that never runs out of messages, so further calls are
+// speculative: they are limited in number and time, and reaching a limit is not an error.
 type broadcastDrain struct {
 	*effectRunner
 	startedAt instant
 
-	hasBacklog          bool             // the last result left messages behind
-	hadBacklog          bool             // some result did
-	allowance           map[uint32]int64 // by queue: bytes that it may still return as part of a backlog
-	numCalls            int              // speculative calls
-	speculationDeadline time.Time        // deadline for speculative calls
-	stalled             bool             // a call has not returned in time
-	sent                [][]byte         // copies of the distinct messages, for resend
-	seen                map[string]bool  // the contents of taken
+	hasBacklog          bool             // the last call left messages in a queue
+	hadBacklog          bool             // at least one call left messages in a queue
+	allowance           map[uint32]int64 // by queueID: bytes that may still count as backlog
+	numCalls            int              // speculative calls made so far
+	speculationDeadline time.Time        // when speculative calls stop
+	stalled             bool             // a call to a delegate did not return in time
+	sent                [][]byte         // copies of the distinct messages sent, for resending
+	seen                map[string]bool  // the messages in sent, as a set
 }
 
+// newDrain returns the drain for one call to Leave.
 func (r *effectRunner) newDrain() *broadcastDrain {
 	return &broadcastDrain{effectRunner: r, startedAt: r.engine.now(), allowance: map[uint32]int64{}, seen: map[string]bool{}}
 }
 
-// run sends broadcasts until the Delegate has no more. It returns an error if a backlog remains.
+// run sends user broadcasts until the Delegate has no more. It returns an error if it has to stop
+// while a backlog remains.
 func (d *broadcastDrain) run(ctx context.Context) error {
 	if d.config.effectiveDelegate() == nil || d.stalled {
 		return nil
@@ -349,6 +383,8 @@ func (d *broadcastDrain) run(ctx context.Context) error {
 	}
 }
 
+// backlogError returns the result of a drain that stops now: nil if there is no backlog, and
+// otherwise an error that explains why the drain stopped.
 func (d *broadcastDrain) backlogError(ctx context.Context) error {
 	switch {
 	case !d.hasBacklog:
@@ -359,16 +395,17 @@ func (d *broadcastDrain) backlogError(ctx context.Context) error {
 	return waitError(ctx, errBroadcastsUnsent)
 }
 
-// speculationTimeout returns how long to continue without a known backlog. It allows for a slow
-// Delegate or transport, and leaves half of the remaining time for the rest of Leave.
+// speculationTimeout returns how long the drain continues without a known backlog. It allows for a
+// slow Delegate or transport, and leaves half of the remaining time for the rest of Leave.
 func (d *broadcastDrain) speculationTimeout(ctx context.Context) time.Duration {
 	deadline, _ := ctx.Deadline()
 	timeout := max(d.writeTimeout(), 3*time.Duration(d.dispatcher.broadcastsLatency.estimate.Load()))
 	return min(timeout, time.Until(deadline)/2)
 }
 
-// onGossipLane returns the result of f, which calls a delegate. It returns the zero value and marks
-// the drain as stalled if f does not return in time; f may then still run later.
+// onGossipLane runs f, which calls a delegate, on the gossip lane and returns its result. If f does
+// not return in time, onGossipLane marks the drain as stalled and returns the zero value; f may
+// then still run later.
 func onGossipLane[R any](ctx context.Context, d *broadcastDrain, f func() R) (zero R) {
 	if !d.hasBacklog {
 		var cancel context.CancelFunc
@@ -386,7 +423,7 @@ func onGossipLane[R any](ctx context.Context, d *broadcastDrain, f func() R) (ze
 	return result
 }
 
-// targets returns the members for one pass.
+// targets returns the members to send to in one pass of the drain.
 func (d *broadcastDrain) targets(ctx context.Context) (nodes []*Node) {
 	if d.config.NodeSelection != nil {
 		return onGossipLane(ctx, d, func() []*Node { return d.selectGossipTargets(leaveFanout) })
@@ -395,7 +432,8 @@ func (d *broadcastDrain) targets(ctx context.Context) (nodes []*Node) {
 	return nodes
 }
 
-// sendTo calls GetBroadcasts for one member and sends the result. It reports whether there was any.
+// sendTo calls GetBroadcasts for one member, sends the messages, and keeps copies for resending. It
+// reports whether there were any messages.
 func (d *broadcastDrain) sendTo(ctx context.Context, n *Node) bool {
 	msgs := onGossipLane(ctx, d, func() (clones [][]byte) {
 		o := d.outbound
@@ -423,9 +461,9 @@ func (d *broadcastDrain) sendTo(ctx context.Context, n *Node) bool {
 	return len(msgs) > 0
 }
 
-// noteBacklog records whether a call left messages behind. An application may refill its queue as
-// fast as it is drained, so a queue stops counting after twice the transmissions that its initial
-// contents needed.
+// noteBacklog records whether the call that returned msgs left messages in a queue. An application
+// may refill its queue as fast as it is drained, so a queue's backlog stops counting after twice
+// the transmissions that its initial contents needed.
 func (d *broadcastDrain) noteBacklog(msgs [][]byte) {
 	d.hasBacklog = false
 	for i, first := range msgs {
@@ -444,9 +482,9 @@ func (d *broadcastDrain) noteBacklog(msgs [][]byte) {
 	d.hadBacklog = d.hadBacklog || d.hasBacklog
 }
 
-// finish runs after the leave has been confirmed. It sends what was queued in the meantime. If
-// other members have left since the drain began, all copies of a message may have gone to them, so
-// it also sends every message once more to members that stay.
+// finish completes the drain after the leave has been confirmed, by sending whatever was queued in
+// the meantime. If other members have left since the drain began, every copy of a message may have
+// gone to them, so finish also resends all messages once to members that remain.
 func (d *broadcastDrain) finish(ctx context.Context) error {
 	if err := d.run(ctx); err != nil {
 		return err
@@ -468,7 +506,8 @@ func (d *broadcastDrain) finish(ctx context.Context) error {
 	return nil
 }
 
-// resendBurst sends up to GossipBurst packets to each node, and returns the remaining messages.
+// resendBurst sends up to GossipBurst packets of msgs to each node, and returns the messages that
+// did not fit.
 func (d *broadcastDrain) resendBurst(nodes []*Node, msgs [][]byte) (rest [][]byte) {
 	o := d.outbound
 	s := o.getGossipScratch()
@@ -483,14 +522,15 @@ func (d *broadcastDrain) resendBurst(nodes []*Node, msgs [][]byte) (rest [][]byt
 	return rest
 }
 
-// writeTimeout returns how long to wait for a transport that makes no progress. Some packets may be
-// for lost machines.
+// writeTimeout returns how long to wait for a transport that makes no progress. The wait is limited
+// because some packets may be addressed to lost hosts.
 func (d *broadcastDrain) writeTimeout() time.Duration {
 	return max(drainTimeout, 3*time.Duration(d.outbound.lastPingWriteLatency.Load()))
 }
 
 // flush waits until a custom transport has written the pending packets, which Shutdown would
-// discard, or until it makes no progress. It fails if ctx ends while a backlog is being written.
+// discard, or until the transport stops making progress. It fails if ctx ends while a backlog is
+// being written.
 func (d *broadcastDrain) flush(ctx context.Context) error {
 	fewest, deadline := d.outbound.numQueuedPackets(), time.Now().Add(d.writeTimeout())
 	for fewest > 0 && time.Now().Before(deadline) && !d.lifecycle.isShutdown() {

@@ -1,5 +1,17 @@
 package memberlist
 
+// This file implements the broadcast queue, which holds both membership updates and user
+// broadcasts. As in SWIM §4.1, the queue prefers the messages that have been sent least often, and
+// drops a message when it reaches the retransmit limit, which grows with the logarithm of the
+// cluster size (retransmitLimit).
+//
+// The queue of membership updates extends this rule in two ways (transmitLimits): the limit has a
+// minimum, so that small clusters do not miss updates, and echo suppression retires an update early
+// if peers are spreading it too.
+//
+// There are three layers: TransmitLimitedQueue does the locking, queueState manages the items, and
+// queueOrder sorts them. GetBroadcasts is in net_gossip.go, because it writes to the log.
+
 import (
 	"bytes"
 	"cmp"
@@ -9,28 +21,30 @@ import (
 	"sync/atomic"
 )
 
-// Broadcast is a message that is added to outgoing packets until it has been sent often enough. See
-// [TransmitLimitedQueue]. A value can also implement [NamedBroadcast] or [UniqueBroadcast], which changes what it
-// replaces.
+// Broadcast is a message that a [TransmitLimitedQueue] hands out for outgoing packets until it
+// reaches the retransmit limit. Implement [NamedBroadcast] or [UniqueBroadcast] as well to change
+// which queued broadcasts it replaces.
 type Broadcast interface {
-	// Invalidates reports whether this broadcast, which is being queued, makes the queued broadcast b obsolete. It is
-	// called only if neither of the two is named or unique. The queue is locked during the call, so the method must not
-	// use the queue.
+	// Invalidates reports whether this broadcast, which is being queued, makes the already queued
+	// broadcast b obsolete. It is called only if neither broadcast is named or unique. The queue is
+	// locked during the call, so Invalidates must not use the queue.
 	Invalidates(b Broadcast) bool
 
-	// Message returns the bytes to send. The queue calls it once and keeps the slice itself, so the bytes must not change
-	// afterwards.
+	// Message returns the bytes to send. The queue calls it once and retains the slice without
+	// copying it, so the bytes must not be modified afterward.
 	Message() []byte
 
-	// Finished is called exactly once, when the broadcast has left the queue: it was sent often enough, replaced, given
-	// up, pruned or reset. No lock is held, so it may use the queue. The caller of GetBroadcasts that got the message
-	// last may still be using it.
+	// Finished is called exactly once, when the broadcast leaves the queue because it has reached
+	// the retransmit limit, has been replaced or given up, or has been removed by Prune or Reset.
+	// No lock is held during the call, so Finished may use the queue. The last caller of
+	// GetBroadcasts to receive the message may still be using its bytes.
 	Finished()
 }
 
-// NamedBroadcast is a [Broadcast] that replaces a queued one with the same name. Invalidates is not called, which makes
-// it the cheapest kind. A broadcast with an empty name is treated as a plain Broadcast. A value that is also a
-// [UniqueBroadcast] counts as named.
+// NamedBroadcast is a [Broadcast] that replaces any queued broadcast with the same name. It is the
+// cheapest kind, because Invalidates is not called. If the name is empty, it replaces other
+// broadcasts as a plain Broadcast does. A value that also implements [UniqueBroadcast] is treated
+// as named.
 type NamedBroadcast interface {
 	Broadcast
 
@@ -38,61 +52,72 @@ type NamedBroadcast interface {
 	Name() string
 }
 
-// UniqueBroadcast is a [Broadcast] that neither replaces another one nor is replaced. Invalidates is not called.
+// UniqueBroadcast is a [Broadcast] that never replaces another broadcast and is never replaced. Its
+// Invalidates method is not called.
 type UniqueBroadcast interface {
 	Broadcast
 
-	// UniqueBroadcast marks the type; it is never called.
+	// UniqueBroadcast is a marker method. It is never called.
 	UniqueBroadcast()
 }
 
-// finishedFunc is the owner of an encoded membership message in the library's own queue. Such a message is queued under the
-// name of the node it is about, and a refutation under an empty name, so that each replaces an older one of its kind.
-// It may be nil. Unlike a [NamedBroadcast] it takes no memory.
+// finishedFunc adapts a function, which may be nil, to the finisher interface. It owns the encoded
+// membership updates in a node's own queue, and unlike a [NamedBroadcast] it needs no allocation.
+// An update is queued under the name of the node that it is about, and a refutation under the empty
+// name, so each replaces an older message of its kind.
 type finishedFunc func()
 
-// Finished calls the function.
+// Finished calls the function unless it is nil.
 func (done finishedFunc) Finished() {
 	if done != nil {
 		done()
 	}
 }
 
-// TransmitLimitedQueue holds broadcasts and hands each one out for outgoing packets until it has been sent often enough
-// for the size of the cluster. Broadcasts that were sent least often come first. Among those, longer ones come first,
-// which fills packets well, and then newer ones.
+// TransmitLimitedQueue holds broadcasts and hands each one out for outgoing packets until it
+// reaches the retransmit limit, which depends on the size of the cluster. Broadcasts that have been
+// sent the fewest times come first. Ties go to the longer broadcast, which helps to fill packets,
+// and then to the newer one.
 //
-// A broadcast that is too long for every one of several hundred successive calls of
-// [TransmitLimitedQueue.GetBroadcasts] is given up: it is removed and finished without having been sent. This is
-// reported to GivenUp or logged.
+// If a broadcast is too long for several hundred consecutive calls to
+// [TransmitLimitedQueue.GetBroadcasts], the queue gives up on it: the broadcast is removed and
+// finished without having been sent. The queue reports this to GivenUp, or logs it.
 //
-// The zero value is ready for use once NumNodes and RetransmitMult are set, which must not be changed afterwards. All
-// methods are safe for concurrent use. They may be called from NumNodes and from the Finished, Message and Name methods
-// of broadcasts, but not from Invalidates, which is called with the queue locked. A TransmitLimitedQueue must not be
-// copied after first use.
+// The zero value is ready to use once NumNodes and RetransmitMult are set. Neither may be changed
+// afterward. All methods are safe for concurrent use. They may be called from NumNodes and from a
+// broadcast's Finished, Message and Name methods, but not from Invalidates, which runs with the
+// queue locked. A TransmitLimitedQueue must not be copied after first use.
 type TransmitLimitedQueue struct {
-	// NumNodes returns the number of nodes in the cluster. It is called each time broadcasts are drawn from a queue
-	// that is not empty.
+	// NumNodes returns the number of nodes in the cluster. It is called whenever broadcasts are
+	// taken from a non-empty queue.
 	NumNodes func() int
 
-	// RetransmitMult scales the retransmit limit: each broadcast is sent RetransmitMult × ⌈log₁₀(n + 1)⌉ times in a
-	// cluster of n nodes, and at least once. If it is not positive, a warning goes to the standard logger once.
+	// RetransmitMult scales the retransmit limit. In a cluster of n nodes, each broadcast is sent
+	// RetransmitMult × ⌈log₁₀(n + 1)⌉ times, and at least once. If RetransmitMult is not positive,
+	// the queue writes a single warning to the standard logger.
 	RetransmitMult int
 
-	// GivenUp, if not nil, is called for each broadcast that is given up, before its Finished method and with the queue
-	// not locked. If it is nil, a warning with the number of these broadcasts goes to the standard logger of package
-	// log, at most once in several hundred calls of GetBroadcasts.
+	// GivenUp, if not nil, is called for each broadcast that the queue gives up on. It runs before
+	// the broadcast's Finished method, with the queue unlocked. If GivenUp is nil, the queue writes
+	// a warning with the number of such broadcasts to the standard logger of package log, at most
+	// once per several hundred calls to GetBroadcasts.
 	GivenUp func(b Broadcast)
 
-	holdsUpdates    bool         // this is the node's own queue, of news about members
-	skipMultWarning atomic.Bool  // no warning of RetransmitMult is due: there was one, or the number is that of a Config
-	feedbackLimit   atomic.Int32 // see transmitLimits
+	holdsUpdates bool // this is a node's own queue of membership updates
+	// skipMultWarning suppresses the warning about RetransmitMult, because it has already been
+	// logged or because the value comes from a Config.
+	skipMultWarning atomic.Bool
+	// feedbackLimit is the number of rounds after which an echoed update leaves the queue, or 0 for
+	// no such limit. See transmitLimits.
+	feedbackLimit atomic.Int32
 
-	size      atomic.Int64 // length of the queue; written under mu, read without it
-	maxMsgLen atomic.Int64 // no message in the queue is longer; likewise
+	// These two fields are written under mu and read without it.
+	size      atomic.Int64 // number of queued broadcasts
+	maxMsgLen atomic.Int64 // upper bound on the length of the queued messages
 
-	// idleSpace is the largest space that was offered while the queue was empty. A message that fits
-	// into it is not given up, although another queue of the Delegate may take the space for a while.
+	// idleSpace is the largest space that GetBroadcasts offered while the queue was empty. The
+	// queue does not give up on a message that fits into this space, even if another queue of the
+	// same Delegate takes the space for a while.
 	idleSpace atomic.Int64
 
 	mu struct {
@@ -101,9 +126,12 @@ type TransmitLimitedQueue struct {
 	}
 }
 
-// QueueBroadcast adds a broadcast and removes those that it replaces. A [NamedBroadcast] replaces the queued one with
-// the same name. A [UniqueBroadcast] replaces none. Any other, and a named one with an empty name, replaces each queued
-// broadcast that is neither named nor unique and for which b.Invalidates returns true.
+// QueueBroadcast adds b to the queue and removes the broadcasts that b replaces:
+//
+//   - A [NamedBroadcast] replaces the queued broadcast with the same name.
+//   - A [UniqueBroadcast] does not replace anything.
+//   - Any other broadcast, including a NamedBroadcast with an empty name, replaces every queued
+//     broadcast that is neither named nor unique and for which b.Invalidates returns true.
 func (q *TransmitLimitedQueue) QueueBroadcast(b Broadcast) {
 	msg := b.Message()
 	if named, ok := b.(NamedBroadcast); ok {
@@ -115,8 +143,9 @@ func (q *TransmitLimitedQueue) QueueBroadcast(b Broadcast) {
 	finishAll(q.queueUnnamed(b, msg))
 }
 
-// queueNamed queues a message that replaces a queued one of the same name, which may be empty here. It saves its
-// callers the allocation of a [NamedBroadcast]. owner.Finished is called when the message has left the queue.
+// queueNamed queues a message and replaces any queued message with the same name. Unlike
+// QueueBroadcast, it treats the empty name like any other, and does not require the caller to
+// allocate a [NamedBroadcast]. owner.Finished is called when the message leaves the queue.
 func (q *TransmitLimitedQueue) queueNamed(name string, msg []byte, owner finisher) {
 	q.mu.Lock()
 	replaced := q.mu.addNamed(name, msg, owner)
@@ -126,7 +155,7 @@ func (q *TransmitLimitedQueue) queueNamed(name string, msg []byte, owner finishe
 	}
 }
 
-// has reports whether a message with that name is queued.
+// has reports whether a message with the given name is queued.
 func (q *TransmitLimitedQueue) has(name string) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -134,15 +163,16 @@ func (q *TransmitLimitedQueue) has(name string) bool {
 	return queued
 }
 
-// queueUnique queues a message that replaces none and has no Finished method.
+// queueUnique queues a message that does not replace any other and needs no Finished callback.
 func (q *TransmitLimitedQueue) queueUnique(msg []byte) {
 	q.mu.Lock()
 	q.mu.insert(q.mu.newItem(), msg, finishedFunc(nil), false)
 	q.unlock()
 }
 
-// queueUnnamed returns what the broadcast replaces. The lock is released even if Invalidates panics. A
-// [NamedBroadcast] without a name replaces others, but no other replaces it.
+// queueUnnamed queues a broadcast that has no name, and returns the broadcasts that it replaces,
+// which the caller must finish. A [NamedBroadcast] with an empty name can replace other broadcasts
+// but cannot be replaced. The lock is released even if Invalidates panics.
 func (q *TransmitLimitedQueue) queueUnnamed(b Broadcast, msg []byte) (replaced []finisher) {
 	_, named := b.(NamedBroadcast)
 	_, unique := b.(UniqueBroadcast)
@@ -155,8 +185,9 @@ func (q *TransmitLimitedQueue) queueUnnamed(b Broadcast, msg []byte) (replaced [
 	return replaced
 }
 
-// drawInto is like GetBroadcasts, but does not allocate: it appends the messages to dst, and returns how many bytes of
-// the limit they and their overhead use.
+// drawInto takes the messages for one packet, such as the updates that are piggybacked on a ping or
+// an ack (SWIM §4.1). It is like GetBroadcasts but does not allocate: it appends the messages to
+// dst, and returns how many bytes of limit they use, including their overhead.
 func (q *TransmitLimitedQueue) drawInto(dst [][]byte, overhead, limit int) (out [][]byte, used int) {
 	out = q.draw(dst, func(taken []*queueItem, _ int) []*queueItem { return q.mu.order.take(taken, overhead, limit) })
 	for _, msg := range out[len(dst):] {
@@ -165,9 +196,9 @@ func (q *TransmitLimitedQueue) drawInto(dst [][]byte, overhead, limit int) (out 
 	return out, used
 }
 
-// drawRound takes messages for up to the given number of packets, which a gossip round sends to one node. It appends
-// the messages to dst, and the index of the first message of each packet to begins. Messages that came back from others
-// leave the queue after enough rounds.
+// drawRound takes the messages that a gossip round sends to one target, in up to maxPackets
+// packets. It appends the messages to dst, and the index of each packet's first message to starts.
+// It also applies echo suppression (see countRound).
 func (q *TransmitLimitedQueue) drawRound(dst [][]byte, starts []int, overhead, limit, maxPackets int) ([][]byte, []int) {
 	first := len(dst)
 	dst = q.draw(dst, func(taken []*queueItem, maxTransmits int) []*queueItem {
@@ -184,8 +215,9 @@ func (q *TransmitLimitedQueue) drawRound(dst [][]byte, starts []int, overhead, l
 	return dst, starts
 }
 
-// drawOversized returns the first message in queue order that is longer than the given length, or nil. Such a message does
-// not fit into a packet with others and has to be sent alone. It counts as sent.
+// drawOversized takes the first message in queue order that is longer than above bytes, or returns
+// nil if there is none. Such a message cannot share a packet and must be sent by itself. It counts
+// as transmitted.
 func (q *TransmitLimitedQueue) drawOversized(above int) []byte {
 	if q.maxMsgLen.Load() <= int64(above) {
 		return nil
@@ -197,8 +229,9 @@ func (q *TransmitLimitedQueue) drawOversized(above int) []byte {
 	return msgs[0]
 }
 
-// draw appends messages to dst. take, which is called with the lock, takes their items out of the order and appends
-// them to taken. They count as sent, and those that were sent transmits times are finished.
+// draw appends the messages that take selects to dst, counts one transmission for each, and
+// finishes the broadcasts that reach the retransmit limit. take runs with the lock held. It must
+// remove the selected items from the order and append them to taken.
 func (q *TransmitLimitedQueue) draw(dst [][]byte, take func(taken []*queueItem, maxTransmits int) []*queueItem) [][]byte {
 	if q.size.Load() == 0 {
 		return dst
@@ -222,7 +255,8 @@ func (q *TransmitLimitedQueue) draw(dst [][]byte, take func(taken []*queueItem, 
 	return dst
 }
 
-// noteEcho records that a message came from another node. If the message is also queued here, others spread it too.
+// noteEcho records that msg, an update about the named node, was received from a peer. If the same
+// update is queued locally, the echo shows that other nodes are spreading it too.
 func (q *TransmitLimitedQueue) noteEcho(name borrowedString, msg []byte) {
 	if msg == nil || q.size.Load() == 0 {
 		return
@@ -239,25 +273,26 @@ func (q *TransmitLimitedQueue) NumQueued() int {
 	return int(q.size.Load())
 }
 
-// fitsIn reports whether all messages have room in so many bytes of a packet, even if each is as long as the longest.
+// fitsIn reports whether all queued messages fit into space bytes of a packet, even if each is as
+// long as the longest.
 func (q *TransmitLimitedQueue) fitsIn(space int) bool {
 	return q.size.Load()*(q.maxMsgLen.Load()+compoundOverhead) <= int64(space)
 }
 
-// Prune drops broadcasts from the end of the queue order, those sent most often first, until at most maxRetain are
-// left.
+// Prune drops broadcasts until at most maxRetain remain. It works from the end of the queue order,
+// so the broadcasts that have been sent most often are dropped first.
 func (q *TransmitLimitedQueue) Prune(maxRetain int) {
 	finishAll(q.truncate(maxRetain))
 }
 
-// Reset drops all broadcasts, and finishes them in queue order.
+// Reset drops all broadcasts and calls their Finished methods in queue order.
 func (q *TransmitLimitedQueue) Reset() {
 	dropped := q.truncate(0)
 	slices.Reverse(dropped)
 	finishAll(dropped)
 }
 
-// keepNewest drops all broadcasts but those among the last n that were queued.
+// keepNewest drops every broadcast that is not among the last n to have been queued.
 func (q *TransmitLimitedQueue) keepNewest(n uint64) {
 	var dropped []finisher
 	q.mu.Lock()
@@ -268,7 +303,8 @@ func (q *TransmitLimitedQueue) keepNewest(n uint64) {
 	finishAll(dropped)
 }
 
-// truncate drops broadcasts from the end of the queue order until at most maxRetain are left.
+// truncate drops broadcasts from the end of the queue order until at most maxRetain remain. It
+// returns their owners, which the caller must finish.
 func (q *TransmitLimitedQueue) truncate(maxRetain int) (dropped []finisher) {
 	q.mu.Lock()
 	defer q.unlock()
@@ -278,33 +314,39 @@ func (q *TransmitLimitedQueue) truncate(maxRetain int) (dropped []finisher) {
 	return dropped
 }
 
-// unlock publishes the size and releases the lock.
+// unlock publishes size and maxMsgLen for lock-free readers, and releases the lock.
 func (q *TransmitLimitedQueue) unlock() {
 	q.size.Store(int64(q.mu.len))
 	q.maxMsgLen.Store(int64(q.mu.maxMsgLen))
 	q.mu.Unlock()
 }
 
-// finisher is the part of a Broadcast that the queue still needs after it has the message.
+// finisher is the owner of a queued message: the part of a Broadcast that the queue still needs
+// once it has the message's bytes.
 type finisher interface{ Finished() }
 
-// finishAll calls Finished of broadcasts that have left the queue. The lock must not be held, since they may use the
-// queue.
+// finishAll calls Finished on broadcasts that have left the queue. The caller must not hold the
+// lock, because Finished may use the queue.
 func finishAll(broadcasts []finisher) {
 	for _, b := range broadcasts {
 		b.Finished()
 	}
 }
 
-// transmitLimits returns how often a broadcast is sent in a cluster of the current size. It is asked for each packet, so a
-// broadcast is sent more often if the cluster grows in the meantime.
+// transmitLimits returns the retransmit limits for the current cluster size. It is called for every
+// packet, so a queued broadcast is sent more often if the cluster grows.
 //
-//	broadcast of a program        the usual number: RetransmitMult × ⌈log₁₀(nodes + 1)⌉
-//	news about members            the same, but at least minUpdateTransmits times, or once for each node if these are fewer
-//	news that others sent back    in as many rounds as updateFeedbackLimit says, mostly one for each ring
+// baseLimit is SWIM's limit, RetransmitMult × ⌈log₁₀(nodes + 1)⌉. Callers that wait for an update
+// to be gossiped wait for this many transmissions. limit is the number of transmissions after which
+// a message leaves the queue:
 //
-// Callers that wait until news was sent wait for the usual number. With a RetransmitMult of 1, all is sent once for each
-// digit of the number of nodes.
+//   - For user broadcasts, it is baseLimit.
+//   - For membership updates, it is baseLimit, but at least minUpdateTransmits or the number of
+//     nodes, whichever is smaller. This minimum does not apply if RetransmitMult is 1, so every
+//     message is then sent once per decimal digit of the number of nodes.
+//
+// An update that a peer has echoed leaves the queue earlier, after the number of rounds set by
+// updateFeedbackLimit, which is usually one per ring.
 func (q *TransmitLimitedQueue) transmitLimits() (baseLimit, limit int) {
 	nodes := q.NumNodes()
 	baseLimit = retransmitLimit(q.RetransmitMult, nodes)
@@ -314,14 +356,17 @@ func (q *TransmitLimitedQueue) transmitLimits() (baseLimit, limit int) {
 	return baseLimit, baseLimit
 }
 
-// minUpdateTransmits is how often news about members is sent at least. If each node sends a broadcast k times, one node in e^k
-// misses it. With the two sends of the Local preset that is one in seven. With the eight of the LAN preset in 24 nodes,
-// one move of six was missed by a node in 3 of 160 runs, with twelve in none. A smaller cluster needs one send to each
-// other node, and one more, since pings also carry broadcasts to nodes that gossip reaches anyway.
+// minUpdateTransmits is the minimum retransmit limit for membership updates. If every node sends an
+// update k times, one node in e^k misses it, which is one in seven with the two transmissions of
+// the Local preset. Even the eight transmissions of the LAN preset occasionally miss a node.
+//
+// A cluster with fewer nodes than this needs only one transmission per peer, plus one because pings
+// also carry updates to nodes that gossip reaches anyway.
 const minUpdateTransmits = 12
 
-// retransmitLimit returns how often a message is sent in a cluster of n nodes: mult × ⌈log₁₀(n + 1)⌉. The ceiling
-// is the number of decimal digits of n.
+// retransmitLimit returns SWIM's retransmit limit (λ log n in §4.1), the number of times that a
+// message is sent in a cluster of n nodes: mult × ⌈log₁₀(n + 1)⌉. The second factor equals the
+// number of decimal digits of n.
 func retransmitLimit(mult, n int) int {
 	digits := 0
 	for ; n > 0; n /= 10 {
@@ -333,25 +378,26 @@ func retransmitLimit(mult, n int) int {
 	return mult * digits
 }
 
-// queueState is what the lock of a TransmitLimitedQueue guards. Every item is in order. An item with a name is also in
-// nameRoutingTransport.
+// queueState is the state that the lock of a TransmitLimitedQueue guards. Every item is in order,
+// and every named item is also in byName.
 type queueState struct {
-	len       int
-	maxMsgLen int // the longest message since the queue was empty
+	len       int // number of queued items
+	maxMsgLen int // length of the longest message since the queue was last empty
 
-	maxSpace  int    // the largest room that was ever available for a message
-	numOffers uint64 // how often that room was available while a message did not fit
-	checkedID uint64 // lastID when offers was last a multiple of oversizedCheckPeriod
-	lastID    uint64
+	maxSpace  int    // largest space that has ever been offered for a message
+	numOffers uint64 // how often maxSpace was offered while a message did not fit into it
+	checkedID uint64 // value of lastID when numOffers was last a multiple of oversizedCheckPeriod
+	lastID    uint64 // id of the most recently queued item
 	order     queueOrder
 	byName    map[string]*queueItem
 
-	free  []*queueItem // for the next ones; given up when the queue has run empty
-	taken []*queueItem // scratch of draw
+	free  []*queueItem // items for reuse; released when the queue drains, see maxIdleItems
+	taken []*queueItem // scratch space for draw
 }
 
-// addNamed queues a named message. If it replaces one with the same name, addNamed returns the owner of that one, which
-// the caller has to finish. The new message reuses the item, so the index does not change.
+// addNamed queues a named message. If the message replaces one with the same name, addNamed returns
+// the previous owner, which the caller must finish. The new message reuses the old item, so byName
+// does not change.
 func (s *queueState) addNamed(name string, msg []byte, owner finisher) (replaced finisher) {
 	it, ok := s.byName[name]
 	if ok {
@@ -369,13 +415,15 @@ func (s *queueState) addNamed(name string, msg []byte, owner finisher) (replaced
 	return replaced
 }
 
-// Items are allocated in blocks. A block has as many items as the queue, within these limits. This is less work for the
-// garbage collector than single items: it saved a tenth of the time with eight writers and a reader.
+// Items are allocated in blocks, each with as many items as the queue holds, within these bounds.
+// Blocks are less work for the garbage collector than single items, which saves 10% of the time
+// with eight writers and one reader.
 const (
 	minItemsPerBlock = 8
 	maxItemsPerBlock = 512
 )
 
+// newItem returns an unused item and counts it as queued. The caller must insert it.
 func (s *queueState) newItem() *queueItem {
 	if len(s.free) == 0 {
 		items := make([]queueItem, min(max(s.len, minItemsPerBlock), maxItemsPerBlock))
@@ -390,7 +438,8 @@ func (s *queueState) newItem() *queueItem {
 	return it
 }
 
-// insert puts an item into the order as the newest one. plain says that nameless ones can replace it.
+// insert fills in an item and adds it to the order as the newest. plain reports whether a later
+// broadcast can replace the item through Invalidates.
 func (s *queueState) insert(it *queueItem, msg []byte, owner finisher, plain bool) {
 	s.lastID++
 	s.maxMsgLen = max(s.maxMsgLen, len(msg))
@@ -398,16 +447,18 @@ func (s *queueState) insert(it *queueItem, msg []byte, owner finisher, plain boo
 	s.order.bucketFor(0, len(msg)).insert(it)
 }
 
-// oversizedCheckPeriod is how often the largest room that was ever available must have been too small for a message before the
-// queue gives it up.
+// oversizedCheckPeriod is the number of times that a message must fail to fit into the largest
+// space ever offered before the queue gives up on it.
 const oversizedCheckPeriod = 256
 
-// seqNoSlack is by how many bytes the room can differ because of a number beside the messages. That of a ping is
-// random, and shorter than usual once in 65,000 times.
+// seqNoSlack is the number of bytes by which the offered space can vary because of a number that is
+// encoded in the same packet. A ping's sequence number is random, and its encoding is shorter than
+// usual once in 65,000 pings.
 const seqNoSlack = 4
 
-// dropOversized gives up messages that will never be sent: the largest room that was ever available has been too small
-// for them oversizedCheckPeriod times. It returns copies of their items.
+// dropOversized records that space bytes were offered, and drops the messages that will never be
+// sent because they have failed oversizedCheckPeriod times to fit into the largest space ever
+// offered. It returns copies of their items.
 func (s *queueState) dropOversized(space int, idleSpace int64) (dropped []queueItem) {
 	if space > s.maxSpace {
 		s.maxSpace, s.numOffers, s.checkedID = space, 0, 0
@@ -430,10 +481,12 @@ func (s *queueState) dropOversized(space int, idleSpace int64) (dropped []queueI
 	return dropped
 }
 
-// requeue returns taken items to the order, with one more transmission. It drops those that have reached the limit, and
-// appends their owners to finished. Owners wait for no more than the usual number.
+// requeue counts one transmission for each taken item and enforces the retransmit limit. Items that
+// have reached limit are dropped, and the rest return to the order. It appends to finished the
+// owners that the caller must finish. An owner is finished after baseLimit transmissions at the
+// latest, even if its message stays queued.
 func (s *queueState) requeue(taken []*queueItem, baseLimit, limit int, finished []finisher) []finisher {
-	var bucket *queueBucket // mostly the same for several in a row
+	var bucket *queueBucket // consecutive items usually go into the same bucket
 	for _, it := range taken {
 		it.numTransmits++
 		if int(it.numTransmits) >= limit {
@@ -449,16 +502,18 @@ func (s *queueState) requeue(taken []*queueItem, baseLimit, limit int, finished 
 		}
 		bucket.insert(it)
 	}
-	clear(taken) // so that scratch keeps nothing alive
+	clear(taken) // the scratch slice must not keep items reachable
 	return finished
 }
 
-// minEchoes is how many copies of a broadcast must come from others before this node sends it only once on each
-// ring. The copies show that others spread it too.
+// minEchoes is the number of copies of an update that must arrive from peers before the local node
+// limits itself to one transmission per ring. The copies show that other nodes are spreading the
+// update too.
 const minEchoes = 1
 
-// countRound records that taken items are sent in a round. Items that came back and have been in enough rounds reach
-// the limit of transmits with this one.
+// countRound records that the taken items are being sent in a gossip round, and applies echo
+// suppression: for an item that has been echoed and has been in feedbackLimit rounds, it makes this
+// transmission the last.
 func (s *queueState) countRound(taken []*queueItem, feedbackLimit, limit int) {
 	for _, it := range taken {
 		it.numRounds = min(it.numRounds, 254) + 1
@@ -468,8 +523,8 @@ func (s *queueState) countRound(taken []*queueItem, feedbackLimit, limit int) {
 	}
 }
 
-// dropInvalidated drops the plain broadcasts that b makes obsolete, and returns them. It calls b.Invalidates for all of
-// them before it drops the first one. So if a call panics, the queue has not changed.
+// dropInvalidated drops the plain broadcasts that b makes obsolete, and returns them. It makes all
+// calls to b.Invalidates before it drops anything, so the queue is unchanged if a call panics.
 func (s *queueState) dropInvalidated(b Broadcast) (dropped []finisher) {
 	obsolete := s.order.filter(func(it *queueItem) bool { return it.plain && b.Invalidates(it.owner.(Broadcast)) })
 	for _, it := range obsolete {
@@ -478,12 +533,14 @@ func (s *queueState) dropInvalidated(b Broadcast) (dropped []finisher) {
 	return dropped
 }
 
+// drop removes an item from the queue and returns its owner, which the caller must finish.
 func (s *queueState) drop(it *queueItem) finisher {
 	s.order.remove(it)
 	return s.release(it)
 }
 
-// release removes an item that is no longer in the order. It returns the owner, which the caller has to finish.
+// release recycles an item that is no longer in the order, and returns its owner, which the caller
+// must finish.
 func (s *queueState) release(it *queueItem) finisher {
 	if it.named {
 		delete(s.byName, it.name)
@@ -501,44 +558,34 @@ func (s *queueState) release(it *queueItem) finisher {
 	return owner
 }
 
-// maxIdleItems is how many items an empty queue keeps at most. With more, it releases all its memory.
+// maxIdleItems is the maximum number of free items that an empty queue keeps. If it has more, it
+// releases all of its memory.
 const maxIdleItems = 2 * minItemsPerBlock
 
-// The order of the broadcast queue is: fewest transmissions first; with equal transmissions the longest message
-// first; with equal length the newest first.
-//
-// A bucket contains the broadcasts with the same number of transmissions and the same length. Few lengths and few
-// numbers are in use at a time. So a binary search in a short list finds the longest message that still fits, and the
-// broadcast is at a known end of its bucket. Empty buckets are removed at once.
-//
-// A broadcast enters the queue as the newest of its bucket. After a transmission it moves to another one, where its age
-// determines the place. Mostly this is one of the two ends, which is fast. Elsewhere, the entries after it have to be
-// moved. That takes less time than the rest of the work up to some thousand broadcasts of the same length.
-//
-// This file uses no locks, and does not call broadcasts.
-
-// queueItem is a queued broadcast. Removed items are reused.
+// queueItem is a queued broadcast. Items are reused after they have been removed.
 type queueItem struct {
 	msg          []byte
-	id           uint64   // age: grows with each broadcast queued
-	numTransmits int32    // number of transmissions
-	owner        finisher // a Broadcast, if plain
-	numEchoes    uint8    // copies received from other nodes
-	numRounds    uint8    // gossip rounds to a node in which it was sent
-	named        bool     // it is in the name index
-	plain        bool     // others can replace it
-	name         string   // key in the name index
+	id           uint64   // increases with every queued broadcast, so it orders items by age
+	numTransmits int32    // how often the message has been sent
+	owner        finisher // always a Broadcast if plain is set
+	numEchoes    uint8    // copies of the message received from peers
+	numRounds    uint8    // gossip rounds that included the message, counted once per target
+	named        bool     // the item is in queueState.byName
+	plain        bool     // a later broadcast can replace the item through Invalidates
+	name         string   // key in queueState.byName
 }
 
-// queueBucket contains the broadcasts that were sent equally often and have the same length.
+// queueBucket holds the items that have the same number of transmissions and the same message
+// length.
 type queueBucket struct {
 	numTransmits, length int
-	list                 []queueEntry // list[first:] are the broadcasts, oldest first
-	first                int          // there is room for so many older ones
-	numLive              int          // entries that are not stale
+	list                 []queueEntry // list[first:] holds the entries, oldest first
+	first                int          // list[:first] is headroom for inserting older items
+	numLive              int          // number of entries that are not stale
 }
 
-// queueEntry refers to an item. It is stale once the item has been removed, since ids are never reused.
+// queueEntry is a bucket's reference to an item. It becomes stale when the item is removed, even if
+// the item is then reused, because ids are never reused.
 type queueEntry struct {
 	id   uint64
 	item *queueItem
@@ -546,13 +593,15 @@ type queueEntry struct {
 
 func (e queueEntry) stale() bool { return e.id != e.item.id }
 
+// entries returns the bucket's entries, oldest first. Some may be stale.
 func (b *queueBucket) entries() []queueEntry { return b.list[b.first:] }
 
+// matches reports whether an item belongs in this bucket.
 func (b *queueBucket) matches(it *queueItem) bool {
 	return b.numTransmits == int(it.numTransmits) && b.length == len(it.msg)
 }
 
-// position returns how many items are older than id.
+// position returns the number of entries that are older than the item with the given id.
 func (b *queueBucket) position(id uint64) int {
 	items := b.entries()
 	switch n := len(items); {
@@ -565,10 +614,11 @@ func (b *queueBucket) position(id uint64) int {
 	return i
 }
 
-// minHeadroom is how many older items a bucket has room for, at least, after it got the first one.
+// minHeadroom is the minimum number of slots that a bucket reserves for older items when it has to
+// insert one at the front and has no headroom.
 const minHeadroom = 8
 
-// insert inserts an item at the place for its age.
+// insert adds an item at the position that corresponds to its age.
 func (b *queueBucket) insert(it *queueItem) {
 	b.numLive++
 	n := len(b.entries())
@@ -586,8 +636,8 @@ func (b *queueBucket) insert(it *queueItem) {
 	b.list[b.first] = queueEntry{it.id, it}
 }
 
-// remove deletes an item in amortized constant time. Unless it is the oldest, its entry stays behind as a stale one
-// until the list is compacted.
+// remove deletes an item in amortized constant time. Unless the item is the oldest, it leaves a
+// stale entry behind until the list is compacted.
 func (b *queueBucket) remove(it *queueItem) {
 	it.id = 0
 	b.numLive--
@@ -600,18 +650,30 @@ func (b *queueBucket) remove(it *queueItem) {
 	}
 }
 
-// queueOrder contains the buckets that are not empty: fewest transmissions first, and then the shortest messages first.
+// queueOrder keeps items in the order in which they are sent: fewest transmissions first, then the
+// longest message, then the newest. It does not take locks or call any method of a broadcast.
+//
+// Items with the same number of transmissions and the same length share a bucket. Only a few such
+// combinations are in use at a time, so a binary search in a short list finds the longest message
+// that still fits, and the item is at a known end of its bucket. Empty buckets are removed
+// immediately.
+//
+// An item enters the queue as the newest in its bucket. After a transmission it moves to another
+// bucket, where its age determines its position. That is usually one of the two ends, which is
+// fast. Anywhere else, the later entries have to be shifted, which costs less than the rest of the
+// work for up to a few thousand broadcasts of the same length.
 type queueOrder struct {
-	buckets []*queueBucket
-	spare   []*queueBucket // empty ones, since a busy queue adds and removes them all the time
+	buckets []*queueBucket // non-empty buckets, in ascending order of transmissions, then length
+	spare   []*queueBucket // empty buckets for reuse; a busy queue adds and removes many
 }
 
 const (
-	maxSpareBuckets   = 64   // most spare buckets
-	maxSpareBucketCap = 4096 // most items for which a spare bucket keeps its memory
+	maxSpareBuckets   = 64   // maximum length of queueOrder.spare
+	maxSpareBucketCap = 4096 // largest capacity, in entries, that a spare bucket retains
 )
 
-// upperBound returns the number of buckets before and at the place of such a bucket.
+// upperBound returns the index of the first bucket that sorts after the given number of
+// transmissions and message length.
 func (o *queueOrder) upperBound(numTransmits, length int) int {
 	lo, hi := 0, len(o.buckets)
 	for lo < hi {
@@ -625,8 +687,8 @@ func (o *queueOrder) upperBound(numTransmits, length int) int {
 	return lo
 }
 
-// bucketFor returns the bucket for the given number of transmissions and length. If there is none, it makes one, into
-// which the caller has to insert an item.
+// bucketFor returns the bucket for the given number of transmissions and message length, creating
+// it if necessary. The caller must insert an item, so that the bucket does not stay empty.
 func (o *queueOrder) bucketFor(numTransmits, length int) *queueBucket {
 	i := o.upperBound(numTransmits, length)
 	if i > 0 && o.buckets[i-1].numTransmits == numTransmits && o.buckets[i-1].length == length {
@@ -643,13 +705,15 @@ func (o *queueOrder) bucketFor(numTransmits, length int) *queueBucket {
 	return b
 }
 
-// remove removes an item, and its bucket if that is empty now.
+// remove removes an item, and also its bucket if that becomes empty.
 func (o *queueOrder) remove(it *queueItem) {
 	i := o.upperBound(int(it.numTransmits), len(it.msg)) - 1
 	o.buckets[i].remove(it)
 	o.removeIfEmpty(i)
 }
 
+// removeIfEmpty removes the bucket at index i if it has no items, and keeps it as a spare if there
+// is space.
 func (o *queueOrder) removeIfEmpty(i int) {
 	b := o.buckets[i]
 	if b.numLive > 0 {
@@ -666,13 +730,13 @@ func (o *queueOrder) removeIfEmpty(i int) {
 	}
 }
 
-// take removes the broadcasts for the next packet and appends them to dst in the order in which they were chosen. free
-// is the room for messages. Each takes its length and overhead.
+// take removes the items for the next packet and appends them to dst in the order in which it chose
+// them. free is the space available for messages, and each message uses its length plus overhead.
 func (o *queueOrder) take(dst []*queueItem, overhead, free int) []*queueItem {
 	for i := 0; i < len(o.buckets) && free > overhead; {
 		numTransmits := o.buckets[i].numTransmits
 		fitting := o.upperBound(numTransmits, free-overhead)
-		if fitting == i { // all others that were sent as often are too long
+		if fitting == i { // all remaining items with this transmission count are too long
 			i = o.upperBound(numTransmits, math.MaxInt)
 			continue
 		}
@@ -687,7 +751,8 @@ func (o *queueOrder) take(dst []*queueItem, overhead, free int) []*queueItem {
 	return dst
 }
 
-// takeNewest removes the n newest items of a bucket and appends them to dst, newest first.
+// takeNewest removes the n newest items from the bucket at the given index and appends them to dst,
+// newest first.
 func (o *queueOrder) takeNewest(dst []*queueItem, bucket, n int) []*queueItem {
 	b := o.buckets[bucket]
 	rest := len(b.list)
@@ -703,8 +768,8 @@ func (o *queueOrder) takeNewest(dst []*queueItem, bucket, n int) []*queueItem {
 	return dst
 }
 
-// takeLonger removes the first item in the order whose message is longer than above, and appends it to dst. If there is
-// none, it returns dst unchanged.
+// takeLonger removes the first item in the order whose message is longer than above bytes, and
+// appends it to dst. If there is no such item, it returns dst unchanged.
 func (o *queueOrder) takeLonger(dst []*queueItem, above int) []*queueItem {
 	for i, b := range o.buckets {
 		longest := i+1 == len(o.buckets) || o.buckets[i+1].numTransmits > b.numTransmits
@@ -715,6 +780,7 @@ func (o *queueOrder) takeLonger(dst []*queueItem, above int) []*queueItem {
 	return dst
 }
 
+// filter returns the items for which match returns true, without removing them.
 func (o *queueOrder) filter(match func(*queueItem) bool) (found []*queueItem) {
 	for _, b := range o.buckets {
 		for _, e := range b.entries() {
@@ -726,7 +792,7 @@ func (o *queueOrder) filter(match func(*queueItem) bool) (found []*queueItem) {
 	return found
 }
 
-// last returns the item at the end of the order. There must be one.
+// last returns the item at the end of the order, which must not be empty.
 func (o *queueOrder) last() *queueItem {
 	maxTransmits := o.buckets[len(o.buckets)-1].numTransmits
 	b := o.buckets[o.upperBound(maxTransmits-1, math.MaxInt)]

@@ -1,5 +1,10 @@
 package memberlist
 
+// This file heals partitions, which is an extension of this library. In SWIM, the two sides of a
+// partition declare each other dead and never meet again. Here a node keeps pinging the nodes for
+// which it holds a tombstone, runs a push/pull with those that come back, and periodically contacts
+// its seeds.
+
 import (
 	"cmp"
 	"math"
@@ -8,8 +13,8 @@ import (
 	"time"
 )
 
-// reconnector repairs a divided cluster: this node searches for lost nodes, exchanges state with those
-// that return, and contacts the seeds.
+// reconnector heals a partitioned cluster. It pings lost nodes, exchanges state with those that
+// return, and schedules the attempts to contact the seeds.
 type reconnector struct {
 	*coreContext
 	pinger  *pinger
@@ -17,27 +22,35 @@ type reconnector struct {
 	prober  *prober
 	refuter *refuter
 
-	syncCredit       float64       // how many visits of returned nodes this node owes; it begins with a part of one
+	// syncCredit is the number of push/pulls that the local node owes to returned nodes. It starts
+	// at a random fraction of one. See syncWithReturned.
+	syncCredit       float64
 	seedRoundRunning bool          // the seeds are being contacted
-	seedBackoff      time.Duration // the last pause between two tries while nobody was found
-	settleAloneAt    instant       // when this node may settle although it is alone
+	seedBackoff      time.Duration // last wait between seed rounds while the node was alone
+	settleAloneAt    instant       // when the node may count as settled even though it is alone
 
-	lastOldPingAt        instant       // the last ping to a node that has been gone for long
-	maxSendDelay         time.Duration // since then, the longest time that the transport needed to send a ping to a member
-	lastUnverifiedPingAt instant       // when a lost node that never answered was last pinged, see dueAt
+	// lastOldPingAt is the time of the last ping to a node whose tombstone is no longer recent.
+	lastOldPingAt instant
+	// maxSendDelay is the longest time that the transport has taken to send a ping to a member
+	// since lastOldPingAt.
+	maxSendDelay time.Duration
+	// lastUnverifiedPingAt is the time of the last ping to a lost node that has never responded.
+	// See dueAt.
+	lastUnverifiedPingAt instant
 }
 
 const (
-	// minSeedBackoff is when a node that is alone tries its seeds again. Each further pause is twice as long, up to the
-	// usual one: the others, or their names, often come a few seconds later.
+	// minSeedBackoff is how long a node that is alone waits before it first retries its seeds. The
+	// wait doubles with each retry, up to the regular interval. Retries start early because the
+	// other nodes, or their DNS names, often appear a few seconds later.
 	minSeedBackoff = time.Second
 
-	// seedLookupTimeout is how long after its start a node that is alone does not settle because a seed cannot be looked
-	// up.
+	// seedLookupTimeout is how long after its start a node that is alone stays unsettled because
+	// the lookup of a seed fails.
 	seedLookupTimeout = 30 * time.Second
 )
 
-// start sets the time at which the seeds are contacted first. It is soon, since the node is alone until then.
+// start schedules the first seed round. It comes soon, because the node is alone until then.
 func (rc *reconnector) start(now instant) {
 	rc.syncCredit = rc.rng.Float64()
 	if rc.cfg.hasSeeds() && rc.cfg.seedInterval() > 0 {
@@ -46,9 +59,10 @@ func (rc *reconnector) start(now instant) {
 	}
 }
 
-// markSeedVerified records that the member at the address of a seed has answered. After a partition, this node searches for
-// it like for any member, even if the partition began before the first ping. Each node but the first one has joined
-// another one, so no part of a cluster is without such a link to the rest.
+// markSeedVerified marks the member at a seed's address as verified, because the seed has
+// responded. After a partition, the local node then reconnects to it as it does to any verified
+// member, even if the partition began before the first ping. Every node except the first has joined
+// through another node, so every part of a cluster has such a link to the rest.
 func (rc *reconnector) markSeedVerified(now instant, seed netip.AddrPort) {
 	for _, m := range rc.table.order {
 		if m != rc.self && !m.gone() && addrPortOf(m.node.Addr, m.node.Port) == seed {
@@ -57,23 +71,28 @@ func (rc *reconnector) markSeedVerified(now instant, seed netip.AddrPort) {
 	}
 }
 
-// minReconnectInterval returns the minimum time between two pings to lost nodes. It keeps the number of these pings below
-// that of probes, even if many nodes are lost.
+// minReconnectInterval returns the minimum time between any two reconnect pings. It keeps these
+// pings less frequent than probes, even if many nodes are lost.
 func (cfg *Config) minReconnectInterval() time.Duration {
 	return min(max(cfg.ProbeInterval, time.Millisecond), cfg.ReconnectInterval)
 }
 
-// The search for a node that is gone becomes slower over time: the period is the time since its death divided by
-// reconnectAgeDivisor, but at least minReconnectProbeIntervals probe intervals.
+// Reconnect attempts slow down over time. Across the cluster, the interval between pings to a node
+// is the time since its death divided by reconnectAgeDivisor, but at least
+// minReconnectProbeIntervals probe intervals.
 const (
 	minReconnectProbeIntervals = 2
 	reconnectAgeDivisor        = 240
 )
 
-// pingInterval returns the time between two pings from this node to one that is gone. All members share the search.
-// Together they find a node that was away for a time t within t / reconnectAgeDivisor. The period is at most ReconnectInterval,
-// since this member may be the only one that can reach the lost node. This is not so for nodes that never answered,
-// which get half as many pings: together, the members could flood a third party whose address they were given.
+// pingInterval returns the time between the local node's reconnect pings to the node of a
+// tombstone. All members share the work, and together they find a node that has been away for a
+// time t within t / reconnectAgeDivisor.
+//
+// The interval is capped at ReconnectInterval, because the local node may be the only member that
+// can reach the lost node. Unverified nodes have no such cap and get half as many pings, because
+// the members together could otherwise flood a third party whose address they were given. The
+// result doubles for each ack after which the node did not rejoin.
 func (rc *reconnector) pingInterval(now instant, ts *tombstone) time.Duration {
 	interval := rc.cfg.ReconnectInterval
 	period := interval
@@ -89,7 +108,8 @@ func (rc *reconnector) pingInterval(now instant, ts *tombstone) time.Duration {
 	return mulDuration(period, 1<<ts.numFutileAcks)
 }
 
-// schedule schedules the first ping to a node that is gone.
+// schedule sets the time of the first reconnect ping for a new tombstone, if reconnecting is
+// enabled.
 func (rc *reconnector) schedule(now instant, ts *tombstone) {
 	if rc.cfg.ReconnectInterval > 0 {
 		ts.nextPingAt = rc.randomInstant(now, rc.pingInterval(now, ts))
@@ -97,8 +117,8 @@ func (rc *reconnector) schedule(now instant, ts *tombstone) {
 	}
 }
 
-// adoptTombstone takes over what another node remembers of one that was gone before this node could know it. from is
-// the one that told it.
+// adoptTombstone copies a peer's tombstone for a node that died or left before the local node could
+// know it, and schedules reconnect attempts for it. from is the name of that peer.
 func (rc *reconnector) adoptTombstone(now instant, s *pushNodeState, from borrowedString) {
 	if rc.table.find(s.Name) != nil || rc.tombstones.get(s.Name) != nil || s.Incarnation == 0 || !isRefutable(s.Incarnation) {
 		return
@@ -113,12 +133,16 @@ func (rc *reconnector) adoptTombstone(now instant, s *pushNodeState, from borrow
 	}
 }
 
-// maxReconnectDoublings is how often the period is doubled at most after a node answered and did not come back.
+// maxReconnectDoublings limits how often the ping interval is doubled for a node that acks but does
+// not rejoin.
 const maxReconnectDoublings = 7
 
-// handleAck makes an exchange with a lost node that answered. It learns what others say about it and refutes that,
-// and each side learns the members of the other. It may not come back after all: another cluster may have its
-// name and address now, or an AliveDelegate may refuse it.
+// handleAck starts a state exchange with a lost node that has acked a reconnect ping. In the
+// exchange, the node learns that it was declared dead and refutes that, and each side learns the
+// other's members.
+//
+// The node may still not rejoin: its name and address may now belong to another cluster, or an
+// AliveDelegate may reject it. Each ack therefore also doubles the interval until the next ping.
 func (rc *reconnector) handleAck(now instant, ts *tombstone) {
 	if !rc.hasLeft() {
 		rc.fx.openStream(streamTask{kind: streamReconnect, node: ts.node})
@@ -127,9 +151,12 @@ func (rc *reconnector) handleAck(now instant, ts *tombstone) {
 	}
 }
 
-// reconnectDue pings the node that is gone whose turn it is. One that left gets the departure as well: anyone can forge
-// it, and the node itself may not hear of it, since the others send little gossip to a node that left. If it is still
-// running, it refutes, and the refutation comes back with the ack.
+// reconnectDue pings the dead or left node whose reconnect attempt is due, and schedules the next
+// attempt.
+//
+// A node that left also receives its own leave message. Anyone can forge that message, and the node
+// may never learn of it, because its peers send it little gossip once it has left. If the node is
+// still running, it refutes the leave, and the refutation comes back with the ack.
 func (rc *reconnector) reconnectDue(now instant) {
 	ts := rc.nextTarget(now)
 	rc.nextRunAt[taskReconnect] = rc.nextAttemptAt(now)
@@ -146,13 +173,15 @@ func (rc *reconnector) reconnectDue(now instant) {
 	p := &pendingPing{node: ts.node}
 	rc.pinger.register(now, p, ts)
 	rc.timers.set(now.add(max(rc.cfg.ProbeTimeout, rc.cfg.ProbeInterval)), p)
-	// Half of them name no address for the answer, since this machine may have moved while it was cut off. The others do: on streams, or
-	// behind a translation of addresses, nobody may listen where a packet came from.
+	// Half of the pings omit the reply address, because the local host's address may have changed
+	// while it was isolated. The other half include it, because with a stream-based transport or
+	// behind NAT, nothing may be listening at a packet's source address.
 	msg := rc.pinger.encode(p.seq, ts.node.Name, p.seq%2 == 0)
 	rc.fx.send(outPacket{to: toNode(ts.node), msg: msg, priority: priorityProbe})
 }
 
-// nextAttemptAt returns when the next node that is gone is due, but not before minReconnectInterval has passed.
+// nextAttemptAt returns the time at which the next reconnect ping is due, but no earlier than
+// minReconnectInterval from now.
 func (rc *reconnector) nextAttemptAt(now instant) instant {
 	at := never
 	for _, ts := range rc.tombstones.order {
@@ -163,9 +192,10 @@ func (rc *reconnector) nextAttemptAt(now instant) instant {
 	return max(at, now.add(jitter(rc.rng, rc.cfg.minReconnectInterval())))
 }
 
-// dueAt returns the time of the next ping to a node that is gone. All nodes that never answered share the pings of one:
-// each waits for its own period after any of them. An attacker may have forged them, to make this node ping a third
-// party or to delay the search for a real node.
+// dueAt returns the time at which the node of a tombstone may next be pinged. All unverified nodes
+// together get only as many pings as one of them would: each waits for its own interval after a
+// ping to any of them. An attacker may have forged them, to make the local node ping a third party
+// or to delay reconnecting to a real node.
 func (rc *reconnector) dueAt(now instant, ts *tombstone) instant {
 	due := ts.nextPingAt
 	if !ts.recent {
@@ -177,16 +207,19 @@ func (rc *reconnector) dueAt(now instant, ts *tombstone) instant {
 	return max(due, rc.lastUnverifiedPingAt.add(rc.pingInterval(now, ts)))
 }
 
-// noteSendTime records how long the transport needed to send a ping, if that was slow.
+// noteSendTime records how long the transport took to send a ping, if that was longer than the ack
+// timeout. See yieldDeadline.
 func (rc *reconnector) noteSendTime(d time.Duration) {
 	if d > rc.cfg.ackTimeout() {
 		rc.maxSendDelay = max(rc.maxSendDelay, d)
 	}
 }
 
-// yieldDeadline returns until when no node is searched for that has been gone for long. A transport may send nothing else while it
-// dials a lost machine, to which hashicorp/memberlist sends nothing any more. So the search waits while a probe has not left, and
-// if one was held up, thirty times as long as that.
+// yieldDeadline returns the time until which pings to long-gone nodes are suspended in favor of
+// probes. A transport may be unable to send anything else while it dials a lost host, to which
+// hashicorp/memberlist would no longer send at all. These pings therefore wait while a probe is
+// stuck in the transport. If a probe was delayed, they wait thirty times as long as the delay, up
+// to ten minutes.
 func (rc *reconnector) yieldDeadline(now instant) instant {
 	const delayFactor, maxYield = 30, 10 * time.Minute
 	if rc.prober.isWaitingForTransport(now) {
@@ -195,9 +228,9 @@ func (rc *reconnector) yieldDeadline(now instant) instant {
 	return rc.lastOldPingAt.add(min(delayFactor*rc.maxSendDelay, maxYield))
 }
 
-// seedsDue begins to resolve the seeds and to contact those that are not members. They may be in a part of the cluster
-// that this node's part has never met. Without RejoinInterval, it does so only while few members are left, and
-// then as often as a lost node is pinged.
+// seedsDue starts a seed round, which resolves the seeds and contacts those that are not members.
+// They may be in a part of the cluster that the local node's part has never met. If RejoinInterval
+// is not set, rounds run only while the node has few peers, once per ReconnectInterval.
 func (rc *reconnector) seedsDue(now instant) {
 	interval, few := rc.cfg.RejoinInterval, rc.hasFewPeers(now)
 	if (interval > 0 || few) && !rc.seedRoundRunning && !rc.hasLeft() {
@@ -210,9 +243,12 @@ func (rc *reconnector) seedsDue(now instant) {
 	rc.nextRunAt[taskSeeds] = now.add(jitter(rc.rng, interval))
 }
 
-// endSeedRound is called when the seeds have been contacted, except perhaps for some that could not be looked up, and
-// those of a SeedSource that hangs. answered says that at least one was there. A node that is still alone says so, once until it has found others, and tries again
-// soon.
+// endSeedRound records that the seeds have been contacted, except for seeds whose lookup failed
+// (lookupFailed) or that come from a SeedSource that has not returned (sourceHangs). responded
+// reports whether at least one seed responded.
+//
+// A node that is still alone retries soon. It also logs that it is alone, but only once until it
+// has found a peer.
 func (rc *reconnector) endSeedRound(now instant, lookupFailed, sourceHangs, responded bool) {
 	rc.seedRoundRunning = false
 	settleAt := now
@@ -236,29 +272,31 @@ func (rc *reconnector) endSeedRound(now instant, lookupFailed, sourceHangs, resp
 	rc.nextRunAt[taskSeeds] = min(rc.nextRunAt[taskSeeds], now.add(jitter(rc.rng, rc.seedBackoff)))
 }
 
+// hasSeeds reports whether any source of seeds is configured.
 func (cfg *Config) hasSeeds() bool {
 	return len(cfg.Seeds) > 0 || cfg.SeedSource != nil || cfg.PeersFile != ""
 }
 
-// seedInterval returns the time between two contacts with the seeds, or 0 if there are none.
+// seedInterval returns the time between seed rounds, or 0 if they are disabled.
 func (cfg *Config) seedInterval() time.Duration {
 	return cmp.Or(max(cfg.RejoinInterval, 0), max(cfg.ReconnectInterval, 0))
 }
 
-// hasFewPeers reports whether this node is alone, or has at most two others left and has lost more nodes than that. So a
-// small cluster does not contact the seeds if it is complete or lost its smaller part, and a large cluster never does.
+// hasFewPeers reports whether the local node is alone, or has at most two peers and has lost more
+// nodes than it has peers. As a result, a small cluster does not contact the seeds if it is
+// complete or has lost only its smaller part, and a large cluster never does.
 func (rc *reconnector) hasFewPeers(now instant) bool {
 	const few = 2
 	numPeers := rc.table.numLive() - 1
 	return numPeers <= 0 || numPeers <= few && numPeers < len(rc.tombstones.lost(now))
 }
 
-// maxReconnectCandidates limits how many nodes nextTarget skips because a member has their address. For each of them it has to
-// search the whole table.
+// maxReconnectCandidates limits how many due nodes nextTarget examines, and so how many it can skip
+// because a member has taken their address. Each check scans the whole table.
 const maxReconnectCandidates = 8
 
-// nextTarget returns the node that has been due for the longest time, or nil if none is. It sets the next time of that
-// one. It postpones nodes whose address belongs to a member now.
+// nextTarget returns the tombstone whose ping has been due the longest, or nil if none is due, and
+// sets the time of that node's next ping. It postpones nodes whose address now belongs to a member.
 func (rc *reconnector) nextTarget(now instant) *tombstone {
 	var due []*tombstone
 	for _, ts := range rc.tombstones.order {
@@ -279,17 +317,19 @@ func (rc *reconnector) nextTarget(now instant) *tombstone {
 	return nil
 }
 
-// isAddressReused reports whether another member has the address of a node that is gone: a process that was started there
-// under another name, and would log a warning for each ping. The member must have answered once, or a forged one could
-// keep the node out of the cluster.
+// isAddressReused reports whether another member has the address of n, which died or left. That
+// member is a process that was started there under a different name, and it would log a warning for
+// every ping to n. Only verified members count, because a forged member could otherwise keep n out
+// of the cluster.
 func (rc *reconnector) isAddressReused(n *Node) bool {
 	return slices.ContainsFunc(rc.table.order, func(m *member) bool {
 		return !m.gone() && m.node.Name != n.Name && (m == rc.self || m.isVerified()) && m.node.hasAddress(n.Addr, n.Port)
 	})
 }
 
-// inSameCluster reports whether the list of a lost node that answered shows that it is still in this cluster: it has no
-// other living members, or this node knows one of its nodes by name and address, as a member or as one that is gone.
+// inSameCluster reports whether states, the remote state of the lost node n, shows that n still
+// belongs to this cluster. It does if n has no other live members, or if it lists another node that
+// the local node knows by name and address, either as a member or from a tombstone.
 func (rc *reconnector) inSameCluster(n *Node, states []pushNodeState) bool {
 	alone := true
 	for i := range states {
@@ -309,17 +349,22 @@ func (rc *reconnector) inSameCluster(n *Node, states []pushNodeState) bool {
 }
 
 const (
-	// numReturnSyncPartners is the average number of members that exchange state with a node that came back.
+	// numReturnSyncPartners is the average number of members that run a push/pull with a lost node
+	// that has returned.
 	numReturnSyncPartners = 3
 
-	// maxSizeAllSync is the largest size of a cluster in which every member does so.
+	// maxSizeAllSync is the size of the largest cluster in which every member runs a push/pull with
+	// a returned node.
 	maxSizeAllSync = 8
 )
 
-// syncWithReturned is called for each member that has returned or has moved, which is a death and a return. If it was
-// lost, a few members make a full exchange with it: after a partition, gossip restores the member lists, but not the
-// state of programs. In a large cluster, most leave that to others, but if many nodes return, each member visits one of
-// them. In a small one there may be too few others, so every member visits all.
+// syncWithReturned decides whether to run a push/pull with a member that has returned. It is also
+// called for a member that has moved, which counts as a death followed by a return.
+//
+// If the member was lost, a few of its peers run a push/pull with it, because after a partition
+// gossip restores the member lists but not the user state. In a large cluster, most members leave
+// this to others, although each syncs with one of the returned nodes if many return. In a small
+// cluster there may be too few others, so every member syncs with every returned node.
 func (rc *reconnector) syncWithReturned(now instant, m *member, wasLost bool) {
 	if !wasLost || rc.hasLeft() || rc.cfg.NodeSelection != nil {
 		return
