@@ -127,7 +127,8 @@ func (ac *addressChecker) appendConflicts(now instant, list []nodeRecord, includ
 	retention := 2 * scalePushPullInterval(ac.cfg.PushPullInterval, ac.table.clusterSize())
 	for _, m := range ac.table.order {
 		history := m.detectorView().address
-		if history == nil || !history.conflict || m.gone() || m == ac.self && !includeSelf || now > history.recheckAt.add(retention) {
+		if history == nil || !history.conflict || m.gone() || m == ac.self && !includeSelf ||
+			now > history.recheckAt.add(retention) {
 			continue
 		}
 		n := cloneNode(m.node)
@@ -142,8 +143,8 @@ func (ac *addressChecker) appendConflicts(now instant, list []nodeRecord, includ
 // has a tombstone that is no longer recent.
 func (ac *addressChecker) canReclaimName(now instant, m *member) bool {
 	reclaim := ac.cfg.DeadNodeReclaimTime
-	return m.state() == StateLeft ||
-		m.state() == StateDead && (reclaim > 0 && now.sub(m.stateChangedAt) > reclaim || ac.memberOrRecent(borrow(m.node.Name)) == nil)
+	return m.state() == StateLeft || m.state() == StateDead &&
+		(reclaim > 0 && now.sub(m.stateChangedAt) > reclaim || ac.memberOrRecent(borrow(m.node.Name)) == nil)
 }
 
 // checkClaim starts an address check for a claim. Only one check runs per name at a time. A claim
@@ -156,7 +157,8 @@ func (ac *addressChecker) checkClaim(now instant, m *member, claim *alive) {
 	history := m.addressHistory()
 	check := history.running
 	switch {
-	case check != nil && (m == ac.self || check.anyAcked() || check.claimed.indirectAt == 0 || check.claimed.node.hasAddress(claim.Addr, claim.Port)):
+	case check != nil && (m == ac.self || check.anyAcked() || check.claimed.indirectAt == 0 ||
+		check.claimed.node.hasAddress(claim.Addr, claim.Port)):
 		if claim.Incarnation > check.latest.Incarnation && check.claimed.node.hasAddress(claim.Addr, claim.Port) {
 			check.latest = claim.clone()
 		}
@@ -189,7 +191,8 @@ func (ac *addressChecker) startCheck(now instant, m *member, claim *alive) {
 	if m != ac.self {
 		check.recorded = ac.probeAddress(now, check, m.node, opts)
 	}
-	check.claimed = ac.probeAddress(now, check, newNode(m.node.Name, claim.Addr, claim.Port, claim.Meta, claim.Vsn, StateAlive), opts)
+	claimant := newNode(m.node.Name, claim.Addr, claim.Port, claim.Meta, claim.Vsn, StateAlive)
+	check.claimed = ac.probeAddress(now, check, claimant, opts)
 }
 
 // probeAddress starts the probe of one address in a check.
@@ -205,7 +208,8 @@ func (ac *addressChecker) probeAddress(now instant, check *addressCheck, n *Node
 		ac.prober.startProbe(now, probe, now, now.add(ac.cfg.ackTimeout()))
 	} else {
 		allowance := ac.pinger.slowSendAllowance()
-		ac.prober.startProbe(now, probe, now.add(ac.cfg.ackTimeout()+allowance), now.add(ac.cfg.addressCheckTimeout()+allowance))
+		ac.prober.startProbe(now, probe,
+			now.add(ac.cfg.ackTimeout()+allowance), now.add(ac.cfg.addressCheckTimeout()+allowance))
 	}
 	return probe
 }
@@ -287,7 +291,8 @@ func (ac *addressChecker) acceptClaim(now instant, check *addressCheck) {
 	ac.endCheck(check)
 	m := check.m
 	sameAddress := check.recorded == nil || m.node.hasAddress(check.recorded.node.Addr, check.recorded.node.Port)
-	if ac.lookup(now, borrow(check.claimed.node.Name)) != m || !sameAddress || m.node.hasAddress(check.latest.Addr, check.latest.Port) {
+	if ac.lookup(now, borrow(check.claimed.node.Name)) != m || !sameAddress ||
+		m.node.hasAddress(check.latest.Addr, check.latest.Port) {
 		return
 	}
 	if ac.canReclaimName(now, m) && !m.isSupersededBy(check.latest.Incarnation) {
@@ -314,7 +319,8 @@ func (ac *addressChecker) rejectClaim(now instant, check *addressCheck, conflict
 		backoff *= conflictBackoffMult
 	}
 	isNewConflict := !history.conflict
-	history.rejected, history.recheckAt, history.conflict = addrPortOf(check.latest.Addr, check.latest.Port), now.add(backoff), conflict
+	history.rejected = addrPortOf(check.latest.Addr, check.latest.Port)
+	history.recheckAt, history.conflict = now.add(backoff), conflict
 	if !conflict {
 		return
 	}
@@ -387,7 +393,8 @@ func (ac *addressChecker) handleIdentity(now instant, check *addressCheck, repor
 	case target == check.claimed.node && m != ac.self:
 		ac.requestIdentity(check, check.recorded.node)
 	default:
-		m.addressHistory().reidentifyAt = now.add(scalePushPullInterval(max(ac.cfg.PushPullInterval, 10*time.Second), ac.table.clusterSize()))
+		backoff := scalePushPullInterval(max(ac.cfg.PushPullInterval, 10*time.Second), ac.table.clusterSize())
+		m.addressHistory().reidentifyAt = now.add(backoff)
 		ac.rejectClaim(now, check, true)
 	}
 }
@@ -434,7 +441,8 @@ func (ac *addressChecker) recheckNameOwner(now instant) bool {
 	}
 	history := ac.self.addressHistory()
 	if at := history.rejected; history.conflict && history.running == nil {
-		ac.startCheck(now, ac.self, &alive{Node: borrow(ac.self.node.Name), Addr: at.Addr().AsSlice(), Port: at.Port()})
+		claim := &alive{Node: borrow(ac.self.node.Name), Addr: at.Addr().AsSlice(), Port: at.Port()}
+		ac.startCheck(now, ac.self, claim)
 	}
 	return history.running != nil
 }

@@ -136,7 +136,8 @@ func (s *packetScratch) addUserBroadcasts(msgs [][]byte, space int) (rest [][]by
 // to GossipBurst. An update that is too long to share a packet is sent in a packet of its own.
 func (o *outbound) sendUpdates(s *packetScratch, to destination) {
 	space := o.framer.gossipSpace()
-	s.burst, s.burstStarts = o.broadcasts.drawRound(s.burst[:0], s.burstStarts[:0], compoundOverhead, space, max(o.config.GossipBurst, 1))
+	maxPackets := max(o.config.GossipBurst, 1)
+	s.burst, s.burstStarts = o.broadcasts.drawRound(s.burst[:0], s.burstStarts[:0], compoundOverhead, space, maxPackets)
 	for i, start := range s.burstStarts {
 		end := len(s.burst)
 		if i+1 < len(s.burstStarts) {
@@ -280,7 +281,9 @@ func readQueueMark(msg []byte) (queueDraw, bool) {
 		return queueDraw{}, false
 	}
 	b, u32 := spare[len(queueMark):], binary.BigEndian.Uint32
-	return queueDraw{queueID: u32(b), numMessages: int(u32(b[4:])), backlog: int(u32(b[8:])), transmitLimit: int(b[12])}, true
+	return queueDraw{
+		queueID: u32(b), numMessages: int(u32(b[4:])), backlog: int(u32(b[8:])), transmitLimit: int(b[12]),
+	}, true
 }
 
 // minTransmitLimit returns the lowest retransmit limit among the queues that msgs came from, or 0
@@ -343,7 +346,9 @@ type broadcastDrain struct {
 
 // newDrain returns the drain for one call to Leave.
 func (r *effectRunner) newDrain() *broadcastDrain {
-	return &broadcastDrain{effectRunner: r, startedAt: r.engine.now(), allowance: map[uint32]int64{}, seen: map[string]bool{}}
+	return &broadcastDrain{
+		effectRunner: r, startedAt: r.engine.now(), allowance: map[uint32]int64{}, seen: map[string]bool{},
+	}
 }
 
 // run sends user broadcasts until the Delegate has no more. It returns an error if it has to stop
@@ -377,7 +382,8 @@ func (d *broadcastDrain) run(ctx context.Context) error {
 		if d.hasBacklog {
 			interval = drainBacklogInterval
 		}
-		if d.stalled || d.lifecycle.isShutdown() || !sleepContext(ctx, interval) || !d.hasBacklog && time.Now().After(d.speculationDeadline) {
+		if d.stalled || d.lifecycle.isShutdown() || !sleepContext(ctx, interval) ||
+			!d.hasBacklog && time.Now().After(d.speculationDeadline) {
 			return d.backlogError(ctx)
 		}
 	}
@@ -499,7 +505,8 @@ func (d *broadcastDrain) finish(ctx context.Context) error {
 		if len(msgs) == len(d.sent) || slices.ContainsFunc(remaining, idle) {
 			msgs = d.resendBurst(remaining, msgs)
 		}
-		if d.hasBacklog = len(msgs) > 0; d.hasBacklog && (d.lifecycle.isShutdown() || !sleepContext(ctx, drainBacklogInterval)) {
+		d.hasBacklog = len(msgs) > 0
+		if d.hasBacklog && (d.lifecycle.isShutdown() || !sleepContext(ctx, drainBacklogInterval)) {
 			return d.backlogError(ctx)
 		}
 	}

@@ -199,7 +199,9 @@ func (q *TransmitLimitedQueue) drawInto(dst [][]byte, overhead, limit int) (out 
 // drawRound takes the messages that a gossip round sends to one target, in up to maxPackets
 // packets. It appends the messages to dst, and the index of each packet's first message to starts.
 // It also applies echo suppression (see countRound).
-func (q *TransmitLimitedQueue) drawRound(dst [][]byte, starts []int, overhead, limit, maxPackets int) ([][]byte, []int) {
+func (q *TransmitLimitedQueue) drawRound(
+	dst [][]byte, starts []int, overhead, limit, maxPackets int,
+) ([][]byte, []int) {
 	first := len(dst)
 	dst = q.draw(dst, func(taken []*queueItem, maxTransmits int) []*queueItem {
 		for range maxPackets {
@@ -232,7 +234,9 @@ func (q *TransmitLimitedQueue) drawOversized(above int) []byte {
 // draw appends the messages that take selects to dst, counts one transmission for each, and
 // finishes the broadcasts that reach the retransmit limit. take runs with the lock held. It must
 // remove the selected items from the order and append them to taken.
-func (q *TransmitLimitedQueue) draw(dst [][]byte, take func(taken []*queueItem, maxTransmits int) []*queueItem) [][]byte {
+func (q *TransmitLimitedQueue) draw(
+	dst [][]byte, take func(taken []*queueItem, maxTransmits int) []*queueItem,
+) [][]byte {
 	if q.size.Load() == 0 {
 		return dst
 	}
@@ -443,7 +447,8 @@ func (s *queueState) newItem() *queueItem {
 func (s *queueState) insert(it *queueItem, msg []byte, owner finisher, plain bool) {
 	s.lastID++
 	s.maxMsgLen = max(s.maxMsgLen, len(msg))
-	it.owner, it.msg, it.plain, it.id, it.numTransmits, it.numRounds, it.numEchoes = owner, msg, plain, s.lastID, 0, 0, 0
+	it.owner, it.msg, it.plain, it.id = owner, msg, plain, s.lastID
+	it.numTransmits, it.numRounds, it.numEchoes = 0, 0, 0
 	s.order.bucketFor(0, len(msg)).insert(it)
 }
 

@@ -113,14 +113,16 @@ func (rc *reconnector) pingInterval(now instant, ts *tombstone) time.Duration {
 func (rc *reconnector) schedule(now instant, ts *tombstone) {
 	if rc.cfg.ReconnectInterval > 0 {
 		ts.nextPingAt = rc.randomInstant(now, rc.pingInterval(now, ts))
-		rc.nextRunAt[taskReconnect] = min(rc.nextRunAt[taskReconnect], max(rc.dueAt(now, ts), now.add(jitter(rc.rng, rc.cfg.minReconnectInterval()))))
+		at := max(rc.dueAt(now, ts), now.add(jitter(rc.rng, rc.cfg.minReconnectInterval())))
+		rc.nextRunAt[taskReconnect] = min(rc.nextRunAt[taskReconnect], at)
 	}
 }
 
 // adoptTombstone copies a peer's tombstone for a node that died or left before the local node could
 // know it, and schedules reconnect attempts for it. from is the name of that peer.
 func (rc *reconnector) adoptTombstone(now instant, s *pushNodeState, from borrowedString) {
-	if rc.table.find(s.Name) != nil || rc.tombstones.get(s.Name) != nil || s.Incarnation == 0 || !isRefutable(s.Incarnation) {
+	if rc.table.find(s.Name) != nil || rc.tombstones.get(s.Name) != nil ||
+		s.Incarnation == 0 || !isRefutable(s.Incarnation) {
 		return
 	}
 	m := &member{
@@ -237,7 +239,8 @@ func (rc *reconnector) seedsDue(now instant) {
 		rc.seedRoundRunning = true
 		rc.fx.openStream(streamTask{kind: streamSeeds})
 	}
-	if reconnectInterval := rc.cfg.ReconnectInterval; interval <= 0 || few && reconnectInterval > 0 && reconnectInterval < interval {
+	reconnectInterval := rc.cfg.ReconnectInterval
+	if interval <= 0 || few && reconnectInterval > 0 && reconnectInterval < interval {
 		interval = reconnectInterval
 	}
 	rc.nextRunAt[taskSeeds] = now.add(jitter(rc.rng, interval))
@@ -323,7 +326,8 @@ func (rc *reconnector) nextTarget(now instant) *tombstone {
 // of the cluster.
 func (rc *reconnector) isAddressReused(n *Node) bool {
 	return slices.ContainsFunc(rc.table.order, func(m *member) bool {
-		return !m.gone() && m.node.Name != n.Name && (m == rc.self || m.isVerified()) && m.node.hasAddress(n.Addr, n.Port)
+		return !m.gone() && m.node.Name != n.Name && (m == rc.self || m.isVerified()) &&
+			m.node.hasAddress(n.Addr, n.Port)
 	})
 }
 
