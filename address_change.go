@@ -47,37 +47,6 @@ type addressChecker struct {
 	joinedAsDuplicate bool
 }
 
-// addressCheck is the state of a running check of one claim.
-type addressCheck struct {
-	m              *member       // the member whose name is claimed
-	latest         *alive        // newest alive message that makes the claim
-	recorded       *pendingProbe // probe of the recorded address; nil if none is needed
-	claimed        *pendingProbe // probe of the claimed address; its node is built from the claim
-	identifyTarget *Node         // node whose own address is being requested in a push/pull, if any
-}
-
-// addressHistory records the claims to a member's name and the results of checking them.
-type addressHistory struct {
-	running *addressCheck // the check in progress, or nil
-
-	inconclusive bool           // neither address acked in the last check
-	rejected     netip.AddrPort // the most recently rejected address
-	recheckAt    instant        // earliest time at which the rejected address is checked again
-	conflict     bool           // the address was rejected as a conflict: both addresses acked
-	// reidentifyAt is the earliest time at which identification is repeated after it has found two
-	// nodes with this name.
-	reidentifyAt instant
-}
-
-// addressHistory returns the address history of m, and allocates it on first use.
-func (m *member) addressHistory() *addressHistory {
-	state := m.detectorState()
-	if state.address == nil {
-		state.address = new(addressHistory)
-	}
-	return state.address
-}
-
 // handleClaim handles an alive message about m that has a different address. If the name can be
 // reclaimed, a claim that is newer than the record takes effect immediately, and for any other
 // claim, m's tombstone is sent to the claimant. If the name cannot be reclaimed, the claim is
@@ -93,6 +62,15 @@ func (ac *addressChecker) handleClaim(now instant, m *member, claim *alive) {
 	}
 }
 
+// canReclaimName reports whether a node at another address may take the name of m without a check
+// of the old address. It may if m has left, has been dead for longer than DeadNodeReclaimTime, or
+// has a tombstone that is no longer recent.
+func (ac *addressChecker) canReclaimName(now instant, m *member) bool {
+	reclaim := ac.cfg.DeadNodeReclaimTime
+	return m.state() == StateLeft || m.state() == StateDead &&
+		(reclaim > 0 && now.sub(m.stateChangedAt) > reclaim || ac.memberOrRecent(borrow(m.node.Name)) == nil)
+}
+
 // sendTombstoneToClaimant sends the dead or leave message for m to the claimed address. A live node
 // at that address refutes the message, which makes its claim newer than the tombstone. A ping would
 // not do, because a node that has left still acks, so an ack does not show that it is a member.
@@ -102,49 +80,6 @@ func (ac *addressChecker) sendTombstoneToClaimant(now instant, m *member, claim 
 		claimant := newNode(m.node.Name, claim.Addr, claim.Port, nil, claim.Vsn, m.state())
 		ac.refuter.promptRefutation(now, &member{node: claimant, incarnation: m.incarnation}, true)
 	}
-}
-
-// applyMove moves m to the address in an accepted claim.
-func (ac *addressChecker) applyMove(now instant, m *member, claim *alive) {
-	// Applications search the log for hashicorp/memberlist's text, so it is used even if the node
-	// is alive.
-	ac.fx.log(nodeMoved, m.node.Name, m.node.Address(), joinHostPort(claim.Addr, claim.Port))
-	ac.transitions.changeAddress(now, m, claim)
-}
-
-// reportConflict logs that the claimant has the same name as m, and emits a conflict event.
-func (ac *addressChecker) reportConflict(m *member, claim *alive) {
-	claimedAddr := joinHostPort(claim.Addr, claim.Port)
-	ac.fx.log(nameConflict, m.node.Name, m.node.Address(), claimedAddr, int(m.state()))
-	other := newNode(claim.Node.clone(), claim.Addr, claim.Port, claim.Meta, nil, StateAlive)
-	ac.fx.events = append(ac.fx.events, event{Change: Change{Node: m.node}, kind: eventConflict, other: other})
-}
-
-// appendConflicts appends to list a record for each node that has the same name as a member, for as
-// long as that conflict persists. includeSelf selects whether a duplicate of the local node is
-// included.
-func (ac *addressChecker) appendConflicts(now instant, list []nodeRecord, includeSelf bool) []nodeRecord {
-	retention := 2 * scalePushPullInterval(ac.cfg.PushPullInterval, ac.table.clusterSize())
-	for _, m := range ac.table.order {
-		history := m.detectorView().address
-		if history == nil || !history.conflict || m.gone() || m == ac.self && !includeSelf ||
-			now > history.recheckAt.add(retention) {
-			continue
-		}
-		n := cloneNode(m.node)
-		n.Addr, n.Port = history.rejected.Addr().AsSlice(), history.rejected.Port()
-		list = append(list, nodeRecord{node: n, incarnation: m.incarnation})
-	}
-	return list
-}
-
-// canReclaimName reports whether a node at another address may take the name of m without a check
-// of the old address. It may if m has left, has been dead for longer than DeadNodeReclaimTime, or
-// has a tombstone that is no longer recent.
-func (ac *addressChecker) canReclaimName(now instant, m *member) bool {
-	reclaim := ac.cfg.DeadNodeReclaimTime
-	return m.state() == StateLeft || m.state() == StateDead &&
-		(reclaim > 0 && now.sub(m.stateChangedAt) > reclaim || ac.memberOrRecent(borrow(m.node.Name)) == nil)
 }
 
 // checkClaim starts an address check for a claim. Only one check runs per name at a time. A claim
@@ -173,10 +108,6 @@ func (ac *addressChecker) checkClaim(now instant, m *member, claim *alive) {
 		ac.reportConflict(m, claim)
 	}
 }
-
-// conflictBackoffMult multiplies the time for which a rejected address is not checked again if the
-// check found a conflict. After a stale claim the backoff is short, because a node can move back.
-const conflictBackoffMult = 10
 
 // startCheck probes the name of m at the recorded address and at the claimed address. If m is the
 // local node, it probes only the claimed address.
@@ -212,21 +143,6 @@ func (ac *addressChecker) probeAddress(now instant, check *addressCheck, n *Node
 			now.add(ac.cfg.ackTimeout()+allowance), now.add(ac.cfg.addressCheckTimeout()+allowance))
 	}
 	return probe
-}
-
-// recordedAcked reports whether the recorded address was probed and has acked. A probe that is not
-// acked stays pending until the check ends.
-func (check *addressCheck) recordedAcked() bool {
-	return check.recorded != nil && !check.recorded.pending
-}
-
-// anyAcked reports whether at least one of the two addresses has acked.
-func (check *addressCheck) anyAcked() bool { return !check.claimed.pending || check.recordedAcked() }
-
-// isRunning reports whether the check has not ended and its member has not been reaped.
-func (check *addressCheck) isRunning() bool {
-	history := check.m.detectorView().address
-	return history != nil && history.running == check
 }
 
 // handleResponse handles a response from one of the two addresses in a check. It ends the check
@@ -273,76 +189,6 @@ func (ac *addressChecker) decide(now instant, check *addressCheck) {
 		ac.refuteClaim(now, check)
 	default:
 		ac.rejectClaim(now, check, false)
-	}
-}
-
-// endCheck cancels the probes of a check and removes the check from the member's record.
-func (ac *addressChecker) endCheck(check *addressCheck) {
-	ac.pinger.cancel(&check.claimed.pendingPing)
-	if check.recorded != nil {
-		ac.pinger.cancel(&check.recorded.pendingPing)
-	}
-	check.m.addressHistory().running = nil
-}
-
-// acceptClaim ends a check and moves the member to the claimed address, unless the member was
-// reaped or moved during the check.
-func (ac *addressChecker) acceptClaim(now instant, check *addressCheck) {
-	ac.endCheck(check)
-	m := check.m
-	sameAddress := check.recorded == nil || m.node.hasAddress(check.recorded.node.Addr, check.recorded.node.Port)
-	if ac.lookup(now, borrow(check.claimed.node.Name)) != m || !sameAddress ||
-		m.node.hasAddress(check.latest.Addr, check.latest.Port) {
-		return
-	}
-	if ac.canReclaimName(now, m) && !m.isSupersededBy(check.latest.Incarnation) {
-		// The node left during the check, possibly from the claimed address.
-		ac.sendTombstoneToClaimant(now, m, check.latest)
-		return
-	}
-	ac.applyMove(now, m, check.latest)
-	m.markAcked(now)
-}
-
-// rejectClaim ends a check and keeps the recorded address. If conflict is set, it also reports a
-// name conflict. The claimed address is not checked again until a backoff has passed, except if
-// neither address acked.
-func (ac *addressChecker) rejectClaim(now instant, check *addressCheck, conflict bool) {
-	history := check.m.addressHistory()
-	history.inconclusive = !check.anyAcked()
-	ac.endCheck(check)
-	if history.inconclusive {
-		return
-	}
-	backoff := accusationForwardInterval(ac.cfg)
-	if conflict {
-		backoff *= conflictBackoffMult
-	}
-	isNewConflict := !history.conflict
-	history.rejected = addrPortOf(check.latest.Addr, check.latest.Port)
-	history.recheckAt, history.conflict = now.add(backoff), conflict
-	if !conflict {
-		return
-	}
-	ac.reportConflict(check.m, check.latest)
-	switch {
-	case check.m != ac.self && isNewConflict: // the member may be unaware of its duplicate
-		ac.refuter.forwardAccusation(now, check.m, check.latest.appendTo(nil), false)
-	case check.m == ac.self && !ac.joinedAsDuplicate && check.latest.Incarnation >= ac.self.incarnation:
-		// With a higher incarnation, every member will treat the duplicate's leave as stale.
-		ac.refuter.refute(now, check.latest.Incarnation)
-	}
-}
-
-// refuteClaim ends the check of a claim to the local node's own name when no other node responds at
-// the claimed address. Such a claim describes an earlier process of the local node. Unless the
-// claim is older than the node's own announcement, the node refutes it, so that messages about the
-// old process do not count against the new one.
-func (ac *addressChecker) refuteClaim(now instant, check *addressCheck) {
-	ac.endCheck(check)
-	ac.joinedAsDuplicate = false
-	if check.latest.Incarnation >= ac.self.incarnation {
-		ac.refuter.refute(now, check.latest.Incarnation)
 	}
 }
 
@@ -399,37 +245,118 @@ func (ac *addressChecker) handleIdentity(now instant, check *addressCheck, repor
 	}
 }
 
-// clone returns a copy of m that does not share memory with the packet.
-func (m *alive) clone() *alive {
-	return &alive{
-		Incarnation: m.Incarnation, Node: borrow(m.Node.clone()), Addr: bytes.Clone(m.Addr),
-		Port: m.Port, Meta: bytes.Clone(m.Meta), Vsn: bytes.Clone(m.Vsn),
+// acceptClaim ends a check and moves the member to the claimed address, unless the member was
+// reaped or moved during the check.
+func (ac *addressChecker) acceptClaim(now instant, check *addressCheck) {
+	ac.endCheck(check)
+	m := check.m
+	sameAddress := check.recorded == nil || m.node.hasAddress(check.recorded.node.Addr, check.recorded.node.Port)
+	if ac.lookup(now, borrow(check.claimed.node.Name)) != m || !sameAddress ||
+		m.node.hasAddress(check.latest.Addr, check.latest.Port) {
+		return
+	}
+	if ac.canReclaimName(now, m) && !m.isSupersededBy(check.latest.Incarnation) {
+		// The node left during the check, possibly from the claimed address.
+		ac.sendTombstoneToClaimant(now, m, check.latest)
+		return
+	}
+	ac.applyMove(now, m, check.latest)
+	m.markAcked(now)
+}
+
+// conflictBackoffMult multiplies the time for which a rejected address is not checked again if the
+// check found a conflict. After a stale claim the backoff is short, because a node can move back.
+const conflictBackoffMult = 10
+
+// rejectClaim ends a check and keeps the recorded address. If conflict is set, it also reports a
+// name conflict. The claimed address is not checked again until a backoff has passed, except if
+// neither address acked.
+func (ac *addressChecker) rejectClaim(now instant, check *addressCheck, conflict bool) {
+	history := check.m.addressHistory()
+	history.inconclusive = !check.anyAcked()
+	ac.endCheck(check)
+	if history.inconclusive {
+		return
+	}
+	backoff := accusationForwardInterval(ac.cfg)
+	if conflict {
+		backoff *= conflictBackoffMult
+	}
+	isNewConflict := !history.conflict
+	history.rejected = addrPortOf(check.latest.Addr, check.latest.Port)
+	history.recheckAt, history.conflict = now.add(backoff), conflict
+	if !conflict {
+		return
+	}
+	ac.reportConflict(check.m, check.latest)
+	switch {
+	case check.m != ac.self && isNewConflict: // the member may be unaware of its duplicate
+		ac.refuter.forwardAccusation(now, check.m, check.latest.appendTo(nil), false)
+	case check.m == ac.self && !ac.joinedAsDuplicate && check.latest.Incarnation >= ac.self.incarnation:
+		// With a higher incarnation, every member will treat the duplicate's leave as stale.
+		ac.refuter.refute(now, check.latest.Incarnation)
 	}
 }
 
-// hasNameConflict reports whether another node has, or had, the same name as m.
-func (m *member) hasNameConflict() bool {
-	history := m.detectorView().address
-	return history != nil && history.conflict
+// refuteClaim ends the check of a claim to the local node's own name when no other node responds at
+// the claimed address. Such a claim describes an earlier process of the local node. Unless the
+// claim is older than the node's own announcement, the node refutes it, so that messages about the
+// old process do not count against the new one.
+func (ac *addressChecker) refuteClaim(now instant, check *addressCheck) {
+	ac.endCheck(check)
+	ac.joinedAsDuplicate = false
+	if check.latest.Incarnation >= ac.self.incarnation {
+		ac.refuter.refute(now, check.latest.Incarnation)
+	}
+}
+
+// endCheck cancels the probes of a check and removes the check from the member's record.
+func (ac *addressChecker) endCheck(check *addressCheck) {
+	ac.pinger.cancel(&check.claimed.pendingPing)
+	if check.recorded != nil {
+		ac.pinger.cancel(&check.recorded.pendingPing)
+	}
+	check.m.addressHistory().running = nil
+}
+
+// applyMove moves m to the address in an accepted claim.
+func (ac *addressChecker) applyMove(now instant, m *member, claim *alive) {
+	// Applications search the log for hashicorp/memberlist's text, so it is used even if the node
+	// is alive.
+	ac.fx.log(nodeMoved, m.node.Name, m.node.Address(), joinHostPort(claim.Addr, claim.Port))
+	ac.transitions.changeAddress(now, m, claim)
+}
+
+// reportConflict logs that the claimant has the same name as m, and emits a conflict event.
+func (ac *addressChecker) reportConflict(m *member, claim *alive) {
+	claimedAddr := joinHostPort(claim.Addr, claim.Port)
+	ac.fx.log(nameConflict, m.node.Name, m.node.Address(), claimedAddr, int(m.state()))
+	other := newNode(claim.Node.clone(), claim.Addr, claim.Port, claim.Meta, nil, StateAlive)
+	ac.fx.events = append(ac.fx.events, event{Change: Change{Node: m.node}, kind: eventConflict, other: other})
+}
+
+// appendConflicts appends to list a record for each node that has the same name as a member, for as
+// long as that conflict persists. includeSelf selects whether a duplicate of the local node is
+// included.
+func (ac *addressChecker) appendConflicts(now instant, list []nodeRecord, includeSelf bool) []nodeRecord {
+	retention := 2 * scalePushPullInterval(ac.cfg.PushPullInterval, ac.table.clusterSize())
+	for _, m := range ac.table.order {
+		history := m.detectorView().address
+		if history == nil || !history.conflict || m.gone() || m == ac.self && !includeSelf ||
+			now > history.recheckAt.add(retention) {
+			continue
+		}
+		n := cloneNode(m.node)
+		n.Addr, n.Port = history.rejected.Addr().AsSlice(), history.rejected.Port()
+		list = append(list, nodeRecord{node: n, incarnation: m.incarnation})
+	}
+	return list
 }
 
 // noteSelfEntry handles the entry with the local node's name in a seed's state. If the local node
 // was alone and the entry has a different address, the node at that address had the name first.
 func (ac *addressChecker) noteSelfEntry(s *pushNodeState, alone bool) {
 	ac.joinedAsDuplicate = ac.joinedAsDuplicate || alone && !ac.self.node.hasAddress(s.Addr, s.Port)
-}
-
-// isAwaitingNameOwner reports whether a check of the local node's name is running and is worth
-// waiting for, because the other address has responded or was pinged less than timeout ago.
-func (ac *addressChecker) isAwaitingNameOwner(now instant, timeout time.Duration) bool {
-	check := ac.self.addressHistory().running
-	return check != nil && (check.anyAcked() || now.sub(check.claimed.startedAt) < timeout)
-}
-
-// isNameOwnerAlive reports whether a finished check found that the node that had the local node's
-// name first is still running.
-func (ac *addressChecker) isNameOwnerAlive() bool {
-	return ac.joinedAsDuplicate && ac.self.hasNameConflict() && ac.self.addressHistory().running == nil
 }
 
 // recheckNameOwner reports whether a node that had the local node's name first may still be
@@ -445,4 +372,77 @@ func (ac *addressChecker) recheckNameOwner(now instant) bool {
 		ac.startCheck(now, ac.self, claim)
 	}
 	return history.running != nil
+}
+
+// isAwaitingNameOwner reports whether a check of the local node's name is running and is worth
+// waiting for, because the other address has responded or was pinged less than timeout ago.
+func (ac *addressChecker) isAwaitingNameOwner(now instant, timeout time.Duration) bool {
+	check := ac.self.addressHistory().running
+	return check != nil && (check.anyAcked() || now.sub(check.claimed.startedAt) < timeout)
+}
+
+// isNameOwnerAlive reports whether a finished check found that the node that had the local node's
+// name first is still running.
+func (ac *addressChecker) isNameOwnerAlive() bool {
+	return ac.joinedAsDuplicate && ac.self.hasNameConflict() && ac.self.addressHistory().running == nil
+}
+
+// addressCheck is the state of a running check of one claim.
+type addressCheck struct {
+	m              *member       // the member whose name is claimed
+	latest         *alive        // newest alive message that makes the claim
+	recorded       *pendingProbe // probe of the recorded address; nil if none is needed
+	claimed        *pendingProbe // probe of the claimed address; its node is built from the claim
+	identifyTarget *Node         // node whose own address is being requested in a push/pull, if any
+}
+
+// isRunning reports whether the check has not ended and its member has not been reaped.
+func (check *addressCheck) isRunning() bool {
+	history := check.m.detectorView().address
+	return history != nil && history.running == check
+}
+
+// anyAcked reports whether at least one of the two addresses has acked.
+func (check *addressCheck) anyAcked() bool { return !check.claimed.pending || check.recordedAcked() }
+
+// recordedAcked reports whether the recorded address was probed and has acked. A probe that is not
+// acked stays pending until the check ends.
+func (check *addressCheck) recordedAcked() bool {
+	return check.recorded != nil && !check.recorded.pending
+}
+
+// addressHistory records the claims to a member's name and the results of checking them.
+type addressHistory struct {
+	running *addressCheck // the check in progress, or nil
+
+	inconclusive bool           // neither address acked in the last check
+	rejected     netip.AddrPort // the most recently rejected address
+	recheckAt    instant        // earliest time at which the rejected address is checked again
+	conflict     bool           // the address was rejected as a conflict: both addresses acked
+	// reidentifyAt is the earliest time at which identification is repeated after it has found two
+	// nodes with this name.
+	reidentifyAt instant
+}
+
+// addressHistory returns the address history of m, and allocates it on first use.
+func (m *member) addressHistory() *addressHistory {
+	state := m.detectorState()
+	if state.address == nil {
+		state.address = new(addressHistory)
+	}
+	return state.address
+}
+
+// hasNameConflict reports whether another node has, or had, the same name as m.
+func (m *member) hasNameConflict() bool {
+	history := m.detectorView().address
+	return history != nil && history.conflict
+}
+
+// clone returns a copy of m that does not share memory with the packet.
+func (m *alive) clone() *alive {
+	return &alive{
+		Incarnation: m.Incarnation, Node: borrow(m.Node.clone()), Addr: bytes.Clone(m.Addr),
+		Port: m.Port, Meta: bytes.Clone(m.Meta), Vsn: bytes.Clone(m.Vsn),
+	}
 }

@@ -40,14 +40,6 @@ type gossipRound struct {
 	job func() // if set, runs on the lane instead of a round; see broadcastDrain
 }
 
-// getGossipScratch returns scratch space for building gossip packets. They are sent in one batch if
-// the transport supports that.
-func (o *outbound) getGossipScratch() *packetScratch {
-	s := o.getBatchingScratch()
-	s.info = packetInfo{priority: priorityGossip}
-	return s
-}
-
 // gossipUpdates sends the queued membership updates to each of the given nodes.
 func (o *outbound) gossipUpdates(nodes []*Node) {
 	s := o.getGossipScratch()
@@ -57,6 +49,24 @@ func (o *outbound) gossipUpdates(nodes []*Node) {
 			o.sendUpdates(s, toNode(n))
 		}
 	}
+}
+
+// sendUpdates sends the queued membership updates to one node, in as many packets as they need, up
+// to GossipBurst. An update that is too long to share a packet is sent in a packet of its own.
+func (o *outbound) sendUpdates(s *packetScratch, to destination) {
+	space := o.framer.gossipSpace()
+	maxPackets := max(o.config.GossipBurst, 1)
+	s.burst, s.burstStarts = o.broadcasts.drawRound(s.burst[:0], s.burstStarts[:0], compoundOverhead, space, maxPackets)
+	for i, start := range s.burstStarts {
+		end := len(s.burst)
+		if i+1 < len(s.burstStarts) {
+			end = s.burstStarts[i+1]
+		}
+		s.messages = append(s.messages, s.burst[start:end]...)
+		o.sendCompound(s, to)
+	}
+	o.sendOversized(s, to, space)
+	clear(s.burst)
 }
 
 // canPiggybackUpdates reports whether membership updates should be piggybacked on the packets that
@@ -118,6 +128,14 @@ func (o *outbound) sendBurst(s *packetScratch, first *Node, msgs [][]byte) {
 	}
 }
 
+// getGossipScratch returns scratch space for building gossip packets. They are sent in one batch if
+// the transport supports that.
+func (o *outbound) getGossipScratch() *packetScratch {
+	s := o.getBatchingScratch()
+	s.info = packetInfo{priority: priorityGossip}
+	return s
+}
+
 // addUserBroadcasts adds user broadcasts to the packet in s for as long as they fit into space
 // bytes, and returns the rest. A broadcast that is too long for any packet gets a packet to itself.
 func (s *packetScratch) addUserBroadcasts(msgs [][]byte, space int) (rest [][]byte) {
@@ -130,24 +148,6 @@ func (s *packetScratch) addUserBroadcasts(msgs [][]byte, space int) (rest [][]by
 		msgs = msgs[1:]
 	}
 	return msgs
-}
-
-// sendUpdates sends the queued membership updates to one node, in as many packets as they need, up
-// to GossipBurst. An update that is too long to share a packet is sent in a packet of its own.
-func (o *outbound) sendUpdates(s *packetScratch, to destination) {
-	space := o.framer.gossipSpace()
-	maxPackets := max(o.config.GossipBurst, 1)
-	s.burst, s.burstStarts = o.broadcasts.drawRound(s.burst[:0], s.burstStarts[:0], compoundOverhead, space, maxPackets)
-	for i, start := range s.burstStarts {
-		end := len(s.burst)
-		if i+1 < len(s.burstStarts) {
-			end = s.burstStarts[i+1]
-		}
-		s.messages = append(s.messages, s.burst[start:end]...)
-		o.sendCompound(s, to)
-	}
-	o.sendOversized(s, to, space)
-	clear(s.burst)
 }
 
 // userBroadcastSource fetches user broadcasts from the Delegate, once for each target of a gossip
@@ -167,17 +167,6 @@ type userBroadcastSource struct {
 	mayHaveMore atomic.Bool // active is set, and the Delegate was offered only one packet
 }
 
-// fetch calls the Delegate for messages that fit into space bytes, including their overhead, and
-// records whether they came from a queue.
-func (u *userBroadcastSource) fetch(space int) [][]byte {
-	msgs := u.dispatcher.callGetBroadcasts(space)
-	if len(msgs) > 0 && !u.sawUnqueued {
-		u.transmitLimit = minTransmitLimit(msgs)
-		u.sawUnqueued = u.transmitLimit == 0
-	}
-	return msgs
-}
-
 // fetchForTarget returns the user broadcasts for one target of a gossip round. packetSpace is the
 // space in one packet, and used is how much of the first packet is already taken. If a queue has
 // nothing that fits into GossipBurst packets, fetchForTarget also offers it space for one message
@@ -190,6 +179,17 @@ func (u *userBroadcastSource) fetchForTarget(packetSpace, used, maxMsgLen int) (
 	}
 	u.active.Store(len(msgs) > 0)
 	u.mayHaveMore.Store(len(msgs) > 0 && (u.transmitLimit == 0 || u.dispatcher.config.GossipBurst <= 1))
+	return msgs
+}
+
+// fetch calls the Delegate for messages that fit into space bytes, including their overhead, and
+// records whether they came from a queue.
+func (u *userBroadcastSource) fetch(space int) [][]byte {
+	msgs := u.dispatcher.callGetBroadcasts(space)
+	if len(msgs) > 0 && !u.sawUnqueued {
+		u.transmitLimit = minTransmitLimit(msgs)
+		u.sawUnqueued = u.transmitLimit == 0
+	}
 	return msgs
 }
 
@@ -389,44 +389,46 @@ func (d *broadcastDrain) run(ctx context.Context) error {
 	}
 }
 
-// backlogError returns the result of a drain that stops now: nil if there is no backlog, and
-// otherwise an error that explains why the drain stopped.
-func (d *broadcastDrain) backlogError(ctx context.Context) error {
-	switch {
-	case !d.hasBacklog:
-		return nil
-	case d.lifecycle.isShutdown():
-		return ErrShutdown
+// finish completes the drain after the leave has been confirmed, by sending whatever was queued in
+// the meantime. If other members have left since the drain began, every copy of a message may have
+// gone to them, so finish also resends all messages once to members that remain.
+func (d *broadcastDrain) finish(ctx context.Context) error {
+	if err := d.run(ctx); err != nil {
+		return err
 	}
-	return waitError(ctx, errBroadcastsUnsent)
+	var remaining []*Node
+	d.engine.read(func(c *core, now instant) { remaining = c.leaver.remainingIfOthersLeft(now, d.startedAt) })
+	if len(remaining) > 0 && d.config.NodeSelection != nil {
+		remaining = d.chooseFrom(d.lastSelection.Load(), numLeaveConfirmations, (*membership).isGossipTarget)
+	}
+	for msgs := d.sent; len(msgs) > 0 && len(remaining) > 0; {
+		idle := func(n *Node) bool { return d.outbound.gossipBacklog(n) == 0 }
+		if len(msgs) == len(d.sent) || slices.ContainsFunc(remaining, idle) {
+			msgs = d.resendBurst(remaining, msgs)
+		}
+		d.hasBacklog = len(msgs) > 0
+		if d.hasBacklog && (d.lifecycle.isShutdown() || !sleepContext(ctx, drainBacklogInterval)) {
+			return d.backlogError(ctx)
+		}
+	}
+	return nil
 }
 
-// speculationTimeout returns how long the drain continues without a known backlog. It allows for a
-// slow Delegate or transport, and leaves half of the remaining time for the rest of Leave.
-func (d *broadcastDrain) speculationTimeout(ctx context.Context) time.Duration {
-	deadline, _ := ctx.Deadline()
-	timeout := max(d.writeTimeout(), 3*time.Duration(d.dispatcher.broadcastsLatency.estimate.Load()))
-	return min(timeout, time.Until(deadline)/2)
-}
-
-// onGossipLane runs f, which calls a delegate, on the gossip lane and returns its result. If f does
-// not return in time, onGossipLane marks the drain as stalled and returns the zero value; f may
-// then still run later.
-func onGossipLane[R any](ctx context.Context, d *broadcastDrain, f func() R) (zero R) {
-	if !d.hasBacklog {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, d.speculationTimeout(ctx))
-		defer cancel()
+// flush waits until a custom transport has written the pending packets, which Shutdown would
+// discard, or until the transport stops making progress. It fails if ctx ends while a backlog is
+// being written.
+func (d *broadcastDrain) flush(ctx context.Context) error {
+	fewest, deadline := d.outbound.numQueuedPackets(), time.Now().Add(d.writeTimeout())
+	for fewest > 0 && time.Now().Before(deadline) && !d.lifecycle.isShutdown() {
+		if !sleepContext(ctx, time.Millisecond) {
+			d.hasBacklog = d.hadBacklog
+			return d.backlogError(ctx)
+		}
+		if n := d.outbound.numQueuedPackets(); n < fewest {
+			fewest, deadline = n, time.Now().Add(d.writeTimeout())
+		}
 	}
-	var result R
-	done := make(chan struct{})
-	job := gossipRound{job: func() { result = f(); close(done) }}
-	for !d.gossipLane.put(job) && sleepContext(ctx, drainBacklogInterval) {
-	}
-	if d.stalled = d.waitFor(ctx, done, errBroadcastsUnsent) != nil; d.stalled {
-		return zero
-	}
-	return result
+	return nil
 }
 
 // targets returns the members to send to in one pass of the drain.
@@ -488,31 +490,6 @@ func (d *broadcastDrain) noteBacklog(msgs [][]byte) {
 	d.hadBacklog = d.hadBacklog || d.hasBacklog
 }
 
-// finish completes the drain after the leave has been confirmed, by sending whatever was queued in
-// the meantime. If other members have left since the drain began, every copy of a message may have
-// gone to them, so finish also resends all messages once to members that remain.
-func (d *broadcastDrain) finish(ctx context.Context) error {
-	if err := d.run(ctx); err != nil {
-		return err
-	}
-	var remaining []*Node
-	d.engine.read(func(c *core, now instant) { remaining = c.leaver.remainingIfOthersLeft(now, d.startedAt) })
-	if len(remaining) > 0 && d.config.NodeSelection != nil {
-		remaining = d.chooseFrom(d.lastSelection.Load(), numLeaveConfirmations, (*membership).isGossipTarget)
-	}
-	for msgs := d.sent; len(msgs) > 0 && len(remaining) > 0; {
-		idle := func(n *Node) bool { return d.outbound.gossipBacklog(n) == 0 }
-		if len(msgs) == len(d.sent) || slices.ContainsFunc(remaining, idle) {
-			msgs = d.resendBurst(remaining, msgs)
-		}
-		d.hasBacklog = len(msgs) > 0
-		if d.hasBacklog && (d.lifecycle.isShutdown() || !sleepContext(ctx, drainBacklogInterval)) {
-			return d.backlogError(ctx)
-		}
-	}
-	return nil
-}
-
 // resendBurst sends up to GossipBurst packets of msgs to each node, and returns the messages that
 // did not fit.
 func (d *broadcastDrain) resendBurst(nodes []*Node, msgs [][]byte) (rest [][]byte) {
@@ -529,25 +506,48 @@ func (d *broadcastDrain) resendBurst(nodes []*Node, msgs [][]byte) (rest [][]byt
 	return rest
 }
 
+// backlogError returns the result of a drain that stops now: nil if there is no backlog, and
+// otherwise an error that explains why the drain stopped.
+func (d *broadcastDrain) backlogError(ctx context.Context) error {
+	switch {
+	case !d.hasBacklog:
+		return nil
+	case d.lifecycle.isShutdown():
+		return ErrShutdown
+	}
+	return waitError(ctx, errBroadcastsUnsent)
+}
+
+// speculationTimeout returns how long the drain continues without a known backlog. It allows for a
+// slow Delegate or transport, and leaves half of the remaining time for the rest of Leave.
+func (d *broadcastDrain) speculationTimeout(ctx context.Context) time.Duration {
+	deadline, _ := ctx.Deadline()
+	timeout := max(d.writeTimeout(), 3*time.Duration(d.dispatcher.broadcastsLatency.estimate.Load()))
+	return min(timeout, time.Until(deadline)/2)
+}
+
 // writeTimeout returns how long to wait for a transport that makes no progress. The wait is limited
 // because some packets may be addressed to lost hosts.
 func (d *broadcastDrain) writeTimeout() time.Duration {
 	return max(drainTimeout, 3*time.Duration(d.outbound.lastPingWriteLatency.Load()))
 }
 
-// flush waits until a custom transport has written the pending packets, which Shutdown would
-// discard, or until the transport stops making progress. It fails if ctx ends while a backlog is
-// being written.
-func (d *broadcastDrain) flush(ctx context.Context) error {
-	fewest, deadline := d.outbound.numQueuedPackets(), time.Now().Add(d.writeTimeout())
-	for fewest > 0 && time.Now().Before(deadline) && !d.lifecycle.isShutdown() {
-		if !sleepContext(ctx, time.Millisecond) {
-			d.hasBacklog = d.hadBacklog
-			return d.backlogError(ctx)
-		}
-		if n := d.outbound.numQueuedPackets(); n < fewest {
-			fewest, deadline = n, time.Now().Add(d.writeTimeout())
-		}
+// onGossipLane runs f, which calls a delegate, on the gossip lane and returns its result. If f does
+// not return in time, onGossipLane marks the drain as stalled and returns the zero value; f may
+// then still run later.
+func onGossipLane[R any](ctx context.Context, d *broadcastDrain, f func() R) (zero R) {
+	if !d.hasBacklog {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, d.speculationTimeout(ctx))
+		defer cancel()
 	}
-	return nil
+	var result R
+	done := make(chan struct{})
+	job := gossipRound{job: func() { result = f(); close(done) }}
+	for !d.gossipLane.put(job) && sleepContext(ctx, drainBacklogInterval) {
+	}
+	if d.stalled = d.waitFor(ctx, done, errBroadcastsUnsent) != nil; d.stalled {
+		return zero
+	}
+	return result
 }

@@ -61,19 +61,6 @@ type UniqueBroadcast interface {
 	UniqueBroadcast()
 }
 
-// finishedFunc adapts a function, which may be nil, to the finisher interface. It owns the encoded
-// membership updates in a node's own queue, and unlike a [NamedBroadcast] it needs no allocation.
-// An update is queued under the name of the node that it is about, and a refutation under the empty
-// name, so each replaces an older message of its kind.
-type finishedFunc func()
-
-// Finished calls the function unless it is nil.
-func (done finishedFunc) Finished() {
-	if done != nil {
-		done()
-	}
-}
-
 // TransmitLimitedQueue holds broadcasts and hands each one out for outgoing packets until it
 // reaches the retransmit limit, which depends on the size of the cluster. Broadcasts that have been
 // sent the fewest times come first. Ties go to the longer broadcast, which helps to fill packets,
@@ -143,6 +130,24 @@ func (q *TransmitLimitedQueue) QueueBroadcast(b Broadcast) {
 	finishAll(q.queueUnnamed(b, msg))
 }
 
+// NumQueued returns the number of broadcasts in the queue. It never blocks.
+func (q *TransmitLimitedQueue) NumQueued() int {
+	return int(q.size.Load())
+}
+
+// Prune drops broadcasts until at most maxRetain remain. It works from the end of the queue order,
+// so the broadcasts that have been sent most often are dropped first.
+func (q *TransmitLimitedQueue) Prune(maxRetain int) {
+	finishAll(q.truncate(maxRetain))
+}
+
+// Reset drops all broadcasts and calls their Finished methods in queue order.
+func (q *TransmitLimitedQueue) Reset() {
+	dropped := q.truncate(0)
+	slices.Reverse(dropped)
+	finishAll(dropped)
+}
+
 // queueNamed queues a message and replaces any queued message with the same name. Unlike
 // QueueBroadcast, it treats the empty name like any other, and does not require the caller to
 // allocate a [NamedBroadcast]. owner.Finished is called when the message leaves the queue.
@@ -153,14 +158,6 @@ func (q *TransmitLimitedQueue) queueNamed(name string, msg []byte, owner finishe
 	if replaced != nil {
 		replaced.Finished()
 	}
-}
-
-// has reports whether a message with the given name is queued.
-func (q *TransmitLimitedQueue) has(name string) bool {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	_, queued := q.mu.byName[name]
-	return queued
 }
 
 // queueUnique queues a message that does not replace any other and needs no Finished callback.
@@ -259,6 +256,51 @@ func (q *TransmitLimitedQueue) draw(
 	return dst
 }
 
+// transmitLimits returns the retransmit limits for the current cluster size. It is called for every
+// packet, so a queued broadcast is sent more often if the cluster grows.
+//
+// baseLimit is SWIM's limit, RetransmitMult × ⌈log₁₀(nodes + 1)⌉. Callers that wait for an update
+// to be gossiped wait for this many transmissions. limit is the number of transmissions after which
+// a message leaves the queue:
+//
+//   - For user broadcasts, it is baseLimit.
+//   - For membership updates, it is baseLimit, but at least minUpdateTransmits or the number of
+//     nodes, whichever is smaller. This minimum does not apply if RetransmitMult is 1, so every
+//     message is then sent once per decimal digit of the number of nodes.
+//
+// An update that a peer has echoed leaves the queue earlier, after the number of rounds set by
+// updateFeedbackLimit, which is usually one per ring.
+func (q *TransmitLimitedQueue) transmitLimits() (baseLimit, limit int) {
+	nodes := q.NumNodes()
+	baseLimit = retransmitLimit(q.RetransmitMult, nodes)
+	if q.holdsUpdates && q.RetransmitMult > 1 {
+		return baseLimit, max(baseLimit, min(minUpdateTransmits, nodes))
+	}
+	return baseLimit, baseLimit
+}
+
+// retransmitLimit returns SWIM's retransmit limit (λ log n in §4.1), the number of times that a
+// message is sent in a cluster of n nodes: mult × ⌈log₁₀(n + 1)⌉. The second factor equals the
+// number of decimal digits of n.
+func retransmitLimit(mult, n int) int {
+	digits := 0
+	for ; n > 0; n /= 10 {
+		digits++
+	}
+	if digits > 0 && mult > math.MaxInt/digits {
+		return math.MaxInt
+	}
+	return mult * digits
+}
+
+// minUpdateTransmits is the minimum retransmit limit for membership updates. If every node sends an
+// update k times, one node in e^k misses it, which is one in seven with the two transmissions of
+// the Local preset. Even the eight transmissions of the LAN preset occasionally miss a node.
+//
+// A cluster with fewer nodes than this needs only one transmission per peer, plus one because pings
+// also carry updates to nodes that gossip reaches anyway.
+const minUpdateTransmits = 12
+
 // noteEcho records that msg, an update about the named node, was received from a peer. If the same
 // update is queued locally, the echo shows that other nodes are spreading it too.
 func (q *TransmitLimitedQueue) noteEcho(name borrowedString, msg []byte) {
@@ -272,28 +314,18 @@ func (q *TransmitLimitedQueue) noteEcho(name borrowedString, msg []byte) {
 	}
 }
 
-// NumQueued returns the number of broadcasts in the queue. It never blocks.
-func (q *TransmitLimitedQueue) NumQueued() int {
-	return int(q.size.Load())
+// has reports whether a message with the given name is queued.
+func (q *TransmitLimitedQueue) has(name string) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	_, queued := q.mu.byName[name]
+	return queued
 }
 
 // fitsIn reports whether all queued messages fit into space bytes of a packet, even if each is as
 // long as the longest.
 func (q *TransmitLimitedQueue) fitsIn(space int) bool {
 	return q.size.Load()*(q.maxMsgLen.Load()+compoundOverhead) <= int64(space)
-}
-
-// Prune drops broadcasts until at most maxRetain remain. It works from the end of the queue order,
-// so the broadcasts that have been sent most often are dropped first.
-func (q *TransmitLimitedQueue) Prune(maxRetain int) {
-	finishAll(q.truncate(maxRetain))
-}
-
-// Reset drops all broadcasts and calls their Finished methods in queue order.
-func (q *TransmitLimitedQueue) Reset() {
-	dropped := q.truncate(0)
-	slices.Reverse(dropped)
-	finishAll(dropped)
 }
 
 // keepNewest drops every broadcast that is not among the last n to have been queued.
@@ -329,57 +361,25 @@ func (q *TransmitLimitedQueue) unlock() {
 // once it has the message's bytes.
 type finisher interface{ Finished() }
 
+// finishedFunc adapts a function, which may be nil, to the finisher interface. It owns the encoded
+// membership updates in a node's own queue, and unlike a [NamedBroadcast] it needs no allocation.
+// An update is queued under the name of the node that it is about, and a refutation under the empty
+// name, so each replaces an older message of its kind.
+type finishedFunc func()
+
+// Finished calls the function unless it is nil.
+func (done finishedFunc) Finished() {
+	if done != nil {
+		done()
+	}
+}
+
 // finishAll calls Finished on broadcasts that have left the queue. The caller must not hold the
 // lock, because Finished may use the queue.
 func finishAll(broadcasts []finisher) {
 	for _, b := range broadcasts {
 		b.Finished()
 	}
-}
-
-// transmitLimits returns the retransmit limits for the current cluster size. It is called for every
-// packet, so a queued broadcast is sent more often if the cluster grows.
-//
-// baseLimit is SWIM's limit, RetransmitMult × ⌈log₁₀(nodes + 1)⌉. Callers that wait for an update
-// to be gossiped wait for this many transmissions. limit is the number of transmissions after which
-// a message leaves the queue:
-//
-//   - For user broadcasts, it is baseLimit.
-//   - For membership updates, it is baseLimit, but at least minUpdateTransmits or the number of
-//     nodes, whichever is smaller. This minimum does not apply if RetransmitMult is 1, so every
-//     message is then sent once per decimal digit of the number of nodes.
-//
-// An update that a peer has echoed leaves the queue earlier, after the number of rounds set by
-// updateFeedbackLimit, which is usually one per ring.
-func (q *TransmitLimitedQueue) transmitLimits() (baseLimit, limit int) {
-	nodes := q.NumNodes()
-	baseLimit = retransmitLimit(q.RetransmitMult, nodes)
-	if q.holdsUpdates && q.RetransmitMult > 1 {
-		return baseLimit, max(baseLimit, min(minUpdateTransmits, nodes))
-	}
-	return baseLimit, baseLimit
-}
-
-// minUpdateTransmits is the minimum retransmit limit for membership updates. If every node sends an
-// update k times, one node in e^k misses it, which is one in seven with the two transmissions of
-// the Local preset. Even the eight transmissions of the LAN preset occasionally miss a node.
-//
-// A cluster with fewer nodes than this needs only one transmission per peer, plus one because pings
-// also carry updates to nodes that gossip reaches anyway.
-const minUpdateTransmits = 12
-
-// retransmitLimit returns SWIM's retransmit limit (λ log n in §4.1), the number of times that a
-// message is sent in a cluster of n nodes: mult × ⌈log₁₀(n + 1)⌉. The second factor equals the
-// number of decimal digits of n.
-func retransmitLimit(mult, n int) int {
-	digits := 0
-	for ; n > 0; n /= 10 {
-		digits++
-	}
-	if digits > 0 && mult > math.MaxInt/digits {
-		return math.MaxInt
-	}
-	return mult * digits
 }
 
 // queueState is the state that the lock of a TransmitLimitedQueue guards. Every item is in order,
@@ -452,40 +452,6 @@ func (s *queueState) insert(it *queueItem, msg []byte, owner finisher, plain boo
 	s.order.bucketFor(0, len(msg)).insert(it)
 }
 
-// oversizedCheckPeriod is the number of times that a message must fail to fit into the largest
-// space ever offered before the queue gives up on it.
-const oversizedCheckPeriod = 256
-
-// seqNoSlack is the number of bytes by which the offered space can vary because of a number that is
-// encoded in the same packet. A ping's sequence number is random, and its encoding is shorter than
-// usual once in 65,000 pings.
-const seqNoSlack = 4
-
-// dropOversized records that space bytes were offered, and drops the messages that will never be
-// sent because they have failed oversizedCheckPeriod times to fit into the largest space ever
-// offered. It returns copies of their items.
-func (s *queueState) dropOversized(space int, idleSpace int64) (dropped []queueItem) {
-	if space > s.maxSpace {
-		s.maxSpace, s.numOffers, s.checkedID = space, 0, 0
-	}
-	if space < s.maxSpace-seqNoSlack || s.maxMsgLen <= s.maxSpace {
-		return nil
-	}
-	s.numOffers++
-	if s.numOffers%oversizedCheckPeriod != 0 {
-		return nil
-	}
-	tooLong := func(it *queueItem) bool {
-		return int64(len(it.msg)) > max(int64(s.maxSpace), idleSpace) && it.id <= s.checkedID
-	}
-	for _, it := range s.order.filter(tooLong) {
-		dropped = append(dropped, *it)
-		s.drop(it)
-	}
-	s.checkedID = s.lastID
-	return dropped
-}
-
 // requeue counts one transmission for each taken item and enforces the retransmit limit. Items that
 // have reached limit are dropped, and the rest return to the order. It appends to finished the
 // owners that the caller must finish. An owner is finished after baseLimit transmissions at the
@@ -538,6 +504,40 @@ func (s *queueState) dropInvalidated(b Broadcast) (dropped []finisher) {
 	return dropped
 }
 
+// oversizedCheckPeriod is the number of times that a message must fail to fit into the largest
+// space ever offered before the queue gives up on it.
+const oversizedCheckPeriod = 256
+
+// seqNoSlack is the number of bytes by which the offered space can vary because of a number that is
+// encoded in the same packet. A ping's sequence number is random, and its encoding is shorter than
+// usual once in 65,000 pings.
+const seqNoSlack = 4
+
+// dropOversized records that space bytes were offered, and drops the messages that will never be
+// sent because they have failed oversizedCheckPeriod times to fit into the largest space ever
+// offered. It returns copies of their items.
+func (s *queueState) dropOversized(space int, idleSpace int64) (dropped []queueItem) {
+	if space > s.maxSpace {
+		s.maxSpace, s.numOffers, s.checkedID = space, 0, 0
+	}
+	if space < s.maxSpace-seqNoSlack || s.maxMsgLen <= s.maxSpace {
+		return nil
+	}
+	s.numOffers++
+	if s.numOffers%oversizedCheckPeriod != 0 {
+		return nil
+	}
+	tooLong := func(it *queueItem) bool {
+		return int64(len(it.msg)) > max(int64(s.maxSpace), idleSpace) && it.id <= s.checkedID
+	}
+	for _, it := range s.order.filter(tooLong) {
+		dropped = append(dropped, *it)
+		s.drop(it)
+	}
+	s.checkedID = s.lastID
+	return dropped
+}
+
 // drop removes an item from the queue and returns its owner, which the caller must finish.
 func (s *queueState) drop(it *queueItem) finisher {
 	s.order.remove(it)
@@ -580,6 +580,158 @@ type queueItem struct {
 	name         string   // key in queueState.byName
 }
 
+// queueOrder keeps items in the order in which they are sent: fewest transmissions first, then the
+// longest message, then the newest. It does not take locks or call any method of a broadcast.
+//
+// Items with the same number of transmissions and the same length share a bucket. Only a few such
+// combinations are in use at a time, so a binary search in a short list finds the longest message
+// that still fits, and the item is at a known end of its bucket. Empty buckets are removed
+// immediately.
+//
+// An item enters the queue as the newest in its bucket. After a transmission it moves to another
+// bucket, where its age determines its position. That is usually one of the two ends, which is
+// fast. Anywhere else, the later entries have to be shifted, which costs less than the rest of the
+// work for up to a few thousand broadcasts of the same length.
+type queueOrder struct {
+	buckets []*queueBucket // non-empty buckets, in ascending order of transmissions, then length
+	spare   []*queueBucket // empty buckets for reuse; a busy queue adds and removes many
+}
+
+const (
+	maxSpareBuckets   = 64   // maximum length of queueOrder.spare
+	maxSpareBucketCap = 4096 // largest capacity, in entries, that a spare bucket retains
+)
+
+// take removes the items for the next packet and appends them to dst in the order in which it chose
+// them. free is the space available for messages, and each message uses its length plus overhead.
+func (o *queueOrder) take(dst []*queueItem, overhead, free int) []*queueItem {
+	for i := 0; i < len(o.buckets) && free > overhead; {
+		numTransmits := o.buckets[i].numTransmits
+		fitting := o.upperBound(numTransmits, free-overhead)
+		if fitting == i { // all remaining items with this transmission count are too long
+			i = o.upperBound(numTransmits, math.MaxInt)
+			continue
+		}
+		b := o.buckets[fitting-1]
+		n := 0
+		for n < b.numLive && free > overhead && b.length <= free-overhead {
+			free -= b.length + overhead
+			n++
+		}
+		dst = o.takeNewest(dst, fitting-1, n)
+	}
+	return dst
+}
+
+// takeLonger removes the first item in the order whose message is longer than above bytes, and
+// appends it to dst. If there is no such item, it returns dst unchanged.
+func (o *queueOrder) takeLonger(dst []*queueItem, above int) []*queueItem {
+	for i, b := range o.buckets {
+		longest := i+1 == len(o.buckets) || o.buckets[i+1].numTransmits > b.numTransmits
+		if longest && b.length > above {
+			return o.takeNewest(dst, i, 1)
+		}
+	}
+	return dst
+}
+
+// takeNewest removes the n newest items from the bucket at the given index and appends them to dst,
+// newest first.
+func (o *queueOrder) takeNewest(dst []*queueItem, bucket, n int) []*queueItem {
+	b := o.buckets[bucket]
+	rest := len(b.list)
+	for b.numLive -= n; n > 0; {
+		if rest--; !b.list[rest].stale() {
+			dst = append(dst, b.list[rest].item)
+			n--
+		}
+	}
+	clear(b.list[rest:])
+	b.list = b.list[:rest]
+	o.removeIfEmpty(bucket)
+	return dst
+}
+
+// last returns the item at the end of the order, which must not be empty.
+func (o *queueOrder) last() *queueItem {
+	maxTransmits := o.buckets[len(o.buckets)-1].numTransmits
+	b := o.buckets[o.upperBound(maxTransmits-1, math.MaxInt)]
+	for ; b.list[b.first].stale(); b.first++ {
+		b.list[b.first] = queueEntry{}
+	}
+	return b.list[b.first].item
+}
+
+// filter returns the items for which match returns true, without removing them.
+func (o *queueOrder) filter(match func(*queueItem) bool) (found []*queueItem) {
+	for _, b := range o.buckets {
+		for _, e := range b.entries() {
+			if !e.stale() && match(e.item) {
+				found = append(found, e.item)
+			}
+		}
+	}
+	return found
+}
+
+// remove removes an item, and also its bucket if that becomes empty.
+func (o *queueOrder) remove(it *queueItem) {
+	i := o.upperBound(int(it.numTransmits), len(it.msg)) - 1
+	o.buckets[i].remove(it)
+	o.removeIfEmpty(i)
+}
+
+// removeIfEmpty removes the bucket at index i if it has no items, and keeps it as a spare if there
+// is space.
+func (o *queueOrder) removeIfEmpty(i int) {
+	b := o.buckets[i]
+	if b.numLive > 0 {
+		return
+	}
+	o.buckets = slices.Delete(o.buckets, i, i+1)
+	if len(o.spare) < maxSpareBuckets {
+		clear(b.entries())
+		b.list, b.first = b.list[:0], 0
+		if cap(b.list) > maxSpareBucketCap {
+			b.list = nil
+		}
+		o.spare = append(o.spare, b)
+	}
+}
+
+// bucketFor returns the bucket for the given number of transmissions and message length, creating
+// it if necessary. The caller must insert an item, so that the bucket does not stay empty.
+func (o *queueOrder) bucketFor(numTransmits, length int) *queueBucket {
+	i := o.upperBound(numTransmits, length)
+	if i > 0 && o.buckets[i-1].numTransmits == numTransmits && o.buckets[i-1].length == length {
+		return o.buckets[i-1]
+	}
+	var b *queueBucket
+	if last := len(o.spare) - 1; last >= 0 {
+		b, o.spare = o.spare[last], o.spare[:last]
+	} else {
+		b = new(queueBucket)
+	}
+	b.numTransmits, b.length = numTransmits, length
+	o.buckets = slices.Insert(o.buckets, i, b)
+	return b
+}
+
+// upperBound returns the index of the first bucket that sorts after the given number of
+// transmissions and message length.
+func (o *queueOrder) upperBound(numTransmits, length int) int {
+	lo, hi := 0, len(o.buckets)
+	for lo < hi {
+		mid := (lo + hi) / 2
+		if b := o.buckets[mid]; b.numTransmits < numTransmits || b.numTransmits == numTransmits && b.length <= length {
+			lo = mid + 1
+		} else {
+			hi = mid
+		}
+	}
+	return lo
+}
+
 // queueBucket holds the items that have the same number of transmissions and the same message
 // length.
 type queueBucket struct {
@@ -587,36 +739,6 @@ type queueBucket struct {
 	list                 []queueEntry // list[first:] holds the entries, oldest first
 	first                int          // list[:first] is headroom for inserting older items
 	numLive              int          // number of entries that are not stale
-}
-
-// queueEntry is a bucket's reference to an item. It becomes stale when the item is removed, even if
-// the item is then reused, because ids are never reused.
-type queueEntry struct {
-	id   uint64
-	item *queueItem
-}
-
-func (e queueEntry) stale() bool { return e.id != e.item.id }
-
-// entries returns the bucket's entries, oldest first. Some may be stale.
-func (b *queueBucket) entries() []queueEntry { return b.list[b.first:] }
-
-// matches reports whether an item belongs in this bucket.
-func (b *queueBucket) matches(it *queueItem) bool {
-	return b.numTransmits == int(it.numTransmits) && b.length == len(it.msg)
-}
-
-// position returns the number of entries that are older than the item with the given id.
-func (b *queueBucket) position(id uint64) int {
-	items := b.entries()
-	switch n := len(items); {
-	case n == 0 || id <= items[0].id:
-		return 0
-	case id > items[n-1].id:
-		return n
-	}
-	i, _ := slices.BinarySearchFunc(items, id, func(e queueEntry, id uint64) int { return cmp.Compare(e.id, id) })
-	return i
 }
 
 // minHeadroom is the minimum number of slots that a bucket reserves for older items when it has to
@@ -655,154 +777,32 @@ func (b *queueBucket) remove(it *queueItem) {
 	}
 }
 
-// queueOrder keeps items in the order in which they are sent: fewest transmissions first, then the
-// longest message, then the newest. It does not take locks or call any method of a broadcast.
-//
-// Items with the same number of transmissions and the same length share a bucket. Only a few such
-// combinations are in use at a time, so a binary search in a short list finds the longest message
-// that still fits, and the item is at a known end of its bucket. Empty buckets are removed
-// immediately.
-//
-// An item enters the queue as the newest in its bucket. After a transmission it moves to another
-// bucket, where its age determines its position. That is usually one of the two ends, which is
-// fast. Anywhere else, the later entries have to be shifted, which costs less than the rest of the
-// work for up to a few thousand broadcasts of the same length.
-type queueOrder struct {
-	buckets []*queueBucket // non-empty buckets, in ascending order of transmissions, then length
-	spare   []*queueBucket // empty buckets for reuse; a busy queue adds and removes many
+// position returns the number of entries that are older than the item with the given id.
+func (b *queueBucket) position(id uint64) int {
+	items := b.entries()
+	switch n := len(items); {
+	case n == 0 || id <= items[0].id:
+		return 0
+	case id > items[n-1].id:
+		return n
+	}
+	i, _ := slices.BinarySearchFunc(items, id, func(e queueEntry, id uint64) int { return cmp.Compare(e.id, id) })
+	return i
 }
 
-const (
-	maxSpareBuckets   = 64   // maximum length of queueOrder.spare
-	maxSpareBucketCap = 4096 // largest capacity, in entries, that a spare bucket retains
-)
+// entries returns the bucket's entries, oldest first. Some may be stale.
+func (b *queueBucket) entries() []queueEntry { return b.list[b.first:] }
 
-// upperBound returns the index of the first bucket that sorts after the given number of
-// transmissions and message length.
-func (o *queueOrder) upperBound(numTransmits, length int) int {
-	lo, hi := 0, len(o.buckets)
-	for lo < hi {
-		mid := (lo + hi) / 2
-		if b := o.buckets[mid]; b.numTransmits < numTransmits || b.numTransmits == numTransmits && b.length <= length {
-			lo = mid + 1
-		} else {
-			hi = mid
-		}
-	}
-	return lo
+// matches reports whether an item belongs in this bucket.
+func (b *queueBucket) matches(it *queueItem) bool {
+	return b.numTransmits == int(it.numTransmits) && b.length == len(it.msg)
 }
 
-// bucketFor returns the bucket for the given number of transmissions and message length, creating
-// it if necessary. The caller must insert an item, so that the bucket does not stay empty.
-func (o *queueOrder) bucketFor(numTransmits, length int) *queueBucket {
-	i := o.upperBound(numTransmits, length)
-	if i > 0 && o.buckets[i-1].numTransmits == numTransmits && o.buckets[i-1].length == length {
-		return o.buckets[i-1]
-	}
-	var b *queueBucket
-	if last := len(o.spare) - 1; last >= 0 {
-		b, o.spare = o.spare[last], o.spare[:last]
-	} else {
-		b = new(queueBucket)
-	}
-	b.numTransmits, b.length = numTransmits, length
-	o.buckets = slices.Insert(o.buckets, i, b)
-	return b
+// queueEntry is a bucket's reference to an item. It becomes stale when the item is removed, even if
+// the item is then reused, because ids are never reused.
+type queueEntry struct {
+	id   uint64
+	item *queueItem
 }
 
-// remove removes an item, and also its bucket if that becomes empty.
-func (o *queueOrder) remove(it *queueItem) {
-	i := o.upperBound(int(it.numTransmits), len(it.msg)) - 1
-	o.buckets[i].remove(it)
-	o.removeIfEmpty(i)
-}
-
-// removeIfEmpty removes the bucket at index i if it has no items, and keeps it as a spare if there
-// is space.
-func (o *queueOrder) removeIfEmpty(i int) {
-	b := o.buckets[i]
-	if b.numLive > 0 {
-		return
-	}
-	o.buckets = slices.Delete(o.buckets, i, i+1)
-	if len(o.spare) < maxSpareBuckets {
-		clear(b.entries())
-		b.list, b.first = b.list[:0], 0
-		if cap(b.list) > maxSpareBucketCap {
-			b.list = nil
-		}
-		o.spare = append(o.spare, b)
-	}
-}
-
-// take removes the items for the next packet and appends them to dst in the order in which it chose
-// them. free is the space available for messages, and each message uses its length plus overhead.
-func (o *queueOrder) take(dst []*queueItem, overhead, free int) []*queueItem {
-	for i := 0; i < len(o.buckets) && free > overhead; {
-		numTransmits := o.buckets[i].numTransmits
-		fitting := o.upperBound(numTransmits, free-overhead)
-		if fitting == i { // all remaining items with this transmission count are too long
-			i = o.upperBound(numTransmits, math.MaxInt)
-			continue
-		}
-		b := o.buckets[fitting-1]
-		n := 0
-		for n < b.numLive && free > overhead && b.length <= free-overhead {
-			free -= b.length + overhead
-			n++
-		}
-		dst = o.takeNewest(dst, fitting-1, n)
-	}
-	return dst
-}
-
-// takeNewest removes the n newest items from the bucket at the given index and appends them to dst,
-// newest first.
-func (o *queueOrder) takeNewest(dst []*queueItem, bucket, n int) []*queueItem {
-	b := o.buckets[bucket]
-	rest := len(b.list)
-	for b.numLive -= n; n > 0; {
-		if rest--; !b.list[rest].stale() {
-			dst = append(dst, b.list[rest].item)
-			n--
-		}
-	}
-	clear(b.list[rest:])
-	b.list = b.list[:rest]
-	o.removeIfEmpty(bucket)
-	return dst
-}
-
-// takeLonger removes the first item in the order whose message is longer than above bytes, and
-// appends it to dst. If there is no such item, it returns dst unchanged.
-func (o *queueOrder) takeLonger(dst []*queueItem, above int) []*queueItem {
-	for i, b := range o.buckets {
-		longest := i+1 == len(o.buckets) || o.buckets[i+1].numTransmits > b.numTransmits
-		if longest && b.length > above {
-			return o.takeNewest(dst, i, 1)
-		}
-	}
-	return dst
-}
-
-// filter returns the items for which match returns true, without removing them.
-func (o *queueOrder) filter(match func(*queueItem) bool) (found []*queueItem) {
-	for _, b := range o.buckets {
-		for _, e := range b.entries() {
-			if !e.stale() && match(e.item) {
-				found = append(found, e.item)
-			}
-		}
-	}
-	return found
-}
-
-// last returns the item at the end of the order, which must not be empty.
-func (o *queueOrder) last() *queueItem {
-	maxTransmits := o.buckets[len(o.buckets)-1].numTransmits
-	b := o.buckets[o.upperBound(maxTransmits-1, math.MaxInt)]
-	for ; b.list[b.first].stale(); b.first++ {
-		b.list[b.first] = queueEntry{}
-	}
-	return b.list[b.first].item
-}
+func (e queueEntry) stale() bool { return e.id != e.item.id }

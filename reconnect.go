@@ -39,17 +39,6 @@ type reconnector struct {
 	lastUnverifiedPingAt instant
 }
 
-const (
-	// minSeedBackoff is how long a node that is alone waits before it first retries its seeds. The
-	// wait doubles with each retry, up to the regular interval. Retries start early because the
-	// other nodes, or their DNS names, often appear a few seconds later.
-	minSeedBackoff = time.Second
-
-	// seedLookupTimeout is how long after its start a node that is alone stays unsettled because
-	// the lookup of a seed fails.
-	seedLookupTimeout = 30 * time.Second
-)
-
 // start schedules the first seed round. It comes soon, because the node is alone until then.
 func (rc *reconnector) start(now instant) {
 	rc.syncCredit = rc.rng.Float64()
@@ -59,24 +48,6 @@ func (rc *reconnector) start(now instant) {
 	}
 }
 
-// markSeedVerified marks the member at a seed's address as verified, because the seed has
-// responded. After a partition, the local node then reconnects to it as it does to any verified
-// member, even if the partition began before the first ping. Every node except the first has joined
-// through another node, so every part of a cluster has such a link to the rest.
-func (rc *reconnector) markSeedVerified(now instant, seed netip.AddrPort) {
-	for _, m := range rc.table.order {
-		if m != rc.self && !m.gone() && addrPortOf(m.node.Addr, m.node.Port) == seed {
-			m.markAcked(now)
-		}
-	}
-}
-
-// minReconnectInterval returns the minimum time between any two reconnect pings. It keeps these
-// pings less frequent than probes, even if many nodes are lost.
-func (cfg *Config) minReconnectInterval() time.Duration {
-	return min(max(cfg.ProbeInterval, time.Millisecond), cfg.ReconnectInterval)
-}
-
 // Reconnect attempts slow down over time. Across the cluster, the interval between pings to a node
 // is the time since its death divided by reconnectAgeDivisor, but at least
 // minReconnectProbeIntervals probe intervals.
@@ -84,29 +55,6 @@ const (
 	minReconnectProbeIntervals = 2
 	reconnectAgeDivisor        = 240
 )
-
-// pingInterval returns the time between the local node's reconnect pings to the node of a
-// tombstone. All members share the work, and together they find a node that has been away for a
-// time t within t / reconnectAgeDivisor.
-//
-// The interval is capped at ReconnectInterval, because the local node may be the only member that
-// can reach the lost node. Unverified nodes have no such cap and get half as many pings, because
-// the members together could otherwise flood a third party whose address they were given. The
-// result doubles for each ack after which the node did not rejoin.
-func (rc *reconnector) pingInterval(now instant, ts *tombstone) time.Duration {
-	interval := rc.cfg.ReconnectInterval
-	period := interval
-	if rc.cfg.ProbeInterval > 0 && rc.cfg.ProbeInterval < interval/minReconnectProbeIntervals {
-		period = max(minReconnectProbeIntervals*rc.cfg.ProbeInterval, now.sub(ts.stateChangedAt)/reconnectAgeDivisor)
-		period = mulDuration(period, max(rc.table.numLive(), 1))
-		if ts.isVerified() {
-			period = min(period, interval)
-		} else {
-			period = mulDuration(period, 2)
-		}
-	}
-	return mulDuration(period, 1<<ts.numFutileAcks)
-}
 
 // schedule sets the time of the first reconnect ping for a new tombstone, if reconnecting is
 // enabled.
@@ -132,24 +80,6 @@ func (rc *reconnector) adoptTombstone(now instant, s *pushNodeState, from borrow
 	if ts := (&tombstone{member: m, reportedBy: from.clone(), secondHand: true}); !rc.tombstones.isExpired(now, ts) {
 		rc.tombstones.put(rc.rng, ts)
 		rc.schedule(now, ts)
-	}
-}
-
-// maxReconnectDoublings limits how often the ping interval is doubled for a node that acks but does
-// not rejoin.
-const maxReconnectDoublings = 7
-
-// handleAck starts a state exchange with a lost node that has acked a reconnect ping. In the
-// exchange, the node learns that it was declared dead and refutes that, and each side learns the
-// other's members.
-//
-// The node may still not rejoin: its name and address may now belong to another cluster, or an
-// AliveDelegate may reject it. Each ack therefore also doubles the interval until the next ping.
-func (rc *reconnector) handleAck(now instant, ts *tombstone) {
-	if !rc.hasLeft() {
-		rc.fx.openStream(streamTask{kind: streamReconnect, node: ts.node})
-		ts.numFutileAcks = min(ts.numFutileAcks+1, maxReconnectDoublings)
-		ts.nextPingAt = now.add(jitter(rc.rng, rc.pingInterval(now, ts)))
 	}
 }
 
@@ -180,118 +110,6 @@ func (rc *reconnector) reconnectDue(now instant) {
 	// behind NAT, nothing may be listening at a packet's source address.
 	msg := rc.pinger.encode(p.seq, ts.node.Name, p.seq%2 == 0)
 	rc.fx.send(outPacket{to: toNode(ts.node), msg: msg, priority: priorityProbe})
-}
-
-// nextAttemptAt returns the time at which the next reconnect ping is due, but no earlier than
-// minReconnectInterval from now.
-func (rc *reconnector) nextAttemptAt(now instant) instant {
-	at := never
-	for _, ts := range rc.tombstones.order {
-		if rc.tombstones.isReconnectTarget(now, ts) {
-			at = min(at, rc.dueAt(now, ts))
-		}
-	}
-	return max(at, now.add(jitter(rc.rng, rc.cfg.minReconnectInterval())))
-}
-
-// dueAt returns the time at which the node of a tombstone may next be pinged. All unverified nodes
-// together get only as many pings as one of them would: each waits for its own interval after a
-// ping to any of them. An attacker may have forged them, to make the local node ping a third party
-// or to delay reconnecting to a real node.
-func (rc *reconnector) dueAt(now instant, ts *tombstone) instant {
-	due := ts.nextPingAt
-	if !ts.recent {
-		due = max(due, rc.yieldDeadline(now))
-	}
-	if ts.isVerified() || rc.lastUnverifiedPingAt == 0 {
-		return due
-	}
-	return max(due, rc.lastUnverifiedPingAt.add(rc.pingInterval(now, ts)))
-}
-
-// noteSendTime records how long the transport took to send a ping, if that was longer than the ack
-// timeout. See yieldDeadline.
-func (rc *reconnector) noteSendTime(d time.Duration) {
-	if d > rc.cfg.ackTimeout() {
-		rc.maxSendDelay = max(rc.maxSendDelay, d)
-	}
-}
-
-// yieldDeadline returns the time until which pings to long-gone nodes are suspended in favor of
-// probes. A transport may be unable to send anything else while it dials a lost host, to which
-// hashicorp/memberlist would no longer send at all. These pings therefore wait while a probe is
-// stuck in the transport. If a probe was delayed, they wait thirty times as long as the delay, up
-// to ten minutes.
-func (rc *reconnector) yieldDeadline(now instant) instant {
-	const delayFactor, maxYield = 30, 10 * time.Minute
-	if rc.prober.isWaitingForTransport(now) {
-		return now.add(rc.cfg.minReconnectInterval())
-	}
-	return rc.lastOldPingAt.add(min(delayFactor*rc.maxSendDelay, maxYield))
-}
-
-// seedsDue starts a seed round, which resolves the seeds and contacts those that are not members.
-// They may be in a part of the cluster that the local node's part has never met. If RejoinInterval
-// is not set, rounds run only while the node has few peers, once per ReconnectInterval.
-func (rc *reconnector) seedsDue(now instant) {
-	interval, few := rc.cfg.RejoinInterval, rc.hasFewPeers(now)
-	if (interval > 0 || few) && !rc.seedRoundRunning && !rc.hasLeft() {
-		rc.seedRoundRunning = true
-		rc.fx.openStream(streamTask{kind: streamSeeds})
-	}
-	reconnectInterval := rc.cfg.ReconnectInterval
-	if interval <= 0 || few && reconnectInterval > 0 && reconnectInterval < interval {
-		interval = reconnectInterval
-	}
-	rc.nextRunAt[taskSeeds] = now.add(jitter(rc.rng, interval))
-}
-
-// endSeedRound records that the seeds have been contacted, except for seeds whose lookup failed
-// (lookupFailed) or that come from a SeedSource that has not returned (sourceHangs). responded
-// reports whether at least one seed responded.
-//
-// A node that is still alone retries soon. It also logs that it is alone, but only once until it
-// has found a peer.
-func (rc *reconnector) endSeedRound(now instant, lookupFailed, sourceHangs, responded bool) {
-	rc.seedRoundRunning = false
-	settleAt := now
-	switch {
-	case sourceHangs:
-		settleAt = never
-	case lookupFailed:
-		settleAt = max(now, instant(seedLookupTimeout))
-	}
-	rc.settleAloneAt = min(rc.settleAloneAt, settleAt)
-	if rc.table.numLive() > 1 {
-		rc.seedBackoff = 0
-		return
-	}
-	if rc.seedBackoff == 0 && responded {
-		rc.fx.log(seedsNotJoinable)
-	} else if rc.seedBackoff == 0 {
-		rc.fx.log(seedsUnreachable)
-	}
-	rc.seedBackoff = max(mulDuration(rc.seedBackoff, 2), minSeedBackoff)
-	rc.nextRunAt[taskSeeds] = min(rc.nextRunAt[taskSeeds], now.add(jitter(rc.rng, rc.seedBackoff)))
-}
-
-// hasSeeds reports whether any source of seeds is configured.
-func (cfg *Config) hasSeeds() bool {
-	return len(cfg.Seeds) > 0 || cfg.SeedSource != nil || cfg.PeersFile != ""
-}
-
-// seedInterval returns the time between seed rounds, or 0 if they are disabled.
-func (cfg *Config) seedInterval() time.Duration {
-	return cmp.Or(max(cfg.RejoinInterval, 0), max(cfg.ReconnectInterval, 0))
-}
-
-// hasFewPeers reports whether the local node is alone, or has at most two peers and has lost more
-// nodes than it has peers. As a result, a small cluster does not contact the seeds if it is
-// complete or has lost only its smaller part, and a large cluster never does.
-func (rc *reconnector) hasFewPeers(now instant) bool {
-	const few = 2
-	numPeers := rc.table.numLive() - 1
-	return numPeers <= 0 || numPeers <= few && numPeers < len(rc.tombstones.lost(now))
 }
 
 // maxReconnectCandidates limits how many due nodes nextTarget examines, and so how many it can skip
@@ -329,6 +147,95 @@ func (rc *reconnector) isAddressReused(n *Node) bool {
 		return !m.gone() && m.node.Name != n.Name && (m == rc.self || m.isVerified()) &&
 			m.node.hasAddress(n.Addr, n.Port)
 	})
+}
+
+// nextAttemptAt returns the time at which the next reconnect ping is due, but no earlier than
+// minReconnectInterval from now.
+func (rc *reconnector) nextAttemptAt(now instant) instant {
+	at := never
+	for _, ts := range rc.tombstones.order {
+		if rc.tombstones.isReconnectTarget(now, ts) {
+			at = min(at, rc.dueAt(now, ts))
+		}
+	}
+	return max(at, now.add(jitter(rc.rng, rc.cfg.minReconnectInterval())))
+}
+
+// dueAt returns the time at which the node of a tombstone may next be pinged. All unverified nodes
+// together get only as many pings as one of them would: each waits for its own interval after a
+// ping to any of them. An attacker may have forged them, to make the local node ping a third party
+// or to delay reconnecting to a real node.
+func (rc *reconnector) dueAt(now instant, ts *tombstone) instant {
+	due := ts.nextPingAt
+	if !ts.recent {
+		due = max(due, rc.yieldDeadline(now))
+	}
+	if ts.isVerified() || rc.lastUnverifiedPingAt == 0 {
+		return due
+	}
+	return max(due, rc.lastUnverifiedPingAt.add(rc.pingInterval(now, ts)))
+}
+
+// pingInterval returns the time between the local node's reconnect pings to the node of a
+// tombstone. All members share the work, and together they find a node that has been away for a
+// time t within t / reconnectAgeDivisor.
+//
+// The interval is capped at ReconnectInterval, because the local node may be the only member that
+// can reach the lost node. Unverified nodes have no such cap and get half as many pings, because
+// the members together could otherwise flood a third party whose address they were given. The
+// result doubles for each ack after which the node did not rejoin.
+func (rc *reconnector) pingInterval(now instant, ts *tombstone) time.Duration {
+	interval := rc.cfg.ReconnectInterval
+	period := interval
+	if rc.cfg.ProbeInterval > 0 && rc.cfg.ProbeInterval < interval/minReconnectProbeIntervals {
+		period = max(minReconnectProbeIntervals*rc.cfg.ProbeInterval, now.sub(ts.stateChangedAt)/reconnectAgeDivisor)
+		period = mulDuration(period, max(rc.table.numLive(), 1))
+		if ts.isVerified() {
+			period = min(period, interval)
+		} else {
+			period = mulDuration(period, 2)
+		}
+	}
+	return mulDuration(period, 1<<ts.numFutileAcks)
+}
+
+// yieldDeadline returns the time until which pings to long-gone nodes are suspended in favor of
+// probes. A transport may be unable to send anything else while it dials a lost host, to which
+// hashicorp/memberlist would no longer send at all. These pings therefore wait while a probe is
+// stuck in the transport. If a probe was delayed, they wait thirty times as long as the delay, up
+// to ten minutes.
+func (rc *reconnector) yieldDeadline(now instant) instant {
+	const delayFactor, maxYield = 30, 10 * time.Minute
+	if rc.prober.isWaitingForTransport(now) {
+		return now.add(rc.cfg.minReconnectInterval())
+	}
+	return rc.lastOldPingAt.add(min(delayFactor*rc.maxSendDelay, maxYield))
+}
+
+// noteSendTime records how long the transport took to send a ping, if that was longer than the ack
+// timeout. See yieldDeadline.
+func (rc *reconnector) noteSendTime(d time.Duration) {
+	if d > rc.cfg.ackTimeout() {
+		rc.maxSendDelay = max(rc.maxSendDelay, d)
+	}
+}
+
+// maxReconnectDoublings limits how often the ping interval is doubled for a node that acks but does
+// not rejoin.
+const maxReconnectDoublings = 7
+
+// handleAck starts a state exchange with a lost node that has acked a reconnect ping. In the
+// exchange, the node learns that it was declared dead and refutes that, and each side learns the
+// other's members.
+//
+// The node may still not rejoin: its name and address may now belong to another cluster, or an
+// AliveDelegate may reject it. Each ack therefore also doubles the interval until the next ping.
+func (rc *reconnector) handleAck(now instant, ts *tombstone) {
+	if !rc.hasLeft() {
+		rc.fx.openStream(streamTask{kind: streamReconnect, node: ts.node})
+		ts.numFutileAcks = min(ts.numFutileAcks+1, maxReconnectDoublings)
+		ts.nextPingAt = now.add(jitter(rc.rng, rc.pingInterval(now, ts)))
+	}
 }
 
 // inSameCluster reports whether states, the remote state of the lost node n, shows that n still
@@ -382,4 +289,97 @@ func (rc *reconnector) syncWithReturned(now instant, m *member, wasLost bool) {
 	if rc.limiter.allow(now, sendReconnectSync, nil) {
 		rc.fx.pushPull(m.node)
 	}
+}
+
+const (
+	// minSeedBackoff is how long a node that is alone waits before it first retries its seeds. The
+	// wait doubles with each retry, up to the regular interval. Retries start early because the
+	// other nodes, or their DNS names, often appear a few seconds later.
+	minSeedBackoff = time.Second
+
+	// seedLookupTimeout is how long after its start a node that is alone stays unsettled because
+	// the lookup of a seed fails.
+	seedLookupTimeout = 30 * time.Second
+)
+
+// seedsDue starts a seed round, which resolves the seeds and contacts those that are not members.
+// They may be in a part of the cluster that the local node's part has never met. If RejoinInterval
+// is not set, rounds run only while the node has few peers, once per ReconnectInterval.
+func (rc *reconnector) seedsDue(now instant) {
+	interval, few := rc.cfg.RejoinInterval, rc.hasFewPeers(now)
+	if (interval > 0 || few) && !rc.seedRoundRunning && !rc.hasLeft() {
+		rc.seedRoundRunning = true
+		rc.fx.openStream(streamTask{kind: streamSeeds})
+	}
+	reconnectInterval := rc.cfg.ReconnectInterval
+	if interval <= 0 || few && reconnectInterval > 0 && reconnectInterval < interval {
+		interval = reconnectInterval
+	}
+	rc.nextRunAt[taskSeeds] = now.add(jitter(rc.rng, interval))
+}
+
+// endSeedRound records that the seeds have been contacted, except for seeds whose lookup failed
+// (lookupFailed) or that come from a SeedSource that has not returned (sourceHangs). responded
+// reports whether at least one seed responded.
+//
+// A node that is still alone retries soon. It also logs that it is alone, but only once until it
+// has found a peer.
+func (rc *reconnector) endSeedRound(now instant, lookupFailed, sourceHangs, responded bool) {
+	rc.seedRoundRunning = false
+	settleAt := now
+	switch {
+	case sourceHangs:
+		settleAt = never
+	case lookupFailed:
+		settleAt = max(now, instant(seedLookupTimeout))
+	}
+	rc.settleAloneAt = min(rc.settleAloneAt, settleAt)
+	if rc.table.numLive() > 1 {
+		rc.seedBackoff = 0
+		return
+	}
+	if rc.seedBackoff == 0 && responded {
+		rc.fx.log(seedsNotJoinable)
+	} else if rc.seedBackoff == 0 {
+		rc.fx.log(seedsUnreachable)
+	}
+	rc.seedBackoff = max(mulDuration(rc.seedBackoff, 2), minSeedBackoff)
+	rc.nextRunAt[taskSeeds] = min(rc.nextRunAt[taskSeeds], now.add(jitter(rc.rng, rc.seedBackoff)))
+}
+
+// markSeedVerified marks the member at a seed's address as verified, because the seed has
+// responded. After a partition, the local node then reconnects to it as it does to any verified
+// member, even if the partition began before the first ping. Every node except the first has joined
+// through another node, so every part of a cluster has such a link to the rest.
+func (rc *reconnector) markSeedVerified(now instant, seed netip.AddrPort) {
+	for _, m := range rc.table.order {
+		if m != rc.self && !m.gone() && addrPortOf(m.node.Addr, m.node.Port) == seed {
+			m.markAcked(now)
+		}
+	}
+}
+
+// hasFewPeers reports whether the local node is alone, or has at most two peers and has lost more
+// nodes than it has peers. As a result, a small cluster does not contact the seeds if it is
+// complete or has lost only its smaller part, and a large cluster never does.
+func (rc *reconnector) hasFewPeers(now instant) bool {
+	const few = 2
+	numPeers := rc.table.numLive() - 1
+	return numPeers <= 0 || numPeers <= few && numPeers < len(rc.tombstones.lost(now))
+}
+
+// hasSeeds reports whether any source of seeds is configured.
+func (cfg *Config) hasSeeds() bool {
+	return len(cfg.Seeds) > 0 || cfg.SeedSource != nil || cfg.PeersFile != ""
+}
+
+// seedInterval returns the time between seed rounds, or 0 if they are disabled.
+func (cfg *Config) seedInterval() time.Duration {
+	return cmp.Or(max(cfg.RejoinInterval, 0), max(cfg.ReconnectInterval, 0))
+}
+
+// minReconnectInterval returns the minimum time between any two reconnect pings. It keeps these
+// pings less frequent than probes, even if many nodes are lost.
+func (cfg *Config) minReconnectInterval() time.Duration {
+	return min(max(cfg.ProbeInterval, time.Millisecond), cfg.ReconnectInterval)
 }
