@@ -1,5 +1,10 @@
 package memberlist
 
+// This file calls the application's delegates. The dispatcher wraps the individual callbacks, the
+// notifier queues membership events and delivers them in order, a subscriber buffers events for
+// Memberlist.Changes, and userDelivery passes user messages from packets to NotifyMsg. No delegate
+// is ever called with the engine's lock held.
+
 import (
 	"cmp"
 	"context"
@@ -10,43 +15,51 @@ import (
 	"time"
 )
 
-// dispatcher is the application that embeds the library. Its delegates are called from the introduction of the node until
-// Shutdown, on the lanes of lane.go or on the goroutine of a stream or public method. What Create asks comes before:
-// AttachMemberlist, NodeMeta and NotifyAlive about this node.
+// dispatcher calls the application's delegates. Callbacks run on a lane (see lane.go) or on the
+// goroutine of a stream or a public method, from the time the node starts running until Shutdown.
+// Only the calls that Create makes come earlier: AttachMemberlist, NodeMeta, and NotifyAlive for
+// the local node.
 //
-// A callback may call any method, and so may be waiting for the node. Nothing therefore waits for
-// another callback indefinitely. docs/delegates.md has the table of concurrency rules and timeouts.
+// A callback may call any public method, and so may itself be waiting for the node. To avoid
+// deadlock, nothing waits indefinitely for another callback. docs/delegates.md lists the
+// concurrency rules and timeouts.
 //
-// Some programs set their delegates after Create, since these need the Memberlist (Config.effectiveDelegate).
+// Some applications set their delegates after Create, because the delegates need the Memberlist.
+// The dispatcher therefore looks them up for each call; see Config.effectiveDelegate.
 type dispatcher struct {
-	config     *Config
-	lifecycle  *lifecycle
-	log        *logger
-	onDelegate func(Delegate) // is told of the Delegate, which may have been set after Create
+	config    *Config
+	lifecycle *lifecycle
+	log       *logger
 
-	aliveSlot        chan struct{} // has an entry during a call of NotifyAlive
-	memberGate       callbackGate  // of NotifyAlive and the events
-	fallbackPingGate callbackGate  // of DisableTcpPingsForNode
-	lastPayload      atomic.Value  // []byte; nil until AckPayload has returned once
+	// onDelegate is called with the Delegate on every lookup, so that a Delegate that was set after
+	// Create can still be attached.
+	onDelegate func(Delegate)
 
-	broadcastsLatency, payloadLatency callLatency
+	aliveSlot        chan struct{} // semaphore, held during a call to NotifyAlive
+	memberGate       callbackGate  // serializes NotifyAlive and event callbacks
+	fallbackPingGate callbackGate  // serializes DisableTcpPingsForNode
+	lastPayload      atomic.Value  // []byte from the latest AckPayload; nil until the first returns
+
+	broadcastsLatency, payloadLatency callLatency // time in GetBroadcasts and AckPayload
 }
 
-// callLatency measures a callback that runs on one lane. It keeps the shorter of the last two calls: a single slow one may be
-// a pause of the process.
+// callLatency estimates the duration of a callback that always runs on the same lane. It uses the
+// shorter of the last two calls, because a single slow call may be due to a process stall.
 type callLatency struct {
-	last     time.Duration
-	estimate atomic.Int64
+	last     time.Duration // duration of the latest call; accessed only on the lane
+	estimate atomic.Int64  // in nanoseconds; any goroutine may read it
 }
 
+// recordSince updates the estimate with a call that began at start and has just returned.
 func (l *callLatency) recordSince(start time.Time) {
 	took := time.Since(start)
 	l.estimate.Store(int64(min(took, l.last)))
 	l.last = took
 }
 
-// ackCallbackLatency returns how long a node of hashicorp/memberlist that runs this application takes for an ack. It reads no
-// packets meanwhile, so the core must not overload it with pings.
+// ackCallbackLatency estimates how long a hashicorp/memberlist node that runs the same application
+// spends in AckPayload and GetBroadcasts for each ack. Such a node does not read packets during
+// that time, so the core must not overload it with pings.
 func (d *dispatcher) ackCallbackLatency() time.Duration {
 	return time.Duration(d.payloadLatency.estimate.Load() + d.broadcastsLatency.estimate.Load())
 }
@@ -57,22 +70,25 @@ func newDispatcher(cfg *Config, lc *lifecycle, log *logger) *dispatcher {
 	return d
 }
 
-// callbackTimeout is how long the node waits for a callback whose answer it does not need.
+// callbackTimeout is how long the node waits for a callback whose result it does not need.
 const callbackTimeout = time.Second
 
-// warnSlowCallback says for which callback the node does not wait any longer.
+// warnSlowCallback logs that the node has stopped waiting for the named callback.
 func (d *dispatcher) warnSlowCallback(callback string) {
 	d.log.write(callbackSlow, callback, callbackTimeout)
 }
 
-// callbackGate keeps callbacks apart that hashicorp/memberlist never calls at the same time, so that they need no lock.
+// callbackGate is a mutex with a timeout. It serializes callbacks that hashicorp/memberlist never
+// calls concurrently, so that they do not need a lock of their own.
 type callbackGate struct {
-	held    chan struct{} // has an entry during a call
-	overdue atomic.Bool   // somebody has waited in vain; as long as that is set, nobody waits
+	held    chan struct{} // semaphore, held during a callback
+	overdue atomic.Bool   // set when a waiter times out; while set, acquire does not wait
 }
 
-// acquire waits for the turn, and returns the function that ends it. The callback that has the turn may be waiting for the
-// caller. So that goes on without the turn after patience, or after half of its own time.
+// acquire waits for the gate and returns a function that releases it. The callback that holds the
+// gate may itself be waiting for the caller, so the caller proceeds without the gate after
+// callbackTimeout, or after half of the time remaining in ctx if that is shorter. The returned
+// function then does nothing.
 func (g *callbackGate) acquire(ctx context.Context) (release func()) {
 	release = func() { <-g.held }
 	if trySignal(g.held) {
@@ -94,10 +110,12 @@ func (g *callbackGate) acquire(ctx context.Context) (release func()) {
 	return func() {}
 }
 
-// isRunning reports whether callbacks may be made.
+// isRunning reports whether the node has started and has not shut down, so that delegates may be
+// called.
 func (d *dispatcher) isRunning() bool { return d.lifecycle.checkRunning() == nil }
 
-// waitUntilRunning waits until callbacks may be made, and reports false if they may not any more.
+// waitUntilRunning blocks until the node has started, so that delegates may be called. It returns
+// false if the node has shut down.
 func (d *dispatcher) waitUntilRunning() bool {
 	if err := d.lifecycle.checkRunning(); err != errNotRunning {
 		return err == nil
@@ -109,7 +127,8 @@ func (d *dispatcher) waitUntilRunning() bool {
 	return !d.lifecycle.isShutdown()
 }
 
-// attachDelegates tells the delegates of their node, each value once.
+// attachDelegates calls AttachMemberlist on the configured delegates that implement it. A value
+// that serves as several delegates is attached only once. It runs on the goroutine of Create.
 func (d *dispatcher) attachDelegates(m *Memberlist) error {
 	c := d.config
 	attached := make(map[any]bool)
@@ -128,14 +147,15 @@ func (d *dispatcher) attachDelegates(m *Memberlist) error {
 	return nil
 }
 
-// delegate returns the Delegate, or nil.
+// delegate returns the application's current Delegate, or nil if there is none.
 func (d *dispatcher) delegate() Delegate {
 	delegate := d.config.effectiveDelegate()
 	d.onDelegate(delegate)
 	return delegate
 }
 
-// callNodeMeta returns the metadata of this node.
+// callNodeMeta returns the local node's metadata from the Delegate, if there is one. It fails if
+// the metadata is longer than MetaMaxSize.
 func (d *dispatcher) callNodeMeta() ([]byte, error) {
 	delegate := d.delegate()
 	if delegate == nil {
@@ -148,7 +168,12 @@ func (d *dispatcher) callNodeMeta() ([]byte, error) {
 	return meta, nil
 }
 
-// callNotifyAlive returns why the AliveDelegate refuses a node, if it does.
+// callNotifyAlive passes n to the AliveDelegate, which must be set, and returns the delegate's
+// error if it rejects the node. It also fails if ctx is done or the node shuts down before the
+// call. It runs on the alive lane or on the goroutine of a stream or a public method.
+//
+// Calls are serialized with each other and with events, but a call that takes longer than
+// callbackTimeout is logged and stops blocking the others.
 func (d *dispatcher) callNotifyAlive(ctx context.Context, n *Node) error {
 	if n.Name != d.config.Name && !d.waitUntilRunning() {
 		return ErrShutdown
@@ -161,7 +186,8 @@ func (d *dispatcher) callNotifyAlive(ctx context.Context, n *Node) error {
 	releaseGate := d.memberGate.acquire(ctx)
 	release := sync.OnceFunc(func() { releaseGate(); <-d.aliveSlot })
 	defer release()
-	if err := d.lifecycle.abortReason(ctx); err != nil { // perhaps long ago: the turn may have been free
+	// The context may have ended long ago: acquiring a free slot or gate does not detect that.
+	if err := d.lifecycle.abortReason(ctx); err != nil {
 		return err
 	}
 	defer time.AfterFunc(callbackTimeout, func() {
@@ -171,14 +197,16 @@ func (d *dispatcher) callNotifyAlive(ctx context.Context, n *Node) error {
 	return d.config.effectiveAlive().NotifyAlive(n)
 }
 
-// callNotifyMsg passes on a user message.
+// callNotifyMsg passes a user message from a stream to the Delegate, if there is one. It first
+// waits for the node to start.
 func (d *dispatcher) callNotifyMsg(msg []byte) {
 	if delegate := d.delegate(); delegate != nil && d.waitUntilRunning() {
 		delegate.NotifyMsg(msg)
 	}
 }
 
-// callGetBroadcasts returns messages that are to spread, together with their overhead not longer than limit.
+// callGetBroadcasts returns user broadcasts from the Delegate, which are to take up at most limit
+// bytes including their per-message overhead. It runs on the gossip lane.
 func (d *dispatcher) callGetBroadcasts(limit int) [][]byte {
 	delegate := d.delegate()
 	if delegate == nil || limit <= userOverhead || !d.isRunning() {
@@ -188,7 +216,7 @@ func (d *dispatcher) callGetBroadcasts(limit int) [][]byte {
 	return delegate.GetBroadcasts(userOverhead, limit)
 }
 
-// callLocalState returns the state for an exchange.
+// callLocalState returns the user state to send in a state exchange. The Delegate must be set.
 func (d *dispatcher) callLocalState(join bool) ([]byte, error) {
 	if err := d.lifecycle.checkRunning(); err != nil {
 		return nil, err
@@ -196,14 +224,15 @@ func (d *dispatcher) callLocalState(join bool) ([]byte, error) {
 	return d.delegate().LocalState(join), nil
 }
 
-// callMergeRemoteState passes on the state that came in an exchange.
+// callMergeRemoteState passes the user state received in a state exchange to the Delegate, if there
+// is one.
 func (d *dispatcher) callMergeRemoteState(state []byte, join bool) {
 	if delegate := d.delegate(); delegate != nil && d.isRunning() {
 		delegate.MergeRemoteState(state, join)
 	}
 }
 
-// callSeedSource returns what the SeedSource returns.
+// callSeedSource returns the seeds from Config.SeedSource, or nil if it is not set.
 func (d *dispatcher) callSeedSource(ctx context.Context) ([]string, error) {
 	if d.config.SeedSource == nil {
 		return nil, nil
@@ -211,7 +240,8 @@ func (d *dispatcher) callSeedSource(ctx context.Context) ([]string, error) {
 	return d.config.SeedSource(ctx)
 }
 
-// callAckPayload calls AckPayload, and keeps a copy for the pings that arrive during the next call.
+// callAckPayload returns a copy of the PingDelegate's ack payload. It also stores the copy in
+// lastPayload, for acking pings that arrive during the next call. It runs on the ack lane.
 func (d *dispatcher) callAckPayload() []byte {
 	delegate := d.config.effectivePing()
 	if delegate == nil || !d.isRunning() {
@@ -223,14 +253,16 @@ func (d *dispatcher) callAckPayload() []byte {
 	return payload
 }
 
-// callNotifyPingComplete tells of an answer to a ping.
+// callNotifyPingComplete reports an ack and its round-trip time to the PingDelegate. It runs on the
+// round-trip lane.
 func (d *dispatcher) callNotifyPingComplete(n *Node, rtt time.Duration, payload []byte) {
 	if d.isRunning() {
 		d.config.effectivePing().NotifyPingComplete(n, rtt, payload)
 	}
 }
 
-// isFallbackPingDisabled reports whether a node must not be pinged on a stream.
+// isFallbackPingDisabled reports whether Config.DisableTcpPingsForNode disables the TCP fallback
+// ping for the named node. It runs on the goroutine of that ping.
 func (d *dispatcher) isFallbackPingDisabled(node string) bool {
 	disabled := d.config.DisableTcpPingsForNode
 	if disabled == nil {
@@ -241,7 +273,7 @@ func (d *dispatcher) isFallbackPingDisabled(node string) bool {
 	return disabled(node)
 }
 
-// hasDelegateFor reports whether there is a delegate for an event.
+// hasDelegateFor reports whether the application has a delegate that receives e.
 func (d *dispatcher) hasDelegateFor(e *event) bool {
 	if e.kind == eventConflict {
 		return d.config.effectiveConflict() != nil
@@ -251,12 +283,13 @@ func (d *dispatcher) hasDelegateFor(e *event) bool {
 	return reasons || events != nil && e.kind != eventNone
 }
 
-// deliverEvent passes on an event.
+// deliverEvent passes an event to the ConflictDelegate or the EventDelegate. An EventReasonDelegate
+// receives NotifyChange first. It runs on the notifier's goroutine.
 func (d *dispatcher) deliverEvent(e *event) {
 	if d.config.effectiveAlive() != nil {
 		defer d.memberGate.acquire(d.lifecycle.ctx)()
 	}
-	if !d.waitUntilRunning() || !d.hasDelegateFor(e) { // any more
+	if !d.waitUntilRunning() || !d.hasDelegateFor(e) { // the delegate may have been removed
 		return
 	}
 	if e.kind == eventConflict {
@@ -266,7 +299,7 @@ func (d *dispatcher) deliverEvent(e *event) {
 	events := d.config.effectiveEvents()
 	if reasons, ok := events.(EventReasonDelegate); ok {
 		reasons.NotifyChange(e.Change)
-		if !d.isRunning() { // perhaps long ago
+		if !d.isRunning() { // the node may have shut down during a slow NotifyChange
 			return
 		}
 	}
@@ -280,7 +313,8 @@ func (d *dispatcher) deliverEvent(e *event) {
 	}
 }
 
-// callbackName names the delegate that receives a kind of event, for the log.
+// callbackName describes the delegate that receives events of the given kind, for use in a log
+// line.
 func (d *dispatcher) callbackName(kind eventKind) string {
 	if kind == eventConflict {
 		return "Config.Conflict: NotifyConflict"
@@ -291,36 +325,48 @@ func (d *dispatcher) callbackName(kind eventKind) string {
 	return "Config.Events"
 }
 
-// notifier delivers events to the delegates, one at a time, in the order in which they happened. Events are
-// queued under the core's lock and delivered without any, by a goroutine that exists while there are events. No event
-// is dropped, but when many wait those of each node are merged.
+// notifier delivers events to the delegates one at a time, in the order in which they occurred.
+// Events are queued under the engine's lock, and delivered without any lock by a goroutine that
+// runs only while there are events. The notifier never drops an event for lack of space; when the
+// queue grows long, it merges each node's events instead (see mergeEvents).
 type notifier struct {
 	tasks      *taskGroup
 	dispatcher *dispatcher
 
-	queuedSeq    atomic.Uint64 // events queued since the start; written under mu
-	deliveredSeq atomic.Uint64 // the events up to this number were delivered or merged; likewise
-	overdue      atomic.Bool   // an event has taken longer than patience, and nobody waits until all are delivered; likewise
+	// These three fields are written under mu and may be read without it.
+	queuedSeq    atomic.Uint64 // sequence number of the last event queued
+	deliveredSeq atomic.Uint64 // all events up to this one have been delivered or merged
+	overdue      atomic.Bool   // an event exceeded callbackTimeout; see releaseWaiters
 
 	mu struct {
 		sync.Mutex
-		queue          []event
-		current        eventKind     // of the event that is being delivered
-		startedAt      time.Time     // when it began, or the first of those before it in which a caller's time ran out
-		waiterTimedOut bool          // a caller's time has run out in it
-		mergeThreshold int           // events that may wait before they are merged, if that is more than maxUnmergedEvents
-		progress       chan struct{} // closed when delivered changes; nil if nobody waits
-		busy           bool
-		subscribers    []*subscriber
+		queue   []event
+		current eventKind // kind of the event being delivered
+
+		// startedAt is when delivery of the current event began. It is not reset after an event
+		// during which a waiter timed out; see wait.
+		startedAt time.Time
+
+		waiterTimedOut bool // a waiter's context ended during the current event
+		mergeThreshold int  // queue length that triggers a merge, if above maxUnmergedEvents
+
+		// progress is closed when deliveredSeq advances. It is nil if there are no waiters.
+		progress chan struct{}
+
+		busy        bool // whether the delivery goroutine is running
+		subscribers []*subscriber
 	}
 }
 
-// push queues events and returns the number of the last one queued so far.
+// push queues the events that have a delegate, starts the delivery goroutine if necessary, and
+// passes the events to the subscribers. It returns the sequence number of the last event queued so
+// far. The caller must hold the engine's lock.
 func (n *notifier) push(events []event) uint64 {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.mergeIfLong()
-	if queue := n.mu.queue; len(queue)+len(events) > cap(queue) { // append grows a long queue by only a quarter
+	// Double the capacity, because append would grow a long queue by only a quarter.
+	if queue := n.mu.queue; len(queue)+len(events) > cap(queue) {
 		n.mu.queue = slices.Grow(queue, len(queue)+len(events))
 	}
 	for i := range events {
@@ -338,11 +384,12 @@ func (n *notifier) push(events []event) uint64 {
 	return n.lastSeq()
 }
 
-// mergeIfLong merges the waiting events if there are twice as many as after the last merge. So it looks at each event only a
-// few times. The lock is held.
+// mergeIfLong merges the queued events if there are more than maxUnmergedEvents and their number
+// has doubled since the last merge. The doubling ensures that each event is examined only a few
+// times. The caller must hold n.mu.
 //
-// New events are added after the merge: those of one exchange are about different nodes, and most wait only for a
-// moment.
+// push merges before it adds new events, because the events from one state exchange concern
+// different nodes, and most of them are queued only briefly.
 func (n *notifier) mergeIfLong() {
 	if len(n.mu.queue) > max(maxUnmergedEvents, n.mu.mergeThreshold) {
 		n.mu.queue = mergeEvents(n.mu.queue)
@@ -350,14 +397,15 @@ func (n *notifier) mergeIfLong() {
 	}
 }
 
+// work is the delivery goroutine. It exits when the queue is empty.
 func (n *notifier) work() {
 	for e, ok := n.next(); ok; e, ok = n.next() {
 		n.dispatcher.deliverEvent(&e)
 	}
 }
 
-// next takes the next event out of the queue. All events before it have been delivered. ok is false if no event waits;
-// then the goroutine ends.
+// next marks all earlier events as delivered, and dequeues the next event. If the queue is empty,
+// it resets the notifier to idle and returns false, and the delivery goroutine must exit.
 func (n *notifier) next() (e event, ok bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -379,7 +427,8 @@ func (n *notifier) next() (e event, ok bool) {
 	return e, true
 }
 
-// markDelivered records that the events up to a number have been delivered. The lock is held.
+// markDelivered records that all events up to seq have been delivered, and wakes the waiters. The
+// caller must hold n.mu.
 func (n *notifier) markDelivered(seq uint64) {
 	n.deliveredSeq.Store(max(n.deliveredSeq.Load(), seq))
 	if n.mu.progress != nil {
@@ -388,9 +437,13 @@ func (n *notifier) markDelivered(seq uint64) {
 	}
 }
 
-// wait returns when the events up to a number have been delivered, or when ctx or the node ends. It also returns if one event takes
-// longer than patience, since that may be waiting for the node itself. Such an event is shorter if its call has a short limit. So
-// those in which the time of a caller runs out, one after the other, count as one.
+// wait blocks until all events up to the sequence number upTo have been delivered, ctx is done or
+// the node shuts down. It returns an error only if ctx is done.
+//
+// It also returns if a single event takes longer than callbackTimeout, because that event's
+// callback may itself be waiting for the node. If the callback makes its call with a short timeout,
+// each event takes less than callbackTimeout. Consecutive events during which a waiter times out
+// are therefore timed as a single event.
 func (n *notifier) wait(ctx context.Context, upTo uint64) error {
 	for !n.isDelivered(upTo) {
 		progress, remaining := n.nextProgress()
@@ -416,8 +469,10 @@ func (n *notifier) wait(ctx context.Context, upTo uint64) error {
 	return nil
 }
 
-// releaseWaiters releases all waiting callers, unless there has been progress. Until all events have been delivered, nobody waits
-// any more: a program that waits for the node in each of a thousand events takes a second, and not a thousand.
+// releaseWaiters unblocks all callers of wait and logs the slow callback, unless an event has been
+// delivered since progress was obtained. From then on, wait does not block until the queue has
+// drained. An application that waits for the node in each of a thousand events thus loses one
+// second instead of a thousand.
 func (n *notifier) releaseWaiters(progress <-chan struct{}) {
 	n.mu.Lock()
 	if n.mu.progress != progress {
@@ -431,7 +486,8 @@ func (n *notifier) releaseWaiters(progress <-chan struct{}) {
 	n.dispatcher.warnSlowCallback(n.dispatcher.callbackName(current))
 }
 
-// nextProgress returns a channel that is closed after the next delivery, and how long that may still take.
+// nextProgress returns a channel that is closed after the next delivery, and the time remaining
+// until the current event exceeds callbackTimeout.
 func (n *notifier) nextProgress() (<-chan struct{}, time.Duration) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -441,36 +497,37 @@ func (n *notifier) nextProgress() (<-chan struct{}, time.Duration) {
 	return n.mu.progress, callbackTimeout - time.Since(n.mu.startedAt)
 }
 
-// numQueued returns the number of events that have not been delivered yet.
+// numQueued returns the number of events that are waiting for delivery.
 func (n *notifier) numQueued() int {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return len(n.mu.queue)
 }
 
-// lastSeq returns the number of the last event queued so far.
+// lastSeq returns the sequence number of the last event queued so far.
 func (n *notifier) lastSeq() uint64 { return n.queuedSeq.Load() }
 
-// isDelivered reports whether the events up to a number have been delivered.
+// isDelivered reports whether all events up to the sequence number upTo have been delivered.
 func (n *notifier) isDelivered(upTo uint64) bool { return n.deliveredSeq.Load() >= upTo }
 
-// If a program handles its events slowly, the number of waiting events must not grow without limit. When many wait, the
-// notifier merges those of each node into the fewest that leave the program with the right state: none for a node that
-// came and went in the meantime, one update for several, one leave and one join for any number of restarts. So there
-// are at most two events and one conflict for each node that is a member, or is one according to the events delivered
-// so far.
-
-// maxUnmergedEvents is how many events may wait before they are merged.
+// maxUnmergedEvents is the number of events that may be queued before they are merged.
 const maxUnmergedEvents = 8192
 
-// eventKey is what merged events are about: a node, or a conflict about its name.
+// eventKey identifies the events that can be merged with each other: either a node's membership
+// events, or the conflicts over its name.
 type eventKey struct {
 	name     string
 	conflict bool
 }
 
-// mergeEvents merges waiting events, which are in the order of their numbers. A merged event has the number of the
-// first one in it, so that a caller that waits for any of them does not continue too early.
+// mergeEvents reduces each node's queued events to the fewest that leave the application with the
+// correct state, so that the queue stays bounded if the application is slow. A node that joined and
+// left again yields no event, several updates yield one, and any number of restarts yield one leave
+// and one join. At most two events and one conflict remain for each node that is a member, either
+// now or according to the events delivered so far.
+//
+// Both queue and the result are ordered by sequence number. A merged event takes the number of the
+// earliest event that it replaces, so that a caller waiting for any of them does not resume early.
 func mergeEvents(queue []event) []event {
 	pending := make(map[eventKey][]event)
 	for i := range queue {
@@ -486,44 +543,49 @@ func mergeEvents(queue []event) []event {
 	return merged
 }
 
-// coalesceEvent merges the next event into those about the same subject that the program has not received yet: the newest
-// conflict, or at most a leave and what followed it. For each node joins and leaves alternate.
+// coalesceEvent merges e into pending, the undelivered events with the same eventKey, and returns
+// the result. That is either the newest conflict, or at most a leave and one event for whatever
+// followed it. It relies on a node's joins and leaves alternating.
 func coalesceEvent(pending []event, e *event) []event {
 	last := len(pending) - 1
 	switch {
 	case last < 0 || pending[last].kind == eventLeave:
 		return append(pending, *e)
 	case e.kind == eventLeave && pending[0].kind == eventJoin:
-		return nil // the program has never heard of it
+		return nil // the application never learned of this node
 	case e.kind == eventLeave:
 		return append(pending[:0], pending[0].mergedWith(e, eventLeave))
 	}
-	// An event of another kind than eventNone outweighs later updates and changes of state.
+	// The pending event keeps its kind through later updates and state changes, unless that kind is
+	// eventNone.
 	pending[last] = pending[last].mergedWith(e, cmp.Or(pending[last].kind, e.kind))
 	if merged := &pending[last]; merged.kind == eventNone && merged.From == merged.To {
-		return pending[:last] // nothing has changed
+		return pending[:last] // the state changes cancel out
 	}
 	return pending
 }
 
-// mergedWith returns one event that replaces e and a later one about the same node.
+// mergedWith returns a single event of the given kind that replaces e and a later event for the
+// same node.
 func (e *event) mergedWith(later *event, kind eventKind) event {
 	merged := *later
 	merged.kind, merged.seq, merged.From, merged.New = kind, e.seq, e.From, e.New
 	return merged
 }
 
-// subscriber is a loop over the changes of members. It holds nobody up, and gets what is left of the changes that it has
-// missed. The lock of the notifier guards it.
+// subscriber buffers membership changes for one Memberlist.Changes loop. A slow subscriber does not
+// delay anything else; it receives the changes that it missed in merged form. Its fields are
+// guarded by the notifier's mutex.
 type subscriber struct {
 	notifier  *notifier
-	pending   []event
-	numMerged int           // how many of these were left when they were merged last
-	lastSeq   uint64        // number of the last event
-	wake      chan struct{} // has an entry when something was added
+	pending   []event       // changes that the loop has not read yet
+	numMerged int           // number of pending events that remain from the last merge
+	lastSeq   uint64        // sequence number of the last event added
+	wake      chan struct{} // signaled when an event is added
 }
 
-// subscribe begins with the members that there are. The engine's lock is held.
+// subscribe registers a subscriber whose first events are members, which describe the current
+// membership. The caller must hold the engine's lock, so that no change is missed.
 func (n *notifier) subscribe(members []event) *subscriber {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -533,8 +595,10 @@ func (n *notifier) subscribe(members []event) *subscriber {
 	return sub
 }
 
+// add buffers the join, leave and update events among events, and wakes the subscriber. The caller
+// must hold the notifier's mutex.
 func (s *subscriber) add(events []event) {
-	if len(s.pending) > max(maxUnmergedEvents, 2*s.numMerged) { // nobody takes them
+	if len(s.pending) > max(maxUnmergedEvents, 2*s.numMerged) { // the loop is not keeping up
 		s.merge()
 	}
 	for _, e := range events {
@@ -548,6 +612,8 @@ func (s *subscriber) add(events []event) {
 	}
 }
 
+// merge merges the pending events if any have been added since the last merge. The caller must hold
+// the notifier's mutex.
 func (s *subscriber) merge() {
 	if len(s.pending) > s.numMerged {
 		s.pending = mergeEvents(s.pending)
@@ -555,7 +621,8 @@ func (s *subscriber) merge() {
 	s.numMerged = len(s.pending)
 }
 
-// next returns the next change, if there is one.
+// next returns the subscriber's next change without blocking, or false if there is none. It runs on
+// the goroutine of the Changes loop.
 func (s *subscriber) next() (c Change, ok bool) {
 	s.notifier.mu.Lock()
 	defer s.notifier.mu.Unlock()
@@ -576,35 +643,38 @@ func (s *subscriber) unsubscribe() {
 	n.mu.subscribers = slices.DeleteFunc(n.mu.subscribers, func(other *subscriber) bool { return other == s })
 }
 
-// userDelivery calls NotifyMsg with the user messages of packets, on a lane. What does not
-// fit is dropped when it arrives. User messages on streams do not pass through it, see conversation.serveUserMessage.
+// userDelivery passes the user messages from packets to NotifyMsg, on a lane. Messages that do not
+// fit in the lane are dropped on arrival. User messages from streams take a different path; see
+// peerStream.serveUserMessage.
 type userDelivery struct {
 	nodeDeps
 	events *notifier
 	queue  *lane[userBatch]
-	lists  sync.Pool // *[][]byte, empty; the messages themselves belong to the application
+	lists  sync.Pool // empty *[][]byte; the messages themselves belong to the application
 }
 
-// userBatch is the user messages of one packet. They are delivered after the events of that packet and of earlier
-// packets, as in v0.7.0. So the program already knows the members that a message may refer to.
+// userBatch holds the user messages from one packet. As in hashicorp/memberlist v0.7.0, they are
+// delivered after the events caused by that packet and earlier packets, so that the application
+// already knows the members that a message may refer to.
 type userBatch struct {
-	msgs     *[][]byte // in the order of delivery; from userDelivery.lists
-	size     int       // bytes that the batch holds
-	eventSeq uint64    // number of the last of these events
+	msgs     *[][]byte // in delivery order; taken from userDelivery.lists
+	size     int       // bytes that the batch retains
+	eventSeq uint64    // last event that must be delivered before the messages
 }
 
 func newUserDelivery(s nodeDeps, events *notifier) *userDelivery {
 	d := &userDelivery{nodeDeps: s, events: events}
 	d.queue = newLane(s.tasks, s.config, func(b userBatch) int { return b.size }, d.deliver)
 	d.lists.New = func() any { return new([][]byte) }
-	d.queue.adaptiveLIFO = true // or an application that cannot keep up would hear only stale messages
+	// With plain FIFO, an application that cannot keep up would receive only stale messages.
+	d.queue.adaptiveLIFO = true
 	return d
 }
 
-// sliceHeaderSize is the memory of an element of a list of messages, in bytes.
+// sliceHeaderSize is the size in bytes of one element of a [][]byte, used for memory accounting.
 const sliceHeaderSize = 24
 
-// totalLen returns the sum of the lengths of messages.
+// totalLen returns the combined length of msgs.
 func totalLen(msgs [][]byte) (size int) {
 	for _, msg := range msgs {
 		size += len(msg)
@@ -612,7 +682,7 @@ func totalLen(msgs [][]byte) (size int) {
 	return size
 }
 
-// cloneMessages replaces messages by copies that share one allocation.
+// cloneMessages replaces each element of msgs with a copy. The copies share a single allocation.
 func cloneMessages(msgs [][]byte) {
 	buf := make([]byte, totalLen(msgs))
 	for i, msg := range msgs {
@@ -621,9 +691,11 @@ func cloneMessages(msgs [][]byte) {
 	}
 }
 
-// put queues the messages of a packet for delivery after an event, or reports that they were dropped.
-// owned is the size of the buffer that holds the messages if the node may keep that buffer, and
-// otherwise 0. The messages are copied unless they may be kept and waste little of their buffer.
+// put queues a packet's user messages for delivery after the event eventSeq. If the lane is full,
+// it drops the messages, and counts and logs that. It runs on a packet reader or on the alive lane.
+//
+// ownedSize is the size of the buffer that holds the messages if the node may keep that buffer, and
+// 0 otherwise. The messages are copied unless the buffer may be kept and little of it is wasted.
 func (d *userDelivery) put(msgs [][]byte, ownedSize int, eventSeq uint64, from destination) {
 	size, listSize := totalLen(msgs), sliceHeaderSize*len(msgs)
 	keep := 0 < ownedSize && ownedSize <= 2*size+listSize
@@ -636,7 +708,8 @@ func (d *userDelivery) put(msgs [][]byte, ownedSize int, eventSeq uint64, from d
 		if !keep {
 			cloneMessages(*list)
 		}
-		// Broadcasts are drawn newest first, so the reverse order is that in which the sender queued them.
+		// The sender packs broadcasts newest first, so reversing them restores the order in which
+		// they were queued.
 		if !d.queue.behind.Load() {
 			slices.Reverse(*list)
 		}
@@ -647,7 +720,8 @@ func (d *userDelivery) put(msgs [][]byte, ownedSize int, eventSeq uint64, from d
 	d.reportQueueFull(userMsg, len(msgs), from)
 }
 
-// deliver calls NotifyMsg for the user messages of one packet.
+// deliver waits for the events that precede a batch, then calls NotifyMsg for each of its messages.
+// If the lane is behind, newer batches may interrupt it. It runs on the lane's worker.
 func (d *userDelivery) deliver(b userBatch) {
 	defer func() {
 		*b.msgs = resetSlice(*b.msgs)
@@ -663,7 +737,7 @@ func (d *userDelivery) deliver(b userBatch) {
 		if rest = rest[1:]; len(rest) == 0 || !d.queue.behind.Load() {
 			continue
 		}
-		if !d.queue.hasCapacity(b.size) { // drop these older messages instead of the next packet
+		if !d.queue.hasCapacity(b.size) { // drop these older messages rather than the next packet
 			d.reportQueueFull(userMsg, len(rest), destination{})
 			return
 		}

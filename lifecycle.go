@@ -1,5 +1,9 @@
 package memberlist
 
+// This file covers a node's lifetime: the phases between Create and Shutdown, the ownership of its
+// goroutines, and helpers that make blocking calls return at Shutdown. It also declares nodeDeps,
+// the dependencies that the parts of a node share.
+
 import (
 	"context"
 	"errors"
@@ -9,27 +13,29 @@ import (
 	"time"
 )
 
-// lifecycle is the time from Create to Shutdown. Its phases begin in this order, each once:
+// lifecycle tracks a node from Create to Shutdown. The node enters these phases in order, each
+// once:
 //
-//	opening  Create is at work. Streams of others wait, and only an AttachableDelegate, and code to which it passes the
-//	         Memberlist, can call methods.
-//	known    The node is a member of its own cluster, and calls its delegates. If it leaves, it stays in this phase, since
-//	         it can come back: whether it has left is a question to the core.
-//	down     Shutdown was called. Whatever waits or works for the node ends.
-//	ended    The transport has stopped.
+//   - Starting: Create is in progress. Incoming streams wait. Methods can be called only by an
+//     AttachableDelegate and by code that it passes the Memberlist to.
+//   - Running: the node is a member of its own cluster and calls its delegates. A node that leaves
+//     stays in this phase, because it can rejoin; the core tracks whether it has left.
+//   - Shutting down: Shutdown has been called. All waiting and all work for the node ends.
+//   - Stopped: the transport has stopped.
 type lifecycle struct {
-	started chan struct{}   // closed when that phase begins
-	ctx     context.Context // ends when the phase down begins; the cause is ErrShutdown
-	stopped chan struct{}
+	started chan struct{}   // closed when the node starts running
+	ctx     context.Context // canceled by Shutdown, with ErrShutdown as the cause
+	stopped chan struct{}   // closed when the transport has stopped
 }
 
-// isShutdown reports whether Shutdown was called.
+// isShutdown reports whether Shutdown has been called.
 func (l *lifecycle) isShutdown() bool { return l.ctx.Err() != nil }
 
+// errNotRunning is returned by methods that are called before Create has started the node.
 var errNotRunning = errors.New("memberlist: the node is not running yet: Create is at work")
 
-// checkRunning returns an error if the node cannot do anything for its program, because it was shut down or is not running
-// yet.
+// checkRunning returns an error if the node cannot serve the application: ErrShutdown after
+// Shutdown, or errNotRunning if the node has not started yet.
 func (l *lifecycle) checkRunning() error {
 	if l.isShutdown() {
 		return ErrShutdown
@@ -42,14 +48,15 @@ func (l *lifecycle) checkRunning() error {
 	}
 }
 
-// withShutdown returns a copy of ctx that also ends with Shutdown.
+// withShutdown returns a context derived from ctx that is also canceled by Shutdown.
 func (l *lifecycle) withShutdown(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	stop := context.AfterFunc(l.ctx, func() { cancel(ErrShutdown) })
 	return ctx, func() { stop(); cancel(nil) }
 }
 
-// wrapError returns the error of an exchange. If Shutdown, the end of ctx or a timeout caused it, the result says so.
+// wrapError adds the underlying cause to the error from an exchange with a peer, if that cause is
+// Shutdown, the end of ctx or a timeout. Other errors and nil are returned unchanged.
 func (l *lifecycle) wrapError(ctx context.Context, err error) error {
 	if err != nil && l.isShutdown() && !errors.Is(err, ErrShutdown) {
 		return fmt.Errorf("%w: %w", ErrShutdown, err)
@@ -57,8 +64,9 @@ func (l *lifecycle) wrapError(ctx context.Context, err error) error {
 	return wrapContextError(ctx, err)
 }
 
-// wrapContextError is explain for work that Shutdown does not end. When ctx ends, its connection is closed, and err may be
-// only a failed read.
+// wrapContextError is like lifecycle.wrapError, for work that Shutdown does not cancel. Wrapping is
+// needed because a connection is closed when its context ends, so err may report nothing more than
+// a failed read.
 func wrapContextError(ctx context.Context, err error) error {
 	switch {
 	case err != nil && ctx.Err() != nil && !errors.Is(err, context.Cause(ctx)):
@@ -69,7 +77,8 @@ func wrapContextError(ctx context.Context, err error) error {
 	return err
 }
 
-// abortReason returns why work for ctx is no longer needed, or nil if it is.
+// abortReason returns the reason to abandon work that is being done under ctx: ErrShutdown, or the
+// context's error. It returns nil if the work should continue.
 func (l *lifecycle) abortReason(ctx context.Context) error {
 	if l.isShutdown() {
 		return ErrShutdown
@@ -77,7 +86,8 @@ func (l *lifecycle) abortReason(ctx context.Context) error {
 	return contextError(ctx)
 }
 
-// waitError returns the error of a call that ended with its context. timeout says what took too long.
+// waitError returns the error for a wait that ended because ctx is done. If the deadline passed,
+// the error wraps timeoutErr, which describes what took too long.
 func waitError(ctx context.Context, timeoutErr error) error {
 	err := contextError(ctx)
 	if errors.Is(err, ErrTimeout) {
@@ -86,11 +96,11 @@ func waitError(ctx context.Context, timeoutErr error) error {
 	return err
 }
 
-// taskGroup owns the goroutines of one node, and waits for them at Shutdown.
+// taskGroup owns a node's goroutines, so that Shutdown can wait for them.
 type taskGroup struct {
 	running sync.WaitGroup
-	mu      sync.Mutex
-	ctx     context.Context // ends with close, under mu
+	mu      sync.Mutex      // orders start and close
+	ctx     context.Context // canceled by close, while holding mu
 	cancel  context.CancelCauseFunc
 }
 
@@ -102,7 +112,7 @@ func newTaskGroup() *taskGroup {
 
 func (g *taskGroup) isClosed() bool { return g.ctx.Err() != nil }
 
-// start runs f on a new goroutine, unless the group is closed.
+// start runs f on a new goroutine unless the group is closed, and reports whether it did.
 func (g *taskGroup) start(f func()) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -113,8 +123,9 @@ func (g *taskGroup) start(f func()) bool {
 	return true
 }
 
-// close ends the context and the work queues, and starts the last goroutines, which clean up. Only the first call does
-// that.
+// close cancels the group's context, which also stops the lanes, and runs each cleanup function on
+// a goroutine of its own. These are the last goroutines that the group starts. Calls after the
+// first do nothing.
 func (g *taskGroup) close(cleanups ...func()) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -127,11 +138,13 @@ func (g *taskGroup) close(cleanups ...func()) {
 	}
 }
 
-// callbackGraceTimeout is how long Shutdown waits for running user code.
+// callbackGraceTimeout is how long Shutdown waits for application code that is still running. The
+// same limit applies to a canceled call (runDetached) and to a blocked log output (logQueue).
 const callbackGraceTimeout = 250 * time.Millisecond
 
-// wait waits for all goroutines to end, but only for a limited time: a goroutine that is inside user code ends only
-// when that returns.
+// wait blocks until all of the group's goroutines have exited, but for at most
+// callbackGraceTimeout, because a goroutine that is in application code cannot exit until that code
+// returns.
 func (g *taskGroup) wait() {
 	done := make(chan struct{})
 	go func() {
@@ -144,7 +157,7 @@ func (g *taskGroup) wait() {
 	}
 }
 
-// trySignal sends on a buffered channel unless it is full, and reports whether it did.
+// trySignal does a non-blocking send on a buffered channel, and reports whether it succeeded.
 func trySignal(ch chan<- struct{}) bool {
 	select {
 	case ch <- struct{}{}:
@@ -154,8 +167,8 @@ func trySignal(ch chan<- struct{}) bool {
 	}
 }
 
-// mapConcurrently calls f for all items at the same time. It returns the results of all calls in one list, and the error of
-// each.
+// mapConcurrently calls f for all items concurrently and waits for the calls to return. It returns
+// their results, concatenated in the order of items, and the error for each item.
 func mapConcurrently[T, R any](items []T, f func(T) ([]R, error)) ([]R, []error) {
 	results, errs := make([][]R, len(items)), make([]error, len(items))
 	var wg sync.WaitGroup
@@ -166,7 +179,7 @@ func mapConcurrently[T, R any](items []T, f func(T) ([]R, error)) ([]R, []error)
 	return slices.Concat(results...), errs
 }
 
-// nodeDeps are used by every part of a node.
+// nodeDeps holds the dependencies that every part of a node uses. The parts embed it.
 type nodeDeps struct {
 	config     *Config
 	log        *logger
@@ -176,7 +189,8 @@ type nodeDeps struct {
 	dispatcher *dispatcher
 }
 
-// waitFor waits until done is closed. Nil counts as closed.
+// waitFor blocks until done is closed, ctx is done or the node shuts down. A nil channel counts as
+// closed. If the deadline of ctx passes, the returned error wraps timeoutErr.
 func (s *nodeDeps) waitFor(ctx context.Context, done <-chan struct{}, timeoutErr error) error {
 	if done == nil {
 		return nil
@@ -191,8 +205,10 @@ func (s *nodeDeps) waitFor(ctx context.Context, done <-chan struct{}, timeoutErr
 	}
 }
 
-// runDetached calls f with a context that ends with ctx and with Shutdown, and returns its results. f may be inside a
-// callback that hangs. So when its context has ended, finish gives it only a moment to return.
+// runDetached calls f on a new goroutine and returns its results. The context passed to f is
+// canceled when ctx is done or the node shuts down. Because f may be stuck in an application
+// callback, runDetached then waits only for callbackGraceTimeout before it abandons f and returns
+// the context's error.
 func runDetached[R any](s *nodeDeps, ctx context.Context, f func(context.Context) (R, error)) (result R, err error) {
 	callCtx, cancel := s.lifecycle.withShutdown(ctx)
 	returned := make(chan struct{})

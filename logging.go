@@ -1,5 +1,10 @@
 package memberlist
 
+// This file implements the logger, which rate-limits log events and writes them as classic text
+// lines, slog records or both, without letting a blocked output stall the node. The events are
+// listed in telemetry.go. The file also has the exported Log helpers and the record of hosts that
+// were rejected for a key mismatch.
+
 import (
 	"cmp"
 	"context"
@@ -16,7 +21,7 @@ import (
 	"time"
 )
 
-// logPrefixes are the beginnings of classic lines. Log filters parse them.
+// logPrefixes maps each level to the prefix of its classic lines. Log filters parse these prefixes.
 var logPrefixes = map[logLevel]string{
 	levelDebug: "[DEBUG] memberlist: ",
 	levelInfo:  "[INFO] memberlist: ",
@@ -24,33 +29,36 @@ var logPrefixes = map[logLevel]string{
 	levelError: "[ERR] memberlist: ",
 }
 
-// logWithoutNode logs an event where no node is known whose log could be used.
+// logWithoutNode logs an event to the standard logger. It is for code that has no node whose logger
+// it could use.
 func logWithoutNode(e *logEvent, values ...any) {
 	newLogger(&Config{Logger: log.Default()}).write(e, values...)
 }
 
-// logger writes log lines to the outputs of a configuration: classic lines to a *log.Logger, records to a *slog.Logger,
-// or both. It is safe for concurrent use.
+// logger writes log events to the configured outputs: as classic lines to a *log.Logger, as records
+// to a *slog.Logger, or both. It is safe for concurrent use, but may block briefly (see logQueue),
+// so it must not be called with the engine's lock held.
 //
-// Input from other machines often causes a line, and is part of it. So the logger limits the rate of lines, and cuts
-// and escapes their text. No other code does this.
+// Log lines are often triggered by input from the network, and quote it. The logger therefore
+// rate-limits lines, and truncates and escapes their text. No other code does this, so callers pass
+// raw values.
 type logger struct {
 	classic    *log.Logger  // nil if only structured is set, or if there is no output
 	structured *slog.Logger // nil if not configured
 
-	lines, records logQueue // to classic, and to structured
+	lines, records logQueue // queues for classic and structured, respectively
 
 	mu      sync.Mutex
-	windows map[logWindowKey]*logWindow
+	windows map[logWindowKey]*logWindow // rate limit state; guarded by mu
 }
 
-// newLogger returns the logger of a configuration. It uses LogOutput or Logger for classic lines, and StructuredLogger
-// for records. If none of them is set, it uses standard error.
+// newLogger returns a logger for cfg. It writes classic lines to LogOutput or Logger, and records
+// to StructuredLogger. If none of them is set, it writes classic lines to standard error.
 func newLogger(cfg *Config) *logger {
 	l := &logger{classic: cfg.Logger, structured: cfg.StructuredLogger, windows: make(map[logWindowKey]*logWindow)}
 	switch {
 	case cfg.LogOutput == io.Discard:
-		// There is no output, so lines are not even formatted.
+		// Leave classic nil, so that emit can skip formatting debug and info lines.
 	case cfg.LogOutput != nil:
 		l.classic = log.New(cfg.LogOutput, "", log.LstdFlags)
 	case l.classic == nil && l.structured == nil:
@@ -59,18 +67,20 @@ func newLogger(cfg *Config) *logger {
 	return l
 }
 
+// recordEnabled reports whether there is a structured logger that accepts records at level.
 func (l *logger) recordEnabled(level logLevel) bool {
 	return l.structured != nil && l.structured.Enabled(context.Background(), level)
 }
 
-// write logs an event, with the values that its row names.
+// write logs an event at its default level. values correspond to e.names, in order.
 func (l *logger) write(e *logEvent, values ...any) { l.emit(e.level, e, values, 0) }
 
-// writeAt is like write, with a level that depends on more than the event.
+// writeAt is like write, for events whose level depends on the circumstances.
 func (l *logger) writeAt(level logLevel, e *logEvent, values ...any) { l.emit(level, e, values, 0) }
 
-// emit writes a line unless there were too many like it. pc is the place that a record names, and 0 for the caller of
-// the method that calls put. Warnings and errors count even if there is no output for them.
+// emit logs an event unless its rate limit is exhausted. pc is the source location for the slog
+// record; 0 means the caller of write or writeAt. Warnings and errors are counted even if no output
+// accepts them.
 func (l *logger) emit(level logLevel, e *logEvent, values []any, pc uintptr) {
 	if l.classic == nil && level < levelWarn && !l.recordEnabled(level) {
 		return
@@ -82,17 +92,20 @@ func (l *logger) emit(level logLevel, e *logEvent, values []any, pc uintptr) {
 	if pc == 0 && l.structured != nil {
 		pc = callerPC(2)
 	}
-	l.output(level, e, slices.Clone(values), pc) // the copy lets the values of lines that are left out stay on the stack
+	// Cloning here keeps values from escaping to the heap when the line is not written.
+	l.output(level, e, slices.Clone(values), pc)
 }
 
-// output passes a line to the outputs that want it.
+// output formats an event and passes it to the outputs that accept its level, without rate
+// limiting. For a warning or an error, it also records the details for lastWarnings.
 func (l *logger) output(level logLevel, e *logEvent, values []any, pc uintptr) {
 	key := windowKey(level, e)
 	if l.recordEnabled(level) {
 		record := slog.NewRecord(time.Now(), level, e.kind, pc)
 		record.AddAttrs(e.attributes(values)...)
 		l.enqueue(&l.records, key, func() {
-			_ = l.structured.Handler().Handle(context.Background(), record) // there is no place to report an error
+			// There is nowhere to report an error from the handler.
+			_ = l.structured.Handler().Handle(context.Background(), record)
 		})
 	}
 	text := e.formatLine(values)
@@ -113,17 +126,21 @@ func (l *logger) output(level logLevel, e *logEvent, values []any, pc uintptr) {
 	switch {
 	case l.classic == nil:
 	case l.classic.Flags()&(log.Lshortfile|log.Llongfile) != 0:
-		const sourceDepth = 4 // the caller of the method that calls put, which only this goroutine knows
+		// The line includes the source location of the caller of write or writeAt. That is only
+		// available on this goroutine's stack, so bypass the queue.
+		const sourceDepth = 4
 		_ = l.classic.Output(sourceDepth, text)
 	default:
 		l.enqueue(&l.lines, key, func() { _ = l.classic.Output(0, text) })
 	}
 }
 
-// maxQueuedLogLines is how many lines wait for an output that hangs. Later ones are dropped and counted.
+// maxQueuedLogLines is the number of lines that may wait for a stalled output. Further lines are
+// dropped and counted.
 const maxQueuedLogLines = 256
 
-// enqueue writes a line to an outlet, or counts it in its window if the outlet is full.
+// enqueue passes a line to queue. If the queue is full, it counts the line as suppressed in the
+// window for key.
 func (l *logger) enqueue(queue *logQueue, key logWindowKey, line func()) {
 	if queue.write(line) {
 		return
@@ -135,21 +152,27 @@ func (l *logger) enqueue(queue *logQueue, key logWindowKey, line func()) {
 	}
 }
 
-// logQueue writes lines one after the other. Who logs waits until the line is written, so that a program finds it, and
-// loses none when it ends. But if the output hangs, such as a pipe that nobody reads, the node has to go on. So nobody
-// waits longer than callbackGraceTimeout, and as long as lines are left after that, nobody waits for later ones.
+// logQueue writes lines to one output, in order, on a separate goroutine. A caller normally waits
+// until its line has been written, so that the application can see the line immediately and does
+// not lose it on exit.
+//
+// The node must keep running if the output blocks, as a pipe without a reader does. A caller
+// therefore waits for at most callbackGraceTimeout. After such a timeout, callers do not wait at
+// all until the queue has drained.
 type logQueue struct {
-	stalled atomic.Bool // somebody has waited in vain; written under mu
+	stalled atomic.Bool // a caller timed out and lines remain; written under mu
 
 	mu    sync.Mutex
-	lines []func() // that are not written yet. While there are any, a goroutine writes the first one
+	lines []func() // unwritten lines; while there are any, drain is writing the first
 }
 
-// write writes a line in its turn. It reports false if there is no room for it.
+// write queues a function that writes one line, and waits for it to finish unless the output is
+// stalled. It returns false if the queue is full.
 func (q *logQueue) write(line func()) bool {
 	written := make(chan struct{})
 	q.mu.Lock()
-	if q.stalled.Load() && len(q.lines) > maxQueuedLogLines { // otherwise each caller waits for its line
+	// The limit is needed only when stalled, because otherwise each caller waits for its line.
+	if q.stalled.Load() && len(q.lines) > maxQueuedLogLines {
 		q.mu.Unlock()
 		return false
 	}
@@ -171,6 +194,8 @@ func (q *logQueue) write(line func()) bool {
 	return true
 }
 
+// drain writes the queued lines until none are left. It runs on its own goroutine, and does not
+// hold q.mu while writing.
 func (q *logQueue) drain() {
 	q.mu.Lock()
 	for len(q.lines) > 0 {
@@ -185,7 +210,8 @@ func (q *logQueue) drain() {
 	q.mu.Unlock()
 }
 
-// flush reports what was left out, and waits for lines that are still to be written, but not for ever.
+// flush reports all suppressed lines, and waits a limited time for queued lines to be written. It
+// is called at Shutdown.
 func (l *logger) flush() {
 	l.reportSuppressed(0)
 	for _, q := range []*logQueue{&l.lines, &l.records} {
@@ -194,8 +220,8 @@ func (l *logger) flush() {
 	}
 }
 
-// attributes returns the values for package slog, without empty ones. Texts, also those of errors, are escaped and cut
-// as in the classic line, since they also come from the network.
+// attributes converts an event's values to slog attributes, omitting empty strings. Strings and
+// error texts may come from the network, so they are escaped and truncated as in the classic line.
 func (e *logEvent) attributes(values []any) (attrs []slog.Attr) {
 	for i, value := range values {
 		switch v := value.(type) {
@@ -211,42 +237,44 @@ func (e *logEvent) attributes(values []any) (attrs []slog.Attr) {
 	return attrs
 }
 
+// The rate limits for repeated lines, many of which are triggered by other hosts. They apply to
+// each event separately.
 const (
-	// logWindowInterval, maxWarningsPerWindow and maxInfoLinesPerWindow limit repeated lines, since other machines cause many of them. Within
-	// logWindowInterval, maxWarningsPerWindow warnings or errors of one kind are written, and maxInfoLinesPerWindow other lines.
+	// logWindowInterval is the length of a rate limit window.
 	logWindowInterval     = 10 * time.Second
-	maxWarningsPerWindow  = 16
-	maxInfoLinesPerWindow = 1024
+	maxWarningsPerWindow  = 16   // warnings and errors
+	maxInfoLinesPerWindow = 1024 // debug and info lines
 )
 
-// logWindowKey identifies a rate limit. The warnings and errors of an event have their own, so
-// that debug lines of the same event cannot use it up.
+// logWindowKey identifies a rate limit. An event's warnings and errors have a separate limit, so
+// that debug lines of the same event cannot exhaust it.
 type logWindowKey struct {
 	event     *logEvent
 	isWarning bool
 }
 
+// windowKey returns the key of the rate limit that applies to e at the given level.
 func windowKey(level logLevel, e *logEvent) logWindowKey {
 	return logWindowKey{e, level >= levelWarn}
 }
 
-// logWindow counts the lines about one event within logWindowInterval, so that a flood of bad packets does not become a flood of
-// log lines. It has no timer. When it has ended, the next line of any kind first causes a report of the lines that
-// were left out.
+// logWindow counts one event's lines within logWindowInterval, so that a flood of bad packets does
+// not become a flood of log lines. It has no timer: after the window ends, the next line of any
+// kind triggers a report of the suppressed lines.
 type logWindow struct {
 	event         *logEvent
 	startedAt     time.Time
-	level         logLevel
-	numAllowed    int
-	numSuppressed int // since the last report
-	numWarnings   int // and errors, also those that were left out, with the last one that was not
-	lastWarning   string
-	node          string // that the warning is about, if it names one
-	err           error  // its cause, if it has one
+	level         logLevel // level of the most recent line
+	numAllowed    int      // lines allowed since startedAt
+	numSuppressed int      // lines suppressed since the last report
+	numWarnings   int      // all warnings and errors so far, including suppressed ones
+	lastWarning   string   // text of the last warning or error that was not suppressed
+	node          string   // node that the last warning is about, if it names one
+	err           error    // cause of the last warning, if it has one
 	lastWarningAt time.Time
 }
 
-// allow reports whether a line may be written.
+// allow counts a line against its rate limit, and reports whether it may be written.
 func (l *logger) allow(level logLevel, e *logEvent) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -273,7 +301,8 @@ func (l *logger) allow(level logLevel, e *logEvent) bool {
 	return true
 }
 
-// lastWarnings returns the events of which there were warnings or errors, the last one first.
+// lastWarnings returns a copy of the window of each event that has been logged as a warning or an
+// error, most recent first.
 func (l *logger) lastWarnings() (found []logWindow) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -286,11 +315,11 @@ func (l *logger) lastWarnings() (found []logWindow) {
 	return found
 }
 
-// reportSuppressed logs how many lines were left out in windows that are at least so old. At the end of the node, when no
-// later line would cause the report, age is 0.
+// reportSuppressed logs the number of suppressed lines for each window that is at least minAge old.
+// At Shutdown, minAge is 0, because no later line would trigger the report.
 func (l *logger) reportSuppressed(minAge time.Duration) {
 	if l.lines.stalled.Load() || l.records.stalled.Load() {
-		return // the report would get lost as well
+		return // the report would be lost too
 	}
 	var reports []logWindow
 	l.mu.Lock()
@@ -306,8 +335,9 @@ func (l *logger) reportSuppressed(minAge time.Duration) {
 	}
 }
 
-// LogAddress returns "from=<addr>", which ends log lines about a sender. For nil it returns "from=<unknown address>".
-// Programs seldom need it; it exists for compatibility.
+// LogAddress returns "from=<addr>", the suffix of log lines about a sender. If addr is nil, it
+// returns "from=<unknown address>". Applications rarely need it; it exists for compatibility with
+// hashicorp/memberlist.
 func LogAddress(addr net.Addr) string {
 	if addr == nil {
 		return LogStringAddress("")
@@ -315,14 +345,15 @@ func LogAddress(addr net.Addr) string {
 	return LogStringAddress(addr.String())
 }
 
-// LogStringAddress is like [LogAddress] for an address as text. An empty address is unknown. It exists for
-// compatibility.
+// LogStringAddress is like [LogAddress], but takes the address as a string. An empty string is
+// reported as an unknown address. It exists for compatibility with hashicorp/memberlist.
 func LogStringAddress(addr string) string {
 	return "from=" + cmp.Or(addr, unknownAddress)
 }
 
-// LogConn is like [LogAddress] for the remote address of a connection. A nil connection, or one without a remote
-// address, is unknown. It exists for compatibility.
+// LogConn is like [LogAddress], but uses the remote address of a connection. A nil connection, or
+// one without a remote address, is reported as an unknown address. It exists for compatibility with
+// hashicorp/memberlist.
 func LogConn(conn net.Conn) string {
 	if conn == nil {
 		return LogStringAddress("")
@@ -330,7 +361,8 @@ func LogConn(conn net.Conn) string {
 	return LogAddress(conn.RemoteAddr())
 }
 
-// warnSuspiciousDurations warns of durations that nobody can mean in a struct of settings. It takes a pointer.
+// warnSuspiciousDurations logs a warning for each time.Duration field whose value is probably a
+// mistake (see checkDuration). settings must be a pointer to a struct.
 func (l *logger) warnSuspiciousDurations(settings any) {
 	v := reflect.ValueOf(settings).Elem()
 	for i := range v.NumField() {
@@ -354,6 +386,7 @@ type keyRejections struct {
 	hosts []rejectedHost // least recently rejected first
 }
 
+// rejectedHost summarizes the rejections of one host.
 type rejectedHost struct {
 	host            string
 	firstAt, lastAt time.Time
@@ -381,8 +414,8 @@ func (r *keyRejections) record(host string, size int, err error) {
 	r.hosts = append(r.hosts, entry)
 }
 
-// appendJournalEntries appends the rejections as observations about the node named self. nowMillis is the
-// current time on the journal's clock.
+// appendJournalEntries appends the rejections as observations about the node named self. nowMillis
+// is the current time on the journal's clock.
 func (r *keyRejections) appendJournalEntries(entries []journalEntry, self string, nowMillis int64) []journalEntry {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -400,7 +433,8 @@ func isKeyMismatch(err error) bool {
 	return errors.Is(err, ErrDecrypt) || errors.Is(err, ErrEncrypted) || errors.Is(err, ErrNotEncrypted)
 }
 
-// reportQueueFull counts and logs n messages that did not fit into their queue.
+// reportQueueFull counts and logs n incoming messages that were dropped because their lane was
+// full.
 func (s *nodeDeps) reportQueueFull(kind messageType, n int, from destination) {
 	s.meter.drop(kind.String(), n)
 	s.log.write(handlerQueueFull, uint8(kind), from.hostPort(), kind.String())

@@ -1,5 +1,13 @@
 package memberlist
 
+// This file decides which membership information from peers may take effect. A message must be
+// within the size limits, the node's protocol versions must be compatible with the local node's,
+// and its address must be in an allowed network. The AliveDelegate and, in a join, the
+// MergeDelegate can then reject the node.
+//
+// The check functions are pure rules. The admit methods apply those rules and call the delegates,
+// so they run without the engine's lock, and on a packet reader only if there is no AliveDelegate.
+
 import (
 	"cmp"
 	"context"
@@ -8,15 +16,13 @@ import (
 	"slices"
 )
 
-// What others say may take effect only if it is within the size limits. The versions of a node must go with those of
-// this one, and its address must be in an allowed network. The AliveDelegate and, for a join, the
-// MergeDelegate can refuse it. The rules are plain functions. These methods apply them, and ask the program.
-
-// pipeAddress is the address of both ends of a net.Pipe. It is in no network, so only the announced address is checked.
+// pipeAddress is the address of both ends of a net.Pipe. It does not belong to any network, so for
+// such a sender only the advertised address is checked against the allowed networks.
 const pipeAddress = "pipe"
 
-// admitAliveFrom decides about an alive message that came in a packet, and fills in its port (W74). The filter of networks
-// applies to the sender as well. Refusals are logged.
+// admitAliveFrom reports whether to accept an alive message that arrived in a packet, and fills in
+// the message's port (W74). Both the sender's address and the advertised address must be in an
+// allowed network. Rejections are logged.
 func (s *nodeDeps) admitAliveFrom(from destination, a *alive) bool {
 	a.Port = s.config.effectivePort(a.Port)
 	switch {
@@ -31,7 +37,9 @@ func (s *nodeDeps) admitAliveFrom(from destination, a *alive) bool {
 	return s.admitPeer(s.lifecycle.ctx, a) == nil
 }
 
-// admitPeer decides about an alive message of another node that is within the size limits. It logs a refusal.
+// admitPeer returns an error if a peer's alive message must be rejected, because of its protocol
+// versions or by admitNode, and logs the rejection. The message must already have passed
+// checkBounds.
 func (s *nodeDeps) admitPeer(ctx context.Context, a *alive) error {
 	err := checkVersions(a.Vsn, [6]byte(s.config.BuildVsnArray()))
 	if err == nil {
@@ -43,8 +51,11 @@ func (s *nodeDeps) admitPeer(ctx context.Context, a *alive) error {
 	return err
 }
 
-// admitNode decides whether any node, this one included, may be a member. v0.7.0 checks the address only of nodes that are
-// new or have moved. The result is the same, since the others have passed the check before.
+// admitNode returns an error if a node, which may be the local node, must not be a member because
+// its address is not allowed or the AliveDelegate rejects it.
+//
+// hashicorp/memberlist v0.7.0 checks the address only for nodes that are new or have moved. The
+// result is the same, because all other nodes have passed the check before.
 func (s *nodeDeps) admitNode(ctx context.Context, a *alive) error {
 	err := s.config.IPAllowed(a.Addr)
 	if err == nil && s.config.effectiveAlive() != nil {
@@ -59,10 +70,13 @@ func (s *nodeDeps) admitNode(ctx context.Context, a *alive) error {
 	return err
 }
 
-// admitRemoteState decides which entries from the other side of an exchange are merged. It first removes entries that exceed the
-// size limits. Then the versions of both sides must be compatible and, for a join, the MergeDelegate must accept it.
-// After that, judge removes nodes that are not admitted. If a delegate leaves no living node, judge refuses
-// a join as a whole, so that the joining node learns the reason.
+// admitRemoteState filters the remote state of a state exchange down to the entries that may be
+// merged, or returns an error if the whole exchange is rejected. It runs on the stream's goroutine.
+//
+// It first removes entries that exceed the size limits. It then checks that the versions of the two
+// sides are compatible and, in a join, calls the MergeDelegate. Finally it removes the nodes that
+// are not admitted. If a delegate's rejections leave no live node, the join as a whole is rejected,
+// so that the joining node learns the reason.
 func (s *nodeDeps) admitRemoteState(ctx context.Context, e *stateExchange) error {
 	rejection := s.dropOutOfBounds(e)
 	if err := cmp.Or(checkCompatible(e.remote, e.local), s.lifecycle.abortReason(ctx)); err != nil {
@@ -80,7 +94,8 @@ func (s *nodeDeps) admitRemoteState(ctx context.Context, e *stateExchange) error
 	return s.dropRejected(ctx, e, rejection)
 }
 
-// dropOutOfBounds removes the entries that exceed the size limits. It returns the error of the last one.
+// dropOutOfBounds removes the entries of the remote state that fail checkBounds, and counts and
+// logs them. It returns the error for the last such entry, or nil.
 func (s *nodeDeps) dropOutOfBounds(e *stateExchange) (rejection error) {
 	before := len(e.remote)
 	e.remote = deleteWhere(e.remote, func(n *pushNodeState) bool {
@@ -98,19 +113,25 @@ func (s *nodeDeps) dropOutOfBounds(e *stateExchange) (rejection error) {
 	return rejection
 }
 
-// dropRejected removes the nodes that are not admitted. refusal is the reason why others were removed before, or nil. It
-// returns the reason if a join is refused. It is no reason that a node is outside the allowed networks, or that the
-// AliveDelegate of the joining node refuses it: that node lists this one all the same, and programs rely on that.
+// dropRejected removes the nodes that are not admitted from the remote state. rejection is the
+// reason why entries were removed earlier, or nil. If the exchange is a join and no live node is
+// admitted, dropRejected fails the join with the last reason.
+//
+// Two kinds of rejection never fail a join: a node outside the allowed networks, and a node that
+// the joining node's own AliveDelegate rejects. The rejected node lists the local node as a member
+// regardless, and applications rely on that.
 func (s *nodeDeps) dropRejected(ctx context.Context, e *stateExchange, rejection error) error {
 	admitted := false
-	var a alive // one for all of them: it moves to the heap
+	var a alive // shared by all entries, because it escapes to the heap
 	own := s.config.BuildVsnArray()
 	unfiltered := s.config.effectiveAlive() == nil && !s.config.IPMustBeChecked() && checkVersions(own, [6]byte(own)) == nil
 	e.remote = deleteWhere(e.remote, func(n *pushNodeState) bool {
 		if !isMember(n.State) {
-			return s.config.IPAllowed(n.Addr) != nil // or this node would search for it there
+			// Drop a tombstone with a blocked address, or the node would try to reconnect to it.
+			return s.config.IPAllowed(n.Addr) != nil
 		}
-		if unfiltered && string(n.Vsn) == string(own) { // almost always: a tenth of an exchange less
+		// This fast path almost always applies, and saves a tenth of the cost of an exchange.
+		if unfiltered && string(n.Vsn) == string(own) {
 			admitted = true
 			return false
 		}
@@ -128,12 +149,14 @@ func (s *nodeDeps) dropRejected(ctx context.Context, e *stateExchange, rejection
 	return cmp.Or(s.lifecycle.abortReason(ctx), rejection)
 }
 
-// checkBounds returns an error if a field of a message is out of bounds.
-
+// checkBounds returns an error if a field of the message is out of bounds. The methods below do the
+// same for the other message types.
 func (m *alive) checkBounds() error { return checkNode(m.Node, m.Addr, m.Meta, m.Vsn) }
 
 func (m *pushNodeState) checkBounds() error { return checkNode(m.Name, m.Addr, m.Meta, m.Vsn) }
 
+// checkNode returns an error if a node's name is empty, if its name, metadata or version array is
+// too long, or if its address is not a valid address for a single host.
 func checkNode(name borrowedString, addr net.IP, meta, vsn []byte) error {
 	switch {
 	case name.isEmpty():
@@ -151,10 +174,11 @@ func checkNode(name borrowedString, addr net.IP, meta, vsn []byte) error {
 	return checkAddr(addr, 4, 16)
 }
 
-// isMulticastOrBroadcast reports whether a packet to ip would reach many machines.
+// isMulticastOrBroadcast reports whether a packet sent to ip would reach multiple hosts.
 func isMulticastOrBroadcast(ip net.IP) bool {
 	if ip4 := ip.To4(); ip4 != nil {
-		return ip4[0]&0xf0 == 0xe0 || string(ip4) == "\xff\xff\xff\xff" // multicast or broadcast
+		// Multicast (224.0.0.0/4) or broadcast.
+		return ip4[0]&0xf0 == 0xe0 || string(ip4) == "\xff\xff\xff\xff"
 	}
 	return ip.IsMulticast()
 }
@@ -167,17 +191,19 @@ func (m *suspect) checkBounds() error {
 }
 
 func (m *ping) checkBounds() error {
-	return cmp.Or(checkName(m.Node), checkName(m.SourceNode), checkAddr(m.SourceAddr, 0, 4, 16)) // W9: it may be missing
+	// SourceAddr is optional (W9).
+	return cmp.Or(checkName(m.Node), checkName(m.SourceNode), checkAddr(m.SourceAddr, 0, 4, 16))
 }
 
 func (m *indirectPing) checkBounds() error {
 	return cmp.Or(checkName(m.Node), checkName(m.SourceNode), checkAddr(m.Target, 4, 16), checkAddr(m.SourceAddr, 0, 4, 16))
 }
 
-// errNoNodeName refuses messages about a node without a name. Every node answers a ping without a name, so a forged
-// member without a name would stay forever.
+// errNoNodeName rejects a message about a node with an empty name. Every node acks a ping that has
+// an empty target name, so a forged member without a name would never be declared dead.
 var errNoNodeName = newKindError(ErrMalformed, "node has no name")
 
+// checkName returns an error if a node name is longer than maxNameLen.
 func checkName(name borrowedString) error {
 	if name.len() > maxNameLen {
 		return newKindError(ErrTooLarge, "node name of %d bytes is over the limit of %d", name.len(), maxNameLen)
@@ -185,7 +211,7 @@ func checkName(name borrowedString) error {
 	return nil
 }
 
-// checkAddr returns an error if an IP address has none of the given lengths.
+// checkAddr returns an error unless the length of an IP address in bytes is one of lengths.
 func checkAddr(addr []byte, lengths ...int) error {
 	if !slices.Contains(lengths, len(addr)) {
 		return newKindError(ErrMalformed, "address has %d bytes, not 4 or 16", len(addr))
@@ -193,8 +219,9 @@ func checkAddr(addr []byte, lengths ...int) error {
 	return nil
 }
 
-// checkVersions refuses a node that this one cannot talk to, or that does not understand its own version. As a
-// member, such a node would make all full exchanges fail.
+// checkVersions returns an error if a node with the version array vsn cannot communicate with the
+// local node, whose array is own, or does not support its own current version. As a member, such a
+// node would make every push/pull fail.
 func checkVersions(vsn []byte, own [6]byte) error {
 	switch {
 	case len(vsn) < 6:
@@ -207,17 +234,18 @@ func checkVersions(vsn []byte, own [6]byte) error {
 	return nil
 }
 
-// isUnderstoodBy reports whether the listener understands the versions that the speaker speaks. Both arrays have six bytes
-// (W66).
+// isUnderstoodBy reports whether the sender's current protocol and delegate versions are within the
+// ranges that the recipient supports. Both arguments are six-byte version arrays (W66).
 func isUnderstoodBy(sender, recipient []byte) bool {
 	return recipient[0] <= sender[2] && sender[2] <= recipient[1] &&
 		recipient[3] <= sender[5] && sender[5] <= recipient[4]
 }
 
-// checkCompatible checks whether the living nodes of both sides are compatible: each must speak a version that all
-// living nodes of the other side understand. Nodes that both sides list do not count, since these are already
-// members on both sides. Otherwise an attacker could forge two members that do not understand each other, and so keep
-// all new nodes out.
+// checkCompatible returns an error unless the live nodes on the two sides of a state exchange are
+// compatible: each node must use versions that all live nodes on the other side support.
+//
+// Nodes that both sides list are ignored, because they are already members on both sides. Otherwise
+// an attacker could forge two mutually incompatible members, and so keep all new nodes out.
 func checkCompatible(remote []pushNodeState, local []nodeRecord) error {
 	if haveUniformVersions(remote, local) {
 		return nil
@@ -237,7 +265,7 @@ func checkCompatible(remote []pushNodeState, local []nodeRecord) error {
 		}
 		s := memberVersions{name: r.Name, constrains: r.State == StateAlive && len(r.Vsn) >= 5}
 		if copy(s.versions[:], r.Vsn) < 6 {
-			s.versions[2] = 0 // W67: it does not say what it speaks
+			s.versions[2] = 0 // a short array has no current version (W67)
 		}
 		if versions, ok := lookupBorrowed(known, r.Name); ok && versions == s.versions {
 			shared[r.Name.clone()] = true
@@ -249,8 +277,8 @@ func checkCompatible(remote []pushNodeState, local []nodeRecord) error {
 	return cmp.Or(checkUnderstood(theirs, ours), checkUnderstood(ours, theirs))
 }
 
-// haveUniformVersions reports whether all nodes have the same versions, and speak what they understand. That is almost always so,
-// and quick to see.
+// haveUniformVersions reports whether all nodes have the same version array, and support their own
+// current versions. It is the fast path of checkCompatible, and almost always true.
 func haveUniformVersions(remote []pushNodeState, local []nodeRecord) bool {
 	if len(local) == 0 {
 		return false
@@ -269,16 +297,18 @@ func haveUniformVersions(remote []pushNodeState, local []nodeRecord) bool {
 	return isUnderstoodBy(versions[:], versions[:])
 }
 
-// memberVersions is a member with its versions.
+// memberVersions is a member's name and version array, as input to the compatibility check.
 type memberVersions struct {
 	name       borrowedString
 	versions   [6]byte
-	constrains bool // what it understands counts
+	constrains bool // whether the member's supported ranges restrict the other side
 }
 
-// checkUnderstood returns an error that names the first speaker whose version some listener does not understand.
+// checkUnderstood returns an error that names the first sender whose current protocol or delegate
+// version some recipient does not support.
 func checkUnderstood(senders, recipients []memberVersions) error {
-	low, high := [2]byte{}, [2]byte{255, 255} // what all understand, of the protocol and of the program's own one
+	// The version ranges that all recipients support: protocol at index 0, delegate at index 1.
+	low, high := [2]byte{}, [2]byte{255, 255}
 	for _, r := range recipients {
 		for i := range low {
 			if r.constrains {

@@ -1,5 +1,13 @@
 package memberlist
 
+// This file is the send path for packets. It piggybacks membership updates on outgoing messages,
+// seals the packets (compression, checksum, encryption and label), and passes them to the
+// transport.
+//
+// This code runs without the engine's lock, on whichever goroutine has a packet to send. If the
+// transport cannot block, packets are written on that goroutine, in batches where possible.
+// Otherwise they go through a sendQueue; only public methods wait for such a transport.
+
 import (
 	"bytes"
 	"cmp"
@@ -12,30 +20,32 @@ import (
 	"time"
 )
 
-// outbound builds and sends packets: messages of the core and of the application, and gossip.
+// outbound builds and sends packets: the core's protocol messages, user messages and gossip.
 type outbound struct {
 	nodeDeps
-	engine               *engine
-	broadcasts           *TransmitLimitedQueue // about members; the application has a queue of its own
-	framer               *framer
-	transport            nodeTransport
-	batcher              batchSender               // the transport, or nil if it cannot send batches
-	adapter              *transportAdapter         // the adapter of a custom transport, or nil
-	queues               [numPriorities]*sendQueue // nil if sending cannot block
-	users                userBroadcastSource
-	scratch              sync.Pool    // *packetScratch
-	pingCalls            sync.Pool    // *pingCall
-	lastPingWriteLatency atomic.Int64 // how long the transport took for the last ping
+	engine     *engine
+	broadcasts *TransmitLimitedQueue // membership updates only; the application has its own queue
+	framer     *framer
+	transport  nodeTransport
+	batcher    batchSender               // the transport if it can send batches, or nil
+	adapter    *transportAdapter         // adapter for a custom transport, or nil
+	queues     [numPriorities]*sendQueue // nil if the transport cannot block
+	users      userBroadcastSource
+	scratch    sync.Pool // *packetScratch
+	pingCalls  sync.Pool // *pingCall
+
+	// lastPingWriteLatency is how long the transport took to write the last ping, in nanoseconds.
+	lastPingWriteLatency atomic.Int64
 
 	pingWriter    chan *pingCall // unbuffered; see startPing
-	hasPingWriter atomic.Bool
+	hasPingWriter atomic.Bool    // whether a goroutine receives from pingWriter
 }
 
 func newOutbound(s nodeDeps, e *engine, broadcasts *TransmitLimitedQueue, t nodeTransport) *outbound {
 	o := &outbound{nodeDeps: s, engine: e, broadcasts: broadcasts, framer: newFramer(s.config), transport: t}
 	o.batcher, _ = t.(batchSender)
 	o.adapter, _ = t.(*transportAdapter)
-	o.framer.udp = o.adapter == nil // TLSTransport carries as much in a packet as UDP
+	o.framer.udp = o.adapter == nil // TLSTransport has the same packet size limit as UDP
 	o.users.dispatcher = s.dispatcher
 	o.scratch.New = func() any { return new(packetScratch) }
 	if o.mayBlock() {
@@ -47,14 +57,15 @@ func newOutbound(s nodeDeps, e *engine, broadcasts *TransmitLimitedQueue, t node
 	return o
 }
 
-// mayBlock reports whether the transport may wait for the network when it sends a packet.
+// mayBlock reports whether sending a packet may block on the network.
 func (o *outbound) mayBlock() bool { return o.adapter != nil && o.adapter.mayBlock() }
 
-// usesNames reports whether the transport needs the name of the node for each packet. UDP needs only an address. Others
-// may send it to the node of that name alone, whoever has the address.
+// usesNames reports whether packets need the destination's node name. UDP needs only an address,
+// but other transports may route a packet by name alone, regardless of which node has the address.
 func (o *outbound) usesNames() bool { return o.batcher == nil || o.config.RequireNodeNames }
 
-// wrapSizeError adds to an error that the packet was too long, if that was the case.
+// wrapSizeError wraps a send error in ErrTooLarge if the packet's size exceeds the maximum for a
+// datagram. Otherwise it returns err unchanged.
 func (o *outbound) wrapSizeError(err error, size int) error {
 	if err == nil || !o.framer.udp || size <= maxDatagramLen {
 		return err
@@ -62,7 +73,7 @@ func (o *outbound) wrapSizeError(err error, size int) error {
 	return newKindError(ErrTooLarge, "packet of %d bytes: %w", size, err)
 }
 
-// address returns a destination in the form that transports expect.
+// address converts the destination to the form that transports expect.
 func (to destination) address() Address {
 	text := to.text
 	if text == "" && to.node != nil {
@@ -74,7 +85,8 @@ func (to destination) address() Address {
 	return Address{Addr: text, Name: to.name}
 }
 
-// address is destination.address. It remembers the last result, which saves an allocation for a burst to one peer.
+// address is like destination.address, but caches the last result, which saves an allocation per
+// packet in a burst to one peer.
 func (s *packetScratch) address(to destination) Address {
 	if to.text != "" || !to.addr.IsValid() {
 		return to.address()
@@ -85,14 +97,15 @@ func (s *packetScratch) address(to destination) Address {
 	return Address{Addr: s.lastText, Name: to.name}
 }
 
-// packetInfo is what is still needed of an outPacket once it is sealed.
+// packetInfo holds the fields of an outPacket that are still needed after it has been sealed.
 type packetInfo struct {
 	priority sendPriority
-	seq      uint32
+	seq      uint32 // sequence number of the ping to report to the core; 0 if none
 }
 
-// logSendError logs a failure to send. Repeats, and pings to nodes that are gone, are logged at debug level: if this node
-// cannot send, its probes and its gossip report that.
+// logSendError logs a failure to send a packet. Retransmitted pings and pings to dead or departed
+// nodes are logged at debug level, because if the local node cannot send at all, its probes and
+// gossip already report that.
 func (o *outbound) logSendError(info packetInfo, to destination, err error) {
 	what, level := "packet", packetSendFailed.level
 	switch {
@@ -111,48 +124,52 @@ func (o *outbound) logSendError(info packetInfo, to destination, err error) {
 	o.log.writeAt(level, packetSendFailed, what, addr.String(), err, to.name, addr.Addr)
 }
 
-// packetScratch is the memory for building packets: one after the other or, if batching is set, several that
-// NetTransport sends with one system call. Batching makes a gossip round about 3 % cheaper, and the answers to a burst
-// 15 %.
+// packetScratch holds reusable buffers for building packets, for use by one goroutine at a time.
+// Packets are sent one by one or, if batching is set, collected so that NetTransport can send
+// several with one system call. Batching makes a gossip round about 3% cheaper, and acking a burst
+// of pings 15% cheaper.
 type packetScratch struct {
-	messages    [][]byte // messages that go out together
-	user        []byte   // user broadcasts with their type byte
+	messages    [][]byte // messages to be sent together by sendCompound
+	user        []byte   // user broadcasts, each prefixed with its type byte
 	ack         []byte   // an encoded ack
-	msg         []byte   // a compound
-	burstStarts []int    // index in burst where each packet begins
-	burst       [][]byte // messages about members for the packets of a burst
-	sealed      []byte   // the packets that wait, and room for the next one
+	msg         []byte   // an encoded compound message
+	burstStarts []int    // index in burst of each packet's first message
+	burst       [][]byte // membership updates for the packets of a gossip burst
+	sealed      []byte   // the batched packets, followed by space for the next packet
 
-	info     packetInfo // of what is being sent
-	lastAddr netip.AddrPort
-	lastText string
+	info     packetInfo     // describes the packet being sent
+	lastAddr netip.AddrPort // address that was formatted last; see address
+	lastText string         // lastAddr as a string
 
-	batching  bool
-	batchEnds []int         // where the packets that wait end in sealed
-	batch     []outDatagram // for them
+	batching  bool          // whether packets are collected for sendBatch
+	batchEnds []int         // end offset in sealed of each batched packet
+	batch     []outDatagram // destination of each batched packet
 }
 
-// maxBatch limits the number of waiting packets, and so their memory: one packet can request hundreds of answers.
+// maxBatch limits the number of packets in a batch, and therefore its memory, because a single read
+// from the transport can trigger many acks.
 const maxBatch = 16
 
+// getScratch returns a packetScratch from the pool. The caller must pass it to releaseScratch.
 func (o *outbound) getScratch() *packetScratch { return o.scratch.Get().(*packetScratch) }
 
-// releaseScratch sends the packets that s has gathered, and keeps its memory for others.
+// releaseScratch sends any packets that are batched in s, and returns s to the pool.
 func (o *outbound) releaseScratch(s *packetScratch) {
 	o.sendBatch(s)
 	s.batching = false
 	o.scratch.Put(s)
 }
 
-// getBatchingScratch returns a scratch that gathers packets of one kind until releaseScratch, if the transport can send them
-// together.
+// getBatchingScratch is like getScratch, but if the transport can send batches, the scratch
+// collects packets until releaseScratch. The packets must all be of the same kind.
 func (o *outbound) getBatchingScratch() *packetScratch {
 	s := o.getScratch()
 	s.batching = o.batcher != nil
 	return s
 }
 
-// addToBatch keeps the packet that was sealed last for sendBatch.
+// addToBatch adds the most recently sealed packet, which is size bytes long, to the batch in s. It
+// sends the batch if it is full.
 func (o *outbound) addToBatch(s *packetScratch, to destination, size int) {
 	s.sealed = s.sealed[:len(s.sealed)+size]
 	s.batchEnds = append(s.batchEnds, len(s.sealed))
@@ -162,6 +179,8 @@ func (o *outbound) addToBatch(s *packetScratch, to destination, size int) {
 	}
 }
 
+// sendBatch writes the packets that are batched in s to the transport, logs any failures, and
+// empties the batch.
 func (o *outbound) sendBatch(s *packetScratch) {
 	if len(s.batch) == 0 {
 		return
@@ -181,8 +200,9 @@ func (o *outbound) sendBatch(s *packetScratch) {
 	s.batch, s.batchEnds, s.sealed = s.batch[:0], s.batchEnds[:0], s.sealed[:0]
 }
 
-// send sends a packet of the core without blocking, with as many membership broadcasts as fit if it may carry them. If s
-// is batching, the packet may wait there. The caller may reuse the message.
+// send sends a protocol packet without blocking. If p.piggyback is set, it piggybacks as many
+// membership updates as fit (SWIM's infection-style dissemination). If s is batching, the packet
+// may stay in s until the batch is sent. The caller may reuse p.msg once send returns.
 func (o *outbound) send(s *packetScratch, p *outPacket) {
 	s.info = packetInfo{p.priority, p.seq}
 	if !p.piggyback {
@@ -197,6 +217,7 @@ func (o *outbound) send(s *packetScratch, p *outPacket) {
 	}
 }
 
+// sendAll sends the packets that the core produced in one step, without blocking.
 func (o *outbound) sendAll(packets []outPacket) {
 	if len(packets) == 0 {
 		return
@@ -208,8 +229,8 @@ func (o *outbound) sendAll(packets []outPacket) {
 	}
 }
 
-// sendOversized sends a membership broadcast that is longer than space in an oversized packet of its own. This happens only
-// if UDPBufferSize is small.
+// sendOversized sends a queued membership update that does not fit in space bytes, if there is one,
+// in an oversized packet of its own. This is needed only if UDPBufferSize is small.
 func (o *outbound) sendOversized(s *packetScratch, to destination, space int) {
 	if msg := o.broadcasts.drawOversized(space - compoundOverhead); msg != nil {
 		s.messages = append(s.messages, msg)
@@ -217,8 +238,9 @@ func (o *outbound) sendOversized(s *packetScratch, to destination, space int) {
 	}
 }
 
-// sendCompound sends s.messages in as few packets as possible, and clears them: as compounds for the node with that
-// name, or a single ping or ack without a wrapper (W16, W17).
+// sendCompound sends s.messages in as few packets as possible, and clears the list. The messages go
+// into compound messages that are addressed to the node named to.name, but a single ping or ack is
+// sent without a wrapper (W16, W17).
 func (o *outbound) sendCompound(s *packetScratch, to destination) {
 	bare := len(s.messages) == 1 && (to.name == "" || !message(s.messages[0]).isBroadcast())
 	for rest := s.messages; len(rest) > 0; {
@@ -234,10 +256,11 @@ func (o *outbound) sendCompound(s *packetScratch, to destination) {
 	s.messages = s.messages[:0]
 }
 
-// sendPacket seals a message and sends it without blocking. A failure is logged, and the outcome of a ping goes to the core.
+// sendPacket seals a message and sends it without blocking: through a send queue, as part of a
+// batch, or directly. It logs a failure, and reports the outcome of sending a ping to the core.
 func (o *outbound) sendPacket(s *packetScratch, to destination, msg []byte) {
 	info := s.info
-	s.info.seq = 0 // a ping is in the first packet
+	s.info.seq = 0 // only the first packet contains the ping
 	packet, err := o.seal(s, to, msg)
 	switch q := o.queues[info.priority]; {
 	case err != nil:
@@ -261,7 +284,9 @@ func (o *outbound) sendPacket(s *packetScratch, to destination, msg []byte) {
 	}
 }
 
-// sendBlocking sends the concatenation of parts for a public method. It blocks as long as the transport does.
+// sendBlocking sends the concatenation of parts as one packet on behalf of a public method, and
+// returns the transport's send timestamp. It bypasses the send queues, so it blocks for as long as
+// the transport does.
 func (o *outbound) sendBlocking(to destination, parts ...[]byte) (time.Time, error) {
 	s := o.getScratch()
 	defer o.releaseScratch(s)
@@ -276,7 +301,8 @@ func (o *outbound) sendBlocking(to destination, parts ...[]byte) (time.Time, err
 	return o.write(s, to, packet)
 }
 
-// seal compresses and encrypts a message. The packet is valid until s is used again.
+// seal turns a message into a packet, compressing and encrypting it as configured, and counts the
+// packet as sent. The result is valid until s is used again.
 func (o *outbound) seal(s *packetScratch, to destination, msg []byte) ([]byte, error) {
 	if o.config.RequireNodeNames && to.name == "" {
 		return nil, ErrNodeNameRequired
@@ -289,7 +315,8 @@ func (o *outbound) seal(s *packetScratch, to destination, msg []byte) ([]byte, e
 	return sealed[batchedLen:], nil
 }
 
-// write passes a sealed packet to the transport.
+// write passes a sealed packet to the transport on the calling goroutine, and returns the
+// transport's send timestamp.
 func (o *outbound) write(s *packetScratch, to destination, packet []byte) (at time.Time, err error) {
 	if o.adapter == nil && to.text == "" && to.addr.IsValid() {
 		at, err = o.transport.sendPacket(packet, to.addr, to.name)
@@ -299,8 +326,9 @@ func (o *outbound) write(s *packetScratch, to destination, packet []byte) (at ti
 	return at, o.wrapSizeError(err, len(packet))
 }
 
-// supportsChecksum reports whether the receiver is known to understand a checksum (W25). The receiver is the member to
-// which the packet is addressed or, by a quirk of the format, a member whose name is the IP address of the destination.
+// supportsChecksum reports whether the receiver is known to support checksums (W25). The receiver
+// is the member that the packet is addressed to or, by a quirk of the wire format, a member whose
+// name is the destination's IP address. Looking up the latter takes the engine's lock.
 func (o *outbound) supportsChecksum(to destination) bool {
 	if to.node != nil {
 		return to.node.PMax >= 5
@@ -312,7 +340,8 @@ func (o *outbound) supportsChecksum(to destination) bool {
 	return n != nil && n.PMax >= 5
 }
 
-// beginWrite returns the time if the packet has a ping whose write the core wants timed.
+// beginWrite returns the current time if the packet contains a ping whose write the core wants
+// timed, and 0 otherwise. Pass the result to endWrite.
 func (o *outbound) beginWrite(info packetInfo) instant {
 	if info.seq == 0 {
 		return 0
@@ -320,7 +349,9 @@ func (o *outbound) beginWrite(info packetInfo) instant {
 	return o.engine.now()
 }
 
-// endWrite tells the core when a ping was sent or that it could not be, and logs a failure.
+// endWrite handles the result of writing a packet, and logs it if it is a failure. For a ping, it
+// takes the engine's lock to tell the core either when the ping was sent and how long the write
+// took, or that it could not be sent.
 func (o *outbound) endWrite(info packetInfo, to destination, startedAt instant, sentAt time.Time, err error) {
 	switch {
 	case info.seq == 0:
@@ -338,7 +369,8 @@ func (o *outbound) endWrite(info packetInfo, to destination, startedAt instant, 
 	}
 }
 
-// isRemoteFailure reports whether the other end is the likely cause of a failure to send.
+// isRemoteFailure reports whether a send error was probably caused by the peer rather than by the
+// local node.
 func isRemoteFailure(err error) bool {
 	var op *net.OpError
 	if !errors.As(err, &op) {
@@ -353,42 +385,57 @@ func isRemoteFailure(err error) bool {
 	return false
 }
 
-// sendQueue writes sealed packets to a custom transport, whose WriteTo may block, for instance to dial. Each address with
-// pending packets has a writer goroutine, so packets to one peer stay in order and an unreachable peer delays no other.
-// There is one sendQueue per urgency, so that gossip does not delay probes, nor probes acks.
+// sendQueue writes sealed packets to a custom transport whose WriteTo may block, for example to
+// dial. Each address with pending packets has its own writer goroutine, so packets to a peer stay
+// in order and an unreachable peer does not delay the others. There is one sendQueue per
+// sendPriority, so that gossip does not delay probes and probes do not delay acks.
 type sendQueue struct {
 	*outbound
 
-	mu                   sync.Mutex
-	writers              map[string]*peerWriter // by address
-	peakWriters          int                    // for deleteAndShrink
-	parked               *peerWriter            // is reused, so that a transport that keeps up costs no goroutine per packet
-	numPackets, numBytes int
+	mu          sync.Mutex
+	writers     map[string]*peerWriter // by address
+	peakWriters int                    // largest size of writers, for deleteAndShrink
+
+	// parked is an idle writer, or nil. Reusing it avoids starting a goroutine per packet when the
+	// transport keeps up.
+	parked *peerWriter
+
+	numPackets, numBytes int // totals of the packets that are queued or being written
 }
 
-// peerWriter is a goroutine that serves one address at a time. The lock of its sendQueue guards it.
+// peerWriter is the state of a writer goroutine, which serves one address at a time. Its fields are
+// guarded by the mutex of its sendQueue.
 type peerWriter struct {
 	addr       string
 	queue      []queuedPacket
-	numPackets int // queued or being written
-	wake       chan struct{}
+	numPackets int           // packets that are queued or being written
+	wake       chan struct{} // signaled when the writer is assigned an address
 }
 
+// queuedPacket is a sealed packet in a sendQueue.
 type queuedPacket struct {
 	packetInfo
-	buf       []byte // owned by the transport once it is written
-	name      string
-	expiresAt instant // 0 if it does not
+	buf       []byte  // ownership passes to the transport with the write
+	name      string  // name of the destination node
+	expiresAt instant // the packet is dropped if not written by then; 0 for never
 }
 
 const (
-	maxPeerWriters    = 1024 // writers per queue; the source addresses of pings can be forged
-	minPeerQueueDepth = 4    // packets per peer that always fit: one step of the core can produce several
+	// maxPeerWriters limits the writer goroutines per queue, because the source addresses of pings
+	// can be forged.
+	maxPeerWriters = 1024
+
+	// minPeerQueueDepth is the lower bound on the per-peer packet limit, because one step of the
+	// core can produce several packets for a peer.
+	minPeerQueueDepth = 4
 )
 
-// put queues a packet without blocking, and reports whether there was room. After Shutdown it discards the packet.
+// put queues a packet for addr without blocking, and assigns a writer to addr if it has none. It
+// returns false if the queue is full. After Shutdown it discards the packet and returns true.
 func (q *sendQueue) put(addr string, p queuedPacket) bool {
-	if p.priority == priorityProbe { // or all pings of a long stall would leave at once when it ends
+	// Probe packets expire, or all the pings queued during a long stall would be sent in one burst
+	// when it ends.
+	if p.priority == priorityProbe {
 		p.expiresAt = q.engine.now().add(max(q.config.ProbeInterval, time.Second))
 	}
 	q.mu.Lock()
@@ -415,6 +462,8 @@ func (q *sendQueue) put(addr string, p queuedPacket) bool {
 	return true
 }
 
+// work is the writer goroutine for w. It writes the packets for w's address until there are none
+// left, and then either waits for another address as the parked writer, or exits.
 func (q *sendQueue) work(w *peerWriter) {
 	var batch []queuedPacket
 	for parked := true; parked; {
@@ -431,6 +480,8 @@ func (q *sendQueue) work(w *peerWriter) {
 	}
 }
 
+// writeTo writes a queued packet to the transport, or drops it if it has expired or the node has
+// shut down. It runs on a writer goroutine, without any lock, and may block.
 func (q *sendQueue) writeTo(addr string, p *queuedPacket) {
 	if q.lifecycle.isShutdown() || p.expiresAt != 0 && q.engine.now() > p.expiresAt {
 		q.meter.drop(dropKindOutgoingPacket, 1)
@@ -441,8 +492,9 @@ func (q *sendQueue) writeTo(addr string, p *queuedPacket) {
 	q.endWrite(p.packetInfo, destination{text: addr, name: p.name}, startedAt, at, err)
 }
 
-// nextBatch exchanges the packets that are done for those that have been queued since. If there are none, the writer gives up
-// its address, and is parked unless another one is.
+// nextBatch releases the packets in done, and returns those that have been queued for w since. If
+// there are none, w gives up its address and becomes the parked writer, unless there already is
+// one. parked reports whether w is the parked writer.
 func (q *sendQueue) nextBatch(w *peerWriter, done []queuedPacket) (batch []queuedPacket, parked bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -459,7 +511,7 @@ func (q *sendQueue) nextBatch(w *peerWriter, done []queuedPacket) (batch []queue
 	return batch, q.parked == w
 }
 
-// gossipBacklog returns how many gossip packets for a node the transport has not taken yet.
+// gossipBacklog returns the number of gossip packets for n that are queued or being written.
 func (o *outbound) gossipBacklog(n *Node) int {
 	q := o.queues[priorityGossip]
 	if q == nil {
@@ -475,7 +527,8 @@ func (o *outbound) gossipBacklog(n *Node) int {
 	return 0
 }
 
-// numQueuedPackets returns how many packets the transport has not taken yet.
+// numQueuedPackets returns the number of packets that are queued or being written, across all send
+// queues.
 func (o *outbound) numQueuedPackets() (n int) {
 	for _, q := range o.queues {
 		if q != nil {
@@ -487,25 +540,27 @@ func (o *outbound) numQueuedPackets() (n int) {
 	return n
 }
 
-// pingCall is one call of Ping. After a successful call, the next one reuses it.
+// pingCall is the state of one call to Memberlist.Ping. It is pooled for reuse after a successful
+// call.
 type pingCall struct {
 	pingWaiter // its done channel also signals a failed write
 	to         destination
-	msg        []byte
-	timeout    time.Duration // for the ack, counted from the end of the write
+	msg        []byte        // the encoded ping
+	timeout    time.Duration // ack timeout, measured from the end of the write
 	timer      *time.Timer
-	send       func()        // writes the ping, sets the fields below, then signals written
+	send       func()        // writes the ping, sets sentAt and err, then signals written
 	written    chan struct{} // buffered
 	sentAt     time.Time
 	err        error
 }
 
+// getPingCall returns a pingCall from the pool, or a new one.
 func (o *outbound) getPingCall() *pingCall {
 	if call, ok := o.pingCalls.Get().(*pingCall); ok {
 		return call
 	}
 	call := &pingCall{timer: time.NewTimer(time.Hour), written: make(chan struct{}, 1)}
-	call.done = make(chan struct{}, 2) // for an ack and a failed write
+	call.done = make(chan struct{}, 2) // capacity for both an ack and a failed write
 	call.send = func() {
 		if call.sentAt, call.err = o.sendBlocking(call.to, call.msg); call.err != nil {
 			call.done <- struct{}{}
@@ -516,8 +571,9 @@ func (o *outbound) getPingCall() *pingCall {
 	return call
 }
 
-// startPing writes a ping on another goroutine. The first of these goroutines stays for later pings,
-// because starting one and growing its stack costs as much as the rest of a Ping.
+// startPing writes the ping of a Memberlist.Ping call on another goroutine, for a transport that
+// may block. The first such goroutine stays alive to serve later pings, because starting a
+// goroutine and growing its stack costs as much as the rest of a Ping.
 func (o *outbound) startPing(call *pingCall) {
 	select {
 	case o.pingWriter <- call:

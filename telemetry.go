@@ -1,14 +1,15 @@
 package memberlist
 
+// This file lists every log event and counter. They are plain data, so that both the core and the
+// shell can refer to them. logging.go rate-limits the events and writes them as slog records and
+// classic text lines, and metrics.go emits the counters.
+
 import (
 	"cmp"
 	"fmt"
 	"log/slog"
 	"strings"
 )
-
-// A log line tells of an event of log_events.go. It goes to the program's slog.Logger as a record, and to the classic
-// outputs as text. Repeated lines are limited.
 
 type logLevel = slog.Level
 
@@ -22,22 +23,32 @@ const (
 // maxLogLine is the maximum length of a classic line without its prefix, in bytes.
 const maxLogLine = 4096
 
+// unknownAddress stands in for an empty address in classic lines.
 const unknownAddress = "<unknown address>"
 
-// logEvent is a kind of line in the log. Who logs names the event and gives its values; all that a reader may see of it
-// is here. docs/monitoring.md says what to do about each, and the status page compares events.
+// logEvent defines one kind of log line. Code that logs supplies only the event and its values; all
+// the text that users see is defined here. docs/monitoring.md explains what to do about each event,
+// and the status page recognizes events by identity.
 type logEvent struct {
-	level  logLevel // unless the caller says another
-	kind   string   // groups lines: the message of a record, and the label of memberlist_warnings_total
-	format string   // the classic line, with a %s for each of the first values; empty: the kind and all values
-	names  []string // attribute keys of the values; never one of slog's built-in keys
+	level logLevel // default level; logger.writeAt overrides it
+
+	// kind groups the event's lines. It is the message of the slog record, and the label value in
+	// memberlist_warnings_total.
+	kind string
+
+	// format is the classic line, with a %s for each of the leading values. If it is empty, the
+	// line consists of kind and all the values.
+	format string
+
+	// names holds the attribute key for each value. It never contains a built-in key of slog.
+	names []string
 }
 
 func newLogEvent(level logLevel, kind, format string, names ...string) *logEvent {
 	return &logEvent{level, kind, format, names}
 }
 
-// formatValue returns a value as a text that is not too long.
+// formatValue returns values[i] as a string of bounded length.
 func (e *logEvent) formatValue(i int, values []any) string {
 	if err, ok := values[i].(error); ok {
 		return errorText(err)
@@ -49,7 +60,7 @@ func (e *logEvent) formatValue(i int, values []any) string {
 	return text
 }
 
-// formatLine returns the classic line without its beginning.
+// formatLine returns the event's classic line for values, escaped and without the level prefix.
 func (e *logEvent) formatLine(values []any) string {
 	if e.format != "" {
 		texts := make([]any, strings.Count(e.format, "%s"))
@@ -69,7 +80,8 @@ func (e *logEvent) formatLine(values []any) string {
 	return escapeText(text, maxLogLine)
 }
 
-// The events. Programs parse the lines that hashicorp/memberlist has too, and alerts compare the kinds.
+// The log events. Their texts must not change: applications parse the lines that
+// hashicorp/memberlist also writes, and alerts match on the kinds.
 var (
 	nodeMoved                  = newLogEvent(levelInfo, "Updating the address of a node", "Updating address for left or failed node %s from %s to %s", "node", "old", "addr")
 	nameConflict               = newLogEvent(levelError, "Conflicting address", "Conflicting address for %s. Mine: %s Theirs: %s Old state: %s", "node", "old", "addr", "state")
@@ -165,7 +177,8 @@ var (
 	linesWithheld              = newLogEvent(levelWarn, "Lines were not logged", "%s more like this within %s were not logged: %s", "count", "period", "of")
 )
 
-// counter is a value that is counted from Create on.
+// counter identifies a cumulative metric, which counts from Create. See counterDescs for the
+// meaning of each.
 type counter uint8
 
 const (
@@ -183,7 +196,7 @@ const (
 	deadMessages
 	deaths
 	probesCompleted
-	probeTime // the counter of an activity's time follows that of the activity
+	probeTime // a duration counter must follow its activity's counter; see meter.observe
 	probesFailed
 	probesDegraded
 	suspicionsDegraded
@@ -192,5 +205,5 @@ const (
 	gossipTime
 	pushPullsStarted
 	pushPullTime
-	numCounters // their number
+	numCounters
 )
