@@ -15,6 +15,9 @@ import (
 	"time"
 )
 
+// callbackTimeout is how long the node waits for a callback whose result it does not need.
+const callbackTimeout = time.Second
+
 // dispatcher calls the application's delegates. Callbacks run on a lane (see lane.go) or on the
 // goroutine of a stream or a public method, from the time the node starts running until Shutdown.
 // Only the calls that Create makes come earlier: AttachMemberlist, NodeMeta, and NotifyAlive for
@@ -43,71 +46,10 @@ type dispatcher struct {
 	broadcastsLatency, payloadLatency callLatency // time in GetBroadcasts and AckPayload
 }
 
-// callLatency estimates the duration of a callback that always runs on the same lane. It uses the
-// shorter of the last two calls, because a single slow call may be due to a process stall.
-type callLatency struct {
-	last     time.Duration // duration of the latest call; accessed only on the lane
-	estimate atomic.Int64  // in nanoseconds; any goroutine may read it
-}
-
-// recordSince updates the estimate with a call that began at start and has just returned.
-func (l *callLatency) recordSince(start time.Time) {
-	took := time.Since(start)
-	l.estimate.Store(int64(min(took, l.last)))
-	l.last = took
-}
-
-// ackCallbackLatency estimates how long a hashicorp/memberlist node that runs the same application
-// spends in AckPayload and GetBroadcasts for each ack. Such a node does not read packets during
-// that time, so the core must not overload it with pings.
-func (d *dispatcher) ackCallbackLatency() time.Duration {
-	return time.Duration(d.payloadLatency.estimate.Load() + d.broadcastsLatency.estimate.Load())
-}
-
 func newDispatcher(cfg *Config, lc *lifecycle, log *logger) *dispatcher {
 	d := &dispatcher{config: cfg, lifecycle: lc, log: log, aliveSlot: make(chan struct{}, 1)}
 	d.memberGate.held, d.fallbackPingGate.held = make(chan struct{}, 1), make(chan struct{}, 1)
 	return d
-}
-
-// callbackTimeout is how long the node waits for a callback whose result it does not need.
-const callbackTimeout = time.Second
-
-// warnSlowCallback logs that the node has stopped waiting for the named callback.
-func (d *dispatcher) warnSlowCallback(callback string) {
-	d.log.write(callbackSlow, callback, callbackTimeout)
-}
-
-// callbackGate is a mutex with a timeout. It serializes callbacks that hashicorp/memberlist never
-// calls concurrently, so that they do not need a lock of their own.
-type callbackGate struct {
-	held    chan struct{} // semaphore, held during a callback
-	overdue atomic.Bool   // set when a waiter times out; while set, acquire does not wait
-}
-
-// acquire waits for the gate and returns a function that releases it. The callback that holds the
-// gate may itself be waiting for the caller, so the caller proceeds without the gate after
-// callbackTimeout, or after half of the time remaining in ctx if that is shorter. The returned
-// function then does nothing.
-func (g *callbackGate) acquire(ctx context.Context) (release func()) {
-	release = func() { <-g.held }
-	if trySignal(g.held) {
-		return release
-	}
-	timeout := callbackTimeout
-	if deadline, ok := ctx.Deadline(); ok {
-		timeout = min(timeout, time.Until(deadline)/2)
-	}
-	if !g.overdue.Load() {
-		select {
-		case g.held <- struct{}{}:
-			return release
-		case <-time.After(timeout):
-			g.overdue.Store(true)
-		case <-ctx.Done():
-		}
-	}
-	return func() {}
 }
 
 // isRunning reports whether the node has started and has not shut down, so that delegates may be
@@ -313,6 +255,18 @@ func (d *dispatcher) deliverEvent(e *event) {
 	}
 }
 
+// ackCallbackLatency estimates how long a hashicorp/memberlist node that runs the same application
+// spends in AckPayload and GetBroadcasts for each ack. Such a node does not read packets during
+// that time, so the core must not overload it with pings.
+func (d *dispatcher) ackCallbackLatency() time.Duration {
+	return time.Duration(d.payloadLatency.estimate.Load() + d.broadcastsLatency.estimate.Load())
+}
+
+// warnSlowCallback logs that the node has stopped waiting for the named callback.
+func (d *dispatcher) warnSlowCallback(callback string) {
+	d.log.write(callbackSlow, callback, callbackTimeout)
+}
+
 // callbackName describes the delegate that receives events of the given kind, for use in a log
 // line.
 func (d *dispatcher) callbackName(kind eventKind) string {
@@ -323,6 +277,52 @@ func (d *dispatcher) callbackName(kind eventKind) string {
 		return "Config.Events, whose channel is full or not read,"
 	}
 	return "Config.Events"
+}
+
+// callbackGate is a mutex with a timeout. It serializes callbacks that hashicorp/memberlist never
+// calls concurrently, so that they do not need a lock of their own.
+type callbackGate struct {
+	held    chan struct{} // semaphore, held during a callback
+	overdue atomic.Bool   // set when a waiter times out; while set, acquire does not wait
+}
+
+// acquire waits for the gate and returns a function that releases it. The callback that holds the
+// gate may itself be waiting for the caller, so the caller proceeds without the gate after
+// callbackTimeout, or after half of the time remaining in ctx if that is shorter. The returned
+// function then does nothing.
+func (g *callbackGate) acquire(ctx context.Context) (release func()) {
+	release = func() { <-g.held }
+	if trySignal(g.held) {
+		return release
+	}
+	timeout := callbackTimeout
+	if deadline, ok := ctx.Deadline(); ok {
+		timeout = min(timeout, time.Until(deadline)/2)
+	}
+	if !g.overdue.Load() {
+		select {
+		case g.held <- struct{}{}:
+			return release
+		case <-time.After(timeout):
+			g.overdue.Store(true)
+		case <-ctx.Done():
+		}
+	}
+	return func() {}
+}
+
+// callLatency estimates the duration of a callback that always runs on the same lane. It uses the
+// shorter of the last two calls, because a single slow call may be due to a process stall.
+type callLatency struct {
+	last     time.Duration // duration of the latest call; accessed only on the lane
+	estimate atomic.Int64  // in nanoseconds; any goroutine may read it
+}
+
+// recordSince updates the estimate with a call that began at start and has just returned.
+func (l *callLatency) recordSince(start time.Time) {
+	took := time.Since(start)
+	l.estimate.Store(int64(min(took, l.last)))
+	l.last = took
 }
 
 // notifier delivers events to the delegates one at a time, in the order in which they occurred.
@@ -469,6 +469,17 @@ func (n *notifier) wait(ctx context.Context, upTo uint64) error {
 	return nil
 }
 
+// nextProgress returns a channel that is closed after the next delivery, and the time remaining
+// until the current event exceeds callbackTimeout.
+func (n *notifier) nextProgress() (<-chan struct{}, time.Duration) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.mu.progress == nil {
+		n.mu.progress = make(chan struct{})
+	}
+	return n.mu.progress, callbackTimeout - time.Since(n.mu.startedAt)
+}
+
 // releaseWaiters unblocks all callers of wait and logs the slow callback, unless an event has been
 // delivered since progress was obtained. From then on, wait does not block until the queue has
 // drained. An application that waits for the node in each of a thousand events thus loses one
@@ -486,16 +497,11 @@ func (n *notifier) releaseWaiters(progress <-chan struct{}) {
 	n.dispatcher.warnSlowCallback(n.dispatcher.callbackName(current))
 }
 
-// nextProgress returns a channel that is closed after the next delivery, and the time remaining
-// until the current event exceeds callbackTimeout.
-func (n *notifier) nextProgress() (<-chan struct{}, time.Duration) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if n.mu.progress == nil {
-		n.mu.progress = make(chan struct{})
-	}
-	return n.mu.progress, callbackTimeout - time.Since(n.mu.startedAt)
-}
+// isDelivered reports whether all events up to the sequence number upTo have been delivered.
+func (n *notifier) isDelivered(upTo uint64) bool { return n.deliveredSeq.Load() >= upTo }
+
+// lastSeq returns the sequence number of the last event queued so far.
+func (n *notifier) lastSeq() uint64 { return n.queuedSeq.Load() }
 
 // numQueued returns the number of events that are waiting for delivery.
 func (n *notifier) numQueued() int {
@@ -503,12 +509,6 @@ func (n *notifier) numQueued() int {
 	defer n.mu.Unlock()
 	return len(n.mu.queue)
 }
-
-// lastSeq returns the sequence number of the last event queued so far.
-func (n *notifier) lastSeq() uint64 { return n.queuedSeq.Load() }
-
-// isDelivered reports whether all events up to the sequence number upTo have been delivered.
-func (n *notifier) isDelivered(upTo uint64) bool { return n.deliveredSeq.Load() >= upTo }
 
 // maxUnmergedEvents is the number of events that may be queued before they are merged.
 const maxUnmergedEvents = 8192
@@ -595,6 +595,28 @@ func (n *notifier) subscribe(members []event) *subscriber {
 	return sub
 }
 
+func (s *subscriber) unsubscribe() {
+	n := s.notifier
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.mu.subscribers = slices.DeleteFunc(n.mu.subscribers, func(other *subscriber) bool { return other == s })
+}
+
+// next returns the subscriber's next change without blocking, or false if there is none. It runs on
+// the goroutine of the Changes loop.
+func (s *subscriber) next() (c Change, ok bool) {
+	s.notifier.mu.Lock()
+	defer s.notifier.mu.Unlock()
+	s.merge()
+	if len(s.pending) == 0 {
+		return c, false
+	}
+	c, s.pending[0] = s.pending[0].Change, event{}
+	s.pending = s.pending[1:]
+	s.numMerged--
+	return c, true
+}
+
 // add buffers the join, leave and update events among events, and wakes the subscriber. The caller
 // must hold the notifier's mutex.
 func (s *subscriber) add(events []event) {
@@ -619,28 +641,6 @@ func (s *subscriber) merge() {
 		s.pending = mergeEvents(s.pending)
 	}
 	s.numMerged = len(s.pending)
-}
-
-// next returns the subscriber's next change without blocking, or false if there is none. It runs on
-// the goroutine of the Changes loop.
-func (s *subscriber) next() (c Change, ok bool) {
-	s.notifier.mu.Lock()
-	defer s.notifier.mu.Unlock()
-	s.merge()
-	if len(s.pending) == 0 {
-		return c, false
-	}
-	c, s.pending[0] = s.pending[0].Change, event{}
-	s.pending = s.pending[1:]
-	s.numMerged--
-	return c, true
-}
-
-func (s *subscriber) unsubscribe() {
-	n := s.notifier
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.mu.subscribers = slices.DeleteFunc(n.mu.subscribers, func(other *subscriber) bool { return other == s })
 }
 
 // userDelivery passes the user messages from packets to NotifyMsg, on a lane. Messages that do not
@@ -669,26 +669,6 @@ func newUserDelivery(s nodeDeps, events *notifier) *userDelivery {
 	// With plain FIFO, an application that cannot keep up would receive only stale messages.
 	d.queue.adaptiveLIFO = true
 	return d
-}
-
-// sliceHeaderSize is the size in bytes of one element of a [][]byte, used for memory accounting.
-const sliceHeaderSize = 24
-
-// totalLen returns the combined length of msgs.
-func totalLen(msgs [][]byte) (size int) {
-	for _, msg := range msgs {
-		size += len(msg)
-	}
-	return size
-}
-
-// cloneMessages replaces each element of msgs with a copy. The copies share a single allocation.
-func cloneMessages(msgs [][]byte) {
-	buf := make([]byte, totalLen(msgs))
-	for i, msg := range msgs {
-		n := copy(buf, msg)
-		msgs[i], buf = buf[:n:n], buf[n:]
-	}
 }
 
 // put queues a packet's user messages for delivery after the event eventSeq. If the lane is full,
@@ -742,5 +722,25 @@ func (d *userDelivery) deliver(b userBatch) {
 			return
 		}
 		d.queue.serveNewest()
+	}
+}
+
+// sliceHeaderSize is the size in bytes of one element of a [][]byte, used for memory accounting.
+const sliceHeaderSize = 24
+
+// totalLen returns the combined length of msgs.
+func totalLen(msgs [][]byte) (size int) {
+	for _, msg := range msgs {
+		size += len(msg)
+	}
+	return size
+}
+
+// cloneMessages replaces each element of msgs with a copy. The copies share a single allocation.
+func cloneMessages(msgs [][]byte) {
+	buf := make([]byte, totalLen(msgs))
+	for i, msg := range msgs {
+		n := copy(buf, msg)
+		msgs[i], buf = buf[:n:n], buf[n:]
 	}
 }

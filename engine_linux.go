@@ -49,15 +49,6 @@ func (a *kernelAlarm) set(now, at instant) {
 	}
 }
 
-// setTime arms the timerfd to expire after d, or disarms it if d is 0. It reports whether the
-// system call succeeded.
-func (a *kernelAlarm) setTime(d time.Duration) bool {
-	const maxDelay = math.MaxInt32 * time.Second // the limit of a timespec on 32-bit systems
-	spec := unix.ItimerSpec{Value: unix.NsecToTimespec(int64(min(d, maxDelay)))}
-	_, _, errno := unix.RawSyscall6(unix.SYS_TIMERFD_SETTIME, a.fd, 0, uintptr(unsafe.Pointer(&spec)), 0, 0, 0)
-	return errno == 0
-}
-
 func (a *kernelAlarm) run(ctx context.Context, expired func()) {
 	interrupted := make(chan struct{})
 	context.AfterFunc(ctx, func() {
@@ -70,6 +61,17 @@ func (a *kernelAlarm) run(ctx context.Context, expired func()) {
 	<-interrupted
 }
 
+func (a *kernelAlarm) close() { _ = a.file.Close() }
+
+// setTime arms the timerfd to expire after d, or disarms it if d is 0. It reports whether the
+// system call succeeded.
+func (a *kernelAlarm) setTime(d time.Duration) bool {
+	const maxDelay = math.MaxInt32 * time.Second // the limit of a timespec on 32-bit systems
+	spec := unix.ItimerSpec{Value: unix.NsecToTimespec(int64(min(d, maxDelay)))}
+	_, _, errno := unix.RawSyscall6(unix.SYS_TIMERFD_SETTIME, a.fd, 0, uintptr(unsafe.Pointer(&spec)), 0, 0, 0)
+	return errno == 0
+}
+
 // hasExpired reads the timerfd without blocking, and reports whether it has expired since it was
 // last set or read.
 func hasExpired(fd uintptr) bool {
@@ -77,5 +79,3 @@ func hasExpired(fd uintptr) bool {
 	_, _, errno := unix.RawSyscall(unix.SYS_READ, fd, uintptr(unsafe.Pointer(&count)), unsafe.Sizeof(count))
 	return errno == 0
 }
-
-func (a *kernelAlarm) close() { _ = a.file.Close() }

@@ -13,172 +13,6 @@ import (
 	"time"
 )
 
-// lifecycle tracks a node from Create to Shutdown. The node enters these phases in order, each
-// once:
-//
-//   - Starting: Create is in progress. Incoming streams wait. Methods can be called only by an
-//     AttachableDelegate and by code that it passes the Memberlist to.
-//   - Running: the node is a member of its own cluster and calls its delegates. A node that leaves
-//     stays in this phase, because it can rejoin; the core tracks whether it has left.
-//   - Shutting down: Shutdown has been called. All waiting and all work for the node ends.
-//   - Stopped: the transport has stopped.
-type lifecycle struct {
-	started chan struct{}   // closed when the node starts running
-	ctx     context.Context // canceled by Shutdown, with ErrShutdown as the cause
-	stopped chan struct{}   // closed when the transport has stopped
-}
-
-// isShutdown reports whether Shutdown has been called.
-func (l *lifecycle) isShutdown() bool { return l.ctx.Err() != nil }
-
-// errNotRunning is returned by methods that are called before Create has started the node.
-var errNotRunning = errors.New("memberlist: the node is not running yet: Create is at work")
-
-// checkRunning returns an error if the node cannot serve the application: ErrShutdown after
-// Shutdown, or errNotRunning if the node has not started yet.
-func (l *lifecycle) checkRunning() error {
-	if l.isShutdown() {
-		return ErrShutdown
-	}
-	select {
-	case <-l.started:
-		return nil
-	default:
-		return errNotRunning
-	}
-}
-
-// withShutdown returns a context derived from ctx that is also canceled by Shutdown.
-func (l *lifecycle) withShutdown(ctx context.Context) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithCancelCause(ctx)
-	stop := context.AfterFunc(l.ctx, func() { cancel(ErrShutdown) })
-	return ctx, func() { stop(); cancel(nil) }
-}
-
-// wrapError adds the underlying cause to the error from an exchange with a peer, if that cause is
-// Shutdown, the end of ctx or a timeout. Other errors and nil are returned unchanged.
-func (l *lifecycle) wrapError(ctx context.Context, err error) error {
-	if err != nil && l.isShutdown() && !errors.Is(err, ErrShutdown) {
-		return fmt.Errorf("%w: %w", ErrShutdown, err)
-	}
-	return wrapContextError(ctx, err)
-}
-
-// wrapContextError is like lifecycle.wrapError, for work that Shutdown does not cancel. Wrapping is
-// needed because a connection is closed when its context ends, so err may report nothing more than
-// a failed read.
-func wrapContextError(ctx context.Context, err error) error {
-	switch {
-	case err != nil && ctx.Err() != nil && !errors.Is(err, context.Cause(ctx)):
-		return fmt.Errorf("%w: %w", contextError(ctx), err)
-	case isTimeout(err) && !errors.Is(err, ErrTimeout):
-		return newKindError(ErrTimeout, "%w", err)
-	}
-	return err
-}
-
-// abortReason returns the reason to abandon work that is being done under ctx: ErrShutdown, or the
-// context's error. It returns nil if the work should continue.
-func (l *lifecycle) abortReason(ctx context.Context) error {
-	if l.isShutdown() {
-		return ErrShutdown
-	}
-	return contextError(ctx)
-}
-
-// waitError returns the error for a wait that ended because ctx is done. If the deadline passed,
-// the error wraps timeoutErr, which describes what took too long.
-func waitError(ctx context.Context, timeoutErr error) error {
-	err := contextError(ctx)
-	if errors.Is(err, ErrTimeout) {
-		return newKindError(err, "%w", timeoutErr)
-	}
-	return err
-}
-
-// taskGroup owns a node's goroutines, so that Shutdown can wait for them.
-type taskGroup struct {
-	running sync.WaitGroup
-	mu      sync.Mutex      // orders start and close
-	ctx     context.Context // canceled by close, while holding mu
-	cancel  context.CancelCauseFunc
-}
-
-func newTaskGroup() *taskGroup {
-	g := new(taskGroup)
-	g.ctx, g.cancel = context.WithCancelCause(context.Background())
-	return g
-}
-
-func (g *taskGroup) isClosed() bool { return g.ctx.Err() != nil }
-
-// start runs f on a new goroutine unless the group is closed, and reports whether it did.
-func (g *taskGroup) start(f func()) bool {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if g.isClosed() {
-		return false
-	}
-	g.running.Go(f)
-	return true
-}
-
-// close cancels the group's context, which also stops the lanes, and runs each cleanup function on
-// a goroutine of its own. These are the last goroutines that the group starts. Calls after the
-// first do nothing.
-func (g *taskGroup) close(cleanups ...func()) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if g.isClosed() {
-		return
-	}
-	g.cancel(ErrShutdown)
-	for _, f := range cleanups {
-		g.running.Go(f)
-	}
-}
-
-// callbackGraceTimeout is how long Shutdown waits for application code that is still running. The
-// same limit applies to a canceled call (runDetached) and to a blocked log output (logQueue).
-const callbackGraceTimeout = 250 * time.Millisecond
-
-// wait blocks until all of the group's goroutines have exited, but for at most
-// callbackGraceTimeout, because a goroutine that is in application code cannot exit until that code
-// returns.
-func (g *taskGroup) wait() {
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		g.running.Wait()
-	}()
-	select {
-	case <-done:
-	case <-time.After(callbackGraceTimeout):
-	}
-}
-
-// trySignal does a non-blocking send on a buffered channel, and reports whether it succeeded.
-func trySignal(ch chan<- struct{}) bool {
-	select {
-	case ch <- struct{}{}:
-		return true
-	default:
-		return false
-	}
-}
-
-// mapConcurrently calls f for all items concurrently and waits for the calls to return. It returns
-// their results, concatenated in the order of items, and the error for each item.
-func mapConcurrently[T, R any](items []T, f func(T) ([]R, error)) ([]R, []error) {
-	results, errs := make([][]R, len(items)), make([]error, len(items))
-	var wg sync.WaitGroup
-	for i, item := range items {
-		wg.Go(func() { results[i], errs[i] = f(item) })
-	}
-	wg.Wait()
-	return slices.Concat(results...), errs
-}
-
 // nodeDeps holds the dependencies that every part of a node uses. The parts embed it.
 type nodeDeps struct {
 	config     *Config
@@ -230,4 +64,170 @@ func runDetached[R any](s *nodeDeps, ctx context.Context, f func(context.Context
 	case <-time.After(callbackGraceTimeout):
 		return result, contextError(callCtx)
 	}
+}
+
+// lifecycle tracks a node from Create to Shutdown. The node enters these phases in order, each
+// once:
+//
+//   - Starting: Create is in progress. Incoming streams wait. Methods can be called only by an
+//     AttachableDelegate and by code that it passes the Memberlist to.
+//   - Running: the node is a member of its own cluster and calls its delegates. A node that leaves
+//     stays in this phase, because it can rejoin; the core tracks whether it has left.
+//   - Shutting down: Shutdown has been called. All waiting and all work for the node ends.
+//   - Stopped: the transport has stopped.
+type lifecycle struct {
+	started chan struct{}   // closed when the node starts running
+	ctx     context.Context // canceled by Shutdown, with ErrShutdown as the cause
+	stopped chan struct{}   // closed when the transport has stopped
+}
+
+// errNotRunning is returned by methods that are called before Create has started the node.
+var errNotRunning = errors.New("memberlist: the node is not running yet: Create is at work")
+
+// checkRunning returns an error if the node cannot serve the application: ErrShutdown after
+// Shutdown, or errNotRunning if the node has not started yet.
+func (l *lifecycle) checkRunning() error {
+	if l.isShutdown() {
+		return ErrShutdown
+	}
+	select {
+	case <-l.started:
+		return nil
+	default:
+		return errNotRunning
+	}
+}
+
+// isShutdown reports whether Shutdown has been called.
+func (l *lifecycle) isShutdown() bool { return l.ctx.Err() != nil }
+
+// withShutdown returns a context derived from ctx that is also canceled by Shutdown.
+func (l *lifecycle) withShutdown(ctx context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	stop := context.AfterFunc(l.ctx, func() { cancel(ErrShutdown) })
+	return ctx, func() { stop(); cancel(nil) }
+}
+
+// abortReason returns the reason to abandon work that is being done under ctx: ErrShutdown, or the
+// context's error. It returns nil if the work should continue.
+func (l *lifecycle) abortReason(ctx context.Context) error {
+	if l.isShutdown() {
+		return ErrShutdown
+	}
+	return contextError(ctx)
+}
+
+// wrapError adds the underlying cause to the error from an exchange with a peer, if that cause is
+// Shutdown, the end of ctx or a timeout. Other errors and nil are returned unchanged.
+func (l *lifecycle) wrapError(ctx context.Context, err error) error {
+	if err != nil && l.isShutdown() && !errors.Is(err, ErrShutdown) {
+		return fmt.Errorf("%w: %w", ErrShutdown, err)
+	}
+	return wrapContextError(ctx, err)
+}
+
+// wrapContextError is like lifecycle.wrapError, for work that Shutdown does not cancel. Wrapping is
+// needed because a connection is closed when its context ends, so err may report nothing more than
+// a failed read.
+func wrapContextError(ctx context.Context, err error) error {
+	switch {
+	case err != nil && ctx.Err() != nil && !errors.Is(err, context.Cause(ctx)):
+		return fmt.Errorf("%w: %w", contextError(ctx), err)
+	case isTimeout(err) && !errors.Is(err, ErrTimeout):
+		return newKindError(ErrTimeout, "%w", err)
+	}
+	return err
+}
+
+// waitError returns the error for a wait that ended because ctx is done. If the deadline passed,
+// the error wraps timeoutErr, which describes what took too long.
+func waitError(ctx context.Context, timeoutErr error) error {
+	err := contextError(ctx)
+	if errors.Is(err, ErrTimeout) {
+		return newKindError(err, "%w", timeoutErr)
+	}
+	return err
+}
+
+// callbackGraceTimeout is how long Shutdown waits for application code that is still running. The
+// same limit applies to a canceled call (runDetached) and to a blocked log output (logQueue).
+const callbackGraceTimeout = 250 * time.Millisecond
+
+// taskGroup owns a node's goroutines, so that Shutdown can wait for them.
+type taskGroup struct {
+	running sync.WaitGroup
+	mu      sync.Mutex      // orders start and close
+	ctx     context.Context // canceled by close, while holding mu
+	cancel  context.CancelCauseFunc
+}
+
+func newTaskGroup() *taskGroup {
+	g := new(taskGroup)
+	g.ctx, g.cancel = context.WithCancelCause(context.Background())
+	return g
+}
+
+// start runs f on a new goroutine unless the group is closed, and reports whether it did.
+func (g *taskGroup) start(f func()) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.isClosed() {
+		return false
+	}
+	g.running.Go(f)
+	return true
+}
+
+// close cancels the group's context, which also stops the lanes, and runs each cleanup function on
+// a goroutine of its own. These are the last goroutines that the group starts. Calls after the
+// first do nothing.
+func (g *taskGroup) close(cleanups ...func()) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.isClosed() {
+		return
+	}
+	g.cancel(ErrShutdown)
+	for _, f := range cleanups {
+		g.running.Go(f)
+	}
+}
+
+func (g *taskGroup) isClosed() bool { return g.ctx.Err() != nil }
+
+// wait blocks until all of the group's goroutines have exited, but for at most
+// callbackGraceTimeout, because a goroutine that is in application code cannot exit until that code
+// returns.
+func (g *taskGroup) wait() {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		g.running.Wait()
+	}()
+	select {
+	case <-done:
+	case <-time.After(callbackGraceTimeout):
+	}
+}
+
+// trySignal does a non-blocking send on a buffered channel, and reports whether it succeeded.
+func trySignal(ch chan<- struct{}) bool {
+	select {
+	case ch <- struct{}{}:
+		return true
+	default:
+		return false
+	}
+}
+
+// mapConcurrently calls f for all items concurrently and waits for the calls to return. It returns
+// their results, concatenated in the order of items, and the error for each item.
+func mapConcurrently[T, R any](items []T, f func(T) ([]R, error)) ([]R, []error) {
+	results, errs := make([][]R, len(items)), make([]error, len(items))
+	var wg sync.WaitGroup
+	for i, item := range items {
+		wg.Go(func() { results[i], errs[i] = f(item) })
+	}
+	wg.Wait()
+	return slices.Concat(results...), errs
 }

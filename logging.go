@@ -21,18 +21,38 @@ import (
 	"time"
 )
 
+// LogAddress returns "from=<addr>", the suffix of log lines about a sender. If addr is nil, it
+// returns "from=<unknown address>". Applications rarely need it; it exists for compatibility with
+// hashicorp/memberlist.
+func LogAddress(addr net.Addr) string {
+	if addr == nil {
+		return LogStringAddress("")
+	}
+	return LogStringAddress(addr.String())
+}
+
+// LogStringAddress is like [LogAddress], but takes the address as a string. An empty string is
+// reported as an unknown address. It exists for compatibility with hashicorp/memberlist.
+func LogStringAddress(addr string) string {
+	return "from=" + cmp.Or(addr, unknownAddress)
+}
+
+// LogConn is like [LogAddress], but uses the remote address of a connection. A nil connection, or
+// one without a remote address, is reported as an unknown address. It exists for compatibility with
+// hashicorp/memberlist.
+func LogConn(conn net.Conn) string {
+	if conn == nil {
+		return LogStringAddress("")
+	}
+	return LogAddress(conn.RemoteAddr())
+}
+
 // logPrefixes maps each level to the prefix of its classic lines. Log filters parse these prefixes.
 var logPrefixes = map[logLevel]string{
 	levelDebug: "[DEBUG] memberlist: ",
 	levelInfo:  "[INFO] memberlist: ",
 	levelWarn:  "[WARN] memberlist: ",
 	levelError: "[ERR] memberlist: ",
-}
-
-// logWithoutNode logs an event to the standard logger. It is for code that has no node whose logger
-// it could use.
-func logWithoutNode(e *logEvent, values ...any) {
-	newLogger(&Config{Logger: log.Default()}).write(e, values...)
 }
 
 // logger writes log events to the configured outputs: as classic lines to a *log.Logger, as records
@@ -67,9 +87,10 @@ func newLogger(cfg *Config) *logger {
 	return l
 }
 
-// recordEnabled reports whether there is a structured logger that accepts records at level.
-func (l *logger) recordEnabled(level logLevel) bool {
-	return l.structured != nil && l.structured.Enabled(context.Background(), level)
+// logWithoutNode logs an event to the standard logger. It is for code that has no node whose logger
+// it could use.
+func logWithoutNode(e *logEvent, values ...any) {
+	newLogger(&Config{Logger: log.Default()}).write(e, values...)
 }
 
 // write logs an event at its default level. values correspond to e.names, in order.
@@ -135,10 +156,6 @@ func (l *logger) output(level logLevel, e *logEvent, values []any, pc uintptr) {
 	}
 }
 
-// maxQueuedLogLines is the number of lines that may wait for a stalled output. Further lines are
-// dropped and counted.
-const maxQueuedLogLines = 256
-
 // enqueue passes a line to queue. If the queue is full, it counts the line as suppressed in the
 // window for key.
 func (l *logger) enqueue(queue *logQueue, key logWindowKey, line func()) {
@@ -152,64 +169,6 @@ func (l *logger) enqueue(queue *logQueue, key logWindowKey, line func()) {
 	}
 }
 
-// logQueue writes lines to one output, in order, on a separate goroutine. A caller normally waits
-// until its line has been written, so that the application can see the line immediately and does
-// not lose it on exit.
-//
-// The node must keep running if the output blocks, as a pipe without a reader does. A caller
-// therefore waits for at most callbackGraceTimeout. After such a timeout, callers do not wait at
-// all until the queue has drained.
-type logQueue struct {
-	stalled atomic.Bool // a caller timed out and lines remain; written under mu
-
-	mu    sync.Mutex
-	lines []func() // unwritten lines; while there are any, drain is writing the first
-}
-
-// write queues a function that writes one line, and waits for it to finish unless the output is
-// stalled. It returns false if the queue is full.
-func (q *logQueue) write(line func()) bool {
-	written := make(chan struct{})
-	q.mu.Lock()
-	// The limit is needed only when stalled, because otherwise each caller waits for its line.
-	if q.stalled.Load() && len(q.lines) > maxQueuedLogLines {
-		q.mu.Unlock()
-		return false
-	}
-	q.lines = append(q.lines, func() { line(); close(written) })
-	if len(q.lines) == 1 {
-		go q.drain()
-	}
-	q.mu.Unlock()
-	if q.stalled.Load() {
-		return true
-	}
-	select {
-	case <-written:
-	case <-time.After(callbackGraceTimeout):
-		q.mu.Lock()
-		defer q.mu.Unlock()
-		q.stalled.Store(len(q.lines) > 0)
-	}
-	return true
-}
-
-// drain writes the queued lines until none are left. It runs on its own goroutine, and does not
-// hold q.mu while writing.
-func (q *logQueue) drain() {
-	q.mu.Lock()
-	for len(q.lines) > 0 {
-		line := q.lines[0]
-		q.mu.Unlock()
-		line()
-		q.mu.Lock()
-		q.lines = q.lines[1:]
-	}
-	q.lines = nil
-	q.stalled.Store(false)
-	q.mu.Unlock()
-}
-
 // flush reports all suppressed lines, and waits a limited time for queued lines to be written. It
 // is called at Shutdown.
 func (l *logger) flush() {
@@ -218,6 +177,11 @@ func (l *logger) flush() {
 		q.stalled.Store(false)
 		q.write(func() {})
 	}
+}
+
+// recordEnabled reports whether there is a structured logger that accepts records at level.
+func (l *logger) recordEnabled(level logLevel) bool {
+	return l.structured != nil && l.structured.Enabled(context.Background(), level)
 }
 
 // attributes converts an event's values to slog attributes, omitting empty strings. Strings and
@@ -301,20 +265,6 @@ func (l *logger) allow(level logLevel, e *logEvent) bool {
 	return true
 }
 
-// lastWarnings returns a copy of the window of each event that has been logged as a warning or an
-// error, most recent first.
-func (l *logger) lastWarnings() (found []logWindow) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for _, w := range l.windows {
-		if w.numWarnings > 0 {
-			found = append(found, *w)
-		}
-	}
-	slices.SortFunc(found, func(a, b logWindow) int { return b.lastWarningAt.Compare(a.lastWarningAt) })
-	return found
-}
-
 // reportSuppressed logs the number of suppressed lines for each window that is at least minAge old.
 // At Shutdown, minAge is 0, because no later line would trigger the report.
 func (l *logger) reportSuppressed(minAge time.Duration) {
@@ -335,30 +285,80 @@ func (l *logger) reportSuppressed(minAge time.Duration) {
 	}
 }
 
-// LogAddress returns "from=<addr>", the suffix of log lines about a sender. If addr is nil, it
-// returns "from=<unknown address>". Applications rarely need it; it exists for compatibility with
-// hashicorp/memberlist.
-func LogAddress(addr net.Addr) string {
-	if addr == nil {
-		return LogStringAddress("")
+// lastWarnings returns a copy of the window of each event that has been logged as a warning or an
+// error, most recent first.
+func (l *logger) lastWarnings() (found []logWindow) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, w := range l.windows {
+		if w.numWarnings > 0 {
+			found = append(found, *w)
+		}
 	}
-	return LogStringAddress(addr.String())
+	slices.SortFunc(found, func(a, b logWindow) int { return b.lastWarningAt.Compare(a.lastWarningAt) })
+	return found
 }
 
-// LogStringAddress is like [LogAddress], but takes the address as a string. An empty string is
-// reported as an unknown address. It exists for compatibility with hashicorp/memberlist.
-func LogStringAddress(addr string) string {
-	return "from=" + cmp.Or(addr, unknownAddress)
+// maxQueuedLogLines is the number of lines that may wait for a stalled output. Further lines are
+// dropped and counted.
+const maxQueuedLogLines = 256
+
+// logQueue writes lines to one output, in order, on a separate goroutine. A caller normally waits
+// until its line has been written, so that the application can see the line immediately and does
+// not lose it on exit.
+//
+// The node must keep running if the output blocks, as a pipe without a reader does. A caller
+// therefore waits for at most callbackGraceTimeout. After such a timeout, callers do not wait at
+// all until the queue has drained.
+type logQueue struct {
+	stalled atomic.Bool // a caller timed out and lines remain; written under mu
+
+	mu    sync.Mutex
+	lines []func() // unwritten lines; while there are any, drain is writing the first
 }
 
-// LogConn is like [LogAddress], but uses the remote address of a connection. A nil connection, or
-// one without a remote address, is reported as an unknown address. It exists for compatibility with
-// hashicorp/memberlist.
-func LogConn(conn net.Conn) string {
-	if conn == nil {
-		return LogStringAddress("")
+// write queues a function that writes one line, and waits for it to finish unless the output is
+// stalled. It returns false if the queue is full.
+func (q *logQueue) write(line func()) bool {
+	written := make(chan struct{})
+	q.mu.Lock()
+	// The limit is needed only when stalled, because otherwise each caller waits for its line.
+	if q.stalled.Load() && len(q.lines) > maxQueuedLogLines {
+		q.mu.Unlock()
+		return false
 	}
-	return LogAddress(conn.RemoteAddr())
+	q.lines = append(q.lines, func() { line(); close(written) })
+	if len(q.lines) == 1 {
+		go q.drain()
+	}
+	q.mu.Unlock()
+	if q.stalled.Load() {
+		return true
+	}
+	select {
+	case <-written:
+	case <-time.After(callbackGraceTimeout):
+		q.mu.Lock()
+		defer q.mu.Unlock()
+		q.stalled.Store(len(q.lines) > 0)
+	}
+	return true
+}
+
+// drain writes the queued lines until none are left. It runs on its own goroutine, and does not
+// hold q.mu while writing.
+func (q *logQueue) drain() {
+	q.mu.Lock()
+	for len(q.lines) > 0 {
+		line := q.lines[0]
+		q.mu.Unlock()
+		line()
+		q.mu.Lock()
+		q.lines = q.lines[1:]
+	}
+	q.lines = nil
+	q.stalled.Store(false)
+	q.mu.Unlock()
 }
 
 // warnSuspiciousDurations logs a warning for each time.Duration field whose value is probably a
@@ -374,6 +374,13 @@ func (l *logger) warnSuspiciousDurations(settings any) {
 			l.write(suspiciousDuration, err, name)
 		}
 	}
+}
+
+// reportQueueFull counts and logs n incoming messages that were dropped because their lane was
+// full.
+func (s *nodeDeps) reportQueueFull(kind messageType, n int, from destination) {
+	s.meter.drop(kind.String(), n)
+	s.log.write(handlerQueueFull, uint8(kind), from.hostPort(), kind.String())
 }
 
 // maxRejectedHosts is the number of hosts that keyRejections remembers.
@@ -431,11 +438,4 @@ func (r *keyRejections) appendJournalEntries(entries []journalEntry, self string
 // isKeyMismatch reports whether err means that two nodes share no key, or that only one encrypts.
 func isKeyMismatch(err error) bool {
 	return errors.Is(err, ErrDecrypt) || errors.Is(err, ErrEncrypted) || errors.Is(err, ErrNotEncrypted)
-}
-
-// reportQueueFull counts and logs n incoming messages that were dropped because their lane was
-// full.
-func (s *nodeDeps) reportQueueFull(kind messageType, n int, from destination) {
-	s.meter.drop(kind.String(), n)
-	s.log.write(handlerQueueFull, uint8(kind), from.hostPort(), kind.String())
 }

@@ -155,34 +155,6 @@ func (m *alive) checkBounds() error { return checkNode(m.Node, m.Addr, m.Meta, m
 
 func (m *pushNodeState) checkBounds() error { return checkNode(m.Name, m.Addr, m.Meta, m.Vsn) }
 
-// checkNode returns an error if a node's name is empty, if its name, metadata or version array is
-// too long, or if its address is not a valid address for a single host.
-func checkNode(name borrowedString, addr net.IP, meta, vsn []byte) error {
-	switch {
-	case name.isEmpty():
-		return errNoNodeName
-	case len(meta) > MetaMaxSize:
-		return newKindError(ErrTooLarge, "meta data of %d bytes is over the limit of %d", len(meta), MetaMaxSize)
-	case len(vsn) > maxVersionsLen:
-		return newKindError(ErrTooLarge, "version array of %d bytes is over the limit of %d", len(vsn), maxVersionsLen)
-	case isMulticastOrBroadcast(addr):
-		return newKindError(ErrMalformed, "%s is no address of a node", addr)
-	}
-	if err := checkName(name); err != nil {
-		return err
-	}
-	return checkAddr(addr, 4, 16)
-}
-
-// isMulticastOrBroadcast reports whether a packet sent to ip would reach multiple hosts.
-func isMulticastOrBroadcast(ip net.IP) bool {
-	if ip4 := ip.To4(); ip4 != nil {
-		// Multicast (224.0.0.0/4) or broadcast.
-		return ip4[0]&0xf0 == 0xe0 || string(ip4) == "\xff\xff\xff\xff"
-	}
-	return ip.IsMulticast()
-}
-
 func (m *suspect) checkBounds() error {
 	if m.Node.isEmpty() {
 		return errNoNodeName
@@ -203,6 +175,25 @@ func (m *indirectPing) checkBounds() error {
 // an empty target name, so a forged member without a name would never be declared dead.
 var errNoNodeName = newKindError(ErrMalformed, "node has no name")
 
+// checkNode returns an error if a node's name is empty, if its name, metadata or version array is
+// too long, or if its address is not a valid address for a single host.
+func checkNode(name borrowedString, addr net.IP, meta, vsn []byte) error {
+	switch {
+	case name.isEmpty():
+		return errNoNodeName
+	case len(meta) > MetaMaxSize:
+		return newKindError(ErrTooLarge, "meta data of %d bytes is over the limit of %d", len(meta), MetaMaxSize)
+	case len(vsn) > maxVersionsLen:
+		return newKindError(ErrTooLarge, "version array of %d bytes is over the limit of %d", len(vsn), maxVersionsLen)
+	case isMulticastOrBroadcast(addr):
+		return newKindError(ErrMalformed, "%s is no address of a node", addr)
+	}
+	if err := checkName(name); err != nil {
+		return err
+	}
+	return checkAddr(addr, 4, 16)
+}
+
 // checkName returns an error if a node name is longer than maxNameLen.
 func checkName(name borrowedString) error {
 	if name.len() > maxNameLen {
@@ -217,6 +208,15 @@ func checkAddr(addr []byte, lengths ...int) error {
 		return newKindError(ErrMalformed, "address has %d bytes, not 4 or 16", len(addr))
 	}
 	return nil
+}
+
+// isMulticastOrBroadcast reports whether a packet sent to ip would reach multiple hosts.
+func isMulticastOrBroadcast(ip net.IP) bool {
+	if ip4 := ip.To4(); ip4 != nil {
+		// Multicast (224.0.0.0/4) or broadcast.
+		return ip4[0]&0xf0 == 0xe0 || string(ip4) == "\xff\xff\xff\xff"
+	}
+	return ip.IsMulticast()
 }
 
 // checkVersions returns an error if a node with the version array vsn cannot communicate with the
@@ -239,6 +239,13 @@ func checkVersions(vsn []byte, own [6]byte) error {
 func isUnderstoodBy(sender, recipient []byte) bool {
 	return recipient[0] <= sender[2] && sender[2] <= recipient[1] &&
 		recipient[3] <= sender[5] && sender[5] <= recipient[4]
+}
+
+// memberVersions is a member's name and version array, as input to the compatibility check.
+type memberVersions struct {
+	name       borrowedString
+	versions   [6]byte
+	constrains bool // whether the member's supported ranges restrict the other side
 }
 
 // checkCompatible returns an error unless the live nodes on the two sides of a state exchange are
@@ -295,13 +302,6 @@ func haveUniformVersions(remote []pushNodeState, local []nodeRecord) bool {
 		}
 	}
 	return isUnderstoodBy(versions[:], versions[:])
-}
-
-// memberVersions is a member's name and version array, as input to the compatibility check.
-type memberVersions struct {
-	name       borrowedString
-	versions   [6]byte
-	constrains bool // whether the member's supported ranges restrict the other side
 }
 
 // checkUnderstood returns an error that names the first sender whose current protocol or delegate

@@ -64,140 +64,16 @@ func (o *outbound) mayBlock() bool { return o.adapter != nil && o.adapter.mayBlo
 // but other transports may route a packet by name alone, regardless of which node has the address.
 func (o *outbound) usesNames() bool { return o.batcher == nil || o.config.RequireNodeNames }
 
-// wrapSizeError wraps a send error in ErrTooLarge if the packet's size exceeds the maximum for a
-// datagram. Otherwise it returns err unchanged.
-func (o *outbound) wrapSizeError(err error, size int) error {
-	if err == nil || !o.framer.udp || size <= maxDatagramLen {
-		return err
-	}
-	return newKindError(ErrTooLarge, "packet of %d bytes: %w", size, err)
-}
-
-// address converts the destination to the form that transports expect.
-func (to destination) address() Address {
-	text := to.text
-	if text == "" && to.node != nil {
-		text = to.node.Address()
-	}
-	if text == "" {
-		text = to.addr.String()
-	}
-	return Address{Addr: text, Name: to.name}
-}
-
-// address is like destination.address, but caches the last result, which saves an allocation per
-// packet in a burst to one peer.
-func (s *packetScratch) address(to destination) Address {
-	if to.text != "" || !to.addr.IsValid() {
-		return to.address()
-	}
-	if to.addr != s.lastAddr {
-		s.lastAddr, s.lastText = to.addr, to.addr.String()
-	}
-	return Address{Addr: s.lastText, Name: to.name}
-}
-
-// packetInfo holds the fields of an outPacket that are still needed after it has been sealed.
-type packetInfo struct {
-	priority sendPriority
-	seq      uint32 // sequence number of the ping to report to the core; 0 if none
-}
-
-// logSendError logs a failure to send a packet. Retransmitted pings and pings to dead or departed
-// nodes are logged at debug level, because if the local node cannot send at all, its probes and
-// gossip already report that.
-func (o *outbound) logSendError(info packetInfo, to destination, err error) {
-	what, level := "packet", packetSendFailed.level
-	switch {
-	case o.lifecycle.isShutdown():
+// sendAll sends the packets that the core produced in one step, without blocking.
+func (o *outbound) sendAll(packets []outPacket) {
+	if len(packets) == 0 {
 		return
-	case info.seq != 0:
-		what = "UDP ping"
-	case info.priority == priorityGossip:
-		what = "gossip"
-	case info.priority == priorityReply:
-		what = "ack"
-	default:
-		level = levelDebug
 	}
-	addr := to.address()
-	o.log.writeAt(level, packetSendFailed, what, addr.String(), err, to.name, addr.Addr)
-}
-
-// packetScratch holds reusable buffers for building packets, for use by one goroutine at a time.
-// Packets are sent one by one or, if batching is set, collected so that NetTransport can send
-// several with one system call. Batching makes a gossip round about 3% cheaper, and acking a burst
-// of pings 15% cheaper.
-type packetScratch struct {
-	messages    [][]byte // messages to be sent together by sendCompound
-	user        []byte   // user broadcasts, each prefixed with its type byte
-	ack         []byte   // an encoded ack
-	msg         []byte   // an encoded compound message
-	burstStarts []int    // index in burst of each packet's first message
-	burst       [][]byte // membership updates for the packets of a gossip burst
-	sealed      []byte   // the batched packets, followed by space for the next packet
-
-	info     packetInfo     // describes the packet being sent
-	lastAddr netip.AddrPort // address that was formatted last; see address
-	lastText string         // lastAddr as a string
-
-	batching  bool          // whether packets are collected for sendBatch
-	batchEnds []int         // end offset in sealed of each batched packet
-	batch     []outDatagram // destination of each batched packet
-}
-
-// maxBatch limits the number of packets in a batch, and therefore its memory, because a single read
-// from the transport can trigger many acks.
-const maxBatch = 16
-
-// getScratch returns a packetScratch from the pool. The caller must pass it to releaseScratch.
-func (o *outbound) getScratch() *packetScratch { return o.scratch.Get().(*packetScratch) }
-
-// releaseScratch sends any packets that are batched in s, and returns s to the pool.
-func (o *outbound) releaseScratch(s *packetScratch) {
-	o.sendBatch(s)
-	s.batching = false
-	o.scratch.Put(s)
-}
-
-// getBatchingScratch is like getScratch, but if the transport can send batches, the scratch
-// collects packets until releaseScratch. The packets must all be of the same kind.
-func (o *outbound) getBatchingScratch() *packetScratch {
 	s := o.getScratch()
-	s.batching = o.batcher != nil
-	return s
-}
-
-// addToBatch adds the most recently sealed packet, which is size bytes long, to the batch in s. It
-// sends the batch if it is full.
-func (o *outbound) addToBatch(s *packetScratch, to destination, size int) {
-	s.sealed = s.sealed[:len(s.sealed)+size]
-	s.batchEnds = append(s.batchEnds, len(s.sealed))
-	s.batch = append(s.batch, outDatagram{to: to.addr, node: to.name})
-	if len(s.batch) == maxBatch {
-		o.sendBatch(s)
+	defer o.releaseScratch(s)
+	for i := range packets {
+		o.send(s, &packets[i])
 	}
-}
-
-// sendBatch writes the packets that are batched in s to the transport, logs any failures, and
-// empties the batch.
-func (o *outbound) sendBatch(s *packetScratch) {
-	if len(s.batch) == 0 {
-		return
-	}
-	start := 0
-	for i, end := range s.batchEnds {
-		s.batch[i].buf = s.sealed[start:end]
-		start = end
-	}
-	o.batcher.sendBatch(s.batch)
-	for i := range s.batch {
-		if d := &s.batch[i]; d.err != nil {
-			o.logSendError(s.info, destination{addr: d.to, name: d.node}, o.wrapSizeError(d.err, len(d.buf)))
-		}
-	}
-	clear(s.batch)
-	s.batch, s.batchEnds, s.sealed = s.batch[:0], s.batchEnds[:0], s.sealed[:0]
 }
 
 // send sends a protocol packet without blocking. If p.piggyback is set, it piggybacks as many
@@ -214,18 +90,6 @@ func (o *outbound) send(s *packetScratch, p *outPacket) {
 	o.sendCompound(s, p.to)
 	if !o.config.hasGossipRounds() {
 		o.sendOversized(s, p.to, space)
-	}
-}
-
-// sendAll sends the packets that the core produced in one step, without blocking.
-func (o *outbound) sendAll(packets []outPacket) {
-	if len(packets) == 0 {
-		return
-	}
-	s := o.getScratch()
-	defer o.releaseScratch(s)
-	for i := range packets {
-		o.send(s, &packets[i])
 	}
 }
 
@@ -315,17 +179,6 @@ func (o *outbound) seal(s *packetScratch, to destination, msg []byte) ([]byte, e
 	return sealed[batchedLen:], nil
 }
 
-// write passes a sealed packet to the transport on the calling goroutine, and returns the
-// transport's send timestamp.
-func (o *outbound) write(s *packetScratch, to destination, packet []byte) (at time.Time, err error) {
-	if o.adapter == nil && to.text == "" && to.addr.IsValid() {
-		at, err = o.transport.sendPacket(packet, to.addr, to.name)
-	} else {
-		at, err = o.transport.WriteToAddress(packet, s.address(to))
-	}
-	return at, o.wrapSizeError(err, len(packet))
-}
-
 // supportsChecksum reports whether the receiver is known to support checksums (W25). The receiver
 // is the member that the packet is addressed to or, by a quirk of the wire format, a member whose
 // name is the destination's IP address. Looking up the latter takes the engine's lock.
@@ -338,6 +191,17 @@ func (o *outbound) supportsChecksum(to destination) bool {
 	}
 	n := o.engine.nodeNamed(hostOf(to.address().Addr))
 	return n != nil && n.PMax >= 5
+}
+
+// write passes a sealed packet to the transport on the calling goroutine, and returns the
+// transport's send timestamp.
+func (o *outbound) write(s *packetScratch, to destination, packet []byte) (at time.Time, err error) {
+	if o.adapter == nil && to.text == "" && to.addr.IsValid() {
+		at, err = o.transport.sendPacket(packet, to.addr, to.name)
+	} else {
+		at, err = o.transport.WriteToAddress(packet, s.address(to))
+	}
+	return at, o.wrapSizeError(err, len(packet))
 }
 
 // beginWrite returns the current time if the packet contains a ping whose write the core wants
@@ -369,6 +233,36 @@ func (o *outbound) endWrite(info packetInfo, to destination, startedAt instant, 
 	}
 }
 
+// logSendError logs a failure to send a packet. Retransmitted pings and pings to dead or departed
+// nodes are logged at debug level, because if the local node cannot send at all, its probes and
+// gossip already report that.
+func (o *outbound) logSendError(info packetInfo, to destination, err error) {
+	what, level := "packet", packetSendFailed.level
+	switch {
+	case o.lifecycle.isShutdown():
+		return
+	case info.seq != 0:
+		what = "UDP ping"
+	case info.priority == priorityGossip:
+		what = "gossip"
+	case info.priority == priorityReply:
+		what = "ack"
+	default:
+		level = levelDebug
+	}
+	addr := to.address()
+	o.log.writeAt(level, packetSendFailed, what, addr.String(), err, to.name, addr.Addr)
+}
+
+// wrapSizeError wraps a send error in ErrTooLarge if the packet's size exceeds the maximum for a
+// datagram. Otherwise it returns err unchanged.
+func (o *outbound) wrapSizeError(err error, size int) error {
+	if err == nil || !o.framer.udp || size <= maxDatagramLen {
+		return err
+	}
+	return newKindError(ErrTooLarge, "packet of %d bytes: %w", size, err)
+}
+
 // isRemoteFailure reports whether a send error was probably caused by the peer rather than by the
 // local node.
 func isRemoteFailure(err error) bool {
@@ -383,6 +277,112 @@ func isRemoteFailure(err error) bool {
 		return op.Op == "write"
 	}
 	return false
+}
+
+// address converts the destination to the form that transports expect.
+func (to destination) address() Address {
+	text := to.text
+	if text == "" && to.node != nil {
+		text = to.node.Address()
+	}
+	if text == "" {
+		text = to.addr.String()
+	}
+	return Address{Addr: text, Name: to.name}
+}
+
+// packetInfo holds the fields of an outPacket that are still needed after it has been sealed.
+type packetInfo struct {
+	priority sendPriority
+	seq      uint32 // sequence number of the ping to report to the core; 0 if none
+}
+
+// packetScratch holds reusable buffers for building packets, for use by one goroutine at a time.
+// Packets are sent one by one or, if batching is set, collected so that NetTransport can send
+// several with one system call. Batching makes a gossip round about 3% cheaper, and acking a burst
+// of pings 15% cheaper.
+type packetScratch struct {
+	messages    [][]byte // messages to be sent together by sendCompound
+	user        []byte   // user broadcasts, each prefixed with its type byte
+	ack         []byte   // an encoded ack
+	msg         []byte   // an encoded compound message
+	burstStarts []int    // index in burst of each packet's first message
+	burst       [][]byte // membership updates for the packets of a gossip burst
+	sealed      []byte   // the batched packets, followed by space for the next packet
+
+	info     packetInfo     // describes the packet being sent
+	lastAddr netip.AddrPort // address that was formatted last; see address
+	lastText string         // lastAddr as a string
+
+	batching  bool          // whether packets are collected for sendBatch
+	batchEnds []int         // end offset in sealed of each batched packet
+	batch     []outDatagram // destination of each batched packet
+}
+
+// maxBatch limits the number of packets in a batch, and therefore its memory, because a single read
+// from the transport can trigger many acks.
+const maxBatch = 16
+
+// getScratch returns a packetScratch from the pool. The caller must pass it to releaseScratch.
+func (o *outbound) getScratch() *packetScratch { return o.scratch.Get().(*packetScratch) }
+
+// getBatchingScratch is like getScratch, but if the transport can send batches, the scratch
+// collects packets until releaseScratch. The packets must all be of the same kind.
+func (o *outbound) getBatchingScratch() *packetScratch {
+	s := o.getScratch()
+	s.batching = o.batcher != nil
+	return s
+}
+
+// releaseScratch sends any packets that are batched in s, and returns s to the pool.
+func (o *outbound) releaseScratch(s *packetScratch) {
+	o.sendBatch(s)
+	s.batching = false
+	o.scratch.Put(s)
+}
+
+// addToBatch adds the most recently sealed packet, which is size bytes long, to the batch in s. It
+// sends the batch if it is full.
+func (o *outbound) addToBatch(s *packetScratch, to destination, size int) {
+	s.sealed = s.sealed[:len(s.sealed)+size]
+	s.batchEnds = append(s.batchEnds, len(s.sealed))
+	s.batch = append(s.batch, outDatagram{to: to.addr, node: to.name})
+	if len(s.batch) == maxBatch {
+		o.sendBatch(s)
+	}
+}
+
+// sendBatch writes the packets that are batched in s to the transport, logs any failures, and
+// empties the batch.
+func (o *outbound) sendBatch(s *packetScratch) {
+	if len(s.batch) == 0 {
+		return
+	}
+	start := 0
+	for i, end := range s.batchEnds {
+		s.batch[i].buf = s.sealed[start:end]
+		start = end
+	}
+	o.batcher.sendBatch(s.batch)
+	for i := range s.batch {
+		if d := &s.batch[i]; d.err != nil {
+			o.logSendError(s.info, destination{addr: d.to, name: d.node}, o.wrapSizeError(d.err, len(d.buf)))
+		}
+	}
+	clear(s.batch)
+	s.batch, s.batchEnds, s.sealed = s.batch[:0], s.batchEnds[:0], s.sealed[:0]
+}
+
+// address is like destination.address, but caches the last result, which saves an allocation per
+// packet in a burst to one peer.
+func (s *packetScratch) address(to destination) Address {
+	if to.text != "" || !to.addr.IsValid() {
+		return to.address()
+	}
+	if to.addr != s.lastAddr {
+		s.lastAddr, s.lastText = to.addr, to.addr.String()
+	}
+	return Address{Addr: s.lastText, Name: to.name}
 }
 
 // sendQueue writes sealed packets to a custom transport whose WriteTo may block, for example to
@@ -480,18 +480,6 @@ func (q *sendQueue) work(w *peerWriter) {
 	}
 }
 
-// writeTo writes a queued packet to the transport, or drops it if it has expired or the node has
-// shut down. It runs on a writer goroutine, without any lock, and may block.
-func (q *sendQueue) writeTo(addr string, p *queuedPacket) {
-	if q.lifecycle.isShutdown() || p.expiresAt != 0 && q.engine.now() > p.expiresAt {
-		q.meter.drop(dropKindOutgoingPacket, 1)
-		return
-	}
-	startedAt := q.beginWrite(p.packetInfo)
-	at, err := q.adapter.writeOwned(p.buf, Address{Addr: addr, Name: p.name})
-	q.endWrite(p.packetInfo, destination{text: addr, name: p.name}, startedAt, at, err)
-}
-
 // nextBatch releases the packets in done, and returns those that have been queued for w since. If
 // there are none, w gives up its address and becomes the parked writer, unless there already is
 // one. parked reports whether w is the parked writer.
@@ -509,6 +497,18 @@ func (q *sendQueue) nextBatch(w *peerWriter, done []queuedPacket) (batch []queue
 		q.parked = cmp.Or(q.parked, w)
 	}
 	return batch, q.parked == w
+}
+
+// writeTo writes a queued packet to the transport, or drops it if it has expired or the node has
+// shut down. It runs on a writer goroutine, without any lock, and may block.
+func (q *sendQueue) writeTo(addr string, p *queuedPacket) {
+	if q.lifecycle.isShutdown() || p.expiresAt != 0 && q.engine.now() > p.expiresAt {
+		q.meter.drop(dropKindOutgoingPacket, 1)
+		return
+	}
+	startedAt := q.beginWrite(p.packetInfo)
+	at, err := q.adapter.writeOwned(p.buf, Address{Addr: addr, Name: p.name})
+	q.endWrite(p.packetInfo, destination{text: addr, name: p.name}, startedAt, at, err)
 }
 
 // gossipBacklog returns the number of gossip packets for n that are queued or being written.

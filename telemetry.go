@@ -48,18 +48,6 @@ func newLogEvent(level logLevel, kind, format string, names ...string) *logEvent
 	return &logEvent{level, kind, format, names}
 }
 
-// formatValue returns values[i] as a string of bounded length.
-func (e *logEvent) formatValue(i int, values []any) string {
-	if err, ok := values[i].(error); ok {
-		return errorText(err)
-	}
-	text := truncateText(fmt.Sprint(values[i]))
-	if e.names[i] == "addr" {
-		return cmp.Or(text, unknownAddress)
-	}
-	return text
-}
-
 // formatLine returns the event's classic line for values, escaped and without the level prefix.
 func (e *logEvent) formatLine(values []any) string {
 	if e.format != "" {
@@ -78,6 +66,18 @@ func (e *logEvent) formatLine(values []any) string {
 		}
 	}
 	return escapeText(text, maxLogLine)
+}
+
+// formatValue returns values[i] as a string of bounded length.
+func (e *logEvent) formatValue(i int, values []any) string {
+	if err, ok := values[i].(error); ok {
+		return errorText(err)
+	}
+	text := truncateText(fmt.Sprint(values[i]))
+	if e.names[i] == "addr" {
+		return cmp.Or(text, unknownAddress)
+	}
+	return text
 }
 
 // The log events. Their texts must not change: applications parse the lines that
