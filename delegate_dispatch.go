@@ -105,7 +105,8 @@ func (d *dispatcher) callNodeMeta() ([]byte, error) {
 	}
 	meta := delegate.NodeMeta(MetaMaxSize)
 	if len(meta) > MetaMaxSize {
-		return nil, newKindError(ErrTooLarge, "Node meta data provided is longer than the limit: %d bytes, at most %d", len(meta), MetaMaxSize)
+		return nil, newKindError(ErrTooLarge, "Node meta data provided is longer than the limit: %d bytes, at most %d",
+			len(meta), MetaMaxSize)
 	}
 	return meta, nil
 }

@@ -124,7 +124,8 @@ func (s *nodeDeps) dropRejected(ctx context.Context, e *stateExchange, rejection
 	admitted := false
 	var a alive // shared by all entries, because it escapes to the heap
 	own := s.config.BuildVsnArray()
-	unfiltered := s.config.effectiveAlive() == nil && !s.config.IPMustBeChecked() && checkVersions(own, [6]byte(own)) == nil
+	unfiltered := s.config.effectiveAlive() == nil && !s.config.IPMustBeChecked() &&
+		checkVersions(own, [6]byte(own)) == nil
 	e.remote = deleteWhere(e.remote, func(n *pushNodeState) bool {
 		if !isMember(n.State) {
 			// Drop a tombstone with a blocked address, or the node would try to reconnect to it.
@@ -168,7 +169,8 @@ func (m *ping) checkBounds() error {
 }
 
 func (m *indirectPing) checkBounds() error {
-	return cmp.Or(checkName(m.Node), checkName(m.SourceNode), checkAddr(m.Target, 4, 16), checkAddr(m.SourceAddr, 0, 4, 16))
+	return cmp.Or(checkName(m.Node), checkName(m.SourceNode),
+		checkAddr(m.Target, 4, 16), checkAddr(m.SourceAddr, 0, 4, 16))
 }
 
 // errNoNodeName rejects a message about a node with an empty name. Every node acks a ping that has
@@ -319,7 +321,8 @@ func checkUnderstood(senders, recipients []memberVersions) error {
 	for _, s := range senders {
 		for i, kind := range []string{"protocol", "delegate protocol"} {
 			if version := s.versions[3*i+2]; version < low[i] || version > high[i] {
-				return newKindError(ErrVersion, "Node '%s' %s version (%d) is incompatible: [%d, %d]", s.name.clone(), kind, version, low[i], high[i])
+				return newKindError(ErrVersion, "Node '%s' %s version (%d) is incompatible: [%d, %d]",
+					s.name.clone(), kind, version, low[i], high[i])
 			}
 		}
 	}
