@@ -82,7 +82,7 @@ type lifecycle struct {
 }
 
 // errNotRunning is returned by methods that are called before Create has started the node.
-var errNotRunning = errors.New("memberlist: the node is not running yet: Create is at work")
+var errNotRunning = errors.New("memberlist: the node is not running yet: Create is still in progress")
 
 // checkRunning returns an error if the node cannot serve the application: ErrShutdown after
 // Shutdown, or errNotRunning if the node has not started yet.

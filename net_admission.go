@@ -184,11 +184,11 @@ func checkNode(name borrowedString, addr net.IP, meta, vsn []byte) error {
 	case name.isEmpty():
 		return errNoNodeName
 	case len(meta) > MetaMaxSize:
-		return newKindError(ErrTooLarge, "meta data of %d bytes is over the limit of %d", len(meta), MetaMaxSize)
+		return newKindError(ErrTooLarge, "metadata of %d bytes is over the limit of %d", len(meta), MetaMaxSize)
 	case len(vsn) > maxVersionsLen:
 		return newKindError(ErrTooLarge, "version array of %d bytes is over the limit of %d", len(vsn), maxVersionsLen)
 	case isMulticastOrBroadcast(addr):
-		return newKindError(ErrMalformed, "%s is no address of a node", addr)
+		return newKindError(ErrMalformed, "%s is a multicast or broadcast address, not a node address", addr)
 	}
 	if err := checkName(name); err != nil {
 		return err
@@ -227,11 +227,11 @@ func isMulticastOrBroadcast(ip net.IP) bool {
 func checkVersions(vsn []byte, own [6]byte) error {
 	switch {
 	case len(vsn) < 6:
-		return newKindError(ErrVersion, "version array has %d bytes, 6 are needed", len(vsn))
+		return newKindError(ErrVersion, "version array has %d bytes, need at least 6", len(vsn))
 	case !isUnderstoodBy(vsn, vsn), !isUnderstoodBy(vsn, own[:]), !isUnderstoodBy(own[:], vsn):
-		return newKindError(ErrVersion, "its versions %v do not go with those of this node, %v", vsn, own)
+		return newKindError(ErrVersion, "versions %v are incompatible with this node's versions %v", vsn, own)
 	case vsn[0] == 0:
-		return newKindError(ErrVersion, "protocol versions %v are no range", vsn[:3])
+		return newKindError(ErrVersion, "protocol versions %v are not a valid range", vsn[:3])
 	}
 	return nil
 }
