@@ -213,9 +213,9 @@ func (o *outbound) beginWrite(info packetInfo) instant {
 	return o.engine.now()
 }
 
-// endWrite handles the result of writing a packet, and logs it if it is a failure. For a ping, it
-// takes the engine's lock to tell the core either when the ping was sent and how long the write
-// took, or that it could not be sent.
+// endWrite handles the result of writing a packet, and logs a failure. For a ping, it takes the
+// engine's lock and reports to the core when the ping was sent and how long the write took, or that
+// the ping could not be sent.
 func (o *outbound) endWrite(info packetInfo, to destination, startedAt instant, sentAt time.Time, err error) {
 	switch {
 	case info.seq == 0:
