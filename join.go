@@ -1,5 +1,9 @@
 package memberlist
 
+// This file implements joining a cluster by push/pull with its seeds. The joiner serves
+// Memberlist.Join, which contacts all seeds concurrently. The rejoiner runs periodically in the
+// background and contacts those configured seeds and saved peers that are not members.
+
 import (
 	"cmp"
 	"context"
@@ -17,10 +21,10 @@ import (
 	multierror "github.com/hashicorp/go-multierror"
 )
 
-// maxConcurrentJoins is how many seeds are contacted at the same time.
+// maxConcurrentJoins limits how many seeds a call to Join contacts concurrently.
 const maxConcurrentJoins = 128
 
-// joiner contacts the nodes of a list, to become a member of their cluster.
+// joiner makes the local node a member of a cluster by exchanging state with a list of seeds.
 type joiner struct {
 	nodeDeps
 	events   *notifier
@@ -29,19 +33,21 @@ type joiner struct {
 	failures joinFailures
 }
 
-// joinFailures remembers why addresses could not be joined, for the status page.
+// joinFailures holds the last join error for each address, for display on the status page.
 type joinFailures struct {
 	mu     sync.Mutex
-	byAddr map[string]joinFailure // by address
+	byAddr map[string]joinFailure
 }
 
+// joinFailure is a failed attempt to resolve or join a seed.
 type joinFailure struct {
 	addr string
 	at   time.Time
 	err  error
 }
 
-// record replaces what is remembered of an address. There are few, since a list of seeds can be long.
+// record stores err as the last failure of addr. A seed list can be long, so only a few addresses
+// are kept: the set is cleared when a new address does not fit.
 func (f *joinFailures) record(addr string, err error) {
 	const maxFailures = 64
 	f.mu.Lock()
@@ -52,19 +58,22 @@ func (f *joinFailures) record(addr string, err error) {
 	f.byAddr[addr] = joinFailure{addr, time.Now(), err}
 }
 
-// sorted returns the failures in the order of their addresses.
+// sorted returns the failures sorted by address.
 func (f *joinFailures) sorted() []joinFailure {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return slices.SortedFunc(maps.Values(f.byAddr), func(a, b joinFailure) int { return strings.Compare(a.addr, b.addr) })
 }
 
-// joinAll resolves the entries and makes the exchanges. What is in the list more than once counts as often, but is
-// contacted once. cb may be nil.
+// joinAll resolves the entries, does a push/pull with every address, and waits for the resulting
+// events to be delivered. It returns the number of addresses joined, and an error only if there are
+// none. A duplicate is contacted once but counted as often as it occurs. cb is nil unless the local
+// node is returning after a leave.
 func (j *joiner) joinAll(ctx context.Context, entries []string, cb *reentry) (int, error) {
 	sem := make(chan struct{}, maxConcurrentJoins)
 	resolve := func(entry string, isRetry bool) ([]Address, error) {
-		if target, err := parseJoinTarget(entry, maxPort); err != nil || len(target.ips) > 0 { // nothing is looked up
+		// An entry that needs no DNS lookup does not take a slot.
+		if target, err := parseJoinTarget(entry, maxPort); err != nil || len(target.ips) > 0 {
 			return j.resolver.resolve(ctx, entry, isRetry)
 		}
 		return withSemaphore(ctx, sem, func() ([]Address, error) { return j.resolver.resolve(ctx, entry, isRetry) })
@@ -86,8 +95,9 @@ func (j *joiner) joinAll(ctx context.Context, entries []string, cb *reentry) (in
 	return len(joined), nil
 }
 
-// memoize returns a function that calls f once for each argument. Later callers wait on a
-// channel, because waiting on the mutex of a sync.Once would stop the clock of a synctest bubble.
+// memoize returns a function that calls f once for each distinct argument and caches the result.
+// Later callers wait on a channel, because waiting on the mutex of a sync.Once would stop the clock
+// of a synctest bubble.
 func memoize[T comparable, R any](f func(T) (R, error)) func(T) (R, error) {
 	type call struct {
 		done   chan struct{}
@@ -107,8 +117,9 @@ func memoize[T comparable, R any](f func(T) (R, error)) func(T) (R, error) {
 	}
 }
 
-// joinEntry resolves one entry and exchanges state with each of its addresses. It returns the number of the last
-// event for each exchange that succeeded.
+// joinEntry resolves one entry and does a push/pull with each of its addresses. For every push/pull
+// that succeeds, it returns the sequence number of the last event. If the entry is an SRV name and
+// no address can be joined, it tries once more with isRetry set (see resolver.resolve).
 func (j *joiner) joinEntry(
 	entry string, isRetry bool, resolve func(string, bool) ([]Address, error), pushPull func(Address) (uint64, error),
 ) ([]uint64, error) {
@@ -136,7 +147,8 @@ func (j *joiner) joinEntry(
 	return joined, multierror.Append(nil, errs...).ErrorOrNil()
 }
 
-// explainNoAck returns another error if a node has closed the stream because it speaks TLS, and this one does not.
+// detectTLSMismatch replaces err with a more specific error if the peer closed the stream because
+// it uses TLS and the local node does not. It finds out by attempting a TLS handshake.
 func (j *joiner) detectTLSMismatch(ctx context.Context, addr Address, err error) error {
 	_, isPlainTCP := j.streams.transport.(*NetTransport)
 	if !isPlainTCP || !errors.Is(err, ErrLabelMismatch) && !errors.Is(err, errResetEarly) {
@@ -150,7 +162,8 @@ func (j *joiner) detectTLSMismatch(ctx context.Context, addr Address, err error)
 	return err
 }
 
-// withSemaphore calls f when there is a slot, unless ctx ends before that.
+// withSemaphore calls f while holding a slot of sem. It returns an error if ctx ends before a slot
+// is free.
 func withSemaphore[R any](ctx context.Context, sem chan struct{}, f func() (R, error)) (result R, err error) {
 	select {
 	case sem <- struct{}{}:
@@ -161,7 +174,8 @@ func withSemaphore[R any](ctx context.Context, sem chan struct{}, f func() (R, e
 	}
 }
 
-// recordFailure logs and returns why an address was not joined.
+// recordFailure logs why addr could not be joined, stores the error for the status page, and
+// returns it.
 func (j *joiner) recordFailure(ctx context.Context, addr Address, err error) error {
 	err = j.lifecycle.wrapError(ctx, err)
 	j.failures.record(addr.Addr, err)
@@ -170,59 +184,64 @@ func (j *joiner) recordFailure(ctx context.Context, addr Address, err error) err
 }
 
 const (
-	// maxSeedsPerRound is how many entries are resolved in one round. Each round chooses different ones.
+	// maxSeedsPerRound limits how many entries of a seed list are resolved in one round. Each round
+	// makes a new random choice.
 	maxSeedsPerRound = 4096
 
-	// seedWarningInterval is the time between two warnings of the same seed.
+	// seedWarningInterval is the minimum time between two warnings about the same seed.
 	seedWarningInterval = time.Hour
 
-	// maxSeedBackoffRounds is the maximum number of rounds in which an address that leads to different members is left alone.
+	// maxSeedBackoffRounds is the maximum number of rounds for which an address is skipped because
+	// varying members respond at it. See isMemberAlias.
 	maxSeedBackoffRounds = 128
 )
 
-// rejoiner contacts the configured seeds that are not members.
+// rejoiner periodically contacts the configured seeds and saved peers that are not members.
 type rejoiner struct {
 	nodeDeps
 	engine        *engine
 	joiner        *joiner
 	peers         *peersFile
-	wasAlone      bool          // nobody was found in the last round
-	seedSourceSem chan struct{} // has an entry during a call of the SeedSource
+	wasAlone      bool          // the last round ended without any other member
+	seedSourceSem chan struct{} // holds a token while the SeedSource is being called
 
 	mu       sync.Mutex
-	warnedAt map[string]time.Time  // last warning by seed
-	results  map[string]seedResult // by an address that the node there does not advertise
+	warnedAt map[string]time.Time  // time of the last warning, by seed
+	results  map[string]seedResult // by address, if the responder does not advertise it
 }
 
-// seedResult is where an address has led.
+// seedResult records which node responded at a seed address, and when to contact the address again.
 type seedResult struct {
-	node                         string // that answered
-	backoffRounds, numRoundsLeft int    // rounds in which the address is left alone, and how many of them are left
+	node string // name of the responder
+
+	// backoffRounds is the number of rounds for which the address is skipped, and numRoundsLeft is
+	// how many of those remain.
+	backoffRounds, numRoundsLeft int
 }
 
-// seedRound is one round of contacts. The seeds are worked on in turn, since one exchange mostly makes the others known.
-// But a seed that is slow to answer does not hold up the next one: all seeds of a round have their turn within
-// TCPTimeout.
+// seedRound is one round of contacting seeds. Seeds are contacted one after another, because the
+// first push/pull usually makes the other seeds known as members. A slow seed does not delay the
+// next one, however: all seeds of a round are started within TCPTimeout.
 type seedRound struct {
 	*rejoiner
 	ctx           context.Context
 	wg            sync.WaitGroup
-	seen          sync.Map    // addresses in this round
-	pingedAlias   atomic.Bool // at an address that led to a member
-	lookupFailed  atomic.Bool
-	seedResponded atomic.Bool // somebody has, although this node may be alone
+	seen          sync.Map    // addresses already handled in this round
+	pingedAlias   atomic.Bool // isMemberAlias has used this round's one ping
+	lookupFailed  atomic.Bool // a DNS lookup or the SeedSource failed
+	seedResponded atomic.Bool // a seed responded, even if the join then failed
 	memberAddrs   atomic.Pointer[memberAddrSet]
 }
 
-// memberAddrSet has the addresses of the members.
+// memberAddrSet caches the addresses of all members, including the local node.
 type memberAddrSet struct {
-	view    *[]*Node                // the members
-	isLocal map[netip.AddrPort]bool // whether an address is this node's own
+	view    *[]*Node                // the member list from which the set was built
+	isLocal map[netip.AddrPort]bool // true for the local node, false for other members
 }
 
-// rejoin resolves the seeds and exchanges state with the addresses that no living member has. There is one call at a
-// time. If a period is too short for all seeds, the next one continues, with the entries and the addresses in another
-// order.
+// rejoin runs one round: it resolves the seeds and does a push/pull with each address that does not
+// belong to a live member. Calls never overlap. If the seed interval is too short to reach all
+// seeds, the next round continues the work, with the entries and addresses in a different order.
 func (r *rejoiner) rejoin() {
 	interval := r.config.seedInterval()
 	ctx, cancel := context.WithTimeout(r.lifecycle.ctx, interval)
@@ -233,7 +252,9 @@ func (r *rejoiner) rejoin() {
 	}
 	maps.DeleteFunc(r.warnedAt, func(_ string, at time.Time) bool { return time.Since(at) >= seedWarningInterval })
 	round.wg.Go(func() { round.contactAddrs(r.peers.seeds(), true) })
-	round.wg.Go(func() { // beside the others, since it may take all of the time, or hang
+	// The SeedSource runs concurrently with the rest, because it may use up the whole interval or
+	// hang.
+	round.wg.Go(func() {
 		found, err := runDetached(&r.nodeDeps, ctx, func(ctx context.Context) ([]string, error) {
 			return withSemaphore(ctx, r.seedSourceSem, func() ([]string, error) { return r.dispatcher.callSeedSource(ctx) })
 		})
@@ -249,7 +270,8 @@ func (r *rejoiner) rejoin() {
 	})
 }
 
-// contactEntries resolves a list of seeds, for at most the given time, and contacts them.
+// contactEntries resolves the seeds in list and contacts their addresses. Each lookup may take up
+// to lookupTimeout.
 func (r *seedRound) contactEntries(list []string, lookupTimeout time.Duration) {
 	entries := splitEntries(list)
 	rand.Shuffle(len(entries), func(i, j int) { entries[i], entries[j] = entries[j], entries[i] })
@@ -269,16 +291,17 @@ func (r *seedRound) contactEntries(list []string, lookupTimeout time.Duration) {
 	}
 }
 
-// isAlone reports whether this node knows no other member.
+// isAlone reports whether the local node is the only live member.
 func (r *rejoiner) isAlone() bool { return r.engine.view.numLive.Load() <= 1 }
 
-// hasMember reports whether there is a living member of that name.
+// hasMember reports whether a live member has the given name.
 func (r *rejoiner) hasMember(name string) bool {
 	n := r.engine.nodeNamed(name)
 	return n != nil && isMember(n.State)
 }
 
-// startStaggered calls f, and returns when f has returned or has taken too long.
+// startStaggered runs f on a new goroutine of the round. It returns when f does, or when f has used
+// up one seed's share of TCPTimeout.
 func (r *seedRound) startStaggered(f func()) {
 	done := make(chan struct{})
 	r.wg.Go(func() {
@@ -291,8 +314,9 @@ func (r *seedRound) startStaggered(f func()) {
 	}
 }
 
-// recordLookup notes whether an entry could be resolved or, if it is empty, whether the SeedSource has answered. It warns
-// of each failure once in seedWarningInterval, since they tend to last; in between the lines are for debugging.
+// recordLookup records the result of resolving a seed or, if seed is empty, of calling the
+// SeedSource. Such failures tend to persist, so each is logged as a warning once per
+// seedWarningInterval and at debug level in between.
 func (r *seedRound) recordLookup(seed string, err error) {
 	level := levelDebug
 	if r.shouldWarn(seed, err) {
@@ -312,11 +336,12 @@ func (r *seedRound) recordLookup(seed string, err error) {
 	r.log.writeAt(level, seedUnresolved, seed, err)
 }
 
-// contactAddrs exchanges state with those addresses that no member has, in a random order. They are those of a seed or of
-// remembered peers.
+// contactAddrs does a push/pull, in random order, with each address in list that does not belong to
+// a member. The addresses come either from a seed or from the peers file.
 func (r *seedRound) contactAddrs(list []Address, fromPeersFile bool) {
 	list = slices.DeleteFunc(list, func(a Address) bool {
-		_, seen := r.seen.LoadOrStore([2]any{a, fromPeersFile}, true) // several names can have the same addresses
+		// Several names can resolve to the same address.
+		_, seen := r.seen.LoadOrStore([2]any{a, fromPeersFile}, true)
 		return seen || r.isKnown(a, fromPeersFile)
 	})
 	rand.Shuffle(len(list), func(i, j int) { list[i], list[j] = list[j], list[i] })
@@ -332,7 +357,8 @@ func (r *seedRound) contactAddrs(list []Address, fromPeersFile bool) {
 	}
 }
 
-// shouldWarn reports whether something failed for the first time in seedWarningInterval, or since it worked.
+// shouldWarn records the result of the operation named by key. It reports whether a failure is the
+// first within seedWarningInterval, or the first since the operation last succeeded.
 func (r *seedRound) shouldWarn(key string, err error) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -345,7 +371,8 @@ func (r *seedRound) shouldWarn(key string, err error) bool {
 	return !warned
 }
 
-// warnIfRejected warns, once in seedWarningInterval, that a node is alone although a seed answers: a key or a label is wrong.
+// warnIfRejected logs a warning if the local node is alone although the seed at a responded, which
+// points to a wrong key or label. It warns once per seedWarningInterval for each address.
 func (r *seedRound) warnIfRejected(a Address, err error) {
 	if !r.isAlone() || !peerResponded(err) || r.lifecycle.isShutdown() {
 		return
@@ -356,9 +383,11 @@ func (r *seedRound) warnIfRejected(a Address, err error) {
 	}
 }
 
-// pushPullIfUnknown makes the exchange, unless the address leads to a member or perhaps into another cluster.
+// pushPullIfUnknown does a joining push/pull with a, unless the address leads to a current member
+// or might lead to another cluster.
 func (r *seedRound) pushPullIfUnknown(a Address, fromPeersFile bool) error {
-	isKnown := func() bool { return r.isKnown(a, fromPeersFile) } // an earlier exchange may have made the node known
+	// This is checked repeatedly, because another push/pull may make the node known at any time.
+	isKnown := func() bool { return r.isKnown(a, fromPeersFile) }
 	if isKnown() || r.isMemberAlias(a) || fromPeersFile && !r.verifyPeerCluster(&a) {
 		return nil
 	}
@@ -385,12 +414,16 @@ func (r *seedRound) pushPullIfUnknown(a Address, fromPeersFile bool) error {
 	return err
 }
 
-// isMemberAlias reports whether a member answered at an address which it does not advertise, and still does. Without this
-// memory, a second address of each member, or that of a load balancer, would cause an exchange in each round. One such
-// address is asked in each round. Behind a load balancer, another member answers. That can join parts of a cluster that
-// never met, so then an exchange follows, but less and less often while this node learns nothing. Each time that the
-// same member answers again, the pause after the next change becomes shorter: the address of a machine that is replaced
-// from time to time is no load balancer.
+// isMemberAlias reports whether a can be skipped because a member responded there earlier, although
+// it does not advertise that address, and is assumed to still do so. Without this check, a member's
+// second address or the address of a load balancer would cause a push/pull in every round. Each
+// round verifies one such address with a ping.
+//
+// Behind a load balancer, the ping can reach a different member. A push/pull then follows, because
+// it may connect parts of a cluster that have never met, but with a backoff that grows as long as
+// the local node learns nothing new. Whenever the same member responds again, the backoff that
+// applies after the next change shrinks, so that the address of a machine that is replaced
+// occasionally is not treated as a load balancer.
 func (r *seedRound) isMemberAlias(a Address) bool {
 	r.mu.Lock()
 	result := r.results[a.Addr]
@@ -413,23 +446,26 @@ func (r *seedRound) isMemberAlias(a Address) bool {
 	return true
 }
 
-// pingByName asks the node at an address whether it has a name.
+// pingByName pings a over a stream, and returns nil if the node there has the given name.
 func (r *seedRound) pingByName(a Address, name string) error {
 	ctx, cancel := context.WithTimeout(r.lifecycle.ctx, 2*r.config.TCPTimeout)
 	defer cancel()
 	return r.joiner.streams.ping(ctx, Address{Addr: a.Addr, Name: name}, 0, r.config.TCPTimeout)
 }
 
-// verifyPeerCluster reports whether a node of this cluster has the address of a remembered peer. The address may belong to another
-// cluster by now, and an exchange would merge the two. A label prevents that. Without it, one of the peers has to be
-// there: after a restart, they may have changed places.
+// verifyPeerCluster reports whether it is safe to join the address of a saved peer. The address may
+// belong to another cluster by now, and a push/pull would merge the two clusters. A label prevents
+// that. Without a label, the node at the address must be one of the saved peers, but not
+// necessarily the same one, because peers may swap addresses when they restart. If the saved name
+// no longer applies, a.Name is replaced or cleared.
 func (r *seedRound) verifyPeerCluster(a *Address) bool {
-	if a.Name == "" { // somebody wrote that into the file
+	if a.Name == "" { // the address was added to the file by hand
 		return true
 	}
 	if a.Name != r.config.Name {
 		err := r.pingByName(*a, a.Name)
-		_, checksNames := r.config.Transport.(*TLSTransport) // so it may have failed because of the name
+		// Over TLS, a wrong node name can make the connection itself fail.
+		_, checksNames := r.config.Transport.(*TLSTransport)
 		if err == nil || isConnRefused(err) || isTimeout(err) || !checksNames && isUnreachable(err) {
 			return err == nil
 		}
@@ -449,8 +485,9 @@ func (r *seedRound) verifyPeerCluster(a *Address) bool {
 	return r.peers.hasPeer(a.Name)
 }
 
-// isKnown reports whether an address belongs to a living member or to this node. An entry with a node name refers to
-// the node with that name, whatever its address. A peer with the name of this node is where it was before.
+// isKnown reports whether a belongs to a live member or to the local node. An address with a node
+// name refers to the node of that name, whatever its current address. The exception is a saved peer
+// with the local node's name: that is a former address of the local node.
 func (r *seedRound) isKnown(a Address, fromPeersFile bool) bool {
 	isLocal, isTaken := r.lookupAddr(comparableAddr(a))
 	if isLocal || a.Name == "" || fromPeersFile && a.Name == r.config.Name {
@@ -459,9 +496,11 @@ func (r *seedRound) isKnown(a Address, fromPeersFile bool) bool {
 	return r.hasMember(a.Name)
 }
 
-// lookupAddr reports whether an address belongs to this node, and whether it belongs to any member. It lists the addresses
-// again only for one that is not in the list. A list of seeds that is the same on all nodes may contain this node with
-// an address other than the advertised one, so all addresses of this machine count at which it accepts streams.
+// lookupAddr reports whether an address belongs to the local node (isLocal), and whether it belongs
+// to any member (isTaken). It rebuilds the cached address set only on a miss.
+//
+// A seed list that all nodes share may name the local node by an address other than the advertised
+// one, so every address of this machine at which the node accepts streams counts as local.
 func (r *seedRound) lookupAddr(at netip.AddrPort) (isLocal, isTaken bool) {
 	view := r.engine.view.list.Load()
 	if set := r.memberAddrs.Load(); set != nil {

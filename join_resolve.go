@@ -1,5 +1,8 @@
 package memberlist
 
+// This file parses seeds and resolves them to addresses. A seed, or entry, is an IP address, a host
+// name or a DNS SRV name, with an optional node name and port.
+
 import (
 	"cmp"
 	"context"
@@ -16,10 +19,9 @@ import (
 	"github.com/miekg/dns"
 )
 
-// Seeds are names, addresses or services. This file finds out which addresses they mean.
-
-// splitEntries returns the entries of a list for Join, without space around them and without empty ones. An entry with
-// commas or line ends is a list of its own, as people type it into a flag or a file.
+// splitEntries normalizes a seed list: it trims white space and drops empty entries. An element
+// that contains commas, semicolons or line breaks, as users type them into a flag or a file, is
+// split into several entries.
 func splitEntries(list []string) []string {
 	var entries []string
 	for _, text := range list {
@@ -36,8 +38,9 @@ func splitEntries(list []string) []string {
 	return entries
 }
 
-// isSingleEntry reports whether a text is one entry although it has separators: they are in the name of the node, before the
-// slash, and what is in front of them is no entry.
+// isSingleEntry reports whether text is one entry even if it contains separators. That is the case
+// if the separators are all in the node name, before the slash, and the text before the first one
+// is not a valid entry by itself.
 func isSingleEntry(text string) bool {
 	name, host, named := strings.Cut(text, "/")
 	parts := strings.FieldsFunc(name, isSeparator)
@@ -48,15 +51,16 @@ func isSingleEntry(text string) bool {
 	return err != nil
 }
 
-// joinTarget is a parsed entry of Join, or one of the hosts for which it stands.
+// joinTarget is a parsed seed entry, or one of the hosts that an SRV entry expands to.
 type joinTarget struct {
 	node string // node name before the first slash; may be empty
-	host string // name to look up, or the IP as in the entry
+	host string // name to look up, or the IP address as written in the entry
 	port uint16
-	ips  []netip.Addr // of the host, if they are known without a lookup
+	ips  []netip.Addr // the host's addresses, if known without a lookup
 }
 
-// parseJoinTarget parses an entry: an optional "node/", a host name, IPv4 or IPv6 address, and an optional port.
+// parseJoinTarget parses an entry of the form "[node/]host[:port]", where host is a host name, an
+// IPv4 address or an IPv6 address.
 func parseJoinTarget(entry string, defaultPort int) (joinTarget, error) {
 	var t joinTarget
 	rest := trimSpace(entry)
@@ -103,9 +107,9 @@ func parseJoinTarget(entry string, defaultPort int) (joinTarget, error) {
 	return t, nil
 }
 
-// splitHostPort splits "host:port" if there is a port, and otherwise returns the default one. A host in brackets has
-// one if a colon follows the bracket. Any other host has one if the entry contains exactly one colon. So a bare IPv6
-// address has none, and "host:" has an empty one.
+// splitHostPort splits "host:port", and returns defaultPort if s has no port. A host in brackets
+// has a port if a colon follows the closing bracket. Any other host has a port if s contains
+// exactly one colon, so a bare IPv6 address has no port and "host:" has an empty one.
 func splitHostPort(s, defaultPort string) (host, port string, err error) {
 	if !strings.HasPrefix(s, "[") {
 		if host, port, _ = strings.Cut(s, ":"); strings.Count(s, ":") == 1 {
@@ -127,27 +131,27 @@ func splitHostPort(s, defaultPort string) (host, port string, err error) {
 	return host, port, nil
 }
 
-// isSRVName reports whether a name has the form "_service._proto.name" of SRV records.
+// isSRVName reports whether host has the form of an SRV name, "_service._proto.name".
 func isSRVName(host string) bool {
 	labels := strings.SplitN(host, ".", 3)
 	return len(labels) == 3 && strings.HasPrefix(labels[0], "_") && strings.HasPrefix(labels[1], "_") && labels[2] != ""
 }
 
-// Limits for one SRV name: the number of hosts that are used, and of their addresses.
+// Limits on the number of hosts, and of their addresses, that are used from one SRV name.
 const (
 	maxSRVTargets = 128
 	maxSRVAddrs   = 1024
 )
 
-// systemDNSConfig is the file that the system's resolver reads.
+// systemDNSConfig is the configuration file of the system resolver.
 const systemDNSConfig = "/etc/resolv.conf"
 
-// resolver resolves entries of Join and Config.Seeds to addresses. It caches nothing, so each call gets the
-// current answers of the name servers. It is safe for concurrent use.
+// resolver resolves the entries of Join and Config.Seeds to addresses. It does not cache, so every
+// call sees the current DNS records. It is safe for concurrent use.
 type resolver struct {
 	cfg        *Config
 	log        *logger
-	configPath string // like resolv.conf
+	configPath string // a file in resolv.conf format
 
 	// Tests replace these functions.
 	dial         func(ctx context.Context, network, addr string) (net.Conn, error)
@@ -156,6 +160,7 @@ type resolver struct {
 	hostsFileIPs func(ctx context.Context, network, host string) ([]netip.Addr, error)
 }
 
+// newResolver returns a resolver for cfg. It logs a warning if Config.DNSConfigPath is unusable.
 func newResolver(cfg *Config, log *logger) *resolver {
 	r := &resolver{
 		cfg:          cfg,
@@ -176,14 +181,17 @@ func newResolver(cfg *Config, log *logger) *resolver {
 	return r
 }
 
-// hasCustomServers reports whether the configuration names other name servers than those of the system.
+// hasCustomServers reports whether Config.DNSConfigPath selects name servers other than the
+// system's.
 func (r *resolver) hasCustomServers() bool { return r.configPath != systemDNSConfig }
 
-// resolve returns the addresses of an entry of Join, all with the node name of the entry. If the name has the form of
-// SRV records and there are any, it uses their hosts and ports, not the port of the entry. It leaves out hosts that
-// cannot be found, and fails only if there are no others. If a lookup failed, the error is an *UnreachableError. With
-// again set, nobody answered at the result of the first call: the addresses that come with SRV records can be
-// incomplete, so the hosts are looked up.
+// resolve returns the addresses of a seed entry, each with the entry's node name. If the host is an
+// SRV name that has records, their hosts and ports are used and the entry's port is ignored. Hosts
+// that cannot be resolved are skipped, and resolve fails only if none remain. A failed lookup is
+// reported as an *UnreachableError.
+//
+// isRetry means that no node responded at the addresses from an earlier call. The addresses that
+// accompany SRV records can be incomplete, so a retry ignores them and looks up each host.
 func (r *resolver) resolve(ctx context.Context, entry string, isRetry bool) ([]Address, error) {
 	target, err := parseJoinTarget(entry, r.cfg.defaultPeerPort())
 	if err != nil {
@@ -209,7 +217,7 @@ func (r *resolver) fallback(entry string, addr Address) (Address, bool) {
 	return Address{Addr: netip.AddrPortFrom(at.Addr(), target.port).String(), Name: addr.Name}, true
 }
 
-// resolveTarget returns the addresses of a host.
+// resolveTarget returns the addresses of a single host, looking it up if necessary.
 func (r *resolver) resolveTarget(ctx context.Context, t joinTarget) (list []Address, err error) {
 	if len(t.ips) == 0 {
 		if t.ips, err = r.lookupIPs(ctx, t.host); err != nil {
@@ -225,7 +233,8 @@ func (r *resolver) resolveTarget(ctx context.Context, t joinTarget) (list []Addr
 	return list, nil
 }
 
-// resolveSRVTargets returns the addresses of the hosts of an entry, in order.
+// resolveSRVTargets resolves the hosts of an SRV entry concurrently and returns their addresses in
+// order. It fails only if no host can be resolved.
 func (r *resolver) resolveSRVTargets(ctx context.Context, entry string, hosts []joinTarget) ([]Address, error) {
 	found, errs := mapConcurrently(hosts, func(t joinTarget) ([]Address, error) {
 		addrs, err := r.resolveTarget(ctx, t)
@@ -240,9 +249,10 @@ func (r *resolver) resolveSRVTargets(ctx context.Context, entry string, hosts []
 	return found[:min(len(found), maxSRVAddrs)], nil
 }
 
-// lookupIPs returns the addresses of a name. The system's resolver knows them, unless the configuration has other name
-// servers. Then the order is: the hosts file, these servers, and the system if they do not answer. A name that they do not
-// know is asked of nobody else: elsewhere, another machine can have it.
+// lookupIPs returns the IP addresses of host. It normally uses the system resolver. With custom
+// name servers, it tries the hosts file, then those servers, and the system resolver only if they
+// do not respond. If they respond that the name does not exist, that is final, because the same
+// name may refer to a different machine elsewhere.
 func (r *resolver) lookupIPs(ctx context.Context, host string) ([]netip.Addr, error) {
 	if r.hasCustomServers() {
 		if ips, err := r.hostsFileIPs(ctx, "ip", host); err == nil {
@@ -261,13 +271,14 @@ func (r *resolver) lookupIPs(ctx context.Context, host string) ([]netip.Addr, er
 	return ips, err
 }
 
-// failDial leaves a resolver nothing but the hosts file.
+// failDial is a dial function that always fails. It restricts a net.Resolver to the hosts file.
 func failDial(context.Context, string, string) (net.Conn, error) {
 	return nil, errors.New("no name server is asked")
 }
 
-// lookupSRV returns the hosts in the SRV records of a target. It asks the name servers itself, since the system's
-// resolver does not return the addresses that come with the records.
+// lookupSRV returns the hosts in the SRV records of target. It queries the name servers directly,
+// because the system resolver does not return the addresses that accompany the records, and uses
+// the system resolver only as a fallback.
 func (r *resolver) lookupSRV(ctx context.Context, target joinTarget, isRetry bool) []joinTarget {
 	records, extra, notFound := r.query(ctx, target.host, dns.TypeSRV)
 	if isRetry {
@@ -296,9 +307,10 @@ func (r *resolver) lookupSRV(ctx context.Context, target joinTarget, isRetry boo
 	return found[:min(len(found), maxSRVTargets)]
 }
 
-// query asks the name servers of the file for records of some types. It tries the names of the search list in turn, as
-// the system's resolver does. extra are the records that the servers added. If the servers have answered, and there are
-// no such records or only addresses that lead nowhere, missing says so; otherwise it is nil.
+// query requests records of the given types for host from the name servers in r.configPath. Like
+// the system resolver, it tries the names of the search list in order. extra holds the additional
+// records of the responses. notFound is non-nil only if the servers responded, and there are either
+// no such records or only unusable addresses.
 func (r *resolver) query(ctx context.Context, host string, types ...uint16) (records, extra []dns.RR, notFound error) {
 	config, err := r.loadDNSConfig()
 	if err != nil {
@@ -309,7 +321,8 @@ func (r *resolver) query(ctx context.Context, host string, types ...uint16) (rec
 		ips := recordAddrs([]dns.RR{rr})
 		return hasWantedType(rr) && len(usableAddrs(ips)) == len(ips)
 	}
-	// Some servers drop only the questions for AAAA. So one that is silent is still asked for the types before.
+	// Some servers drop only AAAA queries. Each type therefore has its own list of servers, so that
+	// a server that does not respond to one type is still queried for the types before it.
 	servers := make([][]string, len(types))
 	for i := range servers {
 		servers[i] = slices.Clone(config.Servers)
@@ -332,7 +345,8 @@ func (r *resolver) query(ctx context.Context, host string, types ...uint16) (rec
 				}
 				continue
 			}
-			// An empty answer says nothing about the other types. One that denies or blocks the name does.
+			// An empty response implies nothing about the other types, whereas a response that
+			// denies or blocks the name does.
 			if numResponses++; numResponses == len(types) || resp.Rcode == dns.RcodeNameError || slices.ContainsFunc(resp.Answer, hasWantedType) {
 				notFound = &net.DNSError{Err: "no such host", Name: host, Server: servers[i][0], IsNotFound: true}
 			}
@@ -345,12 +359,14 @@ func (r *resolver) query(ctx context.Context, host string, types ...uint16) (rec
 	return records, extra, notFound
 }
 
-// ednsUDPSize is the length up to which name servers may answer by UDP (RFC 6891). Datagrams of that length pass all networks.
+// ednsUDPSize is the largest UDP response, in bytes, that name servers may send (RFC 6891).
+// Datagrams of this size pass through all networks.
 const ednsUDPSize = 1232
 
-// queryServers sends a question to one server after the other, until one knows the answer: over TCP, since many addresses
-// do not fit into a datagram, and then by UDP. What is left of an answer that was cut off is better than nothing. A server
-// that is silent is taken off the list, since each question would take as long.
+// queryServers sends req to each server in order until one gives a definitive response. It tries
+// TCP first, because a long list of addresses does not fit in a datagram, and then UDP. A truncated
+// response is accepted, since some records are better than none. A server that does not respond is
+// removed from *servers, because every further query to it would take as long.
 func (r *resolver) queryServers(ctx context.Context, servers *[]string, req *dns.Msg) (resp *dns.Msg, err error) {
 	for i := 0; i < len(*servers); {
 		for _, network := range []string{"tcp", "udp"} {
@@ -370,13 +386,15 @@ func (r *resolver) queryServers(ctx context.Context, servers *[]string, req *dns
 	return nil, err
 }
 
-// dnsQueryTimeout is the maximum time for a question. Many networks drop TCP to name servers, and then there must be time
-// for other ways.
+// dnsQueryTimeout limits a single DNS query. Many networks drop TCP traffic to name servers, and
+// there must be time left for the alternatives.
 const dnsQueryTimeout = 2 * time.Second
 
-// queryServer sends a question to a server. It takes at most dnsQueryTimeout and Config.TCPTimeout. If ctx has a deadline, it
-// takes at most a quarter of the time that is left. With an error, it returns the answer of a server that does not know
-// more: it has a fault, refuses the question, is responsible for other names, or had no room for any record.
+// queryServer sends req to one server. It waits no longer than dnsQueryTimeout, Config.TCPTimeout,
+// or a quarter of the time left until the deadline of ctx.
+//
+// It returns both a response and an error if the server responded but could not help: it failed,
+// refused the query, is not responsible for the name, or had no space for any record.
 func (r *resolver) queryServer(ctx context.Context, network, server string, req *dns.Msg) (*dns.Msg, error) {
 	timeout := min(r.cfg.TCPTimeout, dnsQueryTimeout)
 	if deadline, ok := ctx.Deadline(); ok {
@@ -404,7 +422,8 @@ func (r *resolver) queryServer(ctx context.Context, network, server string, req 
 	return resp, nil
 }
 
-// loadDNSConfig reads the file. Each server is "host:port", since an entry may have its own port.
+// loadDNSConfig reads the file at r.configPath. Servers are returned as "host:port", because each
+// may have its own port.
 func (r *resolver) loadDNSConfig() (*dns.ClientConfig, error) {
 	file := readFile(r.configPath, maxPeersFileSize, false)
 	if file.err != nil {
@@ -427,7 +446,7 @@ func (r *resolver) loadDNSConfig() (*dns.ClientConfig, error) {
 	return config, nil
 }
 
-// recordAddrs returns the addresses in DNS records.
+// recordAddrs returns the IP addresses in the A and AAAA records.
 func recordAddrs(records []dns.RR) (ips []netip.Addr) {
 	for _, rr := range records {
 		var raw net.IP
@@ -444,9 +463,9 @@ func recordAddrs(records []dns.RR) (ips []netip.Addr) {
 	return ips
 }
 
-// usableAddrs returns each address once, in order, with IPv4 addresses in their short form. It leaves out addresses that
-// lead to no other node. For example, a name server that blocks a name answers with 0.0.0.0, where this node itself
-// would answer.
+// usableAddrs returns ips in order, without duplicates and with IPv4 addresses in their 4-byte
+// form. It drops addresses that cannot belong to another node. For example, a name server that
+// blocks a name returns 0.0.0.0, which would reach the local node.
 func usableAddrs(ips []netip.Addr) []netip.Addr {
 	seen := make(map[netip.Addr]bool, len(ips))
 	var list []netip.Addr

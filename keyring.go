@@ -1,5 +1,8 @@
 package memberlist
 
+// This file implements the Keyring and the ways in which keys get into it: key rotation, key files,
+// and the parsing of keys from text.
+
 import (
 	"bytes"
 	"cmp"
@@ -24,34 +27,43 @@ import (
 
 var errKeySize = errors.New("key size must be 16, 24 or 32 bytes")
 
-// Keyring holds the keys of a cluster. The primary key, which is the first one, encrypts messages; every key decrypts
-// them. To rotate the key of a running cluster, add the new key on all nodes, then make it primary on all nodes, then
-// remove the old key.
+// Keyring holds the encryption keys of a cluster. The first key is the primary key and encrypts
+// outgoing messages; any key can decrypt incoming ones. To rotate the key of a running cluster, add
+// the new key on all nodes, then make it the primary key on all nodes, and finally remove the old
+// key.
 //
-// A change applies to the next packet and the next stream. The zero value is an empty ring, which encrypts nothing. A
-// Keyring is safe for concurrent use and must not be copied.
+// A change takes effect with the next packet and the next stream. The zero value is an empty
+// keyring, which does not encrypt. A Keyring is safe for concurrent use and must not be copied.
 type Keyring struct {
-	mu sync.Mutex // held while keys are replaced
+	mu sync.Mutex // serializes changes to keys
 
-	// keys is always replaced as a whole, and its elements never change. So readers, one for each packet, need no lock.
+	// keys is copy-on-write and its elements are immutable, so it can be read for every packet
+	// without a lock.
 	keys atomic.Pointer[[]aeadKey]
 
-	rotationKey  []byte   // the key of the latest call of RotateKey; guarded by change
-	file         *keyFile // nil if the ring follows none
-	secretKey    string   // the Config.SecretKey for which Create made it; empty if the program did
-	fromEmptyKey bool     // it was made with an empty key, as that of a variable that is not set
+	rotationKey []byte   // key of the latest RotateKey call; guarded by mu
+	file        *keyFile // nil unless the keyring was created by KeyFile
+
+	// secretKey is the Config.SecretKey for which Create made the keyring. It is empty if the
+	// application made the keyring.
+	secretKey string
+
+	// fromEmptyKey is set if NewKeyring was given an empty but non-nil key, which typically comes
+	// from an unset variable.
+	fromEmptyKey bool
 }
 
-// aeadKey is a key and its cipher. The cipher is made only once, since that costs more than sealing a small packet.
+// aeadKey is a key with its AES-GCM cipher. The cipher is created only once, because that costs
+// more than encrypting a small packet.
 type aeadKey struct {
 	key   []byte
 	aead  cipher.AEAD
 	usage *keyUsage
 }
 
-// NewKeyring returns a ring with the primary key and the others, in order and without duplicates. Keys of 16, 24 or 32
-// bytes select AES-128, AES-192 or AES-256. Without any key the ring is empty. It is an error to pass keys without a
-// primary key.
+// NewKeyring returns a keyring that holds primaryKey followed by keys, in order and without
+// duplicates. A key of 16, 24 or 32 bytes selects AES-128, AES-192 or AES-256. If no keys are given
+// at all, the keyring is empty. It is an error to pass keys without a primary key.
 func NewKeyring(keys [][]byte, primaryKey []byte) (*Keyring, error) {
 	ring := new(Keyring)
 	if len(primaryKey) == 0 {
@@ -67,7 +79,7 @@ func NewKeyring(keys [][]byte, primaryKey []byte) (*Keyring, error) {
 	return ring, nil
 }
 
-// ValidateKey returns an error unless the key has 16, 24 or 32 bytes.
+// ValidateKey returns an error unless key is 16, 24 or 32 bytes long.
 func ValidateKey(key []byte) error {
 	switch len(key) {
 	case 16, 24, 32:
@@ -81,13 +93,18 @@ var (
 	toStdBase64         = strings.NewReplacer("-", "+", "_", "/")
 )
 
-// ParseKey reads a key from text, such as a flag or an environment variable; [KeyFile] reads a file. A key has 16, 24
-// or 32 random bytes, written in hexadecimal digits or in base64 with either alphabet, with or without padding. Space,
-// quotes and byte-order marks around it are ignored, and so are "0x", spaces, colons and hyphens in hexadecimal digits.
-// Escapes of JSON are read. Two keys are an error. Text of 32 hexadecimal digits is read as 16 bytes, although it could be base64 as well.
+// ParseKey parses a key from text, such as a flag or an environment variable. To read keys from a
+// file, use [KeyFile].
 //
-// Some passphrases and paths of files are base64 of the right length, and so is a key that was encoded twice. ParseKey
-// reads them like other keys, and [Create] logs a warning. The error never contains any part of the key.
+// A key is 16, 24 or 32 random bytes, written in hexadecimal or in base64. Both base64 alphabets
+// are accepted, with or without padding. Surrounding white space, quotation marks and byte-order
+// marks are ignored, as are a "0x" prefix and any spaces, colons and hyphens between hexadecimal
+// digits. JSON escapes are decoded. Text that contains more than one key is an error. 32
+// hexadecimal digits are read as 16 bytes, even though they are also valid base64.
+//
+// Some passphrases and file paths happen to be base64 of the right length, and so does a key that
+// was encoded twice. ParseKey accepts these, and [Create] logs a warning about them. The error
+// never contains any part of the key.
 func ParseKey(text string) ([]byte, error) {
 	key, err := decodeKey(text)
 	if err != nil {
@@ -172,8 +189,10 @@ func decodeKey(text string) ([]byte, error) {
 	return nil, fmt.Errorf("key of %d characters is neither hex nor base64 of random bytes%s: the key itself is needed, not a passphrase or the path of a file", len(text), space)
 }
 
-// countKeys returns how many keys a text has if it is a list of them, and otherwise 1. Each kind of gap is also tried
-// alone, since the others can be inside of the keys. A part that ends with a colon or a hyphen goes on in the next one.
+// countKeys returns the number of keys in text if it is a list of keys, and otherwise 1. It tries
+// all separators together and then each one alone, because the others can occur inside a key. A
+// part that begins or ends with a colon or a hyphen is not a complete key: it continues in the
+// adjacent part.
 func countKeys(text string) int {
 	text = strings.Join(strings.Fields(text), " ")
 	isNotKey := func(part string) bool {
@@ -189,14 +208,14 @@ func countKeys(text string) int {
 	return 1
 }
 
-// trimKey removes what can surround the text of a key.
+// trimKey strips encoding marks, and the white space and quotation marks around a key.
 func trimKey(text string) string {
 	return strings.TrimFunc(stripEncodingMarks(text), func(r rune) bool { return isBlank(r) || strings.ContainsRune(quotationMarks, r) })
 }
 
-// looksLikePassphrase reports whether a text is a passphrase or a path: it has no capital letter and no digit,
-// or begins with a slash and has at most two of them. Of the keys of 16 random bytes in base64, one
-// in five million looks like that, and of longer ones practically none.
+// looksLikePassphrase reports whether text looks like a passphrase or a path rather than a key: it
+// has no capital letters or digits, or it begins with a slash and has at most two. One in five
+// million random 16-byte keys looks like that in base64, and practically no longer key does.
 func looksLikePassphrase(text string) bool {
 	numUpperOrDigit := 0
 	for _, r := range text {
@@ -207,14 +226,14 @@ func looksLikePassphrase(text string) bool {
 	return numUpperOrDigit == 0 || text[0] == '/' && numUpperOrDigit <= 2
 }
 
-// isEncodedKey reports whether a key, or what should be one, is the text of another key.
+// isEncodedKey reports whether the bytes of key are themselves a key in hexadecimal or base64.
 func isEncodedKey(key []byte) bool {
 	_, err := decodeKey(string(key))
 	return err == nil && !looksLikePassphrase(string(key))
 }
 
-// keyWarning says what is wrong with a key that works but is hardly meant, or returns the empty string.
-// Random bytes practically never look like that.
+// keyWarning describes why a valid key is probably a mistake, or returns "" if it looks fine.
+// Random bytes practically never trigger a warning.
 func keyWarning(key []byte) string {
 	switch {
 	case isEncodedKey(key):
@@ -227,15 +246,15 @@ func keyWarning(key []byte) string {
 	return ""
 }
 
-// AddKey adds a key, which from then on decrypts messages. The first key of an empty ring becomes the primary key.
-// Adding a key that is in the ring does nothing.
+// AddKey adds a key, which is then available for decryption. The first key added to an empty
+// keyring becomes the primary key. Adding a key that is already present does nothing.
 func (k *Keyring) AddKey(key []byte) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.add(key)
 }
 
-// add is AddKey. The lock is held.
+// add implements AddKey. k.mu must be held.
 func (k *Keyring) add(key []byte) error {
 	keys := k.load()
 	if indexOfKey(keys, key) >= 0 {
@@ -249,10 +268,10 @@ func (k *Keyring) add(key []byte) error {
 	return err
 }
 
-// set gives the ring these keys, each of them once. Keys that stay keep their counts. After an error
-// the ring is as before. The lock is held.
+// set replaces the contents of the keyring with keys, ignoring duplicates. Keys that remain keep
+// their usage statistics. On error, the keyring is unchanged. k.mu must be held.
 func (k *Keyring) set(keys [][]byte) error {
-	existing := make(map[string]*aeadKey) // nil for those that next has
+	existing := make(map[string]*aeadKey) // nil once the key is in next
 	for i, key := range k.load() {
 		existing[string(key.key)] = &k.load()[i]
 	}
@@ -275,15 +294,15 @@ func (k *Keyring) set(keys [][]byte) error {
 	return nil
 }
 
-// UseKey makes a key of the ring the primary key. The others keep their order. A key
-// that is not in the ring is an error.
+// UseKey makes key the primary key. The other keys keep their order. It returns an error if key is
+// not in the keyring.
 func (k *Keyring) UseKey(key []byte) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.makePrimary(key)
 }
 
-// makePrimary makes a key the primary one. The lock is held.
+// makePrimary implements UseKey. k.mu must be held.
 func (k *Keyring) makePrimary(key []byte) error {
 	if indexOfKey(k.load(), key) < 0 {
 		return errors.New("requested key is not in the keyring")
@@ -291,8 +310,8 @@ func (k *Keyring) makePrimary(key []byte) error {
 	return k.set(slices.Concat([][]byte{key}, k.GetKeys()))
 }
 
-// RemoveKey removes a key from the ring. Removing the primary key is an error.
-// Removing a key that is not in the ring does nothing.
+// RemoveKey removes a key from the keyring. It returns an error for the primary key, and does
+// nothing if the key is not present.
 func (k *Keyring) RemoveKey(key []byte) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -302,7 +321,7 @@ func (k *Keyring) RemoveKey(key []byte) error {
 	return k.set(slices.DeleteFunc(k.GetKeys(), func(other []byte) bool { return bytes.Equal(other, key) }))
 }
 
-// GetKeys returns copies of all keys, the primary one first.
+// GetKeys returns copies of all keys, starting with the primary key.
 func (k *Keyring) GetKeys() [][]byte {
 	keys := k.load()
 	copies := make([][]byte, len(keys))
@@ -312,7 +331,7 @@ func (k *Keyring) GetKeys() [][]byte {
 	return copies
 }
 
-// GetPrimaryKey returns a copy of the primary key, or nil if the ring is empty.
+// GetPrimaryKey returns a copy of the primary key, or nil if the keyring is empty.
 func (k *Keyring) GetPrimaryKey() []byte {
 	if keys := k.load(); len(keys) > 0 {
 		return bytes.Clone(keys[0].key)
@@ -320,7 +339,7 @@ func (k *Keyring) GetPrimaryKey() []byte {
 	return nil
 }
 
-// load returns the current keys. They must not be changed. A nil ring has none.
+// load returns the current keys, which the caller must not modify. A nil keyring has no keys.
 func (k *Keyring) load() []aeadKey {
 	if k == nil {
 		return nil
@@ -331,6 +350,7 @@ func (k *Keyring) load() []aeadKey {
 	return nil
 }
 
+// newAEADKey validates and copies key, and creates its cipher.
 func newAEADKey(key []byte) (aeadKey, error) {
 	if err := ValidateKey(key); err != nil {
 		return aeadKey{}, err
@@ -339,7 +359,8 @@ func newAEADKey(key []byte) (aeadKey, error) {
 	if err != nil {
 		return aeadKey{}, err
 	}
-	aead, err := cipher.NewGCMWithRandomNonce(block) // the only GCM of package cipher in FIPS 140-only mode
+	// This is the only GCM that package cipher allows in FIPS 140-only mode.
+	aead, err := cipher.NewGCMWithRandomNonce(block)
 	if err != nil {
 		return aeadKey{}, err
 	}
@@ -350,13 +371,14 @@ func indexOfKey(keys []aeadKey, key []byte) int {
 	return slices.IndexFunc(keys, func(k aeadKey) bool { return bytes.Equal(k.key, key) })
 }
 
-// keyUsage counts what a key of a ring has decrypted, for all nodes that use the ring.
+// keyUsage counts the packets and streams that a key has decrypted, across all nodes that share the
+// keyring.
 type keyUsage struct{ packets, streams decryptStats }
 
-// decryptStats is the number of decrypted packets or streams, and the time of the last one.
+// decryptStats holds the number of decryptions and the time of the last one.
 type decryptStats struct {
 	count  atomic.Uint64
-	lastAt atomic.Int64 // in nanoseconds since 1970; 0 if never
+	lastAt atomic.Int64 // Unix nanoseconds; 0 if never
 }
 
 func (s *decryptStats) record(at time.Time) {
@@ -371,8 +393,8 @@ func (s *decryptStats) load() (count uint64, last time.Time) {
 	return s.count.Load(), last
 }
 
-// KeyFingerprint returns eight hexadecimal digits that identify a key. They are the
-// beginning of a SHA-256 sum and do not reveal the key.
+// KeyFingerprint returns eight hexadecimal digits that identify a key without revealing it. They
+// are a prefix of a SHA-256 hash.
 func KeyFingerprint(key []byte) string {
 	sum := sha256.Sum256(append([]byte("memberlist key "), key...))
 	return hex.EncodeToString(sum[:4])
@@ -384,7 +406,8 @@ var (
 	errNoLongerPrimary    = errors.New("the new key is not the primary one any more: the others remain")
 )
 
-// beginRotation adds the key that will replace all others, and ends rotations to other keys.
+// beginRotation adds the key that is to replace all others. It supersedes any rotation to a
+// different key.
 func (k *Keyring) beginRotation(key []byte) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -395,8 +418,9 @@ func (k *Keyring) beginRotation(key []byte) error {
 	return err
 }
 
-// runRotationStep makes a step of a rotation when no time is left. If there is a rotation to another key before that,
-// it returns an error within a second.
+// runRotationStep waits until remaining reports that no time is left, then calls step with k.mu
+// held. If a rotation to a different key begins in the meantime, it returns errRotationSuperseded
+// within a second.
 func (k *Keyring) runRotationStep(ctx context.Context, key []byte, step func(key []byte) error, remaining func() time.Duration) error {
 	for {
 		wait := remaining()
@@ -417,7 +441,7 @@ func (k *Keyring) runRotationStep(ctx context.Context, key []byte, step func(key
 	}
 }
 
-// removeOthers removes all keys except the given one, which must be the primary one. The lock is held.
+// removeOthers removes all keys except key, which must be the primary key. k.mu must be held.
 func (k *Keyring) removeOthers(key []byte) error {
 	if indexOfKey(k.load(), key) != 0 {
 		return errNoLongerPrimary
@@ -425,20 +449,26 @@ func (k *Keyring) removeOthers(key []byte) error {
 	return k.set([][]byte{key})
 }
 
-// KeyStatus describes the use of a key of the Keyring. If several nodes of a program share the Keyring, it describes
-// the use by all of them.
+// KeyStatus describes how a key in the Keyring has been used. If several nodes in a process share
+// the Keyring, it covers all of them.
 type KeyStatus struct {
 	// Fingerprint identifies the key without revealing it; see KeyFingerprint.
 	Fingerprint string
-	// Primary reports whether the key encrypts.
+
+	// Primary reports whether this is the primary key, which encrypts outgoing messages.
 	Primary bool
-	// Packets and Streams are how many of each the key has decrypted since it was added to the Keyring.
+
+	// Packets and Streams count the packets and streams that the key has decrypted since it was
+	// added to the Keyring.
 	Packets, Streams uint64
-	// LastPacket and LastStream are when the key last decrypted a packet and a stream, or zero if it never did.
+
+	// LastPacket and LastStream are when the key last decrypted a packet and a stream. They are
+	// zero if it never has.
 	LastPacket, LastStream time.Time
 }
 
-// LastUsed returns when the key last decrypted something, or zero if it never did.
+// LastUsed returns when the key last decrypted a packet or a stream, or the zero time if it never
+// has.
 func (s *KeyStatus) LastUsed() time.Time {
 	if s.LastStream.After(s.LastPacket) {
 		return s.LastStream
@@ -446,22 +476,29 @@ func (s *KeyStatus) LastUsed() time.Time {
 	return s.LastPacket
 }
 
-// KeyFile returns a Keyring with the keys of a file, for Config.Keyring. The first key is the primary one. As long as a
-// node with this Keyring runs, the library reads the file once a second, and the Keyring follows its changes. While the
-// file cannot be read, or anything in it is no key, the Keyring keeps its keys, and the log of the node says why.
+// KeyFile returns a Keyring, for use as Config.Keyring, that holds the keys in the file at path.
+// The first key is the primary key. While a node is running with this Keyring, the library reads
+// the file once a second and applies any changes. If the file becomes unreadable or contains
+// anything that is not a key, the Keyring keeps its current keys and the node logs the reason.
 //
-// The file has one key per line, in a form that [ParseKey] reads, or a JSON array of keys. Empty
-// lines and everything after a "#" are ignored. A Config.SecretKey is lost when the file changes.
+// The file holds one key per line, in any form that [ParseKey] accepts, or a JSON array of keys.
+// Empty lines and everything after a "#" are ignored. A key that was added through Config.SecretKey
+// is dropped when the file changes.
 //
-// To rotate the key of a cluster, change the file in three steps, and finish each step on all nodes before you begin
-// the next one: add the new key behind the old one, put it first, and remove the old one when
-// [Memberlist.KeyringStatus] shows that nobody uses it any more. A program can call [Memberlist.RotateKey] instead.
-// That changes the Keyring but not the file, and lasts until the keys in the file change. So write the new key to the
-// file afterwards, since a node that starts reads the file.
+// To rotate a cluster's key, edit the file in three steps, and complete each step on all nodes
+// before you start the next:
 //
-// A pipe, such as /dev/stdin, is read to its end, and only once.
+//  1. Add the new key after the old one.
+//  2. Move the new key to the top.
+//  3. Remove the old key once [Memberlist.KeyringStatus] shows that it is no longer in use.
 //
-// KeyFile returns an error if the file cannot be read the first time.
+// Alternatively, the application can call [Memberlist.RotateKey]. That changes the Keyring but not
+// the file, and lasts only until the keys in the file change. Write the new key to the file
+// afterward, because a node reads the file when it starts.
+//
+// A pipe, such as /dev/stdin, is read only once, to its end.
+//
+// KeyFile returns an error if the first read of the file fails.
 func KeyFile(path string) (*Keyring, error) {
 	ring := &Keyring{file: &keyFile{watchedFiles: watchedFiles{paths: []string{path}, maxSize: maxKeyFileSize}}}
 	if _, err := ring.reloadFile(); err != nil {
@@ -470,17 +507,18 @@ func KeyFile(path string) (*Keyring, error) {
 	return ring, nil
 }
 
-// maxKeyFileSize is the maximum size of a file with keys.
+// maxKeyFileSize is the maximum size of a key file, in bytes.
 const maxKeyFileSize = 1 << 20
 
+// keyFile is the file that a Keyring created by KeyFile watches.
 type keyFile struct {
-	mu sync.Mutex // held while it is read, which can take long
+	mu sync.Mutex // held during a read, which can be slow
 	watchedFiles
-	keys [][]byte // the last ones that the ring took over
+	keys [][]byte // the file's keys as last applied to the keyring
 }
 
-// reloadFile takes over the keys of the file, and reports whether they have changed. If it cannot, it returns the
-// reason once.
+// reloadFile applies the keys in the key file to the keyring, and reports whether they have
+// changed. If the file is unusable, it returns the error once rather than on every call.
 func (k *Keyring) reloadFile() (changed bool, err error) {
 	f := k.file
 	f.mu.Lock()
@@ -496,7 +534,7 @@ func (k *Keyring) reloadFile() (changed bool, err error) {
 		return false, fmt.Errorf("%s: %w", f.paths[0], err)
 	}
 	if slices.EqualFunc(keys, f.keys, bytes.Equal) {
-		return false, nil // so a comment does not undo what the program has changed
+		return false, nil // editing a comment must not undo the application's changes
 	}
 	f.keys = keys
 	k.mu.Lock()
@@ -504,8 +542,9 @@ func (k *Keyring) reloadFile() (changed bool, err error) {
 	return true, k.set(keys)
 }
 
-// parseKeys reads the text of a file with keys. The tool od writes a key of 32 bytes as two lines with 16 pairs of digits.
-// These could be two keys as well.
+// parseKeys parses the content of a key file. It rejects two consecutive lines of 16
+// space-separated hexadecimal bytes as ambiguous: they could be two keys, or one 32-byte key as
+// printed by od.
 func parseKeys(text string) (keys [][]byte, err error) {
 	prevIsHexDump := false
 	for i, line := range splitLines(text) {

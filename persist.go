@@ -1,5 +1,9 @@
 package memberlist
 
+// This file implements the two files that let a node pick up after a restart: the peers file
+// (Config.PeersFile), which holds the addresses of recent members, and the journal file next to it.
+// Both formats must stay compatible across versions.
+
 import (
 	"cmp"
 	"context"
@@ -22,45 +26,60 @@ import (
 )
 
 const (
-	peersWriteInterval = time.Minute     // least time between two writes, jittered; Leave and Shutdown do not wait
-	minPeerRetention   = 24 * time.Hour  // least time for which a lost peer is remembered
-	maxPeersPerRound   = 16              // most peers that are contacted in a round, unless this node is alone
-	finalSaveTimeout   = 5 * time.Second // how long Leave and Shutdown wait for the disk
-	maxPeers           = 1024
-	maxPeersFileSize   = 1 << 20 // bytes
+	// peersWriteInterval is the minimum time between two writes of the peers file, before jitter.
+	// Leave and Shutdown write immediately.
+	peersWriteInterval = time.Minute
 
-	peersCheckInterval = 100 * time.Millisecond // between two rebuilds of the list, per 100 peers
+	// minPeerRetention is the minimum time for which a lost peer is kept.
+	minPeerRetention = 24 * time.Hour
+
+	// maxPeersPerRound limits how many saved peers are contacted in one seed round, unless the
+	// local node is alone.
+	maxPeersPerRound = 16
+
+	// finalSaveTimeout is how long Leave and Shutdown wait for the disk.
+	finalSaveTimeout = 5 * time.Second
+
+	maxPeers         = 1024    // entries
+	maxPeersFileSize = 1 << 20 // bytes
+
+	// peersCheckInterval is the time between two rebuilds of the peer list, per 100 peers.
+	peersCheckInterval = 100 * time.Millisecond
 )
 
-// savedPeer is a node that is or was recently a member, with its last address.
+// savedPeer is an entry of the peers file: a current or recent member and its last address.
 type savedPeer struct {
 	name   string
 	addr   netip.AddrPort
-	lostAt time.Time // when it was lost, in whole seconds of UTC; zero while it is a member
+	lostAt time.Time // UTC, in whole seconds; zero while the peer is a member
 }
 
 func (p *savedPeer) isLost() bool { return !p.lostAt.IsZero() }
 
-// peersFile stores the addresses of the members in a file, so that this node finds them after a restart. Without
-// Config.PeersFile it does nothing.
+// peersFile saves the addresses of the members to a file, so that the local node can find them
+// after a restart. It does nothing unless Config.PeersFile is set.
 type peersFile struct {
 	nodeDeps
 	engine  *engine
-	journal *journalFile                // beside this one
-	known   atomic.Pointer[[]savedPeer] // while there are other members, this node comes first; nil without a file
-	lastErr atomic.Pointer[error]       // why it cannot be written, if that is so
+	journal *journalFile // stored next to the peers file
+
+	// known is the current peer list, or nil if no file is configured. While there are other
+	// members, the local node is the first entry.
+	known atomic.Pointer[[]savedPeer]
+
+	lastErr atomic.Pointer[error] // why the file cannot be written, or nil
 
 	file struct {
-		sync.Mutex           // held while it is written, which can take long
-		foreign    bool      // it is not one of peers, and is left alone
-		told       time.Time // when that was logged
-		notes      string    // lines that are no peers, as comments
-		written    string    // its content, if nothing has changed since it was read or written
+		sync.Mutex           // held during a write, which can be slow
+		foreign    bool      // the file is not a peers file and must not be overwritten
+		told       time.Time // when a write failure was last logged
+		notes      string    // comments and invalid lines, preserved as comments
+		written    string    // encoding of the list as last read or written
 	}
 }
 
-// start reads the file, and updates it until Shutdown. It does not keep a journal next to a file
-// that it has rejected, because the path is probably wrong.
+// start loads the file and keeps it up to date until Shutdown. It does not keep a journal next to a
+// file that it has rejected, because the path is probably wrong.
 func (p *peersFile) start() {
 	if p.config.PeersFile == "" {
 		return
@@ -74,7 +93,8 @@ func (p *peersFile) start() {
 	}
 }
 
-// load reads the file. Peers that were members count as lost until they are found.
+// load reads and returns the saved peers. Peers that were saved as members count as lost until they
+// are found again. If the file does not exist, load creates its directory.
 func (p *peersFile) load(now time.Time) []savedPeer {
 	path := p.config.PeersFile
 	file := readFile(path, maxPeersFileSize, false)
@@ -105,13 +125,15 @@ func (p *peersFile) load(now time.Time) []savedPeer {
 	return list
 }
 
-// run writes the file when the members have changed, but not often.
+// run rewrites the file whenever the members have changed, but at most about once per
+// peersWriteInterval. It returns on Shutdown.
 func (p *peersFile) run() {
 	for !p.lifecycle.isShutdown() {
-		changed := p.engine.viewChanged() // before the members are read, so that no change is missed
+		// Get the channel before reading the members, so that no change is missed.
+		changed := p.engine.viewChanged()
 		if p.save() {
 			sleepContext(p.lifecycle.ctx, peersWriteInterval*3/4+rand.N(peersWriteInterval/2))
-			continue // it may have failed
+			continue // the write may have failed
 		}
 		// Most changes, such as metadata updates, do not affect the file. Finding that out takes
 		// time in proportion to the number of peers, so large clusters check less often.
@@ -124,13 +146,14 @@ func (p *peersFile) run() {
 	}
 }
 
-// startSave begins to write what has changed, if there is a file. The result is closed when that is done, but also if
-// the disk hangs for too long.
+// startSave starts writing any unsaved changes to the peers file and the journal file, if they are
+// configured. The returned channel is closed when the writes finish, or after finalSaveTimeout if
+// the disk hangs.
 func (p *peersFile) startSave() (done <-chan struct{}) {
 	ctx, cancel := context.WithTimeout(context.Background(), finalSaveTimeout)
 	enabled := p.known.Load() != nil
 	if enabled {
-		p.updateList() // now: this node may be about to leave
+		p.updateList() // synchronously, because the local node may be about to leave
 	}
 	if !enabled || !p.tasks.start(func() { defer cancel(); p.save(); p.journal.save() }) {
 		cancel()
@@ -138,8 +161,9 @@ func (p *peersFile) startSave() (done <-chan struct{}) {
 	return ctx.Done()
 }
 
-// updateList makes the list follow the members. After this node has left, it does nothing: the peers to which the node
-// can return are those that it knew before.
+// updateList brings the peer list up to date with the current members. It does nothing once the
+// local node has left, because the peers to which the node can return are those that it knew before
+// leaving.
 func (p *peersFile) updateList() {
 	self := p.engine.self.Load()
 	if self == nil || self.State == StateLeft {
@@ -152,26 +176,28 @@ func (p *peersFile) updateList() {
 		}
 	}
 	known := *p.known.Load()
-	if len(members) > 0 { // it does not matter any more where this node was before
+	if len(members) > 0 { // the local node's former address is no longer needed
 		known = slices.DeleteFunc(slices.Clone(known), func(known savedPeer) bool { return known.name == self.Name })
 	}
 	list := mergePeers(known, members, p.lastState, time.Now(), max(p.config.ReconnectTimeout, minPeerRetention))
-	if len(members) > 0 { // when this node starts again, one of the others may have its address
+	if len(members) > 0 { // after a restart, another peer may have the local node's address
 		list = slices.Insert(list, 0, savedPeer{name: self.Name, addr: addrPortOf(self.Addr, self.Port)})
 	}
 	p.known.Store(&list)
 }
 
-// lastState asks the core why a node is no longer a member.
+// lastState returns what the core knows about a node that is no longer a member: StateLeft,
+// StateDead, or StateAlive if the node never acked or is unknown.
 func (p *peersFile) lastState(name string) (fate NodeStateType) {
 	p.engine.read(func(c *core, now instant) { fate = c.knownFate(now, name) })
 	return fate
 }
 
-// mergePeers returns the list that follows known, given the other members of the cluster. A member that died stays as a
-// lost peer. A member that left is forgotten, and so is one that never answered, since names can be forged. While this
-// node is alone, it forgets no peer because of its age or of their number: an old address may be the only way back to
-// the cluster.
+// mergePeers returns the next peer list, given the previous list and the current members other than
+// the local node. A member that died is kept as a lost peer for the retention time. A member that
+// left is dropped, and so is one that never acked, because names can be forged. While the local
+// node is alone, no peer is dropped for its age or to respect maxPeers, because an old address may
+// be the only way back to the cluster.
 func mergePeers(known, members []savedPeer, fate func(name string) NodeStateType, now time.Time, retention time.Duration) []savedPeer {
 	names, addrs := make(map[string]bool), make(map[netip.AddrPort]bool)
 	for _, p := range members {
@@ -193,7 +219,7 @@ func mergePeers(known, members []savedPeer, fate func(name string) NodeStateType
 		}
 		list = append(list, p)
 	}
-	// Members come first, and then those that were lost last.
+	// Sort members first, then lost peers, the most recently lost first.
 	slices.SortFunc(list, func(a, b savedPeer) int {
 		if a.isLost() != b.isLost() {
 			return a.lostAt.Compare(b.lostAt)
@@ -206,7 +232,8 @@ func mergePeers(known, members []savedPeer, fate func(name string) NodeStateType
 	return list[:min(len(list), maxPeers)]
 }
 
-// seeds returns the peers that are not members, and for which no other search is running.
+// seeds returns the saved peers to contact in a seed round: those that are not members and that the
+// core is not already trying to reconnect to.
 func (p *peersFile) seeds() (list []Address) {
 	if p.known.Load() == nil {
 		return nil
@@ -223,13 +250,14 @@ func (p *peersFile) seeds() (list []Address) {
 	return list
 }
 
-// hasPeer reports whether another node of that name is in the list.
+// hasPeer reports whether the list contains a peer of that name, other than the local node.
 func (p *peersFile) hasPeer(name string) bool {
 	return name != "" && name != p.config.Name && slices.ContainsFunc(*p.known.Load(), func(known savedPeer) bool { return known.name == name })
 }
 
-// save writes the file if its content has changed, and reports whether it tried. While that fails, it says so once an
-// hour, and not before others can write: the log may hang.
+// save writes the file if its content has changed, and reports whether it attempted a write. A
+// persistent failure is logged once an hour. The lock is released first, so that a logger that
+// hangs cannot block other writers.
 func (p *peersFile) save() (attempted bool) {
 	p.updateList()
 	p.file.Lock()
@@ -250,17 +278,18 @@ func (p *peersFile) save() (attempted bool) {
 	return attempted
 }
 
-// A file of peers is text with one peer per line:
+// peersHeader is the first line of a peers file, which is a text file with one peer per line:
 //
 //	memberlist peers 1
 //	10.0.0.5:7946 member "node5"
 //	10.0.0.6:7946 lost 2026-11-28T14:41:14Z "node6"
 //
-// Names are quoted as in Go. Empty lines and what follows a name are ignored. Lines that begin with # are kept. A list
-// of IP addresses as for Join, without the first line, is a file of peers as well.
+// Names are quoted as in Go. Empty lines and any text after a name are ignored, and lines that
+// begin with # are preserved. A plain list of IP addresses in the form that Join accepts, without
+// the header, is also a valid peers file.
 const peersHeader = "memberlist peers 1"
 
-// encodePeers returns the content of a file. It leaves out what is beyond the size limit.
+// encodePeers returns the content of a peers file. It omits whatever would exceed maxPeersFileSize.
 func encodePeers(list []savedPeer, comments string) string {
 	var text strings.Builder
 	fmt.Fprintln(&text, peersHeader)
@@ -281,15 +310,17 @@ func encodePeers(list []savedPeer, comments string) string {
 	return text.String()
 }
 
-// decodePeers returns the peers in a file, whether it has the header, and the first line that is no peer. notes are all
-// of these lines, as comments. The file may have been saved by any editor.
+// decodePeers parses a peers file, which may have been saved by any editor. It returns the peers,
+// the file's comments together with all invalid lines turned into comments, whether the header is
+// present, and the first invalid line.
 func decodePeers(text string, defaultPort int) (list []savedPeer, comments string, hasHeader bool, firstBadLine string) {
 	var kept strings.Builder
 	for _, line := range splitLines(text) {
 		line = trimSpace(line)
 		found := decodePeerLine(line, defaultPort)
 		switch {
-		case strings.HasPrefix(line, "#"): // before peers: the name in an entry such as node5/10.0.0.5 could begin with it
+		// Check for a comment first, because "#node5/10.0.0.5" also parses as a peer.
+		case strings.HasPrefix(line, "#"):
 			fmt.Fprintln(&kept, line)
 		case len(found) > 0:
 			list = append(list, found...)
@@ -303,7 +334,8 @@ func decodePeers(text string, defaultPort int) (list []savedPeer, comments strin
 	return list, kept.String(), hasHeader, firstBadLine
 }
 
-// decodePeerLine returns the peer in a line, or those in a list of addresses. There is none if anything is wrong.
+// decodePeerLine parses a line that holds either one peer or a list of addresses. It returns nil if
+// any part of the line is invalid.
 func decodePeerLine(line string, defaultPort int) (list []savedPeer) {
 	addr, rest := cutWord(line)
 	state, rest := cutWord(rest)
@@ -335,10 +367,12 @@ func decodePeerLine(line string, defaultPort int) (list []savedPeer) {
 	return list
 }
 
-// peerNamePattern matches a name in quotes of any kind, or else one word with nothing but a comment behind it.
+// peerNamePattern matches a name in any kind of quotation marks, or else a single word that is
+// followed by nothing but a comment.
 var peerNamePattern = regexp.MustCompile(`^(?:[` + quotationMarks + `](.*?)[` + quotationMarks + `](?:[\s\pZ]|$)|([^\s\pZ]*)(?:[\s\pZ]+#.*)?$)`)
 
-// parsePeerName returns the name at the beginning of a text. It reports false if nobody can tell where the name ends.
+// parsePeerName returns the peer name at the start of text. It reports false if the end of the name
+// is ambiguous.
 func parsePeerName(text string) (name string, ok bool) {
 	if quoted, err := strconv.QuotedPrefix(text); err == nil {
 		name, _ = strconv.Unquote(quoted)
@@ -348,7 +382,7 @@ func parsePeerName(text string) (name string, ok bool) {
 	return strings.Join(match[min(1, len(match)):], ""), match != nil
 }
 
-// cutWord returns the first word of a line, and what follows it.
+// cutWord returns the first word of line and the text after it.
 func cutWord(line string) (word, rest string) {
 	if end := strings.IndexFunc(line, unicode.IsSpace); end >= 0 {
 		return line[:end], strings.TrimSpace(line[end:])
@@ -356,37 +390,42 @@ func cutWord(line string) (word, rest string) {
 	return line, ""
 }
 
-// isDialable reports whether a node can be reached at an address.
+// isDialable reports whether addr is a unicast address with a port, at which a node could be
+// reached.
 func isDialable(addr netip.AddrPort) bool {
 	return addr.IsValid() && addr.Port() != 0 && !addr.Addr().IsUnspecified() && !addr.Addr().IsMulticast()
 }
 
-// journalFile keeps the journal in a file beside that of the peers, so that a node which was killed knows its last minutes
-// when it is back. Without Config.PeersFile there is none. The disk may hang, which holds up nothing else.
+// journalFile saves the journal next to the peers file, so that a node that was killed still has a
+// record of its last minutes when it restarts. It is not used unless Config.PeersFile is set. A
+// disk that hangs does not block anything else.
 type journalFile struct {
 	nodeDeps
 	engine *engine
 
-	mu       sync.Mutex // held while the file is written, which can take long
-	writable bool       // it was read, and has nothing else than a journal; otherwise it is left alone
-	numSaved int        // journal.noted of its content
+	mu       sync.Mutex // held during a write, which can be slow
+	writable bool       // load found a journal or no file; any other file is not overwritten
+	numSaved int        // journal.numWrites at the last successful write
 }
 
-// journalWriteInterval is the least time between two writes, jittered; Leave and Shutdown do not wait.
+// journalWriteInterval is the minimum time between two writes of the journal file, before jitter.
+// Leave and Shutdown write immediately.
 const journalWriteInterval = 10 * time.Second
 
 func (f *journalFile) path() string { return f.config.PeersFile + ".journal" }
 
-// run reads the file, and writes it when something has happened, until Shutdown.
+// run loads the file, then rewrites it whenever the journal has changed, until Shutdown.
 func (f *journalFile) run() {
 	f.load()
-	f.dispatcher.waitUntilRunning() // or the first write would come before there is anything to write
+	f.dispatcher.waitUntilRunning() // until then, there is nothing to write
 	for !f.lifecycle.isShutdown() {
 		f.save()
 		sleepContext(f.lifecycle.ctx, journalWriteInterval*3/4+rand.N(journalWriteInterval/2))
 	}
 }
 
+// load restores the entries that a previous process saved, and decides whether the file may be
+// overwritten.
 func (f *journalFile) load() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -402,7 +441,7 @@ func (f *journalFile) load() {
 		return
 	}
 	saved, savedAt, ok := decodeJournal(file.text)
-	if !ok { // it is missing, or was cut off when the machine stopped
+	if !ok { // the file is missing, or was truncated when the machine stopped
 		return
 	}
 	f.engine.read(func(c *core, now instant) { c.journal.restore(saved, now.add(-max(time.Since(savedAt), 0))) })
@@ -417,7 +456,8 @@ func looksLikeJournal(text string) bool {
 	return strings.HasPrefix(text, journalHeader) || strings.HasPrefix(journalHeader, text)
 }
 
-// save writes the journal if it has changed. A file that cannot be written is no harm, and is tried again.
+// save writes the journal if it has changed. A failed write is harmless, and the next call retries
+// it.
 func (f *journalFile) save() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -436,16 +476,18 @@ func (f *journalFile) save() {
 	}
 }
 
-// The file has a line of text with the time at which it was written, in ms since 1970, and a checksum. The journal as it
-// is sent (W97) follows.
+// journalHeader begins the first line of a journal file. The line continues with the time of
+// writing, in Unix milliseconds, and a checksum. The journal follows in its wire format (W97).
 const journalHeader = "memberlist journal 1 "
 
+// encodeJournal returns the content of a journal file written at the given time.
 func encodeJournal(snapshot journalSnapshot, at time.Time) string {
 	body := snapshot.appendTo(nil)
 	return fmt.Sprintf("%s%d %08x\n%s", journalHeader, at.UnixMilli(), crc32.ChecksumIEEE(body), body)
 }
 
-// decodeJournal returns the journal in a file, and when it was written, unless the file is damaged.
+// decodeJournal parses a journal file and returns the journal and the time it was written. It
+// reports false if the file is damaged.
 func decodeJournal(text string) (snapshot journalSnapshot, at time.Time, ok bool) {
 	header, body, _ := strings.Cut(text, "\n")
 	var unixMillis int64
