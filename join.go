@@ -33,38 +33,6 @@ type joiner struct {
 	failures joinFailures
 }
 
-// joinFailures holds the last join error for each address, for display on the status page.
-type joinFailures struct {
-	mu     sync.Mutex
-	byAddr map[string]joinFailure
-}
-
-// joinFailure is a failed attempt to resolve or join a seed.
-type joinFailure struct {
-	addr string
-	at   time.Time
-	err  error
-}
-
-// record stores err as the last failure of addr. A seed list can be long, so only a few addresses
-// are kept: the set is cleared when a new address does not fit.
-func (f *joinFailures) record(addr string, err error) {
-	const maxFailures = 64
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.byAddr == nil || len(f.byAddr) >= maxFailures && f.byAddr[addr].err == nil {
-		f.byAddr = make(map[string]joinFailure)
-	}
-	f.byAddr[addr] = joinFailure{addr, time.Now(), err}
-}
-
-// sorted returns the failures sorted by address.
-func (f *joinFailures) sorted() []joinFailure {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return slices.SortedFunc(maps.Values(f.byAddr), func(a, b joinFailure) int { return strings.Compare(a.addr, b.addr) })
-}
-
 // joinAll resolves the entries, does a push/pull with every address, and waits for the resulting
 // events to be delivered. It returns the number of addresses joined, and an error only if there are
 // none. A duplicate is contacted once but counted as often as it occurs. cb is nil unless the local
@@ -93,28 +61,6 @@ func (j *joiner) joinAll(ctx context.Context, entries []string, cb *reentry) (in
 	}
 	_ = j.events.wait(ctx, slices.Max(joined))
 	return len(joined), nil
-}
-
-// memoize returns a function that calls f once for each distinct argument and caches the result.
-// Later callers wait on a channel, because waiting on the mutex of a sync.Once would stop the clock
-// of a synctest bubble.
-func memoize[T comparable, R any](f func(T) (R, error)) func(T) (R, error) {
-	type call struct {
-		done   chan struct{}
-		result R
-		err    error
-	}
-	var calls sync.Map
-	return func(arg T) (R, error) {
-		stored, started := calls.LoadOrStore(arg, &call{done: make(chan struct{})})
-		c := stored.(*call)
-		if !started {
-			c.result, c.err = f(arg)
-			close(c.done)
-		}
-		<-c.done
-		return c.result, c.err
-	}
 }
 
 // joinEntry resolves one entry and does a push/pull with each of its addresses. For every push/pull
@@ -162,18 +108,6 @@ func (j *joiner) detectTLSMismatch(ctx context.Context, addr Address, err error)
 	return err
 }
 
-// withSemaphore calls f while holding a slot of sem. It returns an error if ctx ends before a slot
-// is free.
-func withSemaphore[R any](ctx context.Context, sem chan struct{}, f func() (R, error)) (result R, err error) {
-	select {
-	case sem <- struct{}{}:
-		defer func() { <-sem }()
-		return f()
-	case <-ctx.Done():
-		return result, fmt.Errorf("not tried in time: %w", contextError(ctx))
-	}
-}
-
 // recordFailure logs why addr could not be joined, stores the error for the status page, and
 // returns it.
 func (j *joiner) recordFailure(ctx context.Context, addr Address, err error) error {
@@ -181,6 +115,38 @@ func (j *joiner) recordFailure(ctx context.Context, addr Address, err error) err
 	j.failures.record(addr.Addr, err)
 	j.log.write(joinFailed, addr.Addr, err, addr.Name)
 	return err
+}
+
+// joinFailures holds the last join error for each address, for display on the status page.
+type joinFailures struct {
+	mu     sync.Mutex
+	byAddr map[string]joinFailure
+}
+
+// joinFailure is a failed attempt to resolve or join a seed.
+type joinFailure struct {
+	addr string
+	at   time.Time
+	err  error
+}
+
+// record stores err as the last failure of addr. A seed list can be long, so only a few addresses
+// are kept: the set is cleared when a new address does not fit.
+func (f *joinFailures) record(addr string, err error) {
+	const maxFailures = 64
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.byAddr == nil || len(f.byAddr) >= maxFailures && f.byAddr[addr].err == nil {
+		f.byAddr = make(map[string]joinFailure)
+	}
+	f.byAddr[addr] = joinFailure{addr, time.Now(), err}
+}
+
+// sorted returns the failures sorted by address.
+func (f *joinFailures) sorted() []joinFailure {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return slices.SortedFunc(maps.Values(f.byAddr), func(a, b joinFailure) int { return strings.Compare(a.addr, b.addr) })
 }
 
 const (
@@ -219,26 +185,6 @@ type seedResult struct {
 	backoffRounds, numRoundsLeft int
 }
 
-// seedRound is one round of contacting seeds. Seeds are contacted one after another, because the
-// first push/pull usually makes the other seeds known as members. A slow seed does not delay the
-// next one, however: all seeds of a round are started within TCPTimeout.
-type seedRound struct {
-	*rejoiner
-	ctx           context.Context
-	wg            sync.WaitGroup
-	seen          sync.Map    // addresses already handled in this round
-	pingedAlias   atomic.Bool // isMemberAlias has used this round's one ping
-	lookupFailed  atomic.Bool // a DNS lookup or the SeedSource failed
-	seedResponded atomic.Bool // a seed responded, even if the join then failed
-	memberAddrs   atomic.Pointer[memberAddrSet]
-}
-
-// memberAddrSet caches the addresses of all members, including the local node.
-type memberAddrSet struct {
-	view    *[]*Node                // the member list from which the set was built
-	isLocal map[netip.AddrPort]bool // true for the local node, false for other members
-}
-
 // rejoin runs one round: it resolves the seeds and does a push/pull with each address that does not
 // belong to a live member. Calls never overlap. If the seed interval is too short to reach all
 // seeds, the next round continues the work, with the entries and addresses in a different order.
@@ -270,6 +216,35 @@ func (r *rejoiner) rejoin() {
 	})
 }
 
+// isAlone reports whether the local node is the only live member.
+func (r *rejoiner) isAlone() bool { return r.engine.view.numLive.Load() <= 1 }
+
+// hasMember reports whether a live member has the given name.
+func (r *rejoiner) hasMember(name string) bool {
+	n := r.engine.nodeNamed(name)
+	return n != nil && isMember(n.State)
+}
+
+// seedRound is one round of contacting seeds. Seeds are contacted one after another, because the
+// first push/pull usually makes the other seeds known as members. A slow seed does not delay the
+// next one, however: all seeds of a round are started within TCPTimeout.
+type seedRound struct {
+	*rejoiner
+	ctx           context.Context
+	wg            sync.WaitGroup
+	seen          sync.Map    // addresses already handled in this round
+	pingedAlias   atomic.Bool // isMemberAlias has used this round's one ping
+	lookupFailed  atomic.Bool // a DNS lookup or the SeedSource failed
+	seedResponded atomic.Bool // a seed responded, even if the join then failed
+	memberAddrs   atomic.Pointer[memberAddrSet]
+}
+
+// memberAddrSet caches the addresses of all members, including the local node.
+type memberAddrSet struct {
+	view    *[]*Node                // the member list from which the set was built
+	isLocal map[netip.AddrPort]bool // true for the local node, false for other members
+}
+
 // contactEntries resolves the seeds in list and contacts their addresses. Each lookup may take up
 // to lookupTimeout.
 func (r *seedRound) contactEntries(list []string, lookupTimeout time.Duration) {
@@ -289,51 +264,6 @@ func (r *seedRound) contactEntries(list []string, lookupTimeout time.Duration) {
 			r.contactAddrs(addrs, false)
 		})
 	}
-}
-
-// isAlone reports whether the local node is the only live member.
-func (r *rejoiner) isAlone() bool { return r.engine.view.numLive.Load() <= 1 }
-
-// hasMember reports whether a live member has the given name.
-func (r *rejoiner) hasMember(name string) bool {
-	n := r.engine.nodeNamed(name)
-	return n != nil && isMember(n.State)
-}
-
-// startStaggered runs f on a new goroutine of the round. It returns when f does, or when f has used
-// up one seed's share of TCPTimeout.
-func (r *seedRound) startStaggered(f func()) {
-	done := make(chan struct{})
-	r.wg.Go(func() {
-		defer close(done)
-		f()
-	})
-	select {
-	case <-done:
-	case <-time.After(r.config.TCPTimeout / maxSeedsPerRound):
-	}
-}
-
-// recordLookup records the result of resolving a seed or, if seed is empty, of calling the
-// SeedSource. Such failures tend to persist, so each is logged as a warning once per
-// seedWarningInterval and at debug level in between.
-func (r *seedRound) recordLookup(seed string, err error) {
-	level := levelDebug
-	if r.shouldWarn(seed, err) {
-		level = levelWarn
-	}
-	if err == nil || r.lifecycle.isShutdown() {
-		return
-	}
-	r.joiner.failures.record(cmp.Or(seed, "Config.SeedSource"), err)
-	if seed == "" || isUnreachable(err) {
-		r.lookupFailed.Store(true)
-	}
-	if seed == "" {
-		r.log.writeAt(level, seedSourceFailed, err)
-		return
-	}
-	r.log.writeAt(level, seedUnresolved, seed, err)
 }
 
 // contactAddrs does a push/pull, in random order, with each address in list that does not belong to
@@ -357,29 +287,17 @@ func (r *seedRound) contactAddrs(list []Address, fromPeersFile bool) {
 	}
 }
 
-// shouldWarn records the result of the operation named by key. It reports whether a failure is the
-// first within seedWarningInterval, or the first since the operation last succeeded.
-func (r *seedRound) shouldWarn(key string, err error) bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	_, warned := r.warnedAt[key]
-	if err == nil {
-		delete(r.warnedAt, key)
-	} else if !warned {
-		r.warnedAt[key] = time.Now()
-	}
-	return !warned
-}
-
-// warnIfRejected logs a warning if the local node is alone although the seed at a responded, which
-// points to a wrong key or label. It warns once per seedWarningInterval for each address.
-func (r *seedRound) warnIfRejected(a Address, err error) {
-	if !r.isAlone() || !peerResponded(err) || r.lifecycle.isShutdown() {
-		return
-	}
-	r.seedResponded.Store(true)
-	if r.shouldWarn("joining "+a.Addr, err) {
-		r.log.write(seedNotJoinable, a.Addr, err)
+// startStaggered runs f on a new goroutine of the round. It returns when f does, or when f has used
+// up one seed's share of TCPTimeout.
+func (r *seedRound) startStaggered(f func()) {
+	done := make(chan struct{})
+	r.wg.Go(func() {
+		defer close(done)
+		f()
+	})
+	select {
+	case <-done:
+	case <-time.After(r.config.TCPTimeout / maxSeedsPerRound):
 	}
 }
 
@@ -446,13 +364,6 @@ func (r *seedRound) isMemberAlias(a Address) bool {
 	return true
 }
 
-// pingByName pings a over a stream, and returns nil if the node there has the given name.
-func (r *seedRound) pingByName(a Address, name string) error {
-	ctx, cancel := context.WithTimeout(r.lifecycle.ctx, 2*r.config.TCPTimeout)
-	defer cancel()
-	return r.joiner.streams.ping(ctx, Address{Addr: a.Addr, Name: name}, 0, r.config.TCPTimeout)
-}
-
 // verifyPeerCluster reports whether it is safe to join the address of a saved peer. The address may
 // belong to another cluster by now, and a push/pull would merge the two clusters. A label prevents
 // that. Without a label, the node at the address must be one of the saved peers, but not
@@ -483,6 +394,13 @@ func (r *seedRound) verifyPeerCluster(a *Address) bool {
 		}
 	})
 	return r.peers.hasPeer(a.Name)
+}
+
+// pingByName pings a over a stream, and returns nil if the node there has the given name.
+func (r *seedRound) pingByName(a Address, name string) error {
+	ctx, cancel := context.WithTimeout(r.lifecycle.ctx, 2*r.config.TCPTimeout)
+	defer cancel()
+	return r.joiner.streams.ping(ctx, Address{Addr: a.Addr, Name: name}, 0, r.config.TCPTimeout)
 }
 
 // isKnown reports whether a belongs to a live member or to the local node. An address with a node
@@ -525,4 +443,86 @@ func (r *seedRound) lookupAddr(at netip.AddrPort) (isLocal, isTaken bool) {
 	r.memberAddrs.Store(set)
 	isLocal, isTaken = set.isLocal[at]
 	return isLocal, isTaken
+}
+
+// recordLookup records the result of resolving a seed or, if seed is empty, of calling the
+// SeedSource. Such failures tend to persist, so each is logged as a warning once per
+// seedWarningInterval and at debug level in between.
+func (r *seedRound) recordLookup(seed string, err error) {
+	level := levelDebug
+	if r.shouldWarn(seed, err) {
+		level = levelWarn
+	}
+	if err == nil || r.lifecycle.isShutdown() {
+		return
+	}
+	r.joiner.failures.record(cmp.Or(seed, "Config.SeedSource"), err)
+	if seed == "" || isUnreachable(err) {
+		r.lookupFailed.Store(true)
+	}
+	if seed == "" {
+		r.log.writeAt(level, seedSourceFailed, err)
+		return
+	}
+	r.log.writeAt(level, seedUnresolved, seed, err)
+}
+
+// warnIfRejected logs a warning if the local node is alone although the seed at a responded, which
+// points to a wrong key or label. It warns once per seedWarningInterval for each address.
+func (r *seedRound) warnIfRejected(a Address, err error) {
+	if !r.isAlone() || !peerResponded(err) || r.lifecycle.isShutdown() {
+		return
+	}
+	r.seedResponded.Store(true)
+	if r.shouldWarn("joining "+a.Addr, err) {
+		r.log.write(seedNotJoinable, a.Addr, err)
+	}
+}
+
+// shouldWarn records the result of the operation named by key. It reports whether a failure is the
+// first within seedWarningInterval, or the first since the operation last succeeded.
+func (r *seedRound) shouldWarn(key string, err error) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	_, warned := r.warnedAt[key]
+	if err == nil {
+		delete(r.warnedAt, key)
+	} else if !warned {
+		r.warnedAt[key] = time.Now()
+	}
+	return !warned
+}
+
+// memoize returns a function that calls f once for each distinct argument and caches the result.
+// Later callers wait on a channel, because waiting on the mutex of a sync.Once would stop the clock
+// of a synctest bubble.
+func memoize[T comparable, R any](f func(T) (R, error)) func(T) (R, error) {
+	type call struct {
+		done   chan struct{}
+		result R
+		err    error
+	}
+	var calls sync.Map
+	return func(arg T) (R, error) {
+		stored, started := calls.LoadOrStore(arg, &call{done: make(chan struct{})})
+		c := stored.(*call)
+		if !started {
+			c.result, c.err = f(arg)
+			close(c.done)
+		}
+		<-c.done
+		return c.result, c.err
+	}
+}
+
+// withSemaphore calls f while holding a slot of sem. It returns an error if ctx ends before a slot
+// is free.
+func withSemaphore[R any](ctx context.Context, sem chan struct{}, f func() (R, error)) (result R, err error) {
+	select {
+	case sem <- struct{}{}:
+		defer func() { <-sem }()
+		return f()
+	case <-ctx.Done():
+		return result, fmt.Errorf("not tried in time: %w", contextError(ctx))
+	}
 }

@@ -146,6 +146,14 @@ const (
 // systemDNSConfig is the configuration file of the system resolver.
 const systemDNSConfig = "/etc/resolv.conf"
 
+// ednsUDPSize is the largest UDP response, in bytes, that name servers may send (RFC 6891).
+// Datagrams of this size pass through all networks.
+const ednsUDPSize = 1232
+
+// dnsQueryTimeout limits a single DNS query. Many networks drop TCP traffic to name servers, and
+// there must be time left for the alternatives.
+const dnsQueryTimeout = 2 * time.Second
+
 // resolver resolves the entries of Join and Config.Seeds to addresses. It does not cache, so every
 // call sees the current DNS records. It is safe for concurrent use.
 type resolver struct {
@@ -181,10 +189,6 @@ func newResolver(cfg *Config, log *logger) *resolver {
 	return r
 }
 
-// hasCustomServers reports whether Config.DNSConfigPath selects name servers other than the
-// system's.
-func (r *resolver) hasCustomServers() bool { return r.configPath != systemDNSConfig }
-
 // resolve returns the addresses of a seed entry, each with the entry's node name. If the host is an
 // SRV name that has records, their hosts and ports are used and the entry's port is ignored. Hosts
 // that cannot be resolved are skipped, and resolve fails only if none remain. A failed lookup is
@@ -217,22 +221,6 @@ func (r *resolver) fallback(entry string, addr Address) (Address, bool) {
 	return Address{Addr: netip.AddrPortFrom(at.Addr(), target.port).String(), Name: addr.Name}, true
 }
 
-// resolveTarget returns the addresses of a single host, looking it up if necessary.
-func (r *resolver) resolveTarget(ctx context.Context, t joinTarget) (list []Address, err error) {
-	if len(t.ips) == 0 {
-		if t.ips, err = r.lookupIPs(ctx, t.host); err != nil {
-			if strings.ContainsFunc(t.host, func(r rune) bool { return r > unicode.MaxASCII }) {
-				err = fmt.Errorf("%w (in DNS, a name with such letters begins with xn--: write it like that)", err)
-			}
-			return nil, &UnreachableError{Addr: t.host, Err: wrapContextError(ctx, err)}
-		}
-	}
-	for _, ip := range t.ips {
-		list = append(list, Address{Addr: netip.AddrPortFrom(ip, t.port).String(), Name: t.node})
-	}
-	return list, nil
-}
-
 // resolveSRVTargets resolves the hosts of an SRV entry concurrently and returns their addresses in
 // order. It fails only if no host can be resolved.
 func (r *resolver) resolveSRVTargets(ctx context.Context, entry string, hosts []joinTarget) ([]Address, error) {
@@ -247,6 +235,22 @@ func (r *resolver) resolveSRVTargets(ctx context.Context, entry string, hosts []
 		return nil, errs[len(errs)-1]
 	}
 	return found[:min(len(found), maxSRVAddrs)], nil
+}
+
+// resolveTarget returns the addresses of a single host, looking it up if necessary.
+func (r *resolver) resolveTarget(ctx context.Context, t joinTarget) (list []Address, err error) {
+	if len(t.ips) == 0 {
+		if t.ips, err = r.lookupIPs(ctx, t.host); err != nil {
+			if strings.ContainsFunc(t.host, func(r rune) bool { return r > unicode.MaxASCII }) {
+				err = fmt.Errorf("%w (in DNS, a name with such letters begins with xn--: write it like that)", err)
+			}
+			return nil, &UnreachableError{Addr: t.host, Err: wrapContextError(ctx, err)}
+		}
+	}
+	for _, ip := range t.ips {
+		list = append(list, Address{Addr: netip.AddrPortFrom(ip, t.port).String(), Name: t.node})
+	}
+	return list, nil
 }
 
 // lookupIPs returns the IP addresses of host. It normally uses the system resolver. With custom
@@ -269,11 +273,6 @@ func (r *resolver) lookupIPs(ctx context.Context, host string) ([]netip.Addr, er
 		err = errors.New("no addresses found")
 	}
 	return ips, err
-}
-
-// failDial is a dial function that always fails. It restricts a net.Resolver to the hosts file.
-func failDial(context.Context, string, string) (net.Conn, error) {
-	return nil, errors.New("no name server is asked")
 }
 
 // lookupSRV returns the hosts in the SRV records of target. It queries the name servers directly,
@@ -359,10 +358,6 @@ func (r *resolver) query(ctx context.Context, host string, types ...uint16) (rec
 	return records, extra, notFound
 }
 
-// ednsUDPSize is the largest UDP response, in bytes, that name servers may send (RFC 6891).
-// Datagrams of this size pass through all networks.
-const ednsUDPSize = 1232
-
 // queryServers sends req to each server in order until one gives a definitive response. It tries
 // TCP first, because a long list of addresses does not fit in a datagram, and then UDP. A truncated
 // response is accepted, since some records are better than none. A server that does not respond is
@@ -385,10 +380,6 @@ func (r *resolver) queryServers(ctx context.Context, servers *[]string, req *dns
 	}
 	return nil, err
 }
-
-// dnsQueryTimeout limits a single DNS query. Many networks drop TCP traffic to name servers, and
-// there must be time left for the alternatives.
-const dnsQueryTimeout = 2 * time.Second
 
 // queryServer sends req to one server. It waits no longer than dnsQueryTimeout, Config.TCPTimeout,
 // or a quarter of the time left until the deadline of ctx.
@@ -422,6 +413,10 @@ func (r *resolver) queryServer(ctx context.Context, network, server string, req 
 	return resp, nil
 }
 
+// hasCustomServers reports whether Config.DNSConfigPath selects name servers other than the
+// system's.
+func (r *resolver) hasCustomServers() bool { return r.configPath != systemDNSConfig }
+
 // loadDNSConfig reads the file at r.configPath. Servers are returned as "host:port", because each
 // may have its own port.
 func (r *resolver) loadDNSConfig() (*dns.ClientConfig, error) {
@@ -444,6 +439,11 @@ func (r *resolver) loadDNSConfig() (*dns.ClientConfig, error) {
 		config.Servers[i] = net.JoinHostPort(host, port)
 	}
 	return config, nil
+}
+
+// failDial is a dial function that always fails. It restricts a net.Resolver to the hosts file.
+func failDial(context.Context, string, string) (net.Conn, error) {
+	return nil, errors.New("no name server is asked")
 }
 
 // recordAddrs returns the IP addresses in the A and AAAA records.

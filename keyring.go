@@ -25,8 +25,6 @@ import (
 	"unicode/utf8"
 )
 
-var errKeySize = errors.New("key size must be 16, 24 or 32 bytes")
-
 // Keyring holds the encryption keys of a cluster. The first key is the primary key and encrypts
 // outgoing messages; any key can decrypt incoming ones. To rotate the key of a running cluster, add
 // the new key on all nodes, then make it the primary key on all nodes, and finally remove the old
@@ -53,14 +51,6 @@ type Keyring struct {
 	fromEmptyKey bool
 }
 
-// aeadKey is a key with its AES-GCM cipher. The cipher is created only once, because that costs
-// more than encrypting a small packet.
-type aeadKey struct {
-	key   []byte
-	aead  cipher.AEAD
-	usage *keyUsage
-}
-
 // NewKeyring returns a keyring that holds primaryKey followed by keys, in order and without
 // duplicates. A key of 16, 24 or 32 bytes selects AES-128, AES-192 or AES-256. If no keys are given
 // at all, the keyring is empty. It is an error to pass keys without a primary key.
@@ -79,6 +69,8 @@ func NewKeyring(keys [][]byte, primaryKey []byte) (*Keyring, error) {
 	return ring, nil
 }
 
+var errKeySize = errors.New("key size must be 16, 24 or 32 bytes")
+
 // ValidateKey returns an error unless key is 16, 24 or 32 bytes long.
 func ValidateKey(key []byte) error {
 	switch len(key) {
@@ -86,164 +78,6 @@ func ValidateKey(key []byte) error {
 		return nil
 	}
 	return errKeySize
-}
-
-var (
-	hexSeparatorRemover = strings.NewReplacer(" ", "", "\t", "", ":", "", "-", "")
-	toStdBase64         = strings.NewReplacer("-", "+", "_", "/")
-)
-
-// ParseKey parses a key from text, such as a flag or an environment variable. To read keys from a
-// file, use [KeyFile].
-//
-// A key is 16, 24 or 32 random bytes, written in hexadecimal or in base64. Both base64 alphabets
-// are accepted, with or without padding. Surrounding white space, quotation marks and byte-order
-// marks are ignored, as are a "0x" prefix and any spaces, colons and hyphens between hexadecimal
-// digits. JSON escapes are decoded. Text that contains more than one key is an error. 32
-// hexadecimal digits are read as 16 bytes, even though they are also valid base64.
-//
-// Some passphrases and file paths happen to be base64 of the right length, and so does a key that
-// was encoded twice. ParseKey accepts these, and [Create] logs a warning about them. The error
-// never contains any part of the key.
-func ParseKey(text string) ([]byte, error) {
-	key, err := decodeKey(text)
-	if err != nil {
-		return nil, cmp.Or(keyFormatError(text), err)
-	}
-	return key, nil
-}
-
-var (
-	errRawKey = errors.New("found raw bytes instead of text: encode the key in base64 or hex")
-
-	assignmentPattern = regexp.MustCompile(`^((?:\w+\s+)?[$A-Za-z_][\w.:-]*)\s*=\s*[^=\s]`)
-	commentPattern    = regexp.MustCompile(`/\*|(?:^|[\s",\[\]])//`)
-)
-
-// keyFormatError explains text that is not a key because it is in another common format. It
-// returns nil if it does not recognize the format. The error never quotes the text.
-func keyFormatError(text string) error {
-	if isRawBytes(text) {
-		return errRawKey
-	}
-	text = trimSpace(stripEncodingMarks(text))
-	if strings.HasPrefix(text, "{") {
-		return errors.New("found a JSON object: write only the key, or in a key file an array of keys")
-	}
-	// A padded base64 key with anything after it also looks like an assignment.
-	if match := assignmentPattern.FindStringSubmatch(text); match != nil && !isEncodedKey([]byte(match[1])) {
-		return errors.New(`found NAME=value: remove the name and the "=", and keep only the key`)
-	}
-	if commentPattern.MatchString(text) {
-		return errors.New(`found a // or /* comment: remove it, or in a key file start it with "#"`)
-	}
-	return nil
-}
-
-// isRawBytes reports whether text is binary data. About half of all random bytes are control
-// characters or invalid UTF-8, whereas text in UTF-16 or a legacy encoding has few of those.
-func isRawBytes(text string) bool {
-	text = strings.TrimPrefix(strings.TrimPrefix(text, "\xff\xfe"), "\xfe\xff")
-	numBinary := 0
-	for _, r := range text {
-		if r == utf8.RuneError || r != 0 && unicode.IsControl(r) && !unicode.IsSpace(r) {
-			numBinary++
-		}
-	}
-	return 8*numBinary > len(text)
-}
-
-// decodeKey is ParseKey without the diagnosis of other formats.
-func decodeKey(text string) ([]byte, error) {
-	text = trimKey(text)
-	var unescaped string
-	if strings.Contains(text, `\`) && json.Unmarshal([]byte(`"`+text+`"`), &unescaped) == nil {
-		text = trimKey(unescaped)
-	}
-	if text == "" {
-		return nil, errors.New("key is empty: 16, 24 or 32 bytes in hex or base64 are needed")
-	}
-	if n := countKeys(text); n > 1 {
-		return nil, fmt.Errorf("there are %d keys where one belongs", n)
-	}
-	digits := strings.ToLower(hexSeparatorRemover.Replace(text))
-	fromHex, hexErr := hex.DecodeString(strings.TrimPrefix(digits, "0x"))
-	std := toStdBase64.Replace(strings.TrimRight(text, "="))
-	fromBase64, base64Err := base64.RawStdEncoding.Strict().DecodeString(std)
-	switch {
-	case hexErr == nil && ValidateKey(fromHex) == nil:
-		return fromHex, nil
-	case base64Err == nil && ValidateKey(fromBase64) == nil:
-		return fromBase64, nil
-	case hexErr == nil:
-		return nil, fmt.Errorf("%w, and these are %d bytes in hex", errKeySize, len(fromHex))
-	case base64Err == nil && isEncodedKey(fromBase64):
-		return nil, fmt.Errorf("%w, and this one was encoded twice: decode it from base64 once", errKeySize)
-	case base64Err == nil && !looksLikePassphrase(text):
-		return nil, fmt.Errorf("%w, and these are %d bytes in base64", errKeySize, len(fromBase64))
-	}
-	space := ""
-	if strings.ContainsFunc(text, unicode.IsSpace) {
-		space = ", and has white space in it"
-	}
-	return nil, fmt.Errorf("key of %d characters is neither hex nor base64 of random bytes%s: the key itself is needed, not a passphrase or the path of a file", len(text), space)
-}
-
-// countKeys returns the number of keys in text if it is a list of keys, and otherwise 1. It tries
-// all separators together and then each one alone, because the others can occur inside a key. A
-// part that begins or ends with a colon or a hyphen is not a complete key: it continues in the
-// adjacent part.
-func countKeys(text string) int {
-	text = strings.Join(strings.Fields(text), " ")
-	isNotKey := func(part string) bool {
-		_, err := decodeKey(part)
-		return err != nil || strings.Trim(part, ":-") != part
-	}
-	for _, separators := range []string{" :-", " ", ":", "-"} {
-		parts := strings.FieldsFunc(text, func(r rune) bool { return strings.ContainsRune(separators, r) })
-		if len(parts) > 1 && !slices.ContainsFunc(parts, isNotKey) {
-			return len(parts)
-		}
-	}
-	return 1
-}
-
-// trimKey strips encoding marks, and the white space and quotation marks around a key.
-func trimKey(text string) string {
-	return strings.TrimFunc(stripEncodingMarks(text), func(r rune) bool { return isBlank(r) || strings.ContainsRune(quotationMarks, r) })
-}
-
-// looksLikePassphrase reports whether text looks like a passphrase or a path rather than a key: it
-// has no capital letters or digits, or it begins with a slash and has at most two. One in five
-// million random 16-byte keys looks like that in base64, and practically no longer key does.
-func looksLikePassphrase(text string) bool {
-	numUpperOrDigit := 0
-	for _, r := range text {
-		if unicode.IsUpper(r) || unicode.IsDigit(r) {
-			numUpperOrDigit++
-		}
-	}
-	return numUpperOrDigit == 0 || text[0] == '/' && numUpperOrDigit <= 2
-}
-
-// isEncodedKey reports whether the bytes of key are themselves a key in hexadecimal or base64.
-func isEncodedKey(key []byte) bool {
-	_, err := decodeKey(string(key))
-	return err == nil && !looksLikePassphrase(string(key))
-}
-
-// keyWarning describes why a valid key is probably a mistake, or returns "" if it looks fine.
-// Random bytes practically never trigger a warning.
-func keyWarning(key []byte) string {
-	switch {
-	case isEncodedKey(key):
-		return "is the text of another key, as if encoded twice: nodes that decode it do not understand this one"
-	case bytes.HasSuffix(key, make([]byte, 8)):
-		return "ends with zeros, as a buffer into which too little was copied, or nothing: others can guess it"
-	case looksLikePassphrase(base64.RawStdEncoding.EncodeToString(key)):
-		return "is a word or a path that was taken for base64: others can guess it, so exchange it for random bytes"
-	}
-	return ""
 }
 
 // AddKey adds a key, which is then available for decryption. The first key added to an empty
@@ -254,60 +88,12 @@ func (k *Keyring) AddKey(key []byte) error {
 	return k.add(key)
 }
 
-// add implements AddKey. k.mu must be held.
-func (k *Keyring) add(key []byte) error {
-	keys := k.load()
-	if indexOfKey(keys, key) >= 0 {
-		return nil
-	}
-	added, err := newAEADKey(key)
-	if err == nil {
-		keys = append(slices.Clip(keys), added)
-		k.keys.Store(&keys)
-	}
-	return err
-}
-
-// set replaces the contents of the keyring with keys, ignoring duplicates. Keys that remain keep
-// their usage statistics. On error, the keyring is unchanged. k.mu must be held.
-func (k *Keyring) set(keys [][]byte) error {
-	existing := make(map[string]*aeadKey) // nil once the key is in next
-	for i, key := range k.load() {
-		existing[string(key.key)] = &k.load()[i]
-	}
-	var next []aeadKey
-	for _, key := range keys {
-		found, known := existing[string(key)]
-		if known && found == nil {
-			continue
-		}
-		if !known {
-			added, err := newAEADKey(key)
-			if err != nil {
-				return err
-			}
-			found = &added
-		}
-		existing[string(key)], next = nil, append(next, *found)
-	}
-	k.keys.Store(&next)
-	return nil
-}
-
 // UseKey makes key the primary key. The other keys keep their order. It returns an error if key is
 // not in the keyring.
 func (k *Keyring) UseKey(key []byte) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.makePrimary(key)
-}
-
-// makePrimary implements UseKey. k.mu must be held.
-func (k *Keyring) makePrimary(key []byte) error {
-	if indexOfKey(k.load(), key) < 0 {
-		return errors.New("requested key is not in the keyring")
-	}
-	return k.set(slices.Concat([][]byte{key}, k.GetKeys()))
 }
 
 // RemoveKey removes a key from the keyring. It returns an error for the primary key, and does
@@ -339,6 +125,54 @@ func (k *Keyring) GetPrimaryKey() []byte {
 	return nil
 }
 
+// add implements AddKey. k.mu must be held.
+func (k *Keyring) add(key []byte) error {
+	keys := k.load()
+	if indexOfKey(keys, key) >= 0 {
+		return nil
+	}
+	added, err := newAEADKey(key)
+	if err == nil {
+		keys = append(slices.Clip(keys), added)
+		k.keys.Store(&keys)
+	}
+	return err
+}
+
+// makePrimary implements UseKey. k.mu must be held.
+func (k *Keyring) makePrimary(key []byte) error {
+	if indexOfKey(k.load(), key) < 0 {
+		return errors.New("requested key is not in the keyring")
+	}
+	return k.set(slices.Concat([][]byte{key}, k.GetKeys()))
+}
+
+// set replaces the contents of the keyring with keys, ignoring duplicates. Keys that remain keep
+// their usage statistics. On error, the keyring is unchanged. k.mu must be held.
+func (k *Keyring) set(keys [][]byte) error {
+	existing := make(map[string]*aeadKey) // nil once the key is in next
+	for i, key := range k.load() {
+		existing[string(key.key)] = &k.load()[i]
+	}
+	var next []aeadKey
+	for _, key := range keys {
+		found, known := existing[string(key)]
+		if known && found == nil {
+			continue
+		}
+		if !known {
+			added, err := newAEADKey(key)
+			if err != nil {
+				return err
+			}
+			found = &added
+		}
+		existing[string(key)], next = nil, append(next, *found)
+	}
+	k.keys.Store(&next)
+	return nil
+}
+
 // load returns the current keys, which the caller must not modify. A nil keyring has no keys.
 func (k *Keyring) load() []aeadKey {
 	if k == nil {
@@ -348,6 +182,14 @@ func (k *Keyring) load() []aeadKey {
 		return *keys
 	}
 	return nil
+}
+
+// aeadKey is a key with its AES-GCM cipher. The cipher is created only once, because that costs
+// more than encrypting a small packet.
+type aeadKey struct {
+	key   []byte
+	aead  cipher.AEAD
+	usage *keyUsage
 }
 
 // newAEADKey validates and copies key, and creates its cipher.
@@ -369,6 +211,42 @@ func newAEADKey(key []byte) (aeadKey, error) {
 
 func indexOfKey(keys []aeadKey, key []byte) int {
 	return slices.IndexFunc(keys, func(k aeadKey) bool { return bytes.Equal(k.key, key) })
+}
+
+// Usage statistics.
+
+// KeyStatus describes how a key in the Keyring has been used. If several nodes in a process share
+// the Keyring, it covers all of them.
+type KeyStatus struct {
+	// Fingerprint identifies the key without revealing it; see KeyFingerprint.
+	Fingerprint string
+
+	// Primary reports whether this is the primary key, which encrypts outgoing messages.
+	Primary bool
+
+	// Packets and Streams count the packets and streams that the key has decrypted since it was
+	// added to the Keyring.
+	Packets, Streams uint64
+
+	// LastPacket and LastStream are when the key last decrypted a packet and a stream. They are
+	// zero if it never has.
+	LastPacket, LastStream time.Time
+}
+
+// LastUsed returns when the key last decrypted a packet or a stream, or the zero time if it never
+// has.
+func (s *KeyStatus) LastUsed() time.Time {
+	if s.LastStream.After(s.LastPacket) {
+		return s.LastStream
+	}
+	return s.LastPacket
+}
+
+// KeyFingerprint returns eight hexadecimal digits that identify a key without revealing it. They
+// are a prefix of a SHA-256 hash.
+func KeyFingerprint(key []byte) string {
+	sum := sha256.Sum256(append([]byte("memberlist key "), key...))
+	return hex.EncodeToString(sum[:4])
 }
 
 // keyUsage counts the packets and streams that a key has decrypted, across all nodes that share the
@@ -393,12 +271,7 @@ func (s *decryptStats) load() (count uint64, last time.Time) {
 	return s.count.Load(), last
 }
 
-// KeyFingerprint returns eight hexadecimal digits that identify a key without revealing it. They
-// are a prefix of a SHA-256 hash.
-func KeyFingerprint(key []byte) string {
-	sum := sha256.Sum256(append([]byte("memberlist key "), key...))
-	return hex.EncodeToString(sum[:4])
-}
+// Key rotation. Memberlist.RotateKey drives these steps.
 
 var (
 	errNothingToRotate    = errors.New("the node does not encrypt: there is no key to replace")
@@ -449,32 +322,7 @@ func (k *Keyring) removeOthers(key []byte) error {
 	return k.set([][]byte{key})
 }
 
-// KeyStatus describes how a key in the Keyring has been used. If several nodes in a process share
-// the Keyring, it covers all of them.
-type KeyStatus struct {
-	// Fingerprint identifies the key without revealing it; see KeyFingerprint.
-	Fingerprint string
-
-	// Primary reports whether this is the primary key, which encrypts outgoing messages.
-	Primary bool
-
-	// Packets and Streams count the packets and streams that the key has decrypted since it was
-	// added to the Keyring.
-	Packets, Streams uint64
-
-	// LastPacket and LastStream are when the key last decrypted a packet and a stream. They are
-	// zero if it never has.
-	LastPacket, LastStream time.Time
-}
-
-// LastUsed returns when the key last decrypted a packet or a stream, or the zero time if it never
-// has.
-func (s *KeyStatus) LastUsed() time.Time {
-	if s.LastStream.After(s.LastPacket) {
-		return s.LastStream
-	}
-	return s.LastPacket
-}
+// Key files.
 
 // KeyFile returns a Keyring, for use as Config.Keyring, that holds the keys in the file at path.
 // The first key is the primary key. While a node is running with this Keyring, the library reads
@@ -568,4 +416,164 @@ func parseKeys(text string) (keys [][]byte, err error) {
 		return nil, errors.New("there is no key in it")
 	}
 	return keys, nil
+}
+
+// Parsing keys from text.
+
+// ParseKey parses a key from text, such as a flag or an environment variable. To read keys from a
+// file, use [KeyFile].
+//
+// A key is 16, 24 or 32 random bytes, written in hexadecimal or in base64. Both base64 alphabets
+// are accepted, with or without padding. Surrounding white space, quotation marks and byte-order
+// marks are ignored, as are a "0x" prefix and any spaces, colons and hyphens between hexadecimal
+// digits. JSON escapes are decoded. Text that contains more than one key is an error. 32
+// hexadecimal digits are read as 16 bytes, even though they are also valid base64.
+//
+// Some passphrases and file paths happen to be base64 of the right length, and so does a key that
+// was encoded twice. ParseKey accepts these, and [Create] logs a warning about them. The error
+// never contains any part of the key.
+func ParseKey(text string) ([]byte, error) {
+	key, err := decodeKey(text)
+	if err != nil {
+		return nil, cmp.Or(keyFormatError(text), err)
+	}
+	return key, nil
+}
+
+var (
+	hexSeparatorRemover = strings.NewReplacer(" ", "", "\t", "", ":", "", "-", "")
+	toStdBase64         = strings.NewReplacer("-", "+", "_", "/")
+)
+
+// decodeKey is ParseKey without the diagnosis of other formats.
+func decodeKey(text string) ([]byte, error) {
+	text = trimKey(text)
+	var unescaped string
+	if strings.Contains(text, `\`) && json.Unmarshal([]byte(`"`+text+`"`), &unescaped) == nil {
+		text = trimKey(unescaped)
+	}
+	if text == "" {
+		return nil, errors.New("key is empty: 16, 24 or 32 bytes in hex or base64 are needed")
+	}
+	if n := countKeys(text); n > 1 {
+		return nil, fmt.Errorf("there are %d keys where one belongs", n)
+	}
+	digits := strings.ToLower(hexSeparatorRemover.Replace(text))
+	fromHex, hexErr := hex.DecodeString(strings.TrimPrefix(digits, "0x"))
+	std := toStdBase64.Replace(strings.TrimRight(text, "="))
+	fromBase64, base64Err := base64.RawStdEncoding.Strict().DecodeString(std)
+	switch {
+	case hexErr == nil && ValidateKey(fromHex) == nil:
+		return fromHex, nil
+	case base64Err == nil && ValidateKey(fromBase64) == nil:
+		return fromBase64, nil
+	case hexErr == nil:
+		return nil, fmt.Errorf("%w, and these are %d bytes in hex", errKeySize, len(fromHex))
+	case base64Err == nil && isEncodedKey(fromBase64):
+		return nil, fmt.Errorf("%w, and this one was encoded twice: decode it from base64 once", errKeySize)
+	case base64Err == nil && !looksLikePassphrase(text):
+		return nil, fmt.Errorf("%w, and these are %d bytes in base64", errKeySize, len(fromBase64))
+	}
+	space := ""
+	if strings.ContainsFunc(text, unicode.IsSpace) {
+		space = ", and has white space in it"
+	}
+	return nil, fmt.Errorf("key of %d characters is neither hex nor base64 of random bytes%s: the key itself is needed, not a passphrase or the path of a file", len(text), space)
+}
+
+// countKeys returns the number of keys in text if it is a list of keys, and otherwise 1. It tries
+// all separators together and then each one alone, because the others can occur inside a key. A
+// part that begins or ends with a colon or a hyphen is not a complete key: it continues in the
+// adjacent part.
+func countKeys(text string) int {
+	text = strings.Join(strings.Fields(text), " ")
+	isNotKey := func(part string) bool {
+		_, err := decodeKey(part)
+		return err != nil || strings.Trim(part, ":-") != part
+	}
+	for _, separators := range []string{" :-", " ", ":", "-"} {
+		parts := strings.FieldsFunc(text, func(r rune) bool { return strings.ContainsRune(separators, r) })
+		if len(parts) > 1 && !slices.ContainsFunc(parts, isNotKey) {
+			return len(parts)
+		}
+	}
+	return 1
+}
+
+// trimKey strips encoding marks, and the white space and quotation marks around a key.
+func trimKey(text string) string {
+	return strings.TrimFunc(stripEncodingMarks(text), func(r rune) bool { return isBlank(r) || strings.ContainsRune(quotationMarks, r) })
+}
+
+var (
+	errRawKey = errors.New("found raw bytes instead of text: encode the key in base64 or hex")
+
+	assignmentPattern = regexp.MustCompile(`^((?:\w+\s+)?[$A-Za-z_][\w.:-]*)\s*=\s*[^=\s]`)
+	commentPattern    = regexp.MustCompile(`/\*|(?:^|[\s",\[\]])//`)
+)
+
+// keyFormatError explains text that is not a key because it is in another common format. It
+// returns nil if it does not recognize the format. The error never quotes the text.
+func keyFormatError(text string) error {
+	if isRawBytes(text) {
+		return errRawKey
+	}
+	text = trimSpace(stripEncodingMarks(text))
+	if strings.HasPrefix(text, "{") {
+		return errors.New("found a JSON object: write only the key, or in a key file an array of keys")
+	}
+	// A padded base64 key with anything after it also looks like an assignment.
+	if match := assignmentPattern.FindStringSubmatch(text); match != nil && !isEncodedKey([]byte(match[1])) {
+		return errors.New(`found NAME=value: remove the name and the "=", and keep only the key`)
+	}
+	if commentPattern.MatchString(text) {
+		return errors.New(`found a // or /* comment: remove it, or in a key file start it with "#"`)
+	}
+	return nil
+}
+
+// keyWarning describes why a valid key is probably a mistake, or returns "" if it looks fine.
+// Random bytes practically never trigger a warning.
+func keyWarning(key []byte) string {
+	switch {
+	case isEncodedKey(key):
+		return "is the text of another key, as if encoded twice: nodes that decode it do not understand this one"
+	case bytes.HasSuffix(key, make([]byte, 8)):
+		return "ends with zeros, as a buffer into which too little was copied, or nothing: others can guess it"
+	case looksLikePassphrase(base64.RawStdEncoding.EncodeToString(key)):
+		return "is a word or a path that was taken for base64: others can guess it, so exchange it for random bytes"
+	}
+	return ""
+}
+
+// isRawBytes reports whether text is binary data. About half of all random bytes are control
+// characters or invalid UTF-8, whereas text in UTF-16 or a legacy encoding has few of those.
+func isRawBytes(text string) bool {
+	text = strings.TrimPrefix(strings.TrimPrefix(text, "\xff\xfe"), "\xfe\xff")
+	numBinary := 0
+	for _, r := range text {
+		if r == utf8.RuneError || r != 0 && unicode.IsControl(r) && !unicode.IsSpace(r) {
+			numBinary++
+		}
+	}
+	return 8*numBinary > len(text)
+}
+
+// isEncodedKey reports whether the bytes of key are themselves a key in hexadecimal or base64.
+func isEncodedKey(key []byte) bool {
+	_, err := decodeKey(string(key))
+	return err == nil && !looksLikePassphrase(string(key))
+}
+
+// looksLikePassphrase reports whether text looks like a passphrase or a path rather than a key: it
+// has no capital letters or digits, or it begins with a slash and has at most two. One in five
+// million random 16-byte keys looks like that in base64, and practically no longer key does.
+func looksLikePassphrase(text string) bool {
+	numUpperOrDigit := 0
+	for _, r := range text {
+		if unicode.IsUpper(r) || unicode.IsDigit(r) {
+			numUpperOrDigit++
+		}
+	}
+	return numUpperOrDigit == 0 || text[0] == '/' && numUpperOrDigit <= 2
 }

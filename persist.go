@@ -161,6 +161,29 @@ func (p *peersFile) startSave() (done <-chan struct{}) {
 	return ctx.Done()
 }
 
+// save writes the file if its content has changed, and reports whether it attempted a write. A
+// persistent failure is logged once an hour. The lock is released first, so that a logger that
+// hangs cannot block other writers.
+func (p *peersFile) save() (attempted bool) {
+	p.updateList()
+	p.file.Lock()
+	text, shouldLog := encodePeers(*p.known.Load(), p.file.notes), false
+	var err error
+	if attempted = !p.file.foreign && p.file.written != text; attempted {
+		if err = replaceFile(p.config.PeersFile, text); err == nil {
+			p.file.written, p.file.told = text, time.Time{}
+			p.lastErr.Store(nil)
+		} else if p.lastErr.Store(&err); time.Since(p.file.told) >= time.Hour {
+			p.file.told, shouldLog = time.Now(), true
+		}
+	}
+	p.file.Unlock()
+	if shouldLog {
+		p.log.write(peersWriteFailed, p.config.PeersFile, err)
+	}
+	return attempted
+}
+
 // updateList brings the peer list up to date with the current members. It does nothing once the
 // local node has left, because the peers to which the node can return are those that it knew before
 // leaving.
@@ -191,6 +214,29 @@ func (p *peersFile) updateList() {
 func (p *peersFile) lastState(name string) (fate NodeStateType) {
 	p.engine.read(func(c *core, now instant) { fate = c.knownFate(now, name) })
 	return fate
+}
+
+// seeds returns the saved peers to contact in a seed round: those that are not members and that the
+// core is not already trying to reconnect to.
+func (p *peersFile) seeds() (list []Address) {
+	if p.known.Load() == nil {
+		return nil
+	}
+	p.updateList()
+	known := slices.Clone(*p.known.Load())
+	alone := !slices.ContainsFunc(known, func(p savedPeer) bool { return !p.isLost() })
+	rand.Shuffle(len(known), func(i, j int) { known[i], known[j] = known[j], known[i] })
+	for _, peer := range known {
+		if (alone || len(list) < maxPeersPerRound) && peer.isLost() && p.lastState(peer.name) != StateDead {
+			list = append(list, Address{Addr: peer.addr.String(), Name: peer.name})
+		}
+	}
+	return list
+}
+
+// hasPeer reports whether the list contains a peer of that name, other than the local node.
+func (p *peersFile) hasPeer(name string) bool {
+	return name != "" && name != p.config.Name && slices.ContainsFunc(*p.known.Load(), func(known savedPeer) bool { return known.name == name })
 }
 
 // mergePeers returns the next peer list, given the previous list and the current members other than
@@ -230,52 +276,6 @@ func mergePeers(known, members []savedPeer, fate func(name string) NodeStateType
 		return list
 	}
 	return list[:min(len(list), maxPeers)]
-}
-
-// seeds returns the saved peers to contact in a seed round: those that are not members and that the
-// core is not already trying to reconnect to.
-func (p *peersFile) seeds() (list []Address) {
-	if p.known.Load() == nil {
-		return nil
-	}
-	p.updateList()
-	known := slices.Clone(*p.known.Load())
-	alone := !slices.ContainsFunc(known, func(p savedPeer) bool { return !p.isLost() })
-	rand.Shuffle(len(known), func(i, j int) { known[i], known[j] = known[j], known[i] })
-	for _, peer := range known {
-		if (alone || len(list) < maxPeersPerRound) && peer.isLost() && p.lastState(peer.name) != StateDead {
-			list = append(list, Address{Addr: peer.addr.String(), Name: peer.name})
-		}
-	}
-	return list
-}
-
-// hasPeer reports whether the list contains a peer of that name, other than the local node.
-func (p *peersFile) hasPeer(name string) bool {
-	return name != "" && name != p.config.Name && slices.ContainsFunc(*p.known.Load(), func(known savedPeer) bool { return known.name == name })
-}
-
-// save writes the file if its content has changed, and reports whether it attempted a write. A
-// persistent failure is logged once an hour. The lock is released first, so that a logger that
-// hangs cannot block other writers.
-func (p *peersFile) save() (attempted bool) {
-	p.updateList()
-	p.file.Lock()
-	text, shouldLog := encodePeers(*p.known.Load(), p.file.notes), false
-	var err error
-	if attempted = !p.file.foreign && p.file.written != text; attempted {
-		if err = replaceFile(p.config.PeersFile, text); err == nil {
-			p.file.written, p.file.told = text, time.Time{}
-			p.lastErr.Store(nil)
-		} else if p.lastErr.Store(&err); time.Since(p.file.told) >= time.Hour {
-			p.file.told, shouldLog = time.Now(), true
-		}
-	}
-	p.file.Unlock()
-	if shouldLog {
-		p.log.write(peersWriteFailed, p.config.PeersFile, err)
-	}
-	return attempted
 }
 
 // peersHeader is the first line of a peers file, which is a text file with one peer per line:
@@ -396,6 +396,10 @@ func isDialable(addr netip.AddrPort) bool {
 	return addr.IsValid() && addr.Port() != 0 && !addr.Addr().IsUnspecified() && !addr.Addr().IsMulticast()
 }
 
+// journalWriteInterval is the minimum time between two writes of the journal file, before jitter.
+// Leave and Shutdown write immediately.
+const journalWriteInterval = 10 * time.Second
+
 // journalFile saves the journal next to the peers file, so that a node that was killed still has a
 // record of its last minutes when it restarts. It is not used unless Config.PeersFile is set. A
 // disk that hangs does not block anything else.
@@ -407,10 +411,6 @@ type journalFile struct {
 	writable bool       // load found a journal or no file; any other file is not overwritten
 	numSaved int        // journal.numWrites at the last successful write
 }
-
-// journalWriteInterval is the minimum time between two writes of the journal file, before jitter.
-// Leave and Shutdown write immediately.
-const journalWriteInterval = 10 * time.Second
 
 func (f *journalFile) path() string { return f.config.PeersFile + ".journal" }
 
@@ -447,15 +447,6 @@ func (f *journalFile) load() {
 	f.engine.read(func(c *core, now instant) { c.journal.restore(saved, now.add(-max(time.Since(savedAt), 0))) })
 }
 
-var errNotJournal = errors.New("its content is not a journal in a format that this version reads")
-
-// looksLikeJournal reports whether text is a journal or what a power loss has left of one: its
-// beginning, possibly followed by zeros in place of the blocks that were not written.
-func looksLikeJournal(text string) bool {
-	text = strings.TrimRight(text, "\x00")
-	return strings.HasPrefix(text, journalHeader) || strings.HasPrefix(journalHeader, text)
-}
-
 // save writes the journal if it has changed. A failed write is harmless, and the next call retries
 // it.
 func (f *journalFile) save() {
@@ -480,6 +471,8 @@ func (f *journalFile) save() {
 // writing, in Unix milliseconds, and a checksum. The journal follows in its wire format (W97).
 const journalHeader = "memberlist journal 1 "
 
+var errNotJournal = errors.New("its content is not a journal in a format that this version reads")
+
 // encodeJournal returns the content of a journal file written at the given time.
 func encodeJournal(snapshot journalSnapshot, at time.Time) string {
 	body := snapshot.appendTo(nil)
@@ -497,4 +490,11 @@ func decodeJournal(text string) (snapshot journalSnapshot, at time.Time, ok bool
 	}
 	snapshot, err := parseJournalSnapshot([]byte(body))
 	return snapshot, time.UnixMilli(unixMillis), err == nil
+}
+
+// looksLikeJournal reports whether text is a journal or what a power loss has left of one: its
+// beginning, possibly followed by zeros in place of the blocks that were not written.
+func looksLikeJournal(text string) bool {
+	text = strings.TrimRight(text, "\x00")
+	return strings.HasPrefix(text, journalHeader) || strings.HasPrefix(journalHeader, text)
 }
