@@ -48,14 +48,18 @@ func (j *joiner) joinAll(ctx context.Context, entries []string, cb *reentry) (in
 	}
 	pushPull := memoize(func(addr Address) (uint64, error) {
 		eventSeq, err := withSemaphore(ctx, sem, func() (uint64, error) {
-			return runDetached(&j.nodeDeps, ctx, func(ctx context.Context) (uint64, error) { return j.streams.join(ctx, addr, cb) })
+			return runDetached(&j.nodeDeps, ctx, func(ctx context.Context) (uint64, error) {
+				return j.streams.join(ctx, addr, cb)
+			})
 		})
 		if err != nil {
 			err = j.recordFailure(ctx, addr, j.detectTLSMismatch(ctx, addr, err))
 		}
 		return eventSeq, err
 	})
-	joined, errs := mapConcurrently(entries, memoize(func(entry string) ([]uint64, error) { return j.joinEntry(entry, false, resolve, pushPull) }))
+	joined, errs := mapConcurrently(entries, memoize(func(entry string) ([]uint64, error) {
+		return j.joinEntry(entry, false, resolve, pushPull)
+	}))
 	if len(joined) == 0 {
 		return 0, multierror.Append(nil, errs...).ErrorOrNil()
 	}
@@ -146,7 +150,9 @@ func (f *joinFailures) record(addr string, err error) {
 func (f *joinFailures) sorted() []joinFailure {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return slices.SortedFunc(maps.Values(f.byAddr), func(a, b joinFailure) int { return strings.Compare(a.addr, b.addr) })
+	return slices.SortedFunc(maps.Values(f.byAddr), func(a, b joinFailure) int {
+		return strings.Compare(a.addr, b.addr)
+	})
 }
 
 const (
@@ -202,7 +208,9 @@ func (r *rejoiner) rejoin() {
 	// hang.
 	round.wg.Go(func() {
 		found, err := runDetached(&r.nodeDeps, ctx, func(ctx context.Context) ([]string, error) {
-			return withSemaphore(ctx, r.seedSourceSem, func() ([]string, error) { return r.dispatcher.callSeedSource(ctx) })
+			return withSemaphore(ctx, r.seedSourceSem, func() ([]string, error) {
+				return r.dispatcher.callSeedSource(ctx)
+			})
 		})
 		if round.recordLookup("", err); err == nil {
 			round.contactEntries(found, interval/2)
@@ -324,7 +332,7 @@ func (r *seedRound) pushPullIfUnknown(a Address, fromPeersFile bool) error {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		backoff := 0
-		if before, isRetry := r.results[a.Addr]; isRetry && !ps.exchange.viewChanged {
+		if before, ok := r.results[a.Addr]; ok && !ps.exchange.viewChanged {
 			backoff = min(32*before.backoffRounds+1, maxSeedBackoffRounds)
 		}
 		r.results[a.Addr] = seedResult{ps.exchange.remote[0].Name.clone(), backoff, backoff}

@@ -74,8 +74,10 @@ func parseJoinTarget(entry string, defaultPort int) (joinTarget, error) {
 		if _, prefixLenErr := strconv.ParseUint(afterSlash, 10, 8); ipErr == nil && prefixLenErr == nil {
 			return joinTarget{}, fmt.Errorf("%q is a network: give the address of a node", rest)
 		}
-		if (ipErr == nil || port != "") && (strings.EqualFold(afterSlash, "tcp") || strings.EqualFold(afterSlash, "udp")) {
-			return joinTarget{}, fmt.Errorf("%q names a protocol: give the host and the port without %q", rest, "/"+afterSlash)
+		if (ipErr == nil || port != "") &&
+			(strings.EqualFold(afterSlash, "tcp") || strings.EqualFold(afterSlash, "udp")) {
+			return joinTarget{}, fmt.Errorf("%q names a protocol: give the host and the port without %q",
+				rest, "/"+afterSlash)
 		}
 		rest = trimSpace(afterSlash)
 		switch {
@@ -291,7 +293,8 @@ func (r *resolver) lookupSRV(ctx context.Context, target joinTarget, isRetry boo
 	var found []joinTarget
 	for _, rr := range records {
 		if srv, ok := rr.(*dns.SRV); ok {
-			found = append(found, joinTarget{target.node, srv.Target, srv.Port, usableAddrs(ips[strings.ToLower(srv.Target)])})
+			addrs := usableAddrs(ips[strings.ToLower(srv.Target)])
+			found = append(found, joinTarget{target.node, srv.Target, srv.Port, addrs})
 		}
 	}
 	if len(found) == 0 && notFound == nil {
@@ -332,11 +335,14 @@ func (r *resolver) query(ctx context.Context, host string, types ...uint16) (rec
 		}
 		numResponses := 0
 		for i, t := range types {
-			servers[i] = slices.DeleteFunc(servers[i], func(server string) bool { return !slices.Contains(servers[0], server) })
+			servers[i] = slices.DeleteFunc(servers[i], func(server string) bool {
+				return !slices.Contains(servers[0], server)
+			})
 			if len(servers[i]) == 0 {
 				continue
 			}
-			resp, err := r.queryServers(ctx, &servers[i], new(dns.Msg).SetQuestion(name, t).SetEdns0(ednsUDPSize, false))
+			req := new(dns.Msg).SetQuestion(name, t).SetEdns0(ednsUDPSize, false)
+			resp, err := r.queryServers(ctx, &servers[i], req)
 			if err != nil {
 				r.log.write(nameServersUnresponsive, host, err)
 				if len(servers[0]) == 0 {
@@ -346,7 +352,8 @@ func (r *resolver) query(ctx context.Context, host string, types ...uint16) (rec
 			}
 			// An empty response implies nothing about the other types, whereas a response that
 			// denies or blocks the name does.
-			if numResponses++; numResponses == len(types) || resp.Rcode == dns.RcodeNameError || slices.ContainsFunc(resp.Answer, hasWantedType) {
+			if numResponses++; numResponses == len(types) || resp.Rcode == dns.RcodeNameError ||
+				slices.ContainsFunc(resp.Answer, hasWantedType) {
 				notFound = &net.DNSError{Err: "no such host", Name: host, Server: servers[i][0], IsNotFound: true}
 			}
 			records, extra = append(records, resp.Answer...), append(extra, resp.Extra...)
@@ -408,7 +415,8 @@ func (r *resolver) queryServer(ctx context.Context, network, server string, req 
 	case resp.Rcode == dns.RcodeNameError, len(resp.Answer) > 0 && resp.Rcode == dns.RcodeSuccess:
 		return resp, nil
 	case resp.Rcode != dns.RcodeSuccess, resp.Truncated, !resp.Authoritative && !resp.RecursionAvailable:
-		return resp, fmt.Errorf("name server %s answered %s, without the records", server, dns.RcodeToString[resp.Rcode])
+		return resp, fmt.Errorf("name server %s answered %s, without the records",
+			server, dns.RcodeToString[resp.Rcode])
 	}
 	return resp, nil
 }
@@ -424,7 +432,8 @@ func (r *resolver) loadDNSConfig() (*dns.ClientConfig, error) {
 	if file.err != nil {
 		return nil, file.err
 	}
-	config, err := dns.ClientConfigFromReader(strings.NewReader(strings.ReplaceAll(stripEncodingMarks(file.text), "\r", "\n")))
+	text := strings.ReplaceAll(stripEncodingMarks(file.text), "\r", "\n")
+	config, err := dns.ClientConfigFromReader(strings.NewReader(text))
 	if err != nil {
 		return nil, err
 	}

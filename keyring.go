@@ -294,7 +294,9 @@ func (k *Keyring) beginRotation(key []byte) error {
 // runRotationStep waits until remaining reports that no time is left, then calls step with k.mu
 // held. If a rotation to a different key begins in the meantime, it returns errRotationSuperseded
 // within a second.
-func (k *Keyring) runRotationStep(ctx context.Context, key []byte, step func(key []byte) error, remaining func() time.Duration) error {
+func (k *Keyring) runRotationStep(
+	ctx context.Context, key []byte, step func(key []byte) error, remaining func() time.Duration,
+) error {
 	for {
 		wait := remaining()
 		k.mu.Lock()
@@ -502,7 +504,9 @@ func countKeys(text string) int {
 
 // trimKey strips encoding marks, and the white space and quotation marks around a key.
 func trimKey(text string) string {
-	return strings.TrimFunc(stripEncodingMarks(text), func(r rune) bool { return isBlank(r) || strings.ContainsRune(quotationMarks, r) })
+	return strings.TrimFunc(stripEncodingMarks(text), func(r rune) bool {
+		return isBlank(r) || strings.ContainsRune(quotationMarks, r)
+	})
 }
 
 var (

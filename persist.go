@@ -71,9 +71,9 @@ type peersFile struct {
 
 	file struct {
 		sync.Mutex           // held during a write, which can be slow
-		foreign    bool      // the file is not a peers file and must not be overwritten
-		told       time.Time // when a write failure was last logged
-		notes      string    // comments and invalid lines, preserved as comments
+		rejected   bool      // the file is not a peers file and must not be overwritten
+		loggedAt   time.Time // when a write failure was last logged
+		comments   string    // comments and invalid lines, preserved as comments
 		written    string    // encoding of the list as last read or written
 	}
 }
@@ -85,10 +85,10 @@ func (p *peersFile) start() {
 		return
 	}
 	list := p.load(time.Now().UTC().Truncate(time.Second))
-	p.file.written = encodePeers(list, p.file.notes)
+	p.file.written = encodePeers(list, p.file.comments)
 	p.known.Store(&list)
 	p.tasks.start(p.run)
-	if !p.file.foreign {
+	if !p.file.rejected {
 		p.tasks.start(p.journal.run)
 	}
 }
@@ -109,14 +109,14 @@ func (p *peersFile) load(now time.Time) []savedPeer {
 	if err == nil && firstBadLine != "" {
 		err = newKindError(ErrMalformed, "%.80q is no peer", firstBadLine)
 	}
-	switch p.file.foreign = err != nil && !hasHeader; {
-	case p.file.foreign:
+	switch p.file.rejected = err != nil && !hasHeader; {
+	case p.file.rejected:
 		p.lastErr.Store(&err)
 		p.log.write(peersFileUnusable, path, err)
 	case err != nil:
 		p.log.write(peersSkipped, path, err)
 	}
-	p.file.notes = notes
+	p.file.comments = notes
 	for i := range list {
 		if at := list[i].lostAt; at.IsZero() || at.After(now) {
 			list[i].lostAt = now
@@ -167,14 +167,14 @@ func (p *peersFile) startSave() (done <-chan struct{}) {
 func (p *peersFile) save() (attempted bool) {
 	p.updateList()
 	p.file.Lock()
-	text, shouldLog := encodePeers(*p.known.Load(), p.file.notes), false
+	text, shouldLog := encodePeers(*p.known.Load(), p.file.comments), false
 	var err error
-	if attempted = !p.file.foreign && p.file.written != text; attempted {
+	if attempted = !p.file.rejected && p.file.written != text; attempted {
 		if err = replaceFile(p.config.PeersFile, text); err == nil {
-			p.file.written, p.file.told = text, time.Time{}
+			p.file.written, p.file.loggedAt = text, time.Time{}
 			p.lastErr.Store(nil)
-		} else if p.lastErr.Store(&err); time.Since(p.file.told) >= time.Hour {
-			p.file.told, shouldLog = time.Now(), true
+		} else if p.lastErr.Store(&err); time.Since(p.file.loggedAt) >= time.Hour {
+			p.file.loggedAt, shouldLog = time.Now(), true
 		}
 	}
 	p.file.Unlock()
@@ -211,9 +211,9 @@ func (p *peersFile) updateList() {
 
 // lastState returns what the core knows about a node that is no longer a member: StateLeft,
 // StateDead, or StateAlive if the node never acked or is unknown.
-func (p *peersFile) lastState(name string) (fate NodeStateType) {
-	p.engine.read(func(c *core, now instant) { fate = c.knownFate(now, name) })
-	return fate
+func (p *peersFile) lastState(name string) (state NodeStateType) {
+	p.engine.read(func(c *core, now instant) { state = c.knownFate(now, name) })
+	return state
 }
 
 // seeds returns the saved peers to contact in a seed round: those that are not members and that the
@@ -236,7 +236,8 @@ func (p *peersFile) seeds() (list []Address) {
 
 // hasPeer reports whether the list contains a peer of that name, other than the local node.
 func (p *peersFile) hasPeer(name string) bool {
-	return name != "" && name != p.config.Name && slices.ContainsFunc(*p.known.Load(), func(known savedPeer) bool { return known.name == name })
+	return name != "" && name != p.config.Name &&
+		slices.ContainsFunc(*p.known.Load(), func(known savedPeer) bool { return known.name == name })
 }
 
 // mergePeers returns the next peer list, given the previous list and the current members other than
@@ -244,7 +245,9 @@ func (p *peersFile) hasPeer(name string) bool {
 // left is dropped, and so is one that never acked, because names can be forged. While the local
 // node is alone, no peer is dropped for its age or to respect maxPeers, because an old address may
 // be the only way back to the cluster.
-func mergePeers(known, members []savedPeer, fate func(name string) NodeStateType, now time.Time, retention time.Duration) []savedPeer {
+func mergePeers(
+	known, members []savedPeer, lastState func(name string) NodeStateType, now time.Time, retention time.Duration,
+) []savedPeer {
 	names, addrs := make(map[string]bool), make(map[netip.AddrPort]bool)
 	for _, p := range members {
 		names[p.name], addrs[p.addr] = true, true
@@ -254,9 +257,9 @@ func mergePeers(known, members []savedPeer, fate func(name string) NodeStateType
 		if names[p.name] && p.name != "" || addrs[p.addr] {
 			continue
 		}
-		fate := fate(p.name)
+		state := lastState(p.name)
 		switch {
-		case fate == StateLeft, !p.isLost() && fate != StateDead:
+		case state == StateLeft, !p.isLost() && state != StateDead:
 			continue
 		case !p.isLost():
 			p.lostAt = now.UTC().Truncate(time.Second)
@@ -313,7 +316,9 @@ func encodePeers(list []savedPeer, comments string) string {
 // decodePeers parses a peers file, which may have been saved by any editor. It returns the peers,
 // the file's comments together with all invalid lines turned into comments, whether the header is
 // present, and the first invalid line.
-func decodePeers(text string, defaultPort int) (list []savedPeer, comments string, hasHeader bool, firstBadLine string) {
+func decodePeers(
+	text string, defaultPort int,
+) (list []savedPeer, comments string, hasHeader bool, firstBadLine string) {
 	var kept strings.Builder
 	for _, line := range splitLines(text) {
 		line = trimSpace(line)
@@ -358,7 +363,9 @@ func decodePeerLine(line string, defaultPort int) (list []savedPeer) {
 		if err != nil || len(target.ips) == 0 {
 			return nil
 		}
-		p := savedPeer{name: cmp.Or(name, target.node), addr: netip.AddrPortFrom(target.ips[0], target.port), lostAt: lostAt.UTC()}
+		p := savedPeer{
+			name: cmp.Or(name, target.node), addr: netip.AddrPortFrom(target.ips[0], target.port), lostAt: lostAt.UTC(),
+		}
 		if !isDialable(p.addr) || len(p.name) > maxNameLen {
 			return nil
 		}
@@ -369,7 +376,8 @@ func decodePeerLine(line string, defaultPort int) (list []savedPeer) {
 
 // peerNamePattern matches a name in any kind of quotation marks, or else a single word that is
 // followed by nothing but a comment.
-var peerNamePattern = regexp.MustCompile(`^(?:[` + quotationMarks + `](.*?)[` + quotationMarks + `](?:[\s\pZ]|$)|([^\s\pZ]*)(?:[\s\pZ]+#.*)?$)`)
+var peerNamePattern = regexp.MustCompile(`^(?:[` + quotationMarks + `](.*?)[` + quotationMarks +
+	`](?:[\s\pZ]|$)|([^\s\pZ]*)(?:[\s\pZ]+#.*)?$)`)
 
 // parsePeerName returns the peer name at the start of text. It reports false if the end of the name
 // is ambiguous.
@@ -485,10 +493,11 @@ func decodeJournal(text string) (snapshot journalSnapshot, at time.Time, ok bool
 	header, body, _ := strings.Cut(text, "\n")
 	var unixMillis int64
 	var sum uint32
-	if _, err := fmt.Sscanf(header, journalHeader+"%d %08x", &unixMillis, &sum); err != nil || sum != crc32.ChecksumIEEE([]byte(body)) {
+	_, err := fmt.Sscanf(header, journalHeader+"%d %08x", &unixMillis, &sum)
+	if err != nil || sum != crc32.ChecksumIEEE([]byte(body)) {
 		return snapshot, at, false
 	}
-	snapshot, err := parseJournalSnapshot([]byte(body))
+	snapshot, err = parseJournalSnapshot([]byte(body))
 	return snapshot, time.UnixMilli(unixMillis), err == nil
 }
 
