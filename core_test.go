@@ -44,7 +44,7 @@ func TestStories(t *testing.T) {
 func TestStoryInTheDocumentsIsTrue(t *testing.T) {
 	page, err := os.ReadFile("docs/protocol.md")
 	require.NoError(t, err)
-	text, err := os.ReadFile("testdata/stories/2-a-node-dies.txt")
+	text, err := os.ReadFile("testdata/stories/2-crash.txt")
 	require.NoError(t, err)
 	requireInFile(t, page, string(text))
 }
