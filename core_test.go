@@ -17,11 +17,12 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-var rewrite = flag.Bool("rewrite", false, "write into testdata/stories what the nodes do now")
+var rewrite = flag.Bool("rewrite", false, "regenerate testdata/stories from the current behavior")
 
-// A file of testdata/stories is a story: commands, which begin with ">", and what the nodes did then. story.do has the
-// commands. "go test -run Stories . -rewrite" writes anew what the nodes do.
-func TestStories(t *testing.T) {
+// Each file in testdata/stories is a golden file for one scenario. Lines that begin with ">" are
+// commands (see story.runCommand), and the lines after a command record what the nodes did in
+// response. "go test -run Stories . -rewrite" regenerates the recorded lines.
+func TestStoriesMatchGoldenFiles(t *testing.T) {
 	files, err := filepath.Glob("testdata/stories/*.txt")
 	require.NoError(t, err)
 	require.NotEmpty(t, files)
@@ -30,18 +31,18 @@ func TestStories(t *testing.T) {
 			t.Parallel()
 			text, err := os.ReadFile(file)
 			require.NoError(t, err)
-			told := tellStory(t, string(text))
+			got := playStory(t, string(text))
 			if *rewrite {
-				require.NoError(t, os.WriteFile(file, []byte(told), 0o644))
+				require.NoError(t, os.WriteFile(file, []byte(got), 0o644))
 				return
 			}
-			require.Equal(t, string(text), told)
+			require.Equal(t, string(text), got)
 		})
 	}
 }
 
-// The page about the protocol begins with one of them.
-func TestStoryInTheDocumentsIsTrue(t *testing.T) {
+// docs/protocol.md quotes the story of a crash, and the quotation must stay exact.
+func TestStoryInProtocolPageIsCurrent(t *testing.T) {
 	page, err := os.ReadFile("docs/protocol.md")
 	require.NoError(t, err)
 	text, err := os.ReadFile("testdata/stories/2-crash.txt")
@@ -49,107 +50,116 @@ func TestStoryInTheDocumentsIsTrue(t *testing.T) {
 	requireInFile(t, page, string(text))
 }
 
-// story tells what the nodes of a network do: what they report to their programs, in the words of "memberlist why", and how
-// they ask for a node that does not answer.
+// story runs commands on a network of cores and records what the nodes do: the events that they
+// report to their applications, worded as in "memberlist why", and how they probe a member that
+// does not ack.
 type story struct {
 	*coreNet
-	began instant
-	lines []storyLine
-	asked map[string]bool // pings that were sent, to tell of the second one
-	apart map[string]bool // nodes that do not reach those that are not in it
-	lost  map[string]int  // packets that will be lost, by "a>b"
+	startedAt   instant         // the origin of the printed times
+	lines       []storyLine     // the output of the current command
+	sentPings   map[string]bool // keyed by sender and sequence number, to detect retransmissions
+	partitioned map[string]bool // the nodes on one side of the partition
+	numToDrop   map[string]int  // packets still to be dropped, keyed by link ("a>b")
 }
 
-// storyLine says what some nodes did, or reported.
+// storyLine is one line of output: something that one or more nodes did or reported.
 type storyLine struct {
-	at   instant
-	who  []string
-	what string
+	at    instant
+	nodes []string
+	text  string
 }
 
-// tellStory plays a story, and returns it as it goes now.
-func tellStory(t *testing.T, text string) string {
-	s := &story{coreNet: newCoreNet(t), asked: map[string]bool{}, apart: map[string]bool{}, lost: map[string]int{}}
-	s.watch = s.see
-	s.loses = func(from, to *testCore) bool {
-		a, b := s.called(from), s.called(to)
-		s.lost[a+">"+b]--
-		return s.lost[a+">"+b] >= 0 || s.apart[a] != s.apart[b]
+// playStory runs the commands in the text of a story, and returns the text with freshly recorded
+// output.
+func playStory(t *testing.T, text string) string {
+	s := &story{
+		coreNet:     newCoreNet(t),
+		sentPings:   map[string]bool{},
+		partitioned: map[string]bool{},
+		numToDrop:   map[string]int{},
 	}
-	var told strings.Builder
+	s.watch = s.recordEffects
+	s.loses = func(from, to *testCore) bool {
+		a, b := s.displayName(from), s.displayName(to)
+		s.numToDrop[a+">"+b]--
+		return s.numToDrop[a+">"+b] >= 0 || s.partitioned[a] != s.partitioned[b]
+	}
+	var out strings.Builder
 	for line := range strings.Lines(text) {
 		command, isCommand := strings.CutPrefix(line, "> ")
 		if isCommand || line == "\n" || line[0] == '#' {
-			told.WriteString(line)
+			out.WriteString(line)
 		}
 		if isCommand {
-			s.do(strings.Fields(command))
+			s.runCommand(strings.Fields(command))
 			for _, l := range s.lines {
-				fmt.Fprintf(&told, "%5.1f s  %s\n", l.at.sub(s.began).Seconds(), abbreviateNames(l.who)+": "+l.what)
+				elapsed := l.at.sub(s.startedAt).Seconds()
+				fmt.Fprintf(&out, "%5.1f s  %s: %s\n", elapsed, abbreviateNames(l.nodes), l.text)
 			}
 			s.lines = nil
 		}
 	}
-	return told.String()
+	return out.String()
 }
 
-// do carries out a command.
-func (s *story) do(words []string) {
-	names := words[1:]
+// runCommand executes one command of a story. The first word is the command, and the remaining
+// words are its arguments.
+func (s *story) runCommand(words []string) {
+	args := words[1:]
 	switch words[0] {
-	case "nodes": // have known each other for half a minute
-		for i, name := range names {
-			s.start(name, net.IP{10, 0, 0, byte(i + 1)})
+	case "nodes": // "nodes a b c" forms a cluster and lets it settle for 30 s
+		for i, name := range args {
+			s.startNode(name, net.IP{10, 0, 0, byte(i + 1)})
 		}
 		s.pass(30 * time.Second)
-		s.began, s.lines = s.now, nil
-	case "start": // c 10.0.0.9
-		s.start(names[0], net.ParseIP(names[1]).To4())
+		s.startedAt, s.lines = s.now, nil
+	case "start": // "start c 10.0.0.9" starts a node at that address
+		s.startNode(args[0], net.ParseIP(args[1]).To4())
 	case "kill":
-		delete(s.cores, names[0])
-		s.names = slices.DeleteFunc(s.names, func(n string) bool { return n == names[0] })
-	case "stop": // the process, which keeps its memory
-		s.still[s.cores[names[0]]] = true
-	case "continue":
-		delete(s.still, s.cores[names[0]])
+		delete(s.cores, args[0])
+		s.names = slices.DeleteFunc(s.names, func(n string) bool { return n == args[0] })
+	case "pause": // stalls the process, which keeps its state
+		s.still[s.cores[args[0]]] = true
+	case "resume":
+		delete(s.still, s.cores[args[0]])
 	case "leave":
-		s.cores[names[0]].leaver.leave(s.now)
-		s.perform(s.cores[names[0]])
-	case "lose": // the next packet from a to b: a>b
-		s.lost[names[0]] = 1
-	case "cut": // these from all others
-		for _, name := range names {
-			s.apart[name] = true
+		s.cores[args[0]].leaver.leave(s.now)
+		s.perform(s.cores[args[0]])
+	case "drop": // "drop a>b" drops the next packet from a to b
+		s.numToDrop[args[0]] = 1
+	case "partition": // separates the listed nodes from all other nodes
+		for _, name := range args {
+			s.partitioned[name] = true
 		}
 	case "heal":
-		clear(s.apart)
-	case "run", "skip": // which tells nothing
-		d, err := time.ParseDuration(names[0])
+		clear(s.partitioned)
+	case "run", "skip": // both advance the clock, but "skip" discards the output
+		d, err := time.ParseDuration(args[0])
 		require.NoError(s.t, err)
 		if s.pass(d); words[0] == "skip" {
 			s.lines = nil
 		}
-	case "forge": // to a: c has left
-		about := s.cores[names[1]].self
-		said := dead{Incarnation: about.incarnation, Node: borrow(names[1]), From: borrow(names[1])}
-		s.hear(s.cores[names[0]], said.appendTo(nil))
-		s.perform(s.cores[names[0]])
+	case "forge-leave": // "forge-leave a c" sends node a a forged leave message of c
+		victim := s.cores[args[1]].self
+		msg := dead{Incarnation: victim.incarnation, Node: borrow(args[1]), From: borrow(args[1])}
+		s.hear(s.cores[args[0]], msg.appendTo(nil))
+		s.perform(s.cores[args[0]])
 	case "members":
 		for _, name := range s.names {
-			s.say(name, s.cores[name].inStates())
+			s.record(name, s.cores[name].formatView())
 		}
 	default:
-		s.t.Fatalf("no command %q", words[0])
+		s.t.Fatalf("unknown story command %q", words[0])
 	}
 }
 
-// start starts a node, which joins the first one.
-func (s *story) start(name string, ip net.IP) {
-	called := name
+// startNode starts a node and joins it to the first node of the story.
+func (s *story) startNode(name string, ip net.IP) {
+	displayName := name
 	if s.cores[name] != nil {
-		called = "the other " + name
+		displayName = "the other " + name
 	}
-	c := s.add(called, name, ip)
+	c := s.add(displayName, name, ip)
 	c.core.start(s.now)
 	if first := s.cores[s.names[0]]; first != c {
 		s.exchange(s.now, c, first, true)
@@ -157,8 +167,8 @@ func (s *story) start(name string, ip net.IP) {
 	}
 }
 
-// inStates are the nodes that a node lists: "alive: a, b and d; dead: c".
-func (c *testCore) inStates() string {
+// formatView lists the nodes that c knows, grouped by state: "alive: a, b and d; dead: c".
+func (c *testCore) formatView() string {
 	names := map[NodeStateType][]string{}
 	for _, s := range c.appendStatuses(nil, time.Time{}) {
 		names[s.Node.State] = append(names[s.Node.State], s.Node.Name)
@@ -172,8 +182,9 @@ func (c *testCore) inStates() string {
 	return strings.Join(text, "; ")
 }
 
-// called is what the story calls a node.
-func (s *story) called(c *testCore) string {
+// displayName returns the name of c in the output, which distinguishes two nodes that have the
+// same configured name.
+func (s *story) displayName(c *testCore) string {
 	for name, other := range s.cores {
 		if other == c {
 			return name
@@ -182,52 +193,54 @@ func (s *story) called(c *testCore) string {
 	return c.cfg.Name
 }
 
-// see tells what a node wants done, as far as it is worth telling.
-func (s *story) see(c *testCore, fx *effects) {
-	me := s.called(c)
+// recordEffects records the effects of c that a story shows: retransmitted pings, indirect probes,
+// events about other nodes, name conflicts and refutations.
+func (s *story) recordEffects(c *testCore, fx *effects) {
+	node := s.displayName(c)
 	for _, p := range fx.packets {
 		var item decodedMessage
 		require.NoError(s.t, item.decode(parts(p.msg)[0]))
-		ping := fmt.Sprint(me, item.ping.SeqNo)
+		pingKey := fmt.Sprint(node, item.ping.SeqNo)
 		switch {
 		case item.msg.kind() == indirectPingMsg:
-			s.say(me, "others are asked to ask "+item.pingReq.Node.clone())
+			s.record(node, "sent indirect probes (ping-req) for "+item.pingReq.Node.clone())
 		case item.msg.kind() != pingMsg:
-		case s.asked[ping]:
-			s.say(me, item.ping.Node.clone()+" is asked again")
+		case s.sentPings[pingKey]:
+			s.record(node, "retransmitted a ping to "+item.ping.Node.clone())
 		}
-		s.asked[ping] = item.msg.kind() == pingMsg
+		s.sentPings[pingKey] = item.msg.kind() == pingMsg
 	}
 	for _, e := range fx.events {
 		switch {
 		case e.kind == eventConflict:
-			s.say(me, "two nodes have the name "+e.Node.Name)
+			s.record(node, "reported a name conflict for "+e.Node.Name)
 		case e.Node.Name != c.cfg.Name:
-			s.say(me, e.Node.Name+" "+e.Text())
+			s.record(node, e.Node.Name+" "+e.Text())
 		}
 	}
 	for _, l := range fx.logs {
 		if l.event == accusationRefuted {
-			s.say(me, "\"I am alive\"")
+			s.record(node, "refuted an accusation")
 		}
 	}
 }
 
-// say tells what a node does or reports. After one command, nobody says the same twice, and who says the same within a
-// second shares a line.
-func (s *story) say(who, what string) {
+// record adds what a node did or reported to the output of the current command. Each text is
+// recorded once per node and command, and nodes that record the same text within a second share
+// a line.
+func (s *story) record(node, text string) {
 	for i := len(s.lines) - 1; i >= 0; i-- {
 		l := &s.lines[i]
 		switch {
-		case l.what != what:
-		case slices.Contains(l.who, who):
+		case l.text != text:
+		case slices.Contains(l.nodes, node):
 			return
 		case s.now.sub(l.at) < time.Second:
-			l.who = append(l.who, who)
+			l.nodes = append(l.nodes, node)
 			return
 		}
 	}
-	s.lines = append(s.lines, storyLine{s.now, []string{who}, what})
+	s.lines = append(s.lines, storyLine{s.now, []string{node}, text})
 }
 
 // testHandler is a handler with nothing to do.
