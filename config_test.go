@@ -467,7 +467,7 @@ func TestDurationsThatNobodyMeansAreNamed(t *testing.T) {
 			before := v.Field(i).Int()
 			for d, want := range map[time.Duration]string{
 				30:                     "%s is 30ns: write 30 * time.Second for seconds",
-				200 * time.Microsecond: "%s is 200µs: the shortest that counts is 1ms",
+				200 * time.Microsecond: "%s is 200µs: the minimum is 1ms",
 				-6893488147419103232:   "%s is -1914857h49m", // 30 * time.Second * time.Second
 				time.Millisecond:       "",
 				math.MaxInt64:          "",

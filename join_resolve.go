@@ -128,7 +128,7 @@ func splitHostPort(s, defaultPort string) (host, port string, err error) {
 	}
 	port, hasPort := strings.CutPrefix(rest, ":")
 	if !hasPort {
-		return "", "", fmt.Errorf("%q follows the bracket in place of a port", rest)
+		return "", "", fmt.Errorf("expected a port after ']', found %q", rest)
 	}
 	return host, port, nil
 }
@@ -244,7 +244,7 @@ func (r *resolver) resolveTarget(ctx context.Context, t joinTarget) (list []Addr
 	if len(t.ips) == 0 {
 		if t.ips, err = r.lookupIPs(ctx, t.host); err != nil {
 			if strings.ContainsFunc(t.host, func(r rune) bool { return r > unicode.MaxASCII }) {
-				err = fmt.Errorf("%w (in DNS, a name with such letters begins with xn--: write it like that)", err)
+				err = fmt.Errorf("%w (write a non-ASCII name in its Punycode form, which begins with xn--)", err)
 			}
 			return nil, &UnreachableError{Addr: t.host, Err: wrapContextError(ctx, err)}
 		}
@@ -411,12 +411,11 @@ func (r *resolver) queryServer(ctx context.Context, network, server string, req 
 	case err != nil:
 		return nil, wrapContextError(ctx, err)
 	case !resp.Response:
-		return nil, fmt.Errorf("name server %s answered with a question", server)
+		return nil, fmt.Errorf("name server %s sent a query instead of a response", server)
 	case resp.Rcode == dns.RcodeNameError, len(resp.Answer) > 0 && resp.Rcode == dns.RcodeSuccess:
 		return resp, nil
 	case resp.Rcode != dns.RcodeSuccess, resp.Truncated, !resp.Authoritative && !resp.RecursionAvailable:
-		return resp, fmt.Errorf("name server %s answered %s, without the records",
-			server, dns.RcodeToString[resp.Rcode])
+		return resp, fmt.Errorf("name server %s returned %s and no records", server, dns.RcodeToString[resp.Rcode])
 	}
 	return resp, nil
 }
@@ -452,7 +451,7 @@ func (r *resolver) loadDNSConfig() (*dns.ClientConfig, error) {
 
 // failDial is a dial function that always fails. It restricts a net.Resolver to the hosts file.
 func failDial(context.Context, string, string) (net.Conn, error) {
-	return nil, errors.New("no name server is asked")
+	return nil, errors.New("DNS queries are disabled")
 }
 
 // recordAddrs returns the IP addresses in the A and AAAA records.

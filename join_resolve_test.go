@@ -91,20 +91,20 @@ func TestBadJoinEntries(t *testing.T) {
 		"host:":            `port "" is not a number from 1 to 65535`,
 		"[::1]:":           `port "" is not a number from 1 to 65535`,
 		"host:http":        `port "http" is not a number from 1 to 65535`,
-		"host:７946":        `port "７946" is not a number from 1 to 65535: it has the wide sign "７" of another keyboard`,
+		"host:７946":        `port "７946" is not a number from 1 to 65535: it has the full-width character "７"`,
 		"host:65536":       `port "65536" is not a number from 1 to 65535`,
 		"host:-1":          `port "-1" is not a number from 1 to 65535`,
 		"host:+1":          `port "+1" is not a number from 1 to 65535`,
 		"host:0x50":        `port "0x50" is not a number from 1 to 65535`,
 		"host: 1":          `port " 1" is not a number from 1 to 65535: it has white space at an end`,
 		"[::1":             `missing ']' in "[::1"`,
-		"[::1]80":          `"80" follows the bracket in place of a port`,
+		"[::1]80":          `expected a port after ']', found "80"`,
 		"host:80:90":       `"host:80:90" is neither a host name nor an IP address`,
 		"10.0.0.1:80:1":    `"10.0.0.1:80:1" is neither a host name nor an IP address`,
 		"[host:80]":        `"host:80" is neither a host name nor an IP address`,
 		"::1%a]":           `"::1%a]" is neither a host name nor an IP address`,
 		"ho]st":            `"ho]st" is neither a host name nor an IP address`,
-		"[[::1]]:80":       `"]:80" follows the bracket in place of a port`,
+		"[[::1]]:80":       `expected a port after ']', found "]:80"`,
 		"http://host:80":   `"http://host:80" is a URL: give the host and the port without "http://"`,
 		"host,host2":       `"host,host2" is neither a host name nor an IP address`,
 		"host host2":       `"host host2" is neither a host name nor an IP address`,
@@ -112,10 +112,10 @@ func TestBadJoinEntries(t *testing.T) {
 		"[ host ]":         `" host " is neither a host name nor an IP address: it has white space at an end`,
 		"node/[\t]:80":     `"\t" is neither a host name nor an IP address: it has white space at an end`,
 
-		"10.0.0.5，10.0.0.6":   `"10.0.0.5，10.0.0.6" is neither a host name nor an IP address: it has the wide sign "，" of another keyboard`,
-		"10.0.0.5：7946":       `"10.0.0.5：7946" is neither a host name nor an IP address: it has the wide sign "：" of another keyboard`,
-		"node–5.example.com":  `"node–5.example.com" is neither a host name nor an IP address: it has the dash "–" of a word processor`,
-		"$(POD_IP):7946":      `"$(POD_IP)" is neither a host name nor an IP address: it has "$(POD_IP)", which nobody has replaced`,
+		"10.0.0.5，10.0.0.6":   `"10.0.0.5，10.0.0.6" is neither a host name nor an IP address: it has the full-width character "，"`,
+		"10.0.0.5：7946":       `"10.0.0.5：7946" is neither a host name nor an IP address: it has the full-width character "："`,
+		"node–5.example.com":  `"node–5.example.com" is neither a host name nor an IP address: it has the typographic dash "–"`,
+		"$(POD_IP):7946":      `"$(POD_IP)" is neither a host name nor an IP address: it has the unexpanded variable "$(POD_IP)"`,
 		"10.0.0.5:7946/tcp":   `"10.0.0.5:7946/tcp" names a protocol: give the host and the port without "/tcp"`,
 		"10.0.0.5/UDP":        `"10.0.0.5/UDP" names a protocol: give the host and the port without "/UDP"`,
 		"seed.example:80/tcp": `"seed.example:80/tcp" names a protocol: give the host and the port without "/tcp"`,
@@ -822,7 +822,7 @@ func TestLongAnswersByUDP(t *testing.T) {
 func TestNamesWithOtherLetters(t *testing.T) {
 	r, _ := testResolver(t, "", &system{err: errors.New("no such host")})
 	_, err := r.resolve(t.Context(), "bücher.example", false)
-	require.ErrorContains(t, err, "no such host (in DNS, a name with such letters begins with xn--: write it like that)")
+	require.ErrorContains(t, err, "no such host (write a non-ASCII name in its Punycode form, which begins with xn--)")
 	_, err = r.resolve(t.Context(), "books.example", false)
 	require.ErrorContains(t, err, "no such host")
 	require.NotContains(t, err.Error(), "xn--")

@@ -274,9 +274,9 @@ func (s *decryptStats) load() (count uint64, last time.Time) {
 // Key rotation. Memberlist.RotateKey drives these steps.
 
 var (
-	errNothingToRotate    = errors.New("the node does not encrypt: there is no key to replace")
-	errRotationSuperseded = errors.New("the key is being replaced by another one since")
-	errNoLongerPrimary    = errors.New("the new key is not the primary one any more: the others remain")
+	errNothingToRotate    = errors.New("encryption is not enabled, so there is no key to rotate")
+	errRotationSuperseded = errors.New("key rotation superseded by a rotation to another key")
+	errNoLongerPrimary    = errors.New("the new key is no longer the primary key, so the other keys were not removed")
 )
 
 // beginRotation adds the key that is to replace all others. It supersedes any rotation to a
@@ -406,7 +406,8 @@ func parseKeys(text string) (keys [][]byte, err error) {
 			key, err := ParseKey(entry)
 			isHexDump := len(key) == 16 && len(strings.Fields(entry)) > 1
 			if isHexDump && prevIsHexDump {
-				err = errors.New("this and the line before are one key of 32 bytes or two of 16: write each key without spaces")
+				err = errors.New("this line and the previous one could be one 32-byte key or two 16-byte keys: " +
+					"write each key without spaces")
 			}
 			if err != nil {
 				return nil, fmt.Errorf("line %d: %w", i+1, err)
@@ -415,7 +416,7 @@ func parseKeys(text string) (keys [][]byte, err error) {
 		}
 	}
 	if len(keys) == 0 {
-		return nil, errors.New("there is no key in it")
+		return nil, errors.New("the file contains no keys")
 	}
 	return keys, nil
 }
@@ -455,10 +456,10 @@ func decodeKey(text string) ([]byte, error) {
 		text = trimKey(unescaped)
 	}
 	if text == "" {
-		return nil, errors.New("key is empty: 16, 24 or 32 bytes in hex or base64 are needed")
+		return nil, errors.New("key is empty: want 16, 24 or 32 bytes in hex or base64")
 	}
 	if n := countKeys(text); n > 1 {
-		return nil, fmt.Errorf("there are %d keys where one belongs", n)
+		return nil, fmt.Errorf("found %d keys, want one", n)
 	}
 	digits := strings.ToLower(hexSeparatorRemover.Replace(text))
 	fromHex, hexErr := hex.DecodeString(strings.TrimPrefix(digits, "0x"))
@@ -470,17 +471,18 @@ func decodeKey(text string) ([]byte, error) {
 	case base64Err == nil && ValidateKey(fromBase64) == nil:
 		return fromBase64, nil
 	case hexErr == nil:
-		return nil, fmt.Errorf("%w, and these are %d bytes in hex", errKeySize, len(fromHex))
+		return nil, fmt.Errorf("%w, got %d bytes in hex", errKeySize, len(fromHex))
 	case base64Err == nil && isEncodedKey(fromBase64):
-		return nil, fmt.Errorf("%w, and this one was encoded twice: decode it from base64 once", errKeySize)
+		return nil, fmt.Errorf("%w, but this key was encoded twice: decode it from base64 once", errKeySize)
 	case base64Err == nil && !looksLikePassphrase(text):
-		return nil, fmt.Errorf("%w, and these are %d bytes in base64", errKeySize, len(fromBase64))
+		return nil, fmt.Errorf("%w, got %d bytes in base64", errKeySize, len(fromBase64))
 	}
 	space := ""
 	if strings.ContainsFunc(text, unicode.IsSpace) {
-		space = ", and has white space in it"
+		space = ", and contains white space"
 	}
-	return nil, fmt.Errorf("key of %d characters is neither hex nor base64 of random bytes%s: the key itself is needed, not a passphrase or the path of a file", len(text), space)
+	return nil, fmt.Errorf("key of %d characters is neither hex nor base64 of random bytes%s: "+
+		"give the key itself, not a passphrase or a file path", len(text), space)
 }
 
 // countKeys returns the number of keys in text if it is a list of keys, and otherwise 1. It tries
@@ -541,11 +543,11 @@ func keyFormatError(text string) error {
 func keyWarning(key []byte) string {
 	switch {
 	case isEncodedKey(key):
-		return "is the text of another key, as if encoded twice: nodes that decode it do not understand this one"
+		return "is the text of another key, as if encoded twice: nodes that decode it cannot communicate with this node"
 	case bytes.HasSuffix(key, make([]byte, 8)):
-		return "ends with zeros, as a buffer into which too little was copied, or nothing: others can guess it"
+		return "ends with zeros, like a buffer that was filled only partly or not at all: it is easy to guess"
 	case looksLikePassphrase(base64.RawStdEncoding.EncodeToString(key)):
-		return "is a word or a path that was taken for base64: others can guess it, so exchange it for random bytes"
+		return "is a word or a path that was decoded as base64: it is easy to guess, so replace it with random bytes"
 	}
 	return ""
 }

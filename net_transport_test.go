@@ -704,7 +704,7 @@ func TestFinalAdvertiseAddr(t *testing.T) {
 	}
 	for bad, why := range map[string]string{
 		"no host": "is no IP address, and no known host", "10.1.2.3:7946": "has a port, which belongs into AdvertisePort", "fe80::1%eth0": "has a zone",
-		"https://10.1.2.3": `has "https://", as if it were a URL`, "10.1.2.3，10.1.2.4": `has the wide sign "，"`,
+		"https://10.1.2.3": `has the URL prefix "https://"`, "10.1.2.3，10.1.2.4": `has the full-width character "，"`,
 	} {
 		_, _, err := one.FinalAdvertiseAddr(bad, 1)
 		require.ErrorContains(t, err, `failed to parse advertise address "`+bad+`": it `+why)

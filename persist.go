@@ -107,7 +107,7 @@ func (p *peersFile) load(now time.Time) []savedPeer {
 	}
 	list, notes, hasHeader, firstBadLine := decodePeers(file.text, p.config.defaultPeerPort())
 	if err == nil && firstBadLine != "" {
-		err = newKindError(ErrMalformed, "%.80q is no peer", firstBadLine)
+		err = newKindError(ErrMalformed, "invalid peer line %.80q", firstBadLine)
 	}
 	switch p.file.rejected = err != nil && !hasHeader; {
 	case p.file.rejected:

@@ -104,7 +104,7 @@ func TestParseKeyTellsTwoKeysFromOne(t *testing.T) {
 		uuid + ":" + uuid, uuid + ": " + uuid, colons + "-" + colons, colons + " - " + colons, plain + " - " + plain,
 	} {
 		_, err := ParseKey(text)
-		require.ErrorContains(t, err, "there are 2 keys", text)
+		require.ErrorContains(t, err, "found 2 keys", text)
 	}
 	eights := spaces[:23] + "  " + spaces[24:] // as of hexdump
 	for _, text := range []string{
@@ -121,14 +121,14 @@ func TestParseKeyDoesNotTellTheKey(t *testing.T) {
 	for text, want := range map[string]string{
 		"":    "key is empty",
 		" \n": "key is empty",
-		strings.Repeat("00112233 ", 8) + strings.Repeat("8899aabb ", 8): "these are 64 bytes in hex",
-		strings.Repeat("/v8+NFZ4mrze8BI0VniavA== ", 2):                  "there are 2 keys where one belongs",
-		strings.Repeat("00112233445566778899aabbccddeeff ", 2):          "there are 2 keys where one belongs",
-		"0011":                              "key size must be 16, 24 or 32 bytes, and these are 2 bytes in hex",
-		"c2VjcmV0IHNlY3JldA==":              "these are 13 bytes in base64",
+		strings.Repeat("00112233 ", 8) + strings.Repeat("8899aabb ", 8): "got 64 bytes in hex",
+		strings.Repeat("/v8+NFZ4mrze8BI0VniavA== ", 2):                  "found 2 keys, want one",
+		strings.Repeat("00112233445566778899aabbccddeeff ", 2):          "found 2 keys, want one",
+		"0011":                              "key size must be 16, 24 or 32 bytes, got 2 bytes in hex",
+		"c2VjcmV0IHNlY3JldA==":              "got 13 bytes in base64",
 		"secret!":                           "key of 7 characters is neither hex nor base64",
 		"c2VjcmV0-c2VjcmV0/c2VjcmV0+c2Vjc_": "is neither hex nor base64",
-		strings.Repeat("ab", 33):            "these are 33 bytes in hex",
+		strings.Repeat("ab", 33):            "got 33 bytes in hex",
 		"ÿÿÿÿ":                              "key of 8 characters is neither",
 	} {
 		key, err := ParseKey(text)
@@ -143,7 +143,7 @@ func TestParseKeyDoesNotTellTheKey(t *testing.T) {
 // A running cluster can have a word, a path or the text of a key as its key. All work, and Create names them.
 func TestDoubtfulKeysWorkWithAWarning(t *testing.T) {
 	t.Parallel()
-	const guess, twice = "others can guess it", "as if encoded twice"
+	const guess, twice = "it is easy to guess", "as if encoded twice"
 	key := bytes.Repeat([]byte{0xfb, 0xff, 0x3e}, 11)
 	encoded := base64.StdEncoding.EncodeToString(key[:16])
 	for text, want := range map[string]string{
@@ -179,7 +179,7 @@ func TestParseKeyRefusesWords(t *testing.T) {
 	} {
 		key, err := ParseKey(text)
 		require.Nil(t, key, text)
-		require.ErrorContains(t, err, "the key itself is needed, not a passphrase or the path of a file")
+		require.ErrorContains(t, err, "give the key itself, not a passphrase or a file path")
 	}
 	random := rand.NewChaCha8([32]byte{}) // always the same keys
 	for range 10_000 {
@@ -586,10 +586,10 @@ func TestKeyFileNamesWhatIsWrong(t *testing.T) {
 		"":                             "no key",
 		"# nothing\n\n":                "no key",
 		good + "\n\n" + good[1:] + "?": "line 3: key of 32 characters",
-		good + " " + good[:30]:         "line 1: key size must be 16, 24 or 32 bytes, and these are 31 bytes",
-		good + " " + good:              "line 1: there are 2 keys",
-		good + ":" + good + "\n":       "line 1: there are 2 keys",
-		"# a\n" + strings.Repeat(strings.Repeat(" a5", 16)+"\n", 2): "line 3: this and the line before are one key of 32 bytes or two of 16", // od -An -tx1
+		good + " " + good[:30]:         "line 1: key size must be 16, 24 or 32 bytes, got 31 bytes",
+		good + " " + good:              "line 1: found 2 keys",
+		good + ":" + good + "\n":       "line 1: found 2 keys",
+		"# a\n" + strings.Repeat(strings.Repeat(" a5", 16)+"\n", 2): "line 3: this line and the previous one could be one 32-byte key or two 16-byte keys", // od -An -tx1
 		"secret\n":                 "line 1: key of 6 characters",
 		strings.Repeat("#", 2<<20): "has more than 1048576 bytes",
 	} {

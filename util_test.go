@@ -198,17 +198,17 @@ func TestOddSigns(t *testing.T) {
 		`'prod'`:              "quotation marks",
 		`“prod”`:              "quotation marks",
 		`/var/peers"`:         "quotation marks",
-		"$(POD_NAME)":         `"$(POD_NAME)", which nobody has replaced`,
-		"node-${ID:-1}":       `"${ID:-1}", which nobody has replaced`,
-		"$HOME/peers":         `"$HOME", which nobody has replaced`,
-		"%APPDATA%/peers":     `"%APPDATA%", which nobody has replaced`,
-		"{{ .Release.Name }}": `"{{ .Release.Name }}", which nobody has replaced`,
-		"~/peers":             `"~", which only a shell replaces`,
-		"file:///var/peers":   `"file://", as if it were a URL`,
-		"10.0.0.5，10.0.0.6":   `the wide sign "，" of another keyboard`,
-		"10.0.0.5：7946":       `the wide sign "：" of another keyboard`,
-		"１０.0.0.5":            `the wide sign "１" of another keyboard`,
-		"node–5":              `the dash "–" of a word processor`,
+		"$(POD_NAME)":         `the unexpanded variable "$(POD_NAME)"`,
+		"node-${ID:-1}":       `the unexpanded variable "${ID:-1}"`,
+		"$HOME/peers":         `the unexpanded variable "$HOME"`,
+		"%APPDATA%/peers":     `the unexpanded variable "%APPDATA%"`,
+		"{{ .Release.Name }}": `the unexpanded variable "{{ .Release.Name }}"`,
+		"~/peers":             `"~", which only a shell expands`,
+		"file:///var/peers":   `the URL prefix "file://"`,
+		"10.0.0.5，10.0.0.6":   `the full-width character "，"`,
+		"10.0.0.5：7946":       `the full-width character "："`,
+		"１０.0.0.5":            `the full-width character "１"`,
+		"node–5":              `the typographic dash "–"`,
 	} {
 		require.Equal(t, want, suspiciousChar(text), "%q", text)
 	}
@@ -222,7 +222,7 @@ func TestOddSigns(t *testing.T) {
 // Errors about paths and networks name the sign that is hardly meant.
 func TestOddSignsInErrors(t *testing.T) {
 	_, err := KeyFile("~/no-such-file")
-	require.ErrorContains(t, err, `the path has "~", which only a shell replaces`)
+	require.ErrorContains(t, err, `the path has "~", which only a shell expands`)
 	require.ErrorIs(t, err, fs.ErrNotExist)
 	_, err = TLSFiles("", "", "/no-such-file\n")
 	require.ErrorContains(t, err, "the path has white space at an end")

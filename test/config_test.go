@@ -20,7 +20,7 @@ func TestSettingsThatCountAsTypedAreWarnedOf(t *testing.T) {
 	require.Equal(t, "n1\n", m.LocalNode().Name)
 	require.Len(t, lines.with(`[WARN] memberlist: Config.Name is "n1\n", with white space at an end`), 1)
 	require.Len(t, lines.with(`[WARN] memberlist: Config.Label is "'prod'", with quotation marks`), 1)
-	require.Len(t, lines.with(`[WARN] memberlist: Config.PeersFile is "`, `with "$PEERS", which nobody has replaced`), 1)
+	require.Len(t, lines.with(`[WARN] memberlist: Config.PeersFile is "`, `with the unexpanded variable "$PEERS"`), 1)
 	require.Len(t, lines.with("counts"), 3)
 }
 
