@@ -1,5 +1,31 @@
 package memberlist
 
+// This file covers how the local node presents itself to the cluster: announcing its address and
+// metadata (selfAnnouncer), becoming a member again after a leave (reentry), and choosing and
+// revising its advertised address.
+//
+// The advertised address is Config.AdvertiseAddr with Config.AdvertisePort, unless no peer could
+// reach a node there (selfAnnouncer.correctConfig). Otherwise it is the address that the node
+// listens on. If the node listens on all interfaces, the library picks one of the host's addresses
+// (findAdvertiseAddr).
+//
+// The address changes only when there is evidence for a better one, and only when the node is about
+// to exchange membership state with a peer (selfAnnouncer.reviseAddr):
+//
+//   - If the host has lost the advertised address and a stream to a peer works, the node advertises
+//     the stream's local address until the host has the initial address again.
+//   - If the peer cannot reach the node at its advertised address but can reach it at a candidate
+//     address, the node advertises the candidate, provided that no other member knows the node or
+//     that the candidate is the initial address.
+//   - If the peer can reach the node at the initial address, the node advertises that address
+//     again, provided that the peer connected to it or that no other member knows the node.
+//   - Without such evidence, the node keeps its address, as hashicorp/memberlist does.
+//
+// The candidate is the source address of packets to the peer. If AdvertiseAddr is set, the
+// candidate is AdvertiseAddr with the listening port or, once the node has moved there, with
+// AdvertisePort. This is because few applications change AdvertisePort when they change BindPort.
+// An application-supplied transport chooses the address itself, and the library never revises it.
+
 import (
 	"bytes"
 	"cmp"
@@ -16,30 +42,31 @@ import (
 	"time"
 )
 
-// selfAnnouncer sends the cluster the data of this node: its address and the program's metadata. It keeps the
-// announcements in order, so that the newest metadata counts.
+// selfAnnouncer announces the local node's address and the application's metadata to the cluster.
+// It orders concurrent announcements so that the newest metadata wins.
 type selfAnnouncer struct {
 	nodeDeps
 	transport   nodeTransport
 	engine      *engine
 	events      *notifier
 	outbound    *outbound
-	initialAddr netip.AddrPort // where this node has started
+	initialAddr netip.AddrPort // the address advertised at startup
 
-	lastSeq      atomic.Uint64 // number of announcements that have asked for the metadata
-	publishedSeq uint64        // number of the latest one that was sent; guarded by the engine's lock
-	numTimedOut  atomic.Int64  // number of callers that reached their timeout
+	lastSeq      atomic.Uint64 // sequence number of the latest announcement to fetch metadata
+	publishedSeq uint64        // highest sequence number published; guarded by the engine's lock
+	numTimedOut  atomic.Int64  // callers that timed out; see announceInBackground
 
-	numLeavesBegun, numLeavesEnded atomic.Uint64 // calls of Leave; see comeback.isCanceled
-	numReentries                   atomic.Int64  // comebacks in progress
+	numLeavesBegun, numLeavesEnded atomic.Uint64 // calls of Leave; see reentry.isCanceled
+	numReentries                   atomic.Int64  // reentries in progress
 }
 
-// admitSelf applies the admission of alive messages to this node.
+// admitSelf runs the admission checks for alive messages on the local node itself.
 func (a *selfAnnouncer) admitSelf(ctx context.Context, ip net.IP, port uint16, meta []byte) error {
 	return a.admitNode(ctx, &alive{Node: borrow(a.config.Name), Addr: ip, Port: port, Meta: meta, Vsn: a.config.BuildVsnArray()})
 }
 
-// bootstrap makes the node a member of its own cluster, unless its AliveDelegate refuses.
+// bootstrap starts the core and makes the local node a member of its own cluster. If its
+// AliveDelegate rejects it, the node starts in the left state.
 func (a *selfAnnouncer) bootstrap(ip net.IP, port uint16, meta []byte) {
 	rejection := a.admitSelf(a.lifecycle.ctx, ip, port, meta)
 	if rejection != nil {
@@ -56,19 +83,19 @@ func (a *selfAnnouncer) bootstrap(ip net.IP, port uint16, meta []byte) {
 		}
 		c.start(now)
 		a.initialAddr = addrPortOf(ip, port)
-		a.engine.self.Store(c.localNode()) // before others may ask for it
+		a.engine.self.Store(c.localNode()) // must be set before started is closed
 		close(a.lifecycle.started)
 	})
 	_ = a.events.wait(a.lifecycle.ctx, eventSeq) // fails only after Shutdown
 }
 
-// announcement is what a caller can wait for.
+// announcement is the result of announce. It lets the caller wait for the announcement's effects.
 type announcement struct {
-	eventSeq uint64        // number of the last event that it caused
-	sent     chan struct{} // closed when it has been gossiped; nil if that is not needed
+	eventSeq uint64        // sequence number of the last event that it caused
+	sent     chan struct{} // closed once it has been gossiped; nil if there is no need to wait
 }
 
-// announce announces this node with new metadata.
+// announce fetches new metadata from the delegate and announces the local node with it.
 func (a *selfAnnouncer) announce(ctx context.Context) (announcement, error) {
 	return runDetached(&a.nodeDeps, ctx, func(ctx context.Context) (result announcement, err error) {
 		seq := a.lastSeq.Add(1)
@@ -95,9 +122,9 @@ func (a *selfAnnouncer) announce(ctx context.Context) (announcement, error) {
 	})
 }
 
-// publish announces the local node as alive, with the metadata of the announcement with the given
-// number, unless it is a member with metadata at least as new. It returns announcement.sent. The
-// engine's lock is held.
+// publish announces the local node as alive with the metadata of announcement seq, unless the node
+// is already a member with metadata at least as new. It returns the value for announcement.sent.
+// The engine's lock is held.
 func (a *selfAnnouncer) publish(c *core, now instant, seq uint64, meta []byte) chan struct{} {
 	if !c.hasLeft() && seq <= a.publishedSeq {
 		return nil
@@ -111,8 +138,9 @@ func (a *selfAnnouncer) publish(c *core, now instant, seq uint64, meta []byte) c
 	return sent
 }
 
-// announceInBackground announces this node when its AliveDelegate has answered. It is used after UpdateNode has reached its
-// timeout, since the program's change must still spread. One goroutine does this for all such calls.
+// announceInBackground announces the local node as soon as its AliveDelegate returns. It is used
+// when UpdateNode has timed out, because the application's change must still be disseminated. A
+// single goroutine serves all such calls.
 func (a *selfAnnouncer) announceInBackground() {
 	if a.numTimedOut.Add(1) > 1 {
 		return
@@ -128,20 +156,20 @@ func (a *selfAnnouncer) announceInBackground() {
 	})
 }
 
-// reentry is the attempt of one Join to bring back a node that has left. The push/pulls of that
+// reentry is one Join call's attempt to bring back a node that has left. The push/pulls of that
 // Join offer the node as alive, but it becomes a member only when one of them has been accepted. A
 // Join that fails therefore leaves the node as it was.
 type reentry struct {
 	announcer          *selfAnnouncer
-	numLeavesEnded     uint64 // when the Join began
-	seq                uint64 // of the announcement
+	numLeavesEnded     uint64 // the announcer's count when the Join began
+	seq                uint64 // sequence number of the announcement
 	meta               []byte
 	offeredIncarnation uint32 // highest incarnation offered, or 0; guarded by the engine's lock
 }
 
-// beginReentry calls the delegates for a Join, and returns a comeback that the caller must end. It
-// returns nil if the Join does not change the state of the node: it is a member, a Leave is in
-// progress, or its own AliveDelegate rejects it.
+// beginReentry calls the delegates on behalf of a Join, and returns a reentry on which the caller
+// must call end. It returns nil if the Join does not change the local node's state, because the
+// node is already a member, a Leave is in progress, or its own AliveDelegate rejects it.
 func (a *selfAnnouncer) beginReentry(ctx context.Context) (*reentry, error) {
 	r := &reentry{announcer: a, numLeavesEnded: a.numLeavesEnded.Load()}
 	if !a.engine.self.Load().isGone() || r.isCanceled() {
@@ -211,35 +239,14 @@ func (r *reentry) end() {
 	r.announcer.engine.step(func(c *core, now instant) { c.rebroadcastLeave(now, r.offeredIncarnation) })
 }
 
-// canChangeAddr reports whether the address of the local node may change: it is a member, or a Join is
-// about to offer it.
+// canChangeAddr reports whether the local node's address may change, which is the case if it is a
+// member or a Join is about to offer it as one.
 func (a *selfAnnouncer) canChangeAddr() bool {
 	return !a.engine.self.Load().isGone() || a.numReentries.Load() > 0
 }
 
-// Which address do others use to reach this node? Config.AdvertiseAddr with Config.AdvertisePort, unless nobody can reach
-// a node there (announcing.correctConfig), or else the one that the node listens on. If that means all interfaces, the
-// library chooses an address of this machine (findAdvertiseAddr).
-//
-// What others know changes only on proof, when this node and another one are about to tell each other about the members
-// (announcing.reviseAddr):
-//
-//	proof                                                     the node advertises
-//	this machine has lost the address, and a stream to        the address of that stream, until the machine has the
-//	another node works                                        first one again
-//	the other node does not reach this one at its address,    the second address
-//	but at a second one; and nobody else knows this node,
-//	or the second one is that of the start
-//	the other node reaches this one at the address of the     that address
-//	start; and it came there, or nobody else knows this node
-//	none                                                      the same as before, as hashicorp/memberlist does
-//
-// The second address is the one from which packets to the other node leave. If AdvertiseAddr is set, it is that with the
-// port on which this node listens, and after that move with AdvertisePort: few programs change it together with BindPort.
-// A transport of the program decides itself, and nothing changes then.
-
-// resolveAddr returns the address to advertise. A node keeps the one that it has. A transport of the program is asked again
-// when a node returns.
+// resolveAddr returns the address to advertise. A node that already has an address keeps it, except
+// that an application-supplied transport is queried again when the node returns after a leave.
 func (a *selfAnnouncer) resolveAddr() (net.IP, uint16, error) {
 	if self := a.engine.self.Load(); self != nil && (!self.isGone() || len(a.transport.streamAddrs()) > 0) {
 		return self.Addr, self.Port, nil
@@ -252,20 +259,22 @@ func (a *selfAnnouncer) resolveAddr() (net.IP, uint16, error) {
 		return nil, 0, fmt.Errorf("failed to get final advertise address: %w", err)
 	}
 	if a.correctConfig(ip, port) {
-		if newIP, newPort, err := query(); err == nil { // else this machine has no other address, and the node can still ask others
+		// If this fails, the host has no other address, but the node can still contact peers.
+		if newIP, newPort, err := query(); err == nil {
 			ip, port = newIP, newPort
 		}
 	}
 	bound := a.transport.streamAddrs()
-	if !isAdvertisable(ip) && (len(bound) == 0 || bound[0].Addr().Zone() == "") { // those in the network of its zone can
+	// An address that is bound with a zone is reachable from within that zone's network.
+	if !isAdvertisable(ip) && (len(bound) == 0 || bound[0].Addr().Zone() == "") {
 		a.log.write(advertisedUnreachable, ip.String())
 	}
 	return ip, uint16(port), nil
 }
 
-// correctConfig changes a configured address if nobody can reach this node there, and reports whether it did. Port 0
-// stands for the port that the node listens on. So does the port of the presets on a loopback address: nothing
-// translates it.
+// correctConfig replaces a configured advertise address or port at which no peer could reach the
+// local node, and reports whether it did. Port 0 is replaced with the listening port. So is the
+// presets' default port on a loopback address, where there is no port translation.
 func (a *selfAnnouncer) correctConfig(ip net.IP, port int) bool {
 	configured, bound := a.config.AdvertiseAddr, a.transport.streamAddrs()
 	switch {
@@ -288,8 +297,9 @@ func (a *selfAnnouncer) correctConfig(ip net.IP, port int) bool {
 	return false
 }
 
-// reviseAddr is called with an open stream, before this node tells the other one its address. other is where that
-// receives packets.
+// reviseAddr changes the advertised address if the open stream conn provides evidence for a better
+// one; the comment at the top of this file lists the rules. It is called before the local node
+// sends its address to the peer. peer is the address at which the peer receives packets.
 func (a *selfAnnouncer) reviseAddr(ctx context.Context, conn net.Conn, peer Address) {
 	current, to := a.currentAddr(), a.candidateAddr(conn)
 	if !to.IsValid() || to == current || !a.canChangeAddr() {
@@ -318,7 +328,8 @@ func (a *selfAnnouncer) reviseAddr(ctx context.Context, conn net.Conn, peer Addr
 	}
 }
 
-// restoreInitialAddr moves this node back once its machine has the first address again.
+// restoreInitialAddr waits until the host has the initial address again, and then moves the local
+// node back to it.
 func (a *selfAnnouncer) restoreInitialAddr() {
 	for sleepContext(a.lifecycle.ctx, time.Second) {
 		if own, _ := interfaceAddrs(); hasUsableAddr(own, a.initialAddr.Addr()) {
@@ -328,15 +339,17 @@ func (a *selfAnnouncer) restoreInitialAddr() {
 	}
 }
 
-// candidateAddr returns another address at which this node may be reached, or none.
+// candidateAddr returns an alternative address at which the local node may be reachable, or the
+// zero value if there is none.
 func (a *selfAnnouncer) candidateAddr(conn net.Conn) netip.AddrPort {
 	bound := a.transport.streamAddrs()
-	if len(bound) == 0 { // a transport of the program
+	if len(bound) == 0 { // an application-supplied transport
 		return netip.AddrPort{}
 	}
 	current, local := a.currentAddr(), addrPortFrom(conn.LocalAddr()).Addr().WithZone("")
 	switch {
-	case a.isAddrAutoDetected() && local.IsGlobalUnicast() && local != addrPortFrom(conn.RemoteAddr()).Addr(): // it is no other machine
+	// If both ends have the same address, the peer is on the same host.
+	case a.isAddrAutoDetected() && local.IsGlobalUnicast() && local != addrPortFrom(conn.RemoteAddr()).Addr():
 		return netip.AddrPortFrom(local, current.Port())
 	case a.config.AdvertiseAddr != "" && current.Port() == defaultPort:
 		return netip.AddrPortFrom(current.Addr(), bound[0].Port())
@@ -346,8 +359,9 @@ func (a *selfAnnouncer) candidateAddr(conn net.Conn) netip.AddrPort {
 	return netip.AddrPort{}
 }
 
-// isReachableOnlyAt reports whether another node reaches this one at one address, and not at another one, if that is
-// given. It pings the node with each of them as the source, to which the ack goes (W69).
+// isReachableOnlyAt reports whether peer can reach the local node at the address at but not at
+// notAt. If notAt is the zero value, only at is tested. It pings the peer once with each address as
+// the source, which is where the peer sends the ack (W69).
 func (a *selfAnnouncer) isReachableOnlyAt(ctx context.Context, at, notAt netip.AddrPort, peer Address) bool {
 	var packets [2]outPacket
 	waiters := [2]*pingWaiter{{done: make(chan struct{}, 1)}, {done: make(chan struct{}, 1)}}
@@ -370,37 +384,41 @@ func (a *selfAnnouncer) isReachableOnlyAt(ctx context.Context, at, notAt netip.A
 	if !notAt.IsValid() {
 		pings, decisive = packets[:1], waiters[0]
 	}
-	const attempts = 5 // a packet can be lost
+	const attempts = 5 // packets can be lost
 	reached := false
 	for remaining := attempts; remaining > 0; remaining-- {
 		a.outbound.sendAll(pings)
 		select {
 		case <-decisive.done:
 			return !notAt.IsValid()
-		case <-time.After(min(a.config.ackTimeout(), a.config.TCPTimeout/4) / attempts): // the stream waits
+		// Keep the wait short, because it holds up the stream.
+		case <-time.After(min(a.config.ackTimeout(), a.config.TCPTimeout/4) / attempts):
 		case <-ctx.Done():
 			return false
 		}
-		if !reached && len(waiters[0].done) > 0 { // only now does silence count: with TLS, each ack may need a connection
+		// Restart the attempts after the first ack. A missing ack is meaningful only from now on,
+		// because with TLS each ack may need a new connection.
+		if !reached && len(waiters[0].done) > 0 {
 			reached, remaining = true, attempts+1
 		}
 	}
 	return reached
 }
 
-// isAddrAutoDetected reports whether the library has chosen the address that this node advertises.
+// isAddrAutoDetected reports whether the library picked the advertised address itself.
 func (a *selfAnnouncer) isAddrAutoDetected() bool {
 	bound := a.transport.streamAddrs()
 	return len(bound) > 0 && bound[0].Addr().IsUnspecified() && a.config.AdvertiseAddr == ""
 }
 
-// currentAddr returns the address that this node advertises.
+// currentAddr returns the address that the local node currently advertises.
 func (a *selfAnnouncer) currentAddr() netip.AddrPort {
 	self := a.engine.self.Load()
 	return addrPortOf(self.Addr, self.Port)
 }
 
-// changeAddr announces this node at another address, if that is allowed, and reports whether it did.
+// changeAddr announces the local node at a new address, if that is allowed, and reports whether it
+// did.
 func (a *selfAnnouncer) changeAddr(to netip.AddrPort) (moved bool) {
 	from, ip := a.currentAddr(), to.Addr().As16()
 	if a.config.IPAllowed(ip[:]) != nil {
@@ -411,20 +429,22 @@ func (a *selfAnnouncer) changeAddr(to netip.AddrPort) (moved bool) {
 			c.moveSelf(now, ip[:], to.Port())
 		}
 	})
-	if !moved { // it has left, or another stream has led to the same result
+	if !moved { // the node has left, or another stream has already caused the same change
 		return false
 	}
 	newText, oldText := to.Addr().String(), from.Addr().String()
 	if to.Port() != from.Port() {
 		newText, oldText = to.String(), from.String()
-		_, _, _ = a.transport.FinalAdvertiseAddr(a.config.AdvertiseAddr, int(to.Port())) // so that it knows the port
+		// Inform the transport of the new port.
+		_, _, _ = a.transport.FinalAdvertiseAddr(a.config.AdvertiseAddr, int(to.Port()))
 	}
 	a.log.write(addressChanged, newText, oldText)
 	return true
 }
 
-// resolveBindIP returns the address to bind to. addr may have brackets. The zero Addr means all interfaces. A host name is
-// resolved. In v0.7.0 a host name means all interfaces, so a node with "localhost" is open to all networks.
+// resolveBindIP parses the bind address addr, which may be enclosed in brackets. The zero Addr
+// means all interfaces. A host name is resolved, unlike in hashicorp/memberlist v0.7.0, where a
+// host name means all interfaces and a node bound to "localhost" is therefore open to all networks.
 func resolveBindIP(addr string, log *logger) (netip.Addr, error) {
 	if addr = trimSpace(addr); addr == "" {
 		return netip.Addr{}, nil
@@ -440,8 +460,10 @@ func resolveBindIP(addr string, log *logger) (netip.Addr, error) {
 	return ip, nil
 }
 
-// resolveHostIP returns the IP address in a setting, which may have brackets or be a host name. portField is where a port
-// belongs. If others cannot reach the address, but another one of this machine, found is that one.
+// resolveHostIP parses an address setting, which is either an IP address, optionally in brackets,
+// or a host name. portField names the setting for the port, for use in an error message. If peers
+// could not reach the resolved address but could reach another address of this host, routable is
+// that address.
 func resolveHostIP(addr, portField string) (ip netip.Addr, routable net.IP, err error) {
 	literal := addr
 	if strings.HasPrefix(addr, "[") && strings.HasSuffix(addr, "]") {
@@ -456,7 +478,7 @@ func resolveHostIP(addr, portField string) (ip netip.Addr, routable net.IP, err 
 	if _, _, err := net.SplitHostPort(addr); err == nil {
 		return ip, nil, fmt.Errorf("has a port, which belongs into %s", portField)
 	}
-	resolved, err := net.ResolveIPAddr("ip", addr) // an IPv4 address, if there is one
+	resolved, err := net.ResolveIPAddr("ip", addr) // prefers an IPv4 address
 	if err != nil {
 		return ip, nil, fmt.Errorf("is no IP address, and no known host (%w)", err)
 	}
@@ -468,8 +490,8 @@ func resolveHostIP(addr, portField string) (ip netip.Addr, routable net.IP, err 
 	return ip, routable, nil
 }
 
-// isLoopbackHostname reports whether host, which has the address ip, is the name of this machine and the hosts file has only a
-// loopback address for it. On Debian that is 127.0.1.1.
+// isLoopbackHostname reports whether host, which resolved to ip, is the local host's own name and
+// is mapped only to a loopback address in the hosts file. Debian uses 127.0.1.1 for this.
 func isLoopbackHostname(host string, ip netip.Addr) bool {
 	if ip == netip.AddrFrom4([4]byte{127, 0, 1, 1}) {
 		return true
@@ -480,12 +502,14 @@ func isLoopbackHostname(host string, ip netip.Addr) bool {
 	return ip.IsLoopback() && strings.EqualFold(host, hostname) && !strings.EqualFold(host, "localhost")
 }
 
-// FinalAdvertiseAddr returns ip and port if ip is not empty. Otherwise it returns the address of the first listener. If
-// that means all interfaces, it returns the address of this machine that others can most likely reach: a private
-// address if there is one, preferably on the interface with the default route, else a usable global unicast address. It
-// fails after Shutdown.
+// FinalAdvertiseAddr returns ip and port if ip is not empty. Otherwise it returns the address of
+// the first listener. If that listener is bound to all interfaces, it returns the host's address
+// that peers are most likely to reach: a private address if there is one, preferably on the
+// interface with the default route, or else a usable global unicast address. It fails after
+// Shutdown.
 //
-// An IPv4 address has 4 bytes if it was configured, and 16 if it was found.
+// An IPv4 address is returned in 4-byte form if it was configured, and in 16-byte form if it was
+// detected.
 func (t *baseTransport) FinalAdvertiseAddr(ip string, port int) (net.IP, int, error) {
 	if t.stopped() {
 		return nil, 0, errTransportClosed
@@ -505,7 +529,7 @@ func (t *baseTransport) FinalAdvertiseAddr(ip string, port int) (net.IP, int, er
 	return addr, port, nil
 }
 
-// resolveAdvertiseIP returns the IP address for a Config.AdvertiseAddr.
+// resolveAdvertiseIP returns the IP address to advertise for a value of Config.AdvertiseAddr.
 func resolveAdvertiseIP(addr string) (net.IP, error) {
 	ip, routable, err := resolveHostIP(addr, "AdvertisePort")
 	if err == nil && ip.Zone() != "" {
@@ -520,12 +544,12 @@ func resolveAdvertiseIP(addr string) (net.IP, error) {
 	return ip.AsSlice(), nil
 }
 
-// errNoAdvertiseAddr has the text of v0.7.0. It says "private" because programs match on it, although any usable
-// address would do.
+// errNoAdvertiseAddr has the same text as in hashicorp/memberlist v0.7.0. It keeps the word
+// "private", although any usable address would do, because applications match on the text.
 var errNoAdvertiseAddr = errors.New("no private IP address found, and explicit IP not provided")
 
-// specialBlocks are the special-purpose address blocks in the tables of RFC 6890, sections 2.2.2 and
-// 2.2.3, which netip.Addr does not know.
+// specialBlocks lists the special-purpose address blocks of RFC 6890, sections 2.2.2 and 2.2.3, for
+// which netip.Addr has no predicate.
 var specialBlocks = [...]netip.Prefix{
 	netip.MustParsePrefix("0.0.0.0/8"),       // "this host on this network"
 	netip.MustParsePrefix("100.64.0.0/10"),   // shared address space
@@ -538,22 +562,22 @@ var specialBlocks = [...]netip.Prefix{
 	netip.MustParsePrefix("240.0.0.0/4"),     // reserved, limited broadcast
 	netip.MustParsePrefix("64:ff9b::/96"),    // IPv4-IPv6 translation
 	netip.MustParsePrefix("100::/64"),        // discard only
-	netip.MustParsePrefix("2001::/23"),       // IETF protocol assignments, among them TEREDO
+	netip.MustParsePrefix("2001::/23"),       // IETF protocol assignments, including Teredo
 	netip.MustParsePrefix("2001:db8::/32"),   // documentation
 	netip.MustParsePrefix("2002::/16"),       // 6to4
 }
 
-// isPrivate reports whether addr is in one of the special-purpose blocks of RFC 6890. All other addresses count as
-// public.
+// isPrivate reports whether addr is in one of the special-purpose blocks of RFC 6890. All other
+// addresses count as public.
 func isPrivate(addr netip.Addr) bool {
 	addr = addr.Unmap().WithZone("")
 	return addr.IsPrivate() || addr.IsLoopback() || addr.IsLinkLocalUnicast() || addr.IsUnspecified() ||
 		slices.ContainsFunc(specialBlocks[:], func(block netip.Prefix) bool { return block.Contains(addr) })
 }
 
-// isAdvertisable reports whether ip can be the address of a node for others. It cannot if it stands for no machine or for
-// several, or if others would have to add a zone. An ip that is none belongs to a transport that has addresses of its
-// own.
+// isAdvertisable reports whether peers could use ip as a node's address. They cannot if it denotes
+// no host or several hosts, or if they would have to add a zone. A value that is not a valid IP
+// address is accepted, because it belongs to a transport with its own kind of addresses.
 func isAdvertisable(ip net.IP) bool {
 	addr := addrPortOf(ip, 0).Addr()
 	switch {
@@ -562,7 +586,7 @@ func isAdvertisable(ip net.IP) bool {
 	case addr.IsUnspecified(), addr.IsMulticast(), addr.Is6() && addr.IsLinkLocalUnicast():
 		return false
 	}
-	if addr.Is6() || addr.As4()[3]&3 != 3 { // the last bits of a broadcast address are ones
+	if addr.Is6() || addr.As4()[3]&3 != 3 { // a broadcast address ends in one bits
 		return true
 	}
 	own, _ := interfaceAddrs()
@@ -571,20 +595,21 @@ func isAdvertisable(ip net.IP) bool {
 	})
 }
 
-// interfaceAddr is an address of an interface that is up, with its network.
+// interfaceAddr is an address of a network interface that is up, with its prefix length.
 type interfaceAddr struct {
 	netip.Prefix
-	ifIndex   int  // number of the interface
-	temporary bool // the address will end, as the temporary ones of IPv6 do (RFC 8981)
-	tentative bool // duplicate address detection is in progress, so it cannot be used yet (RFC 4862)
+	ifIndex   int  // index of the interface
+	temporary bool // the address will expire, like an IPv6 temporary address (RFC 8981)
+	tentative bool // not usable until duplicate address detection completes (RFC 4862)
 }
 
-// hasUsableAddr reports whether this machine can use addr now.
+// hasUsableAddr reports whether own contains addr and the address is ready for use.
 func hasUsableAddr(own []interfaceAddr, addr netip.Addr) bool {
 	return slices.ContainsFunc(own, func(a interfaceAddr) bool { return a.Addr() == addr && !a.tentative })
 }
 
-// stableAddr returns the address that stays when addr ends: another one in its network, if there is one.
+// stableAddr returns a permanent address in the same subnet if addr is temporary and own contains
+// one. Otherwise it returns addr.
 func stableAddr(own []interfaceAddr, addr netip.Addr) netip.Addr {
 	i := slices.IndexFunc(own, func(a interfaceAddr) bool { return a.Addr() == addr && a.temporary })
 	for _, a := range own {
@@ -595,11 +620,11 @@ func stableAddr(own []interfaceAddr, addr netip.Addr) netip.Addr {
 	return addr
 }
 
-// findAdvertiseAddr returns the address of this machine that other nodes can most likely reach, in the 16-byte form,
-// also for IPv4 (W72).
+// findAdvertiseAddr returns the host's address that peers are most likely to reach. The result is
+// in 16-byte form even for IPv4 (W72).
 func findAdvertiseAddr() (net.IP, error) {
-	// These addresses are reserved for documentation. So no machine has them, and the default route leads there, if
-	// there is one.
+	// These targets are reserved for documentation, so no host has them, and they are routed
+	// through the default route if there is one.
 	var routed []netip.Addr
 	for _, target := range []string{"203.0.113.1:9", "[2001:db8::1]:9"} {
 		if source := sourceAddr(netip.MustParseAddrPort(target)); source.IsValid() {
@@ -607,7 +632,7 @@ func findAdvertiseAddr() (net.IP, error) {
 		}
 	}
 	own, err := interfaceAddrs()
-	if err != nil { // a sandbox may forbid that
+	if err != nil { // a sandbox may forbid listing the interfaces
 		err = fmt.Errorf("failed to list the addresses of this machine: %w", err)
 		for _, source := range routed {
 			own = append(own, interfaceAddr{Prefix: netip.PrefixFrom(source, source.BitLen())})
@@ -621,17 +646,21 @@ func findAdvertiseAddr() (net.IP, error) {
 	return b[:], nil
 }
 
-// dockerBlock has the networks that Docker makes. The host has the first address of each, as have all other hosts.
+// dockerBlock contains the networks that Docker creates. The host takes the first address of each
+// network, so all Docker hosts have the same addresses there.
 var dockerBlock = netip.MustParsePrefix("172.16.0.0/12")
 
-// bestAdvertiseAddr returns the best address that others can use, or none. routed has the addresses from which packets leave by a
-// default route. As in v0.7.0, the best ones are private: first those of the interface with the default route of IPv4, then
-// IPv4 before IPv6. A bridge of Docker is none of them if there is a default route. Without such an address, any usable one
-// is chosen, preferably at a default route, and IPv4. A tentative address is the last resort, for a
-// machine that is still booting.
+// bestAdvertiseAddr returns the address in own that is best for peers to use, or the zero Addr if
+// there is none. routed lists the source addresses of the default routes.
 //
-// Among equals, the address of the largest network is chosen, and the first of these. An address with its own network
-// (/32) is often a virtual one that can move to another machine.
+// As in hashicorp/memberlist v0.7.0, private addresses are preferred: first those on the interface
+// with the IPv4 default route, then IPv4 over IPv6. A Docker bridge does not count among them if
+// there is a default route. Failing that, any usable address is chosen, preferably one on an
+// interface with a default route, and preferably IPv4. A tentative address is the last resort, for
+// a host that is still booting.
+//
+// Ties go to the address with the largest subnet, and then to the first in the list. An address
+// that is alone in its subnet (/32) is often a virtual IP that can move to another host.
 func bestAdvertiseAddr(own []interfaceAddr, routed []netip.Addr) (best netip.Addr) {
 	routedIfs, routedIfs4 := make(map[int]bool), make(map[int]bool)
 	for _, a := range own {
@@ -649,15 +678,17 @@ func bestAdvertiseAddr(own []interfaceAddr, routed []netip.Addr) (best netip.Add
 				rank += 256 << i
 			}
 		}
-		if a.Addr().IsGlobalUnicast() && rank < bestRank { // others cannot use loopback, link-local and multicast addresses
+		// Peers cannot use loopback, link-local or multicast addresses.
+		if a.Addr().IsGlobalUnicast() && rank < bestRank {
 			best, bestRank = a.Addr(), rank
 		}
 	}
 	return best
 }
 
-// sourceAddr returns the local address from which packets to target would be sent. If there is no route, it returns the
-// zero Addr. Nothing is sent: on every platform, connecting a UDP socket only asks the system for the route.
+// sourceAddr returns the local address from which packets to target would be sent, or the zero Addr
+// if there is no route. It does not send anything: on every platform, connecting a UDP socket only
+// looks up the route.
 func sourceAddr(target netip.AddrPort) netip.Addr {
 	conn, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(target))
 	if err != nil {

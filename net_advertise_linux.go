@@ -1,5 +1,8 @@
 package memberlist
 
+// This file lists the host's interface addresses on Linux, using netlink. See platform_other.go for
+// the other platforms.
+
 import (
 	"encoding/binary"
 	"net"
@@ -9,8 +12,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// interfaceAddrs returns the addresses of this machine's interfaces that are up, in the order of the system. It asks for all of
-// them at once: package net does so for each interface, which takes seconds where there are thousands.
+// interfaceAddrs returns the addresses of the host's interfaces that are up, in the order in which
+// the system lists them. It fetches them all with one netlink request. Package net makes one
+// request per interface, which takes seconds on a host with thousands of interfaces.
 func interfaceAddrs() (own []interfaceAddr, err error) {
 	links, err := net.Interfaces()
 	if err != nil {
@@ -30,10 +34,12 @@ func interfaceAddrs() (own []interfaceAddr, err error) {
 		if messages[i].Header.Type != unix.RTM_NEWADDR || err != nil {
 			continue
 		}
-		data := messages[i].Data // struct ifaddrmsg: family, length of the network, flags, scope, interface
+		// The data starts with struct ifaddrmsg: family, prefix length, flags, scope and interface
+		// index.
+		data := messages[i].Data
 		var addr netip.Addr
 		for _, a := range attributes {
-			// With IFA_LOCAL, IFA_ADDRESS is the other end of the link.
+			// If IFA_LOCAL is present, IFA_ADDRESS is the address of the other end of the link.
 			if a.Attr.Type == unix.IFA_LOCAL || a.Attr.Type == unix.IFA_ADDRESS && !addr.IsValid() {
 				addr, _ = netip.AddrFromSlice(a.Value)
 			}

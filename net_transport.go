@@ -1,5 +1,9 @@
 package memberlist
 
+// This file implements NetTransport, which carries packets over UDP and streams over TCP, and the
+// portable part of its socket handling. The platform-specific parts are in net_transport_linux.go
+// and platform_other.go.
+
 import (
 	"cmp"
 	"context"
@@ -16,45 +20,44 @@ import (
 	metrics "github.com/hashicorp/go-metrics"
 )
 
-// NetTransport carries packets over UDP and streams over TCP. What depends on the system is in the other files with
-// this prefix.
-
 const (
-	// maxBindAttempts is the number of ports of the system's choice that are tried. A port that is free for TCP can be in
-	// use for UDP.
+	// maxBindAttempts is how many system-chosen ports are tried. More than one may be needed,
+	// because a port that is free for TCP can be in use for UDP.
 	maxBindAttempts = 10
 
-	// maxIngestedPacketLen is the maximum length of a packet from IngestPacket. All datagrams are much shorter.
+	// maxIngestedPacketLen is the maximum length of a packet passed to IngestPacket. It is far
+	// larger than any datagram.
 	maxIngestedPacketLen = 1 << 20
 )
 
-// NetTransportConfig holds the settings of a NetTransport.
+// NetTransportConfig configures a [NetTransport].
 type NetTransportConfig struct {
-	// BindAddrs are the IP addresses to listen on, at least one. The empty string, "0.0.0.0" and "::" mean all
-	// interfaces. A host name stands for its address. An address with a port is an error.
+	// BindAddrs lists the IP addresses to listen on. At least one is required. The empty string,
+	// "0.0.0.0" and "::" mean all interfaces. A host name is resolved to its address. An address
+	// that includes a port is an error.
 	BindAddrs []string
 
-	// BindPort is the UDP and TCP port for all addresses. Zero: the system chooses a port that is free for all of them,
-	// and GetAutoBindPort returns it.
+	// BindPort is the UDP and TCP port to use on all addresses. If it is zero, the operating system
+	// chooses a port that is free on all of them, which GetAutoBindPort returns.
 	BindPort int
 
-	// Logger receives errors that cannot be returned to a caller, such as a failure to accept a connection. Nil:
-	// log.Default().
+	// Logger receives errors that cannot be returned to a caller, such as a failure to accept a
+	// connection. If it is nil, log.Default() is used.
 	Logger *log.Logger
 
-	// MetricLabels are attached to the metrics of the transport.
+	// MetricLabels are attached to the transport's metrics.
 	MetricLabels []metrics.Label
 
-	// MetricSink receives the metrics of the transport. Nil: they go to the global instance of
+	// MetricSink receives the transport's metrics. If it is nil, they go to the global instance of
 	// github.com/hashicorp/go-metrics.
 	MetricSink MetricSink
 }
 
-// NetTransport carries packets over UDP and streams over TCP. Create makes one if Config.Transport is nil. Its methods
-// are safe for concurrent use. A NetTransport must not be copied.
+// NetTransport carries packets over UDP and streams over TCP. Create uses one if Config.Transport
+// is nil. Its methods are safe for concurrent use. A NetTransport must not be copied.
 //
-// It listens from NewNetTransport until Shutdown. While nobody receives from PacketCh, packets wait in the receive
-// buffer of the socket and are lost when that is full.
+// The transport listens from NewNetTransport until Shutdown. While nothing receives from PacketCh,
+// packets accumulate in the socket's receive buffer, and are lost once it is full.
 type NetTransport struct {
 	emit emitter
 	udp  []*udpSocket
@@ -64,14 +67,15 @@ type NetTransport struct {
 
 var _ IngestionAwareTransport = (*NetTransport)(nil)
 
-// NewNetTransport opens a TCP and a UDP socket for each bind address and starts to listen. If one fails, it closes the
-// others and returns the error. The caller ends the transport with Shutdown, unless a Memberlist does.
+// NewNetTransport opens a TCP and a UDP socket on each bind address and starts listening. If any
+// socket cannot be opened, it closes the others and returns the error. The caller must call
+// Shutdown, unless the transport is passed to a Memberlist, which then shuts it down.
 func NewNetTransport(config *NetTransportConfig) (*NetTransport, error) {
 	return openNetTransport(config, newLogger(&Config{Logger: cmp.Or(config.Logger, log.Default())}), newDatagramIO)
 }
 
-// openNetTransport is NewNetTransport with the library's logger instead of config.Logger. newIO determines how
-// datagrams are read and written.
+// openNetTransport is like NewNetTransport, but logs to the library's logger instead of
+// config.Logger. newIO selects how datagrams are read and written.
 func openNetTransport(config *NetTransportConfig, log *logger, newIO newDatagramIOFunc) (*NetTransport, error) {
 	if len(config.BindAddrs) == 0 {
 		return nil, errors.New("at least one bind address is required")
@@ -81,7 +85,7 @@ func openNetTransport(config *NetTransportConfig, log *logger, newIO newDatagram
 	if err := t.listen(config, newIO); err != nil {
 		return nil, err
 	}
-	deliver := func(conn net.Conn) { _ = t.deliverStream(conn) } // fails only when the transport is shut down
+	deliver := func(conn net.Conn) { _ = t.deliverStream(conn) } // fails only after Shutdown
 	for _, l := range t.listeners {
 		t.wg.Go(func() { t.acceptLoop(l, func(conn net.Conn) { t.route(conn, t.firstByteTimeout(), nil, deliver) }) })
 	}
@@ -91,8 +95,9 @@ func openNetTransport(config *NetTransportConfig, log *logger, newIO newDatagram
 	return t, nil
 }
 
-// firstByteTimeout returns how long a connection may be silent at first, if it can be for the program. A node that joins calls its
-// LocalState before it sends anything.
+// firstByteTimeout returns how long to wait for the first bytes of a connection when the port is
+// shared with the application. The wait must be generous, because a joining node calls its
+// LocalState delegate before it sends anything.
 func (t *NetTransport) firstByteTimeout() time.Duration {
 	if node := t.handler.Load(); node != nil {
 		return node.firstByteTimeout
@@ -100,8 +105,8 @@ func (t *NetTransport) firstByteTimeout() time.Duration {
 	return 10 * time.Second
 }
 
-// listen binds all sockets. If the system chose a port for the first one, another socket may find it in use. Then open
-// tries the next port.
+// listen binds all sockets. If the operating system chose the port for the first socket and that
+// port is taken for one of the others, listen starts over with another port.
 func (t *NetTransport) listen(config *NetTransportConfig, newIO newDatagramIOFunc) error {
 	for attempt := 1; ; attempt++ {
 		err := t.bind(config.BindAddrs, config.BindPort, newIO)
@@ -117,7 +122,8 @@ func (t *NetTransport) listen(config *NetTransportConfig, newIO newDatagramIOFun
 	}
 }
 
-// bind opens both sockets of each bind address. After an error, t has the sockets that were opened before.
+// bind opens the TCP and UDP sockets for each address. After an error, t still holds the sockets
+// that were already opened.
 func (t *NetTransport) bind(addrs []string, port int, newIO newDatagramIOFunc) error {
 	for _, addr := range addrs {
 		ip, err := resolveBindIP(addr, t.log.Load())
@@ -138,14 +144,16 @@ func (t *NetTransport) bind(addrs []string, port int, newIO newDatagramIOFunc) e
 		}
 		t.udp = append(t.udp, s)
 	}
-	// The first address is advertised, and the first socket sends to others.
+	// Sort loopback addresses last, because the first listener's address is advertised and the
+	// first UDP socket is used for sending.
 	order := func(a, b net.Addr) int { return loopbackRank(a) - loopbackRank(b) }
 	slices.SortStableFunc(t.listeners, func(a, b net.Listener) int { return order(a.Addr(), b.Addr()) })
 	slices.SortStableFunc(t.udp, func(a, b *udpSocket) int { return order(a.conn.LocalAddr(), b.conn.LocalAddr()) })
 	return nil
 }
 
-// loopbackRank sorts addresses: from a loopback address, nothing can be sent to another machine.
+// loopbackRank is a sort key that puts loopback addresses last, because a socket bound to one
+// cannot send to another host.
 func loopbackRank(addr net.Addr) int {
 	if addrPortFrom(addr).Addr().IsLoopback() {
 		return 1
@@ -153,16 +161,16 @@ func loopbackRank(addr net.Addr) int {
 	return 0
 }
 
-// listenTCP listens for streams. It turns off keep-alives, since streams are short, and multipath TCP, since no node
-// uses it. This saves a few system calls per stream.
+// listenTCP opens a listener for streams. It disables keep-alives, because streams are short-lived,
+// and multipath TCP, because no node uses it. This saves a few system calls per stream.
 func listenTCP(ip netip.Addr, port int) (net.Listener, error) {
 	config, addr := net.ListenConfig{KeepAlive: -1}, net.TCPAddr{IP: ip.AsSlice(), Port: port, Zone: ip.Zone()}
 	config.SetMultipathTCP(false)
 	return config.Listen(context.Background(), "tcp", addr.String())
 }
 
-// WriteTo sends b as one datagram. It uses the first socket that can send to the IP version of addr. It does not keep
-// b.
+// WriteTo sends b as one datagram from the first socket that supports the IP version of addr. It
+// does not retain b.
 func (t *NetTransport) WriteTo(b []byte, addr string) (time.Time, error) {
 	if to, err := netip.ParseAddrPort(addr); err == nil { // takes about 30 ns and no allocation
 		return t.sendPacket(b, to, "")
@@ -171,13 +179,13 @@ func (t *NetTransport) WriteTo(b []byte, addr string) (time.Time, error) {
 	if err != nil {
 		return time.Time{}, err
 	}
-	if len(to.IP) == 0 { // ":port" means this machine
+	if len(to.IP) == 0 { // ":port" means the local host
 		to.IP = net.IPv4(127, 0, 0, 1)
 	}
 	return t.sendPacket(b, to.AddrPort(), "")
 }
 
-// WriteToAddress is WriteTo; the name is ignored.
+// WriteToAddress is like WriteTo. It ignores the node's name.
 func (t *NetTransport) WriteToAddress(b []byte, addr Address) (time.Time, error) {
 	return t.WriteTo(b, addr.Addr)
 }
@@ -187,11 +195,11 @@ func (t *NetTransport) sendPacket(buf []byte, to netip.AddrPort, _ string) (time
 	return time.Now(), err
 }
 
-// sendBatch sends datagrams in as few system calls as the platform allows. It tries all of them, and sets the
-// errors of those that could not be sent.
+// sendBatch sends datagrams in as few system calls as the platform allows. It attempts all of them,
+// and sets err on those that could not be sent.
 func (t *NetTransport) sendBatch(batch []outDatagram) {
 	for len(batch) > 0 {
-		// Mostly all datagrams leave from the same socket.
+		// Usually all datagrams use the same socket.
 		s := t.socketFor(batch[0].to.Addr().Unmap())
 		n := 1
 		for n < len(batch) && t.socketFor(batch[n].to.Addr().Unmap()) == s {
@@ -202,8 +210,8 @@ func (t *NetTransport) sendBatch(batch []outDatagram) {
 	}
 }
 
-// socketFor returns the first socket that can send to addr. If there is none, it returns the first socket, and sending
-// returns the error.
+// socketFor returns the first socket that can send to addr. If there is none, it returns the first
+// socket anyway, and the send reports the error.
 func (t *NetTransport) socketFor(addr netip.Addr) *udpSocket {
 	for _, s := range t.udp {
 		if addr.Is4() && s.ipv4 || !addr.Is4() && s.ipv6 {
@@ -213,16 +221,16 @@ func (t *NetTransport) socketFor(addr netip.Addr) *udpSocket {
 	return t.udp[0]
 }
 
-// resetPacketConn does nothing: UDP has no connections.
+// resetPacketConn does nothing, because UDP is connectionless.
 func (t *NetTransport) resetPacketConn(netip.AddrPort, string) {}
 
-// readPackets reads a socket until the transport is shut down.
+// readPackets delivers the datagrams that arrive on s until the transport is shut down.
 func (t *NetTransport) readPackets(s *udpSocket) {
-	handle := t.countAndDeliver // bound once
+	handle := t.countAndDeliver // create the method value only once
 	t.runUntilShutdown(readFailed, func() error { return s.io.receive(handle) })
 }
 
-// countAndDeliver counts the bytes of each datagram, and delivers those that are not empty.
+// countAndDeliver adds the size of each datagram to the metrics, and delivers the non-empty ones.
 func (t *NetTransport) countAndDeliver(batch []datagram) {
 	kept := batch[:0]
 	for _, d := range batch {
@@ -236,14 +244,14 @@ func (t *NetTransport) countAndDeliver(batch []datagram) {
 	t.deliverPackets(kept)
 }
 
-// dial opens a TCP connection. It turns off keep-alives: streams are short, and setting up keep-alives takes three
-// system calls.
+// dial opens a TCP connection. It disables keep-alives, because streams are short-lived and setting
+// keep-alives up takes three system calls.
 func (t *NetTransport) dial(ctx context.Context, addr Address, timeout time.Duration) (net.Conn, error) {
 	dialer := net.Dialer{Timeout: timeout, KeepAlive: -1}
 	return dialer.DialContext(ctx, "tcp", t.withLocalZone(addr.Addr))
 }
 
-// IngestPacket implements [IngestionAwareTransport]. It waits until the packet is received.
+// IngestPacket implements [IngestionAwareTransport]. It blocks until the packet has been received.
 func (t *NetTransport) IngestPacket(conn net.Conn, addr net.Addr, now time.Time, shouldClose bool) error {
 	packet, err := readIngested(conn, addr, now, shouldClose)
 	if err != nil {
@@ -255,13 +263,13 @@ func (t *NetTransport) IngestPacket(conn net.Conn, addr net.Addr, now time.Time,
 	return nil
 }
 
-// IngestStream delivers conn as if it had been accepted. It waits until the stream is received, and closes conn if the
-// transport is shut down.
+// IngestStream delivers conn as if the transport had accepted it. It blocks until the stream has
+// been received, and closes conn if the transport is shut down.
 func (t *NetTransport) IngestStream(conn net.Conn) error {
 	return t.deliverStream(conn)
 }
 
-// readIngested reads the packet of a connection.
+// readIngested reads conn until EOF and returns the data as one packet, for IngestPacket.
 func readIngested(conn net.Conn, addr net.Addr, now time.Time, shouldClose bool) (*Packet, error) {
 	if shouldClose {
 		defer conn.Close()
@@ -289,7 +297,8 @@ func (t *NetTransport) closeSockets() error {
 	return errors.Join(errs...)
 }
 
-// streamAddrs returns nothing for nil, which a transport of the program may embed.
+// streamAddrs implements nodeTransport. It allows a nil receiver, because an application's
+// transport may embed a nil *NetTransport.
 func (t *NetTransport) streamAddrs() []netip.AddrPort {
 	if t == nil {
 		return nil
@@ -301,7 +310,7 @@ const (
 	// readBufferSize is larger than any UDP datagram.
 	readBufferSize = 65536
 
-	// socketBufferSize is the requested size of the buffers of a UDP socket, in bytes.
+	// socketBufferSize is the size requested for a UDP socket's send and receive buffers, in bytes.
 	socketBufferSize = 2 << 20
 )
 
@@ -310,36 +319,37 @@ type udpSocket struct {
 	conn *net.UDPConn
 	io   datagramIO
 
-	ipv4, ipv6 bool // whether it can send to these
+	ipv4, ipv6 bool // the IP versions that the socket can send to
 }
 
-// datagramIO reads and writes the datagrams of a socket. One goroutine receives, and any number of goroutines send.
-// Closing the socket ends both.
+// datagramIO reads and writes a socket's datagrams. One goroutine receives, while any number of
+// goroutines may send. Closing the socket interrupts both.
 type datagramIO interface {
-	// receive waits for datagrams and passes them to handle, in one or several calls. The memory is valid until handle
-	// returns. The addresses of the senders are unmapped.
+	// receive waits for datagrams and passes them to handle, in one or more calls. Their buffers
+	// are valid until handle returns. Sender addresses are never IPv4-mapped.
 	receive(handle func([]datagram)) error
 
-	// send tries to send all datagrams of a batch, and sets the errors of those that it could not send.
+	// send attempts to send every datagram in batch, and sets err on those that it could not send.
 	send(batch []outDatagram)
 
 	// sendTo sends one datagram.
 	sendTo(buf []byte, to netip.AddrPort) error
 }
 
-// outDatagram is a datagram to send, and the error after an attempt.
+// outDatagram is a datagram to be sent. After the attempt, err holds the result.
 type outDatagram struct {
 	buf []byte
 	to  netip.AddrPort
 	err error
 
-	node string // the name of the node at that address, if it is known
+	node string // name of the destination node, if known
 }
 
-// newDatagramIOFunc returns the datagramIO of a socket.
+// newDatagramIOFunc creates the datagramIO for a socket.
 type newDatagramIOFunc func(conn *net.UDPConn) (datagramIO, error)
 
-// openUDP binds a socket and gives it large buffers. After an error it closes the socket.
+// openUDP binds a UDP socket and enlarges its buffers. It closes the socket again if a later step
+// fails.
 func openUDP(ip netip.Addr, port int, newIO newDatagramIOFunc) (*udpSocket, error) {
 	conn, err := net.ListenUDP("udp", &net.UDPAddr{IP: ip.AsSlice(), Port: port, Zone: ip.Zone()})
 	if err != nil {
@@ -347,7 +357,8 @@ func openUDP(ip netip.Addr, port int, newIO newDatagramIOFunc) (*udpSocket, erro
 	}
 	allowFragmentation(conn)
 	s := &udpSocket{conn: conn}
-	// For all interfaces, the system chooses IPv6 if it has it, which includes IPv4.
+	// A wildcard address gets an IPv6 socket if the system supports IPv6, and that socket also
+	// handles IPv4.
 	s.ipv6 = isIPv6Socket(conn)
 	s.ipv4 = !s.ipv6 || !ip.IsValid() || ip.IsUnspecified()
 	if err = enlargeBuffers(conn); err == nil {
@@ -362,9 +373,10 @@ func openUDP(ip netip.Addr, port int, newIO newDatagramIOFunc) (*udpSocket, erro
 
 func isIPv6Socket(conn *net.UDPConn) bool { return conn.LocalAddr().(*net.UDPAddr).IP.To4() == nil }
 
-// enlargeBuffers makes the buffers of a socket as large as the system allows, up to socketBufferSize, so that no burst is
-// lost while a node is busy. It fails if the system accepts no receive buffer. A larger send buffer makes writes wait
-// less. On BSD systems and macOS it is also the limit for the length of a datagram.
+// enlargeBuffers makes a socket's buffers as large as the system allows, up to socketBufferSize, so
+// that bursts are not lost while the node is busy. It fails if the system rejects every receive
+// buffer size. A larger send buffer makes writes block less often; on BSD systems and macOS, its
+// size also limits the length of a datagram.
 func enlargeBuffers(conn *net.UDPConn) error {
 	if forceBufferSizes(conn) {
 		return nil
@@ -376,7 +388,7 @@ func enlargeBuffers(conn *net.UDPConn) error {
 	return nil
 }
 
-// setLargestBuffer halves the size until the system accepts it.
+// setLargestBuffer calls set with socketBufferSize, and halves the size until set succeeds.
 func setLargestBuffer(set func(bytes int) error) (err error) {
 	for size := socketBufferSize; size > 0; size /= 2 {
 		if err = set(size); err == nil {
@@ -386,10 +398,10 @@ func setLargestBuffer(set func(bytes int) error) (err error) {
 	return err
 }
 
-// datagramBuffers contains buffers of readBufferSize bytes for reading.
+// datagramBuffers is a pool of read buffers of readBufferSize bytes each.
 var datagramBuffers = sync.Pool{New: func() any { return new([readBufferSize]byte) }}
 
-// plainIO reads and writes single datagrams, which works on every platform.
+// plainIO is the portable datagramIO. It reads and writes one datagram per system call.
 type plainIO struct {
 	conn  *net.UDPConn
 	batch [1]datagram
@@ -404,7 +416,7 @@ func (p *plainIO) receive(handle func([]datagram)) error {
 	}
 	p.batch[0] = datagram{buf: buf[:n], from: unmapAddrPort(from), receivedAt: time.Now()}
 	handle(p.batch[:])
-	p.batch[0] = datagram{} // the buffer is not this socket's any more
+	p.batch[0] = datagram{} // drop the reference to the pooled buffer
 	return nil
 }
 

@@ -1,5 +1,8 @@
 package memberlist
 
+// This file contains the Linux-specific parts of NetTransport: batched datagram I/O with recvmmsg
+// and sendmmsg, and socket options. See platform_other.go for the other platforms.
+
 import (
 	"encoding/binary"
 	"net"
@@ -18,17 +21,18 @@ const (
 	// mmsgBatchSize is the maximum number of datagrams that one system call reads or writes.
 	mmsgBatchSize = 16
 
-	// maxSingleReads is the number of datagrams in a row that are read one by one, before the next ones are
-	// read in batches, which needs a megabyte of buffers.
+	// maxSingleReads is the number of consecutive datagrams that are read one at a time before
+	// switching to batched reads, which need a megabyte of buffers.
 	maxSingleReads = 2
 
-	// maxMmsgFailures is how many refused calls in a row mean that the system refuses them all. A single
-	// refusal can be due to a full queue or a limit of the firewall.
+	// maxMmsgFailures is the number of consecutive failures after which the system is assumed to
+	// reject all recvmmsg or sendmmsg calls. A single failure can be caused by a full queue or a
+	// firewall limit.
 	maxMmsgFailures = 8
 )
 
-// batchIO reads and writes datagrams with recvmmsg and sendmmsg, which is several times as fast
-// under load as one system call per datagram. Where a sandbox refuses these calls, it falls back to
+// batchIO reads and writes datagrams with recvmmsg and sendmmsg, which under load is several times
+// as fast as one system call per datagram. If a sandbox rejects these calls, it falls back to
 // plainIO. It borrows buffers only while it reads, so an idle socket does not hold any.
 //
 // The socket is non-blocking, so the calls are made without notifying the Go scheduler. In an idle
@@ -36,17 +40,17 @@ const (
 type batchIO struct {
 	plain            plainIO
 	raw              syscall.RawConn
-	ipv6             bool         // the socket's address family
-	numWriteFailures atomic.Int32 // in a row
+	ipv6             bool         // whether the socket's address family is IPv6
+	numWriteFailures atomic.Int32 // consecutive failures of sendmmsg
 
-	// Only the goroutine that receives uses these fields.
-	tryRead         func(fd uintptr) bool // read, bound once
-	received        *mmsgCall             // the result of read
-	numReadFailures int                   // in a row
-	numReads        int                   // reads since there was nothing to read
+	// The following fields are used only by the receiving goroutine.
+	tryRead         func(fd uintptr) bool // the method value b.read, created once
+	received        *mmsgCall             // result of the latest read
+	numReadFailures int                   // consecutive failures of recvmmsg
+	numReads        int                   // reads since the socket was last empty
 }
 
-// newDatagramIO returns the best datagramIO of the platform.
+// newDatagramIO returns the most efficient datagramIO for this platform.
 func newDatagramIO(conn *net.UDPConn) (datagramIO, error) {
 	raw, err := conn.SyscallConn()
 	if err != nil {
@@ -76,7 +80,8 @@ func (b *batchIO) receive(handle func([]datagram)) error {
 	return nil
 }
 
-// read sets b.received, or reports false if it has to be called again when the socket is readable.
+// read calls recvmmsg and stores the result in b.received. It returns false if no data is
+// available, in which case it must be called again when the socket becomes readable.
 func (b *batchIO) read(fd uintptr) bool {
 	count := 1
 	if b.numReads++; b.numReads > maxSingleReads {
@@ -112,8 +117,9 @@ func (b *batchIO) sendTo(buf []byte, to netip.AddrPort) error {
 	return one[0].err
 }
 
-// sendSome sends the first datagrams of a batch, at least one, and returns their number. It leaves
-// failures to package net, which tries again and describes the error, and also addresses with a zone.
+// sendSome sends one or more datagrams from the start of batch and returns their number. It leaves
+// addresses with a zone to package net, and also datagrams that sendmmsg failed to send, so that
+// package net retries them and produces a descriptive error.
 func (b *batchIO) sendSome(batch []outDatagram) int {
 	call := mmsgCalls.Get().(*mmsgCall)
 	defer call.release()
@@ -135,22 +141,23 @@ func (b *batchIO) sendSome(batch []outDatagram) int {
 	return 1
 }
 
-// mmsgCall holds the arguments and the result of one call of recvmmsg or sendmmsg. UDP segmentation
-// offload would be faster for many datagrams to one address, but a node sends to different ones.
+// mmsgCall holds the arguments and the result of one recvmmsg or sendmmsg call. UDP segmentation
+// offload would be faster for many datagrams to one address, but a node sends to many different
+// addresses.
 type mmsgCall struct {
-	numAdded, numDone int // datagrams that were added, and that were transferred
+	numAdded, numDone int // datagrams added to the call, and datagrams transferred
 	errno             syscall.Errno
-	tryWrite          func(fd uintptr) bool // bound once
+	tryWrite          func(fd uintptr) bool // calls sendmmsg; created once
 
 	headers   [mmsgBatchSize]mmsghdr
 	vectors   [mmsgBatchSize]unix.Iovec
 	addresses [mmsgBatchSize]unix.RawSockaddrInet6 // large enough for IPv4 too
 
-	buffers   [mmsgBatchSize]*[readBufferSize]byte // only for reading, from datagramBuffers
-	datagrams [mmsgBatchSize]datagram              // only for reading
+	buffers   [mmsgBatchSize]*[readBufferSize]byte // used only for reading; from datagramBuffers
+	datagrams [mmsgBatchSize]datagram              // used only for reading
 }
 
-// mmsghdr is the struct of that name in recvmmsg(2).
+// mmsghdr mirrors struct mmsghdr in recvmmsg(2).
 type mmsghdr struct {
 	unix.Msghdr
 	length uint32
@@ -162,7 +169,8 @@ var mmsgCalls = sync.Pool{New: func() any {
 	return c
 }}
 
-// add adds a datagram whose address, of addressLen bytes, is the next element of c.addresses.
+// add adds a datagram to the call. Its address is the next element of c.addresses and is addressLen
+// bytes long.
 func (c *mmsgCall) add(buf []byte, addressLen uint32) {
 	i := c.numAdded
 	c.numAdded++
@@ -171,7 +179,7 @@ func (c *mmsgCall) add(buf []byte, addressLen uint32) {
 	c.headers[i].Msghdr = unix.Msghdr{Name: (*byte)(unsafe.Pointer(&c.addresses[i])), Namelen: addressLen, Iov: &c.vectors[i], Iovlen: 1}
 }
 
-// addOutgoing adds a datagram to send. An IPv6 socket takes IPv4 addresses in their mapped form.
+// addOutgoing adds a datagram to be sent. An IPv6 socket needs IPv4 addresses in IPv4-mapped form.
 func (c *mmsgCall) addOutgoing(buf []byte, to netip.AddrPort, ipv6 bool) {
 	address := &c.addresses[c.numAdded]
 	if ip := to.Addr().Unmap(); ip.Is4() && !ipv6 {
@@ -183,7 +191,7 @@ func (c *mmsgCall) addOutgoing(buf []byte, to netip.AddrPort, ipv6 bool) {
 	}
 }
 
-// invoke makes the system call, and reports false if the socket is not ready.
+// invoke makes the system call. It returns false if the socket is not ready.
 func (c *mmsgCall) invoke(trap, fd uintptr) bool {
 	n, _, errno := unix.RawSyscall6(trap, fd, uintptr(unsafe.Pointer(&c.headers)), uintptr(c.numAdded), unix.MSG_DONTWAIT, 0, 0)
 	if c.errno = errno; errno == 0 {
@@ -216,11 +224,12 @@ func (c *mmsgCall) release() {
 	mmsgCalls.Put(c)
 }
 
+// asInet4 reinterprets the storage of an IPv6 socket address as an IPv4 socket address.
 func asInet4(address *unix.RawSockaddrInet6) *unix.RawSockaddrInet4 {
 	return (*unix.RawSockaddrInet4)(unsafe.Pointer(address))
 }
 
-// networkOrder converts a port between the byte orders of the machine and the network.
+// networkOrder converts a port between host and network byte order.
 func networkOrder(port uint16) uint16 {
 	return binary.NativeEndian.Uint16([]byte{byte(port >> 8), byte(port)})
 }
@@ -236,21 +245,23 @@ func interfaceName(fd uintptr, index uint32) string {
 	return request.Name()
 }
 
-// allowFragmentation lets routers fragment IPv4 packets that are too long for the next network. By default, the system
-// forbids that for packets that are short enough for the known path, and they vanish in a tunnel if the message that tells
-// of its length does not arrive. Routers never fragment IPv6 packets.
+// allowFragmentation lets routers fragment IPv4 packets that exceed the next hop's MTU. By default,
+// Linux sets the don't-fragment bit on packets that fit the known path MTU, and such packets vanish
+// in a tunnel if the ICMP message that reports its MTU does not arrive. Routers never fragment IPv6
+// packets.
 func allowFragmentation(conn *net.UDPConn) {
 	setSocketOption(conn, unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, unix.IP_PMTUDISC_DONT)
 }
 
-// forceBufferSizes enlarges the buffers of a socket beyond net.core.rmem_max and net.core.wmem_max. The system allows this
-// to processes with CAP_NET_ADMIN. forceBufferSizes reports whether it did. If not, the buffers do not change.
+// forceBufferSizes enlarges a socket's buffers beyond net.core.rmem_max and net.core.wmem_max,
+// which requires CAP_NET_ADMIN. It reports whether it succeeded. If it did not, the buffers are
+// unchanged.
 func forceBufferSizes(conn *net.UDPConn) bool {
 	return setSocketOption(conn, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, socketBufferSize) &&
 		setSocketOption(conn, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, socketBufferSize)
 }
 
-// setSocketOption sets an option of a socket, and reports whether the system has accepted it.
+// setSocketOption sets an integer socket option and reports whether the system accepted it.
 func setSocketOption(conn *net.UDPConn, level, option, value int) (ok bool) {
 	if raw, err := conn.SyscallConn(); err == nil {
 		_ = raw.Control(func(fd uintptr) { ok = unix.SetsockoptInt(int(fd), level, option, value) == nil })

@@ -1,5 +1,10 @@
 package memberlist
 
+// This file contains baseTransport, the part that NetTransport and TLSTransport share: lifecycle,
+// accepting connections, and delivering packets and streams. It also implements port sharing, which
+// inspects the first bytes of each connection to route it to either the node or the application's
+// own server.
+
 import (
 	"bytes"
 	"context"
@@ -15,30 +20,34 @@ import (
 	"time"
 )
 
-// baseTransport is what NetTransport and TLSTransport have in common: it runs until Shutdown, and delivers the packets and
-// streams that it receives, to a program through two channels or directly to a node.
+// baseTransport is embedded in NetTransport and TLSTransport. It runs until Shutdown and delivers
+// the packets and streams that it receives, either through two channels that the application reads
+// or directly to an attached node.
 type baseTransport struct {
-	ctx        context.Context // ends when the transport is shut down
-	closeOnce  func() error    // ends ctx and closes the sockets; only the first call has an effect
-	wg         sync.WaitGroup  // the goroutines of the transport
-	log        atomic.Pointer[logger]
-	dialStream func(ctx context.Context, addr Address, timeout time.Duration) (net.Conn, error) // dial of the transport
+	ctx       context.Context // canceled when the transport is shut down
+	closeOnce func() error    // cancels ctx and closes the sockets; idempotent
+	wg        sync.WaitGroup  // tracks the transport's goroutines
+	log       atomic.Pointer[logger]
 
-	listeners     []net.Listener // for streams
-	advertisePort atomic.Uint32  // the port for other nodes
+	// dialStream is the dial method of the embedding transport.
+	dialStream func(ctx context.Context, addr Address, timeout time.Duration) (net.Conn, error)
 
-	packets chan *Packet // unbuffered, as streams is
+	listeners     []net.Listener // accept incoming streams
+	advertisePort atomic.Uint32  // the port that other nodes connect to
+
+	packets chan *Packet // both channels are unbuffered
 	streams chan net.Conn
 
-	handler  atomic.Pointer[transportHandler] // takes packets and streams without the channels; nil if there is none
-	attached chan struct{}                    // closed when there is one
+	handler  atomic.Pointer[transportHandler] // replaces the channels; nil until attach
+	attached chan struct{}                    // closed when handler is set
 
-	appListener   atomic.Pointer[appListener] // for connections that are not from nodes; nil if there is none
-	unroutedSlots *streamBudget               // connections that can be from nodes or for the program
-	memberSlots   *streamBudget               // more of them, for addresses of members
+	appListener   atomic.Pointer[appListener] // nil until Listener is called
+	unroutedSlots *streamBudget               // limits connections that are being sniffed
+	memberSlots   *streamBudget               // extra slots for members' addresses
 }
 
-// init makes the ingress ready.
+// init initializes t. The embedding transport supplies its dial method and a function that closes
+// its sockets.
 func (t *baseTransport) init(log *logger, dial func(context.Context, Address, time.Duration) (net.Conn, error), closeSockets func() error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	t.ctx, t.closeOnce = ctx, sync.OnceValue(func() error {
@@ -53,9 +62,10 @@ func (t *baseTransport) init(log *logger, dial func(context.Context, Address, ti
 
 func (t *baseTransport) stop() error { return t.closeOnce() }
 
-// Shutdown closes all sockets and connections for packets, and waits until nothing is read, accepted or delivered any
-// more. It drops packets and streams that have not been received; streams that have been received stay open. It may be
-// called more than once, and does not need a reader of the channels.
+// Shutdown closes all sockets and packet connections, and waits until the transport has stopped
+// reading, accepting and delivering. Packets and streams that have not been delivered yet are
+// dropped; streams that have been delivered stay open. Shutdown may be called more than once, and
+// does not require a reader on the channels.
 func (t *baseTransport) Shutdown() error {
 	err := t.stop()
 	t.wg.Wait()
@@ -65,13 +75,15 @@ func (t *baseTransport) Shutdown() error {
 // stopped reports whether the transport has been shut down.
 func (t *baseTransport) stopped() bool { return t.ctx.Err() != nil }
 
-// GetAutoBindPort returns the port that the transport listens on, whether it was configured or chosen by the system.
+// GetAutoBindPort returns the port that the transport listens on, whether it was configured or
+// chosen by the operating system.
 func (t *baseTransport) GetAutoBindPort() int { return t.boundAddr().Port }
 
+// boundAddr returns the address of the first listener.
 func (t *baseTransport) boundAddr() *net.TCPAddr { return t.listeners[0].Addr().(*net.TCPAddr) }
 
-// withLocalZone adds the zone of this node to a link-local address that has none: members do not know the names of each other's
-// interfaces.
+// withLocalZone adds the zone of the local bind address to hostPort if that is a link-local address
+// without a zone. This is needed because members do not know each other's interface names.
 func (t *baseTransport) withLocalZone(hostPort string) string {
 	to, err := netip.ParseAddrPort(hostPort)
 	if err != nil || !to.Addr().IsLinkLocalUnicast() || to.Addr().Zone() != "" {
@@ -88,11 +100,12 @@ func (t *baseTransport) streamAddrs() []netip.AddrPort {
 	return addrs
 }
 
-// socketErrorBackoff is the time after an error that may persist: long enough that it costs nothing to try again, and short
-// enough that no burst of packets is lost.
+// socketErrorBackoff is the delay before retrying after a socket error that may persist. It is long
+// enough for the retries to cost almost nothing, and short enough not to lose a burst of packets.
 const socketErrorBackoff = 10 * time.Millisecond
 
-// runUntilShutdown calls f until the transport is shut down. After an error it logs the event and waits.
+// runUntilShutdown calls f repeatedly until the transport is shut down. When f fails, it logs the
+// failure event and backs off.
 func (t *baseTransport) runUntilShutdown(failure *logEvent, f func() error) {
 	for {
 		err := f()
@@ -106,7 +119,7 @@ func (t *baseTransport) runUntilShutdown(failure *logEvent, f func() error) {
 	}
 }
 
-// acceptLoop passes the connections of a listener to handle until the transport is shut down.
+// acceptLoop passes each connection that l accepts to handle, until the transport is shut down.
 func (t *baseTransport) acceptLoop(l net.Listener, handle func(net.Conn)) {
 	t.runUntilShutdown(acceptFailed, func() error {
 		conn, err := l.Accept()
@@ -121,30 +134,30 @@ func (t *baseTransport) attach(node *transportHandler) error {
 	if !t.handler.CompareAndSwap(nil, node) {
 		return errTransportInUse
 	}
-	close(t.attached) // also for what waits at the channels
+	close(t.attached) // also redirects deliveries that are blocked on the channels
 	return nil
 }
 
-// PacketCh returns the channel of received packets. It is unbuffered.
+// PacketCh returns the unbuffered channel of received packets.
 func (t *baseTransport) PacketCh() <-chan *Packet { return t.packets }
 
-// StreamCh returns the channel of accepted streams. It is unbuffered.
+// StreamCh returns the unbuffered channel of accepted streams.
 func (t *baseTransport) StreamCh() <-chan net.Conn { return t.streams }
 
-// DialTimeout opens a stream, which has its own connection. With a timeout of 0 the system decides when to give up.
-// Shutdown cancels the attempt.
+// DialTimeout opens a stream to addr on a new connection. If timeout is 0, the operating system
+// decides when to give up. Shutdown cancels the attempt.
 func (t *baseTransport) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
 	return t.dialStream(t.ctx, Address{Addr: addr}, timeout)
 }
 
-// DialAddressTimeout is DialTimeout to the node of that name, which matters only to a TLSTransport; see
-// TLSTransportConfig.VerifyPeer.
+// DialAddressTimeout is like DialTimeout, but the address includes the node's name. Only a
+// TLSTransport uses the name; see TLSTransportConfig.VerifyPeer.
 func (t *baseTransport) DialAddressTimeout(addr Address, timeout time.Duration) (net.Conn, error) {
 	return t.dialStream(t.ctx, addr, timeout)
 }
 
-// deliverStream passes a connection to the handler, or waits until it is received from the channel. If the transport is
-// shut down, it closes the connection.
+// deliverStream passes conn to the attached node, or else blocks until conn is received from the
+// stream channel. If the transport is shut down, it closes conn and returns net.ErrClosed.
 func (t *baseTransport) deliverStream(conn net.Conn) error {
 	if !t.stopped() {
 		select {
@@ -160,8 +173,8 @@ func (t *baseTransport) deliverStream(conn net.Conn) error {
 	return net.ErrClosed
 }
 
-// deliverPackets passes datagrams to the channel, or to the handler. It reports false if the transport was shut down
-// before that.
+// deliverPackets passes batch to the attached node, or else sends its packets on the packet
+// channel. It returns false if the transport is shut down before they have been delivered.
 func (t *baseTransport) deliverPackets(batch []datagram) bool {
 	for len(batch) > 0 {
 		if node := t.handler.Load(); node != nil {
@@ -179,7 +192,7 @@ func (t *baseTransport) deliverPackets(batch []datagram) bool {
 	return true
 }
 
-// packetOf returns a Packet with a copy of a datagram. The copy belongs to the receiver.
+// packetOf converts d to a Packet. It copies the data, because the receiver of a Packet owns it.
 func packetOf(d datagram) *Packet {
 	from := d.fromAddr
 	if from == nil {
@@ -188,27 +201,33 @@ func packetOf(d datagram) *Packet {
 	return &Packet{Buf: bytes.Clone(d.buf), From: from, Timestamp: d.receivedAt}
 }
 
-// maxPendingConns is the maximum number of connections that can be for the program or from nodes, and of those that the
-// program has not accepted yet. Half of them can come from one address, such as that of a load balancer.
+// maxPendingConns limits the connections that have not yet been routed to the node or the
+// application and, separately, those that wait for the application to accept them. Up to half of
+// them may come from one address, such as a load balancer's.
 const maxPendingConns = 8192
 
-// appListener is the part of a transport's port that belongs to the program.
+// appListener is the net.Listener through which the application receives its share of the
+// connections to the transport's port.
 type appListener struct {
-	ctx     context.Context // ends with Close or with the transport
+	ctx     context.Context // canceled by Close or when the transport shuts down
 	cancel  context.CancelFunc
 	addr    net.Addr
 	conns   chan net.Conn // unbuffered
-	backlog *streamBudget // for connections that the program has not accepted yet
+	backlog *streamBudget // limits connections that the application has not accepted yet
 }
 
-// Listener returns a listener for all connections that are not from nodes. So a program needs only one port for its
-// cluster and its own server: give the listener to [net/http.ServeTLS], for example. The program gets the connections
-// with all their bytes, and alone decides about their TLS. The client has to speak first, as in HTTP and TLS.
-// A client that offers one of the NextProtos of a TLSTransport counts as a node, except for those of HTTP and ACME. So
-// if the server has others, such as "mqtt", give the transport a tls.Config without them.
+// Listener returns a listener for all connections that do not come from nodes, so that an
+// application needs only one port for both its cluster and its own server. For example, pass the
+// listener to [net/http.ServeTLS]. The application receives each connection from its first byte and
+// is solely responsible for TLS on it. The client must send first, as it does in HTTP and TLS.
 //
-// Call it before others connect. Close leaves the transport open. Shutdown of the transport closes the listener, but no
-// connection that the program has accepted. A further call closes the former listener.
+// A client that offers one of a TLSTransport's NextProtos, except HTTP and ACME protocols, is
+// treated as a node. If the server uses other protocols, such as "mqtt", give the transport a
+// tls.Config that does not list them.
+//
+// Call Listener before clients connect. Closing the listener leaves the transport open. Shutting
+// the transport down closes the listener, but not the connections that the application has
+// accepted. Calling Listener again closes the previous listener.
 func (t *baseTransport) Listener() net.Listener {
 	ctx, cancel := context.WithCancel(t.ctx)
 	l := &appListener{ctx, cancel, t.listeners[0].Addr(), make(chan net.Conn), newStreamBudget(maxPendingConns, 0)}
@@ -231,9 +250,10 @@ func (l *appListener) Close() error { l.cancel(); return nil }
 
 func (l *appListener) Addr() net.Addr { return l.addr }
 
-// offer gives a connection to the program, unless very many wait for that.
+// offer blocks until the application accepts conn. It closes conn instead if the backlog is full or
+// the listener is closed.
 func (l *appListener) offer(conn *replayedConn) {
-	if tcp, ok := conn.Conn.(*net.TCPConn); ok { // connections of nodes have no keep-alives
+	if tcp, ok := conn.Conn.(*net.TCPConn); ok { // the transport's listener disables keep-alives
 		_ = tcp.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true})
 	}
 	if release, ok := l.backlog.reserveSlot(remoteSubnet(conn)); ok {
@@ -247,8 +267,9 @@ func (l *appListener) offer(conn *replayedConn) {
 	_ = conn.Close()
 }
 
-// route passes a new connection to handle, or to the program if that listens and the connection is not from a node.
-// Nodes offer one of the protocols, or use no TLS if there are none.
+// route passes a new connection to handle, unless the application is listening and the connection
+// does not come from a node, in which case the application gets it. protocols lists the ALPN
+// protocols that nodes offer, and is empty if nodes do not use TLS.
 func (t *baseTransport) route(conn net.Conn, timeout time.Duration, protocols []string, handle func(net.Conn)) {
 	l := t.appListener.Load()
 	if l == nil || l.ctx.Err() != nil {
@@ -275,8 +296,9 @@ func (t *baseTransport) route(conn net.Conn, timeout time.Duration, protocols []
 	})
 }
 
-// sniff reads a connection until it is clear whether it is from a node. A few bytes without TLS after which
-// nothing follows are for the program, since a node does not stop there.
+// sniff reads from conn until it can determine whether the connection comes from a node. It returns
+// a connection that replays the bytes it consumed. If a client sends a few bytes that are not TLS
+// and then stops, the connection goes to the application, because a node would have sent more.
 func (t *baseTransport) sniff(conn net.Conn, protocols []string) (replay *replayedConn, fromNode bool, err error) {
 	defer context.AfterFunc(t.ctx, func() { _ = conn.Close() })()
 	var prefix []byte
@@ -292,8 +314,9 @@ func (t *baseTransport) sniff(conn net.Conn, protocols []string) (replay *replay
 	return &replayedConn{conn, io.MultiReader(bytes.NewReader(prefix), conn)}, fromNode, err
 }
 
-// acquireSlot takes a place for a connection on which the other side is not known yet. If strangers have taken all of
-// them, there are some for the addresses of members. Without a place it closes the connection.
+// acquireSlot takes one of slots for a connection whose peer has not been identified yet. If
+// unknown peers have used up all the slots, a connection from a member's address can still take one
+// of memberSlots. If no slot is available, acquireSlot closes the connection.
 func (t *baseTransport) acquireSlot(slots *streamBudget, conn net.Conn) (release func(), ok bool) {
 	release, ok = slots.reserveSlot(remoteSubnet(conn))
 	if node := t.handler.Load(); !ok && node != nil && node.isMember(remoteAddrPort(conn).Addr()) {
@@ -306,13 +329,16 @@ func (t *baseTransport) acquireSlot(slots *streamBudget, conn net.Conn) (release
 	return release, ok
 }
 
-// webProtocols are the names in TLS of HTTP, and of the challenge by which a web server gets its certificate.
+// webProtocols are the ALPN names of HTTP and of the ACME challenge through which a web server
+// obtains its certificate.
 var webProtocols = []string{"h2", "http/1.1", "http/1.0", "acme-tls/1"}
 
-// sniffPrefix reports whether a connection that begins with these bytes is from a node, if that is sure already.
-// protocols are those that nodes offer in TLS, or none if they do not use it.
+// sniffPrefix reports whether a connection that starts with prefix comes from a node. decided is
+// false if more bytes are needed. protocols lists the ALPN protocols that nodes offer, and is empty
+// if nodes do not use TLS.
 //
-// TLS begins with 22. A program can have copied its protocols from a web server, so webProtocols prove nothing.
+// A TLS connection starts with the byte 22. webProtocols never identify a node, because the
+// application may have copied its protocol list from a web server.
 func sniffPrefix(prefix []byte, protocols []string) (fromNode, decided bool) {
 	switch {
 	case len(prefix) == 0:
@@ -332,9 +358,10 @@ func sniffPrefix(prefix []byte, protocols []string) (fromNode, decided bool) {
 	return fromNode, !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF)
 }
 
-// sniffStreamHeader reports whether a node begins a stream like this (W5). Protocols that begin with a length or with
-// protobuf have the same first bytes, so what follows counts too. Behind a label it is a node until more is known: a
-// node writes that before it has its message.
+// sniffStreamHeader reports whether prefix is how a node starts a stream (W5). Protocols that start
+// with a length or with protobuf share the same first byte, so it also checks the bytes that
+// follow. After a label header, the connection is assumed to come from a node until more is known,
+// because a node writes the label before its message is ready.
 func sniffStreamHeader(prefix []byte) (fromNode, decided bool) {
 	switch messageType(prefix[0]) {
 	case labelMsg:
@@ -358,12 +385,13 @@ func sniffStreamHeader(prefix []byte) (fromNode, decided bool) {
 	return false, true
 }
 
-// firstMapKeys are the fields that can be first in a message that opens a stream, as they are written (W6).
+// firstMapKeys are the encoded names of the fields that can come first in a stream's first message
+// (W6).
 var firstMapKeys = []string{
 	"\xa4Node", "\xa5SeqNo", "\xa4Join", "\xa5Nodes", "\xaaUserMsgLen", "\xa4Algo", "\xa4Seed", "\xa4Sums",
 }
 
-// sniffMessageMap reports whether a map begins here as a node writes it.
+// sniffMessageMap reports whether b starts with a msgpack map as a node would write it.
 func sniffMessageMap(b []byte) (fromNode, decided bool) {
 	if len(b) == 0 {
 		return false, false
@@ -379,8 +407,10 @@ func sniffMessageMap(b []byte) (fromNode, decided bool) {
 	return false, true
 }
 
-// sniffEncryptedFrame reports whether the length, the version and the nonce of an encrypted frame begin here (W36). The length
-// can be some times the limit, so that the sender is told. A nonce is random: half of it is not zeros, as in a header.
+// sniffEncryptedFrame reports whether b starts with the length, version and nonce of an encrypted
+// frame (W36). It accepts a length of several times the limit, so that the sender of an oversized
+// frame gets an error response. Because a nonce is random, fewer than half of its bytes are zero,
+// unlike in another protocol's header.
 func sniffEncryptedFrame(b []byte) (fromNode, decided bool) {
 	const versionOffset, nonceOffset, nonceEnd, minLen = 4, 5, 17, 29
 	switch {
@@ -392,7 +422,8 @@ func sniffEncryptedFrame(b []byte) (fromNode, decided bool) {
 	return bytes.Count(b[nonceOffset:nonceEnd], []byte{0}) < (nonceEnd-nonceOffset)/2, true
 }
 
-// prefixConn is a connection on which nothing follows, and to which nothing is written.
+// prefixConn is a net.Conn that returns a fixed prefix followed by EOF, and discards writes. It
+// lets crypto/tls parse a ClientHello without affecting the real connection.
 type prefixConn struct {
 	net.Conn
 	rest *bytes.Reader

@@ -1,5 +1,8 @@
 package memberlist
 
+// This file implements MockNetwork, an in-memory network with fault injection for tests, along with
+// its endpoints (MockTransport) and streams (mockConn).
+
 import (
 	"bytes"
 	"cmp"
@@ -18,28 +21,31 @@ import (
 )
 
 const (
-	// mockQueueSize is the maximum number of packets that wait to be received from an endpoint, and mockMaxInFlight that of
-	// packets on their way to it.
-	mockQueueSize   = 256
+	// mockQueueSize is the maximum number of packets waiting in an endpoint's packet channel.
+	mockQueueSize = 256
+
+	// mockMaxInFlight is the maximum number of packets in flight to one endpoint.
 	mockMaxInFlight = 4096
 
-	// mockSendTimeout is the time for which a full queue blocks a sender. Then the packet is dropped, so that two nodes
-	// that wait for each other can continue.
+	// mockSendTimeout is how long a sender blocks on a full queue. After that the packet is
+	// dropped, so that two nodes that are waiting for each other can make progress.
 	mockSendTimeout = 100 * time.Millisecond
 
-	// mockDialTimeout is the limit for a dial without a timeout.
+	// mockDialTimeout applies to a dial that has no timeout of its own.
 	mockDialTimeout = 2 * time.Minute
 )
 
-// MockNetwork is a network in memory for tests of programs that use this package. Its endpoints, made by NewTransport,
-// reach each other and nothing else. The zero value is ready for use. A MockNetwork must not be copied after first use.
+// MockNetwork is an in-memory network for testing applications that use this package. Its
+// endpoints, which NewTransport creates, can reach each other and nothing else. The zero value is
+// ready for use. A MockNetwork must not be copied after first use.
 //
-// A new network is perfect: packets arrive at once and in order, and none is lost. SetLatency, SetLoss, Cut and
-// Partition change that at any time. Random choices depend only on the seed and on the packets that an endpoint sends.
+// A new network is perfect: packets arrive immediately, in order and without loss. SetLatency,
+// SetLoss, Cut and Partition change that at any time. Random choices depend only on the seed and on
+// the packets that an endpoint sends.
 //
-// A MockNetwork has no goroutines, and uses timers only while packets are delayed, so it works in a testing/synctest
-// bubble if it is created there. Shutting down either end releases a blocked sender. A test in virtual time looks like
-// this:
+// A MockNetwork has no goroutines of its own and uses timers only while packets are delayed, so it
+// works inside a testing/synctest bubble if it is created there. Shutting down either endpoint
+// releases a blocked sender. A test in virtual time looks like this:
 //
 //	synctest.Test(t, func(t *testing.T) {
 //		var network memberlist.MockNetwork
@@ -47,16 +53,16 @@ const (
 //		b := startNode(t, &network, "b")
 //		b.Join([]string{a.LocalNode().Address()})
 //		network.Partition([]string{"a"}, []string{"b"})
-//		time.Sleep(time.Minute) // takes no time
+//		time.Sleep(time.Minute) // takes no real time
 //		// a.NumMembers() is 1
 //	})
 //
-// docs/transports.md has a complete test.
+// See docs/transports.md for a complete test.
 type MockNetwork struct {
 	dropped atomic.Uint64
 
 	mu sync.Mutex
-	// mu guards all of the following fields, and some of each endpoint.
+	// mu guards the following fields, and some fields of each endpoint.
 	byAddr  map[string]*MockTransport
 	byName  map[string]*MockTransport
 	seed    uint64
@@ -66,14 +72,15 @@ type MockNetwork struct {
 	jitter  time.Duration
 	loss    float64
 	cuts    map[mockLink]bool
-	groups  map[string]int // of a partition, by name; nil without one
+	groups  map[string]int // partition group by endpoint name; nil if not partitioned
 }
 
-// mockLink is one direction between two endpoints, by their names.
+// mockLink identifies one direction of the link between two named endpoints.
 type mockLink struct{ from, to string }
 
-// NewTransport adds an endpoint with the next port number: 127.0.0.1:1, then 127.0.0.1:2 and so on. If the name is in
-// use, it moves to the new endpoint, as if the node had restarted.
+// NewTransport adds an endpoint with the next port number: 127.0.0.1:1, then 127.0.0.1:2, and so
+// on. If the name is already in use, it is reassigned to the new endpoint, as if the node had
+// restarted.
 func (n *MockNetwork) NewTransport(name string) *MockTransport {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -120,14 +127,15 @@ func (n *MockNetwork) add(name string, port int, generation uint32) *MockTranspo
 	return t
 }
 
-// SetLatency delays each packet, and each write to a stream, by latency plus a random time below jitter. With jitter,
-// packets can overtake each other; streams stay in order. Opening a stream takes one round trip. Packets that are
-// already on their way are not affected.
+// SetLatency delays each packet and each stream write by latency plus a random duration less than
+// jitter. Jitter can reorder packets, but streams stay in order. Opening a stream takes one round
+// trip. Packets that are already in flight are not affected.
 func (n *MockNetwork) SetLatency(latency, jitter time.Duration) {
 	n.updateLinks(func() { n.latency, n.jitter = clamp(latency, 0, maxPeriod), clamp(jitter, 0, maxPeriod) })
 }
 
-// SetLoss sets the probability, between 0 and 1, with which each packet is lost. Streams are reliable and lose nothing.
+// SetLoss sets the probability, between 0 and 1, that a packet is lost. Streams are reliable and do
+// not lose data.
 func (n *MockNetwork) SetLoss(probability float64) {
 	n.updateLinks(func() { n.loss = probability })
 }
@@ -148,8 +156,9 @@ func (n *MockNetwork) Seed(seed uint64) {
 	}
 }
 
-// Cut interrupts one direction: packets from the endpoint named from to the endpoint named to are lost. A stream needs
-// both directions, so streams between the two fail with ECONNRESET, and new ones time out, whichever side opens them.
+// Cut breaks one direction of a link: packets from the endpoint named from to the endpoint named to
+// are lost. Because a stream needs both directions, open streams between the two endpoints fail
+// with ECONNRESET, and new ones time out, whichever side dials.
 func (n *MockNetwork) Cut(from, to string) {
 	n.updateLinks(func() {
 		if n.cuts == nil {
@@ -164,9 +173,10 @@ func (n *MockNetwork) Mend(from, to string) {
 	n.updateLinks(func() { delete(n.cuts, mockLink{from, to}) })
 }
 
-// Partition splits the network: endpoints reach only those in the same group. Endpoints that are in no group, including
-// future ones, form one more group, so Partition([]string{"a"}) isolates a. It replaces an earlier partition. Cuts
-// remain.
+// Partition splits the network so that endpoints can reach only the endpoints in their own group.
+// Endpoints that are not listed, including those added later, form one additional group, so
+// Partition([]string{"a"}) isolates a. The new partition replaces any earlier one. Cuts remain in
+// effect.
 func (n *MockNetwork) Partition(groups ...[]string) {
 	n.updateLinks(func() {
 		n.groups = make(map[string]int)
@@ -178,16 +188,18 @@ func (n *MockNetwork) Partition(groups ...[]string) {
 	})
 }
 
-// Heal ends the partition and mends all cuts. Latency and loss remain. Streams that failed are not restored.
+// Heal ends the partition and mends all cuts. Latency and loss remain in effect. Streams that have
+// failed are not restored.
 func (n *MockNetwork) Heal() {
 	n.updateLinks(func() { n.cuts, n.groups = nil, nil })
 }
 
-// Dropped returns the number of packets that were lost so far: by loss, cuts and partitions, because too many were
-// waiting, or because the receiver was shut down.
+// Dropped returns the number of packets dropped so far, whether by random loss, by cuts and
+// partitions, because too many packets were waiting, or because the receiver was shut down.
 func (n *MockNetwork) Dropped() uint64 { return n.dropped.Load() }
 
-// updateLinks applies a change of the links, and breaks the streams that it interrupts.
+// updateLinks calls apply under the lock to change the state of the links, and then resets the
+// streams that the change has severed.
 func (n *MockNetwork) updateLinks(apply func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -202,18 +214,20 @@ func (n *MockNetwork) updateLinks(apply func()) {
 	}
 }
 
-// isCut reports whether packets from one endpoint to another are lost. n.mu is held.
+// isCut reports whether a cut or partition drops packets from one endpoint to the other. n.mu is
+// held.
 func (n *MockNetwork) isCut(from, to *MockTransport) bool {
 	return n.groups[from.addr.name] != n.groups[to.addr.name] || n.cuts[mockLink{from.addr.name, to.addr.name}]
 }
 
-// isSevered reports whether no stream is possible between two endpoints. n.mu is held.
+// isSevered reports whether the link between two endpoints is cut in either direction, which makes
+// streams impossible. n.mu is held.
 func (n *MockNetwork) isSevered(a, b *MockTransport) bool {
 	return n.isCut(a, b) || n.isCut(b, a)
 }
 
-// lookup returns the endpoint for an address: the one at that host and port if it is running, and otherwise the one
-// with the name, if there is one.
+// lookup returns the endpoint for a. It prefers a running endpoint at that host and port, and
+// otherwise falls back to the endpoint with that name, if there is one.
 func (n *MockNetwork) lookup(a Address) (*MockTransport, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -227,8 +241,8 @@ func (n *MockNetwork) lookup(a Address) (*MockTransport, error) {
 	return t, nil
 }
 
-// schedulePacket puts a packet in flight, behind those that arrive earlier or at the same time. It returns the time until the
-// packet arrives, or false if it is lost.
+// schedulePacket adds p to the destination's in-flight packets, behind those that arrive earlier or
+// at the same time. It returns the delay until p arrives, or false if p is lost.
 func (n *MockNetwork) schedulePacket(p *Packet, from, to *MockTransport) (delay time.Duration, ok bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -243,7 +257,7 @@ func (n *MockNetwork) schedulePacket(p *Packet, from, to *MockTransport) (delay 
 	return delay, true
 }
 
-// delayLocked returns the time that a packet or a write of an endpoint takes. n.mu is held.
+// delayLocked draws the delay for one packet or stream write from an endpoint. n.mu is held.
 func (n *MockNetwork) delayLocked(from *MockTransport) time.Duration {
 	if n.jitter <= 0 {
 		return n.latency
@@ -251,14 +265,15 @@ func (n *MockNetwork) delayLocked(from *MockTransport) time.Duration {
 	return n.latency + time.Duration(from.random.Int64N(int64(n.jitter)))
 }
 
-// streamDelay returns the time that a write to a stream takes to the other side.
+// streamDelay draws the delay for one stream write from an endpoint.
 func (n *MockNetwork) streamDelay(from *MockTransport) time.Duration {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.delayLocked(from)
 }
 
-// connect makes the two ends of a stream, unless no stream is possible between the endpoints.
+// connect creates both ends of a stream. It returns false if the link between the endpoints is
+// severed.
 func (n *MockNetwork) connect(dialer, acceptor *MockTransport) (dialed, accepted *mockConn, ok bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -287,27 +302,27 @@ func (a *MockAddress) Network() string { return "mock" }
 // String returns the address as "127.0.0.1:n".
 func (a *MockAddress) String() string { return a.addr }
 
-// MockTransport is an endpoint of a MockNetwork. Its methods may be called from several goroutines at once; it must not
-// be copied.
+// MockTransport is an endpoint of a [MockNetwork]. Its methods are safe for concurrent use. A
+// MockTransport must not be copied.
 type MockTransport struct {
 	network    *MockNetwork
 	addr       MockAddress
 	port       int
-	generation uint32 // how many endpoints had this address before
+	generation uint32 // number of earlier endpoints at this address
 
 	packets chan *Packet
 	streams chan net.Conn
 
-	ctx    context.Context // ends with Shutdown
+	ctx    context.Context // canceled by Shutdown
 	cancel context.CancelCauseFunc
 
-	stalled     atomic.Bool   // no packets seem to be received
-	senders     sync.RWMutex  // held for reading by senders to this endpoint; Shutdown waits for them
-	deliverySem chan struct{} // full while a packet is delivered, so that they stay in order
+	stalled     atomic.Bool   // whether the packet channel appears to have no reader
+	senders     sync.RWMutex  // read-locked by senders to this endpoint; Shutdown waits for them
+	deliverySem chan struct{} // held during a delivery, to keep packets in order
 
-	// The lock of the network guards the following fields, and is held while ctx is ended.
+	// network.mu guards the following fields. It is also held while ctx is canceled.
 	random   *rand.Rand
-	inFlight []*Packet // on their way to this endpoint, ordered by Timestamp, when they arrive
+	inFlight []*Packet // packets in transit to this endpoint, sorted by arrival time (Timestamp)
 }
 
 var (
@@ -315,8 +330,8 @@ var (
 	_ IngestionAwareTransport = (*MockTransport)(nil)
 )
 
-// FinalAdvertiseAddr returns 127.0.0.1 in 16-byte form and the number of the endpoint as port, whatever is configured.
-// After Shutdown it fails.
+// FinalAdvertiseAddr returns 127.0.0.1, in 16-byte form, and the endpoint's port number, regardless
+// of its arguments. It fails after Shutdown.
 func (t *MockTransport) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
 	if t.stopped() {
 		return nil, 0, errTransportClosed
@@ -324,18 +339,19 @@ func (t *MockTransport) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
 	return net.IPv4(127, 0, 0, 1), t.port, nil
 }
 
-// WriteTo is WriteToAddress without a name.
+// WriteTo is like WriteToAddress, but without a node name.
 func (t *MockTransport) WriteTo(b []byte, addr string) (time.Time, error) {
 	return t.WriteToAddress(b, Address{Addr: addr})
 }
 
-// WriteToAddress sends a copy of b to another endpoint, found by its address, or by its name if there is no endpoint at
-// that address that is up. For an unknown endpoint the error is "no route to …". As on a real network, there is no
-// error if the packet is lost or the endpoint was shut down.
+// WriteToAddress sends a copy of b to another endpoint. It looks the endpoint up by address or, if
+// no endpoint is running at that address, by name. An unknown endpoint yields the error "no route
+// to …". As on a real network, it is not an error if the packet is lost or the destination has been
+// shut down.
 //
-// If 256 packets already wait at the other endpoint, WriteToAddress blocks until there is room or one of the two
-// endpoints is shut down. After a tenth of a second it drops the packet. While there is still no room, it drops further
-// packets at once.
+// If 256 packets are already waiting at the destination, WriteToAddress blocks until there is space
+// or one of the two endpoints is shut down. After 100 ms it drops the packet, and further packets
+// are dropped immediately for as long as the queue stays full.
 func (t *MockTransport) WriteToAddress(b []byte, addr Address) (time.Time, error) {
 	peer, err := t.network.lookup(addr)
 	if err != nil {
@@ -344,7 +360,7 @@ func (t *MockTransport) WriteToAddress(b []byte, addr Address) (time.Time, error
 	if t.stopped() {
 		return time.Time{}, net.ErrClosed
 	}
-	// The time is read before the delivery, since an answer could arrive right after it.
+	// Read the clock before the delivery, because a response could arrive right after it.
 	now := time.Now()
 	packet := &Packet{Buf: bytes.Clone(b), From: &t.addr}
 	delay, ok := t.network.schedulePacket(packet, t, peer)
@@ -359,8 +375,8 @@ func (t *MockTransport) WriteToAddress(b []byte, addr Address) (time.Time, error
 	return now, nil
 }
 
-// deliverNext delivers the first packet in flight. It is called once for each packet, when that has arrived. So the
-// first one has arrived too, even if the calls overtake each other.
+// deliverNext delivers the earliest packet in flight. It is called once per packet, at that
+// packet's arrival time, so the earliest packet is always due even if the calls run out of order.
 func (t *MockTransport) deliverNext(sender context.Context) {
 	t.senders.RLock()
 	defer t.senders.RUnlock()
@@ -378,8 +394,9 @@ func (t *MockTransport) deliverNext(sender context.Context) {
 	}
 }
 
-// deliver sends a packet to the channel. If that is full, it waits for room for a limited time, or until the context of
-// the sender ends. After it has once waited in vain, it does not wait until there is room again.
+// deliver sends p on the packet channel and reports whether it succeeded. If the channel is full,
+// it waits for up to mockSendTimeout, or until the sender's context is done. After one such
+// timeout, it does not wait again until the channel has had space.
 func (t *MockTransport) deliver(sender context.Context, p *Packet) bool {
 	select {
 	case t.packets <- p:
@@ -404,7 +421,7 @@ func (t *MockTransport) deliver(sender context.Context, p *Packet) bool {
 // PacketCh returns the channel of received packets.
 func (t *MockTransport) PacketCh() <-chan *Packet { return t.packets }
 
-// IngestPacket implements [IngestionAwareTransport]. It waits until there is room for the packet.
+// IngestPacket implements [IngestionAwareTransport]. It blocks until the packet channel has space.
 func (t *MockTransport) IngestPacket(conn net.Conn, addr net.Addr, now time.Time, shouldClose bool) error {
 	packet, err := readIngested(conn, addr, now, shouldClose)
 	if err != nil {
@@ -416,11 +433,11 @@ func (t *MockTransport) IngestPacket(conn net.Conn, addr net.Addr, now time.Time
 	return nil
 }
 
-// StreamCh returns the channel of streams that others opened.
+// StreamCh returns the channel of streams that other endpoints have opened.
 func (t *MockTransport) StreamCh() <-chan net.Conn { return t.streams }
 
-// IngestStream delivers conn as a stream that somebody opened. It waits until the stream is taken, and closes conn if
-// the endpoint is shut down.
+// IngestStream delivers conn as an incoming stream. It blocks until the stream is received, and
+// closes conn if the endpoint is shut down.
 func (t *MockTransport) IngestStream(conn net.Conn) error {
 	if sendToEndpoint(t, context.Background(), t.streams, conn) != nil {
 		_ = conn.Close()
@@ -429,14 +446,15 @@ func (t *MockTransport) IngestStream(conn net.Conn) error {
 	return nil
 }
 
-// DialTimeout is DialAddressTimeout without a name.
+// DialTimeout is like DialAddressTimeout, but without a node name.
 func (t *MockTransport) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
 	return t.DialAddressTimeout(Address{Addr: addr}, timeout)
 }
 
-// DialAddressTimeout opens a stream to another endpoint, found as in WriteToAddress. It waits until the other side
-// takes the stream from its channel, at most for timeout; 0 stands for two minutes. An endpoint that was shut down
-// refuses with ECONNREFUSED. An attempt to reach one that is cut off fails after the timeout.
+// DialAddressTimeout opens a stream to another endpoint, which it looks up as WriteToAddress does.
+// It waits for up to timeout until the peer receives the stream from its channel; a timeout of 0
+// means two minutes. Dialing an endpoint that has been shut down fails with ECONNREFUSED. Dialing
+// across a cut or partition fails after the timeout.
 func (t *MockTransport) DialAddressTimeout(addr Address, timeout time.Duration) (net.Conn, error) {
 	peer, err := t.network.lookup(addr)
 	if err != nil {
@@ -451,6 +469,7 @@ func (t *MockTransport) DialAddressTimeout(addr Address, timeout time.Duration) 
 	return conn, nil
 }
 
+// dial waits for one round trip, then creates a stream and hands its other end to peer.
 func (t *MockTransport) dial(ctx context.Context, peer *MockTransport) (net.Conn, error) {
 	delay := t.network.streamDelay(t) + t.network.streamDelay(peer)
 	if delay > 0 && !sleepContext(ctx, delay) {
@@ -469,7 +488,8 @@ func (t *MockTransport) dial(ctx context.Context, peer *MockTransport) (net.Conn
 	return dialed, nil
 }
 
-// sendToEndpoint sends a packet or one end of a stream to a channel of an endpoint. ctx is that of the sender.
+// sendToEndpoint sends item, a packet or one end of a stream, on one of t's channels. ctx is the
+// sender's context.
 func sendToEndpoint[T any](t *MockTransport, ctx context.Context, channel chan T, item T) error {
 	t.senders.RLock()
 	defer t.senders.RUnlock()
@@ -489,10 +509,13 @@ func sendToEndpoint[T any](t *MockTransport, ctx context.Context, channel chan T
 	}
 }
 
-// Shutdown stops all deliveries. It releases all senders that wait for this endpoint, and all callers of its methods.
-// When it returns, the channels are empty and nothing is sent to them any more. Streams that were received stay open.
-// Shutdown may be called more than once, and does not need a reader of the channels. The endpoint keeps its address.
-// What is sent there is lost, unless it is sent by name and the name has moved to a new endpoint.
+// Shutdown stops all deliveries, and unblocks all senders that are waiting for this endpoint and
+// all callers of its methods. When it returns, the channels are empty and nothing more is sent on
+// them. Streams that have been received stay open. Shutdown may be called more than once, and does
+// not require a reader on the channels.
+//
+// The endpoint keeps its address. Packets sent there are lost, unless they are also addressed by
+// name and that name has been reassigned to a new endpoint.
 func (t *MockTransport) Shutdown() error {
 	t.network.mu.Lock()
 	t.cancel(net.ErrClosed)
@@ -514,7 +537,7 @@ func (t *MockTransport) Shutdown() error {
 // stopped reports whether the endpoint has been shut down.
 func (t *MockTransport) stopped() bool { return t.ctx.Err() != nil }
 
-// reseed restarts the random sequence of the endpoint. The lock of the network is held.
+// reseed restarts the endpoint's random sequence. network.mu is held.
 func (t *MockTransport) reseed(seed uint64) {
 	t.random = rand.New(rand.NewPCG(seed, t.id()))
 }
@@ -532,20 +555,22 @@ func (t *MockTransport) nodeRandom() *rand.Rand {
 	if !t.network.seeded {
 		return nil
 	}
-	return rand.New(rand.NewPCG(t.network.seed, ^t.id())) // differs from the endpoint's own sequence
+	// Inverting the ID makes this sequence differ from the endpoint's own.
+	return rand.New(rand.NewPCG(t.network.seed, ^t.id()))
 }
 
-// mockConn is one end of a stream, based on net.Pipe. As there, a write waits until the other side has read everything.
+// mockConn is one end of a stream. It is built on net.Pipe, so a write blocks until the peer has
+// read all of the data.
 type mockConn struct {
 	net.Conn
 	local *MockTransport
 	peer  *mockConn
-	reset atomic.Bool // by a cut
+	reset atomic.Bool // whether a cut or partition has broken the stream
 
 	writeDeadline atomic.Pointer[mockWriteDeadline]
 }
 
-// mockWriteDeadline ends at the deadline for writing, or when that changes.
+// mockWriteDeadline is a context that is done when the write deadline passes or is changed.
 type mockWriteDeadline struct {
 	context.Context
 	cancel context.CancelFunc
@@ -560,7 +585,7 @@ func (c *mockConn) Read(b []byte) (int, error) {
 	return n, c.wrapReset("read", err)
 }
 
-// Write takes as long as the delay to the other side.
+// Write waits for the link's delay and then writes b.
 func (c *mockConn) Write(b []byte) (int, error) {
 	if delay := c.local.network.streamDelay(c.local); delay > 0 {
 		arrival, deadline := time.Now().Add(delay), c.writeDeadline.Load()
@@ -568,7 +593,7 @@ func (c *mockConn) Write(b []byte) (int, error) {
 			deadline = c.writeDeadline.Load() // the deadline has changed
 		}
 	}
-	n, err := c.Conn.Write(b) // fails after the deadline or the end of the stream
+	n, err := c.Conn.Write(b) // fails if the deadline has passed or the stream is closed
 	return n, c.wrapReset("write", err)
 }
 
@@ -598,13 +623,13 @@ func (c *mockConn) Close() error {
 	return c.closeLocked()
 }
 
-// closeLocked closes this end, also for a write on its way. The lock of the network is held.
+// closeLocked closes this end of the stream and interrupts any delayed write. network.mu is held.
 func (c *mockConn) closeLocked() error {
 	defer c.SetWriteDeadline(time.Now())
 	return c.Conn.Close()
 }
 
-// wrapReset returns the error of a broken stream if that is the cause of err, and otherwise err.
+// wrapReset replaces a non-nil err with ECONNRESET if a cut or partition has broken the stream.
 func (c *mockConn) wrapReset(op string, err error) error {
 	if err == nil || !c.reset.Load() {
 		return err

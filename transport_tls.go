@@ -1,5 +1,9 @@
 package memberlist
 
+// This file implements TLSTransport: its configuration, its public methods, and the dialing and
+// accepting of connections, including the hello exchange. Packet connections and per-peer queues
+// are in transport_tls_conn.go, and certificate handling is in transport_tls_certs.go.
+
 import (
 	"cmp"
 	"context"
@@ -19,137 +23,153 @@ import (
 	metrics "github.com/hashicorp/go-metrics"
 )
 
-// TLSTransportConfig holds the settings of a TLSTransport. Either TLS or GetTLS must be set. The zero values of all
-// other fields are useful.
+// TLSTransportConfig configures a [TLSTransport]. Exactly one of TLS and GetTLS must be set. All
+// other fields have useful zero values.
 type TLSTransportConfig struct {
-	// BindAddr is the IP address to listen on. The empty string, "0.0.0.0" and "::" mean all interfaces. A host name
-	// stands for its address. An address with a port is an error.
+	// BindAddr is the IP address to listen on. The empty string, "0.0.0.0" and "::" mean all
+	// interfaces. A host name is resolved to its address. An address that includes a port is an
+	// error.
 	BindAddr string
 
-	// BindPort is the TCP port. Zero: the system chooses one, and GetAutoBindPort returns it.
+	// BindPort is the TCP port to listen on. If it is zero, the operating system chooses a port,
+	// which GetAutoBindPort returns.
 	BindPort int
 
-	// TLS is the configuration of both ends of each connection; it is copied. It needs Certificates and RootCAs. The
-	// certificate must be valid for both servers and clients. These zero values differ from those of package
+	// TLS configures both the client and the server end of each connection. The transport makes a
+	// copy of it. Certificates and RootCAs are required, and the certificate must be valid for both
+	// server and client authentication. The following fields have different defaults than in
 	// crypto/tls:
 	//
-	//   - ClientAuth: RequireAndVerifyClientCert. Nodes authenticate each other.
-	//   - ClientCAs: RootCAs. There is no default of public authorities.
-	//   - MinVersion: TLS 1.3, unless MaxVersion is lower.
-	//   - NextProtos: the library's own protocol name, so that another server with a
-	//     certificate of the same authority is not mistaken for a node.
-	//   - ServerName: if it is set, the certificate of every node must be valid for this
-	//     name. If it is empty and VerifyPeer is set, only the chain is verified, and
-	//     VerifyPeer decides about the names. If neither is set, the certificate must be
-	//     valid for the name of the node or, where only an address is known, as in Join,
-	//     for the IP address. A host name is not enough: the others know only the node's name.
+	//   - ClientAuth defaults to RequireAndVerifyClientCert, so nodes authenticate each other.
+	//   - ClientCAs defaults to RootCAs. Public CAs are never trusted by default.
+	//   - MinVersion defaults to TLS 1.3, unless MaxVersion is lower.
+	//   - NextProtos defaults to this library's own protocol name, so that another server with a
+	//     certificate from the same CA is not mistaken for a node.
+	//   - ServerName, if set, is the name for which every node's certificate must be valid. If it
+	//     is empty and VerifyPeer is set, only the chain is verified, and checking names is left to
+	//     VerifyPeer. If neither is set, the certificate must be valid for the node's name or, when
+	//     only an address is known (as in Join), for its IP address. A host name is not sufficient,
+	//     because other members know only the node's name.
 	//
-	// GetCertificate, GetClientCertificate, GetConfigForClient, VerifyConnection and VerifyPeerCertificate work as in
-	// package crypto/tls.
+	// GetCertificate, GetClientCertificate, GetConfigForClient, VerifyConnection and
+	// VerifyPeerCertificate work as they do in crypto/tls.
 	TLS *tls.Config
 
-	// GetTLS is called for each connection, and also every few seconds, and returns the configuration to use from now
-	// on; see TLS. Connections for packets that were made with an older configuration are closed and opened again, so
-	// certificates and authorities can be replaced while the transport runs. It must return the same pointer until
-	// something has changed. If it fails, the connection fails. While it blocks, the former configuration is used.
-	// [TLSFiles] makes one.
+	// GetTLS returns the configuration to use from now on, under the same rules as the TLS field.
+	// It is called for each new connection and also every few seconds. Packet connections that were
+	// opened with an older configuration are closed and reopened, so certificates and CAs can be
+	// replaced while the transport is running.
+	//
+	// GetTLS must return the same pointer until something changes. If it returns an error, the new
+	// connection fails. While it blocks, the previous configuration is used. [TLSFiles] returns a
+	// suitable function.
 	GetTLS func() (*tls.Config, error)
 
-	// VerifyPeer, if not nil, checks that a certificate belongs to the node with the given name. If it returns an
-	// error, the connection is refused. It is called after the chain has been verified, and before anything is sent or
-	// delivered.
+	// VerifyPeer, if not nil, checks that a certificate belongs to the named node. If it returns an
+	// error, the connection is rejected. It is called after the certificate chain has been verified
+	// and before anything is sent or delivered. Calls may be concurrent. [VerifyNodeName] is an
+	// implementation that compares node with the names in the certificate.
 	//
-	// If this node connects, node is the name that it expects. If it knows only an address, as in Join, node is empty
-	// at first, and then the name that the other side states. If another node connects, node is the name that the other
-	// one states, or empty if it states none. A connection is used only for the name for which it was verified.
-	// [VerifyNodeName] is such a function: it compares node with the names in the certificate.
+	// On an outgoing connection, node is the name that the local node expects. If only an address
+	// is known, as in Join, VerifyPeer is called first with an empty name and then with the name
+	// that the peer claims. On an incoming connection, node is the name that the peer claims, or
+	// empty if it does not claim one. A connection is used only for the name for which it was
+	// verified.
 	//
-	// It can be called by several goroutines at once.
+	// VerifyPeer runs only when a connection is opened and is not applied again to open
+	// connections, so a peer that it starts to reject remains a member for as long as its packet
+	// connections stay open. To have them closed and verified anew, return a new *tls.Config from
+	// GetTLS. See "Revoke a certificate" in docs/tls.md.
 	VerifyPeer func(node string, state tls.ConnectionState) error
 
-	// Name is the name that this node states when it connects. Default: Config.Name.
+	// Name is the name that the local node claims when it connects. It defaults to Config.Name.
 	Name string
 
-	// HandshakeTimeout limits the time to open a connection for packets, and the time that another node may take from
-	// connecting to its first message. Default: 5 s.
+	// HandshakeTimeout limits the time to open a packet connection, and the time that a peer may
+	// take between connecting and sending its first message. The default is 5 s.
 	HandshakeTimeout time.Duration
 
-	// IdleTimeout closes a packet connection after this long without a packet in either direction. The next packet
-	// opens a new one. Default: 5 minutes.
+	// IdleTimeout is how long a packet connection stays open without a packet in either direction.
+	// The next packet opens a new connection. The default is 5 minutes.
 	IdleTimeout time.Duration
 
-	// MaxQueueBytes and MaxQueuePackets limit what can wait to be sent to one node. Further packets are dropped.
-	// Defaults: 1 MiB and 1024 packets.
+	// MaxQueueBytes and MaxQueuePackets limit the send queue for each peer. Packets that do not fit
+	// are dropped. The defaults are 1 MiB and 1024 packets.
 	MaxQueueBytes   int
 	MaxQueuePackets int
 
-	// MaxPeers limits the number of nodes that packets are sent to, and the number of packet connections that are
-	// accepted. Default: 16384.
+	// MaxPeers limits both the number of nodes that the transport sends packets to and the number
+	// of incoming packet connections. The default is 16384.
 	MaxPeers int
 
-	// Logger receives errors that cannot be returned to a caller, such as a failed handshake. Nil: they go to the log
-	// of the node or, before Create, to log.Default(). The same fault of the same node is logged once a minute.
+	// Logger receives errors that cannot be returned to a caller, such as a failed handshake. If it
+	// is nil, they go to the node's log or, before Create, to log.Default(). The same error for the
+	// same peer is logged once a minute.
 	Logger *log.Logger
 
-	// MetricLabels are attached to the metrics of the transport.
+	// MetricLabels are attached to the transport's metrics.
 	MetricLabels []metrics.Label
 
-	// MetricSink receives the metrics of the transport. Nil: they go to the global instance of
+	// MetricSink receives the transport's metrics. If it is nil, they go to the global instance of
 	// github.com/hashicorp/go-metrics.
 	MetricSink MetricSink
 }
 
-// TLSTransport carries packets and streams over TLS on TCP, for networks where UDP is blocked or everything must be
-// encrypted and authenticated. Config.TLS makes one. All nodes of a cluster must use one. Its methods are safe
-// for concurrent use. A TLSTransport must not be copied.
+// TLSTransport carries packets and streams over TLS on TCP. It is meant for networks that block
+// UDP, or where all traffic must be encrypted and authenticated. Setting Config.TLS creates one. If
+// one node of a cluster uses a TLSTransport, all must. Its methods are safe for concurrent use. A
+// TLSTransport must not be copied.
 //
-// Two nodes share one connection for packets in both directions, which the first packet opens. If both nodes open one
-// at the same time, they have two. Sending never waits: for each node there is a queue, and a goroutine that writes
-// everything in the queue at once. Packets are dropped when the queue is full and when no connection can be made. After
-// a failed attempt they are also dropped for a while: for 50 ms at first, and for up to 5 s after more failures. So a
-// node that accepts connections but never reads does not delay packets to other nodes.
+// Two nodes share one packet connection for both directions, which is opened by the first packet.
+// If both nodes dial at the same time, they end up with two. Each stream has a connection of its
+// own.
 //
-// Each stream has its own connection.
+// Sending never blocks. Each peer has a queue, and a goroutine that writes all queued packets
+// together, so a peer that accepts connections but never reads does not delay packets to other
+// peers. Packets are dropped if the queue is full or no connection can be established. They are
+// also dropped during the backoff after a failed attempt, which lasts 50 to 100 ms at first and
+// grows to at most 5 s after repeated failures.
 //
-// It listens from NewTLSTransport until Shutdown. While nobody receives from PacketCh, the connections for packets are
-// not read.
+// The transport listens from NewTLSTransport until Shutdown. It stops reading from packet
+// connections while nothing receives from PacketCh.
 type TLSTransport struct {
 	baseTransport
 	config      *TLSTransportConfig
 	current     atomic.Pointer[tlsSetup]
-	reloadMu    sync.Mutex // held while GetTLS is called
+	reloadMu    sync.Mutex // held during a call of GetTLS
 	errorFilter tlsErrorFilter
 	emit        emitter
 	dialRaw     func(ctx context.Context, network, addr string) (net.Conn, error)
 
-	handshakeSlots *streamBudget // connections on which the other side has not identified itself yet
-	inboundSlots   *streamBudget // connections for packets that others have opened
+	handshakeSlots *streamBudget // limits connections whose peer is not identified yet
+	inboundSlots   *streamBudget // limits incoming packet connections
 
-	numConns                                                                atomic.Int64 // connections for packets
+	// These counters are reported by Stats.
+	numConns                                                                atomic.Int64
 	numDials, numFailedDials, numSent, numReceived, numDropped, numRejected atomic.Uint64
 
 	mu struct {
 		sync.Mutex
-		peers map[peerKey]*tlsPeer // that packets are sent to
+		peers map[peerKey]*tlsPeer // the destinations of packets
 	}
 }
 
-// TLSTransportStats holds the statistics of a TLSTransport since NewTLSTransport.
+// TLSTransportStats holds a TLSTransport's statistics. The counters start at NewTLSTransport.
 type TLSTransportStats struct {
-	Peers       int // nodes that packets are sent to
-	Connections int // open connections for packets, of either side
+	Peers       int // nodes that the transport sends packets to
+	Connections int // open packet connections, both outgoing and incoming
 
-	Dials       uint64 // connections for packets that were tried
-	DialsFailed uint64 // those of them that failed
-	Refused     uint64 // connections of others that were refused or failed before the first message
+	Dials       uint64 // attempts to open a packet connection
+	DialsFailed uint64 // attempts to open a packet connection that failed
+	Refused     uint64 // incoming connections that were rejected or failed before the first message
 
-	PacketsSent     uint64 // given to a connection
+	PacketsSent     uint64 // packets handed to a connection
 	PacketsReceived uint64
-	PacketsDropped  uint64 // not sent: the queue was full, or the node could not be reached
+	PacketsDropped  uint64 // packets dropped because the queue was full or the peer was unreachable
 }
 
-// NewTLSTransport opens a TCP socket and starts to listen. The caller ends the transport with Shutdown, unless a
-// Memberlist does.
+// NewTLSTransport opens a TCP socket and starts listening. The caller must call Shutdown, unless
+// the transport is passed to a Memberlist, which then shuts it down.
 func NewTLSTransport(config *TLSTransportConfig) (*TLSTransport, error) {
 	c := *config
 	logger := newLogger(&Config{Logger: cmp.Or(c.Logger, log.Default())})
@@ -173,11 +193,13 @@ func NewTLSTransport(config *TLSTransportConfig) (*TLSTransport, error) {
 	if err != nil {
 		return nil, fmt.Errorf("failed to start TLS listener on %q port %d: %w", c.BindAddr, c.BindPort, err)
 	}
-	// Streams are too short for keep-alives, and connections for packets have their own.
+	// Disable TCP keep-alives: streams are too short-lived to need them, and packet connections
+	// have their own mechanism.
 	dialer := &net.Dialer{KeepAlive: -1}
 	return openTLSTransport(&c, setup, logger, l, dialer.DialContext), nil
 }
 
+// setDefaults fills in the unset fields, and wraps a static TLS configuration in a GetTLS function.
 func (c *TLSTransportConfig) setDefaults() {
 	if c.GetTLS == nil {
 		source := c.TLS.Clone()
@@ -190,7 +212,7 @@ func (c *TLSTransportConfig) setDefaults() {
 	c.MaxPeers = cmp.Or(max(c.MaxPeers, 0), 16384)
 }
 
-// openTLSTransport is NewTLSTransport with an open listener and a function for dialling.
+// openTLSTransport starts a transport on an open listener. dial opens its outgoing TCP connections.
 func openTLSTransport(c *TLSTransportConfig, setup *tlsSetup, log *logger, l net.Listener, dial func(ctx context.Context, network, addr string) (net.Conn, error)) *TLSTransport {
 	t := &TLSTransport{
 		config: c, emit: newEmitter(c.MetricLabels, c.MetricSink),
@@ -201,7 +223,7 @@ func openTLSTransport(c *TLSTransportConfig, setup *tlsSetup, log *logger, l net
 	t.errorFilter.loggedAt = make(map[string]time.Time)
 	t.advertisePort.Store(uint32(t.GetAutoBindPort()))
 	t.init(log, t.dial, func() error {
-		t.mu.Lock() // so that peers start no goroutines that Shutdown would miss
+		t.mu.Lock() // keeps peers from starting goroutines that Shutdown would miss
 		defer t.mu.Unlock()
 		return l.Close()
 	})
@@ -214,7 +236,7 @@ func openTLSTransport(c *TLSTransportConfig, setup *tlsSetup, log *logger, l net
 	return t
 }
 
-// Stats returns the statistics of the transport.
+// Stats returns the transport's current statistics.
 func (t *TLSTransport) Stats() TLSTransportStats {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -230,8 +252,9 @@ func (t *TLSTransport) Stats() TLSTransportStats {
 	}
 }
 
-// EachMetric calls yield for each value that the transport counts. [Memberlist.EachMetric] includes these values. The
-// times of certificates cover only those in the field Certificates of the TLS configuration.
+// EachMetric calls yield for each of the transport's metrics. [Memberlist.EachMetric] includes
+// these metrics. The certificate times cover only the certificates in the Certificates field of the
+// TLS configuration.
 func (t *TLSTransport) EachMetric(yield func(name, help, kind, unit string, value float64, labels []string)) {
 	put := func(name, help, kind, unit string, value float64) {
 		yield("memberlist_tls_"+name, help, kind, unit, value, t.emit.labels)
@@ -248,7 +271,8 @@ func (t *TLSTransport) EachMetric(yield func(name, help, kind, unit string, valu
 	}
 }
 
-// localName returns the name that this node states.
+// localName returns the name of the attached node or, if that is not available, the configured
+// name.
 func (t *TLSTransport) localName() string {
 	if node := t.handler.Load(); node != nil {
 		return cmp.Or(node.name, t.config.Name)
@@ -256,7 +280,8 @@ func (t *TLSTransport) localName() string {
 	return t.config.Name
 }
 
-// attach also takes the log of the node, if the configuration has none.
+// attach implements nodeTransport. It also switches to the node's logger if the transport's
+// configuration has none.
 func (t *TLSTransport) attach(node *transportHandler) error {
 	if err := t.baseTransport.attach(node); err != nil {
 		return err
@@ -267,13 +292,15 @@ func (t *TLSTransport) attach(node *transportHandler) error {
 	return nil
 }
 
-// WriteTo queues b for the node at addr. It never waits, and returns an error only if b is longer than 65535 bytes, if
-// addr has no port, or after Shutdown. It does not keep b. A host name is looked up when a connection is made.
+// WriteTo queues a copy of b for the node at addr. It never blocks, and returns an error only if b
+// is longer than 65535 bytes, if addr has no port, or after Shutdown. A host name in addr is
+// resolved each time a connection is opened.
 func (t *TLSTransport) WriteTo(b []byte, addr string) (time.Time, error) {
 	return t.WriteToAddress(b, Address{Addr: addr})
 }
 
-// WriteToAddress is WriteTo for the node of that name; see TLSTransportConfig.VerifyPeer.
+// WriteToAddress is like WriteTo, but the address includes the name of the node that is expected
+// there; see TLSTransportConfig.VerifyPeer.
 func (t *TLSTransport) WriteToAddress(b []byte, addr Address) (time.Time, error) {
 	key := peerKey{hostPort: addr.Addr, node: addr.Name}
 	if parsed, err := netip.ParseAddrPort(addr.Addr); err == nil {
@@ -288,7 +315,8 @@ func (t *TLSTransport) sendPacket(packet []byte, to netip.AddrPort, node string)
 	return t.send(packet, peerKey{addr: to, node: node})
 }
 
-// send queues a copy of a packet.
+// send queues a copy of packet for a peer. A packet that cannot be queued is counted as dropped,
+// which is not an error.
 func (t *TLSTransport) send(packet []byte, key peerKey) (time.Time, error) {
 	now := time.Now()
 	switch {
@@ -297,7 +325,7 @@ func (t *TLSTransport) send(packet []byte, key peerKey) (time.Time, error) {
 	case t.stopped():
 		return now, &net.OpError{Op: "write", Net: "tls", Err: net.ErrClosed}
 	case len(packet) == 0:
-		return now, nil // no other node would accept it
+		return now, nil // no peer would accept an empty packet
 	}
 	key.addr = unmapAddrPort(key.addr)
 	if !t.enqueue(key, packet) {
@@ -306,6 +334,7 @@ func (t *TLSTransport) send(packet []byte, key peerKey) (time.Time, error) {
 	return now, nil
 }
 
+// countDropped records dropped outgoing packets in the statistics and metrics.
 func (t *TLSTransport) countDropped(packets int) {
 	if packets > 0 {
 		t.numDropped.Add(uint64(packets))
@@ -313,8 +342,8 @@ func (t *TLSTransport) countDropped(packets int) {
 	}
 }
 
-// dialNode connects to a node, for the packets of a peer or, without one, for a stream. It returns when both sides have
-// accepted each other.
+// dialNode connects c to a node, as the packet connection of p or, if p is nil, as a stream. It
+// returns once both sides have accepted each other.
 func (t *TLSTransport) dialNode(ctx context.Context, c *tlsConn, p *tlsPeer, to Address, timeout time.Duration) error {
 	setup, err := t.currentSetup()
 	if err != nil {
@@ -345,8 +374,8 @@ func (t *TLSTransport) dialNode(ctx context.Context, c *tlsConn, p *tlsPeer, to 
 	return nil
 }
 
-// exchangeHello sends a hello to the node with the given name, which can be empty, and reads the answer. If the name was
-// not known, it then checks the certificate for it.
+// exchangeHello sends a hello to the node named to and reads the reply. If to is empty because the
+// name is not known yet, it verifies the peer's certificate against the name in the reply.
 func (t *TLSTransport) exchangeHello(c *tlsConn, p *tlsPeer, to string) error {
 	v2 := strings.HasSuffix(c.ConnectionState().NegotiatedProtocol, helloV2Suffix)
 	h := tlsHello{v2: v2, kind: helloStream, port: uint16(t.advertisePort.Load()), node: cmp.Or(t.config.Name, t.localName()), to: to}
@@ -355,8 +384,8 @@ func (t *TLSTransport) exchangeHello(c *tlsConn, p *tlsPeer, to string) error {
 	}
 	if p != nil && to != "" {
 		p.queueHello(c, h.appendTo(nil))
-	} else { // packets have to wait until the name is verified
-		_, _ = c.Write(h.appendTo(nil)) // if it fails, the answer has the reason
+	} else { // queued packets must wait until the peer's name is verified
+		_, _ = c.Write(h.appendTo(nil)) // if this fails, reading the reply yields the reason
 	}
 	switch {
 	case !v2 && p == nil:
@@ -387,26 +416,30 @@ func (t *TLSTransport) dial(ctx context.Context, addr Address, timeout time.Dura
 	return tlsStream{c.Conn}, nil
 }
 
-// tlsErrorFilter remembers which faults of other nodes have been logged, since a node that is down causes the same one for
-// each packet.
+// tlsErrorFilter suppresses repeated log lines about the same peer, because a node that is down
+// causes the same error for every packet.
 type tlsErrorFilter struct {
 	mu       sync.Mutex
 	loggedAt map[string]time.Time
 }
 
 const (
-	// tlsErrorLogInterval is the time after which the same fault of the same node is logged again.
+	// tlsErrorLogInterval is the minimum time between two log lines for the same peer and error.
 	tlsErrorLogInterval = time.Minute
-	maxLoggedTLSErrors  = 1024 // that are remembered
+
+	// maxLoggedTLSErrors is the maximum number of errors that a tlsErrorFilter remembers.
+	maxLoggedTLSErrors = 1024
 )
 
-// shouldLog reports whether a fault should be logged. Of an error only the innermost cause counts: the rest contains
-// numbers that change, such as ports.
+// shouldLog reports whether err should be logged for node, and records it if so. Errors are
+// compared by their innermost cause, because the outer layers contain numbers that vary, such as
+// ports.
 func (f *tlsErrorFilter) shouldLog(node string, err error) bool {
 	for inner := err; inner != nil; inner = errors.Unwrap(inner) {
 		err = inner
 	}
-	text, _, _ := strings.Cut(err.Error(), "current time") // package x509 says which certificate has expired, and when it is now
+	// The crypto/x509 error for an expired certificate includes the current time.
+	text, _, _ := strings.Cut(err.Error(), "current time")
 	now, key := time.Now(), node+" "+text
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -420,7 +453,8 @@ func (f *tlsErrorFilter) shouldLog(node string, err error) bool {
 	return true
 }
 
-// serveAccepted handles a new connection from another node.
+// serveAccepted authenticates an incoming connection on a new goroutine, and then serves it as a
+// stream or as a packet connection.
 func (t *TLSTransport) serveAccepted(conn net.Conn) {
 	release, ok := t.acquireSlot(t.handshakeSlots, conn)
 	if !ok {
@@ -434,7 +468,7 @@ func (t *TLSTransport) serveAccepted(conn net.Conn) {
 		switch {
 		case err != nil:
 		case h.kind == helloStream:
-			_ = t.deliverStream(tlsStream{c.Conn}) // fails only when the transport is shut down
+			_ = t.deliverStream(tlsStream{c.Conn}) // fails only after Shutdown
 		default:
 			err = t.servePacketConn(c, h)
 		}
@@ -443,7 +477,7 @@ func (t *TLSTransport) serveAccepted(conn net.Conn) {
 		}
 		_ = conn.Close()
 		if t.stopped() || closedByPeer(err) {
-			return // the other side did not need the connection any more
+			return // the connection is no longer needed
 		}
 		t.numRejected.Add(1)
 		if t.errorFilter.shouldLog(hostWithoutZone(remoteAddrString(conn)), err) {
@@ -452,7 +486,8 @@ func (t *TLSTransport) serveAccepted(conn net.Conn) {
 	})
 }
 
-// acceptNode finds out which node has connected, and for what.
+// acceptNode performs the server side of the TLS handshake and the hello exchange. The returned
+// hello identifies the peer and the kind of connection.
 func (t *TLSTransport) acceptNode(c *tlsConn, raw net.Conn) (h tlsHello, err error) {
 	setup, err := t.currentSetup()
 	if err != nil {
@@ -462,7 +497,7 @@ func (t *TLSTransport) acceptNode(c *tlsConn, raw net.Conn) (h tlsHello, err err
 	_ = raw.SetDeadline(time.Now().Add(t.config.HandshakeTimeout))
 	c.init(tls.Server(raw, setup.server), setup)
 	if err := c.Handshake(); isConnReset(err) && c.ConnectionState().Version == 0 {
-		return h, io.EOF // it was silent, as a load balancer that has seen that the port is open
+		return h, io.EOF // the peer sent nothing, like a load balancer's port check
 	} else if err != nil {
 		return h, wrapHandshakeError(err)
 	}
@@ -477,7 +512,8 @@ func (t *TLSTransport) acceptNode(c *tlsConn, raw net.Conn) (h tlsHello, err err
 	return h, err
 }
 
-// replyToHello answers a hello. It returns why this node refuses the other one, if it does.
+// replyToHello verifies the peer's hello and, if it is of version 2, sends the reply. If the local
+// node rejects the peer, the returned error is the reason.
 func (t *TLSTransport) replyToHello(c *tlsConn, h tlsHello) error {
 	reply := tlsHello{v2: true, kind: h.kind, node: t.localName()}
 	rejection := c.setup.verifyClaimedName(h.node, c.ConnectionState())
@@ -498,8 +534,8 @@ func (t *TLSTransport) replyToHello(c *tlsConn, h tlsHello) error {
 	return rejection
 }
 
-// servePacketConn reads a connection for packets that another node has opened. If the certificate of that node is also
-// valid for connections to it, packets to it use the same connection.
+// servePacketConn reads an incoming packet connection until it closes. If the peer's certificate is
+// also valid for outgoing connections, packets to that peer are sent on the same connection.
 func (t *TLSTransport) servePacketConn(c *tlsConn, h tlsHello) error {
 	release, ok := t.inboundSlots.reserveSlot(remoteSubnet(c))
 	if !ok {
@@ -510,9 +546,11 @@ func (t *TLSTransport) servePacketConn(c *tlsConn, h tlsHello) error {
 		c.sendKeepAlive()
 	}
 	if h.port != 0 {
-		// Only the port comes from the hello, so that no node can direct answers to another machine.
+		// Take only the port from the hello, so that a peer cannot direct responses to another
+		// host.
 		c.from = netip.AddrPortFrom(c.from.Addr(), h.port)
-		// The name is verified already. Without one it could be any of several nodes behind one address.
+		// The name has already been verified. A peer without a name could be any of several nodes
+		// behind one address.
 		if _, err := c.setup.verifyServer("", c.ConnectionState()); err == nil && h.node != "" {
 			if p := t.adoptConn(peerKey{addr: c.from, node: h.node}, c); p != nil {
 				defer p.connEnded(c, true)

@@ -1,5 +1,17 @@
 package memberlist
 
+// This file contains the certificate handling of TLSTransport: deriving client and server
+// configurations from the application's tls.Config, verifying peers, tracking expiry, and loading
+// PEM files for TLSFiles.
+//
+// A peer's certificate must be valid for ServerName if that is set. Otherwise VerifyPeer checks the
+// name. If neither is set, the certificate must be valid for the node's name or, while only an
+// address is known, for its IP address (tlsSetup.expectedName).
+//
+// A dialing node verifies this before it sends anything (tlsSetup.clientConfig). The name that a
+// peer claims in its hello is verified when a node accepts a connection, and when it has dialed an
+// address without knowing the name (tlsSetup.verifyClaimedName).
+
 import (
 	"bytes"
 	"cmp"
@@ -19,17 +31,12 @@ import (
 	"time"
 )
 
-// For which name must the certificate of a node be valid? For ServerName, if that is set. Otherwise VerifyPeer decides.
-// Without both it is the name of the node or, while only an address is known, the IP address; see tlsSetup.expects.
-//
-// A node that connects verifies this before it sends anything (tlsSetup.dialing). The name that the other side states
-// is verified when a node accepts a connection, and when it has connected to an address (tlsSetup.verifyClaimedName).
-
-// tlsProtocol is the ALPN protocol of all connections. Both sides require that one is agreed on. So another server or
-// client with a certificate of the same authority is not mistaken for a node.
+// tlsProtocol is the default ALPN protocol of all connections. Both sides require that a protocol
+// is negotiated, so that another server or client with a certificate from the same CA is not
+// mistaken for a node.
 const tlsProtocol = "memberlist-tls"
 
-// helloV2Suffix is appended to the name of a protocol if the hello has version 2.
+// helloV2Suffix is appended to an ALPN protocol name to signal version 2 of the hello.
 const helloV2Suffix = "/2"
 
 var (
@@ -37,11 +44,13 @@ var (
 	errNotANode          = errors.New("the other side is not a node of this library, since it does not agree on the protocol")
 )
 
-// VerifyNodeName checks that the certificate of the other side is for node: one of its DNS names or IP addresses must
-// be that name. It is meant for [TLSTransportConfig.VerifyPeer]. If node is empty, any verified certificate passes.
+// VerifyNodeName checks that the peer's certificate is valid for node, which must match one of its
+// DNS names or IP addresses. It is meant to be used as [TLSTransportConfig.VerifyPeer]. If node is
+// empty, any verified certificate passes.
 //
-// As in DNS, capitals and a dot at the end make no difference, and a wildcard fits many names. So a node with the
-// certificate for "b" can also be "B", which is another member.
+// As in DNS, the comparison ignores case and a trailing dot, and a wildcard matches many names. A
+// node that holds a certificate for "b" can therefore also claim to be "B", which is a different
+// member.
 func VerifyNodeName(node string, state tls.ConnectionState) error {
 	if len(state.PeerCertificates) == 0 {
 		return errNoPeerCertificate
@@ -52,14 +61,16 @@ func VerifyNodeName(node string, state tls.ConnectionState) error {
 	return state.PeerCertificates[0].VerifyHostname(node)
 }
 
-// tlsSetup is a configuration of the program, with the rules for the certificates of other nodes.
+// tlsSetup is one version of the application's TLS configuration, together with the rules for
+// verifying peers.
 type tlsSetup struct {
 	source     *tls.Config
-	server     *tls.Config                                        // for connections that others open
-	verifyPeer func(node string, state tls.ConnectionState) error // nil if only the chain is verified
+	server     *tls.Config                                        // for incoming connections
+	verifyPeer func(node string, state tls.ConnectionState) error // nil if VerifyPeer is not set
 }
 
-// loadSetup prepares the configuration of the program, unless it is still that of current.
+// loadSetup calls GetTLS and builds a tlsSetup from the result. It returns current if the
+// configuration has not changed.
 func (c *TLSTransportConfig) loadSetup(current *tlsSetup) (*tlsSetup, error) {
 	source, err := c.GetTLS()
 	if err != nil {
@@ -74,8 +85,9 @@ func (c *TLSTransportConfig) loadSetup(current *tlsSetup) (*tlsSetup, error) {
 	return &tlsSetup{source: source, server: serverTLSConfig(source), verifyPeer: c.VerifyPeer}, nil
 }
 
-// currentSetup returns the current configuration. GetTLS can read files on a disk that hangs. Then only one caller
-// waits, and not for long, and the former configuration counts until there is an answer.
+// currentSetup reloads the TLS configuration and returns it. GetTLS may hang, for example while
+// reading files from a stuck disk. In that case only one caller waits, for at most callbackGrace,
+// and the previous configuration stays in use until GetTLS returns.
 func (t *TLSTransport) currentSetup() (*tlsSetup, error) {
 	prev := t.current.Load()
 	if !t.reloadMu.TryLock() {
@@ -99,7 +111,8 @@ func (t *TLSTransport) currentSetup() (*tlsSetup, error) {
 	}
 }
 
-// validateTLSConfig refuses a configuration with which nodes could not connect, or with which strangers could.
+// validateTLSConfig rejects a configuration that would prevent nodes from connecting, or would
+// allow outsiders to connect.
 func validateTLSConfig(c *tls.Config) error {
 	if c == nil {
 		return errors.New("TLS is missing: the configuration is nil")
@@ -118,7 +131,7 @@ func validateTLSConfig(c *tls.Config) error {
 	return nil
 }
 
-// baseTLSConfig returns the settings for both ends of a connection.
+// baseTLSConfig returns a copy of c with the settings that the client and server sides share.
 func baseTLSConfig(c *tls.Config) *tls.Config {
 	c = c.Clone()
 	if c.MinVersion == 0 && (c.MaxVersion == 0 || c.MaxVersion >= tls.VersionTLS13) {
@@ -132,11 +145,12 @@ func baseTLSConfig(c *tls.Config) *tls.Config {
 		named[i] = protocol + helloV2Suffix
 	}
 	c.NextProtos = append(named, c.NextProtos...)
-	c.DynamicRecordSizingDisabled = true // so that one write becomes one record
+	c.DynamicRecordSizingDisabled = true // so that one write produces one TLS record
 	return c
 }
 
-// serverTLSConfig returns the configuration for connections of other nodes, which have to show a certificate.
+// serverTLSConfig returns the configuration for incoming connections, on which the peer must
+// present a certificate.
 func serverTLSConfig(c *tls.Config) *tls.Config {
 	server := baseTLSConfig(c)
 	if server.ClientAuth == tls.NoClientCert {
@@ -144,7 +158,7 @@ func serverTLSConfig(c *tls.Config) *tls.Config {
 	}
 	server.ClientCAs = cmp.Or(server.ClientCAs, server.RootCAs)
 	if server.ClientSessionCache == nil {
-		server.SessionTicketsDisabled = true // nodes do not use them
+		server.SessionTicketsDisabled = true // nodes do not resume sessions
 	}
 	getConfig := server.GetConfigForClient
 	if getConfig == nil {
@@ -165,8 +179,8 @@ func serverTLSConfig(c *tls.Config) *tls.Config {
 	return server
 }
 
-// expectedName returns the name for which the certificate of a node has to be valid. It is empty if VerifyPeer decides about
-// the names.
+// expectedName returns the name for which a peer's certificate must be valid, or "" if checking
+// names is left to VerifyPeer.
 func (s *tlsSetup) expectedName(node, host string) string {
 	if s.source.ServerName == "" && s.verifyPeer != nil {
 		return ""
@@ -174,14 +188,16 @@ func (s *tlsSetup) expectedName(node, host string) string {
 	return cmp.Or(s.source.ServerName, node, host)
 }
 
-// clientConfig returns the configuration for one connection to a node at a host. It calls the callbacks of the program as
-// package tls does, but verifies the chain itself, with or without a name.
+// clientConfig returns the configuration for one outgoing connection to node at host. The
+// configuration invokes the application's callbacks as crypto/tls would, but verifies the chain
+// itself, so that it can do so with or without a name.
 func (s *tlsSetup) clientConfig(node, host string) *tls.Config {
 	c := baseTLSConfig(s.source)
 	c.ServerName = cmp.Or(c.ServerName, node, host)
 	if c.GetClientCertificate == nil {
-		// If the other side accepts none of the certificates, it gets the first one, so that it says why it refuses it.
-		// Package tls would send none, and the other side would only say that one is missing.
+		// If the peer supports none of the certificates, present the first one anyway, so that the
+		// peer reports why it rejects it. crypto/tls would not send any, and the peer would report
+		// only a missing certificate.
 		c.GetClientCertificate = func(request *tls.CertificateRequestInfo) (*tls.Certificate, error) {
 			accepted := slices.IndexFunc(c.Certificates, func(cert tls.Certificate) bool {
 				return request.SupportsCertificate(&cert) == nil
@@ -189,7 +205,7 @@ func (s *tlsSetup) clientConfig(node, host string) *tls.Config {
 			return &c.Certificates[max(accepted, 0)], nil
 		}
 	}
-	var rawCerts [][]byte // the certificates of the other side, unless a session is resumed
+	var rawCerts [][]byte // the peer's certificates; nil if a session is resumed
 	c.InsecureSkipVerify = true
 	c.VerifyPeerCertificate = func(certs [][]byte, _ [][]*x509.Certificate) error { rawCerts = certs; return nil }
 	c.VerifyConnection = func(state tls.ConnectionState) (err error) {
@@ -211,8 +227,9 @@ func (s *tlsSetup) clientConfig(node, host string) *tls.Config {
 	return c
 }
 
-// wrapHandshakeError adds to the error of a handshake that the other side is no node, if it shares no protocol with this
-// one. Package tls has no type for that.
+// wrapHandshakeError wraps err in errNotANode if the handshake failed because the two sides have no
+// ALPN protocol in common. It matches on the text, because crypto/tls has no error type for this
+// case.
 func wrapHandshakeError(err error) error {
 	if strings.Contains(err.Error(), "application protocol") {
 		return fmt.Errorf("%w: %w", errNotANode, err)
@@ -220,7 +237,8 @@ func wrapHandshakeError(err error) error {
 	return err
 }
 
-// verifyServer verifies the certificate chain of a node as for a connection to it, and the name unless it is empty.
+// verifyServer verifies the peer's certificate chain for server authentication, as on an outgoing
+// connection. It also verifies name, unless that is empty.
 func (s *tlsSetup) verifyServer(name string, state tls.ConnectionState) ([][]*x509.Certificate, error) {
 	c := s.source
 	if c.InsecureSkipVerify {
@@ -248,9 +266,10 @@ func (s *tlsSetup) verifyServer(name string, state tls.ConnectionState) ([][]*x5
 	return chains, nil
 }
 
-// verifyClaimedName verifies that a certificate is for the node that the other side says it is. If it were not, this node
-// could add the other one as a member, but never connect to it. A certificate that is only for clients need not have
-// the name.
+// verifyClaimedName verifies that the peer's certificate is valid for the node name that the peer
+// claims. Without this check, the local node could add the peer as a member but never be able to
+// connect to it. A certificate that is valid only for client authentication does not need to
+// contain the name.
 func (s *tlsSetup) verifyClaimedName(node string, state tls.ConnectionState) error {
 	if name := s.expectedName(node, ""); node != "" && name != "" && !s.source.InsecureSkipVerify {
 		if _, err := s.verifyServer("", state); err == nil {
@@ -262,7 +281,8 @@ func (s *tlsSetup) verifyClaimedName(node string, state tls.ConnectionState) err
 	return s.callVerifyPeer(node, state)
 }
 
-// callVerifyPeer asks the program whether the certificate belongs to a node.
+// callVerifyPeer calls the application's VerifyPeer, if it is set, to check that the certificate
+// belongs to node.
 func (s *tlsSetup) callVerifyPeer(node string, state tls.ConnectionState) error {
 	if s.verifyPeer == nil {
 		return nil
@@ -273,8 +293,9 @@ func (s *tlsSetup) callVerifyPeer(node string, state tls.ConnectionState) error 
 	return nil
 }
 
-// validity returns when all certificates that this node needs are valid, when the first one should
-// be replaced, and when the first one expires. All are zero if the certificates are not known.
+// validity returns the time from which all certificates that the local node needs are valid, the
+// earliest time at which one of them should be renewed, and the earliest expiry. All three are zero
+// if the certificates are unknown.
 func (t *TLSTransport) validity() (validAt, renewAt, expiresAt time.Time) {
 	config := t.current.Load().source
 	for _, chain := range config.Certificates {
@@ -330,37 +351,44 @@ func neededCertificates(chain tls.Certificate, roots *x509.CertPool) []*x509.Cer
 	})
 }
 
-// renewalDeadline returns the time from which a certificate ends soon: when a fifth of its life is left, but not earlier than
-// a week before its end. Many live for only an hour or a day.
+// renewalDeadline returns the time by which cert should be replaced: when a fifth of its lifetime
+// remains, but no earlier than a week before it expires. The margin is proportional because many
+// certificates live for only an hour or a day.
 func renewalDeadline(cert *x509.Certificate) time.Time {
 	return cert.NotAfter.Add(-min(cert.NotAfter.Sub(cert.NotBefore)/5, 7*24*time.Hour))
 }
 
-// isTLSAlert reports whether err is an alert from the other side of a TLS connection.
+// isTLSAlert reports whether err is a TLS alert sent by the peer.
 func isTLSAlert(err error) bool {
 	var opErr *net.OpError
 	return errors.As(err, &opErr) && opErr.Op == "remote error"
 }
 
-// peerResponded reports whether a node was there, although joining it failed: one side refused the other, perhaps because
-// of its certificate.
+// peerResponded reports whether the error of a failed join shows that a node was present at the
+// address, which means that one side rejected the other, possibly because of its certificate.
 func peerResponded(err error) bool {
 	return !isUnreachable(err) || isTLSAlert(err) || errors.As(err, new(x509.UnknownAuthorityError)) ||
 		errors.As(err, new(x509.CertificateInvalidError)) || errors.As(err, new(x509.HostnameError))
 }
 
-// TLSFiles reads a certificate with its key, and the certificates of the authorities that sign those of all nodes, from
-// files in PEM format, and returns a function for [TLSTransportConfig.GetTLS]. That function reads the files again when
-// it is called, at most once a second, and takes over what nobody is writing any more. While they cannot be read, or do
-// not belong together, it returns what it read before, and logs the reason once to log.Default(). A pipe is read only
-// once. A new certificate is shown when it has been valid for a minute, since the clocks of other nodes can be behind, or
-// when the former one ends or its authority leaves caFile.
+// TLSFiles loads a TLS configuration from PEM files and returns a function for
+// [TLSTransportConfig.GetTLS]. certFile and keyFile hold the node's certificate and key, and caFile
+// holds the certificates of the CAs that sign all nodes' certificates. An application that only
+// queries nodes, for example with [Peek], may leave both certFile and keyFile empty. TLSFiles
+// returns an error if the files cannot be loaded the first time.
 //
-// Blocks may be indented and surrounded by other text, and lines that begin with "#" are comments. A file with a block
-// that is damaged or incomplete is an error, so that no certificate is left out. For a program that only asks nodes, as
-// with [Peek], certFile and keyFile can both be empty.
+// The returned function rereads the files when it is called, at most once a second, and applies a
+// change once the files are no longer being written. While the files cannot be read or do not match
+// each other, it returns the previous configuration and logs the reason once to log.Default(). A
+// pipe is read only once.
 //
-// TLSFiles returns an error if the files cannot be read the first time.
+// Because the clocks of other nodes may be behind, a new certificate is presented only after it has
+// been valid for a minute, or sooner if the previous certificate expires or its CA is removed from
+// caFile.
+//
+// PEM blocks may be indented and surrounded by other text, and lines that begin with "#" are
+// comments. A damaged or incomplete block makes the whole file an error, so that no certificate is
+// silently omitted.
 func TLSFiles(certFile, keyFile, caFile string) (func() (*tls.Config, error), error) {
 	if looksLikeKeyMaterial(certFile) || looksLikeKeyMaterial(keyFile) {
 		return nil, errKeyMaterialAsPath
@@ -376,19 +404,19 @@ func TLSFiles(certFile, keyFile, caFile string) (func() (*tls.Config, error), er
 	return f.get, nil
 }
 
-// maxPEMFileSize is the maximum size of a file with certificates.
+// maxPEMFileSize is the maximum size of a certificate or key file, in bytes.
 const maxPEMFileSize = 4 << 20
 
-// tlsFiles are the files of TLSFiles: that of the authorities and, if there are any, those of the certificate and of
-// its key.
+// tlsFiles holds the state behind TLSFiles. It watches the CA file and, if they were given, the
+// certificate file and the key file, in that order.
 type tlsFiles struct {
 	watchedFiles
 	mu           sync.Mutex
 	checkedAt    time.Time
 	current      atomic.Pointer[tls.Config]
-	blocks       [3]string // the blocks that current is from
-	expiresAt    time.Time // when the certificate in current does
-	certDeferred bool      // the files have one that is too new to be shown
+	blocks       [3]string // normalized PEM of each file that current was built from
+	expiresAt    time.Time // expiry of the certificate in current
+	certDeferred bool      // whether the files hold a certificate too new to present
 }
 
 func newTLSFiles(certFile, keyFile, caFile string) *tlsFiles {
@@ -399,7 +427,8 @@ func newTLSFiles(certFile, keyFile, caFile string) *tlsFiles {
 	return &tlsFiles{watchedFiles: watchedFiles{paths: names, maxSize: maxPEMFileSize}}
 }
 
-// get reads the files if it is time. While somebody else does so, which can take long, it does not wait.
+// get returns the current configuration, after rereading the files if a second has passed since the
+// last check. Reading can take a long time, so get does not wait while another caller is doing it.
 func (f *tlsFiles) get() (*tls.Config, error) {
 	if f.mu.TryLock() {
 		defer f.mu.Unlock()
@@ -412,7 +441,8 @@ func (f *tlsFiles) get() (*tls.Config, error) {
 	return f.current.Load(), nil
 }
 
-// refresh reads the files. If they have changed and cannot be used, it returns the reason once.
+// refresh rereads the files and applies any change. If they have changed but cannot be used, it
+// returns the error only once.
 func (f *tlsFiles) refresh(now time.Time) error {
 	f.checkedAt = now
 	deferred := f.certDeferred
@@ -423,11 +453,12 @@ func (f *tlsFiles) refresh(now time.Time) error {
 	return f.parse(now)
 }
 
-// maxClockSkew is how long a certificate has to be valid before all nodes accept it, although their clocks differ.
+// maxClockSkew is how long a certificate must have been valid before all nodes can be expected to
+// accept it, despite differences between their clocks.
 const maxClockSkew = time.Minute
 
-// parse makes a configuration of the texts, unless their blocks are those of the current one: connections are replaced
-// when it changes.
+// parse builds a new configuration from the files' contents. It keeps the current one if the PEM
+// blocks are unchanged, because a new configuration causes all packet connections to be reopened.
 func (f *tlsFiles) parse(now time.Time) error {
 	var clean [3]string
 	for i, name := range f.paths {
@@ -475,7 +506,8 @@ func (f *tlsFiles) parse(now time.Time) error {
 	return nil
 }
 
-// isTrusted reports whether nodes with these authorities accept a certificate, whatever its names and uses.
+// isTrusted reports whether cert chains to one of roots at the time now, regardless of its names
+// and key usages.
 func isTrusted(cert tls.Certificate, roots *x509.CertPool, now time.Time) bool {
 	chain, err := x509.ParseCertificates(bytes.Join(cert.Certificate, nil))
 	if err != nil {
@@ -491,8 +523,8 @@ func isTrusted(cert tls.Certificate, roots *x509.CertPool, now time.Time) bool {
 	return err == nil
 }
 
-// parseKeyPair returns the certificate that belongs to a key, followed by the others of the file. Package tls wants it to be
-// the first one.
+// parseKeyPair returns a chain that starts with the certificate matching key, followed by the other
+// certificates in certs. crypto/tls requires the matching certificate to come first.
 func parseKeyPair(certs, key []byte) (pair tls.Certificate, err error) {
 	_, err = tls.X509KeyPair(certs, key)
 	var others [][]byte
@@ -507,6 +539,7 @@ func parseKeyPair(certs, key []byte) (pair tls.Certificate, err error) {
 	return pair, err
 }
 
+// encryptedKeyType is the PEM block type of a password-protected key.
 const encryptedKeyType = "ENCRYPTED PRIVATE KEY"
 
 var (
@@ -515,16 +548,17 @@ var (
 	pemBlock    = regexp.MustCompile(`(?s)-----BEGIN ([^-\n]+)-----(.*?)-----END ([^-\n]+)-----`)
 	pemHeader   = regexp.MustCompile(`(?m)^.*:.*$`)
 
-	// pemFragment matches what is left of a certificate that pemBlock does not match: a line at its begin or end, or the
-	// first bytes in base64.
+	// pemFragment matches the remains of a certificate that pemBlock did not match: its BEGIN or
+	// END line, or its first bytes in base64.
 	pemFragment = regexp.MustCompile(`-\s*(BEGIN|END)[A-Z0-9 ]* CERTIFICATE|(BEGIN|END)[A-Z0-9 ]* CERTIFICATE\s*-|\bMI[GHI][A-Za-z0-9+/]{20}`)
 
-	// pemNonCertType matches the kinds of blocks that contain no certificate.
+	// pemNonCertType matches the types of PEM blocks that do not contain a certificate.
 	pemNonCertType = regexp.MustCompile(`(KEY|PARAMETERS|REQUEST|CRL)$`)
 )
 
-// normalizePEM returns all blocks of a text in PEM format, in the form that package tls expects. Package pem skips a block
-// that it cannot read, such as one after a byte order mark; here that is an error.
+// normalizePEM returns all PEM blocks in text, in the form that crypto/tls expects. encoding/pem
+// silently skips a block that it cannot parse, such as one that follows a byte order mark, whereas
+// normalizePEM returns an error for a block that it cannot parse.
 func normalizePEM(text string) ([]byte, error) {
 	text = pemComment.ReplaceAllString(unwrapPEM(text), "")
 	var clean []byte
@@ -545,12 +579,12 @@ func normalizePEM(text string) ([]byte, error) {
 	return clean, nil
 }
 
-// pemEscapes is how JSON, YAML and settings files write what stands in a text in PEM format.
+// pemEscapes undoes the escaping that JSON, YAML and other configuration formats apply to PEM text.
 var pemEscapes = strings.NewReplacer(`\n`, "\n", `\r`, "\n", `\t`, " ", `\/`, "/", `\u002b`, "+", `\u002B`, "+",
 	`\u002f`, "/", `\u002F`, "/", `\u003d`, "=", `\u003D`, "=", `\`, "")
 
-// unwrapPEM returns a text without a byte order mark, and without the base64 and the escapes in which secret stores and
-// settings files wrap it.
+// unwrapPEM strips a byte order mark from text, and removes the base64 encoding and the escapes in
+// which secret stores and configuration files wrap PEM data.
 func unwrapPEM(text string) string {
 	text = strings.ReplaceAll(stripEncodingMarks(text), "\r", "\n")
 	if inner, err := base64.StdEncoding.DecodeString(strings.Join(strings.Fields(text), "")); err == nil && bytes.Contains(inner, []byte("-----BEGIN ")) {
@@ -559,7 +593,8 @@ func unwrapPEM(text string) string {
 	return pemEscapes.Replace(backslashes.ReplaceAllString(text, `\`))
 }
 
-// parsePEMBlock returns a block in the form that package tls expects.
+// parsePEMBlock decodes the body of a block of the given type, and returns the block in the form
+// that crypto/tls expects.
 func parsePEMBlock(kind, body string) (*pem.Block, error) {
 	if strings.Contains(body, "Proc-Type: 4,ENCRYPTED") {
 		kind = encryptedKeyType
@@ -570,7 +605,7 @@ func parsePEMBlock(kind, body string) (*pem.Block, error) {
 		return nil, err
 	}
 	switch kind {
-	case "TRUSTED CERTIFICATE": // OpenSSL appends what it is trusted for
+	case "TRUSTED CERTIFICATE": // OpenSSL appends trust settings to the certificate
 		var cert asn1.RawValue
 		if _, err := asn1.Unmarshal(der, &cert); err != nil {
 			return nil, err
@@ -590,16 +625,17 @@ func parsePEMBlock(kind, body string) (*pem.Block, error) {
 	return &pem.Block{Type: "CERTIFICATE", Bytes: der}, checkSelfSignature(cert)
 }
 
-// checkSelfSignature returns an error if an authority has signed its own certificate, but the signature is wrong. It can be
-// damaged in a way that leaves it readable, but good for nothing. The certificate of a node can have the same name as
-// the authority that signed it, so it is not checked.
+// checkSelfSignature returns an error if cert is a self-signed CA certificate with an invalid
+// signature. This catches damage that leaves a certificate parsable but useless. A node's
+// certificate is not checked, because it may have the same name as the CA that signed it.
 func checkSelfSignature(cert *x509.Certificate) error {
 	signer := cert.AuthorityKeyId
 	if !cert.IsCA || !bytes.Equal(cert.RawIssuer, cert.RawSubject) || len(signer) > 0 && !bytes.Equal(signer, cert.SubjectKeyId) {
 		return nil
 	}
 	err := cert.CheckSignature(cert.SignatureAlgorithm, cert.RawTBSCertificate, cert.Signature)
-	if err == nil || !strings.Contains(err.Error(), "verification") { // the algorithm may be too old to be checked
+	// Other errors are ignored, because the algorithm may be too old to be verified.
+	if err == nil || !strings.Contains(err.Error(), "verification") {
 		return nil
 	}
 	return fmt.Errorf("the certificate is damaged: %w", err)

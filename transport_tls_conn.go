@@ -1,5 +1,8 @@
 package memberlist
 
+// This file contains the connection layer of TLSTransport: packet connections and their liveness
+// checks, the hello and frame formats, and the per-peer send queues with their redial backoff.
+
 import (
 	"context"
 	"crypto/tls"
@@ -17,54 +20,59 @@ import (
 )
 
 const (
-	// maxTLSHandshakes is the maximum number of open connections on which the other side has not yet shown a certificate
-	// and a hello.
+	// maxTLSHandshakes is the maximum number of open connections on which the peer has not yet
+	// presented a certificate and a hello.
 	maxTLSHandshakes = 512
 
-	// tlsWriteChunkSize is the maximum size of one write. The other side has to receive it within writeTime.
+	// tlsWriteChunkSize is the maximum size of one write. The peer must receive each chunk within
+	// tlsWriteTimeout.
 	tlsWriteChunkSize = 64 << 10
 	tlsWriteTimeout   = 10 * time.Second
 
-	// tlsCheckInterval is the interval at which a connection is checked. A side that has received packets since its last
-	// write then sends an empty frame, so that the other side knows that its packets arrive. That has answerTime for
-	// it.
+	// tlsCheckInterval is the interval between the liveness checks of a connection. At each check,
+	// a side that has received packets since its last write sends an empty frame, to confirm that
+	// the peer's packets are arriving. The peer waits up to tlsReplyTimeout for it.
 	tlsCheckInterval = 5 * time.Second
 	tlsReplyTimeout  = 2 * tlsCheckInterval
 
-	// minStableConnAge is the minimum duration of a connection that counts as good.
+	// minStableConnAge is how long a connection must last to count as successful, which resets the
+	// redial backoff.
 	minStableConnAge = 5 * time.Second
 
-	// tlsCloseTimeout is the maximum time for the closing message of a stream.
+	// tlsCloseTimeout limits the time spent sending a stream's close_notify alert.
 	tlsCloseTimeout = 20 * time.Millisecond
 )
 
-// tlsConn is a connection for packets in both directions. It lives while the other side takes each write within
-// writeTime, answers packets within answerTime, and sends something within the idle time. One goroutine reads from it,
-// and at most one writes packets; another one may write an answer.
+// tlsConn is a bidirectional packet connection. It stays open as long as the peer accepts each
+// write within tlsWriteTimeout, confirms packets within tlsReplyTimeout, and sends something within
+// the idle timeout. One goroutine reads from it and at most one writes packets; a third may write a
+// keep-alive.
 type tlsConn struct {
 	*tls.Conn
 	setup    *tlsSetup
-	from     netip.AddrPort // where the other side can be reached
+	from     netip.AddrPort // address at which the peer can be reached
 	openedAt time.Time
 
-	writeSem chan struct{} // has a value while frames are written, so that no answer gets between their pieces
+	// writeSem is held while frames are being written, so that a keep-alive cannot be inserted
+	// between their chunks.
+	writeSem chan struct{}
 
-	// unconfirmedAt is when packets were written that have no answer yet, in nanoseconds after began. It is 0 if there are
-	// none.
+	// unconfirmedAt is the time of the oldest packet write that the peer has not yet confirmed, in
+	// nanoseconds since openedAt. It is 0 if there is no such write.
 	unconfirmedAt atomic.Int64
 }
 
-// init sets the fields for a connection that exists.
+// init initializes c once its underlying connection exists.
 func (c *tlsConn) init(conn *tls.Conn, setup *tlsSetup) {
 	c.Conn, c.setup, c.from, c.openedAt = conn, setup, remoteAddrPort(conn), time.Now()
 	c.writeSem = make(chan struct{}, 1)
 }
 
-// writeFrames writes frames. After an error it closes the connection.
+// writeFrames writes encoded frames in chunks. It closes the connection if a write fails.
 func (c *tlsConn) writeFrames(frames []byte) error {
 	c.writeSem <- struct{}{}
 	defer func() { <-c.writeSem }()
-	if len(frames) > len(emptyFrame) { // an answer is not answered
+	if len(frames) > len(emptyFrame) { // a keep-alive does not need to be confirmed
 		c.unconfirmedAt.CompareAndSwap(0, max(1, int64(time.Since(c.openedAt))))
 	}
 	for chunk := range slices.Chunk(frames, tlsWriteChunkSize) {
@@ -77,27 +85,30 @@ func (c *tlsConn) writeFrames(frames []byte) error {
 	return nil
 }
 
-// emptyFrame is a frame without a packet.
+// emptyFrame is a frame that does not contain a packet. It serves as a keep-alive.
 var emptyFrame = make([]byte, tlsFrameHeaderLen)
 
-// sendKeepAlive shows the other side that its packets arrive.
+// sendKeepAlive writes an empty frame, which confirms to the peer that its packets are arriving.
 func (c *tlsConn) sendKeepAlive() { _ = c.writeFrames(emptyFrame) }
 
-// abort ends the connection without waiting for anything.
+// abort closes the underlying connection immediately, without a TLS shutdown.
 func (c *tlsConn) abort() { _ = c.NetConn().Close() }
 
-// shouldClose reports whether the connection has to end: also when the certificate of the other side has expired, or the
-// program has another configuration. heard is when the other side last sent something.
+// shouldClose reports whether the connection must be closed because it is idle, the peer has not
+// confirmed packets in time, the application has changed the TLS configuration, or the peer's
+// certificate has expired. lastReadAt is when data last arrived from the peer. current is nil if
+// there is no valid new configuration.
 func (c *tlsConn) shouldClose(lastReadAt time.Time, idleTimeout time.Duration, current *tlsSetup) bool {
 	unconfirmedAt := time.Duration(c.unconfirmedAt.Load())
 	return time.Since(lastReadAt) > idleTimeout ||
 		unconfirmedAt != 0 && time.Since(c.openedAt)-unconfirmedAt > tlsReplyTimeout ||
-		current != nil && c.setup.source != current.source || // nil if there is no valid new one
+		current != nil && c.setup.source != current.source ||
 		c.peerCertExpired()
 }
 
-// peerCertExpired reports whether the certificate of the other side has ended since the connection began. A program with rules
-// of its own can accept one that had ended before.
+// peerCertExpired reports whether the peer's certificate has expired since the connection was
+// opened. A certificate that had already expired by then does not count, because an application
+// with its own verification rules may accept one.
 func (c *tlsConn) peerCertExpired() bool {
 	now := time.Now
 	if c.setup.source.Time != nil {
@@ -107,7 +118,8 @@ func (c *tlsConn) peerCertExpired() bool {
 	return len(certs) > 0 && at.After(certs[0].NotAfter) && !at.Add(-time.Since(c.openedAt)).After(certs[0].NotAfter)
 }
 
-// readPackets delivers the packets of a connection until it ends.
+// readPackets delivers the packets that arrive on c, and runs the periodic liveness checks, until
+// the connection closes.
 func (t *TLSTransport) readPackets(c *tlsConn) {
 	t.numConns.Add(1)
 	defer t.numConns.Add(-1)
@@ -116,7 +128,8 @@ func (t *TLSTransport) readPackets(c *tlsConn) {
 	r := frameReader{conn: c}
 	var batch []datagram
 	interval := min(t.config.IdleTimeout/4, tlsCheckInterval)
-	lastReadAt, replyDue := time.Now(), false // owes: packets have arrived since the last check
+	// replyDue is set if packets have arrived since the last check.
+	lastReadAt, replyDue := time.Now(), false
 	_ = c.SetReadDeadline(lastReadAt.Add(interval))
 	for {
 		err := r.fill()
@@ -142,8 +155,9 @@ func (t *TLSTransport) readPackets(c *tlsConn) {
 			if setup, _ := t.currentSetup(); c.shouldClose(lastReadAt, t.config.IdleTimeout, setup) {
 				return
 			}
-			if replyDue && c.unconfirmedAt.Load() == 0 { // otherwise packets were the answer
-				t.wg.Go(c.sendKeepAlive) // it may block
+			// If packets were written meanwhile, they have served as the confirmation.
+			if replyDue && c.unconfirmedAt.Load() == 0 {
+				t.wg.Go(c.sendKeepAlive) // the write may block
 			}
 			replyDue = false
 			_ = c.SetReadDeadline(time.Now().Add(interval))
@@ -153,57 +167,62 @@ func (t *TLSTransport) readPackets(c *tlsConn) {
 	}
 }
 
-// tlsStream is a stream over TLS.
+// tlsStream is a stream over TLS whose Close does not hang.
 type tlsStream struct{ *tls.Conn }
 
-// Close sends the closing message and closes the connection. It takes at most tlsCloseTimeout, even if the other side does
-// not read.
+// Close sends the close_notify alert and closes the connection. It takes at most tlsCloseTimeout,
+// even if the peer is not reading.
 func (s tlsStream) Close() error {
 	defer time.AfterFunc(tlsCloseTimeout, func() { _ = s.NetConn().Close() }).Stop()
 	return s.Conn.Close()
 }
 
-// The data that a TLSTransport writes to a connection, inside TLS. Numbers are big-endian.
+// These constants describe the data that a TLSTransport sends inside TLS. Numbers are big-endian,
+// and sizes are in bytes.
 //
-// The side that dials begins with a hello:
+// The dialing side starts with a hello:
 //
-//	version (1) | kind (1) | port (2) | length of the name (2) | name
+//	version (1) | kind (1) | port (2) | name length (2) | name
 //
-// kind is 's' for a stream, which follows, and 'p' for packets. If both sides know version 2, which ALPN shows, the
-// length and the name of the node that is expected follow, and the other side answers with a hello: of the same kind
-// with its own name, or of kind 'r' with the reason why it refuses. Packets go in both directions, each in a frame:
+// kind is 's' if a stream follows and 'p' for a packet connection. If ALPN shows that both sides
+// support version 2, the hello continues with the length and name of the node that the dialer
+// expects. The accepting side then replies with a hello of its own: either of the same kind with
+// its own name, or of kind 'r' with its reason for rejecting the connection.
+//
+// Packets flow in both directions, one per frame:
 //
 //	length (2) | packet
 //
-// A frame of length 0 contains no packet. The side that accepts sends it to confirm a hello of version 1, and both
-// sides send it to show that they are alive.
+// A frame of length 0 does not contain a packet. The accepting side sends one to confirm a version
+// 1 hello, and both sides send them as keep-alives.
 const (
 	helloV1 = 1
-	helloV2 = 2 // with the name of the node that is expected, and an answer
+	helloV2 = 2 // adds the expected node's name and a reply
 
 	helloStream   = 's'
 	helloPackets  = 'p'
 	helloRejected = 'r'
 
-	// tlsFrameHeaderLen is the size of the length before a packet.
+	// tlsFrameHeaderLen is the size of the length prefix of a frame.
 	tlsFrameHeaderLen = 2
 
 	// maxTLSFrameLen is the maximum length of a packet in a frame.
 	maxTLSFrameLen = 1<<16 - 1
 
-	// frameBufferSize is the size of the buffer of a connection, and the maximum of one read.
+	// frameBufferSize is the usual size of a connection's read buffer, and the limit for one read.
 	frameBufferSize = 4 << 10
 )
 
-// tlsHello is the beginning of a connection, or the answer to it.
+// tlsHello is the first message on a connection, or the reply to it.
 type tlsHello struct {
-	v2   bool // of version 2
+	v2   bool // whether this is a version 2 hello
 	kind byte
-	port uint16 // port at which the sender accepts connections; 0 if unknown
-	node string // the name of the sender, or why it refuses; empty if it has none
-	to   string // the name of the node that is expected; empty if it is not known
+	port uint16 // port on which the sender accepts connections; 0 if unknown
+	node string // the sender's name (empty if it has none), or its reason for rejecting
+	to   string // name of the node that the sender expects; empty if unknown
 }
 
+// appendTo appends the encoded hello to b.
 func (h tlsHello) appendTo(b []byte) []byte {
 	version := byte(helloV1)
 	if h.v2 {
@@ -218,7 +237,7 @@ func (h tlsHello) appendTo(b []byte) []byte {
 	return b
 }
 
-// readHello reads a hello, and nothing after it.
+// readHello reads one hello from r, without consuming any bytes after it.
 func readHello(r io.Reader) (tlsHello, error) {
 	var fixed [4]byte
 	if _, err := io.ReadFull(r, fixed[:]); err != nil {
@@ -238,7 +257,7 @@ func readHello(r io.Reader) (tlsHello, error) {
 	return h, err
 }
 
-// readHelloName reads a name after its length.
+// readHelloName reads a length-prefixed name.
 func readHelloName(r io.Reader) (string, error) {
 	var size [tlsFrameHeaderLen]byte
 	if _, err := io.ReadFull(r, size[:]); err != nil {
@@ -252,25 +271,25 @@ func readHelloName(r io.Reader) (string, error) {
 	return string(name), err
 }
 
-// appendFrame appends a frame with a packet of at most maxTLSFrameLen bytes.
+// appendFrame appends packet to b as one frame. The packet must not exceed maxTLSFrameLen bytes.
 func appendFrame(b, packet []byte) []byte {
 	b = binary.BigEndian.AppendUint16(b, uint16(len(packet)))
 	return append(b, packet...)
 }
 
-// frameReader reads the packets of a connection.
+// frameReader splits the data of a connection into packets.
 type frameReader struct {
 	conn     io.Reader
-	buf      []byte // data that has arrived; its memory is longer than frameBufferSize only if a frame is
-	consumed int    // length of the frames in buf that next has returned
+	buf      []byte // received data; grows beyond frameBufferSize only for a longer frame
+	consumed int    // bytes of buf taken up by the frames that next has returned
 }
 
-// fill waits for more data. The packets that next has returned are not valid any more.
+// fill blocks until more data has been read. It invalidates the packets that next has returned.
 func (r *frameReader) fill() error {
 	rest := r.buf[r.consumed:]
 	r.consumed = 0
 	switch {
-	case len(rest) == cap(r.buf): // the memory grows as a long frame arrives
+	case len(rest) == cap(r.buf): // grow the buffer as a long frame arrives
 		size := clamp(2*len(rest), frameBufferSize, tlsFrameHeaderLen+maxTLSFrameLen)
 		r.buf = append(make([]byte, 0, size), rest...)
 	case len(rest) == 0 && cap(r.buf) > frameBufferSize:
@@ -281,12 +300,12 @@ func (r *frameReader) fill() error {
 	n, err := r.conn.Read(r.buf[len(r.buf):min(cap(r.buf), len(r.buf)+frameBufferSize)])
 	r.buf = r.buf[:len(r.buf)+n]
 	if n > 0 {
-		return nil // the next call returns the error again
+		return nil // the next call will get the error again
 	}
 	return err
 }
 
-// next returns the next packet whose frame is complete, or nil.
+// next returns the packet of the next complete frame, or nil if there is none.
 func (r *frameReader) next() []byte {
 	begin := r.consumed + tlsFrameHeaderLen
 	if begin > len(r.buf) {
@@ -301,25 +320,27 @@ func (r *frameReader) next() []byte {
 }
 
 const (
-	// minRedialBackoff is the pause after a failed connection to a node. It doubles after each further failure, up to
-	// maxRedialBackoff. The actual pause is random, between half of that and all of it, so that nodes do not all return to a
-	// node at once.
+	// minRedialBackoff is the backoff after the first failed connection to a peer. It doubles with
+	// each further failure, up to maxRedialBackoff. The actual delay is chosen at random between
+	// half of the backoff and all of it, so that nodes do not all redial the same peer
+	// simultaneously.
 	minRedialBackoff = 100 * time.Millisecond
 	maxRedialBackoff = 5 * time.Second
 
-	// redialResetTimeout is the time after a pause in which another failure leads to a longer one.
+	// redialResetTimeout is how long a failure is remembered after its backoff has ended. Another
+	// failure within that time increases the backoff.
 	redialResetTimeout = 2 * maxRedialBackoff
 
-	// maxIdleQueueCap is the maximum memory that an empty queue keeps.
+	// maxIdleQueueCap is the largest buffer, in bytes, that an empty queue keeps for reuse.
 	maxIdleQueueCap = 16 << 10
 )
 
-// peerKey identifies the destination of packets. Packets to one address for nodes with different names use different
-// connections, since a connection is verified for one name.
+// peerKey identifies a packet destination. Nodes with different names use separate connections even
+// if they have the same address, because a connection is verified for one name.
 type peerKey struct {
 	addr     netip.AddrPort
-	hostPort string // "host:port" if addr is not valid; the host is looked up for each dial
-	node     string // empty if it is not known, or if names do not matter
+	hostPort string // used if addr is invalid; the host is resolved on each dial
+	node     string // empty if the name is unknown or does not matter
 }
 
 func (k peerKey) String() string {
@@ -329,22 +350,24 @@ func (k peerKey) String() string {
 	return k.hostPort
 }
 
-// tlsPeer is a node that packets are sent to: a queue, and the connection that takes the packets. After each change,
-// proceed starts what has to happen next. The lock of the transport protects the fields.
+// tlsPeer is the sending state for one destination: a queue of packets and the connection that
+// drains it. Every change is followed by a call of advance, which starts the next step. The
+// transport's mutex guards the fields.
 type tlsPeer struct {
 	transport *TLSTransport
 	key       peerKey
-	changed   sync.Cond // the queue or the connection
+	changed   sync.Cond // signaled when the queue or conn changes
 
-	frames     []byte // the queue
-	numPackets int    // in the queue
+	frames     []byte // the queued packets, encoded as frames
+	numPackets int    // number of packets in frames
 
-	conn     *tlsConn      // it may still have to be opened; nil if there is none
-	backoff  time.Duration // the longest pause after the last failure; 0 if the last connection was useful
-	redialAt time.Time     // the end of that pause, in which packets are dropped
+	conn     *tlsConn      // possibly still being dialed; nil if there is none
+	backoff  time.Duration // upper bound of the latest delay; 0 after a stable connection
+	redialAt time.Time     // end of the redial delay, during which packets are dropped
 }
 
-// getOrAddPeer returns a peer, and adds it if necessary. It returns nil if there are too many. The lock is held.
+// getOrAddPeer returns the peer for key, creating it if necessary. It returns nil if that would
+// exceed MaxPeers. t.mu is held.
 func (t *TLSTransport) getOrAddPeer(key peerKey) *tlsPeer {
 	p := t.mu.peers[key]
 	if p == nil && len(t.mu.peers) < t.config.MaxPeers {
@@ -355,7 +378,8 @@ func (t *TLSTransport) getOrAddPeer(key peerKey) *tlsPeer {
 	return p
 }
 
-// enqueue queues a copy of a packet. It reports false if there was no room.
+// enqueue adds a copy of packet to a peer's queue. It returns false if the queue or the peer table
+// is full, or if the peer is in its redial backoff.
 func (t *TLSTransport) enqueue(key peerKey, packet []byte) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -373,13 +397,14 @@ func (t *TLSTransport) enqueue(key peerKey, packet []byte) bool {
 	return true
 }
 
-// advance lets a connection take the packets, and opens one if there is none. It removes a peer that has neither
-// packets nor a connection, and no failure to remember. The lock is held.
+// advance wakes the connection's writer, or dials if packets are queued and there is no connection.
+// It removes the peer if it has no packets, no connection and no recent failure to remember. The
+// transport's mutex is held.
 func (p *tlsPeer) advance() {
 	t := p.transport
 	p.changed.Broadcast()
 	switch {
-	case p.conn != nil || t.stopped(): // Shutdown may already wait for the goroutines
+	case p.conn != nil || t.stopped(): // Shutdown may already be waiting for the goroutines
 	case p.numPackets > 0:
 		c := new(tlsConn)
 		p.conn = c
@@ -389,7 +414,7 @@ func (p *tlsPeer) advance() {
 	}
 }
 
-// dial opens a connection, and reads from it until it ends.
+// dial opens the connection c and then reads from it until it closes.
 func (p *tlsPeer) dial(c *tlsConn) {
 	t := p.transport
 	t.numDials.Add(1)
@@ -414,21 +439,22 @@ func (p *tlsPeer) dial(c *tlsConn) {
 	}
 }
 
-// queueHello writes the hello and the packets that wait, together.
+// queueHello puts the hello in front of the queued packets and starts the writer, so that they are
+// sent together.
 func (p *tlsPeer) queueHello(c *tlsConn, hello []byte) {
 	p.transport.mu.Lock()
 	defer p.transport.mu.Unlock()
 	if p.conn != c {
-		c.abort() // the node has connected itself while this connection was opened
+		c.abort() // the peer opened its own connection while this one was being dialed
 		return
 	}
 	p.frames = append(hello, p.frames...)
 	p.transport.wg.Go(func() { p.writeQueue(c) })
 }
 
-// adoptConn lets a peer use a connection that its node has opened, and returns the peer. A former connection is only read
-// from now on: if the node has opened a new one, the former one has probably stopped working. adopt returns nil if
-// there are too many peers.
+// adoptConn makes the incoming connection c the one on which packets are sent to a peer, and
+// returns that peer, or nil if there are too many peers. Any previous connection is only read from
+// now on: if the peer has dialed a new one, the previous one has probably stopped working.
 func (t *TLSTransport) adoptConn(key peerKey, c *tlsConn) *tlsPeer {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -441,7 +467,7 @@ func (t *TLSTransport) adoptConn(key peerKey, c *tlsConn) *tlsPeer {
 	return p
 }
 
-// writeQueue writes what is queued, until the peer has another connection or none.
+// writeQueue writes queued packets to c until a write fails or the peer stops using c.
 func (p *tlsPeer) writeQueue(c *tlsConn) {
 	frames := p.dequeue(c, nil)
 	for frames != nil && c.writeFrames(frames) == nil {
@@ -449,8 +475,9 @@ func (p *tlsPeer) writeQueue(c *tlsConn) {
 	}
 }
 
-// dequeue waits for packets and removes them from the queue. It returns nil when the peer does not use the connection
-// any more. written is the memory of the last packets, for the next queue.
+// dequeue waits for packets, removes them from the queue and returns their frames. It returns nil
+// once the peer no longer uses c. written is the previous result, whose memory is reused for the
+// queue.
 func (p *tlsPeer) dequeue(c *tlsConn, written []byte) []byte {
 	if cap(written) > maxIdleQueueCap {
 		written = nil
@@ -469,9 +496,10 @@ func (p *tlsPeer) dequeue(c *tlsConn, written []byte) []byte {
 	return frames
 }
 
-// connEnded is called when a connection has ended or could not be opened. It reports whether the peer was using it. If
-// it was not accepted, or ended soon, the next one would probably not be better. Then it drops the queue, and packets
-// are dropped for a while. The node can still open a connection itself.
+// connEnded handles a connection that has closed or could not be opened, and reports whether the
+// peer was still using it. If the connection was never accepted or was short-lived, the next one is
+// unlikely to do better, so connEnded drops the queue and starts a backoff during which packets are
+// dropped. The remote node can still open a connection during that time.
 func (p *tlsPeer) connEnded(c *tlsConn, accepted bool) bool {
 	dropped := 0
 	defer func() { p.transport.countDropped(dropped) }()
@@ -491,7 +519,7 @@ func (p *tlsPeer) connEnded(c *tlsConn, accepted bool) bool {
 			p.transport.mu.Lock()
 			defer p.transport.mu.Unlock()
 			if p.transport.mu.peers[p.key] == p {
-				p.advance() // removes the peer, unless it is in use again
+				p.advance() // removes the peer unless it is in use again
 			}
 		})
 		dropped, p.frames, p.numPackets = p.numPackets, nil, 0
@@ -500,8 +528,8 @@ func (p *tlsPeer) connEnded(c *tlsConn, accepted bool) bool {
 	return true
 }
 
-// resetPacketConn closes the connection for packets to a node if the node has not answered on it. The next packet opens another
-// one.
+// resetPacketConn closes the packet connection to a node if the node has not confirmed the packets
+// written to it. The next packet opens a new connection.
 func (t *TLSTransport) resetPacketConn(to netip.AddrPort, node string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
