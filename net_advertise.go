@@ -60,11 +60,6 @@ type selfAnnouncer struct {
 	numReentries                   atomic.Int64  // reentries in progress
 }
 
-// admitSelf runs the admission checks for alive messages on the local node itself.
-func (a *selfAnnouncer) admitSelf(ctx context.Context, ip net.IP, port uint16, meta []byte) error {
-	return a.admitNode(ctx, &alive{Node: borrow(a.config.Name), Addr: ip, Port: port, Meta: meta, Vsn: a.config.BuildVsnArray()})
-}
-
 // bootstrap starts the core and makes the local node a member of its own cluster. If its
 // AliveDelegate rejects it, the node starts in the left state.
 func (a *selfAnnouncer) bootstrap(ip net.IP, port uint16, meta []byte) {
@@ -156,6 +151,11 @@ func (a *selfAnnouncer) announceInBackground() {
 	})
 }
 
+// admitSelf runs the admission checks for alive messages on the local node itself.
+func (a *selfAnnouncer) admitSelf(ctx context.Context, ip net.IP, port uint16, meta []byte) error {
+	return a.admitNode(ctx, &alive{Node: borrow(a.config.Name), Addr: ip, Port: port, Meta: meta, Vsn: a.config.BuildVsnArray()})
+}
+
 // reentry is one Join call's attempt to bring back a node that has left. The push/pulls of that
 // Join offer the node as alive, but it becomes a member only when one of them has been accepted. A
 // Join that fails therefore leaves the node as it was.
@@ -237,12 +237,6 @@ func (r *reentry) commit() {
 func (r *reentry) end() {
 	r.announcer.numReentries.Add(-1)
 	r.announcer.engine.step(func(c *core, now instant) { c.rebroadcastLeave(now, r.offeredIncarnation) })
-}
-
-// canChangeAddr reports whether the local node's address may change, which is the case if it is a
-// member or a Join is about to offer it as one.
-func (a *selfAnnouncer) canChangeAddr() bool {
-	return !a.engine.self.Load().isGone() || a.numReentries.Load() > 0
 }
 
 // resolveAddr returns the address to advertise. A node that already has an address keeps it, except
@@ -442,6 +436,54 @@ func (a *selfAnnouncer) changeAddr(to netip.AddrPort) (moved bool) {
 	return true
 }
 
+// canChangeAddr reports whether the local node's address may change, which is the case if it is a
+// member or a Join is about to offer it as one.
+func (a *selfAnnouncer) canChangeAddr() bool {
+	return !a.engine.self.Load().isGone() || a.numReentries.Load() > 0
+}
+
+// FinalAdvertiseAddr returns ip and port if ip is not empty. Otherwise it returns the address of
+// the first listener. If that listener is bound to all interfaces, it returns the host's address
+// that peers are most likely to reach: a private address if there is one, preferably on the
+// interface with the default route, or else a usable global unicast address. It fails after
+// Shutdown.
+//
+// An IPv4 address is returned in 4-byte form if it was configured, and in 16-byte form if it was
+// detected.
+func (t *baseTransport) FinalAdvertiseAddr(ip string, port int) (net.IP, int, error) {
+	if t.stopped() {
+		return nil, 0, errTransportClosed
+	}
+	addr, err := t.boundAddr().IP, error(nil)
+	if ip = trimSpace(ip); ip != "" {
+		addr, err = resolveAdvertiseIP(ip)
+	} else if port = t.boundAddr().Port; addr.IsUnspecified() {
+		addr, err = findAdvertiseAddr()
+	}
+	if err != nil {
+		return nil, 0, err
+	}
+	if port > 0 {
+		t.advertisePort.Store(uint32(port))
+	}
+	return addr, port, nil
+}
+
+// resolveAdvertiseIP returns the IP address to advertise for a value of Config.AdvertiseAddr.
+func resolveAdvertiseIP(addr string) (net.IP, error) {
+	ip, routable, err := resolveHostIP(addr, "AdvertisePort")
+	if err == nil && ip.Zone() != "" {
+		err = errors.New("has a zone, which other machines do not know")
+	}
+	switch {
+	case err != nil:
+		return nil, fmt.Errorf("failed to parse advertise address %q: it %w", addr, err)
+	case routable != nil:
+		return routable, nil
+	}
+	return ip.AsSlice(), nil
+}
+
 // resolveBindIP parses the bind address addr, which may be enclosed in brackets. The zero Addr
 // means all interfaces. A host name is resolved, unlike in hashicorp/memberlist v0.7.0, where a
 // host name means all interfaces and a node bound to "localhost" is therefore open to all networks.
@@ -502,123 +544,9 @@ func isLoopbackHostname(host string, ip netip.Addr) bool {
 	return ip.IsLoopback() && strings.EqualFold(host, hostname) && !strings.EqualFold(host, "localhost")
 }
 
-// FinalAdvertiseAddr returns ip and port if ip is not empty. Otherwise it returns the address of
-// the first listener. If that listener is bound to all interfaces, it returns the host's address
-// that peers are most likely to reach: a private address if there is one, preferably on the
-// interface with the default route, or else a usable global unicast address. It fails after
-// Shutdown.
-//
-// An IPv4 address is returned in 4-byte form if it was configured, and in 16-byte form if it was
-// detected.
-func (t *baseTransport) FinalAdvertiseAddr(ip string, port int) (net.IP, int, error) {
-	if t.stopped() {
-		return nil, 0, errTransportClosed
-	}
-	addr, err := t.boundAddr().IP, error(nil)
-	if ip = trimSpace(ip); ip != "" {
-		addr, err = resolveAdvertiseIP(ip)
-	} else if port = t.boundAddr().Port; addr.IsUnspecified() {
-		addr, err = findAdvertiseAddr()
-	}
-	if err != nil {
-		return nil, 0, err
-	}
-	if port > 0 {
-		t.advertisePort.Store(uint32(port))
-	}
-	return addr, port, nil
-}
-
-// resolveAdvertiseIP returns the IP address to advertise for a value of Config.AdvertiseAddr.
-func resolveAdvertiseIP(addr string) (net.IP, error) {
-	ip, routable, err := resolveHostIP(addr, "AdvertisePort")
-	if err == nil && ip.Zone() != "" {
-		err = errors.New("has a zone, which other machines do not know")
-	}
-	switch {
-	case err != nil:
-		return nil, fmt.Errorf("failed to parse advertise address %q: it %w", addr, err)
-	case routable != nil:
-		return routable, nil
-	}
-	return ip.AsSlice(), nil
-}
-
 // errNoAdvertiseAddr has the same text as in hashicorp/memberlist v0.7.0. It keeps the word
 // "private", although any usable address would do, because applications match on the text.
 var errNoAdvertiseAddr = errors.New("no private IP address found, and explicit IP not provided")
-
-// specialBlocks lists the special-purpose address blocks of RFC 6890, sections 2.2.2 and 2.2.3, for
-// which netip.Addr has no predicate.
-var specialBlocks = [...]netip.Prefix{
-	netip.MustParsePrefix("0.0.0.0/8"),       // "this host on this network"
-	netip.MustParsePrefix("100.64.0.0/10"),   // shared address space
-	netip.MustParsePrefix("192.0.0.0/24"),    // IETF protocol assignments, DS-Lite
-	netip.MustParsePrefix("192.0.2.0/24"),    // TEST-NET-1
-	netip.MustParsePrefix("192.88.99.0/24"),  // 6to4 relay anycast
-	netip.MustParsePrefix("198.18.0.0/15"),   // benchmarking
-	netip.MustParsePrefix("198.51.100.0/24"), // TEST-NET-2
-	netip.MustParsePrefix("203.0.113.0/24"),  // TEST-NET-3
-	netip.MustParsePrefix("240.0.0.0/4"),     // reserved, limited broadcast
-	netip.MustParsePrefix("64:ff9b::/96"),    // IPv4-IPv6 translation
-	netip.MustParsePrefix("100::/64"),        // discard only
-	netip.MustParsePrefix("2001::/23"),       // IETF protocol assignments, including Teredo
-	netip.MustParsePrefix("2001:db8::/32"),   // documentation
-	netip.MustParsePrefix("2002::/16"),       // 6to4
-}
-
-// isPrivate reports whether addr is in one of the special-purpose blocks of RFC 6890. All other
-// addresses count as public.
-func isPrivate(addr netip.Addr) bool {
-	addr = addr.Unmap().WithZone("")
-	return addr.IsPrivate() || addr.IsLoopback() || addr.IsLinkLocalUnicast() || addr.IsUnspecified() ||
-		slices.ContainsFunc(specialBlocks[:], func(block netip.Prefix) bool { return block.Contains(addr) })
-}
-
-// isAdvertisable reports whether peers could use ip as a node's address. They cannot if it denotes
-// no host or several hosts, or if they would have to add a zone. A value that is not a valid IP
-// address is accepted, because it belongs to a transport with its own kind of addresses.
-func isAdvertisable(ip net.IP) bool {
-	addr := addrPortOf(ip, 0).Addr()
-	switch {
-	case !addr.IsValid():
-		return true
-	case addr.IsUnspecified(), addr.IsMulticast(), addr.Is6() && addr.IsLinkLocalUnicast():
-		return false
-	}
-	if addr.Is6() || addr.As4()[3]&3 != 3 { // a broadcast address ends in one bits
-		return true
-	}
-	own, _ := interfaceAddrs()
-	return !slices.ContainsFunc(append(own, interfaceAddr{Prefix: netip.PrefixFrom(addr, 0)}), func(own interfaceAddr) bool {
-		return own.Bits() < 31 && own.Contains(addr) && !own.Contains(addr.Next())
-	})
-}
-
-// interfaceAddr is an address of a network interface that is up, with its prefix length.
-type interfaceAddr struct {
-	netip.Prefix
-	ifIndex   int  // index of the interface
-	temporary bool // the address will expire, like an IPv6 temporary address (RFC 8981)
-	tentative bool // not usable until duplicate address detection completes (RFC 4862)
-}
-
-// hasUsableAddr reports whether own contains addr and the address is ready for use.
-func hasUsableAddr(own []interfaceAddr, addr netip.Addr) bool {
-	return slices.ContainsFunc(own, func(a interfaceAddr) bool { return a.Addr() == addr && !a.tentative })
-}
-
-// stableAddr returns a permanent address in the same subnet if addr is temporary and own contains
-// one. Otherwise it returns addr.
-func stableAddr(own []interfaceAddr, addr netip.Addr) netip.Addr {
-	i := slices.IndexFunc(own, func(a interfaceAddr) bool { return a.Addr() == addr && a.temporary })
-	for _, a := range own {
-		if i >= 0 && !a.temporary && !a.tentative && a.Masked() == own[i].Masked() {
-			return a.Addr()
-		}
-	}
-	return addr
-}
 
 // findAdvertiseAddr returns the host's address that peers are most likely to reach. The result is
 // in 16-byte form even for IPv4 (W72).
@@ -696,4 +624,76 @@ func sourceAddr(target netip.AddrPort) netip.Addr {
 	}
 	defer conn.Close()
 	return addrPortFrom(conn.LocalAddr()).Addr().WithZone("")
+}
+
+// interfaceAddr is an address of a network interface that is up, with its prefix length.
+type interfaceAddr struct {
+	netip.Prefix
+	ifIndex   int  // index of the interface
+	temporary bool // the address will expire, like an IPv6 temporary address (RFC 8981)
+	tentative bool // not usable until duplicate address detection completes (RFC 4862)
+}
+
+// hasUsableAddr reports whether own contains addr and the address is ready for use.
+func hasUsableAddr(own []interfaceAddr, addr netip.Addr) bool {
+	return slices.ContainsFunc(own, func(a interfaceAddr) bool { return a.Addr() == addr && !a.tentative })
+}
+
+// stableAddr returns a permanent address in the same subnet if addr is temporary and own contains
+// one. Otherwise it returns addr.
+func stableAddr(own []interfaceAddr, addr netip.Addr) netip.Addr {
+	i := slices.IndexFunc(own, func(a interfaceAddr) bool { return a.Addr() == addr && a.temporary })
+	for _, a := range own {
+		if i >= 0 && !a.temporary && !a.tentative && a.Masked() == own[i].Masked() {
+			return a.Addr()
+		}
+	}
+	return addr
+}
+
+// isAdvertisable reports whether peers could use ip as a node's address. They cannot if it denotes
+// no host or several hosts, or if they would have to add a zone. A value that is not a valid IP
+// address is accepted, because it belongs to a transport with its own kind of addresses.
+func isAdvertisable(ip net.IP) bool {
+	addr := addrPortOf(ip, 0).Addr()
+	switch {
+	case !addr.IsValid():
+		return true
+	case addr.IsUnspecified(), addr.IsMulticast(), addr.Is6() && addr.IsLinkLocalUnicast():
+		return false
+	}
+	if addr.Is6() || addr.As4()[3]&3 != 3 { // a broadcast address ends in one bits
+		return true
+	}
+	own, _ := interfaceAddrs()
+	return !slices.ContainsFunc(append(own, interfaceAddr{Prefix: netip.PrefixFrom(addr, 0)}), func(own interfaceAddr) bool {
+		return own.Bits() < 31 && own.Contains(addr) && !own.Contains(addr.Next())
+	})
+}
+
+// specialBlocks lists the special-purpose address blocks of RFC 6890, sections 2.2.2 and 2.2.3, for
+// which netip.Addr has no predicate.
+var specialBlocks = [...]netip.Prefix{
+	netip.MustParsePrefix("0.0.0.0/8"),       // "this host on this network"
+	netip.MustParsePrefix("100.64.0.0/10"),   // shared address space
+	netip.MustParsePrefix("192.0.0.0/24"),    // IETF protocol assignments, DS-Lite
+	netip.MustParsePrefix("192.0.2.0/24"),    // TEST-NET-1
+	netip.MustParsePrefix("192.88.99.0/24"),  // 6to4 relay anycast
+	netip.MustParsePrefix("198.18.0.0/15"),   // benchmarking
+	netip.MustParsePrefix("198.51.100.0/24"), // TEST-NET-2
+	netip.MustParsePrefix("203.0.113.0/24"),  // TEST-NET-3
+	netip.MustParsePrefix("240.0.0.0/4"),     // reserved, limited broadcast
+	netip.MustParsePrefix("64:ff9b::/96"),    // IPv4-IPv6 translation
+	netip.MustParsePrefix("100::/64"),        // discard only
+	netip.MustParsePrefix("2001::/23"),       // IETF protocol assignments, including Teredo
+	netip.MustParsePrefix("2001:db8::/32"),   // documentation
+	netip.MustParsePrefix("2002::/16"),       // 6to4
+}
+
+// isPrivate reports whether addr is in one of the special-purpose blocks of RFC 6890. All other
+// addresses count as public.
+func isPrivate(addr netip.Addr) bool {
+	addr = addr.Unmap().WithZone("")
+	return addr.IsPrivate() || addr.IsLoopback() || addr.IsLinkLocalUnicast() || addr.IsUnspecified() ||
+		slices.ContainsFunc(specialBlocks[:], func(block netip.Prefix) bool { return block.Contains(addr) })
 }

@@ -95,16 +95,6 @@ func openNetTransport(config *NetTransportConfig, log *logger, newIO newDatagram
 	return t, nil
 }
 
-// firstByteTimeout returns how long to wait for the first bytes of a connection when the port is
-// shared with the application. The wait must be generous, because a joining node calls its
-// LocalState delegate before it sends anything.
-func (t *NetTransport) firstByteTimeout() time.Duration {
-	if node := t.handler.Load(); node != nil {
-		return node.firstByteTimeout
-	}
-	return 10 * time.Second
-}
-
 // listen binds all sockets. If the operating system chose the port for the first socket and that
 // port is taken for one of the others, listen starts over with another port.
 func (t *NetTransport) listen(config *NetTransportConfig, newIO newDatagramIOFunc) error {
@@ -152,21 +142,15 @@ func (t *NetTransport) bind(addrs []string, port int, newIO newDatagramIOFunc) e
 	return nil
 }
 
-// loopbackRank is a sort key that puts loopback addresses last, because a socket bound to one
-// cannot send to another host.
-func loopbackRank(addr net.Addr) int {
-	if addrPortFrom(addr).Addr().IsLoopback() {
-		return 1
+func (t *NetTransport) closeSockets() error {
+	var errs []error
+	for _, l := range t.listeners {
+		errs = append(errs, l.Close())
 	}
-	return 0
-}
-
-// listenTCP opens a listener for streams. It disables keep-alives, because streams are short-lived,
-// and multipath TCP, because no node uses it. This saves a few system calls per stream.
-func listenTCP(ip netip.Addr, port int) (net.Listener, error) {
-	config, addr := net.ListenConfig{KeepAlive: -1}, net.TCPAddr{IP: ip.AsSlice(), Port: port, Zone: ip.Zone()}
-	config.SetMultipathTCP(false)
-	return config.Listen(context.Background(), "tcp", addr.String())
+	for _, s := range t.udp {
+		errs = append(errs, s.conn.Close())
+	}
+	return errors.Join(errs...)
 }
 
 // WriteTo sends b as one datagram from the first socket that supports the IP version of addr. It
@@ -188,6 +172,24 @@ func (t *NetTransport) WriteTo(b []byte, addr string) (time.Time, error) {
 // WriteToAddress is like WriteTo. It ignores the node's name.
 func (t *NetTransport) WriteToAddress(b []byte, addr Address) (time.Time, error) {
 	return t.WriteTo(b, addr.Addr)
+}
+
+// IngestPacket implements [IngestionAwareTransport]. It blocks until the packet has been received.
+func (t *NetTransport) IngestPacket(conn net.Conn, addr net.Addr, now time.Time, shouldClose bool) error {
+	packet, err := readIngested(conn, addr, now, shouldClose)
+	if err != nil {
+		return err
+	}
+	if t.stopped() || !t.deliverPackets([]datagram{{buf: packet.Buf, fromAddr: addr, receivedAt: now}}) {
+		return net.ErrClosed
+	}
+	return nil
+}
+
+// IngestStream delivers conn as if the transport had accepted it. It blocks until the stream has
+// been received, and closes conn if the transport is shut down.
+func (t *NetTransport) IngestStream(conn net.Conn) error {
+	return t.deliverStream(conn)
 }
 
 func (t *NetTransport) sendPacket(buf []byte, to netip.AddrPort, _ string) (time.Time, error) {
@@ -224,6 +226,22 @@ func (t *NetTransport) socketFor(addr netip.Addr) *udpSocket {
 // resetPacketConn does nothing, because UDP is connectionless.
 func (t *NetTransport) resetPacketConn(netip.AddrPort, string) {}
 
+// dial opens a TCP connection. It disables keep-alives, because streams are short-lived and setting
+// keep-alives up takes three system calls.
+func (t *NetTransport) dial(ctx context.Context, addr Address, timeout time.Duration) (net.Conn, error) {
+	dialer := net.Dialer{Timeout: timeout, KeepAlive: -1}
+	return dialer.DialContext(ctx, "tcp", t.withLocalZone(addr.Addr))
+}
+
+// streamAddrs implements nodeTransport. It allows a nil receiver, because an application's
+// transport may embed a nil *NetTransport.
+func (t *NetTransport) streamAddrs() []netip.AddrPort {
+	if t == nil {
+		return nil
+	}
+	return t.baseTransport.streamAddrs()
+}
+
 // readPackets delivers the datagrams that arrive on s until the transport is shut down.
 func (t *NetTransport) readPackets(s *udpSocket) {
 	handle := t.countAndDeliver // create the method value only once
@@ -244,29 +262,14 @@ func (t *NetTransport) countAndDeliver(batch []datagram) {
 	t.deliverPackets(kept)
 }
 
-// dial opens a TCP connection. It disables keep-alives, because streams are short-lived and setting
-// keep-alives up takes three system calls.
-func (t *NetTransport) dial(ctx context.Context, addr Address, timeout time.Duration) (net.Conn, error) {
-	dialer := net.Dialer{Timeout: timeout, KeepAlive: -1}
-	return dialer.DialContext(ctx, "tcp", t.withLocalZone(addr.Addr))
-}
-
-// IngestPacket implements [IngestionAwareTransport]. It blocks until the packet has been received.
-func (t *NetTransport) IngestPacket(conn net.Conn, addr net.Addr, now time.Time, shouldClose bool) error {
-	packet, err := readIngested(conn, addr, now, shouldClose)
-	if err != nil {
-		return err
+// firstByteTimeout returns how long to wait for the first bytes of a connection when the port is
+// shared with the application. The wait must be generous, because a joining node calls its
+// LocalState delegate before it sends anything.
+func (t *NetTransport) firstByteTimeout() time.Duration {
+	if node := t.handler.Load(); node != nil {
+		return node.firstByteTimeout
 	}
-	if t.stopped() || !t.deliverPackets([]datagram{{buf: packet.Buf, fromAddr: addr, receivedAt: now}}) {
-		return net.ErrClosed
-	}
-	return nil
-}
-
-// IngestStream delivers conn as if the transport had accepted it. It blocks until the stream has
-// been received, and closes conn if the transport is shut down.
-func (t *NetTransport) IngestStream(conn net.Conn) error {
-	return t.deliverStream(conn)
+	return 10 * time.Second
 }
 
 // readIngested reads conn until EOF and returns the data as one packet, for IngestPacket.
@@ -286,24 +289,21 @@ func readIngested(conn net.Conn, addr net.Addr, now time.Time, shouldClose bool)
 	return &Packet{Buf: buf, From: addr, Timestamp: now}, nil
 }
 
-func (t *NetTransport) closeSockets() error {
-	var errs []error
-	for _, l := range t.listeners {
-		errs = append(errs, l.Close())
-	}
-	for _, s := range t.udp {
-		errs = append(errs, s.conn.Close())
-	}
-	return errors.Join(errs...)
+// listenTCP opens a listener for streams. It disables keep-alives, because streams are short-lived,
+// and multipath TCP, because no node uses it. This saves a few system calls per stream.
+func listenTCP(ip netip.Addr, port int) (net.Listener, error) {
+	config, addr := net.ListenConfig{KeepAlive: -1}, net.TCPAddr{IP: ip.AsSlice(), Port: port, Zone: ip.Zone()}
+	config.SetMultipathTCP(false)
+	return config.Listen(context.Background(), "tcp", addr.String())
 }
 
-// streamAddrs implements nodeTransport. It allows a nil receiver, because an application's
-// transport may embed a nil *NetTransport.
-func (t *NetTransport) streamAddrs() []netip.AddrPort {
-	if t == nil {
-		return nil
+// loopbackRank is a sort key that puts loopback addresses last, because a socket bound to one
+// cannot send to another host.
+func loopbackRank(addr net.Addr) int {
+	if addrPortFrom(addr).Addr().IsLoopback() {
+		return 1
 	}
-	return t.baseTransport.streamAddrs()
+	return 0
 }
 
 const (
@@ -321,32 +321,6 @@ type udpSocket struct {
 
 	ipv4, ipv6 bool // the IP versions that the socket can send to
 }
-
-// datagramIO reads and writes a socket's datagrams. One goroutine receives, while any number of
-// goroutines may send. Closing the socket interrupts both.
-type datagramIO interface {
-	// receive waits for datagrams and passes them to handle, in one or more calls. Their buffers
-	// are valid until handle returns. Sender addresses are never IPv4-mapped.
-	receive(handle func([]datagram)) error
-
-	// send attempts to send every datagram in batch, and sets err on those that it could not send.
-	send(batch []outDatagram)
-
-	// sendTo sends one datagram.
-	sendTo(buf []byte, to netip.AddrPort) error
-}
-
-// outDatagram is a datagram to be sent. After the attempt, err holds the result.
-type outDatagram struct {
-	buf []byte
-	to  netip.AddrPort
-	err error
-
-	node string // name of the destination node, if known
-}
-
-// newDatagramIOFunc creates the datagramIO for a socket.
-type newDatagramIOFunc func(conn *net.UDPConn) (datagramIO, error)
 
 // openUDP binds a UDP socket and enlarges its buffers. It closes the socket again if a later step
 // fails.
@@ -397,6 +371,32 @@ func setLargestBuffer(set func(bytes int) error) (err error) {
 	}
 	return err
 }
+
+// datagramIO reads and writes a socket's datagrams. One goroutine receives, while any number of
+// goroutines may send. Closing the socket interrupts both.
+type datagramIO interface {
+	// receive waits for datagrams and passes them to handle, in one or more calls. Their buffers
+	// are valid until handle returns. Sender addresses are never IPv4-mapped.
+	receive(handle func([]datagram)) error
+
+	// send attempts to send every datagram in batch, and sets err on those that it could not send.
+	send(batch []outDatagram)
+
+	// sendTo sends one datagram.
+	sendTo(buf []byte, to netip.AddrPort) error
+}
+
+// outDatagram is a datagram to be sent. After the attempt, err holds the result.
+type outDatagram struct {
+	buf []byte
+	to  netip.AddrPort
+	err error
+
+	node string // name of the destination node, if known
+}
+
+// newDatagramIOFunc creates the datagramIO for a socket.
+type newDatagramIOFunc func(conn *net.UDPConn) (datagramIO, error)
 
 // datagramBuffers is a pool of read buffers of readBufferSize bytes each.
 var datagramBuffers = sync.Pool{New: func() any { return new([readBufferSize]byte) }}

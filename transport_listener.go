@@ -60,83 +60,9 @@ func (t *baseTransport) init(log *logger, dial func(context.Context, Address, ti
 	t.packets, t.streams, t.attached = make(chan *Packet), make(chan net.Conn), make(chan struct{})
 }
 
-func (t *baseTransport) stop() error { return t.closeOnce() }
-
-// Shutdown closes all sockets and packet connections, and waits until the transport has stopped
-// reading, accepting and delivering. Packets and streams that have not been delivered yet are
-// dropped; streams that have been delivered stay open. Shutdown may be called more than once, and
-// does not require a reader on the channels.
-func (t *baseTransport) Shutdown() error {
-	err := t.stop()
-	t.wg.Wait()
-	return err
-}
-
-// stopped reports whether the transport has been shut down.
-func (t *baseTransport) stopped() bool { return t.ctx.Err() != nil }
-
 // GetAutoBindPort returns the port that the transport listens on, whether it was configured or
 // chosen by the operating system.
 func (t *baseTransport) GetAutoBindPort() int { return t.boundAddr().Port }
-
-// boundAddr returns the address of the first listener.
-func (t *baseTransport) boundAddr() *net.TCPAddr { return t.listeners[0].Addr().(*net.TCPAddr) }
-
-// withLocalZone adds the zone of the local bind address to hostPort if that is a link-local address
-// without a zone. This is needed because members do not know each other's interface names.
-func (t *baseTransport) withLocalZone(hostPort string) string {
-	to, err := netip.ParseAddrPort(hostPort)
-	if err != nil || !to.Addr().IsLinkLocalUnicast() || to.Addr().Zone() != "" {
-		return hostPort
-	}
-	return netip.AddrPortFrom(to.Addr().WithZone(t.boundAddr().Zone), to.Port()).String()
-}
-
-func (t *baseTransport) streamAddrs() []netip.AddrPort {
-	addrs := make([]netip.AddrPort, len(t.listeners))
-	for i, l := range t.listeners {
-		addrs[i] = l.Addr().(*net.TCPAddr).AddrPort()
-	}
-	return addrs
-}
-
-// socketErrorBackoff is the delay before retrying after a socket error that may persist. It is long
-// enough for the retries to cost almost nothing, and short enough not to lose a burst of packets.
-const socketErrorBackoff = 10 * time.Millisecond
-
-// runUntilShutdown calls f repeatedly until the transport is shut down. When f fails, it logs the
-// failure event and backs off.
-func (t *baseTransport) runUntilShutdown(failure *logEvent, f func() error) {
-	for {
-		err := f()
-		if t.stopped() {
-			return
-		}
-		if err != nil {
-			t.log.Load().write(failure, err)
-			sleepContext(t.ctx, socketErrorBackoff)
-		}
-	}
-}
-
-// acceptLoop passes each connection that l accepts to handle, until the transport is shut down.
-func (t *baseTransport) acceptLoop(l net.Listener, handle func(net.Conn)) {
-	t.runUntilShutdown(acceptFailed, func() error {
-		conn, err := l.Accept()
-		if err == nil {
-			handle(conn)
-		}
-		return err
-	})
-}
-
-func (t *baseTransport) attach(node *transportHandler) error {
-	if !t.handler.CompareAndSwap(nil, node) {
-		return errTransportInUse
-	}
-	close(t.attached) // also redirects deliveries that are blocked on the channels
-	return nil
-}
 
 // PacketCh returns the unbuffered channel of received packets.
 func (t *baseTransport) PacketCh() <-chan *Packet { return t.packets }
@@ -154,6 +80,29 @@ func (t *baseTransport) DialTimeout(addr string, timeout time.Duration) (net.Con
 // TLSTransport uses the name; see TLSTransportConfig.VerifyPeer.
 func (t *baseTransport) DialAddressTimeout(addr Address, timeout time.Duration) (net.Conn, error) {
 	return t.dialStream(t.ctx, addr, timeout)
+}
+
+// Shutdown closes all sockets and packet connections, and waits until the transport has stopped
+// reading, accepting and delivering. Packets and streams that have not been delivered yet are
+// dropped; streams that have been delivered stay open. Shutdown may be called more than once, and
+// does not require a reader on the channels.
+func (t *baseTransport) Shutdown() error {
+	err := t.stop()
+	t.wg.Wait()
+	return err
+}
+
+func (t *baseTransport) stop() error { return t.closeOnce() }
+
+// stopped reports whether the transport has been shut down.
+func (t *baseTransport) stopped() bool { return t.ctx.Err() != nil }
+
+func (t *baseTransport) attach(node *transportHandler) error {
+	if !t.handler.CompareAndSwap(nil, node) {
+		return errTransportInUse
+	}
+	close(t.attached) // also redirects deliveries that are blocked on the channels
+	return nil
 }
 
 // deliverStream passes conn to the attached node, or else blocks until conn is received from the
@@ -199,6 +148,57 @@ func packetOf(d datagram) *Packet {
 		from = net.UDPAddrFromAddrPort(d.from)
 	}
 	return &Packet{Buf: bytes.Clone(d.buf), From: from, Timestamp: d.receivedAt}
+}
+
+// acceptLoop passes each connection that l accepts to handle, until the transport is shut down.
+func (t *baseTransport) acceptLoop(l net.Listener, handle func(net.Conn)) {
+	t.runUntilShutdown(acceptFailed, func() error {
+		conn, err := l.Accept()
+		if err == nil {
+			handle(conn)
+		}
+		return err
+	})
+}
+
+// socketErrorBackoff is the delay before retrying after a socket error that may persist. It is long
+// enough for the retries to cost almost nothing, and short enough not to lose a burst of packets.
+const socketErrorBackoff = 10 * time.Millisecond
+
+// runUntilShutdown calls f repeatedly until the transport is shut down. When f fails, it logs the
+// failure event and backs off.
+func (t *baseTransport) runUntilShutdown(failure *logEvent, f func() error) {
+	for {
+		err := f()
+		if t.stopped() {
+			return
+		}
+		if err != nil {
+			t.log.Load().write(failure, err)
+			sleepContext(t.ctx, socketErrorBackoff)
+		}
+	}
+}
+
+func (t *baseTransport) streamAddrs() []netip.AddrPort {
+	addrs := make([]netip.AddrPort, len(t.listeners))
+	for i, l := range t.listeners {
+		addrs[i] = l.Addr().(*net.TCPAddr).AddrPort()
+	}
+	return addrs
+}
+
+// boundAddr returns the address of the first listener.
+func (t *baseTransport) boundAddr() *net.TCPAddr { return t.listeners[0].Addr().(*net.TCPAddr) }
+
+// withLocalZone adds the zone of the local bind address to hostPort if that is a link-local address
+// without a zone. This is needed because members do not know each other's interface names.
+func (t *baseTransport) withLocalZone(hostPort string) string {
+	to, err := netip.ParseAddrPort(hostPort)
+	if err != nil || !to.Addr().IsLinkLocalUnicast() || to.Addr().Zone() != "" {
+		return hostPort
+	}
+	return netip.AddrPortFrom(to.Addr().WithZone(t.boundAddr().Zone), to.Port()).String()
 }
 
 // maxPendingConns limits the connections that have not yet been routed to the node or the
@@ -296,6 +296,21 @@ func (t *baseTransport) route(conn net.Conn, timeout time.Duration, protocols []
 	})
 }
 
+// acquireSlot takes one of slots for a connection whose peer has not been identified yet. If
+// unknown peers have used up all the slots, a connection from a member's address can still take one
+// of memberSlots. If no slot is available, acquireSlot closes the connection.
+func (t *baseTransport) acquireSlot(slots *streamBudget, conn net.Conn) (release func(), ok bool) {
+	release, ok = slots.reserveSlot(remoteSubnet(conn))
+	if node := t.handler.Load(); !ok && node != nil && node.isMember(remoteAddrPort(conn).Addr()) {
+		release, ok = t.memberSlots.reserveSlot(remoteSubnet(conn))
+	}
+	if !ok {
+		_ = conn.Close()
+		t.log.Load().write(tooManyUnverifiedConns, remoteAddrString(conn))
+	}
+	return release, ok
+}
+
 // sniff reads from conn until it can determine whether the connection comes from a node. It returns
 // a connection that replays the bytes it consumed. If a client sends a few bytes that are not TLS
 // and then stops, the connection goes to the application, because a node would have sent more.
@@ -312,21 +327,6 @@ func (t *baseTransport) sniff(conn net.Conn, protocols []string) (replay *replay
 		err = nil
 	}
 	return &replayedConn{conn, io.MultiReader(bytes.NewReader(prefix), conn)}, fromNode, err
-}
-
-// acquireSlot takes one of slots for a connection whose peer has not been identified yet. If
-// unknown peers have used up all the slots, a connection from a member's address can still take one
-// of memberSlots. If no slot is available, acquireSlot closes the connection.
-func (t *baseTransport) acquireSlot(slots *streamBudget, conn net.Conn) (release func(), ok bool) {
-	release, ok = slots.reserveSlot(remoteSubnet(conn))
-	if node := t.handler.Load(); !ok && node != nil && node.isMember(remoteAddrPort(conn).Addr()) {
-		release, ok = t.memberSlots.reserveSlot(remoteSubnet(conn))
-	}
-	if !ok {
-		_ = conn.Close()
-		t.log.Load().write(tooManyUnverifiedConns, remoteAddrString(conn))
-	}
-	return release, ok
 }
 
 // webProtocols are the ALPN names of HTTP and of the ACME challenge through which a web server

@@ -109,24 +109,6 @@ func (n *MockNetwork) NewTransportAt(name, addr string) (*MockTransport, error) 
 	return n.add(name, old.port, old.generation+1), nil
 }
 
-// add creates an endpoint and routes its name and address to it. n.mu is held.
-func (n *MockNetwork) add(name string, port int, generation uint32) *MockTransport {
-	t := &MockTransport{
-		network:     n,
-		addr:        MockAddress{addr: net.JoinHostPort("127.0.0.1", strconv.Itoa(port)), name: name},
-		port:        port,
-		generation:  generation,
-		packets:     make(chan *Packet, mockQueueSize),
-		streams:     make(chan net.Conn),
-		deliverySem: make(chan struct{}, 1),
-	}
-	t.ctx, t.cancel = context.WithCancelCause(context.Background())
-	t.reseed(n.seed)
-	n.byAddr[t.addr.addr] = t
-	n.byName[name] = t
-	return t
-}
-
 // SetLatency delays each packet and each stream write by latency plus a random duration less than
 // jitter. Jitter can reorder packets, but streams stay in order. Opening a stream takes one round
 // trip. Packets that are already in flight are not affected.
@@ -197,6 +179,24 @@ func (n *MockNetwork) Heal() {
 // Dropped returns the number of packets dropped so far, whether by random loss, by cuts and
 // partitions, because too many packets were waiting, or because the receiver was shut down.
 func (n *MockNetwork) Dropped() uint64 { return n.dropped.Load() }
+
+// add creates an endpoint and routes its name and address to it. n.mu is held.
+func (n *MockNetwork) add(name string, port int, generation uint32) *MockTransport {
+	t := &MockTransport{
+		network:     n,
+		addr:        MockAddress{addr: net.JoinHostPort("127.0.0.1", strconv.Itoa(port)), name: name},
+		port:        port,
+		generation:  generation,
+		packets:     make(chan *Packet, mockQueueSize),
+		streams:     make(chan net.Conn),
+		deliverySem: make(chan struct{}, 1),
+	}
+	t.ctx, t.cancel = context.WithCancelCause(context.Background())
+	t.reseed(n.seed)
+	n.byAddr[t.addr.addr] = t
+	n.byName[name] = t
+	return t
+}
 
 // updateLinks calls apply under the lock to change the state of the links, and then resets the
 // streams that the change has severed.
@@ -375,49 +375,6 @@ func (t *MockTransport) WriteToAddress(b []byte, addr Address) (time.Time, error
 	return now, nil
 }
 
-// deliverNext delivers the earliest packet in flight. It is called once per packet, at that
-// packet's arrival time, so the earliest packet is always due even if the calls run out of order.
-func (t *MockTransport) deliverNext(sender context.Context) {
-	t.senders.RLock()
-	defer t.senders.RUnlock()
-	t.deliverySem <- struct{}{}
-	defer func() { <-t.deliverySem }()
-	var first *Packet
-	t.network.mu.Lock()
-	if len(t.inFlight) > 0 { // otherwise the endpoint was shut down
-		first = t.inFlight[0]
-		t.inFlight = slices.Delete(t.inFlight, 0, 1)
-	}
-	t.network.mu.Unlock()
-	if first != nil && !t.deliver(sender, first) {
-		t.network.dropped.Add(1)
-	}
-}
-
-// deliver sends p on the packet channel and reports whether it succeeded. If the channel is full,
-// it waits for up to mockSendTimeout, or until the sender's context is done. After one such
-// timeout, it does not wait again until the channel has had space.
-func (t *MockTransport) deliver(sender context.Context, p *Packet) bool {
-	select {
-	case t.packets <- p:
-		t.stalled.Store(false)
-		return true
-	default:
-	}
-	if t.stalled.Load() {
-		return false
-	}
-	select {
-	case t.packets <- p:
-		return true
-	case <-time.After(mockSendTimeout):
-		t.stalled.Store(true)
-	case <-sender.Done():
-	case <-t.ctx.Done():
-	}
-	return false
-}
-
 // PacketCh returns the channel of received packets.
 func (t *MockTransport) PacketCh() <-chan *Packet { return t.packets }
 
@@ -469,46 +426,6 @@ func (t *MockTransport) DialAddressTimeout(addr Address, timeout time.Duration) 
 	return conn, nil
 }
 
-// dial waits for one round trip, then creates a stream and hands its other end to peer.
-func (t *MockTransport) dial(ctx context.Context, peer *MockTransport) (net.Conn, error) {
-	delay := t.network.streamDelay(t) + t.network.streamDelay(peer)
-	if delay > 0 && !sleepContext(ctx, delay) {
-		return nil, context.Cause(ctx)
-	}
-	dialed, accepted, ok := t.network.connect(t, peer)
-	if !ok {
-		<-ctx.Done()
-		return nil, context.Cause(ctx)
-	}
-	if err := sendToEndpoint(peer, ctx, peer.streams, net.Conn(accepted)); err != nil {
-		_ = dialed.Close()
-		_ = accepted.Close()
-		return nil, err
-	}
-	return dialed, nil
-}
-
-// sendToEndpoint sends item, a packet or one end of a stream, on one of t's channels. ctx is the
-// sender's context.
-func sendToEndpoint[T any](t *MockTransport, ctx context.Context, channel chan T, item T) error {
-	t.senders.RLock()
-	defer t.senders.RUnlock()
-	switch {
-	case ctx.Err() != nil:
-		return context.Cause(ctx)
-	case t.stopped():
-		return syscall.ECONNREFUSED
-	}
-	select {
-	case channel <- item:
-		return nil
-	case <-t.ctx.Done():
-		return syscall.ECONNREFUSED
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
-}
-
 // Shutdown stops all deliveries, and unblocks all senders that are waiting for this endpoint and
 // all callers of its methods. When it returns, the channels are empty and nothing more is sent on
 // them. Streams that have been received stay open. Shutdown may be called more than once, and does
@@ -531,6 +448,89 @@ func (t *MockTransport) Shutdown() error {
 		default:
 			return nil
 		}
+	}
+}
+
+// dial waits for one round trip, then creates a stream and hands its other end to peer.
+func (t *MockTransport) dial(ctx context.Context, peer *MockTransport) (net.Conn, error) {
+	delay := t.network.streamDelay(t) + t.network.streamDelay(peer)
+	if delay > 0 && !sleepContext(ctx, delay) {
+		return nil, context.Cause(ctx)
+	}
+	dialed, accepted, ok := t.network.connect(t, peer)
+	if !ok {
+		<-ctx.Done()
+		return nil, context.Cause(ctx)
+	}
+	if err := sendToEndpoint(peer, ctx, peer.streams, net.Conn(accepted)); err != nil {
+		_ = dialed.Close()
+		_ = accepted.Close()
+		return nil, err
+	}
+	return dialed, nil
+}
+
+// deliverNext delivers the earliest packet in flight. It is called once per packet, at that
+// packet's arrival time, so the earliest packet is always due even if the calls run out of order.
+func (t *MockTransport) deliverNext(sender context.Context) {
+	t.senders.RLock()
+	defer t.senders.RUnlock()
+	t.deliverySem <- struct{}{}
+	defer func() { <-t.deliverySem }()
+	var first *Packet
+	t.network.mu.Lock()
+	if len(t.inFlight) > 0 { // otherwise the endpoint was shut down
+		first = t.inFlight[0]
+		t.inFlight = slices.Delete(t.inFlight, 0, 1)
+	}
+	t.network.mu.Unlock()
+	if first != nil && !t.deliver(sender, first) {
+		t.network.dropped.Add(1)
+	}
+}
+
+// deliver sends p on the packet channel and reports whether it succeeded. If the channel is full,
+// it waits for up to mockSendTimeout, or until the sender's context is done. After one such
+// timeout, it does not wait again until the channel has had space.
+func (t *MockTransport) deliver(sender context.Context, p *Packet) bool {
+	select {
+	case t.packets <- p:
+		t.stalled.Store(false)
+		return true
+	default:
+	}
+	if t.stalled.Load() {
+		return false
+	}
+	select {
+	case t.packets <- p:
+		return true
+	case <-time.After(mockSendTimeout):
+		t.stalled.Store(true)
+	case <-sender.Done():
+	case <-t.ctx.Done():
+	}
+	return false
+}
+
+// sendToEndpoint sends item, a packet or one end of a stream, on one of t's channels. ctx is the
+// sender's context.
+func sendToEndpoint[T any](t *MockTransport, ctx context.Context, channel chan T, item T) error {
+	t.senders.RLock()
+	defer t.senders.RUnlock()
+	switch {
+	case ctx.Err() != nil:
+		return context.Cause(ctx)
+	case t.stopped():
+		return syscall.ECONNREFUSED
+	}
+	select {
+	case channel <- item:
+		return nil
+	case <-t.ctx.Done():
+		return syscall.ECONNREFUSED
+	case <-ctx.Done():
+		return context.Cause(ctx)
 	}
 }
 
@@ -568,12 +568,6 @@ type mockConn struct {
 	reset atomic.Bool // whether a cut or partition has broken the stream
 
 	writeDeadline atomic.Pointer[mockWriteDeadline]
-}
-
-// mockWriteDeadline is a context that is done when the write deadline passes or is changed.
-type mockWriteDeadline struct {
-	context.Context
-	cancel context.CancelFunc
 }
 
 func (c *mockConn) LocalAddr() net.Addr { return &c.local.addr }
@@ -635,4 +629,10 @@ func (c *mockConn) wrapReset(op string, err error) error {
 		return err
 	}
 	return &net.OpError{Op: op, Net: c.local.addr.Network(), Source: c.LocalAddr(), Addr: c.RemoteAddr(), Err: syscall.ECONNRESET}
+}
+
+// mockWriteDeadline is a context that is done when the write deadline passes or is changed.
+type mockWriteDeadline struct {
+	context.Context
+	cancel context.CancelFunc
 }

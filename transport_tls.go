@@ -115,6 +115,19 @@ type TLSTransportConfig struct {
 	MetricSink MetricSink
 }
 
+// setDefaults fills in the unset fields, and wraps a static TLS configuration in a GetTLS function.
+func (c *TLSTransportConfig) setDefaults() {
+	if c.GetTLS == nil {
+		source := c.TLS.Clone()
+		c.GetTLS = func() (*tls.Config, error) { return source, nil }
+	}
+	c.HandshakeTimeout = cmp.Or(clamp(c.HandshakeTimeout, 0, maxPeriod), 5*time.Second)
+	c.IdleTimeout = cmp.Or(clamp(c.IdleTimeout, 0, maxPeriod), 5*time.Minute)
+	c.MaxQueueBytes = cmp.Or(max(c.MaxQueueBytes, 0), 1<<20)
+	c.MaxQueuePackets = cmp.Or(max(c.MaxQueuePackets, 0), 1024)
+	c.MaxPeers = cmp.Or(max(c.MaxPeers, 0), 16384)
+}
+
 // TLSTransport carries packets and streams over TLS on TCP. It is meant for networks that block
 // UDP, or where all traffic must be encrypted and authenticated. Setting Config.TLS creates one. If
 // one node of a cluster uses a TLSTransport, all must. Its methods are safe for concurrent use. A
@@ -199,19 +212,6 @@ func NewTLSTransport(config *TLSTransportConfig) (*TLSTransport, error) {
 	return openTLSTransport(&c, setup, logger, l, dialer.DialContext), nil
 }
 
-// setDefaults fills in the unset fields, and wraps a static TLS configuration in a GetTLS function.
-func (c *TLSTransportConfig) setDefaults() {
-	if c.GetTLS == nil {
-		source := c.TLS.Clone()
-		c.GetTLS = func() (*tls.Config, error) { return source, nil }
-	}
-	c.HandshakeTimeout = cmp.Or(clamp(c.HandshakeTimeout, 0, maxPeriod), 5*time.Second)
-	c.IdleTimeout = cmp.Or(clamp(c.IdleTimeout, 0, maxPeriod), 5*time.Minute)
-	c.MaxQueueBytes = cmp.Or(max(c.MaxQueueBytes, 0), 1<<20)
-	c.MaxQueuePackets = cmp.Or(max(c.MaxQueuePackets, 0), 1024)
-	c.MaxPeers = cmp.Or(max(c.MaxPeers, 0), 16384)
-}
-
 // openTLSTransport starts a transport on an open listener. dial opens its outgoing TCP connections.
 func openTLSTransport(c *TLSTransportConfig, setup *tlsSetup, log *logger, l net.Listener, dial func(ctx context.Context, network, addr string) (net.Conn, error)) *TLSTransport {
 	t := &TLSTransport{
@@ -271,27 +271,6 @@ func (t *TLSTransport) EachMetric(yield func(name, help, kind, unit string, valu
 	}
 }
 
-// localName returns the name of the attached node or, if that is not available, the configured
-// name.
-func (t *TLSTransport) localName() string {
-	if node := t.handler.Load(); node != nil {
-		return cmp.Or(node.name, t.config.Name)
-	}
-	return t.config.Name
-}
-
-// attach implements nodeTransport. It also switches to the node's logger if the transport's
-// configuration has none.
-func (t *TLSTransport) attach(node *transportHandler) error {
-	if err := t.baseTransport.attach(node); err != nil {
-		return err
-	}
-	if t.config.Logger == nil {
-		t.log.Store(node.log)
-	}
-	return nil
-}
-
 // WriteTo queues a copy of b for the node at addr. It never blocks, and returns an error only if b
 // is longer than 65535 bytes, if addr has no port, or after Shutdown. A host name in addr is
 // resolved each time a connection is opened.
@@ -340,6 +319,35 @@ func (t *TLSTransport) countDropped(packets int) {
 		t.numDropped.Add(uint64(packets))
 		t.emit.count(metricDropped, packets, "kind", dropKindOutgoingPacket)
 	}
+}
+
+// attach implements nodeTransport. It also switches to the node's logger if the transport's
+// configuration has none.
+func (t *TLSTransport) attach(node *transportHandler) error {
+	if err := t.baseTransport.attach(node); err != nil {
+		return err
+	}
+	if t.config.Logger == nil {
+		t.log.Store(node.log)
+	}
+	return nil
+}
+
+// localName returns the name of the attached node or, if that is not available, the configured
+// name.
+func (t *TLSTransport) localName() string {
+	if node := t.handler.Load(); node != nil {
+		return cmp.Or(node.name, t.config.Name)
+	}
+	return t.config.Name
+}
+
+func (t *TLSTransport) dial(ctx context.Context, addr Address, timeout time.Duration) (net.Conn, error) {
+	c := new(tlsConn)
+	if err := t.dialNode(ctx, c, nil, addr, timeout); err != nil {
+		return nil, err
+	}
+	return tlsStream{c.Conn}, nil
 }
 
 // dialNode connects c to a node, as the packet connection of p or, if p is nil, as a stream. It
@@ -406,51 +414,6 @@ func (t *TLSTransport) exchangeHello(c *tlsConn, p *tlsPeer, to string) error {
 		return c.setup.verifyClaimedName(reply.node, c.ConnectionState())
 	}
 	return nil
-}
-
-func (t *TLSTransport) dial(ctx context.Context, addr Address, timeout time.Duration) (net.Conn, error) {
-	c := new(tlsConn)
-	if err := t.dialNode(ctx, c, nil, addr, timeout); err != nil {
-		return nil, err
-	}
-	return tlsStream{c.Conn}, nil
-}
-
-// tlsErrorFilter suppresses repeated log lines about the same peer, because a node that is down
-// causes the same error for every packet.
-type tlsErrorFilter struct {
-	mu       sync.Mutex
-	loggedAt map[string]time.Time
-}
-
-const (
-	// tlsErrorLogInterval is the minimum time between two log lines for the same peer and error.
-	tlsErrorLogInterval = time.Minute
-
-	// maxLoggedTLSErrors is the maximum number of errors that a tlsErrorFilter remembers.
-	maxLoggedTLSErrors = 1024
-)
-
-// shouldLog reports whether err should be logged for node, and records it if so. Errors are
-// compared by their innermost cause, because the outer layers contain numbers that vary, such as
-// ports.
-func (f *tlsErrorFilter) shouldLog(node string, err error) bool {
-	for inner := err; inner != nil; inner = errors.Unwrap(inner) {
-		err = inner
-	}
-	// The crypto/x509 error for an expired certificate includes the current time.
-	text, _, _ := strings.Cut(err.Error(), "current time")
-	now, key := time.Now(), node+" "+text
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if now.Sub(f.loggedAt[key]) < tlsErrorLogInterval {
-		return false
-	}
-	maps.DeleteFunc(f.loggedAt, func(_ string, at time.Time) bool { return now.Sub(at) >= tlsErrorLogInterval })
-	if len(f.loggedAt) < maxLoggedTLSErrors {
-		f.loggedAt[key] = now
-	}
-	return true
 }
 
 // serveAccepted authenticates an incoming connection on a new goroutine, and then serves it as a
@@ -559,4 +522,41 @@ func (t *TLSTransport) servePacketConn(c *tlsConn, h tlsHello) error {
 	}
 	t.readPackets(c)
 	return nil
+}
+
+// tlsErrorFilter suppresses repeated log lines about the same peer, because a node that is down
+// causes the same error for every packet.
+type tlsErrorFilter struct {
+	mu       sync.Mutex
+	loggedAt map[string]time.Time
+}
+
+const (
+	// tlsErrorLogInterval is the minimum time between two log lines for the same peer and error.
+	tlsErrorLogInterval = time.Minute
+
+	// maxLoggedTLSErrors is the maximum number of errors that a tlsErrorFilter remembers.
+	maxLoggedTLSErrors = 1024
+)
+
+// shouldLog reports whether err should be logged for node, and records it if so. Errors are
+// compared by their innermost cause, because the outer layers contain numbers that vary, such as
+// ports.
+func (f *tlsErrorFilter) shouldLog(node string, err error) bool {
+	for inner := err; inner != nil; inner = errors.Unwrap(inner) {
+		err = inner
+	}
+	// The crypto/x509 error for an expired certificate includes the current time.
+	text, _, _ := strings.Cut(err.Error(), "current time")
+	now, key := time.Now(), node+" "+text
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if now.Sub(f.loggedAt[key]) < tlsErrorLogInterval {
+		return false
+	}
+	maps.DeleteFunc(f.loggedAt, func(_ string, at time.Time) bool { return now.Sub(at) >= tlsErrorLogInterval })
+	if len(f.loggedAt) < maxLoggedTLSErrors {
+		f.loggedAt[key] = now
+	}
+	return true
 }

@@ -111,6 +111,110 @@ func (t *TLSTransport) currentSetup() (*tlsSetup, error) {
 	}
 }
 
+// expectedName returns the name for which a peer's certificate must be valid, or "" if checking
+// names is left to VerifyPeer.
+func (s *tlsSetup) expectedName(node, host string) string {
+	if s.source.ServerName == "" && s.verifyPeer != nil {
+		return ""
+	}
+	return cmp.Or(s.source.ServerName, node, host)
+}
+
+// clientConfig returns the configuration for one outgoing connection to node at host. The
+// configuration invokes the application's callbacks as crypto/tls would, but verifies the chain
+// itself, so that it can do so with or without a name.
+func (s *tlsSetup) clientConfig(node, host string) *tls.Config {
+	c := baseTLSConfig(s.source)
+	c.ServerName = cmp.Or(c.ServerName, node, host)
+	if c.GetClientCertificate == nil {
+		// If the peer supports none of the certificates, present the first one anyway, so that the
+		// peer reports why it rejects it. crypto/tls would not send any, and the peer would report
+		// only a missing certificate.
+		c.GetClientCertificate = func(request *tls.CertificateRequestInfo) (*tls.Certificate, error) {
+			accepted := slices.IndexFunc(c.Certificates, func(cert tls.Certificate) bool {
+				return request.SupportsCertificate(&cert) == nil
+			})
+			return &c.Certificates[max(accepted, 0)], nil
+		}
+	}
+	var rawCerts [][]byte // the peer's certificates; nil if a session is resumed
+	c.InsecureSkipVerify = true
+	c.VerifyPeerCertificate = func(certs [][]byte, _ [][]*x509.Certificate) error { rawCerts = certs; return nil }
+	c.VerifyConnection = func(state tls.ConnectionState) (err error) {
+		if state.NegotiatedProtocol == "" {
+			return errNotANode
+		}
+		state.VerifiedChains, err = s.verifyServer(s.expectedName(node, host), state)
+		if verify := s.source.VerifyPeerCertificate; err == nil && verify != nil && rawCerts != nil {
+			err = verify(rawCerts, state.VerifiedChains)
+		}
+		if verify := s.source.VerifyConnection; err == nil && verify != nil {
+			err = verify(state)
+		}
+		if err == nil {
+			err = s.callVerifyPeer(node, state)
+		}
+		return err
+	}
+	return c
+}
+
+// verifyServer verifies the peer's certificate chain for server authentication, as on an outgoing
+// connection. It also verifies name, unless that is empty.
+func (s *tlsSetup) verifyServer(name string, state tls.ConnectionState) ([][]*x509.Certificate, error) {
+	c := s.source
+	if c.InsecureSkipVerify {
+		return nil, nil
+	}
+	if len(state.PeerCertificates) == 0 {
+		return nil, errNoPeerCertificate
+	}
+	options := x509.VerifyOptions{
+		DNSName:       name,
+		Roots:         c.RootCAs,
+		Intermediates: x509.NewCertPool(),
+		KeyUsages:     []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+	}
+	if c.Time != nil {
+		options.CurrentTime = c.Time()
+	}
+	for _, cert := range state.PeerCertificates[1:] {
+		options.Intermediates.AddCert(cert)
+	}
+	chains, err := state.PeerCertificates[0].Verify(options)
+	if err != nil {
+		return nil, &tls.CertificateVerificationError{UnverifiedCertificates: state.PeerCertificates, Err: err}
+	}
+	return chains, nil
+}
+
+// verifyClaimedName verifies that the peer's certificate is valid for the node name that the peer
+// claims. Without this check, the local node could add the peer as a member but never be able to
+// connect to it. A certificate that is valid only for client authentication does not need to
+// contain the name.
+func (s *tlsSetup) verifyClaimedName(node string, state tls.ConnectionState) error {
+	if name := s.expectedName(node, ""); node != "" && name != "" && !s.source.InsecureSkipVerify {
+		if _, err := s.verifyServer("", state); err == nil {
+			if err := state.PeerCertificates[0].VerifyHostname(name); err != nil {
+				return fmt.Errorf("not the certificate of node %q: %w", node, err)
+			}
+		}
+	}
+	return s.callVerifyPeer(node, state)
+}
+
+// callVerifyPeer calls the application's VerifyPeer, if it is set, to check that the certificate
+// belongs to node.
+func (s *tlsSetup) callVerifyPeer(node string, state tls.ConnectionState) error {
+	if s.verifyPeer == nil {
+		return nil
+	}
+	if err := s.verifyPeer(node, state); err != nil {
+		return fmt.Errorf("not the certificate of node %q: %w", node, err)
+	}
+	return nil
+}
+
 // validateTLSConfig rejects a configuration that would prevent nodes from connecting, or would
 // allow outsiders to connect.
 func validateTLSConfig(c *tls.Config) error {
@@ -179,54 +283,6 @@ func serverTLSConfig(c *tls.Config) *tls.Config {
 	return server
 }
 
-// expectedName returns the name for which a peer's certificate must be valid, or "" if checking
-// names is left to VerifyPeer.
-func (s *tlsSetup) expectedName(node, host string) string {
-	if s.source.ServerName == "" && s.verifyPeer != nil {
-		return ""
-	}
-	return cmp.Or(s.source.ServerName, node, host)
-}
-
-// clientConfig returns the configuration for one outgoing connection to node at host. The
-// configuration invokes the application's callbacks as crypto/tls would, but verifies the chain
-// itself, so that it can do so with or without a name.
-func (s *tlsSetup) clientConfig(node, host string) *tls.Config {
-	c := baseTLSConfig(s.source)
-	c.ServerName = cmp.Or(c.ServerName, node, host)
-	if c.GetClientCertificate == nil {
-		// If the peer supports none of the certificates, present the first one anyway, so that the
-		// peer reports why it rejects it. crypto/tls would not send any, and the peer would report
-		// only a missing certificate.
-		c.GetClientCertificate = func(request *tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			accepted := slices.IndexFunc(c.Certificates, func(cert tls.Certificate) bool {
-				return request.SupportsCertificate(&cert) == nil
-			})
-			return &c.Certificates[max(accepted, 0)], nil
-		}
-	}
-	var rawCerts [][]byte // the peer's certificates; nil if a session is resumed
-	c.InsecureSkipVerify = true
-	c.VerifyPeerCertificate = func(certs [][]byte, _ [][]*x509.Certificate) error { rawCerts = certs; return nil }
-	c.VerifyConnection = func(state tls.ConnectionState) (err error) {
-		if state.NegotiatedProtocol == "" {
-			return errNotANode
-		}
-		state.VerifiedChains, err = s.verifyServer(s.expectedName(node, host), state)
-		if verify := s.source.VerifyPeerCertificate; err == nil && verify != nil && rawCerts != nil {
-			err = verify(rawCerts, state.VerifiedChains)
-		}
-		if verify := s.source.VerifyConnection; err == nil && verify != nil {
-			err = verify(state)
-		}
-		if err == nil {
-			err = s.callVerifyPeer(node, state)
-		}
-		return err
-	}
-	return c
-}
-
 // wrapHandshakeError wraps err in errNotANode if the handshake failed because the two sides have no
 // ALPN protocol in common. It matches on the text, because crypto/tls has no error type for this
 // case.
@@ -237,60 +293,17 @@ func wrapHandshakeError(err error) error {
 	return err
 }
 
-// verifyServer verifies the peer's certificate chain for server authentication, as on an outgoing
-// connection. It also verifies name, unless that is empty.
-func (s *tlsSetup) verifyServer(name string, state tls.ConnectionState) ([][]*x509.Certificate, error) {
-	c := s.source
-	if c.InsecureSkipVerify {
-		return nil, nil
-	}
-	if len(state.PeerCertificates) == 0 {
-		return nil, errNoPeerCertificate
-	}
-	options := x509.VerifyOptions{
-		DNSName:       name,
-		Roots:         c.RootCAs,
-		Intermediates: x509.NewCertPool(),
-		KeyUsages:     []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
-	}
-	if c.Time != nil {
-		options.CurrentTime = c.Time()
-	}
-	for _, cert := range state.PeerCertificates[1:] {
-		options.Intermediates.AddCert(cert)
-	}
-	chains, err := state.PeerCertificates[0].Verify(options)
-	if err != nil {
-		return nil, &tls.CertificateVerificationError{UnverifiedCertificates: state.PeerCertificates, Err: err}
-	}
-	return chains, nil
+// isTLSAlert reports whether err is a TLS alert sent by the peer.
+func isTLSAlert(err error) bool {
+	var opErr *net.OpError
+	return errors.As(err, &opErr) && opErr.Op == "remote error"
 }
 
-// verifyClaimedName verifies that the peer's certificate is valid for the node name that the peer
-// claims. Without this check, the local node could add the peer as a member but never be able to
-// connect to it. A certificate that is valid only for client authentication does not need to
-// contain the name.
-func (s *tlsSetup) verifyClaimedName(node string, state tls.ConnectionState) error {
-	if name := s.expectedName(node, ""); node != "" && name != "" && !s.source.InsecureSkipVerify {
-		if _, err := s.verifyServer("", state); err == nil {
-			if err := state.PeerCertificates[0].VerifyHostname(name); err != nil {
-				return fmt.Errorf("not the certificate of node %q: %w", node, err)
-			}
-		}
-	}
-	return s.callVerifyPeer(node, state)
-}
-
-// callVerifyPeer calls the application's VerifyPeer, if it is set, to check that the certificate
-// belongs to node.
-func (s *tlsSetup) callVerifyPeer(node string, state tls.ConnectionState) error {
-	if s.verifyPeer == nil {
-		return nil
-	}
-	if err := s.verifyPeer(node, state); err != nil {
-		return fmt.Errorf("not the certificate of node %q: %w", node, err)
-	}
-	return nil
+// peerResponded reports whether the error of a failed join shows that a node was present at the
+// address, which means that one side rejected the other, possibly because of its certificate.
+func peerResponded(err error) bool {
+	return !isUnreachable(err) || isTLSAlert(err) || errors.As(err, new(x509.UnknownAuthorityError)) ||
+		errors.As(err, new(x509.CertificateInvalidError)) || errors.As(err, new(x509.HostnameError))
 }
 
 // validity returns the time from which all certificates that the local node needs are valid, the
@@ -356,19 +369,6 @@ func neededCertificates(chain tls.Certificate, roots *x509.CertPool) []*x509.Cer
 // certificates live for only an hour or a day.
 func renewalDeadline(cert *x509.Certificate) time.Time {
 	return cert.NotAfter.Add(-min(cert.NotAfter.Sub(cert.NotBefore)/5, 7*24*time.Hour))
-}
-
-// isTLSAlert reports whether err is a TLS alert sent by the peer.
-func isTLSAlert(err error) bool {
-	var opErr *net.OpError
-	return errors.As(err, &opErr) && opErr.Op == "remote error"
-}
-
-// peerResponded reports whether the error of a failed join shows that a node was present at the
-// address, which means that one side rejected the other, possibly because of its certificate.
-func peerResponded(err error) bool {
-	return !isUnreachable(err) || isTLSAlert(err) || errors.As(err, new(x509.UnknownAuthorityError)) ||
-		errors.As(err, new(x509.CertificateInvalidError)) || errors.As(err, new(x509.HostnameError))
 }
 
 // TLSFiles loads a TLS configuration from PEM files and returns a function for
@@ -556,6 +556,10 @@ var (
 	pemNonCertType = regexp.MustCompile(`(KEY|PARAMETERS|REQUEST|CRL)$`)
 )
 
+// pemEscapes undoes the escaping that JSON, YAML and other configuration formats apply to PEM text.
+var pemEscapes = strings.NewReplacer(`\n`, "\n", `\r`, "\n", `\t`, " ", `\/`, "/", `\u002b`, "+", `\u002B`, "+",
+	`\u002f`, "/", `\u002F`, "/", `\u003d`, "=", `\u003D`, "=", `\`, "")
+
 // normalizePEM returns all PEM blocks in text, in the form that crypto/tls expects. encoding/pem
 // silently skips a block that it cannot parse, such as one that follows a byte order mark, whereas
 // normalizePEM returns an error for a block that it cannot parse.
@@ -578,10 +582,6 @@ func normalizePEM(text string) ([]byte, error) {
 	}
 	return clean, nil
 }
-
-// pemEscapes undoes the escaping that JSON, YAML and other configuration formats apply to PEM text.
-var pemEscapes = strings.NewReplacer(`\n`, "\n", `\r`, "\n", `\t`, " ", `\/`, "/", `\u002b`, "+", `\u002B`, "+",
-	`\u002f`, "/", `\u002F`, "/", `\u003d`, "=", `\u003D`, "=", `\`, "")
 
 // unwrapPEM strips a byte order mark from text, and removes the base64 encoding and the escapes in
 // which secret stores and configuration files wrap PEM data.

@@ -366,18 +366,6 @@ type tlsPeer struct {
 	redialAt time.Time     // end of the redial delay, during which packets are dropped
 }
 
-// getOrAddPeer returns the peer for key, creating it if necessary. It returns nil if that would
-// exceed MaxPeers. t.mu is held.
-func (t *TLSTransport) getOrAddPeer(key peerKey) *tlsPeer {
-	p := t.mu.peers[key]
-	if p == nil && len(t.mu.peers) < t.config.MaxPeers {
-		p = &tlsPeer{transport: t, key: key}
-		p.changed.L = &t.mu
-		t.mu.peers[key] = p
-	}
-	return p
-}
-
 // enqueue adds a copy of packet to a peer's queue. It returns false if the queue or the peer table
 // is full, or if the peer is in its redial backoff.
 func (t *TLSTransport) enqueue(key peerKey, packet []byte) bool {
@@ -395,6 +383,44 @@ func (t *TLSTransport) enqueue(key peerKey, packet []byte) bool {
 	p.frames = appendFrame(p.frames, packet)
 	p.numPackets++
 	return true
+}
+
+// adoptConn makes the incoming connection c the one on which packets are sent to a peer, and
+// returns that peer, or nil if there are too many peers. Any previous connection is only read from
+// now on: if the peer has dialed a new one, the previous one has probably stopped working.
+func (t *TLSTransport) adoptConn(key peerKey, c *tlsConn) *tlsPeer {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	p := t.getOrAddPeer(key)
+	if p != nil {
+		p.conn = c
+		p.advance()
+		t.wg.Go(func() { p.writeQueue(c) })
+	}
+	return p
+}
+
+// resetPacketConn closes the packet connection to a node if the node has not confirmed the packets
+// written to it. The next packet opens a new connection.
+func (t *TLSTransport) resetPacketConn(to netip.AddrPort, node string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	p := t.mu.peers[peerKey{addr: unmapAddrPort(to), node: node}]
+	if p != nil && p.conn != nil && p.conn.unconfirmedAt.Load() != 0 {
+		p.conn.abort()
+	}
+}
+
+// getOrAddPeer returns the peer for key, creating it if necessary. It returns nil if that would
+// exceed MaxPeers. t.mu is held.
+func (t *TLSTransport) getOrAddPeer(key peerKey) *tlsPeer {
+	p := t.mu.peers[key]
+	if p == nil && len(t.mu.peers) < t.config.MaxPeers {
+		p = &tlsPeer{transport: t, key: key}
+		p.changed.L = &t.mu
+		t.mu.peers[key] = p
+	}
+	return p
 }
 
 // advance wakes the connection's writer, or dials if packets are queued and there is no connection.
@@ -450,21 +476,6 @@ func (p *tlsPeer) queueHello(c *tlsConn, hello []byte) {
 	}
 	p.frames = append(hello, p.frames...)
 	p.transport.wg.Go(func() { p.writeQueue(c) })
-}
-
-// adoptConn makes the incoming connection c the one on which packets are sent to a peer, and
-// returns that peer, or nil if there are too many peers. Any previous connection is only read from
-// now on: if the peer has dialed a new one, the previous one has probably stopped working.
-func (t *TLSTransport) adoptConn(key peerKey, c *tlsConn) *tlsPeer {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	p := t.getOrAddPeer(key)
-	if p != nil {
-		p.conn = c
-		p.advance()
-		t.wg.Go(func() { p.writeQueue(c) })
-	}
-	return p
 }
 
 // writeQueue writes queued packets to c until a write fails or the peer stops using c.
@@ -526,15 +537,4 @@ func (p *tlsPeer) connEnded(c *tlsConn, accepted bool) bool {
 	}
 	p.advance()
 	return true
-}
-
-// resetPacketConn closes the packet connection to a node if the node has not confirmed the packets
-// written to it. The next packet opens a new connection.
-func (t *TLSTransport) resetPacketConn(to netip.AddrPort, node string) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	p := t.mu.peers[peerKey{addr: unmapAddrPort(to), node: node}]
-	if p != nil && p.conn != nil && p.conn.unconfirmedAt.Load() != 0 {
-		p.conn.abort()
-	}
 }
