@@ -153,7 +153,9 @@ func (a *selfAnnouncer) announceInBackground() {
 
 // admitSelf runs the admission checks for alive messages on the local node itself.
 func (a *selfAnnouncer) admitSelf(ctx context.Context, ip net.IP, port uint16, meta []byte) error {
-	return a.admitNode(ctx, &alive{Node: borrow(a.config.Name), Addr: ip, Port: port, Meta: meta, Vsn: a.config.BuildVsnArray()})
+	return a.admitNode(ctx, &alive{
+		Node: borrow(a.config.Name), Addr: ip, Port: port, Meta: meta, Vsn: a.config.BuildVsnArray(),
+	})
 }
 
 // reentry is one Join call's attempt to bring back a node that has left. The push/pulls of that
@@ -599,9 +601,13 @@ func bestAdvertiseAddr(own []interfaceAddr, routed []netip.Addr) (best netip.Add
 	bestRank := math.MaxInt
 	for _, a := range own {
 		rank, is6, private := a.Bits(), a.Addr().Is6(), isPrivate(a.Addr())
-		isBridge := len(routed) > 0 && !routedIfs[a.ifIndex] && dockerBlock.Contains(a.Addr()) && a.Addr().Prev() == a.Masked().Addr()
+		isBridge := len(routed) > 0 && !routedIfs[a.ifIndex] &&
+			dockerBlock.Contains(a.Addr()) && a.Addr().Prev() == a.Masked().Addr()
 		preferred := private && !a.temporary && !isBridge
-		for i, worse := range []bool{is6, !private, a.temporary, !routedIfs[a.ifIndex], preferred && is6, preferred && !routedIfs4[a.ifIndex], !preferred, a.tentative} {
+		for i, worse := range []bool{
+			is6, !private, a.temporary, !routedIfs[a.ifIndex],
+			preferred && is6, preferred && !routedIfs4[a.ifIndex], !preferred, a.tentative,
+		} {
 			if worse {
 				rank += 256 << i
 			}
@@ -666,7 +672,8 @@ func isAdvertisable(ip net.IP) bool {
 		return true
 	}
 	own, _ := interfaceAddrs()
-	return !slices.ContainsFunc(append(own, interfaceAddr{Prefix: netip.PrefixFrom(addr, 0)}), func(own interfaceAddr) bool {
+	own = append(own, interfaceAddr{Prefix: netip.PrefixFrom(addr, 0)})
+	return !slices.ContainsFunc(own, func(own interfaceAddr) bool {
 		return own.Bits() < 31 && own.Contains(addr) && !own.Contains(addr.Next())
 	})
 }

@@ -284,7 +284,8 @@ func readIngested(conn net.Conn, addr net.Addr, now time.Time, shouldClose bool)
 	case len(buf) == 0:
 		return nil, fmt.Errorf("packet is empty %s: %w", LogAddress(addr), ErrMalformed)
 	case len(buf) > maxIngestedPacketLen:
-		return nil, fmt.Errorf("packet is longer than %d bytes %s: %w", maxIngestedPacketLen, LogAddress(addr), ErrTooLarge)
+		return nil, fmt.Errorf("packet is longer than %d bytes %s: %w",
+			maxIngestedPacketLen, LogAddress(addr), ErrTooLarge)
 	}
 	return &Packet{Buf: buf, From: addr, Timestamp: now}, nil
 }

@@ -99,7 +99,9 @@ func (b *batchIO) read(fd uintptr) bool {
 	}
 	now := time.Now()
 	for i := range call.numDone {
-		call.datagrams[i] = datagram{buf: call.buffers[i][:call.headers[i].length], from: call.sender(i, fd), receivedAt: now}
+		call.datagrams[i] = datagram{
+			buf: call.buffers[i][:call.headers[i].length], from: call.sender(i, fd), receivedAt: now,
+		}
 	}
 	b.received = call
 	return true
@@ -176,7 +178,9 @@ func (c *mmsgCall) add(buf []byte, addressLen uint32) {
 	c.numAdded++
 	c.vectors[i].Base = unsafe.SliceData(buf)
 	c.vectors[i].SetLen(len(buf))
-	c.headers[i].Msghdr = unix.Msghdr{Name: (*byte)(unsafe.Pointer(&c.addresses[i])), Namelen: addressLen, Iov: &c.vectors[i], Iovlen: 1}
+	c.headers[i].Msghdr = unix.Msghdr{
+		Name: (*byte)(unsafe.Pointer(&c.addresses[i])), Namelen: addressLen, Iov: &c.vectors[i], Iovlen: 1,
+	}
 }
 
 // addOutgoing adds a datagram to be sent. An IPv6 socket needs IPv4 addresses in IPv4-mapped form.
@@ -193,7 +197,8 @@ func (c *mmsgCall) addOutgoing(buf []byte, to netip.AddrPort, ipv6 bool) {
 
 // invoke makes the system call. It returns false if the socket is not ready.
 func (c *mmsgCall) invoke(trap, fd uintptr) bool {
-	n, _, errno := unix.RawSyscall6(trap, fd, uintptr(unsafe.Pointer(&c.headers)), uintptr(c.numAdded), unix.MSG_DONTWAIT, 0, 0)
+	n, _, errno := unix.RawSyscall6(trap, fd,
+		uintptr(unsafe.Pointer(&c.headers)), uintptr(c.numAdded), unix.MSG_DONTWAIT, 0, 0)
 	if c.errno = errno; errno == 0 {
 		c.numDone = int(n)
 	}

@@ -48,7 +48,11 @@ type baseTransport struct {
 
 // init initializes t. The embedding transport supplies its dial method and a function that closes
 // its sockets.
-func (t *baseTransport) init(log *logger, dial func(context.Context, Address, time.Duration) (net.Conn, error), closeSockets func() error) {
+func (t *baseTransport) init(
+	log *logger,
+	dial func(context.Context, Address, time.Duration) (net.Conn, error),
+	closeSockets func() error,
+) {
 	ctx, cancel := context.WithCancel(context.Background())
 	t.ctx, t.closeOnce = ctx, sync.OnceValue(func() error {
 		cancel()
@@ -323,7 +327,8 @@ func (t *baseTransport) sniff(conn net.Conn, protocols []string) (replay *replay
 		n, err = conn.Read(prefix[len(prefix):cap(prefix)])
 		prefix = prefix[:len(prefix)+n]
 	}
-	if len(prefix) > 0 && prefix[0] != 22 && !fromNode && (errors.Is(err, io.EOF) || errors.Is(err, os.ErrDeadlineExceeded)) {
+	if len(prefix) > 0 && prefix[0] != 22 && !fromNode &&
+		(errors.Is(err, io.EOF) || errors.Is(err, os.ErrDeadlineExceeded)) {
 		err = nil
 	}
 	return &replayedConn{conn, io.MultiReader(bytes.NewReader(prefix), conn)}, fromNode, err
@@ -349,12 +354,13 @@ func sniffPrefix(prefix []byte, protocols []string) (fromNode, decided bool) {
 		return false, true
 	}
 	errRead := errors.New("the first message was read")
-	err := tls.Server(prefixConn{rest: bytes.NewReader(prefix)}, &tls.Config{GetConfigForClient: func(client *tls.ClientHelloInfo) (*tls.Config, error) {
+	config := &tls.Config{GetConfigForClient: func(client *tls.ClientHelloInfo) (*tls.Config, error) {
 		fromNode = slices.ContainsFunc(client.SupportedProtos, func(offered string) bool {
 			return !slices.Contains(webProtocols, offered) && slices.Contains(protocols, offered)
 		})
 		return nil, errRead
-	}}).Handshake()
+	}}
+	err := tls.Server(prefixConn{rest: bytes.NewReader(prefix)}, config).Handshake()
 	return fromNode, !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF)
 }
 
@@ -414,7 +420,9 @@ func sniffMessageMap(b []byte) (fromNode, decided bool) {
 func sniffEncryptedFrame(b []byte) (fromNode, decided bool) {
 	const versionOffset, nonceOffset, nonceEnd, minLen = 4, 5, 17, 29
 	switch {
-	case len(b) > 0 && b[0] >= '\n', len(b) >= versionOffset && bigEndian(b[:versionOffset]) < minLen, len(b) > versionOffset && b[versionOffset] > 1:
+	case len(b) > 0 && b[0] >= '\n',
+		len(b) >= versionOffset && bigEndian(b[:versionOffset]) < minLen,
+		len(b) > versionOffset && b[versionOffset] > 1:
 		return false, true
 	case len(b) < nonceEnd:
 		return false, false

@@ -628,7 +628,9 @@ func (c *mockConn) wrapReset(op string, err error) error {
 	if err == nil || !c.reset.Load() {
 		return err
 	}
-	return &net.OpError{Op: op, Net: c.local.addr.Network(), Source: c.LocalAddr(), Addr: c.RemoteAddr(), Err: syscall.ECONNRESET}
+	return &net.OpError{
+		Op: op, Net: c.local.addr.Network(), Source: c.LocalAddr(), Addr: c.RemoteAddr(), Err: syscall.ECONNRESET,
+	}
 }
 
 // mockWriteDeadline is a context that is done when the write deadline passes or is changed.

@@ -213,10 +213,16 @@ func NewTLSTransport(config *TLSTransportConfig) (*TLSTransport, error) {
 }
 
 // openTLSTransport starts a transport on an open listener. dial opens its outgoing TCP connections.
-func openTLSTransport(c *TLSTransportConfig, setup *tlsSetup, log *logger, l net.Listener, dial func(ctx context.Context, network, addr string) (net.Conn, error)) *TLSTransport {
+func openTLSTransport(
+	c *TLSTransportConfig, setup *tlsSetup, log *logger, l net.Listener,
+	dial func(ctx context.Context, network, addr string) (net.Conn, error),
+) *TLSTransport {
 	t := &TLSTransport{
-		config: c, emit: newEmitter(c.MetricLabels, c.MetricSink),
-		dialRaw: dial, handshakeSlots: newStreamBudget(maxTLSHandshakes, 0), inboundSlots: newStreamBudget(c.MaxPeers, 0),
+		config:         c,
+		emit:           newEmitter(c.MetricLabels, c.MetricSink),
+		dialRaw:        dial,
+		handshakeSlots: newStreamBudget(maxTLSHandshakes, 0),
+		inboundSlots:   newStreamBudget(c.MaxPeers, 0),
 	}
 	t.current.Store(setup)
 	t.listeners = []net.Listener{l}
@@ -264,10 +270,14 @@ func (t *TLSTransport) EachMetric(yield func(name, help, kind, unit string, valu
 	put("dials_total", "Attempts to open a packet connection.", "counter", "", float64(stats.Dials))
 	put("dials_failed_total", "Failed attempts to open a packet connection.", "counter", "", float64(stats.DialsFailed))
 	put("refused_total", "Inbound connections that were rejected.", "counter", "", float64(stats.Refused))
-	put("packets_dropped_total", "Packets dropped because the queue was full or there was no connection.", "counter", "", float64(stats.PacketsDropped))
+	put("packets_dropped_total", "Packets dropped because the queue was full or there was no connection.",
+		"counter", "", float64(stats.PacketsDropped))
 	if _, renewAt, expiresAt := t.validity(); !expiresAt.IsZero() {
-		put("certificate_expiry_seconds", "Unix time at which the first of this node's certificates expires.", "gauge", "seconds", unixSeconds(expiresAt))
-		put("certificate_due_seconds", "When the first of this node's certificates should be replaced, in seconds since 1970.", "gauge", "seconds", unixSeconds(renewAt))
+		put("certificate_expiry_seconds", "Unix time at which the first of this node's certificates expires.",
+			"gauge", "seconds", unixSeconds(expiresAt))
+		put("certificate_due_seconds",
+			"When the first of this node's certificates should be replaced, in seconds since 1970.",
+			"gauge", "seconds", unixSeconds(renewAt))
 	}
 }
 
@@ -386,7 +396,10 @@ func (t *TLSTransport) dialNode(ctx context.Context, c *tlsConn, p *tlsPeer, to 
 // name is not known yet, it verifies the peer's certificate against the name in the reply.
 func (t *TLSTransport) exchangeHello(c *tlsConn, p *tlsPeer, to string) error {
 	v2 := strings.HasSuffix(c.ConnectionState().NegotiatedProtocol, helloV2Suffix)
-	h := tlsHello{v2: v2, kind: helloStream, port: uint16(t.advertisePort.Load()), node: cmp.Or(t.config.Name, t.localName()), to: to}
+	h := tlsHello{
+		v2: v2, kind: helloStream, port: uint16(t.advertisePort.Load()),
+		node: cmp.Or(t.config.Name, t.localName()), to: to,
+	}
 	if p != nil {
 		h.kind = helloPackets
 	}

@@ -514,7 +514,8 @@ func isTrusted(cert tls.Certificate, roots *x509.CertPool, now time.Time) bool {
 		return false
 	}
 	options := x509.VerifyOptions{
-		Roots: roots, Intermediates: x509.NewCertPool(), CurrentTime: now, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny},
+		Roots: roots, Intermediates: x509.NewCertPool(), CurrentTime: now,
+		KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny},
 	}
 	for _, issuer := range chain[1:] {
 		options.Intermediates.AddCert(issuer)
@@ -587,7 +588,8 @@ func normalizePEM(text string) ([]byte, error) {
 // which secret stores and configuration files wrap PEM data.
 func unwrapPEM(text string) string {
 	text = strings.ReplaceAll(stripEncodingMarks(text), "\r", "\n")
-	if inner, err := base64.StdEncoding.DecodeString(strings.Join(strings.Fields(text), "")); err == nil && bytes.Contains(inner, []byte("-----BEGIN ")) {
+	inner, err := base64.StdEncoding.DecodeString(strings.Join(strings.Fields(text), ""))
+	if err == nil && bytes.Contains(inner, []byte("-----BEGIN ")) {
 		return unwrapPEM(string(inner))
 	}
 	return pemEscapes.Replace(backslashes.ReplaceAllString(text, `\`))
@@ -630,7 +632,8 @@ func parsePEMBlock(kind, body string) (*pem.Block, error) {
 // certificate is not checked, because it may have the same name as the CA that signed it.
 func checkSelfSignature(cert *x509.Certificate) error {
 	signer := cert.AuthorityKeyId
-	if !cert.IsCA || !bytes.Equal(cert.RawIssuer, cert.RawSubject) || len(signer) > 0 && !bytes.Equal(signer, cert.SubjectKeyId) {
+	if !cert.IsCA || !bytes.Equal(cert.RawIssuer, cert.RawSubject) ||
+		len(signer) > 0 && !bytes.Equal(signer, cert.SubjectKeyId) {
 		return nil
 	}
 	err := cert.CheckSignature(cert.SignatureAlgorithm, cert.RawTBSCertificate, cert.Signature)

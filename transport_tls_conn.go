@@ -377,7 +377,8 @@ func (t *TLSTransport) enqueue(key peerKey, packet []byte) bool {
 	}
 	defer p.advance()
 	if p.conn == nil && time.Now().Before(p.redialAt) ||
-		p.numPackets >= t.config.MaxQueuePackets || len(p.frames)+tlsFrameHeaderLen+len(packet) > t.config.MaxQueueBytes {
+		p.numPackets >= t.config.MaxQueuePackets ||
+		len(p.frames)+tlsFrameHeaderLen+len(packet) > t.config.MaxQueueBytes {
 		return false
 	}
 	p.frames = appendFrame(p.frames, packet)
