@@ -333,7 +333,7 @@ func TestJoinerIsToldIfOnlyOneSideSpeaksTLS(t *testing.T) {
 	require.ErrorContains(t, err, "it speaks TLS")
 	require.NotErrorIs(t, err, ErrLabelMismatch)
 	_, err = secure.Join([]string{plain.LocalNode().Address()})
-	require.ErrorContains(t, err, "the other side may not speak TLS")
+	require.ErrorContains(t, err, "the peer may not be using TLS")
 }
 
 // A node that has no room for a stream, and none for a refusal either, is not taken for one of another label.

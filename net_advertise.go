@@ -475,7 +475,7 @@ func (t *baseTransport) FinalAdvertiseAddr(ip string, port int) (net.IP, int, er
 func resolveAdvertiseIP(addr string) (net.IP, error) {
 	ip, routable, err := resolveHostIP(addr, "AdvertisePort")
 	if err == nil && ip.Zone() != "" {
-		err = errors.New("has a zone, which other machines do not know")
+		err = errors.New("has a zone, which is meaningless to other hosts")
 	}
 	switch {
 	case err != nil:
@@ -495,7 +495,8 @@ func resolveBindIP(addr string, log *logger) (netip.Addr, error) {
 	}
 	ip, routable, err := resolveHostIP(addr, "BindPort")
 	if err != nil {
-		return netip.Addr{}, fmt.Errorf("bind address %q %w: give an IP address, or nothing for all interfaces", addr, err)
+		return netip.Addr{}, fmt.Errorf(
+			"bind address %q %w: use an IP address, or leave it empty for all interfaces", addr, err)
 	}
 	if routable != nil {
 		log.write(bindAddrIgnored, addr, ip.String(), routable.String())
@@ -520,11 +521,11 @@ func resolveHostIP(addr, portField string) (ip netip.Addr, routable net.IP, err 
 		return ip, nil, fmt.Errorf("has %s", char)
 	}
 	if _, _, err := net.SplitHostPort(addr); err == nil {
-		return ip, nil, fmt.Errorf("has a port, which belongs into %s", portField)
+		return ip, nil, fmt.Errorf("has a port, which belongs in %s", portField)
 	}
 	resolved, err := net.ResolveIPAddr("ip", addr) // prefers an IPv4 address
 	if err != nil {
-		return ip, nil, fmt.Errorf("is no IP address, and no known host (%w)", err)
+		return ip, nil, fmt.Errorf("is not an IP address or a known host name (%w)", err)
 	}
 	ip, _ = netip.AddrFromSlice(resolved.IP)
 	ip = ip.Unmap().WithZone(resolved.Zone)

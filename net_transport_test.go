@@ -703,7 +703,7 @@ func TestFinalAdvertiseAddr(t *testing.T) {
 		require.Equal(t, test.port, port, "a given port is used as it is")
 	}
 	for bad, why := range map[string]string{
-		"no host": "is no IP address, and no known host", "10.1.2.3:7946": "has a port, which belongs into AdvertisePort", "fe80::1%eth0": "has a zone",
+		"no host": "is not an IP address or a known host name", "10.1.2.3:7946": "has a port, which belongs in AdvertisePort", "fe80::1%eth0": "has a zone",
 		"https://10.1.2.3": `has the URL prefix "https://"`, "10.1.2.3，10.1.2.4": `has the full-width character "，"`,
 	} {
 		_, _, err := one.FinalAdvertiseAddr(bad, 1)

@@ -188,10 +188,11 @@ func NewTLSTransport(config *TLSTransportConfig) (*TLSTransport, error) {
 	logger := newLogger(&Config{Logger: cmp.Or(c.Logger, log.Default())})
 	logger.warnSuspiciousDurations(&c)
 	if c.TLS != nil && c.GetTLS != nil {
-		return nil, errors.New("TLSTransportConfig has both TLS and GetTLS: give one of them")
+		return nil, errors.New("TLSTransportConfig has both TLS and GetTLS: set only one of them")
 	}
 	if c.MaxQueueBytes > 0 && c.MaxQueueBytes < 1400 {
-		return nil, fmt.Errorf("TLSTransportConfig.MaxQueueBytes is %d, and a packet can have 1400 bytes", c.MaxQueueBytes)
+		return nil, fmt.Errorf("TLSTransportConfig.MaxQueueBytes is %d: it must hold a packet of 1400 bytes",
+			c.MaxQueueBytes)
 	}
 	c.setDefaults()
 	setup, err := c.loadSetup(nil)
@@ -380,7 +381,7 @@ func (t *TLSTransport) dialNode(ctx context.Context, c *tlsConn, p *tlsPeer, to 
 	if err == nil {
 		err = t.exchangeHello(c, p, to.Name)
 	} else if errors.As(err, new(tls.RecordHeaderError)) || errors.Is(err, io.EOF) {
-		err = fmt.Errorf("the other side may not speak TLS: %w", err)
+		err = fmt.Errorf("the peer may not be using TLS: %w", err)
 	}
 	if !stop() {
 		err = ctx.Err()
@@ -418,11 +419,11 @@ func (t *TLSTransport) exchangeHello(c *tlsConn, p *tlsPeer, to string) error {
 	reply, err := readHello(c)
 	switch {
 	case isTLSAlert(err):
-		return fmt.Errorf("the other side refuses the certificate of this node: %w", err)
+		return fmt.Errorf("the peer refuses the certificate of this node: %w", err)
 	case err != nil:
 		return err
 	case reply.kind == helloRejected:
-		return fmt.Errorf("the other side refuses this node: %s", reply.node)
+		return fmt.Errorf("the peer refuses this node: %s", reply.node)
 	case to == "":
 		return c.setup.verifyClaimedName(reply.node, c.ConnectionState())
 	}

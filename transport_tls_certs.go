@@ -40,8 +40,8 @@ const tlsProtocol = "memberlist-tls"
 const helloV2Suffix = "/2"
 
 var (
-	errNoPeerCertificate = errors.New("the other side has shown no certificate")
-	errNotANode          = errors.New("the other side is not a node of this library, since it does not agree on the protocol")
+	errNoPeerCertificate = errors.New("the peer did not present a certificate")
+	errNotANode          = errors.New("the peer is not a node of this library: no common ALPN protocol")
 )
 
 // VerifyNodeName checks that the peer's certificate is valid for node, which must match one of its
@@ -226,11 +226,12 @@ func validateTLSConfig(c *tls.Config) error {
 	verifies := c.ClientAuth != tls.RequestClientCert && c.ClientAuth != tls.RequireAnyClientCert
 	switch {
 	case !accepts || !dials:
-		return errors.New("the TLS configuration has no certificate for both directions: set Certificates, or GetCertificate and GetClientCertificate")
+		return errors.New("the TLS configuration has no certificate for both client and server use: " +
+			"set Certificates, or GetCertificate and GetClientCertificate")
 	case c.RootCAs == nil && !c.InsecureSkipVerify:
-		return errors.New("the TLS configuration has no RootCAs: anybody with a certificate of a public authority would be trusted")
+		return errors.New("the TLS configuration has no RootCAs: any certificate from a public CA would be trusted")
 	case c.RootCAs == nil && c.ClientCAs == nil && verifies && c.GetConfigForClient == nil:
-		return errors.New("the TLS configuration has no ClientCAs: anybody with a certificate of a public authority would be let in")
+		return errors.New("the TLS configuration has no ClientCAs: any certificate from a public CA would be accepted")
 	}
 	return nil
 }
@@ -570,7 +571,7 @@ func normalizePEM(text string) ([]byte, error) {
 	for i, found := range pemBlock.FindAllStringSubmatch(text, -1) {
 		kind, body := found[1], found[2]
 		if kind != found[3] {
-			return nil, fmt.Errorf("after BEGIN %s there is END %s", kind, found[3])
+			return nil, fmt.Errorf("BEGIN %s is closed by END %s", kind, found[3])
 		}
 		block, err := parsePEMBlock(kind, body)
 		if err != nil {

@@ -246,9 +246,9 @@ func readHello(r io.Reader) (tlsHello, error) {
 	h := tlsHello{v2: fixed[0] == helloV2, kind: fixed[1], port: binary.BigEndian.Uint16(fixed[2:])}
 	switch {
 	case fixed[0] != helloV1 && !h.v2:
-		return tlsHello{}, fmt.Errorf("a hello of version %d: %w", fixed[0], ErrMalformed)
+		return tlsHello{}, fmt.Errorf("unknown hello version %d: %w", fixed[0], ErrMalformed)
 	case h.kind != helloStream && h.kind != helloPackets && h.kind != helloRejected:
-		return tlsHello{}, fmt.Errorf("a hello of kind %d: %w", h.kind, ErrMalformed)
+		return tlsHello{}, fmt.Errorf("unknown hello kind %d: %w", h.kind, ErrMalformed)
 	}
 	var err error
 	if h.node, err = readHelloName(r); err == nil && h.v2 {
@@ -265,7 +265,7 @@ func readHelloName(r io.Reader) (string, error) {
 	}
 	name := make([]byte, min(binary.BigEndian.Uint16(size[:]), maxNameLen+1))
 	if len(name) > maxNameLen {
-		return "", newKindError(ErrTooLarge, "a hello with a name of more than %d bytes", maxNameLen)
+		return "", newKindError(ErrTooLarge, "name in hello is longer than %d bytes", maxNameLen)
 	}
 	_, err := io.ReadFull(r, name)
 	return string(name), err

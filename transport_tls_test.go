@@ -870,7 +870,7 @@ func TestTLSConfigurationIsChecked(t *testing.T) {
 	good := ca.config("a")
 	for want, config := range map[string]*TLSTransportConfig{
 		"TLS is missing":       {},
-		"give one of them":     {TLS: good, GetTLS: func() (*tls.Config, error) { return good, nil }},
+		"set only one of them": {TLS: good, GetTLS: func() (*tls.Config, error) { return good, nil }},
 		"no certificate":       {TLS: &tls.Config{RootCAs: ca.pool()}},
 		"GetClientCertificate": {TLS: &tls.Config{RootCAs: ca.pool(), GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return nil, nil }}},
 		"no RootCAs":           {TLS: &tls.Config{Certificates: good.Certificates}},
@@ -878,7 +878,7 @@ func TestTLSConfigurationIsChecked(t *testing.T) {
 		"is nil":               {GetTLS: func() (*tls.Config, error) { return nil, nil }},
 		"MaxQueueBytes is 4":   {TLS: good, MaxQueueBytes: 4},
 		"not now":              {GetTLS: func() (*tls.Config, error) { return nil, errors.New("not now") }},
-		"is no IP address":     {TLS: good, BindAddr: "[::1"},
+		"is not an IP address": {TLS: good, BindAddr: "[::1"},
 		"failed to start":      {TLS: good, BindAddr: "192.0.2.1"},
 	} {
 		_, err := NewTLSTransport(config)

@@ -128,10 +128,10 @@ func TestBindAddressCanBeAHostName(t *testing.T) {
 // What is no address is an error that says what to do.
 func TestBindAddressThatIsNoneSaysSo(t *testing.T) {
 	for bind, want := range map[string]string{
-		"[::1":           `bind address "[::1" is no IP address, and no known host (lookup [::1: no such host): give an IP address, or nothing for all interfaces`,
-		"127.0.0.1:7946": `bind address "127.0.0.1:7946" has a port, which belongs into BindPort: give an IP address, or nothing for all interfaces`,
-		"[::1]:7946":     `bind address "[::1]:7946" has a port, which belongs into BindPort: give an IP address, or nothing for all interfaces`,
-		"host:7946":      `bind address "host:7946" has a port, which belongs into BindPort: give an IP address, or nothing for all interfaces`,
+		"[::1":           `bind address "[::1" is not an IP address or a known host name (lookup [::1: no such host): use an IP address, or leave it empty for all interfaces`,
+		"127.0.0.1:7946": `bind address "127.0.0.1:7946" has a port, which belongs in BindPort: use an IP address, or leave it empty for all interfaces`,
+		"[::1]:7946":     `bind address "[::1]:7946" has a port, which belongs in BindPort: use an IP address, or leave it empty for all interfaces`,
+		"host:7946":      `bind address "host:7946" has a port, which belongs in BindPort: use an IP address, or leave it empty for all interfaces`,
 	} {
 		_, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{BindAddrs: []string{bind}})
 		require.EqualError(t, err, want)
@@ -139,7 +139,7 @@ func TestBindAddressThatIsNoneSaysSo(t *testing.T) {
 	cfg := loopbackConfig("n1")
 	cfg.BindAddr = "[::1"
 	_, err := memberlist.Create(cfg)
-	require.ErrorContains(t, err, `could not set up network transport: failed to obtain an address: bind address "[::1" is no IP address`)
+	require.ErrorContains(t, err, `could not set up network transport: failed to obtain an address: bind address "[::1" is not an IP address`)
 }
 
 // The methods that count are one level above those of the NetTransport.
