@@ -1,5 +1,18 @@
 package memberlist
 
+// This file implements state exchanges, the streams on which two nodes send each other their member
+// lists for joins and anti-entropy. Every message of a state exchange has the same form: a header,
+// node records, and the application's user state (W51, W94). There are two kinds of exchange:
+//
+//   - In a push/pull, each side sends its complete state. An initiator that only inspects the
+//     responder's state, as Peek does, sends no records, and a leaving node sends only its own
+//     record.
+//   - In a delta sync, the two sides first compare digests, and then send only the records that
+//     differ.
+//
+// The file also contains the steps that both kinds share, the encoding of their messages, and
+// streamManager, which owns all streams of a node.
+
 import (
 	"cmp"
 	"context"
@@ -17,19 +30,8 @@ import (
 	"unsafe"
 )
 
-// An exchange is a conversation on a stream in which two nodes tell each other about the members. All that they say has
-// the same form: a header, records of nodes, and state of the program (W51, W94). This file has what all exchanges have
-// in common: how a side says something and hears the other one, and what it does with the records. Other files have who
-// says what:
-//
-//   - push_pull.go: each side says everything that it knows. Who only looks sends no records, and
-//     who leaves sends its own.
-//   - delta_exchange.go: the sides compare digests first, and send the records that differ.
-//   - peek.go: a program outside of the cluster looks.
-//
-// push_pull.go also writes and reads the messages.
-
-// streamManager makes the exchanges and the other streams of a node, and serves those that other nodes open.
+// streamManager opens a node's outbound streams, for state exchanges and all other purposes, and
+// serves its inbound streams.
 type streamManager struct {
 	nodeDeps
 	framer    *framer
@@ -37,30 +39,31 @@ type streamManager struct {
 	engine    *engine
 	announcer *selfAnnouncer
 
-	numOpen          atomic.Int64  // streams
-	inboundSlots     *streamBudget // streams that others opened
-	numRejecting     atomic.Int32  // excess streams that are being answered with an error
-	responderSlots   *streamBudget // of the exchanges that others began: each one holds 1
-	memory           *streamBudget // of streams
-	deliveryMemory   *streamBudget // of user messages that came on streams
-	numFallbackPings atomic.Int32  // that are under way
+	numOpen          atomic.Int64  // open streams in both directions
+	inboundSlots     *streamBudget // one unit per open inbound stream
+	numRejecting     atomic.Int32  // excess streams that are being sent an error response
+	responderSlots   *streamBudget // one unit per inbound state exchange being served
+	memory           *streamBudget // bytes held by streams
+	deliveryMemory   *streamBudget // bytes of user messages that await NotifyMsg
+	numFallbackPings atomic.Int32  // TCP fallback pings in progress
 
 	reliablePeers reliablePeers
 	deliveryQueue deliveryQueue
 
-	exchangePool sync.Pool    // *exchange, of which only the lists are used again
-	userStateLen atomic.Int64 // of the last LocalState
+	exchangePool sync.Pool    // holds *stateExchange values, for reuse of their record slices
+	userStateLen atomic.Int64 // length of the most recent result of LocalState
 	lastExchange atomic.Pointer[lastExchange]
 	rejections   keyRejections
 }
 
-// lastExchange is the last exchange that succeeded.
+// lastExchange describes the most recent successful state exchange.
 type lastExchange struct {
 	at   time.Time
-	peer string // name, or address where the name is not known
+	peer string // the peer's name, or its address if the name is unknown
 }
 
-// lastExchangeAt returns when an exchange last succeeded, or zero if none did.
+// lastExchangeAt returns the time of the most recent successful state exchange, or the zero time if
+// there has not been one.
 func (sm *streamManager) lastExchangeAt() time.Time {
 	if last := sm.lastExchange.Load(); last != nil {
 		return last.at
@@ -68,24 +71,25 @@ func (sm *streamManager) lastExchangeAt() time.Time {
 	return time.Time{}
 }
 
-// stateExchange is what the two sides of an exchange know and say.
+// stateExchange holds the data that one side of a push/pull or delta sync sends and receives.
 type stateExchange struct {
-	kind        messageType     // of all messages: pushPullMsg or deltaMsg
-	join        bool            // it is a join
-	initiator   bool            // this side opened the stream, so a join is its own
-	local       []nodeRecord    // of this node
-	remote      []pushNodeState // in the last message of the other side
-	delta       deltaHeader     // of that message, in a delta exchange
-	userState   []byte          // comes with one of the messages
-	hashSeed    uint64          // of the sums of a delta exchange
-	viewChanged bool            // merging changed this node's view
-	journal     []byte          // asks for the journal of this node, or is that of the other side
+	kind        messageType     // type of all messages: pushPullMsg or deltaMsg
+	join        bool            // whether the exchange is a join
+	initiator   bool            // the local node opened the stream, so a join is its own
+	local       []nodeRecord    // snapshot of the local member table
+	remote      []pushNodeState // records in the peer's latest message
+	delta       deltaHeader     // header of the peer's latest message in a delta sync
+	userState   []byte          // the peer's user state, which arrives with one of its messages
+	hashSeed    uint64          // seed of the bucket digests in a delta sync
+	viewChanged bool            // whether the merge changed the local view
+	journal     []byte          // the peer's journal request, or its journal (W97)
 }
 
-// maxPooledRecords is the length up to which lists are reused.
+// maxPooledRecords is the largest capacity of a record slice that is reused.
 const maxPooledRecords = 16 << 10
 
-// initExchange makes the conversation an exchange.
+// initExchange prepares the stream for a state exchange of the given kind, reusing the record
+// slices of an earlier exchange if possible.
 func (ps *peerStream) initExchange(kind messageType) {
 	if pooled, ok := ps.manager.exchangePool.Get().(*stateExchange); ok {
 		ps.exchange = *pooled
@@ -93,7 +97,7 @@ func (ps *peerStream) initExchange(kind messageType) {
 	ps.exchange.kind = kind
 }
 
-// releaseRecords keeps the memory of the lists for other exchanges.
+// releaseRecords returns the exchange's record slices to the pool, for use by later exchanges.
 func (ps *peerStream) releaseRecords() {
 	clear(ps.exchange.local)
 	clear(ps.exchange.remote[:cap(ps.exchange.remote)])
@@ -103,7 +107,7 @@ func (ps *peerStream) releaseRecords() {
 	ps.exchange.local, ps.exchange.remote = nil, nil
 }
 
-// dialExchange opens a stream for an exchange.
+// dialExchange opens a stream for a state exchange that the local node initiates.
 func (sm *streamManager) dialExchange(ctx context.Context, to Address, timeout time.Duration, kind messageType) (*peerStream, error) {
 	ps, err := sm.dial(ctx, to, timeout)
 	if err != nil {
@@ -116,14 +120,17 @@ func (sm *streamManager) dialExchange(ctx context.Context, to Address, timeout t
 	return ps, nil
 }
 
-// loadLocalState reads the records of this node.
+// loadLocalState takes a snapshot of the local member table and stores it in ps.exchange.local.
 func (ps *peerStream) loadLocalState() {
 	ps.manager.engine.read(func(c *core, now instant) { ps.exchange.local = c.appendRecords(now, ps.exchange.local[:0]) })
 }
 
-// sendState sends records, and the program's state if wanted. delta is nil in a push/pull. It may take TCPTimeout. All memory
-// that it needs is charged: the user state, the message, and its compressed or encrypted form. A message that is too
-// long for every node is an error (W62).
+// sendState sends one message with the given records and, if withUserState is set, the
+// application's user state. delta is nil in a push/pull. Sending may take up to TCPTimeout.
+//
+// All memory that the message needs is charged to the stream: the user state, the encoded message,
+// and its compressed or encrypted form. A message that is too long for any node to accept is an
+// error (W62).
 func (ps *peerStream) sendState(delta *deltaHeader, records []nodeRecord, withUserState bool) error {
 	ps.extendDeadline()
 	userState, err := ps.localUserState(withUserState)
@@ -138,15 +145,16 @@ func (ps *peerStream) sendState(delta *deltaHeader, records []nodeRecord, withUs
 	if withUserState {
 		fullSize := len(msg)
 		if ps.exchange.kind != pushPullMsg {
-			fullSize = maxEncodedStateLen(ps.exchange.local, len(userState)) // about what a full exchange would send
+			// Report the approximate size that a push/pull would have had.
+			fullSize = maxEncodedStateLen(ps.exchange.local, len(userState))
 		}
 		ps.reportLocalState(fullSize)
 	}
 	return ps.write(msg)
 }
 
-// localUserState asks the program for its state, if that is wanted, and charges its length. Before the call, it charges
-// the length of the last state.
+// localUserState calls the delegate's LocalState, if wanted is set, and charges the length of the
+// result to the stream. The length of the previous result is charged in advance, as an estimate.
 func (ps *peerStream) localUserState(wanted bool) ([]byte, error) {
 	if !wanted || ps.manager.config.effectiveDelegate() == nil {
 		return nil, nil
@@ -166,16 +174,18 @@ func (ps *peerStream) localUserState(wanted bool) ([]byte, error) {
 	return userState, ps.codec.charge(max(0, len(userState)-expected))
 }
 
-// receiveState reads the next message of the other side, or its refusal (W50). It may take TCPTimeout.
+// receiveState reads the peer's next message, or returns the peer's error response as an error
+// (W50). It may take up to TCPTimeout.
 func (ps *peerStream) receiveState() error {
 	ps.extendDeadline()
-	if !ps.exchange.initiator && !supportsMultipleWrites(ps.manager.transport) { // the opener may get the answer only when the stream ends
+	// With a custom transport, the initiator may not receive the response until the stream ends.
+	if !ps.exchange.initiator && !supportsMultipleWrites(ps.manager.transport) {
 		defer time.AfterFunc(ps.manager.config.TCPTimeout/2, ps.closeConn).Stop()
 	}
 	kind, err := ps.readResponseType()
 	switch {
 	case closedByPeer(err) && !errors.Is(err, errResetEarly) && ps.exchange.initiator:
-		// W41, W48: that is all there is to see of it from here.
+		// A closed stream is the only symptom that the initiator gets to see (W41, W48).
 		return newKindError(ErrLabelMismatch, "no answer, which can mean that the labels differ, or that only one side uses TLS: %w", err)
 	case err != nil:
 		return err
@@ -194,8 +204,9 @@ func (ps *peerStream) receiveState() error {
 	return newKindError(ErrMalformed, "received invalid msgType (%d), expected %s (%d) %s", kind, wanted, ps.exchange.kind, LogConn(ps.conn))
 }
 
-// roundTrip says something and hears the answer. A node that refuses a stream answers and closes it, perhaps before it has
-// read everything, so there can be an answer even if sending fails.
+// roundTrip sends one message and reads the peer's response. A peer that rejects a stream may
+// respond and close it before reading the whole message, so there can be a response even if sending
+// fails.
 func (ps *peerStream) roundTrip(delta *deltaHeader, records []nodeRecord, withUserState bool) error {
 	sendErr := ps.sendState(delta, records, withUserState)
 	if sendErr != nil && !closedByPeer(sendErr) {
@@ -204,7 +215,8 @@ func (ps *peerStream) roundTrip(delta *deltaHeader, records []nodeRecord, withUs
 	return cmp.Or(ps.receiveState(), sendErr)
 }
 
-// readState reads what the other side says after the type byte.
+// readState reads the body of the peer's message, whose type byte has already been consumed. The
+// initiator ignores the Join flag of a response (W56).
 func (ps *peerStream) readState() error {
 	join := ps.exchange.join
 	err := ps.exchange.read(&ps.codec)
@@ -217,7 +229,8 @@ func (ps *peerStream) readState() error {
 	return err
 }
 
-// admit decides which records of the other side are merged. This node's table may have changed since it was read.
+// admit decides which of the peer's records will be merged. It takes a new snapshot of the local
+// member table, which may have changed since the previous one.
 func (ps *peerStream) admit() error {
 	if err := ps.prepareAdmission(); err != nil {
 		return err
@@ -225,18 +238,22 @@ func (ps *peerStream) admit() error {
 	return ps.manager.admitRemoteState(ps.codec.ctx, &ps.exchange)
 }
 
+// prepareAdmission loads the local state that admitRemoteState needs, and charges the memory that
+// admission will use.
 func (ps *peerStream) prepareAdmission() error {
 	ps.loadLocalState()
-	if ps.exchange.join && ps.manager.config.effectiveMerge() != nil { // it gets a copy of the nodes
+	// The MergeDelegate receives a copy of the remote nodes.
+	if ps.exchange.join && ps.manager.config.effectiveMerge() != nil {
 		return ps.codec.charge(ps.codec.consumed + len(ps.exchange.remote)*int(unsafe.Sizeof(Node{})))
 	}
 	return nil
 }
 
-// merge applies what the other side said, after admit. It returns the number of the last event.
+// merge applies the peer's records and user state, which admit must have accepted. It returns the
+// sequence number of the last event.
 func (ps *peerStream) merge() (eventSeq uint64) {
 	sender := ""
-	if !ps.exchange.initiator && len(ps.exchange.remote) == 1 { // members list more
+	if !ps.exchange.initiator && len(ps.exchange.remote) == 1 { // a member would list more nodes
 		sender = remoteAddrString(ps.conn)
 	}
 	eventSeq = ps.manager.engine.step(func(c *core, now instant) {
@@ -254,14 +271,16 @@ func (ps *peerStream) merge() (eventSeq uint64) {
 		_ = ps.manager.engine.events.wait(ps.codec.ctx, eventSeq)
 		ps.manager.dispatcher.callMergeRemoteState(ps.exchange.userState, ps.exchange.join)
 	}
-	if ps.exchange.initiator || len(ps.exchange.remote) > 0 { // otherwise somebody only looked, as Peek does
+	// An inbound exchange without records is only an inspection, such as Peek, and does not count.
+	if ps.exchange.initiator || len(ps.exchange.remote) > 0 {
 		ps.manager.lastExchange.Store(&lastExchange{time.Now(), ps.peerName()})
 	}
 	return eventSeq
 }
 
-// peerName returns the name of the other side, or its address if the name is not known. Who began the exchange is the first
-// node that is listed at its address, since nodes of this library begin with themselves (W54).
+// peerName returns the peer's name, or its address if the name is unknown. A responder identifies
+// the initiator as the first node listed at the connection's remote IP address, because nodes of
+// this library list themselves first (W54).
 func (ps *peerStream) peerName() string {
 	from := remoteAddrPort(ps.conn).Addr()
 	for i := range ps.exchange.remote {
@@ -272,18 +291,20 @@ func (ps *peerStream) peerName() string {
 	return cmp.Or(ps.to.Name, ps.to.Addr, remoteAddrString(ps.conn))
 }
 
-// initiatorAddress returns where the node that began the exchange receives packets: at the port of the node that is listed at its
-// address or, if there is none, of the first one.
+// initiatorAddress returns the address at which the initiator receives packets. It combines the
+// connection's remote IP address with the port of the node listed at that address or, if there is
+// no such node, with the port of the first node listed.
 func (ps *peerStream) initiatorAddress() Address {
 	from := remoteAddrPort(ps.conn).Addr()
 	n := &ps.exchange.remote[max(0, slices.IndexFunc(ps.exchange.remote, func(n pushNodeState) bool { return addrPortOf(n.Addr, 0).Addr() == from }))]
 	return Address{Addr: netip.AddrPortFrom(from, n.Port).String(), Name: n.Name.clone()}
 }
 
+// errTooManyPushPulls rejects an inbound state exchange that did not get a slot in time (W89).
 var errTooManyPushPulls = errors.New("Too many pending push/pull requests")
 
-// serveExchange answers an exchange that another node began: it reads the first message, answers, and merges
-// (W57). If it refuses, it sends the reason (W89).
+// serveExchange serves a state exchange that a peer initiated: it reads the first message,
+// responds, and merges (W57). If it rejects the exchange, it sends the reason to the peer (W89).
 func (ps *peerStream) serveExchange(kind messageType) error {
 	ps.initExchange(kind)
 	err := ps.readState()
@@ -296,8 +317,9 @@ func (ps *peerStream) serveExchange(kind messageType) error {
 	return err
 }
 
-// respond answers the first message of an exchange, and merges. The table is not read before the exchange has a place:
-// there are more streams than places.
+// respond responds to the first message of a state exchange, and then merges. It does not copy the
+// member table until the exchange has a responder slot, because there can be more streams than
+// slots.
 func (ps *peerStream) respond() error {
 	slot := ps.codec.withBudget(ps.manager.responderSlots)
 	defer slot.release()
@@ -308,7 +330,7 @@ func (ps *peerStream) respond() error {
 	if string(ps.exchange.journal) == journalFormat {
 		return ps.respondWithJournal()
 	}
-	if len(ps.exchange.remote) > 0 { // otherwise somebody only looks
+	if len(ps.exchange.remote) > 0 { // without records, the initiator is only inspecting
 		ps.manager.announcer.reviseAddr(ps.codec.ctx, ps.conn, ps.initiatorAddress())
 	}
 	respond := ps.respondToPushPull
@@ -322,8 +344,9 @@ func (ps *peerStream) respond() error {
 	return err
 }
 
-// errorResponseText returns what the other side learns of an error, or "" if it learns nothing. It cannot learn anything if
-// its stream has ended. v0.7.0 accepts an error as an answer at any time, although it sends fewer.
+// errorResponseText returns the text of the error response for err, or "" if no response should be
+// sent. A peer whose stream has ended cannot receive one. v0.7.0 accepts an error response at any
+// point, although it sends them in fewer cases.
 func (ps *peerStream) errorResponseText(err error) string {
 	rejected := (*RejectedError)(nil)
 	switch {
@@ -337,8 +360,8 @@ func (ps *peerStream) errorResponseText(err error) string {
 	return ""
 }
 
-// join makes the push/pull of a Join with one node. It returns the number of the last event that the
-// exchange caused. cb may be nil.
+// join performs the push/pull of a Join with one node. It returns the sequence number of the last
+// event that the exchange caused. cb may be nil.
 func (sm *streamManager) join(ctx context.Context, to Address, cb *reentry) (eventSeq uint64, err error) {
 	ps, err := sm.dialExchange(ctx, to, sm.config.TCPTimeout, pushPullMsg)
 	if err != nil {
@@ -348,8 +371,8 @@ func (sm *streamManager) join(ctx context.Context, to Address, cb *reentry) (eve
 	return ps.pushPull(true, cb)
 }
 
-// pushPull makes a full exchange on an open stream: each side sends its complete state. cb is nil
-// unless the exchange is to bring back the local node.
+// pushPull performs a push/pull as the initiator on an open stream: each side sends its complete
+// state. cb is nil unless the exchange is meant to bring the local node back after a leave.
 func (ps *peerStream) pushPull(join bool, cb *reentry) (eventSeq uint64, err error) {
 	ps.manager.log.write(pushPullStarted, ps.to.Name, remoteAddrString(ps.conn))
 	defer ps.manager.meter.observeSince(pushPullTime, ps.dialedAt)
@@ -370,12 +393,14 @@ func (ps *peerStream) pushPull(join bool, cb *reentry) (eventSeq uint64, err err
 	return ps.merge(), nil
 }
 
-// maxAdmissionWait is half the TCPTimeout of DefaultLocalConfig: how long the other side waits is not known.
+// maxAdmissionWait limits how long a responder delays its state while the delegates decide. The
+// initiator's timeout is unknown, so this is half the TCPTimeout of DefaultLocalConfig.
 const maxAdmissionWait = 500 * time.Millisecond
 
-// respondToPushPull judges what the other side said, and sends this node's state with the join flag that it received
-// (W56). If the versions do not go together, it still answers, and the other side finds the same problem (W57). If the
-// delegates take so long that the other side might give up, it answers before their verdict, as hashicorp/memberlist always does.
+// respondToPushPull runs admission on the initiator's records and sends the local state, echoing
+// the Join flag (W56). If the versions are incompatible, it still sends the state, and the
+// initiator detects the same problem (W57). If the delegates take so long that the initiator might
+// time out, it sends the state before they have decided, as hashicorp/memberlist always does.
 func (ps *peerStream) respondToPushPull() error {
 	if err := ps.prepareAdmission(); err != nil {
 		return fmt.Errorf("push/pull refused: %w", err)
@@ -392,11 +417,12 @@ func (ps *peerStream) respondToPushPull() error {
 	if err := <-sent; err != nil || rejection == nil {
 		return err
 	}
-	return errors.New("failed push/pull merge: " + rejection.Error()) // it is not told
+	// The rejection is deliberately not wrapped, so that it is not sent to the initiator.
+	return errors.New("failed push/pull merge: " + rejection.Error())
 }
 
-// respondWithJournal sends the journal of this node, and nothing else: its members are known to who asks, and the state of the
-// program can be long (W97).
+// respondWithJournal responds to a journal request with the local journal and nothing else (W97).
+// The requester already knows the members, and the user state can be large.
 func (ps *peerStream) respondWithJournal() error {
 	report := journalSnapshot{ProbeInterval: ps.manager.config.ProbeInterval.Milliseconds()}
 	if err := ps.codec.charge(2 * maxJournalBytes); err != nil {
@@ -408,8 +434,10 @@ func (ps *peerStream) respondWithJournal() error {
 	return ps.write((&pushPullHeader{Past: report.appendTo(nil)}).appendTo(nil))
 }
 
-// recordsWithTombstones returns the records of this node and, unless it is joining, those of the lost members: who only looks wants
-// to know them, a member tells if one of them has left or was forgotten, and a newcomer searches for them as well.
+// recordsWithTombstones returns the records to send in a push/pull: the local snapshot and, unless
+// the local node is joining, the tombstones of lost nodes. An inspecting client wants to see the
+// lost nodes, a member reports back if one of them has left or been forgotten, and a joining node
+// helps to reconnect to them.
 func (ps *peerStream) recordsWithTombstones() []nodeRecord {
 	all := slices.Clip(ps.exchange.local)
 	if !ps.exchange.join || !ps.exchange.initiator {
@@ -418,7 +446,9 @@ func (ps *peerStream) recordsWithTombstones() []nodeRecord {
 			if !ps.exchange.initiator {
 				all = c.appendMissedTombstones(now, all, ps.exchange.remote)
 			}
-			if !ps.exchange.initiator && len(ps.exchange.remote) == 0 { // who asks is no member, or wants to know the address of this node
+			// An initiator without records is either not a member, or wants to learn the local
+			// node's address.
+			if !ps.exchange.initiator && len(ps.exchange.remote) == 0 {
 				all = c.addressChecker.appendConflicts(now, all, false)
 			}
 		})
@@ -426,7 +456,8 @@ func (ps *peerStream) recordsWithTombstones() []nodeRecord {
 	return all
 }
 
-// reportLocalState reports the size of this node's state, and the nodes in it.
+// reportLocalState updates the metrics for the size of the local state, in bytes, and for the
+// number of nodes in each state.
 func (ps *peerStream) reportLocalState(size int) {
 	var counts [4]int
 	for i := range ps.exchange.local {
@@ -439,13 +470,14 @@ func (ps *peerStream) reportLocalState(size int) {
 	ps.manager.meter.gauge(metricSizeLocal, size)
 }
 
-// runPushPull makes a full exchange for which no caller waits.
+// runPushPull performs a background push/pull with n, and logs a failure at the given level.
 func (sm *streamManager) runPushPull(n *Node, level logLevel) {
 	_, err := sm.pushPullWith(sm.lifecycle.ctx, n)
 	sm.reportFailure(level, n, err)
 }
 
-// reportFailure logs the error of an exchange for which no caller waits, if there is one.
+// reportFailure logs the error, if any, of a background state exchange. It also records an
+// observation in the journal if the connection was refused or the peer did not respond.
 func (sm *streamManager) reportFailure(level logLevel, n *Node, err error) {
 	if err != nil && !sm.lifecycle.isShutdown() {
 		switch leaveNoticeResultOf(err) {
@@ -458,13 +490,15 @@ func (sm *streamManager) reportFailure(level logLevel, n *Node, err error) {
 	}
 }
 
-// recordObservation notes in the journal what may explain a change of another node.
+// recordObservation adds an observation to the journal that may later explain a change in a peer's
+// state.
 func (sm *streamManager) recordObservation(reason ChangeReason, about *Node) {
 	sm.engine.read(func(c *core, now instant) { c.journal.observe(newObservation(now, reason, about.Name, "")) })
 }
 
-// pushPullWith makes a full exchange with a member. It returns the number of the last event that it caused. Another node may
-// have the address by now. Then the member has not answered.
+// pushPullWith performs a push/pull with a member, and returns the sequence number of the last
+// event that the exchange caused. Another node may have taken over the member's address, in which
+// case the exchange does not count as contact with the member.
 func (sm *streamManager) pushPullWith(ctx context.Context, n *Node) (eventSeq uint64, err error) {
 	ps, err := sm.dialExchange(ctx, n.FullAddress(), sm.config.TCPTimeout, pushPullMsg)
 	if err != nil {
@@ -481,9 +515,10 @@ func (sm *streamManager) pushPullWith(ctx context.Context, n *Node) (eventSeq ui
 	return eventSeq, err
 }
 
-// verifyAndPushPull makes a full exchange with a lost node that answered, or a member that does not answer pings. Without a
-// label, it first asks the node for its members without telling it any: the name and the address may belong to another
-// cluster now, and a node that hears of others makes them members.
+// verifyAndPushPull performs a push/pull with a lost node that has responded, or with a member that
+// does not ack pings. Unless a label keeps clusters apart, it first fetches the peer's member list
+// without sending any records. The name and address may belong to another cluster by now, and a
+// node that receives records adds them as members.
 func (sm *streamManager) verifyAndPushPull(n *Node) {
 	if sm.config.enforcesLabel() {
 		sm.runPushPull(n, levelDebug)
@@ -503,8 +538,8 @@ func (sm *streamManager) verifyAndPushPull(n *Node) {
 	}
 }
 
-// fetchRemoteState makes a push/pull in which this node sends only the given records, and merges nothing. It passes on the nodes
-// that the other side lists.
+// fetchRemoteState performs a push/pull that sends only the given records and does not merge
+// anything. It calls inspect with the records that the peer sent.
 func (sm *streamManager) fetchRemoteState(ctx context.Context, to Address, timeout time.Duration, records []nodeRecord, inspect func([]pushNodeState)) error {
 	ps, err := sm.dialExchange(ctx, to, timeout, pushPullMsg)
 	if err != nil {
@@ -517,7 +552,8 @@ func (sm *streamManager) fetchRemoteState(ctx context.Context, to Address, timeo
 	return err
 }
 
-// identify asks a node at which address it lists itself, and passes that to the core.
+// identify finds out at which address a node lists itself in a push/pull, and passes the result to
+// the core.
 func (sm *streamManager) identify(t streamTask) {
 	ctx, cancel := context.WithTimeout(sm.lifecycle.ctx, t.timeout)
 	defer cancel()
@@ -533,15 +569,16 @@ func (sm *streamManager) identify(t streamTask) {
 	sm.engine.step(func(c *core, now instant) { c.addressChecker.handleIdentity(now, t.check, addr) })
 }
 
-// sendLeave tells another node on a stream that this one leaves. The answer proves that the other side has read it.
-// It is read to its end, since the other side merges only after it has sent everything, and if the versions go
-// together, as this side checks too (W90).
+// sendLeave announces the local node's leave to a peer on a stream (W90). The response proves that
+// the peer has read the announcement. The peer merges only after it has sent its whole response,
+// and only if the versions are compatible, so sendLeave reads the response to its end and repeats
+// the version check.
 func (sm *streamManager) sendLeave(t streamTask) {
 	ctx, cancel := context.WithTimeout(sm.lifecycle.ctx, t.timeout)
 	defer cancel()
 	var versionErr error
 	err := sm.fetchRemoteState(ctx, t.node.FullAddress(), t.timeout, []nodeRecord{t.leave.record}, func(remote []pushNodeState) {
-		self := sm.engine.self.Load().withState(StateAlive) // as the others know it
+		self := sm.engine.self.Load().withState(StateAlive) // as the peers know the local node
 		versionErr = checkCompatible(remote, []nodeRecord{{node: self}})
 	})
 	err = cmp.Or(err, versionErr)
@@ -553,11 +590,14 @@ func (sm *streamManager) sendLeave(t streamTask) {
 	})
 }
 
+// leaveNoticeResultOf classifies the outcome of sendLeave, or of another state exchange, by its
+// error.
 func leaveNoticeResultOf(err error) leaveNoticeResult {
 	switch {
 	case err == nil:
 		return noticeConfirmed
-	case isConnRefused(err), isUnreachable(err) && isConnReset(err): // a proxy resets the stream if there is no node
+	// A proxy resets the stream if there is no node behind it.
+	case isConnRefused(err), isUnreachable(err) && isConnReset(err):
 		return noticeConnRefused
 	case isUnreachable(err), isTimeout(err):
 		return noticeNoResponse
@@ -565,7 +605,7 @@ func leaveNoticeResultOf(err error) leaveNoticeResult {
 	return noticeFailed
 }
 
-// appendTo appends what this side says (W51, W94). delta is nil in a push/pull.
+// appendTo appends one message of the exchange (W51, W94). delta is nil in a push/pull.
 func (e *stateExchange) appendTo(dst []byte, delta *deltaHeader, records []nodeRecord, userState []byte) []byte {
 	if delta == nil {
 		dst = (&pushPullHeader{Nodes: len(records), UserStateLen: len(userState), Join: e.join}).appendTo(dst)
@@ -579,7 +619,7 @@ func (e *stateExchange) appendTo(dst []byte, delta *deltaHeader, records []nodeR
 	return append(dst, userState...)
 }
 
-// appendTo appends a record as the entry of a push/pull.
+// appendTo appends the record as a node state (W53).
 func (r *nodeRecord) appendTo(dst []byte) []byte {
 	n := r.node
 	s := &pushNodeState{
@@ -589,9 +629,10 @@ func (r *nodeRecord) appendTo(dst []byte) []byte {
 	return s.appendTo(dst)
 }
 
-// maxEncodedStateLen returns how many bytes exchange.appendTo appends at most, except for the sums of a view.
+// maxEncodedStateLen returns an upper bound on the bytes that stateExchange.appendTo appends, not
+// counting the bucket digests of a delta sync.
 func maxEncodedStateLen(records []nodeRecord, userLen int) int {
-	const perEntry = 96 // of an entry
+	const perEntry = 96 // bytes per entry, apart from the name and metadata
 	size := perEntry*(len(records)+1) + userLen
 	for i := range records {
 		n := records[i].node
@@ -600,7 +641,7 @@ func maxEncodedStateLen(records []nodeRecord, userLen int) int {
 	return size
 }
 
-// readErrorReply reads the body of an error message, and returns its error (W50).
+// readErrorReply reads the body of an error response and returns it as an error (W50).
 func readErrorReply(s *streamCodec, from string) error {
 	var reply errorReply
 	if err := decodeValue(s, &reply); err != nil {
@@ -609,8 +650,8 @@ func readErrorReply(s *streamCodec, from string) error {
 	return reply.toError(from)
 }
 
-// read reads what the other side says: a header, the nodes, and then the user state (W51–W55, W94). The fields of the
-// nodes are views of the reader's memory.
+// read decodes one message from the peer: a header, the node states, and then the user state
+// (W51–W55, W94). The fields of the node states alias the buffers of s.
 func (e *stateExchange) read(s *streamCodec) (err error) {
 	var header pushPullHeader
 	if e.remote = e.remote[:0]; e.kind == deltaMsg {
@@ -637,16 +678,17 @@ func (e *stateExchange) read(s *streamCodec) (err error) {
 	return nil
 }
 
-// An entry of a push/pull with a name and an address takes more than minNodeStateLen; nodes write at least 50 bytes. The
-// first few entries may be shorter.
+// A node state with a name and an address takes more than minNodeStateLen bytes; real nodes write
+// at least 50. The first initialNodeStates entries of a message are allowed to be shorter (W88).
 const (
 	minNodeStateLen   = 16
 	initialNodeStates = 64
 )
 
-// readNodeStates reads the entries of a push/pull. It allocates memory for three times as many nodes as have arrived, but
-// not for more than are left. So memory grows with the data that has arrived, not with the announced number (W82). A
-// list that was used before is charged like a new one.
+// readNodeStates reads n node states into list. Whenever the list is full, it makes space for three
+// times as many further entries as have arrived, but not for more than remain. Memory therefore
+// grows with the data received rather than with the declared count (W82). A reused list is charged
+// like a new one.
 func readNodeStates(s *streamCodec, n int, list []pushNodeState) ([]pushNodeState, error) {
 	start, capacity := s.consumed, 0
 	for len(list) < n {
@@ -673,24 +715,34 @@ func readNodeStates(s *streamCodec, n int, list []pushNodeState) ([]pushNodeStat
 	return list, nil
 }
 
-// A delta exchange compares the view of this node with that of another, and exchanges the records of the parts that
-// differ (W93). It replaces the full exchange with nodes that understand it.
+// Delta sync is anti-entropy by digest: two nodes compare their views bucket by bucket, and
+// exchange only the records in buckets that differ (W93). It replaces the push/pull with peers that
+// support it.
 //
-// The sides speak in turn, each at most twice. The opener begins with the sums of its view, in one part or in many. The
-// side that knows the sums of both names the parts that differ and sends its records of them; the other one answers
-// with its own records. The first message of each side has the user state, if the exchange is a periodic one.
+// The two sides take turns, and each sends at most two messages. The initiator starts with the
+// digests of its view, in one bucket or in many. The side that has both sets of digests names the
+// differing buckets and sends its records in them, and the other side responds with its own
+// records. In a periodic exchange, the first message of each side also carries the user state.
 //
-// A transport of the program may lose what a side writes second (supportsMultipleWrites), so nothing depends on that. The side
-// that was called answers with its records at once, and does without those of the opener. A periodic exchange is a full
-// one there unless the views are equal, so that both sides learn as much as with hashicorp/memberlist.
+// A custom transport may lose the second message that a side writes (see supportsMultipleWrites),
+// so nothing depends on that message. On such a transport, the responder sends its records
+// immediately and does without the initiator's records. A periodic exchange is then a push/pull
+// unless the views are equal, so that both sides learn as much as they would with
+// hashicorp/memberlist.
 
-// Numbers of parts of a view. With more parts there are more sums to send, but fewer records that do not differ.
+// Parameters for dividing a view into buckets. More buckets mean more digests to send, but fewer
+// records that are sent although they do not differ.
 const (
-	maxSingleBucketMembers = 16  // members of a view that is not divided: its records are shorter than sums
-	maxSparseBuckets       = 512 // parts where a few members are expected to differ
+	// maxSingleBucketMembers is the size of the largest view that is not divided. The records of
+	// such a view are shorter than the digests would be.
+	maxSingleBucketMembers = 16
+
+	// maxSparseBuckets limits the number of buckets when only a few members are expected to differ.
+	maxSparseBuckets = 512
 )
 
-// numBucketsFor returns the number of parts into which a view is divided. It is larger if many members may differ.
+// numBucketsFor returns the number of buckets for a view with the given number of members. The
+// result is larger if many members may differ.
 func numBucketsFor(members int, manyDiffer bool) int {
 	ceilPow2 := func(atLeast int) int { return 1 << bits.Len(uint(max(atLeast, 1)-1)) }
 	switch {
@@ -699,14 +751,14 @@ func numBucketsFor(members int, manyDiffer bool) int {
 	case manyDiffer:
 		return min(ceilPow2(members), maxDigestBuckets)
 	}
-	root := 1 << (bits.Len(uint(members)) / 2) // about
+	root := 1 << (bits.Len(uint(members)) / 2) // approximate square root
 	return min(ceilPow2(3*root), maxSparseBuckets)
 }
 
-// errUnexpectedDelta is the error for a message that a delta exchange does not expect.
+// errUnexpectedDelta is the error for a message that is not valid at its point in a delta sync.
 var errUnexpectedDelta = newKindError(ErrMalformed, "not a message that a delta exchange can go on with")
 
-// deltaSync makes a delta exchange with a member.
+// deltaSync performs a delta sync with a member, as the initiator, and merges the result.
 func (sm *streamManager) deltaSync(ctx context.Context, n *Node, periodic, manyDiffer bool) (deltaSyncResult, error) {
 	result := deltaSyncResult{periodic: periodic, failed: true}
 	ps, err := sm.dialExchange(ctx, n.FullAddress(), sm.config.TCPTimeout, deltaMsg)
@@ -730,7 +782,8 @@ func (sm *streamManager) deltaSync(ctx context.Context, n *Node, periodic, manyD
 	return result, err
 }
 
-// initiateDeltaSync makes the exchange on the side that opened the stream. It reports whether the views are equal.
+// initiateDeltaSync exchanges the messages of a delta sync on the initiator's side. It reports
+// whether the two views are equal.
 func (ps *peerStream) initiateDeltaSync(periodic, manyDiffer bool) (equal bool, err error) {
 	ps.exchange.hashSeed = rand.Uint64()
 	numBuckets := 1
@@ -754,7 +807,8 @@ func (ps *peerStream) initiateDeltaSync(periodic, manyDiffer bool) (equal bool, 
 	return false, ps.exchangeDifferingBuckets(remote, false)
 }
 
-// respondToDeltaSync makes the exchange on the side that did not open the stream, up to the merge.
+// respondToDeltaSync performs the responder's side of a delta sync, up to but not including the
+// merge.
 func (ps *peerStream) respondToDeltaSync() error {
 	first := ps.exchange.delta
 	remote, ok := parseBucketDigests(first.Sums)
@@ -770,7 +824,7 @@ func (ps *peerStream) respondToDeltaSync() error {
 		return ps.sendState(&deltaHeader{Sums: total.encode()}, nil, first.Sync)
 	case len(remote) > 1 || numBuckets == 1 || !supportsMultipleWrites(ps.manager.transport):
 		err = ps.ignoreLostMessage(ps.exchangeDifferingBuckets(remote, first.Sync))
-	default: // the opener finds out which parts differ
+	default: // let the initiator determine which buckets differ
 		err = ps.roundTrip(&deltaHeader{Sums: ps.exchange.digests(numBuckets).encode()}, nil, first.Sync)
 		if err == nil {
 			err = ps.sendRequestedBuckets(numBuckets)
@@ -782,8 +836,9 @@ func (ps *peerStream) respondToDeltaSync() error {
 	return ps.admit()
 }
 
-// ignoreLostMessage returns the error of the opener's second message, unless that message only did not arrive. What each side
-// has heard before is whole without it.
+// ignoreLostMessage filters the error from sending or receiving the initiator's second message. It
+// returns nil if the message merely failed to arrive, because the data that each side received
+// earlier is complete without it.
 func (ps *peerStream) ignoreLostMessage(err error) error {
 	if err == nil || !closedByPeer(err) && (supportsMultipleWrites(ps.manager.transport) || ps.errorResponseText(err) != "") {
 		return err
@@ -794,18 +849,20 @@ func (ps *peerStream) ignoreLostMessage(err error) error {
 	return nil
 }
 
-// digests returns the digests of this node's view in the given number of parts.
+// digests returns the digests of the local view, divided into numBuckets buckets.
 func (e *stateExchange) digests(numBuckets int) bucketDigests {
 	return digestBuckets(e.local, e.hashSeed, numBuckets)
 }
 
-// exchangeDifferingBuckets names the parts that differ, sends this node's records of them, and receives those of the other side.
+// exchangeDifferingBuckets names the buckets whose digests differ from remote, sends the local
+// records in those buckets, and receives the peer's records (messages 3 and 4 of W93).
 func (ps *peerStream) exchangeDifferingBuckets(remote bucketDigests, withUserState bool) error {
 	set := ps.exchange.digests(len(remote)).diff(remote)
 	return ps.roundTrip(&deltaHeader{Differ: set}, set.appendRecords(nil, ps.exchange.local, ps.exchange.hashSeed, len(remote)), withUserState)
 }
 
-// sendRequestedBuckets sends this node's records of the parts that the other side named.
+// sendRequestedBuckets sends the local records in the buckets that the peer named (message 4 of
+// W93).
 func (ps *peerStream) sendRequestedBuckets(numBuckets int) error {
 	set := bucketSet(ps.exchange.delta.Differ)
 	if !set.hasSize(numBuckets) {
@@ -814,8 +871,9 @@ func (ps *peerStream) sendRequestedBuckets(numBuckets int) error {
 	return ps.sendState(new(deltaHeader), set.appendRecords(nil, ps.exchange.local, ps.exchange.hashSeed, numBuckets), false)
 }
 
-// runAntiEntropyRound makes the exchanges of a push/pull round, one after the other. first is what the first partner has
-// said about its view.
+// runAntiEntropyRound performs the state exchanges of one periodic anti-entropy round, one after
+// another. first tells how the first partner's digest compared with the local one, which determines
+// whether that partner gets a delta sync instead of a push/pull.
 func (sm *streamManager) runAntiEntropyRound(partners []*Node, first digestMatch) {
 	defer sm.engine.step(func(c *core, _ instant) { c.antiEntropy.endPushPullRound() })
 	for i, n := range partners {
@@ -827,7 +885,7 @@ func (sm *streamManager) runAntiEntropyRound(partners []*Node, first digestMatch
 	}
 }
 
-// runDeltaSync makes a delta exchange for which no caller waits.
+// runDeltaSync performs a background delta sync with n, and reports the result to the core.
 func (sm *streamManager) runDeltaSync(n *Node, periodic, manyDiffer bool) {
 	result, err := sm.deltaSync(sm.lifecycle.ctx, n, periodic, manyDiffer)
 	level := levelDebug

@@ -1,5 +1,10 @@
 package memberlist
 
+// This file sends and receives user messages on streams, which is how SendReliable works (W58). The
+// receiver acks a message once it is queued for NotifyMsg, and the sender retries while the
+// receiver is overloaded (W98). A legacy node (hashicorp/memberlist or an earlier version of this
+// library) does not send this ack, so the sender tracks which kind of node each receiver is.
+
 import (
 	"context"
 	"errors"
@@ -15,7 +20,7 @@ import (
 )
 
 const (
-	// maxSendsPerPeer limits the concurrent messages to one node, so that a burst takes only a small
+	// maxSendsPerPeer limits the concurrent messages to one node, so that a burst uses only a small
 	// part of the receiver's maxStreams.
 	maxSendsPerPeer = 64
 
@@ -29,17 +34,18 @@ const (
 // errDeliveryQueueFull rejects a user message. Senders match its text (W89).
 var errDeliveryQueueFull = errors.New("too many user messages wait for the application")
 
-// reliablePeer is what a sender knows about one receiver.
+// reliablePeer is the sender's state for one receiver of user messages.
 type reliablePeer struct {
-	slots    chan struct{} // holds one element for each message that is being sent
-	numUsers int           // calls that use this entry; guarded by the lock of reliablePeers
+	slots    chan struct{} // semaphore with one element per message in flight
+	numUsers int           // calls that use this entry; guarded by reliablePeers.mu
 	numSent  atomic.Uint64 // messages that were sent successfully
 
 	mu         sync.Mutex
-	acks       bool      // the receiver acks messages; false for a legacy node
-	observedAt time.Time // when acks was last observed; zero if it never was
+	acks       bool      // whether the receiver acks messages; false for a legacy node
+	observedAt time.Time // when acks was last set; zero if it never was
 }
 
+// setAcks records an observation of whether the receiver acks user messages.
 func (p *reliablePeer) setAcks(acks bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -55,7 +61,7 @@ func (p *reliablePeer) kind(maxAge time.Duration) (acks, legacy bool) {
 	return known && p.acks, known && !p.acks
 }
 
-// reliablePeers holds the receivers of recent messages.
+// reliablePeers holds an entry for each receiver of recent user messages.
 type reliablePeers struct {
 	mu      sync.Mutex
 	byAddr  map[Address]*reliablePeer
@@ -86,16 +92,17 @@ func (rp *reliablePeers) acquire(to Address, maxAge time.Duration) *reliablePeer
 	return p
 }
 
+// release ends the use of an entry that acquire returned.
 func (rp *reliablePeers) release(p *reliablePeer) {
 	rp.mu.Lock()
 	defer rp.mu.Unlock()
 	p.numUsers--
 }
 
-// acquireSlot waits until fewer than maxSendsPerPeer messages are being sent to the receiver. It gives
-// up if none of them has succeeded for a whole timeout.
+// acquireSlot waits until fewer than maxSendsPerPeer messages to the receiver are in flight, and
+// takes a slot. It gives up if none of those messages succeeds for an entire timeout.
 func (p *reliablePeer) acquireSlot(ctx context.Context, timeout time.Duration) error {
-	if trySignal(p.slots) { // needs no timer
+	if trySignal(p.slots) { // fast path that avoids a timer
 		return nil
 	}
 	for {
@@ -113,8 +120,9 @@ func (p *reliablePeer) acquireSlot(ctx context.Context, timeout time.Duration) e
 	}
 }
 
-// sendUserMessage sends a user message on a stream. While the receiver is overloaded, it retries
-// for TCPTimeout. A message that was rejected was not delivered, so retries cause no duplicates.
+// sendUserMessage sends a user message on a stream. If the receiver is overloaded, it retries with
+// backoff for up to TCPTimeout. A rejected message was not delivered, so retries do not cause
+// duplicates.
 func (sm *streamManager) sendUserMessage(ctx context.Context, to Address, msg []byte) error {
 	timeout := sm.config.TCPTimeout
 	peer := sm.reliablePeers.acquire(to, timeout)
@@ -140,14 +148,16 @@ func (sm *streamManager) sendUserMessage(ctx context.Context, to Address, msg []
 	}
 }
 
-// isOverloaded reports whether a node has rejected a stream for lack of capacity (W89).
+// isOverloaded reports whether err means that the peer rejected a stream for lack of capacity
+// (W89).
 func isOverloaded(err error) bool {
 	var remote *RemoteError
 	return errors.As(err, &remote) && slices.Contains(
 		[]string{errDeliveryQueueFull.Error(), errTooManyStreams.Error(), errStreamMemory.Error()}, remote.Message)
 }
 
-// trySendUserMessage makes one attempt to send a user message.
+// trySendUserMessage makes one attempt to send a user message, and waits for the ack unless the
+// receiver is a legacy node.
 func (sm *streamManager) trySendUserMessage(ctx context.Context, peer *reliablePeer, to Address, msg []byte) error {
 	ps, err := sm.dial(ctx, to, sm.config.TCPTimeout)
 	if err != nil {
@@ -159,7 +169,8 @@ func (sm *streamManager) trySendUserMessage(ctx context.Context, peer *reliableP
 	_, adapted := sm.transport.(*transportAdapter)
 	ps.conn = &chunkedWriteConn{ps.conn, sm.config.TCPTimeout, adapted}
 	err = ps.writeUserMessage(msg, !legacy)
-	if errors.Is(err, ErrTooLarge) && !legacy { // the longest encrypted messages leave no space for WantAck
+	// The longest encrypted messages do not leave space for the WantAck field, so omit it.
+	if errors.Is(err, ErrTooLarge) && !legacy {
 		ps.codec.needsLabel = true
 		return ps.writeUserMessage(msg, false)
 	}
@@ -173,18 +184,22 @@ func (sm *streamManager) trySendUserMessage(ctx context.Context, peer *reliableP
 		return err
 	}
 
-	// hashicorp/memberlist keeps the stream open until NotifyMsg returns, which may take long or wait
-	// for this caller. If the ack is late, a ping therefore checks whether there will be one.
+	// hashicorp/memberlist keeps the stream open until NotifyMsg returns, which may take a long
+	// time or even wait for this caller. If the ack is late, a ping therefore checks whether the
+	// receiver sends acks at all.
 	checkDelay := 2*dialTime + minSendBackoff
 	if acks {
 		checkDelay = max(checkDelay, min(callbackTimeout, sm.config.TCPTimeout/2))
 	}
 	ps.extendDeadline()
 	var foundLegacy atomic.Bool
-	check := func() { // outlives this call, because the receiver would log an abandoned stream as an error
+	// The check may outlive this call, because the receiver would log an abandoned stream as an
+	// error.
+	check := func() {
 		if sm.isLegacyNode(sm.lifecycle.ctx, peer, to) {
 			foundLegacy.Store(true)
-			_ = ps.conn.SetDeadline(time.Now()) // closing a custom transport's stream may not end a read
+			// Closing a custom transport's stream may not interrupt a read.
+			_ = ps.conn.SetDeadline(time.Now())
 			ps.closeConn()
 		}
 	}
@@ -207,9 +222,9 @@ func (sm *streamManager) trySendUserMessage(ctx context.Context, peer *reliableP
 	return fmt.Errorf("node at %s did not ack the message: %w", to.Addr, err)
 }
 
-// writeUserMessage writes a user message. Its buffers are not charged to the stream budget: the
-// application bounds what it sends, and two nodes that fill their budgets with messages for each
-// other could not read them.
+// writeUserMessage writes a user message. Its buffers are not charged to the stream budget, for two
+// reasons: the application bounds what it sends, and two nodes that filled their budgets with
+// messages for each other would be unable to read those messages.
 func (ps *peerStream) writeUserMessage(msg []byte, wantAck bool) error {
 	s := &ps.codec
 	budget := s.budget
@@ -236,7 +251,8 @@ func (ps *peerStream) readUserAck() error {
 	return nil
 }
 
-// isLegacyNode pings a node on a stream to learn whether it acks user messages (W98). It returns
+// isLegacyNode reports whether a peer is a legacy node, that is, one that does not ack user
+// messages. It finds out with a ping on a stream (W98) and records the result in peer. It returns
 // false if the ping fails.
 func (sm *streamManager) isLegacyNode(ctx context.Context, peer *reliablePeer, to Address) bool {
 	ps, err := sm.dial(ctx, to, sm.config.TCPTimeout)
@@ -253,10 +269,12 @@ func (sm *streamManager) isLegacyNode(ctx context.Context, peer *reliablePeer, t
 	return len(a.Payload) == 0
 }
 
-// chunkedWriteConn writes long messages to nodes that may read slowly, but not to nodes that do not
-// read. It writes in chunks, and the receiver has to read each chunk within the limit. A custom
-// transport may rely on a single write, as in hashicorp/memberlist; that write gets one more second
-// for each chunk.
+// chunkedWriteConn lets a long write succeed if the receiver reads slowly, but fail if the receiver
+// stops reading. It writes in chunks, and the receiver must read each chunk within the timeout.
+//
+// A custom transport may rely on a message arriving in a single write, as it does with
+// hashicorp/memberlist. With singleWrite set, the data is therefore not split, and the timeout is
+// extended by one second per chunk instead.
 type chunkedWriteConn struct {
 	net.Conn
 	timeout     time.Duration
@@ -278,8 +296,8 @@ func (c *chunkedWriteConn) Write(b []byte) (written int, err error) {
 	return written, nil
 }
 
-// serveUserMessage reads a user message and queues it for NotifyMsg, unless it is empty. A sender
-// that wants an ack gets either the ack or an error.
+// serveUserMessage reads a user message and, unless it is empty, queues it for NotifyMsg. A sender
+// that requested an ack receives either the ack or an error response.
 func (ps *peerStream) serveUserMessage() error {
 	var header userMsgHeader
 	msg, err := header.readMessage(&ps.codec)
@@ -302,8 +320,8 @@ func (ps *peerStream) serveUserMessage() error {
 		sm.meter.drop(userMsg.String(), 1)
 		return errDeliveryQueueFull
 	case header.WantAck:
-		// The ack comes first, because NotifyMsg may shut the node down. If the sender is gone, the
-		// message is still delivered.
+		// Send the ack first, because NotifyMsg may shut the node down. The message is delivered
+		// even if the sender has already disconnected.
 		ps.codec.releaseBuffers()
 		ps.extendDeadline()
 		_ = ps.write(new(ack).appendTo(nil))
@@ -318,6 +336,7 @@ func (ps *peerStream) serveUserMessage() error {
 	return nil
 }
 
+// rejectUserMessage sends the error response for a user message that will not be delivered (W98).
 func (ps *peerStream) rejectUserMessage(reason error) {
 	if errors.Is(reason, errStreamMemory) {
 		reason = errStreamMemory // the sender matches the text
@@ -325,14 +344,15 @@ func (ps *peerStream) rejectUserMessage(reason error) {
 	ps.sendErrorAndDrain(reason.Error(), maxFrameLen, ps.manager.firstByteTimeout())
 }
 
-// deliveryQueue is a FIFO queue of NotifyMsg calls. Each call starts a worker, up to
-// maxConcurrentDeliveries, and a worker ends when it finds the queue empty.
+// deliveryQueue is a FIFO queue of NotifyMsg calls. Each queued call starts a worker, up to a total
+// of maxConcurrentDeliveries, and a worker exits when it finds the queue empty.
 type deliveryQueue struct {
 	mu         sync.Mutex
 	waiting    []func()
 	numWorkers int
 }
 
+// push queues a call, and starts a worker unless the limit has been reached.
 func (q *deliveryQueue) push(tasks *taskGroup, deliver func()) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -342,6 +362,7 @@ func (q *deliveryQueue) push(tasks *taskGroup, deliver func()) {
 	}
 }
 
+// work runs queued calls until the queue is empty.
 func (q *deliveryQueue) work() {
 	q.mu.Lock()
 	for len(q.waiting) > 0 {

@@ -1,5 +1,10 @@
 package memberlist
 
+// This file implements the life cycle of a stream: dialing, accepting, deadlines and error
+// responses, and the limits on the number and memory of streams. It also sends and serves the TCP
+// fallback ping. State exchanges are in net_pushpull.go, user messages in net_reliable.go, and the
+// encoding in wire_stream.go.
+
 import (
 	"cmp"
 	"context"
@@ -14,22 +19,24 @@ import (
 	"time"
 )
 
-// peerStream is a stream on which this node and another one talk. It ends with close, or with its context.
+// peerStream is one open stream between the local node and a peer. It ends when close is called or
+// when its context ends.
 type peerStream struct {
-	manager     *streamManager // this one
+	manager     *streamManager // owner of the local node's streams
 	conn        net.Conn
-	codec       streamCodec // what is said on it, and the memory for that
-	to          Address     // of the other side, if this one opened the stream
-	dialedAt    time.Time   // when this side began to open it; zero if the other one did
-	stopWatch   func() bool // ends the watch over the context
-	closeConn   func()      // closes conn, from any goroutine
+	codec       streamCodec // reads and writes the messages, and holds their memory
+	to          Address     // the peer's address; set only on the initiator
+	dialedAt    time.Time   // when the initiator began to dial; zero on the responder
+	stopWatch   func() bool // stops watching the context
+	closeConn   func()      // closes conn; safe to call from any goroutine
 	releaseSlot func()      // releases the slot of an inbound stream; idempotent
-	connClosed  atomic.Bool // a stream of the program may not bear a second Close
+	connClosed  atomic.Bool // a custom transport's stream may not tolerate a second Close
 	closed      bool
-	exchange    stateExchange // if it is one
+	exchange    stateExchange // used only if the stream carries a state exchange
 }
 
-// newPeerStream begins a conversation on an open stream. When ctx ends, the stream is closed.
+// newPeerStream wraps an open connection, which is closed when ctx ends. The stream's memory is
+// charged to source, and the stream waits for memory during at most the first half of timeout.
 func (sm *streamManager) newPeerStream(ctx context.Context, conn net.Conn, source netip.Prefix, timeout time.Duration) *peerStream {
 	sm.numOpen.Add(1)
 	ps := &peerStream{manager: sm, conn: conn, releaseSlot: func() {}}
@@ -44,6 +51,7 @@ func (sm *streamManager) newPeerStream(ctx context.Context, conn net.Conn, sourc
 	return ps
 }
 
+// dial opens a stream to a peer. If the transport cannot connect, the error is an UnreachableError.
 func (sm *streamManager) dial(ctx context.Context, to Address, timeout time.Duration) (*peerStream, error) {
 	if sm.config.RequireNodeNames && to.Name == "" {
 		return nil, ErrNodeNameRequired
@@ -76,17 +84,21 @@ func (ps *peerStream) close() {
 	ps.releaseSlot()
 }
 
-// Read reads from the stream. If it was closed because the context has ended, the error says that.
+// Read reads from the connection. If the connection was closed because the stream's context ended,
+// Read returns the context's error.
 func (ps *peerStream) Read(b []byte) (int, error) {
 	n, err := ps.conn.Read(b)
 	if err != nil && !errors.Is(err, io.EOF) {
-		ps.codec.pooled = nil // not to be used again: a stream of the program that has given up may still fill b
+		// Do not return the buffers to the pool: a custom transport's stream may still write into b
+		// after its Read has failed.
+		ps.codec.pooled = nil
 	}
 	ps.manager.meter.add(streamBytesReceived, n)
 	return n, ps.contextErrOr(err)
 }
 
-// contextErrOr returns why reading or writing failed.
+// contextErrOr explains a failed read or write. It returns the error of the stream's context if
+// that has ended, and otherwise err. It returns nil if err is nil.
 func (ps *peerStream) contextErrOr(err error) error {
 	if err == nil {
 		return nil
@@ -94,16 +106,16 @@ func (ps *peerStream) contextErrOr(err error) error {
 	return cmp.Or(contextError(ps.codec.ctx), err)
 }
 
-// extendDeadline gives the session a fresh TCPTimeout.
+// extendDeadline gives the stream a fresh TCPTimeout for I/O, and half of that to wait for memory.
 func (ps *peerStream) extendDeadline() {
 	now := time.Now()
 	ps.codec.waitDeadline = now.Add(ps.manager.config.TCPTimeout / 2)
 	_ = ps.conn.SetDeadline(now.Add(ps.manager.config.TCPTimeout))
 }
 
-// firstByteTimeout returns how long a new stream may take until its first byte. Nodes write immediately after
-// connecting, unless their LocalState takes long. So the time is shorter if so many streams are open that most of them
-// must be idle.
+// firstByteTimeout returns how long to wait for the first byte of an inbound stream. Nodes write
+// immediately after they connect, unless their LocalState is slow. The timeout is therefore
+// shortened when so many streams are open that most of them must be idle.
 func (sm *streamManager) firstByteTimeout() time.Duration {
 	if sm.inboundSlots.inUse() > maxStreams/4 {
 		return sm.config.TCPTimeout / 4
@@ -111,12 +123,14 @@ func (sm *streamManager) firstByteTimeout() time.Duration {
 	return sm.config.TCPTimeout
 }
 
-// readRequestType reads the beginning of a stream that another node opened. The first byte can have a shorter deadline than
-// the rest.
+// readRequestType reads the start of an inbound stream and returns the type of its first message.
+// The first byte may have a shorter deadline than the rest.
 func (ps *peerStream) readRequestType() (messageType, error) {
 	start := time.Now()
 	_ = ps.conn.SetDeadline(start.Add(ps.manager.firstByteTimeout()))
-	if _, err := ps.codec.Peek(1); isConnReset(err) { // as by load balancers, after they have seen that the port is open
+	// A reset before the first byte counts as end of file. Load balancers reset the connection once
+	// they have seen that the port is open.
+	if _, err := ps.codec.Peek(1); isConnReset(err) {
 		return 0, io.EOF
 	} else if err != nil {
 		return 0, err
@@ -125,7 +139,7 @@ func (ps *peerStream) readRequestType() (messageType, error) {
 	return ps.codec.readLabelAndType()
 }
 
-// readResponseType reads the beginning of an answer.
+// readResponseType waits for the peer's next message and returns its type.
 func (ps *peerStream) readResponseType() (messageType, error) {
 	ps.codec.src, ps.codec.buf, ps.codec.pos, ps.codec.consumed, ps.codec.frameLen = ps, nil, 0, 0, 0
 	if err := ps.codec.awaitResponse(ps.to.Addr); err != nil {
@@ -134,10 +148,10 @@ func (ps *peerStream) readResponseType() (messageType, error) {
 	return ps.codec.readType()
 }
 
-// write sends a message.
+// write sends one encoded message, compressed and encrypted as configured.
 func (ps *peerStream) write(msg []byte) error {
 	var w io.Writer = ps.conn
-	if !supportsMultipleWrites(ps.manager.transport) { // it is one of the program
+	if !supportsMultipleWrites(ps.manager.transport) { // a custom transport
 		w = copyingWriter{w}
 	}
 	sent, err := ps.codec.writeTo(w, msg)
@@ -145,12 +159,14 @@ func (ps *peerStream) write(msg []byte) error {
 	return ps.contextErrOr(err)
 }
 
-// copyingWriter writes copies, since a stream of the program may keep what it is given.
+// copyingWriter passes a copy of each buffer to the underlying writer, because a custom transport's
+// stream may retain the slice that it is given.
 type copyingWriter struct{ io.Writer }
 
 func (w copyingWriter) Write(b []byte) (int, error) { return w.Writer.Write(slices.Clone(b)) }
 
-// reportFrameSize reports the size of an encrypted frame, and logs a warning if it is near the limit (W62).
+// reportFrameSize records the size of the received encrypted frame, if there was one, in a metric.
+// It logs a warning if the size is close to the limit (W62).
 func (ps *peerStream) reportFrameSize() {
 	if ps.codec.frameLen == 0 {
 		return
@@ -161,14 +177,17 @@ func (ps *peerStream) reportFrameSize() {
 	}
 }
 
-// sendErrorAndDrain answers with an error message, unless text is empty, before the stream is closed. It releases the memory of
-// the stream, since the other side can take its time. Meanwhile it reads up to limit bytes: the other side may not read
-// the answer before it has sent everything, and closing a connection with unread data would discard the answer.
+// sendErrorAndDrain sends text as an error response, unless text is empty, in preparation for
+// closing the stream. It first releases the stream's memory, because the peer may be slow.
+//
+// It also reads and discards up to drainLimit bytes. The peer may not read the response until it
+// has sent its whole message, and closing a connection with unread data would discard the response.
 func (ps *peerStream) sendErrorAndDrain(text string, drainLimit int, timeout time.Duration) {
 	ps.codec.releaseBuffers()
 	_ = ps.conn.SetDeadline(time.Now().Add(timeout))
 	drain := sync.OnceFunc(func() { _, _ = io.CopyN(io.Discard, ps.conn, int64(drainLimit)) })
-	// The answer comes first, since a stream of the program may not write while it reads.
+	// Give the response a head start, because a custom transport's stream may be unable to write
+	// while a read is in progress.
 	defer time.AfterFunc(100*time.Millisecond, func() { ps.manager.tasks.start(drain) }).Stop()
 	if text != "" {
 		reply := errorReply{Error: borrow(text)}
@@ -182,7 +201,7 @@ func (ps *peerStream) sendErrorAndDrain(text string, drainLimit int, timeout tim
 	}
 }
 
-// accept serves a stream that another node opened, on a new goroutine.
+// accept serves an inbound stream on a new goroutine, or rejects it if no slot is free.
 func (sm *streamManager) accept(conn net.Conn) {
 	ps := sm.newPeerStream(sm.lifecycle.ctx, conn, remoteSubnet(conn), sm.config.TCPTimeout)
 	serve := ps.serve
@@ -201,8 +220,8 @@ func (sm *streamManager) accept(conn net.Conn) {
 // errTooManyStreams rejects an excess stream. Senders match its text (W89).
 var errTooManyStreams = errors.New("too many open streams")
 
-// rejectStream rejects an excess stream with an error (W89), or aborts it if too many streams are being
-// rejected already.
+// rejectStream rejects an excess stream with an error response (W89), or aborts the stream if too
+// many rejections are already in progress.
 func (ps *peerStream) rejectStream() {
 	defer ps.close()
 	defer ps.manager.numRejecting.Add(-1)
@@ -213,8 +232,9 @@ func (ps *peerStream) rejectStream() {
 	}
 }
 
-// abort makes a stream fail visibly, without waiting for the peer. A stream that merely ends would
-// look like a label mismatch, or like a legacy node that has received a user message.
+// abort makes a stream fail visibly, without waiting for the peer. It resets the connection if
+// possible, and otherwise sends an error response. A stream that merely ends would look like a
+// label mismatch, or like a legacy node that has received a user message.
 func (ps *peerStream) abort(reason error) {
 	ps.releaseSlot()
 	conn, encrypted := ps.conn, false
@@ -224,7 +244,7 @@ func (ps *peerStream) abort(reason error) {
 	if tcp, ok := conn.(interface{ SetLinger(sec int) error }); ok {
 		_ = tcp.SetLinger(0)
 		if encrypted {
-			_ = conn.Close() // before TLS can announce an orderly end
+			_ = conn.Close() // close first, so that TLS cannot announce an orderly shutdown
 		}
 		return
 	}
@@ -234,11 +254,12 @@ func (ps *peerStream) abort(reason error) {
 	_ = ps.write(reply.appendTo(nil))
 }
 
-// serve handles a stream that another node opened: it reads one message and, for some types, sends an answer (W45).
-// Messages of a kind that opens no stream are not answered (W47).
+// serve handles an inbound stream: it reads one message and, for some types, sends a response
+// (W45). A message whose type cannot open a stream does not get a response (W47).
 func (ps *peerStream) serve() {
 	defer ps.close()
-	if !ps.manager.dispatcher.waitUntilRunning() { // until then there is nothing to tell either
+	// Until the node is running, it has no state to respond with either.
+	if !ps.manager.dispatcher.waitUntilRunning() {
 		return
 	}
 	ps.manager.meter.add(streamsAccepted, 1)
@@ -264,8 +285,8 @@ func (ps *peerStream) serve() {
 	}
 }
 
-// rejectUnreadable logs why a stream could not be read. It answers with an error where W48 says so, and if there was no
-// memory for the stream.
+// rejectUnreadable handles an inbound stream that failed before its message type was known. It logs
+// the cause, and sends an error response if W48 requires one or if the stream could not get memory.
 func (ps *peerStream) rejectUnreadable(err error) {
 	if errors.Is(err, io.EOF) || ps.manager.lifecycle.isShutdown() {
 		return
@@ -276,18 +297,21 @@ func (ps *peerStream) rejectUnreadable(err error) {
 	case errors.As(err, new(streamDecodeError)), errors.Is(err, errStreamMemory):
 		ps.sendErrorAndDrain(err.Error(), maxFrameLen, ps.manager.firstByteTimeout())
 	case errors.Is(err, ErrLabelMismatch):
-		ps.sendErrorAndDrain("", maxFrameLen, ps.manager.firstByteTimeout()) // so that the other side sees an end, not a reset
-	case isTimeout(err): // a user message may be on its way
+		// Drain the stream, so that the peer sees end of file rather than a reset.
+		ps.sendErrorAndDrain("", maxFrameLen, ps.manager.firstByteTimeout())
+	case isTimeout(err): // a user message may be in transit, and its sender must see the failure
 		ps.abort(err)
 	}
 }
 
-// maxFallbackPings is how many nodes this node pings on streams at the same time. It pings the others only by packet:
-// one message can be about thousands of nodes, and each connection needs a file descriptor.
+// maxFallbackPings limits the number of concurrent TCP fallback pings. Any further targets are
+// pinged only by packet. The limit is needed because one message can concern thousands of nodes,
+// and each connection uses a file descriptor.
 const maxFallbackPings = 512
 
-// runFallbackPing pings the target of a probe on a stream. If it cannot connect, this is not an error, but it does not
-// count as contact either.
+// runFallbackPing performs the TCP fallback ping of a probe and reports the result to the core. A
+// failure to connect is not logged as an error, but does not count as contact with the target
+// either.
 func (sm *streamManager) runFallbackPing(t streamTask) {
 	defer sm.numFallbackPings.Add(-1)
 	if sm.numFallbackPings.Add(1) > maxFallbackPings || sm.dispatcher.isFallbackPingDisabled(t.node.Name) {
@@ -299,7 +323,7 @@ func (sm *streamManager) runFallbackPing(t streamTask) {
 	if err := sm.ping(ctx, t.node.FullAddress(), t.seq, t.timeout); err != nil {
 		if !isUnreachable(err) && !sm.lifecycle.isShutdown() {
 			level := levelError
-			if t.quiet { // it would only repeat the error of a probe round
+			if t.quiet { // the error would only repeat the one from a probe round
 				level = levelDebug
 			}
 			sm.log.writeAt(level, fallbackPingFailed, err, t.node.Name, t.node.Address())
@@ -323,15 +347,18 @@ func (sm *streamManager) runFallbackPing(t streamTask) {
 	})
 }
 
-// ping pings a node on a stream, and waits for the answer.
+// ping opens a stream, sends a ping on it and waits for the matching ack (W59).
 func (sm *streamManager) ping(ctx context.Context, to Address, seq uint32, timeout time.Duration) error {
 	ps, err := sm.dial(ctx, to, timeout)
 	if err != nil {
 		return err
 	}
 	defer ps.close()
-	_ = ps.conn.SetDeadline(ps.dialedAt.Add(timeout)) // closing a stream of the program may not end a read
-	// A node whose machine has moved gets no answers to packets. The ping does not wait until others know that.
+	// Set a deadline, because closing a custom transport's stream may not interrupt a read.
+	_ = ps.conn.SetDeadline(ps.dialedAt.Add(timeout))
+	// A node whose machine has changed its address stops receiving acks by packet, so check the
+	// advertised address. This runs concurrently, so that the ping does not wait until peers have
+	// learned the new address.
 	sm.tasks.start(func() { sm.announcer.reviseAddr(sm.lifecycle.ctx, ps.conn, to) })
 	self := sm.engine.self.Load()
 	p := ping{SeqNo: seq, Node: borrow(to.Name), SourceAddr: self.Addr, SourcePort: self.Port, SourceNode: borrow(self.Name)}
@@ -345,7 +372,8 @@ func (sm *streamManager) ping(ctx context.Context, to Address, seq uint32, timeo
 	return nil
 }
 
-// ping writes an encoded ping and reads the ack, which is valid until the stream is closed.
+// ping writes an encoded ping and reads the ack. The ack's fields are valid until the stream is
+// closed.
 func (ps *peerStream) ping(msg []byte) (a ack, err error) {
 	if err := ps.write(msg); err != nil {
 		return a, err
@@ -379,33 +407,34 @@ func (ps *peerStream) servePing() error {
 	return ps.write(reply.appendTo(nil))
 }
 
-// Limits of the streams that others open to a node. A node needs few at a time. Many are open only in an attack, or if
-// very many nodes join at once.
+// Limits on the number of inbound streams. A node normally needs only a few at a time. Many are
+// open only during an attack, or when a very large number of nodes join simultaneously.
 const (
-	// maxStreams is how many incoming streams may be open at once, and maxPushPulls how many incoming exchanges
-	// are answered at once.
+	// maxStreams limits the open inbound streams, and maxPushPulls limits the inbound state
+	// exchanges that are served concurrently.
 	maxStreams   = 1024
 	maxPushPulls = 127
 
-	// maxConcurrentRejections is how many excess streams are answered with an error at the same time. The others are closed
-	// without an answer.
+	// maxConcurrentRejections limits the excess streams that are being sent an error response at
+	// any one time. Further excess streams are aborted.
 	maxConcurrentRejections = 32
 
-	// streamRejectionTimeout is how long such an answer may take.
+	// streamRejectionTimeout limits how long the rejection of an excess stream may take.
 	streamRejectionTimeout = time.Second
 )
 
-// Bounds of the memory that streams take, for all of them together.
+// Limits on the total memory that a node's streams use.
 const (
-	// maxStreamMemory is how many bytes the streams of a node may hold together: received data, what was decoded from
-	// it, and the answers.
+	// maxStreamMemory limits the bytes that all streams of a node hold together. It covers received
+	// data, the values decoded from that data, and responses.
 	maxStreamMemory = 128 << 20
 
-	// streamMemoryAllowance is how many bytes each stream may hold in addition. Pings and the exchanges of small clusters do
-	// not need more, so they never wait.
+	// streamMemoryAllowance is the number of bytes that each stream may hold without counting
+	// toward maxStreamMemory. Pings and the state exchanges of small clusters fit within it, so
+	// they never wait for memory.
 	streamMemoryAllowance = 16 << 10
 
-	// maxDeliveryMemory is how many bytes the user messages from streams may hold until NotifyMsg
+	// maxDeliveryMemory limits the bytes that user messages from streams hold until NotifyMsg
 	// returns. The upper half is reserved for legacy nodes, which cannot be told to retry. Each
 	// message counts as its length plus deliveryOverhead.
 	maxDeliveryMemory = 128 << 20

@@ -1,22 +1,26 @@
 package memberlist
 
+// This file encrypts and decrypts boxes, the AES-GCM envelopes that protect packets and stream
+// frames (W27–W35). The keys are managed in keyring.go.
+
 import "bytes"
 
-// A box (W27) has this form:
+// A box has the following format (W27):
 //
 //	version (1 byte) | nonce (12) | ciphertext | tag (16)
 //
-// The plain text of version 0 is padded to a multiple of 16 bytes.
+// In version 0, the plaintext is padded to a multiple of 16 bytes.
 const (
-	boxPadded    = 0 // version of boxes with padding
-	boxUnpadded  = 1 // version of boxes without
+	boxPadded    = 0 // encryption version with padding
+	boxUnpadded  = 1 // encryption version without padding
 	nonceLen     = 12
 	tagLen       = 16
 	boxOverhead  = 1 + nonceLen + tagLen
 	paddingBlock = 16
 )
 
-// boxVersion returns the box version that a node of the given protocol version writes (W28).
+// boxVersion returns the encryption version that a node sends under the given protocol version
+// (W28).
 func boxVersion(protocol uint8) byte {
 	if protocol == 1 {
 		return boxPadded
@@ -24,7 +28,7 @@ func boxVersion(protocol uint8) byte {
 	return boxUnpadded
 }
 
-// boxLen returns the length of a box with n bytes of plain text (W27, W36).
+// boxLen returns the length of a box that holds n bytes of plaintext (W27, W36).
 func boxLen(version byte, n int) int {
 	if version == boxPadded {
 		n += paddingBlock - n%paddingBlock
@@ -32,9 +36,9 @@ func boxLen(version byte, n int) int {
 	return boxOverhead + n
 }
 
-// encryptInPlace encrypts the box that begins at start with its version and the plain text, in place, and
-// authenticates the additional data with it (W29). Each box gets a new random nonce (W30). If dst
-// has room for the nonce, the padding and the tag, encryptInPlace allocates nothing.
+// encryptInPlace turns dst[start:], which holds the version byte followed by the plaintext, into a
+// box. It authenticates aad along with the plaintext (W29), and uses a fresh random nonce (W30). It
+// does not allocate if dst has spare capacity for the nonce, the padding and the tag.
 func encryptInPlace(dst []byte, start int, key aeadKey, aad []byte) []byte {
 	text := start + 1
 	if dst[start] == boxPadded {
@@ -46,10 +50,12 @@ func encryptInPlace(dst []byte, start int, key aeadKey, aad []byte) []byte {
 	return key.aead.Seal(dst[:text], nil, dst[text:], aad)
 }
 
-// decryptInto decrypts a box and appends its content to dst. dst must not overlap the box, unless
-// dst ends right behind the version and there is only one key. openBox tries all keys (W31),
-// beginning at index hint, since most input is encrypted with the same key as before. The order does
-// not change the result, since at most one key opens a box. used is the index of that key.
+// decryptInto decrypts a box, appends the plaintext to dst, and returns the index of the key that
+// worked. dst must not overlap the box, unless dst ends directly after the version byte and there
+// is only one key.
+//
+// It tries every key (W31), starting at index hint, because most input uses the same key as the
+// previous input. The order does not affect the result, since at most one key decrypts a box.
 func (f *framer) decryptInto(dst, box []byte, keys []aeadKey, hint int, aad []byte) (plain []byte, keyIndex int, err error) {
 	if err := checkBox(box, f.cfg.MinEncryptionVersion); err != nil {
 		return nil, 0, err
@@ -63,9 +69,12 @@ func (f *framer) decryptInto(dst, box []byte, keys []aeadKey, hint int, aad []by
 	return nil, 0, ErrDecrypt
 }
 
-// checkBox returns an error if box cannot be a box (W28, W35), or has a version below lowest (W86). If somebody labels
-// a box of version 1 as version 0, the last bytes of its content can look like padding and be removed (W84). Because of
-// this check, that is possible for only one length in sixteen.
+// checkBox returns an error if box has an impossible version or length (W28, W35), or a version
+// below minVersion (W86).
+//
+// If an attacker relabels a version 1 box as version 0, the last bytes of its plaintext can look
+// like padding and be removed (W84). The length check makes this possible for only one length in
+// sixteen.
 func checkBox(box []byte, minVersion uint8) error {
 	switch {
 	case len(box) == 0:
@@ -82,15 +91,15 @@ func checkBox(box []byte, minVersion uint8) error {
 	return nil
 }
 
-// decrypt decrypts a box that checkBox accepts, and appends its content to dst. The version byte of a box is not
-// authenticated, so anybody can label a box of version 1 as version 0. So even after a box was decrypted, its padding
-// may be invalid (W84).
+// decrypt decrypts a box that checkBox has accepted, and appends the plaintext to dst. The version
+// byte is not authenticated, so anyone can relabel a version 1 box as version 0. The padding may
+// therefore be invalid even if decryption succeeds (W84).
 func (k *aeadKey) decrypt(dst, box, aad []byte) (plain []byte, ok bool) {
 	plain, err := k.aead.Open(dst, nil, box[1:], aad)
 	if err != nil || box[0] == boxUnpadded {
 		return plain, err == nil
 	}
-	last := plain[len(plain)-1:] // each byte of the padding has its length
+	last := plain[len(plain)-1:] // every padding byte holds the length of the padding
 	padding := int(last[0])
 	end := len(plain) - padding
 	if padding < 1 || padding > paddingBlock || bytes.Count(plain[end:], last) != padding {

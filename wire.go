@@ -1,5 +1,9 @@
 package memberlist
 
+// This file defines the protocol's messages and their encoding (W5–W15), including the subset of
+// MessagePack that they need. Rule numbers such as W5 refer to docs/wire.md. The layers around the
+// messages are in wire_packet.go and wire_stream.go.
+
 import (
 	"bytes"
 	"encoding/binary"
@@ -8,9 +12,6 @@ import (
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
 )
-
-// The messages of the protocol, and how each is written and read (W5 to W15). msgpack.go has the format of their
-// fields.
 
 // messageType is the first byte of every message (W5).
 type messageType uint8
@@ -53,7 +54,7 @@ var messageNames = map[messageType]string{
 	labelMsg:        "label",
 }
 
-// String returns the name of the type for log lines and errors.
+// String returns the name of the message type, for use in log lines and errors.
 func (t messageType) String() string {
 	if name, ok := messageNames[t]; ok {
 		return name
@@ -61,13 +62,13 @@ func (t messageType) String() string {
 	return fmt.Sprintf("unknown type %d", uint8(t))
 }
 
-// The messages. Their fields have the names and the order of the wire format (its sections 4, 10, 11 and 12). Only
-// go-msgpack uses the tags.
+// The message structs. Their field names and order follow sections 4, 10, 11 and 12 of
+// docs/wire.md. The struct tags are used only by go-msgpack.
 //
-// The text and byte slices of a decoded message are views of the bytes from which it was decoded. Code that keeps a
-// field for longer than those bytes live must copy it.
+// The strings and byte slices of a decoded message alias the buffer that it was decoded from. Code
+// that keeps a field beyond the lifetime of that buffer must copy the field.
 type (
-	// ping asks Node whether it is there. The source fields say where to send the answer (W9, W69).
+	// ping checks whether Node is alive. The source fields specify where to send the ack (W9, W69).
 	ping struct {
 		SeqNo      uint32
 		Node       borrowedString
@@ -76,7 +77,8 @@ type (
 		SourceNode borrowedString `codec:",omitempty"`
 	}
 
-	// indirectPing asks its receiver to ping Node for the sender (W10).
+	// indirectPing is SWIM's ping-req: it requests that the receiver ping Node on the sender's
+	// behalf (W10).
 	indirectPing struct {
 		SeqNo      uint32
 		Target     []byte
@@ -88,29 +90,30 @@ type (
 		SourceNode borrowedString `codec:",omitempty"`
 	}
 
-	// ack answers a ping (W11). It can have the digest of the sender's view (W91).
+	// ack is the response to a ping (W11). It may carry the digest of the sender's view (W91).
 	ack struct {
 		SeqNo   uint32
 		Payload []byte
 		View    []byte `codec:"V"`
 	}
 
-	// nack tells the requester of an indirect ping that no ack arrived (W12).
+	// nack is Lifeguard's negative ack: it notifies the sender of a ping-req that the relay did not
+	// receive an ack from the target (W12).
 	nack struct {
 		SeqNo uint32
 	}
 
-	// suspect says that From got no answer from Node (W13).
+	// suspect reports that From suspects Node, because Node did not respond (W13).
 	suspect struct {
 		Incarnation uint32
 		Node        borrowedString
 		From        borrowedString
 	}
 
-	// dead says that Node has failed or, if Node equals From, that it has left (W13).
+	// dead reports that Node has failed or, if Node equals From, that Node has left (W13).
 	dead suspect
 
-	// alive announces a node (W14).
+	// alive announces that Node is alive, along with its address, metadata and versions (W14).
 	alive struct {
 		Incarnation uint32
 		Node        borrowedString
@@ -120,15 +123,15 @@ type (
 		Vsn         []byte
 	}
 
-	// pushPullHeader describes what follows it in a push/pull (W52).
+	// pushPullHeader precedes the node states and the user state in a push/pull (W52).
 	pushPullHeader struct {
 		Nodes        int
 		UserStateLen int
 		Join         bool
-		Past         []byte `codec:",omitempty"` // asks for the journal, and has it in the answer (W97)
+		Past         []byte `codec:",omitempty"` // journal request, or the journal in a response (W97)
 	}
 
-	// pushNodeState is one node in a push/pull (W53). It has no type byte.
+	// pushNodeState is the state of one node in a push/pull (W53). It does not have a type byte.
 	pushNodeState struct {
 		Name        borrowedString
 		Addr        []byte
@@ -137,16 +140,16 @@ type (
 		Incarnation uint32
 		Port        uint16
 		State       NodeStateType
-		Gone        uint32 `codec:",omitempty"` // for how many seconds it has been dead or left
+		Gone        uint32 `codec:",omitempty"` // seconds since the node died or left
 	}
 
-	// deltaHeader describes what follows it in a message of a delta exchange (W94).
+	// deltaHeader precedes the node states and the user state in a delta message (W94).
 	deltaHeader struct {
-		Differ       []byte `codec:",omitempty"` // a bucketSet
+		Differ       []byte `codec:",omitempty"` // bucketSet of the buckets that differ
 		Nodes        int    `codec:",omitempty"`
-		Seed         []byte `codec:",omitempty"` // of the hash, eight bytes
-		Sums         []byte `codec:",omitempty"` // bucketDigests
-		Sync         bool   `codec:",omitempty"` // it is a periodic exchange, with user state
+		Seed         []byte `codec:",omitempty"` // eight-byte hash seed
+		Sums         []byte `codec:",omitempty"` // encoded bucketDigests
+		Sync         bool   `codec:",omitempty"` // marks a periodic exchange, which has user state
 		UserStateLen int    `codec:",omitempty"`
 	}
 
@@ -159,23 +162,25 @@ type (
 	// streamPingMsg is a ping on a stream (W59).
 	streamPingMsg struct {
 		ping
-		WantAck bool `codec:",omitempty"` // the sender checks whether user messages are acked (W98)
+		WantAck bool `codec:",omitempty"` // checks whether the receiver acks user messages (W98)
 	}
 
-	// errorReply tells the opener of a stream why the stream was refused (W48).
+	// errorReply is an error response, which notifies the initiator of a stream why the stream was
+	// rejected (W48).
 	errorReply struct {
 		Error borrowedString
 	}
 
-	// compressed contains a whole message in compressed form (W19).
+	// compressed holds a complete message in compressed form (W19).
 	compressed struct {
 		Algo uint8
 		Buf  []byte
 	}
 )
 
-// appendTo appends the message with its type byte, in the form that nodes write (W6). Messages of which a node writes
-// or reads many have code of their own, here and in decode. go-msgpack encodes and decodes the others.
+// Each appendTo method appends its message, including the type byte, in the canonical form that
+// nodes write (W6). Messages that a node sends or receives in large numbers have dedicated encoders
+// and decoders. The others go through go-msgpack.
 
 func (m *ping) appendTo(dst []byte) []byte {
 	head := len(dst) + 1
@@ -197,7 +202,7 @@ func (m *ping) appendTo(dst []byte) []byte {
 	return dst
 }
 
-// An ack leaves out an empty payload only if it has a digest (W91).
+// appendTo appends the ack. It omits an empty payload only if the ack carries a digest (W91).
 func (m *ack) appendTo(dst []byte) []byte {
 	head := len(dst) + 1
 	dst = append(dst, byte(ackMsg), mpFixMap|1)
@@ -217,6 +222,7 @@ func (m *suspect) appendTo(dst []byte) []byte { return m.appendAs(dst, suspectMs
 
 func (m *dead) appendTo(dst []byte) []byte { return (*suspect)(m).appendAs(dst, deadMsg) }
 
+// appendAs appends a suspect or dead message. The two differ only in their type byte.
 func (m *suspect) appendAs(dst []byte, kind messageType) []byte {
 	dst = appendText(append(append(dst, byte(kind)), "\x83\xa4From"...), m.From)
 	dst = appendUint(append(dst, "\xabIncarnation"...), m.Incarnation)
@@ -244,7 +250,7 @@ func (m *pushNodeState) appendTo(dst []byte) []byte {
 	dst = appendBytes(append(dst, "\xa4Meta"...), m.Meta)
 	dst = appendText(append(dst, "\xa4Name"...), m.Name)
 	dst = appendUint(append(dst, "\xa4Port"...), uint32(m.Port))
-	dst = append(append(dst, "\xa5State"...), byte(m.State)) // at most StateLeft
+	dst = append(append(dst, "\xa5State"...), byte(m.State)) // at most StateLeft, so one byte
 	return appendBytes(append(dst, "\xa3Vsn"...), m.Vsn)
 }
 
@@ -266,12 +272,12 @@ func (m *userMsgHeader) appendTo(dst []byte) []byte { return appendReflect(dst, 
 
 func (m *errorReply) appendTo(dst []byte) []byte { return appendReflect(dst, errorMsg, m) }
 
-// decode reads the message from body, which begins after the type byte. It first reads the one form that nodes write.
-// That allocates nothing and takes a tenth of the time of go-msgpack, which reads all other forms that W7 allows. After
-// an error the message is zero.
+// Each decode method reads its message from b, which starts after the type byte. It first tries the
+// canonical form that nodes write. That path does not allocate, and takes a tenth of the time of
+// go-msgpack, which handles all other forms that W7 allows. After an error, the message is zero.
 
 func (m *ping) decode(b []byte) error {
-	*m = ping{} // fields that are left out may still have values of an earlier message
+	*m = ping{} // omitted fields must not keep the values of an earlier message
 	fields, at := readMapSize(b, 0)
 	at = readLiteral(b, at, "\xa4Node")
 	m.Node, at = readText(b, at)
@@ -318,7 +324,7 @@ func (m *ack) decode(b []byte) error {
 	return finishDecode(at, b, m)
 }
 
-// digest returns the digest in the ack, or 0 if it has none.
+// digest returns the view digest in the ack, or 0 if the ack does not have one.
 func (m *ack) digest() uint64 {
 	if len(m.View) != 8 {
 		return 0
@@ -353,8 +359,8 @@ func (m *alive) decode(b []byte) error {
 	return finishDecode(at, b, m)
 }
 
-// parse reads the state at the beginning of b in the one form that nodes write, and returns the position after it. If
-// that is nowhere, the content of the state is undefined.
+// parse decodes a node state in canonical form from the start of b, and returns the position after
+// it. If the result is invalidPos, the contents of m are undefined.
 func (m *pushNodeState) parse(b []byte) int {
 	fields, at := readMapSize(b, 0)
 	at = readLiteral(b, at, "\xa4Addr")
@@ -394,27 +400,31 @@ func (m *compressed) decode(b []byte) error {
 	return finishDecode(at, b, m)
 }
 
-// msgpackHandle configures go-msgpack for the old specification, whose raw type is used for both text and bytes (W6),
-// and for fields in the order of their names. It does not change after this, so all goroutines can use it, and it
-// caches what it learned about the message types.
+// msgpackHandle configures go-msgpack for the old MessagePack specification, which uses the raw
+// type for both text and bytes (W6), and sorts fields by name. The handle is not reconfigured after
+// initialization, so all goroutines can share it, along with its cached information about the
+// message types.
 var msgpackHandle = func() *codec.MsgpackHandle {
 	h := new(codec.MsgpackHandle)
 	h.Canonical = true
 	return h
 }()
 
-// appendReflect appends a message with its type byte.
+// appendReflect appends the type byte and the message m, encoded by go-msgpack through reflection.
 func appendReflect(dst []byte, kind messageType, m any) []byte {
 	return appendValue(append(dst, byte(kind)), m)
 }
 
+// appendValue appends the go-msgpack encoding of m, without a type byte.
 func appendValue(dst []byte, m any) []byte {
 	var body []byte
-	_ = codec.NewEncoderBytes(&body, msgpackHandle).Encode(m) // never fails for these types
+	_ = codec.NewEncoderBytes(&body, msgpackHandle).Encode(m) // cannot fail for these types
 	return append(dst, body...)
 }
 
-// finishDecode completes the decoding of m. end is nowhere if the body has not the usual form.
+// finishDecode completes the decoding of m. end is the position that the canonical decoder reached.
+// If end is invalidPos, the body is not in canonical form, and finishDecode falls back to
+// decodeReflect.
 func finishDecode[M any](end int, body []byte, m *M) error {
 	if end != invalidPos {
 		return nil
@@ -422,8 +432,8 @@ func finishDecode[M any](end int, body []byte, m *M) error {
 	return decodeReflect(body, m)
 }
 
-// decodeReflect reads a message in any form that W7 allows. It measures the body first, so that go-msgpack never sees a
-// length beyond the end or deeply nested values.
+// decodeReflect decodes a message in any form that W7 allows, using go-msgpack. It scans the body
+// first, so that go-msgpack never sees a length that exceeds the input, or deeply nested values.
 func decodeReflect[M any](body []byte, m *M) error {
 	var zero M
 	*m = zero
@@ -431,7 +441,7 @@ func decodeReflect[M any](body []byte, m *M) error {
 	if err != nil {
 		return err
 	}
-	decoded := new(M) // the argument of the codec escapes; the caller's message does not
+	decoded := new(M) // the codec's argument escapes to the heap; this way m does not
 	if err := codec.NewDecoderBytes(body[:n], msgpackHandle).Decode(decoded); err != nil {
 		return fmt.Errorf("%w: %T: %w", ErrMalformed, zero, err)
 	}
@@ -439,12 +449,14 @@ func decodeReflect[M any](body []byte, m *M) error {
 	return nil
 }
 
+// alive returns the alive message that corresponds to the node state.
 func (m *pushNodeState) alive() alive {
 	return alive{Incarnation: m.Incarnation, Node: m.Name, Addr: m.Addr, Port: m.Port, Meta: m.Meta, Vsn: m.Vsn}
 }
 
-// updatedBy returns the record that an alive message makes of n. The records share the name, and the
-// address if it is the same. The versions stay if the message has none (W67).
+// updatedBy returns a copy of n with an alive message applied. The copy shares the name with n, and
+// also the address if that is unchanged. It keeps the versions of n if the message does not have
+// any (W67).
 func (n *Node) updatedBy(a *alive) *Node {
 	c := *n
 	c.State, c.Port, c.Meta = StateAlive, a.Port, exactCopy(a.Meta)
@@ -455,17 +467,18 @@ func (n *Node) updatedBy(a *alive) *Node {
 	return &c
 }
 
-// matchesAlive reports whether an alive message about n contains nothing new.
+// matchesAlive reports whether an alive message about n has the same address, port, metadata and
+// versions as n.
 func (n *Node) matchesAlive(a *alive) bool {
 	return n.Port == a.Port && bytes.Equal(n.Addr, a.Addr) && n.hasMetaAndVersions(a.Meta, a.Vsn) &&
 		(n.Meta == nil) == (a.Meta == nil)
 }
 
-// maxRemoteErrorLen is the maximum length of a refusal that is kept. A node can send up to a mebibyte, and programs show
-// errors to people.
+// maxRemoteErrorLen is the length in bytes at which the text of an error response is truncated. A
+// peer can send up to 1 MiB, and applications show errors to people.
 const maxRemoteErrorLen = 4096
 
-// toError returns the reply as an error.
+// toError converts an error response from the peer at addr to a RemoteError.
 func (m *errorReply) toError(addr string) *RemoteError {
 	text := m.Error.clone()
 	if len(text) > maxRemoteErrorLen {
@@ -474,18 +487,20 @@ func (m *errorReply) toError(addr string) *RemoteError {
 	return &RemoteError{Addr: addr, Message: text}
 }
 
-// nodeRecord is the part of a record that a full exchange and Snapshot read.
+// nodeRecord holds the fields of a member's record that a push/pull and Snapshot read.
 type nodeRecord struct {
 	node        *Node
 	incarnation uint32
-	goneSeconds uint32 // for how many seconds it has been dead or left
+	goneSeconds uint32 // seconds since the node died or left
 }
 
-// This file contains the part of MessagePack that the messages need. It writes values in the one form that nodes write
-// (W6), reads that form, and measures values of any form (W7). A node handles a packet of old gossip in 0.3 µs
-// (BenchmarkGossipInOld in compare/bench). With go-msgpack it takes 1.4 µs.
+// The rest of this file implements the subset of MessagePack that the messages need. It writes and
+// reads values in the canonical form that nodes use (W6), and determines the size of values in any
+// form (W7). With it, a node handles a packet of already known gossip in 0.3 µs, compared with 1.4
+// µs with go-msgpack (BenchmarkGossipInOld in compare/bench).
 
-// First bytes of MessagePack values. The low bits of the fix forms contain a small size or value. mpForms has the others.
+// First bytes of MessagePack values. In the fix forms, the low bits hold a small size or value.
+// mpForms describes the remaining forms.
 const (
 	mpFixMap   = 0x80
 	mpFixArray = 0x90
@@ -496,10 +511,10 @@ const (
 	mpUint32   = 0xce
 	mpRaw16    = 0xda
 	mpRaw32    = 0xdb
-	mpNegative = 0xe0 // and up: −32 to −1
+	mpNegative = 0xe0 // e0 to ff encode −32 to −1
 )
 
-// appendUint appends an unsigned field in its smallest unsigned form.
+// appendUint appends an unsigned field in its shortest unsigned form.
 func appendUint(dst []byte, v uint32) []byte {
 	switch {
 	case v < 0x80:
@@ -513,7 +528,7 @@ func appendUint(dst []byte, v uint32) []byte {
 	}
 }
 
-// appendBytes appends a byte field. nil and empty differ on the wire.
+// appendBytes appends a byte field. A nil slice and an empty slice have different encodings.
 func appendBytes(dst, v []byte) []byte {
 	if v == nil {
 		return append(dst, mpNil)
@@ -538,14 +553,17 @@ func appendRawHeader(dst []byte, n int) []byte {
 	}
 }
 
-// Each of the readers below reads one item at b[at:] and returns the position after it. If the item has a form in which
-// nodes do not write it, the reader returns nowhere, and then all following readers fail too. So the caller checks the
-// position only once, at the end of a message. A position in registers, instead of a struct, saves a third of the time:
-// reading an alive message takes 23 ns.
+// Each read function below decodes one item at b[at:] and returns the position after it. If the
+// item is not in canonical form, the function returns invalidPos, which makes all subsequent reads
+// fail as well. The caller therefore checks the position only once, at the end of a message.
+// Passing the position in registers instead of in a struct saves a third of the time: decoding an
+// alive message takes 23 ns.
 
-// invalidPos is the position after an item that could not be read. It is beyond the end of any input.
+// invalidPos is the position that follows an item that could not be read. It lies beyond the end of
+// any input.
 const invalidPos = math.MaxInt32
 
+// readLiteral consumes the exact bytes of s.
 func readLiteral(b []byte, at int, s string) int {
 	if len(b)-at < len(s) || string(b[at:at+len(s)]) != s {
 		return invalidPos
@@ -553,7 +571,7 @@ func readLiteral(b []byte, at int, s string) int {
 	return at + len(s)
 }
 
-// readMapSize reads the header of a map with less than 16 entries.
+// readMapSize reads the header of a map with fewer than 16 entries.
 func readMapSize(b []byte, at int) (n, next int) {
 	if len(b) <= at || b[at]&0xf0 != mpFixMap {
 		return 0, invalidPos
@@ -561,7 +579,7 @@ func readMapSize(b []byte, at int) (n, next int) {
 	return int(b[at] & 0x0f), at + 1
 }
 
-// readUint reads an unsigned field with a value of at most limit.
+// readUint reads an unsigned field whose value is at most limit.
 func readUint(b []byte, at int, limit uint32) (v uint32, next int) {
 	if len(b) > at && b[at] < 0x80 {
 		return uint32(b[at]), at + 1
@@ -580,6 +598,7 @@ func readUint(b []byte, at int, limit uint32) (v uint32, next int) {
 	return uint32(wide), next
 }
 
+// bigEndian decodes a big-endian unsigned integer of up to eight bytes.
 func bigEndian(digits []byte) (n uint64) {
 	for _, digit := range digits {
 		n = n<<8 | uint64(digit)
@@ -587,7 +606,7 @@ func bigEndian(digits []byte) (n uint64) {
 	return n
 }
 
-// readBytes reads a byte field as a view of b. nil stays nil.
+// readBytes reads a byte field. The result aliases b, or is nil if the field is nil.
 func readBytes(b []byte, at int) (v []byte, next int) {
 	if len(b) > at && b[at] == mpNil {
 		return nil, at + 1
@@ -595,7 +614,7 @@ func readBytes(b []byte, at int) (v []byte, next int) {
 	return readRaw(b, at)
 }
 
-// readText reads a text field as a view of b.
+// readText reads a text field. The result aliases b.
 func readText(b []byte, at int) (v borrowedString, next int) {
 	raw, next := readRaw(b, at)
 	return borrowBytes(raw), next
@@ -630,7 +649,7 @@ func readLongRaw(b []byte, at int) (v []byte, next int) {
 	return b[start:end:end], end
 }
 
-// valueSize returns the size of the value at the beginning of b, in any form.
+// valueSize returns the size in bytes of the value at the start of b, which may be in any form.
 func valueSize(b []byte) (int, error) {
 	scanner := valueScanner{numPending: 1}
 	done, err := scanner.scan(b)
@@ -640,15 +659,16 @@ func valueSize(b []byte) (int, error) {
 	return scanner.size, err
 }
 
-// valueScanner measures values while their bytes arrive. It counts the values that are still missing and does not recurse
-// into them, so nested values cost nothing extra.
+// valueScanner finds the end of MessagePack values incrementally, as their bytes arrive. It counts
+// the values that are still outstanding instead of recursing into them, so nesting does not cost
+// anything extra.
 type valueScanner struct {
-	size       int    // bytes of the parts that are complete
-	numPending uint64 // number of values that are not complete
+	size       int    // total bytes of the items scanned so far
+	numPending uint64 // values that have not been scanned yet
 }
 
-// scan continues to measure. b contains everything from the first byte on. measure reports whether nothing is
-// missing; then the values are b[:size].
+// scan resumes scanning b, which must hold all input from the first byte on. It reports whether all
+// values are complete, in which case they occupy b[:v.size].
 func (v *valueScanner) scan(b []byte) (done bool, err error) {
 	for v.numPending > 0 {
 		size, inner, err := shallowSize(b[v.size:])
@@ -664,14 +684,18 @@ func (v *valueScanner) scan(b []byte) (done bool, err error) {
 	return true, nil
 }
 
-// mpForms has the forms of the values that begin with c0 to df.
+// mpForms describes the layout of the values whose first byte is c0 to df.
 var mpForms = [...]struct {
-	length, fixed int    // bytes of a length after the first byte, and bytes that follow in any case
-	values        uint64 // that the length counts, each as so many; 0 if it counts bytes
+	// length is the size in bytes of the length field after the first byte, and fixed is the number
+	// of further bytes that follow regardless of the length.
+	length, fixed int
+	// values is the number of nested values per unit of the length, or 0 if the length counts
+	// bytes.
+	values uint64
 }{
 	{}, {}, {}, {}, // nil, unused, false, true
 	{length: 1}, {length: 2}, {length: 4}, // bytes
-	{length: 1, fixed: 1}, {length: 2, fixed: 1}, {length: 4, fixed: 1}, // extensions, with their type
+	{length: 1, fixed: 1}, {length: 2, fixed: 1}, {length: 4, fixed: 1}, // extensions, with type
 	{fixed: 4}, {fixed: 8}, // floats
 	{fixed: 1}, {fixed: 2}, {fixed: 4}, {fixed: 8}, // unsigned
 	{fixed: 1}, {fixed: 2}, {fixed: 4}, {fixed: 8}, // signed
@@ -681,8 +705,9 @@ var mpForms = [...]struct {
 	{length: 2, values: 2}, {length: 4, values: 2}, // maps
 }
 
-// shallowSize returns the size of the value at the beginning of b without the values inside it, and the number of those.
-// Size 0 means that b is too short to tell. The size can be beyond the end of b.
+// shallowSize returns the size of the value at the start of b, excluding any nested values, and the
+// number of values nested directly inside it. A size of 0 means that b is too short to tell. The
+// size may exceed len(b).
 func shallowSize(b []byte) (size, inner uint64, err error) {
 	if len(b) == 0 {
 		return 0, 0, nil
@@ -709,7 +734,8 @@ func shallowSize(b []byte) (size, inner uint64, err error) {
 	size = uint64(head + form.fixed)
 	switch {
 	case n == 0 && form.length > 0 && form.fixed > 0:
-		// go-msgpack reads the value after an empty extension as its content, and the two must agree.
+		// go-msgpack treats the value after an empty extension as the extension's content, and the
+		// scanner must agree with it.
 		return size, 1, nil
 	case form.values == 0:
 		return size + n, 0, nil

@@ -1,5 +1,9 @@
 package memberlist
 
+// This file implements the compression layer, which is applied to packets and streams if it makes
+// them shorter (W19–W23). It selects the algorithm, limits the size of decompressed data, and
+// contains the codecs for LZW, which is the default, and Snappy.
+
 import (
 	"encoding/binary"
 	"errors"
@@ -8,44 +12,42 @@ import (
 	"sync"
 )
 
-// Packets and streams are compressed if that makes them shorter. This file chooses the algorithm and limits what comes
-// out; lzw.go has the usual one, snappy.go the other.
-
-// maxDecompressedLen is the maximum size after decompression, inclusive (W62, W63). For packets, wire.packetBudget is another
-// limit.
+// maxDecompressedLen is the inclusive limit on the size of a decompressed message (W62, W63).
+// Packets are also subject to framer.decompressionLimit.
 const maxDecompressedLen = 40 << 20
 
-// CompressionAlgorithm is a way to compress messages, for [Config.CompressionAlgorithm].
+// CompressionAlgorithm identifies an algorithm for compressing messages. See
+// [Config.CompressionAlgorithm].
 type CompressionAlgorithm string
 
 const (
-	// CompressionAlgorithmLZW is the only algorithm of hashicorp/memberlist.
+	// CompressionAlgorithmLZW selects LZW, the only algorithm that hashicorp/memberlist supports.
 	CompressionAlgorithmLZW CompressionAlgorithm = "lzw"
 
-	// CompressionAlgorithmSnappy takes less time than LZW and compresses less. Nodes of this library and of Grafana's
-	// fork of hashicorp/memberlist understand it.
+	// CompressionAlgorithmSnappy selects Snappy, which is faster than LZW but compresses less. It
+	// is supported by this library and by Grafana's fork of hashicorp/memberlist.
 	CompressionAlgorithmSnappy CompressionAlgorithm = "snappy"
 )
 
-// The numbers that represent the algorithms on the wire (W19).
+// Values of the Algo field in a compressed message (W19).
 const (
 	algorithmLZW    uint8 = 0
 	algorithmSnappy uint8 = 1
 )
 
-// maxCompressedHeaderLen is the maximum number of bytes of a compressed message before the data, and minCompressedHeaderLen the
-// minimum.
+// Bounds on the number of bytes that precede the data in a compressed message.
 const (
 	maxCompressedHeaderLen = minCompressedHeaderLen + 4
 	minCompressedHeaderLen = 13
 )
 
-// minCompressibleLen is the length of the shortest message that can become shorter: 25 equal bytes become 9 codes of 9
-// bits and a header of 13 bytes. Most acks and nacks are shorter, and no attempt is made to compress them.
+// minCompressibleLen is the length of the shortest message that compression can shrink: 25 equal
+// bytes become nine 9-bit codes and a 13-byte header. Most acks and nacks are shorter than this, so
+// no attempt is made to compress them.
 const minCompressibleLen = 25
 
-// appendCompressed appends msg in compressed form if that is strictly shorter (W20, packets). Otherwise it returns dst
-// unchanged. The empty algorithm is LZW.
+// appendCompressed appends msg as a compressed message if that is strictly shorter than msg (W20).
+// Otherwise it returns dst unchanged and false. An empty algorithm means LZW.
 func (a CompressionAlgorithm) appendCompressed(dst, msg []byte) ([]byte, bool) {
 	if len(msg) < minCompressibleLen {
 		return dst, false
@@ -54,7 +56,8 @@ func (a CompressionAlgorithm) appendCompressed(dst, msg []byte) ([]byte, bool) {
 	if a == CompressionAlgorithmSnappy {
 		algo, appendData = algorithmSnappy, appendSnappy
 	}
-	// The size of the header depends on the length of the data. So the data is moved to its final place at the end.
+	// The length of the header depends on the length of the data, so compress behind the longest
+	// possible header and move the data into place afterward.
 	buf := slices.Grow(dst, maxCompressedHeaderLen)[:len(dst)+maxCompressedHeaderLen]
 	packed, ok := appendData(buf, msg, len(msg)-1-minCompressedHeaderLen)
 	if !ok {
@@ -68,9 +71,9 @@ func (a CompressionAlgorithm) appendCompressed(dst, msg []byte) ([]byte, bool) {
 	return packed, true
 }
 
-// isWorthCompressing reports whether msg is worth compressing: it is short, or one of eight samples becomes shorter. If a long
-// message is random or already compressed, the attempt would waste a hundredth of a second per MiB, as much as all
-// other work on it.
+// isWorthCompressing reports whether to attempt compressing msg, which is the case if msg is short
+// or if one of eight samples shrinks. For a long message that is random or already compressed, the
+// attempt would waste 10 ms per MiB, as much as all other processing of the message.
 func (a CompressionAlgorithm) isWorthCompressing(msg []byte) bool {
 	const minSampledLen, sampleLen = 256 << 10, 8 << 10
 	if len(msg) < minSampledLen {
@@ -84,16 +87,18 @@ func (a CompressionAlgorithm) isWorthCompressing(msg []byte) bool {
 	return false
 }
 
-// growFunc moves b to memory with room for size bytes.
+// growFunc moves b to a buffer with a capacity of at least size bytes.
 type growFunc func(b []byte, size int) ([]byte, error)
 
+// growUnbudgeted is a growFunc that does not charge its memory to any budget.
 func growUnbudgeted(b []byte, size int) ([]byte, error) { return slices.Grow(b, size-len(b)), nil }
 
-// errDecompressionLimit means that the content of a compressed message is longer than allowed.
+// errDecompressionLimit means that a compressed message expands to more than the allowed size.
 var errDecompressionLimit = errors.New("too much data")
 
-// decompress appends the content of a compressed message, which may have at most limit bytes (W23), in memory from grow.
-// After an error, the number of appended bytes shows how much work the attempt was, and the bytes have no meaning.
+// decompress appends the decompressed content of m, which may be at most limit bytes long (W23). It
+// obtains memory from grow. After an error, the appended bytes are meaningless, but their number
+// shows how much work the attempt took.
 func (m *compressed) decompress(grow growFunc, dst []byte, limit int) (out []byte, err error) {
 	switch m.Algo {
 	case algorithmLZW:
@@ -112,16 +117,16 @@ func (m *compressed) decompress(grow growFunc, dst []byte, limit int) (out []byt
 	return out, err
 }
 
-// backrefSlack is the number of bytes after the end that appendBackref can overwrite.
+// backrefSlack is the number of bytes past the end of its result that appendBackref may overwrite.
 const backrefSlack = 16
 
-// appendBackref appends size bytes that begin at from. If that is beyond the end, they repeat. There is room for
-// size+backrefSlack bytes.
+// appendBackref appends a copy of the size bytes that start at out[from]. If that range extends
+// past the end of out, the bytes repeat. out must have spare capacity for size+backrefSlack bytes.
 func appendBackref(out []byte, from, size int) []byte {
 	at := len(out)
 	if size <= min(backrefSlack, at-from) {
-		// Most strings are short. Two fixed moves take half the time of a call of copy. What follows overwrites the
-		// bytes after the end.
+		// Most strings are short, and two fixed-size moves take half as long as a call to copy.
+		// Later output overwrites the excess bytes.
 		buf := out[:at+backrefSlack]
 		source, target := (*[backrefSlack]byte)(buf[from:]), (*[backrefSlack]byte)(buf[at:])
 		low, high := binary.LittleEndian.Uint64(source[:]), binary.LittleEndian.Uint64(source[8:])
@@ -137,17 +142,16 @@ func appendBackref(out []byte, from, size int) []byte {
 	return out
 }
 
-// This file is an LZW coder for whole buffers, in the variant of W19: codes of 9 to 12 bits, least significant bit
-// first, with a clear code and an end code. It writes the same bits as compress/lzw, and accepts exactly the same
-// input. Fuzz tests check both. The standard package is not used since it takes 4 to 16 times as long to compress the
-// short packets of gossip.
+// The LZW codec operates on whole buffers and implements the variant of W19: codes of 9 to 12 bits,
+// least significant bit first, with a clear code and an end code. It writes the same bits as
+// compress/lzw and accepts exactly the same input; fuzz tests check both properties. It exists
+// because compress/lzw takes 4 to 16 times as long to compress short gossip packets, and 2 to 3
+// times as long for decompression or for a large push/pull.
 //
-// BenchmarkLZW compares it with compress/lzw (minima of twelve runs). Compression takes 6 % of the time for a ping, 24
-// % for a packet of gossip and 41 % for a push/pull of 10,000 members. Decompression takes 32 %, 54 % and 33 %.
-//
-// The code table of the format: 0–255 are the bytes themselves, lzwClear empties the table, and lzwEnd is the last code
-// of the data. From lzwEnd+1 on, each written code adds an entry: the string of the code and the byte that follows it.
-// Codes become a bit longer when the entries no longer fit. When they would not fit 12 bits, the writer sends a clear
+// In the code table, codes 0–255 stand for the bytes themselves, lzwClear empties the table, and
+// lzwEnd terminates the data. Each code that is written adds an entry, numbered from lzwEnd+1,
+// which consists of that code's string and the byte that follows it. Codes become one bit wider
+// when the entry numbers no longer fit. When they would exceed 12 bits, the writer sends a clear
 // code.
 
 const (
@@ -156,7 +160,7 @@ const (
 	lzwMinWidth = 9
 	lzwMaxWidth = 12
 	lzwCodes    = 1 << lzwMaxWidth
-	lzwFull     = lzwCodes - 1 - lzwEnd // that many codes fill the table
+	lzwFull     = lzwCodes - 1 - lzwEnd // number of codes that fill the table
 )
 
 var (
@@ -164,7 +168,8 @@ var (
 	errLZWEnd  = newKindError(ErrMalformed, "lzw: data without end code")
 )
 
-// Coders are kept for their tables. Data from an earlier use is never read.
+// Encoders and decoders are pooled because of their large tables. Data left over from an earlier
+// use is never read.
 var (
 	lzwEncoders = sync.Pool{New: func() any {
 		e := new(lzwEncoder)
@@ -176,11 +181,12 @@ var (
 	lzwDecoders = sync.Pool{New: func() any { return new(lzwDecoder) }}
 )
 
-// appendLZW appends src in compressed form. If the result needs more than limit bytes, it returns dst unchanged and
-// reports false.
+// appendLZW appends the LZW encoding of src. If the encoding needs more than limit bytes, it
+// returns dst unchanged and false.
 //
-// It alternates between finding codes and packing them, from one clear code to the next. With two loops instead of one,
-// each keeps its variables in registers, which saves a sixth of the time.
+// For each run of codes between two clear codes, it first finds the codes and then packs them.
+// Using two loops instead of one lets each keep its variables in registers, which saves a sixth of
+// the time.
 func appendLZW(dst, src []byte, limit int) ([]byte, bool) {
 	e := lzwEncoders.Get().(*lzwEncoder)
 	defer lzwEncoders.Put(e)
@@ -188,7 +194,8 @@ func appendLZW(dst, src []byte, limit int) ([]byte, bool) {
 	for last := false; !last; {
 		var codes []uint16
 		codes, src = e.match(src)
-		if len(w.out)-len(dst)+len(codes)*lzwMinWidth/8 > limit { // before they are packed
+		// Give up before packing the codes if they cannot fit.
+		if len(w.out)-len(dst)+len(codes)*lzwMinWidth/8 > limit {
 			return dst, false
 		}
 		last = len(codes) < lzwFull
@@ -205,34 +212,38 @@ func appendLZW(dst, src []byte, limit int) ([]byte, bool) {
 	return w.out, true
 }
 
-// lzwEncoder finds the codes of strings. The key of an entry is the code of its string without the last byte, and that
-// byte.
+// lzwEncoder maps strings to their codes. The key of a table entry is the string's last byte
+// together with the code of the preceding bytes.
 //
-// Most codes are extended by only one byte. Such an entry is in an array that has one place per code. The others are in
-// a hash table with open addressing. Compared with the hash table alone, the array saves a sixth of the time for
-// streams and a quarter for packets. The step from slot to slot is odd, so that a search reaches all slots. It differs
-// from key to key, so that no input can cause long searches.
+// Most codes are extended by only one byte. Such an entry is stored in an array indexed by code,
+// and all other entries are stored in an open-addressing hash table. Compared with the hash table
+// alone, the array saves a sixth of the time for streams and a quarter for packets. The probe step
+// is odd, so that a search reaches every slot, and it varies by key, so that no input can cause
+// long searches.
 type lzwEncoder struct {
-	// first contains, for each code, the first entry that extends it: the byte that is added, and the code of the entry
-	// in the lower half. Single bytes are extended by many others, so all their entries are in slots.
+	// first holds, for each code, the first entry that extends it: the added byte in the upper half
+	// and the entry's code in the lower half. Single-byte codes have many extensions, so all of
+	// their entries are in slots.
 	first [lzwCodes]uint32
-	// slots contains entries: a key of 20 bits (code and byte), and the code of the entry in 12 bits. 0 is a free slot,
-	// since no entry has code 0.
+	// slots is the hash table. Each slot holds a 20-bit key (code and byte) followed by the entry's
+	// 12-bit code. Zero marks a free slot, because no entry has code 0.
 	slots [lzwSlots]uint32
-	codes [lzwFull + 1]uint16 // with room for a clear code or the end code
+	codes [lzwFull + 1]uint16 // includes space for a clear code or the end code
 }
 
-// Values in the upper half of lzwEncoder.first instead of a byte.
+// Markers that take the place of a byte in the upper half of an lzwEncoder.first element.
 const (
 	lzwNone = 0x100 << 16 // no entry extends the code
-	lzwMany = 0x200 << 16 // those that do are in slots
+	lzwMany = 0x200 << 16 // the entries that extend the code are in slots
 )
 
-// lzwSlots is large enough that never more than half of the table is filled.
+// lzwSlots is the size of the hash table, which is chosen so that the table is never more than half
+// full.
 const lzwSlots = 2 * lzwCodes
 
-// table returns empty slots for n bytes of input. Their number is a power of two. A short input needs only a few cache
-// lines, so emptying them costs almost nothing. To mark old slots instead would cost more per byte.
+// table returns an empty hash table, sized for n bytes of input. Its length is a power of two. A
+// short input needs only a few cache lines, so clearing them costs almost nothing; marking stale
+// slots instead would cost more per byte.
 func (e *lzwEncoder) table(n int) []uint32 {
 	size := 64
 	for size < 2*n && size < len(e.slots) {
@@ -242,8 +253,8 @@ func (e *lzwEncoder) table(n int) []uint32 {
 	return e.slots[:size]
 }
 
-// match returns the codes of src after a clear code, at most lzwFull, and the rest of src. The codes are valid until
-// the next call.
+// match converts a prefix of src into at most lzwFull codes, starting from an empty table as after
+// a clear code. It returns the codes, which are valid until the next call, and the rest of src.
 func (e *lzwEncoder) match(src []byte) (codes []uint16, rest []byte) {
 	if len(src) == 0 {
 		return e.codes[:0], nil
@@ -251,7 +262,7 @@ func (e *lzwEncoder) match(src []byte) (codes []uint16, rest []byte) {
 	slots := e.table(len(src))
 	mask := uint32(len(slots) - 1)
 	n := 0
-	code := uint32(src[0]) // in the lowest 12 bits; the others have no meaning
+	code := uint32(src[0]) // only the lowest 12 bits are meaningful
 	for i := 1; i < len(src); i++ {
 		next := uint32(src[i])
 		first := e.first[code%lzwCodes]
@@ -292,18 +303,18 @@ func (e *lzwEncoder) match(src []byte) (codes []uint16, rest []byte) {
 // lzwWriter packs codes into bytes.
 type lzwWriter struct {
 	out  []byte
-	bits uint64 // not yet in out; the oldest bit is the lowest
-	n    int    // number of bits
+	bits uint64 // bits not yet written to out; the oldest bit is the lowest
+	n    int    // number of valid bits in bits
 }
 
-// put writes the codes that follow a clear code.
+// put writes a run of codes that follows a clear code.
 func (w *lzwWriter) put(codes []uint16) {
 	at, bits, n := len(w.out), w.bits, w.n
 	buf := slices.Grow(w.out, 2*len(codes)+8)
 	buf = buf[:cap(buf)]
 	width, widenAt := lzwMinWidth, 1<<lzwMinWidth-lzwEnd
 	for i, code := range codes {
-		if i == widenAt { // the newest entry no longer fits
+		if i == widenAt { // the newest entry no longer fits in width bits
 			width++
 			widenAt = 1<<width - lzwEnd
 		}
@@ -319,6 +330,7 @@ func (w *lzwWriter) put(codes []uint16) {
 	w.out, w.bits, w.n = buf[:at], bits, n
 }
 
+// flush writes the remaining bits, padded to a whole byte.
 func (w *lzwWriter) flush() {
 	for ; w.n > 0; w.n -= 8 {
 		w.out = append(w.out, byte(w.bits))
@@ -326,24 +338,26 @@ func (w *lzwWriter) flush() {
 	}
 }
 
-// lzwDecoder contains, for each entry of the code table, the position of its string in the output. An entry is a string
-// and the byte after it, so every string is contiguous in the output, and each code needs one copy.
+// lzwDecoder holds, for each entry of the code table, the position of its string in the output. An
+// entry consists of an earlier string and the byte after it, so every string is contiguous in the
+// output, and decoding a code takes a single copy.
 type lzwDecoder [lzwCodes]lzwString
 
-// lzwString is out[start:start+size].
+// lzwString locates a string in the decoder's output, at out[start:start+size].
 type lzwString struct{ start, size uint32 }
 
-// decompressLZW appends the decompressed content of src, which may have at most limit bytes, in memory from grow. It ignores
-// bytes after the end code. After an error, the appended bytes have no meaning.
+// decompressLZW appends the decompressed content of src, which may be at most limit bytes long. It
+// obtains memory from grow, and ignores any bytes after the end code. After an error, the appended
+// bytes are meaningless.
 func decompressLZW(grow growFunc, dst, src []byte, limit int) ([]byte, error) {
 	d := lzwDecoders.Get().(*lzwDecoder)
 	defer lzwDecoders.Put(d)
-	const headroom = lzwCodes + backrefSlack // for the longest string
+	const headroom = lzwCodes + backrefSlack // enough for the longest string
 	out, end := dst, len(dst)+limit
-	var bits uint64                                   // unused bits of src; the next bit is the lowest
-	var n uint8                                       // number of bits
+	var bits uint64                                   // unconsumed bits of src, lowest first
+	var n uint8                                       // number of valid bits in bits
 	width, last := uint8(lzwMinWidth), uint32(lzwEnd) // last is the newest entry
-	var previous lzwString                            // size 0 if there is none to extend
+	var previous lzwString                            // size is 0 if there is no string to extend
 	for {
 		if n < width {
 			if bits, n, src = lzwFill(bits, n, src); n < width {
@@ -355,7 +369,7 @@ func decompressLZW(grow growFunc, dst, src []byte, limit int) ([]byte, error) {
 		n -= width
 		at := len(out)
 		if cap(out)-at < headroom {
-			var err error // what follows rarely becomes more than three times as long
+			var err error // the remaining input rarely expands more than threefold
 			if out, err = grow(out, min(2*at+3*len(src), end)+headroom); err != nil {
 				return out, err
 			}
@@ -384,7 +398,7 @@ func decompressLZW(grow growFunc, dst, src []byte, limit int) ([]byte, error) {
 		if last++; last == 1<<(width%64) {
 			if width < lzwMaxWidth {
 				width++
-			} else { // the table is full, and does not change until a clear code
+			} else { // the table is full and does not change until a clear code
 				last--
 				previous.size = 0
 			}
@@ -392,10 +406,11 @@ func decompressLZW(grow growFunc, dst, src []byte, limit int) ([]byte, error) {
 	}
 }
 
-// lzwFill reads bytes of src into bits, as many as fit above the n bits that are there.
+// lzwFill refills the bit buffer bits, which holds n bits, with as many bytes of src as fit. It
+// returns the new buffer, its number of bits, and the rest of src.
 func lzwFill(bits uint64, n uint8, src []byte) (uint64, uint8, []byte) {
 	if len(src) >= 8 {
-		// The next call reads a partial byte again.
+		// A byte that fits only partially is read again by the next call.
 		size := (63 - n) / 8
 		return bits | binary.LittleEndian.Uint64(src)<<(n%64), n + 8*size, src[size:]
 	}
@@ -406,40 +421,40 @@ func lzwFill(bits uint64, n uint8, src []byte) (uint64, uint8, []byte) {
 	return bits, n, src
 }
 
-// This file is a Snappy coder for whole buffers, in the block format of W95: the length of the content, followed by
-// literals and copies of earlier content. Grafana's fork of hashicorp/memberlist can send it, and so can the clusters
-// of Mimir, Loki and Tempo.
+// The Snappy codec operates on whole buffers and implements the block format of W95: the length of
+// the content, followed by literals and copies of earlier content. Grafana's fork of
+// hashicorp/memberlist can send this format, and therefore so can Mimir, Loki and Tempo clusters.
 //
-// These lines replace a dependency that every program with this library would have. The tests of compare/interop check
-// them against github.com/golang/snappy.
+// The codec replaces a dependency that every application of this library would otherwise have. The
+// tests in compare/interop check it against Grafana's fork.
 
-// The kinds of elements. The lowest two bits of their first byte contain the kind.
+// Kinds of Snappy elements, stored in the lowest two bits of an element's first byte.
 const (
 	snappyLiteral   = 0
-	snappyCopyShort = 1 // of 4 to 11 bytes, from less than 2 KiB before
-	snappyCopy      = 2 // of 1 to 64 bytes, from less than 64 KiB before
-	snappyCopyFar   = 3 // of 1 to 64 bytes, from anywhere before; not written here
+	snappyCopyShort = 1 // copies 4 to 11 bytes from an offset below 2 KiB
+	snappyCopy      = 2 // copies 1 to 64 bytes from an offset below 64 KiB
+	snappyCopyFar   = 3 // copies 1 to 64 bytes from any offset; the encoder does not use it
 )
 
 const (
 	snappyMaxOffset = 1<<16 - 1
 	snappyMaxCopy   = 64
-	snappyMinMatch  = 4  // bytes that have to be equal for a copy
-	snappyMaxRatio  = 32 // more than a copy of 64 bytes in 3 bytes
+	snappyMinMatch  = 4  // bytes that must match for the encoder to emit a copy
+	snappyMaxRatio  = 32 // exceeds the best possible ratio, a 64-byte copy encoded in 3 bytes
 )
 
 var errSnappy = newKindError(ErrMalformed, "snappy: corrupt data")
 
-// snappyTable contains, for a hash of four bytes, where in the input they last occurred: the position after their first
-// byte, or 0.
+// snappyTable maps the hash of four bytes to their most recent position in the input, plus one.
+// Zero means that the hash has not occurred.
 type snappyTable [1 << snappyTableBits]uint32
 
 const snappyTableBits = 14
 
 var snappyTables = sync.Pool{New: func() any { return new(snappyTable) }}
 
-// appendSnappy appends src in compressed form. If the result needs more than limit bytes, it stops, returns dst
-// unchanged and reports false.
+// appendSnappy appends the Snappy encoding of src. If the encoding needs more than limit bytes, it
+// stops early and returns dst unchanged and false.
 func appendSnappy(dst, src []byte, limit int) ([]byte, bool) {
 	table := snappyTables.Get().(*snappyTable)
 	defer snappyTables.Put(table)
@@ -448,14 +463,14 @@ func appendSnappy(dst, src []byte, limit int) ([]byte, bool) {
 	clear(table[:1<<tableBits])
 
 	out := binary.AppendUvarint(dst, uint64(len(src)))
-	written := 0 // bytes of src
+	written := 0 // bytes of src that have been encoded
 	for at := 0; at+snappyMinMatch <= len(src); {
 		word := binary.LittleEndian.Uint32(src[at:])
 		slot := &table[word*0x9e3779b1>>(32-tableBits)]
 		candidate := int(*slot) - 1
 		*slot = uint32(at + 1)
 		if candidate < 0 || at-candidate > snappyMaxOffset || binary.LittleEndian.Uint32(src[candidate:]) != word {
-			at += 1 + (at-written)/32 // larger steps in data without repetitions
+			at += 1 + (at-written)/32 // skip ahead faster in data without matches
 			continue
 		}
 		size := snappyMinMatch + commonPrefixLen(src[candidate+snappyMinMatch:], src[at+snappyMinMatch:])
@@ -476,7 +491,7 @@ func appendSnappy(dst, src []byte, limit int) ([]byte, bool) {
 	return out, true
 }
 
-// commonPrefixLen returns the length of the common beginning of a and b. b must not be longer than a.
+// commonPrefixLen returns the length of the common prefix of a and b. b must not be longer than a.
 func commonPrefixLen(a, b []byte) int {
 	n := 0
 	for ; n+8 <= len(b); n += 8 {
@@ -490,8 +505,8 @@ func commonPrefixLen(a, b []byte) int {
 	return n
 }
 
-// appendSnappyLiteral appends a literal. A length of up to 60 is in the first byte. A larger one follows in one to four
-// bytes.
+// appendSnappyLiteral appends a literal element. A length of up to 60 is stored in the first byte,
+// and a larger length in the next one to four bytes.
 func appendSnappyLiteral(dst, literal []byte) []byte {
 	if len(literal) == 0 {
 		return dst
@@ -506,6 +521,8 @@ func appendSnappyLiteral(dst, literal []byte) []byte {
 	return append(dst, literal...)
 }
 
+// appendSnappyCopy appends as many copy elements as are needed to repeat size bytes from offset
+// bytes back.
 func appendSnappyCopy(dst []byte, offset, size int) []byte {
 	for ; size > snappyMaxCopy; size -= snappyMaxCopy {
 		dst = append(dst, (snappyMaxCopy-1)<<2|snappyCopy, byte(offset), byte(offset>>8))
@@ -516,12 +533,13 @@ func appendSnappyCopy(dst []byte, offset, size int) []byte {
 	return append(dst, byte(size-1)<<2|snappyCopy, byte(offset), byte(offset>>8))
 }
 
-// decompressSnappy appends the content of src, which may have at most limit bytes, in memory from grow.
+// decompressSnappy appends the decompressed content of src, which may be at most limit bytes long.
+// It obtains memory from grow.
 func decompressSnappy(grow growFunc, dst, src []byte, limit int) ([]byte, error) {
 	length, n := binary.Uvarint(src)
 	src = src[max(n, 0):]
 	switch {
-	case n <= 0, length > snappyMaxRatio*uint64(len(src)): // before memory is allocated
+	case n <= 0, length > snappyMaxRatio*uint64(len(src)): // checked before allocating
 		return dst, errSnappy
 	case length > uint64(limit):
 		return dst, errDecompressionLimit
@@ -533,7 +551,7 @@ func decompressSnappy(grow growFunc, dst, src []byte, limit int) ([]byte, error)
 	}
 	for len(src) > 0 {
 		kind, high := src[0]&3, int(src[0]>>2)
-		extra := [4]int{0, 1, 2, 4}[kind] // bytes of the value that follows
+		extra := [4]int{0, 1, 2, 4}[kind] // length of the value after the first byte
 		if kind == snappyLiteral {
 			extra = max(high-59, 0)
 		}
@@ -551,7 +569,7 @@ func decompressSnappy(grow growFunc, dst, src []byte, limit int) ([]byte, error)
 		case kind == snappyLiteral && extra > 0:
 			value, size = 0, value+1
 		}
-		if size <= 0 || size > end-len(out) { // a length of 32 bits can be negative
+		if size <= 0 || size > end-len(out) { // a 32-bit length can overflow to a negative int
 			return out, errSnappy
 		}
 		switch {

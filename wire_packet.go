@@ -1,5 +1,11 @@
 package memberlist
 
+// This file builds and parses packets. It contains the framer, which applies the layers around
+// messages, along with the size limits of packets, the packet reader, compounds and label headers.
+//
+// Packets are built and encrypted on the goroutine that sends them. Only the write is deferred, and
+// only on transports that may block.
+
 import (
 	"encoding/binary"
 	"fmt"
@@ -8,24 +14,26 @@ import (
 	"time"
 )
 
-// framer adds and removes the layers around the messages in packets and streams, as configured. A packet is built from
-// the inside out (W2):
+// framer adds and removes the configured layers around the messages in packets and streams. A
+// packet is built from the inside out (W2):
 //
 //	label( encrypt( checksum( compress( message or compound ) ) ) )
 //
-// A stream has the same layers except the checksum (W3). A wire does not change, so many goroutines can use it.
+// A stream has the same layers, except for the checksum (W3). A framer is immutable, so it is safe
+// for concurrent use.
 type framer struct {
 	cfg         *Config
-	labelHeader []byte // of the label, or nil
-	maxFrameLen int    // frame of a stream: maxFrameLen, but less in some tests
-	udp         bool   // packets are datagrams, which carry no more than maxDatagramLen
+	labelHeader []byte // encoded label header; nil if there is no label
+	maxFrameLen int    // limit on a stream frame: the constant maxFrameLen, or less in some tests
+	udp         bool   // whether packets are datagrams, which are limited to maxDatagramLen
 
-	// spoil, if not nil, overwrites lent memory when the loan ends. Tests set it, to find code that still reads the
-	// memory.
+	// poison, if not nil, overwrites a buffer whose contents are no longer valid. Tests set it to
+	// detect code that still reads the buffer.
 	poison func([]byte)
 }
 
-// poisonBuffer ends the loan of memory of a packet or a stream.
+// poisonBuffer marks the end of the use of a packet or stream buffer. It does nothing unless a test
+// has set f.poison.
 func (f *framer) poisonBuffer(buf []byte) {
 	if f.poison != nil {
 		f.poison(buf[:cap(buf)])
@@ -36,17 +44,20 @@ func newFramer(cfg *Config) *framer {
 	return (&framer{cfg: cfg, maxFrameLen: maxFrameLen}).withLabel([]byte(cfg.Label))
 }
 
-// withLabel returns a wire with another label, which may be empty.
+// withLabel returns a copy of the framer with a different label, which may be empty.
 func (f *framer) withLabel(label []byte) *framer {
 	other := *f
-	other.labelHeader, _ = AddLabelHeaderToPacket(nil, string(label)) // its length was checked
+	// The length of the label has already been checked.
+	other.labelHeader, _ = AddLabelHeaderToPacket(nil, string(label))
 	return &other
 }
 
-// labelBytes returns the label without its header. This is what is authenticated (W29).
+// labelBytes returns the label without the header's prefix. These are the bytes that encryption
+// authenticates (W29).
 func (f *framer) labelBytes() []byte { return f.labelHeader[min(labelPrefixLen, len(f.labelHeader)):] }
 
-// encryptionKeys returns the keys if outgoing traffic is to be encrypted (W32, W33).
+// encryptionKeys returns the keys if outgoing traffic must be encrypted, and otherwise nil (W32,
+// W33).
 func (f *framer) encryptionKeys() []aeadKey {
 	if !f.cfg.GossipVerifyOutgoing {
 		return nil
@@ -62,7 +73,7 @@ func (f *framer) encryptionOverhead() int {
 // packetSlack is the number of bytes by which a packet may exceed packetSize.
 const packetSlack = 7 + targetLen
 
-// packetSize returns the size up to which packets are filled.
+// packetSize returns the target size in bytes up to which packets are filled.
 func (f *framer) packetSize() int {
 	if f.udp {
 		return min(f.cfg.UDPBufferSize, maxDatagramLen-packetSlack)
@@ -70,26 +81,30 @@ func (f *framer) packetSize() int {
 	return f.cfg.UDPBufferSize
 }
 
-// maxMessageLen returns the maximum length of a message that is sent alone, in a packet that is longer than others.
-// Other transports also get no more than UDP carries, unless their packets are larger anyway.
+// maxMessageLen returns the maximum length of a message that is sent on its own, in an oversized
+// packet. The UDP limit applies to other transports too, unless their packets are configured to be
+// larger anyway.
 func (f *framer) maxMessageLen() int {
 	limit := max(maxDatagramLen, f.packetSize())
 	return max(limit-packetSlack-len(f.labelHeader)-f.encryptionOverhead(), 0)
 }
 
-// gossipSpace returns the room for broadcasts in a gossip packet.
+// gossipSpace returns the number of bytes available for broadcasts in a gossip packet.
 func (f *framer) gossipSpace() int { return f.remainingSpace(0, f.cfg.Keyring.load()) }
 
-// broadcastLimit returns the length of the longest user message that fits into a gossip packet.
+// broadcastLimit returns the length of the longest user broadcast that fits in a gossip packet.
 func (f *framer) broadcastLimit() int {
 	return max(min(f.gossipSpace()-userOverhead, maxPartLen-1), 0)
 }
 
-// piggybackSpace returns the room for broadcasts in a packet with another message of the given length.
+// piggybackSpace returns the number of bytes available for piggybacking broadcasts on a message of
+// mainLen bytes.
 func (f *framer) piggybackSpace(mainLen int) int {
 	return f.remainingSpace(mainLen, f.encryptionKeys())
 }
 
+// remainingSpace returns the number of bytes left in a compound packet that holds a message of
+// mainLen bytes. It allows for the encryption overhead if keys is not empty.
 func (f *framer) remainingSpace(mainLen int, keys []aeadKey) int {
 	const compoundHead = 2
 	space := f.packetSize() - compoundHead - len(f.labelHeader) - mainLen
@@ -102,8 +117,9 @@ func (f *framer) remainingSpace(mainLen int, keys []aeadKey) int {
 // checksumLen is the length of a checksum header: the type byte and the CRC.
 const checksumLen = 5
 
-// appendPacket appends the packet with msg, which is a message or a compound. The packet begins with the label, if there
-// is one (W39, W43). If dst has enough room, appendPacket allocates nothing. It does not keep dst or msg.
+// appendPacket appends a complete packet that carries msg, which is a single message or a compound.
+// The packet starts with the label header, if there is a label (W39, W43). appendPacket does not
+// allocate if dst has enough capacity, and does not retain dst or msg.
 func (f *framer) appendPacket(dst, msg []byte, checksum bool) []byte {
 	dst = slices.Grow(dst, len(f.labelHeader)+boxOverhead+paddingBlock+checksumLen+maxCompressedHeaderLen+len(msg))
 	dst = append(dst, f.labelHeader...)
@@ -117,7 +133,8 @@ func (f *framer) appendPacket(dst, msg []byte, checksum bool) []byte {
 	return encryptInPlace(dst, start, keys[0], f.labelBytes())
 }
 
-// appendPacketContent appends a checksum, if one is wanted (W24), and msg, compressed if that is shorter (W20).
+// appendPacketContent appends the layers inside the encryption: a checksum, if requested (W24), and
+// msg, which is compressed if that makes it shorter (W20).
 func (f *framer) appendPacketContent(dst, msg []byte, checksum bool) []byte {
 	start := len(dst)
 	if checksum {
@@ -127,7 +144,8 @@ func (f *framer) appendPacketContent(dst, msg []byte, checksum bool) []byte {
 	if f.cfg.EnableCompression {
 		dst, shorter = f.cfg.CompressionAlgorithm.appendCompressed(dst, msg)
 	}
-	if !shorter || len(msg) > f.decompressionLimit(len(dst)-head) { // the receiver would drop it
+	// The receiver would drop a message that exceeds its decompression limit.
+	if !shorter || len(msg) > f.decompressionLimit(len(dst)-head) {
 		dst = append(dst[:head], msg...)
 	}
 	if checksum {
@@ -136,61 +154,62 @@ func (f *framer) appendPacketContent(dst, msg []byte, checksum bool) []byte {
 	return dst
 }
 
-// Faults that are not logged as errors.
+// Packet errors that are logged as warnings rather than as errors.
 var (
 	errChecksum          = newKindError(ErrMalformed, "checksum of packet does not match")
 	errTruncatedCompound = newKindError(ErrMalformed, "compound message is truncated")
 )
 
 const (
-	// maxNesting is the maximum number of nested compounds and compressions (W83).
+	// maxNesting limits how deeply compounds and compressed messages may be nested (W83).
 	maxNesting = 8
 
-	// maxPacketParts limits the parts of all compounds in one packet, good and bad (W83). Nodes send one compound, of
-	// at most maxCompoundParts.
+	// maxPacketParts limits the total number of parts, valid or not, in the compounds of one packet
+	// (W83). Real nodes send a single compound of at most maxCompoundParts parts.
 	maxPacketParts = 1 << 12
 
-	// basePacketDecompressedLen is the size to which one packet may be decompressed; see wire.packetBudget.
+	// basePacketDecompressedLen is the number of bytes to which any packet may decompress. See
+	// framer.decompressionLimit.
 	basePacketDecompressedLen = 1 << 20
 
-	// maxPacketCompressionRatio limits the decompressed size of a packet in relation to its own size. Compression makes gossip five
-	// times shorter, and rarely ten times.
+	// maxPacketCompressionRatio limits the decompressed size of a packet relative to its size on
+	// the wire. Compression shrinks gossip by a factor of five, and rarely by a factor of ten.
 	maxPacketCompressionRatio = 16
 
-	// maxPartErrors is the maximum number of bad parts of one packet that are reported.
+	// maxPartErrors limits the number of invalid parts that are reported per packet.
 	maxPartErrors = 8
 
-	// maxRetainedBytes is the maximum size of the buffers that a packetReader keeps.
+	// maxRetainedBytes is the largest buffer capacity that a packetReader keeps between packets.
 	maxRetainedBytes = 256 << 10
 )
 
-// packetReader splits packets into messages. Each goroutine that receives packets has its own reader, since it reuses
-// its memory.
+// packetReader splits packets into messages. It reuses its buffers, so each goroutine that receives
+// packets has its own reader.
 type packetReader struct {
-	// partErrors contains the errors of parts of the last packet that were left out.
+	// partErrors holds the errors of the parts that were skipped in the most recent packet.
 	partErrors []error
 
 	framer       *framer
-	receivedAt   time.Time // time of the packet, if it is known
-	lastKey      int       // index of the key that opened the last packet
+	receivedAt   time.Time // when the packet arrived; zero if unknown
+	lastKey      int       // index of the key that decrypted the previous packet
 	plaintext    []byte    // the decrypted packet
-	decrypted    bool      // the last packet is in plain
-	decompressed []byte    // the decompressed data
-	bytesLeft    int       // number of bytes that may still be decompressed, including failures
-	partsLeft    int       // number of parts of compounds that are still accepted
+	decrypted    bool      // whether plaintext holds the most recent packet
+	decompressed []byte    // output of all compressed parts
+	bytesLeft    int       // remaining decompression budget; failed attempts count too
+	partsLeft    int       // number of further compound parts that will be accepted
 	msgs         []message
-	target       uint64 // the hash of the name of the node that the packet is for; 0 if it has none
+	target       uint64 // hash of the intended receiver's name; 0 if the packet has no target
 }
 
-// message is one message of a packet: its type byte and its body.
+// message is one encoded message from a packet: a type byte followed by the body.
 type message []byte
 
 func (m message) kind() messageType { return messageType(m[0]) }
 
-// body returns what follows the type byte.
+// body returns the bytes after the type byte.
 func (m message) body() []byte { return m[1:] }
 
-// isBroadcast reports whether the message is one that nodes gossip.
+// isBroadcast reports whether the message is of a type that nodes gossip.
 func (m message) isBroadcast() bool {
 	switch m.kind() {
 	case aliveMsg, suspectMsg, deadMsg, userMsg:
@@ -203,10 +222,12 @@ func newPacketReader(f *framer) *packetReader {
 	return &packetReader{framer: f}
 }
 
-// read splits a packet into its messages. An error means that the whole packet is refused. If only a part is bad, read
-// leaves it out and adds its error to r.faults. The messages have the types ping, indirect ping, ack, nack, suspect,
-// alive, dead and user. They have the order of the packet, and are not decoded. They are views of buf and of the
-// reader's memory, and valid until buf is reused or read is called again.
+// read splits a packet into its messages. An error means that the whole packet is rejected. If only
+// a part is invalid, read skips it and adds its error to r.partErrors.
+//
+// The messages are returned in packet order and are not decoded. Their types are ping, indirect
+// ping, ack, nack, suspect, alive, dead and user. They alias buf and the reader's buffers, and are
+// valid until buf is reused or read is called again.
 func (r *packetReader) read(buf []byte) ([]message, error) {
 	r.reset()
 	r.bytesLeft, r.partsLeft = r.framer.decompressionLimit(len(buf)), maxPacketParts
@@ -229,8 +250,8 @@ func (r *packetReader) read(buf []byte) ([]message, error) {
 	return r.msgs, nil
 }
 
-// reset ends the use of the messages of the last packet, and releases the memory that an unusually large packet
-// needed.
+// reset invalidates the messages of the previous packet, and frees the buffers if an unusually
+// large packet made them grow.
 func (r *packetReader) reset() {
 	r.framer.poisonBuffer(r.plaintext)
 	r.framer.poisonBuffer(r.decompressed)
@@ -241,21 +262,25 @@ func (r *packetReader) reset() {
 	r.decrypted = false
 }
 
-// inPlace reports whether all messages of the last packet are views of the packet itself.
+// inPlace reports whether all messages of the most recent packet alias the packet's own buffer
+// rather than the reader's buffers.
 func (r *packetReader) inPlace() bool { return !r.decrypted && len(r.decompressed) == 0 }
 
-// decompressionLimit returns the number of bytes to which a packet of the given size may be decompressed. It includes all
-// parts and levels, even those that fail (W83). For a datagram it is 1 MiB. On transports with larger packets it is
-// maxPacketCompressionRatio times the size of the packet, or twice the size of the packets that this node sends, and at most
-// maxDecompressedLen (W87).
+// decompressionLimit returns the number of bytes to which a packet of the given size may decompress
+// (W87). The limit covers all parts and nesting levels, including those that fail to decompress
+// (W83).
+//
+// For a datagram, the limit is 1 MiB. On transports with larger packets, it rises to
+// maxPacketCompressionRatio times the packet's size or twice the size of the local node's own
+// packets, whichever is more, up to maxDecompressedLen.
 func (f *framer) decompressionLimit(size int) int {
 	configured := 2 * min(f.cfg.UDPBufferSize, maxDecompressedLen)
 	return min(max(basePacketDecompressedLen, maxPacketCompressionRatio*min(size, maxDecompressedLen), configured), maxDecompressedLen)
 }
 
-// decrypt decrypts a packet if there are keys. A packet that cannot be decrypted is refused, or handled as plain text
-// if the configuration allows that (W34). While the label is changed, a packet can be sealed under the one that it has
-// (W42).
+// decrypt decrypts a packet if the keyring has keys. A packet that cannot be decrypted is rejected,
+// or treated as plaintext if the configuration allows that (W34). During a label change, a packet
+// may be authenticated with the label in its header instead of the configured label (W42).
 func (r *packetReader) decrypt(buf, label []byte) ([]byte, error) {
 	cfg := r.framer.cfg
 	keys := cfg.Keyring.load()
@@ -278,7 +303,7 @@ func (r *packetReader) decrypt(buf, label []byte) ([]byte, error) {
 	return buf, nil
 }
 
-// removeChecksum checks and removes the checksum, if there is one (W26).
+// removeChecksum verifies and strips the checksum, if the packet has one (W26).
 func removeChecksum(buf []byte) ([]byte, error) {
 	if len(buf) < checksumLen || messageType(buf[0]) != checksumMsg {
 		return buf, nil
@@ -291,8 +316,9 @@ func removeChecksum(buf []byte) ([]byte, error) {
 	return rest, nil
 }
 
-// unpack adds the messages in buf, which is inside depth compounds and compressions. The first byte determines the type
-// (W4). User messages are used as they are (W15). Types that packets do not carry are refused (W76).
+// unpack appends the messages in buf to r.msgs. depth is the number of compounds and compressed
+// messages that enclose buf. The first byte determines the type (W4). User messages are passed
+// through as they are (W15), and types that are not valid in a packet are rejected (W76).
 func (r *packetReader) unpack(buf []byte, depth int) error {
 	if len(buf) == 0 {
 		return newKindError(ErrMalformed, "missing message type byte")
@@ -313,7 +339,7 @@ func (r *packetReader) unpack(buf []byte, depth int) error {
 	}
 }
 
-// unpackCompound unpacks the parts of a compound (W18). A bad part is reported and left out.
+// unpackCompound unpacks the parts of a compound (W18). It records and skips invalid parts.
 func (r *packetReader) unpackCompound(body []byte, depth int) error {
 	if len(body) == 0 {
 		return newKindError(ErrMalformed, "missing compound length byte")
@@ -345,8 +371,9 @@ func (r *packetReader) unpackCompound(body []byte, depth int) error {
 	return nil
 }
 
-// unpackCompressed unpacks the content of a compressed message (W22). Nested ones share one buffer and one budget. The
-// output of a failed attempt also counts, so that bad data costs no more than good data.
+// unpackCompressed decompresses a message and unpacks its content (W22). Nested compressed messages
+// share one buffer and one budget. The output of a failed attempt counts toward the budget too, so
+// that invalid data cannot cost more than valid data.
 func (r *packetReader) unpackCompressed(body []byte, depth int) error {
 	var m compressed
 	if err := m.decode(body); err != nil {
@@ -362,6 +389,7 @@ func (r *packetReader) unpackCompressed(body []byte, depth int) error {
 	return r.unpack(slices.Clip(r.decompressed[start:]), depth+1)
 }
 
+// addPartError records why a part was skipped, up to maxPartErrors times per packet.
 func (r *packetReader) addPartError(err error) {
 	if len(r.partErrors) < maxPartErrors {
 		r.partErrors = append(r.partErrors, err)
@@ -369,15 +397,15 @@ func (r *packetReader) addPartError(err error) {
 }
 
 const (
-	// maxCompoundParts is the maximum number of parts of a compound (W17, W80).
+	// maxCompoundParts is the maximum number of parts in a compound (W17, W80).
 	maxCompoundParts = 255
 
-	// maxPartLen is the maximum length of a part (W16).
+	// maxPartLen is the maximum length of a compound's part, in bytes (W16).
 	maxPartLen = 65535
 )
 
-// appendCompound appends a compound of the messages (W16). There are at most maxCompoundParts, and none is longer than
-// maxPartLen.
+// appendCompound appends a compound of msgs (W16). There must be at most maxCompoundParts messages,
+// and none may be longer than maxPartLen.
 func appendCompound(dst []byte, msgs [][]byte) []byte {
 	dst = append(dst, byte(compoundMsg), byte(len(msgs)))
 	for _, msg := range msgs {
@@ -392,8 +420,8 @@ func appendCompound(dst []byte, msgs [][]byte) []byte {
 // targetLen is the length of the hash that appendTarget adds.
 const targetLen = 8
 
-// appendTarget adds the hash of the receiver's name to a compound (W16). Another cluster may have the address of a
-// former member by now, and must not learn of this one.
+// appendTarget appends the hash of the receiver's name to a compound (W16). A former member's
+// address may belong to another cluster by now, and that cluster must not learn about this one.
 func appendTarget(compound []byte, name string) []byte {
 	if name == "" {
 		return compound
@@ -401,9 +429,9 @@ func appendTarget(compound []byte, name string) []byte {
 	return binary.BigEndian.AppendUint64(compound, hashName(name))
 }
 
-// numFirstPacketParts returns how many of the messages go into the first packet: as many as a compound can have (W17, W80). A
-// message that is too long to be a part is sent alone, without a compound; as a part it would be cut. There must be at
-// least one message.
+// numFirstPacketParts returns how many of msgs go into the first packet, which is as many as a
+// compound can hold (W17, W80). A message that is too long to be a part is sent on its own, without
+// a compound, because it would otherwise be truncated. msgs must not be empty.
 func numFirstPacketParts(msgs [][]byte) int {
 	limit := min(len(msgs), maxCompoundParts)
 	for i, msg := range msgs[:limit] {
@@ -414,16 +442,18 @@ func numFirstPacketParts(msgs [][]byte) int {
 	return limit
 }
 
-// maxRetainedMessages is the number of messages for which a handler keeps memory: a few times as many as nodes put into one
-// packet.
+// maxRetainedMessages is the largest number of messages for which a packet handler keeps memory
+// between packets. It is a few times the number that nodes put into one packet.
 const maxRetainedMessages = 1024
 
-// A label separates clusters: everything that a node sends begins with it (W38).
+// A label keeps clusters apart: every packet and stream that a node originates starts with it
+// (W38).
 
 // LabelMaxSize is the maximum length of a label in bytes.
 const LabelMaxSize = 255
 
-// labelPrefixLen is the length of a label header without the label: the type byte and the length.
+// labelPrefixLen is the length of the part of a label header that precedes the label: the type byte
+// and the length byte.
 const labelPrefixLen = 2
 
 var (
@@ -432,8 +462,11 @@ var (
 	errLabelStreamTruncated = newKindError(ErrMalformed, "cannot decode label; stream has been truncated")
 )
 
-// AddLabelHeaderToPacket returns a new packet that starts with the label, or buf itself if the label is empty. A label
-// of more than LabelMaxSize bytes is an error ([ErrTooLarge]). Programs seldom need it; it exists for compatibility.
+// AddLabelHeaderToPacket returns a new packet that consists of a label header followed by buf. If
+// the label is empty, it returns buf itself. If the label is longer than [LabelMaxSize] bytes, the
+// error matches [ErrTooLarge].
+//
+// Applications rarely need this function. It exists for compatibility with hashicorp/memberlist.
 func AddLabelHeaderToPacket(buf []byte, label string) ([]byte, error) {
 	if label == "" {
 		return buf, nil
@@ -445,15 +478,18 @@ func AddLabelHeaderToPacket(buf []byte, label string) ([]byte, error) {
 	return append(packet, buf...), nil
 }
 
-// RemoveLabelHeaderFromPacket returns the label of a packet and the rest, which is a part of buf. Without a label it
-// returns buf and an empty label. A label header that is truncated or empty is an error ([ErrMalformed]). It exists for
-// compatibility.
+// RemoveLabelHeaderFromPacket splits a packet into its label and the remaining bytes, which are a
+// subslice of buf. If the packet does not have a label header, it returns buf and an empty label.
+// If the header is truncated or empty, the error matches [ErrMalformed].
+//
+// This function exists for compatibility with hashicorp/memberlist.
 func RemoveLabelHeaderFromPacket(buf []byte) (newBuf []byte, label string, err error) {
 	rest, found, err := splitLabel(buf)
 	return rest, string(found), err
 }
 
-// splitLabel is RemoveLabelHeaderFromPacket, but does not copy the label. Without a header the label is nil (W40).
+// splitLabel is like RemoveLabelHeaderFromPacket, but does not copy the label. The label is nil if
+// there is no header (W40).
 func splitLabel(buf []byte) (rest, label []byte, err error) {
 	if len(buf) == 0 || messageType(buf[0]) != labelMsg {
 		return buf, nil, nil
@@ -468,10 +504,11 @@ func splitLabel(buf []byte) (rest, label []byte, err error) {
 	return buf[end:], buf[labelPrefixLen:end], nil
 }
 
-// checkLabel checks the label of a packet or stream. It is nil if there was no header (W40, W41). With
-// SkipInboundLabelCheck every label is accepted, so that it can be changed step by step (W42).
+// checkLabel returns an error unless the label of a packet or stream matches the configured label
+// (W40, W41). label is nil if there was no header. With SkipInboundLabelCheck, every label is
+// accepted, so that a cluster can change its label in stages (W42).
 //
-// what is "packet" or "stream". The text of the error is that of v0.7.0.
+// what is "packet" or "stream". The error text is the same as in v0.7.0.
 func checkLabel(cfg *Config, label []byte, what string) error {
 	if cfg.SkipInboundLabelCheck || string(label) == cfg.Label {
 		return nil
@@ -479,14 +516,11 @@ func checkLabel(cfg *Config, label []byte, what string) error {
 	return newKindError(ErrLabelMismatch, "discarding %s with unacceptable label %q", what, label)
 }
 
-// Packets are built and sealed on the goroutine that sends them. Only the write is deferred, and only on transports that
-// may block.
-
-// compoundOverhead is the overhead of a message in a compound: its length.
+// compoundOverhead is the number of bytes that a compound adds per part, for the part's length.
 const compoundOverhead = 2
 
-// userOverhead is compoundOverhead and the type byte of a user message.
+// userOverhead is compoundOverhead plus the type byte of a user message.
 const userOverhead = 3
 
-// maxDatagramLen is the longest packet that UDP carries over IPv4.
+// maxDatagramLen is the length of the longest packet that UDP can carry over IPv4.
 const maxDatagramLen = 65507

@@ -1,5 +1,9 @@
 package memberlist
 
+// This file reads and writes the messages on a stream, including their label, encryption and
+// compression layers (W3, W44–W50). It also contains the budgets and the buffer pool that bound the
+// memory of streams.
+
 import (
 	"bufio"
 	"bytes"
@@ -18,8 +22,8 @@ import (
 	"unsafe"
 )
 
-// Limits of what is accepted on a stream (W62). Negative lengths are refused as well. The memory and the number of all
-// streams together are limited in stream_quota.go.
+// Limits on the data that is accepted on a stream (W62). Negative lengths are rejected as well. The
+// limits on the number of streams and on their total memory are in net_stream.go.
 const (
 	maxFrameLen    = 20 << 20 // length of an encrypted frame
 	maxUserState   = 20 << 20
@@ -27,23 +31,29 @@ const (
 	maxStateNodes  = 1 << 20
 )
 
-// The wire format sets no limits for these values. Without limits, a peer could make a node collect bytes until the
-// deadline of the stream.
+// The messages themselves do not bound these sizes. Without a limit, a peer could make a node
+// accumulate bytes until the stream's deadline.
 const (
-	maxStreamValue     = 1 << 20   // one MessagePack map
-	maxCompressedValue = 64 << 20  // the map around compressed data: at most 60 MiB for maxDecompressedLen
-	maxNodeStatesLen   = 128 << 20 // all nodes of a push/pull
+	// maxStreamValue limits one MessagePack map.
+	maxStreamValue = 1 << 20
+
+	// maxCompressedValue limits the map around compressed data. The compressed form of
+	// maxDecompressedLen bytes takes at most 60 MiB.
+	maxCompressedValue = 64 << 20
+
+	// maxNodeStatesLen limits the total size of the node states in a push/pull.
+	maxNodeStatesLen = 128 << 20
 )
 
-// frameHeaderLen is the length of the head of a frame: the type byte and the length of the box (W36). maxFrameOverhead is by how
-// much a frame can be longer than its message.
+// frameHeaderLen is the length of an encrypted frame's header: the type byte and the length of the
+// box (W36). maxFrameOverhead is the most by which a frame can be longer than its message.
 const (
 	frameHeaderLen   = 5
 	maxFrameOverhead = frameHeaderLen + boxOverhead + paddingBlock + maxCompressedHeaderLen
 )
 
-// writeTo writes msg to the connection of the stream, compressed and sealed as configured (W44). sent is what was
-// written of the message, without the label.
+// writeTo writes msg to conn, compressed and encrypted as configured (W44). sent is the number of
+// bytes written, not counting the label header.
 func (s *streamCodec) writeTo(conn io.Writer, msg []byte) (sent int, err error) {
 	var label []byte
 	if s.needsLabel {
@@ -66,13 +76,14 @@ func (s *streamCodec) writeTo(conn io.Writer, msg []byte) (sent int, err error) 
 	return max(sent-len(label), 0), err
 }
 
-// errResetEarly means that a stream was opened, but reset before the other side said anything. The proxies of a service
-// mesh do that if there is no node behind them, and so does a node that has no room for the stream. A node with another
-// label ends the stream.
+// errResetEarly means that a stream was opened, but was reset before the peer sent anything. A
+// service mesh proxy does this if there is no node behind it, and so does a node that has no
+// capacity for the stream. In contrast, a node with a different label closes the stream normally.
 var errResetEarly = errors.New("the connection was reset before an answer")
 
-// awaitResponse waits for the first byte from addr. The error is an UnreachableError if the stream was reset. The system
-// tells that once: when writing or when reading.
+// awaitResponse waits for the first byte of a response from addr. If the stream was reset, the
+// error is an UnreachableError. The operating system reports a reset only once, to either a write
+// or a read, so the error of the last write is checked as well.
 func (s *streamCodec) awaitResponse(addr string) error {
 	_, err := s.Peek(1)
 	if closedByPeer(err) && (isConnReset(err) || isConnReset(s.writeErr)) {
@@ -81,12 +92,13 @@ func (s *streamCodec) awaitResponse(addr string) error {
 	return err
 }
 
-// closedByPeer reports whether a stream failed because the other side closed it.
+// closedByPeer reports whether err means that the peer closed or reset the stream.
 func closedByPeer(err error) bool {
 	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrClosedPipe) || isConnReset(err)
 }
 
-// writeAll writes b. The streams of other transports may write less without an error.
+// writeAll writes b and reports a short write as an error, because a custom transport's stream may
+// write fewer bytes without returning one.
 func (s *streamCodec) writeAll(conn io.Writer, b []byte) (sent int, err error) {
 	sent, err = conn.Write(b)
 	if err == nil && sent < len(b) {
@@ -96,9 +108,9 @@ func (s *streamCodec) writeAll(conn io.Writer, b []byte) (sent int, err error) {
 	return sent, err
 }
 
-// appendStreamContent appends msg, compressed if so configured and if that is shorter. Nodes of v0.7.0 send the
-// compressed form even if it is longer, and accept both (W20, W21). A message that is longer than they accept after
-// decompression is sent uncompressed.
+// appendStreamContent appends msg, compressed if compression is enabled and makes it shorter.
+// v0.7.0 sends the compressed form even if it is longer, and accepts both forms (W20, W21). A
+// message that exceeds the receiver's decompression limit is sent uncompressed.
 func (f *framer) appendStreamContent(dst, msg []byte) []byte {
 	if a := f.cfg.CompressionAlgorithm; f.cfg.EnableCompression && len(msg) <= maxDecompressedLen && a.isWorthCompressing(msg) {
 		if packed, shorter := a.appendCompressed(dst, msg); shorter {
@@ -108,8 +120,9 @@ func (f *framer) appendStreamContent(dst, msg []byte) []byte {
 	return append(dst, msg...)
 }
 
-// appendFrame appends msg in an encrypted frame (W36). The head of the frame is authenticated together with the
-// message, so the length must be known before encryption. A frame that is too long for every node is an error (W62).
+// appendFrame appends msg in an encrypted frame (W36). The frame header is authenticated along with
+// the message, so the length must be known before encrypting. A frame that is too long for any node
+// to accept is an error (W62).
 func (f *framer) appendFrame(dst, msg []byte, key aeadKey) ([]byte, error) {
 	version := boxVersion(f.cfg.ProtocolVersion)
 	head := len(dst)
@@ -125,16 +138,17 @@ func (f *framer) appendFrame(dst, msg []byte, key aeadKey) ([]byte, error) {
 	return encryptInPlace(dst, box, key, slices.Concat(dst[head:box], f.labelBytes())), nil // W29
 }
 
-// streamDecodeError is the reason why a stream could not be read up to the type of its message: wrong encryption or bad
-// compression. The other side gets an error answer, but not for a stream that ends, a wrong label or a failure of the
-// connection (W48).
+// streamDecodeError wraps a failure in the encryption or compression layer, which prevents a stream
+// from being read as far as its message type. The peer receives an error response for such a
+// failure, unlike for a stream that ends, a wrong label or a broken connection (W48).
 type streamDecodeError struct{ error }
 
-// Unwrap returns the reason.
+// Unwrap returns the underlying error.
 func (e streamDecodeError) Unwrap() error { return e.error }
 
-// readLabelAndType reads the beginning of a stream that another node opened: label (W41), encryption and compression (W46).
-// It returns the type of the message, whose body follows. If the stream ends there, the error is io.EOF.
+// readLabelAndType reads the start of an inbound stream: it checks the label (W41) and removes
+// encryption and compression (W46). It returns the message type, and leaves s at the start of the
+// body. If the stream ends first, the error is io.EOF.
 func (s *streamCodec) readLabelAndType() (messageType, error) {
 	label, err := readLabel(s)
 	if err != nil && !errors.Is(err, io.EOF) {
@@ -149,8 +163,9 @@ func (s *streamCodec) readLabelAndType() (messageType, error) {
 	return s.readType()
 }
 
-// readType removes encryption and compression and reads the type byte. An answer on a stream that this node opened
-// begins here: it has no label header (W61), but the label is authenticated with it (W49).
+// readType removes encryption and compression from the next message and reads its type byte. A
+// response starts at this layer: it does not have a label header (W61), although the label is still
+// authenticated with it (W49).
 func (s *streamCodec) readType() (messageType, error) {
 	first, err := s.Peek(1)
 	if err != nil {
@@ -167,7 +182,7 @@ func (s *streamCodec) readType() (messageType, error) {
 	case len(keys) > 0 && s.framer.cfg.GossipVerifyIncoming:
 		return 0, streamDecodeError{ErrNotEncrypted}
 	}
-	if messageType(s.unread()[0]) == compressMsg { // no layer is empty
+	if messageType(s.unread()[0]) == compressMsg { // a layer is never empty
 		if err := s.decompress(); err != nil {
 			return 0, err
 		}
@@ -177,7 +192,7 @@ func (s *streamCodec) readType() (messageType, error) {
 	return kind, nil
 }
 
-// decryptFrame decrypts the next frame, and continues with its content (W36, W37).
+// decryptFrame decrypts the next frame and makes its plaintext the input of s (W36, W37).
 func (s *streamCodec) decryptFrame(keys []aeadKey) error {
 	head, err := s.Peek(frameHeaderLen)
 	if err != nil {
@@ -195,8 +210,8 @@ func (s *streamCodec) decryptFrame(keys []aeadKey) error {
 	}
 	localLabel := []byte(s.framer.cfg.Label)
 	labelDiffers := !bytes.Equal(localLabel, s.framer.labelBytes())
-	// Decryption with a wrong key destroys the box. So it is done in place only if there is a single key, and a single
-	// label.
+	// Decrypting with the wrong key destroys the box, so decrypt in place only if there is a single
+	// key and a single label to try.
 	var dst []byte
 	if len(keys) == 1 && len(box) > 0 && !labelDiffers {
 		dst = box[1:1]
@@ -204,7 +219,8 @@ func (s *streamCodec) decryptFrame(keys []aeadKey) error {
 		return err
 	}
 	plain, keyIndex, err := s.framer.decryptInto(dst, box, keys, 0, slices.Concat(head, s.framer.labelBytes()))
-	if err != nil && labelDiffers { // while the label is changed, the frame can be sealed under that of this node (W42)
+	// During a label change, the frame may be authenticated with the local label instead (W42).
+	if err != nil && labelDiffers {
 		plain, keyIndex, err = s.framer.decryptInto(dst, box, keys, 0, slices.Concat(head, localLabel))
 		if err == nil {
 			s.framer = s.framer.withLabel(localLabel)
@@ -221,34 +237,39 @@ func (s *streamCodec) decryptFrame(keys []aeadKey) error {
 	return nil
 }
 
-// streamCodec reads and writes the messages of a stream, one at a time. It reads as much as one Read of the connection
-// returns, which may be more than it needs, since the other side says no more until it has an answer (W45). What it
-// returns is lent: it is in memory that is used again when the stream is closed. It allocates more memory only as bytes
-// arrive, and not for an announced length (W82).
+// streamCodec reads and writes the messages on a stream, one at a time.
+//
+// It buffers whatever one Read of the connection returns. Reading more than is needed is safe,
+// because the peer does not send anything further until it has received a response (W45). The
+// slices that it returns alias pooled buffers, which are reused once the stream is closed. It
+// allocates memory only as bytes arrive, never for a declared length (W82).
 type streamCodec struct {
-	reservation          // pays for the memory
-	framer      *framer  // under the label of the other side
-	writeErr    error    // why the last write failed
-	needsLabel  bool     // this side opened the stream and has not written anything yet, so that the label comes first (W61)
-	pooled      [][]byte // memory that is used again when the stream is closed
+	// The reservation is charged for all of the stream's memory.
+	reservation
 
-	src      io.Reader // nil if all data is in buf
-	buf      []byte    // buf[at:] has been read and not been consumed
+	framer     *framer  // uses the peer's label
+	writeErr   error    // result of the most recent write
+	needsLabel bool     // the initiator has not written yet, so the label comes first (W61)
+	pooled     [][]byte // buffers that return to the pool when the stream is closed
+
+	src      io.Reader // source of further input; nil if all input is in buf
+	buf      []byte    // buf[pos:] has been read but not consumed
 	pos      int
-	consumed int // bytes of the message that were consumed
-	frameLen int // length of the encrypted frame, 0 if there was none
+	consumed int // bytes of the current message that have been consumed
+	frameLen int // length of the encrypted frame; 0 if there was none
 }
 
-// Sizes of a stream's memory. Most messages fit into the first chunk.
+// Sizes of a stream's read buffers. Most messages fit in the first chunk.
 const (
 	firstChunk  = 4 << 10
 	secondChunk = 64 << 10
 	maxChunk    = 1 << 20
 )
 
-// maxEmptyReads is how often in a row a connection may return no data and no error.
+// maxEmptyReads limits how many consecutive reads may return neither data nor an error.
 const maxEmptyReads = 100
 
+// unread returns the bytes that are buffered but not yet consumed.
 func (s *streamCodec) unread() []byte { return s.buf[s.pos:] }
 
 // advance consumes n unread bytes.
@@ -257,8 +278,8 @@ func (s *streamCodec) advance(n int) {
 	s.consumed += n
 }
 
-// fill reads at least one more byte. want is the number of unread bytes that the caller will need, or 0 if it does not
-// know.
+// fill reads at least one more byte into the buffer. want is the number of unread bytes that the
+// caller needs in total, or 0 if that is unknown.
 func (s *streamCodec) fill(want int) error {
 	if s.src == nil {
 		return io.EOF
@@ -281,7 +302,8 @@ func (s *streamCodec) fill(want int) error {
 	return io.ErrNoProgress
 }
 
-// growReadBuffer continues with larger memory when the current one is full.
+// growReadBuffer moves the unread bytes from the full read buffer to a new buffer with free space.
+// want is as for fill.
 func (s *streamCodec) growReadBuffer(want int) error {
 	have := len(s.unread())
 	size := firstChunk
@@ -295,14 +317,15 @@ func (s *streamCodec) growReadBuffer(want int) error {
 	if err != nil {
 		return err
 	}
-	if s.pos == 0 { // nothing was consumed, so there are no views of this memory
+	if s.pos == 0 { // nothing has been consumed, so no slices alias the old buffer
 		s.releaseBuffer(s.buf)
 	}
 	s.buf, s.pos = larger, 0
 	return nil
 }
 
-// Peek returns the next n bytes without consuming them. If the stream ends before that, the error is io.EOF.
+// Peek returns the next n bytes without consuming them. If the stream ends first, the error is
+// io.EOF.
 func (s *streamCodec) Peek(n int) ([]byte, error) {
 	for len(s.unread()) < n {
 		if err := s.fill(n); err != nil {
@@ -328,7 +351,8 @@ func (s *streamCodec) next(n int) ([]byte, error) {
 	return b, nil
 }
 
-// nextCopy consumes n bytes and returns a copy, so that who keeps it does not keep the whole message.
+// nextCopy consumes n bytes and returns a copy of them, so that a caller that retains the result
+// does not keep the whole message in memory.
 func (s *streamCodec) nextCopy(n int) ([]byte, error) {
 	b, err := s.next(n)
 	if err == nil {
@@ -340,7 +364,8 @@ func (s *streamCodec) nextCopy(n int) ([]byte, error) {
 	return append(make([]byte, 0, n), b...), nil
 }
 
-// nextValue consumes and returns one MessagePack value of at most limit bytes. It consumes nothing after it (W7).
+// nextValue consumes and returns one MessagePack value of at most limit bytes. It does not consume
+// anything after the value (W7).
 func (s *streamCodec) nextValue(limit int) ([]byte, error) {
 	scanner := valueScanner{numPending: 1}
 	for {
@@ -360,12 +385,13 @@ func (s *streamCodec) nextValue(limit int) ([]byte, error) {
 	}
 }
 
-// continueWith makes the reader continue with b alone, when there is no more data on the connection.
+// continueWith makes b the only remaining input. It is used when the connection has no more data
+// for the current message.
 func (s *streamCodec) continueWith(b []byte) {
 	s.src, s.buf, s.pos = nil, b, 0
 }
 
-// decompress reads the next compressed message, and continues with its content.
+// decompress reads a compressed message and makes its content the input of s.
 func (s *streamCodec) decompress() error {
 	s.advance(1) // the type byte
 	var m compressed
@@ -385,8 +411,8 @@ func (s *streamCodec) decompress() error {
 	return err
 }
 
-// decodeFrom is decodeValue for an entry of a push/pull. It does not measure an entry first if that is in the usual
-// form and has arrived completely.
+// decodeFrom reads one node state from a stream, like decodeValue. It skips the preliminary scan if
+// the entry is in canonical form and has arrived completely.
 func (m *pushNodeState) decodeFrom(s *streamCodec) error {
 	if size := m.parse(s.unread()); size != invalidPos {
 		s.advance(size)
@@ -399,7 +425,8 @@ func (m *pushNodeState) decodeFrom(s *streamCodec) error {
 	return err
 }
 
-// decodeValue reads the body of a message from a stream, and consumes nothing after it.
+// decodeValue decodes the body of a message from a stream. It does not consume anything after the
+// body.
 func decodeValue[M any](s *streamCodec, m *M) error {
 	value, err := s.nextBody()
 	if err != nil {
@@ -408,13 +435,14 @@ func decodeValue[M any](s *streamCodec, m *M) error {
 	return decodeReflect(value, m)
 }
 
-// nextBody consumes and returns the body of a message.
+// nextBody consumes and returns the MessagePack body of a message.
 func (s *streamCodec) nextBody() ([]byte, error) {
 	value, err := s.nextValue(maxStreamValue)
 	return value, eofAsMalformed(err)
 }
 
-// eofAsMalformed returns the error for a message whose end is missing.
+// eofAsMalformed converts io.EOF to the error for a truncated message. It returns other errors
+// unchanged.
 func eofAsMalformed(err error) error {
 	if errors.Is(err, io.EOF) {
 		return newKindError(ErrMalformed, "message ends early: %w", io.ErrUnexpectedEOF)
@@ -422,7 +450,7 @@ func eofAsMalformed(err error) error {
 	return err
 }
 
-// maxUserHeaderLen is enough for the header of a user message.
+// maxUserHeaderLen is an upper bound on the encoded length of a userMsgHeader.
 const maxUserHeaderLen = 32
 
 // readMessage reads the header and the payload of a user message on a stream (W58). The result
@@ -441,9 +469,11 @@ func (header *userMsgHeader) readMessage(s *streamCodec) ([]byte, error) {
 	return msg, nil
 }
 
-// AddLabelHeaderToStream writes the label to a connection, or nothing if the label is empty. A label of more than
-// LabelMaxSize bytes is an error ([ErrTooLarge]); other errors are those of the connection. It exists for
-// compatibility.
+// AddLabelHeaderToStream writes a label header to conn. It does not write anything if the label is
+// empty. If the label is longer than [LabelMaxSize] bytes, the error matches [ErrTooLarge]; any
+// other error comes from conn.
+//
+// This function exists for compatibility with hashicorp/memberlist.
 func AddLabelHeaderToStream(conn net.Conn, label string) error {
 	header, err := AddLabelHeaderToPacket(nil, label)
 	if len(header) > 0 {
@@ -452,11 +482,15 @@ func AddLabelHeaderToStream(conn net.Conn, label string) error {
 	return err
 }
 
-// RemoveLabelHeaderFromStream reads the label at the beginning of a stream. It waits for the first byte until the
-// deadline of conn. Use the returned connection instead of conn: it first returns the bytes that were read ahead. A
-// stream that ends before the first byte has no label, and conn itself is returned. A label header that is truncated or
-// empty is an error ([ErrMalformed]); other errors are those of conn. After an error the caller closes conn. It exists
-// for compatibility.
+// RemoveLabelHeaderFromStream reads the label header, if any, at the start of a stream and returns
+// the label. It waits for the first byte until the deadline of conn. Use the returned connection in
+// place of conn, because it replays the bytes that were read ahead. If the stream ends before its
+// first byte, the label is empty and conn itself is returned.
+//
+// If the header is truncated or empty, the error matches [ErrMalformed]; any other error comes from
+// conn. After an error, the caller must close conn.
+//
+// This function exists for compatibility with hashicorp/memberlist.
 func RemoveLabelHeaderFromStream(conn net.Conn) (net.Conn, string, error) {
 	buffered := bufio.NewReader(conn)
 	label, err := readLabel(buffered)
@@ -469,15 +503,16 @@ func RemoveLabelHeaderFromStream(conn net.Conn) (net.Conn, string, error) {
 	return &replayedConn{conn, buffered}, string(label), nil
 }
 
-// peeker is a reader that can look ahead. The bytes that Peek returns are valid until the next call, and only Discard
-// removes them. Peek returns an error if there are fewer bytes.
+// peeker is a reader that can look ahead. Peek returns an error if fewer than n bytes are
+// available. The bytes that it returns are valid until the next call, and only Discard consumes
+// them.
 type peeker interface {
 	Peek(n int) ([]byte, error)
 	Discard(n int) (int, error)
 }
 
-// readLabel removes the label header from the beginning of a stream. Without a header the label is nil (W41). The error
-// is io.EOF only if the stream ends before its first byte.
+// readLabel consumes the label header at the start of a stream and returns the label, or nil if
+// there is no header (W41). The error is io.EOF only if the stream ends before its first byte.
 func readLabel(r peeker) (label []byte, err error) {
 	first, err := r.Peek(1)
 	if err != nil || messageType(first[0]) != labelMsg {
@@ -501,7 +536,8 @@ func readLabel(r peeker) (label []byte, err error) {
 	return label, err
 }
 
-// replayedConn is a connection whose first bytes were read already. They are read again.
+// replayedConn is a connection whose first bytes have already been read. Its Read method returns
+// those bytes again before it continues with the connection.
 type replayedConn struct {
 	net.Conn
 	reader io.Reader
@@ -509,7 +545,7 @@ type replayedConn struct {
 
 func (c *replayedConn) Read(b []byte) (int, error) { return c.reader.Read(b) }
 
-// CloseWrite ends one direction, as servers of HTTP do after an error.
+// CloseWrite half-closes the connection, as HTTP servers do after an error.
 func (c *replayedConn) CloseWrite() error {
 	if halfCloser, ok := c.Conn.(interface{ CloseWrite() error }); ok {
 		return halfCloser.CloseWrite()
@@ -517,18 +553,19 @@ func (c *replayedConn) CloseWrite() error {
 	return errors.ErrUnsupported
 }
 
-// errStreamMemory is the error of a stream that has waited too long for other streams to release memory.
+// errStreamMemory means that a stream timed out waiting for other streams to release memory.
+// Senders match its text (W89).
 var errStreamMemory = errors.New("too much memory is in use by streams")
 
-// streamBudget limits what all streams of a kind hold together: places, bytes or messages.
+// streamBudget limits the total amount of a resource that streams hold: slots, bytes or messages.
 type streamBudget struct {
-	allowance int // what each account may hold without being counted
+	allowance int // units that each reservation may hold without being counted
 
 	mu struct {
 		sync.Mutex
 		quota
-		beyond *reservation  // the one that may exceed the budget
-		shrunk chan struct{} // closed when an account shrinks; nil if nobody waits
+		beyond *reservation  // the one reservation that may exceed the budget
+		shrunk chan struct{} // closed when a reservation shrinks; nil if there are no waiters
 	}
 }
 
@@ -538,20 +575,21 @@ func newStreamBudget(limit, allowance int) *streamBudget {
 	return b
 }
 
-// inUse returns how much is counted.
+// inUse returns the number of units that currently count toward the budget.
 func (b *streamBudget) inUse() int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.mu.used
 }
 
-// reserveSlot takes a place for a source, if one is free. The caller gives it back with free.
+// reserveSlot reserves one unit for a source, if one is free. The caller must call release to
+// return it.
 func (b *streamBudget) reserveSlot(source netip.Prefix) (release func(), ok bool) {
 	return b.reserve(source, 1, 0)
 }
 
-// reserve takes size units for a source, if there is capacity for them and for headroom more. It
-// does not wait. The caller returns the units with free.
+// reserve reserves size units for a source, provided that there is capacity for size+headroom
+// units. It does not wait. The caller must call release to return the units.
 func (b *streamBudget) reserve(source netip.Prefix, size, headroom int) (release func(), ok bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -562,26 +600,27 @@ func (b *streamBudget) reserve(source netip.Prefix, size, headroom int) (release
 	return (&reservation{budget: b, source: source, held: size}).release, true
 }
 
-// reservation is what one stream holds of a budget, until it is closed. One goroutine at a time uses it. Without a budget,
-// nothing is counted.
+// reservation is the share of a streamBudget that one stream holds until it calls release. It is
+// not safe for concurrent use. If the budget is nil, nothing is counted.
 //
-// An account that needs more than is left waits until others release some. One account at a time may exceed the budget
-// instead of waiting. So accounts that wait for each other cannot deadlock, and an account that needs most of the
-// budget can continue.
+// A reservation that needs more than is available waits for others to release some. However, one
+// reservation at a time may exceed the budget instead of waiting. This prevents reservations from
+// deadlocking on each other, and lets a reservation that needs most of the budget make progress.
 type reservation struct {
 	budget       *streamBudget
-	ctx          context.Context // ends all waits
-	source       netip.Prefix    // not valid for streams that this node opened
-	waitDeadline time.Time       // when waits give up
+	ctx          context.Context // cancels all waits
+	source       netip.Prefix    // the peer's subnet; invalid for outbound streams
+	waitDeadline time.Time       // when waits time out
 	held         int
 }
 
-// withBudget returns an account of the same stream with another budget.
+// withBudget returns an empty reservation for the same stream against a different budget.
 func (r *reservation) withBudget(b *streamBudget) *reservation {
 	return &reservation{budget: b, ctx: r.ctx, source: r.source, waitDeadline: r.waitDeadline}
 }
 
-// counted returns how much of what the account holds counts for the budget.
+// counted returns the number of held units that count toward the budget, which excludes the
+// allowance.
 func (r *reservation) counted() int {
 	if r.budget == nil {
 		return 0
@@ -589,7 +628,8 @@ func (r *reservation) counted() int {
 	return max(0, r.held-r.budget.allowance)
 }
 
-// charge adds size, before that is allocated. It waits until there is room.
+// charge adds size units to the reservation, and waits for capacity if necessary. Call it before
+// allocating the memory that it accounts for.
 func (r *reservation) charge(size int) error {
 	released := r.tryAdd(size)
 	if released == nil {
@@ -607,8 +647,9 @@ func (r *reservation) charge(size int) error {
 	return nil
 }
 
-// tryAdd adds size if there is room, or if the account may exceed the budget. Otherwise it returns a channel that is
-// closed when another account shrinks. A negative size is released.
+// tryAdd adds size units and returns nil if there is capacity, or if the reservation may exceed the
+// budget. Otherwise it returns a channel that is closed when another reservation shrinks. A
+// negative size releases units.
 func (r *reservation) tryAdd(size int) (released <-chan struct{}) {
 	b, before := r.budget, r.counted()
 	r.held += size
@@ -641,18 +682,19 @@ func (r *reservation) tryAdd(size int) (released <-chan struct{}) {
 	return nil
 }
 
-// release releases everything. The account may be used again.
+// release returns all held units to the budget. The reservation can be used again afterward.
 func (r *reservation) release() { r.tryAdd(-r.held) }
 
-// streamBuffers holds memory that streams have given back: buffers of 2^i bytes at i, by their first byte. Without it,
-// an exchange takes an eighth more processor time with 100 members, and twice as much with 1000. Smaller buffers than
-// those at minPooledClass are not worth it.
+// streamBuffers pools the buffers that streams have released. Element i holds buffers of 2^i bytes,
+// each stored as a pointer to its first byte. Without the pools, a state exchange takes an eighth
+// more CPU time with 100 members, and twice as much with 1000. Buffers of fewer than
+// 2^minPooledClass bytes are not worth pooling.
 var streamBuffers [23]sync.Pool
 
 const minPooledClass = 11
 
-// grow copies b to new memory of at least size bytes, which is charged first. It is lent to the stream until that is
-// closed.
+// grow copies b to a new buffer with a capacity of at least size bytes, which it first charges to
+// the stream. The buffer is valid until the stream is closed.
 func (s *streamCodec) grow(b []byte, size int) ([]byte, error) {
 	class := bits.Len(uint(max(size, 1) - 1))
 	pooled := minPooledClass <= class && class < len(streamBuffers)
@@ -673,7 +715,7 @@ func (s *streamCodec) grow(b []byte, size int) ([]byte, error) {
 	return append(unsafe.Slice(first, size)[:0], b...), nil
 }
 
-// releaseBuffer gives back memory from grow, of which nobody has a view any more.
+// releaseBuffer releases a buffer that grow returned. No slices that alias it may remain in use.
 func (s *streamCodec) releaseBuffer(b []byte) {
 	s.tryAdd(-cap(b))
 	s.pooled = slices.DeleteFunc(s.pooled, func(buf []byte) bool {
@@ -687,7 +729,8 @@ func (s *streamCodec) releaseBuffer(b []byte) {
 	})
 }
 
-// releaseBuffers gives back all memory, and closes the account. Both may be used again.
+// releaseBuffers releases all of the stream's buffers and its reservation. The codec and the
+// reservation can be used again afterward.
 func (s *streamCodec) releaseBuffers() {
 	for len(s.pooled) > 0 {
 		s.releaseBuffer(s.pooled[0])
