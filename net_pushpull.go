@@ -85,6 +85,476 @@ type stateExchange struct {
 	journal     []byte          // the peer's journal request, or its journal (W97)
 }
 
+// runAntiEntropyRound performs the state exchanges of one periodic anti-entropy round, one after
+// another. first tells how the first partner's digest compared with the local one, which determines
+// whether that partner gets a delta sync instead of a push/pull.
+func (sm *streamManager) runAntiEntropyRound(partners []*Node, first digestMatch) {
+	defer sm.engine.step(func(c *core, _ instant) { c.antiEntropy.endPushPullRound() })
+	for i, n := range partners {
+		if i == 0 && (first == digestEqual || first == digestDiffers && supportsMultipleWrites(sm.transport)) {
+			sm.runDeltaSync(n, true, false)
+		} else {
+			sm.runPushPull(n, levelError)
+		}
+	}
+}
+
+// join performs the push/pull of a Join with one node. It returns the sequence number of the last
+// event that the exchange caused. cb may be nil.
+func (sm *streamManager) join(ctx context.Context, to Address, cb *reentry) (eventSeq uint64, err error) {
+	ps, err := sm.dialExchange(ctx, to, sm.config.TCPTimeout, pushPullMsg)
+	if err != nil {
+		return 0, err
+	}
+	defer ps.close()
+	return ps.pushPull(true, cb)
+}
+
+// runPushPull performs a background push/pull with n, and logs a failure at the given level.
+func (sm *streamManager) runPushPull(n *Node, level logLevel) {
+	_, err := sm.pushPullWith(sm.lifecycle.ctx, n)
+	sm.reportFailure(level, n, err)
+}
+
+// pushPullWith performs a push/pull with a member, and returns the sequence number of the last
+// event that the exchange caused. Another node may have taken over the member's address, in which
+// case the exchange does not count as contact with the member.
+func (sm *streamManager) pushPullWith(ctx context.Context, n *Node) (eventSeq uint64, err error) {
+	ps, err := sm.dialExchange(ctx, n.FullAddress(), sm.config.TCPTimeout, pushPullMsg)
+	if err != nil {
+		return 0, err
+	}
+	defer ps.close()
+	eventSeq, err = ps.pushPull(false, nil)
+	isTarget := func(s pushNodeState) bool {
+		return s.State == StateAlive && s.Name.equals(n.Name) && n.hasAddress(s.Addr, s.Port)
+	}
+	if err == nil && slices.ContainsFunc(ps.exchange.remote, isTarget) {
+		sm.engine.step(func(c *core, now instant) { c.health.recordStreamResponse(now, n) })
+	}
+	return eventSeq, err
+}
+
+// verifyAndPushPull performs a push/pull with a lost node that has responded, or with a member that
+// does not ack pings. Unless a label keeps clusters apart, it first fetches the peer's member list
+// without sending any records. The name and address may belong to another cluster by now, and a
+// node that receives records adds them as members.
+func (sm *streamManager) verifyAndPushPull(n *Node) {
+	if sm.config.enforcesLabel() {
+		sm.runPushPull(n, levelDebug)
+		return
+	}
+	sameCluster := false
+	err := sm.fetchRemoteState(sm.lifecycle.ctx, n.FullAddress(), sm.config.TCPTimeout, nil, func(remote []pushNodeState) {
+		sm.engine.read(func(c *core, _ instant) { sameCluster = c.reconnector.inSameCluster(n, remote) })
+	})
+	switch {
+	case sameCluster:
+		sm.runPushPull(n, levelDebug)
+	case err == nil:
+		sm.log.write(lostNodeInOtherCluster, n.Name, n.Address())
+	default:
+		sm.reportFailure(levelDebug, n, err)
+	}
+}
+
+// identify finds out at which address a node lists itself in a push/pull, and passes the result to
+// the core.
+func (sm *streamManager) identify(t streamTask) {
+	ctx, cancel := context.WithTimeout(sm.lifecycle.ctx, t.timeout)
+	defer cancel()
+	var addr netip.AddrPort
+	err := sm.fetchRemoteState(ctx, t.node.FullAddress(), t.timeout, nil, func(remote []pushNodeState) {
+		for i := range remote {
+			if s := &remote[i]; s.Name.equals(t.node.Name) {
+				addr = addrPortOf(s.Addr, s.Port)
+			}
+		}
+	})
+	sm.reportFailure(levelDebug, t.node, err)
+	sm.engine.step(func(c *core, now instant) { c.addressChecker.handleIdentity(now, t.check, addr) })
+}
+
+// sendLeave announces the local node's leave to a peer on a stream (W90). The response proves that
+// the peer has read the announcement. The peer merges only after it has sent its whole response,
+// and only if the versions are compatible, so sendLeave reads the response to its end and repeats
+// the version check.
+func (sm *streamManager) sendLeave(t streamTask) {
+	ctx, cancel := context.WithTimeout(sm.lifecycle.ctx, t.timeout)
+	defer cancel()
+	var versionErr error
+	err := sm.fetchRemoteState(ctx, t.node.FullAddress(), t.timeout, []nodeRecord{t.leave.record}, func(remote []pushNodeState) {
+		self := sm.engine.self.Load().withState(StateAlive) // as the peers know the local node
+		versionErr = checkCompatible(remote, []nodeRecord{{node: self}})
+	})
+	err = cmp.Or(err, versionErr)
+	if err != nil && !sm.lifecycle.isShutdown() {
+		sm.log.write(leaveNoticeFailed, t.node.Name, t.node.Address(), err)
+	}
+	sm.engine.step(func(c *core, now instant) {
+		c.leaver.handleStreamResult(now, &t, leaveNoticeResultOf(err))
+	})
+}
+
+// leaveNoticeResultOf classifies the outcome of sendLeave, or of another state exchange, by its
+// error.
+func leaveNoticeResultOf(err error) leaveNoticeResult {
+	switch {
+	case err == nil:
+		return noticeConfirmed
+	// A proxy resets the stream if there is no node behind it.
+	case isConnRefused(err), isUnreachable(err) && isConnReset(err):
+		return noticeConnRefused
+	case isUnreachable(err), isTimeout(err):
+		return noticeNoResponse
+	}
+	return noticeFailed
+}
+
+// fetchRemoteState performs a push/pull that sends only the given records and does not merge
+// anything. It calls inspect with the records that the peer sent.
+func (sm *streamManager) fetchRemoteState(ctx context.Context, to Address, timeout time.Duration, records []nodeRecord, inspect func([]pushNodeState)) error {
+	ps, err := sm.dialExchange(ctx, to, timeout, pushPullMsg)
+	if err != nil {
+		return err
+	}
+	defer ps.close()
+	if err = ps.roundTrip(nil, records, false); err == nil {
+		inspect(ps.exchange.remote)
+	}
+	return err
+}
+
+// pushPull performs a push/pull as the initiator on an open stream: each side sends its complete
+// state. cb is nil unless the exchange is meant to bring the local node back after a leave.
+func (ps *peerStream) pushPull(join bool, cb *reentry) (eventSeq uint64, err error) {
+	ps.manager.log.write(pushPullStarted, ps.to.Name, remoteAddrString(ps.conn))
+	defer ps.manager.meter.observeSince(pushPullTime, ps.dialedAt)
+	ps.exchange.join = join
+	ps.loadLocalState()
+	if cb != nil {
+		cb.offer(&ps.exchange.local[0])
+	}
+	if err := ps.roundTrip(nil, ps.recordsWithTombstones(), true); err != nil {
+		return 0, err
+	}
+	if err := ps.admit(); err != nil {
+		return 0, err
+	}
+	if cb != nil {
+		cb.commit()
+	}
+	return ps.merge(), nil
+}
+
+// errTooManyPushPulls rejects an inbound state exchange that did not get a slot in time (W89).
+var errTooManyPushPulls = errors.New("Too many pending push/pull requests")
+
+// serveExchange serves a state exchange that a peer initiated: it reads the first message,
+// responds, and merges (W57). If it rejects the exchange, it sends the reason to the peer (W89).
+func (ps *peerStream) serveExchange(kind messageType) error {
+	ps.initExchange(kind)
+	err := ps.readState()
+	if err == nil {
+		err = ps.respond()
+	}
+	if reason := ps.errorResponseText(err); reason != "" {
+		ps.sendErrorAndDrain(reason, maxNodeStatesLen, ps.manager.firstByteTimeout())
+	}
+	return err
+}
+
+// respond responds to the first message of a state exchange, and then merges. It does not copy the
+// member table until the exchange has a responder slot, because there can be more streams than
+// slots.
+func (ps *peerStream) respond() error {
+	slot := ps.codec.withBudget(ps.manager.responderSlots)
+	defer slot.release()
+	slot.waitDeadline = time.Now().Add(ps.manager.config.TCPTimeout * 3 / 4)
+	if slot.charge(1) != nil {
+		return errTooManyPushPulls
+	}
+	if string(ps.exchange.journal) == journalFormat {
+		return ps.respondWithJournal()
+	}
+	if len(ps.exchange.remote) > 0 { // without records, the initiator is only inspecting
+		ps.manager.announcer.reviseAddr(ps.codec.ctx, ps.conn, ps.initiatorAddress())
+	}
+	respond := ps.respondToPushPull
+	if ps.exchange.kind == deltaMsg {
+		respond = ps.respondToDeltaSync
+	}
+	err := respond()
+	if err == nil {
+		ps.merge()
+	}
+	return err
+}
+
+// maxAdmissionWait limits how long a responder delays its state while the delegates decide. The
+// initiator's timeout is unknown, so this is half the TCPTimeout of DefaultLocalConfig.
+const maxAdmissionWait = 500 * time.Millisecond
+
+// respondToPushPull runs admission on the initiator's records and sends the local state, echoing
+// the Join flag (W56). If the versions are incompatible, it still sends the state, and the
+// initiator detects the same problem (W57). If the delegates take so long that the initiator might
+// time out, it sends the state before they have decided, as hashicorp/memberlist always does.
+func (ps *peerStream) respondToPushPull() error {
+	if err := ps.prepareAdmission(); err != nil {
+		return fmt.Errorf("push/pull refused: %w", err)
+	}
+	sent := make(chan error, 1)
+	early := time.AfterFunc(min(ps.manager.config.TCPTimeout/2, maxAdmissionWait), func() { sent <- ps.sendState(nil, ps.exchange.local, true) })
+	rejection := ps.manager.admitRemoteState(ps.codec.ctx, &ps.exchange)
+	if early.Stop() {
+		if rejection != nil && ps.errorResponseText(rejection) != "" {
+			return fmt.Errorf("push/pull refused: %w", rejection)
+		}
+		sent <- ps.sendState(nil, ps.recordsWithTombstones(), true)
+	}
+	if err := <-sent; err != nil || rejection == nil {
+		return err
+	}
+	// The rejection is deliberately not wrapped, so that it is not sent to the initiator.
+	return errors.New("failed push/pull merge: " + rejection.Error())
+}
+
+// respondWithJournal responds to a journal request with the local journal and nothing else (W97).
+// The requester already knows the members, and the user state can be large.
+func (ps *peerStream) respondWithJournal() error {
+	report := journalSnapshot{ProbeInterval: ps.manager.config.ProbeInterval.Milliseconds()}
+	if err := ps.codec.charge(2 * maxJournalBytes); err != nil {
+		return err
+	}
+	ps.manager.engine.read(func(c *core, now instant) { report.Now, report.Notes = millis(now), c.health.journalEntries(now) })
+	report.Notes = ps.manager.rejections.appendJournalEntries(report.Notes, ps.manager.config.Name, report.Now)
+	ps.extendDeadline()
+	return ps.write((&pushPullHeader{Past: report.appendTo(nil)}).appendTo(nil))
+}
+
+// recordsWithTombstones returns the records to send in a push/pull: the local snapshot and, unless
+// the local node is joining, the tombstones of lost nodes. An inspecting client wants to see the
+// lost nodes, a member reports back if one of them has left or been forgotten, and a joining node
+// helps to reconnect to them.
+func (ps *peerStream) recordsWithTombstones() []nodeRecord {
+	all := slices.Clip(ps.exchange.local)
+	if !ps.exchange.join || !ps.exchange.initiator {
+		ps.manager.engine.read(func(c *core, now instant) {
+			all = c.appendLost(now, all, ps.exchange.join)
+			if !ps.exchange.initiator {
+				all = c.appendMissedTombstones(now, all, ps.exchange.remote)
+			}
+			// An initiator without records is either not a member, or wants to learn the local
+			// node's address.
+			if !ps.exchange.initiator && len(ps.exchange.remote) == 0 {
+				all = c.addressChecker.appendConflicts(now, all, false)
+			}
+		})
+	}
+	return all
+}
+
+// errorResponseText returns the text of the error response for err, or "" if no response should be
+// sent. A peer whose stream has ended cannot receive one. v0.7.0 accepts an error response at any
+// point, although it sends them in fewer cases.
+func (ps *peerStream) errorResponseText(err error) string {
+	rejected := (*RejectedError)(nil)
+	switch {
+	case errors.As(err, &rejected):
+		return rejectionPrefix + rejected.Error()
+	case ps.codec.src != nil && errors.Is(err, io.ErrUnexpectedEOF):
+		return ""
+	case errors.Is(err, ErrTooLarge), errors.Is(err, ErrMalformed), errors.Is(err, errStreamMemory), err == errTooManyPushPulls:
+		return err.Error()
+	}
+	return ""
+}
+
+// Delta sync is anti-entropy by digest: two nodes compare their views bucket by bucket, and
+// exchange only the records in buckets that differ (W93). It replaces the push/pull with peers that
+// support it.
+//
+// The two sides take turns, and each sends at most two messages. The initiator starts with the
+// digests of its view, in one bucket or in many. The side that has both sets of digests names the
+// differing buckets and sends its records in them, and the other side responds with its own
+// records. In a periodic exchange, the first message of each side also carries the user state.
+//
+// A custom transport may lose the second message that a side writes (see supportsMultipleWrites),
+// so nothing depends on that message. On such a transport, the responder sends its records
+// immediately and does without the initiator's records. A periodic exchange is then a push/pull
+// unless the views are equal, so that both sides learn as much as they would with
+// hashicorp/memberlist.
+
+// Parameters for dividing a view into buckets. More buckets mean more digests to send, but fewer
+// records that are sent although they do not differ.
+const (
+	// maxSingleBucketMembers is the size of the largest view that is not divided. The records of
+	// such a view are shorter than the digests would be.
+	maxSingleBucketMembers = 16
+
+	// maxSparseBuckets limits the number of buckets when only a few members are expected to differ.
+	maxSparseBuckets = 512
+)
+
+// numBucketsFor returns the number of buckets for a view with the given number of members. The
+// result is larger if many members may differ.
+func numBucketsFor(members int, manyDiffer bool) int {
+	ceilPow2 := func(atLeast int) int { return 1 << bits.Len(uint(max(atLeast, 1)-1)) }
+	switch {
+	case members <= maxSingleBucketMembers:
+		return 1
+	case manyDiffer:
+		return min(ceilPow2(members), maxDigestBuckets)
+	}
+	root := 1 << (bits.Len(uint(members)) / 2) // approximate square root
+	return min(ceilPow2(3*root), maxSparseBuckets)
+}
+
+// errUnexpectedDelta is the error for a message that is not valid at its point in a delta sync.
+var errUnexpectedDelta = newKindError(ErrMalformed, "not a message that a delta exchange can go on with")
+
+// runDeltaSync performs a background delta sync with n, and reports the result to the core.
+func (sm *streamManager) runDeltaSync(n *Node, periodic, manyDiffer bool) {
+	result, err := sm.deltaSync(sm.lifecycle.ctx, n, periodic, manyDiffer)
+	level := levelDebug
+	if periodic {
+		level = levelError
+	}
+	sm.reportFailure(level, n, err)
+	sm.engine.step(func(c *core, now instant) {
+		if err == nil {
+			c.health.recordStreamResponse(now, n)
+		}
+		c.antiEntropy.handleDeltaSyncResult(now, result)
+	})
+}
+
+// deltaSync performs a delta sync with a member, as the initiator, and merges the result.
+func (sm *streamManager) deltaSync(ctx context.Context, n *Node, periodic, manyDiffer bool) (deltaSyncResult, error) {
+	result := deltaSyncResult{periodic: periodic, failed: true}
+	ps, err := sm.dialExchange(ctx, n.FullAddress(), sm.config.TCPTimeout, deltaMsg)
+	if err != nil {
+		return result, err
+	}
+	defer ps.close()
+	if periodic {
+		defer ps.manager.meter.observeSince(pushPullTime, ps.dialedAt)
+	}
+	ps.loadLocalState()
+	result.equal, err = ps.initiateDeltaSync(periodic, manyDiffer)
+	result.failed = err != nil
+	if err == nil {
+		err = ps.admit()
+	}
+	if err == nil {
+		ps.merge()
+	}
+	result.changed = ps.exchange.viewChanged
+	return result, err
+}
+
+// initiateDeltaSync exchanges the messages of a delta sync on the initiator's side. It reports
+// whether the two views are equal.
+func (ps *peerStream) initiateDeltaSync(periodic, manyDiffer bool) (equal bool, err error) {
+	ps.exchange.hashSeed = rand.Uint64()
+	numBuckets := 1
+	if !periodic {
+		numBuckets = numBucketsFor(len(ps.exchange.local), manyDiffer)
+	}
+	local := ps.exchange.digests(numBuckets)
+	first := deltaHeader{Seed: binary.BigEndian.AppendUint64(nil, ps.exchange.hashSeed), Sums: local.encode(), Sync: periodic}
+	if err := ps.roundTrip(&first, nil, periodic); err != nil {
+		return false, err
+	}
+	remote, ok := parseBucketDigests(ps.exchange.delta.Sums)
+	switch {
+	case ok && len(remote) == 1 && remote.total() == local.total():
+		return true, nil
+	case len(ps.exchange.delta.Differ) > 0:
+		return false, ps.ignoreLostMessage(ps.sendRequestedBuckets(numBuckets))
+	case !ok:
+		return false, errUnexpectedDelta
+	}
+	return false, ps.exchangeDifferingBuckets(remote, false)
+}
+
+// respondToDeltaSync performs the responder's side of a delta sync, up to but not including the
+// merge.
+func (ps *peerStream) respondToDeltaSync() error {
+	first := ps.exchange.delta
+	remote, ok := parseBucketDigests(first.Sums)
+	if !ok || len(first.Seed) != 8 || len(ps.exchange.remote) > 0 {
+		return errUnexpectedDelta
+	}
+	ps.exchange.hashSeed = binary.BigEndian.Uint64(first.Seed)
+	ps.loadLocalState()
+	total, numBuckets := ps.exchange.digests(1), numBucketsFor(len(ps.exchange.local), false)
+	var err error
+	switch {
+	case total[0] == remote.total():
+		return ps.sendState(&deltaHeader{Sums: total.encode()}, nil, first.Sync)
+	case len(remote) > 1 || numBuckets == 1 || !supportsMultipleWrites(ps.manager.transport):
+		err = ps.ignoreLostMessage(ps.exchangeDifferingBuckets(remote, first.Sync))
+	default: // let the initiator determine which buckets differ
+		err = ps.roundTrip(&deltaHeader{Sums: ps.exchange.digests(numBuckets).encode()}, nil, first.Sync)
+		if err == nil {
+			err = ps.sendRequestedBuckets(numBuckets)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	return ps.admit()
+}
+
+// exchangeDifferingBuckets names the buckets whose digests differ from remote, sends the local
+// records in those buckets, and receives the peer's records (messages 3 and 4 of W93).
+func (ps *peerStream) exchangeDifferingBuckets(remote bucketDigests, withUserState bool) error {
+	set := ps.exchange.digests(len(remote)).diff(remote)
+	return ps.roundTrip(&deltaHeader{Differ: set}, set.appendRecords(nil, ps.exchange.local, ps.exchange.hashSeed, len(remote)), withUserState)
+}
+
+// sendRequestedBuckets sends the local records in the buckets that the peer named (message 4 of
+// W93).
+func (ps *peerStream) sendRequestedBuckets(numBuckets int) error {
+	set := bucketSet(ps.exchange.delta.Differ)
+	if !set.hasSize(numBuckets) {
+		return errUnexpectedDelta
+	}
+	return ps.sendState(new(deltaHeader), set.appendRecords(nil, ps.exchange.local, ps.exchange.hashSeed, numBuckets), false)
+}
+
+// ignoreLostMessage filters the error from sending or receiving the initiator's second message. It
+// returns nil if the message merely failed to arrive, because the data that each side received
+// earlier is complete without it.
+func (ps *peerStream) ignoreLostMessage(err error) error {
+	if err == nil || !closedByPeer(err) && (supportsMultipleWrites(ps.manager.transport) || ps.errorResponseText(err) != "") {
+		return err
+	}
+	if !ps.exchange.initiator {
+		ps.exchange.remote = ps.exchange.remote[:0]
+	}
+	return nil
+}
+
+// digests returns the digests of the local view, divided into numBuckets buckets.
+func (e *stateExchange) digests(numBuckets int) bucketDigests {
+	return digestBuckets(e.local, e.hashSeed, numBuckets)
+}
+
+// dialExchange opens a stream for a state exchange that the local node initiates.
+func (sm *streamManager) dialExchange(ctx context.Context, to Address, timeout time.Duration, kind messageType) (*peerStream, error) {
+	ps, err := sm.dial(ctx, to, timeout)
+	if err != nil {
+		return nil, err
+	}
+	sm.meter.add(pushPullConnections, 1)
+	sm.announcer.reviseAddr(ctx, ps.conn, to)
+	ps.initExchange(kind)
+	ps.exchange.initiator = true
+	return ps, nil
+}
+
 // maxPooledRecords is the largest capacity of a record slice that is reused.
 const maxPooledRecords = 16 << 10
 
@@ -107,22 +577,20 @@ func (ps *peerStream) releaseRecords() {
 	ps.exchange.local, ps.exchange.remote = nil, nil
 }
 
-// dialExchange opens a stream for a state exchange that the local node initiates.
-func (sm *streamManager) dialExchange(ctx context.Context, to Address, timeout time.Duration, kind messageType) (*peerStream, error) {
-	ps, err := sm.dial(ctx, to, timeout)
-	if err != nil {
-		return nil, err
-	}
-	sm.meter.add(pushPullConnections, 1)
-	sm.announcer.reviseAddr(ctx, ps.conn, to)
-	ps.initExchange(kind)
-	ps.exchange.initiator = true
-	return ps, nil
-}
-
 // loadLocalState takes a snapshot of the local member table and stores it in ps.exchange.local.
 func (ps *peerStream) loadLocalState() {
 	ps.manager.engine.read(func(c *core, now instant) { ps.exchange.local = c.appendRecords(now, ps.exchange.local[:0]) })
+}
+
+// roundTrip sends one message and reads the peer's response. A peer that rejects a stream may
+// respond and close it before reading the whole message, so there can be a response even if sending
+// fails.
+func (ps *peerStream) roundTrip(delta *deltaHeader, records []nodeRecord, withUserState bool) error {
+	sendErr := ps.sendState(delta, records, withUserState)
+	if sendErr != nil && !closedByPeer(sendErr) {
+		return sendErr
+	}
+	return cmp.Or(ps.receiveState(), sendErr)
 }
 
 // sendState sends one message with the given records and, if withUserState is set, the
@@ -202,17 +670,6 @@ func (ps *peerStream) receiveState() error {
 		wanted = "deltaMsg"
 	}
 	return newKindError(ErrMalformed, "received invalid msgType (%d), expected %s (%d) %s", kind, wanted, ps.exchange.kind, LogConn(ps.conn))
-}
-
-// roundTrip sends one message and reads the peer's response. A peer that rejects a stream may
-// respond and close it before reading the whole message, so there can be a response even if sending
-// fails.
-func (ps *peerStream) roundTrip(delta *deltaHeader, records []nodeRecord, withUserState bool) error {
-	sendErr := ps.sendState(delta, records, withUserState)
-	if sendErr != nil && !closedByPeer(sendErr) {
-		return sendErr
-	}
-	return cmp.Or(ps.receiveState(), sendErr)
 }
 
 // readState reads the body of the peer's message, whose type byte has already been consumed. The
@@ -300,162 +757,6 @@ func (ps *peerStream) initiatorAddress() Address {
 	return Address{Addr: netip.AddrPortFrom(from, n.Port).String(), Name: n.Name.clone()}
 }
 
-// errTooManyPushPulls rejects an inbound state exchange that did not get a slot in time (W89).
-var errTooManyPushPulls = errors.New("Too many pending push/pull requests")
-
-// serveExchange serves a state exchange that a peer initiated: it reads the first message,
-// responds, and merges (W57). If it rejects the exchange, it sends the reason to the peer (W89).
-func (ps *peerStream) serveExchange(kind messageType) error {
-	ps.initExchange(kind)
-	err := ps.readState()
-	if err == nil {
-		err = ps.respond()
-	}
-	if reason := ps.errorResponseText(err); reason != "" {
-		ps.sendErrorAndDrain(reason, maxNodeStatesLen, ps.manager.firstByteTimeout())
-	}
-	return err
-}
-
-// respond responds to the first message of a state exchange, and then merges. It does not copy the
-// member table until the exchange has a responder slot, because there can be more streams than
-// slots.
-func (ps *peerStream) respond() error {
-	slot := ps.codec.withBudget(ps.manager.responderSlots)
-	defer slot.release()
-	slot.waitDeadline = time.Now().Add(ps.manager.config.TCPTimeout * 3 / 4)
-	if slot.charge(1) != nil {
-		return errTooManyPushPulls
-	}
-	if string(ps.exchange.journal) == journalFormat {
-		return ps.respondWithJournal()
-	}
-	if len(ps.exchange.remote) > 0 { // without records, the initiator is only inspecting
-		ps.manager.announcer.reviseAddr(ps.codec.ctx, ps.conn, ps.initiatorAddress())
-	}
-	respond := ps.respondToPushPull
-	if ps.exchange.kind == deltaMsg {
-		respond = ps.respondToDeltaSync
-	}
-	err := respond()
-	if err == nil {
-		ps.merge()
-	}
-	return err
-}
-
-// errorResponseText returns the text of the error response for err, or "" if no response should be
-// sent. A peer whose stream has ended cannot receive one. v0.7.0 accepts an error response at any
-// point, although it sends them in fewer cases.
-func (ps *peerStream) errorResponseText(err error) string {
-	rejected := (*RejectedError)(nil)
-	switch {
-	case errors.As(err, &rejected):
-		return rejectionPrefix + rejected.Error()
-	case ps.codec.src != nil && errors.Is(err, io.ErrUnexpectedEOF):
-		return ""
-	case errors.Is(err, ErrTooLarge), errors.Is(err, ErrMalformed), errors.Is(err, errStreamMemory), err == errTooManyPushPulls:
-		return err.Error()
-	}
-	return ""
-}
-
-// join performs the push/pull of a Join with one node. It returns the sequence number of the last
-// event that the exchange caused. cb may be nil.
-func (sm *streamManager) join(ctx context.Context, to Address, cb *reentry) (eventSeq uint64, err error) {
-	ps, err := sm.dialExchange(ctx, to, sm.config.TCPTimeout, pushPullMsg)
-	if err != nil {
-		return 0, err
-	}
-	defer ps.close()
-	return ps.pushPull(true, cb)
-}
-
-// pushPull performs a push/pull as the initiator on an open stream: each side sends its complete
-// state. cb is nil unless the exchange is meant to bring the local node back after a leave.
-func (ps *peerStream) pushPull(join bool, cb *reentry) (eventSeq uint64, err error) {
-	ps.manager.log.write(pushPullStarted, ps.to.Name, remoteAddrString(ps.conn))
-	defer ps.manager.meter.observeSince(pushPullTime, ps.dialedAt)
-	ps.exchange.join = join
-	ps.loadLocalState()
-	if cb != nil {
-		cb.offer(&ps.exchange.local[0])
-	}
-	if err := ps.roundTrip(nil, ps.recordsWithTombstones(), true); err != nil {
-		return 0, err
-	}
-	if err := ps.admit(); err != nil {
-		return 0, err
-	}
-	if cb != nil {
-		cb.commit()
-	}
-	return ps.merge(), nil
-}
-
-// maxAdmissionWait limits how long a responder delays its state while the delegates decide. The
-// initiator's timeout is unknown, so this is half the TCPTimeout of DefaultLocalConfig.
-const maxAdmissionWait = 500 * time.Millisecond
-
-// respondToPushPull runs admission on the initiator's records and sends the local state, echoing
-// the Join flag (W56). If the versions are incompatible, it still sends the state, and the
-// initiator detects the same problem (W57). If the delegates take so long that the initiator might
-// time out, it sends the state before they have decided, as hashicorp/memberlist always does.
-func (ps *peerStream) respondToPushPull() error {
-	if err := ps.prepareAdmission(); err != nil {
-		return fmt.Errorf("push/pull refused: %w", err)
-	}
-	sent := make(chan error, 1)
-	early := time.AfterFunc(min(ps.manager.config.TCPTimeout/2, maxAdmissionWait), func() { sent <- ps.sendState(nil, ps.exchange.local, true) })
-	rejection := ps.manager.admitRemoteState(ps.codec.ctx, &ps.exchange)
-	if early.Stop() {
-		if rejection != nil && ps.errorResponseText(rejection) != "" {
-			return fmt.Errorf("push/pull refused: %w", rejection)
-		}
-		sent <- ps.sendState(nil, ps.recordsWithTombstones(), true)
-	}
-	if err := <-sent; err != nil || rejection == nil {
-		return err
-	}
-	// The rejection is deliberately not wrapped, so that it is not sent to the initiator.
-	return errors.New("failed push/pull merge: " + rejection.Error())
-}
-
-// respondWithJournal responds to a journal request with the local journal and nothing else (W97).
-// The requester already knows the members, and the user state can be large.
-func (ps *peerStream) respondWithJournal() error {
-	report := journalSnapshot{ProbeInterval: ps.manager.config.ProbeInterval.Milliseconds()}
-	if err := ps.codec.charge(2 * maxJournalBytes); err != nil {
-		return err
-	}
-	ps.manager.engine.read(func(c *core, now instant) { report.Now, report.Notes = millis(now), c.health.journalEntries(now) })
-	report.Notes = ps.manager.rejections.appendJournalEntries(report.Notes, ps.manager.config.Name, report.Now)
-	ps.extendDeadline()
-	return ps.write((&pushPullHeader{Past: report.appendTo(nil)}).appendTo(nil))
-}
-
-// recordsWithTombstones returns the records to send in a push/pull: the local snapshot and, unless
-// the local node is joining, the tombstones of lost nodes. An inspecting client wants to see the
-// lost nodes, a member reports back if one of them has left or been forgotten, and a joining node
-// helps to reconnect to them.
-func (ps *peerStream) recordsWithTombstones() []nodeRecord {
-	all := slices.Clip(ps.exchange.local)
-	if !ps.exchange.join || !ps.exchange.initiator {
-		ps.manager.engine.read(func(c *core, now instant) {
-			all = c.appendLost(now, all, ps.exchange.join)
-			if !ps.exchange.initiator {
-				all = c.appendMissedTombstones(now, all, ps.exchange.remote)
-			}
-			// An initiator without records is either not a member, or wants to learn the local
-			// node's address.
-			if !ps.exchange.initiator && len(ps.exchange.remote) == 0 {
-				all = c.addressChecker.appendConflicts(now, all, false)
-			}
-		})
-	}
-	return all
-}
-
 // reportLocalState updates the metrics for the size of the local state, in bytes, and for the
 // number of nodes in each state.
 func (ps *peerStream) reportLocalState(size int) {
@@ -468,12 +769,6 @@ func (ps *peerStream) reportLocalState(size int) {
 	}
 	ps.manager.meter.localStateSize.Store(int64(size))
 	ps.manager.meter.gauge(metricSizeLocal, size)
-}
-
-// runPushPull performs a background push/pull with n, and logs a failure at the given level.
-func (sm *streamManager) runPushPull(n *Node, level logLevel) {
-	_, err := sm.pushPullWith(sm.lifecycle.ctx, n)
-	sm.reportFailure(level, n, err)
 }
 
 // reportFailure logs the error, if any, of a background state exchange. It also records an
@@ -494,115 +789,6 @@ func (sm *streamManager) reportFailure(level logLevel, n *Node, err error) {
 // state.
 func (sm *streamManager) recordObservation(reason ChangeReason, about *Node) {
 	sm.engine.read(func(c *core, now instant) { c.journal.observe(newObservation(now, reason, about.Name, "")) })
-}
-
-// pushPullWith performs a push/pull with a member, and returns the sequence number of the last
-// event that the exchange caused. Another node may have taken over the member's address, in which
-// case the exchange does not count as contact with the member.
-func (sm *streamManager) pushPullWith(ctx context.Context, n *Node) (eventSeq uint64, err error) {
-	ps, err := sm.dialExchange(ctx, n.FullAddress(), sm.config.TCPTimeout, pushPullMsg)
-	if err != nil {
-		return 0, err
-	}
-	defer ps.close()
-	eventSeq, err = ps.pushPull(false, nil)
-	isTarget := func(s pushNodeState) bool {
-		return s.State == StateAlive && s.Name.equals(n.Name) && n.hasAddress(s.Addr, s.Port)
-	}
-	if err == nil && slices.ContainsFunc(ps.exchange.remote, isTarget) {
-		sm.engine.step(func(c *core, now instant) { c.health.recordStreamResponse(now, n) })
-	}
-	return eventSeq, err
-}
-
-// verifyAndPushPull performs a push/pull with a lost node that has responded, or with a member that
-// does not ack pings. Unless a label keeps clusters apart, it first fetches the peer's member list
-// without sending any records. The name and address may belong to another cluster by now, and a
-// node that receives records adds them as members.
-func (sm *streamManager) verifyAndPushPull(n *Node) {
-	if sm.config.enforcesLabel() {
-		sm.runPushPull(n, levelDebug)
-		return
-	}
-	sameCluster := false
-	err := sm.fetchRemoteState(sm.lifecycle.ctx, n.FullAddress(), sm.config.TCPTimeout, nil, func(remote []pushNodeState) {
-		sm.engine.read(func(c *core, _ instant) { sameCluster = c.reconnector.inSameCluster(n, remote) })
-	})
-	switch {
-	case sameCluster:
-		sm.runPushPull(n, levelDebug)
-	case err == nil:
-		sm.log.write(lostNodeInOtherCluster, n.Name, n.Address())
-	default:
-		sm.reportFailure(levelDebug, n, err)
-	}
-}
-
-// fetchRemoteState performs a push/pull that sends only the given records and does not merge
-// anything. It calls inspect with the records that the peer sent.
-func (sm *streamManager) fetchRemoteState(ctx context.Context, to Address, timeout time.Duration, records []nodeRecord, inspect func([]pushNodeState)) error {
-	ps, err := sm.dialExchange(ctx, to, timeout, pushPullMsg)
-	if err != nil {
-		return err
-	}
-	defer ps.close()
-	if err = ps.roundTrip(nil, records, false); err == nil {
-		inspect(ps.exchange.remote)
-	}
-	return err
-}
-
-// identify finds out at which address a node lists itself in a push/pull, and passes the result to
-// the core.
-func (sm *streamManager) identify(t streamTask) {
-	ctx, cancel := context.WithTimeout(sm.lifecycle.ctx, t.timeout)
-	defer cancel()
-	var addr netip.AddrPort
-	err := sm.fetchRemoteState(ctx, t.node.FullAddress(), t.timeout, nil, func(remote []pushNodeState) {
-		for i := range remote {
-			if s := &remote[i]; s.Name.equals(t.node.Name) {
-				addr = addrPortOf(s.Addr, s.Port)
-			}
-		}
-	})
-	sm.reportFailure(levelDebug, t.node, err)
-	sm.engine.step(func(c *core, now instant) { c.addressChecker.handleIdentity(now, t.check, addr) })
-}
-
-// sendLeave announces the local node's leave to a peer on a stream (W90). The response proves that
-// the peer has read the announcement. The peer merges only after it has sent its whole response,
-// and only if the versions are compatible, so sendLeave reads the response to its end and repeats
-// the version check.
-func (sm *streamManager) sendLeave(t streamTask) {
-	ctx, cancel := context.WithTimeout(sm.lifecycle.ctx, t.timeout)
-	defer cancel()
-	var versionErr error
-	err := sm.fetchRemoteState(ctx, t.node.FullAddress(), t.timeout, []nodeRecord{t.leave.record}, func(remote []pushNodeState) {
-		self := sm.engine.self.Load().withState(StateAlive) // as the peers know the local node
-		versionErr = checkCompatible(remote, []nodeRecord{{node: self}})
-	})
-	err = cmp.Or(err, versionErr)
-	if err != nil && !sm.lifecycle.isShutdown() {
-		sm.log.write(leaveNoticeFailed, t.node.Name, t.node.Address(), err)
-	}
-	sm.engine.step(func(c *core, now instant) {
-		c.leaver.handleStreamResult(now, &t, leaveNoticeResultOf(err))
-	})
-}
-
-// leaveNoticeResultOf classifies the outcome of sendLeave, or of another state exchange, by its
-// error.
-func leaveNoticeResultOf(err error) leaveNoticeResult {
-	switch {
-	case err == nil:
-		return noticeConfirmed
-	// A proxy resets the stream if there is no node behind it.
-	case isConnRefused(err), isUnreachable(err) && isConnReset(err):
-		return noticeConnRefused
-	case isUnreachable(err), isTimeout(err):
-		return noticeNoResponse
-	}
-	return noticeFailed
 }
 
 // appendTo appends one message of the exchange (W51, W94). delta is nil in a push/pull.
@@ -713,190 +899,4 @@ func readNodeStates(s *streamCodec, n int, list []pushNodeState) ([]pushNodeStat
 		}
 	}
 	return list, nil
-}
-
-// Delta sync is anti-entropy by digest: two nodes compare their views bucket by bucket, and
-// exchange only the records in buckets that differ (W93). It replaces the push/pull with peers that
-// support it.
-//
-// The two sides take turns, and each sends at most two messages. The initiator starts with the
-// digests of its view, in one bucket or in many. The side that has both sets of digests names the
-// differing buckets and sends its records in them, and the other side responds with its own
-// records. In a periodic exchange, the first message of each side also carries the user state.
-//
-// A custom transport may lose the second message that a side writes (see supportsMultipleWrites),
-// so nothing depends on that message. On such a transport, the responder sends its records
-// immediately and does without the initiator's records. A periodic exchange is then a push/pull
-// unless the views are equal, so that both sides learn as much as they would with
-// hashicorp/memberlist.
-
-// Parameters for dividing a view into buckets. More buckets mean more digests to send, but fewer
-// records that are sent although they do not differ.
-const (
-	// maxSingleBucketMembers is the size of the largest view that is not divided. The records of
-	// such a view are shorter than the digests would be.
-	maxSingleBucketMembers = 16
-
-	// maxSparseBuckets limits the number of buckets when only a few members are expected to differ.
-	maxSparseBuckets = 512
-)
-
-// numBucketsFor returns the number of buckets for a view with the given number of members. The
-// result is larger if many members may differ.
-func numBucketsFor(members int, manyDiffer bool) int {
-	ceilPow2 := func(atLeast int) int { return 1 << bits.Len(uint(max(atLeast, 1)-1)) }
-	switch {
-	case members <= maxSingleBucketMembers:
-		return 1
-	case manyDiffer:
-		return min(ceilPow2(members), maxDigestBuckets)
-	}
-	root := 1 << (bits.Len(uint(members)) / 2) // approximate square root
-	return min(ceilPow2(3*root), maxSparseBuckets)
-}
-
-// errUnexpectedDelta is the error for a message that is not valid at its point in a delta sync.
-var errUnexpectedDelta = newKindError(ErrMalformed, "not a message that a delta exchange can go on with")
-
-// deltaSync performs a delta sync with a member, as the initiator, and merges the result.
-func (sm *streamManager) deltaSync(ctx context.Context, n *Node, periodic, manyDiffer bool) (deltaSyncResult, error) {
-	result := deltaSyncResult{periodic: periodic, failed: true}
-	ps, err := sm.dialExchange(ctx, n.FullAddress(), sm.config.TCPTimeout, deltaMsg)
-	if err != nil {
-		return result, err
-	}
-	defer ps.close()
-	if periodic {
-		defer ps.manager.meter.observeSince(pushPullTime, ps.dialedAt)
-	}
-	ps.loadLocalState()
-	result.equal, err = ps.initiateDeltaSync(periodic, manyDiffer)
-	result.failed = err != nil
-	if err == nil {
-		err = ps.admit()
-	}
-	if err == nil {
-		ps.merge()
-	}
-	result.changed = ps.exchange.viewChanged
-	return result, err
-}
-
-// initiateDeltaSync exchanges the messages of a delta sync on the initiator's side. It reports
-// whether the two views are equal.
-func (ps *peerStream) initiateDeltaSync(periodic, manyDiffer bool) (equal bool, err error) {
-	ps.exchange.hashSeed = rand.Uint64()
-	numBuckets := 1
-	if !periodic {
-		numBuckets = numBucketsFor(len(ps.exchange.local), manyDiffer)
-	}
-	local := ps.exchange.digests(numBuckets)
-	first := deltaHeader{Seed: binary.BigEndian.AppendUint64(nil, ps.exchange.hashSeed), Sums: local.encode(), Sync: periodic}
-	if err := ps.roundTrip(&first, nil, periodic); err != nil {
-		return false, err
-	}
-	remote, ok := parseBucketDigests(ps.exchange.delta.Sums)
-	switch {
-	case ok && len(remote) == 1 && remote.total() == local.total():
-		return true, nil
-	case len(ps.exchange.delta.Differ) > 0:
-		return false, ps.ignoreLostMessage(ps.sendRequestedBuckets(numBuckets))
-	case !ok:
-		return false, errUnexpectedDelta
-	}
-	return false, ps.exchangeDifferingBuckets(remote, false)
-}
-
-// respondToDeltaSync performs the responder's side of a delta sync, up to but not including the
-// merge.
-func (ps *peerStream) respondToDeltaSync() error {
-	first := ps.exchange.delta
-	remote, ok := parseBucketDigests(first.Sums)
-	if !ok || len(first.Seed) != 8 || len(ps.exchange.remote) > 0 {
-		return errUnexpectedDelta
-	}
-	ps.exchange.hashSeed = binary.BigEndian.Uint64(first.Seed)
-	ps.loadLocalState()
-	total, numBuckets := ps.exchange.digests(1), numBucketsFor(len(ps.exchange.local), false)
-	var err error
-	switch {
-	case total[0] == remote.total():
-		return ps.sendState(&deltaHeader{Sums: total.encode()}, nil, first.Sync)
-	case len(remote) > 1 || numBuckets == 1 || !supportsMultipleWrites(ps.manager.transport):
-		err = ps.ignoreLostMessage(ps.exchangeDifferingBuckets(remote, first.Sync))
-	default: // let the initiator determine which buckets differ
-		err = ps.roundTrip(&deltaHeader{Sums: ps.exchange.digests(numBuckets).encode()}, nil, first.Sync)
-		if err == nil {
-			err = ps.sendRequestedBuckets(numBuckets)
-		}
-	}
-	if err != nil {
-		return err
-	}
-	return ps.admit()
-}
-
-// ignoreLostMessage filters the error from sending or receiving the initiator's second message. It
-// returns nil if the message merely failed to arrive, because the data that each side received
-// earlier is complete without it.
-func (ps *peerStream) ignoreLostMessage(err error) error {
-	if err == nil || !closedByPeer(err) && (supportsMultipleWrites(ps.manager.transport) || ps.errorResponseText(err) != "") {
-		return err
-	}
-	if !ps.exchange.initiator {
-		ps.exchange.remote = ps.exchange.remote[:0]
-	}
-	return nil
-}
-
-// digests returns the digests of the local view, divided into numBuckets buckets.
-func (e *stateExchange) digests(numBuckets int) bucketDigests {
-	return digestBuckets(e.local, e.hashSeed, numBuckets)
-}
-
-// exchangeDifferingBuckets names the buckets whose digests differ from remote, sends the local
-// records in those buckets, and receives the peer's records (messages 3 and 4 of W93).
-func (ps *peerStream) exchangeDifferingBuckets(remote bucketDigests, withUserState bool) error {
-	set := ps.exchange.digests(len(remote)).diff(remote)
-	return ps.roundTrip(&deltaHeader{Differ: set}, set.appendRecords(nil, ps.exchange.local, ps.exchange.hashSeed, len(remote)), withUserState)
-}
-
-// sendRequestedBuckets sends the local records in the buckets that the peer named (message 4 of
-// W93).
-func (ps *peerStream) sendRequestedBuckets(numBuckets int) error {
-	set := bucketSet(ps.exchange.delta.Differ)
-	if !set.hasSize(numBuckets) {
-		return errUnexpectedDelta
-	}
-	return ps.sendState(new(deltaHeader), set.appendRecords(nil, ps.exchange.local, ps.exchange.hashSeed, numBuckets), false)
-}
-
-// runAntiEntropyRound performs the state exchanges of one periodic anti-entropy round, one after
-// another. first tells how the first partner's digest compared with the local one, which determines
-// whether that partner gets a delta sync instead of a push/pull.
-func (sm *streamManager) runAntiEntropyRound(partners []*Node, first digestMatch) {
-	defer sm.engine.step(func(c *core, _ instant) { c.antiEntropy.endPushPullRound() })
-	for i, n := range partners {
-		if i == 0 && (first == digestEqual || first == digestDiffers && supportsMultipleWrites(sm.transport)) {
-			sm.runDeltaSync(n, true, false)
-		} else {
-			sm.runPushPull(n, levelError)
-		}
-	}
-}
-
-// runDeltaSync performs a background delta sync with n, and reports the result to the core.
-func (sm *streamManager) runDeltaSync(n *Node, periodic, manyDiffer bool) {
-	result, err := sm.deltaSync(sm.lifecycle.ctx, n, periodic, manyDiffer)
-	level := levelDebug
-	if periodic {
-		level = levelError
-	}
-	sm.reportFailure(level, n, err)
-	sm.engine.step(func(c *core, now instant) {
-		if err == nil {
-			c.health.recordStreamResponse(now, n)
-		}
-		c.antiEntropy.handleDeltaSyncResult(now, result)
-	})
 }

@@ -61,6 +61,27 @@ func (p *reliablePeer) kind(maxAge time.Duration) (acks, legacy bool) {
 	return known && p.acks, known && !p.acks
 }
 
+// acquireSlot waits until fewer than maxSendsPerPeer messages to the receiver are in flight, and
+// takes a slot. It gives up if none of those messages succeeds for an entire timeout.
+func (p *reliablePeer) acquireSlot(ctx context.Context, timeout time.Duration) error {
+	if trySignal(p.slots) { // fast path that avoids a timer
+		return nil
+	}
+	for {
+		numSent := p.numSent.Load()
+		select {
+		case p.slots <- struct{}{}:
+			return nil
+		case <-ctx.Done():
+			return contextError(ctx)
+		case <-time.After(timeout):
+			if p.numSent.Load() == numSent {
+				return newKindError(ErrTimeout, "earlier messages to the node have made no progress for %v", timeout)
+			}
+		}
+	}
+}
+
 // reliablePeers holds an entry for each receiver of recent user messages.
 type reliablePeers struct {
 	mu      sync.Mutex
@@ -99,27 +120,6 @@ func (rp *reliablePeers) release(p *reliablePeer) {
 	p.numUsers--
 }
 
-// acquireSlot waits until fewer than maxSendsPerPeer messages to the receiver are in flight, and
-// takes a slot. It gives up if none of those messages succeeds for an entire timeout.
-func (p *reliablePeer) acquireSlot(ctx context.Context, timeout time.Duration) error {
-	if trySignal(p.slots) { // fast path that avoids a timer
-		return nil
-	}
-	for {
-		numSent := p.numSent.Load()
-		select {
-		case p.slots <- struct{}{}:
-			return nil
-		case <-ctx.Done():
-			return contextError(ctx)
-		case <-time.After(timeout):
-			if p.numSent.Load() == numSent {
-				return newKindError(ErrTimeout, "earlier messages to the node have made no progress for %v", timeout)
-			}
-		}
-	}
-}
-
 // sendUserMessage sends a user message on a stream. If the receiver is overloaded, it retries with
 // backoff for up to TCPTimeout. A rejected message was not delivered, so retries do not cause
 // duplicates.
@@ -146,14 +146,6 @@ func (sm *streamManager) sendUserMessage(ctx context.Context, to Address, msg []
 			return err
 		}
 	}
-}
-
-// isOverloaded reports whether err means that the peer rejected a stream for lack of capacity
-// (W89).
-func isOverloaded(err error) bool {
-	var remote *RemoteError
-	return errors.As(err, &remote) && slices.Contains(
-		[]string{errDeliveryQueueFull.Error(), errTooManyStreams.Error(), errStreamMemory.Error()}, remote.Message)
 }
 
 // trySendUserMessage makes one attempt to send a user message, and waits for the ack unless the
@@ -267,6 +259,14 @@ func (sm *streamManager) isLegacyNode(ctx context.Context, peer *reliablePeer, t
 	}
 	peer.setAcks(len(a.Payload) > 0)
 	return len(a.Payload) == 0
+}
+
+// isOverloaded reports whether err means that the peer rejected a stream for lack of capacity
+// (W89).
+func isOverloaded(err error) bool {
+	var remote *RemoteError
+	return errors.As(err, &remote) && slices.Contains(
+		[]string{errDeliveryQueueFull.Error(), errTooManyStreams.Error(), errStreamMemory.Error()}, remote.Message)
 }
 
 // chunkedWriteConn lets a long write succeed if the receiver reads slowly, but fail if the receiver

@@ -19,6 +19,40 @@ import (
 	"time"
 )
 
+// Limits on the number of inbound streams. A node normally needs only a few at a time. Many are
+// open only during an attack, or when a very large number of nodes join simultaneously.
+const (
+	// maxStreams limits the open inbound streams, and maxPushPulls limits the inbound state
+	// exchanges that are served concurrently.
+	maxStreams   = 1024
+	maxPushPulls = 127
+
+	// maxConcurrentRejections limits the excess streams that are being sent an error response at
+	// any one time. Further excess streams are aborted.
+	maxConcurrentRejections = 32
+
+	// streamRejectionTimeout limits how long the rejection of an excess stream may take.
+	streamRejectionTimeout = time.Second
+)
+
+// Limits on the total memory that a node's streams use.
+const (
+	// maxStreamMemory limits the bytes that all streams of a node hold together. It covers received
+	// data, the values decoded from that data, and responses.
+	maxStreamMemory = 128 << 20
+
+	// streamMemoryAllowance is the number of bytes that each stream may hold without counting
+	// toward maxStreamMemory. Pings and the state exchanges of small clusters fit within it, so
+	// they never wait for memory.
+	streamMemoryAllowance = 16 << 10
+
+	// maxDeliveryMemory limits the bytes that user messages from streams hold until NotifyMsg
+	// returns. The upper half is reserved for legacy nodes, which cannot be told to retry. Each
+	// message counts as its length plus deliveryOverhead.
+	maxDeliveryMemory = 128 << 20
+	deliveryOverhead  = 256
+)
+
 // peerStream is one open stream between the local node and a peer. It ends when close is called or
 // when its context ends.
 type peerStream struct {
@@ -113,16 +147,6 @@ func (ps *peerStream) extendDeadline() {
 	_ = ps.conn.SetDeadline(now.Add(ps.manager.config.TCPTimeout))
 }
 
-// firstByteTimeout returns how long to wait for the first byte of an inbound stream. Nodes write
-// immediately after they connect, unless their LocalState is slow. The timeout is therefore
-// shortened when so many streams are open that most of them must be idle.
-func (sm *streamManager) firstByteTimeout() time.Duration {
-	if sm.inboundSlots.inUse() > maxStreams/4 {
-		return sm.config.TCPTimeout / 4
-	}
-	return sm.config.TCPTimeout
-}
-
 // readRequestType reads the start of an inbound stream and returns the type of its first message.
 // The first byte may have a shorter deadline than the rest.
 func (ps *peerStream) readRequestType() (messageType, error) {
@@ -159,12 +183,6 @@ func (ps *peerStream) write(msg []byte) error {
 	return ps.contextErrOr(err)
 }
 
-// copyingWriter passes a copy of each buffer to the underlying writer, because a custom transport's
-// stream may retain the slice that it is given.
-type copyingWriter struct{ io.Writer }
-
-func (w copyingWriter) Write(b []byte) (int, error) { return w.Writer.Write(slices.Clone(b)) }
-
 // reportFrameSize records the size of the received encrypted frame, if there was one, in a metric.
 // It logs a warning if the size is close to the limit (W62).
 func (ps *peerStream) reportFrameSize() {
@@ -174,30 +192,6 @@ func (ps *peerStream) reportFrameSize() {
 	ps.manager.meter.sample(metricSizeRemote, ps.codec.frameLen)
 	if ps.codec.frameLen > maxFrameLen*60/100 {
 		ps.manager.log.write(remoteStateLarge, ps.codec.frameLen, maxFrameLen, remoteAddrString(ps.conn))
-	}
-}
-
-// sendErrorAndDrain sends text as an error response, unless text is empty, in preparation for
-// closing the stream. It first releases the stream's memory, because the peer may be slow.
-//
-// It also reads and discards up to drainLimit bytes. The peer may not read the response until it
-// has sent its whole message, and closing a connection with unread data would discard the response.
-func (ps *peerStream) sendErrorAndDrain(text string, drainLimit int, timeout time.Duration) {
-	ps.codec.releaseBuffers()
-	_ = ps.conn.SetDeadline(time.Now().Add(timeout))
-	drain := sync.OnceFunc(func() { _, _ = io.CopyN(io.Discard, ps.conn, int64(drainLimit)) })
-	// Give the response a head start, because a custom transport's stream may be unable to write
-	// while a read is in progress.
-	defer time.AfterFunc(100*time.Millisecond, func() { ps.manager.tasks.start(drain) }).Stop()
-	if text != "" {
-		reply := errorReply{Error: borrow(text)}
-		if err := ps.write(reply.appendTo(nil)); err != nil && !ps.manager.lifecycle.isShutdown() {
-			ps.manager.log.write(errorSendFailed, err, remoteAddrString(ps.conn))
-		}
-	}
-	if halfCloser, ok := ps.conn.(interface{ CloseWrite() error }); ok {
-		_ = halfCloser.CloseWrite()
-		drain()
 	}
 }
 
@@ -215,43 +209,6 @@ func (sm *streamManager) accept(conn net.Conn) {
 	if !sm.tasks.start(serve) {
 		ps.close()
 	}
-}
-
-// errTooManyStreams rejects an excess stream. Senders match its text (W89).
-var errTooManyStreams = errors.New("too many open streams")
-
-// rejectStream rejects an excess stream with an error response (W89), or aborts the stream if too
-// many rejections are already in progress.
-func (ps *peerStream) rejectStream() {
-	defer ps.close()
-	defer ps.manager.numRejecting.Add(-1)
-	if ps.manager.numRejecting.Add(1) <= maxConcurrentRejections {
-		ps.sendErrorAndDrain(errTooManyStreams.Error(), secondChunk, streamRejectionTimeout)
-	} else {
-		ps.abort(errTooManyStreams)
-	}
-}
-
-// abort makes a stream fail visibly, without waiting for the peer. It resets the connection if
-// possible, and otherwise sends an error response. A stream that merely ends would look like a
-// label mismatch, or like a legacy node that has received a user message.
-func (ps *peerStream) abort(reason error) {
-	ps.releaseSlot()
-	conn, encrypted := ps.conn, false
-	if wrapper, ok := conn.(interface{ NetConn() net.Conn }); ok {
-		conn, encrypted = wrapper.NetConn(), true
-	}
-	if tcp, ok := conn.(interface{ SetLinger(sec int) error }); ok {
-		_ = tcp.SetLinger(0)
-		if encrypted {
-			_ = conn.Close() // close first, so that TLS cannot announce an orderly shutdown
-		}
-		return
-	}
-	defer time.AfterFunc(tlsCloseTimeout, ps.closeConn).Stop()
-	_ = ps.conn.SetDeadline(time.Now().Add(tlsCloseTimeout))
-	reply := errorReply{Error: borrow(reason.Error())}
-	_ = ps.write(reply.appendTo(nil))
 }
 
 // serve handles an inbound stream: it reads one message and, for some types, sends a response
@@ -302,6 +259,77 @@ func (ps *peerStream) rejectUnreadable(err error) {
 	case isTimeout(err): // a user message may be in transit, and its sender must see the failure
 		ps.abort(err)
 	}
+}
+
+// errTooManyStreams rejects an excess stream. Senders match its text (W89).
+var errTooManyStreams = errors.New("too many open streams")
+
+// rejectStream rejects an excess stream with an error response (W89), or aborts the stream if too
+// many rejections are already in progress.
+func (ps *peerStream) rejectStream() {
+	defer ps.close()
+	defer ps.manager.numRejecting.Add(-1)
+	if ps.manager.numRejecting.Add(1) <= maxConcurrentRejections {
+		ps.sendErrorAndDrain(errTooManyStreams.Error(), secondChunk, streamRejectionTimeout)
+	} else {
+		ps.abort(errTooManyStreams)
+	}
+}
+
+// sendErrorAndDrain sends text as an error response, unless text is empty, in preparation for
+// closing the stream. It first releases the stream's memory, because the peer may be slow.
+//
+// It also reads and discards up to drainLimit bytes. The peer may not read the response until it
+// has sent its whole message, and closing a connection with unread data would discard the response.
+func (ps *peerStream) sendErrorAndDrain(text string, drainLimit int, timeout time.Duration) {
+	ps.codec.releaseBuffers()
+	_ = ps.conn.SetDeadline(time.Now().Add(timeout))
+	drain := sync.OnceFunc(func() { _, _ = io.CopyN(io.Discard, ps.conn, int64(drainLimit)) })
+	// Give the response a head start, because a custom transport's stream may be unable to write
+	// while a read is in progress.
+	defer time.AfterFunc(100*time.Millisecond, func() { ps.manager.tasks.start(drain) }).Stop()
+	if text != "" {
+		reply := errorReply{Error: borrow(text)}
+		if err := ps.write(reply.appendTo(nil)); err != nil && !ps.manager.lifecycle.isShutdown() {
+			ps.manager.log.write(errorSendFailed, err, remoteAddrString(ps.conn))
+		}
+	}
+	if halfCloser, ok := ps.conn.(interface{ CloseWrite() error }); ok {
+		_ = halfCloser.CloseWrite()
+		drain()
+	}
+}
+
+// abort makes a stream fail visibly, without waiting for the peer. It resets the connection if
+// possible, and otherwise sends an error response. A stream that merely ends would look like a
+// label mismatch, or like a legacy node that has received a user message.
+func (ps *peerStream) abort(reason error) {
+	ps.releaseSlot()
+	conn, encrypted := ps.conn, false
+	if wrapper, ok := conn.(interface{ NetConn() net.Conn }); ok {
+		conn, encrypted = wrapper.NetConn(), true
+	}
+	if tcp, ok := conn.(interface{ SetLinger(sec int) error }); ok {
+		_ = tcp.SetLinger(0)
+		if encrypted {
+			_ = conn.Close() // close first, so that TLS cannot announce an orderly shutdown
+		}
+		return
+	}
+	defer time.AfterFunc(tlsCloseTimeout, ps.closeConn).Stop()
+	_ = ps.conn.SetDeadline(time.Now().Add(tlsCloseTimeout))
+	reply := errorReply{Error: borrow(reason.Error())}
+	_ = ps.write(reply.appendTo(nil))
+}
+
+// firstByteTimeout returns how long to wait for the first byte of an inbound stream. Nodes write
+// immediately after they connect, unless their LocalState is slow. The timeout is therefore
+// shortened when so many streams are open that most of them must be idle.
+func (sm *streamManager) firstByteTimeout() time.Duration {
+	if sm.inboundSlots.inUse() > maxStreams/4 {
+		return sm.config.TCPTimeout / 4
+	}
+	return sm.config.TCPTimeout
 }
 
 // maxFallbackPings limits the number of concurrent TCP fallback pings. Any further targets are
@@ -407,36 +435,8 @@ func (ps *peerStream) servePing() error {
 	return ps.write(reply.appendTo(nil))
 }
 
-// Limits on the number of inbound streams. A node normally needs only a few at a time. Many are
-// open only during an attack, or when a very large number of nodes join simultaneously.
-const (
-	// maxStreams limits the open inbound streams, and maxPushPulls limits the inbound state
-	// exchanges that are served concurrently.
-	maxStreams   = 1024
-	maxPushPulls = 127
+// copyingWriter passes a copy of each buffer to the underlying writer, because a custom transport's
+// stream may retain the slice that it is given.
+type copyingWriter struct{ io.Writer }
 
-	// maxConcurrentRejections limits the excess streams that are being sent an error response at
-	// any one time. Further excess streams are aborted.
-	maxConcurrentRejections = 32
-
-	// streamRejectionTimeout limits how long the rejection of an excess stream may take.
-	streamRejectionTimeout = time.Second
-)
-
-// Limits on the total memory that a node's streams use.
-const (
-	// maxStreamMemory limits the bytes that all streams of a node hold together. It covers received
-	// data, the values decoded from that data, and responses.
-	maxStreamMemory = 128 << 20
-
-	// streamMemoryAllowance is the number of bytes that each stream may hold without counting
-	// toward maxStreamMemory. Pings and the state exchanges of small clusters fit within it, so
-	// they never wait for memory.
-	streamMemoryAllowance = 16 << 10
-
-	// maxDeliveryMemory limits the bytes that user messages from streams hold until NotifyMsg
-	// returns. The upper half is reserved for legacy nodes, which cannot be told to retry. Each
-	// message counts as its length plus deliveryOverhead.
-	maxDeliveryMemory = 128 << 20
-	deliveryOverhead  = 256
-)
+func (w copyingWriter) Write(b []byte) (int, error) { return w.Writer.Write(slices.Clone(b)) }

@@ -178,6 +178,13 @@ type (
 	}
 )
 
+// nodeRecord holds the fields of a member's record that a push/pull and Snapshot read.
+type nodeRecord struct {
+	node        *Node
+	incarnation uint32
+	goneSeconds uint32 // seconds since the node died or left
+}
+
 // Each appendTo method appends its message, including the type byte, in the canonical form that
 // nodes write (W6). Messages that a node sends or receives in large numbers have dedicated encoders
 // and decoders. The others go through go-msgpack.
@@ -324,14 +331,6 @@ func (m *ack) decode(b []byte) error {
 	return finishDecode(at, b, m)
 }
 
-// digest returns the view digest in the ack, or 0 if the ack does not have one.
-func (m *ack) digest() uint64 {
-	if len(m.View) != 8 {
-		return 0
-	}
-	return binary.BigEndian.Uint64(m.View)
-}
-
 func (m *suspect) decode(b []byte) error {
 	at := readLiteral(b, 0, "\x83\xa4From")
 	m.From, at = readText(b, at)
@@ -449,6 +448,14 @@ func decodeReflect[M any](body []byte, m *M) error {
 	return nil
 }
 
+// digest returns the view digest in the ack, or 0 if the ack does not have one.
+func (m *ack) digest() uint64 {
+	if len(m.View) != 8 {
+		return 0
+	}
+	return binary.BigEndian.Uint64(m.View)
+}
+
 // alive returns the alive message that corresponds to the node state.
 func (m *pushNodeState) alive() alive {
 	return alive{Incarnation: m.Incarnation, Node: m.Name, Addr: m.Addr, Port: m.Port, Meta: m.Meta, Vsn: m.Vsn}
@@ -485,13 +492,6 @@ func (m *errorReply) toError(addr string) *RemoteError {
 		text = text[:maxRemoteErrorLen] + "…"
 	}
 	return &RemoteError{Addr: addr, Message: text}
-}
-
-// nodeRecord holds the fields of a member's record that a push/pull and Snapshot read.
-type nodeRecord struct {
-	node        *Node
-	incarnation uint32
-	goneSeconds uint32 // seconds since the node died or left
 }
 
 // The rest of this file implements the subset of MessagePack that the messages need. It writes and

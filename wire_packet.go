@@ -32,14 +32,6 @@ type framer struct {
 	poison func([]byte)
 }
 
-// poisonBuffer marks the end of the use of a packet or stream buffer. It does nothing unless a test
-// has set f.poison.
-func (f *framer) poisonBuffer(buf []byte) {
-	if f.poison != nil {
-		f.poison(buf[:cap(buf)])
-	}
-}
-
 func newFramer(cfg *Config) *framer {
 	return (&framer{cfg: cfg, maxFrameLen: maxFrameLen}).withLabel([]byte(cfg.Label))
 }
@@ -69,6 +61,15 @@ func (f *framer) encryptionKeys() []aeadKey {
 func (f *framer) encryptionOverhead() int {
 	return boxLen(boxVersion(f.cfg.ProtocolVersion), 0)
 }
+
+// maxDatagramLen is the length of the longest packet that UDP can carry over IPv4.
+const maxDatagramLen = 65507
+
+// compoundOverhead is the number of bytes that a compound adds per part, for the part's length.
+const compoundOverhead = 2
+
+// userOverhead is compoundOverhead plus the type byte of a user message.
+const userOverhead = 3
 
 // packetSlack is the number of bytes by which a packet may exceed packetSize.
 const packetSlack = 7 + targetLen
@@ -154,6 +155,26 @@ func (f *framer) appendPacketContent(dst, msg []byte, checksum bool) []byte {
 	return dst
 }
 
+// decompressionLimit returns the number of bytes to which a packet of the given size may decompress
+// (W87). The limit covers all parts and nesting levels, including those that fail to decompress
+// (W83).
+//
+// For a datagram, the limit is 1 MiB. On transports with larger packets, it rises to
+// maxPacketCompressionRatio times the packet's size or twice the size of the local node's own
+// packets, whichever is more, up to maxDecompressedLen.
+func (f *framer) decompressionLimit(size int) int {
+	configured := 2 * min(f.cfg.UDPBufferSize, maxDecompressedLen)
+	return min(max(basePacketDecompressedLen, maxPacketCompressionRatio*min(size, maxDecompressedLen), configured), maxDecompressedLen)
+}
+
+// poisonBuffer marks the end of the use of a packet or stream buffer. It does nothing unless a test
+// has set f.poison.
+func (f *framer) poisonBuffer(buf []byte) {
+	if f.poison != nil {
+		f.poison(buf[:cap(buf)])
+	}
+}
+
 // Packet errors that are logged as warnings rather than as errors.
 var (
 	errChecksum          = newKindError(ErrMalformed, "checksum of packet does not match")
@@ -183,23 +204,9 @@ const (
 	maxRetainedBytes = 256 << 10
 )
 
-// packetReader splits packets into messages. It reuses its buffers, so each goroutine that receives
-// packets has its own reader.
-type packetReader struct {
-	// partErrors holds the errors of the parts that were skipped in the most recent packet.
-	partErrors []error
-
-	framer       *framer
-	receivedAt   time.Time // when the packet arrived; zero if unknown
-	lastKey      int       // index of the key that decrypted the previous packet
-	plaintext    []byte    // the decrypted packet
-	decrypted    bool      // whether plaintext holds the most recent packet
-	decompressed []byte    // output of all compressed parts
-	bytesLeft    int       // remaining decompression budget; failed attempts count too
-	partsLeft    int       // number of further compound parts that will be accepted
-	msgs         []message
-	target       uint64 // hash of the intended receiver's name; 0 if the packet has no target
-}
+// maxRetainedMessages is the largest number of messages for which a packet handler keeps memory
+// between packets. It is a few times the number that nodes put into one packet.
+const maxRetainedMessages = 1024
 
 // message is one encoded message from a packet: a type byte followed by the body.
 type message []byte
@@ -216,6 +223,24 @@ func (m message) isBroadcast() bool {
 		return true
 	}
 	return false
+}
+
+// packetReader splits packets into messages. It reuses its buffers, so each goroutine that receives
+// packets has its own reader.
+type packetReader struct {
+	// partErrors holds the errors of the parts that were skipped in the most recent packet.
+	partErrors []error
+
+	framer       *framer
+	receivedAt   time.Time // when the packet arrived; zero if unknown
+	lastKey      int       // index of the key that decrypted the previous packet
+	plaintext    []byte    // the decrypted packet
+	decrypted    bool      // whether plaintext holds the most recent packet
+	decompressed []byte    // output of all compressed parts
+	bytesLeft    int       // remaining decompression budget; failed attempts count too
+	partsLeft    int       // number of further compound parts that will be accepted
+	msgs         []message
+	target       uint64 // hash of the intended receiver's name; 0 if the packet has no target
 }
 
 func newPacketReader(f *framer) *packetReader {
@@ -265,18 +290,6 @@ func (r *packetReader) reset() {
 // inPlace reports whether all messages of the most recent packet alias the packet's own buffer
 // rather than the reader's buffers.
 func (r *packetReader) inPlace() bool { return !r.decrypted && len(r.decompressed) == 0 }
-
-// decompressionLimit returns the number of bytes to which a packet of the given size may decompress
-// (W87). The limit covers all parts and nesting levels, including those that fail to decompress
-// (W83).
-//
-// For a datagram, the limit is 1 MiB. On transports with larger packets, it rises to
-// maxPacketCompressionRatio times the packet's size or twice the size of the local node's own
-// packets, whichever is more, up to maxDecompressedLen.
-func (f *framer) decompressionLimit(size int) int {
-	configured := 2 * min(f.cfg.UDPBufferSize, maxDecompressedLen)
-	return min(max(basePacketDecompressedLen, maxPacketCompressionRatio*min(size, maxDecompressedLen), configured), maxDecompressedLen)
-}
 
 // decrypt decrypts a packet if the keyring has keys. A packet that cannot be decrypted is rejected,
 // or treated as plaintext if the configuration allows that (W34). During a label change, a packet
@@ -442,10 +455,6 @@ func numFirstPacketParts(msgs [][]byte) int {
 	return limit
 }
 
-// maxRetainedMessages is the largest number of messages for which a packet handler keeps memory
-// between packets. It is a few times the number that nodes put into one packet.
-const maxRetainedMessages = 1024
-
 // A label keeps clusters apart: every packet and stream that a node originates starts with it
 // (W38).
 
@@ -515,12 +524,3 @@ func checkLabel(cfg *Config, label []byte, what string) error {
 	}
 	return newKindError(ErrLabelMismatch, "discarding %s with unacceptable label %q", what, label)
 }
-
-// compoundOverhead is the number of bytes that a compound adds per part, for the part's length.
-const compoundOverhead = 2
-
-// userOverhead is compoundOverhead plus the type byte of a user message.
-const userOverhead = 3
-
-// maxDatagramLen is the length of the longest packet that UDP can carry over IPv4.
-const maxDatagramLen = 65507

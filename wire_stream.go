@@ -52,6 +52,38 @@ const (
 	maxFrameOverhead = frameHeaderLen + boxOverhead + paddingBlock + maxCompressedHeaderLen
 )
 
+// streamCodec reads and writes the messages on a stream, one at a time.
+//
+// It buffers whatever one Read of the connection returns. Reading more than is needed is safe,
+// because the peer does not send anything further until it has received a response (W45). The
+// slices that it returns alias pooled buffers, which are reused once the stream is closed. It
+// allocates memory only as bytes arrive, never for a declared length (W82).
+type streamCodec struct {
+	// The reservation is charged for all of the stream's memory.
+	reservation
+
+	framer     *framer  // uses the peer's label
+	writeErr   error    // result of the most recent write
+	needsLabel bool     // the initiator has not written yet, so the label comes first (W61)
+	pooled     [][]byte // buffers that return to the pool when the stream is closed
+
+	src      io.Reader // source of further input; nil if all input is in buf
+	buf      []byte    // buf[pos:] has been read but not consumed
+	pos      int
+	consumed int // bytes of the current message that have been consumed
+	frameLen int // length of the encrypted frame; 0 if there was none
+}
+
+// Sizes of a stream's read buffers. Most messages fit in the first chunk.
+const (
+	firstChunk  = 4 << 10
+	secondChunk = 64 << 10
+	maxChunk    = 1 << 20
+)
+
+// maxEmptyReads limits how many consecutive reads may return neither data nor an error.
+const maxEmptyReads = 100
+
 // writeTo writes msg to conn, compressed and encrypted as configured (W44). sent is the number of
 // bytes written, not counting the label header.
 func (s *streamCodec) writeTo(conn io.Writer, msg []byte) (sent int, err error) {
@@ -74,27 +106,6 @@ func (s *streamCodec) writeTo(conn io.Writer, msg []byte) (sent int, err error) 
 	}
 	sent, err = s.writeAll(conn, framed)
 	return max(sent-len(label), 0), err
-}
-
-// errResetEarly means that a stream was opened, but was reset before the peer sent anything. A
-// service mesh proxy does this if there is no node behind it, and so does a node that has no
-// capacity for the stream. In contrast, a node with a different label closes the stream normally.
-var errResetEarly = errors.New("the connection was reset before an answer")
-
-// awaitResponse waits for the first byte of a response from addr. If the stream was reset, the
-// error is an UnreachableError. The operating system reports a reset only once, to either a write
-// or a read, so the error of the last write is checked as well.
-func (s *streamCodec) awaitResponse(addr string) error {
-	_, err := s.Peek(1)
-	if closedByPeer(err) && (isConnReset(err) || isConnReset(s.writeErr)) {
-		return &UnreachableError{Addr: addr, Err: fmt.Errorf("%w: %w", errResetEarly, cmp.Or(s.writeErr, err))}
-	}
-	return err
-}
-
-// closedByPeer reports whether err means that the peer closed or reset the stream.
-func closedByPeer(err error) bool {
-	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrClosedPipe) || isConnReset(err)
 }
 
 // writeAll writes b and reports a short write as an error, because a custom transport's stream may
@@ -136,6 +147,27 @@ func (f *framer) appendFrame(dst, msg []byte, key aeadKey) ([]byte, error) {
 	}
 	binary.BigEndian.PutUint32(dst[head+1:], uint32(n))
 	return encryptInPlace(dst, box, key, slices.Concat(dst[head:box], f.labelBytes())), nil // W29
+}
+
+// errResetEarly means that a stream was opened, but was reset before the peer sent anything. A
+// service mesh proxy does this if there is no node behind it, and so does a node that has no
+// capacity for the stream. In contrast, a node with a different label closes the stream normally.
+var errResetEarly = errors.New("the connection was reset before an answer")
+
+// awaitResponse waits for the first byte of a response from addr. If the stream was reset, the
+// error is an UnreachableError. The operating system reports a reset only once, to either a write
+// or a read, so the error of the last write is checked as well.
+func (s *streamCodec) awaitResponse(addr string) error {
+	_, err := s.Peek(1)
+	if closedByPeer(err) && (isConnReset(err) || isConnReset(s.writeErr)) {
+		return &UnreachableError{Addr: addr, Err: fmt.Errorf("%w: %w", errResetEarly, cmp.Or(s.writeErr, err))}
+	}
+	return err
+}
+
+// closedByPeer reports whether err means that the peer closed or reset the stream.
+func closedByPeer(err error) bool {
+	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrClosedPipe) || isConnReset(err)
 }
 
 // streamDecodeError wraps a failure in the encryption or compression layer, which prevents a stream
@@ -237,37 +269,31 @@ func (s *streamCodec) decryptFrame(keys []aeadKey) error {
 	return nil
 }
 
-// streamCodec reads and writes the messages on a stream, one at a time.
-//
-// It buffers whatever one Read of the connection returns. Reading more than is needed is safe,
-// because the peer does not send anything further until it has received a response (W45). The
-// slices that it returns alias pooled buffers, which are reused once the stream is closed. It
-// allocates memory only as bytes arrive, never for a declared length (W82).
-type streamCodec struct {
-	// The reservation is charged for all of the stream's memory.
-	reservation
-
-	framer     *framer  // uses the peer's label
-	writeErr   error    // result of the most recent write
-	needsLabel bool     // the initiator has not written yet, so the label comes first (W61)
-	pooled     [][]byte // buffers that return to the pool when the stream is closed
-
-	src      io.Reader // source of further input; nil if all input is in buf
-	buf      []byte    // buf[pos:] has been read but not consumed
-	pos      int
-	consumed int // bytes of the current message that have been consumed
-	frameLen int // length of the encrypted frame; 0 if there was none
+// decompress reads a compressed message and makes its content the input of s.
+func (s *streamCodec) decompress() error {
+	s.advance(1) // the type byte
+	var m compressed
+	value, err := s.nextValue(maxCompressedValue)
+	if err == nil {
+		err = m.decode(value)
+	}
+	if err == nil {
+		value, err = m.decompress(s.grow, nil, maxDecompressedLen)
+	}
+	switch {
+	case errors.Is(err, ErrMalformed), errors.Is(err, ErrTooLarge):
+		return streamDecodeError{err}
+	case err == nil:
+		s.continueWith(value)
+	}
+	return err
 }
 
-// Sizes of a stream's read buffers. Most messages fit in the first chunk.
-const (
-	firstChunk  = 4 << 10
-	secondChunk = 64 << 10
-	maxChunk    = 1 << 20
-)
-
-// maxEmptyReads limits how many consecutive reads may return neither data nor an error.
-const maxEmptyReads = 100
+// continueWith makes b the only remaining input. It is used when the connection has no more data
+// for the current message.
+func (s *streamCodec) continueWith(b []byte) {
+	s.src, s.buf, s.pos = nil, b, 0
+}
 
 // unread returns the bytes that are buffered but not yet consumed.
 func (s *streamCodec) unread() []byte { return s.buf[s.pos:] }
@@ -385,30 +411,57 @@ func (s *streamCodec) nextValue(limit int) ([]byte, error) {
 	}
 }
 
-// continueWith makes b the only remaining input. It is used when the connection has no more data
-// for the current message.
-func (s *streamCodec) continueWith(b []byte) {
-	s.src, s.buf, s.pos = nil, b, 0
+// streamBuffers pools the buffers that streams have released. Element i holds buffers of 2^i bytes,
+// each stored as a pointer to its first byte. Without the pools, a state exchange takes an eighth
+// more CPU time with 100 members, and twice as much with 1000. Buffers of fewer than
+// 2^minPooledClass bytes are not worth pooling.
+var streamBuffers [23]sync.Pool
+
+const minPooledClass = 11
+
+// grow copies b to a new buffer with a capacity of at least size bytes, which it first charges to
+// the stream. The buffer is valid until the stream is closed.
+func (s *streamCodec) grow(b []byte, size int) ([]byte, error) {
+	class := bits.Len(uint(max(size, 1) - 1))
+	pooled := minPooledClass <= class && class < len(streamBuffers)
+	if pooled {
+		size = 1 << class
+	}
+	if err := s.charge(size); err != nil {
+		return b, err
+	}
+	if !pooled {
+		return append(make([]byte, 0, size), b...), nil
+	}
+	first, ok := streamBuffers[class].Get().(*byte)
+	if !ok {
+		first = unsafe.SliceData(make([]byte, size))
+	}
+	s.pooled = append(s.pooled, unsafe.Slice(first, size))
+	return append(unsafe.Slice(first, size)[:0], b...), nil
 }
 
-// decompress reads a compressed message and makes its content the input of s.
-func (s *streamCodec) decompress() error {
-	s.advance(1) // the type byte
-	var m compressed
-	value, err := s.nextValue(maxCompressedValue)
-	if err == nil {
-		err = m.decode(value)
+// releaseBuffer releases a buffer that grow returned. No slices that alias it may remain in use.
+func (s *streamCodec) releaseBuffer(b []byte) {
+	s.tryAdd(-cap(b))
+	s.pooled = slices.DeleteFunc(s.pooled, func(buf []byte) bool {
+		first := unsafe.SliceData(buf)
+		if first != unsafe.SliceData(b) {
+			return false
+		}
+		s.framer.poisonBuffer(buf)
+		streamBuffers[bits.Len(uint(len(buf)-1))].Put(first)
+		return true
+	})
+}
+
+// releaseBuffers releases all of the stream's buffers and its reservation. The codec and the
+// reservation can be used again afterward.
+func (s *streamCodec) releaseBuffers() {
+	for len(s.pooled) > 0 {
+		s.releaseBuffer(s.pooled[0])
 	}
-	if err == nil {
-		value, err = m.decompress(s.grow, nil, maxDecompressedLen)
-	}
-	switch {
-	case errors.Is(err, ErrMalformed), errors.Is(err, ErrTooLarge):
-		return streamDecodeError{err}
-	case err == nil:
-		s.continueWith(value)
-	}
-	return err
+	s.reservation.release()
 }
 
 // decodeFrom reads one node state from a stream, like decodeValue. It skips the preliminary scan if
@@ -684,56 +737,3 @@ func (r *reservation) tryAdd(size int) (released <-chan struct{}) {
 
 // release returns all held units to the budget. The reservation can be used again afterward.
 func (r *reservation) release() { r.tryAdd(-r.held) }
-
-// streamBuffers pools the buffers that streams have released. Element i holds buffers of 2^i bytes,
-// each stored as a pointer to its first byte. Without the pools, a state exchange takes an eighth
-// more CPU time with 100 members, and twice as much with 1000. Buffers of fewer than
-// 2^minPooledClass bytes are not worth pooling.
-var streamBuffers [23]sync.Pool
-
-const minPooledClass = 11
-
-// grow copies b to a new buffer with a capacity of at least size bytes, which it first charges to
-// the stream. The buffer is valid until the stream is closed.
-func (s *streamCodec) grow(b []byte, size int) ([]byte, error) {
-	class := bits.Len(uint(max(size, 1) - 1))
-	pooled := minPooledClass <= class && class < len(streamBuffers)
-	if pooled {
-		size = 1 << class
-	}
-	if err := s.charge(size); err != nil {
-		return b, err
-	}
-	if !pooled {
-		return append(make([]byte, 0, size), b...), nil
-	}
-	first, ok := streamBuffers[class].Get().(*byte)
-	if !ok {
-		first = unsafe.SliceData(make([]byte, size))
-	}
-	s.pooled = append(s.pooled, unsafe.Slice(first, size))
-	return append(unsafe.Slice(first, size)[:0], b...), nil
-}
-
-// releaseBuffer releases a buffer that grow returned. No slices that alias it may remain in use.
-func (s *streamCodec) releaseBuffer(b []byte) {
-	s.tryAdd(-cap(b))
-	s.pooled = slices.DeleteFunc(s.pooled, func(buf []byte) bool {
-		first := unsafe.SliceData(buf)
-		if first != unsafe.SliceData(b) {
-			return false
-		}
-		s.framer.poisonBuffer(buf)
-		streamBuffers[bits.Len(uint(len(buf)-1))].Put(first)
-		return true
-	})
-}
-
-// releaseBuffers releases all of the stream's buffers and its reservation. The codec and the
-// reservation can be used again afterward.
-func (s *streamCodec) releaseBuffers() {
-	for len(s.pooled) > 0 {
-		s.releaseBuffer(s.pooled[0])
-	}
-	s.reservation.release()
-}
