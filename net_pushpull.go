@@ -86,7 +86,7 @@ type stateExchange struct {
 }
 
 // runAntiEntropyRound performs the state exchanges of one periodic anti-entropy round, one after
-// another. first tells how the first partner's digest compared with the local one, which determines
+// another. first shows how the first partner's digest compared with the local one, which determines
 // whether that partner gets a delta sync instead of a push/pull.
 func (sm *streamManager) runAntiEntropyRound(partners []*Node, first digestMatch) {
 	defer sm.engine.step(func(c *core, _ instant) { c.antiEntropy.endPushPullRound() })
@@ -145,9 +145,10 @@ func (sm *streamManager) verifyAndPushPull(n *Node) {
 		return
 	}
 	sameCluster := false
-	err := sm.fetchRemoteState(sm.lifecycle.ctx, n.FullAddress(), sm.config.TCPTimeout, nil, func(remote []pushNodeState) {
-		sm.engine.read(func(c *core, _ instant) { sameCluster = c.reconnector.inSameCluster(n, remote) })
-	})
+	err := sm.fetchRemoteState(sm.lifecycle.ctx, n.FullAddress(), sm.config.TCPTimeout, nil,
+		func(remote []pushNodeState) {
+			sm.engine.read(func(c *core, _ instant) { sameCluster = c.reconnector.inSameCluster(n, remote) })
+		})
 	switch {
 	case sameCluster:
 		sm.runPushPull(n, levelDebug)
@@ -183,10 +184,11 @@ func (sm *streamManager) sendLeave(t streamTask) {
 	ctx, cancel := context.WithTimeout(sm.lifecycle.ctx, t.timeout)
 	defer cancel()
 	var versionErr error
-	err := sm.fetchRemoteState(ctx, t.node.FullAddress(), t.timeout, []nodeRecord{t.leave.record}, func(remote []pushNodeState) {
-		self := sm.engine.self.Load().withState(StateAlive) // as the peers know the local node
-		versionErr = checkCompatible(remote, []nodeRecord{{node: self}})
-	})
+	err := sm.fetchRemoteState(ctx, t.node.FullAddress(), t.timeout, []nodeRecord{t.leave.record},
+		func(remote []pushNodeState) {
+			self := sm.engine.self.Load().withState(StateAlive) // as the peers know the local node
+			versionErr = checkCompatible(remote, []nodeRecord{{node: self}})
+		})
 	err = cmp.Or(err, versionErr)
 	if err != nil && !sm.lifecycle.isShutdown() {
 		sm.log.write(leaveNoticeFailed, t.node.Name, t.node.Address(), err)
@@ -213,7 +215,9 @@ func leaveNoticeResultOf(err error) leaveNoticeResult {
 
 // fetchRemoteState performs a push/pull that sends only the given records and does not merge
 // anything. It calls inspect with the records that the peer sent.
-func (sm *streamManager) fetchRemoteState(ctx context.Context, to Address, timeout time.Duration, records []nodeRecord, inspect func([]pushNodeState)) error {
+func (sm *streamManager) fetchRemoteState(
+	ctx context.Context, to Address, timeout time.Duration, records []nodeRecord, inspect func([]pushNodeState),
+) error {
 	ps, err := sm.dialExchange(ctx, to, timeout, pushPullMsg)
 	if err != nil {
 		return err
@@ -304,7 +308,9 @@ func (ps *peerStream) respondToPushPull() error {
 		return fmt.Errorf("push/pull refused: %w", err)
 	}
 	sent := make(chan error, 1)
-	early := time.AfterFunc(min(ps.manager.config.TCPTimeout/2, maxAdmissionWait), func() { sent <- ps.sendState(nil, ps.exchange.local, true) })
+	early := time.AfterFunc(min(ps.manager.config.TCPTimeout/2, maxAdmissionWait), func() {
+		sent <- ps.sendState(nil, ps.exchange.local, true)
+	})
 	rejection := ps.manager.admitRemoteState(ps.codec.ctx, &ps.exchange)
 	if early.Stop() {
 		if rejection != nil && ps.errorResponseText(rejection) != "" {
@@ -326,7 +332,9 @@ func (ps *peerStream) respondWithJournal() error {
 	if err := ps.codec.charge(2 * maxJournalBytes); err != nil {
 		return err
 	}
-	ps.manager.engine.read(func(c *core, now instant) { report.Now, report.Notes = millis(now), c.health.journalEntries(now) })
+	ps.manager.engine.read(func(c *core, now instant) {
+		report.Now, report.Notes = millis(now), c.health.journalEntries(now)
+	})
 	report.Notes = ps.manager.rejections.appendJournalEntries(report.Notes, ps.manager.config.Name, report.Now)
 	ps.extendDeadline()
 	return ps.write((&pushPullHeader{Past: report.appendTo(nil)}).appendTo(nil))
@@ -364,7 +372,8 @@ func (ps *peerStream) errorResponseText(err error) string {
 		return rejectionPrefix + rejected.Error()
 	case ps.codec.src != nil && errors.Is(err, io.ErrUnexpectedEOF):
 		return ""
-	case errors.Is(err, ErrTooLarge), errors.Is(err, ErrMalformed), errors.Is(err, errStreamMemory), err == errTooManyPushPulls:
+	case errors.Is(err, ErrTooLarge), errors.Is(err, ErrMalformed),
+		errors.Is(err, errStreamMemory), err == errTooManyPushPulls:
 		return err.Error()
 	}
 	return ""
@@ -462,7 +471,11 @@ func (ps *peerStream) initiateDeltaSync(periodic, manyDiffer bool) (equal bool, 
 		numBuckets = numBucketsFor(len(ps.exchange.local), manyDiffer)
 	}
 	local := ps.exchange.digests(numBuckets)
-	first := deltaHeader{Seed: binary.BigEndian.AppendUint64(nil, ps.exchange.hashSeed), Sums: local.encode(), Sync: periodic}
+	first := deltaHeader{
+		Seed: binary.BigEndian.AppendUint64(nil, ps.exchange.hashSeed),
+		Sums: local.encode(),
+		Sync: periodic,
+	}
 	if err := ps.roundTrip(&first, nil, periodic); err != nil {
 		return false, err
 	}
@@ -511,7 +524,8 @@ func (ps *peerStream) respondToDeltaSync() error {
 // records in those buckets, and receives the peer's records (messages 3 and 4 of W93).
 func (ps *peerStream) exchangeDifferingBuckets(remote bucketDigests, withUserState bool) error {
 	set := ps.exchange.digests(len(remote)).diff(remote)
-	return ps.roundTrip(&deltaHeader{Differ: set}, set.appendRecords(nil, ps.exchange.local, ps.exchange.hashSeed, len(remote)), withUserState)
+	return ps.roundTrip(&deltaHeader{Differ: set},
+		set.appendRecords(nil, ps.exchange.local, ps.exchange.hashSeed, len(remote)), withUserState)
 }
 
 // sendRequestedBuckets sends the local records in the buckets that the peer named (message 4 of
@@ -521,14 +535,16 @@ func (ps *peerStream) sendRequestedBuckets(numBuckets int) error {
 	if !set.hasSize(numBuckets) {
 		return errUnexpectedDelta
 	}
-	return ps.sendState(new(deltaHeader), set.appendRecords(nil, ps.exchange.local, ps.exchange.hashSeed, numBuckets), false)
+	return ps.sendState(new(deltaHeader),
+		set.appendRecords(nil, ps.exchange.local, ps.exchange.hashSeed, numBuckets), false)
 }
 
 // ignoreLostMessage filters the error from sending or receiving the initiator's second message. It
 // returns nil if the message merely failed to arrive, because the data that each side received
 // earlier is complete without it.
 func (ps *peerStream) ignoreLostMessage(err error) error {
-	if err == nil || !closedByPeer(err) && (supportsMultipleWrites(ps.manager.transport) || ps.errorResponseText(err) != "") {
+	if err == nil ||
+		!closedByPeer(err) && (supportsMultipleWrites(ps.manager.transport) || ps.errorResponseText(err) != "") {
 		return err
 	}
 	if !ps.exchange.initiator {
@@ -543,7 +559,9 @@ func (e *stateExchange) digests(numBuckets int) bucketDigests {
 }
 
 // dialExchange opens a stream for a state exchange that the local node initiates.
-func (sm *streamManager) dialExchange(ctx context.Context, to Address, timeout time.Duration, kind messageType) (*peerStream, error) {
+func (sm *streamManager) dialExchange(
+	ctx context.Context, to Address, timeout time.Duration, kind messageType,
+) (*peerStream, error) {
 	ps, err := sm.dial(ctx, to, timeout)
 	if err != nil {
 		return nil, err
@@ -579,7 +597,9 @@ func (ps *peerStream) releaseRecords() {
 
 // loadLocalState takes a snapshot of the local member table and stores it in ps.exchange.local.
 func (ps *peerStream) loadLocalState() {
-	ps.manager.engine.read(func(c *core, now instant) { ps.exchange.local = c.appendRecords(now, ps.exchange.local[:0]) })
+	ps.manager.engine.read(func(c *core, now instant) {
+		ps.exchange.local = c.appendRecords(now, ps.exchange.local[:0])
+	})
 }
 
 // roundTrip sends one message and reads the peer's response. A peer that rejects a stream may
@@ -637,7 +657,8 @@ func (ps *peerStream) localUserState(wanted bool) ([]byte, error) {
 	}
 	ps.manager.userStateLen.Store(int64(min(len(userState), maxUserState)))
 	if len(userState) > maxUserState {
-		return nil, newKindError(ErrTooLarge, "user state of %d bytes is over the limit of %d", len(userState), maxUserState)
+		return nil, newKindError(ErrTooLarge,
+			"user state of %d bytes is over the limit of %d", len(userState), maxUserState)
 	}
 	return userState, ps.codec.charge(max(0, len(userState)-expected))
 }
@@ -654,7 +675,8 @@ func (ps *peerStream) receiveState() error {
 	switch {
 	case closedByPeer(err) && !errors.Is(err, errResetEarly) && ps.exchange.initiator:
 		// A closed stream is the only symptom that the initiator gets to see (W41, W48).
-		return newKindError(ErrLabelMismatch, "no answer, which can mean that the labels differ, or that only one side uses TLS: %w", err)
+		return newKindError(ErrLabelMismatch,
+			"no answer, which can mean that the labels differ, or that only one side uses TLS: %w", err)
 	case err != nil:
 		return err
 	}
@@ -669,7 +691,8 @@ func (ps *peerStream) receiveState() error {
 	if ps.exchange.kind == deltaMsg {
 		wanted = "deltaMsg"
 	}
-	return newKindError(ErrMalformed, "received invalid msgType (%d), expected %s (%d) %s", kind, wanted, ps.exchange.kind, LogConn(ps.conn))
+	return newKindError(ErrMalformed, "received invalid msgType (%d), expected %s (%d) %s",
+		kind, wanted, ps.exchange.kind, LogConn(ps.conn))
 }
 
 // readState reads the body of the peer's message, whose type byte has already been consumed. The
@@ -681,7 +704,8 @@ func (ps *peerStream) readState() error {
 		ps.exchange.join = join
 	}
 	for i := range ps.exchange.remote {
-		ps.exchange.remote[i].Port = ps.manager.config.effectivePort(ps.exchange.remote[i].Port) // W74
+		// Replace the port if W74 requires it.
+		ps.exchange.remote[i].Port = ps.manager.config.effectivePort(ps.exchange.remote[i].Port)
 	}
 	return err
 }
@@ -753,7 +777,9 @@ func (ps *peerStream) peerName() string {
 // no such node, with the port of the first node listed.
 func (ps *peerStream) initiatorAddress() Address {
 	from := remoteAddrPort(ps.conn).Addr()
-	n := &ps.exchange.remote[max(0, slices.IndexFunc(ps.exchange.remote, func(n pushNodeState) bool { return addrPortOf(n.Addr, 0).Addr() == from }))]
+	n := &ps.exchange.remote[max(0, slices.IndexFunc(ps.exchange.remote, func(n pushNodeState) bool {
+		return addrPortOf(n.Addr, 0).Addr() == from
+	}))]
 	return Address{Addr: netip.AddrPortFrom(from, n.Port).String(), Name: n.Name.clone()}
 }
 
@@ -892,10 +918,12 @@ func readNodeStates(s *streamCodec, n int, list []pushNodeState) ([]pushNodeStat
 			return list[:len(list)-1], fmt.Errorf("cannot read node state: %w", err)
 		}
 		if len(list) > initialNodeStates && s.consumed-start < len(list)*minNodeStateLen { // W88
-			return list, newKindError(ErrMalformed, "%d node states cannot fit into %d bytes", len(list), s.consumed-start)
+			return list, newKindError(ErrMalformed,
+				"%d node states cannot fit into %d bytes", len(list), s.consumed-start)
 		}
 		if s.consumed > maxNodeStatesLen {
-			return list, newKindError(ErrTooLarge, "node states of more than %d bytes are not accepted", maxNodeStatesLen)
+			return list, newKindError(ErrTooLarge,
+				"node states of more than %d bytes are not accepted", maxNodeStatesLen)
 		}
 	}
 	return list, nil

@@ -71,11 +71,15 @@ type peerStream struct {
 
 // newPeerStream wraps an open connection, which is closed when ctx ends. The stream's memory is
 // charged to source, and the stream waits for memory during at most the first half of timeout.
-func (sm *streamManager) newPeerStream(ctx context.Context, conn net.Conn, source netip.Prefix, timeout time.Duration) *peerStream {
+func (sm *streamManager) newPeerStream(
+	ctx context.Context, conn net.Conn, source netip.Prefix, timeout time.Duration,
+) *peerStream {
 	sm.numOpen.Add(1)
 	ps := &peerStream{manager: sm, conn: conn, releaseSlot: func() {}}
 	ps.codec.framer, ps.codec.src = sm.framer, ps
-	ps.codec.reservation = reservation{budget: sm.memory, ctx: ctx, source: source, waitDeadline: time.Now().Add(timeout / 2)}
+	ps.codec.reservation = reservation{
+		budget: sm.memory, ctx: ctx, source: source, waitDeadline: time.Now().Add(timeout / 2),
+	}
 	ps.closeConn = func() {
 		if !ps.connClosed.Swap(true) {
 			_ = conn.Close()
@@ -104,7 +108,7 @@ func (sm *streamManager) dial(ctx context.Context, to Address, timeout time.Dura
 	return ps, nil
 }
 
-// close closes the stream and releases the memory that was charged to it. It may be called more than once.
+// close closes the stream and releases the memory that was charged to it. It is idempotent.
 func (ps *peerStream) close() {
 	if ps.closed {
 		return
@@ -389,7 +393,10 @@ func (sm *streamManager) ping(ctx context.Context, to Address, seq uint32, timeo
 	// learned the new address.
 	sm.tasks.start(func() { sm.announcer.reviseAddr(sm.lifecycle.ctx, ps.conn, to) })
 	self := sm.engine.self.Load()
-	p := ping{SeqNo: seq, Node: borrow(to.Name), SourceAddr: self.Addr, SourcePort: self.Port, SourceNode: borrow(self.Name)}
+	p := ping{
+		SeqNo: seq, Node: borrow(to.Name),
+		SourceAddr: self.Addr, SourcePort: self.Port, SourceNode: borrow(self.Name),
+	}
 	a, err := ps.ping(p.appendTo(nil))
 	if err != nil {
 		return err

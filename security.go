@@ -56,7 +56,9 @@ func encryptInPlace(dst []byte, start int, key aeadKey, aad []byte) []byte {
 //
 // It tries every key (W31), starting at index hint, because most input uses the same key as the
 // previous input. The order does not affect the result, since at most one key decrypts a box.
-func (f *framer) decryptInto(dst, box []byte, keys []aeadKey, hint int, aad []byte) (plain []byte, keyIndex int, err error) {
+func (f *framer) decryptInto(
+	dst, box []byte, keys []aeadKey, hint int, aad []byte,
+) (plain []byte, keyIndex int, err error) {
 	if err := checkBox(box, f.cfg.MinEncryptionVersion); err != nil {
 		return nil, 0, err
 	}
@@ -80,13 +82,15 @@ func checkBox(box []byte, minVersion uint8) error {
 	case len(box) == 0:
 		return newKindError(ErrDecrypt, "cannot decrypt an empty message")
 	case box[0] < minVersion:
-		return newKindError(ErrDecrypt, "encryption version %d is refused, %d is the lowest accepted", box[0], minVersion)
+		return newKindError(ErrDecrypt, "encryption version %d is refused, %d is the lowest accepted",
+			box[0], minVersion)
 	case box[0] > boxUnpadded:
 		return newKindError(ErrDecrypt, "unsupported encryption version %d", box[0])
 	case len(box) < boxLen(box[0], 0):
 		return newKindError(ErrDecrypt, "payload is too small to decrypt: %d", len(box))
 	case box[0] == boxPadded && (len(box)-boxOverhead)%paddingBlock != 0:
-		return newKindError(ErrDecrypt, "payload of %d bytes is not padded as encryption version %d is", len(box), boxPadded)
+		return newKindError(ErrDecrypt, "payload of %d bytes is not padded as encryption version %d is",
+			len(box), boxPadded)
 	}
 	return nil
 }

@@ -128,7 +128,7 @@ type (
 		Nodes        int
 		UserStateLen int
 		Join         bool
-		Past         []byte `codec:",omitempty"` // journal request, or the journal in a response (W97)
+		Past         []byte `codec:",omitempty"` // journal request or response (W97)
 	}
 
 	// pushNodeState is the state of one node in a push/pull (W53). It does not have a type byte.

@@ -164,7 +164,8 @@ func (f *framer) appendPacketContent(dst, msg []byte, checksum bool) []byte {
 // packets, whichever is more, up to maxDecompressedLen.
 func (f *framer) decompressionLimit(size int) int {
 	configured := 2 * min(f.cfg.UDPBufferSize, maxDecompressedLen)
-	return min(max(basePacketDecompressedLen, maxPacketCompressionRatio*min(size, maxDecompressedLen), configured), maxDecompressedLen)
+	return min(max(basePacketDecompressedLen, maxPacketCompressionRatio*min(size, maxDecompressedLen), configured),
+		maxDecompressedLen)
 }
 
 // poisonBuffer marks the end of the use of a packet or stream buffer. It does nothing unless a test
@@ -280,7 +281,8 @@ func (r *packetReader) read(buf []byte) ([]message, error) {
 func (r *packetReader) reset() {
 	r.framer.poisonBuffer(r.plaintext)
 	r.framer.poisonBuffer(r.decompressed)
-	if cap(r.decompressed) > maxRetainedBytes || cap(r.msgs) > maxRetainedMessages || cap(r.plaintext) > maxRetainedBytes {
+	if cap(r.decompressed) > maxRetainedBytes || cap(r.msgs) > maxRetainedMessages ||
+		cap(r.plaintext) > maxRetainedBytes {
 		r.decompressed, r.msgs, r.plaintext = nil, nil, nil
 	}
 	r.partErrors, r.decompressed, r.msgs, r.target = r.partErrors[:0], r.decompressed[:0], r.msgs[:0], 0

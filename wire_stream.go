@@ -123,7 +123,8 @@ func (s *streamCodec) writeAll(conn io.Writer, b []byte) (sent int, err error) {
 // v0.7.0 sends the compressed form even if it is longer, and accepts both forms (W20, W21). A
 // message that exceeds the receiver's decompression limit is sent uncompressed.
 func (f *framer) appendStreamContent(dst, msg []byte) []byte {
-	if a := f.cfg.CompressionAlgorithm; f.cfg.EnableCompression && len(msg) <= maxDecompressedLen && a.isWorthCompressing(msg) {
+	if a := f.cfg.CompressionAlgorithm; f.cfg.EnableCompression && len(msg) <= maxDecompressedLen &&
+		a.isWorthCompressing(msg) {
 		if packed, shorter := a.appendCompressed(dst, msg); shorter {
 			return packed
 		}
@@ -143,7 +144,9 @@ func (f *framer) appendFrame(dst, msg []byte, key aeadKey) ([]byte, error) {
 	dst = f.appendStreamContent(dst, msg)
 	n := boxLen(version, len(dst)-box-1)
 	if n > f.maxFrameLen {
-		return nil, newKindError(ErrTooLarge, "message of %d bytes takes an encrypted frame of %d, over the limit of %d", len(msg), n, f.maxFrameLen)
+		return nil, newKindError(ErrTooLarge,
+			"message of %d bytes takes an encrypted frame of %d, over the limit of %d",
+			len(msg), n, f.maxFrameLen)
 	}
 	binary.BigEndian.PutUint32(dst[head+1:], uint32(n))
 	return encryptInPlace(dst, box, key, slices.Concat(dst[head:box], f.labelBytes())), nil // W29
