@@ -1,5 +1,8 @@
 package memberlist
 
+// This file implements Broadcaster, a ready-made Delegate that queues and rebroadcasts user
+// messages.
+
 import (
 	"bytes"
 	"errors"
@@ -8,9 +11,9 @@ import (
 	"time"
 )
 
-// Broadcaster is a [Delegate] for programs that share data with the whole cluster: it broadcasts messages, passes on
-// those that it receives, and exchanges state. Set the fields, pass it to [Create] as Config.Delegate, and call
-// [Broadcaster.Broadcast]:
+// Broadcaster is a [Delegate] for applications that share data with the whole cluster. It
+// broadcasts messages, rebroadcasts the messages that it receives, and exchanges user state. Set
+// its fields, pass it to [Create] as Config.Delegate, and call [Broadcaster.Broadcast]:
 //
 //	b := &memberlist.Broadcaster{Receive: receive, State: state, Merge: merge}
 //	config.Delegate = b
@@ -18,37 +21,43 @@ import (
 //	…
 //	err = b.Broadcast("key", message)
 //
-// A message reaches each node by gossip, with high probability and within a few rounds: every node to which it is new
-// passes it on. A node can miss a message, because packets were lost or the node was away. It then gets the content
-// with the state, in a full exchange. So the state should include what messages bring. Package lwwmap is a map that is
-// kept the same on all nodes in this way.
+// Every node rebroadcasts a message that is new to it, so the message reaches each node within a
+// few gossip rounds, with high probability. A node can still miss a message, because packets were
+// lost or because the node was unavailable. The user state should therefore include the data that
+// the messages carry, so that such a node catches up in a push/pull. Package lwwmap replicates a
+// map in this way.
 //
-// The library adds nothing to the program's messages, so nodes with another Delegate can take part.
+// The library does not add anything to the application's messages, so nodes that use a different
+// Delegate can take part.
 //
-// All fields are optional and must not be changed after the call of Create. It serves one node: a second Create with it
-// fails while the first node is running. All methods are safe for concurrent use. Only the library should call those of
-// [Delegate]. A Broadcaster must not be copied after first use.
+// All fields are optional, and must not be changed after the call to Create. A Broadcaster serves a
+// single node: passing it to Create again fails while the first node is running. All methods are
+// safe for concurrent use, but only the library should call those that implement [Delegate]. A
+// Broadcaster must not be copied after first use.
 type Broadcaster struct {
-	// Receive is called for each user message that arrives; see Delegate.NotifyMsg. news reports whether the message
-	// told this node something new. If so, the node passes it on, as if the program had called Broadcast with that key.
-	// It does not pass on a message that is longer than BroadcastLimit. Receive must report the same message as news
-	// only once, or the nodes pass it on forever. A message of this node comes back to it from others, and is not news
-	// either.
-	//
-	// msg belongs to the program, which may keep it but must not change it. Calls do not overlap. Nil: messages are
+	// Receive is called for each user message that arrives; see Delegate.NotifyMsg. The application
+	// may keep msg but must not modify it. Calls never overlap. If Receive is nil, messages are
 	// dropped.
+	//
+	// The news result reports whether the message contained anything new to this node. If so, the
+	// node rebroadcasts it as if the application had called Broadcast with the returned key, unless
+	// the message is longer than Memberlist.BroadcastLimit. Receive must report each message as new
+	// only once, or the nodes will rebroadcast it forever. A node also receives its own messages
+	// back from its peers, and must not report those as new.
 	Receive func(msg []byte) (key string, news bool)
 
-	// State returns the program's state for a push/pull; see Delegate.LocalState, which gives the limits. Calls can be
-	// concurrent. Nil: no state.
+	// State returns the user state for a push/pull; see Delegate.LocalState for the limits. Calls
+	// may be concurrent. If State is nil, no user state is sent.
 	State func() []byte
 
-	// Merge is called with what State returned on another node; see Delegate.MergeRemoteState. Calls can be concurrent.
-	// state is valid only during the call. Merge may call Broadcast to pass on what was new. Nil: state is dropped.
+	// Merge receives the result of State from another node; see Delegate.MergeRemoteState. The
+	// slice is valid only during the call. Merge may call Broadcast to spread whatever was new.
+	// Calls may be concurrent. If Merge is nil, remote user state is dropped.
 	Merge func(state []byte)
 
-	// Meta returns the metadata of this node, at most MetaMaxSize bytes; see Delegate.NodeMeta. Call
-	// Memberlist.UpdateNode when it changes. Nil: no metadata.
+	// Meta returns the local node's metadata, at most MetaMaxSize bytes; see Delegate.NodeMeta.
+	// Call Memberlist.UpdateNode when the metadata changes. If Meta is nil, the node has no
+	// metadata.
 	Meta func() []byte
 
 	attached atomic.Pointer[broadcasterState] // nil before Create
@@ -56,20 +65,24 @@ type Broadcaster struct {
 
 var _ AttachableDelegate = (*Broadcaster)(nil)
 
-// broadcasterState is the node of a Broadcaster, with its queue.
+// broadcasterState is the state of a Broadcaster that is attached to a node.
 type broadcasterState struct {
 	node       *Memberlist
 	queue      *TransmitLimitedQueue
-	receiveSem chan struct{} // has an entry while Receive runs
+	receiveSem chan struct{} // held while Receive runs
 
 	mu struct {
 		sync.Mutex
-		newer  map[string]bool // keys that the program has broadcast since Receive was called; nil if it does not run
-		agedAt time.Time       // when the queue was last empty, or was trimmed by expireIfAlone
+		// newer holds the keys that the application has broadcast during the current call to
+		// Receive. It is nil while Receive is not running.
+		newer map[string]bool
+		// agedAt is when the queue was last empty, or last trimmed by expireIfAlone.
+		agedAt time.Time
 	}
 }
 
-// minExpiryInterval is how long a node without other members keeps messages at least.
+// minExpiryInterval is the minimum time for which a node without peers keeps queued messages; see
+// expireIfAlone.
 const minExpiryInterval = 100 * time.Millisecond
 
 var (
@@ -77,19 +90,21 @@ var (
 	errNotAttached   = errors.New("memberlist: the Broadcaster has no node yet: set it as Config.Delegate first")
 )
 
-// Broadcast queues a message for all nodes. It replaces a queued message with the same key, so that only the newest one
-// spreads. A message with an empty key replaces none. The message is sent with the next packets. Broadcast does not
-// wait for that, takes no lock that is held during a callback, and calls no callback. msg must not be changed
-// afterwards.
+// Broadcast queues a message for all nodes, to be sent with the next packets. It replaces any
+// queued message with the same key, so that only the newest one spreads; a message with an empty
+// key does not replace anything. The caller must not modify msg afterward. Broadcast does not wait
+// for the message to be sent, call a callback, or take a lock that is held during a callback.
 //
-// If the order of two messages with the same key matters, call Broadcast in that order, for instance while holding the
-// lock that guards the data. A message that Receive is handling at the same time does not replace the one that the
-// program broadcasts.
+// If the order of two messages with the same key matters, call Broadcast in that order, for example
+// while holding the lock that guards the data. A message that Receive is handling concurrently does
+// not replace the message that the application broadcasts.
 //
-// Broadcast fails with [ErrQueueFull] if 8192 messages wait already and msg replaces none of them, with [ErrTooLarge]
-// if it is longer than [Memberlist.BroadcastLimit], with [ErrShutdown] after Shutdown, and if the Broadcaster has not
-// been passed to Create yet. A node without other members keeps recent messages for the first
-// member that joins, and drops the older half of a full queue, at most ten times a second.
+// Broadcast fails with [ErrQueueFull] if 8192 messages are already queued and msg does not replace
+// one of them, with [ErrTooLarge] if msg is longer than [Memberlist.BroadcastLimit], and with
+// [ErrShutdown] after Shutdown. It also fails if the Broadcaster has not been passed to Create yet.
+//
+// A node without peers keeps recent messages for the first member that joins. When its queue is
+// full, it drops the older half, at most ten times per second.
 func (b *Broadcaster) Broadcast(key string, msg []byte) error {
 	s := b.attached.Load()
 	switch {
@@ -108,7 +123,7 @@ func (b *Broadcaster) Broadcast(key string, msg []byte) error {
 	return nil
 }
 
-// queueLocal queues a message of the program, and reports whether there was room.
+// queueLocal queues a message from the local application. It returns false if the queue is full.
 func (s *broadcasterState) queueLocal(key string, msg []byte) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -122,10 +137,10 @@ func (s *broadcasterState) queueLocal(key string, msg []byte) bool {
 	return true
 }
 
-// expireIfAlone drops the older half of a full queue if there is no other member, and reports
-// whether it did. Gossip does not drain the queue of a lone node, which keeps recent messages for
-// the first member that joins. As in a cluster, a sudden burst can still fill the
-// queue. The lock is held.
+// expireIfAlone drops the older half of a full queue if the node has no peers, and reports whether
+// it did. Gossip does not drain the queue of such a node, which keeps recent messages for the first
+// member that joins. A sudden burst can still fill the queue, as it can in a cluster. The caller
+// must hold s.mu.
 func (s *broadcasterState) expireIfAlone() bool {
 	if s.node.NumMembers() > 1 || time.Since(s.mu.agedAt) < minExpiryInterval {
 		return false
@@ -135,7 +150,8 @@ func (s *broadcasterState) expireIfAlone() bool {
 	return true
 }
 
-// queueMessage queues a message. The lock is held.
+// queueMessage adds a message to the queue, replacing any message with the same non-empty key. The
+// caller must hold s.mu.
 func (s *broadcasterState) queueMessage(key string, msg []byte) {
 	if s.queue.NumQueued() == 0 {
 		s.mu.agedAt = time.Now()
@@ -161,10 +177,10 @@ func (b *Broadcaster) AttachMemberlist(m *Memberlist) error {
 	return nil
 }
 
-// attachLate tells a Broadcaster of its node if the program has set it after Create.
+// attachLate attaches d to m if d is a Broadcaster that the application set after Create.
 func (m *Memberlist) attachLate(d Delegate) {
 	if b, ok := d.(*Broadcaster); ok && b.attached.Load() == nil {
-		_ = b.AttachMemberlist(m) // fails if another goroutine was faster
+		_ = b.AttachMemberlist(m) // fails if another goroutine attached it first
 	}
 }
 
@@ -196,15 +212,16 @@ func (b *Broadcaster) NotifyMsg(msg []byte) {
 	}
 }
 
-// trackNewerKeys begins or ends to note the keys that the program broadcasts.
+// trackNewerKeys starts recording in newer the keys that the application broadcasts. A nil map
+// stops the recording.
 func (s *broadcasterState) trackNewerKeys(newer map[string]bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.mu.newer = newer
 }
 
-// rebroadcast queues a message that was received, unless the program has broadcast under its key since: that is newer. If the
-// queue is full, the message that was sent most often makes room.
+// rebroadcast queues a received message, unless the application has since broadcast a newer message
+// with the same key. If the queue is full, it evicts the message that has been sent most often.
 func (s *broadcasterState) rebroadcast(key string, msg []byte) {
 	if limit := s.node.BroadcastLimit(); len(msg) > limit {
 		s.node.log.write(userMessageTooLong, len(msg), limit)

@@ -1,52 +1,107 @@
-// Package memberlist provides cluster membership and failure detection. It implements SWIM failure detection with the
-// Lifeguard extensions, gossip, and push/pull, over UDP and TCP or over a custom transport.
+// Package memberlist provides cluster membership and failure detection. Each process runs a node
+// that discovers the other members of its cluster, detects when they fail, and shares data with
+// them, all without a central server.
 //
-// # Use
+// The package implements the SWIM protocol with the Lifeguard extensions. Nodes probe each other to
+// detect failures, spread updates by gossip, and repair missed updates by exchanging their state
+// (push/pull). They communicate over UDP and TCP, over mutual TLS, or over a custom [Transport].
 //
-// A program starts from a preset, such as [DefaultLANConfig], sets Config.Seeds to the addresses of some nodes, and
-// creates a node with [Create]. The library contacts the seeds until they are members. From then on
-// [Memberlist.Members] returns the nodes of the cluster, and [Memberlist.Changes] each change. [Memberlist.Close]
-// announces the departure of the node, and stops it. docs/getting-started.md has a complete program,
-// and docs/protocol.md explains the protocol.
+// # Getting started
 //
-// # Which one?
+// Start from a preset such as [DefaultLANConfig], set the addresses of a few other nodes as seeds,
+// and call [Create]. The node keeps contacting its seeds in the background until they are members.
+// This program joins a cluster, prints each membership change, and leaves when it is interrupted:
 //
-// Several tasks can be done in more than one way. Begin with the first:
+//	package main
 //
-//   - Find the others: Config.Seeds. SeedSource asks an API, PeersFile remembers the members, and
-//     [Memberlist.Join] tries once and returns the error.
-//   - Be ready when the cluster is known: [Memberlist.ReadyHandler]; in code, [Memberlist.WaitSettled].
-//   - Follow the members: [Memberlist.Changes]. [Memberlist.Views] is for data or work that is distributed
-//     over the members. An [EventDelegate] is told of each event, and an [EventReasonDelegate] of suspicions too.
-//   - Share data with all nodes: package lwwmap, a map. A [Broadcaster] carries messages and state of
-//     any kind, and a [Delegate] with a [TransmitLimitedQueue] leaves everything to the program.
-//   - Tell one node: [Memberlist.SendReliable]; [Memberlist.SendBestEffort] for a packet.
-//   - Say something about this node: metadata, with Delegate.NodeMeta and [Memberlist.UpdateNode].
-//   - Encrypt: [KeyFile], since its keys can be replaced without code. SecretKey is a single key.
+//	import (
+//		"context"
+//		"fmt"
+//		"log"
+//		"os"
+//		"os/signal"
 //
-// # Examples
+//		"github.com/memberlist/memberlist"
+//	)
 //
-// Each example is self-contained. To copy one into an application, put the prefix "memberlist."
-// before the names of this package.
+//	func main() {
+//		ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
+//		defer stop()
 //
-// # What callers may rely on
+//		config := memberlist.DefaultLANConfig()
+//		config.Seeds = os.Args[1:] // for example, 10.0.0.1:7946
+//		list, err := memberlist.Create(config)
+//		if err != nil {
+//			log.Fatal(err)
+//		}
+//		defer list.Close() // announces the leave, then stops the node
 //
-// All methods may be called from any goroutine at any time, including from a callback, and after Leave and Shutdown.
-// They do not deadlock or panic, but some return an error there. No lock is held during a callback.
-// docs/delegates.md lists which callbacks run concurrently and what happens when one is slow. A
-// [Node] that was handed out is a snapshot and never changes.
+//		for change := range list.Changes(ctx) {
+//			fmt.Println(change.Node.Name, "is", change.Node.State)
+//		}
+//	}
 //
-// Membership is eventually consistent: for a short time, nodes can have different lists of members.
+// In the repository, docs/getting-started.md continues from here, and docs/protocol.md explains the
+// protocol. The examples in this documentation are self-contained. To copy one into an application,
+// prefix the names from this package with "memberlist.".
+//
+// # Core API
+//
+// Where an entry lists several ways to do something, try the first one first.
+//
+//   - Start and stop a node: [Create] and [Memberlist.Close], which combines [Memberlist.Leave] and
+//     [Memberlist.Shutdown].
+//   - Join a cluster: [Config.Seeds] retries in the background; [Memberlist.Join] tries once and
+//     returns the error.
+//   - List the members: [Memberlist.Members].
+//   - Follow membership changes: [Memberlist.Changes], or an [EventDelegate] for a callback on
+//     every event.
+//   - Publish metadata about the local node: [Delegate.NodeMeta] and [Memberlist.UpdateNode].
+//   - Send a message to one node: [Memberlist.SendReliable] uses a stream, and
+//     [Memberlist.SendBestEffort] a packet.
+//   - Share data with all nodes: package lwwmap is a replicated map, a [Broadcaster] carries
+//     messages and state of any kind, and a [Delegate] with a [TransmitLimitedQueue] gives the
+//     application full control.
+//   - Encrypt traffic: [KeyFile], whose keys can be rotated without writing code, or
+//     [Config.SecretKey] for a single key.
+//
+// # Additional features
+//
+//   - Discover peers through an API, or remember them across restarts: [Config.SeedSource] and
+//     [Config.PeersFile].
+//   - Report readiness once the node knows its cluster: [Memberlist.ReadyHandler], or
+//     [Memberlist.WaitSettled] in code.
+//   - Distribute data or work over the members: [Memberlist.Views].
+//   - See suspicions, and the reason for each change: [EventReasonDelegate].
+//   - Control which nodes may join: [Config.Label], [Config.CIDRsAllowed], [AliveDelegate] and
+//     [MergeDelegate].
+//   - Authenticate nodes with certificates: [Config.TLS].
+//   - Reduce traffic between zones: [ZoneSelection].
+//   - Monitor a node: [Memberlist.Metrics] and [Memberlist.StatusHandler].
+//   - Test an application without sockets: [MockNetwork].
+//
+// # Concurrency and consistency
+//
+// Every method of [Memberlist] may be called from any goroutine at any time, including from a
+// callback and after Leave or Shutdown. Such a call may return an error, but it does not deadlock
+// or panic. The library does not hold a lock during a callback. [Delegate] lists the rules for
+// callbacks, and docs/delegates.md shows which of them run concurrently and what happens when one
+// is slow.
+//
+// A [Node] is an immutable snapshot: the library never changes one after handing it out.
+//
+// Membership is eventually consistent, so nodes can briefly have different member lists.
 //
 // # Compatibility
 //
-// The exported names and the wire format are those of github.com/hashicorp/memberlist v0.7.0. A replace line switches a
-// program over, and a running cluster can be switched one node at a time. The file docs/migrating.md lists what a
-// program can notice.
+// The package has the exported API and the wire format of github.com/hashicorp/memberlist v0.7.0.
+// An application switches to it with a replace directive, and a running cluster can switch one node
+// at a time. See docs/migrating.md for the differences that an application can observe.
 //
-// # Papers
+// # References
 //
-// SWIM: Das, Gupta, Motivala, "SWIM: Scalable Weakly-consistent Infection-style Process Group Membership Protocol",
-// 2002. Lifeguard: Dadgar, Phillips, Currey, "Lifeguard: Local Health Awareness for More Accurate Failure Detection",
-// 2018.
+//   - Das, Gupta and Motivala, "SWIM: Scalable Weakly-consistent Infection-style Process Group
+//     Membership Protocol", 2002.
+//   - Dadgar, Phillips and Currey, "Lifeguard: Local Health Awareness for More Accurate Failure
+//     Detection", 2018.
 package memberlist

@@ -1,5 +1,7 @@
 package memberlist
 
+// This file defines the exported errors, and helpers that classify network and context errors.
+
 import (
 	"context"
 	"errors"
@@ -11,66 +13,71 @@ import (
 	"syscall"
 )
 
-// Errors to test for with [errors.Is]. Functions return them wrapped, with the address and the cause in the text; Join
-// returns them inside a *multierror.Error. A node that refuses a stream because the configurations do not match sends
-// one of these texts to the other side.
+// Sentinel errors, for use with [errors.Is]. Functions return them wrapped, with the address and
+// the cause in the message, and Join returns them inside a *multierror.Error. A node that rejects a
+// stream because of a configuration mismatch sends one of these messages to the peer.
 var (
-	// ErrLabelMismatch means that the label of a message or stream is not Config.Label. A stream with a wrong label is
-	// closed without an answer, so Join returns this error for every stream that is closed without an answer, also if
-	// the node is shutting down. If the connection is reset, the error is an [UnreachableError].
+	// ErrLabelMismatch means that the label of a packet or stream differs from Config.Label. A node
+	// closes a stream with the wrong label without responding, so Join returns this error for every
+	// stream that is closed without a response, even if the real reason is that the peer is
+	// shutting down. If the connection is reset, the error is an UnreachableError instead.
 	ErrLabelMismatch = errors.New("label does not match")
 
-	// ErrDecrypt means that no key of the Keyring can decrypt a message. The two sides share no key, or the message was
-	// damaged or forged.
+	// ErrDecrypt means that no key in the Keyring can decrypt a message. Either the two nodes do
+	// not share a key, or the message was corrupted or forged.
 	ErrDecrypt = errors.New("no installed keys could decrypt the message")
 
-	// ErrNotEncrypted means that a node received clear text although it has keys and Config.GossipVerifyIncoming is
-	// set.
+	// ErrNotEncrypted means that a node received plaintext although it has keys and
+	// Config.GossipVerifyIncoming is set.
 	ErrNotEncrypted = errors.New("encryption is configured but remote state is not encrypted")
 
 	// ErrEncrypted means that a node without keys received an encrypted message.
 	ErrEncrypted = errors.New("remote state is encrypted and encryption is not configured")
 
-	// ErrVersion means that protocol versions are incompatible: the configured version is out of range, or a node does
-	// not understand the version that another one speaks.
+	// ErrVersion means that protocol versions are incompatible: the configured version is out of
+	// range, or a node does not understand the version that a peer speaks.
 	ErrVersion = errors.New("incompatible protocol version")
 
-	// ErrNodeNameRequired means that Config.RequireNodeNames is set and the destination has no node name.
+	// ErrNodeNameRequired means that Config.RequireNodeNames is set and the destination lacks a
+	// node name.
 	ErrNodeNameRequired = errors.New("memberlist: node names are required by configuration but one was not provided")
 
-	// ErrTimeout means that an operation timed out. If a context set the limit, errors.Is(err,
-	// context.DeadlineExceeded) holds as well.
+	// ErrTimeout means that an operation timed out. If the deadline came from a context, the error
+	// also matches context.DeadlineExceeded.
 	ErrTimeout = errors.New("timeout")
 
-	// ErrLeft means that the node has left the cluster, and that the call only works for a member.
+	// ErrLeft means that the call requires membership, but the node has left the cluster.
 	ErrLeft = errors.New("memberlist: the node has left the cluster")
 
 	// ErrShutdown means that the node was shut down.
 	ErrShutdown = errors.New("memberlist: the node is shut down")
 
-	// ErrTooLarge means that a message, state, label or metadata exceeds its limit.
+	// ErrTooLarge means that a message, state, label or metadata exceeds its size limit.
 	ErrTooLarge error = sizeError{}
 
-	// ErrQueueFull means that a [Broadcaster] cannot take another message, because too many wait. Broadcast it again
-	// when some have been sent, or let the state bring it to the others. errors.Is finds [ErrTooLarge] as well.
+	// ErrQueueFull means that a Broadcaster cannot accept a message because too many are already
+	// queued. Retry after some have been sent, or rely on push/pull of the user state to deliver
+	// the data. The error also matches ErrTooLarge.
 	ErrQueueFull = newKindError(ErrTooLarge,
 		"memberlist: %d broadcasts wait already: try again later, or leave the message to Broadcaster.State", maxUserBroadcasts)
 
 	// ErrMalformed means that received bytes are not a valid message.
 	ErrMalformed = errors.New("malformed message")
 
-	// ErrRejected means that a delegate or Config.CIDRsAllowed refused a node. A [RejectedError] has the details.
+	// ErrRejected means that a delegate or Config.CIDRsAllowed rejected a node. A RejectedError has
+	// the details.
 	ErrRejected = errors.New("rejected")
 )
 
-// sizeError is the type of ErrTooLarge. Package lwwmap, which does not import this one, finds it by its method.
+// sizeError is the type of ErrTooLarge. Package lwwmap does not import this package, so it
+// recognizes the error by its TooLarge method.
 type sizeError struct{}
 
 func (sizeError) Error() string { return "over the size limit" }
 
 func (sizeError) TooLarge() bool { return true }
 
-// Causes with a text of their own, which programs match.
+// Errors with their own messages, which applications match.
 var (
 	errTwoLogOutputs   = errors.New("cannot specify both LogOutput and Logger; please choose a single log configuration setting")
 	errEmptyNodeName   = errors.New("empty node name provided")
@@ -82,28 +89,29 @@ var (
 	errForgetTimeout = newKindError(ErrTimeout, "timeout waiting for the news of a forgotten node to spread")
 )
 
-// kindError is an error for which errors.Is and errors.As find another one, mostly a sentinel, whose words are not in
-// the text.
+// kindError is an error that matches another error, usually a sentinel, in errors.Is and errors.As
+// without including that error's message in its own.
 type kindError struct {
-	err  error // text, and causes wrapped with %w
+	err  error // the message, and any causes wrapped with %w
 	kind error
 }
 
-// newKindError formats like fmt.Errorf, %w included, and makes the result an instance of kind for errors.Is.
+// newKindError formats an error like fmt.Errorf, including %w, and makes it match kind in
+// errors.Is.
 func newKindError(kind error, format string, args ...any) error {
 	return &kindError{err: fmt.Errorf(format, args...), kind: kind}
 }
 
-// Error returns the text alone.
+// Error returns the formatted message, without the message of kind.
 func (e *kindError) Error() string { return e.err.Error() }
 
-// Unwrap returns the text with its causes, and the sentinel.
+// Unwrap returns the formatted error, which wraps any causes, and the kind.
 func (e *kindError) Unwrap() []error { return []error{e.err, e.kind} }
 
-// JoinError is one failure of [Memberlist.Join]. The *multierror.Error that Join returns holds one for each entry or
-// address that failed.
+// JoinError describes one failure within a call to [Memberlist.Join]. The *multierror.Error that
+// Join returns holds a JoinError for each entry or address that failed.
 type JoinError struct {
-	// Seed is the entry as it was given to Join.
+	// Seed is the entry as it was passed to Join.
 	Seed string
 
 	// Addr is the "ip:port" that was contacted. It is empty if the entry could not be resolved.
@@ -124,17 +132,18 @@ func (e *JoinError) Error() string {
 // Unwrap returns the cause.
 func (e *JoinError) Unwrap() error { return e.Err }
 
-// UnreachableError means that no connection to an address could be made, or that a name could not be resolved. After a
-// timeout, errors.Is(err, ErrTimeout) holds.
+// UnreachableError means that a connection to an address could not be established, or that a name
+// could not be resolved. If the cause was a timeout, it matches [ErrTimeout].
 type UnreachableError struct {
-	// Addr is the "host:port" that was dialled or the name that was looked up.
+	// Addr is the "host:port" that was dialed, or the name that was looked up.
 	Addr string
 
-	// Err is the error of the transport or the resolver.
+	// Err is the error from the transport or the resolver.
 	Err error
 }
 
-// Error returns the text of the cause. Errors of package net already name the address.
+// Error returns the message of the cause. It adds the address unless the message already contains
+// it, as errors from package net do.
 func (e *UnreachableError) Error() string {
 	text := e.Err.Error()
 	if strings.Contains(text, e.Addr) {
@@ -151,10 +160,11 @@ func (e *UnreachableError) Is(target error) bool {
 	return target == ErrTimeout && isTimeout(e.Err)
 }
 
-// isUnreachable reports whether no connection could be made, or a name could not be resolved.
+// isUnreachable reports whether err wraps an UnreachableError: a failure to connect or to resolve a
+// name.
 func isUnreachable(err error) bool { return errors.As(err, new(*UnreachableError)) }
 
-// isTimeout reports whether an error of package net or context, or one of this package, means that time ran out.
+// isTimeout reports whether err is a timeout from package net, package context or this package.
 func isTimeout(err error) bool {
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, ErrTimeout) {
 		return true
@@ -163,17 +173,19 @@ func isTimeout(err error) bool {
 	return errors.As(err, &timeout) && timeout.Timeout()
 }
 
-// RejectedError means that a MergeDelegate or AliveDelegate refused a node, or that the node's address is in none of
-// the networks of Config.CIDRsAllowed. errors.Is(err, ErrRejected) holds.
+// RejectedError means that a [MergeDelegate] or [AliveDelegate] rejected a node, or that the node's
+// address is outside Config.CIDRsAllowed. It matches [ErrRejected].
 type RejectedError struct {
-	// By is the address of the node that refused. It is empty if it was this node.
+	// By is the address of the rejecting node. It is empty if that was the local node.
 	By string
 
-	// Reason is the delegate's error. If another node refused, it has only the text of that error.
+	// Reason is the delegate's error. If the rejection came from a peer, Reason has only the text
+	// of the original error.
 	Reason error
 }
 
-// Error returns the text of the delegate's error, after the address of the node that refused if it was another one.
+// Error returns the message of the delegate's error, prefixed with the peer's address if the
+// rejection came from a peer.
 func (e *RejectedError) Error() string {
 	if e.By == "" {
 		return e.Reason.Error()
@@ -187,27 +199,28 @@ func (e *RejectedError) Unwrap() error { return e.Reason }
 // Is reports whether target is ErrRejected.
 func (e *RejectedError) Is(target error) bool { return target == ErrRejected }
 
-// RemoteError is the answer of a node that refused an exchange.
+// RemoteError is the error response from a peer that rejected an exchange.
 //
-// For known refusals errors.Is finds ErrNotEncrypted, ErrEncrypted, ErrDecrypt, ErrTooLarge or ErrMalformed, from the
-// point of view of the other node. If a delegate of that node refused, errors.As finds a *[RejectedError].
+// For known responses, it matches [ErrNotEncrypted], [ErrEncrypted], [ErrDecrypt], [ErrTooLarge] or
+// [ErrMalformed], which then describes the problem from the peer's point of view. If one of the
+// peer's delegates rejected the exchange, errors.As finds a *[RejectedError].
 type RemoteError struct {
-	// Addr is the address of the node that answered.
+	// Addr is the address of the peer that responded.
 	Addr string
 
-	// Message is its text.
+	// Message is the text of the response.
 	Message string
 }
 
-// Error returns "remote error: " and the message.
+// Error returns Message, prefixed with "remote error: ".
 func (e *RemoteError) Error() string { return "remote error: " + e.Message }
 
-// rejectionPrefix starts the answer to a node whose join a delegate refused; the delegate's words follow. Nodes that do
-// not know the prefix show the whole text.
+// rejectionPrefix starts the response to a join that a delegate rejected, and is followed by the
+// delegate's error message. Nodes that do not recognize the prefix show the whole text.
 const rejectionPrefix = "rejected: "
 
-// remoteRefusals maps what nodes answer to something they cannot read (W48) to the sentinel. An answer has nothing but
-// its text to go by.
+// remoteRefusals maps the responses that peers send for input that they cannot read (W48) to
+// sentinel errors. It matches on the text, because that is all that a response contains.
 var remoteRefusals = []struct {
 	text string
 	kind error
@@ -221,7 +234,7 @@ var remoteRefusals = []struct {
 	{ErrMalformed.Error(), ErrMalformed},
 }
 
-// Unwrap returns what the refusal means here, or nil if it is an unknown one.
+// Unwrap returns the error that corresponds to Message, or nil if the message is not recognized.
 func (e *RemoteError) Unwrap() error {
 	if reason, ok := strings.CutPrefix(e.Message, rejectionPrefix); ok {
 		return &RejectedError{By: e.Addr, Reason: errors.New(reason)}
@@ -234,22 +247,22 @@ func (e *RemoteError) Unwrap() error {
 	return nil
 }
 
-// NoPingResponseError means that [Memberlist.Ping] got no answer in time. It is returned as a value, not as a pointer.
-// errors.Is(err, ErrTimeout) holds.
+// NoPingResponseError means that [Memberlist.Ping] did not receive an ack in time. It is returned
+// as a value, not as a pointer, and matches [ErrTimeout].
 type NoPingResponseError struct {
 	node string
 }
 
-// Error names the node.
+// Error returns a message that names the node.
 func (e NoPingResponseError) Error() string { return "No response from node " + e.node }
 
 // Is reports whether target is ErrTimeout.
 func (e NoPingResponseError) Is(target error) bool { return target == ErrTimeout }
 
-// The error numbers of files and sockets on Windows. There, those of package syscall that have the names of POSIX stand for
-// nothing that a socket returns.
+// Windows error codes for files and sockets. On Windows, the constants with POSIX names in package
+// syscall do not match any error that a socket returns.
 const (
-	winSharingViolation = 32 // another program has the file open
+	winSharingViolation = 32 // another process has the file open
 	winConnAborted      = 10053
 	winConnReset        = 10054
 	winShutdown         = 10058
@@ -257,31 +270,33 @@ const (
 	winHostUnreach      = 10065
 )
 
-// isConnRefused reports whether nobody listens at the address that was dialled.
+// isConnRefused reports whether a dial failed because nothing is listening at the address.
 func isConnRefused(err error) bool {
 	return errors.Is(err, syscall.ECONNREFUSED) || isWindowsError(err, winConnRefused)
 }
 
-// isPeerAbsent reports whether a dial failed as it does when no process is listening at the
-// address, or the host is down.
+// isPeerAbsent reports whether a dial error suggests that no process is listening at the address,
+// or that the host is down.
 func isPeerAbsent(err error) bool {
 	return isConnRefused(err) || isTimeout(err) ||
 		errors.Is(err, syscall.EHOSTUNREACH) || isWindowsError(err, winHostUnreach)
 }
 
-// isConnReset reports whether the other side has closed a connection that was in use.
+// isConnReset reports whether err means that the peer closed a connection that was in use.
 func isConnReset(err error) bool {
 	return errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) ||
 		isWindowsError(err, winConnAborted, winConnReset, winShutdown)
 }
 
+// isWindowsError reports whether the process runs on Windows and err has one of the given codes.
 func isWindowsError(err error, codes ...syscall.Errno) bool {
 	var code syscall.Errno
 	return runtime.GOOS == "windows" && errors.As(err, &code) && slices.Contains(codes, code)
 }
 
-// contextError returns why ctx ended, or nil if it has not: ErrShutdown, or the error of ctx with the cause that its owner gave.
-// If its deadline has passed, the result is an ErrTimeout as well.
+// contextError returns the reason why ctx ended, or nil if it has not ended. The reason is either
+// ErrShutdown, or ctx.Err() combined with any cause that the context's owner supplied. If the
+// deadline has passed, the result also matches ErrTimeout.
 func contextError(ctx context.Context) error {
 	err, cause := ctx.Err(), context.Cause(ctx)
 	switch {
@@ -298,5 +313,5 @@ func contextError(ctx context.Context) error {
 	return cause
 }
 
-// maxUserBroadcasts is how many messages a Broadcaster holds at most.
+// maxUserBroadcasts is the maximum number of messages that a Broadcaster queues.
 const maxUserBroadcasts = 8192

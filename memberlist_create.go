@@ -1,5 +1,8 @@
 package memberlist
 
+// This file implements Create. It validates and normalizes the Config, warns about likely mistakes,
+// opens the transport, connects the node's components, and starts them.
+
 import (
 	"cmp"
 	"errors"
@@ -12,20 +15,29 @@ import (
 	"time"
 )
 
-// Create starts a node and returns it. The node is alone until it joins others or others join it. Create copies conf; see
-// [Config].
+// Create starts a node and returns it. The node is the only member of its cluster until it joins
+// other nodes or they join it. Create copies conf; see [Config] for what remains shared.
 //
-// Create calls AttachMemberlist if the Delegate is an [AttachableDelegate], then Delegate.NodeMeta and
-// AliveDelegate.NotifyAlive for this node. It returns after EventDelegate.NotifyJoin has been called for this node.
+// Create calls AttachMemberlist if the Delegate is an [AttachableDelegate], and then calls
+// Delegate.NodeMeta and AliveDelegate.NotifyAlive for the local node. It returns after
+// EventDelegate.NotifyJoin has been called for the local node. If the AliveDelegate rejects the
+// local node, Create still succeeds, but the node starts as if it had left: it is not a member, and
+// Join tries again to make it one.
 //
-// Create fails if the configuration is invalid, the sockets cannot be opened, the metadata is too long ([ErrTooLarge]),
-// this node's address is in none of Config.CIDRsAllowed ([ErrRejected]), Config.Transport was shut down or serves
-// another node, or an [AttachableDelegate] objects. After a failure nothing is left running, and Config.Transport is
-// still open and can be passed to Create again. If this node's own AliveDelegate refuses it, Create succeeds, but the
-// node starts as one that has left: it is not a member, and Join tries again.
+// Create fails if:
+//
+//   - the configuration is invalid,
+//   - the sockets cannot be opened,
+//   - the metadata is too large ([ErrTooLarge]),
+//   - the node's address is outside Config.CIDRsAllowed ([ErrRejected]),
+//   - Config.Transport was shut down or is in use by another node, or
+//   - AttachMemberlist returns an error.
+//
+// After a failure, nothing is left running. Config.Transport remains open and can be passed to
+// Create again.
 func Create(conf *Config) (*Memberlist, error) { return create(conf, newRandomFor(conf)) }
 
-// create is Create with the random numbers of the protocol.
+// create implements Create, with random as the protocol's source of randomness.
 func create(conf *Config, random *rand.Rand) (*Memberlist, error) {
 	if err := conf.validate(); err != nil {
 		return nil, err
@@ -45,14 +57,15 @@ func create(conf *Config, random *rand.Rand) (*Memberlist, error) {
 	bindPort, advertisePort := original.BindPort, original.AdvertisePort
 	conf.writeBack()
 	if err := m.start(); err != nil {
-		m.shutdown(original.Transport == nil) // that of the caller stays open, since nothing has been read from it yet
+		// A transport from the caller can stay open, because nothing has been read from it yet.
+		m.shutdown(original.Transport == nil)
 		original.BindPort, original.AdvertisePort = bindPort, advertisePort
 		return nil, err
 	}
 	return m, nil
 }
 
-// newMemberlist makes a node with an open transport, of which no goroutine runs yet.
+// newMemberlist returns a node with an open transport, without starting any of its goroutines.
 func newMemberlist(conf *Config, log *logger, random *rand.Rand) (*Memberlist, error) {
 	m := &Memberlist{nodeDeps: newNodeDeps(conf, log)}
 	transport, err := openTransport(conf, log)
@@ -67,7 +80,7 @@ func newMemberlist(conf *Config, log *logger, random *rand.Rand) (*Memberlist, e
 	return m, nil
 }
 
-// buildComponents makes the parts of the node, each after those that it uses.
+// buildComponents creates the node's components in dependency order.
 func (m *Memberlist) buildComponents(random *rand.Rand) {
 	core := newCore(m.config, random)
 	m.broadcasts = core.gossip.updateQueue()
@@ -80,7 +93,7 @@ func (m *Memberlist) buildComponents(random *rand.Rand) {
 	m.streams = &streamManager{
 		nodeDeps: m.nodeDeps, framer: m.outbound.framer, transport: m.transport, engine: m.engine,
 		announcer:    m.announcer,
-		inboundSlots: newStreamBudget(maxStreams, 0), responderSlots: newStreamBudget(maxPushPulls-1, 0), // one may be beyond that
+		inboundSlots: newStreamBudget(maxStreams, 0), responderSlots: newStreamBudget(maxPushPulls-1, 0), // one more may exceed it
 		memory: newStreamBudget(maxStreamMemory, streamMemoryAllowance), deliveryMemory: newStreamBudget(maxDeliveryMemory, 0),
 	}
 	m.inbound = &inbound{
@@ -103,14 +116,14 @@ func (m *Memberlist) buildComponents(random *rand.Rand) {
 	m.engine.runEffects, m.dispatcher.onDelegate = m.runner.run, m.attachLate
 }
 
-// openTransport returns the configured transport, or opens one on the bind address.
+// openTransport returns Config.Transport, or opens a transport on the bind address if that is nil.
 func openTransport(conf *Config, log *logger) (Transport, error) {
 	if conf.Transport != nil {
 		return conf.Transport, nil
 	}
 	t, err := listen(conf, log)
 	if conf.BindPort != 0 && conf.BindPort == int(conf.autoPort) && errors.Is(err, syscall.EADDRINUSE) {
-		conf.BindPort = 0 // another node has it, from the same Config
+		conf.BindPort = 0 // in use by another node created from the same Config
 		t, err = listen(conf, log)
 	}
 	if err != nil {
@@ -122,17 +135,18 @@ func openTransport(conf *Config, log *logger) (Transport, error) {
 		log.write(portChosen, port)
 	}
 	if conf.TLS != nil {
-		conf.Transport = t // in the copy of the node
+		conf.Transport = t // conf is the node's copy
 	}
 	return t, nil
 }
 
-// listeningTransport is a transport that Create can make.
+// listeningTransport is a transport that Create can open itself.
 type listeningTransport interface {
 	Transport
 	GetAutoBindPort() int
 }
 
+// listen opens a TLSTransport if conf.TLS is set, and a NetTransport otherwise.
 func listen(conf *Config, log *logger) (listeningTransport, error) {
 	if conf.TLS == nil {
 		return openNetTransport(&NetTransportConfig{
@@ -147,13 +161,13 @@ func listen(conf *Config, log *logger) (listeningTransport, error) {
 	return NewTLSTransport(&c)
 }
 
-// start starts to receive, starts the timer, and adds the node to its own table. It fails only before anything is
-// received, so that a transport of the caller's can be used again.
+// start begins receiving, starts the timer goroutine, and adds the local node to the member table.
+// It can fail only before anything has been received, so that the caller can reuse its transport.
 func (m *Memberlist) start() error {
 	if err := m.dispatcher.attachDelegates(m); err != nil {
 		return err
 	}
-	if m.lifecycle.isShutdown() { // by the delegate
+	if m.lifecycle.isShutdown() { // the delegate called Shutdown
 		return ErrShutdown
 	}
 	ip, port, err := m.announcer.resolveAddr()
@@ -182,6 +196,7 @@ func (m *Memberlist) start() error {
 	return nil
 }
 
+// newNodeDeps creates the dependencies that all components of a node share.
 func newNodeDeps(cfg *Config, log *logger) nodeDeps {
 	meter := &meter{emitter: newEmitter(cfg.MetricLabels, cfg.MetricSink)}
 	tasks := newTaskGroup()
@@ -189,8 +204,8 @@ func newNodeDeps(cfg *Config, log *logger) nodeDeps {
 	return nodeDeps{config: cfg, log: log, meter: meter, lifecycle: lc, tasks: tasks, dispatcher: newDispatcher(cfg, lc, log)}
 }
 
-// plaintextUse reports whether this node sends clear text, and whether it accepts it. The answer can change while the node
-// runs, with the keys.
+// plaintextUse reports whether the node sends plaintext and whether it accepts plaintext. The
+// result can change while the node runs, as the keys change.
 func (c *Config) plaintextUse() (sent, accepted bool) {
 	if _, secure := c.Transport.(*TLSTransport); secure || c.TLS != nil {
 		return false, false
@@ -199,7 +214,8 @@ func (c *Config) plaintextUse() (sent, accepted bool) {
 	return !hasKeys || !c.GossipVerifyOutgoing, !hasKeys || !c.GossipVerifyIncoming
 }
 
-// validate returns the first mistake that is known before anything is started, and changes nothing.
+// validate returns the first configuration error that can be detected before the node starts. It
+// does not modify c.
 func (c *Config) validate() error {
 	const (
 		badVersion = "protocol version '%d' too %s. Must be in range: [%d, %d]"
@@ -222,7 +238,8 @@ func (c *Config) validate() error {
 		return errTwoLogOutputs
 	case c.MinEncryptionVersion > boxUnpadded:
 		return fmt.Errorf("encryption version %d is not known: Config.MinEncryptionVersion can be 0 or 1", c.MinEncryptionVersion)
-	case c.MinEncryptionVersion > boxVersion(c.ProtocolVersion): // this node would refuse its own packets (W86)
+	// The node would reject its own packets (W86).
+	case c.MinEncryptionVersion > boxVersion(c.ProtocolVersion):
 		return newKindError(ErrVersion, "protocol version %d goes with encryption version %d, and Config.MinEncryptionVersion is %d",
 			c.ProtocolVersion, boxVersion(c.ProtocolVersion), c.MinEncryptionVersion)
 	case c.DelegateProtocolVersion < c.DelegateProtocolMin || c.DelegateProtocolVersion > c.DelegateProtocolMax:
@@ -246,10 +263,12 @@ func (c *Config) validate() error {
 	return nil
 }
 
-// minBufferSize is the least UDPBufferSize beside the label. Sealed as version 0, it leaves 80 bytes for broadcasts.
+// minBufferSize is the minimum UDPBufferSize, excluding the label. With encryption version 0, it
+// leaves 80 bytes for broadcasts.
 const minBufferSize = 128
 
-// warnLikelyMistakes logs settings that work, but hardly as they are meant. It is called before complete, which changes them.
+// warnLikelyMistakes logs settings that are valid but probably unintended. It must be called before
+// normalize, which changes those settings.
 func (c *Config) warnLikelyMistakes(log *logger) {
 	log.warnSuspiciousDurations(c)
 	for field, text := range map[string]string{"Name": c.Name, "Label": c.Label, "PeersFile": c.PeersFile, "DNSConfigPath": c.DNSConfigPath} {
@@ -273,8 +292,9 @@ func (c *Config) warnLikelyMistakes(log *logger) {
 	}
 }
 
-// warnUnusedBind logs if BindAddr or BindPort name another place than those at which the Transport listens. It looks up no name,
-// since Create would wait for the resolver.
+// warnUnusedBind logs a warning if BindAddr or BindPort does not match the addresses that the
+// Transport listens on. It does not resolve host names, because Create would have to wait for the
+// resolver.
 func (c *Config) warnUnusedBind(log *logger, listenAddrs []netip.AddrPort) {
 	host := strings.Trim(trimSpace(c.BindAddr), "[]")
 	var bindIPs []netip.Addr
@@ -282,7 +302,9 @@ func (c *Config) warnUnusedBind(log *logger, listenAddrs []netip.AddrPort) {
 		bindIPs = append(bindIPs, ip.Unmap().WithZone(""))
 	}
 	switch c.Transport.(type) {
-	case *NetTransport, *TLSTransport: // a type of the program that embeds one may have its own use for a name or a port
+	// An application's type that embeds one of these may have its own use for a host name or a
+	// port.
+	case *NetTransport, *TLSTransport:
 		if strings.EqualFold(host, "localhost") {
 			bindIPs = append(bindIPs, netip.AddrFrom4([4]byte{127, 0, 0, 1}), netip.IPv6Loopback())
 		}
@@ -297,15 +319,16 @@ func (c *Config) warnUnusedBind(log *logger, listenAddrs []netip.AddrPort) {
 	}
 }
 
-// normalize puts SecretKey into the keyring, fills in the fields whose zero value stands for a default, and replaces
-// values that the protocol cannot reckon with by the next ones that it can: the largest durations stand for never, and
-// would overflow. It is called once, after validate.
+// normalize adds SecretKey to the keyring, fills in the fields whose zero value means a default,
+// and clamps values to the range that the protocol can compute with. For example, the largest
+// durations mean "never" and would overflow. It is called once, after validate.
 func (c *Config) normalize() error {
 	if len(c.SecretKey) > 0 {
 		switch ring := c.Keyring; {
 		case ring == nil:
 			c.Keyring = &Keyring{secretKey: string(c.SecretKey)}
-		case ring.secretKey != "" && ring.secretKey != string(c.SecretKey): // it is that of another node, which keeps its keys
+		// The keyring was created for another node, whose keys must not change.
+		case ring.secretKey != "" && ring.secretKey != string(c.SecretKey):
 			c.Keyring, _ = NewKeyring(ring.GetKeys(), c.SecretKey)
 			c.Keyring.secretKey = string(c.SecretKey)
 		}
@@ -317,7 +340,7 @@ func (c *Config) normalize() error {
 		&c.ProbeInterval, &c.GossipInterval, &c.PushPullInterval,
 		&c.ReconnectInterval, &c.RejoinInterval, &c.QueueCheckInterval,
 	} {
-		if *interval > 0 { // else it is off
+		if *interval > 0 { // otherwise it is disabled
 			*interval = max(*interval, minPeriod)
 		}
 		*interval = clamp(*interval, 0, maxPeriod)
@@ -337,7 +360,9 @@ func (c *Config) normalize() error {
 	c.AwarenessMaxMultiplier = clamp(c.AwarenessMaxMultiplier, 1, maxFactor)
 	c.PushPullNodes = clamp(c.PushPullNodes, 1, maxFactor)
 	if zones, ok := c.NodeSelection.(*ZoneSelection); ok && zones != nil {
-		zones.Name = c.Name // with another one, the other zones would rely on this node in vain
+		// With a different name, other zones could rely on this node as a bridge although it does
+		// not act as one.
+		zones.Name = c.Name
 		c.NodeSelection = &ZoneSelection{Name: c.Name, Zone: zones.Zone, LocalZone: zones.LocalZone, BridgeShare: zones.BridgeShare}
 	}
 	c.AdvertiseAddr, c.Seeds = trimSpace(c.AdvertiseAddr), splitEntries(c.Seeds)
@@ -347,7 +372,8 @@ func (c *Config) normalize() error {
 	return nil
 }
 
-// warnInsecureSettings logs what others can read or forge although it is hardly meant. It is called after complete.
+// warnInsecureSettings logs settings that probably let others read or forge traffic by mistake. It
+// must be called after normalize.
 func (c *Config) warnInsecureSettings(log *logger) {
 	sent, accepted := c.plaintextUse()
 	if emptyKey := c.SecretKey != nil || c.Keyring != nil && c.Keyring.fromEmptyKey; emptyKey && sent && !c.EncryptionEnabled() {
@@ -365,23 +391,26 @@ func (c *Config) warnInsecureSettings(log *logger) {
 	c.Keyring.warnWeakKeys(log)
 }
 
-// maxFactor limits numbers of nodes and factors. No cluster is that large.
+// maxFactor caps the node counts and multipliers in a Config. No cluster is that large.
 const maxFactor = 1 << 20
 
-// warnWeakKeys logs the keys of the ring that are probably mistakes.
+// warnWeakKeys calls warnWeakKey for each key in the keyring.
 func (k *Keyring) warnWeakKeys(log *logger) {
 	for _, key := range k.load() {
 		warnWeakKey(log, key.key)
 	}
 }
 
+// warnWeakKey logs a warning if key is probably a mistake, such as undecoded text or a value that
+// is easy to guess.
 func warnWeakKey(log *logger, key []byte) {
 	if flaw := keyWarning(key); flaw != "" {
 		log.write(suspiciousKey, KeyFingerprint(key), flaw)
 	}
 }
 
-// watchFile keeps the ring in step with its file, if it has one, until Shutdown.
+// watchFile starts a goroutine that reloads the keyring from its file once per second until
+// Shutdown. It does nothing if the keyring does not have a file.
 func (k *Keyring) watchFile(deps *nodeDeps) {
 	if k == nil || k.file == nil {
 		return
@@ -403,8 +432,8 @@ func (k *Keyring) watchFile(deps *nodeDeps) {
 	})
 }
 
-// newRandomFor returns the random source for a new node. It is unpredictable unless the node runs on a
-// seeded MockNetwork.
+// newRandomFor returns the source of randomness for a new node. It is unpredictable unless the node
+// runs on a seeded MockNetwork.
 func newRandomFor(conf *Config) *rand.Rand {
 	if conf != nil {
 		if mock, ok := conf.Transport.(interface{ nodeRandom() *rand.Rand }); ok {

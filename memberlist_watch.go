@@ -1,5 +1,8 @@
 package memberlist
 
+// This file implements the methods that observe a node and its cluster: the Changes and Views
+// iterators, diagnostic snapshots, readiness (whether the node has settled), and metrics.
+
 import (
 	"cmp"
 	"context"
@@ -13,27 +16,33 @@ import (
 	"time"
 )
 
-// View is a list of members for programs that place data by it, as on a hash ring.
+// View is a member list for applications that use the members to place data, for example on a hash
+// ring.
 type View struct {
-	// Members are the nodes that are alive or suspect, this node included, in the order of their names. They are
-	// snapshots, as those of Memberlist.Members.
+	// Members holds the nodes that are alive or suspect, including the local node, sorted by name.
+	// As in Memberlist.Members, the nodes are shared snapshots.
 	Members []*Node
 
-	// ID is equal on all nodes whose lists have the same names and addresses.
+	// ID identifies the list. It is the same on all nodes whose lists have the same names and
+	// addresses.
 	ID uint64
 }
 
-// Changes returns the present members, this node first, and then each change: a node that joined, left or died, or an
-// update (see [EventDelegate]). It is the simplest way to follow a cluster:
+// Changes returns an iterator that yields the current members, starting with the local node, and
+// then each change: a node that joined, left, died or was updated (see [EventDelegate]). It is the
+// simplest way to follow a cluster:
 //
 //	for change := range list.Changes(ctx) {
 //		fmt.Println(change.Node.Name, "is", change.Node.State)
 //	}
 //
-// A loop that is slow holds nobody up. It gets the newest state of each member, and nothing of a node that came and went
-// in the meantime. A suspect is still a member, so only an [EventReasonDelegate] is told of suspicions. The loop ends with
-// ctx and with Shutdown. Any number of loops can run. It begins when Create has
-// introduced the node, so AttachMemberlist has to start it on a goroutine.
+// A slow loop does not delay anything else. It receives the latest state of each member, and skips
+// nodes that joined and left in the meantime. Suspicions are not reported, because a suspect is
+// still a member; use an [EventReasonDelegate] to see them.
+//
+// Any number of loops can run concurrently. A loop ends when ctx ends or the node shuts down. It
+// does not begin until Create has added the local node, so AttachMemberlist must run it on a
+// separate goroutine.
 func (m *Memberlist) Changes(ctx context.Context) iter.Seq[Change] {
 	return func(yield func(Change) bool) {
 		ctx, cancel := m.lifecycle.withShutdown(ctx)
@@ -57,7 +66,7 @@ func (m *Memberlist) Changes(ctx context.Context) iter.Seq[Change] {
 	}
 }
 
-// currentMemberEvents returns the members as if they had just joined.
+// currentMemberEvents returns a join event for each current member, as if it had just joined.
 func (ms *membership) currentMemberEvents(now instant) (all []event) {
 	for _, record := range ms.appendRecords(now, nil) {
 		if n := record.node; isMember(n.State) {
@@ -68,18 +77,22 @@ func (ms *membership) currentMemberEvents(now instant) (all []event) {
 	return all
 }
 
-// Views returns the present list of members, and then each time that it has changed the new one. It waits until nothing
-// has changed for three quarters of an interval, but at most for four intervals, so many changes together are one view
-// or two. No two views are less than an interval apart.
+// Views returns an iterator that yields the current member list, and then a new list whenever a
+// member has joined, left, died or moved to another address:
 //
 //	for view := range list.Views(ctx, time.Second) {
 //		place(view.Members)
 //	}
 //
-// A change is a member that joined, left, died or moved to another address. Metadata does not count; the EventDelegate
-// is told of it. Nodes get the same view at slightly different times, so placement is a hint and not a lock. The loop
-// ends with ctx and with Shutdown. Any number of loops can run. Like [Memberlist.Changes], the
-// loop begins once Create has added the local node.
+// Changes are debounced, so a burst of them produces only one or two views. Views waits until
+// nothing has changed for three quarters of interval, but for no longer than four intervals.
+// Consecutive views are at least one interval apart. Metadata updates do not produce a view; an
+// [EventDelegate] reports those.
+//
+// Nodes receive the same view at slightly different times, so treat the placement as a hint, not as
+// a lock.
+//
+// Any number of loops can run concurrently. They begin and end like those of [Memberlist.Changes].
 func (m *Memberlist) Views(ctx context.Context, interval time.Duration) iter.Seq[View] {
 	return func(yield func(View) bool) {
 		interval := min(interval, maxPeriod)
@@ -91,7 +104,8 @@ func (m *Memberlist) Views(ctx context.Context, interval time.Duration) iter.Seq
 		var lastID uint64
 		var yieldedAt time.Time
 		for m.lifecycle.abortReason(ctx) == nil {
-			changed := m.engine.viewChanged() // before the list is read, so that no change is missed
+			// Get the channel before reading the list, so that no change is missed.
+			changed := m.engine.viewChanged()
 			if view := newView(m.Members()); yieldedAt.IsZero() || view.ID != lastID {
 				lastID, yieldedAt = view.ID, time.Now()
 				if !yield(view) {
@@ -107,7 +121,8 @@ func (m *Memberlist) Views(ctx context.Context, interval time.Duration) iter.Seq
 	}
 }
 
-// debounceView waits until the next view may be shown.
+// debounceView waits until Views may yield the next view, given that it yielded the previous one at
+// yieldedAt.
 func (m *Memberlist) debounceView(ctx context.Context, interval time.Duration, yieldedAt time.Time) {
 	deadline := time.After(4 * interval)
 	for {
@@ -123,6 +138,7 @@ func (m *Memberlist) debounceView(ctx context.Context, interval time.Duration, y
 	}
 }
 
+// newView sorts members by name, in place, and returns them as a View.
 func newView(members []*Node) View {
 	v := View{Members: members}
 	slices.SortFunc(members, func(a, b *Node) int { return strings.Compare(a.Name, b.Name) })
@@ -132,9 +148,10 @@ func newView(members []*Node) View {
 	return v
 }
 
-// Snapshot returns everything that this node knows about every node: the members, and the nodes that died or left and
-// are still in the member table. The result is consistent and sorted by name. Snapshot is meant for diagnosis; Members
-// is cheaper.
+// Snapshot returns everything that the local node knows about each node in its member table: the
+// members, and the nodes that died or left but have not been removed yet. The result is a
+// consistent snapshot, sorted by name. It is intended for diagnostics; [Memberlist.Members] is
+// cheaper.
 func (m *Memberlist) Snapshot() []NodeStatus {
 	all := m.preallocStatuses()
 	m.engine.read(func(c *core, now instant) { all = c.appendStatuses(all, m.engine.wallEpoch(now)) })
@@ -145,49 +162,61 @@ func (m *Memberlist) Snapshot() []NodeStatus {
 	return all
 }
 
-// preallocStatuses returns an empty list with room for all nodes, so that no memory is allocated under the lock of the node.
+// preallocStatuses returns an empty slice with capacity for all nodes, so that filling it does not
+// allocate while the node's lock is held.
 func (m *Memberlist) preallocStatuses() []NodeStatus {
-	const headroom = 64 // that join in the meantime
+	const headroom = 64 // for nodes that join in the meantime
 	return make([]NodeStatus, 0, int(m.engine.view.clusterSize.Load())+headroom)
 }
 
-// Lost returns the members that died and for which this node still searches, in the order of their names, for as long
-// as Config.ReconnectTimeout. In the result, Since is when a node died, LastAck when it last answered this node,
-// Accusers names who declared it dead, and Deadline is when the search for it ends. [Memberlist.Forget] ends it at
-// once.
+// Lost returns the dead nodes that the local node is still trying to reconnect to, sorted by name.
+// Reconnect attempts last for Config.ReconnectTimeout, unless [Memberlist.Forget] ends them sooner.
+//
+// In each result, Since is when the node died, LastAck is when it last responded to the local node,
+// Accusers names the node that declared it dead, and Deadline is when the reconnect attempts end.
 func (m *Memberlist) Lost() []NodeStatus {
 	var all []NodeStatus
 	m.engine.read(func(c *core, now instant) { all = c.lostStatuses(now, m.engine.wallEpoch(now)) })
 	return all
 }
 
-// SettleOptions say when a node has settled. The zero value stands for the defaults.
+// SettleOptions defines when a node counts as settled; see [Memberlist.WaitSettled]. The zero value
+// selects the defaults.
 type SettleOptions struct {
-	// MinMembers is how many members there must be, including this node. Less than 1: 1.
+	// MinMembers is the required number of members, including the local node. A value below 1 means
+	// 1.
 	MinMembers int
 
-	// Quiet is the time for which this node must have known the cluster: it has known MinMembers members, no other node
-	// has told it of members that it missed, and none has shown that its view differs, except by news. Members show
-	// their views when they answer probes. If Quiet is below twice Config.ProbeInterval, it may pass without an answer.
-	// Zero or less: twice Config.ProbeInterval, ten times Config.GossipInterval or one second, whichever is longest.
+	// Quiet is how long the local node must have known the cluster. Throughout that time it must
+	// have known MinMembers members, must not have learned from a peer about members that it had
+	// missed, and must not have seen a peer whose view differs, other than by recent membership
+	// updates. Peers reveal their views when they ack probes, so a period shorter than twice
+	// Config.ProbeInterval may pass without any ack.
+	//
+	// Zero or less means the longest of twice Config.ProbeInterval, ten times
+	// Config.GossipInterval, and one second.
 	Quiet time.Duration
 }
 
-// WaitSettled waits until this node has settled: it knows the cluster, which has at least MinMembers members, and has
-// known it for the time Quiet. If the node is alone and has Seeds, a SeedSource or a PeersFile, it has not settled
-// until the library has tried these once. A name that cannot be looked up delays that, until half a minute after
-// Create. A node that has settled stays so until it leaves: WaitSettled then returns at once, like
-// [Memberlist.Settled], even if members have gone since. NumMembers says how many there are.
+// WaitSettled waits until the local node has settled, which means that it knows a cluster of at
+// least o.MinMembers members and has known it for o.Quiet. The cluster does not have to stop
+// changing: once the node knows its peers, metadata updates and later joins and leaves do not delay
+// it.
 //
-// The cluster may change all the time: metadata, and nodes that come or go later, do not hold up a node that knows the
-// others.
+// A node that is alone and has Seeds, a SeedSource or a PeersFile does not settle until it has
+// tried them once. A name that cannot be resolved delays this, for up to 30 seconds after Create.
 //
-// The views of two nodes can differ permanently, for example when one refuses a member that the other has. WaitSettled
-// ignores such a difference once an exchange has changed nothing, and after the time between two periodic exchanges at
-// the latest. Members that run hashicorp/memberlist do not show their views, so WaitSettled does not wait for them.
+// A settled node stays settled until it leaves, even if members disappear. WaitSettled then returns
+// immediately, and [Memberlist.Settled] remains true. Use [Memberlist.NumMembers] for the current
+// cluster size.
 //
-// If ctx ends first, the error says how many members there are; after a deadline errors.Is finds [ErrTimeout]. After
-// Leave the error is [ErrLeft], after Shutdown [ErrShutdown].
+// The views of two nodes can differ permanently, for example if one of them rejects a member that
+// the other accepts. WaitSettled ignores such a difference once a state exchange has failed to
+// change anything, and at the latest after the time between two periodic push/pulls. It does not
+// wait for hashicorp/memberlist nodes, because they do not reveal their views.
+//
+// If ctx ends first, the error reports the number of members, and matches [ErrTimeout] if the
+// deadline passed. WaitSettled returns [ErrLeft] after Leave, and [ErrShutdown] after Shutdown.
 func (m *Memberlist) WaitSettled(ctx context.Context, o SettleOptions) error {
 	if err := m.lifecycle.checkRunning(); err != nil {
 		return err
@@ -200,22 +229,25 @@ func (m *Memberlist) WaitSettled(ctx context.Context, o SettleOptions) error {
 	return m.settle.wait(ctx, o)
 }
 
-// Settled reports whether this node has settled, according to the options of the latest call of
-// [Memberlist.WaitSettled], or by the defaults if there was none. Once it is true for some options, it remains true for
-// these until Leave or Shutdown, whatever happens to other members, and WaitSettled returns at once. So in a readiness
-// probe, the death of one member does not make the others unready. It never blocks.
+// Settled reports whether the local node has settled, using the options from the latest call to
+// [Memberlist.WaitSettled], or the defaults if there was no such call. It never blocks.
 //
-// [Memberlist.SettledBy] has options of its own, and [Memberlist.ReadyHandler] answers readiness probes.
+// Once Settled is true for a set of options, it remains true for those options until Leave or
+// Shutdown, whatever happens to other members, and WaitSettled returns immediately. In a readiness
+// probe, the failure of one member therefore does not make the others unready.
+//
+// [Memberlist.SettledBy] takes explicit options, and [Memberlist.ReadyHandler] serves readiness
+// probes.
 func (m *Memberlist) Settled() bool { return m.settle.isSettled(*m.settle.waitOptions.Load()) }
 
-// SettledBy is like [Memberlist.Settled] with options of its own, whatever WaitSettled was called with. Use the same
-// ones at each call.
+// SettledBy is like [Memberlist.Settled], but uses o instead of the options from WaitSettled. Pass
+// the same options in every call.
 func (m *Memberlist) SettledBy(o SettleOptions) bool {
 	return m.settle.isSettled(m.settle.withDefaults(o))
 }
 
-// ReadyHandler answers readiness probes, such as those of Kubernetes: with status 200 if [Memberlist.SettledBy] is true
-// for the options, and with 503 if not.
+// ReadyHandler returns an HTTP handler for readiness probes, such as those of Kubernetes. It
+// responds with status 200 if [Memberlist.SettledBy] is true for o, and with 503 otherwise.
 func (m *Memberlist) ReadyHandler(o SettleOptions) http.Handler {
 	m.log.warnSuspiciousDurations(&o)
 	o = m.settle.withDefaults(o)
@@ -230,16 +262,20 @@ func (m *Memberlist) ReadyHandler(o SettleOptions) http.Handler {
 	})
 }
 
+// settleTracker decides whether the local node has settled, and remembers the options for which it
+// has.
 type settleTracker struct {
 	nodeDeps
 	engine         *engine
-	defaultQuiet   time.Duration                 // unless another time is asked for
-	waitOptions    atomic.Pointer[SettleOptions] // of the latest WaitSettled
-	handlerOptions atomic.Pointer[SettleOptions] // of the latest ReadyHandler; nil if there is none
+	defaultQuiet   time.Duration                 // default for SettleOptions.Quiet
+	waitOptions    atomic.Pointer[SettleOptions] // from the latest WaitSettled
+	handlerOptions atomic.Pointer[SettleOptions] // from the latest ReadyHandler, or nil
 
 	mu struct {
 		sync.Mutex
-		settled map[SettleOptions]instant // since when the node was a member when it settled by these
+		// settled holds the options for which the node has settled. Each value is the time at which
+		// the node became a member, so leaving and rejoining invalidates the entry.
+		settled map[SettleOptions]instant
 	}
 }
 
@@ -251,7 +287,8 @@ func newSettleTracker(deps nodeDeps, e *engine) *settleTracker {
 	return st
 }
 
-// withDefaults sets the defaults. Who waits looks again after the time of quiet, so it has a minimum.
+// withDefaults returns o with the defaults filled in. It enforces a minimum for Quiet, because
+// waiters poll at that interval.
 func (s *settleTracker) withDefaults(o SettleOptions) SettleOptions {
 	o.MinMembers = max(o.MinMembers, 1)
 	if o.Quiet <= 0 {
@@ -261,8 +298,9 @@ func (s *settleTracker) withDefaults(o SettleOptions) SettleOptions {
 	return o
 }
 
-// timeToSettle returns the minimum time until the node has settled, or 0 if it has. A caller that checks again after that time
-// misses nothing: if there are too few members, the quiet time begins when there are enough.
+// timeToSettle returns the minimum time until the node can settle, or 0 if it has settled. A caller
+// can sleep that long without missing anything: if there are too few members, the quiet period
+// starts only when there are enough.
 func (o SettleOptions) timeToSettle(v viewAge) time.Duration {
 	if v.numMembers < o.MinMembers || v.awaitingSeeds {
 		return o.Quiet
@@ -271,11 +309,14 @@ func (o SettleOptions) timeToSettle(v viewAge) time.Duration {
 	return max(quietLeft, min(o.Quiet-v.sinceMismatch, quietLeft+v.pushPullInterval), 0)
 }
 
+// view returns the core's report on how long the local node has known the cluster.
 func (s *settleTracker) view(o SettleOptions) (v viewAge) {
 	s.engine.read(func(c *core, now instant) { v = c.viewAge(now, o.MinMembers) })
 	return v
 }
 
+// wait polls until the node has settled for o. It fails if the node leaves or shuts down, or if ctx
+// ends.
 func (s *settleTracker) wait(ctx context.Context, o SettleOptions) error {
 	for {
 		v := s.view(o)
@@ -293,7 +334,7 @@ func (s *settleTracker) wait(ctx context.Context, o SettleOptions) error {
 	}
 }
 
-// timeoutError returns the error for a view that has not settled.
+// timeoutError returns the error for a wait that timed out before the node settled.
 func (o SettleOptions) timeoutError(v viewAge) error {
 	differed := ""
 	if v.sinceMismatch < v.sinceChange {
@@ -303,9 +344,12 @@ func (o SettleOptions) timeoutError(v viewAge) error {
 		v.numMembers, o.MinMembers, v.sinceChange.Round(time.Millisecond), differed)
 }
 
-// maxSettledOptions is for how many options it is remembered that the node has settled. Callers should use few.
+// maxSettledOptions is the maximum number of distinct options for which a settleTracker remembers
+// that the node has settled. Callers should use only a few.
 const maxSettledOptions = 1000
 
+// isSettled reports whether the node has settled for o, and remembers a positive result for as long
+// as the node remains a member.
 func (s *settleTracker) isSettled(o SettleOptions) bool {
 	var since instant
 	var inCluster bool
@@ -316,7 +360,7 @@ func (s *settleTracker) isSettled(o SettleOptions) bool {
 	s.mu.Lock()
 	settledSince, known := s.mu.settled[o]
 	s.mu.Unlock()
-	if known && settledSince == since { // the usual case, in which nobody looks at all members
+	if known && settledSince == since { // the common case, which avoids scanning all members
 		return true
 	}
 	if v := s.view(o); v.left || v.joinedAt != since || o.timeToSettle(v) > 0 {
@@ -331,13 +375,13 @@ func (s *settleTracker) isSettled(o SettleOptions) bool {
 	return true
 }
 
-// unreadyReason says why a readiness probe fails, or nothing if it succeeds. Without a ReadyHandler, the options of
-// WaitSettled count.
+// unreadyReason returns the reason why a readiness probe would fail, or "" if it would succeed. If
+// there is no ReadyHandler, it uses the options from WaitSettled.
 func (s *settleTracker) unreadyReason() string {
 	return s.unsettledReason(*cmp.Or(s.handlerOptions.Load(), s.waitOptions.Load()))
 }
 
-// unsettledReason says what is missing until the node has settled, or nothing if it has.
+// unsettledReason returns the reason why the node has not settled for o, or "" if it has.
 func (s *settleTracker) unsettledReason(o SettleOptions) string {
 	if s.isSettled(o) {
 		return ""
@@ -355,9 +399,9 @@ func (s *settleTracker) unsettledReason(o SettleOptions) string {
 	return "the members changed a moment ago"
 }
 
-// Metrics returns everything that this node has counted since Create, and the current values of what it measures.
-// Metrics with the same name are adjacent. The method works with and without Config.MetricSink, blocks for microseconds
-// at most, and may be called after Shutdown.
+// Metrics returns the node's counters, accumulated since Create, and the current values of its
+// gauges. Metrics with the same name are adjacent. It works with or without Config.MetricSink,
+// blocks for at most microseconds, and may be called after Shutdown.
 func (m *Memberlist) Metrics() []Metric {
 	all := make([]Metric, 0, 64)
 	m.EachMetric(func(name, help, kind, unit string, value float64, labels []string) {
@@ -366,11 +410,11 @@ func (m *Memberlist) Metrics() []Metric {
 	return all
 }
 
-// EachMetric calls yield with the fields of each [Metric], on the calling goroutine. The method has only built-in
-// types, so that a package which does not import this one can accept a Memberlist as an interface. The collectors for
-// Prometheus and OpenTelemetry do that.
+// EachMetric calls yield with the fields of each [Metric], on the calling goroutine. Its signature
+// uses only built-in types, so that a package can accept a Memberlist through an interface without
+// importing this package. The Prometheus and OpenTelemetry collectors do this.
 //
-// A Config.Transport that has this method adds its values to those of the node.
+// If Config.Transport also has an EachMetric method, its metrics are included.
 func (m *Memberlist) EachMetric(yield func(name, help, kind, unit string, value float64, labels []string)) {
 	put := func(name, help, kind, unit string, value float64, label ...string) {
 		yield("memberlist_"+name, help, kind, unit, value, m.meter.labelsWith(label))
@@ -386,7 +430,8 @@ func (m *Memberlist) EachMetric(yield func(name, help, kind, unit string, value 
 	for i, kind := range dropKinds {
 		put("dropped_total", dropHelp, "counter", "", float64(m.meter.dropped[i].Load()), "kind", kind)
 	}
-	for _, w := range append(m.log.lastWarnings(), logWindow{event: new(logEvent)}) { // collectors want the metric before the first warning
+	// Add an empty entry, because collectors need the metric to exist before the first warning.
+	for _, w := range append(m.log.lastWarnings(), logWindow{event: new(logEvent)}) {
 		put("warnings_total", "Warnings and errors in the log.", "counter", "", float64(w.numWarnings), "kind", w.event.kind)
 	}
 	m.eachGauge(func(name, help, unit string, value float64, label ...string) {
@@ -425,10 +470,12 @@ func (m *Memberlist) eachGauge(put func(name, help, unit string, value float64, 
 	put("streams_memory_bytes", "Memory that streams hold beyond their base allowance.", "bytes", float64(m.streams.memory.inUse()))
 	put("push_pull_sent_size_bytes", "Approximate size of this node's state in a push/pull.", "bytes", float64(m.meter.localStateSize.Load()))
 	put("push_pull_last_success_seconds", "Unix time of the last successful push/pull or delta sync, or 0.", "seconds", unixSeconds(m.streams.lastExchangeAt()))
-	// The time of the last use of each key: one query of all nodes shows whether a key can be removed.
+	// Report when each key was last used, so that a single query across all nodes shows whether a
+	// key can be removed.
 	keys := m.KeyringStatus()
 	if len(keys) == 0 {
-		keys = []KeyStatus{{}} // collectors want the same metrics before and after the first key
+		// Collectors need the same metrics before and after the first key is added.
+		keys = []KeyStatus{{}}
 	}
 	for _, key := range keys {
 		put("key_last_used_seconds", "Unix time at which a key last decrypted a message, or 0.",
