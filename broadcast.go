@@ -65,26 +65,6 @@ type Broadcaster struct {
 
 var _ AttachableDelegate = (*Broadcaster)(nil)
 
-// broadcasterState is the state of a Broadcaster that is attached to a node.
-type broadcasterState struct {
-	node       *Memberlist
-	queue      *TransmitLimitedQueue
-	receiveSem chan struct{} // held while Receive runs
-
-	mu struct {
-		sync.Mutex
-		// newer holds the keys that the application has broadcast during the current call to
-		// Receive. It is nil while Receive is not running.
-		newer map[string]bool
-		// agedAt is when the queue was last empty, or last trimmed by expireIfAlone.
-		agedAt time.Time
-	}
-}
-
-// minExpiryInterval is the minimum time for which a node without peers keeps queued messages; see
-// expireIfAlone.
-const minExpiryInterval = 100 * time.Millisecond
-
 var (
 	errDelegateInUse = errors.New("Config.Delegate serves another node already")
 	errNotAttached   = errors.New("memberlist: the Broadcaster has no node yet: set it as Config.Delegate first")
@@ -123,46 +103,6 @@ func (b *Broadcaster) Broadcast(key string, msg []byte) error {
 	return nil
 }
 
-// queueLocal queues a message from the local application. It returns false if the queue is full.
-func (s *broadcasterState) queueLocal(key string, msg []byte) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.queue.NumQueued() >= maxUserBroadcasts && !s.queue.has(key) && !s.expireIfAlone() {
-		return false
-	}
-	if s.mu.newer != nil {
-		s.mu.newer[key] = true
-	}
-	s.queueMessage(key, msg)
-	return true
-}
-
-// expireIfAlone drops the older half of a full queue if the node has no peers, and reports whether
-// it did. Gossip does not drain the queue of such a node, which keeps recent messages for the first
-// member that joins. A sudden burst can still fill the queue, as it can in a cluster. The caller
-// must hold s.mu.
-func (s *broadcasterState) expireIfAlone() bool {
-	if s.node.NumMembers() > 1 || time.Since(s.mu.agedAt) < minExpiryInterval {
-		return false
-	}
-	s.mu.agedAt = time.Now()
-	s.queue.keepNewest(maxUserBroadcasts / 2)
-	return true
-}
-
-// queueMessage adds a message to the queue, replacing any message with the same non-empty key. The
-// caller must hold s.mu.
-func (s *broadcasterState) queueMessage(key string, msg []byte) {
-	if s.queue.NumQueued() == 0 {
-		s.mu.agedAt = time.Now()
-	}
-	if key == "" {
-		s.queue.queueUnique(msg)
-	} else {
-		s.queue.queueNamed(key, msg, finishedFunc(nil))
-	}
-}
-
 // AttachMemberlist implements [AttachableDelegate].
 func (b *Broadcaster) AttachMemberlist(m *Memberlist) error {
 	prev := b.attached.Load()
@@ -175,13 +115,6 @@ func (b *Broadcaster) AttachMemberlist(m *Memberlist) error {
 		return errDelegateInUse
 	}
 	return nil
-}
-
-// attachLate attaches d to m if d is a Broadcaster that the application set after Create.
-func (m *Memberlist) attachLate(d Delegate) {
-	if b, ok := d.(*Broadcaster); ok && b.attached.Load() == nil {
-		_ = b.AttachMemberlist(m) // fails if another goroutine attached it first
-	}
 }
 
 // NodeMeta implements [Delegate].
@@ -212,32 +145,6 @@ func (b *Broadcaster) NotifyMsg(msg []byte) {
 	}
 }
 
-// trackNewerKeys starts recording in newer the keys that the application broadcasts. A nil map
-// stops the recording.
-func (s *broadcasterState) trackNewerKeys(newer map[string]bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.mu.newer = newer
-}
-
-// rebroadcast queues a received message, unless the application has since broadcast a newer message
-// with the same key. If the queue is full, it evicts the message that has been sent most often.
-func (s *broadcasterState) rebroadcast(key string, msg []byte) {
-	if limit := s.node.BroadcastLimit(); len(msg) > limit {
-		s.node.log.write(userMessageTooLong, len(msg), limit)
-		return
-	}
-	s.mu.Lock()
-	if key == "" || !s.mu.newer[key] {
-		s.queueMessage(key, msg)
-	}
-	s.mu.Unlock()
-	if excess := s.queue.NumQueued() - maxUserBroadcasts; excess > 0 {
-		s.queue.Prune(maxUserBroadcasts)
-		s.node.meter.drop(dropKindBroadcast, excess)
-	}
-}
-
 // GetBroadcasts implements [Delegate].
 func (b *Broadcaster) GetBroadcasts(overhead, limit int) [][]byte {
 	s := b.attached.Load()
@@ -259,5 +166,98 @@ func (b *Broadcaster) LocalState(bool) []byte {
 func (b *Broadcaster) MergeRemoteState(state []byte, _ bool) {
 	if b.Merge != nil {
 		b.Merge(state)
+	}
+}
+
+// broadcasterState is the state of a Broadcaster that is attached to a node.
+type broadcasterState struct {
+	node       *Memberlist
+	queue      *TransmitLimitedQueue
+	receiveSem chan struct{} // held while Receive runs
+
+	mu struct {
+		sync.Mutex
+		// newer holds the keys that the application has broadcast during the current call to
+		// Receive. It is nil while Receive is not running.
+		newer map[string]bool
+		// agedAt is when the queue was last empty, or last trimmed by expireIfAlone.
+		agedAt time.Time
+	}
+}
+
+// minExpiryInterval is the minimum time for which a node without peers keeps queued messages; see
+// expireIfAlone.
+const minExpiryInterval = 100 * time.Millisecond
+
+// queueLocal queues a message from the local application. It returns false if the queue is full.
+func (s *broadcasterState) queueLocal(key string, msg []byte) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.queue.NumQueued() >= maxUserBroadcasts && !s.queue.has(key) && !s.expireIfAlone() {
+		return false
+	}
+	if s.mu.newer != nil {
+		s.mu.newer[key] = true
+	}
+	s.queueMessage(key, msg)
+	return true
+}
+
+// expireIfAlone drops the older half of a full queue if the node has no peers, and reports whether
+// it did. Gossip does not drain the queue of such a node, which keeps recent messages for the first
+// member that joins. A sudden burst can still fill the queue, as it can in a cluster. The caller
+// must hold s.mu.
+func (s *broadcasterState) expireIfAlone() bool {
+	if s.node.NumMembers() > 1 || time.Since(s.mu.agedAt) < minExpiryInterval {
+		return false
+	}
+	s.mu.agedAt = time.Now()
+	s.queue.keepNewest(maxUserBroadcasts / 2)
+	return true
+}
+
+// rebroadcast queues a received message, unless the application has since broadcast a newer message
+// with the same key. If the queue is full, it evicts the message that has been sent most often.
+func (s *broadcasterState) rebroadcast(key string, msg []byte) {
+	if limit := s.node.BroadcastLimit(); len(msg) > limit {
+		s.node.log.write(userMessageTooLong, len(msg), limit)
+		return
+	}
+	s.mu.Lock()
+	if key == "" || !s.mu.newer[key] {
+		s.queueMessage(key, msg)
+	}
+	s.mu.Unlock()
+	if excess := s.queue.NumQueued() - maxUserBroadcasts; excess > 0 {
+		s.queue.Prune(maxUserBroadcasts)
+		s.node.meter.drop(dropKindBroadcast, excess)
+	}
+}
+
+// queueMessage adds a message to the queue, replacing any message with the same non-empty key. The
+// caller must hold s.mu.
+func (s *broadcasterState) queueMessage(key string, msg []byte) {
+	if s.queue.NumQueued() == 0 {
+		s.mu.agedAt = time.Now()
+	}
+	if key == "" {
+		s.queue.queueUnique(msg)
+	} else {
+		s.queue.queueNamed(key, msg, finishedFunc(nil))
+	}
+}
+
+// trackNewerKeys starts recording in newer the keys that the application broadcasts. A nil map
+// stops the recording.
+func (s *broadcasterState) trackNewerKeys(newer map[string]bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.mu.newer = newer
+}
+
+// attachLate attaches d to m if d is a Broadcaster that the application set after Create.
+func (m *Memberlist) attachLate(d Delegate) {
+	if b, ok := d.(*Broadcaster); ok && b.attached.Load() == nil {
+		_ = b.AttachMemberlist(m) // fails if another goroutine attached it first
 	}
 }

@@ -69,6 +69,9 @@ var (
 	ErrRejected = errors.New("rejected")
 )
 
+// maxUserBroadcasts is the maximum number of messages that a Broadcaster queues.
+const maxUserBroadcasts = 8192
+
 // sizeError is the type of ErrTooLarge. Package lwwmap does not import this package, so it
 // recognizes the error by its TooLarge method.
 type sizeError struct{}
@@ -88,25 +91,6 @@ var (
 	errUpdateTimeout = newKindError(ErrTimeout, "timeout waiting for update broadcast")
 	errForgetTimeout = newKindError(ErrTimeout, "timeout waiting for the news of a forgotten node to spread")
 )
-
-// kindError is an error that matches another error, usually a sentinel, in errors.Is and errors.As
-// without including that error's message in its own.
-type kindError struct {
-	err  error // the message, and any causes wrapped with %w
-	kind error
-}
-
-// newKindError formats an error like fmt.Errorf, including %w, and makes it match kind in
-// errors.Is.
-func newKindError(kind error, format string, args ...any) error {
-	return &kindError{err: fmt.Errorf(format, args...), kind: kind}
-}
-
-// Error returns the formatted message, without the message of kind.
-func (e *kindError) Error() string { return e.err.Error() }
-
-// Unwrap returns the formatted error, which wraps any causes, and the kind.
-func (e *kindError) Unwrap() []error { return []error{e.err, e.kind} }
 
 // JoinError describes one failure within a call to [Memberlist.Join]. The *multierror.Error that
 // Join returns holds a JoinError for each entry or address that failed.
@@ -160,19 +144,6 @@ func (e *UnreachableError) Is(target error) bool {
 	return target == ErrTimeout && isTimeout(e.Err)
 }
 
-// isUnreachable reports whether err wraps an UnreachableError: a failure to connect or to resolve a
-// name.
-func isUnreachable(err error) bool { return errors.As(err, new(*UnreachableError)) }
-
-// isTimeout reports whether err is a timeout from package net, package context or this package.
-func isTimeout(err error) bool {
-	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, ErrTimeout) {
-		return true
-	}
-	var timeout interface{ Timeout() bool }
-	return errors.As(err, &timeout) && timeout.Timeout()
-}
-
 // RejectedError means that a [MergeDelegate] or [AliveDelegate] rejected a node, or that the node's
 // address is outside Config.CIDRsAllowed. It matches [ErrRejected].
 type RejectedError struct {
@@ -215,6 +186,19 @@ type RemoteError struct {
 // Error returns Message, prefixed with "remote error: ".
 func (e *RemoteError) Error() string { return "remote error: " + e.Message }
 
+// Unwrap returns the error that corresponds to Message, or nil if the message is not recognized.
+func (e *RemoteError) Unwrap() error {
+	if reason, ok := strings.CutPrefix(e.Message, rejectionPrefix); ok {
+		return &RejectedError{By: e.Addr, Reason: errors.New(reason)}
+	}
+	for _, r := range remoteRefusals {
+		if strings.Contains(e.Message, r.text) {
+			return r.kind
+		}
+	}
+	return nil
+}
+
 // rejectionPrefix starts the response to a join that a delegate rejected, and is followed by the
 // delegate's error message. Nodes that do not recognize the prefix show the whole text.
 const rejectionPrefix = "rejected: "
@@ -234,19 +218,6 @@ var remoteRefusals = []struct {
 	{ErrMalformed.Error(), ErrMalformed},
 }
 
-// Unwrap returns the error that corresponds to Message, or nil if the message is not recognized.
-func (e *RemoteError) Unwrap() error {
-	if reason, ok := strings.CutPrefix(e.Message, rejectionPrefix); ok {
-		return &RejectedError{By: e.Addr, Reason: errors.New(reason)}
-	}
-	for _, r := range remoteRefusals {
-		if strings.Contains(e.Message, r.text) {
-			return r.kind
-		}
-	}
-	return nil
-}
-
 // NoPingResponseError means that [Memberlist.Ping] did not receive an ack in time. It is returned
 // as a value, not as a pointer, and matches [ErrTimeout].
 type NoPingResponseError struct {
@@ -258,6 +229,38 @@ func (e NoPingResponseError) Error() string { return "No response from node " + 
 
 // Is reports whether target is ErrTimeout.
 func (e NoPingResponseError) Is(target error) bool { return target == ErrTimeout }
+
+// kindError is an error that matches another error, usually a sentinel, in errors.Is and errors.As
+// without including that error's message in its own.
+type kindError struct {
+	err  error // the message, and any causes wrapped with %w
+	kind error
+}
+
+// newKindError formats an error like fmt.Errorf, including %w, and makes it match kind in
+// errors.Is.
+func newKindError(kind error, format string, args ...any) error {
+	return &kindError{err: fmt.Errorf(format, args...), kind: kind}
+}
+
+// Error returns the formatted message, without the message of kind.
+func (e *kindError) Error() string { return e.err.Error() }
+
+// Unwrap returns the formatted error, which wraps any causes, and the kind.
+func (e *kindError) Unwrap() []error { return []error{e.err, e.kind} }
+
+// isUnreachable reports whether err wraps an UnreachableError: a failure to connect or to resolve a
+// name.
+func isUnreachable(err error) bool { return errors.As(err, new(*UnreachableError)) }
+
+// isTimeout reports whether err is a timeout from package net, package context or this package.
+func isTimeout(err error) bool {
+	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, ErrTimeout) {
+		return true
+	}
+	var timeout interface{ Timeout() bool }
+	return errors.As(err, &timeout) && timeout.Timeout()
+}
 
 // Windows error codes for files and sockets. On Windows, the constants with POSIX names in package
 // syscall do not match any error that a socket returns.
@@ -312,6 +315,3 @@ func contextError(ctx context.Context) error {
 	}
 	return cause
 }
-
-// maxUserBroadcasts is the maximum number of messages that a Broadcaster queues.
-const maxUserBroadcasts = 8192

@@ -80,6 +80,14 @@ func newMemberlist(conf *Config, log *logger, random *rand.Rand) (*Memberlist, e
 	return m, nil
 }
 
+// newNodeDeps creates the dependencies that all components of a node share.
+func newNodeDeps(cfg *Config, log *logger) nodeDeps {
+	meter := &meter{emitter: newEmitter(cfg.MetricLabels, cfg.MetricSink)}
+	tasks := newTaskGroup()
+	lc := &lifecycle{started: make(chan struct{}), ctx: tasks.ctx, stopped: make(chan struct{})}
+	return nodeDeps{config: cfg, log: log, meter: meter, lifecycle: lc, tasks: tasks, dispatcher: newDispatcher(cfg, lc, log)}
+}
+
 // buildComponents creates the node's components in dependency order.
 func (m *Memberlist) buildComponents(random *rand.Rand) {
 	core := newCore(m.config, random)
@@ -114,6 +122,41 @@ func (m *Memberlist) buildComponents(random *rand.Rand) {
 	}
 	m.runner.gossipLane = newLane(m.tasks, m.config, zeroSize, m.runner.serveGossipRound)
 	m.engine.runEffects, m.dispatcher.onDelegate = m.runner.run, m.attachLate
+}
+
+// start begins receiving, starts the timer goroutine, and adds the local node to the member table.
+// It can fail only before anything has been received, so that the caller can reuse its transport.
+func (m *Memberlist) start() error {
+	if err := m.dispatcher.attachDelegates(m); err != nil {
+		return err
+	}
+	if m.lifecycle.isShutdown() { // the delegate called Shutdown
+		return ErrShutdown
+	}
+	ip, port, err := m.announcer.resolveAddr()
+	if err != nil {
+		return err
+	}
+	meta, err := m.dispatcher.callNodeMeta()
+	if err != nil {
+		return err
+	}
+	if err := m.config.IPAllowed(ip); err != nil {
+		return &RejectedError{Reason: fmt.Errorf(
+			"%w: this node's address is in none of Config.CIDRsAllowed: add its network, or set Config.AdvertiseAddr", err)}
+	}
+	if err := m.inbound.listen(); err != nil {
+		return err
+	}
+	addr := addrPortOf(ip, 0).Addr()
+	if plaintext, _ := m.config.plaintextUse(); plaintext && addr.IsValid() && !isPrivate(addr) {
+		m.log.write(publicPlaintext, ip.String())
+	}
+	m.peers.start()
+	m.config.Keyring.watchFile(&m.nodeDeps)
+	m.tasks.start(func() { m.engine.run(m.lifecycle.ctx, m.outbound.transport) })
+	m.announcer.bootstrap(ip, port, meta)
+	return nil
 }
 
 // openTransport returns Config.Transport, or opens a transport on the bind address if that is nil.
@@ -159,59 +202,6 @@ func listen(conf *Config, log *logger) (listeningTransport, error) {
 		c.MetricSink, c.MetricLabels = conf.MetricSink, conf.MetricLabels
 	}
 	return NewTLSTransport(&c)
-}
-
-// start begins receiving, starts the timer goroutine, and adds the local node to the member table.
-// It can fail only before anything has been received, so that the caller can reuse its transport.
-func (m *Memberlist) start() error {
-	if err := m.dispatcher.attachDelegates(m); err != nil {
-		return err
-	}
-	if m.lifecycle.isShutdown() { // the delegate called Shutdown
-		return ErrShutdown
-	}
-	ip, port, err := m.announcer.resolveAddr()
-	if err != nil {
-		return err
-	}
-	meta, err := m.dispatcher.callNodeMeta()
-	if err != nil {
-		return err
-	}
-	if err := m.config.IPAllowed(ip); err != nil {
-		return &RejectedError{Reason: fmt.Errorf(
-			"%w: this node's address is in none of Config.CIDRsAllowed: add its network, or set Config.AdvertiseAddr", err)}
-	}
-	if err := m.inbound.listen(); err != nil {
-		return err
-	}
-	addr := addrPortOf(ip, 0).Addr()
-	if plaintext, _ := m.config.plaintextUse(); plaintext && addr.IsValid() && !isPrivate(addr) {
-		m.log.write(publicPlaintext, ip.String())
-	}
-	m.peers.start()
-	m.config.Keyring.watchFile(&m.nodeDeps)
-	m.tasks.start(func() { m.engine.run(m.lifecycle.ctx, m.outbound.transport) })
-	m.announcer.bootstrap(ip, port, meta)
-	return nil
-}
-
-// newNodeDeps creates the dependencies that all components of a node share.
-func newNodeDeps(cfg *Config, log *logger) nodeDeps {
-	meter := &meter{emitter: newEmitter(cfg.MetricLabels, cfg.MetricSink)}
-	tasks := newTaskGroup()
-	lc := &lifecycle{started: make(chan struct{}), ctx: tasks.ctx, stopped: make(chan struct{})}
-	return nodeDeps{config: cfg, log: log, meter: meter, lifecycle: lc, tasks: tasks, dispatcher: newDispatcher(cfg, lc, log)}
-}
-
-// plaintextUse reports whether the node sends plaintext and whether it accepts plaintext. The
-// result can change while the node runs, as the keys change.
-func (c *Config) plaintextUse() (sent, accepted bool) {
-	if _, secure := c.Transport.(*TLSTransport); secure || c.TLS != nil {
-		return false, false
-	}
-	hasKeys := c.EncryptionEnabled()
-	return !hasKeys || !c.GossipVerifyOutgoing, !hasKeys || !c.GossipVerifyIncoming
 }
 
 // validate returns the first configuration error that can be detected before the node starts. It
@@ -267,58 +257,6 @@ func (c *Config) validate() error {
 // leaves 80 bytes for broadcasts.
 const minBufferSize = 128
 
-// warnLikelyMistakes logs settings that are valid but probably unintended. It must be called before
-// normalize, which changes those settings.
-func (c *Config) warnLikelyMistakes(log *logger) {
-	log.warnSuspiciousDurations(c)
-	for field, text := range map[string]string{"Name": c.Name, "Label": c.Label, "PeersFile": c.PeersFile, "DNSConfigPath": c.DNSConfigPath} {
-		if char := suspiciousChar(text); text != trimSpace(text) {
-			log.write(whitespaceInSetting, field, fmt.Sprintf("%q", text))
-		} else if char != "" {
-			log.write(suspiciousSetting, field, fmt.Sprintf("%q", text), char)
-		}
-	}
-	if len(c.Seeds) > 0 && len(splitEntries(c.Seeds)) == 0 {
-		log.write(seedsEmpty)
-	}
-	if c.hasSeeds() && c.seedInterval() == 0 {
-		log.write(seedsUnused)
-	}
-	if max(c.ProbeInterval, c.GossipInterval, c.PushPullInterval) <= 0 {
-		log.write(noIntervalSet)
-	}
-	if t, ok := c.Transport.(interface{ streamAddrs() []netip.AddrPort }); ok && len(t.streamAddrs()) > 0 {
-		c.warnUnusedBind(log, t.streamAddrs())
-	}
-}
-
-// warnUnusedBind logs a warning if BindAddr or BindPort does not match the addresses that the
-// Transport listens on. It does not resolve host names, because Create would have to wait for the
-// resolver.
-func (c *Config) warnUnusedBind(log *logger, listenAddrs []netip.AddrPort) {
-	host := strings.Trim(trimSpace(c.BindAddr), "[]")
-	var bindIPs []netip.Addr
-	if ip, err := netip.ParseAddr(host); err == nil && !ip.IsUnspecified() {
-		bindIPs = append(bindIPs, ip.Unmap().WithZone(""))
-	}
-	switch c.Transport.(type) {
-	// An application's type that embeds one of these may have its own use for a host name or a
-	// port.
-	case *NetTransport, *TLSTransport:
-		if strings.EqualFold(host, "localhost") {
-			bindIPs = append(bindIPs, netip.AddrFrom4([4]byte{127, 0, 0, 1}), netip.IPv6Loopback())
-		}
-		isSet := !slices.Contains([]int{0, defaultPort, int(c.autoPort)}, c.BindPort)
-		if isSet && !slices.ContainsFunc(listenAddrs, func(a netip.AddrPort) bool { return int(a.Port()) == c.BindPort }) {
-			log.write(bindPortUnused, c.BindPort, fmt.Sprint(listenAddrs))
-		}
-	}
-	matchesBindAddr := func(a netip.AddrPort) bool { return slices.Contains(bindIPs, a.Addr().Unmap().WithZone("")) }
-	if len(bindIPs) > 0 && !slices.ContainsFunc(listenAddrs, matchesBindAddr) {
-		log.write(bindAddrUnused, host, fmt.Sprint(listenAddrs))
-	}
-}
-
 // normalize adds SecretKey to the keyring, fills in the fields whose zero value means a default,
 // and clamps values to the range that the protocol can compute with. For example, the largest
 // durations mean "never" and would overflow. It is called once, after validate.
@@ -372,6 +310,61 @@ func (c *Config) normalize() error {
 	return nil
 }
 
+// maxFactor caps the node counts and multipliers in a Config. No cluster is that large.
+const maxFactor = 1 << 20
+
+// warnLikelyMistakes logs settings that are valid but probably unintended. It must be called before
+// normalize, which changes those settings.
+func (c *Config) warnLikelyMistakes(log *logger) {
+	log.warnSuspiciousDurations(c)
+	for field, text := range map[string]string{"Name": c.Name, "Label": c.Label, "PeersFile": c.PeersFile, "DNSConfigPath": c.DNSConfigPath} {
+		if char := suspiciousChar(text); text != trimSpace(text) {
+			log.write(whitespaceInSetting, field, fmt.Sprintf("%q", text))
+		} else if char != "" {
+			log.write(suspiciousSetting, field, fmt.Sprintf("%q", text), char)
+		}
+	}
+	if len(c.Seeds) > 0 && len(splitEntries(c.Seeds)) == 0 {
+		log.write(seedsEmpty)
+	}
+	if c.hasSeeds() && c.seedInterval() == 0 {
+		log.write(seedsUnused)
+	}
+	if max(c.ProbeInterval, c.GossipInterval, c.PushPullInterval) <= 0 {
+		log.write(noIntervalSet)
+	}
+	if t, ok := c.Transport.(interface{ streamAddrs() []netip.AddrPort }); ok && len(t.streamAddrs()) > 0 {
+		c.warnUnusedBind(log, t.streamAddrs())
+	}
+}
+
+// warnUnusedBind logs a warning if BindAddr or BindPort does not match the addresses that the
+// Transport listens on. It does not resolve host names, because Create would have to wait for the
+// resolver.
+func (c *Config) warnUnusedBind(log *logger, listenAddrs []netip.AddrPort) {
+	host := strings.Trim(trimSpace(c.BindAddr), "[]")
+	var bindIPs []netip.Addr
+	if ip, err := netip.ParseAddr(host); err == nil && !ip.IsUnspecified() {
+		bindIPs = append(bindIPs, ip.Unmap().WithZone(""))
+	}
+	switch c.Transport.(type) {
+	// An application's type that embeds one of these may have its own use for a host name or a
+	// port.
+	case *NetTransport, *TLSTransport:
+		if strings.EqualFold(host, "localhost") {
+			bindIPs = append(bindIPs, netip.AddrFrom4([4]byte{127, 0, 0, 1}), netip.IPv6Loopback())
+		}
+		isSet := !slices.Contains([]int{0, defaultPort, int(c.autoPort)}, c.BindPort)
+		if isSet && !slices.ContainsFunc(listenAddrs, func(a netip.AddrPort) bool { return int(a.Port()) == c.BindPort }) {
+			log.write(bindPortUnused, c.BindPort, fmt.Sprint(listenAddrs))
+		}
+	}
+	matchesBindAddr := func(a netip.AddrPort) bool { return slices.Contains(bindIPs, a.Addr().Unmap().WithZone("")) }
+	if len(bindIPs) > 0 && !slices.ContainsFunc(listenAddrs, matchesBindAddr) {
+		log.write(bindAddrUnused, host, fmt.Sprint(listenAddrs))
+	}
+}
+
 // warnInsecureSettings logs settings that probably let others read or forge traffic by mistake. It
 // must be called after normalize.
 func (c *Config) warnInsecureSettings(log *logger) {
@@ -391,8 +384,15 @@ func (c *Config) warnInsecureSettings(log *logger) {
 	c.Keyring.warnWeakKeys(log)
 }
 
-// maxFactor caps the node counts and multipliers in a Config. No cluster is that large.
-const maxFactor = 1 << 20
+// plaintextUse reports whether the node sends plaintext and whether it accepts plaintext. The
+// result can change while the node runs, as the keys change.
+func (c *Config) plaintextUse() (sent, accepted bool) {
+	if _, secure := c.Transport.(*TLSTransport); secure || c.TLS != nil {
+		return false, false
+	}
+	hasKeys := c.EncryptionEnabled()
+	return !hasKeys || !c.GossipVerifyOutgoing, !hasKeys || !c.GossipVerifyIncoming
+}
 
 // warnWeakKeys calls warnWeakKey for each key in the keyring.
 func (k *Keyring) warnWeakKeys(log *logger) {

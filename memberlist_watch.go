@@ -16,18 +16,6 @@ import (
 	"time"
 )
 
-// View is a member list for applications that use the members to place data, for example on a hash
-// ring.
-type View struct {
-	// Members holds the nodes that are alive or suspect, including the local node, sorted by name.
-	// As in Memberlist.Members, the nodes are shared snapshots.
-	Members []*Node
-
-	// ID identifies the list. It is the same on all nodes whose lists have the same names and
-	// addresses.
-	ID uint64
-}
-
 // Changes returns an iterator that yields the current members, starting with the local node, and
 // then each change: a node that joined, left, died or was updated (see [EventDelegate]). It is the
 // simplest way to follow a cluster:
@@ -75,6 +63,18 @@ func (ms *membership) currentMemberEvents(now instant) (all []event) {
 		}
 	}
 	return all
+}
+
+// View is a member list for applications that use the members to place data, for example on a hash
+// ring.
+type View struct {
+	// Members holds the nodes that are alive or suspect, including the local node, sorted by name.
+	// As in Memberlist.Members, the nodes are shared snapshots.
+	Members []*Node
+
+	// ID identifies the list. It is the same on all nodes whose lists have the same names and
+	// addresses.
+	ID uint64
 }
 
 // Views returns an iterator that yields the current member list, and then a new list whenever a
@@ -279,40 +279,16 @@ type settleTracker struct {
 	}
 }
 
+// maxSettledOptions is the maximum number of distinct options for which a settleTracker remembers
+// that the node has settled. Callers should use only a few.
+const maxSettledOptions = 1000
+
 func newSettleTracker(deps nodeDeps, e *engine) *settleTracker {
 	st := &settleTracker{nodeDeps: deps, engine: e, defaultQuiet: max(10*deps.config.GossipInterval, 2*deps.config.ProbeInterval, time.Second)}
 	defaults := st.withDefaults(SettleOptions{})
 	st.waitOptions.Store(&defaults)
 	st.mu.settled = make(map[SettleOptions]instant)
 	return st
-}
-
-// withDefaults returns o with the defaults filled in. It enforces a minimum for Quiet, because
-// waiters poll at that interval.
-func (s *settleTracker) withDefaults(o SettleOptions) SettleOptions {
-	o.MinMembers = max(o.MinMembers, 1)
-	if o.Quiet <= 0 {
-		o.Quiet = s.defaultQuiet
-	}
-	o.Quiet = max(o.Quiet, minPeriod)
-	return o
-}
-
-// timeToSettle returns the minimum time until the node can settle, or 0 if it has settled. A caller
-// can sleep that long without missing anything: if there are too few members, the quiet period
-// starts only when there are enough.
-func (o SettleOptions) timeToSettle(v viewAge) time.Duration {
-	if v.numMembers < o.MinMembers || v.awaitingSeeds {
-		return o.Quiet
-	}
-	quietLeft := o.Quiet - v.sinceDiscovery
-	return max(quietLeft, min(o.Quiet-v.sinceMismatch, quietLeft+v.pushPullInterval), 0)
-}
-
-// view returns the core's report on how long the local node has known the cluster.
-func (s *settleTracker) view(o SettleOptions) (v viewAge) {
-	s.engine.read(func(c *core, now instant) { v = c.viewAge(now, o.MinMembers) })
-	return v
 }
 
 // wait polls until the node has settled for o. It fails if the node leaves or shuts down, or if ctx
@@ -333,20 +309,6 @@ func (s *settleTracker) wait(ctx context.Context, o SettleOptions) error {
 		}
 	}
 }
-
-// timeoutError returns the error for a wait that timed out before the node settled.
-func (o SettleOptions) timeoutError(v viewAge) error {
-	differed := ""
-	if v.sinceMismatch < v.sinceChange {
-		differed = fmt.Sprintf(", a member had a different view %v ago", v.sinceMismatch.Round(time.Millisecond))
-	}
-	return newKindError(ErrTimeout, "timeout waiting for the members to settle: %d of %d are there, the last change was %v ago%s",
-		v.numMembers, o.MinMembers, v.sinceChange.Round(time.Millisecond), differed)
-}
-
-// maxSettledOptions is the maximum number of distinct options for which a settleTracker remembers
-// that the node has settled. Callers should use only a few.
-const maxSettledOptions = 1000
 
 // isSettled reports whether the node has settled for o, and remembers a positive result for as long
 // as the node remains a member.
@@ -397,6 +359,44 @@ func (s *settleTracker) unsettledReason(o SettleOptions) string {
 		return "no seed has answered yet"
 	}
 	return "the members changed a moment ago"
+}
+
+// withDefaults returns o with the defaults filled in. It enforces a minimum for Quiet, because
+// waiters poll at that interval.
+func (s *settleTracker) withDefaults(o SettleOptions) SettleOptions {
+	o.MinMembers = max(o.MinMembers, 1)
+	if o.Quiet <= 0 {
+		o.Quiet = s.defaultQuiet
+	}
+	o.Quiet = max(o.Quiet, minPeriod)
+	return o
+}
+
+// view returns the core's report on how long the local node has known the cluster.
+func (s *settleTracker) view(o SettleOptions) (v viewAge) {
+	s.engine.read(func(c *core, now instant) { v = c.viewAge(now, o.MinMembers) })
+	return v
+}
+
+// timeToSettle returns the minimum time until the node can settle, or 0 if it has settled. A caller
+// can sleep that long without missing anything: if there are too few members, the quiet period
+// starts only when there are enough.
+func (o SettleOptions) timeToSettle(v viewAge) time.Duration {
+	if v.numMembers < o.MinMembers || v.awaitingSeeds {
+		return o.Quiet
+	}
+	quietLeft := o.Quiet - v.sinceDiscovery
+	return max(quietLeft, min(o.Quiet-v.sinceMismatch, quietLeft+v.pushPullInterval), 0)
+}
+
+// timeoutError returns the error for a wait that timed out before the node settled.
+func (o SettleOptions) timeoutError(v viewAge) error {
+	differed := ""
+	if v.sinceMismatch < v.sinceChange {
+		differed = fmt.Sprintf(", a member had a different view %v ago", v.sinceMismatch.Round(time.Millisecond))
+	}
+	return newKindError(ErrTimeout, "timeout waiting for the members to settle: %d of %d are there, the last change was %v ago%s",
+		v.numMembers, o.MinMembers, v.sinceChange.Round(time.Millisecond), differed)
 }
 
 // Metrics returns the node's counters, accumulated since Create, and the current values of its
