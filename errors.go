@@ -82,7 +82,8 @@ func (sizeError) TooLarge() bool { return true }
 
 // Errors with their own messages, which applications match.
 var (
-	errTwoLogOutputs   = errors.New("cannot specify both LogOutput and Logger; please choose a single log configuration setting")
+	errTwoLogOutputs = errors.New(
+		"cannot specify both LogOutput and Logger; please choose a single log configuration setting")
 	errEmptyNodeName   = errors.New("empty node name provided")
 	errTransportClosed = fmt.Errorf("Config.Transport was shut down: %w", net.ErrClosed)
 	errTransportInUse  = errors.New("Config.Transport serves another node already")

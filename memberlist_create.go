@@ -85,7 +85,10 @@ func newNodeDeps(cfg *Config, log *logger) nodeDeps {
 	meter := &meter{emitter: newEmitter(cfg.MetricLabels, cfg.MetricSink)}
 	tasks := newTaskGroup()
 	lc := &lifecycle{started: make(chan struct{}), ctx: tasks.ctx, stopped: make(chan struct{})}
-	return nodeDeps{config: cfg, log: log, meter: meter, lifecycle: lc, tasks: tasks, dispatcher: newDispatcher(cfg, lc, log)}
+	return nodeDeps{
+		config: cfg, log: log, meter: meter, lifecycle: lc, tasks: tasks,
+		dispatcher: newDispatcher(cfg, lc, log),
+	}
 }
 
 // buildComponents creates the node's components in dependency order.
@@ -96,25 +99,35 @@ func (m *Memberlist) buildComponents(random *rand.Rand) {
 	m.engine = newEngine(core, m.events)
 	users := newUserDelivery(m.nodeDeps, m.events)
 	m.outbound = newOutbound(m.nodeDeps, m.engine, m.broadcasts, m.transport)
-	m.announcer = &selfAnnouncer{nodeDeps: m.nodeDeps, transport: m.transport, engine: m.engine, events: m.events, outbound: m.outbound}
-	m.peers = &peersFile{nodeDeps: m.nodeDeps, engine: m.engine, journal: &journalFile{nodeDeps: m.nodeDeps, engine: m.engine}}
+	m.announcer = &selfAnnouncer{
+		nodeDeps: m.nodeDeps, transport: m.transport, engine: m.engine, events: m.events, outbound: m.outbound,
+	}
+	m.peers = &peersFile{
+		nodeDeps: m.nodeDeps, engine: m.engine,
+		journal: &journalFile{nodeDeps: m.nodeDeps, engine: m.engine},
+	}
 	m.streams = &streamManager{
 		nodeDeps: m.nodeDeps, framer: m.outbound.framer, transport: m.transport, engine: m.engine,
-		announcer:    m.announcer,
-		inboundSlots: newStreamBudget(maxStreams, 0), responderSlots: newStreamBudget(maxPushPulls-1, 0), // one more may exceed it
-		memory: newStreamBudget(maxStreamMemory, streamMemoryAllowance), deliveryMemory: newStreamBudget(maxDeliveryMemory, 0),
+		announcer:      m.announcer,
+		inboundSlots:   newStreamBudget(maxStreams, 0),
+		responderSlots: newStreamBudget(maxPushPulls-1, 0), // one more may run beyond this budget
+		memory:         newStreamBudget(maxStreamMemory, streamMemoryAllowance),
+		deliveryMemory: newStreamBudget(maxDeliveryMemory, 0),
 	}
 	m.inbound = &inbound{
 		nodeDeps: m.nodeDeps, engine: m.engine, events: m.events,
 		outbound: m.outbound, users: users, serveStream: m.streams.accept,
 	}
 	m.inbound.ackLane = newLane(m.tasks, m.config, zeroSize, m.inbound.ackWithPayload)
-	m.inbound.aliveLane = newLane(m.tasks, m.config, func(w queuedMessage) int { return w.size }, func(w queuedMessage) { w.handle() })
+	m.inbound.aliveLane = newLane(m.tasks, m.config,
+		func(w queuedMessage) int { return w.size },
+		func(w queuedMessage) { w.handle() })
 	m.joiner = &joiner{m.nodeDeps, m.events, newResolver(m.config, m.log), m.streams, joinFailures{}}
 	m.settle = newSettleTracker(m.nodeDeps, m.engine)
 	m.rejoiner = &rejoiner{
 		nodeDeps: m.nodeDeps, engine: m.engine, joiner: m.joiner, peers: m.peers,
-		warnedAt: make(map[string]time.Time), results: make(map[string]seedResult), seedSourceSem: make(chan struct{}, 1),
+		warnedAt: make(map[string]time.Time), results: make(map[string]seedResult),
+		seedSourceSem: make(chan struct{}, 1),
 	}
 	m.runner = &effectRunner{
 		nodeDeps: m.nodeDeps, engine: m.engine,
@@ -193,7 +206,8 @@ type listeningTransport interface {
 func listen(conf *Config, log *logger) (listeningTransport, error) {
 	if conf.TLS == nil {
 		return openNetTransport(&NetTransportConfig{
-			BindAddrs: []string{conf.BindAddr}, BindPort: conf.BindPort, MetricLabels: conf.MetricLabels, MetricSink: conf.MetricSink,
+			BindAddrs: []string{conf.BindAddr}, BindPort: conf.BindPort,
+			MetricLabels: conf.MetricLabels, MetricSink: conf.MetricSink,
 		}, log, newDatagramIO)
 	}
 	c := *conf.TLS
@@ -211,6 +225,7 @@ func (c *Config) validate() error {
 		badVersion = "protocol version '%d' too %s. Must be in range: [%d, %d]"
 		badPort    = "port %d is not in the range [0, %d]: change Config.%s"
 	)
+	algorithms := []CompressionAlgorithm{"", CompressionAlgorithmLZW, CompressionAlgorithmSnappy}
 	minBuffer := minBufferSize + len(newFramer(c).labelHeader)
 	switch {
 	case c.ProtocolVersion < ProtocolVersionMin:
@@ -228,8 +243,8 @@ func (c *Config) validate() error {
 		return errTwoLogOutputs
 	case c.MinEncryptionVersion > boxUnpadded:
 		return fmt.Errorf("encryption version %d is not known: Config.MinEncryptionVersion can be 0 or 1", c.MinEncryptionVersion)
-	// The node would reject its own packets (W86).
 	case c.MinEncryptionVersion > boxVersion(c.ProtocolVersion):
+		// The node would reject its own packets (W86).
 		return newKindError(ErrVersion, "protocol version %d goes with encryption version %d, and Config.MinEncryptionVersion is %d",
 			c.ProtocolVersion, boxVersion(c.ProtocolVersion), c.MinEncryptionVersion)
 	case c.DelegateProtocolVersion < c.DelegateProtocolMin || c.DelegateProtocolVersion > c.DelegateProtocolMax:
@@ -238,8 +253,9 @@ func (c *Config) validate() error {
 	case len(c.Label) > LabelMaxSize:
 		return newKindError(ErrTooLarge, "could not use %q as a label: too long", c.Label)
 	case len(c.Name) > maxNameLen:
-		return newKindError(ErrTooLarge, "node name of %d bytes is over the limit of %d: change Config.Name", len(c.Name), maxNameLen)
-	case !slices.Contains([]CompressionAlgorithm{"", CompressionAlgorithmLZW, CompressionAlgorithmSnappy}, c.CompressionAlgorithm):
+		return newKindError(ErrTooLarge, "node name of %d bytes is over the limit of %d: change Config.Name",
+			len(c.Name), maxNameLen)
+	case !slices.Contains(algorithms, c.CompressionAlgorithm):
 		return fmt.Errorf("compression algorithm %q is not known: Config.CompressionAlgorithm can be %q or %q",
 			c.CompressionAlgorithm, CompressionAlgorithmLZW, CompressionAlgorithmSnappy)
 	case c.UDPBufferSize > 0 && c.UDPBufferSize < minBuffer:
@@ -301,7 +317,9 @@ func (c *Config) normalize() error {
 		// With a different name, other zones could rely on this node as a bridge although it does
 		// not act as one.
 		zones.Name = c.Name
-		c.NodeSelection = &ZoneSelection{Name: c.Name, Zone: zones.Zone, LocalZone: zones.LocalZone, BridgeShare: zones.BridgeShare}
+		c.NodeSelection = &ZoneSelection{
+			Name: c.Name, Zone: zones.Zone, LocalZone: zones.LocalZone, BridgeShare: zones.BridgeShare,
+		}
 	}
 	c.AdvertiseAddr, c.Seeds = trimSpace(c.AdvertiseAddr), splitEntries(c.Seeds)
 	c.TCPTimeout = cmp.Or(c.TCPTimeout, 10*time.Second)
@@ -317,7 +335,9 @@ const maxFactor = 1 << 20
 // normalize, which changes those settings.
 func (c *Config) warnLikelyMistakes(log *logger) {
 	log.warnSuspiciousDurations(c)
-	for field, text := range map[string]string{"Name": c.Name, "Label": c.Label, "PeersFile": c.PeersFile, "DNSConfigPath": c.DNSConfigPath} {
+	for field, text := range map[string]string{
+		"Name": c.Name, "Label": c.Label, "PeersFile": c.PeersFile, "DNSConfigPath": c.DNSConfigPath,
+	} {
 		if char := suspiciousChar(text); text != trimSpace(text) {
 			log.write(whitespaceInSetting, field, fmt.Sprintf("%q", text))
 		} else if char != "" {
@@ -355,7 +375,8 @@ func (c *Config) warnUnusedBind(log *logger, listenAddrs []netip.AddrPort) {
 			bindIPs = append(bindIPs, netip.AddrFrom4([4]byte{127, 0, 0, 1}), netip.IPv6Loopback())
 		}
 		isSet := !slices.Contains([]int{0, defaultPort, int(c.autoPort)}, c.BindPort)
-		if isSet && !slices.ContainsFunc(listenAddrs, func(a netip.AddrPort) bool { return int(a.Port()) == c.BindPort }) {
+		matchesBindPort := func(a netip.AddrPort) bool { return int(a.Port()) == c.BindPort }
+		if isSet && !slices.ContainsFunc(listenAddrs, matchesBindPort) {
 			log.write(bindPortUnused, c.BindPort, fmt.Sprint(listenAddrs))
 		}
 	}
@@ -369,7 +390,8 @@ func (c *Config) warnUnusedBind(log *logger, listenAddrs []netip.AddrPort) {
 // must be called after normalize.
 func (c *Config) warnInsecureSettings(log *logger) {
 	sent, accepted := c.plaintextUse()
-	if emptyKey := c.SecretKey != nil || c.Keyring != nil && c.Keyring.fromEmptyKey; emptyKey && sent && !c.EncryptionEnabled() {
+	emptyKey := c.SecretKey != nil || c.Keyring != nil && c.Keyring.fromEmptyKey
+	if emptyKey && sent && !c.EncryptionEnabled() {
 		log.write(keyEmpty)
 	}
 	if len(c.SecretKey) > 0 && c.Keyring.file != nil {

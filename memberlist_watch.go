@@ -58,7 +58,9 @@ func (m *Memberlist) Changes(ctx context.Context) iter.Seq[Change] {
 func (ms *membership) currentMemberEvents(now instant) (all []event) {
 	for _, record := range ms.appendRecords(now, nil) {
 		if n := record.node; isMember(n.State) {
-			change := Change{Node: n.withState(StateAlive), From: StateDead, New: true, By: n.Name, Incarnation: record.incarnation}
+			change := Change{
+				Node: n.withState(StateAlive), From: StateDead, New: true, By: n.Name, Incarnation: record.incarnation,
+			}
 			all = append(all, event{Change: change, kind: eventJoin})
 		}
 	}
@@ -284,7 +286,10 @@ type settleTracker struct {
 const maxSettledOptions = 1000
 
 func newSettleTracker(deps nodeDeps, e *engine) *settleTracker {
-	st := &settleTracker{nodeDeps: deps, engine: e, defaultQuiet: max(10*deps.config.GossipInterval, 2*deps.config.ProbeInterval, time.Second)}
+	st := &settleTracker{
+		nodeDeps: deps, engine: e,
+		defaultQuiet: max(10*deps.config.GossipInterval, 2*deps.config.ProbeInterval, time.Second),
+	}
 	defaults := st.withDefaults(SettleOptions{})
 	st.waitOptions.Store(&defaults)
 	st.mu.settled = make(map[SettleOptions]instant)
@@ -432,7 +437,8 @@ func (m *Memberlist) EachMetric(yield func(name, help, kind, unit string, value 
 	}
 	// Add an empty entry, because collectors need the metric to exist before the first warning.
 	for _, w := range append(m.log.lastWarnings(), logWindow{event: new(logEvent)}) {
-		put("warnings_total", "Warnings and errors in the log.", "counter", "", float64(w.numWarnings), "kind", w.event.kind)
+		put("warnings_total", "Warnings and errors in the log.",
+			"counter", "", float64(w.numWarnings), "kind", w.event.kind)
 	}
 	m.eachGauge(func(name, help, unit string, value float64, label ...string) {
 		put(name, help, "gauge", unit, value, label...)
@@ -454,22 +460,31 @@ func (m *Memberlist) eachGauge(put func(name, help, unit string, value float64, 
 	var members [4]int
 	m.engine.read(func(c *core, _ instant) { members = c.countByState() })
 	for state, n := range members {
-		put("members", "Nodes in the member table, by state, this node included.", "", float64(n), "state", NodeStateType(state).String())
+		put("members", "Nodes in the member table, by state, this node included.",
+			"", float64(n), "state", NodeStateType(state).String())
 	}
 	put("lost", "Dead members that this node is still trying to reconnect to.", "", float64(len(m.Lost())))
-	put("view", "Identifier of the member list; equal on nodes that see the same members.", "", float64(newView(m.Members()).ID>>12))
+	put("view", "Identifier of the member list; equal on nodes that see the same members.",
+		"", float64(newView(m.Members()).ID>>12))
 	put("health_score", "Local health score (Lifeguard); 0 is healthy.", "", float64(m.GetHealthScore()))
 	put("health_score_max", "The highest value of the health score.", "", float64(m.config.AwarenessMaxMultiplier-1))
 	put("up", "1 from Create to Shutdown, 0 after that.", "", up)
-	put("start_time_seconds", "When the node was created, in seconds since 1970.", "seconds", unixSeconds(m.engine.epoch))
-	put("broadcast_queue", "Membership updates that this node is still retransmitting.", "", float64(m.broadcasts.NumQueued()))
+	put("start_time_seconds", "When the node was created, in seconds since 1970.",
+		"seconds", unixSeconds(m.engine.epoch))
+	put("broadcast_queue", "Membership updates that this node is still retransmitting.",
+		"", float64(m.broadcasts.NumQueued()))
 	put("events_waiting", "Events queued for the EventDelegate.", "", float64(m.events.numQueued()))
-	put("user_messages_waiting", "Packets with user messages queued for the Delegate.", "", float64(m.inbound.users.queue.numPending.Load()))
-	put("packets_waiting", "Packets queued for a transport whose writes block.", "", float64(m.outbound.numQueuedPackets()))
+	put("user_messages_waiting", "Packets with user messages queued for the Delegate.",
+		"", float64(m.inbound.users.queue.numPending.Load()))
+	put("packets_waiting", "Packets queued for a transport whose writes block.",
+		"", float64(m.outbound.numQueuedPackets()))
 	put("streams_open", "Open streams.", "", float64(m.streams.numOpen.Load()))
-	put("streams_memory_bytes", "Memory that streams hold beyond their base allowance.", "bytes", float64(m.streams.memory.inUse()))
-	put("push_pull_sent_size_bytes", "Approximate size of this node's state in a push/pull.", "bytes", float64(m.meter.localStateSize.Load()))
-	put("push_pull_last_success_seconds", "Unix time of the last successful push/pull or delta sync, or 0.", "seconds", unixSeconds(m.streams.lastExchangeAt()))
+	put("streams_memory_bytes", "Memory that streams hold beyond their base allowance.",
+		"bytes", float64(m.streams.memory.inUse()))
+	put("push_pull_sent_size_bytes", "Approximate size of this node's state in a push/pull.",
+		"bytes", float64(m.meter.localStateSize.Load()))
+	put("push_pull_last_success_seconds", "Unix time of the last successful push/pull or delta sync, or 0.",
+		"seconds", unixSeconds(m.streams.lastExchangeAt()))
 	// Report when each key was last used, so that a single query across all nodes shows whether a
 	// key can be removed.
 	keys := m.KeyringStatus()
