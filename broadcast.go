@@ -66,8 +66,8 @@ type Broadcaster struct {
 var _ AttachableDelegate = (*Broadcaster)(nil)
 
 var (
-	errDelegateInUse = errors.New("Config.Delegate serves another node already")
-	errNotAttached   = errors.New("memberlist: the Broadcaster has no node yet: set it as Config.Delegate first")
+	errDelegateInUse = errors.New("Config.Delegate is already in use by another node")
+	errNotAttached   = errors.New("memberlist: Broadcaster is not attached: pass it to Create as Config.Delegate")
 )
 
 // Broadcast queues a message for all nodes, to be sent with the next packets. It replaces any
@@ -94,7 +94,8 @@ func (b *Broadcaster) Broadcast(key string, msg []byte) error {
 		return ErrShutdown
 	}
 	if limit := s.node.BroadcastLimit(); len(msg) > limit {
-		return newKindError(ErrTooLarge, "message of %d bytes does not fit into a gossip packet, which has room for %d", len(msg), limit)
+		return newKindError(ErrTooLarge, "message of %d bytes is over the limit of %d for a gossip packet",
+			len(msg), limit)
 	}
 	if !s.queueLocal(key, msg) {
 		s.node.meter.drop(dropKindBroadcast, 1)

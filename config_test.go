@@ -172,7 +172,7 @@ func TestParseCIDRsKeepsTheGoodOnes(t *testing.T) {
 	require.ErrorAs(t, err, &wrong)
 	requireLen(t, wrong.Errors, 2)
 	require.EqualError(t, wrong.Errors[0], "invalid cidr: nonsense")
-	require.EqualError(t, wrong.Errors[1], "invalid cidr: 10.0.0.1 has no length, such as /32 for one address")
+	require.EqualError(t, wrong.Errors[1], "invalid cidr: 10.0.0.1 lacks a prefix length, such as /32 for a single address")
 	var texts []string
 	for _, network := range networks {
 		texts = append(texts, network.String())
@@ -186,7 +186,7 @@ func TestParseCIDRsKeepsTheGoodOnes(t *testing.T) {
 func TestParseCIDRsOfAnUnsetVariableIsAnError(t *testing.T) {
 	for _, text := range []string{"", " ", "\n", ",", "\ufeff"} {
 		_, err := ParseCIDRs(strings.Split(text, ","))
-		require.ErrorContains(t, err, "invalid cidr: the list has no network, which would allow all")
+		require.ErrorContains(t, err, "invalid cidr: all entries are empty, which would allow every address")
 	}
 	_, err := ParseCIDRs(strings.Split("10.0.0.0/8,", ","))
 	require.NoError(t, err)
@@ -227,10 +227,10 @@ func TestValidateReportsTheFirstMistake(t *testing.T) {
 		{"protocol version '6' too high. Must be in range: [1, 5]", ErrVersion, func() { c.ProtocolVersion = 0 }},
 		{"protocol version '0' too low. Must be in range: [1, 5]: start from a preset, such as DefaultLANConfig()", ErrVersion, func() { c.ProtocolVersion = 5 }},
 		{"key size must be 16, 24 or 32 bytes", nil, func() { c.SecretKey = make([]byte, 24) }},
-		{"Config.Transport is a nil *memberlist.TLSTransport, which is not the same as none: set the field only if there is a transport", nil, func() { c.Transport = nil }},
+		{"Config.Transport is a nil *memberlist.TLSTransport, not a nil interface: set the field only if there is a transport", nil, func() { c.Transport = nil }},
 		{"cannot specify both LogOutput and Logger; please choose a single log configuration setting", nil, func() { c.Logger = nil }},
 		{`could not use "` + strings.Repeat("x", 256) + `" as a label: too long`, ErrTooLarge, func() { c.Label = c.Label[1:] }},
-		{`compression algorithm "gzip" is not known: Config.CompressionAlgorithm can be "lzw" or "snappy"`, nil, func() { c.CompressionAlgorithm = "" }},
+		{`unknown compression algorithm "gzip": set Config.CompressionAlgorithm to "lzw" or "snappy"`, nil, func() { c.CompressionAlgorithm = "" }},
 		{"port -1 is not in the range [0, 65535]: change Config.BindPort", nil, func() { c.BindPort = 65536 }},
 		{"port 65536 is not in the range [0, 65535]: change Config.BindPort", nil, func() { c.BindPort = 65535 }},
 		{"port 65536 is not in the range [0, 65535]: change Config.AdvertisePort", nil, func() { c.AdvertisePort = -1 }},
@@ -503,7 +503,7 @@ func TestCreateNamesDurationsWithoutAUnit(t *testing.T) {
 		return errLeaveTimeout
 	})
 	require.ErrorIs(t, err, ErrTimeout)
-	require.ErrorContains(t, err, "the time to wait is 5ns: write 5 * time.Second for seconds")
+	require.ErrorContains(t, err, "the timeout is 5ns: write 5 * time.Second for seconds")
 }
 
 // Keys alone do not encrypt. The node says what it does about clear text, also when keys come later.

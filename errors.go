@@ -59,7 +59,8 @@ var (
 	// queued. Retry after some have been sent, or rely on push/pull of the user state to deliver
 	// the data. The error also matches ErrTooLarge.
 	ErrQueueFull = newKindError(ErrTooLarge,
-		"memberlist: %d broadcasts wait already: try again later, or leave the message to Broadcaster.State", maxUserBroadcasts)
+		"memberlist: %d broadcasts are already queued: retry later, or rely on Broadcaster.State to deliver the data",
+		maxUserBroadcasts)
 
 	// ErrMalformed means that received bytes are not a valid message.
 	ErrMalformed = errors.New("malformed message")
@@ -86,11 +87,11 @@ var (
 		"cannot specify both LogOutput and Logger; please choose a single log configuration setting")
 	errEmptyNodeName   = errors.New("empty node name provided")
 	errTransportClosed = fmt.Errorf("Config.Transport was shut down: %w", net.ErrClosed)
-	errTransportInUse  = errors.New("Config.Transport serves another node already")
+	errTransportInUse  = errors.New("Config.Transport is already in use by another node")
 
 	errLeaveTimeout  = newKindError(ErrTimeout, "timeout waiting for leave broadcast")
 	errUpdateTimeout = newKindError(ErrTimeout, "timeout waiting for update broadcast")
-	errForgetTimeout = newKindError(ErrTimeout, "timeout waiting for the news of a forgotten node to spread")
+	errForgetTimeout = newKindError(ErrTimeout, "timeout waiting for forget broadcast")
 )
 
 // JoinError describes one failure within a call to [Memberlist.Join]. The *multierror.Error that

@@ -156,7 +156,8 @@ func (m *Memberlist) start() error {
 	}
 	if err := m.config.IPAllowed(ip); err != nil {
 		return &RejectedError{Reason: fmt.Errorf(
-			"%w: this node's address is in none of Config.CIDRsAllowed: add its network, or set Config.AdvertiseAddr", err)}
+			"%w: this node's address is outside Config.CIDRsAllowed: add its network, or set Config.AdvertiseAddr",
+			err)}
 	}
 	if err := m.inbound.listen(); err != nil {
 		return err
@@ -236,19 +237,24 @@ func (c *Config) validate() error {
 	case len(c.SecretKey) > 0 && ValidateKey(c.SecretKey) != nil:
 		return ValidateKey(c.SecretKey)
 	case c.Transport == (*TLSTransport)(nil), c.Transport == (*NetTransport)(nil):
-		return fmt.Errorf("Config.Transport is a nil %T, which is not the same as none: set the field only if there is a transport", c.Transport)
+		return fmt.Errorf("Config.Transport is a nil %T, not a nil interface: set the field only if there is a transport",
+			c.Transport)
 	case c.Transport != nil && c.TLS != nil:
-		return errors.New("Config.TLS is for a transport that Create makes, and Config.Transport is another one: set one of them")
+		return errors.New("both Config.TLS and Config.Transport are set: set only one of them")
 	case c.LogOutput != nil && c.Logger != nil:
 		return errTwoLogOutputs
 	case c.MinEncryptionVersion > boxUnpadded:
-		return fmt.Errorf("encryption version %d is not known: Config.MinEncryptionVersion can be 0 or 1", c.MinEncryptionVersion)
+		return fmt.Errorf("unknown encryption version %d: set Config.MinEncryptionVersion to 0 or 1",
+			c.MinEncryptionVersion)
 	case c.MinEncryptionVersion > boxVersion(c.ProtocolVersion):
 		// The node would reject its own packets (W86).
-		return newKindError(ErrVersion, "protocol version %d goes with encryption version %d, and Config.MinEncryptionVersion is %d",
+		return newKindError(ErrVersion,
+			"protocol version %d uses encryption version %d, but Config.MinEncryptionVersion is %d",
 			c.ProtocolVersion, boxVersion(c.ProtocolVersion), c.MinEncryptionVersion)
 	case c.DelegateProtocolVersion < c.DelegateProtocolMin || c.DelegateProtocolVersion > c.DelegateProtocolMax:
-		return newKindError(ErrVersion, "no node could join: Config.DelegateProtocolVersion is %d, which is not from DelegateProtocolMin to DelegateProtocolMax (%d to %d)",
+		return newKindError(ErrVersion,
+			"Config.DelegateProtocolVersion is %d, outside the range from DelegateProtocolMin to "+
+				"DelegateProtocolMax (%d to %d), so no node could join",
 			c.DelegateProtocolVersion, c.DelegateProtocolMin, c.DelegateProtocolMax)
 	case len(c.Label) > LabelMaxSize:
 		return newKindError(ErrTooLarge, "could not use %q as a label: too long", c.Label)
@@ -256,10 +262,10 @@ func (c *Config) validate() error {
 		return newKindError(ErrTooLarge, "node name of %d bytes is over the limit of %d: change Config.Name",
 			len(c.Name), maxNameLen)
 	case !slices.Contains(algorithms, c.CompressionAlgorithm):
-		return fmt.Errorf("compression algorithm %q is not known: Config.CompressionAlgorithm can be %q or %q",
+		return fmt.Errorf("unknown compression algorithm %q: set Config.CompressionAlgorithm to %q or %q",
 			c.CompressionAlgorithm, CompressionAlgorithmLZW, CompressionAlgorithmSnappy)
 	case c.UDPBufferSize > 0 && c.UDPBufferSize < minBuffer:
-		return fmt.Errorf("packets of %d bytes have no room for broadcasts, %d are needed: change Config.UDPBufferSize",
+		return fmt.Errorf("packets of %d bytes are too small for broadcasts: set Config.UDPBufferSize to at least %d",
 			c.UDPBufferSize, minBuffer)
 	case c.BindPort < 0 || c.BindPort > maxPort:
 		return fmt.Errorf(badPort, c.BindPort, maxPort, "BindPort")

@@ -240,7 +240,7 @@ func TestFailedCreateLeavesNothingBehind(t *testing.T) {
 		// In v0.7.0 these two succeed without a local node.
 		"allowed networks": {
 			change: func(cfg *Config, _ *advertiser) { cfg.CIDRsAllowed = []net.IPNet{*elsewhere} },
-			want:   ErrRejected, text: "127.0.0.1 is not allowed: this node's address is in none of Config.CIDRsAllowed", opened: true,
+			want:   ErrRejected, text: "127.0.0.1 is not allowed: this node's address is outside Config.CIDRsAllowed", opened: true,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -361,7 +361,7 @@ func (s *settleTracker) unsettledReason(o SettleOptions) string {
 	case v.numMembers < o.MinMembers:
 		return fmt.Sprintf("%s of %d", plural(v.numMembers, "member"), o.MinMembers)
 	case v.awaitingSeeds:
-		return "no seed has answered yet"
+		return "no seed has responded yet"
 	}
 	return "the members changed a moment ago"
 }
@@ -400,7 +400,8 @@ func (o SettleOptions) timeoutError(v viewAge) error {
 	if v.sinceMismatch < v.sinceChange {
 		differed = fmt.Sprintf(", a member had a different view %v ago", v.sinceMismatch.Round(time.Millisecond))
 	}
-	return newKindError(ErrTimeout, "timeout waiting for the members to settle: %d of %d are there, the last change was %v ago%s",
+	return newKindError(ErrTimeout,
+		"timeout waiting for the members to settle: found %d, need %d, the last change was %v ago%s",
 		v.numMembers, o.MinMembers, v.sinceChange.Round(time.Millisecond), differed)
 }
 

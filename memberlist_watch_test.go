@@ -169,7 +169,7 @@ func TestDifferentViewsHoldUpSettling(t *testing.T) {
 
 	require.Equal(t, []string{"b"}, c.differ(7))
 	require.Equal(t, options.Quiet, rest())
-	require.ErrorContains(t, options.timeoutError(c.viewAge(c.now, 1)), "4 of 1 are there, the last change was 4s ago, a member had a different view 0s ago")
+	require.ErrorContains(t, options.timeoutError(c.viewAge(c.now, 1)), "found 4, need 1, the last change was 4s ago, a member had a different view 0s ago")
 	c.now = c.now.add(3 * time.Second)
 	require.Equal(t, time.Second, rest())
 	c.compared(deltaSyncResult{})

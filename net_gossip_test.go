@@ -1203,9 +1203,9 @@ func TestNameAndBufferSizeAreValidated(t *testing.T) {
 		require.ErrorIs(t, err, ErrTooLarge)
 		require.ErrorContains(t, err, "node name of 513 bytes is over the limit of 512: change Config.Name")
 		err = create(func(cfg *Config) { cfg.UDPBufferSize = minBufferSize - 1 })
-		require.ErrorContains(t, err, "change Config.UDPBufferSize")
+		require.ErrorContains(t, err, "set Config.UDPBufferSize")
 		err = create(func(cfg *Config) { cfg.UDPBufferSize, cfg.Label = minBufferSize+6, "label" })
-		require.ErrorContains(t, err, "135 are needed")
+		require.ErrorContains(t, err, "at least 135")
 		for _, change := range []func(*Config){
 			func(cfg *Config) { cfg.Name = strings.Repeat("n", maxNameLen) },
 			func(cfg *Config) { cfg.Name = "" },

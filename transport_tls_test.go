@@ -1200,7 +1200,7 @@ func TestCreateMakesAndEndsTheTLSTransport(t *testing.T) {
 	both := config("e")
 	both.Transport = new(MockNetwork).NewTransport("e")
 	_, err = Create(both)
-	require.ErrorContains(t, err, "set one of them")
+	require.ErrorContains(t, err, "both Config.TLS and Config.Transport are set")
 }
 
 // readFrames reads all packets of a connection, and stops at an error.

@@ -47,8 +47,8 @@ func TestSendToANodeWithoutItsAddress(t *testing.T) {
 	require.NoError(t, a.SendReliable(&memberlist.Node{Name: "b"}, []byte("stream")))
 	require.NoError(t, a.SendBestEffort(&memberlist.Node{Name: "b"}, []byte("packet")))
 	require.Eventually(t, func() bool { return len(heard.all()) == 2 }, socketTimeout, time.Millisecond)
-	require.ErrorContains(t, a.SendReliable(&memberlist.Node{Name: "c"}, []byte("x")), "no member has its name")
-	require.ErrorContains(t, a.SendBestEffort(&memberlist.Node{Name: "c"}, []byte("x")), "no member has its name")
+	require.ErrorContains(t, a.SendReliable(&memberlist.Node{Name: "c"}, []byte("x")), "its name is unknown")
+	require.ErrorContains(t, a.SendBestEffort(&memberlist.Node{Name: "c"}, []byte("x")), "its name is unknown")
 }
 
 func TestSendToUnknownAddressIsAnError(t *testing.T) {

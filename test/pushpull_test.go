@@ -66,7 +66,7 @@ func TestSyncWithANodeWithoutItsAddress(t *testing.T) {
 	_, err := a.Join([]string{b.LocalNode().Address()})
 	require.NoError(t, err)
 	require.NoError(t, a.Sync(t.Context(), &memberlist.Node{Name: "b"}))
-	require.ErrorContains(t, a.Sync(t.Context(), &memberlist.Node{Name: "c"}), "no member has its name")
+	require.ErrorContains(t, a.Sync(t.Context(), &memberlist.Node{Name: "c"}), "its name is unknown")
 }
 
 // Inside an event Sync cannot wait for the events behind it.

@@ -90,7 +90,7 @@ func TestReadyHandlerSaysWhatIsMissing(t *testing.T) {
 		})
 		require.Contains(t, early, "this node is not running")
 		time.Sleep(5 * time.Second)
-		require.Contains(t, answer(m), "no seed has answered yet")
+		require.Contains(t, answer(m), "no seed has responded yet")
 		require.NoError(t, m.Leave(0))
 		require.Contains(t, answer(m), "this node has left")
 		require.NoError(t, m.Shutdown())
@@ -111,7 +111,7 @@ func TestSettledIsForReadinessProbes(t *testing.T) {
 		err := n1.WaitSettled(ctx, memberlist.SettleOptions{MinMembers: 2})
 		require.ErrorIs(t, err, memberlist.ErrTimeout)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
-		require.ErrorContains(t, err, "1 of 2 are there, the last change was 1m2s ago")
+		require.ErrorContains(t, err, "found 1, need 2, the last change was 1m2s ago")
 		require.False(t, n1.Settled())
 
 		n2 := c.start("n2")
