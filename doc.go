@@ -47,7 +47,7 @@
 //
 // # Core API
 //
-// Where an entry lists several ways to do something, try the first one first.
+// Where an entry lists several ways to do something, start with the first.
 //
 //   - Start and stop a node: [Create] and [Memberlist.Close], which combines [Memberlist.Leave] and
 //     [Memberlist.Shutdown].
@@ -94,7 +94,7 @@
 //
 // # Compatibility
 //
-// The package has the exported API and the wire format of github.com/hashicorp/memberlist v0.7.0.
+// The package is API- and wire-compatible with github.com/hashicorp/memberlist v0.7.0.
 // An application switches to it with a replace directive, and a running cluster can switch one node
 // at a time. See docs/migrating.md for the differences that an application can observe.
 //
