@@ -23,7 +23,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestPresets(t *testing.T) {
+func TestConfigPresetValues(t *testing.T) {
 	hostname, err := os.Hostname()
 	require.NoError(t, err)
 	ms, s, h := time.Millisecond, time.Second, time.Hour
@@ -72,13 +72,13 @@ func TestPresets(t *testing.T) {
 }
 
 // The fast preset differs from that for a local network in failure detection alone.
-func TestFastPresetChangesDetectionAlone(t *testing.T) {
+func TestConfigFastPresetChangesOnlyDetection(t *testing.T) {
 	fast, want := DefaultFastConfig(), DefaultLANConfig()
 	want.ProbeInterval, want.ProbeTimeout, want.SuspicionMult = 500*time.Millisecond, 250*time.Millisecond, 1
 	require.Equal(t, want, fast)
 }
 
-func TestPresetsPassValidation(t *testing.T) {
+func TestConfigPresetsPassValidation(t *testing.T) {
 	for _, preset := range []func() *Config{DefaultLANConfig, DefaultWANConfig, DefaultLocalConfig, DefaultFastConfig} {
 		c := preset()
 		require.NoError(t, c.validate())
@@ -89,7 +89,7 @@ func TestPresetsPassValidation(t *testing.T) {
 }
 
 // The comments of Config are its manual.
-func TestEveryConfigFieldIsDocumented(t *testing.T) {
+func TestConfigFieldsAreDocumented(t *testing.T) {
 	file, err := parser.ParseFile(token.NewFileSet(), "config.go", nil, parser.ParseComments)
 	require.NoError(t, err)
 	fields := 0
@@ -112,7 +112,7 @@ func TestEveryConfigFieldIsDocumented(t *testing.T) {
 	require.Equal(t, reflect.TypeFor[Config]().NumField(), fields)
 }
 
-func TestVersionArray(t *testing.T) {
+func TestConfigBuildVsnArray(t *testing.T) {
 	c := DefaultLANConfig()
 	require.Equal(t, []byte{1, 5, 2, 0, 0, 0}, c.BuildVsnArray())
 	c.ProtocolVersion = 4
@@ -120,7 +120,7 @@ func TestVersionArray(t *testing.T) {
 	require.Equal(t, []byte{1, 5, 4, 7, 9, 8}, c.BuildVsnArray())
 }
 
-func TestEncryptionIsOnWithAKeyInTheRing(t *testing.T) {
+func TestEncryptionEnabledRequiresKeyInKeyring(t *testing.T) {
 	key := []byte("0123456789abcdef")
 	c := DefaultLANConfig()
 	require.False(t, c.EncryptionEnabled())
@@ -135,13 +135,13 @@ func TestEncryptionIsOnWithAKeyInTheRing(t *testing.T) {
 	require.True(t, c.EncryptionEnabled(), "a later AddKey switches it on")
 }
 
-func TestAllowedNetworks(t *testing.T) {
+func TestConfigIPAllowed(t *testing.T) {
 	networks, err := ParseCIDRs([]string{"10.1.0.0/16", "fd00::/8"})
 	require.NoError(t, err)
 	for _, test := range []struct {
 		networks []net.IPNet
 		ip       net.IP
-		refused  string
+		wantErr  string
 	}{
 		{nil, net.ParseIP("1.2.3.4"), ""},
 		{nil, nil, ""},
@@ -157,22 +157,22 @@ func TestAllowedNetworks(t *testing.T) {
 		c := &Config{CIDRsAllowed: test.networks}
 		require.Equal(t, len(test.networks) > 0, c.IPMustBeChecked())
 		err := c.IPAllowed(test.ip)
-		if test.refused == "" {
+		if test.wantErr == "" {
 			require.NoError(t, err)
 			continue
 		}
-		require.EqualError(t, err, test.refused)
+		require.EqualError(t, err, test.wantErr)
 		require.ErrorIs(t, err, ErrRejected)
 	}
 }
 
-func TestParseCIDRsKeepsTheGoodOnes(t *testing.T) {
+func TestParseCIDRsKeepsValidEntries(t *testing.T) {
 	networks, err := ParseCIDRs([]string{" 10.0.0.0/8 ", "nonsense", "\tfd00::/8\n", "", "10.0.0.1,127.0.0.1/8"})
-	var wrong *multierror.Error
-	require.ErrorAs(t, err, &wrong)
-	requireLen(t, wrong.Errors, 2)
-	require.EqualError(t, wrong.Errors[0], "invalid cidr: nonsense")
-	require.EqualError(t, wrong.Errors[1], "invalid cidr: 10.0.0.1 lacks a prefix length, such as /32 for a single address")
+	var multi *multierror.Error
+	require.ErrorAs(t, err, &multi)
+	requireLen(t, multi.Errors, 2)
+	require.EqualError(t, multi.Errors[0], "invalid cidr: nonsense")
+	require.EqualError(t, multi.Errors[1], "invalid cidr: 10.0.0.1 lacks a prefix length, such as /32 for a single address")
 	var texts []string
 	for _, network := range networks {
 		texts = append(texts, network.String())
@@ -183,7 +183,7 @@ func TestParseCIDRsKeepsTheGoodOnes(t *testing.T) {
 }
 
 // A variable that is not set, or an empty file, is no list without limits.
-func TestParseCIDRsOfAnUnsetVariableIsAnError(t *testing.T) {
+func TestParseCIDRsRejectsBlankList(t *testing.T) {
 	for _, text := range []string{"", " ", "\n", ",", "\ufeff"} {
 		_, err := ParseCIDRs(strings.Split(text, ","))
 		require.ErrorContains(t, err, "invalid cidr: all entries are empty, which would allow every address")
@@ -192,7 +192,7 @@ func TestParseCIDRsOfAnUnsetVariableIsAnError(t *testing.T) {
 	require.NoError(t, err)
 }
 
-func TestParseCIDRsOfNothingIsEmptyNotNil(t *testing.T) {
+func TestParseCIDRsReturnsEmptyNotNil(t *testing.T) {
 	for _, list := range [][]string{nil, {}, {"nonsense"}} {
 		networks, err := ParseCIDRs(list)
 		require.NotNil(t, networks)
@@ -203,7 +203,7 @@ func TestParseCIDRsOfNothingIsEmptyNotNil(t *testing.T) {
 	}
 }
 
-func TestValidateReportsTheFirstMistake(t *testing.T) {
+func TestConfigValidateReportsFirstError(t *testing.T) {
 	broken := func() *Config { // everything wrong
 		return &Config{
 			ProtocolVersion:      6,
@@ -240,19 +240,19 @@ func TestValidateReportsTheFirstMistake(t *testing.T) {
 		err := c.validate()
 		require.EqualError(t, err, step.text)
 		require.Equal(t, before, *c, "validate changes nothing")
-		onlyKind(t, step.kind, err)
+		requireOnlySentinel(t, step.kind, err)
 		step.repair()
 	}
 	require.NoError(t, c.validate())
 }
 
 // A version that nobody writes, or that the node itself does not, cannot be the least (W86).
-func TestMinEncryptionVersionIsValidated(t *testing.T) {
+func TestConfigValidatesMinEncryptionVersion(t *testing.T) {
 	for protocol := uint8(1); protocol <= 5; protocol++ {
-		for least := range uint8(3) {
+		for minVersion := range uint8(3) {
 			cfg := DefaultLANConfig()
-			cfg.ProtocolVersion, cfg.MinEncryptionVersion = protocol, least
-			if least == 0 || least == 1 && protocol > 1 {
+			cfg.ProtocolVersion, cfg.MinEncryptionVersion = protocol, minVersion
+			if minVersion == 0 || minVersion == 1 && protocol > 1 {
 				require.NoError(t, cfg.validate())
 			} else {
 				require.ErrorContains(t, cfg.validate(), "MinEncryptionVersion")
@@ -262,7 +262,7 @@ func TestMinEncryptionVersionIsValidated(t *testing.T) {
 }
 
 // A SecretKey becomes the primary one of the caller's ring, or of a new one. A bad one changes nothing.
-func TestSecretKeyBecomesThePrimaryOfTheKeyring(t *testing.T) {
+func TestConfigSecretKeyBecomesPrimaryKey(t *testing.T) {
 	old, secret := testKey('o', 16), testKey('s', 16)
 	for _, withRing := range []bool{false, true} {
 		c, before := &Config{}, [][]byte(nil)
@@ -282,7 +282,7 @@ func TestSecretKeyBecomesThePrimaryOfTheKeyring(t *testing.T) {
 	}
 }
 
-func TestCompleteFillsInWhatCannotBeZero(t *testing.T) {
+func TestConfigNormalizeFillsInRequiredValues(t *testing.T) {
 	for _, v := range []int{0, -1} {
 		c := &Config{
 			TCPTimeout: time.Duration(v), UDPBufferSize: v, HandoffQueueDepth: v,
@@ -333,7 +333,7 @@ func setNumber(field reflect.Value, n int64) {
 
 // Every time and every number of a configuration has bounds within which nothing
 // overflows, one that is added later too.
-func TestNumbersOfAConfigAreBounded(t *testing.T) {
+func TestConfigNumbersAreBounded(t *testing.T) {
 	unbounded := map[string]bool{
 		"HandoffQueueDepth": true, // only compared
 		"UDPBufferSize":     true, // has bounds of its own
@@ -359,17 +359,17 @@ func TestNumbersOfAConfigAreBounded(t *testing.T) {
 	}
 }
 
-// configFrom changes settings of a configuration as data says: three bytes each for
+// applyFuzzSettings changes settings of a configuration as data says: three bytes each for
 // which one, and a number between the extremes.
-func configFrom(cfg *Config, data []byte) {
+func applyFuzzSettings(cfg *Config, data []byte) {
 	fields := numericFields(reflect.ValueOf(cfg).Elem())
 	names := sortedKeys(fields)
 	for ; len(data) >= 3; data = data[3:] {
-		setNumber(fields[names[int(data[0])%len(names)]], numberFrom(data[1], data[2]))
+		setNumber(fields[names[int(data[0])%len(names)]], decodeFuzzNumber(data[1], data[2]))
 	}
 }
 
-func numberFrom(exponent, mantissa byte) int64 {
+func decodeFuzzNumber(exponent, mantissa byte) int64 {
 	extremes := []int64{math.MaxInt64, math.MinInt64, 0, 1, -1, math.MaxInt32, math.MinInt32}
 	if exponent >= 128 {
 		return extremes[int(mantissa)%len(extremes)]
@@ -381,9 +381,9 @@ func numberFrom(exponent, mantissa byte) int64 {
 	return n
 }
 
-// detectionTime is how long a node of this configuration may take to find the only
+// maxDetectionTime is how long a node of this configuration may take to find the only
 // other one dead, or 0 if it does not probe or takes its time.
-func detectionTime(cfg *Config) time.Duration {
+func maxDetectionTime(cfg *Config) time.Duration {
 	if cfg.ProbeInterval <= 0 || cfg.ProbeInterval > 10*time.Second || cfg.ProbeTimeout > 10*time.Second {
 		return 0
 	}
@@ -406,7 +406,7 @@ func FuzzConfig(f *testing.F) {
 	for extreme := range byte(7) {
 		var all []byte
 		for i := range fields {
-			if int(i+extreme)%7 < runs(1, 7) {
+			if int(i+extreme)%7 < numRuns(1, 7) {
 				f.Add([]byte{i, 128, extreme})
 			}
 			all = append(all, i, 128, extreme)
@@ -414,16 +414,16 @@ func FuzzConfig(f *testing.F) {
 		f.Add(all)
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
-		inBubble(t, func(t *testing.T) { liveAndDie(t, data) })
+		inBubble(t, func(t *testing.T) { joinAndDetectFailure(t, data) })
 	})
 }
 
-func liveAndDie(t *testing.T, data []byte) {
-	c := newMesh(t)
+func joinAndDetectFailure(t *testing.T, data []byte) {
+	c := newTestCluster(t)
 	var nodes []*Memberlist
 	for _, name := range []string{"n1", "n2"} {
 		cfg := c.config(name)
-		configFrom(cfg, data)
+		applyFuzzSettings(cfg, data)
 		m, err := Create(cfg)
 		if err != nil {
 			return // refused explicitly
@@ -439,8 +439,8 @@ func liveAndDie(t *testing.T, data []byte) {
 	_ = m.UpdateNode(time.Second)
 	_, _ = m.Ping("n2", &MockAddress{addr: "127.0.0.1:2", name: "n2"})
 	require.NoError(t, other.Shutdown())
-	if limit := detectionTime(m.config); limit > 0 {
-		within(t, limit, fmt.Sprintf("found dead: %+v", m.config), func() bool { return m.NumMembers() == 1 })
+	if limit := maxDetectionTime(m.config); limit > 0 {
+		waitUntil(t, limit, fmt.Sprintf("found dead: %+v", m.config), func() bool { return m.NumMembers() == 1 })
 	}
 	_ = m.Leave(time.Second)
 }
@@ -451,14 +451,14 @@ func sortedKeys(fields map[string]reflect.Value) []string {
 
 // A number without a unit counts nanoseconds, and the product of two durations overflows. The node
 // starts, and names the field, whichever it is.
-func TestDurationsThatNobodyMeansAreNamed(t *testing.T) {
-	warned := func(settings any) []string {
+func TestConfigWarnsOfSuspiciousDurations(t *testing.T) {
+	warnings := func(settings any) []string {
 		var out bytes.Buffer
 		newLogger(&Config{Logger: log.New(&out, "", 0)}).warnSuspiciousDurations(settings)
 		return strings.Split(strings.TrimSuffix(out.String(), "\n"), "\n")
 	}
 	for _, settings := range []any{DefaultLANConfig(), &TLSTransportConfig{}, &SettleOptions{}, &PeekOptions{}} {
-		require.Equal(t, []string{""}, warned(settings))
+		require.Equal(t, []string{""}, warnings(settings))
 		v := reflect.ValueOf(settings).Elem()
 		for i := range v.NumField() {
 			if v.Field(i).Type() != reflect.TypeFor[time.Duration]() {
@@ -478,7 +478,7 @@ func TestDurationsThatNobodyMeansAreNamed(t *testing.T) {
 				if want != "" {
 					want = "[WARN] memberlist: " + fmt.Sprintf(want, v.Type().Name()+"."+v.Type().Field(i).Name)
 				}
-				lines := warned(settings)
+				lines := warnings(settings)
 				requireLen(t, lines, 1)
 				require.True(t, strings.HasPrefix(lines[0], want) && (want == "") == (lines[0] == ""), "%q, not %q", lines[0], want)
 			}
@@ -487,15 +487,15 @@ func TestDurationsThatNobodyMeansAreNamed(t *testing.T) {
 	}
 }
 
-func TestCreateNamesDurationsWithoutAUnit(t *testing.T) {
-	lines := new(logLines)
-	cfg := loopback("n1")
+func TestCreateWarnsOfDurationsWithoutUnit(t *testing.T) {
+	lines := new(logBuffer)
+	cfg := loopbackConfig("n1")
 	cfg.ProbeInterval, cfg.TCPTimeout, cfg.LogOutput = 1, 10, lines
 	m := createOnLoopback(t, cfg)
-	requireLen(t, lines.with("Config.ProbeInterval is 1ns: write 1 * time.Second for seconds"), 1)
-	requireLen(t, lines.with("Config.TCPTimeout is 10ns: write 10 * time.Second for seconds"), 1)
+	requireLen(t, lines.containing("Config.ProbeInterval is 1ns: write 1 * time.Second for seconds"), 1)
+	requireLen(t, lines.containing("Config.TCPTimeout is 10ns: write 10 * time.Second for seconds"), 1)
 	_ = m.WaitSettled(t.Context(), SettleOptions{Quiet: 5})
-	requireLen(t, lines.with("SettleOptions.Quiet is 5ns: write 5 * time.Second for seconds"), 1)
+	requireLen(t, lines.containing("SettleOptions.Quiet is 5ns: write 5 * time.Second for seconds"), 1)
 	_, err := Peek(t.Context(), m.LocalNode().Address(), PeekOptions{Timeout: 5})
 	require.EqualError(t, err, "PeekOptions.Timeout is 5ns: write 5 * time.Second for seconds")
 	err = callWithTimeout(5, func(ctx context.Context) error { // of Leave and UpdateNode
@@ -507,7 +507,7 @@ func TestCreateNamesDurationsWithoutAUnit(t *testing.T) {
 }
 
 // Keys alone do not encrypt. The node says what it does about clear text, also when keys come later.
-func TestClearText(t *testing.T) {
+func TestConfigWarnsOfPlaintextDespiteKeys(t *testing.T) {
 	key := secondKey
 	const sends, accepts = "This node has keys, but sends clear text", "This node has keys, but accepts clear text"
 	for name, test := range map[string]struct {
@@ -537,7 +537,7 @@ func TestClearText(t *testing.T) {
 }
 
 // A Transport listens where it was told to. Where that is known, and the Config says something else, the log says so.
-func TestBindSettingsBesideATransportAreWarnedOf(t *testing.T) {
+func TestConfigWarnsIfTransportIgnoresBindSettings(t *testing.T) {
 	const addr, port = "Config.BindAddr is", "Config.BindPort is"
 	type wrapped struct{ *NetTransport } // it may listen elsewhere too
 	for name, test := range map[string]struct {
@@ -551,7 +551,7 @@ func TestBindSettingsBesideATransportAreWarnedOf(t *testing.T) {
 		"in brackets":      {func(c *Config, _ *NetTransport) { c.BindAddr = "[::1]" }, addr},
 		"a name for it":    {func(c *Config, _ *NetTransport) { c.BindAddr = "localhost" }, ""},
 		"of the program":   {func(c *Config, t *NetTransport) { c.Transport, c.BindPort = wrapped{t}, 1 }, ""},
-		"a name elsewhere": {func(c *Config, _ *NetTransport) { c.BindAddr, c.Transport = "localhost", listensElsewhere(t) }, addr},
+		"a name elsewhere": {func(c *Config, _ *NetTransport) { c.BindAddr, c.Transport = "localhost", newOtherAddrTransport(t) }, addr},
 		"a Config that was used": {func(c *Config, t *NetTransport) {
 			c.Transport = nil
 			if m, err := Create(c); err == nil { // it writes its port into the Config
@@ -563,11 +563,11 @@ func TestBindSettingsBesideATransportAreWarnedOf(t *testing.T) {
 		transport, err := NewNetTransport(&NetTransportConfig{BindAddrs: []string{"127.0.0.1"}, Logger: quietLogger()})
 		require.NoError(t, err)
 		t.Cleanup(func() { _ = transport.Shutdown() })
-		cfg, lines := loopback("a"), new(logLines)
+		cfg, lines := loopbackConfig("a"), new(logBuffer)
 		cfg.Transport, cfg.LogOutput = transport, lines
 		test.change(cfg, transport)
 		createOnLoopback(t, cfg)
-		if warnings := lines.with("the transport listens"); test.want == "" {
+		if warnings := lines.containing("the transport listens"); test.want == "" {
 			require.Empty(t, warnings, name)
 		} else {
 			requireLen(t, warnings, 1, name)
@@ -576,27 +576,27 @@ func TestBindSettingsBesideATransportAreWarnedOf(t *testing.T) {
 	}
 }
 
-// listensElsewhere returns a transport that says it listens at 127.0.0.3, which not every system has.
-func listensElsewhere(t *testing.T) *TLSTransport {
+// newOtherAddrTransport returns a transport that says it listens at 127.0.0.3, which not every system has.
+func newOtherAddrTransport(t *testing.T) *TLSTransport {
 	c := &TLSTransportConfig{TLS: newTestCA(t).config("a")}
 	c.setDefaults()
 	setup, err := c.loadSetup(nil)
 	require.NoError(t, err)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	return openTLSTransport(c, setup, newLogger(&Config{Logger: quietLogger()}), elsewhere{l}, new(net.Dialer).DialContext)
+	return openTLSTransport(c, setup, newLogger(&Config{Logger: quietLogger()}), otherAddrListener{l}, new(net.Dialer).DialContext)
 }
 
-type elsewhere struct{ net.Listener }
+type otherAddrListener struct{ net.Listener }
 
-func (e elsewhere) Addr() net.Addr {
+func (e otherAddrListener) Addr() net.Addr {
 	return &net.TCPAddr{IP: net.IPv4(127, 0, 0, 3), Port: e.Listener.Addr().(*net.TCPAddr).Port}
 }
 
 // What Create has written into a Config, or found there, does not tie a further node to the first one.
-func TestFurtherNodeOfAConfigLeavesTheFirstOneAlone(t *testing.T) {
+func TestConfigReuseDoesNotAffectFirstNode(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		first, second := []byte("q8Zr1xPv0LmA7uYe"), []byte("Hs4nW9cKd2TfB6oJ")
 		cfg := c.config("a")
 		cfg.SecretKey, cfg.NodeSelection = first, new(ZoneSelection)
@@ -610,21 +610,21 @@ func TestFurtherNodeOfAConfigLeavesTheFirstOneAlone(t *testing.T) {
 }
 
 // The page about the configuration has a table of times by the size of the cluster.
-func TestTimesOfTheLANPresetAreListed(t *testing.T) {
+func TestConfigDocsListLANTimings(t *testing.T) {
 	text, err := os.ReadFile("docs/configuration.md")
 	require.NoError(t, err)
 	c := DefaultLANConfig()
 	for _, n := range []int{8, 32, 128, 512, 1024, 4096, 10000} {
-		least := baseSuspicionTimeout(c.SuspicionMult, n, c.ProbeInterval)
-		row := fmt.Sprintf("| %d | %.1f s | %.0f s | %d | %.0f s |\n", n, least.Seconds(),
-			(time.Duration(c.SuspicionMaxTimeoutMult) * least).Seconds(),
+		minTimeout := baseSuspicionTimeout(c.SuspicionMult, n, c.ProbeInterval)
+		row := fmt.Sprintf("| %d | %.1f s | %.0f s | %d | %.0f s |\n", n, minTimeout.Seconds(),
+			(time.Duration(c.SuspicionMaxTimeoutMult) * minTimeout).Seconds(),
 			retransmitLimit(c.RetransmitMult, n), scalePushPullInterval(c.PushPullInterval, n).Seconds())
 		requireInFile(t, text, row)
 	}
 }
 
 // The page about the configuration shows in what the presets differ.
-func TestPresetsAreListedSideBySide(t *testing.T) {
+func TestConfigDocsListPresetDifferences(t *testing.T) {
 	text, err := os.ReadFile("docs/configuration.md")
 	require.NoError(t, err)
 	presets := []*Config{DefaultLANConfig(), DefaultWANConfig(), DefaultLocalConfig(), DefaultFastConfig()}
@@ -635,7 +635,7 @@ func TestPresetsAreListedSideBySide(t *testing.T) {
 		}
 		row, values := "| `"+field.Name+"` |", make(map[string]bool)
 		for _, preset := range presets {
-			value := settingText(reflect.ValueOf(preset).Elem().FieldByIndex(field.Index).Interface())
+			value := formatSetting(reflect.ValueOf(preset).Elem().FieldByIndex(field.Index).Interface())
 			row += " " + value + " |"
 			values[value] = true
 		}
@@ -646,8 +646,8 @@ func TestPresetsAreListedSideBySide(t *testing.T) {
 	requireInFile(t, text, "|--:|--:|--:|--:|\n"+rows.String()+"\n")
 }
 
-// settingText writes a value as the documents do: "500 ms", "24 h".
-func settingText(value any) string {
+// formatSetting writes a value as the documents do: "500 ms", "24 h".
+func formatSetting(value any) string {
 	d, ok := value.(time.Duration)
 	switch {
 	case !ok:

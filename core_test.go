@@ -78,8 +78,8 @@ func playStory(t *testing.T, text string) string {
 		partitioned: map[string]bool{},
 		numToDrop:   map[string]int{},
 	}
-	s.watch = s.recordEffects
-	s.loses = func(from, to *testCore) bool {
+	s.onEffects = s.recordEffects
+	s.drops = func(from, to *testCore) bool {
 		a, b := s.displayName(from), s.displayName(to)
 		s.numToDrop[a+">"+b]--
 		return s.numToDrop[a+">"+b] >= 0 || s.partitioned[a] != s.partitioned[b]
@@ -111,7 +111,7 @@ func (s *story) runCommand(words []string) {
 		for i, name := range args {
 			s.startNode(name, net.IP{10, 0, 0, byte(i + 1)})
 		}
-		s.pass(30 * time.Second)
+		s.advance(30 * time.Second)
 		s.startedAt, s.lines = s.now, nil
 	case "start": // "start c 10.0.0.9" starts a node at that address
 		s.startNode(args[0], net.ParseIP(args[1]).To4())
@@ -119,12 +119,12 @@ func (s *story) runCommand(words []string) {
 		delete(s.cores, args[0])
 		s.names = slices.DeleteFunc(s.names, func(n string) bool { return n == args[0] })
 	case "pause": // stalls the process, which keeps its state
-		s.still[s.cores[args[0]]] = true
+		s.stalled[s.cores[args[0]]] = true
 	case "resume":
-		delete(s.still, s.cores[args[0]])
+		delete(s.stalled, s.cores[args[0]])
 	case "leave":
 		s.cores[args[0]].leaver.leave(s.now)
-		s.perform(s.cores[args[0]])
+		s.runEffects(s.cores[args[0]])
 	case "drop": // "drop a>b" drops the next packet from a to b
 		s.numToDrop[args[0]] = 1
 	case "partition": // separates the listed nodes from all other nodes
@@ -136,14 +136,14 @@ func (s *story) runCommand(words []string) {
 	case "run", "skip": // both advance the clock, but "skip" discards the output
 		d, err := time.ParseDuration(args[0])
 		require.NoError(s.t, err)
-		if s.pass(d); words[0] == "skip" {
+		if s.advance(d); words[0] == "skip" {
 			s.lines = nil
 		}
 	case "forge-leave": // "forge-leave a c" sends node a a forged leave message of c
 		victim := s.cores[args[1]].self
 		msg := dead{Incarnation: victim.incarnation, Node: borrow(args[1]), From: borrow(args[1])}
-		s.hear(s.cores[args[0]], msg.appendTo(nil))
-		s.perform(s.cores[args[0]])
+		s.receiveUpdate(s.cores[args[0]], msg.appendTo(nil))
+		s.runEffects(s.cores[args[0]])
 	case "members":
 		for _, name := range s.names {
 			s.record(name, s.cores[name].formatView())
@@ -162,7 +162,7 @@ func (s *story) startNode(name string, ip net.IP) {
 	c := s.add(displayName, name, ip)
 	c.core.start(s.now)
 	if first := s.cores[s.names[0]]; first != c {
-		s.exchange(s.now, c, first, true)
+		s.pushPull(s.now, c, first, true)
 		c.reconnector.markSeedVerified(s.now, first.address())
 	}
 }
@@ -199,7 +199,7 @@ func (s *story) recordEffects(c *testCore, fx *effects) {
 	node := s.displayName(c)
 	for _, p := range fx.packets {
 		var item decodedMessage
-		require.NoError(s.t, item.decode(parts(p.msg)[0]))
+		require.NoError(s.t, item.decode(compoundParts(p.msg)[0]))
 		pingKey := fmt.Sprint(node, item.ping.SeqNo)
 		switch {
 		case item.msg.kind() == indirectPingMsg:
@@ -243,13 +243,13 @@ func (s *story) record(node, text string) {
 	s.lines = append(s.lines, storyLine{s.now, []string{node}, text})
 }
 
-// testHandler is a handler with nothing to do.
-type testHandler struct{ answered bool }
+// fakeTimerTarget is a handler with nothing to do.
+type fakeTimerTarget struct{ isStale bool }
 
-func (h *testHandler) stale() bool { return h.answered }
+func (h *fakeTimerTarget) stale() bool { return h.isStale }
 
 // Whatever the order in which timers are set, they go off by time.
-func TestAlarmsGoOffInOrder(t *testing.T) {
+func TestTimersExpireInOrder(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	var a timers
 	var model []instant
@@ -261,7 +261,7 @@ func TestAlarmsGoOffInOrder(t *testing.T) {
 			continue
 		}
 		at := instant(rng.IntN(300))
-		a.set(at, new(testHandler))
+		a.set(at, new(fakeTimerTarget))
 		i, _ := slices.BinarySearch(model, at)
 		model = slices.Insert(model, i, at)
 	}
@@ -273,48 +273,48 @@ func TestAlarmsGoOffInOrder(t *testing.T) {
 }
 
 // A timer that has gone off holds on to nothing.
-func TestPoppedAlarmsAreForgotten(t *testing.T) {
+func TestTimersPopReleasesTarget(t *testing.T) {
 	var a timers
 	for i := range 10 {
-		a.set(instant(i), new(testHandler))
+		a.set(instant(i), new(fakeTimerTarget))
 	}
 	all := a.list
 	for range 10 {
 		a.pop()
 	}
-	for _, left := range all {
-		require.Nil(t, left.target)
+	for _, entry := range all {
+		require.Nil(t, entry.target)
 	}
 }
 
 // Someone who accuses a member and lets it refute in turn leaves no timers behind
 // but those of the last case.
-func TestStaleAlarmsAreSweptOut(t *testing.T) {
+func TestTimersSweepRemovesStaleEntries(t *testing.T) {
 	c := newTestCore(t)
-	c.know("b", "c", "d", "e", "f")
+	c.addMembers("b", "c", "d", "e", "f")
 	for incarnation := uint32(2); incarnation < 10_000; incarnation++ {
-		c.hearSuspect("b", incarnation-1, "c")
+		c.receiveSuspect("b", incarnation-1, "c")
 		c.nextDeadline(c.now)
-		c.hearAlive("b", incarnation)
-		c.settle()
+		c.receiveAlive("b", incarnation)
+		c.discardOutput()
 	}
-	c.hearSuspect("b", 10_000, "c")
+	c.receiveSuspect("b", 10_000, "c")
 	c.nextDeadline(c.now)
 	require.LessOrEqual(t, len(c.timers.list), 2*minTimersToSweep)
 	require.LessOrEqual(t, cap(c.timers.list), 8*minTimersToSweep)
-	c.pass(time.Minute)
+	c.advance(time.Minute)
 	require.Equal(t, "dead@10000", c.view("b"), "the last case is still decided")
 }
 
 // A sweep keeps every timer that has something to do, in order.
-func TestSweepKeepsWhatIsPending(t *testing.T) {
+func TestTimersSweepKeepsPendingEntries(t *testing.T) {
 	c := newTestCore(t)
 	c.timers = timers{}
 	rng := rand.New(rand.NewPCG(1, 2))
 	var want []instant
 	for i := range uint32(3 * minTimersToSweep) {
 		at := c.now.add(time.Duration(rng.IntN(1000)))
-		c.timers.set(at, &testHandler{answered: i%3 != 0})
+		c.timers.set(at, &fakeTimerTarget{isStale: i%3 != 0})
 		if i%3 == 0 {
 			want = append(want, at)
 		}
@@ -329,27 +329,27 @@ func TestSweepKeepsWhatIsPending(t *testing.T) {
 }
 
 // A crowd of timers leaves no long list behind.
-func TestListOfAlarmsShrinks(t *testing.T) {
+func TestTimersShrinkAfterBurst(t *testing.T) {
 	c := newTestCore(t)
 	for i := range 100_000 {
-		c.timers.set(c.now.add(time.Duration(i)), new(testHandler))
+		c.timers.set(c.now.add(time.Duration(i)), new(fakeTimerTarget))
 	}
-	c.pass(time.Second)
+	c.advance(time.Second)
 	require.LessOrEqual(t, cap(c.timers.list), minTimersToSweep)
 }
 
 // A list may repeat a name, or accuse a member again and again with rising incarnations. The node
 // does not need a timer for each entry.
-func TestListThatRepeatsANameSetsFewTimers(t *testing.T) {
-	for what, next := range map[string]func(i int) pushNodeState{
+func TestTimersStayFewWhenMergeRepeatsName(t *testing.T) {
+	for name, next := range map[string]func(i int) pushNodeState{
 		"the same death":    func(int) pushNodeState { return stateOf("x", 1, StateDead) },
 		"the same suspect":  func(int) pushNodeState { return stateOf("x", 1, StateSuspect) },
 		"rising deaths":     func(i int) pushNodeState { return stateOf("x", uint32(i+1), StateDead) },
 		"deaths and return": func(i int) pushNodeState { return stateOf("x", uint32(i+1), NodeStateType(i%2)*StateDead) },
 	} {
-		t.Run(what, func(t *testing.T) {
+		t.Run(name, func(t *testing.T) {
 			c := newTestCore(t)
-			c.know("x", "a", "b", "d")
+			c.addMembers("x", "a", "b", "d")
 			list := make([]pushNodeState, 5000)
 			for i := range list {
 				list[i] = next(i)
@@ -364,54 +364,54 @@ func TestListThatRepeatsANameSetsFewTimers(t *testing.T) {
 // coreNet is a few cores that reach each other within a millisecond. It does what the shell does for a core, but without
 // sockets and goroutines, so the same thing happens each time.
 type coreNet struct {
-	t     testing.TB
-	names []string             // of the nodes, in the order of their start
-	cores map[string]*testCore // by name
-	still map[*testCore]bool   // their processes stand still
-	said  map[string]bool      // messages about nodes that were ever sent
-	mail  []letter             // on its way, in the order of arrival
-	now   instant
+	t           testing.TB
+	names       []string             // of the nodes, in the order of their start
+	cores       map[string]*testCore // by name
+	stalled     map[*testCore]bool   // their processes stand still
+	sentUpdates map[string]bool      // messages about nodes that were ever sent
+	inFlight    []pendingDelivery    // on its way, in the order of arrival
+	now         instant
 
-	loses func(from, to *testCore) bool     // whether the network loses a packet, or cuts a stream
-	watch func(from *testCore, fx *effects) // sees what a core wants done
+	drops     func(from, to *testCore) bool     // whether the network loses a packet, or cuts a stream
+	onEffects func(from *testCore, fx *effects) // sees what a core wants done
 }
 
-// letter is a packet, or the end of an exchange on a stream, on its way to a node.
-type letter struct {
+// pendingDelivery is a packet, or the end of an exchange on a stream, on its way to a node.
+type pendingDelivery struct {
 	at      instant
 	to      *testCore
-	arrives func(now instant)
+	deliver func(now instant)
 }
 
 // newCoreNet connects nodes that know each other.
 func newCoreNet(t testing.TB, names ...string) *coreNet {
 	n := &coreNet{
-		t: t, cores: map[string]*testCore{}, still: map[*testCore]bool{}, said: map[string]bool{}, now: instant(time.Hour),
-		loses: func(_, _ *testCore) bool { return false }, watch: func(*testCore, *effects) {},
+		t: t, cores: map[string]*testCore{}, stalled: map[*testCore]bool{}, sentUpdates: map[string]bool{}, now: instant(time.Hour),
+		drops: func(_, _ *testCore) bool { return false }, onEffects: func(*testCore, *effects) {},
 	}
 	for _, name := range names {
 		n.add(name, name, addrOfTestNode(name))
 	}
 	for _, c := range n.cores {
-		c.know(names...)
+		c.addMembers(names...)
 	}
 	return n
 }
 
 // add makes a node that knows nobody. The test can call it by another name than the others do.
-func (n *coreNet) add(called, name string, ip net.IP) *testCore {
+func (n *coreNet) add(alias, name string, ip net.IP) *testCore {
 	cfg := DefaultLANConfig()
 	cfg.Name = name
 	c := &testCore{core: newCore(cfg, rand.New(rand.NewPCG(1, uint64(len(n.names))))), t: n.t, now: n.now}
 	c.announceSelf(c.now, ip, 7946, nil, nil)
-	n.cores[called], n.names = c, append(n.names, called)
+	n.cores[alias], n.names = c, append(n.names, alias)
 	return c
 }
 
 func (c *testCore) address() netip.AddrPort { return addrPortOf(c.self.node.Addr, c.self.node.Port) }
 
-// at is the node at an address; nil if there is none.
-func (n *coreNet) at(addr netip.AddrPort) *testCore {
+// coreAt is the node at an address; nil if there is none.
+func (n *coreNet) coreAt(addr netip.AddrPort) *testCore {
 	for _, c := range n.cores {
 		if c.address() == addr {
 			return c
@@ -425,61 +425,61 @@ func (n *coreNet) run(d time.Duration) {
 	for _, name := range n.names {
 		n.cores[name].start(n.now)
 	}
-	n.pass(d)
+	n.advance(d)
 }
 
-// pass lets the nodes do all that falls due for a while.
-func (n *coreNet) pass(d time.Duration) {
+// advance lets the nodes do all that falls due for a while.
+func (n *coreNet) advance(d time.Duration) {
 	end := n.now.add(d)
-	for ; n.now <= end; n.now = n.next() {
-		for i := n.arrived(); i >= 0; i = n.arrived() {
-			l := n.mail[i]
-			n.mail = slices.Delete(n.mail, i, i+1)
-			l.arrives(n.now)
+	for ; n.now <= end; n.now = n.nextEventAt() {
+		for i := n.nextArrival(); i >= 0; i = n.nextArrival() {
+			due := n.inFlight[i]
+			n.inFlight = slices.Delete(n.inFlight, i, i+1)
+			due.deliver(n.now)
 		}
 		for _, name := range n.names {
-			if c := n.cores[name]; !n.still[c] && c.nextDeadline(n.now) <= n.now {
+			if c := n.cores[name]; !n.stalled[c] && c.nextDeadline(n.now) <= n.now {
 				c.now = n.now
 				c.tick(n.now)
-				n.perform(c)
+				n.runEffects(c)
 			}
 		}
 	}
 	n.now = end
 }
 
-// arrived is the index of the next letter that has arrived, or -1. One to a process that stands still waits.
-func (n *coreNet) arrived() int {
-	return slices.IndexFunc(n.mail, func(l letter) bool { return l.at <= n.now && !n.still[l.to] })
+// nextArrival is the index of the next letter that has arrived, or -1. One to a process that stands still waits.
+func (n *coreNet) nextArrival() int {
+	return slices.IndexFunc(n.inFlight, func(d pendingDelivery) bool { return d.at <= n.now && !n.stalled[d.to] })
 }
 
-// next is when something falls due.
-func (n *coreNet) next() instant {
+// nextEventAt is when something falls due.
+func (n *coreNet) nextEventAt() instant {
 	next := n.now.add(time.Minute)
-	for _, l := range n.mail {
-		if !n.still[l.to] {
-			next = min(next, l.at)
+	for _, d := range n.inFlight {
+		if !n.stalled[d.to] {
+			next = min(next, d.at)
 		}
 	}
 	for _, c := range n.cores {
-		if !n.still[c] {
+		if !n.stalled[c] {
 			next = min(next, c.nextDeadline(n.now))
 		}
 	}
 	return max(next, n.now+1)
 }
 
-func (n *coreNet) send(to *testCore, after time.Duration, arrives func(now instant)) {
-	n.mail = append(n.mail, letter{n.now.add(after), to, arrives})
-	slices.SortStableFunc(n.mail, func(a, b letter) int { return cmp.Compare(a.at, b.at) })
+func (n *coreNet) schedule(to *testCore, after time.Duration, deliver func(now instant)) {
+	n.inFlight = append(n.inFlight, pendingDelivery{n.now.add(after), to, deliver})
+	slices.SortStableFunc(n.inFlight, func(a, b pendingDelivery) int { return cmp.Compare(a.at, b.at) })
 }
 
-// perform does what a core wants done.
-func (n *coreNet) perform(c *testCore) {
+// runEffects does what a core wants done.
+func (n *coreNet) runEffects(c *testCore) {
 	for c.nextDeadline(n.now); !c.fx.isEmpty(); {
 		fx := c.fx
 		c.fx = effects{}
-		n.watch(c, &fx)
+		n.onEffects(c, &fx)
 		for _, p := range fx.packets {
 			n.sendPacket(c, p)
 		}
@@ -499,23 +499,23 @@ func (n *coreNet) sendPacket(c *testCore, p outPacket) {
 	}
 	var msgs [][]byte
 	if p.msg != nil {
-		msgs = parts(p.msg)
+		msgs = compoundParts(p.msg)
 	}
 	if p.piggyback {
-		for _, msg := range c.queued().GetBroadcasts(0, 1200) {
+		for _, msg := range c.updateQueue().GetBroadcasts(0, 1200) {
 			msgs = append(msgs, slices.Clone(msg))
 		}
 	}
-	to := n.at(p.to.addr)
-	if to == nil || len(msgs) == 0 || n.loses(c, to) {
+	to := n.coreAt(p.to.addr)
+	if to == nil || len(msgs) == 0 || n.drops(c, to) {
 		return
 	}
-	n.send(to, time.Millisecond, func(now instant) {
+	n.schedule(to, time.Millisecond, func(now instant) {
 		to.now = now
 		for _, msg := range msgs {
 			n.receive(c, to, msg)
 		}
-		n.perform(to)
+		n.runEffects(to)
 	})
 }
 
@@ -540,15 +540,15 @@ func (n *coreNet) apply(c *testCore, item *decodedMessage, from destination) {
 	}
 }
 
-// hear gives a core a message about a node.
-func (n *coreNet) hear(c *testCore, msg message) {
+// receiveUpdate gives a core a message about a node.
+func (n *coreNet) receiveUpdate(c *testCore, msg message) {
 	var item decodedMessage
 	require.NoError(n.t, item.decode(msg))
 	n.apply(c, &item, destination{})
 }
 
-// parts are the messages of a compound, or the message itself.
-func parts(msg []byte) [][]byte {
+// compoundParts are the messages of a compound, or the message itself.
+func compoundParts(msg []byte) [][]byte {
 	if messageType(msg[0]) != compoundMsg {
 		return [][]byte{msg}
 	}
@@ -570,15 +570,15 @@ func (n *coreNet) openStream(c *testCore, s streamTask) {
 		partners = []*Node{s.node}
 	}
 	for _, node := range partners {
-		to, after := n.at(addrPortOf(node.Addr, node.Port)), time.Millisecond
-		answers := to != nil && !n.still[to] && !n.loses(c, to) && !n.loses(to, c)
-		if to != nil && !answers {
+		to, after := n.coreAt(addrPortOf(node.Addr, node.Port)), time.Millisecond
+		responds := to != nil && !n.stalled[to] && !n.drops(c, to) && !n.drops(to, c)
+		if to != nil && !responds {
 			after = cmp.Or(s.timeout, c.cfg.TCPTimeout)
 		}
-		n.send(c, after, func(now instant) {
+		n.schedule(c, after, func(now instant) {
 			c.now = now
-			n.endStream(now, c, to, &s, node, answers)
-			n.perform(c)
+			n.endStream(now, c, to, &s, node, responds)
+			n.runEffects(c)
 		})
 	}
 	if s.kind == streamPeriodicPushPull {
@@ -586,37 +586,37 @@ func (n *coreNet) openStream(c *testCore, s streamTask) {
 	}
 }
 
-func (n *coreNet) endStream(now instant, c, to *testCore, s *streamTask, node *Node, answers bool) {
+func (n *coreNet) endStream(now instant, c, to *testCore, s *streamTask, node *Node, responds bool) {
 	switch s.kind {
 	case streamFallbackPing:
 		switch {
-		case answers && s.selfCheckFor == nil && to.cfg.Name == node.Name:
+		case responds && s.selfCheckFor == nil && to.cfg.Name == node.Name:
 			c.health.recordStreamResponse(now, node)
 			c.handleFallbackAck(now, s.seq)
-		case answers, to == nil:
+		case responds, to == nil:
 			c.pinger.passStreamSelfCheck(*s)
 		}
 	case streamIdentify:
 		var own netip.AddrPort
-		if answers {
+		if responds {
 			own = to.address()
 		}
 		c.addressChecker.handleIdentity(now, s.check, own)
 	case streamLeave:
 		outcome := noticeNoResponse
-		if answers {
+		if responds {
 			outcome = noticeConfirmed
 			to.merger.merge(now, false, "", entriesOf([]nodeRecord{s.leave.record}))
-			n.perform(to)
+			n.runEffects(to)
 		} else if to == nil {
 			outcome = noticeConnRefused
 		}
 		c.leaver.handleStreamResult(now, s, outcome)
 	case streamSeeds:
 	default:
-		result := deltaSyncResult{failed: !answers}
-		if answers && (s.kind != streamReconnect || c.reconnector.inSameCluster(node, entriesOf(to.appendRecords(now, nil)))) {
-			result.changed = n.exchange(now, c, to, false)
+		result := deltaSyncResult{failed: !responds}
+		if responds && (s.kind != streamReconnect || c.reconnector.inSameCluster(node, entriesOf(to.appendRecords(now, nil)))) {
+			result.changed = n.pushPull(now, c, to, false)
 			c.health.recordStreamResponse(now, node)
 		}
 		if s.kind == streamDeltaSync {
@@ -625,19 +625,19 @@ func (n *coreNet) endStream(now instant, c, to *testCore, s *streamTask, node *N
 	}
 }
 
-// exchange merges the lists of two nodes into each other. It reports whether the one that began learned something.
-func (n *coreNet) exchange(now instant, from, to *testCore, join bool) (learned bool) {
+// pushPull merges the lists of two nodes into each other. It reports whether the one that began learned something.
+func (n *coreNet) pushPull(now instant, from, to *testCore, join bool) (learned bool) {
 	from.now, to.now = now, now
-	asked, partner := from.appendRecords(now, nil), ""
+	records, partner := from.appendRecords(now, nil), ""
 	if !join {
-		asked, partner = from.appendLost(now, asked, false), to.cfg.Name
+		records, partner = from.appendLost(now, records, false), to.cfg.Name
 	}
-	said := entriesOf(asked)
-	answer := to.appendMissedTombstones(now, to.appendLost(now, to.appendRecords(now, nil), join), said)
-	to.merger.merge(now, false, "", said)
-	learned = from.merger.merge(now, true, partner, entriesOf(answer))
-	n.perform(to)
-	n.perform(from)
+	request := entriesOf(records)
+	response := to.appendMissedTombstones(now, to.appendLost(now, to.appendRecords(now, nil), join), request)
+	to.merger.merge(now, false, "", request)
+	learned = from.merger.merge(now, true, partner, entriesOf(response))
+	n.runEffects(to)
+	n.runEffects(from)
 	return learned
 }
 

@@ -21,110 +21,113 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// stage is a node with a hook in every callback, and what it takes to make each of
+// callbackFixture is a node with a hook in every callback, and what it takes to make each of
 // them happen.
-type stage struct {
-	*mesh
-	callback string // the one that is examined
-	action   func() // what it does, once
-	armed    atomic.Bool
-	returned chan struct{}
-	done     sync.Once
+type callbackFixture struct {
+	*testCluster
+	callback  string // the one that is examined
+	action    func() // what it does, once
+	armed     atomic.Bool
+	returned  chan struct{}
+	closeOnce sync.Once
 
 	node  *Memberlist // whose callbacks are examined
 	other *Memberlist // a member that answers
-	p     *puppet     // a member that can be accused
+	peer  *fakePeer   // a member that can be accused
 	queue TransmitLimitedQueue
 	calls sync.WaitGroup // what triggers the callback
 }
 
-// at is what every callback does.
-func (s *stage) at(callback string) {
+// onCallback is what every callback does.
+func (s *callbackFixture) onCallback(callback string) {
 	if callback == s.callback && s.armed.CompareAndSwap(true, false) {
 		s.action()
-		s.done.Do(func() { close(s.returned) })
+		s.closeOnce.Do(func() { close(s.returned) })
 	}
 }
 
-// stageDelegate is every interface that a program can implement.
-type stageDelegate struct{ s *stage }
+// fixtureDelegate is every interface that a program can implement.
+type fixtureDelegate struct{ s *callbackFixture }
 
-func (d stageDelegate) NodeMeta(int) []byte { d.s.at("NodeMeta"); return nil }
+func (d fixtureDelegate) NodeMeta(int) []byte { d.s.onCallback("NodeMeta"); return nil }
 
-func (d stageDelegate) NotifyMsg(msg []byte) {
-	d.s.at("NotifyMsg " + string(msg))
+func (d fixtureDelegate) NotifyMsg(msg []byte) {
+	d.s.onCallback("NotifyMsg " + string(msg))
 }
 
-func (d stageDelegate) GetBroadcasts(overhead, limit int) [][]byte {
-	d.s.at("GetBroadcasts")
+func (d fixtureDelegate) GetBroadcasts(overhead, limit int) [][]byte {
+	d.s.onCallback("GetBroadcasts")
 	return d.s.queue.GetBroadcasts(overhead, limit)
 }
 
-func (d stageDelegate) LocalState(join bool) []byte {
+func (d fixtureDelegate) LocalState(join bool) []byte {
 	if join {
-		d.s.at("LocalState of a join")
+		d.s.onCallback("LocalState of a join")
 	} else {
-		d.s.at("LocalState")
+		d.s.onCallback("LocalState")
 	}
 	return []byte("state")
 }
 
-func (d stageDelegate) MergeRemoteState(_ []byte, join bool) {
+func (d fixtureDelegate) MergeRemoteState(_ []byte, join bool) {
 	if join {
-		d.s.at("MergeRemoteState of a join")
+		d.s.onCallback("MergeRemoteState of a join")
 	} else {
-		d.s.at("MergeRemoteState")
+		d.s.onCallback("MergeRemoteState")
 	}
 }
 
-func (d stageDelegate) NotifyJoin(*Node) { d.s.at("NotifyJoin") }
+func (d fixtureDelegate) NotifyJoin(*Node) { d.s.onCallback("NotifyJoin") }
 
-func (d stageDelegate) NotifyLeave(*Node) { d.s.at("NotifyLeave") }
+func (d fixtureDelegate) NotifyLeave(*Node) { d.s.onCallback("NotifyLeave") }
 
-func (d stageDelegate) NotifyUpdate(*Node) { d.s.at("NotifyUpdate") }
+func (d fixtureDelegate) NotifyUpdate(*Node) { d.s.onCallback("NotifyUpdate") }
 
-func (d stageDelegate) NotifyChange(Change) { d.s.at("NotifyChange") }
+func (d fixtureDelegate) NotifyChange(Change) { d.s.onCallback("NotifyChange") }
 
-func (d stageDelegate) NotifyConflict(_, _ *Node) { d.s.at("NotifyConflict") }
+func (d fixtureDelegate) NotifyConflict(_, _ *Node) { d.s.onCallback("NotifyConflict") }
 
-func (d stageDelegate) NotifyMerge([]*Node) error { d.s.at("NotifyMerge"); return nil }
+func (d fixtureDelegate) NotifyMerge([]*Node) error { d.s.onCallback("NotifyMerge"); return nil }
 
-func (d stageDelegate) NotifyAlive(*Node) error { d.s.at("NotifyAlive"); return nil }
+func (d fixtureDelegate) NotifyAlive(*Node) error { d.s.onCallback("NotifyAlive"); return nil }
 
-func (d stageDelegate) AckPayload() []byte { d.s.at("AckPayload"); return nil }
+func (d fixtureDelegate) AckPayload() []byte { d.s.onCallback("AckPayload"); return nil }
 
-func (d stageDelegate) DisableTcpPings(_ string) bool { d.s.at("DisableTcpPingsForNode"); return false }
-
-func (d stageDelegate) NotifyPingComplete(*Node, time.Duration, []byte) {
-	d.s.at("NotifyPingComplete")
+func (d fixtureDelegate) DisableTcpPings(_ string) bool {
+	d.s.onCallback("DisableTcpPingsForNode")
+	return false
 }
 
-func (d stageDelegate) SelectNodes(c []*NodeState) ([]*NodeState, *NodeState) {
-	d.s.at("SelectNodes")
+func (d fixtureDelegate) NotifyPingComplete(*Node, time.Duration, []byte) {
+	d.s.onCallback("NotifyPingComplete")
+}
+
+func (d fixtureDelegate) SelectNodes(c []*NodeState) ([]*NodeState, *NodeState) {
+	d.s.onCallback("SelectNodes")
 	return c, nil
 }
 
 // hookedTransport is a program's transport that calls back.
 type hookedTransport struct {
 	*MockTransport
-	s *stage
+	s *callbackFixture
 }
 
 func (h *hookedTransport) WriteToAddress(b []byte, to Address) (time.Time, error) {
-	h.s.at("transport WriteToAddress")
+	h.s.onCallback("transport WriteToAddress")
 	return h.MockTransport.WriteToAddress(b, to)
 }
 
 func (h *hookedTransport) DialAddressTimeout(to Address, timeout time.Duration) (net.Conn, error) {
-	h.s.at("transport DialAddressTimeout")
+	h.s.onCallback("transport DialAddressTimeout")
 	return h.MockTransport.DialAddressTimeout(to, timeout)
 }
 
-// newStage makes a cluster of the node, another one and a puppet.
-func newStage(t *testing.T, callback string, changes ...func(*stage, *Config)) *stage {
-	s := &stage{mesh: newMesh(t), callback: callback, returned: make(chan struct{})}
-	d := stageDelegate{s}
-	s.node = s.mesh.node("node", func(cfg *Config) {
+// newCallbackFixture makes a cluster of the node, another one and a puppet.
+func newCallbackFixture(t *testing.T, callback string, changes ...func(*callbackFixture, *Config)) *callbackFixture {
+	s := &callbackFixture{testCluster: newTestCluster(t), callback: callback, returned: make(chan struct{})}
+	d := fixtureDelegate{s}
+	s.node = s.testCluster.addNode("node", func(cfg *Config) {
 		cfg.Delegate, cfg.Events, cfg.Conflict, cfg.Merge, cfg.Ping = d, d, d, d, d
 		cfg.DisableTcpPingsForNode = d.DisableTcpPings
 		switch callback {
@@ -135,7 +138,7 @@ func newStage(t *testing.T, callback string, changes ...func(*stage, *Config)) *
 		case "transport WriteToAddress", "transport DialAddressTimeout":
 			cfg.Transport = &hookedTransport{cfg.Transport.(*MockTransport), s}
 		case "slog handler":
-			cfg.StructuredLogger = slog.New(&recordTrace{hook: func(slog.Record) { s.at("slog handler") }})
+			cfg.StructuredLogger = slog.New(&slogRecorder{hook: func(slog.Record) { s.onCallback("slog handler") }})
 		case "LocalState", "MergeRemoteState":
 			cfg.PushPullInterval = time.Second
 		}
@@ -144,165 +147,165 @@ func newStage(t *testing.T, callback string, changes ...func(*stage, *Config)) *
 		}
 	})
 	s.queue.NumNodes, s.queue.RetransmitMult = func() int { return s.node.NumMembers() }, 1
-	s.other = s.mesh.node("other", func(cfg *Config) {
-		cfg.Delegate = &hooks{local: func(bool) []byte { return []byte("other state") }}
+	s.other = s.testCluster.addNode("other", func(cfg *Config) {
+		cfg.Delegate = &hookDelegate{local: func(bool) []byte { return []byte("other state") }}
 	})
 	joinNode(t, s.other, s.node)
-	s.p = s.puppet("p", nil)
-	s.p.answerPings(s.node)
-	s.p.introduce(s.node)
+	s.peer = s.addFakePeer("p", nil)
+	s.peer.ackPings(s.node)
+	s.peer.announceTo(s.node)
 	synctest.Wait()
 	return s
 }
 
-// triggers makes each callback happen.
-var triggers = map[string]func(s *stage){
-	"NodeMeta":                   func(s *stage) { _ = s.node.UpdateNode(time.Second) },
-	"NotifyMsg packet":           func(s *stage) { _ = s.other.SendBestEffort(s.node.LocalNode(), []byte("packet")) },
-	"NotifyMsg stream":           func(s *stage) { _ = s.other.SendReliable(s.node.LocalNode(), []byte("stream")) },
-	"GetBroadcasts":              func(*stage) {},       // with the next gossip
-	"LocalState":                 (*stage).removePuppet, // with the next push/pull
-	"MergeRemoteState":           (*stage).removePuppet,
-	"LocalState of a join":       func(s *stage) { joinTo(s.other, s.node) },
-	"MergeRemoteState of a join": func(s *stage) { joinTo(s.other, s.node) },
-	"NotifyMerge":                func(s *stage) { joinTo(s.other, s.node) },
-	"NotifyJoin": func(s *stage) {
-		q := s.puppet("q", nil)
+// callbackTriggers makes each callback happen.
+var callbackTriggers = map[string]func(s *callbackFixture){
+	"NodeMeta":                   func(s *callbackFixture) { _ = s.node.UpdateNode(time.Second) },
+	"NotifyMsg packet":           func(s *callbackFixture) { _ = s.other.SendBestEffort(s.node.LocalNode(), []byte("packet")) },
+	"NotifyMsg stream":           func(s *callbackFixture) { _ = s.other.SendReliable(s.node.LocalNode(), []byte("stream")) },
+	"GetBroadcasts":              func(*callbackFixture) {},         // with the next gossip
+	"LocalState":                 (*callbackFixture).removeFakePeer, // with the next push/pull
+	"MergeRemoteState":           (*callbackFixture).removeFakePeer,
+	"LocalState of a join":       func(s *callbackFixture) { joinIgnoringError(s.other, s.node) },
+	"MergeRemoteState of a join": func(s *callbackFixture) { joinIgnoringError(s.other, s.node) },
+	"NotifyMerge":                func(s *callbackFixture) { joinIgnoringError(s.other, s.node) },
+	"NotifyJoin": func(s *callbackFixture) {
+		q := s.addFakePeer("q", nil)
 		q.send(s.node, q.alive(1).appendTo(nil))
 	},
-	"NotifyLeave": func(s *stage) {
-		s.p.send(s.node, (&dead{Incarnation: 1, Node: borrow("p"), From: borrow("p")}).appendTo(nil))
+	"NotifyLeave": func(s *callbackFixture) {
+		s.peer.send(s.node, (&dead{Incarnation: 1, Node: borrow("p"), From: borrow("p")}).appendTo(nil))
 	},
-	"NotifyUpdate": func(s *stage) {
-		says := s.p.alive(2)
+	"NotifyUpdate": func(s *callbackFixture) {
+		says := s.peer.alive(2)
 		says.Meta = []byte("new")
-		s.p.send(s.node, says.appendTo(nil))
+		s.peer.send(s.node, says.appendTo(nil))
 	},
-	"NotifyChange": func(s *stage) {
-		s.p.send(s.node, (&suspect{Incarnation: 1, Node: borrow("p"), From: borrow("other")}).appendTo(nil))
+	"NotifyChange": func(s *callbackFixture) {
+		s.peer.send(s.node, (&suspect{Incarnation: 1, Node: borrow("p"), From: borrow("other")}).appendTo(nil))
 	},
-	"NotifyConflict": func(s *stage) {
-		says := s.p.alive(50)
+	"NotifyConflict": func(s *callbackFixture) {
+		says := s.peer.alive(50)
 		says.Node = borrow("other")
-		s.p.send(s.node, says.appendTo(nil))
+		s.peer.send(s.node, says.appendTo(nil))
 	},
-	"NotifyAlive":        func(s *stage) { s.p.send(s.node, s.p.alive(2).appendTo(nil)) },
-	"AckPayload":         func(s *stage) { s.p.send(s.node, (&ping{SeqNo: 1, Node: borrow("node")}).appendTo(nil)) },
-	"NotifyPingComplete": func(*stage) {}, // with the next probe
-	"SelectNodes": func(s *stage) {
+	"NotifyAlive":        func(s *callbackFixture) { s.peer.send(s.node, s.peer.alive(2).appendTo(nil)) },
+	"AckPayload":         func(s *callbackFixture) { s.peer.send(s.node, (&ping{SeqNo: 1, Node: borrow("node")}).appendTo(nil)) },
+	"NotifyPingComplete": func(*callbackFixture) {}, // with the next probe
+	"SelectNodes": func(s *callbackFixture) {
 		s.queue.QueueBroadcast(&plainBroadcast{msg: []byte("news")})
 	},
-	"DisableTcpPingsForNode": func(s *stage) { s.p.react(nil) }, // the puppet falls silent
-	"Broadcast Finished": func(s *stage) {
-		s.queue.QueueBroadcast(&finishing{plainBroadcast{msg: []byte("news")}, func() { s.at("Broadcast Finished") }})
+	"DisableTcpPingsForNode": func(s *callbackFixture) { s.peer.setOnMessage(nil) }, // the puppet falls silent
+	"Broadcast Finished": func(s *callbackFixture) {
+		s.queue.QueueBroadcast(&finishHookBroadcast{plainBroadcast{msg: []byte("news")}, func() { s.onCallback("Broadcast Finished") }})
 	},
-	"slog handler":                 func(s *stage) { s.p.send(s.node, (&ping{SeqNo: 1, Node: borrow("nobody")}).appendTo(nil)) },
-	"transport WriteToAddress":     func(*stage) {},
-	"transport DialAddressTimeout": func(s *stage) { joinTo(s.node, s.other) },
+	"slog handler":                 func(s *callbackFixture) { s.peer.send(s.node, (&ping{SeqNo: 1, Node: borrow("nobody")}).appendTo(nil)) },
+	"transport WriteToAddress":     func(*callbackFixture) {},
+	"transport DialAddressTimeout": func(s *callbackFixture) { joinIgnoringError(s.node, s.other) },
 }
 
-// removePuppet leaves the other node as the only partner for exchanges.
-func (s *stage) removePuppet() {
-	s.p.send(s.node, (&dead{Incarnation: 1, Node: borrow("p"), From: borrow("p")}).appendTo(nil))
+// removeFakePeer leaves the other node as the only partner for exchanges.
+func (s *callbackFixture) removeFakePeer() {
+	s.peer.send(s.node, (&dead{Incarnation: 1, Node: borrow("p"), From: borrow("p")}).appendTo(nil))
 }
 
-func joinTo(m, to *Memberlist) { _, _ = m.Join([]string{to.LocalNode().Address()}) }
+func joinIgnoringError(m, to *Memberlist) { _, _ = m.Join([]string{to.LocalNode().Address()}) }
 
-type finishing struct {
+type finishHookBroadcast struct {
 	plainBroadcast
 	done func()
 }
 
-func (f *finishing) Finished() { f.done() }
+func (f *finishHookBroadcast) Finished() { f.done() }
 
-// methods calls each public method, without a limit of its own where one is
+// methodCalls calls each public method, without a limit of its own where one is
 // optional.
-var methods = map[string]func(s *stage){
-	"Members":         func(s *stage) { s.node.Members() },
-	"Member":          func(s *stage) { s.node.Member("other") },
-	"NumMembers":      func(s *stage) { s.node.NumMembers() },
-	"LocalNode":       func(s *stage) { s.node.LocalNode() },
-	"ProtocolVersion": func(s *stage) { s.node.ProtocolVersion() },
-	"GetHealthScore":  func(s *stage) { s.node.GetHealthScore() },
-	"Snapshot":        func(s *stage) { s.node.Snapshot() },
-	"Lost":            func(s *stage) { s.node.Lost() },
-	"Forget":          func(s *stage) { _ = s.node.Forget(context.Background(), "nobody") },
-	"Views": func(s *stage) {
+var methodCalls = map[string]func(s *callbackFixture){
+	"Members":         func(s *callbackFixture) { s.node.Members() },
+	"Member":          func(s *callbackFixture) { s.node.Member("other") },
+	"NumMembers":      func(s *callbackFixture) { s.node.NumMembers() },
+	"LocalNode":       func(s *callbackFixture) { s.node.LocalNode() },
+	"ProtocolVersion": func(s *callbackFixture) { s.node.ProtocolVersion() },
+	"GetHealthScore":  func(s *callbackFixture) { s.node.GetHealthScore() },
+	"Snapshot":        func(s *callbackFixture) { s.node.Snapshot() },
+	"Lost":            func(s *callbackFixture) { s.node.Lost() },
+	"Forget":          func(s *callbackFixture) { _ = s.node.Forget(context.Background(), "nobody") },
+	"Views": func(s *callbackFixture) {
 		for range s.node.Views(context.Background(), time.Second) {
 			break
 		}
 	},
-	"Changes": func(s *stage) {
+	"Changes": func(s *callbackFixture) {
 		for range s.node.Changes(context.Background()) {
 			break
 		}
 	},
-	"Settled":       func(s *stage) { s.node.Settled() },
-	"SettledBy":     func(s *stage) { s.node.SettledBy(SettleOptions{}) },
-	"ReadyHandler":  func(s *stage) { s.node.ReadyHandler(SettleOptions{}) },
-	"WaitSettled":   func(s *stage) { _ = s.node.WaitSettled(context.Background(), SettleOptions{}) },
-	"KeyringStatus": func(s *stage) { s.node.KeyringStatus() },
-	"RotateKey": func(s *stage) {
+	"Settled":       func(s *callbackFixture) { s.node.Settled() },
+	"SettledBy":     func(s *callbackFixture) { s.node.SettledBy(SettleOptions{}) },
+	"ReadyHandler":  func(s *callbackFixture) { s.node.ReadyHandler(SettleOptions{}) },
+	"WaitSettled":   func(s *callbackFixture) { _ = s.node.WaitSettled(context.Background(), SettleOptions{}) },
+	"KeyringStatus": func(s *callbackFixture) { s.node.KeyringStatus() },
+	"RotateKey": func(s *callbackFixture) {
 		_ = s.node.RotateKey(context.Background(), []byte("0123456789abcdef"), time.Hour)
 	},
-	"StatusHandler": func(s *stage) {
+	"StatusHandler": func(s *callbackFixture) {
 		s.node.StatusHandler(StatusOptions{}).ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil))
 	},
-	"Metrics": func(s *stage) { s.node.Metrics() },
-	"EachMetric": func(s *stage) {
+	"Metrics": func(s *callbackFixture) { s.node.Metrics() },
+	"EachMetric": func(s *callbackFixture) {
 		s.node.EachMetric(func(_, _, _, _ string, _ float64, _ []string) { s.node.NumMembers() })
 	},
-	"Join": func(s *stage) { joinTo(s.node, s.other) },
-	"JoinContext": func(s *stage) {
+	"Join": func(s *callbackFixture) { joinIgnoringError(s.node, s.other) },
+	"JoinContext": func(s *callbackFixture) {
 		_, _ = s.node.JoinContext(context.Background(), []string{s.other.LocalNode().Address()})
 	},
-	"Leave":             func(s *stage) { _ = s.node.Leave(0) },
-	"LeaveContext":      func(s *stage) { _ = s.node.LeaveContext(context.Background()) },
-	"UpdateNode":        func(s *stage) { _ = s.node.UpdateNode(0) },
-	"UpdateNodeContext": func(s *stage) { _ = s.node.UpdateNodeContext(context.Background()) },
-	"SendBestEffort":    func(s *stage) { _ = s.node.SendBestEffort(s.other.LocalNode(), []byte("x")) },
-	"SendToUDP":         func(s *stage) { _ = s.node.SendToUDP(s.other.LocalNode(), []byte("x")) },
-	"SendTo":            func(s *stage) { _ = s.node.SendTo(&s.p.tr.addr, []byte("x")) },
-	"SendToAddress":     func(s *stage) { _ = s.node.SendToAddress(s.other.LocalNode().FullAddress(), []byte("x")) },
-	"SendReliable":      func(s *stage) { _ = s.node.SendReliable(s.other.LocalNode(), []byte("x")) },
-	"SendReliableContext": func(s *stage) {
+	"Leave":             func(s *callbackFixture) { _ = s.node.Leave(0) },
+	"LeaveContext":      func(s *callbackFixture) { _ = s.node.LeaveContext(context.Background()) },
+	"UpdateNode":        func(s *callbackFixture) { _ = s.node.UpdateNode(0) },
+	"UpdateNodeContext": func(s *callbackFixture) { _ = s.node.UpdateNodeContext(context.Background()) },
+	"SendBestEffort":    func(s *callbackFixture) { _ = s.node.SendBestEffort(s.other.LocalNode(), []byte("x")) },
+	"SendToUDP":         func(s *callbackFixture) { _ = s.node.SendToUDP(s.other.LocalNode(), []byte("x")) },
+	"SendTo":            func(s *callbackFixture) { _ = s.node.SendTo(&s.peer.transport.addr, []byte("x")) },
+	"SendToAddress":     func(s *callbackFixture) { _ = s.node.SendToAddress(s.other.LocalNode().FullAddress(), []byte("x")) },
+	"SendReliable":      func(s *callbackFixture) { _ = s.node.SendReliable(s.other.LocalNode(), []byte("x")) },
+	"SendReliableContext": func(s *callbackFixture) {
 		_ = s.node.SendReliableContext(context.Background(), s.other.LocalNode(), []byte("x"))
 	},
-	"SendToTCP": func(s *stage) { _ = s.node.SendToTCP(s.other.LocalNode(), []byte("x")) },
-	"Ping":      func(s *stage) { _, _ = s.node.Ping("other", s.otherAddr()) },
-	"PingContext": func(s *stage) {
+	"SendToTCP": func(s *callbackFixture) { _ = s.node.SendToTCP(s.other.LocalNode(), []byte("x")) },
+	"Ping":      func(s *callbackFixture) { _, _ = s.node.Ping("other", s.otherAddr()) },
+	"PingContext": func(s *callbackFixture) {
 		_, _ = s.node.PingContext(context.Background(), "other", s.otherAddr())
 	},
-	"BroadcastLimit": func(s *stage) { s.node.BroadcastLimit() },
-	"Sync":           func(s *stage) { _ = s.node.Sync(context.Background(), s.other.LocalNode()) },
-	"Close":          func(s *stage) { _ = s.node.Close() },
-	"Shutdown":       func(s *stage) { _ = s.node.Shutdown() },
+	"BroadcastLimit": func(s *callbackFixture) { s.node.BroadcastLimit() },
+	"Sync":           func(s *callbackFixture) { _ = s.node.Sync(context.Background(), s.other.LocalNode()) },
+	"Close":          func(s *callbackFixture) { _ = s.node.Close() },
+	"Shutdown":       func(s *callbackFixture) { _ = s.node.Shutdown() },
 }
 
-func (s *stage) otherAddr() net.Addr {
+func (s *callbackFixture) otherAddr() net.Addr {
 	n := s.other.LocalNode()
 	return &net.UDPAddr{IP: n.Addr, Port: int(n.Port)}
 }
 
 // Any public method may be called from any callback: none hangs, and the
 // node works on. In v0.7.0 most of these are deadlocks.
-func TestAnyMethodFromAnyCallback(t *testing.T) {
+func TestDelegateMayCallAnyMethod(t *testing.T) {
 	t.Parallel()
-	lasting := slices.Sorted(maps.Keys(methods)) // the node lives on, so one callback calls them all
+	nonFinal := slices.Sorted(maps.Keys(methodCalls)) // the node lives on, so one callback calls them all
 	final := []string{"Leave", "LeaveContext", "Close", "Shutdown"}
-	lasting = slices.DeleteFunc(lasting, func(method string) bool { return slices.Contains(final, method) })
-	for callback := range triggers {
+	nonFinal = slices.DeleteFunc(nonFinal, func(method string) bool { return slices.Contains(final, method) })
+	for callback := range callbackTriggers {
 		t.Run(callback, func(t *testing.T) {
-			for _, called := range [][]string{lasting, final[:1], final[1:2], final[2:3], final[3:]} {
+			for _, called := range [][]string{nonFinal, final[:1], final[1:2], final[2:3], final[3:]} {
 				t.Run(called[0], func(t *testing.T) {
 					inBubble(t, func(t *testing.T) {
-						s := newStage(t, callback)
+						s := newCallbackFixture(t, callback)
 						s.action = func() {
 							for _, method := range called {
-								methods[method](s)
+								methodCalls[method](s)
 							}
 						}
-						s.run(t, triggers[callback])
+						s.run(t, callbackTriggers[callback])
 						s.check(t, called[0])
 					})
 				})
@@ -312,7 +315,7 @@ func TestAnyMethodFromAnyCallback(t *testing.T) {
 }
 
 // run lets the callback happen and waits for what it does.
-func (s *stage) run(t *testing.T, trigger func(*stage)) {
+func (s *callbackFixture) run(t *testing.T, trigger func(*callbackFixture)) {
 	t.Helper()
 	s.armed.Store(true)
 	s.calls.Go(func() { trigger(s) })
@@ -325,30 +328,30 @@ func (s *stage) run(t *testing.T, trigger func(*stage)) {
 }
 
 // check sees to it that the node is as alive as it should be after the method.
-func (s *stage) check(t *testing.T, method string) {
+func (s *callbackFixture) check(t *testing.T, method string) {
 	t.Helper()
 	if method != "Shutdown" && method != "Close" {
-		late := s.puppet("late", nil)
-		late.introduce(s.node)
+		late := s.addFakePeer("late", nil)
+		late.announceTo(s.node)
 		require.NoError(t, s.node.SendReliable(s.other.LocalNode(), []byte("x")))
 	}
-	require.LessOrEqual(t, duration(func() { require.NoError(t, s.node.Shutdown()) }), callbackGraceTimeout)
+	require.LessOrEqual(t, measureDuration(func() { require.NoError(t, s.node.Shutdown()) }), callbackGraceTimeout)
 	require.NoError(t, s.other.Shutdown())
 	time.Sleep(time.Second)
-	require.Zero(t, duration(func() { s.calls.Wait(); s.node.tasks.wait(); s.other.tasks.wait() }), "all have returned")
+	require.Zero(t, measureDuration(func() { s.calls.Wait(); s.node.tasks.wait(); s.other.tasks.wait() }), "all have returned")
 }
 
 // A callback that never returns holds up callers of other methods, and those that are inside it
 // themselves. Shutdown releases them all.
-func TestShutdownReleasesCallersWhileACallbackHangs(t *testing.T) {
+func TestShutdownReleasesCallersWhileCallbackHangs(t *testing.T) {
 	t.Parallel()
-	for callback := range triggers {
+	for callback := range callbackTriggers {
 		if strings.HasPrefix(callback, "transport") {
 			continue // a packet is sent on the goroutine of the caller
 		}
 		t.Run(callback, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				s := newStage(t, callback)
+				s := newCallbackFixture(t, callback)
 				release := make(chan struct{})
 				defer s.calls.Wait()
 				defer close(release)
@@ -359,10 +362,10 @@ func TestShutdownReleasesCallersWhileACallbackHangs(t *testing.T) {
 					<-release
 				}
 				s.armed.Store(true)
-				s.calls.Go(func() { triggers[callback](s) })
-				within(t, 20*time.Second, "the callback", hung.Load)
+				s.calls.Go(func() { callbackTriggers[callback](s) })
+				waitUntil(t, 20*time.Second, "the callback", hung.Load)
 				var mu sync.Mutex
-				waiting := maps.Clone(methods)
+				waiting := maps.Clone(methodCalls)
 				delete(waiting, "Shutdown")
 				for name, call := range maps.Clone(waiting) {
 					s.calls.Go(func() {
@@ -373,12 +376,12 @@ func TestShutdownReleasesCallersWhileACallbackHangs(t *testing.T) {
 					})
 				}
 				time.Sleep(time.Second)
-				require.LessOrEqual(t, duration(func() { require.NoError(t, s.node.Shutdown()) }), callbackGraceTimeout)
+				require.LessOrEqual(t, measureDuration(func() { require.NoError(t, s.node.Shutdown()) }), callbackGraceTimeout)
 				time.Sleep(2 * callbackGraceTimeout)
 				mu.Lock()
-				late := slices.Sorted(maps.Keys(waiting))
+				stillBlocked := slices.Sorted(maps.Keys(waiting))
 				mu.Unlock()
-				require.Empty(t, late)
+				require.Empty(t, stillBlocked)
 			})
 		})
 	}
@@ -386,38 +389,38 @@ func TestShutdownReleasesCallersWhileACallbackHangs(t *testing.T) {
 
 // A program may wait for the node in each event, even if a thousand nodes join at once. That holds up the events for a
 // second in all, and nothing else.
-func TestProgramWaitsForTheNodeInEachEvent(t *testing.T) {
+func TestEventsMayEachCallBlockingMethod(t *testing.T) {
 	for _, method := range []string{"UpdateNode", "Join", "Sync", "Forget"} {
 		t.Run(method, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				s := &stage{mesh: newMesh(t)}
-				s.other = s.mesh.node("other")
-				var told atomic.Int32
-				node := s.mesh.node("node", func(cfg *Config) {
-					cfg.Events = &trace{hook: func(kind string, n *Node) {
+				s := &callbackFixture{testCluster: newTestCluster(t)}
+				s.other = s.testCluster.addNode("other")
+				var numEvents atomic.Int32
+				node := s.testCluster.addNode("node", func(cfg *Config) {
+					cfg.Events = &eventRecorder{hook: func(kind string, n *Node) {
 						if n.Name[0] != 'x' || kind != "join" {
 							return
 						}
-						switch told.Add(1); method {
+						switch numEvents.Add(1); method {
 						case "Forget":
 							gone := "gone " + n.Name
-							s.p.send(s.node, (&dead{Incarnation: 1, Node: borrow(gone), From: borrow("p")}).appendTo(nil))
+							s.peer.send(s.node, (&dead{Incarnation: 1, Node: borrow(gone), From: borrow("p")}).appendTo(nil))
 							_ = s.node.Forget(context.Background(), gone)
 						default:
-							methods[method](s)
+							methodCalls[method](s)
 						}
 					}}
 				})
 				s.node = node
 				joinNode(t, s.other, node)
-				s.p = s.puppet("p", nil)
-				const many = 1000
-				for i := range many {
-					says := s.p.alive(1)
-					says.Node = borrow(fmt.Sprint("x", i))
-					s.p.send(node, says.appendTo(nil))
+				s.peer = s.addFakePeer("p", nil)
+				const numNodes = 1000
+				for i := range numNodes {
+					msg := s.peer.alive(1)
+					msg.Node = borrow(fmt.Sprint("x", i))
+					s.peer.send(node, msg.appendTo(nil))
 				}
-				within(t, 3*callbackTimeout, "all events", func() bool { return told.Load() == many })
+				waitUntil(t, 3*callbackTimeout, "all events", func() bool { return numEvents.Load() == numNodes })
 				require.NoError(t, node.Shutdown())
 			})
 		})
@@ -425,40 +428,40 @@ func TestProgramWaitsForTheNodeInEachEvent(t *testing.T) {
 }
 
 // That is also so if the calls have less than a second, or if a packet waits for a dial all the time.
-func TestProgramUpdatesInEachEvent(t *testing.T) {
+func TestEventsMayEachCallUpdateNode(t *testing.T) {
 	for name, tc := range map[string]struct{ limit, sending time.Duration }{
 		"short limit": {limit: 300 * time.Millisecond}, "slow transport": {limit: 5 * time.Second, sending: 400 * time.Millisecond},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				c := newMesh(t)
+				c := newTestCluster(t)
 				c.grow(20)
 				var m *Memberlist
-				var told atomic.Int32
-				m = c.node("x", func(cfg *Config) {
+				var numEvents atomic.Int32
+				m = c.addNode("x", func(cfg *Config) {
 					cfg.Transport = &slowTransport{cfg.Transport.(*MockTransport), tc.sending}
-					cfg.Events = &trace{hook: func(kind string, n *Node) {
+					cfg.Events = &eventRecorder{hook: func(kind string, n *Node) {
 						if kind == "join" && n.Name != "x" {
 							_ = m.UpdateNode(tc.limit)
-							told.Add(1)
+							numEvents.Add(1)
 						}
 					}}
 				})
-				require.Less(t, duration(func() {
+				require.Less(t, measureDuration(func() {
 					joinNode(t, m, c.nodes[0])
-					within(t, time.Minute, "all events", func() bool { return told.Load() == 20 })
+					waitUntil(t, time.Minute, "all events", func() bool { return numEvents.Load() == 20 })
 				}), 2*callbackTimeout)
 			})
 		})
 	}
 }
 
-func TestTablesOfCallbacksAndMethodsAreComplete(t *testing.T) {
+func TestDelegateReentrancyTablesAreComplete(t *testing.T) {
 	typ := reflect.TypeFor[*Memberlist]()
 	for i := range typ.NumMethod() {
-		require.Contains(t, methods, typ.Method(i).Name)
+		require.Contains(t, methodCalls, typ.Method(i).Name)
 	}
-	requireLen(t, methods, typ.NumMethod())
+	requireLen(t, methodCalls, typ.NumMethod())
 	for _, iface := range []reflect.Type{
 		reflect.TypeFor[Delegate](), reflect.TypeFor[EventDelegate](), reflect.TypeFor[EventReasonDelegate](),
 		reflect.TypeFor[AliveDelegate](), reflect.TypeFor[ConflictDelegate](), reflect.TypeFor[MergeDelegate](),
@@ -467,7 +470,7 @@ func TestTablesOfCallbacksAndMethodsAreComplete(t *testing.T) {
 		for i := range iface.NumMethod() {
 			name := iface.Method(i).Name
 			found := false
-			for callback := range triggers {
+			for callback := range callbackTriggers {
 				found = found || callback == name || strings.HasPrefix(callback, name+" ")
 			}
 			require.True(t, found, name)
@@ -477,40 +480,40 @@ func TestTablesOfCallbacksAndMethodsAreComplete(t *testing.T) {
 
 // A callback that calls Join causes further callbacks, on both sides of the
 // exchange, before Join can return; these may call everything as well.
-func TestAnyMethodFromCallbacksOfAJoinInACallback(t *testing.T) {
+func TestDelegateMayCallMethodsFromNestedCallbacks(t *testing.T) {
 	t.Parallel()
 	for _, outer := range []string{"NotifyJoin", "NotifyAlive", "NotifyMsg packet", "GetBroadcasts", "AckPayload"} {
 		for _, inner := range []string{"LocalState", "NotifyMerge", "NotifyAlive", "MergeRemoteState"} {
 			for _, called := range [][]string{{"Join", "UpdateNode", "Members", "Ping"}, {"Leave"}, {"Shutdown"}} {
 				t.Run(outer+" "+inner+" "+called[0], func(t *testing.T) {
-					inBubble(t, func(t *testing.T) { nestedCallbacks(t, outer, inner, called) })
+					inBubble(t, func(t *testing.T) { runNestedCallbacks(t, outer, inner, called) })
 				})
 			}
 		}
 	}
 }
 
-func nestedCallbacks(t *testing.T, outer, inner string, methodNames []string) {
+func runNestedCallbacks(t *testing.T, outer, inner string, methodNames []string) {
 	var armed, called atomic.Bool
-	s := newStage(t, outer, func(s *stage, cfg *Config) {
-		d := stageDelegate{s}
+	s := newCallbackFixture(t, outer, func(s *callbackFixture, cfg *Config) {
+		d := fixtureDelegate{s}
 		nest := func(at string) {
 			if at == inner && armed.CompareAndSwap(true, false) {
 				for _, method := range methodNames {
-					methods[method](s)
+					methodCalls[method](s)
 				}
 				called.Store(true)
 			}
 		}
 		cfg.Merge = mergeFunc(func([]*Node) error { nest("NotifyMerge"); return nil })
-		cfg.Delegate = &hooks{
+		cfg.Delegate = &hookDelegate{
 			msg: d.NotifyMsg, broadcasts: d.GetBroadcasts,
 			local: func(bool) []byte { nest("LocalState"); return nil },
 			merge: func([]byte, bool) { nest("MergeRemoteState") },
 		}
 		if outer == "NotifyAlive" || inner == "NotifyAlive" {
 			cfg.Alive = aliveFunc(func(*Node) error {
-				s.at("NotifyAlive")
+				s.onCallback("NotifyAlive")
 				nest("NotifyAlive")
 				return nil
 			})
@@ -518,9 +521,9 @@ func nestedCallbacks(t *testing.T, outer, inner string, methodNames []string) {
 	})
 	s.action = func() {
 		armed.Store(true)
-		joinTo(s.node, s.other)
+		joinIgnoringError(s.node, s.other)
 	}
-	s.run(t, triggers[outer])
+	s.run(t, callbackTriggers[outer])
 	time.Sleep(callbackGraceTimeout) // Shutdown may still wait for the callback that called it
 	require.True(t, called.Load())
 	s.check(t, methodNames[0])
@@ -528,29 +531,29 @@ func nestedCallbacks(t *testing.T, outer, inner string, methodNames []string) {
 
 // Events are delivered one at a time and in order, whatever the callbacks do; and
 // per node they are join, updates, leave, in turn.
-func TestEventsComeOneAtATimeAndInOrder(t *testing.T) {
+func TestEventsAreSerializedAndOrderedPerNode(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		var inside atomic.Int32
-		events := &trace{}
+		events := &eventRecorder{}
 		var m *Memberlist
 		events.hook = func(string, *Node) {
 			require.EqualValues(t, 1, inside.Add(1))
 			time.Sleep(time.Millisecond)
 			inside.Add(-1)
 		}
-		m = c.node("n1", func(cfg *Config) { cfg.Events, cfg.ProbeInterval = events, 100*time.Hour })
+		m = c.addNode("n1", func(cfg *Config) { cfg.Events, cfg.ProbeInterval = events, 100*time.Hour })
 		var work sync.WaitGroup
 		for _, name := range []string{"a", "b", "c"} {
-			p := c.puppet(name, nil)
+			p := c.addFakePeer(name, nil)
 			work.Go(func() {
 				for i := range uint32(20) {
-					says := p.alive(3*i + 1)
-					says.Meta = []byte{byte('0' + i)}
-					p.send(m, says.appendTo(nil))
-					says.Incarnation++
-					says.Meta = []byte("again")
-					p.send(m, says.appendTo(nil))
+					msg := p.alive(3*i + 1)
+					msg.Meta = []byte{byte('0' + i)}
+					p.send(m, msg.appendTo(nil))
+					msg.Incarnation++
+					msg.Meta = []byte("again")
+					p.send(m, msg.appendTo(nil))
 					p.send(m, (&dead{Incarnation: 3*i + 2, Node: borrow(name), From: borrow(name)}).appendTo(nil))
 					time.Sleep(time.Millisecond)
 				}
@@ -572,12 +575,12 @@ func TestEventsComeOneAtATimeAndInOrder(t *testing.T) {
 
 // A change can be seen in Members, and has been queued for broadcast, before its
 // event is delivered.
-func TestStateIsThereBeforeTheEvent(t *testing.T) {
+func TestEventsFollowStateChange(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		var m *Memberlist
 		seen := map[string]string{}
-		events := &trace{}
+		events := &eventRecorder{}
 		events.hook = func(kind string, n *Node) {
 			if m == nil {
 				return
@@ -593,13 +596,13 @@ func TestStateIsThereBeforeTheEvent(t *testing.T) {
 			}
 			seen[kind] = shown + ", " + queued
 		}
-		m = c.node("n1", func(cfg *Config) { cfg.Events, cfg.GossipInterval = events, 0 })
+		m = c.addNode("n1", func(cfg *Config) { cfg.Events, cfg.GossipInterval = events, 0 })
 		m.broadcasts.Reset()
-		p := c.puppet("p", nil)
-		says := p.alive(1)
+		p := c.addFakePeer("p", nil)
+		msg := p.alive(1)
 		for _, msg := range [][]byte{
-			says.appendTo(nil),
-			(&alive{Incarnation: 2, Node: borrow("p"), Addr: says.Addr, Port: says.Port, Meta: []byte("m"), Vsn: says.Vsn}).appendTo(nil),
+			msg.appendTo(nil),
+			(&alive{Incarnation: 2, Node: borrow("p"), Addr: msg.Addr, Port: msg.Port, Meta: []byte("m"), Vsn: msg.Vsn}).appendTo(nil),
 			(&dead{Incarnation: 2, Node: borrow("p"), From: borrow("p")}).appendTo(nil),
 		} {
 			p.send(m, msg)
@@ -614,36 +617,36 @@ func TestStateIsThereBeforeTheEvent(t *testing.T) {
 
 // NotifyMsg for packets runs on one goroutine, one call at a time, which is not
 // that of the events; streams have a goroutine each.
-func TestWhoCallsNotifyMsg(t *testing.T) {
+func TestDelegateNotifyMsgIsSerialOnlyForPackets(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		var packets, streams, mostPackets, mostStreams, packetsHeard atomic.Int32
-		enter := func(now, most *atomic.Int32) {
-			if n := now.Add(1); n > most.Load() {
-				most.Store(n)
+		c := newTestCluster(t)
+		var packets, streams, maxPackets, maxStreams, numPacketsDelivered atomic.Int32
+		enter := func(active, peak *atomic.Int32) {
+			if n := active.Add(1); n > peak.Load() {
+				peak.Store(n)
 			}
 			time.Sleep(50 * time.Millisecond)
-			now.Add(-1)
+			active.Add(-1)
 		}
 		hold := make(chan struct{})
-		box := &hooks{msg: func(msg []byte) {
+		box := &hookDelegate{msg: func(msg []byte) {
 			if string(msg) == "packet" {
-				enter(&packets, &mostPackets)
-				packetsHeard.Add(1)
+				enter(&packets, &maxPackets)
+				numPacketsDelivered.Add(1)
 			} else {
-				enter(&streams, &mostStreams)
+				enter(&streams, &maxStreams)
 			}
 		}}
-		m := c.node("n1", func(cfg *Config) {
+		m := c.addNode("n1", func(cfg *Config) {
 			cfg.Delegate = box
-			cfg.Events = &trace{hook: func(_ string, n *Node) {
+			cfg.Events = &eventRecorder{hook: func(_ string, n *Node) {
 				if n.Name == "p" {
 					<-hold
 				}
 			}}
 		})
-		sender := c.node("n2")
-		c.puppet("p", nil).introduce(m) // its event hangs
+		sender := c.addNode("n2")
+		c.addFakePeer("p", nil).announceTo(m) // its event hangs
 		to := m.LocalNode()
 		var work sync.WaitGroup
 		for range 5 {
@@ -655,46 +658,46 @@ func TestWhoCallsNotifyMsg(t *testing.T) {
 		work.Wait()
 		// They are behind the event, but do not wait for ever.
 		time.Sleep(m.config.TCPTimeout + time.Second)
-		require.EqualValues(t, 1, mostPackets.Load())
-		require.EqualValues(t, 5, mostStreams.Load())
-		require.EqualValues(t, 5, packetsHeard.Load(), "nor each again")
+		require.EqualValues(t, 1, maxPackets.Load())
+		require.EqualValues(t, 5, maxStreams.Load())
+		require.EqualValues(t, 5, numPacketsDelivered.Load(), "nor each again")
 		close(hold)
 	})
 }
 
 // A program hears of a member before it gets a message that came with or after the
 // news of it, with and without an AliveDelegate: programs such as Serf rely on that.
-func TestUserMessagesDoNotOvertakeEvents(t *testing.T) {
+func TestEventsPrecedeLaterUserMessages(t *testing.T) {
 	for name, alive := range map[string]AliveDelegate{
 		"no AliveDelegate": nil,
 		"AliveDelegate":    aliveFunc(func(*Node) error { time.Sleep(5 * time.Millisecond); return nil }),
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				c := newMesh(t)
+				c := newTestCluster(t)
 				var mu sync.Mutex
-				var heard []string
-				note := func(s string) {
+				var received []string
+				record := func(s string) {
 					mu.Lock()
 					defer mu.Unlock()
-					heard = append(heard, s)
+					received = append(received, s)
 				}
-				m := c.node("n1", func(cfg *Config) {
+				m := c.addNode("n1", func(cfg *Config) {
 					cfg.Alive = alive
-					cfg.Delegate = &hooks{msg: func(msg []byte) { note(string(msg)) }}
-					cfg.Events = &trace{hook: func(what string, n *Node) {
+					cfg.Delegate = &hookDelegate{msg: func(msg []byte) { record(string(msg)) }}
+					cfg.Events = &eventRecorder{hook: func(what string, n *Node) {
 						time.Sleep(20 * time.Millisecond)
-						note(what + " " + n.Name)
+						record(what + " " + n.Name)
 					}}
 				})
-				p := c.puppet("p", nil)
+				p := c.addFakePeer("p", nil)
 				join := p.alive(1)
 				p.send(m, appendCompound(nil, [][]byte{join.appendTo(nil), []byte("\x08with it")}))
 				p.send(m, []byte("\x08after it"))
 				time.Sleep(time.Second)
 				mu.Lock()
 				defer mu.Unlock()
-				require.Equal(t, []string{"join n1", "join p", "with it", "after it"}, heard)
+				require.Equal(t, []string{"join n1", "join p", "with it", "after it"}, received)
 			})
 		})
 	}
@@ -702,14 +705,14 @@ func TestUserMessagesDoNotOvertakeEvents(t *testing.T) {
 
 // The AliveDelegate is asked for every alive message, one call at a time, before
 // the state changes; a refusal is logged and has no effect.
-func TestAliveDelegateIsAskedForEveryMessage(t *testing.T) {
+func TestAliveDelegateSeesPacketsAndPushPulls(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		var mu sync.Mutex
-		asked := map[string]int{}
+		numCalls := map[string]int{}
 		var inside atomic.Int32
-		lines := new(logLines)
-		m := c.node("n1", func(cfg *Config) {
+		lines := new(logBuffer)
+		m := c.addNode("n1", func(cfg *Config) {
 			cfg.LogOutput = lines
 			cfg.Alive = aliveFunc(func(n *Node) error {
 				require.EqualValues(t, 1, inside.Add(1))
@@ -717,61 +720,61 @@ func TestAliveDelegateIsAskedForEveryMessage(t *testing.T) {
 				time.Sleep(time.Millisecond)
 				mu.Lock()
 				defer mu.Unlock()
-				asked[n.Name]++
+				numCalls[n.Name]++
 				if string(n.Meta) == "bad" {
 					return context.Canceled
 				}
 				return nil
 			})
 		})
-		p := c.puppet("p", nil)
-		says := p.alive(1)
+		p := c.addFakePeer("p", nil)
+		msg := p.alive(1)
 		bad := p.alive(2)
 		bad.Meta = []byte("bad")
 		own := m.LocalNode()
 		echo := alive{Incarnation: 1, Node: borrow("n1"), Addr: own.Addr, Port: own.Port, Vsn: []byte{1, 5, 2, 0, 0, 0}}
-		for _, msg := range []*alive{says, says, bad, &echo} { // the second is stale
+		for _, msg := range []*alive{msg, msg, bad, &echo} { // the second is stale
 			p.send(m, msg.appendTo(nil))
 		}
-		other := c.node("n2")
+		other := c.addNode("n2")
 		joinNode(t, other, m)
 		time.Sleep(100 * time.Millisecond)
 		mu.Lock()
 		defer mu.Unlock()
-		require.GreaterOrEqual(t, asked["p"], 3)
-		require.GreaterOrEqual(t, asked["n1"], 2, "Create and the echo")
-		require.GreaterOrEqual(t, asked["n2"], 1, "through the exchange")
+		require.GreaterOrEqual(t, numCalls["p"], 3)
+		require.GreaterOrEqual(t, numCalls["n1"], 2, "Create and the echo")
+		require.GreaterOrEqual(t, numCalls["n2"], 1, "through the exchange")
 		require.Equal(t, uint32(1), incarnationOf(m, "p"))
-		requireLen(t, lines.with("[WARN] memberlist: Ignoring alive message for 'p'"), 1)
+		requireLen(t, lines.containing("[WARN] memberlist: Ignoring alive message for 'p'"), 1)
 	})
 }
 
 // NotifyConflict gets the member that is known, and the other node.
-func TestConflictTellsBothNodes(t *testing.T) {
+func TestNameConflictReportsBothNodes(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		type conflict struct{ existing, other *Node }
-		eventSeq := make(chan conflict, 10)
-		lines := new(logLines)
-		m := c.node("n1", func(cfg *Config) {
+		conflicts := make(chan conflict, 10)
+		lines := new(logBuffer)
+		m := c.addNode("n1", func(cfg *Config) {
 			cfg.LogOutput = lines
-			cfg.Conflict = conflictFunc(func(existing, other *Node) { eventSeq <- conflict{existing, other} })
+			cfg.Conflict = conflictFunc(func(existing, other *Node) { conflicts <- conflict{existing, other} })
 		})
-		b := c.node("n2")
+		b := c.addNode("n2")
 		joinNode(t, b, m)
-		p := c.puppet("p", nil)
-		p.answerPings(m)
-		says := p.alive(9)
-		says.Node, says.Meta = borrow("n2"), []byte("mine")
-		p.send(m, says.appendTo(nil))
-		got := <-eventSeq
+		p := c.addFakePeer("p", nil)
+		p.ackPings(m)
+		msg := p.alive(9)
+		msg.Node, msg.Meta = borrow("n2"), []byte("mine")
+		p.send(m, msg.appendTo(nil))
+		got := <-conflicts
 		synctest.Wait()
 		require.Equal(t, "127.0.0.1:2", got.existing.Address())
 		require.Equal(t, "127.0.0.1:3", got.other.Address())
 		require.Equal(t, "n2", got.other.Name)
 		require.Equal(t, "mine", string(got.other.Meta))
 		require.Zero(t, got.other.PMax)
-		require.NotEmpty(t, lines.with("[ERR] memberlist: Conflicting address for n2. Mine: 127.0.0.1:2 Theirs: 127.0.0.1:3 Old state: 0"))
+		require.NotEmpty(t, lines.containing("[ERR] memberlist: Conflicting address for n2. Mine: 127.0.0.1:2 Theirs: 127.0.0.1:3 Old state: 0"))
 		require.Equal(t, "127.0.0.1:2", statusOf(m, "n2").Node.Address())
 	})
 }
@@ -779,31 +782,31 @@ func TestConflictTellsBothNodes(t *testing.T) {
 // So may a Broadcaster, which learns of its node with the next gossip.
 func TestBroadcasterMayBeSetAfterCreate(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		cfg, heard := c.config("n1"), new(inbox)
+		c := newTestCluster(t)
+		cfg, received := c.config("n1"), new(inboxDelegate)
 		m, b := c.start(cfg), new(Broadcaster)
 		require.ErrorIs(t, b.Broadcast("key", []byte("news")), errNotAttached)
 		cfg.Delegate = b
-		joinNode(t, c.node("n2", func(cfg *Config) { cfg.Delegate = heard }), m)
+		joinNode(t, c.addNode("n2", func(cfg *Config) { cfg.Delegate = received }), m)
 		time.Sleep(time.Second)
 		require.NoError(t, b.Broadcast("key", []byte("news")))
 		time.Sleep(time.Second)
-		require.Contains(t, heard.all(), "news")
+		require.Contains(t, received.all(), "news")
 	})
 }
 
 // Without delegates everything works, and user data is dropped.
-func TestNilDelegatesAreSkipped(t *testing.T) {
+func TestDelegatesMayBeNil(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		a, b := c.node("n1"), c.node("n2", func(cfg *Config) {
-			cfg.Delegate = &hooks{local: func(bool) []byte { return []byte("state") }}
+		c := newTestCluster(t)
+		a, b := c.addNode("n1"), c.addNode("n2", func(cfg *Config) {
+			cfg.Delegate = &hookDelegate{local: func(bool) []byte { return []byte("state") }}
 		})
 		joinNode(t, b, a)
 		require.NoError(t, b.SendBestEffort(a.LocalNode(), []byte("x")))
 		require.NoError(t, b.SendReliable(a.LocalNode(), []byte("x")))
-		p := c.puppet("p", nil)
-		p.introduce(a)
+		p := c.addFakePeer("p", nil)
+		p.announceTo(a)
 		other := p.alive(2)
 		other.Node = borrow("n2")
 		p.send(a, other.appendTo(nil))
@@ -812,10 +815,10 @@ func TestNilDelegatesAreSkipped(t *testing.T) {
 	})
 }
 
-// overlaps stands for delegates that share their data without a lock.
-type overlaps struct{ running, found atomic.Int32 }
+// overlapDetector stands for delegates that share their data without a lock.
+type overlapDetector struct{ running, found atomic.Int32 }
 
-func (o *overlaps) call() {
+func (o *overlapDetector) call() {
 	if o.running.Add(1) > 1 {
 		o.found.Add(1)
 	}
@@ -823,20 +826,20 @@ func (o *overlaps) call() {
 	o.running.Add(-1)
 }
 
-func (o *overlaps) NotifyJoin(*Node) { o.call() }
+func (o *overlapDetector) NotifyJoin(*Node) { o.call() }
 
-func (o *overlaps) NotifyLeave(*Node) { o.call() }
+func (o *overlapDetector) NotifyLeave(*Node) { o.call() }
 
-func (o *overlaps) NotifyUpdate(*Node) { o.call() }
+func (o *overlapDetector) NotifyUpdate(*Node) { o.call() }
 
-func (o *overlaps) NotifyAlive(*Node) error { o.call(); return nil }
+func (o *overlapDetector) NotifyAlive(*Node) error { o.call(); return nil }
 
-func TestNotifyAliveDoesNotOverlapEvents(t *testing.T) {
+func TestAliveDelegateDoesNotOverlapEvents(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c, calls := newMesh(t), new(overlaps)
-		m := c.node("m", func(cfg *Config) { cfg.Alive, cfg.Events = calls, calls })
+		c, calls := newTestCluster(t), new(overlapDetector)
+		m := c.addNode("m", func(cfg *Config) { cfg.Alive, cfg.Events = calls, calls })
 		for _, name := range []string{"a", "b", "c"} {
-			c.puppet(name, nil).introduce(m)
+			c.addFakePeer(name, nil).announceTo(m)
 		}
 		time.Sleep(time.Second)
 		require.Equal(t, 4, m.NumMembers())
@@ -845,23 +848,23 @@ func TestNotifyAliveDoesNotOverlapEvents(t *testing.T) {
 }
 
 // An event that waits for NotifyAlive does not use up the time of its call.
-func TestTurnIsAwaitedForHalfOfTheTime(t *testing.T) {
+func TestDelegateGateWaitsAtMostHalfOfDeadline(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		members := callbackGate{held: make(chan struct{}, 1)}
-		defer members.acquire(t.Context())()
+		gate := callbackGate{held: make(chan struct{}, 1)}
+		defer gate.acquire(t.Context())()
 		ctx, cancel := context.WithTimeout(t.Context(), callbackTimeout/2)
 		defer cancel()
 		for range 1000 {
-			members.acquire(ctx)()
+			gate.acquire(ctx)()
 		}
 		require.NoError(t, ctx.Err())
 	})
 }
 
-func TestCallsOfDisableTcpPingsForNodeDoNotOverlap(t *testing.T) {
+func TestDelegateDisableTcpPingsCallsDoNotOverlap(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		calls := new(overlaps)
-		m := newMesh(t).node("m", func(cfg *Config) { cfg.DisableTcpPingsForNode = func(string) bool { calls.call(); return true } })
+		calls := new(overlapDetector)
+		m := newTestCluster(t).addNode("m", func(cfg *Config) { cfg.DisableTcpPingsForNode = func(string) bool { calls.call(); return true } })
 		var probes sync.WaitGroup
 		for range 3 {
 			probes.Go(func() { m.dispatcher.isFallbackPingDisabled("other") })
@@ -880,7 +883,7 @@ type eventLog struct {
 	t      *testing.T
 }
 
-func (l *eventLog) told(line string) {
+func (l *eventLog) record(line string) {
 	l.mu.Lock()
 	l.inside++
 	if l.inside > 1 {
@@ -896,14 +899,14 @@ func (l *eventLog) told(line string) {
 	l.inside--
 }
 
-func (l *eventLog) NotifyJoin(n *Node) { l.told("join " + n.Name) }
+func (l *eventLog) NotifyJoin(n *Node) { l.record("join " + n.Name) }
 
-func (l *eventLog) NotifyLeave(n *Node) { l.told("leave " + n.Name) }
+func (l *eventLog) NotifyLeave(n *Node) { l.record("leave " + n.Name) }
 
-func (l *eventLog) NotifyUpdate(n *Node) { l.told("update " + n.Name) }
+func (l *eventLog) NotifyUpdate(n *Node) { l.record("update " + n.Name) }
 
 func (l *eventLog) NotifyConflict(existing, other *Node) {
-	l.told("conflict " + existing.Name + " " + other.Name)
+	l.record("conflict " + existing.Name + " " + other.Name)
 }
 
 func (l *eventLog) all() []string {
@@ -912,11 +915,11 @@ func (l *eventLog) all() []string {
 	return append([]string(nil), l.lines...)
 }
 
-// reasonLog wants the reasons as well.
-type reasonLog struct{ eventLog }
+// eventReasonLog wants the reasons as well.
+type eventReasonLog struct{ eventLog }
 
-func (l *reasonLog) NotifyChange(c Change) {
-	l.told(fmt.Sprintf("%s: %s to %s", c.Node.Name, c.From, c.To))
+func (l *eventReasonLog) NotifyChange(c Change) {
+	l.record(fmt.Sprintf("%s: %s to %s", c.Node.Name, c.From, c.To))
 }
 
 func eventOf(kind eventKind, name string) event {
@@ -924,12 +927,12 @@ func eventOf(kind eventKind, name string) event {
 	return event{kind: kind, other: &Node{Name: "other"}, Change: Change{Node: n, To: StateSuspect}}
 }
 
-func endNotifier(n *notifier) {
+func stopNotifier(n *notifier) {
 	n.tasks.close()
 	waitForAll(n.tasks)
 }
 
-func TestEventsComeInOrderOneAtATime(t *testing.T) {
+func TestEventsNotifierDeliversSeriallyInOrder(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		log := &eventLog{t: t, during: func(string) { time.Sleep(time.Millisecond) }}
 		n := newTestNotifier(&Config{Events: log, Conflict: log})
@@ -943,22 +946,22 @@ func TestEventsComeInOrderOneAtATime(t *testing.T) {
 		synctest.Wait()
 		time.Sleep(time.Second)
 		require.Equal(t, want, log.all())
-		endNotifier(n)
+		stopNotifier(n)
 	})
 }
 
-func TestReasonsComeBeforeTheEvent(t *testing.T) {
+func TestEventsFollowNotifyChange(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		log := &reasonLog{eventLog{t: t}}
+		log := &eventReasonLog{eventLog{t: t}}
 		n := newTestNotifier(&Config{Events: log})
 		n.push([]event{eventOf(eventNone, "a"), eventOf(eventJoin, "b")})
 		synctest.Wait()
 		require.Equal(t, []string{"a: alive to suspect", "b: alive to suspect", "join b"}, log.all())
-		endNotifier(n)
+		stopNotifier(n)
 	})
 }
 
-func TestNobodyToTellNothingIsQueued(t *testing.T) {
+func TestEventsAreNotQueuedWithoutDelegate(t *testing.T) {
 	n := newTestNotifier(new(Config))
 	require.Zero(t, n.push([]event{eventOf(eventJoin, "a"), eventOf(eventConflict, "a"), eventOf(eventNone, "a")}))
 	require.Empty(t, n.mu.queue)
@@ -966,22 +969,22 @@ func TestNobodyToTellNothingIsQueued(t *testing.T) {
 }
 
 // Waiting ends with the delivery of the event that is waited for.
-func TestWaitForDelivery(t *testing.T) {
+func TestEventsWaitReturnsOnDelivery(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		log := &eventLog{t: t, during: func(string) { time.Sleep(callbackTimeout / 2) }}
 		n := newTestNotifier(&Config{Events: log})
 		first := n.push([]event{eventOf(eventJoin, "a")})
 		second := n.push([]event{eventOf(eventJoin, "b"), eventOf(eventJoin, "c")})
 		n.push([]event{eventOf(eventJoin, "d")})
-		require.Equal(t, callbackTimeout/2, duration(func() { require.NoError(t, n.wait(context.Background(), first)) }))
-		require.Equal(t, callbackTimeout, duration(func() { require.NoError(t, n.wait(context.Background(), second)) }))
+		require.Equal(t, callbackTimeout/2, measureDuration(func() { require.NoError(t, n.wait(context.Background(), first)) }))
+		require.Equal(t, callbackTimeout, measureDuration(func() { require.NoError(t, n.wait(context.Background(), second)) }))
 		require.Equal(t, []string{"join a", "join b", "join c"}, log.all()[:3])
-		require.Zero(t, duration(func() { require.NoError(t, n.wait(context.Background(), second)) }), "done already")
-		endNotifier(n)
+		require.Zero(t, measureDuration(func() { require.NoError(t, n.wait(context.Background(), second)) }), "done already")
+		stopNotifier(n)
 	})
 }
 
-func TestWaitEndsWithItsContext(t *testing.T) {
+func TestEventsWaitHonorsContext(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		log := &eventLog{t: t, during: func(string) { time.Sleep(time.Minute) }}
 		n := newTestNotifier(&Config{Events: log})
@@ -989,13 +992,13 @@ func TestWaitEndsWithItsContext(t *testing.T) {
 		ctx, cancel := context.WithTimeout(context.Background(), callbackTimeout/2)
 		defer cancel()
 		require.ErrorIs(t, n.wait(ctx, eventSeq), context.DeadlineExceeded)
-		endNotifier(n)
+		stopNotifier(n)
 	})
 }
 
 // An event cannot wait for those behind it, so nobody waits for it longer than a second. As long as there are events,
 // later ones do not wait at all.
-func TestEventsThatWaitForEventsTakeASecondInAll(t *testing.T) {
+func TestEventsWaitFromCallbacksTimesOutOnce(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		log := &eventLog{t: t}
 		n := newTestNotifier(&Config{Events: log})
@@ -1010,16 +1013,16 @@ func TestEventsThatWaitForEventsTakeASecondInAll(t *testing.T) {
 		}
 		for range 2 {
 			eventSeq := n.push(all)
-			require.Equal(t, callbackTimeout, duration(func() { require.NoError(t, n.wait(context.Background(), eventSeq)) }))
-			require.Zero(t, duration(synctest.Wait))
+			require.Equal(t, callbackTimeout, measureDuration(func() { require.NoError(t, n.wait(context.Background(), eventSeq)) }))
+			require.Zero(t, measureDuration(synctest.Wait))
 		}
 		requireLen(t, log.all(), 2000)
-		endNotifier(n)
+		stopNotifier(n)
 	})
 }
 
 // After Shutdown nothing is delivered any more, and nobody waits.
-func TestClosedNotifierReleasesThoseWhoWait(t *testing.T) {
+func TestEventsWaitReturnsAtShutdown(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		release := make(chan struct{})
 		log := &eventLog{t: t, during: func(string) { <-release }}
@@ -1034,32 +1037,32 @@ func TestClosedNotifierReleasesThoseWhoWait(t *testing.T) {
 		close(release)
 		synctest.Wait()
 		require.Equal(t, []string{"join a"}, log.all())
-		endNotifier(n)
+		stopNotifier(n)
 	})
 }
 
-// world makes up what happens to some nodes: joins, updates and leaves in an order
+// eventGenerator makes up what happens to some nodes: joins, updates and leaves in an order
 // that can be.
-type world struct {
+type eventGenerator struct {
 	rng     *rand.Rand
 	names   []string
 	present map[string]string // name → meta
 	version int
 }
 
-func newWorld(nodes int, seed uint64) *world {
-	return &world{rng: rand.New(rand.NewPCG(seed, 1)), names: nodeNames("n", nodes), present: map[string]string{}}
+func newEventGenerator(nodes int, seed uint64) *eventGenerator {
+	return &eventGenerator{rng: rand.New(rand.NewPCG(seed, 1)), names: nodeNames("n", nodes), present: map[string]string{}}
 }
 
 // next is one thing that happens, about a random node.
-func (w *world) next() event {
+func (w *eventGenerator) next() event {
 	w.version++
 	name := w.names[w.rng.IntN(len(w.names))]
 	meta := strconv.Itoa(w.version)
 	n := &Node{Name: name, Meta: []byte(meta)}
-	_, here := w.present[name]
+	_, present := w.present[name]
 	switch {
-	case !here:
+	case !present:
 		w.present[name] = meta
 		return w.event(eventJoin, n, StateDead, StateAlive)
 	case w.rng.IntN(3) == 0:
@@ -1070,36 +1073,36 @@ func (w *world) next() event {
 	return w.event(eventUpdate, n, StateAlive, StateAlive)
 }
 
-func (w *world) event(kind eventKind, n *Node, from, to NodeStateType) event {
+func (w *eventGenerator) event(kind eventKind, n *Node, from, to NodeStateType) event {
 	return event{kind: kind, Change: Change{Node: n, From: from, To: to}}
 }
 
-// believer is a program that believes what it is told, and checks that it makes sense.
-type believer struct {
+// eventMirror is a program that believes what it is told, and checks that it makes sense.
+type eventMirror struct {
 	t    *testing.T
 	gate chan struct{} // one for each event
 
-	mu    sync.Mutex
-	holds map[string]string
-	calls int
+	mu      sync.Mutex
+	members map[string]string
+	calls   int
 }
 
-func (b *believer) told(n *Node, was, is bool) {
+func (b *eventMirror) apply(n *Node, wasMember, isMember bool) {
 	<-b.gate
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.calls++
-	before, here := b.holds[n.Name]
-	if here != was && !b.t.Failed() { // all further ones follow from the first
-		b.t.Errorf("the event is for a node that is a member (%v), and the events before say %v of %s", was, here, n.Name)
+	before, present := b.members[n.Name]
+	if present != wasMember && !b.t.Failed() { // all further ones follow from the first
+		b.t.Errorf("the event is for a node that is a member (%v), and the events before say %v of %s", wasMember, present, n.Name)
 	}
-	if newer, _ := strconv.Atoi(string(n.Meta)); here && newer <= atoi(before) {
+	if newer, _ := strconv.Atoi(string(n.Meta)); present && newer <= atoi(before) {
 		b.t.Errorf("%s: %d after %s", n.Name, newer, before)
 	}
-	if is {
-		b.holds[n.Name] = string(n.Meta)
+	if isMember {
+		b.members[n.Name] = string(n.Meta)
 	} else {
-		delete(b.holds, n.Name)
+		delete(b.members, n.Name)
 	}
 }
 
@@ -1108,47 +1111,47 @@ func atoi(text string) int {
 	return n
 }
 
-func (b *believer) NotifyJoin(n *Node) { b.told(n, false, true) }
+func (b *eventMirror) NotifyJoin(n *Node) { b.apply(n, false, true) }
 
-func (b *believer) NotifyUpdate(n *Node) { b.told(n, true, true) }
+func (b *eventMirror) NotifyUpdate(n *Node) { b.apply(n, true, true) }
 
-func (b *believer) NotifyLeave(n *Node) { b.told(n, true, false) }
+func (b *eventMirror) NotifyLeave(n *Node) { b.apply(n, true, false) }
 
 // However slow a program is, what waits for it is bounded, joins and leaves of a node
 // alternate, news of it come in order, and in the end it knows what is true.
-func TestSlowProgramHearsWhatItHasToHear(t *testing.T) {
+func TestEventsStayConsistentForSlowDelegate(t *testing.T) {
 	t.Parallel()
 	for _, nodes := range []int{3, 500, 2500} {
-		bubble(t, func(t *testing.T) {
-			w := newWorld(nodes, uint64(nodes))
-			b := &believer{t: t, gate: make(chan struct{}), holds: map[string]string{}}
+		runBubble(t, func(t *testing.T) {
+			w := newEventGenerator(nodes, uint64(nodes))
+			b := &eventMirror{t: t, gate: make(chan struct{}), members: map[string]string{}}
 			n := newTestNotifier(&Config{Events: b})
-			most := 0
+			maxQueued := 0
 			for i := range 20_000 {
 				n.push([]event{w.next()})
 				if i%300 == 0 {
 					b.gate <- struct{}{}
 				}
 				n.mu.Lock()
-				most = max(most, len(n.mu.queue))
+				maxQueued = max(maxQueued, len(n.mu.queue))
 				n.mu.Unlock()
 			}
-			require.LessOrEqual(t, most, max(maxUnmergedEvents, 4*nodes)+1)
+			require.LessOrEqual(t, maxQueued, max(maxUnmergedEvents, 4*nodes)+1)
 			close(b.gate)
 			require.NoError(t, n.wait(context.Background(), n.lastSeq()))
-			require.Equal(t, w.present, b.holds)
+			require.Equal(t, w.present, b.members)
 			require.Less(t, b.calls, max(maxUnmergedEvents, 4*nodes)+400)
-			endNotifier(n)
+			stopNotifier(n)
 		})
 	}
 }
 
 // Who waits for an event that was merged goes on when the program has heard of it, or
 // of what came of it.
-func TestWaitingForAMergedEvent(t *testing.T) {
+func TestEventsWaitCoversMergedEvent(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		w := newWorld(100, 7)
-		b := &believer{t: t, gate: make(chan struct{}), holds: map[string]string{}}
+		w := newEventGenerator(100, 7)
+		b := &eventMirror{t: t, gate: make(chan struct{}), members: map[string]string{}}
 		n := newTestNotifier(&Config{Events: b})
 		last := map[string]event{}
 		for i := range 20_000 {
@@ -1162,7 +1165,7 @@ func TestWaitingForAMergedEvent(t *testing.T) {
 				_ = n.wait(context.Background(), eventSeq)
 				b.mu.Lock()
 				defer b.mu.Unlock()
-				if held, here := b.holds[e.Node.Name]; here && atoi(held) < atoi(string(e.Node.Meta)) {
+				if held, present := b.members[e.Node.Name]; present && atoi(held) < atoi(string(e.Node.Meta)) {
 					t.Errorf("%s: %s is not %s yet", e.Node.Name, held, e.Node.Meta)
 				}
 			}()
@@ -1170,11 +1173,11 @@ func TestWaitingForAMergedEvent(t *testing.T) {
 		close(b.gate)
 		synctest.Wait()
 		require.True(t, n.isDelivered(n.lastSeq()))
-		endNotifier(n)
+		stopNotifier(n)
 	})
 }
 
-func TestMergedEvents(t *testing.T) {
+func TestEventsMergeToNetChange(t *testing.T) {
 	for _, row := range []struct{ happened, told string }{
 		{"join a, update a, update a", "join a: dead to alive 3"},
 		{"join a, leave a", ""},
@@ -1190,7 +1193,7 @@ func TestMergedEvents(t *testing.T) {
 		{"suspect a, acquit a, update a", "update a: alive to alive 3"},
 		{"conflict a, join b, conflict a, leave a", "conflict a 3, join b: dead to alive 2, leave a: alive to dead 4"},
 	} {
-		require.Equal(t, row.told, inOneLine(mergeEvents(eventsOf(row.happened))), row.happened)
+		require.Equal(t, row.told, formatEventLine(mergeEvents(eventsOf(row.happened))), row.happened)
 	}
 }
 
@@ -1214,7 +1217,7 @@ func eventsOf(text string) []event {
 	return events
 }
 
-func inOneLine(events []event) string {
+func formatEventLine(events []event) string {
 	kinds := []string{"none", "join", "leave", "update", "conflict"}
 	var list []string
 	for _, e := range events {
@@ -1229,11 +1232,11 @@ func inOneLine(events []event) string {
 
 // newTestNotifier returns a notifier for the delegates of a configuration, without a node.
 func newTestNotifier(cfg *Config) *notifier {
-	s := servicesAlone(cfg)
+	s := newStandaloneDeps(cfg)
 	return &notifier{tasks: s.tasks, dispatcher: s.dispatcher}
 }
 
-func TestChannelEventsAreCopiesInOrder(t *testing.T) {
+func TestEventsChannelGetsCopiesInOrder(t *testing.T) {
 	ch := make(chan NodeEvent, 3)
 	delegate := &ChannelEventDelegate{Ch: ch}
 	node := &Node{
@@ -1258,7 +1261,7 @@ func TestChannelEventsAreCopiesInOrder(t *testing.T) {
 	}
 }
 
-func TestChannelEventsKeepNilMeta(t *testing.T) {
+func TestEventsChannelKeepsNilMeta(t *testing.T) {
 	ch := make(chan NodeEvent, 1)
 	(&ChannelEventDelegate{Ch: ch}).NotifyJoin(&Node{Name: "a"})
 	event := <-ch
@@ -1266,7 +1269,7 @@ func TestChannelEventsKeepNilMeta(t *testing.T) {
 	require.Nil(t, event.Node.Addr)
 }
 
-func TestChannelEventsBlockUntilTaken(t *testing.T) {
+func TestEventsChannelBlocksUntilReceived(t *testing.T) {
 	ch := make(chan NodeEvent)
 	returned := make(chan struct{})
 	go func() {
@@ -1282,12 +1285,12 @@ func TestChannelEventsBlockUntilTaken(t *testing.T) {
 	<-returned
 }
 
-func TestNodeEventTypesHaveTheirNumbers(t *testing.T) {
+func TestEventsTypeValuesAreStable(t *testing.T) {
 	require.Equal(t, []NodeEventType{0, 1, 2}, []NodeEventType{NodeJoin, NodeLeave, NodeUpdate})
 }
 
-// zoned are candidates whose metadata is their zone.
-func zoned(zone string, names ...string) []*NodeState {
+// zoneCandidates are candidates whose metadata is their zone.
+func zoneCandidates(zone string, names ...string) []*NodeState {
 	list := make([]*NodeState, len(names))
 	for i, name := range names {
 		list[i] = &NodeState{Node: Node{Name: name, Meta: []byte(zone)}}
@@ -1308,55 +1311,55 @@ func bridgeNames(prefix string, n int, bridges bool) []string {
 	return list
 }
 
-// zoneOfTest has four plain nodes and two bridges.
-func zoneOfTest(zone string) (bridges, plain, all []*NodeState) {
-	bridges = zoned(zone, bridgeNames(zone, 2, true)...)
-	plain = zoned(zone, bridgeNames(zone, 4, false)...)
+// newTestZone has four plain nodes and two bridges.
+func newTestZone(zone string) (bridges, plain, all []*NodeState) {
+	bridges = zoneCandidates(zone, bridgeNames(zone, 2, true)...)
+	plain = zoneCandidates(zone, bridgeNames(zone, 4, false)...)
 	return bridges, plain, append(append([]*NodeState{}, bridges...), plain...)
 }
 
-func TestNodeThatIsNoBridgeStaysInItsZone(t *testing.T) {
-	_, plain, east := zoneOfTest("east")
-	_, _, west := zoneOfTest("west")
+func TestZoneSelectionKeepsNonBridgeInZone(t *testing.T) {
+	_, plain, east := newTestZone("east")
+	_, _, west := newTestZone("west")
 	z := &ZoneSelection{Name: plain[0].Name, Zone: zoneInMeta, LocalZone: "east"}
 	selected, preferred := z.SelectNodes(append(east[:len(east):len(east)], west...))
 	require.Equal(t, east, selected)
 	require.Nil(t, preferred)
 }
 
-func TestBridgeContactsTheLivingBridgesOfOtherZonesInTurn(t *testing.T) {
-	bridges, _, east := zoneOfTest("east")
-	westBridges, _, west := zoneOfTest("west")
-	northBridges, _, north := zoneOfTest("north")
-	northBridges = append(northBridges, zoned("north", bridgeNames("north", 3, true)[2])...)
+func TestZoneSelectionRotatesOverLiveRemoteBridges(t *testing.T) {
+	bridges, _, east := newTestZone("east")
+	westBridges, _, west := newTestZone("west")
+	northBridges, _, north := newTestZone("north")
+	northBridges = append(northBridges, zoneCandidates("north", bridgeNames("north", 3, true)[2])...)
 	northBridges[0].State = StateSuspect
 	z := &ZoneSelection{Name: bridges[0].Name, Zone: zoneInMeta, LocalZone: "east"}
 	candidates := append(append(east[:len(east):len(east)], west...), append(north, northBridges[2])...)
-	met := map[*NodeState]bool{}
+	contacted := map[*NodeState]bool{}
 	for range 4 {
 		selected, preferred := z.SelectNodes(candidates)
 		require.Equal(t, east, selected)
-		met[preferred] = true
+		contacted[preferred] = true
 	}
-	require.Equal(t, map[*NodeState]bool{westBridges[0]: true, westBridges[1]: true, northBridges[1]: true, northBridges[2]: true}, met)
+	require.Equal(t, map[*NodeState]bool{westBridges[0]: true, westBridges[1]: true, northBridges[1]: true, northBridges[2]: true}, contacted)
 }
 
 // Without a name a node cannot tell whether the others take it for a bridge. Create knows the name.
-func TestZoneSelectionWithoutANameReachesOtherZones(t *testing.T) {
-	_, _, east := zoneOfTest("east")
-	_, _, west := zoneOfTest("west")
+func TestZoneSelectionGetsNameFromCreate(t *testing.T) {
+	_, _, east := newTestZone("east")
+	_, _, west := newTestZone("west")
 	z := &ZoneSelection{Zone: zoneInMeta, LocalZone: "east"}
 	_, preferred := z.SelectNodes(append(east[:len(east):len(east)], west...))
 	require.NotNil(t, preferred)
-	cfg := loopback("a")
+	cfg := loopbackConfig("a")
 	cfg.NodeSelection = z
 	createOnLoopback(t, cfg)
 	require.Equal(t, "a", z.Name)
 }
 
-func TestZoneWithoutTwoLivingBridgesHasOnlyBridges(t *testing.T) {
-	bridges, plain, east := zoneOfTest("east")
-	_, _, west := zoneOfTest("west")
+func TestZoneSelectionPromotesAllBelowTwoLiveBridges(t *testing.T) {
+	bridges, plain, east := newTestZone("east")
+	_, _, west := newTestZone("west")
 	bridges[1].State = StateDead
 	z := &ZoneSelection{Name: plain[0].Name, Zone: zoneInMeta, LocalZone: "east"}
 	_, preferred := z.SelectNodes(append(east[:len(east):len(east)], west...))
@@ -1364,9 +1367,9 @@ func TestZoneWithoutTwoLivingBridgesHasOnlyBridges(t *testing.T) {
 	require.Equal(t, "west", string(preferred.Meta))
 }
 
-func TestNodesWithoutAZoneAreContactedByAll(t *testing.T) {
-	_, plain, east := zoneOfTest("east")
-	none := zoned("", "nowhere")
+func TestZoneSelectionIncludesNodesWithoutZone(t *testing.T) {
+	_, plain, east := newTestZone("east")
+	none := zoneCandidates("", "nowhere")
 	z := &ZoneSelection{Name: plain[0].Name, Zone: zoneInMeta, LocalZone: "east"}
 	selected, _ := z.SelectNodes(append(east[:len(east):len(east)], none...))
 	require.Contains(t, selected, none[0])
@@ -1378,15 +1381,15 @@ func TestNodesWithoutAZoneAreContactedByAll(t *testing.T) {
 }
 
 // A program can wrap a ZoneSelection, so that nobody tells it the name of its node.
-func TestNodeWithoutAKnownNameIsABridge(t *testing.T) {
-	_, _, east := zoneOfTest("east")
-	_, _, west := zoneOfTest("west")
+func TestZoneSelectionWithoutNameActsAsBridge(t *testing.T) {
+	_, _, east := newTestZone("east")
+	_, _, west := newTestZone("west")
 	_, preferred := (&ZoneSelection{Zone: zoneInMeta, LocalZone: "east"}).SelectNodes(append(east, west...))
 	require.NotNil(t, preferred)
 }
 
 // LocalZone can be misspelt, or have the line end of a file.
-func TestNodeThatKnowsNobodyInItsZoneContactsAll(t *testing.T) {
+func TestZoneSelectionSelectsAllIfLocalZoneIsEmpty(t *testing.T) {
 	candidates := []*NodeState{{Node: Node{Name: "a", Meta: []byte("east")}}, {Node: Node{Name: "b", Meta: []byte("west")}}}
 	for _, z := range []*ZoneSelection{{Name: "c", Zone: zoneInMeta, LocalZone: "east\n"}, nil} {
 		selected, _ := z.SelectNodes(candidates)

@@ -22,35 +22,35 @@ import (
 
 // One scenario for each mechanism of the failure detector, on a small cluster in virtual time.
 
-// watched makes a cluster whose changes are recorded, by node. Each node joins all the
+// growTraced makes a cluster whose changes are recorded, by node. Each node joins all the
 // others: gossip alone misses somebody now and then, until the next full exchange.
-func (c *mesh) watched(n int, changes ...func(*Config)) ([]*Memberlist, map[string]*changeTrace) {
+func (c *testCluster) growTraced(n int, changes ...func(*Config)) ([]*Memberlist, map[string]*changeRecorder) {
 	c.t.Helper()
-	traces := map[string]*changeTrace{}
+	traces := map[string]*changeRecorder{}
 	record := func(cfg *Config) {
-		traces[cfg.Name] = new(changeTrace)
+		traces[cfg.Name] = new(changeRecorder)
 		cfg.Events = traces[cfg.Name]
 	}
 	for i := range n {
-		m := c.node(fmt.Sprintf("n%d", i+1), append(changes, record)...)
+		m := c.addNode(fmt.Sprintf("n%d", i+1), append(changes, record)...)
 		for _, other := range c.nodes[:i] {
 			joinNode(c.t, m, other)
 		}
 	}
-	require.True(c.t, whole(c.nodes))
+	require.True(c.t, allSeeAllAlive(c.nodes))
 	return c.nodes, traces
 }
 
-// states counts how often a node saw another one of the names enter a state.
-func (r *changeTrace) states(to NodeStateType, names ...string) int {
+// countTransitions counts how often a node saw another one of the names enter a state.
+func (r *changeRecorder) countTransitions(to NodeStateType, names ...string) int {
 	n := 0
 	for _, name := range names {
-		n += len(r.about(name, to))
+		n += len(r.changesTo(name, to))
 	}
 	return n
 }
 
-func names(nodes []*Memberlist) []string {
+func localNodeNames(nodes []*Memberlist) []string {
 	list := make([]string, len(nodes))
 	for i, m := range nodes {
 		list[i] = m.LocalNode().Name
@@ -58,11 +58,11 @@ func names(nodes []*Memberlist) []string {
 	return list
 }
 
-// whole reports whether each node has all of them as members in good standing.
-func whole(nodes []*Memberlist) bool {
+// allSeeAllAlive reports whether each node has all of them as members in good standing.
+func allSeeAllAlive(nodes []*Memberlist) bool {
 	for _, m := range nodes {
 		for _, other := range nodes {
-			if !holdsFor(m, other.LocalNode().Name, StateAlive) {
+			if !seesState(m, other.LocalNode().Name, StateAlive) {
 				return false
 			}
 		}
@@ -72,29 +72,29 @@ func whole(nodes []*Memberlist) bool {
 
 func noPushPull(cfg *Config) { cfg.PushPullInterval = 0 }
 
-// byAddress is a transport that does not know the names of nodes.
-func byAddress(cfg *Config) { cfg.Transport = struct{ Transport }{cfg.Transport} }
+// routeByAddress is a transport that does not know the names of nodes.
+func routeByAddress(cfg *Config) { cfg.Transport = struct{ Transport }{cfg.Transport} }
 
 // ---- 2. stalls
 
-// freezer is a transport that keeps what arrives while its node stands still.
-type freezer struct {
+// stallingTransport is a transport that keeps what arrives while its node stands still.
+type stallingTransport struct {
 	*MockTransport
 	packets chan *Packet
-	stopped atomic.Bool
-	thawed  chan struct{}
+	stalled atomic.Bool
+	resumed chan struct{}
 }
 
-func newFreezer(t *testing.T, tr *MockTransport) *freezer {
-	f := &freezer{MockTransport: tr, packets: make(chan *Packet), thawed: make(chan struct{})}
+func newStallingTransport(t *testing.T, tr *MockTransport) *stallingTransport {
+	f := &stallingTransport{MockTransport: tr, packets: make(chan *Packet), resumed: make(chan struct{})}
 	done := make(chan struct{})
 	t.Cleanup(func() { close(done) })
 	go func() {
 		for {
 			select {
 			case p := <-tr.PacketCh():
-				if f.stopped.Load() {
-					<-f.thawed
+				if f.stalled.Load() {
+					<-f.resumed
 				}
 				select {
 				case f.packets <- p:
@@ -109,12 +109,12 @@ func newFreezer(t *testing.T, tr *MockTransport) *freezer {
 	return f
 }
 
-func (f *freezer) PacketCh() <-chan *Packet { return f.packets }
+func (f *stallingTransport) PacketCh() <-chan *Packet { return f.packets }
 
-// freeze lets a node stand still for a time. Then its timers go off, and after that
+// stall lets a node stand still for a time. Then its timers go off, and after that
 // it reads its mail.
-func (f *freezer) freeze(m *Memberlist, d time.Duration, beforeMail func()) {
-	f.stopped.Store(true)
+func (f *stallingTransport) stall(m *Memberlist, d time.Duration, beforeDelivery func()) {
+	f.stalled.Store(true)
 	m.engine.locked.Lock()
 	alarm := m.engine.locked.alarm
 	alarm.set(0, never)
@@ -127,22 +127,22 @@ func (f *freezer) freeze(m *Memberlist, d time.Duration, beforeMail func()) {
 	})
 	time.Sleep(time.Nanosecond)
 	synctest.Wait()
-	beforeMail()
-	f.stopped.Store(false)
-	close(f.thawed)
+	beforeDelivery()
+	f.stalled.Store(false)
+	close(f.resumed)
 }
 
 // What ran out while the process stood still is not held against anybody.
-func TestClusterNodeThatStoodStillAccusesNobody(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		var frozen *freezer
-		nodes, traces := c.watched(4, func(cfg *Config) {
+func TestStallCausesNoFalsePositivesInCluster(t *testing.T) {
+	runBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		var transport *stallingTransport
+		nodes, traces := c.growTraced(4, func(cfg *Config) {
 			if cfg.Name != "n4" {
 				return
 			}
-			frozen = newFreezer(t, cfg.Transport.(*MockTransport))
-			cfg.Transport = frozen
+			transport = newStallingTransport(t, cfg.Transport.(*MockTransport))
+			cfg.Transport = transport
 			cfg.SuspicionMaxTimeoutMult = 1
 		})
 		time.Sleep(10 * time.Second)
@@ -151,23 +151,23 @@ func TestClusterNodeThatStoodStillAccusesNobody(t *testing.T) {
 		m.engine.step(func(c *core, now instant) { // somebody's words arrive
 			c.suspicions.handleSuspect(now, &suspect{Incarnation: c.memberOrRecent(borrow("n1")).incarnation, Node: borrow("n1"), From: borrow("n2")})
 		})
-		frozen.freeze(m, 4100*time.Millisecond, func() { require.Equal(t, 1, m.GetHealthScore()) })
+		transport.stall(m, 4100*time.Millisecond, func() { require.Equal(t, 1, m.GetHealthScore()) })
 		time.Sleep(time.Minute)
-		require.Zero(t, traces["n4"].states(StateDead, "n1", "n2", "n3"))
-		require.True(t, whole(nodes))
+		require.Zero(t, traces["n4"].countTransitions(StateDead, "n1", "n2", "n3"))
+		require.True(t, allSeeAllAlive(nodes))
 	})
 }
 
 // ---- 3. the last question
 
-// mute is a transport whose packets get lost on the way out. Streams work.
-type mute struct {
+// packetDroppingTransport is a transport whose packets get lost on the way out. Streams work.
+type packetDroppingTransport struct {
 	*MockTransport
-	on *atomic.Bool
+	drop *atomic.Bool
 }
 
-func (m mute) WriteToAddress(b []byte, to Address) (time.Time, error) {
-	if m.on.Load() {
+func (m packetDroppingTransport) WriteToAddress(b []byte, to Address) (time.Time, error) {
+	if m.drop.Load() {
 		return time.Now(), nil
 	}
 	return m.MockTransport.WriteToAddress(b, to)
@@ -175,14 +175,14 @@ func (m mute) WriteToAddress(b []byte, to Address) (time.Time, error) {
 
 // A suspect whose refutation does not get through is asked once more in another way,
 // and lives.
-func TestClusterSuspectWithAnAnswerLives(t *testing.T) {
+func TestFinalProbeSavesSuspectWithLostRefutation(t *testing.T) {
 	t.Parallel()
-	bubble(t, func(t *testing.T) {
-		c := newMesh(t)
+	runBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
 		var lost atomic.Bool
-		nodes, traces := c.watched(4, noPushPull, noReconnect, func(cfg *Config) {
+		nodes, traces := c.growTraced(4, noPushPull, noReconnect, func(cfg *Config) {
 			if cfg.Name == "n4" {
-				cfg.Transport = mute{cfg.Transport.(*MockTransport), &lost}
+				cfg.Transport = packetDroppingTransport{cfg.Transport.(*MockTransport), &lost}
 			}
 		})
 		time.Sleep(5 * time.Second)
@@ -191,11 +191,11 @@ func TestClusterSuspectWithAnAnswerLives(t *testing.T) {
 			c.suspicions.handleSuspect(now, &suspect{Incarnation: c.memberOrRecent(borrow("n4")).incarnation, Node: borrow("n4"), From: borrow("n2")})
 		})
 		time.Sleep(time.Second)
-		require.True(t, holdsFor(nodes[0], "n4", StateSuspect))
+		require.True(t, seesState(nodes[0], "n4", StateSuspect))
 		time.Sleep(time.Minute)
-		require.Zero(t, traces["n1"].states(StateDead, "n4"))
+		require.Zero(t, traces["n1"].countTransitions(StateDead, "n4"))
 		for _, m := range nodes[:3] {
-			require.True(t, holdsFor(m, "n4", StateAlive))
+			require.True(t, seesState(m, "n4", StateAlive))
 		}
 	})
 }
@@ -203,41 +203,41 @@ func TestClusterSuspectWithAnAnswerLives(t *testing.T) {
 // ---- 5. relays
 
 // Where many do not answer, those are asked for help who do.
-func TestClusterRelaysAreThoseThatAnswer(t *testing.T) {
+func TestIndirectProbeUsesResponsiveRelaysInCluster(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m := c.node("n1", noPushPull)
-		var helpful, silent []*puppet
+		c := newTestCluster(t)
+		m := c.addNode("n1", noPushPull)
+		var responsive, unresponsive []*fakePeer
 		for i := range 3 {
-			p := c.puppet(fmt.Sprint("helpful", i), nil)
-			p.introduce(m)
-			p.answerPings(m)
-			helpful = append(helpful, p)
+			p := c.addFakePeer(fmt.Sprint("helpful", i), nil)
+			p.announceTo(m)
+			p.ackPings(m)
+			responsive = append(responsive, p)
 		}
 		time.Sleep(10 * time.Second)
 		for i := range 20 {
-			p := c.puppet(fmt.Sprint("silent", i), nil)
-			p.introduce(m)
-			silent = append(silent, p)
+			p := c.addFakePeer(fmt.Sprint("silent", i), nil)
+			p.announceTo(m)
+			unresponsive = append(unresponsive, p)
 		}
 		time.Sleep(20 * time.Second)
-		asked := func(list []*puppet) (n int) {
+		numPingReqs := func(list []*fakePeer) (n int) {
 			for _, p := range list {
-				n += len(p.heard(indirectPingMsg))
+				n += len(p.received(indirectPingMsg))
 			}
 			return n
 		}
-		require.Less(t, asked(silent), asked(helpful)/4)
+		require.Less(t, numPingReqs(unresponsive), numPingReqs(responsive)/4)
 	})
 }
 
-// makeUp makes all nodes believe in n members that do not exist.
-func (c *mesh) makeUp(n int) {
-	silent := c.puppet("silent", nil)
+// forgeMembers makes all nodes believe in n members that do not exist.
+func (c *testCluster) forgeMembers(n int) {
+	unresponsive := c.addFakePeer("silent", nil)
 	for _, m := range c.nodes {
 		m.engine.step(func(c *core, now instant) {
 			for _, name := range nodeNames("made-up", n) {
-				a := silent.alive(1)
+				a := unresponsive.alive(1)
 				a.Node = borrow(name)
 				c.merger.handleAlive(now, a)
 			}
@@ -246,48 +246,48 @@ func (c *mesh) makeUp(n int) {
 }
 
 // A thousand members that were made up do not hide the death of a real one.
-func TestClusterFindsADeathAmongMadeUpMembers(t *testing.T) {
+func TestProbeDetectsCrashAmongForgedMembers(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		nodes := c.grow(5)
 		time.Sleep(10 * time.Second) // all have answered
-		c.makeUp(1000)
+		c.forgeMembers(1000)
 		require.NoError(t, nodes[4].Shutdown())
-		within(t, time.Minute, "found", func() bool {
-			return !slices.ContainsFunc(nodes[:4], func(m *Memberlist) bool { return !holdsFor(m, "n5", StateDead) })
+		waitUntil(t, time.Minute, "found", func() bool {
+			return !slices.ContainsFunc(nodes[:4], func(m *Memberlist) bool { return !seesState(m, "n5", StateDead) })
 		})
 		require.Greater(t, nodes[0].NumMembers(), 900, "it did not have to wait for all others")
 	})
 }
 
 // Nor do they keep user messages from the real ones.
-func TestClusterGossipsAmongMadeUpMembers(t *testing.T) {
+func TestUserBroadcastSpreadsAmongForgedMembers(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		var heard atomic.Int64
-		var casts []*Broadcaster
+		c := newTestCluster(t)
+		var numReceivers atomic.Int64
+		var broadcasters []*Broadcaster
 		c.grow(5, noPushPull, func(cfg *Config) {
 			known := cfg.Name == "n1" // who sends it
 			b := &Broadcaster{Receive: func([]byte) (string, bool) {
-				news := !known
-				if known = true; news {
-					heard.Add(1)
+				isNew := !known
+				if known = true; isNew {
+					numReceivers.Add(1)
 				}
-				return "key", news
+				return "key", isNew
 			}}
 			cfg.Delegate = b
-			casts = append(casts, b)
+			broadcasters = append(broadcasters, b)
 		})
 		time.Sleep(10 * time.Second)
-		c.makeUp(1000)
+		c.forgeMembers(1000)
 		time.Sleep(5 * time.Second)
-		require.NoError(t, casts[0].Broadcast("key", []byte("news")))
-		within(t, 10*time.Second, "all have heard it", func() bool { return heard.Load() == 4 })
+		require.NoError(t, broadcasters[0].Broadcast("key", []byte("news")))
+		waitUntil(t, 10*time.Second, "all have heard it", func() bool { return numReceivers.Load() == 4 })
 	})
 }
 
 // endpointAt makes an endpoint at the address of another one, which is shut down.
-func (c *mesh) endpointAt(addr, name string) *MockTransport {
+func (c *testCluster) endpointAt(addr, name string) *MockTransport {
 	c.t.Helper()
 	tr, err := c.network.NewTransportAt(name, addr)
 	require.NoError(c.t, err)
@@ -296,19 +296,19 @@ func (c *mesh) endpointAt(addr, name string) *MockTransport {
 
 // Seeds lead those who are left to the ones that came back at other addresses. Their
 // names are looked up again each time; SRV, A and AAAA records count.
-func TestClusterFewThatAreLeftFindTheRestBySeeds(t *testing.T) {
+func TestSeedsLeadSurvivorsToRestartedNodes(t *testing.T) {
 	t.Parallel()
-	for _, off := range []bool{false, true} {
-		bubble(t, func(t *testing.T) {
-			c := newMesh(t)
+	for _, noSeeds := range []bool{false, true} {
+		runBubble(t, func(t *testing.T) {
+			c := newTestCluster(t)
 			var seedPort atomic.Uint32
 			withSeeds := func(cfg *Config) {
 				cfg.DNSConfigPath = ""
-				if !off {
+				if !noSeeds {
 					cfg.Seeds = []string{"_memberlist._udp.example.com"}
 				}
 			}
-			nodes, _ := c.watched(5, withSeeds)
+			nodes, _ := c.growTraced(5, withSeeds)
 			for _, m := range nodes {
 				m.engine.step(func(*core, instant) { // before anybody looks
 					m.joiner.resolver.systemSRV = func(context.Context, string, string, string) (string, []*net.SRV, error) {
@@ -327,58 +327,58 @@ func TestClusterFewThatAreLeftFindTheRestBySeeds(t *testing.T) {
 			for _, m := range nodes[2:] {
 				require.NoError(t, m.Shutdown())
 			}
-			within(t, time.Minute, "two are left", func() bool { return nodes[0].NumMembers() == 2 && nodes[1].NumMembers() == 2 })
+			waitUntil(t, time.Minute, "two are left", func() bool { return nodes[0].NumMembers() == 2 && nodes[1].NumMembers() == 2 })
 			time.Sleep(2 * time.Minute)
-			again := c.node("new1")
-			joinNode(t, c.node("new2"), again)
-			seedPort.Store(uint32(again.LocalNode().Port))
+			restarted := c.addNode("new1")
+			joinNode(t, c.addNode("new2"), restarted)
+			seedPort.Store(uint32(restarted.LocalNode().Port))
 			time.Sleep(2 * time.Minute)
 			want := 4
-			if off {
+			if noSeeds {
 				want = 2
 			}
 			require.Equal(t, want, nodes[0].NumMembers())
-			require.Equal(t, want, again.NumMembers())
+			require.Equal(t, want, restarted.NumMembers())
 		})
 	}
 }
 
 // Without a RejoinInterval a cluster that is whole, and one that has lost its smaller part,
 // ask no seeds.
-func TestClusterInGoodHealthLeavesTheSeedsInPeace(t *testing.T) {
+func TestSeedsAreNotContactedWhileMajorityIsAlive(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		var asked atomic.Int64
-		seed := c.puppet("seed", nil)
-		seed.accept(func(net.Conn) { asked.Add(1) })
-		nodes, _ := c.watched(3, func(cfg *Config) {
-			cfg.Seeds, cfg.RejoinInterval = []string{seed.tr.addr.String()}, 0
+		c := newTestCluster(t)
+		var numDials atomic.Int64
+		seed := c.addFakePeer("seed", nil)
+		seed.serveStreams(func(net.Conn) { numDials.Add(1) })
+		nodes, _ := c.growTraced(3, func(cfg *Config) {
+			cfg.Seeds, cfg.RejoinInterval = []string{seed.transport.addr.String()}, 0
 		})
-		asked.Store(0)
+		numDials.Store(0)
 		time.Sleep(10 * time.Minute)
-		require.Zero(t, asked.Load())
+		require.Zero(t, numDials.Load())
 		require.NoError(t, nodes[2].Shutdown())
 		time.Sleep(10 * time.Minute)
 		require.Equal(t, 2, nodes[0].NumMembers())
-		require.Zero(t, asked.Load())
+		require.Zero(t, numDials.Load())
 		require.NoError(t, nodes[1].Shutdown())
 		time.Sleep(10 * time.Minute)
-		require.InDelta(t, 20, asked.Load(), 5)
+		require.InDelta(t, 20, numDials.Load(), 5)
 	})
 }
 
 // ---- 8. tombstones
 
 // Late gossip about a node that was forgotten raises nobody, anywhere.
-func TestClusterLateGossipRaisesNobody(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		nodes, traces := c.watched(4)
-		p := c.puppet("late", nil)
+func TestTombstoneBlocksLateAliveInCluster(t *testing.T) {
+	runBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		nodes, traces := c.growTraced(4)
+		p := c.addFakePeer("late", nil)
 		gone := nodes[3].LocalNode()
 		require.NoError(t, nodes[3].Shutdown())
 		nodes = nodes[:3]
-		within(t, 2*time.Minute, "forgotten", func() bool {
+		waitUntil(t, 2*time.Minute, "forgotten", func() bool {
 			return !slices.ContainsFunc(nodes, func(m *Memberlist) bool { return statusOf(m, "n4") != nil })
 		})
 		for _, r := range traces {
@@ -396,34 +396,34 @@ func TestClusterLateGossipRaisesNobody(t *testing.T) {
 
 // ---- 12. packets blocked, streams not
 
-// blocked makes each packet of a node get lost while on is set.
-func blocked(on *atomic.Bool) func(*Config) {
-	return func(cfg *Config) { cfg.Transport = mute{cfg.Transport.(*MockTransport), on} }
+// dropPacketsWhile makes each packet of a node get lost while on is set.
+func dropPacketsWhile(drop *atomic.Bool) func(*Config) {
+	return func(cfg *Config) { cfg.Transport = packetDroppingTransport{cfg.Transport.(*MockTransport), drop} }
 }
 
 // A node that is cut off altogether accuses nobody, also where packets have been
 // blocked for so long that it could take itself for the survivor, and whenever the
 // network comes back: between two pings, or while an answer is awaited.
-func TestClusterOneThatIsCutOffWherePacketsAreBlockedAccusesNobody(t *testing.T) {
-	moments := []time.Duration{8 * time.Second}
+func TestSelfCheckPreventsAccusationsWithUDPBlocked(t *testing.T) {
+	durations := []time.Duration{8 * time.Second}
 	for at := 700 * time.Millisecond; at < 1900*time.Millisecond; at += 150 * time.Millisecond {
-		moments = append(moments, at)
+		durations = append(durations, at)
 	}
-	for _, apart := range moments[:runs(3, len(moments))] {
-		t.Run(apart.String(), func(t *testing.T) {
+	for _, isolation := range durations[:numRuns(3, len(durations))] {
+		t.Run(isolation.String(), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				c := newMesh(t)
-				var on atomic.Bool
-				nodes, traces := c.watched(5, blocked(&on))
-				on.Store(true)
+				c := newTestCluster(t)
+				var drop atomic.Bool
+				nodes, traces := c.growTraced(5, dropPacketsWhile(&drop))
+				drop.Store(true)
 				time.Sleep(30 * time.Second)
 				require.Greater(t, 30*time.Second, selfCheckWaivedAfter(nodes[4]))
 				c.network.Partition([]string{"n5"})
-				time.Sleep(apart)
+				time.Sleep(isolation)
 				c.network.Heal()
 				time.Sleep(20 * time.Second)
-				require.True(t, whole(nodes))
-				require.Zero(t, traces["n5"].states(StateSuspect, names(nodes)...))
+				require.True(t, allSeeAllAlive(nodes))
+				require.Zero(t, traces["n5"].countTransitions(StateSuspect, localNodeNames(nodes)...))
 			})
 		})
 	}
@@ -438,24 +438,24 @@ func selfCheckWaivedAfter(m *Memberlist) (d time.Duration) {
 // A process that hangs takes streams and answers nothing. The stream pings of probe
 // rounds are errors; those of last questions, and what is tried for a self-check,
 // are not.
-func TestClusterHangingProcessIsAnErrorOnceInAProbeRound(t *testing.T) {
+func TestFallbackPingLogsOneErrorPerRound(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		lines := new(logLines)
-		nodes, _ := c.watched(3, func(cfg *Config) {
+		c := newTestCluster(t)
+		lines := new(logBuffer)
+		nodes, _ := c.growTraced(3, func(cfg *Config) {
 			if cfg.Name == "n1" {
 				cfg.LogOutput = lines
 			}
 		})
-		hung := c.puppet("hung", nil)
-		hung.accept(func(conn net.Conn) { _, _ = io.Copy(io.Discard, conn) })
-		hung.introduce(nodes[0])
-		within(t, time.Minute, "it is found dead", func() bool { return holdsFor(nodes[0], "hung", StateDead) })
+		hung := c.addFakePeer("hung", nil)
+		hung.serveStreams(func(conn net.Conn) { _, _ = io.Copy(io.Discard, conn) })
+		hung.announceTo(nodes[0])
+		waitUntil(t, time.Minute, "it is found dead", func() bool { return seesState(nodes[0], "hung", StateDead) })
 		time.Sleep(2 * time.Minute)
-		rounds := lines.with("[DEBUG]", "Failed UDP ping: hung")
+		rounds := lines.containing("[DEBUG]", "Failed UDP ping: hung")
 		require.NotEmpty(t, rounds)
-		requireLen(t, lines.with("[ERR]", "Failed fallback TCP ping"), len(rounds))
-		requireLen(t, lines.with("[ERR]"), len(rounds))
+		requireLen(t, lines.containing("[ERR]", "Failed fallback TCP ping"), len(rounds))
+		requireLen(t, lines.containing("[ERR]"), len(rounds))
 	})
 }
 
@@ -477,22 +477,22 @@ var partialPartitions = map[string][][2]string{
 // Nodes that cannot reach each other, while both reach others, stay members of each
 // other: the indirect probes get through (SWIM §3.1). Nobody is declared dead, and no
 // suspicion lasts. A stream to the other side fails within its time.
-func TestPartialPartitionKillsNobody(t *testing.T) {
+func TestIndirectProbeBridgesPartialPartition(t *testing.T) {
 	t.Parallel()
 	for name, cuts := range partialPartitions {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				c := newMesh(t)
-				nodes, traces := c.watched(5)
+				c := newTestCluster(t)
+				nodes, traces := c.growTraced(5)
 				for _, cut := range cuts {
 					c.network.Cut(cut[0], cut[1])
 				}
 				time.Sleep(time.Minute)
 				for _, m := range nodes {
-					require.Zero(t, traces[m.LocalNode().Name].states(StateDead, names(nodes)...))
+					require.Zero(t, traces[m.LocalNode().Name].countTransitions(StateDead, localNodeNames(nodes)...))
 				}
-				within(t, 10*time.Second, "no suspicion lasts", func() bool { return whole(nodes) })
-				from, to := oneNamed(t, nodes, cuts[0][0]), oneNamed(t, nodes, cuts[0][1])
+				waitUntil(t, 10*time.Second, "no suspicion lasts", func() bool { return allSeeAllAlive(nodes) })
+				from, to := memberlistNamed(t, nodes, cuts[0][0]), memberlistNamed(t, nodes, cuts[0][1])
 				start := time.Now()
 				require.Error(t, from.SendReliable(to.LocalNode(), []byte("hello")))
 				require.LessOrEqual(t, time.Since(start), nodes[0].config.TCPTimeout)
@@ -501,8 +501,8 @@ func TestPartialPartitionKillsNobody(t *testing.T) {
 	}
 }
 
-// oneNamed is the node of that name.
-func oneNamed(t *testing.T, nodes []*Memberlist, name string) *Memberlist {
+// memberlistNamed is the node of that name.
+func memberlistNamed(t *testing.T, nodes []*Memberlist, name string) *Memberlist {
 	i := slices.IndexFunc(nodes, func(m *Memberlist) bool { return m.LocalNode().Name == name })
 	require.GreaterOrEqual(t, i, 0, name)
 	return nodes[i]
@@ -585,8 +585,8 @@ func (a *slowApplication) NotifyAlive(*Node) error { a.run("NotifyAlive"); retur
 
 func (a *slowApplication) AckPayload() []byte { a.run("AckPayload"); return []byte("payload") }
 
-// exercise makes the nodes use the callbacks that an idle cluster does not call.
-func exercise(nodes []*Memberlist) {
+// triggerCallbacks makes the nodes use the callbacks that an idle cluster does not call.
+func triggerCallbacks(nodes []*Memberlist) {
 	for i, m := range nodes {
 		go m.UpdateNode(time.Second)
 		go m.Join([]string{nodes[(i+1)%len(nodes)].LocalNode().Address()})
@@ -614,7 +614,7 @@ func awaitDetection(t *testing.T, nodes []*Memberlist, crashAfter, poll time.Dur
 	}
 	require.False(t, watch(crashAfter), "the victim was declared dead while it was running")
 	go victim.Shutdown() // which waits briefly for a slow callback
-	return duration(func() { require.True(t, watch(2*time.Minute), "the crash was not detected") })
+	return measureDuration(func() { require.True(t, watch(2*time.Minute), "the crash was not detected") })
 }
 
 // Any callback may take from 50 ms to forever, on one node or on all. A crash is still detected
@@ -626,7 +626,7 @@ func TestDetectionDoesNotDependOnCallbacks(t *testing.T) {
 	delays := []time.Duration{50 * time.Millisecond, 150 * time.Millisecond, 450 * time.Millisecond, 2 * time.Second, 15 * time.Second, forever}
 	transports := map[string]func(*testing.T) func(*Config){
 		"mock":   func(*testing.T) func(*Config) { return func(*Config) {} },
-		"custom": func(*testing.T) func(*Config) { return ownTransport },
+		"custom": func(*testing.T) func(*Config) { return useCustomTransport },
 		"TLS": func(t *testing.T) func(*Config) {
 			network := newTLSNet(t)
 			return func(cfg *Config) { cfg.Transport = network.open(cfg.Name) }
@@ -634,10 +634,10 @@ func TestDetectionDoesNotDependOnCallbacks(t *testing.T) {
 	}
 	for _, transport := range slices.Sorted(maps.Keys(transports)) {
 		for _, callback := range allCallbacks {
-			for run := range runs(1, 2*len(delays)) {
+			for run := range numRuns(1, 2*len(delays)) {
 				t.Run(fmt.Sprint(transport, "/", callback, "/", run), func(t *testing.T) {
 					inBubble(t, func(t *testing.T) {
-						c := newMesh(t)
+						c := newTestCluster(t)
 						rng := rand.New(rand.NewPCG(c.seed, 0))
 						size, delay := 2+rng.IntN(5), delays[rng.IntN(len(delays))]
 						onlyFirst, noTCPPings := rng.IntN(4) == 0, rng.IntN(3) == 0
@@ -653,7 +653,7 @@ func TestDetectionDoesNotDependOnCallbacks(t *testing.T) {
 							}
 						})
 						app.armed.Store(true)
-						exercise(nodes)
+						triggerCallbacks(nodes)
 						crashAfter := time.Duration(rng.Int64N(int64(35 * time.Second)))
 						if callback == "AckPayload" || callback == "GetBroadcasts" {
 							// Until each peer has acked again, a node allows for hashicorp/memberlist
@@ -670,15 +670,15 @@ func TestDetectionDoesNotDependOnCallbacks(t *testing.T) {
 
 // A cluster without hashicorp/memberlist nodes keeps retransmitting pings and probing indirectly
 // while AckPayload is slow, so it suspects a crashed member as soon as it usually does.
-func TestDetectionIsNotDelayedByASlowAckPayload(t *testing.T) {
+func TestDetectionIsNotDelayedBySlowAckPayload(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		app := newSlowApplication("AckPayload", 2*time.Second)
 		defer close(app.release)
-		nodes := newMesh(t).grow(5, app.install, func(cfg *Config) { cfg.DisableTcpPings = true })
+		nodes := newTestCluster(t).grow(5, app.install, func(cfg *Config) { cfg.DisableTcpPings = true })
 		app.armed.Store(true)
 		time.Sleep(2 * time.Minute)
 		go nodes[4].Shutdown()
-		within(t, 3*time.Second, "n5 is suspected", func() bool { return knowing(nodes[:4], "n5", StateSuspect) > 0 })
+		waitUntil(t, 3*time.Second, "n5 is suspected", func() bool { return numSeeingState(nodes[:4], "n5", StateSuspect) > 0 })
 	})
 }
 
@@ -691,7 +691,7 @@ func TestDetectionOverUDPWithBlockedCallbacks(t *testing.T) {
 		defer close(app.release)
 		var nodes []*Memberlist
 		for i := range 3 {
-			cfg := loopback(fmt.Sprint(callback, i))
+			cfg := loopbackConfig(fmt.Sprint(callback, i))
 			cfg.Label, cfg.ProbeInterval, cfg.ProbeTimeout = callback, 300*time.Millisecond, 150*time.Millisecond
 			app.install(cfg)
 			m := createOnLoopback(t, cfg)
@@ -701,9 +701,9 @@ func TestDetectionOverUDPWithBlockedCallbacks(t *testing.T) {
 			}
 			nodes = append(nodes, m)
 		}
-		within(t, waitLimit, "all have joined", func() bool { return whole(nodes) })
+		waitUntil(t, waitLimit, "all have joined", func() bool { return allSeeAllAlive(nodes) })
 		app.armed.Store(true)
-		exercise(nodes)
+		triggerCallbacks(nodes)
 		clusters = append(clusters, nodes)
 	}
 	done := make(chan struct{})
@@ -719,16 +719,16 @@ func TestDetectionOverUDPWithBlockedCallbacks(t *testing.T) {
 }
 
 // A callback that blocks its lane is reported once per node, and membership updates still spread.
-func TestBlockedCallbackIsLogged(t *testing.T) {
+func TestLaneLogsBlockedCallbackOncePerNode(t *testing.T) {
 	for _, callback := range []string{"AckPayload", "GetBroadcasts", "SelectNodes"} {
 		t.Run(callback, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				app, lines := newSlowApplication(callback, forever), new(logLines)
+				app, lines := newSlowApplication(callback, forever), new(logBuffer)
 				defer close(app.release)
-				nodes := newMesh(t).grow(5, app.install, func(cfg *Config) { cfg.LogOutput = lines })
+				nodes := newTestCluster(t).grow(5, app.install, func(cfg *Config) { cfg.LogOutput = lines })
 				app.armed.Store(true)
 				time.Sleep(time.Minute)
-				requireLen(t, lines.with("has not returned for 10s"), 5)
+				requireLen(t, lines.containing("has not returned for 10s"), 5)
 				require.NoError(t, nodes[0].UpdateNode(time.Second))
 			})
 		})
@@ -810,17 +810,17 @@ func nodesByName(nodes []*Node) map[string]*Node {
 // replicatedNode is a node with one replica of each kind.
 type replicatedNode struct {
 	*Memberlist
-	meta                   metaBox
+	meta                   metaDelegate
 	events, changes, views *replica
 	hasReasons             bool // events is a reasonReplica
 }
 
-func startReplicated(c *mesh, name string, delay time.Duration, hasReasons bool) *replicatedNode {
+func startReplicated(c *testCluster, name string, delay time.Duration, hasReasons bool) *replicatedNode {
 	n := &replicatedNode{
 		events: newReplica(c.t, delay), changes: newReplica(c.t, delay), views: newReplica(c.t, delay),
 		hasReasons: hasReasons,
 	}
-	n.Memberlist = c.node(name, func(cfg *Config) {
+	n.Memberlist = c.addNode(name, func(cfg *Config) {
 		cfg.Delegate, cfg.Events = &n.meta, n.events
 		if hasReasons {
 			cfg.Events = reasonReplica{n.events}
@@ -871,10 +871,10 @@ func requireReplicasAgree(t *testing.T, n *replicatedNode) {
 	}
 }
 
-func TestReplicasAgreeWithMembers(t *testing.T) {
+func TestEventsReplicasAgreeWithMembers(t *testing.T) {
 	t.Parallel()
-	for range runs(4, 500) {
-		if bubble(t, playRandomMembership); t.Failed() {
+	for range numRuns(4, 500) {
+		if runBubble(t, playRandomMembership); t.Failed() {
 			return
 		}
 	}
@@ -884,7 +884,7 @@ func TestReplicasAgreeWithMembers(t *testing.T) {
 func playRandomMembership(t *testing.T) {
 	const numNodes, numSteps = 5, 40
 	t.Cleanup(func() { time.Sleep(time.Minute) }) // lets slow consumers return
-	c := newMesh(t)
+	c := newTestCluster(t)
 	rng := rand.New(rand.NewPCG(c.seed, 0))
 	c.network.Seed(c.seed)
 	c.network.SetLatency(time.Millisecond, 20*time.Millisecond)
@@ -952,10 +952,10 @@ func accuseAt(m *Memberlist, name string, incarnation uint32) {
 }
 
 // The local node misses the alive message of a node that returns, and next receives an accusation.
-func TestReplicasAgreeAfterANodeReturnsAsASuspect(t *testing.T) {
+func TestEventsReplicasAgreeAfterReturnAsSuspect(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		n, peer := startReplicated(c, "n1", 0, false), c.node("n2")
+		c := newTestCluster(t)
+		n, peer := startReplicated(c, "n1", 0, false), c.addNode("n2")
 		joinNode(t, peer, n.Memberlist)
 		require.NoError(t, peer.Close())
 		accuseAt(n.Memberlist, "n2", incarnationOf(n.Memberlist, "n2")+1)
@@ -972,9 +972,9 @@ func TestReplicasAgreeAfterANodeReturnsAsASuspect(t *testing.T) {
 	})
 }
 
-func TestReplicasAgreeAfterTheLocalNodeMoves(t *testing.T) {
+func TestEventsReplicasAgreeAfterLocalMove(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		n := startReplicated(newMesh(t), "n1", 0, false)
+		n := startReplicated(newTestCluster(t), "n1", 0, false)
 		synctest.Wait()
 		n.announcer.changeAddr(netip.MustParseAddrPort("10.0.0.1:1"))
 		require.Equal(t, "10.0.0.1:1", n.LocalNode().Address())
@@ -982,13 +982,13 @@ func TestReplicasAgreeAfterTheLocalNodeMoves(t *testing.T) {
 	})
 }
 
-func TestChangeOfTheLocalAddressHasItsOwnReason(t *testing.T) {
+func TestEventsReportLocalMoveAsReasonMoved(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		events := new(changeTrace)
-		m := newMesh(t).node("n1", func(cfg *Config) { cfg.Events = events })
+		events := new(changeRecorder)
+		m := newTestCluster(t).addNode("n1", func(cfg *Config) { cfg.Events = events })
 		m.announcer.changeAddr(netip.MustParseAddrPort("10.0.0.1:1"))
 		synctest.Wait()
-		changes := events.about("n1", StateAlive)
+		changes := events.changesTo("n1", StateAlive)
 		require.Len(t, changes, 2)
 		require.Equal(t, ReasonMoved, changes[1].Reason)
 		require.Equal(t, "moved to another address", changes[1].Text())

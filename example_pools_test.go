@@ -11,15 +11,15 @@ import (
 	"time"
 )
 
-// pooled is a member of its data center's LAN pool. If it is a bridge, it is also a member of the
+// poolNode is a member of its data center's LAN pool. If it is a bridge, it is also a member of the
 // WAN pool, which spans the data centers.
-type pooled struct {
+type poolNode struct {
 	lan atomic.Pointer[Memberlist]
 	wan *Memberlist // nil unless the node is a bridge
 }
 
 // meta returns the node's metadata in the LAN pool: for a bridge, its WAN address.
-func (p *pooled) meta() []byte {
+func (p *poolNode) meta() []byte {
 	if p.wan == nil {
 		return nil
 	}
@@ -27,7 +27,7 @@ func (p *pooled) meta() []byte {
 }
 
 // bridges returns the WAN addresses of the data center's bridges, as seeds for the WAN pool.
-func (p *pooled) bridges(context.Context) (addresses []string, err error) {
+func (p *poolNode) bridges(context.Context) (addresses []string, err error) {
 	if lan := p.lan.Load(); lan != nil {
 		for _, node := range lan.Members() {
 			if len(node.Meta) > 0 {
@@ -38,9 +38,9 @@ func (p *pooled) bridges(context.Context) (addresses []string, err error) {
 	return addresses, nil
 }
 
-// startPooled starts a node. Across real data centers, use DefaultWANConfig for the WAN pool.
-func startPooled(name, dc string, isBridge bool) *pooled {
-	p := &pooled{}
+// startPoolNode starts a node. Across real data centers, use DefaultWANConfig for the WAN pool.
+func startPoolNode(name, dc string, isBridge bool) *poolNode {
+	p := &poolNode{}
 	if isBridge {
 		p.wan = createPool("wan", name+"."+dc, func(config *Config) { config.SeedSource = p.bridges })
 	}
@@ -92,16 +92,16 @@ func printPool(pool string, list *Memberlist, members int) {
 // Only one bridge has to join a bridge of another data center, and only once. For redundancy, give
 // each bridge a few Seeds from the other data centers.
 func Example_twoPools() {
-	first := []*pooled{
-		startPooled("bridge1", "dc1", true), startPooled("bridge2", "dc1", true), startPooled("worker", "dc1", false),
+	first := []*poolNode{
+		startPoolNode("bridge1", "dc1", true), startPoolNode("bridge2", "dc1", true), startPoolNode("worker", "dc1", false),
 	}
-	second := []*pooled{startPooled("bridge1", "dc2", true), startPooled("worker", "dc2", false)}
+	second := []*poolNode{startPoolNode("bridge1", "dc2", true), startPoolNode("worker", "dc2", false)}
 	join := func(from, to *Memberlist) {
 		if _, err := from.Join([]string{to.LocalNode().Address()}); err != nil {
 			log.Fatal(err)
 		}
 	}
-	for _, dc := range [][]*pooled{first, second} {
+	for _, dc := range [][]*poolNode{first, second} {
 		for _, p := range dc[1:] {
 			join(p.lan.Load(), dc[0].lan.Load())
 		}

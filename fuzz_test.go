@@ -27,77 +27,77 @@ type fuzzBounds struct {
 	*fuzzedNode
 	reader *packetReader
 
-	bytes  int // of all packets
-	direct int // pings, indirect pings, acks and nacks that count
-	words  int // alive, suspect and dead messages, and entries of push/pulls
-	logged map[string]int
-	looked int // at that many of what was kept
+	numBytes         int // of all packets
+	numProbeMessages int // pings, indirect pings, acks and nacks that count
+	numUpdates       int // alive, suspect and dead messages, and entries of push/pulls
+	logged           map[string]int
+	numChecked       int // at that many of what was kept
 }
 
 func newFuzzBounds(f *fuzzedNode) *fuzzBounds {
-	return &fuzzBounds{fuzzedNode: f, reader: newPacketReader(f.peer), logged: make(map[string]int)}
+	return &fuzzBounds{fuzzedNode: f, reader: newPacketReader(f.peerFramer), logged: make(map[string]int)}
 }
 
-// packet counts what is in a packet that the node is going to get.
-func (b *fuzzBounds) packet(packet []byte) {
-	b.bytes += len(packet)
+// countPacket counts what is in a packet that the node is going to get.
+func (b *fuzzBounds) countPacket(packet []byte) {
+	b.numBytes += len(packet)
 	msgs, _ := b.reader.read(bytes.Clone(packet))
-	direct := 0
+	numProbeMessages := 0
 	for _, msg := range msgs {
 		switch msg.kind() {
 		case pingMsg, indirectPingMsg, ackMsg, nackMsg:
-			direct++
+			numProbeMessages++
 		case aliveMsg:
-			b.words++
+			b.numUpdates++
 			var a alive
 			if err := a.decode(msg.body()); err == nil {
-				b.net.expect(a.Addr, b.portOf(a.Port))
+				b.net.addMemberAddr(a.Addr, b.effectivePort(a.Port))
 			}
 		case suspectMsg, deadMsg:
-			b.words++
+			b.numUpdates++
 		}
 	}
-	b.direct += min(direct, maxProbeMessages)
+	b.numProbeMessages += min(numProbeMessages, maxProbeMessages)
 }
 
-// stream counts what is in a stream that the node is going to get.
-func (b *fuzzBounds) stream(sent []byte) {
-	r, kind, err := b.peer.openInbound(bytes.NewReader(sent))
+// countStream counts what is in a stream that the node is going to get.
+func (b *fuzzBounds) countStream(sent []byte) {
+	r, kind, err := b.peerFramer.openInbound(bytes.NewReader(sent))
 	if err != nil || kind != pushPullMsg && kind != deltaMsg {
 		return
 	}
 	state := stateExchange{kind: kind}
 	_ = state.read(r)
-	b.words += len(state.remote)
+	b.numUpdates += len(state.remote)
 	for _, n := range state.remote {
-		b.net.expect(n.Addr, b.portOf(n.Port))
+		b.net.addMemberAddr(n.Addr, b.effectivePort(n.Port))
 	}
 }
 
-// portOf is the port that a message means: nodes of version 1 have all the same.
-func (b *fuzzBounds) portOf(port uint16) uint16 {
+// effectivePort is the port that a message means: nodes of version 1 have all the same.
+func (b *fuzzBounds) effectivePort(port uint16) uint16 {
 	if port == 0 || b.m.config.ProtocolVersion == 1 {
 		return uint16(b.m.config.BindPort)
 	}
 	return port
 }
 
-// expect takes in that a member may be at an address.
-func (n *scriptedNetwork) expect(ip []byte, port uint16) {
+// addMemberAddr takes in that a member may be at an address.
+func (n *scriptedNetwork) addMemberAddr(ip []byte, port uint16) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.sent.members[addrPortOf(ip, port)] = true
 }
 
-// atMost fails the test if there is more of something than may be.
-func (b *fuzzBounds) atMost(most, got int, what string) {
-	if got > most {
-		require.LessOrEqual(b.t, got, most, what)
+// requireAtMost fails the test if there is more of something than may be.
+func (b *fuzzBounds) requireAtMost(limit, got int, what string) {
+	if got > limit {
+		require.LessOrEqual(b.t, got, limit, what)
 	}
 }
 
-// same fails the test if two counts of the same differ. It is cheaper than to assert.
-func (b *fuzzBounds) same(want, got int, what string) {
+// requireEqual fails the test if two counts of the same differ. It is cheaper than to assert.
+func (b *fuzzBounds) requireEqual(want, got int, what string) {
 	if got != want {
 		require.Equal(b.t, want, got, what)
 	}
@@ -107,7 +107,7 @@ func (b *fuzzBounds) check() {
 	b.m.engine.locked.Lock()
 	records := len(b.m.engine.locked.core.table.order)
 	b.checkTable(b.m.engine.locked.core)
-	b.checkMemory(b.m.engine.locked.core)
+	b.checkTombstones(b.m.engine.locked.core)
 	b.checkPending(b.m.engine.locked.core)
 	b.m.engine.locked.Unlock()
 	b.checkQueues()
@@ -119,24 +119,24 @@ func (b *fuzzBounds) check() {
 // checkTable is about the members.
 func (b *fuzzBounds) checkTable(c *core) {
 	t := &c.table
-	b.atMost(1+b.words+hostileNames, len(t.order), "records")
-	b.same(len(t.order), t.byName.len(), "names")
-	b.same(t.numLive(), b.m.NumMembers(), "members")
-	b.atMost(len(t.order), len(c.gossip.rings.successors), "targets of gossip")
-	b.atMost(4*len(t.order)+4096, cap(t.order), "room for records")
-	b.atMost(b.words+hostileNames+2, b.m.broadcasts.NumQueued(), "broadcasts")
-	b.atMost(2*maxNameLen+MetaMaxSize+128, int(c.queued().maxMsgLen.Load()), "length of a broadcast")
+	b.requireAtMost(1+b.numUpdates+numHostileNames, len(t.order), "records")
+	b.requireEqual(len(t.order), t.byName.len(), "names")
+	b.requireEqual(t.numLive(), b.m.NumMembers(), "members")
+	b.requireAtMost(len(t.order), len(c.gossip.rings.successors), "targets of gossip")
+	b.requireAtMost(4*len(t.order)+4096, cap(t.order), "room for records")
+	b.requireAtMost(b.numUpdates+numHostileNames+2, b.m.broadcasts.NumQueued(), "broadcasts")
+	b.requireAtMost(2*maxNameLen+MetaMaxSize+128, int(c.updateQueue().maxMsgLen.Load()), "length of a broadcast")
 	for _, m := range t.order {
 		b.checkMember(m)
 	}
 }
 
-// hostileNames is how many names the hostile one lists.
-const hostileNames = 5
+// numHostileNames is how many names the hostile one lists.
+const numHostileNames = 5
 
 func (b *fuzzBounds) checkMember(m *member) {
-	b.atMost(maxNameLen, len(m.node.Name), "name")
-	b.atMost(MetaMaxSize, len(m.node.Meta), "meta data")
+	b.requireAtMost(maxNameLen, len(m.node.Name), "name")
+	b.requireAtMost(MetaMaxSize, len(m.node.Meta), "meta data")
 	if n := len(m.node.Addr); n != 4 && n != 16 {
 		b.t.Fatalf("%q has an address of %d bytes", m.node.Name, n)
 	}
@@ -145,16 +145,16 @@ func (b *fuzzBounds) checkMember(m *member) {
 		b.t.Fatalf("%q is %s", m.node.Name, m.state())
 	}
 	if s != nil {
-		b.atMost(b.m.config.SuspicionMult, len(s.accusers), "accusers")
+		b.requireAtMost(b.m.config.SuspicionMult, len(s.accusers), "accusers")
 	}
 }
 
-// checkMemory is about names that are not in the table.
-func (b *fuzzBounds) checkMemory(c *core) {
-	b.atMost(maxTombstones, len(c.tombstones.byName), "nodes that are gone")
+// checkTombstones is about names that are not in the table.
+func (b *fuzzBounds) checkTombstones(c *core) {
+	b.requireAtMost(maxTombstones, len(c.tombstones.byName), "nodes that are gone")
 	for name, g := range c.tombstones.byName {
-		b.atMost(maxNameLen, len(name), "name of a node that is gone")
-		b.atMost(maxNameLen, len(g.reportedBy), "accuser")
+		b.requireAtMost(maxNameLen, len(name), "name of a node that is gone")
+		b.requireAtMost(maxNameLen, len(g.reportedBy), "accuser")
 	}
 }
 
@@ -175,63 +175,63 @@ func (b *fuzzBounds) checkPending(c *core) {
 	for _, n := range c.relayer.relays.bySubnet {
 		sources += n
 	}
-	b.same(relayed, c.relayer.relays.used, "relays")
-	b.atMost(relayed, sources, "relays by source")
-	b.atMost(min(maxRelays, b.direct), relayed, "relays")
-	b.atMost(relayed+suspects+2*len(c.table.order)+16, len(c.pinger.pending), "pings")
-	b.atMost(max(minTimersToSweep, 2*c.timers.numAfterSweep), len(c.timers.list), "timers")
+	b.requireEqual(relayed, c.relayer.relays.used, "relays")
+	b.requireAtMost(relayed, sources, "relays by source")
+	b.requireAtMost(min(maxRelays, b.numProbeMessages), relayed, "relays")
+	b.requireAtMost(relayed+suspects+2*len(c.table.order)+16, len(c.pinger.pending), "pings")
+	b.requireAtMost(max(minTimersToSweep, 2*c.timers.numAfterSweep), len(c.timers.list), "timers")
 	live := 0
 	for i := range c.timers.list {
 		if !c.timers.list[i].target.stale() {
 			live++
 		}
 	}
-	b.atMost(8*len(c.pinger.pending)+8*len(c.table.order)+32, live, "timers that are not stale")
+	b.requireAtMost(8*len(c.pinger.pending)+8*len(c.table.order)+32, live, "timers that are not stale")
 	if !c.fx.isEmpty() {
 		b.t.Fatal("effects are left")
 	}
-	b.atMost(maxRetainedEffects, cap(c.fx.packets), "room for packets to be sent")
+	b.requireAtMost(maxRetainedEffects, cap(c.fx.packets), "room for packets to be sent")
 }
 
 // checkQueues is about what waits for the program or to be sent.
 func (b *fuzzBounds) checkQueues() {
-	checkWorkQueue(b, b.m.inbound.users.queue)
-	checkWorkQueue(b, b.m.inbound.ackLane)
-	checkWorkQueue(b, b.m.runner.gossipLane)
-	checkWorkQueue(b, b.m.runner.roundTrips)
-	checkWorkQueue(b, b.m.inbound.aliveLane)
+	checkLane(b, b.m.inbound.users.queue)
+	checkLane(b, b.m.inbound.ackLane)
+	checkLane(b, b.m.runner.gossipLane)
+	checkLane(b, b.m.runner.roundTrips)
+	checkLane(b, b.m.inbound.aliveLane)
 	for _, q := range b.m.outbound.queues {
-		b.atMost(maxPeerWriters, len(q.writers), "nodes in a queue of packets")
-		b.atMost(b.m.config.maxQueueBytes()+maxDatagramLen, q.numBytes, "bytes in a queue of packets")
+		b.requireAtMost(maxPeerWriters, len(q.writers), "nodes in a queue of packets")
+		b.requireAtMost(b.m.config.maxQueueBytes()+maxDatagramLen, q.numBytes, "bytes in a queue of packets")
 	}
 	n := b.m.events
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	b.atMost(max(maxUnmergedEvents, n.mu.mergeThreshold), len(n.mu.queue), "events")
+	b.requireAtMost(max(maxUnmergedEvents, n.mu.mergeThreshold), len(n.mu.queue), "events")
 }
 
-func checkWorkQueue[T any](b *fuzzBounds, q *lane[T]) {
-	b.atMost(q.maxItems, int(q.numPending.Load()), "items in a queue")
-	b.atMost(max(int(q.maxBytes), maxDatagramLen+24*maxPacketParts), int(q.numBytes.Load()), "bytes in a queue")
+func checkLane[T any](b *fuzzBounds, q *lane[T]) {
+	b.requireAtMost(q.maxItems, int(q.numPending.Load()), "items in a queue")
+	b.requireAtMost(max(int(q.maxBytes), maxDatagramLen+24*maxPacketParts), int(q.numBytes.Load()), "bytes in a queue")
 }
 
 // checkBuffers is about memory that is kept for the next time.
 func (b *fuzzBounds) checkBuffers() {
 	h := b.handler
-	b.atMost(promisedItems, max(cap(h.items), cap(h.pings), cap(h.userMessages), cap(h.reader.msgs)), "room for messages")
-	b.atMost(maxRetainedBytes, max(cap(h.reader.plaintext), cap(h.reader.decompressed)), "room for a packet")
-	b.atMost(maxPartErrors, len(h.reader.partErrors), "faults")
+	b.requireAtMost(documentedMaxMessages, max(cap(h.items), cap(h.pings), cap(h.userMessages), cap(h.reader.msgs)), "room for messages")
+	b.requireAtMost(maxRetainedBytes, max(cap(h.reader.plaintext), cap(h.reader.decompressed)), "room for a packet")
+	b.requireAtMost(maxPartErrors, len(h.reader.partErrors), "faults")
 	s := b.m.outbound.getScratch()
-	b.atMost(4*maxCompoundParts, cap(s.messages), "room for messages that ride along")
-	b.atMost(256<<10, cap(s.user)+cap(s.msg)+cap(s.sealed), "room for packets")
+	b.requireAtMost(4*maxCompoundParts, cap(s.messages), "room for messages that ride along")
+	b.requireAtMost(256<<10, cap(s.user)+cap(s.msg)+cap(s.sealed), "room for packets")
 	b.m.outbound.releaseScratch(s)
 }
 
 // Bounds as the documentation promises them. The checks name them again, so that a bound
 // of the code that is changed by mistake is found.
 const (
-	promisedItems  = 1024 // messages of a packet for which there is room afterwards
-	promisedRiding = 32   // packets to strangers with broadcasts, and two in a second
+	documentedMaxMessages    = 1024 // messages of a packet for which there is room afterwards
+	documentedPiggybackBurst = 32   // packets to strangers with broadcasts, and two in a second
 )
 
 // checkSent is about what was sent: to each input its answers, to those who are no
@@ -239,44 +239,44 @@ const (
 func (b *fuzzBounds) checkSent(records int) {
 	b.net.mu.Lock()
 	defer b.net.mu.Unlock()
-	sent, took := &b.net.sent, time.Since(b.net.begun)
-	b.atMost(b.direct, sent.acks, "acks")
-	b.atMost(b.direct, sent.nacks, "nacks")
-	b.atMost(b.m.config.UDPBufferSize+packetSlack+paddingBlock, sent.longest, "length of a packet")
-	b.atMost(promisedRiding+1+int(2*took/time.Second), sent.riding, "packets to strangers with more than the answer")
-	b.atMost(b.bytes, sent.bare, "bytes to strangers")
+	sent, took := &b.net.sent, time.Since(b.net.startedAt)
+	b.requireAtMost(b.numProbeMessages, sent.acks, "acks")
+	b.requireAtMost(b.numProbeMessages, sent.nacks, "nacks")
+	b.requireAtMost(b.m.config.UDPBufferSize+packetSlack+paddingBlock, sent.longest, "length of a packet")
+	b.requireAtMost(documentedPiggybackBurst+1+int(2*took/time.Second), sent.piggybacked, "packets to strangers with more than the answer")
+	b.requireAtMost(b.numBytes, sent.reflectedBytes, "bytes to strangers")
 	rounds, probes := int(took/(100*time.Millisecond))+1, int(took/(500*time.Millisecond))+1
-	const perRound, perWord = 10, 12 // what timers may send, for the node and for each member
-	most := 2*b.direct + perWord*b.words + perRound*rounds + perWord*(records+hostileNames)*probes
-	b.atMost(most, sent.packets, "packets")
+	const perRound, perUpdate = 10, 12 // what timers may send, for the node and for each member
+	limit := 2*b.numProbeMessages + perUpdate*b.numUpdates + perRound*rounds + perUpdate*(records+numHostileNames)*probes
+	b.requireAtMost(limit, sent.packets, "packets")
 }
 
 // checkLog is about lines: few of each kind, and none of them long.
 func (b *fuzzBounds) checkLog() {
-	b.kept.mu.Lock()
-	defer b.kept.mu.Unlock()
-	for _, text := range b.kept.kept[b.looked:] {
-		if text.what == "log record" {
-			b.logged[text.was]++
-			b.atMost(b.linesOf(text.was), b.logged[text.was], text.was)
+	b.retainer.mu.Lock()
+	defer b.retainer.mu.Unlock()
+	for _, value := range b.retainer.values[b.numChecked:] {
+		if value.what == "log record" {
+			b.logged[value.original]++
+			b.requireAtMost(b.maxLogLines(value.original), b.logged[value.original], value.original)
 		}
-		if bytes.HasPrefix([]byte(text.what), []byte("log ")) {
-			b.atMost(maxLogText+64, len(text.was), text.what)
-			if bytes.ContainsAny([]byte(text.was), "\n\r\x1b") {
-				b.t.Fatalf("%s has what is not printable: %q", text.what, text.was)
+		if bytes.HasPrefix([]byte(value.what), []byte("log ")) {
+			b.requireAtMost(maxLogText+64, len(value.original), value.what)
+			if bytes.ContainsAny([]byte(value.original), "\n\r\x1b") {
+				b.t.Fatalf("%s has what is not printable: %q", value.what, value.original)
 			}
 		}
 	}
-	b.looked = len(b.kept.kept)
+	b.numChecked = len(b.retainer.values)
 }
 
-// linesOf is how many lines of one kind may have been logged so far.
-func (b *fuzzBounds) linesOf(kind string) int {
+// maxLogLines is how many lines of one kind may have been logged so far.
+func (b *fuzzBounds) maxLogLines(kind string) int {
 	l := b.m.log
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	b.atMost(100, len(l.windows), "kinds of lines")
-	windows := int(time.Since(b.net.begun)/logWindowInterval) + 2
+	b.requireAtMost(100, len(l.windows), "kinds of lines")
+	windows := int(time.Since(b.net.startedAt)/logWindowInterval) + 2
 	burst := 0
 	for key := range l.windows {
 		switch {
@@ -293,15 +293,15 @@ func (b *fuzzBounds) linesOf(kind string) int {
 	return windows * len(l.windows) // about lines that were withheld
 }
 
-// answer reads what the node answers on a stream: no more than a state, or a reason.
-func (b *fuzzBounds) answer(sent []byte, conn io.Reader) {
-	answer, _ := io.ReadAll(conn)
+// checkResponse reads what the node answers on a stream: no more than a state, or a reason.
+func (b *fuzzBounds) checkResponse(sent []byte, conn io.Reader) {
+	response, _ := io.ReadAll(conn)
 	b.m.engine.locked.Lock()
 	records := len(b.m.engine.locked.core.table.order)
 	b.m.engine.locked.Unlock()
 	const state, record = 4 << 10, 2*maxNameLen + MetaMaxSize + 128
-	if len(answer) > state+record*(records+b.words) {
-		b.t.Errorf("%d bytes were answered with %d", len(sent), len(answer))
+	if len(response) > state+record*(records+b.numUpdates) {
+		b.t.Errorf("%d bytes were answered with %d", len(sent), len(response))
 	}
 }
 
@@ -314,30 +314,30 @@ func (b *fuzzBounds) idle() bool {
 	n := m.events
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return waiting == 0 && len(n.mu.queue) == 0 && !n.mu.busy && b.exchanges() == 0
+	return waiting == 0 && len(n.mu.queue) == 0 && !n.mu.busy && b.numExchanges() == 0
 }
 
-// exchanges is how many full exchanges of others are being answered.
-func (b *fuzzBounds) exchanges() int {
+// numExchanges is how many full exchanges of others are being answered.
+func (b *fuzzBounds) numExchanges() int {
 	return b.m.streams.responderSlots.inUse()
 }
 
 // checkIdle is about what must be gone when nothing has come for a while.
 func (b *fuzzBounds) checkIdle() {
 	require.True(b.t, b.idle())
-	b.atMost(0, int(b.m.inbound.users.queue.numBytes.Load()+b.m.runner.roundTrips.numBytes.Load()), "bytes in queues")
-	b.atMost(0, int(b.m.streams.numRejecting.Load()), "streams that are turned away")
+	b.requireAtMost(0, int(b.m.inbound.users.queue.numBytes.Load()+b.m.runner.roundTrips.numBytes.Load()), "bytes in queues")
+	b.requireAtMost(0, int(b.m.streams.numRejecting.Load()), "streams that are turned away")
 	b.checkEmpty(b.m.streams.memory, "streams")
 	b.checkEmpty(b.m.streams.deliveryMemory, "user messages from streams")
-	b.atMost(0, b.m.streams.inboundSlots.inUse()+len(b.m.streams.inboundSlots.mu.bySubnet), "streams")
+	b.requireAtMost(0, b.m.streams.inboundSlots.inUse()+len(b.m.streams.inboundSlots.mu.bySubnet), "streams")
 }
 
 // checkEmpty is about a budget of which everything must have been given back.
 func (b *fuzzBounds) checkEmpty(budget *streamBudget, what string) {
 	budget.mu.Lock()
 	defer budget.mu.Unlock()
-	b.same(0, budget.mu.used, "memory of "+what)
-	b.same(0, len(budget.mu.bySubnet), "claims to memory of "+what)
+	b.requireEqual(0, budget.mu.used, "memory of "+what)
+	b.requireEqual(0, len(budget.mu.bySubnet), "claims to memory of "+what)
 	require.Nil(b.t, budget.mu.beyond, what)
 }
 
@@ -345,8 +345,8 @@ func (b *fuzzBounds) checkEmpty(budget *streamBudget, what string) {
 // chooses, then what the input says.
 func fuzzNode(t *testing.T, input []byte, run func(*fuzzedNode)) {
 	inBubble(t, func(t *testing.T) {
-		f := newFuzzedNode(t, &script{rest: input})
-		f.introduce()
+		f := newFuzzedNode(t, &fuzzScript{rest: input})
+		f.addMembers()
 		run(f)
 		f.finish()
 	})
@@ -361,7 +361,7 @@ func FuzzNodeGetsPackets(f *testing.F) {
 	f.Fuzz(func(t *testing.T, input []byte) {
 		fuzzNode(t, input, func(f *fuzzedNode) {
 			for step := 0; step < maxFuzzSteps && !f.s.empty(); step++ {
-				f.packets()
+				f.receivePackets()
 			}
 		})
 	})
@@ -373,7 +373,7 @@ func FuzzNodeGetsStreams(f *testing.F) {
 	f.Fuzz(func(t *testing.T, input []byte) {
 		fuzzNode(t, input, func(f *fuzzedNode) {
 			for step := 0; step < maxFuzzSteps && !f.s.empty(); step++ {
-				f.stream()
+				f.receiveStream()
 			}
 		})
 	})
@@ -385,13 +385,13 @@ func FuzzNodeOverTime(f *testing.F) {
 	f.Fuzz(func(t *testing.T, input []byte) {
 		fuzzNode(t, input, func(f *fuzzedNode) {
 			for step := 0; step < maxFuzzSteps && !f.s.empty(); step++ {
-				switch f.s.below(4) {
+				switch f.s.intN(4) {
 				case 0, 1:
-					f.packets()
+					f.receivePackets()
 				case 2:
-					f.stream()
+					f.receiveStream()
 				case 3:
-					f.pass(f.s.somewhile())
+					f.advance(f.s.duration())
 				}
 			}
 		})
@@ -402,7 +402,7 @@ func FuzzNodeOverTime(f *testing.F) {
 // furthest.
 func addScriptSeeds(f *testing.F, kind string) {
 	vectors := allVectors(f, "in")
-	for _, v := range vectors[:runs(0, len(vectors))] {
+	for _, v := range vectors[:numRuns(0, len(vectors))] {
 		if v.Kind == kind && len(v.Hex) < 256 {
 			f.Add(append([]byte{0, 0, 0, 15, byte(len(v.Hex))}, v.Hex...))
 		}
@@ -410,10 +410,10 @@ func addScriptSeeds(f *testing.F, kind string) {
 	for i := range byte(16) {
 		f.Add(bytes.Repeat([]byte{i, 3 * i, 0, 11}, 24))
 	}
-	f.Add(packetOfManyParts())
-	f.Add(pingsOfStrangers())
+	f.Add(manyPartsScript())
+	f.Add(nonMemberPingsScript())
 	random := rand.New(rand.NewPCG(1, 2))
-	for range runs(16, 48) {
+	for range numRuns(16, 48) {
 		input := make([]byte, 64+random.IntN(512))
 		for i := range input {
 			input[i] = byte(random.Uint32())
@@ -426,20 +426,20 @@ func addScriptSeeds(f *testing.F, kind string) {
 // and an observing program. Whatever it is given, it has to keep its bounds and to go on
 // working.
 type fuzzedNode struct {
-	t       *testing.T
-	s       *script
-	m       *Memberlist
-	kept    *retainer
-	program *observer
-	net     *scriptedNetwork
-	peer    *framer // of somebody who has the key
-	handler *packetHandler
-	bounds  *fuzzBounds
-	work    sync.WaitGroup // streams
+	t          *testing.T
+	s          *fuzzScript
+	m          *Memberlist
+	retainer   *retainer
+	app        *observingApp
+	net        *scriptedNetwork
+	peerFramer *framer // of somebody who has the key
+	handler    *packetHandler
+	bounds     *fuzzBounds
+	work       sync.WaitGroup // streams
 }
 
 // newFuzzedNode makes a node in a configuration that the script chooses.
-func newFuzzedNode(t *testing.T, s *script) *fuzzedNode {
+func newFuzzedNode(t *testing.T, s *fuzzScript) *fuzzedNode {
 	t.Helper()
 	bits := uint16(s.next())<<8 | uint16(s.next())
 	on := func(bit int) bool { return bits>>bit&1 == 1 }
@@ -471,38 +471,38 @@ func newFuzzedNode(t *testing.T, s *script) *fuzzedNode {
 	return startFuzzedNode(t, s, cfg, !on(12), on(13))
 }
 
-func startFuzzedNode(t *testing.T, s *script, cfg *Config, gated, slow bool) *fuzzedNode {
+func startFuzzedNode(t *testing.T, s *fuzzScript, cfg *Config, withAliveDelegate, slow bool) *fuzzedNode {
 	t.Helper()
-	f := &fuzzedNode{t: t, s: s, kept: new(retainer), program: newObserver()}
+	f := &fuzzedNode{t: t, s: s, retainer: new(retainer), app: newObservingApp()}
 	if slow {
-		f.program.pause = 10 * time.Millisecond
+		f.app.delay = 10 * time.Millisecond
 	}
-	cfg.Delegate, cfg.Events, cfg.Merge, cfg.Ping = f.program, f.program, f.program, f.program
-	if gated {
-		cfg.Alive = f.program
+	cfg.Delegate, cfg.Events, cfg.Merge, cfg.Ping = f.app, f.app, f.app, f.app
+	if withAliveDelegate {
+		cfg.Alive = f.app
 	}
 	f.net = newScriptedNetwork()
 	cfg.Transport = f.net
-	m, err := f.kept.create(cfg)
+	m, err := f.retainer.create(cfg)
 	require.NoError(t, err)
 	f.m = m
 	peer := *cfg
 	peer.GossipVerifyOutgoing, peer.GossipVerifyIncoming = true, false
-	f.peer = newFramer(&peer)
-	f.net.wire = f.peer
-	f.net.reader = newPacketReader(f.peer)
-	f.net.begun = time.Now()
+	f.peerFramer = newFramer(&peer)
+	f.net.framer = f.peerFramer
+	f.net.reader = newPacketReader(f.peerFramer)
+	f.net.startedAt = time.Now()
 	f.handler = newPacketHandler(m.inbound)
 	f.bounds = newFuzzBounds(f)
 	return f
 }
 
-// introduce makes members of the friend, which answers, and of the mute one.
-func (f *fuzzedNode) introduce() {
+// addMembers makes members of the friend, which answers, and of the mute one.
+func (f *fuzzedNode) addMembers() {
 	for name, addr := range map[string]net.IP{"friend": friendAddr, "mute": muteAddr} {
 		a := aliveOf(name, 1)
 		a.Addr, a.Port = addr, scriptedPort
-		packet := f.peer.appendPacket(nil, a.appendTo(nil), false)
+		packet := f.peerFramer.appendPacket(nil, a.appendTo(nil), false)
 		f.receive(friendAddr, packet)
 	}
 }
@@ -512,26 +512,26 @@ func (f *fuzzedNode) introduce() {
 func (f *fuzzedNode) receive(from net.IP, packets ...[]byte) {
 	batch := make([]datagram, len(packets))
 	for i, packet := range packets {
-		f.bounds.packet(packet)
+		f.bounds.countPacket(packet)
 		batch[i] = datagram{buf: bytes.Clone(packet), from: addrPortOf(from, scriptedPort), receivedAt: time.Now()}
 	}
-	f.net.sentBy(from)
+	f.net.setLastSender(from)
 	f.handler.handleBatch(batch)
 	synctest.Wait()
 	f.bounds.check()
 }
 
-// packets gives the node one packet or a few.
-func (f *fuzzedNode) packets() {
-	from := []net.IP{friendAddr, muteAddr, outsideAddr, hostileAddr}[f.s.below(4)]
-	batch := [][]byte{f.packet()}
-	for f.s.once(4) && len(batch) < 16 {
-		batch = append(batch, f.packet())
+// receivePackets gives the node one packet or a few.
+func (f *fuzzedNode) receivePackets() {
+	from := []net.IP{friendAddr, muteAddr, outsideAddr, hostileAddr}[f.s.intN(4)]
+	batch := [][]byte{f.nextPacket()}
+	for f.s.oneIn(4) && len(batch) < 16 {
+		batch = append(batch, f.nextPacket())
 	}
-	if f.s.once(4) { // over the channel, as from other transports
+	if f.s.oneIn(4) { // over the channel, as from other transports
 		for _, packet := range batch {
-			f.bounds.packet(packet)
-			f.net.sentBy(from)
+			f.bounds.countPacket(packet)
+			f.net.setLastSender(from)
 			f.net.deliver(packet, from)
 		}
 		synctest.Wait()
@@ -541,35 +541,35 @@ func (f *fuzzedNode) packets() {
 	f.receive(from, batch...)
 }
 
-// packet is no longer than a datagram can be.
-func (f *fuzzedNode) packet() []byte {
-	packet := f.s.dress(f.peer, f.s.content())
+// nextPacket is no longer than a datagram can be.
+func (f *fuzzedNode) nextPacket() []byte {
+	packet := f.s.framePacket(f.peerFramer, f.s.content())
 	return packet[:min(len(packet), maxDatagramLen)]
 }
 
-// stream opens a stream to the node, writes what the script says, in pieces or slowly,
+// receiveStream opens a stream to the node, writes what the script says, in pieces or slowly,
 // and reads the answer or does not.
-func (f *fuzzedNode) stream() {
-	sent := f.s.stream(f.peer)
-	pause := []time.Duration{0, 0, time.Millisecond, 3 * time.Second, time.Hour}[f.s.below(5)]
-	pieces := 1 + f.s.below(4)
-	second := f.s.secondDelta(f.peer)
-	reads, hangsUp := !f.s.once(8), f.s.once(4)
+func (f *fuzzedNode) receiveStream() {
+	sent := f.s.stream(f.peerFramer)
+	delay := []time.Duration{0, 0, time.Millisecond, 3 * time.Second, time.Hour}[f.s.intN(5)]
+	pieces := 1 + f.s.intN(4)
+	second := f.s.secondDelta(f.peerFramer)
+	reads, hangsUp := !f.s.oneIn(8), f.s.oneIn(4)
 	ours, theirs := net.Pipe()
-	from := []net.IP{friendAddr, outsideAddr}[f.s.below(2)]
-	f.bounds.stream(sent)
-	f.bounds.stream(second)
-	f.net.streams <- farConn{theirs, from}
+	from := []net.IP{friendAddr, outsideAddr}[f.s.intN(2)]
+	f.bounds.countStream(sent)
+	f.bounds.countStream(second)
+	f.net.streams <- remoteAddrConn{theirs, from}
 	f.work.Go(func() {
 		defer ours.Close()
 		if reads {
-			f.work.Go(func() { f.bounds.answer(sent, ours) })
+			f.work.Go(func() { f.bounds.checkResponse(sent, ours) })
 		}
 		for i := range pieces {
 			if _, err := ours.Write(sent[len(sent)*i/pieces : len(sent)*(i+1)/pieces]); err != nil {
 				return
 			}
-			f.wait(pause)
+			f.wait(delay)
 		}
 		if second != nil {
 			f.wait(time.Second)
@@ -596,62 +596,62 @@ func (f *fuzzedNode) wait(d time.Duration) {
 	}
 }
 
-// pass lets virtual time go by.
-func (f *fuzzedNode) pass(d time.Duration) {
+// advance lets virtual time go by.
+func (f *fuzzedNode) advance(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
 	f.bounds.check()
 }
 
-// somewhile is a time that the script chooses.
-func (s *script) somewhile() time.Duration {
+// duration is a time that the script chooses.
+func (s *fuzzScript) duration() time.Duration {
 	return []time.Duration{
 		time.Millisecond, 100 * time.Millisecond, time.Second, 5 * time.Second, 20 * time.Second, 40 * time.Second,
-	}[s.below(6)]
+	}[s.intN(6)]
 }
 
 // finish checks that the node is as good as before, and ends it.
 func (f *fuzzedNode) finish() {
-	f.pass(3 * f.m.config.TCPTimeout)
+	f.advance(3 * f.m.config.TCPTimeout)
 	for range 100 {
 		if f.bounds.idle() {
 			break
 		}
-		f.pass(10 * time.Second)
+		f.advance(10 * time.Second)
 	}
 	f.bounds.checkIdle()
-	f.program.agrees(f.t, f.m)
-	f.stillAnswers()
-	f.kept.check(f.t)
+	f.app.requireMatchesMembers(f.t, f.m)
+	f.requireResponsive()
+	f.retainer.check(f.t)
 	require.NoError(f.t, f.m.Shutdown())
 	close(f.net.done)
 	f.work.Wait()
 }
 
-// stillAnswers checks that the node is a member of its own table and answers a ping.
-func (f *fuzzedNode) stillAnswers() {
+// requireResponsive checks that the node is a member of its own table and answers a ping.
+func (f *fuzzedNode) requireResponsive() {
 	self := f.m.LocalNode()
 	require.Equal(f.t, "node", self.Name)
 	require.Equal(f.t, StateAlive, self.State)
 	require.Contains(f.t, f.m.Members(), self)
 	requireLen(f.t, f.m.Members(), f.m.NumMembers())
-	f.net.forget()
+	f.net.clearAcks()
 	const seq = 12345
 	p := ping{SeqNo: seq, Node: borrow("node"), SourceAddr: friendAddr, SourcePort: scriptedPort, SourceNode: borrow("friend")}
-	packet := f.peer.appendPacket(nil, p.appendTo(nil), false)
+	packet := f.peerFramer.appendPacket(nil, p.appendTo(nil), false)
 	f.receive(friendAddr, packet)
-	require.Contains(f.t, f.net.acked(), uint32(seq))
+	require.Contains(f.t, f.net.ackedSeqNos(), uint32(seq))
 }
 
 // scriptedNetwork is the transport of a node and all that there is around it: a friend
 // that answers, a mute one, a hostile one that answers pings in every name and streams
 // with nonsense, and nobody else.
 type scriptedNetwork struct {
-	packets chan *Packet
-	streams chan net.Conn
-	done    chan struct{}
-	wire    *framer
-	begun   time.Time
+	packets   chan *Packet
+	streams   chan net.Conn
+	done      chan struct{}
+	framer    *framer
+	startedAt time.Time
 
 	mu     sync.Mutex
 	from   netip.Addr // of the last packet that the node got
@@ -664,8 +664,8 @@ type scriptedNetwork struct {
 type sentPackets struct {
 	packets, bytes, acks, nacks int
 	longest                     int // length of a packet
-	riding                      int // with more than one message, to addresses that are no member's
-	bare                        int // bytes of acks to addresses that are no member's nor the sender's
+	piggybacked                 int // with more than one message, to addresses that are no member's
+	reflectedBytes              int // bytes of acks to addresses that are no member's nor the sender's
 	members                     map[netip.AddrPort]bool
 }
 
@@ -706,29 +706,29 @@ func (n *scriptedNetwork) WriteToAddress(b []byte, addr Address) (time.Time, err
 	if err != nil {
 		return time.Time{}, fmt.Errorf("the node has sent what cannot be read: %w", err)
 	}
-	n.note(b, to, msgs)
+	n.recordSent(b, to, msgs)
 	switch to.Addr().Unmap() {
 	case addrPortOf(friendAddr, 0).Addr():
-		n.answerPings(msgs, "friend", friendAddr)
+		n.ackPings(msgs, "friend", friendAddr)
 	case addrPortOf(hostileAddr, 0).Addr():
-		n.answerPings(msgs, "", hostileAddr)
+		n.ackPings(msgs, "", hostileAddr)
 	case addrPortOf(noRouteAddr, 0).Addr():
 		return time.Time{}, syscall.EHOSTUNREACH
 	}
 	return time.Now(), nil
 }
 
-// note counts a packet. The lock is held.
-func (n *scriptedNetwork) note(b []byte, to netip.AddrPort, msgs []message) {
+// recordSent counts a packet. The lock is held.
+func (n *scriptedNetwork) recordSent(b []byte, to netip.AddrPort, msgs []message) {
 	n.sent.packets++
 	n.sent.bytes += len(b)
 	n.sent.longest = max(n.sent.longest, len(b))
-	stranger := !n.sent.members[to]
+	nonMember := !n.sent.members[to]
 	switch {
-	case stranger && len(msgs) > 1:
-		n.sent.riding++
-	case stranger && msgs[0].kind() == ackMsg && to.Addr() != n.from:
-		n.sent.bare += len(b)
+	case nonMember && len(msgs) > 1:
+		n.sent.piggybacked++
+	case nonMember && msgs[0].kind() == ackMsg && to.Addr() != n.from:
+		n.sent.reflectedBytes += len(b)
 	}
 	for _, msg := range msgs {
 		switch msg.kind() {
@@ -744,8 +744,8 @@ func (n *scriptedNetwork) note(b []byte, to netip.AddrPort, msgs []message) {
 	}
 }
 
-// answerPings acks pings to a name, or to any. The lock is held.
-func (n *scriptedNetwork) answerPings(msgs []message, name string, from net.IP) {
+// ackPings acks pings to a name, or to any. The lock is held.
+func (n *scriptedNetwork) ackPings(msgs []message, name string, from net.IP) {
 	for _, msg := range msgs {
 		var p ping
 		if msg.kind() != pingMsg {
@@ -755,7 +755,7 @@ func (n *scriptedNetwork) answerPings(msgs []message, name string, from net.IP) 
 			continue
 		}
 		reply := ack{SeqNo: p.SeqNo}
-		n.deliver(n.wire.appendPacket(nil, reply.appendTo(nil), false), from)
+		n.deliver(n.framer.appendPacket(nil, reply.appendTo(nil), false), from)
 	}
 }
 
@@ -767,19 +767,19 @@ func (n *scriptedNetwork) deliver(packet []byte, from net.IP) {
 	}
 }
 
-func (n *scriptedNetwork) sentBy(from net.IP) {
+func (n *scriptedNetwork) setLastSender(from net.IP) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.from = addrPortOf(from, 0).Addr()
 }
 
-func (n *scriptedNetwork) acked() []uint32 {
+func (n *scriptedNetwork) ackedSeqNos() []uint32 {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.acks
 }
 
-func (n *scriptedNetwork) forget() {
+func (n *scriptedNetwork) clearAcks() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.acks = nil
@@ -796,19 +796,19 @@ func (n *scriptedNetwork) DialAddressTimeout(addr Address, _ time.Duration) (net
 	switch to.Addr().Unmap() {
 	case addrPortOf(muteAddr, 0).Addr():
 	case addrPortOf(friendAddr, 0).Addr():
-		go n.answerAsFriend(theirs)
+		go n.respondAsFriend(theirs)
 	case addrPortOf(hostileAddr, 0).Addr():
-		go n.answerAsHostile(theirs)
+		go n.respondAsHostile(theirs)
 	default:
 		return nil, &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED}
 	}
-	return farConn{ours, to.Addr().AsSlice()}, nil
+	return remoteAddrConn{ours, to.Addr().AsSlice()}, nil
 }
 
-// answerAsFriend answers as a node does.
-func (n *scriptedNetwork) answerAsFriend(conn net.Conn) {
+// respondAsFriend answers as a node does.
+func (n *scriptedNetwork) respondAsFriend(conn net.Conn) {
 	defer conn.Close()
-	r, kind, err := n.wire.openInbound(conn)
+	r, kind, err := n.framer.openInbound(conn)
 	if err != nil {
 		return
 	}
@@ -827,13 +827,13 @@ func (n *scriptedNetwork) answerAsFriend(conn net.Conn) {
 		}
 	}
 	if reply != nil {
-		_, _ = n.wire.writeStream(conn, reply, false)
+		_, _ = n.framer.writeStream(conn, reply, false)
 	}
 }
 
-// answerAsHostile answers whatever comes with a push/pull that lists everybody as dead
+// respondAsHostile answers whatever comes with a push/pull that lists everybody as dead
 // and has no end.
-func (n *scriptedNetwork) answerAsHostile(conn net.Conn) {
+func (n *scriptedNetwork) respondAsHostile(conn net.Conn) {
 	defer conn.Close()
 	buf := make([]byte, 64<<10)
 	if _, err := conn.Read(buf); err != nil {
@@ -845,18 +845,18 @@ func (n *scriptedNetwork) answerAsHostile(conn net.Conn) {
 		msg = s.appendTo(msg)
 	}
 	go func() { _, _ = io.Copy(io.Discard, conn) }()
-	_, _ = n.wire.writeStream(conn, msg, false)
+	_, _ = n.framer.writeStream(conn, msg, false)
 	_, _ = conn.Read(buf) // until the node gives up
 }
 
-// farConn is one end of a pipe that says who is at the other. It cannot be compared, as
+// remoteAddrConn is one end of a pipe that says who is at the other. It cannot be compared, as
 // the streams of some transports.
-type farConn struct {
+type remoteAddrConn struct {
 	net.Conn
 	from net.IP
 }
 
-func (c farConn) RemoteAddr() net.Addr { return &net.TCPAddr{IP: c.from, Port: 4711} }
+func (c remoteAddrConn) RemoteAddr() net.Addr { return &net.TCPAddr{IP: c.from, Port: 4711} }
 
 // sinkConn is a stream that is only written to.
 type sinkConn struct {
@@ -866,32 +866,32 @@ type sinkConn struct {
 
 func (c sinkConn) Write(b []byte) (int, error) { return c.Writer.Write(b) }
 
-// observer is a program that implements every delegate and holds what it is told
+// observingApp is a program that implements every delegate and holds what it is told
 // against what the node shows.
-type observer struct {
-	pause time.Duration // how long each call takes
+type observingApp struct {
+	delay time.Duration // how long each call takes
 
-	mu      sync.Mutex
-	members map[string]*Node
-	states  map[string]NodeStateType
-	wrong   []string
-	news    int // broadcasts so far
+	mu            sync.Mutex
+	members       map[string]*Node
+	states        map[string]NodeStateType
+	invalidEvents []string
+	numBroadcasts int // broadcasts so far
 }
 
-// manyNews is how many broadcasts the program has.
-const manyNews = 64
+// maxAppBroadcasts is how many broadcasts the program has.
+const maxAppBroadcasts = 64
 
-func newObserver() *observer {
-	return &observer{members: make(map[string]*Node), states: make(map[string]NodeStateType)}
+func newObservingApp() *observingApp {
+	return &observingApp{members: make(map[string]*Node), states: make(map[string]NodeStateType)}
 }
 
-// event takes in an event, of which there is one at a time.
-func (o *observer) event(kind string, n *Node, member bool) {
+// recordEvent takes in an event, of which there is one at a time.
+func (o *observingApp) recordEvent(kind string, n *Node, wantMember bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	_, known := o.members[n.Name]
-	if known != member {
-		o.wrong = append(o.wrong, kind+" "+n.Name)
+	if known != wantMember {
+		o.invalidEvents = append(o.invalidEvents, kind+" "+n.Name)
 	}
 	if kind == "leave" {
 		delete(o.members, n.Name)
@@ -900,89 +900,89 @@ func (o *observer) event(kind string, n *Node, member bool) {
 	}
 }
 
-func (o *observer) NotifyJoin(n *Node) { o.rest(); o.event("join", n, false) }
+func (o *observingApp) NotifyJoin(n *Node) { o.sleep(); o.recordEvent("join", n, false) }
 
-func (o *observer) NotifyLeave(n *Node) { o.rest(); o.event("leave", n, true) }
+func (o *observingApp) NotifyLeave(n *Node) { o.sleep(); o.recordEvent("leave", n, true) }
 
-func (o *observer) NotifyUpdate(n *Node) { o.rest(); o.event("update", n, true) }
+func (o *observingApp) NotifyUpdate(n *Node) { o.sleep(); o.recordEvent("update", n, true) }
 
-func (o *observer) NotifyChange(c Change) {
+func (o *observingApp) NotifyChange(c Change) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.states[c.Node.Name] = c.To
 }
 
-// agrees checks that the program, after all events, knows what the node shows.
-func (o *observer) agrees(t *testing.T, m *Memberlist) {
+// requireMatchesMembers checks that the program, after all events, knows what the node shows.
+func (o *observingApp) requireMatchesMembers(t *testing.T, m *Memberlist) {
 	t.Helper()
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	require.Empty(t, o.wrong)
-	shown := m.Members()
-	requireLen(t, o.members, len(shown))
-	for _, n := range shown {
-		told := o.members[n.Name]
-		require.NotNil(t, told, n.Name)
-		require.Equal(t, string(n.Meta), string(told.Meta), n.Name)
+	require.Empty(t, o.invalidEvents)
+	members := m.Members()
+	requireLen(t, o.members, len(members))
+	for _, n := range members {
+		reported := o.members[n.Name]
+		require.NotNil(t, reported, n.Name)
+		require.Equal(t, string(n.Meta), string(reported.Meta), n.Name)
 		require.Equal(t, n.State, o.states[n.Name], n.Name)
-		require.Equal(t, n.Address(), told.Address(), n.Name)
+		require.Equal(t, n.Address(), reported.Address(), n.Name)
 	}
 }
 
-func (o *observer) rest() {
-	if o.pause > 0 {
-		time.Sleep(o.pause)
+func (o *observingApp) sleep() {
+	if o.delay > 0 {
+		time.Sleep(o.delay)
 	}
 }
 
-var errObserverRefuses = errors.New("the program does not want that node")
+var errAppRejects = errors.New("the program does not want that node")
 
-func (o *observer) NodeMeta(int) []byte { return []byte("meta") }
+func (o *observingApp) NodeMeta(int) []byte { return []byte("meta") }
 
-func (o *observer) NotifyMsg([]byte) { o.rest() }
+func (o *observingApp) NotifyMsg([]byte) { o.sleep() }
 
-func (o *observer) GetBroadcasts(overhead, limit int) [][]byte {
+func (o *observingApp) GetBroadcasts(overhead, limit int) [][]byte {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if limit < 100 || o.news == manyNews {
+	if limit < 100 || o.numBroadcasts == maxAppBroadcasts {
 		return nil
 	}
-	o.news++
+	o.numBroadcasts++
 	return [][]byte{[]byte("news of the program")}
 }
 
-func (o *observer) LocalState(bool) []byte { return []byte("state of the program") }
+func (o *observingApp) LocalState(bool) []byte { return []byte("state of the program") }
 
-func (o *observer) MergeRemoteState([]byte, bool) { o.rest() }
+func (o *observingApp) MergeRemoteState([]byte, bool) { o.sleep() }
 
-func (o *observer) AckPayload() []byte { return []byte("payload") }
+func (o *observingApp) AckPayload() []byte { return []byte("payload") }
 
-func (o *observer) NotifyPingComplete(*Node, time.Duration, []byte) { o.rest() }
+func (o *observingApp) NotifyPingComplete(*Node, time.Duration, []byte) { o.sleep() }
 
-func (o *observer) NotifyConflict(*Node, *Node) {}
+func (o *observingApp) NotifyConflict(*Node, *Node) {}
 
-func (o *observer) NotifyMerge(nodes []*Node) error { return refuseOdd(len(nodes)) }
+func (o *observingApp) NotifyMerge(nodes []*Node) error { return rejectOdd(len(nodes)) }
 
-func (o *observer) NotifyAlive(n *Node) error { return refuseOdd(len(n.Name) / 3) }
+func (o *observingApp) NotifyAlive(n *Node) error { return rejectOdd(len(n.Name) / 3) }
 
-// refuseOdd refuses some, and "node", "friend" and "mute" never.
-func refuseOdd(n int) error {
+// rejectOdd refuses some, and "node", "friend" and "mute" never.
+func rejectOdd(n int) error {
 	if n > 2 && n%2 == 1 {
-		return errObserverRefuses
+		return errAppRejects
 	}
 	return nil
 }
 
-// script turns the bytes of a fuzzer into choices. When they have run out every choice
+// fuzzScript turns the bytes of a fuzzer into choices. When they have run out every choice
 // is the first one.
-type script struct {
-	rest  []byte
-	fresh int // names that were made up
+type fuzzScript struct {
+	rest          []byte
+	numFreshNames int // names that were made up
 }
 
-func (s *script) empty() bool { return len(s.rest) == 0 }
+func (s *fuzzScript) empty() bool { return len(s.rest) == 0 }
 
-func (s *script) next() byte {
+func (s *fuzzScript) next() byte {
 	if s.empty() {
 		return 0
 	}
@@ -991,12 +991,12 @@ func (s *script) next() byte {
 	return b
 }
 
-func (s *script) below(n int) int { return int(s.next()) % n }
+func (s *fuzzScript) intN(n int) int { return int(s.next()) % n }
 
-// once is true for one byte in n.
-func (s *script) once(n int) bool { return s.below(n) == n-1 }
+// oneIn is true for one byte in n.
+func (s *fuzzScript) oneIn(n int) bool { return s.intN(n) == n-1 }
 
-func (s *script) uint32() uint32 {
+func (s *fuzzScript) uint32() uint32 {
 	var b [4]byte
 	for i := range b {
 		b[i] = s.next()
@@ -1005,7 +1005,7 @@ func (s *script) uint32() uint32 {
 }
 
 // raw is the next bytes as they are, up to 255.
-func (s *script) raw() []byte {
+func (s *fuzzScript) raw() []byte {
 	n := min(int(s.next()), len(s.rest))
 	taken := s.rest[:n]
 	s.rest = s.rest[n:]
@@ -1024,10 +1024,10 @@ var (
 	scriptedPort = uint16(7946)
 )
 
-const hugeText = 20 << 10
+const hugeLen = 20 << 10
 
-func (s *script) name() borrowedString {
-	switch s.below(20) {
+func (s *fuzzScript) name() borrowedString {
+	switch s.intN(20) {
 	case 0, 1:
 		return borrow("node")
 	case 2, 3:
@@ -1047,16 +1047,16 @@ func (s *script) name() borrowedString {
 	case 11:
 		return borrow(strings.Repeat("n", maxNameLen+1))
 	case 12:
-		return borrow(strings.Repeat("n", hugeText))
+		return borrow(strings.Repeat("n", hugeLen))
 	case 13, 14, 15:
-		s.fresh++
-		return borrow(fmt.Sprintf("fresh-%d", s.fresh))
+		s.numFreshNames++
+		return borrow(fmt.Sprintf("fresh-%d", s.numFreshNames))
 	}
-	return borrow(fmt.Sprintf("m%d", s.below(8)))
+	return borrow(fmt.Sprintf("m%d", s.intN(8)))
 }
 
-func (s *script) addr() []byte {
-	switch s.below(16) {
+func (s *fuzzScript) addr() []byte {
+	switch s.intN(16) {
 	case 0, 1:
 		return friendAddr
 	case 2, 3:
@@ -1078,30 +1078,30 @@ func (s *script) addr() []byte {
 	case 11:
 		return make([]byte, 3)
 	case 12:
-		return make([]byte, hugeText)
+		return make([]byte, hugeLen)
 	case 13:
 		return net.IPv4zero.To4()
 	}
 	return net.IP{10, 0, 0, s.next()}
 }
 
-func (s *script) port() uint16 {
-	if s.once(8) {
-		return []uint16{0, 1, 7947, math.MaxUint16}[s.below(4)]
+func (s *fuzzScript) port() uint16 {
+	if s.oneIn(8) {
+		return []uint16{0, 1, 7947, math.MaxUint16}[s.intN(4)]
 	}
 	return scriptedPort
 }
 
-func (s *script) incarnation() uint32 {
+func (s *fuzzScript) incarnation() uint32 {
 	bounds := [...]uint32{1, 2, 3, 0, incarnationWindow, incarnationWindow + 1, incarnationWindow + 2, maxIncarnation - 1, maxIncarnation, math.MaxUint32}
-	if i := s.below(len(bounds) + 2); i < len(bounds) {
+	if i := s.intN(len(bounds) + 2); i < len(bounds) {
 		return bounds[i]
 	}
 	return s.uint32()
 }
 
-func (s *script) meta() []byte {
-	switch s.below(8) {
+func (s *fuzzScript) meta() []byte {
+	switch s.intN(8) {
 	case 0, 1, 2:
 		return nil
 	case 3:
@@ -1109,13 +1109,13 @@ func (s *script) meta() []byte {
 	case 4:
 		return make([]byte, MetaMaxSize+1)
 	case 5:
-		return make([]byte, hugeText)
+		return make([]byte, hugeLen)
 	}
 	return s.raw()
 }
 
-func (s *script) versions() []byte {
-	switch s.below(8) {
+func (s *fuzzScript) versions() []byte {
+	switch s.intN(8) {
 	case 0:
 		return nil
 	case 1:
@@ -1131,13 +1131,13 @@ func (s *script) versions() []byte {
 }
 
 // message is one message as packets carry it.
-func (s *script) message() []byte {
-	switch s.below(12) {
+func (s *fuzzScript) message() []byte {
+	switch s.intN(12) {
 	case 0:
 		return s.ping().appendTo(nil)
 	case 1:
 		m := indirectPing{
-			SeqNo: s.uint32(), Target: s.addr(), Port: s.port(), Node: s.name(), Nack: s.once(2),
+			SeqNo: s.uint32(), Target: s.addr(), Port: s.port(), Node: s.name(), Nack: s.oneIn(2),
 			SourceAddr: s.addr(), SourcePort: s.port(), SourceNode: s.name(),
 		}
 		return m.appendTo(nil)
@@ -1160,54 +1160,54 @@ func (s *script) message() []byte {
 	return s.alive().appendTo(nil)
 }
 
-func (s *script) ping() *ping {
+func (s *fuzzScript) ping() *ping {
 	return &ping{SeqNo: s.uint32(), Node: s.name(), SourceAddr: s.addr(), SourcePort: s.port(), SourceNode: s.name()}
 }
 
-func (s *script) alive() *alive {
+func (s *fuzzScript) alive() *alive {
 	return &alive{
 		Incarnation: s.incarnation(), Node: s.name(), Addr: s.addr(), Port: s.port(), Meta: s.meta(), Vsn: s.versions(),
 	}
 }
 
 // messages is one message, several, or many copies of one.
-func (s *script) messages() [][]byte {
+func (s *fuzzScript) messages() [][]byte {
 	msgs := [][]byte{s.message()}
-	switch s.below(6) {
+	switch s.intN(6) {
 	case 0:
-		for range s.below(40) {
+		for range s.intN(40) {
 			msgs = append(msgs, s.message())
 		}
 	case 1:
-		msgs = slices.Repeat(msgs, 1+s.below(256))
+		msgs = slices.Repeat(msgs, 1+s.intN(256))
 	case 2: // many of one kind, about names that differ
-		for range s.below(256) {
-			a := aliveOf(fmt.Sprintf("fresh-%d", s.fresh), 1)
+		for range s.intN(256) {
+			a := aliveOf(fmt.Sprintf("fresh-%d", s.numFreshNames), 1)
 			msgs = append(msgs, a.appendTo(nil))
-			s.fresh++
+			s.numFreshNames++
 		}
 	}
 	return msgs
 }
 
 // content wraps messages as the inside of a packet.
-func (s *script) content() []byte {
-	if s.once(16) {
+func (s *fuzzScript) content() []byte {
+	if s.oneIn(16) {
 		return s.raw()
 	}
 	msgs := s.messages()
 	content := msgs[0]
-	if len(msgs) > 1 || s.once(4) {
+	if len(msgs) > 1 || s.oneIn(4) {
 		content = s.compound(msgs)
 	}
-	for range s.below(4) {
+	for range s.intN(4) {
 		content = s.wrap(content)
 	}
 	return content
 }
 
 // compound makes one compound of short messages, and compounds of compounds of many.
-func (s *script) compound(msgs [][]byte) []byte {
+func (s *fuzzScript) compound(msgs [][]byte) []byte {
 	msgs = slices.DeleteFunc(msgs, func(m []byte) bool { return len(m) > maxPartLen })
 	if len(msgs) > maxCompoundParts {
 		half := len(msgs) / 2
@@ -1218,14 +1218,14 @@ func (s *script) compound(msgs [][]byte) []byte {
 }
 
 // wrap puts one more layer around content, sound or not.
-func (s *script) wrap(content []byte) []byte {
-	switch s.below(8) {
+func (s *fuzzScript) wrap(content []byte) []byte {
+	switch s.intN(8) {
 	case 0:
 		return s.compound([][]byte{content})
 	case 1:
 		return s.compound([][]byte{content, content, content})
 	case 2, 3:
-		packed := appendLonger(nil, content)
+		packed := appendForceCompressed(nil, content)
 		return packed
 	case 4:
 		return (&compressed{Algo: s.next(), Buf: s.raw()}).appendTo(nil)
@@ -1233,31 +1233,31 @@ func (s *script) wrap(content []byte) []byte {
 		sum := []byte{byte(checksumMsg), s.next(), 0, 0, 0}
 		return append(sum, content...)
 	case 6:
-		return content[:len(content)*s.below(17)/17]
+		return content[:len(content)*s.intN(17)/17]
 	}
 	if len(content) > 0 {
 		content = bytes.Clone(content)
-		content[s.uint32()%uint32(len(content))] ^= 1 << s.below(8)
+		content[s.uint32()%uint32(len(content))] ^= 1 << s.intN(8)
 	}
 	return content
 }
 
-// dress seals content as a packet of a key holder does it, mostly.
-func (s *script) dress(w *framer, content []byte) []byte {
-	switch s.below(10) {
+// framePacket seals content as a packet of a key holder does it, mostly.
+func (s *fuzzScript) framePacket(w *framer, content []byte) []byte {
+	switch s.intN(10) {
 	case 0:
 		return content
 	case 1: // with a key that nobody has
-		odd := *w.cfg
-		odd.Keyring, _ = NewKeyring(nil, bytes.Repeat([]byte{99}, 16))
-		w = newFramer(&odd)
+		altered := *w.cfg
+		altered.Keyring, _ = NewKeyring(nil, bytes.Repeat([]byte{99}, 16))
+		w = newFramer(&altered)
 	case 2:
-		odd := *w.cfg
-		odd.Label = "another"
-		w = newFramer(&odd)
+		altered := *w.cfg
+		altered.Label = "another"
+		w = newFramer(&altered)
 	}
-	packet := w.appendPacket(nil, content, s.once(3))
-	if s.once(12) { // a box of version 1 called one of version 0
+	packet := w.appendPacket(nil, content, s.oneIn(3))
+	if s.oneIn(12) { // a box of version 1 called one of version 0
 		if at := len(w.labelHeader); len(packet) > at {
 			packet[at] = 0
 		}
@@ -1266,11 +1266,11 @@ func (s *script) dress(w *framer, content []byte) []byte {
 }
 
 // stream is what somebody writes to a stream.
-func (s *script) stream(w *framer) []byte {
+func (s *fuzzScript) stream(w *framer) []byte {
 	var msg []byte
-	switch s.below(9) {
+	switch s.intN(9) {
 	case 8:
-		msg = s.delta(deltaHeader{Sync: s.once(2)})
+		msg = s.delta(deltaHeader{Sync: s.oneIn(2)})
 	case 0:
 		msg = s.ping().appendTo(nil)
 	case 1:
@@ -1284,58 +1284,58 @@ func (s *script) stream(w *framer) []byte {
 	default:
 		msg = s.pushPull()
 	}
-	if s.once(4) {
+	if s.oneIn(4) {
 		msg = s.wrap(msg)
 	}
-	return s.dressStream(w, msg)
+	return s.frameStream(w, msg)
 }
 
-func (s *script) pushPull() []byte {
-	count := s.below(6)
-	if s.once(8) {
+func (s *fuzzScript) pushPull() []byte {
+	count := s.intN(6)
+	if s.oneIn(8) {
 		count = int(s.next()) * 8
 	}
 	user := s.meta()
-	header := pushPullHeader{Nodes: count, UserStateLen: len(user), Join: s.once(2)}
-	if s.once(8) {
+	header := pushPullHeader{Nodes: count, UserStateLen: len(user), Join: s.oneIn(2)}
+	if s.oneIn(8) {
 		header.Nodes = int(int32(s.uint32()))
 	}
-	if s.once(8) {
+	if s.oneIn(8) {
 		header.UserStateLen = int(int32(s.uint32()))
 	}
-	return append(s.nodes(header.appendTo(nil), count), user...)
+	return append(s.appendEntries(header.appendTo(nil), count), user...)
 }
 
 // delta is a message of a delta exchange with the given fields and others.
-func (s *script) delta(head deltaHeader) []byte {
-	count, user := s.below(4), s.meta()
+func (s *fuzzScript) delta(head deltaHeader) []byte {
+	count, user := s.intN(4), s.meta()
 	head.Nodes, head.UserStateLen = count, len(user)
-	if s.once(8) {
+	if s.oneIn(8) {
 		head.Nodes = int(int32(s.uint32()))
 	}
-	if !s.once(8) {
+	if !s.oneIn(8) {
 		head.Seed = []byte("the seed")
 	}
-	head.Sums = bytes.Repeat([]byte{s.next()}, 8<<s.below(14)+s.below(2))
-	return append(s.nodes(head.appendTo(nil), count), user...)
+	head.Sums = bytes.Repeat([]byte{s.next()}, 8<<s.intN(14)+s.intN(2))
+	return append(s.appendEntries(head.appendTo(nil), count), user...)
 }
 
 // secondDelta is what the opener of a delta exchange may send when it has got an answer.
-func (s *script) secondDelta(w *framer) []byte {
-	if !s.once(2) {
+func (s *fuzzScript) secondDelta(w *framer) []byte {
+	if !s.oneIn(2) {
 		return nil
 	}
-	set := bytes.Repeat([]byte{s.next()}, 1<<s.below(10))
-	return s.dressStream(w, s.delta(deltaHeader{Differ: set}))
+	set := bytes.Repeat([]byte{s.next()}, 1<<s.intN(10))
+	return s.frameStream(w, s.delta(deltaHeader{Differ: set}))
 }
 
-// nodes appends that many entries.
-func (s *script) nodes(msg []byte, count int) []byte {
+// appendEntries appends that many entries.
+func (s *fuzzScript) appendEntries(msg []byte, count int) []byte {
 	for i := range count {
 		a := s.alive()
 		n := pushNodeState{
 			Name: a.Node, Addr: a.Addr, Port: a.Port, Meta: a.Meta, Vsn: a.Vsn,
-			Incarnation: a.Incarnation, State: NodeStateType(s.below(6) - 1),
+			Incarnation: a.Incarnation, State: NodeStateType(s.intN(6) - 1),
 		}
 		if i > 64 { // no choice is left that a fuzzer could make
 			n.Name = borrow(fmt.Sprintf("listed-%d", i))
@@ -1345,9 +1345,9 @@ func (s *script) nodes(msg []byte, count int) []byte {
 	return msg
 }
 
-// dressStream seals a message as a stream of a key holder, mostly.
-func (s *script) dressStream(w *framer, msg []byte) []byte {
-	switch s.below(10) {
+// frameStream seals a message as a stream of a key holder, mostly.
+func (s *fuzzScript) frameStream(w *framer, msg []byte) []byte {
+	switch s.intN(10) {
 	case 0:
 		return msg
 	case 1:
@@ -1358,22 +1358,22 @@ func (s *script) dressStream(w *framer, msg []byte) []byte {
 		return msg
 	}
 	sent := sink.Bytes()
-	if s.once(8) {
-		return sent[:len(sent)*s.below(17)/17]
+	if s.oneIn(8) {
+		return sent[:len(sent)*s.intN(17)/17]
 	}
 	return sent
 }
 
-// packetOfManyParts is the script of a packet with 2304 user messages: 256 empty ones, in
+// manyPartsScript is the script of a packet with 2304 user messages: 256 empty ones, in
 // a compound three times, and that three times.
-func packetOfManyParts() []byte {
+func manyPartsScript() []byte {
 	const config, user, repeat, wraps, threeTimes, sealed = 0, 7, 1, 2, 1, 3
 	return []byte{config, config, 0, 0, user, 0, repeat, 255, wraps, threeTimes, threeTimes, sealed, 0, 0, 0, 0}
 }
 
-// pingsOfStrangers is the script of 48 pings from an address that no member has, each in
+// nonMemberPingsScript is the script of 48 pings from an address that no member has, each in
 // another name.
-func pingsOfStrangers() []byte {
+func nonMemberPingsScript() []byte {
 	const config, outside, ping, node, fresh, one, sealed, another = 0, 2, 0, 0, 13, 5, 3, 3
 	script := []byte{config, config}
 	for range 4 {

@@ -27,22 +27,22 @@ import (
 func inBubble(t *testing.T, f func(t *testing.T)) {
 	t.Helper()
 	t.Parallel()
-	bubble(t, f)
+	runBubble(t, f)
 }
 
-// bubble is inBubble for tests that have several bubbles, and for those that look at what all
+// runBubble is inBubble for tests that have several bubbles, and for those that look at what all
 // tests share, such as the heap, the global metrics and the log. The clock of a bubble stands
 // still while somebody waits for a mutex, so a deadlock there would hang the test; the
 // watchdog, in real time, makes it fail with all stacks.
-func bubble(t *testing.T, f func(t *testing.T)) {
+func runBubble(t *testing.T, f func(t *testing.T)) {
 	t.Helper()
 	watchdog := time.AfterFunc(5*time.Minute, func() { panic(t.Name() + " hangs:\n" + allStacks()) })
 	defer watchdog.Stop()
 	synctest.Test(t, f)
 }
 
-// configFor returns the Local preset for a node on the network that does not log.
-func configFor(network *MockNetwork, name string) *Config {
+// mockLocalConfig returns the Local preset for a node on the network that does not log.
+func mockLocalConfig(network *MockNetwork, name string) *Config {
 	config := DefaultLocalConfig()
 	config.Name, config.Transport, config.LogOutput = name, network.NewTransport(name), io.Discard
 	return config
@@ -58,22 +58,22 @@ func startNode(t *testing.T, network *MockNetwork, name string) *Memberlist {
 	return list
 }
 
-// mesh is a cluster on one mock network.
-type mesh struct {
-	t       *testing.T
-	network *MockNetwork
-	nodes   []*Memberlist
-	seed    uint64 // of the random numbers of the nodes
-	started atomic.Uint64
-	adding  sync.Mutex // to nodes: some tests start them on several goroutines
+// testCluster is a cluster on one mock network.
+type testCluster struct {
+	t          *testing.T
+	network    *MockNetwork
+	nodes      []*Memberlist
+	seed       uint64 // of the random numbers of the nodes
+	numStarted atomic.Uint64
+	nodesMu    sync.Mutex // to nodes: some tests start them on several goroutines
 }
 
-var meshSeed = flag.Uint64("seed", 0, "the random numbers of nodes in virtual time, as a failed test names them; 0 for new ones")
+var seedFlag = flag.Uint64("seed", 0, "the random numbers of nodes in virtual time, as a failed test names them; 0 for new ones")
 
-// newMesh makes a cluster without nodes. If the test fails, it says how to play it again with the same random numbers.
+// newTestCluster makes a cluster without nodes. If the test fails, it says how to play it again with the same random numbers.
 // Goroutines that wake up at the same instant can still run in another order.
-func newMesh(t *testing.T) *mesh {
-	c := &mesh{t: t, network: new(MockNetwork), seed: cmp.Or(*meshSeed, rand.Uint64N(1e9)+1)}
+func newTestCluster(t *testing.T) *testCluster {
+	c := &testCluster{t: t, network: new(MockNetwork), seed: cmp.Or(*seedFlag, rand.Uint64N(1e9)+1)}
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Logf("to play it again: go test -run '^%s$' -cpu 1 . -seed %d", t.Name(), c.seed)
@@ -83,7 +83,7 @@ func newMesh(t *testing.T) *mesh {
 }
 
 // config is the LAN preset for a silent node on the mesh's network.
-func (c *mesh) config(name string) *Config {
+func (c *testCluster) config(name string) *Config {
 	cfg := DefaultLANConfig()
 	cfg.Name = name
 	cfg.Transport = c.network.NewTransport(name)
@@ -92,19 +92,19 @@ func (c *mesh) config(name string) *Config {
 }
 
 // start makes a node, which is alone, and ends it with the test.
-func (c *mesh) start(cfg *Config) *Memberlist {
+func (c *testCluster) start(cfg *Config) *Memberlist {
 	c.t.Helper()
-	m, err := create(cfg, rand.New(rand.NewPCG(c.seed, c.started.Add(1))))
+	m, err := create(cfg, rand.New(rand.NewPCG(c.seed, c.numStarted.Add(1))))
 	require.NoError(c.t, err)
 	c.t.Cleanup(func() { _ = m.Shutdown() })
-	c.adding.Lock()
-	defer c.adding.Unlock()
+	c.nodesMu.Lock()
+	defer c.nodesMu.Unlock()
 	c.nodes = append(c.nodes, m)
 	return m
 }
 
-// node is a node of that name with some changes to its configuration.
-func (c *mesh) node(name string, changes ...func(*Config)) *Memberlist {
+// addNode is a node of that name with some changes to its configuration.
+func (c *testCluster) addNode(name string, changes ...func(*Config)) *Memberlist {
 	c.t.Helper()
 	cfg := c.config(name)
 	for _, change := range changes {
@@ -115,10 +115,10 @@ func (c *mesh) node(name string, changes ...func(*Config)) *Memberlist {
 
 // grow makes n nodes n1, n2, …, joins them, and sees to it that all know all: gossip
 // reaches everybody very probably, a full exchange surely.
-func (c *mesh) grow(n int, changes ...func(*Config)) []*Memberlist {
+func (c *testCluster) grow(n int, changes ...func(*Config)) []*Memberlist {
 	c.t.Helper()
 	for i := range n {
-		m := c.node(fmt.Sprintf("n%d", i+1), changes...)
+		m := c.addNode(fmt.Sprintf("n%d", i+1), changes...)
 		if i > 0 {
 			joinNode(c.t, m, c.nodes[0])
 		}
@@ -145,18 +145,18 @@ func joinNode(t *testing.T, m, to *Memberlist) {
 	synctest.Wait()
 }
 
-// within waits in virtual time until a condition holds. It looks a thousand times.
-func within(t *testing.T, limit time.Duration, what string, holds func() bool) {
+// waitUntil waits in virtual time until a condition holds. It looks a thousand times.
+func waitUntil(t *testing.T, limit time.Duration, what string, cond func() bool) {
 	t.Helper()
-	for deadline := time.Now().Add(limit); !holds(); time.Sleep(limit / 1000) {
+	for deadline := time.Now().Add(limit); !cond(); time.Sleep(limit / 1000) {
 		if time.Now().After(deadline) {
 			t.Fatalf("not within %v: %s", limit, what)
 		}
 	}
 }
 
-// duration is how long f takes in virtual time.
-func duration(f func()) time.Duration {
+// measureDuration is how long f takes in virtual time.
+func measureDuration(f func()) time.Duration {
 	start := time.Now()
 	f()
 	return time.Since(start)
@@ -183,8 +183,8 @@ func statusOf(m *Memberlist, name string) (s *NodeStatus) {
 	return s
 }
 
-// holdsFor reports whether a node holds the one of that name to be in a state.
-func holdsFor(m *Memberlist, name string, state NodeStateType) bool {
+// seesState reports whether a node holds the one of that name to be in a state.
+func seesState(m *Memberlist, name string, state NodeStateType) bool {
 	s := statusOf(m, name)
 	return s != nil && s.Node.State == state
 }
@@ -197,14 +197,14 @@ func incarnationOf(m *Memberlist, name string) uint32 {
 	return 0
 }
 
-// trace records events as text: "join n2", "update n2 meta", "leave n2".
-type trace struct {
+// eventRecorder records events as text: "join n2", "update n2 meta", "leave n2".
+type eventRecorder struct {
 	mu   sync.Mutex
 	list []string
 	hook func(kind string, n *Node) // called after recording, if set
 }
 
-func (r *trace) add(kind string, n *Node, text string) {
+func (r *eventRecorder) record(kind string, n *Node, text string) {
 	r.mu.Lock()
 	r.list = append(r.list, kind+" "+n.Name+text)
 	r.mu.Unlock()
@@ -213,14 +213,14 @@ func (r *trace) add(kind string, n *Node, text string) {
 	}
 }
 
-func (r *trace) NotifyJoin(n *Node) { r.add("join", n, "") }
+func (r *eventRecorder) NotifyJoin(n *Node) { r.record("join", n, "") }
 
-func (r *trace) NotifyLeave(n *Node) { r.add("leave", n, "") }
+func (r *eventRecorder) NotifyLeave(n *Node) { r.record("leave", n, "") }
 
-func (r *trace) NotifyUpdate(n *Node) { r.add("update", n, " "+string(n.Meta)) }
+func (r *eventRecorder) NotifyUpdate(n *Node) { r.record("update", n, " "+string(n.Meta)) }
 
 // take returns what was recorded since the last call.
-func (r *trace) take() []string {
+func (r *eventRecorder) take() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	list := r.list
@@ -228,21 +228,21 @@ func (r *trace) take() []string {
 	return list
 }
 
-// changeTrace records the reasons of changes too.
-type changeTrace struct {
-	trace
+// changeRecorder records the reasons of changes too.
+type changeRecorder struct {
+	eventRecorder
 	changes []Change
 }
 
-func (r *changeTrace) NotifyChange(c Change) {
+func (r *changeRecorder) NotifyChange(c Change) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.changes = append(r.changes, c)
 	r.list = append(r.list, fmt.Sprintf("%s %s>%s", c.Node.Name, c.From, c.To))
 }
 
-// about returns the changes of one node to a state.
-func (r *changeTrace) about(name string, to NodeStateType) []Change {
+// changesTo returns the changes of one node to a state.
+func (r *changeRecorder) changesTo(name string, to NodeStateType) []Change {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	var found []Change
@@ -254,8 +254,8 @@ func (r *changeTrace) about(name string, to NodeStateType) []Change {
 	return found
 }
 
-// hooks is a Delegate made of functions; those that are nil do nothing.
-type hooks struct {
+// hookDelegate is a Delegate made of functions; those that are nil do nothing.
+type hookDelegate struct {
 	meta       func() []byte
 	msg        func([]byte)
 	broadcasts func(overhead, limit int) [][]byte
@@ -263,72 +263,72 @@ type hooks struct {
 	merge      func(state []byte, join bool)
 }
 
-func (h *hooks) NodeMeta(int) []byte {
+func (h *hookDelegate) NodeMeta(int) []byte {
 	if h.meta == nil {
 		return nil
 	}
 	return h.meta()
 }
 
-func (h *hooks) NotifyMsg(msg []byte) {
+func (h *hookDelegate) NotifyMsg(msg []byte) {
 	if h.msg != nil {
 		h.msg(msg)
 	}
 }
 
-func (h *hooks) GetBroadcasts(overhead, limit int) [][]byte {
+func (h *hookDelegate) GetBroadcasts(overhead, limit int) [][]byte {
 	if h.broadcasts == nil {
 		return nil
 	}
 	return h.broadcasts(overhead, limit)
 }
 
-func (h *hooks) LocalState(join bool) []byte {
+func (h *hookDelegate) LocalState(join bool) []byte {
 	if h.local == nil {
 		return nil
 	}
 	return h.local(join)
 }
 
-func (h *hooks) MergeRemoteState(state []byte, join bool) {
+func (h *hookDelegate) MergeRemoteState(state []byte, join bool) {
 	if h.merge != nil {
 		h.merge(state, join)
 	}
 }
 
-// inbox is a Delegate that keeps the user messages that arrive.
-type inbox struct {
-	hooks
+// inboxDelegate is a Delegate that keeps the user messages that arrive.
+type inboxDelegate struct {
+	hookDelegate
 	mu   sync.Mutex
 	list []string
 }
 
-func (b *inbox) NotifyMsg(msg []byte) {
+func (b *inboxDelegate) NotifyMsg(msg []byte) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.list = append(b.list, string(msg))
 }
 
-func (b *inbox) all() []string {
+func (b *inboxDelegate) all() []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return slices.Clone(b.list)
 }
 
-// metaBox is a Delegate whose meta can be changed.
-type metaBox struct {
-	hooks
+// metaDelegate is a Delegate whose meta can be changed.
+type metaDelegate struct {
+	hookDelegate
 	mu   sync.Mutex
 	text []byte
 }
 
-func (b *metaBox) NodeMeta(int) []byte {
+func (b *metaDelegate) NodeMeta(int) []byte {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.text
 }
 
-func (b *metaBox) set(text string) {
+func (b *metaDelegate) set(text string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.text = []byte(text)
@@ -350,39 +350,39 @@ type selectFunc func([]*NodeState) ([]*NodeState, *NodeState)
 
 func (f selectFunc) SelectNodes(c []*NodeState) ([]*NodeState, *NodeState) { return f(c) }
 
-// pingHooks is a PingDelegate made of functions.
-type pingHooks struct {
+// hookPingDelegate is a PingDelegate made of functions.
+type hookPingDelegate struct {
 	payload  func() []byte
 	complete func(n *Node, rtt time.Duration, payload []byte)
 }
 
-func (h *pingHooks) AckPayload() []byte {
+func (h *hookPingDelegate) AckPayload() []byte {
 	if h.payload == nil {
 		return nil
 	}
 	return h.payload()
 }
 
-func (h *pingHooks) NotifyPingComplete(n *Node, rtt time.Duration, payload []byte) {
+func (h *hookPingDelegate) NotifyPingComplete(n *Node, rtt time.Duration, payload []byte) {
 	if h.complete != nil {
 		h.complete(n, rtt, payload)
 	}
 }
 
-// logLines keeps classic log lines.
-type logLines struct {
+// logBuffer keeps classic log lines.
+type logBuffer struct {
 	mu  sync.Mutex
 	buf bytes.Buffer
 }
 
-func (l *logLines) Write(p []byte) (int, error) {
+func (l *logBuffer) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.buf.Write(p)
 }
 
-// with returns the lines, without their time, that contain all of the texts.
-func (l *logLines) with(texts ...string) []string {
+// containing returns the lines, without their time, that contain all of the texts.
+func (l *logBuffer) containing(texts ...string) []string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	var found []string
@@ -399,21 +399,21 @@ func (l *logLines) with(texts ...string) []string {
 	return found
 }
 
-// recordTrace is a slog.Handler that keeps records, and calls hook, if set, with
+// slogRecorder is a slog.Handler that keeps records, and calls hook, if set, with
 // each.
-type recordTrace struct {
+type slogRecorder struct {
 	mu   sync.Mutex
 	list []slog.Record
 	hook func(slog.Record)
 }
 
-func (r *recordTrace) Enabled(context.Context, slog.Level) bool { return true }
+func (r *slogRecorder) Enabled(context.Context, slog.Level) bool { return true }
 
-func (r *recordTrace) WithAttrs([]slog.Attr) slog.Handler { return r }
+func (r *slogRecorder) WithAttrs([]slog.Attr) slog.Handler { return r }
 
-func (r *recordTrace) WithGroup(string) slog.Handler { return r }
+func (r *slogRecorder) WithGroup(string) slog.Handler { return r }
 
-func (r *recordTrace) Handle(_ context.Context, record slog.Record) error {
+func (r *slogRecorder) Handle(_ context.Context, record slog.Record) error {
 	r.mu.Lock()
 	r.list = append(r.list, record)
 	r.mu.Unlock()
@@ -425,7 +425,7 @@ func (r *recordTrace) Handle(_ context.Context, record slog.Record) error {
 
 // find returns the level and the attributes of the first record with the text in
 // its message or its error.
-func (r *recordTrace) find(text string) (slog.Level, map[string]any) {
+func (r *slogRecorder) find(text string) (slog.Level, map[string]any) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, record := range r.list {
@@ -447,7 +447,7 @@ func recordAttrs(record slog.Record) map[string]any {
 }
 
 // messages returns the messages of all records, each once.
-func (r *recordTrace) messages() []string {
+func (r *slogRecorder) messages() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	var list []string
@@ -459,51 +459,51 @@ func (r *recordTrace) messages() []string {
 	return list
 }
 
-// puppet is an endpoint of the network that does only what a test tells it to. It
+// fakePeer is an endpoint of the network that does only what a test tells it to. It
 // keeps the messages of the packets that it gets, and lets streams wait.
-type puppet struct {
-	t    *testing.T
-	name string
-	tr   *MockTransport
-	wire *framer
+type fakePeer struct {
+	t         *testing.T
+	name      string
+	transport *MockTransport
+	framer    *framer
 
-	mu       sync.Mutex
-	got      []heard
-	onPacket func(heard) // called for each message, if set
+	mu        sync.Mutex
+	messages  []receivedMessage
+	onMessage func(receivedMessage) // called for each message, if set
 }
 
-// heard is one message that a puppet got.
-type heard struct {
-	kind   messageType
-	body   []byte
-	packet int // the number of the packet that it came in
-	size   int // the length of that packet
-	at     time.Time
-	raw    []byte // the packet
+// receivedMessage is one message that a puppet got.
+type receivedMessage struct {
+	kind        messageType
+	body        []byte
+	packetIndex int // the number of the packet that it came in
+	packetSize  int // the length of that packet
+	at          time.Time
+	raw         []byte // the packet
 }
 
-// puppet adds an endpoint that speaks as the configuration says; nil is plain.
-func (c *mesh) puppet(name string, cfg *Config) *puppet {
+// addFakePeer adds an endpoint that speaks as the configuration says; nil is plain.
+func (c *testCluster) addFakePeer(name string, cfg *Config) *fakePeer {
 	c.t.Helper()
 	if cfg == nil {
 		cfg = &Config{ProtocolVersion: 2}
 	}
-	p := &puppet{t: c.t, name: name, tr: c.network.NewTransport(name), wire: newFramer(cfg)}
+	p := &fakePeer{t: c.t, name: name, transport: c.network.NewTransport(name), framer: newFramer(cfg)}
 	done := make(chan struct{})
 	go p.listen(done)
 	c.t.Cleanup(func() {
 		close(done)
-		_ = p.tr.Shutdown()
+		_ = p.transport.Shutdown()
 	})
 	return p
 }
 
-func (p *puppet) listen(done <-chan struct{}) {
-	reader := newPacketReader(p.wire)
+func (p *fakePeer) listen(done <-chan struct{}) {
+	reader := newPacketReader(p.framer)
 	for number := 0; ; number++ {
 		var packet *Packet
 		select {
-		case packet = <-p.tr.PacketCh():
+		case packet = <-p.transport.PacketCh():
 		case <-done:
 			return
 		}
@@ -513,37 +513,37 @@ func (p *puppet) listen(done <-chan struct{}) {
 			continue
 		}
 		for _, msg := range msgs {
-			p.keep(heard{
-				kind: msg.kind(), body: bytes.Clone(msg.body()), packet: number,
-				size: len(raw), at: packet.Timestamp, raw: raw,
+			p.record(receivedMessage{
+				kind: msg.kind(), body: bytes.Clone(msg.body()), packetIndex: number,
+				packetSize: len(raw), at: packet.Timestamp, raw: raw,
 			})
 		}
 	}
 }
 
-func (p *puppet) keep(h heard) {
+func (p *fakePeer) record(h receivedMessage) {
 	p.mu.Lock()
-	p.got = append(p.got, h)
-	hook := p.onPacket
+	p.messages = append(p.messages, h)
+	hook := p.onMessage
 	p.mu.Unlock()
 	if hook != nil {
 		hook(h)
 	}
 }
 
-// react sets what is done with each further message.
-func (p *puppet) react(f func(heard)) {
+// setOnMessage sets what is done with each further message.
+func (p *fakePeer) setOnMessage(f func(receivedMessage)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.onPacket = f
+	p.onMessage = f
 }
 
-// heard returns the messages of a kind that have come so far.
-func (p *puppet) heard(kind messageType) []heard {
+// received returns the messages of a kind that have come so far.
+func (p *fakePeer) received(kind messageType) []receivedMessage {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	var found []heard
-	for _, h := range p.got {
+	var found []receivedMessage
+	for _, h := range p.messages {
 		if h.kind == kind {
 			found = append(found, h)
 		}
@@ -551,52 +551,52 @@ func (p *puppet) heard(kind messageType) []heard {
 	return found
 }
 
-func (p *puppet) forget() {
+func (p *fakePeer) clearReceived() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.got = nil
+	p.messages = nil
 }
 
 // send sends a message to a node, dressed as the puppet's configuration says.
-func (p *puppet) send(to *Memberlist, msg []byte) {
+func (p *fakePeer) send(to *Memberlist, msg []byte) {
 	p.t.Helper()
-	packet := p.wire.appendPacket(nil, msg, false)
+	packet := p.framer.appendPacket(nil, msg, false)
 	p.sendRaw(to, packet)
 }
 
-func (p *puppet) sendRaw(to *Memberlist, packet []byte) {
+func (p *fakePeer) sendRaw(to *Memberlist, packet []byte) {
 	p.t.Helper()
-	_, err := p.tr.WriteToAddress(packet, to.LocalNode().FullAddress())
+	_, err := p.transport.WriteToAddress(packet, to.LocalNode().FullAddress())
 	require.NoError(p.t, err)
 }
 
 // alive is a message that the puppet is a member.
-func (p *puppet) alive(incarnation uint32) *alive {
+func (p *fakePeer) alive(incarnation uint32) *alive {
 	return &alive{
-		Incarnation: incarnation, Node: borrow(p.name), Addr: net.IPv4(127, 0, 0, 1), Port: uint16(p.tr.port),
+		Incarnation: incarnation, Node: borrow(p.name), Addr: net.IPv4(127, 0, 0, 1), Port: uint16(p.transport.port),
 		Vsn: []byte{1, 5, 2, 0, 0, 0},
 	}
 }
 
-// introduce makes the puppet a member of a node's table.
-func (p *puppet) introduce(to *Memberlist) {
+// announceTo makes the puppet a member of a node's table.
+func (p *fakePeer) announceTo(to *Memberlist) {
 	p.t.Helper()
 	p.send(to, p.alive(1).appendTo(nil))
-	within(p.t, time.Second, p.name+" is a member", func() bool { return holdsFor(to, p.name, StateAlive) })
+	waitUntil(p.t, time.Second, p.name+" is a member", func() bool { return seesState(to, p.name, StateAlive) })
 }
 
 // dial opens a stream to a node.
-func (p *puppet) dial(to *Memberlist) net.Conn {
+func (p *fakePeer) dial(to *Memberlist) net.Conn {
 	p.t.Helper()
-	conn, err := p.tr.DialAddressTimeout(to.LocalNode().FullAddress(), time.Second)
+	conn, err := p.transport.DialAddressTimeout(to.LocalNode().FullAddress(), time.Second)
 	require.NoError(p.t, err)
 	p.t.Cleanup(func() { _ = conn.Close() })
 	return conn
 }
 
-// answerPings makes the puppet ack every ping.
-func (p *puppet) answerPings(to *Memberlist) {
-	p.react(func(h heard) {
+// ackPings makes the puppet ack every ping.
+func (p *fakePeer) ackPings(to *Memberlist) {
+	p.setOnMessage(func(h receivedMessage) {
 		var in ping
 		if h.kind != pingMsg {
 			return
@@ -605,12 +605,12 @@ func (p *puppet) answerPings(to *Memberlist) {
 			return
 		}
 		reply := ack{SeqNo: in.SeqNo}
-		_, _ = p.tr.WriteToAddress(p.wire.appendPacket(nil, reply.appendTo(nil), false), to.LocalNode().FullAddress())
+		_, _ = p.transport.WriteToAddress(p.framer.appendPacket(nil, reply.appendTo(nil), false), to.LocalNode().FullAddress())
 	})
 }
 
-// state is a push/pull of the puppet, which knows these nodes.
-func (p *puppet) state(join bool, user []byte, nodes ...pushNodeState) []byte {
+// encodePushPull is a push/pull of the puppet, which knows these nodes.
+func (p *fakePeer) encodePushPull(join bool, user []byte, nodes ...pushNodeState) []byte {
 	list := make([]*pushNodeState, len(nodes))
 	for i := range nodes {
 		list[i] = &nodes[i]
@@ -629,8 +629,8 @@ func appendPushPull(dst []byte, join bool, count int, nodes iter.Seq[*pushNodeSt
 	return append(dst, userState...)
 }
 
-// self is the puppet's own entry in a push/pull.
-func (p *puppet) self() pushNodeState {
+// selfEntry is the puppet's own entry in a push/pull.
+func (p *fakePeer) selfEntry() pushNodeState {
 	a := p.alive(1)
 	return pushNodeState{Name: a.Node, Addr: a.Addr, Port: a.Port, Incarnation: a.Incarnation, Vsn: a.Vsn}
 }
@@ -639,9 +639,9 @@ func (p *puppet) self() pushNodeState {
 type remoteState = stateExchange
 
 // readReply reads the answer on a stream that the puppet opened.
-func (p *puppet) readReply(conn net.Conn) (kind messageType, state remoteState, refusal string, err error) {
+func (p *fakePeer) readReply(conn net.Conn) (kind messageType, state remoteState, rejection string, err error) {
 	_ = conn.SetReadDeadline(time.Now().Add(time.Minute))
-	r, kind, err := p.wire.openReply(conn)
+	r, kind, err := p.framer.openReply(conn)
 	if err != nil {
 		return 0, state, "", err
 	}
@@ -658,14 +658,14 @@ func (p *puppet) readReply(conn net.Conn) (kind messageType, state remoteState, 
 	return kind, state, "", nil
 }
 
-// accept makes the puppet handle the streams that are opened to it.
-func (p *puppet) accept(serve func(net.Conn)) {
+// serveStreams makes the puppet handle the streams that are opened to it.
+func (p *fakePeer) serveStreams(serve func(net.Conn)) {
 	done := make(chan struct{})
 	p.t.Cleanup(func() { close(done) })
 	go func() {
 		for {
 			select {
-			case conn := <-p.tr.StreamCh():
+			case conn := <-p.transport.StreamCh():
 				go func() {
 					defer conn.Close()
 					serve(conn)
@@ -677,13 +677,13 @@ func (p *puppet) accept(serve func(net.Conn)) {
 	}()
 }
 
-// acceptState makes the puppet read push/pulls, keep them, and answer each with
+// servePushPulls makes the puppet read push/pulls, keep them, and answer each with
 // what answer returns.
-func (p *puppet) acceptState(answer func(remoteState) []byte) (received func() []remoteState) {
+func (p *fakePeer) servePushPulls(respond func(remoteState) []byte) (received func() []remoteState) {
 	var mu sync.Mutex
 	var list []remoteState
-	p.accept(func(conn net.Conn) {
-		r, kind, err := p.wire.openInbound(conn)
+	p.serveStreams(func(conn net.Conn) {
+		r, kind, err := p.framer.openInbound(conn)
 		if err != nil || kind != pushPullMsg {
 			return
 		}
@@ -696,7 +696,7 @@ func (p *puppet) acceptState(answer func(remoteState) []byte) (received func() [
 		mu.Lock()
 		list = append(list, s)
 		mu.Unlock()
-		_, _ = p.wire.writeStream(conn, answer(s), false)
+		_, _ = p.framer.writeStream(conn, respond(s), false)
 	})
 	return func() []remoteState {
 		mu.Lock()
@@ -709,9 +709,9 @@ func udpAddr(n *Node) net.Addr { return &net.UDPAddr{IP: n.Addr, Port: int(n.Por
 
 var thorough = flag.Bool("thorough", false, "play random scenarios many times, to find what is rare")
 
-// runs is how often a test plays a random scenario, or how many of a list: a few usually,
+// numRuns is how often a test plays a random scenario, or how many of a list: a few usually,
 // and many with -thorough, as "make stress" runs the tests, and for a fuzzer to begin with.
-func runs(few, many int) int {
+func numRuns(few, many int) int {
 	if *thorough || flag.Lookup("test.fuzz").Value.String() != "" {
 		return many
 	}
@@ -737,12 +737,12 @@ func newTestCore(t testing.TB, changes ...func(*Config)) *testCore {
 	}
 	c := &testCore{core: newCore(cfg, rand.New(rand.NewPCG(1, 2))), t: t, now: instant(time.Hour)}
 	c.announceSelf(c.now, addrOfTestNode(cfg.Name), 7946, nil, nil)
-	c.settle()
+	c.discardOutput()
 	return c
 }
 
-// quiet leaves a running node nothing to do of its own.
-func quiet(cfg *Config) {
+// noBackgroundWork leaves a running node nothing to do of its own.
+func noBackgroundWork(cfg *Config) {
 	cfg.ProbeInterval, cfg.GossipInterval, cfg.PushPullInterval, cfg.ReconnectInterval = time.Hour, 0, 0, 0
 	cfg.QueueCheckInterval = 0
 }
@@ -750,14 +750,14 @@ func quiet(cfg *Config) {
 // noReconnect turns off reconnecting to dead nodes.
 func noReconnect(cfg *Config) { cfg.ReconnectInterval = 0 }
 
-// settle forgets effects and broadcasts.
-func (c *testCore) settle() {
+// discardOutput forgets effects and broadcasts.
+func (c *testCore) discardOutput() {
 	c.fx.reset()
-	c.queued().Reset()
+	c.updateQueue().Reset()
 }
 
-// queued is the queue of news.
-func (c *core) queued() *TransmitLimitedQueue { return c.gossip.queue }
+// updateQueue is the queue of news.
+func (c *core) updateQueue() *TransmitLimitedQueue { return c.gossip.queue }
 
 // addrOfTestNode is an address that only a node of that name has in these tests.
 func addrOfTestNode(name string) net.IP {
@@ -786,28 +786,28 @@ func withPort(port uint16) func(*alive) { return func(a *alive) { a.Port = port 
 
 func withPMax(pmax byte) func(*alive) { return func(a *alive) { a.Vsn = []byte{1, pmax, 2, 0, 0, 0} } }
 
-// hearAlive, hearSuspect and hearDead apply a message as it came from the
+// receiveAlive, receiveSuspect and receiveDead apply a message as it came from the
 // network.
-func (c *testCore) hearAlive(name string, incarnation uint32, changes ...func(*alive)) {
+func (c *testCore) receiveAlive(name string, incarnation uint32, changes ...func(*alive)) {
 	c.merger.handleAlive(c.now, aliveOf(name, incarnation, changes...))
 }
 
-func (c *testCore) hearSuspect(name string, incarnation uint32, from string) {
+func (c *testCore) receiveSuspect(name string, incarnation uint32, from string) {
 	s := &suspect{Incarnation: incarnation, Node: borrow(name), From: borrow(from)}
 	c.suspicions.handleSuspect(c.now, s)
 }
 
-func (c *testCore) hearDead(name string, incarnation uint32, from string) {
+func (c *testCore) receiveDead(name string, incarnation uint32, from string) {
 	d := &dead{Incarnation: incarnation, Node: borrow(name), From: borrow(from)}
 	c.suspicions.handleDead(c.now, d)
 }
 
-// know makes the core know nodes that are alive with incarnation 1, and settles.
-func (c *testCore) know(names ...string) {
+// addMembers makes the core know nodes that are alive with incarnation 1, and settles.
+func (c *testCore) addMembers(names ...string) {
 	for _, name := range names {
-		c.hearAlive(name, 1)
+		c.receiveAlive(name, 1)
 	}
-	c.settle()
+	c.discardOutput()
 }
 
 // nodeNames are n names with a common beginning.
@@ -819,8 +819,8 @@ func nodeNames(prefix string, n int) []string {
 	return list
 }
 
-// pass lets time go by, and does at the right moment what falls due.
-func (c *testCore) pass(d time.Duration) {
+// advance lets time go by, and does at the right moment what falls due.
+func (c *testCore) advance(d time.Duration) {
 	end := c.now.add(d)
 	for next := c.nextDeadline(c.now); next <= end; next = c.nextDeadline(c.now) {
 		c.now = max(c.now, next)
@@ -852,8 +852,8 @@ func (c *testCore) views(names ...string) []string {
 	return list
 }
 
-// events takes the calls to the event and conflict delegates.
-func (c *testCore) events() []string {
+// takeEvents takes the calls to the event and conflict delegates.
+func (c *testCore) takeEvents() []string {
 	var list []string
 	for _, e := range c.fx.events {
 		switch e.kind {
@@ -871,28 +871,28 @@ func (c *testCore) events() []string {
 	return list
 }
 
-// broadcasts takes everything that is queued, in the queue's order.
-func (c *testCore) broadcasts() []string {
+// takeBroadcasts takes everything that is queued, in the queue's order.
+func (c *testCore) takeBroadcasts() []string {
 	var list []string
-	for _, msg := range c.queued().GetBroadcasts(0, 1<<30) {
-		list = append(list, inWords(c.t, msg))
+	for _, msg := range c.updateQueue().GetBroadcasts(0, 1<<30) {
+		list = append(list, describeMessage(c.t, msg))
 	}
-	c.queued().Reset()
+	c.updateQueue().Reset()
 	return list
 }
 
-// packets takes the packets to be sent: receiver and messages.
-func (c *testCore) packets() []string {
+// takePackets takes the packets to be sent: receiver and messages.
+func (c *testCore) takePackets() []string {
 	var list []string
 	for _, p := range c.fx.packets {
-		list = append(list, p.to.name+": "+inWords(c.t, p.msg))
+		list = append(list, p.to.name+": "+describeMessage(c.t, p.msg))
 	}
 	c.fx.packets = nil
 	return list
 }
 
-// logs takes the log lines that begin with the given tag and text.
-func (c *testCore) logs(level logLevel) []string {
+// takeLogs takes the log lines that begin with the given tag and text.
+func (c *testCore) takeLogs(level logLevel) []string {
 	var list []string
 	for _, l := range c.fx.logs {
 		if l.event.level == level && l.event != membersChanged {
@@ -903,8 +903,8 @@ func (c *testCore) logs(level logLevel) []string {
 	return list
 }
 
-// inWords is an encoded message in words, with the sequence number left out.
-func inWords(t testing.TB, msg []byte) string {
+// describeMessage is an encoded message in words, with the sequence number left out.
+func describeMessage(t testing.TB, msg []byte) string {
 	t.Helper()
 	body := msg[1:]
 	var err error
@@ -938,11 +938,11 @@ func inWords(t testing.TB, msg []byte) string {
 	case nackMsg:
 		text = "nack"
 	case compoundMsg:
-		var words []string
-		for _, part := range parts(msg) {
-			words = append(words, inWords(t, part))
+		var descriptions []string
+		for _, part := range compoundParts(msg) {
+			descriptions = append(descriptions, describeMessage(t, part))
 		}
-		return strings.Join(words, " + ")
+		return strings.Join(descriptions, " + ")
 	default:
 		t.Fatalf("message of type %d", msg[0])
 	}
@@ -951,17 +951,17 @@ func inWords(t testing.TB, msg []byte) string {
 }
 
 // requireLen fails unless a list has n elements. Unlike require.Len it shows only the beginning of a long one.
-func requireLen(t require.TestingT, list any, n int, about ...any) {
+func requireLen(t require.TestingT, list any, n int, msgAndArgs ...any) {
 	if h, ok := t.(interface{ Helper() }); ok {
 		h.Helper()
 	}
 	if have := reflect.ValueOf(list).Len(); have != n {
-		require.Fail(t, fmt.Sprintf("%d elements instead of %d: %.500s", have, n, fmt.Sprintf("%+v", list)), about...)
+		require.Fail(t, fmt.Sprintf("%d elements instead of %d: %.500s", have, n, fmt.Sprintf("%+v", list)), msgAndArgs...)
 	}
 }
 
-// kindOf is the name of the type that handles a timer or a ping.
-func kindOf(handler any) string {
+// typeNameOf is the name of the type that handles a timer or a ping.
+func typeNameOf(handler any) string {
 	name := fmt.Sprintf("%T", handler)
 	return name[strings.LastIndex(name, ".")+1:]
 }
@@ -973,8 +973,8 @@ func sortedCopy(list []string) []string {
 	return list
 }
 
-// probe lets a probe round of a certain member begin, and its ping go out.
-func (c *testCore) probe(name string) *pendingProbe {
+// startProbeOf lets a probe round of a certain member begin, and its ping go out.
+func (c *testCore) startProbeOf(name string) *pendingProbe {
 	c.t.Helper()
 	c.core.prober.startRoundWith(c.now, c.find(name))
 	p := c.prober.round.probe
@@ -983,36 +983,36 @@ func (c *testCore) probe(name string) *pendingProbe {
 	return p
 }
 
-// roundTrip is an answer of a member, now, to something sent at the given time.
-func (c *testCore) roundTrip(name string, sent instant) {
+// recordRoundTrip is an answer of a member, now, to something sent at the given time.
+func (c *testCore) recordRoundTrip(name string, sent instant) {
 	c.health.recordAck(c.now, c.find(name), sent, sent)
 }
 
-// answer is the ack for a ping.
-func (c *testCore) answer(p interface{ number() uint32 }) {
-	c.handleAck(c.now, &ack{SeqNo: p.number()}, c.now)
+// receiveAck is the ack for a ping.
+func (c *testCore) receiveAck(p interface{ seqNo() uint32 }) {
+	c.handleAck(c.now, &ack{SeqNo: p.seqNo()}, c.now)
 }
 
-// refuse is a relay's nack for a ping.
-func (c *testCore) refuse(p *pendingProbe) { c.prober.handleNack(c.now, &nack{SeqNo: p.seq}) }
+// receiveNack is a relay's nack for a ping.
+func (c *testCore) receiveNack(p *pendingProbe) { c.prober.handleNack(c.now, &nack{SeqNo: p.seq}) }
 
-// number is the sequence number of a ping of any kind.
-func (p *pendingPing) number() uint32 { return p.seq }
+// seqNo is the sequence number of a ping of any kind.
+func (p *pendingPing) seqNo() uint32 { return p.seq }
 
-// pendingFor is the ping of a kind whose answer is awaited; nil if there is none.
-func (c *testCore) pendingFor(kind string, name string) *pendingPing {
+// findPendingPing is the ping of a kind whose answer is awaited; nil if there is none.
+func (c *testCore) findPendingPing(kind string, name string) *pendingPing {
 	for _, p := range c.pinger.pending {
-		if kindOf(p.purpose) == kind && p.node.Name == name {
+		if typeNameOf(p.purpose) == kind && p.node.Name == name {
 			return p
 		}
 	}
 	return nil
 }
 
-// live lets time go by like pass, on a transport that takes each packet at once.
+// advanceAndSend lets time go by like pass, on a transport that takes each packet at once.
 // react, if not nil, is called for each packet. It returns what was sent, with
 // the time since the call: "250ms x: ping x".
-func (c *testCore) live(d time.Duration, react func(p outPacket)) []string {
+func (c *testCore) advanceAndSend(d time.Duration, onPacket func(p outPacket)) []string {
 	var list []string
 	began := c.now
 	take := func() {
@@ -1020,10 +1020,10 @@ func (c *testCore) live(d time.Duration, react func(p outPacket)) []string {
 			packets := c.fx.packets
 			c.fx.packets = nil
 			for _, p := range packets {
-				list = append(list, fmt.Sprintf("%v %s: %s", c.now.sub(began), p.to.name, inWords(c.t, p.msg)))
+				list = append(list, fmt.Sprintf("%v %s: %s", c.now.sub(began), p.to.name, describeMessage(c.t, p.msg)))
 				c.pinger.noteSent(p.seq, c.now)
-				if react != nil {
-					react(p)
+				if onPacket != nil {
+					onPacket(p)
 				}
 			}
 		}
@@ -1039,11 +1039,11 @@ func (c *testCore) live(d time.Duration, react func(p outPacket)) []string {
 	return list
 }
 
-// othersThan is a reaction for live: every member answers, and as a relay refuses, but
+// respondExcept is a reaction for live: every member answers, and as a relay refuses, but
 // for those that are named.
-func (c *testCore) othersThan(silent ...string) func(outPacket) {
+func (c *testCore) respondExcept(unresponsive ...string) func(outPacket) {
 	return func(p outPacket) {
-		if slices.Contains(silent, p.to.name) {
+		if slices.Contains(unresponsive, p.to.name) {
 			return
 		}
 		if messageType(p.msg[0]) == indirectPingMsg {
@@ -1057,16 +1057,16 @@ func (c *testCore) othersThan(silent ...string) func(outPacket) {
 	}
 }
 
-// wakeLate does what is due next, and does it late.
-func (c *testCore) wakeLate(late time.Duration) {
+// tickLate does what is due next, and does it late.
+func (c *testCore) tickLate(late time.Duration) {
 	c.t.Helper()
 	require.Less(c.t, c.earliestDeadline(), never)
 	c.now = max(c.now, c.earliestDeadline().add(late))
 	c.tick(c.now)
 }
 
-// syncs takes the full exchanges that the core wants: the names of the partners.
-func (c *testCore) syncs() []string {
+// takePushPulls takes the full exchanges that the core wants: the names of the partners.
+func (c *testCore) takePushPulls() []string {
 	var list []string
 	for _, s := range c.fx.streams {
 		switch {
@@ -1086,12 +1086,12 @@ func (c *testCore) syncs() []string {
 	return list
 }
 
-// targets are the receivers of the packets that contain a text, in order; all
+// takeTargets are the receivers of the packets that contain a text, in order; all
 // packets are taken.
-func (c *testCore) targets(text string) []string {
+func (c *testCore) takeTargets(text string) []string {
 	var list []string
 	for _, p := range c.fx.packets {
-		if inWords(c.t, p.msg) == text {
+		if describeMessage(c.t, p.msg) == text {
 			list = append(list, p.to.name)
 		}
 	}

@@ -24,7 +24,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestJoinEntries(t *testing.T) {
+func TestJoinParsesEntries(t *testing.T) {
 	for _, test := range []struct {
 		entry, node, host string
 		port              uint16
@@ -73,7 +73,7 @@ func TestJoinEntries(t *testing.T) {
 	}
 }
 
-func TestBadJoinEntries(t *testing.T) {
+func TestJoinRejectsMalformedEntries(t *testing.T) {
 	for entry, text := range map[string]string{
 		"/host":            "empty node name provided",
 		"/":                "empty node name provided",
@@ -127,7 +127,7 @@ func TestBadJoinEntries(t *testing.T) {
 }
 
 // White space, line ends and empty entries do not count, and a list typed into one entry is a list.
-func TestListsOfEntriesAsPeopleWriteThem(t *testing.T) {
+func TestJoinSplitsEntryLists(t *testing.T) {
 	for text, want := range map[string][]string{
 		"":                           nil,
 		" \r\n":                      nil,
@@ -177,7 +177,7 @@ func FuzzParseJoinTarget(f *testing.F) {
 	})
 }
 
-func TestServiceNames(t *testing.T) {
+func TestResolverRecognizesSRVNames(t *testing.T) {
 	for _, name := range []string{"_memberlist._udp.example.com", "_a._b.c", "_a._b.c."} {
 		require.True(t, isSRVName(name), name)
 	}
@@ -188,27 +188,27 @@ func TestServiceNames(t *testing.T) {
 
 // ---- a name server on loopback ----
 
-// zone maps "NAME TYPE" to the records of the answer, in the form of a zone file. Those behind an
+// dnsZone maps "NAME TYPE" to the records of the answer, in the form of a zone file. Those behind an
 // empty one are additional.
-type zone map[string][]string
+type dnsZone map[string][]string
 
-// answer returns the answer to a question. In place of a record there can be the code of an error, "cut off" or "not
+// respond returns the answer to a question. In place of a record there can be the code of an error, "cut off" or "not
 // responsible".
-func (z zone) answer(query *dns.Msg) *dns.Msg {
-	answer := new(dns.Msg).SetReply(query)
-	answer.Authoritative = true
+func (z dnsZone) respond(query *dns.Msg) *dns.Msg {
+	response := new(dns.Msg).SetReply(query)
+	response.Authoritative = true
 	records, ok := z[query.Question[0].Name+" "+dns.TypeToString[query.Question[0].Qtype]]
 	if !ok {
-		answer.Rcode = dns.RcodeNameError
+		response.Rcode = dns.RcodeNameError
 	}
-	section := &answer.Answer
+	section := &response.Answer
 	for _, text := range records {
 		if text == "" {
-			section = &answer.Extra
+			section = &response.Extra
 			continue
 		}
 		if code, failed := dns.StringToRcode[text]; failed || text == "cut off" || text == "not responsible" {
-			answer.Rcode, answer.Truncated, answer.Authoritative = code, text == "cut off", text != "not responsible"
+			response.Rcode, response.Truncated, response.Authoritative = code, text == "cut off", text != "not responsible"
 			continue
 		}
 		rr, err := dns.NewRR(text)
@@ -217,30 +217,30 @@ func (z zone) answer(query *dns.Msg) *dns.Msg {
 		}
 		*section = append(*section, rr)
 	}
-	return answer
+	return response
 }
 
 // startNameServer answers questions from a zone, on one of the networks "tcp" and "udp" or on both,
 // and returns the address.
-func startNameServer(t *testing.T, listenOn string, z zone, networks ...string) (addr string, asked func() []string) {
+func startNameServer(t *testing.T, listenOn string, z dnsZone, networks ...string) (addr string, queries func() []string) {
 	t.Helper()
 	var mu sync.Mutex
-	var questions []string
+	var seen []string
 	handle := func(w dns.ResponseWriter, query *dns.Msg) {
 		mu.Lock()
-		questions = append(questions, query.Question[0].Name+" "+dns.TypeToString[query.Question[0].Qtype])
+		seen = append(seen, query.Question[0].Name+" "+dns.TypeToString[query.Question[0].Qtype])
 		mu.Unlock()
-		answer := z.answer(query)
+		response := z.respond(query)
 		if w.LocalAddr().Network() == "udp" {
 			size := dns.MinMsgSize
 			if extended := query.IsEdns0(); extended != nil {
 				size = int(extended.UDPSize())
 			}
-			if len(answer.Answer) > 0 {
-				answer.Truncate(size)
+			if len(response.Answer) > 0 {
+				response.Truncate(size)
 			}
 		}
-		_ = w.WriteMsg(answer)
+		_ = w.WriteMsg(response)
 	}
 	for _, network := range networks {
 		server := &dns.Server{Net: network, Handler: dns.HandlerFunc(handle)}
@@ -271,35 +271,35 @@ func startNameServer(t *testing.T, listenOn string, z zone, networks ...string) 
 	return addr, func() []string {
 		mu.Lock()
 		defer mu.Unlock()
-		return slices.Clone(questions)
+		return slices.Clone(seen)
 	}
 }
 
-// resolvConf writes a file that names a server, and returns its path.
-func resolvConf(t *testing.T, server string) string {
+// writeResolvConf writes a file that names a server, and returns its path.
+func writeResolvConf(t *testing.T, server string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "resolv.conf")
 	require.NoError(t, os.WriteFile(path, []byte("# test\nsearch example.com .\nnameserver "+server+"\n"), 0o600))
 	return path
 }
 
-// system stands for the resolver of the system, which a test must not ask.
-type system struct {
-	mu    sync.Mutex
-	ips   map[string][]string
-	srv   map[string][]*net.SRV
-	err   error
-	asked []string
+// fakeSystemResolver stands for the resolver of the system, which a test must not ask.
+type fakeSystemResolver struct {
+	mu      sync.Mutex
+	ips     map[string][]string
+	srv     map[string][]*net.SRV
+	err     error
+	queries []string
 }
 
-func (s *system) note(question string) {
+func (s *fakeSystemResolver) record(query string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.asked = append(s.asked, question)
+	s.queries = append(s.queries, query)
 }
 
-func (s *system) lookupIPs(ctx context.Context, network, host string) ([]netip.Addr, error) {
-	s.note(host + " " + network)
+func (s *fakeSystemResolver) lookupIPs(ctx context.Context, network, host string) ([]netip.Addr, error) {
+	s.record(host + " " + network)
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
@@ -313,13 +313,13 @@ func (s *system) lookupIPs(ctx context.Context, network, host string) ([]netip.A
 	return ips, nil
 }
 
-func (s *system) lookupSRV(_ context.Context, service, proto, name string) (string, []*net.SRV, error) {
-	s.note(name + " srv" + service + proto)
+func (s *fakeSystemResolver) lookupSRV(_ context.Context, service, proto, name string) (string, []*net.SRV, error) {
+	s.record(name + " srv" + service + proto)
 	return "", s.srv[name], s.err
 }
 
 // testResolver returns a resolver that reads the name server from path.
-func testResolver(t *testing.T, path string, s *system) (*resolver, *bytes.Buffer) {
+func testResolver(t *testing.T, path string, s *fakeSystemResolver) (*resolver, *bytes.Buffer) {
 	t.Helper()
 	out := new(bytes.Buffer)
 	cfg := &Config{DNSConfigPath: path, BindPort: 7946, TCPTimeout: time.Hour, Logger: log.New(out, "", 0)}
@@ -333,7 +333,7 @@ func testResolver(t *testing.T, path string, s *system) (*resolver, *bytes.Buffe
 	return r, out
 }
 
-func addrs(list []Address) []string {
+func addressStrings(list []Address) []string {
 	var texts []string
 	for _, a := range list {
 		texts = append(texts, a.String())
@@ -341,8 +341,8 @@ func addrs(list []Address) []string {
 	return texts
 }
 
-func TestLiteralAddressesAreNotLookedUp(t *testing.T) {
-	s := &system{}
+func TestResolverSkipsLookupOfIPLiterals(t *testing.T) {
+	s := &fakeSystemResolver{}
 	r, out := testResolver(t, "/nonexistent", s)
 	for entry, want := range map[string]string{
 		"10.0.0.1":           "10.0.0.1:7946",
@@ -357,28 +357,28 @@ func TestLiteralAddressesAreNotLookedUp(t *testing.T) {
 	} {
 		list, err := r.resolve(t.Context(), entry, false)
 		require.NoError(t, err, entry)
-		require.Equal(t, []string{want}, addrs(list), entry)
+		require.Equal(t, []string{want}, addressStrings(list), entry)
 	}
-	require.Empty(t, s.asked)
+	require.Empty(t, s.queries)
 	require.NotContains(t, out.String(), "[DEBUG]")
 }
 
 // If the system chooses the port of this node, that of the others is not the same.
-func TestDefaultPortFollowsTheConfiguration(t *testing.T) {
+func TestResolverDefaultPortFollowsBindPort(t *testing.T) {
 	for bindPort, want := range map[int]string{0: "10.0.0.1:7946", 12345: "10.0.0.1:12345"} {
-		cfg := loopback("n1")
+		cfg := loopbackConfig("n1")
 		cfg.BindPort = bindPort
 		list, err := createOnLoopback(t, cfg).joiner.resolver.resolve(t.Context(), "10.0.0.1", false)
 		require.NoError(t, err)
-		require.Equal(t, []string{want}, addrs(list))
+		require.Equal(t, []string{want}, addressStrings(list))
 	}
 }
 
 // The name servers of a file other than the system's are asked for both families, with the names of its
 // search list.
-func TestNameServersOfAnotherFile(t *testing.T) {
+func TestResolverUsesDNSConfigPath(t *testing.T) {
 	t.Parallel()
-	records := zone{
+	records := dnsZone{
 		"web.example.com. A": {
 			"web.example.com. 60 IN CNAME web2.example.com.", "web2.example.com. 60 IN A 10.0.0.1", "web2.example.com. 60 IN A 10.0.0.1",
 			"", "ns.example.com. 60 IN A 10.9.9.9",
@@ -389,8 +389,8 @@ func TestNameServersOfAnotherFile(t *testing.T) {
 		"web.example.com. ANY":  {"web.example.com. 60 IN A 10.9.9.9"},
 	}
 	for _, test := range []struct {
-		entry       string
-		want, asked []string
+		entry         string
+		want, queries []string
 	}{
 		{"b/web.example.com:80", []string{"b (10.0.0.1:80)", "b ([2001:db8::1]:80)"}, []string{"web.example.com. A", "web.example.com. AAAA"}},
 		{"web", []string{"10.0.0.1:7946", "[2001:db8::1]:7946"}, []string{"web.example.com. A", "web.example.com. AAAA"}},
@@ -399,14 +399,14 @@ func TestNameServersOfAnotherFile(t *testing.T) {
 		for _, networks := range [][]string{{"tcp"}, {"udp"}, {"tcp", "udp"}} {
 			for _, loopback := range []string{"127.0.0.1:0", "[::1]:0"} {
 				t.Run(fmt.Sprint(test.entry, networks, loopback), func(t *testing.T) {
-					server, asked := startNameServer(t, loopback, records, networks...)
-					s := &system{ips: map[string][]string{"web": {"10.9.9.9"}}}
-					r, out := testResolver(t, resolvConf(t, server), s)
+					server, queries := startNameServer(t, loopback, records, networks...)
+					s := &fakeSystemResolver{ips: map[string][]string{"web": {"10.9.9.9"}}}
+					r, out := testResolver(t, writeResolvConf(t, server), s)
 					list, err := r.resolve(t.Context(), test.entry, false)
 					require.NoError(t, err)
-					require.Equal(t, test.want, addrs(list))
-					require.Equal(t, test.asked, asked())
-					require.Empty(t, s.asked)
+					require.Equal(t, test.want, addressStrings(list))
+					require.Equal(t, test.queries, queries())
+					require.Empty(t, s.queries)
 					require.Empty(t, out.String())
 				})
 			}
@@ -416,34 +416,34 @@ func TestNameServersOfAnotherFile(t *testing.T) {
 
 // The system is asked for a name only if the servers of another file do not know whether it exists. Elsewhere, another
 // machine can have the name.
-func TestWhoIsAskedForAName(t *testing.T) {
+func TestResolverFallsBackOnlyIfInconclusive(t *testing.T) {
 	const first, second = "web.example.com. ", "web. " // by the search list
 	found := []string{"web. 60 IN A 10.0.0.1"}
 	for name, test := range map[string]struct {
-		records zone
+		records dnsZone
 		want    string // empty: the system is asked; "none": there is no such host
 	}{
-		"no server knows it":             {zone{}, "none"},
-		"it has no address":              {zone{first + "A": {}, first + "AAAA": {}}, "none"},
-		"it is an alias of nothing":      {zone{first + "A": {"web.example.com. 60 IN CNAME gone.example.com."}}, "none"},
-		"only IPv6":                      {zone{first + "A": {}, first + "AAAA": {"web.example.com. 60 IN AAAA 2001:db8::1"}}, "[2001:db8::1]:7946"},
-		"a fault, then found":            {zone{first + "A": {"SERVFAIL"}, first + "AAAA": {"SERVFAIL"}, second + "A": found}, "10.0.0.1:7946"},
-		"a fault, then unknown":          {zone{first + "A": {"SERVFAIL"}, first + "AAAA": {"SERVFAIL"}}, "none"},
-		"a fault for one family":         {zone{first + "A": {"web.example.com. 60 IN A 10.0.0.2"}, first + "AAAA": {"SERVFAIL"}}, "10.0.0.2:7946"},
-		"blocked":                        {zone{first + "A": {"web.example.com. 60 IN A 0.0.0.0"}}, "none"},
-		"blocked, then found":            {zone{first + "A": {"web.example.com. 60 IN A 0.0.0.0"}, second + "A": found}, "10.0.0.1:7946"},
-		"faults, and no IPv6":            {zone{first + "A": {"SERVFAIL"}, first + "AAAA": {}, second + "A": {"SERVFAIL"}, second + "AAAA": {}}, ""},
-		"faults":                         {all("SERVFAIL"), ""},
-		"refused":                        {all("REFUSED"), ""},
-		"responsible for others":         {all("not responsible"), ""},
-		"no room for any record":         {all("cut off"), ""},
-		"no room in the first, but then": {zone{first + "A": {"cut off"}, first + "AAAA": {"cut off"}, second + "A": found}, "10.0.0.1:7946"},
-		"not responsible for one family": {zone{first + "A": {"not responsible"}, first + "AAAA": {"web.example.com. 60 IN AAAA 2001:db8::1"}}, "[2001:db8::1]:7946"},
+		"no server knows it":             {dnsZone{}, "none"},
+		"it has no address":              {dnsZone{first + "A": {}, first + "AAAA": {}}, "none"},
+		"it is an alias of nothing":      {dnsZone{first + "A": {"web.example.com. 60 IN CNAME gone.example.com."}}, "none"},
+		"only IPv6":                      {dnsZone{first + "A": {}, first + "AAAA": {"web.example.com. 60 IN AAAA 2001:db8::1"}}, "[2001:db8::1]:7946"},
+		"a fault, then found":            {dnsZone{first + "A": {"SERVFAIL"}, first + "AAAA": {"SERVFAIL"}, second + "A": found}, "10.0.0.1:7946"},
+		"a fault, then unknown":          {dnsZone{first + "A": {"SERVFAIL"}, first + "AAAA": {"SERVFAIL"}}, "none"},
+		"a fault for one family":         {dnsZone{first + "A": {"web.example.com. 60 IN A 10.0.0.2"}, first + "AAAA": {"SERVFAIL"}}, "10.0.0.2:7946"},
+		"blocked":                        {dnsZone{first + "A": {"web.example.com. 60 IN A 0.0.0.0"}}, "none"},
+		"blocked, then found":            {dnsZone{first + "A": {"web.example.com. 60 IN A 0.0.0.0"}, second + "A": found}, "10.0.0.1:7946"},
+		"faults, and no IPv6":            {dnsZone{first + "A": {"SERVFAIL"}, first + "AAAA": {}, second + "A": {"SERVFAIL"}, second + "AAAA": {}}, ""},
+		"faults":                         {uniformZone("SERVFAIL"), ""},
+		"refused":                        {uniformZone("REFUSED"), ""},
+		"responsible for others":         {uniformZone("not responsible"), ""},
+		"no room for any record":         {uniformZone("cut off"), ""},
+		"no room in the first, but then": {dnsZone{first + "A": {"cut off"}, first + "AAAA": {"cut off"}, second + "A": found}, "10.0.0.1:7946"},
+		"not responsible for one family": {dnsZone{first + "A": {"not responsible"}, first + "AAAA": {"web.example.com. 60 IN AAAA 2001:db8::1"}}, "[2001:db8::1]:7946"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			server, _ := startNameServer(t, "127.0.0.1:0", test.records, "tcp")
-			s := &system{ips: map[string][]string{"web": {"10.9.9.9"}}}
-			r, _ := testResolver(t, resolvConf(t, server), s)
+			s := &fakeSystemResolver{ips: map[string][]string{"web": {"10.9.9.9"}}}
+			r, _ := testResolver(t, writeResolvConf(t, server), s)
 			list, err := r.resolve(t.Context(), "web", false)
 			switch test.want {
 			case "none":
@@ -451,60 +451,60 @@ func TestWhoIsAskedForAName(t *testing.T) {
 				require.ErrorAs(t, err, new(*UnreachableError))
 			case "":
 				require.NoError(t, err)
-				require.Equal(t, []string{"10.9.9.9:7946"}, addrs(list))
+				require.Equal(t, []string{"10.9.9.9:7946"}, addressStrings(list))
 				return
 			default:
 				require.NoError(t, err)
-				require.Equal(t, []string{test.want}, addrs(list))
+				require.Equal(t, []string{test.want}, addressStrings(list))
 			}
-			require.Empty(t, s.asked)
+			require.Empty(t, s.queries)
 		})
 	}
 }
 
-// all is a zone in which each question for "web" has the same result.
-func all(result string) zone {
-	z := make(zone)
-	for _, question := range []string{"web.example.com. A", "web.example.com. AAAA", "web. A", "web. AAAA"} {
-		z[question] = []string{result}
+// uniformZone is a zone in which each question for "web" has the same result.
+func uniformZone(result string) dnsZone {
+	z := make(dnsZone)
+	for _, query := range []string{"web.example.com. A", "web.example.com. AAAA", "web. A", "web. AAAA"} {
+		z[query] = []string{result}
 	}
 	return z
 }
 
 // What the hosts file knows is found with another file, too.
-func TestHostsFileComesFirst(t *testing.T) {
-	server, asked := startNameServer(t, "127.0.0.1:0", zone{"localhost.example.com. A": {"localhost.example.com. 60 IN A 10.9.9.9"}}, "tcp", "udp")
-	r, _ := testResolver(t, resolvConf(t, server), &system{})
+func TestResolverChecksHostsFileFirst(t *testing.T) {
+	server, queries := startNameServer(t, "127.0.0.1:0", dnsZone{"localhost.example.com. A": {"localhost.example.com. 60 IN A 10.9.9.9"}}, "tcp", "udp")
+	r, _ := testResolver(t, writeResolvConf(t, server), &fakeSystemResolver{})
 	r = newResolver(r.cfg, r.log)
 	list, err := r.resolve(t.Context(), "localhost:80", false)
 	require.NoError(t, err)
 	for _, a := range list {
 		require.True(t, netip.MustParseAddrPort(a.Addr).Addr().IsLoopback(), a.Addr)
 	}
-	require.Empty(t, asked())
+	require.Empty(t, queries())
 }
 
 // Name servers that block a name answer with addresses that lead nowhere, or back to the
 // one who asks.
-func TestAddressesThatLeadToNoOtherNodeAreLeftOut(t *testing.T) {
+func TestResolverDropsSinkholeAddresses(t *testing.T) {
 	const host = "blocked.example.com"
-	s := &system{ips: map[string][]string{host: {"0.0.0.0", "::", "224.0.0.1"}}}
+	s := &fakeSystemResolver{ips: map[string][]string{host: {"0.0.0.0", "::", "224.0.0.1"}}}
 	r, _ := testResolver(t, "", s)
 	_, err := r.resolve(t.Context(), host, false)
 	require.ErrorContains(t, err, "no addresses found")
 	s.ips[host] = append(s.ips[host], "10.0.0.1")
 	list, err := r.resolve(t.Context(), host, false)
 	require.NoError(t, err)
-	require.Equal(t, []string{"10.0.0.1:7946"}, addrs(list))
+	require.Equal(t, []string{"10.0.0.1:7946"}, addressStrings(list))
 }
 
 // A file with name servers counts as a whole, whatever editor has saved it.
-func TestFileOfNameServersAsPeopleSaveIt(t *testing.T) {
+func TestResolverConfigAcceptsBOMAndLineEndings(t *testing.T) {
 	const text = "nameserver 10.0.0.1\nnameserver 10.0.0.2\n"
 	for _, saved := range []string{text, "\ufeff" + text, strings.ReplaceAll(text, "\n", "\r\n"), strings.ReplaceAll(text, "\n", "\r")} {
 		path := filepath.Join(t.TempDir(), "resolv.conf")
 		require.NoError(t, os.WriteFile(path, []byte(saved), 0o600))
-		r, _ := testResolver(t, path, &system{})
+		r, _ := testResolver(t, path, &fakeSystemResolver{})
 		config, err := r.loadDNSConfig()
 		require.NoError(t, err)
 		require.Equal(t, []string{"10.0.0.1:53", "10.0.0.2:53"}, config.Servers)
@@ -513,22 +513,22 @@ func TestFileOfNameServersAsPeopleSaveIt(t *testing.T) {
 
 // A file without a usable name server is reported once, when the node starts, and names are looked up by
 // the system.
-func TestUselessFileOfNameServers(t *testing.T) {
+func TestResolverConfigUnusableFallsBackToSystem(t *testing.T) {
 	directory := t.TempDir()
 	empty := filepath.Join(directory, "empty")
 	require.NoError(t, os.WriteFile(empty, []byte("search example.com\n"), 0o600))
 	for path, text := range map[string]string{
 		filepath.Join(directory, "missing"): "no such file or directory",
 		empty:                               "no name server in " + empty,
-		resolvConf(t, "[::1"):               "missing ']'",
-		resolvConf(t, closedPort(t)):        "",
+		writeResolvConf(t, "[::1"):          "missing ']'",
+		writeResolvConf(t, closedPort(t)):   "",
 	} {
-		s := &system{ips: map[string][]string{"web.example.com": {"10.0.0.1"}}}
+		s := &fakeSystemResolver{ips: map[string][]string{"web.example.com": {"10.0.0.1"}}}
 		r, out := testResolver(t, path, s)
 		for range 2 {
 			list, err := r.resolve(t.Context(), "web.example.com", false)
 			require.NoError(t, err)
-			require.Equal(t, []string{"10.0.0.1:7946"}, addrs(list))
+			require.Equal(t, []string{"10.0.0.1:7946"}, addressStrings(list))
 		}
 		if text == "" {
 			require.Contains(t, out.String(), "[DEBUG] memberlist: Name servers do not answer addr=web.example.com: ")
@@ -548,7 +548,7 @@ func closedPort(t *testing.T) string {
 	return listener.Addr().String()
 }
 
-func TestNameServerEntryMayCarryAPort(t *testing.T) {
+func TestResolverConfigAcceptsServerPort(t *testing.T) {
 	for server, want := range map[string]string{
 		"10.0.0.1":        "10.0.0.1:53",
 		"10.0.0.1:8600":   "10.0.0.1:8600",
@@ -559,23 +559,23 @@ func TestNameServerEntryMayCarryAPort(t *testing.T) {
 		"fe80::1%eth0":    "[fe80::1%eth0]:53",
 		"[fe80::1%e]:853": "[fe80::1%e]:853",
 	} {
-		r, _ := testResolver(t, resolvConf(t, server), &system{})
+		r, _ := testResolver(t, writeResolvConf(t, server), &fakeSystemResolver{})
 		config, err := r.loadDNSConfig()
 		require.NoError(t, err, server)
 		require.Equal(t, []string{want}, config.Servers)
 	}
 }
 
-func TestNamesThatCannotBeResolved(t *testing.T) {
+func TestResolverUnknownNameIsUnreachableError(t *testing.T) {
 	gone := &net.DNSError{Err: "no such host", Name: "web", IsNotFound: true}
 	for _, test := range []struct {
-		system *system
+		system *fakeSystemResolver
 		entry  string
 		text   string
 	}{
-		{&system{err: gone}, "web", "lookup web: no such host"},
-		{&system{err: gone}, "a/web:80", "lookup web: no such host"},
-		{&system{}, "web", "cannot reach web: no addresses found"},
+		{&fakeSystemResolver{err: gone}, "web", "lookup web: no such host"},
+		{&fakeSystemResolver{err: gone}, "a/web:80", "lookup web: no such host"},
+		{&fakeSystemResolver{}, "web", "cannot reach web: no addresses found"},
 	} {
 		r, _ := testResolver(t, "", test.system)
 		list, err := r.resolve(t.Context(), test.entry, false)
@@ -589,8 +589,8 @@ func TestNamesThatCannotBeResolved(t *testing.T) {
 
 // ---- servers that misbehave, in virtual time ----
 
-// overPipe makes the resolver talk to serve instead of a real server.
-func overPipe(t *testing.T, r *resolver, serve func(server net.Conn)) {
+// serveDNSOverPipe makes the resolver talk to serve instead of a real server.
+func serveDNSOverPipe(t *testing.T, r *resolver, serve func(server net.Conn)) {
 	t.Helper()
 	var wg sync.WaitGroup
 	t.Cleanup(wg.Wait)
@@ -605,25 +605,25 @@ func overPipe(t *testing.T, r *resolver, serve func(server net.Conn)) {
 }
 
 // A name server that is silent holds up a join for a few seconds, whatever the preset.
-func TestSilentNameServerCostsFourSeconds(t *testing.T) {
-	path := resolvConf(t, "192.0.2.1")
+func TestResolverBoundsWaitForUnresponsiveServer(t *testing.T) {
+	path := writeResolvConf(t, "192.0.2.1")
 	for configured, want := range map[time.Duration]time.Duration{
 		30 * time.Second: 4 * time.Second,
 		time.Second:      2 * time.Second,
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			s := &system{ips: map[string][]string{"web.example.com": {"10.0.0.1"}}}
+			s := &fakeSystemResolver{ips: map[string][]string{"web.example.com": {"10.0.0.1"}}}
 			r, out := testResolver(t, path, s)
 			r.cfg.TCPTimeout = configured
 			silent := func() {
 				start := time.Now()
 				list, err := r.resolve(t.Context(), "web.example.com", false)
 				require.NoError(t, err)
-				require.Equal(t, []string{"10.0.0.1:7946"}, addrs(list))
+				require.Equal(t, []string{"10.0.0.1:7946"}, addressStrings(list))
 				require.Equal(t, want, time.Since(start))
 				require.Contains(t, out.String(), "Name servers do not answer")
 			}
-			overPipe(t, r, func(server net.Conn) { _, _ = io.Copy(io.Discard, server) })
+			serveDNSOverPipe(t, r, func(server net.Conn) { _, _ = io.Copy(io.Discard, server) })
 			silent()
 			r.dial = func(ctx context.Context, _, _ string) (net.Conn, error) {
 				<-ctx.Done()
@@ -635,36 +635,36 @@ func TestSilentNameServerCostsFourSeconds(t *testing.T) {
 }
 
 // A server that drops the questions for AAAA is believed about A, and is waited for only once.
-func TestNameServerThatIsSilentAboutIPv6(t *testing.T) {
-	path := resolvConf(t, "192.0.2.1")
-	for want, records := range map[string]zone{
+func TestResolverToleratesDroppedAAAAQueries(t *testing.T) {
+	path := writeResolvConf(t, "192.0.2.1")
+	for want, records := range map[string]dnsZone{
 		"no such host":  {},
 		"10.0.0.1:7946": {"web. A": {"web. 60 IN A 10.0.0.1"}},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			s := new(system)
+			s := new(fakeSystemResolver)
 			r, _ := testResolver(t, path, s)
-			overPipe(t, r, func(server net.Conn) {
+			serveDNSOverPipe(t, r, func(server net.Conn) {
 				conn := &dns.Conn{Conn: server}
 				if query, err := conn.ReadMsg(); err == nil && query.Question[0].Qtype == dns.TypeA {
-					_ = conn.WriteMsg(records.answer(query))
+					_ = conn.WriteMsg(records.respond(query))
 				}
 				_, _ = io.Copy(io.Discard, server)
 			})
 			start := time.Now()
 			list, err := r.resolve(t.Context(), "web", false)
-			require.Contains(t, fmt.Sprint(addrs(list), err), want)
-			require.Empty(t, s.asked)
+			require.Contains(t, fmt.Sprint(addressStrings(list), err), want)
+			require.Empty(t, s.queries)
 			require.Equal(t, 2*dnsQueryTimeout, time.Since(start))
 		})
 	}
 }
 
-func TestResolvingEndsWithItsContext(t *testing.T) {
-	path := resolvConf(t, "192.0.2.1")
+func TestResolverHonorsContext(t *testing.T) {
+	path := writeResolvConf(t, "192.0.2.1")
 	synctest.Test(t, func(t *testing.T) {
-		r, _ := testResolver(t, path, &system{})
-		overPipe(t, r, func(server net.Conn) { _, _ = io.Copy(io.Discard, server) })
+		r, _ := testResolver(t, path, &fakeSystemResolver{})
+		serveDNSOverPipe(t, r, func(server net.Conn) { _, _ = io.Copy(io.Discard, server) })
 
 		ctx, cancel := context.WithCancel(t.Context())
 		time.AfterFunc(time.Second, cancel)
@@ -687,20 +687,20 @@ func TestResolvingEndsWithItsContext(t *testing.T) {
 	})
 }
 
-// rawAnswer reads one query and writes what answer makes of it.
-func rawAnswer(answer func(query *dns.Msg) []byte) func(net.Conn) {
+// rawDNSResponder reads one query and writes what answer makes of it.
+func rawDNSResponder(respond func(query *dns.Msg) []byte) func(net.Conn) {
 	return func(server net.Conn) {
 		query, err := (&dns.Conn{Conn: server}).ReadMsg()
 		if err != nil {
 			return
 		}
-		raw := answer(query)
+		raw := respond(query)
 		_, _ = server.Write(append(binary.BigEndian.AppendUint16(nil, uint16(len(raw))), raw...))
 	}
 }
 
-func TestHostileDNSAnswersAreNotBelieved(t *testing.T) {
-	path := resolvConf(t, "192.0.2.1")
+func TestResolverRejectsInvalidResponses(t *testing.T) {
+	path := writeResolvConf(t, "192.0.2.1")
 	reply := func(query *dns.Msg) *dns.Msg {
 		m := new(dns.Msg).SetReply(query)
 		m.Answer = []dns.RR{&dns.A{
@@ -716,7 +716,7 @@ func TestHostileDNSAnswersAreNotBelieved(t *testing.T) {
 		}
 		return raw
 	}
-	for name, answer := range map[string]func(*dns.Msg) []byte{
+	for name, respond := range map[string]func(*dns.Msg) []byte{
 		"other id":     func(q *dns.Msg) []byte { m := reply(q); m.Id++; return pack(m) },
 		"no response":  func(q *dns.Msg) []byte { m := reply(q); m.Response = false; return pack(m) },
 		"failure":      func(q *dns.Msg) []byte { m := reply(q); m.Rcode = dns.RcodeServerFailure; return pack(m) },
@@ -726,27 +726,27 @@ func TestHostileDNSAnswersAreNotBelieved(t *testing.T) {
 		"pointer loop": func(q *dns.Msg) []byte { raw := pack(reply(q)); copy(raw[12:], []byte{0xc0, 12}); return raw },
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := &system{ips: map[string][]string{"web.example.com": {"10.0.0.1"}}}
+			s := &fakeSystemResolver{ips: map[string][]string{"web.example.com": {"10.0.0.1"}}}
 			r, _ := testResolver(t, path, s)
-			overPipe(t, r, rawAnswer(answer))
+			serveDNSOverPipe(t, r, rawDNSResponder(respond))
 			list, err := r.resolve(t.Context(), "web.example.com", false)
 			require.NoError(t, err)
-			require.Equal(t, []string{"10.0.0.1:7946"}, addrs(list))
+			require.Equal(t, []string{"10.0.0.1:7946"}, addressStrings(list))
 		})
 	}
-	r, _ := testResolver(t, path, &system{})
-	overPipe(t, r, rawAnswer(func(q *dns.Msg) []byte { return pack(reply(q)) }))
+	r, _ := testResolver(t, path, &fakeSystemResolver{})
+	serveDNSOverPipe(t, r, rawDNSResponder(func(q *dns.Msg) []byte { return pack(reply(q)) }))
 	list, err := r.resolve(t.Context(), "web.example.com", false)
 	require.NoError(t, err)
-	require.Equal(t, []string{"10.9.9.9:7946"}, addrs(list), "the answer is believed if nothing is wrong with it")
+	require.Equal(t, []string{"10.9.9.9:7946"}, addressStrings(list), "the answer is believed if nothing is wrong with it")
 }
 
 // ---- SRV records ----
 
 // The addresses that come with SRV records are used, and only the other hosts are looked up.
-func TestServiceRecordsWithAddresses(t *testing.T) {
+func TestResolverSRVUsesAdditionalRecords(t *testing.T) {
 	const name = "_memberlist._udp.example.com."
-	server, asked := startNameServer(t, "127.0.0.1:0", zone{
+	server, queries := startNameServer(t, "127.0.0.1:0", dnsZone{
 		name + " SRV": {
 			name + " 60 IN SRV 0 0 8001 a.example.com.",
 			name + " 60 IN SRV 0 0 8002 gone.example.com.",
@@ -756,31 +756,31 @@ func TestServiceRecordsWithAddresses(t *testing.T) {
 		},
 		"b.example.com. A": {"b.example.com. 60 IN A 10.0.0.2"},
 	}, "tcp")
-	s := &system{}
-	r, _ := testResolver(t, resolvConf(t, server), s)
+	s := &fakeSystemResolver{}
+	r, _ := testResolver(t, writeResolvConf(t, server), s)
 	list, err := r.resolve(t.Context(), name+":99", false)
 	require.NoError(t, err)
-	require.Equal(t, []string{"10.0.0.1:8001", "[2001:db8::1]:8001", "10.0.0.2:8003"}, addrs(list))
+	require.Equal(t, []string{"10.0.0.1:8001", "[2001:db8::1]:8001", "10.0.0.2:8003"}, addressStrings(list))
 	require.ElementsMatch(t, []string{
 		name + " SRV", "b.example.com. A", "b.example.com. AAAA", "gone.example.com. A", "gone.example.com. AAAA",
-	}, asked())
-	require.Empty(t, s.asked)
+	}, queries())
+	require.Empty(t, s.queries)
 }
 
 // A name server adds to SRV records only those addresses that it has. If nobody answers there, the hosts are looked up.
-func TestServiceRecordsWithSomeAddresses(t *testing.T) {
+func TestResolverSRVLooksUpHostsIfUnreachable(t *testing.T) {
 	const name, host = "_gossip._tcp.example.com.", "there.example.com."
-	records := zone{
+	records := dnsZone{
 		name + " SRV":  {name + " 60 IN SRV 0 0 1 " + host, "", host + " 60 IN AAAA 2001:db8::1"},
 		host + " AAAA": {host + " 60 IN AAAA 2001:db8::1"},
 		host + " A":    {host + " 60 IN A 127.0.0.1"},
 	}
 	for _, joins := range []bool{true, false} {
-		bubble(t, func(t *testing.T) {
-			c := newMesh(t)
-			c.node("there")
-			m := c.node("new", func(cfg *Config) {
-				cfg.DNSConfigPath = resolvConf(t, "192.0.2.1")
+		runBubble(t, func(t *testing.T) {
+			c := newTestCluster(t)
+			c.addNode("there")
+			m := c.addNode("new", func(cfg *Config) {
+				cfg.DNSConfigPath = writeResolvConf(t, "192.0.2.1")
 				if !joins {
 					cfg.Seeds = []string{name}
 				}
@@ -788,9 +788,9 @@ func TestServiceRecordsWithSomeAddresses(t *testing.T) {
 			m.engine.step(func(*core, instant) {
 				nowhere := func(context.Context, string, string) ([]netip.Addr, error) { return nil, errors.New("not there") }
 				m.joiner.resolver.hostsFileIPs, m.joiner.resolver.systemIPs = nowhere, nowhere
-				overPipe(t, m.joiner.resolver, func(server net.Conn) {
+				serveDNSOverPipe(t, m.joiner.resolver, func(server net.Conn) {
 					if query, err := (&dns.Conn{Conn: server}).ReadMsg(); err == nil {
-						_ = (&dns.Conn{Conn: server}).WriteMsg(records.answer(query))
+						_ = (&dns.Conn{Conn: server}).WriteMsg(records.respond(query))
 					}
 				})
 			})
@@ -799,28 +799,28 @@ func TestServiceRecordsWithSomeAddresses(t *testing.T) {
 				require.NoError(t, err)
 				require.Equal(t, 1, n)
 			}
-			within(t, 5*time.Second, "one cluster", func() bool { return whole(c.nodes) })
+			waitUntil(t, 5*time.Second, "one cluster", func() bool { return allSeeAllAlive(c.nodes) })
 		})
 	}
 }
 
 // Where name servers answer only by UDP, a long answer arrives as far as it fits into a datagram that all networks carry.
-func TestLongAnswersByUDP(t *testing.T) {
+func TestResolverUsesTruncatedUDPResponse(t *testing.T) {
 	const name = "many.example.com."
-	records := zone{name + " AAAA": {}}
+	records := dnsZone{name + " AAAA": {}}
 	for i := range 100 {
 		records[name+" A"] = append(records[name+" A"], fmt.Sprintf("%s 60 IN A 10.0.0.%d", name, i))
 	}
 	server, _ := startNameServer(t, "127.0.0.1:0", records, "udp")
-	r, _ := testResolver(t, resolvConf(t, server), &system{})
+	r, _ := testResolver(t, writeResolvConf(t, server), &fakeSystemResolver{})
 	list, err := r.resolve(t.Context(), name, false)
 	require.NoError(t, err)
 	require.Greater(t, len(list), 60)
 }
 
 // The system does not find names with other letters than those of ASCII. The error says how to write them.
-func TestNamesWithOtherLetters(t *testing.T) {
-	r, _ := testResolver(t, "", &system{err: errors.New("no such host")})
+func TestResolverSuggestsPunycode(t *testing.T) {
+	r, _ := testResolver(t, "", &fakeSystemResolver{err: errors.New("no such host")})
 	_, err := r.resolve(t.Context(), "bücher.example", false)
 	require.ErrorContains(t, err, "no such host (write a non-ASCII name in its Punycode form, which begins with xn--)")
 	_, err = r.resolve(t.Context(), "books.example", false)
@@ -828,34 +828,34 @@ func TestNamesWithOtherLetters(t *testing.T) {
 	require.NotContains(t, err.Error(), "xn--")
 }
 
-func TestSeedsAskTheSystemForServiceRecords(t *testing.T) {
+func TestResolverSRVUsesSystemResolver(t *testing.T) {
 	const name = "_memberlist._udp.example.com"
-	s := &system{
+	s := &fakeSystemResolver{
 		srv: map[string][]*net.SRV{name: {{Target: "a.example.com.", Port: 8001}, {Target: "10.0.0.2", Port: 8002}}},
 		ips: map[string][]string{"a.example.com.": {"10.0.0.1"}, "10.0.0.2": {"10.0.0.2"}},
 	}
 	r, _ := testResolver(t, "", s)
 	list, err := r.resolve(t.Context(), "b/"+name, false)
 	require.NoError(t, err)
-	require.Equal(t, []string{"b (10.0.0.1:8001)", "b (10.0.0.2:8002)"}, addrs(list))
+	require.Equal(t, []string{"b (10.0.0.1:8001)", "b (10.0.0.2:8002)"}, addressStrings(list))
 }
 
-func TestSeedsWithoutServiceRecordsAreOrdinaryNames(t *testing.T) {
+func TestResolverSRVFallsBackToHostLookup(t *testing.T) {
 	const name = "_memberlist._udp.example.com"
-	s := &system{ips: map[string][]string{name: {"10.0.0.1"}, "web": {"10.0.0.2"}}}
+	s := &fakeSystemResolver{ips: map[string][]string{name: {"10.0.0.1"}, "web": {"10.0.0.2"}}}
 	r, _ := testResolver(t, "", s)
 	list, err := r.resolve(t.Context(), name, false)
 	require.NoError(t, err)
-	require.Equal(t, []string{"10.0.0.1:7946"}, addrs(list))
+	require.Equal(t, []string{"10.0.0.1:7946"}, addressStrings(list))
 	list, err = r.resolve(t.Context(), "web:80", false)
 	require.NoError(t, err)
-	require.Equal(t, []string{"10.0.0.2:80"}, addrs(list))
-	require.NotContains(t, s.asked, "web srv")
+	require.Equal(t, []string{"10.0.0.2:80"}, addressStrings(list))
+	require.NotContains(t, s.queries, "web srv")
 }
 
-func TestSeedWhoseHostsAreAllUnknownIsAnError(t *testing.T) {
+func TestResolverSRVFailsIfNoTargetResolves(t *testing.T) {
 	const name = "_memberlist._udp.example.com"
-	s := &system{srv: map[string][]*net.SRV{name: {{Target: "a.example.com.", Port: 1}, {Target: "b.example.com.", Port: 2}}}}
+	s := &fakeSystemResolver{srv: map[string][]*net.SRV{name: {{Target: "a.example.com.", Port: 1}, {Target: "b.example.com.", Port: 2}}}}
 	r, _ := testResolver(t, "", s)
 	list, err := r.resolve(t.Context(), name, false)
 	require.Empty(t, list)
@@ -863,9 +863,9 @@ func TestSeedWhoseHostsAreAllUnknownIsAnError(t *testing.T) {
 	require.ErrorAs(t, err, &unreachable)
 }
 
-func TestServiceRecordsAreBounded(t *testing.T) {
+func TestResolverSRVTargetsAreBounded(t *testing.T) {
 	const name = "_memberlist._udp.example.com"
-	s := &system{srv: map[string][]*net.SRV{}, ips: map[string][]string{}}
+	s := &fakeSystemResolver{srv: map[string][]*net.SRV{}, ips: map[string][]string{}}
 	for i := range 3 * maxSRVTargets {
 		host := fmt.Sprintf("h%d.example.com.", i)
 		s.srv[name] = append(s.srv[name], &net.SRV{Target: host, Port: uint16(i)})
@@ -878,7 +878,7 @@ func TestServiceRecordsAreBounded(t *testing.T) {
 }
 
 // The resolver of the system answers for names that every machine knows.
-func TestSystemResolverIsReal(t *testing.T) {
+func TestResolverDefaultResolvesLocalhost(t *testing.T) {
 	cfg := DefaultLANConfig()
 	cfg.LogOutput = io.Discard
 	l := newLogger(cfg)

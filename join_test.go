@@ -20,16 +20,16 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestEveryEntryIsContactedWithTheJoinFlag(t *testing.T) {
+func TestJoinContactsEveryEntryWithJoinFlag(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m := c.node("n1")
+		c := newTestCluster(t)
+		m := c.addNode("n1")
 		var entries []string
 		var received []func() []remoteState
 		for i := range 4 {
-			p := c.puppet(fmt.Sprintf("p%d", i), nil)
-			received = append(received, p.acceptState(func(s remoteState) []byte { return p.state(s.join, nil, p.self()) }))
-			entries = append(entries, p.tr.addr.String())
+			p := c.addFakePeer(fmt.Sprintf("p%d", i), nil)
+			received = append(received, p.servePushPulls(func(s remoteState) []byte { return p.encodePushPull(s.join, nil, p.selfEntry()) }))
+			entries = append(entries, p.transport.addr.String())
 		}
 		joined, err := m.Join(entries)
 		require.NoError(t, err)
@@ -43,8 +43,8 @@ func TestEveryEntryIsContactedWithTheJoinFlag(t *testing.T) {
 }
 
 // A name that has several addresses: all of them are contacted.
-func TestEveryAddressOfAnEntryIsContacted(t *testing.T) {
-	first, second := loopback("n1"), loopback("n2")
+func TestJoinContactsEveryResolvedAddress(t *testing.T) {
+	first, second := loopbackConfig("n1"), loopbackConfig("n2")
 	second.BindAddr = "127.0.0.2"
 	a := createOnLoopback(t, first)
 	second.BindPort = first.BindPort
@@ -54,9 +54,9 @@ func TestEveryAddressOfAnEntryIsContacted(t *testing.T) {
 	}
 	defer func() { _ = b.Shutdown() }()
 
-	third := loopback("n3")
+	third := loopbackConfig("n3")
 	m := createOnLoopback(t, third)
-	names := &system{ips: map[string][]string{"cluster": {"127.0.0.1", "127.0.0.2"}}}
+	names := &fakeSystemResolver{ips: map[string][]string{"cluster": {"127.0.0.1", "127.0.0.2"}}}
 	m.joiner.resolver.systemIPs = names.lookupIPs
 	joined, err := m.Join([]string{fmt.Sprintf("cluster:%d", a.LocalNode().Port)})
 	require.NoError(t, err)
@@ -64,31 +64,31 @@ func TestEveryAddressOfAnEntryIsContacted(t *testing.T) {
 	require.Equal(t, 3, m.NumMembers())
 }
 
-func TestSomeOfTheEntriesFail(t *testing.T) {
+func TestJoinSucceedsIfSomeEntriesFail(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		lines := new(logLines)
-		a := c.node("n1")
-		b := c.node("n2", func(cfg *Config) { cfg.LogOutput = lines })
-		refusing := c.puppet("refusing", nil)
-		require.NoError(t, refusing.tr.Shutdown())
-		unresolvable, refused := "127.0.0.1:port", refusing.tr.addr.String()
+		c := newTestCluster(t)
+		lines := new(logBuffer)
+		a := c.addNode("n1")
+		b := c.addNode("n2", func(cfg *Config) { cfg.LogOutput = lines })
+		refusing := c.addFakePeer("refusing", nil)
+		require.NoError(t, refusing.transport.Shutdown())
+		unresolvable, refused := "127.0.0.1:port", refusing.transport.addr.String()
 
 		joined, err := b.Join([]string{unresolvable, refused, a.LocalNode().Address()})
 		require.NoError(t, err)
 		require.Equal(t, 1, joined)
-		requireLen(t, lines.with("[WARN] memberlist: failed to resolve 127.0.0.1:port: "), 1)
-		requireLen(t, lines.with("[DEBUG] memberlist: failed to join "+refused+": "), 1)
+		requireLen(t, lines.containing("[WARN] memberlist: failed to resolve 127.0.0.1:port: "), 1)
+		requireLen(t, lines.containing("[DEBUG] memberlist: failed to join "+refused+": "), 1)
 	})
 }
 
-func TestAllEntriesFail(t *testing.T) {
+func TestJoinReportsEachFailedEntry(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m := c.node("n1")
-		refusing := c.puppet("refusing", nil)
-		require.NoError(t, refusing.tr.Shutdown())
-		refused := refusing.tr.addr.String()
+		c := newTestCluster(t)
+		m := c.addNode("n1")
+		refusing := c.addFakePeer("refusing", nil)
+		require.NoError(t, refusing.transport.Shutdown())
+		refused := refusing.transport.addr.String()
 		joined, err := m.Join([]string{"/127.0.0.1:1", refused, "127.0.0.1:99999"})
 		require.Zero(t, joined)
 		var all *multierror.Error
@@ -111,27 +111,27 @@ func TestAllEntriesFail(t *testing.T) {
 
 // One good seed among 100 that swallow packets: the state is there in less than a
 // second, and the call is back after one timeout.
-func TestJoinAmongSeedsThatSwallowPackets(t *testing.T) {
+func TestJoinIsNotDelayedByUnresponsiveSeeds(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		good := c.node("good")
+		c := newTestCluster(t)
+		good := c.addNode("good")
 		var entries []string
 		for i := range 99 {
-			entries = append(entries, c.puppet(fmt.Sprintf("deaf%d", i), nil).tr.addr.String())
+			entries = append(entries, c.addFakePeer(fmt.Sprintf("deaf%d", i), nil).transport.addr.String())
 		}
 		entries = append(entries, good.LocalNode().Address())
-		m := c.node("n1")
+		m := c.addNode("n1")
 		done := make(chan struct{})
 		var took time.Duration
 		go func() {
 			defer close(done)
-			took = duration(func() {
+			took = measureDuration(func() {
 				joined, err := m.Join(entries)
 				require.NoError(t, err)
 				require.Equal(t, 1, joined)
 			})
 		}()
-		within(t, time.Second, "the state is there", func() bool { return m.NumMembers() == 2 && good.NumMembers() == 2 })
+		waitUntil(t, time.Second, "the state is there", func() bool { return m.NumMembers() == 2 && good.NumMembers() == 2 })
 		<-done
 		require.InDelta(t, m.config.TCPTimeout.Seconds(), took.Seconds(), 0.5)
 	})
@@ -140,47 +140,47 @@ func TestJoinAmongSeedsThatSwallowPackets(t *testing.T) {
 // countingDialer counts how many dials are under way at the same time.
 type countingDialer struct {
 	*MockTransport
-	now, most atomic.Int32
+	active, peak atomic.Int32
 }
 
 func (d *countingDialer) DialAddressTimeout(to Address, timeout time.Duration) (net.Conn, error) {
-	now := d.now.Add(1)
-	defer d.now.Add(-1)
-	for most := d.most.Load(); now > most && !d.most.CompareAndSwap(most, now); most = d.most.Load() {
+	active := d.active.Add(1)
+	defer d.active.Add(-1)
+	for peak := d.peak.Load(); active > peak && !d.peak.CompareAndSwap(peak, active); peak = d.peak.Load() {
 	}
 	return d.MockTransport.DialAddressTimeout(to, timeout)
 }
 
 // The context ends before all of many silent addresses had their turn. An IP address is not looked up, so no error says
 // that this failed.
-func TestJoinSaysWhichAddressesWereNotTried(t *testing.T) {
+func TestJoinReportsUntriedAddresses(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		var entries []string
 		for i := range maxConcurrentJoins + 50 {
-			entries = append(entries, c.puppet(fmt.Sprint("deaf", i), nil).tr.addr.String())
+			entries = append(entries, c.addFakePeer(fmt.Sprint("deaf", i), nil).transport.addr.String())
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		_, err := c.node("n1").JoinContext(ctx, entries)
+		_, err := c.addNode("n1").JoinContext(ctx, entries)
 		require.ErrorIs(t, err, ErrTimeout)
 		require.NotContains(t, err.Error(), "failed to resolve")
 		require.Equal(t, 50, strings.Count(err.Error(), ": not tried in time: "))
 	})
 }
 
-func TestJoinContactsAtMost128SeedsAtATime(t *testing.T) {
+func TestJoinLimitsConcurrentDials(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		cfg := c.config("n1")
 		dialer := &countingDialer{MockTransport: cfg.Transport.(*MockTransport)}
 		cfg.Transport = dialer
 		m := c.start(cfg)
 		var entries []string
 		for i := range 300 {
-			entries = append(entries, c.puppet(fmt.Sprintf("deaf%d", i), nil).tr.addr.String())
+			entries = append(entries, c.addFakePeer(fmt.Sprintf("deaf%d", i), nil).transport.addr.String())
 		}
-		took := duration(func() {
+		took := measureDuration(func() {
 			joined, err := m.Join(entries)
 			require.Zero(t, joined)
 			require.ErrorIs(t, err, ErrTimeout)
@@ -188,20 +188,20 @@ func TestJoinContactsAtMost128SeedsAtATime(t *testing.T) {
 			require.ErrorAs(t, err, &all)
 			requireLen(t, all.Errors, 300)
 		})
-		require.EqualValues(t, maxConcurrentJoins, dialer.most.Load())
+		require.EqualValues(t, maxConcurrentJoins, dialer.peak.Load())
 		require.InDelta(t, 3*cfg.TCPTimeout.Seconds(), took.Seconds(), 0.5)
 	})
 }
 
 // Whatever an exchange is at when the context ends, Join is back at once.
-func TestJoinContextIsCancelledAtEveryStage(t *testing.T) {
+func TestJoinContextCancelsAtEveryStage(t *testing.T) {
 	silent := func(conn net.Conn) { _, _ = io.Copy(io.Discard, conn) }
-	for name, prepare := range map[string]func(p *puppet){
-		"connecting": func(*puppet) {},
-		"writing":    func(p *puppet) { p.accept(func(net.Conn) { <-p.t.Context().Done() }) },
-		"reading":    func(p *puppet) { p.accept(silent) },
-		"reading the rest": func(p *puppet) {
-			p.accept(func(conn net.Conn) {
+	for name, prepare := range map[string]func(p *fakePeer){
+		"connecting": func(*fakePeer) {},
+		"writing":    func(p *fakePeer) { p.serveStreams(func(net.Conn) { <-p.t.Context().Done() }) },
+		"reading":    func(p *fakePeer) { p.serveStreams(silent) },
+		"reading the rest": func(p *fakePeer) {
+			p.serveStreams(func(conn net.Conn) {
 				go silent(conn)
 				_, _ = conn.Write([]byte{byte(pushPullMsg)})
 				<-p.t.Context().Done()
@@ -210,9 +210,9 @@ func TestJoinContextIsCancelledAtEveryStage(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				c := newMesh(t)
-				m := c.node("n1", func(cfg *Config) { cfg.TCPTimeout = time.Hour })
-				p := c.puppet("p", nil)
+				c := newTestCluster(t)
+				m := c.addNode("n1", func(cfg *Config) { cfg.TCPTimeout = time.Hour })
+				p := c.addFakePeer("p", nil)
 				prepare(p)
 				for _, kind := range []error{context.Canceled, context.DeadlineExceeded} {
 					ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -220,8 +220,8 @@ func TestJoinContextIsCancelledAtEveryStage(t *testing.T) {
 						ctx, cancel = context.WithCancel(t.Context())
 						time.AfterFunc(time.Second, cancel)
 					}
-					took := duration(func() {
-						joined, err := m.JoinContext(ctx, []string{p.tr.addr.String()})
+					took := measureDuration(func() {
+						joined, err := m.JoinContext(ctx, []string{p.transport.addr.String()})
 						require.Zero(t, joined)
 						require.ErrorIs(t, err, kind)
 						require.Equal(t, kind == context.DeadlineExceeded, errors.Is(err, ErrTimeout), "%v", err)
@@ -245,10 +245,10 @@ func TestJoinAcrossAllowedNetworksSucceedsOneWay(t *testing.T) {
 	for _, strictJoins := range []bool{false, true} {
 		t.Run(fmt.Sprintf("strict joins %v", strictJoins), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				c := newMesh(t)
-				strict := c.node("strict", allowing(t, "127.0.0.0/8"))
+				c := newTestCluster(t)
+				strict := c.addNode("strict", withAllowedNetworks(t, "127.0.0.0/8"))
 				cfg := c.config("outsider")
-				a := advertise(cfg)
+				a := useAdvertisingTransport(cfg)
 				a.ip, a.port = net.IP{10, 0, 0, 9}, 7946
 				outsider := c.start(cfg)
 				joiner, seed := outsider, strict.LocalNode().Address()
@@ -270,11 +270,11 @@ func TestJoinAcrossAllowedNetworksSucceedsOneWay(t *testing.T) {
 }
 
 // While a node is away somebody accuses it of worse; it comes back all the same.
-func TestNodeThatLeftComesBackAboveWhatWasSaid(t *testing.T) {
+func TestJoinAfterLeaveRefutesHigherIncarnation(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		nodes := c.grow(2)
-		p := c.puppet("accuser", nil)
+		p := c.addFakePeer("accuser", nil)
 		require.NoError(t, nodes[1].Leave(5*time.Second))
 		for _, m := range nodes {
 			p.send(m, (&dead{Incarnation: 20, Node: borrow("n2"), From: borrow("n2")}).appendTo(nil))
@@ -282,30 +282,30 @@ func TestNodeThatLeftComesBackAboveWhatWasSaid(t *testing.T) {
 		synctest.Wait()
 		require.Equal(t, StateLeft, statusOf(nodes[1], "n2").Node.State)
 		joinNode(t, nodes[1], nodes[0])
-		within(t, 5*time.Second, "back", func() bool { return holdsFor(nodes[0], "n2", StateAlive) })
+		waitUntil(t, 5*time.Second, "back", func() bool { return seesState(nodes[0], "n2", StateAlive) })
 		require.Greater(t, incarnationOf(nodes[0], "n2"), uint32(20))
 	})
 }
 
 // Seeds are tried by a node that is alone, again and again; failures are logged.
-func TestSeedsAreTriedWhileANodeIsAlone(t *testing.T) {
+func TestSeedsAreRetriedWhileAlone(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		lines := new(logLines)
-		p := c.puppet("p", nil)
-		received := p.acceptState(func(s remoteState) []byte { return p.state(s.join, nil, p.self()) })
-		refusing := c.puppet("refusing", nil)
-		require.NoError(t, refusing.tr.Shutdown())
-		m := c.node("n1", func(cfg *Config) {
+		c := newTestCluster(t)
+		lines := new(logBuffer)
+		p := c.addFakePeer("p", nil)
+		received := p.servePushPulls(func(s remoteState) []byte { return p.encodePushPull(s.join, nil, p.selfEntry()) })
+		refusing := c.addFakePeer("refusing", nil)
+		require.NoError(t, refusing.transport.Shutdown())
+		m := c.addNode("n1", func(cfg *Config) {
 			cfg.LogOutput, cfg.ReconnectInterval, cfg.PushPullInterval = lines, 10*time.Second, 0
-			cfg.Seeds = []string{"127.0.0.1:no port", refusing.tr.addr.String(), p.tr.addr.String()}
+			cfg.Seeds = []string{"127.0.0.1:no port", refusing.transport.addr.String(), p.transport.addr.String()}
 		})
-		within(t, 30*time.Second, "joined", func() bool { return holdsFor(m, "p", StateAlive) })
+		waitUntil(t, 30*time.Second, "joined", func() bool { return seesState(m, "p", StateAlive) })
 		require.True(t, received()[0].join)
-		require.NotEmpty(t, lines.with("[WARN] memberlist: failed to resolve 127.0.0.1:no port: "))
-		require.NotEmpty(t, lines.with("[DEBUG] memberlist: failed to join "+refusing.tr.addr.String()+": "))
+		require.NotEmpty(t, lines.containing("[WARN] memberlist: failed to resolve 127.0.0.1:no port: "))
+		require.NotEmpty(t, lines.containing("[DEBUG] memberlist: failed to join "+refusing.transport.addr.String()+": "))
 
-		p.answerPings(m)
+		p.ackPings(m)
 		joins := func() (n int) {
 			for _, state := range received() {
 				if state.join {
@@ -321,14 +321,14 @@ func TestSeedsAreTriedWhileANodeIsAlone(t *testing.T) {
 }
 
 // If only one of two nodes speaks TLS, the one that joins is told so.
-func TestJoinerIsToldIfOnlyOneSideSpeaksTLS(t *testing.T) {
+func TestJoinReportsTLSMismatch(t *testing.T) {
 	t.Parallel()
 	ca := newTestCA(t)
 	cfg := DefaultLocalConfig()
 	cfg.Name, cfg.LogOutput = "seed", io.Discard
-	transport := ca.tlsTransport(func(c *TLSTransportConfig) { c.Name, c.TLS = "seed", ca.config("seed", loopbackName) })
+	transport := ca.tlsTransport(func(c *TLSTransportConfig) { c.Name, c.TLS = "seed", ca.config("seed", loopbackHost) })
 	cfg.Transport = transport
-	secure, plain := createOnLoopback(t, cfg), createOnLoopback(t, loopback("plain"))
+	secure, plain := createOnLoopback(t, cfg), createOnLoopback(t, loopbackConfig("plain"))
 	_, err := plain.Join([]string{transport.addr()})
 	require.ErrorContains(t, err, "it speaks TLS")
 	require.NotErrorIs(t, err, ErrLabelMismatch)
@@ -337,9 +337,9 @@ func TestJoinerIsToldIfOnlyOneSideSpeaksTLS(t *testing.T) {
 }
 
 // A node that has no room for a stream, and none for a refusal either, is not taken for one of another label.
-func TestJoinOfAnOverloadedNodeSaysNothingOfLabels(t *testing.T) {
+func TestJoinOverloadIsNotLabelMismatch(t *testing.T) {
 	t.Parallel()
-	seed, joiner := createOnLoopback(t, loopback("seed")), createOnLoopback(t, loopback("joiner"))
+	seed, joiner := createOnLoopback(t, loopbackConfig("seed")), createOnLoopback(t, loopbackConfig("joiner"))
 	seed.streams.numRejecting.Store(maxConcurrentRejections)
 	_, ok := seed.streams.inboundSlots.reserveSlot(netip.Prefix{})
 	require.True(t, ok)
@@ -354,8 +354,8 @@ func TestJoinOfAnOverloadedNodeSaysNothingOfLabels(t *testing.T) {
 }
 
 // An answer that does not come in time, or nobody who listens, says nothing of labels.
-func TestJoinErrorsThatSayNothingOfLabels(t *testing.T) {
-	joiner := createOnLoopback(t, loopback("joiner"))
+func TestJoinUnreachableIsNotLabelMismatch(t *testing.T) {
+	joiner := createOnLoopback(t, loopbackConfig("joiner"))
 	_, err := joiner.Join([]string{closedPort(t)})
 	require.Error(t, err)
 	require.NotErrorIs(t, err, ErrLabelMismatch)
@@ -382,8 +382,8 @@ func TestJoinErrorsThatSayNothingOfLabels(t *testing.T) {
 	}
 
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		joiner := c.node("joiner")
+		c := newTestCluster(t)
+		joiner := c.addNode("joiner")
 		silent := c.network.NewTransport("silent")
 		go func() { <-silent.StreamCh() }()
 		_, err := joiner.Join([]string{silent.addr.String()})
@@ -394,10 +394,10 @@ func TestJoinErrorsThatSayNothingOfLabels(t *testing.T) {
 
 // UpdateNode asks for the meta again, announces it under the next incarnation, and
 // returns when that has been sent often enough and its own event is delivered.
-func TestUpdateNodeAnnouncesTheNewMeta(t *testing.T) {
+func TestUpdateNodeAnnouncesNewMeta(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		meta, events, others := new(metaBox), new(trace), new(trace)
+		c := newTestCluster(t)
+		meta, events, others := new(metaDelegate), new(eventRecorder), new(eventRecorder)
 		nodes := c.grow(3, func(cfg *Config) {
 			switch cfg.Name {
 			case "n1":
@@ -418,7 +418,7 @@ func TestUpdateNodeAnnouncesTheNewMeta(t *testing.T) {
 		require.Equal(t, "new", string(m.LocalNode().Meta))
 		require.Empty(t, old.Meta, "the old snapshot stays as it was")
 		require.Zero(t, m.broadcasts.NumQueued(), "it has been sent as often as wanted")
-		within(t, 2*time.Second, "the others know", func() bool {
+		waitUntil(t, 2*time.Second, "the others know", func() bool {
 			return string(statusOf(nodes[1], "n1").Node.Meta) == "new" && string(statusOf(nodes[2], "n1").Node.Meta) == "new"
 		})
 		synctest.Wait()
@@ -427,9 +427,9 @@ func TestUpdateNodeAnnouncesTheNewMeta(t *testing.T) {
 }
 
 // A node that misses answers sends news less often, but not while a caller waits for that.
-func TestUpdateNodeOfAnUnhealthyNodeTakesNoLonger(t *testing.T) {
+func TestUpdateNodeIsNotThrottledWhenUnhealthy(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		nodes := c.grow(8, func(cfg *Config) { cfg.SuspicionMult = 100 })
 		c.makeUnhealthy(t, nodes[0])
 		require.NoError(t, nodes[0].UpdateNode(4*nodes[0].config.GossipInterval))
@@ -437,11 +437,11 @@ func TestUpdateNodeOfAnUnhealthyNodeTakesNoLonger(t *testing.T) {
 }
 
 // The AliveDelegate is busy with another node until after the timeout.
-func TestUpdateNodeSpreadsAfterItsTimeout(t *testing.T) {
+func TestUpdateNodeSpreadsAfterTimeout(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		meta, release := new(metaBox), make(chan struct{})
-		m := c.node("n1", func(cfg *Config) {
+		c := newTestCluster(t)
+		meta, release := new(metaDelegate), make(chan struct{})
+		m := c.addNode("n1", func(cfg *Config) {
 			cfg.Delegate = meta
 			cfg.Alive = aliveFunc(func(n *Node) error {
 				if n.Name == "slow" {
@@ -450,9 +450,9 @@ func TestUpdateNodeSpreadsAfterItsTimeout(t *testing.T) {
 				return nil
 			})
 		})
-		other := c.node("n2")
+		other := c.addNode("n2")
 		joinNode(t, other, m)
-		slow := c.puppet("slow", nil)
+		slow := c.addFakePeer("slow", nil)
 		slow.send(m, slow.alive(1).appendTo(nil))
 		synctest.Wait()
 
@@ -462,17 +462,17 @@ func TestUpdateNodeSpreadsAfterItsTimeout(t *testing.T) {
 		}
 		require.Empty(t, m.LocalNode().Meta)
 		close(release)
-		within(t, 2*time.Second, "the other node knows", func() bool { return string(statusOf(other, "n1").Node.Meta) == "newer" })
+		waitUntil(t, 2*time.Second, "the other node knows", func() bool { return string(statusOf(other, "n1").Node.Meta) == "newer" })
 	})
 }
 
 // An update that moved the node would be a conflict to nodes of v0.7.0. A
 // node that comes back after Leave may have moved.
-func TestUpdateKeepsTheAddress(t *testing.T) {
+func TestUpdateNodeKeepsAddress(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		cfg := c.config("n1")
-		a := advertise(cfg)
+		a := useAdvertisingTransport(cfg)
 		m := c.start(cfg)
 		require.Equal(t, "127.0.0.1:1", m.LocalNode().Address())
 		a.ip, a.port = []byte{10, 0, 0, 1}, 99
@@ -480,25 +480,25 @@ func TestUpdateKeepsTheAddress(t *testing.T) {
 		require.Equal(t, "127.0.0.1:1", m.LocalNode().Address())
 
 		require.NoError(t, m.Leave(time.Second))
-		p := c.puppet("p", nil)
+		p := c.addFakePeer("p", nil)
 		a.err = errors.New("no address now")
-		_, err := m.Join([]string{p.tr.addr.String()})
+		_, err := m.Join([]string{p.transport.addr.String()})
 		require.ErrorIs(t, err, a.err)
 		a.err = nil
-		_, err = m.Join([]string{p.tr.addr.String()})
+		_, err = m.Join([]string{p.transport.addr.String()})
 		require.Error(t, err, "nobody answers")
 		require.Equal(t, "10.0.0.1:99", m.LocalNode().Address())
 	})
 }
 
-func TestUpdateTimesOut(t *testing.T) {
+func TestUpdateNodeTimesOutWithoutGossip(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		// Nothing is sent, so the announcement never gets done.
-		m := c.node("n1", func(cfg *Config) { cfg.ProbeInterval, cfg.GossipInterval = 0, 0 })
-		c.puppet("p", nil).introduce(m)
+		m := c.addNode("n1", func(cfg *Config) { cfg.ProbeInterval, cfg.GossipInterval = 0, 0 })
+		c.addFakePeer("p", nil).announceTo(m)
 		var err error
-		took := duration(func() { err = m.UpdateNode(2 * time.Second) })
+		took := measureDuration(func() { err = m.UpdateNode(2 * time.Second) })
 		require.Equal(t, 2*time.Second, took)
 		require.EqualError(t, err, "timeout waiting for update broadcast")
 		require.ErrorIs(t, err, ErrTimeout)
@@ -506,21 +506,21 @@ func TestUpdateTimesOut(t *testing.T) {
 
 		ctx, cancel := context.WithCancel(t.Context())
 		time.AfterFunc(time.Second, cancel)
-		took = duration(func() { require.ErrorIs(t, m.UpdateNodeContext(ctx), context.Canceled) })
+		took = measureDuration(func() { require.ErrorIs(t, m.UpdateNodeContext(ctx), context.Canceled) })
 		require.InDelta(t, time.Second, took, float64(100*time.Millisecond))
 	})
 }
 
 // However many updates time out in a busy AliveDelegate, what remains of them is one, and it spreads.
-func TestUpdatesThatTimedOutAreMadeTogether(t *testing.T) {
+func TestUpdateNodeCoalescesTimedOutCalls(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		meta := new(metaBox)
-		var asked atomic.Int32
+		c := newTestCluster(t)
+		meta := new(metaDelegate)
+		var numCalls atomic.Int32
 		var busy atomic.Bool
 		free := make(chan struct{})
-		m := c.node("n1", func(cfg *Config) {
-			cfg.Delegate = &hooks{meta: func() []byte { asked.Add(1); return meta.NodeMeta(MetaMaxSize) }}
+		m := c.addNode("n1", func(cfg *Config) {
+			cfg.Delegate = &hookDelegate{meta: func() []byte { numCalls.Add(1); return meta.NodeMeta(MetaMaxSize) }}
 			cfg.Alive = aliveFunc(func(*Node) error {
 				if busy.Load() {
 					<-free
@@ -528,13 +528,13 @@ func TestUpdatesThatTimedOutAreMadeTogether(t *testing.T) {
 				return nil
 			})
 		})
-		other := c.node("n2")
+		other := c.addNode("n2")
 		joinNode(t, other, m)
 		busy.Store(true)
-		c.puppet("p", nil).send(m, aliveOf("p", 1).appendTo(nil))
+		c.addFakePeer("p", nil).send(m, aliveOf("p", 1).appendTo(nil))
 		synctest.Wait()
 		const updates = 20
-		asked.Store(0)
+		numCalls.Store(0)
 		for range updates {
 			require.ErrorIs(t, m.UpdateNode(time.Second), ErrTimeout)
 		}
@@ -543,13 +543,13 @@ func TestUpdatesThatTimedOutAreMadeTogether(t *testing.T) {
 		close(free)
 		synctest.Wait()
 		require.Equal(t, "last", string(m.LocalNode().Meta))
-		require.LessOrEqual(t, asked.Load(), int32(updates+1+2))
-		within(t, 10*time.Second, "the newest metadata", func() bool { return string(statusOf(other, "n1").Node.Meta) == "last" })
+		require.LessOrEqual(t, numCalls.Load(), int32(updates+1+2))
+		waitUntil(t, 10*time.Second, "the newest metadata", func() bool { return string(statusOf(other, "n1").Node.Meta) == "last" })
 	})
 }
 
-// addresses are where the nodes are reached.
-func addresses(nodes ...*Memberlist) []string {
+// advertisedAddrs are where the nodes are reached.
+func advertisedAddrs(nodes ...*Memberlist) []string {
 	list := make([]string, len(nodes))
 	for i, m := range nodes {
 		list[i] = m.LocalNode().Address()
@@ -559,13 +559,13 @@ func addresses(nodes ...*Memberlist) []string {
 
 // Two clusters that never met become one, if the seeds name nodes of both, within two
 // intervals.
-func TestIslandsThatNeverMetBecomeOneCluster(t *testing.T) {
+func TestSeedsMergeSeparateClusters(t *testing.T) {
 	for _, off := range []bool{false, true} {
-		bubble(t, func(t *testing.T) {
-			c := newMesh(t)
+		runBubble(t, func(t *testing.T) {
+			c := newTestCluster(t)
 			seeds := []string{"127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:5", "127.0.0.1:6"}
 			for i := range 8 {
-				m := c.node(fmt.Sprint("n", i+1), func(cfg *Config) {
+				m := c.addNode(fmt.Sprint("n", i+1), func(cfg *Config) {
 					cfg.Seeds = seeds
 					if off {
 						cfg.RejoinInterval = 0
@@ -580,44 +580,44 @@ func TestIslandsThatNeverMetBecomeOneCluster(t *testing.T) {
 				require.Equal(t, 4, c.nodes[0].NumMembers())
 				return
 			}
-			within(t, 2*c.nodes[0].config.RejoinInterval, "one cluster", func() bool { return whole(c.nodes) })
+			waitUntil(t, 2*c.nodes[0].config.RejoinInterval, "one cluster", func() bool { return allSeeAllAlive(c.nodes) })
 		})
 	}
 }
 
 // Nodes whose SeedSource has wrong addresses at a cold start find each other within two
 // intervals of its having the right ones. Nobody calls Join.
-func TestColdStartWithStaleSeedsEndsInOneCluster(t *testing.T) {
+func TestSeedsRecoverFromStaleColdStart(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		gone := c.puppet("gone", nil)
-		require.NoError(t, gone.tr.Shutdown())
+		c := newTestCluster(t)
+		gone := c.addFakePeer("gone", nil)
+		require.NoError(t, gone.transport.Shutdown())
 		c.network.NewTransport("swallows") // accepts nothing
 		var right atomic.Bool
 		source := func(context.Context) ([]string, error) {
 			if right.Load() {
-				return addresses(c.nodes...), nil
+				return advertisedAddrs(c.nodes...), nil
 			}
-			return []string{gone.tr.addr.String(), "swallows/127.0.0.1:2", "127.0.0.1:2", "127.0.0.1:99"}, nil
+			return []string{gone.transport.addr.String(), "swallows/127.0.0.1:2", "127.0.0.1:2", "127.0.0.1:99"}, nil
 		}
 		for i := range 5 {
-			c.node(fmt.Sprint("n", i+1), func(cfg *Config) { cfg.SeedSource = source })
+			c.addNode(fmt.Sprint("n", i+1), func(cfg *Config) { cfg.SeedSource = source })
 		}
 		time.Sleep(10 * time.Minute)
 		require.Less(t, c.nodes[4].NumMembers(), 5)
 		right.Store(true)
-		within(t, time.Minute, "one cluster", func() bool { return whole(c.nodes) })
+		waitUntil(t, time.Minute, "one cluster", func() bool { return allSeeAllAlive(c.nodes) })
 	})
 }
 
 // The seed of a node starts some seconds later, or its name is not known yet. A node that is alone tries again soon.
 // Before its seeds could be looked up, it does not settle for half a minute.
-func TestSeedThatComesLaterIsFoundSoon(t *testing.T) {
+func TestSeedsStartingLateAreFoundQuickly(t *testing.T) {
 	for _, seed := range []string{"127.0.0.1:2", "later.example.com:2", "never.example.com:2"} {
-		bubble(t, func(t *testing.T) {
-			c := newMesh(t)
+		runBubble(t, func(t *testing.T) {
+			c := newTestCluster(t)
 			var known atomic.Bool
-			m := c.node("early", func(cfg *Config) { cfg.Seeds = []string{seed} })
+			m := c.addNode("early", func(cfg *Config) { cfg.Seeds = []string{seed} })
 			m.engine.step(func(*core, instant) {
 				m.joiner.resolver.systemIPs = func(_ context.Context, _, host string) ([]netip.Addr, error) {
 					if host != "later.example.com" || !known.Load() {
@@ -635,25 +635,25 @@ func TestSeedThatComesLaterIsFoundSoon(t *testing.T) {
 				require.True(t, m.Settled())
 				return
 			}
-			later := c.node("late")
+			later := c.addNode("late")
 			require.Equal(t, "127.0.0.1:2", later.LocalNode().Address())
 			known.Store(true)
-			within(t, 5*time.Second, "one cluster", func() bool { return whole(c.nodes) })
+			waitUntil(t, 5*time.Second, "one cluster", func() bool { return allSeeAllAlive(c.nodes) })
 		})
 	}
 }
 
 // Name servers that drop TCP, which many networks let them do, keep neither the seeds that they
 // know nor others from being contacted.
-func TestSilentNameServerHoldsUpNoSeed(t *testing.T) {
+func TestSeedsAreNotBlockedByUnresponsiveDNS(t *testing.T) {
 	for _, preset := range []func() *Config{DefaultLANConfig, DefaultWANConfig} {
-		bubble(t, func(t *testing.T) {
-			c := newMesh(t)
-			known, named := c.node("known"), c.node("named")
+		runBubble(t, func(t *testing.T) {
+			c := newTestCluster(t)
+			known, named := c.addNode("known"), c.addNode("named")
 			times := preset()
-			m := c.node("n1", func(cfg *Config) {
+			m := c.addNode("n1", func(cfg *Config) {
 				cfg.RejoinInterval, cfg.TCPTimeout = times.RejoinInterval, times.TCPTimeout
-				cfg.DNSConfigPath = resolvConf(t, "192.0.2.1")
+				cfg.DNSConfigPath = writeResolvConf(t, "192.0.2.1")
 				cfg.Seeds = []string{"_gossip._tcp.example.com", known.LocalNode().Address()}
 			})
 			m.engine.step(func(*core, instant) {
@@ -676,18 +676,18 @@ func TestSilentNameServerHoldsUpNoSeed(t *testing.T) {
 					return []netip.Addr{netip.MustParseAddr("127.0.0.1")}, nil
 				}
 			})
-			within(t, 2*times.RejoinInterval, "one cluster", func() bool { return whole(c.nodes) })
+			waitUntil(t, 2*times.RejoinInterval, "one cluster", func() bool { return allSeeAllAlive(c.nodes) })
 		})
 	}
 }
 
 // Names whose servers do not answer take turns with others, wherever they are in the list.
-func TestManyUnresolvableSeedsHoldUpNoOther(t *testing.T) {
+func TestSeedsAreNotStarvedByUnresolvableNames(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		other := c.node("n1")
+		c := newTestCluster(t)
+		other := c.addNode("n1")
 		_, port, _ := net.SplitHostPort(other.LocalNode().Address())
-		m := c.node("n2", func(cfg *Config) {
+		m := c.addNode("n2", func(cfg *Config) {
 			for i := range 60 {
 				cfg.Seeds = append(cfg.Seeds, fmt.Sprintf("gone%d.example.com", i))
 			}
@@ -702,19 +702,19 @@ func TestManyUnresolvableSeedsHoldUpNoOther(t *testing.T) {
 				return nil, ctx.Err()
 			}
 		})
-		within(t, time.Hour, "one cluster", func() bool { return whole(c.nodes) })
+		waitUntil(t, time.Hour, "one cluster", func() bool { return allSeeAllAlive(c.nodes) })
 	})
 }
 
 // A SeedSource may return anything, each time other entries. Some of them are looked at.
-func TestHugeSeedSourceIsBounded(t *testing.T) {
+func TestSeedsPerRoundAreBounded(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		var asked, looked atomic.Int64
-		m := c.node("n1", func(cfg *Config) {
+		c := newTestCluster(t)
+		var numCalls, numLookups atomic.Int64
+		m := c.addNode("n1", func(cfg *Config) {
 			cfg.DNSConfigPath = ""
 			cfg.SeedSource = func(context.Context) ([]string, error) {
-				round := asked.Add(1)
+				round := numCalls.Add(1)
 				entries := make([]string, 2*maxSeedsPerRound)
 				for i := range entries {
 					entries[i] = fmt.Sprintf("host%d.round%d.example.com", i, round)
@@ -724,29 +724,29 @@ func TestHugeSeedSourceIsBounded(t *testing.T) {
 		})
 		m.engine.step(func(*core, instant) {
 			m.joiner.resolver.systemIPs = func(context.Context, string, string) ([]netip.Addr, error) {
-				looked.Add(1)
+				numLookups.Add(1)
 				return nil, errors.New("no such host")
 			}
 		})
 		time.Sleep(100 * time.Second)
-		require.InDelta(t, 8, asked.Load(), 1)
-		require.LessOrEqual(t, looked.Load(), asked.Load()*maxSeedsPerRound)
+		require.InDelta(t, 8, numCalls.Load(), 1)
+		require.LessOrEqual(t, numLookups.Load(), numCalls.Load()*maxSeedsPerRound)
 	})
 }
 
 // Where all seeds are known nothing is sent and no stream is opened, however they are
 // written. Nodes that died are not known.
-func TestKnownSeedsAreLeftInPeace(t *testing.T) {
+func TestSeedsAlreadyKnownAreNotContacted(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		var looked atomic.Int64
-		p, accuser := c.puppet("p", nil), c.puppet("witness", nil)
-		m := c.node("n1", quiet, func(cfg *Config) {
+		c := newTestCluster(t)
+		var numLookups atomic.Int64
+		p, accuser := c.addFakePeer("p", nil), c.addFakePeer("witness", nil)
+		m := c.addNode("n1", noBackgroundWork, func(cfg *Config) {
 			cfg.RejoinInterval, cfg.ProbeInterval = 10*time.Second, 0
 			cfg.SeedSource = func(context.Context) ([]string, error) {
-				looked.Add(1)
+				numLookups.Add(1)
 				return []string{
-					p.tr.addr.String(), "[::ffff:127.0.0.1]:1", "p/127.0.0.1:77", // p, at any address
+					p.transport.addr.String(), "[::ffff:127.0.0.1]:1", "p/127.0.0.1:77", // p, at any address
 					cfg.Transport.(*MockTransport).addr.String(), "n1/127.0.0.1:78", // this node
 					"seeds.example.com:1",
 				}, nil
@@ -756,17 +756,17 @@ func TestKnownSeedsAreLeftInPeace(t *testing.T) {
 			return []netip.Addr{netip.MustParseAddr("::ffff:127.0.0.1"), netip.MustParseAddr("127.0.0.1")}, nil
 		}
 		var streams atomic.Int64
-		for _, p := range []*puppet{p, accuser} {
-			p.accept(func(net.Conn) { streams.Add(1) })
-			p.introduce(m)
+		for _, p := range []*fakePeer{p, accuser} {
+			p.serveStreams(func(net.Conn) { streams.Add(1) })
+			p.announceTo(m)
 		}
 		time.Sleep(time.Minute)
-		p.forget()
-		before := looked.Load()
+		p.clearReceived()
+		before := numLookups.Load()
 		time.Sleep(10 * time.Minute)
-		require.InDelta(t, 60, looked.Load()-before, 5)
+		require.InDelta(t, 60, numLookups.Load()-before, 5)
 		require.Zero(t, streams.Load())
-		require.Empty(t, p.got)
+		require.Empty(t, p.messages)
 
 		p.send(m, (&dead{Incarnation: 1, Node: borrow("p"), From: borrow("witness")}).appendTo(nil))
 		time.Sleep(time.Minute)
@@ -776,14 +776,14 @@ func TestKnownSeedsAreLeftInPeace(t *testing.T) {
 
 // A SeedSource that hangs keeps no fixed seed from being contacted, in the first round and in later ones. If it ignores
 // its context, it is not called again.
-func TestHangingSeedSourceHoldsUpNoSeed(t *testing.T) {
+func TestSeedsAreNotBlockedByHangingSeedSource(t *testing.T) {
 	for _, ignoring := range []bool{false, true} {
 		t.Run(fmt.Sprint("ignoring its context ", ignoring), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				c := newMesh(t)
-				c.node("n1", noPushPull)
+				c := newTestCluster(t)
+				c.addNode("n1", noPushPull)
 				var calls atomic.Int64
-				m := c.node("n2", noPushPull, func(cfg *Config) {
+				m := c.addNode("n2", noPushPull, func(cfg *Config) {
 					cfg.Seeds = []string{"127.0.0.1:1", "127.0.0.1:3"}
 					cfg.SeedSource = func(ctx context.Context) ([]string, error) {
 						calls.Add(1)
@@ -794,10 +794,10 @@ func TestHangingSeedSourceHoldsUpNoSeed(t *testing.T) {
 						return nil, ctx.Err()
 					}
 				})
-				within(t, 2*time.Second, "n1 is found", func() bool { return whole(c.nodes) })
+				waitUntil(t, 2*time.Second, "n1 is found", func() bool { return allSeeAllAlive(c.nodes) })
 				time.Sleep(5 * m.config.RejoinInterval)
-				c.node("n3", noPushPull)
-				within(t, 3*m.config.RejoinInterval, "n3 is found", func() bool { return whole(c.nodes) })
+				c.addNode("n3", noPushPull)
+				waitUntil(t, 3*m.config.RejoinInterval, "n3 is found", func() bool { return allSeeAllAlive(c.nodes) })
 				require.Equal(t, ignoring, calls.Load() == 1)
 			})
 		})
@@ -805,18 +805,18 @@ func TestHangingSeedSourceHoldsUpNoSeed(t *testing.T) {
 }
 
 // An environment variable that is empty, split by commas, is one empty entry. It counts as no seeds.
-func TestEmptyEntryIsNoSeed(t *testing.T) {
+func TestSeedsIgnoreEmptyEntry(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		lines := new(logLines)
-		m := newMesh(t).node("n1", func(cfg *Config) { cfg.Seeds, cfg.LogOutput = []string{""}, lines })
+		lines := new(logBuffer)
+		m := newTestCluster(t).addNode("n1", func(cfg *Config) { cfg.Seeds, cfg.LogOutput = []string{""}, lines })
 		require.False(t, m.config.hasSeeds())
 		time.Sleep(time.Minute)
-		require.Empty(t, lines.with("none of the seeds answers"))
+		require.Empty(t, lines.containing("none of the seeds answers"))
 	})
 }
 
-// reachAt gives an endpoint of the network another address.
-func (c *mesh) reachAt(addr string, endpoint Transport) {
+// addAddress gives an endpoint of the network another address.
+func (c *testCluster) addAddress(addr string, endpoint Transport) {
 	c.network.mu.Lock()
 	defer c.network.mu.Unlock()
 	c.network.byAddr[addr] = endpoint.(*MockTransport)
@@ -824,24 +824,24 @@ func (c *mesh) reachAt(addr string, endpoint Transport) {
 
 // However many seeds swallow packets, a new node is in within twice TCPTimeout. It does not matter whether the
 // seeds are entries, the addresses of a name, or in the peers file.
-func TestSeedsThatSwallowPacketsHoldUpNobody(t *testing.T) {
+func TestSeedsUnresponsiveDoNotDelayJoin(t *testing.T) {
 	t.Parallel()
 	for _, stale := range []int{50, 200, 2000} {
 		for _, kind := range []string{"entries", "a name", "peers"} {
-			bubble(t, func(t *testing.T) {
-				c := newMesh(t)
-				other := c.node("there")
+			runBubble(t, func(t *testing.T) {
+				c := newTestCluster(t)
+				other := c.addNode("there")
 				good := netip.MustParseAddrPort("10.1.0.1:7946")
-				c.reachAt(good.String(), other.config.Transport)
+				c.addAddress(good.String(), other.config.Transport)
 				ips, peers := []netip.Addr{good.Addr()}, []savedPeer{{name: "there", addr: good}}
 				entries := []string{good.String()}
-				hole := c.network.NewTransport("hole")
+				blackHole := c.network.NewTransport("hole")
 				for i := range stale {
 					at := netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, byte(i / 250), byte(i % 250)}), 7946)
-					c.reachAt(at.String(), hole)
+					c.addAddress(at.String(), blackHole)
 					ips, peers, entries = append(ips, at.Addr()), append(peers, savedPeer{name: fmt.Sprint("gone", i), addr: at}), append(entries, at.String())
 				}
-				m := c.node("new", func(cfg *Config) {
+				m := c.addNode("new", func(cfg *Config) {
 					switch kind {
 					case "entries":
 						cfg.Seeds = entries
@@ -856,14 +856,14 @@ func TestSeedsThatSwallowPacketsHoldUpNobody(t *testing.T) {
 				m.engine.step(func(*core, instant) {
 					m.joiner.resolver.systemIPs = func(context.Context, string, string) ([]netip.Addr, error) { return ips, nil }
 				})
-				within(t, 2*m.config.TCPTimeout, fmt.Sprint("in, with ", kind), func() bool { return m.NumMembers() == 2 })
+				waitUntil(t, 2*m.config.TCPTimeout, fmt.Sprint("in, with ", kind), func() bool { return m.NumMembers() == 2 })
 			})
 		}
 	}
 }
 
-// exchangesOf returns how many full exchanges the nodes have begun.
-func exchangesOf(nodes ...*Memberlist) (sum float64) {
+// totalPushPulls returns how many full exchanges the nodes have begun.
+func totalPushPulls(nodes ...*Memberlist) (sum float64) {
 	for _, m := range nodes {
 		for _, v := range m.Metrics() {
 			if v.Name == "memberlist_push_pull_connections_total" {
@@ -876,9 +876,9 @@ func exchangesOf(nodes ...*Memberlist) (sum float64) {
 
 // The seeds have a second address for each member. It leads to an exchange once, and again when somebody else
 // is there.
-func TestSecondAddressesOfMembersAreRemembered(t *testing.T) {
+func TestSeedsRememberSecondaryMemberAddresses(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		second := func(i int) string { return fmt.Sprintf("10.0.0.%d:7946", i) }
 		seeds := func(cfg *Config) {
 			cfg.PushPullInterval = 0
@@ -887,116 +887,116 @@ func TestSecondAddressesOfMembersAreRemembered(t *testing.T) {
 			}
 		}
 		for i := range 8 {
-			m := c.node(fmt.Sprint("n", i), seeds)
-			c.reachAt(second(i), m.config.Transport)
+			m := c.addNode(fmt.Sprint("n", i), seeds)
+			c.addAddress(second(i), m.config.Transport)
 		}
-		within(t, time.Minute, "one cluster", func() bool { return whole(c.nodes) })
+		waitUntil(t, time.Minute, "one cluster", func() bool { return allSeeAllAlive(c.nodes) })
 		time.Sleep(5 * c.nodes[0].config.RejoinInterval)
-		before := exchangesOf(c.nodes...)
+		before := totalPushPulls(c.nodes...)
 		time.Sleep(20 * c.nodes[0].config.RejoinInterval)
-		require.Equal(t, before, exchangesOf(c.nodes...))
+		require.Equal(t, before, totalPushPulls(c.nodes...))
 
 		require.NoError(t, c.nodes[7].Shutdown())
 		rest := c.nodes[:7]
-		within(t, time.Minute, "one is dead", func() bool { return rest[0].NumMembers() == 7 })
-		other := c.node("another", noPushPull)
-		c.reachAt(second(7), other.config.Transport)
-		within(t, 2*rest[0].config.RejoinInterval, "its successor is in", func() bool { return other.NumMembers() == 8 })
+		waitUntil(t, time.Minute, "one is dead", func() bool { return rest[0].NumMembers() == 7 })
+		other := c.addNode("another", noPushPull)
+		c.addAddress(second(7), other.config.Transport)
+		waitUntil(t, 2*rest[0].config.RejoinInterval, "its successor is in", func() bool { return other.NumMembers() == 8 })
 	})
 }
 
 // A seed is the former address of a member that has moved. Who is there now is found, although the member lives.
-func TestFormerAddressOfAMemberLeadsToItsSuccessor(t *testing.T) {
+func TestSeedsFindNewNodeAtFormerMemberAddress(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m := c.node("n1", noPushPull, func(cfg *Config) { cfg.Seeds = []string{"127.0.0.1:2"} })
-		moves := c.node("n2", noPushPull)
-		within(t, time.Minute, "they know each other", func() bool { return whole(c.nodes) })
-		require.NoError(t, moves.Shutdown())
-		joinNode(t, c.node("n2", noPushPull), m)
+		c := newTestCluster(t)
+		m := c.addNode("n1", noPushPull, func(cfg *Config) { cfg.Seeds = []string{"127.0.0.1:2"} })
+		mover := c.addNode("n2", noPushPull)
+		waitUntil(t, time.Minute, "they know each other", func() bool { return allSeeAllAlive(c.nodes) })
+		require.NoError(t, mover.Shutdown())
+		joinNode(t, c.addNode("n2", noPushPull), m)
 		time.Sleep(5 * m.config.RejoinInterval)
-		other := c.node("n3", noPushPull)
-		c.reachAt("127.0.0.1:2", other.config.Transport)
-		within(t, 2*m.config.RejoinInterval, "its successor is in", func() bool { return other.NumMembers() == 3 })
+		other := c.addNode("n3", noPushPull)
+		c.addAddress("127.0.0.1:2", other.config.Transport)
+		waitUntil(t, 2*m.config.RejoinInterval, "its successor is in", func() bool { return other.NumMembers() == 3 })
 	})
 }
 
 // The only seed is a virtual address. It passes from a member, which lives, to a new node that knows nobody.
-func TestVirtualAddressLeadsToANewNode(t *testing.T) {
+func TestSeedsFindNewNodeAtVirtualAddress(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		virtual := func(cfg *Config) { cfg.PushPullInterval, cfg.Seeds = 0, []string{"10.0.0.1:7946"} }
-		first := c.node("n1", noPushPull)
-		c.reachAt("10.0.0.1:7946", first.config.Transport)
-		m := c.node("n2", virtual)
-		within(t, time.Minute, "they know each other", func() bool { return whole(c.nodes) })
+		first := c.addNode("n1", noPushPull)
+		c.addAddress("10.0.0.1:7946", first.config.Transport)
+		m := c.addNode("n2", virtual)
+		waitUntil(t, time.Minute, "they know each other", func() bool { return allSeeAllAlive(c.nodes) })
 		time.Sleep(20 * m.config.RejoinInterval)
-		other := c.node("n3", noPushPull)
-		c.reachAt("10.0.0.1:7946", other.config.Transport)
-		within(t, 2*m.config.RejoinInterval, "it is in", func() bool { return whole(c.nodes) })
+		other := c.addNode("n3", noPushPull)
+		c.addAddress("10.0.0.1:7946", other.config.Transport)
+		waitUntil(t, 2*m.config.RejoinInterval, "it is in", func() bool { return allSeeAllAlive(c.nodes) })
 	})
 }
 
 // So it does if there is a load balancer as well, which is left alone since it leads to a known member each time.
-func TestLoadBalancerDelaysNoOtherSeed(t *testing.T) {
+func TestSeedsAreNotDelayedByLoadBalancerBackoff(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		members := c.grow(4, noPushPull, func(cfg *Config) { cfg.Seeds = []string{"10.0.0.1:7946", "10.0.0.2:7946"} })
-		c.reachAt("10.0.0.1:7946", members[0].config.Transport)
+		c.addAddress("10.0.0.1:7946", members[0].config.Transport)
 		for i := range 40 {
-			c.reachAt("10.0.0.2:7946", members[i%4].config.Transport)
+			c.addAddress("10.0.0.2:7946", members[i%4].config.Transport)
 			time.Sleep(members[0].config.RejoinInterval)
 		}
-		other := c.node("other", noPushPull)
-		c.reachAt("10.0.0.1:7946", other.config.Transport)
-		within(t, 2*members[0].config.RejoinInterval, "it is in", func() bool { return whole(c.nodes) })
+		other := c.addNode("other", noPushPull)
+		c.addAddress("10.0.0.1:7946", other.config.Transport)
+		waitUntil(t, 2*members[0].config.RejoinInterval, "it is in", func() bool { return allSeeAllAlive(c.nodes) })
 	})
 }
 
 // So it does if the address passed from member to member before, and stayed with each for a while.
-func TestAddressThatMovedOftenLeadsToANewNode(t *testing.T) {
+func TestSeedsFindNewNodeAtOftenMovedAddress(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		members := c.grow(4, noPushPull, func(cfg *Config) { cfg.Seeds = []string{"10.0.0.1:7946"} })
 		for i := range 12 {
-			c.reachAt("10.0.0.1:7946", members[i%4].config.Transport)
+			c.addAddress("10.0.0.1:7946", members[i%4].config.Transport)
 			time.Sleep(10 * members[0].config.RejoinInterval)
 		}
-		other := c.node("other", noPushPull)
-		c.reachAt("10.0.0.1:7946", other.config.Transport)
-		within(t, 2*members[0].config.RejoinInterval, "it is in", func() bool { return whole(c.nodes) })
+		other := c.addNode("other", noPushPull)
+		c.addAddress("10.0.0.1:7946", other.config.Transport)
+		waitUntil(t, 2*members[0].config.RejoinInterval, "it is in", func() bool { return allSeeAllAlive(c.nodes) })
 	})
 }
 
 // The seed is a load balancer. When all know each other, nobody asks there in each round.
-func TestLoadBalancerIsLeftAloneWhenAllAreKnown(t *testing.T) {
+func TestSeedsBackOffFromLoadBalancer(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		seed := func(cfg *Config) {
 			cfg.Seeds, cfg.PushPullInterval, cfg.RejoinInterval = []string{"10.0.0.1:7946"}, 0, time.Second
 		}
 		for i := range 8 {
-			c.node(fmt.Sprint("n", i), seed)
+			c.addNode(fmt.Sprint("n", i), seed)
 		}
 		pass := func(d time.Duration) {
 			for i := range int(d / (100 * time.Millisecond)) {
-				c.reachAt("10.0.0.1:7946", c.nodes[i*5%8].config.Transport)
+				c.addAddress("10.0.0.1:7946", c.nodes[i*5%8].config.Transport)
 				time.Sleep(100 * time.Millisecond)
 			}
 		}
 		pass(30 * time.Second)
-		require.True(t, whole(c.nodes))
-		before := exchangesOf(c.nodes...)
+		require.True(t, allSeeAllAlive(c.nodes))
+		before := totalPushPulls(c.nodes...)
 		pass(100 * time.Second)
-		require.LessOrEqual(t, exchangesOf(c.nodes...)-before, 16.0)
+		require.LessOrEqual(t, totalPushPulls(c.nodes...)-before, 16.0)
 	})
 }
 
 // A SeedSource may return all members, as the API of a platform does. That costs no list of the members for each.
-func TestSeedsThatAreAllMembersCostLittle(t *testing.T) {
+func TestSeedsListMembersOncePerRound(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		const members = 3000
-		m := newMesh(t).node("n1", still)
+		m := newTestCluster(t).addNode("n1", noPeriodicTasks)
 		at := func(i int) netip.AddrPort {
 			return netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)}), 7946)
 		}
@@ -1018,29 +1018,29 @@ func TestSeedsThatAreAllMembersCostLittle(t *testing.T) {
 
 // An address that leads to another node each time joins parts that never met, although each of them knows
 // somebody who was there.
-func TestAddressOfALoadBalancerIsNotRemembered(t *testing.T) {
+func TestSeedsMergeClustersBehindLoadBalancer(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		for i := range 6 {
-			m := c.node(fmt.Sprint("n", i), func(cfg *Config) { cfg.Seeds = []string{"10.0.0.1:7946"} })
+			m := c.addNode(fmt.Sprint("n", i), func(cfg *Config) { cfg.Seeds = []string{"10.0.0.1:7946"} })
 			if i%3 > 0 {
 				joinNode(t, m, c.nodes[i/3*3])
 			}
 		}
-		for i := 0; !whole(c.nodes); i++ {
+		for i := 0; !allSeeAllAlive(c.nodes); i++ {
 			require.Less(t, i, 600)
-			c.reachAt("10.0.0.1:7946", c.nodes[i%6].config.Transport)
+			c.addAddress("10.0.0.1:7946", c.nodes[i%6].config.Transport)
 			time.Sleep(time.Second)
 		}
 	})
 }
 
 // Shutdown ends the context of a SeedSource that is at work.
-func TestShutdownEndsTheSeedSource(t *testing.T) {
+func TestShutdownCancelsSeedSource(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		entered := make(chan struct{})
-		m := c.node("n1", func(cfg *Config) {
+		m := c.addNode("n1", func(cfg *Config) {
 			cfg.SeedSource = func(ctx context.Context) ([]string, error) {
 				close(entered)
 				<-ctx.Done()
@@ -1048,18 +1048,18 @@ func TestShutdownEndsTheSeedSource(t *testing.T) {
 			}
 		})
 		<-entered
-		require.Zero(t, duration(func() { require.NoError(t, m.Shutdown()) }))
+		require.Zero(t, measureDuration(func() { require.NoError(t, m.Shutdown()) }))
 		synctest.Wait()
 		require.Empty(t, bubbleGoroutines())
 	})
 }
 
 // A node on all interfaces is not its own seed, by whatever address of the machine.
-func TestSeedsThatNameTheNodeItselfAreKnown(t *testing.T) {
+func TestSeedsRecognizeLocalAddresses(t *testing.T) {
 	for _, bind := range []string{"127.0.0.1", "0.0.0.0"} {
 		cfg := DefaultLocalConfig()
 		cfg.BindAddr, cfg.BindPort, cfg.AdvertiseAddr = bind, 0, "192.0.2.1"
-		cfg.LogOutput = new(logLines)
+		cfg.LogOutput = new(logBuffer)
 		m, err := Create(cfg)
 		require.NoError(t, err)
 		port := fmt.Sprint(cfg.BindPort)

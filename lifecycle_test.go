@@ -20,7 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestCrewJoinsItsGoroutines(t *testing.T) {
+func TestTaskGroupWaitsForGoroutines(t *testing.T) {
 	c := newTaskGroup()
 	release := make(chan struct{})
 	ended := make(chan struct{})
@@ -40,13 +40,13 @@ func TestCrewJoinsItsGoroutines(t *testing.T) {
 }
 
 // User code that does not return does not hold up Shutdown for ever.
-func TestCrewDoesNotWaitForEver(t *testing.T) {
+func TestTaskGroupWaitIsBounded(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTaskGroup()
 		release := make(chan struct{})
 		c.start(func() { <-release })
 		c.close()
-		require.Equal(t, callbackGraceTimeout, duration(c.wait))
+		require.Equal(t, callbackGraceTimeout, measureDuration(c.wait))
 		close(release)
 		waitForAll(c)
 	})
@@ -54,11 +54,11 @@ func TestCrewDoesNotWaitForEver(t *testing.T) {
 
 // ---- queues
 
-func TestLaneServesInOrderAndOneAtATime(t *testing.T) {
+func TestLaneServesSeriallyInOrder(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTaskGroup()
 		var got []int
-		l := queueOf(c, 1000, func(i int) {
+		l := newTestLane(c, 1000, func(i int) {
 			time.Sleep(time.Millisecond)
 			got = append(got, i) // the race detector would see a second one
 		})
@@ -85,19 +85,19 @@ func waitForAll(c *taskGroup) {
 	c.running.Wait()
 }
 
-// queueOf is a queue for a number of items of any size.
-func queueOf[T any](c *taskGroup, limit int, serve func(T)) *lane[T] {
+// newTestLane is a queue for a number of items of any size.
+func newTestLane[T any](c *taskGroup, limit int, serve func(T)) *lane[T] {
 	return newLane(c, &Config{HandoffQueueDepth: limit, UDPBufferSize: 1}, func(T) int { return 0 }, serve)
 }
 
 // What does not fit is dropped and counted: the one that is being served counts
 // as waiting.
-func TestLaneIsBounded(t *testing.T) {
+func TestLaneIsBoundedInItems(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTaskGroup()
 		release := make(chan struct{})
 		served := 0
-		l := queueOf(c, 3, func(int) {
+		l := newTestLane(c, 3, func(int) {
 			<-release
 			served++
 		})
@@ -118,12 +118,12 @@ func TestLaneIsBounded(t *testing.T) {
 	})
 }
 
-func TestClosedLaneDropsAndRefusesSilently(t *testing.T) {
+func TestLaneDiscardsSilentlyAfterClose(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTaskGroup()
 		release := make(chan struct{})
 		served := 0
-		l := queueOf(c, 10, func(int) {
+		l := newTestLane(c, 10, func(int) {
 			<-release
 			served++
 		})
@@ -143,13 +143,13 @@ func TestClosedLaneDropsAndRefusesSilently(t *testing.T) {
 }
 
 // Nothing is lost or served twice when many put at once.
-func TestLaneUnderConcurrentUse(t *testing.T) {
+func TestLaneServesConcurrentPutsExactlyOnce(t *testing.T) {
 	c := newTaskGroup()
 	var mu sync.Mutex
 	count := map[string]int{}
 	done := make(chan struct{})
 	const workers, each = 8, 500
-	l := queueOf(c, workers*each, func(s string) {
+	l := newTestLane(c, workers*each, func(s string) {
 		mu.Lock()
 		defer mu.Unlock()
 		count[s]++
@@ -176,7 +176,7 @@ func TestLaneIsBoundedInBytes(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTaskGroup()
 		hold := make(chan struct{})
-		l := queueOf(c, 100, func(int) { <-hold })
+		l := newTestLane(c, 100, func(int) { <-hold })
 		l.maxBytes, l.size = 10, func(i int) int { return i }
 		require.Equal(t, []bool{true, true, false}, []bool{l.put(4), l.put(5), l.put(2)})
 		synctest.Wait()
@@ -193,31 +193,31 @@ func TestLaneIsBoundedInBytes(t *testing.T) {
 	})
 }
 
-// servicesAlone returns the services of a node that has been introduced, but has no other parts.
-func servicesAlone(cfg *Config) nodeDeps {
+// newStandaloneDeps returns the services of a node that has been introduced, but has no other parts.
+func newStandaloneDeps(cfg *Config) nodeDeps {
 	s := newNodeDeps(cfg, newLogger(cfg))
 	close(s.lifecycle.started)
 	return s
 }
 
 // If a context ends that its owner gave a cause, the error of a method says both how it ended and the cause.
-func TestErrorsHaveTheCauseOfAContext(t *testing.T) {
+func TestContextCauseIsWrappedInErrors(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m := c.node("n1", func(cfg *Config) {
+		c := newTestCluster(t)
+		m := c.addNode("n1", func(cfg *Config) {
 			cfg.ProbeInterval, cfg.GossipInterval, cfg.TCPTimeout = 0, 0, time.Hour // so that no update is ever sent
 		})
 		m.joiner.resolver.systemIPs = func(ctx context.Context, _, _ string) ([]netip.Addr, error) { <-ctx.Done(); return nil, ctx.Err() }
-		member, silent, deaf := c.puppet("member", nil), c.puppet("silent", nil), c.puppet("deaf", nil)
-		member.introduce(m)
-		silent.accept(func(net.Conn) { <-t.Context().Done() })
+		member, unresponsive, notAccepting := c.addFakePeer("member", nil), c.addFakePeer("silent", nil), c.addFakePeer("deaf", nil)
+		member.announceTo(m)
+		unresponsive.serveStreams(func(net.Conn) { <-t.Context().Done() })
 		join := func(entry string) func(context.Context) error {
 			return func(ctx context.Context) error { _, err := m.JoinContext(ctx, []string{entry}); return err }
 		}
-		errMine := errors.New("the program has other plans")
+		errCause := errors.New("the program has other plans")
 		for name, call := range map[string]func(context.Context) error{
-			"connecting":  join(deaf.tr.addr.String()),
-			"exchanging":  join(silent.tr.addr.String()),
+			"connecting":  join(notAccepting.transport.addr.String()),
+			"exchanging":  join(unresponsive.transport.addr.String()),
 			"resolving":   join("seed.test"),
 			"UpdateNode":  m.UpdateNodeContext,
 			"WaitSettled": func(ctx context.Context) error { return m.WaitSettled(ctx, SettleOptions{MinMembers: 9}) },
@@ -229,17 +229,17 @@ func TestErrorsHaveTheCauseOfAContext(t *testing.T) {
 				return err
 			},
 		} {
-			limited, end := context.WithTimeoutCause(t.Context(), time.Second, errMine)
+			limited, end := context.WithTimeoutCause(t.Context(), time.Second, errCause)
 			err := call(limited)
 			end()
-			for _, part := range []error{ErrTimeout, context.DeadlineExceeded, errMine} {
+			for _, part := range []error{ErrTimeout, context.DeadlineExceeded, errCause} {
 				require.ErrorIs(t, err, part, name)
 			}
-			cancelled, cancel := context.WithCancelCause(t.Context())
-			time.AfterFunc(time.Second, func() { cancel(errMine) })
-			err = call(cancelled)
+			canceled, cancel := context.WithCancelCause(t.Context())
+			time.AfterFunc(time.Second, func() { cancel(errCause) })
+			err = call(canceled)
 			require.ErrorIs(t, err, context.Canceled, name)
-			require.ErrorIs(t, err, errMine, name)
+			require.ErrorIs(t, err, errCause, name)
 			require.NotErrorIs(t, err, ErrTimeout, name)
 		}
 	})
@@ -249,24 +249,24 @@ func TestErrorsHaveTheCauseOfAContext(t *testing.T) {
 // message is lost, or late by more than one gossip interval; and what is dropped of
 // the flood is counted. In v0.7.0 both share a queue, which a flood of user
 // messages fills.
-func TestUserMessagesDoNotHoldUpMembership(t *testing.T) {
-	bubble(t, func(t *testing.T) {
+func TestUserMessageFloodDoesNotDelayMembership(t *testing.T) {
+	runBubble(t, func(t *testing.T) {
 		const flood, members = 3000, 60
-		s, c := recordMetrics(t), newMesh(t)
-		lines := new(logLines)
+		s, c := recordMetrics(t), newTestCluster(t)
+		lines := new(logBuffer)
 		delivered := make(chan string, flood)
 		var seen sync.Map // event → when it came
-		m := c.node("n1", s.measured, func(cfg *Config) {
+		m := c.addNode("n1", s.addLabel, func(cfg *Config) {
 			cfg.LogOutput = lines
 			cfg.HandoffQueueDepth = 500
-			cfg.Delegate = &hooks{msg: func(msg []byte) {
+			cfg.Delegate = &hookDelegate{msg: func(msg []byte) {
 				time.Sleep(100 * time.Millisecond)
 				delivered <- string(msg)
 			}}
-			cfg.Events = &trace{hook: func(kind string, n *Node) { seen.Store(kind+" "+n.Name, time.Now()) }}
+			cfg.Events = &eventRecorder{hook: func(kind string, n *Node) { seen.Store(kind+" "+n.Name, time.Now()) }}
 		})
 		var work sync.WaitGroup
-		p := c.puppet("flooder", nil)
+		p := c.addFakePeer("flooder", nil)
 		work.Go(func() {
 			for i := range flood {
 				p.send(m, append([]byte{byte(userMsg)}, strconv.Itoa(i)...))
@@ -278,23 +278,23 @@ func TestUserMessagesDoNotHoldUpMembership(t *testing.T) {
 		sent := map[string]time.Time{}
 		work.Go(func() {
 			for i := range members {
-				says := p.alive(1)
-				says.Node = borrow(fmt.Sprint("m", i))
-				sent["join "+says.Node.clone()] = time.Now()
-				p.send(m, says.appendTo(nil))
+				msg := p.alive(1)
+				msg.Node = borrow(fmt.Sprint("m", i))
+				sent["join "+msg.Node.clone()] = time.Now()
+				p.send(m, msg.appendTo(nil))
 				time.Sleep(2 * time.Millisecond)
-				sent["leave "+says.Node.clone()] = time.Now()
-				p.send(m, (&dead{Incarnation: 1, Node: says.Node, From: says.Node}).appendTo(nil))
+				sent["leave "+msg.Node.clone()] = time.Now()
+				p.send(m, (&dead{Incarnation: 1, Node: msg.Node, From: msg.Node}).appendTo(nil))
 				time.Sleep(3 * time.Millisecond)
 			}
 		})
 		work.Wait()
 		synctest.Wait()
 		requireLen(t, sent, 2*members)
-		for event, when := range sent {
-			came, ok := seen.Load(event)
+		for event, sentAt := range sent {
+			deliveredAt, ok := seen.Load(event)
 			require.True(t, ok, "%s was lost", event)
-			require.LessOrEqual(t, came.(time.Time).Sub(when), m.config.GossipInterval, event)
+			require.LessOrEqual(t, deliveredAt.(time.Time).Sub(sentAt), m.config.GossipInterval, event)
 		}
 
 		time.Sleep(600 * 100 * time.Millisecond)
@@ -302,7 +302,7 @@ func TestUserMessagesDoNotHoldUpMembership(t *testing.T) {
 		require.Equal(t, flood, len(delivered)+dropped)
 		require.Greater(t, dropped, flood/2)
 		require.Equal(t, s.sum("msg.dropped"), float32(dropped), "nothing else was dropped")
-		require.NotEmpty(t, lines.with("[WARN] memberlist: handler queue full, dropping message (8) from=127.0.0.1:"))
+		require.NotEmpty(t, lines.containing("[WARN] memberlist: handler queue full, dropping message (8) from=127.0.0.1:"))
 
 		// Bursts come in reverse order; here what comes, comes in order.
 		last := -1
@@ -316,11 +316,11 @@ func TestUserMessagesDoNotHoldUpMembership(t *testing.T) {
 }
 
 // A queue holds no more than it may, also while one item is being served.
-func TestUserLaneIsBounded(t *testing.T) {
+func TestLaneCountsItemBeingServed(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTaskGroup()
 		hold, served := make(chan struct{}), make(chan int, 10)
-		l := queueOf(c, 3, func(i int) {
+		l := newTestLane(c, 3, func(i int) {
 			<-hold
 			served <- i
 		})
@@ -344,12 +344,12 @@ func TestUserLaneIsBounded(t *testing.T) {
 	})
 }
 
-func TestLaneCloseDropsWhatWaits(t *testing.T) {
+func TestLaneCloseDropsQueuedItems(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTaskGroup()
 		hold := make(chan struct{})
 		var served atomic.Int32
-		l := queueOf(c, 100, func(int) { <-hold; served.Add(1) })
+		l := newTestLane(c, 100, func(int) { <-hold; served.Add(1) })
 		for i := range 50 {
 			require.True(t, l.put(i))
 			synctest.Wait() // some wait in the batch that is served, some behind it
@@ -366,7 +366,7 @@ func TestLaneCloseDropsWhatWaits(t *testing.T) {
 func TestLaneLosesNothingUnderLoad(t *testing.T) {
 	c := newTaskGroup()
 	var sum atomic.Int64
-	l := queueOf(c, 64, func(i int) { sum.Add(int64(i)) })
+	l := newTestLane(c, 64, func(i int) { sum.Add(int64(i)) })
 	var work sync.WaitGroup
 	for range 4 {
 		work.Go(func() {
@@ -388,12 +388,12 @@ func TestLaneLosesNothingUnderLoad(t *testing.T) {
 // What NotifyMsg gets is not used again for other messages.
 func TestUserMessagesArePrivateCopies(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		var kept [][]byte
-		m := c.node("n1", func(cfg *Config) {
-			cfg.Delegate = &hooks{msg: func(msg []byte) { kept = append(kept, msg) }}
+		m := c.addNode("n1", func(cfg *Config) {
+			cfg.Delegate = &hookDelegate{msg: func(msg []byte) { kept = append(kept, msg) }}
 		})
-		p := c.puppet("p", nil)
+		p := c.addFakePeer("p", nil)
 		var want []string
 		for i := range 100 {
 			texts := []string{fmt.Sprint("first of ", i), "", fmt.Sprint("third of ", i)}
@@ -427,13 +427,13 @@ func TestUserMessagesOutliveTheirPackets(t *testing.T) {
 		"AES":   func(cfg *Config) { cfg.SecretKey, cfg.EnableCompression = make([]byte, 16), false },
 		"both":  func(cfg *Config) { cfg.SecretKey, cfg.EnableCompression = make([]byte, 16), true },
 	} {
-		for _, lent := range []bool{true, false} {
-			t.Run(fmt.Sprint(name, ", lent: ", lent), func(t *testing.T) {
+		for _, borrowedBuffer := range []bool{true, false} {
+			t.Run(fmt.Sprint(name, ", lent: ", borrowedBuffer), func(t *testing.T) {
 				inBubble(t, func(t *testing.T) {
-					c := newMesh(t)
+					c := newTestCluster(t)
 					var kept [][]byte
-					m := c.node("n1", still, change, func(cfg *Config) {
-						cfg.Delegate = &hooks{msg: func(msg []byte) { kept = append(kept, msg) }}
+					m := c.addNode("n1", noPeriodicTasks, change, func(cfg *Config) {
+						cfg.Delegate = &hookDelegate{msg: func(msg []byte) { kept = append(kept, msg) }}
 					})
 					in := newPacketHandler(m.inbound)
 					var want []string
@@ -441,7 +441,7 @@ func TestUserMessagesOutliveTheirPackets(t *testing.T) {
 						texts := []string{strings.Repeat(fmt.Sprint(i, " "), 20), strings.Repeat(fmt.Sprint("and ", i), 20)}
 						parts := [][]byte{append([]byte{byte(userMsg)}, texts[1]...), append([]byte{byte(userMsg)}, texts[0]...)}
 						packet := m.outbound.framer.appendPacket(nil, appendCompound(nil, parts), false)
-						if lent {
+						if borrowedBuffer {
 							in.handleBatch([]datagram{{buf: packet}})
 							clear(packet)
 						} else {
@@ -463,12 +463,12 @@ func TestUserMessagesOutliveTheirPackets(t *testing.T) {
 
 // A slow AliveDelegate holds up membership messages, whose queue is bounded and
 // counted, but neither pings nor user messages.
-func TestSlowAliveDelegateDoesNotHoldUpPings(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		s, c := recordMetrics(t), newMesh(t)
-		box := new(inbox)
+func TestAliveDelegateCannotDelayAcks(t *testing.T) {
+	runBubble(t, func(t *testing.T) {
+		s, c := recordMetrics(t), newTestCluster(t)
+		box := new(inboxDelegate)
 		slow := new(atomic.Bool)
-		m := c.node("n1", s.measured, func(cfg *Config) {
+		m := c.addNode("n1", s.addLabel, func(cfg *Config) {
 			cfg.HandoffQueueDepth, cfg.Delegate = 20, box
 			cfg.Alive = aliveFunc(func(*Node) error {
 				if slow.Load() {
@@ -478,11 +478,11 @@ func TestSlowAliveDelegateDoesNotHoldUpPings(t *testing.T) {
 			})
 		})
 		slow.Store(true)
-		p := c.puppet("p", nil)
+		p := c.addFakePeer("p", nil)
 		for i := range 30 {
-			says := p.alive(1)
-			says.Node = borrow(fmt.Sprint("m", i))
-			p.send(m, says.appendTo(nil))
+			msg := p.alive(1)
+			msg.Node = borrow(fmt.Sprint("m", i))
+			p.send(m, msg.appendTo(nil))
 		}
 		p.send(m, (&suspect{Incarnation: 1, Node: borrow("m1"), From: borrow("x")}).appendTo(nil))
 		start := time.Now()
@@ -490,7 +490,7 @@ func TestSlowAliveDelegateDoesNotHoldUpPings(t *testing.T) {
 		p.send(m, []byte{byte(userMsg), 'x'})
 		synctest.Wait()
 		require.Equal(t, start, time.Now())
-		requireLen(t, p.heard(ackMsg), 1)
+		requireLen(t, p.received(ackMsg), 1)
 		require.Equal(t, []string{"x"}, box.all())
 		kind := func(k messageType) metrics.Label { return metrics.Label{Name: "kind", Value: k.String()} }
 		require.EqualValues(t, 10, s.sum("msg.dropped", kind(aliveMsg)))
@@ -502,19 +502,19 @@ func TestSlowAliveDelegateDoesNotHoldUpPings(t *testing.T) {
 
 // A PingDelegate that is slow to take round trip times holds up nothing; what its
 // queue has no room for is counted.
-func TestSlowPingDelegateDoesNotHoldUpProbes(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		s, c := recordMetrics(t), newMesh(t)
+func TestPingDelegateCannotDelayProbes(t *testing.T) {
+	runBubble(t, func(t *testing.T) {
+		s, c := recordMetrics(t), newTestCluster(t)
 		hold := make(chan struct{})
-		m := c.node("n1", s.measured, func(cfg *Config) {
+		m := c.addNode("n1", s.addLabel, func(cfg *Config) {
 			cfg.HandoffQueueDepth = 5
-			cfg.Ping = &pingHooks{complete: func(*Node, time.Duration, []byte) { <-hold }}
+			cfg.Ping = &hookPingDelegate{complete: func(*Node, time.Duration, []byte) { <-hold }}
 		})
-		p := c.puppet("p", nil)
-		p.answerPings(m)
-		p.introduce(m)
+		p := c.addFakePeer("p", nil)
+		p.ackPings(m)
+		p.announceTo(m)
 		time.Sleep(20 * time.Second)
-		require.Greater(t, len(p.heard(pingMsg)), 15)
+		require.Greater(t, len(p.received(pingMsg)), 15)
 		require.Equal(t, StateAlive, statusOf(m, "p").Node.State)
 		require.Greater(t, s.sum("msg.dropped", metrics.Label{Name: "kind", Value: "round trip"}), float32(5))
 		close(hold)
@@ -525,94 +525,94 @@ func TestSlowPingDelegateDoesNotHoldUpProbes(t *testing.T) {
 // that is stuck waits until release.
 type blockedTransport struct {
 	*MockTransport
-	stuck   string
-	release chan struct{}
-	waiting atomic.Int32
+	blockedName string
+	release     chan struct{}
+	numBlocked  atomic.Int32
 }
 
 func (b *blockedTransport) WriteToAddress(buf []byte, to Address) (time.Time, error) {
-	if to.Name == b.stuck {
-		b.waiting.Add(1)
+	if to.Name == b.blockedName {
+		b.numBlocked.Add(1)
 		<-b.release
 	}
 	return b.MockTransport.WriteToAddress(buf, to)
 }
 
 // blockedNode starts a node on such a transport.
-func (c *mesh) blockedNode(changes ...func(*Config)) (*Memberlist, *blockedTransport) {
-	b := &blockedTransport{stuck: "stuck", release: make(chan struct{})}
-	return c.node("n1", append(changes, func(cfg *Config) {
+func (c *testCluster) blockedNode(changes ...func(*Config)) (*Memberlist, *blockedTransport) {
+	b := &blockedTransport{blockedName: "stuck", release: make(chan struct{})}
+	return c.addNode("n1", append(changes, func(cfg *Config) {
 		b.MockTransport, cfg.Transport = cfg.Transport.(*MockTransport), b
 	})...), b
 }
 
 // On a transport whose sending blocks, gossip that is stuck holds up neither
 // answers nor probes, nor the reading of packets; what waits is bounded.
-func TestBlockedGossipHoldsUpNothingElse(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		c := newMesh(t)
+func TestTransportBlockedGossipDoesNotDelayPings(t *testing.T) {
+	runBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
 		m, b := c.blockedNode(func(cfg *Config) {
 			cfg.HandoffQueueDepth = 4
 			cfg.ProbeInterval = 0 // only gossip goes there
-			cfg.Delegate = &hooks{broadcasts: func(int, int) [][]byte { return [][]byte{[]byte("news")} }}
+			cfg.Delegate = &hookDelegate{broadcasts: func(int, int) [][]byte { return [][]byte{[]byte("news")} }}
 		})
-		stuck, p := c.puppet("stuck", nil), c.puppet("p", nil)
-		stuck.introduce(m)
+		stuck, p := c.addFakePeer("stuck", nil), c.addFakePeer("p", nil)
+		stuck.announceTo(m)
 		time.Sleep(5 * time.Second)
-		require.EqualValues(t, 1, b.waiting.Load())
+		require.EqualValues(t, 1, b.numBlocked.Load())
 		require.LessOrEqual(t, m.outbound.numQueuedPackets(), 2, "the peer misses the later rounds")
 
 		start := time.Now()
 		p.send(m, (&ping{SeqNo: 5, Node: borrow("n1")}).appendTo(nil))
 		synctest.Wait()
-		requireLen(t, p.heard(ackMsg), 1)
+		requireLen(t, p.received(ackMsg), 1)
 		require.Equal(t, start, time.Now())
-		p.answerPings(m)
-		_, err := m.Ping("p", &p.tr.addr)
+		p.ackPings(m)
+		_, err := m.Ping("p", &p.transport.addr)
 		require.NoError(t, err)
 		close(b.release)
 	})
 }
 
 // The same for a probe that is stuck: answers go out.
-func TestBlockedProbeHoldsUpNoAnswer(t *testing.T) {
+func TestTransportBlockedProbeDoesNotDelayAcks(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		m, b := c.blockedNode(func(cfg *Config) { cfg.GossipInterval = 0 })
-		stuck, p := c.puppet("stuck", nil), c.puppet("p", nil)
-		stuck.introduce(m)
+		stuck, p := c.addFakePeer("stuck", nil), c.addFakePeer("p", nil)
+		stuck.announceTo(m)
 		time.Sleep(5 * time.Second)
-		require.Positive(t, b.waiting.Load())
+		require.Positive(t, b.numBlocked.Load())
 		p.send(m, (&ping{SeqNo: 5, Node: borrow("n1")}).appendTo(nil))
 		synctest.Wait()
-		requireLen(t, p.heard(ackMsg), 1)
+		requireLen(t, p.received(ackMsg), 1)
 		close(b.release)
 	})
 }
 
 // When sending works again, no pings leave that nobody waits for any more.
-func TestOldPingsAreNotSent(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		c := newMesh(t)
+func TestTransportSkipsExpiredPingsWhenUnblocked(t *testing.T) {
+	runBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
 		m, b := c.blockedNode(func(cfg *Config) { cfg.GossipInterval, cfg.SuspicionMult, cfg.AwarenessMaxMultiplier = 0, 100, 1 })
-		stuck := c.puppet("stuck", nil)
-		stuck.introduce(m)
+		stuck := c.addFakePeer("stuck", nil)
+		stuck.announceTo(m)
 		time.Sleep(time.Minute)
 		require.Greater(t, m.outbound.numQueuedPackets(), 20)
 		close(b.release)
 		synctest.Wait()
-		require.LessOrEqual(t, len(stuck.heard(pingMsg)), 10)
+		require.LessOrEqual(t, len(stuck.received(pingMsg)), 10)
 	})
 }
 
 // Shutdown does not wait for a packet that is stuck.
-func TestShutdownWhileSendingBlocks(t *testing.T) {
+func TestShutdownDoesNotWaitForBlockedSend(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		m, b := c.blockedNode()
-		c.puppet("stuck", nil).introduce(m)
+		c.addFakePeer("stuck", nil).announceTo(m)
 		time.Sleep(2 * time.Second)
-		require.LessOrEqual(t, duration(func() { require.NoError(t, m.Shutdown()) }), callbackGraceTimeout)
+		require.LessOrEqual(t, measureDuration(func() { require.NoError(t, m.Shutdown()) }), callbackGraceTimeout)
 		close(b.release)
 		synctest.Wait()
 		require.Empty(t, bubbleGoroutinesOf("*Memberlist"))
@@ -620,22 +620,22 @@ func TestShutdownWhileSendingBlocks(t *testing.T) {
 }
 
 // Somebody who gives up waiting for events does not make user messages overtake them.
-func TestEventsThatWereGivenUpAreStillWaitedFor(t *testing.T) {
+func TestEventsPrecedeUserMessagesAfterCanceledWait(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		events, messages := make(chan NodeEvent), make(chan struct{}, 1)
-		c := newMesh(t)
+		c := newTestCluster(t)
 		go func() { <-events }() // of the node itself
-		m := c.node("n1", still, func(cfg *Config) {
+		m := c.addNode("n1", noPeriodicTasks, func(cfg *Config) {
 			cfg.Events = &ChannelEventDelegate{Ch: events}
-			cfg.Delegate = &hooks{msg: func([]byte) { messages <- struct{}{} }}
+			cfg.Delegate = &hookDelegate{msg: func([]byte) { messages <- struct{}{} }}
 		})
-		p := c.puppet("p", nil)
+		p := c.addFakePeer("p", nil)
 		p.send(m, p.alive(1).appendTo(nil))
 		synctest.Wait()
 		eventSeq := m.events.lastSeq()
-		gone, cancel := context.WithCancel(context.Background())
+		canceled, cancel := context.WithCancel(context.Background())
 		cancel()
-		require.ErrorIs(t, m.events.wait(gone, eventSeq), context.Canceled)
+		require.ErrorIs(t, m.events.wait(canceled, eventSeq), context.Canceled)
 		p.send(m, []byte{byte(userMsg), 'x'})
 		synctest.Wait()
 		require.Empty(t, messages)
@@ -647,13 +647,13 @@ func TestEventsThatWereGivenUpAreStillWaitedFor(t *testing.T) {
 
 // While NotifyMsg, the AliveDelegate or the PingDelegate blocks, what waits for it is
 // bounded in bytes, however well it was compressed.
-func TestLanesAreBoundedInBytes(t *testing.T) {
+func TestLaneByteLimitsHoldWhileDelegatesBlock(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		hold := make(chan struct{})
 		defer close(hold)
 		var blocking atomic.Bool
-		m := newMesh(t).node("n1", quiet, func(cfg *Config) {
-			cfg.Delegate = &hooks{msg: func([]byte) { <-hold }}
+		m := newTestCluster(t).addNode("n1", noBackgroundWork, func(cfg *Config) {
+			cfg.Delegate = &hookDelegate{msg: func([]byte) { <-hold }}
 			cfg.Alive = aliveFunc(func(*Node) error {
 				if blocking.Load() {
 					<-hold
@@ -676,11 +676,11 @@ func TestLanesAreBoundedInBytes(t *testing.T) {
 		}
 		flood(append([]byte{byte(userMsg)}, make([]byte, large)...))
 		require.InDelta(t, limit, m.inbound.users.queue.numBytes.Load(), 2*large)
-		says := alive{Incarnation: 1, Node: borrow("x"), Addr: []byte{10, 0, 0, 1}, Port: 1, Meta: make([]byte, large), Vsn: testVersions()}
-		flood(says.appendTo(nil))
+		msg := alive{Incarnation: 1, Node: borrow("x"), Addr: []byte{10, 0, 0, 1}, Port: 1, Meta: make([]byte, large), Vsn: testVersions()}
+		flood(msg.appendTo(nil))
 		require.LessOrEqual(t, m.inbound.aliveLane.numBytes.Load(), int64(limit))
 		rtt := roundTrip{payload: make([]byte, 5*large)}
-		m.config.Ping = &pingHooks{complete: func(*Node, time.Duration, []byte) { <-hold }}
+		m.config.Ping = &hookPingDelegate{complete: func(*Node, time.Duration, []byte) { <-hold }}
 		for range 12 {
 			m.runner.queueRoundTrips([]roundTrip{rtt})
 		}
@@ -689,11 +689,11 @@ func TestLanesAreBoundedInBytes(t *testing.T) {
 }
 
 // Many large messages that come together are not gathered before they are handed over.
-func TestBurstOfLargeMessagesIsNotGathered(t *testing.T) {
+func TestUserMessagesAreNotBatchedWhenLarge(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var got atomic.Int64
-		m := newMesh(t).node("n1", quiet, func(cfg *Config) {
-			cfg.Delegate = &hooks{msg: func(msg []byte) { got.Add(int64(len(msg))) }}
+		m := newTestCluster(t).addNode("n1", noBackgroundWork, func(cfg *Config) {
+			cfg.Delegate = &hookDelegate{msg: func(msg []byte) { got.Add(int64(len(msg))) }}
 		})
 		packet, _ := CompressionAlgorithmLZW.appendCompressed(nil, append([]byte{byte(userMsg)}, make([]byte, 800<<10)...))
 		in := newPacketHandler(m.inbound)

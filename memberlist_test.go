@@ -27,15 +27,15 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// ownNetwork is set to the name of the test in a process that has a network of its own.
-const ownNetwork = "MEMBERLIST_TEST_NETWORK"
+// ownNetworkEnv is set to the name of the test in a process that has a network of its own.
+const ownNetworkEnv = "MEMBERLIST_TEST_NETWORK"
 
 // TestMain fails the run when a goroutine of this package is left at its end:
 // every one has an owner that joins it.
 func TestMain(m *testing.M) {
 	seed.MustInit() // keeps the module in go.mod, as in that of hashicorp/memberlist
 	flag.Parse()
-	if os.Getenv(ownNetwork) == "" { // there, a test has a hosts file of its own, and this one would be remembered
+	if os.Getenv(ownNetworkEnv) == "" { // there, a test has a hosts file of its own, and this one would be remembered
 		_, _ = net.LookupHost("localhost") // the first lookup makes a channel, which must not belong to a bubble
 	}
 	if flag.Lookup("test.bench").Value.String() == "" {
@@ -56,9 +56,9 @@ func TestMain(m *testing.M) {
 // started by code of this package, except the caller's. It looks again until
 // there are none or timeout has run out, since some are just about to end.
 func leakedGoroutines(timeout time.Duration) []string {
-	pause := time.NewTicker(10 * time.Millisecond)
-	defer pause.Stop()
-	for deadline := time.Now().Add(timeout); ; <-pause.C {
+	ticker := time.NewTicker(10 * time.Millisecond)
+	defer ticker.Stop()
+	for deadline := time.Now().Add(timeout); ; <-ticker.C {
 		leaked := packageGoroutines(allStacks())
 		if len(leaked) == 0 || time.Now().After(deadline) {
 			return leaked
@@ -89,8 +89,8 @@ func packageGoroutines(stacks string) []string {
 	return found
 }
 
-func TestLeakedGoroutinesAreFound(t *testing.T) {
-	const origin = "created by github.com/memberlist/memberlist.TestLeakedGoroutinesAreFound"
+func TestLeakCheckFindsRunningGoroutine(t *testing.T) {
+	const origin = "created by github.com/memberlist/memberlist.TestLeakCheckFindsRunningGoroutine"
 	stop := make(chan struct{})
 	ended := make(chan struct{})
 	go func() {
@@ -105,44 +105,44 @@ func TestLeakedGoroutinesAreFound(t *testing.T) {
 	}
 }
 
-// advertiser is a transport whose advertised address a test decides about, and
+// advertisingTransport is a transport whose advertised address a test decides about, and
 // which counts what it is asked for.
-type advertiser struct {
+type advertisingTransport struct {
 	*MockTransport
-	ip        net.IP
-	port      int
-	err       error
-	asked     atomic.Int32
-	askedWith atomic.Value // "ip:port"
-	shutdowns atomic.Int32
+	ip           net.IP
+	port         int
+	err          error
+	numCalls     atomic.Int32
+	calledWith   atomic.Value // "ip:port"
+	numShutdowns atomic.Int32
 }
 
-func (a *advertiser) FinalAdvertiseAddr(ip string, port int) (net.IP, int, error) {
-	a.asked.Add(1)
-	a.askedWith.Store(fmt.Sprintf("%s:%d", ip, port))
+func (a *advertisingTransport) FinalAdvertiseAddr(ip string, port int) (net.IP, int, error) {
+	a.numCalls.Add(1)
+	a.calledWith.Store(fmt.Sprintf("%s:%d", ip, port))
 	if a.err != nil || a.ip != nil {
 		return a.ip, a.port, a.err
 	}
 	return a.MockTransport.FinalAdvertiseAddr(ip, port)
 }
 
-func (a *advertiser) Shutdown() error {
-	a.shutdowns.Add(1)
+func (a *advertisingTransport) Shutdown() error {
+	a.numShutdowns.Add(1)
 	return a.MockTransport.Shutdown()
 }
 
-// advertise puts an advertiser around the transport of a configuration.
-func advertise(cfg *Config) *advertiser {
-	a := &advertiser{MockTransport: cfg.Transport.(*MockTransport)}
+// useAdvertisingTransport puts an advertiser around the transport of a configuration.
+func useAdvertisingTransport(cfg *Config) *advertisingTransport {
+	a := &advertisingTransport{MockTransport: cfg.Transport.(*MockTransport)}
 	cfg.Transport = a
 	return a
 }
 
 // Who opens a stream to a node that is still in Create waits for the node, and then learns of it.
-func TestStreamsWaitUntilTheNodeIsIntroduced(t *testing.T) {
+func TestCreateDelaysStreamsUntilNodeIsAnnounced(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		other := c.node("other")
+		c := newTestCluster(t)
+		other := c.addNode("other")
 		cfg := c.config("slow")
 		cfg.Alive = aliveFunc(func(n *Node) error {
 			if n.Name == cfg.Name {
@@ -163,8 +163,8 @@ func TestStreamsWaitUntilTheNodeIsIntroduced(t *testing.T) {
 }
 
 // When the methods of a node that is still in Create begin to work, LocalNode does too.
-func TestLocalNodeIsThereWhenMethodsWork(t *testing.T) {
-	cfg := newMesh(t).config("n1")
+func TestCreateSetsLocalNodeBeforeMethodsWork(t *testing.T) {
+	cfg := newTestCluster(t).config("n1")
 	attached, seen := new(Broadcaster), make(chan *Node, 1)
 	cfg.Delegate, cfg.Alive = attached, aliveFunc(func(*Node) error { // the last callback before
 		m := attached.attached.Load().node
@@ -183,10 +183,10 @@ func TestLocalNodeIsThereWhenMethodsWork(t *testing.T) {
 }
 
 // If the node is shut down before it is introduced, those who wait for it are told at once.
-func TestShutdownReleasesStreamsThatWaitForTheIntroduction(t *testing.T) {
+func TestShutdownReleasesStreamsWaitingForCreate(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		other := c.node("other")
+		c := newTestCluster(t)
+		other := c.addNode("other")
 		cfg := c.config("hangs")
 		attached := new(Broadcaster)
 		release := make(chan struct{})
@@ -195,7 +195,7 @@ func TestShutdownReleasesStreamsThatWaitForTheIntroduction(t *testing.T) {
 		time.AfterFunc(time.Second, func() { _ = attached.attached.Load().node.Shutdown() })
 		failed := make(chan time.Duration, 1)
 		go func() {
-			failed <- duration(func() {
+			failed <- measureDuration(func() {
 				_, err := other.Join([]string{addr})
 				require.Error(t, err)
 			})
@@ -206,48 +206,48 @@ func TestShutdownReleasesStreamsThatWaitForTheIntroduction(t *testing.T) {
 	})
 }
 
-func TestFailedCreateLeavesNothingBehind(t *testing.T) {
+func TestCreateFailureLeaksNothing(t *testing.T) {
 	errNoAddress := errors.New("no address today")
-	_, elsewhere, _ := net.ParseCIDR("10.0.0.0/8")
+	_, otherNetwork, _ := net.ParseCIDR("10.0.0.0/8")
 	for name, test := range map[string]struct {
-		change func(*Config, *advertiser)
+		change func(*Config, *advertisingTransport)
 		want   error
 		text   string
 		opened bool // whether the transport is asked for its address
 	}{
 		"version": {
-			change: func(cfg *Config, _ *advertiser) { cfg.ProtocolVersion = 0 },
+			change: func(cfg *Config, _ *advertisingTransport) { cfg.ProtocolVersion = 0 },
 			want:   ErrVersion, text: "protocol version '0' too low. Must be in range: [1, 5]",
 		},
 		"key": {
-			change: func(cfg *Config, _ *advertiser) { cfg.SecretKey = []byte("short") },
+			change: func(cfg *Config, _ *advertisingTransport) { cfg.SecretKey = []byte("short") },
 			want:   errKeySize, text: "key size must be 16, 24 or 32 bytes",
 		},
 		"label": {
-			change: func(cfg *Config, _ *advertiser) { cfg.Label = string(bytes.Repeat([]byte("x"), 256)) },
+			change: func(cfg *Config, _ *advertisingTransport) { cfg.Label = string(bytes.Repeat([]byte("x"), 256)) },
 			want:   ErrTooLarge, text: `could not use "` + string(bytes.Repeat([]byte("x"), 256)) + `" as a label: too long`,
 		},
 		"address": {
-			change: func(_ *Config, a *advertiser) { a.err = errNoAddress },
+			change: func(_ *Config, a *advertisingTransport) { a.err = errNoAddress },
 			want:   errNoAddress, text: "failed to get final advertise address: no address today", opened: true,
 		},
 		"meta": {
-			change: func(cfg *Config, _ *advertiser) {
-				cfg.Delegate = &hooks{meta: func() []byte { return make([]byte, MetaMaxSize+1) }}
+			change: func(cfg *Config, _ *advertisingTransport) {
+				cfg.Delegate = &hookDelegate{meta: func() []byte { return make([]byte, MetaMaxSize+1) }}
 			},
 			want: ErrTooLarge, text: "Node meta data provided is longer than the limit", opened: true,
 		},
 		// In v0.7.0 these two succeed without a local node.
 		"allowed networks": {
-			change: func(cfg *Config, _ *advertiser) { cfg.CIDRsAllowed = []net.IPNet{*elsewhere} },
+			change: func(cfg *Config, _ *advertisingTransport) { cfg.CIDRsAllowed = []net.IPNet{*otherNetwork} },
 			want:   ErrRejected, text: "127.0.0.1 is not allowed: this node's address is outside Config.CIDRsAllowed", opened: true,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				c := newMesh(t)
+				c := newTestCluster(t)
 				cfg := c.config("n1")
-				a := advertise(cfg)
+				a := useAdvertisingTransport(cfg)
 				test.change(cfg, a)
 				m, err := Create(cfg)
 				require.Nil(t, m)
@@ -255,8 +255,8 @@ func TestFailedCreateLeavesNothingBehind(t *testing.T) {
 				require.ErrorContains(t, err, test.text)
 				synctest.Wait()
 				require.Empty(t, bubbleGoroutines())
-				require.Equal(t, test.opened, a.asked.Load() > 0)
-				require.Zero(t, a.shutdowns.Load(), "the transport is the caller's")
+				require.Equal(t, test.opened, a.numCalls.Load() > 0)
+				require.Zero(t, a.numShutdowns.Load(), "the transport is the caller's")
 			})
 		})
 	}
@@ -264,25 +264,25 @@ func TestFailedCreateLeavesNothingBehind(t *testing.T) {
 
 // Create asks about this node first, tells of it before it returns, and starts
 // with incarnation 1.
-func TestCreateIntroducesTheOwnNode(t *testing.T) {
+func TestCreateAnnouncesLocalNode(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		cfg := c.config("n1")
 		cfg.AdvertiseAddr, cfg.AdvertisePort = "10.9.8.7", 1234
 		cfg.GossipInterval = 0
-		a := advertise(cfg)
+		a := useAdvertisingTransport(cfg)
 		a.ip, a.port = net.IP{10, 9, 8, 7}, 1234
 		var order []string
-		cfg.Delegate = &hooks{meta: func() []byte { order = append(order, "NodeMeta"); return []byte("mine") }}
+		cfg.Delegate = &hookDelegate{meta: func() []byte { order = append(order, "NodeMeta"); return []byte("mine") }}
 		cfg.Alive = aliveFunc(func(n *Node) error {
 			order = append(order, "NotifyAlive "+n.Name+" "+n.Address()+" "+string(n.Meta))
 			return nil
 		})
-		events := &trace{hook: func(kind string, n *Node) { order = append(order, kind+" "+n.Name) }}
+		events := &eventRecorder{hook: func(kind string, n *Node) { order = append(order, kind+" "+n.Name) }}
 		cfg.Events = events
 		m := c.start(cfg)
 		require.Equal(t, []string{"NodeMeta", "NotifyAlive n1 10.9.8.7:1234 mine", "join n1"}, order)
-		require.Equal(t, "10.9.8.7:1234", a.askedWith.Load())
+		require.Equal(t, "10.9.8.7:1234", a.calledWith.Load())
 
 		n := m.LocalNode()
 		require.Equal(t, "10.9.8.7:1234", n.Address())
@@ -293,23 +293,23 @@ func TestCreateIntroducesTheOwnNode(t *testing.T) {
 		require.Equal(t, uint32(1), incarnationOf(m, "n1"))
 
 		// This node's alive message waits for somebody to go to.
-		p := c.puppet("p", nil)
-		p.introduce(m)
+		p := c.addFakePeer("p", nil)
+		p.announceTo(m)
 		p.send(m, (&ping{SeqNo: 5, Node: borrow("n1"), SourceNode: borrow("p")}).appendTo(nil))
 		synctest.Wait()
-		requireLen(t, p.heard(ackMsg), 1)
-		eventSeq := false
-		for _, h := range p.heard(aliveMsg) {
-			var says alive
-			err := says.decode(h.body)
+		requireLen(t, p.received(ackMsg), 1)
+		announced := false
+		for _, h := range p.received(aliveMsg) {
+			var msg alive
+			err := msg.decode(h.body)
 			require.NoError(t, err)
-			eventSeq = eventSeq || says.Node.equals("n1") && says.Incarnation == 1 && string(says.Meta) == "mine"
+			announced = announced || msg.Node.equals("n1") && msg.Incarnation == 1 && string(msg.Meta) == "mine"
 		}
-		require.True(t, eventSeq)
+		require.True(t, announced)
 	})
 }
 
-func TestPublicAddressWithoutEncryptionIsWarnedOf(t *testing.T) {
+func TestCreateWarnsOfUnencryptedPublicAddress(t *testing.T) {
 	const warning = "Binding to public address without encryption!"
 	for name, test := range map[string]struct {
 		ip   net.IP
@@ -325,28 +325,28 @@ func TestPublicAddressWithoutEncryptionIsWarnedOf(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				c := newMesh(t)
+				c := newTestCluster(t)
 				cfg := c.config("n1")
-				a := advertise(cfg)
+				a := useAdvertisingTransport(cfg)
 				a.ip, a.port = test.ip, 7946
 				cfg.SecretKey = test.key
-				lines := new(logLines)
+				lines := new(logBuffer)
 				cfg.LogOutput = lines
 				c.start(cfg)
-				requireLen(t, lines.with("[WARN] memberlist: ", warning), test.want)
+				requireLen(t, lines.containing("[WARN] memberlist: ", warning), test.want)
 			})
 		})
 	}
 }
 
-// nameless hides that a transport takes names.
-type nameless struct{ Transport }
+// addressOnlyTransport hides that a transport takes names.
+type addressOnlyTransport struct{ Transport }
 
 // ---- on real sockets ----
 
-// loopback is a silent configuration on 127.0.0.1 and a port of the system's choice. Its
+// loopbackConfig is a silent configuration on 127.0.0.1 and a port of the system's choice. Its
 // timeout is for a busy machine.
-func loopback(name string) *Config {
+func loopbackConfig(name string) *Config {
 	cfg := DefaultLocalConfig()
 	cfg.Name = name
 	cfg.BindAddr, cfg.BindPort = "127.0.0.1", 0
@@ -364,10 +364,10 @@ func createOnLoopback(t *testing.T, cfg *Config) *Memberlist {
 }
 
 // A transport belongs to one node, and ends with it.
-func TestCreateRefusesATransportThatIsClosedOrInUse(t *testing.T) {
+func TestCreateRejectsClosedOrUsedTransport(t *testing.T) {
 	transport, err := NewNetTransport(&NetTransportConfig{BindAddrs: []string{"127.0.0.1"}})
 	require.NoError(t, err)
-	first, second := loopback("n1"), loopback("n2")
+	first, second := loopbackConfig("n1"), loopbackConfig("n2")
 	first.Transport, second.Transport = transport, transport
 	m := createOnLoopback(t, first)
 	_, err = Create(second)
@@ -379,34 +379,34 @@ func TestCreateRefusesATransportThatIsClosedOrInUse(t *testing.T) {
 	require.ErrorIs(t, err, net.ErrClosed)
 }
 
-// closedChannels is a transport that closes its channels in Shutdown and knows
+// channelClosingTransport is a transport that closes its channels in Shutdown and knows
 // nothing else of it.
-type closedChannels struct {
+type channelClosingTransport struct {
 	Transport
 	packets chan *Packet
 	streams chan net.Conn
 }
 
-func (c *closedChannels) PacketCh() <-chan *Packet { return c.packets }
+func (c *channelClosingTransport) PacketCh() <-chan *Packet { return c.packets }
 
-func (c *closedChannels) StreamCh() <-chan net.Conn { return c.streams }
+func (c *channelClosingTransport) StreamCh() <-chan net.Conn { return c.streams }
 
-func (c *closedChannels) Shutdown() error {
+func (c *channelClosingTransport) Shutdown() error {
 	close(c.packets)
 	close(c.streams)
 	return nil
 }
 
-func TestCreateOnAClosedTransportInMemoryIsAnError(t *testing.T) {
+func TestCreateRejectsClosedInMemoryTransport(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		cfg := c.config("n1")
 		require.NoError(t, c.start(cfg).Shutdown())
 		_, err := Create(cfg)
 		require.ErrorIs(t, err, net.ErrClosed)
 
 		cfg = c.config("n2")
-		cfg.Transport = &closedChannels{cfg.Transport, make(chan *Packet), make(chan net.Conn)}
+		cfg.Transport = &channelClosingTransport{cfg.Transport, make(chan *Packet), make(chan net.Conn)}
 		require.NoError(t, c.start(cfg).Shutdown(), "channels may be closed")
 		_, err = Create(cfg)
 		require.ErrorIs(t, err, net.ErrClosed)
@@ -416,15 +416,15 @@ func TestCreateOnAClosedTransportInMemoryIsAnError(t *testing.T) {
 }
 
 // A Config can be used again: for a second node beside the first one, with delegates of its own, and after Shutdown.
-func TestConfigCanBeUsedAgain(t *testing.T) {
+func TestConfigIsReusable(t *testing.T) {
 	t.Parallel()
 	cfg := DefaultLocalConfig()
 	cfg.BindAddr, cfg.BindPort, cfg.LogOutput = "127.0.0.1", 0, io.Discard
 	cfg.SecretKey = []byte("a key of 16 byte")
 	var nodes []*Memberlist
-	var told []*trace
+	var recorders []*eventRecorder
 	for _, name := range []string{"a", "b", "c"} {
-		events := new(trace)
+		events := new(eventRecorder)
 		cfg.Name, cfg.Events = name, events
 		m, err := Create(cfg)
 		require.NoError(t, err)
@@ -435,11 +435,11 @@ func TestConfigCanBeUsedAgain(t *testing.T) {
 			_, err := m.Join([]string{nodes[0].LocalNode().Address()})
 			require.NoError(t, err)
 		}
-		told = append(told, events)
+		recorders = append(recorders, events)
 	}
 	require.Eventually(t, func() bool { return nodes[0].NumMembers() == 3 && nodes[0].events.numQueued() == 0 }, 10*time.Second, time.Millisecond)
-	require.Equal(t, []string{"join a", "join b", "join c"}, told[0].take())
-	require.Contains(t, told[2].take(), "join c")
+	require.Equal(t, []string{"join a", "join b", "join c"}, recorders[0].take())
+	require.Contains(t, recorders[2].take(), "join c")
 	require.NoError(t, nodes[2].Close())
 	port := cfg.BindPort
 	m, err := Create(cfg)
@@ -450,14 +450,14 @@ func TestConfigCanBeUsedAgain(t *testing.T) {
 
 // A user message that is sent directly goes alone, with a checksum only if the
 // node that was given is known to understand it (W25), whatever else waits.
-func TestDirectMessagesTravelAlone(t *testing.T) {
+func TestSendBestEffortPiggybacksNothing(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m := c.node("n1", still, func(cfg *Config) {
-			cfg.Delegate = &hooks{broadcasts: func(int, int) [][]byte { return [][]byte{[]byte("part")} }}
+		c := newTestCluster(t)
+		m := c.addNode("n1", noPeriodicTasks, func(cfg *Config) {
+			cfg.Delegate = &hookDelegate{broadcasts: func(int, int) [][]byte { return [][]byte{[]byte("part")} }}
 		})
-		p := c.puppet("p", nil)
-		p.introduce(m)
+		p := c.addFakePeer("p", nil)
+		p.announceTo(m)
 		require.Positive(t, m.broadcasts.NumQueued())
 		node := func(pmax uint8) *Node {
 			n := *statusNode(m, "p")
@@ -472,15 +472,15 @@ func TestDirectMessagesTravelAlone(t *testing.T) {
 			"SendToUDP":            {func(msg []byte) error { return m.SendToUDP(node(5), msg) }, true},
 			"to an older node":     {func(msg []byte) error { return m.SendBestEffort(node(4), msg) }, false},
 			"SendToAddress":        {func(msg []byte) error { return m.SendToAddress(node(5).FullAddress(), msg) }, false},
-			"SendTo":               {func(msg []byte) error { return m.SendTo(&p.tr.addr, msg) }, false},
+			"SendTo":               {func(msg []byte) error { return m.SendTo(&p.transport.addr, msg) }, false},
 			"SendToAddress, bare":  {func(msg []byte) error { return m.SendToAddress(Address{Addr: node(5).Address()}, msg) }, false},
 			"an empty message too": {func([]byte) error { return m.SendBestEffort(node(4), nil) }, false}, // W15
 		} {
-			p.forget()
+			p.clearReceived()
 			require.NoError(t, test.send([]byte("hello")), name)
 			synctest.Wait()
 			p.mu.Lock()
-			got := p.got
+			got := p.messages
 			p.mu.Unlock()
 			requireLen(t, got, 1, name)
 			require.Equal(t, userMsg, got[0].kind, name)
@@ -493,50 +493,50 @@ func TestDirectMessagesTravelAlone(t *testing.T) {
 }
 
 // No size check but the network's own.
-func TestLargeMessagesAreCompressed(t *testing.T) {
+func TestSendBestEffortCompressesLargeMessages(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		box := new(inbox)
-		m := c.node("n1", func(cfg *Config) { cfg.Delegate = box })
-		p := c.puppet("p", nil)
-		p.introduce(m)
+		c := newTestCluster(t)
+		box := new(inboxDelegate)
+		m := c.addNode("n1", func(cfg *Config) { cfg.Delegate = box })
+		p := c.addFakePeer("p", nil)
+		p.announceTo(m)
 		big := bytes.Repeat([]byte("compress me "), 10_000)
 		require.NoError(t, m.SendBestEffort(statusNode(m, "p"), big))
 		synctest.Wait()
-		got := p.heard(userMsg)
+		got := p.received(userMsg)
 		requireLen(t, got, 1)
 		require.Equal(t, big, got[0].body)
-		require.Less(t, got[0].size, len(big)/10)
+		require.Less(t, got[0].packetSize, len(big)/10)
 	})
 }
 
 // Sending to an address without a name fails where names are required.
-func TestSendingToNobodyInParticular(t *testing.T) {
+func TestSendWithoutNameFailsWhenNamesRequired(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m := c.node("n1", func(cfg *Config) { cfg.RequireNodeNames = true })
-		p := c.puppet("p", nil)
-		p.introduce(m)
+		c := newTestCluster(t)
+		m := c.addNode("n1", func(cfg *Config) { cfg.RequireNodeNames = true })
+		p := c.addFakePeer("p", nil)
+		p.announceTo(m)
 		unnamed := &Node{Addr: statusNode(m, "p").Addr, Port: statusNode(m, "p").Port}
 		for name, err := range map[string]error{
-			"SendTo":         m.SendTo(&p.tr.addr, []byte("x")),
-			"SendToAddress":  m.SendToAddress(Address{Addr: p.tr.addr.String()}, []byte("x")),
+			"SendTo":         m.SendTo(&p.transport.addr, []byte("x")),
+			"SendToAddress":  m.SendToAddress(Address{Addr: p.transport.addr.String()}, []byte("x")),
 			"SendBestEffort": m.SendBestEffort(unnamed, []byte("x")),
 			"SendReliable":   m.SendReliable(unnamed, []byte("x")),
 		} {
 			require.ErrorIs(t, err, ErrNodeNameRequired, name)
 			require.EqualError(t, err, "memberlist: node names are required by configuration but one was not provided")
 		}
-		_, err := m.Ping("", &p.tr.addr)
+		_, err := m.Ping("", &p.transport.addr)
 		require.ErrorIs(t, err, ErrNodeNameRequired)
-		require.NoError(t, m.SendToAddress(Address{Addr: p.tr.addr.String(), Name: "p"}, []byte("x")))
+		require.NoError(t, m.SendToAddress(Address{Addr: p.transport.addr.String(), Name: "p"}, []byte("x")))
 		require.NoError(t, m.SendBestEffort(statusNode(m, "p"), []byte("x")))
 
 		// So are answers to pings that do not say who asks.
 		p.send(m, (&ping{SeqNo: 3, Node: borrow("n1")}).appendTo(nil))
 		p.send(m, (&ping{SeqNo: 4, Node: borrow("n1"), SourceNode: borrow("p")}).appendTo(nil))
 		synctest.Wait()
-		acks := p.heard(ackMsg)
+		acks := p.received(ackMsg)
 		requireLen(t, acks, 1)
 		var a ack
 		err = a.decode(acks[0].body)
@@ -545,47 +545,47 @@ func TestSendingToNobodyInParticular(t *testing.T) {
 	})
 }
 
-// TestTooLargeForAnyReceiver checks W64.
-func TestTooLargeForAnyReceiver(t *testing.T) {
+// TestSendReliableRejectsOversizedMessage checks W64.
+func TestSendReliableRejectsOversizedMessage(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		a, b := c.node("n1"), c.node("n2")
+		c := newTestCluster(t)
+		a, b := c.addNode("n1"), c.addNode("n2")
 		require.ErrorIs(t, b.SendReliable(a.LocalNode(), make([]byte, maxUserMessage+1)), ErrTooLarge)
 	})
 }
 
 // Connecting takes TCPTimeout at most, and the error names the address.
-func TestSendReliableGivesUpConnecting(t *testing.T) {
+func TestSendReliableDialTimesOut(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m := c.node("n1")
-		deaf := c.puppet("deaf", nil)
-		deaf.introduce(m)
+		c := newTestCluster(t)
+		m := c.addNode("n1")
+		unresponsive := c.addFakePeer("deaf", nil)
+		unresponsive.announceTo(m)
 		var err error
-		took := duration(func() { err = m.SendReliable(statusNode(m, "deaf"), []byte("x")) })
+		took := measureDuration(func() { err = m.SendReliable(statusNode(m, "deaf"), []byte("x")) })
 		require.Equal(t, m.config.TCPTimeout, took)
 		require.ErrorIs(t, err, ErrTimeout)
 		var unreachable *UnreachableError
 		require.ErrorAs(t, err, &unreachable)
-		require.Equal(t, deaf.tr.addr.String(), unreachable.Addr)
+		require.Equal(t, unresponsive.transport.addr.String(), unreachable.Addr)
 	})
 }
 
-func TestSendReliableContextIsCancelled(t *testing.T) {
-	for name, prepare := range map[string]func(*puppet){
-		"connecting": func(*puppet) {},
-		"writing":    func(p *puppet) { p.accept(func(net.Conn) { <-p.t.Context().Done() }) },
+func TestSendReliableContextCancellation(t *testing.T) {
+	for name, prepare := range map[string]func(*fakePeer){
+		"connecting": func(*fakePeer) {},
+		"writing":    func(p *fakePeer) { p.serveStreams(func(net.Conn) { <-p.t.Context().Done() }) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				c := newMesh(t)
-				m := c.node("n1", func(cfg *Config) { cfg.TCPTimeout = time.Hour })
-				p := c.puppet("p", nil)
-				p.introduce(m)
+				c := newTestCluster(t)
+				m := c.addNode("n1", func(cfg *Config) { cfg.TCPTimeout = time.Hour })
+				p := c.addFakePeer("p", nil)
+				p.announceTo(m)
 				prepare(p)
 				ctx, cancel := context.WithCancel(t.Context())
 				time.AfterFunc(time.Second, cancel)
-				took := duration(func() {
+				took := measureDuration(func() {
 					require.ErrorIs(t, m.SendReliableContext(ctx, statusNode(m, "p"), []byte("x")), context.Canceled)
 				})
 				require.GreaterOrEqual(t, took, time.Second)
@@ -601,15 +601,15 @@ func TestSendReliableContextIsCancelled(t *testing.T) {
 	}
 }
 
-func TestPingMeasuresTheRoundTrip(t *testing.T) {
+func TestPingMeasuresRTT(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		var completed, asked int
-		a := c.node("n1", still, func(cfg *Config) {
-			cfg.Ping = &pingHooks{complete: func(*Node, time.Duration, []byte) { completed++ }}
+		c := newTestCluster(t)
+		var completed, numPayloads int
+		a := c.addNode("n1", noPeriodicTasks, func(cfg *Config) {
+			cfg.Ping = &hookPingDelegate{complete: func(*Node, time.Duration, []byte) { completed++ }}
 		})
-		b := c.node("n2", still, func(cfg *Config) {
-			cfg.Ping = &pingHooks{payload: func() []byte { asked++; return []byte("payload") }}
+		b := c.addNode("n2", noPeriodicTasks, func(cfg *Config) {
+			cfg.Ping = &hookPingDelegate{payload: func() []byte { numPayloads++; return []byte("payload") }}
 		})
 		c.network.SetLatency(30*time.Millisecond, 0)
 		for _, addr := range []net.Addr{udpAddr(b.LocalNode()), &b.config.Transport.(*MockTransport).addr} {
@@ -617,12 +617,12 @@ func TestPingMeasuresTheRoundTrip(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, 60*time.Millisecond, rtt)
 		}
-		require.Equal(t, 2, asked)
+		require.Equal(t, 2, numPayloads)
 		require.Zero(t, completed, "only probes are reported")
 	})
 }
 
-func TestPingWithoutAnswer(t *testing.T) {
+func TestPingTimesOutWithoutAck(t *testing.T) {
 	for name, test := range map[string]struct {
 		interval, timeout, want time.Duration
 		node                    string
@@ -634,24 +634,24 @@ func TestPingWithoutAnswer(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				c := newMesh(t)
-				lines := new(logLines)
-				m := c.node("n1", func(cfg *Config) {
+				c := newTestCluster(t)
+				lines := new(logBuffer)
+				m := c.addNode("n1", func(cfg *Config) {
 					cfg.ProbeInterval, cfg.ProbeTimeout, cfg.LogOutput = test.interval, test.timeout, lines
-					cfg.Transport = nameless{cfg.Transport} // else the name decides where it goes
+					cfg.Transport = addressOnlyTransport{cfg.Transport} // else the name decides where it goes
 				})
-				target := net.Addr(&c.puppet("p", nil).tr.addr)
+				target := net.Addr(&c.addFakePeer("p", nil).transport.addr)
 				if test.node != "p" {
-					target = udpAddr(c.node("other").LocalNode())
+					target = udpAddr(c.addNode("other").LocalNode())
 				}
 				var err error
-				require.Equal(t, test.want, duration(func() { _, err = m.Ping(test.node, target) }))
+				require.Equal(t, test.want, measureDuration(func() { _, err = m.Ping(test.node, target) }))
 				require.EqualError(t, err, "No response from node "+test.node)
-				var silent NoPingResponseError
-				require.ErrorAs(t, err, &silent)
-				require.True(t, err == silent, "it is a value")
+				var noResponse NoPingResponseError
+				require.ErrorAs(t, err, &noResponse)
+				require.True(t, err == noResponse, "it is a value")
 				require.ErrorIs(t, err, ErrTimeout)
-				requireLen(t, lines.with("[DEBUG] memberlist: Failed UDP ping: "+test.node+" (timeout reached)"), 1)
+				requireLen(t, lines.containing("[DEBUG] memberlist: Failed UDP ping: "+test.node+" (timeout reached)"), 1)
 				require.Zero(t, m.GetHealthScore())
 				m.engine.locked.Lock()
 				pending := len(m.engine.locked.core.pinger.pending)
@@ -662,15 +662,15 @@ func TestPingWithoutAnswer(t *testing.T) {
 	}
 }
 
-func TestPingContextIsCancelled(t *testing.T) {
+func TestPingContextCancellation(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m := c.node("n1", func(cfg *Config) { cfg.ProbeInterval, cfg.ProbeTimeout = 0, time.Hour })
-		p := c.puppet("p", nil)
+		c := newTestCluster(t)
+		m := c.addNode("n1", func(cfg *Config) { cfg.ProbeInterval, cfg.ProbeTimeout = 0, time.Hour })
+		p := c.addFakePeer("p", nil)
 		ctx, cancel := context.WithCancel(t.Context())
 		time.AfterFunc(time.Second, cancel)
-		took := duration(func() {
-			_, err := m.PingContext(ctx, "p", &p.tr.addr)
+		took := measureDuration(func() {
+			_, err := m.PingContext(ctx, "p", &p.transport.addr)
 			require.ErrorIs(t, err, context.Canceled)
 		})
 		require.GreaterOrEqual(t, took, time.Second)
@@ -679,32 +679,32 @@ func TestPingContextIsCancelled(t *testing.T) {
 }
 
 // With gossip and probes off, each ping of a member gives the application a turn, in a packet of its own.
-func TestPassiveNodeSendsBroadcastsWhenItIsPinged(t *testing.T) {
+func TestUserBroadcastIsSentWhenPassiveNodeIsPinged(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m := c.node("n1", still, func(cfg *Config) {
-			cfg.Delegate = &hooks{broadcasts: func(int, int) [][]byte { return [][]byte{[]byte("text")} }}
+		c := newTestCluster(t)
+		m := c.addNode("n1", noPeriodicTasks, func(cfg *Config) {
+			cfg.Delegate = &hookDelegate{broadcasts: func(int, int) [][]byte { return [][]byte{[]byte("text")} }}
 		})
-		p := c.puppet("p", nil)
-		p.introduce(m)
+		p := c.addFakePeer("p", nil)
+		p.announceTo(m)
 		p.send(m, (&ping{SeqNo: 1, Node: borrow("n1"), SourceNode: borrow("p")}).appendTo(nil))
 		synctest.Wait()
-		requireLen(t, p.heard(ackMsg), 1)
-		requireLen(t, p.heard(userMsg), 1)
-		require.NotEqual(t, p.heard(ackMsg)[0].packet, p.heard(userMsg)[0].packet)
+		requireLen(t, p.received(ackMsg), 1)
+		requireLen(t, p.received(userMsg), 1)
+		require.NotEqual(t, p.received(ackMsg)[0].packetIndex, p.received(userMsg)[0].packetIndex)
 	})
 }
 
 // A ping says where to answer and who asks.
-func TestPingsNameTheirSource(t *testing.T) {
+func TestPingCarriesSourceNameAndAddress(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m := c.node("n1", still)
-		p := c.puppet("p", nil)
-		_, err := m.Ping("p", &p.tr.addr)
+		c := newTestCluster(t)
+		m := c.addNode("n1", noPeriodicTasks)
+		p := c.addFakePeer("p", nil)
+		_, err := m.Ping("p", &p.transport.addr)
 		require.Error(t, err)
 		var in ping
-		err = in.decode(p.heard(pingMsg)[0].body)
+		err = in.decode(p.received(pingMsg)[0].body)
 		require.NoError(t, err)
 		require.Equal(t, borrow("p"), in.Node)
 		require.Equal(t, borrow("n1"), in.SourceNode)
@@ -714,9 +714,9 @@ func TestPingsNameTheirSource(t *testing.T) {
 }
 
 // What every receiver drops is refused, and not sent in compressed form.
-func TestBestEffortOverTheLimitIsAnError(t *testing.T) {
+func TestSendBestEffortRejectsOversizedMessage(t *testing.T) {
 	t.Parallel()
-	m := createOnLoopback(t, loopback("n1"))
+	m := createOnLoopback(t, loopbackConfig("n1"))
 	for _, size := range []int{basePacketDecompressedLen, 4 * basePacketDecompressedLen} {
 		require.Error(t, m.SendBestEffort(m.LocalNode(), make([]byte, size)))
 	}
@@ -725,11 +725,11 @@ func TestBestEffortOverTheLimitIsAnError(t *testing.T) {
 
 // A message stays in the buffer of a custom transport, unless it would keep much more memory alive
 // than it needs. The buffer of a socket is reused, so its messages are always copied.
-func TestUserMessageIsCopiedUnlessItsPacketCanBeKept(t *testing.T) {
+func TestUserMessageIsCopiedUnlessPacketCanBeKept(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var got []byte
-		m := newMesh(t).node("n1", quiet, func(cfg *Config) {
-			cfg.Delegate = &hooks{msg: func(msg []byte) { got = msg }}
+		m := newTestCluster(t).addNode("n1", noBackgroundWork, func(cfg *Config) {
+			cfg.Delegate = &hookDelegate{msg: func(msg []byte) { got = msg }}
 		})
 		for _, c := range []struct {
 			capacity    int
@@ -746,11 +746,11 @@ func TestUserMessageIsCopiedUnlessItsPacketCanBeKept(t *testing.T) {
 }
 
 // The messages of a packet share their memory, but a program can append to each one.
-func TestUserMessagesOfOnePacketStayApart(t *testing.T) {
+func TestUserMessagesOfOnePacketAllowAppend(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var got []string
-		m := newMesh(t).node("n1", quiet, func(cfg *Config) {
-			cfg.Delegate = &hooks{msg: func(msg []byte) { got = append(got, string(append(msg, " and more"...))) }}
+		m := newTestCluster(t).addNode("n1", noBackgroundWork, func(cfg *Config) {
+			cfg.Delegate = &hookDelegate{msg: func(msg []byte) { got = append(got, string(append(msg, " and more"...))) }}
 		})
 		m.inbound.queueUserMessages([][]byte{[]byte("last"), {}, []byte("first")}, 0, destination{})
 		synctest.Wait()
@@ -758,14 +758,14 @@ func TestUserMessagesOfOnePacketStayApart(t *testing.T) {
 	})
 }
 
-func TestMembersAreAliveOrSuspectInAFreshSlice(t *testing.T) {
+func TestMembersReturnsAliveAndSuspectInNewSlice(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m := c.node("n1", func(cfg *Config) { cfg.ProbeInterval, cfg.GossipInterval = 100*time.Hour, 0 })
+		c := newTestCluster(t)
+		m := c.addNode("n1", func(cfg *Config) { cfg.ProbeInterval, cfg.GossipInterval = 100*time.Hour, 0 })
 		for _, name := range []string{"alive", "suspect", "dead", "left"} {
-			c.puppet(name, nil).introduce(m)
+			c.addFakePeer(name, nil).announceTo(m)
 		}
-		p := c.puppet("teller", nil)
+		p := c.addFakePeer("teller", nil)
 		p.send(m, (&suspect{Incarnation: 1, Node: borrow("suspect"), From: borrow("teller")}).appendTo(nil))
 		p.send(m, (&dead{Incarnation: 1, Node: borrow("dead"), From: borrow("teller")}).appendTo(nil))
 		p.send(m, (&dead{Incarnation: 1, Node: borrow("left"), From: borrow("left")}).appendTo(nil))
@@ -788,30 +788,30 @@ func TestMembersAreAliveOrSuspectInAFreshSlice(t *testing.T) {
 	})
 }
 
-func TestNotifyLeaveTellsDeadFromLeft(t *testing.T) {
+func TestEventsDistinguishDeadFromLeft(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		var states sync.Map
-		events := &trace{hook: func(kind string, n *Node) { states.Store(kind+" "+n.Name, n.State) }}
-		m := c.node("n1", func(cfg *Config) { cfg.Events = events })
+		events := &eventRecorder{hook: func(kind string, n *Node) { states.Store(kind+" "+n.Name, n.State) }}
+		m := c.addNode("n1", func(cfg *Config) { cfg.Events = events })
 		for _, name := range []string{"a", "b"} {
-			c.puppet(name, nil).introduce(m)
+			c.addFakePeer(name, nil).announceTo(m)
 		}
-		p := c.puppet("teller", nil)
+		p := c.addFakePeer("teller", nil)
 		p.send(m, (&dead{Incarnation: 1, Node: borrow("a"), From: borrow("teller")}).appendTo(nil))
 		p.send(m, (&dead{Incarnation: 1, Node: borrow("b"), From: borrow("b")}).appendTo(nil))
 		synctest.Wait()
 		for event, want := range map[string]NodeStateType{
 			"join a": StateAlive, "leave a": StateDead, "leave b": StateLeft,
 		} {
-			state, eventSeq := states.Load(event)
-			require.True(t, eventSeq, event)
+			state, ok := states.Load(event)
+			require.True(t, ok, event)
 			require.Equal(t, want, state, event)
 		}
 	})
 }
 
-func TestAddressesOfNodes(t *testing.T) {
+func TestNodeAddressFormatting(t *testing.T) {
 	n := &Node{Name: "n1", Addr: net.IP{10, 0, 0, 1}, Port: 7946}
 	require.Equal(t, "10.0.0.1:7946", n.Address())
 	require.Equal(t, Address{Addr: "10.0.0.1:7946", Name: "n1"}, n.FullAddress())
@@ -826,20 +826,20 @@ func TestAddressesOfNodes(t *testing.T) {
 
 // The nodes that were handed out stay what they were, while all that can change a
 // node does change it. The race detector sees whoever writes to one.
-func TestNodesThatWereHandedOutAreNeverWritten(t *testing.T) {
+func TestNodeIsImmutableOnceHandedOut(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		kept := newKeptNodes(t)
-		meta := new(metaBox)
-		m := c.node("n1", func(cfg *Config) {
-			cfg.Events = &trace{hook: func(_ string, n *Node) { kept.add(n) }}
+		c := newTestCluster(t)
+		kept := newNodeCopies(t)
+		meta := new(metaDelegate)
+		m := c.addNode("n1", func(cfg *Config) {
+			cfg.Events = &eventRecorder{hook: func(_ string, n *Node) { kept.add(n) }}
 			cfg.Delegate = meta
 		})
-		changing := new(metaBox)
-		other := c.node("n2", func(cfg *Config) { cfg.Delegate = changing })
+		otherMeta := new(metaDelegate)
+		other := c.addNode("n2", func(cfg *Config) { cfg.Delegate = otherMeta })
 		joinNode(t, other, m)
-		p := c.puppet("p", nil)
-		p.introduce(m)
+		p := c.addFakePeer("p", nil)
+		p.announceTo(m)
 
 		var work sync.WaitGroup
 		for range 3 {
@@ -858,16 +858,16 @@ func TestNodesThatWereHandedOutAreNeverWritten(t *testing.T) {
 		work.Go(func() {
 			for i := range 20 {
 				meta.set(fmt.Sprint("own ", i))
-				changing.set(fmt.Sprint("other ", i))
+				otherMeta.set(fmt.Sprint("other ", i))
 				_ = m.UpdateNode(10 * time.Millisecond)
 				_ = other.UpdateNode(10 * time.Millisecond)
 			}
 		})
 		work.Go(func() {
 			for i := range uint32(30) {
-				says := p.alive(2*i + 2)
-				says.Meta = []byte(fmt.Sprint("puppet ", i))
-				p.send(m, says.appendTo(nil))
+				msg := p.alive(2*i + 2)
+				msg.Meta = []byte(fmt.Sprint("puppet ", i))
+				p.send(m, msg.appendTo(nil))
 				p.send(m, (&suspect{Incarnation: 2*i + 2, Node: borrow("p"), From: borrow("n2")}).appendTo(nil))
 				p.send(m, (&suspect{Incarnation: incarnationOf(m, "n1"), Node: borrow("n1"), From: borrow("p")}).appendTo(nil))
 				if i%5 == 0 {
@@ -882,18 +882,18 @@ func TestNodesThatWereHandedOutAreNeverWritten(t *testing.T) {
 	})
 }
 
-// keptNodes are nodes with copies of what they were when they came.
-type keptNodes struct {
+// nodeCopies are nodes with copies of what they were when they came.
+type nodeCopies struct {
 	t      *testing.T
 	mu     sync.Mutex
 	copies map[*Node]*Node
 }
 
-func newKeptNodes(t *testing.T) *keptNodes {
-	return &keptNodes{t: t, copies: map[*Node]*Node{}}
+func newNodeCopies(t *testing.T) *nodeCopies {
+	return &nodeCopies{t: t, copies: map[*Node]*Node{}}
 }
 
-func (k *keptNodes) add(n *Node) {
+func (k *nodeCopies) add(n *Node) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.copies[n] == nil {
@@ -901,13 +901,13 @@ func (k *keptNodes) add(n *Node) {
 	}
 }
 
-func (k *keptNodes) check() {
+func (k *nodeCopies) check() {
 	k.t.Helper()
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	metas := map[string]bool{}
-	for n, was := range k.copies {
-		require.Equal(k.t, was, n)
+	for n, original := range k.copies {
+		require.Equal(k.t, original, n)
 		metas[string(n.Meta)] = true
 	}
 	require.Greater(k.t, len(metas), 20, "the nodes have hardly changed")
@@ -916,44 +916,44 @@ func (k *keptNodes) check() {
 // Everybody restarts at once, at the old addresses and with all incarnations back
 // at 1, while what was said about the previous lives is still around. There is no
 // push/pull but that of Join, and Join sees only one node.
-func TestRestartOfEverybodyEndsWithAllAlive(t *testing.T) {
+func TestRestartOfWholeClusterConverges(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		quiet := func(cfg *Config) { cfg.PushPullInterval, cfg.GossipToTheDeadTime = 0, time.Hour }
-		first := c.grow(4, quiet)
+		c := newTestCluster(t)
+		noPushPull := func(cfg *Config) { cfg.PushPullInterval, cfg.GossipToTheDeadTime = 0, time.Hour }
+		first := c.grow(4, noPushPull)
 		// High incarnations, and accusations that nobody refutes any more.
-		p := c.puppet("accuser", nil)
+		p := c.addFakePeer("accuser", nil)
 		for _, m := range first {
-			for _, about := range first {
-				p.send(m, (&suspect{Incarnation: 7, Node: borrow(about.LocalNode().Name), From: borrow("accuser")}).appendTo(nil))
+			for _, accused := range first {
+				p.send(m, (&suspect{Incarnation: 7, Node: borrow(accused.LocalNode().Name), From: borrow("accuser")}).appendTo(nil))
 			}
 		}
-		within(t, 5*time.Second, "all have refuted", func() bool { return incarnationOf(first[0], "n3") > 7 })
-		var again []*Memberlist
+		waitUntil(t, 5*time.Second, "all have refuted", func() bool { return incarnationOf(first[0], "n3") > 7 })
+		var restarted []*Memberlist
 		for i, m := range first {
 			ip, port, err := m.transport.FinalAdvertiseAddr("", 0)
 			require.NoError(t, err)
 			require.NoError(t, m.Shutdown())
 			cfg := c.config(fmt.Sprintf("n%d", i+1))
-			quiet(cfg)
+			noPushPull(cfg)
 			cfg.Transport = &movedTransport{MockTransport: cfg.Transport.(*MockTransport), ip: ip, port: port}
-			again = append(again, c.start(cfg))
+			restarted = append(restarted, c.start(cfg))
 			// The old lives' deaths reach the new nodes, which do not yet know
 			// whom they are about.
 			for j := range first {
 				name := fmt.Sprintf("n%d", j+1)
-				p.send(again[i], (&dead{Incarnation: 9, Node: borrow(name), From: borrow("accuser")}).appendTo(nil))
+				p.send(restarted[i], (&dead{Incarnation: 9, Node: borrow(name), From: borrow("accuser")}).appendTo(nil))
 			}
 		}
-		for _, m := range again[1:] {
+		for _, m := range restarted[1:] {
 			// The network finds the moved node by its name only.
-			_, err := m.Join([]string{"n1/" + again[0].LocalNode().Address()})
+			_, err := m.Join([]string{"n1/" + restarted[0].LocalNode().Address()})
 			require.NoError(t, err)
 		}
-		within(t, 20*time.Second, "every node sees every other alive", func() bool {
-			for _, m := range again {
-				for i := range again {
-					if !holdsFor(m, fmt.Sprintf("n%d", i+1), StateAlive) {
+		waitUntil(t, 20*time.Second, "every node sees every other alive", func() bool {
+			for _, m := range restarted {
+				for i := range restarted {
+					if !seesState(m, fmt.Sprintf("n%d", i+1), StateAlive) {
 						return false
 					}
 				}
@@ -961,7 +961,7 @@ func TestRestartOfEverybodyEndsWithAllAlive(t *testing.T) {
 			return true
 		})
 		time.Sleep(30 * time.Second)
-		for _, m := range again {
+		for _, m := range restarted {
 			require.Equal(t, []string{"n1", "n2", "n3", "n4"}, memberNames(m), "it stays so")
 		}
 	})
@@ -981,7 +981,7 @@ func (t *movedTransport) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
 
 // A node that restarted says that it is alive with incarnation 1 to somebody who
 // holds a newer accusation. That one tells it, though nobody exchanges state.
-func TestHolderOfANewerAccusationTellsTheAccused(t *testing.T) {
+func TestAccusationIsSentInReplyToStaleAlive(t *testing.T) {
 	for state, accusation := range map[NodeStateType]func(from string) []byte{
 		StateDead: func(string) []byte {
 			return (&dead{Incarnation: 9, Node: borrow("p"), From: borrow("x")}).appendTo(nil)
@@ -995,22 +995,22 @@ func TestHolderOfANewerAccusationTellsTheAccused(t *testing.T) {
 	} {
 		t.Run(state.String(), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				c := newMesh(t)
-				m := c.node("n1", func(cfg *Config) { cfg.GossipInterval, cfg.ProbeInterval = 0, 100*time.Hour })
-				p := c.puppet("p", nil)
-				p.introduce(m)
+				c := newTestCluster(t)
+				m := c.addNode("n1", func(cfg *Config) { cfg.GossipInterval, cfg.ProbeInterval = 0, 100*time.Hour })
+				p := c.addFakePeer("p", nil)
+				p.announceTo(m)
 				p.send(m, accusation("x"))
-				within(t, time.Second, "accused", func() bool { return holdsFor(m, "p", state) })
-				p.forget()
+				waitUntil(t, time.Second, "accused", func() bool { return seesState(m, "p", state) })
+				p.clearReceived()
 				p.send(m, p.alive(1).appendTo(nil))
 				synctest.Wait()
-				eventSeq := append(p.heard(deadMsg), p.heard(suspectMsg)...)
-				requireLen(t, eventSeq, 1)
-				var said suspect
-				err := said.decode(eventSeq[0].body)
+				accusations := append(p.received(deadMsg), p.received(suspectMsg)...)
+				requireLen(t, accusations, 1)
+				var msg suspect
+				err := msg.decode(accusations[0].body)
 				require.NoError(t, err)
-				require.Equal(t, uint32(9), said.Incarnation)
-				require.Equal(t, borrow("p"), said.Node)
+				require.Equal(t, uint32(9), msg.Incarnation)
+				require.Equal(t, borrow("p"), msg.Node)
 			})
 		})
 	}
@@ -1018,18 +1018,18 @@ func TestHolderOfANewerAccusationTellsTheAccused(t *testing.T) {
 
 // Sequence numbers cannot be guessed from those that were seen (W9). They
 // count up from 1 in v0.7.0.
-func TestSequenceNumbersAreUnpredictable(t *testing.T) {
+func TestPingSequenceNumbersAreUnpredictable(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m := c.node("n1", func(cfg *Config) { cfg.ProbeInterval, cfg.ProbeTimeout = 100*time.Millisecond, 50*time.Millisecond })
-		p := c.puppet("p", nil)
-		p.answerPings(m)
-		p.introduce(m)
+		c := newTestCluster(t)
+		m := c.addNode("n1", func(cfg *Config) { cfg.ProbeInterval, cfg.ProbeTimeout = 100*time.Millisecond, 50*time.Millisecond })
+		p := c.addFakePeer("p", nil)
+		p.ackPings(m)
+		p.announceTo(m)
 		time.Sleep(5 * time.Second)
 		seen := map[uint32]bool{}
 		var last uint32
 		near := 0
-		for _, h := range p.heard(pingMsg) {
+		for _, h := range p.received(pingMsg) {
 			var in ping
 			err := in.decode(h.body)
 			require.NoError(t, err)
@@ -1046,18 +1046,18 @@ func TestSequenceNumbersAreUnpredictable(t *testing.T) {
 
 // An ack counts for a ping that is pending, and once; so does a nack, and
 // others are ignored silently (W77).
-func TestAckCountsOnlyForAPendingPingAndOnce(t *testing.T) {
+func TestAckCountsOnceAndOnlyForPendingPing(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		var completed atomic.Int32
-		lines := new(logLines)
-		m := c.node("n1", func(cfg *Config) {
+		lines := new(logBuffer)
+		m := c.addNode("n1", func(cfg *Config) {
 			cfg.LogOutput = lines
-			cfg.Ping = &pingHooks{complete: func(*Node, time.Duration, []byte) { completed.Add(1) }}
+			cfg.Ping = &hookPingDelegate{complete: func(*Node, time.Duration, []byte) { completed.Add(1) }}
 		})
-		p := c.puppet("p", nil)
+		p := c.addFakePeer("p", nil)
 		rounds := 0
-		p.react(func(h heard) {
+		p.setOnMessage(func(h receivedMessage) {
 			var in ping
 			if h.kind != pingMsg {
 				return
@@ -1071,14 +1071,14 @@ func TestAckCountsOnlyForAPendingPingAndOnce(t *testing.T) {
 				p.send(m, (&nack{SeqNo: seq}).appendTo(nil))
 			}
 		})
-		p.introduce(m)
+		p.announceTo(m)
 		time.Sleep(5 * time.Second)
 		synctest.Wait()
 		require.Greater(t, rounds, 3)
 		require.EqualValues(t, rounds, completed.Load())
 		require.Equal(t, StateAlive, statusOf(m, "p").Node.State)
-		require.Empty(t, lines.with("[WARN]"))
-		require.Empty(t, lines.with("[ERR]"))
+		require.Empty(t, lines.containing("[WARN]"))
+		require.Empty(t, lines.containing("[ERR]"))
 	})
 }
 
@@ -1103,7 +1103,7 @@ func bubbleGoroutines() []string {
 }
 
 // Whatever is switched on, Shutdown leaves nothing behind.
-func TestNothingRunsAfterShutdown(t *testing.T) {
+func TestShutdownLeavesNoGoroutines(t *testing.T) {
 	for name, change := range map[string]func(*Config){
 		"everything": func(*Config) {},
 		"only push/pull": func(cfg *Config) {
@@ -1113,19 +1113,19 @@ func TestNothingRunsAfterShutdown(t *testing.T) {
 		"only gossip": func(cfg *Config) { cfg.ProbeInterval, cfg.PushPullInterval = 0, 0 },
 		"nothing":     func(cfg *Config) { cfg.ProbeInterval, cfg.GossipInterval, cfg.PushPullInterval = 0, 0, 0 },
 		"all delegates": func(cfg *Config) {
-			cfg.Delegate, cfg.Events, cfg.Ping = new(metaBox), new(changeTrace), new(pingHooks)
+			cfg.Delegate, cfg.Events, cfg.Ping = new(metaDelegate), new(changeRecorder), new(hookPingDelegate)
 			cfg.Alive = aliveFunc(func(*Node) error { return nil })
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				require.Empty(t, bubbleGoroutines())
-				c := newMesh(t)
-				a, b := c.node("n1", change), c.node("n2", change)
+				c := newTestCluster(t)
+				a, b := c.addNode("n1", change), c.addNode("n2", change)
 				joinNode(t, a, b)
 				time.Sleep(5 * time.Second)
 				require.NotEmpty(t, bubbleGoroutines())
-				took := duration(func() {
+				took := measureDuration(func() {
 					require.NoError(t, a.Shutdown())
 					require.NoError(t, b.Shutdown())
 				})
@@ -1139,7 +1139,7 @@ func TestNothingRunsAfterShutdown(t *testing.T) {
 
 // Shutdown releases whoever waits in one of the node's methods, and is idempotent
 // and safe for concurrent use.
-func TestShutdownReleasesThoseWhoWait(t *testing.T) {
+func TestShutdownReleasesBlockedCallers(t *testing.T) {
 	for name, call := range map[string]func(m *Memberlist, n *Node) error{
 		"Join":         func(m *Memberlist, n *Node) error { _, err := m.Join([]string{n.Address()}); return err },
 		"SendReliable": func(m *Memberlist, n *Node) error { return m.SendReliable(n, []byte("x")) },
@@ -1152,15 +1152,15 @@ func TestShutdownReleasesThoseWhoWait(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				c := newMesh(t)
-				m := c.node("n1", func(cfg *Config) { cfg.GossipInterval, cfg.ProbeInterval = 0, 0 })
-				deaf := c.puppet("deaf", nil)
-				deaf.introduce(m)
+				c := newTestCluster(t)
+				m := c.addNode("n1", func(cfg *Config) { cfg.GossipInterval, cfg.ProbeInterval = 0, 0 })
+				unresponsive := c.addFakePeer("deaf", nil)
+				unresponsive.announceTo(m)
 				result := make(chan error, 1)
 				go func() { result <- call(m, statusNode(m, "deaf")) }()
 				time.Sleep(10 * time.Millisecond)
 				require.Empty(t, result)
-				took := duration(func() {
+				took := measureDuration(func() {
 					var work sync.WaitGroup
 					for range 3 {
 						work.Go(func() { require.NoError(t, m.Shutdown()) })
@@ -1177,16 +1177,16 @@ func TestShutdownReleasesThoseWhoWait(t *testing.T) {
 // A callback that hangs does not hang Shutdown.
 func TestShutdownDoesNotWaitForCallbacks(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		hold := make(chan struct{})
 		entered := make(chan struct{})
-		m := c.node("n1", func(cfg *Config) {
-			cfg.Delegate = &hooks{msg: func([]byte) { close(entered); <-hold }}
+		m := c.addNode("n1", func(cfg *Config) {
+			cfg.Delegate = &hookDelegate{msg: func([]byte) { close(entered); <-hold }}
 		})
-		p := c.puppet("p", nil)
+		p := c.addFakePeer("p", nil)
 		p.send(m, []byte{byte(userMsg), 'x'})
 		<-entered
-		require.Equal(t, callbackGraceTimeout, duration(func() { require.NoError(t, m.Shutdown()) }))
+		require.Equal(t, callbackGraceTimeout, measureDuration(func() { require.NoError(t, m.Shutdown()) }))
 		close(hold)
 		synctest.Wait()
 		require.Empty(t, bubbleGoroutinesOf("*Memberlist"))
@@ -1224,18 +1224,18 @@ var contextCalls = map[string]func(ctx context.Context, m *Memberlist, deaf *Nod
 }
 
 // A call whose context runs out of time is an ErrTimeout, and one that was cancelled is none.
-func TestTimeoutsAndCancelledCallsAreToldApart(t *testing.T) {
+func TestErrorsDistinguishTimeoutFromCancellation(t *testing.T) {
 	const limit = 100 * time.Millisecond
 	for name, call := range contextCalls {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				c := newMesh(t)
-				m := c.node("n1", func(cfg *Config) {
+				c := newTestCluster(t)
+				m := c.addNode("n1", func(cfg *Config) {
 					cfg.GossipInterval, cfg.ProbeInterval, cfg.ProbeTimeout = 0, 0, time.Hour
 					cfg.SecretKey, cfg.GossipVerifyIncoming = []byte("0123456789abcdef"), false
 				})
-				deaf := c.puppet("deaf", nil)
-				deaf.introduce(m)
+				unresponsive := c.addFakePeer("deaf", nil)
+				unresponsive.announceTo(m)
 				node := statusNode(m, "deaf")
 				ctx, cancel := context.WithCancel(t.Context())
 				time.AfterFunc(limit, cancel)
@@ -1244,8 +1244,8 @@ func TestTimeoutsAndCancelledCallsAreToldApart(t *testing.T) {
 				require.NotErrorIs(t, err, ErrTimeout)
 
 				if name == "LeaveContext" { // a second call returns nil
-					m = c.node("n2", func(cfg *Config) { cfg.GossipInterval, cfg.ProbeInterval = 0, 0 })
-					deaf.introduce(m)
+					m = c.addNode("n2", func(cfg *Config) { cfg.GossipInterval, cfg.ProbeInterval = 0, 0 })
+					unresponsive.announceTo(m)
 				}
 				ctx, cancel = context.WithTimeout(t.Context(), limit)
 				defer cancel()
@@ -1259,25 +1259,25 @@ func TestTimeoutsAndCancelledCallsAreToldApart(t *testing.T) {
 
 // The goroutines of a transport call the program as well. Shutdown does not wait for them either,
 // nor until somebody takes what the transport still wants to deliver.
-func TestShutdownDoesNotWaitForCallbacksOfTheTransport(t *testing.T) {
+func TestShutdownDoesNotWaitForTransportCallbacks(t *testing.T) {
 	t.Parallel() // waits in real time
 	for name, transport := range map[string]func(*testing.T) Transport{
 		"UDP": func(t *testing.T) Transport { return nil },
 		"TLS": func(t *testing.T) Transport {
 			ca := newTestCA(t)
-			return ca.tlsTransport(func(c *TLSTransportConfig) { c.TLS = ca.config("n1", loopbackName) })
+			return ca.tlsTransport(func(c *TLSTransportConfig) { c.TLS = ca.config("n1", loopbackHost) })
 		},
 		"of a program": func(t *testing.T) Transport {
 			udp, err := NewNetTransport(&NetTransportConfig{BindAddrs: []string{"127.0.0.1"}})
 			require.NoError(t, err)
-			return &deliveringTransport{Transport: udp, packets: make(chan *Packet)}
+			return &lastPacketTransport{Transport: udp, packets: make(chan *Packet)}
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			hold, entered := make(chan struct{}), make(chan struct{}, 1)
-			cfg := loopback("n1")
+			cfg := loopbackConfig("n1")
 			cfg.Transport = transport(t)
-			cfg.Ping = &pingHooks{payload: func() []byte {
+			cfg.Ping = &hookPingDelegate{payload: func() []byte {
 				select {
 				case entered <- struct{}{}:
 				default:
@@ -1305,14 +1305,14 @@ func TestShutdownDoesNotWaitForCallbacksOfTheTransport(t *testing.T) {
 	}
 }
 
-// deliveringTransport delivers a last packet when it is shut down, and waits until it is taken.
-type deliveringTransport struct {
+// lastPacketTransport delivers a last packet when it is shut down, and waits until it is taken.
+type lastPacketTransport struct {
 	Transport
 	packets chan *Packet
 	once    sync.Once
 }
 
-func (d *deliveringTransport) PacketCh() <-chan *Packet {
+func (d *lastPacketTransport) PacketCh() <-chan *Packet {
 	d.once.Do(func() {
 		go func() {
 			d.packets <- <-d.Transport.PacketCh()
@@ -1321,7 +1321,7 @@ func (d *deliveringTransport) PacketCh() <-chan *Packet {
 	return d.packets
 }
 
-func (d *deliveringTransport) Shutdown() error {
+func (d *lastPacketTransport) Shutdown() error {
 	d.packets <- &Packet{Buf: []byte{byte(userMsg), 'x'}, From: &MockAddress{addr: "127.0.0.1:1"}, Timestamp: time.Now()}
 	return d.Transport.Shutdown()
 }
@@ -1339,22 +1339,22 @@ func statusNode(m *Memberlist, name string) *Node {
 }
 
 // The phrases that existing tooling watches for, at their levels.
-func TestPhrasesInTheLog(t *testing.T) {
+func TestLogKeepsStablePhrases(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		lines := new(logLines)
-		m := c.node("n1", func(cfg *Config) { cfg.LogOutput, cfg.DeadNodeReclaimTime = lines, time.Second })
+		c := newTestCluster(t)
+		lines := new(logBuffer)
+		m := c.addNode("n1", func(cfg *Config) { cfg.LogOutput, cfg.DeadNodeReclaimTime = lines, time.Second })
 		self := m.LocalNode()
-		p := c.puppet("p", nil)
-		p.introduce(m)
+		p := c.addFakePeer("p", nil)
+		p.announceTo(m)
 		own := incarnationOf(m, "n1")
 		p.send(m, (&suspect{Incarnation: own, Node: borrow("n1"), From: borrow("p")}).appendTo(nil))
 		p.send(m, (&dead{Incarnation: own + 1, Node: borrow("n1"), From: borrow("p")}).appendTo(nil))
 		p.send(m, (&alive{
 			Incarnation: own + 2, Node: borrow("n1"), Addr: self.Addr, Port: self.Port, Meta: []byte("?"), Vsn: []byte{1, 5, 2, 0, 0, 0},
 		}).appendTo(nil))
-		joinNode(t, c.node("n2", func(cfg *Config) { cfg.ProbeInterval = 100 * time.Hour }), m)
-		within(t, 2*time.Minute, "the silent puppet is dead", func() bool { return holdsFor(m, "p", StateDead) })
+		joinNode(t, c.addNode("n2", func(cfg *Config) { cfg.ProbeInterval = 100 * time.Hour }), m)
+		waitUntil(t, 2*time.Minute, "the silent puppet is dead", func() bool { return seesState(m, "p", StateDead) })
 		time.Sleep(2 * time.Second)
 		moved := p.alive(9)
 		moved.Port = 4711
@@ -1369,9 +1369,9 @@ func TestPhrasesInTheLog(t *testing.T) {
 			"[INFO] memberlist: Updating address for left or failed node p from 127.0.0.1:2 to 127.0.0.1:4711",
 			"[DEBUG] memberlist: Stream connection from=127.0.0.1:",
 		} {
-			require.NotEmpty(t, lines.with(want), "%s in\n%s", want, strings.Join(lines.with(""), "\n"))
+			require.NotEmpty(t, lines.containing(want), "%s in\n%s", want, strings.Join(lines.containing(""), "\n"))
 		}
-		for _, line := range lines.with("") {
+		for _, line := range lines.containing("") {
 			require.Regexp(t, `^\[(DEBUG|INFO|WARN|ERR)\] memberlist: \S`, line)
 		}
 	})
@@ -1379,23 +1379,23 @@ func TestPhrasesInTheLog(t *testing.T) {
 
 // A StructuredLogger gets the same as records, with attributes that can be tested:
 // also the kinds of errors that no caller sees.
-func TestStructuredLogOfARunningNode(t *testing.T) {
+func TestLogStructuredRecordsHaveAttributes(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		records := new(recordTrace)
-		m := c.node("n1", func(cfg *Config) {
+		c := newTestCluster(t)
+		records := new(slogRecorder)
+		m := c.addNode("n1", func(cfg *Config) {
 			cfg.LogOutput, cfg.StructuredLogger = nil, slog.New(records)
 			cfg.Label, cfg.SecretKey = "blue", bytes.Repeat([]byte{1}, 16)
 		})
-		stranger := c.puppet("stranger", nil)
-		stranger.send(m, []byte{byte(userMsg), 'x'})
+		unlabeled := c.addFakePeer("stranger", nil)
+		unlabeled.send(m, []byte{byte(userMsg), 'x'})
 		same := *m.config
-		unsealed := same
-		unsealed.GossipVerifyOutgoing, unsealed.EnableCompression = false, false
-		c.puppet("unsealed", &unsealed).send(m, append([]byte{boxUnpadded}, make([]byte, 100)...))
-		silent := c.puppet("silent", &same)
-		silent.introduce(m)
-		within(t, 2*time.Minute, "silence is death", func() bool { return holdsFor(m, "silent", StateDead) })
+		unencrypted := same
+		unencrypted.GossipVerifyOutgoing, unencrypted.EnableCompression = false, false
+		c.addFakePeer("unsealed", &unencrypted).send(m, append([]byte{boxUnpadded}, make([]byte, 100)...))
+		unresponsive := c.addFakePeer("silent", &same)
+		unresponsive.announceTo(m)
+		waitUntil(t, 2*time.Minute, "silence is death", func() bool { return seesState(m, "silent", StateDead) })
 		_, err := m.Join([]string{"127.0.0.1:99"})
 		require.Error(t, err)
 
@@ -1418,22 +1418,22 @@ func TestStructuredLogOfARunningNode(t *testing.T) {
 }
 
 // A failure that depends on the random numbers of the nodes can be played again.
-func TestSameSeedChoosesTheSameMoments(t *testing.T) {
+func TestRandomSeedReproducesProbeTimes(t *testing.T) {
 	t.Parallel()
-	noticed := func(seed uint64) (after time.Duration) {
-		bubble(t, func(t *testing.T) {
-			c := newMesh(t)
+	firstProbeDelay := func(seed uint64) (after time.Duration) {
+		runBubble(t, func(t *testing.T) {
+			c := newTestCluster(t)
 			c.seed = seed
-			m, p := c.node("m"), c.puppet("p", nil)
-			p.introduce(m)
+			m, p := c.addNode("m"), c.addFakePeer("p", nil)
+			p.announceTo(m)
 			start := time.Now()
-			within(t, time.Minute, "p is asked", func() bool { return len(p.heard(pingMsg)) > 0 })
-			after = p.heard(pingMsg)[0].at.Sub(start)
+			waitUntil(t, time.Minute, "p is asked", func() bool { return len(p.received(pingMsg)) > 0 })
+			after = p.received(pingMsg)[0].at.Sub(start)
 		})
 		return after
 	}
-	require.Equal(t, noticed(1), noticed(1))
-	require.NotEqual(t, noticed(1), noticed(2))
+	require.Equal(t, firstProbeDelay(1), firstProbeDelay(1))
+	require.NotEqual(t, firstProbeDelay(1), firstProbeDelay(2))
 }
 
 // sentinels are all exported error values.
@@ -1452,15 +1452,15 @@ var sentinels = map[string]error{
 	"ErrRejected":         ErrRejected,
 }
 
-// onlyKind checks that err is an instance of one sentinel and of no other.
-func onlyKind(t *testing.T, kind, err error) {
+// requireOnlySentinel checks that err is an instance of one sentinel and of no other.
+func requireOnlySentinel(t *testing.T, kind, err error) {
 	t.Helper()
 	for name, sentinel := range sentinels {
 		require.Equal(t, sentinel == kind, errors.Is(err, sentinel), "%v is %s", err, name)
 	}
 }
 
-func TestTextsThatProgramsMatch(t *testing.T) {
+func TestErrorTextsAreStable(t *testing.T) {
 	for text, err := range map[string]error{
 		"encryption is configured but remote state is not encrypted":                                              ErrNotEncrypted,
 		"remote state is encrypted and encryption is not configured":                                              ErrEncrypted,
@@ -1485,7 +1485,7 @@ func TestTextsThatProgramsMatch(t *testing.T) {
 	}
 }
 
-func TestErrorsAreFoundInWhatJoinReturns(t *testing.T) {
+func TestJoinErrorWrapsSentinels(t *testing.T) {
 	for name, kind := range sentinels {
 		t.Run(name, func(t *testing.T) {
 			var joined *multierror.Error
@@ -1495,14 +1495,14 @@ func TestErrorsAreFoundInWhatJoinReturns(t *testing.T) {
 				Err: fmt.Errorf("reading the answer: %w", newKindError(kind, "exact text: %w", io.ErrUnexpectedEOF)),
 			})
 			err := joined.ErrorOrNil()
-			onlyKind(t, kind, err)
+			requireOnlySentinel(t, kind, err)
 			require.ErrorIs(t, err, io.ErrUnexpectedEOF)
 			require.ErrorContains(t, err, "failed to join 10.0.0.1:7946: reading the answer: exact text: unexpected EOF")
 		})
 	}
 }
 
-func TestJoinErrorTellsTheSeed(t *testing.T) {
+func TestJoinErrorIdentifiesSeed(t *testing.T) {
 	err := error(multierror.Append(nil, &JoinError{Seed: "b:7946", Addr: "10.0.0.1:7946", Err: io.EOF}))
 	var failed *JoinError
 	require.ErrorAs(t, err, &failed)
@@ -1511,7 +1511,7 @@ func TestJoinErrorTellsTheSeed(t *testing.T) {
 	require.ErrorIs(t, err, io.EOF)
 }
 
-func TestUnreachableErrorHasTheAddressAndTheCause(t *testing.T) {
+func TestUnreachableErrorHasAddressAndCause(t *testing.T) {
 	addr := &net.TCPAddr{IP: net.IP{10, 0, 0, 1}, Port: 7946}
 	refused := &net.OpError{Op: "dial", Net: "tcp", Addr: addr, Err: os.NewSyscallError("connect", syscall.ECONNREFUSED)}
 	err := error(multierror.Append(nil, &JoinError{
@@ -1522,15 +1522,15 @@ func TestUnreachableErrorHasTheAddressAndTheCause(t *testing.T) {
 	require.Equal(t, "10.0.0.1:7946", unreachable.Addr)
 	require.ErrorIs(t, err, syscall.ECONNREFUSED)
 	require.ErrorContains(t, err, "failed to join 10.0.0.1:7946: dial tcp 10.0.0.1:7946: connect: connection refused")
-	onlyKind(t, nil, err)
+	requireOnlySentinel(t, nil, err)
 }
 
-func TestUnreachableErrorNamesTheAddressOnce(t *testing.T) {
+func TestUnreachableErrorNamesAddressOnce(t *testing.T) {
 	require.EqualError(t, &UnreachableError{Addr: "a:1", Err: errors.New("dial a:1: no")}, "dial a:1: no")
 	require.EqualError(t, &UnreachableError{Addr: "a:1", Err: errors.New("no route")}, "cannot reach a:1: no route")
 }
 
-func TestUnreachableErrorForLackOfTimeIsATimeout(t *testing.T) {
+func TestUnreachableErrorFromTimeoutIsErrTimeout(t *testing.T) {
 	for name, cause := range map[string]error{
 		"dial":     &net.OpError{Op: "dial", Net: "tcp", Err: os.ErrDeadlineExceeded},
 		"dns":      &net.DNSError{Err: "i/o timeout", Name: "b", IsTimeout: true},
@@ -1538,11 +1538,11 @@ func TestUnreachableErrorForLackOfTimeIsATimeout(t *testing.T) {
 		"sentinel": newKindError(ErrTimeout, "too late"),
 	} {
 		t.Run(name, func(t *testing.T) {
-			onlyKind(t, ErrTimeout, &UnreachableError{Addr: "b:7946", Err: cause})
+			requireOnlySentinel(t, ErrTimeout, &UnreachableError{Addr: "b:7946", Err: cause})
 		})
 	}
 	for _, cause := range []error{context.Canceled, syscall.ECONNREFUSED, &net.DNSError{Err: "no such host", IsNotFound: true}} {
-		onlyKind(t, nil, &UnreachableError{Addr: "b:7946", Err: cause})
+		requireOnlySentinel(t, nil, &UnreachableError{Addr: "b:7946", Err: cause})
 	}
 }
 
@@ -1550,19 +1550,19 @@ type vetoError struct{ code int }
 
 func (e vetoError) Error() string { return fmt.Sprintf("veto %d", e.code) }
 
-func TestRejectedErrorCarriesTheDelegatesOwnError(t *testing.T) {
+func TestRejectedErrorWrapsDelegateError(t *testing.T) {
 	err := error(multierror.Append(nil, &JoinError{
 		Seed: "b", Addr: "10.0.0.1:7946", Err: &RejectedError{Reason: vetoError{code: 7}},
 	}))
-	onlyKind(t, ErrRejected, err)
+	requireOnlySentinel(t, ErrRejected, err)
 	var veto vetoError
 	require.ErrorAs(t, err, &veto)
 	require.Equal(t, 7, veto.code)
 	require.ErrorContains(t, err, "failed to join 10.0.0.1:7946: veto 7")
 }
 
-// TestRemoteRefusalsAreRecognised checks W48.
-func TestRemoteRefusalsAreRecognised(t *testing.T) {
+// TestRemoteErrorMapsTextToSentinel checks W48.
+func TestRemoteErrorMapsTextToSentinel(t *testing.T) {
 	for text, kind := range map[string]error{
 		"encryption is configured but remote state is not encrypted":                  ErrNotEncrypted,
 		"remote state is encrypted and encryption is not configured":                  ErrEncrypted,
@@ -1577,16 +1577,16 @@ func TestRemoteRefusalsAreRecognised(t *testing.T) {
 		"":                                                                            nil,
 	} {
 		remote := &RemoteError{Addr: "10.0.0.1:7946", Message: text}
-		onlyKind(t, kind, error(multierror.Append(nil, &JoinError{Addr: remote.Addr, Err: remote})))
+		requireOnlySentinel(t, kind, error(multierror.Append(nil, &JoinError{Addr: remote.Addr, Err: remote})))
 	}
 }
 
-func TestRemoteErrorOfADelegateIsARejection(t *testing.T) {
+func TestRemoteErrorFromDelegateIsErrRejected(t *testing.T) {
 	err := error(multierror.Append(nil, &JoinError{
 		Seed: "b", Addr: "10.0.0.1:7946",
 		Err: &RemoteError{Addr: "10.0.0.1:7946", Message: rejectionPrefix + "wrong datacentre"},
 	}))
-	onlyKind(t, ErrRejected, err)
+	requireOnlySentinel(t, ErrRejected, err)
 	var rejected *RejectedError
 	require.ErrorAs(t, err, &rejected)
 	require.Equal(t, "10.0.0.1:7946", rejected.By)
@@ -1594,16 +1594,16 @@ func TestRemoteErrorOfADelegateIsARejection(t *testing.T) {
 	require.ErrorContains(t, err, "remote error: rejected: wrong datacentre")
 }
 
-func TestNoPingResponseErrorIsAValueAndATimeout(t *testing.T) {
+func TestNoPingResponseErrorIsValueAndTimeout(t *testing.T) {
 	err := fmt.Errorf("measuring: %w", NoPingResponseError{node: "b"})
-	var silent NoPingResponseError
-	require.ErrorAs(t, err, &silent)
-	require.EqualError(t, silent, "No response from node b")
-	onlyKind(t, ErrTimeout, err)
+	var noResponse NoPingResponseError
+	require.ErrorAs(t, err, &noResponse)
+	require.EqualError(t, noResponse, "No response from node b")
+	requireOnlySentinel(t, ErrTimeout, err)
 }
 
 // A connection that was refused or reset is known on each system.
-func TestErrorsOfTheSystemAreKnown(t *testing.T) {
+func TestErrorsRecognizeRefusedAndResetConnections(t *testing.T) {
 	for _, wrap := range []func(error) error{
 		func(err error) error { return err },
 		func(err error) error { return &net.OpError{Op: "read", Err: os.NewSyscallError("read", err)} },

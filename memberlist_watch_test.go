@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// changesOf prints the changes of a node as a program would.
-func changesOf(m *Memberlist, ctx context.Context, slow time.Duration) (lines func() []string, ended <-chan struct{}) {
+// watchChanges prints the changes of a node as a program would.
+func watchChanges(m *Memberlist, ctx context.Context, delay time.Duration) (lines func() []string, ended <-chan struct{}) {
 	var mu sync.Mutex
 	var all []string
 	done := make(chan struct{})
@@ -24,7 +24,7 @@ func changesOf(m *Memberlist, ctx context.Context, slow time.Duration) (lines fu
 			mu.Lock()
 			all = append(all, fmt.Sprintln(change.Node.Name, "is", change.Node.State))
 			mu.Unlock()
-			time.Sleep(slow)
+			time.Sleep(delay)
 		}
 	}()
 	return func() []string {
@@ -34,15 +34,15 @@ func changesOf(m *Memberlist, ctx context.Context, slow time.Duration) (lines fu
 	}, done
 }
 
-func TestChangesTellWhoComesAndGoes(t *testing.T) {
+func TestChangesReportsJoinsLeavesAndDeaths(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		a := c.node("a")
-		atA, _ := changesOf(a, t.Context(), 0)
-		b := c.node("b")
+		c := newTestCluster(t)
+		a := c.addNode("a")
+		atA, _ := watchChanges(a, t.Context(), 0)
+		b := c.addNode("b")
 		joinNode(t, b, a)
 		ctx, cancel := context.WithCancel(t.Context())
-		atB, endedB := changesOf(b, ctx, 0)
+		atB, endedB := watchChanges(b, ctx, 0)
 		synctest.Wait()
 		require.Equal(t, []string{"a is alive\n", "b is alive\n"}, atA())
 		require.Equal(t, []string{"b is alive\n", "a is alive\n"}, atB())
@@ -50,14 +50,14 @@ func TestChangesTellWhoComesAndGoes(t *testing.T) {
 		<-endedB
 		require.NoError(t, b.Close())
 		require.NoError(t, b.Close())
-		d := c.node("d")
+		d := c.addNode("d")
 		joinNode(t, d, a)
 		require.NotNil(t, a.Member("d"))
 		require.Nil(t, a.Member("b"))
 		require.NoError(t, d.Shutdown())
 		time.Sleep(time.Minute)
 		require.Equal(t, []string{"b is left\n", "d is alive\n", "d is dead\n"}, atA()[2:])
-		again, ended := changesOf(a, context.Background(), 0)
+		again, ended := watchChanges(a, context.Background(), 0)
 		synctest.Wait()
 		require.Equal(t, []string{"a is alive\n"}, again(), "of the present members")
 		require.NoError(t, a.Close())
@@ -66,18 +66,18 @@ func TestChangesTellWhoComesAndGoes(t *testing.T) {
 }
 
 // A loop that is slow gets the newest state of each member, and no queue.
-func TestSlowLoopsGetTheNewestChanges(t *testing.T) {
+func TestChangesCoalescesForSlowConsumer(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m := c.node("m")
-		lines, _ := changesOf(m, t.Context(), time.Hour)
+		c := newTestCluster(t)
+		m := c.addNode("m")
+		lines, _ := watchChanges(m, t.Context(), time.Hour)
 		synctest.Wait()
 		const rounds = 3000
 		m.engine.step(func(core *core, now instant) {
 			for i := range uint32(rounds) {
-				says := aliveOf("x", 2*i+1)
-				says.Meta = fmt.Append(nil, i)
-				core.merger.handleAlive(now, says)
+				msg := aliveOf("x", 2*i+1)
+				msg.Meta = fmt.Append(nil, i)
+				core.merger.handleAlive(now, msg)
 				core.merger.handleAlive(now, aliveOf(fmt.Sprint("guest", i), 1))
 				core.suspicions.handleDead(now, &dead{Incarnation: 1, Node: borrow(fmt.Sprint("guest", i)), From: borrow(fmt.Sprint("guest", i))})
 			}
@@ -100,21 +100,21 @@ func TestSlowLoopsGetTheNewestChanges(t *testing.T) {
 
 // A new node settles soon in a cluster that changes all the time: a member announces other metadata
 // every second, or members leave and others join.
-func TestNodesSettleWhileOthersChange(t *testing.T) {
-	for name, change := range map[string]func(c *mesh, nodes []*Memberlist, i int){
-		"metadata": func(_ *mesh, nodes []*Memberlist, _ int) { _ = nodes[1].UpdateNode(time.Second) },
-		"members": func(c *mesh, nodes []*Memberlist, i int) {
+func TestSettleSucceedsDuringChurn(t *testing.T) {
+	for name, change := range map[string]func(c *testCluster, nodes []*Memberlist, i int){
+		"metadata": func(_ *testCluster, nodes []*Memberlist, _ int) { _ = nodes[1].UpdateNode(time.Second) },
+		"members": func(c *testCluster, nodes []*Memberlist, i int) {
 			at := 2 + i%(len(nodes)-2)
 			_ = nodes[at].Leave(time.Second)
 			_ = nodes[at].Shutdown()
-			nodes[at] = c.node(fmt.Sprint("later", i))
+			nodes[at] = c.addNode(fmt.Sprint("later", i))
 			_, _ = nodes[at].Join([]string{nodes[0].LocalNode().Address()})
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				var changes atomic.Int64
-				c := newMesh(t)
+				c := newTestCluster(t)
 				nodes := c.grow(10, func(cfg *Config) {
 					cfg.Delegate = &Broadcaster{Meta: func() []byte { return fmt.Append(nil, changes.Add(1)) }}
 				})
@@ -129,10 +129,10 @@ func TestNodesSettleWhileOthersChange(t *testing.T) {
 				}()
 				for i := range 5 {
 					time.Sleep(7 * time.Second)
-					late := c.node(fmt.Sprint("late", i))
+					late := c.addNode(fmt.Sprint("late", i))
 					_, err := late.Join([]string{nodes[0].LocalNode().Address()})
 					require.NoError(t, err)
-					took := duration(func() { require.NoError(t, late.WaitSettled(t.Context(), SettleOptions{MinMembers: 3})) })
+					took := measureDuration(func() { require.NoError(t, late.WaitSettled(t.Context(), SettleOptions{MinMembers: 3})) })
 					require.LessOrEqual(t, took, 15*time.Second)
 					require.GreaterOrEqual(t, late.NumMembers(), len(nodes)-2)
 				}
@@ -143,8 +143,8 @@ func TestNodesSettleWhileOthersChange(t *testing.T) {
 	}
 }
 
-// listOf is the list of an exchange, with members that are alive.
-func listOf(names ...string) (states []pushNodeState) {
+// aliveStates is the list of an exchange, with members that are alive.
+func aliveStates(names ...string) (states []pushNodeState) {
 	for _, name := range names {
 		states = append(states, stateOf(name, 1, StateAlive))
 	}
@@ -154,67 +154,67 @@ func listOf(names ...string) (states []pushNodeState) {
 // After a node has learned of the cluster, a member whose answer shows a different view holds it up,
 // until an exchange with it has changed nothing. Answers without a digest do not, and neither does
 // news that may be on its way.
-func TestDifferentViewsHoldUpSettling(t *testing.T) {
-	c := newViewCore(t, "a", "b")
+func TestSettleWaitsForDigestMismatch(t *testing.T) {
+	c := newCoreWithMembers(t, "a", "b")
 	options := SettleOptions{MinMembers: 1, Quiet: 4 * time.Second}
-	rest := func() time.Duration { return options.timeToSettle(c.viewAge(c.now, 1)) }
-	c.merger.merge(c.now, true, "", listOf("a", "b", "c"))
-	c.settle()
-	require.Equal(t, options.Quiet, rest())
-	c.answerView("a", 0)
-	c.answerView("a", 6)
-	c.answerView("b", c.antiEntropy.viewDigest())
+	remaining := func() time.Duration { return options.timeToSettle(c.viewAge(c.now, 1)) }
+	c.merger.merge(c.now, true, "", aliveStates("a", "b", "c"))
+	c.discardOutput()
+	require.Equal(t, options.Quiet, remaining())
+	c.receiveDigest("a", 0)
+	c.receiveDigest("a", 6)
+	c.receiveDigest("b", c.antiEntropy.viewDigest())
 	c.now = c.now.add(3 * time.Second)
-	require.Equal(t, time.Second, rest(), "no digest, the same, or not to be expected yet")
+	require.Equal(t, time.Second, remaining(), "no digest, the same, or not to be expected yet")
 
-	require.Equal(t, []string{"b"}, c.differ(7))
-	require.Equal(t, options.Quiet, rest())
+	require.Equal(t, []string{"b"}, c.persistMismatch(7))
+	require.Equal(t, options.Quiet, remaining())
 	require.ErrorContains(t, options.timeoutError(c.viewAge(c.now, 1)), "found 4, need 1, the last change was 4s ago, a member had a different view 0s ago")
 	c.now = c.now.add(3 * time.Second)
-	require.Equal(t, time.Second, rest())
-	c.compared(deltaSyncResult{})
-	c.answerView("a", 7)
-	require.Equal(t, time.Second, rest(), "comparing has shown that it remains")
+	require.Equal(t, time.Second, remaining())
+	c.finishDeltaSync(deltaSyncResult{})
+	c.receiveDigest("a", 7)
+	require.Equal(t, time.Second, remaining(), "comparing has shown that it remains")
 	c.now = c.now.add(time.Second)
-	require.Zero(t, rest())
-	c.answerView("a", 8)
-	require.Equal(t, options.Quiet, rest(), "another difference")
+	require.Zero(t, remaining())
+	c.receiveDigest("a", 8)
+	require.Equal(t, options.Quiet, remaining(), "another difference")
 }
 
 // Whatever members say, they hold up a node no longer than until the next periodic exchange.
-func TestDifferentViewsHoldUpSettlingForABoundedTime(t *testing.T) {
-	c := newViewCore(t, "a", "b")
+func TestSettleWaitForMismatchIsBounded(t *testing.T) {
+	c := newCoreWithMembers(t, "a", "b")
 	options := SettleOptions{MinMembers: 1, Quiet: 10 * time.Second}
 	waited := 0
 	for ; options.timeToSettle(c.viewAge(c.now, 1)) > 0; waited++ {
 		c.now = c.now.add(time.Second)
-		c.answerView("a", uint64(1000+waited))
+		c.receiveDigest("a", uint64(1000+waited))
 	}
 	require.EqualValues(t, options.Quiet+c.cfg.PushPullInterval, time.Duration(waited)*time.Second)
 }
 
 // Members of which an exchange tells this node begin the quiet time again, but not the one that has
 // just joined through it.
-func TestMissedMembersHoldUpSettling(t *testing.T) {
+func TestSettleRestartsOnMissedMembers(t *testing.T) {
 	c := newTestCore(t)
-	rest := func() time.Duration {
+	remaining := func() time.Duration {
 		return SettleOptions{MinMembers: 1, Quiet: 4 * time.Second}.timeToSettle(c.viewAge(c.now, 1))
 	}
 	c.now = c.now.add(time.Minute)
-	c.merger.merge(c.now, false, "", listOf("joins"))
-	require.Zero(t, rest())
-	c.merger.merge(c.now, false, "", listOf("joins", "b", "c"))
-	require.Equal(t, 4*time.Second, rest())
+	c.merger.merge(c.now, false, "", aliveStates("joins"))
+	require.Zero(t, remaining())
+	c.merger.merge(c.now, false, "", aliveStates("joins", "b", "c"))
+	require.Equal(t, 4*time.Second, remaining())
 	c.now = c.now.add(time.Minute)
-	require.Zero(t, rest())
-	c.merger.merge(c.now, true, "joins", listOf("joins", "b", "c", "d"))
-	require.Equal(t, 4*time.Second, rest())
+	require.Zero(t, remaining())
+	c.merger.merge(c.now, true, "joins", aliveStates("joins", "b", "c", "d"))
+	require.Equal(t, 4*time.Second, remaining())
 }
 
 // A node that returns has to get to know the cluster again, whether or not somebody asked while it was away.
-func TestNodeThatReturnsHasNotSettled(t *testing.T) {
+func TestSettleResetsOnRejoin(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		nodes := newMesh(t).grow(4)
+		nodes := newTestCluster(t).grow(4)
 		m := nodes[1]
 		require.NoError(t, m.WaitSettled(t.Context(), SettleOptions{}))
 		require.NoError(t, m.Leave(10*time.Second))
@@ -231,31 +231,31 @@ func TestNodeThatReturnsHasNotSettled(t *testing.T) {
 	})
 }
 
-func TestSnapshotTellsEverythingAboutEveryone(t *testing.T) {
+func TestSnapshotDescribesEveryNode(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		c.network.SetLatency(10*time.Millisecond, 0)
 		began := time.Now()
-		m := c.node("n1", func(cfg *Config) { cfg.GossipInterval, cfg.PushPullInterval, cfg.IndirectChecks = 0, 0, 0 })
-		other := c.node("other", func(cfg *Config) {
+		m := c.addNode("n1", func(cfg *Config) { cfg.GossipInterval, cfg.PushPullInterval, cfg.IndirectChecks = 0, 0, 0 })
+		other := c.addNode("other", func(cfg *Config) {
 			cfg.GossipInterval, cfg.PushPullInterval, cfg.ProbeInterval = 0, 0, 0
-			cfg.Delegate = &hooks{meta: func() []byte { return []byte("meta") }}
+			cfg.Delegate = &hookDelegate{meta: func() []byte { return []byte("meta") }}
 		})
 		joinNode(t, other, m)
 		joined := time.Now()
 		time.Sleep(10 * time.Second)
 		for _, name := range []string{"dead", "left", "silent", "suspect"} {
-			c.puppet(name, nil).introduce(m)
+			c.addFakePeer(name, nil).announceTo(m)
 		}
-		teller := c.puppet("teller", nil)
-		teller.send(m, (&dead{Incarnation: 7, Node: borrow("dead"), From: borrow("x")}).appendTo(nil))
-		teller.send(m, (&dead{Incarnation: 1, Node: borrow("left"), From: borrow("left")}).appendTo(nil))
-		teller.send(m, (&suspect{Incarnation: 1, Node: borrow("suspect"), From: borrow("first")}).appendTo(nil))
+		sender := c.addFakePeer("teller", nil)
+		sender.send(m, (&dead{Incarnation: 7, Node: borrow("dead"), From: borrow("x")}).appendTo(nil))
+		sender.send(m, (&dead{Incarnation: 1, Node: borrow("left"), From: borrow("left")}).appendTo(nil))
+		sender.send(m, (&suspect{Incarnation: 1, Node: borrow("suspect"), From: borrow("first")}).appendTo(nil))
 		time.Sleep(10 * time.Millisecond)
 		synctest.Wait()
 		accused := time.Now()
 		time.Sleep(time.Millisecond)
-		teller.send(m, (&suspect{Incarnation: 1, Node: borrow("suspect"), From: borrow("other")}).appendTo(nil))
+		sender.send(m, (&suspect{Incarnation: 1, Node: borrow("suspect"), From: borrow("other")}).appendTo(nil))
 		time.Sleep(10 * time.Millisecond)
 		synctest.Wait()
 
@@ -301,22 +301,22 @@ func TestSnapshotTellsEverythingAboutEveryone(t *testing.T) {
 }
 
 // Each change of state comes with its reason (EventReasonDelegate).
-func TestReasonsOfChanges(t *testing.T) {
+func TestEventsReachEventReasonDelegate(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		events := new(changeTrace)
-		m := c.node("n1", func(cfg *Config) {
+		c := newTestCluster(t)
+		events := new(changeRecorder)
+		m := c.addNode("n1", func(cfg *Config) {
 			cfg.Events, cfg.ProbeInterval, cfg.GossipInterval, cfg.PushPullInterval = events, 100*time.Hour, 0, 0
 		})
 		require.Equal(t, []string{"n1 dead>alive", "join n1"}, events.take())
 		require.Equal(t, Change{
 			Node: m.LocalNode(), From: StateDead, To: StateAlive, New: true, By: "n1", Incarnation: 1,
-		}, events.about("n1", StateAlive)[0])
+		}, events.changesTo("n1", StateAlive)[0])
 		for _, name := range []string{"p2", "p3", "p4"} { // who could confirm
-			c.puppet(name, nil).introduce(m)
+			c.addFakePeer(name, nil).announceTo(m)
 		}
-		p := c.puppet("p", nil)
-		p.introduce(m)
+		p := c.addFakePeer("p", nil)
+		p.announceTo(m)
 		synctest.Wait()
 		events.take()
 		step := func(msg []byte, want ...string) {
@@ -330,81 +330,81 @@ func TestReasonsOfChanges(t *testing.T) {
 		}
 
 		step(accuse("p2"), "p alive>suspect")
-		require.Equal(t, "p2", events.about("p", StateSuspect)[0].By)
-		require.Equal(t, uint32(2), events.about("p", StateSuspect)[0].Incarnation)
+		require.Equal(t, "p2", events.changesTo("p", StateSuspect)[0].By)
+		require.Equal(t, uint32(2), events.changesTo("p", StateSuspect)[0].Incarnation)
 		time.Sleep(time.Second)
 		step(accuse("p3"))
 		time.Sleep(time.Second)
-		says := p.alive(3)
-		step(says.appendTo(nil), "p suspect>alive")
-		back := events.about("p", StateAlive)[1]
+		msg := p.alive(3)
+		step(msg.appendTo(nil), "p suspect>alive")
+		back := events.changesTo("p", StateAlive)[1]
 		require.Equal(t, 1, back.Confirmations)
 		require.Equal(t, 2*time.Second, back.SuspectFor)
 		require.Equal(t, "p", back.By)
 		require.False(t, back.New)
 
-		says.Incarnation, says.Meta = 4, []byte("new")
-		step(says.appendTo(nil), "p alive>alive", "update p new")
+		msg.Incarnation, msg.Meta = 4, []byte("new")
+		step(msg.appendTo(nil), "p alive>alive", "update p new")
 		step((&dead{Incarnation: 4, Node: borrow("p"), From: borrow("p4")}).appendTo(nil), "p alive>dead", "leave p")
-		require.Equal(t, "p4", events.about("p", StateDead)[0].By)
-		says.Incarnation = 5
-		step(says.appendTo(nil), "p dead>alive", "join p")
-		require.False(t, events.about("p", StateAlive)[3].New, "it was known before")
+		require.Equal(t, "p4", events.changesTo("p", StateDead)[0].By)
+		msg.Incarnation = 5
+		step(msg.appendTo(nil), "p dead>alive", "join p")
+		require.False(t, events.changesTo("p", StateAlive)[3].New, "it was known before")
 		step((&dead{Incarnation: 5, Node: borrow("p"), From: borrow("p")}).appendTo(nil), "p alive>left", "leave p")
-		require.Equal(t, "p", events.about("p", StateLeft)[0].By)
+		require.Equal(t, "p", events.changesTo("p", StateLeft)[0].By)
 	})
 }
 
 // PushPullNodes different nodes are exchanged with in each round, one after the
 // other.
-func TestPushPullNodesAreMetOneAfterTheOther(t *testing.T) {
+func TestPushPullPartnersAreContactedSequentially(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		var mu sync.Mutex
-		now, most := 0, 0
+		running, maxRunning := 0, 0
 		var order []string
-		m := c.node("n1", func(cfg *Config) {
+		m := c.addNode("n1", func(cfg *Config) {
 			cfg.ProbeInterval, cfg.GossipInterval, cfg.PushPullInterval, cfg.PushPullNodes = 0, 0, 30*time.Second, 3
 		})
 		for i := range 5 {
-			p := c.puppet(fmt.Sprint("p", i), nil)
-			p.acceptState(func(s remoteState) []byte {
+			p := c.addFakePeer(fmt.Sprint("p", i), nil)
+			p.servePushPulls(func(s remoteState) []byte {
 				mu.Lock()
-				now++
-				most = max(most, now)
+				running++
+				maxRunning = max(maxRunning, running)
 				order = append(order, p.name)
 				mu.Unlock()
 				time.Sleep(100 * time.Millisecond)
 				mu.Lock()
-				now--
+				running--
 				mu.Unlock()
-				return p.state(s.join, nil, p.self())
+				return p.encodePushPull(s.join, nil, p.selfEntry())
 			})
-			p.introduce(m)
+			p.announceTo(m)
 		}
 		time.Sleep(20 * time.Minute)
 		require.NoError(t, m.Shutdown())
 		time.Sleep(time.Second)
 		mu.Lock()
 		defer mu.Unlock()
-		require.Equal(t, 1, most)
+		require.Equal(t, 1, maxRunning)
 		require.InDelta(t, 40*3, len(order), 20)
-		met := map[string]int{}
+		contacted := map[string]int{}
 		for round := range slices.Chunk(order[:len(order)/3*3], 3) {
 			requireLen(t, slices.Compact(slices.Sorted(slices.Values(round))), 3, "each once a round")
 			for _, name := range round {
-				met[name]++
+				contacted[name]++
 			}
 		}
-		requireLen(t, met, 5)
+		requireLen(t, contacted, 5)
 	})
 }
 
 // The NodeSelectionDelegate narrows down gossip and exchanges, not probes; what
 // must not be chosen stays excluded, and the preferred node is always chosen.
-func TestNodeSelectionInARunningNode(t *testing.T) {
+func TestNodeSelectionRestrictsGossipAndPushPull(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		var mu sync.Mutex
 		var candidates []string
 		selector := selectFunc(func(list []*NodeState) (selected []*NodeState, preferred *NodeState) {
@@ -422,34 +422,34 @@ func TestNodeSelectionInARunningNode(t *testing.T) {
 			foreign := &NodeState{Node: Node{Name: "other", Addr: []byte{127, 0, 0, 1}, Port: 3}}
 			return append(selected, nil, foreign), preferred
 		})
-		m := c.node("n1", func(cfg *Config) {
+		m := c.addNode("n1", func(cfg *Config) {
 			cfg.PushPullInterval, cfg.PushPullNodes, cfg.NodeSelection = 5*time.Second, 2, selector
 			cfg.GossipNodes = 3
-			cfg.Delegate = &hooks{broadcasts: func(int, int) [][]byte { return [][]byte{[]byte("news")} }}
+			cfg.Delegate = &hookDelegate{broadcasts: func(int, int) [][]byte { return [][]byte{[]byte("news")} }}
 		})
-		puppets := map[string]*puppet{}
+		peers := map[string]*fakePeer{}
 		exchanges := map[string]func() []remoteState{}
 		for _, name := range []string{"chosen", "other", "preferred", "left"} {
-			p := c.puppet(name, nil)
-			p.answerPings(m)
-			exchanges[name] = p.acceptState(func(s remoteState) []byte { return p.state(s.join, nil, p.self()) })
-			p.introduce(m)
-			puppets[name] = p
+			p := c.addFakePeer(name, nil)
+			p.ackPings(m)
+			exchanges[name] = p.servePushPulls(func(s remoteState) []byte { return p.encodePushPull(s.join, nil, p.selfEntry()) })
+			p.announceTo(m)
+			peers[name] = p
 		}
-		puppets["left"].send(m, (&dead{Incarnation: 1, Node: borrow("left"), From: borrow("left")}).appendTo(nil))
+		peers["left"].send(m, (&dead{Incarnation: 1, Node: borrow("left"), From: borrow("left")}).appendTo(nil))
 		synctest.Wait()
-		for _, p := range puppets {
-			p.forget()
+		for _, p := range peers {
+			p.clearReceived()
 		}
 		mu.Lock()
 		candidates = nil
 		mu.Unlock()
 		time.Sleep(time.Minute)
-		gossip := func(name string) int { return len(puppets[name].heard(userMsg)) }
+		gossip := func(name string) int { return len(peers[name].received(userMsg)) }
 		require.Greater(t, gossip("chosen"), 200)
 		require.InDelta(t, gossip("chosen"), gossip("preferred"), 20)
 		require.Zero(t, gossip("other"))
-		require.Greater(t, len(puppets["other"].heard(pingMsg)), 10, "probes cover everybody")
+		require.Greater(t, len(peers["other"].received(pingMsg)), 10, "probes cover everybody")
 		require.Greater(t, len(exchanges["chosen"]()), 8)
 		require.Greater(t, len(exchanges["preferred"]()), 8)
 		require.Empty(t, exchanges["other"]())
@@ -463,11 +463,11 @@ func TestNodeSelectionInARunningNode(t *testing.T) {
 
 // With one node to choose it is the preferred one, whether or not it is in the
 // pool; returning the input means all.
-func TestNodeSelectionPreferenceAndAll(t *testing.T) {
+func TestNodeSelectionHonorsPreferredAndFullList(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		all := true
-		m := c.node("n1", still, func(cfg *Config) {
+		m := c.addNode("n1", noPeriodicTasks, func(cfg *Config) {
 			cfg.NodeSelection = selectFunc(func(list []*NodeState) ([]*NodeState, *NodeState) {
 				if all {
 					return list, nil
@@ -481,7 +481,7 @@ func TestNodeSelectionPreferenceAndAll(t *testing.T) {
 			})
 		})
 		for i := range 5 {
-			c.puppet(fmt.Sprint("p", i), nil).introduce(m)
+			c.addFakePeer(fmt.Sprint("p", i), nil).announceTo(m)
 		}
 		names := func(k int) (names []string) {
 			for _, n := range m.runner.chooseFrom(m.runner.callSelectNodes((*membership).isGossipTarget), k, (*membership).isGossipTarget) {
@@ -498,7 +498,7 @@ func TestNodeSelectionPreferenceAndAll(t *testing.T) {
 	})
 }
 
-func TestNodeStateIsADescriptionOfItsNode(t *testing.T) {
+func TestNodeStateReportsAddressAndLiveness(t *testing.T) {
 	s := &NodeState{Node: Node{Name: "a", Addr: []byte{10, 0, 0, 1}, Port: 7}, State: StateSuspect}
 	require.Equal(t, "10.0.0.1:7", s.Address())
 	require.Equal(t, Address{Addr: "10.0.0.1:7", Name: "a"}, s.FullAddress())
@@ -509,26 +509,26 @@ func TestNodeStateIsADescriptionOfItsNode(t *testing.T) {
 }
 
 // What was published of a node stays as it was, whatever happens to the node.
-func TestPublishedNodesNeverChange(t *testing.T) {
+func TestNodeIsImmutableOncePublished(t *testing.T) {
 	c := newTestCore(t)
 	var published []*Node
 	var copies []Node
-	note := func() {
+	record := func() {
 		n := c.find("x").node
 		published = append(published, n)
 		copies = append(copies, *cloneNode(n))
 	}
 	steps := []func(){
-		func() { c.hearAlive("x", 1, withMeta("a")) },
-		func() { c.hearSuspect("x", 1, "a") },
-		func() { c.hearAlive("x", 2, withMeta("b"), withPMax(4)) },
-		func() { c.hearDead("x", 2, "x") },
-		func() { c.hearAlive("x", 3, withPort(99)) },
-		func() { c.hearDead("x", 3, "a") },
+		func() { c.receiveAlive("x", 1, withMeta("a")) },
+		func() { c.receiveSuspect("x", 1, "a") },
+		func() { c.receiveAlive("x", 2, withMeta("b"), withPMax(4)) },
+		func() { c.receiveDead("x", 2, "x") },
+		func() { c.receiveAlive("x", 3, withPort(99)) },
+		func() { c.receiveDead("x", 3, "a") },
 	}
 	for _, step := range steps {
 		step()
-		note()
+		record()
 	}
 	for i := range published {
 		require.Equal(t, copies[i], *published[i], "step %d", i)
@@ -537,16 +537,16 @@ func TestPublishedNodesNeverChange(t *testing.T) {
 
 // The event of a change shows the node as the change left it, and the broadcast
 // about it is queued by then.
-func TestBroadcastComesBeforeTheEvent(t *testing.T) {
+func TestEventsFollowQueuedUpdate(t *testing.T) {
 	c := newTestCore(t)
-	c.hearAlive("x", 1, withMeta("m"))
-	require.Equal(t, 1, c.queued().NumQueued())
+	c.receiveAlive("x", 1, withMeta("m"))
+	require.Equal(t, 1, c.updateQueue().NumQueued())
 	require.Equal(t, "m", string(c.fx.events[0].Node.Meta))
 	require.Equal(t, StateAlive, c.fx.events[0].Node.State)
 }
 
 // The times of a snapshot are right after the machine slept, and after its clock was set.
-func TestTimesFollowTheClockOfTheMachine(t *testing.T) {
+func TestSnapshotTimesFollowWallClock(t *testing.T) {
 	began := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	for what, run := range map[string]struct {
 		now, passed, want time.Duration

@@ -21,19 +21,19 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// admissionOf is what decides about admission on a node.
-func admissionOf(t *testing.T, change func(*Config)) *nodeDeps {
+// newAdmissionDeps is what decides about admission on a node.
+func newAdmissionDeps(t *testing.T, change func(*Config)) *nodeDeps {
 	t.Helper()
 	cfg := DefaultLANConfig()
 	cfg.LogOutput = io.Discard
 	change(cfg)
-	s := servicesAlone(cfg)
+	s := newStandaloneDeps(cfg)
 	return &s
 }
 
-func asking(f aliveFunc) func(*Config) { return func(cfg *Config) { cfg.Alive = f } }
+func withNotifyAlive(f aliveFunc) func(*Config) { return func(cfg *Config) { cfg.Alive = f } }
 
-func allowing(t *testing.T, networks ...string) func(*Config) {
+func withAllowedNetworks(t *testing.T, networks ...string) func(*Config) {
 	t.Helper()
 	parsed, err := ParseCIDRs(networks)
 	require.NoError(t, err)
@@ -42,8 +42,8 @@ func allowing(t *testing.T, networks ...string) func(*Config) {
 
 // Versions that are no range, or do not go with those of this node, are refused.
 // Arrays of fewer than six bytes are refused as well, unlike in v0.7.0.
-func TestSenselessVersionsAreRefused(t *testing.T) {
-	m := admissionOf(t, func(*Config) {})
+func TestAliveWithInvalidVersionsIsRejected(t *testing.T) {
+	m := newAdmissionDeps(t, func(*Config) {})
 	for _, row := range []struct {
 		vsn []byte
 		ok  bool
@@ -74,14 +74,14 @@ func TestSenselessVersionsAreRefused(t *testing.T) {
 	}
 }
 
-func TestAliveDelegateDecides(t *testing.T) {
-	refusal := errors.New("not here")
-	var asked *Node
-	m := admissionOf(t, func(cfg *Config) {
+func TestAliveDelegateDecidesAdmission(t *testing.T) {
+	errRejection := errors.New("not here")
+	var seen *Node
+	m := newAdmissionDeps(t, func(cfg *Config) {
 		cfg.Alive = aliveFunc(func(n *Node) error {
-			asked = n
+			seen = n
 			if n.Name == "bad" {
-				return refusal
+				return errRejection
 			}
 			return nil
 		})
@@ -89,43 +89,43 @@ func TestAliveDelegateDecides(t *testing.T) {
 	a := aliveOf("good", 1, withMeta("meta"))
 	require.NoError(t, m.admitNode(context.Background(), a))
 	want := newNode("good", a.Addr, a.Port, a.Meta, a.Vsn, StateAlive)
-	require.Equal(t, want, asked, "it gets the data of the message")
+	require.Equal(t, want, seen, "it gets the data of the message")
 	clear(a.Meta)
-	require.Equal(t, "meta", string(asked.Meta), "in memory of its own")
+	require.Equal(t, "meta", string(seen.Meta), "in memory of its own")
 
 	err := m.admitNode(context.Background(), aliveOf("bad", 1))
-	require.ErrorIs(t, err, refusal)
+	require.ErrorIs(t, err, errRejection)
 	require.ErrorIs(t, err, ErrRejected)
 
-	asked = nil
+	seen = nil
 	short := aliveOf("good", 1)
 	short.Vsn = short.Vsn[:5]
 	require.Error(t, m.admitPeer(context.Background(), short))
-	require.Nil(t, asked, "it is not asked about arrays that are too short")
+	require.Nil(t, seen, "it is not asked about arrays that are too short")
 }
 
 // The delegate is asked about every alive message, stale and own ones included,
 // and what it refuses has no effect.
-func TestAliveDelegateIsAskedEachTime(t *testing.T) {
+func TestAliveDelegateSeesStaleAndOwnMessages(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		var mu sync.Mutex
-		var asked []string
-		var refuse atomic.Bool
-		log := new(logLines)
-		m := c.node("n1", func(cfg *Config) {
+		var seen []string
+		var reject atomic.Bool
+		log := new(logBuffer)
+		m := c.addNode("n1", func(cfg *Config) {
 			cfg.LogOutput = log
 			cfg.Alive = aliveFunc(func(n *Node) error {
 				mu.Lock()
 				defer mu.Unlock()
-				asked = append(asked, n.Name)
-				if refuse.Load() {
+				seen = append(seen, n.Name)
+				if reject.Load() {
 					return errors.New("not today")
 				}
 				return nil
 			})
 		})
-		p := c.puppet("p", nil)
+		p := c.addFakePeer("p", nil)
 		own := aliveOf("n1", 1)
 		own.Addr, own.Port = m.LocalNode().Addr, m.LocalNode().Port
 		for _, msg := range []*alive{p.alive(5), p.alive(5), p.alive(4), own} {
@@ -133,28 +133,28 @@ func TestAliveDelegateIsAskedEachTime(t *testing.T) {
 		}
 		synctest.Wait()
 		mu.Lock()
-		require.Equal(t, []string{"n1", "p", "p", "p", "n1"}, asked, "first about itself, in Create")
+		require.Equal(t, []string{"n1", "p", "p", "p", "n1"}, seen, "first about itself, in Create")
 		mu.Unlock()
 
-		refuse.Store(true)
+		reject.Store(true)
 		p.send(m, p.alive(9).appendTo(nil))
-		stranger := aliveOf("stranger", 1)
-		p.send(m, stranger.appendTo(nil))
+		unknown := aliveOf("stranger", 1)
+		p.send(m, unknown.appendTo(nil))
 		synctest.Wait()
 		require.EqualValues(t, 5, incarnationOf(m, "p"))
 		require.Nil(t, statusOf(m, "stranger"))
-		requireLen(t, log.with("[WARN] memberlist: Ignoring alive message for 'stranger'", "not today"), 1)
+		requireLen(t, log.containing("[WARN] memberlist: Ignoring alive message for 'stranger'", "not today"), 1)
 	})
 }
 
 // Addresses outside the allowed networks are refused, whatever the message comes
 // in.
-func TestAddressMustBeAllowed(t *testing.T) {
-	m := admissionOf(t, allowing(t, "10.0.0.0/24", "2001:db8::/64"))
+func TestAllowedNetworksRestrictNodeAddress(t *testing.T) {
+	m := newAdmissionDeps(t, withAllowedNetworks(t, "10.0.0.0/24", "2001:db8::/64"))
 	for text, ok := range map[string]bool{
 		"10.0.0.7": true, "10.0.1.7": false, "2001:db8::1": true, "2001:db9::1": false,
 	} {
-		for _, ip := range formsOf(text) {
+		for _, ip := range ipEncodings(text) {
 			a := aliveOf("x", 1)
 			a.Addr = ip
 			err := m.admitNode(context.Background(), a)
@@ -164,13 +164,13 @@ func TestAddressMustBeAllowed(t *testing.T) {
 			}
 		}
 	}
-	nowhere := aliveOf("x", 1)
-	nowhere.Addr = nil
-	require.Error(t, m.admitNode(context.Background(), nowhere))
-	require.NoError(t, admissionOf(t, func(*Config) {}).admitNode(context.Background(), nowhere), "no filter, no check")
+	noAddr := aliveOf("x", 1)
+	noAddr.Addr = nil
+	require.Error(t, m.admitNode(context.Background(), noAddr))
+	require.NoError(t, newAdmissionDeps(t, func(*Config) {}).admitNode(context.Background(), noAddr), "no filter, no check")
 }
 
-func formsOf(text string) []net.IP {
+func ipEncodings(text string) []net.IP {
 	ip := net.ParseIP(text)
 	if v4 := ip.To4(); v4 != nil {
 		return []net.IP{v4, ip.To16()}
@@ -179,7 +179,7 @@ func formsOf(text string) []net.IP {
 }
 
 // An alive packet is let in if both its sender and the address in it are allowed.
-func TestNetworkFilterOnAlivePackets(t *testing.T) {
+func TestAllowedNetworksCheckSenderAndAddress(t *testing.T) {
 	from := func(text string) destination { return destination{text: text} }
 	direct := func(text string) destination { return destination{addr: netip.MustParseAddrPort(text)} }
 	for _, row := range []struct {
@@ -200,7 +200,7 @@ func TestNetworkFilterOnAlivePackets(t *testing.T) {
 		{from("somewhere"), net.IP{10, 0, 0, 7}, false},
 		{from(""), net.IP{10, 0, 0, 7}, false},
 	} {
-		m := admissionOf(t, allowing(t, "10.0.0.0/24"))
+		m := newAdmissionDeps(t, withAllowedNetworks(t, "10.0.0.0/24"))
 		a := aliveOf("x", 1)
 		a.Addr = row.addr
 		require.Equal(t, row.want, m.admitAliveFrom(row.from, a), "%v about %v", row.from, row.addr)
@@ -208,23 +208,23 @@ func TestNetworkFilterOnAlivePackets(t *testing.T) {
 }
 
 // The filter is for alive messages alone.
-func TestOtherMessagesAreNotFiltered(t *testing.T) {
+func TestAllowedNetworksFilterOnlyAliveMessages(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m := c.node("n1", allowing(t, "127.0.0.0/8"))
-		p := c.puppet("p", nil)
-		p.introduce(m)
+		c := newTestCluster(t)
+		m := c.addNode("n1", withAllowedNetworks(t, "127.0.0.0/8"))
+		p := c.addFakePeer("p", nil)
+		p.announceTo(m)
 		s := suspect{Incarnation: 1, Node: borrow("p"), From: borrow("p")}
 		in := newPacketHandler(m.inbound)
 		in.handlePacket(s.appendTo(nil), destination{text: "192.0.2.1:1"}, time.Now())
-		require.True(t, holdsFor(m, "p", StateSuspect))
+		require.True(t, seesState(m, "p", StateSuspect))
 		in.handlePacket(p.alive(9).appendTo(nil), destination{text: "192.0.2.1:1"}, time.Now())
-		require.True(t, holdsFor(m, "p", StateSuspect), "from an address that is not allowed")
+		require.True(t, seesState(m, "p", StateSuspect), "from an address that is not allowed")
 	})
 }
 
-// TestMissingPortsAreFilledIn checks W74.
-func TestMissingPortsAreFilledIn(t *testing.T) {
+// TestAliveAdmissionFillsInMissingPort checks W74.
+func TestAliveAdmissionFillsInMissingPort(t *testing.T) {
 	for _, row := range []struct {
 		version  uint8
 		bindPort int
@@ -237,7 +237,7 @@ func TestMissingPortsAreFilledIn(t *testing.T) {
 		{1, 5555, 0, 5555},
 		{1, 5555, 8301, 5555},
 	} {
-		m := admissionOf(t, func(cfg *Config) { cfg.ProtocolVersion, cfg.BindPort = row.version, row.bindPort })
+		m := newAdmissionDeps(t, func(cfg *Config) { cfg.ProtocolVersion, cfg.BindPort = row.version, row.bindPort })
 		require.Equal(t, row.want, m.config.effectivePort(row.port), "%+v", row)
 		a := aliveOf("x", 1, withPort(row.port))
 		require.True(t, m.admitAliveFrom(destination{}, a))
@@ -248,11 +248,11 @@ func TestMissingPortsAreFilledIn(t *testing.T) {
 // ---- asking one at a time
 
 // The delegate is never asked twice at once.
-func TestAliveDelegateIsAskedOneAtATime(t *testing.T) {
+func TestAliveDelegateCallsAreSerialized(t *testing.T) {
 	t.Parallel()
-	var inside, most atomic.Int32
-	g := admissionOf(t, asking(func(*Node) error {
-		most.Store(max(most.Load(), inside.Add(1)))
+	var inside, peak atomic.Int32
+	g := newAdmissionDeps(t, withNotifyAlive(func(*Node) error {
+		peak.Store(max(peak.Load(), inside.Add(1)))
 		time.Sleep(time.Microsecond)
 		inside.Add(-1)
 		return nil
@@ -268,34 +268,34 @@ func TestAliveDelegateIsAskedOneAtATime(t *testing.T) {
 		})
 	}
 	callers.Wait()
-	require.EqualValues(t, 1, most.Load())
+	require.EqualValues(t, 1, peak.Load())
 }
 
 // What the delegate causes while it is asked can ask it again, after a second.
-func TestAliveDelegateMayCauseFurtherQuestions(t *testing.T) {
+func TestAliveDelegateMayBeReentered(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var m *nodeDeps
-		var asked []string
-		m = admissionOf(t, func(cfg *Config) {
+		var seen []string
+		m = newAdmissionDeps(t, func(cfg *Config) {
 			cfg.Alive = aliveFunc(func(n *Node) error {
-				asked = append(asked, n.Name)
+				seen = append(seen, n.Name)
 				if n.Name != "outer" {
 					return nil
 				}
 				return m.admitNode(context.Background(), aliveOf("inner", 1))
 			})
 		})
-		require.Equal(t, callbackTimeout, duration(func() {
+		require.Equal(t, callbackTimeout, measureDuration(func() {
 			require.NoError(t, m.admitNode(context.Background(), aliveOf("outer", 1)))
 		}))
-		require.Equal(t, []string{"outer", "inner"}, asked)
+		require.Equal(t, []string{"outer", "inner"}, seen)
 	})
 }
 
 // Waiting for one's turn ends with the context.
-func TestTurnAtTheAliveDelegateIsNotWaitedForForEver(t *testing.T) {
+func TestAliveDelegateWaitHonorsContext(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		g := admissionOf(t, asking(func(*Node) error {
+		g := newAdmissionDeps(t, withNotifyAlive(func(*Node) error {
 			time.Sleep(time.Minute)
 			return nil
 		}))
@@ -304,7 +304,7 @@ func TestTurnAtTheAliveDelegateIsNotWaitedForForEver(t *testing.T) {
 		synctest.Wait()
 		ctx, cancel := context.WithTimeout(context.Background(), callbackTimeout/2)
 		defer cancel()
-		require.Equal(t, callbackTimeout/2, duration(func() {
+		require.Equal(t, callbackTimeout/2, measureDuration(func() {
 			require.ErrorIs(t, g.dispatcher.callNotifyAlive(ctx, new(Node)), context.DeadlineExceeded)
 		}))
 		require.NoError(t, g.dispatcher.callNotifyAlive(context.Background(), new(Node)), "after the first")
@@ -314,20 +314,20 @@ func TestTurnAtTheAliveDelegateIsNotWaitedForForEver(t *testing.T) {
 
 // ---- judging what the other side sent
 
-// refusingMerge is a MergeDelegate that writes down what it was asked.
-type refusingMerge struct {
-	asked []string
-	err   error
+// recordingMergeDelegate is a MergeDelegate that writes down what it was asked.
+type recordingMergeDelegate struct {
+	seen []string
+	err  error
 }
 
-func (r *refusingMerge) NotifyMerge(nodes []*Node) error {
+func (r *recordingMergeDelegate) NotifyMerge(nodes []*Node) error {
 	for _, n := range nodes {
-		r.asked = append(r.asked, fmt.Sprintf("%s %s", n.Name, n.State))
+		r.seen = append(r.seen, fmt.Sprintf("%s %s", n.Name, n.State))
 	}
 	return r.err
 }
 
-func TestJudgementsComeInOrder(t *testing.T) {
+func TestMergeDelegateRunsOnJoinAfterVersionCheck(t *testing.T) {
 	local := []nodeRecord{localNode("me", StateAlive, 1, 5, 2, 0, 0, 0)}
 	nodes := func() []pushNodeState {
 		return []pushNodeState{
@@ -335,31 +335,31 @@ func TestJudgementsComeInOrder(t *testing.T) {
 			remoteNode("d", StateLeft, testVersions()...),
 		}
 	}
-	merge := &refusingMerge{}
-	m := admissionOf(t, func(cfg *Config) { cfg.Merge = merge })
+	merge := &recordingMergeDelegate{}
+	m := newAdmissionDeps(t, func(cfg *Config) { cfg.Merge = merge })
 
 	require.NoError(t, m.admitRemoteState(context.Background(), &stateExchange{local: local, join: true, remote: nodes()}))
-	require.Equal(t, []string{"a alive", "b dead", "d left"}, merge.asked, "about all nodes, with the sender's view")
+	require.Equal(t, []string{"a alive", "b dead", "d left"}, merge.seen, "about all nodes, with the sender's view")
 
-	merge.asked = nil
+	merge.seen = nil
 	require.NoError(t, m.admitRemoteState(context.Background(), &stateExchange{local: local, join: false, remote: nodes()}))
-	require.Empty(t, merge.asked, "only if this is a join")
+	require.Empty(t, merge.seen, "only if this is a join")
 
 	merge.err = errors.New("our own words")
 	err := m.admitRemoteState(context.Background(), &stateExchange{local: local, join: true, remote: nodes()})
 	require.ErrorIs(t, err, merge.err)
 	require.ErrorIs(t, err, ErrRejected)
 
-	merge.asked = nil
+	merge.seen = nil
 	wrong := append(nodes(), remoteNode("e", StateAlive, 1, 9, 9, 0, 0, 0))
 	err = m.admitRemoteState(context.Background(), &stateExchange{local: local, join: true, remote: wrong})
 	require.ErrorIs(t, err, ErrVersion)
-	require.Empty(t, merge.asked, "versions come first")
+	require.Empty(t, merge.seen, "versions come first")
 }
 
 // Nodes that the gates refuse are taken out of a merge; the others stay.
-func TestRefusedNodesAreTakenOut(t *testing.T) {
-	m := admissionOf(t, func(cfg *Config) {
+func TestMergeOmitsRejectedNodes(t *testing.T) {
+	m := newAdmissionDeps(t, func(cfg *Config) {
 		cfg.Alive = aliveFunc(func(n *Node) error {
 			if n.Name == "bad" {
 				return errors.New("no")
@@ -388,19 +388,19 @@ func TestRefusedNodesAreTakenOut(t *testing.T) {
 }
 
 // A list can have dead nodes of other networks. This node would search for them there.
-func TestGoneNodesOfOtherNetworksAreDropped(t *testing.T) {
-	s := admissionOf(t, allowing(t, "10.0.0.0/8"))
-	there, elsewhere := stateOf("a", 1, StateDead), stateOf("b", 1, StateDead)
-	elsewhere.Addr = []byte{192, 0, 2, 1}
-	e := &stateExchange{remote: []pushNodeState{there, elsewhere}}
+func TestMergeDropsTombstonesOutsideAllowedNetworks(t *testing.T) {
+	s := newAdmissionDeps(t, withAllowedNetworks(t, "10.0.0.0/8"))
+	inside, outside := stateOf("a", 1, StateDead), stateOf("b", 1, StateDead)
+	outside.Addr = []byte{192, 0, 2, 1}
+	e := &stateExchange{remote: []pushNodeState{inside, outside}}
 	require.NoError(t, s.admitRemoteState(context.Background(), e))
-	require.Equal(t, []pushNodeState{there}, e.remote)
+	require.Equal(t, []pushNodeState{inside}, e.remote)
 }
 
 // boundedMessage is a message that is held to bounds.
 type boundedMessage interface{ checkBounds() error }
 
-func TestBoundsOfMessages(t *testing.T) {
+func TestBoundsAreCheckedForEachField(t *testing.T) {
 	longest := borrow(strings.Repeat("n", maxNameLen))
 	tooLong := borrow(strings.Repeat("n", maxNameLen+1))
 	v4, v6 := make([]byte, 4), make([]byte, 16)
@@ -451,28 +451,28 @@ func TestBoundsOfMessages(t *testing.T) {
 
 // The longest alive message fits into a default packet, under the longest label and
 // encrypted.
-func TestWhatIsWithinTheBoundsCanBeGossiped(t *testing.T) {
+func TestBoundsLetLargestMessagesFitInPacket(t *testing.T) {
 	cfg := DefaultLANConfig()
 	cfg.Label = strings.Repeat("l", LabelMaxSize)
 	cfg.Keyring = testRing(t, "a")
 	name := borrow(strings.Repeat("n", maxNameLen))
 	a := alive{Incarnation: 1 << 31, Node: name, Addr: make([]byte, 16), Port: 65535, Meta: make([]byte, MetaMaxSize), Vsn: make([]byte, 6)}
 	s := suspect{Incarnation: 1 << 31, Node: name, From: name}
-	for _, msg := range []coded{&a, &s} {
+	for _, msg := range []codecMessage{&a, &s} {
 		require.LessOrEqual(t, len(msg.appendTo(nil))+compoundOverhead, newFramer(cfg).gossipSpace())
 	}
 }
 
 // What is out of bounds in a packet changes nothing and is not kept. It is counted
 // and logged.
-func TestMessagesOutOfBoundsAreDropped(t *testing.T) {
-	bubble(t, func(t *testing.T) {
+func TestBoundsViolationDropsMessage(t *testing.T) {
+	runBubble(t, func(t *testing.T) {
 		huge := borrow(strings.Repeat("n", 100_000))
-		lines, s := new(logLines), recordMetrics(t)
-		m, tr := recorded(t, s.measured, func(cfg *Config) { cfg.LogOutput = lines })
-		tr.arrive("10.99.0.9:7946", aliveOf("x", 1).appendTo(nil))
+		lines, s := new(logBuffer), recordMetrics(t)
+		m, tr := startRecordedNode(t, s.addLabel, func(cfg *Config) { cfg.LogOutput = lines })
+		tr.inject("10.99.0.9:7946", aliveOf("x", 1).appendTo(nil))
 		m.broadcasts.Reset()
-		for i, msg := range []coded{
+		for i, msg := range []codecMessage{
 			&alive{Incarnation: 1, Node: huge, Addr: make([]byte, 4), Vsn: testVersions()},
 			&alive{Incarnation: 1, Node: borrow("y"), Addr: make([]byte, 65_536), Vsn: testVersions()},
 			&alive{Incarnation: 1, Node: borrow("y"), Vsn: testVersions()},
@@ -486,24 +486,24 @@ func TestMessagesOutOfBoundsAreDropped(t *testing.T) {
 			&ping{SourceAddr: make([]byte, 100), SourcePort: 1},
 			&indirectPing{Node: huge, Target: make([]byte, 4), Port: 1},
 		} {
-			tr.arrive("10.99.0.9:7946", appendLonger(nil, msg.appendTo(nil)))
+			tr.inject("10.99.0.9:7946", appendForceCompressed(nil, msg.appendTo(nil)))
 			require.EqualValues(t, i+1, s.sum("msg.dropped", metrics.Label{Name: "kind", Value: dropKindOutOfBounds}))
 		}
 		require.Empty(t, tr.takeSent())
 		require.Equal(t, []string{"n1", "x"}, memberNames(m))
 		require.Zero(t, m.broadcasts.NumQueued())
 		require.Empty(t, m.engine.locked.core.tombstones.byName)
-		requireLen(t, lines.with("[WARN]", "Ignoring", "over the limit of 512", "from=10.99.0.9:7946"), 9)
-		for _, line := range lines.with("[WARN]", "Ignoring") {
+		requireLen(t, lines.containing("[WARN]", "Ignoring", "over the limit of 512", "from=10.99.0.9:7946"), 9)
+		for _, line := range lines.containing("[WARN]", "Ignoring") {
 			require.Less(t, len(line), 300)
 		}
 	})
 }
 
 // A list that names one member again and again makes no lasting room for as many.
-func TestRepeatedEntriesHoldNoMemory(t *testing.T) {
+func TestMergeOfDuplicateEntriesRetainsNoMemory(t *testing.T) {
 	c := newTestCore(t)
-	c.know("a", "b")
+	c.addMembers("a", "b")
 	entry, before := stateOf("x", 1, StateAlive), heapSize()
 	c.merger.merge(c.now, true, "", slices.Repeat([]pushNodeState{entry}, 200_000))
 	c.fx.reset()
@@ -521,16 +521,16 @@ func heapSize() int64 {
 
 // An entry of a push/pull that is out of bounds is dropped, and the others count; the
 // MergeDelegate does not see it either.
-func TestEntriesOutOfBoundsAreDropped(t *testing.T) {
-	merge := &refusingMerge{}
-	m := admissionOf(t, func(cfg *Config) { cfg.Merge = merge })
+func TestBoundsViolationDropsPushPullEntry(t *testing.T) {
+	merge := &recordingMergeDelegate{}
+	m := newAdmissionDeps(t, func(cfg *Config) { cfg.Merge = merge })
 	local := []nodeRecord{localNode("me", StateAlive, 1, 5, 2, 0, 0, 0)}
 	entries := func() []pushNodeState {
 		var list []pushNodeState
 		for state := StateAlive; state <= StateLeft; state++ {
-			noPlace, longMeta := stateOf("noPlace", 1, state), stateOf("longMeta", 1, state)
-			noPlace.Addr, longMeta.Meta = nil, make([]byte, MetaMaxSize+1)
-			list = append(list, noPlace, stateOf(strings.Repeat("n", maxNameLen+1), 1, state), longMeta)
+			noAddr, longMeta := stateOf("noPlace", 1, state), stateOf("longMeta", 1, state)
+			noAddr.Addr, longMeta.Meta = nil, make([]byte, MetaMaxSize+1)
+			list = append(list, noAddr, stateOf(strings.Repeat("n", maxNameLen+1), 1, state), longMeta)
 		}
 		return list
 	}
@@ -538,7 +538,7 @@ func TestEntriesOutOfBoundsAreDropped(t *testing.T) {
 	require.NoError(t, m.admitRemoteState(context.Background(), &remote))
 	requireLen(t, remote.remote, 1)
 	require.True(t, remote.remote[0].Name.equals("good"))
-	require.Equal(t, []string{"good alive"}, merge.asked)
+	require.Equal(t, []string{"good alive"}, merge.seen)
 
 	remote = stateExchange{local: local, join: true, remote: entries()}
 	err := m.admitRemoteState(context.Background(), &remote)
@@ -549,14 +549,14 @@ func TestEntriesOutOfBoundsAreDropped(t *testing.T) {
 }
 
 // A whole exchange with such entries succeeds without them.
-func TestExchangeWithEntriesOutOfBounds(t *testing.T) {
+func TestBoundsViolationDoesNotFailPushPull(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m := c.node("n1", still)
-		p := c.puppet("p", nil)
+		c := newTestCluster(t)
+		m := c.addNode("n1", noPeriodicTasks)
+		p := c.addFakePeer("p", nil)
 		bad := stateOf(strings.Repeat("n", 5000), 1, StateAlive)
 		conn := p.dial(m)
-		_, err := p.wire.writeStream(conn, p.state(true, nil, bad, p.self()), true)
+		_, err := p.framer.writeStream(conn, p.encodePushPull(true, nil, bad, p.selfEntry()), true)
 		require.NoError(t, err)
 		kind, _, _, err := p.readReply(conn)
 		require.NoError(t, err)
@@ -568,12 +568,12 @@ func TestExchangeWithEntriesOutOfBounds(t *testing.T) {
 
 // Members that somebody makes up do not stay, wherever they are said to be: at the address of
 // a real node, of this one, of nobody, or where nothing can be sent.
-func TestMadeUpMembersDoNotStay(t *testing.T) {
+func TestAliveForgedMembersAreRemoved(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		nodes := c.grow(4, byAddress)
-		forger, gone := c.puppet("forger", nil), c.puppet("gone", nil)
-		require.NoError(t, gone.tr.Shutdown())
+		c := newTestCluster(t)
+		nodes := c.grow(4, routeByAddress)
+		forger, gone := c.addFakePeer("forger", nil), c.addFakePeer("gone", nil)
+		require.NoError(t, gone.transport.Shutdown())
 		names := memberNames(nodes[0])
 		forge := func(name string, ip net.IP, port uint16) {
 			a := &alive{Incarnation: 1, Node: borrow(name), Addr: ip, Port: port, Vsn: testVersions()}
@@ -585,7 +585,7 @@ func TestMadeUpMembersDoNotStay(t *testing.T) {
 			at := nodes[i%2].LocalNode()
 			forge(name, at.Addr, at.Port)
 		}
-		forge("nobody", net.IPv4(127, 0, 0, 1), uint16(gone.tr.port))
+		forge("nobody", net.IPv4(127, 0, 0, 1), uint16(gone.transport.port))
 		forge("nowhere", net.IPv4(192, 0, 2, 1), 7946)
 		forge("unspecified", net.IPv4zero, 0)
 		forge("group", net.IPv4(224, 0, 0, 1), 7946)
@@ -600,10 +600,10 @@ func TestMadeUpMembersDoNotStay(t *testing.T) {
 
 // W65: what the spoken version changes, and what that of the other side does
 // instead, which is tested with stream pings (W60), nacks and checksums (W25).
-func TestWhatTheSpokenVersionChanges(t *testing.T) {
+func TestVersionSelectsPaddingAndPortHandling(t *testing.T) {
 	for version := ProtocolVersionMin; version <= ProtocolVersionMax; version++ {
-		bubble(t, func(t *testing.T) {
-			m := newMesh(t).node("n", func(cfg *Config) {
+		runBubble(t, func(t *testing.T) {
+			m := newTestCluster(t).addNode("n", func(cfg *Config) {
 				cfg.ProtocolVersion, cfg.BindPort = version, 1234
 			})
 			require.Equal(t, version, m.ProtocolVersion())
@@ -620,7 +620,7 @@ func TestWhatTheSpokenVersionChanges(t *testing.T) {
 }
 
 // W8: nodes with the switch and without write the same and understand each other.
-func TestTimeFormatSwitchDoesNothing(t *testing.T) {
+func TestConfigMsgpackTimeFormatHasNoEffect(t *testing.T) {
 	var packets [][]byte
 	for _, on := range []bool{false, true} {
 		cfg := plainConfig()
@@ -631,9 +631,9 @@ func TestTimeFormatSwitchDoesNothing(t *testing.T) {
 	require.True(t, bytes.Equal(packets[0], packets[1]))
 
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		one := c.node("one", func(cfg *Config) { cfg.MsgpackUseNewTimeFormat = true })
-		two := c.node("two")
+		c := newTestCluster(t)
+		one := c.addNode("one", func(cfg *Config) { cfg.MsgpackUseNewTimeFormat = true })
+		two := c.addNode("two")
 		joinNode(t, two, one)
 		joinNode(t, one, two)
 		require.Equal(t, memberNames(one), memberNames(two))
@@ -650,7 +650,7 @@ func localNode(name string, state NodeStateType, vsn ...byte) nodeRecord {
 	return nodeRecord{node: newNode(name, nil, 0, nil, vsn, state)}
 }
 
-func TestVersionsOfBothSidesMustGoTogether(t *testing.T) {
+func TestVersionsOfBothSidesMustBeCompatible(t *testing.T) {
 	me := localNode("me", StateAlive, 1, 5, 2, 0, 0, 0)
 	for name, row := range map[string]struct {
 		remote []pushNodeState
@@ -745,7 +745,7 @@ func TestVersionsOfBothSidesMustGoTogether(t *testing.T) {
 }
 
 // Versions of the users' protocols that overlap.
-func TestUsersProtocolsThatOverlap(t *testing.T) {
+func TestVersionsOfDelegateProtocolMayOverlap(t *testing.T) {
 	me := localNode("me", StateAlive, 1, 5, 2, 2, 4, 3)
 	for current, ok := range map[byte]bool{3: true, 4: true, 5: false} {
 		err := checkCompatible([]pushNodeState{remoteNode("r", StateAlive, 1, 5, 2, 3, 6, current)}, []nodeRecord{me})
@@ -754,17 +754,17 @@ func TestUsersProtocolsThatOverlap(t *testing.T) {
 }
 
 // A node without versions is not let in, so that exchanges go on working.
-func TestNodeWithoutVersionsSpoilsNothing(t *testing.T) {
+func TestVersionlessNodeDoesNotBlockJoins(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m := c.node("n1")
-		p := c.puppet("p", nil)
+		c := newTestCluster(t)
+		m := c.addNode("n1")
+		p := c.addFakePeer("p", nil)
 		bad := aliveOf("bad", 1)
 		bad.Vsn = nil
 		p.send(m, bad.appendTo(nil))
 		synctest.Wait()
 		require.Nil(t, statusOf(m, "bad"))
-		joinNode(t, c.node("n2"), m)
+		joinNode(t, c.addNode("n2"), m)
 		synctest.Wait() // the acceptor merges after it has answered
 		require.Equal(t, []string{"n1", "n2"}, memberNames(m))
 	})
@@ -772,17 +772,17 @@ func TestNodeWithoutVersionsSpoilsNothing(t *testing.T) {
 
 // Members that somebody makes up, with versions that do not go with those of others, keep
 // nobody out of the cluster.
-func TestMadeUpVersionsKeepNobodyOut(t *testing.T) {
+func TestVersionForgeryDoesNotBlockJoins(t *testing.T) {
 	for what, forged := range map[string][][]byte{
 		"speaks what it does not understand":    {{1, 5, 99, 0, 0, 0}},
 		"the users' protocol":                   {{1, 5, 2, 0, 0, 1}, {1, 5, 2, 1, 2, 1}},
 		"speaks what nobody understands":        {{9, 9, 9, 0, 0, 0}},
 		"two that do not understand each other": {{1, 2, 1, 0, 0, 0}, {2, 5, 2, 0, 0, 0}},
 	} {
-		bubble(t, func(t *testing.T) {
-			c := newMesh(t)
+		runBubble(t, func(t *testing.T) {
+			c := newTestCluster(t)
 			nodes := c.grow(3)
-			forger := c.puppet("forger", nil)
+			forger := c.addFakePeer("forger", nil)
 			for i, versions := range forged {
 				a := forger.alive(1)
 				a.Node, a.Vsn = borrow(fmt.Sprint("forged", i)), versions
@@ -791,11 +791,11 @@ func TestMadeUpVersionsKeepNobodyOut(t *testing.T) {
 				}
 			}
 			synctest.Wait()
-			late := c.node("late")
+			late := c.addNode("late")
 			_, err := late.Join([]string{nodes[0].LocalNode().Address()})
 			require.NoError(t, err, what)
 			synctest.Wait()
-			require.True(t, holdsFor(nodes[0], "late", StateAlive), what)
+			require.True(t, seesState(nodes[0], "late", StateAlive), what)
 			require.NoError(t, nodes[1].Sync(t.Context(), nodes[2].LocalNode()), what)
 		})
 	}
@@ -803,17 +803,17 @@ func TestMadeUpVersionsKeepNobodyOut(t *testing.T) {
 
 // A lost node that has only members that are new here belongs to this cluster, if that has a label: a partition has lasted
 // long.
-func TestLabelTellsThatALostNodeIsStillInTheCluster(t *testing.T) {
+func TestLabelIdentifiesClusterOnReconnect(t *testing.T) {
 	for _, label := range []string{"", "mine"} {
-		bubble(t, func(t *testing.T) {
-			c := newMesh(t)
-			labelled := func(cfg *Config) { cfg.Label = label }
-			a, b := c.node("a", labelled), c.node("b", labelled)
-			joinNode(t, c.node("a2", labelled), a)
-			joinNode(t, c.node("b2", labelled), b)
+		runBubble(t, func(t *testing.T) {
+			c := newTestCluster(t)
+			labeled := func(cfg *Config) { cfg.Label = label }
+			a, b := c.addNode("a", labeled), c.addNode("b", labeled)
+			joinNode(t, c.addNode("a2", labeled), a)
+			joinNode(t, c.addNode("b2", labeled), b)
 			a.streams.verifyAndPushPull(b.LocalNode())
 			time.Sleep(10 * time.Second)
-			require.Equal(t, label != "", whole(c.nodes))
+			require.Equal(t, label != "", allSeeAllAlive(c.nodes))
 		})
 	}
 }

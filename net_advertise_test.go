@@ -14,7 +14,7 @@ import (
 
 // Public is what lies outside the blocks of RFC 6890. For each block its
 // first and last address and its neighbours.
-func TestPrivateBlocks(t *testing.T) {
+func TestAdvertisePrivateAddressBlocks(t *testing.T) {
 	for addr, private := range map[string]bool{
 		"0.0.0.0": true, "0.255.255.255": true, "1.0.0.0": false,
 		"9.255.255.255": false, "10.0.0.0": true, "10.255.255.255": true, "11.0.0.0": false,
@@ -49,7 +49,7 @@ func TestPrivateBlocks(t *testing.T) {
 }
 
 // What v0.7.0 chooses, and what is chosen where it finds nothing.
-func TestChooseAdvertiseAddr(t *testing.T) {
+func TestAdvertiseAddrPreferenceOrder(t *testing.T) {
 	const routed, temporary = "+", "~" // mark addresses of an interface with a default route, and those that will end
 	for name, test := range map[string]struct {
 		addrs []string
@@ -91,11 +91,11 @@ func TestChooseAdvertiseAddr(t *testing.T) {
 			var sources []netip.Addr
 			for _, a := range test.addrs {
 				a, isRouted := strings.CutPrefix(a, routed)
-				a, fleeting := strings.CutPrefix(a, temporary)
+				a, isTemporary := strings.CutPrefix(a, temporary)
 				if !strings.Contains(a, "/") {
 					a += "/24"
 				}
-				address := interfaceAddr{Prefix: netip.MustParsePrefix(a), temporary: fleeting}
+				address := interfaceAddr{Prefix: netip.MustParsePrefix(a), temporary: isTemporary}
 				if isRouted {
 					address.ifIndex = 1
 					sources = append(sources[:0], address.Addr()) // one of them shows that the interface has the route
@@ -111,13 +111,13 @@ func TestChooseAdvertiseAddr(t *testing.T) {
 	}
 }
 
-func TestSourceAddr(t *testing.T) {
+func TestAdvertiseSourceAddrOfLoopback(t *testing.T) {
 	require.Equal(t, netip.MustParseAddr("127.0.0.1"), sourceAddr(netip.MustParseAddrPort("127.0.0.1:9")))
 	require.False(t, sourceAddr(netip.MustParseAddrPort("[::1]:9")).Is4(), "it is ::1, or none without IPv6")
 }
 
 // What this machine has is not known, but the loopback interface is there.
-func TestInterfaceAddrs(t *testing.T) {
+func TestAdvertiseAddrComesFromInterfaces(t *testing.T) {
 	own, err := interfaceAddrs()
 	require.NoError(t, err)
 	require.Contains(t, own, interfaceAddr{Prefix: netip.MustParsePrefix("127.0.0.1/8"), ifIndex: 1})
@@ -132,55 +132,55 @@ func TestInterfaceAddrs(t *testing.T) {
 }
 
 // The log tells of another address only if the others are told as well.
-func TestNodeThatLeftHasNoOtherAddress(t *testing.T) {
+func TestAdvertiseAddrDoesNotChangeAfterLeave(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		lines := new(logLines)
-		m := newMesh(t).node("n1", func(cfg *Config) { cfg.LogOutput = lines })
+		lines := new(logBuffer)
+		m := newTestCluster(t).addNode("n1", func(cfg *Config) { cfg.LogOutput = lines })
 		to := netip.MustParseAddrPort("10.9.9.9:1")
 		m.announcer.changeAddr(to)
 		m.announcer.changeAddr(to)
 		require.NoError(t, m.Leave(time.Second))
 		m.announcer.changeAddr(netip.MustParseAddrPort("10.9.9.8:1"))
 		require.Equal(t, to, m.announcer.currentAddr())
-		requireLen(t, lines.with("Advertising the address"), 1)
+		requireLen(t, lines.containing("Advertising the address"), 1)
 	})
 }
 
 // A node that leaves on a stream does not wait for a proof, since it cannot move.
-func TestNodeThatLeftSeeksNoOtherAddress(t *testing.T) {
+func TestAdvertiseSkipsReachabilityCheckAfterLeave(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		m := newMesh(t).node("n1")
-		m.announcer.transport = onAllInterfaces{m.transport}
+		m := newTestCluster(t).addNode("n1")
+		m.announcer.transport = wildcardBoundTransport{m.transport}
 		require.NoError(t, m.Leave(time.Second))
 		began := time.Now()
-		m.announcer.reviseAddr(t.Context(), fromVPN{}, Address{Addr: "10.8.0.2:7946"})
+		m.announcer.reviseAddr(t.Context(), vpnConn{}, Address{Addr: "10.8.0.2:7946"})
 		require.Zero(t, time.Since(began))
 	})
 }
 
-// fromVPN is a stream whose end has another address than the one that a node advertises.
-type fromVPN struct{ net.Conn }
+// vpnConn is a stream whose end has another address than the one that a node advertises.
+type vpnConn struct{ net.Conn }
 
-func (fromVPN) LocalAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(10, 8, 0, 1), Port: 50000} }
+func (vpnConn) LocalAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(10, 8, 0, 1), Port: 50000} }
 
-func (fromVPN) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(10, 8, 0, 2), Port: 7946} }
+func (vpnConn) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(10, 8, 0, 2), Port: 7946} }
 
-// onAllInterfaces is a transport of a node for which the library chooses an address.
-type onAllInterfaces struct{ nodeTransport }
+// wildcardBoundTransport is a transport of a node for which the library chooses an address.
+type wildcardBoundTransport struct{ nodeTransport }
 
-func (onAllInterfaces) streamAddrs() []netip.AddrPort {
+func (wildcardBoundTransport) streamAddrs() []netip.AddrPort {
 	return []netip.AddrPort{netip.MustParseAddrPort("[::]:7946")}
 }
 
 // A node that leaves and returns advertises the address that it had found for itself, not the one of its start.
-func TestNodeReturnsAtTheAddressThatItFound(t *testing.T) {
+func TestAdvertiseKeepsDiscoveredAddressOnRejoin(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		other, cfg := c.node("n1"), c.config("n2")
-		a := advertise(cfg)
+		c := newTestCluster(t)
+		other, cfg := c.addNode("n1"), c.config("n2")
+		a := useAdvertisingTransport(cfg)
 		a.ip, a.port = net.IPv4(10, 9, 9, 9), 2
 		m := c.start(cfg)
-		m.announcer.transport = onAllInterfaces{m.transport}
+		m.announcer.transport = wildcardBoundTransport{m.transport}
 		found := netip.MustParseAddrPort("127.0.0.1:2")
 		m.announcer.changeAddr(found)
 		require.NoError(t, m.Leave(time.Second))
@@ -191,10 +191,10 @@ func TestNodeReturnsAtTheAddressThatItFound(t *testing.T) {
 }
 
 // The proof of a new address comes during the Join, while the node still counts as left.
-func TestNodeMayMoveWhileItComesBack(t *testing.T) {
+func TestAdvertiseAddrMayChangeDuringRejoin(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		other, m := c.node("n1"), c.node("n2")
+		c := newTestCluster(t)
+		other, m := c.addNode("n1"), c.addNode("n2")
 		require.NoError(t, m.Leave(time.Second))
 		c.network.SetLatency(100*time.Millisecond, 0)
 		time.AfterFunc(time.Millisecond, func() { m.announcer.changeAddr(netip.MustParseAddrPort("10.9.9.9:2")) })
@@ -205,21 +205,21 @@ func TestNodeMayMoveWhileItComesBack(t *testing.T) {
 }
 
 // An address of white space, as of an unset variable, is none: the library chooses one.
-func TestBlankAdvertiseAddrIsNone(t *testing.T) {
+func TestAdvertiseBlankAddrIsAutoDetected(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		m := newMesh(t).node("n1", func(cfg *Config) { cfg.AdvertiseAddr = " " })
-		m.announcer.transport = onAllInterfaces{m.transport}
+		m := newTestCluster(t).addNode("n1", func(cfg *Config) { cfg.AdvertiseAddr = " " })
+		m.announcer.transport = wildcardBoundTransport{m.transport}
 		require.True(t, m.announcer.isAddrAutoDetected())
 	})
 }
 
 // A node that moves while its program is asked for new metadata stays where it moved to.
-func TestUpdateDoesNotUndoAMove(t *testing.T) {
+func TestUpdateNodeDoesNotUndoAddressChange(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var m *Memberlist
 		to := netip.MustParseAddrPort("10.9.9.9:1")
-		m = newMesh(t).node("n1", func(cfg *Config) {
-			cfg.Delegate = &hooks{meta: func() []byte {
+		m = newTestCluster(t).addNode("n1", func(cfg *Config) {
+			cfg.Delegate = &hookDelegate{meta: func() []byte {
 				if m != nil {
 					m.announcer.changeAddr(to)
 				}
@@ -232,7 +232,7 @@ func TestUpdateDoesNotUndoAMove(t *testing.T) {
 }
 
 // A temporary address is replaced by one that stays, if there is one in its network.
-func TestLastingAddress(t *testing.T) {
+func TestAdvertisePrefersStableAddress(t *testing.T) {
 	own := []interfaceAddr{
 		{Prefix: netip.MustParsePrefix("fd00:1::a/64"), temporary: true},
 		{Prefix: netip.MustParsePrefix("fd00:2::5/64")},
@@ -246,27 +246,27 @@ func TestLastingAddress(t *testing.T) {
 	}
 }
 
-// ackRoutes is a transport whose packets to the addresses of another node take the ways that a test chooses.
-type ackRoutes struct {
+// ackRoutingTransport is a transport whose packets to the addresses of another node take the ways that a test chooses.
+type ackRoutingTransport struct {
 	*MockTransport
 	route func(addr string, deliver func())
 	to    Address
 }
 
-func (r *ackRoutes) WriteToAddress(b []byte, addr Address) (time.Time, error) {
+func (r *ackRoutingTransport) WriteToAddress(b []byte, addr Address) (time.Time, error) {
 	b = slices.Clone(b)
 	r.route(addr.Addr, func() { _, _ = r.MockTransport.WriteToAddress(b, r.to) })
 	return time.Now(), nil
 }
 
-// movesFor reports whether a node finds the proof for a move from one address to a second one, if the acks of another node
+// wouldChangeAddr reports whether a node finds the proof for a move from one address to a second one, if the acks of another node
 // are routed in that way.
-func movesFor(t *testing.T, route func(toSecond bool, deliver func()), changes ...func(*Config)) bool {
+func wouldChangeAddr(t *testing.T, route func(toSecond bool, deliver func()), changes ...func(*Config)) bool {
 	first, second := netip.MustParseAddrPort("10.0.0.5:1"), netip.MustParseAddrPort("10.8.0.1:1")
-	c := newMesh(t)
-	m := c.node("n1", changes...)
-	other := c.node("n2", func(cfg *Config) {
-		cfg.Transport = &ackRoutes{cfg.Transport.(*MockTransport), func(addr string, deliver func()) {
+	c := newTestCluster(t)
+	m := c.addNode("n1", changes...)
+	other := c.addNode("n2", func(cfg *Config) {
+		cfg.Transport = &ackRoutingTransport{cfg.Transport.(*MockTransport), func(addr string, deliver func()) {
 			route(addr == second.String(), deliver)
 		}, m.LocalNode().FullAddress()}
 	})
@@ -275,7 +275,7 @@ func movesFor(t *testing.T, route func(toSecond bool, deliver func()), changes .
 }
 
 // An ack that is lost or comes later is no proof. With TLS, the one to the first address needs a new connection.
-func TestAddressIsNotGivenUpForALateAck(t *testing.T) {
+func TestAdvertiseKeepsAddressDespiteLateAck(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		firstAfter := func(lost int32) func(bool, func()) {
 			var sent atomic.Int32
@@ -285,20 +285,20 @@ func TestAddressIsNotGivenUpForALateAck(t *testing.T) {
 				}
 			}
 		}
-		require.True(t, movesFor(t, firstAfter(1000)))
-		require.False(t, movesFor(t, firstAfter(4)))
-		require.False(t, movesFor(t, func(toSecond bool, deliver func()) {
+		require.True(t, wouldChangeAddr(t, firstAfter(1000)))
+		require.False(t, wouldChangeAddr(t, firstAfter(4)))
+		require.False(t, wouldChangeAddr(t, func(toSecond bool, deliver func()) {
 			time.AfterFunc(map[bool]time.Duration{true: 400 * time.Millisecond, false: 700 * time.Millisecond}[toSecond], deliver)
 		}))
 	})
 }
 
 // The other side of the stream waits for its answer meanwhile, and only for TCPTimeout.
-func TestProofForAnAddressLeavesTimeForTheExchange(t *testing.T) {
+func TestAdvertiseReachabilityCheckFitsTCPTimeout(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var waited atomic.Int64
 		began := time.Now()
-		movesFor(t, func(bool, func()) { waited.Store(int64(time.Since(began))) }, func(cfg *Config) {
+		wouldChangeAddr(t, func(bool, func()) { waited.Store(int64(time.Since(began))) }, func(cfg *Config) {
 			cfg.ProbeInterval, cfg.ProbeTimeout, cfg.TCPTimeout = 5*time.Second, 3*time.Second, 2*time.Second
 		})
 		require.Positive(t, waited.Load())

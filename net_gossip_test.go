@@ -19,147 +19,147 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// gossiping is a program that broadcasts texts: with a queue, or without one by what next returns.
-type gossiping struct {
-	hooks
-	queue  *TransmitLimitedQueue
-	next   func(own []string, limit int) (msgs [][]byte, rest []string)
-	relays bool
+// gossipApp is a program that broadcasts texts: with a queue, or without one by what next returns.
+type gossipApp struct {
+	hookDelegate
+	queue        *TransmitLimitedQueue
+	next         func(own []string, limit int) (msgs [][]byte, rest []string)
+	rebroadcasts bool
 
-	mu    sync.Mutex
-	own   []string
-	heard map[string]time.Time
-	count int
+	mu         sync.Mutex
+	outbox     []string
+	receivedAt map[string]time.Time
+	numNew     int
 }
 
-func (g *gossiping) say(text string) {
+func (g *gossipApp) broadcast(text string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.own = append(g.own, text)
+	g.outbox = append(g.outbox, text)
 	if g.queue != nil {
 		g.queue.QueueBroadcast(&uniqueBroadcast{plainBroadcast{msg: []byte(text)}})
 	}
 }
 
 // NotifyMsg takes a text for a new one if it was not heard in the last two seconds.
-func (g *gossiping) NotifyMsg(msg []byte) {
+func (g *gossipApp) NotifyMsg(msg []byte) {
 	g.mu.Lock()
 	text, now := string(msg), time.Now()
-	isNew := now.Sub(g.heard[text]) > 2*time.Second
-	g.heard[text] = now
+	isNew := now.Sub(g.receivedAt[text]) > 2*time.Second
+	g.receivedAt[text] = now
 	if isNew {
-		g.count++
+		g.numNew++
 	}
 	g.mu.Unlock()
-	if isNew && g.relays {
-		g.say(text)
+	if isNew && g.rebroadcasts {
+		g.broadcast(text)
 	}
 }
 
-func (g *gossiping) GetBroadcasts(overhead, limit int) (msgs [][]byte) {
+func (g *gossipApp) GetBroadcasts(overhead, limit int) (msgs [][]byte) {
 	if g.queue != nil {
 		return g.queue.GetBroadcasts(overhead, limit)
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	msgs, g.own = g.next(g.own, limit-overhead)
+	msgs, g.outbox = g.next(g.outbox, limit-overhead)
 	return msgs
 }
 
-func (g *gossiping) hears() int {
+func (g *gossipApp) numReceived() int {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.count
+	return g.numNew
 }
 
-// growGossiping makes a cluster whose nodes run the program.
-func growGossiping(c *mesh, n int, program func() *gossiping, changes ...func(*Config)) (nodes []*Memberlist, programs []*gossiping) {
+// growGossipApps makes a cluster whose nodes run the program.
+func growGossipApps(c *testCluster, n int, newApp func() *gossipApp, changes ...func(*Config)) (nodes []*Memberlist, apps []*gossipApp) {
 	return c.grow(n, append(changes, func(cfg *Config) {
-		g := program()
-		g.heard = make(map[string]time.Time)
-		cfg.Delegate, programs = g, append(programs, g)
-	})...), programs
+		g := newApp()
+		g.receivedAt = make(map[string]time.Time)
+		cfg.Delegate, apps = g, append(apps, g)
+	})...), apps
 }
 
-func withQueue(n int) *gossiping { return &gossiping{queue: newTestQueue(n, 4)} }
+func newQueueApp(n int) *gossipApp { return &gossipApp{queue: newTestQueue(n, 4)} }
 
-// oneByOne returns each text for one node.
-func oneByOne(own []string, limit int) (msgs [][]byte, rest []string) {
-	if len(own) == 0 || len(own[0]) > limit {
-		return nil, own
+// takeFirstText returns each text for one node.
+func takeFirstText(outbox []string, limit int) (msgs [][]byte, rest []string) {
+	if len(outbox) == 0 || len(outbox[0]) > limit {
+		return nil, outbox
 	}
-	return [][]byte{[]byte(own[0])}, own[1:]
+	return [][]byte{[]byte(outbox[0])}, outbox[1:]
 }
 
 // Each member hears its share of what a node broadcasts, whatever the program is like: whether others pass it on, whether
 // it says the same again, and whether it has a queue. With hashicorp/memberlist the member that hears least hears more
 // than twice as much as is asked for here, in the mean.
-func TestEachMemberHearsItsShareOfBroadcasts(t *testing.T) {
-	const texts = 60
-	for name, program := range map[string]struct {
-		make  func(n int) *gossiping
+func TestUserBroadcastsReachMembersFairly(t *testing.T) {
+	const numTexts = 60
+	for name, app := range map[string]struct {
+		make  func(n int) *gossipApp
 		equal bool
 		share func(n int) float64
 	}{
-		"nobody passes on": {make: withQueue, share: func(n int) float64 {
+		"nobody passes on": {make: newQueueApp, share: func(n int) float64 {
 			return 1 - math.Pow(1-1/float64(n-1), float64(retransmitLimit(4, n)))
 		}},
 		"all pass on": {
-			make:  func(n int) *gossiping { return &gossiping{queue: newTestQueue(n, 4), relays: true} },
+			make:  func(n int) *gossipApp { return &gossipApp{queue: newTestQueue(n, 4), rebroadcasts: true} },
 			share: func(int) float64 { return 1 },
 		},
 		"equal texts": {
-			make:  func(n int) *gossiping { return &gossiping{queue: newTestQueue(n, 4), relays: true} },
+			make:  func(n int) *gossipApp { return &gossipApp{queue: newTestQueue(n, 4), rebroadcasts: true} },
 			equal: true, share: func(int) float64 { return 1 },
 		},
 		"each text once, which others pass on": {
-			make:  func(int) *gossiping { return &gossiping{next: oneByOne, relays: true} },
+			make:  func(int) *gossipApp { return &gossipApp{next: takeFirstText, rebroadcasts: true} },
 			share: func(n int) float64 { return 1.5 / float64(n) },
 		},
 		"long texts once": {
-			make: func(int) *gossiping {
-				return &gossiping{relays: true, next: func(own []string, _ int) ([][]byte, []string) { return oneByOne(own, math.MaxInt) }}
+			make: func(int) *gossipApp {
+				return &gossipApp{rebroadcasts: true, next: func(outbox []string, _ int) ([][]byte, []string) { return takeFirstText(outbox, math.MaxInt) }}
 			},
 			share: func(n int) float64 { return 1.5 / float64(n) },
 		},
 		"the newest text, for ever": {
-			make: func(int) *gossiping {
-				return &gossiping{next: func(own []string, limit int) ([][]byte, []string) {
-					msgs, _ := oneByOne(own[max(0, len(own)-1):], limit)
-					return msgs, own
+			make: func(int) *gossipApp {
+				return &gossipApp{next: func(outbox []string, limit int) ([][]byte, []string) {
+					msgs, _ := takeFirstText(outbox[max(0, len(outbox)-1):], limit)
+					return msgs, outbox
 				}}
 			},
 			share: func(n int) float64 { return 1 - math.Pow(1-1/float64(n-1), 12) },
 		},
 	} {
 		for _, n := range []int{3, 8, 30} {
-			if n == 30 && program.share(n) == 1 {
+			if n == 30 && app.share(n) == 1 {
 				n = 13 // enough, and quicker
 			}
 			t.Run(fmt.Sprintf("%s/%d nodes", name, n), func(t *testing.T) {
 				inBubble(t, func(t *testing.T) {
-					c := newMesh(t)
-					_, programs := growGossiping(c, n, func() *gossiping { return program.make(n) }, noExchanges)
-					for i := range texts {
+					c := newTestCluster(t)
+					_, apps := growGossipApps(c, n, func() *gossipApp { return app.make(n) }, noPeriodicPushPull)
+					for i := range numTexts {
 						text := fmt.Sprint("text ", i)
-						if program.equal {
+						if app.equal {
 							text = "text"
 						}
 						if strings.HasPrefix(name, "long") {
 							text += strings.Repeat(" ", 3000)
 						}
-						programs[0].say(text)
+						apps[0].broadcast(text)
 						time.Sleep(time.Second)
-						if program.equal {
+						if app.equal {
 							time.Sleep(4 * time.Second)
 						}
 					}
 					time.Sleep(5 * time.Second)
 					var heard []int
-					for _, p := range programs[1:] {
-						heard = append(heard, p.hears())
+					for _, p := range apps[1:] {
+						heard = append(heard, p.numReceived())
 					}
-					require.GreaterOrEqual(t, slices.Min(heard), int(program.share(n)*texts/3), "%v", heard)
+					require.GreaterOrEqual(t, slices.Min(heard), int(app.share(n)*numTexts/3), "%v", heard)
 				})
 			})
 		}
@@ -168,44 +168,44 @@ func TestEachMemberHearsItsShareOfBroadcasts(t *testing.T) {
 
 // A Delegate without a queue can fill any room. It is asked once for each packet, for what fits into that.
 // The first messages may come from a queue.
-func TestDelegateWithoutAQueueIsAskedForOnePacket(t *testing.T) {
+func TestUserBroadcastsWithoutQueueGetOnePacket(t *testing.T) {
 	text := func(i, size int) []byte { return fmt.Appendf(nil, "%0*d", size, i) }
-	for name, fill := range map[string]func(call, room int) [][]byte{
-		"new texts": func(call, room int) (msgs [][]byte) {
-			for i := range room / 103 {
+	for name, fill := range map[string]func(call, space int) [][]byte{
+		"new texts": func(call, space int) (msgs [][]byte) {
+			for i := range space / 103 {
 				msgs = append(msgs, text(1000*call+i, 100))
 			}
 			return msgs
 		},
-		"the same texts": func(_, room int) (msgs [][]byte) {
-			for i := range room / 103 {
+		"the same texts": func(_, space int) (msgs [][]byte) {
+			for i := range space / 103 {
 				msgs = append(msgs, text(i, 100))
 			}
 			return msgs
 		},
-		"the same texts in turn": func(call, room int) (msgs [][]byte) {
-			for i := range room / 103 {
+		"the same texts in turn": func(call, space int) (msgs [][]byte) {
+			for i := range space / 103 {
 				msgs = append(msgs, text((call*7+i)%50, 100))
 			}
 			return msgs
 		},
-		"one as long as the room": func(call, room int) [][]byte { return [][]byte{text(call, room-userOverhead)} },
+		"one as long as the room": func(call, space int) [][]byte { return [][]byte{text(call, space-userOverhead)} },
 		"a few":                   func(int, int) [][]byte { return [][]byte{text(1, 10), text(2, 10)} },
 		"none":                    func(int, int) [][]byte { return nil },
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				c := newMesh(t)
+				c := newTestCluster(t)
 				queue := newTestQueue(4, 4)
 				var mu sync.Mutex
-				calls, most := 0, 0
+				calls, maxLimit := 0, 0
 				nodes := c.grow(4, func(cfg *Config) {
 					if cfg.Name == "n1" {
-						cfg.Delegate = &hooks{broadcasts: func(overhead, limit int) [][]byte {
+						cfg.Delegate = &hookDelegate{broadcasts: func(overhead, limit int) [][]byte {
 							mu.Lock()
 							defer mu.Unlock()
 							calls++
-							if most = max(most, limit); queue.NumQueued() > 0 {
+							if maxLimit = max(maxLimit, limit); queue.NumQueued() > 0 {
 								return append(queue.GetBroadcasts(overhead, limit), fill(calls, limit/2)...)
 							}
 							return fill(calls, limit)
@@ -217,12 +217,12 @@ func TestDelegateWithoutAQueueIsAskedForOnePacket(t *testing.T) {
 				}
 				time.Sleep(time.Second)
 				mu.Lock()
-				calls, most = 0, 0
+				calls, maxLimit = 0, 0
 				mu.Unlock()
 				time.Sleep(20 * time.Second)
 				mu.Lock()
 				defer mu.Unlock()
-				require.LessOrEqual(t, most, nodes[0].outbound.framer.gossipSpace())
+				require.LessOrEqual(t, maxLimit, nodes[0].outbound.framer.gossipSpace())
 				if name == "none" {
 					require.InDelta(t, 100, calls, 10, "once a round")
 				} else {
@@ -234,47 +234,47 @@ func TestDelegateWithoutAQueueIsAskedForOnePacket(t *testing.T) {
 }
 
 // A new member hears what is said as soon as all list it.
-func TestNewMemberHearsBroadcastsAtOnce(t *testing.T) {
+func TestUserBroadcastsReachNewMemberPromptly(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		const n = 60
-		c := newMesh(t)
-		relaying := func() *gossiping { return &gossiping{queue: newTestQueue(n, 6), relays: true} }
-		_, programs := growGossiping(c, n, relaying, noExchanges)
+		c := newTestCluster(t)
+		newApp := func() *gossipApp { return &gossipApp{queue: newTestQueue(n, 6), rebroadcasts: true} }
+		_, apps := growGossipApps(c, n, newApp, noPeriodicPushPull)
 		for i := range 10 {
-			g := relaying()
-			g.heard = make(map[string]time.Time)
-			joinNode(t, c.node(fmt.Sprint("new", i), noExchanges, func(cfg *Config) { cfg.Delegate = g }), c.nodes[0])
-			within(t, 10*time.Second, "all list it", func() bool {
+			g := newApp()
+			g.receivedAt = make(map[string]time.Time)
+			joinNode(t, c.addNode(fmt.Sprint("new", i), noPeriodicPushPull, func(cfg *Config) { cfg.Delegate = g }), c.nodes[0])
+			waitUntil(t, 10*time.Second, "all list it", func() bool {
 				return !slices.ContainsFunc(c.nodes, func(m *Memberlist) bool { return m.NumMembers() < len(c.nodes) })
 			})
-			programs[i].say(fmt.Sprint("text ", i))
-			within(t, 5*time.Second, "it hears", func() bool { return g.hears() > 0 })
+			apps[i].broadcast(fmt.Sprint("text ", i))
+			waitUntil(t, 5*time.Second, "it hears", func() bool { return g.numReceived() > 0 })
 			time.Sleep(3 * time.Second)
 		}
 	})
 }
 
 // Pings carry broadcasts if gossip is not more frequent.
-func TestBroadcastsDoNotWaitForRareGossip(t *testing.T) {
+func TestUserBroadcastsPiggybackIfGossipIsRare(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		_, programs := growGossiping(c, 4, func() *gossiping { return &gossiping{queue: newTestQueue(4, 4), relays: true} },
-			noExchanges, func(cfg *Config) { cfg.GossipInterval = time.Hour })
-		programs[0].say("text")
-		within(t, 10*time.Second, "all hear it", func() bool {
-			return programs[1].hears()+programs[2].hears()+programs[3].hears() == 3
+		c := newTestCluster(t)
+		_, apps := growGossipApps(c, 4, func() *gossipApp { return &gossipApp{queue: newTestQueue(4, 4), rebroadcasts: true} },
+			noPeriodicPushPull, func(cfg *Config) { cfg.GossipInterval = time.Hour })
+		apps[0].broadcast("text")
+		waitUntil(t, 10*time.Second, "all hear it", func() bool {
+			return apps[1].numReceived()+apps[2].numReceived()+apps[3].numReceived() == 3
 		})
 	})
 }
 
 // With a GossipBurst of 1, a queue that is kept full gets as many packets as from hashicorp/memberlist: 17 a second.
-func TestGossipBurstOfOneLimitsAQueueThatIsKeptFull(t *testing.T) {
+func TestGossipBurstOfOneLimitsPacketRate(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var taken atomic.Int64
-		newMesh(t).grow(4, func(cfg *Config) {
+		newTestCluster(t).grow(4, func(cfg *Config) {
 			queue := newTestQueue(4, 4)
 			cfg.GossipBurst = 1
-			cfg.Delegate = &hooks{broadcasts: func(overhead, limit int) [][]byte {
+			cfg.Delegate = &hookDelegate{broadcasts: func(overhead, limit int) [][]byte {
 				for queue.NumQueued() < 20 {
 					queue.QueueBroadcast(&uniqueBroadcast{plainBroadcast{msg: make([]byte, 1000)}})
 				}
@@ -291,49 +291,49 @@ func TestGossipBurstOfOneLimitsAQueueThatIsKeptFull(t *testing.T) {
 }
 
 // A node that has left may ask many times for a confirmation. The answers use up no copies of a broadcast.
-func TestNodeThatHasLeftGetsNoBroadcastsWithAnswers(t *testing.T) {
+func TestUserBroadcastsSkipAcksToLeftNode(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		nodes, programs := growGossiping(newMesh(t), 2, func() *gossiping { return withQueue(2) }, func(cfg *Config) { cfg.GossipNodes = 0 })
+		nodes, apps := growGossipApps(newTestCluster(t), 2, func() *gossipApp { return newQueueApp(2) }, func(cfg *Config) { cfg.GossipNodes = 0 })
 		time.Sleep(5 * time.Second)
 		require.NoError(t, nodes[1].Leave(time.Second))
-		programs[0].say("text")
+		apps[0].broadcast("text")
 		for range 10 {
 			_, err := nodes[1].Ping("n1", &net.UDPAddr{IP: nodes[0].LocalNode().Addr, Port: int(nodes[0].LocalNode().Port)})
 			require.NoError(t, err)
 		}
-		require.Equal(t, 1, programs[0].queue.NumQueued())
+		require.Equal(t, 1, apps[0].queue.NumQueued())
 	})
 }
 
 // Each member hears a part of a burst that nobody passes on, also if the queue makes fewer copies than the node does of its news.
-func TestBurstIsSpreadByTheCopiesOfItsQueue(t *testing.T) {
+func TestGossipBurstSpreadsByQueueRetransmitLimit(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		_, programs := growGossiping(newMesh(t), 8, func() *gossiping { return withQueue(8) }, noExchanges, func(cfg *Config) { cfg.RetransmitMult = 10 })
-		programs[0].say("first") // now the node knows that there is a queue
+		_, apps := growGossipApps(newTestCluster(t), 8, func() *gossipApp { return newQueueApp(8) }, noPeriodicPushPull, func(cfg *Config) { cfg.RetransmitMult = 10 })
+		apps[0].broadcast("first") // now the node knows that there is a queue
 		time.Sleep(5 * time.Second)
 		for i := range 300 {
-			programs[0].say(fmt.Sprintf("%030d", i))
+			apps[0].broadcast(fmt.Sprintf("%030d", i))
 		}
 		time.Sleep(5 * time.Second)
-		for _, p := range programs[1:] {
-			require.Greater(t, p.hears(), 20)
+		for _, p := range apps[1:] {
+			require.Greater(t, p.numReceived(), 20)
 		}
 	})
 }
 
 // A burst that GetBroadcasts returns late does not go into the packet of a ping.
-func TestLateBurstKeepsToTheSizeOfPackets(t *testing.T) {
+func TestGossipBurstReturnedLateKeepsPacketSize(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		queue := newTestQueue(2, 4)
 		var slow atomic.Bool
 		var longest atomic.Uint64
-		newMesh(t).grow(2, func(cfg *Config) {
+		newTestCluster(t).grow(2, func(cfg *Config) {
 			cfg.GossipInterval, cfg.EnableCompression = 3*time.Second, false
 			if cfg.Name != "n1" {
 				return
 			}
-			cfg.Transport = measuring{cfg.Transport.(*MockTransport), &longest}
-			cfg.Delegate = &hooks{broadcasts: func(overhead, limit int) [][]byte {
+			cfg.Transport = longestPacketTransport{cfg.Transport.(*MockTransport), &longest}
+			cfg.Delegate = &hookDelegate{broadcasts: func(overhead, limit int) [][]byte {
 				if limit > 2*cfg.UDPBufferSize && slow.Swap(false) {
 					time.Sleep(callbackTimeout + callbackTimeout/10)
 				}
@@ -351,38 +351,38 @@ func TestLateBurstKeepsToTheSizeOfPackets(t *testing.T) {
 	})
 }
 
-// measuring notes the length of the longest packet.
-type measuring struct {
+// longestPacketTransport notes the length of the longest packet.
+type longestPacketTransport struct {
 	*MockTransport
 	longest *atomic.Uint64
 }
 
-func (m measuring) WriteToAddress(b []byte, to Address) (time.Time, error) {
+func (m longestPacketTransport) WriteToAddress(b []byte, to Address) (time.Time, error) {
 	storeMax(m.longest, uint64(len(b)))
 	return m.MockTransport.WriteToAddress(b, to)
 }
 
 // What waits in a queue is sent in few rounds, also if the program adds it to that of another queue.
-func TestQueuedBroadcastsAreSentInFewRounds(t *testing.T) {
+func TestGossipBurstDrainsQueueInFewRounds(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		_, programs := growGossiping(c, 8, func() *gossiping {
-			return &gossiping{queue: newTestQueue(8, 4), relays: true}
-		}, noExchanges)
+		c := newTestCluster(t)
+		_, apps := growGossipApps(c, 8, func() *gossipApp {
+			return &gossipApp{queue: newTestQueue(8, 4), rebroadcasts: true}
+		}, noPeriodicPushPull)
 		for round := range 10 {
 			for i := range 300 {
-				programs[round%8].say(fmt.Sprintf("%0200d", 1000*round+i))
+				apps[round%8].broadcast(fmt.Sprintf("%0200d", 1000*round+i))
 			}
 			all := func() int {
 				n := 0
-				for _, p := range programs {
-					n += p.hears()
+				for _, p := range apps {
+					n += p.numReceived()
 				}
 				return n
 			}
 			before := all()
-			took := duration(func() {
-				within(t, 10*time.Second, "nearly all have arrived", func() bool { return all()-before >= 7*300*99/100 })
+			took := measureDuration(func() {
+				waitUntil(t, 10*time.Second, "nearly all have arrived", func() bool { return all()-before >= 7*300*99/100 })
 			})
 			require.Less(t, took, 2*time.Second, round)
 			time.Sleep(3 * time.Second)
@@ -391,32 +391,34 @@ func TestQueuedBroadcastsAreSentInFewRounds(t *testing.T) {
 }
 
 // If nobody passes a burst on, each member hears a part of it.
-func TestEachMemberHearsAPartOfABurst(t *testing.T) {
-	for name, change := range map[string]func(*Config){"transport of the library": func(*Config) {}, "of the program": ownTransport} {
+func TestGossipBurstIsSpreadOverMembers(t *testing.T) {
+	for name, change := range map[string]func(*Config){"transport of the library": func(*Config) {}, "of the program": useCustomTransport} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				_, programs := growGossiping(newMesh(t), 8, func() *gossiping { return withQueue(8) }, noExchanges, change)
+				_, apps := growGossipApps(newTestCluster(t), 8, func() *gossipApp { return newQueueApp(8) }, noPeriodicPushPull, change)
 				time.Sleep(5 * time.Second)
 				for i := range 600 {
-					programs[0].say(fmt.Sprintf("%030d", i))
+					apps[0].broadcast(fmt.Sprintf("%030d", i))
 				}
 				time.Sleep(2 * time.Second)
-				for _, p := range programs[1:] {
-					require.Greater(t, p.hears(), 600/4)
+				for _, p := range apps[1:] {
+					require.Greater(t, p.numReceived(), 600/4)
 				}
 			})
 		})
 	}
 }
 
-// ownTransport makes the transport one of which the node does not know whether it blocks.
-func ownTransport(cfg *Config) { cfg.Transport = &slowTransport{cfg.Transport.(*MockTransport), 0} }
+// useCustomTransport makes the transport one of which the node does not know whether it blocks.
+func useCustomTransport(cfg *Config) {
+	cfg.Transport = &slowTransport{cfg.Transport.(*MockTransport), 0}
+}
 
 // While the program has broadcasts, news about members needs no packets of its own, and still reaches everybody.
-func TestNewsTravelsWithBroadcastsOfTheProgram(t *testing.T) {
+func TestGossipPiggybacksUpdatesOnUserBroadcasts(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		nodes := newMesh(t).grow(8, noExchanges, func(cfg *Config) {
-			cfg.Delegate = &hooks{broadcasts: func(int, int) [][]byte { return [][]byte{[]byte("text")} }}
+		nodes := newTestCluster(t).grow(8, noPeriodicPushPull, func(cfg *Config) {
+			cfg.Delegate = &hookDelegate{broadcasts: func(int, int) [][]byte { return [][]byte{[]byte("text")} }}
 		})
 		time.Sleep(5 * time.Second)
 		sent := &nodes[0].meter.counts[packetsSent]
@@ -433,45 +435,45 @@ func TestNewsTravelsWithBroadcastsOfTheProgram(t *testing.T) {
 	})
 }
 
-func TestProgramWithoutBroadcastsIsAskedOnceARound(t *testing.T) {
-	for _, change := range []func(*Config){func(*Config) {}, ownTransport} {
-		bubble(t, func(t *testing.T) {
-			var asked atomic.Int64
-			newMesh(t).grow(5, change, func(cfg *Config) {
-				cfg.Delegate = &hooks{broadcasts: func(int, int) [][]byte { asked.Add(1); return nil }}
+func TestGossipPollsIdleDelegateOncePerRound(t *testing.T) {
+	for _, change := range []func(*Config){func(*Config) {}, useCustomTransport} {
+		runBubble(t, func(t *testing.T) {
+			var calls atomic.Int64
+			newTestCluster(t).grow(5, change, func(cfg *Config) {
+				cfg.Delegate = &hookDelegate{broadcasts: func(int, int) [][]byte { calls.Add(1); return nil }}
 			})
 			time.Sleep(5 * time.Second)
-			asked.Store(0)
+			calls.Store(0)
 			time.Sleep(10 * time.Second)
-			require.InDelta(t, 5*50, asked.Load(), 25)
+			require.InDelta(t, 5*50, calls.Load(), 25)
 		})
 	}
 }
 
 // A node that misses answers sends the broadcasts of its program as often as ever.
-func TestUnhealthyNodeAsksForBroadcastsInEachRound(t *testing.T) {
+func TestUserBroadcastsAreNotThrottled(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		var asked atomic.Int64
+		c := newTestCluster(t)
+		var calls atomic.Int64
 		nodes := c.grow(8, func(cfg *Config) {
 			if cfg.SuspicionMult = 100; cfg.Name == "n1" {
-				cfg.Delegate = &hooks{broadcasts: func(int, int) [][]byte { asked.Add(1); return nil }}
+				cfg.Delegate = &hookDelegate{broadcasts: func(int, int) [][]byte { calls.Add(1); return nil }}
 			}
 		})
 		c.makeUnhealthy(t, nodes[0])
-		asked.Store(0)
+		calls.Store(0)
 		time.Sleep(100 * nodes[0].config.GossipInterval)
-		require.Greater(t, asked.Load(), int64(90))
+		require.Greater(t, calls.Load(), int64(90))
 	})
 }
 
 // A broadcast may speak of a member. So it does not overtake news that an unhealthy node holds back.
-func TestBroadcastDoesNotOvertakeNews(t *testing.T) {
+func TestUserBroadcastDoesNotOvertakeUpdates(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c, g := newMesh(t), &gossiping{next: oneByOne, heard: map[string]time.Time{}}
-		m := c.node("node", func(cfg *Config) { cfg.Delegate, cfg.ProbeInterval, cfg.PushPullInterval = g, 0, 0 })
-		p := c.puppet("puppet", c.config("puppet"))
-		p.introduce(m)
+		c, g := newTestCluster(t), &gossipApp{next: takeFirstText, receivedAt: map[string]time.Time{}}
+		m := c.addNode("node", func(cfg *Config) { cfg.Delegate, cfg.ProbeInterval, cfg.PushPullInterval = g, 0, 0 })
+		p := c.addFakePeer("puppet", c.config("puppet"))
+		p.announceTo(m)
 		time.Sleep(time.Minute)
 		self := borrow("node")
 		for i := range uint32(7) { // each refutation raises the health score
@@ -479,37 +481,37 @@ func TestBroadcastDoesNotOvertakeNews(t *testing.T) {
 		}
 		time.Sleep(m.config.GossipInterval * 3 / 2)
 		require.Greater(t, m.GetHealthScore(), 4)
-		says := p.alive(1)
-		says.Node = borrow("new")
-		p.send(m, says.appendTo(nil))
+		msg := p.alive(1)
+		msg.Node = borrow("new")
+		p.send(m, msg.appendTo(nil))
 		time.Sleep(time.Microsecond)
-		p.forget()
-		g.say("one")
-		g.say("two")
+		p.clearReceived()
+		g.broadcast("one")
+		g.broadcast("two")
 		time.Sleep(m.config.GossipInterval * 5 / 4)
-		require.NotEmpty(t, p.heard(userMsg))
-		require.NotEmpty(t, p.heard(aliveMsg))
+		require.NotEmpty(t, p.received(userMsg))
+		require.NotEmpty(t, p.received(aliveMsg))
 	})
 }
 
-// slowWrites is a transport that takes longer for a packet than a round of gossip lasts.
-type slowWrites struct{ NodeAwareTransport }
+// slowWriteTransport is a transport that takes longer for a packet than a round of gossip lasts.
+type slowWriteTransport struct{ NodeAwareTransport }
 
-func (s slowWrites) WriteToAddress(b []byte, to Address) (time.Time, error) {
+func (s slowWriteTransport) WriteToAddress(b []byte, to Address) (time.Time, error) {
 	time.Sleep(300 * time.Millisecond)
 	return s.NodeAwareTransport.WriteToAddress(b, to)
 }
 
 // While the program always has broadcasts, news does not wait behind the rounds that a slow transport has not made yet.
-func TestRoundsDoNotPileUpBehindASlowTransport(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m := c.node("node", func(cfg *Config) {
+func TestGossipRoundsDoNotPileUpOnSlowTransport(t *testing.T) {
+	runBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		m := c.addNode("node", func(cfg *Config) {
 			cfg.ProbeInterval, cfg.PushPullInterval, cfg.GossipInterval = time.Hour, 0, 200*time.Millisecond
-			cfg.Transport = slowWrites{cfg.Transport.(NodeAwareTransport)}
-			cfg.Delegate = &hooks{broadcasts: func(int, int) [][]byte { return [][]byte{[]byte("always")} }}
+			cfg.Transport = slowWriteTransport{cfg.Transport.(NodeAwareTransport)}
+			cfg.Delegate = &hookDelegate{broadcasts: func(int, int) [][]byte { return [][]byte{[]byte("always")} }}
 		})
-		c.puppet("puppet", nil).introduce(m)
+		c.addFakePeer("puppet", nil).announceTo(m)
 		time.Sleep(time.Minute)
 		require.NoError(t, m.UpdateNode(3*time.Second))
 		require.NoError(t, m.Shutdown())
@@ -518,65 +520,65 @@ func TestRoundsDoNotPileUpBehindASlowTransport(t *testing.T) {
 }
 
 // Without probes, rounds of gossip are not rare beside them. So no broadcast is spent on an answer, as to a node that leaves.
-func TestAnswerCarriesNoBroadcastIfOnlyProbesAreOff(t *testing.T) {
+func TestUserBroadcastsSkipAcksIfProbesAreOff(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c, g := newMesh(t), &gossiping{next: oneByOne, heard: map[string]time.Time{}}
-		m := c.node("node", func(cfg *Config) { cfg.Delegate, cfg.GossipInterval, cfg.ProbeInterval = g, time.Hour, 0 })
-		p := c.puppet("puppet", c.config("puppet"))
-		p.introduce(m)
-		g.say("once")
-		self := p.self()
+		c, g := newTestCluster(t), &gossipApp{next: takeFirstText, receivedAt: map[string]time.Time{}}
+		m := c.addNode("node", func(cfg *Config) { cfg.Delegate, cfg.GossipInterval, cfg.ProbeInterval = g, time.Hour, 0 })
+		p := c.addFakePeer("puppet", c.config("puppet"))
+		p.announceTo(m)
+		g.broadcast("once")
+		self := p.selfEntry()
 		p.send(m, (&ping{SeqNo: 1, SourceNode: self.Name, SourceAddr: self.Addr, SourcePort: self.Port}).appendTo(nil))
 		time.Sleep(time.Microsecond)
-		requireLen(t, p.heard(ackMsg), 1)
-		require.Empty(t, p.heard(userMsg))
+		requireLen(t, p.received(ackMsg), 1)
+		require.Empty(t, p.received(userMsg))
 	})
 }
 
 // While there is news, a message that the program hands out once still goes to each member as often.
-func TestNewsDoesNotDecideWhoGetsABroadcast(t *testing.T) {
+func TestUserBroadcastTargetsAreUnbiasedByUpdates(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		nodes, programs := growGossiping(newMesh(t), 4, func() *gossiping { return &gossiping{next: oneByOne} }, noExchanges, ownTransport)
+		nodes, apps := growGossipApps(newTestCluster(t), 4, func() *gossipApp { return &gossipApp{next: takeFirstText} }, noPeriodicPushPull, useCustomTransport)
 		const messages = 300
 		for i := range messages {
-			programs[0].say(fmt.Sprint(i))
+			apps[0].broadcast(fmt.Sprint(i))
 			require.NoError(t, nodes[0].UpdateNode(time.Second))
 			time.Sleep(time.Second)
 		}
-		for _, p := range programs[1:] {
-			require.Greater(t, p.hears(), messages/5)
+		for _, p := range apps[1:] {
+			require.Greater(t, p.numReceived(), messages/5)
 		}
 	})
 }
 
 // Four copies for four members take two rounds. The last one goes to the member that has none, and so more are heard than the 81 %
 // that chance gives, also if each packet has a goroutine.
-func TestLastCopyGoesToWhoHasWaitedLongest(t *testing.T) {
+func TestUserBroadcastLastCopyGoesToLongestWaiting(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		_, programs := growGossiping(newMesh(t), 5, func() *gossiping { return withQueue(5) }, noExchanges, ownTransport)
+		_, apps := growGossipApps(newTestCluster(t), 5, func() *gossipApp { return newQueueApp(5) }, noPeriodicPushPull, useCustomTransport)
 		const messages = 200
 		for i := range messages {
-			programs[0].say(fmt.Sprint(i))
+			apps[0].broadcast(fmt.Sprint(i))
 			time.Sleep(time.Second)
 		}
 		heard := 0
-		for _, p := range programs[1:] {
-			heard += p.hears()
+		for _, p := range apps[1:] {
+			heard += p.numReceived()
 		}
 		require.Greater(t, heard, 4*messages*85/100)
 	})
 }
 
 // As with hashicorp/memberlist, one message can wait while the program handles another one.
-func TestShortestQueueHasRoomForAMessage(t *testing.T) {
+func TestHandoffQueueDepthOfOneHoldsOneMessage(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		var heard atomic.Int64
-		m := c.node("node", func(cfg *Config) {
+		m := c.addNode("node", func(cfg *Config) {
 			cfg.HandoffQueueDepth = 1
-			cfg.Delegate = &hooks{msg: func([]byte) { time.Sleep(100 * time.Millisecond); heard.Add(1) }}
+			cfg.Delegate = &hookDelegate{msg: func([]byte) { time.Sleep(100 * time.Millisecond); heard.Add(1) }}
 		})
-		p := c.puppet("puppet", nil)
+		p := c.addFakePeer("puppet", nil)
 		for range 3 {
 			p.send(m, []byte{byte(userMsg), 'x'})
 			time.Sleep(time.Millisecond)
@@ -587,12 +589,12 @@ func TestShortestQueueHasRoomForAMessage(t *testing.T) {
 }
 
 // Broadcasts that have no room beside news wait for the next round. They are not taken for messages that are too long for a packet.
-func TestNewsDoesNotLiftGossipBurst(t *testing.T) {
+func TestGossipBurstLimitHoldsWithQueuedUpdates(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		nodes, programs := growGossiping(newMesh(t), 4, func() *gossiping { return withQueue(4) }, noExchanges,
+		nodes, apps := growGossipApps(newTestCluster(t), 4, func() *gossipApp { return newQueueApp(4) }, noPeriodicPushPull,
 			func(cfg *Config) { cfg.GossipBurst = 1 })
 		for i := range 300 {
-			programs[0].say(fmt.Sprintf("%0*d", nodes[0].BroadcastLimit()-20, i))
+			apps[0].broadcast(fmt.Sprintf("%0*d", nodes[0].BroadcastLimit()-20, i))
 		}
 		time.Sleep(time.Second)
 		sent := &nodes[0].meter.counts[packetsSent]
@@ -602,15 +604,15 @@ func TestNewsDoesNotLiftGossipBurst(t *testing.T) {
 	})
 }
 
-// texts is a set of texts that a cluster shares by a Broadcaster. A text is news once.
-type texts struct {
+// textSet is a set of texts that a cluster shares by a Broadcaster. A text is news once.
+type textSet struct {
 	Broadcaster
-	mu   sync.Mutex
-	have []string
+	mu    sync.Mutex
+	items []string
 }
 
-func newTexts() *texts {
-	s := new(texts)
+func newTextSet() *textSet {
+	s := new(textSet)
 	s.Receive = func(msg []byte) (string, bool) { return string(msg), s.add(string(msg)) }
 	s.State = func() []byte { return []byte(strings.Join(s.all(), " ")) }
 	s.Merge = func(state []byte) {
@@ -621,42 +623,42 @@ func newTexts() *texts {
 	return s
 }
 
-func (s *texts) add(text string) (news bool) {
+func (s *textSet) add(text string) (isNew bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if slices.Contains(s.have, text) {
+	if slices.Contains(s.items, text) {
 		return false
 	}
-	s.have = append(s.have, text)
+	s.items = append(s.items, text)
 	return true
 }
 
-func (s *texts) all() []string {
+func (s *textSet) all() []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return slices.Clone(s.have)
+	return slices.Clone(s.items)
 }
 
-// growTexts makes a cluster whose nodes share texts.
-func growTexts(c *mesh, n int, changes ...func(*Config)) (nodes []*Memberlist, shared []*texts) {
+// growTextSets makes a cluster whose nodes share texts.
+func growTextSets(c *testCluster, n int, changes ...func(*Config)) (nodes []*Memberlist, shared []*textSet) {
 	share := func(cfg *Config) {
-		s := newTexts()
+		s := newTextSet()
 		cfg.Delegate, shared = s, append(shared, s)
 	}
 	return c.grow(n, append(changes, share)...), shared
 }
 
-func noExchanges(cfg *Config) { cfg.PushPullInterval = 0 }
+func noPeriodicPushPull(cfg *Config) { cfg.PushPullInterval = 0 }
 
-func TestBroadcasterPassesOnWhatIsNews(t *testing.T) {
+func TestBroadcasterRebroadcastsNewMessages(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		_, shared := growTexts(c, 4, noExchanges)
+		c := newTestCluster(t)
+		_, shared := growTextSets(c, 4, noPeriodicPushPull)
 		// What n1 sends reaches n2 alone.
 		c.network.Cut("n1", "n3")
 		c.network.Cut("n1", "n4")
 		require.NoError(t, shared[0].Broadcast("k", []byte("hello")))
-		within(t, 5*time.Second, "all have it", func() bool {
+		waitUntil(t, 5*time.Second, "all have it", func() bool {
 			return len(shared[1].all()) == 1 && len(shared[2].all()) == 1 && len(shared[3].all()) == 1
 		})
 		// It comes to rest: each node sends it for a while, and no longer.
@@ -667,15 +669,15 @@ func TestBroadcasterPassesOnWhatIsNews(t *testing.T) {
 	})
 }
 
-func TestBroadcasterExchangesStateAndTellsMeta(t *testing.T) {
+func TestBroadcasterExchangesStateAndMeta(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		a, b := newTexts(), newTexts()
+		c := newTestCluster(t)
+		a, b := newTextSet(), newTextSet()
 		a.Meta = func() []byte { return []byte("meta of a") }
 		a.add("one")
 		b.add("two")
-		first := c.node("a", func(cfg *Config) { cfg.Delegate = a })
-		second := c.node("b", func(cfg *Config) { cfg.Delegate = b })
+		first := c.addNode("a", func(cfg *Config) { cfg.Delegate = a })
+		second := c.addNode("b", func(cfg *Config) { cfg.Delegate = b })
 		joinNode(t, second, first)
 		require.ElementsMatch(t, []string{"one", "two"}, a.all())
 		require.ElementsMatch(t, []string{"one", "two"}, b.all())
@@ -684,23 +686,23 @@ func TestBroadcasterExchangesStateAndTellsMeta(t *testing.T) {
 }
 
 // All fields are optional.
-func TestBroadcasterWithoutCallbacks(t *testing.T) {
+func TestBroadcasterCallbacksAreOptional(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		b := new(Broadcaster)
-		first := c.node("a", func(cfg *Config) { cfg.Delegate = b })
-		second := newTexts()
-		joinNode(t, first, c.node("b", func(cfg *Config) { cfg.Delegate = second }))
+		first := c.addNode("a", func(cfg *Config) { cfg.Delegate = b })
+		second := newTextSet()
+		joinNode(t, first, c.addNode("b", func(cfg *Config) { cfg.Delegate = second }))
 		require.NoError(t, b.Broadcast("", []byte("hello")))
 		require.NoError(t, first.SendReliable(first.LocalNode(), []byte("to itself")))
-		within(t, 5*time.Second, "it arrives", func() bool { return len(second.all()) == 1 })
+		waitUntil(t, 5*time.Second, "it arrives", func() bool { return len(second.all()) == 1 })
 	})
 }
 
-func TestNewestBroadcastOfAKeyReplacesTheOlderOnes(t *testing.T) {
+func TestBroadcasterKeepsNewestMessagePerKey(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTexts()
-		newMesh(t).node("n1", still, func(cfg *Config) { cfg.Delegate = s })
+		s := newTextSet()
+		newTestCluster(t).addNode("n1", noPeriodicTasks, func(cfg *Config) { cfg.Delegate = s })
 		for _, b := range [][2]string{{"k", "1"}, {"other", "2"}, {"k", "3"}, {"", "4"}, {"", "5"}} {
 			require.NoError(t, s.Broadcast(b[0], []byte(b[1])))
 		}
@@ -709,7 +711,7 @@ func TestNewestBroadcastOfAKeyReplacesTheOlderOnes(t *testing.T) {
 	})
 }
 
-func TestReceiveIsNotCalledConcurrently(t *testing.T) {
+func TestBroadcasterSerializesReceive(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		running, calls := 0, 0 // not guarded: the race detector looks
 		b := &Broadcaster{Receive: func([]byte) (string, bool) {
@@ -720,9 +722,9 @@ func TestReceiveIsNotCalledConcurrently(t *testing.T) {
 			running--
 			return "", false
 		}}
-		c := newMesh(t)
-		m := c.node("n1", func(cfg *Config) { cfg.Delegate = b })
-		sender := c.node("n2")
+		c := newTestCluster(t)
+		m := c.addNode("n1", func(cfg *Config) { cfg.Delegate = b })
+		sender := c.addNode("n2")
 		joinNode(t, sender, m)
 		for range 3 {
 			require.NoError(t, sender.SendReliable(m.LocalNode(), []byte("stream")))
@@ -736,7 +738,7 @@ func TestReceiveIsNotCalledConcurrently(t *testing.T) {
 
 // BroadcastLimit is what one packet takes: such a message arrives in a packet of
 // the usual size, and a longer one is refused.
-func TestBroadcastLimitIsWhatAPacketTakes(t *testing.T) {
+func TestBroadcasterLimitMatchesPacketSpace(t *testing.T) {
 	key := bytes.Repeat([]byte{1}, 16)
 	for name, change := range map[string]func(*Config){
 		"plain":       func(cfg *Config) { cfg.EnableCompression = false },
@@ -751,17 +753,17 @@ func TestBroadcastLimitIsWhatAPacketTakes(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				c := newMesh(t)
-				s := newTexts()
-				m := c.node("n1", func(cfg *Config) {
+				c := newTestCluster(t)
+				s := newTextSet()
+				m := c.addNode("n1", func(cfg *Config) {
 					cfg.Delegate, cfg.ProbeInterval = s, 0
 					change(cfg)
 				})
 				cfg := *m.config
-				p := c.puppet("p", &cfg)
-				p.introduce(m)
+				p := c.addFakePeer("p", &cfg)
+				p.announceTo(m)
 				time.Sleep(10 * time.Second) // the news of p has been told
-				p.forget()
+				p.clearReceived()
 
 				limit := m.BroadcastLimit()
 				require.ErrorIs(t, s.Broadcast("k", make([]byte, limit+1)), ErrTooLarge)
@@ -771,35 +773,35 @@ func TestBroadcastLimitIsWhatAPacketTakes(t *testing.T) {
 				}
 				require.NoError(t, s.Broadcast("k", random))
 				time.Sleep(2 * time.Second)
-				heard := p.heard(userMsg)
+				heard := p.received(userMsg)
 				require.NotEmpty(t, heard)
 				for _, h := range heard {
 					require.Equal(t, random, h.body)
-					require.LessOrEqual(t, h.size, m.config.UDPBufferSize+packetSlack)
+					require.LessOrEqual(t, h.packetSize, m.config.UDPBufferSize+packetSlack)
 				}
-				require.NotEmpty(t, (&oneMessage{limit}).GetBroadcasts(userOverhead, m.outbound.framer.gossipSpace()))
+				require.NotEmpty(t, (&fixedSizeBroadcaster{limit}).GetBroadcasts(userOverhead, m.outbound.framer.gossipSpace()))
 				if limit < maxPartLen-1 { // and one more byte would not fit
-					require.Empty(t, (&oneMessage{limit + 1}).GetBroadcasts(userOverhead, m.outbound.framer.gossipSpace()))
+					require.Empty(t, (&fixedSizeBroadcaster{limit + 1}).GetBroadcasts(userOverhead, m.outbound.framer.gossipSpace()))
 				}
 			})
 		})
 	}
 }
 
-// oneMessage has one message of a size, if there is room for it.
-type oneMessage struct{ size int }
+// fixedSizeBroadcaster has one message of a size, if there is room for it.
+type fixedSizeBroadcaster struct{ size int }
 
-func (o *oneMessage) GetBroadcasts(overhead, limit int) [][]byte {
+func (o *fixedSizeBroadcaster) GetBroadcasts(overhead, limit int) [][]byte {
 	if overhead+o.size > limit {
 		return nil
 	}
 	return [][]byte{make([]byte, o.size)}
 }
 
-func TestMessageThatIsTooLongIsNotPassedOn(t *testing.T) {
+func TestBroadcasterDoesNotRebroadcastOversized(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		b := &Broadcaster{Receive: func([]byte) (string, bool) { return "k", true }}
-		m := newMesh(t).node("n1", still, func(cfg *Config) { cfg.Delegate = b })
+		m := newTestCluster(t).addNode("n1", noPeriodicTasks, func(cfg *Config) { cfg.Delegate = b })
 		b.NotifyMsg(make([]byte, m.BroadcastLimit()+1))
 		require.Zero(t, b.attached.Load().queue.NumQueued())
 		b.NotifyMsg(make([]byte, m.BroadcastLimit()))
@@ -808,20 +810,20 @@ func TestMessageThatIsTooLongIsNotPassedOn(t *testing.T) {
 }
 
 // Without gossip, a message that does not fit beside a ping is given up in the end.
-func TestBroadcasterGivesUpWhatFitsBesideNoPing(t *testing.T) {
+func TestBroadcasterDropsMessageTooLongToPiggyback(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		nodes, shared := growTexts(c, 2, noExchanges, func(cfg *Config) { cfg.GossipInterval = 0 })
+		c := newTestCluster(t)
+		nodes, shared := growTextSets(c, 2, noPeriodicPushPull, func(cfg *Config) { cfg.GossipInterval = 0 })
 		require.NoError(t, shared[0].Broadcast("k", make([]byte, nodes[0].BroadcastLimit())))
 		time.Sleep(time.Hour)
 		require.Zero(t, shared[0].attached.Load().queue.NumQueued())
 	})
 }
 
-func TestQueueOfABroadcasterIsBounded(t *testing.T) {
+func TestBroadcasterQueueIsBounded(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		b := &Broadcaster{Receive: func([]byte) (string, bool) { return "", true }}
-		m := newMesh(t).node("n1", still, func(cfg *Config) { cfg.Delegate = b })
+		m := newTestCluster(t).addNode("n1", noPeriodicTasks, func(cfg *Config) { cfg.Delegate = b })
 		for i := range maxUserBroadcasts {
 			require.NoError(t, b.Broadcast(fmt.Sprint(i), []byte("x")))
 		}
@@ -839,24 +841,24 @@ func TestQueueOfABroadcasterIsBounded(t *testing.T) {
 
 func TestBroadcasterServesOneNode(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		s := newTexts()
+		c := newTestCluster(t)
+		s := newTextSet()
 		use := func(cfg *Config) { cfg.Delegate = s }
 		require.ErrorIs(t, s.Broadcast("k", nil), errNotAttached)
 		require.Nil(t, s.GetBroadcasts(0, 1000))
 		s.NotifyMsg([]byte("nobody hears"))
 
 		// A Create that fails leaves it free.
-		refused := c.config("n1")
-		use(refused)
+		rejected := c.config("n1")
+		use(rejected)
 		_, network, err := net.ParseCIDR("192.0.2.0/24")
 		require.NoError(t, err)
-		refused.CIDRsAllowed = []net.IPNet{*network}
-		_, err = Create(refused)
+		rejected.CIDRsAllowed = []net.IPNet{*network}
+		_, err = Create(rejected)
 		require.ErrorIs(t, err, ErrRejected)
 		require.ErrorIs(t, s.Broadcast("k", nil), ErrShutdown)
 
-		m := c.node("n2", use)
+		m := c.addNode("n2", use)
 		require.NoError(t, s.Broadcast("k", []byte("x")))
 		second := c.config("n3")
 		use(second)
@@ -866,21 +868,21 @@ func TestBroadcasterServesOneNode(t *testing.T) {
 
 		require.NoError(t, m.Shutdown())
 		require.ErrorIs(t, s.Broadcast("k", nil), ErrShutdown)
-		c.node("n4", use)
+		c.addNode("n4", use)
 		require.NoError(t, s.Broadcast("k", []byte("x")))
 	})
 }
 
-// attached is told its node, and does something with it.
-type attached struct {
-	hooks
-	told func(*Memberlist) error
+// attachHookDelegate is told its node, and does something with it.
+type attachHookDelegate struct {
+	hookDelegate
+	onAttach func(*Memberlist) error
 }
 
-func (a *attached) AttachMemberlist(m *Memberlist) error { return a.told(m) }
+func (a *attachHookDelegate) AttachMemberlist(m *Memberlist) error { return a.onAttach(m) }
 
 // Methods may be called from any callback, AttachMemberlist too.
-func TestMethodsCanBeCalledWhileTheDelegateIsAttached(t *testing.T) {
+func TestDelegateMayCallMethodsDuringAttach(t *testing.T) {
 	for name, call := range map[string]func(*Memberlist){
 		"members": func(m *Memberlist) {
 			require.Empty(t, m.Members())
@@ -914,8 +916,8 @@ func TestMethodsCanBeCalledWhileTheDelegateIsAttached(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				cfg := newMesh(t).config("n1")
-				cfg.Delegate = &attached{told: func(m *Memberlist) error { call(m); return nil }}
+				cfg := newTestCluster(t).config("n1")
+				cfg.Delegate = &attachHookDelegate{onAttach: func(m *Memberlist) error { call(m); return nil }}
 				m, err := Create(cfg)
 				if name == "shutdown" {
 					require.ErrorIs(t, err, ErrShutdown)
@@ -930,7 +932,7 @@ func TestMethodsCanBeCalledWhileTheDelegateIsAttached(t *testing.T) {
 
 // News of this node reaches the others also if no packet of the wanted size has room for
 // them: name and metadata at their longest, packets at their smallest.
-func TestNewsThatFitNoPacketAreSentAlone(t *testing.T) {
+func TestGossipSendsOversizedUpdateAlone(t *testing.T) {
 	for name, change := range map[string]func(*Config){
 		"by gossip":      func(*Config) {},
 		"without gossip": func(cfg *Config) { cfg.GossipInterval = 0 },
@@ -938,18 +940,18 @@ func TestNewsThatFitNoPacketAreSentAlone(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				c := newMesh(t)
+				c := newTestCluster(t)
 				meta := make([]byte, MetaMaxSize)
 				small := func(cfg *Config) {
 					cfg.UDPBufferSize = minBufferSize
 					cfg.PushPullInterval, cfg.ReconnectInterval = 0, 0
-					cfg.Delegate = &hooks{meta: func() []byte { return bytes.Clone(meta) }}
+					cfg.Delegate = &hookDelegate{meta: func() []byte { return bytes.Clone(meta) }}
 					cfg.EnableCompression = false
 					change(cfg)
 				}
 				nodes := make([]*Memberlist, 3)
 				for i := range nodes {
-					nodes[i] = c.node(fmt.Sprint(i, strings.Repeat("n", maxNameLen-1)), small)
+					nodes[i] = c.addNode(fmt.Sprint(i, strings.Repeat("n", maxNameLen-1)), small)
 				}
 				for _, m := range nodes[1:] {
 					joinNode(t, m, nodes[0])
@@ -969,21 +971,21 @@ func TestNewsThatFitNoPacketAreSentAlone(t *testing.T) {
 }
 
 // User broadcasts that fit no packet of the usual size are sent as well, each alone.
-func TestLongUserBroadcastsAreSentAlone(t *testing.T) {
+func TestUserBroadcastIsSentAloneIfOversized(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		var queue TransmitLimitedQueue
 		queue.RetransmitMult, queue.NumNodes = 1, func() int { return 2 }
-		cfgOf := func(cfg *Config) {
+		useQueue := func(cfg *Config) {
 			cfg.EnableCompression = false
-			cfg.Delegate = &hooks{broadcasts: queue.GetBroadcasts}
+			cfg.Delegate = &hookDelegate{broadcasts: queue.GetBroadcasts}
 		}
-		m := c.node("n1", cfgOf)
-		p := c.puppet("p", nil)
-		p.introduce(m)
-		p.answerPings(m)
+		m := c.addNode("n1", useQueue)
+		p := c.addFakePeer("p", nil)
+		p.announceTo(m)
+		p.ackPings(m)
 		time.Sleep(10 * time.Second)
-		p.forget()
+		p.clearReceived()
 		var want []int
 		fits := m.outbound.framer.gossipSpace() - userOverhead
 		for _, size := range []int{100, fits, fits + 1, 1396, 9000, m.outbound.framer.maxMessageLen() - 1} {
@@ -992,7 +994,7 @@ func TestLongUserBroadcastsAreSentAlone(t *testing.T) {
 		}
 		time.Sleep(5 * time.Second)
 		var got []int
-		for _, h := range p.heard(userMsg) {
+		for _, h := range p.received(userMsg) {
 			got = append(got, len(h.body))
 		}
 		require.ElementsMatch(t, want, got)
@@ -1002,15 +1004,15 @@ func TestLongUserBroadcastsAreSentAlone(t *testing.T) {
 
 // What is sent alone over UDP is accepted by the system, under the longest label and
 // encryption.
-func TestLongestMessageFitsIntoADatagram(t *testing.T) {
+func TestPacketWithLongestMessageFitsDatagram(t *testing.T) {
 	for _, version := range []uint8{1, 2} {
-		cfg := loopback("n1")
+		cfg := loopbackConfig("n1")
 		cfg.Label, cfg.SecretKey, cfg.ProtocolVersion = strings.Repeat("l", LabelMaxSize), make([]byte, 16), version
 		cfg.EnableCompression, cfg.UDPBufferSize = false, 1<<20
-		still(cfg)
+		noPeriodicTasks(cfg)
 		m := createOnLoopback(t, cfg)
 		require.LessOrEqual(t, m.outbound.framer.gossipSpace(), maxDatagramLen)
-		conn, at := listener(t)
+		conn, at := listenAsPeer(t)
 		to := &Node{Name: "p", Addr: at.Addr().AsSlice(), Port: at.Port(), PMax: 5}
 		require.NoError(t, m.SendBestEffort(to, make([]byte, m.outbound.framer.maxMessageLen()-1)))
 		n, err := conn.Read(make([]byte, readBufferSize))
@@ -1021,35 +1023,35 @@ func TestLongestMessageFitsIntoADatagram(t *testing.T) {
 
 // Packets over UDP are no longer than UDP carries, whatever UDPBufferSize says, so
 // that nothing counts as sent that was not.
-func TestPacketsAreNoLongerThanDatagrams(t *testing.T) {
+func TestGossipPacketsNeverExceedDatagramSize(t *testing.T) {
 	for _, size := range []int{65_535, 10 << 20} {
-		cfg := loopback("n1")
+		cfg := loopbackConfig("n1")
 		cfg.UDPBufferSize, cfg.EnableCompression, cfg.RetransmitMult = size, false, 1
 		cfg.GossipBurst = 1 // hear takes one packet
-		lines := new(logLines)
+		lines := new(logBuffer)
 		cfg.LogOutput = lines
-		still(cfg)
+		noPeriodicTasks(cfg)
 		m := createOnLoopback(t, cfg)
 		m.broadcasts.Reset()
-		conn, at := listener(t)
+		conn, at := listenAsPeer(t)
 		_ = conn.SetReadBuffer(4 << 20)
 		const count, length = 300, 1000
 		for range count {
-			m.broadcasts.QueueBroadcast(&uniqueBroadcast{plainBroadcast{msg: user(strings.Repeat("x", length-1))}})
+			m.broadcasts.QueueBroadcast(&uniqueBroadcast{plainBroadcast{msg: userPacket(strings.Repeat("x", length-1))}})
 		}
 		to := &Node{Name: "p", Addr: net.IP(at.Addr().AsSlice()), Port: at.Port()}
 		heard := 0
 		for m.broadcasts.NumQueued() > 0 {
 			m.runner.runGossipRound(&effects{updateTargets: []*Node{to}})
-			heard += len(hear(t, m, conn))
+			heard += len(readNextPacket(t, m, conn))
 		}
 		require.Equal(t, count, heard)
-		require.Empty(t, lines.with("[ERR]"))
+		require.Empty(t, lines.containing("[ERR]"))
 	}
 }
 
 // drawOversized follows the order of the queue, counts, and finishes.
-func TestDrawAlone(t *testing.T) {
+func TestQueueDrawOversizedFollowsOrderAndLimit(t *testing.T) {
 	q := &TransmitLimitedQueue{NumNodes: func() int { return 1 }, RetransmitMult: 2}
 	require.Nil(t, q.drawOversized(0))
 	long, longer, short := &plainBroadcast{msg: make([]byte, 50)}, &plainBroadcast{msg: make([]byte, 60)}, &plainBroadcast{msg: make([]byte, 10)}
@@ -1070,7 +1072,7 @@ func TestDrawAlone(t *testing.T) {
 }
 
 // A message that is sent alone is sent as often as the others.
-func TestDrawAloneHasTheSameLeastSends(t *testing.T) {
+func TestQueueDrawOversizedKeepsMinTransmits(t *testing.T) {
 	q := &TransmitLimitedQueue{NumNodes: func() int { return 20 }, RetransmitMult: 2, holdsUpdates: true}
 	q.QueueBroadcast(&plainBroadcast{msg: make([]byte, 50)})
 	sends := 0
@@ -1082,7 +1084,7 @@ func TestDrawAloneHasTheSameLeastSends(t *testing.T) {
 
 // What is longer than the most room that is ever offered is given up and finished,
 // however often less room is offered; what fits that room waits for it.
-func TestBroadcastsThatNeverFitAreFinished(t *testing.T) {
+func TestQueueFinishesBroadcastsThatNeverFit(t *testing.T) {
 	q := newTestQueue(1, 1)
 	finished := map[int]bool{}
 	add := func(size int) {
@@ -1112,7 +1114,7 @@ func TestBroadcastsThatNeverFitAreFinished(t *testing.T) {
 
 // The program hears of a broadcast that is given up, before it is finished; or the log
 // does, once for all that are given up together.
-func TestBroadcastsThatNeverFitAreTold(t *testing.T) {
+func TestQueueReportsBroadcastsThatNeverFit(t *testing.T) {
 	queue := func() *TransmitLimitedQueue {
 		q := newTestQueue(1, 1)
 		for _, size := range []int{3000, 2000} {
@@ -1135,28 +1137,28 @@ func TestBroadcastsThatNeverFitAreTold(t *testing.T) {
 	require.Equal(t, "[WARN] memberlist: Giving up broadcasts for which no packet has room count=2 longest=3000 room=1000\n", lines.String())
 
 	lines.Reset()
-	var told []int
+	var reported []int
 	q := queue()
-	q.GivenUp = func(b Broadcast) { told = append(told, len(b.Message())) }
+	q.GivenUp = func(b Broadcast) { reported = append(reported, len(b.Message())) }
 	drain(q)
-	slices.Sort(told)
-	require.Equal(t, []int{2000, 3000}, told)
+	slices.Sort(reported)
+	require.Equal(t, []int{2000, 3000}, reported)
 	require.Empty(t, lines.String())
 }
 
 // A queue of the program without RetransmitMult sends each broadcast once, and says so once. The queues of a node
 // do not: their RetransmitMult is that of the Config.
 func TestQueueWithoutRetransmitMultWarns(t *testing.T) {
-	lines := new(logLines)
+	lines := new(logBuffer)
 	log.SetOutput(lines)
 	defer log.SetOutput(os.Stderr)
-	bubble(t, func(t *testing.T) {
-		c, b := newMesh(t), new(Broadcaster)
-		m := c.node("n1", func(cfg *Config) { cfg.RetransmitMult, cfg.Delegate = 0, b })
-		joinNode(t, c.node("n2"), m)
+	runBubble(t, func(t *testing.T) {
+		c, b := newTestCluster(t), new(Broadcaster)
+		m := c.addNode("n1", func(cfg *Config) { cfg.RetransmitMult, cfg.Delegate = 0, b })
+		joinNode(t, c.addNode("n2"), m)
 		require.NoError(t, b.Broadcast("k", []byte("x")))
 		time.Sleep(time.Minute)
-		require.Empty(t, lines.with("RetransmitMult"))
+		require.Empty(t, lines.containing("RetransmitMult"))
 
 		for _, test := range []struct{ mult, warnings int }{{1, 0}, {0, 1}, {-1, 2}} {
 			q := &TransmitLimitedQueue{NumNodes: func() int { return 3 }, RetransmitMult: test.mult}
@@ -1165,18 +1167,18 @@ func TestQueueWithoutRetransmitMultWarns(t *testing.T) {
 				requireLen(t, q.GetBroadcasts(0, 100), 1)
 				require.Zero(t, q.NumQueued())
 			}
-			requireLen(t, lines.with("[WARN] memberlist: TransmitLimitedQueue.RetransmitMult"), test.warnings)
+			requireLen(t, lines.containing("[WARN] memberlist: TransmitLimitedQueue.RetransmitMult"), test.warnings)
 		}
 	})
 }
 
 // A user broadcast that no packet can carry ends as well.
-func TestUserBroadcastThatNoPacketCarriesIsFinished(t *testing.T) {
+func TestUserBroadcastTooLongForAnyPacketIsFinished(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		queue := newTestQueue(2, 1)
-		m := c.node("n1", func(cfg *Config) { cfg.Delegate = &hooks{broadcasts: queue.GetBroadcasts} })
-		joinNode(t, c.node("n2"), m)
+		m := c.addNode("n1", func(cfg *Config) { cfg.Delegate = &hookDelegate{broadcasts: queue.GetBroadcasts} })
+		joinNode(t, c.addNode("n2"), m)
 		done := false
 		queue.QueueBroadcast(&uniqueBroadcast{plainBroadcast{msg: make([]byte, 70_000), finished: func() { done = true }}})
 		time.Sleep(5 * time.Minute)
@@ -1186,12 +1188,12 @@ func TestUserBroadcastThatNoPacketCarriesIsFinished(t *testing.T) {
 	})
 }
 
-func TestNameAndBufferSizeAreValidated(t *testing.T) {
+func TestConfigValidatesNameAndBufferSize(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		create := func(change func(*Config)) error {
 			cfg := c.config("n")
-			still(cfg)
+			noPeriodicTasks(cfg)
 			change(cfg)
 			m, err := Create(cfg)
 			if err == nil {

@@ -23,31 +23,31 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestSyncExchangesStateNow(t *testing.T) {
+func TestSyncExchangesUserStateImmediately(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		nodes, shared := growTexts(c, 3, noExchanges)
+		c := newTestCluster(t)
+		nodes, shared := growTextSets(c, 3, noPeriodicPushPull)
 		shared[0].add("one")
 		shared[2].add("three")
 		shared[2].add("late")
 		require.NoError(t, nodes[0].Sync(t.Context(), nodes[2].LocalNode()))
 		require.ElementsMatch(t, []string{"one", "three", "late"}, shared[0].all(), "it is there when Sync returns")
-		within(t, time.Second, "the other side has merged", func() bool { return len(shared[2].all()) == 3 })
+		waitUntil(t, time.Second, "the other side has merged", func() bool { return len(shared[2].all()) == 3 })
 		require.Empty(t, shared[1].all())
 	})
 }
 
 // Another node has the address of a dead one, and answers. That is no answer of the dead one.
-func TestSyncWithTheSuccessorOfANode(t *testing.T) {
+func TestSyncWithSuccessorIsNotAckFromDeadNode(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		nodes := c.grow(3)
 		gone := nodes[2].LocalNode()
 		require.NoError(t, nodes[2].Shutdown())
-		within(t, time.Minute, "it is dead", func() bool { return holdsFor(nodes[0], "n3", StateDead) })
+		waitUntil(t, time.Minute, "it is dead", func() bool { return seesState(nodes[0], "n3", StateDead) })
 		before := statusOf(nodes[0], "n3").LastAck
-		successor := c.node("successor")
-		c.reachAt(gone.Address(), successor.config.Transport)
+		successor := c.addNode("successor")
+		c.addAddress(gone.Address(), successor.config.Transport)
 		joinNode(t, successor, nodes[1]) // so it lists the dead one
 		require.NoError(t, nodes[0].Sync(t.Context(), &Node{Addr: gone.Addr, Port: gone.Port}))
 		require.NoError(t, nodes[0].Sync(t.Context(), gone))
@@ -61,21 +61,21 @@ func TestSyncWithTheSuccessorOfANode(t *testing.T) {
 
 // To send and to receive have their full TCPTimeout each, so that an
 // exchange that is slow both ways takes nearly two of them.
-func TestOpenerHasTimeToSendAndToReceive(t *testing.T) {
+func TestPushPullInitiatorTimeoutIsPerDirection(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m := c.node("n1", still)
-		p := c.puppet("p", nil)
+		c := newTestCluster(t)
+		m := c.addNode("n1", noPeriodicTasks)
+		p := c.addFakePeer("p", nil)
 		slow := m.config.TCPTimeout - time.Second
-		p.accept(func(conn net.Conn) {
+		p.serveStreams(func(conn net.Conn) {
 			time.Sleep(slow)
-			_, _, err := p.wire.openInbound(conn)
+			_, _, err := p.framer.openInbound(conn)
 			require.NoError(t, err)
 			time.Sleep(slow)
-			_, _ = p.wire.writeStream(conn, p.state(true, nil, p.self()), false)
+			_, _ = p.framer.writeStream(conn, p.encodePushPull(true, nil, p.selfEntry()), false)
 		})
-		took := duration(func() {
-			joined, err := m.Join([]string{p.tr.addr.String()})
+		took := measureDuration(func() {
+			joined, err := m.Join([]string{p.transport.addr.String()})
 			require.NoError(t, err)
 			require.Equal(t, 1, joined)
 		})
@@ -83,16 +83,16 @@ func TestOpenerHasTimeToSendAndToReceive(t *testing.T) {
 	})
 }
 
-func TestAcceptorHasTimeToReceiveAndToSend(t *testing.T) {
+func TestPushPullResponderTimeoutIsPerDirection(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m := c.node("n1", still)
-		p := c.puppet("p", nil)
+		c := newTestCluster(t)
+		m := c.addNode("n1", noPeriodicTasks)
+		p := c.addFakePeer("p", nil)
 		slow := m.config.TCPTimeout - time.Second
 		conn := p.dial(m)
-		full := p.state(true, nil, p.self())
+		full := p.encodePushPull(true, nil, p.selfEntry())
 		time.Sleep(slow)
-		_, err := p.wire.writeStream(conn, full, true)
+		_, err := p.framer.writeStream(conn, full, true)
 		require.NoError(t, err)
 		time.Sleep(slow)
 		kind, _, _, err := p.readReply(conn)
@@ -104,21 +104,21 @@ func TestAcceptorHasTimeToReceiveAndToSend(t *testing.T) {
 }
 
 // 127 incoming exchanges run at once (W62).
-func TestHowManyExchangesRunAtOnce(t *testing.T) {
+func TestPushPullConcurrencyLimitValue(t *testing.T) {
 	require.Equal(t, 127, maxPushPulls)
 }
 
 // Whatever others send on streams, and however slowly, a node holds no more of it than
 // the budget, and one stream beyond. Who finds no room is told so, and pings and small
 // exchanges pass meanwhile.
-func TestStreamsHoldNoMoreThanTheBudget(t *testing.T) {
+func TestStreamMemoryStaysWithinBudget(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m := c.node("n1", still)
+		c := newTestCluster(t)
+		m := c.addNode("n1", noPeriodicTasks)
 		m.streams.memory.mu.limit = 1 << 20
-		p := c.puppet("p", nil)
+		p := c.addFakePeer("p", nil)
 		const size = 600 << 10
-		full := p.state(false, make([]byte, size), p.self())
+		full := p.encodePushPull(false, make([]byte, size), p.selfEntry())
 		var conns []net.Conn
 		for range 20 {
 			conn := p.dial(m)
@@ -135,16 +135,16 @@ func TestStreamsHoldNoMoreThanTheBudget(t *testing.T) {
 		kind, _, _, err := p.readReply(conn)
 		require.NoError(t, err)
 		require.Equal(t, ackMsg, kind)
-		joinNode(t, c.node("n2", still), m)
+		joinNode(t, c.addNode("n2", noPeriodicTasks), m)
 
-		told := 0
+		numRejected := 0
 		for _, conn := range conns {
-			if kind, _, refusal, err := p.readReply(conn); err == nil && kind == errorMsg {
-				require.Contains(t, refusal, errStreamMemory.Error())
-				told++
+			if kind, _, errText, err := p.readReply(conn); err == nil && kind == errorMsg {
+				require.Contains(t, errText, errStreamMemory.Error())
+				numRejected++
 			}
 		}
-		require.Greater(t, told, 10)
+		require.Greater(t, numRejected, 10)
 		time.Sleep(2 * m.config.TCPTimeout)
 		synctest.Wait()
 		require.Zero(t, m.streams.memory.inUse())
@@ -152,17 +152,17 @@ func TestStreamsHoldNoMoreThanTheBudget(t *testing.T) {
 }
 
 // States that fill the budget each pass one after the other.
-func TestLargeStatesPassInTurn(t *testing.T) {
+func TestPushPullLargeStatesCompleteSequentially(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		large := func(cfg *Config) {
 			state := bytes.Repeat([]byte(cfg.Name), 100<<10)
-			cfg.Delegate = &hooks{local: func(bool) []byte { return state }}
+			cfg.Delegate = &hookDelegate{local: func(bool) []byte { return state }}
 		}
-		m := c.node("n1", still, large)
+		m := c.addNode("n1", noPeriodicTasks, large)
 		var joiners []*Memberlist
 		for i := range 8 {
-			joiners = append(joiners, c.node(fmt.Sprintf("n%d", i+2), still, large))
+			joiners = append(joiners, c.addNode(fmt.Sprintf("n%d", i+2), noPeriodicTasks, large))
 		}
 		for _, node := range c.nodes {
 			node.streams.memory.mu.limit = 200 << 10
@@ -186,16 +186,16 @@ func TestLargeStatesPassInTurn(t *testing.T) {
 
 // A legacy node cannot be told to retry, so its messages may use capacity that is denied to other
 // senders. Beyond that they are dropped and counted, and they never hold a stream.
-func TestLegacyUserMessagesHaveReservedCapacity(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		s, c, hold := recordMetrics(t), newMesh(t), make(chan struct{})
+func TestSendReliableReservesCapacityForLegacyNodes(t *testing.T) {
+	runBubble(t, func(t *testing.T) {
+		s, c, hold := recordMetrics(t), newTestCluster(t), make(chan struct{})
 		var delivered atomic.Int32
-		m := c.node("n1", still, s.measured, func(cfg *Config) {
-			cfg.Delegate = &hooks{msg: func([]byte) { <-hold; delivered.Add(1) }}
+		m := c.addNode("n1", noPeriodicTasks, s.addLabel, func(cfg *Config) {
+			cfg.Delegate = &hookDelegate{msg: func([]byte) { <-hold; delivered.Add(1) }}
 		})
 		release, ok := m.streams.deliveryMemory.reserve(netip.Prefix{}, maxDeliveryMemory-10*(deliveryOverhead+4), 0)
 		require.True(t, ok)
-		require.ErrorIs(t, c.node("n2", still).SendReliable(m.LocalNode(), []byte("text")), ErrTimeout)
+		require.ErrorIs(t, c.addNode("n2", noPeriodicTasks).SendReliable(m.LocalNode(), []byte("text")), ErrTimeout)
 		for range 19 {
 			near, far := net.Pipe()
 			m.streams.accept(near)
@@ -203,7 +203,7 @@ func TestLegacyUserMessagesHaveReservedCapacity(t *testing.T) {
 			require.NoError(t, err)
 		}
 		synctest.Wait()
-		require.Zero(t, inboundStreams(m))
+		require.Zero(t, numInboundStreams(m))
 		require.EqualValues(t, 9, s.sum("msg.dropped", metrics.Label{Name: "kind", Value: userMsg.String()}))
 		close(hold)
 		release()
@@ -215,53 +215,53 @@ func TestLegacyUserMessagesHaveReservedCapacity(t *testing.T) {
 
 // Many nodes behind one address, or of one IPv6 network, join at once: more than one source may have answered at
 // a time. Each one has its turn.
-func TestNodesOfOneNetworkJoinAtOnce(t *testing.T) {
+func TestJoinBurstFromOneSubnetSucceeds(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m := c.node("n1", still, func(cfg *Config) {
-			cfg.Delegate = &hooks{local: func(bool) []byte { time.Sleep(time.Second); return nil }}
+		c := newTestCluster(t)
+		m := c.addNode("n1", noPeriodicTasks, func(cfg *Config) {
+			cfg.Delegate = &hookDelegate{local: func(bool) []byte { time.Sleep(time.Second); return nil }}
 		})
-		p := c.puppet("p", nil)
-		full := p.state(true, nil, p.self())
+		p := c.addFakePeer("p", nil)
+		full := p.encodePushPull(true, nil, p.selfEntry())
 		var joiners sync.WaitGroup
 		for i := range 300 {
-			near, there := net.Pipe()
+			near, client := net.Pipe()
 			m.streams.accept(addressedConn{near, fmt.Sprintf("[2001:db8::%x]:7", i+1)})
 			joiners.Go(func() {
-				_, err := there.Write(full)
+				_, err := client.Write(full)
 				require.NoError(t, err)
-				kind, _, refusal, err := p.readReply(there)
+				kind, _, errText, err := p.readReply(client)
 				require.NoError(t, err)
-				require.Equal(t, pushPullMsg, kind, refusal)
+				require.Equal(t, pushPullMsg, kind, errText)
 			})
 		}
-		require.Less(t, duration(joiners.Wait), m.config.TCPTimeout)
+		require.Less(t, measureDuration(joiners.Wait), m.config.TCPTimeout)
 	})
 }
 
 // One source cannot take all places for full exchanges, though all of its exchanges are
 // whole, and it only does not read the answers.
-func TestPlacesForExchangesAreSharedBySource(t *testing.T) {
+func TestPushPullSlotsAreLimitedPerSource(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m := c.node("n1", still)
-		p := c.puppet("p", nil)
-		full := p.state(false, nil, p.self())
+		c := newTestCluster(t)
+		m := c.addNode("n1", noPeriodicTasks)
+		p := c.addFakePeer("p", nil)
+		full := p.encodePushPull(false, nil, p.selfEntry())
 		open := func(from string) net.Conn {
-			near, there := net.Pipe()
+			near, client := net.Pipe()
 			m.streams.accept(addressedConn{near, from})
-			_, err := there.Write(full)
+			_, err := client.Write(full)
 			require.NoError(t, err)
-			return there
+			return client
 		}
 		const half = (maxPushPulls + 1) / 2
 		for range half {
 			open("192.0.2.1:7")
 		}
 		synctest.Wait()
-		_, _, refusal, err := p.readReply(open("192.0.2.1:8"))
+		_, _, errText, err := p.readReply(open("192.0.2.1:8"))
 		require.NoError(t, err)
-		require.Equal(t, errTooManyPushPulls.Error(), refusal)
+		require.Equal(t, errTooManyPushPulls.Error(), errText)
 		kind, _, _, err := p.readReply(open("192.0.2.2:7"))
 		require.NoError(t, err)
 		require.Equal(t, pushPullMsg, kind)
@@ -280,7 +280,7 @@ func TestPlacesForExchangesAreSharedBySource(t *testing.T) {
 
 // W89: a joiner that sends all of a state that nobody takes, before it reads the answer,
 // learns why it was refused; and so does one whose state is cut short inside.
-func TestJoinerLearnsWhyItsStateCannotBeRead(t *testing.T) {
+func TestJoinWithUnreadableStateGetsErrorResponse(t *testing.T) {
 	t.Parallel()
 	cfg := DefaultLocalConfig()
 	cfg.BindAddr, cfg.BindPort, cfg.LogOutput, cfg.Name = "127.0.0.1", 0, io.Discard, "n1"
@@ -292,7 +292,7 @@ func TestJoinerLearnsWhyItsStateCannotBeRead(t *testing.T) {
 	cut = append(cut, 0x81, 0xa4)
 	for want, state := range map[string][]byte{
 		"user state length (20971521) exceeds limit": append(header.appendTo(nil), make([]byte, maxUserState+1)...),
-		"message ends early":                         appendLonger(nil, cut),
+		"message ends early":                         appendForceCompressed(nil, cut),
 	} {
 		conn, err := net.Dial("tcp", m.LocalNode().Address())
 		require.NoError(t, err)
@@ -309,24 +309,24 @@ func TestJoinerLearnsWhyItsStateCannotBeRead(t *testing.T) {
 	}
 }
 
-// inboundStreams is how many streams are open that others opened.
-func inboundStreams(m *Memberlist) int { return m.streams.inboundSlots.inUse() }
+// numInboundStreams is how many streams are open that others opened.
+func numInboundStreams(m *Memberlist) int { return m.streams.inboundSlots.inUse() }
 
 // The periodic exchange: every PushPullInterval, give or take a tenth, with one
 // random node that is alive, without the join flag.
-func TestPeriodicExchange(t *testing.T) {
+func TestPushPullRunsPeriodicallyWithAliveMembers(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m := c.node("n1", func(cfg *Config) {
+		c := newTestCluster(t)
+		m := c.addNode("n1", func(cfg *Config) {
 			cfg.ProbeInterval, cfg.GossipInterval, cfg.PushPullInterval = 0, 0, 10*time.Second
 		})
 		var received []func() []remoteState
 		for _, name := range []string{"alive1", "alive2", "suspect", "dead", "left"} {
-			p := c.puppet(name, nil)
-			received = append(received, p.acceptState(func(s remoteState) []byte { return p.state(s.join, nil, p.self()) }))
-			p.introduce(m)
+			p := c.addFakePeer(name, nil)
+			received = append(received, p.servePushPulls(func(s remoteState) []byte { return p.encodePushPull(s.join, nil, p.selfEntry()) }))
+			p.announceTo(m)
 		}
-		p := c.puppet("teller", nil)
+		p := c.addFakePeer("teller", nil)
 		p.send(m, (&dead{Incarnation: 1, Node: borrow("dead"), From: borrow("x")}).appendTo(nil))
 		p.send(m, (&dead{Incarnation: 1, Node: borrow("left"), From: borrow("left")}).appendTo(nil))
 		// It stays suspect, for with no probes a suspicion has no time limit.
@@ -351,28 +351,28 @@ func TestPeriodicExchange(t *testing.T) {
 }
 
 // A failed periodic exchange is logged, and the next one comes all the same.
-func TestFailedExchangeIsLogged(t *testing.T) {
+func TestPushPullFailureIsLogged(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		lines := new(logLines)
-		m := c.node("n1", func(cfg *Config) {
+		c := newTestCluster(t)
+		lines := new(logBuffer)
+		m := c.addNode("n1", func(cfg *Config) {
 			cfg.ProbeInterval, cfg.GossipInterval, cfg.PushPullInterval, cfg.LogOutput = 0, 0, 20*time.Second, lines
 		})
-		c.puppet("deaf", nil).introduce(m)
+		c.addFakePeer("deaf", nil).announceTo(m)
 		time.Sleep(3 * time.Minute)
-		failed := lines.with("[ERR] memberlist: Push/Pull with deaf failed: ")
+		failed := lines.containing("[ERR] memberlist: Push/Pull with deaf failed: ")
 		require.InDelta(t, 8, len(failed), 3)
 	})
 }
 
 // An exchange that is made for another reason says nothing about the periodic one.
-func TestOtherExchangesDoNotEndThePeriodicOne(t *testing.T) {
+func TestPushPullOnDemandDoesNotEndPeriodicRound(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m := c.node("n1", func(cfg *Config) { cfg.ProbeInterval, cfg.GossipInterval, cfg.PushPullInterval = 0, 0, 0 })
-		p := c.puppet("p", nil)
-		states := p.acceptState(func(s remoteState) []byte { return p.state(s.join, nil, p.self()) })
-		p.introduce(m)
+		c := newTestCluster(t)
+		m := c.addNode("n1", func(cfg *Config) { cfg.ProbeInterval, cfg.GossipInterval, cfg.PushPullInterval = 0, 0, 0 })
+		p := c.addFakePeer("p", nil)
+		states := p.servePushPulls(func(s remoteState) []byte { return p.encodePushPull(s.join, nil, p.selfEntry()) })
+		p.announceTo(m)
 		syncing := func() bool {
 			m.engine.locked.Lock()
 			defer m.engine.locked.Unlock()
@@ -396,34 +396,34 @@ func TestOtherExchangesDoNotEndThePeriodicOne(t *testing.T) {
 
 // The acceptor answers with its own state, every node in every state (W54), and
 // the join flag that it got (W56), before it merges (W57).
-func TestAnswerOfTheAcceptor(t *testing.T) {
+func TestPushPullResponderSendsStateBeforeMerging(t *testing.T) {
 	for _, join := range []bool{true, false} {
-		bubble(t, func(t *testing.T) {
-			c := newMesh(t)
+		runBubble(t, func(t *testing.T) {
+			c := newTestCluster(t)
 			var flags []bool
-			m := c.node("n1", func(cfg *Config) {
+			m := c.addNode("n1", func(cfg *Config) {
 				cfg.ProbeInterval, cfg.GossipInterval, cfg.PushPullInterval = 100*time.Hour, 0, 0
-				cfg.Delegate = &hooks{local: func(join bool) []byte { flags = append(flags, join); return []byte("mine") }}
+				cfg.Delegate = &hookDelegate{local: func(join bool) []byte { flags = append(flags, join); return []byte("mine") }}
 			})
 			for _, name := range []string{"alive", "suspect", "dead", "left"} {
-				c.puppet(name, nil).introduce(m)
+				c.addFakePeer(name, nil).announceTo(m)
 			}
-			p := c.puppet("p", nil)
+			p := c.addFakePeer("p", nil)
 			p.send(m, (&suspect{Incarnation: 1, Node: borrow("suspect"), From: borrow("x")}).appendTo(nil))
 			p.send(m, (&dead{Incarnation: 1, Node: borrow("dead"), From: borrow("x")}).appendTo(nil))
 			p.send(m, (&dead{Incarnation: 1, Node: borrow("left"), From: borrow("left")}).appendTo(nil))
 			synctest.Wait()
 			conn := p.dial(m)
-			_, err := p.wire.writeStream(conn, p.state(join, nil, p.self()), true)
+			_, err := p.framer.writeStream(conn, p.encodePushPull(join, nil, p.selfEntry()), true)
 			require.NoError(t, err)
-			kind, answer, _, err := p.readReply(conn)
+			kind, response, _, err := p.readReply(conn)
 			require.NoError(t, err)
 			require.Equal(t, pushPullMsg, kind)
-			require.Equal(t, join, answer.join)
-			require.Equal(t, "mine", string(answer.userState))
+			require.Equal(t, join, response.join)
+			require.Equal(t, "mine", string(response.userState))
 			require.Equal(t, []bool{join}, flags)
 			states := map[string]NodeStateType{}
-			for _, n := range answer.remote {
+			for _, n := range response.remote {
 				states[n.Name.clone()] = n.State
 				require.Equal(t, []byte{1, 5, 2, 0, 0, 0}, n.Vsn)
 			}
@@ -439,9 +439,9 @@ func TestAnswerOfTheAcceptor(t *testing.T) {
 }
 
 // What each side asks of its delegate, and with which flag.
-func TestUserState(t *testing.T) {
+func TestPushPullCallsDelegatesWithJoinFlag(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		var mu sync.Mutex
 		var calls []string
 		record := func(text string, join bool) {
@@ -453,8 +453,8 @@ func TestUserState(t *testing.T) {
 			calls = append(calls, text)
 		}
 		node := func(name string, state []byte) *Memberlist {
-			return c.node(name, still, func(cfg *Config) {
-				cfg.Delegate = &hooks{
+			return c.addNode(name, noPeriodicTasks, func(cfg *Config) {
+				cfg.Delegate = &hookDelegate{
 					local: func(join bool) []byte { record(name+" LocalState", join); return state },
 					merge: func(state []byte, join bool) { record(name+" gets "+string(state), join) },
 				}
@@ -485,15 +485,15 @@ func TestUserState(t *testing.T) {
 
 // NotifyMerge sees every node that the other side knows, with its view of them, and
 // before anything is merged; a refusal leaves all as it was.
-func TestMergeDelegateSeesEverythingAndRefusesAll(t *testing.T) {
+func TestMergeDelegateRejectionChangesNothing(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		errVeto := errors.New("no")
 		var seen map[string]NodeStateType
 		var merged atomic.Bool
 		var m *Memberlist
 		known := 0
-		m = c.node("n1", still, func(cfg *Config) {
+		m = c.addNode("n1", noPeriodicTasks, func(cfg *Config) {
 			cfg.Merge = mergeFunc(func(nodes []*Node) error {
 				seen = map[string]NodeStateType{}
 				for _, n := range nodes {
@@ -502,21 +502,21 @@ func TestMergeDelegateSeesEverythingAndRefusesAll(t *testing.T) {
 				known = m.NumMembers()
 				return errVeto
 			})
-			cfg.Delegate = &hooks{merge: func([]byte, bool) { merged.Store(true) }}
+			cfg.Delegate = &hookDelegate{merge: func([]byte, bool) { merged.Store(true) }}
 		})
-		p := c.puppet("p", nil)
+		p := c.addFakePeer("p", nil)
 		entry := func(name string, state NodeStateType) pushNodeState {
-			n := p.self()
+			n := p.selfEntry()
 			n.Name, n.State = borrow(name), state
 			return n
 		}
 		conn := p.dial(m)
-		_, err := p.wire.writeStream(conn, p.state(true, []byte("user"), p.self(), entry("s", StateSuspect), entry("d", StateDead), entry("l", StateLeft)), true)
+		_, err := p.framer.writeStream(conn, p.encodePushPull(true, []byte("user"), p.selfEntry(), entry("s", StateSuspect), entry("d", StateDead), entry("l", StateLeft)), true)
 		require.NoError(t, err)
-		kind, _, refusal, err := p.readReply(conn)
+		kind, _, errText, err := p.readReply(conn)
 		require.NoError(t, err)
 		require.Equal(t, errorMsg, kind)
-		require.Equal(t, "rejected: no", refusal)
+		require.Equal(t, "rejected: no", errText)
 		synctest.Wait()
 		require.Equal(t, map[string]NodeStateType{"p": StateAlive, "s": StateSuspect, "d": StateDead, "l": StateLeft}, seen)
 		require.Equal(t, 1, known)
@@ -527,17 +527,17 @@ func TestMergeDelegateSeesEverythingAndRefusesAll(t *testing.T) {
 }
 
 // Everything that the other side says of a node is there, except its incarnation.
-func TestMergeDelegateSeesNodesWhole(t *testing.T) {
+func TestMergeDelegateSeesAllNodeFields(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		var seen []*Node
-		m := c.node("n1", still, func(cfg *Config) {
+		m := c.addNode("n1", noPeriodicTasks, func(cfg *Config) {
 			cfg.BindPort = 7946
 			cfg.Merge = mergeFunc(func(nodes []*Node) error { seen = nodes; return nil })
 		})
-		p := c.puppet("p", nil)
+		p := c.addFakePeer("p", nil)
 		conn := p.dial(m)
-		_, err := p.wire.writeStream(conn, p.state(true, nil, p.self(), pushNodeState{
+		_, err := p.framer.writeStream(conn, p.encodePushPull(true, nil, p.selfEntry(), pushNodeState{
 			Name: borrow("s"), Addr: []byte{10, 0, 0, 9}, Meta: []byte("meta"), State: StateSuspect, Vsn: []byte{1, 4, 3, 1, 7, 0},
 		}), true)
 		require.NoError(t, err)
@@ -554,22 +554,22 @@ func TestMergeDelegateSeesNodesWhole(t *testing.T) {
 
 // A death is believed second-hand only as a suspicion, in this node's name; a
 // departure is believed.
-func TestMergeOfWhatTheOtherSideBelieves(t *testing.T) {
+func TestMergeTreatsRemoteDeadAsSuspect(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m := c.node("n1", func(cfg *Config) { cfg.GossipInterval, cfg.ProbeInterval, cfg.PushPullInterval = 0, 100*time.Hour, 0 })
+		c := newTestCluster(t)
+		m := c.addNode("n1", func(cfg *Config) { cfg.GossipInterval, cfg.ProbeInterval, cfg.PushPullInterval = 0, 100*time.Hour, 0 })
 		names := map[string]NodeStateType{"a": StateAlive, "s": StateSuspect, "d": StateDead, "l": StateLeft}
-		p := c.puppet("p", nil)
-		entries := []pushNodeState{p.self()}
+		p := c.addFakePeer("p", nil)
+		entries := []pushNodeState{p.selfEntry()}
 		for name, state := range names {
-			q := c.puppet(name, nil)
-			q.introduce(m)
-			e := q.self()
+			q := c.addFakePeer(name, nil)
+			q.announceTo(m)
+			e := q.selfEntry()
 			e.State = state
 			entries = append(entries, e)
 		}
 		conn := p.dial(m)
-		_, err := p.wire.writeStream(conn, p.state(false, nil, entries...), true)
+		_, err := p.framer.writeStream(conn, p.encodePushPull(false, nil, entries...), true)
 		require.NoError(t, err)
 		_, _, _, err = p.readReply(conn)
 		require.NoError(t, err)
@@ -583,37 +583,37 @@ func TestMergeOfWhatTheOtherSideBelieves(t *testing.T) {
 
 // An alive message without versions, or with a range that is none, is
 // ignored with a warning; v0.7.0 takes the first, and later exchanges fail.
-func TestUselessVersionsAreIgnored(t *testing.T) {
+func TestAliveWithInvalidVersionsIsIgnored(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		lines := new(logLines)
-		m := c.node("n1", func(cfg *Config) { cfg.LogOutput = lines })
-		p := c.puppet("p", nil)
-		useless := [][]byte{nil, {1, 5}, {1, 5, 2}, {0, 5, 2, 0, 0, 0}, {1, 0, 2, 0, 0, 0}, {4, 3, 3, 0, 0, 0}}
-		for _, vsn := range useless {
-			says := p.alive(1)
-			says.Vsn = vsn
-			p.send(m, says.appendTo(nil))
+		c := newTestCluster(t)
+		lines := new(logBuffer)
+		m := c.addNode("n1", func(cfg *Config) { cfg.LogOutput = lines })
+		p := c.addFakePeer("p", nil)
+		invalid := [][]byte{nil, {1, 5}, {1, 5, 2}, {0, 5, 2, 0, 0, 0}, {1, 0, 2, 0, 0, 0}, {4, 3, 3, 0, 0, 0}}
+		for _, vsn := range invalid {
+			msg := p.alive(1)
+			msg.Vsn = vsn
+			p.send(m, msg.appendTo(nil))
 		}
 		synctest.Wait()
 		require.Equal(t, []string{"n1"}, memberNames(m))
-		requireLen(t, lines.with("[WARN] memberlist: Ignoring alive message for 'p' (127.0.0.1:2): "), len(useless))
-		joinNode(t, c.node("n2"), m)
+		requireLen(t, lines.containing("[WARN] memberlist: Ignoring alive message for 'p' (127.0.0.1:2): "), len(invalid))
+		joinNode(t, c.addNode("n2"), m)
 	})
 }
 
 // W62: 127 exchanges are answered at once. The 128th waits, and is told why if no other one ends in
 // time. Those that have not been read do not count (W89).
-func TestTooManyExchanges(t *testing.T) {
+func TestPushPullBeyondConcurrencyLimitIsRejected(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		lines, hold := new(logLines), make(chan struct{})
-		m := c.node("n1", still, func(cfg *Config) {
+		c := newTestCluster(t)
+		lines, hold := new(logBuffer), make(chan struct{})
+		m := c.addNode("n1", noPeriodicTasks, func(cfg *Config) {
 			cfg.LogOutput, cfg.TCPTimeout = lines, time.Minute
-			cfg.Delegate = &hooks{local: func(bool) []byte { <-hold; return nil }}
+			cfg.Delegate = &hookDelegate{local: func(bool) []byte { <-hold; return nil }}
 		})
-		p := c.puppet("p", nil)
-		full := p.state(false, nil, p.self())
+		p := c.addFakePeer("p", nil)
+		full := p.encodePushPull(false, nil, p.selfEntry())
 		open := func(sent []byte) net.Conn {
 			conn := p.dial(m)
 			_, err := conn.Write(sent)
@@ -626,55 +626,55 @@ func TestTooManyExchanges(t *testing.T) {
 			conns = append(conns, open(full))
 		}
 		synctest.Wait()
-		kind, _, refusal, err := p.readReply(open(full))
+		kind, _, errText, err := p.readReply(open(full))
 		require.NoError(t, err)
 		require.Equal(t, errorMsg, kind)
-		require.Contains(t, refusal, "Too many pending push/pull requests")
+		require.Contains(t, errText, "Too many pending push/pull requests")
 		synctest.Wait()
-		requireLen(t, lines.with("[ERR] memberlist: ", "Too many pending push/pull requests", "from="), 1)
+		requireLen(t, lines.containing("[ERR] memberlist: ", "Too many pending push/pull requests", "from="), 1)
 
 		close(hold)
 		synctest.Wait()
-		answered := func(conn net.Conn) {
+		requireResponse := func(conn net.Conn) {
 			kind, _, _, err := p.readReply(conn)
 			require.NoError(t, err)
 			require.Equal(t, pushPullMsg, kind)
 			synctest.Wait()
 		}
 		for _, conn := range conns {
-			answered(conn)
+			requireResponse(conn)
 		}
-		answered(open(full))
+		requireResponse(open(full))
 	})
 }
 
 // The other side may give up after its own TCPTimeout, which can be the shortest of the presets. The verdict still decides what the node that is joined merges.
-func TestJoinDoesNotFailSinceTheOtherMergeDelegateIsSlow(t *testing.T) {
-	for _, verdict := range []error{nil, errors.New("no")} {
-		bubble(t, func(t *testing.T) {
-			c := newMesh(t)
-			seed := c.node("seed", unmoved, func(cfg *Config) {
-				cfg.Merge = mergeFunc(func([]*Node) error { time.Sleep(2 * cfg.TCPTimeout); return verdict })
+func TestJoinSucceedsDespiteSlowRemoteMergeDelegate(t *testing.T) {
+	for _, decision := range []error{nil, errors.New("no")} {
+		runBubble(t, func(t *testing.T) {
+			c := newTestCluster(t)
+			seed := c.addNode("seed", quietWithDigests, func(cfg *Config) {
+				cfg.Merge = mergeFunc(func([]*Node) error { time.Sleep(2 * cfg.TCPTimeout); return decision })
 			})
-			impatient := func(cfg *Config) { cfg.TCPTimeout = DefaultLocalConfig().TCPTimeout }
-			_, err := c.node("m", unmoved, impatient).Join([]string{seed.LocalNode().Address()})
+			shortTimeout := func(cfg *Config) { cfg.TCPTimeout = DefaultLocalConfig().TCPTimeout }
+			_, err := c.addNode("m", quietWithDigests, shortTimeout).Join([]string{seed.LocalNode().Address()})
 			require.NoError(t, err)
 			require.Equal(t, 1, seed.NumMembers())
 			time.Sleep(2 * seed.config.TCPTimeout)
-			require.Equal(t, verdict == nil, seed.NumMembers() == 2)
+			require.Equal(t, decision == nil, seed.NumMembers() == 2)
 		})
 	}
 }
 
 // Who says nothing, or not enough, has TCPTimeout.
-func TestSilentStreamsAreClosed(t *testing.T) {
-	full := new(puppet).state(false, nil, pushNodeState{Name: borrow("x")})
+func TestStreamIsClosedAfterIdleTimeout(t *testing.T) {
+	full := new(fakePeer).encodePushPull(false, nil, pushNodeState{Name: borrow("x")})
 	for name, sent := range map[string][]byte{"nothing": nil, "a part": full[:len(full)-1], "one byte": full[:1]} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				c := newMesh(t)
-				m := c.node("n1")
-				conn := c.puppet("p", nil).dial(m)
+				c := newTestCluster(t)
+				m := c.addNode("n1")
+				conn := c.addFakePeer("p", nil).dial(m)
 				start := time.Now()
 				if len(sent) > 0 {
 					_, err := conn.Write(sent)
@@ -689,19 +689,19 @@ func TestSilentStreamsAreClosed(t *testing.T) {
 }
 
 // W47: other types are logged, and the stream is closed without an answer.
-func TestStreamsOfOtherTypes(t *testing.T) {
+func TestStreamWithUnexpectedTypeIsClosed(t *testing.T) {
 	for _, kind := range []messageType{indirectPingMsg, ackMsg, suspectMsg, aliveMsg, deadMsg, compoundMsg, nackMsg, checksumMsg, errorMsg, 99} {
-		bubble(t, func(t *testing.T) {
-			c := newMesh(t)
-			lines := new(logLines)
-			m := c.node("n1", func(cfg *Config) { cfg.LogOutput = lines })
-			conn := c.puppet("p", nil).dial(m)
+		runBubble(t, func(t *testing.T) {
+			c := newTestCluster(t)
+			lines := new(logBuffer)
+			m := c.addNode("n1", func(cfg *Config) { cfg.LogOutput = lines })
+			conn := c.addFakePeer("p", nil).dial(m)
 			_, err := conn.Write([]byte{byte(kind)})
 			require.NoError(t, err)
-			answer, err := io.ReadAll(conn)
+			response, err := io.ReadAll(conn)
 			require.NoError(t, err)
-			require.Empty(t, answer)
-			requireLen(t, lines.with("[ERR] memberlist: ", "invalid msgType", "from=127.0.0.1:2"), 1, "%s", kind)
+			require.Empty(t, response)
+			requireLen(t, lines.containing("[ERR] memberlist: ", "invalid msgType", "from=127.0.0.1:2"), 1, "%s", kind)
 		})
 	}
 }
@@ -709,14 +709,14 @@ func TestStreamsOfOtherTypes(t *testing.T) {
 // W48, W49, W61: what cannot be read as far as its type is answered with an error
 // message, dressed as any other but without a label header; the rest is just
 // closed.
-func TestErrorAnswers(t *testing.T) {
+func TestStreamErrorResponses(t *testing.T) {
 	key, other := bytes.Repeat([]byte{1}, 16), bytes.Repeat([]byte{2}, 16)
 	ring := func(key []byte) *Keyring {
 		r, err := NewKeyring(nil, key)
 		require.NoError(t, err)
 		return r
 	}
-	sealed := func(key []byte, label string) *Config {
+	encrypted := func(key []byte, label string) *Config {
 		return &Config{ProtocolVersion: 2, Keyring: ring(key), GossipVerifyIncoming: true, GossipVerifyOutgoing: true, Label: label}
 	}
 	tooLong := binary.BigEndian.AppendUint32([]byte{byte(encryptMsg)}, maxFrameLen+1)
@@ -727,23 +727,23 @@ func TestErrorAnswers(t *testing.T) {
 		want   string  // part of the answer; "" for none
 	}{
 		"not encrypted": {
-			node: func(cfg *Config) { cfg.SecretKey = key }, puppet: sealed(key, ""),
+			node: func(cfg *Config) { cfg.SecretKey = key }, puppet: encrypted(key, ""),
 			sent: []byte{byte(pingMsg), 0x80}, want: ErrNotEncrypted.Error(),
 		},
 		"encrypted": {
-			node: func(*Config) {}, puppet: sealed(key, ""), want: ErrEncrypted.Error(),
+			node: func(*Config) {}, puppet: encrypted(key, ""), want: ErrEncrypted.Error(),
 		},
 		"wrong key": {
-			node: func(cfg *Config) { cfg.SecretKey = key }, puppet: sealed(key, ""), want: ErrDecrypt.Error(),
+			node: func(cfg *Config) { cfg.SecretKey = key }, puppet: encrypted(key, ""), want: ErrDecrypt.Error(),
 			sent: func() []byte {
 				var conn memoryStream
-				_, err := newFramer(sealed(other, "")).writeStream(&conn, []byte{byte(pingMsg), 0x80}, true)
+				_, err := newFramer(encrypted(other, "")).writeStream(&conn, []byte{byte(pingMsg), 0x80}, true)
 				require.NoError(t, err)
 				return conn.Bytes()
 			}(),
 		},
 		"frame too long": {
-			node: func(cfg *Config) { cfg.SecretKey = key }, puppet: sealed(key, ""), sent: tooLong,
+			node: func(cfg *Config) { cfg.SecretKey = key }, puppet: encrypted(key, ""), sent: tooLong,
 			want: "remote node state is larger than limit (20971521)",
 		},
 		"bad compression": {
@@ -751,7 +751,7 @@ func TestErrorAnswers(t *testing.T) {
 			want: "cannot decompress unknown algorithm 7",
 		},
 		"with a label": {
-			node: func(cfg *Config) { cfg.SecretKey, cfg.Label = key, "x" }, puppet: sealed(key, "x"),
+			node: func(cfg *Config) { cfg.SecretKey, cfg.Label = key, "x" }, puppet: encrypted(key, "x"),
 			sent: append([]byte{byte(labelMsg), 1, 'x'}, tooLong...), want: "is larger than limit",
 		},
 		"wrong label": {
@@ -763,34 +763,34 @@ func TestErrorAnswers(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				c := newMesh(t)
-				lines := new(logLines)
-				m := c.node("n1", still, test.node, func(cfg *Config) { cfg.LogOutput = lines })
-				p := c.puppet("p", test.puppet)
+				c := newTestCluster(t)
+				lines := new(logBuffer)
+				m := c.addNode("n1", noPeriodicTasks, test.node, func(cfg *Config) { cfg.LogOutput = lines })
+				p := c.addFakePeer("p", test.puppet)
 				conn := p.dial(m)
 				if test.sent == nil {
-					_, err := p.wire.writeStream(conn, []byte{byte(pingMsg), 0x80}, true)
+					_, err := p.framer.writeStream(conn, []byte{byte(pingMsg), 0x80}, true)
 					require.NoError(t, err)
 				} else {
 					_, err := conn.Write(test.sent)
 					require.NoError(t, err)
 				}
 				if test.want == "" {
-					answer, err := io.ReadAll(conn)
+					response, err := io.ReadAll(conn)
 					require.NoError(t, err)
-					require.Empty(t, answer)
+					require.Empty(t, response)
 				} else {
 					reader := p
 					if name == "encrypted" { // the node has no keys
-						reader = &puppet{wire: newFramer(&Config{ProtocolVersion: 2})}
+						reader = &fakePeer{framer: newFramer(&Config{ProtocolVersion: 2})}
 					}
-					kind, _, refusal, err := reader.readReply(conn)
+					kind, _, errText, err := reader.readReply(conn)
 					require.NoError(t, err)
 					require.Equal(t, errorMsg, kind)
-					require.Contains(t, refusal, test.want)
+					require.Contains(t, errText, test.want)
 				}
 				synctest.Wait()
-				require.NotEmpty(t, lines.with("[ERR] memberlist: ", "from=127.0.0.1:2"))
+				require.NotEmpty(t, lines.containing("[ERR] memberlist: ", "from=127.0.0.1:2"))
 			})
 		})
 	}
@@ -807,25 +807,25 @@ func (m *memoryStream) Read(b []byte) (int, error) { return m.Buffer.Read(b) }
 func (m *memoryStream) Write(b []byte) (int, error) { return m.Buffer.Write(b) }
 
 // W48: a stream that ends early is no error, and not even logged as one.
-func TestStreamThatEndsAtOnce(t *testing.T) {
+func TestStreamClosedImmediatelyLogsNoError(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		lines := new(logLines)
-		m := c.node("n1", func(cfg *Config) { cfg.LogOutput = lines })
-		require.NoError(t, c.puppet("p", nil).dial(m).Close())
+		c := newTestCluster(t)
+		lines := new(logBuffer)
+		m := c.addNode("n1", func(cfg *Config) { cfg.LogOutput = lines })
+		require.NoError(t, c.addFakePeer("p", nil).dial(m).Close())
 		synctest.Wait()
-		require.Empty(t, lines.with("[ERR]"))
-		requireLen(t, lines.with("[DEBUG] memberlist: Stream connection from=127.0.0.1:2"), 1)
+		require.Empty(t, lines.containing("[ERR]"))
+		requireLen(t, lines.containing("[DEBUG] memberlist: Stream connection from=127.0.0.1:2"), 1)
 	})
 }
 
 // W50: the opener gets an error message, an answer of another type, or one that it
 // cannot read.
-func TestAnswersToAPushPull(t *testing.T) {
+func TestPushPullFailsOnBadResponse(t *testing.T) {
 	for name, test := range map[string]struct {
-		answer []byte
-		want   string
-		kind   error
+		response []byte
+		want     string
+		kind     error
 	}{
 		"error":         {(&errorReply{Error: borrow("no, thank you")}).appendTo(nil), "remote error: no, thank you", nil},
 		"ack":           {(&ack{SeqNo: 1}).appendTo(nil), "received invalid msgType (2), expected pushPullMsg (6) from=", ErrMalformed},
@@ -840,11 +840,11 @@ func TestAnswersToAPushPull(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				c := newMesh(t)
-				m := c.node("n1", still)
-				p := c.puppet("p", nil)
-				p.acceptState(func(remoteState) []byte { return test.answer })
-				joined, err := m.Join([]string{p.tr.addr.String()})
+				c := newTestCluster(t)
+				m := c.addNode("n1", noPeriodicTasks)
+				p := c.addFakePeer("p", nil)
+				p.servePushPulls(func(remoteState) []byte { return test.response })
+				joined, err := m.Join([]string{p.transport.addr.String()})
 				require.Zero(t, joined)
 				require.ErrorContains(t, err, test.want)
 				if test.kind != nil {
@@ -858,26 +858,26 @@ func TestAnswersToAPushPull(t *testing.T) {
 
 // W59: a stream ping is answered with its number and no payload, and the delegate
 // is not asked.
-func TestStreamPing(t *testing.T) {
+func TestFallbackPingIsAckedWithoutPayload(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		asked := false
-		m := c.node("n1", still, func(cfg *Config) {
-			cfg.Ping = &pingHooks{payload: func() []byte { asked = true; return []byte("x") }}
+		c := newTestCluster(t)
+		called := false
+		m := c.addNode("n1", noPeriodicTasks, func(cfg *Config) {
+			cfg.Ping = &hookPingDelegate{payload: func() []byte { called = true; return []byte("x") }}
 		})
-		p := c.puppet("p", nil)
+		p := c.addFakePeer("p", nil)
 		for _, name := range []string{"n1", ""} {
 			conn := p.dial(m)
-			_, err := p.wire.writeStream(conn, (&ping{SeqNo: 99, Node: borrow(name)}).appendTo(nil), true)
+			_, err := p.framer.writeStream(conn, (&ping{SeqNo: 99, Node: borrow(name)}).appendTo(nil), true)
 			require.NoError(t, err)
 			var a ack
-			r, kind, err := p.wire.openReply(conn)
+			r, kind, err := p.framer.openReply(conn)
 			require.NoError(t, err)
 			require.Equal(t, ackMsg, kind)
 			require.NoError(t, a.decodeFrom(r))
 			require.EqualValues(t, 99, a.SeqNo)
 			require.Nil(t, a.Payload)
-			require.False(t, asked)
+			require.False(t, called)
 		}
 	})
 }
@@ -885,7 +885,7 @@ func TestStreamPing(t *testing.T) {
 // W60: a node whose packets do not get through but who answers on a
 // stream stays a member, and a warning tells of it. The stream ping has the number
 // of the packet ping (W59, W60).
-func TestStreamPingSavesTheMember(t *testing.T) {
+func TestFallbackPingKeepsMemberAliveWithoutUDP(t *testing.T) {
 	for name, test := range map[string]struct {
 		change func(*Config)
 		pmax   byte
@@ -913,78 +913,78 @@ func TestStreamPingSavesTheMember(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				c := newMesh(t)
-				lines := new(logLines)
-				m := c.node("n1", func(cfg *Config) {
+				c := newTestCluster(t)
+				lines := new(logBuffer)
+				m := c.addNode("n1", func(cfg *Config) {
 					cfg.LogOutput, cfg.PushPullInterval = lines, 0
 					if test.change != nil {
 						test.change(cfg)
 					}
 				})
-				p := c.puppet("p", nil)
+				p := c.addFakePeer("p", nil)
 				var mu sync.Mutex
-				var numbers []uint32
-				p.accept(func(conn net.Conn) {
-					r, kind, err := p.wire.openInbound(conn)
+				var streamSeqNos []uint32
+				p.serveStreams(func(conn net.Conn) {
+					r, kind, err := p.framer.openInbound(conn)
 					var in ping
 					if err != nil || kind != pingMsg || in.decodeFrom(r) != nil {
 						return
 					}
 					mu.Lock()
-					numbers = append(numbers, in.SeqNo)
+					streamSeqNos = append(streamSeqNos, in.SeqNo)
 					mu.Unlock()
-					answer := (&ack{SeqNo: in.SeqNo}).appendTo(nil)
+					response := (&ack{SeqNo: in.SeqNo}).appendTo(nil)
 					if test.reply != nil {
-						answer = test.reply(&in)
+						response = test.reply(&in)
 					}
-					_, _ = p.wire.writeStream(conn, answer, false)
+					_, _ = p.framer.writeStream(conn, response, false)
 				})
-				says := p.alive(1)
-				says.Vsn = []byte{1, test.pmax, 2, 0, 0, 0}
-				p.send(m, says.appendTo(nil))
+				msg := p.alive(1)
+				msg.Vsn = []byte{1, test.pmax, 2, 0, 0, 0}
+				p.send(m, msg.appendTo(nil))
 				time.Sleep(25 * time.Second)
-				require.Equal(t, test.want, statusOf(m, "p").Node.State, strings.Join(lines.with(""), "\n"))
+				require.Equal(t, test.want, statusOf(m, "p").Node.State, strings.Join(lines.containing(""), "\n"))
 				if test.line != "" {
-					require.NotEmpty(t, lines.with(test.line))
+					require.NotEmpty(t, lines.containing(test.line))
 				}
-				var packets []uint32
-				for _, h := range p.heard(pingMsg) {
+				var packetSeqNos []uint32
+				for _, h := range p.received(pingMsg) {
 					var in ping
 					err := in.decode(h.body)
 					require.NoError(t, err)
-					packets = append(packets, in.SeqNo)
+					packetSeqNos = append(packetSeqNos, in.SeqNo)
 				}
 				mu.Lock()
 				defer mu.Unlock()
-				require.Subset(t, packets, slices.Clip(append(numbers, packets[0])))
+				require.Subset(t, packetSeqNos, slices.Clip(append(streamSeqNos, packetSeqNos[0])))
 			})
 		})
 	}
 }
 
 // W62: from 60 % of the limit on there is a warning.
-func TestLargeStatesAreWarnedOf(t *testing.T) {
+func TestPushPullWarnsNearFrameLimit(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		lines := new(logLines)
-		m := c.node("n1", func(cfg *Config) { cfg.LogOutput = lines })
-		conn := c.puppet("p", nil).dial(m)
+		c := newTestCluster(t)
+		lines := new(logBuffer)
+		m := c.addNode("n1", func(cfg *Config) { cfg.LogOutput = lines })
+		conn := c.addFakePeer("p", nil).dial(m)
 		for _, size := range []int{0, 12_582_912} {
 			(&peerStream{conn: conn, manager: m.streams, codec: streamCodec{frameLen: size}}).reportFrameSize()
 		}
-		require.Empty(t, lines.with("[WARN]"))
+		require.Empty(t, lines.containing("[WARN]"))
 		(&peerStream{conn: conn, manager: m.streams, codec: streamCodec{frameLen: 12_582_913}}).reportFrameSize()
-		requireLen(t, lines.with("[WARN] memberlist: ", "12582913", "60%", "from="), 1)
+		requireLen(t, lines.containing("[WARN] memberlist: ", "12582913", "60%", "from="), 1)
 	})
 }
 
 // A user message that is too long, or breaks off, reaches nobody (W58, W62).
-func TestBadUserMessages(t *testing.T) {
+func TestStreamDropsInvalidUserMessages(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		lines, box := new(logLines), new(inbox)
-		m := c.node("n1", still, func(cfg *Config) { cfg.LogOutput, cfg.Delegate = lines, box })
-		p := c.puppet("p", nil)
+		c := newTestCluster(t)
+		lines, box := new(logBuffer), new(inboxDelegate)
+		m := c.addNode("n1", noPeriodicTasks, func(cfg *Config) { cfg.LogOutput, cfg.Delegate = lines, box })
+		p := c.addFakePeer("p", nil)
 		for _, sent := range [][]byte{
 			(&userMsgHeader{UserMsgLen: maxUserMessage + 1}).appendTo(nil),
 			(&userMsgHeader{UserMsgLen: -1}).appendTo(nil),
@@ -997,74 +997,74 @@ func TestBadUserMessages(t *testing.T) {
 		}
 		synctest.Wait()
 		require.Empty(t, box.all())
-		requireLen(t, lines.with("[ERR] memberlist: ", "from=127.0.0.1:2"), 3)
+		requireLen(t, lines.containing("[ERR] memberlist: ", "from=127.0.0.1:2"), 3)
 	})
 }
 
 // The opener goes on whatever its peer does after the deadline of the exchange:
 // each direction has TCPTimeout.
-func TestEachDirectionHasItsTime(t *testing.T) {
+func TestPushPullWaitsForSlowResponse(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m := c.node("n1", still)
-		p := c.puppet("p", nil)
-		p.acceptState(func(s remoteState) []byte {
+		c := newTestCluster(t)
+		m := c.addNode("n1", noPeriodicTasks)
+		p := c.addFakePeer("p", nil)
+		p.servePushPulls(func(s remoteState) []byte {
 			time.Sleep(m.config.TCPTimeout - time.Second)
-			return p.state(s.join, nil, p.self())
+			return p.encodePushPull(s.join, nil, p.selfEntry())
 		})
-		joined, err := m.Join([]string{p.tr.addr.String()})
+		joined, err := m.Join([]string{p.transport.addr.String()})
 		require.NoError(t, err)
 		require.Equal(t, 1, joined)
 	})
 }
 
 // A lost node whose address takes streams and says nothing is given up.
-func TestLostNodeThatSaysNothingIsGivenUp(t *testing.T) {
+func TestReconnectTimesOutOnUnresponsiveStream(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m, p := c.node("n1", still), c.puppet("p", nil)
-		p.accept(func(conn net.Conn) { _, _ = io.Copy(io.Discard, conn) })
-		self := p.self()
+		c := newTestCluster(t)
+		m, p := c.addNode("n1", noPeriodicTasks), c.addFakePeer("p", nil)
+		p.serveStreams(func(conn net.Conn) { _, _ = io.Copy(io.Discard, conn) })
+		self := p.selfEntry()
 		n := newNode(self.Name.clone(), self.Addr, self.Port, nil, self.Vsn, StateDead)
-		require.Equal(t, m.config.TCPTimeout, duration(func() { m.streams.verifyAndPushPull(n) }))
+		require.Equal(t, m.config.TCPTimeout, measureDuration(func() { m.streams.verifyAndPushPull(n) }))
 	})
 }
 
 // Shutdown closes the streams that are being served. That is no fault to tell of.
-func TestShutdownLogsNoErrorsAboutItsOwnStreams(t *testing.T) {
+func TestShutdownLogsNoErrorsForStreamsItCloses(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		lines := new(logLines)
-		m := c.node("n1", still, func(cfg *Config) { cfg.LogOutput = lines })
-		p := c.puppet("p", nil)
+		c := newTestCluster(t)
+		lines := new(logBuffer)
+		m := c.addNode("n1", noPeriodicTasks, func(cfg *Config) { cfg.LogOutput = lines })
+		p := c.addFakePeer("p", nil)
 		p.dial(m) // nothing comes
-		for _, begun := range [][]byte{
+		for _, partial := range [][]byte{
 			(&userMsgHeader{UserMsgLen: 10}).appendTo(nil),
 			(&pushPullHeader{Nodes: 1}).appendTo(nil),
 			{byte(pingMsg)},
 		} {
-			_, err := p.dial(m).Write(begun)
+			_, err := p.dial(m).Write(partial)
 			require.NoError(t, err)
 		}
 		synctest.Wait()
 		require.NoError(t, m.Shutdown())
-		require.Empty(t, lines.with("[ERR]"))
+		require.Empty(t, lines.containing("[ERR]"))
 	})
 }
 
 // State that does not compress arrives up to the limit, sealed and compressed or not,
 // in both directions.
-func TestLargeStateThatDoesNotCompressArrives(t *testing.T) {
+func TestPushPullCarriesLargeIncompressibleState(t *testing.T) {
 	const longest = 400 << 10
 	random := make([]byte, longest*3/4)
 	_, _ = rand.Read(random)
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		var merged atomic.Int32
 		for i, name := range []string{"n1", "n2"} {
-			m := c.node(name, quiet, func(cfg *Config) {
+			m := c.addNode(name, noBackgroundWork, func(cfg *Config) {
 				cfg.SecretKey, cfg.EnableCompression = random[:32], true
-				cfg.Delegate = &hooks{
+				cfg.Delegate = &hookDelegate{
 					local: func(bool) []byte { return random },
 					merge: func(state []byte, _ bool) {
 						require.True(t, bytes.Equal(random, state))
@@ -1085,20 +1085,20 @@ func TestLargeStateThatDoesNotCompressArrives(t *testing.T) {
 
 // State that no node would take fails where it would be sent from, and the joiner is
 // told so, whichever side it is.
-func TestStateOverTheLimitFailsWithItsSize(t *testing.T) {
+func TestPushPullOversizedStateFailsAtSender(t *testing.T) {
 	t.Parallel()
 	for large, key := range map[string][]byte{"n1": nil, "n2": []byte("sixteen bytes ok")} {
-		bubble(t, func(t *testing.T) {
+		runBubble(t, func(t *testing.T) {
 			tooMuch, limit := make([]byte, maxUserState+1), maxUserState
 			if key != nil { // only the frame is too long
 				tooMuch, limit = tooMuch[:1000], 1000
 			}
-			c := newMesh(t)
+			c := newTestCluster(t)
 			node := func(name string) *Memberlist {
-				return c.node(name, quiet, func(cfg *Config) {
+				return c.addNode(name, noBackgroundWork, func(cfg *Config) {
 					cfg.SecretKey, cfg.EnableCompression = key, false
 					if name == large {
-						cfg.Delegate = &hooks{local: func(bool) []byte { return tooMuch }}
+						cfg.Delegate = &hookDelegate{local: func(bool) []byte { return tooMuch }}
 					}
 				})
 			}
@@ -1119,19 +1119,19 @@ func TestStateOverTheLimitFailsWithItsSize(t *testing.T) {
 
 // Streams that say nothing, or not enough, keep nobody out: there are bounds for all
 // of them and for those of one source, and who is turned away is told why.
-func TestOpenStreamsAreBounded(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		s, c := recordMetrics(t), newMesh(t)
-		lines := new(logLines)
-		m := c.node("n1", still, s.measured, func(cfg *Config) { cfg.LogOutput = lines })
-		var far []net.Conn
+func TestStreamCountIsBounded(t *testing.T) {
+	runBubble(t, func(t *testing.T) {
+		s, c := recordMetrics(t), newTestCluster(t)
+		lines := new(logBuffer)
+		m := c.addNode("n1", noPeriodicTasks, s.addLabel, func(cfg *Config) { cfg.LogOutput = lines })
+		var clients []net.Conn
 		open := func(from string) net.Conn {
-			near, there := net.Pipe()
+			near, client := net.Pipe()
 			m.streams.accept(addressedConn{near, from})
-			far = append(far, there)
-			return there
+			clients = append(clients, client)
+			return client
 		}
-		answer := func(conn net.Conn) string {
+		response := func(conn net.Conn) string {
 			r, kind, err := newFramer(plainConfig()).openReply(conn)
 			require.NoError(t, err)
 			require.Equal(t, errorMsg, kind)
@@ -1142,36 +1142,36 @@ func TestOpenStreamsAreBounded(t *testing.T) {
 		for range maxStreams / 2 {
 			open("192.0.2.1:7")
 		}
-		require.Equal(t, "too many open streams", answer(open("192.0.2.1:8")))
+		require.Equal(t, "too many open streams", response(open("192.0.2.1:8")))
 		for range maxStreams / 2 {
 			open("127.0.0.1:9") // not counted by source
 		}
-		require.Equal(t, "too many open streams", answer(open("[2001:db8::1]:9")))
+		require.Equal(t, "too many open streams", response(open("[2001:db8::1]:9")))
 		synctest.Wait() // who is turned away is told first
-		require.NotEmpty(t, lines.with("[WARN] memberlist: too many open streams", "from=192.0.2.1:8"))
+		require.NotEmpty(t, lines.containing("[WARN] memberlist: too many open streams", "from=192.0.2.1:8"))
 		require.EqualValues(t, 2, s.sum("msg.dropped", metrics.Label{Name: "kind", Value: "stream"}))
 
-		_ = far[0].Close()
+		_ = clients[0].Close()
 		synctest.Wait()
-		there := open("192.0.2.2:8")
-		_, err := there.Write((&ping{SeqNo: 5}).appendTo(nil))
+		client := open("192.0.2.2:8")
+		_, err := client.Write((&ping{SeqNo: 5}).appendTo(nil))
 		require.NoError(t, err, "there is room again")
-		_, kind, err := newFramer(plainConfig()).openReply(there)
+		_, kind, err := newFramer(plainConfig()).openReply(client)
 		require.NoError(t, err)
 		require.Equal(t, ackMsg, kind)
 		time.Sleep(m.config.TCPTimeout / 4)
 		synctest.Wait()
-		require.LessOrEqual(t, inboundStreams(m), maxStreams/4+1, "in a crowd those that are idle have less time")
+		require.LessOrEqual(t, numInboundStreams(m), maxStreams/4+1, "in a crowd those that are idle have less time")
 		time.Sleep(m.config.TCPTimeout)
-		require.Zero(t, inboundStreams(m))
+		require.Zero(t, numInboundStreams(m))
 		require.Empty(t, m.streams.inboundSlots.mu.bySubnet)
 	})
 }
 
 // Shutdown does not wait for those who are being turned away.
-func TestShutdownEndsStreamsThatAreTurnedAway(t *testing.T) {
+func TestShutdownClosesStreamsBeingRejected(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		m := newMesh(t).node("n1", still)
+		m := newTestCluster(t).addNode("n1", noPeriodicTasks)
 		for range maxStreams/2 + 1 {
 			near, far := net.Pipe()
 			defer far.Close()
@@ -1179,7 +1179,7 @@ func TestShutdownEndsStreamsThatAreTurnedAway(t *testing.T) {
 		}
 		synctest.Wait()
 		require.EqualValues(t, 1, m.streams.numRejecting.Load())
-		require.Zero(t, duration(func() { _ = m.Shutdown() }))
+		require.Zero(t, measureDuration(func() { _ = m.Shutdown() }))
 		synctest.Wait()
 		require.Empty(t, bubbleGoroutinesOf("*exchanges"))
 	})
@@ -1194,42 +1194,42 @@ type addressedConn struct {
 func (c addressedConn) RemoteAddr() net.Addr { return vectorAddr(c.from) }
 
 // While a user message is delivered its stream is closed already, and does not count.
-func TestSlowDeliveryHoldsNoStream(t *testing.T) {
+func TestSendReliableSlowDeliveryHoldsNoStream(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c, hold := newMesh(t), make(chan struct{})
-		m := c.node("n1", still, func(cfg *Config) { cfg.Delegate = &hooks{msg: func([]byte) { <-hold }} })
-		sender := c.node("n2", still)
+		c, hold := newTestCluster(t), make(chan struct{})
+		m := c.addNode("n1", noPeriodicTasks, func(cfg *Config) { cfg.Delegate = &hookDelegate{msg: func([]byte) { <-hold }} })
+		sender := c.addNode("n2", noPeriodicTasks)
 		for range 10 {
 			require.NoError(t, sender.SendReliable(m.LocalNode(), []byte("text")))
 		}
 		synctest.Wait()
-		require.Zero(t, inboundStreams(m))
+		require.Zero(t, numInboundStreams(m))
 		close(hold)
 	})
 }
 
-// blackHole is a transport whose connections are never made.
-type blackHole struct {
+// dialTimeoutTransport is a transport whose connections are never made.
+type dialTimeoutTransport struct {
 	*MockTransport
-	dialling, most atomic.Int64
+	numDialing, peakDials atomic.Int64
 }
 
-func (t *blackHole) DialAddressTimeout(_ Address, timeout time.Duration) (net.Conn, error) {
-	t.most.Store(max(t.most.Load(), t.dialling.Add(1)))
-	defer t.dialling.Add(-1)
+func (t *dialTimeoutTransport) DialAddressTimeout(_ Address, timeout time.Duration) (net.Conn, error) {
+	t.peakDials.Store(max(t.peakDials.Load(), t.numDialing.Add(1)))
+	defer t.numDialing.Add(-1)
 	time.Sleep(timeout)
 	return nil, errors.New("timeout")
 }
 
 // One message can be about thousands of nodes. They are not all tried on streams at once, which
 // would use up the descriptors of the process.
-func TestStreamProbesAtOnceAreBounded(t *testing.T) {
+func TestFallbackPingConcurrencyIsBounded(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		hole := new(blackHole)
-		m := c.node("m", quiet, func(cfg *Config) {
-			hole.MockTransport = cfg.Transport.(*MockTransport)
-			cfg.Transport = hole
+		c := newTestCluster(t)
+		transport := new(dialTimeoutTransport)
+		m := c.addNode("m", noBackgroundWork, func(cfg *Config) {
+			transport.MockTransport = cfg.Transport.(*MockTransport)
+			cfg.Transport = transport
 		})
 		for range 3 {
 			m.engine.step(func(c *core, _ instant) {
@@ -1240,20 +1240,20 @@ func TestStreamProbesAtOnceAreBounded(t *testing.T) {
 			})
 			time.Sleep(2 * time.Second)
 		}
-		require.Positive(t, hole.most.Load())
-		require.LessOrEqual(t, hole.most.Load(), int64(maxFallbackPings))
+		require.Positive(t, transport.peakDials.Load())
+		require.LessOrEqual(t, transport.peakDials.Load(), int64(maxFallbackPings))
 		require.Zero(t, m.streams.numFallbackPings.Load())
 	})
 }
 
-// unmoved leaves a node with digests nothing to do of its own.
-func unmoved(cfg *Config) {
-	quiet(cfg)
+// quietWithDigests leaves a node with digests nothing to do of its own.
+func quietWithDigests(cfg *Config) {
+	noBackgroundWork(cfg)
 	cfg.PushPullInterval = time.Hour
 }
 
-// hearAllOf lets a node take in alive messages about nodes that are not there.
-func hearAllOf(m *Memberlist, names []string, incarnation uint32) {
+// addPhantomMembers lets a node take in alive messages about nodes that are not there.
+func addPhantomMembers(m *Memberlist, names []string, incarnation uint32) {
 	m.engine.step(func(c *core, now instant) {
 		for _, name := range names {
 			c.merger.handleAlive(now, aliveOf(name, incarnation))
@@ -1270,40 +1270,40 @@ func digestOf(m *Memberlist) (digest uint64) {
 // After a delta exchange both sides have the newer of what each had, whatever the size of
 // the views, the kind of the exchange, and who began it. Only records of the parts that
 // differ have travelled (W93).
-func TestDeltaExchangeMakesViewsEqual(t *testing.T) {
+func TestDeltaSyncMakesViewsEqual(t *testing.T) {
 	for _, size := range []int{0, 3, 40, 300} {
 		for _, periodic := range []bool{false, true} {
-			for _, many := range []bool{false, true} {
-				t.Run(fmt.Sprint(size, periodic, many), func(t *testing.T) {
-					inBubble(t, func(t *testing.T) { testDeltaExchange(t, size, periodic, many) })
+			for _, manyDiffer := range []bool{false, true} {
+				t.Run(fmt.Sprint(size, periodic, manyDiffer), func(t *testing.T) {
+					inBubble(t, func(t *testing.T) { checkDeltaSyncConverges(t, size, periodic, manyDiffer) })
 				})
 			}
 		}
 	}
 }
 
-func testDeltaExchange(t *testing.T, size int, periodic, many bool) {
-	c := newMesh(t)
-	dressed := func(cfg *Config) {
-		unmoved(cfg)
+func checkDeltaSyncConverges(t *testing.T, size int, periodic, manyDiffer bool) {
+	c := newTestCluster(t)
+	configure := func(cfg *Config) {
+		quietWithDigests(cfg)
 		if periodic {
 			cfg.Label, cfg.SecretKey = "label", []byte("a key of 16 byte")
-		} else if many {
+		} else if manyDiffer {
 			cfg.Label = "label"
 		}
 	}
-	a, b := c.node("a", dressed), c.node("b", dressed)
+	a, b := c.addNode("a", configure), c.addNode("b", configure)
 	names := nodeNames("n", size)
-	hearAllOf(a, names, 1)
-	hearAllOf(b, names, 1)
-	hearAllOf(a, []string{"only a"}, 1)
-	hearAllOf(b, []string{"only b"}, 1)
+	addPhantomMembers(a, names, 1)
+	addPhantomMembers(b, names, 1)
+	addPhantomMembers(a, []string{"only a"}, 1)
+	addPhantomMembers(b, []string{"only b"}, 1)
 	if size > 0 {
-		hearAllOf(b, names[:1], 2)
+		addPhantomMembers(b, names[:1], 2)
 	}
 	require.NotEqual(t, digestOf(a), digestOf(b))
 	before := a.streams.userStateLen.Load()
-	result, err := a.streams.deltaSync(context.Background(), b.LocalNode(), periodic, many)
+	result, err := a.streams.deltaSync(context.Background(), b.LocalNode(), periodic, manyDiffer)
 	require.NoError(t, err)
 	require.Equal(t, deltaSyncResult{periodic: periodic, changed: true}, result)
 	time.Sleep(time.Second)
@@ -1312,43 +1312,43 @@ func testDeltaExchange(t *testing.T, size int, periodic, many bool) {
 	require.Equal(t, size+4, b.NumMembers())
 	require.Equal(t, before, a.streams.userStateLen.Load())
 
-	result, err = b.streams.deltaSync(context.Background(), a.LocalNode(), periodic, many)
+	result, err = b.streams.deltaSync(context.Background(), a.LocalNode(), periodic, manyDiffer)
 	require.NoError(t, err)
 	require.Equal(t, deltaSyncResult{periodic: periodic, equal: true}, result)
 }
 
-// watchedTransport tells what is written to the streams that it opens.
-type watchedTransport struct {
+// streamSpyTransport tells what is written to the streams that it opens.
+type streamSpyTransport struct {
 	*MockTransport
-	wrote func(to Address, b []byte)
+	onWrite func(to Address, b []byte)
 }
 
-type watchedConn struct {
+type streamSpyConn struct {
 	net.Conn
-	wrote func(b []byte)
+	onWrite func(b []byte)
 }
 
-func (c watchedConn) Write(b []byte) (int, error) {
-	c.wrote(b)
+func (c streamSpyConn) Write(b []byte) (int, error) {
+	c.onWrite(b)
 	return c.Conn.Write(b)
 }
 
-func (t watchedTransport) DialAddressTimeout(addr Address, timeout time.Duration) (net.Conn, error) {
+func (t streamSpyTransport) DialAddressTimeout(addr Address, timeout time.Duration) (net.Conn, error) {
 	conn, err := t.MockTransport.DialAddressTimeout(addr, timeout)
-	return watchedConn{conn, func(b []byte) { t.wrote(addr, b) }}, err
+	return streamSpyConn{conn, func(b []byte) { t.onWrite(addr, b) }}, err
 }
 
 // What an exchange costs: sixty bytes where views are equal, however large they are, and
 // not more than a full exchange where they differ.
-func TestDeltaExchangeIsShorterThanAFullOne(t *testing.T) {
+func TestDeltaSyncSendsLessThanPushPull(t *testing.T) {
 	for _, size := range []int{0, 3, 16, 17, 100, 1000} {
-		bubble(t, func(t *testing.T) {
-			c := newMesh(t)
-			a := c.node("a", unmoved, func(cfg *Config) { cfg.EnableCompression = false })
+		runBubble(t, func(t *testing.T) {
+			c := newTestCluster(t)
+			a := c.addNode("a", quietWithDigests, func(cfg *Config) { cfg.EnableCompression = false })
 			sent := func() int { return int(a.meter.counts[streamBytesSent].Load()) }
-			b := c.node("b", unmoved)
-			hearAllOf(a, nodeNames("n", size), 1)
-			hearAllOf(b, nodeNames("n", size), 1)
+			b := c.addNode("b", quietWithDigests)
+			addPhantomMembers(a, nodeNames("n", size), 1)
+			addPhantomMembers(b, nodeNames("n", size), 1)
 			cost := func(f func() error) int {
 				before := sent()
 				require.NoError(t, f())
@@ -1376,12 +1376,12 @@ func TestDeltaExchangeIsShorterThanAFullOne(t *testing.T) {
 // A node with a wrong entry has it right within seconds, where it had to wait for its
 // next periodic exchange. Members that send no digests are not asked what they do not
 // understand.
-func TestWrongEntryIsFoundByTheNextProbes(t *testing.T) {
+func TestAntiEntropyRepairsStaleEntryWithinSeconds(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		lines := new(logLines)
+		c := newTestCluster(t)
+		lines := new(logBuffer)
 		nodes := c.grow(3, func(cfg *Config) { cfg.PushPullInterval = time.Hour })
-		old := c.node("old", noPushPull, func(cfg *Config) { cfg.LogOutput = lines }) // sends no digests
+		old := c.addNode("old", noPushPull, func(cfg *Config) { cfg.LogOutput = lines }) // sends no digests
 		joinNode(t, old, nodes[0])
 		time.Sleep(5 * time.Second)
 		for range 5 {
@@ -1390,43 +1390,43 @@ func TestWrongEntryIsFoundByTheNextProbes(t *testing.T) {
 				c.table.setNode(m, newNode("n1", m.node.Addr, m.node.Port, []byte("old"), testVersions(), StateAlive), m.incarnation-1, now)
 			})
 			require.NotEqual(t, digestOf(nodes[0]), digestOf(nodes[2]))
-			within(t, 6*time.Second, "the entry is right", func() bool { return digestOf(nodes[0]) == digestOf(nodes[2]) })
+			waitUntil(t, 6*time.Second, "the entry is right", func() bool { return digestOf(nodes[0]) == digestOf(nodes[2]) })
 			time.Sleep(2 * time.Second)
 		}
-		require.Empty(t, lines.with("[ERR]"))
-		require.Empty(t, lines.with("[WARN]"))
+		require.Empty(t, lines.containing("[ERR]"))
+		require.Empty(t, lines.containing("[WARN]"))
 		require.Equal(t, 4, old.NumMembers())
 	})
 }
 
 // A periodic delta exchange brings the user state of both sides, whole, after the
 // nodes, as a full one does; another one brings none.
-func TestDeltaExchangesCarryUserStateInTheirTurn(t *testing.T) {
+func TestDeltaSyncCarriesUserStateOnlyIfPeriodic(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		var mu sync.Mutex
-		var told []string
+		var merges []string
 		take := func() []string {
 			mu.Lock()
 			defer mu.Unlock()
-			list := told
-			told = nil
+			list := merges
+			merges = nil
 			return list
 		}
 		with := func(state string) func(*Config) {
 			return func(cfg *Config) {
-				cfg.Delegate = &hooks{
+				cfg.Delegate = &hookDelegate{
 					local: func(join bool) []byte { return []byte(state) },
 					merge: func(got []byte, join bool) {
 						mu.Lock()
 						defer mu.Unlock()
-						told = append(told, fmt.Sprintf("%s gets %s %v", state, got, join))
+						merges = append(merges, fmt.Sprintf("%s gets %s %v", state, got, join))
 					},
 				}
 			}
 		}
-		a, b := c.node("a", unmoved, with("A")), c.node("b", unmoved, with("B"))
-		hearAllOf(a, nodeNames("n", 40), 1)
+		a, b := c.addNode("a", quietWithDigests, with("A")), c.addNode("b", quietWithDigests, with("B"))
+		addPhantomMembers(a, nodeNames("n", 40), 1)
 		for range 2 { // views that differ, then equal ones
 			take()
 			_, err := a.streams.deltaSync(context.Background(), b.LocalNode(), true, false)
@@ -1434,7 +1434,7 @@ func TestDeltaExchangesCarryUserStateInTheirTurn(t *testing.T) {
 			time.Sleep(time.Second)
 			require.ElementsMatch(t, []string{"A gets B false", "B gets A false"}, take())
 		}
-		hearAllOf(a, []string{"x"}, 1)
+		addPhantomMembers(a, []string{"x"}, 1)
 		_, err := a.streams.deltaSync(context.Background(), b.LocalNode(), false, false)
 		require.NoError(t, err)
 		time.Sleep(time.Second)
@@ -1445,13 +1445,13 @@ func TestDeltaExchangesCarryUserStateInTheirTurn(t *testing.T) {
 
 // Periodic exchanges are made with members that understand delta exchanges and with
 // others, which are not asked what they do not understand.
-func TestPeriodicExchangesInAMixedCluster(t *testing.T) {
+func TestDeltaSyncSkipsMembersWithoutDigests(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		lines := new(logLines)
+		c := newTestCluster(t)
+		lines := new(logBuffer)
 		var deltas atomic.Int32
 		watched := func(cfg *Config) {
-			cfg.Transport = watchedTransport{cfg.Transport.(*MockTransport), func(to Address, b []byte) {
+			cfg.Transport = streamSpyTransport{cfg.Transport.(*MockTransport), func(to Address, b []byte) {
 				if messageType(b[0]) == deltaMsg {
 					deltas.Add(1)
 					if cfg.Name == "old" || to.Name == "old" {
@@ -1461,7 +1461,7 @@ func TestPeriodicExchangesInAMixedCluster(t *testing.T) {
 			}}
 		}
 		nodes := c.grow(3, watched)
-		old := c.node("old", watched, noPushPull, func(cfg *Config) { cfg.LogOutput = lines }) // sends no digests
+		old := c.addNode("old", watched, noPushPull, func(cfg *Config) { cfg.LogOutput = lines }) // sends no digests
 		joinNode(t, old, nodes[0])
 		time.Sleep(10 * time.Minute)
 		require.Less(t, time.Since(old.streams.lastExchangeAt()), 9*time.Minute, "the others sync with it")
@@ -1470,12 +1470,12 @@ func TestPeriodicExchangesInAMixedCluster(t *testing.T) {
 			require.Less(t, time.Since(m.streams.lastExchangeAt()), time.Minute)
 		}
 		require.NotZero(t, deltas.Load())
-		require.Empty(t, lines.with("[ERR]"))
+		require.Empty(t, lines.containing("[ERR]"))
 	})
 }
 
-// deltaOf is a message of a delta exchange.
-func deltaOf(head deltaHeader, nodes ...pushNodeState) []byte {
+// encodeDeltaMessage is a message of a delta exchange.
+func encodeDeltaMessage(head deltaHeader, nodes ...pushNodeState) []byte {
 	head.Nodes = len(nodes)
 	msg := head.appendTo(nil)
 	for i := range nodes {
@@ -1484,30 +1484,30 @@ func deltaOf(head deltaHeader, nodes ...pushNodeState) []byte {
 	return msg
 }
 
-var someSeed = binary.BigEndian.AppendUint64(nil, 7)
+var testHashSeed = binary.BigEndian.AppendUint64(nil, 7)
 
 // Messages that a delta exchange cannot go on with are refused. The other side is told
 // why, and nothing is merged (W93, W94).
-func TestDeltaExchangeRefusesWhatItCannotUse(t *testing.T) {
+func TestDeltaSyncRejectsInvalidFirstMessage(t *testing.T) {
 	member := pushNodeState{Name: borrow("x"), Addr: []byte{1, 2, 3, 4}, Port: 1, Incarnation: 1, Vsn: testVersions()}
 	for name, first := range map[string][]byte{
-		"no sums":             deltaOf(deltaHeader{Seed: someSeed}),
-		"sums for three":      deltaOf(deltaHeader{Seed: someSeed, Sums: make([]byte, 24)}),
-		"sums of half a byte": deltaOf(deltaHeader{Seed: someSeed, Sums: make([]byte, 9)}),
-		"too many sums":       deltaOf(deltaHeader{Seed: someSeed, Sums: make([]byte, 16*maxDigestBuckets)}),
-		"no seed":             deltaOf(deltaHeader{Sums: make([]byte, 8)}),
-		"a short seed":        deltaOf(deltaHeader{Seed: []byte{1}, Sums: make([]byte, 8)}),
-		"records at once":     deltaOf(deltaHeader{Seed: someSeed, Sums: make([]byte, 8)}, member),
+		"no sums":             encodeDeltaMessage(deltaHeader{Seed: testHashSeed}),
+		"sums for three":      encodeDeltaMessage(deltaHeader{Seed: testHashSeed, Sums: make([]byte, 24)}),
+		"sums of half a byte": encodeDeltaMessage(deltaHeader{Seed: testHashSeed, Sums: make([]byte, 9)}),
+		"too many sums":       encodeDeltaMessage(deltaHeader{Seed: testHashSeed, Sums: make([]byte, 16*maxDigestBuckets)}),
+		"no seed":             encodeDeltaMessage(deltaHeader{Sums: make([]byte, 8)}),
+		"a short seed":        encodeDeltaMessage(deltaHeader{Seed: []byte{1}, Sums: make([]byte, 8)}),
+		"records at once":     encodeDeltaMessage(deltaHeader{Seed: testHashSeed, Sums: make([]byte, 8)}, member),
 		"too many nodes":      append([]byte{byte(deltaMsg)}, "\x81\xa5Nodes\xce\x00\x20\x00\x00"...),
 		"less than none":      append([]byte{byte(deltaMsg)}, "\x81\xa5Nodes\xff"...),
 		"not a map":           {byte(deltaMsg), 0xa1, 'x'},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				c := newMesh(t)
-				m, p := c.node("m", unmoved), c.puppet("p", nil)
+				c := newTestCluster(t)
+				m, p := c.addNode("m", quietWithDigests), c.addFakePeer("p", nil)
 				conn := p.dial(m)
-				_, err := p.wire.writeStream(conn, first, true)
+				_, err := p.framer.writeStream(conn, first, true)
 				require.NoError(t, err)
 				kind, _, text, err := p.readReply(conn)
 				require.NoError(t, err)
@@ -1521,17 +1521,17 @@ func TestDeltaExchangeRefusesWhatItCannotUse(t *testing.T) {
 
 // Streams on which a delta exchange is begun and not gone on with hold no copy of the member
 // table: there may be a thousand of them.
-func TestBegunDeltaExchangeHoldsNoTable(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m, p := c.node("m", unmoved), c.puppet("p", nil)
-		hearAllOf(m, nodeNames("n", 5000), 1)
+func TestDeltaSyncStalledStreamHoldsNoTableCopy(t *testing.T) {
+	runBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		m, p := c.addNode("m", quietWithDigests), c.addFakePeer("p", nil)
+		addPhantomMembers(m, nodeNames("n", 5000), 1)
 		time.Sleep(time.Second)
 		conns := make([]net.Conn, 100)
 		before := heapSize()
 		for i := range conns {
 			conns[i] = p.dial(m)
-			_, err := p.wire.writeStream(conns[i], []byte{byte(deltaMsg)}, true)
+			_, err := p.framer.writeStream(conns[i], []byte{byte(deltaMsg)}, true)
 			require.NoError(t, err)
 		}
 		time.Sleep(time.Second)
@@ -1541,24 +1541,24 @@ func TestBegunDeltaExchangeHoldsNoTable(t *testing.T) {
 }
 
 // The opener's second message may be as useless (W93).
-func TestDeltaExchangeRefusesAWrongSecondMessage(t *testing.T) {
+func TestDeltaSyncRejectsInvalidSecondMessage(t *testing.T) {
 	for name, second := range map[string][]byte{
-		"more parts than there are": deltaOf(deltaHeader{Differ: make([]byte, 100)}),
-		"no parts":                  deltaOf(deltaHeader{}),
+		"more parts than there are": encodeDeltaMessage(deltaHeader{Differ: make([]byte, 100)}),
+		"no parts":                  encodeDeltaMessage(deltaHeader{}),
 		"another message":           (&pushPullHeader{}).appendTo(nil),
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				c := newMesh(t)
-				m, p := c.node("m", unmoved), c.puppet("p", nil)
-				hearAllOf(m, nodeNames("n", 40), 1)
+				c := newTestCluster(t)
+				m, p := c.addNode("m", quietWithDigests), c.addFakePeer("p", nil)
+				addPhantomMembers(m, nodeNames("n", 40), 1)
 				conn := p.dial(m)
-				_, err := p.wire.writeStream(conn, deltaOf(deltaHeader{Seed: someSeed, Sums: make([]byte, 8)}), true)
+				_, err := p.framer.writeStream(conn, encodeDeltaMessage(deltaHeader{Seed: testHashSeed, Sums: make([]byte, 8)}), true)
 				require.NoError(t, err)
 				kind, _, _, err := p.readReply(conn)
 				require.NoError(t, err)
 				require.Equal(t, deltaMsg, kind)
-				_, err = p.wire.writeStream(conn, second, true)
+				_, err = p.framer.writeStream(conn, second, true)
 				require.NoError(t, err)
 				kind, _, text, err := p.readReply(conn)
 				require.NoError(t, err)
@@ -1569,23 +1569,23 @@ func TestDeltaExchangeRefusesAWrongSecondMessage(t *testing.T) {
 }
 
 // So may the answers of the other side (W93).
-func TestDeltaExchangeFailsOnAWrongAnswer(t *testing.T) {
-	for name, answer := range map[string][]byte{
+func TestDeltaSyncFailsOnInvalidResponse(t *testing.T) {
+	for name, response := range map[string][]byte{
 		"nothing":        nil,
-		"no sums":        deltaOf(deltaHeader{}),
-		"too many parts": deltaOf(deltaHeader{Differ: make([]byte, 100)}),
+		"no sums":        encodeDeltaMessage(deltaHeader{}),
+		"too many parts": encodeDeltaMessage(deltaHeader{Differ: make([]byte, 100)}),
 		"a push/pull":    (&pushPullHeader{}).appendTo(nil),
 		"an error":       (&errorReply{Error: borrow("no")}).appendTo(nil),
 		"not a map":      {byte(deltaMsg), 0xa1, 'x'},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				c := newMesh(t)
-				m, p := c.node("m", unmoved), c.puppet("p", nil)
-				p.introduce(m)
-				p.accept(func(conn net.Conn) {
-					if _, kind, err := p.wire.openInbound(conn); err == nil && kind == deltaMsg && answer != nil {
-						_, _ = p.wire.writeStream(conn, answer, false)
+				c := newTestCluster(t)
+				m, p := c.addNode("m", quietWithDigests), c.addFakePeer("p", nil)
+				p.announceTo(m)
+				p.serveStreams(func(conn net.Conn) {
+					if _, kind, err := p.framer.openInbound(conn); err == nil && kind == deltaMsg && response != nil {
+						_, _ = p.framer.writeStream(conn, response, false)
 					}
 				})
 				time.Sleep(time.Second)
@@ -1603,16 +1603,16 @@ func TestDeltaExchangeFailsOnAWrongAnswer(t *testing.T) {
 
 // An opener whose sums are those of the other side may send no records with them: there is
 // nothing to exchange, and admission has not seen them (W93).
-func TestDeltaExchangeOfEqualViewsTakesNoRecords(t *testing.T) {
+func TestDeltaSyncRejectsRecordsWithEqualDigests(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m, p := c.node("m", unmoved), c.puppet("p", nil)
+		c := newTestCluster(t)
+		m, p := c.addNode("m", quietWithDigests), c.addFakePeer("p", nil)
 		var local []nodeRecord
 		m.engine.read(func(c *core, _ instant) { local = c.appendRecords(0, nil) })
-		sums := digestBuckets(local, binary.BigEndian.Uint64(someSeed), 1)
+		sums := digestBuckets(local, binary.BigEndian.Uint64(testHashSeed), 1)
 		unseen := pushNodeState{Name: borrow("x"), Addr: []byte{1, 2, 3}, Incarnation: 1}
 		conn := p.dial(m)
-		_, err := p.wire.writeStream(conn, deltaOf(deltaHeader{Seed: someSeed, Sums: sums.encode()}, unseen), true)
+		_, err := p.framer.writeStream(conn, encodeDeltaMessage(deltaHeader{Seed: testHashSeed, Sums: sums.encode()}, unseen), true)
 		require.NoError(t, err)
 		kind, _, text, err := p.readReply(conn)
 		require.NoError(t, err)
@@ -1623,11 +1623,11 @@ func TestDeltaExchangeOfEqualViewsTakesNoRecords(t *testing.T) {
 }
 
 // Views that could not be compared still count as different.
-func TestUnreachableMemberIsNoComparison(t *testing.T) {
+func TestDeltaSyncFailsForUnreachableMember(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		m := newMesh(t).node("m", unmoved)
-		nobody := &Node{Name: "x", Addr: net.IP{127, 0, 0, 1}, Port: 9999}
-		result, err := m.streams.deltaSync(context.Background(), nobody, false, false)
+		m := newTestCluster(t).addNode("m", quietWithDigests)
+		unreachable := &Node{Name: "x", Addr: net.IP{127, 0, 0, 1}, Port: 9999}
+		result, err := m.streams.deltaSync(context.Background(), unreachable, false, false)
 		require.Error(t, err)
 		require.Equal(t, deltaSyncResult{failed: true}, result)
 	})

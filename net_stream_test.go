@@ -21,254 +21,254 @@ import (
 
 // These tests are about streams of a program's transport that can do no more than hashicorp/memberlist asks of them.
 
-// dressedTransport changes the streams that it opens.
-type dressedTransport struct {
+// dialWrappingTransport changes the streams that it opens.
+type dialWrappingTransport struct {
 	Transport
-	dress func(net.Conn) net.Conn
+	wrap func(net.Conn) net.Conn
 }
 
-func (t dressedTransport) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
+func (t dialWrappingTransport) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
 	conn, err := t.Transport.DialTimeout(addr, timeout)
 	if err != nil {
 		return nil, err
 	}
-	return t.dress(conn), nil
+	return t.wrap(conn), nil
 }
 
-func dressing(dress func(net.Conn) net.Conn) func(*Config) {
-	return func(cfg *Config) { cfg.Transport = dressedTransport{cfg.Transport, dress} }
+func wrapDialedConns(wrap func(net.Conn) net.Conn) func(*Config) {
+	return func(cfg *Config) { cfg.Transport = dialWrappingTransport{cfg.Transport, wrap} }
 }
 
-// closeCounter stands for a stream whose Close closes a channel.
-type closeCounter struct {
+// closeCountingConn stands for a stream whose Close closes a channel.
+type closeCountingConn struct {
 	net.Conn
 	closes *atomic.Int32
 }
 
-func (c closeCounter) Close() error {
+func (c closeCountingConn) Close() error {
 	c.closes.Add(1)
 	return c.Conn.Close()
 }
 
-func TestStreamIsClosedOnce(t *testing.T) {
+func TestStreamIsClosedOnlyOnce(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var closes atomic.Int32
-		c := newMesh(t)
-		m, p := c.node("m", unmoved, dressing(func(conn net.Conn) net.Conn { return closeCounter{conn, &closes} })), c.puppet("p", nil)
-		p.accept(func(conn net.Conn) { _, _ = io.Copy(io.Discard, conn) })
+		c := newTestCluster(t)
+		m, p := c.addNode("m", quietWithDigests, wrapDialedConns(func(conn net.Conn) net.Conn { return closeCountingConn{conn, &closes} })), c.addFakePeer("p", nil)
+		p.serveStreams(func(conn net.Conn) { _, _ = io.Copy(io.Discard, conn) })
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		self := p.self()
+		self := p.selfEntry()
 		require.Error(t, m.streams.ping(ctx, Address{Addr: addrPortOf(self.Addr, self.Port).String()}, 1, time.Second))
 		synctest.Wait()
 		require.EqualValues(t, 1, closes.Load())
 	})
 }
 
-// anonymous does not know its own address.
-type anonymous struct {
+// noLocalAddrConn does not know its own address.
+type noLocalAddrConn struct {
 	net.Conn
 	t *testing.T
 }
 
-func (c anonymous) LocalAddr() net.Addr {
+func (c noLocalAddrConn) LocalAddr() net.Addr {
 	c.t.Error("LocalAddr was called")
 	return nil
 }
 
 func TestJoinNeedsNoLocalAddr(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m, other := c.node("m", dressing(func(conn net.Conn) net.Conn { return anonymous{conn, t} })), c.node("other")
+		c := newTestCluster(t)
+		m, other := c.addNode("m", wrapDialedConns(func(conn net.Conn) net.Conn { return noLocalAddrConn{conn, t} })), c.addNode("other")
 		_, err := m.Join([]string{other.LocalNode().Address()})
 		require.NoError(t, err)
 	})
 }
 
-// oneDeadline has no deadline for writing alone.
-type oneDeadline struct {
+// noWriteDeadlineConn has no deadline for writing alone.
+type noWriteDeadlineConn struct {
 	net.Conn
 	t *testing.T
 }
 
-func (c oneDeadline) SetWriteDeadline(time.Time) error {
+func (c noWriteDeadlineConn) SetWriteDeadline(time.Time) error {
 	c.t.Error("SetWriteDeadline was called")
 	return nil
 }
 
 func TestSendReliableNeedsOnlySetDeadline(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m := c.node("m", dressing(func(conn net.Conn) net.Conn { return oneDeadline{conn, t} }))
-		require.NoError(t, m.SendReliable(c.node("other").LocalNode(), []byte("hello")))
+		c := newTestCluster(t)
+		m := c.addNode("m", wrapDialedConns(func(conn net.Conn) net.Conn { return noWriteDeadlineConn{conn, t} }))
+		require.NoError(t, m.SendReliable(c.addNode("other").LocalNode(), []byte("hello")))
 	})
 }
 
-// acceptingTransport changes the streams that others open.
-type acceptingTransport struct {
+// acceptWrappingTransport changes the streams that others open.
+type acceptWrappingTransport struct {
 	Transport
 	streams chan net.Conn
 }
 
-func (t acceptingTransport) StreamCh() <-chan net.Conn { return t.streams }
+func (t acceptWrappingTransport) StreamCh() <-chan net.Conn { return t.streams }
 
-func accepting(t *testing.T, dress func(net.Conn) net.Conn) func(*Config) {
+func wrapAcceptedConns(t *testing.T, wrap func(net.Conn) net.Conn) func(*Config) {
 	return func(cfg *Config) {
 		inner, streams := cfg.Transport, make(chan net.Conn, 16)
-		cfg.Transport = acceptingTransport{inner, streams}
-		go consumeChannel(t.Context(), inner.StreamCh(), func(conn net.Conn) { streams <- dress(conn) })
+		cfg.Transport = acceptWrappingTransport{inner, streams}
+		go consumeChannel(t.Context(), inner.StreamCh(), func(conn net.Conn) { streams <- wrap(conn) })
 	}
 }
 
-// halfDuplex cannot write while it reads.
-type halfDuplex struct {
+// halfDuplexConn cannot write while it reads.
+type halfDuplexConn struct {
 	net.Conn
 	busy chan struct{}
 }
 
-func (c halfDuplex) Read(b []byte) (int, error) {
+func (c halfDuplexConn) Read(b []byte) (int, error) {
 	c.busy <- struct{}{}
 	defer func() { <-c.busy }()
 	return c.Conn.Read(b)
 }
 
-func (c halfDuplex) Write(b []byte) (int, error) {
+func (c halfDuplexConn) Write(b []byte) (int, error) {
 	time.Sleep(time.Millisecond) // a Read at the same time comes first
 	c.busy <- struct{}{}
 	defer func() { <-c.busy }()
 	return c.Conn.Write(b)
 }
 
-func TestRefusalArrivesOnAHalfDuplexStream(t *testing.T) {
+func TestStreamErrorResponseArrivesOnHalfDuplexConn(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		key := func(b byte) func(*Config) {
 			return func(cfg *Config) { cfg.SecretKey = bytes.Repeat([]byte{b}, 16) }
 		}
-		c := newMesh(t)
-		patient := func(cfg *Config) { cfg.TCPTimeout = time.Minute } // it would read for longer than the guest waits
-		seed := c.node("seed", key(1), patient, accepting(t, func(conn net.Conn) net.Conn { return halfDuplex{conn, make(chan struct{}, 1)} }))
-		_, err := c.node("guest", key(2)).Join([]string{seed.LocalNode().Address()})
+		c := newTestCluster(t)
+		longTimeout := func(cfg *Config) { cfg.TCPTimeout = time.Minute } // it would read for longer than the guest waits
+		seed := c.addNode("seed", key(1), longTimeout, wrapAcceptedConns(t, func(conn net.Conn) net.Conn { return halfDuplexConn{conn, make(chan struct{}, 1)} }))
+		_, err := c.addNode("guest", key(2)).Join([]string{seed.LocalNode().Address()})
 		require.ErrorIs(t, err, ErrDecrypt)
 	})
 }
 
-// answerAtClose sends what was written when it is closed, and has no deadlines. After an answer, Read returns late at once, or
+// respondOnCloseConn sends what was written when it is closed, and has no deadlines. After an answer, Read returns late at once, or
 // waits if that is nil.
-type answerAtClose struct {
+type respondOnCloseConn struct {
 	net.Conn
-	late   error
-	answer atomic.Pointer[[]byte]
+	lateErr  error
+	response atomic.Pointer[[]byte]
 }
 
-func (c *answerAtClose) SetDeadline(time.Time) error { return nil }
+func (c *respondOnCloseConn) SetDeadline(time.Time) error { return nil }
 
-func (c *answerAtClose) Read(b []byte) (int, error) {
-	if c.late != nil && c.answer.Load() != nil {
-		return 0, c.late
+func (c *respondOnCloseConn) Read(b []byte) (int, error) {
+	if c.lateErr != nil && c.response.Load() != nil {
+		return 0, c.lateErr
 	}
 	return c.Conn.Read(b)
 }
 
-func (c *answerAtClose) Write(b []byte) (int, error) {
-	answer := bytes.Clone(b)
-	c.answer.Store(&answer)
+func (c *respondOnCloseConn) Write(b []byte) (int, error) {
+	response := bytes.Clone(b)
+	c.response.Store(&response)
 	return len(b), nil
 }
 
-func (c *answerAtClose) Close() error {
-	if answer := c.answer.Load(); answer != nil {
-		_, _ = c.Conn.Write(*answer)
+func (c *respondOnCloseConn) Close() error {
+	if response := c.response.Load(); response != nil {
+		_, _ = c.Conn.Write(*response)
 	}
 	return c.Conn.Close()
 }
 
-// askOnce loses or refuses its second Write.
-type askOnce struct {
+// singleRequestConn loses or refuses its second Write.
+type singleRequestConn struct {
 	net.Conn
-	late  error
-	asked bool
+	lateErr error
+	written bool
 }
 
-func (c *askOnce) Write(b []byte) (int, error) {
-	if c.asked {
-		return len(b), c.late
+func (c *singleRequestConn) Write(b []byte) (int, error) {
+	if c.written {
+		return len(b), c.lateErr
 	}
-	c.asked = true
+	c.written = true
 	return c.Conn.Write(b)
 }
 
 // The views can differ although a digest has just said that they are equal.
-func TestDeltaExchangeOnStreamsOfOneRequestAndOneAnswer(t *testing.T) {
-	for name, late := range map[string]error{"silence": nil, "an error": errors.New("the request is over")} {
+func TestDeltaSyncWorksOnSingleRoundTripStreams(t *testing.T) {
+	for name, lateErr := range map[string]error{"silence": nil, "an error": errors.New("the request is over")} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				var merged atomic.Int32
 				state := func(cfg *Config) {
-					cfg.Delegate = &hooks{local: func(bool) []byte { return []byte("state") }, merge: func([]byte, bool) { merged.Add(1) }}
+					cfg.Delegate = &hookDelegate{local: func(bool) []byte { return []byte("state") }, merge: func([]byte, bool) { merged.Add(1) }}
 				}
-				c := newMesh(t)
-				opener := c.node("opener", unmoved, state, dressing(func(conn net.Conn) net.Conn { return &askOnce{Conn: conn, late: late} }))
-				called := c.node("called", unmoved, state, accepting(t, func(conn net.Conn) net.Conn { return &answerAtClose{Conn: conn, late: late} }))
-				_, err := opener.streams.deltaSync(t.Context(), called.LocalNode(), true, false)
+				c := newTestCluster(t)
+				initiator := c.addNode("opener", quietWithDigests, state, wrapDialedConns(func(conn net.Conn) net.Conn { return &singleRequestConn{Conn: conn, lateErr: lateErr} }))
+				responder := c.addNode("called", quietWithDigests, state, wrapAcceptedConns(t, func(conn net.Conn) net.Conn { return &respondOnCloseConn{Conn: conn, lateErr: lateErr} }))
+				_, err := initiator.streams.deltaSync(t.Context(), responder.LocalNode(), true, false)
 				require.NoError(t, err)
 				synctest.Wait()
 				require.EqualValues(t, 2, merged.Load())
-				require.Equal(t, 2, opener.NumMembers())
+				require.Equal(t, 2, initiator.NumMembers())
 			})
 		})
 	}
 }
 
-// keeper keeps the memory of its calls. What it writes goes nowhere, and its reads run out of time.
-type keeper struct {
+// bufferRetainingConn keeps the memory of its calls. What it writes goes nowhere, and its reads run out of time.
+type bufferRetainingConn struct {
 	net.Conn
 	written, read *[]byte
 }
 
-func (c keeper) Write(b []byte) (int, error) {
+func (c bufferRetainingConn) Write(b []byte) (int, error) {
 	*c.written = b
 	return len(b), nil
 }
 
-func (c keeper) Read(b []byte) (int, error) {
+func (c bufferRetainingConn) Read(b []byte) (int, error) {
 	*c.read = b
 	return 0, os.ErrDeadlineExceeded
 }
 
-func TestMemoryThatAStreamKeepsIsNotUsedAgain(t *testing.T) {
+func TestStreamBuffersRetainedByConnAreNotReused(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var written, read []byte
-		c := newMesh(t)
+		c := newTestCluster(t)
 		uncompressed := func(cfg *Config) { cfg.EnableCompression = false }
-		m := c.node("m", uncompressed, dressing(func(conn net.Conn) net.Conn { return keeper{conn, &written, &read} }))
-		const spoilt = 0xc1
+		m := c.addNode("m", uncompressed, wrapDialedConns(func(conn net.Conn) net.Conn { return bufferRetainingConn{conn, &written, &read} }))
+		const poison = 0xc1
 		m.streams.framer = m.streams.framer.withLabel(nil) // that of the packets is in use
-		m.streams.framer.poison = func(b []byte) { copy(b, bytes.Repeat([]byte{spoilt}, len(b))) }
-		other, msg := c.node("other").LocalNode(), bytes.Repeat([]byte("x"), 2000)
+		m.streams.framer.poison = func(b []byte) { copy(b, bytes.Repeat([]byte{poison}, len(b))) }
+		other, msg := c.addNode("other").LocalNode(), bytes.Repeat([]byte("x"), 2000)
 
 		require.ErrorIs(t, m.SendReliable(other, msg), ErrTimeout, "the message went nowhere")
 		require.True(t, bytes.HasSuffix(written, msg), "what was written has changed")
 
 		require.Error(t, m.Sync(t.Context(), other))
-		require.Less(t, bytes.Count(read, []byte{spoilt}), len(read), "the memory of the read was given back")
+		require.Less(t, bytes.Count(read, []byte{poison}), len(read), "the memory of the read was given back")
 	})
 }
 
-// halfClosing goes on reading after Close, as streams of multiplexers do.
-type halfClosing struct{ net.Conn }
+// halfClosingConn goes on reading after Close, as streams of multiplexers do.
+type halfClosingConn struct{ net.Conn }
 
-func (halfClosing) Close() error { return nil }
+func (halfClosingConn) Close() error { return nil }
 
-func TestPingEndsOnAStreamThatReadsAfterClose(t *testing.T) {
+func TestFallbackPingTimesOutOnHalfClosingConn(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m, p := c.node("m", unmoved, dressing(func(conn net.Conn) net.Conn { return halfClosing{conn} })), c.puppet("p", nil)
-		p.accept(func(conn net.Conn) {
+		c := newTestCluster(t)
+		m, p := c.addNode("m", quietWithDigests, wrapDialedConns(func(conn net.Conn) net.Conn { return halfClosingConn{conn} })), c.addFakePeer("p", nil)
+		p.serveStreams(func(conn net.Conn) {
 			_ = conn.SetDeadline(time.Now().Add(time.Minute))
 			_, _ = io.Copy(io.Discard, conn)
 			_ = conn.Close()
 		})
-		self := p.self()
+		self := p.selfEntry()
 		var ended atomic.Bool
 		go func() {
 			_ = m.streams.ping(t.Context(), Address{Addr: addrPortOf(self.Addr, self.Port).String()}, 1, time.Second)
@@ -281,55 +281,55 @@ func TestPingEndsOnAStreamThatReadsAfterClose(t *testing.T) {
 	})
 }
 
-// awaitsHeader learns its remote address from the other side.
-type awaitsHeader struct {
+// lateRemoteAddrConn learns its remote address from the other side.
+type lateRemoteAddrConn struct {
 	net.Conn
 	header <-chan struct{}
 }
 
-func (c awaitsHeader) RemoteAddr() net.Addr {
+func (c lateRemoteAddrConn) RemoteAddr() net.Addr {
 	<-c.header
 	return c.Conn.RemoteAddr()
 }
 
-func TestStreamThatWaitsForItsAddressHoldsUpNoOther(t *testing.T) {
+func TestStreamBlockedInRemoteAddrDelaysNoOther(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		header := make(chan struct{})
 		defer close(header)
 		var streams atomic.Int32
-		c := newMesh(t)
-		seed := c.node("seed", accepting(t, func(conn net.Conn) net.Conn {
+		c := newTestCluster(t)
+		seed := c.addNode("seed", wrapAcceptedConns(t, func(conn net.Conn) net.Conn {
 			if streams.Add(1) == 1 {
-				return awaitsHeader{conn, header}
+				return lateRemoteAddrConn{conn, header}
 			}
 			return conn
 		}))
-		silent := c.puppet("silent", nil).dial(seed)
+		idle := c.addFakePeer("silent", nil).dial(seed)
 		synctest.Wait()
-		joinNode(t, c.node("guest"), seed)
+		joinNode(t, c.addNode("guest"), seed)
 
-		require.NoError(t, silent.SetDeadline(time.Now().Add(2*seed.config.TCPTimeout)))
-		_, err := silent.Read(make([]byte, 1))
+		require.NoError(t, idle.SetDeadline(time.Now().Add(2*seed.config.TCPTimeout)))
+		_, err := idle.Read(make([]byte, 1))
 		require.ErrorIs(t, err, io.EOF, "it does not wait for ever")
 	})
 }
 
-func TestPacketFromANilUDPAddrIsRead(t *testing.T) {
+func TestPacketFromNilUDPAddrIsHandled(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		heard := new(inbox)
-		m := newMesh(t).node("m", func(cfg *Config) { cfg.Delegate = heard })
+		received := new(inboxDelegate)
+		m := newTestCluster(t).addNode("m", func(cfg *Config) { cfg.Delegate = received })
 		m.inbound.handlePackets([]datagram{{buf: []byte{byte(userMsg), 'x'}, fromAddr: (*net.UDPAddr)(nil)}})
 		synctest.Wait()
-		require.Equal(t, []string{"x"}, heard.all())
+		require.Equal(t, []string{"x"}, received.all())
 	})
 }
 
-func (b *streamBudget) account(ctx context.Context, source netip.Prefix, until time.Time) *reservation {
+func (b *streamBudget) newReservation(ctx context.Context, source netip.Prefix, until time.Time) *reservation {
 	return &reservation{budget: b, ctx: ctx, source: source, waitDeadline: until}
 }
 
-// chargeLater charges an account on a goroutine of its own.
-func chargeLater(a *reservation, size int) (result chan error) {
+// chargeAsync charges an account on a goroutine of its own.
+func chargeAsync(a *reservation, size int) (result chan error) {
 	result = make(chan error, 1)
 	go func() { result <- a.charge(size) }()
 	synctest.Wait()
@@ -337,22 +337,22 @@ func chargeLater(a *reservation, size int) (result chan error) {
 }
 
 // Who needs more than there is waits for others to close; one at a time does not wait.
-func TestMemoryBudgetIsWaitedFor(t *testing.T) {
+func TestStreamBudgetWaitsForRelease(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		b := newStreamBudget(100, 0)
-		open := func() *reservation { return b.account(t.Context(), netip.Prefix{}, time.Now().Add(time.Minute)) }
+		open := func() *reservation { return b.newReservation(t.Context(), netip.Prefix{}, time.Now().Add(time.Minute)) }
 		x, y, z := open(), open(), open()
 		require.NoError(t, x.charge(60))
 		require.NoError(t, y.charge(60), "one may go beyond the budget")
 		require.NoError(t, y.charge(1000), "and further")
-		waiting := chargeLater(z, 10)
+		waiting := chargeAsync(z, 10)
 		require.Empty(t, waiting)
 		y.release()
 		synctest.Wait()
 		require.NoError(t, <-waiting)
 		require.Equal(t, 70, b.inUse())
 		require.NoError(t, y.charge(40), "its account may be used again")
-		first, second := chargeLater(x, 50), chargeLater(z, 50)
+		first, second := chargeAsync(x, 50), chargeAsync(z, 50)
 		require.Empty(t, first)
 		require.Empty(t, second)
 		y.release()
@@ -369,17 +369,17 @@ func TestMemoryBudgetIsWaitedFor(t *testing.T) {
 }
 
 // Waiting ends with the account's time, and with its context.
-func TestMemoryIsNotWaitedForForEver(t *testing.T) {
+func TestStreamBudgetWaitEndsOnDeadlineOrCancel(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		b := newStreamBudget(100, 0)
 		ctx, cancel := context.WithCancelCause(t.Context())
-		open := func(d time.Duration) *reservation { return b.account(ctx, netip.Prefix{}, time.Now().Add(d)) }
+		open := func(d time.Duration) *reservation { return b.newReservation(ctx, netip.Prefix{}, time.Now().Add(d)) }
 		require.NoError(t, open(0).charge(100))
 		require.NoError(t, open(0).charge(100), "beyond")
 		x, y := open(time.Minute), open(time.Hour)
-		long := chargeLater(y, 1)
+		long := chargeAsync(y, 1)
 		var err error
-		require.Equal(t, time.Minute, duration(func() { err = x.charge(1) }))
+		require.Equal(t, time.Minute, measureDuration(func() { err = x.charge(1) }))
 		require.ErrorIs(t, err, errStreamMemory)
 		require.Empty(t, long)
 		cancel(ErrShutdown)
@@ -393,11 +393,11 @@ func TestMemoryIsNotWaitedForForEver(t *testing.T) {
 
 // A source that takes all that it can leaves as much as it has to others. What is on
 // this machine, or was opened by the node itself, counts only for the whole.
-func TestMemoryIsSharedBySource(t *testing.T) {
+func TestStreamBudgetLimitsMemoryPerSource(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		b := newStreamBudget(100, 0)
 		open := func(s netip.Prefix) *reservation {
-			return b.account(t.Context(), s, time.Now().Add(time.Minute))
+			return b.newReservation(t.Context(), s, time.Now().Add(time.Minute))
 		}
 		greedy, other := netip.MustParsePrefix("192.0.2.1/32"), netip.MustParsePrefix("192.0.2.2/32")
 		for range 50 {
@@ -406,7 +406,7 @@ func TestMemoryIsSharedBySource(t *testing.T) {
 		beyond := open(greedy)
 		require.NoError(t, beyond.charge(1), "the one")
 		require.Same(t, beyond, b.mu.beyond)
-		require.Equal(t, time.Minute, duration(func() { require.ErrorIs(t, open(greedy).charge(1), errStreamMemory) }))
+		require.Equal(t, time.Minute, measureDuration(func() { require.ErrorIs(t, open(greedy).charge(1), errStreamMemory) }))
 		a := open(other)
 		require.NoError(t, a.charge(24))
 		require.NoError(t, open(netip.Prefix{}).charge(25))
@@ -416,35 +416,35 @@ func TestMemoryIsSharedBySource(t *testing.T) {
 }
 
 // A source that takes as many places as it can leaves as many to others.
-func TestPlacesAreSharedBySource(t *testing.T) {
-	far := func(ip int) netip.Prefix { return subnetOf(netip.AddrFrom4([4]byte{10, 0, 0, byte(ip)})) }
+func TestStreamBudgetLimitsSlotsPerSource(t *testing.T) {
+	remote := func(ip int) netip.Prefix { return subnetOf(netip.AddrFrom4([4]byte{10, 0, 0, byte(ip)})) }
 	p := newStreamBudget(100, 0)
-	var first func()
+	var releaseOne func()
 	for range 50 {
-		free, ok := p.reserveSlot(far(1))
+		free, ok := p.reserveSlot(remote(1))
 		require.True(t, ok)
-		first = free
+		releaseOne = free
 	}
-	_, ok := p.reserveSlot(far(1))
+	_, ok := p.reserveSlot(remote(1))
 	require.False(t, ok)
 	for i := range 50 {
-		_, ok := p.reserveSlot(far(2 + i))
+		_, ok := p.reserveSlot(remote(2 + i))
 		require.True(t, ok)
 	}
-	for _, source := range []netip.Prefix{far(200), {}} {
+	for _, source := range []netip.Prefix{remote(200), {}} {
 		_, ok := p.reserveSlot(source)
 		require.False(t, ok, "not from this machine either")
 	}
-	first()
-	_, ok = p.reserveSlot(far(200))
+	releaseOne()
+	_, ok = p.reserveSlot(remote(200))
 	require.True(t, ok)
 	require.Equal(t, 100, p.inUse())
 }
 
 // The first bytes of each stream are free, so that small ones never wait.
-func TestSmallStreamsNeedNoBudget(t *testing.T) {
+func TestStreamBudgetExemptsSmallStreams(t *testing.T) {
 	b := newStreamBudget(1, 100)
-	a := b.account(t.Context(), netip.Prefix{}, time.Time{})
+	a := b.newReservation(t.Context(), netip.Prefix{}, time.Time{})
 	require.NoError(t, a.charge(100))
 	require.Zero(t, b.mu.used)
 	require.NoError(t, a.charge(7))
@@ -455,7 +455,7 @@ func TestSmallStreamsNeedNoBudget(t *testing.T) {
 
 // A reader charges what it allocates, before it does: for frames, what is decompressed, lists of
 // nodes, user state.
-func TestReaderChargesWhatItAllocates(t *testing.T) {
+func TestStreamReaderChargesAllocations(t *testing.T) {
 	content := samplePushPull(2000, bytes.Repeat([]byte("state"), 100<<10))
 	for name, cfg := range map[string]*Config{
 		"plain":                 {},
@@ -466,8 +466,8 @@ func TestReaderChargesWhatItAllocates(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			b, w := newStreamBudget(1<<30, 0), newFramer(cfg)
-			r := &streamCodec{framer: w, src: &memoryConn{unread: streamOf(t, cfg, content), most: 10_000}}
-			r.reservation = *b.account(t.Context(), netip.Prefix{}, time.Now())
+			r := &streamCodec{framer: w, src: &memoryConn{unread: encodeStream(t, cfg, content), maxRead: 10_000}}
+			r.reservation = *b.newReservation(t.Context(), netip.Prefix{}, time.Now())
 			_, err := r.readLabelAndType()
 			require.NoError(t, err)
 			_, list, user, err := readPushPull(r)
@@ -480,7 +480,7 @@ func TestReaderChargesWhatItAllocates(t *testing.T) {
 }
 
 // Nothing is allocated for a stream that there is no room for.
-func TestReaderWithoutRoomAllocatesNothing(t *testing.T) {
+func TestStreamReaderAllocatesNothingOverBudget(t *testing.T) {
 	content := samplePushPull(200, make([]byte, 1<<20))
 	for name, cfg := range map[string]*Config{
 		"plain":      {},
@@ -488,10 +488,10 @@ func TestReaderWithoutRoomAllocatesNothing(t *testing.T) {
 		"sealed":     {Keyring: testRing(t, "a"), ProtocolVersion: 2, GossipVerifyOutgoing: true},
 	} {
 		b := newStreamBudget(0, 0)
-		require.NoError(t, b.account(t.Context(), netip.Prefix{}, time.Now()).charge(1), "somebody is beyond the budget")
+		require.NoError(t, b.newReservation(t.Context(), netip.Prefix{}, time.Now()).charge(1), "somebody is beyond the budget")
 		w := newFramer(cfg)
-		r := &streamCodec{framer: w, src: &memoryConn{unread: streamOf(t, cfg, content)}}
-		r.reservation = *b.account(t.Context(), netip.Prefix{}, time.Now())
+		r := &streamCodec{framer: w, src: &memoryConn{unread: encodeStream(t, cfg, content)}}
+		r.reservation = *b.newReservation(t.Context(), netip.Prefix{}, time.Now())
 		_, err := r.readLabelAndType()
 		if err == nil {
 			_, _, _, err = readPushPull(r)
@@ -503,11 +503,11 @@ func TestReaderWithoutRoomAllocatesNothing(t *testing.T) {
 
 // While a long value arrives, a stream is charged for the memory that holds it, and not for the
 // smaller memory before.
-func TestReaderPaysOnlyForWhatItHolds(t *testing.T) {
+func TestStreamReaderChargesOnlyCurrentBuffer(t *testing.T) {
 	const length = 4 << 20
 	b := newStreamBudget(1<<30, 0)
 	r := &streamCodec{framer: new(framer), src: bytes.NewReader(make([]byte, length))}
-	r.reservation = *b.account(t.Context(), netip.Prefix{}, time.Now())
+	r.reservation = *b.newReservation(t.Context(), netip.Prefix{}, time.Now())
 	value, err := r.Peek(length)
 	require.NoError(t, err)
 	requireLen(t, value, length)
@@ -516,25 +516,25 @@ func TestReaderPaysOnlyForWhatItHolds(t *testing.T) {
 	require.Zero(t, b.inUse())
 }
 
-// valueConn is a stream that cannot be compared.
-type valueConn struct {
+// incomparableConn is a stream that cannot be compared.
+type incomparableConn struct {
 	net.Conn
 	_ []byte
 }
 
-// valueTransport has such streams, in both directions.
-type valueTransport struct {
+// incomparableConnTransport has such streams, in both directions.
+type incomparableConnTransport struct {
 	*MockTransport
 	streams chan net.Conn
 }
 
-func newValueTransport(t *MockTransport) *valueTransport {
-	v := &valueTransport{MockTransport: t, streams: make(chan net.Conn)}
+func newIncomparableConnTransport(t *MockTransport) *incomparableConnTransport {
+	v := &incomparableConnTransport{MockTransport: t, streams: make(chan net.Conn)}
 	go func() {
 		for {
 			select {
 			case conn := <-t.StreamCh():
-				v.streams <- valueConn{Conn: conn}
+				v.streams <- incomparableConn{Conn: conn}
 			case <-t.ctx.Done():
 				return
 			}
@@ -543,45 +543,45 @@ func newValueTransport(t *MockTransport) *valueTransport {
 	return v
 }
 
-func (v *valueTransport) StreamCh() <-chan net.Conn { return v.streams }
+func (v *incomparableConnTransport) StreamCh() <-chan net.Conn { return v.streams }
 
-func (v *valueTransport) DialAddressTimeout(addr Address, timeout time.Duration) (net.Conn, error) {
+func (v *incomparableConnTransport) DialAddressTimeout(addr Address, timeout time.Duration) (net.Conn, error) {
 	conn, err := v.MockTransport.DialAddressTimeout(addr, timeout)
-	return valueConn{Conn: conn}, err
+	return incomparableConn{Conn: conn}, err
 }
 
 // The streams of a transport may be of any type, also one that is no key of a map.
-func TestStreamsOfATransportNeedNotBeComparable(t *testing.T) {
+func TestTransportConnsNeedNotBeComparable(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		wrapped := func(cfg *Config) { cfg.Transport = newValueTransport(cfg.Transport.(*MockTransport)) }
-		a, b := c.node("a", wrapped), c.node("b", wrapped)
+		c := newTestCluster(t)
+		wrapped := func(cfg *Config) { cfg.Transport = newIncomparableConnTransport(cfg.Transport.(*MockTransport)) }
+		a, b := c.addNode("a", wrapped), c.addNode("b", wrapped)
 		joinNode(t, a, b)
 		require.Equal(t, []string{"a", "b"}, memberNames(a))
 		require.Equal(t, []string{"a", "b"}, memberNames(b))
 	})
 }
 
-// stoppable is the transport of a process that can be stopped. Then nothing is read any more, but the system still accepts
+// stoppableTransport is the transport of a process that can be stopped. Then nothing is read any more, but the system still accepts
 // streams for it.
-type stoppable struct {
+type stoppableTransport struct {
 	*MockTransport
-	packets chan *Packet
-	streams chan net.Conn
-	hold    atomic.Pointer[func(net.Conn)] // what happens to streams after that
+	packets        chan *Packet
+	streams        chan net.Conn
+	stoppedHandler atomic.Pointer[func(net.Conn)] // what happens to streams after that
 }
 
-func newStoppable(t Transport, done <-chan struct{}) *stoppable {
-	s := &stoppable{MockTransport: t.(*MockTransport), packets: make(chan *Packet, 1000), streams: make(chan net.Conn, 1000)}
+func newStoppableTransport(t Transport, done <-chan struct{}) *stoppableTransport {
+	s := &stoppableTransport{MockTransport: t.(*MockTransport), packets: make(chan *Packet, 1000), streams: make(chan net.Conn, 1000)}
 	go func() {
 		for {
 			select {
 			case packet := <-s.MockTransport.PacketCh():
-				if s.hold.Load() == nil {
+				if s.stoppedHandler.Load() == nil {
 					s.packets <- packet
 				}
 			case conn := <-s.MockTransport.StreamCh():
-				if hold := s.hold.Load(); hold != nil {
+				if hold := s.stoppedHandler.Load(); hold != nil {
 					go (*hold)(conn)
 				} else {
 					s.streams <- conn
@@ -594,82 +594,82 @@ func newStoppable(t Transport, done <-chan struct{}) *stoppable {
 	return s
 }
 
-func (s *stoppable) PacketCh() <-chan *Packet { return s.packets }
+func (s *stoppableTransport) PacketCh() <-chan *Packet { return s.packets }
 
-func (s *stoppable) StreamCh() <-chan net.Conn { return s.streams }
+func (s *stoppableTransport) StreamCh() <-chan net.Conn { return s.streams }
 
-// blocking is a program's transport of which each call can block.
-type blocking struct {
+// hangingTransport is a program's transport of which each call can block.
+type hangingTransport struct {
 	*MockTransport
 	until atomic.Pointer[chan struct{}]
 }
 
-func (b *blocking) wait() {
+func (b *hangingTransport) wait() {
 	if until := b.until.Load(); until != nil {
 		<-*until
 	}
 }
 
-func (b *blocking) FinalAdvertiseAddr(ip string, port int) (net.IP, int, error) {
+func (b *hangingTransport) FinalAdvertiseAddr(ip string, port int) (net.IP, int, error) {
 	b.wait()
 	return b.MockTransport.FinalAdvertiseAddr(ip, port)
 }
 
-func (b *blocking) WriteToAddress(packet []byte, to Address) (time.Time, error) {
+func (b *hangingTransport) WriteToAddress(packet []byte, to Address) (time.Time, error) {
 	b.wait()
 	return b.MockTransport.WriteToAddress(packet, to)
 }
 
-func (b *blocking) DialAddressTimeout(to Address, timeout time.Duration) (net.Conn, error) {
+func (b *hangingTransport) DialAddressTimeout(to Address, timeout time.Duration) (net.Conn, error) {
 	b.wait()
 	return b.MockTransport.DialAddressTimeout(to, timeout)
 }
 
-func (b *blocking) Shutdown() error {
+func (b *hangingTransport) Shutdown() error {
 	b.wait()
 	return b.MockTransport.Shutdown()
 }
 
 // Each method returns within its limit, whoever is silent: another process that was stopped, or the program's transport.
-func TestEveryWaitHasAnEnd(t *testing.T) {
+func TestMethodsReturnWhenPeerOrTransportHangs(t *testing.T) {
 	t.Parallel()
 	confirmed := []string{"Leave", "LeaveContext", "UpdateNode", "UpdateNodeContext", "Forget"}
 	packets := []string{"SendBestEffort", "SendTo", "SendToAddress", "SendToUDP"} // these block as long as the transport
-	for _, silent := range []string{"the other node does not read", "the other node does not answer", "the transport blocks"} {
-		for _, method := range slices.Sorted(maps.Keys(methods)) {
-			if silent == "the transport blocks" && slices.Contains(packets, method) {
+	for _, fault := range []string{"the other node does not read", "the other node does not answer", "the transport blocks"} {
+		for _, method := range slices.Sorted(maps.Keys(methodCalls)) {
+			if fault == "the transport blocks" && slices.Contains(packets, method) {
 				continue
 			}
-			t.Run(silent+"/"+method, func(t *testing.T) {
+			t.Run(fault+"/"+method, func(t *testing.T) {
 				inBubble(t, func(t *testing.T) {
-					s, done := &stage{mesh: newMesh(t)}, make(chan struct{})
-					var own *blocking
-					var its *stoppable
-					s.node = s.mesh.node("node", func(cfg *Config) {
-						own = &blocking{MockTransport: cfg.Transport.(*MockTransport)}
-						cfg.Transport = own
+					s, done := &callbackFixture{testCluster: newTestCluster(t)}, make(chan struct{})
+					var localTransport *hangingTransport
+					var peerTransport *stoppableTransport
+					s.node = s.testCluster.addNode("node", func(cfg *Config) {
+						localTransport = &hangingTransport{MockTransport: cfg.Transport.(*MockTransport)}
+						cfg.Transport = localTransport
 					})
-					s.other = s.mesh.node("other", func(cfg *Config) {
-						its = newStoppable(cfg.Transport, done)
-						cfg.Transport = its
+					s.other = s.testCluster.addNode("other", func(cfg *Config) {
+						peerTransport = newStoppableTransport(cfg.Transport, done)
+						cfg.Transport = peerTransport
 					})
-					s.p = s.puppet("p", nil)
+					s.peer = s.addFakePeer("p", nil)
 					joinNode(t, s.other, s.node)
-					doesNotAnswer := func(conn net.Conn) { _, _ = io.Copy(io.Discard, conn) }
+					doesNotRespond := func(conn net.Conn) { _, _ = io.Copy(io.Discard, conn) }
 					doesNotRead := func(conn net.Conn) { <-done; _ = conn.Close() }
-					switch silent {
+					switch fault {
 					case "the transport blocks":
-						own.until.Store(&done)
+						localTransport.until.Store(&done)
 					case "the other node does not read":
-						its.hold.Store(&doesNotRead)
+						peerTransport.stoppedHandler.Store(&doesNotRead)
 					default:
-						its.hold.Store(&doesNotAnswer)
+						peerTransport.stoppedHandler.Store(&doesNotRespond)
 					}
 					limit := 2*s.node.config.TCPTimeout + 2*callbackGraceTimeout
 					if slices.Contains(confirmed, method) {
 						limit = defaultWaitTimeout
 					}
-					require.LessOrEqual(t, duration(func() { methods[method](s) }), limit)
+					require.LessOrEqual(t, measureDuration(func() { methodCalls[method](s) }), limit)
 					close(done)
 					require.NoError(t, s.node.Shutdown())
 					require.NoError(t, s.other.Shutdown())
@@ -681,94 +681,94 @@ func TestEveryWaitHasAnEnd(t *testing.T) {
 }
 
 // So do Create, and a ping with a limit of its own.
-func TestTransportThatBlocksKeepsNobodyWaiting(t *testing.T) {
+func TestTransportHangDoesNotBlockCallers(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c, done := newMesh(t), make(chan struct{})
+		c, done := newTestCluster(t), make(chan struct{})
 		defer time.Sleep(time.Minute)
 		defer close(done)
 		cfg := c.config("n1")
-		own := &blocking{MockTransport: cfg.Transport.(*MockTransport)}
-		cfg.Transport = own
+		localTransport := &hangingTransport{MockTransport: cfg.Transport.(*MockTransport)}
+		cfg.Transport = localTransport
 		m := c.start(cfg)
-		own.until.Store(&done)
+		localTransport.until.Store(&done)
 		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 		defer cancel()
-		require.LessOrEqual(t, duration(func() {
-			_, err := m.PingContext(ctx, "n1", &own.addr)
+		require.LessOrEqual(t, measureDuration(func() {
+			_, err := m.PingContext(ctx, "n1", &localTransport.addr)
 			require.ErrorIs(t, err, ErrTimeout)
 		}), 300*time.Millisecond+callbackGraceTimeout)
-		var looked atomic.Bool
+		var viewsEnded atomic.Bool
 		go func() {
 			for range m.Views(context.Background(), time.Second) {
 			}
-			looked.Store(true)
+			viewsEnded.Store(true)
 		}()
 		time.Sleep(time.Second)
 		go m.Shutdown()
 		time.Sleep(time.Second)
-		require.True(t, looked.Load(), "Shutdown ends what runs before the transport has ended")
+		require.True(t, viewsEnded.Load(), "Shutdown ends what runs before the transport has ended")
 
-		again := c.config("n2")
-		blocks := &blocking{MockTransport: again.Transport.(*MockTransport)}
-		blocks.until.Store(&done)
-		again.Transport = blocks
-		require.LessOrEqual(t, duration(func() {
-			_, err := Create(again)
+		cfg2 := c.config("n2")
+		blockedAtStart := &hangingTransport{MockTransport: cfg2.Transport.(*MockTransport)}
+		blockedAtStart.until.Store(&done)
+		cfg2.Transport = blockedAtStart
+		require.LessOrEqual(t, measureDuration(func() {
+			_, err := Create(cfg2)
 			require.ErrorIs(t, err, ErrTimeout)
-		}), again.TCPTimeout+callbackGraceTimeout)
+		}), cfg2.TCPTimeout+callbackGraceTimeout)
 	})
 }
 
 // A long message reaches a node that reads slowly. One that has stopped to read ends it.
-func TestLongMessagesToSlowReaders(t *testing.T) {
+func TestStreamWriteTimeoutIsPerChunk(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		near, far := net.Pipe()
-		const pieces = 10
+		const chunks = 10
 		go func() {
-			for range pieces {
+			for range chunks {
 				time.Sleep(9 * time.Second)
 				_, _ = io.ReadFull(far, make([]byte, tlsWriteChunkSize))
 			}
 		}()
 		c := &chunkedWriteConn{Conn: near, timeout: 10 * time.Second}
-		require.Equal(t, pieces*9*time.Second, duration(func() {
-			n, err := c.Write(make([]byte, pieces*tlsWriteChunkSize))
+		require.Equal(t, chunks*9*time.Second, measureDuration(func() {
+			n, err := c.Write(make([]byte, chunks*tlsWriteChunkSize))
 			require.NoError(t, err)
-			require.Equal(t, pieces*tlsWriteChunkSize, n)
+			require.Equal(t, chunks*tlsWriteChunkSize, n)
 		}))
-		require.LessOrEqual(t, duration(func() {
-			_, err := c.Write(make([]byte, pieces*tlsWriteChunkSize))
+		require.LessOrEqual(t, measureDuration(func() {
+			_, err := c.Write(make([]byte, chunks*tlsWriteChunkSize))
 			require.True(t, isTimeout(err))
 		}), 11*time.Second)
 	})
 }
 
-// oneWrite is a transport on whose streams only the first write of each side arrives.
-type oneWrite struct {
+// singleWriteTransport is a transport on whose streams only the first write of each side arrives.
+type singleWriteTransport struct {
 	*MockTransport
 	streams chan net.Conn
 }
 
-type oneWriteConn struct {
+type singleWriteConn struct {
 	net.Conn
 	written atomic.Bool
 }
 
-func (c *oneWriteConn) Write(b []byte) (int, error) {
+func (c *singleWriteConn) Write(b []byte) (int, error) {
 	if c.written.Swap(true) {
 		return len(b), nil
 	}
 	return c.Conn.Write(b)
 }
 
-func newOneWrite(t Transport, done <-chan struct{}) *oneWrite {
-	o := &oneWrite{t.(*MockTransport), make(chan net.Conn)}
+func newSingleWriteTransport(t Transport, done <-chan struct{}) *singleWriteTransport {
+	o := &singleWriteTransport{t.(*MockTransport), make(chan net.Conn)}
 	go func() {
 		for {
 			select {
 			case conn := <-o.MockTransport.StreamCh():
 				select {
-				case o.streams <- &oneWriteConn{Conn: conn}:
+				case o.streams <- &singleWriteConn{Conn: conn}:
 				case <-done:
 				}
 			case <-done:
@@ -779,28 +779,28 @@ func newOneWrite(t Transport, done <-chan struct{}) *oneWrite {
 	return o
 }
 
-func (o *oneWrite) StreamCh() <-chan net.Conn { return o.streams }
+func (o *singleWriteTransport) StreamCh() <-chan net.Conn { return o.streams }
 
-func (o *oneWrite) DialAddressTimeout(to Address, timeout time.Duration) (net.Conn, error) {
+func (o *singleWriteTransport) DialAddressTimeout(to Address, timeout time.Duration) (net.Conn, error) {
 	conn, err := o.MockTransport.DialAddressTimeout(to, timeout)
 	if err != nil {
 		return nil, err
 	}
-	return &oneWriteConn{Conn: conn}, nil
+	return &singleWriteConn{Conn: conn}, nil
 }
 
 // hashicorp/memberlist writes once on each side of a stream, and some transports rely on that. Nodes on them exchange
 // everything, also if their views differ for good.
-func TestTransportThatLosesSecondWrites(t *testing.T) {
+func TestTransportWithSingleWriteExchangesState(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c, done, lines := newMesh(t), make(chan struct{}), new(logLines)
+		c, done, lines := newTestCluster(t), make(chan struct{}), new(logBuffer)
 		defer close(done)
 		var merged [2]atomic.Int32
 		start := func(i int, name string) *Memberlist {
-			return c.node(name, func(cfg *Config) {
-				cfg.Transport = newOneWrite(cfg.Transport, done)
+			return c.addNode(name, func(cfg *Config) {
+				cfg.Transport = newSingleWriteTransport(cfg.Transport, done)
 				cfg.LogOutput, cfg.PushPullInterval = lines, 2*time.Second
-				cfg.Delegate = &hooks{
+				cfg.Delegate = &hookDelegate{
 					local: func(bool) []byte { return []byte(name) },
 					merge: func([]byte, bool) { merged[i].Add(1) },
 				}
@@ -816,11 +816,11 @@ func TestTransportThatLosesSecondWrites(t *testing.T) {
 		}
 		n1, n2 := start(0, "n1"), start(1, "n2")
 		joinNode(t, n1, n2)
-		joinNode(t, c.node("n3", func(cfg *Config) { cfg.PushPullInterval = 0 }), n2)
+		joinNode(t, c.addNode("n3", func(cfg *Config) { cfg.PushPullInterval = 0 }), n2)
 		time.Sleep(time.Minute)
 		require.Equal(t, 2, n1.NumMembers())
 		require.Equal(t, 3, n2.NumMembers())
-		require.Empty(t, lines.with("[ERR]"))
+		require.Empty(t, lines.containing("[ERR]"))
 		require.Greater(t, merged[0].Load(), int32(10))
 		require.Greater(t, merged[1].Load(), int32(10))
 		require.NoError(t, n1.Shutdown())
@@ -829,38 +829,38 @@ func TestTransportThatLosesSecondWrites(t *testing.T) {
 }
 
 // A node that was started again without seeds asks nobody. It finds its cluster when another node tells it everything.
-func TestLonelyNodeIsToldEverythingOnATransportThatLosesSecondWrites(t *testing.T) {
+func TestTransportWithSingleWriteSyncsLoneNode(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c, done := newMesh(t), make(chan struct{})
+		c, done := newTestCluster(t), make(chan struct{})
 		defer close(done)
-		lossy := func(cfg *Config) { cfg.Transport = newOneWrite(cfg.Transport, done) }
-		silent := func(cfg *Config) { cfg.GossipInterval, cfg.RetransmitMult = 0, 0 }
-		a, b := c.node("a", lossy, silent), c.node("b", lossy, silent)
+		lossy := func(cfg *Config) { cfg.Transport = newSingleWriteTransport(cfg.Transport, done) }
+		noGossip := func(cfg *Config) { cfg.GossipInterval, cfg.RetransmitMult = 0, 0 }
+		a, b := c.addNode("a", lossy, noGossip), c.addNode("b", lossy, noGossip)
 		n := b.LocalNode()
 		a.engine.step(func(c *core, now instant) {
 			c.merger.handleAlive(now, &alive{Incarnation: 1, Node: borrow("b"), Addr: n.Addr, Port: n.Port, Vsn: testVersions()})
-			c.queued().Reset()
+			c.updateQueue().Reset()
 		})
-		within(t, 70*time.Second, "b knows a", func() bool { return b.NumMembers() == 2 })
+		waitUntil(t, 70*time.Second, "b knows a", func() bool { return b.NumMembers() == 2 })
 	})
 }
 
 // The state of a program can have megabytes. A wrong entry is no reason to send it, on any transport.
-func TestRepairOnATransportOfTheProgramLeavesItsStateAlone(t *testing.T) {
+func TestDeltaSyncOnCustomTransportOmitsUserState(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c, done, lines := newMesh(t), make(chan struct{}), new(logLines)
+		c, done, lines := newTestCluster(t), make(chan struct{}), new(logBuffer)
 		defer close(done)
-		var asked atomic.Int32
+		var localStateCalls atomic.Int32
 		nodes := c.grow(20, func(cfg *Config) {
-			cfg.Transport = newOneWrite(cfg.Transport, done)
+			cfg.Transport = newSingleWriteTransport(cfg.Transport, done)
 			cfg.LogOutput, cfg.PushPullInterval = lines, time.Hour
-			cfg.Delegate = &hooks{local: func(bool) []byte { asked.Add(1); return []byte("state") }}
+			cfg.Delegate = &hookDelegate{local: func(bool) []byte { localStateCalls.Add(1); return []byte("state") }}
 		})
 		time.Sleep(time.Minute)
-		asked.Store(0)
+		localStateCalls.Store(0)
 		nodes[0].engine.step(func(c *core, _ instant) { c.table.setIncarnation(c.table.find(borrow("n2")), 0) })
-		within(t, 10*time.Second, "n1 is right again", func() bool { return incarnationOf(nodes[0], "n2") > 0 })
-		require.Zero(t, asked.Load())
-		require.Empty(t, lines.with("[ERR]"))
+		waitUntil(t, 10*time.Second, "n1 is right again", func() bool { return incarnationOf(nodes[0], "n2") > 0 })
+		require.Zero(t, localStateCalls.Load())
+		require.Empty(t, lines.containing("[ERR]"))
 	})
 }

@@ -29,14 +29,14 @@ const waitLimit = time.Minute
 
 func newPlainIO(conn *net.UDPConn) (datagramIO, error) { return &plainIO{conn: conn}, nil }
 
-// eachIO runs a test with every way to read and write datagrams.
-func eachIO(t *testing.T, test func(t *testing.T, newIO newDatagramIOFunc)) {
+// forEachDatagramIO runs a test with every way to read and write datagrams.
+func forEachDatagramIO(t *testing.T, test func(t *testing.T, newIO newDatagramIOFunc)) {
 	t.Run("plain", func(t *testing.T) { test(t, newPlainIO) })
 	t.Run("platform", func(t *testing.T) { test(t, newDatagramIO) })
 }
 
-// openTest opens a transport that logs to nowhere and ends with the test.
-func openTest(t *testing.T, newIO newDatagramIOFunc, binds ...string) *NetTransport {
+// openTestNetTransport opens a transport that logs to nowhere and ends with the test.
+func openTestNetTransport(t *testing.T, newIO newDatagramIOFunc, binds ...string) *NetTransport {
 	t.Helper()
 	config := &NetTransportConfig{BindAddrs: binds}
 	transport, err := openNetTransport(config, testLogger(io.Discard), newIO)
@@ -49,7 +49,7 @@ func testLogger(w io.Writer) *logger {
 	return newLogger(&Config{Logger: log.New(w, "", 0)})
 }
 
-func needIPv6(t *testing.T) {
+func skipWithoutIPv6(t *testing.T) {
 	t.Helper()
 	conn, err := net.ListenUDP("udp6", &net.UDPAddr{IP: net.IPv6loopback})
 	if err != nil {
@@ -58,8 +58,8 @@ func needIPv6(t *testing.T) {
 	conn.Close()
 }
 
-// on returns the address that others reach t at by a given IP.
-func (t *NetTransport) on(ip string) netip.AddrPort {
+// addrPortAt returns the address that others reach t at by a given IP.
+func (t *NetTransport) addrPortAt(ip string) netip.AddrPort {
 	return netip.AddrPortFrom(netip.MustParseAddr(ip), uint16(t.GetAutoBindPort()))
 }
 
@@ -76,22 +76,22 @@ func receive[T any](t *testing.T, from <-chan T) T {
 }
 
 // within fails the test if f does not return.
-func returns(t *testing.T, f func()) {
+func requireReturns(t *testing.T, f func()) {
 	t.Helper()
 	done := make(chan struct{})
 	go func() { defer close(done); f() }()
 	receive(t, done)
 }
 
-func TestNoBindAddress(t *testing.T) {
+func TestNetTransportRequiresBindAddress(t *testing.T) {
 	_, err := NewNetTransport(&NetTransportConfig{})
 	require.EqualError(t, err, "at least one bind address is required")
 }
 
-func TestOnePortForAllSockets(t *testing.T) {
-	needIPv6(t)
-	eachIO(t, func(t *testing.T, newIO newDatagramIOFunc) {
-		transport := openTest(t, newIO, "127.0.0.1", "::1")
+func TestNetTransportUsesOnePortForAllSockets(t *testing.T) {
+	skipWithoutIPv6(t)
+	forEachDatagramIO(t, func(t *testing.T, newIO newDatagramIOFunc) {
+		transport := openTestNetTransport(t, newIO, "127.0.0.1", "::1")
 		port := transport.GetAutoBindPort()
 		require.NotZero(t, port)
 		requireLen(t, transport.listeners, 2)
@@ -104,11 +104,11 @@ func TestOnePortForAllSockets(t *testing.T) {
 	})
 }
 
-func TestBindAddressesThatMeanAllInterfaces(t *testing.T) {
+func TestNetTransportBindsWildcardAddresses(t *testing.T) {
 	for _, bind := range []string{"", "0.0.0.0", "::", "[::]"} {
-		transport := openTest(t, newDatagramIO, bind)
+		transport := openTestNetTransport(t, newDatagramIO, bind)
 		require.True(t, transport.boundAddr().IP.IsUnspecified(), bind)
-		conn, err := transport.DialTimeout(transport.on("127.0.0.1").String(), waitLimit)
+		conn, err := transport.DialTimeout(transport.addrPortAt("127.0.0.1").String(), waitLimit)
 		require.NoError(t, err, bind)
 		require.NoError(t, receive(t, transport.StreamCh()).Close())
 		require.NoError(t, conn.Close())
@@ -116,8 +116,8 @@ func TestBindAddressesThatMeanAllInterfaces(t *testing.T) {
 }
 
 // Programs recognise the words of a Create that failed.
-func TestPortTakenClosesEverything(t *testing.T) {
-	first := openTest(t, newDatagramIO, "127.0.0.1")
+func TestNetTransportClosesSocketsIfPortInUse(t *testing.T) {
+	first := openTestNetTransport(t, newDatagramIO, "127.0.0.1")
 	port := first.GetAutoBindPort()
 	config := &NetTransportConfig{BindAddrs: []string{"127.0.0.2", "127.0.0.1"}, BindPort: port}
 	l, err := net.Listen("tcp", "127.0.0.2:0")
@@ -139,7 +139,7 @@ func TestPortTakenClosesEverything(t *testing.T) {
 	}
 }
 
-func TestUDPPortTaken(t *testing.T) {
+func TestNetTransportFailsIfUDPPortInUse(t *testing.T) {
 	taken, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	require.NoError(t, err)
 	defer taken.Close()
@@ -156,7 +156,7 @@ func TestUDPPortTaken(t *testing.T) {
 var errNoIO = errors.New("no way to read")
 
 // A port that is not free for all listeners is given up for another one.
-func TestAnotherPortIsTriedIfTheSystemChoseIt(t *testing.T) {
+func TestNetTransportRetriesEphemeralPort(t *testing.T) {
 	for failures, works := range map[int]bool{1: true, maxBindAttempts - 1: true, maxBindAttempts: false} {
 		ports := make(map[string]bool)
 		calls := 0
@@ -177,13 +177,13 @@ func TestAnotherPortIsTriedIfTheSystemChoseIt(t *testing.T) {
 		}
 		require.NoError(t, err)
 		require.Equal(t, failures+1, calls)
-		require.Contains(t, ports, transport.on("127.0.0.1").String())
+		require.Contains(t, ports, transport.addrPortAt("127.0.0.1").String())
 		require.NoError(t, transport.Shutdown())
 	}
 }
 
-func TestAGivenPortIsTriedOnce(t *testing.T) {
-	free := openTest(t, newDatagramIO, "127.0.0.1")
+func TestNetTransportTriesFixedPortOnce(t *testing.T) {
+	free := openTestNetTransport(t, newDatagramIO, "127.0.0.1")
 	port := free.GetAutoBindPort()
 	require.NoError(t, free.Shutdown())
 	calls := 0
@@ -196,56 +196,56 @@ func TestAGivenPortIsTriedOnce(t *testing.T) {
 	require.Equal(t, 1, calls)
 }
 
-func TestAddressOfAnotherMachineIsNotRetried(t *testing.T) {
+func TestNetTransportRejectsNonLocalBindAddress(t *testing.T) {
 	_, err := NewNetTransport(&NetTransportConfig{BindAddrs: []string{"203.0.113.1"}})
 	require.ErrorContains(t, err, `failed to start TCP listener on "203.0.113.1" port 0: `)
 }
 
-func TestPortsThatCannotBeAreRefused(t *testing.T) {
+func TestNetTransportRejectsOutOfRangePorts(t *testing.T) {
 	for _, port := range []int{-1, 65536, 65536 + 7946} {
 		_, err := NewNetTransport(&NetTransportConfig{BindAddrs: []string{"127.0.0.1"}, BindPort: port, Logger: log.New(io.Discard, "", 0)})
 		require.ErrorContains(t, err, `failed to start TCP listener on "127.0.0.1"`)
 	}
 }
 
-func TestBufferIsHalvedUntilAccepted(t *testing.T) {
-	var asked []int
+func TestNetTransportHalvesBufferUntilAccepted(t *testing.T) {
+	var requested []int
 	require.NoError(t, setLargestBuffer(func(n int) error {
-		asked = append(asked, n)
+		requested = append(requested, n)
 		if n > 300<<10 {
 			return errNoIO
 		}
 		return nil
 	}))
-	require.Equal(t, []int{2 << 20, 1 << 20, 512 << 10, 256 << 10}, asked)
+	require.Equal(t, []int{2 << 20, 1 << 20, 512 << 10, 256 << 10}, requested)
 
-	asked = nil
+	requested = nil
 	err := setLargestBuffer(func(n int) error {
-		asked = append(asked, n)
+		requested = append(requested, n)
 		return errNoIO
 	})
 	require.ErrorIs(t, err, errNoIO)
-	require.Equal(t, 1, asked[len(asked)-1])
+	require.Equal(t, 1, requested[len(requested)-1])
 }
 
-func TestNoBufferIsAnError(t *testing.T) {
+func TestNetTransportReportsBufferSizingFailure(t *testing.T) {
 	conn, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	require.NoError(t, err)
 	require.NoError(t, conn.Close())
 	require.ErrorIs(t, enlargeBuffers(conn), net.ErrClosed)
 }
 
-func TestPacketHasExactlyItsBytes(t *testing.T) {
-	eachIO(t, func(t *testing.T, newIO newDatagramIOFunc) {
-		a, b := openTest(t, newIO, "127.0.0.1"), openTest(t, newIO, "127.0.0.1")
+func TestNetTransportDeliversRightSizedPackets(t *testing.T) {
+	forEachDatagramIO(t, func(t *testing.T, newIO newDatagramIOFunc) {
+		a, b := openTestNetTransport(t, newIO, "127.0.0.1"), openTestNetTransport(t, newIO, "127.0.0.1")
 		for _, size := range []int{1, 22, 1400, 65507} {
 			before := time.Now()
-			sent, err := a.WriteTo(bytes.Repeat([]byte{7}, size), b.on("127.0.0.1").String())
+			sent, err := a.WriteTo(bytes.Repeat([]byte{7}, size), b.addrPortAt("127.0.0.1").String())
 			require.NoError(t, err)
 			p := receive(t, b.PacketCh())
 			require.Equal(t, bytes.Repeat([]byte{7}, size), p.Buf)
 			require.Less(t, cap(p.Buf), size+size/4+64, "no buffer of the largest size for each packet")
-			require.Equal(t, a.on("127.0.0.1").String(), p.From.String())
+			require.Equal(t, a.addrPortAt("127.0.0.1").String(), p.From.String())
 			require.WithinRange(t, sent, before, time.Now())
 			require.WithinRange(t, p.Timestamp, before, time.Now())
 		}
@@ -270,27 +270,27 @@ func (b *lockedBuffer) String() string {
 	return b.buf.String()
 }
 
-func TestEmptyDatagramIsLoggedAndDropped(t *testing.T) {
-	eachIO(t, func(t *testing.T, newIO newDatagramIOFunc) {
+func TestNetTransportLogsAndDropsEmptyDatagram(t *testing.T) {
+	forEachDatagramIO(t, func(t *testing.T, newIO newDatagramIOFunc) {
 		var lines lockedBuffer
-		a := openTest(t, newIO, "127.0.0.1")
+		a := openTestNetTransport(t, newIO, "127.0.0.1")
 		b, err := openNetTransport(&NetTransportConfig{BindAddrs: []string{"127.0.0.1"}}, testLogger(&lines), newIO)
 		require.NoError(t, err)
 		defer b.Shutdown()
-		to := b.on("127.0.0.1")
+		to := b.addrPortAt("127.0.0.1")
 		require.NoError(t, sendError(a.sendPacket(nil, to, "")))
 		requireSent(t, a, outDatagram{to: to}, outDatagram{buf: []byte{}, to: to}, outDatagram{buf: []byte("next"), to: to})
 		require.Equal(t, "next", string(receive(t, b.PacketCh()).Buf))
-		line := "[ERR] memberlist: UDP packet too short (0 bytes) from=" + a.on("127.0.0.1").String() + "\n"
+		line := "[ERR] memberlist: UDP packet too short (0 bytes) from=" + a.addrPortAt("127.0.0.1").String() + "\n"
 		require.Equal(t, line+line+line, lines.String())
 	})
 }
 
 // scriptedIO plays errors, then blocks until it is closed.
 type scriptedIO struct {
-	errs   []error
-	played chan struct{}
-	conn   *net.UDPConn
+	errs      []error
+	exhausted chan struct{}
+	conn      *net.UDPConn
 }
 
 func (s *scriptedIO) receive(func([]datagram)) error {
@@ -299,7 +299,7 @@ func (s *scriptedIO) receive(func([]datagram)) error {
 		s.errs = s.errs[1:]
 		return err
 	}
-	s.played <- struct{}{}
+	s.exhausted <- struct{}{}
 	_, _, err := s.conn.ReadFromUDPAddrPort(make([]byte, 1))
 	return err
 }
@@ -308,22 +308,22 @@ func (s *scriptedIO) send([]outDatagram) {}
 
 func (s *scriptedIO) sendTo([]byte, netip.AddrPort) error { return nil }
 
-func TestReadErrorsAreLoggedAndReadingGoesOn(t *testing.T) {
+func TestNetTransportLogsReadErrorsAndContinues(t *testing.T) {
 	var lines lockedBuffer
-	script := &scriptedIO{errs: []error{errNoIO, nil, errNoIO}, played: make(chan struct{}, 1)}
+	script := &scriptedIO{errs: []error{errNoIO, nil, errNoIO}, exhausted: make(chan struct{}, 1)}
 	config := &NetTransportConfig{BindAddrs: []string{"127.0.0.1"}}
 	transport, err := openNetTransport(config, testLogger(&lines), func(conn *net.UDPConn) (datagramIO, error) {
 		script.conn = conn
 		return script, nil
 	})
 	require.NoError(t, err)
-	receive(t, script.played)
+	receive(t, script.exhausted)
 	require.NoError(t, transport.Shutdown())
 	line := "[ERR] memberlist: Error reading UDP packet: no way to read\n"
 	require.Equal(t, line+line, lines.String(), "closing is no error to log")
 }
 
-func TestShutdownInterruptsThePauseAfterAnError(t *testing.T) {
+func TestNetTransportShutdownInterruptsReadBackoff(t *testing.T) {
 	errs := make([]error, 1000) // after which it would have paused for 10 s in all
 	for i := range errs {
 		errs[i] = errNoIO
@@ -343,7 +343,7 @@ func TestShutdownInterruptsThePauseAfterAnError(t *testing.T) {
 
 // A listener that was closed behind the transport's back fails to accept from
 // then on.
-func TestAcceptErrorsAreLoggedAndRetried(t *testing.T) {
+func TestNetTransportLogsAcceptErrorsAndRetries(t *testing.T) {
 	var lines lockedBuffer
 	transport, err := openNetTransport(&NetTransportConfig{BindAddrs: []string{"127.0.0.1"}}, testLogger(&lines), newDatagramIO)
 	require.NoError(t, err)
@@ -356,27 +356,27 @@ func TestAcceptErrorsAreLoggedAndRetried(t *testing.T) {
 	require.ErrorIs(t, transport.Shutdown(), net.ErrClosed, "again")
 }
 
-func TestChannelsAreUnbuffered(t *testing.T) {
-	transport := openTest(t, newDatagramIO, "127.0.0.1")
+func TestNetTransportChannelsAreUnbuffered(t *testing.T) {
+	transport := openTestNetTransport(t, newDatagramIO, "127.0.0.1")
 	require.Zero(t, cap(transport.PacketCh()))
 	require.Zero(t, cap(transport.StreamCh()))
 }
 
-func TestPacketsLeaveFromTheFirstSocketThatCanReach(t *testing.T) {
-	needIPv6(t)
-	eachIO(t, func(t *testing.T, newIO newDatagramIOFunc) {
-		a := openTest(t, newIO, "127.0.0.1", "::1")
-		b := openTest(t, newIO, "::1", "127.0.0.1")
+func TestNetTransportPicksSocketByAddressFamily(t *testing.T) {
+	skipWithoutIPv6(t)
+	forEachDatagramIO(t, func(t *testing.T, newIO newDatagramIOFunc) {
+		a := openTestNetTransport(t, newIO, "127.0.0.1", "::1")
+		b := openTestNetTransport(t, newIO, "::1", "127.0.0.1")
 		for _, ip := range []string{"127.0.0.1", "::ffff:127.0.0.1", "::1"} {
 			from := netip.MustParseAddr(ip).Unmap().String()
-			_, err := a.WriteToAddress([]byte(ip), Address{Addr: b.on(ip).String(), Name: "ignored"})
+			_, err := a.WriteToAddress([]byte(ip), Address{Addr: b.addrPortAt(ip).String(), Name: "ignored"})
 			require.NoError(t, err)
 			p := receive(t, b.PacketCh())
 			require.Equal(t, ip, string(p.Buf))
-			require.Equal(t, a.on(from).String(), p.From.String())
+			require.Equal(t, a.addrPortAt(from).String(), p.From.String())
 		}
 		// A batch is split by socket, and keeps its order.
-		four, six := b.on("127.0.0.1"), b.on("::1")
+		four, six := b.addrPortAt("127.0.0.1"), b.addrPortAt("::1")
 		batch := []outDatagram{{buf: []byte("1"), to: four}, {buf: []byte("2"), to: four}, {buf: []byte("3"), to: six}, {buf: []byte("4"), to: four}}
 		requireSent(t, a, batch...)
 		got := make(map[string]string)
@@ -385,58 +385,58 @@ func TestPacketsLeaveFromTheFirstSocketThatCanReach(t *testing.T) {
 			got[string(p.Buf)] = p.From.String()
 		}
 		require.Equal(t, map[string]string{
-			"1": a.on("127.0.0.1").String(), "2": a.on("127.0.0.1").String(),
-			"3": a.on("::1").String(), "4": a.on("127.0.0.1").String(),
+			"1": a.addrPortAt("127.0.0.1").String(), "2": a.addrPortAt("127.0.0.1").String(),
+			"3": a.addrPortAt("::1").String(), "4": a.addrPortAt("127.0.0.1").String(),
 		}, got)
 	})
 }
 
 // A socket for all interfaces is an IPv6 socket where there is IPv6. It must send
 // to IPv4 addresses in either form, and report senders as IPv4.
-func TestSocketForAllInterfacesSpeaksBothProtocols(t *testing.T) {
-	eachIO(t, func(t *testing.T, newIO newDatagramIOFunc) {
+func TestNetTransportWildcardSocketIsDualStack(t *testing.T) {
+	forEachDatagramIO(t, func(t *testing.T, newIO newDatagramIOFunc) {
 		for _, bind := range []string{"0.0.0.0", "::", ""} {
-			a := openTest(t, newIO, bind)
-			b := openTest(t, newIO, "127.0.0.1")
+			a := openTestNetTransport(t, newIO, bind)
+			b := openTestNetTransport(t, newIO, "127.0.0.1")
 			for _, ip := range []string{"127.0.0.1", "::ffff:127.0.0.1"} {
-				to := b.on(ip)
+				to := b.addrPortAt(ip)
 				_, err := a.WriteTo([]byte("text"), to.String())
 				require.NoError(t, err, bind)
 				require.NoError(t, sendError(a.sendPacket([]byte("direct"), to, "")), bind)
 				requireSent(t, a, outDatagram{buf: []byte("batch"), to: to}, outDatagram{buf: []byte("batch"), to: to})
 				for range 4 {
-					require.Equal(t, a.on("127.0.0.1").String(), receive(t, b.PacketCh()).From.String())
+					require.Equal(t, a.addrPortAt("127.0.0.1").String(), receive(t, b.PacketCh()).From.String())
 				}
 			}
-			require.NoError(t, sendError(b.sendPacket([]byte("back"), a.on("127.0.0.1"), "")))
-			require.Equal(t, b.on("127.0.0.1").String(), receive(t, a.PacketCh()).From.String())
+			require.NoError(t, sendError(b.sendPacket([]byte("back"), a.addrPortAt("127.0.0.1"), "")))
+			require.Equal(t, b.addrPortAt("127.0.0.1").String(), receive(t, a.PacketCh()).From.String())
 		}
 	})
 }
 
-func TestWriteToUnusableAddress(t *testing.T) {
-	eachIO(t, func(t *testing.T, newIO newDatagramIOFunc) {
-		a := openTest(t, newIO, "127.0.0.1")
+func TestNetTransportWriteToRejectsBadAddress(t *testing.T) {
+	forEachDatagramIO(t, func(t *testing.T, newIO newDatagramIOFunc) {
+		a := openTestNetTransport(t, newIO, "127.0.0.1")
 		for _, addr := range []string{"", "127.0.0.1", "127.0.0.1:99999", "[::1]:7946"} {
 			_, err := a.WriteTo([]byte("x"), addr)
 			require.Error(t, err, addr)
 		}
-		_, err := a.WriteTo(make([]byte, 65508), a.on("127.0.0.1").String())
+		_, err := a.WriteTo(make([]byte, 65508), a.addrPortAt("127.0.0.1").String())
 		require.Error(t, err, "longer than a datagram can be")
 		require.Error(t, sendError(a.sendPacket([]byte("x"), netip.AddrPort{}, "")))
 	})
 }
 
 // As in a connection that is dialled, no host is this machine.
-func TestWriteToNoHostIsThisMachine(t *testing.T) {
-	a := openTest(t, newDatagramIO, "127.0.0.1")
+func TestNetTransportWriteToEmptyHostIsLocal(t *testing.T) {
+	a := openTestNetTransport(t, newDatagramIO, "127.0.0.1")
 	_, err := a.WriteTo([]byte("hello"), ":"+strconv.Itoa(a.GetAutoBindPort()))
 	require.NoError(t, err)
 	require.Equal(t, "hello", string(receive(t, a.PacketCh()).Buf))
 }
 
-func TestWriteToHostName(t *testing.T) {
-	a := openTest(t, newDatagramIO, "127.0.0.1")
+func TestNetTransportWriteToResolvesHostName(t *testing.T) {
+	a := openTestNetTransport(t, newDatagramIO, "127.0.0.1")
 	if _, err := net.ResolveUDPAddr("udp4", "localhost:1"); err != nil {
 		t.Skip("localhost does not resolve: ", err)
 	}
@@ -445,11 +445,11 @@ func TestWriteToHostName(t *testing.T) {
 	require.Equal(t, "by name", string(receive(t, a.PacketCh()).Buf))
 }
 
-func TestWriteToDoesNotAllocate(t *testing.T) {
-	a := openTest(t, newDatagramIO, "127.0.0.1")
+func TestNetTransportWriteToDoesNotAllocate(t *testing.T) {
+	a := openTestNetTransport(t, newDatagramIO, "127.0.0.1")
 	takePackets(&a.baseTransport, func() func([]datagram) { return func([]datagram) {} })
 	buf := make([]byte, 512)
-	to := a.on("127.0.0.1")
+	to := a.addrPortAt("127.0.0.1")
 	text := to.String()
 	require.Zero(t, fewestAllocs(func() { _, _ = a.WriteTo(buf, text) }))
 	require.Zero(t, fewestAllocs(func() { _, _ = a.sendPacket(buf, to, "") }))
@@ -478,10 +478,10 @@ func requireSent(t *testing.T, from *NetTransport, batch ...outDatagram) {
 }
 
 // A bad address in a batch is told, and holds up none of the others.
-func TestSendDirectBatchTriesAll(t *testing.T) {
-	eachIO(t, func(t *testing.T, newIO newDatagramIOFunc) {
-		a := openTest(t, newIO, "127.0.0.1")
-		good, wrong := a.on("127.0.0.1"), a.on("::1")
+func TestNetTransportSendBatchContinuesPastErrors(t *testing.T) {
+	forEachDatagramIO(t, func(t *testing.T, newIO newDatagramIOFunc) {
+		a := openTestNetTransport(t, newIO, "127.0.0.1")
+		good, wrong := a.addrPortAt("127.0.0.1"), a.addrPortAt("::1")
 		var batch []outDatagram
 		for i := range 100 { // several system calls
 			d := outDatagram{buf: []byte{byte(i)}, to: good}
@@ -508,10 +508,10 @@ func TestSendDirectBatchTriesAll(t *testing.T) {
 	})
 }
 
-func TestSendDirectBatchAfterShutdown(t *testing.T) {
-	eachIO(t, func(t *testing.T, newIO newDatagramIOFunc) {
-		a := openTest(t, newIO, "127.0.0.1")
-		to := a.on("127.0.0.1")
+func TestNetTransportSendBatchFailsAfterShutdown(t *testing.T) {
+	forEachDatagramIO(t, func(t *testing.T, newIO newDatagramIOFunc) {
+		a := openTestNetTransport(t, newIO, "127.0.0.1")
+		to := a.addrPortAt("127.0.0.1")
 		require.NoError(t, a.Shutdown())
 		batch := []outDatagram{{buf: []byte{1}, to: to}, {buf: []byte{2}, to: to}}
 		a.sendBatch(batch)
@@ -521,10 +521,10 @@ func TestSendDirectBatchAfterShutdown(t *testing.T) {
 	})
 }
 
-func TestShutdown(t *testing.T) {
-	eachIO(t, func(t *testing.T, newIO newDatagramIOFunc) {
-		transport := openTest(t, newIO, "127.0.0.1")
-		to := transport.on("127.0.0.1").String()
+func TestNetTransportShutdownReleasesEverything(t *testing.T) {
+	forEachDatagramIO(t, func(t *testing.T, newIO newDatagramIOFunc) {
+		transport := openTestNetTransport(t, newIO, "127.0.0.1")
+		to := transport.addrPortAt("127.0.0.1").String()
 		// A packet and a stream that nobody takes hold up the readers.
 		_, err := transport.WriteTo([]byte("x"), to)
 		require.NoError(t, err)
@@ -536,7 +536,7 @@ func TestShutdown(t *testing.T) {
 		for range 4 {
 			group.Go(func() { require.NoError(t, transport.Shutdown()) })
 		}
-		returns(t, group.Wait)
+		requireReturns(t, group.Wait)
 
 		_, err = transport.WriteTo([]byte("x"), to)
 		require.ErrorIs(t, err, net.ErrClosed)
@@ -555,10 +555,10 @@ func TestShutdown(t *testing.T) {
 
 // The library asks for packets while a reader may wait already for somebody to
 // take one from the channel: nothing is lost, and the order stays.
-func TestReceiveDirectTakesOverFromTheChannel(t *testing.T) {
-	eachIO(t, func(t *testing.T, newIO newDatagramIOFunc) {
-		transport := openTest(t, newIO, "127.0.0.1")
-		to := transport.on("127.0.0.1")
+func TestNetTransportAttachTakesOverPacketChannel(t *testing.T) {
+	forEachDatagramIO(t, func(t *testing.T, newIO newDatagramIOFunc) {
+		transport := openTestNetTransport(t, newIO, "127.0.0.1")
+		to := transport.addrPortAt("127.0.0.1")
 		for i := range 40 {
 			require.NoError(t, sendError(transport.sendPacket([]byte{byte(i)}, to, "")))
 		}
@@ -590,10 +590,10 @@ func TestReceiveDirectTakesOverFromTheChannel(t *testing.T) {
 	})
 }
 
-func TestAcceptDirectTakesOverFromTheChannel(t *testing.T) {
-	transport := openTest(t, newDatagramIO, "127.0.0.1")
+func TestNetTransportAttachTakesOverStreamChannel(t *testing.T) {
+	transport := openTestNetTransport(t, newDatagramIO, "127.0.0.1")
 	dial := func() net.Conn {
-		conn, err := transport.DialTimeout(transport.on("127.0.0.1").String(), waitLimit)
+		conn, err := transport.DialTimeout(transport.addrPortAt("127.0.0.1").String(), waitLimit)
 		require.NoError(t, err)
 		t.Cleanup(func() { conn.Close() })
 		return conn
@@ -626,10 +626,10 @@ func (c *brokenConn) Read([]byte) (int, error) { return 0, errNoIO }
 
 func (c *brokenConn) Close() error { c.closed = true; return nil }
 
-func TestIngestPacketRefuses(t *testing.T) {
-	net_ := openTest(t, newDatagramIO, "127.0.0.1")
+func TestTransportIngestRejectsBadOrLateInput(t *testing.T) {
+	netTransport := openTestNetTransport(t, newDatagramIO, "127.0.0.1")
 	mock := new(MockNetwork).NewTransport("one")
-	for _, transport := range []IngestionAwareTransport{net_, mock} {
+	for _, transport := range []IngestionAwareTransport{netTransport, mock} {
 		for _, shouldClose := range []bool{true, false} {
 			broken := new(brokenConn)
 			require.ErrorIs(t, transport.IngestPacket(broken, nil, time.Now(), shouldClose), errNoIO)
@@ -638,9 +638,9 @@ func TestIngestPacketRefuses(t *testing.T) {
 		require.ErrorIs(t, ingestBytes(transport, nil), ErrMalformed)
 		require.ErrorIs(t, ingestBytes(transport, make([]byte, maxIngestedPacketLen+1)), ErrTooLarge)
 	}
-	require.NoError(t, net_.Shutdown())
+	require.NoError(t, netTransport.Shutdown())
 	require.NoError(t, mock.Shutdown())
-	for _, transport := range []IngestionAwareTransport{net_, mock} {
+	for _, transport := range []IngestionAwareTransport{netTransport, mock} {
 		require.ErrorIs(t, ingestBytes(transport, []byte("late")), net.ErrClosed)
 		local, remote := net.Pipe()
 		require.ErrorIs(t, transport.IngestStream(remote), net.ErrClosed)
@@ -656,12 +656,12 @@ func ingestBytes(to IngestionAwareTransport, payload []byte) error {
 }
 
 // What waits to be taken is released by Shutdown.
-func TestIngestionEndsWithShutdown(t *testing.T) {
+func TestTransportIngestUnblocksOnShutdown(t *testing.T) {
 	transports := map[string]interface {
 		Transport
 		IngestionAwareTransport
 	}{
-		"net":  openTest(t, newDatagramIO, "127.0.0.1"),
+		"net":  openTestNetTransport(t, newDatagramIO, "127.0.0.1"),
 		"mock": new(MockNetwork).NewTransport("one"),
 	}
 	for name, transport := range transports {
@@ -681,8 +681,8 @@ func TestIngestionEndsWithShutdown(t *testing.T) {
 	}
 }
 
-func TestFinalAdvertiseAddr(t *testing.T) {
-	one := openTest(t, newDatagramIO, "127.0.0.1")
+func TestNetTransportFinalAdvertiseAddr(t *testing.T) {
+	one := openTestNetTransport(t, newDatagramIO, "127.0.0.1")
 	bound := one.GetAutoBindPort()
 	for _, test := range []struct {
 		ip   string
@@ -716,8 +716,8 @@ func TestFinalAdvertiseAddr(t *testing.T) {
 	require.Equal(t, bound, port, "without an address the given port is ignored")
 }
 
-func TestFinalAdvertiseAddrOfAllInterfaces(t *testing.T) {
-	all := openTest(t, newDatagramIO, "0.0.0.0")
+func TestNetTransportFinalAdvertiseAddrForWildcard(t *testing.T) {
+	all := openTestNetTransport(t, newDatagramIO, "0.0.0.0")
 	want, noneErr := findAdvertiseAddr()
 	ip, port, err := all.FinalAdvertiseAddr("", 9999)
 	require.Equal(t, noneErr, err)
@@ -727,7 +727,7 @@ func TestFinalAdvertiseAddrOfAllInterfaces(t *testing.T) {
 	}
 
 	for _, bind := range []string{"", "::", "[::]"} {
-		ip, _, err := openTest(t, newDatagramIO, bind).FinalAdvertiseAddr("", 0)
+		ip, _, err := openTestNetTransport(t, newDatagramIO, bind).FinalAdvertiseAddr("", 0)
 		require.Equal(t, noneErr, err)
 		require.Equal(t, want, ip, "%q is told to nobody", bind)
 	}
@@ -735,18 +735,18 @@ func TestFinalAdvertiseAddrOfAllInterfaces(t *testing.T) {
 
 // A loopback address in brackets is that address, and neither all interfaces nor
 // advertised as such.
-func TestBindAddressInBracketsIsTaken(t *testing.T) {
+func TestNetTransportAcceptsBracketedBindAddress(t *testing.T) {
 	if _, err := net.Listen("tcp6", "[::1]:0"); err != nil {
 		t.Skip("no IPv6: ", err)
 	}
-	transport := openTest(t, newDatagramIO, "[::1]")
+	transport := openTestNetTransport(t, newDatagramIO, "[::1]")
 	ip, _, err := transport.FinalAdvertiseAddr("", 0)
 	require.NoError(t, err)
 	require.Equal(t, net.IPv6loopback, ip)
 }
 
-func TestAdvertiseAddressOfAClosedTransportIsAnError(t *testing.T) {
-	transport := openTest(t, newDatagramIO, "127.0.0.1")
+func TestNetTransportFinalAdvertiseAddrAfterShutdown(t *testing.T) {
+	transport := openTestNetTransport(t, newDatagramIO, "127.0.0.1")
 	require.NoError(t, transport.Shutdown())
 	for _, ip := range []string{"", "10.1.2.3"} {
 		_, _, err := transport.FinalAdvertiseAddr(ip, 1)
@@ -755,7 +755,7 @@ func TestAdvertiseAddressOfAClosedTransportIsAnError(t *testing.T) {
 }
 
 // The counters carry the labels of the transport.
-func TestUDPReceived(t *testing.T) {
+func TestNetTransportCountsReceivedBytes(t *testing.T) {
 	sink := metrics.NewInmemSink(time.Hour, time.Hour)
 	config := metrics.DefaultConfig("")
 	config.EnableHostname, config.EnableRuntimeMetrics = false, false
@@ -772,7 +772,7 @@ func TestUDPReceived(t *testing.T) {
 	require.NoError(t, err)
 	defer transport.Shutdown()
 	for _, size := range []int{100, 250} {
-		_, err := transport.WriteTo(make([]byte, size), transport.on("127.0.0.1").String())
+		_, err := transport.WriteTo(make([]byte, size), transport.addrPortAt("127.0.0.1").String())
 		require.NoError(t, err)
 		receive(t, transport.PacketCh())
 	}
@@ -781,14 +781,14 @@ func TestUDPReceived(t *testing.T) {
 	require.EqualValues(t, 350, counter.Sum)
 }
 
-func TestNetTransportWithoutLogger(t *testing.T) {
+func TestNetTransportDefaultsToStandardLogger(t *testing.T) {
 	transport, err := NewNetTransport(&NetTransportConfig{BindAddrs: []string{"127.0.0.1"}})
 	require.NoError(t, err)
 	require.Same(t, log.Default(), transport.log.Load().classic)
 	require.NoError(t, transport.Shutdown())
 }
 
-func TestNetTransportKeepsNoReferenceToItsConfig(t *testing.T) {
+func TestNetTransportDoesNotRetainConfig(t *testing.T) {
 	config := &NetTransportConfig{BindAddrs: []string{"127.0.0.1"}}
 	transport, err := NewNetTransport(config)
 	require.NoError(t, err)
@@ -807,9 +807,9 @@ func TestAddrPortFrom(t *testing.T) {
 	require.Zero(t, addrPortFrom(nil))
 }
 
-func TestDialTimeoutIsATimeout(t *testing.T) {
-	transport := openTest(t, newDatagramIO, "127.0.0.1")
-	_, err := transport.DialAddressTimeout(Address{Addr: transport.on("127.0.0.1").String()}, time.Nanosecond)
+func TestNetTransportDialReturnsTimeoutError(t *testing.T) {
+	transport := openTestNetTransport(t, newDatagramIO, "127.0.0.1")
+	_, err := transport.DialAddressTimeout(Address{Addr: transport.addrPortAt("127.0.0.1").String()}, time.Nanosecond)
 	var timeout net.Error
 	require.ErrorAs(t, err, &timeout)
 	require.True(t, timeout.Timeout())
@@ -850,7 +850,7 @@ func (recordingConn) Read([]byte) (int, error) { return 0, io.EOF }
 func (recordingConn) Close() error { return nil }
 
 // The first bytes tell whether a connection is from a node: with TLS by the protocols that it offers.
-func TestNodesAreToldFromOthers(t *testing.T) {
+func TestListenerSniffsNodesByALPN(t *testing.T) {
 	node := []string{tlsProtocol + helloV2Suffix, tlsProtocol}
 	copied := baseTLSConfig(&tls.Config{NextProtos: []string{"h2", "http/1.1", "acme-tls/1"}}).NextProtos // from a web server
 	for what, test := range map[string]struct {
@@ -872,35 +872,35 @@ func TestNodesAreToldFromOthers(t *testing.T) {
 		"no TLS":                      {appendUserMessage([]byte{byte(labelMsg), 1, 'x'}, nil), node, true}, // so that the log says it
 		"garbage":                     {append([]byte{22, 3, 1, 0, 9, 7}, "12345678"...), node, false},
 	} {
-		got, sure := sniffPrefix(test.first, test.protocols)
-		require.True(t, sure, what)
+		got, decided := sniffPrefix(test.first, test.protocols)
+		require.True(t, decided, what)
 		require.Equal(t, test.node, got, what)
 	}
 }
 
 // A node begins a stream with few messages (W5). All else is for the program.
-func TestOtherProtocolsAreForTheProgram(t *testing.T) {
-	const box = "\x01twelve bytes"
-	openings := map[string][]byte{
+func TestListenerSniffsOtherProtocols(t *testing.T) {
+	const ciphertext = "\x01twelve bytes"
+	prefixes := map[string][]byte{
 		"ping":             (&ping{Node: borrow("b")}).appendTo(nil),
 		"push/pull":        (&pushPullHeader{Past: []byte{1}}).appendTo(nil),
 		"user message":     appendUserMessage(nil, []byte("x")),
 		"delta":            (&deltaHeader{Seed: make([]byte, 8), Sums: make([]byte, 8), Sync: true, UserStateLen: 1}).appendTo(nil),
-		"encrypted":        []byte("\x0a\x00\x00\x01\x00" + box),
-		"too long a frame": []byte("\x0a\x03\x00\x00\x00" + box),
+		"encrypted":        []byte("\x0a\x00\x00\x01\x00" + ciphertext),
+		"too long a frame": []byte("\x0a\x03\x00\x00\x00" + ciphertext),
 		"label of a zero":  appendUserMessage([]byte{byte(labelMsg), 1, 0}, nil),
 	}
 	for _, v := range allVectors(t, "out") {
 		if v.Kind == "stream" {
-			openings[v.Name] = v.Hex
+			prefixes[v.Name] = v.Hex
 		}
 	}
-	for what, first := range openings {
-		got, sure := false, false
-		for n := 0; !sure && n <= len(first); n++ { // byte by byte
-			got, sure = sniffPrefix(first[:n], nil)
+	for what, first := range prefixes {
+		got, decided := false, false
+		for n := 0; !decided && n <= len(first); n++ { // byte by byte
+			got, decided = sniffPrefix(first[:n], nil)
 		}
-		require.True(t, got && sure, what)
+		require.True(t, got && decided, what)
 	}
 	for what, first := range map[string]string{
 		"PROXY protocol 2":            "\r\n\r\n\x00\r\nQUIT\n\x21\x11\x00\x0c",
@@ -923,28 +923,28 @@ func TestOtherProtocolsAreForTheProgram(t *testing.T) {
 		"an answer, not an opening":   "\x02\x82\xa7Payload",
 		"news, which opens no stream": "\x04\x86",
 	} {
-		got, sure := sniffPrefix([]byte(first), nil)
-		require.True(t, !got && sure, what)
+		got, decided := sniffPrefix([]byte(first), nil)
+		require.True(t, !got && decided, what)
 	}
 }
 
 // The verdict about the first bytes does not depend on how they arrive, and more bytes do not change it.
-func FuzzFirstBytes(f *testing.F) {
+func FuzzListenerSniffPrefix(f *testing.F) {
 	protocols := []string{tlsProtocol}
 	f.Add(clientHello(tlsProtocol), uint16(100))
 	f.Add(clientHello("h2"), uint16(5))
 	f.Add([]byte("GET /"), uint16(1))
 	f.Add([]byte{22, 3, 1, 0xff, 0xff, 1}, uint16(6))
 	f.Fuzz(func(t *testing.T, first []byte, n uint16) {
-		before, sure := sniffPrefix(first[:min(int(n), len(first))], protocols)
-		if after, stillSure := sniffPrefix(first, protocols); sure && (!stillSure || after != before) {
+		before, decided := sniffPrefix(first[:min(int(n), len(first))], protocols)
+		if after, stillDecided := sniffPrefix(first, protocols); decided && (!stillDecided || after != before) {
 			t.Fatalf("%x is %v, and %v after %d bytes", first, after, before, n)
 		}
 	})
 }
 
 // serve serves a page on the port of a transport. It says which protocol was used, and with how many certificates.
-func servePage(t *testing.T, l net.Listener, config *tls.Config) *http.Server {
+func serveTestPage(t *testing.T, l net.Listener, config *tls.Config) *http.Server {
 	t.Helper()
 	server := &http.Server{ErrorLog: quietLogger(), TLSConfig: config, Protocols: new(http.Protocols), Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		certificates := 0
@@ -967,8 +967,8 @@ func servePage(t *testing.T, l net.Listener, config *tls.Config) *http.Server {
 	return server
 }
 
-// getPage gets that page with one version of HTTP.
-func getPage(url string, config *tls.Config, version int) (string, error) {
+// getTestPage gets that page with one version of HTTP.
+func getTestPage(url string, config *tls.Config, version int) (string, error) {
 	p := new(http.Protocols)
 	p.SetHTTP1(version == 1)
 	p.SetHTTP2(version == 2)
@@ -986,26 +986,26 @@ func getPage(url string, config *tls.Config, version int) (string, error) {
 }
 
 // A page and the nodes use one port, and neither gets what is for the other.
-func TestTLSPortIsSharedWithTheProgram(t *testing.T) {
+func TestListenerSharesTLSPort(t *testing.T) {
 	ca, web := newTestCA(t), newTestCA(t)
 	a, b := ca.tlsTransport(), ca.tlsTransport()
-	servePage(t, a.Listener(), web.config(loopbackName))
-	visitor := &tls.Config{RootCAs: web.pool()}
+	serveTestPage(t, a.Listener(), web.config(loopbackHost))
+	browser := &tls.Config{RootCAs: web.pool()}
 	for version, want := range map[int]string{1: "HTTP/1.1 0", 2: "HTTP/2.0 0"} {
-		text, err := getPage("https://"+a.addr(), visitor, version)
+		text, err := getTestPage("https://"+a.addr(), browser, version)
 		require.NoError(t, err)
 		require.Equal(t, want, text)
 	}
-	got := collect(a)
+	got := collectTLSPackets(a)
 	_, err := b.WriteTo([]byte("packet"), a.addr())
 	require.NoError(t, err)
-	require.Eventually(t, func() bool { return strings.Join(got.texts(), "") == "packet" }, waitLimit, time.Millisecond)
+	require.Eventually(t, func() bool { return strings.Join(got.takeTexts(), "") == "packet" }, waitLimit, time.Millisecond)
 
 	for what, config := range map[string]*tls.Config{
 		"no certificate":              {RootCAs: ca.pool(), NextProtos: []string{tlsProtocol}},
 		"HTTP as well":                {RootCAs: ca.pool(), NextProtos: []string{"h2", tlsProtocol + helloV2Suffix}},
-		"certificate of another kind": {RootCAs: ca.pool(), NextProtos: []string{tlsProtocol}, Certificates: web.config(loopbackName).Certificates},
-		"certificate of the page":     {RootCAs: web.pool(), NextProtos: []string{"h2"}, Certificates: web.config(loopbackName).Certificates},
+		"certificate of another kind": {RootCAs: ca.pool(), NextProtos: []string{tlsProtocol}, Certificates: web.config(loopbackHost).Certificates},
+		"certificate of the page":     {RootCAs: web.pool(), NextProtos: []string{"h2"}, Certificates: web.config(loopbackHost).Certificates},
 	} {
 		conn, err := tls.Dial("tcp", a.addr(), config)
 		if err == nil { // in TLS 1.3 the client learns it later
@@ -1016,14 +1016,14 @@ func TestTLSPortIsSharedWithTheProgram(t *testing.T) {
 		}
 		require.Error(t, err, what)
 	}
-	require.Empty(t, got.texts())
+	require.Empty(t, got.takeTexts())
 	require.Equal(t, uint64(1), a.Stats().PacketsReceived)
 }
 
 // The page of a program does not need the certificates of its node.
-func TestTLSProgramIsServedWithoutACertificateOfTheNode(t *testing.T) {
+func TestListenerWorksWithoutNodeCertificate(t *testing.T) {
 	ca := newTestCA(t)
-	good := ca.config(loopbackName)
+	good := ca.config(loopbackHost)
 	var broken atomic.Bool
 	a := ca.tlsTransport(func(c *TLSTransportConfig) {
 		c.TLS, c.GetTLS = nil, func() (*tls.Config, error) {
@@ -1033,19 +1033,19 @@ func TestTLSProgramIsServedWithoutACertificateOfTheNode(t *testing.T) {
 			return good, nil
 		}
 	})
-	servePage(t, a.Listener(), ca.config(loopbackName))
+	serveTestPage(t, a.Listener(), ca.config(loopbackHost))
 	broken.Store(true)
-	_, err := getPage("https://"+a.addr(), &tls.Config{RootCAs: ca.pool()}, 2)
+	_, err := getTestPage("https://"+a.addr(), &tls.Config{RootCAs: ca.pool()}, 2)
 	require.NoError(t, err)
 }
 
 // Without TLS, the nodes of a cluster with a key and a label share their ports with pages.
-func TestPlainPortIsSharedWithTheProgram(t *testing.T) {
+func TestListenerSharesPlaintextPort(t *testing.T) {
 	var lists []*Memberlist
 	for _, name := range []string{"a", "b"} {
-		transport, err := NewNetTransport(&NetTransportConfig{BindAddrs: []string{loopbackName}, Logger: quietLogger()})
+		transport, err := NewNetTransport(&NetTransportConfig{BindAddrs: []string{loopbackHost}, Logger: quietLogger()})
 		require.NoError(t, err)
-		servePage(t, transport.Listener(), nil)
+		serveTestPage(t, transport.Listener(), nil)
 		cfg := DefaultLocalConfig()
 		cfg.Name, cfg.Transport, cfg.LogOutput = name, transport, io.Discard
 		cfg.Label, cfg.SecretKey = "pages", make([]byte, 32)
@@ -1059,17 +1059,17 @@ func TestPlainPortIsSharedWithTheProgram(t *testing.T) {
 	for _, m := range lists {
 		require.Eventually(t, func() bool { return m.NumMembers() == 2 }, 10*time.Second, time.Millisecond) // the other side merges after it has answered
 		for version, want := range map[int]string{1: "HTTP/1.1 0", 2: "HTTP/2.0 0"} {
-			text, err := getPage("http://"+m.LocalNode().Address(), nil, version)
+			text, err := getTestPage("http://"+m.LocalNode().Address(), nil, version)
 			require.NoError(t, err)
 			require.Equal(t, want, text)
 		}
 	}
 }
 
-// visit connects to a transport and says something.
-func (n *tlsNet) visit(to *TLSTransport, text string) net.Conn {
+// connectAndWrite connects to a transport and says something.
+func (n *tlsNet) connectAndWrite(to *TLSTransport, text string) net.Conn {
 	n.t.Helper()
-	conn := buffered(n.stranger(to))
+	conn := newBufferedConn(n.dialPlaintext(to))
 	_, err := conn.Write([]byte(text))
 	require.NoError(n.t, err)
 	n.t.Cleanup(func() { _ = conn.Close() })
@@ -1078,24 +1078,24 @@ func (n *tlsNet) visit(to *TLSTransport, text string) net.Conn {
 
 // Who says nothing, or begins a message without an end, is sent away in time. Neither that nor
 // connections that the program does not accept keep nodes out.
-func TestTLSSilentVisitorsBlockNobody(t *testing.T) {
+func TestListenerIdleClientsDoNotBlockNodes(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
 		a, b := n.open("a"), n.open("b")
-		atA := collect(a)
+		atA := collectTLSPackets(a)
 		l := a.Listener()
 		start := time.Now()
 		var silent []net.Conn
 		for range 50 {
-			silent = append(silent, n.visit(a, ""), n.visit(a, "\x16\x03\x01\x01\x00\x01"))
+			silent = append(silent, n.connectAndWrite(a, ""), n.connectAndWrite(a, "\x16\x03\x01\x01\x00\x01"))
 		}
 		for range 100 {
-			n.visit(a, "GET")
+			n.connectAndWrite(a, "GET")
 		}
 		synctest.Wait()
 		require.Equal(t, 100, a.unroutedSlots.inUse())
-		tell(t, b, a.named(), "packet")
-		require.Equal(t, []string{"packet"}, atA.texts())
+		sendTLSPackets(t, b, a.namedAddr(), "packet")
+		require.Equal(t, []string{"packet"}, atA.takeTexts())
 		for _, conn := range silent {
 			_, err := conn.Read(make([]byte, 1))
 			require.Error(t, err)
@@ -1117,14 +1117,14 @@ func TestTLSSilentVisitorsBlockNobody(t *testing.T) {
 }
 
 // A visitor whose few bytes could be those of a node reaches the program when no more follow. A label does not.
-func TestVisitorThatWaitsReachesTheProgram(t *testing.T) {
+func TestListenerGetsAmbiguousClientAfterTimeout(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
 		a := n.open("a")
 		l := a.Listener()
-		n.visit(a, "\xf4\x01x")
+		n.connectAndWrite(a, "\xf4\x01x")
 		for _, text := range []string{"\n", "\x0a\x03bob", "\x00\x85", "\xf4\x09"} {
-			n.visit(a, text)
+			n.connectAndWrite(a, text)
 			time.Sleep(a.config.HandshakeTimeout)
 			synctest.Wait()
 			require.Equal(t, 1, a.appListener.Load().backlog.inUse(), "%q", text)
@@ -1141,7 +1141,7 @@ func TestVisitorThatWaitsReachesTheProgram(t *testing.T) {
 
 // The listener of a program ends with Close, with a further one, and with the transport. What the
 // program has accepted stays open.
-func TestTLSListenerOfTheProgramEnds(t *testing.T) {
+func TestListenerClosesButKeepsAcceptedConns(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
 		a := n.open("a")
@@ -1161,11 +1161,11 @@ func TestTLSListenerOfTheProgramEnds(t *testing.T) {
 		waits = accept(second)
 		require.NoError(t, second.Close())
 		require.ErrorIs(t, <-waits, net.ErrClosed)
-		_, err := n.visit(a, "GET / HTTP/1.1\r\n").Read(make([]byte, 1)) // as without a listener
+		_, err := n.connectAndWrite(a, "GET / HTTP/1.1\r\n").Read(make([]byte, 1)) // as without a listener
 		require.Error(t, err)
 
 		third := a.Listener()
-		client := n.visit(a, "GET / HTTP/1.1\r\n")
+		client := n.connectAndWrite(a, "GET / HTTP/1.1\r\n")
 		conn, err := third.Accept()
 		require.NoError(t, err)
 		line, err := bufio.NewReader(conn).ReadString('\n')
@@ -1185,9 +1185,9 @@ func TestTLSListenerOfTheProgramEnds(t *testing.T) {
 }
 
 // Shutdown closes no connection that the program has just accepted.
-func TestListenerHandsOverWholeConnections(t *testing.T) {
+func TestListenerAcceptedConnsSurviveShutdownRace(t *testing.T) {
 	for range 50 {
-		transport, err := NewNetTransport(&NetTransportConfig{BindAddrs: []string{loopbackName}, Logger: quietLogger()})
+		transport, err := NewNetTransport(&NetTransportConfig{BindAddrs: []string{loopbackHost}, Logger: quietLogger()})
 		require.NoError(t, err)
 		l := transport.Listener()
 		var clients sync.WaitGroup
@@ -1226,41 +1226,41 @@ func TestListenerHandsOverWholeConnections(t *testing.T) {
 }
 
 // Nodes of former versions offer only the first protocol. Certificates are replaced while a page is open.
-func TestTLSNodesComeAndGoBesideAPage(t *testing.T) {
+func TestListenerCoexistsWithV1NodesAndRotation(t *testing.T) {
 	ca, next := newTestCA(t), newTestCA(t)
 	var current atomic.Pointer[tls.Config]
-	current.Store(ca.config(loopbackName))
+	current.Store(ca.config(loopbackHost))
 	a := ca.tlsTransport(func(c *TLSTransportConfig) {
 		c.TLS, c.GetTLS = nil, func() (*tls.Config, error) { return current.Load(), nil }
 	})
 	l := a.Listener()
-	page, err := net.Dial("tcp", a.addr())
+	client, err := net.Dial("tcp", a.addr())
 	require.NoError(t, err)
-	defer page.Close()
-	_, err = page.Write([]byte("GET"))
+	defer client.Close()
+	_, err = client.Write([]byte("GET"))
 	require.NoError(t, err)
-	visitor, err := l.Accept()
+	appConn, err := l.Accept()
 	require.NoError(t, err)
-	defer visitor.Close()
+	defer appConn.Close()
 	for _, authority := range []*testCA{ca, next} {
-		current.Store(authority.config(loopbackName))
-		former := authority.config("former", loopbackName)
-		former.NextProtos = []string{"memberlist-tls"}
-		conn, err := tls.Dial("tcp", a.addr(), former)
+		current.Store(authority.config(loopbackHost))
+		v1Config := authority.config("former", loopbackHost)
+		v1Config.NextProtos = []string{"memberlist-tls"}
+		conn, err := tls.Dial("tcp", a.addr(), v1Config)
 		require.NoError(t, err)
 		defer conn.Close()
 		_, err = conn.Write([]byte{1, 'p', 1, 0, 0, 6, 'f', 'o', 'r', 'm', 'e', 'r', 0, 2, 'h', 'i'})
 		require.NoError(t, err)
 		require.Equal(t, "hi", string((<-a.PacketCh()).Buf))
 	}
-	_, err = visitor.Write([]byte("x"))
+	_, err = appConn.Write([]byte("x"))
 	require.NoError(t, err)
-	_, err = io.ReadFull(page, make([]byte, 1))
+	_, err = io.ReadFull(client, make([]byte, 1))
 	require.NoError(t, err)
 }
 
 // A node that joins can need as long for its LocalState as without a program on the port.
-func TestPortOfAProgramWaitsForALateNode(t *testing.T) {
+func TestListenerWaitsForSlowJoiningNode(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var transport NetTransport
 		transport.init(newLogger(&Config{Logger: quietLogger()}), nil, func() error { return nil })
@@ -1279,11 +1279,11 @@ func TestPortOfAProgramWaitsForALateNode(t *testing.T) {
 }
 
 // Load balancers connect to see that a port is open, and some reset the connection then. That is no fault.
-func TestResetsOfSilentVisitorsAreNotLogged(t *testing.T) {
-	log := new(logLines)
+func TestListenerDoesNotLogHealthCheckResets(t *testing.T) {
+	log := new(logBuffer)
 	ca := newTestCA(t)
 	secure := ca.tlsTransport(func(c *TLSTransportConfig) { c.Logger = nil })
-	for i, cfg := range []*Config{loopback("a"), loopback("b")} {
+	for i, cfg := range []*Config{loopbackConfig("a"), loopbackConfig("b")} {
 		if cfg.LogOutput = log; i == 1 {
 			cfg.Transport = secure
 		}
@@ -1298,16 +1298,16 @@ func TestResetsOfSilentVisitorsAreNotLogged(t *testing.T) {
 			}
 			require.NoError(t, conn.Close())
 		}
-		faults := func() int { return len(log.with("[ERR]")) + len(log.with("[WARN]")) }
-		require.Eventually(t, func() bool { return faults() > i }, waitLimit, time.Millisecond)
+		numProblems := func() int { return len(log.containing("[ERR]")) + len(log.containing("[WARN]")) }
+		require.Eventually(t, func() bool { return numProblems() > i }, waitLimit, time.Millisecond)
 		require.NoError(t, m.Shutdown())
 	}
-	requireLen(t, log.with("[ERR]"), 1)
-	requireLen(t, log.with("[WARN]"), 1)
+	requireLen(t, log.containing("[ERR]"), 1)
+	requireLen(t, log.containing("[WARN]"), 1)
 }
 
 // The beginning of a connection is read again, however it arrives.
-func TestFirstBytesAreReadAgain(t *testing.T) {
+func TestListenerReplaysSniffedBytes(t *testing.T) {
 	var g baseTransport
 	g.init(newLogger(&Config{Logger: quietLogger()}), nil, func() error { return nil })
 	defer g.Shutdown()

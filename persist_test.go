@@ -29,14 +29,14 @@ func testPeer(name string, port uint16, lost time.Time) savedPeer {
 	return savedPeer{name: name, addr: netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), port), lostAt: lost}
 }
 
-// peersIn are the peers in a file: while there are members, the first one is the node itself.
-func peersIn(t *testing.T, path string) []savedPeer {
+// readSavedPeers are the peers in a file: while there are members, the first one is the node itself.
+func readSavedPeers(t *testing.T, path string) []savedPeer {
 	t.Helper()
 	text, err := os.ReadFile(path)
 	require.NoError(t, err)
-	list, _, headed, wrong := decodePeers(string(text), 1)
-	require.True(t, headed)
-	require.Empty(t, wrong)
+	list, _, hasHeader, invalid := decodePeers(string(text), 1)
+	require.True(t, hasHeader)
+	require.Empty(t, invalid)
 	if len(list) > 0 && !list[0].isLost() {
 		return list[1:]
 	}
@@ -45,11 +45,11 @@ func peersIn(t *testing.T, path string) []savedPeer {
 
 // Who died is remembered for a time, who left or never answered is not, and a node that is
 // alone forgets nobody.
-func TestPeersThatDiedAreRemembered(t *testing.T) {
-	fates := map[string]NodeStateType{"left": StateLeft, "died": StateDead}
-	fate := func(name string) NodeStateType { return fates[name] }
+func TestPeersFileRemembersDeadPeers(t *testing.T) {
+	states := map[string]NodeStateType{"left": StateLeft, "died": StateDead}
+	stateByName := func(name string) NodeStateType { return states[name] }
 	var none time.Time
-	there := []savedPeer{testPeer("there", 1, none)}
+	members := []savedPeer{testPeer("there", 1, none)}
 	known := []savedPeer{
 		testPeer("there", 9, none), testPeer("left", 2, none), testPeer("died", 3, none), testPeer("made up", 4, none),
 		testPeer("replaced", 1, peersEpoch), testPeer("of the file", 5, peersEpoch), testPeer("old", 6, peersEpoch.Add(-2*time.Hour)),
@@ -57,15 +57,15 @@ func TestPeersThatDiedAreRemembered(t *testing.T) {
 	now := peersEpoch.Add(time.Minute + time.Millisecond)
 	require.Equal(t, []savedPeer{
 		testPeer("there", 1, none), testPeer("died", 3, peersEpoch.Add(time.Minute)), testPeer("of the file", 5, peersEpoch),
-	}, mergePeers(known, there, fate, now, time.Hour))
+	}, mergePeers(known, members, stateByName, now, time.Hour))
 	require.Equal(t, []savedPeer{
 		testPeer("died", 3, peersEpoch.Add(time.Minute)), testPeer("of the file", 5, peersEpoch),
 		testPeer("replaced", 1, peersEpoch), testPeer("old", 6, peersEpoch.Add(-2*time.Hour)),
-	}, mergePeers(known, nil, fate, now, time.Hour), "it is alone")
+	}, mergePeers(known, nil, stateByName, now, time.Hour), "it is alone")
 }
 
 // Of too many peers the members are kept, and then those that were lost last.
-func TestPeersAreBounded(t *testing.T) {
+func TestPeersFileLimitPrefersMembersAndRecentlyLost(t *testing.T) {
 	unknown := func(string) NodeStateType { return StateAlive }
 	var members, lost []savedPeer
 	for i := range 2000 {
@@ -82,21 +82,21 @@ func TestPeersAreBounded(t *testing.T) {
 	require.NotContains(t, few, lost[1000])
 }
 
-func TestPeersFileIsReadAsWritten(t *testing.T) {
+func TestPeersFileRoundTrips(t *testing.T) {
 	list := []savedPeer{
 		testPeer("n1", 1, time.Time{}), testPeer("ж \"\n\x00\xff", 2, peersEpoch), testPeer("", 3, peersEpoch),
 		{name: strings.Repeat("n", maxNameLen), addr: netip.MustParseAddrPort("[2001:db8::1]:7946")},
 	}
 	text := encodePeers(list, "")
 	require.True(t, strings.HasPrefix(text, "memberlist peers 1\n127.0.0.1:1 member \"n1\"\n127.0.0.1:2 lost 2026-11-28T12:00:00Z \""))
-	read, _, headed, wrong := decodePeers(text, 1)
-	require.True(t, headed)
-	require.Empty(t, wrong)
+	read, _, hasHeader, invalid := decodePeers(text, 1)
+	require.True(t, hasHeader)
+	require.Empty(t, invalid)
 	require.Equal(t, list, read)
 }
 
 // Names that take much room do not make a file that is too long.
-func TestPeersFileIsBounded(t *testing.T) {
+func TestPeersFileSizeIsBounded(t *testing.T) {
 	var list []savedPeer
 	for i := range maxPeers {
 		list = append(list, testPeer(strings.Repeat("\x00", maxNameLen-4)+fmt.Sprint(1000+i), uint16(i+1), time.Time{}))
@@ -108,11 +108,11 @@ func TestPeersFileIsBounded(t *testing.T) {
 }
 
 // Good lines count, however the file was written or saved.
-func TestPeersFileAsPeopleSaveIt(t *testing.T) {
+func TestPeersFileToleratesManualEdits(t *testing.T) {
 	const text = "memberlist peers 1\n10.0.0.5:7946 member \"node 5\"\n10.0.0.6:7946 lost 2026-11-28T12:00:00Z \"node6\"\n"
-	wide := func(order binary.AppendByteOrder, mark ...uint16) string {
+	toUTF16 := func(order binary.AppendByteOrder, bom ...uint16) string {
 		var raw []byte
-		for _, unit := range append(mark, utf16.Encode([]rune(text))...) {
+		for _, unit := range append(bom, utf16.Encode([]rune(text))...) {
 			raw = order.AppendUint16(raw, unit)
 		}
 		return string(raw)
@@ -121,9 +121,9 @@ func TestPeersFileAsPeopleSaveIt(t *testing.T) {
 		"CRLF":             strings.ReplaceAll(text, "\n", "\r\n"),
 		"old Mac":          strings.ReplaceAll(text, "\n", "\r"),
 		"mark":             "\ufeff" + text,
-		"UTF-16":           wide(binary.LittleEndian, 0xfeff),
-		"UTF-16, big":      wide(binary.BigEndian, 0xfeff),
-		"UTF-16, no mark":  wide(binary.LittleEndian),
+		"UTF-16":           toUTF16(binary.LittleEndian, 0xfeff),
+		"UTF-16, big":      toUTF16(binary.BigEndian, 0xfeff),
+		"UTF-16, no mark":  toUTF16(binary.LittleEndian),
 		"no last line end": strings.TrimSpace(text),
 		"spaces":           strings.ReplaceAll(" "+strings.ReplaceAll(text, "6 ", "6   "), "\n", " \n\n "),
 		"tabs":             strings.NewReplacer(" member ", "\tmember\t", " lost ", "\tlost\t").Replace(text),
@@ -136,8 +136,8 @@ func TestPeersFileAsPeopleSaveIt(t *testing.T) {
 		"without ports":    "10.0.0.5\n10.0.0.6\n",
 		"in one line":      "10.0.0.5, 10.0.0.6:7946,\n",
 	} {
-		list, _, _, wrong := decodePeers(saved, 7946)
-		require.Empty(t, wrong, name)
+		list, _, _, invalid := decodePeers(saved, 7946)
+		require.Empty(t, invalid, name)
 		requireLen(t, list, 2, name)
 		require.Equal(t, "10.0.0.5:7946", list[0].addr.String(), name)
 		require.Equal(t, "10.0.0.6:7946", list[1].addr.String(), name)
@@ -147,8 +147,8 @@ func TestPeersFileAsPeopleSaveIt(t *testing.T) {
 		"10.0.0.7:7946 lost 2026-11-28T12:00:00Z ‘Anna’s Mac’": "Anna’s Mac", "10.0.0.7:7946 member node7": "node7",
 		"10.0.0.7:7946 member node7\u00a0# the new one": "node7",
 	} {
-		list, _, _, wrong := decodePeers(text+line, 7946)
-		require.Empty(t, wrong)
+		list, _, _, invalid := decodePeers(text+line, 7946)
+		require.Empty(t, invalid)
 		require.Equal(t, name, list[2].name)
 		require.Equal(t, "10.0.0.7:7946", list[2].addr.String())
 	}
@@ -157,8 +157,8 @@ func TestPeersFileAsPeopleSaveIt(t *testing.T) {
 		"127.0.0.1:1 member \"" + strings.Repeat("n", maxNameLen+1) + "\"", "root:x:0:0:root:/root:/bin/sh", "memberlist peers 2", "example.com",
 		"10.0.0.7:7946 lost 2026-11-28 14:41:14+00:00 \"node7\"", "10.0.0.7:7946 lost 28.11.2026 \"node7\"", "10.0.0.7:7946 member Anna's Mac",
 	} {
-		list, _, _, wrong := decodePeers(text+line, 1)
-		require.Equal(t, line, wrong)
+		list, _, _, invalid := decodePeers(text+line, 1)
+		require.Equal(t, line, invalid)
 		requireLen(t, list, 2)
 	}
 }
@@ -169,16 +169,16 @@ func FuzzPeersFile(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text string) {
 		list, notes, _, _ := decodePeers(text, 1)
 		list = mergePeers(list, nil, func(string) NodeStateType { return StateDead }, peersEpoch, time.Hour)
-		again, _, headed, wrong := decodePeers(encodePeers(list, notes), 1)
-		require.True(t, headed)
-		require.Empty(t, wrong)
+		again, _, hasHeader, invalid := decodePeers(encodePeers(list, notes), 1)
+		require.True(t, hasHeader)
+		require.Empty(t, invalid)
 		require.LessOrEqual(t, len(again), len(list))
 	})
 }
 
 // A cluster whose nodes have all been restarted, at their old addresses, becomes one again
 // without seeds: after Shutdown, after all have left, and after the power failed.
-func TestRestartedClusterFindsItselfByPeersFiles(t *testing.T) {
+func TestPeersFileRestoresClusterAfterRestart(t *testing.T) {
 	for name, end := range map[string]func(*Memberlist){
 		"shutdown": func(m *Memberlist) { require.NoError(t, m.Shutdown()) },
 		"leave": func(m *Memberlist) {
@@ -196,31 +196,31 @@ func TestRestartedClusterFindsItselfByPeersFiles(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				dir := t.TempDir()
 				file := func(cfg *Config) { cfg.PeersFile = filepath.Join(dir, cfg.Name) }
-				c := newMesh(t)
+				c := newTestCluster(t)
 				c.grow(3, file)
 				time.Sleep(15 * time.Second)
 				for _, m := range c.nodes {
 					end(m)
 				}
-				c = newMesh(t)
+				c = newTestCluster(t)
 				for i := range 3 {
-					c.node(fmt.Sprint("n", i+1), file)
+					c.addNode(fmt.Sprint("n", i+1), file)
 				}
-				within(t, 10*time.Second, "one cluster", func() bool { return whole(c.nodes) })
+				waitUntil(t, 10*time.Second, "one cluster", func() bool { return allSeeAllAlive(c.nodes) })
 			})
 		})
 	}
 }
 
-// withPeersFile starts a node with a file of the given content and another one that joins it, and returns the
+// runWithPeersFile starts a node with a file of the given content and another one that joins it, and returns the
 // file after Shutdown.
-func withPeersFile(t *testing.T, path string) (after string, lines *logLines) {
+func runWithPeersFile(t *testing.T, path string) (after string, lines *logBuffer) {
 	t.Helper()
-	lines = new(logLines)
-	bubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		m := c.node("n1", func(cfg *Config) { cfg.PeersFile, cfg.LogOutput = path, lines })
-		joinNode(t, c.node("n2"), m)
+	lines = new(logBuffer)
+	runBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		m := c.addNode("n1", func(cfg *Config) { cfg.PeersFile, cfg.LogOutput = path, lines })
+		joinNode(t, c.addNode("n2"), m)
 		time.Sleep(10 * time.Minute)
 		require.NoError(t, m.Shutdown())
 	})
@@ -229,7 +229,7 @@ func withPeersFile(t *testing.T, path string) (after string, lines *logLines) {
 }
 
 // A file that is somebody else's, or of a later version, is left as it is.
-func TestForeignPeersFileIsLeftAlone(t *testing.T) {
+func TestPeersFileOfUnknownFormatIsNotOverwritten(t *testing.T) {
 	t.Parallel()
 	for name, content := range map[string]string{
 		"passwd": "root:x:0:0:root:/root:/bin/sh\n",
@@ -239,16 +239,16 @@ func TestForeignPeersFileIsLeftAlone(t *testing.T) {
 	} {
 		path := filepath.Join(t.TempDir(), name)
 		require.NoError(t, os.WriteFile(path, []byte(content), 0o600))
-		after, lines := withPeersFile(t, path)
+		after, lines := runWithPeersFile(t, path)
 		require.Equal(t, content, after, name)
-		requireLen(t, lines.with("Peers file "+path+" cannot be used and is left as it is"), 1, name)
-		requireLen(t, lines.with("[ERR]"), 1, name)
+		requireLen(t, lines.containing("Peers file "+path+" cannot be used and is left as it is"), 1, name)
+		requireLen(t, lines.containing("[ERR]"), 1, name)
 		require.NoFileExists(t, path+".journal", name)
 	}
 }
 
 // An empty file is no error, a line that is wrong costs no other, and a missing directory is made.
-func TestPeersFileIsMadeOrMended(t *testing.T) {
+func TestPeersFileIsCreatedOrRepaired(t *testing.T) {
 	t.Parallel()
 	for content, want := range map[string][]string{
 		"": {"n2"},
@@ -261,19 +261,19 @@ func TestPeersFileIsMadeOrMended(t *testing.T) {
 		} else {
 			require.NoError(t, os.WriteFile(path, []byte(content), 0o600))
 		}
-		_, lines := withPeersFile(t, path)
-		require.Equal(t, want, namesOf(peersIn(t, path)))
-		require.Empty(t, lines.with("[ERR]"))
-		requireLen(t, lines.with("Lines of the peers file"), len(want)-1)
+		_, lines := runWithPeersFile(t, path)
+		require.Equal(t, want, savedPeerNames(readSavedPeers(t, path)))
+		require.Empty(t, lines.containing("[ERR]"))
+		requireLen(t, lines.containing("Lines of the peers file"), len(want)-1)
 	}
 }
 
 // Who may read the file decides the one who made it.
-func TestPeersFileKeepsItsPermissions(t *testing.T) {
+func TestPeersFileKeepsPermissions(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "peers")
 	require.NoError(t, os.WriteFile(path, nil, 0o644))
-	withPeersFile(t, path)
+	runWithPeersFile(t, path)
 	info, err := os.Stat(path)
 	require.NoError(t, err)
 	require.Positive(t, info.Size())
@@ -281,35 +281,35 @@ func TestPeersFileKeepsItsPermissions(t *testing.T) {
 }
 
 // What people write into the file, and what cannot be read, is still there when the node has written it.
-func TestLinesOfPeopleStayInThePeersFile(t *testing.T) {
+func TestPeersFileKeepsCommentsAndInvalidLines(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "peers")
 	require.NoError(t, os.WriteFile(path, []byte(peersHeader+"\n# rack 3\n127.0.0.1:99 member \"n9\"\nnode5.example.com:7946\n"), 0o600))
 	for range 2 {
-		after, lines := withPeersFile(t, path)
+		after, lines := runWithPeersFile(t, path)
 		require.Contains(t, after, "\n# rack 3\n# node5.example.com:7946\n")
-		require.Equal(t, []string{"n2", "n9"}, namesOf(peersIn(t, path)))
-		require.Empty(t, lines.with("[ERR]"))
+		require.Equal(t, []string{"n2", "n9"}, savedPeerNames(readSavedPeers(t, path)))
+		require.Empty(t, lines.containing("[ERR]"))
 	}
 }
 
 // While an error about the file is logged, nothing waits for it.
-func TestLoggerMayLeaveWhenThePeersFileFails(t *testing.T) {
+func TestPeersFileErrorLogMayCallLeave(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c, dir := newMesh(t), filepath.Join(t.TempDir(), "dir")
+		c, dir := newTestCluster(t), filepath.Join(t.TempDir(), "dir")
 		var m *Memberlist
 		took := time.Duration(-1)
-		m = c.node("n1", func(cfg *Config) {
+		m = c.addNode("n1", func(cfg *Config) {
 			cfg.PeersFile = filepath.Join(dir, "peers")
 			cfg.LogOutput = writerFunc(func(line []byte) {
 				if strings.Contains(string(line), "Failed to write the peers file") {
-					took = duration(func() { _ = m.Leave(time.Minute) })
+					took = measureDuration(func() { _ = m.Leave(time.Minute) })
 				}
 			})
 		})
 		require.NoError(t, os.Remove(dir))
 		require.NoError(t, os.WriteFile(dir, nil, 0o600))
-		joinNode(t, c.node("n2"), m)
+		joinNode(t, c.addNode("n2"), m)
 		time.Sleep(time.Minute)
 		require.GreaterOrEqual(t, took, time.Duration(0))
 		require.Less(t, took, finalSaveTimeout)
@@ -322,18 +322,18 @@ type writerFunc func([]byte)
 func (f writerFunc) Write(line []byte) (int, error) { f(line); return len(line), nil }
 
 // What cannot be written is logged once.
-func TestPeersFileThatCannotBeWrittenIsLogged(t *testing.T) {
+func TestPeersFileUnusablePathIsLoggedOnce(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "file")
 	require.NoError(t, os.WriteFile(file, nil, 0o600))
-	_, lines := withPeersFile(t, filepath.Join(file, "peers"))
-	requireLen(t, lines.with("eers file"), 1)
-	_, lines = withPeersFile(t, t.TempDir())
-	requireLen(t, lines.with("eers file"), 1)
+	_, lines := runWithPeersFile(t, filepath.Join(file, "peers"))
+	requireLen(t, lines.containing("eers file"), 1)
+	_, lines = runWithPeersFile(t, t.TempDir())
+	requireLen(t, lines.containing("eers file"), 1)
 }
 
 // A symbolic link stays one, also if its target is not there yet.
-func TestPeersFileBehindALink(t *testing.T) {
+func TestPeersFileKeepsSymlink(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	link, target := filepath.Join(dir, "link"), filepath.Join(dir, "target")
@@ -341,28 +341,28 @@ func TestPeersFileBehindALink(t *testing.T) {
 		t.Skip(err)
 	}
 	for range 2 {
-		withPeersFile(t, link)
+		runWithPeersFile(t, link)
 		info, err := os.Lstat(link)
 		require.NoError(t, err)
 		require.NotZero(t, info.Mode()&fs.ModeSymlink)
-		require.Equal(t, []string{"n2"}, namesOf(peersIn(t, target)))
+		require.Equal(t, []string{"n2"}, savedPeerNames(readSavedPeers(t, target)))
 		require.NoError(t, os.WriteFile(target, []byte(encodePeers(nil, "")+strings.Repeat("# long\n", 100)), 0o600))
 	}
 }
 
 // The file is there as soon as the node has met another one, and when Leave or Shutdown has returned, also inside
 // a callback.
-func TestPeersFileIsWrittenInTime(t *testing.T) {
+func TestPeersFileIsWrittenOnJoinLeaveAndShutdown(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		path := func(name string) string { return filepath.Join(t.TempDir(), name) }
 		first, second := path("n1"), path("n2")
-		n1 := c.node("n1", func(cfg *Config) { cfg.PeersFile = first })
-		n2 := c.node("n2", func(cfg *Config) { cfg.PeersFile = second })
+		n1 := c.addNode("n1", func(cfg *Config) { cfg.PeersFile = first })
+		n2 := c.addNode("n2", func(cfg *Config) { cfg.PeersFile = second })
 		joinNode(t, n2, n1)
 		synctest.Wait()
-		require.Equal(t, []string{"n2"}, namesOf(peersIn(t, first)))
-		require.Equal(t, []string{"n1"}, namesOf(peersIn(t, second)))
+		require.Equal(t, []string{"n2"}, savedPeerNames(readSavedPeers(t, first)))
+		require.Equal(t, []string{"n1"}, savedPeerNames(readSavedPeers(t, second)))
 
 		for name, end := range map[string]func(*Memberlist){
 			"shutdown": func(m *Memberlist) { _ = m.Shutdown() },
@@ -370,13 +370,13 @@ func TestPeersFileIsWrittenInTime(t *testing.T) {
 		} {
 			var m *Memberlist
 			file, ended := path(name), make(chan []string, 1)
-			joiner := c.node(name + " joiner")
-			m = c.node(name, func(cfg *Config) {
+			joiner := c.addNode(name + " joiner")
+			m = c.addNode(name, func(cfg *Config) {
 				cfg.PeersFile = file
-				cfg.Events = &trace{hook: func(event string, n *Node) {
+				cfg.Events = &eventRecorder{hook: func(event string, n *Node) {
 					if n.Name == joiner.LocalNode().Name && strings.HasPrefix(event, "join") {
 						end(m)
-						ended <- namesOf(peersIn(t, file))
+						ended <- savedPeerNames(readSavedPeers(t, file))
 					}
 				}}
 			})
@@ -388,14 +388,14 @@ func TestPeersFileIsWrittenInTime(t *testing.T) {
 
 // The file is written when the members have changed, and not more often than once in three
 // quarters of a minute.
-func TestPeersFileIsWrittenRarely(t *testing.T) {
+func TestPeersFileWritesAreRateLimited(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "peers")
-		c := newMesh(t)
-		n1 := c.node("n1", func(cfg *Config) { cfg.PeersFile = path })
+		c := newTestCluster(t)
+		n1 := c.addNode("n1", func(cfg *Config) { cfg.PeersFile = path })
 		changes, last := 0, ""
 		for i := range 24 {
-			m := c.node(fmt.Sprint("guest", i))
+			m := c.addNode(fmt.Sprint("guest", i))
 			joinNode(t, m, n1)
 			time.Sleep(10 * time.Second)
 			require.NoError(t, m.Leave(time.Second))
@@ -407,16 +407,16 @@ func TestPeersFileIsWrittenRarely(t *testing.T) {
 		require.Less(t, changes, 8)
 		require.Greater(t, changes, 2)
 
-		joinNode(t, c.node("n2"), n1)
+		joinNode(t, c.addNode("n2"), n1)
 		time.Sleep(5 * time.Minute)
-		require.Equal(t, []string{"n2"}, namesOf(peersIn(t, path)), "those that left are forgotten")
+		require.Equal(t, []string{"n2"}, savedPeerNames(readSavedPeers(t, path)), "those that left are forgotten")
 		require.NoError(t, os.Remove(path))
 		time.Sleep(10 * time.Minute)
 		require.NoFileExists(t, path, "there was nothing to write")
 	})
 }
 
-func namesOf(list []savedPeer) (names []string) {
+func savedPeerNames(list []savedPeer) (names []string) {
 	for _, p := range list {
 		names = append(names, p.name)
 	}
@@ -424,35 +424,35 @@ func namesOf(list []savedPeer) (names []string) {
 }
 
 // A member that died is in the file as lost, and after a restart a node still looks for it.
-func TestLostPeerIsLookedForAfterARestart(t *testing.T) {
+func TestPeersFileResumesReconnectAfterRestart(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "peers")
 		file := func(cfg *Config) { cfg.PeersFile = path }
-		c := newMesh(t)
-		n1, n2, n3 := c.node("n1", file), c.node("n2"), c.node("n3")
+		c := newTestCluster(t)
+		n1, n2, n3 := c.addNode("n1", file), c.addNode("n2"), c.addNode("n3")
 		joinNode(t, n2, n1)
 		joinNode(t, n3, n1)
 		time.Sleep(20 * time.Second)
 		c.network.Partition([]string{"n1", "n2"}, []string{"n3"})
 		time.Sleep(2 * time.Minute)
-		list := peersIn(t, path)
-		require.Equal(t, []string{"n2", "n3"}, namesOf(list))
+		list := readSavedPeers(t, path)
+		require.Equal(t, []string{"n2", "n3"}, savedPeerNames(list))
 		require.False(t, list[0].isLost())
 		require.InDelta(t, 0, time.Since(list[1].lostAt), float64(2*time.Minute))
 		require.NoError(t, n1.Shutdown())
 		require.NoError(t, n2.Shutdown())
 
 		c.network.Partition([]string{"n1"}, []string{"n3"})
-		again := c.node("n1", file)
+		restarted := c.addNode("n1", file)
 		time.Sleep(5 * time.Minute)
-		require.Equal(t, 1, again.NumMembers())
+		require.Equal(t, 1, restarted.NumMembers())
 		c.network.Heal()
-		within(t, time.Minute, "n3 is found", func() bool { return again.NumMembers() == 2 })
+		waitUntil(t, time.Minute, "n3 is found", func() bool { return restarted.NumMembers() == 2 })
 	})
 }
 
 // A node that is alone contacts all of its peers, and one that is not contacts a few at a time.
-func TestPeersAreContactedAFewAtATime(t *testing.T) {
+func TestPeersFileLimitsSeedsPerRoundOnceJoined(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "peers")
 		var list []savedPeer
@@ -460,10 +460,10 @@ func TestPeersAreContactedAFewAtATime(t *testing.T) {
 			list = append(list, testPeer(fmt.Sprint("gone", i), uint16(1000+i), time.Now().UTC().Truncate(time.Second)))
 		}
 		require.NoError(t, os.WriteFile(path, []byte(encodePeers(list, "")), 0o600))
-		c := newMesh(t)
-		m := c.node("n1", func(cfg *Config) { cfg.PeersFile = path })
+		c := newTestCluster(t)
+		m := c.addNode("n1", func(cfg *Config) { cfg.PeersFile = path })
 		requireLen(t, m.peers.seeds(), 100)
-		joinNode(t, c.node("n2"), m)
+		joinNode(t, c.addNode("n2"), m)
 		seen := make(map[string]bool)
 		for range 100 {
 			seeds := m.peers.seeds()
@@ -479,14 +479,14 @@ func TestPeersAreContactedAFewAtATime(t *testing.T) {
 // Metadata updates do not change the file, so a node must not rebuild the list for each of them.
 func TestPeersFileIsNotRebuiltForEachUpdate(t *testing.T) {
 	// Not parallel, because it measures the allocations of the whole process.
-	bubble(t, func(t *testing.T) {
+	runBubble(t, func(t *testing.T) {
 		const numMembers, numUpdates = 1000, 500
-		c, path := newMesh(t), filepath.Join(t.TempDir(), "peers")
-		m := c.node("a", func(cfg *Config) {
+		c, path := newTestCluster(t), filepath.Join(t.TempDir(), "peers")
+		m := c.addNode("a", func(cfg *Config) {
 			cfg.PeersFile = path
 			cfg.ProbeInterval, cfg.GossipInterval, cfg.PushPullInterval = 0, 0, 0 // the members do not exist
 		})
-		sender := c.puppet("sender", nil)
+		sender := c.addFakePeer("sender", nil)
 		announce := func(from, to int, incarnation uint32) {
 			for i := from; i < to; i++ {
 				sender.send(m, aliveOf(fmt.Sprint("n", i), incarnation, withPort(uint16(100+i))).appendTo(nil))
@@ -495,7 +495,7 @@ func TestPeersFileIsNotRebuiltForEachUpdate(t *testing.T) {
 		}
 		announce(0, numMembers, 1)
 		time.Sleep(5 * time.Minute)
-		requireLen(t, peersIn(t, path), numMembers)
+		requireLen(t, readSavedPeers(t, path), numMembers)
 
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
@@ -505,43 +505,43 @@ func TestPeersFileIsNotRebuiltForEachUpdate(t *testing.T) {
 
 		announce(numMembers, numMembers+1, 1)
 		time.Sleep(2 * time.Second)
-		requireLen(t, peersIn(t, path), numMembers+1, "a new member is still saved promptly")
+		requireLen(t, readSavedPeers(t, path), numMembers+1, "a new member is still saved promptly")
 	})
 }
 
 // A node that was killed knows its last minutes when it is back. That its file of peers is read by an earlier commit is
 // what released_test.go checks.
-func TestNodeRemembersWhatItSawBeforeItWasKilled(t *testing.T) {
+func TestJournalFileSurvivesCrash(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "peers")
-		c := newMesh(t)
-		first := c.node("a", func(cfg *Config) { cfg.PeersFile = path })
+		c := newTestCluster(t)
+		first := c.addNode("a", func(cfg *Config) { cfg.PeersFile = path })
 		first.engine.read(func(c *core, now instant) {
 			c.journal.observe(newObservation(now, ReasonPaused, "a", "").withDuration(3*time.Second, 3*time.Second))
 		})
 		time.Sleep(20 * time.Second)
-		left, err := os.ReadFile(path + ".journal") // what there is when it is killed
+		onDisk, err := os.ReadFile(path + ".journal") // what there is when it is killed
 		require.NoError(t, err)
 		require.NoError(t, first.Shutdown())
 		time.Sleep(time.Minute)
-		require.NoError(t, os.WriteFile(path+".journal", left, 0o600))
-		again := c.node("a", func(cfg *Config) { cfg.PeersFile = path })
+		require.NoError(t, os.WriteFile(path+".journal", onDisk, 0o600))
+		restarted := c.addNode("a", func(cfg *Config) { cfg.PeersFile = path })
 		time.Sleep(time.Second)
-		notes := journalOf(again)
-		require.Equal(t, ReasonPaused, notes[0].Reason)
-		require.InDelta(t, -80_000, notes[0].At, 1000, "ms before it started")
-		require.NoError(t, again.Shutdown())
-		require.Contains(t, journalIn(t, path), "a paused")
+		entries := journalOf(restarted)
+		require.Equal(t, ReasonPaused, entries[0].Reason)
+		require.InDelta(t, -80_000, entries[0].At, 1000, "ms before it started")
+		require.NoError(t, restarted.Shutdown())
+		require.Contains(t, readJournalSummary(t, path), "a paused")
 	})
 }
 
-func journalOf(m *Memberlist) (notes []journalEntry) {
-	m.engine.read(func(c *core, _ instant) { notes = sortEntries(c.journal.entries()) })
-	return notes
+func journalOf(m *Memberlist) (entries []journalEntry) {
+	m.engine.read(func(c *core, _ instant) { entries = sortEntries(c.journal.entries()) })
+	return entries
 }
 
-// journalIn is what the file beside that of the peers says.
-func journalIn(t *testing.T, path string) string {
+// readJournalSummary is what the file beside that of the peers says.
+func readJournalSummary(t *testing.T, path string) string {
 	text, err := os.ReadFile(path + ".journal")
 	require.NoError(t, err)
 	past, _, ok := decodeJournal(string(text))
@@ -554,14 +554,14 @@ func journalIn(t *testing.T, path string) string {
 }
 
 // A damaged file is replaced. One of somebody else is left as it is. None of them holds up the node.
-func TestJournalFilesThatAreNone(t *testing.T) {
-	whole := encodeJournal(journalSnapshot{Notes: []journalEntry{{Node: "x", Reason: ReasonPaused}}}, time.Now())
+func TestJournalFileDamagedIsReplacedForeignIsKept(t *testing.T) {
+	intact := encodeJournal(journalSnapshot{Notes: []journalEntry{{Node: "x", Reason: ReasonPaused}}}, time.Now())
 	for name, file := range map[string]struct {
 		text string
 		ours bool
 	}{
-		"half":         {whole[:len(whole)-3], true},
-		"damaged":      {strings.Replace(whole, "x", "y", 1), true},
+		"half":         {intact[:len(intact)-3], true},
+		"damaged":      {strings.Replace(intact, "x", "y", 1), true},
 		"empty":        {"", true},
 		"beginning":    {journalHeader[:5], true},
 		"zeros":        {string(make([]byte, 4096)), true},
@@ -569,21 +569,21 @@ func TestJournalFilesThatAreNone(t *testing.T) {
 		"binary":       {"\x00\x00\x00\x18ftyp", false},
 		"a later form": {"memberlist journal 1 later\n", true},
 		"foreign":      {"my notes\n", false},
-		"huge":         {whole + strings.Repeat(" ", 1<<20), false},
+		"huge":         {intact + strings.Repeat(" ", 1<<20), false},
 	} {
 		path := filepath.Join(t.TempDir(), "peers")
 		require.NoError(t, os.WriteFile(path+".journal", []byte(file.text), 0o600))
-		lines := new(logLines)
+		lines := new(logBuffer)
 		m := loopbackNode(t, "a", func(cfg *Config) { cfg.PeersFile, cfg.LogOutput = path, lines })
 		if file.ours {
-			within(t, waitLimit, name, func() bool {
+			waitUntil(t, waitLimit, name, func() bool {
 				text, err := os.ReadFile(path + ".journal")
 				past, _, ok := decodeJournal(string(text))
 				return err == nil && ok && len(past.Notes) == 1 && past.Notes[0].Node == "a"
 			})
 		} else {
-			within(t, waitLimit, name, func() bool { return len(lines.with("Journal file cannot be used")) == 1 })
-			require.Empty(t, lines.with("<nil>"), name)
+			waitUntil(t, waitLimit, name, func() bool { return len(lines.containing("Journal file cannot be used")) == 1 })
+			require.Empty(t, lines.containing("<nil>"), name)
 		}
 		require.NoError(t, m.Shutdown())
 		text, err := os.ReadFile(path + ".journal")
@@ -598,66 +598,66 @@ func requireReleased(t *testing.T, file string, found map[string]bool) {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join("testdata", "released", file))
 	require.NoError(t, err)
-	var gone []string
+	var missing []string
 	for line := range strings.Lines(string(text)) {
 		if line = strings.TrimSpace(line); !found[line] {
-			gone = append(gone, line)
+			missing = append(missing, line)
 		}
 	}
-	require.Empty(t, gone, "programs that use them no longer work; found:\n%s", strings.Join(slices.Sorted(maps.Keys(found)), "\n"))
+	require.Empty(t, missing, "programs that use them no longer work; found:\n%s", strings.Join(slices.Sorted(maps.Keys(found)), "\n"))
 }
 
-// addFields adds the path and the type of each value in JSON.
-func addFields(found map[string]bool, path string, v any) {
+// addJSONFields adds the path and the type of each value in JSON.
+func addJSONFields(found map[string]bool, path string, v any) {
 	switch v := v.(type) {
 	case map[string]any:
 		for key, value := range v {
-			addFields(found, path+"."+key, value)
+			addJSONFields(found, path+"."+key, value)
 		}
 	case []any:
 		for _, value := range v {
-			addFields(found, path+"[]", value)
+			addJSONFields(found, path+"[]", value)
 		}
 	default:
 		found[fmt.Sprintf("%s %T", path, v)] = true
 	}
 }
 
-func TestStatusKeepsItsFields(t *testing.T) {
+func TestReleasedStatusFieldsRemain(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c, found := newMesh(t), make(map[string]bool)
+		c, found := newTestCluster(t), make(map[string]bool)
 		secret := func(cfg *Config) { cfg.SecretKey = make([]byte, 32) }
-		m := c.node("n1", secret)
+		m := c.addNode("n1", secret)
 		h := m.StatusHandler(StatusOptions{})
-		look := func() {
+		collectFields := func() {
 			var report any
-			require.NoError(t, json.Unmarshal(ask(h, "?format=json").Body.Bytes(), &report))
+			require.NoError(t, json.Unmarshal(serveGet(h, "?format=json").Body.Bytes(), &report))
 			require.EqualValues(t, 1, report.(map[string]any)["version"])
-			addFields(found, "", report)
+			addJSONFields(found, "", report)
 		}
 		c.network.SetLatency(time.Millisecond, 0)
-		victim := c.node("n2", secret)
+		victim := c.addNode("n2", secret)
 		joinNode(t, victim, m)
-		look()
-		joinNode(t, c.node("n3", secret), m)
+		collectFields()
+		joinNode(t, c.addNode("n3", secret), m)
 		time.Sleep(time.Minute)
 		require.NoError(t, victim.Shutdown())
-		within(t, time.Minute, "suspicion", func() bool { return holdsFor(m, "n2", StateSuspect) })
-		look()
-		within(t, time.Minute, "death", func() bool { return holdsFor(m, "n2", StateDead) })
-		look()
-		c.puppet("stranger", nil).send(m, []byte("causes a warning"))
+		waitUntil(t, time.Minute, "suspicion", func() bool { return seesState(m, "n2", StateSuspect) })
+		collectFields()
+		waitUntil(t, time.Minute, "death", func() bool { return seesState(m, "n2", StateDead) })
+		collectFields()
+		c.addFakePeer("stranger", nil).send(m, []byte("causes a warning"))
 		time.Sleep(time.Second)
-		look()
+		collectFields()
 		requireReleased(t, "8fe12fc/status-fields", found)
 		requireReleased(t, "38488e6/status-fields", found)
 	})
 }
 
-func TestMetricsKeepTheirNames(t *testing.T) {
+func TestReleasedMetricsRemain(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n, found := newTLSNet(t), make(map[string]bool)
-		cfg := configFor(&n.MockNetwork, "n1")
+		cfg := mockLocalConfig(&n.MockNetwork, "n1")
 		cfg.Transport, cfg.SecretKey = n.open("n1"), make([]byte, 32)
 		m, err := Create(cfg)
 		require.NoError(t, err)
@@ -675,7 +675,7 @@ func TestMetricsKeepTheirNames(t *testing.T) {
 }
 
 // Alerts compare the kinds of log lines, and filters their texts. In the list, "…" stands for the kind.
-func TestLogLinesKeepTheirKindsAndTexts(t *testing.T) {
+func TestReleasedLogLinesRemain(t *testing.T) {
 	found := make(map[string]bool)
 	for _, row := range logRows(t) {
 		var values []any
@@ -716,9 +716,9 @@ func TestReleasedPeersFileIsRead(t *testing.T) {
 		t.Run(version, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				for range 2 {
-					c, peers := newMesh(t), new(dialTrace)
+					c, peers := newTestCluster(t), new(dialRecordingTransport)
 					require.NoError(t, c.network.NewTransport("writer").Shutdown()) // takes 127.0.0.1:1
-					m := c.node("reader", func(cfg *Config) {
+					m := c.addNode("reader", func(cfg *Config) {
 						peers.MockTransport = cfg.Transport.(*MockTransport)
 						cfg.Transport, cfg.PeersFile = peers, path
 					})
@@ -745,8 +745,8 @@ func TestReleasedJournalFileIsRead(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				restartAt := time.Date(2026, 12, 27, 0, 0, 0, 0, time.UTC) // after the file was written
 				time.Sleep(time.Until(restartAt))
-				c := newMesh(t)
-				m := c.node(name, func(cfg *Config) { cfg.PeersFile = path })
+				c := newTestCluster(t)
+				m := c.addNode(name, func(cfg *Config) { cfg.PeersFile = path })
 				time.Sleep(time.Second)
 				client := c.network.NewTransport("client")
 				defer client.Shutdown()
@@ -770,14 +770,14 @@ func TestReleasedJournalFileIsRead(t *testing.T) {
 	}
 }
 
-// dialTrace is a transport that keeps the names by the addresses that were dialed.
-type dialTrace struct {
+// dialRecordingTransport is a transport that keeps the names by the addresses that were dialed.
+type dialRecordingTransport struct {
 	*MockTransport
 	mu     sync.Mutex
 	dialed map[string]string
 }
 
-func (d *dialTrace) DialAddressTimeout(to Address, timeout time.Duration) (net.Conn, error) {
+func (d *dialRecordingTransport) DialAddressTimeout(to Address, timeout time.Duration) (net.Conn, error) {
 	d.mu.Lock()
 	if d.dialed == nil {
 		d.dialed = make(map[string]string)

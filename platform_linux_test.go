@@ -25,12 +25,12 @@ import (
 )
 
 // Set in the processes that run in a network of their own.
-const neighbour = "MEMBERLIST_TEST_NEIGHBOUR"
+const neighborEnv = "MEMBERLIST_TEST_NEIGHBOUR"
 
-// inOwnNetwork runs a test in a process that sees no network but its own, which is empty.
-func inOwnNetwork(t *testing.T, test func(t *testing.T)) {
+// inNetworkNamespace runs a test in a process that sees no network but its own, which is empty.
+func inNetworkNamespace(t *testing.T, test func(t *testing.T)) {
 	t.Parallel()
-	if os.Getenv(ownNetwork) == t.Name() {
+	if os.Getenv(ownNetworkEnv) == t.Name() {
 		test(t)
 		return
 	}
@@ -38,7 +38,7 @@ func inOwnNetwork(t *testing.T, test func(t *testing.T)) {
 		t.Skip("no program to set up a network: ", err)
 	}
 	child := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v")
-	child.Env = append(os.Environ(), ownNetwork+"="+t.Name())
+	child.Env = append(os.Environ(), ownNetworkEnv+"="+t.Name())
 	root := []syscall.SysProcIDMap{{HostID: os.Getuid(), Size: 1}}
 	child.SysProcAttr = &syscall.SysProcAttr{
 		Cloneflags:  syscall.CLONE_NEWUSER | syscall.CLONE_NEWNET | syscall.CLONE_NEWNS,
@@ -54,8 +54,8 @@ func inOwnNetwork(t *testing.T, test func(t *testing.T)) {
 	}
 }
 
-// configure runs commands of the program ip, one a line.
-func configure(t *testing.T, commands string) {
+// runIPCommands runs commands of the program ip, one a line.
+func runIPCommands(t *testing.T, commands string) {
 	t.Helper()
 	for line := range strings.Lines(commands) {
 		if args := strings.Fields(line); len(args) > 0 {
@@ -68,10 +68,10 @@ func configure(t *testing.T, commands string) {
 	}
 }
 
-// networkNode creates a node with the addresses that the library chooses.
-func networkNode(t *testing.T, name string, changes ...func(*Config)) (*Memberlist, *logLines) {
+// startWildcardNode creates a node with the addresses that the library chooses.
+func startWildcardNode(t *testing.T, name string, changes ...func(*Config)) (*Memberlist, *logBuffer) {
 	t.Helper()
-	lines := new(logLines)
+	lines := new(logBuffer)
 	cfg := DefaultLocalConfig()
 	cfg.Name, cfg.BindAddr, cfg.LogOutput = name, "0.0.0.0", lines
 	cfg.TCPTimeout = waitLimit // a new interface can lose the first packets
@@ -81,19 +81,19 @@ func networkNode(t *testing.T, name string, changes ...func(*Config)) (*Memberli
 	return createOnLoopback(t, cfg), lines
 }
 
-// startNeighbour starts another machine, whose interface eth0 is connected to that of this one. After
+// startNeighbor starts another machine, whose interface eth0 is connected to that of this one. After
 // join is called, it configures its network, joins seed with a node "b", and changes its network. Without a seed, the
 // node is alone.
-func startNeighbour(t *testing.T, setUp, seed, then string) (join func()) {
+func startNeighbor(t *testing.T, setUp, seed, then string) (join func()) {
 	t.Helper()
-	return startNeighbourAt(t, "eth0", "b", setUp, seed, then)
+	return startNeighborAt(t, "eth0", "b", setUp, seed, then)
 }
 
-// startNeighbourAt is startNeighbour for another interface of this machine and another node.
-func startNeighbourAt(t *testing.T, link, node, setUp, seed, then string) (join func()) {
+// startNeighborAt is startNeighbor for another interface of this machine and another node.
+func startNeighborAt(t *testing.T, link, node, setUp, seed, then string) (join func()) {
 	t.Helper()
 	child := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v")
-	child.Env = append(os.Environ(), neighbour+"="+strings.Join([]string{setUp, seed, then, node}, ";"))
+	child.Env = append(os.Environ(), neighborEnv+"="+strings.Join([]string{setUp, seed, then, node}, ";"))
 	child.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET}
 	child.Stdout, child.Stderr = os.Stdout, os.Stderr
 	in, err := child.StdinPipe()
@@ -103,34 +103,34 @@ func startNeighbourAt(t *testing.T, link, node, setUp, seed, then string) (join 
 		in.Close()
 		require.NoError(t, child.Wait())
 	})
-	configure(t, fmt.Sprintf("link add %s type veth peer name eth0 netns %d", link, child.Process.Pid))
+	runIPCommands(t, fmt.Sprintf("link add %s type veth peer name eth0 netns %d", link, child.Process.Pid))
 	return func() {
 		_, err := io.WriteString(in, "join\n")
 		require.NoError(t, err)
 	}
 }
 
-// isNeighbour reports whether this process is the other machine, and does what that does.
-func isNeighbour(t *testing.T) bool {
-	plan := strings.Split(os.Getenv(neighbour), ";")
+// runAsNeighbor reports whether this process is the other machine, and does what that does.
+func runAsNeighbor(t *testing.T) bool {
+	plan := strings.Split(os.Getenv(neighborEnv), ";")
 	if len(plan) < 4 {
 		return false
 	}
 	in := bufio.NewReader(os.Stdin)
 	_, err := in.ReadString('\n')
 	require.NoError(t, err)
-	configure(t, plan[0])
-	m, _ := networkNode(t, plan[3])
+	runIPCommands(t, plan[0])
+	m, _ := startWildcardNode(t, plan[3])
 	if plan[1] != "" {
 		_, err = m.Join([]string{plan[1]})
 		require.NoError(t, err)
 	}
-	configure(t, plan[2])
+	runIPCommands(t, plan[2])
 	_, _ = io.Copy(io.Discard, in) // until the test is over
 	return true
 }
 
-func addrOf(m *Memberlist, name string) string {
+func memberIP(m *Memberlist, name string) string {
 	for _, n := range m.Members() {
 		if n.Name == name {
 			return n.Addr.String()
@@ -139,37 +139,37 @@ func addrOf(m *Memberlist, name string) string {
 	return ""
 }
 
-func waitForAddr(t *testing.T, m *Memberlist, name, want string) {
+func waitForMemberIP(t *testing.T, m *Memberlist, name, want string) {
 	t.Helper()
-	require.Eventually(t, func() bool { return addrOf(m, name) == want }, waitLimit, 20*time.Millisecond, "%s at %s", name, want)
+	require.Eventually(t, func() bool { return memberIP(m, name) == want }, waitLimit, 20*time.Millisecond, "%s at %s", name, want)
 }
 
 // The address of a running machine changes, as with DHCP, another Wi-Fi or a VPN.
-func TestNodeMovesWithItsMachine(t *testing.T) {
-	inOwnNetwork(t, func(t *testing.T) {
-		if isNeighbour(t) {
+func TestAdvertiseFollowsHostAddressChange(t *testing.T) {
+	inNetworkNamespace(t, func(t *testing.T) {
+		if runAsNeighbor(t) {
 			return
 		}
-		join := startNeighbour(t, `
+		join := startNeighbor(t, `
 			addr add 10.7.0.2/24 dev eth0
 			link set eth0 up
 			route add default via 10.7.0.1`, "10.7.0.1", `
 			addr del 10.7.0.2/24 dev eth0
 			addr add 10.7.0.9/24 dev eth0`)
-		configure(t, `
+		runIPCommands(t, `
 			addr add 10.7.0.1/24 dev eth0
 			link set eth0 up`)
-		m, _ := networkNode(t, "a")
+		m, _ := startWildcardNode(t, "a")
 		join()
-		waitForAddr(t, m, "b", "10.7.0.9")
+		waitForMemberIP(t, m, "b", "10.7.0.9")
 	})
 }
 
 // In a service of Docker Swarm the default route leads to a network in which containers cannot
 // reach each other.
-func TestNodeIsAtTheAddressThatOthersUse(t *testing.T) {
-	inOwnNetwork(t, func(t *testing.T) {
-		if isNeighbour(t) {
+func TestAdvertiseSwitchesToAddressPeersReach(t *testing.T) {
+	inNetworkNamespace(t, func(t *testing.T) {
+		if runAsNeighbor(t) {
 			return
 		}
 		const machine = `
@@ -180,43 +180,43 @@ func TestNodeIsAtTheAddressThatOthersUse(t *testing.T) {
 			link set eth1 up
 			link set bridge up
 			route add default via 172.18.0.1`
-		join := startNeighbour(t, fmt.Sprintf(machine, 5), "10.0.1.4", "")
-		configure(t, fmt.Sprintf(machine, 4))
-		m, lines := networkNode(t, "a")
-		require.Equal(t, "172.18.0.4", addrOf(m, "a"), "nothing tells more while it is alone")
+		join := startNeighbor(t, fmt.Sprintf(machine, 5), "10.0.1.4", "")
+		runIPCommands(t, fmt.Sprintf(machine, 4))
+		m, lines := startWildcardNode(t, "a")
+		require.Equal(t, "172.18.0.4", memberIP(m, "a"), "nothing tells more while it is alone")
 		join()
-		waitForAddr(t, m, "b", "10.0.1.5")
-		require.Equal(t, "10.0.1.4", addrOf(m, "a"))
-		requireLen(t, lines.with("[WARN] memberlist: ", "Advertising the address 10.0.1.4 instead of 172.18.0.4"), 1)
+		waitForMemberIP(t, m, "b", "10.0.1.5")
+		require.Equal(t, "10.0.1.4", memberIP(m, "a"))
+		requireLen(t, lines.containing("[WARN] memberlist: ", "Advertising the address 10.0.1.4 instead of 172.18.0.4"), 1)
 	})
 }
 
 // A machine has an IPv4 and an IPv6 address, and the other one only an IPv6 address.
-func TestNodesWithOneAndTwoAddressFamiliesMeet(t *testing.T) {
-	inOwnNetwork(t, func(t *testing.T) {
-		if isNeighbour(t) {
+func TestAdvertiseSwitchesFamilyForIPv6OnlyPeer(t *testing.T) {
+	inNetworkNamespace(t, func(t *testing.T) {
+		if runAsNeighbor(t) {
 			return
 		}
-		join := startNeighbour(t, `
+		join := startNeighbor(t, `
 			link set lo up
 			addr add fd00:1::2/64 dev eth0 nodad
 			link set eth0 up`, "fd00:1::1", "")
-		configure(t, `
+		runIPCommands(t, `
 			link set lo up
 			addr add 10.0.1.1/24 dev eth0
 			addr add fd00:1::1/64 dev eth0 nodad
 			link set eth0 up`)
-		m, _ := networkNode(t, "a")
-		require.Equal(t, "10.0.1.1", addrOf(m, "a"))
+		m, _ := startWildcardNode(t, "a")
+		require.Equal(t, "10.0.1.1", memberIP(m, "a"))
 		join()
-		waitForAddr(t, m, "b", "fd00:1::2")
-		require.Equal(t, "fd00:1::1", addrOf(m, "a"))
+		waitForMemberIP(t, m, "b", "fd00:1::2")
+		require.Equal(t, "fd00:1::1", memberIP(m, "a"))
 	})
 }
 
-// twoNetworks gives this machine the address 10.0.0.5 at the default route, and 10.8.0.1 at eth0, as with a VPN or a
+// twoNetworksSetup gives this machine the address 10.0.0.5 at the default route, and 10.8.0.1 at eth0, as with a VPN or a
 // bridge of containers.
-const twoNetworks = `
+const twoNetworksSetup = `
 	link add eth1 type veth peer name other
 	addr add 10.8.0.1/24 dev eth0
 	addr add 10.0.0.5/24 dev eth1
@@ -225,134 +225,134 @@ const twoNetworks = `
 	link set other up
 	route add default via 10.0.0.1`
 
-// throughVPN is the other end of eth0, from which both addresses can be reached.
-const throughVPN = `
+// vpnPeerSetup is the other end of eth0, from which both addresses can be reached.
+const vpnPeerSetup = `
 	addr add 10.8.0.2/24 dev eth0
 	link set eth0 up
 	route add 10.0.0.0/24 via 10.8.0.1`
 
 // The first guest comes to another address than the one that the node advertises, and reaches both.
-func TestNodeStaysWhereItsFirstGuestReachesIt(t *testing.T) {
-	inOwnNetwork(t, func(t *testing.T) {
-		if isNeighbour(t) {
+func TestAdvertiseKeepsAddressReachableByJoiner(t *testing.T) {
+	inNetworkNamespace(t, func(t *testing.T) {
+		if runAsNeighbor(t) {
 			return
 		}
-		join := startNeighbour(t, throughVPN, "10.8.0.1", "")
-		configure(t, twoNetworks)
-		m, _ := networkNode(t, "a")
+		join := startNeighbor(t, vpnPeerSetup, "10.8.0.1", "")
+		runIPCommands(t, twoNetworksSetup)
+		m, _ := startWildcardNode(t, "a")
 		join()
-		waitForAddr(t, m, "b", "10.8.0.2")
-		require.Equal(t, "10.0.0.5", addrOf(m, "a"))
+		waitForMemberIP(t, m, "b", "10.8.0.2")
+		require.Equal(t, "10.0.0.5", memberIP(m, "a"))
 	})
 }
 
 // The node joins another one, to which packets leave from another address than the one that it advertises.
-func TestNodeStaysWhereItsFirstSeedReachesIt(t *testing.T) {
-	inOwnNetwork(t, func(t *testing.T) {
-		if isNeighbour(t) {
+func TestAdvertiseKeepsAddressReachableBySeed(t *testing.T) {
+	inNetworkNamespace(t, func(t *testing.T) {
+		if runAsNeighbor(t) {
 			return
 		}
-		join := startNeighbour(t, throughVPN, "", "")
-		configure(t, twoNetworks)
-		m, _ := networkNode(t, "a")
+		join := startNeighbor(t, vpnPeerSetup, "", "")
+		runIPCommands(t, twoNetworksSetup)
+		m, _ := startWildcardNode(t, "a")
 		join()
 		require.Eventually(t, func() bool { _, err := m.Join([]string{"10.8.0.2"}); return err == nil }, waitLimit, 20*time.Millisecond)
-		require.Equal(t, "10.0.0.5", addrOf(m, "a"))
-		require.Equal(t, "10.8.0.2", addrOf(m, "b"))
+		require.Equal(t, "10.0.0.5", memberIP(m, "a"))
+		require.Equal(t, "10.8.0.2", memberIP(m, "b"))
 	})
 }
 
 // The first guest has only an IPv6 address, and all others have only IPv4 addresses.
-func TestNodeReturnsToItsFirstAddressForTheOthers(t *testing.T) {
-	inOwnNetwork(t, func(t *testing.T) {
-		if isNeighbour(t) {
+func TestAdvertiseRevertsForIPv4OnlyPeers(t *testing.T) {
+	inNetworkNamespace(t, func(t *testing.T) {
+		if runAsNeighbor(t) {
 			return
 		}
-		guest := startNeighbour(t, `
+		firstJoiner := startNeighbor(t, `
 			link set lo up
 			addr add fd00:1::2/64 dev eth0 nodad
 			link set eth0 up`, "fd00:1::1", "")
-		other := startNeighbourAt(t, "eth1", "c", `
+		other := startNeighborAt(t, "eth1", "c", `
 			addr add 10.0.1.3/24 dev eth0
 			link set eth0 up`, "10.0.1.1", "")
-		configure(t, `
+		runIPCommands(t, `
 			link set lo up
 			addr add fd00:1::1/64 dev eth0 nodad
 			addr add 10.0.1.1/24 dev eth1
 			link set eth0 up
 			link set eth1 up`)
-		m, _ := networkNode(t, "a")
-		guest()
-		waitForAddr(t, m, "a", "fd00:1::1")
-		waitForAddr(t, m, "b", "fd00:1::2")
+		m, _ := startWildcardNode(t, "a")
+		firstJoiner()
+		waitForMemberIP(t, m, "a", "fd00:1::1")
+		waitForMemberIP(t, m, "b", "fd00:1::2")
 		other()
-		waitForAddr(t, m, "c", "10.0.1.3")
-		require.Equal(t, "10.0.1.1", addrOf(m, "a"))
+		waitForMemberIP(t, m, "c", "10.0.1.3")
+		require.Equal(t, "10.0.1.1", memberIP(m, "a"))
 	})
 }
 
 // A machine starts at 10.0.0.5, at eth1. The machine there also reaches its other address, but not all its neighbours do.
 const (
-	besideVPN = `
+	lanAndVPNSetup = `
 		addr add 10.8.0.1/24 dev eth0
 		addr add 10.0.0.5/16 dev eth1
 		link set eth0 up
 		link set eth1 up`
-	reachesBoth = `
+	lanPeerSetup = `
 		addr add 10.0.0.6/16 dev eth0
 		link set eth0 up
 		route add 10.8.0.0/24 via 10.0.0.5`
 )
 
-// patient gives other nodes the time to answer on a busy machine.
-func patient(c *Config) { c.ProbeTimeout, c.ProbeInterval = time.Second, 2*time.Second }
+// withLongProbeTimeout gives other nodes the time to answer on a busy machine.
+func withLongProbeTimeout(c *Config) { c.ProbeTimeout, c.ProbeInterval = time.Second, 2*time.Second }
 
 // The first guest reaches only the second address, and the next one both.
-func TestNodeReturnsToItsFirstAddressForWhoComesThere(t *testing.T) {
-	inOwnNetwork(t, func(t *testing.T) {
-		if isNeighbour(t) {
+func TestAdvertiseRevertsWhenPeerUsesFirstAddress(t *testing.T) {
+	inNetworkNamespace(t, func(t *testing.T) {
+		if runAsNeighbor(t) {
 			return
 		}
-		guest := startNeighbour(t, "addr add 10.8.0.2/24 dev eth0\nlink set eth0 up", "10.8.0.1", "")
-		other := startNeighbourAt(t, "eth1", "c", reachesBoth, "10.0.0.5", "")
-		configure(t, besideVPN)
-		m, _ := networkNode(t, "a", patient)
-		guest()
-		waitForAddr(t, m, "a", "10.8.0.1")
-		waitForAddr(t, m, "b", "10.8.0.2")
+		firstJoiner := startNeighbor(t, "addr add 10.8.0.2/24 dev eth0\nlink set eth0 up", "10.8.0.1", "")
+		other := startNeighborAt(t, "eth1", "c", lanPeerSetup, "10.0.0.5", "")
+		runIPCommands(t, lanAndVPNSetup)
+		m, _ := startWildcardNode(t, "a", withLongProbeTimeout)
+		firstJoiner()
+		waitForMemberIP(t, m, "a", "10.8.0.1")
+		waitForMemberIP(t, m, "b", "10.8.0.2")
 		other()
-		waitForAddr(t, m, "c", "10.0.0.6")
-		require.Equal(t, "10.0.0.5", addrOf(m, "a"))
+		waitForMemberIP(t, m, "c", "10.0.0.6")
+		require.Equal(t, "10.0.0.5", memberIP(m, "a"))
 	})
 }
 
 // The node has moved for a guest that was refused or has left. Nobody needs that address.
-func TestLoneNodeReturnsToItsFirstAddress(t *testing.T) {
-	inOwnNetwork(t, func(t *testing.T) {
-		if isNeighbour(t) {
+func TestAdvertiseRevertsWhenAlone(t *testing.T) {
+	inNetworkNamespace(t, func(t *testing.T) {
+		if runAsNeighbor(t) {
 			return
 		}
-		other := startNeighbourAt(t, "eth1", "c", reachesBoth, "", "")
-		configure(t, "link add eth0 type veth peer name other"+besideVPN)
-		m, _ := networkNode(t, "a", patient)
+		other := startNeighborAt(t, "eth1", "c", lanPeerSetup, "", "")
+		runIPCommands(t, "link add eth0 type veth peer name other"+lanAndVPNSetup)
+		m, _ := startWildcardNode(t, "a", withLongProbeTimeout)
 		m.announcer.changeAddr(netip.MustParseAddrPort("10.8.0.1:7946"))
 		other()
 		require.Eventually(t, func() bool { _, err := m.Join([]string{"10.0.0.6"}); return err == nil }, waitLimit, 20*time.Millisecond)
-		require.Equal(t, "10.0.0.5", addrOf(m, "a"))
+		require.Equal(t, "10.0.0.5", memberIP(m, "a"))
 	})
 }
 
 // A machine loses an address for a while. That it cannot list its addresses proves nothing.
-func TestNodeReturnsWithTheAddressOfItsMachine(t *testing.T) {
-	inOwnNetwork(t, func(t *testing.T) {
-		if isNeighbour(t) {
+func TestAdvertiseRevertsWhenHostRegainsAddress(t *testing.T) {
+	inNetworkNamespace(t, func(t *testing.T) {
+		if runAsNeighbor(t) {
 			return
 		}
-		join := startNeighbour(t, throughVPN, "10.0.0.5", "")
-		configure(t, twoNetworks)
-		m, _ := networkNode(t, "a")
+		join := startNeighbor(t, vpnPeerSetup, "10.0.0.5", "")
+		runIPCommands(t, twoNetworksSetup)
+		m, _ := startWildcardNode(t, "a")
 		join()
-		waitForAddr(t, m, "b", "10.8.0.2")
+		waitForMemberIP(t, m, "b", "10.8.0.2")
 		exchange := func() bool { return m.Sync(t.Context(), m.engine.nodeNamed("b")) == nil }
 
 		var limit syscall.Rlimit
@@ -368,62 +368,62 @@ func TestNodeReturnsWithTheAddressOfItsMachine(t *testing.T) {
 		}
 		require.NoError(t, open[0].Close()) // for the stream
 		require.Eventually(t, exchange, waitLimit, 20*time.Millisecond)
-		require.Equal(t, "10.0.0.5", addrOf(m, "a"))
+		require.Equal(t, "10.0.0.5", memberIP(m, "a"))
 		for _, file := range open[1:] {
 			require.NoError(t, file.Close())
 		}
 
-		configure(t, "addr del 10.0.0.5/24 dev eth1")
-		require.Eventually(t, func() bool { return exchange() && addrOf(m, "a") == "10.8.0.1" }, waitLimit, 20*time.Millisecond)
-		configure(t, "addr add 10.0.0.5/24 dev eth1")
-		waitForAddr(t, m, "a", "10.0.0.5")
+		runIPCommands(t, "addr del 10.0.0.5/24 dev eth1")
+		require.Eventually(t, func() bool { return exchange() && memberIP(m, "a") == "10.8.0.1" }, waitLimit, 20*time.Millisecond)
+		runIPCommands(t, "addr add 10.0.0.5/24 dev eth1")
+		waitForMemberIP(t, m, "a", "10.0.0.5")
 	})
 }
 
 // A node that has lost its address and may not use the other one has nothing to return from.
-func TestForbiddenMoveStartsNoGoroutine(t *testing.T) {
-	inOwnNetwork(t, func(t *testing.T) {
-		if isNeighbour(t) {
+func TestAdvertiseForbiddenChangeLeaksNoGoroutine(t *testing.T) {
+	inNetworkNamespace(t, func(t *testing.T) {
+		if runAsNeighbor(t) {
 			return
 		}
-		join := startNeighbour(t, throughVPN, "10.0.0.5", "")
-		configure(t, twoNetworks)
+		join := startNeighbor(t, vpnPeerSetup, "10.0.0.5", "")
+		runIPCommands(t, twoNetworksSetup)
 		allowed, err := ParseCIDRs([]string{"10.0.0.0/24", "10.8.0.2/32"})
 		require.NoError(t, err)
-		m, _ := networkNode(t, "a", func(c *Config) { c.CIDRsAllowed = allowed })
+		m, _ := startWildcardNode(t, "a", func(c *Config) { c.CIDRsAllowed = allowed })
 		join()
-		waitForAddr(t, m, "b", "10.8.0.2")
+		waitForMemberIP(t, m, "b", "10.8.0.2")
 		b := m.Member("b")
-		configure(t, "addr del 10.0.0.5/24 dev eth1")
+		runIPCommands(t, "addr del 10.0.0.5/24 dev eth1")
 		before := runtime.NumGoroutine()
 		for range 40 {
 			require.Eventually(t, func() bool { return m.Sync(t.Context(), b) == nil }, waitLimit, time.Millisecond)
 		}
-		require.Equal(t, "10.0.0.5", addrOf(m, "a"))
+		require.Equal(t, "10.0.0.5", memberIP(m, "a"))
 		require.Less(t, runtime.NumGoroutine(), before+20)
 	})
 }
 
 // An IPv6 address cannot receive packets until it has passed duplicate address detection.
-func TestTentativeAddressIsTheLastResort(t *testing.T) {
-	inOwnNetwork(t, func(t *testing.T) {
+func TestAdvertiseTentativeAddressIsLastResort(t *testing.T) {
+	inNetworkNamespace(t, func(t *testing.T) {
 		advertised := func() string {
 			ip, _ := findAdvertiseAddr()
 			return ip.String()
 		}
-		configure(t, `
+		runIPCommands(t, `
 			link add eth0 type veth peer name eth1
 			link set eth0 up
 			addr add fd00:1::5/64 dev eth0`) // without a carrier, detection does not finish
 		require.Equal(t, "fd00:1::5", advertised(), "a machine that is booting may have no other address")
-		configure(t, "addr add 2600:1::5/64 dev eth0 nodad")
+		runIPCommands(t, "addr add 2600:1::5/64 dev eth0 nodad")
 		require.Equal(t, "2600:1::5", advertised())
 	})
 }
 
-func TestDuplicateAddressIsNotAdvertised(t *testing.T) {
-	inOwnNetwork(t, func(t *testing.T) {
-		configure(t, `
+func TestAdvertiseSkipsDuplicateAddress(t *testing.T) {
+	inNetworkNamespace(t, func(t *testing.T) {
+		runIPCommands(t, `
 			link add eth0 type veth peer name eth1
 			link set eth0 up
 			link set eth1 up
@@ -433,20 +433,20 @@ func TestDuplicateAddressIsNotAdvertised(t *testing.T) {
 			out, _ := exec.Command("ip", "addr", "show", "dev", "eth0").Output()
 			return strings.Contains(string(out), "dadfailed")
 		}, waitLimit, 20*time.Millisecond)
-		configure(t, "addr del fd00:1::5/64 dev eth1")
+		runIPCommands(t, "addr del fd00:1::5/64 dev eth1")
 		_, err := findAdvertiseAddr()
 		require.ErrorIs(t, err, errNoAdvertiseAddr)
 	})
 }
 
 // Desktops and many distributions have IPv6 addresses that live for a day, and the system prefers them.
-func TestTemporaryAddressIsNotAdvertised(t *testing.T) {
-	inOwnNetwork(t, func(t *testing.T) {
+func TestAdvertiseSkipsTemporaryAddress(t *testing.T) {
+	inNetworkNamespace(t, func(t *testing.T) {
 		const settings = "/proc/sys/net/ipv6/conf/default/"
 		if os.WriteFile(settings+"use_tempaddr", []byte("2"), 0) != nil || os.WriteFile(settings+"dad_transmits", []byte("0"), 0) != nil {
 			t.Skip("no temporary addresses are possible here")
 		}
-		configure(t, `
+		runIPCommands(t, `
 			link add eth0 type veth peer name eth1
 			link set eth0 up
 			link set eth1 up
@@ -458,50 +458,50 @@ func TestTemporaryAddressIsNotAdvertised(t *testing.T) {
 			return err == nil && slices.ContainsFunc(own, isTemporary) && !slices.ContainsFunc(own, isTentative) &&
 				sourceAddr(netip.MustParseAddrPort("[fd00:1::9]:9")).IsValid()
 		}, waitLimit, 20*time.Millisecond)
-		m, _ := networkNode(t, "a")
-		require.Equal(t, "fd00:1::5", addrOf(m, "a"))
+		m, _ := startWildcardNode(t, "a")
+		require.Equal(t, "fd00:1::5", memberIP(m, "a"))
 	})
 }
 
 // Few programs change AdvertisePort together with BindPort. The port may be published, so it counts until another node
 // shows that it does not lead here.
-func TestAdvertisePortCountsUntilItIsProvedWrong(t *testing.T) {
-	inOwnNetwork(t, func(t *testing.T) {
-		if isNeighbour(t) {
+func TestAdvertisePortIsKeptUntilProvedWrong(t *testing.T) {
+	inNetworkNamespace(t, func(t *testing.T) {
+		if runAsNeighbor(t) {
 			return
 		}
-		join := startNeighbour(t, `
+		join := startNeighbor(t, `
 			addr add 10.7.0.2/24 dev eth0
 			link set eth0 up`, "10.7.0.1:17946", "")
-		configure(t, `
+		runIPCommands(t, `
 			addr add 10.7.0.1/24 dev eth0
 			link set eth0 up`)
-		m, lines := networkNode(t, "a", func(c *Config) { c.BindPort, c.AdvertiseAddr = 17946, "10.7.0.1" })
+		m, lines := startWildcardNode(t, "a", func(c *Config) { c.BindPort, c.AdvertiseAddr = 17946, "10.7.0.1" })
 		require.Equal(t, "10.7.0.1:7946", m.LocalNode().Address())
 		join()
-		waitForAddr(t, m, "b", "10.7.0.2")
+		waitForMemberIP(t, m, "b", "10.7.0.2")
 		require.Equal(t, "10.7.0.1:17946", m.LocalNode().Address())
-		requireLen(t, lines.with("Advertising the address 10.7.0.1:17946 instead of 10.7.0.1:7946"), 1)
+		requireLen(t, lines.containing("Advertising the address 10.7.0.1:17946 instead of 10.7.0.1:7946"), 1)
 	})
 }
 
 // The first guest comes from inside, where nothing translates the port. All others reach only the published one.
-func TestNodeReturnsToItsPublishedPort(t *testing.T) {
-	inOwnNetwork(t, func(t *testing.T) {
-		if isNeighbour(t) {
+func TestAdvertiseRevertsToPublishedPort(t *testing.T) {
+	inNetworkNamespace(t, func(t *testing.T) {
+		if runAsNeighbor(t) {
 			return
 		}
-		join := startNeighbour(t, `
+		join := startNeighbor(t, `
 			addr add 10.7.0.2/24 dev eth0
 			link set eth0 up
 			rule add ipproto udp dport 17946 prohibit`, "10.7.0.1:17946", "")
-		configure(t, `
+		runIPCommands(t, `
 			link set lo up
 			addr add 10.7.0.1/24 dev eth0
 			link set eth0 up`)
-		m, _ := networkNode(t, "a", patient, func(c *Config) { c.BindPort, c.AdvertiseAddr = 17946, "10.7.0.1" })
-		guest, _ := networkNode(t, "guest", func(c *Config) { c.BindPort = 18000 })
-		_, err := guest.Join([]string{"10.7.0.1:17946"})
+		m, _ := startWildcardNode(t, "a", withLongProbeTimeout, func(c *Config) { c.BindPort, c.AdvertiseAddr = 17946, "10.7.0.1" })
+		firstJoiner, _ := startWildcardNode(t, "guest", func(c *Config) { c.BindPort = 18000 })
+		_, err := firstJoiner.Join([]string{"10.7.0.1:17946"})
 		require.NoError(t, err)
 		require.Equal(t, "10.7.0.1:17946", m.LocalNode().Address())
 
@@ -519,14 +519,14 @@ func TestNodeReturnsToItsPublishedPort(t *testing.T) {
 			}
 		}()
 		join()
-		waitForAddr(t, m, "b", "10.7.0.2")
+		waitForMemberIP(t, m, "b", "10.7.0.2")
 		require.Equal(t, "10.7.0.1:7946", m.LocalNode().Address())
 	})
 }
 
 // A host of containers has thousands of interfaces. Asking the system for the addresses of each one takes minutes.
-func TestAddressesOfManyInterfacesAreReadTogether(t *testing.T) {
-	inOwnNetwork(t, func(t *testing.T) {
+func TestAdvertiseScalesToManyInterfaces(t *testing.T) {
+	inNetworkNamespace(t, func(t *testing.T) {
 		const pairs = 100
 		var commands strings.Builder
 		for i := range pairs {
@@ -546,38 +546,38 @@ func TestAddressesOfManyInterfacesAreReadTogether(t *testing.T) {
 }
 
 // The unit of a service can forbid the sockets with which addresses are listed (RestrictAddressFamilies).
-func TestNodeMayNotListAddresses(t *testing.T) {
-	inOwnNetwork(t, func(t *testing.T) {
-		configure(t, `
+func TestAdvertiseWorksWithoutNetlink(t *testing.T) {
+	inNetworkNamespace(t, func(t *testing.T) {
+		runIPCommands(t, `
 			link add eth0 type veth peer name eth1
 			addr add 10.1.2.3/24 dev eth0
 			link set eth0 up
 			link set eth1 up
 			route add default via 10.1.2.1`)
-		refuse(t, unix.EAFNOSUPPORT, unix.SYS_SOCKET, unix.AF_NETLINK)
+		denySyscallWithArg(t, unix.EAFNOSUPPORT, unix.SYS_SOCKET, unix.AF_NETLINK)
 		_, err := interfaceAddrs()
 		require.ErrorIs(t, err, unix.EAFNOSUPPORT)
-		m, _ := networkNode(t, "a")
-		require.Equal(t, "10.1.2.3", addrOf(m, "a"))
+		m, _ := startWildcardNode(t, "a")
+		require.Equal(t, "10.1.2.3", memberIP(m, "a"))
 	})
 }
 
 // Debian writes the name of the machine into the hosts file with an address that only the machine
 // itself can use.
-func TestNodeWithTheNameOfItsMachine(t *testing.T) {
-	inOwnNetwork(t, func(t *testing.T) {
+func TestAdvertiseHostNameMappedToLoopback(t *testing.T) {
+	inNetworkNamespace(t, func(t *testing.T) {
 		hosts := t.TempDir() + "/hosts"
 		require.NoError(t, os.WriteFile(hosts, []byte("127.0.0.1 localhost\n127.0.1.1 machine\n127.0.0.7 test\n"), 0o600))
 		if err := syscall.Mount(hosts, "/etc/hosts", "", syscall.MS_BIND, ""); err != nil {
 			t.Skip("no other hosts file: ", err)
 		}
 		at := func(bind string) string {
-			m, _ := networkNode(t, bind, func(cfg *Config) { cfg.BindAddr, cfg.BindPort = bind, 0 })
-			return addrOf(m, bind)
+			m, _ := startWildcardNode(t, bind, func(cfg *Config) { cfg.BindAddr, cfg.BindPort = bind, 0 })
+			return memberIP(m, bind)
 		}
-		configure(t, "link set lo up")
+		runIPCommands(t, "link set lo up")
 		require.Equal(t, "127.0.1.1", at("machine"), "there is no other")
-		configure(t, `
+		runIPCommands(t, `
 			link add eth0 type veth peer name eth1
 			addr add 10.1.2.3/24 dev eth0
 			link set eth0 up
@@ -589,44 +589,44 @@ func TestNodeWithTheNameOfItsMachine(t *testing.T) {
 }
 
 // A node advertises no address at which nobody can reach it.
-func TestAdvertiseAddrIsThatOfAMachine(t *testing.T) {
+func TestAdvertiseIgnoresUnreachableAddresses(t *testing.T) {
 	for _, addr := range []string{
 		"0.0.0.0", "::", "::ffff:0.0.0.0", "224.0.0.1", "ff02::1", "255.255.255.255", "127.255.255.255", "fe80::1", "[::]", " 0.0.0.0 ",
 	} {
-		lines := new(logLines)
-		cfg := loopback("a")
+		lines := new(logBuffer)
+		cfg := loopbackConfig("a")
 		cfg.AdvertiseAddr, cfg.LogOutput = addr, lines
 		m := createOnLoopback(t, cfg)
 		require.True(t, m.LocalNode().Addr.Equal(net.IPv4(127, 0, 0, 1)), "%s: %v", addr, m.LocalNode().Addr)
 		require.EqualValues(t, cfg.BindPort, m.LocalNode().Port)
-		requireLen(t, lines.with("[WARN] memberlist: ", "AdvertiseAddr "+trimSpace(addr)), 1)
+		requireLen(t, lines.containing("[WARN] memberlist: ", "AdvertiseAddr "+trimSpace(addr)), 1)
 	}
 	for _, addr := range []string{"10.1.2.255", "127.0.0.1", "fd00::1", "2001:db8::1"} {
-		cfg := loopback("a")
+		cfg := loopbackConfig("a")
 		cfg.AdvertiseAddr = addr
-		require.Equal(t, addr, addrOf(createOnLoopback(t, cfg), "a"))
+		require.Equal(t, addr, memberIP(createOnLoopback(t, cfg), "a"))
 	}
 }
 
 // A node that only asks others needs no address of its own, also on a machine that has only loopback.
-func TestNodeWithoutAddressPingsOnAMachineWithoutNetwork(t *testing.T) {
-	inOwnNetwork(t, func(t *testing.T) {
-		configure(t, "link set lo up")
-		other := createOnLoopback(t, loopback("other"))
-		asks, _ := networkNode(t, "asks", func(c *Config) {
+func TestPingWorksWithoutAdvertisableAddress(t *testing.T) {
+	inNetworkNamespace(t, func(t *testing.T) {
+		runIPCommands(t, "link set lo up")
+		other := createOnLoopback(t, loopbackConfig("other"))
+		pinger, _ := startWildcardNode(t, "asks", func(c *Config) {
 			c.AdvertiseAddr, c.AdvertisePort = "0.0.0.0", 0
 			c.Alive = aliveFunc(func(*Node) error { return errors.New("nobody is a member here") })
 		})
 		to, err := net.ResolveUDPAddr("udp", other.LocalNode().Address())
 		require.NoError(t, err)
-		_, err = asks.Ping("other", to)
+		_, err = pinger.Ping("other", to)
 		require.NoError(t, err)
 	})
 }
 
-// inOwnSystem runs a test again in a process with its own network and its own files /etc/resolv.conf and
+// inResolverNamespace runs a test again in a process with its own network and its own files /etc/resolv.conf and
 // /etc/hosts. It reports whether this is that process.
-func inOwnSystem(t *testing.T, resolvConf, hosts string) bool {
+func inResolverNamespace(t *testing.T, resolvConf, hosts string) bool {
 	t.Helper()
 	const variable = "MEMBERLIST_OWN_SYSTEM"
 	if os.Getenv(variable) != "" {
@@ -648,14 +648,14 @@ func inOwnSystem(t *testing.T, resolvConf, hosts string) bool {
 
 // Join and Seeds look names up as every other program of the machine does: with the hosts file, the search
 // list and ndots. They ask few questions.
-func TestNamesAreLookedUpAsTheSystemDoes(t *testing.T) {
+func TestResolverFollowsSystemConfiguration(t *testing.T) {
 	t.Parallel()
 	const kubernetes = "nameserver 127.0.0.1\nsearch default.svc.cluster.local svc.cluster.local cluster.local\noptions ndots:5\n"
-	if !inOwnSystem(t, kubernetes, "127.0.0.1 localhost\n127.0.0.2 seed.example\n") {
+	if !inResolverNamespace(t, kubernetes, "127.0.0.1 localhost\n127.0.0.2 seed.example\n") {
 		return
 	}
 	const pods, few, many = "_gossip._tcp.kv.default.svc.cluster.local.", "kv.default.svc.cluster.local.", "many.default.svc.cluster.local."
-	records := zone{
+	records := dnsZone{
 		"gossip.dev.svc.cluster.local. A": {"gossip.dev.svc.cluster.local. 5 IN A 127.0.0.2"},
 		"gossip.dev. A":                   {"gossip.dev. 5 IN A 127.0.0.99"},
 		"gossip.dev. ANY":                 {"gossip.dev. 5 IN A 127.0.0.99"},
@@ -675,9 +675,9 @@ func TestNamesAreLookedUpAsTheSystemDoes(t *testing.T) {
 		extra = append(extra, fmt.Sprintf("pod-%d.%s 5 IN A %s", i, few, ip))
 	}
 	records[pods+" SRV"] = append(append(records[pods+" SRV"], ""), extra...)
-	_, asked := startNameServer(t, "127.0.0.1:53", records, "tcp", "udp")
+	_, queries := startNameServer(t, "127.0.0.1:53", records, "tcp", "udp")
 
-	m := createOnLoopback(t, loopback("n1"))
+	m := createOnLoopback(t, loopbackConfig("n1"))
 	for _, test := range []struct {
 		entry     string
 		want      []string
@@ -690,7 +690,7 @@ func TestNamesAreLookedUpAsTheSystemDoes(t *testing.T) {
 		{pods, addrs, 1},
 		{strings.TrimSuffix(pods, "."), addrs, 1},
 	} {
-		before := len(asked())
+		before := len(queries())
 		found, err := m.joiner.resolver.resolve(t.Context(), test.entry, false)
 		require.NoError(t, err)
 		var got []string
@@ -698,16 +698,16 @@ func TestNamesAreLookedUpAsTheSystemDoes(t *testing.T) {
 			got = append(got, a.Addr)
 		}
 		require.ElementsMatch(t, test.want, got, test.entry)
-		require.LessOrEqual(t, len(asked())-before, test.questions, "%s: %s", test.entry, asked()[before:])
+		require.LessOrEqual(t, len(queries())-before, test.questions, "%s: %s", test.entry, queries()[before:])
 	}
 }
 
 // For a node with BindPort 0, an address without a port means 7946 or the port that the system chose.
-func TestAddressWithoutPortWhenBindPortIsZero(t *testing.T) {
-	inOwnNetwork(t, func(t *testing.T) {
-		configure(t, "link set lo up")
+func TestJoinDefaultPortWhenBindPortIsZero(t *testing.T) {
+	inNetworkNamespace(t, func(t *testing.T) {
+		runIPCommands(t, "link set lo up")
 		start := func(addr string, port int, change func(*Config)) *Memberlist {
-			m, _ := networkNode(t, addr, change, func(cfg *Config) { cfg.BindAddr, cfg.BindPort = addr, port })
+			m, _ := startWildcardNode(t, addr, change, func(cfg *Config) { cfg.BindAddr, cfg.BindPort = addr, port })
 			return m
 		}
 		for i, row := range []struct {
@@ -737,22 +737,22 @@ func TestAddressWithoutPortWhenBindPortIsZero(t *testing.T) {
 				require.NoError(t, err, "%+v", row)
 				require.Equal(t, 1, n)
 			}
-			waitForAddr(t, m, peerAddr, peerAddr)
+			waitForMemberIP(t, m, peerAddr, peerAddr)
 			require.EqualValues(t, port, m.Member(peerAddr).Port, "%+v", row)
 		}
 
 		// A rejection at 7946 is reported, although the node could join itself at the other port.
 		start("127.0.50.1", 7946, func(cfg *Config) { cfg.Label = "other" })
-		m, _ := networkNode(t, "joiner", func(cfg *Config) { cfg.BindAddr, cfg.BindPort = "127.0.50.1", 0 })
+		m, _ := startWildcardNode(t, "joiner", func(cfg *Config) { cfg.BindAddr, cfg.BindPort = "127.0.50.1", 0 })
 		_, err := m.Join([]string{"127.0.50.1"})
 		require.Error(t, err)
 	})
 }
 
 // A file that is mounted by itself, as in a container, cannot be replaced.
-func TestPeersFileThatIsMounted(t *testing.T) {
+func TestPeersFileCanBeBindMounted(t *testing.T) {
 	t.Parallel()
-	if !inOwnSystem(t, "", "") {
+	if !inResolverNamespace(t, "", "") {
 		return
 	}
 	dir := t.TempDir()
@@ -761,22 +761,22 @@ func TestPeersFileThatIsMounted(t *testing.T) {
 	require.NoError(t, os.WriteFile(inside, nil, 0o600))
 	require.NoError(t, syscall.Mount(outside, inside, "", syscall.MS_BIND, ""))
 	defer func() { _ = syscall.Unmount(inside, 0) }()
-	_, lines := withPeersFile(t, inside)
-	require.Empty(t, lines.with("[ERR]"))
-	require.Equal(t, []string{"n2"}, namesOf(peersIn(t, outside)))
+	_, lines := runWithPeersFile(t, inside)
+	require.Empty(t, lines.containing("[ERR]"))
+	require.Equal(t, []string{"n2"}, savedPeerNames(readSavedPeers(t, outside)))
 }
 
 // Nobody writes into this pipe, so reading it would take for ever.
-func TestJournalFileThatHangs(t *testing.T) {
+func TestJournalBlockedFileDoesNotHangShutdown(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "peers")
 	if err := syscall.Mkfifo(path+".journal", 0o600); err != nil {
 		t.Skip(err)
 	}
 	m := loopbackNode(t, "a", func(cfg *Config) { cfg.PeersFile = path })
-	require.Less(t, duration(func() { require.NoError(t, m.Shutdown()) }), 20*time.Second)
+	require.Less(t, measureDuration(func() { require.NoError(t, m.Shutdown()) }), 20*time.Second)
 }
 
-func TestBatchReadsAllThatWaits(t *testing.T) {
+func TestNetTransportBatchReadDrainsSocket(t *testing.T) {
 	conn, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	require.NoError(t, err)
 	defer conn.Close()
@@ -805,7 +805,7 @@ func TestBatchReadsAllThatWaits(t *testing.T) {
 
 // A process can have thousands of nodes, so a socket needs no buffers while nothing arrives,
 // also after a burst.
-func TestIdleSocketsNeedNoBuffers(t *testing.T) {
+func TestNetTransportIdleSocketsHoldNoBuffers(t *testing.T) {
 	const sockets, many = 100, 3 * mmsgBatchSize
 	heap := func() int {
 		runtime.GC()
@@ -814,10 +814,10 @@ func TestIdleSocketsNeedNoBuffers(t *testing.T) {
 		runtime.ReadMemStats(&stats)
 		return int(stats.HeapAlloc)
 	}
-	from := openTest(t, newDatagramIO, "127.0.0.1")
+	from := openTestNetTransport(t, newDatagramIO, "127.0.0.1")
 	before := heap()
 	for range sockets {
-		to := openTest(t, newDatagramIO, "127.0.0.1")
+		to := openTestNetTransport(t, newDatagramIO, "127.0.0.1")
 		arrived := make(chan bool, many)
 		takePackets(&to.baseTransport, func() func([]datagram) {
 			return func(batch []datagram) {
@@ -838,7 +838,7 @@ func TestIdleSocketsNeedNoBuffers(t *testing.T) {
 	require.Less(t, (heap()-before)/sockets, readBufferSize/2)
 }
 
-func TestBatchReceiveTellsErrors(t *testing.T) {
+func TestNetTransportBatchReadReportsErrors(t *testing.T) {
 	conn, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	require.NoError(t, err)
 	batched, err := newDatagramIO(conn)
@@ -872,7 +872,7 @@ func TestBatchReceiveTellsErrors(t *testing.T) {
 }
 
 // Batches are sent on after single calls that were refused.
-func TestBatchesAreSentAfterARefusal(t *testing.T) {
+func TestNetTransportBatchSendSurvivesICMPErrors(t *testing.T) {
 	conn, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	require.NoError(t, err)
 	defer conn.Close()
@@ -896,8 +896,8 @@ func TestBatchesAreSentAfterARefusal(t *testing.T) {
 	require.Zero(t, sender.(*batchIO).numWriteFailures.Load())
 }
 
-func TestBuffersAreLarge(t *testing.T) {
-	transport := openTest(t, newDatagramIO, "127.0.0.1")
+func TestNetTransportEnlargesSocketBuffers(t *testing.T) {
+	transport := openTestNetTransport(t, newDatagramIO, "127.0.0.1")
 	small, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	require.NoError(t, err)
 	defer small.Close()
@@ -919,7 +919,7 @@ func socketOption(t *testing.T, conn *net.UDPConn, option int) (value int) {
 }
 
 // A listener whose queue is full swallows connections.
-func TestShutdownEndsDials(t *testing.T) {
+func TestNetTransportShutdownCancelsDials(t *testing.T) {
 	full, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer full.Close()
@@ -950,23 +950,23 @@ func TestShutdownEndsDials(t *testing.T) {
 	require.Less(t, succeeded, dials)
 }
 
-// refusedCall is set in the process of TestPacketsWithoutBatches that has no batches: to the
+// deniedSyscallEnv is set in the process of TestNetTransportFallsBackWithoutBatchSyscalls that has no batches: to the
 // error of the system calls for them.
-const refusedCall = "MEMBERLIST_TEST_REFUSED"
+const deniedSyscallEnv = "MEMBERLIST_TEST_REFUSED"
 
 // Sandboxes and other systems can refuse recvmmsg and sendmmsg, with various errors. Then all
 // packets arrive nevertheless, and no line in the log is about it.
-func TestPacketsWithoutBatches(t *testing.T) {
+func TestNetTransportFallsBackWithoutBatchSyscalls(t *testing.T) {
 	t.Parallel()
-	if errno, err := strconv.Atoi(os.Getenv(refusedCall)); err == nil {
-		passWithoutBatches(t, unix.Errno(errno))
+	if errno, err := strconv.Atoi(os.Getenv(deniedSyscallEnv)); err == nil {
+		checkPacketsWithoutBatchSyscalls(t, unix.Errno(errno))
 		return
 	}
 	for _, errno := range []unix.Errno{unix.EPERM, unix.ENOSYS, unix.EINVAL} {
 		t.Run(unix.ErrnoName(errno), func(t *testing.T) {
-			refused := exec.Command(os.Args[0], "-test.run=^TestPacketsWithoutBatches$", "-test.v")
-			refused.Env = append(os.Environ(), fmt.Sprintf("%s=%d", refusedCall, int(errno)))
-			out, err := refused.CombinedOutput()
+			child := exec.Command(os.Args[0], "-test.run=^TestNetTransportFallsBackWithoutBatchSyscalls$", "-test.v")
+			child.Env = append(os.Environ(), fmt.Sprintf("%s=%d", deniedSyscallEnv, int(errno)))
+			out, err := child.CombinedOutput()
 			require.NoError(t, err, "%s", out)
 			if strings.Contains(string(out), "--- SKIP") {
 				t.Skipf("%s", out)
@@ -975,7 +975,7 @@ func TestPacketsWithoutBatches(t *testing.T) {
 	}
 }
 
-func passWithoutBatches(t *testing.T, errno unix.Errno) {
+func checkPacketsWithoutBatchSyscalls(t *testing.T, errno unix.Errno) {
 	var log lockedBuffer
 	newPair := func() (pass func()) {
 		open := func() *NetTransport {
@@ -984,9 +984,9 @@ func passWithoutBatches(t *testing.T, errno unix.Errno) {
 			t.Cleanup(func() { require.NoError(t, transport.Shutdown()) })
 			return transport
 		}
-		near, far := open(), open()
+		sender, receiver := open(), open()
 		arrived := make(chan byte, 3*mmsgBatchSize)
-		takePackets(&far.baseTransport, func() func([]datagram) {
+		takePackets(&receiver.baseTransport, func() func([]datagram) {
 			return func(batch []datagram) {
 				for _, d := range batch {
 					arrived <- d.buf[0]
@@ -996,9 +996,9 @@ func passWithoutBatches(t *testing.T, errno unix.Errno) {
 		return func() {
 			var batch []outDatagram
 			for i := range cap(arrived) {
-				batch = append(batch, outDatagram{buf: []byte{byte(i)}, to: far.udpAddr()})
+				batch = append(batch, outDatagram{buf: []byte{byte(i)}, to: receiver.udpAddr()})
 			}
-			requireSent(t, near, batch...)
+			requireSent(t, sender, batch...)
 			for i := range cap(arrived) {
 				require.EqualValues(t, i, receive(t, arrived))
 			}
@@ -1006,7 +1006,7 @@ func passWithoutBatches(t *testing.T, errno unix.Errno) {
 	}
 	before := newPair()
 	before()
-	refuseCalls(t, errno, unix.SYS_RECVMMSG, unix.SYS_SENDMMSG)
+	denySyscalls(t, errno, unix.SYS_RECVMMSG, unix.SYS_SENDMMSG)
 	before() // a program can enter a sandbox later
 	before()
 	after := newPair()
@@ -1015,8 +1015,8 @@ func passWithoutBatches(t *testing.T, errno unix.Errno) {
 	require.Empty(t, log.String())
 }
 
-// refuseCalls makes system calls fail in all threads of this process, for ever.
-func refuseCalls(t *testing.T, errno unix.Errno, calls ...uint32) {
+// denySyscalls makes system calls fail in all threads of this process, for ever.
+func denySyscalls(t *testing.T, errno unix.Errno, calls ...uint32) {
 	t.Helper()
 	filter := []unix.SockFilter{{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS}} // the number of the call
 	for _, call := range calls {
@@ -1024,14 +1024,14 @@ func refuseCalls(t *testing.T, errno unix.Errno, calls ...uint32) {
 			unix.SockFilter{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: call, Jf: 1},
 			unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ERRNO | uint32(errno)})
 	}
-	install(t, filter)
+	installSeccompFilter(t, filter)
 }
 
-// refuse makes a system call fail if its first argument has a certain value.
-func refuse(t *testing.T, errno unix.Errno, call, argument uint32) {
+// denySyscallWithArg makes a system call fail if its first argument has a certain value.
+func denySyscallWithArg(t *testing.T, errno unix.Errno, call, argument uint32) {
 	t.Helper()
 	const firstArgument = 16 // in struct seccomp_data, where the machine has its lower half first
-	install(t, []unix.SockFilter{
+	installSeccompFilter(t, []unix.SockFilter{
 		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS},
 		{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: call, Jf: 3},
 		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: firstArgument},
@@ -1040,8 +1040,8 @@ func refuse(t *testing.T, errno unix.Errno, call, argument uint32) {
 	})
 }
 
-// install filters the system calls of all threads of this process, for ever. The others are allowed.
-func install(t *testing.T, filter []unix.SockFilter) {
+// installSeccompFilter filters the system calls of all threads of this process, for ever. The others are allowed.
+func installSeccompFilter(t *testing.T, filter []unix.SockFilter) {
 	t.Helper()
 	filter = append(filter, unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ALLOW})
 	program := unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
@@ -1059,14 +1059,14 @@ func (t *NetTransport) udpAddr() netip.AddrPort {
 }
 
 // What is too long for a tunnel on the way arrives in fragments, also if nobody tells the sender how long it may be.
-func TestRoutersMayFragment(t *testing.T) {
-	inOwnNetwork(t, func(t *testing.T) {
-		configure(t, "link set lo up")
+func TestNetTransportAllowsFragmentation(t *testing.T) {
+	inNetworkNamespace(t, func(t *testing.T) {
+		runIPCommands(t, "link set lo up")
 		for _, bind := range []string{"127.0.0.1", ""} {
 			raw, err := net.ListenIP("ip4:udp", &net.IPAddr{IP: net.IPv4(127, 0, 0, 1)})
 			require.NoError(t, err)
 			defer raw.Close()
-			transport := openTest(t, newDatagramIO, bind)
+			transport := openTestNetTransport(t, newDatagramIO, bind)
 			_, err = transport.WriteTo([]byte("hello"), "127.0.0.1:9")
 			require.NoError(t, err)
 			packet := make([]byte, 1500)
@@ -1088,24 +1088,24 @@ func waitForPing(t *testing.T, m *Memberlist, name string, ip net.IP) {
 }
 
 // A loopback address among others leads to no other machine, wherever it is in the list.
-func TestLoopbackAddressAmongOthers(t *testing.T) {
-	inOwnNetwork(t, func(t *testing.T) {
-		if isNeighbour(t) {
+func TestNetTransportSkipsLoopbackForRemotePeers(t *testing.T) {
+	inNetworkNamespace(t, func(t *testing.T) {
+		if runAsNeighbor(t) {
 			return
 		}
-		join := startNeighbour(t, `
+		join := startNeighbor(t, `
 			addr add 10.7.0.2/24 dev eth0
 			link set eth0 up`, "10.7.0.1", "")
-		configure(t, `
+		runIPCommands(t, `
 			link set lo up
 			addr add 10.7.0.1/24 dev eth0
 			link set eth0 up`)
 		transport, err := NewNetTransport(&NetTransportConfig{BindAddrs: []string{"127.0.0.1", "10.7.0.1"}, BindPort: defaultPort})
 		require.NoError(t, err)
-		m, _ := networkNode(t, "a", func(c *Config) { c.Transport = transport })
-		require.Equal(t, "10.7.0.1", addrOf(m, "a"))
+		m, _ := startWildcardNode(t, "a", func(c *Config) { c.Transport = transport })
+		require.Equal(t, "10.7.0.1", memberIP(m, "a"))
 		join()
-		waitForAddr(t, m, "b", "10.7.0.2")
+		waitForMemberIP(t, m, "b", "10.7.0.2")
 		for name, addr := range map[string]string{"b": "10.7.0.2", "a": "127.0.0.1"} {
 			waitForPing(t, m, name, net.ParseIP(addr))
 		}
@@ -1113,9 +1113,9 @@ func TestLoopbackAddressAmongOthers(t *testing.T) {
 }
 
 // Nodes with link-local addresses know each other's without a zone.
-func TestLinkLocalAddresses(t *testing.T) {
-	inOwnNetwork(t, func(t *testing.T) {
-		configure(t, `
+func TestTransportSupportsLinkLocalAddresses(t *testing.T) {
+	inNetworkNamespace(t, func(t *testing.T) {
+		runIPCommands(t, `
 			link set lo up
 			link add eth0 type veth peer name eth1
 			addr add fe80::a/64 dev eth0 nodad
@@ -1125,7 +1125,7 @@ func TestLinkLocalAddresses(t *testing.T) {
 		ca := newTestCA(t)
 		for _, secure := range []bool{false, true} {
 			node := func(name, bind string) *Memberlist {
-				m, lines := networkNode(t, name, func(c *Config) {
+				m, lines := startWildcardNode(t, name, func(c *Config) {
 					c.BindAddr = bind
 					if secure {
 						c.Transport = ca.tlsTransport(func(c *TLSTransportConfig) {
@@ -1133,7 +1133,7 @@ func TestLinkLocalAddresses(t *testing.T) {
 						})
 					}
 				})
-				require.Empty(t, lines.with("[WARN]", "Others cannot reach"))
+				require.Empty(t, lines.containing("[WARN]", "Others cannot reach"))
 				return m
 			}
 			a, b := node("a", "fe80::a%eth0"), node("b", "fe80::b%eth1")
@@ -1150,27 +1150,27 @@ func TestLinkLocalAddresses(t *testing.T) {
 }
 
 // The sender of a packet is reported as package net would report it, and can be answered there.
-func TestPacketSenderOfEachAddressKind(t *testing.T) {
-	inOwnNetwork(t, func(t *testing.T) {
-		configure(t, "link set lo up\naddr add fe80::1/64 dev lo nodad")
+func TestNetTransportReportsSenderOfEachAddressKind(t *testing.T) {
+	inNetworkNamespace(t, func(t *testing.T) {
+		runIPCommands(t, "link set lo up\naddr add fe80::1/64 dev lo nodad")
 		for _, ip := range []string{"127.0.0.1", "::1", "fe80::1%lo"} {
 			for _, bind := range []string{ip, ""} {
-				near, far := openTest(t, newDatagramIO, ip), openTest(t, newDatagramIO, bind)
-				_, err := near.WriteTo([]byte("ping"), net.JoinHostPort(ip, strconv.Itoa(far.GetAutoBindPort())))
+				sender, receiver := openTestNetTransport(t, newDatagramIO, ip), openTestNetTransport(t, newDatagramIO, bind)
+				_, err := sender.WriteTo([]byte("ping"), net.JoinHostPort(ip, strconv.Itoa(receiver.GetAutoBindPort())))
 				require.NoError(t, err)
-				from := receive(t, far.PacketCh()).From.String()
-				require.Equal(t, net.JoinHostPort(ip, strconv.Itoa(near.GetAutoBindPort())), from)
-				_, err = far.WriteTo([]byte("ack"), from)
+				from := receive(t, receiver.PacketCh()).From.String()
+				require.Equal(t, net.JoinHostPort(ip, strconv.Itoa(sender.GetAutoBindPort())), from)
+				_, err = receiver.WriteTo([]byte("ack"), from)
 				require.NoError(t, err)
-				require.Equal(t, "ack", string(receive(t, near.PacketCh()).Buf))
+				require.Equal(t, "ack", string(receive(t, sender.PacketCh()).Buf))
 			}
 		}
 	})
 }
 
 // A visitor can stay for long, so the system finds out when it is gone.
-func TestConnectionsOfTheProgramHaveKeepAlives(t *testing.T) {
-	transport := openTest(t, newDatagramIO, loopbackName)
+func TestListenerEnablesKeepAlive(t *testing.T) {
+	transport := openTestNetTransport(t, newDatagramIO, loopbackHost)
 	l := transport.Listener()
 	client, err := net.Dial("tcp", l.Addr().String())
 	require.NoError(t, err)
@@ -1195,9 +1195,9 @@ func TestConnectionsOfTheProgramHaveKeepAlives(t *testing.T) {
 
 // A port that is open to everybody can have any number of visitors who say nothing, or who begin like a
 // node, from one address or from many. They keep no member out, and those of one address nobody.
-func TestMembersHavePlacesBesideVisitors(t *testing.T) {
-	inOwnNetwork(t, func(t *testing.T) {
-		configure(t, "link set lo up\naddr add 10.0.0.1/8 dev lo")
+func TestListenerFloodDoesNotLockOutMembers(t *testing.T) {
+	inNetworkNamespace(t, func(t *testing.T) {
+		runIPCommands(t, "link set lo up\naddr add 10.0.0.1/8 dev lo")
 		ca := newTestCA(t)
 		from := func(host string) *net.Dialer {
 			return &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(host)}, Timeout: waitLimit}
@@ -1231,7 +1231,7 @@ func TestMembersHavePlacesBesideVisitors(t *testing.T) {
 			require.NoError(t, err)
 			member := addrPortOf(b.LocalNode().Addr, 0).Addr()
 			require.Eventually(t, func() bool { return a.inbound.isVerifiedSubnet(member) }, waitLimit, 10*time.Millisecond, "it has answered")
-			visit := func(host, text string) net.Conn {
+			connect := func(host, text string) net.Conn {
 				conn, err := from(host).Dial("tcp", a.LocalNode().Address())
 				require.NoError(t, err)
 				t.Cleanup(func() { _ = conn.Close() })
@@ -1240,11 +1240,11 @@ func TestMembersHavePlacesBesideVisitors(t *testing.T) {
 			}
 			flood := func(sources int, text string) {
 				for i := range maxTLSHandshakes + 100 {
-					visit(fmt.Sprintf("10.1.%d.%d", i%sources/250, 1+i%sources%250), text)
+					connect(fmt.Sprintf("10.1.%d.%d", i%sources/250, 1+i%sources%250), text)
 				}
 			}
 			accepts := func(host string) {
-				visit(host, "GET")
+				connect(host, "GET")
 				defer time.AfterFunc(waitLimit, func() { _ = l.Close() }).Stop()
 				conn, err := l.Accept()
 				require.NoError(t, err)
@@ -1268,25 +1268,25 @@ func TestMembersHavePlacesBesideVisitors(t *testing.T) {
 }
 
 // All visitors can have the address of one load balancer, and connect before any of them speaks.
-func TestVisitorsOfOneBalancerAreServed(t *testing.T) {
-	inOwnNetwork(t, func(t *testing.T) {
-		configure(t, "link set lo up\naddr add 10.0.0.1/8 dev lo")
+func TestListenerServesManyClientsFromOneAddress(t *testing.T) {
+	inNetworkNamespace(t, func(t *testing.T) {
+		runIPCommands(t, "link set lo up\naddr add 10.0.0.1/8 dev lo")
 		transport, err := NewNetTransport(&NetTransportConfig{BindAddrs: []string{"10.0.0.1"}, Logger: quietLogger()})
 		require.NoError(t, err)
 		defer transport.Shutdown()
 		l := transport.Listener()
-		visitors := make([]net.Conn, 1500)
-		for i := range visitors {
-			visitors[i], err = net.Dial("tcp", l.Addr().String())
+		clients := make([]net.Conn, 1500)
+		for i := range clients {
+			clients[i], err = net.Dial("tcp", l.Addr().String())
 			require.NoError(t, err)
-			defer visitors[i].Close()
+			defer clients[i].Close()
 		}
-		for _, conn := range visitors {
+		for _, conn := range clients {
 			_, err := io.WriteString(conn, "GET")
 			require.NoError(t, err)
 		}
 		defer time.AfterFunc(waitLimit, func() { _ = l.Close() }).Stop()
-		for range visitors {
+		for range clients {
 			conn, err := l.Accept()
 			require.NoError(t, err)
 			defer conn.Close()
@@ -1294,7 +1294,7 @@ func TestVisitorsOfOneBalancerAreServed(t *testing.T) {
 	})
 }
 
-func TestKernelAlarmExpiresAtItsLatestDeadline(t *testing.T) {
+func TestKernelAlarmExpiresAtLastSetDeadline(t *testing.T) {
 	a := newKernelAlarm().(*kernelAlarm)
 	defer a.close()
 	expired, ended := make(chan time.Time), make(chan bool)
@@ -1341,9 +1341,9 @@ func TestKernelAlarmIsReplacedWhenLate(t *testing.T) {
 // The test runs in a process of its own, because it counts descriptors and filters system calls.
 func TestKernelAlarmIsReleasedAndOptional(t *testing.T) {
 	t.Parallel()
-	if os.Getenv(refusedCall) == "" {
+	if os.Getenv(deniedSyscallEnv) == "" {
 		child := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$")
-		child.Env = append(os.Environ(), refusedCall+"=1")
+		child.Env = append(os.Environ(), deniedSyscallEnv+"=1")
 		out, err := child.CombinedOutput()
 		require.NoError(t, err, "%s", out)
 		return
@@ -1369,9 +1369,9 @@ func TestKernelAlarmIsReleasedAndOptional(t *testing.T) {
 		require.Zero(t, countTimerfds(t))
 	}
 	requireTimersRun(2)
-	refuseCalls(t, unix.EPERM, unix.SYS_TIMERFD_SETTIME)
+	denySyscalls(t, unix.EPERM, unix.SYS_TIMERFD_SETTIME)
 	requireTimersRun(0)
-	refuseCalls(t, unix.EMFILE, unix.SYS_TIMERFD_CREATE)
+	denySyscalls(t, unix.EMFILE, unix.SYS_TIMERFD_CREATE)
 	requireTimersRun(0)
 }
 

@@ -8,18 +8,18 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// network is a reaction for live: every member answers each ping, also a repeated one, but
+// ackPingsExcept is a reaction for live: every member answers each ping, also a repeated one, but
 // for those that are named.
-func (c *testCore) network(silent ...string) func(outPacket) {
+func (c *testCore) ackPingsExcept(unresponsive ...string) func(outPacket) {
 	return func(p outPacket) {
 		if messageType(p.msg[0]) != pingMsg {
-			c.othersThan(silent...)(p)
+			c.respondExcept(unresponsive...)(p)
 			return
 		}
 		var in ping
 		err := in.decode(p.msg[1:])
 		require.NoError(c.t, err)
-		if !slices.Contains(silent, p.to.name) {
+		if !slices.Contains(unresponsive, p.to.name) {
 			c.handleAck(c.now, &ack{SeqNo: in.SeqNo}, c.now)
 		}
 	}
@@ -27,76 +27,76 @@ func (c *testCore) network(silent ...string) func(outPacket) {
 
 // A member that does not answer is silent only if somebody else answered something that was sent
 // no earlier than the first ping, and no later than the last.
-func TestSilenceIsProvedByAThirdNode(t *testing.T) {
-	before := func(c *testCore, q *pendingProbe) instant { return q.sentAt - 1 }
-	same := func(c *testCore, q *pendingProbe) instant { return q.sentAt }
-	later := func(c *testCore, q *pendingProbe) instant { return c.now }
-	afterLast := func(c *testCore, q *pendingProbe) instant { return c.now.add(200 * time.Millisecond) }
-	answers := func(name string, sent func(*testCore, *pendingProbe) instant) func(*testCore, *pendingProbe) {
-		return func(c *testCore, q *pendingProbe) { c.roundTrip(name, sent(c, q)) }
+func TestSelfCheckNeedsResponseFromThirdNode(t *testing.T) {
+	before := func(c *testCore, probe *pendingProbe) instant { return probe.sentAt - 1 }
+	same := func(c *testCore, probe *pendingProbe) instant { return probe.sentAt }
+	later := func(c *testCore, probe *pendingProbe) instant { return c.now }
+	afterLast := func(c *testCore, probe *pendingProbe) instant { return c.now.add(200 * time.Millisecond) }
+	ackFrom := func(name string, sent func(*testCore, *pendingProbe) instant) func(*testCore, *pendingProbe) {
+		return func(c *testCore, probe *pendingProbe) { c.recordRoundTrip(name, sent(c, probe)) }
 	}
-	for what, run := range map[string]struct {
+	for desc, tc := range map[string]struct {
 		happens []func(*testCore, *pendingProbe)
 		want    string
 	}{
 		"nothing is heard":                           {want: "alive@1"},
-		"a relay refuses":                            {happens: []func(*testCore, *pendingProbe){(*testCore).refuse}, want: "suspect@1"},
-		"somebody answers what was sent later":       {happens: []func(*testCore, *pendingProbe){answers("a", later)}, want: "suspect@1"},
-		"somebody answers what was sent with it":     {happens: []func(*testCore, *pendingProbe){answers("a", same)}, want: "suspect@1"},
-		"somebody answers what was sent before":      {happens: []func(*testCore, *pendingProbe){answers("a", before)}, want: "alive@1"},
-		"somebody answers what was sent after all":   {happens: []func(*testCore, *pendingProbe){answers("a", afterLast)}, want: "alive@1"},
-		"the accused answers something else":         {happens: []func(*testCore, *pendingProbe){answers("x", later)}, want: "alive@1"},
-		"the accused answers and old mail comes":     {happens: []func(*testCore, *pendingProbe){answers("x", later), answers("a", before)}, want: "alive@1"},
-		"an older answer comes after a later one":    {happens: []func(*testCore, *pendingProbe){answers("a", later), answers("a", before)}, want: "suspect@1"},
-		"the accused answers, and others do as well": {happens: []func(*testCore, *pendingProbe){answers("x", later), answers("a", later)}, want: "suspect@1"},
+		"a relay refuses":                            {happens: []func(*testCore, *pendingProbe){(*testCore).receiveNack}, want: "suspect@1"},
+		"somebody answers what was sent later":       {happens: []func(*testCore, *pendingProbe){ackFrom("a", later)}, want: "suspect@1"},
+		"somebody answers what was sent with it":     {happens: []func(*testCore, *pendingProbe){ackFrom("a", same)}, want: "suspect@1"},
+		"somebody answers what was sent before":      {happens: []func(*testCore, *pendingProbe){ackFrom("a", before)}, want: "alive@1"},
+		"somebody answers what was sent after all":   {happens: []func(*testCore, *pendingProbe){ackFrom("a", afterLast)}, want: "alive@1"},
+		"the accused answers something else":         {happens: []func(*testCore, *pendingProbe){ackFrom("x", later)}, want: "alive@1"},
+		"the accused answers and old mail comes":     {happens: []func(*testCore, *pendingProbe){ackFrom("x", later), ackFrom("a", before)}, want: "alive@1"},
+		"an older answer comes after a later one":    {happens: []func(*testCore, *pendingProbe){ackFrom("a", later), ackFrom("a", before)}, want: "suspect@1"},
+		"the accused answers, and others do as well": {happens: []func(*testCore, *pendingProbe){ackFrom("x", later), ackFrom("a", later)}, want: "suspect@1"},
 	} {
-		t.Run(what, func(t *testing.T) {
+		t.Run(desc, func(t *testing.T) {
 			c := newTestCore(t)
-			c.know("x", "a", "b", "c")
+			c.addMembers("x", "a", "b", "c")
 			c.health.acks.lastPacketAt = c.now
-			q := c.probe("x")
-			c.live(700*time.Millisecond, nil)
-			for _, happen := range run.happens {
-				happen(c, q)
+			probe := c.startProbeOf("x")
+			c.advanceAndSend(700*time.Millisecond, nil)
+			for _, event := range tc.happens {
+				event(c, probe)
 			}
-			c.live(300*time.Millisecond, nil)
-			require.Equal(t, run.want, c.view("x"))
+			c.advanceAndSend(300*time.Millisecond, nil)
+			require.Equal(t, tc.want, c.view("x"))
 		})
 	}
 }
 
 // If the result of a probe is unclear, the member is asked once more, in every way. Nothing is
 // kept after that.
-func TestUnclearProbeIsMadeOnceMore(t *testing.T) {
-	for what, run := range map[string]struct {
+func TestSelfCheckFailureRetriesProbeOnce(t *testing.T) {
+	for desc, tc := range map[string]struct {
 		react func(c *testCore) func(outPacket)
 		want  string
 	}{
 		"nobody answers":             {func(*testCore) func(outPacket) { return nil }, "alive@1"},
-		"all answer":                 {func(c *testCore) func(outPacket) { return c.network() }, "alive@1"},
-		"all but the target answer":  {func(c *testCore) func(outPacket) { return c.network("x") }, "suspect@1"},
-		"only the target is missing": {func(c *testCore) func(outPacket) { return c.othersThan("x") }, "suspect@1"},
+		"all answer":                 {func(c *testCore) func(outPacket) { return c.ackPingsExcept() }, "alive@1"},
+		"all but the target answer":  {func(c *testCore) func(outPacket) { return c.ackPingsExcept("x") }, "suspect@1"},
+		"only the target is missing": {func(c *testCore) func(outPacket) { return c.respondExcept("x") }, "suspect@1"},
 	} {
-		t.Run(what, func(t *testing.T) {
+		t.Run(desc, func(t *testing.T) {
 			c := newTestCore(t, func(cfg *Config) { cfg.ReconnectInterval = 0 })
-			c.know("x", "a", "b", "d")
+			c.addMembers("x", "a", "b", "d")
 			c.health.acks.lastPacketAt = c.now
-			q := c.probe("x")
-			c.live(time.Second-1, nil)
-			c.settle()
-			sent := c.live(c.cfg.ProbeTimeout, run.react(c))
+			probe := c.startProbeOf("x")
+			c.advanceAndSend(time.Second-1, nil)
+			c.discardOutput()
+			sent := c.advanceAndSend(c.cfg.ProbeTimeout, tc.react(c))
 			require.Contains(t, sent, "1ns x: ping x")
 			require.Equal(t, "alive@1", c.view("x"), "not before it had its time to answer")
-			c.live(1, nil)
-			require.Equal(t, run.want, c.view("x"))
+			c.advanceAndSend(1, nil)
+			require.Equal(t, tc.want, c.view("x"))
 			require.Nil(t, c.prober.round.probe)
-			require.Empty(t, c.pinger.pending[q.seq])
+			require.Empty(t, c.pinger.pending[probe.seq])
 		})
 	}
 }
 
 // In a cluster of two there is no third node. Those that are gone are none.
-func TestSilenceInAClusterOfTwo(t *testing.T) {
+func TestSelfCheckIsWaivedInTwoNodeCluster(t *testing.T) {
 	for _, others := range []struct {
 		names []string
 		want  string
@@ -107,77 +107,77 @@ func TestSilenceInAClusterOfTwo(t *testing.T) {
 		{[]string{"a"}, "alive@1"},
 	} {
 		c := newTestCore(t)
-		c.know("x")
-		c.know(others.names...)
+		c.addMembers("x")
+		c.addMembers(others.names...)
 		c.health.acks.lastPacketAt = c.now
 		if c.find("dead") != nil {
-			c.hearDead("dead", 1, "somebody")
+			c.receiveDead("dead", 1, "somebody")
 		}
 		if c.find("left") != nil {
-			c.hearDead("left", 1, "left")
+			c.receiveDead("left", 1, "left")
 		}
-		c.probe("x")
-		c.live(time.Second, nil)
+		c.startProbeOf("x")
+		c.advanceAndSend(time.Second, nil)
 		require.Equal(t, others.want, c.view("x"), "with %v", others.names)
 	}
 }
 
 // A nack does not say which relay it comes from. So a member whose own silence is to be judged is
 // not asked to be a relay.
-func TestAccusedIsNoRelay(t *testing.T) {
+func TestIndirectProbeExcludesRoundTargetAsRelay(t *testing.T) {
 	c := newTestCore(t, func(cfg *Config) { cfg.IndirectChecks = 9 })
-	c.know("x", "y", "a")
-	c.hearSuspect("y", 1, "a")
-	c.settle()
-	c.probe("x")
+	c.addMembers("x", "y", "a")
+	c.receiveSuspect("y", 1, "a")
+	c.discardOutput()
+	c.startProbeOf("x")
 	c.suspicions.probeSuspect(c.now, c.find("y").suspicion())
-	require.Equal(t, []string{"a"}, c.targets("indirect ping y nack"))
+	require.Equal(t, []string{"a"}, c.takeTargets("indirect ping y nack"))
 }
 
 // A node that hears nobody doubts itself more with each round, and accuses nobody
 // until it takes it that it is the only one left.
-func TestLoneSurvivorJudgesWithoutProofInTheEnd(t *testing.T) {
+func TestSelfCheckIsWaivedAfterAloneTimeout(t *testing.T) {
 	c := newTestCore(t, func(cfg *Config) {
 		cfg.GossipInterval, cfg.PushPullInterval, cfg.GossipToTheDeadTime = 0, 0, time.Hour
 	})
 	names := []string{"a", "b", "d", "x"}
-	c.know(names...)
+	c.addMembers(names...)
 	c.start(c.now)
-	c.live(5*time.Second, c.othersThan())
+	c.advanceAndSend(5*time.Second, c.respondExcept())
 	require.Zero(t, c.health.score)
 	last := c.health.acks.lastPacketAt
 	require.Equal(t, 20*time.Second, c.health.aloneTimeout())
 
-	c.live(last.add(c.health.aloneTimeout()).sub(c.now), nil)
+	c.advanceAndSend(last.add(c.health.aloneTimeout()).sub(c.now), nil)
 	require.Equal(t, []string{"alive@1", "alive@1", "alive@1", "alive@1"}, c.views(names...))
 	require.Equal(t, c.cfg.AwarenessMaxMultiplier-1, c.health.score)
-	c.live(2*time.Minute, nil)
+	c.advanceAndSend(2*time.Minute, nil)
 	require.Equal(t, []string{"dead@1", "dead@1", "dead@1", "dead@1"}, c.views(names...))
 }
 
 // Silence begins when there is somebody to hear: a node that was alone for hours
 // is not cut off when the first member comes.
-func TestTimeAloneIsNoSilence(t *testing.T) {
+func TestIsolationExcludesTimeWithoutPeers(t *testing.T) {
 	c := newTestCore(t, func(cfg *Config) { cfg.GossipInterval, cfg.PushPullInterval = 0, 0 })
 	c.start(c.now)
-	c.live(time.Hour, nil)
-	c.know("x", "a", "b")
-	c.live(10*time.Second, nil)
+	c.advanceAndSend(time.Hour, nil)
+	c.addMembers("x", "a", "b")
+	c.advanceAndSend(10*time.Second, nil)
 	require.Equal(t, []string{"alive@1", "alive@1", "alive@1"}, c.views("x", "a", "b"))
 	require.NotZero(t, c.health.score)
 
 	c = newTestCore(t, func(cfg *Config) { cfg.GossipInterval, cfg.PushPullInterval = 0, 0 })
 	c.start(c.now)
-	c.live(time.Hour, nil)
-	c.know("x", "a", "b")
-	c.live(10*time.Second, c.othersThan())
-	require.Empty(t, c.syncs(), "and there is nothing to catch up with")
+	c.advanceAndSend(time.Hour, nil)
+	c.addMembers("x", "a", "b")
+	c.advanceAndSend(10*time.Second, c.respondExcept())
+	require.Empty(t, c.takePushPulls(), "and there is nothing to catch up with")
 }
 
 // How long nobody may answer: with the suspicion that follows, as long as the suspicion of somebody
 // whom nobody confirms.
-func TestTimeOfALoneSurvivor(t *testing.T) {
-	for _, run := range []struct {
+func TestIsolationAloneTimeoutValues(t *testing.T) {
+	for _, tc := range []struct {
 		mult, maxMult, nodes int
 		interval, want       time.Duration
 	}{
@@ -191,29 +191,29 @@ func TestTimeOfALoneSurvivor(t *testing.T) {
 		{4, 6, 4, 500 * time.Millisecond, 10 * time.Second},
 	} {
 		c := newTestCore(t, func(cfg *Config) {
-			cfg.SuspicionMult, cfg.SuspicionMaxTimeoutMult, cfg.ProbeInterval = run.mult, run.maxMult, run.interval
+			cfg.SuspicionMult, cfg.SuspicionMaxTimeoutMult, cfg.ProbeInterval = tc.mult, tc.maxMult, tc.interval
 		})
-		c.know(nodeNames("n", run.nodes-1)...)
-		require.Equal(t, run.want, c.health.aloneTimeout(), "%+v", run)
+		c.addMembers(nodeNames("n", tc.nodes-1)...)
+		require.Equal(t, tc.want, c.health.aloneTimeout(), "%+v", tc)
 	}
 }
 
 // A node that hears nobody keeps its verdicts to itself: it may be the one that is cut off.
-func TestLoneNodeTellsNobodyOfDeaths(t *testing.T) {
+func TestIsolationSuppressesDeadBroadcasts(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		nodes := c.grow(3)
 		time.Sleep(10 * time.Second)
 		c.network.Partition([]string{"n1"})
-		within(t, time.Minute, "it is alone", func() bool { return nodes[0].NumMembers() == 1 })
+		waitUntil(t, time.Minute, "it is alone", func() bool { return nodes[0].NumMembers() == 1 })
 		for _, msg := range nodes[0].broadcasts.GetBroadcasts(0, 1<<16) {
 			require.NotEqual(t, deadMsg, message(msg).kind())
 		}
 	})
 }
 
-// streamsTo takes the stream pings: whom they go to.
-func (c *testCore) streamsTo() []string {
+// takeFallbackTargets takes the stream pings: whom they go to.
+func (c *testCore) takeFallbackTargets() []string {
 	var list []string
 	for _, s := range c.fx.streams {
 		if s.kind == streamFallbackPing {
@@ -224,8 +224,8 @@ func (c *testCore) streamsTo() []string {
 	return list
 }
 
-// othersAnswerOnStreams lets those who were asked on a stream together with a target answer now.
-func (c *testCore) othersAnswerOnStreams() {
+// ackStreamSelfChecks lets those who were asked on a stream together with a target answer now.
+func (c *testCore) ackStreamSelfChecks() {
 	for _, s := range c.fx.streams {
 		if s.selfCheckFor != nil {
 			c.health.recordStreamResponse(c.now, s.node)
@@ -236,74 +236,74 @@ func (c *testCore) othersAnswerOnStreams() {
 
 // Where packets are blocked, the target is asked on a stream once more, together with others. It is
 // accused if one of them answers and it does not.
-func TestSilenceOnStreams(t *testing.T) {
-	nobody := func(*testCore, *pendingProbe) {}
-	others := func(c *testCore, _ *pendingProbe) { c.othersAnswerOnStreams() }
-	for what, run := range map[string]struct {
+func TestSelfCheckOverStreams(t *testing.T) {
+	noAck := func(*testCore, *pendingProbe) {}
+	peersAck := func(c *testCore, _ *pendingProbe) { c.ackStreamSelfChecks() }
+	for desc, tc := range map[string]struct {
 		inRound, after func(*testCore, *pendingProbe)
 		want           string
 	}{
-		"nobody answers":     {nobody, nobody, "alive@1"},
-		"another one does":   {nobody, others, "suspect@1"},
-		"the target answers": {nobody, func(c *testCore, q *pendingProbe) { c.handleFallbackAck(c.now, q.seq) }, "alive@1"},
-		"both answer": {nobody, func(c *testCore, q *pendingProbe) {
-			c.othersAnswerOnStreams()
-			c.handleFallbackAck(c.now, q.seq)
+		"nobody answers":     {noAck, noAck, "alive@1"},
+		"another one does":   {noAck, peersAck, "suspect@1"},
+		"the target answers": {noAck, func(c *testCore, probe *pendingProbe) { c.handleFallbackAck(c.now, probe.seq) }, "alive@1"},
+		"both answer": {noAck, func(c *testCore, probe *pendingProbe) {
+			c.ackStreamSelfChecks()
+			c.handleFallbackAck(c.now, probe.seq)
 		}, "alive@1"},
-		"it was not asked after all": {nobody, func(c *testCore, q *pendingProbe) {
-			c.pinger.noteFallbackSkipped(q.seq)
-			c.othersAnswerOnStreams()
+		"it was not asked after all": {noAck, func(c *testCore, probe *pendingProbe) {
+			c.pinger.noteFallbackSkipped(probe.seq)
+			c.ackStreamSelfChecks()
 		}, "alive@1"},
 	} {
-		t.Run(what, func(t *testing.T) {
+		t.Run(desc, func(t *testing.T) {
 			c := newTestCore(t)
-			c.know("x", "a", "b", "d")
+			c.addMembers("x", "a", "b", "d")
 			c.health.acks.lastPacketAt = c.now
-			q := c.probe("x")
-			c.live(700*time.Millisecond, nil)
+			probe := c.startProbeOf("x")
+			c.advanceAndSend(700*time.Millisecond, nil)
 			require.Equal(t, "x", c.fx.streams[0].node.Name)
 			require.False(t, c.fx.streams[0].quiet)
 			c.fx.streams = nil
-			run.inRound(c, q)
-			c.live(400*time.Millisecond, nil)
-			run.after(c, q)
-			c.live(399*time.Millisecond, nil)
+			tc.inRound(c, probe)
+			c.advanceAndSend(400*time.Millisecond, nil)
+			tc.after(c, probe)
+			c.advanceAndSend(399*time.Millisecond, nil)
 			require.Equal(t, "alive@1", c.view("x"))
-			c.live(time.Millisecond, nil)
-			require.Equal(t, run.want, c.view("x"))
-			require.Empty(t, c.pinger.pending[q.seq], "nothing is kept")
+			c.advanceAndSend(time.Millisecond, nil)
+			require.Equal(t, tc.want, c.view("x"))
+			require.Empty(t, c.pinger.pending[probe.seq], "nothing is kept")
 		})
 	}
 }
 
 // Those are members, and not those whose own silence is to be judged.
-func TestOthersAreAskedOnStreams(t *testing.T) {
-	for what, run := range map[string]struct {
+func TestSelfCheckOverStreamsPicksEligiblePeers(t *testing.T) {
+	for desc, tc := range map[string]struct {
 		change func(*Config)
 		want   []string
 	}{
 		"as usual":        {func(*Config) {}, []string{"x", "a", "b"}},
 		"no stream pings": {func(cfg *Config) { cfg.DisableTcpPings = true }, nil},
 	} {
-		c := newTestCore(t, run.change)
-		c.know("x", "a", "b", "d", "e", "f")
-		c.hearDead("d", 1, "d")
-		c.hearSuspect("e", 1, "a")
-		c.hearAlive("f", 2, withPMax(2))
+		c := newTestCore(t, tc.change)
+		c.addMembers("x", "a", "b", "d", "e", "f")
+		c.receiveDead("d", 1, "d")
+		c.receiveSuspect("e", 1, "a")
+		c.receiveAlive("f", 2, withPMax(2))
 		c.health.acks.lastPacketAt = c.now
-		c.probe("x")
-		c.live(999*time.Millisecond, nil)
+		c.startProbeOf("x")
+		c.advanceAndSend(999*time.Millisecond, nil)
 		c.fx.streams = nil
-		c.live(time.Millisecond, nil)
-		require.ElementsMatch(t, run.want, c.streamsTo(), what)
+		c.advanceAndSend(time.Millisecond, nil)
+		require.ElementsMatch(t, tc.want, c.takeFallbackTargets(), desc)
 	}
 }
 
 // An answer on a stream counts for the node that lives at the address where it was
 // asked, and is remembered as its last one.
-func TestAnswerOnAStreamOfOneThatMoved(t *testing.T) {
+func TestFallbackPingAckCountsOnlyAtRecordedAddress(t *testing.T) {
 	c := newTestCore(t)
-	c.know("x", "a")
+	c.addMembers("x", "a")
 	n := c.find("x").node
 	c.health.recordStreamResponse(c.now, n)
 	require.Equal(t, c.now, c.find("x").acks.lastAckAt)
@@ -316,79 +316,79 @@ func TestAnswerOnAStreamOfOneThatMoved(t *testing.T) {
 }
 
 // An accusation is not made, nor logged, if the table has moved on since the probe began.
-func TestAccusationsThatComeTooLateAreNotMade(t *testing.T) {
-	for what, run := range map[string]struct {
+func TestAccusationIsDroppedIfProbeIsOutdated(t *testing.T) {
+	for desc, tc := range map[string]struct {
 		happens func(c *testCore)
 		view    string
 		logged  bool
 	}{
 		"nothing":      {func(c *testCore) {}, "suspect@1", true},
-		"it died":      {func(c *testCore) { c.hearDead("x", 1, "x") }, "left@1", false},
-		"it refuted":   {func(c *testCore) { c.hearAlive("x", 2) }, "alive@2", false},
-		"it was found": {func(c *testCore) { c.hearDead("x", 1, "a"); c.hearAlive("x", 2) }, "alive@2", false},
-		"it is reaped": {func(c *testCore) { c.hearDead("x", 1, "x"); c.now = c.now.add(time.Minute); c.reap(c.now) }, "unknown", false},
+		"it died":      {func(c *testCore) { c.receiveDead("x", 1, "x") }, "left@1", false},
+		"it refuted":   {func(c *testCore) { c.receiveAlive("x", 2) }, "alive@2", false},
+		"it was found": {func(c *testCore) { c.receiveDead("x", 1, "a"); c.receiveAlive("x", 2) }, "alive@2", false},
+		"it is reaped": {func(c *testCore) { c.receiveDead("x", 1, "x"); c.now = c.now.add(time.Minute); c.reap(c.now) }, "unknown", false},
 		"it came again": {func(c *testCore) {
-			c.hearDead("x", 1, "x")
+			c.receiveDead("x", 1, "x")
 			c.now = c.now.add(time.Minute)
 			c.reap(c.now)
-			c.hearAlive("x", 2)
+			c.receiveAlive("x", 2)
 		}, "alive@2", false},
 	} {
 		c := newTestCore(t)
-		c.know("x", "a", "b")
+		c.addMembers("x", "a", "b")
 		m := c.find("x")
-		run.happens(c)
-		c.settle()
+		tc.happens(c)
+		c.discardOutput()
 		c.suspicions.accuse(c.now, m, 1)
-		require.Equal(t, run.view, c.view("x"), what)
-		require.Equal(t, run.logged, len(c.logs(levelInfo)) > 0, what)
+		require.Equal(t, tc.view, c.view("x"), desc)
+		require.Equal(t, tc.logged, len(c.takeLogs(levelInfo)) > 0, desc)
 	}
 }
 
 // An answer to a ping that was repeated may be one to the repetition, so it does not count
 // against a member that was last asked before that.
-func TestAnswerToARepeatedPingIsAsNewAsTheRepetition(t *testing.T) {
-	for _, run := range []struct {
+func TestSelfCheckDatesAckByLastRetransmit(t *testing.T) {
+	for _, tc := range []struct {
 		repeated time.Duration // after the last ping to x
 		want     probeResult
 	}{{-time.Millisecond, probeUnresponsive}, {time.Millisecond, probeInconclusive}} {
 		c := newTestCore(t, func(cfg *Config) { cfg.DisableTcpPings = true })
-		c.know("x", "a", "b", "d")
+		c.addMembers("x", "a", "b", "d")
 		c.health.acks.lastPacketAt = c.now
-		q := c.probe("x")
-		c.live(time.Second-1, nil)
-		c.health.recordAck(c.now, c.find("a"), q.sentAt, q.lastSentAt().add(run.repeated))
-		require.Equal(t, run.want, c.prober.resultOf(c.now, q))
+		probe := c.startProbeOf("x")
+		c.advanceAndSend(time.Second-1, nil)
+		c.health.recordAck(c.now, c.find("a"), probe.sentAt, probe.lastSentAt().add(tc.repeated))
+		require.Equal(t, tc.want, c.prober.resultOf(c.now, probe))
 	}
 }
 
 // A node of hashicorp/memberlist that is slow would get slower with each further ping.
-func TestSlowMemberOfAMixedClusterGetsOnePingForAProbe(t *testing.T) {
+func TestProbePingsSlowMemberOnceInMixedCluster(t *testing.T) {
 	pings := func(mixed bool, before func(*testCore)) (n int) {
 		c := newTestCore(t)
-		c.know("x", "a", "b", "d")
+		c.addMembers("x", "a", "b", "d")
 		c.health.acks.lastPacketAt = c.now
 		before(c)
 		if mixed {
 			c.cluster.ackWithoutDigestAt = c.now
 		}
-		c.probe("x")
-		c.live(time.Second-1, func(p outPacket) {
+		c.startProbeOf("x")
+		c.advanceAndSend(time.Second-1, func(p outPacket) {
 			if p.to.name == "x" {
 				n++
 			}
 		})
 		return n
 	}
-	took := func(rtt time.Duration) func(*testCore) { return func(c *testCore) { c.find("x").recordRTT(rtt) } }
-	onlyOnAStream := func(c *testCore) {
-		q := c.probe("x")
-		c.live(time.Second-1, nil)
-		c.handleFallbackAck(c.now, q.seq)
-		c.live(1, nil)
+	withRTT := func(rtt time.Duration) func(*testCore) { return func(c *testCore) { c.find("x").recordRTT(rtt) } }
+	ackedOnlyOverTCP := func(c *testCore) {
+		probe := c.startProbeOf("x")
+		c.advanceAndSend(time.Second-1, nil)
+		c.handleFallbackAck(c.now, probe.seq)
+		c.advanceAndSend(1, nil)
 	}
-	require.Greater(t, pings(true, took(time.Millisecond)), 1)
-	for _, slow := range []func(*testCore){took(300 * time.Millisecond), onlyOnAStream} {
+	require.Greater(t, pings(true, withRTT(time.Millisecond)), 1)
+	for _, slow := range []func(*testCore){withRTT(300 * time.Millisecond), ackedOnlyOverTCP} {
 		require.Equal(t, 1, pings(true, slow))
 		require.Greater(t, pings(false, slow), 1)
 	}
@@ -396,20 +396,20 @@ func TestSlowMemberOfAMixedClusterGetsOnePingForAProbe(t *testing.T) {
 
 // Each relay pings the target, and a slow node of hashicorp/memberlist answers one ping at a time. So while sending is slow, relays
 // are asked only about a member whose answers have shown that it runs this library. Otherwise the probes slow down.
-func TestSlowNodeAsksRelaysOnlyAboutItsOwnKind(t *testing.T) {
+func TestIndirectProbeBySlowNodeRequiresDigest(t *testing.T) {
 	probe := func(slow bool, view []byte) (requests, score int) {
 		c := newTestCore(t, func(cfg *Config) { cfg.PushPullInterval = time.Hour })
-		c.know("x", "a", "b", "d")
+		c.addMembers("x", "a", "b", "d")
 		if slow {
 			c.recordPingCost(c.now, 0, 300*time.Millisecond)
 		}
-		c.handleAck(c.now, &ack{SeqNo: c.probe("x").seq, View: view}, c.now)
-		c.probe("x")
-		c.live(10*time.Second, func(p outPacket) {
+		c.handleAck(c.now, &ack{SeqNo: c.startProbeOf("x").seq, View: view}, c.now)
+		c.startProbeOf("x")
+		c.advanceAndSend(10*time.Second, func(p outPacket) {
 			if messageType(p.msg[0]) == indirectPingMsg {
 				requests++
 			}
-			c.network("x")(p)
+			c.ackPingsExcept("x")(p)
 			score = max(score, c.health.score)
 		})
 		require.NotEqual(t, "alive@1", c.view("x"))
@@ -426,38 +426,38 @@ func TestSlowNodeAsksRelaysOnlyAboutItsOwnKind(t *testing.T) {
 }
 
 // A member that is asked gets more time if the process stood still: its answer may be unread.
-func TestNobodyIsSilentAfterAStall(t *testing.T) {
+func TestStallAcceptsAckAfterProbeDeadline(t *testing.T) {
 	c := newTestCore(t, func(cfg *Config) { cfg.DisableTcpPings = true })
-	c.know("x", "a", "b", "d")
+	c.addMembers("x", "a", "b", "d")
 	c.health.acks.lastPacketAt = c.now
-	q := c.probe("x")
-	c.live(999*time.Millisecond, c.othersThan("x"))
-	c.wakeLate(2 * time.Second)
+	probe := c.startProbeOf("x")
+	c.advanceAndSend(999*time.Millisecond, c.respondExcept("x"))
+	c.tickLate(2 * time.Second)
 	require.Equal(t, "alive@1", c.view("x"))
-	c.answer(q)
-	c.live(time.Second, nil)
+	c.receiveAck(probe)
+	c.advanceAndSend(time.Second, nil)
 	require.Equal(t, "alive@1", c.view("x"))
 }
 
 // In times of overload there may be nothing left for relays and repeats. Then the answer of another member that was
 // pinged at the same moment shows that this node can hear, although its ping leaves after the question.
-func TestAnswerOfAnotherMemberProvesThatThisNodeHears(t *testing.T) {
+func TestSelfCheckPingsPeersUnderOverload(t *testing.T) {
 	c := newTestCore(t, func(cfg *Config) { cfg.DisableTcpPings = true })
-	c.know("x", "a", "b")
-	c.hearSuspect("x", 1, "a")
-	q := &pendingProbe{pendingPing: pendingPing{target: c.find("x"), node: c.find("x").node}}
-	c.prober.startProbe(c.now, q, c.now, c.now.add(c.cfg.ProbeTimeout))
-	c.live(c.cfg.ProbeTimeout, nil)
+	c.addMembers("x", "a", "b")
+	c.receiveSuspect("x", 1, "a")
+	probe := &pendingProbe{pendingPing: pendingPing{target: c.find("x"), node: c.find("x").node}}
+	c.prober.startProbe(c.now, probe, c.now, c.now.add(c.cfg.ProbeTimeout))
+	c.advanceAndSend(c.cfg.ProbeTimeout, nil)
 
 	c.health.overload, c.limiter.debtClearsAt = overloadLevel{level: maxOverloadLevel - 1, lastLateAt: c.now}, c.now // enough for three pings
-	c.prober.retryProbe(c.now, q)
-	sent := c.live(c.cfg.ProbeTimeout/2, c.othersThan("x"))
+	c.prober.retryProbe(c.now, probe)
+	sent := c.advanceAndSend(c.cfg.ProbeTimeout/2, c.respondExcept("x"))
 	require.Equal(t, []string{"0s a: ping a", "0s b: ping b"}, sortedCopy(sent[1:]), sent)
-	require.Equal(t, probeUnresponsive, c.prober.resultOf(c.now, q))
+	require.Equal(t, probeUnresponsive, c.prober.resultOf(c.now, probe))
 }
 
-// relaysFor lets the relays for a target be chosen many times, and counts them.
-func (c *testCore) relaysFor(target string, times int) map[string]int {
+// countRelayPicks lets the relays for a target be chosen many times, and counts them.
+func (c *testCore) countRelayPicks(target string, times int) map[string]int {
 	counts := map[string]int{}
 	for range times {
 		chosen := c.pickVerifiedFirst(c.cfg.IndirectChecks, func(m *member) bool { return c.prober.canRelay(m, c.find(target)) })
@@ -472,39 +472,39 @@ func (c *testCore) relaysFor(target string, times int) map[string]int {
 }
 
 // Relays are drawn among those that have answered before.
-func TestRelaysAreThoseThatAnswered(t *testing.T) {
+func TestIndirectProbePrefersVerifiedRelays(t *testing.T) {
 	c := newTestCore(t)
-	c.know(nodeNames("n", 100)...)
-	c.know("x")
-	heard := nodeNames("n", 5)
-	for _, name := range heard {
-		c.roundTrip(name, c.now)
+	c.addMembers(nodeNames("n", 100)...)
+	c.addMembers("x")
+	verified := nodeNames("n", 5)
+	for _, name := range verified {
+		c.recordRoundTrip(name, c.now)
 	}
-	counts := c.relaysFor("x", 100)
-	for _, name := range heard {
+	counts := c.countRelayPicks("x", 100)
+	for _, name := range verified {
 		require.Greater(t, counts[name], 30, "each of them has its turn")
 	}
 }
 
 // Thousands of suspects, each of which is asked for, help nobody. So few of them are looked at for
 // one target.
-func TestSearchForRelaysIsBounded(t *testing.T) {
+func TestIndirectProbeRelaySearchIsBounded(t *testing.T) {
 	c := newTestCore(t)
-	c.know(nodeNames("n", 5000)...)
-	looks := 0
+	c.addMembers(nodeNames("n", 5000)...)
+	numExamined := 0
 	c.pickVerifiedFirst(3, func(*member) bool {
-		looks++
+		numExamined++
 		return false
 	})
-	require.LessOrEqual(t, looks, 1000)
+	require.LessOrEqual(t, numExamined, 1000)
 }
 
 // Where too few answered, others fill up.
-func TestRelaysAreFilledUp(t *testing.T) {
+func TestIndirectProbeFallsBackToUnverifiedRelays(t *testing.T) {
 	c := newTestCore(t)
-	c.know("x", "a", "b", "d", "e")
-	c.roundTrip("a", c.now)
-	counts := c.relaysFor("x", 300)
+	c.addMembers("x", "a", "b", "d", "e")
+	c.recordRoundTrip("a", c.now)
+	counts := c.countRelayPicks("x", 300)
 	require.Equal(t, 300, counts["a"])
 	for _, name := range []string{"b", "d", "e"} {
 		require.InDelta(t, 200, counts[name], 75)
@@ -513,43 +513,43 @@ func TestRelaysAreFilledUp(t *testing.T) {
 
 // The target, this node, suspects and those that are gone are no relays, however
 // recently they answered.
-func TestRelaysAreAliveAndThirdNodes(t *testing.T) {
+func TestIndirectProbeRelaysAreAliveThirdNodes(t *testing.T) {
 	c := newTestCore(t)
-	c.know("x", "suspect", "dead", "left", "old", "a")
+	c.addMembers("x", "suspect", "dead", "left", "old", "a")
 	for _, name := range []string{"me", "x", "suspect", "dead", "left", "old", "a"} {
-		c.roundTrip(name, c.now)
+		c.recordRoundTrip(name, c.now)
 	}
-	c.hearSuspect("suspect", 1, "a")
-	c.hearDead("dead", 1, "a")
-	c.hearDead("left", 1, "left")
-	c.hearDead("old", 1, "a")
+	c.receiveSuspect("suspect", 1, "a")
+	c.receiveDead("dead", 1, "a")
+	c.receiveDead("left", 1, "left")
+	c.receiveDead("old", 1, "a")
 	c.tombstones.remove(c.tombstones.get(borrow("old")))
-	require.Equal(t, map[string]int{"a": 50}, c.relaysFor("x", 50))
+	require.Equal(t, map[string]int{"a": 50}, c.countRelayPicks("x", 50))
 }
 
 // In a whole round, three of them are asked once.
-func TestRelaysAreAskedOnceInARound(t *testing.T) {
+func TestIndirectProbeSendsOnePingReqPerRelay(t *testing.T) {
 	c := newTestCore(t)
-	c.know(nodeNames("n", 50)...)
-	c.know("x")
+	c.addMembers(nodeNames("n", 50)...)
+	c.addMembers("x")
 	for range 3 {
 		for _, name := range []string{"n001", "n002", "n003"} {
-			c.roundTrip(name, c.now)
+			c.recordRoundTrip(name, c.now)
 		}
 	}
-	c.probe("x")
-	c.pass(time.Second)
-	require.Equal(t, []string{"n001", "n002", "n003"}, c.targets("indirect ping x nack"))
+	c.startProbeOf("x")
+	c.advance(time.Second)
+	require.Equal(t, []string{"n001", "n002", "n003"}, c.takeTargets("indirect ping x nack"))
 }
 
-func TestRetryBudgetLimitsWhoeverIsLate(t *testing.T) {
-	bought := func(late, inTime, score int) (n int) {
+func TestRateLimitTightensWithLateAcks(t *testing.T) {
+	numAllowed := func(late, timely, score int) (n int) {
 		c := newCore(DefaultLANConfig(), nil)
 		c.health.addToScore(score)
 		for range late {
 			c.health.overload.record(0, true)
 		}
-		for range inTime {
+		for range timely {
 			c.health.overload.record(0, false)
 		}
 		for now := instant(0); now < instant(time.Minute); now = now.add(10 * time.Millisecond) {
@@ -560,15 +560,15 @@ func TestRetryBudgetLimitsWhoeverIsLate(t *testing.T) {
 		}
 		return n
 	}
-	require.Equal(t, 6000, bought(0, 0, 0), "there is no limit while answers are in time")
-	require.InDelta(t, (60+maxDebtIntervals)*budgetPerInterval/fanoutCost/8, bought(1, 0, 0), 2)
-	require.InDelta(t, (60+maxDebtIntervals)*budgetPerInterval/fanoutCost/2, bought(1, 2, 0), 2, "answers in time make it cheaper, but not as fast")
-	require.InDelta(t, (60+maxDebtIntervals)*budgetPerInterval/fanoutCost/8, bought(0, 0, 7), 2)
-	require.LessOrEqual(t, bought(100, 0, 7), 4)
+	require.Equal(t, 6000, numAllowed(0, 0, 0), "there is no limit while answers are in time")
+	require.InDelta(t, (60+maxDebtIntervals)*budgetPerInterval/fanoutCost/8, numAllowed(1, 0, 0), 2)
+	require.InDelta(t, (60+maxDebtIntervals)*budgetPerInterval/fanoutCost/2, numAllowed(1, 2, 0), 2, "answers in time make it cheaper, but not as fast")
+	require.InDelta(t, (60+maxDebtIntervals)*budgetPerInterval/fanoutCost/8, numAllowed(0, 0, 7), 2)
+	require.LessOrEqual(t, numAllowed(100, 0, 7), 4)
 }
 
 // A node that is alone gets no answers at all. It must find that out, although the last ones were late.
-func TestRetryBudgetForgetsLateAnswers(t *testing.T) {
+func TestRateLimitRecoversFromLateAcks(t *testing.T) {
 	c := newCore(DefaultLANConfig(), nil)
 	for range maxOverloadLevel {
 		c.health.overload.record(0, true)
@@ -579,7 +579,7 @@ func TestRetryBudgetForgetsLateAnswers(t *testing.T) {
 }
 
 // During a mass join, acks are late because every node is busy, so a node makes few accusations.
-func TestMassJoinLimitsAccusations(t *testing.T) {
+func TestRateLimitCapsAccusationsDuringMassJoin(t *testing.T) {
 	suspects := func(learn func(*testCore, ...string)) int {
 		c := newTestCore(t)
 		c.health.resetIsolation(c.now)
@@ -590,22 +590,22 @@ func TestMassJoinLimitsAccusations(t *testing.T) {
 		}
 		return c.table.counts[StateSuspect]
 	}
-	require.Equal(t, 30, suspects((*testCore).know), "members that joined one by one")
-	require.Equal(t, 1, suspects((*testCore).hearList), "members from one push/pull")
+	require.Equal(t, 30, suspects((*testCore).addMembers), "members that joined one by one")
+	require.Equal(t, 1, suspects((*testCore).mergeAliveStates), "members from one push/pull")
 }
 
 // A node with a raised health score skips gossip rounds, unless a caller waits for an update.
 func TestGossipSlowsDownUnderOverload(t *testing.T) {
 	rounds := func(score, callers int) (n int) {
 		c := newTestCore(t)
-		c.know("a")
+		c.addMembers("a")
 		c.health.adjustScore(score)
 		c.gossip.addWaiters(callers)
 		c.gossip.broadcast("x", []byte("update"), nil)
 		for range 20 {
 			c.now = c.now.add(c.cfg.GossipInterval)
 			c.gossip.tick(c.now)
-			n += len(c.gossiped())
+			n += len(c.takeGossipTargets())
 		}
 		return n
 	}
@@ -616,14 +616,14 @@ func TestGossipSlowsDownUnderOverload(t *testing.T) {
 
 // Hundreds of members are suspect, and this node is too slow to ask them. It does not wake up for each
 // of them again and again, which would keep it slow.
-func TestSuspectsThatWaitCauseFewWakeUps(t *testing.T) {
+func TestRateLimitDeferredProbesCauseFewWakeups(t *testing.T) {
 	c := newTestCore(t)
 	names := nodeNames("n", 500)
-	c.know("accuser")
-	c.know(names...)
+	c.addMembers("accuser")
+	c.addMembers(names...)
 	for _, name := range names {
 		c.find(name).markAcked(c.now)
-		c.hearSuspect(name, 1, "accuser")
+		c.receiveSuspect(name, 1, "accuser")
 	}
 	wakeUps := 0
 	for end := c.now.add(time.Minute); c.nextDeadline(c.now) <= end; wakeUps++ {

@@ -15,20 +15,20 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// quietDetector is a core with every part of the detector and no rhythm but that of
+// newReconnectCore is a core with every part of the detector and no rhythm but that of
 // reconnecting.
-func quietDetector(t testing.TB, changes ...func(*Config)) *testCore {
+func newReconnectCore(t testing.TB, changes ...func(*Config)) *testCore {
 	t.Helper()
 	return newTestCore(t, append([]func(*Config){func(cfg *Config) {
 		cfg.GossipInterval, cfg.PushPullInterval, cfg.QueueCheckInterval = 0, 0, 0
 	}}, changes...)...)
 }
 
-// lookFor lets time go by in which only lost nodes are looked for, and returns when
+// runReconnect lets time go by in which only lost nodes are looked for, and returns when
 // each of them was pinged.
-func (c *testCore) lookFor(d time.Duration) map[string][]instant {
+func (c *testCore) runReconnect(d time.Duration) map[string][]instant {
 	c.t.Helper()
-	found := map[string][]instant{}
+	pings := map[string][]instant{}
 	for end := c.now.add(d); c.nextRunAt[taskReconnect] <= end; {
 		c.now = max(c.now, c.nextRunAt[taskReconnect])
 		c.reconnector.reconnectDue(c.now)
@@ -37,84 +37,94 @@ func (c *testCore) lookFor(d time.Duration) map[string][]instant {
 				require.Equal(c.t, StateLeft, c.find(p.to.name).state())
 				continue
 			}
-			require.Equal(c.t, "ping "+p.to.name, inWords(c.t, p.msg), "by name")
+			require.Equal(c.t, "ping "+p.to.name, describeMessage(c.t, p.msg), "by name")
 			require.Equal(c.t, p.to.node.Address(), p.to.addr.String())
-			found[p.to.name] = append(found[p.to.name], c.now)
+			pings[p.to.name] = append(pings[p.to.name], c.now)
 		}
 		c.fx.packets = nil
 	}
-	return found
+	return pings
 }
 
-// searchNow makes all lost nodes due.
-func (c *testCore) searchNow() {
+// makeReconnectsDue makes all lost nodes due.
+func (c *testCore) makeReconnectsDue() {
 	c.nextRunAt[taskReconnect] = c.now
-	for _, g := range c.tombstones.byName {
-		g.nextPingAt = c.now
+	for _, ts := range c.tombstones.byName {
+		ts.nextPingAt = c.now
 	}
 }
 
-// dieAfterAnswer makes nodes known and dead that have answered this one.
-func (c *testCore) dieAfterAnswer(names ...string) {
-	c.know(names...)
+// addVerifiedDead makes nodes known and dead that have answered this one.
+func (c *testCore) addVerifiedDead(names ...string) {
+	c.addMembers(names...)
 	for _, name := range names {
-		c.roundTrip(name, c.now)
-		c.hearDead(name, 1, "a")
+		c.recordRoundTrip(name, c.now)
+		c.receiveDead(name, 1, "a")
 	}
-	c.settle()
+	c.discardOutput()
 }
 
-// die makes nodes known and dead.
-func (c *testCore) die(names ...string) {
+// addUnverifiedDead makes nodes known and dead.
+func (c *testCore) addUnverifiedDead(names ...string) {
 	for _, name := range names {
-		c.hearAlive(name, 1)
-		c.hearDead(name, 1, "a")
+		c.receiveAlive(name, 1)
+		c.receiveDead(name, 1, "a")
 	}
-	c.settle()
+	c.discardOutput()
 }
 
 // Nodes that died are looked for, also when the table has long forgotten them. Those
 // that left are only asked while they are in the table, whenever that became known.
-func TestReconnectLooksForTheDeadAndNotForThoseThatLeft(t *testing.T) {
-	reaped := func(c *testCore) { c.pass(time.Hour); c.reap(c.now) }
+func TestReconnectTargetsDeadButNotLeftNodes(t *testing.T) {
+	reaped := func(c *testCore) { c.advance(time.Hour); c.reap(c.now) }
 	for what, run := range map[string]struct {
 		fate func(c *testCore)
 		want bool
 	}{
-		"died":                    {func(c *testCore) { c.hearDead("x", 1, "a") }, true},
-		"died and was reaped":     {func(c *testCore) { c.hearDead("x", 1, "a"); reaped(c) }, true},
-		"alive":                   {func(c *testCore) {}, false},
-		"suspected":               {func(c *testCore) { c.hearSuspect("x", 1, "a") }, false},
-		"left":                    {func(c *testCore) { c.hearDead("x", 1, "x") }, false},
-		"left and was reaped":     {func(c *testCore) { c.hearDead("x", 1, "x"); reaped(c) }, false},
-		"died and came back":      {func(c *testCore) { c.hearDead("x", 1, "a"); c.hearAlive("x", 2) }, false},
-		"died and is suspected":   {func(c *testCore) { c.hearDead("x", 1, "a"); c.hearSuspect("x", 2, "a"); c.pass(time.Minute) }, true},
-		"died, but had left":      {func(c *testCore) { c.hearDead("x", 1, "a"); c.hearDead("x", 1, "x") }, false},
-		"reaped, but had left":    {func(c *testCore) { c.hearDead("x", 1, "a"); reaped(c); c.hearDead("x", 1, "x") }, false},
-		"reaped, and left before": {func(c *testCore) { c.hearAlive("x", 5); c.hearDead("x", 5, "a"); reaped(c); c.hearDead("x", 4, "x") }, true},
+		"died":                  {func(c *testCore) { c.receiveDead("x", 1, "a") }, true},
+		"died and was reaped":   {func(c *testCore) { c.receiveDead("x", 1, "a"); reaped(c) }, true},
+		"alive":                 {func(c *testCore) {}, false},
+		"suspected":             {func(c *testCore) { c.receiveSuspect("x", 1, "a") }, false},
+		"left":                  {func(c *testCore) { c.receiveDead("x", 1, "x") }, false},
+		"left and was reaped":   {func(c *testCore) { c.receiveDead("x", 1, "x"); reaped(c) }, false},
+		"died and came back":    {func(c *testCore) { c.receiveDead("x", 1, "a"); c.receiveAlive("x", 2) }, false},
+		"died and is suspected": {func(c *testCore) { c.receiveDead("x", 1, "a"); c.receiveSuspect("x", 2, "a"); c.advance(time.Minute) }, true},
+		"died, but had left":    {func(c *testCore) { c.receiveDead("x", 1, "a"); c.receiveDead("x", 1, "x") }, false},
+		"reaped, but had left":  {func(c *testCore) { c.receiveDead("x", 1, "a"); reaped(c); c.receiveDead("x", 1, "x") }, false},
+		"reaped, and left before": {func(c *testCore) {
+			c.receiveAlive("x", 5)
+			c.receiveDead("x", 5, "a")
+			reaped(c)
+			c.receiveDead("x", 4, "x")
+		}, true},
 		"left, in a full exchange": {func(c *testCore) {
-			c.hearDead("x", 1, "a")
+			c.receiveDead("x", 1, "a")
 			reaped(c)
 			c.merger.merge(c.now, false, "", []pushNodeState{{Name: borrow("x"), Incarnation: 1, State: StateLeft}})
 		}, false},
-		"moved to another address": {func(c *testCore) { c.hearAlive("x", 1, withPort(otherPort)); c.live(time.Second, nil) }, false},
+		"moved to another address": {func(c *testCore) { c.receiveAlive("x", 1, withPort(claimedPort)); c.advanceAndSend(time.Second, nil) }, false},
 		"dead, in a full exchange": {func(c *testCore) {
-			c.hearDead("x", 1, "a")
+			c.receiveDead("x", 1, "a")
 			c.merger.merge(c.now, false, "", []pushNodeState{{Name: borrow("x"), Incarnation: 1, State: StateDead}})
 		}, true},
-		"left, then declared dead":  {func(c *testCore) { c.hearDead("x", 1, "x"); c.hearDead("x", 1, "a") }, false},
-		"reaped, came, died again":  {func(c *testCore) { c.hearDead("x", 1, "a"); reaped(c); c.hearAlive("x", 2); c.hearDead("x", 2, "a") }, true},
-		"reaped, and old news came": {func(c *testCore) { c.hearDead("x", 1, "a"); reaped(c); c.hearAlive("x", 1) }, true},
+		"left, then declared dead": {func(c *testCore) { c.receiveDead("x", 1, "x"); c.receiveDead("x", 1, "a") }, false},
+		"reaped, came, died again": {func(c *testCore) {
+			c.receiveDead("x", 1, "a")
+			reaped(c)
+			c.receiveAlive("x", 2)
+			c.receiveDead("x", 2, "a")
+		}, true},
+		"reaped, and old news came": {func(c *testCore) { c.receiveDead("x", 1, "a"); reaped(c); c.receiveAlive("x", 1) }, true},
 	} {
 		t.Run(what, func(t *testing.T) {
-			c := quietDetector(t)
-			c.know("x", "a", "b")
+			c := newReconnectCore(t)
+			c.addMembers("x", "a", "b")
 			c.find("x").markAcked(c.now)
 			run.fate(c)
-			c.settle()
+			c.discardOutput()
 			c.nextRunAt[taskReconnect] = c.now
-			c.lookFor(time.Minute)
-			found := c.lookFor(10 * time.Minute)
+			c.runReconnect(time.Minute)
+			found := c.runReconnect(10 * time.Minute)
 			require.Equal(t, run.want, len(found["x"]) > 0)
 		})
 	}
@@ -122,7 +132,7 @@ func TestReconnectLooksForTheDeadAndNotForThoseThatLeft(t *testing.T) {
 
 // A lost node is due every two probe intervals, later on every 240th part of the time since
 // its death, and at least once in ReconnectInterval. The members share the work.
-func TestSearchSlowsDownWithTheTimeSinceTheDeath(t *testing.T) {
+func TestReconnectIntervalGrowsWithAge(t *testing.T) {
 	for _, run := range []struct {
 		others    int
 		age, want time.Duration
@@ -138,32 +148,32 @@ func TestSearchSlowsDownWithTheTimeSinceTheDeath(t *testing.T) {
 		{14, 0, 30 * time.Second},
 		{500, 0, 30 * time.Second},
 	} {
-		c := quietDetector(t)
-		c.know(nodeNames("n", run.others)...)
-		c.die("x")
-		c.lostHaveAnswered()
+		c := newReconnectCore(t)
+		c.addMembers(nodeNames("n", run.others)...)
+		c.addUnverifiedDead("x")
+		c.verifyTombstones()
 		require.Equal(t, run.want, c.reconnector.pingInterval(c.now.add(run.age), c.tombstones.byName["x"]), "%+v", run)
 	}
 	for interval, want := range map[time.Duration]time.Duration{0: 30 * time.Second, -1: 30 * time.Second, time.Hour: 30 * time.Second, math.MaxInt64: 30 * time.Second, 5 * time.Second: 10 * time.Second} {
-		c := quietDetector(t, func(cfg *Config) { cfg.ProbeInterval = interval })
-		c.dieAfterAnswer("x")
+		c := newReconnectCore(t, func(cfg *Config) { cfg.ProbeInterval = interval })
+		c.addVerifiedDead("x")
 		require.Equal(t, want, c.reconnector.pingInterval(c.now, c.tombstones.byName["x"]), "probes each %v", interval)
 	}
 }
 
 // Each has its turn, and all together not more than one in a probe interval. The times are
 // jittered.
-func TestReconnectRate(t *testing.T) {
+func TestReconnectIsRateLimitedAndJittered(t *testing.T) {
 	for _, lost := range []int{1, 2, 3, 10, 30, 300} {
-		c := quietDetector(t)
-		c.know("a")
+		c := newReconnectCore(t)
+		c.addMembers("a")
 		names := nodeNames("n", lost)
-		c.die(names...)
-		c.lostHaveAnswered()
+		c.addUnverifiedDead(names...)
+		c.verifyTombstones()
 		round := max(time.Duration(lost)*time.Second, 4*time.Second)
-		c.searchNow()
+		c.makeReconnectsDue()
 		const rounds = 10
-		found := c.lookFor(rounds * round)
+		found := c.runReconnect(rounds * round)
 		var all []instant
 		distinct := map[time.Duration]bool{}
 		for _, name := range names {
@@ -182,37 +192,37 @@ func TestReconnectRate(t *testing.T) {
 
 // Looking for one that is gone for good costs a node no more than looking for it every half
 // minute would, and an eighth.
-func TestSearchForOneThatIsGoneForGoodIsCheap(t *testing.T) {
-	c := quietDetector(t)
-	c.die("x")
-	c.lostHaveAnswered()
-	c.searchNow()
-	pings := len(c.lookFor(24 * time.Hour)["x"])
+func TestReconnectToPermanentlyLostNodeIsCheap(t *testing.T) {
+	c := newReconnectCore(t)
+	c.addUnverifiedDead("x")
+	c.verifyTombstones()
+	c.makeReconnectsDue()
+	pings := len(c.runReconnect(24 * time.Hour)["x"])
 	require.InDelta(t, 3550, pings, 150)
 }
 
 // The pause is an interval where probes are rarer than that, and hardly one without probes.
-func TestReconnectPauseFollowsTheProbes(t *testing.T) {
+func TestReconnectMinIntervalFollowsProbeInterval(t *testing.T) {
 	for interval, want := range map[time.Duration]time.Duration{
 		time.Second: time.Second, time.Hour: 30 * time.Second, 0: time.Millisecond,
 	} {
-		c := quietDetector(t, func(cfg *Config) { cfg.ProbeInterval = interval })
+		c := newReconnectCore(t, func(cfg *Config) { cfg.ProbeInterval = interval })
 		require.Equal(t, want, c.cfg.minReconnectInterval())
 	}
 }
 
 // When many are lost at once the search begins at once, and no faster than it goes on.
-func TestReconnectBeginsSoonAfterManyWereLost(t *testing.T) {
-	c := quietDetector(t)
-	c.know("a")
+func TestReconnectStartsSoonAfterMassFailure(t *testing.T) {
+	c := newReconnectCore(t)
+	c.addMembers("a")
 	c.start(c.now)
-	c.live(time.Minute, c.othersThan())
-	c.dieAfterAnswer("one")
+	c.advanceAndSend(time.Minute, c.respondExcept())
+	c.addVerifiedDead("one")
 	require.LessOrEqual(t, c.nextRunAt[taskReconnect].sub(c.now), 4*time.Second)
-	c.dieAfterAnswer(nodeNames("n", 100)...)
+	c.addVerifiedDead(nodeNames("n", 100)...)
 	var pings []instant
 	for i := range 60 {
-		c.live(time.Second, func(p outPacket) {
+		c.advanceAndSend(time.Second, func(p outPacket) {
 			if p.to.name == "a" {
 				c.handleAck(c.now, &ack{SeqNo: p.seq}, c.now)
 				return
@@ -220,7 +230,7 @@ func TestReconnectBeginsSoonAfterManyWereLost(t *testing.T) {
 			pings = append(pings, c.now)
 		})
 		if i%5 == 0 {
-			c.dieAfterAnswer(fmt.Sprint("more", i)) // hurries nothing
+			c.addVerifiedDead(fmt.Sprint("more", i)) // hurries nothing
 		}
 	}
 	require.InDelta(t, 60, len(pings), 6)
@@ -234,36 +244,36 @@ func TestReconnectBeginsSoonAfterManyWereLost(t *testing.T) {
 // Those that never answered get half as many pings together as one lost node that did, however many
 // they are: they may be made up, all at the address of a third party. They take no turns from a real
 // one.
-func TestLostNodesThatNeverAnsweredShareFewPings(t *testing.T) {
-	for _, madeUp := range []int{1, 20, 1000} {
-		c := quietDetector(t)
-		c.know("a")
-		c.dieAfterAnswer("real")
-		c.die(nodeNames("made-up", madeUp)...)
-		c.searchNow()
-		found := c.lookFor(9 * time.Minute)
+func TestReconnectLimitsPingsToUnverifiedNodes(t *testing.T) {
+	for _, forged := range []int{1, 20, 1000} {
+		c := newReconnectCore(t)
+		c.addMembers("a")
+		c.addVerifiedDead("real")
+		c.addUnverifiedDead(nodeNames("made-up", forged)...)
+		c.makeReconnectsDue()
+		found := c.runReconnect(9 * time.Minute)
 		real := len(found["real"])
-		require.Greater(t, real, 80, "%d made up", madeUp)
+		require.Greater(t, real, 80, "%d made up", forged)
 		delete(found, "real")
 		pings := 0
 		for _, at := range found {
 			pings += len(at)
 		}
-		require.InDelta(t, real/2, pings, 10, "%d made up", madeUp)
+		require.InDelta(t, real/2, pings, 10, "%d made up", forged)
 	}
 }
 
 // One that died long ago is rarely asked. That does not delay the search for one that died just now, although this node
 // has an answer of neither.
-func TestOldDeathDelaysNoSearchForANewOne(t *testing.T) {
-	c := quietDetector(t)
-	c.know("a", "b")
-	c.die("old")
+func TestReconnectIsNotDelayedByOldTombstone(t *testing.T) {
+	c := newReconnectCore(t)
+	c.addMembers("a", "b")
+	c.addUnverifiedDead("old")
 	c.now = c.now.add(20 * time.Hour)
-	c.searchNow()
-	requireLen(t, c.lookFor(time.Second)["old"], 1)
-	c.die("new")
-	require.NotEmpty(t, c.lookFor(5 * time.Minute)["new"])
+	c.makeReconnectsDue()
+	requireLen(t, c.runReconnect(time.Second)["old"], 1)
+	c.addUnverifiedDead("new")
+	require.NotEmpty(t, c.runReconnect(5 * time.Minute)["new"])
 }
 
 // The order is another one on each node, so that not all look for the same one.
@@ -271,10 +281,10 @@ func TestReconnectOrderIsRandom(t *testing.T) {
 	t.Parallel()
 	firsts := map[string]int{}
 	for seed := range uint64(200) {
-		c := quietDetector(t)
+		c := newReconnectCore(t)
 		c.rng = rand.New(rand.NewPCG(seed, 1))
-		c.know(nodeNames("a", 20)...)
-		c.dieAfterAnswer(nodeNames("n", 10)...)
+		c.addMembers(nodeNames("a", 20)...)
+		c.addVerifiedDead(nodeNames("n", 10)...)
 		c.now = c.now.add(time.Minute)
 		firsts[c.reconnector.nextTarget(c.now).node.Name]++
 	}
@@ -285,29 +295,29 @@ func TestReconnectOrderIsRandom(t *testing.T) {
 }
 
 // While more are lost than can be asked in a period, each has its turn once in a pass, whoever is lost meanwhile.
-func TestReconnectPassesAreFair(t *testing.T) {
-	c := quietDetector(t)
-	c.know("a")
+func TestReconnectIsFairUnderBacklog(t *testing.T) {
+	c := newReconnectCore(t)
+	c.addMembers("a")
 	names := nodeNames("n", 100)
-	c.dieAfterAnswer(names...)
-	c.lookFor(time.Minute)
-	c.dieAfterAnswer(nodeNames("more", 5)...)
-	found := c.lookFor(10 * time.Minute)
+	c.addVerifiedDead(names...)
+	c.runReconnect(time.Minute)
+	c.addVerifiedDead(nodeNames("more", 5)...)
+	found := c.runReconnect(10 * time.Minute)
 	for _, name := range names {
 		require.InDelta(t, 600.0/105, len(found[name]), 1.5, name)
 	}
 }
 
-// lostHaveAnswered makes the lost nodes such as have answered once.
-func (c *testCore) lostHaveAnswered() {
-	for _, g := range c.tombstones.byName {
-		g.markAcked(1)
+// verifyTombstones makes the lost nodes such as have answered once.
+func (c *testCore) verifyTombstones() {
+	for _, ts := range c.tombstones.byName {
+		ts.markAcked(1)
 	}
 }
 
 // They are remembered for ReconnectTimeout after their death; without one until they
 // leave the table.
-func TestReconnectGivesUpInTheEnd(t *testing.T) {
+func TestReconnectStopsAfterTimeout(t *testing.T) {
 	for _, run := range []struct {
 		timeout, looks time.Duration
 		answered       bool
@@ -319,12 +329,12 @@ func TestReconnectGivesUpInTheEnd(t *testing.T) {
 		{0, 30 * time.Second, true},
 		{-1, 30 * time.Second, false},
 	} {
-		c := quietDetector(t, func(cfg *Config) { cfg.ReconnectTimeout = run.timeout })
-		c.know("a")
-		c.die("x", "y")
+		c := newReconnectCore(t, func(cfg *Config) { cfg.ReconnectTimeout = run.timeout })
+		c.addMembers("a")
+		c.addUnverifiedDead("x", "y")
 		died := c.now
 		if run.answered {
-			c.lostHaveAnswered()
+			c.verifyTombstones()
 		}
 		c.now = died.add(run.looks)
 		require.NotNil(t, c.reconnector.nextTarget(c.now), "%v", run.timeout)
@@ -335,14 +345,14 @@ func TestReconnectGivesUpInTheEnd(t *testing.T) {
 }
 
 // Without a ReconnectInterval nothing is remembered, asked or tried.
-func TestReconnectIsOffWithoutAnInterval(t *testing.T) {
-	c := quietDetector(t, func(cfg *Config) {
+func TestReconnectIsOffWithoutInterval(t *testing.T) {
+	c := newReconnectCore(t, func(cfg *Config) {
 		cfg.ReconnectInterval, cfg.RejoinInterval, cfg.Seeds = 0, 0, []string{"seed"}
 	})
-	c.know("a")
+	c.addMembers("a")
 	c.start(c.now)
-	c.die(nodeNames("n", 100)...)
-	c.hearDead("a", 1, "b")
+	c.addUnverifiedDead(nodeNames("n", 100)...)
+	c.receiveDead("a", 1, "b")
 	require.Empty(t, c.tombstones.lost(c.now))
 	for range 1000 {
 		c.now = c.now.add(time.Second)
@@ -353,32 +363,32 @@ func TestReconnectIsOffWithoutAnInterval(t *testing.T) {
 }
 
 // A lost node that answers gets a full exchange, and is a member when it refutes.
-func TestReconnectAnswerLeadsToAFullExchange(t *testing.T) {
-	c := quietDetector(t)
-	c.know("a")
-	c.die("x")
-	c.searchNow()
+func TestReconnectAckTriggersPushPull(t *testing.T) {
+	c := newReconnectCore(t)
+	c.addMembers("a")
+	c.addUnverifiedDead("x")
+	c.makeReconnectsDue()
 	c.reconnector.reconnectDue(c.now)
-	p := c.pendingFor("tombstone", "x")
+	p := c.findPendingPing("tombstone", "x")
 	require.NotNil(t, p)
-	require.Empty(t, c.syncs())
-	c.answer(p)
-	require.Equal(t, []string{"x"}, c.syncs())
+	require.Empty(t, c.takePushPulls())
+	c.receiveAck(p)
+	require.Equal(t, []string{"x"}, c.takePushPulls())
 	require.Equal(t, "dead@1", c.view("x"), "the answer alone is no refutation")
-	c.answer(p)
-	require.Empty(t, c.syncs(), "it counts once")
-	c.hearAlive("x", 2)
+	c.receiveAck(p)
+	require.Empty(t, c.takePushPulls(), "it counts once")
+	c.receiveAlive("x", 2)
 	require.Empty(t, c.tombstones.byName)
 }
 
 // A machine that was cut off can have another address when it is back. So half of the time lost nodes answer to where the ping came from.
-func TestLostNodesAreNotAlwaysToldAnAddressToAnswerTo(t *testing.T) {
-	c := quietDetector(t)
-	c.dieAfterAnswer("x")
+func TestReconnectOmitsReplyAddressInHalfOfPings(t *testing.T) {
+	c := newReconnectCore(t)
+	c.addVerifiedDead("x")
 	without := 0
 	for range 400 {
 		c.fx.packets = nil
-		c.searchNow()
+		c.makeReconnectsDue()
 		c.reconnector.reconnectDue(c.now)
 		requireLen(t, c.fx.packets, 1)
 		var p ping
@@ -392,106 +402,106 @@ func TestLostNodesAreNotAlwaysToldAnAddressToAnswerTo(t *testing.T) {
 }
 
 // One that answers and never comes back is asked less and less: it may belong to another cluster, or be refused.
-func TestLostNodeThatStaysAwayIsLeftAloneMoreAndMore(t *testing.T) {
-	c := quietDetector(t)
-	c.know("a")
-	c.dieAfterAnswer("x")
+func TestReconnectBacksOffIfNodeNeverRejoins(t *testing.T) {
+	c := newReconnectCore(t)
+	c.addMembers("a")
+	c.addVerifiedDead("x")
 	exchanges := 0
-	c.live(24*time.Hour, func(outPacket) {
-		c.answer(c.pendingFor("tombstone", "x"))
-		exchanges += len(c.syncs())
+	c.advanceAndSend(24*time.Hour, func(outPacket) {
+		c.receiveAck(c.findPendingPing("tombstone", "x"))
+		exchanges += len(c.takePushPulls())
 	})
 	require.Greater(t, exchanges, 20)
 	require.Less(t, exchanges, 40)
 }
 
 // Without an answer nothing happens, and the ping is forgotten.
-func TestReconnectWithoutAnswerChangesNothing(t *testing.T) {
-	c := quietDetector(t)
-	c.know("a")
-	c.die("x")
-	c.searchNow()
+func TestReconnectWithoutAckChangesNothing(t *testing.T) {
+	c := newReconnectCore(t)
+	c.addMembers("a")
+	c.addUnverifiedDead("x")
+	c.makeReconnectsDue()
 	c.reconnector.reconnectDue(c.now)
-	c.settle()
-	c.pass(time.Second)
+	c.discardOutput()
+	c.advance(time.Second)
 	require.Empty(t, c.pinger.pending)
 	require.Empty(t, c.fx.streams)
 	require.Zero(t, c.health.score)
 }
 
 // Each node that comes back exchanges state with about three members, with all if they are few.
-func TestThoseThatComeBackExchangeState(t *testing.T) {
+func TestReconnectSyncsWithReturnedNodes(t *testing.T) {
 	t.Parallel()
-	visits := func(others, lost int, changes ...func(*Config)) (n int) {
+	countSyncs := func(others, lost int, changes ...func(*Config)) (n int) {
 		for seed := range uint64(100) {
-			c := quietDetector(t, changes...)
+			c := newReconnectCore(t, changes...)
 			c.rng = rand.New(rand.NewPCG(seed, 1))
 			c.reconnector.start(c.now)
-			c.know(nodeNames("n", others)...)
+			c.addMembers(nodeNames("n", others)...)
 			names := nodeNames("x", lost)
-			c.die(names...)
+			c.addUnverifiedDead(names...)
 			for _, name := range names {
-				c.hearAlive(name, 2)
+				c.receiveAlive(name, 2)
 			}
-			visited := c.syncs()
+			partners := c.takePushPulls()
 			if lost > others && others > 0 && changes == nil {
-				require.NotEmpty(t, visited, "each has its part if many return")
+				require.NotEmpty(t, partners, "each has its part if many return")
 			}
-			require.LessOrEqual(t, len(visited), maxSizeAllSync)
-			for _, name := range visited {
+			require.LessOrEqual(t, len(partners), maxSizeAllSync)
+			for _, name := range partners {
 				require.Contains(t, names, name)
 			}
-			n += len(visited)
+			n += len(partners)
 		}
 		return n
 	}
-	require.Equal(t, 100, visits(0, 1))
-	require.Equal(t, 100, visits(1, 1))
-	require.Equal(t, 600, visits(1, 6))
-	require.InDelta(t, 200, visits(11, 12), 50)
-	require.InDelta(t, 210, visits(100, 100), 50)
-	require.Equal(t, 800, visits(1, 100), "not with many at once")
-	require.InDelta(t, 12, visits(23, 1), 8)
-	require.InDelta(t, 1, visits(299, 1), 3)
-	require.Zero(t, visits(2, 1, func(cfg *Config) { cfg.NodeSelection = selectFunc(nil) }), "it decides on partners")
+	require.Equal(t, 100, countSyncs(0, 1))
+	require.Equal(t, 100, countSyncs(1, 1))
+	require.Equal(t, 600, countSyncs(1, 6))
+	require.InDelta(t, 200, countSyncs(11, 12), 50)
+	require.InDelta(t, 210, countSyncs(100, 100), 50)
+	require.Equal(t, 800, countSyncs(1, 100), "not with many at once")
+	require.InDelta(t, 12, countSyncs(23, 1), 8)
+	require.InDelta(t, 1, countSyncs(299, 1), 3)
+	require.Zero(t, countSyncs(2, 1, func(cfg *Config) { cfg.NodeSelection = selectFunc(nil) }), "it decides on partners")
 
-	c := quietDetector(t)
-	c.know("a", "left")
-	c.hearDead("left", 1, "left")
-	c.hearAlive("left", 2)
-	c.hearSuspect("a", 1, "me")
-	c.hearAlive("a", 2)
-	c.hearAlive("new", 1)
-	require.Empty(t, c.syncs(), "none of them was lost")
+	c := newReconnectCore(t)
+	c.addMembers("a", "left")
+	c.receiveDead("left", 1, "left")
+	c.receiveAlive("left", 2)
+	c.receiveSuspect("a", 1, "me")
+	c.receiveAlive("a", 2)
+	c.receiveAlive("new", 1)
+	require.Empty(t, c.takePushPulls(), "none of them was lost")
 
 }
 
 // A node on its way out looks for nobody, and one that came back does again.
 func TestReconnectEndsWithLeave(t *testing.T) {
-	c := quietDetector(t, func(cfg *Config) { cfg.Seeds = []string{"seed"} })
-	c.know("a")
-	c.die("x")
-	c.lostHaveAnswered()
-	c.searchNow()
+	c := newReconnectCore(t, func(cfg *Config) { cfg.Seeds = []string{"seed"} })
+	c.addMembers("a")
+	c.addUnverifiedDead("x")
+	c.verifyTombstones()
+	c.makeReconnectsDue()
 	c.reconnector.reconnectDue(c.now)
-	p := c.pendingFor("tombstone", "x")
+	p := c.findPendingPing("tombstone", "x")
 	c.leaver.leave(c.now)
-	c.settle()
-	c.answer(p)
-	require.Empty(t, c.syncs())
-	require.Empty(t, c.lookFor(10*time.Minute))
-	require.Empty(t, c.syncs())
+	c.discardOutput()
+	c.receiveAck(p)
+	require.Empty(t, c.takePushPulls())
+	require.Empty(t, c.runReconnect(10*time.Minute))
+	require.Empty(t, c.takePushPulls())
 	c.announceSelf(c.now, addrOfTestNode("me"), 7946, nil, nil)
-	require.NotEmpty(t, c.lookFor(10 * time.Minute)["x"])
+	require.NotEmpty(t, c.runReconnect(10 * time.Minute)["x"])
 }
 
-// seedsForFew are seeds that are not contacted all the time.
-func seedsForFew(cfg *Config) { cfg.Seeds, cfg.RejoinInterval = []string{"seed"}, 0 }
+// seedsWithoutRejoin are seeds that are not contacted all the time.
+func seedsWithoutRejoin(cfg *Config) { cfg.Seeds, cfg.RejoinInterval = []string{"seed"}, 0 }
 
 // Without a RejoinInterval seeds are tried by a node that is alone, and by one that has at most two others left
 // and has lost more than that. Others leave them in peace: healthy clusters of any
 // size, small ones that lost their smaller part, and large ones.
-func TestSeedsAreTriedWhenFewAreLeft(t *testing.T) {
+func TestSeedsAreTriedWhenFewPeersRemain(t *testing.T) {
 	for _, run := range []struct {
 		others, lost int
 		want         bool
@@ -502,21 +512,21 @@ func TestSeedsAreTriedWhenFewAreLeft(t *testing.T) {
 		{3, 0, false}, {3, 2, false}, {3, 4, false}, {3, 100, false},
 		{50, 0, false}, {50, 100, false},
 	} {
-		c := quietDetector(t, seedsForFew)
-		c.know(nodeNames("alive", run.others)...)
-		c.die(nodeNames("dead", run.lost)...)
+		c := newReconnectCore(t, seedsWithoutRejoin)
+		c.addMembers(nodeNames("alive", run.others)...)
+		c.addUnverifiedDead(nodeNames("dead", run.lost)...)
 		c.reconnector.seedsDue(c.now)
-		require.Equal(t, run.want, len(c.syncs()) > 0, "%+v", run)
+		require.Equal(t, run.want, len(c.takePushPulls()) > 0, "%+v", run)
 	}
-	c := quietDetector(t)
+	c := newReconnectCore(t)
 	c.start(c.now)
-	c.pass(time.Minute)
-	require.Empty(t, c.syncs(), "there are none")
+	c.advance(time.Minute)
+	require.Empty(t, c.takePushPulls(), "there are none")
 }
 
 // With one they are contacted whoever is there, at that interval alone if it is no longer
 // than ReconnectInterval.
-func TestSeedsAreContactedEachRejoinInterval(t *testing.T) {
+func TestSeedsAreContactedEveryRejoinInterval(t *testing.T) {
 	for _, run := range []struct {
 		others, lost int
 		interval     time.Duration
@@ -525,16 +535,16 @@ func TestSeedsAreContactedEachRejoinInterval(t *testing.T) {
 		{0, 0, 30 * time.Second, 120}, {0, 10, 30 * time.Second, 120}, {50, 0, 30 * time.Second, 120}, {50, 0, time.Minute, 60},
 		{0, 0, 10 * time.Minute, 126}, {50, 0, 0, 0},
 	} {
-		c := quietDetector(t, func(cfg *Config) {
+		c := newReconnectCore(t, func(cfg *Config) {
 			cfg.Seeds, cfg.RejoinInterval, cfg.ProbeInterval = []string{"seed"}, run.interval, 0
 		})
-		c.know(nodeNames("alive", run.others)...)
-		c.die(nodeNames("dead", run.lost)...)
+		c.addMembers(nodeNames("alive", run.others)...)
+		c.addUnverifiedDead(nodeNames("dead", run.lost)...)
 		c.start(c.now)
 		tries := 0
 		for range 3600 {
-			c.pass(time.Second)
-			tries += len(c.syncs())
+			c.advance(time.Second)
+			tries += len(c.takePushPulls())
 			c.reconnector.seedRoundRunning = false // the attempt has ended
 		}
 		require.InDelta(t, run.want, tries, float64(run.want)/12, "%+v", run)
@@ -542,28 +552,28 @@ func TestSeedsAreContactedEachRejoinInterval(t *testing.T) {
 }
 
 // Those that left are not missed.
-func TestSeedsAreNotTriedForThoseThatLeft(t *testing.T) {
-	c := quietDetector(t, seedsForFew)
-	c.know("a", "x", "y", "z")
+func TestSeedsAreNotTriedAfterPeersLeave(t *testing.T) {
+	c := newReconnectCore(t, seedsWithoutRejoin)
+	c.addMembers("a", "x", "y", "z")
 	for _, name := range []string{"x", "y", "z"} {
-		c.hearDead(name, 1, name)
+		c.receiveDead(name, 1, name)
 	}
 	c.reconnector.seedsDue(c.now)
-	require.Empty(t, c.syncs())
+	require.Empty(t, c.takePushPulls())
 }
 
 // They are tried once in ReconnectInterval, however many nodes were lost, and not
 // while an attempt lasts.
 func TestSeedsAreTriedOncePerInterval(t *testing.T) {
 	for _, lost := range []int{0, 1, 100} {
-		c := quietDetector(t, seedsForFew)
-		c.die(nodeNames("n", lost)...)
+		c := newReconnectCore(t, seedsWithoutRejoin)
+		c.addUnverifiedDead(nodeNames("n", lost)...)
 		c.nextRunAt[taskSeeds] = c.now
 		var tries []instant
 		for end := c.now.add(10 * time.Minute); c.now < end; {
 			c.now = c.nextRunAt[taskSeeds]
 			c.reconnector.seedsDue(c.now)
-			if len(c.syncs()) > 0 {
+			if len(c.takePushPulls()) > 0 {
 				tries = append(tries, c.now)
 				c.reconnector.seedRoundRunning = false // the attempt has ended
 			}
@@ -574,55 +584,55 @@ func TestSeedsAreTriedOncePerInterval(t *testing.T) {
 			require.LessOrEqual(t, tries[i].sub(tries[i-1]), 33*time.Second)
 		}
 	}
-	c := quietDetector(t, seedsForFew)
+	c := newReconnectCore(t, seedsWithoutRejoin)
 	c.reconnector.seedsDue(c.now)
-	requireLen(t, c.syncs(), 1)
-	c.pass(time.Hour)
-	require.Empty(t, c.syncs(), "the first attempt has not ended")
+	requireLen(t, c.takePushPulls(), 1)
+	c.advance(time.Hour)
+	require.Empty(t, c.takePushPulls(), "the first attempt has not ended")
 }
 
 // Made-up names that are declared dead do not push a real node out of the memory, nor
 // keep one out that dies later: who answered once has precedence.
-func TestMadeUpNodesDoNotEndTheSearchForARealOne(t *testing.T) {
+func TestReconnectSurvivesFloodOfForgedNodes(t *testing.T) {
 	t.Parallel()
 	for _, when := range []string{"before", "after", "both"} {
-		c := quietDetector(t)
-		c.know("real", "a")
-		c.roundTrip("real", c.now)
+		c := newReconnectCore(t)
+		c.addMembers("real", "a")
+		c.recordRoundTrip("real", c.now)
 		if when != "before" {
-			c.hearDead("real", 1, "a")
+			c.receiveDead("real", 1, "a")
 		}
 		if when == "both" {
-			c.pass(time.Hour)
+			c.advance(time.Hour)
 			c.reap(c.now)
 		}
-		c.die(nodeNames("made-up", maxTombstones+100)...)
-		c.hearDead("real", 1, "a")
+		c.addUnverifiedDead(nodeNames("made-up", maxTombstones+100)...)
+		c.receiveDead("real", 1, "a")
 		c.now = c.now.add(c.cfg.GossipToTheDeadTime + 1)
 		c.reap(c.now)
 		requireLen(t, c.tombstones.byName, maxTombstones)
-		c.settle()
+		c.discardOutput()
 		c.nextRunAt[taskReconnect] = c.now
-		require.NotEmpty(t, c.lookFor(time.Minute)["real"], when)
+		require.NotEmpty(t, c.runReconnect(time.Minute)["real"], when)
 	}
 }
 
 // Among those that never answered it is chance who stays, so that nobody can fill the memory first. When
 // all have answered, a new one is left out, whoever it is.
-func TestLostNodesThatAnsweredStay(t *testing.T) {
-	l := tombstoneSet{cfg: DefaultLANConfig()}
+func TestTombstoneEvictionSparesVerifiedNodes(t *testing.T) {
+	set := tombstoneSet{cfg: DefaultLANConfig()}
 	rng := rand.New(rand.NewPCG(1, 1))
 	add := func(name string, lastAck instant) *tombstone {
-		l.put(rng, &tombstone{member: &member{node: testNode(name, StateDead), acks: ackStats{lastAckAt: lastAck}}})
-		return l.byName[name]
+		set.put(rng, &tombstone{member: &member{node: testNode(name, StateDead), acks: ackStats{lastAckAt: lastAck}}})
+		return set.byName[name]
 	}
 	for i := range 3 * maxTombstones {
 		add(strconv.Itoa(i), 0)
 	}
-	requireLen(t, l.byName, maxTombstones)
+	requireLen(t, set.byName, maxTombstones)
 	third := [3]int{}
 	for i := range 3 * maxTombstones {
-		if l.byName[strconv.Itoa(i)] != nil {
+		if set.byName[strconv.Itoa(i)] != nil {
 			third[i/maxTombstones]++
 		}
 	}
@@ -635,113 +645,121 @@ func TestLostNodesThatAnsweredStay(t *testing.T) {
 	}
 	require.Nil(t, add("new", 0))
 	require.Nil(t, add("new", 1))
-	l.byName["real7"].node = testNode("real7", StateLeft)
+	set.byName["real7"].node = testNode("real7", StateLeft)
 	require.NotNil(t, add("new", 1), "instead of one that left")
 }
 
 // A lost node is not looked for at an address where a member of another name lives:
 // that would warn of each ping. It is again when that one is gone, or has moved.
-func TestLostNodesAreNotLookedForWhereAMemberLives(t *testing.T) {
+func TestReconnectSkipsReusedAddress(t *testing.T) {
 	for what, run := range map[string]struct {
 		happens func(c *testCore)
 		want    bool
 	}{
-		"an answering member":     {func(c *testCore) { c.roundTrip("y", c.now) }, false},
+		"an answering member":     {func(c *testCore) { c.recordRoundTrip("y", c.now) }, false},
 		"one that never answered": {func(c *testCore) {}, true},
-		"a suspect":               {func(c *testCore) { c.roundTrip("y", c.now); c.hearSuspect("y", 1, "a") }, false},
-		"one that died":           {func(c *testCore) { c.roundTrip("y", c.now); c.lookFor(time.Minute); c.hearDead("y", 1, "a") }, true},
-		"one that left":           {func(c *testCore) { c.roundTrip("y", c.now); c.hearDead("y", 1, "y") }, true},
-		"the lost one as a suspect": {func(c *testCore) {
-			c.roundTrip("x", c.now)
-			c.hearDead("y", 1, "y")
-			c.hearSuspect("x", 2, "a")
-			c.pass(time.Minute)
+		"a suspect":               {func(c *testCore) { c.recordRoundTrip("y", c.now); c.receiveSuspect("y", 1, "a") }, false},
+		"one that died": {func(c *testCore) {
+			c.recordRoundTrip("y", c.now)
+			c.runReconnect(time.Minute)
+			c.receiveDead("y", 1, "a")
 		}, true},
-		"one at another port": {func(c *testCore) { c.roundTrip("y", c.now); c.hearDead("y", 1, "y"); c.hearAlive("y", 2, withPort(1)) }, true},
+		"one that left": {func(c *testCore) { c.recordRoundTrip("y", c.now); c.receiveDead("y", 1, "y") }, true},
+		"the lost one as a suspect": {func(c *testCore) {
+			c.recordRoundTrip("x", c.now)
+			c.receiveDead("y", 1, "y")
+			c.receiveSuspect("x", 2, "a")
+			c.advance(time.Minute)
+		}, true},
+		"one at another port": {func(c *testCore) {
+			c.recordRoundTrip("y", c.now)
+			c.receiveDead("y", 1, "y")
+			c.receiveAlive("y", 2, withPort(1))
+		}, true},
 		"this node": {func(c *testCore) {
-			c.hearDead("y", 1, "y")
+			c.receiveDead("y", 1, "y")
 			c.self.node = newNode("me", addrOfTestNode("x"), 7946, nil, nil, StateAlive)
 		}, false},
 	} {
-		c := quietDetector(t)
-		c.know("x", "a")
-		c.hearDead("x", 1, "a")
-		c.hearAlive("y", 1, func(a *alive) { a.Addr = addrOfTestNode("x").To16() })
+		c := newReconnectCore(t)
+		c.addMembers("x", "a")
+		c.receiveDead("x", 1, "a")
+		c.receiveAlive("y", 1, func(a *alive) { a.Addr = addrOfTestNode("x").To16() })
 		run.happens(c)
-		c.settle()
+		c.discardOutput()
 		c.nextRunAt[taskReconnect] = c.now
-		require.Equal(t, run.want, len(c.lookFor(10 * time.Minute)["x"]) > 0, what)
-		c.settle()
-		require.Equal(t, what == "one that died", len(c.lookFor(10 * time.Minute)["y"]) > 0, what)
+		require.Equal(t, run.want, len(c.runReconnect(10 * time.Minute)["x"]) > 0, what)
+		c.discardOutput()
+		require.Equal(t, what == "one that died", len(c.runReconnect(10 * time.Minute)["y"]) > 0, what)
 	}
 }
 
 // Lost nodes whose address is taken do not use up the turns of the others.
-func TestLostNodesWhoseAddressIsTakenArePassedOver(t *testing.T) {
-	c := quietDetector(t)
-	c.know("real", "successor", "a")
-	c.roundTrip("successor", c.now)
-	c.roundTrip("real", c.now)
-	c.hearDead("real", 1, "a")
+func TestReconnectIsNotStarvedByReusedAddresses(t *testing.T) {
+	c := newReconnectCore(t)
+	c.addMembers("real", "successor", "a")
+	c.recordRoundTrip("successor", c.now)
+	c.recordRoundTrip("real", c.now)
+	c.receiveDead("real", 1, "a")
 	for _, name := range nodeNames("life", 100) {
-		c.hearAlive(name, 1, func(a *alive) { a.Addr = addrOfTestNode("successor") })
-		c.hearDead(name, 1, "a")
+		c.receiveAlive(name, 1, func(a *alive) { a.Addr = addrOfTestNode("successor") })
+		c.receiveDead(name, 1, "a")
 	}
-	c.settle()
+	c.discardOutput()
 	c.nextRunAt[taskReconnect] = c.now
-	found := c.lookFor(10 * time.Minute)
+	found := c.runReconnect(10 * time.Minute)
 	requireLen(t, found, 1)
 	require.Greater(t, len(found["real"]), 20)
 }
 
 // A process that is started again and again at one address under fresh names is not
 // warned of pings for its former names.
-func TestFreshNamesAtOneAddressCauseNoWarnings(t *testing.T) {
+func TestReconnectCausesNoWarningsAfterRename(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		c.grow(3, byAddress)
-		lines := new(logLines)
+		c := newTestCluster(t)
+		c.grow(3, routeByAddress)
+		lines := new(logBuffer)
 		for i := range 4 {
-			c.restartAs(2, fmt.Sprint("life", i), byAddress, func(cfg *Config) { cfg.LogOutput = lines })
+			c.restartAs(2, fmt.Sprint("life", i), routeByAddress, func(cfg *Config) { cfg.LogOutput = lines })
 			joinNode(t, c.nodes[2], c.nodes[0])
-			within(t, time.Minute, "the former name is gone", func() bool {
+			waitUntil(t, time.Minute, "the former name is gone", func() bool {
 				return c.nodes[0].NumMembers() == 3 && c.nodes[1].NumMembers() == 3
 			})
 		}
 		time.Sleep(c.nodes[0].config.GossipToTheDeadTime)
-		before := len(lines.with("unexpected node"))
+		before := len(lines.containing("unexpected node"))
 		time.Sleep(20 * time.Minute)
-		requireLen(t, lines.with("unexpected node"), before)
-		require.True(t, inPlace(c.nodes))
+		requireLen(t, lines.containing("unexpected node"), before)
+		require.True(t, allAliveAtOwnAddress(c.nodes))
 	})
 }
 
 // The search for nodes that never answered does not wait for a period after the start of this node.
-func TestSearchForStrangersBeginsSoonAfterTheStart(t *testing.T) {
+func TestReconnectToUnverifiedStartsSoonAfterCreate(t *testing.T) {
 	c := newTestCore(t)
 	young := &testCore{core: newCore(c.cfg, rand.New(rand.NewPCG(1, 2))), t: t, now: instant(time.Second)}
 	young.announceSelf(young.now, addrOfTestNode("me"), 7946, nil, nil)
-	young.know(nodeNames("n", 100)...)
+	young.addMembers(nodeNames("n", 100)...)
 	for _, name := range nodeNames("n", 50) {
-		young.hearDead(name, 1, "n099")
+		young.receiveDead(name, 1, "n099")
 	}
 	require.Less(t, young.reconnector.nextAttemptAt(young.now), instant(time.Minute))
 }
 
-// fromAnyPort delivers packets with a source port at which nobody listens, as transports on streams do.
-type fromAnyPort struct {
+// ephemeralPortTransport delivers packets with a source port at which nobody listens, as transports on streams do.
+type ephemeralPortTransport struct {
 	*MockTransport
 	packets chan *Packet
 }
 
-func (f fromAnyPort) PacketCh() <-chan *Packet { return f.packets }
+func (f ephemeralPortTransport) PacketCh() <-chan *Packet { return f.packets }
 
 // Parts find each other also if an answer arrives only at the advertised address.
-func TestPartsHealIfNobodyListensAtTheSourceOfPackets(t *testing.T) {
+func TestPartitionHealsWithUnreachableSourcePort(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		nodes := c.grow(4, func(cfg *Config) {
-			f := fromAnyPort{cfg.Transport.(*MockTransport), make(chan *Packet, 1024)}
+			f := ephemeralPortTransport{cfg.Transport.(*MockTransport), make(chan *Packet, 1024)}
 			go consumeChannel(f.ctx, f.MockTransport.PacketCh(), func(p *Packet) {
 				p.From = &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 40000}
 				f.packets <- p
@@ -753,16 +771,16 @@ func TestPartsHealIfNobodyListensAtTheSourceOfPackets(t *testing.T) {
 		time.Sleep(2 * time.Minute)
 		require.Equal(t, 2, nodes[0].NumMembers())
 		c.network.Heal()
-		within(t, time.Minute, "all see all", func() bool {
+		waitUntil(t, time.Minute, "all see all", func() bool {
 			return !slices.ContainsFunc(nodes, func(m *Memberlist) bool { return m.NumMembers() != 4 })
 		})
 	})
 }
 
 // Of what is said about a node that is gone the newest counts, and at one incarnation a departure.
-func TestTheNewestWordCounts(t *testing.T) {
+func TestTombstoneKeepsNewestReport(t *testing.T) {
 	c := newTestCore(t)
-	c.know("x")
+	c.addMembers("x")
 	for _, s := range []struct {
 		incarnation uint32
 		by, want    string
@@ -775,7 +793,7 @@ func TestTheNewestWordCounts(t *testing.T) {
 		{4, "d", "dead@4 by d"},
 		{1 << 30, "b", "dead@4 by d"},
 	} {
-		c.hearDead("x", s.incarnation, s.by)
+		c.receiveDead("x", s.incarnation, s.by)
 		require.Equal(t, s.want, c.view("x")+" by "+c.tombstones.get(borrow("x")).reportedBy)
 	}
 }
@@ -783,79 +801,79 @@ func TestTheNewestWordCounts(t *testing.T) {
 // What was known of a reaped node overrules late news about it for as long as the
 // other side of a partition may come back with them; a newer incarnation does not
 // need to care.
-func TestTombstonesOverruleLateNews(t *testing.T) {
+func TestTombstonesOverrideStaleUpdates(t *testing.T) {
 	reaped := func(t *testing.T, changes ...func(*Config)) *testCore {
 		c := newTestCore(t, changes...)
-		c.know("x", "y")
-		c.hearDead("x", 3, "y")
+		c.addMembers("x", "y")
+		c.receiveDead("x", 3, "y")
 		c.now = c.now.add(c.cfg.GossipToTheDeadTime + time.Second)
 		c.reap(c.now)
-		c.settle()
+		c.discardOutput()
 		require.Equal(t, "unknown", c.view("x"))
 		return c
 	}
 	for _, later := range []time.Duration{0, time.Minute, 24*time.Hour - time.Minute} {
 		c := reaped(t)
 		c.now = c.now.add(later)
-		c.hearAlive("x", 3)
+		c.receiveAlive("x", 3)
 		require.Equal(t, "unknown", c.view("x"), later)
-		require.Empty(t, c.events())
-		require.Contains(t, c.packets(), "x: dead x@3 by me", "it may be back, and then refutes")
-		c.hearAlive("x", 4)
+		require.Empty(t, c.takeEvents())
+		require.Contains(t, c.takePackets(), "x: dead x@3 by me", "it may be back, and then refutes")
+		c.receiveAlive("x", 4)
 		require.Equal(t, "alive@4", c.view("x"))
 	}
 
 	c := reaped(t)
 	c.now = c.now.add(24*time.Hour + time.Second)
-	c.hearAlive("x", 3)
+	c.receiveAlive("x", 3)
 	require.Equal(t, "alive@3", c.view("x"), "forgotten")
 
 	c = reaped(t, func(cfg *Config) { cfg.ReconnectInterval = 0 })
 	c.now = c.now.add(c.cfg.GossipToTheDeadTime + time.Second)
-	c.hearAlive("x", 3)
+	c.receiveAlive("x", 3)
 	require.Equal(t, "alive@3", c.view("x"), "without looking for lost nodes the memory is short")
 
 	c = reaped(t)
-	c.hearSuspect("x", 4, "y")
-	c.hearAlive("x", 4)
+	c.receiveSuspect("x", 4, "y")
+	c.receiveAlive("x", 4)
 	require.Equal(t, "suspect@4", c.view("x"))
 }
 
 // Neither thousands of made-up deaths nor as many accusations of unknown names make this node forget a real
 // one before its time.
-func TestMadeUpNamesDoNotPushOutRealNodes(t *testing.T) {
+func TestTombstonesSurviveFloodOfForgedNames(t *testing.T) {
 	t.Parallel()
 	c := newTestCore(t)
-	c.know("real", "a")
-	c.roundTrip("real", c.now)
-	c.buried("real", 3, "a")
+	c.addMembers("real", "a")
+	c.recordRoundTrip("real", c.now)
+	c.addReaped("real", 3, "a")
 	for round := range 2 {
 		for _, name := range nodeNames(fmt.Sprint("made-up", round), maxTombstones) {
-			c.hearAlive(name, 1)
-			c.hearDead(name, 1, "a")
-			c.hearDead("accused "+name, 1, "a")
+			c.receiveAlive(name, 1)
+			c.receiveDead(name, 1, "a")
+			c.receiveDead("accused "+name, 1, "a")
 		}
 		c.now = c.now.add(c.cfg.GossipToTheDeadTime + 1)
 		c.reap(c.now)
-		c.settle()
-		c.hearAlive("real", 2)
+		c.discardOutput()
+		c.receiveAlive("real", 2)
 		require.Equal(t, "unknown", c.view("real"))
 	}
 }
 
-// buried makes a node known, gone in a way, and reaped.
-func (c *testCore) buried(name string, incarnation uint32, by string) {
+// addReaped makes a node known, gone in a way, and reaped.
+func (c *testCore) addReaped(name string, incarnation uint32, by string) {
 	c.t.Helper()
-	c.hearAlive(name, incarnation)
-	c.hearDead(name, incarnation, by)
-	c.pass(c.cfg.GossipToTheDeadTime + 1)
+	c.receiveAlive(name, incarnation)
+	c.receiveDead(name, incarnation, by)
+	c.advance(c.cfg.GossipToTheDeadTime + 1)
 	c.reap(c.now)
 	require.Equal(c.t, "unknown", c.view(name))
-	c.settle()
+	c.discardOutput()
 }
 
 // Late gossip does not raise a node that was reaped; its own new life does.
-func TestTombstonesKeepTheReapedDown(t *testing.T) {
+func TestTombstonesPreventResurrection(t *testing.T) {
 	for what, run := range map[string]struct {
 		by     string
 		says   uint32
@@ -870,17 +888,17 @@ func TestTombstonesKeepTheReapedDown(t *testing.T) {
 	} {
 		t.Run(what, func(t *testing.T) {
 			c := newTestCore(t)
-			c.know("a")
-			c.buried("x", 3, run.by)
-			c.hearAlive("x", run.says)
+			c.addMembers("a")
+			c.addReaped("x", 3, run.by)
+			c.receiveAlive("x", run.says)
 			require.Equal(t, run.want, c.view("x"))
-			require.Equal(t, run.events, c.events())
+			require.Equal(t, run.events, c.takeEvents())
 			if run.events == nil {
-				require.Empty(t, c.broadcasts(), "the old news is not gossiped on")
-				c.hearAlive("x", run.says)
+				require.Empty(t, c.takeBroadcasts(), "the old news is not gossiped on")
+				c.receiveAlive("x", run.says)
 				require.Equal(t, run.want, c.view("x"), "nor believed the next time")
-				c.buried("x", 1, run.by) // the record that keeps it down goes like any other
-				c.hearAlive("x", run.says)
+				c.addReaped("x", 1, run.by) // the record that keeps it down goes like any other
+				c.receiveAlive("x", run.says)
 				require.Equal(t, run.want, c.view("x"))
 			}
 		})
@@ -888,7 +906,7 @@ func TestTombstonesKeepTheReapedDown(t *testing.T) {
 }
 
 // They last as long as lost nodes are looked for, and no longer.
-func TestTombstonesAreBoundedInTime(t *testing.T) {
+func TestTombstonesExpireAfterReconnectTimeout(t *testing.T) {
 	for _, run := range []struct {
 		after time.Duration
 		want  string
@@ -897,22 +915,22 @@ func TestTombstonesAreBoundedInTime(t *testing.T) {
 		{24*time.Hour + 1, "alive@3"},
 	} {
 		c := newTestCore(t)
-		c.know("a")
+		c.addMembers("a")
 		died := c.now
-		c.buried("x", 3, "a")
+		c.addReaped("x", 3, "a")
 		c.now = died.add(run.after)
-		c.hearAlive("x", 3)
+		c.receiveAlive("x", 3)
 		require.Equal(t, run.want, c.view("x"), "%v", run.after)
 	}
 }
 
 // At most 4096 nodes are remembered.
-func TestMemoryOfGoneNodesIsBounded(t *testing.T) {
+func TestTombstoneCountIsBounded(t *testing.T) {
 	t.Parallel()
 	c := newTestCore(t)
 	for _, name := range nodeNames("n", maxTombstones+100) {
-		c.hearAlive(name, 1)
-		c.hearDead(name, 1, "a")
+		c.receiveAlive(name, 1)
+		c.receiveDead(name, 1, "a")
 	}
 	c.now = c.now.add(c.cfg.GossipToTheDeadTime + 1)
 	c.reap(c.now)
@@ -923,18 +941,18 @@ func TestMemoryOfGoneNodesIsBounded(t *testing.T) {
 }
 
 // A member that is not gone is never reaped, and leaves no tombstone.
-func TestTombstonesAreForTheReaped(t *testing.T) {
+func TestTombstonesAreNotCreatedForMembers(t *testing.T) {
 	c := newTestCore(t)
-	c.know("alive", "suspect")
-	c.pass(time.Hour)
-	c.hearSuspect("suspect", 1, "alive")
+	c.addMembers("alive", "suspect")
+	c.advance(time.Hour)
+	c.receiveSuspect("suspect", 1, "alive")
 	c.reap(c.now)
 	require.Equal(t, []string{"alive@1", "suspect@1"}, c.views("alive", "suspect"))
 	require.Empty(t, c.tombstones.byName)
 }
 
-// searchers reports how many of the nodes still search for a name.
-func searchers(nodes []*Memberlist, name string) (n int) {
+// numReconnecting reports how many of the nodes still search for a name.
+func numReconnecting(nodes []*Memberlist, name string) (n int) {
 	for _, m := range nodes {
 		for _, s := range m.Lost() {
 			if s.Node.Name == name {
@@ -947,9 +965,9 @@ func searchers(nodes []*Memberlist, name string) (n int) {
 
 // The same on real sockets, as programs and operators see it: the views, the status page, the metrics and the log of another
 // member tell of a death, and Forget ends that.
-func TestLostMemberOnSockets(t *testing.T) {
+func TestForgetClearsLostMemberOnSockets(t *testing.T) {
 	t.Parallel()
-	lines := new(logLines)
+	lines := new(logBuffer)
 	start := func(name string, log io.Writer) *Memberlist {
 		cfg := DefaultLocalConfig()
 		cfg.Name, cfg.BindAddr, cfg.BindPort, cfg.LogOutput = name, "127.0.0.1", 0, log
@@ -981,35 +999,35 @@ func TestLostMemberOnSockets(t *testing.T) {
 	report := statusJSON(t, page, "")
 	require.Contains(t, report.Verdict.Reasons, "c has been declared dead.")
 	require.Equal(t, "c", report.Lost[0].Name)
-	within(t, time.Minute, "a line in the log", func() bool { return len(lines.with("[INFO] memberlist: 2 members; ", "died: c")) == 1 })
-	within(t, time.Minute, "b knows too", func() bool { return searchers([]*Memberlist{a, b}, "c") == 2 })
+	waitUntil(t, time.Minute, "a line in the log", func() bool { return len(lines.containing("[INFO] memberlist: 2 members; ", "died: c")) == 1 })
+	waitUntil(t, time.Minute, "b knows too", func() bool { return numReconnecting([]*Memberlist{a, b}, "c") == 2 })
 	require.NoError(t, b.Forget(ctx, "c"))
-	within(t, time.Minute, "all forget", func() bool { return searchers([]*Memberlist{a, b}, "c") == 0 })
+	waitUntil(t, time.Minute, "all forget", func() bool { return numReconnecting([]*Memberlist{a, b}, "c") == 0 })
 	require.Contains(t, a.Metrics(), Metric{"memberlist_lost", "Dead members that this node is still trying to reconnect to.", "gauge", "", 0, nil})
 }
 
 // The list of an exchange has a newer death than the departure that this node remembers. That one counts, and
 // the old departure is not spread again.
-func TestNewerDeathInAListReplacesADeparture(t *testing.T) {
+func TestTombstoneTakesNewerDeathFromRemoteState(t *testing.T) {
 	c := newTestCore(t)
-	c.know("x", "b")
-	c.hearDead("x", 5, "x")
-	c.pass(time.Minute)
+	c.addMembers("x", "b")
+	c.receiveDead("x", 5, "x")
+	c.advance(time.Minute)
 	c.reap(c.now)
-	c.settle()
+	c.discardOutput()
 	c.merger.merge(c.now, true, "b", []pushNodeState{stateOf("x", 6, StateDead)})
-	require.Empty(t, c.broadcasts())
-	c.hearAlive("x", 6)
+	require.Empty(t, c.takeBroadcasts())
+	c.receiveAlive("x", 6)
 	require.NotEqual(t, "alive@6", c.view("x"), "the message is older than the death")
-	c.hearAlive("x", 7)
+	c.receiveAlive("x", 7)
 	require.Equal(t, "alive@7", c.view("x"))
 }
 
 // A forged list can name thousands of lost members. They take bounded memory, no room from members that died, and an
 // end that is not later than that of others.
-func TestListsOfLostMembersAreBounded(t *testing.T) {
-	c := quietDetector(t)
-	c.dieAfterAnswer("real")
+func TestTombstonesFromRemoteStateAreBounded(t *testing.T) {
+	c := newReconnectCore(t)
+	c.addVerifiedDead("real")
 	list := []pushNodeState{stateOf("b", 1, StateAlive)}
 	for _, name := range nodeNames("forged", 3*maxSecondHandTombstones) {
 		list = append(list, stateOf(name, 1, StateDead))

@@ -34,8 +34,8 @@ func testRing(t testing.TB, letters string) *Keyring {
 	return ring
 }
 
-// letters names the keys of a ring in order.
-func letters(ring *Keyring) string {
+// keyLetters names the keys of a ring in order.
+func keyLetters(ring *Keyring) string {
 	var s []byte
 	for _, key := range ring.GetKeys() {
 		s = append(s, key[0])
@@ -43,7 +43,7 @@ func letters(ring *Keyring) string {
 	return string(s)
 }
 
-func TestKeySizes(t *testing.T) {
+func TestKeyringAcceptsOnlyAESKeySizes(t *testing.T) {
 	for size := range 64 {
 		err := ValidateKey(make([]byte, size))
 		ring, ringErr := NewKeyring(nil, make([]byte, size))
@@ -61,8 +61,8 @@ func TestKeySizes(t *testing.T) {
 	}
 }
 
-// escapes writes base64 as the JSON libraries of PHP, .NET and Java do.
-var escapes = strings.NewReplacer("/", `\/`, "+", `\u002B`, "=", `\u003d`)
+// jsonEscaper writes base64 as the JSON libraries of PHP, .NET and Java do.
+var jsonEscaper = strings.NewReplacer("/", `\/`, "+", `\u002B`, "=", `\u003d`)
 
 func TestParseKey(t *testing.T) {
 	for _, size := range []int{16, 24, 32} {
@@ -76,7 +76,7 @@ func TestParseKey(t *testing.T) {
 			"unpadded url":     base64.RawURLEncoding.EncodeToString(key),
 			"with a line feed": " " + base64.StdEncoding.EncodeToString(key) + "\r\n",
 			"hex with hyphens": strings.ReplaceAll(fmt.Sprintf("% X", key), " ", "-"), // as of PowerShell
-			"escaped":          `"` + escapes.Replace(base64.StdEncoding.EncodeToString(key)) + `\n"`,
+			"escaped":          `"` + jsonEscaper.Replace(base64.StdEncoding.EncodeToString(key)) + `\n"`,
 		} {
 			parsed, err := ParseKey(text)
 			require.NoError(t, err, form)
@@ -93,7 +93,7 @@ func TestParseKey(t *testing.T) {
 }
 
 // Two keys of 16 bytes have as many digits as one of 32. Only what stands between them tells.
-func TestParseKeyTellsTwoKeysFromOne(t *testing.T) {
+func TestParseKeyDistinguishesTwoKeysFromOne(t *testing.T) {
 	const plain, uuid = "a54a0102030405060708090a0b0ced15", "a54a0102-0304-0506-0708-090a0b0ced15"
 	half, err := hex.DecodeString(plain)
 	require.NoError(t, err)
@@ -117,7 +117,7 @@ func TestParseKeyTellsTwoKeysFromOne(t *testing.T) {
 	}
 }
 
-func TestParseKeyDoesNotTellTheKey(t *testing.T) {
+func TestParseKeyErrorsDoNotRevealKey(t *testing.T) {
 	for text, want := range map[string]string{
 		"":    "key is empty",
 		" \n": "key is empty",
@@ -141,7 +141,7 @@ func TestParseKeyDoesNotTellTheKey(t *testing.T) {
 }
 
 // A running cluster can have a word, a path or the text of a key as its key. All work, and Create names them.
-func TestDoubtfulKeysWorkWithAWarning(t *testing.T) {
+func TestParseKeyAcceptsWeakKeysWithWarning(t *testing.T) {
 	t.Parallel()
 	const guess, twice = "it is easy to guess", "as if encoded twice"
 	key := bytes.Repeat([]byte{0xfb, 0xff, 0x3e}, 11)
@@ -169,7 +169,7 @@ func TestDoubtfulKeysWorkWithAWarning(t *testing.T) {
 }
 
 // Paths and passphrases of another length are no keys, even if they are valid base64.
-func TestParseKeyRefusesWords(t *testing.T) {
+func TestParseKeyRejectsPathsAndPassphrases(t *testing.T) {
 	t.Parallel()
 	for _, text := range []string{
 		"/run/secrets/gossipkey",
@@ -208,33 +208,33 @@ func TestNewKeyring(t *testing.T) {
 	a, b, c := testKey('a', 16), testKey('b', 24), testKey('c', 32)
 	ring, err = NewKeyring([][]byte{a, b, a, c, b}, b)
 	require.NoError(t, err)
-	require.Equal(t, "bac", letters(ring))
+	require.Equal(t, "bac", keyLetters(ring))
 	require.Equal(t, b, ring.GetPrimaryKey())
 }
 
-func TestKeyringChanges(t *testing.T) {
+func TestKeyringAddUseRemove(t *testing.T) {
 	ring := new(Keyring)
 	require.NoError(t, ring.AddKey(testKey('a', 16)))
 	require.Equal(t, testKey('a', 16), ring.GetPrimaryKey())
 	require.NoError(t, ring.AddKey(testKey('b', 16)))
 	require.NoError(t, ring.AddKey(testKey('c', 16)))
 	require.NoError(t, ring.AddKey(testKey('a', 16)), "a known key is no error")
-	require.Equal(t, "abc", letters(ring))
+	require.Equal(t, "abc", keyLetters(ring))
 
 	require.NoError(t, ring.UseKey(testKey('c', 16)))
-	require.Equal(t, "cab", letters(ring))
+	require.Equal(t, "cab", keyLetters(ring))
 	require.NoError(t, ring.UseKey(testKey('c', 16)))
-	require.Equal(t, "cab", letters(ring))
+	require.Equal(t, "cab", keyLetters(ring))
 	require.EqualError(t, ring.UseKey(testKey('x', 16)), "requested key is not in the keyring")
 
 	require.EqualError(t, ring.RemoveKey(testKey('c', 16)), "removing the primary key is not allowed")
 	require.NoError(t, ring.RemoveKey(testKey('x', 16)))
 	require.NoError(t, ring.RemoveKey(testKey('a', 16)))
-	require.Equal(t, "cb", letters(ring))
+	require.Equal(t, "cb", keyLetters(ring))
 }
 
 // A key that is added costs no more than one look at the others.
-func TestManyKeysCanBeAdded(t *testing.T) {
+func TestKeyringAddKeyScalesToManyKeys(t *testing.T) {
 	var ring Keyring
 	keys := make([][]byte, 3000)
 	for i := range keys {
@@ -260,7 +260,7 @@ func TestKeyringReturnsCopies(t *testing.T) {
 	require.Equal(t, [][]byte{testKey('a', 16)}, ring.GetKeys())
 }
 
-func TestEmptyKeyring(t *testing.T) {
+func TestKeyringZeroValueIsEmpty(t *testing.T) {
 	var ring Keyring
 	require.NoError(t, ring.RemoveKey(testKey('a', 16)))
 	require.Error(t, ring.UseKey(testKey('a', 16)))
@@ -286,11 +286,11 @@ func TestKeyringIsSafeForConcurrentUse(t *testing.T) {
 					_ = ring.UseKey(testKey(byte('a'+n%2), 16))
 				default:
 					key := ring.load()[0]
-					box := makeBox(t, boxUnpadded, key, []byte("content"), nil)
-					if letters(ring)[0] > 'b' {
+					box := encryptBox(t, boxUnpadded, key, []byte("content"), nil)
+					if keyLetters(ring)[0] > 'b' {
 						t.Error("nobody made this key primary")
 					}
-					_, _, err := openBox(nil, box, []aeadKey{key}, 0, nil)
+					_, _, err := decryptBox(nil, box, []aeadKey{key}, 0, nil)
 					if err != nil {
 						t.Error(err)
 					}
@@ -301,34 +301,34 @@ func TestKeyringIsSafeForConcurrentUse(t *testing.T) {
 	wg.Wait()
 }
 
-func makeBox(t testing.TB, version byte, key aeadKey, content, additional []byte) []byte {
+func encryptBox(t testing.TB, version byte, key aeadKey, content, aad []byte) []byte {
 	t.Helper()
-	return encryptInPlace(append([]byte{version}, content...), 0, key, additional)
+	return encryptInPlace(append([]byte{version}, content...), 0, key, aad)
 }
 
-func openBox(dst, box []byte, keys []aeadKey, hint int, additional []byte) ([]byte, int, error) {
-	return newFramer(plainConfig()).decryptInto(dst, box, keys, hint, additional)
+func decryptBox(dst, box []byte, keys []aeadKey, hint int, aad []byte) ([]byte, int, error) {
+	return newFramer(plainConfig()).decryptInto(dst, box, keys, hint, aad)
 }
 
-// TestBoxesOpenAgain checks W27.
-func TestBoxesOpenAgain(t *testing.T) {
+// TestEncryptionRoundTrip checks W27.
+func TestEncryptionRoundTrip(t *testing.T) {
 	for _, version := range []byte{boxPadded, boxUnpadded} {
 		for _, keySize := range []int{16, 24, 32} {
 			key, err := newAEADKey(testKey('k', keySize))
 			require.NoError(t, err)
 			for size := range 50 {
 				content := testKey('x', size)
-				box := makeBox(t, version, key, content, []byte("label"))
+				box := encryptBox(t, version, key, content, []byte("label"))
 				require.Equal(t, version, box[0])
 				requireLen(t, box, boxLen(version, size), "version %d, %d bytes", version, size)
 				require.LessOrEqual(t, len(box)-size, boxLen(version, 0))
 
-				plain, used, err := openBox([]byte("before"), box, []aeadKey{key}, 0, []byte("label"))
+				plain, used, err := decryptBox([]byte("before"), box, []aeadKey{key}, 0, []byte("label"))
 				require.NoError(t, err)
 				require.Zero(t, used)
 				require.Equal(t, "before"+string(content), string(plain))
 
-				inPlace, _, err := openBox(box[1:1], box, []aeadKey{key}, 0, []byte("label"))
+				inPlace, _, err := decryptBox(box[1:1], box, []aeadKey{key}, 0, []byte("label"))
 				require.NoError(t, err)
 				require.Equal(t, content, append([]byte{}, inPlace...))
 			}
@@ -338,8 +338,8 @@ func TestBoxesOpenAgain(t *testing.T) {
 	require.Equal(t, 29, boxLen(boxUnpadded, 0))
 }
 
-// TestVersionOfBoxes checks W28.
-func TestVersionOfBoxes(t *testing.T) {
+// TestEncryptionVersionFollowsProtocolVersion checks W28.
+func TestEncryptionVersionFollowsProtocolVersion(t *testing.T) {
 	for protocol := uint8(1); protocol <= 5; protocol++ {
 		want := byte(boxUnpadded)
 		if protocol == 1 {
@@ -348,64 +348,64 @@ func TestVersionOfBoxes(t *testing.T) {
 		require.Equal(t, want, boxVersion(protocol))
 	}
 	key := testRing(t, "a").load()
-	box := makeBox(t, boxUnpadded, key[0], []byte("content"), nil)
+	box := encryptBox(t, boxUnpadded, key[0], []byte("content"), nil)
 	box[0] = 2
-	_, _, err := openBox(nil, box, key, 0, nil)
+	_, _, err := decryptBox(nil, box, key, 0, nil)
 	require.ErrorIs(t, err, ErrDecrypt)
 }
 
-// TestEachBoxHasItsNonce checks W30.
-func TestEachBoxHasItsNonce(t *testing.T) {
+// TestEncryptionNoncesAreUnique checks W30.
+func TestEncryptionNoncesAreUnique(t *testing.T) {
 	key := testRing(t, "a").load()[0]
 	seen := make(map[string]bool)
 	for range 100 {
-		box := makeBox(t, boxUnpadded, key, nil, nil)
+		box := encryptBox(t, boxUnpadded, key, nil, nil)
 		seen[string(box[1:1+nonceLen])] = true
 	}
 	requireLen(t, seen, 100)
 }
 
-// TestAnyKeyOfTheRingOpens checks W31.
-func TestAnyKeyOfTheRingOpens(t *testing.T) {
+// TestEncryptionAnyKeyInKeyringDecrypts checks W31.
+func TestEncryptionAnyKeyInKeyringDecrypts(t *testing.T) {
 	ring := testRing(t, "abc").load()
 	for i, key := range ring {
-		box := makeBox(t, boxUnpadded, key, []byte("content"), nil)
+		box := encryptBox(t, boxUnpadded, key, []byte("content"), nil)
 		for hint := range 5 {
-			plain, used, err := openBox(nil, box, ring, hint, nil)
+			plain, used, err := decryptBox(nil, box, ring, hint, nil)
 			require.NoError(t, err)
 			require.Equal(t, "content", string(plain))
 			require.Equal(t, i, used)
 		}
 		others := slices.Concat(ring[:i], ring[i+1:])
-		_, _, err := openBox(nil, box, others, 0, nil)
+		_, _, err := decryptBox(nil, box, others, 0, nil)
 		require.ErrorIs(t, err, ErrDecrypt)
-		_, _, err = openBox(nil, box, nil, 0, nil)
+		_, _, err = decryptBox(nil, box, nil, 0, nil)
 		require.ErrorIs(t, err, ErrDecrypt)
 	}
 }
 
-// TestEveryByteIsAuthenticatedButTheVersion checks W29.
-func TestEveryByteIsAuthenticatedButTheVersion(t *testing.T) {
+// TestEncryptionAuthenticatesAllButVersionByte checks W29.
+func TestEncryptionAuthenticatesAllButVersionByte(t *testing.T) {
 	ring := testRing(t, "a").load()
-	box := makeBox(t, boxUnpadded, ring[0], []byte("content"), []byte("label"))
+	box := encryptBox(t, boxUnpadded, ring[0], []byte("content"), []byte("label"))
 	for i := 1; i < len(box); i++ {
 		box[i] ^= 1
-		_, _, err := openBox(nil, box, ring, 0, []byte("label"))
+		_, _, err := decryptBox(nil, box, ring, 0, []byte("label"))
 		require.ErrorIs(t, err, ErrDecrypt, "byte %d", i)
 		box[i] ^= 1
 	}
-	_, _, err := openBox(nil, box, ring, 0, []byte("lable"))
+	_, _, err := decryptBox(nil, box, ring, 0, []byte("lable"))
 	require.ErrorIs(t, err, ErrDecrypt)
 }
 
-// TestShortBoxesAreRefused checks W35.
-func TestShortBoxesAreRefused(t *testing.T) {
+// TestEncryptionRejectsShortPayloads checks W35.
+func TestEncryptionRejectsShortPayloads(t *testing.T) {
 	ring := testRing(t, "a").load()
-	for version, least := range map[byte]int{boxPadded: 45, boxUnpadded: 29} {
-		box := make([]byte, least)
+	for version, minLen := range map[byte]int{boxPadded: 45, boxUnpadded: 29} {
+		box := make([]byte, minLen)
 		box[0] = version
-		for size := range least {
-			_, _, err := openBox(nil, box[:size], ring, 0, nil)
+		for size := range minLen {
+			_, _, err := decryptBox(nil, box[:size], ring, 0, nil)
 			require.ErrorIs(t, err, ErrDecrypt)
 			if size > 0 {
 				require.EqualError(t, err, fmt.Sprintf("payload is too small to decrypt: %d", size))
@@ -416,7 +416,7 @@ func TestShortBoxesAreRefused(t *testing.T) {
 
 // A padding that is not one makes the box one that does not open, whatever the
 // box says its version is (W84).
-func TestPaddingIsNotTrusted(t *testing.T) {
+func TestEncryptionRejectsInvalidPadding(t *testing.T) {
 	ring := testRing(t, "a").load()
 	for name, content := range map[string]string{
 		"none":              "",
@@ -426,9 +426,9 @@ func TestPaddingIsNotTrusted(t *testing.T) {
 		"not all equal":     "0123456789abc\x02\x03\x03",
 	} {
 		t.Run(name, func(t *testing.T) {
-			box := makeBox(t, boxUnpadded, ring[0], []byte(content), nil)
+			box := encryptBox(t, boxUnpadded, ring[0], []byte(content), nil)
 			box[0] = boxPadded
-			_, _, err := openBox(nil, box, ring, 0, nil)
+			_, _, err := decryptBox(nil, box, ring, 0, nil)
 			require.ErrorIs(t, err, ErrDecrypt)
 		})
 	}
@@ -436,13 +436,13 @@ func TestPaddingIsNotTrusted(t *testing.T) {
 
 // Whoever gives a box of version 1 the label of version 0 takes its last byte for
 // padding. That has the length of a padded box one time in sixteen only (W84).
-func TestRelabelledBoxHasToHaveThePaddedLength(t *testing.T) {
+func TestEncryptionForgedVersionNeedsPaddedLength(t *testing.T) {
 	ring := testRing(t, "a").load()
 	for size := 1; size <= 64; size++ {
 		content := append(make([]byte, size-1), 1)
-		box := makeBox(t, boxUnpadded, ring[0], content, nil)
+		box := encryptBox(t, boxUnpadded, ring[0], content, nil)
 		box[0] = boxPadded
-		plain, _, err := openBox(nil, box, ring, 0, nil)
+		plain, _, err := decryptBox(nil, box, ring, 0, nil)
 		if size%paddingBlock == 0 {
 			require.NoError(t, err)
 			requireLen(t, plain, size-1, "nothing tells it apart")
@@ -454,11 +454,11 @@ func TestRelabelledBoxHasToHaveThePaddedLength(t *testing.T) {
 
 // A node that is to accept no version 0 does not, by packet and by stream, in good
 // form or relabelled; without the setting it accepts both (W86).
-func TestMinEncryptionVersion(t *testing.T) {
-	for least, opens := range []bool{true, false} {
+func TestEncryptionMinVersionIsEnforced(t *testing.T) {
+	for minVersion, acceptsV0 := range []bool{true, false} {
 		for version := range uint8(2) {
 			cfg := &Config{
-				Keyring: testRing(t, "a"), ProtocolVersion: 2, MinEncryptionVersion: uint8(least),
+				Keyring: testRing(t, "a"), ProtocolVersion: 2, MinEncryptionVersion: uint8(minVersion),
 				GossipVerifyIncoming: true, GossipVerifyOutgoing: true,
 			}
 			writer := *cfg
@@ -467,22 +467,22 @@ func TestMinEncryptionVersion(t *testing.T) {
 			packet := newFramer(&writer).appendPacket(nil, msg, false)
 			require.Equal(t, version, packet[0])
 			_, err := newPacketReader(newFramer(cfg)).read(packet)
-			requireOpened(t, err, opens || version == 1)
+			requireDecrypted(t, err, acceptsV0 || version == 1)
 
 			near, far := net.Pipe()
 			go func() { _, _ = newFramer(&writer).writeUserMessage(near, []byte("hello")) }()
 			_, kind, err := newFramer(cfg).openInbound(far)
-			requireOpened(t, err, opens || version == 1)
+			requireDecrypted(t, err, acceptsV0 || version == 1)
 			require.Equal(t, err == nil, kind == userMsg)
-			require.Equal(t, err != nil, answersWithError(err), "the writer is told")
+			require.Equal(t, err != nil, getsErrorResponse(err), "the writer is told")
 			require.NoError(t, near.Close())
 		}
 	}
 }
 
-func requireOpened(t *testing.T, err error, opened bool) {
+func requireDecrypted(t *testing.T, err error, decrypted bool) {
 	t.Helper()
-	if opened {
+	if decrypted {
 		require.NoError(t, err)
 		return
 	}
@@ -490,7 +490,7 @@ func requireOpened(t *testing.T, err error, opened bool) {
 	require.ErrorContains(t, err, "encryption version 0 is refused")
 }
 
-func TestSealingAndOpeningBoxesAllocatesNothing(t *testing.T) {
+func TestEncryptionDoesNotAllocate(t *testing.T) {
 	keys := testRing(t, "abc").load()
 	buf := make([]byte, 0, 2000)
 	plain := make([]byte, 0, 2000)
@@ -508,15 +508,15 @@ func TestSealingAndOpeningBoxesAllocatesNothing(t *testing.T) {
 // Nothing that anybody sends opens, except what was sealed. The version byte is not
 // authenticated (W84), so relabelling a box can add or remove valid padding, and
 // nothing else.
-func FuzzOpenBox(f *testing.F) {
+func FuzzDecryptBox(f *testing.F) {
 	keys := testRing(f, "ab").load()
-	good := makeBox(f, boxUnpadded, keys[1], []byte("a user message"), []byte("label"))
-	padded := makeBox(f, boxPadded, keys[0], []byte("a user message"), []byte("label"))
+	good := encryptBox(f, boxUnpadded, keys[1], []byte("a user message"), []byte("label"))
+	padded := encryptBox(f, boxPadded, keys[0], []byte("a user message"), []byte("label"))
 	f.Add(good, []byte("label"), []byte("content"))
 	f.Add(padded, []byte("label"), []byte("content\x02\x02"))
 	f.Add(good[:20], []byte{}, []byte("0123456789abcdef\x10"))
-	f.Fuzz(func(t *testing.T, box, additional, content []byte) {
-		if plain, _, err := openBox(nil, bytes.Clone(box), keys, 1, additional); err == nil {
+	f.Fuzz(func(t *testing.T, box, aad, content []byte) {
+		if plain, _, err := decryptBox(nil, bytes.Clone(box), keys, 1, aad); err == nil {
 			if box[0] == boxUnpadded {
 				plain = bytes.TrimSuffix(plain, []byte("\x02\x02"))
 			}
@@ -525,9 +525,9 @@ func FuzzOpenBox(f *testing.F) {
 			require.ErrorIs(t, err, ErrDecrypt)
 		}
 
-		sealed := makeBox(t, boxUnpadded, keys[0], content, additional)
-		sealed[0] = boxPadded
-		if plain, _, err := openBox(nil, sealed, keys, 0, additional); err == nil {
+		forged := encryptBox(t, boxUnpadded, keys[0], content, aad)
+		forged[0] = boxPadded
+		if plain, _, err := decryptBox(nil, forged, keys, 0, aad); err == nil {
 			padding := content[len(plain):]
 			require.True(t, bytes.HasPrefix(content, plain))
 			require.Equal(t, bytes.Repeat([]byte{byte(len(padding))}, len(padding)), padding)
@@ -541,7 +541,7 @@ var (
 )
 
 // A file with keys is read as people and programs save it.
-func TestKeyFileIsReadHoweverItWasSaved(t *testing.T) {
+func TestKeyFileAcceptsCommonFormats(t *testing.T) {
 	first, second := base64.StdEncoding.EncodeToString(firstKey), hex.EncodeToString(secondKey)
 	plain := first + "\n" + second + "\n"
 	for name, text := range map[string]string{
@@ -558,7 +558,7 @@ func TestKeyFileIsReadHoweverItWasSaved(t *testing.T) {
 		"hex in groups":      first + "\n66:65:64:63:62:61:39:38 37 36 35 34 33 32 31 30",
 		"JSON, as of Serf":   "[\n  \"" + first + "\",\n  \"" + second + "\"\n]\n",
 		"JSON in one line":   "[\"" + first + "\",\"" + second + "\"]",
-		"JSON with escapes":  `["` + escapes.Replace(first) + `","` + second + `"]`,
+		"JSON with escapes":  `["` + jsonEscaper.Replace(first) + `","` + second + `"]`,
 		"twice":              plain + plain,
 	} {
 		path := filepath.Join(t.TempDir(), "keys")
@@ -571,7 +571,7 @@ func TestKeyFileIsReadHoweverItWasSaved(t *testing.T) {
 
 // The error of a file that is not usable names the file, the line and the cause, but no part of a
 // key.
-func TestKeyFileNamesWhatIsWrong(t *testing.T) {
+func TestKeyFileErrorsNameLineAndCause(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "keys")
 	_, err := KeyFile(path)
 	require.ErrorIs(t, err, fs.ErrNotExist)
@@ -603,7 +603,7 @@ func TestKeyFileNamesWhatIsWrong(t *testing.T) {
 
 // A key in the wrong format gets an error that names the format and does not reveal the key,
 // whether it is in a file, is given to ParseKey, or is given in place of a path.
-func TestKeyErrorsNameTheFormat(t *testing.T) {
+func TestKeyFileErrorsNameWrongFormat(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "keys")
 	check := func(text, secret, want string) {
 		t.Helper()
@@ -651,7 +651,7 @@ func TestKeyErrorsNameTheFormat(t *testing.T) {
 }
 
 // A pipe is read once and to its end. If it has too much, none of its keys is used.
-func TestKeyFileCanBeAPipe(t *testing.T) {
+func TestKeyFileReadsPipe(t *testing.T) {
 	if _, err := os.Stat("/dev/fd"); err != nil {
 		t.Skip("the system has no names for pipes")
 	}
@@ -678,7 +678,7 @@ func TestKeyFileCanBeAPipe(t *testing.T) {
 
 // The keys of a running cluster are exchanged by changes of the file alone. A file that is missing
 // or wrong changes nothing, and the log says so once.
-func TestNodesFollowTheirKeyFile(t *testing.T) {
+func TestKeyFileChangesReachRunningNodes(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "keys")
 		write := func(keys ...[]byte) {
@@ -691,38 +691,38 @@ func TestNodesFollowTheirKeyFile(t *testing.T) {
 		}
 		write(firstKey)
 		logs := new(lockedBuffer)
-		nodes := newMesh(t).grow(3, func(cfg *Config) {
+		nodes := newTestCluster(t).grow(3, func(cfg *Config) {
 			ring, err := KeyFile(path)
 			require.NoError(t, err)
 			cfg.Keyring, cfg.LogOutput = ring, logs
 		})
-		holds := func(keys ...[]byte) {
+		requireKeys := func(keys ...[]byte) {
 			t.Helper()
 			for _, m := range nodes {
 				require.Equal(t, keys, m.config.Keyring.GetKeys())
 			}
-			require.True(t, whole(nodes))
+			require.True(t, allSeeAllAlive(nodes))
 		}
 		write(firstKey, secondKey)
-		holds(firstKey, secondKey)
-		told := fmt.Sprintf("[INFO] memberlist: The keys of %s have changed to [%s %s]; the first one encrypts\n",
+		requireKeys(firstKey, secondKey)
+		wantLine := fmt.Sprintf("[INFO] memberlist: The keys of %s have changed to [%s %s]; the first one encrypts\n",
 			path, KeyFingerprint(firstKey), KeyFingerprint(secondKey))
-		require.Equal(t, len(nodes), strings.Count(logs.String(), told), logs.String())
+		require.Equal(t, len(nodes), strings.Count(logs.String(), wantLine), logs.String())
 		decrypted := nodes[0].KeyringStatus()[0].Packets
 		write(secondKey, firstKey)
-		holds(secondKey, firstKey)
+		requireKeys(secondKey, firstKey)
 		require.GreaterOrEqual(t, nodes[0].KeyringStatus()[1].Packets, decrypted, "a key that stays keeps its counts")
 
 		require.NoError(t, os.Remove(path))
 		time.Sleep(time.Minute)
-		holds(secondKey, firstKey)
+		requireKeys(secondKey, firstKey)
 		require.Equal(t, len(nodes), strings.Count(logs.String(), "the keys remain as they were"))
 		require.NoError(t, os.WriteFile(path, []byte("nonsense"), 0o600))
 		time.Sleep(time.Minute)
-		holds(secondKey, firstKey)
+		requireKeys(secondKey, firstKey)
 		require.Equal(t, 2*len(nodes), strings.Count(logs.String(), "the keys remain as they were"))
 		write(secondKey)
-		holds(secondKey)
+		requireKeys(secondKey)
 		write(secondKey, []byte(hex.EncodeToString(secondKey)))
 		require.Equal(t, len(nodes), strings.Count(logs.String(), "is the text of another key"))
 	})
@@ -730,7 +730,7 @@ func TestNodesFollowTheirKeyFile(t *testing.T) {
 
 // RotateKey works with a Keyring that follows a file. Its result remains until the keys in the file
 // change, and not only a comment.
-func TestRotateKeyWithAKeyFile(t *testing.T) {
+func TestRotateKeyWithKeyFile(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "keys")
 		write := func(text string) {
@@ -740,7 +740,7 @@ func TestRotateKeyWithAKeyFile(t *testing.T) {
 		write(hex.EncodeToString(firstKey))
 		ring, err := KeyFile(path)
 		require.NoError(t, err)
-		m := newMesh(t).node("n1", func(cfg *Config) { cfg.Keyring = ring })
+		m := newTestCluster(t).addNode("n1", func(cfg *Config) { cfg.Keyring = ring })
 		require.NoError(t, m.RotateKey(t.Context(), secondKey, time.Minute))
 		write(hex.EncodeToString(firstKey) + " # old")
 		require.Equal(t, [][]byte{secondKey}, ring.GetKeys())
@@ -755,17 +755,17 @@ func TestRotateKeyWithAKeyFile(t *testing.T) {
 
 // The status tells which keys are still in use, so that a key can be rotated without an outage:
 // after each step everybody understands everybody, and the old key comes to rest.
-func TestKeyringStatusShowsWhenAnOldKeyCanGo(t *testing.T) {
+func TestKeyringStatusShowsKeyUsage(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		oldKey, newKey := []byte("0123456789abcdef"), []byte("fedcba9876543210")
-		c := newMesh(t)
+		c := newTestCluster(t)
 		nodes := c.grow(3, func(cfg *Config) { cfg.SecretKey = oldKey })
 		each := func(step func(*Keyring) error) {
 			for _, m := range nodes {
 				require.NoError(t, step(m.config.Keyring))
 				time.Sleep(time.Minute)
 			}
-			require.True(t, whole(nodes))
+			require.True(t, allSeeAllAlive(nodes))
 		}
 		status := nodes[0].KeyringStatus()
 		requireLen(t, status, 1)
@@ -795,7 +795,7 @@ func TestKeyringStatusShowsWhenAnOldKeyCanGo(t *testing.T) {
 		each(func(k *Keyring) error { return k.RemoveKey(oldKey) })
 		requireLen(t, nodes[0].KeyringStatus(), 1)
 
-		late := c.node("late", func(cfg *Config) { cfg.SecretKey = oldKey })
+		late := c.addNode("late", func(cfg *Config) { cfg.SecretKey = oldKey })
 		_, err := late.Join([]string{nodes[0].LocalNode().Address()})
 		require.ErrorIs(t, err, ErrDecrypt)
 		require.NoError(t, late.config.Keyring.AddKey(newKey))
@@ -806,11 +806,11 @@ func TestKeyringStatusShowsWhenAnOldKeyCanGo(t *testing.T) {
 
 // RotateKey exchanges the key of a cluster in which the nodes begin at different times, and
 // nobody loses sight of anybody.
-func TestRotateKeyKeepsTheClusterTogether(t *testing.T) {
+func TestRotateKeyKeepsClusterConnected(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		const within = 10 * time.Minute
 		oldKey, newKey := []byte("0123456789abcdef"), []byte("fedcba9876543210")
-		c := newMesh(t)
+		c := newTestCluster(t)
 		nodes := c.grow(4, func(cfg *Config) { cfg.SecretKey = oldKey })
 		done := make(chan error, len(nodes))
 		for i, m := range nodes {
@@ -821,7 +821,7 @@ func TestRotateKeyKeepsTheClusterTogether(t *testing.T) {
 		}
 		for range 40 {
 			time.Sleep(time.Minute)
-			require.True(t, whole(nodes))
+			require.True(t, allSeeAllAlive(nodes))
 			require.Zero(t, nodes[0].GetHealthScore())
 		}
 		for _, m := range nodes {
@@ -833,10 +833,10 @@ func TestRotateKeyKeepsTheClusterTogether(t *testing.T) {
 }
 
 // An old key that is still used stays, and a rotation that was cut off can go on.
-func TestRotateKeyWaitsForTheLastNode(t *testing.T) {
+func TestRotateKeyWaitsForLastNode(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		oldKey, newKey := []byte("0123456789abcdef"), []byte("fedcba9876543210")
-		c := newMesh(t)
+		c := newTestCluster(t)
 		nodes := c.grow(2, func(cfg *Config) { cfg.SecretKey = oldKey })
 		late := nodes[1].config.Keyring
 		require.NoError(t, late.AddKey(newKey))
@@ -844,7 +844,7 @@ func TestRotateKeyWaitsForTheLastNode(t *testing.T) {
 		defer cancel()
 		require.ErrorIs(t, nodes[0].RotateKey(ctx, newKey, time.Minute), ErrTimeout)
 		require.Equal(t, [][]byte{newKey, oldKey}, nodes[0].config.Keyring.GetKeys())
-		require.True(t, whole(nodes))
+		require.True(t, allSeeAllAlive(nodes))
 
 		require.NoError(t, late.UseKey(newKey))
 		start := time.Now()
@@ -853,7 +853,7 @@ func TestRotateKeyWaitsForTheLastNode(t *testing.T) {
 		require.Equal(t, [][]byte{newKey}, nodes[0].config.Keyring.GetKeys())
 
 		require.ErrorIs(t, nodes[0].RotateKey(t.Context(), []byte("short"), 0), errKeySize)
-		require.ErrorIs(t, c.node("plain").RotateKey(t.Context(), newKey, 0), errNothingToRotate)
+		require.ErrorIs(t, c.addNode("plain").RotateKey(t.Context(), newKey, 0), errNothingToRotate)
 		require.NoError(t, nodes[0].Shutdown())
 		require.ErrorIs(t, nodes[0].RotateKey(t.Context(), newKey, 0), ErrShutdown)
 	})
@@ -861,10 +861,10 @@ func TestRotateKeyWaitsForTheLastNode(t *testing.T) {
 
 // An old key that is in use stays although the times of its use look old, as after the clock was put
 // forward.
-func TestRotateKeyDoesNotDependOnTheClock(t *testing.T) {
+func TestRotateKeyToleratesClockJump(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		oldKey, newKey := []byte("0123456789abcdef"), []byte("fedcba9876543210")
-		m := newMesh(t).node("n1", func(cfg *Config) { cfg.SecretKey = oldKey })
+		m := newTestCluster(t).addNode("n1", func(cfg *Config) { cfg.SecretKey = oldKey })
 		old := m.config.Keyring.load()[0].usage
 		const inUse = 10 * time.Minute
 		go func() {
@@ -872,7 +872,7 @@ func TestRotateKeyDoesNotDependOnTheClock(t *testing.T) {
 				old.packets.record(time.Now().Add(-time.Hour))
 			}
 		}()
-		took := duration(func() { require.NoError(t, m.RotateKey(t.Context(), newKey, time.Minute)) })
+		took := measureDuration(func() { require.NoError(t, m.RotateKey(t.Context(), newKey, time.Minute)) })
 		require.InDelta(t, inUse+time.Minute, took, float64(15*time.Second))
 		require.EqualError(t, m.RotateKey(t.Context(), oldKey, 30), "within is 30ns: write 30 * time.Second for seconds")
 		require.Equal(t, [][]byte{newKey}, m.config.Keyring.GetKeys())
@@ -881,7 +881,7 @@ func TestRotateKeyDoesNotDependOnTheClock(t *testing.T) {
 
 // A rotation to another key, or back, takes over from the one that goes on: the last key that was
 // asked for is the one that remains, on all nodes.
-func TestLaterRotationTakesOver(t *testing.T) {
+func TestRotateKeySupersedesEarlierRotation(t *testing.T) {
 	const within = 2 * time.Minute
 	first, second, third := []byte("0123456789abcdef"), []byte("fedcba9876543210"), []byte("another key 1234")
 	for name, test := range map[string]struct {
@@ -895,7 +895,7 @@ func TestLaterRotationTakesOver(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				nodes := newMesh(t).grow(3, func(cfg *Config) { cfg.SecretKey = first })
+				nodes := newTestCluster(t).grow(3, func(cfg *Config) { cfg.SecretKey = first })
 				earlier, later := make(chan error, len(nodes)), make(chan error, len(nodes))
 				for _, m := range nodes {
 					go func() { earlier <- m.RotateKey(t.Context(), second, within) }()
@@ -914,7 +914,7 @@ func TestLaterRotationTakesOver(t *testing.T) {
 					require.Equal(t, [][]byte{test.key}, m.config.Keyring.GetKeys())
 				}
 				time.Sleep(time.Minute)
-				require.True(t, whole(nodes))
+				require.True(t, allSeeAllAlive(nodes))
 			})
 		})
 	}
@@ -922,44 +922,44 @@ func TestLaterRotationTakesOver(t *testing.T) {
 
 // Two pools share a Keyring. RotateKey in one of them removes no key that the other one still
 // needs.
-func TestRotateKeySparesAnotherPoolWithTheSameKeyring(t *testing.T) {
+func TestRotateKeyKeepsKeyUsedByOtherPool(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		oldKey, newKey := []byte("0123456789abcdef"), []byte("fedcba9876543210")
 		shared, err := NewKeyring(nil, oldKey)
 		require.NoError(t, err)
-		both := func(cfg *Config) { cfg.Keyring = shared }
-		alone := func(cfg *Config) { cfg.SecretKey = oldKey }
-		lan, wan := newMesh(t), newMesh(t)
-		near := []*Memberlist{lan.node("a", both), lan.node("b", alone)}
-		far := []*Memberlist{wan.node("a.wan", both), wan.node("c.wan", alone)}
-		joinNode(t, near[1], near[0])
-		joinNode(t, far[1], far[0])
-		require.NoError(t, far[1].config.Keyring.AddKey(newKey))
+		sharedRing := func(cfg *Config) { cfg.Keyring = shared }
+		ownRing := func(cfg *Config) { cfg.SecretKey = oldKey }
+		lan, wan := newTestCluster(t), newTestCluster(t)
+		lanNodes := []*Memberlist{lan.addNode("a", sharedRing), lan.addNode("b", ownRing)}
+		wanNodes := []*Memberlist{wan.addNode("a.wan", sharedRing), wan.addNode("c.wan", ownRing)}
+		joinNode(t, lanNodes[1], lanNodes[0])
+		joinNode(t, wanNodes[1], wanNodes[0])
+		require.NoError(t, wanNodes[1].config.Keyring.AddKey(newKey))
 
-		done := make(chan error, len(near))
-		for _, m := range near {
+		done := make(chan error, len(lanNodes))
+		for _, m := range lanNodes {
 			go func() { done <- m.RotateKey(t.Context(), newKey, time.Minute) }()
 		}
 		for range 20 {
 			time.Sleep(time.Minute)
-			require.True(t, whole(near))
-			require.True(t, whole(far))
+			require.True(t, allSeeAllAlive(lanNodes))
+			require.True(t, allSeeAllAlive(wanNodes))
 		}
 		require.Equal(t, [][]byte{newKey, oldKey}, shared.GetKeys(), "c.wan still encrypts with the old key")
-		require.NoError(t, far[1].config.Keyring.UseKey(newKey))
-		for range near {
+		require.NoError(t, wanNodes[1].config.Keyring.UseKey(newKey))
+		for range lanNodes {
 			require.NoError(t, <-done)
 		}
 		require.Equal(t, [][]byte{newKey}, shared.GetKeys())
-		require.True(t, whole(far))
+		require.True(t, allSeeAllAlive(wanNodes))
 	})
 }
 
 // RotateKey removes no key if the program has taken back the new one by itself.
-func TestRotationThatWasTakenBackRemovesNothing(t *testing.T) {
+func TestRotateKeyRemovesNothingIfReverted(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		oldKey, newKey := []byte("0123456789abcdef"), []byte("fedcba9876543210")
-		m := newMesh(t).node("n1", func(cfg *Config) { cfg.SecretKey = oldKey })
+		m := newTestCluster(t).addNode("n1", func(cfg *Config) { cfg.SecretKey = oldKey })
 		done := make(chan error, 1)
 		go func() { done <- m.RotateKey(t.Context(), newKey, time.Minute) }()
 		time.Sleep(90 * time.Second)

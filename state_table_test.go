@@ -21,26 +21,26 @@ func testNode(name string, state NodeStateType) *Node {
 
 // A new record comes at a random place of the probe order, so that new nodes are
 // neither first nor last.
-func TestNewNodesGetARandomPlace(t *testing.T) {
+func TestMemberTableInsertsAtRandomIndex(t *testing.T) {
 	rng := rand.New(rand.NewPCG(5, 6))
 	const rounds, before = 3000, 4
-	var places [before + 1]int
+	var indexCounts [before + 1]int
 	for range rounds {
 		table := newMemberTable()
 		for _, name := range nodeNames("old", before) {
 			table.add(rng, testNode(name, StateAlive), 1, 0)
 		}
 		m := table.add(rng, testNode("new", StateAlive), 1, 0)
-		places[slices.Index(table.order, m)]++
+		indexCounts[slices.Index(table.order, m)]++
 	}
-	for place, n := range places {
-		require.InDelta(t, rounds/len(places), n, float64(rounds/len(places)/4), "place %d of %v", place, places)
+	for index, n := range indexCounts {
+		require.InDelta(t, rounds/len(indexCounts), n, float64(rounds/len(indexCounts)/4), "place %d of %v", index, indexCounts)
 	}
 }
 
 // Whatever is done to a table, its indexes, its counts and what readers see of it
 // agree with a plain map.
-func TestTableAgreesWithAModel(t *testing.T) {
+func TestMemberTableAgreesWithModel(t *testing.T) {
 	rng := rand.New(rand.NewPCG(7, 8))
 	table := newMemberTable()
 	model := map[string]NodeStateType{}
@@ -54,7 +54,7 @@ func TestTableAgreesWithAModel(t *testing.T) {
 			table.add(rng, testNode(name, state), 1, instant(step))
 			model[name] = state
 		case rng.IntN(3) == 0:
-			forget(&table, table.find(borrow(name)))
+			removeRecord(&table, table.find(borrow(name)))
 			delete(model, name)
 		default:
 			table.setNode(table.find(borrow(name)), testNode(name, state), 1, instant(step))
@@ -70,8 +70,8 @@ func TestTableAgreesWithAModel(t *testing.T) {
 // len counts the occupied slots.
 func (x *nameIndex) len() int { return len(x.tags) - bytes.Count(x.tags, []byte{0}) }
 
-// forget removes a record by itself rather than its place.
-func forget(table *memberTable, m *member) { table.remove(m, 0) }
+// removeRecord removes a record by itself rather than its place.
+func removeRecord(table *memberTable, m *member) { table.remove(m, 0) }
 
 func checkAgainstModel(t *testing.T, table *memberTable, model map[string]NodeStateType) {
 	t.Helper()
@@ -116,7 +116,7 @@ func checkTable(t *testing.T, table *memberTable) {
 
 // When a record was made is known for as long as it is there, though it costs
 // nothing while it is also the time of the last change.
-func TestARecordRemembersWhenItWasMade(t *testing.T) {
+func TestMemberTableKeepsKnownSince(t *testing.T) {
 	table := newMemberTable()
 	m := table.add(rand.New(rand.NewPCG(1, 1)), testNode("n", StateAlive), 1, 5)
 	require.Equal(t, instant(5), m.knownSince())
@@ -132,10 +132,10 @@ func TestARecordRemembersWhenItWasMade(t *testing.T) {
 
 // Readers need the lock only after a change. Under the race detector this
 // also proves that no published node is written again.
-func TestMembersCanBeReadWhileTheTableChanges(t *testing.T) {
+func TestMemberTableAllowsConcurrentReaders(t *testing.T) {
 	c := newTestCore(t)
 	e := newEngine(c.core, nil)
-	c.know("first")
+	c.addMembers("first")
 	stop := make(chan struct{})
 	var readers sync.WaitGroup
 	for range 3 {
@@ -163,7 +163,7 @@ func TestMembersCanBeReadWhileTheTableChanges(t *testing.T) {
 		state := []NodeStateType{StateAlive, StateSuspect}[i%2]
 		locked(func(table *memberTable) { table.setNode(table.find(borrow("first")), testNode("first", state), 1, 0) })
 		if i%3 != 0 && len(added) > 0 {
-			locked(func(table *memberTable) { forget(table, added[0]) })
+			locked(func(table *memberTable) { removeRecord(table, added[0]) })
 			added = added[1:]
 			continue
 		}
@@ -192,7 +192,7 @@ func checkSnapshot(nodes []*Node) error {
 }
 
 // A node owns its bytes: what it was made from may be used again.
-func TestNodesOwnTheirBytes(t *testing.T) {
+func TestNodeCopiesItsBytes(t *testing.T) {
 	name, addr, meta, vsn := []byte("name"), []byte{10, 0, 0, 1}, []byte("meta"), testVersions()
 	n := newNode(borrowBytes(name).clone(), addr, 1, meta, vsn, StateAlive)
 	for _, b := range [][]byte{name, addr, meta, vsn} {
@@ -207,12 +207,12 @@ func TestNodesOwnTheirBytes(t *testing.T) {
 	requireLen(t, grown, 5)
 }
 
-func TestNodesTellNilFromEmptyMeta(t *testing.T) {
+func TestNodeDistinguishesNilFromEmptyMeta(t *testing.T) {
 	require.Nil(t, newNode("n", nil, 1, nil, nil, StateAlive).Meta)
 	require.NotNil(t, newNode("n", nil, 1, []byte{}, nil, StateAlive).Meta)
 }
 
-func TestANodeInAnotherStateIsAnotherNode(t *testing.T) {
+func TestNodeWithStateReturnsCopy(t *testing.T) {
 	n := testNode("n", StateAlive)
 	s := n.withState(StateSuspect)
 	require.Equal(t, StateAlive, n.State)
@@ -220,19 +220,19 @@ func TestANodeInAnotherStateIsAnotherNode(t *testing.T) {
 	require.Equal(t, n.Address(), s.Address())
 }
 
-// TestShortVersionArraysCountAsZero checks W67.
-func TestShortVersionArraysCountAsZero(t *testing.T) {
+// TestNodeShortVersionArrayCountsAsZero checks W67.
+func TestNodeShortVersionArrayCountsAsZero(t *testing.T) {
 	require.Zero(t, newNode("n", nil, 1, nil, []byte{1, 5, 2, 0, 0}, StateAlive).versions())
 	n := newNode("n", nil, 1, nil, []byte{1, 5, 2, 6, 8, 7, 99}, StateAlive)
 	require.Equal(t, [6]byte{1, 5, 2, 6, 8, 7}, n.versions())
 }
 
-func TestMembersOfAnEmptyTable(t *testing.T) {
+func TestMemberTableStartsEmpty(t *testing.T) {
 	table := newMemberTable()
 	require.Empty(t, table.members())
 }
 
-func TestNodeAddresses(t *testing.T) {
+func TestNodeFormatsAddresses(t *testing.T) {
 	n := newNode("name", net.ParseIP("2001:db8::7"), 7946, nil, nil, StateAlive)
 	require.Equal(t, "[2001:db8::7]:7946", n.Address())
 	require.Equal(t, Address{Addr: "[2001:db8::7]:7946", Name: "name"}, n.FullAddress())
@@ -242,7 +242,7 @@ func TestNodeAddresses(t *testing.T) {
 	require.Equal(t, n.FullAddress(), s.FullAddress())
 }
 
-func TestStateNames(t *testing.T) {
+func TestNodeStateStringAndDeadOrLeft(t *testing.T) {
 	want := map[NodeStateType]string{
 		StateAlive: "alive", StateSuspect: "suspect", StateDead: "dead", StateLeft: "left", 9: "unknown state 9",
 	}
@@ -253,7 +253,7 @@ func TestStateNames(t *testing.T) {
 }
 
 // The list that readers share is that of the last change, and a reader may change its copy.
-func TestMembersAreThoseOfTheLastChange(t *testing.T) {
+func TestMemberTableSnapshotReflectsLastChange(t *testing.T) {
 	c := newTestCore(t)
 	e := newEngine(c.core, nil)
 	shown := func() map[string]string {
@@ -265,44 +265,44 @@ func TestMembersAreThoseOfTheLastChange(t *testing.T) {
 		}
 		return list
 	}
-	c.know("a", "b")
+	c.addMembers("a", "b")
 	for range 2 {
 		require.Equal(t, map[string]string{"me": "", "a": "", "b": ""}, shown())
 	}
-	c.hearAlive("a", 2, withMeta("new"))
-	c.hearDead("b", 1, "b")
-	c.hearAlive("late", 1)
+	c.receiveAlive("a", 2, withMeta("new"))
+	c.receiveDead("b", 1, "b")
+	c.receiveAlive("late", 1)
 	for range 2 {
 		require.Equal(t, map[string]string{"me": "", "a": "new", "late": ""}, shown())
 	}
 }
 
 // Every probed member has a contact, and a record of it stays small.
-func TestContactIsSmall(t *testing.T) {
+func TestMemoryMemberRecordIsSmall(t *testing.T) {
 	require.EqualValues(t, 16, unsafe.Sizeof(ackStats{}))
 	require.LessOrEqual(t, unsafe.Sizeof(member{}), uintptr(48))
 }
 
 // A member that answers probes needs nothing beside its record.
-func TestAnsweringTakesNoMemory(t *testing.T) {
+func TestMemoryAckAllocatesNoDetectorState(t *testing.T) {
 	c := newTestCore(t)
-	c.know("x")
-	c.probe("x")
-	c.live(time.Millisecond, nil)
-	c.answer(c.prober.round.probe)
+	c.addMembers("x")
+	c.startProbeOf("x")
+	c.advanceAndSend(time.Millisecond, nil)
+	c.receiveAck(c.prober.round.probe)
 	m := c.find("x")
 	require.Equal(t, time.Millisecond, srttOf(m))
 	require.True(t, m.isVerified())
 	require.Nil(t, m.detector)
 }
 
-func adaptive(cfg *Config) { cfg.AdaptiveProbeTimeout = true }
+func adaptiveProbeTimeout(cfg *Config) { cfg.AdaptiveProbeTimeout = true }
 
 // The wait for a direct answer is the smoothed round trip time and four deviations,
 // between half and four times ProbeTimeout.
-func TestAdaptiveProbeTimeoutIsBounded(t *testing.T) {
+func TestProbeTimeoutAdaptationIsBounded(t *testing.T) {
 	const ms = float32(time.Millisecond)
-	for _, run := range []struct {
+	for _, tc := range []struct {
 		srtt, rttvar float32 // in ms
 		on           bool
 		want         time.Duration
@@ -317,31 +317,31 @@ func TestAdaptiveProbeTimeoutIsBounded(t *testing.T) {
 		{1, 1, false, 500 * time.Millisecond},
 		{1000, 1000, false, 500 * time.Millisecond},
 	} {
-		c := newTestCore(t, func(cfg *Config) { cfg.AdaptiveProbeTimeout = run.on })
-		c.know("x", "a", "b")
-		if run.srtt != 0 {
-			c.find("x").acks = ackStats{srtt: run.srtt * ms, rttvar: run.rttvar * ms}
+		c := newTestCore(t, func(cfg *Config) { cfg.AdaptiveProbeTimeout = tc.on })
+		c.addMembers("x", "a", "b")
+		if tc.srtt != 0 {
+			c.find("x").acks = ackStats{srtt: tc.srtt * ms, rttvar: tc.rttvar * ms}
 		}
-		require.Equal(t, run.want, probeTimeout(c.cfg, c.find("x")), "%+v", run)
+		require.Equal(t, tc.want, probeTimeout(c.cfg, c.find("x")), "%+v", tc)
 
-		c.probe("x")
+		c.startProbeOf("x")
 		began := c.now
-		c.pass(run.want - 1)
-		require.Empty(t, c.targets("indirect ping x nack"), "%+v", run)
-		c.pass(1)
-		requireLen(t, c.targets("indirect ping x nack"), 2, "%+v", run)
-		relays := c.prober.round.probe.deadline.sub(c.now)
-		require.GreaterOrEqual(t, relays, 500*time.Millisecond, "the relays have their time, %+v", run)
-		if run.want <= 500*time.Millisecond {
-			require.Equal(t, time.Second, c.prober.round.probe.deadline.sub(began), "%+v", run)
+		c.advance(tc.want - 1)
+		require.Empty(t, c.takeTargets("indirect ping x nack"), "%+v", tc)
+		c.advance(1)
+		requireLen(t, c.takeTargets("indirect ping x nack"), 2, "%+v", tc)
+		relayTime := c.prober.round.probe.deadline.sub(c.now)
+		require.GreaterOrEqual(t, relayTime, 500*time.Millisecond, "the relays have their time, %+v", tc)
+		if tc.want <= 500*time.Millisecond {
+			require.Equal(t, time.Second, c.prober.round.probe.deadline.sub(began), "%+v", tc)
 		}
 	}
 }
 
 // The estimate follows RFC 6298 §2: an eighth and a quarter of what is new.
-func TestAdaptiveProbeTimeoutFollowsTheRoundTrips(t *testing.T) {
-	c := newTestCore(t, adaptive)
-	c.know("x")
+func TestProbeTimeoutAdaptsToRTT(t *testing.T) {
+	c := newTestCore(t, adaptiveProbeTimeout)
+	c.addMembers("x")
 	for _, step := range []struct{ rtt, want time.Duration }{
 		{200 * time.Millisecond, 600 * time.Millisecond},     // 200 + 4 × 100
 		{200 * time.Millisecond, 500 * time.Millisecond},     // 200 + 4 × 75
@@ -349,35 +349,35 @@ func TestAdaptiveProbeTimeoutFollowsTheRoundTrips(t *testing.T) {
 		{40 * time.Millisecond, 548125 * time.Microsecond},   // 184.375 + 4 × 90.9375
 		{40 * time.Millisecond, 583515625 * time.Nanosecond}, // 166.328125 + 4 × 104.296875
 	} {
-		c.probe("x")
-		c.live(step.rtt, nil)
-		c.answer(c.prober.round.probe)
+		c.startProbeOf("x")
+		c.advanceAndSend(step.rtt, nil)
+		c.receiveAck(c.prober.round.probe)
 		require.InDelta(t, step.want, probeTimeout(c.cfg, c.find("x")), float64(time.Microsecond))
-		c.live(2*time.Second, nil)
+		c.advanceAndSend(2*time.Second, nil)
 	}
 }
 
 // A member that is slower than the repeats cannot be measured at first. It is given
 // more time until it can be (RFC 6298 §5.5), and then needs no relays.
-func TestAdaptiveProbeTimeoutFindsTheTimeOfSlowMembers(t *testing.T) {
+func TestProbeTimeoutBacksOffForSlowMembers(t *testing.T) {
 	for _, before := range []time.Duration{0, 10 * time.Millisecond} {
 		for _, rtt := range []time.Duration{260 * time.Millisecond, 480 * time.Millisecond, 900 * time.Millisecond} {
-			c := newTestCore(t, adaptive)
-			c.know("x", "a", "b")
+			c := newTestCore(t, adaptiveProbeTimeout)
+			c.addMembers("x", "a", "b")
 			if before > 0 {
 				c.find("x").recordRTT(before)
 			}
-			asked := make([]bool, 40)
-			for i := range asked {
-				c.probe("x")
-				c.pass(rtt)
-				asked[i] = len(c.targets("indirect ping x nack")) > 0
-				c.answer(c.prober.round.probe)
+			usedRelays := make([]bool, 40)
+			for i := range usedRelays {
+				c.startProbeOf("x")
+				c.advance(rtt)
+				usedRelays[i] = len(c.takeTargets("indirect ping x nack")) > 0
+				c.receiveAck(c.prober.round.probe)
 				require.Nil(t, c.prober.round.probe)
-				c.pass(2 * time.Second)
+				c.advance(2 * time.Second)
 				c.fx.packets = nil
 			}
-			require.NotContains(t, asked[3:], true, "first %v, then %v", before, rtt)
+			require.NotContains(t, usedRelays[3:], true, "first %v, then %v", before, rtt)
 			require.NotZero(t, srttOf(c.find("x")))
 			require.InDelta(t, float64(rtt), float64(srttOf(c.find("x"))), float64(rtt)/4)
 		}
@@ -385,22 +385,22 @@ func TestAdaptiveProbeTimeoutFindsTheTimeOfSlowMembers(t *testing.T) {
 }
 
 // A lost packet makes a node more patient only until the next answer.
-func TestAdaptiveProbeTimeoutForgetsALostPacket(t *testing.T) {
-	c := newTestCore(t, adaptive)
-	c.know("x")
+func TestProbeTimeoutRecoversAfterPacketLoss(t *testing.T) {
+	c := newTestCore(t, adaptiveProbeTimeout)
+	c.addMembers("x")
 	x := c.find("x")
 	for range 20 {
-		c.probe("x")
-		c.live(time.Millisecond, nil)
-		c.answer(c.prober.round.probe)
+		c.startProbeOf("x")
+		c.advanceAndSend(time.Millisecond, nil)
+		c.receiveAck(c.prober.round.probe)
 	}
 	require.Equal(t, 250*time.Millisecond, probeTimeout(c.cfg, x))
-	c.probe("x")
-	c.live(200*time.Millisecond, nil)
-	c.answer(c.prober.round.probe)
+	c.startProbeOf("x")
+	c.advanceAndSend(200*time.Millisecond, nil)
+	c.receiveAck(c.prober.round.probe)
 	require.Equal(t, 500*time.Millisecond, probeTimeout(c.cfg, x))
-	c.probe("x")
-	c.live(time.Millisecond, nil)
-	c.answer(c.prober.round.probe)
+	c.startProbeOf("x")
+	c.advanceAndSend(time.Millisecond, nil)
+	c.receiveAck(c.prober.round.probe)
 	require.Equal(t, 250*time.Millisecond, probeTimeout(c.cfg, x))
 }

@@ -53,14 +53,14 @@ const allLines = "[DEBUG] memberlist: one 1\n" +
 	"[ERR] memberlist: four bad\n" +
 	"[WARN] memberlist: five 5\n"
 
-func TestClassicLines(t *testing.T) {
+func TestLogClassicFormat(t *testing.T) {
 	var out bytes.Buffer
 	l := newLogger(&Config{Logger: log.New(&out, "", 0)})
 	allLevels(l)
 	require.Equal(t, allLines, out.String())
 }
 
-func TestLogOutputGetsTheStandardFlags(t *testing.T) {
+func TestLogOutputUsesStandardFlags(t *testing.T) {
 	var out bytes.Buffer
 	l := newLogger(&Config{LogOutput: &out})
 	l.write(newLogEvent(levelWarn, "hello", ""))
@@ -69,7 +69,7 @@ func TestLogOutputGetsTheStandardFlags(t *testing.T) {
 }
 
 // Each of the ways to log leads to the line that asked for it, in both kinds of log.
-func TestLogLinesNameTheirSource(t *testing.T) {
+func TestLogLinesReportCallSite(t *testing.T) {
 	var classic, structured bytes.Buffer
 	sources := &slog.HandlerOptions{AddSource: true, Level: slog.LevelDebug}
 	l := newLogger(&Config{
@@ -82,7 +82,7 @@ func TestLogLinesNameTheirSource(t *testing.T) {
 	for _, line := range lines {
 		require.Regexp(t, `^telemetry_test\.go:\d+: `, line)
 	}
-	list := records(t, &structured)
+	list := parseJSONRecords(t, &structured)
 	requireLen(t, list, 5)
 	for _, record := range list {
 		source := record["source"].(map[string]any)
@@ -91,19 +91,19 @@ func TestLogLinesNameTheirSource(t *testing.T) {
 	}
 }
 
-func TestClassicLinesGoThroughALoggerOfSlog(t *testing.T) {
+func TestLogClassicLinesWorkWithSlogAdapter(t *testing.T) {
 	var out bytes.Buffer
 	l := newLogger(&Config{Logger: slog.NewLogLogger(slog.NewJSONHandler(&out, nil), slog.LevelInfo)})
 	allLevels(l)
 	text := ""
-	for _, record := range records(t, &out) {
+	for _, record := range parseJSONRecords(t, &out) {
 		text += record["msg"].(string) + "\n"
 	}
 	require.Equal(t, allLines, text)
 }
 
-// records parses the output of a JSON handler.
-func records(t *testing.T, out *bytes.Buffer) []map[string]any {
+// parseJSONRecords parses the output of a JSON handler.
+func parseJSONRecords(t *testing.T, out *bytes.Buffer) []map[string]any {
 	t.Helper()
 	var list []map[string]any
 	for line := range strings.Lines(out.String()) {
@@ -114,12 +114,12 @@ func records(t *testing.T, out *bytes.Buffer) []map[string]any {
 	return list
 }
 
-func TestStructuredRecordsHaveAttributes(t *testing.T) {
+func TestLogRecordsHaveAttributes(t *testing.T) {
 	var out bytes.Buffer
 	l := newLogger(&Config{StructuredLogger: slog.New(slog.NewJSONHandler(&out, nil)).With("app", "test")})
 	l.write(newLogEvent(levelInfo, "bare", ""))
 	l.write(newLogEvent(levelWarn, "full", "", "node", "addr", "empty", "incarnation", "err"), "b", "10.0.0.1:7946", "", 7, errors.New("bad"))
-	list := records(t, &out)
+	list := parseJSONRecords(t, &out)
 	for _, record := range list {
 		require.NotEmpty(t, record["time"])
 		delete(record, "time")
@@ -133,20 +133,20 @@ func TestStructuredRecordsHaveAttributes(t *testing.T) {
 	}, list)
 }
 
-func TestStructuredLevels(t *testing.T) {
+func TestLogRecordsHaveSlogLevels(t *testing.T) {
 	var out bytes.Buffer
 	l := newLogger(&Config{
 		StructuredLogger: slog.New(slog.NewJSONHandler(&out, &slog.HandlerOptions{Level: slog.LevelDebug})),
 	})
 	allLevels(l)
 	var got []string
-	for _, record := range records(t, &out) {
+	for _, record := range parseJSONRecords(t, &out) {
 		got = append(got, fmt.Sprint(record["level"], " ", record["msg"]))
 	}
 	require.Equal(t, []string{"DEBUG first", "INFO second", "WARN third", "ERROR fourth", "WARN fifth"}, got)
 }
 
-func TestBothLoggersGetEverythingTheyWant(t *testing.T) {
+func TestLogOutputsFilterIndependently(t *testing.T) {
 	var classic, structured bytes.Buffer
 	l := newLogger(&Config{
 		Logger:           log.New(&classic, "", 0),
@@ -154,10 +154,10 @@ func TestBothLoggersGetEverythingTheyWant(t *testing.T) {
 	})
 	allLevels(l)
 	require.Equal(t, allLines, classic.String())
-	requireLen(t, records(t, &structured), 1)
+	requireLen(t, parseJSONRecords(t, &structured), 1)
 }
 
-func TestStructuredLoggerAloneWritesNowhereElse(t *testing.T) {
+func TestLogStructuredOnlyDoesNotUseStderr(t *testing.T) {
 	file, err := os.Create(filepath.Join(t.TempDir(), "stderr"))
 	require.NoError(t, err)
 	defer file.Close()
@@ -179,7 +179,7 @@ func TestStructuredLoggerAloneWritesNowhereElse(t *testing.T) {
 	require.Regexp(t, `^[^\n]*\[ERR\] memberlist: nothing is configured\n$`, string(written))
 }
 
-func TestDisabledLogLevelAllocatesNothing(t *testing.T) {
+func TestLogDisabledLevelDoesNotAllocate(t *testing.T) {
 	quiet := slog.New(slog.NewTextHandler(&bytes.Buffer{}, &slog.HandlerOptions{Level: slog.LevelError}))
 	l := newLogger(&Config{StructuredLogger: quiet})
 	for range maxWarningsPerWindow { // the status page keeps the text of a warning
@@ -192,7 +192,7 @@ func TestDisabledLogLevelAllocatesNothing(t *testing.T) {
 	require.Zero(t, allocations)
 }
 
-func TestDiscardedLogCostsNothing(t *testing.T) {
+func TestLogDiscardDisablesClassicOutput(t *testing.T) {
 	l := newLogger(&Config{LogOutput: io.Discard})
 	require.Nil(t, l.classic)
 	allLevels(l)
@@ -204,7 +204,7 @@ func TestDiscardedLogCostsNothing(t *testing.T) {
 	require.Contains(t, out.String(), "cannot send")
 }
 
-func TestRepeatedWarningsAreLimitedAndCounted(t *testing.T) {
+func TestLogRateLimitsRepeatedWarnings(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var out bytes.Buffer
 		l := newLogger(&Config{Logger: log.New(&out, "", 0)})
@@ -237,7 +237,7 @@ func TestRepeatedWarningsAreLimitedAndCounted(t *testing.T) {
 	})
 }
 
-func TestWithheldWarningsAreToldByTheNextLine(t *testing.T) {
+func TestLogReportsSuppressedCountWithNextLine(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var out bytes.Buffer
 		l := newLogger(&Config{Logger: log.New(&out, "", 0)})
@@ -256,7 +256,7 @@ func TestWithheldWarningsAreToldByTheNextLine(t *testing.T) {
 	})
 }
 
-func TestFlushTellsWhatIsStillWithheld(t *testing.T) {
+func TestLogReportsSuppressedCountOnDemand(t *testing.T) {
 	var out bytes.Buffer
 	l := newLogger(&Config{Logger: log.New(&out, "", 0)})
 	for range 17 {
@@ -270,7 +270,7 @@ func TestFlushTellsWhatIsStillWithheld(t *testing.T) {
 
 // Debug and info lines tell of what is usual, so there is room for many: a
 // thousand nodes can fail at once. What a peer can cause without end has an end.
-func TestDebugAndInfoLinesAreLimitedToAThousand(t *testing.T) {
+func TestLogRateLimitsDebugAndInfoLines(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var out bytes.Buffer
 		l := newLogger(&Config{Logger: log.New(&out, "", 0)})
@@ -288,7 +288,7 @@ func TestDebugAndInfoLinesAreLimitedToAThousand(t *testing.T) {
 	})
 }
 
-func TestLoggingIsSafeForConcurrentUse(t *testing.T) {
+func TestLogIsSafeForConcurrentUse(t *testing.T) {
 	var out bytes.Buffer
 	l := newLogger(&Config{LogOutput: &out, StructuredLogger: slog.New(slog.DiscardHandler)})
 	var wg sync.WaitGroup
@@ -306,12 +306,12 @@ func TestLoggingIsSafeForConcurrentUse(t *testing.T) {
 
 // An output that hangs, such as a pipe that nobody reads, holds up neither who logs nor the node. The
 // lines wait, and those for which there is no room are counted.
-func TestLinesWaitWhileTheOutputHangs(t *testing.T) {
+func TestLogQueuesLinesWhileOutputBlocks(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var out bytes.Buffer
 		release := make(chan struct{})
 		l := newLogger(&Config{LogOutput: writerFunc(func(line []byte) { <-release; out.Write(line) })})
-		require.Equal(t, callbackGraceTimeout, duration(func() {
+		require.Equal(t, callbackGraceTimeout, measureDuration(func() {
 			for i := range maxQueuedLogLines + 11 {
 				l.writeAt(levelDebug, badLine, i)
 			}
@@ -326,7 +326,7 @@ func TestLinesWaitWhileTheOutputHangs(t *testing.T) {
 	})
 }
 
-func TestNodeGoesOnWhileItsLogHangs(t *testing.T) {
+func TestLogOutputCannotBlockNode(t *testing.T) {
 	for name, configure := range map[string]func(*Config, io.Writer){
 		"LogOutput":        func(cfg *Config, w io.Writer) { cfg.LogOutput = w },
 		"Logger":           func(cfg *Config, w io.Writer) { cfg.LogOutput, cfg.Logger = nil, log.New(w, "", 0) },
@@ -334,11 +334,11 @@ func TestNodeGoesOnWhileItsLogHangs(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				c := newMesh(t)
+				c := newTestCluster(t)
 				var hangs atomic.Bool
 				release := make(chan struct{})
 				defer close(release)
-				a, b := c.node("a"), c.node("b", func(cfg *Config) {
+				a, b := c.addNode("a"), c.addNode("b", func(cfg *Config) {
 					configure(cfg, writerFunc(func([]byte) {
 						if hangs.Load() {
 							<-release
@@ -347,19 +347,19 @@ func TestNodeGoesOnWhileItsLogHangs(t *testing.T) {
 				})
 				joinNode(t, b, a)
 				hangs.Store(true)
-				c.puppet("stranger", nil).send(b, []byte("hello"))
+				c.addFakePeer("stranger", nil).send(b, []byte("hello"))
 				time.Sleep(30 * time.Second)
 				require.Equal(t, []string{"a", "b"}, memberNames(a))
-				joinNode(t, c.node("c"), a)
-				within(t, 5*time.Second, "b learns of c", func() bool { return b.NumMembers() == 3 })
-				require.LessOrEqual(t, duration(func() { _ = b.Shutdown() }), callbackGraceTimeout)
+				joinNode(t, c.addNode("c"), a)
+				waitUntil(t, 5*time.Second, "b learns of c", func() bool { return b.NumMembers() == 3 })
+				require.LessOrEqual(t, measureDuration(func() { _ = b.Shutdown() }), callbackGraceTimeout)
 			})
 		})
 	}
 }
 
 // An alert looks at the warnings even if nobody reads the log.
-func TestWarningsCountWithoutAnOutput(t *testing.T) {
+func TestLogCountsWarningsWithoutOutput(t *testing.T) {
 	for _, cfg := range []*Config{
 		{LogOutput: io.Discard},
 		{StructuredLogger: slog.New(slog.DiscardHandler)},
@@ -377,7 +377,7 @@ func TestWarningsCountWithoutAnOutput(t *testing.T) {
 	}
 }
 
-func TestTransportLinesReachTheStructuredLogger(t *testing.T) {
+func TestLogTransportLinesReachStructuredLogger(t *testing.T) {
 	var structured, classic bytes.Buffer
 	l := newLogger(&Config{StructuredLogger: slog.New(slog.NewJSONHandler(&structured, nil)), Logger: log.New(&classic, "", 0)})
 	transport := &NetTransport{emit: newEmitter(nil, nil)}
@@ -388,16 +388,16 @@ func TestTransportLinesReachTheStructuredLogger(t *testing.T) {
 	}
 	const text = "UDP packet too short (0 bytes) from=10.0.0.1:7946"
 	require.Equal(t, strings.Repeat("[ERR] memberlist: "+text+"\n", maxWarningsPerWindow), classic.String())
-	list := records(t, &structured)
+	list := parseJSONRecords(t, &structured)
 	requireLen(t, list, maxWarningsPerWindow)
 	require.Equal(t, "Empty UDP packet", list[0]["msg"])
 	require.Equal(t, "10.0.0.1:7946", list[0]["addr"])
 }
 
-// silentConn is a connection that does not know its far end.
-type silentConn struct{ net.Conn }
+// noRemoteAddrConn is a connection that does not know its far end.
+type noRemoteAddrConn struct{ net.Conn }
 
-func (silentConn) RemoteAddr() net.Addr { return nil }
+func (noRemoteAddrConn) RemoteAddr() net.Addr { return nil }
 
 type textAddr string
 
@@ -405,7 +405,7 @@ func (textAddr) Network() string { return "test" }
 
 func (a textAddr) String() string { return string(a) }
 
-func TestFarEndInLogLines(t *testing.T) {
+func TestLogAddressHelpersFormatRemoteAddress(t *testing.T) {
 	const unknown = "from=<unknown address>"
 	near, far := net.Pipe()
 	defer near.Close()
@@ -417,7 +417,7 @@ func TestFarEndInLogLines(t *testing.T) {
 	require.Equal(t, unknown, LogStringAddress(""))
 	require.Equal(t, "from=10.0.0.1:7946", LogStringAddress("10.0.0.1:7946"))
 	require.Equal(t, unknown, LogConn(nil))
-	require.Equal(t, unknown, LogConn(silentConn{near}))
+	require.Equal(t, unknown, LogConn(noRemoteAddrConn{near}))
 	require.Equal(t, "from=pipe", LogConn(near))
 }
 
@@ -458,7 +458,7 @@ func logRows(t *testing.T) map[string]logRow {
 }
 
 // Each event is logged somewhere, with as many values as it has names.
-func TestLogCallsFitTheirEvents(t *testing.T) {
+func TestLogCallsMatchEventDefinitions(t *testing.T) {
 	rows := logRows(t)
 	used := make(map[string]bool)
 	names, err := filepath.Glob("*.go")
@@ -490,7 +490,7 @@ func TestLogCallsFitTheirEvents(t *testing.T) {
 
 // Records are grouped by their messages, and alerts by the same text: each belongs to one event, and names no node,
 // address or number.
-func TestKindsOfLogLines(t *testing.T) {
+func TestLogKindsAreUniqueAndConstant(t *testing.T) {
 	kinds := make(map[string]bool)
 	for name, row := range logRows(t) {
 		require.Regexp(t, `^[A-Z][A-Za-z'/,: -]+[a-zA-Z]$`, row.kind)
@@ -514,9 +514,9 @@ func TestLogAttributesHaveUniqueKeys(t *testing.T) {
 }
 
 // Some events are logged at several levels. Their debug lines must not hide their errors.
-func TestLogRateLimitsOfDebugLinesAndErrorsAreSeparate(t *testing.T) {
+func TestLogRateLimitsDebugAndErrorsSeparately(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		lines := new(logLines)
+		lines := new(logBuffer)
 		l := newLogger(&Config{LogOutput: lines})
 		for range maxInfoLinesPerWindow + 5 {
 			l.writeAt(levelDebug, errorLine)
@@ -526,15 +526,15 @@ func TestLogRateLimitsOfDebugLinesAndErrorsAreSeparate(t *testing.T) {
 		}
 		l.writeAt(levelDebug, errorLine)
 		l.flush()
-		requireLen(t, lines.with("[ERR] memberlist: cannot send"), maxWarningsPerWindow)
-		requireLen(t, lines.with("[ERR] memberlist: 2 more like this"), 1)
-		requireLen(t, lines.with("[DEBUG] memberlist: 6 more like this"), 1)
+		requireLen(t, lines.containing("[ERR] memberlist: cannot send"), maxWarningsPerWindow)
+		requireLen(t, lines.containing("[ERR] memberlist: 2 more like this"), 1)
+		requireLen(t, lines.containing("[DEBUG] memberlist: 6 more like this"), 1)
 		requireLen(t, l.lastWarnings(), 1)
 	})
 }
 
 // Whoever reads a line in the log, or the kind in an alert, finds it in the guide.
-func TestGuideExplainsEachLogLine(t *testing.T) {
+func TestLogLinesAreDocumented(t *testing.T) {
 	guide, err := os.ReadFile("docs/monitoring.md")
 	require.NoError(t, err)
 	for _, row := range logRows(t) {
@@ -552,18 +552,18 @@ func TestGuideExplainsEachLogLine(t *testing.T) {
 }
 
 // Names and addresses end up in attributes, whatever happens to a cluster.
-func TestRecordsOfARunningClusterCanBeGrouped(t *testing.T) {
+func TestLogRecordsOfClusterUseKnownKinds(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		records := new(recordTrace)
+		c := newTestCluster(t)
+		records := new(slogRecorder)
 		withRecords := func(cfg *Config) {
 			cfg.LogOutput, cfg.StructuredLogger = nil, slog.New(records)
 		}
-		m, other := c.node("n1", withRecords), c.node("n2", withRecords)
+		m, other := c.addNode("n1", withRecords), c.addNode("n2", withRecords)
 		_, err := other.Join([]string{m.LocalNode().Address(), "127.0.0.1:99", "/nameless"})
 		require.NoError(t, err)
-		p := c.puppet("p", nil)
-		p.introduce(m)
+		p := c.addFakePeer("p", nil)
+		p.announceTo(m)
 		for _, message := range [][]byte{
 			{byte(pingMsg), 0xc1},
 			{byte(aliveMsg), 0xc1},
@@ -577,7 +577,7 @@ func TestRecordsOfARunningClusterCanBeGrouped(t *testing.T) {
 		for range 40 {
 			p.send(m, []byte{200, 1, 2})
 		}
-		within(t, 2*time.Minute, "silence is death", func() bool { return holdsFor(m, "p", StateDead) })
+		waitUntil(t, 2*time.Minute, "silence is death", func() bool { return seesState(m, "p", StateDead) })
 		require.NoError(t, m.Shutdown())
 		var known []string
 		for _, row := range logRows(t) {
@@ -591,7 +591,7 @@ func TestRecordsOfARunningClusterCanBeGrouped(t *testing.T) {
 
 // The line stands where the reader looks for it, in both kinds of log; lines of the
 // core are written by somebody else than who asked for them.
-func TestRecordsOfTheCoreNameTheirSource(t *testing.T) {
+func TestLogRecordsFromCoreReportCallSite(t *testing.T) {
 	core := newTestCore(t)
 	core.fx.log(badLine, 1)
 	var structured bytes.Buffer
@@ -600,13 +600,13 @@ func TestRecordsOfTheCoreNameTheirSource(t *testing.T) {
 	})
 	line := core.fx.logs[0]
 	l.emit(levelWarn, line.event, line.values, line.pc)
-	source := records(t, &structured)[0]["source"].(map[string]any)
+	source := parseJSONRecords(t, &structured)[0]["source"].(map[string]any)
 	require.Equal(t, "telemetry_test.go", filepath.Base(source["file"].(string)))
 	require.Contains(t, source["function"], t.Name())
 }
 
 // Whatever a peer puts into a name, it makes one line, and a short one.
-func TestLogLinesAreEscapedAndCut(t *testing.T) {
+func TestLogLinesAreEscapedAndTruncated(t *testing.T) {
 	var classic, structured bytes.Buffer
 	l := newLogger(&Config{
 		Logger:           log.New(&classic, "", 0),
@@ -628,7 +628,7 @@ func TestLogLinesAreEscapedAndCut(t *testing.T) {
 		clear(l.windows)
 		l.write(nodeLine, c.name, errors.New(c.name))
 		require.Equal(t, "[WARN] memberlist: node '"+c.written+"' from=x\n", classic.String())
-		record := records(t, &structured)[0]
+		record := parseJSONRecords(t, &structured)[0]
 		require.True(t, strings.HasPrefix(record["node"].(string), c.written[:min(len(c.written), maxLogText)]))
 		require.LessOrEqual(t, len(record["node"].(string)), maxLogText+20)
 		require.LessOrEqual(t, len(record["err"].(string)), maxLogText+20)
@@ -636,7 +636,7 @@ func TestLogLinesAreEscapedAndCut(t *testing.T) {
 }
 
 // Whatever the arguments are, the line is short.
-func TestLongArgumentsOfLogLinesAreCut(t *testing.T) {
+func TestLogTruncatesLongValuesOfAnyType(t *testing.T) {
 	t.Parallel()
 	var classic bytes.Buffer
 	l := newLogger(&Config{Logger: log.New(&classic, "", 0)})
@@ -649,9 +649,9 @@ func TestLongArgumentsOfLogLinesAreCut(t *testing.T) {
 }
 
 // An error of several lines becomes one, and stays the error that it was.
-func TestErrorsOfSeveralLinesAreLoggedAsOne(t *testing.T) {
+func TestLogFlattensMultilineErrors(t *testing.T) {
 	var classic bytes.Buffer
-	records := new(recordTrace)
+	records := new(slogRecorder)
 	l := newLogger(&Config{Logger: log.New(&classic, "", 0), StructuredLogger: slog.New(records)})
 	err := multierror.Append(nil, ErrTimeout, errors.New("closed"))
 	l.write(newLogEvent(levelWarn, "message", "failed: %s", "err"), err)
@@ -663,12 +663,12 @@ func TestErrorsOfSeveralLinesAreLoggedAsOne(t *testing.T) {
 }
 
 // A ping for a made-up name is logged with that name.
-func TestPacketsForgeNoLogLines(t *testing.T) {
+func TestLogLinesCannotBeForgedByPackets(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		lines := new(logLines)
-		m := c.node("n1", still, func(cfg *Config) { cfg.LogOutput = lines })
-		p := c.puppet("p", nil)
+		c := newTestCluster(t)
+		lines := new(logBuffer)
+		m := c.addNode("n1", noPeriodicTasks, func(cfg *Config) { cfg.LogOutput = lines })
+		p := c.addFakePeer("p", nil)
 		p.send(m, (&ping{SeqNo: 1, Node: borrow("x' from=1.2.3.4:5\n[ERR] memberlist: Conflicting address for db")}).appendTo(nil))
 		for range 40 {
 			p.send(m, (&ping{SeqNo: 1, Node: borrow(strings.Repeat("\n", 60000))}).appendTo(nil))
@@ -676,7 +676,7 @@ func TestPacketsForgeNoLogLines(t *testing.T) {
 		synctest.Wait()
 		require.NoError(t, m.Shutdown())
 		total := 0
-		for _, line := range lines.with("") {
+		for _, line := range lines.containing("") {
 			require.False(t, strings.HasPrefix(line, "[ERR]"), line)
 			require.Less(t, len(line), maxLogLine+64)
 			total += len(line)
@@ -685,25 +685,25 @@ func TestPacketsForgeNoLogLines(t *testing.T) {
 	})
 }
 
-// emitted is one value that was given to the metrics.
-type emitted struct {
+// emittedMetric is one value that was given to the metrics.
+type emittedMetric struct {
 	kind   string // "counter", "gauge" or "sample"
 	value  float32
 	labels []metrics.Label
 }
 
-// sink keeps the metrics that carry its label.
-type sink struct {
+// globalMetricsSink keeps the metrics that carry its label.
+type globalMetricsSink struct {
 	label metrics.Label
 	mu    sync.Mutex
-	got   map[string][]emitted
+	got   map[string][]emittedMetric
 }
 
 // recordMetrics makes the global metrics go to a sink while the test runs. The
 // label is to be put into Config.MetricLabels.
-func recordMetrics(t *testing.T) *sink {
+func recordMetrics(t *testing.T) *globalMetricsSink {
 	t.Helper()
-	s := &sink{label: metrics.Label{Name: "test", Value: t.Name()}, got: map[string][]emitted{}}
+	s := &globalMetricsSink{label: metrics.Label{Name: "test", Value: t.Name()}, got: map[string][]emittedMetric{}}
 	cfg := metrics.DefaultConfig("")
 	cfg.EnableHostname, cfg.EnableRuntimeMetrics = false, false
 	_, err := metrics.NewGlobal(cfg, s)
@@ -715,45 +715,45 @@ func recordMetrics(t *testing.T) *sink {
 	return s
 }
 
-func (s *sink) keep(kind string, key []string, value float32, labels []metrics.Label) {
+func (s *globalMetricsSink) record(kind string, key []string, value float32, labels []metrics.Label) {
 	if !slices.Contains(labels, s.label) {
 		return
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	name := strings.Join(key, ".")
-	s.got[name] = append(s.got[name], emitted{kind, value, slices.Clone(labels)})
+	s.got[name] = append(s.got[name], emittedMetric{kind, value, slices.Clone(labels)})
 }
 
-func (s *sink) SetGauge([]string, float32) {}
+func (s *globalMetricsSink) SetGauge([]string, float32) {}
 
-func (s *sink) EmitKey([]string, float32) {}
+func (s *globalMetricsSink) EmitKey([]string, float32) {}
 
-func (s *sink) IncrCounter([]string, float32) {}
+func (s *globalMetricsSink) IncrCounter([]string, float32) {}
 
-func (s *sink) AddSample([]string, float32) {}
+func (s *globalMetricsSink) AddSample([]string, float32) {}
 
-func (s *sink) SetGaugeWithLabels(key []string, v float32, l []metrics.Label) {
-	s.keep("gauge", key, v, l)
+func (s *globalMetricsSink) SetGaugeWithLabels(key []string, v float32, l []metrics.Label) {
+	s.record("gauge", key, v, l)
 }
 
-func (s *sink) IncrCounterWithLabels(key []string, v float32, l []metrics.Label) {
-	s.keep("counter", key, v, l)
+func (s *globalMetricsSink) IncrCounterWithLabels(key []string, v float32, l []metrics.Label) {
+	s.record("counter", key, v, l)
 }
 
-func (s *sink) AddSampleWithLabels(key []string, v float32, l []metrics.Label) {
-	s.keep("sample", key, v, l)
+func (s *globalMetricsSink) AddSampleWithLabels(key []string, v float32, l []metrics.Label) {
+	s.record("sample", key, v, l)
 }
 
 // all returns what was emitted under a name.
-func (s *sink) all(name string) []emitted {
+func (s *globalMetricsSink) all(name string) []emittedMetric {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.Clone(s.got["memberlist."+name])
 }
 
 // sum adds up a counter. With a label, only what carries it.
-func (s *sink) sum(name string, label ...metrics.Label) float32 {
+func (s *globalMetricsSink) sum(name string, label ...metrics.Label) float32 {
 	total := float32(0)
 	for _, e := range s.all(name) {
 		if len(label) == 0 || slices.Contains(e.labels, label[0]) {
@@ -764,7 +764,7 @@ func (s *sink) sum(name string, label ...metrics.Label) float32 {
 }
 
 // last is the value of a gauge.
-func (s *sink) last(t *testing.T, name string, label ...metrics.Label) float32 {
+func (s *globalMetricsSink) last(t *testing.T, name string, label ...metrics.Label) float32 {
 	t.Helper()
 	found, value := false, float32(0)
 	for _, e := range s.all(name) {
@@ -776,43 +776,43 @@ func (s *sink) last(t *testing.T, name string, label ...metrics.Label) float32 {
 	return value
 }
 
-func (s *sink) forget() {
+func (s *globalMetricsSink) reset() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	clear(s.got)
 }
 
-// measured lets the metrics of a configuration go to the sink.
-func (s *sink) measured(cfg *Config) { cfg.MetricLabels = []metrics.Label{s.label} }
+// addLabel lets the metrics of a configuration go to the sink.
+func (s *globalMetricsSink) addLabel(cfg *Config) { cfg.MetricLabels = []metrics.Label{s.label} }
 
-// still switches off what a node does by itself.
-func still(cfg *Config) {
+// noPeriodicTasks switches off what a node does by itself.
+func noPeriodicTasks(cfg *Config) {
 	cfg.ProbeInterval, cfg.GossipInterval, cfg.PushPullInterval = 0, 0, 0
 }
 
-func TestPacketsAreCountedBeforeTheLabel(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		s, c := recordMetrics(t), newMesh(t)
-		m := c.node("n1", s.measured, still, func(cfg *Config) { cfg.Label, cfg.EnableCompression = "label", false })
-		p := c.puppet("p", &Config{Label: "label"})
-		s.forget()
-		require.NoError(t, m.SendTo(&p.tr.addr, []byte("0123456789")))
+func TestMetricsUDPSentExcludesLabel(t *testing.T) {
+	runBubble(t, func(t *testing.T) {
+		s, c := recordMetrics(t), newTestCluster(t)
+		m := c.addNode("n1", s.addLabel, noPeriodicTasks, func(cfg *Config) { cfg.Label, cfg.EnableCompression = "label", false })
+		p := c.addFakePeer("p", &Config{Label: "label"})
+		s.reset()
+		require.NoError(t, m.SendTo(&p.transport.addr, []byte("0123456789")))
 		synctest.Wait()
-		requireLen(t, p.heard(userMsg), 1)
-		require.Equal(t, len("label")+2+11, p.heard(userMsg)[0].size)
+		requireLen(t, p.received(userMsg), 1)
+		require.Equal(t, len("label")+2+11, p.received(userMsg)[0].packetSize)
 		require.EqualValues(t, 11, s.sum("udp.sent"))
 		require.Equal(t, "counter", s.all("udp.sent")[0].kind)
 	})
 }
 
-func TestPacketsReceivedAreCounted(t *testing.T) {
+func TestMetricsCountUDPReceived(t *testing.T) {
 	s := recordMetrics(t)
-	cfg := loopback("n1")
-	s.measured(cfg)
+	cfg := loopbackConfig("n1")
+	s.addLabel(cfg)
 	got := make(chan struct{}, 1)
-	cfg.Delegate = &hooks{msg: func([]byte) { got <- struct{}{} }}
+	cfg.Delegate = &hookDelegate{msg: func([]byte) { got <- struct{}{} }}
 	m := createOnLoopback(t, cfg)
-	other := loopback("n2")
+	other := loopbackConfig("n2")
 	other.EnableCompression = false
 	sender := createOnLoopback(t, other)
 	require.NoError(t, sender.SendTo(udpAddr(m.LocalNode()), []byte("0123456789")))
@@ -820,13 +820,13 @@ func TestPacketsReceivedAreCounted(t *testing.T) {
 	require.EqualValues(t, 11, s.sum("udp.received"))
 }
 
-func TestStreamsAreCounted(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		s, c := recordMetrics(t), newMesh(t)
+func TestMetricsCountStreams(t *testing.T) {
+	runBubble(t, func(t *testing.T) {
+		s, c := recordMetrics(t), newTestCluster(t)
 		key := bytes.Repeat([]byte{9}, 16)
 		plain := func(cfg *Config) { cfg.EnableCompression = false }
-		a := c.node("n1", s.measured, still, plain)
-		b := c.node("n2", still, plain)
+		a := c.addNode("n1", s.addLabel, noPeriodicTasks, plain)
+		b := c.addNode("n2", noPeriodicTasks, plain)
 		joinNode(t, a, b)
 		require.EqualValues(t, 1, s.sum("tcp.connect"))
 		require.Zero(t, s.sum("tcp.accept"))
@@ -834,19 +834,19 @@ func TestStreamsAreCounted(t *testing.T) {
 		requireLen(t, s.all("pushPullNode"), 1)
 		require.Equal(t, "sample", s.all("pushPullNode")[0].kind)
 		require.Empty(t, s.all("size.remote"), "only of encrypted frames")
-		s.forget()
+		s.reset()
 
 		require.NoError(t, b.SendReliable(a.LocalNode(), []byte("x")))
 		synctest.Wait()
 		require.EqualValues(t, 1, s.sum("tcp.accept"))
 		require.Zero(t, s.sum("tcp.connect"), "only push/pulls count")
-		s.forget()
+		s.reset()
 		require.NoError(t, a.SendReliable(b.LocalNode(), []byte("0123456789")))
 		require.EqualValues(t, len((&userMsgHeader{UserMsgLen: 10, WantAck: true}).appendTo(nil))+10, s.sum("tcp.sent"))
 
-		sealed := func(cfg *Config) { cfg.SecretKey = bytes.Clone(key) }
-		a, b = c.node("n3", s.measured, still, plain, sealed), c.node("n4", still, plain, sealed)
-		s.forget()
+		encrypted := func(cfg *Config) { cfg.SecretKey = bytes.Clone(key) }
+		a, b = c.addNode("n3", s.addLabel, noPeriodicTasks, plain, encrypted), c.addNode("n4", noPeriodicTasks, plain, encrypted)
+		s.reset()
 		joinNode(t, a, b)
 		require.Equal(t, "sample", s.all("size.remote")[0].kind)
 		// The answer has one node more, or as many: both sides know the same.
@@ -859,15 +859,15 @@ func TestStreamsAreCounted(t *testing.T) {
 const boxOverheadPlain = 29
 
 // The size of this node's state is the real one.
-func TestSizeOfTheLocalState(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		s, c := recordMetrics(t), newMesh(t)
-		m := c.node("n1", s.measured, still, func(cfg *Config) {
-			cfg.Delegate = &hooks{local: func(bool) []byte { return make([]byte, 5000) }}
+func TestMetricsReportLocalStateSize(t *testing.T) {
+	runBubble(t, func(t *testing.T) {
+		s, c := recordMetrics(t), newTestCluster(t)
+		m := c.addNode("n1", s.addLabel, noPeriodicTasks, func(cfg *Config) {
+			cfg.Delegate = &hookDelegate{local: func(bool) []byte { return make([]byte, 5000) }}
 		})
-		p := c.puppet("p", nil)
+		p := c.addFakePeer("p", nil)
 		conn := p.dial(m)
-		_, err := p.wire.writeStream(conn, p.state(false, nil, p.self()), true)
+		_, err := p.framer.writeStream(conn, p.encodePushPull(false, nil, p.selfEntry()), true)
 		require.NoError(t, err)
 		_, state, _, err := p.readReply(conn)
 		require.NoError(t, err)
@@ -878,19 +878,19 @@ func TestSizeOfTheLocalState(t *testing.T) {
 	})
 }
 
-func TestNodesPerState(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		s, c := recordMetrics(t), newMesh(t)
-		m := c.node("n1", s.measured, func(cfg *Config) { cfg.ProbeInterval, cfg.PushPullInterval = 100*time.Hour, 0 })
+func TestMetricsCountNodesPerState(t *testing.T) {
+	runBubble(t, func(t *testing.T) {
+		s, c := recordMetrics(t), newTestCluster(t)
+		m := c.addNode("n1", s.addLabel, func(cfg *Config) { cfg.ProbeInterval, cfg.PushPullInterval = 100*time.Hour, 0 })
 		for _, name := range []string{"a", "b", "c"} {
-			c.puppet(name, nil).introduce(m)
+			c.addFakePeer(name, nil).announceTo(m)
 		}
-		p := c.puppet("teller", nil)
+		p := c.addFakePeer("teller", nil)
 		p.send(m, (&suspect{Incarnation: 1, Node: borrow("a"), From: borrow("x")}).appendTo(nil))
 		p.send(m, (&dead{Incarnation: 1, Node: borrow("b"), From: borrow("x")}).appendTo(nil))
 		p.send(m, (&dead{Incarnation: 1, Node: borrow("c"), From: borrow("c")}).appendTo(nil))
 		synctest.Wait()
-		joinNode(t, c.node("n2"), m)
+		joinNode(t, c.addNode("n2"), m)
 		for state, want := range map[string]float32{"alive": 1, "suspect": 1, "dead": 1, "left": 1} {
 			require.Equal(t, want, s.last(t, "node.instances", metrics.Label{Name: "node_state", Value: state}), state)
 		}
@@ -898,13 +898,13 @@ func TestNodesPerState(t *testing.T) {
 	})
 }
 
-func TestAcceptedMessagesAreCounted(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		s, c := recordMetrics(t), newMesh(t)
-		m := c.node("n1", s.measured, still)
+func TestMetricsCountAcceptedMessages(t *testing.T) {
+	runBubble(t, func(t *testing.T) {
+		s, c := recordMetrics(t), newTestCluster(t)
+		m := c.addNode("n1", s.addLabel, noPeriodicTasks)
 		require.EqualValues(t, 1, s.sum("msg.alive"), "its own one")
-		s.forget()
-		p := c.puppet("p", nil)
+		s.reset()
+		p := c.addFakePeer("p", nil)
 		own := m.LocalNode()
 		for _, msg := range [][]byte{
 			p.alive(1).appendTo(nil),
@@ -932,60 +932,60 @@ func TestAcceptedMessagesAreCounted(t *testing.T) {
 
 // A node that alone finds another one silent: its suspicion runs out without
 // confirmations, and the missing nacks of the relays slow it down.
-func TestDegradedProbesAndTimeouts(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		s, c := recordMetrics(t), newMesh(t)
-		m := c.node("n1", s.measured, func(cfg *Config) { cfg.PushPullInterval, cfg.DisableTcpPings = 0, true })
+func TestMetricsCountDegradedProbesAndTimeouts(t *testing.T) {
+	runBubble(t, func(t *testing.T) {
+		s, c := recordMetrics(t), newTestCluster(t)
+		m := c.addNode("n1", s.addLabel, func(cfg *Config) { cfg.PushPullInterval, cfg.DisableTcpPings = 0, true })
 		for i := range 5 {
-			p := c.puppet(fmt.Sprintf("p%d", i), nil)
+			p := c.addFakePeer(fmt.Sprintf("p%d", i), nil)
 			if i > 0 {
-				p.answerPings(m)
+				p.ackPings(m)
 			}
-			p.introduce(m)
+			p.announceTo(m)
 		}
-		within(t, 5*time.Minute, "the verdict", func() bool { return holdsFor(m, "p0", StateDead) })
+		waitUntil(t, 5*time.Minute, "the verdict", func() bool { return seesState(m, "p0", StateDead) })
 		require.EqualValues(t, 1, s.sum("degraded.timeout"))
 		require.Positive(t, s.sum("degraded.probe"))
 		probes := s.all("probeNode")
 		require.NotEmpty(t, probes)
 		require.Equal(t, "sample", probes[0].kind)
-		longest := slices.MaxFunc(probes, func(a, b emitted) int { return int(a.value - b.value) })
+		longest := slices.MaxFunc(probes, func(a, b emittedMetric) int { return int(a.value - b.value) })
 		require.GreaterOrEqual(t, longest.value, float32(1000), "milliseconds of a failed probe")
 	})
 }
 
 // The depth of the queue is sampled every QueueCheckInterval.
-func TestQueueDepthIsSampled(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		s, c := recordMetrics(t), newMesh(t)
-		m := c.node("n1", s.measured, still, func(cfg *Config) { cfg.QueueCheckInterval = 10 * time.Second })
+func TestMetricsSampleQueueDepth(t *testing.T) {
+	runBubble(t, func(t *testing.T) {
+		s, c := recordMetrics(t), newTestCluster(t)
+		m := c.addNode("n1", s.addLabel, noPeriodicTasks, func(cfg *Config) { cfg.QueueCheckInterval = 10 * time.Second })
 		m.broadcasts.Reset()
 		for _, name := range []string{"a", "b", "c"} {
-			c.puppet(name, nil).introduce(m)
+			c.addFakePeer(name, nil).announceTo(m)
 		}
 		time.Sleep(35 * time.Second)
 		depths := s.all("queue.broadcasts")
 		requireLen(t, depths, 3)
 		for _, d := range depths {
-			require.Equal(t, emitted{"sample", 3, []metrics.Label{s.label}}, d)
+			require.Equal(t, emittedMetric{"sample", 3, []metrics.Label{s.label}}, d)
 		}
 	})
 }
 
-func TestNoSamplesWithoutInterval(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		s, c := recordMetrics(t), newMesh(t)
-		c.node("n1", s.measured, func(cfg *Config) { cfg.QueueCheckInterval = 0 })
+func TestMetricsSkipQueueDepthWithoutInterval(t *testing.T) {
+	runBubble(t, func(t *testing.T) {
+		s, c := recordMetrics(t), newTestCluster(t)
+		c.addNode("n1", s.addLabel, func(cfg *Config) { cfg.QueueCheckInterval = 0 })
 		time.Sleep(5 * time.Minute)
 		require.Empty(t, s.all("queue.broadcasts"))
 	})
 }
 
-func TestGossipRoundsAreTimed(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		s, c := recordMetrics(t), newMesh(t)
-		m := c.node("n1", s.measured)
-		c.puppet("p", nil).introduce(m)
+func TestMetricsTimeGossipRounds(t *testing.T) {
+	runBubble(t, func(t *testing.T) {
+		s, c := recordMetrics(t), newTestCluster(t)
+		m := c.addNode("n1", s.addLabel)
+		c.addFakePeer("p", nil).announceTo(m)
 		time.Sleep(time.Second)
 		require.NotEmpty(t, s.all("gossip"))
 		require.Equal(t, "sample", s.all("gossip")[0].kind)
@@ -1008,10 +1008,10 @@ func metricValues(m *Memberlist) map[string]float64 {
 
 // A label of Config.MetricLabels does not hide one by which the values of a metric differ. Two of
 // one name are an error to Prometheus, and OpenTelemetry takes the last.
-func TestOwnLabelsOfMetricsCount(t *testing.T) {
+func TestMetricsOwnLabelsOverrideConfigLabels(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		emitted := new(labelSink)
-		m := newMesh(t).node("n1", func(cfg *Config) {
+		m := newTestCluster(t).addNode("n1", func(cfg *Config) {
 			cfg.MetricSink = emitted
 			cfg.MetricLabels = []metrics.Label{{Name: "state", Value: "x"}, {Name: "kind", Value: "y"}}
 		})
@@ -1044,8 +1044,8 @@ func (*labelSink) SetGauge([]string, float64, []string) {}
 func (*labelSink) AddSample([]string, float64, []string) {}
 
 // Each kind of what is dropped is counted under its own name.
-func TestDropsAreCountedByKind(t *testing.T) {
-	m := &meter{emitter: newEmitter(nil, new(sinkTrace))}
+func TestMetricsCountDropsByKind(t *testing.T) {
+	m := &meter{emitter: newEmitter(nil, new(summingSink))}
 	for i, kind := range dropKinds {
 		m.drop(kind, i+1)
 	}
@@ -1054,21 +1054,21 @@ func TestDropsAreCountedByKind(t *testing.T) {
 	}
 }
 
-func TestDropsOfANodeAreInItsMetrics(t *testing.T) {
+func TestMetricsMethodReportsDrops(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		m, _ := recorded(t)
+		m, _ := startRecordedNode(t)
 		m.meter.drop(dropKindRoundTrip, 1)
 		require.EqualValues(t, 1, metricValues(m)["dropped_total round trip"])
 	})
 }
 
-// sinkTrace is a MetricSink that adds up what it gets.
-type sinkTrace struct {
+// summingSink is a MetricSink that adds up what it gets.
+type summingSink struct {
 	mu     sync.Mutex
 	values map[string]float64 // by kind, name and labels
 }
 
-func (s *sinkTrace) add(kind string, name []string, value float64, labels []string) {
+func (s *summingSink) add(kind string, name []string, value float64, labels []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.values == nil {
@@ -1077,24 +1077,24 @@ func (s *sinkTrace) add(kind string, name []string, value float64, labels []stri
 	s.values[kind+" "+strings.Join(name, ".")+" "+strings.Join(labels, ",")] += value
 }
 
-func (s *sinkTrace) IncrCounter(name []string, v float64, labels []string) {
+func (s *summingSink) IncrCounter(name []string, v float64, labels []string) {
 	s.add("counter", name, v, labels)
 }
 
-func (s *sinkTrace) SetGauge(name []string, v float64, labels []string) {
+func (s *summingSink) SetGauge(name []string, v float64, labels []string) {
 	s.add("gauge", name, v, labels)
 }
 
-func (s *sinkTrace) AddSample(name []string, v float64, labels []string) {
+func (s *summingSink) AddSample(name []string, v float64, labels []string) {
 	s.add("sample", name, v, labels)
 }
 
-func TestMetricSinkTakesThePlaceOfTheGlobal(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		global, own, c := recordMetrics(t), new(sinkTrace), newMesh(t)
-		m := c.node("n1", global.measured, still, func(cfg *Config) { cfg.MetricSink = own })
-		p := c.puppet("p", &Config{})
-		require.NoError(t, m.SendTo(&p.tr.addr, []byte("0123456789")))
+func TestMetricsSinkReplacesGlobalSink(t *testing.T) {
+	runBubble(t, func(t *testing.T) {
+		global, own, c := recordMetrics(t), new(summingSink), newTestCluster(t)
+		m := c.addNode("n1", global.addLabel, noPeriodicTasks, func(cfg *Config) { cfg.MetricSink = own })
+		p := c.addFakePeer("p", &Config{})
+		require.NoError(t, m.SendTo(&p.transport.addr, []byte("0123456789")))
 		m.meter.drop(dropKindRoundTrip, 1)
 		m.meter.observe(gossipTime, 1500*time.Microsecond)
 		m.meter.gauge(metricSizeLocal, 7)
@@ -1109,13 +1109,13 @@ func TestMetricSinkTakesThePlaceOfTheGlobal(t *testing.T) {
 }
 
 // A NetTransport emits to the sink of the node that opens it.
-func TestMetricSinkGetsWhatTheTransportCounts(t *testing.T) {
-	own, cfg := new(sinkTrace), loopback("n1")
+func TestMetricsSinkReceivesTransportCounters(t *testing.T) {
+	own, cfg := new(summingSink), loopbackConfig("n1")
 	cfg.MetricSink = own
 	got := make(chan struct{}, 1)
-	cfg.Delegate = &hooks{msg: func([]byte) { got <- struct{}{} }}
+	cfg.Delegate = &hookDelegate{msg: func([]byte) { got <- struct{}{} }}
 	m := createOnLoopback(t, cfg)
-	require.NoError(t, createOnLoopback(t, loopback("n2")).SendTo(udpAddr(m.LocalNode()), []byte("0123456789")))
+	require.NoError(t, createOnLoopback(t, loopbackConfig("n2")).SendTo(udpAddr(m.LocalNode()), []byte("0123456789")))
 	<-got
 	own.mu.Lock()
 	defer own.mu.Unlock()
@@ -1123,14 +1123,14 @@ func TestMetricSinkGetsWhatTheTransportCounts(t *testing.T) {
 }
 
 // A node over TLS shows when the first of its certificates ends.
-func TestCertificateEndIsAMetric(t *testing.T) {
+func TestMetricsReportCertificateExpiry(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
 		transport := n.open("n1", func(c *TLSTransportConfig) {
 			c.TLS = c.TLS.Clone()
 			c.TLS.Certificates = append(c.TLS.Certificates, tls.Certificate{}, c.TLS.Certificates[0])
 		})
-		cfg := configFor(&n.MockNetwork, "n1")
+		cfg := mockLocalConfig(&n.MockNetwork, "n1")
 		cfg.Transport = transport
 		m, err := Create(cfg)
 		require.NoError(t, err)
@@ -1144,15 +1144,15 @@ func TestCertificateEndIsAMetric(t *testing.T) {
 	})
 }
 
-func TestCountingTakesNoMemory(t *testing.T) {
+func TestMetricsCountersDoNotAllocate(t *testing.T) {
 	m := &meter{emitter: newEmitter(nil, nil)}
 	require.Zero(t, testing.AllocsPerRun(100, func() { m.add(packetsReceived, 1); m.add(packetBytesReceived, 100) }))
 }
 
 // Collectors describe the metrics once, and keys may come later.
-func TestFirstKeyBringsNoNewMetric(t *testing.T) {
+func TestMetricsNamesAreUnchangedByFirstKey(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		m := newMesh(t).node("n1", func(cfg *Config) { cfg.Keyring = new(Keyring) })
+		m := newTestCluster(t).addNode("n1", func(cfg *Config) { cfg.Keyring = new(Keyring) })
 		names := func() (all []string) {
 			for _, v := range m.Metrics() {
 				all = append(all, v.Name)
@@ -1167,12 +1167,12 @@ func TestFirstKeyBringsNoNewMetric(t *testing.T) {
 
 // Alerts of programs that come from v0.7.0 watch what its periodic push/pull measured. So the periodic exchange
 // measures that too if only differences are exchanged.
-func TestPeriodicExchangesAreMeasuredAsBefore(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		s, c := recordMetrics(t), newMesh(t)
+func TestMetricsOfPushPullCoverDeltaSync(t *testing.T) {
+	runBubble(t, func(t *testing.T) {
+		s, c := recordMetrics(t), newTestCluster(t)
 		cfg := c.config("a")
-		s.measured(cfg)
-		a, b := c.start(cfg), c.node("b")
+		s.addLabel(cfg)
+		a, b := c.start(cfg), c.addNode("b")
 		_, err := b.Join([]string{a.LocalNode().Address()})
 		require.NoError(t, err)
 		time.Sleep(time.Minute)

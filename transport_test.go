@@ -44,9 +44,9 @@ func (p *plainTransport) DialTimeout(addr string, timeout time.Duration) (net.Co
 	return nil, net.ErrClosed
 }
 
-func TestPlainTransportGetsAddressesOnly(t *testing.T) {
+func TestTransportWithoutNamesGetsAddressOnly(t *testing.T) {
 	plain := new(plainTransport)
-	adapted := asNodeTransport(plain, servicesAlone(new(Config)))
+	adapted := asNodeTransport(plain, newStandaloneDeps(new(Config)))
 
 	at, err := adapted.WriteToAddress([]byte("hello"), Address{Addr: "10.0.0.1:7946", Name: "one"})
 	require.NoError(t, err)
@@ -60,7 +60,7 @@ func TestPlainTransportGetsAddressesOnly(t *testing.T) {
 
 // A transport that embeds a NetTransport has its unexported methods too. It is not taken
 // for one, or what it adds would be passed by.
-func TestTransportThatEmbedsANetTransportIsNotBypassed(t *testing.T) {
+func TestTransportEmbeddingNetTransportIsNotBypassed(t *testing.T) {
 	type wrapper struct{ *NetTransport }
 	embeds := wrapper{new(NetTransport)}
 	require.NotEqual(t, nodeTransport(embeds), asNodeTransport(embeds, nodeDeps{}))
@@ -68,13 +68,13 @@ func TestTransportThatEmbedsANetTransportIsNotBypassed(t *testing.T) {
 }
 
 // Packets that wait together are handled together, a limited number at a time. None is lost or overtakes another.
-func TestPacketsThatWaitTogetherArriveInOrder(t *testing.T) {
+func TestTransportBatchesPreservePacketOrder(t *testing.T) {
 	const size = 2*maxBatch + 1
 	waiting := make(chan *Packet, size)
 	for i := range size {
 		waiting <- &Packet{Buf: []byte{byte(i)}}
 	}
-	s := servicesAlone(new(Config))
+	s := newStandaloneDeps(new(Config))
 	defer s.tasks.close()
 	got := make(chan byte, size)
 	node := &transportHandler{handlePackets: func(batch []datagram) {
@@ -82,7 +82,7 @@ func TestPacketsThatWaitTogetherArriveInOrder(t *testing.T) {
 			got <- d.buf[0]
 		}
 	}}
-	require.NoError(t, asNodeTransport(&closedChannels{packets: waiting}, s).attach(node))
+	require.NoError(t, asNodeTransport(&channelClosingTransport{packets: waiting}, s).attach(node))
 	for i := range size {
 		require.Equal(t, byte(i), <-got)
 	}
@@ -90,7 +90,7 @@ func TestPacketsThatWaitTogetherArriveInOrder(t *testing.T) {
 
 // lockedTransport guards its channel with a lock, and holds that while it delivers.
 type lockedTransport struct {
-	closedChannels
+	channelClosingTransport
 	mu sync.Mutex
 }
 
@@ -107,8 +107,8 @@ func (l *lockedTransport) deliver(p *Packet) {
 }
 
 // A transport is asked for its channel when its node begins to read, and not for each packet.
-func TestTransportMayHoldALockWhileItDelivers(t *testing.T) {
-	s := servicesAlone(new(Config))
+func TestTransportMayHoldLockWhileDelivering(t *testing.T) {
+	s := newStandaloneDeps(new(Config))
 	defer s.tasks.close()
 	const packets = 3 * maxBatch
 	got := make(chan byte, packets)
@@ -117,7 +117,7 @@ func TestTransportMayHoldALockWhileItDelivers(t *testing.T) {
 			got <- d.buf[0]
 		}
 	}}
-	transport := &lockedTransport{closedChannels: closedChannels{packets: make(chan *Packet, 1)}}
+	transport := &lockedTransport{channelClosingTransport: channelClosingTransport{packets: make(chan *Packet, 1)}}
 	transport.deliver(&Packet{Buf: []byte{0}})
 	require.NoError(t, asNodeTransport(transport, s).attach(node))
 	for len(got) == 0 { // now the channel is being read
@@ -140,39 +140,39 @@ func TestTransportMayHoldALockWhileItDelivers(t *testing.T) {
 }
 
 // In a flood the program has time to handle the messages between two packets, also if these are handled together.
-func TestPacketsThatWaitTogetherOverflowNoShortQueue(t *testing.T) {
+func TestTransportBatchesDoNotOverflowHandoffQueue(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
-	bubble(t, func(t *testing.T) {
-		var heard atomic.Int32
-		m := newMesh(t).node("node", func(cfg *Config) {
+	runBubble(t, func(t *testing.T) {
+		var numReceived atomic.Int32
+		m := newTestCluster(t).addNode("node", func(cfg *Config) {
 			cfg.HandoffQueueDepth = maxBatch / 2
-			cfg.Delegate = &hooks{msg: func([]byte) { heard.Add(1) }}
+			cfg.Delegate = &hookDelegate{msg: func([]byte) { numReceived.Add(1) }}
 		})
 		packets := m.transport.(*transportAdapter).Transport.(*MockTransport).packets
 		for range 4 * maxBatch {
 			packets <- &Packet{Buf: []byte{byte(userMsg), 1}}
 		}
 		synctest.Wait()
-		require.EqualValues(t, 4*maxBatch, heard.Load())
+		require.EqualValues(t, 4*maxBatch, numReceived.Load())
 	})
 }
 
 // dialingTransport dials to send a packet, as transports on streams do: it waits for a machine that is lost.
 type dialingTransport struct {
 	*MockTransport
-	lost   *atomic.Pointer[string]
-	dial   time.Duration // how long a dial takes; 0 = until the end of the test
-	err    error         // of a dial
-	closed chan struct{}
+	downNode *atomic.Pointer[string]
+	dialTime time.Duration // how long a dial takes; 0 = until the end of the test
+	err      error         // of a dial
+	closed   chan struct{}
 }
 
 func (d *dialingTransport) WriteToAddress(b []byte, to Address) (time.Time, error) {
-	if lost := d.lost.Load(); lost == nil || *lost != to.Name && *lost != "" {
+	if downNode := d.downNode.Load(); downNode == nil || *downNode != to.Name && *downNode != "" {
 		return d.MockTransport.WriteToAddress(b, to)
 	}
 	var timeout <-chan time.Time
-	if d.dial > 0 {
-		timeout = time.After(d.dial)
+	if d.dialTime > 0 {
+		timeout = time.After(d.dialTime)
 	}
 	select {
 	case <-timeout:
@@ -182,9 +182,9 @@ func (d *dialingTransport) WriteToAddress(b []byte, to Address) (time.Time, erro
 	}
 }
 
-// eachDial runs f for transports of that kind: the change gives a node one, and lost is who does not answer
+// forEachDialingTransport runs f for transports of that kind: the change gives a node one, and lost is who does not answer
 // it, "" for everybody.
-func eachDial(t *testing.T, f func(t *testing.T, lost *atomic.Pointer[string], change func(*Config))) {
+func forEachDialingTransport(t *testing.T, f func(t *testing.T, downNode *atomic.Pointer[string], change func(*Config))) {
 	dialed := &net.OpError{Op: "dial", Net: "tcp", Err: os.ErrDeadlineExceeded}
 	failures := []error{dialed, fmt.Errorf("failed to dial: %w", dialed), errors.New("no connection")}
 	for i, dial := range []time.Duration{0, time.Millisecond, 2 * time.Second, 10 * time.Second, 20 * time.Second} {
@@ -192,11 +192,11 @@ func eachDial(t *testing.T, f func(t *testing.T, lost *atomic.Pointer[string], c
 			err := failures[(i+j)%len(failures)]
 			t.Run(fmt.Sprintf("%v, only packets %v, %v", dial, packetsOnly, err), func(t *testing.T) {
 				inBubble(t, func(t *testing.T) {
-					lost, closed := new(atomic.Pointer[string]), make(chan struct{})
+					downNode, closed := new(atomic.Pointer[string]), make(chan struct{})
 					defer close(closed)
-					f(t, lost, func(cfg *Config) {
+					f(t, downNode, func(cfg *Config) {
 						cfg.DisableTcpPings = packetsOnly
-						cfg.Transport = &dialingTransport{cfg.Transport.(*MockTransport), lost, dial, err, closed}
+						cfg.Transport = &dialingTransport{cfg.Transport.(*MockTransport), downNode, dial, err, closed}
 					})
 				})
 			})
@@ -205,147 +205,147 @@ func eachDial(t *testing.T, f func(t *testing.T, lost *atomic.Pointer[string], c
 }
 
 // A machine that is lost is found on a transport whose sending dials, and nobody else is taken for dead.
-func TestLostMachineIsFoundOnATransportThatDials(t *testing.T) {
+func TestProbeDetectsFailureOnDialingTransport(t *testing.T) {
 	for _, n := range []int{3, 5, 10} {
-		eachDial(t, func(t *testing.T, lost *atomic.Pointer[string], dials func(*Config)) {
-			c := newMesh(t)
-			nodes, traces := c.watched(n, dials)
+		forEachDialingTransport(t, func(t *testing.T, downNode *atomic.Pointer[string], useDialing func(*Config)) {
+			c := newTestCluster(t)
+			nodes, traces := c.growTraced(n, useDialing)
 			time.Sleep(10 * time.Second)
 			last := nodes[n-1].LocalNode().Name
-			lost.Store(&last)
+			downNode.Store(&last)
 			c.network.Partition([]string{last})
 			others := nodes[:n-1]
-			within(t, 8*time.Second, fmt.Sprintf("all %d know", n-1), func() bool {
+			waitUntil(t, 8*time.Second, fmt.Sprintf("all %d know", n-1), func() bool {
 				return !slices.ContainsFunc(others, func(m *Memberlist) bool { return m.NumMembers() != n-1 })
 			})
 			time.Sleep(time.Minute)
 			for _, m := range others {
-				require.Zero(t, traces[m.LocalNode().Name].states(StateDead, names(others)...))
+				require.Zero(t, traces[m.LocalNode().Name].countTransitions(StateDead, localNodeNames(others)...))
 			}
 		})
 	}
 }
 
-// oneAtATime sends nothing else while it dials.
-type oneAtATime struct {
+// serialDialingTransport sends nothing else while it dials.
+type serialDialingTransport struct {
 	*dialingTransport
-	turn chan struct{}
+	sendSlot chan struct{}
 }
 
-func (o oneAtATime) WriteToAddress(b []byte, to Address) (time.Time, error) {
-	o.turn <- struct{}{}
-	defer func() { <-o.turn }()
+func (o serialDialingTransport) WriteToAddress(b []byte, to Address) (time.Time, error) {
+	o.sendSlot <- struct{}{}
+	defer func() { <-o.sendSlot }()
 	return o.dialingTransport.WriteToAddress(b, to)
 }
 
-// withLostMachine returns the other nodes of a cluster in which the last machine has just been lost. Their dials take ten seconds.
-func withLostMachine(t *testing.T, c *mesh, n int) (others []*Memberlist, lost *atomic.Pointer[string]) {
-	lost, closed := new(atomic.Pointer[string]), make(chan struct{})
+// growWithDownNode returns the other nodes of a cluster in which the last machine has just been lost. Their dials take ten seconds.
+func growWithDownNode(t *testing.T, c *testCluster, n int) (others []*Memberlist, downNode *atomic.Pointer[string]) {
+	downNode, closed := new(atomic.Pointer[string]), make(chan struct{})
 	t.Cleanup(func() { close(closed); time.Sleep(time.Second) })
 	nodes := c.grow(n, func(cfg *Config) {
-		cfg.Transport = oneAtATime{&dialingTransport{cfg.Transport.(*MockTransport), lost, 10 * time.Second, errors.New("no connection"), closed}, make(chan struct{}, 1)}
+		cfg.Transport = serialDialingTransport{&dialingTransport{cfg.Transport.(*MockTransport), downNode, 10 * time.Second, errors.New("no connection"), closed}, make(chan struct{}, 1)}
 	})
 	time.Sleep(10 * time.Second)
 	last := nodes[n-1].LocalNode().Name
-	lost.Store(&last)
+	downNode.Store(&last)
 	c.network.Partition([]string{last})
-	return nodes[:n-1], lost
+	return nodes[:n-1], downNode
 }
 
 // The search for a lost machine leaves the transport to the members most of the time, and still finds it.
-func TestSearchDoesNotOccupyATransportThatDials(t *testing.T) {
+func TestReconnectDoesNotMonopolizeDialingTransport(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		nodes, lost := withLostMachine(t, c, 3)
+		c := newTestCluster(t)
+		nodes, downNode := growWithDownNode(t, c, 3)
 		require.NoError(t, c.nodes[2].Shutdown())
 		time.Sleep(3 * time.Minute)
 		var blocked time.Duration
 		for end := time.Now().Add(20 * time.Minute); time.Now().Before(end); time.Sleep(time.Second) {
-			blocked += duration(func() { require.NoError(t, nodes[0].SendBestEffort(nodes[1].LocalNode(), []byte("x"))) })
+			blocked += measureDuration(func() { require.NoError(t, nodes[0].SendBestEffort(nodes[1].LocalNode(), []byte("x"))) })
 		}
 		require.Less(t, blocked, 2*time.Minute)
 		require.Positive(t, blocked, "the search goes on")
-		lost.Store(nil)
+		downNode.Store(nil)
 	})
 }
 
 // The last node does not wait for the dials to those that it has lost.
-func TestLastSurvivorLeavesWithoutWaitingForDials(t *testing.T) {
+func TestLeaveByLastSurvivorDoesNotWaitForDials(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		nodes, _ := withLostMachine(t, newMesh(t), 2)
-		within(t, time.Minute, "it is alone", func() bool { return nodes[0].NumMembers() == 1 })
-		require.LessOrEqual(t, duration(func() { require.NoError(t, nodes[0].Leave(time.Minute)) }), drainTimeout)
+		nodes, _ := growWithDownNode(t, newTestCluster(t), 2)
+		waitUntil(t, time.Minute, "it is alone", func() bool { return nodes[0].NumMembers() == 1 })
+		require.LessOrEqual(t, measureDuration(func() { require.NoError(t, nodes[0].Leave(time.Minute)) }), drainTimeout)
 	})
 }
 
 // The time for the answer to Ping begins when the transport has sent it.
-func TestPingWaitsForATransportThatDialsFirst(t *testing.T) {
+func TestPingTimeoutStartsAfterSlowSend(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
-		a := c.node("a", func(cfg *Config) {
+		c := newTestCluster(t)
+		a := c.addNode("a", func(cfg *Config) {
 			cfg.Transport = &slowTransport{cfg.Transport.(*MockTransport), 900 * time.Millisecond}
 		})
-		b := c.node("b").LocalNode()
+		b := c.addNode("b").LocalNode()
 		_, err := a.Ping("b", &net.UDPAddr{IP: b.Addr, Port: int(b.Port)})
 		require.NoError(t, err)
 	})
 }
 
 // A node whose packets do not leave accuses nobody.
-func TestNodeThatCannotSendAccusesNobody(t *testing.T) {
-	eachDial(t, func(t *testing.T, lost *atomic.Pointer[string], dials func(*Config)) {
-		c := newMesh(t)
-		nodes, traces := c.watched(5, func(cfg *Config) {
+func TestAccusationSuppressedWhileSendsFail(t *testing.T) {
+	forEachDialingTransport(t, func(t *testing.T, downNode *atomic.Pointer[string], useDialing func(*Config)) {
+		c := newTestCluster(t)
+		nodes, traces := c.growTraced(5, func(cfg *Config) {
 			if cfg.Name == "n1" {
-				dials(cfg)
+				useDialing(cfg)
 			}
 		})
-		lost.Store(new(string))
+		downNode.Store(new(string))
 		time.Sleep(15 * time.Second)
-		require.Zero(t, traces["n1"].states(StateSuspect, names(nodes)...))
+		require.Zero(t, traces["n1"].countTransitions(StateSuspect, localNodeNames(nodes)...))
 	})
 }
 
 // The search for a lost machine goes on for a day. That it fails is no news.
-func TestSearchOnATransportThatDialsLogsNoErrors(t *testing.T) {
-	eachDial(t, func(t *testing.T, lost *atomic.Pointer[string], dials func(*Config)) {
-		c, lines, last := newMesh(t), new(logLines), "n3"
-		c.grow(3, dials, func(cfg *Config) {
+func TestReconnectOnDialingTransportLogsNoErrors(t *testing.T) {
+	forEachDialingTransport(t, func(t *testing.T, downNode *atomic.Pointer[string], useDialing func(*Config)) {
+		c, lines, last := newTestCluster(t), new(logBuffer), "n3"
+		c.grow(3, useDialing, func(cfg *Config) {
 			if cfg.Name != last {
 				cfg.LogOutput = lines
 			}
 		})
-		lost.Store(&last)
+		downNode.Store(&last)
 		c.network.Partition([]string{last})
 		time.Sleep(10 * time.Minute)
-		before := len(lines.with("[ERR]"))
+		before := len(lines.containing("[ERR]"))
 		time.Sleep(10 * time.Minute)
-		require.Empty(t, lines.with("[ERR]")[before:])
+		require.Empty(t, lines.containing("[ERR]")[before:])
 	})
 }
 
 // While its transport takes no packet, a node has asked nobody. So it takes nobody for dead, however short suspicions are.
-func TestNodeWhoseSendingStandsStillTakesNobodyForDead(t *testing.T) {
+func TestStallInTransportDeclaresNoMemberDead(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c, lost, closed := newMesh(t), new(atomic.Pointer[string]), make(chan struct{})
+		c, downNode, closed := newTestCluster(t), new(atomic.Pointer[string]), make(chan struct{})
 		defer close(closed)
-		nodes, traces := c.watched(5, func(cfg *Config) {
+		nodes, traces := c.growTraced(5, func(cfg *Config) {
 			cfg.SuspicionMult, cfg.DisableTcpPings = 2, true
 			if cfg.Name == "n1" {
-				cfg.Transport = &dialingTransport{MockTransport: cfg.Transport.(*MockTransport), lost: lost, closed: closed}
+				cfg.Transport = &dialingTransport{MockTransport: cfg.Transport.(*MockTransport), downNode: downNode, closed: closed}
 			}
 		})
-		lost.Store(new(string))
+		downNode.Store(new(string))
 		c.network.Partition([]string{"n1"})
 		time.Sleep(time.Minute)
-		require.Zero(t, traces["n1"].states(StateDead, names(nodes[1:])...))
+		require.Zero(t, traces["n1"].countTransitions(StateDead, localNodeNames(nodes[1:])...))
 	})
 }
 
 // The time that a transport takes to send a ping is no reason to send another one.
-func TestSlowTransportGetsOnePingAndOneAckForAProbe(t *testing.T) {
+func TestProbeDoesNotRetransmitOnSlowTransport(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		nodes := newMesh(t).grow(5, func(cfg *Config) {
+		nodes := newTestCluster(t).grow(5, func(cfg *Config) {
 			cfg.Transport = &slowTransport{cfg.Transport.(*MockTransport), 300 * time.Millisecond}
 		})
 		time.Sleep(time.Minute)
@@ -356,20 +356,20 @@ func TestSlowTransportGetsOnePingAndOneAckForAProbe(t *testing.T) {
 	})
 }
 
-type slowPayloads struct{ pingHooks }
+type slowAckPayloadDelegate struct{ hookPingDelegate }
 
-func (*slowPayloads) AckPayload() []byte {
+func (*slowAckPayloadDelegate) AckPayload() []byte {
 	time.Sleep(300 * time.Millisecond)
 	return []byte("late")
 }
 
 // More pings come than the program can answer.
-func TestNodeWithASlowAckPayloadKeepsUp(t *testing.T) {
+func TestDelegateSlowAckPayloadBuildsNoBacklog(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		nodes := newMesh(t).grow(3, func(cfg *Config) {
+		nodes := newTestCluster(t).grow(3, func(cfg *Config) {
 			cfg.ProbeInterval = 200 * time.Millisecond
 			if cfg.Name == "n1" {
-				cfg.Ping = new(slowPayloads)
+				cfg.Ping = new(slowAckPayloadDelegate)
 			}
 		})
 		time.Sleep(time.Minute)
@@ -381,49 +381,49 @@ func TestNodeWithASlowAckPayloadKeepsUp(t *testing.T) {
 }
 
 // So it is if answers carry broadcasts, and GetBroadcasts is slow. Some answers still have them.
-func TestNodeWithSlowBroadcastsKeepsUp(t *testing.T) {
+func TestDelegateSlowGetBroadcastsBuildsNoBacklog(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		const pings = 100
-		c := newMesh(t)
-		m := c.node("node", func(cfg *Config) {
+		c := newTestCluster(t)
+		m := c.addNode("node", func(cfg *Config) {
 			cfg.GossipInterval, cfg.ProbeInterval = 0, 0
-			cfg.Delegate = &hooks{broadcasts: func(int, int) [][]byte {
+			cfg.Delegate = &hookDelegate{broadcasts: func(int, int) [][]byte {
 				time.Sleep(300 * time.Millisecond)
 				return [][]byte{[]byte("late")}
 			}}
 		})
-		p := c.puppet("puppet", c.config("puppet"))
-		p.introduce(m)
-		self := p.self()
+		p := c.addFakePeer("puppet", c.config("puppet"))
+		p.announceTo(m)
+		self := p.selfEntry()
 		for i := range pings {
 			p.send(m, (&ping{SeqNo: uint32(i), SourceNode: self.Name, SourceAddr: self.Addr, SourcePort: self.Port}).appendTo(nil))
 			time.Sleep(100 * time.Millisecond)
 		}
 		time.Sleep(time.Second)
-		answers := len(p.heard(ackMsg))
+		numAcks := len(p.received(ackMsg))
 		time.Sleep(time.Minute)
-		require.Equal(t, pings, answers)
-		require.Greater(t, len(p.heard(userMsg)), pings/5)
+		require.Equal(t, pings, numAcks)
+		require.Greater(t, len(p.received(userMsg)), pings/5)
 	})
 }
 
 // On a slow transport all answers take longer than ProbeTimeout. They still prove that a node hears.
-func TestDeathIsNoticedOnASlowTransport(t *testing.T) {
+func TestProbeDetectsFailureOnSlowTransport(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		nodes := c.grow(8, func(cfg *Config) {
 			cfg.Transport, cfg.DisableTcpPings = &slowTransport{cfg.Transport.(*MockTransport), 300 * time.Millisecond}, true
 		})
 		time.Sleep(20 * time.Second)
 		c.network.Partition([]string{"n8"})
-		within(t, 15*time.Second, "all know", func() bool { return knowing(nodes[:7], "n8", StateDead) == 7 })
+		waitUntil(t, 15*time.Second, "all know", func() bool { return numSeeingState(nodes[:7], "n8", StateDead) == 7 })
 	})
 }
 
 // On a slow transport a ping that is lost is sent once more before its target is suspected.
-func TestLostPingOnASlowTransportAccusesNobody(t *testing.T) {
+func TestProbeRetriesLostPingOnSlowTransport(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		nodes := c.grow(4, func(cfg *Config) {
 			cfg.Transport = &slowTransport{cfg.Transport.(*MockTransport), 200 * time.Millisecond}
 			cfg.DisableTcpPings, cfg.IndirectChecks = true, 0
@@ -441,14 +441,14 @@ func TestLostPingOnASlowTransportAccusesNobody(t *testing.T) {
 }
 
 // A member whose answers take longer than ProbeTimeout keeps its name, although a second node with that name answers sooner.
-func TestSlowMemberKeepsItsName(t *testing.T) {
-	t.Run("all send slowly", func(t *testing.T) { slowMemberKeepsItsName(t, 300*time.Millisecond, 300*time.Millisecond) })
-	t.Run("only the member does", func(t *testing.T) { slowMemberKeepsItsName(t, 0, 700*time.Millisecond) })
+func TestNameConflictSlowMemberKeepsName(t *testing.T) {
+	t.Run("all send slowly", func(t *testing.T) { checkSlowMemberKeepsName(t, 300*time.Millisecond, 300*time.Millisecond) })
+	t.Run("only the member does", func(t *testing.T) { checkSlowMemberKeepsName(t, 0, 700*time.Millisecond) })
 }
 
-func slowMemberKeepsItsName(t *testing.T, others, member time.Duration) {
+func checkSlowMemberKeepsName(t *testing.T, others, member time.Duration) {
 	inBubble(t, func(t *testing.T) {
-		c := newMesh(t)
+		c := newTestCluster(t)
 		nodes := c.grow(4, func(cfg *Config) {
 			slow := &slowTransport{cfg.Transport.(*MockTransport), others}
 			if cfg.Name == "n4" {
@@ -457,7 +457,7 @@ func slowMemberKeepsItsName(t *testing.T, others, member time.Duration) {
 			cfg.Transport = slow
 		})
 		time.Sleep(20 * time.Second)
-		twin := c.node("twin", func(cfg *Config) { cfg.Name = "n4" })
+		twin := c.addNode("twin", func(cfg *Config) { cfg.Name = "n4" })
 		_, _ = twin.Join([]string{nodes[0].LocalNode().Address()})
 		for range 100 {
 			time.Sleep(100 * time.Millisecond)
@@ -466,8 +466,8 @@ func slowMemberKeepsItsName(t *testing.T, others, member time.Duration) {
 	})
 }
 
-// mockPair is a new network with two endpoints, a and b.
-func mockPair() (network *MockNetwork, a, b *MockTransport) {
+// newMockPair is a new network with two endpoints, a and b.
+func newMockPair() (network *MockNetwork, a, b *MockTransport) {
 	network = new(MockNetwork)
 	return network, network.NewTransport("a"), network.NewTransport("b")
 }
@@ -485,8 +485,8 @@ func sendText(t *testing.T, from, to *MockTransport, text string) {
 	require.NoError(t, err)
 }
 
-// received returns what waits to be taken, without waiting.
-func received(transport *MockTransport) (texts []string) {
+// drainPacketTexts returns what waits to be taken, without waiting.
+func drainPacketTexts(transport *MockTransport) (texts []string) {
 	for {
 		select {
 		case p := <-transport.PacketCh():
@@ -498,7 +498,7 @@ func received(transport *MockTransport) (texts []string) {
 }
 
 // acceptAll closes what b accepts, or passes it on, until it is shut down.
-func accept(transport *MockTransport) <-chan net.Conn {
+func acceptMockStreams(transport *MockTransport) <-chan net.Conn {
 	accepted := make(chan net.Conn, 100)
 	go func() {
 		for {
@@ -513,7 +513,7 @@ func accept(transport *MockTransport) <-chan net.Conn {
 	return accepted
 }
 
-func TestMockAddresses(t *testing.T) {
+func TestMockNetworkAssignsAddresses(t *testing.T) {
 	var network MockNetwork
 	for i := 1; i <= 3; i++ {
 		transport := network.NewTransport("same name")
@@ -530,8 +530,8 @@ func TestMockAddresses(t *testing.T) {
 // A known address is meant, whatever the name; the name finds nodes at others. The
 // mock network of hashicorp/memberlist has it the other way round, so that a
 // node that was restarted answers for its old address.
-func TestMockRoutesByAddressThenName(t *testing.T) {
-	_, a, b := mockPair()
+func TestMockNetworkRoutesByAddressThenName(t *testing.T) {
+	_, a, b := newMockPair()
 	for _, to := range []Address{
 		{Addr: "127.0.0.1:2"},
 		{Addr: "127.0.0.1:2", Name: "b"},
@@ -557,17 +557,17 @@ func TestMockRoutesByAddressThenName(t *testing.T) {
 }
 
 // A node that comes back has a new endpoint and its old name.
-func TestMockNameGoesOverToTheNewEndpoint(t *testing.T) {
-	network, a, b := mockPair()
+func TestMockNetworkRoutesNameToNewEndpoint(t *testing.T) {
+	network, a, b := newMockPair()
 	shutdownAll(t, b)
 	again := network.NewTransport("b")
 	_, err := a.WriteToAddress([]byte("hello"), Address{Addr: b.addr.String(), Name: "b"})
 	require.NoError(t, err)
-	require.Equal(t, []string{"hello"}, received(again))
+	require.Equal(t, []string{"hello"}, drainPacketTexts(again))
 }
 
-func TestMockDeliversCopiesInOrder(t *testing.T) {
-	_, a, b := mockPair()
+func TestMockNetworkDeliversCopiesInOrder(t *testing.T) {
+	_, a, b := newMockPair()
 	buf := []byte("0")
 	var want []string
 	for i := range mockQueueSize {
@@ -576,24 +576,24 @@ func TestMockDeliversCopiesInOrder(t *testing.T) {
 		_, err := a.WriteTo(buf, b.addr.String())
 		require.NoError(t, err)
 	}
-	require.Equal(t, want, received(b))
+	require.Equal(t, want, drainPacketTexts(b))
 }
 
 // Two nodes that send to each other while both queues are full get on again.
-func TestMockFullQueueHoldsUpTheSenderForAWhile(t *testing.T) {
+func TestMockNetworkFullQueueBlocksSenderBriefly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		network, a, b := mockPair()
+		network, a, b := newMockPair()
 		fill := func() {
 			for range mockQueueSize {
 				sendText(t, a, b, "fill")
 			}
 		}
 		fill()
-		require.Equal(t, mockSendTimeout, duration(func() { sendText(t, a, b, "too much") }))
+		require.Equal(t, mockSendTimeout, measureDuration(func() { sendText(t, a, b, "too much") }))
 		require.EqualValues(t, 1, network.Dropped())
-		require.Zero(t, duration(func() { sendText(t, a, b, "too much") }), "nobody takes anything, as is known now")
+		require.Zero(t, measureDuration(func() { sendText(t, a, b, "too much") }), "nobody takes anything, as is known now")
 		require.EqualValues(t, 2, network.Dropped())
-		requireLen(t, received(b), mockQueueSize)
+		requireLen(t, drainPacketTexts(b), mockQueueSize)
 
 		// Once there is room again, the sender waits again.
 		fill()
@@ -601,18 +601,18 @@ func TestMockFullQueueHoldsUpTheSenderForAWhile(t *testing.T) {
 			time.Sleep(mockSendTimeout / 2)
 			<-b.PacketCh()
 		}()
-		require.Equal(t, mockSendTimeout/2, duration(func() { sendText(t, a, b, "last") }))
-		texts := received(b)
+		require.Equal(t, mockSendTimeout/2, measureDuration(func() { sendText(t, a, b, "last") }))
+		texts := drainPacketTexts(b)
 		require.Equal(t, "last", texts[len(texts)-1])
 		require.EqualValues(t, 2, network.Dropped())
 	})
 }
 
-func TestMockShutdownOfEitherEndReleasesTheSender(t *testing.T) {
+func TestMockNetworkShutdownUnblocksSender(t *testing.T) {
 	for _, name := range []string{"sender", "receiver"} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				network, a, b := mockPair()
+				network, a, b := newMockPair()
 				for range mockQueueSize {
 					sendText(t, a, b, "fill")
 				}
@@ -621,7 +621,7 @@ func TestMockShutdownOfEitherEndReleasesTheSender(t *testing.T) {
 					time.Sleep(mockSendTimeout / 2)
 					shutdownAll(t, ends[name])
 				}()
-				require.Equal(t, mockSendTimeout/2, duration(func() { sendText(t, a, b, "too much") }))
+				require.Equal(t, mockSendTimeout/2, measureDuration(func() { sendText(t, a, b, "too much") }))
 				synctest.Wait()
 				require.NotZero(t, network.Dropped())
 			})
@@ -629,9 +629,9 @@ func TestMockShutdownOfEitherEndReleasesTheSender(t *testing.T) {
 	}
 }
 
-func TestMockShutdownStopsDeliveries(t *testing.T) {
+func TestMockNetworkShutdownStopsDeliveries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		network, a, b := mockPair()
+		network, a, b := newMockPair()
 		sendText(t, a, b, "untaken")
 		network.SetLatency(time.Second, 0)
 		sendText(t, a, b, "on its way")
@@ -640,7 +640,7 @@ func TestMockShutdownStopsDeliveries(t *testing.T) {
 		network.SetLatency(0, 0)
 		sendText(t, a, b, "late")
 		time.Sleep(time.Minute)
-		require.Empty(t, received(b))
+		require.Empty(t, drainPacketTexts(b))
 		require.EqualValues(t, 4, network.Dropped())
 
 		_, err := b.WriteTo([]byte("from the grave"), a.addr.String())
@@ -654,9 +654,9 @@ func TestMockShutdownStopsDeliveries(t *testing.T) {
 }
 
 // Shutdown joins a delivery that is running.
-func TestMockShutdownDuringADelayedDelivery(t *testing.T) {
+func TestMockNetworkShutdownDuringDelayedDelivery(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		network, a, b := mockPair()
+		network, a, b := newMockPair()
 		network.SetLatency(time.Second, 0)
 		for range mockQueueSize + 2 {
 			sendText(t, a, b, "delayed")
@@ -664,14 +664,14 @@ func TestMockShutdownDuringADelayedDelivery(t *testing.T) {
 		time.Sleep(time.Second)
 		synctest.Wait() // the queue is full, and the delivery waits for room
 		shutdownAll(t, b)
-		require.Empty(t, received(b))
+		require.Empty(t, drainPacketTexts(b))
 		require.EqualValues(t, mockQueueSize+2, network.Dropped())
 	})
 }
 
-func TestMockLatency(t *testing.T) {
+func TestMockNetworkLatencyDelaysPackets(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		network, a, b := mockPair()
+		network, a, b := newMockPair()
 		start := time.Now()
 		network.SetLatency(30*time.Millisecond, 0)
 		sendText(t, a, b, "slow")
@@ -680,7 +680,7 @@ func TestMockLatency(t *testing.T) {
 		sendText(t, a, b, "fast 2")
 		network.SetLatency(0, 0)
 		sendText(t, a, b, "at once")
-		require.Equal(t, []string{"at once"}, received(b))
+		require.Equal(t, []string{"at once"}, drainPacketTexts(b))
 		for _, want := range []struct {
 			text string
 			at   time.Duration
@@ -700,9 +700,9 @@ func TestMockLatency(t *testing.T) {
 	})
 }
 
-func TestMockJitter(t *testing.T) {
+func TestMockNetworkJitterReordersPackets(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		network, a, b := mockPair()
+		network, a, b := newMockPair()
 		const latency, jitter = 10 * time.Millisecond, 20 * time.Millisecond
 		network.SetLatency(latency, jitter)
 		start := time.Now()
@@ -725,9 +725,9 @@ func TestMockJitter(t *testing.T) {
 	})
 }
 
-func TestMockInFlightIsBounded(t *testing.T) {
+func TestMockNetworkBoundsPacketsInFlight(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		network, a, b := mockPair()
+		network, a, b := newMockPair()
 		network.SetLatency(time.Hour, 0)
 		for range mockMaxInFlight + 10 {
 			sendText(t, a, b, "x")
@@ -738,22 +738,22 @@ func TestMockInFlightIsBounded(t *testing.T) {
 	})
 }
 
-// lossPattern tells which of n packets from one to another arrive.
-func lossPattern(t *testing.T, from, to *MockTransport, n int) []string {
+// sendNumberedPackets tells which of n packets from one to another arrive.
+func sendNumberedPackets(t *testing.T, from, to *MockTransport, n int) []string {
 	t.Helper()
 	for i := range n {
 		sendText(t, from, to, fmt.Sprint(i))
 	}
-	return received(to)
+	return drainPacketTexts(to)
 }
 
-func TestMockLossIsReproducible(t *testing.T) {
+func TestMockNetworkLossIsReproducible(t *testing.T) {
 	const n = 200
 	pattern := func(seed uint64) []string {
-		network, a, b := mockPair()
+		network, a, b := newMockPair()
 		network.Seed(seed)
 		network.SetLoss(0.25)
-		arrived := lossPattern(t, a, b, n)
+		arrived := sendNumberedPackets(t, a, b, n)
 		require.EqualValues(t, n-len(arrived), network.Dropped())
 		return arrived
 	}
@@ -768,25 +768,25 @@ func TestMockLossIsReproducible(t *testing.T) {
 	network.Seed(1)
 	network.SetLoss(0.25)
 	a, b := network.NewTransport("a"), network.NewTransport("b")
-	lossPattern(t, b, a, 17)
-	require.Equal(t, first, lossPattern(t, a, b, n))
+	sendNumberedPackets(t, b, a, 17)
+	require.Equal(t, first, sendNumberedPackets(t, a, b, n))
 }
 
-func TestMockLossOfAllAndNothing(t *testing.T) {
-	network, a, b := mockPair()
+func TestMockNetworkTotalAndZeroLoss(t *testing.T) {
+	network, a, b := newMockPair()
 	network.SetLoss(1)
-	require.Empty(t, lossPattern(t, a, b, 10))
+	require.Empty(t, sendNumberedPackets(t, a, b, 10))
 	network.SetLoss(0)
-	requireLen(t, lossPattern(t, a, b, 10), 10)
+	requireLen(t, sendNumberedPackets(t, a, b, 10), 10)
 }
 
-// reaches reports who gets packets of whom, as "ab" if b gets those of a.
-func reaches(t *testing.T, transports ...*MockTransport) (pairs []string) {
+// reachablePairs reports who gets packets of whom, as "ab" if b gets those of a.
+func reachablePairs(t *testing.T, transports ...*MockTransport) (pairs []string) {
 	t.Helper()
 	for _, from := range transports {
 		for _, to := range transports {
 			sendText(t, from, to, "ping")
-			if len(received(to)) > 0 {
+			if len(drainPacketTexts(to)) > 0 {
 				pairs = append(pairs, from.addr.name+to.addr.name)
 			}
 		}
@@ -794,8 +794,8 @@ func reaches(t *testing.T, transports ...*MockTransport) (pairs []string) {
 	return pairs
 }
 
-func TestMockCutsAndPartitions(t *testing.T) {
-	network, a, b := mockPair()
+func TestMockNetworkCutsAndPartitions(t *testing.T) {
+	network, a, b := newMockPair()
 	c := network.NewTransport("c")
 	all := []string{"aa", "ab", "ac", "ba", "bb", "bc", "ca", "cb", "cc"}
 	without := func(pairs ...string) []string {
@@ -803,7 +803,7 @@ func TestMockCutsAndPartitions(t *testing.T) {
 	}
 	check := func(want []string) {
 		t.Helper()
-		require.Equal(t, want, reaches(t, a, b, c))
+		require.Equal(t, want, reachablePairs(t, a, b, c))
 	}
 	check(all)
 	network.Cut("a", "b")
@@ -826,57 +826,57 @@ func TestMockCutsAndPartitions(t *testing.T) {
 	// Those that come later are on the side of those that were not named.
 	network.Partition([]string{"a"})
 	d := network.NewTransport("d")
-	require.Equal(t, []string{"aa", "bb", "bd", "db", "dd"}, reaches(t, a, b, d))
+	require.Equal(t, []string{"aa", "bb", "bd", "db", "dd"}, reachablePairs(t, a, b, d))
 }
 
-func TestMockStreams(t *testing.T) {
+func TestMockNetworkStreamsCarryData(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		network, a, b := mockPair()
-		accepted := accept(b)
-		near, err := a.DialTimeout(b.addr.String(), time.Second)
+		network, a, b := newMockPair()
+		accepted := acceptMockStreams(b)
+		client, err := a.DialTimeout(b.addr.String(), time.Second)
 		require.NoError(t, err)
-		far := <-accepted
-		require.Equal(t, &b.addr, near.RemoteAddr())
-		require.Equal(t, &a.addr, near.LocalAddr())
-		require.Equal(t, &a.addr, far.RemoteAddr())
-		require.Equal(t, &b.addr, far.LocalAddr())
+		server := <-accepted
+		require.Equal(t, &b.addr, client.RemoteAddr())
+		require.Equal(t, &a.addr, client.LocalAddr())
+		require.Equal(t, &a.addr, server.RemoteAddr())
+		require.Equal(t, &b.addr, server.LocalAddr())
 		requireLen(t, network.streams, 2)
 
-		go func() { _, _ = near.Write([]byte("hello")); near.Close() }()
-		text, err := io.ReadAll(far)
+		go func() { _, _ = client.Write([]byte("hello")); client.Close() }()
+		text, err := io.ReadAll(server)
 		require.NoError(t, err)
 		require.Equal(t, "hello", string(text))
-		require.NoError(t, far.Close())
+		require.NoError(t, server.Close())
 		require.Empty(t, network.streams, "a network keeps no closed streams")
 		shutdownAll(t, a, b)
 	})
 }
 
-func TestMockStreamLatency(t *testing.T) {
+func TestMockNetworkLatencyDelaysStreams(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		network, a, b := mockPair()
+		network, a, b := newMockPair()
 		network.SetLatency(10*time.Millisecond, 0)
-		accepted := accept(b)
-		var near net.Conn
+		accepted := acceptMockStreams(b)
+		var client net.Conn
 		var err error
-		require.Equal(t, 20*time.Millisecond, duration(func() {
-			near, err = a.DialTimeout(b.addr.String(), time.Second)
+		require.Equal(t, 20*time.Millisecond, measureDuration(func() {
+			client, err = a.DialTimeout(b.addr.String(), time.Second)
 		}), "there and back")
 		require.NoError(t, err)
-		far := <-accepted
-		go func() { _, _ = near.Write([]byte("hello")) }()
-		require.Equal(t, 10*time.Millisecond, duration(func() {
-			_, err = io.ReadFull(far, make([]byte, 5))
+		server := <-accepted
+		go func() { _, _ = client.Write([]byte("hello")) }()
+		require.Equal(t, 10*time.Millisecond, measureDuration(func() {
+			_, err = io.ReadFull(server, make([]byte, 5))
 			require.NoError(t, err)
 		}))
 
-		require.Equal(t, 15*time.Millisecond, duration(func() {
+		require.Equal(t, 15*time.Millisecond, measureDuration(func() {
 			_, err = a.DialTimeout(b.addr.String(), 15*time.Millisecond)
 		}))
 		require.ErrorIs(t, err, os.ErrDeadlineExceeded, "nothing answers within the time")
 
 		go func() { time.Sleep(5 * time.Millisecond); network.Cut("b", "a") }()
-		require.Equal(t, 5*time.Millisecond, duration(func() { _, err = near.Write([]byte("into the void")) }))
+		require.Equal(t, 5*time.Millisecond, measureDuration(func() { _, err = client.Write([]byte("into the void")) }))
 		require.ErrorIs(t, err, syscall.ECONNRESET, "on its way")
 		shutdownAll(t, a, b)
 	})
@@ -884,7 +884,7 @@ func TestMockStreamLatency(t *testing.T) {
 
 // A long way does not hold a writer beyond its deadline, whenever that is set, nor
 // beyond the end of its own side.
-func TestMockWriteOnALongWayEndsInTime(t *testing.T) {
+func TestMockNetworkDelayedWriteIsInterruptible(t *testing.T) {
 	for name, run := range map[string]struct {
 		end  func(net.Conn)
 		want error
@@ -897,14 +897,14 @@ func TestMockWriteOnALongWayEndsInTime(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				network, a, b := mockPair()
-				accepted := accept(b)
-				near, err := a.DialTimeout(b.addr.String(), time.Second)
+				network, a, b := newMockPair()
+				accepted := acceptMockStreams(b)
+				client, err := a.DialTimeout(b.addr.String(), time.Second)
 				require.NoError(t, err)
 				defer (<-accepted).Close()
 				network.SetLatency(time.Hour, 0)
-				run.end(near)
-				require.Equal(t, 5*time.Millisecond, duration(func() { _, err = near.Write([]byte("hello")) }))
+				run.end(client)
+				require.Equal(t, 5*time.Millisecond, measureDuration(func() { _, err = client.Write([]byte("hello")) }))
 				require.ErrorIs(t, err, run.want)
 				shutdownAll(t, a, b)
 			})
@@ -912,14 +912,14 @@ func TestMockWriteOnALongWayEndsInTime(t *testing.T) {
 	}
 }
 
-func TestMockDialAcrossACutTimesOut(t *testing.T) {
+func TestMockNetworkDialAcrossCutTimesOut(t *testing.T) {
 	for _, cut := range [][2]string{{"a", "b"}, {"b", "a"}} {
 		synctest.Test(t, func(t *testing.T) {
-			network, a, b := mockPair()
+			network, a, b := newMockPair()
 			network.Cut(cut[0], cut[1])
 			var err error
 			dial := func(timeout time.Duration) time.Duration {
-				return duration(func() { _, err = a.DialTimeout(b.addr.String(), timeout) })
+				return measureDuration(func() { _, err = a.DialTimeout(b.addr.String(), timeout) })
 			}
 			require.Equal(t, 3*time.Second, dial(3*time.Second))
 			var timeout net.Error
@@ -937,12 +937,12 @@ func TestMockDialAcrossACutTimesOut(t *testing.T) {
 	}
 }
 
-func TestMockDialWaitsForTheOtherSide(t *testing.T) {
+func TestMockNetworkDialWaitsForAccept(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		network, a, b := mockPair()
+		network, a, b := newMockPair()
 		var err error
 		dial := func(timeout time.Duration) time.Duration {
-			return duration(func() { _, err = a.DialTimeout(b.addr.String(), timeout) })
+			return measureDuration(func() { _, err = a.DialTimeout(b.addr.String(), timeout) })
 		}
 		require.Equal(t, time.Second, dial(time.Second))
 		require.ErrorIs(t, err, os.ErrDeadlineExceeded, "nobody takes the stream")
@@ -954,13 +954,13 @@ func TestMockDialWaitsForTheOtherSide(t *testing.T) {
 
 		c := network.NewTransport("c")
 		go func() { time.Sleep(time.Second); shutdownAll(t, a) }()
-		require.Equal(t, time.Second, duration(func() { _, err = a.DialTimeout(c.addr.String(), time.Minute) }))
+		require.Equal(t, time.Second, measureDuration(func() { _, err = a.DialTimeout(c.addr.String(), time.Minute) }))
 		require.ErrorIs(t, err, net.ErrClosed)
 		shutdownAll(t, c)
 	})
 }
 
-func TestMockCutBreaksStreams(t *testing.T) {
+func TestMockNetworkCutBreaksStreams(t *testing.T) {
 	for name, cut := range map[string]func(*MockNetwork){
 		"there":     func(n *MockNetwork) { n.Cut("a", "b") },
 		"back":      func(n *MockNetwork) { n.Cut("b", "a") },
@@ -968,28 +968,28 @@ func TestMockCutBreaksStreams(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				network, a, b := mockPair()
+				network, a, b := newMockPair()
 				c := network.NewTransport("c")
-				acceptedB, acceptedC := accept(b), accept(c)
-				near, err := a.DialTimeout(b.addr.String(), time.Second)
+				acceptedB, acceptedC := acceptMockStreams(b), acceptMockStreams(c)
+				client, err := a.DialTimeout(b.addr.String(), time.Second)
 				require.NoError(t, err)
-				far := <-acceptedB
+				server := <-acceptedB
 				other, err := a.DialTimeout(c.addr.String(), time.Second)
 				require.NoError(t, err)
-				farOther := <-acceptedC
+				otherServer := <-acceptedC
 
 				go func() { time.Sleep(time.Second); cut(network) }()
-				_, err = far.Read(make([]byte, 1))
+				_, err = server.Read(make([]byte, 1))
 				require.ErrorIs(t, err, syscall.ECONNRESET)
 				require.EqualError(t, err, "read mock 127.0.0.1:2->127.0.0.1:1: "+syscall.ECONNRESET.Error())
-				_, err = near.Write([]byte("x"))
+				_, err = client.Write([]byte("x"))
 				require.ErrorIs(t, err, syscall.ECONNRESET)
 
 				network.Heal()
-				_, err = near.Read(make([]byte, 1))
+				_, err = client.Read(make([]byte, 1))
 				require.ErrorIs(t, err, syscall.ECONNRESET, "what is broken stays broken")
 				go func() { _, _ = other.Write([]byte("x")) }()
-				_, err = farOther.Read(make([]byte, 1))
+				_, err = otherServer.Read(make([]byte, 1))
 				require.NoError(t, err, "others are not touched")
 				shutdownAll(t, a, b, c)
 			})
@@ -998,7 +998,7 @@ func TestMockCutBreaksStreams(t *testing.T) {
 }
 
 // The race detector watches.
-func TestMockIsSafeForConcurrentUse(t *testing.T) {
+func TestMockNetworkIsSafeForConcurrentUse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var network MockNetwork
 		var nodes []*MockTransport
@@ -1007,7 +1007,7 @@ func TestMockIsSafeForConcurrentUse(t *testing.T) {
 		}
 		var group sync.WaitGroup
 		for i, node := range nodes {
-			accepted := accept(node)
+			accepted := acceptMockStreams(node)
 			group.Go(func() {
 				for {
 					select {

@@ -43,7 +43,7 @@ func (ca *testCA) writePEM(dir string, cert tls.Certificate) (certFile, keyFile,
 
 // Files are read again when they have changed, and what they said holds while they are
 // damaged.
-func TestTLSFilesAreReadAgain(t *testing.T) {
+func TestTLSFilesReloadOnChange(t *testing.T) {
 	ca, dir := newTestCA(t), t.TempDir()
 	_, err := TLSFiles(dir+"/node.pem", dir+"/node.key", dir+"/ca.pem")
 	require.ErrorIs(t, err, os.ErrNotExist)
@@ -75,7 +75,7 @@ func TestTLSFilesAreReadAgain(t *testing.T) {
 	require.Same(t, files.current.Load(), config)
 }
 
-func TestVerifyNodeNameComparesNames(t *testing.T) {
+func TestTLSVerifyNodeNameMatchesCertificate(t *testing.T) {
 	ca := newTestCA(t)
 	cert, err := x509.ParseCertificate(ca.issue(ca.template("node-1", "10.0.0.1")).Certificate[0])
 	require.NoError(t, err)
@@ -90,17 +90,17 @@ func TestVerifyNodeNameComparesNames(t *testing.T) {
 }
 
 // A certificate ends soon when little of its life is left, however long it lives.
-func TestCertificatesAreReplacedByTheirLife(t *testing.T) {
+func TestTLSRenewalDeadlineScalesWithLifetime(t *testing.T) {
 	end, day := time.Unix(1<<31, 0), 24*time.Hour
-	for life, before := range map[time.Duration]time.Duration{
+	for lifetime, before := range map[time.Duration]time.Duration{
 		time.Hour: 12 * time.Minute, day: day / 5, 35 * day: 7 * day, 90 * day: 7 * day, 3650 * day: 7 * day,
 	} {
-		require.Equal(t, end.Add(-before), renewalDeadline(&x509.Certificate{NotBefore: end.Add(-life), NotAfter: end}), life)
+		require.Equal(t, end.Add(-before), renewalDeadline(&x509.Certificate{NotBefore: end.Add(-lifetime), NotAfter: end}), lifetime)
 	}
 }
 
 // For whom a certificate has to be, as the documentation of TLSTransportConfig.TLS says.
-func TestTLSCertificatesAreForSomebody(t *testing.T) {
+func TestTLSExpectedCertificateName(t *testing.T) {
 	ca := newTestCA(t)
 	anyName := func(string, tls.ConnectionState) error { return nil }
 	for _, test := range []struct {
@@ -157,24 +157,24 @@ func TestTLSVerifyPeerCertificateGetsChains(t *testing.T) {
 			}
 		}
 		a, b, revoked := n.open("a", record), n.open("b", record), n.open("revoked")
-		stream, err := a.DialAddressTimeout(b.named(), time.Second)
+		stream, err := a.DialAddressTimeout(b.namedAddr(), time.Second)
 		require.NoError(t, err)
 		stream.Close()
 		synctest.Wait()
 		require.ElementsMatch(t, []string{"a", "b"}, calls)
-		require.ErrorContains(t, refusedBy(t, a, revoked, "revoked"), "is revoked")
-		require.Error(t, refusedBy(t, revoked, a, "a"))
+		require.ErrorContains(t, tlsStreamError(t, a, revoked, "revoked"), "is revoked")
+		require.Error(t, tlsStreamError(t, revoked, a, "a"))
 
-		strangers := newTLSNet(t)
-		stranger := n.open("stranger", func(c *TLSTransportConfig) { c.TLS = strangers.config("stranger", loopbackName) })
-		require.Error(t, refusedBy(t, a, stranger, "stranger"))
-		require.Error(t, refusedBy(t, stranger, a, "a"))
+		foreignNet := newTLSNet(t)
+		foreign := n.open("stranger", func(c *TLSTransportConfig) { c.TLS = foreignNet.config("stranger", loopbackHost) })
+		require.Error(t, tlsStreamError(t, a, foreign, "stranger"))
+		require.Error(t, tlsStreamError(t, foreign, a, "a"))
 		requireLen(t, calls, 2, "not for certificates that are not valid")
 	})
 }
 
 // A resumed session has no new certificate to verify, so package tls calls only VerifyConnection.
-func TestTLSVerifyPeerCertificateIsNotCalledAgain(t *testing.T) {
+func TestTLSVerifyPeerCertificateSkippedOnResumption(t *testing.T) {
 	ca := newTestCA(t)
 	var certificates, connections atomic.Int32
 	a := ca.tlsTransport(func(c *TLSTransportConfig) {
@@ -201,11 +201,11 @@ func TestTLSVerifyPeerCertificateIsNotCalledAgain(t *testing.T) {
 
 // A server or client that does not agree on the protocol is no node, even if its certificate is
 // good: it gets nothing.
-func TestTLSOthersAreNoNodes(t *testing.T) {
-	const noNode = "not a node of this library"
+func TestTLSRejectsPeersWithoutALPNProtocol(t *testing.T) {
+	const notNodeText = "not a node of this library"
 	ca := newTestCA(t)
 	for _, protocols := range [][]string{nil, {"h2"}} {
-		server := ca.config(loopbackName)
+		server := ca.config(loopbackHost)
 		server.NextProtos = protocols
 		l, err := tls.Listen("tcp", "127.0.0.1:0", server)
 		require.NoError(t, err)
@@ -217,14 +217,14 @@ func TestTLSOthersAreNoNodes(t *testing.T) {
 			got <- b
 			conn.Close()
 		}()
-		lines := new(logLines)
+		lines := new(logBuffer)
 		node := ca.tlsTransport(func(c *TLSTransportConfig) { c.Logger = log.New(lines, "", 0) })
 		_, err = node.DialTimeout(l.Addr().String(), time.Minute)
-		require.ErrorContains(t, err, noNode)
+		require.ErrorContains(t, err, notNodeText)
 		require.Empty(t, <-got)
 
 		client := ca.config("client")
-		client.NextProtos, client.ServerName = protocols, loopbackName
+		client.NextProtos, client.ServerName = protocols, loopbackHost
 		conn, err := tls.Dial("tcp", node.addr(), client)
 		if err == nil {
 			_, _ = conn.Write(tlsHello{kind: helloStream}.appendTo(nil))
@@ -232,12 +232,12 @@ func TestTLSOthersAreNoNodes(t *testing.T) {
 			conn.Close()
 		}
 		require.Error(t, err)
-		require.Eventually(t, func() bool { return len(lines.with(noNode)) > 0 }, time.Minute, time.Millisecond)
+		require.Eventually(t, func() bool { return len(lines.containing(notNodeText)) > 0 }, time.Minute, time.Millisecond)
 	}
 }
 
 // A function of the program can read files on a disk that hangs. Connections are made with the former certificates.
-func TestTLSCertificatesOnADiskThatHangs(t *testing.T) {
+func TestTLSBlockedGetTLSKeepsPreviousCertificates(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
 		var hangs atomic.Bool
@@ -252,34 +252,34 @@ func TestTLSCertificatesOnADiskThatHangs(t *testing.T) {
 			}
 		})
 		hangs.Store(true)
-		require.LessOrEqual(t, duration(func() {
+		require.LessOrEqual(t, measureDuration(func() {
 			for range 10 {
-				conn, err := b.DialAddressTimeout(a.named(), waitLimit)
+				conn, err := b.DialAddressTimeout(a.namedAddr(), waitLimit)
 				require.NoError(t, err)
 				_ = conn.Close()
 			}
 		}), time.Second)
-		atB := collect(b)
-		tell(t, a, b.named(), "to whom hangs")
-		require.Equal(t, []string{"to whom hangs"}, atB.texts())
-		require.Less(t, duration(func() { require.NoError(t, b.Shutdown()) }), time.Second)
+		atB := collectTLSPackets(b)
+		sendTLSPackets(t, a, b.namedAddr(), "to whom hangs")
+		require.Equal(t, []string{"to whom hangs"}, atB.takeTexts())
+		require.Less(t, measureDuration(func() { require.NoError(t, b.Shutdown()) }), time.Second)
 		close(disk)
 	})
 }
 
 // The text of package x509 about an expired certificate has the present time, but the fault is the same.
-func TestTLSFaultsAreNotNewEachSecond(t *testing.T) {
+func TestTLSRepeatedErrorIsLoggedOncePerMinute(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		ca := newTestCA(t)
 		template := ca.template("a")
 		template.NotAfter = time.Now().Add(-time.Minute)
 		cert, err := x509.ParseCertificate(ca.issue(template).Certificate[0])
 		require.NoError(t, err)
-		faults, logged := tlsErrorFilter{loggedAt: make(map[string]time.Time)}, 0
+		filter, logged := tlsErrorFilter{loggedAt: make(map[string]time.Time)}, 0
 		for range 120 {
 			_, err := cert.Verify(x509.VerifyOptions{Roots: ca.pool()})
 			require.ErrorContains(t, err, "expired")
-			if faults.shouldLog("a", err) {
+			if filter.shouldLog("a", err) {
 				logged++
 			}
 			time.Sleep(time.Second)
@@ -341,8 +341,8 @@ func utf16Text(text string) string {
 
 // A file with authorities counts as a whole, however it was saved: all of them are read, or the
 // file is refused by name and those that were read before stay.
-func TestTLSFilesReadAllAuthorities(t *testing.T) {
-	const mark = "\ufeff"
+func TestTLSFilesReadAllCAsOrNone(t *testing.T) {
+	const bom = "\ufeff"
 	old, next := newTestCA(t), newTestCA(t)
 	a, b := pemText("CERTIFICATE", old.cert.Raw), pemText("CERTIFICATE", next.cert.Raw)
 	indented := func(text, by string) string {
@@ -360,9 +360,9 @@ func TestTLSFilesReadAllAuthorities(t *testing.T) {
 		"plain":                      a + b,
 		"UTF-16":                     utf16Text(a + b),
 		"UTF-16 after another file":  a + utf16Text(b),
-		"mark at the beginning":      mark + a + b,
-		"mark in between":            a + mark + b,
-		"marks before each line":     mark + strings.ReplaceAll(a+b, "\n", "\n"+mark),
+		"mark at the beginning":      bom + a + b,
+		"mark in between":            a + bom + b,
+		"marks before each line":     bom + strings.ReplaceAll(a+b, "\n", "\n"+bom),
 		"spaces":                     indented(a, "    ") + indented(b, "\t"),
 		"no line end in between":     strings.TrimSpace(a) + b,
 		"everything in one line":     strings.ReplaceAll(a+b, "\n", " "),
@@ -375,7 +375,7 @@ func TestTLSFilesReadAllAuthorities(t *testing.T) {
 		"JSON in JSON":               strings.NewReplacer("\n", `\\r\\n`, "/", `\\/`, "+", `\\u002B`, "=", `\\u003d`).Replace(a + b),
 		"folded in YAML":             `"` + strings.ReplaceAll(a+b, "\n", "\\n\\\n  ") + `"`,
 		"base64":                     base64.StdEncoding.EncodeToString([]byte(a + b)),
-		"base64 in lines":            strings.ReplaceAll(base64.StdEncoding.EncodeToString([]byte(mark+a+b)), "A", "A\r\n "),
+		"base64 in lines":            strings.ReplaceAll(base64.StdEncoding.EncodeToString([]byte(bom+a+b)), "A", "A\r\n "),
 		"text around":                "the old one: ---- \nsha256 " + strings.Repeat("9f86d081", 8) + "\n" + a + "# the new one, from -----BEGIN CERTIFICATE-----\n" + b + "that is all",
 		"other blocks":               pemText("PRIVATE KEY", key) + a + pemText("X509 CRL", nil) + b,
 		"one that is commented out":  a + b + indented(strings.ReplaceAll(a, "A", "B"), "# "),
@@ -414,21 +414,21 @@ func TestTLSFilesReadAllAuthorities(t *testing.T) {
 }
 
 // While a new file cannot be used, the former one stays in use, and the log says why, once.
-func TestTLSFilesReportWhatCannotBeRead(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		lines := new(logLines)
+func TestTLSFilesLogUnreadableFileOnce(t *testing.T) {
+	runBubble(t, func(t *testing.T) {
+		lines := new(logBuffer)
 		log.SetOutput(lines)
 		defer log.SetOutput(os.Stderr)
 		ca, dir := newTestCA(t), t.TempDir()
-		cert, key, authorities := ca.writePEM(dir, ca.issue(ca.template("a")))
-		get, err := TLSFiles(cert, key, authorities)
+		cert, key, caFile := ca.writePEM(dir, ca.issue(ca.template("a")))
+		get, err := TLSFiles(cert, key, caFile)
 		require.NoError(t, err)
 		before, _ := get()
-		good, err := os.ReadFile(authorities)
+		good, err := os.ReadFile(caFile)
 		require.NoError(t, err)
 		for i, change := range []func() error{
-			func() error { return os.WriteFile(authorities, good[:len(good)-9], 0o600) },
-			func() error { return os.Remove(authorities) },
+			func() error { return os.WriteFile(caFile, good[:len(good)-9], 0o600) },
+			func() error { return os.Remove(caFile) },
 		} {
 			require.NoError(t, change())
 			for range 10 {
@@ -437,10 +437,10 @@ func TestTLSFilesReportWhatCannotBeRead(t *testing.T) {
 				require.NoError(t, err)
 				require.Same(t, before, config)
 			}
-			requireLen(t, lines.with("[WARN] memberlist: ", authorities), i+1)
+			requireLen(t, lines.containing("[WARN] memberlist: ", caFile), i+1)
 		}
 		next := newTestCA(t)
-		require.NoError(t, os.WriteFile(authorities, []byte(string(good)+pemText("CERTIFICATE", next.cert.Raw)), 0o600))
+		require.NoError(t, os.WriteFile(caFile, []byte(string(good)+pemText("CERTIFICATE", next.cert.Raw)), 0o600))
 		config := before
 		for range 2 {
 			time.Sleep(2 * time.Second)
@@ -454,11 +454,11 @@ func TestTLSFilesReportWhatCannotBeRead(t *testing.T) {
 
 // A look can come while files are written. Then what was read before stays in use, and all
 // connections with it.
-func TestTLSFilesAreTakenOverWhole(t *testing.T) {
+func TestTLSFilesIgnorePartialWrites(t *testing.T) {
 	old, next := newTestCA(t), newTestCA(t)
 	f := newTLSFiles(old.writePEM(t.TempDir(), old.issue(old.template("a"))))
 	begin := time.Now()
-	look := func(after time.Duration) *tls.Config {
+	poll := func(after time.Duration) *tls.Config {
 		require.NoError(t, f.refresh(begin.Add(after)))
 		return f.current.Load()
 	}
@@ -466,17 +466,17 @@ func TestTLSFilesAreTakenOverWhole(t *testing.T) {
 	one := pemText("CERTIFICATE", old.cert.Raw)
 	both := one + pemText("CERTIFICATE", next.cert.Raw)
 	save(both)
-	current := look(0)
+	current := poll(0)
 	save(one)
-	require.Same(t, current, look(time.Second))
+	require.Same(t, current, poll(time.Second))
 	save("# the same\n" + both)
-	require.Same(t, current, look(2*time.Second))
-	require.Same(t, current, look(3*time.Second))
+	require.Same(t, current, poll(2*time.Second))
+	require.Same(t, current, poll(3*time.Second))
 	save(one)
-	require.Same(t, current, look(4*time.Second))
-	require.True(t, old.pool().Equal(look(5*time.Second).RootCAs))
+	require.Same(t, current, poll(4*time.Second))
+	require.True(t, old.pool().Equal(poll(5*time.Second).RootCAs))
 	save(both) // a program that looks once an hour has no second look
-	require.NotSame(t, current, look(time.Hour))
+	require.NotSame(t, current, poll(time.Hour))
 	require.True(t, current.RootCAs.Equal(f.current.Load().RootCAs))
 
 	f.mu.Lock() // as while a disk hangs
@@ -486,7 +486,7 @@ func TestTLSFilesAreTakenOverWhole(t *testing.T) {
 }
 
 // The clock of who issues certificates can be ahead of those of the nodes.
-func TestTLSFilesShowACertificateWhenAllNodesAcceptIt(t *testing.T) {
+func TestTLSFilesDelayNewCertificateForClockSkew(t *testing.T) {
 	const minute = time.Minute
 	ca, authority, begin := newTestCA(t), newTestCA(t), time.Now().Truncate(time.Second)
 	for name, test := range map[string]struct{ formerEnds, begins, shown time.Duration }{
@@ -503,20 +503,20 @@ func TestTLSFilesShowACertificateWhenAllNodesAcceptIt(t *testing.T) {
 				template.NotBefore, template.NotAfter = begin.Add(from), begin.Add(to)
 				return ca.issue(template)
 			}
-			dir, former, next := t.TempDir(), valid(-100*minute, test.formerEnds), valid(test.begins, 100*60*minute)
-			f := newTLSFiles(ca.writePEM(dir, former))
+			dir, previous, next := t.TempDir(), valid(-100*minute, test.formerEnds), valid(test.begins, 100*60*minute)
+			f := newTLSFiles(ca.writePEM(dir, previous))
 			shown := func(at time.Duration) [][]byte {
 				require.NoError(t, f.refresh(begin.Add(at)))
 				return f.current.Load().Certificates[0].Certificate
 			}
-			require.Equal(t, former.Certificate, shown(-3*time.Second))
-			_, _, authorities := ca.writePEM(dir, next)
+			require.Equal(t, previous.Certificate, shown(-3*time.Second))
+			_, _, caFile := ca.writePEM(dir, next)
 			both := pemText("CERTIFICATE", ca.cert.Raw) + pemText("CERTIFICATE", authority.cert.Raw)
-			require.NoError(t, os.WriteFile(authorities, []byte(both), 0o600))
-			require.Equal(t, former.Certificate, shown(-2*time.Second))
+			require.NoError(t, os.WriteFile(caFile, []byte(both), 0o600))
+			require.Equal(t, previous.Certificate, shown(-2*time.Second))
 			if test.shown > 0 {
-				require.Equal(t, former.Certificate, shown(-time.Second))
-				require.Equal(t, former.Certificate, shown(test.shown-time.Second))
+				require.Equal(t, previous.Certificate, shown(-time.Second))
+				require.Equal(t, previous.Certificate, shown(test.shown-time.Second))
 				require.False(t, ca.pool().Equal(f.current.Load().RootCAs), "new authorities count at once")
 			}
 			require.Equal(t, next.Certificate, shown(test.shown))
@@ -528,8 +528,8 @@ func TestTLSFilesShowACertificateWhenAllNodesAcceptIt(t *testing.T) {
 }
 
 // Nodes that have the new authority refuse the former certificate, so nothing is won by showing it any longer.
-func TestTLSFilesShowACertificateAtOnceIfTheFormerOneLosesItsAuthority(t *testing.T) {
-	for name, authorityComes := range map[string]time.Duration{"together": 0, "the authority later": 10 * time.Second} {
+func TestTLSFilesSwitchImmediatelyWhenOldCAIsRemoved(t *testing.T) {
+	for name, caDelay := range map[string]time.Duration{"together": 0, "the authority later": 10 * time.Second} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				old, ca, dir := newTestCA(t), newTestCA(t), t.TempDir()
@@ -547,7 +547,7 @@ func TestTLSFilesShowACertificateAtOnceIfTheFormerOneLosesItsAuthority(t *testin
 				template.NotBefore = time.Now()
 				next := ca.issue(template)
 				old.writePEM(dir, next)
-				after(authorityComes)
+				after(caDelay)
 				ca.writePEM(dir, next)
 				config := after(3 * time.Second)
 				require.True(t, ca.pool().Equal(config.RootCAs))
@@ -564,8 +564,8 @@ func TestTLSFilesCanBePipes(t *testing.T) {
 	}
 	ca, all := newTestCA(t), ""
 	for _, name := range slices.Collect(func(yield func(string) bool) {
-		cert, key, authorities := ca.writePEM(t.TempDir(), ca.issue(ca.template("a")))
-		_ = yield(cert) && yield(key) && yield(authorities)
+		cert, key, caFile := ca.writePEM(t.TempDir(), ca.issue(ca.template("a")))
+		_ = yield(cert) && yield(key) && yield(caFile)
 	}) {
 		text, err := os.ReadFile(name)
 		require.NoError(t, err)
@@ -586,13 +586,13 @@ func TestTLSFilesCanBePipes(t *testing.T) {
 }
 
 // The certificate of a node may stand behind those of its authorities.
-func TestTLSFilesFindTheCertificateOfTheKey(t *testing.T) {
+func TestTLSFilesFindLeafAnywhereInChain(t *testing.T) {
 	ca := newTestCA(t)
 	own := ca.issue(ca.template("a"))
-	cert, key, authorities := ca.writePEM(t.TempDir(), own)
+	cert, key, caFile := ca.writePEM(t.TempDir(), own)
 	other := newTestCA(t).cert.Raw
 	require.NoError(t, os.WriteFile(cert, []byte(pemText("CERTIFICATE", ca.cert.Raw)+pemText("CERTIFICATE", own.Certificate[0])+pemText("CERTIFICATE", other)), 0o600))
-	get, err := TLSFiles(cert, key, authorities)
+	get, err := TLSFiles(cert, key, caFile)
 	require.NoError(t, err)
 	config, err := get()
 	require.NoError(t, err)
@@ -600,14 +600,14 @@ func TestTLSFilesFindTheCertificateOfTheKey(t *testing.T) {
 }
 
 // The certificate of a node can have the same name as its authority.
-func TestTLSFilesAcceptNodesNamedLikeTheAuthority(t *testing.T) {
+func TestTLSFilesAcceptLeafNamedLikeCA(t *testing.T) {
 	ca := newTestCA(t)
 	_, err := TLSFiles(ca.writePEM(t.TempDir(), ca.issue(ca.template(ca.cert.Subject.CommonName))))
 	require.NoError(t, err)
 }
 
 // Certificates and keys are read in the same way, and an error says what is wrong with which file.
-func TestTLSFilesNameTheCause(t *testing.T) {
+func TestTLSFilesErrorNamesFileAndCause(t *testing.T) {
 	ca, dir := newTestCA(t), t.TempDir()
 	certFile, keyFile, caFile := ca.writePEM(dir, ca.issue(ca.template("a")))
 	write := func(name, text string) string {
@@ -620,8 +620,8 @@ func TestTLSFilesNameTheCause(t *testing.T) {
 		require.NoError(t, err)
 		return string(text)
 	}
-	marked := func(path string) string { return write("marked-"+filepath.Base(path), "\ufeff"+read(path)) }
-	get, err := TLSFiles(marked(certFile), marked(keyFile), marked(caFile))
+	withBOM := func(path string) string { return write("marked-"+filepath.Base(path), "\ufeff"+read(path)) }
+	get, err := TLSFiles(withBOM(certFile), withBOM(keyFile), withBOM(caFile))
 	require.NoError(t, err)
 	config, err := get()
 	require.NoError(t, err)

@@ -31,19 +31,19 @@ import (
 
 // Two nodes need one connection for packets both ways, and packets come from where the
 // other one can be reached.
-func TestTLSPacketsGoBothWaysOverOneConnection(t *testing.T) {
+func TestTLSPacketsShareOneConnection(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
 		a, b := n.open("a"), n.open("b")
-		atA, atB := collect(a), collect(b)
+		atA, atB := collectTLSPackets(a), collectTLSPackets(b)
 		for i := range 100 {
 			text := fmt.Sprint(i)
-			tell(t, a, b.named(), text)
+			sendTLSPackets(t, a, b.namedAddr(), text)
 			require.Equal(t, a.addr(), atB.last().From.String())
-			require.Equal(t, []string{text}, atB.texts())
-			tell(t, b, a.named(), text)
+			require.Equal(t, []string{text}, atB.takeTexts())
+			sendTLSPackets(t, b, a.namedAddr(), text)
 			require.Equal(t, b.addr(), atA.last().From.String())
-			require.Equal(t, []string{text}, atA.texts())
+			require.Equal(t, []string{text}, atA.takeTexts())
 		}
 		require.Equal(t, uint64(1), a.Stats().Dials)
 		require.Zero(t, b.Stats().Dials)
@@ -62,14 +62,14 @@ func TestTLSPacketsAreBatched(t *testing.T) {
 		var writes atomic.Int32
 		n.wrap = func(conn net.Conn) net.Conn { return countingConn{conn, &writes} }
 		a, b := n.open("a"), n.open("b")
-		atB := collect(b)
+		atB := collectTLSPackets(b)
 		var sent []string
 		for i := range 500 {
 			sent = append(sent, fmt.Sprint("packet ", i))
 		}
-		tell(t, a, b.named(), sent...)
+		sendTLSPackets(t, a, b.namedAddr(), sent...)
 		time.Sleep(time.Second)
-		require.Equal(t, sent, atB.texts())
+		require.Equal(t, sent, atB.takeTexts())
 		require.LessOrEqual(t, writes.Load(), int32(2+1), "two of them belong to the handshake")
 	})
 }
@@ -85,36 +85,36 @@ func (c countingConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// holedNet has nodes that are black holes: "silent" never takes a connection, and "deaf"
+// newBlackHoleNet has nodes that are black holes: "silent" never takes a connection, and "deaf"
 // takes connections and reads nothing after the handshake.
-func holedNet(t *testing.T) (n *tlsNet, silent, deaf Address) {
+func newBlackHoleNet(t *testing.T) (n *tlsNet, unreachable, nonReading Address) {
 	n = newTLSNet(t)
 	s, d := n.open("silent"), n.open("deaf")
 	takePackets(&d.baseTransport, func() func([]datagram) {
 		return func([]datagram) { <-d.ctx.Done() }
 	})
 	n.Cut("a", "silent")
-	return n, s.named(), d.named()
+	return n, s.namedAddr(), d.namedAddr()
 }
 
 // A node that swallows everything delays no packet to another one.
-func TestTLSBlackHolesDelayNobody(t *testing.T) {
+func TestTLSBlackHolesDoNotDelayOtherPeers(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		n, silent, deaf := holedNet(t)
+		n, unreachable, nonReading := newBlackHoleNet(t)
 		a, b := n.open("a"), n.open("b")
-		atB := collect(b)
-		tell(t, a, b.named(), "first")
-		require.Equal(t, []string{"first"}, atB.texts())
+		atB := collectTLSPackets(b)
+		sendTLSPackets(t, a, b.namedAddr(), "first")
+		require.Equal(t, []string{"first"}, atB.takeTexts())
 		large := strings.Repeat("x", 60000)
 		for i := range 300 {
 			before := time.Now()
 			for range 3 {
-				tell(t, a, silent, large)
-				tell(t, a, deaf, large)
+				sendTLSPackets(t, a, unreachable, large)
+				sendTLSPackets(t, a, nonReading, large)
 			}
 			text := fmt.Sprint(i)
-			tell(t, a, b.named(), text)
-			require.Equal(t, []string{text}, atB.texts())
+			sendTLSPackets(t, a, b.namedAddr(), text)
+			require.Equal(t, []string{text}, atB.takeTexts())
 			require.Zero(t, time.Since(before), "sending has waited")
 			time.Sleep(100 * time.Millisecond)
 		}
@@ -126,10 +126,10 @@ func TestTLSBlackHolesDelayNobody(t *testing.T) {
 // A connection on which nothing gets on is closed, and tried again.
 func TestTLSStuckConnectionIsReplaced(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		n, _, deaf := holedNet(t)
+		n, _, nonReading := newBlackHoleNet(t)
 		a := n.open("a")
 		for range 60 {
-			tell(t, a, deaf, strings.Repeat("x", 60000))
+			sendTLSPackets(t, a, nonReading, strings.Repeat("x", 60000))
 			time.Sleep(time.Second)
 		}
 		dials := a.Stats().Dials
@@ -139,17 +139,17 @@ func TestTLSStuckConnectionIsReplaced(t *testing.T) {
 }
 
 // A queue is bounded in packets and in bytes. What does not fit is dropped and counted.
-func TestTLSFullQueueDrops(t *testing.T) {
+func TestTLSFullQueueDropsPackets(t *testing.T) {
 	for name, limit := range map[string]func(*TLSTransportConfig){
 		"packets": func(c *TLSTransportConfig) { c.MaxQueuePackets = 10 },
 		"bytes":   func(c *TLSTransportConfig) { c.MaxQueueBytes = 10 * (tlsFrameHeaderLen + 100) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				n, silent, _ := holedNet(t)
+				n, unreachable, _ := newBlackHoleNet(t)
 				a := n.open("a", limit)
 				for range 25 {
-					tell(t, a, silent, strings.Repeat("x", 100))
+					sendTLSPackets(t, a, unreachable, strings.Repeat("x", 100))
 				}
 				require.Equal(t, uint64(15), a.Stats().PacketsDropped)
 				time.Sleep(a.config.HandshakeTimeout) // the attempt fails, and what waits is of no use any more
@@ -160,14 +160,14 @@ func TestTLSFullQueueDrops(t *testing.T) {
 	}
 }
 
-func TestTLSIdleConnectionsEnd(t *testing.T) {
+func TestTLSIdleConnectionsAreClosed(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
 		short := func(c *TLSTransportConfig) { c.IdleTimeout = time.Minute }
 		a, b := n.open("a", short), n.open("b", short)
-		atB := collect(b)
+		atB := collectTLSPackets(b)
 		for range 10 {
-			tell(t, a, b.named(), "now and then")
+			sendTLSPackets(t, a, b.namedAddr(), "now and then")
 			time.Sleep(50 * time.Second)
 		}
 		require.Equal(t, uint64(1), a.Stats().Dials)
@@ -177,9 +177,9 @@ func TestTLSIdleConnectionsEnd(t *testing.T) {
 			require.Zero(t, transport.Stats().Connections)
 			require.Zero(t, transport.Stats().Peers)
 		}
-		atB.texts()
-		tell(t, a, b.named(), "again")
-		require.Equal(t, []string{"again"}, atB.texts())
+		atB.takeTexts()
+		sendTLSPackets(t, a, b.namedAddr(), "again")
+		require.Equal(t, []string{"again"}, atB.takeTexts())
 		require.Zero(t, a.Stats().PacketsDropped)
 	})
 }
@@ -192,7 +192,7 @@ func TestTLSRedialsBackOff(t *testing.T) {
 		require.NoError(t, b.Shutdown())
 		var at []time.Time
 		for dials := a.Stats().Dials; len(at) < 20; {
-			tell(t, a, b.named(), "anybody there?")
+			sendTLSPackets(t, a, b.namedAddr(), "anybody there?")
 			if now := a.Stats().Dials; now != dials {
 				dials, at = now, append(at, time.Now())
 			}
@@ -212,15 +212,15 @@ func TestTLSRedialsBackOff(t *testing.T) {
 }
 
 // So is one that ends each connection at once.
-func TestTLSRedialsBackOffFromOneWhoHangsUp(t *testing.T) {
+func TestTLSRedialsBackOffAfterRejection(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
-		refusing := func(c *TLSTransportConfig) {
+		rejecting := func(c *TLSTransportConfig) {
 			c.VerifyPeer = func(node string, _ tls.ConnectionState) error { return errors.New("not you") }
 		}
-		a, b := n.open("a"), n.open("b", refusing)
+		a, b := n.open("a"), n.open("b", rejecting)
 		for range 600 {
-			tell(t, a, b.named(), "hello?")
+			sendTLSPackets(t, a, b.namedAddr(), "hello?")
 			time.Sleep(100 * time.Millisecond)
 		}
 		require.LessOrEqual(t, a.Stats().Dials, uint64(25))
@@ -231,23 +231,23 @@ func TestTLSRedialsBackOffFromOneWhoHangsUp(t *testing.T) {
 
 // A node that comes back is reached soon: by its own connection at once, otherwise after
 // the wait.
-func TestTLSBrokenConnectionIsMadeAgain(t *testing.T) {
+func TestTLSBrokenConnectionIsReestablished(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
 		a, b := n.open("a"), n.open("b")
-		atA, atB := collect(a), collect(b)
-		tell(t, a, b.named(), "first")
+		atA, atB := collectTLSPackets(a), collectTLSPackets(b)
+		sendTLSPackets(t, a, b.namedAddr(), "first")
 		time.Sleep(time.Minute)
 		n.Cut("a", "b")
 		for range 300 {
-			tell(t, a, b.named(), "lost")
+			sendTLSPackets(t, a, b.namedAddr(), "lost")
 			time.Sleep(100 * time.Millisecond)
 		}
 		n.Heal()
-		tell(t, b, a.named(), "I am back")
-		require.Equal(t, []string{"I am back"}, atA.texts())
-		tell(t, a, b.named(), "welcome")
-		texts := atB.texts()
+		sendTLSPackets(t, b, a.namedAddr(), "I am back")
+		require.Equal(t, []string{"I am back"}, atA.takeTexts())
+		sendTLSPackets(t, a, b.namedAddr(), "welcome")
+		texts := atB.takeTexts()
 		require.Equal(t, "welcome", texts[len(texts)-1])
 	})
 }
@@ -267,7 +267,7 @@ func (c muteConn) Write(b []byte) (int, error) {
 
 // A connection that has silently stopped working, as after a firewall has forgotten it, is
 // replaced as soon as it is used without an answer.
-func TestTLSSilentConnectionIsReplaced(t *testing.T) {
+func TestTLSUnresponsiveConnectionIsReplaced(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
 		var mute atomic.Bool
@@ -278,53 +278,53 @@ func TestTLSSilentConnectionIsReplaced(t *testing.T) {
 			return muteConn{conn, &mute}
 		}
 		a, b := n.open("a"), n.open("b")
-		atB := collect(b)
+		atB := collectTLSPackets(b)
 		for range 60 { // one way only, and no answer but empty frames
-			tell(t, a, b.named(), "x")
+			sendTLSPackets(t, a, b.namedAddr(), "x")
 			time.Sleep(time.Second)
 		}
-		requireLen(t, atB.texts(), 60)
+		requireLen(t, atB.takeTexts(), 60)
 		require.Equal(t, uint64(1), a.Stats().Dials)
 		mute.Store(true)
 		for range 30 {
-			tell(t, a, b.named(), "y")
+			sendTLSPackets(t, a, b.namedAddr(), "y")
 			time.Sleep(time.Second)
 		}
 		require.Equal(t, uint64(2), a.Stats().Dials)
-		require.Greater(t, len(atB.texts()), 5)
+		require.Greater(t, len(atB.takeTexts()), 5)
 	})
 }
 
 // While a long queue leaves over a slow line, the other side gets answers. They do not get into the
 // packets.
-func TestTLSAnswersStandBetweenPackets(t *testing.T) {
+func TestTLSEmptyFramesDoNotSplitPackets(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
 		n.wrap = func(conn net.Conn) net.Conn { return slowConn{conn} }
 		a, b := n.open("a"), n.open("b")
-		collect(a)
-		atB := collect(b)
-		tell(t, a, b.named(), "first")
+		collectTLSPackets(a)
+		atB := collectTLSPackets(b)
+		sendTLSPackets(t, a, b.namedAddr(), "first")
 		time.Sleep(10 * time.Second)
 		sent := []string{"first"}
 		for i := range 900 {
 			sent = append(sent, fmt.Sprintf("%01000d", i))
 		}
-		tell(t, a, b.named(), sent[1:]...)
+		sendTLSPackets(t, a, b.namedAddr(), sent[1:]...)
 		for range 60 {
-			tell(t, b, a.named(), "hello")
+			sendTLSPackets(t, b, a.namedAddr(), "hello")
 			time.Sleep(time.Second)
 		}
-		require.Equal(t, sent, atB.texts())
+		require.Equal(t, sent, atB.takeTexts())
 		require.Equal(t, uint64(1), a.Stats().Dials)
 	})
 }
 
-// forgottenConn is a connection that a firewall has forgotten from some time on: nothing arrives
+// firewalledConn is a connection that a firewall has forgotten from some time on: nothing arrives
 // in either direction, and nobody is told.
-type forgottenConn struct{ muteConn }
+type firewalledConn struct{ muteConn }
 
-func (c forgottenConn) Read(b []byte) (int, error) {
+func (c firewalledConn) Read(b []byte) (int, error) {
 	for {
 		n, err := c.Conn.Read(b)
 		if err != nil || !c.mute.Load() {
@@ -335,19 +335,19 @@ func (c forgottenConn) Read(b []byte) (int, error) {
 
 // If a firewall forgets all connections, packets arrive again after an unanswered ping to each
 // node, which a stream answers.
-func TestTLSForgottenConnectionsAreReplacedSoon(t *testing.T) {
+func TestTLSRecoversFromFirewallStateLoss(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
-		var forgotten atomic.Pointer[atomic.Bool] // of the connections that are made
-		forgotten.Store(new(atomic.Bool))
-		n.wrap = func(conn net.Conn) net.Conn { return forgottenConn{muteConn{conn, forgotten.Load()}} }
+		var blackHoled atomic.Pointer[atomic.Bool] // of the connections that are made
+		blackHoled.Store(new(atomic.Bool))
+		n.wrap = func(conn net.Conn) net.Conn { return firewalledConn{muteConn{conn, blackHoled.Load()}} }
 		var nodes []*Memberlist
 		var got [4]atomic.Int64
 		for i := range got {
 			cfg := DefaultLANConfig()
 			cfg.Name, cfg.LogOutput = fmt.Sprint("n", i), io.Discard
 			cfg.Transport = n.open(cfg.Name)
-			cfg.Delegate = &hooks{msg: func([]byte) { got[i].Add(1) }}
+			cfg.Delegate = &hookDelegate{msg: func([]byte) { got[i].Add(1) }}
 			m, err := Create(cfg)
 			require.NoError(t, err)
 			t.Cleanup(func() { _ = m.Shutdown() })
@@ -355,7 +355,7 @@ func TestTLSForgottenConnectionsAreReplacedSoon(t *testing.T) {
 			joinNode(t, m, nodes[0])
 		}
 		time.Sleep(time.Minute)
-		forgotten.Swap(new(atomic.Bool)).Store(true) // new connections work
+		blackHoled.Swap(new(atomic.Bool)).Store(true) // new connections work
 		round := func() (missing int64) {
 			for i := range got {
 				got[i].Store(0)
@@ -381,8 +381,8 @@ func TestTLSForgottenConnectionsAreReplacedSoon(t *testing.T) {
 	})
 }
 
-// stranger connects without TLS.
-func (n *tlsNet) stranger(to *TLSTransport) net.Conn {
+// dialPlaintext connects without TLS.
+func (n *tlsNet) dialPlaintext(to *TLSTransport) net.Conn {
 	n.t.Helper()
 	conn, err := n.NewTransport("stranger").DialTimeout(to.addr(), time.Second)
 	require.NoError(n.t, err)
@@ -390,19 +390,19 @@ func (n *tlsNet) stranger(to *TLSTransport) net.Conn {
 }
 
 // Nobody holds a place for longer than a handshake and a first message take.
-func TestTLSStrangersHaveADeadline(t *testing.T) {
+func TestTLSHandshakeAndHelloHaveDeadline(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
 		a := n.open("a")
 		start := time.Now()
-		silent := n.stranger(a)
+		silent := n.dialPlaintext(a)
 		_, err := silent.Read(make([]byte, 1))
 		require.Error(t, err)
 		require.Equal(t, a.config.HandshakeTimeout, time.Since(start))
 
 		start = time.Now()
-		raw := buffered(n.stranger(a))
-		client := tls.Client(raw, a.current.Load().clientConfig("", loopbackName))
+		raw := newBufferedConn(n.dialPlaintext(a))
+		client := tls.Client(raw, a.current.Load().clientConfig("", loopbackHost))
 		require.NoError(t, client.Handshake())
 		_, err = client.Write([]byte{helloV1, helloPackets, 0, 0, 0, 9, 'a'})
 		require.NoError(t, err)
@@ -416,16 +416,16 @@ func TestTLSStrangersHaveADeadline(t *testing.T) {
 }
 
 // Who connects says at which port it can be reached, but not at which address.
-func TestTLSSenderIsWhereTheConnectionComesFrom(t *testing.T) {
+func TestTLSSenderIPComesFromConnection(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
 		a := n.open("a")
-		atA := collect(a)
-		raw := buffered(n.stranger(a))
-		client := tls.Client(raw, a.current.Load().clientConfig("", loopbackName))
+		atA := collectTLSPackets(a)
+		raw := newBufferedConn(n.dialPlaintext(a))
+		client := tls.Client(raw, a.current.Load().clientConfig("", loopbackHost))
 		require.NoError(t, client.Handshake())
-		greeting := tlsHello{kind: helloPackets, port: 4711}.appendTo(nil)
-		_, err := client.Write(appendFrame(greeting, []byte("who am I?")))
+		hello := tlsHello{kind: helloPackets, port: 4711}.appendTo(nil)
+		_, err := client.Write(appendFrame(hello, []byte("who am I?")))
 		require.NoError(t, err)
 		synctest.Wait()
 		require.Equal(t, "127.0.0.1:4711", atA.last().From.String())
@@ -434,11 +434,11 @@ func TestTLSSenderIsWhereTheConnectionComesFrom(t *testing.T) {
 }
 
 // Nodes that know only the first version of the hello can connect, and can be connected to.
-func TestTLSFormerVersionIsSpoken(t *testing.T) {
+func TestTLSHelloV1IsSupported(t *testing.T) {
 	ca := newTestCA(t)
-	former := ca.config("former", loopbackName)
-	former.NextProtos, former.ServerName = []string{"memberlist-tls"}, loopbackName
-	l, err := tls.Listen("tcp", "127.0.0.1:0", former)
+	v1Config := ca.config("former", loopbackHost)
+	v1Config.NextProtos, v1Config.ServerName = []string{"memberlist-tls"}, loopbackHost
+	l, err := tls.Listen("tcp", "127.0.0.1:0", v1Config)
 	require.NoError(t, err)
 	defer l.Close()
 	accepted := make(chan *tls.Conn, 1)
@@ -451,7 +451,7 @@ func TestTLSFormerVersionIsSpoken(t *testing.T) {
 	}()
 	node := ca.tlsTransport()
 
-	stream, err := node.DialAddressTimeout(Address{Addr: l.Addr().String(), Name: loopbackName}, time.Minute)
+	stream, err := node.DialAddressTimeout(Address{Addr: l.Addr().String(), Name: loopbackHost}, time.Minute)
 	require.NoError(t, err)
 	defer stream.Close()
 	_, err = stream.Write([]byte("x"))
@@ -464,7 +464,7 @@ func TestTLSFormerVersionIsSpoken(t *testing.T) {
 	require.Equal(t, []byte{1, 's', byte(port >> 8), byte(port), 0, 0, 'x'}, got)
 	other.Close()
 
-	conn, err := tls.Dial("tcp", node.addr(), former)
+	conn, err := tls.Dial("tcp", node.addr(), v1Config)
 	require.NoError(t, err)
 	defer conn.Close()
 	_, err = conn.Write([]byte{1, 'p', 1, 0, 0, 6, 'f', 'o', 'r', 'm', 'e', 'r', 0, 2, 'h', 'i'})
@@ -476,14 +476,14 @@ func TestTLSFormerVersionIsSpoken(t *testing.T) {
 }
 
 // Shutdown of one side ends what the other one waits for.
-func TestTLSPacketIsRefusedIfTooLongOrTooLate(t *testing.T) {
+func TestTLSWriteToRejectsOversizedOrLatePackets(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
 		a, b := n.open("a"), n.open("b")
-		atB := collect(b)
+		atB := collectTLSPackets(b)
 		longest := strings.Repeat("x", maxTLSFrameLen)
-		tell(t, a, b.named(), longest, "", "short")
-		require.Equal(t, []string{longest, "short"}, atB.texts())
+		sendTLSPackets(t, a, b.namedAddr(), longest, "", "short")
+		require.Equal(t, []string{longest, "short"}, atB.takeTexts())
 		_, err := a.WriteTo(make([]byte, maxTLSFrameLen+1), b.addr())
 		require.ErrorIs(t, err, ErrTooLarge)
 		_, err = a.WriteTo([]byte("x"), "no port")
@@ -502,7 +502,7 @@ func TestTLSPeersAreBounded(t *testing.T) {
 		n := newTLSNet(t)
 		a := n.open("a", func(c *TLSTransportConfig) { c.MaxPeers = 2 })
 		for i := range 3 {
-			tell(t, a, n.open(fmt.Sprint("n", i)).named(), "x")
+			sendTLSPackets(t, a, n.open(fmt.Sprint("n", i)).namedAddr(), "x")
 		}
 		require.Equal(t, 2, a.Stats().Peers)
 		require.Equal(t, uint64(1), a.Stats().PacketsDropped)
@@ -511,7 +511,7 @@ func TestTLSPeersAreBounded(t *testing.T) {
 
 // Streams carry bytes, end in both directions, and are closed without waiting for one who
 // does not read.
-func TestTLSStreamIsClosedWithoutWaiting(t *testing.T) {
+func TestTLSStreamCloseDoesNotWaitForPeer(t *testing.T) {
 	ca := newTestCA(t)
 	a, b := ca.tlsTransport(), ca.tlsTransport()
 	accepted := make(chan net.Conn, 1)
@@ -530,7 +530,7 @@ func TestTLSStreamIsClosedWithoutWaiting(t *testing.T) {
 
 // A cluster works as over any transport, and finds a node that has died.
 // Some programs may only speak TLS 1.2, and set nothing but MaxVersion.
-func TestTLSMaxVersionLowersTheLeastOne(t *testing.T) {
+func TestTLSMaxVersionLowersMinVersion(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
 		var nodes []*Memberlist
@@ -548,17 +548,17 @@ func TestTLSMaxVersionLowersTheLeastOne(t *testing.T) {
 	})
 }
 
-func TestTLSCluster(t *testing.T) {
+func TestTLSClusterMessagesAndDetectsFailure(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
 		var nodes []*Memberlist
-		heard := make(chan string, 10)
+		delivered := make(chan string, 10)
 		for i := range 3 {
 			cfg := DefaultLANConfig()
 			cfg.Name, cfg.LogOutput = fmt.Sprint("n", i), io.Discard
 			cfg.Transport = n.open(cfg.Name, func(c *TLSTransportConfig) { c.Name = ""; c.VerifyPeer = VerifyNodeName })
 			if i == 2 {
-				cfg.Delegate = &hooks{msg: func(msg []byte) { heard <- string(msg) }}
+				cfg.Delegate = &hookDelegate{msg: func(msg []byte) { delivered <- string(msg) }}
 			}
 			m, err := Create(cfg)
 			require.NoError(t, err)
@@ -575,7 +575,7 @@ func TestTLSCluster(t *testing.T) {
 		}
 		require.NoError(t, nodes[1].SendBestEffort(nodes[2].LocalNode(), []byte("packet")))
 		require.NoError(t, nodes[1].SendReliable(nodes[2].LocalNode(), []byte("stream")))
-		require.ElementsMatch(t, []string{"packet", "stream"}, []string{<-heard, <-heard})
+		require.ElementsMatch(t, []string{"packet", "stream"}, []string{<-delivered, <-delivered})
 		require.NoError(t, nodes[2].Shutdown())
 		time.Sleep(30 * time.Second)
 		for _, m := range nodes[:2] {
@@ -587,7 +587,7 @@ func TestTLSCluster(t *testing.T) {
 }
 
 // A packet costs no memory beyond its place in the queue.
-func TestTLSSendingAllocatesNothing(t *testing.T) {
+func TestTLSSendDoesNotAllocate(t *testing.T) {
 	ca := newTestCA(t)
 	a, b := ca.tlsTransport(), ca.tlsTransport()
 	takePackets(&b.baseTransport, func() func([]datagram) { return func([]datagram) {} })
@@ -595,8 +595,8 @@ func TestTLSSendingAllocatesNothing(t *testing.T) {
 	require.Zero(t, fewestAllocs(func() { _, _ = a.sendPacket(packet, to, "") }))
 }
 
-// refusedBy tells how a stream from a to b fails.
-func refusedBy(t *testing.T, a, b *TLSTransport, name string) error {
+// tlsStreamError tells how a stream from a to b fails.
+func tlsStreamError(t *testing.T, a, b *TLSTransport, name string) error {
 	t.Helper()
 	stream, err := a.DialAddressTimeout(Address{Addr: b.addr(), Name: name}, time.Second)
 	if err != nil {
@@ -615,10 +615,10 @@ func TestTLSNodesAuthenticateEachOther(t *testing.T) {
 		n := newTLSNet(t)
 		foreign := newTestCA(t)
 		b := n.open("b")
-		atB := collect(b)
+		atB := collectTLSPackets(b)
 		for name, change := range map[string]func(*TLSTransportConfig){
 			"foreign certificate": func(c *TLSTransportConfig) {
-				c.TLS = foreign.config("a", loopbackName)
+				c.TLS = foreign.config("a", loopbackHost)
 				c.TLS.RootCAs = n.pool()
 			},
 			"foreign authority": func(c *TLSTransportConfig) { c.TLS.RootCAs = foreign.pool() },
@@ -627,47 +627,47 @@ func TestTLSNodesAuthenticateEachOther(t *testing.T) {
 				c.TLS.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return new(tls.Certificate), nil }
 			},
 			"for servers only": func(c *TLSTransportConfig) {
-				template := n.template("a", loopbackName)
+				template := n.template("a", loopbackHost)
 				template.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}
 				c.TLS.Certificates = []tls.Certificate{n.issue(template)}
 			},
 		} {
 			a := n.open("a", change)
-			require.ErrorContains(t, refusedBy(t, a, b, "b"), "certificate", name)
-			tell(t, a, b.named(), "let me in")
+			require.ErrorContains(t, tlsStreamError(t, a, b, "b"), "certificate", name)
+			sendTLSPackets(t, a, b.namedAddr(), "let me in")
 			if name != "for servers only" {
-				tell(t, b, a.named(), "who are you?")
+				sendTLSPackets(t, b, a.namedAddr(), "who are you?")
 			}
 			time.Sleep(time.Second)
 			require.Zero(t, a.Stats().PacketsReceived, name)
 			require.NoError(t, a.Shutdown())
 		}
-		require.Empty(t, atB.texts())
+		require.Empty(t, atB.takeTexts())
 	})
 }
 
 // VerifyPeer hears the name that is expected, or that the other side says, and decides.
-func TestTLSCertificateIsTiedToAName(t *testing.T) {
+func TestTLSVerifyPeerBindsCertificateToName(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
 		strict := func(c *TLSTransportConfig) { c.VerifyPeer = VerifyNodeName }
 		a, b := n.open("a", strict), n.open("b", strict)
 		impostor := n.open("mallory", strict, func(c *TLSTransportConfig) { c.Name = "a" })
-		atB := collect(b)
-		require.ErrorContains(t, refusedBy(t, a, b, "c"), `not the certificate of node "c"`)
-		require.Error(t, refusedBy(t, impostor, b, "b"), "it says that it is a")
+		atB := collectTLSPackets(b)
+		require.ErrorContains(t, tlsStreamError(t, a, b, "c"), `not the certificate of node "c"`)
+		require.Error(t, tlsStreamError(t, impostor, b, "b"), "it says that it is a")
 
-		tell(t, a, Address{Addr: b.addr(), Name: "c"}, "for c")
-		tell(t, impostor, b.named(), "from a")
-		require.Empty(t, atB.texts())
-		tell(t, a, b.named(), "for b")
-		tell(t, a, Address{Addr: b.addr()}, "for whoever is there")
-		require.Equal(t, []string{"for b", "for whoever is there"}, atB.texts())
+		sendTLSPackets(t, a, Address{Addr: b.addr(), Name: "c"}, "for c")
+		sendTLSPackets(t, impostor, b.namedAddr(), "from a")
+		require.Empty(t, atB.takeTexts())
+		sendTLSPackets(t, a, b.namedAddr(), "for b")
+		sendTLSPackets(t, a, Address{Addr: b.addr()}, "for whoever is there")
+		require.Equal(t, []string{"for b", "for whoever is there"}, atB.takeTexts())
 	})
 }
 
 // A packet for whoever is at an address waits until VerifyPeer has seen the name of that node.
-func TestTLSNothingIsSentBeforeTheNameIsVerified(t *testing.T) {
+func TestTLSPacketWaitsForNameVerification(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
 		a := n.open("a", func(c *TLSTransportConfig) {
@@ -679,18 +679,18 @@ func TestTLSNothingIsSentBeforeTheNameIsVerified(t *testing.T) {
 			}
 		})
 		b, c := n.open("b"), n.open("c")
-		atB, atC := collect(b), collect(c)
-		tell(t, a, Address{Addr: b.addr()}, "secret")
-		tell(t, a, Address{Addr: c.addr()}, "secret")
+		atB, atC := collectTLSPackets(b), collectTLSPackets(c)
+		sendTLSPackets(t, a, Address{Addr: b.addr()}, "secret")
+		sendTLSPackets(t, a, Address{Addr: c.addr()}, "secret")
 		time.Sleep(time.Minute)
-		require.Empty(t, atB.texts())
-		require.Equal(t, []string{"secret"}, atC.texts())
+		require.Empty(t, atB.takeTexts())
+		require.Equal(t, []string{"secret"}, atC.takeTexts())
 	})
 }
 
 // A connection ends with the certificate of the other side, by the clock of the configuration. A
 // program that accepts certificates that have ended keeps its connections.
-func TestTLSConnectionsEndWithTheCertificate(t *testing.T) {
+func TestTLSExpiryFollowsConfiguredVerification(t *testing.T) {
 	for name, test := range map[string]struct {
 		change func(*TLSTransportConfig)
 		ends   bool
@@ -705,16 +705,16 @@ func TestTLSConnectionsEndWithTheCertificate(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				n := newTLSNet(t)
 				a, b := n.open("a", test.change), n.open("b", test.change)
-				atB := collect(b)
+				atB := collectTLSPackets(b)
 				for range 90 {
-					tell(t, a, b.named(), "x")
+					sendTLSPackets(t, a, b.namedAddr(), "x")
 					time.Sleep(time.Minute)
 				}
 				if test.ends { // after an hour
-					require.InDelta(t, 60, len(atB.texts()), 1)
+					require.InDelta(t, 60, len(atB.takeTexts()), 1)
 					return
 				}
-				requireLen(t, atB.texts(), 90)
+				requireLen(t, atB.takeTexts(), 90)
 				require.LessOrEqual(t, a.Stats().Dials, uint64(2))
 			})
 		})
@@ -723,28 +723,28 @@ func TestTLSConnectionsEndWithTheCertificate(t *testing.T) {
 
 // A connection that another node has opened is not used for packets to a third one, nor if
 // its certificate is none for servers.
-func TestTLSConnectionOfOthersIsUsedForThemAlone(t *testing.T) {
+func TestTLSInboundConnectionServesOnlyItsPeer(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
 		a, b := n.open("a"), n.open("b")
 		clientOnly := n.open("client", func(c *TLSTransportConfig) {
-			template := n.template("client", loopbackName)
+			template := n.template("client", loopbackHost)
 			template.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
 			c.TLS.Certificates = []tls.Certificate{n.issue(template)}
 		})
 		// It says that it is at the port of b.
 		clientOnly.advertisePort.Store(uint32(b.GetAutoBindPort()))
-		atB, atClient := collect(b), collect(clientOnly)
-		tell(t, clientOnly, a.named(), "I am b")
-		tell(t, a, Address{Addr: b.addr()}, "without a name")
-		tell(t, a, b.named(), "with the name")
-		require.Equal(t, []string{"without a name", "with the name"}, atB.texts())
-		require.Empty(t, atClient.texts())
+		atB, atClient := collectTLSPackets(b), collectTLSPackets(clientOnly)
+		sendTLSPackets(t, clientOnly, a.namedAddr(), "I am b")
+		sendTLSPackets(t, a, Address{Addr: b.addr()}, "without a name")
+		sendTLSPackets(t, a, b.namedAddr(), "with the name")
+		require.Equal(t, []string{"without a name", "with the name"}, atB.takeTexts())
+		require.Empty(t, atClient.takeTexts())
 	})
 }
 
 // Certificates and authorities are exchanged while nodes talk.
-func TestTLSCertificatesCanBeExchanged(t *testing.T) {
+func TestTLSCertificatesRotateUnderTraffic(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
 		next := newTestCA(t)
@@ -758,47 +758,47 @@ func TestTLSCertificatesCanBeExchanged(t *testing.T) {
 			c.TLS, c.GetTLS = nil, func() (*tls.Config, error) { return p.Load(), nil }
 		}
 		a, b := n.open("a", rotating), n.open("b", rotating)
-		collect(a)
-		atB := collect(b)
-		talk := func() {
+		collectTLSPackets(a)
+		atB := collectTLSPackets(b)
+		sendTraffic := func() {
 			for range 100 {
-				tell(t, a, b.named(), "x")
+				sendTLSPackets(t, a, b.namedAddr(), "x")
 				time.Sleep(100 * time.Millisecond)
 			}
-			require.GreaterOrEqual(t, len(atB.texts()), 99)
+			require.GreaterOrEqual(t, len(atB.takeTexts()), 99)
 		}
-		talk()
+		sendTraffic()
 		steps := []func(name string) *tls.Config{
 			func(name string) *tls.Config { // both authorities are trusted
-				c := n.config(name, loopbackName)
+				c := n.config(name, loopbackHost)
 				c.RootCAs = both
 				return c
 			},
 			func(name string) *tls.Config { // new certificates
-				c := next.config(name, loopbackName)
+				c := next.config(name, loopbackHost)
 				c.RootCAs = both
 				return c
 			},
-			func(name string) *tls.Config { return next.config(name, loopbackName) },
+			func(name string) *tls.Config { return next.config(name, loopbackHost) },
 		}
 		for _, step := range steps {
 			for _, name := range []string{"a", "b"} {
 				current[name].Store(step(name))
-				talk()
+				sendTraffic()
 			}
 		}
 		require.GreaterOrEqual(t, a.Stats().Dials+b.Stats().Dials, uint64(len(steps)), "on new connections")
 		old := n.open("old")
-		require.ErrorContains(t, refusedBy(t, old, b, "b"), "certificate")
+		require.ErrorContains(t, tlsStreamError(t, old, b, "b"), "certificate")
 	})
 }
 
 // The callbacks of package tls are called.
-func TestTLSCallbacksAreHonoured(t *testing.T) {
+func TestTLSConfigCallbacksAreCalled(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
 		var calls atomic.Int32
-		cert := n.issue(n.template("a", loopbackName))
+		cert := n.issue(n.template("a", loopbackHost))
 		a := n.open("a", func(c *TLSTransportConfig) {
 			inner := &tls.Config{RootCAs: n.pool(), GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 				calls.Add(1)
@@ -812,36 +812,36 @@ func TestTLSCallbacksAreHonoured(t *testing.T) {
 			}
 		})
 		b := n.open("b")
-		collect(a)
-		atB := collect(b)
-		tell(t, a, b.named(), "x")
-		require.Equal(t, []string{"x"}, atB.texts())
+		collectTLSPackets(a)
+		atB := collectTLSPackets(b)
+		sendTLSPackets(t, a, b.namedAddr(), "x")
+		require.Equal(t, []string{"x"}, atB.takeTexts())
 		require.Equal(t, int32(1100), calls.Load())
-		stream, err := b.DialAddressTimeout(a.named(), time.Second)
+		stream, err := b.DialAddressTimeout(a.namedAddr(), time.Second)
 		require.NoError(t, err)
 		stream.Close()
 		require.Equal(t, int32(1111), calls.Load())
-		nobody := n.open("nobody", func(c *TLSTransportConfig) { c.TLS.Certificates = newTestCA(t).config("x").Certificates })
-		require.ErrorContains(t, refusedBy(t, nobody, a, "a"), "certificate", "the configuration for the client is as strict")
+		untrusted := n.open("nobody", func(c *TLSTransportConfig) { c.TLS.Certificates = newTestCA(t).config("x").Certificates })
+		require.ErrorContains(t, tlsStreamError(t, untrusted, a, "a"), "certificate", "the configuration for the client is as strict")
 	})
 }
 
 // A connection does not outlive the certificate of the other side.
-func TestTLSConnectionEndsWithTheCertificate(t *testing.T) {
+func TestTLSExpiryOfPeerCertificateClosesConnection(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
 		a := n.open("a")
 		b := n.open("b", func(c *TLSTransportConfig) {
-			template := n.template("b", loopbackName)
+			template := n.template("b", loopbackHost)
 			template.NotAfter = time.Now().Add(time.Minute)
 			c.TLS.Certificates = []tls.Certificate{n.issue(template)}
 		})
-		atB := collect(b)
+		atB := collectTLSPackets(b)
 		for range 120 {
-			tell(t, a, b.named(), "x")
+			sendTLSPackets(t, a, b.namedAddr(), "x")
 			time.Sleep(time.Second)
 		}
-		require.InDelta(t, 62, len(atB.texts()), 5)
+		require.InDelta(t, 62, len(atB.takeTexts()), 5)
 	})
 }
 
@@ -856,7 +856,7 @@ func TestTLSTransportServesOneNode(t *testing.T) {
 		m, err := Create(cfg)
 		require.NoError(t, err)
 		defer m.Shutdown()
-		require.Equal(t, "n", transport.named().Name)
+		require.Equal(t, "n", transport.namedAddr().Name)
 		again := DefaultLANConfig()
 		again.Name, again.LogOutput, again.Transport = "m", io.Discard, transport
 		_, err = Create(again)
@@ -865,7 +865,7 @@ func TestTLSTransportServesOneNode(t *testing.T) {
 }
 
 // What cannot work, or would let anybody in, is refused at the start.
-func TestTLSConfigurationIsChecked(t *testing.T) {
+func TestTLSConfigIsValidated(t *testing.T) {
 	ca := newTestCA(t)
 	good := ca.config("a")
 	for want, config := range map[string]*TLSTransportConfig{
@@ -887,14 +887,14 @@ func TestTLSConfigurationIsChecked(t *testing.T) {
 }
 
 // Dialling can be given up.
-func TestTLSDialEndsWithItsContext(t *testing.T) {
+func TestTLSDialHonorsContext(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		n, silent, _ := holedNet(t)
+		n, unreachable, _ := newBlackHoleNet(t)
 		a := n.open("a")
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		start := time.Now()
-		_, err := a.dial(ctx, silent, time.Hour)
+		_, err := a.dial(ctx, unreachable, time.Hour)
 		require.Error(t, err)
 		require.Equal(t, time.Second, time.Since(start))
 	})
@@ -902,19 +902,19 @@ func TestTLSDialEndsWithItsContext(t *testing.T) {
 
 // A network that is slow but takes what is written breaks no connection, however long a write
 // takes as a whole.
-func TestTLSSlowWriteIsNotStuck(t *testing.T) {
+func TestTLSSlowWriteKeepsConnection(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
 		n.wrap = func(conn net.Conn) net.Conn { return slowConn{conn} }
 		a, b := n.open("a"), n.open("b")
-		atB := collect(b)
+		atB := collectTLSPackets(b)
 		sent := make([]string, 900)
 		for i := range sent {
 			sent[i] = fmt.Sprintf("%01000d", i)
 		}
-		tell(t, a, b.named(), sent...)
+		sendTLSPackets(t, a, b.namedAddr(), sent...)
 		time.Sleep(time.Minute)
-		require.Equal(t, sent, atB.texts())
+		require.Equal(t, sent, atB.takeTexts())
 		require.Equal(t, uint64(1), a.Stats().Dials)
 	})
 }
@@ -928,23 +928,23 @@ func (c slowConn) Write(b []byte) (int, error) {
 }
 
 // A number without a unit counts nanoseconds, in which nobody connects.
-func TestTLSDurationsWithoutAUnitAreNamed(t *testing.T) {
-	lines := new(logLines)
+func TestTLSWarnsOfDurationsWithoutUnit(t *testing.T) {
+	lines := new(logBuffer)
 	newTestCA(t).tlsTransport(func(c *TLSTransportConfig) {
 		c.HandshakeTimeout, c.IdleTimeout, c.Logger = 5, 5, log.New(lines, "", 0)
 	})
-	requireLen(t, lines.with("[WARN]", "TLSTransportConfig.HandshakeTimeout", "time.Second"), 1)
-	requireLen(t, lines.with("[WARN]", "TLSTransportConfig.IdleTimeout", "time.Second"), 1)
+	requireLen(t, lines.containing("[WARN]", "TLSTransportConfig.HandshakeTimeout", "time.Second"), 1)
+	requireLen(t, lines.containing("[WARN]", "TLSTransportConfig.IdleTimeout", "time.Second"), 1)
 }
 
 // The longest time there is means never.
-func TestTLSConnectionsMayIdleForEver(t *testing.T) {
+func TestTLSMaxDurationDisablesTimeouts(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
-		forEver := func(c *TLSTransportConfig) { c.IdleTimeout, c.HandshakeTimeout = math.MaxInt64, math.MaxInt64 }
-		a, b := n.open("a", forEver), n.open("b", forEver)
-		collect(b)
-		tell(t, a, b.named(), "x")
+		noTimeouts := func(c *TLSTransportConfig) { c.IdleTimeout, c.HandshakeTimeout = math.MaxInt64, math.MaxInt64 }
+		a, b := n.open("a", noTimeouts), n.open("b", noTimeouts)
+		collectTLSPackets(b)
+		sendTLSPackets(t, a, b.namedAddr(), "x")
 		time.Sleep(time.Minute)
 		require.Equal(t, 1, a.Stats().Connections)
 		require.Equal(t, 1, b.Stats().Connections)
@@ -952,23 +952,23 @@ func TestTLSConnectionsMayIdleForEver(t *testing.T) {
 }
 
 // The text of an expired certificate has the time of the attempt, so it is another one each second.
-func TestAnExpiredCertificateIsOneFault(t *testing.T) {
-	ca, faults := newTestCA(t), tlsErrorFilter{loggedAt: make(map[string]time.Time)}
+func TestTLSExpiredCertificateErrorIsDeduplicated(t *testing.T) {
+	ca, filter := newTestCA(t), tlsErrorFilter{loggedAt: make(map[string]time.Time)}
 	cert, err := x509.ParseCertificate(ca.issue(ca.template("a")).Certificate[0])
 	require.NoError(t, err)
 	for i := range 3 {
 		_, err := cert.Verify(x509.VerifyOptions{Roots: ca.pool(), CurrentTime: cert.NotAfter.Add(time.Duration(i+1) * time.Second)})
 		require.ErrorContains(t, err, "current time")
-		require.Equal(t, i == 0, faults.shouldLog("a", err))
+		require.Equal(t, i == 0, filter.shouldLog("a", err))
 	}
 }
 
 // Without a logger of its own, the transport writes to the log of the node, and repeats itself
 // once a minute at most.
-func TestTLSLogsToTheNode(t *testing.T) {
+func TestTLSLogsThroughNodeLogger(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
-		lines, trace := new(logLines), new(recordTrace)
+		lines, trace := new(logBuffer), new(slogRecorder)
 		var nodes []*Memberlist
 		for i := range 3 {
 			cfg := DefaultLANConfig()
@@ -983,13 +983,13 @@ func TestTLSLogsToTheNode(t *testing.T) {
 			nodes = append(nodes, m)
 			joinNode(t, m, nodes[0])
 		}
-		untrusted := n.open("untrusted", func(c *TLSTransportConfig) { c.TLS = newTestCA(t).config(loopbackName) }).addr()
+		untrusted := n.open("untrusted", func(c *TLSTransportConfig) { c.TLS = newTestCA(t).config(loopbackHost) }).addr()
 		const minutes = 5
 		for range minutes * 600 {
 			_, _ = nodes[0].config.Transport.WriteTo([]byte{byte(userMsg)}, untrusted)
 			time.Sleep(100 * time.Millisecond)
 		}
-		found := len(lines.with("[WARN] memberlist: Failed to connect to " + untrusted))
+		found := len(lines.containing("[WARN] memberlist: Failed to connect to " + untrusted))
 		require.GreaterOrEqual(t, found, minutes-1)
 		require.LessOrEqual(t, found, minutes+1)
 		records := 0
@@ -1005,7 +1005,7 @@ func TestTLSLogsToTheNode(t *testing.T) {
 // As over UDP, a peer that has left, crashed or become unreachable does not cause warnings.
 func TestTLSDoesNotWarnOfAbsentPeers(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		n, lines := newTLSNet(t), new(logLines)
+		n, lines := newTLSNet(t), new(logBuffer)
 		var nodes []*Memberlist
 		for i := range 5 {
 			cfg := DefaultLANConfig()
@@ -1026,63 +1026,63 @@ func TestTLSDoesNotWarnOfAbsentPeers(t *testing.T) {
 		_, _ = nodes[0].config.Transport.WriteTo([]byte{byte(userMsg)}, silent.addr.String())
 		time.Sleep(5 * time.Minute)
 		require.Equal(t, 3, nodes[0].NumMembers())
-		require.Empty(t, lines.with("[WARN]"))
-		require.Empty(t, lines.with("[ERR]"))
-		require.NotEmpty(t, lines.with("[DEBUG] memberlist: Failed to connect to "+nodes[3].LocalNode().Address()))
-		require.NotEmpty(t, lines.with("[DEBUG] memberlist: Failed to connect to "+silent.addr.String()))
+		require.Empty(t, lines.containing("[WARN]"))
+		require.Empty(t, lines.containing("[ERR]"))
+		require.NotEmpty(t, lines.containing("[DEBUG] memberlist: Failed to connect to "+nodes[3].LocalNode().Address()))
+		require.NotEmpty(t, lines.containing("[DEBUG] memberlist: Failed to connect to "+silent.addr.String()))
 	})
 }
 
 // A packet reaches the node that it names or nobody, also if all nodes have the same certificate
 // and connect from the same address.
-func TestTLSPacketIsForTheNamedNode(t *testing.T) {
+func TestTLSPacketReachesOnlyNamedNode(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
 		shared := n.config("cluster")
 		shared.ServerName = "cluster"
-		open := func(name string) (*TLSTransport, *tlsPackets) {
+		open := func(name string) (*TLSTransport, *tlsPacketCollector) {
 			transport := n.open(name, func(c *TLSTransportConfig) { c.TLS = shared })
-			return transport, collect(transport)
+			return transport, collectTLSPackets(transport)
 		}
 		a, atA := open("a")
 		b, atB := open("b")
 		c, atC := open("c")
 		c.advertisePort.Store(uint32(b.GetAutoBindPort())) // as behind address translation
 		for range 3 {
-			tell(t, c, a.named(), "from c")
-			tell(t, b, a.named(), "from b")
-			tell(t, a, b.named(), "for b")
-			tell(t, a, Address{Addr: b.addr(), Name: "c"}, "for c")
-			tell(t, a, Address{Addr: b.addr(), Name: "d"}, "for d")
+			sendTLSPackets(t, c, a.namedAddr(), "from c")
+			sendTLSPackets(t, b, a.namedAddr(), "from b")
+			sendTLSPackets(t, a, b.namedAddr(), "for b")
+			sendTLSPackets(t, a, Address{Addr: b.addr(), Name: "c"}, "for c")
+			sendTLSPackets(t, a, Address{Addr: b.addr(), Name: "d"}, "for d")
 			time.Sleep(10 * time.Second)
 		}
-		require.Equal(t, []string{"for b", "for b", "for b"}, atB.texts())
-		require.Equal(t, []string{"for c", "for c", "for c"}, atC.texts(), "over the connection that c has opened")
-		requireLen(t, atA.texts(), 6)
+		require.Equal(t, []string{"for b", "for b", "for b"}, atB.takeTexts())
+		require.Equal(t, []string{"for c", "for c", "for c"}, atC.takeTexts(), "over the connection that c has opened")
+		requireLen(t, atA.takeTexts(), 6)
 		_, err := a.DialAddressTimeout(Address{Addr: b.addr(), Name: "d"}, time.Second)
 		require.ErrorContains(t, err, `this is node "b", not "d"`)
 	})
 }
 
 // TLSTransportConfig.Name is what the node says to others. They may also call it by its own name.
-func TestTLSNodeMayStateAnotherName(t *testing.T) {
+func TestTLSNameMayDifferFromNodeName(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
-		shared, heard := n.config("cluster"), make(chan string, 9)
+		shared, delivered := n.config("cluster"), make(chan string, 9)
 		shared.ServerName = "cluster"
 		a := n.open("a", func(c *TLSTransportConfig) {
 			c.TLS = shared
 			c.VerifyPeer = func(node string, _ tls.ConnectionState) error {
-				heard <- node
+				delivered <- node
 				return nil
 			}
 		})
 		b := n.open("stated", func(c *TLSTransportConfig) { c.TLS = shared })
 		require.NoError(t, b.attach(&transportHandler{name: "b", handleStream: func(conn net.Conn) { _ = conn.Close() }}))
-		conn, err := b.DialAddressTimeout(a.named(), time.Second)
+		conn, err := b.DialAddressTimeout(a.namedAddr(), time.Second)
 		require.NoError(t, err)
 		require.NoError(t, conn.Close())
-		require.Equal(t, "stated", <-heard)
+		require.Equal(t, "stated", <-delivered)
 		for _, name := range []string{"b", "stated"} {
 			conn, err := a.DialAddressTimeout(Address{Addr: b.addr(), Name: name}, time.Second)
 			require.NoError(t, err, name)
@@ -1095,7 +1095,7 @@ func TestTLSNodeMayStateAnotherName(t *testing.T) {
 
 // A node whose certificate is wrong never becomes a member of anybody. Join says why, whichever
 // side it is.
-func TestTLSWrongCertificatesAreNamed(t *testing.T) {
+func TestTLSJoinErrorExplainsWrongCertificate(t *testing.T) {
 	for what, test := range map[string]struct {
 		change  func(c *TLSTransportConfig)
 		wrong   func(n *tlsNet, c *TLSTransportConfig)
@@ -1104,13 +1104,13 @@ func TestTLSWrongCertificatesAreNamed(t *testing.T) {
 	}{
 		"name, VerifyNodeName": {
 			change:  func(c *TLSTransportConfig) { c.VerifyPeer = VerifyNodeName },
-			wrong:   func(n *tlsNet, c *TLSTransportConfig) { c.TLS = n.config("other", loopbackName) },
+			wrong:   func(n *tlsNet, c *TLSTransportConfig) { c.TLS = n.config("other", loopbackHost) },
 			fromBad: `not the certificate of node "bad": x509: certificate is valid for other, not bad`,
 			toBad:   `not the certificate of node "bad": x509: certificate is valid for other, not bad`,
 		},
 		"name": {
 			change:  func(c *TLSTransportConfig) {},
-			wrong:   func(n *tlsNet, c *TLSTransportConfig) { c.TLS = n.config("other", loopbackName) },
+			wrong:   func(n *tlsNet, c *TLSTransportConfig) { c.TLS = n.config("other", loopbackHost) },
 			fromBad: `not the certificate of node "bad": x509: certificate is valid for other, not bad`,
 			toBad:   `not the certificate of node "bad": x509: certificate is valid for other, not bad`,
 		},
@@ -1126,7 +1126,7 @@ func TestTLSWrongCertificatesAreNamed(t *testing.T) {
 		"authority": {
 			change: func(c *TLSTransportConfig) {},
 			wrong: func(n *tlsNet, c *TLSTransportConfig) {
-				c.TLS.Certificates = newTestCA(n.t).config("bad", loopbackName).Certificates
+				c.TLS.Certificates = newTestCA(n.t).config("bad", loopbackHost).Certificates
 			},
 			fromBad: "refuses the certificate of this node: remote error: tls: unknown certificate authority",
 			toBad:   "x509: certificate signed by unknown authority",
@@ -1135,8 +1135,8 @@ func TestTLSWrongCertificatesAreNamed(t *testing.T) {
 		t.Run(what, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				n := newTLSNet(t)
-				start := func(name string, change ...func(*TLSTransportConfig)) (*Memberlist, *trace) {
-					cfg, events := DefaultLANConfig(), new(trace)
+				start := func(name string, change ...func(*TLSTransportConfig)) (*Memberlist, *eventRecorder) {
+					cfg, events := DefaultLANConfig(), new(eventRecorder)
 					cfg.Name, cfg.LogOutput, cfg.Events, cfg.RejoinInterval = name, io.Discard, events, 10*time.Second
 					cfg.Transport = n.open(name, change...)
 					m, err := Create(cfg)
@@ -1161,9 +1161,9 @@ func TestTLSWrongCertificatesAreNamed(t *testing.T) {
 }
 
 // With Config.TLS the transport belongs to the node, which listens where its Config says.
-func TestCreateMakesAndEndsTheTLSTransport(t *testing.T) {
+func TestTLSTransportFromConfigIsOwnedByNode(t *testing.T) {
 	t.Parallel()
-	ca, lines := newTestCA(t), new(logLines)
+	ca, lines := newTestCA(t), new(logBuffer)
 	config := func(name string) *Config {
 		cfg := DefaultLocalConfig()
 		cfg.Name, cfg.BindAddr, cfg.BindPort, cfg.LogOutput, cfg.TCPTimeout = name, "127.0.0.1", 0, lines, time.Minute
@@ -1192,7 +1192,7 @@ func TestCreateMakesAndEndsTheTLSTransport(t *testing.T) {
 
 	var refused *Memberlist
 	failing := config("d")
-	failing.Delegate = &attached{told: func(m *Memberlist) error { refused = m; return errors.New("no") }}
+	failing.Delegate = &attachHookDelegate{onAttach: func(m *Memberlist) error { refused = m; return errors.New("no") }}
 	_, err = Create(failing)
 	require.Error(t, err)
 	require.True(t, refused.config.Transport.(*TLSTransport).stopped())
@@ -1216,7 +1216,7 @@ func readFrames(r *frameReader) (packets [][]byte, err error) {
 }
 
 // Packets come out as they went in, however their bytes arrive.
-func TestFramesArriveWhole(t *testing.T) {
+func TestTLSFramesSurviveFragmentedReads(t *testing.T) {
 	var stream []byte
 	var want [][]byte
 	for _, size := range []int{1, 0, 2, 1400, frameBufferSize, 3, maxTLSFrameLen, frameBufferSize - tlsFrameHeaderLen, 5} {
@@ -1241,7 +1241,7 @@ func TestFramesArriveWhole(t *testing.T) {
 
 // What a frame says about its length costs nothing before its bytes are there, and a connection that
 // waits holds no more than a small buffer.
-func TestFramesAreNotTakenAtTheirWord(t *testing.T) {
+func TestTLSFrameLengthDoesNotPreallocate(t *testing.T) {
 	r := frameReader{conn: bytes.NewReader([]byte{0xff, 0xff, 1, 2, 3})}
 	require.NoError(t, r.fill())
 	require.Nil(t, r.next())
@@ -1257,11 +1257,11 @@ func TestFramesAreNotTakenAtTheirWord(t *testing.T) {
 
 // Whatever comes, no more is held than the longest frame takes, and what was read is what
 // was written.
-func FuzzFrames(f *testing.F) {
+func FuzzTLSFrames(f *testing.F) {
 	f.Add(appendFrame(appendFrame(nil, []byte("one")), nil), 3)
 	f.Add([]byte{0xff, 0xff, 0}, 1)
 	f.Fuzz(func(t *testing.T, stream []byte, step int) {
-		r := frameReader{conn: &stepReader{stream, max(1, step)}}
+		r := frameReader{conn: &chunkedReader{stream, max(1, step)}}
 		packets, _ := readFrames(&r)
 		if cap(r.buf) > tlsFrameHeaderLen+maxTLSFrameLen {
 			t.Fatalf("%d bytes are held", cap(r.buf))
@@ -1276,23 +1276,23 @@ func FuzzFrames(f *testing.F) {
 	})
 }
 
-// stepReader reads so many bytes at a time.
-type stepReader struct {
-	rest []byte
-	step int
+// chunkedReader reads so many bytes at a time.
+type chunkedReader struct {
+	rest      []byte
+	chunkSize int
 }
 
-func (r *stepReader) Read(b []byte) (int, error) {
+func (r *chunkedReader) Read(b []byte) (int, error) {
 	if len(r.rest) == 0 {
 		return 0, io.EOF
 	}
-	n := copy(b[:min(len(b), r.step)], r.rest)
+	n := copy(b[:min(len(b), r.chunkSize)], r.rest)
 	r.rest = r.rest[n:]
 	return n, nil
 }
 
 // A hello is read as it was written, byte for byte, or refused.
-func FuzzHello(f *testing.F) {
+func FuzzTLSHello(f *testing.F) {
 	f.Add(tlsHello{kind: helloStream, port: 7946, node: "node"}.appendTo(nil))
 	f.Add(tlsHello{kind: helloPackets}.appendTo(nil))
 	f.Add([]byte{1, 'p', 0, 0, 0xff, 0xff})
@@ -1308,7 +1308,7 @@ func FuzzHello(f *testing.F) {
 	})
 }
 
-func TestHelloIsBounded(t *testing.T) {
+func TestTLSHelloRejectsMalformedOrOversized(t *testing.T) {
 	for what, b := range map[string][]byte{
 		"version": {3, helloPackets, 0, 0, 0, 0},
 		"kind":    {helloV1, 'x', 0, 0, 0, 0},
@@ -1322,17 +1322,17 @@ func TestHelloIsBounded(t *testing.T) {
 
 // testCA is an authority for the certificates of one test.
 type testCA struct {
-	t    *testing.T
-	cert *x509.Certificate
-	key  *ecdsa.PrivateKey
-	next int64
+	t          *testing.T
+	cert       *x509.Certificate
+	key        *ecdsa.PrivateKey
+	lastSerial int64
 }
 
 func newTestCA(t *testing.T) *testCA {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	require.NoError(t, err)
-	ca := &testCA{t: t, key: key, next: 1}
+	ca := &testCA{t: t, key: key, lastSerial: 1}
 	template := ca.template("authority")
 	template.NotAfter = time.Now().AddDate(1, 0, 0)
 	template.IsCA, template.BasicConstraintsValid, template.KeyUsage = true, true, x509.KeyUsageCertSign
@@ -1344,9 +1344,9 @@ func newTestCA(t *testing.T) *testCA {
 }
 
 func (ca *testCA) template(names ...string) *x509.Certificate {
-	ca.next++
+	ca.lastSerial++
 	c := &x509.Certificate{
-		SerialNumber: big.NewInt(ca.next),
+		SerialNumber: big.NewInt(ca.lastSerial),
 		Subject:      pkix.Name{CommonName: names[0]},
 		NotBefore:    time.Now().Add(-time.Hour),
 		NotAfter:     time.Now().Add(time.Hour),
@@ -1386,13 +1386,13 @@ func (ca *testCA) config(names ...string) *tls.Config {
 	return &tls.Config{Certificates: []tls.Certificate{ca.issue(ca.template(names...))}, RootCAs: ca.pool()}
 }
 
-// loopbackName is the address that certificates of tests are for.
-const loopbackName = "127.0.0.1"
+// loopbackHost is the address that certificates of tests are for.
+const loopbackHost = "127.0.0.1"
 
 // tlsTransport opens a transport on loopback that is shut down with the test.
 func (ca *testCA) tlsTransport(change ...func(*TLSTransportConfig)) *TLSTransport {
 	ca.t.Helper()
-	config := &TLSTransportConfig{BindAddr: loopbackName, TLS: ca.config(loopbackName), Logger: quietLogger()}
+	config := &TLSTransportConfig{BindAddr: loopbackHost, TLS: ca.config(loopbackHost), Logger: quietLogger()}
 	for _, f := range change {
 		f(config)
 	}
@@ -1420,7 +1420,7 @@ func newTLSNet(t *testing.T) *tlsNet {
 func (n *tlsNet) open(name string, change ...func(*TLSTransportConfig)) *TLSTransport {
 	n.t.Helper()
 	endpoint := n.NewTransport(name)
-	config := TLSTransportConfig{Name: name, TLS: n.config(name, loopbackName), Logger: quietLogger()}
+	config := TLSTransportConfig{Name: name, TLS: n.config(name, loopbackHost), Logger: quietLogger()}
 	for _, f := range change {
 		f(&config)
 	}
@@ -1440,11 +1440,11 @@ func (n *tlsNet) dial(ctx context.Context, from *MockTransport, addr string) (ne
 		conn net.Conn
 		err  error
 	}
-	dialled := make(chan result)
+	dialed := make(chan result)
 	go func() {
 		conn, err := from.DialTimeout(addr, time.Minute)
 		select {
-		case dialled <- result{conn, err}:
+		case dialed <- result{conn, err}:
 		case <-ctx.Done():
 			if err == nil {
 				_ = conn.Close()
@@ -1452,14 +1452,14 @@ func (n *tlsNet) dial(ctx context.Context, from *MockTransport, addr string) (ne
 		}
 	}()
 	select {
-	case r := <-dialled:
+	case r := <-dialed:
 		switch {
 		case r.err != nil:
 			return nil, r.err
 		case n.wrap != nil:
-			return n.wrap(buffered(r.conn)), nil
+			return n.wrap(newBufferedConn(r.conn)), nil
 		}
-		return buffered(r.conn), nil
+		return newBufferedConn(r.conn), nil
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
@@ -1471,7 +1471,7 @@ type mockListener struct{ *MockTransport }
 func (l mockListener) Accept() (net.Conn, error) {
 	select {
 	case conn := <-l.StreamCh():
-		return buffered(conn), nil
+		return newBufferedConn(conn), nil
 	case <-l.ctx.Done():
 		return nil, net.ErrClosed
 	}
@@ -1484,13 +1484,13 @@ func (l mockListener) Addr() net.Addr { return &net.TCPAddr{IP: net.IPv4(127, 0,
 // bufferedConn is a connection on which some writes need nobody who reads.
 type bufferedConn struct {
 	net.Conn
-	out    chan []byte
-	closed chan struct{}
-	once   sync.Once
-	latest atomic.Pointer[time.Time] // for a write
+	out           chan []byte
+	closed        chan struct{}
+	once          sync.Once
+	writeDeadline atomic.Pointer[time.Time] // for a write
 }
 
-func buffered(conn net.Conn) *bufferedConn {
+func newBufferedConn(conn net.Conn) *bufferedConn {
 	c := &bufferedConn{Conn: conn, out: make(chan []byte, 32), closed: make(chan struct{})}
 	go c.pump()
 	return c
@@ -1532,7 +1532,7 @@ func (c *bufferedConn) Write(b []byte) (int, error) {
 	default:
 	}
 	var late <-chan time.Time
-	if latest := c.latest.Load(); latest != nil && !latest.IsZero() {
+	if latest := c.writeDeadline.Load(); latest != nil && !latest.IsZero() {
 		timer := time.NewTimer(time.Until(*latest))
 		defer timer.Stop()
 		late = timer.C
@@ -1554,7 +1554,7 @@ func (c *bufferedConn) SetDeadline(t time.Time) error {
 }
 
 func (c *bufferedConn) SetWriteDeadline(t time.Time) error {
-	c.latest.Store(&t)
+	c.writeDeadline.Store(&t)
 	return nil
 }
 
@@ -1566,15 +1566,15 @@ func (c *bufferedConn) Close() error {
 	return c.SetReadDeadline(time.Unix(1, 0))
 }
 
-// tlsPackets takes packets from a transport until the test ends.
-type tlsPackets struct {
+// tlsPacketCollector takes packets from a transport until the test ends.
+type tlsPacketCollector struct {
 	mu      sync.Mutex
 	packets []Packet
 }
 
-// collect takes over the packets of a transport.
-func collect(t *TLSTransport) *tlsPackets {
-	r := new(tlsPackets)
+// collectTLSPackets takes over the packets of a transport.
+func collectTLSPackets(t *TLSTransport) *tlsPacketCollector {
+	r := new(tlsPacketCollector)
 	takePackets(&t.baseTransport, func() func([]datagram) {
 		return func(batch []datagram) {
 			r.mu.Lock()
@@ -1587,8 +1587,8 @@ func collect(t *TLSTransport) *tlsPackets {
 	return r
 }
 
-// texts are the packets that came, and forgets them.
-func (r *tlsPackets) texts() []string {
+// takeTexts are the packets that came, and forgets them.
+func (r *tlsPacketCollector) takeTexts() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	var texts []string
@@ -1599,7 +1599,7 @@ func (r *tlsPackets) texts() []string {
 	return texts
 }
 
-func (r *tlsPackets) last() Packet {
+func (r *tlsPacketCollector) last() Packet {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.packets[len(r.packets)-1]
@@ -1607,11 +1607,11 @@ func (r *tlsPackets) last() Packet {
 
 func (t *TLSTransport) addr() string { return t.listeners[0].Addr().String() }
 
-// named is the address of a transport with the name that it says it has.
-func (t *TLSTransport) named() Address { return Address{Addr: t.addr(), Name: t.localName()} }
+// namedAddr is the address of a transport with the name that it says it has.
+func (t *TLSTransport) namedAddr() Address { return Address{Addr: t.addr(), Name: t.localName()} }
 
-// tell sends packets and lets them arrive.
-func tell(t *testing.T, from *TLSTransport, to Address, packets ...string) {
+// sendTLSPackets sends packets and lets them arrive.
+func sendTLSPackets(t *testing.T, from *TLSTransport, to Address, packets ...string) {
 	t.Helper()
 	for _, p := range packets {
 		_, err := from.WriteToAddress([]byte(p), to)

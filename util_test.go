@@ -40,7 +40,7 @@ func TestSuspicionTimeoutScalesWithMultAndInterval(t *testing.T) {
 	}
 }
 
-func TestConfirmationsWanted(t *testing.T) {
+func TestSuspicionExpectedConfirmations(t *testing.T) {
 	for _, row := range []struct{ mult, n, want int }{
 		{4, 1, 0}, {4, 2, 0}, {4, 3, 0}, {4, 4, 2}, {4, 5, 2}, {4, 1000, 2},
 		{6, 5, 0}, {6, 6, 4}, {3, 2, 0}, {3, 3, 1},
@@ -50,7 +50,7 @@ func TestConfirmationsWanted(t *testing.T) {
 	}
 }
 
-func TestPushPullWaitGrowsWithTheCluster(t *testing.T) {
+func TestPushPullIntervalGrowsWithClusterSize(t *testing.T) {
 	table := map[int]int{
 		0: 30, 1: 30, 31: 30, 32: 30, 33: 60, 63: 60, 64: 60, 65: 90, 127: 90, 128: 90, 129: 120, 256: 120,
 		257: 150, 1024: 180, 1025: 210,
@@ -64,7 +64,7 @@ func TestPushPullWaitGrowsWithTheCluster(t *testing.T) {
 	}
 }
 
-func TestRetransmitLimitTable(t *testing.T) {
+func TestRetransmitLimitGrowsWithLogOfN(t *testing.T) {
 	for n, want := range map[int]int{
 		0: 0, 1: 4, 9: 4, 10: 8, 99: 8, 100: 12, 999: 12, 1000: 16, 9999: 16, 10000: 20,
 	} {
@@ -74,7 +74,7 @@ func TestRetransmitLimitTable(t *testing.T) {
 
 // Each period of background work differs from the last, by at most a tenth, and
 // is right on average, so that nodes started together part.
-func TestJitterSpreadsAPeriod(t *testing.T) {
+func TestJitterIsBoundedAndUnbiased(t *testing.T) {
 	t.Parallel()
 	rng := rand.New(rand.NewPCG(3, 4))
 	const rounds = 10_000
@@ -99,7 +99,7 @@ func TestNewRandomSourcesDiffer(t *testing.T) {
 	require.NotEqual(t, newRandom().Uint64(), newRandom().Uint64())
 }
 
-func TestInstants(t *testing.T) {
+func TestInstantArithmetic(t *testing.T) {
 	i := instant(5)
 	require.Equal(t, instant(8), i.add(3))
 	require.Equal(t, time.Duration(-2), i.sub(7))
@@ -124,7 +124,7 @@ func TestAddrPortOfUnmapsIPv4(t *testing.T) {
 
 // The two forms of one IPv4 address are one address, other than in the
 // reference (W72).
-func TestAddressFormsAreOneAddress(t *testing.T) {
+func TestSameIPIgnoresIPv4Encoding(t *testing.T) {
 	v4, mapped, v6 := net.IP{10, 0, 0, 1}, net.IPv4(10, 0, 0, 1), net.ParseIP("2001:db8::7")
 	require.True(t, sameIP(v4, mapped))
 	require.True(t, sameIP(mapped, v4))
@@ -136,58 +136,58 @@ func TestAddressFormsAreOneAddress(t *testing.T) {
 	require.False(t, sameIP([]byte{1, 2, 3}, []byte{1, 2, 4}))
 }
 
-func TestTimesDoNotOverflow(t *testing.T) {
-	const most = time.Duration(math.MaxInt64)
-	require.Equal(t, never, instant(1).add(most))
+func TestDurationArithmeticDoesNotOverflow(t *testing.T) {
+	const maxDuration = time.Duration(math.MaxInt64)
+	require.Equal(t, never, instant(1).add(maxDuration))
 	require.Equal(t, never, never.add(1))
-	require.Equal(t, never, instant(0).add(most))
+	require.Equal(t, never, instant(0).add(maxDuration))
 	require.Equal(t, instant(5), instant(8).add(-3))
-	require.Equal(t, maxScaledDuration, mulDuration(most, 2))
+	require.Equal(t, maxScaledDuration, mulDuration(maxDuration, 2))
 	require.Equal(t, maxScaledDuration, mulDuration(time.Second, math.MaxInt))
 	require.Equal(t, 3*time.Hour, mulDuration(time.Hour, 3))
 	require.Zero(t, mulDuration(-1, -1))
 	require.Equal(t, 1500*time.Millisecond, scaleDuration(time.Second, 3, 2))
 	require.Equal(t, maxPeriod, scaleDuration(maxPeriod, 1000, 1000), "no overflow half way")
-	require.Equal(t, maxScaledDuration, baseSuspicionTimeout(math.MaxInt, math.MaxInt, most))
-	require.Equal(t, maxScaledDuration, scalePushPullInterval(most, 1<<20))
+	require.Equal(t, maxScaledDuration, baseSuspicionTimeout(math.MaxInt, math.MaxInt, maxDuration))
+	require.Equal(t, maxScaledDuration, scalePushPullInterval(maxDuration, 1<<20))
 	require.Positive(t, jitter(rand.New(rand.NewPCG(1, 2)), maxScaledDuration))
 	require.Equal(t, math.MaxInt, retransmitLimit(math.MaxInt, 10))
 	limit := awareness{score: math.MaxInt - 1, maxMultiplier: math.MaxInt}
-	require.Equal(t, maxScaledDuration, limit.applyHealthMultiplier(most))
+	require.Equal(t, maxScaledDuration, limit.applyHealthMultiplier(maxDuration))
 }
 
 // A map from which most is deleted moves to less memory, and keeps what is left.
-func TestDeletingShrinksALargeMap(t *testing.T) {
-	m, most := make(map[int]int), 0
+func TestDeleteAndShrinkShrinksLargeMap(t *testing.T) {
+	m, peak := make(map[int]int), 0
 	for i := range 5000 {
 		m[i] = 2 * i
 	}
 	before := m
 	for i := 10; i < 5000; i++ {
-		deleteAndShrink(&m, &most, i)
+		deleteAndShrink(&m, &peak, i)
 	}
 	requireLen(t, m, 10)
 	require.Greater(t, len(before), 10, "it is another map")
-	require.Less(t, most, 100)
+	require.Less(t, peak, 100)
 	for i := range 10 {
 		require.Equal(t, 2*i, m[i])
 	}
 }
 
 // A small map, as that of pending pings mostly is, stays where it is.
-func TestDeletingFromASmallMapAllocatesNothing(t *testing.T) {
-	m, most := make(map[int]int), 0
+func TestDeleteAndShrinkSmallMapDoesNotAllocate(t *testing.T) {
+	m, peak := make(map[int]int), 0
 	require.Zero(t, testing.AllocsPerRun(100, func() {
 		for i := range 20 {
 			m[i] = i
 		}
 		for i := range 20 {
-			deleteAndShrink(&m, &most, i)
+			deleteAndShrink(&m, &peak, i)
 		}
 	}))
 }
 
-func TestOddSigns(t *testing.T) {
+func TestSuspiciousCharDescribesMistake(t *testing.T) {
 	for text, want := range map[string]string{
 		"node1\n":             "white space at an end",
 		" prod":               "white space at an end",
@@ -220,7 +220,7 @@ func TestOddSigns(t *testing.T) {
 }
 
 // Errors about paths and networks name the sign that is hardly meant.
-func TestOddSignsInErrors(t *testing.T) {
+func TestSuspiciousCharAppearsInErrors(t *testing.T) {
 	_, err := KeyFile("~/no-such-file")
 	require.ErrorContains(t, err, `the path has "~", which only a shell expands`)
 	require.ErrorIs(t, err, fs.ErrNotExist)
@@ -231,7 +231,7 @@ func TestOddSignsInErrors(t *testing.T) {
 }
 
 // Each of these settings works, but hardly as it is meant.
-func TestSettingsThatAreHardlyMeantAreWarnedOf(t *testing.T) {
+func TestConfigWarnsOfLikelyMistakes(t *testing.T) {
 	unset := strings.Split("", ",")
 	for want, change := range map[string]func(*Config){
 		"":                        func(cfg *Config) { cfg.Seeds, cfg.ProbeInterval = []string{}, 0 },
@@ -239,29 +239,29 @@ func TestSettingsThatAreHardlyMeantAreWarnedOf(t *testing.T) {
 		"start from DefaultLAN":   func(cfg *Config) { cfg.ProbeInterval, cfg.GossipInterval, cfg.PushPullInterval = 0, 0, -1 },
 		"Config.BindAddr is 127.": func(cfg *Config) { cfg.Transport, cfg.BindAddr = newTestCA(t).tlsTransport(), "127.0.0.3" },
 	} {
-		lines := new(logLines)
-		cfg := loopback("a")
+		lines := new(logBuffer)
+		cfg := loopbackConfig("a")
 		cfg.LogOutput = lines
 		change(cfg)
 		createOnLoopback(t, cfg)
 		if want == "" {
-			require.Empty(t, lines.with("[WARN]"))
+			require.Empty(t, lines.containing("[WARN]"))
 		} else {
-			requireLen(t, lines.with("[WARN]"), 1)
-			requireLen(t, lines.with(want), 1)
+			requireLen(t, lines.containing("[WARN]"), 1)
+			requireLen(t, lines.containing(want), 1)
 		}
 	}
 }
 
 // The port that the system has chosen for this node is not that of the others.
-func TestSeedsWithoutAPortOfANodeWithAnyPort(t *testing.T) {
-	m := createOnLoopback(t, loopback("a"))
+func TestSeedsUseDefaultPortWhenBindPortIsZero(t *testing.T) {
+	m := createOnLoopback(t, loopbackConfig("a"))
 	found, err := m.joiner.resolver.resolve(t.Context(), "127.0.0.9", false)
 	require.NoError(t, err)
 	require.Equal(t, []Address{{Addr: "127.0.0.9:7946"}}, found)
 }
 
-func TestBorrowedTextIsComparedWithoutACopyAndKeptAsOne(t *testing.T) {
+func TestBorrowedStringCopiesOnlyWhenKept(t *testing.T) {
 	memory := []byte("name")
 	b := borrowBytes(memory)
 	m := map[string]int{"name": 7}

@@ -27,9 +27,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// vectorFiles holds bytes that memberlist v0.7.0 really sent, and inputs with what
+// vectorDir holds bytes that memberlist v0.7.0 really sent, and inputs with what
 // it did on receiving them; its README says what is in which file.
-const vectorFiles = "testdata/vectors"
+const vectorDir = "testdata/vectors"
 
 // vector is one recorded case.
 type vector struct {
@@ -168,7 +168,7 @@ func (h *hexBytes) UnmarshalText(text []byte) error {
 // readVectors reads one of the files, by its name without extensions.
 func readVectors(t testing.TB, name string) []vector {
 	t.Helper()
-	path := filepath.Join(vectorFiles, name+".json")
+	path := filepath.Join(vectorDir, name+".json")
 	content, err := os.ReadFile(path)
 	if os.IsNotExist(err) {
 		content = readCompressedFile(t, path+".gz")
@@ -192,8 +192,8 @@ func readCompressedFile(t testing.TB, path string) []byte {
 	return content
 }
 
-// everyVector has what readVectors has read of all files, by its name and direction.
-var everyVector struct {
+// vectorCache has what readVectors has read of all files, by its name and direction.
+var vectorCache struct {
 	sync.Mutex
 	byDirection map[string][]vector
 }
@@ -201,20 +201,20 @@ var everyVector struct {
 // allVectors returns what has the direction, of all files.
 func allVectors(t testing.TB, direction string) []vector {
 	t.Helper()
-	everyVector.Lock()
-	defer everyVector.Unlock()
-	if everyVector.byDirection == nil {
-		everyVector.byDirection = map[string][]vector{}
-		files, err := filepath.Glob(filepath.Join(vectorFiles, "*.json*"))
+	vectorCache.Lock()
+	defer vectorCache.Unlock()
+	if vectorCache.byDirection == nil {
+		vectorCache.byDirection = map[string][]vector{}
+		files, err := filepath.Glob(filepath.Join(vectorDir, "*.json*"))
 		require.NoError(t, err)
 		for _, file := range files {
 			name, _, _ := strings.Cut(filepath.Base(file), ".")
 			for _, v := range readVectors(t, name) {
-				everyVector.byDirection[v.Direction] = append(everyVector.byDirection[v.Direction], v)
+				vectorCache.byDirection[v.Direction] = append(vectorCache.byDirection[v.Direction], v)
 			}
 		}
 	}
-	found := everyVector.byDirection[direction]
+	found := vectorCache.byDirection[direction]
 	require.NotEmpty(t, found)
 	return found
 }
@@ -223,7 +223,7 @@ func allVectors(t testing.TB, direction string) []vector {
 // from that byte for byte: W2 to W58, on packets and on streams. Nonces are the
 // only thing that is taken from the recorded bytes.
 
-func TestVectorsOutAreRead(t *testing.T) {
+func TestVectorsOutboundDecode(t *testing.T) {
 	for _, v := range allVectors(t, "out") {
 		t.Run(v.Kind+"/"+v.Name, func(t *testing.T) {
 			cfg := v.Config.wireConfig(t)
@@ -238,7 +238,7 @@ func TestVectorsOutAreRead(t *testing.T) {
 	}
 }
 
-func TestVectorsOutAreWrittenAgain(t *testing.T) {
+func TestVectorsOutboundReencode(t *testing.T) {
 	for _, v := range allVectors(t, "out") {
 		t.Run(v.Kind+"/"+v.Name, func(t *testing.T) {
 			w := newFramer(v.Config.wireConfig(t))
@@ -262,7 +262,7 @@ func TestVectorsOutAreWrittenAgain(t *testing.T) {
 				return
 			}
 			if e := v.Expect.Encryption; e != nil {
-				got = resealed(t, got, bytes.Index(v.Hex, e.Nonce), v.Config.Key, e)
+				got = reencryptWithRecordedNonce(t, got, bytes.Index(v.Hex, e.Nonce), v.Config.Key, e)
 			}
 			if !bytes.Equal(v.Hex, got) {
 				t.Fatalf("wrote\n%.2000x, want\n%.2000x", got, []byte(v.Hex))
@@ -271,9 +271,9 @@ func TestVectorsOutAreWrittenAgain(t *testing.T) {
 	}
 }
 
-// resealed encrypts the box in written again with the recorded nonce. at is the position of the
+// reencryptWithRecordedNonce encrypts the box in written again with the recorded nonce. at is the position of the
 // nonce.
-func resealed(t *testing.T, written []byte, at int, key []byte, e *vectorEncryption) []byte {
+func reencryptWithRecordedNonce(t *testing.T, written []byte, at int, key []byte, e *vectorEncryption) []byte {
 	t.Helper()
 	block, err := aes.NewCipher(key)
 	require.NoError(t, err)
@@ -290,7 +290,7 @@ func resealed(t *testing.T, written []byte, at int, key []byte, e *vectorEncrypt
 type memoryConn struct {
 	net.Conn
 	unread  []byte
-	most    int // bytes for one Read; 0 is no limit
+	maxRead int // bytes for one Read; 0 is no limit
 	written []byte
 }
 
@@ -298,8 +298,8 @@ func (c *memoryConn) Read(p []byte) (int, error) {
 	if len(c.unread) == 0 {
 		return 0, io.EOF
 	}
-	if c.most > 0 {
-		p = p[:min(len(p), c.most)]
+	if c.maxRead > 0 {
+		p = p[:min(len(p), c.maxRead)]
 	}
 	n := copy(p, c.unread)
 	c.unread = c.unread[n:]
@@ -324,9 +324,9 @@ func checkPacketVector(t *testing.T, w *framer, v *vector) {
 			require.Equal(t, []byte(want.UserMsg), msg.body())
 			continue
 		}
-		got := newCoded(t, msg.kind())
+		got := newCodecMessage(t, msg.kind())
 		require.NoError(t, got.decode(msg.body()))
-		require.Equal(t, codedFrom(t, want), got)
+		require.Equal(t, messageFromVector(t, want), got)
 	}
 }
 
@@ -346,11 +346,11 @@ func checkChecksumVector(t *testing.T, w *framer, v *vector) {
 }
 
 func checkStreamVector(t *testing.T, w *framer, v *vector) {
-	for _, most := range []int{0, 1, 1000} { // however the bytes come in
-		if most == 1 && len(v.Hex) > 10_000 {
+	for _, maxRead := range []int{0, 1, 1000} { // however the bytes come in
+		if maxRead == 1 && len(v.Hex) > 10_000 {
 			continue
 		}
-		r, kind, err := w.openInbound(&memoryConn{unread: bytes.Clone(v.Hex), most: most})
+		r, kind, err := w.openInbound(&memoryConn{unread: bytes.Clone(v.Hex), maxRead: maxRead})
 		require.NoError(t, err)
 		requireLen(t, v.Expect.Messages, 1)
 		want := &v.Expect.Messages[0]
@@ -359,7 +359,7 @@ func checkStreamVector(t *testing.T, w *framer, v *vector) {
 		case pingMsg:
 			var got ping
 			require.NoError(t, got.decodeFrom(r))
-			require.Equal(t, codedFrom(t, want), &got)
+			require.Equal(t, messageFromVector(t, want), &got)
 		case userMsg:
 			got, err := readUserMessage(r)
 			require.NoError(t, err)
@@ -384,7 +384,7 @@ func checkPushPullVector(t *testing.T, r *streamCodec, want *vectorMessage) {
 	require.True(t, bytes.Equal(want.UserState, userState))
 	requireLen(t, got, len(want.Nodes))
 	for i, fields := range want.Nodes {
-		require.Equal(t, *nodeStateFrom(t, fields), got[i])
+		require.Equal(t, *nodeStateFromVector(t, fields), got[i])
 	}
 }
 
@@ -410,22 +410,22 @@ func encodeVectorMessage(t *testing.T, kind string, m *vectorMessage) []byte {
 	case m.Code == pushPullMsg:
 		var states []*pushNodeState
 		for _, fields := range m.Nodes {
-			states = append(states, nodeStateFrom(t, fields))
+			states = append(states, nodeStateFromVector(t, fields))
 		}
 		join, _ := m.Header["Join"].(bool)
 		return appendPushPull(nil, join, len(states), slices.Values(states), m.UserState)
 	}
-	return codedFrom(t, m).appendTo(nil)
+	return messageFromVector(t, m).appendTo(nil)
 }
 
-// coded is a message with a body in MessagePack.
-type coded interface {
+// codecMessage is a message with a body in MessagePack.
+type codecMessage interface {
 	appendTo(dst []byte) []byte
 	decode(body []byte) error
 }
 
-// newCoded returns an empty message of a type that packets carry.
-func newCoded(t testing.TB, kind messageType) coded {
+// newCodecMessage returns an empty message of a type that packets carry.
+func newCodecMessage(t testing.TB, kind messageType) codecMessage {
 	t.Helper()
 	switch kind {
 	case pingMsg:
@@ -447,8 +447,8 @@ func newCoded(t testing.TB, kind messageType) coded {
 	return nil
 }
 
-// codedFrom makes a message from the decomposition in a vector.
-func codedFrom(t testing.TB, m *vectorMessage) coded {
+// messageFromVector makes a message from the decomposition in a vector.
+func messageFromVector(t testing.TB, m *vectorMessage) codecMessage {
 	t.Helper()
 	f := m.Fields
 	source, port, name := f.bytes(t, "SourceAddr"), uint16(f.number("SourcePort")), f.text("SourceNode")
@@ -481,8 +481,8 @@ func codedFrom(t testing.TB, m *vectorMessage) coded {
 	return nil
 }
 
-// nodeStateFrom makes one node of a push/pull from the decomposition in a vector.
-func nodeStateFrom(t testing.TB, f vectorFields) *pushNodeState {
+// nodeStateFromVector makes one node of a push/pull from the decomposition in a vector.
+func nodeStateFromVector(t testing.TB, f vectorFields) *pushNodeState {
 	t.Helper()
 	return &pushNodeState{
 		Name: borrow(f.text("Name")), Addr: f.bytes(t, "Addr"), Port: uint16(f.number("Port")), Meta: f.bytes(t, "Meta"),
@@ -541,7 +541,7 @@ type observedMessage struct {
 // readInVectors reads the inputs of all files.
 func readInVectors(t *testing.T) []inVector {
 	t.Helper()
-	files, err := filepath.Glob(filepath.Join(vectorFiles, "*.json*"))
+	files, err := filepath.Glob(filepath.Join(vectorDir, "*.json*"))
 	require.NoError(t, err)
 	var found []inVector
 	for _, file := range files {
@@ -561,22 +561,22 @@ func readInVectors(t *testing.T) []inVector {
 	return found
 }
 
-func TestVectorsInOnARunningNode(t *testing.T) {
+func TestVectorsInboundOnRunningNode(t *testing.T) {
 	t.Parallel()
 	checkInVectors(t, false)
 }
 
 // Packets are lent to the node, as by NetTransport.
-func TestVectorsInOnLentMemory(t *testing.T) {
+func TestVectorsInboundOnBorrowedBuffers(t *testing.T) {
 	t.Parallel()
 	checkInVectors(t, true)
 }
 
-func checkInVectors(t *testing.T, lent bool) {
+func checkInVectors(t *testing.T, borrowed bool) {
 	vectors := readInVectors(t)
 	requireLen(t, vectors, 233, "all recorded inputs")
 	for _, v := range vectors {
-		if lent && v.Kind != "packet" {
+		if borrowed && v.Kind != "packet" {
 			continue
 		}
 		t.Run(v.Kind+"/"+v.Direction+"/"+v.Name, func(t *testing.T) {
@@ -585,25 +585,25 @@ func checkInVectors(t *testing.T, lent bool) {
 				require.NotEmpty(t, v.Ours.Reason)
 				want = v.Ours.Expect
 			}
-			inBubble(t, func(t *testing.T) { checkInVector(t, &v, want, lent) })
+			inBubble(t, func(t *testing.T) { checkInVector(t, &v, want, borrowed) })
 		})
 	}
 }
 
-func checkInVector(t *testing.T, v *inVector, want inExpect, lent bool) {
+func checkInVector(t *testing.T, v *inVector, want inExpect, borrowed bool) {
 	n := newVectorNode(t, &v.Config)
-	n.lent = lent
-	defer n.kept.check(t)
+	n.borrowed = borrowed
+	defer n.retained.check(t)
 	for _, packet := range v.Given {
 		n.feed(packet, "10.99.0.9:7946")
 	}
-	n.forget()
+	n.resetObservations()
 	var got inExpect
 	switch {
 	case v.Direction == "in-reply":
 		got = n.join(v.Hex)
 	case v.Kind == "stream":
-		got = n.stream(v.Hex)
+		got = n.feedStream(v.Hex)
 	default:
 		n.feed(v.Hex, v.From)
 		got = n.observe()
@@ -619,7 +619,7 @@ func checkInVector(t *testing.T, v *inVector, want inExpect, lent bool) {
 func compareObserved(t *testing.T, want, got inExpect) {
 	t.Helper()
 	require.Equal(t, want.Replies, got.Replies)
-	require.ElementsMatch(t, want.Rebroadcast, withoutOrder(want.Rebroadcast, got.Rebroadcast))
+	require.ElementsMatch(t, want.Rebroadcast, dropUnrecordedKeyOrder(want.Rebroadcast, got.Rebroadcast))
 	require.Equal(t, want.UserMsgs, got.UserMsgs)
 	require.Equal(t, want.MergedUserState, got.MergedUserState)
 	require.ElementsMatch(t, want.Events, got.Events)
@@ -630,8 +630,8 @@ func compareObserved(t *testing.T, want, got inExpect) {
 	require.Contains(t, strings.Join([]string{got.JoinErrorContains}, ""), want.JoinErrorContains)
 }
 
-// withoutOrder drops the order of keys where the record does not tell it.
-func withoutOrder(want, got []observedMessage) []observedMessage {
+// dropUnrecordedKeyOrder drops the order of keys where the record does not tell it.
+func dropUnrecordedKeyOrder(want, got []observedMessage) []observedMessage {
 	if len(want) > 0 && want[0].KeyOrder == nil {
 		for i := range got {
 			got[i].KeyOrder = nil
@@ -648,22 +648,22 @@ type vectorNode struct {
 	cfg *vectorConfig
 	m   *Memberlist
 	tr  *recordingTransport
-	log *logLines
+	log *logBuffer
 
-	kept *retainer // everything that the program was given
-	lent bool      // packets are lent to the node
+	retained *retainer // everything that the program was given
+	borrowed bool      // packets are lent to the node
 
-	mu     sync.Mutex
-	events []string
-	users  []string
-	merged []string
+	mu       sync.Mutex
+	events   []string
+	userMsgs []string
+	merged   []string
 }
 
 func newVectorNode(t *testing.T, vc *vectorConfig) *vectorNode {
-	n := &vectorNode{t: t, cfg: vc, log: new(logLines), kept: new(retainer)}
+	n := &vectorNode{t: t, cfg: vc, log: new(logBuffer), retained: new(retainer)}
 	n.tr = newRecordingTransport(net.IP(vc.AdvertiseIP), vc.AdvertisePort)
 	cfg := n.config()
-	m, err := n.kept.create(cfg)
+	m, err := n.retained.create(cfg)
 	require.NoError(t, err)
 	n.m = m
 	t.Cleanup(func() { _ = m.Shutdown() })
@@ -674,13 +674,13 @@ func newVectorNode(t *testing.T, vc *vectorConfig) *vectorNode {
 // config returns the configuration of the recorded node.
 func (n *vectorNode) config() *Config {
 	cfg := DefaultLANConfig()
-	wired := n.cfg.wireConfig(n.t)
-	cfg.Name, cfg.Label, cfg.Keyring = wired.Name, wired.Label, wired.Keyring
-	cfg.SkipInboundLabelCheck = wired.SkipInboundLabelCheck
-	cfg.ProtocolVersion = wired.ProtocolVersion
-	cfg.EnableCompression = wired.EnableCompression
-	cfg.GossipVerifyIncoming = wired.GossipVerifyIncoming
-	cfg.GossipVerifyOutgoing = wired.GossipVerifyOutgoing
+	wireCfg := n.cfg.wireConfig(n.t)
+	cfg.Name, cfg.Label, cfg.Keyring = wireCfg.Name, wireCfg.Label, wireCfg.Keyring
+	cfg.SkipInboundLabelCheck = wireCfg.SkipInboundLabelCheck
+	cfg.ProtocolVersion = wireCfg.ProtocolVersion
+	cfg.EnableCompression = wireCfg.EnableCompression
+	cfg.GossipVerifyIncoming = wireCfg.GossipVerifyIncoming
+	cfg.GossipVerifyOutgoing = wireCfg.GossipVerifyOutgoing
 	cfg.BindPort = n.cfg.BindPort
 	cfg.RequireNodeNames = n.cfg.RequireNodeNames
 	cfg.DelegateProtocolVersion = n.cfg.DelegateProtocolVersion
@@ -693,11 +693,11 @@ func (n *vectorNode) config() *Config {
 	if n.cfg.AckPayload != nil {
 		cfg.Ping = fixedPayload(*n.cfg.AckPayload)
 	}
-	cfg.Delegate = &hooks{
+	cfg.Delegate = &hookDelegate{
 		meta:  func() []byte { return append([]byte{}, n.cfg.Meta...) },
-		msg:   func(msg []byte) { n.note(&n.users, hex.EncodeToString(msg)) },
+		msg:   func(msg []byte) { n.record(&n.userMsgs, hex.EncodeToString(msg)) },
 		local: func(bool) []byte { return n.localState() },
-		merge: func(state []byte, join bool) { n.note(&n.merged, fmt.Sprintf("join=%t %x", join, state)) },
+		merge: func(state []byte, join bool) { n.record(&n.merged, fmt.Sprintf("join=%t %x", join, state)) },
 	}
 	cfg.Events = n
 	cfg.Transport, cfg.LogOutput = n.tr, n.log
@@ -720,13 +720,13 @@ func (p fixedPayload) AckPayload() []byte { return p }
 
 func (p fixedPayload) NotifyPingComplete(*Node, time.Duration, []byte) {}
 
-func (n *vectorNode) NotifyJoin(node *Node) { n.note(&n.events, "join "+node.Name) }
+func (n *vectorNode) NotifyJoin(node *Node) { n.record(&n.events, "join "+node.Name) }
 
-func (n *vectorNode) NotifyLeave(node *Node) { n.note(&n.events, "leave "+node.Name) }
+func (n *vectorNode) NotifyLeave(node *Node) { n.record(&n.events, "leave "+node.Name) }
 
-func (n *vectorNode) NotifyUpdate(node *Node) { n.note(&n.events, "update "+node.Name) }
+func (n *vectorNode) NotifyUpdate(node *Node) { n.record(&n.events, "update "+node.Name) }
 
-func (n *vectorNode) note(list *[]string, text string) {
+func (n *vectorNode) record(list *[]string, text string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	*list = append(*list, text)
@@ -734,7 +734,7 @@ func (n *vectorNode) note(list *[]string, text string) {
 
 // feed lets a packet come in and everything settle.
 func (n *vectorNode) feed(packet []byte, from string) {
-	if n.lent {
+	if n.borrowed {
 		addr, err := netip.ParseAddrPort(from)
 		require.NoError(n.t, err)
 		newPacketHandler(n.m.inbound).handleBatch([]datagram{{buf: bytes.Clone(packet), from: addr, receivedAt: time.Now()}})
@@ -744,21 +744,21 @@ func (n *vectorNode) feed(packet []byte, from string) {
 	synctest.Wait()
 }
 
-// forget drops what was observed so far.
-func (n *vectorNode) forget() {
+// resetObservations drops what was observed so far.
+func (n *vectorNode) resetObservations() {
 	n.m.broadcasts.Reset()
 	n.tr.takeSent()
-	n.log.with() // nothing is kept of it
+	n.log.containing() // nothing is kept of it
 	n.log.mu.Lock()
 	n.log.buf.Reset()
 	n.log.mu.Unlock()
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.events, n.users, n.merged = nil, nil, nil
+	n.events, n.userMsgs, n.merged = nil, nil, nil
 }
 
-// stream lets a stream come in, and end, and everything settle.
-func (n *vectorNode) stream(content []byte) inExpect {
+// feedStream lets a stream come in, and end, and everything settle.
+func (n *vectorNode) feedStream(content []byte) inExpect {
 	conn := &recordedStream{in: bytes.NewReader(content)}
 	n.tr.streams <- conn
 	synctest.Wait()
@@ -767,7 +767,7 @@ func (n *vectorNode) stream(content []byte) inExpect {
 	require.True(n.t, conn.closed, "the stream is left open")
 	got := n.observe()
 	if len(conn.out.Bytes()) > 0 {
-		msg := n.openStream(conn.out.Bytes())
+		msg := n.parseStreamResponse(conn.out.Bytes())
 		got.Replies = append(got.Replies, inReply{Messages: []observedMessage{msg}})
 		got.Outcome = "accepted"
 		if msg.Code == int(errorMsg) {
@@ -780,9 +780,9 @@ func (n *vectorNode) stream(content []byte) inExpect {
 }
 
 // join lets the node join a seed that answers with the given bytes.
-func (n *vectorNode) join(answer []byte) inExpect {
-	conn := &recordedStream{in: bytes.NewReader(answer)}
-	n.tr.answer = conn
+func (n *vectorNode) join(response []byte) inExpect {
+	conn := &recordedStream{in: bytes.NewReader(response)}
+	n.tr.dialResult = conn
 	count, err := n.m.Join([]string{"seed/10.0.0.9:7946"})
 	synctest.Wait()
 	got := n.observe()
@@ -798,14 +798,14 @@ func (n *vectorNode) join(answer []byte) inExpect {
 func (n *vectorNode) observe() inExpect {
 	got := inExpect{LogLevels: n.logLevels()}
 	for _, p := range n.tr.takeSent() {
-		reply := n.openPacket(p.data)
+		reply := n.parsePacket(p.data)
 		reply.To, reply.ToName = p.to.Addr, p.to.Name
 		got.Replies = append(got.Replies, reply)
 	}
 	// Packets to different addresses are sent concurrently.
 	slices.SortStableFunc(got.Replies, func(a, b inReply) int { return strings.Compare(a.To, b.To) })
 	for _, msg := range n.m.broadcasts.GetBroadcasts(0, 1<<30) {
-		got.Rebroadcast = append(got.Rebroadcast, observed(n.t, msg))
+		got.Rebroadcast = append(got.Rebroadcast, observeMessage(n.t, msg))
 	}
 	for _, member := range n.m.Members() {
 		got.Members = append(got.Members, member.Name)
@@ -813,7 +813,7 @@ func (n *vectorNode) observe() inExpect {
 	slices.Sort(got.Members)
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	got.Events, got.UserMsgs, got.MergedUserState = n.events, n.users, n.merged
+	got.Events, got.UserMsgs, got.MergedUserState = n.events, n.userMsgs, n.merged
 	got.Outcome = "no effect"
 	if len(got.Replies)+len(got.Rebroadcast)+len(got.Events)+len(got.UserMsgs)+len(got.MergedUserState) > 0 {
 		got.Outcome = "accepted"
@@ -825,7 +825,7 @@ func (n *vectorNode) observe() inExpect {
 func (n *vectorNode) logLevels() []string {
 	var levels []string
 	for _, level := range []string{"ERR", "WARN"} {
-		if len(n.log.with("["+level+"] memberlist: ")) > 0 {
+		if len(n.log.containing("["+level+"] memberlist: ")) > 0 {
 			levels = append(levels, level)
 		}
 	}
@@ -847,11 +847,11 @@ type sentPacket struct {
 
 // recordingTransport keeps what is sent and answers every dial with one stream.
 type recordingTransport struct {
-	ip      net.IP
-	port    int
-	packets chan *Packet
-	streams chan net.Conn
-	answer  *recordedStream
+	ip         net.IP
+	port       int
+	packets    chan *Packet
+	streams    chan net.Conn
+	dialResult *recordedStream
 
 	mu   sync.Mutex
 	sent []sentPacket
@@ -887,10 +887,10 @@ func (r *recordingTransport) DialTimeout(addr string, timeout time.Duration) (ne
 }
 
 func (r *recordingTransport) DialAddressTimeout(Address, time.Duration) (net.Conn, error) {
-	if r.answer == nil {
+	if r.dialResult == nil {
 		return nil, errors.New("nobody there")
 	}
-	return r.answer, nil
+	return r.dialResult, nil
 }
 
 func (r *recordingTransport) takeSent() []sentPacket {
@@ -941,52 +941,52 @@ func (s *recordedStream) SetWriteDeadline(time.Time) error { return nil }
 
 // ---- taking answers apart
 
-// openPacket removes the layers that the recorded node was configured to write.
-func (n *vectorNode) openPacket(b []byte) inReply {
+// parsePacket removes the layers that the recorded node was configured to write.
+func (n *vectorNode) parsePacket(b []byte) inReply {
 	if label := n.cfg.Label; label != "" {
 		header := append([]byte{244, byte(len(label))}, label...)
 		require.True(n.t, bytes.HasPrefix(b, header), "no label")
 		b = b[len(header):]
 	}
 	if len(n.cfg.Keys) > 0 {
-		b = n.unseal(b, []byte(n.cfg.Label))
+		b = n.decrypt(b, []byte(n.cfg.Label))
 	}
 	var reply inReply
 	if b[0] == 12 {
 		reply.CRC = true
 		b = b[5:]
 	}
-	b = n.unpack(b)
+	b = n.decompress(b)
 	parts := [][]byte{b}
 	if b[0] == 7 {
 		parts = splitParts(n.t, b[1:])
 	}
 	for _, part := range parts {
-		reply.Messages = append(reply.Messages, observed(n.t, part))
+		reply.Messages = append(reply.Messages, observeMessage(n.t, part))
 	}
 	return reply
 }
 
-// openStream does the same for the answer on a stream, which has no label header.
-func (n *vectorNode) openStream(b []byte) observedMessage {
+// parseStreamResponse does the same for the answer on a stream, which has no label header.
+func (n *vectorNode) parseStreamResponse(b []byte) observedMessage {
 	if len(n.cfg.Keys) > 0 {
 		require.Equal(n.t, byte(10), b[0], "not sealed")
 		length := binary.BigEndian.Uint32(b[1:5])
 		requireLen(n.t, b, 5+int(length))
-		b = n.unseal(b[5:], append(slices.Clone(b[:5]), n.cfg.Label...))
+		b = n.decrypt(b[5:], append(slices.Clone(b[:5]), n.cfg.Label...))
 	}
 	if b[0] == 9 {
 		require.True(n.t, n.cfg.Compress, "streams are compressed as configured (W20)")
 	}
-	b = n.unpack(b)
+	b = n.decompress(b)
 	if b[0] == 6 {
-		return observedState(n.t, b[1:])
+		return observePushPull(n.t, b[1:])
 	}
-	return observed(n.t, b)
+	return observeMessage(n.t, b)
 }
 
-// unseal opens a box with the primary key (W27).
-func (n *vectorNode) unseal(box, aad []byte) []byte {
+// decrypt opens a box with the primary key (W27).
+func (n *vectorNode) decrypt(box, aad []byte) []byte {
 	block, err := aes.NewCipher(n.cfg.Keys[0])
 	require.NoError(n.t, err)
 	gcm, err := cipher.NewGCM(block)
@@ -1002,8 +1002,8 @@ func (n *vectorNode) unseal(box, aad []byte) []byte {
 	return plain
 }
 
-// unpack removes compression (W19).
-func (n *vectorNode) unpack(b []byte) []byte {
+// decompress removes compression (W19).
+func (n *vectorNode) decompress(b []byte) []byte {
 	if b[0] != 9 {
 		return b
 	}
@@ -1032,8 +1032,8 @@ var messageNamesInVectors = map[byte]string{
 	0: "ping", 2: "ackResp", 3: "suspect", 4: "alive", 5: "dead", 6: "pushPull", 11: "nackResp", 13: "err",
 }
 
-// observed describes an encoded message.
-func observed(t *testing.T, msg []byte) observedMessage {
+// observeMessage describes an encoded message.
+func observeMessage(t *testing.T, msg []byte) observedMessage {
 	t.Helper()
 	fields, rest := readMap(t, msg[1:])
 	require.Empty(t, rest)
@@ -1047,8 +1047,8 @@ func observed(t *testing.T, msg []byte) observedMessage {
 	return seen
 }
 
-// observedState describes a push/pull.
-func observedState(t *testing.T, b []byte) observedMessage {
+// observePushPull describes a push/pull.
+func observePushPull(t *testing.T, b []byte) observedMessage {
 	t.Helper()
 	header, rest := readMap(t, b)
 	seen := observedMessage{Type: "pushPull", Code: 6, Header: jsonFields(header), KeyOrder: keyOrder(header, b)}

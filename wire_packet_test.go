@@ -34,8 +34,8 @@ func wireConfigs(t testing.TB) []*Config {
 	return all
 }
 
-func describe(cfg *Config) string {
-	return fmt.Sprintf("label %q, keys %q, compression %t, version %d", cfg.Label, letters(cfg.Keyring), cfg.EnableCompression, cfg.ProtocolVersion)
+func describeWireConfig(cfg *Config) string {
+	return fmt.Sprintf("label %q, keys %q, compression %t, version %d", cfg.Label, keyLetters(cfg.Keyring), cfg.EnableCompression, cfg.ProtocolVersion)
 }
 
 // plainConfig has no layer at all.
@@ -43,7 +43,7 @@ func plainConfig() *Config { return &Config{ProtocolVersion: 2, UDPBufferSize: 1
 
 // userMessagesIn reads a packet with a plain configuration and returns its user
 // messages.
-func userMessagesIn(t testing.TB, packet []byte) (texts []string, faults []error, err error) {
+func userMessagesIn(t testing.TB, packet []byte) (texts []string, partErrors []error, err error) {
 	t.Helper()
 	r := newPacketReader(newFramer(plainConfig()))
 	msgs, err := r.read(packet)
@@ -54,18 +54,18 @@ func userMessagesIn(t testing.TB, packet []byte) (texts []string, faults []error
 	return texts, r.partErrors, err
 }
 
-func user(text string) []byte { return append([]byte{byte(userMsg)}, text...) }
+func userPacket(text string) []byte { return append([]byte{byte(userMsg)}, text...) }
 
 func withChecksum(content []byte) []byte {
 	header := binary.BigEndian.AppendUint32([]byte{byte(checksumMsg)}, crc32.ChecksumIEEE(content))
 	return append(header, content...)
 }
 
-// TestSealedPacketsAreReadBack checks W2.
-func TestSealedPacketsAreReadBack(t *testing.T) {
-	contents := [][]byte{user(""), user("short"), user(strings.Repeat("long ", 300)), sampleCompound(3)}
+// TestPacketRoundTrip checks W2.
+func TestPacketRoundTrip(t *testing.T) {
+	contents := [][]byte{userPacket(""), userPacket("short"), userPacket(strings.Repeat("long ", 300)), sampleCompound(3)}
 	for _, cfg := range wireConfigs(t) {
-		t.Run(describe(cfg), func(t *testing.T) {
+		t.Run(describeWireConfig(cfg), func(t *testing.T) {
 			w := newFramer(cfg)
 			r := newPacketReader(w)
 			for _, content := range contents {
@@ -90,45 +90,45 @@ func TestSealedPacketsAreReadBack(t *testing.T) {
 	}
 }
 
-// TestOutgoingPacketsArePlainWhenSealingIsOff checks W33.
-func TestOutgoingPacketsArePlainWhenSealingIsOff(t *testing.T) {
+// TestEncryptionSkippedWithoutVerifyOutgoing checks W33.
+func TestEncryptionSkippedWithoutVerifyOutgoing(t *testing.T) {
 	cfg := &Config{Keyring: testRing(t, "a"), ProtocolVersion: 2, GossipVerifyIncoming: true}
-	packet := newFramer(cfg).appendPacket(nil, user("text"), false)
-	require.Equal(t, user("text"), packet)
+	packet := newFramer(cfg).appendPacket(nil, userPacket("text"), false)
+	require.Equal(t, userPacket("text"), packet)
 }
 
 // Keys that are added at run time count from the next packet on (W32).
-func TestEncryptionFollowsTheKeyring(t *testing.T) {
+func TestEncryptionFollowsKeyringChanges(t *testing.T) {
 	cfg := &Config{Keyring: new(Keyring), ProtocolVersion: 2, GossipVerifyIncoming: true, GossipVerifyOutgoing: true}
 	w := newFramer(cfg)
 	r := newPacketReader(w)
-	plain := w.appendPacket(nil, user("text"), false)
-	require.Equal(t, user("text"), plain)
+	plain := w.appendPacket(nil, userPacket("text"), false)
+	require.Equal(t, userPacket("text"), plain)
 
 	require.NoError(t, cfg.Keyring.AddKey(testKey('a', 16)))
-	sealed := w.appendPacket(nil, user("text"), false)
-	requireLen(t, sealed, boxLen(boxUnpadded, len(plain)))
+	encrypted := w.appendPacket(nil, userPacket("text"), false)
+	requireLen(t, encrypted, boxLen(boxUnpadded, len(plain)))
 	_, err := r.read(plain)
 	require.ErrorIs(t, err, ErrDecrypt)
-	msgs, err := r.read(sealed)
+	msgs, err := r.read(encrypted)
 	require.NoError(t, err)
 	requireLen(t, msgs, 1)
 }
 
-// TestPlainPacketsPassIfIncomingIsNotVerified checks W34.
-func TestPlainPacketsPassIfIncomingIsNotVerified(t *testing.T) {
+// TestPacketPlaintextAcceptedWithoutVerifyIncoming checks W34.
+func TestPacketPlaintextAcceptedWithoutVerifyIncoming(t *testing.T) {
 	cfg := &Config{Keyring: testRing(t, "ab"), ProtocolVersion: 2, GossipVerifyOutgoing: true}
 	w := newFramer(cfg)
 	r := newPacketReader(w)
-	sealed := w.appendPacket(nil, user("sealed"), false)
-	for _, packet := range [][]byte{user("plain"), sealed, user(strings.Repeat("plain ", 20))} {
+	encrypted := w.appendPacket(nil, userPacket("sealed"), false)
+	for _, packet := range [][]byte{userPacket("plain"), encrypted, userPacket(strings.Repeat("plain ", 20))} {
 		msgs, err := r.read(packet)
 		require.NoError(t, err)
 		requireLen(t, msgs, 1)
 	}
 }
 
-func TestSpaceForBroadcasts(t *testing.T) {
+func TestPacketSpaceForBroadcasts(t *testing.T) {
 	for _, tc := range []struct {
 		label, keys       string
 		version           uint8
@@ -153,61 +153,61 @@ func TestSpaceForBroadcasts(t *testing.T) {
 	require.Zero(t, newFramer(&Config{UDPBufferSize: 1}).gossipSpace())
 }
 
-// TestCompoundIsTakenApartInOrder checks W18.
-func TestCompoundIsTakenApartInOrder(t *testing.T) {
-	inner := appendCompound(nil, [][]byte{user("b"), user("c")})
-	texts, faults, err := userMessagesIn(t, appendCompound(nil, [][]byte{user("a"), inner, user(""), user("d")}))
+// TestPacketCompoundPreservesOrder checks W18.
+func TestPacketCompoundPreservesOrder(t *testing.T) {
+	inner := appendCompound(nil, [][]byte{userPacket("b"), userPacket("c")})
+	texts, partErrors, err := userMessagesIn(t, appendCompound(nil, [][]byte{userPacket("a"), inner, userPacket(""), userPacket("d")}))
 	require.NoError(t, err)
-	require.Empty(t, faults)
+	require.Empty(t, partErrors)
 	require.Equal(t, []string{"a", "b", "c", "", "d"}, texts)
 }
 
-// TestCompoundTruncatedTailKeepsCompleteParts checks W18.
-func TestCompoundTruncatedTailKeepsCompleteParts(t *testing.T) {
-	packet := appendCompound(nil, [][]byte{user("a"), user("b"), user("c")})
-	texts, faults, err := userMessagesIn(t, packet[:len(packet)-3])
+// TestPacketTruncatedCompoundKeepsCompleteParts checks W18.
+func TestPacketTruncatedCompoundKeepsCompleteParts(t *testing.T) {
+	packet := appendCompound(nil, [][]byte{userPacket("a"), userPacket("b"), userPacket("c")})
+	texts, partErrors, err := userMessagesIn(t, packet[:len(packet)-3])
 	require.NoError(t, err)
 	require.Equal(t, []string{"a"}, texts)
-	requireLen(t, faults, 1)
-	require.ErrorIs(t, faults[0], errTruncatedCompound)
+	requireLen(t, partErrors, 1)
+	require.ErrorIs(t, partErrors[0], errTruncatedCompound)
 }
 
-// TestCompoundBadPartsDoNotSpoilTheOthers checks W18.
-func TestCompoundBadPartsDoNotSpoilTheOthers(t *testing.T) {
+// TestPacketCompoundSkipsBadParts checks W18.
+func TestPacketCompoundSkipsBadParts(t *testing.T) {
 	for name, bad := range map[string][]byte{
 		"empty":             {},
 		"unknown type":      {99},
-		"checksum":          withChecksum(user("x")),
+		"checksum":          withChecksum(userPacket("x")),
 		"encrypted":         {byte(encryptMsg), 0},
-		"bad compression":   compressedWith(0, []byte{1, 2, 3}),
+		"bad compression":   encodeCompressed(0, []byte{1, 2, 3}),
 		"no compressed map": {byte(compressMsg), 1},
 		"no count":          {byte(compoundMsg)},
 	} {
 		t.Run(name, func(t *testing.T) {
-			texts, faults, err := userMessagesIn(t, appendCompound(nil, [][]byte{user("a"), bad, user("b")}))
+			texts, partErrors, err := userMessagesIn(t, appendCompound(nil, [][]byte{userPacket("a"), bad, userPacket("b")}))
 			require.NoError(t, err)
 			require.Equal(t, []string{"a", "b"}, texts)
-			requireLen(t, faults, 1)
-			require.ErrorIs(t, faults[0], ErrMalformed)
+			requireLen(t, partErrors, 1)
+			require.ErrorIs(t, partErrors[0], ErrMalformed)
 		})
 	}
 }
 
-// TestCompoundOddities checks W18.
-func TestCompoundOddities(t *testing.T) {
-	texts, faults, err := userMessagesIn(t, []byte("\x07\x00rest"))
+// TestPacketCompoundEdgeCases checks W18.
+func TestPacketCompoundEdgeCases(t *testing.T) {
+	texts, partErrors, err := userMessagesIn(t, []byte("\x07\x00rest"))
 	require.NoError(t, err, "no parts are harmless")
-	require.Empty(t, faults)
+	require.Empty(t, partErrors)
 	require.Empty(t, texts)
 
-	texts, faults, err = userMessagesIn(t, append(appendCompound(nil, [][]byte{user("a")}), "rest"...))
+	texts, partErrors, err = userMessagesIn(t, append(appendCompound(nil, [][]byte{userPacket("a")}), "rest"...))
 	require.NoError(t, err, "bytes behind the last part are ignored")
-	require.Empty(t, faults)
+	require.Empty(t, partErrors)
 	require.Equal(t, []string{"a"}, texts)
 
-	for _, refused := range []string{"\x07", "\x07\x02\x00\x01\x00"} {
-		_, _, err := userMessagesIn(t, []byte(refused))
-		require.ErrorIs(t, err, ErrMalformed, "%q", refused)
+	for _, invalid := range []string{"\x07", "\x07\x02\x00\x01\x00"} {
+		_, _, err := userMessagesIn(t, []byte(invalid))
+		require.ErrorIs(t, err, ErrMalformed, "%q", invalid)
 	}
 }
 
@@ -221,15 +221,15 @@ func splitCompounds(msgs [][]byte) (groups [][][]byte) {
 	return groups
 }
 
-// TestSplitCompounds checks W17, W80.
-func TestSplitCompounds(t *testing.T) {
+// TestPacketCompoundSplitsAtPartLimit checks W17, W80.
+func TestPacketCompoundSplitsAtPartLimit(t *testing.T) {
 	for _, tc := range []struct {
 		total int
 		sizes []int
 	}{
 		{0, nil}, {1, []int{1}}, {2, []int{2}}, {255, []int{255}}, {256, []int{255, 1}}, {511, []int{255, 255, 1}},
 	} {
-		msgs := slices.Repeat([][]byte{user("x")}, tc.total)
+		msgs := slices.Repeat([][]byte{userPacket("x")}, tc.total)
 		var sizes []int
 		for _, group := range splitCompounds(msgs) {
 			sizes = append(sizes, len(group))
@@ -238,10 +238,10 @@ func TestSplitCompounds(t *testing.T) {
 	}
 }
 
-// TestPartsThatAreTooLongStayAlone checks W16.
-func TestPartsThatAreTooLongStayAlone(t *testing.T) {
-	fits, long := user(strings.Repeat("f", maxPartLen-1)), user(strings.Repeat("l", maxPartLen))
-	small := user("s")
+// TestPacketCompoundExcludesOversizedParts checks W16.
+func TestPacketCompoundExcludesOversizedParts(t *testing.T) {
+	fits, long := userPacket(strings.Repeat("f", maxPartLen-1)), userPacket(strings.Repeat("l", maxPartLen))
+	small := userPacket("s")
 	var sizes []int
 	for _, group := range splitCompounds([][]byte{long, small, fits, long, long, small}) {
 		sizes = append(sizes, len(group))
@@ -256,57 +256,57 @@ func TestPartsThatAreTooLongStayAlone(t *testing.T) {
 	require.Equal(t, []string{string(fits[1:]), "s"}, texts)
 }
 
-// TestPacketCompressionNests checks W22.
-func TestPacketCompressionNests(t *testing.T) {
-	packet := user(strings.Repeat("text", 20))
+// TestPacketCompressionMayNest checks W22.
+func TestPacketCompressionMayNest(t *testing.T) {
+	packet := userPacket(strings.Repeat("text", 20))
 	for range maxNesting {
-		packet = appendLonger(nil, packet)
+		packet = appendForceCompressed(nil, packet)
 	}
 	texts, _, err := userMessagesIn(t, packet)
 	require.NoError(t, err)
 	require.Equal(t, []string{strings.Repeat("text", 20)}, texts)
 
-	_, _, err = userMessagesIn(t, appendLonger(nil, packet))
+	_, _, err = userMessagesIn(t, appendForceCompressed(nil, packet))
 	require.ErrorIs(t, err, ErrMalformed, "W83: the depth is bounded")
 }
 
 // Parts that were decompressed one after the other must not overwrite each other (W22).
-func TestSeveralCompressedParts(t *testing.T) {
+func TestPacketCompressedPartsDoNotOverlap(t *testing.T) {
 	var parts [][]byte
 	var want []string
 	for i := range 50 {
 		text := strings.Repeat(string(rune('a'+i%26)), 100*i)
 		want = append(want, text)
-		parts = append(parts, appendLonger(nil, user(text)))
+		parts = append(parts, appendForceCompressed(nil, userPacket(text)))
 	}
-	texts, faults, err := userMessagesIn(t, appendCompound(nil, parts))
+	texts, partErrors, err := userMessagesIn(t, appendCompound(nil, parts))
 	require.NoError(t, err)
-	require.Empty(t, faults)
+	require.Empty(t, partErrors)
 	require.Equal(t, want, texts)
 }
 
-// TestNestedCompoundsAreBounded checks W83.
-func TestNestedCompoundsAreBounded(t *testing.T) {
-	packet := user("text")
+// TestPacketCompoundNestingIsBounded checks W83.
+func TestPacketCompoundNestingIsBounded(t *testing.T) {
+	packet := userPacket("text")
 	for range maxNesting {
 		packet = appendCompound(nil, [][]byte{packet})
 	}
-	texts, faults, err := userMessagesIn(t, packet)
+	texts, partErrors, err := userMessagesIn(t, packet)
 	require.NoError(t, err)
-	require.Empty(t, faults)
+	require.Empty(t, partErrors)
 	require.Equal(t, []string{"text"}, texts)
 
-	texts, faults, err = userMessagesIn(t, appendCompound(nil, [][]byte{packet}))
+	texts, partErrors, err = userMessagesIn(t, appendCompound(nil, [][]byte{packet}))
 	require.NoError(t, err)
 	require.Empty(t, texts)
-	requireLen(t, faults, 1)
+	requireLen(t, partErrors, 1)
 }
 
-// TestMessagesOfOnePacketAreBounded checks W83.
-func TestMessagesOfOnePacketAreBounded(t *testing.T) {
+// TestPacketMessageCountIsBounded checks W83.
+func TestPacketMessageCountIsBounded(t *testing.T) {
 	repeat := func(part []byte, n int) []byte { return appendCompound(nil, slices.Repeat([][]byte{part}, n)) }
-	thousands := repeat(repeat(user(""), 255), 80)
-	bomb := appendLonger(nil, thousands) // 20,400 messages
+	thousands := repeat(repeat(userPacket(""), 255), 80)
+	bomb := appendForceCompressed(nil, thousands) // 20,400 messages
 	require.Less(t, len(bomb), maxPartLen)
 	r := newPacketReader(newFramer(plainConfig()))
 	msgs, err := r.read(bomb)
@@ -316,14 +316,14 @@ func TestMessagesOfOnePacketAreBounded(t *testing.T) {
 	requireLen(t, r.partErrors, 1)
 	require.ErrorIs(t, r.partErrors[0], ErrTooLarge)
 
-	_, err = r.read(user("next"))
+	_, err = r.read(userPacket("next"))
 	require.NoError(t, err)
 	require.Empty(t, r.partErrors)
 	require.LessOrEqual(t, cap(r.decompressed), maxRetainedBytes, "memory of the bomb is still held")
 }
 
 // Parts that are bad cost time as well, and are bounded with the others (W83).
-func TestBadPartsOfOnePacketAreBounded(t *testing.T) {
+func TestPacketBadPartsCountTowardLimit(t *testing.T) {
 	empty := appendCompound(nil, make([][]byte, 255))
 	packet := appendCompound(nil, slices.Repeat([][]byte{empty}, 120))
 	r := newPacketReader(newFramer(plainConfig()))
@@ -333,17 +333,17 @@ func TestBadPartsOfOnePacketAreBounded(t *testing.T) {
 	require.Zero(t, r.partsLeft, "the bound was reached")
 	require.Zero(t, r.bytesLeft-basePacketDecompressedLen)
 
-	msgs, err := r.read(appendCompound(nil, slices.Repeat([][]byte{user("")}, 255)))
+	msgs, err := r.read(appendCompound(nil, slices.Repeat([][]byte{userPacket("")}, 255)))
 	require.NoError(t, err)
 	requireLen(t, msgs, 255, "each packet has its own bound")
 }
 
 // What one packet unpacks to is held to the limit as a whole (W63, W83, W87).
-func TestUnpackedSizeIsBounded(t *testing.T) {
-	half := compressedWith(algorithmLZW, lzwOfRun(byte(userMsg), basePacketDecompressedLen/2))
+func TestPacketDecompressedSizeIsBounded(t *testing.T) {
+	half := encodeCompressed(algorithmLZW, lzwOfRun(byte(userMsg), basePacketDecompressedLen/2))
 	r := newPacketReader(newFramer(plainConfig()))
-	more := compressedWith(algorithmLZW, lzwOfRun(byte(userMsg), 1))
-	msgs, err := r.read(appendCompound(nil, [][]byte{half, half, more, user("z")}))
+	more := encodeCompressed(algorithmLZW, lzwOfRun(byte(userMsg), 1))
+	msgs, err := r.read(appendCompound(nil, [][]byte{half, half, more, userPacket("z")}))
 	require.NoError(t, err)
 	requireLen(t, msgs, 3, "all but the one that is over the limit")
 	requireLen(t, r.partErrors, 1)
@@ -352,17 +352,17 @@ func TestUnpackedSizeIsBounded(t *testing.T) {
 
 // Data that fails to decompress is charged with what it produced until then, or a
 // packet of such parts would make a node unpack without end (W83, W87).
-func TestFailedDecompressionIsCharged(t *testing.T) {
+func TestPacketFailedDecompressionIsCharged(t *testing.T) {
 	tooMuch := lzwOfRun(byte(userMsg), maxDecompressedLen+1)
 	whole := lzwOfRun(byte(userMsg), basePacketDecompressedLen/2)
 	for name, data := range map[string][]byte{
 		"over the limit":      tooMuch,
 		"without an end code": whole[:len(whole)-2],
 	} {
-		bad := compressedWith(algorithmLZW, data)
+		bad := encodeCompressed(algorithmLZW, data)
 		parts := slices.Repeat([][]byte{bad}, 60_000/len(bad))
 		r := newPacketReader(newFramer(plainConfig()))
-		_, err := r.read(appendCompound(nil, append(parts, user("z"))))
+		_, err := r.read(appendCompound(nil, append(parts, userPacket("z"))))
 		require.NoError(t, err, name)
 		require.NotEmpty(t, r.partErrors, name)
 		require.Less(t, r.bytesLeft, basePacketDecompressedLen/100, "%s: the budget is used up", name)
@@ -372,9 +372,9 @@ func TestFailedDecompressionIsCharged(t *testing.T) {
 }
 
 // A failure in one level of nesting leaves less for the next.
-func TestNestedDecompressionHasOneBudget(t *testing.T) {
-	bomb := compressedWith(algorithmLZW, lzwOfRun(byte(userMsg), basePacketDecompressedLen+1))
-	twice := appendLonger(nil, bomb)
+func TestPacketNestedDecompressionSharesBudget(t *testing.T) {
+	bomb := encodeCompressed(algorithmLZW, lzwOfRun(byte(userMsg), basePacketDecompressedLen+1))
+	twice := appendForceCompressed(nil, bomb)
 	require.Less(t, len(twice), 10_000)
 	r := newPacketReader(newFramer(plainConfig()))
 	_, err := r.read(appendCompound(nil, slices.Repeat([][]byte{twice}, 60_000/len(twice))))
@@ -385,7 +385,7 @@ func TestNestedDecompressionHasOneBudget(t *testing.T) {
 
 // A node takes packets as large as those that it sends, or that its transport
 // carries (W87).
-func TestBudgetOfAPacketGrowsWithItsSize(t *testing.T) {
+func TestPacketDecompressionLimitGrowsWithSize(t *testing.T) {
 	for _, tc := range []struct{ bufferSize, packet, want int }{
 		{1400, 100, 1 << 20},
 		{1400, maxDatagramLen, 1 << 20},
@@ -399,9 +399,9 @@ func TestBudgetOfAPacketGrowsWithItsSize(t *testing.T) {
 	}
 }
 
-// TestChecksum checks W26.
-func TestChecksum(t *testing.T) {
-	packet := withChecksum(user("text"))
+// TestPacketChecksum checks W26.
+func TestPacketChecksum(t *testing.T) {
+	packet := withChecksum(userPacket("text"))
 	texts, _, err := userMessagesIn(t, packet)
 	require.NoError(t, err)
 	require.Equal(t, []string{"text"}, texts)
@@ -413,19 +413,19 @@ func TestChecksum(t *testing.T) {
 		require.ErrorIs(t, err, errChecksum)
 		require.ErrorIs(t, err, ErrMalformed)
 	}
-	for name, refused := range map[string][]byte{
+	for name, invalid := range map[string][]byte{
 		"too short":    packet[:4],
 		"over nothing": withChecksum(nil),
 		"twice":        withChecksum(packet),
 	} {
-		_, _, err := userMessagesIn(t, refused)
+		_, _, err := userMessagesIn(t, invalid)
 		require.ErrorIs(t, err, ErrMalformed, name)
 		require.NotErrorIs(t, err, errChecksum, name)
 	}
 }
 
 // W4, W15 and W76: what the first byte of a message leads to.
-func TestTypesThatPacketsDoNotCarry(t *testing.T) {
+func TestPacketRejectsUnsupportedTypes(t *testing.T) {
 	carried := []messageType{pingMsg, indirectPingMsg, ackMsg, suspectMsg, aliveMsg, deadMsg, userMsg, nackMsg}
 	r := newPacketReader(newFramer(plainConfig()))
 	for kind := range 256 {
@@ -442,16 +442,16 @@ func TestTypesThatPacketsDoNotCarry(t *testing.T) {
 	}
 }
 
-// TestEmptyPackets checks W75.
-func TestEmptyPackets(t *testing.T) {
+// TestPacketWithoutContentIsRejected checks W75.
+func TestPacketWithoutContentIsRejected(t *testing.T) {
 	label := &Config{Label: "blue", ProtocolVersion: 2}
-	sealed := &Config{Keyring: testRing(t, "a"), ProtocolVersion: 2, GossipVerifyIncoming: true}
-	box := makeBox(t, boxUnpadded, sealed.Keyring.load()[0], nil, nil)
+	encrypted := &Config{Keyring: testRing(t, "a"), ProtocolVersion: 2, GossipVerifyIncoming: true}
+	box := encryptBox(t, boxUnpadded, encrypted.Keyring.load()[0], nil, nil)
 	for _, tc := range []struct {
 		cfg    *Config
 		packet []byte
 	}{
-		{plainConfig(), nil}, {label, []byte("\xf4\x04blue")}, {sealed, nil}, {sealed, box},
+		{plainConfig(), nil}, {label, []byte("\xf4\x04blue")}, {encrypted, nil}, {encrypted, box},
 	} {
 		_, err := newPacketReader(newFramer(tc.cfg)).read(tc.packet)
 		require.Error(t, err)
@@ -459,8 +459,8 @@ func TestEmptyPackets(t *testing.T) {
 	}
 }
 
-// TestBadLabelHeadersOnPackets checks W40.
-func TestBadLabelHeadersOnPackets(t *testing.T) {
+// TestLabelDuplicateHeaderIsRejected checks W40.
+func TestLabelDuplicateHeaderIsRejected(t *testing.T) {
 	r := newPacketReader(newFramer(&Config{Label: "blue", ProtocolVersion: 2}))
 	_, err := r.read([]byte("\xf4\x04blue\xf4\x04blue\x08text"))
 	require.ErrorIs(t, err, ErrMalformed, "a second label is a message of unknown type")
@@ -473,7 +473,7 @@ func TestLabelIsAuthenticated(t *testing.T) {
 	config := func(label string, skip bool) *Config {
 		return &Config{Label: label, SkipInboundLabelCheck: skip, Keyring: ring, ProtocolVersion: 2, GossipVerifyIncoming: true, GossipVerifyOutgoing: true}
 	}
-	packet := newFramer(config("blue", false)).appendPacket(nil, user("text"), false)
+	packet := newFramer(config("blue", false)).appendPacket(nil, userPacket("text"), false)
 	stripped := packet[len("\xf4\x04blue"):]
 
 	_, err := newPacketReader(newFramer(config("", false))).read(stripped)
@@ -485,7 +485,7 @@ func TestLabelIsAuthenticated(t *testing.T) {
 	requireLen(t, msgs, 1)
 }
 
-func TestSealingAndReadingPacketsAllocatesNothing(t *testing.T) {
+func TestPacketRoundTripDoesNotAllocate(t *testing.T) {
 	content := sampleCompound(10)
 	for _, cfg := range wireConfigs(t) {
 		w := newFramer(cfg)
@@ -498,7 +498,7 @@ func TestSealingAndReadingPacketsAllocatesNothing(t *testing.T) {
 				t.Error(err, len(msgs))
 			}
 		})
-		require.Zero(t, allocs, describe(cfg))
+		require.Zero(t, allocs, describeWireConfig(cfg))
 	}
 }
 
@@ -529,7 +529,7 @@ func FuzzPacketRead(f *testing.F) {
 		require.GreaterOrEqual(t, r.bytesLeft, 0)
 		for _, msg := range msgs {
 			if msg.kind() != userMsg {
-				_ = newCoded(t, msg.kind()).decode(msg.body())
+				_ = newCodecMessage(t, msg.kind()).decode(msg.body())
 			}
 		}
 	})
@@ -540,7 +540,7 @@ func FuzzPacketLayersAreTransparent(f *testing.F) {
 	configs := wireConfigs(f)
 	for i := range configs {
 		f.Add(uint8(i), sampleCompound(3), true)
-		f.Add(uint8(i), user(strings.Repeat("text", 30)), false)
+		f.Add(uint8(i), userPacket(strings.Repeat("text", 30)), false)
 	}
 	f.Fuzz(func(t *testing.T, which uint8, content []byte, checksum bool) {
 		cfg := configs[int(which)%len(configs)]
@@ -553,7 +553,7 @@ func FuzzPacketLayersAreTransparent(f *testing.F) {
 		if !checksum && len(content) > 0 && messageType(content[0]) == checksumMsg {
 			return // without a checksum of ours, this one is taken for it
 		}
-		if len(keysOf(cfg))+len(cfg.Label) == 0 && len(packet) > 0 && messageType(packet[0]) == labelMsg {
+		if len(aeadKeysOf(cfg))+len(cfg.Label) == 0 && len(packet) > 0 && messageType(packet[0]) == labelMsg {
 			return // without layers, this is taken for a label
 		}
 		got, err := wrapped.read(packet)
@@ -565,7 +565,7 @@ func FuzzPacketLayersAreTransparent(f *testing.F) {
 	})
 }
 
-func keysOf(cfg *Config) []aeadKey { return cfg.Keyring.load() }
+func aeadKeysOf(cfg *Config) []aeadKey { return cfg.Keyring.load() }
 
 // A compound gives back exactly the parts that were put in.
 func FuzzCompound(f *testing.F) {
@@ -574,14 +574,14 @@ func FuzzCompound(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text []byte, size uint8) {
 		var parts [][]byte
 		for chunk := range slices.Chunk(text, int(size)+1) {
-			parts = append(parts, user(string(chunk)))
+			parts = append(parts, userPacket(string(chunk)))
 		}
 		var got []byte
 		n := 0
 		for _, group := range splitCompounds(parts) {
-			texts, faults, err := userMessagesIn(t, appendCompound(nil, group))
+			texts, partErrors, err := userMessagesIn(t, appendCompound(nil, group))
 			require.NoError(t, err)
-			require.Empty(t, faults)
+			require.Empty(t, partErrors)
 			n += len(texts)
 			got = append(got, strings.Join(texts, "")...)
 		}
@@ -590,10 +590,10 @@ func FuzzCompound(f *testing.F) {
 	})
 }
 
-// naiveCompound reads a compound as W18 says: the parts that are whole and of a type
+// parseCompoundNaively reads a compound as W18 says: the parts that are whole and of a type
 // that is a message (W5), and how many are not. nested tells that one of those is a
 // compound or compressed. ok is false if the compound is refused.
-func naiveCompound(body []byte) (parts [][]byte, bad int, nested, ok bool) {
+func parseCompoundNaively(body []byte) (parts [][]byte, bad int, nested, ok bool) {
 	if len(body) == 0 || len(body) < 1+2*int(body[0]) {
 		return nil, 0, false, false
 	}
@@ -620,7 +620,7 @@ func naiveCompound(body []byte) (parts [][]byte, bad int, nested, ok bool) {
 // Any bytes behind the type of a compound are read as the naive reader does it.
 // Compounds and compressed messages inside are left to FuzzPacketRead.
 func FuzzCompoundAgreesWithNaiveReader(f *testing.F) {
-	f.Add(appendCompound(nil, [][]byte{user("one"), user(""), user("three")})[1:])
+	f.Add(appendCompound(nil, [][]byte{userPacket("one"), userPacket(""), userPacket("three")})[1:])
 	f.Add([]byte("\x02\x00\x01\x00\x03\x08ab"))
 	f.Add([]byte("\x02\x00\x00\x00\x01\x08"))
 	f.Add([]byte("\x02\x00\x01"))
@@ -629,7 +629,7 @@ func FuzzCompoundAgreesWithNaiveReader(f *testing.F) {
 	f.Add([]byte{})
 	r := newPacketReader(newFramer(plainConfig()))
 	f.Fuzz(func(t *testing.T, body []byte) {
-		want, bad, nested, ok := naiveCompound(body)
+		want, bad, nested, ok := parseCompoundNaively(body)
 		if nested {
 			return
 		}
@@ -716,8 +716,8 @@ func TestRemoveLabelHeaderFromStream(t *testing.T) {
 		{stream: "\xf4\x05blue", err: "cannot decode label; stream has been truncated"},
 		{stream: "\xf4\x00stream", err: "label header cannot be empty when present"},
 	} {
-		for _, most := range []int{0, 1} {
-			conn, label, err := RemoveLabelHeaderFromStream(&memoryConn{unread: []byte(tc.stream), most: most})
+		for _, maxRead := range []int{0, 1} {
+			conn, label, err := RemoveLabelHeaderFromStream(&memoryConn{unread: []byte(tc.stream), maxRead: maxRead})
 			if tc.err != "" {
 				require.EqualError(t, err, tc.err)
 				require.ErrorIs(t, err, ErrMalformed)
@@ -765,7 +765,7 @@ func TestRemoveLabelHeaderFromBrokenStream(t *testing.T) {
 }
 
 // W40, W42: which labels pass at a node.
-func TestLabelsThatPass(t *testing.T) {
+func TestLabelInboundCheck(t *testing.T) {
 	const none = "none"
 	for _, tc := range []struct {
 		configured string
@@ -805,7 +805,7 @@ func TestLabelsThatPass(t *testing.T) {
 			require.Zero(t, r.frameLen)
 		} else {
 			require.ErrorIs(t, err, ErrLabelMismatch)
-			require.False(t, answersWithError(err), "W41: no answer")
+			require.False(t, getsErrorResponse(err), "W41: no answer")
 		}
 	}
 }
@@ -831,12 +831,12 @@ func FuzzLabel(f *testing.F) {
 			require.True(t, bytes.Equal(packet, again))
 		}
 
-		labelled, err := AddLabelHeaderToPacket(packet, label)
+		labeled, err := AddLabelHeaderToPacket(packet, label)
 		require.Equal(t, len(label) <= LabelMaxSize, err == nil)
 		if err != nil || label == "" {
 			return
 		}
-		rest, found, err = RemoveLabelHeaderFromPacket(labelled)
+		rest, found, err = RemoveLabelHeaderFromPacket(labeled)
 		require.NoError(t, err)
 		require.Equal(t, label, found)
 		require.True(t, bytes.Equal(packet, rest))

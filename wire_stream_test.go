@@ -16,8 +16,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// streamOf is what an opener with the configuration writes.
-func streamOf(t testing.TB, cfg *Config, msg []byte) []byte {
+// encodeStream is what an opener with the configuration writes.
+func encodeStream(t testing.TB, cfg *Config, msg []byte) []byte {
 	t.Helper()
 	var conn memoryConn
 	_, err := newFramer(cfg).writeStream(&conn, msg, true)
@@ -25,23 +25,23 @@ func streamOf(t testing.TB, cfg *Config, msg []byte) []byte {
 	return conn.written
 }
 
-func readerOf(text string) *streamCodec {
+func streamReaderOf(text string) *streamCodec {
 	return &streamCodec{framer: new(framer), src: &memoryConn{unread: []byte(text)}}
 }
 
-// TestStreamsAreReadBack checks W3.
-func TestStreamsAreReadBack(t *testing.T) {
+// TestStreamRoundTrip checks W3.
+func TestStreamRoundTrip(t *testing.T) {
 	msgs := [][]byte{
 		(&ping{SeqNo: 5, Node: borrow("node-b")}).appendTo(nil),
 		appendUserMessage(nil, []byte(strings.Repeat("long ", 2000))),
 	}
 	for _, cfg := range wireConfigs(t) {
-		t.Run(describe(cfg), func(t *testing.T) {
+		t.Run(describeWireConfig(cfg), func(t *testing.T) {
 			w := newFramer(cfg)
 			for _, msg := range msgs {
-				stream := streamOf(t, cfg, msg)
-				for _, most := range []int{0, 1, 100} {
-					r, kind, err := w.openInbound(&memoryConn{unread: bytes.Clone(stream), most: most})
+				stream := encodeStream(t, cfg, msg)
+				for _, maxRead := range []int{0, 1, 100} {
+					r, kind, err := w.openInbound(&memoryConn{unread: bytes.Clone(stream), maxRead: maxRead})
 					require.NoError(t, err)
 					require.Equal(t, messageType(msg[0]), kind)
 					rest, err := r.next(len(msg) - 1)
@@ -55,12 +55,12 @@ func TestStreamsAreReadBack(t *testing.T) {
 }
 
 // W49: an answer has no label header, but does not open under another label.
-func TestAnswersAuthenticateTheLabel(t *testing.T) {
+func TestLabelIsAuthenticatedInStreamResponse(t *testing.T) {
 	config := func(label string) *Config {
 		return &Config{Label: label, Keyring: testRing(t, "a"), ProtocolVersion: 2, GossipVerifyIncoming: true, GossipVerifyOutgoing: true}
 	}
 	var conn memoryConn
-	_, err := newFramer(config("blue")).writeStream(&conn, user("text"), false)
+	_, err := newFramer(config("blue")).writeStream(&conn, userPacket("text"), false)
 	require.NoError(t, err)
 	_, _, err = newFramer(config("blue")).openReply(&memoryConn{unread: bytes.Clone(conn.written)})
 	require.NoError(t, err)
@@ -68,23 +68,23 @@ func TestAnswersAuthenticateTheLabel(t *testing.T) {
 	require.ErrorIs(t, err, ErrDecrypt)
 }
 
-// TestOnlyTheOpenerWritesTheLabel checks W61.
-func TestOnlyTheOpenerWritesTheLabel(t *testing.T) {
+// TestLabelIsWrittenOnlyByStreamInitiator checks W61.
+func TestLabelIsWrittenOnlyByStreamInitiator(t *testing.T) {
 	for _, cfg := range wireConfigs(t) {
 		w := newFramer(cfg)
 		msg := (&ack{SeqNo: 5}).appendTo(nil)
-		var opened, answered memoryConn
-		sentFirst, err := w.writeStream(&opened, msg, true)
+		var request, response memoryConn
+		sentFirst, err := w.writeStream(&request, msg, true)
 		require.NoError(t, err)
-		sent, err := w.writeStream(&answered, msg, false)
+		sent, err := w.writeStream(&response, msg, false)
 		require.NoError(t, err)
 		require.Equal(t, sentFirst, sent, "the label does not count as sent")
-		requireLen(t, answered.written, sent)
+		requireLen(t, response.written, sent)
 		header, _ := AddLabelHeaderToPacket(nil, cfg.Label)
-		requireLen(t, opened.written, len(header)+sent)
-		require.True(t, bytes.HasPrefix(opened.written, header))
+		requireLen(t, request.written, len(header)+sent)
+		require.True(t, bytes.HasPrefix(request.written, header))
 
-		r, kind, err := w.openReply(&memoryConn{unread: answered.written})
+		r, kind, err := w.openReply(&memoryConn{unread: response.written})
 		require.NoError(t, err)
 		require.Equal(t, ackMsg, kind)
 		var got ack
@@ -101,8 +101,8 @@ func TestOnlyTheOpenerWritesTheLabel(t *testing.T) {
 }
 
 // Each vector that is answered with an error, or refused without one, is so here (W48).
-func TestVectorsThatAreRefused(t *testing.T) {
-	refused := 0
+func TestVectorsRejectedStreams(t *testing.T) {
+	numRejected := 0
 	for _, v := range allVectors(t, "in") {
 		if v.Kind != "stream" || v.Name == "big-stream-decompress-over-limit" { // a running node gets that
 			continue
@@ -110,14 +110,14 @@ func TestVectorsThatAreRefused(t *testing.T) {
 		t.Run(v.Name, func(t *testing.T) {
 			r, kind, err := newFramer(v.Config.wireConfig(t)).openInbound(&memoryConn{unread: v.Hex})
 			if v.Expect.Outcome == "error reply" {
-				refused++
-				require.True(t, answersWithError(err), "%v", err)
+				numRejected++
+				require.True(t, getsErrorResponse(err), "%v", err)
 				if len(v.Expect.Replies) > 0 {
 					require.EqualError(t, err, v.Expect.Replies[0].Messages[0].Fields.text("Error"))
 				}
 				return
 			}
-			require.False(t, answersWithError(err), "%v", err)
+			require.False(t, getsErrorResponse(err), "%v", err)
 			if v.Expect.Outcome == "accepted" {
 				require.NoError(t, err)
 				require.Contains(t, []messageType{pingMsg, userMsg, pushPullMsg}, kind)
@@ -128,38 +128,38 @@ func TestVectorsThatAreRefused(t *testing.T) {
 			}
 		})
 	}
-	require.Positive(t, refused)
+	require.Positive(t, numRejected)
 }
 
-// TestWhatIsAnsweredWithAnError checks W48.
-func TestWhatIsAnsweredWithAnError(t *testing.T) {
-	sealed := &Config{Keyring: testRing(t, "ab"), ProtocolVersion: 2, GossipVerifyIncoming: true, GossipVerifyOutgoing: true}
-	open := plainConfig()
-	frame := string(streamOf(t, sealed, user("text")))
+// TestStreamErrorsThatGetResponse checks W48.
+func TestStreamErrorsThatGetResponse(t *testing.T) {
+	encrypted := &Config{Keyring: testRing(t, "ab"), ProtocolVersion: 2, GossipVerifyIncoming: true, GossipVerifyOutgoing: true}
+	plaintext := plainConfig()
+	frame := string(encodeStream(t, encrypted, userPacket("text")))
 	for _, tc := range []struct {
-		name     string
-		cfg      *Config
-		stream   string
-		answered bool
-		kind     error
+		name         string
+		cfg          *Config
+		stream       string
+		wantResponse bool
+		kind         error
 	}{
-		{"not encrypted", sealed, "\x08text", true, ErrNotEncrypted},
-		{"encrypted", open, frame, true, ErrEncrypted},
-		{"wrong key", sealed, frame[:20] + string([]byte{frame[20] ^ 1}) + frame[21:], true, ErrDecrypt},
-		{"frame too long", sealed, "\x0a\x01\x40\x00\x01", true, ErrTooLarge},
-		{"no frame that long", sealed, "\x0a\xff\xff\xff\xff", true, ErrTooLarge},
-		{"empty frame", sealed, "\x0a\x00\x00\x00\x00", true, ErrDecrypt},
-		{"unknown algorithm", open, "\x09\x82\xa4Algo\x01\xa3Buf\xa1x", true, ErrMalformed},
-		{"no map", open, "\x09\x01", true, ErrMalformed},
-		{"no value", open, "\x09\xc1", true, ErrMalformed},
-		{"nothing in the frame", sealed, string(frameWith(t, sealed, nil)), true, ErrMalformed}, // W81
-		{"nothing in the compression", open, "\x09\x82\xa4Algo\x00\xa3Buf\xa3" + string(standardLZW(t, nil)), true, ErrMalformed},
+		{"not encrypted", encrypted, "\x08text", true, ErrNotEncrypted},
+		{"encrypted", plaintext, frame, true, ErrEncrypted},
+		{"wrong key", encrypted, frame[:20] + string([]byte{frame[20] ^ 1}) + frame[21:], true, ErrDecrypt},
+		{"frame too long", encrypted, "\x0a\x01\x40\x00\x01", true, ErrTooLarge},
+		{"no frame that long", encrypted, "\x0a\xff\xff\xff\xff", true, ErrTooLarge},
+		{"empty frame", encrypted, "\x0a\x00\x00\x00\x00", true, ErrDecrypt},
+		{"unknown algorithm", plaintext, "\x09\x82\xa4Algo\x01\xa3Buf\xa1x", true, ErrMalformed},
+		{"no map", plaintext, "\x09\x01", true, ErrMalformed},
+		{"no value", plaintext, "\x09\xc1", true, ErrMalformed},
+		{"nothing in the frame", encrypted, string(encryptedFrameOf(t, encrypted, nil)), true, ErrMalformed}, // W81
+		{"nothing in the compression", plaintext, "\x09\x82\xa4Algo\x00\xa3Buf\xa3" + string(stdlibCompressLZW(t, nil)), true, ErrMalformed},
 
-		{"nothing", open, "", false, io.EOF},
+		{"nothing", plaintext, "", false, io.EOF},
 		{"nothing but a label", &Config{Label: "blue"}, "\xf4\x04blue", false, io.EOF},
-		{"end in the head of a frame", sealed, frame[:3], false, io.EOF},
-		{"end in a frame", sealed, frame[:38], false, io.EOF},
-		{"end in the compression", open, "\x09\x82\xa4Algo\x00\xa3Buf\xa9x", false, io.EOF},
+		{"end in the head of a frame", encrypted, frame[:3], false, io.EOF},
+		{"end in a frame", encrypted, frame[:38], false, io.EOF},
+		{"end in the compression", plaintext, "\x09\x82\xa4Algo\x00\xa3Buf\xa9x", false, io.EOF},
 		{"label in front of nothing", &Config{Label: "blue"}, "", false, ErrLabelMismatch},
 		{"another label", &Config{Label: "blue"}, "\xf4\x03red\x08", false, ErrLabelMismatch},
 		{"half a label", &Config{Label: "blue"}, "\xf4\x04bl", false, ErrMalformed},
@@ -167,17 +167,17 @@ func TestWhatIsAnsweredWithAnError(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			_, _, err := newFramer(tc.cfg).openInbound(&memoryConn{unread: []byte(tc.stream)})
 			require.ErrorIs(t, err, tc.kind)
-			require.Equal(t, tc.answered, answersWithError(err))
+			require.Equal(t, tc.wantResponse, getsErrorResponse(err))
 		})
 	}
 }
 
-// TestStreamsAreSealedWithThePrimaryKey checks W31.
-func TestStreamsAreSealedWithThePrimaryKey(t *testing.T) {
+// TestEncryptionOfStreamsUsesPrimaryKey checks W31.
+func TestEncryptionOfStreamsUsesPrimaryKey(t *testing.T) {
 	with := func(keys string) *Config {
 		return &Config{Keyring: testRing(t, keys), ProtocolVersion: 2, GossipVerifyIncoming: true, GossipVerifyOutgoing: true}
 	}
-	stream := streamOf(t, with("abc"), user("text"))
+	stream := encodeStream(t, with("abc"), userPacket("text"))
 	for keys, want := range map[string]error{"a": nil, "ca": nil, "b": ErrDecrypt, "cb": ErrDecrypt} {
 		_, _, err := newFramer(with(keys)).openInbound(&memoryConn{unread: stream})
 		require.ErrorIs(t, err, want, keys)
@@ -185,20 +185,20 @@ func TestStreamsAreSealedWithThePrimaryKey(t *testing.T) {
 }
 
 // A frame with nothing in it has no type; one with a single byte has nothing else (W81).
-func TestEmptyFrames(t *testing.T) {
-	sealed := &Config{Keyring: testRing(t, "ab"), ProtocolVersion: 2, GossipVerifyIncoming: true, GossipVerifyOutgoing: true}
-	_, _, err := newFramer(sealed).openInbound(&memoryConn{unread: frameWith(t, sealed, nil)})
+func TestStreamEmptyFrames(t *testing.T) {
+	encrypted := &Config{Keyring: testRing(t, "ab"), ProtocolVersion: 2, GossipVerifyIncoming: true, GossipVerifyOutgoing: true}
+	_, _, err := newFramer(encrypted).openInbound(&memoryConn{unread: encryptedFrameOf(t, encrypted, nil)})
 	require.ErrorIs(t, err, ErrMalformed)
-	require.True(t, answersWithError(err))
+	require.True(t, getsErrorResponse(err))
 
-	r, kind, err := newFramer(sealed).openInbound(&memoryConn{unread: frameWith(t, sealed, []byte{byte(userMsg)})})
+	r, kind, err := newFramer(encrypted).openInbound(&memoryConn{unread: encryptedFrameOf(t, encrypted, []byte{byte(userMsg)})})
 	require.NoError(t, err)
 	require.Equal(t, userMsg, kind)
 	require.Empty(t, r.unread())
 }
 
-// frameWith is a frame that holds the content and nothing else.
-func frameWith(t testing.TB, cfg *Config, content []byte) []byte {
+// encryptedFrameOf is a frame that holds the content and nothing else.
+func encryptedFrameOf(t testing.TB, cfg *Config, content []byte) []byte {
 	t.Helper()
 	plain := *cfg
 	plain.EnableCompression = false
@@ -207,27 +207,27 @@ func frameWith(t testing.TB, cfg *Config, content []byte) []byte {
 	return frame
 }
 
-// TestConnectionFailuresAreNotAnswered checks W48.
-func TestConnectionFailuresAreNotAnswered(t *testing.T) {
+// TestStreamReadFailureGetsNoResponse checks W48.
+func TestStreamReadFailureGetsNoResponse(t *testing.T) {
 	for _, stream := range []string{"", "\xf4\x04", "\x0a\x00\x00", "\x09\x82"} {
 		for _, cause := range []error{os.ErrDeadlineExceeded, errors.New("reset")} {
 			cfg := &Config{Keyring: testRing(t, "a"), ProtocolVersion: 2}
 			_, _, err := newFramer(cfg).openInbound(&failingConn{memoryConn{unread: []byte(stream)}, cause})
 			require.ErrorIs(t, err, cause)
-			require.False(t, answersWithError(err))
+			require.False(t, getsErrorResponse(err))
 		}
 	}
 }
 
-// TestPlainStreamsPassIfIncomingIsNotVerified checks W37.
-func TestPlainStreamsPassIfIncomingIsNotVerified(t *testing.T) {
+// TestStreamPlaintextAcceptedWithoutVerifyIncoming checks W37.
+func TestStreamPlaintextAcceptedWithoutVerifyIncoming(t *testing.T) {
 	cfg := &Config{Keyring: testRing(t, "a"), ProtocolVersion: 2, GossipVerifyOutgoing: true}
 	w := newFramer(cfg)
-	_, kind, err := w.openInbound(&memoryConn{unread: user("text")})
+	_, kind, err := w.openInbound(&memoryConn{unread: userPacket("text")})
 	require.NoError(t, err)
 	require.Equal(t, userMsg, kind)
 
-	frame := streamOf(t, cfg, user("text"))
+	frame := encodeStream(t, cfg, userPacket("text"))
 	frame[30] ^= 1
 	_, _, err = w.openInbound(&memoryConn{unread: frame})
 	require.ErrorIs(t, err, ErrDecrypt, "a frame that does not open is an error in any case")
@@ -235,25 +235,25 @@ func TestPlainStreamsPassIfIncomingIsNotVerified(t *testing.T) {
 
 // TestStreamCompressionDoesNotNest checks W22.
 func TestStreamCompressionDoesNotNest(t *testing.T) {
-	twice := appendLonger(nil, appendLonger(nil, user("text")))
+	twice := appendForceCompressed(nil, appendForceCompressed(nil, userPacket("text")))
 	_, kind, err := newFramer(plainConfig()).openInbound(&memoryConn{unread: twice})
 	require.NoError(t, err)
 	require.Equal(t, compressMsg, kind)
 }
 
-// TestFrameLimitIsInclusive checks W62.
-func TestFrameLimitIsInclusive(t *testing.T) {
+// TestStreamFrameLimitIsInclusive checks W62.
+func TestStreamFrameLimitIsInclusive(t *testing.T) {
 	cfg := &Config{Keyring: testRing(t, "a"), ProtocolVersion: 2, GossipVerifyOutgoing: true}
 	w := newFramer(cfg)
 	const longest = 1000
 	w.maxFrameLen = longest
 	content := make([]byte, longest-boxOverhead)
 	content[0] = byte(userMsg)
-	r, kind, err := w.openInbound(&memoryConn{unread: streamOf(t, cfg, content)})
+	r, kind, err := w.openInbound(&memoryConn{unread: encodeStream(t, cfg, content)})
 	require.NoError(t, err)
 	require.Equal(t, userMsg, kind)
 	require.Equal(t, longest, r.frameLen)
-	_, _, err = w.openInbound(&memoryConn{unread: streamOf(t, cfg, append(content, 0))})
+	_, _, err = w.openInbound(&memoryConn{unread: encodeStream(t, cfg, append(content, 0))})
 	require.ErrorIs(t, err, ErrTooLarge)
 
 	w = newFramer(cfg)
@@ -263,15 +263,15 @@ func TestFrameLimitIsInclusive(t *testing.T) {
 	require.EqualError(t, err, "remote node state is larger than limit (20971521)")
 }
 
-func TestWriteStreamReportsFailures(t *testing.T) {
+func TestStreamWriteReportsFailures(t *testing.T) {
 	cfg := &Config{Keyring: testRing(t, "a"), ProtocolVersion: 2, GossipVerifyOutgoing: true, Label: "blue"}
 	w := newFramer(cfg)
 	broken := errors.New("broken")
-	sent, err := w.writeStream(&failingConn{err: broken}, user("text"), true)
+	sent, err := w.writeStream(&failingConn{err: broken}, userPacket("text"), true)
 	require.ErrorIs(t, err, broken)
 	require.Zero(t, sent)
 
-	_, err = w.writeStream(sinkConn{Writer: shortWriter{}}, user("text"), true)
+	_, err = w.writeStream(sinkConn{Writer: shortWriter{}}, userPacket("text"), true)
 	require.ErrorIs(t, err, io.ErrShortWrite)
 }
 
@@ -296,21 +296,21 @@ func samplePushPull(n int, userState []byte) []byte {
 	return appendPushPull(nil, true, n, states, userState)
 }
 
-// TestPushPullIsReadBack checks W51.
-func TestPushPullIsReadBack(t *testing.T) {
+// TestPushPullEncodingRoundTrip checks W51.
+func TestPushPullEncodingRoundTrip(t *testing.T) {
 	msg := samplePushPull(1000, []byte("user state"))
-	for _, most := range []int{0, 1, 100} {
-		r := &streamCodec{framer: new(framer), src: &memoryConn{unread: msg[1:], most: most}}
+	for _, maxRead := range []int{0, 1, 100} {
+		r := &streamCodec{framer: new(framer), src: &memoryConn{unread: msg[1:], maxRead: maxRead}}
 		header, states, userState, err := readPushPull(r)
 		require.NoError(t, err)
 		require.Equal(t, pushPullHeader{Nodes: 1000, UserStateLen: 10, Join: true}, header)
 		require.Equal(t, "user state", string(userState))
-		again := appendPushPull(nil, true, len(states), pointers(states), userState)
+		again := appendPushPull(nil, true, len(states), nodeStatePointers(states), userState)
 		require.True(t, bytes.Equal(msg, again), "a node read earlier was overwritten")
 	}
 }
 
-func pointers(states []pushNodeState) func(func(*pushNodeState) bool) {
+func nodeStatePointers(states []pushNodeState) func(func(*pushNodeState) bool) {
 	return func(yield func(*pushNodeState) bool) {
 		for i := range states {
 			if !yield(&states[i]) {
@@ -321,18 +321,18 @@ func pointers(states []pushNodeState) func(func(*pushNodeState) bool) {
 }
 
 // Nodes may be written in any form that W7 allows.
-func TestPushPullIsReadLiberally(t *testing.T) {
+func TestPushPullAcceptsAlternativeEncodings(t *testing.T) {
 	body := "\x83\xa5Nodes\xd3\x00\x00\x00\x00\x00\x00\x00\x02\xacUserStateLen\x02\xa4Join\x01" +
 		"\x82\xa4Name\xd9\x01a\xa5State\xcc\x03" + "\xc0" + "us"
-	header, nodes, userState, err := readPushPull(readerOf(body + "rest"))
+	header, nodes, userState, err := readPushPull(streamReaderOf(body + "rest"))
 	require.NoError(t, err)
 	require.True(t, header.Join)
 	require.Equal(t, "us", string(userState))
 	requireLen(t, nodes, 2)
 }
 
-// TestPushPullLimits checks W62.
-func TestPushPullLimits(t *testing.T) {
+// TestPushPullHeaderLimits checks W62.
+func TestPushPullHeaderLimits(t *testing.T) {
 	for _, tc := range []struct {
 		header pushPullHeader
 		text   string
@@ -342,82 +342,82 @@ func TestPushPullLimits(t *testing.T) {
 		{pushPullHeader{UserStateLen: -1}, "user state length (-1) exceeds limit"},
 		{pushPullHeader{UserStateLen: 20971521}, "user state length (20971521) exceeds limit"},
 	} {
-		_, nodes, _, err := readPushPull(readerOf(string(tc.header.appendTo(nil)[1:])))
+		_, nodes, _, err := readPushPull(streamReaderOf(string(tc.header.appendTo(nil)[1:])))
 		require.Empty(t, nodes)
 		require.EqualError(t, err, tc.text)
 		require.ErrorIs(t, err, ErrTooLarge)
 	}
 	for _, header := range []pushPullHeader{{Nodes: 1048576}, {UserStateLen: 20971520}} {
-		_, _, _, err := readPushPull(readerOf(string(header.appendTo(nil)[1:])))
+		_, _, _, err := readPushPull(streamReaderOf(string(header.appendTo(nil)[1:])))
 		require.ErrorIs(t, err, io.ErrUnexpectedEOF, "the limits are inclusive")
 	}
 }
 
-// TestUserMessageLimits checks W62.
-func TestUserMessageLimits(t *testing.T) {
+// TestStreamUserMessageLimits checks W62.
+func TestStreamUserMessageLimits(t *testing.T) {
 	for length, want := range map[int]error{
 		-1: ErrTooLarge, 20971521: ErrTooLarge, 20971520: io.ErrUnexpectedEOF, 1: io.ErrUnexpectedEOF,
 	} {
 		header := userMsgHeader{UserMsgLen: length}
-		_, err := readUserMessage(readerOf(string(header.appendTo(nil)[1:])))
+		_, err := readUserMessage(streamReaderOf(string(header.appendTo(nil)[1:])))
 		require.ErrorIs(t, err, want, "%d", length)
 	}
 }
 
-// TestPushPullThatIsCutShort checks W51.
-func TestPushPullThatIsCutShort(t *testing.T) {
+// TestPushPullTruncatedIsUnexpectedEOF checks W51.
+func TestPushPullTruncatedIsUnexpectedEOF(t *testing.T) {
 	body := samplePushPull(2, []byte("user state"))[1:]
 	for n := range len(body) {
-		_, _, _, err := readPushPull(readerOf(string(body[:n])))
+		_, _, _, err := readPushPull(streamReaderOf(string(body[:n])))
 		require.ErrorIs(t, err, io.ErrUnexpectedEOF, "%d bytes", n)
 		require.NotErrorIs(t, err, io.EOF)
 	}
 }
 
-// TestUserMessages checks W58.
-func TestUserMessages(t *testing.T) {
+// TestStreamUserMessageRoundTrip checks W58.
+func TestStreamUserMessageRoundTrip(t *testing.T) {
 	t.Parallel()
 	for _, size := range []int{0, 1, 127, 128, 5000, 3 << 20} {
 		payload := bytes.Repeat([]byte{'x'}, size)
 		msg := appendUserMessage(nil, payload)
-		for _, most := range []int{0, 4000} {
-			got, err := readUserMessage(&streamCodec{framer: new(framer), src: &memoryConn{unread: append(msg[1:len(msg):len(msg)], "rest"...), most: most}})
+		for _, maxRead := range []int{0, 4000} {
+			got, err := readUserMessage(&streamCodec{framer: new(framer), src: &memoryConn{unread: append(msg[1:len(msg):len(msg)], "rest"...), maxRead: maxRead}})
 			require.NoError(t, err)
 			require.True(t, bytes.Equal(payload, got))
 		}
 	}
 	for _, size := range []int{-1, 20<<20 + 1} {
 		header := userMsgHeader{UserMsgLen: size}
-		_, err := readUserMessage(readerOf(string(header.appendTo(nil)[1:])))
+		_, err := readUserMessage(streamReaderOf(string(header.appendTo(nil)[1:])))
 		require.ErrorIs(t, err, ErrTooLarge)
 	}
 	header := userMsgHeader{UserMsgLen: 5}
-	_, err := readUserMessage(readerOf(string(header.appendTo(nil)[1:]) + "four"))
+	_, err := readUserMessage(streamReaderOf(string(header.appendTo(nil)[1:]) + "four"))
 	require.ErrorIs(t, err, io.ErrUnexpectedEOF)
-	_, err = readUserMessage(readerOf("\x01"))
+	_, err = readUserMessage(streamReaderOf("\x01"))
 	require.ErrorIs(t, err, ErrMalformed)
 }
 
 // An announced length costs nothing until the bytes come (W82).
-func TestMemoryGrowsWithWhatArrives(t *testing.T) {
-	sealed := &Config{Keyring: testRing(t, "a"), ProtocolVersion: 2}
+func TestStreamAnnouncedLengthIsNotPreallocated(t *testing.T) {
+	encrypted := &Config{Keyring: testRing(t, "a"), ProtocolVersion: 2}
 	header := pushPullHeader{Nodes: 1 << 20, UserStateLen: 20 << 20}
 	for name, f := range map[string]func() error{
 		"user message": func() error {
-			_, err := readUserMessage(readerOf("\x81\xaaUserMsgLen\xd2\x01\x40\x00\x00few"))
+			_, err := readUserMessage(streamReaderOf("\x81\xaaUserMsgLen\xd2\x01\x40\x00\x00few"))
 			return err
 		},
 		"push/pull": func() error {
-			_, _, _, err := readPushPull(readerOf(string(header.appendTo(nil)[1:])))
+			_, _, _, err := readPushPull(streamReaderOf(string(header.appendTo(nil)[1:])))
 			return err
 		},
 		"frame": func() error {
-			_, _, err := newFramer(sealed).openInbound(&memoryConn{unread: []byte("\x0a\x01\x40\x00\x00few")})
+			_, _, err := newFramer(encrypted).openInbound(&memoryConn{unread: []byte("\x0a\x01\x40\x00\x00few")})
 			return err
 		},
 		"text": func() error {
 			var m errorReply
-			return m.decodeFrom(readerOf("\x81\xa5Error\xdb\xff\xff\xff\xfffew"))
+			return m.decodeFrom(streamReaderOf("\x81\xa5Error\xdb\xff\xff\xff\xfffew"))
 		},
 		"compressed data": func() error {
 			_, _, err := newFramer(plainConfig()).openInbound(&memoryConn{unread: []byte("\x09\x82\xa4Algo\x00\xa3Buf\xdb\xff\xff\xff\xfffew")})
@@ -438,37 +438,37 @@ func TestMemoryGrowsWithWhatArrives(t *testing.T) {
 // endlessConn gives the same bytes over and over, and counts them.
 type endlessConn struct {
 	memoryConn
-	again string
-	given int
+	pattern   string
+	bytesRead int
 }
 
 func (c *endlessConn) Read(p []byte) (int, error) {
 	if len(c.unread) == 0 {
-		c.unread = []byte(c.again)
+		c.unread = []byte(c.pattern)
 	}
 	n, err := c.memoryConn.Read(p)
-	c.given += n
+	c.bytesRead += n
 	return n, err
 }
 
 // A peer cannot make a node collect without end where the wire format has no
 // limit.
 func TestStreamValuesAreBounded(t *testing.T) {
-	conn := &endlessConn{memoryConn: memoryConn{unread: []byte("\x81\xa1x")}, again: strings.Repeat("\x91", 4096)}
+	conn := &endlessConn{memoryConn: memoryConn{unread: []byte("\x81\xa1x")}, pattern: strings.Repeat("\x91", 4096)}
 	var p ping
 	require.ErrorIs(t, p.decodeFrom(&streamCodec{framer: new(framer), src: conn}), ErrTooLarge)
-	require.Less(t, conn.given, 4*maxStreamValue)
+	require.Less(t, conn.bytesRead, 4*maxStreamValue)
 
 	header := pushPullHeader{Nodes: maxStateNodes}
 	state := pushNodeState{Name: borrow("node")}
-	conn = &endlessConn{memoryConn: memoryConn{unread: header.appendTo(nil)[1:]}, again: string(state.appendTo(nil))}
+	conn = &endlessConn{memoryConn: memoryConn{unread: header.appendTo(nil)[1:]}, pattern: string(state.appendTo(nil))}
 	r := &streamCodec{framer: new(framer), src: conn, consumed: maxNodeStatesLen - 1<<16}
 	_, _, _, err := readPushPull(r)
 	require.ErrorIs(t, err, ErrTooLarge)
-	require.Less(t, conn.given, 2*maxStreamValue)
+	require.Less(t, conn.bytesRead, 2*maxStreamValue)
 }
 
-func TestStreamReaderGivesUpOnAConnectionThatGivesNothing(t *testing.T) {
+func TestStreamReaderFailsOnRepeatedEmptyReads(t *testing.T) {
 	_, err := (&streamCodec{framer: new(framer), src: idleReader{}}).Peek(1)
 	require.ErrorIs(t, err, io.ErrNoProgress)
 }
@@ -478,7 +478,7 @@ type idleReader struct{}
 func (idleReader) Read([]byte) (int, error) { return 0, nil }
 
 // The number of allocations must not grow with the number of nodes.
-func TestReadingPushPullAllocatesLittle(t *testing.T) {
+func TestPushPullDecodeAllocationsAreBounded(t *testing.T) {
 	body := samplePushPull(10_000, nil)[1:]
 	allocs := testing.AllocsPerRun(5, func() {
 		if _, _, _, err := readPushPull(&streamCodec{framer: new(framer), src: &memoryConn{unread: body}}); err != nil {
@@ -490,9 +490,9 @@ func TestReadingPushPullAllocatesLittle(t *testing.T) {
 
 // The list of nodes is as long as it must be in the end, and on the way never much
 // longer than what has come (W82).
-func TestListOfNodesGrowsWithWhatComes(t *testing.T) {
+func TestPushPullNodeSliceGrowsWithReceivedData(t *testing.T) {
 	for _, n := range []int{1, 63, 64, 65, 1000, 10_000} {
-		_, nodes, _, err := readPushPull(readerOf(string(samplePushPull(n, nil)[1:])))
+		_, nodes, _, err := readPushPull(streamReaderOf(string(samplePushPull(n, nil)[1:])))
 		require.NoError(t, err)
 		requireLen(t, nodes, n)
 		require.Equal(t, n, cap(nodes))
@@ -502,14 +502,14 @@ func TestListOfNodesGrowsWithWhatComes(t *testing.T) {
 		for i := range n {
 			body = (&pushNodeState{Name: borrow(fmt.Sprint(i))}).appendTo(body)
 		}
-		_, nodes, _, err = readPushPull(readerOf(string(body)))
+		_, nodes, _, err = readPushPull(streamReaderOf(string(body)))
 		require.ErrorIs(t, err, io.ErrUnexpectedEOF)
 		require.LessOrEqual(t, cap(nodes), max(64, 4*n))
 	}
 }
 
 // A user message is not a view of memory that is used again.
-func TestUserMessagesFromStreamsAreTheReceiversOwn(t *testing.T) {
+func TestStreamUserMessageDoesNotAliasBuffers(t *testing.T) {
 	t.Parallel()
 	for i, cfg := range wireConfigs(t) {
 		w := newFramer(cfg)
@@ -521,8 +521,8 @@ func TestUserMessagesFromStreamsAreTheReceiversOwn(t *testing.T) {
 			var kept [][]byte
 			for i := range 2 {
 				msg := bytes.Repeat([]byte{byte('a' + i)}, size)
-				stream := streamOf(t, cfg, appendUserMessage(nil, msg))
-				r, _, err := w.openInbound(&memoryConn{unread: stream, most: 10_000})
+				stream := encodeStream(t, cfg, appendUserMessage(nil, msg))
+				r, _, err := w.openInbound(&memoryConn{unread: stream, maxRead: 10_000})
 				require.NoError(t, err)
 				got, err := readUserMessage(r)
 				require.NoError(t, err)
@@ -538,19 +538,19 @@ func TestUserMessagesFromStreamsAreTheReceiversOwn(t *testing.T) {
 func FuzzStreamRead(f *testing.F) {
 	configs := wireConfigs(f)
 	for i, cfg := range configs {
-		f.Add(uint8(i), uint8(i), streamOf(f, cfg, samplePushPull(2, []byte("state"))))
-		f.Add(uint8(i), uint8(0), streamOf(f, cfg, appendUserMessage(nil, []byte("text"))))
+		f.Add(uint8(i), uint8(i), encodeStream(f, cfg, samplePushPull(2, []byte("state"))))
+		f.Add(uint8(i), uint8(0), encodeStream(f, cfg, appendUserMessage(nil, []byte("text"))))
 	}
 	for _, v := range allVectors(f, "in") {
 		if v.Kind == "stream" && len(v.Hex) < 2000 {
 			f.Add(uint8(0), uint8(5), bytes.Clone(v.Hex))
 		}
 	}
-	f.Fuzz(func(t *testing.T, which, most uint8, stream []byte) {
+	f.Fuzz(func(t *testing.T, which, maxRead uint8, stream []byte) {
 		cfg := *configs[int(which)%len(configs)]
 		cfg.GossipVerifyIncoming = which < 128
 		w := newFramer(&cfg)
-		r, kind, err := w.openInbound(&memoryConn{unread: bytes.Clone(stream), most: int(most)})
+		r, kind, err := w.openInbound(&memoryConn{unread: bytes.Clone(stream), maxRead: int(maxRead)})
 		whole, wholeKind, wholeErr := w.openInbound(&memoryConn{unread: stream})
 		require.Equal(t, fmt.Sprint(wholeErr), fmt.Sprint(err), "it matters how the bytes come in")
 		if err != nil {
@@ -598,7 +598,7 @@ func FuzzPushPull(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, body []byte) {
 		read := func(body []byte) (pushPullHeader, []pushNodeState, []byte, error) {
-			return readPushPull(&streamCodec{framer: new(framer), src: &memoryConn{unread: body, most: 50}})
+			return readPushPull(&streamCodec{framer: new(framer), src: &memoryConn{unread: body, maxRead: 50}})
 		}
 		header, states, userState, err := read(body)
 		if err != nil {
@@ -609,7 +609,7 @@ func FuzzPushPull(f *testing.F) {
 		for i := range states {
 			states[i].State &= StateLeft // a node writes no others
 		}
-		written := appendPushPull(nil, header.Join, len(states), pointers(states), userState)
+		written := appendPushPull(nil, header.Join, len(states), nodeStatePointers(states), userState)
 		again, statesAgain, userAgain, err := read(written[1:])
 		require.NoError(t, err)
 		require.Equal(t, header, again)
@@ -620,7 +620,7 @@ func FuzzPushPull(f *testing.F) {
 
 // What does not get shorter goes as it is: short messages, and long ones that are
 // random all over (W20). One that is random in part is compressed.
-func TestStreamsNeverCarryTheLongerForm(t *testing.T) {
+func TestStreamIsCompressedOnlyIfShorter(t *testing.T) {
 	random := make([]byte, 1<<20)
 	_, _ = rand.Read(random)
 	half := slices.Concat(random[:512<<10], make([]byte, 512<<10))
@@ -636,18 +636,18 @@ func TestStreamsNeverCarryTheLongerForm(t *testing.T) {
 		"random at last":  {slices.Concat(half[512<<10:], half[:512<<10]), true},
 		"text":            {bytes.Repeat([]byte("some text"), 100), true},
 	} {
-		var as, is memoryConn
-		_, err := newFramer(compressing).writeUserMessage(&is, row.payload)
+		var plainConn, compressedConn memoryConn
+		_, err := newFramer(compressing).writeUserMessage(&compressedConn, row.payload)
 		require.NoError(t, err)
-		_, err = newFramer(plain).writeUserMessage(&as, row.payload)
+		_, err = newFramer(plain).writeUserMessage(&plainConn, row.payload)
 		require.NoError(t, err)
-		require.Equal(t, row.compressed, len(is.written) < len(as.written), name)
-		require.LessOrEqual(t, len(is.written), len(as.written), name)
+		require.Equal(t, row.compressed, len(compressedConn.written) < len(plainConn.written), name)
+		require.LessOrEqual(t, len(compressedConn.written), len(plainConn.written), name)
 	}
 }
 
 // A frame that no node would take is not sent, and the error has the sizes (W62).
-func TestFrameOverTheLimitFailsAtTheSender(t *testing.T) {
+func TestStreamOversizedFrameFailsAtSender(t *testing.T) {
 	const longest = 10_000
 	random := make([]byte, longest)
 	_, _ = rand.Read(random)
@@ -666,16 +666,16 @@ func TestFrameOverTheLimitFailsAtTheSender(t *testing.T) {
 
 // A push/pull that announces more nodes than it can hold is refused before memory is
 // given for them: 1,927 bytes cost 265 MiB and seconds (W88).
-func TestPushPullThatCannotHoldItsNodesIsRefused(t *testing.T) {
+func TestPushPullRejectsImplausibleNodeCount(t *testing.T) {
 	content := (&pushPullHeader{Nodes: maxStateNodes}).appendTo(nil)
 	content = append(content, bytes.Repeat([]byte{0x80}, maxStateNodes)...)
-	sealing := &Config{Keyring: testRing(t, "a"), ProtocolVersion: 2}
+	encrypting := &Config{Keyring: testRing(t, "a"), ProtocolVersion: 2}
 	for name, stream := range map[string][]byte{
-		"compressed": appendLonger(nil, content),
-		"sealed":     frameWith(t, sealing, content),
+		"compressed": appendForceCompressed(nil, content),
+		"sealed":     encryptedFrameOf(t, encrypting, content),
 		"plain":      content,
 	} {
-		r, kind, err := newFramer(sealing).openInbound(&memoryConn{unread: stream})
+		r, kind, err := newFramer(encrypting).openInbound(&memoryConn{unread: stream})
 		require.NoError(t, err)
 		require.Equal(t, pushPullMsg, kind)
 		_, list, _, err := readPushPull(r)
@@ -703,12 +703,12 @@ func (w *framer) writeUserMessage(conn net.Conn, payload []byte) (sent int, err 
 	return w.writeStream(conn, appendUserMessage(nil, payload), true)
 }
 
-// answersWithError reports whether a stream that cannot be read gets an error answer (W48).
-func answersWithError(err error) bool { return errors.As(err, new(streamDecodeError)) }
+// getsErrorResponse reports whether a stream that cannot be read gets an error answer (W48).
+func getsErrorResponse(err error) bool { return errors.As(err, new(streamDecodeError)) }
 
 // writeStream writes a message to a stream that this node opened or not.
-func (w *framer) writeStream(conn io.Writer, msg []byte, opener bool) (sent int, err error) {
-	s := streamCodec{framer: w, needsLabel: opener}
+func (w *framer) writeStream(conn io.Writer, msg []byte, initiator bool) (sent int, err error) {
+	s := streamCodec{framer: w, needsLabel: initiator}
 	defer s.releaseBuffers()
 	return s.writeTo(conn, msg)
 }

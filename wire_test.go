@@ -19,29 +19,29 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// codedTypes are all messages with a body in MessagePack, those of streams
+// codecMessageTypes are all messages with a body in MessagePack, those of streams
 // included. The numbers are the seeds' and the fuzz targets' way to choose one.
-var codedTypes = []func() coded{
-	func() coded { return new(ping) },
-	func() coded { return new(indirectPing) },
-	func() coded { return new(ack) },
-	func() coded { return new(nack) },
-	func() coded { return new(suspect) },
-	func() coded { return new(dead) },
-	func() coded { return new(alive) },
-	func() coded { return new(pushPullHeader) },
-	func() coded { return new(pushNodeState) },
-	func() coded { return new(userMsgHeader) },
-	func() coded { return new(errorReply) },
-	func() coded { return new(compressed) },
-	func() coded { return new(deltaHeader) },
+var codecMessageTypes = []func() codecMessage{
+	func() codecMessage { return new(ping) },
+	func() codecMessage { return new(indirectPing) },
+	func() codecMessage { return new(ack) },
+	func() codecMessage { return new(nack) },
+	func() codecMessage { return new(suspect) },
+	func() codecMessage { return new(dead) },
+	func() codecMessage { return new(alive) },
+	func() codecMessage { return new(pushPullHeader) },
+	func() codecMessage { return new(pushNodeState) },
+	func() codecMessage { return new(userMsgHeader) },
+	func() codecMessage { return new(errorReply) },
+	func() codecMessage { return new(compressed) },
+	func() codecMessage { return new(deltaHeader) },
 }
 
 // sampleMessages are messages with every kind of value: zero, at the borders of
 // the integer and raw forms, nil and empty.
-func sampleMessages() []coded {
+func sampleMessages() []codecMessage {
 	long, longer := strings.Repeat("n", 40), strings.Repeat("m", 70_000)
-	msgs := []coded{
+	msgs := []codecMessage{
 		&ping{SeqNo: 1, Node: borrow("node-b"), SourceAddr: []byte{10, 0, 0, 1}, SourcePort: 7946, SourceNode: borrow("node-a")},
 		&ping{SeqNo: 1, Node: borrow("b"), SourceNode: borrow("a")},
 		&ping{SeqNo: 1, Node: borrow("b"), SourcePort: 1},
@@ -53,7 +53,7 @@ func sampleMessages() []coded {
 		&ack{SeqNo: 900, View: []byte("12345678")},
 		&ack{SeqNo: 900, Payload: []byte("payload"), View: []byte("12345678")},
 		&ack{SeqNo: 900, Payload: []byte("payload")},
-		&deltaHeader{Differ: []byte{1}, Nodes: 3, Seed: someSeed, Sums: []byte(long), Sync: true, UserStateLen: 70_000},
+		&deltaHeader{Differ: []byte{1}, Nodes: 3, Seed: testHashSeed, Sums: []byte(long), Sync: true, UserStateLen: 70_000},
 		&deltaHeader{Sums: []byte(longer)},
 		&suspect{Incarnation: 300, Node: borrow(long), From: borrow("f")},
 		&dead{Incarnation: 3, Node: borrow("n"), From: borrow(longer)},
@@ -67,19 +67,19 @@ func sampleMessages() []coded {
 		msgs = append(msgs, &nack{SeqNo: n})
 	}
 	for _, n := range []int{
-		0, 1, 127, 128, 255, 256, 32767, 32768, math.MaxInt32, math.MaxInt32 + bigInt, math.MaxInt,
-		-1, -32, -33, -128, -129, -32768, -32769, math.MinInt32, math.MinInt32 - bigInt, math.MinInt,
+		0, 1, 127, 128, 255, 256, 32767, 32768, math.MaxInt32, math.MaxInt32 + oneIf64Bit, math.MaxInt,
+		-1, -32, -33, -128, -129, -32768, -32769, math.MinInt32, math.MinInt32 - oneIf64Bit, math.MinInt,
 	} {
 		msgs = append(msgs, &userMsgHeader{UserMsgLen: n}, &pushPullHeader{Nodes: n, UserStateLen: -n, Join: n > 0})
 	}
-	for _, zero := range codedTypes {
+	for _, zero := range codecMessageTypes {
 		msgs = append(msgs, zero())
 	}
 	return msgs
 }
 
-// bigInt is 1 where an int has 64 bits, else 0.
-const bigInt = math.MaxInt >> 62
+// oneIf64Bit is 1 where an int has 64 bits, else 0.
+const oneIf64Bit = math.MaxInt >> 62
 
 // Nodes decode these from streams or as a decodedMessage. The methods let the tests treat all
 // messages alike.
@@ -112,8 +112,8 @@ func (m *userMsgHeader) decodeFrom(r *streamCodec) error { return decodeValue(r,
 
 func (m *errorReply) decodeFrom(r *streamCodec) error { return decodeValue(r, m) }
 
-// gossiped reports whether nodes pass the message on.
-func gossiped(m coded) bool {
+// isGossipMessage reports whether nodes pass the message on.
+func isGossipMessage(m codecMessage) bool {
 	switch m.(type) {
 	case *alive, *suspect, *dead:
 		return true
@@ -121,25 +121,25 @@ func gossiped(m coded) bool {
 	return false
 }
 
-// inOwnCode reports whether the message is encoded and decoded without go-msgpack.
-func inOwnCode(m coded) bool {
+// hasFastPathCodec reports whether the message is encoded and decoded without go-msgpack.
+func hasFastPathCodec(m codecMessage) bool {
 	switch m.(type) {
 	case *ping, *ack, *pushNodeState:
 		return true
 	}
-	return gossiped(m)
+	return isGossipMessage(m)
 }
 
 // bodyOf removes the type byte from an encoded message that has one.
-func bodyOf(m coded, encoded []byte) []byte {
+func bodyOf(m codecMessage, encoded []byte) []byte {
 	if _, bare := m.(*pushNodeState); bare {
 		return encoded
 	}
 	return encoded[1:]
 }
 
-// generalEncode encodes with go-msgpack.
-func generalEncode(t testing.TB, m any) []byte {
+// encodeWithGoMsgpack encodes with go-msgpack.
+func encodeWithGoMsgpack(t testing.TB, m any) []byte {
 	t.Helper()
 	if a, ok := m.(*ack); ok && a.View != nil { // W91
 		m = struct {
@@ -160,29 +160,29 @@ func generalEncode(t testing.TB, m any) []byte {
 	return out
 }
 
-// TestMessagesAreWrittenAsGoMsgpackWritesThem checks W6.
-func TestMessagesAreWrittenAsGoMsgpackWritesThem(t *testing.T) {
+// TestCodecEncodesLikeGoMsgpack checks W6.
+func TestCodecEncodesLikeGoMsgpack(t *testing.T) {
 	for _, m := range sampleMessages() {
-		want := generalEncode(t, m)
+		want := encodeWithGoMsgpack(t, m)
 		got := bodyOf(m, m.appendTo(nil))
 		require.True(t, bytes.Equal(want, got), "%T %.200v:\ngot  %.100x\nwant %.100x", m, m, got, want)
 	}
 }
 
-// TestWrittenMessagesAreReadBack checks W6.
-func TestWrittenMessagesAreReadBack(t *testing.T) {
+// TestCodecRoundTrip checks W6.
+func TestCodecRoundTrip(t *testing.T) {
 	for i, m := range sampleMessages() {
 		encoded := m.appendTo([]byte("before"))
 		require.Equal(t, "before", string(encoded[:6]))
-		got := reflect.New(reflect.TypeOf(m).Elem()).Interface().(coded)
+		got := reflect.New(reflect.TypeOf(m).Elem()).Interface().(codecMessage)
 		require.NoError(t, got.decode(bodyOf(m, encoded[6:])), "%d", i)
 		require.Equal(t, m, got)
 	}
 }
 
-// TestTypeBytes checks W5.
-func TestTypeBytes(t *testing.T) {
-	for m, want := range map[coded]messageType{
+// TestCodecTypeBytes checks W5.
+func TestCodecTypeBytes(t *testing.T) {
+	for m, want := range map[codecMessage]messageType{
 		&ping{}: 0, &indirectPing{}: 1, &ack{}: 2, &suspect{}: 3, &alive{}: 4, &dead{}: 5, &pushPullHeader{}: 6,
 		&userMsgHeader{}: 8, &compressed{}: 9, &nack{}: 11, &errorReply{}: 13,
 	} {
@@ -193,8 +193,8 @@ func TestTypeBytes(t *testing.T) {
 	require.Equal(t, "unknown type 14", messageType(14).String())
 }
 
-// TestReaderIsMoreLiberal checks W7.
-func TestReaderIsMoreLiberal(t *testing.T) {
+// TestCodecAcceptsAlternativeEncodings checks W7.
+func TestCodecAcceptsAlternativeEncodings(t *testing.T) {
 	full := ping{SeqNo: 8, Node: borrow("n"), SourceAddr: []byte{1, 2}, SourcePort: 9, SourceNode: borrow("s")}
 	for _, tc := range []struct {
 		name string
@@ -227,8 +227,8 @@ func TestReaderIsMoreLiberal(t *testing.T) {
 	}
 }
 
-// TestBoolsMayBeNumbers checks W7.
-func TestBoolsMayBeNumbers(t *testing.T) {
+// TestCodecAcceptsIntegersAsBools checks W7.
+func TestCodecAcceptsIntegersAsBools(t *testing.T) {
 	for body, want := range map[string]bool{"\x81\xa4Nack\x00": false, "\x81\xa4Nack\x01": true} {
 		var m indirectPing
 		require.NoError(t, m.decode([]byte(body)))
@@ -236,8 +236,8 @@ func TestBoolsMayBeNumbers(t *testing.T) {
 	}
 }
 
-// TestWrongValuesAreRefused checks W7.
-func TestWrongValuesAreRefused(t *testing.T) {
+// TestCodecRejectsMalformedValues checks W7.
+func TestCodecRejectsMalformedValues(t *testing.T) {
 	for name, body := range map[string]string{
 		"empty":                 "",
 		"ends in the map":       "\x82\xa4Node\xa1n",
@@ -263,15 +263,15 @@ func TestWrongValuesAreRefused(t *testing.T) {
 }
 
 // Bytes behind the map are ignored (W7).
-func TestTrailingBytesAreIgnored(t *testing.T) {
+func TestCodecIgnoresTrailingBytes(t *testing.T) {
 	for _, m := range sampleMessages() {
-		got := reflect.New(reflect.TypeOf(m).Elem()).Interface().(coded)
+		got := reflect.New(reflect.TypeOf(m).Elem()).Interface().(codecMessage)
 		require.NoError(t, got.decode(append(bodyOf(m, m.appendTo(nil)), 0)))
 		require.Equal(t, m, got)
 	}
 }
 
-func TestDecodedFieldsAreViewsOfTheBody(t *testing.T) {
+func TestCodecDecodedFieldsAliasInput(t *testing.T) {
 	m := alive{Node: borrow("node"), Addr: []byte{1, 2, 3, 4}, Meta: []byte("meta")}
 	body := m.appendTo(nil)[1:]
 	var got alive
@@ -281,13 +281,13 @@ func TestDecodedFieldsAreViewsOfTheBody(t *testing.T) {
 	requireLen(t, got.Meta, cap(got.Meta), "appending to a field must not write into the body")
 }
 
-func TestDecodingTheUsualShapeAllocatesNothing(t *testing.T) {
+func TestCodecFastPathDecodeDoesNotAllocate(t *testing.T) {
 	for _, m := range sampleMessages() {
-		if !inOwnCode(m) {
+		if !hasFastPathCodec(m) {
 			continue
 		}
 		body := bodyOf(m, m.appendTo(nil))
-		got := reflect.New(reflect.TypeOf(m).Elem()).Interface().(coded)
+		got := reflect.New(reflect.TypeOf(m).Elem()).Interface().(codecMessage)
 		require.Zero(t, testing.AllocsPerRun(20, func() { _ = got.decode(body) }), "%T %.100v", m, m)
 	}
 	var onStack float64
@@ -299,10 +299,10 @@ func TestDecodingTheUsualShapeAllocatesNothing(t *testing.T) {
 	require.Zero(t, onStack, "a message on the stack must stay there")
 }
 
-func TestEncodingAllocatesNothing(t *testing.T) {
+func TestCodecEncodeDoesNotAllocate(t *testing.T) {
 	dst := make([]byte, 0, 200_000)
 	for _, m := range sampleMessages() {
-		if !inOwnCode(m) {
+		if !hasFastPathCodec(m) {
 			continue
 		}
 		require.Zero(t, testing.AllocsPerRun(20, func() { dst = m.appendTo(dst[:0]) }), "%T", m)
@@ -314,7 +314,7 @@ func TestEncodingAllocatesNothing(t *testing.T) {
 func FuzzDecodersAgreeWithGoMsgpack(f *testing.F) {
 	for _, m := range sampleMessages() {
 		encoded := m.appendTo(nil)
-		for i, zero := range codedTypes {
+		for i, zero := range codecMessageTypes {
 			if reflect.TypeOf(zero()) == reflect.TypeOf(m) && len(encoded) < 1000 {
 				f.Add(uint8(i), bodyOf(m, encoded))
 			}
@@ -324,7 +324,7 @@ func FuzzDecodersAgreeWithGoMsgpack(f *testing.F) {
 	f.Add(uint8(6), []byte("\x96\x01\xa1n\x92\x01\x02\xcd\x00\x01\xc0\xc4\x01\x01"))
 	handle := &codec.MsgpackHandle{}
 	f.Fuzz(func(t *testing.T, kind uint8, body []byte) {
-		zero := codedTypes[int(kind)%len(codedTypes)]
+		zero := codecMessageTypes[int(kind)%len(codecMessageTypes)]
 		want, got := zero(), zero()
 		wantErr := codec.NewDecoderBytes(bytes.Clone(body), handle).Decode(want)
 		before := bytes.Clone(body)
@@ -337,22 +337,22 @@ func FuzzDecodersAgreeWithGoMsgpack(f *testing.F) {
 		}
 		require.NoError(t, err)
 		require.Equal(t, want, got)
-		if gossiped(got) {
-			require.Equal(t, generalEncode(t, want), bodyOf(got, got.appendTo(nil)))
+		if isGossipMessage(got) {
+			require.Equal(t, encodeWithGoMsgpack(t, want), bodyOf(got, got.appendTo(nil)))
 		}
 		checkStreamedDecode(t, zero(), want, body)
 	})
 }
 
 // checkStreamedDecode reads the message from a stream that goes on behind it.
-func checkStreamedDecode(t *testing.T, got, want coded, body []byte) {
+func checkStreamedDecode(t *testing.T, got, want codecMessage, body []byte) {
 	streamed, ok := got.(interface{ decodeFrom(*streamCodec) error })
 	if !ok {
 		return
 	}
 	size, err := valueSize(body)
 	require.NoError(t, err)
-	r := &streamCodec{framer: new(framer), src: &memoryConn{unread: append(body[:size:size], "rest"...), most: 7}}
+	r := &streamCodec{framer: new(framer), src: &memoryConn{unread: append(body[:size:size], "rest"...), maxRead: 7}}
 	require.NoError(t, streamed.decodeFrom(r))
 	require.Equal(t, want, got)
 	rest, err := r.next(4)
@@ -390,7 +390,7 @@ func FuzzValueSize(f *testing.F) {
 
 // An ack with a digest takes two bytes more than one without, and what an ack leaves out is
 // not left over from the one before (W91).
-func TestAcksWithDigests(t *testing.T) {
+func TestCodecAckWithDigest(t *testing.T) {
 	plain, with := appendAck(nil, 900, nil, 0), appendAck(nil, 900, nil, 7)
 	requireLen(t, with, len(plain)+2)
 	var m ack
@@ -408,32 +408,32 @@ func TestAcksWithDigests(t *testing.T) {
 	require.Zero(t, m.digest(), "of another length")
 }
 
-// appendLonger appends msg in compressed form, no matter whether that is shorter.
-func appendLonger(dst, msg []byte) []byte {
+// appendForceCompressed appends msg in compressed form, no matter whether that is shorter.
+func appendForceCompressed(dst, msg []byte) []byte {
 	packed, _ := appendLZW(nil, msg, 2*len(msg)+16)
 	m := compressed{Algo: algorithmLZW, Buf: packed}
 	return m.appendTo(dst)
 }
 
-// compressedWith makes a compressed message of data that need not be valid.
-func compressedWith(a uint8, data []byte) []byte {
+// encodeCompressed makes a compressed message of data that need not be valid.
+func encodeCompressed(a uint8, data []byte) []byte {
 	m := compressed{Algo: a, Buf: data}
 	return m.appendTo(nil)
 }
 
-// TestCompressedMessage checks W19.
-func TestCompressedMessage(t *testing.T) {
+// TestCompressionMessageFormat checks W19.
+func TestCompressionMessageFormat(t *testing.T) {
 	for name, msg := range lzwSamples() {
 		t.Run(name, func(t *testing.T) {
-			want := compressedWith(algorithmLZW, standardLZW(t, msg))
-			got := appendLonger([]byte("before"), msg)
+			want := encodeCompressed(algorithmLZW, stdlibCompressLZW(t, msg))
+			got := appendForceCompressed([]byte("before"), msg)
 			require.True(t, bytes.Equal(append([]byte("before"), want...), got))
 		})
 	}
 }
 
-// TestPacketsAreCompressedOnlyIfThatIsStrictlyShorter checks W20.
-func TestPacketsAreCompressedOnlyIfThatIsStrictlyShorter(t *testing.T) {
+// TestCompressionAppliesOnlyIfStrictlyShorter checks W20.
+func TestCompressionAppliesOnlyIfStrictlyShorter(t *testing.T) {
 	t.Parallel()
 	samples := lzwSamples()
 	for size := range 80 {
@@ -443,7 +443,7 @@ func TestPacketsAreCompressedOnlyIfThatIsStrictlyShorter(t *testing.T) {
 			"random":   samples["random"][:size],
 			"messages": sampleCompound(2)[:size],
 		} {
-			want := compressedWith(algorithmLZW, standardLZW(t, msg))
+			want := encodeCompressed(algorithmLZW, stdlibCompressLZW(t, msg))
 			got, ok := CompressionAlgorithmLZW.appendCompressed([]byte("before"), msg)
 			require.Equal(t, len(want) < len(msg), ok, "%s of %d", name, size)
 			if !ok {
@@ -455,18 +455,18 @@ func TestPacketsAreCompressedOnlyIfThatIsStrictlyShorter(t *testing.T) {
 }
 
 // The message whose compressed form is exactly as long, and its neighbours (W20).
-func TestEqualLengthIsNotShorter(t *testing.T) {
+func TestCompressionSkippedAtEqualLength(t *testing.T) {
 	run := bytes.Repeat([]byte{'x'}, minCompressibleLen)
 	_, ok := CompressionAlgorithmLZW.appendCompressed(nil, run)
 	require.True(t, ok, "leastCompressible is too high")
 	_, ok = CompressionAlgorithmLZW.appendCompressed(nil, run[:minCompressibleLen-1])
 	require.False(t, ok)
-	requireLen(t, appendLonger(nil, run[:minCompressibleLen-1]), minCompressibleLen-1, "leastCompressible is too low")
+	requireLen(t, appendForceCompressed(nil, run[:minCompressibleLen-1]), minCompressibleLen-1, "leastCompressible is too low")
 }
 
-// TestBadCompression checks W23.
-func TestBadCompression(t *testing.T) {
-	valid := standardLZW(t, []byte("content"))
+// TestCompressionRejectsInvalidData checks W23.
+func TestCompressionRejectsInvalidData(t *testing.T) {
+	valid := stdlibCompressLZW(t, []byte("content"))
 	for name, tc := range map[string]struct {
 		m    compressed
 		text string
@@ -476,8 +476,8 @@ func TestBadCompression(t *testing.T) {
 		"no data":           {compressed{}, "lzw: data without end code", ErrMalformed},
 		"cut short":         {compressed{Buf: valid[:3]}, "lzw: data without end code", ErrMalformed},
 		"corrupt":           {compressed{Buf: []byte{0xff, 0xff, 0xff}}, "lzw: invalid code", ErrMalformed},
-		"nothing":           {compressed{Buf: standardLZW(t, nil)}, "decompressed message is empty", ErrMalformed},
-		"too much":          {compressed{Buf: standardLZW(t, make([]byte, 101))}, "decompressed message is larger than limit (100)", ErrTooLarge},
+		"nothing":           {compressed{Buf: stdlibCompressLZW(t, nil)}, "decompressed message is empty", ErrMalformed},
+		"too much":          {compressed{Buf: stdlibCompressLZW(t, make([]byte, 101))}, "decompressed message is larger than limit (100)", ErrTooLarge},
 	} {
 		t.Run(name, func(t *testing.T) {
 			got, err := tc.m.decompress(growUnbudgeted, []byte("before"), 100)
@@ -490,18 +490,18 @@ func TestBadCompression(t *testing.T) {
 
 func FuzzDecompress(f *testing.F) {
 	for _, msg := range lzwSamples() {
-		f.Add(compressedWith(algorithmLZW, standardLZW(f, msg[:min(len(msg), 2000)]))[1:])
+		f.Add(encodeCompressed(algorithmLZW, stdlibCompressLZW(f, msg[:min(len(msg), 2000)]))[1:])
 	}
-	f.Add(compressedWith(1, nil)[1:])
+	f.Add(encodeCompressed(1, nil)[1:])
 	f.Fuzz(func(t *testing.T, body []byte) {
-		const most = 1 << 14
+		const limit = 1 << 14
 		var m compressed
 		if err := m.decode(body); err != nil {
 			require.ErrorIs(t, err, ErrMalformed)
 			return
 		}
-		got, err := m.decompress(growUnbudgeted, nil, most)
-		want, wantErr := standardUnLZW(m.Buf, most)
+		got, err := m.decompress(growUnbudgeted, nil, limit)
+		want, wantErr := stdlibDecompressLZW(m.Buf, limit)
 		if err != nil {
 			require.True(t, wantErr != nil || m.Algo != algorithmLZW || len(want) == 0)
 			return
@@ -514,7 +514,7 @@ func FuzzDecompress(f *testing.F) {
 		require.True(t, bytes.Equal(want, got))
 
 		packed, ok := CompressionAlgorithmLZW.appendCompressed(nil, got)
-		again := compressedWith(algorithmLZW, standardLZW(t, got))
+		again := encodeCompressed(algorithmLZW, stdlibCompressLZW(t, got))
 		require.Equal(t, len(again) < len(got), ok)
 		if ok {
 			require.True(t, bytes.Equal(again, packed))
@@ -523,7 +523,7 @@ func FuzzDecompress(f *testing.F) {
 }
 
 // The configured algorithm is the one that is sent, and every node reads it (W19, W21).
-func TestConfiguredAlgorithmIsSent(t *testing.T) {
+func TestCompressionUsesConfiguredAlgorithm(t *testing.T) {
 	msg := bytes.Repeat([]byte("\x08content"), 50)
 	for configured, sent := range map[CompressionAlgorithm]uint8{
 		"":                         algorithmLZW,
@@ -544,8 +544,8 @@ func TestConfiguredAlgorithmIsSent(t *testing.T) {
 	}
 }
 
-// standardLZW compresses with the coder of the standard library.
-func standardLZW(t testing.TB, src []byte) []byte {
+// stdlibCompressLZW compresses with the coder of the standard library.
+func stdlibCompressLZW(t testing.TB, src []byte) []byte {
 	t.Helper()
 	var out bytes.Buffer
 	w := lzw.NewWriter(&out, lzw.LSB, 8)
@@ -555,12 +555,12 @@ func standardLZW(t testing.TB, src []byte) []byte {
 	return out.Bytes()
 }
 
-// standardUnLZW expands with the reader of the standard library, to at most
+// stdlibDecompressLZW expands with the reader of the standard library, to at most
 // most bytes.
-func standardUnLZW(src []byte, most int) ([]byte, error) {
+func stdlibDecompressLZW(src []byte, limit int) ([]byte, error) {
 	r := lzw.NewReader(bytes.NewReader(src), lzw.LSB, 8)
-	out, err := io.ReadAll(io.LimitReader(r, int64(most)+1))
-	if err == nil && len(out) > most {
+	out, err := io.ReadAll(io.LimitReader(r, int64(limit)+1))
+	if err == nil && len(out) > limit {
 		err = errDecompressionLimit
 	}
 	return out, err
@@ -615,11 +615,11 @@ func sampleCompound(n int) []byte {
 	return append(dst, parts...)
 }
 
-// TestLZWWritesWhatTheStandardLibraryWrites checks W19.
-func TestLZWWritesWhatTheStandardLibraryWrites(t *testing.T) {
+// TestCompressionLZWMatchesStandardLibrary checks W19.
+func TestCompressionLZWMatchesStandardLibrary(t *testing.T) {
 	for name, src := range lzwSamples() {
 		t.Run(name, func(t *testing.T) {
-			want := standardLZW(t, src)
+			want := stdlibCompressLZW(t, src)
 			got, ok := appendLZW([]byte("before"), src, len(want))
 			require.True(t, ok)
 			require.True(t, bytes.Equal(append([]byte("before"), want...), got))
@@ -631,21 +631,21 @@ func TestLZWWritesWhatTheStandardLibraryWrites(t *testing.T) {
 	}
 }
 
-// TestLZWGivesUpWhenTheResultIsTooLong checks W20.
-func TestLZWGivesUpWhenTheResultIsTooLong(t *testing.T) {
+// TestCompressionLZWAbortsIfOutputTooLong checks W20.
+func TestCompressionLZWAbortsIfOutputTooLong(t *testing.T) {
 	for name, src := range lzwSamples() {
 		t.Run(name, func(t *testing.T) {
 			dst := []byte("before")
-			got, ok := appendLZW(dst, src, len(standardLZW(t, src))-1)
+			got, ok := appendLZW(dst, src, len(stdlibCompressLZW(t, src))-1)
 			require.False(t, ok)
 			require.Equal(t, "before", string(got))
 		})
 	}
 }
 
-// TestLZWStopsAtTheLimit checks W63.
-func TestLZWStopsAtTheLimit(t *testing.T) {
-	src := standardLZW(t, bytes.Repeat([]byte{'x'}, 100_000))
+// TestCompressionLZWEnforcesDecompressionLimit checks W63.
+func TestCompressionLZWEnforcesDecompressionLimit(t *testing.T) {
+	src := stdlibCompressLZW(t, bytes.Repeat([]byte{'x'}, 100_000))
 	out, err := decompressLZW(growUnbudgeted, nil, src, 99_999)
 	require.ErrorIs(t, err, errDecompressionLimit)
 	require.LessOrEqual(t, cap(out), 200_000)
@@ -653,9 +653,9 @@ func TestLZWStopsAtTheLimit(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// TestLZWRefusesDataWithoutEndCode checks W23.
-func TestLZWRefusesDataWithoutEndCode(t *testing.T) {
-	src := standardLZW(t, sampleCompound(3))
+// TestCompressionLZWRejectsMissingEndCode checks W23.
+func TestCompressionLZWRejectsMissingEndCode(t *testing.T) {
+	src := stdlibCompressLZW(t, sampleCompound(3))
 	for n := range len(src) {
 		_, err := decompressLZW(growUnbudgeted, nil, src[:n], 1<<20)
 		require.ErrorIs(t, err, errLZWEnd, "%d bytes", n)
@@ -664,17 +664,17 @@ func TestLZWRefusesDataWithoutEndCode(t *testing.T) {
 	require.NoError(t, err, "bytes after the end code are ignored")
 }
 
-// TestLZWRefusesCodesThatAreNotInTheTable checks W23.
-func TestLZWRefusesCodesThatAreNotInTheTable(t *testing.T) {
+// TestCompressionLZWRejectsUnknownCodes checks W23.
+func TestCompressionLZWRejectsUnknownCodes(t *testing.T) {
 	_, err := decompressLZW(growUnbudgeted, nil, []byte{0xff, 0xff, 0xff}, 1<<20)
 	require.ErrorIs(t, err, errLZWCode)
 }
 
 // A writer that never clears the table is allowed: the table stays as it is when
 // it is full, and codes keep 12 bits (W19).
-func TestLZWReadsOnWithAFullTable(t *testing.T) {
+func TestCompressionLZWDecodesWithFullTable(t *testing.T) {
 	src := codesWithoutClear(20_000)
-	want, err := standardUnLZW(src, 1<<24)
+	want, err := stdlibDecompressLZW(src, 1<<24)
 	require.NoError(t, err)
 	got, err := decompressLZW(growUnbudgeted, nil, src, 1<<24)
 	require.NoError(t, err)
@@ -739,15 +739,15 @@ func lzwOfRun(b byte, n int) []byte {
 	return w.out
 }
 
-func TestLZWOfRun(t *testing.T) {
+func TestCompressionLZWRunHelper(t *testing.T) {
 	for _, n := range []int{0, 1, 2, 3, 4, 1000, 10_000_000 / 8} {
-		require.True(t, bytes.Equal(standardLZW(t, bytes.Repeat([]byte{'x'}, n)), lzwOfRun('x', n)), "%d", n)
+		require.True(t, bytes.Equal(stdlibCompressLZW(t, bytes.Repeat([]byte{'x'}, n)), lzwOfRun('x', n)), "%d", n)
 	}
 }
 
-func TestLZWAllocatesNothing(t *testing.T) {
+func TestCompressionLZWDoesNotAllocate(t *testing.T) {
 	src := sampleCompound(20)
-	packed := standardLZW(t, src)
+	packed := stdlibCompressLZW(t, src)
 	dst := make([]byte, 0, 4096)
 	require.Zero(t, testing.AllocsPerRun(100, func() {
 		dst, _ = appendLZW(dst[:0], src, len(src))
@@ -759,10 +759,10 @@ func FuzzLZWCompress(f *testing.F) {
 	for _, src := range lzwSamples() {
 		f.Add(src[:min(len(src), 3000)], uint16(len(src)))
 	}
-	f.Fuzz(func(t *testing.T, src []byte, most uint16) {
-		want := standardLZW(t, src)
-		got, ok := appendLZW(nil, src, int(most))
-		require.Equal(t, len(want) <= int(most), ok)
+	f.Fuzz(func(t *testing.T, src []byte, limit uint16) {
+		want := stdlibCompressLZW(t, src)
+		got, ok := appendLZW(nil, src, int(limit))
+		require.Equal(t, len(want) <= int(limit), ok)
 		if ok && !bytes.Equal(want, got) {
 			t.Fatalf("wrote %.200x, want %.200x", got, want)
 		}
@@ -774,18 +774,18 @@ func FuzzLZWCompress(f *testing.F) {
 	})
 }
 
-func FuzzLZWExpand(f *testing.F) {
+func FuzzLZWDecompress(f *testing.F) {
 	for _, src := range lzwSamples() {
-		f.Add(standardLZW(f, src[:min(len(src), 3000)]))
+		f.Add(stdlibCompressLZW(f, src[:min(len(src), 3000)]))
 	}
 	f.Add(codesWithoutClear(3000))
 	f.Add(codesWithoutClear(8000))
-	const most = 1 << 16
+	const limit = 1 << 16
 	f.Fuzz(func(t *testing.T, src []byte) {
-		want, wantErr := standardUnLZW(src, most)
-		got, err := decompressLZW(growUnbudgeted, nil, src, most)
-		require.ErrorIs(t, err, lzwErrorLike(wantErr))
-		require.LessOrEqual(t, cap(got), 2*most+lzwCodes)
+		want, wantErr := stdlibDecompressLZW(src, limit)
+		got, err := decompressLZW(growUnbudgeted, nil, src, limit)
+		require.ErrorIs(t, err, translateLZWError(wantErr))
+		require.LessOrEqual(t, cap(got), 2*limit+lzwCodes)
 		if err != nil {
 			return
 		}
@@ -801,8 +801,8 @@ func FuzzLZWExpand(f *testing.F) {
 	})
 }
 
-// lzwErrorLike is our error for one of standardUnLZW.
-func lzwErrorLike(err error) error {
+// translateLZWError is our error for one of stdlibDecompressLZW.
+func translateLZWError(err error) error {
 	switch {
 	case err == nil, errors.Is(err, errDecompressionLimit):
 		return err
@@ -813,7 +813,7 @@ func lzwErrorLike(err error) error {
 }
 
 // Elements as the description of the format gives them (W95).
-func TestSnappyElements(t *testing.T) {
+func TestCompressionSnappyElements(t *testing.T) {
 	long := strings.Repeat("abcdefghij", 7)
 	for name, row := range map[string]struct{ data, want string }{
 		"literal":                     {"\x03\x08abc", "abc"},
@@ -833,7 +833,7 @@ func TestSnappyElements(t *testing.T) {
 	}
 }
 
-func TestCorruptSnappyIsRefused(t *testing.T) {
+func TestCompressionSnappyRejectsCorruptData(t *testing.T) {
 	for name, row := range map[string]struct {
 		data string
 		want error
@@ -861,7 +861,7 @@ func TestCorruptSnappyIsRefused(t *testing.T) {
 	}
 }
 
-func TestSnappyBringsBackWhatItWasGiven(t *testing.T) {
+func TestCompressionSnappyRoundTrip(t *testing.T) {
 	for name, msg := range lzwSamples() {
 		for _, size := range []int{0, 1, 3, 4, 5, 59, 60, 61, 62, 255, 256, 257, 1400, 65_536, 65_600, 70_000, len(msg)} {
 			msg := msg[:min(size, len(msg))]
@@ -887,9 +887,9 @@ func FuzzSnappy(f *testing.F) {
 		f.Add(packed)
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
-		const most = 1 << 14
-		got, err := decompressSnappy(growUnbudgeted, nil, data, most)
-		require.LessOrEqual(t, len(got), most)
+		const limit = 1 << 14
+		got, err := decompressSnappy(growUnbudgeted, nil, data, limit)
+		require.LessOrEqual(t, len(got), limit)
 		if err != nil {
 			require.True(t, errors.Is(err, errSnappy) || errors.Is(err, errDecompressionLimit))
 			require.LessOrEqual(t, cap(got), 2*snappyMaxRatio*len(data)+1024)
@@ -903,7 +903,7 @@ func FuzzSnappy(f *testing.F) {
 }
 
 // Whoever writes another implementation compares it with the examples.
-func TestExamplesOfTheWireFormatAreReal(t *testing.T) {
+func TestCodecMatchesDocumentedExamples(t *testing.T) {
 	text, err := os.ReadFile("docs/wire.md")
 	require.NoError(t, err)
 	bytesOf := func(after string) string { // the hex digits in a part of the page
@@ -916,10 +916,10 @@ func TestExamplesOfTheWireFormatAreReal(t *testing.T) {
 		}
 		return all.String()
 	}
-	ask := ping{SeqNo: 1, Node: borrow("b"), SourceAddr: []byte{10, 0, 0, 1}, SourcePort: 7946, SourceNode: borrow("a")}
-	require.Equal(t, hex.EncodeToString(ask.appendTo(nil)), bytesOf("| bytes | meaning |\n"))
-	answer := ack{SeqNo: 1}
-	require.Equal(t, hex.EncodeToString(answer.appendTo(nil)), bytesOf("an ack (W11) without payload:"))
+	pingExample := ping{SeqNo: 1, Node: borrow("b"), SourceAddr: []byte{10, 0, 0, 1}, SourcePort: 7946, SourceNode: borrow("a")}
+	require.Equal(t, hex.EncodeToString(pingExample.appendTo(nil)), bytesOf("| bytes | meaning |\n"))
+	ackExample := ack{SeqNo: 1}
+	require.Equal(t, hex.EncodeToString(ackExample.appendTo(nil)), bytesOf("an ack (W11) without payload:"))
 
 	n := newNode("node", []byte{10, 0, 0, 1}, 7946, []byte("meta"), testVersions(), StateAlive)
 	name := hashBytes(0, n.Name)
