@@ -1,5 +1,9 @@
 package memberlist
 
+// This file tests the streams of a running node: push/pull, delta sync, the TCP fallback ping,
+// error responses, and the limits on open streams and their memory. W numbers refer to the rules in
+// docs/wire.md.
+
 import (
 	"bytes"
 	"context"
@@ -23,6 +27,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// Push/pull: the exchange itself, its timeouts and its calls to delegates.
+
 func TestSyncExchangesUserStateImmediately(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -31,24 +37,25 @@ func TestSyncExchangesUserStateImmediately(t *testing.T) {
 		shared[2].add("three")
 		shared[2].add("late")
 		require.NoError(t, nodes[0].Sync(t.Context(), nodes[2].LocalNode()))
-		require.ElementsMatch(t, []string{"one", "three", "late"}, shared[0].all(), "it is there when Sync returns")
-		waitUntil(t, time.Second, "the other side has merged", func() bool { return len(shared[2].all()) == 3 })
+		require.ElementsMatch(t, []string{"one", "three", "late"}, shared[0].all(), "the state is merged before Sync returns")
+		waitUntil(t, time.Second, "the responder has merged the state", func() bool { return len(shared[2].all()) == 3 })
 		require.Empty(t, shared[1].all())
 	})
 }
 
-// Another node has the address of a dead one, and answers. That is no answer of the dead one.
+// Another node has taken over the address of a dead member and responds to Sync. Its response must
+// not count as an ack from the dead member.
 func TestSyncWithSuccessorIsNotAckFromDeadNode(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
 		nodes := c.grow(3)
 		gone := nodes[2].LocalNode()
 		require.NoError(t, nodes[2].Shutdown())
-		waitUntil(t, time.Minute, "it is dead", func() bool { return seesState(nodes[0], "n3", StateDead) })
+		waitUntil(t, time.Minute, "n1 declares n3 dead", func() bool { return seesState(nodes[0], "n3", StateDead) })
 		before := statusOf(nodes[0], "n3").LastAck
 		successor := c.addNode("successor")
 		c.addAddress(gone.Address(), successor.config.Transport)
-		joinNode(t, successor, nodes[1]) // so it lists the dead one
+		joinNode(t, successor, nodes[1]) // so that its state includes the dead member
 		require.NoError(t, nodes[0].Sync(t.Context(), &Node{Addr: gone.Addr, Port: gone.Port}))
 		require.NoError(t, nodes[0].Sync(t.Context(), gone))
 		require.Equal(t, before, statusOf(nodes[0], "n3").LastAck)
@@ -59,8 +66,8 @@ func TestSyncWithSuccessorIsNotAckFromDeadNode(t *testing.T) {
 	})
 }
 
-// To send and to receive have their full TCPTimeout each, so that an
-// exchange that is slow both ways takes nearly two of them.
+// Sending and receiving each get a full TCPTimeout, so a push/pull that is slow in both directions
+// may take almost twice that long.
 func TestPushPullInitiatorTimeoutIsPerDirection(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -103,14 +110,14 @@ func TestPushPullResponderTimeoutIsPerDirection(t *testing.T) {
 	})
 }
 
-// 127 incoming exchanges run at once (W62).
+// At most 127 incoming push/pulls run concurrently (W62).
 func TestPushPullConcurrencyLimitValue(t *testing.T) {
 	require.Equal(t, 127, maxPushPulls)
 }
 
-// Whatever others send on streams, and however slowly, a node holds no more of it than
-// the budget, and one stream beyond. Who finds no room is told so, and pings and small
-// exchanges pass meanwhile.
+// No matter what peers send on streams, or how slowly, a node buffers no more than its budget plus
+// one stream. Streams that do not fit get an error response, while pings and small push/pulls still
+// succeed.
 func TestStreamMemoryStaysWithinBudget(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -151,7 +158,7 @@ func TestStreamMemoryStaysWithinBudget(t *testing.T) {
 	})
 }
 
-// States that fill the budget each pass one after the other.
+// If each state fills the memory budget by itself, the push/pulls complete one after another.
 func TestPushPullLargeStatesCompleteSequentially(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -213,8 +220,8 @@ func TestSendReliableReservesCapacityForLegacyNodes(t *testing.T) {
 	})
 }
 
-// Many nodes behind one address, or of one IPv6 network, join at once: more than one source may have answered at
-// a time. Each one has its turn.
+// Many nodes behind one address or in one IPv6 subnet join concurrently, which needs more push/pull
+// slots than one source may hold. Each node waits for a slot and is served.
 func TestJoinBurstFromOneSubnetSucceeds(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -239,8 +246,8 @@ func TestJoinBurstFromOneSubnetSucceeds(t *testing.T) {
 	})
 }
 
-// One source cannot take all places for full exchanges, though all of its exchanges are
-// whole, and it only does not read the answers.
+// One source cannot occupy all push/pull slots, even if its requests are complete and its only
+// fault is that it does not read the responses.
 func TestPushPullSlotsAreLimitedPerSource(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -265,9 +272,9 @@ func TestPushPullSlotsAreLimitedPerSource(t *testing.T) {
 		kind, _, _, err := p.readReply(open("192.0.2.2:7"))
 		require.NoError(t, err)
 		require.Equal(t, pushPullMsg, kind)
-		synctest.Wait() // until its place is free again
+		synctest.Wait() // until that push/pull has released its slot
 		for range maxPushPulls {
-			open("127.0.0.1:7") // not counted by source
+			open("127.0.0.1:7") // loopback is exempt from the per-source limit
 		}
 		synctest.Wait()
 		require.InDelta(t, maxPushPulls, m.streams.responderSlots.inUse(), 1)
@@ -278,8 +285,8 @@ func TestPushPullSlotsAreLimitedPerSource(t *testing.T) {
 	})
 }
 
-// W89: a joiner that sends all of a state that nobody takes, before it reads the answer,
-// learns why it was refused; and so does one whose state is cut short inside.
+// A joining node that writes all of an oversized state before it reads the response still learns
+// why it was rejected. So does a node whose state is truncated inside the compression layer (W89).
 func TestJoinWithUnreadableStateGetsErrorResponse(t *testing.T) {
 	t.Parallel()
 	cfg := DefaultLocalConfig()
@@ -309,11 +316,11 @@ func TestJoinWithUnreadableStateGetsErrorResponse(t *testing.T) {
 	}
 }
 
-// numInboundStreams is how many streams are open that others opened.
+// numInboundStreams returns the number of open streams that peers initiated.
 func numInboundStreams(m *Memberlist) int { return m.streams.inboundSlots.inUse() }
 
-// The periodic exchange: every PushPullInterval, give or take a tenth, with one
-// random node that is alive, without the join flag.
+// A node runs a push/pull every PushPullInterval (plus or minus 10%) with one random alive member,
+// and does not set the join flag.
 func TestPushPullRunsPeriodicallyWithAliveMembers(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -329,7 +336,7 @@ func TestPushPullRunsPeriodicallyWithAliveMembers(t *testing.T) {
 		p := c.addFakePeer("teller", nil)
 		p.send(m, (&dead{Incarnation: 1, Node: borrow("dead"), From: borrow("x")}).appendTo(nil))
 		p.send(m, (&dead{Incarnation: 1, Node: borrow("left"), From: borrow("left")}).appendTo(nil))
-		// It stays suspect, for with no probes a suspicion has no time limit.
+		// The member stays suspect, because a suspicion never times out if probing is disabled.
 		m.engine.locked.Lock()
 		suspected := m.engine.locked.core.table.find(borrow("suspect"))
 		m.engine.locked.core.table.setNode(suspected, suspected.node.withState(StateSuspect), suspected.incarnation, m.engine.now())
@@ -350,7 +357,7 @@ func TestPushPullRunsPeriodicallyWithAliveMembers(t *testing.T) {
 	})
 }
 
-// A failed periodic exchange is logged, and the next one comes all the same.
+// A failed periodic push/pull is logged and does not prevent the next one.
 func TestPushPullFailureIsLogged(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -365,7 +372,8 @@ func TestPushPullFailureIsLogged(t *testing.T) {
 	})
 }
 
-// An exchange that is made for another reason says nothing about the periodic one.
+// The completion of a push/pull that was started for another reason must not mark the periodic
+// push/pull as finished.
 func TestPushPullOnDemandDoesNotEndPeriodicRound(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -394,8 +402,8 @@ func TestPushPullOnDemandDoesNotEndPeriodicRound(t *testing.T) {
 	})
 }
 
-// The acceptor answers with its own state, every node in every state (W54), and
-// the join flag that it got (W56), before it merges (W57).
+// The responder sends its own state, which includes nodes in every state (W54), and echoes the join
+// flag (W56). It does so before it merges (W57).
 func TestPushPullResponderSendsStateBeforeMerging(t *testing.T) {
 	for _, join := range []bool{true, false} {
 		runBubble(t, func(t *testing.T) {
@@ -433,12 +441,12 @@ func TestPushPullResponderSendsStateBeforeMerging(t *testing.T) {
 			synctest.Wait()
 			require.NotNil(t, statusOf(m, "p"))
 			_, err = conn.Read(make([]byte, 1))
-			require.ErrorIs(t, err, io.EOF, "the stream is closed after one answer (W45)")
+			require.ErrorIs(t, err, io.EOF, "the stream is closed after one response (W45)")
 		})
 	}
 }
 
-// What each side asks of its delegate, and with which flag.
+// The test records which delegate methods each side calls, and with which join flag.
 func TestPushPullCallsDelegatesWithJoinFlag(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -473,18 +481,18 @@ func TestPushPullCallsDelegatesWithJoinFlag(t *testing.T) {
 		synctest.Wait()
 		require.ElementsMatch(t, []string{
 			"b LocalState join", "a NotifyMerge b join", "a LocalState join", "b NotifyMerge a join", "b gets state of a join",
-		}, calls, "an empty state is not handed over")
+		}, calls, "an empty user state is not passed to MergeRemoteState")
 		calls = nil
 		_, err := b.streams.pushPullWith(t.Context(), a.LocalNode())
 		require.NoError(t, err)
 		synctest.Wait()
 		require.ElementsMatch(t, []string{"b LocalState", "a LocalState", "b gets state of a"}, calls,
-			"the merge delegate is asked about joins alone")
+			"NotifyMerge is called only for joins")
 	})
 }
 
-// NotifyMerge sees every node that the other side knows, with its view of them, and
-// before anything is merged; a refusal leaves all as it was.
+// Before anything is merged, NotifyMerge receives every node that the peer knows, in the state that
+// the peer reports. If it returns an error, the local state does not change.
 func TestMergeDelegateRejectionChangesNothing(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -526,7 +534,7 @@ func TestMergeDelegateRejectionChangesNothing(t *testing.T) {
 	})
 }
 
-// Everything that the other side says of a node is there, except its incarnation.
+// NotifyMerge receives every field that the peer sent for a node, except the incarnation.
 func TestMergeDelegateSeesAllNodeFields(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -548,12 +556,12 @@ func TestMergeDelegateSeesAllNodeFields(t *testing.T) {
 		require.Equal(t, &Node{
 			Name: "s", Addr: net.IP{10, 0, 0, 9}, Port: 7946, Meta: []byte("meta"), State: StateSuspect,
 			PMin: 1, PMax: 4, PCur: 3, DMin: 1, DMax: 7, DCur: 0,
-		}, seen[1], "W74: with the port filled in")
+		}, seen[1], "the missing port is filled in (W74)")
 	})
 }
 
-// A death is believed second-hand only as a suspicion, in this node's name; a
-// departure is believed.
+// A member that the remote state lists as dead only becomes suspect, with the local node as the
+// accuser. A member that is listed as left is accepted as left.
 func TestMergeTreatsRemoteDeadAsSuspect(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -581,8 +589,8 @@ func TestMergeTreatsRemoteDeadAsSuspect(t *testing.T) {
 	})
 }
 
-// An alive message without versions, or with a range that is none, is
-// ignored with a warning; v0.7.0 takes the first, and later exchanges fail.
+// An alive message without versions, or with an invalid version range, is ignored with a warning.
+// v0.7.0 accepts a message without versions, which makes later push/pulls fail.
 func TestAliveWithInvalidVersionsIsIgnored(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -602,8 +610,9 @@ func TestAliveWithInvalidVersionsIsIgnored(t *testing.T) {
 	})
 }
 
-// W62: 127 exchanges are answered at once. The 128th waits, and is told why if no other one ends in
-// time. Those that have not been read do not count (W89).
+// A node serves 127 push/pulls concurrently (W62). The 128th waits, and gets an error response if
+// no slot becomes free in time. Requests that have not been read completely do not count toward the
+// limit (W89).
 func TestPushPullBeyondConcurrencyLimitIsRejected(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -648,7 +657,9 @@ func TestPushPullBeyondConcurrencyLimitIsRejected(t *testing.T) {
 	})
 }
 
-// The other side may give up after its own TCPTimeout, which can be the shortest of the presets. The verdict still decides what the node that is joined merges.
+// The joining node gives up after its own TCPTimeout, which may be the shortest of the presets, so
+// the seed responds without waiting for a slow merge delegate. The delegate's decision still
+// determines what the seed merges.
 func TestJoinSucceedsDespiteSlowRemoteMergeDelegate(t *testing.T) {
 	for _, decision := range []error{nil, errors.New("no")} {
 		runBubble(t, func(t *testing.T) {
@@ -666,10 +677,12 @@ func TestJoinSucceedsDespiteSlowRemoteMergeDelegate(t *testing.T) {
 	}
 }
 
-// Who says nothing, or not enough, has TCPTimeout.
+// Inbound streams: invalid input, error responses and limits.
+
+// A stream that carries no request, or an incomplete one, is closed after TCPTimeout.
 func TestStreamIsClosedAfterIdleTimeout(t *testing.T) {
 	full := new(fakePeer).encodePushPull(false, nil, pushNodeState{Name: borrow("x")})
-	for name, sent := range map[string][]byte{"nothing": nil, "a part": full[:len(full)-1], "one byte": full[:1]} {
+	for name, sent := range map[string][]byte{"no data": nil, "truncated": full[:len(full)-1], "one byte": full[:1]} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				c := newTestCluster(t)
@@ -688,7 +701,7 @@ func TestStreamIsClosedAfterIdleTimeout(t *testing.T) {
 	}
 }
 
-// W47: other types are logged, and the stream is closed without an answer.
+// A stream that starts with any other message type is logged and closed without a response (W47).
 func TestStreamWithUnexpectedTypeIsClosed(t *testing.T) {
 	for _, kind := range []messageType{indirectPingMsg, ackMsg, suspectMsg, aliveMsg, deadMsg, compoundMsg, nackMsg, checksumMsg, errorMsg, 99} {
 		runBubble(t, func(t *testing.T) {
@@ -706,9 +719,9 @@ func TestStreamWithUnexpectedTypeIsClosed(t *testing.T) {
 	}
 }
 
-// W48, W49, W61: what cannot be read as far as its type is answered with an error
-// message, dressed as any other but without a label header; the rest is just
-// closed.
+// If a node cannot read a stream as far as the message type, it sends an error response. The
+// response has the same layers as any other message, except for the label header. The remaining
+// streams, such as those with a wrong label, are simply closed (W48, W49, W61).
 func TestStreamErrorResponses(t *testing.T) {
 	key, other := bytes.Repeat([]byte{1}, 16), bytes.Repeat([]byte{2}, 16)
 	ring := func(key []byte) *Keyring {
@@ -722,9 +735,9 @@ func TestStreamErrorResponses(t *testing.T) {
 	tooLong := binary.BigEndian.AppendUint32([]byte{byte(encryptMsg)}, maxFrameLen+1)
 	for name, test := range map[string]struct {
 		node   func(*Config)
-		puppet *Config // how the answer is read
-		sent   []byte  // dressed by the puppet if nil
-		want   string  // part of the answer; "" for none
+		puppet *Config // the peer's configuration for reading the response
+		sent   []byte  // if nil, the peer encodes a ping
+		want   string  // substring of the error response; "" if there is no response
 	}{
 		"not encrypted": {
 			node: func(cfg *Config) { cfg.SecretKey = key }, puppet: encrypted(key, ""),
@@ -796,7 +809,7 @@ func TestStreamErrorResponses(t *testing.T) {
 	}
 }
 
-// memoryStream takes what is written.
+// memoryStream is a net.Conn that collects writes in a buffer.
 type memoryStream struct {
 	net.Conn
 	bytes.Buffer
@@ -806,7 +819,7 @@ func (m *memoryStream) Read(b []byte) (int, error) { return m.Buffer.Read(b) }
 
 func (m *memoryStream) Write(b []byte) (int, error) { return m.Buffer.Write(b) }
 
-// W48: a stream that ends early is no error, and not even logged as one.
+// A stream that ends before its first byte is not an error and is not logged as one (W48).
 func TestStreamClosedImmediatelyLogsNoError(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -819,24 +832,25 @@ func TestStreamClosedImmediatelyLogsNoError(t *testing.T) {
 	})
 }
 
-// W50: the opener gets an error message, an answer of another type, or one that it
-// cannot read.
+// A push/pull fails if the initiator receives an error response, a response of another type, or a
+// response that it cannot decode (W50).
 func TestPushPullFailsOnBadResponse(t *testing.T) {
 	for name, test := range map[string]struct {
 		response []byte
 		want     string
 		kind     error
 	}{
-		"error":         {(&errorReply{Error: borrow("no, thank you")}).appendTo(nil), "remote error: no, thank you", nil},
-		"ack":           {(&ack{SeqNo: 1}).appendTo(nil), "received invalid msgType (2), expected pushPullMsg (6) from=", ErrMalformed},
-		"label":         {[]byte{byte(labelMsg), 1, 'x', byte(pushPullMsg)}, "received invalid msgType (244), expected pushPullMsg (6)", ErrMalformed}, // W61
-		"bad header":    {[]byte{byte(pushPullMsg), 0xc3}, "", ErrMalformed},
-		"bad error":     {[]byte{byte(errorMsg), 0xc3}, "", ErrMalformed},
-		"too many":      {(&pushPullHeader{Nodes: maxStateNodes + 1}).appendTo(nil), "number of nodes in header (1048577) exceeds limit", ErrTooLarge},
-		"too much":      {(&pushPullHeader{UserStateLen: maxUserState + 1}).appendTo(nil), "user state length (20971521) exceeds limit", ErrTooLarge},
-		"a node short":  {(&pushPullHeader{Nodes: 1}).appendTo(nil), "", ErrMalformed},
-		"nothing":       {nil, "no answer", io.EOF},
-		"bad algorithm": {(&compressed{Algo: 9, Buf: []byte("x")}).appendTo(nil), "cannot decompress unknown algorithm 9", ErrMalformed},
+		"error": {(&errorReply{Error: borrow("no, thank you")}).appendTo(nil), "remote error: no, thank you", nil},
+		"ack":   {(&ack{SeqNo: 1}).appendTo(nil), "received invalid msgType (2), expected pushPullMsg (6) from=", ErrMalformed},
+		// An unexpected label header (W61).
+		"label":           {[]byte{byte(labelMsg), 1, 'x', byte(pushPullMsg)}, "received invalid msgType (244), expected pushPullMsg (6)", ErrMalformed},
+		"bad header":      {[]byte{byte(pushPullMsg), 0xc3}, "", ErrMalformed},
+		"bad error":       {[]byte{byte(errorMsg), 0xc3}, "", ErrMalformed},
+		"too many nodes":  {(&pushPullHeader{Nodes: maxStateNodes + 1}).appendTo(nil), "number of nodes in header (1048577) exceeds limit", ErrTooLarge},
+		"oversized state": {(&pushPullHeader{UserStateLen: maxUserState + 1}).appendTo(nil), "user state length (20971521) exceeds limit", ErrTooLarge},
+		"missing node":    {(&pushPullHeader{Nodes: 1}).appendTo(nil), "", ErrMalformed},
+		"no response":     {nil, "no answer", io.EOF},
+		"bad algorithm":   {(&compressed{Algo: 9, Buf: []byte("x")}).appendTo(nil), "cannot decompress unknown algorithm 9", ErrMalformed},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
@@ -856,8 +870,10 @@ func TestPushPullFailsOnBadResponse(t *testing.T) {
 	}
 }
 
-// W59: a stream ping is answered with its number and no payload, and the delegate
-// is not asked.
+// The TCP fallback ping.
+
+// The ack for a ping on a stream has the ping's sequence number and no payload. The ping delegate
+// is not called (W59).
 func TestFallbackPingIsAckedWithoutPayload(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -882,27 +898,27 @@ func TestFallbackPingIsAckedWithoutPayload(t *testing.T) {
 	})
 }
 
-// W60: a node whose packets do not get through but who answers on a
-// stream stays a member, and a warning tells of it. The stream ping has the number
-// of the packet ping (W59, W60).
+// A node that is unreachable by packets but acks the TCP fallback ping remains a member, and a
+// warning is logged (W60). The fallback ping has the same sequence number as the packet ping (W59,
+// W60).
 func TestFallbackPingKeepsMemberAliveWithoutUDP(t *testing.T) {
 	for name, test := range map[string]struct {
 		change func(*Config)
 		pmax   byte
-		reply  func(in *ping) []byte // nil: an ack
+		reply  func(in *ping) []byte // if nil, the peer sends a valid ack
 		want   NodeStateType
 		line   string
 	}{
-		"answered": {pmax: 5, want: StateAlive, line: "[WARN] memberlist: Was able to connect to p over TCP but UDP probes failed, network may be misconfigured"},
-		"too old":  {pmax: 2, want: StateDead},
-		"disabled": {pmax: 5, change: func(cfg *Config) { cfg.DisableTcpPings = true }, want: StateDead},
+		"acked":        {pmax: 5, want: StateAlive, line: "[WARN] memberlist: Was able to connect to p over TCP but UDP probes failed, network may be misconfigured"},
+		"peer too old": {pmax: 2, want: StateDead},
+		"disabled":     {pmax: 5, change: func(cfg *Config) { cfg.DisableTcpPings = true }, want: StateDead},
 		"disabled for this node": {
 			pmax: 5, change: func(cfg *Config) { cfg.DisableTcpPingsForNode = func(name string) bool { return name == "p" } }, want: StateDead,
 		},
-		"disabled for another": {
+		"disabled for another node": {
 			pmax: 5, change: func(cfg *Config) { cfg.DisableTcpPingsForNode = func(name string) bool { return name == "q" } }, want: StateAlive,
 		},
-		"wrong number": {
+		"wrong sequence number": {
 			pmax: 5, reply: func(in *ping) []byte { return (&ack{SeqNo: in.SeqNo + 1}).appendTo(nil) }, want: StateDead,
 			line: "[ERR] memberlist: Failed fallback TCP ping: sequence number from ack",
 		},
@@ -962,7 +978,7 @@ func TestFallbackPingKeepsMemberAliveWithoutUDP(t *testing.T) {
 	}
 }
 
-// W62: from 60 % of the limit on there is a warning.
+// A frame larger than 60% of the limit causes a warning (W62).
 func TestPushPullWarnsNearFrameLimit(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -978,7 +994,7 @@ func TestPushPullWarnsNearFrameLimit(t *testing.T) {
 	})
 }
 
-// A user message that is too long, or breaks off, reaches nobody (W58, W62).
+// A user message with an invalid length or a truncated body is not delivered (W58, W62).
 func TestStreamDropsInvalidUserMessages(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -1001,8 +1017,8 @@ func TestStreamDropsInvalidUserMessages(t *testing.T) {
 	})
 }
 
-// The opener goes on whatever its peer does after the deadline of the exchange:
-// each direction has TCPTimeout.
+// Each direction has its own TCPTimeout, so the initiator completes the push/pull even if the peer
+// uses almost all of it to respond.
 func TestPushPullWaitsForSlowResponse(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -1018,7 +1034,8 @@ func TestPushPullWaitsForSlowResponse(t *testing.T) {
 	})
 }
 
-// A lost node whose address takes streams and says nothing is given up.
+// A reconnect attempt gives up after TCPTimeout if the address of the lost node accepts the stream
+// but never responds.
 func TestReconnectTimesOutOnUnresponsiveStream(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -1030,14 +1047,15 @@ func TestReconnectTimesOutOnUnresponsiveStream(t *testing.T) {
 	})
 }
 
-// Shutdown closes the streams that are being served. That is no fault to tell of.
+// Shutdown closes the streams that are being served. The resulting read errors are expected and
+// must not be logged as errors.
 func TestShutdownLogsNoErrorsForStreamsItCloses(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
 		lines := new(logBuffer)
 		m := c.addNode("n1", noPeriodicTasks, func(cfg *Config) { cfg.LogOutput = lines })
 		p := c.addFakePeer("p", nil)
-		p.dial(m) // nothing comes
+		p.dial(m) // this stream stays idle
 		for _, partial := range [][]byte{
 			(&userMsgHeader{UserMsgLen: 10}).appendTo(nil),
 			(&pushPullHeader{Nodes: 1}).appendTo(nil),
@@ -1052,8 +1070,8 @@ func TestShutdownLogsNoErrorsForStreamsItCloses(t *testing.T) {
 	})
 }
 
-// State that does not compress arrives up to the limit, sealed and compressed or not,
-// in both directions.
+// Incompressible user state below the frame limit arrives in both directions, with encryption and
+// compression enabled.
 func TestPushPullCarriesLargeIncompressibleState(t *testing.T) {
 	const longest = 400 << 10
 	random := make([]byte, longest*3/4)
@@ -1083,14 +1101,14 @@ func TestPushPullCarriesLargeIncompressibleState(t *testing.T) {
 	})
 }
 
-// State that no node would take fails where it would be sent from, and the joiner is
-// told so, whichever side it is.
+// A state that every receiver would reject fails at the sender. The joining node gets an error with
+// the limit, regardless of which side has the oversized state.
 func TestPushPullOversizedStateFailsAtSender(t *testing.T) {
 	t.Parallel()
 	for large, key := range map[string][]byte{"n1": nil, "n2": []byte("sixteen bytes ok")} {
 		runBubble(t, func(t *testing.T) {
 			tooMuch, limit := make([]byte, maxUserState+1), maxUserState
-			if key != nil { // only the frame is too long
+			if key != nil { // only the encrypted frame exceeds its limit
 				tooMuch, limit = tooMuch[:1000], 1000
 			}
 			c := newTestCluster(t)
@@ -1117,8 +1135,8 @@ func TestPushPullOversizedStateFailsAtSender(t *testing.T) {
 	}
 }
 
-// Streams that say nothing, or not enough, keep nobody out: there are bounds for all
-// of them and for those of one source, and who is turned away is told why.
+// Idle or incomplete streams cannot lock out other peers: the number of open streams is limited
+// both in total and per source. A rejected stream gets an error response with the reason.
 func TestStreamCountIsBounded(t *testing.T) {
 	runBubble(t, func(t *testing.T) {
 		s, c := recordMetrics(t), newTestCluster(t)
@@ -1144,10 +1162,10 @@ func TestStreamCountIsBounded(t *testing.T) {
 		}
 		require.Equal(t, "too many open streams", response(open("192.0.2.1:8")))
 		for range maxStreams / 2 {
-			open("127.0.0.1:9") // not counted by source
+			open("127.0.0.1:9") // loopback is exempt from the per-source limit
 		}
 		require.Equal(t, "too many open streams", response(open("[2001:db8::1]:9")))
-		synctest.Wait() // who is turned away is told first
+		synctest.Wait() // the rejection is logged after the response is sent
 		require.NotEmpty(t, lines.containing("[WARN] memberlist: too many open streams", "from=192.0.2.1:8"))
 		require.EqualValues(t, 2, s.sum("msg.dropped", metrics.Label{Name: "kind", Value: "stream"}))
 
@@ -1155,20 +1173,20 @@ func TestStreamCountIsBounded(t *testing.T) {
 		synctest.Wait()
 		client := open("192.0.2.2:8")
 		_, err := client.Write((&ping{SeqNo: 5}).appendTo(nil))
-		require.NoError(t, err, "there is room again")
+		require.NoError(t, err, "a slot is free again")
 		_, kind, err := newFramer(plainConfig()).openReply(client)
 		require.NoError(t, err)
 		require.Equal(t, ackMsg, kind)
 		time.Sleep(m.config.TCPTimeout / 4)
 		synctest.Wait()
-		require.LessOrEqual(t, numInboundStreams(m), maxStreams/4+1, "in a crowd those that are idle have less time")
+		require.LessOrEqual(t, numInboundStreams(m), maxStreams/4+1, "idle streams time out sooner when many are open")
 		time.Sleep(m.config.TCPTimeout)
 		require.Zero(t, numInboundStreams(m))
 		require.Empty(t, m.streams.inboundSlots.mu.bySubnet)
 	})
 }
 
-// Shutdown does not wait for those who are being turned away.
+// Shutdown does not wait for streams that are in the process of being rejected.
 func TestShutdownClosesStreamsBeingRejected(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		m := newTestCluster(t).addNode("n1", noPeriodicTasks)
@@ -1185,7 +1203,7 @@ func TestShutdownClosesStreamsBeingRejected(t *testing.T) {
 	})
 }
 
-// addressedConn is a connection from somewhere else.
+// addressedConn is a connection that reports from as its remote address.
 type addressedConn struct {
 	net.Conn
 	from string
@@ -1193,7 +1211,8 @@ type addressedConn struct {
 
 func (c addressedConn) RemoteAddr() net.Addr { return vectorAddr(c.from) }
 
-// While a user message is delivered its stream is closed already, and does not count.
+// The stream of a user message is closed before the message is delivered, so a slow delegate does
+// not occupy a stream slot.
 func TestSendReliableSlowDeliveryHoldsNoStream(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c, hold := newTestCluster(t), make(chan struct{})
@@ -1208,7 +1227,8 @@ func TestSendReliableSlowDeliveryHoldsNoStream(t *testing.T) {
 	})
 }
 
-// dialTimeoutTransport is a transport whose connections are never made.
+// dialTimeoutTransport is a transport on which every dial times out. It records the peak number of
+// concurrent dials.
 type dialTimeoutTransport struct {
 	*MockTransport
 	numDialing, peakDials atomic.Int64
@@ -1221,8 +1241,8 @@ func (t *dialTimeoutTransport) DialAddressTimeout(_ Address, timeout time.Durati
 	return nil, errors.New("timeout")
 }
 
-// One message can be about thousands of nodes. They are not all tried on streams at once, which
-// would use up the descriptors of the process.
+// One message can concern thousands of nodes. Sending fallback pings to all of them concurrently
+// would exhaust the file descriptors of the process.
 func TestFallbackPingConcurrencyIsBounded(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -1246,13 +1266,16 @@ func TestFallbackPingConcurrencyIsBounded(t *testing.T) {
 	})
 }
 
-// quietWithDigests leaves a node with digests nothing to do of its own.
+// Delta sync.
+
+// quietWithDigests configures a node that sends digests but starts no periodic work during a test.
 func quietWithDigests(cfg *Config) {
 	noBackgroundWork(cfg)
 	cfg.PushPullInterval = time.Hour
 }
 
-// addPhantomMembers lets a node take in alive messages about nodes that are not there.
+// addPhantomMembers feeds m alive messages for nodes that do not exist, and discards the resulting
+// broadcasts.
 func addPhantomMembers(m *Memberlist, names []string, incarnation uint32) {
 	m.engine.step(func(c *core, now instant) {
 		for _, name := range names {
@@ -1267,9 +1290,9 @@ func digestOf(m *Memberlist) (digest uint64) {
 	return digest
 }
 
-// After a delta exchange both sides have the newer of what each had, whatever the size of
-// the views, the kind of the exchange, and who began it. Only records of the parts that
-// differ have travelled (W93).
+// After a delta sync, both sides have the newer record of every member, regardless of the size of
+// the views, the kind of delta sync, and which side initiated it. Only the records in buckets that
+// differ are transferred (W93).
 func TestDeltaSyncMakesViewsEqual(t *testing.T) {
 	for _, size := range []int{0, 3, 40, 300} {
 		for _, periodic := range []bool{false, true} {
@@ -1317,7 +1340,7 @@ func checkDeltaSyncConverges(t *testing.T, size int, periodic, manyDiffer bool) 
 	require.Equal(t, deltaSyncResult{periodic: periodic, equal: true}, result)
 }
 
-// streamSpyTransport tells what is written to the streams that it opens.
+// streamSpyTransport calls onWrite for every write to a stream that it dialed.
 type streamSpyTransport struct {
 	*MockTransport
 	onWrite func(to Address, b []byte)
@@ -1338,8 +1361,8 @@ func (t streamSpyTransport) DialAddressTimeout(addr Address, timeout time.Durati
 	return streamSpyConn{conn, func(b []byte) { t.onWrite(addr, b) }}, err
 }
 
-// What an exchange costs: sixty bytes where views are equal, however large they are, and
-// not more than a full exchange where they differ.
+// The initiator of a delta sync sends less than 60 bytes if the views are equal, however large they
+// are. If they differ, it sends at most about as much as in a push/pull.
 func TestDeltaSyncSendsLessThanPushPull(t *testing.T) {
 	for _, size := range []int{0, 3, 16, 17, 100, 1000} {
 		runBubble(t, func(t *testing.T) {
@@ -1373,15 +1396,16 @@ func TestDeltaSyncSendsLessThanPushPull(t *testing.T) {
 	}
 }
 
-// A node with a wrong entry has it right within seconds, where it had to wait for its
-// next periodic exchange. Members that send no digests are not asked what they do not
-// understand.
+// Digest mismatches on probes repair a stale entry within seconds, without waiting for the next
+// periodic push/pull. Members that do not send digests never receive a delta message, which they
+// would not understand.
 func TestAntiEntropyRepairsStaleEntryWithinSeconds(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
 		lines := new(logBuffer)
 		nodes := c.grow(3, func(cfg *Config) { cfg.PushPullInterval = time.Hour })
-		old := c.addNode("old", noPushPull, func(cfg *Config) { cfg.LogOutput = lines }) // sends no digests
+		// Does not send digests.
+		old := c.addNode("old", noPushPull, func(cfg *Config) { cfg.LogOutput = lines })
 		joinNode(t, old, nodes[0])
 		time.Sleep(5 * time.Second)
 		for range 5 {
@@ -1390,7 +1414,7 @@ func TestAntiEntropyRepairsStaleEntryWithinSeconds(t *testing.T) {
 				c.table.setNode(m, newNode("n1", m.node.Addr, m.node.Port, []byte("old"), testVersions(), StateAlive), m.incarnation-1, now)
 			})
 			require.NotEqual(t, digestOf(nodes[0]), digestOf(nodes[2]))
-			waitUntil(t, 6*time.Second, "the entry is right", func() bool { return digestOf(nodes[0]) == digestOf(nodes[2]) })
+			waitUntil(t, 6*time.Second, "the entry is repaired", func() bool { return digestOf(nodes[0]) == digestOf(nodes[2]) })
 			time.Sleep(2 * time.Second)
 		}
 		require.Empty(t, lines.containing("[ERR]"))
@@ -1399,8 +1423,8 @@ func TestAntiEntropyRepairsStaleEntryWithinSeconds(t *testing.T) {
 	})
 }
 
-// A periodic delta exchange brings the user state of both sides, whole, after the
-// nodes, as a full one does; another one brings none.
+// Like a push/pull, a periodic delta sync delivers the complete user state of both sides after the
+// node records. A delta sync that is not periodic does not carry user state.
 func TestDeltaSyncCarriesUserStateOnlyIfPeriodic(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -1427,7 +1451,7 @@ func TestDeltaSyncCarriesUserStateOnlyIfPeriodic(t *testing.T) {
 		}
 		a, b := c.addNode("a", quietWithDigests, with("A")), c.addNode("b", quietWithDigests, with("B"))
 		addPhantomMembers(a, nodeNames("n", 40), 1)
-		for range 2 { // views that differ, then equal ones
+		for range 2 { // the views differ in the first pass and are equal in the second
 			take()
 			_, err := a.streams.deltaSync(context.Background(), b.LocalNode(), true, false)
 			require.NoError(t, err)
@@ -1443,8 +1467,8 @@ func TestDeltaSyncCarriesUserStateOnlyIfPeriodic(t *testing.T) {
 	})
 }
 
-// Periodic exchanges are made with members that understand delta exchanges and with
-// others, which are not asked what they do not understand.
+// In a mixed cluster, periodic state exchanges include members that support delta sync and members
+// that do not. The latter never receive a delta message.
 func TestDeltaSyncSkipsMembersWithoutDigests(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -1455,16 +1479,17 @@ func TestDeltaSyncSkipsMembersWithoutDigests(t *testing.T) {
 				if messageType(b[0]) == deltaMsg {
 					deltas.Add(1)
 					if cfg.Name == "old" || to.Name == "old" {
-						t.Errorf("%s compares views with %s", cfg.Name, to.Name)
+						t.Errorf("%s started a delta sync with %s", cfg.Name, to.Name)
 					}
 				}
 			}}
 		}
 		nodes := c.grow(3, watched)
-		old := c.addNode("old", watched, noPushPull, func(cfg *Config) { cfg.LogOutput = lines }) // sends no digests
+		// Does not send digests.
+		old := c.addNode("old", watched, noPushPull, func(cfg *Config) { cfg.LogOutput = lines })
 		joinNode(t, old, nodes[0])
 		time.Sleep(10 * time.Minute)
-		require.Less(t, time.Since(old.streams.lastExchangeAt()), 9*time.Minute, "the others sync with it")
+		require.Less(t, time.Since(old.streams.lastExchangeAt()), 9*time.Minute, "the other members sync with the old node")
 		for _, m := range nodes {
 			require.Equal(t, 4, m.NumMembers())
 			require.Less(t, time.Since(m.streams.lastExchangeAt()), time.Minute)
@@ -1474,7 +1499,7 @@ func TestDeltaSyncSkipsMembersWithoutDigests(t *testing.T) {
 	})
 }
 
-// encodeDeltaMessage is a message of a delta exchange.
+// encodeDeltaMessage encodes a delta message with the given header and node records.
 func encodeDeltaMessage(head deltaHeader, nodes ...pushNodeState) []byte {
 	head.Nodes = len(nodes)
 	msg := head.appendTo(nil)
@@ -1486,20 +1511,20 @@ func encodeDeltaMessage(head deltaHeader, nodes ...pushNodeState) []byte {
 
 var testHashSeed = binary.BigEndian.AppendUint64(nil, 7)
 
-// Messages that a delta exchange cannot go on with are refused. The other side is told
-// why, and nothing is merged (W93, W94).
+// The responder rejects a first message that cannot start a delta sync. It sends the reason to the
+// initiator and merges nothing (W93, W94).
 func TestDeltaSyncRejectsInvalidFirstMessage(t *testing.T) {
 	member := pushNodeState{Name: borrow("x"), Addr: []byte{1, 2, 3, 4}, Port: 1, Incarnation: 1, Vsn: testVersions()}
 	for name, first := range map[string][]byte{
 		"no sums":             encodeDeltaMessage(deltaHeader{Seed: testHashSeed}),
-		"sums for three":      encodeDeltaMessage(deltaHeader{Seed: testHashSeed, Sums: make([]byte, 24)}),
-		"sums of half a byte": encodeDeltaMessage(deltaHeader{Seed: testHashSeed, Sums: make([]byte, 9)}),
+		"three sums":          encodeDeltaMessage(deltaHeader{Seed: testHashSeed, Sums: make([]byte, 24)}),
+		"partial sum":         encodeDeltaMessage(deltaHeader{Seed: testHashSeed, Sums: make([]byte, 9)}),
 		"too many sums":       encodeDeltaMessage(deltaHeader{Seed: testHashSeed, Sums: make([]byte, 16*maxDigestBuckets)}),
 		"no seed":             encodeDeltaMessage(deltaHeader{Sums: make([]byte, 8)}),
-		"a short seed":        encodeDeltaMessage(deltaHeader{Seed: []byte{1}, Sums: make([]byte, 8)}),
-		"records at once":     encodeDeltaMessage(deltaHeader{Seed: testHashSeed, Sums: make([]byte, 8)}, member),
+		"short seed":          encodeDeltaMessage(deltaHeader{Seed: []byte{1}, Sums: make([]byte, 8)}),
+		"premature records":   encodeDeltaMessage(deltaHeader{Seed: testHashSeed, Sums: make([]byte, 8)}, member),
 		"too many nodes":      append([]byte{byte(deltaMsg)}, "\x81\xa5Nodes\xce\x00\x20\x00\x00"...),
-		"less than none":      append([]byte{byte(deltaMsg)}, "\x81\xa5Nodes\xff"...),
+		"negative node count": append([]byte{byte(deltaMsg)}, "\x81\xa5Nodes\xff"...),
 		"not a map":           {byte(deltaMsg), 0xa1, 'x'},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -1519,8 +1544,8 @@ func TestDeltaSyncRejectsInvalidFirstMessage(t *testing.T) {
 	}
 }
 
-// Streams on which a delta exchange is begun and not gone on with hold no copy of the member
-// table: there may be a thousand of them.
+// A stream on which a delta sync starts and then stalls must not hold a copy of the member table,
+// because a thousand such streams may be open.
 func TestDeltaSyncStalledStreamHoldsNoTableCopy(t *testing.T) {
 	runBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -1540,12 +1565,12 @@ func TestDeltaSyncStalledStreamHoldsNoTableCopy(t *testing.T) {
 	})
 }
 
-// The opener's second message may be as useless (W93).
+// The responder also validates the initiator's second message (W93).
 func TestDeltaSyncRejectsInvalidSecondMessage(t *testing.T) {
 	for name, second := range map[string][]byte{
-		"more parts than there are": encodeDeltaMessage(deltaHeader{Differ: make([]byte, 100)}),
-		"no parts":                  encodeDeltaMessage(deltaHeader{}),
-		"another message":           (&pushPullHeader{}).appendTo(nil),
+		"too many buckets":   encodeDeltaMessage(deltaHeader{Differ: make([]byte, 100)}),
+		"no buckets":         encodeDeltaMessage(deltaHeader{}),
+		"wrong message type": (&pushPullHeader{}).appendTo(nil),
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
@@ -1568,15 +1593,15 @@ func TestDeltaSyncRejectsInvalidSecondMessage(t *testing.T) {
 	}
 }
 
-// So may the answers of the other side (W93).
+// The initiator validates the responder's messages (W93).
 func TestDeltaSyncFailsOnInvalidResponse(t *testing.T) {
 	for name, response := range map[string][]byte{
-		"nothing":        nil,
-		"no sums":        encodeDeltaMessage(deltaHeader{}),
-		"too many parts": encodeDeltaMessage(deltaHeader{Differ: make([]byte, 100)}),
-		"a push/pull":    (&pushPullHeader{}).appendTo(nil),
-		"an error":       (&errorReply{Error: borrow("no")}).appendTo(nil),
-		"not a map":      {byte(deltaMsg), 0xa1, 'x'},
+		"no response":      nil,
+		"no sums":          encodeDeltaMessage(deltaHeader{}),
+		"too many buckets": encodeDeltaMessage(deltaHeader{Differ: make([]byte, 100)}),
+		"push/pull":        (&pushPullHeader{}).appendTo(nil),
+		"error response":   (&errorReply{Error: borrow("no")}).appendTo(nil),
+		"not a map":        {byte(deltaMsg), 0xa1, 'x'},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
@@ -1601,8 +1626,8 @@ func TestDeltaSyncFailsOnInvalidResponse(t *testing.T) {
 	}
 }
 
-// An opener whose sums are those of the other side may send no records with them: there is
-// nothing to exchange, and admission has not seen them (W93).
+// An initiator whose sums match the responder's sums must not send records along with them: there
+// is nothing to exchange, and the records would bypass the admission checks (W93).
 func TestDeltaSyncRejectsRecordsWithEqualDigests(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)

@@ -1,5 +1,8 @@
 package memberlist
 
+// This file tests how a node uses streams: on custom transports with limited or misbehaving
+// connections, under the stream memory budget, and when a peer or the transport hangs.
+
 import (
 	"bytes"
 	"context"
@@ -19,9 +22,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// These tests are about streams of a program's transport that can do no more than hashicorp/memberlist asks of them.
+// Streams of custom transports that provide no more than hashicorp/memberlist requires.
 
-// dialWrappingTransport changes the streams that it opens.
+// dialWrappingTransport wraps every connection that it dials.
 type dialWrappingTransport struct {
 	Transport
 	wrap func(net.Conn) net.Conn
@@ -39,7 +42,8 @@ func wrapDialedConns(wrap func(net.Conn) net.Conn) func(*Config) {
 	return func(cfg *Config) { cfg.Transport = dialWrappingTransport{cfg.Transport, wrap} }
 }
 
-// closeCountingConn stands for a stream whose Close closes a channel.
+// closeCountingConn counts calls to Close. It stands in for a connection whose Close closes a
+// channel and so must not be called twice.
 type closeCountingConn struct {
 	net.Conn
 	closes *atomic.Int32
@@ -65,7 +69,7 @@ func TestStreamIsClosedOnlyOnce(t *testing.T) {
 	})
 }
 
-// noLocalAddrConn does not know its own address.
+// noLocalAddrConn has no local address, and fails the test if LocalAddr is called.
 type noLocalAddrConn struct {
 	net.Conn
 	t *testing.T
@@ -85,7 +89,8 @@ func TestJoinNeedsNoLocalAddr(t *testing.T) {
 	})
 }
 
-// noWriteDeadlineConn has no deadline for writing alone.
+// noWriteDeadlineConn has no separate write deadline, and fails the test if SetWriteDeadline is
+// called.
 type noWriteDeadlineConn struct {
 	net.Conn
 	t *testing.T
@@ -104,7 +109,7 @@ func TestSendReliableNeedsOnlySetDeadline(t *testing.T) {
 	})
 }
 
-// acceptWrappingTransport changes the streams that others open.
+// acceptWrappingTransport wraps every connection that it accepts.
 type acceptWrappingTransport struct {
 	Transport
 	streams chan net.Conn
@@ -120,7 +125,7 @@ func wrapAcceptedConns(t *testing.T, wrap func(net.Conn) net.Conn) func(*Config)
 	}
 }
 
-// halfDuplexConn cannot write while it reads.
+// halfDuplexConn cannot write while a read is in progress.
 type halfDuplexConn struct {
 	net.Conn
 	busy chan struct{}
@@ -133,7 +138,7 @@ func (c halfDuplexConn) Read(b []byte) (int, error) {
 }
 
 func (c halfDuplexConn) Write(b []byte) (int, error) {
-	time.Sleep(time.Millisecond) // a Read at the same time comes first
+	time.Sleep(time.Millisecond) // let a concurrent Read go first
 	c.busy <- struct{}{}
 	defer func() { <-c.busy }()
 	return c.Conn.Write(b)
@@ -145,15 +150,16 @@ func TestStreamErrorResponseArrivesOnHalfDuplexConn(t *testing.T) {
 			return func(cfg *Config) { cfg.SecretKey = bytes.Repeat([]byte{b}, 16) }
 		}
 		c := newTestCluster(t)
-		longTimeout := func(cfg *Config) { cfg.TCPTimeout = time.Minute } // it would read for longer than the guest waits
+		// The seed would keep reading for longer than the guest waits.
+		longTimeout := func(cfg *Config) { cfg.TCPTimeout = time.Minute }
 		seed := c.addNode("seed", key(1), longTimeout, wrapAcceptedConns(t, func(conn net.Conn) net.Conn { return halfDuplexConn{conn, make(chan struct{}, 1)} }))
 		_, err := c.addNode("guest", key(2)).Join([]string{seed.LocalNode().Address()})
 		require.ErrorIs(t, err, ErrDecrypt)
 	})
 }
 
-// respondOnCloseConn sends what was written when it is closed, and has no deadlines. After an answer, Read returns late at once, or
-// waits if that is nil.
+// respondOnCloseConn holds back its response until it is closed, and ignores deadlines. Once a
+// response has been written, Read returns lateErr immediately, or blocks if lateErr is nil.
 type respondOnCloseConn struct {
 	net.Conn
 	lateErr  error
@@ -182,7 +188,8 @@ func (c *respondOnCloseConn) Close() error {
 	return c.Conn.Close()
 }
 
-// singleRequestConn loses or refuses its second Write.
+// singleRequestConn discards every Write after the first. Those writes return lateErr, which may be
+// nil.
 type singleRequestConn struct {
 	net.Conn
 	lateErr error
@@ -197,9 +204,10 @@ func (c *singleRequestConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// The views can differ although a digest has just said that they are equal.
+// The views can differ even though a digest has just indicated that they are equal, so a delta sync
+// has to cope with streams that carry only one request and one response.
 func TestDeltaSyncWorksOnSingleRoundTripStreams(t *testing.T) {
-	for name, lateErr := range map[string]error{"silence": nil, "an error": errors.New("the request is over")} {
+	for name, lateErr := range map[string]error{"second write lost": nil, "second write fails": errors.New("the request is over")} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				var merged atomic.Int32
@@ -219,7 +227,8 @@ func TestDeltaSyncWorksOnSingleRoundTripStreams(t *testing.T) {
 	}
 }
 
-// bufferRetainingConn keeps the memory of its calls. What it writes goes nowhere, and its reads run out of time.
+// bufferRetainingConn keeps the buffers that are passed to Read and Write. It discards writes, and
+// its reads time out.
 type bufferRetainingConn struct {
 	net.Conn
 	written, read *[]byte
@@ -242,19 +251,20 @@ func TestStreamBuffersRetainedByConnAreNotReused(t *testing.T) {
 		uncompressed := func(cfg *Config) { cfg.EnableCompression = false }
 		m := c.addNode("m", uncompressed, wrapDialedConns(func(conn net.Conn) net.Conn { return bufferRetainingConn{conn, &written, &read} }))
 		const poison = 0xc1
-		m.streams.framer = m.streams.framer.withLabel(nil) // that of the packets is in use
+		// Copy it, because the packet path is using the original.
+		m.streams.framer = m.streams.framer.withLabel(nil)
 		m.streams.framer.poison = func(b []byte) { copy(b, bytes.Repeat([]byte{poison}, len(b))) }
 		other, msg := c.addNode("other").LocalNode(), bytes.Repeat([]byte("x"), 2000)
 
-		require.ErrorIs(t, m.SendReliable(other, msg), ErrTimeout, "the message went nowhere")
-		require.True(t, bytes.HasSuffix(written, msg), "what was written has changed")
+		require.ErrorIs(t, m.SendReliable(other, msg), ErrTimeout, "the connection discarded the message")
+		require.True(t, bytes.HasSuffix(written, msg), "the write buffer was overwritten")
 
 		require.Error(t, m.Sync(t.Context(), other))
-		require.Less(t, bytes.Count(read, []byte{poison}), len(read), "the memory of the read was given back")
+		require.Less(t, bytes.Count(read, []byte{poison}), len(read), "the read buffer was released for reuse")
 	})
 }
 
-// halfClosingConn goes on reading after Close, as streams of multiplexers do.
+// halfClosingConn keeps reading after Close, as the streams of multiplexers do.
 type halfClosingConn struct{ net.Conn }
 
 func (halfClosingConn) Close() error { return nil }
@@ -281,7 +291,7 @@ func TestFallbackPingTimesOutOnHalfClosingConn(t *testing.T) {
 	})
 }
 
-// lateRemoteAddrConn learns its remote address from the other side.
+// lateRemoteAddrConn blocks in RemoteAddr until the peer has sent a header with its address.
 type lateRemoteAddrConn struct {
 	net.Conn
 	header <-chan struct{}
@@ -310,7 +320,7 @@ func TestStreamBlockedInRemoteAddrDelaysNoOther(t *testing.T) {
 
 		require.NoError(t, idle.SetDeadline(time.Now().Add(2*seed.config.TCPTimeout)))
 		_, err := idle.Read(make([]byte, 1))
-		require.ErrorIs(t, err, io.EOF, "it does not wait for ever")
+		require.ErrorIs(t, err, io.EOF, "the node eventually closes the stream")
 	})
 }
 
@@ -324,11 +334,14 @@ func TestPacketFromNilUDPAddrIsHandled(t *testing.T) {
 	})
 }
 
+// The stream budget.
+
 func (b *streamBudget) newReservation(ctx context.Context, source netip.Prefix, until time.Time) *reservation {
 	return &reservation{budget: b, ctx: ctx, source: source, waitDeadline: until}
 }
 
-// chargeAsync charges an account on a goroutine of its own.
+// chargeAsync charges a reservation on a new goroutine, and returns once that goroutine has
+// finished or is blocked.
 func chargeAsync(a *reservation, size int) (result chan error) {
 	result = make(chan error, 1)
 	go func() { result <- a.charge(size) }()
@@ -336,28 +349,29 @@ func chargeAsync(a *reservation, size int) (result chan error) {
 	return result
 }
 
-// Who needs more than there is waits for others to close; one at a time does not wait.
+// A reservation that needs more than is available waits until others are released. One reservation
+// at a time may exceed the budget instead of waiting.
 func TestStreamBudgetWaitsForRelease(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		b := newStreamBudget(100, 0)
 		open := func() *reservation { return b.newReservation(t.Context(), netip.Prefix{}, time.Now().Add(time.Minute)) }
 		x, y, z := open(), open(), open()
 		require.NoError(t, x.charge(60))
-		require.NoError(t, y.charge(60), "one may go beyond the budget")
-		require.NoError(t, y.charge(1000), "and further")
+		require.NoError(t, y.charge(60), "one reservation may exceed the budget")
+		require.NoError(t, y.charge(1000), "the same reservation may keep growing")
 		waiting := chargeAsync(z, 10)
 		require.Empty(t, waiting)
 		y.release()
 		synctest.Wait()
 		require.NoError(t, <-waiting)
 		require.Equal(t, 70, b.inUse())
-		require.NoError(t, y.charge(40), "its account may be used again")
+		require.NoError(t, y.charge(40), "a released reservation can be reused")
 		first, second := chargeAsync(x, 50), chargeAsync(z, 50)
 		require.Empty(t, first)
 		require.Empty(t, second)
 		y.release()
 		synctest.Wait()
-		require.Equal(t, 1, len(first)+len(second), "one of them may go beyond")
+		require.Equal(t, 1, len(first)+len(second), "only one of the waiters may exceed the budget")
 		b.mu.beyond.release()
 		synctest.Wait()
 		require.Equal(t, 2, len(first)+len(second))
@@ -368,14 +382,14 @@ func TestStreamBudgetWaitsForRelease(t *testing.T) {
 	})
 }
 
-// Waiting ends with the account's time, and with its context.
+// A wait for memory ends at the reservation's deadline, or when its context is canceled.
 func TestStreamBudgetWaitEndsOnDeadlineOrCancel(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		b := newStreamBudget(100, 0)
 		ctx, cancel := context.WithCancelCause(t.Context())
 		open := func(d time.Duration) *reservation { return b.newReservation(ctx, netip.Prefix{}, time.Now().Add(d)) }
 		require.NoError(t, open(0).charge(100))
-		require.NoError(t, open(0).charge(100), "beyond")
+		require.NoError(t, open(0).charge(100), "one reservation may exceed the budget")
 		x, y := open(time.Minute), open(time.Hour)
 		long := chargeAsync(y, 1)
 		var err error
@@ -391,8 +405,8 @@ func TestStreamBudgetWaitEndsOnDeadlineOrCancel(t *testing.T) {
 	})
 }
 
-// A source that takes all that it can leaves as much as it has to others. What is on
-// this machine, or was opened by the node itself, counts only for the whole.
+// A source that takes as much memory as it can leaves an equal amount for other sources. Streams
+// from the local machine and streams that the node opened itself count only toward the total.
 func TestStreamBudgetLimitsMemoryPerSource(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		b := newStreamBudget(100, 0)
@@ -404,7 +418,7 @@ func TestStreamBudgetLimitsMemoryPerSource(t *testing.T) {
 			require.NoError(t, open(greedy).charge(1))
 		}
 		beyond := open(greedy)
-		require.NoError(t, beyond.charge(1), "the one")
+		require.NoError(t, beyond.charge(1), "one reservation may exceed its share")
 		require.Same(t, beyond, b.mu.beyond)
 		require.Equal(t, time.Minute, measureDuration(func() { require.ErrorIs(t, open(greedy).charge(1), errStreamMemory) }))
 		a := open(other)
@@ -415,7 +429,7 @@ func TestStreamBudgetLimitsMemoryPerSource(t *testing.T) {
 	})
 }
 
-// A source that takes as many places as it can leaves as many to others.
+// A source that takes as many slots as it can leaves an equal number for other sources.
 func TestStreamBudgetLimitsSlotsPerSource(t *testing.T) {
 	remote := func(ip int) netip.Prefix { return subnetOf(netip.AddrFrom4([4]byte{10, 0, 0, byte(ip)})) }
 	p := newStreamBudget(100, 0)
@@ -433,7 +447,7 @@ func TestStreamBudgetLimitsSlotsPerSource(t *testing.T) {
 	}
 	for _, source := range []netip.Prefix{remote(200), {}} {
 		_, ok := p.reserveSlot(source)
-		require.False(t, ok, "not from this machine either")
+		require.False(t, ok, "a full budget rejects remote and local sources")
 	}
 	releaseOne()
 	_, ok = p.reserveSlot(remote(200))
@@ -441,7 +455,7 @@ func TestStreamBudgetLimitsSlotsPerSource(t *testing.T) {
 	require.Equal(t, 100, p.inUse())
 }
 
-// The first bytes of each stream are free, so that small ones never wait.
+// The first bytes of each stream are not counted, so small streams never wait.
 func TestStreamBudgetExemptsSmallStreams(t *testing.T) {
 	b := newStreamBudget(1, 100)
 	a := b.newReservation(t.Context(), netip.Prefix{}, time.Time{})
@@ -453,16 +467,16 @@ func TestStreamBudgetExemptsSmallStreams(t *testing.T) {
 	require.Zero(t, a.held+b.mu.used)
 }
 
-// A reader charges what it allocates, before it does: for frames, what is decompressed, lists of
-// nodes, user state.
+// A stream reader charges memory before it allocates it. This covers frames, decompressed data,
+// node states and user state.
 func TestStreamReaderChargesAllocations(t *testing.T) {
 	content := samplePushPull(2000, bytes.Repeat([]byte("state"), 100<<10))
 	for name, cfg := range map[string]*Config{
-		"plain":                 {},
-		"compressed":            {EnableCompression: true},
-		"sealed":                {Keyring: testRing(t, "a"), ProtocolVersion: 2, GossipVerifyOutgoing: true},
-		"two keys":              {Keyring: testRing(t, "ab"), ProtocolVersion: 2, GossipVerifyOutgoing: true},
-		"sealed and compressed": {Keyring: testRing(t, "a"), ProtocolVersion: 2, EnableCompression: true, GossipVerifyOutgoing: true},
+		"plain":                    {},
+		"compressed":               {EnableCompression: true},
+		"encrypted":                {Keyring: testRing(t, "a"), ProtocolVersion: 2, GossipVerifyOutgoing: true},
+		"two keys":                 {Keyring: testRing(t, "ab"), ProtocolVersion: 2, GossipVerifyOutgoing: true},
+		"encrypted and compressed": {Keyring: testRing(t, "a"), ProtocolVersion: 2, EnableCompression: true, GossipVerifyOutgoing: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			b, w := newStreamBudget(1<<30, 0), newFramer(cfg)
@@ -479,16 +493,16 @@ func TestStreamReaderChargesAllocations(t *testing.T) {
 	}
 }
 
-// Nothing is allocated for a stream that there is no room for.
+// A stream that does not fit into the budget gets no buffer.
 func TestStreamReaderAllocatesNothingOverBudget(t *testing.T) {
 	content := samplePushPull(200, make([]byte, 1<<20))
 	for name, cfg := range map[string]*Config{
 		"plain":      {},
 		"compressed": {EnableCompression: true},
-		"sealed":     {Keyring: testRing(t, "a"), ProtocolVersion: 2, GossipVerifyOutgoing: true},
+		"encrypted":  {Keyring: testRing(t, "a"), ProtocolVersion: 2, GossipVerifyOutgoing: true},
 	} {
 		b := newStreamBudget(0, 0)
-		require.NoError(t, b.newReservation(t.Context(), netip.Prefix{}, time.Now()).charge(1), "somebody is beyond the budget")
+		require.NoError(t, b.newReservation(t.Context(), netip.Prefix{}, time.Now()).charge(1), "another reservation already exceeds the budget")
 		w := newFramer(cfg)
 		r := &streamCodec{framer: w, src: &memoryConn{unread: encodeStream(t, cfg, content)}}
 		r.reservation = *b.newReservation(t.Context(), netip.Prefix{}, time.Now())
@@ -501,8 +515,8 @@ func TestStreamReaderAllocatesNothingOverBudget(t *testing.T) {
 	}
 }
 
-// While a long value arrives, a stream is charged for the memory that holds it, and not for the
-// smaller memory before.
+// While a long value arrives, a stream is charged only for its current buffer, not for the smaller
+// buffers that it has outgrown.
 func TestStreamReaderChargesOnlyCurrentBuffer(t *testing.T) {
 	const length = 4 << 20
 	b := newStreamBudget(1<<30, 0)
@@ -516,13 +530,13 @@ func TestStreamReaderChargesOnlyCurrentBuffer(t *testing.T) {
 	require.Zero(t, b.inUse())
 }
 
-// incomparableConn is a stream that cannot be compared.
+// incomparableConn is a connection of a type that does not support ==.
 type incomparableConn struct {
 	net.Conn
 	_ []byte
 }
 
-// incomparableConnTransport has such streams, in both directions.
+// incomparableConnTransport returns an incomparableConn for both dialed and accepted streams.
 type incomparableConnTransport struct {
 	*MockTransport
 	streams chan net.Conn
@@ -550,7 +564,7 @@ func (v *incomparableConnTransport) DialAddressTimeout(addr Address, timeout tim
 	return incomparableConn{Conn: conn}, err
 }
 
-// The streams of a transport may be of any type, also one that is no key of a map.
+// A transport may return connections of any type, including a type that cannot be a map key.
 func TestTransportConnsNeedNotBeComparable(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -562,13 +576,15 @@ func TestTransportConnsNeedNotBeComparable(t *testing.T) {
 	})
 }
 
-// stoppableTransport is the transport of a process that can be stopped. Then nothing is read any more, but the system still accepts
-// streams for it.
+// Peers and transports that hang.
+
+// stoppableTransport simulates a process that can be stopped. A stopped process does not read
+// anything, but the operating system still accepts connections for it.
 type stoppableTransport struct {
 	*MockTransport
 	packets        chan *Packet
 	streams        chan net.Conn
-	stoppedHandler atomic.Pointer[func(net.Conn)] // what happens to streams after that
+	stoppedHandler atomic.Pointer[func(net.Conn)] // handles streams once the process is stopped
 }
 
 func newStoppableTransport(t Transport, done <-chan struct{}) *stoppableTransport {
@@ -598,7 +614,8 @@ func (s *stoppableTransport) PacketCh() <-chan *Packet { return s.packets }
 
 func (s *stoppableTransport) StreamCh() <-chan net.Conn { return s.streams }
 
-// hangingTransport is a program's transport of which each call can block.
+// hangingTransport is a custom transport whose calls can be made to block until a channel is
+// closed.
 type hangingTransport struct {
 	*MockTransport
 	until atomic.Pointer[chan struct{}]
@@ -630,12 +647,14 @@ func (b *hangingTransport) Shutdown() error {
 	return b.MockTransport.Shutdown()
 }
 
-// Each method returns within its limit, whoever is silent: another process that was stopped, or the program's transport.
+// Every method returns within its time limit, both when the peer's process is stopped and when the
+// custom transport blocks.
 func TestMethodsReturnWhenPeerOrTransportHangs(t *testing.T) {
 	t.Parallel()
 	confirmed := []string{"Leave", "LeaveContext", "UpdateNode", "UpdateNodeContext", "Forget"}
-	packets := []string{"SendBestEffort", "SendTo", "SendToAddress", "SendToUDP"} // these block as long as the transport
-	for _, fault := range []string{"the other node does not read", "the other node does not answer", "the transport blocks"} {
+	// These methods block for as long as the transport does.
+	packets := []string{"SendBestEffort", "SendTo", "SendToAddress", "SendToUDP"}
+	for _, fault := range []string{"the peer does not read", "the peer does not respond", "the transport blocks"} {
 		for _, method := range slices.Sorted(maps.Keys(methodCalls)) {
 			if fault == "the transport blocks" && slices.Contains(packets, method) {
 				continue
@@ -660,7 +679,7 @@ func TestMethodsReturnWhenPeerOrTransportHangs(t *testing.T) {
 					switch fault {
 					case "the transport blocks":
 						localTransport.until.Store(&done)
-					case "the other node does not read":
+					case "the peer does not read":
 						peerTransport.stoppedHandler.Store(&doesNotRead)
 					default:
 						peerTransport.stoppedHandler.Store(&doesNotRespond)
@@ -673,14 +692,14 @@ func TestMethodsReturnWhenPeerOrTransportHangs(t *testing.T) {
 					close(done)
 					require.NoError(t, s.node.Shutdown())
 					require.NoError(t, s.other.Shutdown())
-					time.Sleep(time.Minute) // for what was blocked
+					time.Sleep(time.Minute) // let blocked goroutines finish
 				})
 			})
 		}
 	}
 }
 
-// So do Create, and a ping with a limit of its own.
+// Create, and a ping with its own deadline, also return in time if the transport blocks.
 func TestTransportHangDoesNotBlockCallers(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c, done := newTestCluster(t), make(chan struct{})
@@ -706,7 +725,7 @@ func TestTransportHangDoesNotBlockCallers(t *testing.T) {
 		time.Sleep(time.Second)
 		go m.Shutdown()
 		time.Sleep(time.Second)
-		require.True(t, viewsEnded.Load(), "Shutdown ends what runs before the transport has ended")
+		require.True(t, viewsEnded.Load(), "Shutdown ends Views without waiting for the transport")
 
 		cfg2 := c.config("n2")
 		blockedAtStart := &hangingTransport{MockTransport: cfg2.Transport.(*MockTransport)}
@@ -719,7 +738,8 @@ func TestTransportHangDoesNotBlockCallers(t *testing.T) {
 	})
 }
 
-// A long message reaches a node that reads slowly. One that has stopped to read ends it.
+// A long message reaches a peer that reads slowly, but the write times out if the peer stops
+// reading.
 func TestStreamWriteTimeoutIsPerChunk(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		near, far := net.Pipe()
@@ -743,7 +763,9 @@ func TestStreamWriteTimeoutIsPerChunk(t *testing.T) {
 	})
 }
 
-// singleWriteTransport is a transport on whose streams only the first write of each side arrives.
+// Transports that support only one write per side of a stream.
+
+// singleWriteTransport is a transport whose streams deliver only the first write of each side.
 type singleWriteTransport struct {
 	*MockTransport
 	streams chan net.Conn
@@ -789,8 +811,9 @@ func (o *singleWriteTransport) DialAddressTimeout(to Address, timeout time.Durat
 	return &singleWriteConn{Conn: conn}, nil
 }
 
-// hashicorp/memberlist writes once on each side of a stream, and some transports rely on that. Nodes on them exchange
-// everything, also if their views differ for good.
+// hashicorp/memberlist writes only once on each side of a stream, and some transports rely on that.
+// Nodes on such a transport still exchange their entire state, even if their views differ
+// permanently.
 func TestTransportWithSingleWriteExchangesState(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c, done, lines := newTestCluster(t), make(chan struct{}), new(logBuffer)
@@ -828,7 +851,8 @@ func TestTransportWithSingleWriteExchangesState(t *testing.T) {
 	})
 }
 
-// A node that was started again without seeds asks nobody. It finds its cluster when another node tells it everything.
+// A node that was restarted without seeds does not contact any peer. It rejoins its cluster when
+// another node sends it the full state.
 func TestTransportWithSingleWriteSyncsLoneNode(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c, done := newTestCluster(t), make(chan struct{})
@@ -845,7 +869,8 @@ func TestTransportWithSingleWriteSyncsLoneNode(t *testing.T) {
 	})
 }
 
-// The state of a program can have megabytes. A wrong entry is no reason to send it, on any transport.
+// User state can be megabytes in size. Repairing a stale entry must not send it, whatever the
+// transport.
 func TestDeltaSyncOnCustomTransportOmitsUserState(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c, done, lines := newTestCluster(t), make(chan struct{}), new(logBuffer)
@@ -859,7 +884,7 @@ func TestDeltaSyncOnCustomTransportOmitsUserState(t *testing.T) {
 		time.Sleep(time.Minute)
 		localStateCalls.Store(0)
 		nodes[0].engine.step(func(c *core, _ instant) { c.table.setIncarnation(c.table.find(borrow("n2")), 0) })
-		waitUntil(t, 10*time.Second, "n1 is right again", func() bool { return incarnationOf(nodes[0], "n2") > 0 })
+		waitUntil(t, 10*time.Second, "n1 has repaired the entry", func() bool { return incarnationOf(nodes[0], "n2") > 0 })
 		require.Zero(t, localStateCalls.Load())
 		require.Empty(t, lines.containing("[ERR]"))
 	})

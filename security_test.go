@@ -1,5 +1,8 @@
 package memberlist
 
+// This file tests keys and encryption: key parsing, the Keyring, encrypted boxes, key files and key
+// rotation. W numbers refer to the rules in docs/wire.md.
+
 import (
 	"bytes"
 	"context"
@@ -21,10 +24,10 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// testKey is a key of the given length, different for each letter.
+// testKey returns a key that consists of size repetitions of letter.
 func testKey(letter byte, size int) []byte { return bytes.Repeat([]byte{letter}, size) }
 
-// testRing is a ring of 16-byte keys, the first primary.
+// testRing returns a keyring with one 16-byte key for each letter. The first key is the primary.
 func testRing(t testing.TB, letters string) *Keyring {
 	t.Helper()
 	ring := new(Keyring)
@@ -34,7 +37,7 @@ func testRing(t testing.TB, letters string) *Keyring {
 	return ring
 }
 
-// keyLetters names the keys of a ring in order.
+// keyLetters returns the letters of the keys in ring, in order.
 func keyLetters(ring *Keyring) string {
 	var s []byte
 	for _, key := range ring.GetKeys() {
@@ -61,7 +64,7 @@ func TestKeyringAcceptsOnlyAESKeySizes(t *testing.T) {
 	}
 }
 
-// jsonEscaper writes base64 as the JSON libraries of PHP, .NET and Java do.
+// jsonEscaper escapes base64 as the JSON libraries of PHP, .NET and Java do.
 var jsonEscaper = strings.NewReplacer("/", `\/`, "+", `\u002B`, "=", `\u003d`)
 
 func TestParseKey(t *testing.T) {
@@ -75,7 +78,8 @@ func TestParseKey(t *testing.T) {
 			"base64url":        base64.URLEncoding.EncodeToString(key),
 			"unpadded url":     base64.RawURLEncoding.EncodeToString(key),
 			"with a line feed": " " + base64.StdEncoding.EncodeToString(key) + "\r\n",
-			"hex with hyphens": strings.ReplaceAll(fmt.Sprintf("% X", key), " ", "-"), // as of PowerShell
+			// PowerShell's format.
+			"hex with hyphens": strings.ReplaceAll(fmt.Sprintf("% X", key), " ", "-"),
 			"escaped":          `"` + jsonEscaper.Replace(base64.StdEncoding.EncodeToString(key)) + `\n"`,
 		} {
 			parsed, err := ParseKey(text)
@@ -83,7 +87,7 @@ func TestParseKey(t *testing.T) {
 			require.Equal(t, key, parsed, form)
 		}
 	}
-	// Hexadecimal digits count as such where that makes a key, and else as base64.
+	// Hex digits are decoded as hex if that yields a valid key, and as base64 otherwise.
 	key, err := ParseKey("00112233445566778899aabbccddeeff")
 	require.NoError(t, err)
 	requireLen(t, key, 16)
@@ -92,7 +96,8 @@ func TestParseKey(t *testing.T) {
 	requireLen(t, key, 16)
 }
 
-// Two keys of 16 bytes have as many digits as one of 32. Only what stands between them tells.
+// Two 16-byte keys have as many digits as one 32-byte key, so only the separator between the halves
+// distinguishes the two cases.
 func TestParseKeyDistinguishesTwoKeysFromOne(t *testing.T) {
 	const plain, uuid = "a54a0102030405060708090a0b0ced15", "a54a0102-0304-0506-0708-090a0b0ced15"
 	half, err := hex.DecodeString(plain)
@@ -106,10 +111,10 @@ func TestParseKeyDistinguishesTwoKeysFromOne(t *testing.T) {
 		_, err := ParseKey(text)
 		require.ErrorContains(t, err, "found 2 keys", text)
 	}
-	eights := spaces[:23] + "  " + spaces[24:] // as of hexdump
+	eights := spaces[:23] + "  " + spaces[24:] // hexdump's format
 	for _, text := range []string{
 		plain + plain, colons + ":" + colons, hyphens + "-" + hyphens, spaces + " " + spaces, uuid + "-" + uuid,
-		eights + "  " + eights, colons + ": " + colons, hyphens + "- " + hyphens, // lines that were joined
+		eights + "  " + eights, colons + ": " + colons, hyphens + "- " + hyphens, // joined lines
 	} {
 		key, err := ParseKey(text)
 		require.NoError(t, err, text)
@@ -140,7 +145,8 @@ func TestParseKeyErrorsDoNotRevealKey(t *testing.T) {
 	}
 }
 
-// A running cluster can have a word, a path or the text of a key as its key. All work, and Create names them.
+// An existing cluster may use words, a path or the encoded form of a key as its key. All of these
+// keep working, but Create warns about them.
 func TestParseKeyAcceptsWeakKeysWithWarning(t *testing.T) {
 	t.Parallel()
 	const guess, twice = "it is easy to guess", "as if encoded twice"
@@ -168,7 +174,8 @@ func TestParseKeyAcceptsWeakKeysWithWarning(t *testing.T) {
 	require.ErrorContains(t, err, "encoded twice: decode it from base64 once")
 }
 
-// Paths and passphrases of another length are no keys, even if they are valid base64.
+// A path or passphrase that does not have a valid key length is rejected, even if it is valid
+// base64.
 func TestParseKeyRejectsPathsAndPassphrases(t *testing.T) {
 	t.Parallel()
 	for _, text := range []string{
@@ -181,7 +188,7 @@ func TestParseKeyRejectsPathsAndPassphrases(t *testing.T) {
 		require.Nil(t, key, text)
 		require.ErrorContains(t, err, "give the key itself, not a passphrase or a file path")
 	}
-	random := rand.NewChaCha8([32]byte{}) // always the same keys
+	random := rand.NewChaCha8([32]byte{}) // fixed seed, so the keys are reproducible
 	for range 10_000 {
 		for _, size := range []int{16, 24, 32} {
 			key := make([]byte, size)
@@ -193,6 +200,8 @@ func TestParseKeyRejectsPathsAndPassphrases(t *testing.T) {
 		}
 	}
 }
+
+// The Keyring.
 
 func TestNewKeyring(t *testing.T) {
 	ring, err := NewKeyring(nil, nil)
@@ -218,7 +227,7 @@ func TestKeyringAddUseRemove(t *testing.T) {
 	require.Equal(t, testKey('a', 16), ring.GetPrimaryKey())
 	require.NoError(t, ring.AddKey(testKey('b', 16)))
 	require.NoError(t, ring.AddKey(testKey('c', 16)))
-	require.NoError(t, ring.AddKey(testKey('a', 16)), "a known key is no error")
+	require.NoError(t, ring.AddKey(testKey('a', 16)), "adding an existing key is not an error")
 	require.Equal(t, "abc", keyLetters(ring))
 
 	require.NoError(t, ring.UseKey(testKey('c', 16)))
@@ -233,7 +242,7 @@ func TestKeyringAddUseRemove(t *testing.T) {
 	require.Equal(t, "cb", keyLetters(ring))
 }
 
-// A key that is added costs no more than one look at the others.
+// Adding a key costs at most one pass over the existing keys.
 func TestKeyringAddKeyScalesToManyKeys(t *testing.T) {
 	var ring Keyring
 	keys := make([][]byte, 3000)
@@ -245,7 +254,7 @@ func TestKeyringAddKeyScalesToManyKeys(t *testing.T) {
 	allocated := testing.AllocsPerRun(10, func() {
 		require.NoError(t, ring.AddKey(fmt.Appendf(nil, "%016d", len(ring.load()))))
 	})
-	require.Less(t, allocated, 100.0, "none for each of the others")
+	require.Less(t, allocated, 100.0, "AddKey must not allocate per existing key")
 }
 
 func TestKeyringReturnsCopies(t *testing.T) {
@@ -269,8 +278,8 @@ func TestKeyringZeroValueIsEmpty(t *testing.T) {
 	require.Empty(t, none.load())
 }
 
-// Sealing and opening go on while keys change; every box opens as long as its key
-// is in the ring.
+// Encryption and decryption continue while the keys change. Every box can be decrypted as long as
+// its key is in the keyring.
 func TestKeyringIsSafeForConcurrentUse(t *testing.T) {
 	ring := testRing(t, "ab")
 	var wg sync.WaitGroup
@@ -288,7 +297,7 @@ func TestKeyringIsSafeForConcurrentUse(t *testing.T) {
 					key := ring.load()[0]
 					box := encryptBox(t, boxUnpadded, key, []byte("content"), nil)
 					if keyLetters(ring)[0] > 'b' {
-						t.Error("nobody made this key primary")
+						t.Error("the primary key was never passed to UseKey")
 					}
 					_, _, err := decryptBox(nil, box, []aeadKey{key}, 0, nil)
 					if err != nil {
@@ -301,6 +310,8 @@ func TestKeyringIsSafeForConcurrentUse(t *testing.T) {
 	wg.Wait()
 }
 
+// Encrypted boxes.
+
 func encryptBox(t testing.TB, version byte, key aeadKey, content, aad []byte) []byte {
 	t.Helper()
 	return encryptInPlace(append([]byte{version}, content...), 0, key, aad)
@@ -310,7 +321,8 @@ func decryptBox(dst, box []byte, keys []aeadKey, hint int, aad []byte) ([]byte, 
 	return newFramer(plainConfig()).decryptInto(dst, box, keys, hint, aad)
 }
 
-// TestEncryptionRoundTrip checks W27.
+// Boxes of both versions have the expected length and decrypt with every key size, both into a
+// separate buffer and in place (W27).
 func TestEncryptionRoundTrip(t *testing.T) {
 	for _, version := range []byte{boxPadded, boxUnpadded} {
 		for _, keySize := range []int{16, 24, 32} {
@@ -338,7 +350,7 @@ func TestEncryptionRoundTrip(t *testing.T) {
 	require.Equal(t, 29, boxLen(boxUnpadded, 0))
 }
 
-// TestEncryptionVersionFollowsProtocolVersion checks W28.
+// Only protocol version 1 writes padded boxes, and an unknown box version is rejected (W28).
 func TestEncryptionVersionFollowsProtocolVersion(t *testing.T) {
 	for protocol := uint8(1); protocol <= 5; protocol++ {
 		want := byte(boxUnpadded)
@@ -354,7 +366,7 @@ func TestEncryptionVersionFollowsProtocolVersion(t *testing.T) {
 	require.ErrorIs(t, err, ErrDecrypt)
 }
 
-// TestEncryptionNoncesAreUnique checks W30.
+// Every box gets a fresh nonce (W30).
 func TestEncryptionNoncesAreUnique(t *testing.T) {
 	key := testRing(t, "a").load()[0]
 	seen := make(map[string]bool)
@@ -365,7 +377,7 @@ func TestEncryptionNoncesAreUnique(t *testing.T) {
 	requireLen(t, seen, 100)
 }
 
-// TestEncryptionAnyKeyInKeyringDecrypts checks W31.
+// Decryption tries every key in the keyring, whichever key the hint suggests (W31).
 func TestEncryptionAnyKeyInKeyringDecrypts(t *testing.T) {
 	ring := testRing(t, "abc").load()
 	for i, key := range ring {
@@ -384,7 +396,7 @@ func TestEncryptionAnyKeyInKeyringDecrypts(t *testing.T) {
 	}
 }
 
-// TestEncryptionAuthenticatesAllButVersionByte checks W29.
+// Decryption fails if the AAD or any byte after the version has been modified (W29).
 func TestEncryptionAuthenticatesAllButVersionByte(t *testing.T) {
 	ring := testRing(t, "a").load()
 	box := encryptBox(t, boxUnpadded, ring[0], []byte("content"), []byte("label"))
@@ -398,7 +410,7 @@ func TestEncryptionAuthenticatesAllButVersionByte(t *testing.T) {
 	require.ErrorIs(t, err, ErrDecrypt)
 }
 
-// TestEncryptionRejectsShortPayloads checks W35.
+// A box that is shorter than the minimum for its version is rejected (W35).
 func TestEncryptionRejectsShortPayloads(t *testing.T) {
 	ring := testRing(t, "a").load()
 	for version, minLen := range map[byte]int{boxPadded: 45, boxUnpadded: 29} {
@@ -414,15 +426,15 @@ func TestEncryptionRejectsShortPayloads(t *testing.T) {
 	}
 }
 
-// A padding that is not one makes the box one that does not open, whatever the
-// box says its version is (W84).
+// The version byte cannot be trusted, so a box that claims to be padded but has invalid padding
+// counts as undecryptable (W84).
 func TestEncryptionRejectsInvalidPadding(t *testing.T) {
 	ring := testRing(t, "a").load()
 	for name, content := range map[string]string{
 		"none":              "",
 		"zero":              "0123456789abcde\x00",
 		"more than a block": "0123456789abcde\x11",
-		"a letter":          "\x00 user message, user messager",
+		"ends in a letter":  "\x00 user message, user messager",
 		"not all equal":     "0123456789abc\x02\x03\x03",
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -434,8 +446,8 @@ func TestEncryptionRejectsInvalidPadding(t *testing.T) {
 	}
 }
 
-// Whoever gives a box of version 1 the label of version 0 takes its last byte for
-// padding. That has the length of a padded box one time in sixteen only (W84).
+// If an attacker changes the version byte of a box from 1 to 0, the receiver takes the last byte of
+// the content for padding. Only one such box in sixteen has a valid length for a padded box (W84).
 func TestEncryptionForgedVersionNeedsPaddedLength(t *testing.T) {
 	ring := testRing(t, "a").load()
 	for size := 1; size <= 64; size++ {
@@ -445,15 +457,16 @@ func TestEncryptionForgedVersionNeedsPaddedLength(t *testing.T) {
 		plain, _, err := decryptBox(nil, box, ring, 0, nil)
 		if size%paddingBlock == 0 {
 			require.NoError(t, err)
-			requireLen(t, plain, size-1, "nothing tells it apart")
+			requireLen(t, plain, size-1, "the box is indistinguishable from a padded one")
 			continue
 		}
 		require.ErrorIs(t, err, ErrDecrypt, "%d bytes", size)
 	}
 }
 
-// A node that is to accept no version 0 does not, by packet and by stream, in good
-// form or relabelled; without the setting it accepts both (W86).
+// With MinEncryptionVersion 1, a node rejects version 0 boxes in packets and on streams, whether
+// they are genuine or have a forged version byte. Without the setting, it accepts both versions
+// (W86).
 func TestEncryptionMinVersionIsEnforced(t *testing.T) {
 	for minVersion, acceptsV0 := range []bool{true, false} {
 		for version := range uint8(2) {
@@ -474,7 +487,7 @@ func TestEncryptionMinVersionIsEnforced(t *testing.T) {
 			_, kind, err := newFramer(cfg).openInbound(far)
 			requireDecrypted(t, err, acceptsV0 || version == 1)
 			require.Equal(t, err == nil, kind == userMsg)
-			require.Equal(t, err != nil, getsErrorResponse(err), "the writer is told")
+			require.Equal(t, err != nil, getsErrorResponse(err), "the sender gets an error response")
 			require.NoError(t, near.Close())
 		}
 	}
@@ -505,9 +518,8 @@ func TestEncryptionDoesNotAllocate(t *testing.T) {
 	}))
 }
 
-// Nothing that anybody sends opens, except what was sealed. The version byte is not
-// authenticated (W84), so relabelling a box can add or remove valid padding, and
-// nothing else.
+// Only boxes that were encrypted with a known key can be decrypted. The version byte is not
+// authenticated (W84), so changing it can add or remove valid padding, but has no other effect.
 func FuzzDecryptBox(f *testing.F) {
 	keys := testRing(f, "ab").load()
 	good := encryptBox(f, boxUnpadded, keys[1], []byte("a user message"), []byte("label"))
@@ -535,18 +547,20 @@ func FuzzDecryptBox(f *testing.F) {
 	})
 }
 
+// Key files.
+
 var (
 	firstKey  = []byte("\xfb\xff\x3e3456789abcdef0123456789abcdef")
 	secondKey = []byte("fedcba9876543210")
 )
 
-// A file with keys is read as people and programs save it.
+// KeyFile accepts the various forms in which people and tools save keys.
 func TestKeyFileAcceptsCommonFormats(t *testing.T) {
 	first, second := base64.StdEncoding.EncodeToString(firstKey), hex.EncodeToString(secondKey)
 	plain := first + "\n" + second + "\n"
 	for name, text := range map[string]string{
 		"plain":              plain,
-		"no last line end":   strings.TrimSpace(plain),
+		"no final newline":   strings.TrimSpace(plain),
 		"CRLF":               strings.ReplaceAll(plain, "\n", "\r\n"),
 		"CR":                 strings.ReplaceAll(plain, "\n", "\r"),
 		"byte-order mark":    "\ufeff" + plain,
@@ -556,10 +570,10 @@ func TestKeyFileAcceptsCommonFormats(t *testing.T) {
 		"typographic quotes": "“" + first + "”\n" + second,
 		"0x":                 first + "\n0x" + strings.ToUpper(second),
 		"hex in groups":      first + "\n66:65:64:63:62:61:39:38 37 36 35 34 33 32 31 30",
-		"JSON, as of Serf":   "[\n  \"" + first + "\",\n  \"" + second + "\"\n]\n",
-		"JSON in one line":   "[\"" + first + "\",\"" + second + "\"]",
+		"Serf's JSON":        "[\n  \"" + first + "\",\n  \"" + second + "\"\n]\n",
+		"JSON on one line":   "[\"" + first + "\",\"" + second + "\"]",
 		"JSON with escapes":  `["` + jsonEscaper.Replace(first) + `","` + second + `"]`,
-		"twice":              plain + plain,
+		"duplicate keys":     plain + plain,
 	} {
 		path := filepath.Join(t.TempDir(), "keys")
 		require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
@@ -569,8 +583,8 @@ func TestKeyFileAcceptsCommonFormats(t *testing.T) {
 	}
 }
 
-// The error of a file that is not usable names the file, the line and the cause, but no part of a
-// key.
+// The error for an unusable key file names the file, the line and the cause, but does not include
+// any part of a key.
 func TestKeyFileErrorsNameLineAndCause(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "keys")
 	_, err := KeyFile(path)
@@ -581,7 +595,7 @@ func TestKeyFileErrorsNameLineAndCause(t *testing.T) {
 	require.ErrorContains(t, err, "not a regular file")
 	good := hex.EncodeToString(secondKey)
 	_, err = KeyFile(good)
-	require.EqualError(t, err, errKeyMaterialAsPath.Error(), "the key stays secret")
+	require.EqualError(t, err, errKeyMaterialAsPath.Error(), "the error must not reveal the key")
 	for text, want := range map[string]string{
 		"":                             "no key",
 		"# nothing\n\n":                "no key",
@@ -589,7 +603,8 @@ func TestKeyFileErrorsNameLineAndCause(t *testing.T) {
 		good + " " + good[:30]:         "line 1: key size must be 16, 24 or 32 bytes, got 31 bytes",
 		good + " " + good:              "line 1: found 2 keys",
 		good + ":" + good + "\n":       "line 1: found 2 keys",
-		"# a\n" + strings.Repeat(strings.Repeat(" a5", 16)+"\n", 2): "line 3: this line and the previous one could be one 32-byte key or two 16-byte keys", // od -An -tx1
+		// This is the output of od -An -tx1.
+		"# a\n" + strings.Repeat(strings.Repeat(" a5", 16)+"\n", 2): "line 3: this line and the previous one could be one 32-byte key or two 16-byte keys",
 		"secret\n":                 "line 1: key of 6 characters",
 		strings.Repeat("#", 2<<20): "has more than 1048576 bytes",
 	} {
@@ -650,10 +665,10 @@ func TestKeyFileErrorsNameWrongFormat(t *testing.T) {
 	}
 }
 
-// A pipe is read once and to its end. If it has too much, none of its keys is used.
+// A pipe is read once, up to EOF. If it has too much data, none of its keys are used.
 func TestKeyFileReadsPipe(t *testing.T) {
 	if _, err := os.Stat("/dev/fd"); err != nil {
-		t.Skip("the system has no names for pipes")
+		t.Skip("the system does not have /dev/fd")
 	}
 	read := func(text string) (*Keyring, error) {
 		r, w, err := os.Pipe()
@@ -676,8 +691,8 @@ func TestKeyFileReadsPipe(t *testing.T) {
 	require.ErrorIs(t, err, ErrTooLarge)
 }
 
-// The keys of a running cluster are exchanged by changes of the file alone. A file that is missing
-// or wrong changes nothing, and the log says so once.
+// Editing the key file is enough to rotate the keys of a running cluster. If the file is missing or
+// invalid, the keys do not change and the problem is logged once.
 func TestKeyFileChangesReachRunningNodes(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "keys")
@@ -711,7 +726,7 @@ func TestKeyFileChangesReachRunningNodes(t *testing.T) {
 		decrypted := nodes[0].KeyringStatus()[0].Packets
 		write(secondKey, firstKey)
 		requireKeys(secondKey, firstKey)
-		require.GreaterOrEqual(t, nodes[0].KeyringStatus()[1].Packets, decrypted, "a key that stays keeps its counts")
+		require.GreaterOrEqual(t, nodes[0].KeyringStatus()[1].Packets, decrypted, "a retained key keeps its usage counts")
 
 		require.NoError(t, os.Remove(path))
 		time.Sleep(time.Minute)
@@ -728,8 +743,10 @@ func TestKeyFileChangesReachRunningNodes(t *testing.T) {
 	})
 }
 
-// RotateKey works with a Keyring that follows a file. Its result remains until the keys in the file
-// change, and not only a comment.
+// Key rotation.
+
+// RotateKey works with a Keyring that is backed by a file. Its result lasts until the keys in the
+// file change; editing only a comment does not undo it.
 func TestRotateKeyWithKeyFile(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "keys")
@@ -747,14 +764,14 @@ func TestRotateKeyWithKeyFile(t *testing.T) {
 		write(hex.EncodeToString(secondKey) + "\n" + hex.EncodeToString(firstKey))
 		require.Equal(t, [][]byte{secondKey, firstKey}, ring.GetKeys())
 
-		ring.file.mu.Lock() // as while a disk hangs
+		ring.file.mu.Lock() // simulate a read from a hung disk
 		defer ring.file.mu.Unlock()
 		require.NoError(t, ring.UseKey(firstKey))
 	})
 }
 
-// The status tells which keys are still in use, so that a key can be rotated without an outage:
-// after each step everybody understands everybody, and the old key comes to rest.
+// KeyringStatus shows which keys are still in use, so that a key can be rotated without an outage.
+// After each step all nodes can still communicate, and the old key eventually falls out of use.
 func TestKeyringStatusShowsKeyUsage(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		oldKey, newKey := []byte("0123456789abcdef"), []byte("fedcba9876543210")
@@ -790,7 +807,7 @@ func TestKeyringStatusShowsKeyUsage(t *testing.T) {
 			require.NotZero(t, status[1].LastPacket)
 			require.NotZero(t, status[1].LastStream)
 		}
-		each(func(k *Keyring) error { return k.UseKey(oldKey) }) // it can be undone
+		each(func(k *Keyring) error { return k.UseKey(oldKey) }) // the switch is reversible
 		each(func(k *Keyring) error { return k.UseKey(newKey) })
 		each(func(k *Keyring) error { return k.RemoveKey(oldKey) })
 		requireLen(t, nodes[0].KeyringStatus(), 1)
@@ -804,8 +821,8 @@ func TestKeyringStatusShowsKeyUsage(t *testing.T) {
 	})
 }
 
-// RotateKey exchanges the key of a cluster in which the nodes begin at different times, and
-// nobody loses sight of anybody.
+// RotateKey replaces the key of a cluster whose nodes start the rotation at different times, and no
+// member is ever suspected.
 func TestRotateKeyKeepsClusterConnected(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		const within = 10 * time.Minute
@@ -832,7 +849,7 @@ func TestRotateKeyKeepsClusterConnected(t *testing.T) {
 	})
 }
 
-// An old key that is still used stays, and a rotation that was cut off can go on.
+// An old key is kept while it is still in use, and an interrupted rotation can be resumed.
 func TestRotateKeyWaitsForLastNode(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		oldKey, newKey := []byte("0123456789abcdef"), []byte("fedcba9876543210")
@@ -859,8 +876,8 @@ func TestRotateKeyWaitsForLastNode(t *testing.T) {
 	})
 }
 
-// An old key that is in use stays although the times of its use look old, as after the clock was put
-// forward.
+// An old key that is in use is kept even if its usage timestamps look old, as they do after the
+// clock jumps forward.
 func TestRotateKeyToleratesClockJump(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		oldKey, newKey := []byte("0123456789abcdef"), []byte("fedcba9876543210")
@@ -879,13 +896,13 @@ func TestRotateKeyToleratesClockJump(t *testing.T) {
 	})
 }
 
-// A rotation to another key, or back, takes over from the one that goes on: the last key that was
-// asked for is the one that remains, on all nodes.
+// A rotation to another key, or back to the old key, supersedes the rotation in progress. Every
+// node ends up with the key that was requested last.
 func TestRotateKeySupersedesEarlierRotation(t *testing.T) {
 	const within = 2 * time.Minute
 	first, second, third := []byte("0123456789abcdef"), []byte("fedcba9876543210"), []byte("another key 1234")
 	for name, test := range map[string]struct {
-		after time.Duration // since the earlier rotation began
+		after time.Duration // time since the start of the earlier rotation
 		key   []byte
 	}{
 		"to another key before the new one is used": {within / 2, third},
@@ -920,8 +937,8 @@ func TestRotateKeySupersedesEarlierRotation(t *testing.T) {
 	}
 }
 
-// Two pools share a Keyring. RotateKey in one of them removes no key that the other one still
-// needs.
+// If two pools share a Keyring, RotateKey in one pool does not remove a key that the other pool
+// still needs.
 func TestRotateKeyKeepsKeyUsedByOtherPool(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		oldKey, newKey := []byte("0123456789abcdef"), []byte("fedcba9876543210")
@@ -955,7 +972,8 @@ func TestRotateKeyKeepsKeyUsedByOtherPool(t *testing.T) {
 	})
 }
 
-// RotateKey removes no key if the program has taken back the new one by itself.
+// RotateKey does not remove any key if the application has meanwhile made the old key primary
+// again.
 func TestRotateKeyRemovesNothingIfReverted(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		oldKey, newKey := []byte("0123456789abcdef"), []byte("fedcba9876543210")
@@ -969,7 +987,7 @@ func TestRotateKeyRemovesNothingIfReverted(t *testing.T) {
 	})
 }
 
-// A fingerprint tells keys apart and is not the key.
+// A fingerprint distinguishes keys and is not the key itself.
 func TestKeyFingerprint(t *testing.T) {
 	requireLen(t, KeyFingerprint([]byte("0123456789abcdef")), 8)
 	require.NotEqual(t, KeyFingerprint([]byte("0123456789abcdef")), KeyFingerprint([]byte("0123456789abcdee")))

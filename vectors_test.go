@@ -1,5 +1,8 @@
 package memberlist
 
+// This file checks the library against the golden vectors that were recorded from
+// hashicorp/memberlist v0.7.0 (the reference). W numbers refer to the rules in docs/wire.md.
+
 import (
 	"bytes"
 	"compress/gzip"
@@ -27,8 +30,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// vectorDir holds bytes that memberlist v0.7.0 really sent, and inputs with what
-// it did on receiving them; its README says what is in which file.
+// vectorDir holds bytes that hashicorp/memberlist v0.7.0 actually sent, and inputs together with
+// its reaction to them. The README in that directory describes each file.
 const vectorDir = "testdata/vectors"
 
 // vector is one recorded case.
@@ -41,11 +44,11 @@ type vector struct {
 	Given     []hexBytes   `json:"given"`
 	From      string       `json:"from"`
 	Hex       hexBytes     `json:"hex"`
-	Reference string       `json:"reference"` // "crashes": the expectation is ours
+	Reference string       `json:"reference"` // if "crashes", this library defines Expect
 	Expect    vectorExpect `json:"expect"`
 }
 
-// vectorConfig describes the node that sent or received.
+// vectorConfig describes the node that sent or received the recorded bytes.
 type vectorConfig struct {
 	Name                    string     `json:"name"`
 	AdvertiseIP             hexBytes   `json:"advertise_ip"`
@@ -69,7 +72,7 @@ type vectorConfig struct {
 	CIDRsAllowed            []string   `json:"cidrs_allowed"`
 }
 
-// wireConfig is as much of a Config as decides about bytes.
+// wireConfig returns a Config with only the fields that affect the bytes on the wire.
 func (c *vectorConfig) wireConfig(t testing.TB) *Config {
 	t.Helper()
 	keys := make([][]byte, len(c.Keys))
@@ -91,8 +94,7 @@ func (c *vectorConfig) wireConfig(t testing.TB) *Config {
 	}
 }
 
-// vectorExpect is what was observed; which fields are there depends on the
-// direction.
+// vectorExpect is the recorded result. Which fields are set depends on the vector's direction.
 type vectorExpect struct {
 	// direction "out"
 	Label           *string           `json:"label"`
@@ -131,7 +133,7 @@ type vectorMessage struct {
 	UserState hexBytes       `json:"user_state"`
 }
 
-// vectorFields are the fields of a message by their names on the wire.
+// vectorFields holds the fields of a message, keyed by their names on the wire.
 type vectorFields map[string]any
 
 func (f vectorFields) number(name string) uint32 {
@@ -156,7 +158,7 @@ func (f vectorFields) bytes(t testing.TB, name string) []byte {
 	return b
 }
 
-// hexBytes is written in hex.
+// hexBytes is a byte slice that appears in JSON as a hex string.
 type hexBytes []byte
 
 func (h *hexBytes) UnmarshalText(text []byte) error {
@@ -165,7 +167,7 @@ func (h *hexBytes) UnmarshalText(text []byte) error {
 	return err
 }
 
-// readVectors reads one of the files, by its name without extensions.
+// readVectors reads one vector file, given its name without extensions.
 func readVectors(t testing.TB, name string) []vector {
 	t.Helper()
 	path := filepath.Join(vectorDir, name+".json")
@@ -192,13 +194,13 @@ func readCompressedFile(t testing.TB, path string) []byte {
 	return content
 }
 
-// vectorCache has what readVectors has read of all files, by its name and direction.
+// vectorCache holds the vectors of all files, grouped by direction.
 var vectorCache struct {
 	sync.Mutex
 	byDirection map[string][]vector
 }
 
-// allVectors returns what has the direction, of all files.
+// allVectors returns the vectors with the given direction from all files.
 func allVectors(t testing.TB, direction string) []vector {
 	t.Helper()
 	vectorCache.Lock()
@@ -219,9 +221,9 @@ func allVectors(t testing.TB, direction string) []vector {
 	return found
 }
 
-// Everything that v0.7.0 sent is read as exactly what it is, and made again
-// from that byte for byte: W2 to W58, on packets and on streams. Nonces are the
-// only thing that is taken from the recorded bytes.
+// Outbound vectors. Everything that v0.7.0 sent, in packets and on streams, must decode to the
+// recorded breakdown and re-encode from it byte for byte (W2 to W58). Only the nonces are taken
+// from the recorded bytes.
 
 func TestVectorsOutboundDecode(t *testing.T) {
 	for _, v := range allVectors(t, "out") {
@@ -256,8 +258,8 @@ func TestVectorsOutboundReencode(t *testing.T) {
 			}
 			require.NoError(t, err)
 			if v.Kind == "stream" && v.Config.Compress && len(got) < len(v.Hex) {
-				// The reference sends the longer form as well (W20). The shorter one
-				// means the same.
+				// The reference sends the compressed form even if it is longer, whereas this
+				// library does not (W20). Check that the shorter form has the same content.
 				checkStreamVector(t, w, &vector{Hex: got, Expect: v.Expect})
 				return
 			}
@@ -271,8 +273,8 @@ func TestVectorsOutboundReencode(t *testing.T) {
 	}
 }
 
-// reencryptWithRecordedNonce encrypts the box in written again with the recorded nonce. at is the position of the
-// nonce.
+// reencryptWithRecordedNonce decrypts the box in written and encrypts it again with the recorded
+// nonce. at is the offset of the nonce.
 func reencryptWithRecordedNonce(t *testing.T, written []byte, at int, key []byte, e *vectorEncryption) []byte {
 	t.Helper()
 	block, err := aes.NewCipher(key)
@@ -285,12 +287,11 @@ func reencryptWithRecordedNonce(t *testing.T, written []byte, at int, key []byte
 	return gcm.Seal(slices.Concat(written[:at], e.Nonce), e.Nonce, plain, e.AAD)
 }
 
-// memoryConn is a connection that gives what is in unread and keeps what is
-// written.
+// memoryConn is a connection that reads from unread and appends writes to written.
 type memoryConn struct {
 	net.Conn
 	unread  []byte
-	maxRead int // bytes for one Read; 0 is no limit
+	maxRead int // maximum bytes per Read; 0 means no limit
 	written []byte
 }
 
@@ -330,7 +331,8 @@ func checkPacketVector(t *testing.T, w *framer, v *vector) {
 	}
 }
 
-// checkChecksumVector looks behind label and encryption for the checksum (W24).
+// checkChecksumVector removes the label and the encryption, and then checks that the packet has the
+// recorded checksum, or none if none was recorded (W24).
 func checkChecksumVector(t *testing.T, w *framer, v *vector) {
 	content, label, err := splitLabel(v.Hex)
 	require.NoError(t, err)
@@ -346,7 +348,7 @@ func checkChecksumVector(t *testing.T, w *framer, v *vector) {
 }
 
 func checkStreamVector(t *testing.T, w *framer, v *vector) {
-	for _, maxRead := range []int{0, 1, 1000} { // however the bytes come in
+	for _, maxRead := range []int{0, 1, 1000} { // vary how the bytes are split across reads
 		if maxRead == 1 && len(v.Hex) > 10_000 {
 			continue
 		}
@@ -368,7 +370,7 @@ func checkStreamVector(t *testing.T, w *framer, v *vector) {
 		case pushPullMsg:
 			checkPushPullVector(t, r, want)
 		default:
-			t.Fatalf("a stream that opens with %s", kind)
+			t.Fatalf("unexpected stream type %s", kind)
 		}
 		_, err = r.Peek(1)
 		require.ErrorIs(t, err, io.EOF)
@@ -388,7 +390,7 @@ func checkPushPullVector(t *testing.T, r *streamCodec, want *vectorMessage) {
 	}
 }
 
-// encodeVector makes the innermost bytes of a vector from its decomposition.
+// encodeVector builds the innermost content of a vector from its recorded breakdown.
 func encodeVector(t *testing.T, v *vector) []byte {
 	var parts [][]byte
 	for i := range v.Expect.Messages {
@@ -418,13 +420,13 @@ func encodeVectorMessage(t *testing.T, kind string, m *vectorMessage) []byte {
 	return messageFromVector(t, m).appendTo(nil)
 }
 
-// codecMessage is a message with a body in MessagePack.
+// codecMessage is a message with a MessagePack body.
 type codecMessage interface {
 	appendTo(dst []byte) []byte
 	decode(body []byte) error
 }
 
-// newCodecMessage returns an empty message of a type that packets carry.
+// newCodecMessage returns an empty message of the given type, which must be valid in a packet.
 func newCodecMessage(t testing.TB, kind messageType) codecMessage {
 	t.Helper()
 	switch kind {
@@ -443,11 +445,11 @@ func newCodecMessage(t testing.TB, kind messageType) codecMessage {
 	case deadMsg:
 		return new(dead)
 	}
-	t.Fatalf("no packet carries %s", kind)
+	t.Fatalf("%s is not a packet message", kind)
 	return nil
 }
 
-// messageFromVector makes a message from the decomposition in a vector.
+// messageFromVector builds a message from its recorded breakdown.
 func messageFromVector(t testing.TB, m *vectorMessage) codecMessage {
 	t.Helper()
 	f := m.Fields
@@ -477,11 +479,11 @@ func messageFromVector(t testing.TB, m *vectorMessage) codecMessage {
 	case errorMsg:
 		return &errorReply{Error: borrow(f.text("Error"))}
 	}
-	t.Fatalf("no decomposition of %s", m.Code)
+	t.Fatalf("cannot build a message of type %s", m.Code)
 	return nil
 }
 
-// nodeStateFromVector makes one node of a push/pull from the decomposition in a vector.
+// nodeStateFromVector builds a node state of a push/pull from its recorded breakdown.
 func nodeStateFromVector(t testing.TB, f vectorFields) *pushNodeState {
 	t.Helper()
 	return &pushNodeState{
@@ -490,11 +492,11 @@ func nodeStateFromVector(t testing.TB, f vectorFields) *pushNodeState {
 	}
 }
 
-// The recorded inputs are fed to a running node: W2 to W84, and who is a
-// member, as seen from outside. What comes back is taken apart
-// here without the help of the code under test.
+// Inbound vectors. The recorded inputs are fed to a running node, whose externally visible behavior
+// is checked: the wire rules W2 to W84, and the resulting membership. The node's responses are
+// parsed here without using the code under test.
 
-// inVector is a recorded input with everything that is known to follow from it.
+// inVector is a recorded input together with all of its known effects.
 type inVector struct {
 	vector
 	Expect inExpect `json:"expect"`
@@ -504,7 +506,7 @@ type inVector struct {
 	} `json:"ours"`
 }
 
-// inExpect is what can be seen of a node that got an input.
+// inExpect is the observable behavior of a node after it received an input.
 type inExpect struct {
 	Outcome         string            `json:"outcome"`
 	Replies         []inReply         `json:"replies"`
@@ -527,7 +529,7 @@ type inReply struct {
 	Messages []observedMessage `json:"messages"`
 }
 
-// observedMessage is a message on the wire. Byte strings are in hex, except names.
+// observedMessage is a message as seen on the wire. Byte strings other than names are in hex.
 type observedMessage struct {
 	Type      string           `json:"type"`
 	Code      int              `json:"code"`
@@ -538,7 +540,7 @@ type observedMessage struct {
 	UserState *string          `json:"user_state"`
 }
 
-// readInVectors reads the inputs of all files.
+// readInVectors reads the inbound vectors from all files.
 func readInVectors(t *testing.T) []inVector {
 	t.Helper()
 	files, err := filepath.Glob(filepath.Join(vectorDir, "*.json*"))
@@ -566,7 +568,7 @@ func TestVectorsInboundOnRunningNode(t *testing.T) {
 	checkInVectors(t, false)
 }
 
-// Packets are lent to the node, as by NetTransport.
+// The node receives packets in buffers that it only borrows, as it does from NetTransport.
 func TestVectorsInboundOnBorrowedBuffers(t *testing.T) {
 	t.Parallel()
 	checkInVectors(t, true)
@@ -630,7 +632,7 @@ func compareObserved(t *testing.T, want, got inExpect) {
 	require.Contains(t, strings.Join([]string{got.JoinErrorContains}, ""), want.JoinErrorContains)
 }
 
-// dropUnrecordedKeyOrder drops the order of keys where the record does not tell it.
+// dropUnrecordedKeyOrder clears KeyOrder in got if the vector did not record the order of keys.
 func dropUnrecordedKeyOrder(want, got []observedMessage) []observedMessage {
 	if len(want) > 0 && want[0].KeyOrder == nil {
 		for i := range got {
@@ -640,9 +642,9 @@ func dropUnrecordedKeyOrder(want, got []observedMessage) []observedMessage {
 	return got
 }
 
-// ---- the node
+// The node under test.
 
-// vectorNode is a running node on a transport that does nothing of its own.
+// vectorNode is a running node on a passive transport that the test controls.
 type vectorNode struct {
 	t   *testing.T
 	cfg *vectorConfig
@@ -650,8 +652,8 @@ type vectorNode struct {
 	tr  *recordingTransport
 	log *logBuffer
 
-	retained *retainer // everything that the program was given
-	borrowed bool      // packets are lent to the node
+	retained *retainer // everything that was passed to the application
+	borrowed bool      // whether packets arrive in borrowed buffers
 
 	mu       sync.Mutex
 	events   []string
@@ -732,7 +734,7 @@ func (n *vectorNode) record(list *[]string, text string) {
 	*list = append(*list, text)
 }
 
-// feed lets a packet come in and everything settle.
+// feed delivers a packet and waits until the node is idle.
 func (n *vectorNode) feed(packet []byte, from string) {
 	if n.borrowed {
 		addr, err := netip.ParseAddrPort(from)
@@ -744,11 +746,11 @@ func (n *vectorNode) feed(packet []byte, from string) {
 	synctest.Wait()
 }
 
-// resetObservations drops what was observed so far.
+// resetObservations discards everything that has been observed so far.
 func (n *vectorNode) resetObservations() {
 	n.m.broadcasts.Reset()
 	n.tr.takeSent()
-	n.log.containing() // nothing is kept of it
+	n.log.containing() // the result is not used
 	n.log.mu.Lock()
 	n.log.buf.Reset()
 	n.log.mu.Unlock()
@@ -757,14 +759,15 @@ func (n *vectorNode) resetObservations() {
 	n.events, n.userMsgs, n.merged = nil, nil, nil
 }
 
-// feedStream lets a stream come in, and end, and everything settle.
+// feedStream delivers a stream with the given content followed by EOF, waits until the node is
+// idle, and returns what was observed.
 func (n *vectorNode) feedStream(content []byte) inExpect {
 	conn := &recordedStream{in: bytes.NewReader(content)}
 	n.tr.streams <- conn
 	synctest.Wait()
 	conn.mu.Lock()
 	defer conn.mu.Unlock()
-	require.True(n.t, conn.closed, "the stream is left open")
+	require.True(n.t, conn.closed, "the node did not close the stream")
 	got := n.observe()
 	if len(conn.out.Bytes()) > 0 {
 		msg := n.parseStreamResponse(conn.out.Bytes())
@@ -779,7 +782,7 @@ func (n *vectorNode) feedStream(content []byte) inExpect {
 	return got
 }
 
-// join lets the node join a seed that answers with the given bytes.
+// join makes the node join a seed that responds with the given bytes.
 func (n *vectorNode) join(response []byte) inExpect {
 	conn := &recordedStream{in: bytes.NewReader(response)}
 	n.tr.dialResult = conn
@@ -794,7 +797,7 @@ func (n *vectorNode) join(response []byte) inExpect {
 	return got
 }
 
-// observe collects what can be seen of the node.
+// observe collects the node's externally visible behavior.
 func (n *vectorNode) observe() inExpect {
 	got := inExpect{LogLevels: n.logLevels()}
 	for _, p := range n.tr.takeSent() {
@@ -821,7 +824,7 @@ func (n *vectorNode) observe() inExpect {
 	return got
 }
 
-// logLevels are the levels above INFO at which something was logged.
+// logLevels returns the levels above INFO at which the node has logged.
 func (n *vectorNode) logLevels() []string {
 	var levels []string
 	for _, level := range []string{"ERR", "WARN"} {
@@ -832,7 +835,7 @@ func (n *vectorNode) logLevels() []string {
 	return levels
 }
 
-// ---- the transport
+// The transport of the node under test.
 
 type vectorAddr string
 
@@ -845,7 +848,7 @@ type sentPacket struct {
 	to   Address
 }
 
-// recordingTransport keeps what is sent and answers every dial with one stream.
+// recordingTransport records the packets that are sent, and returns the same stream for every dial.
 type recordingTransport struct {
 	ip         net.IP
 	port       int
@@ -901,8 +904,8 @@ func (r *recordingTransport) takeSent() []sentPacket {
 	return sent
 }
 
-// recordedStream is a connection whose other end has sent everything it has to
-// say and then closed its half.
+// recordedStream is a connection whose peer has already sent all of its data and closed its sending
+// direction.
 type recordedStream struct {
 	in *bytes.Reader
 
@@ -939,13 +942,14 @@ func (s *recordedStream) SetReadDeadline(time.Time) error { return nil }
 
 func (s *recordedStream) SetWriteDeadline(time.Time) error { return nil }
 
-// ---- taking answers apart
+// An independent parser for the node's responses.
 
-// parsePacket removes the layers that the recorded node was configured to write.
+// parsePacket removes the layers that the node is configured to write, and decodes the messages
+// inside.
 func (n *vectorNode) parsePacket(b []byte) inReply {
 	if label := n.cfg.Label; label != "" {
 		header := append([]byte{244, byte(len(label))}, label...)
-		require.True(n.t, bytes.HasPrefix(b, header), "no label")
+		require.True(n.t, bytes.HasPrefix(b, header), "missing label header")
 		b = b[len(header):]
 	}
 	if len(n.cfg.Keys) > 0 {
@@ -967,10 +971,10 @@ func (n *vectorNode) parsePacket(b []byte) inReply {
 	return reply
 }
 
-// parseStreamResponse does the same for the answer on a stream, which has no label header.
+// parseStreamResponse is like parsePacket for a stream response, which has no label header.
 func (n *vectorNode) parseStreamResponse(b []byte) observedMessage {
 	if len(n.cfg.Keys) > 0 {
-		require.Equal(n.t, byte(10), b[0], "not sealed")
+		require.Equal(n.t, byte(10), b[0], "the response is not encrypted")
 		length := binary.BigEndian.Uint32(b[1:5])
 		requireLen(n.t, b, 5+int(length))
 		b = n.decrypt(b[5:], append(slices.Clone(b[:5]), n.cfg.Label...))
@@ -985,7 +989,7 @@ func (n *vectorNode) parseStreamResponse(b []byte) observedMessage {
 	return observeMessage(n.t, b)
 }
 
-// decrypt opens a box with the primary key (W27).
+// decrypt decrypts a box with the primary key (W27).
 func (n *vectorNode) decrypt(box, aad []byte) []byte {
 	block, err := aes.NewCipher(n.cfg.Keys[0])
 	require.NoError(n.t, err)
@@ -1002,7 +1006,7 @@ func (n *vectorNode) decrypt(box, aad []byte) []byte {
 	return plain
 }
 
-// decompress removes compression (W19).
+// decompress removes the compression layer, if there is one (W19).
 func (n *vectorNode) decompress(b []byte) []byte {
 	if b[0] != 9 {
 		return b
@@ -1027,12 +1031,12 @@ func splitParts(t *testing.T, b []byte) [][]byte {
 	return parts
 }
 
-// messageNamesInVectors are the names that the records use.
+// messageNamesInVectors maps type bytes to the names that the vectors use.
 var messageNamesInVectors = map[byte]string{
 	0: "ping", 2: "ackResp", 3: "suspect", 4: "alive", 5: "dead", 6: "pushPull", 11: "nackResp", 13: "err",
 }
 
-// observeMessage describes an encoded message.
+// observeMessage decodes a message into the form that the vectors use.
 func observeMessage(t *testing.T, msg []byte) observedMessage {
 	t.Helper()
 	fields, rest := readMap(t, msg[1:])
@@ -1042,12 +1046,12 @@ func observeMessage(t *testing.T, msg []byte) observedMessage {
 	}
 	if msg[0] == byte(pingMsg) {
 		require.NotZero(t, seen.Fields["SeqNo"])
-		seen.Fields["SeqNo"] = 1.0 // the recorded number is that of a counter
+		seen.Fields["SeqNo"] = 1.0 // the reference took its number from a counter
 	}
 	return seen
 }
 
-// observePushPull describes a push/pull.
+// observePushPull decodes the body of a push/pull into the form that the vectors use.
 func observePushPull(t *testing.T, b []byte) observedMessage {
 	t.Helper()
 	header, rest := readMap(t, b)
@@ -1074,7 +1078,7 @@ func readMap(t *testing.T, b []byte) (fields map[string]any, rest []byte) {
 	return fields, b[d.NumBytesRead():]
 }
 
-// jsonFields turns fields into what they are in the records.
+// jsonFields converts decoded fields to their JSON representation in the vectors.
 func jsonFields(fields map[string]any) map[string]any {
 	converted := map[string]any{}
 	for key, value := range fields {
@@ -1095,7 +1099,7 @@ func jsonFields(fields map[string]any) map[string]any {
 	return converted
 }
 
-// keyOrder lists the keys as they stand in the message.
+// keyOrder returns the keys in the order in which they appear in the message.
 func keyOrder(fields map[string]any, msg []byte) []string {
 	at := func(key string) int { return bytes.Index(msg, append([]byte{0xa0 | byte(len(key))}, key...)) }
 	var keys []string

@@ -1,5 +1,9 @@
 package memberlist
 
+// This file tests the layers of a packet (label, encryption, checksum, compression and compound),
+// the limits on what one packet may expand to, and the exported label functions. W numbers refer to
+// the rules in docs/wire.md.
+
 import (
 	"bytes"
 	"encoding/binary"
@@ -15,7 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// wireConfigs are configurations with every combination of layers.
+// wireConfigs returns a configuration for every combination of layers.
 func wireConfigs(t testing.TB) []*Config {
 	t.Helper()
 	var all []*Config
@@ -38,11 +42,11 @@ func describeWireConfig(cfg *Config) string {
 	return fmt.Sprintf("label %q, keys %q, compression %t, version %d", cfg.Label, keyLetters(cfg.Keyring), cfg.EnableCompression, cfg.ProtocolVersion)
 }
 
-// plainConfig has no layer at all.
+// plainConfig returns a configuration without label, encryption or compression.
 func plainConfig() *Config { return &Config{ProtocolVersion: 2, UDPBufferSize: 1400} }
 
-// userMessagesIn reads a packet with a plain configuration and returns its user
-// messages.
+// userMessagesIn reads a packet with plainConfig and returns its user messages and the errors of
+// its invalid parts.
 func userMessagesIn(t testing.TB, packet []byte) (texts []string, partErrors []error, err error) {
 	t.Helper()
 	r := newPacketReader(newFramer(plainConfig()))
@@ -61,7 +65,7 @@ func withChecksum(content []byte) []byte {
 	return append(header, content...)
 }
 
-// TestPacketRoundTrip checks W2.
+// A packet can be read back under every combination of layers (W2).
 func TestPacketRoundTrip(t *testing.T) {
 	contents := [][]byte{userPacket(""), userPacket("short"), userPacket(strings.Repeat("long ", 300)), sampleCompound(3)}
 	for _, cfg := range wireConfigs(t) {
@@ -90,14 +94,14 @@ func TestPacketRoundTrip(t *testing.T) {
 	}
 }
 
-// TestEncryptionSkippedWithoutVerifyOutgoing checks W33.
+// A node with keys sends plaintext packets if GossipVerifyOutgoing is false (W33).
 func TestEncryptionSkippedWithoutVerifyOutgoing(t *testing.T) {
 	cfg := &Config{Keyring: testRing(t, "a"), ProtocolVersion: 2, GossipVerifyIncoming: true}
 	packet := newFramer(cfg).appendPacket(nil, userPacket("text"), false)
 	require.Equal(t, userPacket("text"), packet)
 }
 
-// Keys that are added at run time count from the next packet on (W32).
+// A key that is added at run time takes effect with the next packet (W32).
 func TestEncryptionFollowsKeyringChanges(t *testing.T) {
 	cfg := &Config{Keyring: new(Keyring), ProtocolVersion: 2, GossipVerifyIncoming: true, GossipVerifyOutgoing: true}
 	w := newFramer(cfg)
@@ -115,7 +119,8 @@ func TestEncryptionFollowsKeyringChanges(t *testing.T) {
 	requireLen(t, msgs, 1)
 }
 
-// TestPacketPlaintextAcceptedWithoutVerifyIncoming checks W34.
+// If GossipVerifyIncoming is false, a node with keys accepts both plaintext and encrypted packets
+// (W34).
 func TestPacketPlaintextAcceptedWithoutVerifyIncoming(t *testing.T) {
 	cfg := &Config{Keyring: testRing(t, "ab"), ProtocolVersion: 2, GossipVerifyOutgoing: true}
 	w := newFramer(cfg)
@@ -153,7 +158,9 @@ func TestPacketSpaceForBroadcasts(t *testing.T) {
 	require.Zero(t, newFramer(&Config{UDPBufferSize: 1}).gossipSpace())
 }
 
-// TestPacketCompoundPreservesOrder checks W18.
+// Compounds and the limits on one packet.
+
+// The parts of a compound, including nested ones, are returned in order (W18).
 func TestPacketCompoundPreservesOrder(t *testing.T) {
 	inner := appendCompound(nil, [][]byte{userPacket("b"), userPacket("c")})
 	texts, partErrors, err := userMessagesIn(t, appendCompound(nil, [][]byte{userPacket("a"), inner, userPacket(""), userPacket("d")}))
@@ -162,7 +169,7 @@ func TestPacketCompoundPreservesOrder(t *testing.T) {
 	require.Equal(t, []string{"a", "b", "c", "", "d"}, texts)
 }
 
-// TestPacketTruncatedCompoundKeepsCompleteParts checks W18.
+// If a compound is truncated, its complete parts are still returned (W18).
 func TestPacketTruncatedCompoundKeepsCompleteParts(t *testing.T) {
 	packet := appendCompound(nil, [][]byte{userPacket("a"), userPacket("b"), userPacket("c")})
 	texts, partErrors, err := userMessagesIn(t, packet[:len(packet)-3])
@@ -172,7 +179,7 @@ func TestPacketTruncatedCompoundKeepsCompleteParts(t *testing.T) {
 	require.ErrorIs(t, partErrors[0], errTruncatedCompound)
 }
 
-// TestPacketCompoundSkipsBadParts checks W18.
+// An invalid part is reported and does not affect the other parts (W18).
 func TestPacketCompoundSkipsBadParts(t *testing.T) {
 	for name, bad := range map[string][]byte{
 		"empty":             {},
@@ -193,15 +200,15 @@ func TestPacketCompoundSkipsBadParts(t *testing.T) {
 	}
 }
 
-// TestPacketCompoundEdgeCases checks W18.
+// A compound may be empty or have trailing bytes, but its header must be complete (W18).
 func TestPacketCompoundEdgeCases(t *testing.T) {
 	texts, partErrors, err := userMessagesIn(t, []byte("\x07\x00rest"))
-	require.NoError(t, err, "no parts are harmless")
+	require.NoError(t, err, "a compound without parts is valid")
 	require.Empty(t, partErrors)
 	require.Empty(t, texts)
 
 	texts, partErrors, err = userMessagesIn(t, append(appendCompound(nil, [][]byte{userPacket("a")}), "rest"...))
-	require.NoError(t, err, "bytes behind the last part are ignored")
+	require.NoError(t, err, "bytes after the last part are ignored")
 	require.Empty(t, partErrors)
 	require.Equal(t, []string{"a"}, texts)
 
@@ -211,7 +218,7 @@ func TestPacketCompoundEdgeCases(t *testing.T) {
 	}
 }
 
-// splitCompounds divides messages as sendCompound does.
+// splitCompounds groups messages into compounds in the same way as sendCompound.
 func splitCompounds(msgs [][]byte) (groups [][][]byte) {
 	for len(msgs) > 0 {
 		n := numFirstPacketParts(msgs)
@@ -221,7 +228,7 @@ func splitCompounds(msgs [][]byte) (groups [][][]byte) {
 	return groups
 }
 
-// TestPacketCompoundSplitsAtPartLimit checks W17, W80.
+// A compound holds at most 255 parts, and further messages go into the next one (W17, W80).
 func TestPacketCompoundSplitsAtPartLimit(t *testing.T) {
 	for _, tc := range []struct {
 		total int
@@ -238,7 +245,7 @@ func TestPacketCompoundSplitsAtPartLimit(t *testing.T) {
 	}
 }
 
-// TestPacketCompoundExcludesOversizedParts checks W16.
+// A message that is too long for the 16-bit length of a part is sent on its own (W16).
 func TestPacketCompoundExcludesOversizedParts(t *testing.T) {
 	fits, long := userPacket(strings.Repeat("f", maxPartLen-1)), userPacket(strings.Repeat("l", maxPartLen))
 	small := userPacket("s")
@@ -256,7 +263,7 @@ func TestPacketCompoundExcludesOversizedParts(t *testing.T) {
 	require.Equal(t, []string{string(fits[1:]), "s"}, texts)
 }
 
-// TestPacketCompressionMayNest checks W22.
+// In a packet, a compressed message may contain another compressed message (W22).
 func TestPacketCompressionMayNest(t *testing.T) {
 	packet := userPacket(strings.Repeat("text", 20))
 	for range maxNesting {
@@ -267,10 +274,10 @@ func TestPacketCompressionMayNest(t *testing.T) {
 	require.Equal(t, []string{strings.Repeat("text", 20)}, texts)
 
 	_, _, err = userMessagesIn(t, appendForceCompressed(nil, packet))
-	require.ErrorIs(t, err, ErrMalformed, "W83: the depth is bounded")
+	require.ErrorIs(t, err, ErrMalformed, "the nesting depth is limited (W83)")
 }
 
-// Parts that were decompressed one after the other must not overwrite each other (W22).
+// Parts that are decompressed one after another must not overwrite each other (W22).
 func TestPacketCompressedPartsDoNotOverlap(t *testing.T) {
 	var parts [][]byte
 	var want []string
@@ -285,7 +292,7 @@ func TestPacketCompressedPartsDoNotOverlap(t *testing.T) {
 	require.Equal(t, want, texts)
 }
 
-// TestPacketCompoundNestingIsBounded checks W83.
+// Compounds may be nested at most maxNesting levels deep (W83).
 func TestPacketCompoundNestingIsBounded(t *testing.T) {
 	packet := userPacket("text")
 	for range maxNesting {
@@ -302,7 +309,7 @@ func TestPacketCompoundNestingIsBounded(t *testing.T) {
 	requireLen(t, partErrors, 1)
 }
 
-// TestPacketMessageCountIsBounded checks W83.
+// One packet yields at most maxPacketParts messages, however well they compress (W83).
 func TestPacketMessageCountIsBounded(t *testing.T) {
 	repeat := func(part []byte, n int) []byte { return appendCompound(nil, slices.Repeat([][]byte{part}, n)) }
 	thousands := repeat(repeat(userPacket(""), 255), 80)
@@ -319,10 +326,10 @@ func TestPacketMessageCountIsBounded(t *testing.T) {
 	_, err = r.read(userPacket("next"))
 	require.NoError(t, err)
 	require.Empty(t, r.partErrors)
-	require.LessOrEqual(t, cap(r.decompressed), maxRetainedBytes, "memory of the bomb is still held")
+	require.LessOrEqual(t, cap(r.decompressed), maxRetainedBytes, "the buffer of the oversized packet must be released")
 }
 
-// Parts that are bad cost time as well, and are bounded with the others (W83).
+// Invalid parts also cost CPU time, so they count toward the same limit as valid parts (W83).
 func TestPacketBadPartsCountTowardLimit(t *testing.T) {
 	empty := appendCompound(nil, make([][]byte, 255))
 	packet := appendCompound(nil, slices.Repeat([][]byte{empty}, 120))
@@ -330,28 +337,28 @@ func TestPacketBadPartsCountTowardLimit(t *testing.T) {
 	_, err := r.read(packet)
 	require.NoError(t, err)
 	requireLen(t, r.partErrors, maxPartErrors)
-	require.Zero(t, r.partsLeft, "the bound was reached")
+	require.Zero(t, r.partsLeft, "the limit was reached")
 	require.Zero(t, r.bytesLeft-basePacketDecompressedLen)
 
 	msgs, err := r.read(appendCompound(nil, slices.Repeat([][]byte{userPacket("")}, 255)))
 	require.NoError(t, err)
-	requireLen(t, msgs, 255, "each packet has its own bound")
+	requireLen(t, msgs, 255, "the limit is reset for each packet")
 }
 
-// What one packet unpacks to is held to the limit as a whole (W63, W83, W87).
+// The decompression limit applies to the total of all parts of a packet (W63, W83, W87).
 func TestPacketDecompressedSizeIsBounded(t *testing.T) {
 	half := encodeCompressed(algorithmLZW, lzwOfRun(byte(userMsg), basePacketDecompressedLen/2))
 	r := newPacketReader(newFramer(plainConfig()))
 	more := encodeCompressed(algorithmLZW, lzwOfRun(byte(userMsg), 1))
 	msgs, err := r.read(appendCompound(nil, [][]byte{half, half, more, userPacket("z")}))
 	require.NoError(t, err)
-	requireLen(t, msgs, 3, "all but the one that is over the limit")
+	requireLen(t, msgs, 3, "only the part that exceeds the limit is dropped")
 	requireLen(t, r.partErrors, 1)
 	require.ErrorIs(t, r.partErrors[0], ErrTooLarge)
 }
 
-// Data that fails to decompress is charged with what it produced until then, or a
-// packet of such parts would make a node unpack without end (W83, W87).
+// A part that fails to decompress is charged for the output that it produced before it failed.
+// Otherwise, a packet full of such parts would cause unbounded work (W83, W87).
 func TestPacketFailedDecompressionIsCharged(t *testing.T) {
 	tooMuch := lzwOfRun(byte(userMsg), maxDecompressedLen+1)
 	whole := lzwOfRun(byte(userMsg), basePacketDecompressedLen/2)
@@ -367,11 +374,11 @@ func TestPacketFailedDecompressionIsCharged(t *testing.T) {
 		require.NotEmpty(t, r.partErrors, name)
 		require.Less(t, r.bytesLeft, basePacketDecompressedLen/100, "%s: the budget is used up", name)
 		require.GreaterOrEqual(t, r.bytesLeft, 0, name)
-		require.LessOrEqual(t, cap(r.decompressed), 2*basePacketDecompressedLen, "%s: it bounds the memory", name)
+		require.LessOrEqual(t, cap(r.decompressed), 2*basePacketDecompressedLen, "%s: the budget limits memory use", name)
 	}
 }
 
-// A failure in one level of nesting leaves less for the next.
+// All nesting levels share one budget, so a failure at one level leaves less for the next.
 func TestPacketNestedDecompressionSharesBudget(t *testing.T) {
 	bomb := encodeCompressed(algorithmLZW, lzwOfRun(byte(userMsg), basePacketDecompressedLen+1))
 	twice := appendForceCompressed(nil, bomb)
@@ -383,8 +390,7 @@ func TestPacketNestedDecompressionSharesBudget(t *testing.T) {
 	require.Less(t, r.bytesLeft, basePacketDecompressedLen/100)
 }
 
-// A node takes packets as large as those that it sends, or that its transport
-// carries (W87).
+// A node accepts packets as large as those that it sends or that its transport carries (W87).
 func TestPacketDecompressionLimitGrowsWithSize(t *testing.T) {
 	for _, tc := range []struct{ bufferSize, packet, want int }{
 		{1400, 100, 1 << 20},
@@ -399,7 +405,9 @@ func TestPacketDecompressionLimitGrowsWithSize(t *testing.T) {
 	}
 }
 
-// TestPacketChecksum checks W26.
+// Checksums and message types.
+
+// A packet with a wrong or misplaced checksum is rejected (W26).
 func TestPacketChecksum(t *testing.T) {
 	packet := withChecksum(userPacket("text"))
 	texts, _, err := userMessagesIn(t, packet)
@@ -414,9 +422,9 @@ func TestPacketChecksum(t *testing.T) {
 		require.ErrorIs(t, err, ErrMalformed)
 	}
 	for name, invalid := range map[string][]byte{
-		"too short":    packet[:4],
-		"over nothing": withChecksum(nil),
-		"twice":        withChecksum(packet),
+		"too short":  packet[:4],
+		"no content": withChecksum(nil),
+		"twice":      withChecksum(packet),
 	} {
 		_, _, err := userMessagesIn(t, invalid)
 		require.ErrorIs(t, err, ErrMalformed, name)
@@ -424,7 +432,7 @@ func TestPacketChecksum(t *testing.T) {
 	}
 }
 
-// W4, W15 and W76: what the first byte of a message leads to.
+// The first byte of a message determines whether a packet may carry it (W4, W15, W76).
 func TestPacketRejectsUnsupportedTypes(t *testing.T) {
 	carried := []messageType{pingMsg, indirectPingMsg, ackMsg, suspectMsg, aliveMsg, deadMsg, userMsg, nackMsg}
 	r := newPacketReader(newFramer(plainConfig()))
@@ -442,7 +450,7 @@ func TestPacketRejectsUnsupportedTypes(t *testing.T) {
 	}
 }
 
-// TestPacketWithoutContentIsRejected checks W75.
+// A packet that is empty, or is empty once its layers are removed, is invalid (W75).
 func TestPacketWithoutContentIsRejected(t *testing.T) {
 	label := &Config{Label: "blue", ProtocolVersion: 2}
 	encrypted := &Config{Keyring: testRing(t, "a"), ProtocolVersion: 2, GossipVerifyIncoming: true}
@@ -459,15 +467,14 @@ func TestPacketWithoutContentIsRejected(t *testing.T) {
 	}
 }
 
-// TestLabelDuplicateHeaderIsRejected checks W40.
+// A packet may have only one label header (W40).
 func TestLabelDuplicateHeaderIsRejected(t *testing.T) {
 	r := newPacketReader(newFramer(&Config{Label: "blue", ProtocolVersion: 2}))
 	_, err := r.read([]byte("\xf4\x04blue\xf4\x04blue\x08text"))
 	require.ErrorIs(t, err, ErrMalformed, "a second label is a message of unknown type")
 }
 
-// A label is authenticated: moving a sealed packet under another label, or
-// taking its label off, makes it unreadable (W29, W43).
+// An encrypted packet cannot be decrypted after its label has been replaced or removed (W29, W43).
 func TestLabelIsAuthenticated(t *testing.T) {
 	ring := testRing(t, "a")
 	config := func(label string, skip bool) *Config {
@@ -481,7 +488,7 @@ func TestLabelIsAuthenticated(t *testing.T) {
 	_, err = newPacketReader(newFramer(config("pink", true))).read(stripped)
 	require.ErrorIs(t, err, ErrDecrypt)
 	msgs, err := newPacketReader(newFramer(config("blue", true))).read(stripped)
-	require.NoError(t, err, "W42: input without a header counts as carrying the configured label")
+	require.NoError(t, err, "a missing header counts as the configured label (W42)")
 	requireLen(t, msgs, 1)
 }
 
@@ -502,8 +509,8 @@ func TestPacketRoundTripDoesNotAllocate(t *testing.T) {
 	}
 }
 
-// Reading never fails other than by an error, under any configuration, and yields
-// only messages that are complete, in bounded number.
+// Under every configuration, reading a packet either returns an error or yields a bounded number of
+// complete messages. It never panics.
 func FuzzPacketRead(f *testing.F) {
 	configs := wireConfigs(f)
 	for i, cfg := range configs {
@@ -521,7 +528,7 @@ func FuzzPacketRead(f *testing.F) {
 		r := newPacketReader(newFramer(&cfg))
 		msgs, err := r.read(packet)
 		if err != nil && len(msgs) > 0 {
-			t.Fatal("messages in spite of an error")
+			t.Fatal("read returned both messages and an error")
 		}
 		require.LessOrEqual(t, len(msgs), maxPacketParts)
 		require.LessOrEqual(t, len(r.partErrors), maxPartErrors)
@@ -535,7 +542,7 @@ func FuzzPacketRead(f *testing.F) {
 	})
 }
 
-// What is inside a packet does not depend on the layers around it.
+// The content of a packet does not depend on the layers around it.
 func FuzzPacketLayersAreTransparent(f *testing.F) {
 	configs := wireConfigs(f)
 	for i := range configs {
@@ -551,10 +558,10 @@ func FuzzPacketLayersAreTransparent(f *testing.F) {
 		want, wantErr := plain.read(withChecksum(content))
 		wrapped := newPacketReader(w)
 		if !checksum && len(content) > 0 && messageType(content[0]) == checksumMsg {
-			return // without a checksum of ours, this one is taken for it
+			return // the content would be mistaken for the checksum layer
 		}
 		if len(aeadKeysOf(cfg))+len(cfg.Label) == 0 && len(packet) > 0 && messageType(packet[0]) == labelMsg {
-			return // without layers, this is taken for a label
+			return // the content would be mistaken for a label header
 		}
 		got, err := wrapped.read(packet)
 		require.Equal(t, wantErr == nil, err == nil, "%v, %v", wantErr, err)
@@ -567,7 +574,7 @@ func FuzzPacketLayersAreTransparent(f *testing.F) {
 
 func aeadKeysOf(cfg *Config) []aeadKey { return cfg.Keyring.load() }
 
-// A compound gives back exactly the parts that were put in.
+// A compound yields exactly the parts that it was built from.
 func FuzzCompound(f *testing.F) {
 	f.Add([]byte("some text to be divided"), uint8(5))
 	f.Add([]byte{}, uint8(0))
@@ -590,9 +597,10 @@ func FuzzCompound(f *testing.F) {
 	})
 }
 
-// parseCompoundNaively reads a compound as W18 says: the parts that are whole and of a type
-// that is a message (W5), and how many are not. nested tells that one of those is a
-// compound or compressed. ok is false if the compound is refused.
+// parseCompoundNaively is a direct implementation of W18. It returns the parts that are complete
+// and have a valid message type (W5), and the number of other parts. nested reports whether one of
+// those other parts is a compound or a compressed message. ok is false if the compound as a whole
+// is rejected.
 func parseCompoundNaively(body []byte) (parts [][]byte, bad int, nested, ok bool) {
 	if len(body) == 0 || len(body) < 1+2*int(body[0]) {
 		return nil, 0, false, false
@@ -602,7 +610,7 @@ func parseCompoundNaively(body []byte) (parts [][]byte, bad int, nested, ok bool
 	for i := range n {
 		size := int(binary.BigEndian.Uint16(body[1+2*i:]))
 		if size > len(rest) {
-			return parts, bad + 1, nested, true // the rest is cut off, in one report
+			return parts, bad + 1, nested, true // all truncated parts count as one error
 		}
 		part := rest[:size]
 		rest = rest[size:]
@@ -617,8 +625,8 @@ func parseCompoundNaively(body []byte) (parts [][]byte, bad int, nested, ok bool
 	return parts, bad, nested, true
 }
 
-// Any bytes behind the type of a compound are read as the naive reader does it.
-// Compounds and compressed messages inside are left to FuzzPacketRead.
+// The packet reader agrees with parseCompoundNaively on any compound body. Nested compounds and
+// compressed parts are left to FuzzPacketRead.
 func FuzzCompoundAgreesWithNaiveReader(f *testing.F) {
 	f.Add(appendCompound(nil, [][]byte{userPacket("one"), userPacket(""), userPacket("three")})[1:])
 	f.Add([]byte("\x02\x00\x01\x00\x03\x08ab"))
@@ -647,6 +655,8 @@ func FuzzCompoundAgreesWithNaiveReader(f *testing.F) {
 		}
 	})
 }
+
+// Label headers.
 
 func TestAddLabelHeaderToPacket(t *testing.T) {
 	packet := []byte("packet")
@@ -691,7 +701,7 @@ func TestRemoveLabelHeaderFromPacket(t *testing.T) {
 		require.Equal(t, tc.label, label)
 		require.Equal(t, tc.rest, string(rest))
 		if len(rest) > 0 {
-			require.Same(t, &buf[len(buf)-len(rest)], &rest[0], "the rest is a part of the packet")
+			require.Same(t, &buf[len(buf)-len(rest)], &rest[0], "the result aliases the packet")
 		}
 	}
 }
@@ -740,7 +750,7 @@ func TestRemoveLabelHeaderFromEmptyStream(t *testing.T) {
 	require.Same(t, empty, conn)
 }
 
-// failingConn gives its bytes and then fails.
+// failingConn returns err from Read once its data is used up, and from every Write.
 type failingConn struct {
 	memoryConn
 	err error
@@ -764,7 +774,7 @@ func TestRemoveLabelHeaderFromBrokenStream(t *testing.T) {
 	require.ErrorIs(t, AddLabelHeaderToStream(&failingConn{err: broken}, "blue"), broken)
 }
 
-// W40, W42: which labels pass at a node.
+// A node accepts only its own label, unless SkipInboundLabelCheck is set (W40, W42).
 func TestLabelInboundCheck(t *testing.T) {
 	const none = "none"
 	for _, tc := range []struct {
@@ -805,12 +815,12 @@ func TestLabelInboundCheck(t *testing.T) {
 			require.Zero(t, r.frameLen)
 		} else {
 			require.ErrorIs(t, err, ErrLabelMismatch)
-			require.False(t, getsErrorResponse(err), "W41: no answer")
+			require.False(t, getsErrorResponse(err), "a wrong label gets no response (W41)")
 		}
 	}
 }
 
-// Packets and streams agree about labels, and a label that was added comes off
+// Labels are parsed identically on packets and streams, and a label that was added can be removed
 // again.
 func FuzzLabel(f *testing.F) {
 	f.Add([]byte("\xf4\x04bluepacket"), "red")

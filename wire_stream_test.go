@@ -1,5 +1,9 @@
 package memberlist
 
+// This file tests the encoding of streams without a running node: their layers, the bodies of
+// push/pull and user messages, and the limits on size and memory. W numbers refer to the rules in
+// docs/wire.md.
+
 import (
 	"bytes"
 	"crypto/rand"
@@ -16,7 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// encodeStream is what an opener with the configuration writes.
+// encodeStream returns the bytes that an initiator with the given configuration writes for msg.
 func encodeStream(t testing.TB, cfg *Config, msg []byte) []byte {
 	t.Helper()
 	var conn memoryConn
@@ -29,7 +33,8 @@ func streamReaderOf(text string) *streamCodec {
 	return &streamCodec{framer: new(framer), src: &memoryConn{unread: []byte(text)}}
 }
 
-// TestStreamRoundTrip checks W3.
+// A stream message can be read back under every combination of layers, however its bytes are split
+// across reads (W3).
 func TestStreamRoundTrip(t *testing.T) {
 	msgs := [][]byte{
 		(&ping{SeqNo: 5, Node: borrow("node-b")}).appendTo(nil),
@@ -54,7 +59,7 @@ func TestStreamRoundTrip(t *testing.T) {
 	}
 }
 
-// W49: an answer has no label header, but does not open under another label.
+// A response does not have a label header, but it cannot be decrypted under another label (W49).
 func TestLabelIsAuthenticatedInStreamResponse(t *testing.T) {
 	config := func(label string) *Config {
 		return &Config{Label: label, Keyring: testRing(t, "a"), ProtocolVersion: 2, GossipVerifyIncoming: true, GossipVerifyOutgoing: true}
@@ -68,7 +73,7 @@ func TestLabelIsAuthenticatedInStreamResponse(t *testing.T) {
 	require.ErrorIs(t, err, ErrDecrypt)
 }
 
-// TestLabelIsWrittenOnlyByStreamInitiator checks W61.
+// Only the initiator of a stream writes the label header (W61).
 func TestLabelIsWrittenOnlyByStreamInitiator(t *testing.T) {
 	for _, cfg := range wireConfigs(t) {
 		w := newFramer(cfg)
@@ -78,7 +83,7 @@ func TestLabelIsWrittenOnlyByStreamInitiator(t *testing.T) {
 		require.NoError(t, err)
 		sent, err := w.writeStream(&response, msg, false)
 		require.NoError(t, err)
-		require.Equal(t, sentFirst, sent, "the label does not count as sent")
+		require.Equal(t, sentFirst, sent, "the label header is not included in the byte count")
 		requireLen(t, response.written, sent)
 		header, _ := AddLabelHeaderToPacket(nil, cfg.Label)
 		requireLen(t, request.written, len(header)+sent)
@@ -94,17 +99,19 @@ func TestLabelIsWrittenOnlyByStreamInitiator(t *testing.T) {
 	r, kind, err := newFramer(&Config{Label: "blue"}).openReply(&memoryConn{unread: []byte("\xf4\x04blue\x02")})
 	require.NoError(t, err)
 	require.NotNil(t, r)
-	require.Equal(t, labelMsg, kind, "an answer with a label is a message of type 244")
+	require.Equal(t, labelMsg, kind, "a response with a label header is a message of type 244")
 
 	_, _, err = newFramer(plainConfig()).openReply(&memoryConn{})
 	require.ErrorIs(t, err, io.EOF)
 }
 
-// Each vector that is answered with an error, or refused without one, is so here (W48).
+// The stream reader agrees with the vectors on which streams get an error response and which are
+// rejected without one (W48).
 func TestVectorsRejectedStreams(t *testing.T) {
 	numRejected := 0
 	for _, v := range allVectors(t, "in") {
-		if v.Kind != "stream" || v.Name == "big-stream-decompress-over-limit" { // a running node gets that
+		// The oversized stream is tested on a running node.
+		if v.Kind != "stream" || v.Name == "big-stream-decompress-over-limit" {
 			continue
 		}
 		t.Run(v.Name, func(t *testing.T) {
@@ -124,14 +131,15 @@ func TestVectorsRejectedStreams(t *testing.T) {
 				require.NotNil(t, r)
 			}
 			if quiet := len(v.Expect.LogLevels) == 0; err != nil {
-				require.Equal(t, quiet, errors.Is(err, io.EOF), "only the end of a stream is not worth a line in the log: %v", err)
+				require.Equal(t, quiet, errors.Is(err, io.EOF), "EOF is the only error that is not logged: %v", err)
 			}
 		})
 	}
 	require.Positive(t, numRejected)
 }
 
-// TestStreamErrorsThatGetResponse checks W48.
+// A failure in the encryption or compression layer gets an error response. An early end of the
+// stream or a bad label does not (W48).
 func TestStreamErrorsThatGetResponse(t *testing.T) {
 	encrypted := &Config{Keyring: testRing(t, "ab"), ProtocolVersion: 2, GossipVerifyIncoming: true, GossipVerifyOutgoing: true}
 	plaintext := plainConfig()
@@ -147,22 +155,23 @@ func TestStreamErrorsThatGetResponse(t *testing.T) {
 		{"encrypted", plaintext, frame, true, ErrEncrypted},
 		{"wrong key", encrypted, frame[:20] + string([]byte{frame[20] ^ 1}) + frame[21:], true, ErrDecrypt},
 		{"frame too long", encrypted, "\x0a\x01\x40\x00\x01", true, ErrTooLarge},
-		{"no frame that long", encrypted, "\x0a\xff\xff\xff\xff", true, ErrTooLarge},
+		{"maximum frame length", encrypted, "\x0a\xff\xff\xff\xff", true, ErrTooLarge},
 		{"empty frame", encrypted, "\x0a\x00\x00\x00\x00", true, ErrDecrypt},
 		{"unknown algorithm", plaintext, "\x09\x82\xa4Algo\x01\xa3Buf\xa1x", true, ErrMalformed},
-		{"no map", plaintext, "\x09\x01", true, ErrMalformed},
-		{"no value", plaintext, "\x09\xc1", true, ErrMalformed},
-		{"nothing in the frame", encrypted, string(encryptedFrameOf(t, encrypted, nil)), true, ErrMalformed}, // W81
-		{"nothing in the compression", plaintext, "\x09\x82\xa4Algo\x00\xa3Buf\xa3" + string(stdlibCompressLZW(t, nil)), true, ErrMalformed},
+		{"not a map", plaintext, "\x09\x01", true, ErrMalformed},
+		{"invalid value", plaintext, "\x09\xc1", true, ErrMalformed},
+		// This case is specified by W81.
+		{"empty plaintext", encrypted, string(encryptedFrameOf(t, encrypted, nil)), true, ErrMalformed},
+		{"empty after decompression", plaintext, "\x09\x82\xa4Algo\x00\xa3Buf\xa3" + string(stdlibCompressLZW(t, nil)), true, ErrMalformed},
 
-		{"nothing", plaintext, "", false, io.EOF},
-		{"nothing but a label", &Config{Label: "blue"}, "\xf4\x04blue", false, io.EOF},
-		{"end in the head of a frame", encrypted, frame[:3], false, io.EOF},
-		{"end in a frame", encrypted, frame[:38], false, io.EOF},
-		{"end in the compression", plaintext, "\x09\x82\xa4Algo\x00\xa3Buf\xa9x", false, io.EOF},
-		{"label in front of nothing", &Config{Label: "blue"}, "", false, ErrLabelMismatch},
-		{"another label", &Config{Label: "blue"}, "\xf4\x03red\x08", false, ErrLabelMismatch},
-		{"half a label", &Config{Label: "blue"}, "\xf4\x04bl", false, ErrMalformed},
+		{"empty stream", plaintext, "", false, io.EOF},
+		{"label only", &Config{Label: "blue"}, "\xf4\x04blue", false, io.EOF},
+		{"truncated frame header", encrypted, frame[:3], false, io.EOF},
+		{"truncated frame", encrypted, frame[:38], false, io.EOF},
+		{"truncated compressed message", plaintext, "\x09\x82\xa4Algo\x00\xa3Buf\xa9x", false, io.EOF},
+		{"empty stream, label expected", &Config{Label: "blue"}, "", false, ErrLabelMismatch},
+		{"wrong label", &Config{Label: "blue"}, "\xf4\x03red\x08", false, ErrLabelMismatch},
+		{"truncated label", &Config{Label: "blue"}, "\xf4\x04bl", false, ErrMalformed},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			_, _, err := newFramer(tc.cfg).openInbound(&memoryConn{unread: []byte(tc.stream)})
@@ -172,7 +181,8 @@ func TestStreamErrorsThatGetResponse(t *testing.T) {
 	}
 }
 
-// TestEncryptionOfStreamsUsesPrimaryKey checks W31.
+// A stream is encrypted with the primary key, and any keyring that has this key can decrypt it
+// (W31).
 func TestEncryptionOfStreamsUsesPrimaryKey(t *testing.T) {
 	with := func(keys string) *Config {
 		return &Config{Keyring: testRing(t, keys), ProtocolVersion: 2, GossipVerifyIncoming: true, GossipVerifyOutgoing: true}
@@ -184,7 +194,8 @@ func TestEncryptionOfStreamsUsesPrimaryKey(t *testing.T) {
 	}
 }
 
-// A frame with nothing in it has no type; one with a single byte has nothing else (W81).
+// A frame with an empty plaintext has no message type, so it is malformed. A plaintext of one byte
+// is a type with an empty body (W81).
 func TestStreamEmptyFrames(t *testing.T) {
 	encrypted := &Config{Keyring: testRing(t, "ab"), ProtocolVersion: 2, GossipVerifyIncoming: true, GossipVerifyOutgoing: true}
 	_, _, err := newFramer(encrypted).openInbound(&memoryConn{unread: encryptedFrameOf(t, encrypted, nil)})
@@ -197,7 +208,7 @@ func TestStreamEmptyFrames(t *testing.T) {
 	require.Empty(t, r.unread())
 }
 
-// encryptedFrameOf is a frame that holds the content and nothing else.
+// encryptedFrameOf returns an encrypted frame whose plaintext is exactly content.
 func encryptedFrameOf(t testing.TB, cfg *Config, content []byte) []byte {
 	t.Helper()
 	plain := *cfg
@@ -207,7 +218,7 @@ func encryptedFrameOf(t testing.TB, cfg *Config, content []byte) []byte {
 	return frame
 }
 
-// TestStreamReadFailureGetsNoResponse checks W48.
+// A read error of the connection itself does not get an error response (W48).
 func TestStreamReadFailureGetsNoResponse(t *testing.T) {
 	for _, stream := range []string{"", "\xf4\x04", "\x0a\x00\x00", "\x09\x82"} {
 		for _, cause := range []error{os.ErrDeadlineExceeded, errors.New("reset")} {
@@ -219,7 +230,7 @@ func TestStreamReadFailureGetsNoResponse(t *testing.T) {
 	}
 }
 
-// TestStreamPlaintextAcceptedWithoutVerifyIncoming checks W37.
+// If GossipVerifyIncoming is false, a node with keys accepts plaintext streams (W37).
 func TestStreamPlaintextAcceptedWithoutVerifyIncoming(t *testing.T) {
 	cfg := &Config{Keyring: testRing(t, "a"), ProtocolVersion: 2, GossipVerifyOutgoing: true}
 	w := newFramer(cfg)
@@ -230,10 +241,10 @@ func TestStreamPlaintextAcceptedWithoutVerifyIncoming(t *testing.T) {
 	frame := encodeStream(t, cfg, userPacket("text"))
 	frame[30] ^= 1
 	_, _, err = w.openInbound(&memoryConn{unread: frame})
-	require.ErrorIs(t, err, ErrDecrypt, "a frame that does not open is an error in any case")
+	require.ErrorIs(t, err, ErrDecrypt, "a frame that cannot be decrypted is always an error")
 }
 
-// TestStreamCompressionDoesNotNest checks W22.
+// Only one level of compression is removed from a stream (W22).
 func TestStreamCompressionDoesNotNest(t *testing.T) {
 	twice := appendForceCompressed(nil, appendForceCompressed(nil, userPacket("text")))
 	_, kind, err := newFramer(plainConfig()).openInbound(&memoryConn{unread: twice})
@@ -241,7 +252,7 @@ func TestStreamCompressionDoesNotNest(t *testing.T) {
 	require.Equal(t, compressMsg, kind)
 }
 
-// TestStreamFrameLimitIsInclusive checks W62.
+// A frame of exactly the maximum length is accepted, and one more byte is rejected (W62).
 func TestStreamFrameLimitIsInclusive(t *testing.T) {
 	cfg := &Config{Keyring: testRing(t, "a"), ProtocolVersion: 2, GossipVerifyOutgoing: true}
 	w := newFramer(cfg)
@@ -275,12 +286,14 @@ func TestStreamWriteReportsFailures(t *testing.T) {
 	require.ErrorIs(t, err, io.ErrShortWrite)
 }
 
-// shortWriter leaves out the last byte, and says nothing.
+// shortWriter drops the last byte of each write without returning an error.
 type shortWriter struct{}
 
 func (shortWriter) Write(b []byte) (int, error) { return len(b) - 1, nil }
 
-// samplePushPull is a state of n nodes.
+// The bodies of push/pull and user messages.
+
+// samplePushPull returns an encoded push/pull with n node states.
 func samplePushPull(n int, userState []byte) []byte {
 	states := func(yield func(*pushNodeState) bool) {
 		for i := range n {
@@ -296,7 +309,7 @@ func samplePushPull(n int, userState []byte) []byte {
 	return appendPushPull(nil, true, n, states, userState)
 }
 
-// TestPushPullEncodingRoundTrip checks W51.
+// A push/pull decodes to what was encoded, however its bytes are split across reads (W51).
 func TestPushPullEncodingRoundTrip(t *testing.T) {
 	msg := samplePushPull(1000, []byte("user state"))
 	for _, maxRead := range []int{0, 1, 100} {
@@ -320,7 +333,7 @@ func nodeStatePointers(states []pushNodeState) func(func(*pushNodeState) bool) {
 	}
 }
 
-// Nodes may be written in any form that W7 allows.
+// The header and the node states may use any encoding that W7 allows.
 func TestPushPullAcceptsAlternativeEncodings(t *testing.T) {
 	body := "\x83\xa5Nodes\xd3\x00\x00\x00\x00\x00\x00\x00\x02\xacUserStateLen\x02\xa4Join\x01" +
 		"\x82\xa4Name\xd9\x01a\xa5State\xcc\x03" + "\xc0" + "us"
@@ -331,7 +344,7 @@ func TestPushPullAcceptsAlternativeEncodings(t *testing.T) {
 	requireLen(t, nodes, 2)
 }
 
-// TestPushPullHeaderLimits checks W62.
+// The node count and the length of the user state are checked against their limits (W62).
 func TestPushPullHeaderLimits(t *testing.T) {
 	for _, tc := range []struct {
 		header pushPullHeader
@@ -353,7 +366,7 @@ func TestPushPullHeaderLimits(t *testing.T) {
 	}
 }
 
-// TestStreamUserMessageLimits checks W62.
+// The length of a user message is checked against its limit (W62).
 func TestStreamUserMessageLimits(t *testing.T) {
 	for length, want := range map[int]error{
 		-1: ErrTooLarge, 20971521: ErrTooLarge, 20971520: io.ErrUnexpectedEOF, 1: io.ErrUnexpectedEOF,
@@ -364,7 +377,7 @@ func TestStreamUserMessageLimits(t *testing.T) {
 	}
 }
 
-// TestPushPullTruncatedIsUnexpectedEOF checks W51.
+// A push/pull that is truncated at any byte fails with io.ErrUnexpectedEOF, not io.EOF (W51).
 func TestPushPullTruncatedIsUnexpectedEOF(t *testing.T) {
 	body := samplePushPull(2, []byte("user state"))[1:]
 	for n := range len(body) {
@@ -374,7 +387,7 @@ func TestPushPullTruncatedIsUnexpectedEOF(t *testing.T) {
 	}
 }
 
-// TestStreamUserMessageRoundTrip checks W58.
+// User messages of various sizes are read back, and invalid ones are rejected (W58).
 func TestStreamUserMessageRoundTrip(t *testing.T) {
 	t.Parallel()
 	for _, size := range []int{0, 1, 127, 128, 5000, 3 << 20} {
@@ -398,7 +411,7 @@ func TestStreamUserMessageRoundTrip(t *testing.T) {
 	require.ErrorIs(t, err, ErrMalformed)
 }
 
-// An announced length costs nothing until the bytes come (W82).
+// A declared length does not cause an allocation until the bytes actually arrive (W82).
 func TestStreamAnnouncedLengthIsNotPreallocated(t *testing.T) {
 	encrypted := &Config{Keyring: testRing(t, "a"), ProtocolVersion: 2}
 	header := pushPullHeader{Nodes: 1 << 20, UserStateLen: 20 << 20}
@@ -435,7 +448,7 @@ func TestStreamAnnouncedLengthIsNotPreallocated(t *testing.T) {
 	}
 }
 
-// endlessConn gives the same bytes over and over, and counts them.
+// endlessConn repeats pattern forever and counts the bytes that were read.
 type endlessConn struct {
 	memoryConn
 	pattern   string
@@ -451,8 +464,7 @@ func (c *endlessConn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// A peer cannot make a node collect without end where the wire format has no
-// limit.
+// A peer cannot make a node buffer unlimited data, even where the encoding itself has no limit.
 func TestStreamValuesAreBounded(t *testing.T) {
 	conn := &endlessConn{memoryConn: memoryConn{unread: []byte("\x81\xa1x")}, pattern: strings.Repeat("\x91", 4096)}
 	var p ping
@@ -488,8 +500,8 @@ func TestPushPullDecodeAllocationsAreBounded(t *testing.T) {
 	require.Less(t, allocs, 25.0)
 }
 
-// The list of nodes is as long as it must be in the end, and on the way never much
-// longer than what has come (W82).
+// The slice of node states ends up with exactly the required capacity. While it is being read, it
+// is never much larger than the number of states received (W82).
 func TestPushPullNodeSliceGrowsWithReceivedData(t *testing.T) {
 	for _, n := range []int{1, 63, 64, 65, 1000, 10_000} {
 		_, nodes, _, err := readPushPull(streamReaderOf(string(samplePushPull(n, nil)[1:])))
@@ -508,13 +520,13 @@ func TestPushPullNodeSliceGrowsWithReceivedData(t *testing.T) {
 	}
 }
 
-// A user message is not a view of memory that is used again.
+// A user message that was read from a stream must not alias a buffer that is reused.
 func TestStreamUserMessageDoesNotAliasBuffers(t *testing.T) {
 	t.Parallel()
 	for i, cfg := range wireConfigs(t) {
 		w := newFramer(cfg)
 		sizes := []int{1, 1000}
-		if i%5 == 0 { // each layer with it and without
+		if i%5 == 0 { // every fifth configuration covers each layer on and off
 			sizes = append(sizes, 300_000, 1_100_000)
 		}
 		for _, size := range sizes {
@@ -552,7 +564,7 @@ func FuzzStreamRead(f *testing.F) {
 		w := newFramer(&cfg)
 		r, kind, err := w.openInbound(&memoryConn{unread: bytes.Clone(stream), maxRead: int(maxRead)})
 		whole, wholeKind, wholeErr := w.openInbound(&memoryConn{unread: stream})
-		require.Equal(t, fmt.Sprint(wholeErr), fmt.Sprint(err), "it matters how the bytes come in")
+		require.Equal(t, fmt.Sprint(wholeErr), fmt.Sprint(err), "the result depends on how the bytes are split across reads")
 		if err != nil {
 			return
 		}
@@ -561,7 +573,8 @@ func FuzzStreamRead(f *testing.F) {
 	})
 }
 
-// readBody reads the rest of a stream as what its type says.
+// readBody decodes the rest of a stream according to its message type. It returns the decoded
+// values followed by the error.
 func readBody(r *streamCodec, kind messageType) (got []any) {
 	var err error
 	switch kind {
@@ -587,7 +600,7 @@ func readBody(r *streamCodec, kind messageType) (got []any) {
 	return append(got, err)
 }
 
-// A push/pull that is read can be written again, and then reads the same.
+// Any push/pull that decodes successfully can be re-encoded, and then decodes to the same values.
 func FuzzPushPull(f *testing.F) {
 	f.Add(samplePushPull(3, []byte("user state"))[1:])
 	f.Add(samplePushPull(0, nil)[1:])
@@ -607,7 +620,7 @@ func FuzzPushPull(f *testing.F) {
 		requireLen(t, states, header.Nodes)
 		requireLen(t, userState, header.UserStateLen)
 		for i := range states {
-			states[i].State &= StateLeft // a node writes no others
+			states[i].State &= StateLeft // a node never writes other states
 		}
 		written := appendPushPull(nil, header.Join, len(states), nodeStatePointers(states), userState)
 		again, statesAgain, userAgain, err := read(written[1:])
@@ -618,8 +631,8 @@ func FuzzPushPull(f *testing.F) {
 	})
 }
 
-// What does not get shorter goes as it is: short messages, and long ones that are
-// random all over (W20). One that is random in part is compressed.
+// A message that compression would not shorten is sent uncompressed. This applies to short messages
+// and to long ones that are random throughout (W20). A partly random message is compressed.
 func TestStreamIsCompressedOnlyIfShorter(t *testing.T) {
 	random := make([]byte, 1<<20)
 	_, _ = rand.Read(random)
@@ -630,11 +643,11 @@ func TestStreamIsCompressedOnlyIfShorter(t *testing.T) {
 		payload    []byte
 		compressed bool
 	}{
-		"short":           {[]byte("text"), false},
-		"random":          {random, false},
-		"random at first": {half, true},
-		"random at last":  {slices.Concat(half[512<<10:], half[:512<<10]), true},
-		"text":            {bytes.Repeat([]byte("some text"), 100), true},
+		"short":        {[]byte("text"), false},
+		"random":       {random, false},
+		"random start": {half, true},
+		"random end":   {slices.Concat(half[512<<10:], half[:512<<10]), true},
+		"text":         {bytes.Repeat([]byte("some text"), 100), true},
 	} {
 		var plainConn, compressedConn memoryConn
 		_, err := newFramer(compressing).writeUserMessage(&compressedConn, row.payload)
@@ -646,7 +659,7 @@ func TestStreamIsCompressedOnlyIfShorter(t *testing.T) {
 	}
 }
 
-// A frame that no node would take is not sent, and the error has the sizes (W62).
+// A frame that every receiver would reject is not sent, and the error includes the sizes (W62).
 func TestStreamOversizedFrameFailsAtSender(t *testing.T) {
 	const longest = 10_000
 	random := make([]byte, longest)
@@ -661,18 +674,18 @@ func TestStreamOversizedFrameFailsAtSender(t *testing.T) {
 	require.ErrorContains(t, err, "message of 10016 bytes takes an encrypted frame of 10045, over the limit of 10000")
 	require.Empty(t, conn.written)
 	_, err = w.writeUserMessage(&conn, make([]byte, longest))
-	require.NoError(t, err, "compressed it fits")
+	require.NoError(t, err, "a compressible message of the same size fits")
 }
 
-// A push/pull that announces more nodes than it can hold is refused before memory is
-// given for them: 1,927 bytes cost 265 MiB and seconds (W88).
+// A push/pull that declares more nodes than its size can account for is rejected before memory is
+// allocated for them. Otherwise, 1,927 bytes of input would cost 265 MiB and seconds of work (W88).
 func TestPushPullRejectsImplausibleNodeCount(t *testing.T) {
 	content := (&pushPullHeader{Nodes: maxStateNodes}).appendTo(nil)
 	content = append(content, bytes.Repeat([]byte{0x80}, maxStateNodes)...)
 	encrypting := &Config{Keyring: testRing(t, "a"), ProtocolVersion: 2}
 	for name, stream := range map[string][]byte{
 		"compressed": appendForceCompressed(nil, content),
-		"sealed":     encryptedFrameOf(t, encrypting, content),
+		"encrypted":  encryptedFrameOf(t, encrypting, content),
 		"plain":      content,
 	} {
 		r, kind, err := newFramer(encrypting).openInbound(&memoryConn{unread: stream})
@@ -684,29 +697,31 @@ func TestPushPullRejectsImplausibleNodeCount(t *testing.T) {
 	}
 }
 
-// openInbound reads the beginning of a stream that another node opened.
+// Helpers that use the stream codec without a node.
+
+// openInbound reads the label and the message type of a stream, as the responder does.
 func (w *framer) openInbound(conn io.Reader) (*streamCodec, messageType, error) {
 	r := &streamCodec{framer: w, src: conn}
 	kind, err := r.readLabelAndType()
 	return r, kind, err
 }
 
-// openReply reads the beginning of the answer on a stream that this node opened.
+// openReply reads the message type of a response, as the initiator does.
 func (w *framer) openReply(conn io.Reader) (*streamCodec, messageType, error) {
 	r := &streamCodec{framer: w, src: conn}
 	kind, err := r.readType()
 	return r, kind, err
 }
 
-// writeUserMessage writes a user message to a stream that this node opened.
+// writeUserMessage writes a user message, as the initiator of a stream does.
 func (w *framer) writeUserMessage(conn net.Conn, payload []byte) (sent int, err error) {
 	return w.writeStream(conn, appendUserMessage(nil, payload), true)
 }
 
-// getsErrorResponse reports whether a stream that cannot be read gets an error answer (W48).
+// getsErrorResponse reports whether a stream that fails with err gets an error response (W48).
 func getsErrorResponse(err error) bool { return errors.As(err, new(streamDecodeError)) }
 
-// writeStream writes a message to a stream that this node opened or not.
+// writeStream writes a message to a stream. Only the initiator writes the label header.
 func (w *framer) writeStream(conn io.Writer, msg []byte, initiator bool) (sent int, err error) {
 	s := streamCodec{framer: w, needsLabel: initiator}
 	defer s.releaseBuffers()

@@ -1,5 +1,8 @@
 package memberlist
 
+// This file tests the MessagePack encoding of messages and the LZW and Snappy compression, using
+// go-msgpack and compress/lzw as references. W numbers refer to the rules in docs/wire.md.
+
 import (
 	"bytes"
 	"compress/lzw"
@@ -19,8 +22,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// codecMessageTypes are all messages with a body in MessagePack, those of streams
-// included. The numbers are the seeds' and the fuzz targets' way to choose one.
+// codecMessageTypes has a constructor for every message with a MessagePack body, including the
+// stream messages. Fuzz targets and their seeds select a type by its index.
 var codecMessageTypes = []func() codecMessage{
 	func() codecMessage { return new(ping) },
 	func() codecMessage { return new(indirectPing) },
@@ -37,8 +40,8 @@ var codecMessageTypes = []func() codecMessage{
 	func() codecMessage { return new(deltaHeader) },
 }
 
-// sampleMessages are messages with every kind of value: zero, at the borders of
-// the integer and raw forms, nil and empty.
+// sampleMessages returns messages that cover every kind of value: zero, nil, empty, and the
+// boundaries between the integer encodings and between the raw encodings.
 func sampleMessages() []codecMessage {
 	long, longer := strings.Repeat("n", 40), strings.Repeat("m", 70_000)
 	msgs := []codecMessage{
@@ -78,11 +81,11 @@ func sampleMessages() []codecMessage {
 	return msgs
 }
 
-// oneIf64Bit is 1 where an int has 64 bits, else 0.
+// oneIf64Bit is 1 if int has 64 bits, and 0 otherwise.
 const oneIf64Bit = math.MaxInt >> 62
 
-// Nodes decode these from streams or as a decodedMessage. The methods let the tests treat all
-// messages alike.
+// The library decodes these messages from streams or as a decodedMessage. The following methods let
+// the tests treat all messages uniformly.
 
 func (m *indirectPing) decode(body []byte) error { return decodeReflect(body, m) }
 
@@ -112,7 +115,7 @@ func (m *userMsgHeader) decodeFrom(r *streamCodec) error { return decodeValue(r,
 
 func (m *errorReply) decodeFrom(r *streamCodec) error { return decodeValue(r, m) }
 
-// isGossipMessage reports whether nodes pass the message on.
+// isGossipMessage reports whether m is of a type that nodes rebroadcast.
 func isGossipMessage(m codecMessage) bool {
 	switch m.(type) {
 	case *alive, *suspect, *dead:
@@ -121,7 +124,7 @@ func isGossipMessage(m codecMessage) bool {
 	return false
 }
 
-// hasFastPathCodec reports whether the message is encoded and decoded without go-msgpack.
+// hasFastPathCodec reports whether m is encoded and decoded without go-msgpack.
 func hasFastPathCodec(m codecMessage) bool {
 	switch m.(type) {
 	case *ping, *ack, *pushNodeState:
@@ -130,7 +133,7 @@ func hasFastPathCodec(m codecMessage) bool {
 	return isGossipMessage(m)
 }
 
-// bodyOf removes the type byte from an encoded message that has one.
+// bodyOf returns the encoded message without its type byte, if it has one.
 func bodyOf(m codecMessage, encoded []byte) []byte {
 	if _, bare := m.(*pushNodeState); bare {
 		return encoded
@@ -138,7 +141,7 @@ func bodyOf(m codecMessage, encoded []byte) []byte {
 	return encoded[1:]
 }
 
-// encodeWithGoMsgpack encodes with go-msgpack.
+// encodeWithGoMsgpack returns the reference encoding of m.
 func encodeWithGoMsgpack(t testing.TB, m any) []byte {
 	t.Helper()
 	if a, ok := m.(*ack); ok && a.View != nil { // W91
@@ -160,7 +163,7 @@ func encodeWithGoMsgpack(t testing.TB, m any) []byte {
 	return out
 }
 
-// TestCodecEncodesLikeGoMsgpack checks W6.
+// Every message is encoded byte for byte as go-msgpack encodes it (W6).
 func TestCodecEncodesLikeGoMsgpack(t *testing.T) {
 	for _, m := range sampleMessages() {
 		want := encodeWithGoMsgpack(t, m)
@@ -169,7 +172,7 @@ func TestCodecEncodesLikeGoMsgpack(t *testing.T) {
 	}
 }
 
-// TestCodecRoundTrip checks W6.
+// Every message decodes to the value that was encoded (W6).
 func TestCodecRoundTrip(t *testing.T) {
 	for i, m := range sampleMessages() {
 		encoded := m.appendTo([]byte("before"))
@@ -180,7 +183,7 @@ func TestCodecRoundTrip(t *testing.T) {
 	}
 }
 
-// TestCodecTypeBytes checks W5.
+// The type bytes have the values that W5 assigns.
 func TestCodecTypeBytes(t *testing.T) {
 	for m, want := range map[codecMessage]messageType{
 		&ping{}: 0, &indirectPing{}: 1, &ack{}: 2, &suspect{}: 3, &alive{}: 4, &dead{}: 5, &pushPullHeader{}: 6,
@@ -193,7 +196,7 @@ func TestCodecTypeBytes(t *testing.T) {
 	require.Equal(t, "unknown type 14", messageType(14).String())
 }
 
-// TestCodecAcceptsAlternativeEncodings checks W7.
+// The decoder accepts more forms than the encoder produces (W7).
 func TestCodecAcceptsAlternativeEncodings(t *testing.T) {
 	full := ping{SeqNo: 8, Node: borrow("n"), SourceAddr: []byte{1, 2}, SourcePort: 9, SourceNode: borrow("s")}
 	for _, tc := range []struct {
@@ -202,12 +205,12 @@ func TestCodecAcceptsAlternativeEncodings(t *testing.T) {
 		want ping
 	}{
 		{"any key order", "\x85\xaaSourcePort\x09\xaaSourceNode\xa1s\xaaSourceAddr\xa2\x01\x02\xa5SeqNo\x08\xa4Node\xa1n", full},
-		{"nothing", "\x80", ping{}},
+		{"empty map", "\x80", ping{}},
 		{"nil", "\xc0", ping{}},
 		{"nil fields", "\x82\xa4Node\xc0\xa5SeqNo\xc0", ping{}},
 		{"unknown keys", "\x83\xa6Future\x82\xa1a\x93\x01\x02\x03\xa1b\xd4\x01\x02\xa4Node\xa1n\xa5SeqNo\x08", ping{SeqNo: 8, Node: borrow("n")}},
-		{"case matters", "\x82\xa4node\xa1n\xa5SeqNo\x08", ping{SeqNo: 8}},
-		{"the last one wins", "\x83\xa4Node\xa1a\xa4Node\xa1n\xa5SeqNo\x08", ping{SeqNo: 8, Node: borrow("n")}},
+		{"case-sensitive keys", "\x82\xa4node\xa1n\xa5SeqNo\x08", ping{SeqNo: 8}},
+		{"last duplicate wins", "\x83\xa4Node\xa1a\xa4Node\xa1n\xa5SeqNo\x08", ping{SeqNo: 8, Node: borrow("n")}},
 		{"wide integer", "\x82\xa4Node\xa1n\xa5SeqNo\xcf\x00\x00\x00\x00\x00\x00\x00\x08", ping{SeqNo: 8, Node: borrow("n")}},
 		{"signed integer", "\x82\xa4Node\xa1n\xa5SeqNo\xd1\x00\x08", ping{SeqNo: 8, Node: borrow("n")}},
 		{"str 8", "\x82\xa4Node\xd9\x01n\xa5SeqNo\x08", ping{SeqNo: 8, Node: borrow("n")}},
@@ -227,7 +230,7 @@ func TestCodecAcceptsAlternativeEncodings(t *testing.T) {
 	}
 }
 
-// TestCodecAcceptsIntegersAsBools checks W7.
+// The integers 0 and 1 are accepted as booleans (W7).
 func TestCodecAcceptsIntegersAsBools(t *testing.T) {
 	for body, want := range map[string]bool{"\x81\xa4Nack\x00": false, "\x81\xa4Nack\x01": true} {
 		var m indirectPing
@@ -236,23 +239,23 @@ func TestCodecAcceptsIntegersAsBools(t *testing.T) {
 	}
 }
 
-// TestCodecRejectsMalformedValues checks W7.
+// A malformed body is rejected and leaves the message zeroed (W7).
 func TestCodecRejectsMalformedValues(t *testing.T) {
 	for name, body := range map[string]string{
-		"empty":                 "",
-		"ends in the map":       "\x82\xa4Node\xa1n",
-		"ends in a key":         "\x82\xa4No",
-		"ends in a text":        "\x82\xa4Node\xa9n",
-		"ends in a length":      "\x82\xa4Node\xda\x00",
-		"negative":              "\x82\xa4Node\xa1n\xa5SeqNo\xff",
-		"too wide for 32 bits":  "\x82\xa4Node\xa1n\xa5SeqNo\xcf\x00\x00\x00\x01\x00\x00\x00\x00",
-		"too wide for 16 bits":  "\x83\xa4Node\xa1n\xa5SeqNo\x01\xaaSourcePort\xce\x00\x01\x00\x00",
-		"text for a number":     "\x82\xa4Node\xa1n\xa5SeqNo\xa11",
-		"number for a text":     "\x82\xa4Node\x01\xa5SeqNo\x01",
-		"not a map":             "\xa1x",
-		"an impossible byte":    "\x82\xa4Node\xc1",
-		"many that do not come": "\xdf\xff\xff\xff\xff\xa4Node\xa1n",
-		"a tower of arrays":     "\x81\xa1x" + strings.Repeat("\x91", 100_000) + "\x01",
+		"empty":                "",
+		"truncated map":        "\x82\xa4Node\xa1n",
+		"truncated key":        "\x82\xa4No",
+		"truncated string":     "\x82\xa4Node\xa9n",
+		"truncated length":     "\x82\xa4Node\xda\x00",
+		"negative":             "\x82\xa4Node\xa1n\xa5SeqNo\xff",
+		"too wide for 32 bits": "\x82\xa4Node\xa1n\xa5SeqNo\xcf\x00\x00\x00\x01\x00\x00\x00\x00",
+		"too wide for 16 bits": "\x83\xa4Node\xa1n\xa5SeqNo\x01\xaaSourcePort\xce\x00\x01\x00\x00",
+		"string for a number":  "\x82\xa4Node\xa1n\xa5SeqNo\xa11",
+		"number for a string":  "\x82\xa4Node\x01\xa5SeqNo\x01",
+		"not a map":            "\xa1x",
+		"reserved byte":        "\x82\xa4Node\xc1",
+		"huge truncated map":   "\xdf\xff\xff\xff\xff\xa4Node\xa1n",
+		"deeply nested arrays": "\x81\xa1x" + strings.Repeat("\x91", 100_000) + "\x01",
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := ping{SeqNo: 1}
@@ -262,7 +265,7 @@ func TestCodecRejectsMalformedValues(t *testing.T) {
 	}
 }
 
-// Bytes behind the map are ignored (W7).
+// Bytes after the end of the map are ignored (W7).
 func TestCodecIgnoresTrailingBytes(t *testing.T) {
 	for _, m := range sampleMessages() {
 		got := reflect.New(reflect.TypeOf(m).Elem()).Interface().(codecMessage)
@@ -296,7 +299,7 @@ func TestCodecFastPathDecodeDoesNotAllocate(t *testing.T) {
 		var m alive
 		_ = m.decode(body)
 	})
-	require.Zero(t, onStack, "a message on the stack must stay there")
+	require.Zero(t, onStack, "decoding must not make the message escape to the heap")
 }
 
 func TestCodecEncodeDoesNotAllocate(t *testing.T) {
@@ -309,8 +312,8 @@ func TestCodecEncodeDoesNotAllocate(t *testing.T) {
 	}
 }
 
-// The message decoders agree with go-msgpack on every input, accepted or refused,
-// and what is gossiped on is what go-msgpack would write.
+// The message decoders agree with go-msgpack on every input, whether it is accepted or rejected.
+// Gossip messages are also re-encoded exactly as go-msgpack would encode them.
 func FuzzDecodersAgreeWithGoMsgpack(f *testing.F) {
 	for _, m := range sampleMessages() {
 		encoded := m.appendTo(nil)
@@ -329,7 +332,7 @@ func FuzzDecodersAgreeWithGoMsgpack(f *testing.F) {
 		wantErr := codec.NewDecoderBytes(bytes.Clone(body), handle).Decode(want)
 		before := bytes.Clone(body)
 		err := got.decode(body)
-		require.Equal(t, before, body, "the input was written to")
+		require.Equal(t, before, body, "decode modified its input")
 		if wantErr != nil {
 			require.Error(t, err)
 			require.Equal(t, zero(), got)
@@ -344,7 +347,8 @@ func FuzzDecodersAgreeWithGoMsgpack(f *testing.F) {
 	})
 }
 
-// checkStreamedDecode reads the message from a stream that goes on behind it.
+// checkStreamedDecode decodes the message from a stream that has more data after it, and checks
+// that this data is not consumed.
 func checkStreamedDecode(t *testing.T, got, want codecMessage, body []byte) {
 	streamed, ok := got.(interface{ decodeFrom(*streamCodec) error })
 	if !ok {
@@ -360,7 +364,7 @@ func checkStreamedDecode(t *testing.T, got, want codecMessage, body []byte) {
 	require.Equal(t, "rest", string(rest))
 }
 
-// valueSize and go-msgpack agree about where a value ends.
+// valueSize and go-msgpack agree on where a value ends.
 func FuzzValueSize(f *testing.F) {
 	for _, m := range sampleMessages()[:10] {
 		f.Add(m.appendTo(nil)[1:])
@@ -369,7 +373,7 @@ func FuzzValueSize(f *testing.F) {
 		f.Add(append([]byte{byte(b)}, make([]byte, 30)...))
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
-		// A struct without fields makes go-msgpack pass over every value.
+		// Decoding into a struct without fields makes go-msgpack skip every value.
 		outer := append([]byte("\x81\xa1x"), b...)
 		d := codec.NewDecoderBytes(outer, &codec.MsgpackHandle{})
 		wantErr := d.Decode(new(struct{}))
@@ -384,12 +388,12 @@ func FuzzValueSize(f *testing.F) {
 		}
 		require.LessOrEqual(t, size, len(b))
 		_, err = valueSize(b[:size-1])
-		require.Error(t, err, "the value is complete one byte earlier")
+		require.Error(t, err, "the value must be incomplete without its last byte")
 	})
 }
 
-// An ack with a digest takes two bytes more than one without, and what an ack leaves out is
-// not left over from the one before (W91).
+// A digest makes an ack two bytes longer (W91). A field that an ack omits must not keep its value
+// from the previously decoded ack.
 func TestCodecAckWithDigest(t *testing.T) {
 	plain, with := appendAck(nil, 900, nil, 0), appendAck(nil, 900, nil, 7)
 	requireLen(t, with, len(plain)+2)
@@ -405,23 +409,25 @@ func TestCodecAckWithDigest(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, "payload", string(m.Payload))
 	m.View = m.View[:7]
-	require.Zero(t, m.digest(), "of another length")
+	require.Zero(t, m.digest(), "a digest of the wrong length is ignored")
 }
 
-// appendForceCompressed appends msg in compressed form, no matter whether that is shorter.
+// Compressed messages.
+
+// appendForceCompressed appends msg in compressed form, even if that form is longer.
 func appendForceCompressed(dst, msg []byte) []byte {
 	packed, _ := appendLZW(nil, msg, 2*len(msg)+16)
 	m := compressed{Algo: algorithmLZW, Buf: packed}
 	return m.appendTo(dst)
 }
 
-// encodeCompressed makes a compressed message of data that need not be valid.
+// encodeCompressed encodes a compressed message around data, which does not have to be valid.
 func encodeCompressed(a uint8, data []byte) []byte {
 	m := compressed{Algo: a, Buf: data}
 	return m.appendTo(nil)
 }
 
-// TestCompressionMessageFormat checks W19.
+// A compressed message has the format of W19.
 func TestCompressionMessageFormat(t *testing.T) {
 	for name, msg := range lzwSamples() {
 		t.Run(name, func(t *testing.T) {
@@ -432,7 +438,7 @@ func TestCompressionMessageFormat(t *testing.T) {
 	}
 }
 
-// TestCompressionAppliesOnlyIfStrictlyShorter checks W20.
+// A message is compressed only if the result is strictly shorter (W20).
 func TestCompressionAppliesOnlyIfStrictlyShorter(t *testing.T) {
 	t.Parallel()
 	samples := lzwSamples()
@@ -454,17 +460,18 @@ func TestCompressionAppliesOnlyIfStrictlyShorter(t *testing.T) {
 	}
 }
 
-// The message whose compressed form is exactly as long, and its neighbours (W20).
+// A run that is one byte shorter than minCompressibleLen compresses to exactly its own length, so
+// it is sent uncompressed. A run of minCompressibleLen bytes is compressed (W20).
 func TestCompressionSkippedAtEqualLength(t *testing.T) {
 	run := bytes.Repeat([]byte{'x'}, minCompressibleLen)
 	_, ok := CompressionAlgorithmLZW.appendCompressed(nil, run)
-	require.True(t, ok, "leastCompressible is too high")
+	require.True(t, ok, "minCompressibleLen is too low")
 	_, ok = CompressionAlgorithmLZW.appendCompressed(nil, run[:minCompressibleLen-1])
 	require.False(t, ok)
-	requireLen(t, appendForceCompressed(nil, run[:minCompressibleLen-1]), minCompressibleLen-1, "leastCompressible is too low")
+	requireLen(t, appendForceCompressed(nil, run[:minCompressibleLen-1]), minCompressibleLen-1, "minCompressibleLen is too high")
 }
 
-// TestCompressionRejectsInvalidData checks W23.
+// Decompression fails for each of the causes in W23.
 func TestCompressionRejectsInvalidData(t *testing.T) {
 	valid := stdlibCompressLZW(t, []byte("content"))
 	for name, tc := range map[string]struct {
@@ -474,16 +481,16 @@ func TestCompressionRejectsInvalidData(t *testing.T) {
 	}{
 		"unknown algorithm": {compressed{Algo: 2, Buf: valid}, "cannot decompress unknown algorithm 2", ErrMalformed},
 		"no data":           {compressed{}, "lzw: data without end code", ErrMalformed},
-		"cut short":         {compressed{Buf: valid[:3]}, "lzw: data without end code", ErrMalformed},
+		"truncated":         {compressed{Buf: valid[:3]}, "lzw: data without end code", ErrMalformed},
 		"corrupt":           {compressed{Buf: []byte{0xff, 0xff, 0xff}}, "lzw: invalid code", ErrMalformed},
-		"nothing":           {compressed{Buf: stdlibCompressLZW(t, nil)}, "decompressed message is empty", ErrMalformed},
-		"too much":          {compressed{Buf: stdlibCompressLZW(t, make([]byte, 101))}, "decompressed message is larger than limit (100)", ErrTooLarge},
+		"empty output":      {compressed{Buf: stdlibCompressLZW(t, nil)}, "decompressed message is empty", ErrMalformed},
+		"over the limit":    {compressed{Buf: stdlibCompressLZW(t, make([]byte, 101))}, "decompressed message is larger than limit (100)", ErrTooLarge},
 	} {
 		t.Run(name, func(t *testing.T) {
 			got, err := tc.m.decompress(growUnbudgeted, []byte("before"), 100)
 			require.EqualError(t, err, tc.text)
 			require.ErrorIs(t, err, tc.kind)
-			require.Equal(t, "before", string(got[:6]), "what stood there is untouched")
+			require.Equal(t, "before", string(got[:6]), "the existing content of dst is preserved")
 		})
 	}
 }
@@ -522,7 +529,7 @@ func FuzzDecompress(f *testing.F) {
 	})
 }
 
-// The configured algorithm is the one that is sent, and every node reads it (W19, W21).
+// A node sends with the configured algorithm, and every node can decompress the result (W19, W21).
 func TestCompressionUsesConfiguredAlgorithm(t *testing.T) {
 	msg := bytes.Repeat([]byte("\x08content"), 50)
 	for configured, sent := range map[CompressionAlgorithm]uint8{
@@ -544,7 +551,9 @@ func TestCompressionUsesConfiguredAlgorithm(t *testing.T) {
 	}
 }
 
-// stdlibCompressLZW compresses with the coder of the standard library.
+// LZW.
+
+// stdlibCompressLZW compresses src with compress/lzw.
 func stdlibCompressLZW(t testing.TB, src []byte) []byte {
 	t.Helper()
 	var out bytes.Buffer
@@ -555,8 +564,8 @@ func stdlibCompressLZW(t testing.TB, src []byte) []byte {
 	return out.Bytes()
 }
 
-// stdlibDecompressLZW expands with the reader of the standard library, to at most
-// most bytes.
+// stdlibDecompressLZW decompresses src with compress/lzw. It fails if the output exceeds limit
+// bytes.
 func stdlibDecompressLZW(src []byte, limit int) ([]byte, error) {
 	r := lzw.NewReader(bytes.NewReader(src), lzw.LSB, 8)
 	out, err := io.ReadAll(io.LimitReader(r, int64(limit)+1))
@@ -566,9 +575,8 @@ func stdlibDecompressLZW(src []byte, limit int) ([]byte, error) {
 	return out, err
 }
 
-// lzwSamples are inputs of every character: none, short, long runs, random,
-// enough different strings to fill the code table several times, and real
-// messages.
+// lzwSamples returns varied inputs: empty, short, long runs, random bytes, data with enough
+// distinct strings to fill the code table several times, and real messages.
 func lzwSamples() map[string][]byte {
 	rng := rand.New(rand.NewPCG(1, 2))
 	random := make([]byte, 50_000)
@@ -594,8 +602,7 @@ func lzwSamples() map[string][]byte {
 	return samples
 }
 
-// sampleCompound is a compound of n alive messages as a young cluster gossips
-// them.
+// sampleCompound returns a compound of n alive messages, like those that a new cluster gossips.
 func sampleCompound(n int) []byte {
 	dst := []byte{byte(compoundMsg), byte(n)}
 	var parts []byte
@@ -615,7 +622,7 @@ func sampleCompound(n int) []byte {
 	return append(dst, parts...)
 }
 
-// TestCompressionLZWMatchesStandardLibrary checks W19.
+// The encoder writes the same bytes as compress/lzw, and they decompress to the input (W19).
 func TestCompressionLZWMatchesStandardLibrary(t *testing.T) {
 	for name, src := range lzwSamples() {
 		t.Run(name, func(t *testing.T) {
@@ -631,7 +638,7 @@ func TestCompressionLZWMatchesStandardLibrary(t *testing.T) {
 	}
 }
 
-// TestCompressionLZWAbortsIfOutputTooLong checks W20.
+// If the output would exceed the given length, the encoder gives up and appends nothing (W20).
 func TestCompressionLZWAbortsIfOutputTooLong(t *testing.T) {
 	for name, src := range lzwSamples() {
 		t.Run(name, func(t *testing.T) {
@@ -643,7 +650,7 @@ func TestCompressionLZWAbortsIfOutputTooLong(t *testing.T) {
 	}
 }
 
-// TestCompressionLZWEnforcesDecompressionLimit checks W63.
+// The limit is inclusive and is enforced during decompression (W63).
 func TestCompressionLZWEnforcesDecompressionLimit(t *testing.T) {
 	src := stdlibCompressLZW(t, bytes.Repeat([]byte{'x'}, 100_000))
 	out, err := decompressLZW(growUnbudgeted, nil, src, 99_999)
@@ -653,7 +660,7 @@ func TestCompressionLZWEnforcesDecompressionLimit(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// TestCompressionLZWRejectsMissingEndCode checks W23.
+// Data that is truncated anywhere before the end code is rejected (W23).
 func TestCompressionLZWRejectsMissingEndCode(t *testing.T) {
 	src := stdlibCompressLZW(t, sampleCompound(3))
 	for n := range len(src) {
@@ -664,14 +671,14 @@ func TestCompressionLZWRejectsMissingEndCode(t *testing.T) {
 	require.NoError(t, err, "bytes after the end code are ignored")
 }
 
-// TestCompressionLZWRejectsUnknownCodes checks W23.
+// A code that is not in the table yet is rejected (W23).
 func TestCompressionLZWRejectsUnknownCodes(t *testing.T) {
 	_, err := decompressLZW(growUnbudgeted, nil, []byte{0xff, 0xff, 0xff}, 1<<20)
 	require.ErrorIs(t, err, errLZWCode)
 }
 
-// A writer that never clears the table is allowed: the table stays as it is when
-// it is full, and codes keep 12 bits (W19).
+// An encoder does not have to clear the code table. Once the table is full, it stays unchanged and
+// codes remain 12 bits wide (W19).
 func TestCompressionLZWDecodesWithFullTable(t *testing.T) {
 	src := codesWithoutClear(20_000)
 	want, err := stdlibDecompressLZW(src, 1<<24)
@@ -681,7 +688,7 @@ func TestCompressionLZWDecodesWithFullTable(t *testing.T) {
 	require.True(t, bytes.Equal(want, got))
 }
 
-// codesWithoutClear writes n random valid codes and the end code.
+// codesWithoutClear returns n random valid codes followed by the end code, without a clear code.
 func codesWithoutClear(n int) []byte {
 	rng := rand.New(rand.NewPCG(3, 4))
 	var out []byte
@@ -712,8 +719,8 @@ func codesWithoutClear(n int) []byte {
 	return append(out, byte(bits))
 }
 
-// lzwOfRun is the compressed form of a byte repeated n times, made without looking
-// at each of them.
+// lzwOfRun returns the compressed form of n repetitions of b. It computes the codes directly,
+// without processing each byte.
 func lzwOfRun(b byte, n int) []byte {
 	w := lzwWriter{bits: lzwClear, n: lzwMinWidth}
 	for n > 0 {
@@ -801,7 +808,7 @@ func FuzzLZWDecompress(f *testing.F) {
 	})
 }
 
-// translateLZWError is our error for one of stdlibDecompressLZW.
+// translateLZWError returns the library's equivalent of an error from stdlibDecompressLZW.
 func translateLZWError(err error) error {
 	switch {
 	case err == nil, errors.Is(err, errDecompressionLimit):
@@ -812,18 +819,20 @@ func translateLZWError(err error) error {
 	return errLZWCode
 }
 
-// Elements as the description of the format gives them (W95).
+// Snappy.
+
+// Each kind of element decodes as the format description specifies (W95).
 func TestCompressionSnappyElements(t *testing.T) {
 	long := strings.Repeat("abcdefghij", 7)
 	for name, row := range map[string]struct{ data, want string }{
-		"literal":                     {"\x03\x08abc", "abc"},
-		"literal with one more byte":  {"\x46\xf0\x45" + long, long},
-		"literal with two more bytes": {"\x46\xf4\x45\x00" + long, long},
-		"literal with four":           {"\x46\xfc\x45\x00\x00\x00" + long, long},
-		"short copy":                  {"\x08\x0cabcd\x01\x04", "abcdabcd"},
-		"copy":                        {"\x06\x0cabcd\x06\x03\x00", "abcdbc"},
-		"far copy":                    {"\x06\x0cabcd\x07\x04\x00\x00\x00", "abcdab"},
-		"a copy that repeats itself":  {"\x09\x04ab\x1a\x02\x00", "ababababa"},
+		"literal":                {"\x03\x08abc", "abc"},
+		"literal, 1-byte length": {"\x46\xf0\x45" + long, long},
+		"literal, 2-byte length": {"\x46\xf4\x45\x00" + long, long},
+		"literal, 4-byte length": {"\x46\xfc\x45\x00\x00\x00" + long, long},
+		"copy, 1-byte offset":    {"\x08\x0cabcd\x01\x04", "abcdabcd"},
+		"copy, 2-byte offset":    {"\x06\x0cabcd\x06\x03\x00", "abcdbc"},
+		"copy, 4-byte offset":    {"\x06\x0cabcd\x07\x04\x00\x00\x00", "abcdab"},
+		"overlapping copy":       {"\x09\x04ab\x1a\x02\x00", "ababababa"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			got, err := decompressSnappy(growUnbudgeted, []byte("before"), []byte(row.data), 100)
@@ -838,19 +847,19 @@ func TestCompressionSnappyRejectsCorruptData(t *testing.T) {
 		data string
 		want error
 	}{
-		"nothing":                        {"", errSnappy},
-		"a length without an end":        {"\x80\x80\x80", errSnappy},
-		"more than the data can hold":    {"\xff\xff\xff\xff\x0f\x00a", errSnappy},
-		"more than is allowed":           {"\x65\x00aaaaaaaa", errDecompressionLimit},
-		"less than the length":           {"\x04\x08abc", errSnappy},
-		"more than the length":           {"\x02\x08abc", errSnappy},
-		"a literal that is cut short":    {"\x03\x08ab", errSnappy},
-		"a length that is cut short":     {"\x03\xf4\x02", errSnappy},
-		"a copy that is cut short":       {"\x08\x0cabcd\x01", errSnappy},
-		"a copy from itself":             {"\x08\x0cabcd\x01\x00", errSnappy},
-		"a copy from before the content": {"\x08\x0cabcd\x01\x05", errSnappy},
-		"a literal of 4 GiB":             {"\x03\xfc\xff\xff\xff\xffabc", errSnappy},
-		"a copy from 4 GiB before":       {"\x08\x0cabcd\x0f\xff\xff\xff\xff", errSnappy},
+		"empty":                           {"", errSnappy},
+		"unterminated length":             {"\x80\x80\x80", errSnappy},
+		"length impossible for the input": {"\xff\xff\xff\xff\x0f\x00a", errSnappy},
+		"length over the limit":           {"\x65\x00aaaaaaaa", errDecompressionLimit},
+		"output shorter than declared":    {"\x04\x08abc", errSnappy},
+		"output longer than declared":     {"\x02\x08abc", errSnappy},
+		"truncated literal":               {"\x03\x08ab", errSnappy},
+		"truncated literal length":        {"\x03\xf4\x02", errSnappy},
+		"truncated copy":                  {"\x08\x0cabcd\x01", errSnappy},
+		"copy with offset 0":              {"\x08\x0cabcd\x01\x00", errSnappy},
+		"copy from before the start":      {"\x08\x0cabcd\x01\x05", errSnappy},
+		"literal of 4 GiB":                {"\x03\xfc\xff\xff\xff\xffabc", errSnappy},
+		"copy with an offset of 4 GiB":    {"\x08\x0cabcd\x0f\xff\xff\xff\xff", errSnappy},
 	} {
 		t.Run(name, func(t *testing.T) {
 			got, err := decompressSnappy(growUnbudgeted, []byte("before"), []byte(row.data), 100)
@@ -902,11 +911,12 @@ func FuzzSnappy(f *testing.F) {
 	})
 }
 
-// Whoever writes another implementation compares it with the examples.
+// The examples in docs/wire.md must be correct, because authors of other implementations check
+// their output against them.
 func TestCodecMatchesDocumentedExamples(t *testing.T) {
 	text, err := os.ReadFile("docs/wire.md")
 	require.NoError(t, err)
-	bytesOf := func(after string) string { // the hex digits in a part of the page
+	bytesOf := func(after string) string { // returns the hex digits in one block of the page
 		_, part, found := strings.Cut(string(text), after)
 		require.True(t, found, after)
 		part, _, _ = strings.Cut(part, "\n\n")
