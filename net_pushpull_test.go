@@ -330,7 +330,9 @@ func TestPushPullRunsPeriodicallyWithAliveMembers(t *testing.T) {
 		var received []func() []remoteState
 		for _, name := range []string{"alive1", "alive2", "suspect", "dead", "left"} {
 			p := c.addFakePeer(name, nil)
-			received = append(received, p.servePushPulls(func(s remoteState) []byte { return p.encodePushPull(s.join, nil, p.selfEntry()) }))
+			received = append(received, p.servePushPulls(func(s remoteState) []byte {
+				return p.encodePushPull(s.join, nil, p.selfEntry())
+			}))
 			p.announceTo(m)
 		}
 		p := c.addFakePeer("teller", nil)
@@ -394,7 +396,9 @@ func TestPushPullOnDemandDoesNotEndPeriodicRound(t *testing.T) {
 		requireLen(t, states(), 1)
 		require.True(t, syncing())
 		m.engine.step(func(c *core, _ instant) {
-			c.fx.streams = append(c.fx.streams, streamTask{kind: streamPeriodicPushPull, partners: []*Node{c.memberOrRecent(borrow("p")).node}})
+			c.fx.streams = append(c.fx.streams, streamTask{
+				kind: streamPeriodicPushPull, partners: []*Node{c.memberOrRecent(borrow("p")).node},
+			})
 		})
 		synctest.Wait()
 		requireLen(t, states(), 2)
@@ -519,7 +523,8 @@ func TestMergeDelegateRejectionChangesNothing(t *testing.T) {
 			return n
 		}
 		conn := p.dial(m)
-		_, err := p.framer.writeStream(conn, p.encodePushPull(true, []byte("user"), p.selfEntry(), entry("s", StateSuspect), entry("d", StateDead), entry("l", StateLeft)), true)
+		_, err := p.framer.writeStream(conn, p.encodePushPull(true, []byte("user"), p.selfEntry(),
+			entry("s", StateSuspect), entry("d", StateDead), entry("l", StateLeft)), true)
 		require.NoError(t, err)
 		kind, _, errText, err := p.readReply(conn)
 		require.NoError(t, err)
@@ -565,7 +570,9 @@ func TestMergeDelegateSeesAllNodeFields(t *testing.T) {
 func TestMergeTreatsRemoteDeadAsSuspect(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
-		m := c.addNode("n1", func(cfg *Config) { cfg.GossipInterval, cfg.ProbeInterval, cfg.PushPullInterval = 0, 100*time.Hour, 0 })
+		m := c.addNode("n1", func(cfg *Config) {
+			cfg.GossipInterval, cfg.ProbeInterval, cfg.PushPullInterval = 0, 100*time.Hour, 0
+		})
 		names := map[string]NodeStateType{"a": StateAlive, "s": StateSuspect, "d": StateDead, "l": StateLeft}
 		p := c.addFakePeer("p", nil)
 		entries := []pushNodeState{p.selfEntry()}
@@ -703,7 +710,9 @@ func TestStreamIsClosedAfterIdleTimeout(t *testing.T) {
 
 // A stream that starts with any other message type is logged and closed without a response (W47).
 func TestStreamWithUnexpectedTypeIsClosed(t *testing.T) {
-	for _, kind := range []messageType{indirectPingMsg, ackMsg, suspectMsg, aliveMsg, deadMsg, compoundMsg, nackMsg, checksumMsg, errorMsg, 99} {
+	for _, kind := range []messageType{
+		indirectPingMsg, ackMsg, suspectMsg, aliveMsg, deadMsg, compoundMsg, nackMsg, checksumMsg, errorMsg, 99,
+	} {
 		runBubble(t, func(t *testing.T) {
 			c := newTestCluster(t)
 			lines := new(logBuffer)
@@ -760,7 +769,8 @@ func TestStreamErrorResponses(t *testing.T) {
 			want: "remote node state is larger than limit (20971521)",
 		},
 		"bad compression": {
-			node: func(*Config) {}, sent: append([]byte{byte(compressMsg)}, (&compressed{Algo: 7, Buf: []byte("x")}).appendTo(nil)[1:]...),
+			node: func(*Config) {},
+			sent: append([]byte{byte(compressMsg)}, (&compressed{Algo: 7, Buf: []byte("x")}).appendTo(nil)[1:]...),
 			want: "cannot decompress unknown algorithm 7",
 		},
 		"with a label": {
@@ -843,14 +853,25 @@ func TestPushPullFailsOnBadResponse(t *testing.T) {
 		"error": {(&errorReply{Error: borrow("no, thank you")}).appendTo(nil), "remote error: no, thank you", nil},
 		"ack":   {(&ack{SeqNo: 1}).appendTo(nil), "received invalid msgType (2), expected pushPullMsg (6) from=", ErrMalformed},
 		// An unexpected label header (W61).
-		"label":           {[]byte{byte(labelMsg), 1, 'x', byte(pushPullMsg)}, "received invalid msgType (244), expected pushPullMsg (6)", ErrMalformed},
-		"bad header":      {[]byte{byte(pushPullMsg), 0xc3}, "", ErrMalformed},
-		"bad error":       {[]byte{byte(errorMsg), 0xc3}, "", ErrMalformed},
-		"too many nodes":  {(&pushPullHeader{Nodes: maxStateNodes + 1}).appendTo(nil), "number of nodes in header (1048577) exceeds limit", ErrTooLarge},
-		"oversized state": {(&pushPullHeader{UserStateLen: maxUserState + 1}).appendTo(nil), "user state length (20971521) exceeds limit", ErrTooLarge},
-		"missing node":    {(&pushPullHeader{Nodes: 1}).appendTo(nil), "", ErrMalformed},
-		"no response":     {nil, "no answer", io.EOF},
-		"bad algorithm":   {(&compressed{Algo: 9, Buf: []byte("x")}).appendTo(nil), "cannot decompress unknown algorithm 9", ErrMalformed},
+		"label": {
+			[]byte{byte(labelMsg), 1, 'x', byte(pushPullMsg)},
+			"received invalid msgType (244), expected pushPullMsg (6)", ErrMalformed,
+		},
+		"bad header": {[]byte{byte(pushPullMsg), 0xc3}, "", ErrMalformed},
+		"bad error":  {[]byte{byte(errorMsg), 0xc3}, "", ErrMalformed},
+		"too many nodes": {
+			(&pushPullHeader{Nodes: maxStateNodes + 1}).appendTo(nil),
+			"number of nodes in header (1048577) exceeds limit", ErrTooLarge,
+		},
+		"oversized state": {
+			(&pushPullHeader{UserStateLen: maxUserState + 1}).appendTo(nil),
+			"user state length (20971521) exceeds limit", ErrTooLarge,
+		},
+		"missing node": {(&pushPullHeader{Nodes: 1}).appendTo(nil), "", ErrMalformed},
+		"no response":  {nil, "no answer", io.EOF},
+		"bad algorithm": {
+			(&compressed{Algo: 9, Buf: []byte("x")}).appendTo(nil), "cannot decompress unknown algorithm 9", ErrMalformed,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
@@ -909,14 +930,19 @@ func TestFallbackPingKeepsMemberAliveWithoutUDP(t *testing.T) {
 		want   NodeStateType
 		line   string
 	}{
-		"acked":        {pmax: 5, want: StateAlive, line: "[WARN] memberlist: Was able to connect to p over TCP but UDP probes failed, network may be misconfigured"},
+		"acked": {
+			pmax: 5, want: StateAlive,
+			line: "[WARN] memberlist: Was able to connect to p over TCP but UDP probes failed, network may be misconfigured",
+		},
 		"peer too old": {pmax: 2, want: StateDead},
 		"disabled":     {pmax: 5, change: func(cfg *Config) { cfg.DisableTcpPings = true }, want: StateDead},
 		"disabled for this node": {
-			pmax: 5, change: func(cfg *Config) { cfg.DisableTcpPingsForNode = func(name string) bool { return name == "p" } }, want: StateDead,
+			pmax: 5, change: func(cfg *Config) { cfg.DisableTcpPingsForNode = func(name string) bool { return name == "p" } },
+			want: StateDead,
 		},
 		"disabled for another node": {
-			pmax: 5, change: func(cfg *Config) { cfg.DisableTcpPingsForNode = func(name string) bool { return name == "q" } }, want: StateAlive,
+			pmax: 5, change: func(cfg *Config) { cfg.DisableTcpPingsForNode = func(name string) bool { return name == "q" } },
+			want: StateAlive,
 		},
 		"wrong sequence number": {
 			pmax: 5, reply: func(in *ping) []byte { return (&ack{SeqNo: in.SeqNo + 1}).appendTo(nil) }, want: StateDead,
@@ -1411,7 +1437,8 @@ func TestAntiEntropyRepairsStaleEntryWithinSeconds(t *testing.T) {
 		for range 5 {
 			nodes[2].engine.step(func(c *core, now instant) {
 				m := c.memberOrRecent(borrow("n1"))
-				c.table.setNode(m, newNode("n1", m.node.Addr, m.node.Port, []byte("old"), testVersions(), StateAlive), m.incarnation-1, now)
+				c.table.setNode(m,
+					newNode("n1", m.node.Addr, m.node.Port, []byte("old"), testVersions(), StateAlive), m.incarnation-1, now)
 			})
 			require.NotEqual(t, digestOf(nodes[0]), digestOf(nodes[2]))
 			waitUntil(t, 6*time.Second, "the entry is repaired", func() bool { return digestOf(nodes[0]) == digestOf(nodes[2]) })
@@ -1578,7 +1605,8 @@ func TestDeltaSyncRejectsInvalidSecondMessage(t *testing.T) {
 				m, p := c.addNode("m", quietWithDigests), c.addFakePeer("p", nil)
 				addPhantomMembers(m, nodeNames("n", 40), 1)
 				conn := p.dial(m)
-				_, err := p.framer.writeStream(conn, encodeDeltaMessage(deltaHeader{Seed: testHashSeed, Sums: make([]byte, 8)}), true)
+				_, err := p.framer.writeStream(conn,
+					encodeDeltaMessage(deltaHeader{Seed: testHashSeed, Sums: make([]byte, 8)}), true)
 				require.NoError(t, err)
 				kind, _, _, err := p.readReply(conn)
 				require.NoError(t, err)

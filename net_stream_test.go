@@ -58,7 +58,10 @@ func TestStreamIsClosedOnlyOnce(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var closes atomic.Int32
 		c := newTestCluster(t)
-		m, p := c.addNode("m", quietWithDigests, wrapDialedConns(func(conn net.Conn) net.Conn { return closeCountingConn{conn, &closes} })), c.addFakePeer("p", nil)
+		m := c.addNode("m", quietWithDigests, wrapDialedConns(func(conn net.Conn) net.Conn {
+			return closeCountingConn{conn, &closes}
+		}))
+		p := c.addFakePeer("p", nil)
 		p.serveStreams(func(conn net.Conn) { _, _ = io.Copy(io.Discard, conn) })
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
@@ -83,7 +86,10 @@ func (c noLocalAddrConn) LocalAddr() net.Addr {
 func TestJoinNeedsNoLocalAddr(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
-		m, other := c.addNode("m", wrapDialedConns(func(conn net.Conn) net.Conn { return noLocalAddrConn{conn, t} })), c.addNode("other")
+		m := c.addNode("m", wrapDialedConns(func(conn net.Conn) net.Conn {
+			return noLocalAddrConn{conn, t}
+		}))
+		other := c.addNode("other")
 		_, err := m.Join([]string{other.LocalNode().Address()})
 		require.NoError(t, err)
 	})
@@ -152,7 +158,9 @@ func TestStreamErrorResponseArrivesOnHalfDuplexConn(t *testing.T) {
 		c := newTestCluster(t)
 		// The seed would keep reading for longer than the guest waits.
 		longTimeout := func(cfg *Config) { cfg.TCPTimeout = time.Minute }
-		seed := c.addNode("seed", key(1), longTimeout, wrapAcceptedConns(t, func(conn net.Conn) net.Conn { return halfDuplexConn{conn, make(chan struct{}, 1)} }))
+		seed := c.addNode("seed", key(1), longTimeout, wrapAcceptedConns(t, func(conn net.Conn) net.Conn {
+			return halfDuplexConn{conn, make(chan struct{}, 1)}
+		}))
 		_, err := c.addNode("guest", key(2)).Join([]string{seed.LocalNode().Address()})
 		require.ErrorIs(t, err, ErrDecrypt)
 	})
@@ -212,11 +220,18 @@ func TestDeltaSyncWorksOnSingleRoundTripStreams(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				var merged atomic.Int32
 				state := func(cfg *Config) {
-					cfg.Delegate = &hookDelegate{local: func(bool) []byte { return []byte("state") }, merge: func([]byte, bool) { merged.Add(1) }}
+					cfg.Delegate = &hookDelegate{
+						local: func(bool) []byte { return []byte("state") },
+						merge: func([]byte, bool) { merged.Add(1) },
+					}
 				}
 				c := newTestCluster(t)
-				initiator := c.addNode("opener", quietWithDigests, state, wrapDialedConns(func(conn net.Conn) net.Conn { return &singleRequestConn{Conn: conn, lateErr: lateErr} }))
-				responder := c.addNode("called", quietWithDigests, state, wrapAcceptedConns(t, func(conn net.Conn) net.Conn { return &respondOnCloseConn{Conn: conn, lateErr: lateErr} }))
+				initiator := c.addNode("opener", quietWithDigests, state, wrapDialedConns(func(conn net.Conn) net.Conn {
+					return &singleRequestConn{Conn: conn, lateErr: lateErr}
+				}))
+				responder := c.addNode("called", quietWithDigests, state, wrapAcceptedConns(t, func(conn net.Conn) net.Conn {
+					return &respondOnCloseConn{Conn: conn, lateErr: lateErr}
+				}))
 				_, err := initiator.streams.deltaSync(t.Context(), responder.LocalNode(), true, false)
 				require.NoError(t, err)
 				synctest.Wait()
@@ -249,7 +264,9 @@ func TestStreamBuffersRetainedByConnAreNotReused(t *testing.T) {
 		var written, read []byte
 		c := newTestCluster(t)
 		uncompressed := func(cfg *Config) { cfg.EnableCompression = false }
-		m := c.addNode("m", uncompressed, wrapDialedConns(func(conn net.Conn) net.Conn { return bufferRetainingConn{conn, &written, &read} }))
+		m := c.addNode("m", uncompressed, wrapDialedConns(func(conn net.Conn) net.Conn {
+			return bufferRetainingConn{conn, &written, &read}
+		}))
 		const poison = 0xc1
 		// Copy it, because the packet path is using the original.
 		m.streams.framer = m.streams.framer.withLabel(nil)
@@ -272,7 +289,10 @@ func (halfClosingConn) Close() error { return nil }
 func TestFallbackPingTimesOutOnHalfClosingConn(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
-		m, p := c.addNode("m", quietWithDigests, wrapDialedConns(func(conn net.Conn) net.Conn { return halfClosingConn{conn} })), c.addFakePeer("p", nil)
+		m := c.addNode("m", quietWithDigests, wrapDialedConns(func(conn net.Conn) net.Conn {
+			return halfClosingConn{conn}
+		}))
+		p := c.addFakePeer("p", nil)
 		p.serveStreams(func(conn net.Conn) {
 			_ = conn.SetDeadline(time.Now().Add(time.Minute))
 			_, _ = io.Copy(io.Discard, conn)
@@ -472,11 +492,13 @@ func TestStreamBudgetExemptsSmallStreams(t *testing.T) {
 func TestStreamReaderChargesAllocations(t *testing.T) {
 	content := samplePushPull(2000, bytes.Repeat([]byte("state"), 100<<10))
 	for name, cfg := range map[string]*Config{
-		"plain":                    {},
-		"compressed":               {EnableCompression: true},
-		"encrypted":                {Keyring: testRing(t, "a"), ProtocolVersion: 2, GossipVerifyOutgoing: true},
-		"two keys":                 {Keyring: testRing(t, "ab"), ProtocolVersion: 2, GossipVerifyOutgoing: true},
-		"encrypted and compressed": {Keyring: testRing(t, "a"), ProtocolVersion: 2, EnableCompression: true, GossipVerifyOutgoing: true},
+		"plain":      {},
+		"compressed": {EnableCompression: true},
+		"encrypted":  {Keyring: testRing(t, "a"), ProtocolVersion: 2, GossipVerifyOutgoing: true},
+		"two keys":   {Keyring: testRing(t, "ab"), ProtocolVersion: 2, GossipVerifyOutgoing: true},
+		"encrypted and compressed": {
+			Keyring: testRing(t, "a"), ProtocolVersion: 2, EnableCompression: true, GossipVerifyOutgoing: true,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			b, w := newStreamBudget(1<<30, 0), newFramer(cfg)
@@ -502,7 +524,8 @@ func TestStreamReaderAllocatesNothingOverBudget(t *testing.T) {
 		"encrypted":  {Keyring: testRing(t, "a"), ProtocolVersion: 2, GossipVerifyOutgoing: true},
 	} {
 		b := newStreamBudget(0, 0)
-		require.NoError(t, b.newReservation(t.Context(), netip.Prefix{}, time.Now()).charge(1), "another reservation already exceeds the budget")
+		require.NoError(t, b.newReservation(t.Context(), netip.Prefix{}, time.Now()).charge(1),
+			"another reservation already exceeds the budget")
 		w := newFramer(cfg)
 		r := &streamCodec{framer: w, src: &memoryConn{unread: encodeStream(t, cfg, content)}}
 		r.reservation = *b.newReservation(t.Context(), netip.Prefix{}, time.Now())
@@ -588,7 +611,9 @@ type stoppableTransport struct {
 }
 
 func newStoppableTransport(t Transport, done <-chan struct{}) *stoppableTransport {
-	s := &stoppableTransport{MockTransport: t.(*MockTransport), packets: make(chan *Packet, 1000), streams: make(chan net.Conn, 1000)}
+	s := &stoppableTransport{
+		MockTransport: t.(*MockTransport), packets: make(chan *Packet, 1000), streams: make(chan net.Conn, 1000),
+	}
 	go func() {
 		for {
 			select {

@@ -802,7 +802,8 @@ func TestKeyringStatusShowsKeyUsage(t *testing.T) {
 			require.True(t, status[0].Primary)
 			require.Less(t, time.Since(status[0].LastPacket), 10*time.Second)
 			require.Less(t, time.Since(status[0].LastStream), 2*time.Minute)
-			require.Equal(t, slices.MaxFunc([]time.Time{status[0].LastPacket, status[0].LastStream}, time.Time.Compare), status[0].LastUsed())
+			require.Equal(t, slices.MaxFunc([]time.Time{status[0].LastPacket, status[0].LastStream}, time.Time.Compare),
+				status[0].LastUsed())
 			require.GreaterOrEqual(t, time.Since(status[1].LastUsed()), 5*time.Minute)
 			require.NotZero(t, status[1].LastPacket)
 			require.NotZero(t, status[1].LastStream)

@@ -456,7 +456,10 @@ func messageFromVector(t testing.TB, m *vectorMessage) codecMessage {
 	source, port, name := f.bytes(t, "SourceAddr"), uint16(f.number("SourcePort")), f.text("SourceNode")
 	switch m.Code {
 	case pingMsg:
-		return &ping{SeqNo: f.number("SeqNo"), Node: borrow(f.text("Node")), SourceAddr: source, SourcePort: port, SourceNode: borrow(name)}
+		return &ping{
+			SeqNo: f.number("SeqNo"), Node: borrow(f.text("Node")),
+			SourceAddr: source, SourcePort: port, SourceNode: borrow(name),
+		}
 	case indirectPingMsg:
 		wantsNack, _ := f["Nack"].(bool)
 		return &indirectPing{

@@ -39,7 +39,8 @@ func wireConfigs(t testing.TB) []*Config {
 }
 
 func describeWireConfig(cfg *Config) string {
-	return fmt.Sprintf("label %q, keys %q, compression %t, version %d", cfg.Label, keyLetters(cfg.Keyring), cfg.EnableCompression, cfg.ProtocolVersion)
+	return fmt.Sprintf("label %q, keys %q, compression %t, version %d",
+		cfg.Label, keyLetters(cfg.Keyring), cfg.EnableCompression, cfg.ProtocolVersion)
 }
 
 // plainConfig returns a configuration without label, encryption or compression.
@@ -163,7 +164,8 @@ func TestPacketSpaceForBroadcasts(t *testing.T) {
 // The parts of a compound, including nested ones, are returned in order (W18).
 func TestPacketCompoundPreservesOrder(t *testing.T) {
 	inner := appendCompound(nil, [][]byte{userPacket("b"), userPacket("c")})
-	texts, partErrors, err := userMessagesIn(t, appendCompound(nil, [][]byte{userPacket("a"), inner, userPacket(""), userPacket("d")}))
+	texts, partErrors, err := userMessagesIn(t,
+		appendCompound(nil, [][]byte{userPacket("a"), inner, userPacket(""), userPacket("d")}))
 	require.NoError(t, err)
 	require.Empty(t, partErrors)
 	require.Equal(t, []string{"a", "b", "c", "", "d"}, texts)
@@ -478,7 +480,10 @@ func TestLabelDuplicateHeaderIsRejected(t *testing.T) {
 func TestLabelIsAuthenticated(t *testing.T) {
 	ring := testRing(t, "a")
 	config := func(label string, skip bool) *Config {
-		return &Config{Label: label, SkipInboundLabelCheck: skip, Keyring: ring, ProtocolVersion: 2, GossipVerifyIncoming: true, GossipVerifyOutgoing: true}
+		return &Config{
+			Label: label, SkipInboundLabelCheck: skip, Keyring: ring, ProtocolVersion: 2,
+			GossipVerifyIncoming: true, GossipVerifyOutgoing: true,
+		}
 	}
 	packet := newFramer(config("blue", false)).appendPacket(nil, userPacket("text"), false)
 	stripped := packet[len("\xf4\x04blue"):]
@@ -721,7 +726,10 @@ func TestRemoveLabelHeaderFromStream(t *testing.T) {
 		{stream: "s", rest: "s"},
 		{stream: "\xf4\x04bluestream", rest: "stream", label: "blue"},
 		{stream: "\xf4\x04blue", rest: "", label: "blue"},
-		{stream: "\xf4\xff" + strings.Repeat("x", 255) + strings.Repeat("stream", 2000), rest: strings.Repeat("stream", 2000), label: strings.Repeat("x", 255)},
+		{
+			stream: "\xf4\xff" + strings.Repeat("x", 255) + strings.Repeat("stream", 2000),
+			rest:   strings.Repeat("stream", 2000), label: strings.Repeat("x", 255),
+		},
 		{stream: "\xf4", err: "cannot decode label; stream has been truncated"},
 		{stream: "\xf4\x05blue", err: "cannot decode label; stream has been truncated"},
 		{stream: "\xf4\x00stream", err: "label header cannot be empty when present"},

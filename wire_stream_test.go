@@ -62,7 +62,9 @@ func TestStreamRoundTrip(t *testing.T) {
 // A response does not have a label header, but it cannot be decrypted under another label (W49).
 func TestLabelIsAuthenticatedInStreamResponse(t *testing.T) {
 	config := func(label string) *Config {
-		return &Config{Label: label, Keyring: testRing(t, "a"), ProtocolVersion: 2, GossipVerifyIncoming: true, GossipVerifyOutgoing: true}
+		return &Config{
+			Label: label, Keyring: testRing(t, "a"), ProtocolVersion: 2, GossipVerifyIncoming: true, GossipVerifyOutgoing: true,
+		}
 	}
 	var conn memoryConn
 	_, err := newFramer(config("blue")).writeStream(&conn, userPacket("text"), false)
@@ -162,7 +164,10 @@ func TestStreamErrorsThatGetResponse(t *testing.T) {
 		{"invalid value", plaintext, "\x09\xc1", true, ErrMalformed},
 		// This case is specified by W81.
 		{"empty plaintext", encrypted, string(encryptedFrameOf(t, encrypted, nil)), true, ErrMalformed},
-		{"empty after decompression", plaintext, "\x09\x82\xa4Algo\x00\xa3Buf\xa3" + string(stdlibCompressLZW(t, nil)), true, ErrMalformed},
+		{
+			"empty after decompression", plaintext, "\x09\x82\xa4Algo\x00\xa3Buf\xa3" + string(stdlibCompressLZW(t, nil)),
+			true, ErrMalformed,
+		},
 
 		{"empty stream", plaintext, "", false, io.EOF},
 		{"label only", &Config{Label: "blue"}, "\xf4\x04blue", false, io.EOF},
@@ -394,7 +399,9 @@ func TestStreamUserMessageRoundTrip(t *testing.T) {
 		payload := bytes.Repeat([]byte{'x'}, size)
 		msg := appendUserMessage(nil, payload)
 		for _, maxRead := range []int{0, 4000} {
-			got, err := readUserMessage(&streamCodec{framer: new(framer), src: &memoryConn{unread: append(msg[1:len(msg):len(msg)], "rest"...), maxRead: maxRead}})
+			got, err := readUserMessage(&streamCodec{
+				framer: new(framer), src: &memoryConn{unread: append(msg[1:len(msg):len(msg)], "rest"...), maxRead: maxRead},
+			})
 			require.NoError(t, err)
 			require.True(t, bytes.Equal(payload, got))
 		}
@@ -433,7 +440,9 @@ func TestStreamAnnouncedLengthIsNotPreallocated(t *testing.T) {
 			return m.decodeFrom(streamReaderOf("\x81\xa5Error\xdb\xff\xff\xff\xfffew"))
 		},
 		"compressed data": func() error {
-			_, _, err := newFramer(plainConfig()).openInbound(&memoryConn{unread: []byte("\x09\x82\xa4Algo\x00\xa3Buf\xdb\xff\xff\xff\xfffew")})
+			_, _, err := newFramer(plainConfig()).openInbound(&memoryConn{
+				unread: []byte("\x09\x82\xa4Algo\x00\xa3Buf\xdb\xff\xff\xff\xfffew"),
+			})
 			return err
 		},
 	} {

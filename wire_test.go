@@ -49,7 +49,10 @@ func sampleMessages() []codecMessage {
 		&ping{SeqNo: 1, Node: borrow("b"), SourceNode: borrow("a")},
 		&ping{SeqNo: 1, Node: borrow("b"), SourcePort: 1},
 		&ping{SourceAddr: make([]byte, 16)},
-		&indirectPing{SeqNo: 7, Target: []byte{1, 2, 3, 4}, Port: 80, Node: borrow("x"), Nack: true, SourceAddr: []byte{1}, SourcePort: 1, SourceNode: borrow("s")},
+		&indirectPing{
+			SeqNo: 7, Target: []byte{1, 2, 3, 4}, Port: 80, Node: borrow("x"), Nack: true,
+			SourceAddr: []byte{1}, SourcePort: 1, SourceNode: borrow("s"),
+		},
 		&indirectPing{Target: []byte{}},
 		&ack{SeqNo: 900, Payload: []byte("payload")},
 		&ack{Payload: []byte{}},
@@ -60,9 +63,15 @@ func sampleMessages() []codecMessage {
 		&deltaHeader{Sums: []byte(longer)},
 		&suspect{Incarnation: 300, Node: borrow(long), From: borrow("f")},
 		&dead{Incarnation: 3, Node: borrow("n"), From: borrow(longer)},
-		&alive{Incarnation: 70_000, Node: borrow("n"), Addr: []byte{1, 2, 3, 4}, Port: 1, Meta: []byte(long), Vsn: []byte{1, 5, 2, 0, 0, 0}},
+		&alive{
+			Incarnation: 70_000, Node: borrow("n"), Addr: []byte{1, 2, 3, 4}, Port: 1,
+			Meta: []byte(long), Vsn: []byte{1, 5, 2, 0, 0, 0},
+		},
 		&alive{Meta: []byte{}, Addr: []byte(strings.Repeat("a", 31)), Vsn: []byte(strings.Repeat("v", 32))},
-		&pushNodeState{Name: borrow("n"), Addr: []byte{1}, Port: 65535, Meta: []byte(longer), Incarnation: 1, State: StateLeft, Vsn: []byte{1}},
+		&pushNodeState{
+			Name: borrow("n"), Addr: []byte{1}, Port: 65535, Meta: []byte(longer),
+			Incarnation: 1, State: StateLeft, Vsn: []byte{1},
+		},
 		&errorReply{Error: borrow("no")},
 		&compressed{Buf: []byte("data"), Algo: 255},
 	}
@@ -208,7 +217,10 @@ func TestCodecAcceptsAlternativeEncodings(t *testing.T) {
 		{"empty map", "\x80", ping{}},
 		{"nil", "\xc0", ping{}},
 		{"nil fields", "\x82\xa4Node\xc0\xa5SeqNo\xc0", ping{}},
-		{"unknown keys", "\x83\xa6Future\x82\xa1a\x93\x01\x02\x03\xa1b\xd4\x01\x02\xa4Node\xa1n\xa5SeqNo\x08", ping{SeqNo: 8, Node: borrow("n")}},
+		{
+			"unknown keys", "\x83\xa6Future\x82\xa1a\x93\x01\x02\x03\xa1b\xd4\x01\x02\xa4Node\xa1n\xa5SeqNo\x08",
+			ping{SeqNo: 8, Node: borrow("n")},
+		},
 		{"case-sensitive keys", "\x82\xa4node\xa1n\xa5SeqNo\x08", ping{SeqNo: 8}},
 		{"last duplicate wins", "\x83\xa4Node\xa1a\xa4Node\xa1n\xa5SeqNo\x08", ping{SeqNo: 8, Node: borrow("n")}},
 		{"wide integer", "\x82\xa4Node\xa1n\xa5SeqNo\xcf\x00\x00\x00\x00\x00\x00\x00\x08", ping{SeqNo: 8, Node: borrow("n")}},
@@ -484,7 +496,10 @@ func TestCompressionRejectsInvalidData(t *testing.T) {
 		"truncated":         {compressed{Buf: valid[:3]}, "lzw: data without end code", ErrMalformed},
 		"corrupt":           {compressed{Buf: []byte{0xff, 0xff, 0xff}}, "lzw: invalid code", ErrMalformed},
 		"empty output":      {compressed{Buf: stdlibCompressLZW(t, nil)}, "decompressed message is empty", ErrMalformed},
-		"over the limit":    {compressed{Buf: stdlibCompressLZW(t, make([]byte, 101))}, "decompressed message is larger than limit (100)", ErrTooLarge},
+		"over the limit": {
+			compressed{Buf: stdlibCompressLZW(t, make([]byte, 101))},
+			"decompressed message is larger than limit (100)", ErrTooLarge,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			got, err := tc.m.decompress(growUnbudgeted, []byte("before"), 100)
