@@ -743,20 +743,20 @@ func TestStreamErrorResponses(t *testing.T) {
 	}
 	tooLong := binary.BigEndian.AppendUint32([]byte{byte(encryptMsg)}, maxFrameLen+1)
 	for name, test := range map[string]struct {
-		node   func(*Config)
-		puppet *Config // the peer's configuration for reading the response
-		sent   []byte  // if nil, the peer encodes a ping
-		want   string  // substring of the error response; "" if there is no response
+		node func(*Config)
+		peer *Config // the peer's configuration for reading the response
+		sent []byte  // if nil, the peer encodes a ping
+		want string  // substring of the error response; "" if there is no response
 	}{
 		"not encrypted": {
-			node: func(cfg *Config) { cfg.SecretKey = key }, puppet: encrypted(key, ""),
+			node: func(cfg *Config) { cfg.SecretKey = key }, peer: encrypted(key, ""),
 			sent: []byte{byte(pingMsg), 0x80}, want: ErrNotEncrypted.Error(),
 		},
 		"encrypted": {
-			node: func(*Config) {}, puppet: encrypted(key, ""), want: ErrEncrypted.Error(),
+			node: func(*Config) {}, peer: encrypted(key, ""), want: ErrEncrypted.Error(),
 		},
 		"wrong key": {
-			node: func(cfg *Config) { cfg.SecretKey = key }, puppet: encrypted(key, ""), want: ErrDecrypt.Error(),
+			node: func(cfg *Config) { cfg.SecretKey = key }, peer: encrypted(key, ""), want: ErrDecrypt.Error(),
 			sent: func() []byte {
 				var conn memoryStream
 				_, err := newFramer(encrypted(other, "")).writeStream(&conn, []byte{byte(pingMsg), 0x80}, true)
@@ -765,7 +765,7 @@ func TestStreamErrorResponses(t *testing.T) {
 			}(),
 		},
 		"frame too long": {
-			node: func(cfg *Config) { cfg.SecretKey = key }, puppet: encrypted(key, ""), sent: tooLong,
+			node: func(cfg *Config) { cfg.SecretKey = key }, peer: encrypted(key, ""), sent: tooLong,
 			want: "remote node state is larger than limit (20971521)",
 		},
 		"bad compression": {
@@ -774,7 +774,7 @@ func TestStreamErrorResponses(t *testing.T) {
 			want: "cannot decompress unknown algorithm 7",
 		},
 		"with a label": {
-			node: func(cfg *Config) { cfg.SecretKey, cfg.Label = key, "x" }, puppet: encrypted(key, "x"),
+			node: func(cfg *Config) { cfg.SecretKey, cfg.Label = key, "x" }, peer: encrypted(key, "x"),
 			sent: append([]byte{byte(labelMsg), 1, 'x'}, tooLong...), want: "is larger than limit",
 		},
 		"wrong label": {
@@ -789,7 +789,7 @@ func TestStreamErrorResponses(t *testing.T) {
 				c := newTestCluster(t)
 				lines := new(logBuffer)
 				m := c.addNode("n1", noPeriodicTasks, test.node, func(cfg *Config) { cfg.LogOutput = lines })
-				p := c.addFakePeer("p", test.puppet)
+				p := c.addFakePeer("p", test.peer)
 				conn := p.dial(m)
 				if test.sent == nil {
 					_, err := p.framer.writeStream(conn, []byte{byte(pingMsg), 0x80}, true)
