@@ -427,7 +427,8 @@ func (r *resolver) hasCustomServers() bool { return r.configPath != systemDNSCon
 // loadDNSConfig reads the file at r.configPath. Servers are returned as "host:port", because each
 // may have its own port.
 func (r *resolver) loadDNSConfig() (*dns.ClientConfig, error) {
-	file := readFile(r.configPath, maxPeersFileSize, false)
+	const maxFileSize = 1 << 20
+	file := readFile(r.configPath, maxFileSize, false)
 	if file.err != nil {
 		return nil, file.err
 	}

@@ -10,8 +10,7 @@ package memberlist
 //   - In a delta sync, the two sides first compare digests, and then send only the records that
 //     differ.
 //
-// The file also contains the steps that both kinds share, the encoding of their messages, and
-// streamManager, which owns all streams of a node.
+// The file also contains the steps that both kinds share, and the encoding of their messages.
 
 import (
 	"cmp"
@@ -24,37 +23,9 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"slices"
-	"sync"
-	"sync/atomic"
 	"time"
 	"unsafe"
 )
-
-// streamManager opens a node's outbound streams, for state exchanges and all other purposes, and
-// serves its inbound streams.
-type streamManager struct {
-	nodeDeps
-	framer    *framer
-	transport nodeTransport
-	engine    *engine
-	announcer *selfAnnouncer
-
-	numOpen          atomic.Int64  // open streams in both directions
-	inboundSlots     *streamBudget // one unit per open inbound stream
-	numRejecting     atomic.Int32  // excess streams that are being sent an error response
-	responderSlots   *streamBudget // one unit per inbound state exchange being served
-	memory           *streamBudget // bytes held by streams
-	deliveryMemory   *streamBudget // bytes of user messages that await NotifyMsg
-	numFallbackPings atomic.Int32  // TCP fallback pings in progress
-
-	reliablePeers reliablePeers
-	deliveryQueue deliveryQueue
-
-	exchangePool sync.Pool    // holds *stateExchange values, for reuse of their record slices
-	userStateLen atomic.Int64 // length of the most recent result of LocalState
-	lastExchange atomic.Pointer[lastExchange]
-	rejections   keyRejections
-}
 
 // lastExchange describes the most recent successful state exchange.
 type lastExchange struct {

@@ -1225,7 +1225,7 @@ func TestShutdownClosesStreamsBeingRejected(t *testing.T) {
 		require.EqualValues(t, 1, m.streams.numRejecting.Load())
 		require.Zero(t, measureDuration(func() { _ = m.Shutdown() }))
 		synctest.Wait()
-		require.Empty(t, bubbleGoroutinesOf("*exchanges"))
+		require.Empty(t, bubbleGoroutinesOf("*streamManager"))
 	})
 }
 

@@ -53,6 +53,32 @@ const (
 	deliveryOverhead  = 256
 )
 
+// streamManager opens a node's outbound streams, for state exchanges and all other purposes, and
+// serves its inbound streams.
+type streamManager struct {
+	nodeDeps
+	framer    *framer
+	transport nodeTransport
+	engine    *engine
+	announcer *selfAnnouncer
+
+	numOpen          atomic.Int64  // open streams in both directions
+	inboundSlots     *streamBudget // one unit per open inbound stream
+	numRejecting     atomic.Int32  // excess streams that are being sent an error response
+	responderSlots   *streamBudget // one unit per inbound state exchange being served
+	memory           *streamBudget // bytes held by streams
+	deliveryMemory   *streamBudget // bytes of user messages that await NotifyMsg
+	numFallbackPings atomic.Int32  // TCP fallback pings in progress
+
+	reliablePeers reliablePeers
+	deliveryQueue deliveryQueue
+
+	exchangePool sync.Pool    // holds *stateExchange values, for reuse of their record slices
+	userStateLen atomic.Int64 // length of the most recent result of LocalState
+	lastExchange atomic.Pointer[lastExchange]
+	rejections   keyRejections
+}
+
 // peerStream is one open stream between the local node and a peer. It ends when close is called or
 // when its context ends.
 type peerStream struct {

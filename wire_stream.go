@@ -176,10 +176,10 @@ func closedByPeer(err error) bool {
 // streamDecodeError wraps a failure in the encryption or compression layer, which prevents a stream
 // from being read as far as its message type. The peer receives an error response for such a
 // failure, unlike for a stream that ends, a wrong label or a broken connection (W48).
-type streamDecodeError struct{ error }
+type streamDecodeError struct{ err error }
 
-// Unwrap returns the underlying error.
-func (e streamDecodeError) Unwrap() error { return e.error }
+func (e streamDecodeError) Error() string { return e.err.Error() }
+func (e streamDecodeError) Unwrap() error { return e.err }
 
 // readLabelAndType reads the start of an inbound stream: it checks the label (W41) and removes
 // encryption and compression (W46). It returns the message type, and leaves s at the start of the
