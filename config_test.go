@@ -1,5 +1,8 @@
 package memberlist
 
+// This file tests Config: the presets, validation and normalization, warnings about suspicious
+// settings, and the tables in docs/configuration.md.
+
 import (
 	"bytes"
 	"context"
@@ -71,7 +74,7 @@ func TestConfigPresetValues(t *testing.T) {
 	}
 }
 
-// The fast preset differs from that for a local network in failure detection alone.
+// The fast preset differs from the LAN preset only in its failure detection settings.
 func TestConfigFastPresetChangesOnlyDetection(t *testing.T) {
 	fast, want := DefaultFastConfig(), DefaultLANConfig()
 	want.ProbeInterval, want.ProbeTimeout, want.SuspicionMult = 500*time.Millisecond, 250*time.Millisecond, 1
@@ -83,12 +86,12 @@ func TestConfigPresetsPassValidation(t *testing.T) {
 		c := preset()
 		require.NoError(t, c.validate())
 		require.NoError(t, c.normalize())
-		require.Equal(t, preset(), c, "a preset leaves nothing to fill in")
+		require.Equal(t, preset(), c, "normalize must not change a preset")
 		require.NotSame(t, preset(), preset())
 	}
 }
 
-// The comments of Config are its manual.
+// The field comments of Config are its reference documentation.
 func TestConfigFieldsAreDocumented(t *testing.T) {
 	file, err := parser.ParseFile(token.NewFileSet(), "config.go", nil, parser.ParseComments)
 	require.NoError(t, err)
@@ -104,7 +107,7 @@ func TestConfigFieldsAreDocumented(t *testing.T) {
 				doc = text
 			}
 			name := field.Names[0].Name
-			require.Contains(t, doc, name, "the comment of the field names it")
+			require.Contains(t, doc, name, "the field's comment must mention its name")
 			fields++
 		}
 		return false
@@ -125,14 +128,14 @@ func TestEncryptionEnabledRequiresKeyInKeyring(t *testing.T) {
 	c := DefaultLANConfig()
 	require.False(t, c.EncryptionEnabled())
 	c.SecretKey = key
-	require.False(t, c.EncryptionEnabled(), "the key is not in the ring yet")
+	require.False(t, c.EncryptionEnabled(), "the key is not in the keyring yet")
 
 	var err error
 	c.Keyring, err = NewKeyring(nil, nil)
 	require.NoError(t, err)
-	require.False(t, c.EncryptionEnabled(), "the ring is empty")
+	require.False(t, c.EncryptionEnabled(), "the keyring is empty")
 	require.NoError(t, c.Keyring.AddKey(key))
-	require.True(t, c.EncryptionEnabled(), "a later AddKey switches it on")
+	require.True(t, c.EncryptionEnabled(), "adding a key later must enable encryption")
 }
 
 func TestConfigIPAllowed(t *testing.T) {
@@ -182,7 +185,8 @@ func TestParseCIDRsKeepsValidEntries(t *testing.T) {
 	require.True(t, isMulti, "the type is part of the API")
 }
 
-// A variable that is not set, or an empty file, is no list without limits.
+// An unset environment variable or an empty file must not be mistaken for a list that allows every
+// address.
 func TestParseCIDRsRejectsBlankList(t *testing.T) {
 	for _, text := range []string{"", " ", "\n", ",", "\ufeff"} {
 		_, err := ParseCIDRs(strings.Split(text, ","))
@@ -204,11 +208,11 @@ func TestParseCIDRsReturnsEmptyNotNil(t *testing.T) {
 }
 
 func TestConfigValidateReportsFirstError(t *testing.T) {
-	broken := func() *Config { // everything wrong
+	broken := func() *Config { // every validated field is invalid
 		return &Config{
 			ProtocolVersion:      6,
 			SecretKey:            []byte("short"),
-			Transport:            (*TLSTransport)(nil), // of a program that made none
+			Transport:            (*TLSTransport)(nil), // a typed nil
 			LogOutput:            &bytes.Buffer{},
 			Logger:               log.Default(),
 			Label:                strings.Repeat("x", 256),
@@ -239,14 +243,15 @@ func TestConfigValidateReportsFirstError(t *testing.T) {
 		before := *c
 		err := c.validate()
 		require.EqualError(t, err, step.text)
-		require.Equal(t, before, *c, "validate changes nothing")
+		require.Equal(t, before, *c, "validate must not modify the Config")
 		requireOnlySentinel(t, step.kind, err)
 		step.repair()
 	}
 	require.NoError(t, c.validate())
 }
 
-// A version that nobody writes, or that the node itself does not, cannot be the least (W86).
+// The minimum encryption version cannot be one that no node writes, or one that the local node
+// itself does not write (W86).
 func TestConfigValidatesMinEncryptionVersion(t *testing.T) {
 	for protocol := uint8(1); protocol <= 5; protocol++ {
 		for minVersion := range uint8(3) {
@@ -261,7 +266,8 @@ func TestConfigValidatesMinEncryptionVersion(t *testing.T) {
 	}
 }
 
-// A SecretKey becomes the primary one of the caller's ring, or of a new one. A bad one changes nothing.
+// SecretKey becomes the primary key of the caller's keyring, or of a new keyring if there is none.
+// An invalid key changes nothing.
 func TestConfigSecretKeyBecomesPrimaryKey(t *testing.T) {
 	old, secret := testKey('o', 16), testKey('s', 16)
 	for _, withRing := range []bool{false, true} {
@@ -278,7 +284,7 @@ func TestConfigSecretKeyBecomesPrimaryKey(t *testing.T) {
 		c.SecretKey, c.Keyring = secret, ring
 		require.NoError(t, c.normalize())
 		require.Equal(t, append([][]byte{secret}, before...), c.Keyring.GetKeys())
-		require.True(t, !withRing || c.Keyring == ring, "the caller's ring stays in use")
+		require.True(t, !withRing || c.Keyring == ring, "the caller's keyring must stay in use")
 	}
 }
 
@@ -300,13 +306,14 @@ func TestConfigNormalizeFillsInRequiredValues(t *testing.T) {
 	require.Equal(t, before, *c)
 }
 
-// numericFields are the settings of a configuration, and of a part of it, that are
-// times, numbers or switches, by name.
+// numericFields returns the duration, integer and boolean fields of a configuration, including the
+// fields of nested structs, keyed by name. It omits the ports.
 func numericFields(v reflect.Value) map[string]reflect.Value {
 	fields := map[string]reflect.Value{}
 	for i := range v.NumField() {
 		field, name := v.Field(i), v.Type().Field(i).Name
-		field = reflect.NewAt(field.Type(), unsafe.Pointer(field.UnsafeAddr())).Elem() // unexported ones too
+		// This makes unexported fields settable too.
+		field = reflect.NewAt(field.Type(), unsafe.Pointer(field.UnsafeAddr())).Elem()
 		switch field.Kind() {
 		case reflect.Int, reflect.Int64, reflect.Bool:
 			fields[name] = field
@@ -322,7 +329,7 @@ func numericFields(v reflect.Value) map[string]reflect.Value {
 	return fields
 }
 
-// setNumber sets a field to a number, or a switch to whether that is odd.
+// setNumber sets an integer field to n, or a boolean field to whether n is odd.
 func setNumber(field reflect.Value, n int64) {
 	if field.Kind() == reflect.Bool {
 		field.SetBool(n&1 != 0)
@@ -331,12 +338,12 @@ func setNumber(field reflect.Value, n int64) {
 	field.SetInt(n)
 }
 
-// Every time and every number of a configuration has bounds within which nothing
-// overflows, one that is added later too.
+// Every duration and integer in a Config is clamped to a range in which no arithmetic overflows.
+// The test uses reflection, so it also covers fields that are added later.
 func TestConfigNumbersAreBounded(t *testing.T) {
 	unbounded := map[string]bool{
-		"HandoffQueueDepth": true, // only compared
-		"UDPBufferSize":     true, // has bounds of its own
+		"HandoffQueueDepth": true, // only used in comparisons
+		"UDPBufferSize":     true, // has its own bounds
 	}
 	for _, extreme := range []int64{math.MaxInt64, math.MinInt64, -1, 1} {
 		cfg := DefaultLANConfig()
@@ -359,8 +366,8 @@ func TestConfigNumbersAreBounded(t *testing.T) {
 	}
 }
 
-// applyFuzzSettings changes settings of a configuration as data says: three bytes each for
-// which one, and a number between the extremes.
+// applyFuzzSettings changes fields of cfg as data specifies. Each change takes three bytes: one
+// selects the field, and two encode a number anywhere between the extremes.
 func applyFuzzSettings(cfg *Config, data []byte) {
 	fields := numericFields(reflect.ValueOf(cfg).Elem())
 	names := sortedKeys(fields)
@@ -369,6 +376,8 @@ func applyFuzzSettings(cfg *Config, data []byte) {
 	}
 }
 
+// decodeFuzzNumber turns two bytes of fuzz input into a number. An exponent of 128 or more selects
+// one of the extreme values.
 func decodeFuzzNumber(exponent, mantissa byte) int64 {
 	extremes := []int64{math.MaxInt64, math.MinInt64, 0, 1, -1, math.MaxInt32, math.MinInt32}
 	if exponent >= 128 {
@@ -381,8 +390,8 @@ func decodeFuzzNumber(exponent, mantissa byte) int64 {
 	return n
 }
 
-// maxDetectionTime is how long a node of this configuration may take to find the only
-// other one dead, or 0 if it does not probe or takes its time.
+// maxDetectionTime returns how long a node with this configuration may take to declare its only
+// peer dead. It returns 0 if the node does not probe or is configured to be slow.
 func maxDetectionTime(cfg *Config) time.Duration {
 	if cfg.ProbeInterval <= 0 || cfg.ProbeInterval > 10*time.Second || cfg.ProbeTimeout > 10*time.Second {
 		return 0
@@ -392,14 +401,14 @@ func maxDetectionTime(cfg *Config) time.Duration {
 	if suspicion > time.Minute {
 		return 0
 	}
-	// The score may be up when the node dies, which stretches the first round.
+	// The local health score may be raised when the peer dies, which stretches the first round.
 	round := mulDuration(cfg.ProbeInterval, min(cfg.AwarenessMaxMultiplier, 8))
 	return time.Second + 4*round + 8*cfg.ProbeTimeout + 2*suspicion
 }
 
-// FuzzConfig makes two nodes of any configuration, which may do what is asked for but
-// neither panic nor stand still; and where the times are such that a dead node can be
-// found, it is.
+// FuzzConfig runs two nodes with an arbitrary configuration. They may behave as oddly as the
+// settings demand, but must not panic or hang. If the timing settings allow a dead node to be
+// detected, it must be detected.
 func FuzzConfig(f *testing.F) {
 	fields := byte(len(numericFields(reflect.ValueOf(DefaultLANConfig()).Elem())))
 	f.Add([]byte{})
@@ -418,6 +427,8 @@ func FuzzConfig(f *testing.F) {
 	})
 }
 
+// joinAndDetectFailure starts and joins two nodes whose configuration is derived from data, shuts
+// one down, and checks that the other detects the failure.
 func joinAndDetectFailure(t *testing.T, data []byte) {
 	c := newTestCluster(t)
 	var nodes []*Memberlist
@@ -426,7 +437,7 @@ func joinAndDetectFailure(t *testing.T, data []byte) {
 		applyFuzzSettings(cfg, data)
 		m, err := Create(cfg)
 		if err != nil {
-			return // refused explicitly
+			return // an explicit rejection is acceptable
 		}
 		defer m.Shutdown()
 		nodes = append(nodes, m)
@@ -440,7 +451,7 @@ func joinAndDetectFailure(t *testing.T, data []byte) {
 	_, _ = m.Ping("n2", &MockAddress{addr: "127.0.0.1:2", name: "n2"})
 	require.NoError(t, other.Shutdown())
 	if limit := maxDetectionTime(m.config); limit > 0 {
-		waitUntil(t, limit, fmt.Sprintf("found dead: %+v", m.config), func() bool { return m.NumMembers() == 1 })
+		waitUntil(t, limit, fmt.Sprintf("the peer is declared dead: %+v", m.config), func() bool { return m.NumMembers() == 1 })
 	}
 	_ = m.Leave(time.Second)
 }
@@ -449,8 +460,8 @@ func sortedKeys(fields map[string]reflect.Value) []string {
 	return slices.Sorted(maps.Keys(fields))
 }
 
-// A number without a unit counts nanoseconds, and the product of two durations overflows. The node
-// starts, and names the field, whichever it is.
+// A number without a unit means nanoseconds, and the product of two durations overflows. For any
+// duration field, the node still starts but logs a warning that names the field.
 func TestConfigWarnsOfSuspiciousDurations(t *testing.T) {
 	warnings := func(settings any) []string {
 		var out bytes.Buffer
@@ -480,7 +491,7 @@ func TestConfigWarnsOfSuspiciousDurations(t *testing.T) {
 				}
 				lines := warnings(settings)
 				requireLen(t, lines, 1)
-				require.True(t, strings.HasPrefix(lines[0], want) && (want == "") == (lines[0] == ""), "%q, not %q", lines[0], want)
+				require.True(t, strings.HasPrefix(lines[0], want) && (want == "") == (lines[0] == ""), "got %q, want %q", lines[0], want)
 			}
 			v.Field(i).SetInt(before)
 		}
@@ -498,7 +509,8 @@ func TestCreateWarnsOfDurationsWithoutUnit(t *testing.T) {
 	requireLen(t, lines.containing("SettleOptions.Quiet is 5ns: write 5 * time.Second for seconds"), 1)
 	_, err := Peek(t.Context(), m.LocalNode().Address(), PeekOptions{Timeout: 5})
 	require.EqualError(t, err, "PeekOptions.Timeout is 5ns: write 5 * time.Second for seconds")
-	err = callWithTimeout(5, func(ctx context.Context) error { // of Leave and UpdateNode
+	// Leave and UpdateNode wait through callWithTimeout.
+	err = callWithTimeout(5, func(ctx context.Context) error {
 		<-ctx.Done()
 		return errLeaveTimeout
 	})
@@ -506,7 +518,8 @@ func TestCreateWarnsOfDurationsWithoutUnit(t *testing.T) {
 	require.ErrorContains(t, err, "the timeout is 5ns: write 5 * time.Second for seconds")
 }
 
-// Keys alone do not encrypt. The node says what it does about clear text, also when keys come later.
+// Having keys is not enough to turn on encryption. The node reports whether it sends or accepts
+// plaintext, even if the keys are added later.
 func TestConfigWarnsOfPlaintextDespiteKeys(t *testing.T) {
 	key := secondKey
 	const sends, accepts = "This node has keys, but sends clear text", "This node has keys, but accepts clear text"
@@ -515,11 +528,11 @@ func TestConfigWarnsOfPlaintextDespiteKeys(t *testing.T) {
 		sent, accepted bool
 		warnings       []string
 	}{
-		"no key":             {cfg: Config{GossipVerifyIncoming: true, GossipVerifyOutgoing: true}, sent: true, accepted: true},
-		"encrypted":          {cfg: Config{SecretKey: key, GossipVerifyIncoming: true, GossipVerifyOutgoing: true}},
-		"only the key":       {cfg: Config{SecretKey: key}, sent: true, accepted: true, warnings: []string{sends, accepts}},
-		"only incoming left": {cfg: Config{SecretKey: key, GossipVerifyOutgoing: true}, accepted: true, warnings: []string{accepts}},
-		"TLS":                {cfg: Config{SecretKey: key, Transport: new(TLSTransport)}},
+		"no key":                   {cfg: Config{GossipVerifyIncoming: true, GossipVerifyOutgoing: true}, sent: true, accepted: true},
+		"encrypted":                {cfg: Config{SecretKey: key, GossipVerifyIncoming: true, GossipVerifyOutgoing: true}},
+		"key without verification": {cfg: Config{SecretKey: key}, sent: true, accepted: true, warnings: []string{sends, accepts}},
+		"incoming not verified":    {cfg: Config{SecretKey: key, GossipVerifyOutgoing: true}, accepted: true, warnings: []string{accepts}},
+		"TLS":                      {cfg: Config{SecretKey: key, Transport: new(TLSTransport)}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var out bytes.Buffer
@@ -536,25 +549,26 @@ func TestConfigWarnsOfPlaintextDespiteKeys(t *testing.T) {
 	}
 }
 
-// A Transport listens where it was told to. Where that is known, and the Config says something else, the log says so.
+// A Transport listens on the address it was created with. If that address is known and the Config
+// specifies a different one, the node logs a warning.
 func TestConfigWarnsIfTransportIgnoresBindSettings(t *testing.T) {
 	const addr, port = "Config.BindAddr is", "Config.BindPort is"
-	type wrapped struct{ *NetTransport } // it may listen elsewhere too
+	type wrapped struct{ *NetTransport } // a wrapper might also listen elsewhere
 	for name, test := range map[string]struct {
 		change func(*Config, *NetTransport)
 		want   string
 	}{
-		"the same":         {func(c *Config, t *NetTransport) { c.BindPort = t.GetAutoBindPort() }, ""},
-		"the preset":       {func(c *Config, _ *NetTransport) { c.BindAddr, c.BindPort = "0.0.0.0", defaultPort }, ""},
-		"another port":     {func(c *Config, _ *NetTransport) { c.BindPort = 1 }, port},
-		"another address":  {func(c *Config, _ *NetTransport) { c.BindAddr = "127.0.0.3" }, addr},
-		"in brackets":      {func(c *Config, _ *NetTransport) { c.BindAddr = "[::1]" }, addr},
-		"a name for it":    {func(c *Config, _ *NetTransport) { c.BindAddr = "localhost" }, ""},
-		"of the program":   {func(c *Config, t *NetTransport) { c.Transport, c.BindPort = wrapped{t}, 1 }, ""},
-		"a name elsewhere": {func(c *Config, _ *NetTransport) { c.BindAddr, c.Transport = "localhost", newOtherAddrTransport(t) }, addr},
-		"a Config that was used": {func(c *Config, t *NetTransport) {
+		"same port":          {func(c *Config, t *NetTransport) { c.BindPort = t.GetAutoBindPort() }, ""},
+		"preset values":      {func(c *Config, _ *NetTransport) { c.BindAddr, c.BindPort = "0.0.0.0", defaultPort }, ""},
+		"another port":       {func(c *Config, _ *NetTransport) { c.BindPort = 1 }, port},
+		"another address":    {func(c *Config, _ *NetTransport) { c.BindAddr = "127.0.0.3" }, addr},
+		"bracketed address":  {func(c *Config, _ *NetTransport) { c.BindAddr = "[::1]" }, addr},
+		"matching host name": {func(c *Config, _ *NetTransport) { c.BindAddr = "localhost" }, ""},
+		"custom transport":   {func(c *Config, t *NetTransport) { c.Transport, c.BindPort = wrapped{t}, 1 }, ""},
+		"other host name":    {func(c *Config, _ *NetTransport) { c.BindAddr, c.Transport = "localhost", newOtherAddrTransport(t) }, addr},
+		"reused Config": {func(c *Config, t *NetTransport) {
 			c.Transport = nil
-			if m, err := Create(c); err == nil { // it writes its port into the Config
+			if m, err := Create(c); err == nil { // Create writes its port into the Config
 				_ = m.Shutdown()
 			}
 			c.Transport, c.AdvertisePort = t, 0
@@ -576,7 +590,8 @@ func TestConfigWarnsIfTransportIgnoresBindSettings(t *testing.T) {
 	}
 }
 
-// newOtherAddrTransport returns a transport that says it listens at 127.0.0.3, which not every system has.
+// newOtherAddrTransport returns a transport that claims to listen on 127.0.0.3. It does not really
+// bind that address, because not every system has it.
 func newOtherAddrTransport(t *testing.T) *TLSTransport {
 	c := &TLSTransportConfig{TLS: newTestCA(t).config("a")}
 	c.setDefaults()
@@ -587,13 +602,14 @@ func newOtherAddrTransport(t *testing.T) *TLSTransport {
 	return openTLSTransport(c, setup, newLogger(&Config{Logger: quietLogger()}), otherAddrListener{l}, new(net.Dialer).DialContext)
 }
 
+// otherAddrListener is a listener that reports 127.0.0.3 as its address.
 type otherAddrListener struct{ net.Listener }
 
 func (e otherAddrListener) Addr() net.Addr {
 	return &net.TCPAddr{IP: net.IPv4(127, 0, 0, 3), Port: e.Listener.Addr().(*net.TCPAddr).Port}
 }
 
-// What Create has written into a Config, or found there, does not tie a further node to the first one.
+// Values that Create found in a Config or wrote into it must not tie a second node to the first.
 func TestConfigReuseDoesNotAffectFirstNode(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -609,7 +625,8 @@ func TestConfigReuseDoesNotAffectFirstNode(t *testing.T) {
 	})
 }
 
-// The page about the configuration has a table of times by the size of the cluster.
+// docs/configuration.md has a table of the LAN preset's timings by cluster size, which must match
+// the code.
 func TestConfigDocsListLANTimings(t *testing.T) {
 	text, err := os.ReadFile("docs/configuration.md")
 	require.NoError(t, err)
@@ -623,7 +640,8 @@ func TestConfigDocsListLANTimings(t *testing.T) {
 	}
 }
 
-// The page about the configuration shows in what the presets differ.
+// docs/configuration.md has a table of the fields in which the presets differ, which must match the
+// code.
 func TestConfigDocsListPresetDifferences(t *testing.T) {
 	text, err := os.ReadFile("docs/configuration.md")
 	require.NoError(t, err)
@@ -646,7 +664,7 @@ func TestConfigDocsListPresetDifferences(t *testing.T) {
 	requireInFile(t, text, "|--:|--:|--:|--:|\n"+rows.String()+"\n")
 }
 
-// formatSetting writes a value as the documents do: "500 ms", "24 h".
+// formatSetting formats a value the way the documentation does: "500 ms", "24 h".
 func formatSetting(value any) string {
 	d, ok := value.(time.Duration)
 	switch {

@@ -1,5 +1,8 @@
 package memberlist
 
+// This file tests the core as a whole, through the stories in testdata/stories, and its timers. It
+// also holds coreNet, a deterministic network of cores.
+
 import (
 	"cmp"
 	"flag"
@@ -16,6 +19,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 )
+
+// Stories.
 
 var rewrite = flag.Bool("rewrite", false, "regenerate testdata/stories from the current behavior")
 
@@ -243,12 +248,14 @@ func (s *story) record(node, text string) {
 	s.lines = append(s.lines, storyLine{s.now, []string{node}, text})
 }
 
-// fakeTimerTarget is a handler with nothing to do.
+// Timers.
+
+// fakeTimerTarget is a timer target that does nothing.
 type fakeTimerTarget struct{ isStale bool }
 
 func (h *fakeTimerTarget) stale() bool { return h.isStale }
 
-// Whatever the order in which timers are set, they go off by time.
+// Timers expire in order of their deadlines, regardless of the order in which they were set.
 func TestTimersExpireInOrder(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	var a timers
@@ -272,7 +279,7 @@ func TestTimersExpireInOrder(t *testing.T) {
 	require.Equal(t, never, a.next())
 }
 
-// A timer that has gone off holds on to nothing.
+// An expired timer must not keep its target reachable.
 func TestTimersPopReleasesTarget(t *testing.T) {
 	var a timers
 	for i := range 10 {
@@ -287,8 +294,8 @@ func TestTimersPopReleasesTarget(t *testing.T) {
 	}
 }
 
-// Someone who accuses a member and lets it refute in turn leaves no timers behind
-// but those of the last case.
+// A member that is repeatedly suspected and then refutes must not accumulate timers. Only the
+// timers of the latest suspicion have to remain.
 func TestTimersSweepRemovesStaleEntries(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("b", "c", "d", "e", "f")
@@ -303,10 +310,10 @@ func TestTimersSweepRemovesStaleEntries(t *testing.T) {
 	require.LessOrEqual(t, len(c.timers.list), 2*minTimersToSweep)
 	require.LessOrEqual(t, cap(c.timers.list), 8*minTimersToSweep)
 	c.advance(time.Minute)
-	require.Equal(t, "dead@10000", c.view("b"), "the last case is still decided")
+	require.Equal(t, "dead@10000", c.view("b"), "the latest suspicion must still time out")
 }
 
-// A sweep keeps every timer that has something to do, in order.
+// A sweep keeps every timer that is not stale, and preserves their order.
 func TestTimersSweepKeepsPendingEntries(t *testing.T) {
 	c := newTestCore(t)
 	c.timers = timers{}
@@ -328,7 +335,7 @@ func TestTimersSweepKeepsPendingEntries(t *testing.T) {
 	}
 }
 
-// A crowd of timers leaves no long list behind.
+// The timer list releases its capacity once a burst of timers has expired.
 func TestTimersShrinkAfterBurst(t *testing.T) {
 	c := newTestCore(t)
 	for i := range 100_000 {
@@ -338,14 +345,14 @@ func TestTimersShrinkAfterBurst(t *testing.T) {
 	require.LessOrEqual(t, cap(c.timers.list), minTimersToSweep)
 }
 
-// A list may repeat a name, or accuse a member again and again with rising incarnations. The node
-// does not need a timer for each entry.
+// A remote state may repeat a name, or accuse one member many times with increasing incarnations.
+// Merging it must not set a timer for each entry.
 func TestTimersStayFewWhenMergeRepeatsName(t *testing.T) {
 	for name, next := range map[string]func(i int) pushNodeState{
-		"the same death":    func(int) pushNodeState { return stateOf("x", 1, StateDead) },
-		"the same suspect":  func(int) pushNodeState { return stateOf("x", 1, StateSuspect) },
-		"rising deaths":     func(i int) pushNodeState { return stateOf("x", uint32(i+1), StateDead) },
-		"deaths and return": func(i int) pushNodeState { return stateOf("x", uint32(i+1), NodeStateType(i%2)*StateDead) },
+		"same dead entry":            func(int) pushNodeState { return stateOf("x", 1, StateDead) },
+		"same suspect entry":         func(int) pushNodeState { return stateOf("x", 1, StateSuspect) },
+		"rising incarnations":        func(i int) pushNodeState { return stateOf("x", uint32(i+1), StateDead) },
+		"alternating alive and dead": func(i int) pushNodeState { return stateOf("x", uint32(i+1), NodeStateType(i%2)*StateDead) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := newTestCore(t)
@@ -361,29 +368,33 @@ func TestTimersStayFewWhenMergeRepeatsName(t *testing.T) {
 	}
 }
 
-// coreNet is a few cores that reach each other within a millisecond. It does what the shell does for a core, but without
-// sockets and goroutines, so the same thing happens each time.
+// A network of cores.
+
+// coreNet connects a few cores with a latency of one millisecond. It plays the part of the shell,
+// but without sockets or goroutines, so every run is identical.
 type coreNet struct {
 	t           testing.TB
-	names       []string             // of the nodes, in the order of their start
-	cores       map[string]*testCore // by name
-	stalled     map[*testCore]bool   // their processes stand still
-	sentUpdates map[string]bool      // messages about nodes that were ever sent
-	inFlight    []pendingDelivery    // on its way, in the order of arrival
+	names       []string             // node names, in the order the nodes were added
+	cores       map[string]*testCore // keyed by name
+	stalled     map[*testCore]bool   // nodes whose process is stalled
+	sentUpdates map[string]bool      // every membership update that was ever sent
+	inFlight    []pendingDelivery    // in order of arrival
 	now         instant
 
-	drops     func(from, to *testCore) bool     // whether the network loses a packet, or cuts a stream
-	onEffects func(from *testCore, fx *effects) // sees what a core wants done
+	// drops reports whether the network drops a packet or breaks a stream between two nodes.
+	drops func(from, to *testCore) bool
+	// onEffects observes a core's effects before they are carried out.
+	onEffects func(from *testCore, fx *effects)
 }
 
-// pendingDelivery is a packet, or the end of an exchange on a stream, on its way to a node.
+// pendingDelivery is a packet, or the completion of a stream exchange, on its way to a node.
 type pendingDelivery struct {
 	at      instant
 	to      *testCore
 	deliver func(now instant)
 }
 
-// newCoreNet connects nodes that know each other.
+// newCoreNet returns a network of the named nodes, all of which know each other.
 func newCoreNet(t testing.TB, names ...string) *coreNet {
 	n := &coreNet{
 		t: t, cores: map[string]*testCore{}, stalled: map[*testCore]bool{}, sentUpdates: map[string]bool{}, now: instant(time.Hour),
@@ -398,7 +409,8 @@ func newCoreNet(t testing.TB, names ...string) *coreNet {
 	return n
 }
 
-// add makes a node that knows nobody. The test can call it by another name than the others do.
+// add adds a node that does not know any other. The test refers to it by alias, which may differ
+// from the name that its peers see.
 func (n *coreNet) add(alias, name string, ip net.IP) *testCore {
 	cfg := DefaultLANConfig()
 	cfg.Name = name
@@ -410,7 +422,7 @@ func (n *coreNet) add(alias, name string, ip net.IP) *testCore {
 
 func (c *testCore) address() netip.AddrPort { return addrPortOf(c.self.node.Addr, c.self.node.Port) }
 
-// coreAt is the node at an address; nil if there is none.
+// coreAt returns the node at addr, or nil if there is none.
 func (n *coreNet) coreAt(addr netip.AddrPort) *testCore {
 	for _, c := range n.cores {
 		if c.address() == addr {
@@ -420,7 +432,7 @@ func (n *coreNet) coreAt(addr netip.AddrPort) *testCore {
 	return nil
 }
 
-// run starts the nodes and lets them do all that falls due for a while.
+// run starts all nodes and advances the network by d.
 func (n *coreNet) run(d time.Duration) {
 	for _, name := range n.names {
 		n.cores[name].start(n.now)
@@ -428,7 +440,7 @@ func (n *coreNet) run(d time.Duration) {
 	n.advance(d)
 }
 
-// advance lets the nodes do all that falls due for a while.
+// advance moves the clock forward by d, handling deliveries and deadlines as they become due.
 func (n *coreNet) advance(d time.Duration) {
 	end := n.now.add(d)
 	for ; n.now <= end; n.now = n.nextEventAt() {
@@ -448,12 +460,13 @@ func (n *coreNet) advance(d time.Duration) {
 	n.now = end
 }
 
-// nextArrival is the index of the next letter that has arrived, or -1. One to a process that stands still waits.
+// nextArrival returns the index of the first delivery that is due, or -1. Deliveries to a stalled
+// node are held back.
 func (n *coreNet) nextArrival() int {
 	return slices.IndexFunc(n.inFlight, func(d pendingDelivery) bool { return d.at <= n.now && !n.stalled[d.to] })
 }
 
-// nextEventAt is when something falls due.
+// nextEventAt returns the time of the next delivery or deadline.
 func (n *coreNet) nextEventAt() instant {
 	next := n.now.add(time.Minute)
 	for _, d := range n.inFlight {
@@ -469,12 +482,13 @@ func (n *coreNet) nextEventAt() instant {
 	return max(next, n.now+1)
 }
 
+// schedule arranges for deliver to be called after the given delay.
 func (n *coreNet) schedule(to *testCore, after time.Duration, deliver func(now instant)) {
 	n.inFlight = append(n.inFlight, pendingDelivery{n.now.add(after), to, deliver})
 	slices.SortStableFunc(n.inFlight, func(a, b pendingDelivery) int { return cmp.Compare(a.at, b.at) })
 }
 
-// runEffects does what a core wants done.
+// runEffects carries out the effects of c until none are left.
 func (n *coreNet) runEffects(c *testCore) {
 	for c.nextDeadline(n.now); !c.fx.isEmpty(); {
 		fx := c.fx
@@ -492,7 +506,8 @@ func (n *coreNet) runEffects(c *testCore) {
 	}
 }
 
-// sendPacket sends a message, if there is one, and perhaps news with it.
+// sendPacket sends the message of p, if it has one, and piggybacks queued updates if p asks for
+// them.
 func (n *coreNet) sendPacket(c *testCore, p outPacket) {
 	if p.seq != 0 {
 		c.pinger.noteSent(p.seq, n.now)
@@ -519,7 +534,7 @@ func (n *coreNet) sendPacket(c *testCore, p outPacket) {
 	})
 }
 
-// receive does what the shell does with a message in a packet.
+// receive handles one message of a packet as the shell would.
 func (n *coreNet) receive(from, to *testCore, msg message) {
 	var item decodedMessage
 	require.NoError(n.t, item.decode(msg))
@@ -531,7 +546,7 @@ func (n *coreNet) receive(from, to *testCore, msg message) {
 	}
 }
 
-// apply gives a core a message.
+// apply hands a decoded message to a core.
 func (n *coreNet) apply(c *testCore, item *decodedMessage, from destination) {
 	in := packetHandler{inbound: &inbound{nodeDeps: nodeDeps{config: c.cfg}}}
 	in.applyMessage(c.core, n.now, item, n.now, from)
@@ -540,14 +555,15 @@ func (n *coreNet) apply(c *testCore, item *decodedMessage, from destination) {
 	}
 }
 
-// receiveUpdate gives a core a message about a node.
+// receiveUpdate hands an encoded membership update to a core.
 func (n *coreNet) receiveUpdate(c *testCore, msg message) {
 	var item decodedMessage
 	require.NoError(n.t, item.decode(msg))
 	n.apply(c, &item, destination{})
 }
 
-// compoundParts are the messages of a compound, or the message itself.
+// compoundParts returns the parts of a compound message. Any other message is returned as the only
+// part.
 func compoundParts(msg []byte) [][]byte {
 	if messageType(msg[0]) != compoundMsg {
 		return [][]byte{msg}
@@ -562,8 +578,9 @@ func compoundParts(msg []byte) [][]byte {
 	return list
 }
 
-// openStream does what the shell does with an exchange. Without a process at the address, the machine refuses the
-// connection; if the network cuts it, or the process stands still, the time runs out.
+// openStream runs a stream task as the shell would. If there is no node at the address, the
+// connection is refused. If the network breaks the stream or the node is stalled, the stream times
+// out.
 func (n *coreNet) openStream(c *testCore, s streamTask) {
 	partners := s.partners
 	if s.node != nil {
@@ -586,6 +603,7 @@ func (n *coreNet) openStream(c *testCore, s streamTask) {
 	}
 }
 
+// endStream reports the result of a stream task to c, the core that requested it.
 func (n *coreNet) endStream(now instant, c, to *testCore, s *streamTask, node *Node, responds bool) {
 	switch s.kind {
 	case streamFallbackPing:
@@ -625,7 +643,8 @@ func (n *coreNet) endStream(now instant, c, to *testCore, s *streamTask, node *N
 	}
 }
 
-// pushPull merges the lists of two nodes into each other. It reports whether the one that began learned something.
+// pushPull merges the states of two nodes into each other. It reports whether the initiator learned
+// anything new.
 func (n *coreNet) pushPull(now instant, from, to *testCore, join bool) (learned bool) {
 	from.now, to.now = now, now
 	records, partner := from.appendRecords(now, nil), ""
@@ -641,7 +660,7 @@ func (n *coreNet) pushPull(now instant, from, to *testCore, join bool) (learned 
 	return learned
 }
 
-// entriesOf are records as a push/pull has them.
+// entriesOf converts records to push/pull entries.
 func entriesOf(records []nodeRecord) []pushNodeState {
 	list := make([]pushNodeState, len(records))
 	for i, r := range records {

@@ -1,5 +1,9 @@
 package memberlist
 
+// This file fuzzes a complete node. A fuzzScript turns the fuzzer's bytes into packets and streams,
+// a fuzzedNode receives them over a scriptedNetwork, and fuzzBounds checks after every step that
+// the node stays within its resource bounds.
+
 import (
 	"bytes"
 	"encoding/binary"
@@ -21,24 +25,27 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// fuzzBounds holds a node to what it may keep, send and log for what it was given. It
-// looks at the sizes of the structures, which says more than the size of the heap.
+// Resource bounds.
+
+// fuzzBounds checks that what a node stores, sends and logs stays within bounds for the input it
+// has received. It inspects the sizes of the data structures, which is more informative than the
+// size of the heap.
 type fuzzBounds struct {
 	*fuzzedNode
 	reader *packetReader
 
-	numBytes         int // of all packets
-	numProbeMessages int // pings, indirect pings, acks and nacks that count
-	numUpdates       int // alive, suspect and dead messages, and entries of push/pulls
+	numBytes         int // total size of all packets
+	numProbeMessages int // pings, ping-reqs, acks and nacks within the per-packet limit
+	numUpdates       int // alive, suspect and dead messages, and push/pull entries
 	logged           map[string]int
-	numChecked       int // at that many of what was kept
+	numChecked       int // retained values that checkLog has already examined
 }
 
 func newFuzzBounds(f *fuzzedNode) *fuzzBounds {
 	return &fuzzBounds{fuzzedNode: f, reader: newPacketReader(f.peerFramer), logged: make(map[string]int)}
 }
 
-// countPacket counts what is in a packet that the node is going to get.
+// countPacket tallies the contents of a packet that the node is about to receive.
 func (b *fuzzBounds) countPacket(packet []byte) {
 	b.numBytes += len(packet)
 	msgs, _ := b.reader.read(bytes.Clone(packet))
@@ -60,7 +67,7 @@ func (b *fuzzBounds) countPacket(packet []byte) {
 	b.numProbeMessages += min(numProbeMessages, maxProbeMessages)
 }
 
-// countStream counts what is in a stream that the node is going to get.
+// countStream tallies the contents of a stream that the node is about to receive.
 func (b *fuzzBounds) countStream(sent []byte) {
 	r, kind, err := b.peerFramer.openInbound(bytes.NewReader(sent))
 	if err != nil || kind != pushPullMsg && kind != deltaMsg {
@@ -74,7 +81,8 @@ func (b *fuzzBounds) countStream(sent []byte) {
 	}
 }
 
-// effectivePort is the port that a message means: nodes of version 1 have all the same.
+// effectivePort returns the port that a message refers to. In protocol version 1, all nodes use the
+// same port.
 func (b *fuzzBounds) effectivePort(port uint16) uint16 {
 	if port == 0 || b.m.config.ProtocolVersion == 1 {
 		return uint16(b.m.config.BindPort)
@@ -82,21 +90,22 @@ func (b *fuzzBounds) effectivePort(port uint16) uint16 {
 	return port
 }
 
-// addMemberAddr takes in that a member may be at an address.
+// addMemberAddr records that a member may be at the given address.
 func (n *scriptedNetwork) addMemberAddr(ip []byte, port uint16) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.sent.members[addrPortOf(ip, port)] = true
 }
 
-// requireAtMost fails the test if there is more of something than may be.
+// requireAtMost fails the test if got exceeds limit.
 func (b *fuzzBounds) requireAtMost(limit, got int, what string) {
 	if got > limit {
 		require.LessOrEqual(b.t, got, limit, what)
 	}
 }
 
-// requireEqual fails the test if two counts of the same differ. It is cheaper than to assert.
+// requireEqual fails the test if two counts differ. It compares first, which is cheaper than
+// asserting.
 func (b *fuzzBounds) requireEqual(want, got int, what string) {
 	if got != want {
 		require.Equal(b.t, want, got, what)
@@ -116,14 +125,14 @@ func (b *fuzzBounds) check() {
 	b.checkLog()
 }
 
-// checkTable is about the members.
+// checkTable checks the member table.
 func (b *fuzzBounds) checkTable(c *core) {
 	t := &c.table
 	b.requireAtMost(1+b.numUpdates+numHostileNames, len(t.order), "records")
 	b.requireEqual(len(t.order), t.byName.len(), "names")
 	b.requireEqual(t.numLive(), b.m.NumMembers(), "members")
-	b.requireAtMost(len(t.order), len(c.gossip.rings.successors), "targets of gossip")
-	b.requireAtMost(4*len(t.order)+4096, cap(t.order), "room for records")
+	b.requireAtMost(len(t.order), len(c.gossip.rings.successors), "gossip targets")
+	b.requireAtMost(4*len(t.order)+4096, cap(t.order), "capacity for records")
 	b.requireAtMost(b.numUpdates+numHostileNames+2, b.m.broadcasts.NumQueued(), "broadcasts")
 	b.requireAtMost(2*maxNameLen+MetaMaxSize+128, int(c.updateQueue().maxMsgLen.Load()), "length of a broadcast")
 	for _, m := range t.order {
@@ -131,12 +140,12 @@ func (b *fuzzBounds) checkTable(c *core) {
 	}
 }
 
-// numHostileNames is how many names the hostile one lists.
+// numHostileNames is the number of names in the hostile peer's push/pull.
 const numHostileNames = 5
 
 func (b *fuzzBounds) checkMember(m *member) {
 	b.requireAtMost(maxNameLen, len(m.node.Name), "name")
-	b.requireAtMost(MetaMaxSize, len(m.node.Meta), "meta data")
+	b.requireAtMost(MetaMaxSize, len(m.node.Meta), "metadata")
 	if n := len(m.node.Addr); n != 4 && n != 16 {
 		b.t.Fatalf("%q has an address of %d bytes", m.node.Name, n)
 	}
@@ -149,16 +158,16 @@ func (b *fuzzBounds) checkMember(m *member) {
 	}
 }
 
-// checkTombstones is about names that are not in the table.
+// checkTombstones checks the records of nodes that are no longer in the member table.
 func (b *fuzzBounds) checkTombstones(c *core) {
-	b.requireAtMost(maxTombstones, len(c.tombstones.byName), "nodes that are gone")
+	b.requireAtMost(maxTombstones, len(c.tombstones.byName), "tombstones")
 	for name, g := range c.tombstones.byName {
-		b.requireAtMost(maxNameLen, len(name), "name of a node that is gone")
+		b.requireAtMost(maxNameLen, len(name), "name in a tombstone")
 		b.requireAtMost(maxNameLen, len(g.reportedBy), "accuser")
 	}
 }
 
-// checkPending is about pings, timers and effects.
+// checkPending checks the pending pings, timers and effects.
 func (b *fuzzBounds) checkPending(c *core) {
 	relayed, suspects := 0, 0
 	for _, p := range c.pinger.pending {
@@ -188,12 +197,12 @@ func (b *fuzzBounds) checkPending(c *core) {
 	}
 	b.requireAtMost(8*len(c.pinger.pending)+8*len(c.table.order)+32, live, "timers that are not stale")
 	if !c.fx.isEmpty() {
-		b.t.Fatal("effects are left")
+		b.t.Fatal("some effects were not carried out")
 	}
-	b.requireAtMost(maxRetainedEffects, cap(c.fx.packets), "room for packets to be sent")
+	b.requireAtMost(maxRetainedEffects, cap(c.fx.packets), "capacity for outgoing packets")
 }
 
-// checkQueues is about what waits for the program or to be sent.
+// checkQueues checks the queues of work for the application and of packets to be sent.
 func (b *fuzzBounds) checkQueues() {
 	checkLane(b, b.m.inbound.users.queue)
 	checkLane(b, b.m.inbound.ackLane)
@@ -201,8 +210,8 @@ func (b *fuzzBounds) checkQueues() {
 	checkLane(b, b.m.runner.roundTrips)
 	checkLane(b, b.m.inbound.aliveLane)
 	for _, q := range b.m.outbound.queues {
-		b.requireAtMost(maxPeerWriters, len(q.writers), "nodes in a queue of packets")
-		b.requireAtMost(b.m.config.maxQueueBytes()+maxDatagramLen, q.numBytes, "bytes in a queue of packets")
+		b.requireAtMost(maxPeerWriters, len(q.writers), "peers in a packet queue")
+		b.requireAtMost(b.m.config.maxQueueBytes()+maxDatagramLen, q.numBytes, "bytes in a packet queue")
 	}
 	n := b.m.events
 	n.mu.Lock()
@@ -215,27 +224,30 @@ func checkLane[T any](b *fuzzBounds, q *lane[T]) {
 	b.requireAtMost(max(int(q.maxBytes), maxDatagramLen+24*maxPacketParts), int(q.numBytes.Load()), "bytes in a queue")
 }
 
-// checkBuffers is about memory that is kept for the next time.
+// checkBuffers checks the buffers that are kept for reuse.
 func (b *fuzzBounds) checkBuffers() {
 	h := b.handler
-	b.requireAtMost(documentedMaxMessages, max(cap(h.items), cap(h.pings), cap(h.userMessages), cap(h.reader.msgs)), "room for messages")
-	b.requireAtMost(maxRetainedBytes, max(cap(h.reader.plaintext), cap(h.reader.decompressed)), "room for a packet")
-	b.requireAtMost(maxPartErrors, len(h.reader.partErrors), "faults")
+	b.requireAtMost(documentedMaxMessages, max(cap(h.items), cap(h.pings), cap(h.userMessages), cap(h.reader.msgs)), "capacity for messages")
+	b.requireAtMost(maxRetainedBytes, max(cap(h.reader.plaintext), cap(h.reader.decompressed)), "capacity for a packet")
+	b.requireAtMost(maxPartErrors, len(h.reader.partErrors), "errors in parts")
 	s := b.m.outbound.getScratch()
-	b.requireAtMost(4*maxCompoundParts, cap(s.messages), "room for messages that ride along")
-	b.requireAtMost(256<<10, cap(s.user)+cap(s.msg)+cap(s.sealed), "room for packets")
+	b.requireAtMost(4*maxCompoundParts, cap(s.messages), "capacity for piggybacked messages")
+	b.requireAtMost(256<<10, cap(s.user)+cap(s.msg)+cap(s.sealed), "capacity for packets")
 	b.m.outbound.releaseScratch(s)
 }
 
-// Bounds as the documentation promises them. The checks name them again, so that a bound
-// of the code that is changed by mistake is found.
+// These are the bounds that the documentation promises. They are repeated here, rather than taken
+// from the code, so that an accidental change to a bound in the code is caught.
 const (
-	documentedMaxMessages    = 1024 // messages of a packet for which there is room afterwards
-	documentedPiggybackBurst = 32   // packets to strangers with broadcasts, and two in a second
+	// documentedMaxMessages is the capacity, in messages, that may be retained after a packet.
+	documentedMaxMessages = 1024
+	// documentedPiggybackBurst is the number of packets to non-members that may carry piggybacked
+	// broadcasts. Two more are allowed per second.
+	documentedPiggybackBurst = 32
 )
 
-// checkSent is about what was sent: to each input its answers, to those who are no
-// members nothing that is more than they have asked for, and the node's own affairs.
+// checkSent checks what the node has sent: the responses to each input, no more to non-members than
+// they asked for, and the node's own periodic traffic.
 func (b *fuzzBounds) checkSent(records int) {
 	b.net.mu.Lock()
 	defer b.net.mu.Unlock()
@@ -243,15 +255,16 @@ func (b *fuzzBounds) checkSent(records int) {
 	b.requireAtMost(b.numProbeMessages, sent.acks, "acks")
 	b.requireAtMost(b.numProbeMessages, sent.nacks, "nacks")
 	b.requireAtMost(b.m.config.UDPBufferSize+packetSlack+paddingBlock, sent.longest, "length of a packet")
-	b.requireAtMost(documentedPiggybackBurst+1+int(2*took/time.Second), sent.piggybacked, "packets to strangers with more than the answer")
-	b.requireAtMost(b.numBytes, sent.reflectedBytes, "bytes to strangers")
+	b.requireAtMost(documentedPiggybackBurst+1+int(2*took/time.Second), sent.piggybacked, "piggybacked packets to non-members")
+	b.requireAtMost(b.numBytes, sent.reflectedBytes, "bytes to non-members")
 	rounds, probes := int(took/(100*time.Millisecond))+1, int(took/(500*time.Millisecond))+1
-	const perRound, perUpdate = 10, 12 // what timers may send, for the node and for each member
+	// These bound the packets that timers may send, for the node itself and for each member.
+	const perRound, perUpdate = 10, 12
 	limit := 2*b.numProbeMessages + perUpdate*b.numUpdates + perRound*rounds + perUpdate*(records+numHostileNames)*probes
 	b.requireAtMost(limit, sent.packets, "packets")
 }
 
-// checkLog is about lines: few of each kind, and none of them long.
+// checkLog checks that there are few log lines of each kind, and that none of them is long.
 func (b *fuzzBounds) checkLog() {
 	b.retainer.mu.Lock()
 	defer b.retainer.mu.Unlock()
@@ -263,19 +276,19 @@ func (b *fuzzBounds) checkLog() {
 		if bytes.HasPrefix([]byte(value.what), []byte("log ")) {
 			b.requireAtMost(maxLogText+64, len(value.original), value.what)
 			if bytes.ContainsAny([]byte(value.original), "\n\r\x1b") {
-				b.t.Fatalf("%s has what is not printable: %q", value.what, value.original)
+				b.t.Fatalf("%s contains unprintable characters: %q", value.what, value.original)
 			}
 		}
 	}
 	b.numChecked = len(b.retainer.values)
 }
 
-// maxLogLines is how many lines of one kind may have been logged so far.
+// maxLogLines returns how many lines of the given kind may have been logged so far.
 func (b *fuzzBounds) maxLogLines(kind string) int {
 	l := b.m.log
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	b.requireAtMost(100, len(l.windows), "kinds of lines")
+	b.requireAtMost(100, len(l.windows), "kinds of log lines")
 	windows := int(time.Since(b.net.startedAt)/logWindowInterval) + 2
 	burst := 0
 	for key := range l.windows {
@@ -290,10 +303,11 @@ func (b *fuzzBounds) maxLogLines(kind string) int {
 	if burst > 0 {
 		return windows * burst
 	}
-	return windows * len(l.windows) // about lines that were withheld
+	return windows * len(l.windows) // lines that report suppressed lines
 }
 
-// checkResponse reads what the node answers on a stream: no more than a state, or a reason.
+// checkResponse reads the node's response on a stream, which must be no larger than its state or an
+// error message.
 func (b *fuzzBounds) checkResponse(sent []byte, conn io.Reader) {
 	response, _ := io.ReadAll(conn)
 	b.m.engine.locked.Lock()
@@ -301,11 +315,11 @@ func (b *fuzzBounds) checkResponse(sent []byte, conn io.Reader) {
 	b.m.engine.locked.Unlock()
 	const state, record = 4 << 10, 2*maxNameLen + MetaMaxSize + 128
 	if len(response) > state+record*(records+b.numUpdates) {
-		b.t.Errorf("%d bytes were answered with %d", len(sent), len(response))
+		b.t.Errorf("a request of %d bytes got a response of %d bytes", len(sent), len(response))
 	}
 }
 
-// idle reports whether nothing waits to be done.
+// idle reports whether the node has no work pending.
 func (b *fuzzBounds) idle() bool {
 	m, waiting := b.m, b.m.inbound.users.queue.numPending.Load()+b.m.runner.roundTrips.numPending.Load()
 	if m.inbound.aliveLane != nil {
@@ -317,32 +331,35 @@ func (b *fuzzBounds) idle() bool {
 	return waiting == 0 && len(n.mu.queue) == 0 && !n.mu.busy && b.numExchanges() == 0
 }
 
-// numExchanges is how many full exchanges of others are being answered.
+// numExchanges returns the number of inbound push/pulls that are being served.
 func (b *fuzzBounds) numExchanges() int {
 	return b.m.streams.responderSlots.inUse()
 }
 
-// checkIdle is about what must be gone when nothing has come for a while.
+// checkIdle checks the resources that must have been released once no input has arrived for a
+// while.
 func (b *fuzzBounds) checkIdle() {
 	require.True(b.t, b.idle())
 	b.requireAtMost(0, int(b.m.inbound.users.queue.numBytes.Load()+b.m.runner.roundTrips.numBytes.Load()), "bytes in queues")
-	b.requireAtMost(0, int(b.m.streams.numRejecting.Load()), "streams that are turned away")
+	b.requireAtMost(0, int(b.m.streams.numRejecting.Load()), "streams being rejected")
 	b.checkEmpty(b.m.streams.memory, "streams")
 	b.checkEmpty(b.m.streams.deliveryMemory, "user messages from streams")
 	b.requireAtMost(0, b.m.streams.inboundSlots.inUse()+len(b.m.streams.inboundSlots.mu.bySubnet), "streams")
 }
 
-// checkEmpty is about a budget of which everything must have been given back.
+// checkEmpty checks that all memory has been returned to a budget.
 func (b *fuzzBounds) checkEmpty(budget *streamBudget, what string) {
 	budget.mu.Lock()
 	defer budget.mu.Unlock()
 	b.requireEqual(0, budget.mu.used, "memory of "+what)
-	b.requireEqual(0, len(budget.mu.bySubnet), "claims to memory of "+what)
+	b.requireEqual(0, len(budget.mu.bySubnet), "memory reservations of "+what)
 	require.Nil(b.t, budget.mu.beyond, what)
 }
 
-// fuzzNode is what the targets have in common: a node in a configuration that the input
-// chooses, then what the input says.
+// Fuzz targets.
+
+// fuzzNode is the common part of the fuzz targets. It starts a node whose configuration is chosen
+// by the beginning of input, and calls run to feed it the rest.
 func fuzzNode(t *testing.T, input []byte, run func(*fuzzedNode)) {
 	inBubble(t, func(t *testing.T) {
 		f := newFuzzedNode(t, &fuzzScript{rest: input})
@@ -352,10 +369,10 @@ func fuzzNode(t *testing.T, input []byte, run func(*fuzzedNode)) {
 	})
 }
 
-// maxFuzzSteps is how many inputs a node gets.
+// maxFuzzSteps is the maximum number of inputs that one node receives.
 const maxFuzzSteps = 24
 
-// Whatever packets a key holder sends to a node, it keeps its bounds and goes on working.
+// Whatever packets a peer with the key sends, the node stays within its bounds and keeps working.
 func FuzzNodeGetsPackets(f *testing.F) {
 	addScriptSeeds(f, "packet")
 	f.Fuzz(func(t *testing.T, input []byte) {
@@ -367,7 +384,8 @@ func FuzzNodeGetsPackets(f *testing.F) {
 	})
 }
 
-// Whatever somebody writes to streams, however slowly and however they end.
+// The node also withstands any data written to streams, however slowly it arrives and however the
+// streams end.
 func FuzzNodeGetsStreams(f *testing.F) {
 	addScriptSeeds(f, "stream")
 	f.Fuzz(func(t *testing.T, input []byte) {
@@ -379,7 +397,7 @@ func FuzzNodeGetsStreams(f *testing.F) {
 	})
 }
 
-// The same over time, and in turns.
+// This target interleaves packets, streams and the passing of time.
 func FuzzNodeOverTime(f *testing.F) {
 	addScriptSeeds(f, "packet")
 	f.Fuzz(func(t *testing.T, input []byte) {
@@ -398,8 +416,8 @@ func FuzzNodeOverTime(f *testing.F) {
 	})
 }
 
-// addScriptSeeds adds recorded input, scripts of one choice, and random ones, which get
-// furthest.
+// addScriptSeeds adds the seed corpus: recorded inputs, scripts that repeat one choice, and random
+// scripts, which reach the most code.
 func addScriptSeeds(f *testing.F, kind string) {
 	vectors := allVectors(f, "in")
 	for _, v := range vectors[:numRuns(0, len(vectors))] {
@@ -422,8 +440,10 @@ func addScriptSeeds(f *testing.F, kind string) {
 	}
 }
 
-// fuzzedNode is a whole node, with every delegate there is, between a scripted network
-// and an observing program. Whatever it is given, it has to keep its bounds and to go on
+// The node under test.
+
+// fuzzedNode is a complete node with every delegate set, placed between a scripted network and an
+// observing application. Whatever input it receives, it must stay within its bounds and keep
 // working.
 type fuzzedNode struct {
 	t          *testing.T
@@ -432,13 +452,13 @@ type fuzzedNode struct {
 	retainer   *retainer
 	app        *observingApp
 	net        *scriptedNetwork
-	peerFramer *framer // of somebody who has the key
+	peerFramer *framer // frames messages as a peer that has the key
 	handler    *packetHandler
 	bounds     *fuzzBounds
-	work       sync.WaitGroup // streams
+	work       sync.WaitGroup // goroutines that drive streams
 }
 
-// newFuzzedNode makes a node in a configuration that the script chooses.
+// newFuzzedNode starts a node with a configuration that the script chooses.
 func newFuzzedNode(t *testing.T, s *fuzzScript) *fuzzedNode {
 	t.Helper()
 	bits := uint16(s.next())<<8 | uint16(s.next())
@@ -497,7 +517,7 @@ func startFuzzedNode(t *testing.T, s *fuzzScript, cfg *Config, withAliveDelegate
 	return f
 }
 
-// addMembers makes members of the friend, which answers, and of the mute one.
+// addMembers adds two members: "friend", which responds, and "mute", which does not.
 func (f *fuzzedNode) addMembers() {
 	for name, addr := range map[string]net.IP{"friend": friendAddr, "mute": muteAddr} {
 		a := aliveOf(name, 1)
@@ -507,8 +527,7 @@ func (f *fuzzedNode) addMembers() {
 	}
 }
 
-// receive lets the node handle packets in memory that is used again, as NetTransport
-// brings them.
+// receive hands packets to the node in buffers that it must treat as reused, as with NetTransport.
 func (f *fuzzedNode) receive(from net.IP, packets ...[]byte) {
 	batch := make([]datagram, len(packets))
 	for i, packet := range packets {
@@ -521,14 +540,14 @@ func (f *fuzzedNode) receive(from net.IP, packets ...[]byte) {
 	f.bounds.check()
 }
 
-// receivePackets gives the node one packet or a few.
+// receivePackets hands the node one packet or a small batch.
 func (f *fuzzedNode) receivePackets() {
 	from := []net.IP{friendAddr, muteAddr, outsideAddr, hostileAddr}[f.s.intN(4)]
 	batch := [][]byte{f.nextPacket()}
 	for f.s.oneIn(4) && len(batch) < 16 {
 		batch = append(batch, f.nextPacket())
 	}
-	if f.s.oneIn(4) { // over the channel, as from other transports
+	if f.s.oneIn(4) { // deliver through PacketCh, as other transports do
 		for _, packet := range batch {
 			f.bounds.countPacket(packet)
 			f.net.setLastSender(from)
@@ -541,14 +560,14 @@ func (f *fuzzedNode) receivePackets() {
 	f.receive(from, batch...)
 }
 
-// nextPacket is no longer than a datagram can be.
+// nextPacket returns the script's next packet, truncated to the maximum size of a datagram.
 func (f *fuzzedNode) nextPacket() []byte {
 	packet := f.s.framePacket(f.peerFramer, f.s.content())
 	return packet[:min(len(packet), maxDatagramLen)]
 }
 
-// receiveStream opens a stream to the node, writes what the script says, in pieces or slowly,
-// and reads the answer or does not.
+// receiveStream opens a stream to the node and writes what the script specifies, possibly in pieces
+// or slowly. The script also decides whether the response is read.
 func (f *fuzzedNode) receiveStream() {
 	sent := f.s.stream(f.peerFramer)
 	delay := []time.Duration{0, 0, time.Millisecond, 3 * time.Second, time.Hour}[f.s.intN(5)]
@@ -583,7 +602,7 @@ func (f *fuzzedNode) receiveStream() {
 	f.bounds.check()
 }
 
-// wait is a pause that ends with the node.
+// wait sleeps for d, or until the node has been shut down.
 func (f *fuzzedNode) wait(d time.Duration) {
 	if d == 0 {
 		return
@@ -596,21 +615,21 @@ func (f *fuzzedNode) wait(d time.Duration) {
 	}
 }
 
-// advance lets virtual time go by.
+// advance lets virtual time pass, and then checks the bounds.
 func (f *fuzzedNode) advance(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
 	f.bounds.check()
 }
 
-// duration is a time that the script chooses.
+// duration returns a duration that the script chooses.
 func (s *fuzzScript) duration() time.Duration {
 	return []time.Duration{
 		time.Millisecond, 100 * time.Millisecond, time.Second, 5 * time.Second, 20 * time.Second, 40 * time.Second,
 	}[s.intN(6)]
 }
 
-// finish checks that the node is as good as before, and ends it.
+// finish checks that the node is as healthy as it was at the start, and shuts it down.
 func (f *fuzzedNode) finish() {
 	f.advance(3 * f.m.config.TCPTimeout)
 	for range 100 {
@@ -628,7 +647,7 @@ func (f *fuzzedNode) finish() {
 	f.work.Wait()
 }
 
-// requireResponsive checks that the node is a member of its own table and answers a ping.
+// requireResponsive checks that the node lists itself as a member and acks a ping.
 func (f *fuzzedNode) requireResponsive() {
 	self := f.m.LocalNode()
 	require.Equal(f.t, "node", self.Name)
@@ -643,9 +662,11 @@ func (f *fuzzedNode) requireResponsive() {
 	require.Contains(f.t, f.net.ackedSeqNos(), uint32(seq))
 }
 
-// scriptedNetwork is the transport of a node and all that there is around it: a friend
-// that answers, a mute one, a hostile one that answers pings in every name and streams
-// with nonsense, and nobody else.
+// The network around the node.
+
+// scriptedNetwork is a node's transport, and also simulates all of its peers. There are only three:
+// "friend" responds normally, "mute" never responds, and the hostile peer acks pings to any name
+// and responds to streams with nonsense.
 type scriptedNetwork struct {
 	packets   chan *Packet
 	streams   chan net.Conn
@@ -654,7 +675,7 @@ type scriptedNetwork struct {
 	startedAt time.Time
 
 	mu     sync.Mutex
-	from   netip.Addr // of the last packet that the node got
+	from   netip.Addr // sender of the last packet that the node received
 	reader *packetReader
 	sent   sentPackets
 	acks   []uint32
@@ -663,10 +684,13 @@ type scriptedNetwork struct {
 // sentPackets counts what a node has sent.
 type sentPackets struct {
 	packets, bytes, acks, nacks int
-	longest                     int // length of a packet
-	piggybacked                 int // with more than one message, to addresses that are no member's
-	reflectedBytes              int // bytes of acks to addresses that are no member's nor the sender's
-	members                     map[netip.AddrPort]bool
+	longest                     int // length of the longest packet
+	// piggybacked counts the packets to non-members that have more than one message.
+	piggybacked int
+	// reflectedBytes counts the bytes of acks to addresses that are neither a member's nor the
+	// sender's.
+	reflectedBytes int
+	members        map[netip.AddrPort]bool
 }
 
 func newScriptedNetwork() *scriptedNetwork {
@@ -694,7 +718,7 @@ func (n *scriptedNetwork) DialTimeout(addr string, timeout time.Duration) (net.C
 	return n.DialAddressTimeout(Address{Addr: addr}, timeout)
 }
 
-// WriteToAddress counts a packet, and lets the friend answer it.
+// WriteToAddress records a packet, and lets the simulated recipient respond to it.
 func (n *scriptedNetwork) WriteToAddress(b []byte, addr Address) (time.Time, error) {
 	to, err := netip.ParseAddrPort(addr.Addr)
 	if err != nil {
@@ -704,7 +728,7 @@ func (n *scriptedNetwork) WriteToAddress(b []byte, addr Address) (time.Time, err
 	defer n.mu.Unlock()
 	msgs, err := n.reader.read(bytes.Clone(b))
 	if err != nil {
-		return time.Time{}, fmt.Errorf("the node has sent what cannot be read: %w", err)
+		return time.Time{}, fmt.Errorf("the node sent an unreadable packet: %w", err)
 	}
 	n.recordSent(b, to, msgs)
 	switch to.Addr().Unmap() {
@@ -718,7 +742,7 @@ func (n *scriptedNetwork) WriteToAddress(b []byte, addr Address) (time.Time, err
 	return time.Now(), nil
 }
 
-// recordSent counts a packet. The lock is held.
+// recordSent counts a packet. The caller must hold n.mu.
 func (n *scriptedNetwork) recordSent(b []byte, to netip.AddrPort, msgs []message) {
 	n.sent.packets++
 	n.sent.bytes += len(b)
@@ -744,7 +768,8 @@ func (n *scriptedNetwork) recordSent(b []byte, to netip.AddrPort, msgs []message
 	}
 }
 
-// ackPings acks pings to a name, or to any. The lock is held.
+// ackPings acks the pings that are addressed to name, or all pings if name is empty. The caller
+// must hold n.mu.
 func (n *scriptedNetwork) ackPings(msgs []message, name string, from net.IP) {
 	for _, msg := range msgs {
 		var p ping
@@ -759,7 +784,7 @@ func (n *scriptedNetwork) ackPings(msgs []message, name string, from net.IP) {
 	}
 }
 
-// deliver brings a packet over the channel, unless that is full.
+// deliver sends a packet to the node through PacketCh, or drops it if the channel is full.
 func (n *scriptedNetwork) deliver(packet []byte, from net.IP) {
 	select {
 	case n.packets <- &Packet{Buf: bytes.Clone(packet), From: &net.UDPAddr{IP: from, Port: int(scriptedPort)}, Timestamp: time.Now()}:
@@ -785,8 +810,8 @@ func (n *scriptedNetwork) clearAcks() {
 	n.acks = nil
 }
 
-// DialAddressTimeout opens a stream to the friend, the mute one, which never answers, or
-// the hostile one; others are not there.
+// DialAddressTimeout opens a stream to the friend, to the mute peer, which never responds, or to
+// the hostile peer. Connections to any other address are refused.
 func (n *scriptedNetwork) DialAddressTimeout(addr Address, _ time.Duration) (net.Conn, error) {
 	to, err := netip.ParseAddrPort(addr.Addr)
 	if err != nil {
@@ -805,7 +830,7 @@ func (n *scriptedNetwork) DialAddressTimeout(addr Address, _ time.Duration) (net
 	return remoteAddrConn{ours, to.Addr().AsSlice()}, nil
 }
 
-// respondAsFriend answers as a node does.
+// respondAsFriend serves a stream as a well-behaved node would.
 func (n *scriptedNetwork) respondAsFriend(conn net.Conn) {
 	defer conn.Close()
 	r, kind, err := n.framer.openInbound(conn)
@@ -831,8 +856,8 @@ func (n *scriptedNetwork) respondAsFriend(conn net.Conn) {
 	}
 }
 
-// respondAsHostile answers whatever comes with a push/pull that lists everybody as dead
-// and has no end.
+// respondAsHostile responds to any request with a push/pull that lists every node as dead and is
+// never completed.
 func (n *scriptedNetwork) respondAsHostile(conn net.Conn) {
 	defer conn.Close()
 	buf := make([]byte, 64<<10)
@@ -846,11 +871,11 @@ func (n *scriptedNetwork) respondAsHostile(conn net.Conn) {
 	}
 	go func() { _, _ = io.Copy(io.Discard, conn) }()
 	_, _ = n.framer.writeStream(conn, msg, false)
-	_, _ = conn.Read(buf) // until the node gives up
+	_, _ = conn.Read(buf) // blocks until the node gives up
 }
 
-// remoteAddrConn is one end of a pipe that says who is at the other. It cannot be compared, as
-// the streams of some transports.
+// remoteAddrConn is one end of a pipe with a chosen remote address. Like the connections of some
+// transports, it is not comparable.
 type remoteAddrConn struct {
 	net.Conn
 	from net.IP
@@ -858,7 +883,7 @@ type remoteAddrConn struct {
 
 func (c remoteAddrConn) RemoteAddr() net.Addr { return &net.TCPAddr{IP: c.from, Port: 4711} }
 
-// sinkConn is a stream that is only written to.
+// sinkConn is a write-only connection.
 type sinkConn struct {
 	net.Conn
 	io.Writer
@@ -866,26 +891,29 @@ type sinkConn struct {
 
 func (c sinkConn) Write(b []byte) (int, error) { return c.Writer.Write(b) }
 
-// observingApp is a program that implements every delegate and holds what it is told
-// against what the node shows.
+// The application.
+
+// observingApp is an application that implements every delegate, and checks the events it receives
+// against the membership that the node reports.
 type observingApp struct {
-	delay time.Duration // how long each call takes
+	delay time.Duration // how long each callback takes
 
 	mu            sync.Mutex
 	members       map[string]*Node
 	states        map[string]NodeStateType
 	invalidEvents []string
-	numBroadcasts int // broadcasts so far
+	numBroadcasts int // broadcasts returned so far
 }
 
-// maxAppBroadcasts is how many broadcasts the program has.
+// maxAppBroadcasts is the total number of broadcasts that the application sends.
 const maxAppBroadcasts = 64
 
 func newObservingApp() *observingApp {
 	return &observingApp{members: make(map[string]*Node), states: make(map[string]NodeStateType)}
 }
 
-// recordEvent takes in an event, of which there is one at a time.
+// recordEvent applies an event. Events are delivered one at a time. wantMember specifies whether
+// the node must already be a member for the event to be valid.
 func (o *observingApp) recordEvent(kind string, n *Node, wantMember bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -912,7 +940,7 @@ func (o *observingApp) NotifyChange(c Change) {
 	o.states[c.Node.Name] = c.To
 }
 
-// requireMatchesMembers checks that the program, after all events, knows what the node shows.
+// requireMatchesMembers checks that, after all events, the application's view matches the node's.
 func (o *observingApp) requireMatchesMembers(t *testing.T, m *Memberlist) {
 	t.Helper()
 	o.mu.Lock()
@@ -965,7 +993,8 @@ func (o *observingApp) NotifyMerge(nodes []*Node) error { return rejectOdd(len(n
 
 func (o *observingApp) NotifyAlive(n *Node) error { return rejectOdd(len(n.Name) / 3) }
 
-// rejectOdd refuses some, and "node", "friend" and "mute" never.
+// rejectOdd returns an error for some values of n. It never rejects the names "node", "friend" or
+// "mute".
 func rejectOdd(n int) error {
 	if n > 2 && n%2 == 1 {
 		return errAppRejects
@@ -973,11 +1002,13 @@ func rejectOdd(n int) error {
 	return nil
 }
 
-// fuzzScript turns the bytes of a fuzzer into choices. When they have run out every choice
-// is the first one.
+// Scripts.
+
+// fuzzScript turns the fuzzer's bytes into choices. Once the bytes have run out, it always chooses
+// the first option.
 type fuzzScript struct {
 	rest          []byte
-	numFreshNames int // names that were made up
+	numFreshNames int // names generated so far
 }
 
 func (s *fuzzScript) empty() bool { return len(s.rest) == 0 }
@@ -993,7 +1024,7 @@ func (s *fuzzScript) next() byte {
 
 func (s *fuzzScript) intN(n int) int { return int(s.next()) % n }
 
-// oneIn is true for one byte in n.
+// oneIn reports true for one in n byte values.
 func (s *fuzzScript) oneIn(n int) bool { return s.intN(n) == n-1 }
 
 func (s *fuzzScript) uint32() uint32 {
@@ -1004,7 +1035,7 @@ func (s *fuzzScript) uint32() uint32 {
 	return binary.BigEndian.Uint32(b[:])
 }
 
-// raw is the next bytes as they are, up to 255.
+// raw returns up to 255 of the next bytes, unchanged.
 func (s *fuzzScript) raw() []byte {
 	n := min(int(s.next()), len(s.rest))
 	taken := s.rest[:n]
@@ -1012,8 +1043,8 @@ func (s *fuzzScript) raw() []byte {
 	return bytes.Clone(taken)
 }
 
-// Whom the inputs speak of: the node under test, members that answer or do not, and
-// addresses that nobody has.
+// These are the addresses that the inputs refer to: the node under test, members that do or do not
+// respond, and addresses that belong to no node.
 var (
 	nodeAddr     = net.IP{127, 0, 0, 1}
 	friendAddr   = net.IP{127, 0, 0, 2}
@@ -1130,7 +1161,7 @@ func (s *fuzzScript) versions() []byte {
 	return []byte{1, 5, 2, 0, 0, 0}
 }
 
-// message is one message as packets carry it.
+// message returns a single message as it appears in a packet.
 func (s *fuzzScript) message() []byte {
 	switch s.intN(12) {
 	case 0:
@@ -1149,7 +1180,7 @@ func (s *fuzzScript) message() []byte {
 		return (&suspect{Incarnation: s.incarnation(), Node: s.name(), From: s.name()}).appendTo(nil)
 	case 5:
 		return (&dead{Incarnation: s.incarnation(), Node: s.name(), From: s.name()}).appendTo(nil)
-	case 6: // a departure
+	case 6: // a leave message
 		name := s.name()
 		return (&dead{Incarnation: s.incarnation(), Node: name, From: name}).appendTo(nil)
 	case 7:
@@ -1170,7 +1201,7 @@ func (s *fuzzScript) alive() *alive {
 	}
 }
 
-// messages is one message, several, or many copies of one.
+// messages returns one message, several messages, or many copies of one message.
 func (s *fuzzScript) messages() [][]byte {
 	msgs := [][]byte{s.message()}
 	switch s.intN(6) {
@@ -1180,7 +1211,7 @@ func (s *fuzzScript) messages() [][]byte {
 		}
 	case 1:
 		msgs = slices.Repeat(msgs, 1+s.intN(256))
-	case 2: // many of one kind, about names that differ
+	case 2: // many alive messages, each for a different name
 		for range s.intN(256) {
 			a := aliveOf(fmt.Sprintf("fresh-%d", s.numFreshNames), 1)
 			msgs = append(msgs, a.appendTo(nil))
@@ -1190,7 +1221,7 @@ func (s *fuzzScript) messages() [][]byte {
 	return msgs
 }
 
-// content wraps messages as the inside of a packet.
+// content returns the payload of a packet: messages wrapped in any number of layers.
 func (s *fuzzScript) content() []byte {
 	if s.oneIn(16) {
 		return s.raw()
@@ -1206,7 +1237,8 @@ func (s *fuzzScript) content() []byte {
 	return content
 }
 
-// compound makes one compound of short messages, and compounds of compounds of many.
+// compound packs the messages that are short enough into a compound message. If there are too many
+// for one, it nests compounds.
 func (s *fuzzScript) compound(msgs [][]byte) []byte {
 	msgs = slices.DeleteFunc(msgs, func(m []byte) bool { return len(m) > maxPartLen })
 	if len(msgs) > maxCompoundParts {
@@ -1217,7 +1249,7 @@ func (s *fuzzScript) compound(msgs [][]byte) []byte {
 	return appendCompound(nil, msgs)
 }
 
-// wrap puts one more layer around content, sound or not.
+// wrap adds one more layer around content, which may or may not be valid.
 func (s *fuzzScript) wrap(content []byte) []byte {
 	switch s.intN(8) {
 	case 0:
@@ -1242,12 +1274,12 @@ func (s *fuzzScript) wrap(content []byte) []byte {
 	return content
 }
 
-// framePacket seals content as a packet of a key holder does it, mostly.
+// framePacket frames content as a packet, usually the way a peer with the key would.
 func (s *fuzzScript) framePacket(w *framer, content []byte) []byte {
 	switch s.intN(10) {
 	case 0:
 		return content
-	case 1: // with a key that nobody has
+	case 1: // encrypt with an unknown key
 		altered := *w.cfg
 		altered.Keyring, _ = NewKeyring(nil, bytes.Repeat([]byte{99}, 16))
 		w = newFramer(&altered)
@@ -1257,7 +1289,7 @@ func (s *fuzzScript) framePacket(w *framer, content []byte) []byte {
 		w = newFramer(&altered)
 	}
 	packet := w.appendPacket(nil, content, s.oneIn(3))
-	if s.oneIn(12) { // a box of version 1 called one of version 0
+	if s.oneIn(12) { // mislabel a version 1 box as version 0
 		if at := len(w.labelHeader); len(packet) > at {
 			packet[at] = 0
 		}
@@ -1265,7 +1297,7 @@ func (s *fuzzScript) framePacket(w *framer, content []byte) []byte {
 	return packet
 }
 
-// stream is what somebody writes to a stream.
+// stream returns the bytes that a peer writes to a stream.
 func (s *fuzzScript) stream(w *framer) []byte {
 	var msg []byte
 	switch s.intN(9) {
@@ -1275,7 +1307,7 @@ func (s *fuzzScript) stream(w *framer) []byte {
 		msg = s.ping().appendTo(nil)
 	case 1:
 		msg = appendUserMessage(nil, s.meta())
-	case 2: // a length that is not true
+	case 2: // a wrong length
 		msg = append((&userMsgHeader{UserMsgLen: int(int32(s.uint32()))}).appendTo(nil), s.raw()...)
 	case 3:
 		msg = append([]byte{s.next()}, s.raw()...)
@@ -1306,7 +1338,8 @@ func (s *fuzzScript) pushPull() []byte {
 	return append(s.appendEntries(header.appendTo(nil), count), user...)
 }
 
-// delta is a message of a delta exchange with the given fields and others.
+// delta returns a delta sync message. It keeps the fields that are set in head, and chooses the
+// others.
 func (s *fuzzScript) delta(head deltaHeader) []byte {
 	count, user := s.intN(4), s.meta()
 	head.Nodes, head.UserStateLen = count, len(user)
@@ -1320,7 +1353,8 @@ func (s *fuzzScript) delta(head deltaHeader) []byte {
 	return append(s.appendEntries(head.appendTo(nil), count), user...)
 }
 
-// secondDelta is what the opener of a delta exchange may send when it has got an answer.
+// secondDelta returns the message that the initiator of a delta sync may send after the response,
+// or nil.
 func (s *fuzzScript) secondDelta(w *framer) []byte {
 	if !s.oneIn(2) {
 		return nil
@@ -1329,7 +1363,7 @@ func (s *fuzzScript) secondDelta(w *framer) []byte {
 	return s.frameStream(w, s.delta(deltaHeader{Differ: set}))
 }
 
-// appendEntries appends that many entries.
+// appendEntries appends count push/pull entries to msg.
 func (s *fuzzScript) appendEntries(msg []byte, count int) []byte {
 	for i := range count {
 		a := s.alive()
@@ -1337,7 +1371,7 @@ func (s *fuzzScript) appendEntries(msg []byte, count int) []byte {
 			Name: a.Node, Addr: a.Addr, Port: a.Port, Meta: a.Meta, Vsn: a.Vsn,
 			Incarnation: a.Incarnation, State: NodeStateType(s.intN(6) - 1),
 		}
-		if i > 64 { // no choice is left that a fuzzer could make
+		if i > 64 { // by now the fuzzer's input has no choices left
 			n.Name = borrow(fmt.Sprintf("listed-%d", i))
 		}
 		msg = n.appendTo(msg)
@@ -1345,7 +1379,7 @@ func (s *fuzzScript) appendEntries(msg []byte, count int) []byte {
 	return msg
 }
 
-// frameStream seals a message as a stream of a key holder, mostly.
+// frameStream frames a message for a stream, usually the way a peer with the key would.
 func (s *fuzzScript) frameStream(w *framer, msg []byte) []byte {
 	switch s.intN(10) {
 	case 0:
@@ -1364,15 +1398,15 @@ func (s *fuzzScript) frameStream(w *framer, msg []byte) []byte {
 	return sent
 }
 
-// manyPartsScript is the script of a packet with 2304 user messages: 256 empty ones, in
-// a compound three times, and that three times.
+// manyPartsScript returns the script for a packet with 2304 user messages: a compound of 256 empty
+// messages, repeated three times in a compound, which is itself repeated three times.
 func manyPartsScript() []byte {
 	const config, user, repeat, wraps, threeTimes, sealed = 0, 7, 1, 2, 1, 3
 	return []byte{config, config, 0, 0, user, 0, repeat, 255, wraps, threeTimes, threeTimes, sealed, 0, 0, 0, 0}
 }
 
-// nonMemberPingsScript is the script of 48 pings from an address that no member has, each in
-// another name.
+// nonMemberPingsScript returns the script for 48 pings from an address that belongs to no member,
+// each with a different source name.
 func nonMemberPingsScript() []byte {
 	const config, outside, ping, node, fresh, one, sealed, another = 0, 2, 0, 0, 13, 5, 3, 3
 	script := []byte{config, config}
@@ -1381,7 +1415,7 @@ func nonMemberPingsScript() []byte {
 		for i := range byte(12) {
 			script = append(script, 0, ping, 0, 0, 0, i, node, 6, 0, fresh, one, 0, 0, sealed, 0, 0, another)
 		}
-		script[len(script)-1] = 0 // that was the last one
+		script[len(script)-1] = 0 // end the batch
 		script = append(script, 0)
 	}
 	return script

@@ -1,5 +1,9 @@
 package memberlist
 
+// This file holds the helpers that the tests of the package share: TestMain with its goroutine leak
+// check, virtual time, clusters on a mock network (testCluster), recording delegates and loggers, a
+// peer that the test controls (fakePeer), and a core with a manual clock (testCore).
+
 import (
 	"bytes"
 	"cmp"
@@ -23,17 +27,20 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// inBubble runs f in virtual time, beside other tests.
+// Virtual time.
+
+// inBubble runs f in a synctest bubble, and thus in virtual time, in parallel with other tests.
 func inBubble(t *testing.T, f func(t *testing.T)) {
 	t.Helper()
 	t.Parallel()
 	runBubble(t, f)
 }
 
-// runBubble is inBubble for tests that have several bubbles, and for those that look at what all
-// tests share, such as the heap, the global metrics and the log. The clock of a bubble stands
-// still while somebody waits for a mutex, so a deadlock there would hang the test; the
-// watchdog, in real time, makes it fail with all stacks.
+// runBubble is inBubble without t.Parallel. It is for tests that run several bubbles, and for tests
+// that inspect process-wide state such as the heap, the global metrics or the log.
+//
+// A bubble's clock does not advance while a goroutine waits for a mutex, so a deadlock on a mutex
+// would hang the test. A real-time watchdog turns that into a failure that prints all stacks.
 func runBubble(t *testing.T, f func(t *testing.T)) {
 	t.Helper()
 	watchdog := time.AfterFunc(5*time.Minute, func() { panic(t.Name() + " hangs:\n" + allStacks()) })
@@ -41,14 +48,16 @@ func runBubble(t *testing.T, f func(t *testing.T)) {
 	synctest.Test(t, f)
 }
 
-// mockLocalConfig returns the Local preset for a node on the network that does not log.
+// Nodes and clusters.
+
+// mockLocalConfig returns the Local preset for a node on network, with logging turned off.
 func mockLocalConfig(network *MockNetwork, name string) *Config {
 	config := DefaultLocalConfig()
 	config.Name, config.Transport, config.LogOutput = name, network.NewTransport(name), io.Discard
 	return config
 }
 
-// startNode starts a node with the LAN preset on the network, and shuts it down when the test ends.
+// startNode starts a node with the LAN preset on network, and shuts it down when the test ends.
 func startNode(t *testing.T, network *MockNetwork, name string) *Memberlist {
 	config := DefaultLANConfig()
 	config.Name, config.Transport, config.LogOutput = name, network.NewTransport(name), io.Discard
@@ -58,31 +67,32 @@ func startNode(t *testing.T, network *MockNetwork, name string) *Memberlist {
 	return list
 }
 
-// testCluster is a cluster on one mock network.
+// testCluster is a set of nodes on one mock network.
 type testCluster struct {
 	t          *testing.T
 	network    *MockNetwork
 	nodes      []*Memberlist
-	seed       uint64 // of the random numbers of the nodes
+	seed       uint64 // seeds the nodes' random sources
 	numStarted atomic.Uint64
-	nodesMu    sync.Mutex // to nodes: some tests start them on several goroutines
+	nodesMu    sync.Mutex // guards appends to nodes, since some tests start nodes concurrently
 }
 
-var seedFlag = flag.Uint64("seed", 0, "the random numbers of nodes in virtual time, as a failed test names them; 0 for new ones")
+var seedFlag = flag.Uint64("seed", 0, "random seed for nodes in virtual time, as printed by a failed test; 0 picks a new one")
 
-// newTestCluster makes a cluster without nodes. If the test fails, it says how to play it again with the same random numbers.
-// Goroutines that wake up at the same instant can still run in another order.
+// newTestCluster returns an empty cluster. If the test fails, it logs a command that reruns the
+// test with the same random seed. Goroutines that wake at the same instant may still run in a
+// different order.
 func newTestCluster(t *testing.T) *testCluster {
 	c := &testCluster{t: t, network: new(MockNetwork), seed: cmp.Or(*seedFlag, rand.Uint64N(1e9)+1)}
 	t.Cleanup(func() {
 		if t.Failed() {
-			t.Logf("to play it again: go test -run '^%s$' -cpu 1 . -seed %d", t.Name(), c.seed)
+			t.Logf("to reproduce: go test -run '^%s$' -cpu 1 . -seed %d", t.Name(), c.seed)
 		}
 	})
 	return c
 }
 
-// config is the LAN preset for a silent node on the mesh's network.
+// config returns the LAN preset for a node on the cluster's network, with logging turned off.
 func (c *testCluster) config(name string) *Config {
 	cfg := DefaultLANConfig()
 	cfg.Name = name
@@ -91,7 +101,7 @@ func (c *testCluster) config(name string) *Config {
 	return cfg
 }
 
-// start makes a node, which is alone, and ends it with the test.
+// start creates a node without joining it to any other, and shuts it down when the test ends.
 func (c *testCluster) start(cfg *Config) *Memberlist {
 	c.t.Helper()
 	m, err := create(cfg, rand.New(rand.NewPCG(c.seed, c.numStarted.Add(1))))
@@ -103,7 +113,7 @@ func (c *testCluster) start(cfg *Config) *Memberlist {
 	return m
 }
 
-// addNode is a node of that name with some changes to its configuration.
+// addNode starts a node with the given name and configuration changes. It does not join the node.
 func (c *testCluster) addNode(name string, changes ...func(*Config)) *Memberlist {
 	c.t.Helper()
 	cfg := c.config(name)
@@ -113,8 +123,9 @@ func (c *testCluster) addNode(name string, changes ...func(*Config)) *Memberlist
 	return c.start(cfg)
 }
 
-// grow makes n nodes n1, n2, …, joins them, and sees to it that all know all: gossip
-// reaches everybody very probably, a full exchange surely.
+// grow starts n nodes named n1, n2, …, joins them, and makes sure that every node knows every
+// other. Gossip reaches all nodes only with high probability, so a node that still lacks members
+// joins again, which forces a push/pull.
 func (c *testCluster) grow(n int, changes ...func(*Config)) []*Memberlist {
 	c.t.Helper()
 	for i := range n {
@@ -135,8 +146,8 @@ func (c *testCluster) grow(n int, changes ...func(*Config)) []*Memberlist {
 	return c.nodes
 }
 
-// joinNode joins one node to another, and waits until that one knows it too: it
-// merges after it has answered (W57).
+// joinNode joins m to another node and waits until that node knows m too. The wait is needed
+// because the responder merges only after it has sent its response (W57).
 func joinNode(t *testing.T, m, to *Memberlist) {
 	t.Helper()
 	joined, err := m.Join([]string{to.LocalNode().Address()})
@@ -145,24 +156,25 @@ func joinNode(t *testing.T, m, to *Memberlist) {
 	synctest.Wait()
 }
 
-// waitUntil waits in virtual time until a condition holds. It looks a thousand times.
+// waitUntil polls cond in virtual time until it holds, and fails the test after limit. The polling
+// interval is a thousandth of limit.
 func waitUntil(t *testing.T, limit time.Duration, what string, cond func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(limit); !cond(); time.Sleep(limit / 1000) {
 		if time.Now().After(deadline) {
-			t.Fatalf("not within %v: %s", limit, what)
+			t.Fatalf("timed out after %v waiting until: %s", limit, what)
 		}
 	}
 }
 
-// measureDuration is how long f takes in virtual time.
+// measureDuration returns how long f takes in virtual time.
 func measureDuration(f func()) time.Duration {
 	start := time.Now()
 	f()
 	return time.Since(start)
 }
 
-// memberNames are the names of the members in order.
+// memberNames returns the sorted names of m's members.
 func memberNames(m *Memberlist) []string {
 	var names []string
 	for _, n := range m.Members() {
@@ -172,7 +184,7 @@ func memberNames(m *Memberlist) []string {
 	return names
 }
 
-// statusOf is what a node knows about a name; nil if nothing.
+// statusOf returns m's record of the named node, or nil if it has none.
 func statusOf(m *Memberlist, name string) (s *NodeStatus) {
 	m.engine.read(func(c *core, now instant) {
 		if record := c.memberOrRecent(borrow(name)); record != nil {
@@ -183,13 +195,14 @@ func statusOf(m *Memberlist, name string) (s *NodeStatus) {
 	return s
 }
 
-// seesState reports whether a node holds the one of that name to be in a state.
+// seesState reports whether m has the named node recorded in the given state.
 func seesState(m *Memberlist, name string, state NodeStateType) bool {
 	s := statusOf(m, name)
 	return s != nil && s.Node.State == state
 }
 
-// incarnationOf is what a node has recorded for a name; 0 if it does not know it.
+// incarnationOf returns the incarnation that m has recorded for the named node, or 0 if m does not
+// know the node.
 func incarnationOf(m *Memberlist, name string) uint32 {
 	if s := statusOf(m, name); s != nil {
 		return s.Incarnation
@@ -197,11 +210,14 @@ func incarnationOf(m *Memberlist, name string) uint32 {
 	return 0
 }
 
-// eventRecorder records events as text: "join n2", "update n2 meta", "leave n2".
+// Delegates and loggers.
+
+// eventRecorder is an EventDelegate that records events as text: "join n2", "update n2 meta",
+// "leave n2".
 type eventRecorder struct {
 	mu   sync.Mutex
 	list []string
-	hook func(kind string, n *Node) // called after recording, if set
+	hook func(kind string, n *Node) // if set, called after each event is recorded
 }
 
 func (r *eventRecorder) record(kind string, n *Node, text string) {
@@ -219,7 +235,7 @@ func (r *eventRecorder) NotifyLeave(n *Node) { r.record("leave", n, "") }
 
 func (r *eventRecorder) NotifyUpdate(n *Node) { r.record("update", n, " "+string(n.Meta)) }
 
-// take returns what was recorded since the last call.
+// take returns the events recorded since the previous call.
 func (r *eventRecorder) take() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -228,7 +244,7 @@ func (r *eventRecorder) take() []string {
 	return list
 }
 
-// changeRecorder records the reasons of changes too.
+// changeRecorder is an eventRecorder that also records each Change, which includes its reason.
 type changeRecorder struct {
 	eventRecorder
 	changes []Change
@@ -241,7 +257,7 @@ func (r *changeRecorder) NotifyChange(c Change) {
 	r.list = append(r.list, fmt.Sprintf("%s %s>%s", c.Node.Name, c.From, c.To))
 }
 
-// changesTo returns the changes of one node to a state.
+// changesTo returns the recorded transitions of the named node to the given state.
 func (r *changeRecorder) changesTo(name string, to NodeStateType) []Change {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -254,7 +270,8 @@ func (r *changeRecorder) changesTo(name string, to NodeStateType) []Change {
 	return found
 }
 
-// hookDelegate is a Delegate made of functions; those that are nil do nothing.
+// hookDelegate is a Delegate whose methods call the functions in its fields. A method whose
+// function is nil does nothing.
 type hookDelegate struct {
 	meta       func() []byte
 	msg        func([]byte)
@@ -296,7 +313,7 @@ func (h *hookDelegate) MergeRemoteState(state []byte, join bool) {
 	}
 }
 
-// inboxDelegate is a Delegate that keeps the user messages that arrive.
+// inboxDelegate is a Delegate that stores the user messages it receives.
 type inboxDelegate struct {
 	hookDelegate
 	mu   sync.Mutex
@@ -315,7 +332,7 @@ func (b *inboxDelegate) all() []string {
 	return slices.Clone(b.list)
 }
 
-// metaDelegate is a Delegate whose meta can be changed.
+// metaDelegate is a Delegate whose metadata the test can change.
 type metaDelegate struct {
 	hookDelegate
 	mu   sync.Mutex
@@ -334,23 +351,27 @@ func (b *metaDelegate) set(text string) {
 	b.text = []byte(text)
 }
 
+// aliveFunc adapts a function to AliveDelegate.
 type aliveFunc func(*Node) error
 
 func (f aliveFunc) NotifyAlive(n *Node) error { return f(n) }
 
+// mergeFunc adapts a function to MergeDelegate.
 type mergeFunc func([]*Node) error
 
 func (f mergeFunc) NotifyMerge(nodes []*Node) error { return f(nodes) }
 
+// conflictFunc adapts a function to ConflictDelegate.
 type conflictFunc func(existing, other *Node)
 
 func (f conflictFunc) NotifyConflict(existing, other *Node) { f(existing, other) }
 
+// selectFunc adapts a function to NodeSelectionDelegate.
 type selectFunc func([]*NodeState) ([]*NodeState, *NodeState)
 
 func (f selectFunc) SelectNodes(c []*NodeState) ([]*NodeState, *NodeState) { return f(c) }
 
-// hookPingDelegate is a PingDelegate made of functions.
+// hookPingDelegate is a PingDelegate whose methods call the functions in its fields, if set.
 type hookPingDelegate struct {
 	payload  func() []byte
 	complete func(n *Node, rtt time.Duration, payload []byte)
@@ -369,7 +390,7 @@ func (h *hookPingDelegate) NotifyPingComplete(n *Node, rtt time.Duration, payloa
 	}
 }
 
-// logBuffer keeps classic log lines.
+// logBuffer is an io.Writer that collects text (as opposed to structured) log lines.
 type logBuffer struct {
 	mu  sync.Mutex
 	buf bytes.Buffer
@@ -381,7 +402,7 @@ func (l *logBuffer) Write(p []byte) (int, error) {
 	return l.buf.Write(p)
 }
 
-// containing returns the lines, without their time, that contain all of the texts.
+// containing returns the lines that contain all of the given texts, with their timestamps removed.
 func (l *logBuffer) containing(texts ...string) []string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -399,8 +420,8 @@ func (l *logBuffer) containing(texts ...string) []string {
 	return found
 }
 
-// slogRecorder is a slog.Handler that keeps records, and calls hook, if set, with
-// each.
+// slogRecorder is a slog.Handler that stores records. If hook is set, it is called with each
+// record.
 type slogRecorder struct {
 	mu   sync.Mutex
 	list []slog.Record
@@ -423,8 +444,7 @@ func (r *slogRecorder) Handle(_ context.Context, record slog.Record) error {
 	return nil
 }
 
-// find returns the level and the attributes of the first record with the text in
-// its message or its error.
+// find returns the level and attributes of the first record whose message or error contains text.
 func (r *slogRecorder) find(text string) (slog.Level, map[string]any) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -446,7 +466,7 @@ func recordAttrs(record slog.Record) map[string]any {
 	return attrs
 }
 
-// messages returns the messages of all records, each once.
+// messages returns the distinct messages of all records.
 func (r *slogRecorder) messages() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -459,8 +479,11 @@ func (r *slogRecorder) messages() []string {
 	return list
 }
 
-// fakePeer is an endpoint of the network that does only what a test tells it to. It
-// keeps the messages of the packets that it gets, and lets streams wait.
+// A peer that the test controls.
+
+// fakePeer is an endpoint on the mock network that does only what the test tells it to. It records
+// the messages in the packets it receives. By default it does not accept streams, so a node that
+// dials it blocks.
 type fakePeer struct {
 	t         *testing.T
 	name      string
@@ -469,20 +492,21 @@ type fakePeer struct {
 
 	mu        sync.Mutex
 	messages  []receivedMessage
-	onMessage func(receivedMessage) // called for each message, if set
+	onMessage func(receivedMessage) // if set, called for each message
 }
 
-// receivedMessage is one message that a puppet got.
+// receivedMessage is one message that a fakePeer received.
 type receivedMessage struct {
 	kind        messageType
 	body        []byte
-	packetIndex int // the number of the packet that it came in
-	packetSize  int // the length of that packet
+	packetIndex int // index of the packet that carried the message
+	packetSize  int // length of the packet in bytes
 	at          time.Time
-	raw         []byte // the packet
+	raw         []byte // the packet as it was received
 }
 
-// addFakePeer adds an endpoint that speaks as the configuration says; nil is plain.
+// addFakePeer adds a fakePeer that frames its messages as cfg specifies. A nil cfg means no
+// encryption, label or compression.
 func (c *testCluster) addFakePeer(name string, cfg *Config) *fakePeer {
 	c.t.Helper()
 	if cfg == nil {
@@ -531,14 +555,14 @@ func (p *fakePeer) record(h receivedMessage) {
 	}
 }
 
-// setOnMessage sets what is done with each further message.
+// setOnMessage sets a function that is called for each message received from now on.
 func (p *fakePeer) setOnMessage(f func(receivedMessage)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.onMessage = f
 }
 
-// received returns the messages of a kind that have come so far.
+// received returns the messages of the given type that have arrived so far.
 func (p *fakePeer) received(kind messageType) []receivedMessage {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -557,7 +581,7 @@ func (p *fakePeer) clearReceived() {
 	p.messages = nil
 }
 
-// send sends a message to a node, dressed as the puppet's configuration says.
+// send sends a message to a node, framed according to the peer's configuration.
 func (p *fakePeer) send(to *Memberlist, msg []byte) {
 	p.t.Helper()
 	packet := p.framer.appendPacket(nil, msg, false)
@@ -570,7 +594,7 @@ func (p *fakePeer) sendRaw(to *Memberlist, packet []byte) {
 	require.NoError(p.t, err)
 }
 
-// alive is a message that the puppet is a member.
+// alive returns an alive message about the peer itself.
 func (p *fakePeer) alive(incarnation uint32) *alive {
 	return &alive{
 		Incarnation: incarnation, Node: borrow(p.name), Addr: net.IPv4(127, 0, 0, 1), Port: uint16(p.transport.port),
@@ -578,7 +602,8 @@ func (p *fakePeer) alive(incarnation uint32) *alive {
 	}
 }
 
-// announceTo makes the puppet a member of a node's table.
+// announceTo sends the peer's alive message to a node and waits until the node lists the peer as
+// alive.
 func (p *fakePeer) announceTo(to *Memberlist) {
 	p.t.Helper()
 	p.send(to, p.alive(1).appendTo(nil))
@@ -594,7 +619,7 @@ func (p *fakePeer) dial(to *Memberlist) net.Conn {
 	return conn
 }
 
-// ackPings makes the puppet ack every ping.
+// ackPings makes the peer ack every ping.
 func (p *fakePeer) ackPings(to *Memberlist) {
 	p.setOnMessage(func(h receivedMessage) {
 		var in ping
@@ -609,7 +634,7 @@ func (p *fakePeer) ackPings(to *Memberlist) {
 	})
 }
 
-// encodePushPull is a push/pull of the puppet, which knows these nodes.
+// encodePushPull returns a push/pull message that lists the given nodes.
 func (p *fakePeer) encodePushPull(join bool, user []byte, nodes ...pushNodeState) []byte {
 	list := make([]*pushNodeState, len(nodes))
 	for i := range nodes {
@@ -618,8 +643,8 @@ func (p *fakePeer) encodePushPull(join bool, user []byte, nodes ...pushNodeState
 	return appendPushPull(nil, join, len(list), slices.Values(list), user)
 }
 
-// appendPushPull appends a push/pull: its header, the nodes, of which there must be
-// as many as count says, and the user state.
+// appendPushPull appends a push/pull message to dst: the header, the nodes and the user state.
+// nodes must yield exactly count entries.
 func appendPushPull(dst []byte, join bool, count int, nodes iter.Seq[*pushNodeState], userState []byte) []byte {
 	header := pushPullHeader{Nodes: count, UserStateLen: len(userState), Join: join}
 	dst = header.appendTo(dst)
@@ -629,16 +654,16 @@ func appendPushPull(dst []byte, join bool, count int, nodes iter.Seq[*pushNodeSt
 	return append(dst, userState...)
 }
 
-// selfEntry is the puppet's own entry in a push/pull.
+// selfEntry returns the peer's own entry for a push/pull.
 func (p *fakePeer) selfEntry() pushNodeState {
 	a := p.alive(1)
 	return pushNodeState{Name: a.Node, Addr: a.Addr, Port: a.Port, Incarnation: a.Incarnation, Vsn: a.Vsn}
 }
 
-// remoteState is what a puppet has heard in an exchange.
+// remoteState is the state that a fakePeer received in a push/pull.
 type remoteState = stateExchange
 
-// readReply reads the answer on a stream that the puppet opened.
+// readReply reads the response on a stream that the peer opened.
 func (p *fakePeer) readReply(conn net.Conn) (kind messageType, state remoteState, rejection string, err error) {
 	_ = conn.SetReadDeadline(time.Now().Add(time.Minute))
 	r, kind, err := p.framer.openReply(conn)
@@ -658,7 +683,7 @@ func (p *fakePeer) readReply(conn net.Conn) (kind messageType, state remoteState
 	return kind, state, "", nil
 }
 
-// serveStreams makes the puppet handle the streams that are opened to it.
+// serveStreams makes the peer accept streams and handle each one with serve.
 func (p *fakePeer) serveStreams(serve func(net.Conn)) {
 	done := make(chan struct{})
 	p.t.Cleanup(func() { close(done) })
@@ -677,8 +702,8 @@ func (p *fakePeer) serveStreams(serve func(net.Conn)) {
 	}()
 }
 
-// servePushPulls makes the puppet read push/pulls, keep them, and answer each with
-// what answer returns.
+// servePushPulls makes the peer accept push/pulls and reply to each with the result of respond. The
+// returned function lists the states received so far.
 func (p *fakePeer) servePushPulls(respond func(remoteState) []byte) (received func() []remoteState) {
 	var mu sync.Mutex
 	var list []remoteState
@@ -707,10 +732,11 @@ func (p *fakePeer) servePushPulls(respond func(remoteState) []byte) (received fu
 
 func udpAddr(n *Node) net.Addr { return &net.UDPAddr{IP: n.Addr, Port: int(n.Port)} }
 
-var thorough = flag.Bool("thorough", false, "play random scenarios many times, to find what is rare")
+var thorough = flag.Bool("thorough", false, "run random scenarios many times, to find rare failures")
 
-// numRuns is how often a test plays a random scenario, or how many of a list: a few usually,
-// and many with -thorough, as "make stress" runs the tests, and for a fuzzer to begin with.
+// numRuns returns how many times a test runs a random scenario, or how many entries of a list it
+// uses. The result is normally few. It is many with -thorough, which "make stress" sets, and while
+// fuzzing, where it gives the fuzzer a larger seed corpus.
 func numRuns(few, many int) int {
 	if *thorough || flag.Lookup("test.fuzz").Value.String() != "" {
 		return many
@@ -718,8 +744,10 @@ func numRuns(few, many int) int {
 	return few
 }
 
-// testCore is a core whose clock the test moves. It is called "me", knows
-// itself with incarnation 1, and has nothing queued or left to be done.
+// A core with a manual clock.
+
+// testCore is a core whose clock the test advances. A new testCore is named "me", knows itself at
+// incarnation 1, and has no queued broadcasts or pending effects.
 type testCore struct {
 	*core
 	t   testing.TB
@@ -741,7 +769,7 @@ func newTestCore(t testing.TB, changes ...func(*Config)) *testCore {
 	return c
 }
 
-// noBackgroundWork leaves a running node nothing to do of its own.
+// noBackgroundWork turns off a running node's periodic tasks, except that it probes once an hour.
 func noBackgroundWork(cfg *Config) {
 	cfg.ProbeInterval, cfg.GossipInterval, cfg.PushPullInterval, cfg.ReconnectInterval = time.Hour, 0, 0, 0
 	cfg.QueueCheckInterval = 0
@@ -750,16 +778,16 @@ func noBackgroundWork(cfg *Config) {
 // noReconnect turns off reconnecting to dead nodes.
 func noReconnect(cfg *Config) { cfg.ReconnectInterval = 0 }
 
-// discardOutput forgets effects and broadcasts.
+// discardOutput drops all pending effects and queued broadcasts.
 func (c *testCore) discardOutput() {
 	c.fx.reset()
 	c.updateQueue().Reset()
 }
 
-// updateQueue is the queue of news.
+// updateQueue returns the queue of membership updates that are waiting to be gossiped.
 func (c *core) updateQueue() *TransmitLimitedQueue { return c.gossip.queue }
 
-// addrOfTestNode is an address that only a node of that name has in these tests.
+// addrOfTestNode derives an IP address from a name, so that each node in these tests has its own.
 func addrOfTestNode(name string) net.IP {
 	h := uint32(2166136261)
 	for _, b := range []byte(name) {
@@ -768,10 +796,10 @@ func addrOfTestNode(name string) net.IP {
 	return net.IP{10, byte(h >> 16), byte(h >> 8), byte(h)}
 }
 
-// testVersions are what a node of this library announces.
+// testVersions returns the protocol versions that a node of this library announces.
 func testVersions() []byte { return []byte{1, 5, 2, 0, 0, 0} }
 
-// aliveOf is an alive message of a test node.
+// aliveOf returns an alive message for a test node, with the given changes applied.
 func aliveOf(name string, incarnation uint32, changes ...func(*alive)) *alive {
 	a := &alive{Incarnation: incarnation, Node: borrow(name), Addr: addrOfTestNode(name), Port: 7946, Vsn: testVersions()}
 	for _, change := range changes {
@@ -786,7 +814,7 @@ func withPort(port uint16) func(*alive) { return func(a *alive) { a.Port = port 
 
 func withPMax(pmax byte) func(*alive) { return func(a *alive) { a.Vsn = []byte{1, pmax, 2, 0, 0, 0} } }
 
-// receiveAlive, receiveSuspect and receiveDead apply a message as it came from the
+// receiveAlive, receiveSuspect and receiveDead apply a message as if it had arrived from the
 // network.
 func (c *testCore) receiveAlive(name string, incarnation uint32, changes ...func(*alive)) {
 	c.merger.handleAlive(c.now, aliveOf(name, incarnation, changes...))
@@ -802,7 +830,7 @@ func (c *testCore) receiveDead(name string, incarnation uint32, from string) {
 	c.suspicions.handleDead(c.now, d)
 }
 
-// addMembers makes the core know nodes that are alive with incarnation 1, and settles.
+// addMembers adds the named nodes as alive at incarnation 1, and discards the resulting output.
 func (c *testCore) addMembers(names ...string) {
 	for _, name := range names {
 		c.receiveAlive(name, 1)
@@ -810,7 +838,7 @@ func (c *testCore) addMembers(names ...string) {
 	c.discardOutput()
 }
 
-// nodeNames are n names with a common beginning.
+// nodeNames returns n names that consist of prefix and a three-digit number.
 func nodeNames(prefix string, n int) []string {
 	list := make([]string, n)
 	for i := range list {
@@ -819,21 +847,21 @@ func nodeNames(prefix string, n int) []string {
 	return list
 }
 
-// advance lets time go by, and does at the right moment what falls due.
+// advance moves the clock forward by d, and ticks the core at each deadline on the way.
 func (c *testCore) advance(d time.Duration) {
 	end := c.now.add(d)
 	for next := c.nextDeadline(c.now); next <= end; next = c.nextDeadline(c.now) {
 		c.now = max(c.now, next)
 		c.tick(c.now)
-		c.pinger.noteSent(0, c.now) // the transport takes what it gets
+		c.pinger.noteSent(0, c.now) // the transport accepts every packet immediately
 	}
 	c.now = end
 }
 
-// find returns the record of a member, or of one that was a member a short time ago.
+// find returns the record of a member, or of a node that was a member until recently.
 func (c *testCore) find(name string) *member { return c.memberOrRecent(borrow(name)) }
 
-// view is the record of a node as "state@incarnation", "unknown" without one.
+// view formats the record of a node as "state@incarnation", or returns "unknown" if there is none.
 func (c *testCore) view(name string) string {
 	m := c.find(name)
 	if m == nil {
@@ -843,7 +871,7 @@ func (c *testCore) view(name string) string {
 	return fmt.Sprintf("%s@%d", m.state(), m.incarnation)
 }
 
-// views is the view of several nodes.
+// views returns the view of each named node.
 func (c *testCore) views(names ...string) []string {
 	list := make([]string, len(names))
 	for i, name := range names {
@@ -852,7 +880,7 @@ func (c *testCore) views(names ...string) []string {
 	return list
 }
 
-// takeEvents takes the calls to the event and conflict delegates.
+// takeEvents removes and returns the pending calls to the event and conflict delegates, as text.
 func (c *testCore) takeEvents() []string {
 	var list []string
 	for _, e := range c.fx.events {
@@ -871,7 +899,7 @@ func (c *testCore) takeEvents() []string {
 	return list
 }
 
-// takeBroadcasts takes everything that is queued, in the queue's order.
+// takeBroadcasts removes and returns all queued broadcasts, as text and in queue order.
 func (c *testCore) takeBroadcasts() []string {
 	var list []string
 	for _, msg := range c.updateQueue().GetBroadcasts(0, 1<<30) {
@@ -881,7 +909,7 @@ func (c *testCore) takeBroadcasts() []string {
 	return list
 }
 
-// takePackets takes the packets to be sent: receiver and messages.
+// takePackets removes and returns the packets to be sent, each formatted as "recipient: messages".
 func (c *testCore) takePackets() []string {
 	var list []string
 	for _, p := range c.fx.packets {
@@ -891,7 +919,8 @@ func (c *testCore) takePackets() []string {
 	return list
 }
 
-// takeLogs takes the log lines that begin with the given tag and text.
+// takeLogs removes all pending log lines and returns the ones at the given level, other than
+// membersChanged.
 func (c *testCore) takeLogs(level logLevel) []string {
 	var list []string
 	for _, l := range c.fx.logs {
@@ -903,7 +932,7 @@ func (c *testCore) takeLogs(level logLevel) []string {
 	return list
 }
 
-// describeMessage is an encoded message in words, with the sequence number left out.
+// describeMessage returns a readable form of an encoded message, without its sequence number.
 func describeMessage(t testing.TB, msg []byte) string {
 	t.Helper()
 	body := msg[1:]
@@ -944,36 +973,37 @@ func describeMessage(t testing.TB, msg []byte) string {
 		}
 		return strings.Join(descriptions, " + ")
 	default:
-		t.Fatalf("message of type %d", msg[0])
+		t.Fatalf("unexpected message type %d", msg[0])
 	}
 	require.NoError(t, err)
 	return strings.Clone(text)
 }
 
-// requireLen fails unless a list has n elements. Unlike require.Len it shows only the beginning of a long one.
+// requireLen fails the test unless list has n elements. Unlike require.Len, it prints only the
+// beginning of a long list.
 func requireLen(t require.TestingT, list any, n int, msgAndArgs ...any) {
 	if h, ok := t.(interface{ Helper() }); ok {
 		h.Helper()
 	}
 	if have := reflect.ValueOf(list).Len(); have != n {
-		require.Fail(t, fmt.Sprintf("%d elements instead of %d: %.500s", have, n, fmt.Sprintf("%+v", list)), msgAndArgs...)
+		require.Fail(t, fmt.Sprintf("got %d elements, want %d: %.500s", have, n, fmt.Sprintf("%+v", list)), msgAndArgs...)
 	}
 }
 
-// typeNameOf is the name of the type that handles a timer or a ping.
+// typeNameOf returns the unqualified type name of the handler of a timer or ping.
 func typeNameOf(handler any) string {
 	name := fmt.Sprintf("%T", handler)
 	return name[strings.LastIndex(name, ".")+1:]
 }
 
-// sortedCopy is a sorted copy.
+// sortedCopy returns a sorted copy of list.
 func sortedCopy(list []string) []string {
 	list = slices.Clone(list)
 	slices.Sort(list)
 	return list
 }
 
-// startProbeOf lets a probe round of a certain member begin, and its ping go out.
+// startProbeOf starts a probe round that targets the named member, and marks its ping as sent.
 func (c *testCore) startProbeOf(name string) *pendingProbe {
 	c.t.Helper()
 	c.core.prober.startRoundWith(c.now, c.find(name))
@@ -983,23 +1013,25 @@ func (c *testCore) startProbeOf(name string) *pendingProbe {
 	return p
 }
 
-// recordRoundTrip is an answer of a member, now, to something sent at the given time.
+// recordRoundTrip records an ack from the named member that arrives now, for a ping that was sent
+// at the given time.
 func (c *testCore) recordRoundTrip(name string, sent instant) {
 	c.health.recordAck(c.now, c.find(name), sent, sent)
 }
 
-// receiveAck is the ack for a ping.
+// receiveAck delivers the ack for a pending ping.
 func (c *testCore) receiveAck(p interface{ seqNo() uint32 }) {
 	c.handleAck(c.now, &ack{SeqNo: p.seqNo()}, c.now)
 }
 
-// receiveNack is a relay's nack for a ping.
+// receiveNack delivers a relay's nack for a pending probe.
 func (c *testCore) receiveNack(p *pendingProbe) { c.prober.handleNack(c.now, &nack{SeqNo: p.seq}) }
 
-// seqNo is the sequence number of a ping of any kind.
+// seqNo returns the sequence number of a pending ping of any kind.
 func (p *pendingPing) seqNo() uint32 { return p.seq }
 
-// findPendingPing is the ping of a kind whose answer is awaited; nil if there is none.
+// findPendingPing returns the pending ping to the named node whose purpose has the type named kind,
+// or nil if there is none.
 func (c *testCore) findPendingPing(kind string, name string) *pendingPing {
 	for _, p := range c.pinger.pending {
 		if typeNameOf(p.purpose) == kind && p.node.Name == name {
@@ -1009,9 +1041,9 @@ func (c *testCore) findPendingPing(kind string, name string) *pendingPing {
 	return nil
 }
 
-// advanceAndSend lets time go by like pass, on a transport that takes each packet at once.
-// react, if not nil, is called for each packet. It returns what was sent, with
-// the time since the call: "250ms x: ping x".
+// advanceAndSend is like advance, but also drains the outgoing packets, as a transport that accepts
+// each packet immediately would. If onPacket is not nil, it is called for each packet. The result
+// lists the packets with the time elapsed since the call: "250ms x: ping x".
 func (c *testCore) advanceAndSend(d time.Duration, onPacket func(p outPacket)) []string {
 	var list []string
 	began := c.now
@@ -1039,8 +1071,8 @@ func (c *testCore) advanceAndSend(d time.Duration, onPacket func(p outPacket)) [
 	return list
 }
 
-// respondExcept is a reaction for live: every member answers, and as a relay refuses, but
-// for those that are named.
+// respondExcept returns an onPacket function for advanceAndSend that makes every member except the
+// named ones respond: with an ack to a ping, and with a nack to a ping-req.
 func (c *testCore) respondExcept(unresponsive ...string) func(outPacket) {
 	return func(p outPacket) {
 		if slices.Contains(unresponsive, p.to.name) {
@@ -1057,7 +1089,7 @@ func (c *testCore) respondExcept(unresponsive ...string) func(outPacket) {
 	}
 }
 
-// tickLate does what is due next, and does it late.
+// tickLate handles the next deadline, but late by the given duration.
 func (c *testCore) tickLate(late time.Duration) {
 	c.t.Helper()
 	require.Less(c.t, c.earliestDeadline(), never)
@@ -1065,7 +1097,8 @@ func (c *testCore) tickLate(late time.Duration) {
 	c.tick(c.now)
 }
 
-// takePushPulls takes the full exchanges that the core wants: the names of the partners.
+// takePushPulls removes all requested streams and returns the partners of the push/pulls among
+// them: a node's name, "anybody" if no partner was specified, or "seeds".
 func (c *testCore) takePushPulls() []string {
 	var list []string
 	for _, s := range c.fx.streams {
@@ -1086,8 +1119,8 @@ func (c *testCore) takePushPulls() []string {
 	return list
 }
 
-// takeTargets are the receivers of the packets that contain a text, in order; all
-// packets are taken.
+// takeTargets removes all packets to be sent, and returns the sorted recipients of the packets
+// whose description equals text.
 func (c *testCore) takeTargets(text string) []string {
 	var list []string
 	for _, p := range c.fx.packets {
@@ -1100,8 +1133,9 @@ func (c *testCore) takeTargets(text string) []string {
 	return list
 }
 
-// requireInFile fails unless the text of a file has a part. Unlike require.Contains it does not show the whole file.
+// requireInFile fails the test unless file contains part. Unlike require.Contains, it does not
+// print the whole file.
 func requireInFile(t *testing.T, file []byte, part string) {
 	t.Helper()
-	require.True(t, strings.Contains(string(file), part), "the file lacks:\n%s", part)
+	require.True(t, strings.Contains(string(file), part), "the file does not contain:\n%s", part)
 }

@@ -1,5 +1,8 @@
 package memberlist
 
+// This file tests the public API of a running node: Create, direct messages, Ping, Members,
+// Shutdown, the log, and the exported errors.
+
 import (
 	"bytes"
 	"context"
@@ -27,21 +30,26 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// ownNetworkEnv is set to the name of the test in a process that has a network of its own.
+// ownNetworkEnv is an environment variable. In a child process that has its own network namespace,
+// it holds the name of the test to run there.
 const ownNetworkEnv = "MEMBERLIST_TEST_NETWORK"
 
-// TestMain fails the run when a goroutine of this package is left at its end:
-// every one has an owner that joins it.
+// TestMain fails the run if any goroutine of this package is still running at the end, because
+// every goroutine must have an owner that waits for it.
 func TestMain(m *testing.M) {
-	seed.MustInit() // keeps the module in go.mod, as in that of hashicorp/memberlist
+	seed.MustInit() // keeps this module in go.mod, since hashicorp/memberlist's go.mod has it too
 	flag.Parse()
-	if os.Getenv(ownNetworkEnv) == "" { // there, a test has a hosts file of its own, and this one would be remembered
-		_, _ = net.LookupHost("localhost") // the first lookup makes a channel, which must not belong to a bubble
+	// The first DNS lookup creates a channel, which must not belong to a bubble. Skip the lookup in
+	// a network namespace: tests there have their own hosts file, and the resolver would cache the
+	// current one.
+	if os.Getenv(ownNetworkEnv) == "" {
+		_, _ = net.LookupHost("localhost")
 	}
 	if flag.Lookup("test.bench").Value.String() == "" {
-		debug.SetGCPercent(400) // the tests make much garbage and keep little
+		debug.SetGCPercent(400) // the tests produce a lot of garbage but retain little
 		if cores := strconv.Itoa(runtime.GOMAXPROCS(0)); flag.Lookup("test.parallel").Value.String() == cores {
-			_ = flag.Set("test.parallel", strconv.Itoa(2*runtime.GOMAXPROCS(0))) // some wait for each other
+			// Some tests wait for each other, so run more of them than there are CPUs.
+			_ = flag.Set("test.parallel", strconv.Itoa(2*runtime.GOMAXPROCS(0)))
 		}
 	}
 	code := m.Run()
@@ -52,9 +60,9 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// leakedGoroutines returns the stacks of the goroutines that run or were
-// started by code of this package, except the caller's. It looks again until
-// there are none or timeout has run out, since some are just about to end.
+// leakedGoroutines returns the stacks of all goroutines, other than the caller, that are running or
+// were started by code of this package. Some may be just about to exit, so it polls until none are
+// left or timeout has elapsed.
 func leakedGoroutines(timeout time.Duration) []string {
 	ticker := time.NewTicker(10 * time.Millisecond)
 	defer ticker.Stop()
@@ -66,7 +74,7 @@ func leakedGoroutines(timeout time.Duration) []string {
 	}
 }
 
-// allStacks is the stack of every goroutine, the caller's first.
+// allStacks returns the stacks of all goroutines, starting with the caller's.
 func allStacks() string {
 	for size := 1 << 20; ; size *= 4 {
 		buf := make([]byte, size)
@@ -76,7 +84,8 @@ func allStacks() string {
 	}
 }
 
-// packageGoroutines picks those stacks that mention a function of this package.
+// packageGoroutines returns the stacks that mention a function of this package. It skips the first
+// stack, which is the caller's.
 func packageGoroutines(stacks string) []string {
 	const pkg = "github.com/memberlist/memberlist."
 	_, others, _ := strings.Cut(stacks, "\n\n")
@@ -101,12 +110,14 @@ func TestLeakCheckFindsRunningGoroutine(t *testing.T) {
 	close(stop)
 	<-ended
 	if !strings.Contains(found, origin) {
-		t.Fatalf("a running goroutine is not among those found:\n%s", found)
+		t.Fatalf("the leak check missed a running goroutine; it found:\n%s", found)
 	}
 }
 
-// advertisingTransport is a transport whose advertised address a test decides about, and
-// which counts what it is asked for.
+// Create.
+
+// advertisingTransport is a transport whose advertised address the test controls. It counts the
+// calls to FinalAdvertiseAddr and Shutdown.
 type advertisingTransport struct {
 	*MockTransport
 	ip           net.IP
@@ -131,14 +142,15 @@ func (a *advertisingTransport) Shutdown() error {
 	return a.MockTransport.Shutdown()
 }
 
-// useAdvertisingTransport puts an advertiser around the transport of a configuration.
+// useAdvertisingTransport wraps the mock transport of cfg in an advertisingTransport.
 func useAdvertisingTransport(cfg *Config) *advertisingTransport {
 	a := &advertisingTransport{MockTransport: cfg.Transport.(*MockTransport)}
 	cfg.Transport = a
 	return a
 }
 
-// Who opens a stream to a node that is still in Create waits for the node, and then learns of it.
+// A peer that opens a stream to a node that is still in Create waits until the node is ready, and
+// then learns about it.
 func TestCreateDelaysStreamsUntilNodeIsAnnounced(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -162,13 +174,14 @@ func TestCreateDelaysStreamsUntilNodeIsAnnounced(t *testing.T) {
 	})
 }
 
-// When the methods of a node that is still in Create begin to work, LocalNode does too.
+// As soon as the methods of a node that is still in Create start to work, LocalNode must work too.
 func TestCreateSetsLocalNodeBeforeMethodsWork(t *testing.T) {
 	cfg := newTestCluster(t).config("n1")
 	attached, seen := new(Broadcaster), make(chan *Node, 1)
-	cfg.Delegate, cfg.Alive = attached, aliveFunc(func(*Node) error { // the last callback before
+	// NotifyAlive is the last callback before the node announces itself.
+	cfg.Delegate, cfg.Alive = attached, aliveFunc(func(*Node) error {
 		m := attached.attached.Load().node
-		m.broadcasts.mu.Lock() // which holds up the introduction
+		m.broadcasts.mu.Lock() // delays the announcement
 		time.AfterFunc(20*time.Millisecond, m.broadcasts.mu.Unlock)
 		go func() {
 			<-m.lifecycle.started
@@ -182,7 +195,8 @@ func TestCreateSetsLocalNodeBeforeMethodsWork(t *testing.T) {
 	require.NoError(t, m.Shutdown())
 }
 
-// If the node is shut down before it is introduced, those who wait for it are told at once.
+// If a node is shut down before it has announced itself, streams that are waiting for it fail
+// immediately.
 func TestShutdownReleasesStreamsWaitingForCreate(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -213,7 +227,7 @@ func TestCreateFailureLeaksNothing(t *testing.T) {
 		change func(*Config, *advertisingTransport)
 		want   error
 		text   string
-		opened bool // whether the transport is asked for its address
+		opened bool // whether Create gets as far as calling FinalAdvertiseAddr
 	}{
 		"version": {
 			change: func(cfg *Config, _ *advertisingTransport) { cfg.ProtocolVersion = 0 },
@@ -237,7 +251,7 @@ func TestCreateFailureLeaksNothing(t *testing.T) {
 			},
 			want: ErrTooLarge, text: "Node meta data provided is longer than the limit", opened: true,
 		},
-		// In v0.7.0 these two succeed without a local node.
+		// In v0.7.0, Create succeeds in this case but the local node is missing.
 		"allowed networks": {
 			change: func(cfg *Config, _ *advertisingTransport) { cfg.CIDRsAllowed = []net.IPNet{*otherNetwork} },
 			want:   ErrRejected, text: "127.0.0.1 is not allowed: this node's address is outside Config.CIDRsAllowed", opened: true,
@@ -256,14 +270,14 @@ func TestCreateFailureLeaksNothing(t *testing.T) {
 				synctest.Wait()
 				require.Empty(t, bubbleGoroutines())
 				require.Equal(t, test.opened, a.numCalls.Load() > 0)
-				require.Zero(t, a.numShutdowns.Load(), "the transport is the caller's")
+				require.Zero(t, a.numShutdowns.Load(), "Create must not shut down the caller's transport")
 			})
 		})
 	}
 }
 
-// Create asks about this node first, tells of it before it returns, and starts
-// with incarnation 1.
+// Create first passes the local node to the AliveDelegate, reports its join event before returning,
+// and starts at incarnation 1.
 func TestCreateAnnouncesLocalNode(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -286,13 +300,13 @@ func TestCreateAnnouncesLocalNode(t *testing.T) {
 
 		n := m.LocalNode()
 		require.Equal(t, "10.9.8.7:1234", n.Address())
-		requireLen(t, n.Addr, 4, "the form that the transport chose stays (W72)")
+		requireLen(t, n.Addr, 4, "the address must keep the form that the transport returned (W72)")
 		require.Equal(t, "mine", string(n.Meta))
 		require.Equal(t, []byte{1, 5, 2, 0, 0, 0}, cfg.BuildVsnArray())
 		require.Equal(t, []*Node{n}, m.Members())
 		require.Equal(t, uint32(1), incarnationOf(m, "n1"))
 
-		// This node's alive message waits for somebody to go to.
+		// The local node's alive message stays queued until there is a peer to send it to.
 		p := c.addFakePeer("p", nil)
 		p.announceTo(m)
 		p.send(m, (&ping{SeqNo: 5, Node: borrow("n1"), SourceNode: borrow("p")}).appendTo(nil))
@@ -339,13 +353,11 @@ func TestCreateWarnsOfUnencryptedPublicAddress(t *testing.T) {
 	}
 }
 
-// addressOnlyTransport hides that a transport takes names.
+// addressOnlyTransport hides the NodeAwareTransport methods of the transport it wraps.
 type addressOnlyTransport struct{ Transport }
 
-// ---- on real sockets ----
-
-// loopbackConfig is a silent configuration on 127.0.0.1 and a port of the system's choice. Its
-// timeout is for a busy machine.
+// loopbackConfig returns a configuration for real sockets on 127.0.0.1 and an ephemeral port, with
+// logging turned off. Its TCP timeout is long enough for a busy machine.
 func loopbackConfig(name string) *Config {
 	cfg := DefaultLocalConfig()
 	cfg.Name = name
@@ -355,6 +367,7 @@ func loopbackConfig(name string) *Config {
 	return cfg
 }
 
+// createOnLoopback creates a node and shuts it down when the test ends.
 func createOnLoopback(t *testing.T, cfg *Config) *Memberlist {
 	t.Helper()
 	m, err := Create(cfg)
@@ -363,7 +376,7 @@ func createOnLoopback(t *testing.T, cfg *Config) *Memberlist {
 	return m
 }
 
-// A transport belongs to one node, and ends with it.
+// A transport belongs to a single node and is closed when that node shuts down.
 func TestCreateRejectsClosedOrUsedTransport(t *testing.T) {
 	transport, err := NewNetTransport(&NetTransportConfig{BindAddrs: []string{"127.0.0.1"}})
 	require.NoError(t, err)
@@ -373,14 +386,14 @@ func TestCreateRejectsClosedOrUsedTransport(t *testing.T) {
 	_, err = Create(second)
 	require.ErrorIs(t, err, errTransportInUse)
 	_, err = m.Ping("n1", &net.UDPAddr{IP: m.LocalNode().Addr, Port: int(m.LocalNode().Port)})
-	require.NoError(t, err, "the node that has the transport goes on")
+	require.NoError(t, err, "the node that owns the transport must keep working")
 	require.NoError(t, m.Shutdown())
 	_, err = Create(second)
 	require.ErrorIs(t, err, net.ErrClosed)
 }
 
-// channelClosingTransport is a transport that closes its channels in Shutdown and knows
-// nothing else of it.
+// channelClosingTransport is a transport whose Shutdown only closes its channels. It keeps no other
+// record of having been shut down.
 type channelClosingTransport struct {
 	Transport
 	packets chan *Packet
@@ -407,7 +420,7 @@ func TestCreateRejectsClosedInMemoryTransport(t *testing.T) {
 
 		cfg = c.config("n2")
 		cfg.Transport = &channelClosingTransport{cfg.Transport, make(chan *Packet), make(chan net.Conn)}
-		require.NoError(t, c.start(cfg).Shutdown(), "channels may be closed")
+		require.NoError(t, c.start(cfg).Shutdown(), "a transport may close its channels")
 		_, err = Create(cfg)
 		require.ErrorIs(t, err, net.ErrClosed)
 		synctest.Wait()
@@ -415,7 +428,8 @@ func TestCreateRejectsClosedInMemoryTransport(t *testing.T) {
 	})
 }
 
-// A Config can be used again: for a second node beside the first one, with delegates of its own, and after Shutdown.
+// A Config can be reused, both for further nodes that run alongside the first and have their own
+// delegates, and after Shutdown.
 func TestConfigIsReusable(t *testing.T) {
 	t.Parallel()
 	cfg := DefaultLocalConfig()
@@ -429,7 +443,7 @@ func TestConfigIsReusable(t *testing.T) {
 		m, err := Create(cfg)
 		require.NoError(t, err)
 		defer m.Shutdown()
-		require.Equal(t, cfg.BindPort, int(m.LocalNode().Port), "it is written back")
+		require.Equal(t, cfg.BindPort, int(m.LocalNode().Port), "the bound port must be written back to the Config")
 		require.NotNil(t, cfg.Keyring)
 		if nodes = append(nodes, m); len(nodes) > 1 {
 			_, err := m.Join([]string{nodes[0].LocalNode().Address()})
@@ -445,11 +459,13 @@ func TestConfigIsReusable(t *testing.T) {
 	m, err := Create(cfg)
 	require.NoError(t, err)
 	defer m.Shutdown()
-	require.Equal(t, port, cfg.BindPort, "the port is free again")
+	require.Equal(t, port, cfg.BindPort, "the port must be free again")
 }
 
-// A user message that is sent directly goes alone, with a checksum only if the
-// node that was given is known to understand it (W25), whatever else waits.
+// Direct messages and Ping.
+
+// A user message that is sent directly travels alone, even if broadcasts are queued. It carries a
+// checksum only if the given node is known to support checksums (W25).
 func TestSendBestEffortPiggybacksNothing(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -468,13 +484,13 @@ func TestSendBestEffortPiggybacksNothing(t *testing.T) {
 			send     func([]byte) error
 			checksum bool
 		}{
-			"SendBestEffort":       {func(msg []byte) error { return m.SendBestEffort(node(5), msg) }, true},
-			"SendToUDP":            {func(msg []byte) error { return m.SendToUDP(node(5), msg) }, true},
-			"to an older node":     {func(msg []byte) error { return m.SendBestEffort(node(4), msg) }, false},
-			"SendToAddress":        {func(msg []byte) error { return m.SendToAddress(node(5).FullAddress(), msg) }, false},
-			"SendTo":               {func(msg []byte) error { return m.SendTo(&p.transport.addr, msg) }, false},
-			"SendToAddress, bare":  {func(msg []byte) error { return m.SendToAddress(Address{Addr: node(5).Address()}, msg) }, false},
-			"an empty message too": {func([]byte) error { return m.SendBestEffort(node(4), nil) }, false}, // W15
+			"SendBestEffort":      {func(msg []byte) error { return m.SendBestEffort(node(5), msg) }, true},
+			"SendToUDP":           {func(msg []byte) error { return m.SendToUDP(node(5), msg) }, true},
+			"to an older node":    {func(msg []byte) error { return m.SendBestEffort(node(4), msg) }, false},
+			"SendToAddress":       {func(msg []byte) error { return m.SendToAddress(node(5).FullAddress(), msg) }, false},
+			"SendTo":              {func(msg []byte) error { return m.SendTo(&p.transport.addr, msg) }, false},
+			"SendToAddress, bare": {func(msg []byte) error { return m.SendToAddress(Address{Addr: node(5).Address()}, msg) }, false},
+			"an empty message":    {func([]byte) error { return m.SendBestEffort(node(4), nil) }, false}, // W15
 		} {
 			p.clearReceived()
 			require.NoError(t, test.send([]byte("hello")), name)
@@ -492,7 +508,7 @@ func TestSendBestEffortPiggybacksNothing(t *testing.T) {
 	})
 }
 
-// No size check but the network's own.
+// The library does not limit a message to the packet size; only the network does.
 func TestSendBestEffortCompressesLargeMessages(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -510,7 +526,7 @@ func TestSendBestEffortCompressesLargeMessages(t *testing.T) {
 	})
 }
 
-// Sending to an address without a name fails where names are required.
+// With RequireNodeNames, sending to an address that has no name fails.
 func TestSendWithoutNameFailsWhenNamesRequired(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -532,7 +548,7 @@ func TestSendWithoutNameFailsWhenNamesRequired(t *testing.T) {
 		require.NoError(t, m.SendToAddress(Address{Addr: p.transport.addr.String(), Name: "p"}, []byte("x")))
 		require.NoError(t, m.SendBestEffort(statusNode(m, "p"), []byte("x")))
 
-		// So are answers to pings that do not say who asks.
+		// Likewise, a ping that does not name its source is not acked.
 		p.send(m, (&ping{SeqNo: 3, Node: borrow("n1")}).appendTo(nil))
 		p.send(m, (&ping{SeqNo: 4, Node: borrow("n1"), SourceNode: borrow("p")}).appendTo(nil))
 		synctest.Wait()
@@ -545,7 +561,7 @@ func TestSendWithoutNameFailsWhenNamesRequired(t *testing.T) {
 	})
 }
 
-// TestSendReliableRejectsOversizedMessage checks W64.
+// SendReliable rejects a message that is too large for any receiver to accept (W64).
 func TestSendReliableRejectsOversizedMessage(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -554,7 +570,7 @@ func TestSendReliableRejectsOversizedMessage(t *testing.T) {
 	})
 }
 
-// Connecting takes TCPTimeout at most, and the error names the address.
+// Dialing takes at most TCPTimeout, and the error includes the address.
 func TestSendReliableDialTimesOut(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -618,7 +634,7 @@ func TestPingMeasuresRTT(t *testing.T) {
 			require.Equal(t, 60*time.Millisecond, rtt)
 		}
 		require.Equal(t, 2, numPayloads)
-		require.Zero(t, completed, "only probes are reported")
+		require.Zero(t, completed, "NotifyPingComplete must be called only for probes")
 	})
 }
 
@@ -630,7 +646,7 @@ func TestPingTimesOutWithoutAck(t *testing.T) {
 		"timeout":              {time.Second, 500 * time.Millisecond, 500 * time.Millisecond, "p"},
 		"short probe interval": {300 * time.Millisecond, 500 * time.Millisecond, 300 * time.Millisecond, "p"},
 		"no probes":            {0, 500 * time.Millisecond, 500 * time.Millisecond, "p"},
-		"another name":         {time.Second, 500 * time.Millisecond, 500 * time.Millisecond, "somebody else"},
+		"wrong name":           {time.Second, 500 * time.Millisecond, 500 * time.Millisecond, "somebody else"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
@@ -638,7 +654,8 @@ func TestPingTimesOutWithoutAck(t *testing.T) {
 				lines := new(logBuffer)
 				m := c.addNode("n1", func(cfg *Config) {
 					cfg.ProbeInterval, cfg.ProbeTimeout, cfg.LogOutput = test.interval, test.timeout, lines
-					cfg.Transport = addressOnlyTransport{cfg.Transport} // else the name decides where it goes
+					// Otherwise the mock network would route the ping by name.
+					cfg.Transport = addressOnlyTransport{cfg.Transport}
 				})
 				target := net.Addr(&c.addFakePeer("p", nil).transport.addr)
 				if test.node != "p" {
@@ -649,14 +666,14 @@ func TestPingTimesOutWithoutAck(t *testing.T) {
 				require.EqualError(t, err, "No response from node "+test.node)
 				var noResponse NoPingResponseError
 				require.ErrorAs(t, err, &noResponse)
-				require.True(t, err == noResponse, "it is a value")
+				require.True(t, err == noResponse, "the error must be a value, not a pointer")
 				require.ErrorIs(t, err, ErrTimeout)
 				requireLen(t, lines.containing("[DEBUG] memberlist: Failed UDP ping: "+test.node+" (timeout reached)"), 1)
 				require.Zero(t, m.GetHealthScore())
 				m.engine.locked.Lock()
 				pending := len(m.engine.locked.core.pinger.pending)
 				m.engine.locked.Unlock()
-				require.Zero(t, pending, "nobody waits for the answer any more")
+				require.Zero(t, pending, "the ping must no longer be pending")
 			})
 		})
 	}
@@ -678,7 +695,8 @@ func TestPingContextCancellation(t *testing.T) {
 	})
 }
 
-// With gossip and probes off, each ping of a member gives the application a turn, in a packet of its own.
+// With gossip and probes turned off, each ping from a member gives the application a chance to send
+// its broadcasts, which go in a separate packet.
 func TestUserBroadcastIsSentWhenPassiveNodeIsPinged(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -695,7 +713,7 @@ func TestUserBroadcastIsSentWhenPassiveNodeIsPinged(t *testing.T) {
 	})
 }
 
-// A ping says where to answer and who asks.
+// A ping carries the sender's name and the address to which the ack should go.
 func TestPingCarriesSourceNameAndAddress(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -713,7 +731,7 @@ func TestPingCarriesSourceNameAndAddress(t *testing.T) {
 	})
 }
 
-// What every receiver drops is refused, and not sent in compressed form.
+// A message that every receiver would drop is rejected, rather than sent in compressed form.
 func TestSendBestEffortRejectsOversizedMessage(t *testing.T) {
 	t.Parallel()
 	m := createOnLoopback(t, loopbackConfig("n1"))
@@ -723,8 +741,8 @@ func TestSendBestEffortRejectsOversizedMessage(t *testing.T) {
 	require.NoError(t, m.SendBestEffort(m.LocalNode(), make([]byte, basePacketDecompressedLen-1)))
 }
 
-// A message stays in the buffer of a custom transport, unless it would keep much more memory alive
-// than it needs. The buffer of a socket is reused, so its messages are always copied.
+// A user message stays in the buffer of a custom transport, unless that would keep far more memory
+// alive than the message needs. A socket's buffer is reused, so messages in it are always copied.
 func TestUserMessageIsCopiedUnlessPacketCanBeKept(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var got []byte
@@ -745,7 +763,8 @@ func TestUserMessageIsCopiedUnlessPacketCanBeKept(t *testing.T) {
 	})
 }
 
-// The messages of a packet share their memory, but a program can append to each one.
+// The user messages of a packet share one buffer, but the application can append to any of them
+// without overwriting the next.
 func TestUserMessagesOfOnePacketAllowAppend(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var got []string
@@ -757,6 +776,8 @@ func TestUserMessagesOfOnePacketAllowAppend(t *testing.T) {
 		require.Equal(t, []string{"first and more", " and more", "last and more"}, got)
 	})
 }
+
+// Members and nodes.
 
 func TestMembersReturnsAliveAndSuspectInNewSlice(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
@@ -775,9 +796,9 @@ func TestMembersReturnsAliveAndSuspectInNewSlice(t *testing.T) {
 		require.Equal(t, 3, m.NumMembers())
 		first := m.Members()
 		clear(first)
-		require.NotContains(t, m.Members(), (*Node)(nil), "the slice is the caller's")
+		require.NotContains(t, m.Members(), (*Node)(nil), "modifying the returned slice must not affect the node")
 
-		// The state is maintained here, unlike in v0.7.0.
+		// Node.State is kept up to date, unlike in v0.7.0.
 		for _, n := range m.Members() {
 			want := StateAlive
 			if n.Name == "suspect" {
@@ -824,8 +845,8 @@ func TestNodeAddressFormatting(t *testing.T) {
 	require.Equal(t, "10.0.0.1:1", bare.String())
 }
 
-// The nodes that were handed out stay what they were, while all that can change a
-// node does change it. The race detector sees whoever writes to one.
+// A Node that has been handed out never changes, even while everything that can update a node is
+// happening at the same time. The race detector catches any write to such a Node.
 func TestNodeIsImmutableOnceHandedOut(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -877,12 +898,12 @@ func TestNodeIsImmutableOnceHandedOut(t *testing.T) {
 			}
 		})
 		work.Wait()
-		_ = m.Leave(time.Second) // the puppet does not confirm
+		_ = m.Leave(time.Second) // the fake peer does not confirm the leave
 		kept.check()
 	})
 }
 
-// nodeCopies are nodes with copies of what they were when they came.
+// nodeCopies pairs each Node with a copy made when the Node was first seen.
 type nodeCopies struct {
 	t      *testing.T
 	mu     sync.Mutex
@@ -901,6 +922,8 @@ func (k *nodeCopies) add(n *Node) {
 	}
 }
 
+// check verifies that every Node still equals its copy, and that the test saw enough distinct
+// metadata to be meaningful.
 func (k *nodeCopies) check() {
 	k.t.Helper()
 	k.mu.Lock()
@@ -910,25 +933,27 @@ func (k *nodeCopies) check() {
 		require.Equal(k.t, original, n)
 		metas[string(n.Meta)] = true
 	}
-	require.Greater(k.t, len(metas), 20, "the nodes have hardly changed")
+	require.Greater(k.t, len(metas), 20, "too few updates were observed")
 }
 
-// Everybody restarts at once, at the old addresses and with all incarnations back
-// at 1, while what was said about the previous lives is still around. There is no
-// push/pull but that of Join, and Join sees only one node.
+// Restarts and acks.
+
+// All nodes restart together, at their old addresses and with their incarnations reset to 1, while
+// accusations against their previous processes are still circulating. The only push/pull is the one
+// in Join, and each Join contacts a single node.
 func TestRestartOfWholeClusterConverges(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
 		noPushPull := func(cfg *Config) { cfg.PushPullInterval, cfg.GossipToTheDeadTime = 0, time.Hour }
 		first := c.grow(4, noPushPull)
-		// High incarnations, and accusations that nobody refutes any more.
+		// Raise the incarnations, and leave accusations behind that will no longer be refuted.
 		p := c.addFakePeer("accuser", nil)
 		for _, m := range first {
 			for _, accused := range first {
 				p.send(m, (&suspect{Incarnation: 7, Node: borrow(accused.LocalNode().Name), From: borrow("accuser")}).appendTo(nil))
 			}
 		}
-		waitUntil(t, 5*time.Second, "all have refuted", func() bool { return incarnationOf(first[0], "n3") > 7 })
+		waitUntil(t, 5*time.Second, "all nodes have refuted", func() bool { return incarnationOf(first[0], "n3") > 7 })
 		var restarted []*Memberlist
 		for i, m := range first {
 			ip, port, err := m.transport.FinalAdvertiseAddr("", 0)
@@ -938,15 +963,15 @@ func TestRestartOfWholeClusterConverges(t *testing.T) {
 			noPushPull(cfg)
 			cfg.Transport = &movedTransport{MockTransport: cfg.Transport.(*MockTransport), ip: ip, port: port}
 			restarted = append(restarted, c.start(cfg))
-			// The old lives' deaths reach the new nodes, which do not yet know
-			// whom they are about.
+			// Dead messages about the previous processes reach the new nodes before they know the
+			// nodes that the messages refer to.
 			for j := range first {
 				name := fmt.Sprintf("n%d", j+1)
 				p.send(restarted[i], (&dead{Incarnation: 9, Node: borrow(name), From: borrow("accuser")}).appendTo(nil))
 			}
 		}
 		for _, m := range restarted[1:] {
-			// The network finds the moved node by its name only.
+			// The mock network can reach the restarted node only by name.
 			_, err := m.Join([]string{"n1/" + restarted[0].LocalNode().Address()})
 			require.NoError(t, err)
 		}
@@ -962,13 +987,12 @@ func TestRestartOfWholeClusterConverges(t *testing.T) {
 		})
 		time.Sleep(30 * time.Second)
 		for _, m := range restarted {
-			require.Equal(t, []string{"n1", "n2", "n3", "n4"}, memberNames(m), "it stays so")
+			require.Equal(t, []string{"n1", "n2", "n3", "n4"}, memberNames(m), "the membership must remain stable")
 		}
 	})
 }
 
-// movedTransport advertises another address than its own. The network finds it by
-// name.
+// movedTransport advertises an address other than its own. The mock network reaches it by name.
 type movedTransport struct {
 	*MockTransport
 	ip   net.IP
@@ -979,8 +1003,8 @@ func (t *movedTransport) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
 	return t.ip, t.port, nil
 }
 
-// A node that restarted says that it is alive with incarnation 1 to somebody who
-// holds a newer accusation. That one tells it, though nobody exchanges state.
+// A restarted node announces itself at incarnation 1 to a peer that holds a newer accusation
+// against it. The peer sends the accusation back, even though no state exchange takes place.
 func TestAccusationIsSentInReplyToStaleAlive(t *testing.T) {
 	for state, accusation := range map[NodeStateType]func(from string) []byte{
 		StateDead: func(string) []byte {
@@ -1000,7 +1024,7 @@ func TestAccusationIsSentInReplyToStaleAlive(t *testing.T) {
 				p := c.addFakePeer("p", nil)
 				p.announceTo(m)
 				p.send(m, accusation("x"))
-				waitUntil(t, time.Second, "accused", func() bool { return seesState(m, "p", state) })
+				waitUntil(t, time.Second, "the accusation is applied", func() bool { return seesState(m, "p", state) })
 				p.clearReceived()
 				p.send(m, p.alive(1).appendTo(nil))
 				synctest.Wait()
@@ -1016,8 +1040,7 @@ func TestAccusationIsSentInReplyToStaleAlive(t *testing.T) {
 	}
 }
 
-// Sequence numbers cannot be guessed from those that were seen (W9). They
-// count up from 1 in v0.7.0.
+// Sequence numbers cannot be predicted from earlier ones (W9). In v0.7.0 they count up from 1.
 func TestPingSequenceNumbersAreUnpredictable(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -1033,19 +1056,19 @@ func TestPingSequenceNumbersAreUnpredictable(t *testing.T) {
 			var in ping
 			err := in.decode(h.body)
 			require.NoError(t, err)
-			require.False(t, seen[in.SeqNo], "%d came twice", in.SeqNo)
+			require.False(t, seen[in.SeqNo], "sequence number %d was used twice", in.SeqNo)
 			if in.SeqNo-last+1000 < 2000 {
 				near++
 			}
 			seen[in.SeqNo], last = true, in.SeqNo
 		}
 		require.Greater(t, len(seen), 30)
-		require.LessOrEqual(t, near, 1, "numbers follow each other closely")
+		require.LessOrEqual(t, near, 1, "consecutive sequence numbers are too close together")
 	})
 }
 
-// An ack counts for a ping that is pending, and once; so does a nack, and
-// others are ignored silently (W77).
+// An ack or nack counts only if it matches a pending ping, and only once. All others are ignored
+// without being logged (W77).
 func TestAckCountsOnceAndOnlyForPendingPing(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -1082,8 +1105,8 @@ func TestAckCountsOnceAndOnlyForPendingPing(t *testing.T) {
 	})
 }
 
-// bubbleGoroutines are the stacks of the goroutines of this package in the
-// caller's bubble, except the caller.
+// bubbleGoroutines returns the stacks of this package's goroutines in the caller's bubble, other
+// than the caller.
 func bubbleGoroutines() []string {
 	stacks := allStacks()
 	own, _, _ := strings.Cut(stacks, "\n")
@@ -1093,7 +1116,7 @@ func bubbleGoroutines() []string {
 	for _, stack := range packageGoroutines(stacks) {
 		head, _, _ := strings.Cut(stack, "\n")
 		if strings.Contains(stack, "internal/synctest.Run(") {
-			continue // the goroutine outside that waits for the bubble's end
+			continue // this goroutine is outside the bubble and waits for it to end
 		}
 		if strings.Contains(head, bubble+"]") || strings.Contains(head, bubble+",") {
 			found = append(found, stack)
@@ -1102,7 +1125,9 @@ func bubbleGoroutines() []string {
 	return found
 }
 
-// Whatever is switched on, Shutdown leaves nothing behind.
+// Shutdown and cancellation.
+
+// Shutdown leaves no goroutine behind, whichever features are enabled.
 func TestShutdownLeavesNoGoroutines(t *testing.T) {
 	for name, change := range map[string]func(*Config){
 		"everything": func(*Config) {},
@@ -1131,14 +1156,14 @@ func TestShutdownLeavesNoGoroutines(t *testing.T) {
 				})
 				synctest.Wait()
 				require.Empty(t, bubbleGoroutines())
-				require.Zero(t, took, "it had to wait for somebody")
+				require.Zero(t, took, "Shutdown must not have to wait")
 			})
 		})
 	}
 }
 
-// Shutdown releases whoever waits in one of the node's methods, and is idempotent
-// and safe for concurrent use.
+// Shutdown unblocks callers that are waiting in any of the node's methods. It is idempotent and
+// safe for concurrent use.
 func TestShutdownReleasesBlockedCallers(t *testing.T) {
 	for name, call := range map[string]func(m *Memberlist, n *Node) error{
 		"Join":         func(m *Memberlist, n *Node) error { _, err := m.Join([]string{n.Address()}); return err },
@@ -1174,7 +1199,7 @@ func TestShutdownReleasesBlockedCallers(t *testing.T) {
 	}
 }
 
-// A callback that hangs does not hang Shutdown.
+// A callback that blocks must not block Shutdown forever.
 func TestShutdownDoesNotWaitForCallbacks(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -1193,7 +1218,7 @@ func TestShutdownDoesNotWaitForCallbacks(t *testing.T) {
 	})
 }
 
-// contextCalls are the calls that take a context. The other node answers none of them.
+// contextCalls lists the calls that take a context. The peer does not respond to any of them.
 var contextCalls = map[string]func(ctx context.Context, m *Memberlist, deaf *Node) error{
 	"JoinContext": func(ctx context.Context, m *Memberlist, deaf *Node) error {
 		_, err := m.JoinContext(ctx, []string{deaf.Address()})
@@ -1223,7 +1248,7 @@ var contextCalls = map[string]func(ctx context.Context, m *Memberlist, deaf *Nod
 	},
 }
 
-// A call whose context runs out of time is an ErrTimeout, and one that was cancelled is none.
+// A call whose context deadline expires returns ErrTimeout, but a canceled call does not.
 func TestErrorsDistinguishTimeoutFromCancellation(t *testing.T) {
 	const limit = 100 * time.Millisecond
 	for name, call := range contextCalls {
@@ -1243,7 +1268,7 @@ func TestErrorsDistinguishTimeoutFromCancellation(t *testing.T) {
 				require.ErrorIs(t, err, context.Canceled)
 				require.NotErrorIs(t, err, ErrTimeout)
 
-				if name == "LeaveContext" { // a second call returns nil
+				if name == "LeaveContext" { // a second call on the same node would return nil
 					m = c.addNode("n2", func(cfg *Config) { cfg.GossipInterval, cfg.ProbeInterval = 0, 0 })
 					unresponsive.announceTo(m)
 				}
@@ -1257,17 +1282,18 @@ func TestErrorsDistinguishTimeoutFromCancellation(t *testing.T) {
 	}
 }
 
-// The goroutines of a transport call the program as well. Shutdown does not wait for them either,
-// nor until somebody takes what the transport still wants to deliver.
+// A transport's goroutines also call into the application. Shutdown does not wait for those
+// callbacks either, nor for a reader to take a packet that the transport is still trying to
+// deliver.
 func TestShutdownDoesNotWaitForTransportCallbacks(t *testing.T) {
-	t.Parallel() // waits in real time
+	t.Parallel() // this test waits in real time
 	for name, transport := range map[string]func(*testing.T) Transport{
 		"UDP": func(t *testing.T) Transport { return nil },
 		"TLS": func(t *testing.T) Transport {
 			ca := newTestCA(t)
 			return ca.tlsTransport(func(c *TLSTransportConfig) { c.TLS = ca.config("n1", loopbackHost) })
 		},
-		"of a program": func(t *testing.T) Transport {
+		"custom": func(t *testing.T) Transport {
 			udp, err := NewNetTransport(&NetTransportConfig{BindAddrs: []string{"127.0.0.1"}})
 			require.NoError(t, err)
 			return &lastPacketTransport{Transport: udp, packets: make(chan *Packet)}
@@ -1291,13 +1317,13 @@ func TestShutdownDoesNotWaitForTransportCallbacks(t *testing.T) {
 			require.Eventually(t, func() bool { // packets may be lost
 				_, err := m.transport.WriteTo((&ping{SeqNo: 1}).appendTo(nil), m.LocalNode().Address())
 				return err == nil && len(entered) > 0
-			}, waitLimit, 10*time.Millisecond, "no ping arrives")
+			}, waitLimit, 10*time.Millisecond, "no ping arrived")
 			ended := make(chan struct{})
 			go func() { _ = m.Shutdown(); close(ended) }()
 			select {
 			case <-ended:
 			case <-time.After(waitLimit):
-				t.Error("Shutdown hangs")
+				t.Error("Shutdown did not return")
 			}
 			release()
 			<-ended
@@ -1305,7 +1331,7 @@ func TestShutdownDoesNotWaitForTransportCallbacks(t *testing.T) {
 	}
 }
 
-// lastPacketTransport delivers a last packet when it is shut down, and waits until it is taken.
+// lastPacketTransport delivers one last packet in Shutdown, and blocks until it has been read.
 type lastPacketTransport struct {
 	Transport
 	packets chan *Packet
@@ -1326,19 +1352,23 @@ func (d *lastPacketTransport) Shutdown() error {
 	return d.Transport.Shutdown()
 }
 
-// bubbleGoroutinesOf are those that are inside a method of a type.
+// bubbleGoroutinesOf returns the stacks from bubbleGoroutines that are inside a method of the given
+// receiver type.
 func bubbleGoroutinesOf(receiver string) []string {
 	return slices.DeleteFunc(bubbleGoroutines(), func(stack string) bool {
 		return !strings.Contains(stack, "memberlist.("+receiver+")")
 	})
 }
 
+// statusNode returns m's record of the named node, which must exist.
 func statusNode(m *Memberlist, name string) *Node {
 	s := statusOf(m, name)
 	return &s.Node
 }
 
-// The phrases that existing tooling watches for, at their levels.
+// Logging.
+
+// Existing tooling watches the log for these phrases, so their text and level must not change.
 func TestLogKeepsStablePhrases(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -1354,7 +1384,7 @@ func TestLogKeepsStablePhrases(t *testing.T) {
 			Incarnation: own + 2, Node: borrow("n1"), Addr: self.Addr, Port: self.Port, Meta: []byte("?"), Vsn: []byte{1, 5, 2, 0, 0, 0},
 		}).appendTo(nil))
 		joinNode(t, c.addNode("n2", func(cfg *Config) { cfg.ProbeInterval = 100 * time.Hour }), m)
-		waitUntil(t, 2*time.Minute, "the silent puppet is dead", func() bool { return seesState(m, "p", StateDead) })
+		waitUntil(t, 2*time.Minute, "the unresponsive peer is dead", func() bool { return seesState(m, "p", StateDead) })
 		time.Sleep(2 * time.Second)
 		moved := p.alive(9)
 		moved.Port = 4711
@@ -1377,8 +1407,8 @@ func TestLogKeepsStablePhrases(t *testing.T) {
 	})
 }
 
-// A StructuredLogger gets the same as records, with attributes that can be tested:
-// also the kinds of errors that no caller sees.
+// A StructuredLogger receives the same information as records with attributes that can be
+// inspected, including errors that are never returned to a caller.
 func TestLogStructuredRecordsHaveAttributes(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -1395,7 +1425,7 @@ func TestLogStructuredRecordsHaveAttributes(t *testing.T) {
 		c.addFakePeer("unsealed", &unencrypted).send(m, append([]byte{boxUnpadded}, make([]byte, 100)...))
 		unresponsive := c.addFakePeer("silent", &same)
 		unresponsive.announceTo(m)
-		waitUntil(t, 2*time.Minute, "silence is death", func() bool { return seesState(m, "silent", StateDead) })
+		waitUntil(t, 2*time.Minute, "the unresponsive peer is dead", func() bool { return seesState(m, "silent", StateDead) })
 		_, err := m.Join([]string{"127.0.0.1:99"})
 		require.Error(t, err)
 
@@ -1417,7 +1447,8 @@ func TestLogStructuredRecordsHaveAttributes(t *testing.T) {
 	})
 }
 
-// A failure that depends on the random numbers of the nodes can be played again.
+// The same seed yields the same timing, so a failure that depends on the nodes' random numbers can
+// be reproduced.
 func TestRandomSeedReproducesProbeTimes(t *testing.T) {
 	t.Parallel()
 	firstProbeDelay := func(seed uint64) (after time.Duration) {
@@ -1427,7 +1458,7 @@ func TestRandomSeedReproducesProbeTimes(t *testing.T) {
 			m, p := c.addNode("m"), c.addFakePeer("p", nil)
 			p.announceTo(m)
 			start := time.Now()
-			waitUntil(t, time.Minute, "p is asked", func() bool { return len(p.received(pingMsg)) > 0 })
+			waitUntil(t, time.Minute, "p is pinged", func() bool { return len(p.received(pingMsg)) > 0 })
 			after = p.received(pingMsg)[0].at.Sub(start)
 		})
 		return after
@@ -1436,7 +1467,9 @@ func TestRandomSeedReproducesProbeTimes(t *testing.T) {
 	require.NotEqual(t, firstProbeDelay(1), firstProbeDelay(2))
 }
 
-// sentinels are all exported error values.
+// Errors.
+
+// sentinels lists all exported error values.
 var sentinels = map[string]error{
 	"ErrLabelMismatch":    ErrLabelMismatch,
 	"ErrDecrypt":          ErrDecrypt,
@@ -1452,14 +1485,16 @@ var sentinels = map[string]error{
 	"ErrRejected":         ErrRejected,
 }
 
-// requireOnlySentinel checks that err is an instance of one sentinel and of no other.
+// requireOnlySentinel checks that err matches the sentinel kind and no other. If kind is nil, err
+// must not match any sentinel.
 func requireOnlySentinel(t *testing.T, kind, err error) {
 	t.Helper()
 	for name, sentinel := range sentinels {
-		require.Equal(t, sentinel == kind, errors.Is(err, sentinel), "%v is %s", err, name)
+		require.Equal(t, sentinel == kind, errors.Is(err, sentinel), "errors.Is(%v, %s)", err, name)
 	}
 }
 
+// Applications match on these error texts, so they must not change.
 func TestErrorTextsAreStable(t *testing.T) {
 	for text, err := range map[string]error{
 		"encryption is configured but remote state is not encrypted":                                              ErrNotEncrypted,
@@ -1561,7 +1596,7 @@ func TestRejectedErrorWrapsDelegateError(t *testing.T) {
 	require.ErrorContains(t, err, "failed to join 10.0.0.1:7946: veto 7")
 }
 
-// TestRemoteErrorMapsTextToSentinel checks W48.
+// The text of an error response (W48) is mapped to the corresponding sentinel.
 func TestRemoteErrorMapsTextToSentinel(t *testing.T) {
 	for text, kind := range map[string]error{
 		"encryption is configured but remote state is not encrypted":                  ErrNotEncrypted,
@@ -1602,7 +1637,7 @@ func TestNoPingResponseErrorIsValueAndTimeout(t *testing.T) {
 	requireOnlySentinel(t, ErrTimeout, err)
 }
 
-// A connection that was refused or reset is known on each system.
+// Refused and reset connections are recognized on every operating system.
 func TestErrorsRecognizeRefusedAndResetConnections(t *testing.T) {
 	for _, wrap := range []func(error) error{
 		func(err error) error { return err },

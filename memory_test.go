@@ -1,5 +1,8 @@
 package memberlist
 
+// This file tests two properties of a node's memory: it shrinks again after a flood, and memory
+// that is handed to the application is never reused.
+
 import (
 	"bytes"
 	"context"
@@ -20,13 +23,15 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// census is how much memory is reachable from something, by the field that holds it:
-// the room of slices and maps, in elements, and the number of objects of each type. It
-// finds fields by reflection, so a new one is looked at without being named here.
+// Measuring retained memory.
+
+// census measures the memory that is reachable from a set of roots, broken down by the field that
+// holds it. It records the capacity of slices and maps, in elements, and the number of objects of
+// each type. Fields are found by reflection, so new fields are covered without being listed here.
 type census struct {
-	capacity map[string]int  // by "type.field", and "type" for objects
-	isBytes  map[string]bool // of these the elements are bytes
-	opaque   map[string]bool // what cannot be looked into
+	capacity map[string]int  // keyed by "type.field", or by "type" for object counts
+	isBytes  map[string]bool // keys whose elements are bytes
+	opaque   map[string]bool // fields that the census cannot inspect
 	visited  map[visitKey]bool
 	locked   []tryLocker
 }
@@ -43,10 +48,11 @@ type visitKey struct {
 
 var thisPackage = reflect.TypeFor[Memberlist]().PkgPath()
 
-// takeCensus counts what is reachable from the roots, which are pointers. It leaves out
-// the configuration and what is behind exported interfaces: that is the program's. It
-// takes each lock that it meets until it is done, so that the race detector knows that
-// what it reads is not written meanwhile. Nobody may hold one of them.
+// takeCensus measures what is reachable from roots, which must be pointers. It skips the
+// configuration and everything behind exported interfaces, because those belong to the application.
+//
+// It holds every lock that it encounters until it is done, so that the race detector knows that the
+// data it reads is not being written. None of those locks may be held by anyone else.
 func takeCensus(roots ...any) *census {
 	c := &census{
 		capacity: make(map[string]int), isBytes: make(map[string]bool),
@@ -63,7 +69,7 @@ func takeCensus(roots ...any) *census {
 	return c
 }
 
-// lockMutexes takes the locks that a struct has beside what they guard.
+// lockMutexes acquires the locks that are fields of the struct v.
 func (c *census) lockMutexes(v reflect.Value) {
 	if !v.CanAddr() {
 		return
@@ -81,7 +87,8 @@ func (c *census) lockMutexes(v reflect.Value) {
 	}
 }
 
-// firstVisit reports whether something at an address is met for the first time.
+// firstVisit reports whether the value of this type at addr has not been visited yet, and marks it
+// as visited.
 func (c *census) firstVisit(addr unsafe.Pointer, typ reflect.Type) bool {
 	v := visitKey{addr, typ}
 	seen := c.visited[v]
@@ -127,10 +134,10 @@ func (c *census) countPointer(v reflect.Value) {
 	}
 }
 
-// isPackageType reports whether a type is of this package, or has no name.
+// isPackageType reports whether t is declared in this package or is unnamed.
 func isPackageType(t reflect.Type) bool { return t.PkgPath() == thisPackage || t.Name() == "" }
 
-// baseTypeName is the name of a type without its type parameters.
+// baseTypeName returns the name of t without its type arguments.
 func baseTypeName(t reflect.Type) string {
 	name, _, _ := strings.Cut(t.Name(), "[")
 	if name == "" {
@@ -188,7 +195,8 @@ func (c *census) countStruct(field string, v reflect.Value) {
 	}
 }
 
-// mapCapacity is how many entries a map has room for. Nothing but its memory tells.
+// mapCapacity returns the number of entries that a map has space for. No API exposes this, so it
+// reads the runtime's data structures.
 func mapCapacity(v reflect.Value) int {
 	type table struct{ _, capacity uint16 }
 	type header struct {
@@ -211,8 +219,8 @@ func mapCapacity(v reflect.Value) int {
 	return capacity
 }
 
-// The census sees the room of a map that is empty again. If it does not, the runtime lays
-// maps out in another way, and mapCapacity has to learn it.
+// The census sees the capacity of a map that has been emptied. If this test fails, the runtime's
+// map layout has changed and mapCapacity must be updated.
 func TestMemoryCensusMeasuresMapCapacity(t *testing.T) {
 	type holder struct{ m map[int]string }
 	h := &holder{make(map[int]string)}
@@ -226,8 +234,9 @@ func TestMemoryCensusMeasuresMapCapacity(t *testing.T) {
 	require.Less(t, capacity, 40_000)
 }
 
-// grownSince lists what has grown since before: more than a few times as large, and more
-// than a little. allowed has what is kept on purpose.
+// grownSince lists the fields that have grown significantly compared with before, that is, to more
+// than four times their size plus a small allowance. allowed gives the capacity that is retained on
+// purpose.
 func (c *census) grownSince(before *census, allowed map[string]int) []string {
 	var list []string
 	for field, capacity := range c.capacity {
@@ -236,20 +245,22 @@ func (c *census) grownSince(before *census, allowed map[string]int) []string {
 			limit = 4*before.capacity[field] + 256<<10
 		}
 		if capacity > max(limit, allowed[field]) {
-			list = append(list, fmt.Sprintf("%s: %d, and before %d", field, capacity, before.capacity[field]))
+			list = append(list, fmt.Sprintf("%s: %d, was %d", field, capacity, before.capacity[field]))
 		}
 	}
 	slices.Sort(list)
 	return list
 }
 
-// floodedNode is a node whose program does not come to anything while the flood lasts.
+// Floods.
+
+// floodedNode is a node whose application blocks in its callbacks for as long as the flood lasts.
 type floodedNode struct {
 	t         *testing.T
 	m         *Memberlist
 	net       *scriptedNetwork
 	handler   *packetHandler
-	unblocked chan struct{} // closed when the program goes on
+	unblocked chan struct{} // closed to let the application continue
 	work      sync.WaitGroup
 }
 
@@ -269,7 +280,8 @@ func newFloodedNode(t *testing.T) *floodedNode {
 	return f
 }
 
-// wait is what the program does. Before the flood it is let through.
+// wait blocks a callback until the application is unblocked. It does not block while the node is
+// being created.
 func (f *floodedNode) wait() {
 	if f.handler != nil {
 		<-f.unblocked
@@ -292,7 +304,7 @@ func (f *floodedNode) aliveAt(name string, ip net.IP, incarnation uint32) codecM
 	return &alive{Incarnation: incarnation, Node: borrow(name), Addr: ip, Port: scriptedPort, Meta: []byte("meta"), Vsn: testVersions()}
 }
 
-// receiveMessages gives the node messages, as many in a packet as a datagram holds.
+// receiveMessages hands messages to the node, packing as many into each packet as a datagram holds.
 func (f *floodedNode) receiveMessages(from net.IP, msgs ...codecMessage) {
 	for chunk := range slices.Chunk(msgs, 200) {
 		var parts [][]byte
@@ -308,13 +320,14 @@ func (f *floodedNode) receivePacket(from net.IP, msg []byte) {
 	synctest.Wait()
 }
 
-// floodSize is how many nodes there are: more than anything keeps on purpose. Of what takes a
-// goroutine there are fewer.
+// floodSize is the number of nodes in a flood, which is more than any structure retains on purpose.
+// smallFloodSize is used for requests that each need a goroutine.
 const (
 	floodSize      = 1200
 	smallFloodSize = 400
 )
 
+// receiveForEach hands the node one message for each node of the flood.
 func (f *floodedNode) receiveForEach(message func(i int) codecMessage) {
 	msgs := make([]codecMessage, floodSize)
 	for i := range msgs {
@@ -327,10 +340,11 @@ func numberedName(i int) string { return fmt.Sprintf("member-%d", i) }
 
 func numberedIP(i int) net.IP { return net.IP{127, 7, byte(i >> 8), byte(i)} }
 
-// flood fills whatever keeps anything.
+// flood fills every data structure that retains anything.
 func (f *floodedNode) flood() {
 	f.receiveForEach(func(i int) codecMessage { return f.aliveAt(numberedName(i), numberedIP(i), 1) })
-	f.receiveForEach(func(i int) codecMessage { return f.aliveAt(numberedName(i), numberedIP(i+1), 2) }) // address checks
+	// Moving every member starts address checks.
+	f.receiveForEach(func(i int) codecMessage { return f.aliveAt(numberedName(i), numberedIP(i+1), 2) })
 	f.receiveForEach(func(i int) codecMessage {
 		return &suspect{Incarnation: 1, Node: borrow(numberedName(i)), From: borrow("friend")}
 	})
@@ -343,12 +357,13 @@ func (f *floodedNode) flood() {
 	f.floodPackets()
 	f.floodStreams()
 	time.Sleep(time.Second)
-	f.receiveForEach(func(i int) codecMessage { return f.aliveAt(numberedName(i), numberedIP(i), 3) }) // half are refuted
+	// Refute the suspicions.
+	f.receiveForEach(func(i int) codecMessage { return f.aliveAt(numberedName(i), numberedIP(i), 3) })
 	for incarnation := range uint32(3) {
 		f.receiveForEach(func(i int) codecMessage {
 			from := []string{"friend", "mute"}[i%2]
 			if incarnation == 2 {
-				from = numberedName(i) // who is not dead by now leaves
+				from = numberedName(i) // members that are not dead by now leave
 			}
 			return &dead{Incarnation: 3 + incarnation, Node: borrow(numberedName(i)), From: borrow(from)}
 		})
@@ -359,7 +374,7 @@ func (f *floodedNode) flood() {
 	})
 }
 
-// floodPackets are packets that ask for something, each from another address.
+// floodPackets sends packets that request something from the node, each from a different address.
 func (f *floodedNode) floodPackets() {
 	for i := range smallFloodSize {
 		f.receivePacket(numberedIP(i), (&ping{SeqNo: uint32(i), SourceNode: borrow(numberedName(i))}).appendTo(nil))
@@ -375,7 +390,7 @@ func (f *floodedNode) floodPackets() {
 	f.receivePacket(friendAddr, bytes.Repeat([]byte{0xee}, maxDatagramLen))
 }
 
-// floodStreams are exchanges, messages and connections on which nothing comes.
+// floodStreams opens streams that carry a large state, an incomplete message, or nothing at all.
 func (f *floodedNode) floodStreams() {
 	const largeState = 4 << 20
 	state := (&pushPullHeader{Nodes: floodSize, UserStateLen: largeState}).appendTo(nil)
@@ -403,8 +418,8 @@ func (f *floodedNode) receiveStream(from net.IP, sent []byte) {
 	})
 }
 
-// When a flood is over and those who came in it are forgotten, a node is as small as it
-// was before: nothing keeps the room of the most that it ever had.
+// Once a flood is over and its nodes have been forgotten, a node is as small as it was before. No
+// data structure keeps its peak capacity.
 func TestMemoryShrinksAfterFlood(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFloodedNode(t)
@@ -431,7 +446,7 @@ func TestMemoryShrinksAfterFlood(t *testing.T) {
 	})
 }
 
-// retainedCapacity is the room that is kept for the next time.
+// retainedCapacity returns the capacity that the node deliberately keeps for reuse.
 func retainedCapacity(before *census) map[string]int {
 	queues := maxRetainedBatch * before.capacity["lane"]
 	return map[string]int{
@@ -441,22 +456,26 @@ func retainedCapacity(before *census) map[string]int {
 	}
 }
 
-// opaqueFields are what the census cannot look into: pools, which the garbage collector
-// empties.
+// opaqueFields lists the fields that the census cannot inspect. They are pools, which the garbage
+// collector empties.
 var opaqueFields = []string{
 	"engine.effectsPool", "streamManager.exchangePool", "inbound.handlers", "outbound.pingCalls", "outbound.scratch", "userDelivery.lists",
 }
 
-// retainer is a program that keeps whatever it is given: by a transport, a log handler,
-// delegates and errors. check compares it with copies that were made at once.
+// Memory that is handed to the application.
+
+// retainer acts as an application that keeps everything it is given through the transport, the log
+// handler, the delegates and errors. Its check method compares each value with a copy that was made
+// on receipt.
 type retainer struct {
 	mu     sync.Mutex
 	values []retainedValue
 }
 
+// retainedValue is one value that a retainer has kept.
 type retainedValue struct {
 	what     string
-	current  func() string // the text as it is now
+	current  func() string // returns the value as it is now
 	original string
 }
 
@@ -476,7 +495,7 @@ func (k *retainer) keepNode(what string, n *Node) {
 	k.keepBytes(what+": meta", n.Meta)
 }
 
-// keepError keeps an error, and returns it.
+// keepError retains err and returns it.
 func (k *retainer) keepError(what string, err error) error {
 	if err != nil {
 		k.keep(what, err.Error)
@@ -484,19 +503,19 @@ func (k *retainer) keepError(what string, err error) error {
 	return err
 }
 
-// check reports what has changed since it was given.
+// check fails the test if any value has changed since it was received.
 func (k *retainer) check(t *testing.T) {
 	t.Helper()
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	for _, value := range k.values {
-		if current := value.current(); current != value.original { // asserting costs more than comparing
+		if current := value.current(); current != value.original { // cheaper than asserting
 			require.Equal(t, value.original, current, "%s has changed", value.what)
 		}
 	}
 }
 
-// count returns how often something was kept.
+// count returns the number of retained values whose label starts with what.
 func (k *retainer) count(what string) int {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -509,8 +528,8 @@ func (k *retainer) count(what string) int {
 	return n
 }
 
-// create makes a node whose program is the retainer, on the configured transport. What
-// is configured besides is still told. Memory that the node uses again is overwritten.
+// create creates a node on the configured transport, with the retainer as its application. The
+// delegates in cfg are still called. The node overwrites any memory that it is going to reuse.
 func (k *retainer) create(cfg *Config) (*Memberlist, error) {
 	cfg.Transport = retainingTransport{cfg.Transport.(NodeAwareTransport), k}
 	cfg.StructuredLogger = slog.New(retainingHandler{k})
@@ -525,7 +544,7 @@ func (k *retainer) create(cfg *Config) (*Memberlist, error) {
 	return createPoisoned(cfg)
 }
 
-// createPoisoned is Create for a node that overwrites what it is going to use again.
+// createPoisoned is like Create, but the node overwrites its buffers before it reuses them.
 func createPoisoned(cfg *Config) (*Memberlist, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
@@ -652,8 +671,8 @@ func (d retainingDelegate) NotifyPingComplete(n *Node, rtt time.Duration, payloa
 	d.ping.NotifyPingComplete(n, rtt, payload)
 }
 
-// startVariedNode makes node number i of a cluster whose nodes differ in what they may differ
-// in.
+// startVariedNode starts node number i of a cluster whose nodes differ in the settings that need
+// not match.
 func (k *retainer) startVariedNode(c *testCluster, i int) (*Memberlist, *metaDelegate) {
 	box := &metaDelegate{text: []byte("meta at first")}
 	box.local = func(bool) []byte { return []byte("state of " + fmt.Sprint(i)) }
@@ -680,8 +699,8 @@ func (k *retainer) startVariedNode(c *testCluster, i int) (*Memberlist, *metaDel
 	return m, box
 }
 
-// Transports, log handlers, delegates and callers may keep what they get: it does not
-// lie in memory that the node uses again.
+// Transports, log handlers, delegates and callers may keep what they are given, because it never
+// points into memory that the node reuses.
 func TestMemoryGivenToApplicationIsNotReused(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		k, c := new(retainer), newTestCluster(t)
@@ -722,8 +741,8 @@ func (k *retainer) sendUserMessages(nodes []*Memberlist) {
 	k.keepError("error of Ping", err)
 }
 
-// sendBogusMessages lets somebody with the key say what is not so, and ask for what is not
-// there.
+// sendBogusMessages makes a peer that has the key send false claims, and requests for nodes that do
+// not exist.
 func (k *retainer) sendBogusMessages(c *testCluster, nodes []*Memberlist) {
 	p := c.addFakePeer("liar", nodes[0].config)
 	p.ackPings(nodes[0])
@@ -754,7 +773,7 @@ func (k *retainer) sendBogusMessages(c *testCluster, nodes []*Memberlist) {
 	}
 }
 
-// joinRejectingPeer joins somebody who refuses in words of its own.
+// joinRejectingPeer makes m join a peer that rejects it with a custom error text.
 func (k *retainer) joinRejectingPeer(c *testCluster, m *Memberlist) {
 	p := c.addFakePeer("refuser", m.config)
 	p.serveStreams(func(conn net.Conn) {

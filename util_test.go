@@ -1,5 +1,8 @@
 package memberlist
 
+// This file tests small utilities: the formulas that scale with the cluster size, time and address
+// arithmetic, shrinking maps, the detection of likely configuration mistakes, and borrowed strings.
+
 import (
 	"fmt"
 	"io/fs"
@@ -14,7 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The shortest suspicion with SuspicionMult 4 and ProbeInterval 1 s.
+// The table gives the minimum suspicion timeout for SuspicionMult 4 and a ProbeInterval of 1 s.
 func TestSuspicionTimeoutGrowsWithLogOfN(t *testing.T) {
 	table := []struct {
 		n    int
@@ -72,8 +75,8 @@ func TestRetransmitLimitGrowsWithLogOfN(t *testing.T) {
 	}
 }
 
-// Each period of background work differs from the last, by at most a tenth, and
-// is right on average, so that nodes started together part.
+// Jitter varies each period of a periodic task by at most a tenth, without changing the average, so
+// that nodes that were started together drift apart.
 func TestJitterIsBoundedAndUnbiased(t *testing.T) {
 	t.Parallel()
 	rng := rand.New(rand.NewPCG(3, 4))
@@ -90,7 +93,7 @@ func TestJitterIsBoundedAndUnbiased(t *testing.T) {
 	require.Greater(t, len(seen), rounds/2)
 	require.InDelta(t, time.Second, sum/rounds, float64(5*time.Millisecond))
 	for d := range 10 * time.Nanosecond {
-		require.Equal(t, d, jitter(rng, d), "too short to be spread")
+		require.Equal(t, d, jitter(rng, d), "a very short period must not be jittered")
 	}
 	require.Positive(t, jitter(rng, 10))
 }
@@ -106,7 +109,7 @@ func TestInstantArithmetic(t *testing.T) {
 	require.Greater(t, never, instant(0).add(250*365*24*time.Hour))
 }
 
-// TestHostPortBracketsIPv6 checks W73.
+// IPv6 addresses are enclosed in brackets (W73).
 func TestHostPortBracketsIPv6(t *testing.T) {
 	require.Equal(t, "10.0.0.1:7946", joinHostPort(net.IP{10, 0, 0, 1}, 7946))
 	require.Equal(t, "10.0.0.1:7946", joinHostPort(net.IPv4(10, 0, 0, 1), 7946), "16-byte form")
@@ -122,8 +125,8 @@ func TestAddrPortOfUnmapsIPv4(t *testing.T) {
 	require.False(t, addrPortOf(nil, 7946).IsValid())
 }
 
-// The two forms of one IPv4 address are one address, other than in the
-// reference (W72).
+// The 4-byte and 16-byte forms of an IPv4 address compare equal (W72), unlike in
+// hashicorp/memberlist.
 func TestSameIPIgnoresIPv4Encoding(t *testing.T) {
 	v4, mapped, v6 := net.IP{10, 0, 0, 1}, net.IPv4(10, 0, 0, 1), net.ParseIP("2001:db8::7")
 	require.True(t, sameIP(v4, mapped))
@@ -147,7 +150,7 @@ func TestDurationArithmeticDoesNotOverflow(t *testing.T) {
 	require.Equal(t, 3*time.Hour, mulDuration(time.Hour, 3))
 	require.Zero(t, mulDuration(-1, -1))
 	require.Equal(t, 1500*time.Millisecond, scaleDuration(time.Second, 3, 2))
-	require.Equal(t, maxPeriod, scaleDuration(maxPeriod, 1000, 1000), "no overflow half way")
+	require.Equal(t, maxPeriod, scaleDuration(maxPeriod, 1000, 1000), "the intermediate product must not overflow")
 	require.Equal(t, maxScaledDuration, baseSuspicionTimeout(math.MaxInt, math.MaxInt, maxDuration))
 	require.Equal(t, maxScaledDuration, scalePushPullInterval(maxDuration, 1<<20))
 	require.Positive(t, jitter(rand.New(rand.NewPCG(1, 2)), maxScaledDuration))
@@ -156,7 +159,7 @@ func TestDurationArithmeticDoesNotOverflow(t *testing.T) {
 	require.Equal(t, maxScaledDuration, limit.applyHealthMultiplier(maxDuration))
 }
 
-// A map from which most is deleted moves to less memory, and keeps what is left.
+// When most entries of a map have been deleted, the remaining ones move to a smaller map.
 func TestDeleteAndShrinkShrinksLargeMap(t *testing.T) {
 	m, peak := make(map[int]int), 0
 	for i := range 5000 {
@@ -167,14 +170,14 @@ func TestDeleteAndShrinkShrinksLargeMap(t *testing.T) {
 		deleteAndShrink(&m, &peak, i)
 	}
 	requireLen(t, m, 10)
-	require.Greater(t, len(before), 10, "it is another map")
+	require.Greater(t, len(before), 10, "the map must have been replaced")
 	require.Less(t, peak, 100)
 	for i := range 10 {
 		require.Equal(t, 2*i, m[i])
 	}
 }
 
-// A small map, as that of pending pings mostly is, stays where it is.
+// A small map, which the map of pending pings usually is, is never reallocated.
 func TestDeleteAndShrinkSmallMapDoesNotAllocate(t *testing.T) {
 	m, peak := make(map[int]int), 0
 	require.Zero(t, testing.AllocsPerRun(100, func() {
@@ -219,7 +222,7 @@ func TestSuspiciousCharDescribesMistake(t *testing.T) {
 	}
 }
 
-// Errors about paths and networks name the sign that is hardly meant.
+// Errors about paths and networks point out a character that is probably a mistake.
 func TestSuspiciousCharAppearsInErrors(t *testing.T) {
 	_, err := KeyFile("~/no-such-file")
 	require.ErrorContains(t, err, `the path has "~", which only a shell expands`)
@@ -230,7 +233,7 @@ func TestSuspiciousCharAppearsInErrors(t *testing.T) {
 	require.ErrorContains(t, err, `invalid cidr: "10.0.0.0/8" has quotation marks`)
 }
 
-// Each of these settings works, but hardly as it is meant.
+// Each of these settings works, but probably not as intended.
 func TestConfigWarnsOfLikelyMistakes(t *testing.T) {
 	unset := strings.Split("", ",")
 	for want, change := range map[string]func(*Config){
@@ -253,7 +256,8 @@ func TestConfigWarnsOfLikelyMistakes(t *testing.T) {
 	}
 }
 
-// The port that the system has chosen for this node is not that of the others.
+// An ephemeral port that the system chose for the local node says nothing about the ports of its
+// seeds.
 func TestSeedsUseDefaultPortWhenBindPortIsZero(t *testing.T) {
 	m := createOnLoopback(t, loopbackConfig("a"))
 	found, err := m.joiner.resolver.resolve(t.Context(), "127.0.0.9", false)
