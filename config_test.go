@@ -229,12 +229,24 @@ func TestConfigValidateReportsFirstError(t *testing.T) {
 		repair func()
 	}{
 		{"protocol version '6' too high. Must be in range: [1, 5]", ErrVersion, func() { c.ProtocolVersion = 0 }},
-		{"protocol version '0' too low. Must be in range: [1, 5]: start from a preset, such as DefaultLANConfig()", ErrVersion, func() { c.ProtocolVersion = 5 }},
+		{
+			"protocol version '0' too low. Must be in range: [1, 5]: start from a preset, such as DefaultLANConfig()",
+			ErrVersion, func() { c.ProtocolVersion = 5 },
+		},
 		{"key size must be 16, 24 or 32 bytes", nil, func() { c.SecretKey = make([]byte, 24) }},
-		{"Config.Transport is a nil *memberlist.TLSTransport, not a nil interface: set the field only if there is a transport", nil, func() { c.Transport = nil }},
-		{"cannot specify both LogOutput and Logger; please choose a single log configuration setting", nil, func() { c.Logger = nil }},
+		{
+			"Config.Transport is a nil *memberlist.TLSTransport, not a nil interface: set the field only if there is a transport",
+			nil, func() { c.Transport = nil },
+		},
+		{
+			"cannot specify both LogOutput and Logger; please choose a single log configuration setting",
+			nil, func() { c.Logger = nil },
+		},
 		{`could not use "` + strings.Repeat("x", 256) + `" as a label: too long`, ErrTooLarge, func() { c.Label = c.Label[1:] }},
-		{`unknown compression algorithm "gzip": set Config.CompressionAlgorithm to "lzw" or "snappy"`, nil, func() { c.CompressionAlgorithm = "" }},
+		{
+			`unknown compression algorithm "gzip": set Config.CompressionAlgorithm to "lzw" or "snappy"`,
+			nil, func() { c.CompressionAlgorithm = "" },
+		},
 		{"port -1 is not in the range [0, 65535]: change Config.BindPort", nil, func() { c.BindPort = 65536 }},
 		{"port 65536 is not in the range [0, 65535]: change Config.BindPort", nil, func() { c.BindPort = 65535 }},
 		{"port 65536 is not in the range [0, 65535]: change Config.AdvertisePort", nil, func() { c.AdvertisePort = -1 }},
@@ -491,7 +503,8 @@ func TestConfigWarnsOfSuspiciousDurations(t *testing.T) {
 				}
 				lines := warnings(settings)
 				requireLen(t, lines, 1)
-				require.True(t, strings.HasPrefix(lines[0], want) && (want == "") == (lines[0] == ""), "got %q, want %q", lines[0], want)
+				require.True(t, strings.HasPrefix(lines[0], want) && (want == "") == (lines[0] == ""),
+					"got %q, want %q", lines[0], want)
 			}
 			v.Field(i).SetInt(before)
 		}
@@ -528,11 +541,15 @@ func TestConfigWarnsOfPlaintextDespiteKeys(t *testing.T) {
 		sent, accepted bool
 		warnings       []string
 	}{
-		"no key":                   {cfg: Config{GossipVerifyIncoming: true, GossipVerifyOutgoing: true}, sent: true, accepted: true},
-		"encrypted":                {cfg: Config{SecretKey: key, GossipVerifyIncoming: true, GossipVerifyOutgoing: true}},
-		"key without verification": {cfg: Config{SecretKey: key}, sent: true, accepted: true, warnings: []string{sends, accepts}},
-		"incoming not verified":    {cfg: Config{SecretKey: key, GossipVerifyOutgoing: true}, accepted: true, warnings: []string{accepts}},
-		"TLS":                      {cfg: Config{SecretKey: key, Transport: new(TLSTransport)}},
+		"no key":    {cfg: Config{GossipVerifyIncoming: true, GossipVerifyOutgoing: true}, sent: true, accepted: true},
+		"encrypted": {cfg: Config{SecretKey: key, GossipVerifyIncoming: true, GossipVerifyOutgoing: true}},
+		"key without verification": {
+			cfg: Config{SecretKey: key}, sent: true, accepted: true, warnings: []string{sends, accepts},
+		},
+		"incoming not verified": {
+			cfg: Config{SecretKey: key, GossipVerifyOutgoing: true}, accepted: true, warnings: []string{accepts},
+		},
+		"TLS": {cfg: Config{SecretKey: key, Transport: new(TLSTransport)}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var out bytes.Buffer
@@ -565,7 +582,9 @@ func TestConfigWarnsIfTransportIgnoresBindSettings(t *testing.T) {
 		"bracketed address":  {func(c *Config, _ *NetTransport) { c.BindAddr = "[::1]" }, addr},
 		"matching host name": {func(c *Config, _ *NetTransport) { c.BindAddr = "localhost" }, ""},
 		"custom transport":   {func(c *Config, t *NetTransport) { c.Transport, c.BindPort = wrapped{t}, 1 }, ""},
-		"other host name":    {func(c *Config, _ *NetTransport) { c.BindAddr, c.Transport = "localhost", newOtherAddrTransport(t) }, addr},
+		"other host name": {func(c *Config, _ *NetTransport) {
+			c.BindAddr, c.Transport = "localhost", newOtherAddrTransport(t)
+		}, addr},
 		"reused Config": {func(c *Config, t *NetTransport) {
 			c.Transport = nil
 			if m, err := Create(c); err == nil { // Create writes its port into the Config
@@ -599,7 +618,8 @@ func newOtherAddrTransport(t *testing.T) *TLSTransport {
 	require.NoError(t, err)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	return openTLSTransport(c, setup, newLogger(&Config{Logger: quietLogger()}), otherAddrListener{l}, new(net.Dialer).DialContext)
+	return openTLSTransport(c, setup, newLogger(&Config{Logger: quietLogger()}),
+		otherAddrListener{l}, new(net.Dialer).DialContext)
 }
 
 // otherAddrListener is a listener that reports 127.0.0.3 as its address.

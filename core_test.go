@@ -349,10 +349,12 @@ func TestTimersShrinkAfterBurst(t *testing.T) {
 // Merging it must not set a timer for each entry.
 func TestTimersStayFewWhenMergeRepeatsName(t *testing.T) {
 	for name, next := range map[string]func(i int) pushNodeState{
-		"same dead entry":            func(int) pushNodeState { return stateOf("x", 1, StateDead) },
-		"same suspect entry":         func(int) pushNodeState { return stateOf("x", 1, StateSuspect) },
-		"rising incarnations":        func(i int) pushNodeState { return stateOf("x", uint32(i+1), StateDead) },
-		"alternating alive and dead": func(i int) pushNodeState { return stateOf("x", uint32(i+1), NodeStateType(i%2)*StateDead) },
+		"same dead entry":     func(int) pushNodeState { return stateOf("x", 1, StateDead) },
+		"same suspect entry":  func(int) pushNodeState { return stateOf("x", 1, StateSuspect) },
+		"rising incarnations": func(i int) pushNodeState { return stateOf("x", uint32(i+1), StateDead) },
+		"alternating alive and dead": func(i int) pushNodeState {
+			return stateOf("x", uint32(i+1), NodeStateType(i%2)*StateDead)
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := newTestCore(t)
@@ -397,7 +399,8 @@ type pendingDelivery struct {
 // newCoreNet returns a network of the named nodes, all of which know each other.
 func newCoreNet(t testing.TB, names ...string) *coreNet {
 	n := &coreNet{
-		t: t, cores: map[string]*testCore{}, stalled: map[*testCore]bool{}, sentUpdates: map[string]bool{}, now: instant(time.Hour),
+		t: t, cores: map[string]*testCore{}, stalled: map[*testCore]bool{},
+		sentUpdates: map[string]bool{}, now: instant(time.Hour),
 		drops: func(_, _ *testCore) bool { return false }, onEffects: func(*testCore, *effects) {},
 	}
 	for _, name := range names {

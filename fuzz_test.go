@@ -227,7 +227,8 @@ func checkLane[T any](b *fuzzBounds, q *lane[T]) {
 // checkBuffers checks the buffers that are kept for reuse.
 func (b *fuzzBounds) checkBuffers() {
 	h := b.handler
-	b.requireAtMost(documentedMaxMessages, max(cap(h.items), cap(h.pings), cap(h.userMessages), cap(h.reader.msgs)), "capacity for messages")
+	b.requireAtMost(documentedMaxMessages,
+		max(cap(h.items), cap(h.pings), cap(h.userMessages), cap(h.reader.msgs)), "capacity for messages")
 	b.requireAtMost(maxRetainedBytes, max(cap(h.reader.plaintext), cap(h.reader.decompressed)), "capacity for a packet")
 	b.requireAtMost(maxPartErrors, len(h.reader.partErrors), "errors in parts")
 	s := b.m.outbound.getScratch()
@@ -787,7 +788,9 @@ func (n *scriptedNetwork) ackPings(msgs []message, name string, from net.IP) {
 // deliver sends a packet to the node through PacketCh, or drops it if the channel is full.
 func (n *scriptedNetwork) deliver(packet []byte, from net.IP) {
 	select {
-	case n.packets <- &Packet{Buf: bytes.Clone(packet), From: &net.UDPAddr{IP: from, Port: int(scriptedPort)}, Timestamp: time.Now()}:
+	case n.packets <- &Packet{
+		Buf: bytes.Clone(packet), From: &net.UDPAddr{IP: from, Port: int(scriptedPort)}, Timestamp: time.Now(),
+	}:
 	default:
 	}
 }
@@ -866,7 +869,9 @@ func (n *scriptedNetwork) respondAsHostile(conn net.Conn) {
 	}
 	msg := (&pushPullHeader{Nodes: 1 << 20, UserStateLen: 1 << 20}).appendTo(nil)
 	for _, name := range []string{"node", "friend", "mute", "m0", "m1"} {
-		s := pushNodeState{Name: borrow(name), Addr: hostileAddr, Port: scriptedPort, Incarnation: 7, State: StateDead, Vsn: testVersions()}
+		s := pushNodeState{
+			Name: borrow(name), Addr: hostileAddr, Port: scriptedPort, Incarnation: 7, State: StateDead, Vsn: testVersions(),
+		}
 		msg = s.appendTo(msg)
 	}
 	go func() { _, _ = io.Copy(io.Discard, conn) }()
@@ -1124,7 +1129,10 @@ func (s *fuzzScript) port() uint16 {
 }
 
 func (s *fuzzScript) incarnation() uint32 {
-	bounds := [...]uint32{1, 2, 3, 0, incarnationWindow, incarnationWindow + 1, incarnationWindow + 2, maxIncarnation - 1, maxIncarnation, math.MaxUint32}
+	bounds := [...]uint32{
+		1, 2, 3, 0, incarnationWindow, incarnationWindow + 1, incarnationWindow + 2,
+		maxIncarnation - 1, maxIncarnation, math.MaxUint32,
+	}
 	if i := s.intN(len(bounds) + 2); i < len(bounds) {
 		return bounds[i]
 	}

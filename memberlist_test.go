@@ -254,7 +254,8 @@ func TestCreateFailureLeaksNothing(t *testing.T) {
 		// In v0.7.0, Create succeeds in this case but the local node is missing.
 		"allowed networks": {
 			change: func(cfg *Config, _ *advertisingTransport) { cfg.CIDRsAllowed = []net.IPNet{*otherNetwork} },
-			want:   ErrRejected, text: "127.0.0.1 is not allowed: this node's address is outside Config.CIDRsAllowed", opened: true,
+			want:   ErrRejected, text: "127.0.0.1 is not allowed: this node's address is outside Config.CIDRsAllowed",
+			opened: true,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -451,7 +452,9 @@ func TestConfigIsReusable(t *testing.T) {
 		}
 		recorders = append(recorders, events)
 	}
-	require.Eventually(t, func() bool { return nodes[0].NumMembers() == 3 && nodes[0].events.numQueued() == 0 }, 10*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool {
+		return nodes[0].NumMembers() == 3 && nodes[0].events.numQueued() == 0
+	}, 10*time.Second, time.Millisecond)
 	require.Equal(t, []string{"join a", "join b", "join c"}, recorders[0].take())
 	require.Contains(t, recorders[2].take(), "join c")
 	require.NoError(t, nodes[2].Close())
@@ -484,13 +487,15 @@ func TestSendBestEffortPiggybacksNothing(t *testing.T) {
 			send     func([]byte) error
 			checksum bool
 		}{
-			"SendBestEffort":      {func(msg []byte) error { return m.SendBestEffort(node(5), msg) }, true},
-			"SendToUDP":           {func(msg []byte) error { return m.SendToUDP(node(5), msg) }, true},
-			"to an older node":    {func(msg []byte) error { return m.SendBestEffort(node(4), msg) }, false},
-			"SendToAddress":       {func(msg []byte) error { return m.SendToAddress(node(5).FullAddress(), msg) }, false},
-			"SendTo":              {func(msg []byte) error { return m.SendTo(&p.transport.addr, msg) }, false},
-			"SendToAddress, bare": {func(msg []byte) error { return m.SendToAddress(Address{Addr: node(5).Address()}, msg) }, false},
-			"an empty message":    {func([]byte) error { return m.SendBestEffort(node(4), nil) }, false}, // W15
+			"SendBestEffort":   {func(msg []byte) error { return m.SendBestEffort(node(5), msg) }, true},
+			"SendToUDP":        {func(msg []byte) error { return m.SendToUDP(node(5), msg) }, true},
+			"to an older node": {func(msg []byte) error { return m.SendBestEffort(node(4), msg) }, false},
+			"SendToAddress":    {func(msg []byte) error { return m.SendToAddress(node(5).FullAddress(), msg) }, false},
+			"SendTo":           {func(msg []byte) error { return m.SendTo(&p.transport.addr, msg) }, false},
+			"SendToAddress, bare": {func(msg []byte) error {
+				return m.SendToAddress(Address{Addr: node(5).Address()}, msg)
+			}, false},
+			"an empty message": {func([]byte) error { return m.SendBestEffort(node(4), nil) }, false}, // W15
 		} {
 			p.clearReceived()
 			require.NoError(t, test.send([]byte("hello")), name)
@@ -950,7 +955,9 @@ func TestRestartOfWholeClusterConverges(t *testing.T) {
 		p := c.addFakePeer("accuser", nil)
 		for _, m := range first {
 			for _, accused := range first {
-				p.send(m, (&suspect{Incarnation: 7, Node: borrow(accused.LocalNode().Name), From: borrow("accuser")}).appendTo(nil))
+				p.send(m, (&suspect{
+					Incarnation: 7, Node: borrow(accused.LocalNode().Name), From: borrow("accuser"),
+				}).appendTo(nil))
 			}
 		}
 		waitUntil(t, 5*time.Second, "all nodes have refuted", func() bool { return incarnationOf(first[0], "n3") > 7 })
@@ -1044,7 +1051,9 @@ func TestAccusationIsSentInReplyToStaleAlive(t *testing.T) {
 func TestPingSequenceNumbersAreUnpredictable(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
-		m := c.addNode("n1", func(cfg *Config) { cfg.ProbeInterval, cfg.ProbeTimeout = 100*time.Millisecond, 50*time.Millisecond })
+		m := c.addNode("n1", func(cfg *Config) {
+			cfg.ProbeInterval, cfg.ProbeTimeout = 100*time.Millisecond, 50*time.Millisecond
+		})
 		p := c.addFakePeer("p", nil)
 		p.ackPings(m)
 		p.announceTo(m)
@@ -1243,7 +1252,9 @@ var contextCalls = map[string]func(ctx context.Context, m *Memberlist, deaf *Nod
 	"Peek": func(ctx context.Context, _ *Memberlist, deaf *Node) error {
 		conn, other := net.Pipe()
 		defer other.Close()
-		_, err := Peek(ctx, deaf.Address(), PeekOptions{Dial: func(context.Context, string) (net.Conn, error) { return conn, nil }})
+		_, err := Peek(ctx, deaf.Address(), PeekOptions{
+			Dial: func(context.Context, string) (net.Conn, error) { return conn, nil },
+		})
 		return err
 	},
 }
@@ -1381,7 +1392,8 @@ func TestLogKeepsStablePhrases(t *testing.T) {
 		p.send(m, (&suspect{Incarnation: own, Node: borrow("n1"), From: borrow("p")}).appendTo(nil))
 		p.send(m, (&dead{Incarnation: own + 1, Node: borrow("n1"), From: borrow("p")}).appendTo(nil))
 		p.send(m, (&alive{
-			Incarnation: own + 2, Node: borrow("n1"), Addr: self.Addr, Port: self.Port, Meta: []byte("?"), Vsn: []byte{1, 5, 2, 0, 0, 0},
+			Incarnation: own + 2, Node: borrow("n1"), Addr: self.Addr, Port: self.Port,
+			Meta: []byte("?"), Vsn: []byte{1, 5, 2, 0, 0, 0},
 		}).appendTo(nil))
 		joinNode(t, c.addNode("n2", func(cfg *Config) { cfg.ProbeInterval = 100 * time.Hour }), m)
 		waitUntil(t, 2*time.Minute, "the unresponsive peer is dead", func() bool { return seesState(m, "p", StateDead) })
@@ -1439,7 +1451,9 @@ func TestLogStructuredRecordsHaveAttributes(t *testing.T) {
 		require.ErrorIs(t, attrs["err"].(error), ErrDecrypt)
 		level, attrs = records.find("Declaring a suspect failed")
 		require.Equal(t, slog.LevelInfo, level)
-		require.Equal(t, map[string]any{"node": "silent", "addr": "127.0.0.1:4", "incarnation": uint64(1), "confirmations": int64(0)}, attrs)
+		require.Equal(t, map[string]any{
+			"node": "silent", "addr": "127.0.0.1:4", "incarnation": uint64(1), "confirmations": int64(0),
+		}, attrs)
 		level, attrs = records.find("Failed to join")
 		require.Equal(t, slog.LevelDebug, level)
 		require.Equal(t, "127.0.0.1:99", attrs["addr"])
@@ -1497,22 +1511,33 @@ func requireOnlySentinel(t *testing.T, kind, err error) {
 // Applications match on these error texts, so they must not change.
 func TestErrorTextsAreStable(t *testing.T) {
 	for text, err := range map[string]error{
-		"encryption is configured but remote state is not encrypted":                                              ErrNotEncrypted,
-		"remote state is encrypted and encryption is not configured":                                              ErrEncrypted,
-		"no installed keys could decrypt the message":                                                             ErrDecrypt,
-		"memberlist: node names are required by configuration but one was not provided":                           ErrNodeNameRequired,
-		"cannot specify both LogOutput and Logger; please choose a single log configuration setting":              errTwoLogOutputs,
-		"timeout waiting for leave broadcast":                                                                     errLeaveTimeout,
-		"timeout waiting for update broadcast":                                                                    errUpdateTimeout,
-		"empty node name provided":                                                                                errEmptyNodeName,
-		"No response from node b":                                                                                 NoPingResponseError{node: "b"},
-		"remote error: went wrong":                                                                                &RemoteError{Addr: "10.0.0.1:7946", Message: "went wrong"},
-		"failed to resolve nowhere: no such host":                                                                 &JoinError{Seed: "nowhere", Err: errors.New("no such host")},
-		"failed to join 10.0.0.1:7946: connection refused":                                                        &JoinError{Seed: "b", Addr: "10.0.0.1:7946", Err: errors.New("connection refused")},
-		"failed to join 10.0.0.1:7946: remote error: " + ErrNotEncrypted.Error():                                  &JoinError{Addr: "10.0.0.1:7946", Err: &RemoteError{Message: ErrNotEncrypted.Error()}},
+		"encryption is configured but remote state is not encrypted": ErrNotEncrypted,
+		"remote state is encrypted and encryption is not configured": ErrEncrypted,
+		"no installed keys could decrypt the message":                ErrDecrypt,
+
+		"memberlist: node names are required by configuration but one was not provided":              ErrNodeNameRequired,
+		"cannot specify both LogOutput and Logger; please choose a single log configuration setting": errTwoLogOutputs,
+
+		"timeout waiting for leave broadcast":  errLeaveTimeout,
+		"timeout waiting for update broadcast": errUpdateTimeout,
+		"empty node name provided":             errEmptyNodeName,
+
+		"No response from node b":                 NoPingResponseError{node: "b"},
+		"remote error: went wrong":                &RemoteError{Addr: "10.0.0.1:7946", Message: "went wrong"},
+		"failed to resolve nowhere: no such host": &JoinError{Seed: "nowhere", Err: errors.New("no such host")},
+
+		"failed to join 10.0.0.1:7946: connection refused": &JoinError{
+			Seed: "b", Addr: "10.0.0.1:7946", Err: errors.New("connection refused"),
+		},
+		"failed to join 10.0.0.1:7946: remote error: " + ErrNotEncrypted.Error(): &JoinError{
+			Addr: "10.0.0.1:7946", Err: &RemoteError{Message: ErrNotEncrypted.Error()},
+		},
+
 		"protocol version '0' too low. Must be in range: [1, 5]: start from a preset, such as DefaultLANConfig()": (&Config{}).validate(),
-		"protocol version '6' too high. Must be in range: [1, 5]":                                                 (&Config{ProtocolVersion: 6}).validate(),
-		"Node 'b' protocol version (9) is incompatible: [1, 5]":                                                   newKindError(ErrVersion, "Node '%s' protocol version (%d) is incompatible: [%d, %d]", "b", 9, 1, 5),
+
+		"protocol version '6' too high. Must be in range: [1, 5]": (&Config{ProtocolVersion: 6}).validate(),
+		"Node 'b' protocol version (9) is incompatible: [1, 5]": newKindError(ErrVersion,
+			"Node '%s' protocol version (%d) is incompatible: [%d, %d]", "b", 9, 1, 5),
 		"no thanks":                            &RejectedError{Reason: errors.New("no thanks")},
 		"rejected by 10.0.0.1:7946: no thanks": &RejectedError{By: "10.0.0.1:7946", Reason: errors.New("no thanks")},
 	} {

@@ -270,7 +270,8 @@ func newFloodedNode(t *testing.T) *floodedNode {
 	cfg.Name, cfg.LogOutput, cfg.TCPTimeout = "node", io.Discard, 2*time.Second
 	cfg.ReconnectTimeout = 3 * time.Minute
 	cfg.Transport, cfg.Events = f.net, blockingEvents{f}
-	cfg.Delegate, cfg.Ping = &hookDelegate{msg: func([]byte) { f.wait() }}, &hookPingDelegate{complete: func(*Node, time.Duration, []byte) { f.wait() }}
+	cfg.Delegate = &hookDelegate{msg: func([]byte) { f.wait() }}
+	cfg.Ping = &hookPingDelegate{complete: func(*Node, time.Duration, []byte) { f.wait() }}
 	f.net.framer = newFramer(cfg)
 	f.net.reader = newPacketReader(f.net.framer)
 	m, err := Create(cfg)
@@ -301,7 +302,10 @@ func (e blockingEvents) NotifyLeave(*Node) { e.f.wait() }
 func (e blockingEvents) NotifyUpdate(*Node) { e.f.wait() }
 
 func (f *floodedNode) aliveAt(name string, ip net.IP, incarnation uint32) codecMessage {
-	return &alive{Incarnation: incarnation, Node: borrow(name), Addr: ip, Port: scriptedPort, Meta: []byte("meta"), Vsn: testVersions()}
+	return &alive{
+		Incarnation: incarnation, Node: borrow(name), Addr: ip, Port: scriptedPort,
+		Meta: []byte("meta"), Vsn: testVersions(),
+	}
 }
 
 // receiveMessages hands messages to the node, packing as many into each packet as a datagram holds.
@@ -378,7 +382,9 @@ func (f *floodedNode) flood() {
 func (f *floodedNode) floodPackets() {
 	for i := range smallFloodSize {
 		f.receivePacket(numberedIP(i), (&ping{SeqNo: uint32(i), SourceNode: borrow(numberedName(i))}).appendTo(nil))
-		f.receivePacket(numberedIP(i), (&indirectPing{SeqNo: uint32(i), Target: net.IP{127, 8, 8, 8}, Port: 1, Nack: true}).appendTo(nil))
+		f.receivePacket(numberedIP(i), (&indirectPing{
+			SeqNo: uint32(i), Target: net.IP{127, 8, 8, 8}, Port: 1, Nack: true,
+		}).appendTo(nil))
 		f.receivePacket(numberedIP(i), append([]byte{byte(userMsg)}, bytes.Repeat([]byte("message"), 100)...))
 		f.work.Go(func() { _, _ = f.m.Ping("nobody", &net.UDPAddr{IP: net.IP{127, 8, 8, 9}, Port: 1}) })
 	}
@@ -395,7 +401,10 @@ func (f *floodedNode) floodStreams() {
 	const largeState = 4 << 20
 	state := (&pushPullHeader{Nodes: floodSize, UserStateLen: largeState}).appendTo(nil)
 	for i := range floodSize {
-		s := pushNodeState{Name: borrow("p" + numberedName(i)), Addr: numberedIP(i), Port: 2, Incarnation: 1, Vsn: testVersions(), State: StateDead}
+		s := pushNodeState{
+			Name: borrow("p" + numberedName(i)), Addr: numberedIP(i), Port: 2,
+			Incarnation: 1, Vsn: testVersions(), State: StateDead,
+		}
 		state = s.appendTo(state)
 	}
 	f.receiveStream(numberedIP(1), append(state, make([]byte, largeState)...))
@@ -450,16 +459,21 @@ func TestMemoryShrinksAfterFlood(t *testing.T) {
 func retainedCapacity(before *census) map[string]int {
 	queues := maxRetainedBatch * before.capacity["lane"]
 	return map[string]int{
-		"packetHandler.items": maxRetainedMessages, "packetHandler.pings": maxRetainedMessages, "packetHandler.userMessages": maxRetainedMessages,
-		"packetReader.msgs": maxRetainedMessages, "timers.list": minTimersToSweep,
-		"lane.mu.queue": queues, "journalBuffer.entries": (maxFailureBytes + maxRoutineBytes) / int(unsafe.Sizeof(journalEntry{})),
+		"packetHandler.items":        maxRetainedMessages,
+		"packetHandler.pings":        maxRetainedMessages,
+		"packetHandler.userMessages": maxRetainedMessages,
+		"packetReader.msgs":          maxRetainedMessages,
+		"timers.list":                minTimersToSweep,
+		"lane.mu.queue":              queues,
+		"journalBuffer.entries":      (maxFailureBytes + maxRoutineBytes) / int(unsafe.Sizeof(journalEntry{})),
 	}
 }
 
 // opaqueFields lists the fields that the census cannot inspect. They are pools, which the garbage
 // collector empties.
 var opaqueFields = []string{
-	"engine.effectsPool", "streamManager.exchangePool", "inbound.handlers", "outbound.pingCalls", "outbound.scratch", "userDelivery.lists",
+	"engine.effectsPool", "streamManager.exchangePool", "inbound.handlers",
+	"outbound.pingCalls", "outbound.scratch", "userDelivery.lists",
 }
 
 // Memory that is handed to the application.
@@ -533,7 +547,9 @@ func (k *retainer) count(what string) int {
 func (k *retainer) create(cfg *Config) (*Memberlist, error) {
 	cfg.Transport = retainingTransport{cfg.Transport.(NodeAwareTransport), k}
 	cfg.StructuredLogger = slog.New(retainingHandler{k})
-	delegate := retainingDelegate{k: k, Delegate: cfg.Delegate, events: cfg.Events, ping: cfg.Ping, alive: cfg.Alive, merge: cfg.Merge}
+	delegate := retainingDelegate{
+		k: k, Delegate: cfg.Delegate, events: cfg.Events, ping: cfg.Ping, alive: cfg.Alive, merge: cfg.Merge,
+	}
 	cfg.Delegate, cfg.Events, cfg.Conflict, cfg.Merge = delegate, delegate, delegate, delegate
 	if cfg.Alive != nil {
 		cfg.Alive = delegate
@@ -725,7 +741,8 @@ func TestMemoryGivenToApplicationIsNotReused(t *testing.T) {
 		for _, what := range []string{
 			"packet", "name with the address of a packet", "name with the address of a stream", "user message", "user state",
 			"join", "leave", "update", "change", "conflict", "merge", "alive", "refusal", "round trip", "payload",
-			"log attribute node", "log attribute addr", "log attribute err", "log attribute from", "error of Join", "error of Ping",
+			"log attribute node", "log attribute addr", "log attribute err", "log attribute from",
+			"error of Join", "error of Ping",
 		} {
 			require.NotZero(t, k.count(what), what)
 		}
@@ -760,10 +777,19 @@ func (k *retainer) sendBogusMessages(c *testCluster, nodes []*Memberlist) {
 			&dead{Incarnation: 999, Node: self, From: borrow("another accuser")},
 			&suspect{Incarnation: 1, Node: borrow(next.Name), From: borrow("liar")},
 			&suspect{Incarnation: 9, Node: borrow("nobody known"), From: borrow("liar")},
-			&ping{SeqNo: 1, Node: self, SourceAddr: net.IP{127, 0, 0, 1}, SourcePort: uint16(p.transport.port), SourceNode: borrow("liar")},
+			&ping{
+				SeqNo: 1, Node: self,
+				SourceAddr: net.IP{127, 0, 0, 1}, SourcePort: uint16(p.transport.port), SourceNode: borrow("liar"),
+			},
 			&ping{SeqNo: 1, Node: borrow("somebody else")},
-			&indirectPing{SeqNo: 7, Target: next.Addr, Port: next.Port, Node: borrow(next.Name), SourceNode: borrow("liar"), Nack: true},
-			&indirectPing{SeqNo: 8, Target: net.IP{127, 0, 0, 9}, Port: 9, Node: borrow("nobody there"), SourceNode: borrow("liar"), Nack: true},
+			&indirectPing{
+				SeqNo: 7, Target: next.Addr, Port: next.Port, Node: borrow(next.Name),
+				SourceNode: borrow("liar"), Nack: true,
+			},
+			&indirectPing{
+				SeqNo: 8, Target: net.IP{127, 0, 0, 9}, Port: 9, Node: borrow("nobody there"),
+				SourceNode: borrow("liar"), Nack: true,
+			},
 		} {
 			p.send(m, msg.appendTo(nil))
 			time.Sleep(10 * time.Millisecond)

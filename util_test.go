@@ -39,7 +39,8 @@ func TestSuspicionTimeoutScalesWithMultAndInterval(t *testing.T) {
 	require.Equal(t, 3*200*time.Millisecond, baseSuspicionTimeout(3, 10, 200*time.Millisecond))
 	require.Equal(t, 3*2*100*time.Millisecond, baseSuspicionTimeout(3, 100, 100*time.Millisecond))
 	for n := 1; n < 100_000; n = n*3/2 + 1 {
-		require.LessOrEqual(t, baseSuspicionTimeout(4, n, time.Second), baseSuspicionTimeout(4, n+n/2+1, time.Second), "n = %d", n)
+		require.LessOrEqual(t, baseSuspicionTimeout(4, n, time.Second),
+			baseSuspicionTimeout(4, n+n/2+1, time.Second), "n = %d", n)
 	}
 }
 
@@ -216,7 +217,8 @@ func TestSuspiciousCharDescribesMistake(t *testing.T) {
 		require.Equal(t, want, suspiciousChar(text), "%q", text)
 	}
 	for _, text := range []string{
-		"", "node-5", "Anna's Mac", "café", "узел 7", "节点", "5 $", "100 %", "a_b.c:d", "/var/lib/peers~", `C:\peers`, "db/1", "spiffe://example.com/a",
+		"", "node-5", "Anna's Mac", "café", "узел 7", "节点", "5 $", "100 %",
+		"a_b.c:d", "/var/lib/peers~", `C:\peers`, "db/1", "spiffe://example.com/a",
 	} {
 		require.Empty(t, suspiciousChar(text), text)
 	}
