@@ -1228,31 +1228,31 @@ func TestShutdownDoesNotWaitForCallbacks(t *testing.T) {
 }
 
 // contextCalls lists the calls that take a context. The peer does not respond to any of them.
-var contextCalls = map[string]func(ctx context.Context, m *Memberlist, deaf *Node) error{
-	"JoinContext": func(ctx context.Context, m *Memberlist, deaf *Node) error {
-		_, err := m.JoinContext(ctx, []string{deaf.Address()})
+var contextCalls = map[string]func(ctx context.Context, m *Memberlist, peer *Node) error{
+	"JoinContext": func(ctx context.Context, m *Memberlist, peer *Node) error {
+		_, err := m.JoinContext(ctx, []string{peer.Address()})
 		return err
 	},
 	"LeaveContext":      func(ctx context.Context, m *Memberlist, _ *Node) error { return m.LeaveContext(ctx) },
 	"UpdateNodeContext": func(ctx context.Context, m *Memberlist, _ *Node) error { return m.UpdateNodeContext(ctx) },
-	"PingContext": func(ctx context.Context, m *Memberlist, deaf *Node) error {
-		_, err := m.PingContext(ctx, deaf.Name, udpAddr(deaf))
+	"PingContext": func(ctx context.Context, m *Memberlist, peer *Node) error {
+		_, err := m.PingContext(ctx, peer.Name, udpAddr(peer))
 		return err
 	},
-	"SendReliableContext": func(ctx context.Context, m *Memberlist, deaf *Node) error {
-		return m.SendReliableContext(ctx, deaf, []byte("x"))
+	"SendReliableContext": func(ctx context.Context, m *Memberlist, peer *Node) error {
+		return m.SendReliableContext(ctx, peer, []byte("x"))
 	},
-	"Sync": func(ctx context.Context, m *Memberlist, deaf *Node) error { return m.Sync(ctx, deaf) },
+	"Sync": func(ctx context.Context, m *Memberlist, peer *Node) error { return m.Sync(ctx, peer) },
 	"RotateKey": func(ctx context.Context, m *Memberlist, _ *Node) error {
 		return m.RotateKey(ctx, []byte("fedcba9876543210"), time.Hour)
 	},
 	"WaitSettled": func(ctx context.Context, m *Memberlist, _ *Node) error {
 		return m.WaitSettled(ctx, SettleOptions{MinMembers: 9})
 	},
-	"Peek": func(ctx context.Context, _ *Memberlist, deaf *Node) error {
+	"Peek": func(ctx context.Context, _ *Memberlist, peer *Node) error {
 		conn, other := net.Pipe()
 		defer other.Close()
-		_, err := Peek(ctx, deaf.Address(), PeekOptions{
+		_, err := Peek(ctx, peer.Address(), PeekOptions{
 			Dial: func(context.Context, string) (net.Conn, error) { return conn, nil },
 		})
 		return err
