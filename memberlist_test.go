@@ -7,16 +7,12 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"log/slog"
 	"net"
 	"os"
 	"runtime"
-	"runtime/debug"
-	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -26,93 +22,8 @@ import (
 	"time"
 
 	multierror "github.com/hashicorp/go-multierror"
-	"github.com/sean-/seed"
 	"github.com/stretchr/testify/require"
 )
-
-// ownNetworkEnv is an environment variable. In a child process that has its own network namespace,
-// it holds the name of the test to run there.
-const ownNetworkEnv = "MEMBERLIST_TEST_NETWORK"
-
-// TestMain fails the run if any goroutine of this package is still running at the end, because
-// every goroutine must have an owner that waits for it.
-func TestMain(m *testing.M) {
-	seed.MustInit() // keeps this module in go.mod, since hashicorp/memberlist's go.mod has it too
-	flag.Parse()
-	// The first DNS lookup creates a channel, which must not belong to a bubble. Skip the lookup in
-	// a network namespace: tests there have their own hosts file, and the resolver would cache the
-	// current one.
-	if os.Getenv(ownNetworkEnv) == "" {
-		_, _ = net.LookupHost("localhost")
-	}
-	if flag.Lookup("test.bench").Value.String() == "" {
-		debug.SetGCPercent(400) // the tests produce a lot of garbage but retain little
-		if cores := strconv.Itoa(runtime.GOMAXPROCS(0)); flag.Lookup("test.parallel").Value.String() == cores {
-			// Some tests wait for each other, so run more of them than there are CPUs.
-			_ = flag.Set("test.parallel", strconv.Itoa(2*runtime.GOMAXPROCS(0)))
-		}
-	}
-	code := m.Run()
-	if leaked := leakedGoroutines(time.Second); len(leaked) > 0 && code == 0 {
-		fmt.Fprintf(os.Stderr, "%d goroutines were left behind:\n\n%s\n", len(leaked), strings.Join(leaked, "\n\n"))
-		code = 1
-	}
-	os.Exit(code)
-}
-
-// leakedGoroutines returns the stacks of all goroutines, other than the caller, that are running or
-// were started by code of this package. Some may be just about to exit, so it polls until none are
-// left or timeout has elapsed.
-func leakedGoroutines(timeout time.Duration) []string {
-	ticker := time.NewTicker(10 * time.Millisecond)
-	defer ticker.Stop()
-	for deadline := time.Now().Add(timeout); ; <-ticker.C {
-		leaked := packageGoroutines(allStacks())
-		if len(leaked) == 0 || time.Now().After(deadline) {
-			return leaked
-		}
-	}
-}
-
-// allStacks returns the stacks of all goroutines, starting with the caller's.
-func allStacks() string {
-	for size := 1 << 20; ; size *= 4 {
-		buf := make([]byte, size)
-		if n := runtime.Stack(buf, true); n < size {
-			return string(buf[:n])
-		}
-	}
-}
-
-// packageGoroutines returns the stacks that mention a function of this package. It skips the first
-// stack, which is the caller's.
-func packageGoroutines(stacks string) []string {
-	const pkg = "github.com/memberlist/memberlist."
-	_, others, _ := strings.Cut(stacks, "\n\n")
-	var found []string
-	for stack := range strings.SplitSeq(others, "\n\n") {
-		if strings.Contains(stack, pkg) {
-			found = append(found, strings.TrimSpace(stack))
-		}
-	}
-	return found
-}
-
-func TestLeakCheckFindsRunningGoroutine(t *testing.T) {
-	const origin = "created by github.com/memberlist/memberlist.TestLeakCheckFindsRunningGoroutine"
-	stop := make(chan struct{})
-	ended := make(chan struct{})
-	go func() {
-		defer close(ended)
-		<-stop
-	}()
-	found := strings.Join(packageGoroutines(allStacks()), "\n\n")
-	close(stop)
-	<-ended
-	if !strings.Contains(found, origin) {
-		t.Fatalf("the leak check missed a running goroutine; it found:\n%s", found)
-	}
-}
 
 // Create.
 
@@ -356,26 +267,6 @@ func TestCreateWarnsOfUnencryptedPublicAddress(t *testing.T) {
 
 // addressOnlyTransport hides the NodeAwareTransport methods of the transport it wraps.
 type addressOnlyTransport struct{ Transport }
-
-// loopbackConfig returns a configuration for real sockets on 127.0.0.1 and an ephemeral port, with
-// logging turned off. Its TCP timeout is long enough for a busy machine.
-func loopbackConfig(name string) *Config {
-	cfg := DefaultLocalConfig()
-	cfg.Name = name
-	cfg.BindAddr, cfg.BindPort = "127.0.0.1", 0
-	cfg.LogOutput = io.Discard
-	cfg.TCPTimeout = waitLimit
-	return cfg
-}
-
-// createOnLoopback creates a node and shuts it down when the test ends.
-func createOnLoopback(t *testing.T, cfg *Config) *Memberlist {
-	t.Helper()
-	m, err := Create(cfg)
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = m.Shutdown() })
-	return m
-}
 
 // A transport belongs to a single node and is closed when that node shuts down.
 func TestCreateRejectsClosedOrUsedTransport(t *testing.T) {
@@ -1114,26 +1005,6 @@ func TestAckCountsOnceAndOnlyForPendingPing(t *testing.T) {
 	})
 }
 
-// bubbleGoroutines returns the stacks of this package's goroutines in the caller's bubble, other
-// than the caller.
-func bubbleGoroutines() []string {
-	stacks := allStacks()
-	own, _, _ := strings.Cut(stacks, "\n")
-	_, bubble, _ := strings.Cut(own, "synctest bubble ")
-	bubble = "synctest bubble " + strings.TrimRight(bubble, "]:")
-	var found []string
-	for _, stack := range packageGoroutines(stacks) {
-		head, _, _ := strings.Cut(stack, "\n")
-		if strings.Contains(stack, "internal/synctest.Run(") {
-			continue // this goroutine is outside the bubble and waits for it to end
-		}
-		if strings.Contains(head, bubble+"]") || strings.Contains(head, bubble+",") {
-			found = append(found, stack)
-		}
-	}
-	return found
-}
-
 // Shutdown and cancellation.
 
 // Shutdown leaves no goroutine behind, whichever features are enabled.
@@ -1361,20 +1232,6 @@ func (d *lastPacketTransport) PacketCh() <-chan *Packet {
 func (d *lastPacketTransport) Shutdown() error {
 	d.packets <- &Packet{Buf: []byte{byte(userMsg), 'x'}, From: &MockAddress{addr: "127.0.0.1:1"}, Timestamp: time.Now()}
 	return d.Transport.Shutdown()
-}
-
-// bubbleGoroutinesOf returns the stacks from bubbleGoroutines that are inside a method of the given
-// receiver type.
-func bubbleGoroutinesOf(receiver string) []string {
-	return slices.DeleteFunc(bubbleGoroutines(), func(stack string) bool {
-		return !strings.Contains(stack, "memberlist.("+receiver+")")
-	})
-}
-
-// statusNode returns m's record of the named node, which must exist.
-func statusNode(m *Memberlist, name string) *Node {
-	s := statusOf(m, name)
-	return &s.Node
 }
 
 // Logging.
