@@ -1,5 +1,9 @@
 package memberlist
 
+// This file tests how the entries passed to Join or listed in Config.Seeds are parsed and resolved
+// to addresses, using the system resolver, the name servers in Config.DNSConfigPath, and SRV
+// records.
+
 import (
 	"bytes"
 	"cmp"
@@ -126,7 +130,8 @@ func TestJoinRejectsMalformedEntries(t *testing.T) {
 	}
 }
 
-// White space, line ends and empty entries do not count, and a list typed into one entry is a list.
+// White space, line endings and empty entries are ignored, and a list that was typed into a single
+// entry is split.
 func TestJoinSplitsEntryLists(t *testing.T) {
 	for text, want := range map[string][]string{
 		"":                           nil,
@@ -160,7 +165,7 @@ func FuzzParseJoinTarget(f *testing.F) {
 		require.NotEmpty(t, target.host)
 		require.Contains(t, entry, target.host)
 		require.Equal(t, strings.Contains(entry, "/"), target.node != "")
-		// The canonical form of an entry means the same.
+		// The canonical form of an entry parses to the same target.
 		canonical := net.JoinHostPort(target.host, fmt.Sprint(target.port))
 		if target.node != "" {
 			canonical = target.node + "/" + canonical
@@ -186,14 +191,14 @@ func TestResolverRecognizesSRVNames(t *testing.T) {
 	}
 }
 
-// ---- a name server on loopback ----
+// Lookups against a name server on loopback.
 
-// dnsZone maps "NAME TYPE" to the records of the answer, in the form of a zone file. Those behind an
-// empty one are additional.
+// dnsZone maps "NAME TYPE" to the records of the response, in zone file syntax. Records that follow
+// an empty string go into the additional section.
 type dnsZone map[string][]string
 
-// respond returns the answer to a question. In place of a record there can be the code of an error, "cut off" or "not
-// responsible".
+// respond returns the response to query. In place of a record, the zone may contain the name of an
+// error code, "cut off" for a truncated response, or "not responsible" for a non-authoritative one.
 func (z dnsZone) respond(query *dns.Msg) *dns.Msg {
 	response := new(dns.Msg).SetReply(query)
 	response.Authoritative = true
@@ -220,8 +225,8 @@ func (z dnsZone) respond(query *dns.Msg) *dns.Msg {
 	return response
 }
 
-// startNameServer answers questions from a zone, on one of the networks "tcp" and "udp" or on both,
-// and returns the address.
+// startNameServer serves a zone on the given networks ("tcp", "udp" or both). It returns the
+// server's address and a function that lists the queries received so far.
 func startNameServer(t *testing.T, listenOn string, z dnsZone, networks ...string) (addr string, queries func() []string) {
 	t.Helper()
 	var mu sync.Mutex
@@ -251,7 +256,7 @@ func startNameServer(t *testing.T, listenOn string, z dnsZone, networks ...strin
 			server.PacketConn, err = net.ListenPacket(network, cmp.Or(addr, listenOn))
 		}
 		if err != nil && strings.Contains(listenOn, "::1") {
-			t.Skip("no IPv6 here")
+			t.Skip("IPv6 is not available")
 		}
 		require.NoError(t, err)
 		if network == "tcp" {
@@ -275,7 +280,7 @@ func startNameServer(t *testing.T, listenOn string, z dnsZone, networks ...strin
 	}
 }
 
-// writeResolvConf writes a file that names a server, and returns its path.
+// writeResolvConf writes a resolv.conf file that names server, and returns its path.
 func writeResolvConf(t *testing.T, server string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "resolv.conf")
@@ -283,7 +288,7 @@ func writeResolvConf(t *testing.T, server string) string {
 	return path
 }
 
-// fakeSystemResolver stands for the resolver of the system, which a test must not ask.
+// fakeSystemResolver replaces the system resolver, which tests must not query.
 type fakeSystemResolver struct {
 	mu      sync.Mutex
 	ips     map[string][]string
@@ -318,7 +323,8 @@ func (s *fakeSystemResolver) lookupSRV(_ context.Context, service, proto, name s
 	return "", s.srv[name], s.err
 }
 
-// testResolver returns a resolver that reads the name server from path.
+// testResolver returns a resolver that reads its name servers from the file at path, and the buffer
+// that receives its log.
 func testResolver(t *testing.T, path string, s *fakeSystemResolver) (*resolver, *bytes.Buffer) {
 	t.Helper()
 	out := new(bytes.Buffer)
@@ -363,7 +369,8 @@ func TestResolverSkipsLookupOfIPLiterals(t *testing.T) {
 	require.NotContains(t, out.String(), "[DEBUG]")
 }
 
-// If the system chooses the port of this node, that of the others is not the same.
+// An entry without a port defaults to BindPort, unless the system chose the local port, which other
+// nodes would not share.
 func TestResolverDefaultPortFollowsBindPort(t *testing.T) {
 	for bindPort, want := range map[int]string{0: "10.0.0.1:7946", 12345: "10.0.0.1:12345"} {
 		cfg := loopbackConfig("n1")
@@ -374,8 +381,8 @@ func TestResolverDefaultPortFollowsBindPort(t *testing.T) {
 	}
 }
 
-// The name servers of a file other than the system's are asked for both families, with the names of its
-// search list.
+// The name servers in a file other than the system's resolv.conf are queried for both address
+// families, using that file's search list.
 func TestResolverUsesDNSConfigPath(t *testing.T) {
 	t.Parallel()
 	records := dnsZone{
@@ -414,31 +421,31 @@ func TestResolverUsesDNSConfigPath(t *testing.T) {
 	}
 }
 
-// The system is asked for a name only if the servers of another file do not know whether it exists. Elsewhere, another
-// machine can have the name.
+// The system resolver is queried only if the servers in Config.DNSConfigPath cannot tell whether
+// the name exists, because it might resolve the name to a different machine.
 func TestResolverFallsBackOnlyIfInconclusive(t *testing.T) {
-	const first, second = "web.example.com. ", "web. " // by the search list
+	const first, second = "web.example.com. ", "web. " // the names tried, in search list order
 	found := []string{"web. 60 IN A 10.0.0.1"}
 	for name, test := range map[string]struct {
 		records dnsZone
-		want    string // empty: the system is asked; "none": there is no such host
+		want    string // "" if the system resolver is used, "none" if there is no such host
 	}{
-		"no server knows it":             {dnsZone{}, "none"},
-		"it has no address":              {dnsZone{first + "A": {}, first + "AAAA": {}}, "none"},
-		"it is an alias of nothing":      {dnsZone{first + "A": {"web.example.com. 60 IN CNAME gone.example.com."}}, "none"},
-		"only IPv6":                      {dnsZone{first + "A": {}, first + "AAAA": {"web.example.com. 60 IN AAAA 2001:db8::1"}}, "[2001:db8::1]:7946"},
-		"a fault, then found":            {dnsZone{first + "A": {"SERVFAIL"}, first + "AAAA": {"SERVFAIL"}, second + "A": found}, "10.0.0.1:7946"},
-		"a fault, then unknown":          {dnsZone{first + "A": {"SERVFAIL"}, first + "AAAA": {"SERVFAIL"}}, "none"},
-		"a fault for one family":         {dnsZone{first + "A": {"web.example.com. 60 IN A 10.0.0.2"}, first + "AAAA": {"SERVFAIL"}}, "10.0.0.2:7946"},
-		"blocked":                        {dnsZone{first + "A": {"web.example.com. 60 IN A 0.0.0.0"}}, "none"},
-		"blocked, then found":            {dnsZone{first + "A": {"web.example.com. 60 IN A 0.0.0.0"}, second + "A": found}, "10.0.0.1:7946"},
-		"faults, and no IPv6":            {dnsZone{first + "A": {"SERVFAIL"}, first + "AAAA": {}, second + "A": {"SERVFAIL"}, second + "AAAA": {}}, ""},
-		"faults":                         {uniformZone("SERVFAIL"), ""},
-		"refused":                        {uniformZone("REFUSED"), ""},
-		"responsible for others":         {uniformZone("not responsible"), ""},
-		"no room for any record":         {uniformZone("cut off"), ""},
-		"no room in the first, but then": {dnsZone{first + "A": {"cut off"}, first + "AAAA": {"cut off"}, second + "A": found}, "10.0.0.1:7946"},
-		"not responsible for one family": {dnsZone{first + "A": {"not responsible"}, first + "AAAA": {"web.example.com. 60 IN AAAA 2001:db8::1"}}, "[2001:db8::1]:7946"},
+		"unknown name":            {dnsZone{}, "none"},
+		"no addresses":            {dnsZone{first + "A": {}, first + "AAAA": {}}, "none"},
+		"dangling CNAME":          {dnsZone{first + "A": {"web.example.com. 60 IN CNAME gone.example.com."}}, "none"},
+		"only IPv6":               {dnsZone{first + "A": {}, first + "AAAA": {"web.example.com. 60 IN AAAA 2001:db8::1"}}, "[2001:db8::1]:7946"},
+		"SERVFAIL, then found":    {dnsZone{first + "A": {"SERVFAIL"}, first + "AAAA": {"SERVFAIL"}, second + "A": found}, "10.0.0.1:7946"},
+		"SERVFAIL, then unknown":  {dnsZone{first + "A": {"SERVFAIL"}, first + "AAAA": {"SERVFAIL"}}, "none"},
+		"SERVFAIL for one family": {dnsZone{first + "A": {"web.example.com. 60 IN A 10.0.0.2"}, first + "AAAA": {"SERVFAIL"}}, "10.0.0.2:7946"},
+		"blocked":                 {dnsZone{first + "A": {"web.example.com. 60 IN A 0.0.0.0"}}, "none"},
+		"blocked, then found":     {dnsZone{first + "A": {"web.example.com. 60 IN A 0.0.0.0"}, second + "A": found}, "10.0.0.1:7946"},
+		"SERVFAIL for A, no AAAA": {dnsZone{first + "A": {"SERVFAIL"}, first + "AAAA": {}, second + "A": {"SERVFAIL"}, second + "AAAA": {}}, ""},
+		"all SERVFAIL":            {uniformZone("SERVFAIL"), ""},
+		"all REFUSED":             {uniformZone("REFUSED"), ""},
+		"not authoritative":       {uniformZone("not responsible"), ""},
+		"all truncated":           {uniformZone("cut off"), ""},
+		"truncated, then found":   {dnsZone{first + "A": {"cut off"}, first + "AAAA": {"cut off"}, second + "A": found}, "10.0.0.1:7946"},
+		"not authoritative for A": {dnsZone{first + "A": {"not responsible"}, first + "AAAA": {"web.example.com. 60 IN AAAA 2001:db8::1"}}, "[2001:db8::1]:7946"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			server, _ := startNameServer(t, "127.0.0.1:0", test.records, "tcp")
@@ -462,7 +469,7 @@ func TestResolverFallsBackOnlyIfInconclusive(t *testing.T) {
 	}
 }
 
-// uniformZone is a zone in which each question for "web" has the same result.
+// uniformZone returns a zone in which every query for "web" has the same result.
 func uniformZone(result string) dnsZone {
 	z := make(dnsZone)
 	for _, query := range []string{"web.example.com. A", "web.example.com. AAAA", "web. A", "web. AAAA"} {
@@ -471,7 +478,7 @@ func uniformZone(result string) dnsZone {
 	return z
 }
 
-// What the hosts file knows is found with another file, too.
+// Names in the hosts file are found even if Config.DNSConfigPath names a different resolv.conf.
 func TestResolverChecksHostsFileFirst(t *testing.T) {
 	server, queries := startNameServer(t, "127.0.0.1:0", dnsZone{"localhost.example.com. A": {"localhost.example.com. 60 IN A 10.9.9.9"}}, "tcp", "udp")
 	r, _ := testResolver(t, writeResolvConf(t, server), &fakeSystemResolver{})
@@ -484,8 +491,7 @@ func TestResolverChecksHostsFileFirst(t *testing.T) {
 	require.Empty(t, queries())
 }
 
-// Name servers that block a name answer with addresses that lead nowhere, or back to the
-// one who asks.
+// Name servers that block a name respond with addresses that lead nowhere, or back to the client.
 func TestResolverDropsSinkholeAddresses(t *testing.T) {
 	const host = "blocked.example.com"
 	s := &fakeSystemResolver{ips: map[string][]string{host: {"0.0.0.0", "::", "224.0.0.1"}}}
@@ -498,7 +504,7 @@ func TestResolverDropsSinkholeAddresses(t *testing.T) {
 	require.Equal(t, []string{"10.0.0.1:7946"}, addressStrings(list))
 }
 
-// A file with name servers counts as a whole, whatever editor has saved it.
+// All name servers in the file are read, whichever editor saved it.
 func TestResolverConfigAcceptsBOMAndLineEndings(t *testing.T) {
 	const text = "nameserver 10.0.0.1\nnameserver 10.0.0.2\n"
 	for _, saved := range []string{text, "\ufeff" + text, strings.ReplaceAll(text, "\n", "\r\n"), strings.ReplaceAll(text, "\n", "\r")} {
@@ -511,8 +517,8 @@ func TestResolverConfigAcceptsBOMAndLineEndings(t *testing.T) {
 	}
 }
 
-// A file without a usable name server is reported once, when the node starts, and names are looked up by
-// the system.
+// A file without a usable name server is reported once, when the node starts, and names are then
+// resolved by the system.
 func TestResolverConfigUnusableFallsBackToSystem(t *testing.T) {
 	directory := t.TempDir()
 	empty := filepath.Join(directory, "empty")
@@ -539,7 +545,8 @@ func TestResolverConfigUnusableFallsBackToSystem(t *testing.T) {
 	}
 }
 
-// closedPort returns a loopback address on which nobody listens. A node that is created later may get it.
+// closedPort returns a loopback address without a listener. A node that is created later may be
+// assigned the same port.
 func closedPort(t *testing.T) string {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -587,9 +594,9 @@ func TestResolverUnknownNameIsUnreachableError(t *testing.T) {
 	}
 }
 
-// ---- servers that misbehave, in virtual time ----
+// Misbehaving name servers, in virtual time.
 
-// serveDNSOverPipe makes the resolver talk to serve instead of a real server.
+// serveDNSOverPipe connects the resolver to serve instead of a real name server.
 func serveDNSOverPipe(t *testing.T, r *resolver, serve func(server net.Conn)) {
 	t.Helper()
 	var wg sync.WaitGroup
@@ -604,7 +611,7 @@ func serveDNSOverPipe(t *testing.T, r *resolver, serve func(server net.Conn)) {
 	}
 }
 
-// A name server that is silent holds up a join for a few seconds, whatever the preset.
+// An unresponsive name server delays a join by at most four seconds, whatever the preset.
 func TestResolverBoundsWaitForUnresponsiveServer(t *testing.T) {
 	path := writeResolvConf(t, "192.0.2.1")
 	for configured, want := range map[time.Duration]time.Duration{
@@ -634,7 +641,8 @@ func TestResolverBoundsWaitForUnresponsiveServer(t *testing.T) {
 	}
 }
 
-// A server that drops the questions for AAAA is believed about A, and is waited for only once.
+// If a server drops AAAA queries, its responses to A queries are still trusted, and the resolver
+// waits for it only once.
 func TestResolverToleratesDroppedAAAAQueries(t *testing.T) {
 	path := writeResolvConf(t, "192.0.2.1")
 	for want, records := range map[string]dnsZone{
@@ -687,7 +695,8 @@ func TestResolverHonorsContext(t *testing.T) {
 	})
 }
 
-// rawDNSResponder reads one query and writes what answer makes of it.
+// rawDNSResponder returns a server that reads one query and writes the bytes that respond returns
+// for it.
 func rawDNSResponder(respond func(query *dns.Msg) []byte) func(net.Conn) {
 	return func(server net.Conn) {
 		query, err := (&dns.Conn{Conn: server}).ReadMsg()
@@ -717,13 +726,13 @@ func TestResolverRejectsInvalidResponses(t *testing.T) {
 		return raw
 	}
 	for name, respond := range map[string]func(*dns.Msg) []byte{
-		"other id":     func(q *dns.Msg) []byte { m := reply(q); m.Id++; return pack(m) },
-		"no response":  func(q *dns.Msg) []byte { m := reply(q); m.Response = false; return pack(m) },
-		"failure":      func(q *dns.Msg) []byte { m := reply(q); m.Rcode = dns.RcodeServerFailure; return pack(m) },
-		"truncated":    func(q *dns.Msg) []byte { raw := pack(reply(q)); return raw[:len(raw)-3] },
-		"noise":        func(*dns.Msg) []byte { return bytes.Repeat([]byte{0xff}, 600) },
-		"empty":        func(*dns.Msg) []byte { return nil },
-		"pointer loop": func(q *dns.Msg) []byte { raw := pack(reply(q)); copy(raw[12:], []byte{0xc0, 12}); return raw },
+		"wrong ID":              func(q *dns.Msg) []byte { m := reply(q); m.Id++; return pack(m) },
+		"response flag not set": func(q *dns.Msg) []byte { m := reply(q); m.Response = false; return pack(m) },
+		"failure":               func(q *dns.Msg) []byte { m := reply(q); m.Rcode = dns.RcodeServerFailure; return pack(m) },
+		"truncated":             func(q *dns.Msg) []byte { raw := pack(reply(q)); return raw[:len(raw)-3] },
+		"noise":                 func(*dns.Msg) []byte { return bytes.Repeat([]byte{0xff}, 600) },
+		"empty":                 func(*dns.Msg) []byte { return nil },
+		"pointer loop":          func(q *dns.Msg) []byte { raw := pack(reply(q)); copy(raw[12:], []byte{0xc0, 12}); return raw },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := &fakeSystemResolver{ips: map[string][]string{"web.example.com": {"10.0.0.1"}}}
@@ -738,12 +747,12 @@ func TestResolverRejectsInvalidResponses(t *testing.T) {
 	serveDNSOverPipe(t, r, rawDNSResponder(func(q *dns.Msg) []byte { return pack(reply(q)) }))
 	list, err := r.resolve(t.Context(), "web.example.com", false)
 	require.NoError(t, err)
-	require.Equal(t, []string{"10.9.9.9:7946"}, addressStrings(list), "the answer is believed if nothing is wrong with it")
+	require.Equal(t, []string{"10.9.9.9:7946"}, addressStrings(list), "a valid response must be accepted")
 }
 
-// ---- SRV records ----
+// SRV records, large responses and the system resolver.
 
-// The addresses that come with SRV records are used, and only the other hosts are looked up.
+// Addresses that accompany SRV records are used, and only the remaining targets are looked up.
 func TestResolverSRVUsesAdditionalRecords(t *testing.T) {
 	const name = "_memberlist._udp.example.com."
 	server, queries := startNameServer(t, "127.0.0.1:0", dnsZone{
@@ -767,7 +776,8 @@ func TestResolverSRVUsesAdditionalRecords(t *testing.T) {
 	require.Empty(t, s.queries)
 }
 
-// A name server adds to SRV records only those addresses that it has. If nobody answers there, the hosts are looked up.
+// A name server adds to SRV records only the addresses that it has. If no node responds at those,
+// the targets are looked up.
 func TestResolverSRVLooksUpHostsIfUnreachable(t *testing.T) {
 	const name, host = "_gossip._tcp.example.com.", "there.example.com."
 	records := dnsZone{
@@ -804,7 +814,8 @@ func TestResolverSRVLooksUpHostsIfUnreachable(t *testing.T) {
 	}
 }
 
-// Where name servers answer only by UDP, a long answer arrives as far as it fits into a datagram that all networks carry.
+// If name servers respond only over UDP, the resolver uses as much of a long response as fits in a
+// datagram that all networks can carry.
 func TestResolverUsesTruncatedUDPResponse(t *testing.T) {
 	const name = "many.example.com."
 	records := dnsZone{name + " AAAA": {}}
@@ -818,7 +829,8 @@ func TestResolverUsesTruncatedUDPResponse(t *testing.T) {
 	require.Greater(t, len(list), 60)
 }
 
-// The system does not find names with other letters than those of ASCII. The error says how to write them.
+// The system resolver does not find names with non-ASCII letters, so the error explains how to
+// write them.
 func TestResolverSuggestsPunycode(t *testing.T) {
 	r, _ := testResolver(t, "", &fakeSystemResolver{err: errors.New("no such host")})
 	_, err := r.resolve(t.Context(), "bücher.example", false)
@@ -877,7 +889,7 @@ func TestResolverSRVTargetsAreBounded(t *testing.T) {
 	requireLen(t, list, maxSRVTargets)
 }
 
-// The resolver of the system answers for names that every machine knows.
+// The real system resolver is used by default. The test looks up a name that every machine knows.
 func TestResolverDefaultResolvesLocalhost(t *testing.T) {
 	cfg := DefaultLANConfig()
 	cfg.LogOutput = io.Discard

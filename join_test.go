@@ -1,5 +1,8 @@
 package memberlist
 
+// This file tests Join, UpdateNode, and the periodic rejoining of the addresses in Config.Seeds and
+// Config.SeedSource. The parsing and resolution of entries are tested in join_resolve_test.go.
+
 import (
 	"context"
 	"errors"
@@ -42,7 +45,7 @@ func TestJoinContactsEveryEntryWithJoinFlag(t *testing.T) {
 	})
 }
 
-// A name that has several addresses: all of them are contacted.
+// If a name resolves to several addresses, all of them are contacted.
 func TestJoinContactsEveryResolvedAddress(t *testing.T) {
 	first, second := loopbackConfig("n1"), loopbackConfig("n2")
 	second.BindAddr = "127.0.0.2"
@@ -50,7 +53,7 @@ func TestJoinContactsEveryResolvedAddress(t *testing.T) {
 	second.BindPort = first.BindPort
 	b, err := Create(second)
 	if err != nil {
-		t.Skipf("no second loopback address here: %v", err)
+		t.Skipf("cannot bind a second loopback address: %v", err)
 	}
 	defer func() { _ = b.Shutdown() }()
 
@@ -109,8 +112,8 @@ func TestJoinReportsEachFailedEntry(t *testing.T) {
 	})
 }
 
-// One good seed among 100 that swallow packets: the state is there in less than a
-// second, and the call is back after one timeout.
+// With one working seed among 100, the rest being black holes, the state is exchanged in less than
+// a second and Join returns after one timeout.
 func TestJoinIsNotDelayedByUnresponsiveSeeds(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -131,13 +134,13 @@ func TestJoinIsNotDelayedByUnresponsiveSeeds(t *testing.T) {
 				require.Equal(t, 1, joined)
 			})
 		}()
-		waitUntil(t, time.Second, "the state is there", func() bool { return m.NumMembers() == 2 && good.NumMembers() == 2 })
+		waitUntil(t, time.Second, "the state has been exchanged", func() bool { return m.NumMembers() == 2 && good.NumMembers() == 2 })
 		<-done
 		require.InDelta(t, m.config.TCPTimeout.Seconds(), took.Seconds(), 0.5)
 	})
 }
 
-// countingDialer counts how many dials are under way at the same time.
+// countingDialer records the largest number of concurrent dials.
 type countingDialer struct {
 	*MockTransport
 	active, peak atomic.Int32
@@ -151,8 +154,8 @@ func (d *countingDialer) DialAddressTimeout(to Address, timeout time.Duration) (
 	return d.MockTransport.DialAddressTimeout(to, timeout)
 }
 
-// The context ends before all of many silent addresses had their turn. An IP address is not looked up, so no error says
-// that this failed.
+// The context expires before all of the many unresponsive addresses have been tried. An IP address
+// is not looked up, so none of the errors may claim that resolution failed.
 func TestJoinReportsUntriedAddresses(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -193,7 +196,7 @@ func TestJoinLimitsConcurrentDials(t *testing.T) {
 	})
 }
 
-// Whatever an exchange is at when the context ends, Join is back at once.
+// Join returns promptly when its context ends, whatever stage the push/pull has reached.
 func TestJoinContextCancelsAtEveryStage(t *testing.T) {
 	silent := func(conn net.Conn) { _, _ = io.Copy(io.Discard, conn) }
 	for name, prepare := range map[string]func(p *fakePeer){
@@ -230,7 +233,7 @@ func TestJoinContextCancelsAtEveryStage(t *testing.T) {
 					require.GreaterOrEqual(t, took, time.Second)
 					require.Less(t, took, 1100*time.Millisecond)
 				}
-				// The streams are given up, so nothing of them is left.
+				// The streams have been abandoned, so none of their goroutines remains.
 				require.NoError(t, m.Shutdown())
 				synctest.Wait()
 				require.Empty(t, bubbleGoroutinesOf("*Memberlist"))
@@ -239,8 +242,8 @@ func TestJoinContextCancelsAtEveryStage(t *testing.T) {
 	}
 }
 
-// A node outside the networks that another one allows can join it, or be joined by it: it
-// lists that node, which does not list it.
+// A node outside a peer's allowed networks can join that peer or be joined by it. The outsider then
+// lists the peer as a member, but the peer does not list the outsider.
 func TestJoinAcrossAllowedNetworksSucceedsOneWay(t *testing.T) {
 	for _, strictJoins := range []bool{false, true} {
 		t.Run(fmt.Sprintf("strict joins %v", strictJoins), func(t *testing.T) {
@@ -269,7 +272,8 @@ func TestJoinAcrossAllowedNetworksSucceedsOneWay(t *testing.T) {
 	}
 }
 
-// While a node is away somebody accuses it of worse; it comes back all the same.
+// After a node has left, an accusation with a higher incarnation arrives. The node can still
+// rejoin.
 func TestJoinAfterLeaveRefutesHigherIncarnation(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -282,12 +286,12 @@ func TestJoinAfterLeaveRefutesHigherIncarnation(t *testing.T) {
 		synctest.Wait()
 		require.Equal(t, StateLeft, statusOf(nodes[1], "n2").Node.State)
 		joinNode(t, nodes[1], nodes[0])
-		waitUntil(t, 5*time.Second, "back", func() bool { return seesState(nodes[0], "n2", StateAlive) })
+		waitUntil(t, 5*time.Second, "n2 is alive again", func() bool { return seesState(nodes[0], "n2", StateAlive) })
 		require.Greater(t, incarnationOf(nodes[0], "n2"), uint32(20))
 	})
 }
 
-// Seeds are tried by a node that is alone, again and again; failures are logged.
+// A node that is alone keeps retrying its seeds, and logs the failures.
 func TestSeedsAreRetriedWhileAlone(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -316,11 +320,11 @@ func TestSeedsAreRetriedWhileAlone(t *testing.T) {
 		}
 		tried := joins()
 		time.Sleep(time.Minute)
-		require.Equal(t, tried, joins(), "a node that is not alone does not look for others")
+		require.Equal(t, tried, joins(), "a node that is not alone must stop retrying its seeds")
 	})
 }
 
-// If only one of two nodes speaks TLS, the one that joins is told so.
+// If only one of two nodes uses TLS, the joining node's error says so.
 func TestJoinReportsTLSMismatch(t *testing.T) {
 	t.Parallel()
 	ca := newTestCA(t)
@@ -336,7 +340,8 @@ func TestJoinReportsTLSMismatch(t *testing.T) {
 	require.ErrorContains(t, err, "the peer may not be using TLS")
 }
 
-// A node that has no room for a stream, and none for a refusal either, is not taken for one of another label.
+// A node that has no capacity for a stream, or even for sending a rejection, is not mistaken for a
+// node with a different label.
 func TestJoinOverloadIsNotLabelMismatch(t *testing.T) {
 	t.Parallel()
 	seed, joiner := createOnLoopback(t, loopbackConfig("seed")), createOnLoopback(t, loopbackConfig("joiner"))
@@ -353,14 +358,14 @@ func TestJoinOverloadIsNotLabelMismatch(t *testing.T) {
 	}
 }
 
-// An answer that does not come in time, or nobody who listens, says nothing of labels.
+// Neither a response that times out nor a port without a listener indicates a label mismatch.
 func TestJoinUnreachableIsNotLabelMismatch(t *testing.T) {
 	joiner := createOnLoopback(t, loopbackConfig("joiner"))
 	_, err := joiner.Join([]string{closedPort(t)})
 	require.Error(t, err)
 	require.NotErrorIs(t, err, ErrLabelMismatch)
 
-	// The proxy of a service mesh accepts each stream, and resets it if there is no node.
+	// A service mesh proxy accepts every stream, and resets it if there is no node behind it.
 	proxy, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer proxy.Close()
@@ -374,7 +379,7 @@ func TestJoinUnreachableIsNotLabelMismatch(t *testing.T) {
 			_ = conn.Close()
 		}
 	}()
-	for range 20 { // the reset is seen when writing or when reading
+	for range 20 { // the reset may be seen by a write or by a read
 		_, err = joiner.Join([]string{proxy.Addr().String()})
 		require.NotErrorIs(t, err, ErrLabelMismatch)
 		unreachable := (*UnreachableError)(nil)
@@ -392,8 +397,10 @@ func TestJoinUnreachableIsNotLabelMismatch(t *testing.T) {
 	})
 }
 
-// UpdateNode asks for the meta again, announces it under the next incarnation, and
-// returns when that has been sent often enough and its own event is delivered.
+// Tests of UpdateNode.
+
+// UpdateNode fetches the metadata again and announces it with the next incarnation. It returns when
+// the update has reached its retransmit limit and the local event has been delivered.
 func TestUpdateNodeAnnouncesNewMeta(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -416,9 +423,9 @@ func TestUpdateNodeAnnouncesNewMeta(t *testing.T) {
 		require.Equal(t, []string{"update n1 new"}, events.take())
 		require.Equal(t, before+1, incarnationOf(m, "n1"))
 		require.Equal(t, "new", string(m.LocalNode().Meta))
-		require.Empty(t, old.Meta, "the old snapshot stays as it was")
-		require.Zero(t, m.broadcasts.NumQueued(), "it has been sent as often as wanted")
-		waitUntil(t, 2*time.Second, "the others know", func() bool {
+		require.Empty(t, old.Meta, "the old snapshot must not change")
+		require.Zero(t, m.broadcasts.NumQueued(), "the update must have reached its retransmit limit")
+		waitUntil(t, 2*time.Second, "the other members have the new metadata", func() bool {
 			return string(statusOf(nodes[1], "n1").Node.Meta) == "new" && string(statusOf(nodes[2], "n1").Node.Meta) == "new"
 		})
 		synctest.Wait()
@@ -426,7 +433,8 @@ func TestUpdateNodeAnnouncesNewMeta(t *testing.T) {
 	})
 }
 
-// A node that misses answers sends news less often, but not while a caller waits for that.
+// A node that misses acks gossips less often, but not while a caller is waiting for its update to
+// be sent.
 func TestUpdateNodeIsNotThrottledWhenUnhealthy(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -436,7 +444,7 @@ func TestUpdateNodeIsNotThrottledWhenUnhealthy(t *testing.T) {
 	})
 }
 
-// The AliveDelegate is busy with another node until after the timeout.
+// The AliveDelegate is busy with another node until after UpdateNode has timed out.
 func TestUpdateNodeSpreadsAfterTimeout(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -462,12 +470,12 @@ func TestUpdateNodeSpreadsAfterTimeout(t *testing.T) {
 		}
 		require.Empty(t, m.LocalNode().Meta)
 		close(release)
-		waitUntil(t, 2*time.Second, "the other node knows", func() bool { return string(statusOf(other, "n1").Node.Meta) == "newer" })
+		waitUntil(t, 2*time.Second, "the other node has the newest metadata", func() bool { return string(statusOf(other, "n1").Node.Meta) == "newer" })
 	})
 }
 
-// An update that moved the node would be a conflict to nodes of v0.7.0. A
-// node that comes back after Leave may have moved.
+// Nodes of hashicorp/memberlist v0.7.0 would treat an update that changed the address as a
+// conflict. A node that rejoins after Leave may have a new address.
 func TestUpdateNodeKeepsAddress(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -486,7 +494,7 @@ func TestUpdateNodeKeepsAddress(t *testing.T) {
 		require.ErrorIs(t, err, a.err)
 		a.err = nil
 		_, err = m.Join([]string{p.transport.addr.String()})
-		require.Error(t, err, "nobody answers")
+		require.Error(t, err, "the seed does not respond")
 		require.Equal(t, "10.0.0.1:99", m.LocalNode().Address())
 	})
 }
@@ -494,7 +502,7 @@ func TestUpdateNodeKeepsAddress(t *testing.T) {
 func TestUpdateNodeTimesOutWithoutGossip(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
-		// Nothing is sent, so the announcement never gets done.
+		// Nothing is sent, so the announcement never completes.
 		m := c.addNode("n1", func(cfg *Config) { cfg.ProbeInterval, cfg.GossipInterval = 0, 0 })
 		c.addFakePeer("p", nil).announceTo(m)
 		var err error
@@ -511,7 +519,8 @@ func TestUpdateNodeTimesOutWithoutGossip(t *testing.T) {
 	})
 }
 
-// However many updates time out in a busy AliveDelegate, what remains of them is one, and it spreads.
+// However many updates time out while the AliveDelegate is busy, they are coalesced into one, which
+// is then disseminated.
 func TestUpdateNodeCoalescesTimedOutCalls(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -544,11 +553,13 @@ func TestUpdateNodeCoalescesTimedOutCalls(t *testing.T) {
 		synctest.Wait()
 		require.Equal(t, "last", string(m.LocalNode().Meta))
 		require.LessOrEqual(t, numCalls.Load(), int32(updates+1+2))
-		waitUntil(t, 10*time.Second, "the newest metadata", func() bool { return string(statusOf(other, "n1").Node.Meta) == "last" })
+		waitUntil(t, 10*time.Second, "the other node has the newest metadata", func() bool { return string(statusOf(other, "n1").Node.Meta) == "last" })
 	})
 }
 
-// advertisedAddrs are where the nodes are reached.
+// Rejoining through Config.Seeds and Config.SeedSource.
+
+// advertisedAddrs returns the addresses at which the nodes can be reached.
 func advertisedAddrs(nodes ...*Memberlist) []string {
 	list := make([]string, len(nodes))
 	for i, m := range nodes {
@@ -557,8 +568,8 @@ func advertisedAddrs(nodes ...*Memberlist) []string {
 	return list
 }
 
-// Two clusters that never met become one, if the seeds name nodes of both, within two
-// intervals.
+// Two clusters that have never been in contact merge within two rejoin intervals if the seeds
+// include nodes of both.
 func TestSeedsMergeSeparateClusters(t *testing.T) {
 	for _, off := range []bool{false, true} {
 		runBubble(t, func(t *testing.T) {
@@ -585,14 +596,14 @@ func TestSeedsMergeSeparateClusters(t *testing.T) {
 	}
 }
 
-// Nodes whose SeedSource has wrong addresses at a cold start find each other within two
-// intervals of its having the right ones. Nobody calls Join.
+// Nodes whose SeedSource returns stale addresses at a cold start find each other within two rejoin
+// intervals once it returns the correct ones. No node calls Join.
 func TestSeedsRecoverFromStaleColdStart(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
 		gone := c.addFakePeer("gone", nil)
 		require.NoError(t, gone.transport.Shutdown())
-		c.network.NewTransport("swallows") // accepts nothing
+		c.network.NewTransport("swallows") // never accepts a stream
 		var right atomic.Bool
 		source := func(context.Context) ([]string, error) {
 			if right.Load() {
@@ -610,8 +621,9 @@ func TestSeedsRecoverFromStaleColdStart(t *testing.T) {
 	})
 }
 
-// The seed of a node starts some seconds later, or its name is not known yet. A node that is alone tries again soon.
-// Before its seeds could be looked up, it does not settle for half a minute.
+// A node's seed starts a few seconds after it, or the seed's name does not resolve yet. A node that
+// is alone retries quickly. While its seeds cannot be resolved, it takes half a minute to count as
+// settled.
 func TestSeedsStartingLateAreFoundQuickly(t *testing.T) {
 	for _, seed := range []string{"127.0.0.1:2", "later.example.com:2", "never.example.com:2"} {
 		runBubble(t, func(t *testing.T) {
@@ -643,8 +655,8 @@ func TestSeedsStartingLateAreFoundQuickly(t *testing.T) {
 	}
 }
 
-// Name servers that drop TCP, which many networks let them do, keep neither the seeds that they
-// know nor others from being contacted.
+// Many networks drop TCP traffic to name servers. This does not keep the node from contacting its
+// seeds, whether or not they depend on those servers.
 func TestSeedsAreNotBlockedByUnresponsiveDNS(t *testing.T) {
 	for _, preset := range []func() *Config{DefaultLANConfig, DefaultWANConfig} {
 		runBubble(t, func(t *testing.T) {
@@ -681,7 +693,8 @@ func TestSeedsAreNotBlockedByUnresponsiveDNS(t *testing.T) {
 	}
 }
 
-// Names whose servers do not answer take turns with others, wherever they are in the list.
+// Names whose servers do not respond take turns with the other seeds, wherever they are in the
+// list.
 func TestSeedsAreNotStarvedByUnresolvableNames(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -706,7 +719,8 @@ func TestSeedsAreNotStarvedByUnresolvableNames(t *testing.T) {
 	})
 }
 
-// A SeedSource may return anything, each time other entries. Some of them are looked at.
+// A SeedSource may return any number of entries, and different ones each time. Only a limited
+// number are resolved per round.
 func TestSeedsPerRoundAreBounded(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -734,8 +748,8 @@ func TestSeedsPerRoundAreBounded(t *testing.T) {
 	})
 }
 
-// Where all seeds are known nothing is sent and no stream is opened, however they are
-// written. Nodes that died are not known.
+// If all seeds are known members, the node does not send packets or open streams to them, however
+// the entries are written. A dead node does not count as known.
 func TestSeedsAlreadyKnownAreNotContacted(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -747,7 +761,8 @@ func TestSeedsAlreadyKnownAreNotContacted(t *testing.T) {
 				numLookups.Add(1)
 				return []string{
 					p.transport.addr.String(), "[::ffff:127.0.0.1]:1", "p/127.0.0.1:77", // p, at any address
-					cfg.Transport.(*MockTransport).addr.String(), "n1/127.0.0.1:78", // this node
+					// the local node
+					cfg.Transport.(*MockTransport).addr.String(), "n1/127.0.0.1:78",
 					"seeds.example.com:1",
 				}, nil
 			}
@@ -770,12 +785,12 @@ func TestSeedsAlreadyKnownAreNotContacted(t *testing.T) {
 
 		p.send(m, (&dead{Incarnation: 1, Node: borrow("p"), From: borrow("witness")}).appendTo(nil))
 		time.Sleep(time.Minute)
-		require.InDelta(t, 12, streams.Load(), 2, "it is dead, and tried by its address and by its name")
+		require.InDelta(t, 12, streams.Load(), 2, "a dead seed must be tried by address and by name")
 	})
 }
 
-// A SeedSource that hangs keeps no fixed seed from being contacted, in the first round and in later ones. If it ignores
-// its context, it is not called again.
+// A SeedSource that hangs does not keep the static seeds from being contacted, in the first round
+// or in later ones. If it ignores its context, it is not called again.
 func TestSeedsAreNotBlockedByHangingSeedSource(t *testing.T) {
 	for _, ignoring := range []bool{false, true} {
 		t.Run(fmt.Sprint("ignoring its context ", ignoring), func(t *testing.T) {
@@ -804,7 +819,8 @@ func TestSeedsAreNotBlockedByHangingSeedSource(t *testing.T) {
 	}
 }
 
-// An environment variable that is empty, split by commas, is one empty entry. It counts as no seeds.
+// Splitting an empty environment variable at commas yields one empty entry, which counts as having
+// no seeds.
 func TestSeedsIgnoreEmptyEntry(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		lines := new(logBuffer)
@@ -815,15 +831,15 @@ func TestSeedsIgnoreEmptyEntry(t *testing.T) {
 	})
 }
 
-// addAddress gives an endpoint of the network another address.
+// addAddress makes an endpoint of the network reachable at an additional address.
 func (c *testCluster) addAddress(addr string, endpoint Transport) {
 	c.network.mu.Lock()
 	defer c.network.mu.Unlock()
 	c.network.byAddr[addr] = endpoint.(*MockTransport)
 }
 
-// However many seeds swallow packets, a new node is in within twice TCPTimeout. It does not matter whether the
-// seeds are entries, the addresses of a name, or in the peers file.
+// However many seeds are black holes, a new node joins within twice TCPTimeout. This holds whether
+// the seeds are separate entries, the addresses of one name, or the contents of the peers file.
 func TestSeedsUnresponsiveDoNotDelayJoin(t *testing.T) {
 	t.Parallel()
 	for _, stale := range []int{50, 200, 2000} {
@@ -856,13 +872,13 @@ func TestSeedsUnresponsiveDoNotDelayJoin(t *testing.T) {
 				m.engine.step(func(*core, instant) {
 					m.joiner.resolver.systemIPs = func(context.Context, string, string) ([]netip.Addr, error) { return ips, nil }
 				})
-				waitUntil(t, 2*m.config.TCPTimeout, fmt.Sprint("in, with ", kind), func() bool { return m.NumMembers() == 2 })
+				waitUntil(t, 2*m.config.TCPTimeout, fmt.Sprint("joined, with stale seeds from ", kind), func() bool { return m.NumMembers() == 2 })
 			})
 		}
 	}
 }
 
-// totalPushPulls returns how many full exchanges the nodes have begun.
+// totalPushPulls returns the number of push/pulls that the nodes have initiated.
 func totalPushPulls(nodes ...*Memberlist) (sum float64) {
 	for _, m := range nodes {
 		for _, v := range m.Metrics() {
@@ -874,8 +890,8 @@ func totalPushPulls(nodes ...*Memberlist) (sum float64) {
 	return sum
 }
 
-// The seeds have a second address for each member. It leads to an exchange once, and again when somebody else
-// is there.
+// The seeds list a second address for each member. Such an address causes one push/pull, and
+// another only when a different node appears there.
 func TestSeedsRememberSecondaryMemberAddresses(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -898,14 +914,15 @@ func TestSeedsRememberSecondaryMemberAddresses(t *testing.T) {
 
 		require.NoError(t, c.nodes[7].Shutdown())
 		rest := c.nodes[:7]
-		waitUntil(t, time.Minute, "one is dead", func() bool { return rest[0].NumMembers() == 7 })
+		waitUntil(t, time.Minute, "the stopped node is dead", func() bool { return rest[0].NumMembers() == 7 })
 		other := c.addNode("another", noPushPull)
 		c.addAddress(second(7), other.config.Transport)
-		waitUntil(t, 2*rest[0].config.RejoinInterval, "its successor is in", func() bool { return other.NumMembers() == 8 })
+		waitUntil(t, 2*rest[0].config.RejoinInterval, "its successor has joined", func() bool { return other.NumMembers() == 8 })
 	})
 }
 
-// A seed is the former address of a member that has moved. Who is there now is found, although the member lives.
+// A seed is the previous address of a member that has moved. The node that now has this address is
+// found, even though the member is still alive.
 func TestSeedsFindNewNodeAtFormerMemberAddress(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -917,11 +934,12 @@ func TestSeedsFindNewNodeAtFormerMemberAddress(t *testing.T) {
 		time.Sleep(5 * m.config.RejoinInterval)
 		other := c.addNode("n3", noPushPull)
 		c.addAddress("127.0.0.1:2", other.config.Transport)
-		waitUntil(t, 2*m.config.RejoinInterval, "its successor is in", func() bool { return other.NumMembers() == 3 })
+		waitUntil(t, 2*m.config.RejoinInterval, "its successor has joined", func() bool { return other.NumMembers() == 3 })
 	})
 }
 
-// The only seed is a virtual address. It passes from a member, which lives, to a new node that knows nobody.
+// The only seed is a virtual IP address. It moves from a member, which stays alive, to a new node
+// that does not know any peer.
 func TestSeedsFindNewNodeAtVirtualAddress(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -933,11 +951,12 @@ func TestSeedsFindNewNodeAtVirtualAddress(t *testing.T) {
 		time.Sleep(20 * m.config.RejoinInterval)
 		other := c.addNode("n3", noPushPull)
 		c.addAddress("10.0.0.1:7946", other.config.Transport)
-		waitUntil(t, 2*m.config.RejoinInterval, "it is in", func() bool { return allSeeAllAlive(c.nodes) })
+		waitUntil(t, 2*m.config.RejoinInterval, "the new node has joined", func() bool { return allSeeAllAlive(c.nodes) })
 	})
 }
 
-// So it does if there is a load balancer as well, which is left alone since it leads to a known member each time.
+// A new node at a virtual address is also found if another seed is a load balancer, from which the
+// members back off because it always leads to a known member.
 func TestSeedsAreNotDelayedByLoadBalancerBackoff(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -949,11 +968,12 @@ func TestSeedsAreNotDelayedByLoadBalancerBackoff(t *testing.T) {
 		}
 		other := c.addNode("other", noPushPull)
 		c.addAddress("10.0.0.1:7946", other.config.Transport)
-		waitUntil(t, 2*members[0].config.RejoinInterval, "it is in", func() bool { return allSeeAllAlive(c.nodes) })
+		waitUntil(t, 2*members[0].config.RejoinInterval, "the new node has joined", func() bool { return allSeeAllAlive(c.nodes) })
 	})
 }
 
-// So it does if the address passed from member to member before, and stayed with each for a while.
+// A new node at a virtual address is also found if the address has previously moved from member to
+// member and stayed with each for a while.
 func TestSeedsFindNewNodeAtOftenMovedAddress(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -964,11 +984,12 @@ func TestSeedsFindNewNodeAtOftenMovedAddress(t *testing.T) {
 		}
 		other := c.addNode("other", noPushPull)
 		c.addAddress("10.0.0.1:7946", other.config.Transport)
-		waitUntil(t, 2*members[0].config.RejoinInterval, "it is in", func() bool { return allSeeAllAlive(c.nodes) })
+		waitUntil(t, 2*members[0].config.RejoinInterval, "the new node has joined", func() bool { return allSeeAllAlive(c.nodes) })
 	})
 }
 
-// The seed is a load balancer. When all know each other, nobody asks there in each round.
+// The seed is a load balancer. Once all nodes know each other, they do not push/pull with it in
+// every round.
 func TestSeedsBackOffFromLoadBalancer(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -992,7 +1013,8 @@ func TestSeedsBackOffFromLoadBalancer(t *testing.T) {
 	})
 }
 
-// A SeedSource may return all members, as the API of a platform does. That costs no list of the members for each.
+// A SeedSource may return all members, as a platform's API does. The member list must not be
+// rebuilt for each entry.
 func TestSeedsListMembersOncePerRound(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		const members = 3000
@@ -1012,12 +1034,12 @@ func TestSeedsListMembersOncePerRound(t *testing.T) {
 		for i := range members {
 			require.True(t, w.isKnown(Address{Addr: at(i).String()}, false))
 		}
-		require.Contains(t, w.memberAddrs.Load().isLocal, mark, "the members were listed once")
+		require.Contains(t, w.memberAddrs.Load().isLocal, mark, "the member list must be built only once")
 	})
 }
 
-// An address that leads to another node each time joins parts that never met, although each of them knows
-// somebody who was there.
+// An address that leads to a different node each time merges clusters that have never been in
+// contact, even though each of them knows a node that has responded there.
 func TestSeedsMergeClustersBehindLoadBalancer(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -1035,7 +1057,7 @@ func TestSeedsMergeClustersBehindLoadBalancer(t *testing.T) {
 	})
 }
 
-// Shutdown ends the context of a SeedSource that is at work.
+// Shutdown cancels the context of a running SeedSource.
 func TestShutdownCancelsSeedSource(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -1054,7 +1076,8 @@ func TestShutdownCancelsSeedSource(t *testing.T) {
 	})
 }
 
-// A node on all interfaces is not its own seed, by whatever address of the machine.
+// A node that is bound to all interfaces does not treat itself as a seed, whichever of the
+// machine's addresses the entry uses.
 func TestSeedsRecognizeLocalAddresses(t *testing.T) {
 	for _, bind := range []string{"127.0.0.1", "0.0.0.0"} {
 		cfg := DefaultLocalConfig()

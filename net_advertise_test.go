@@ -1,5 +1,8 @@
 package memberlist
 
+// This file tests how a node chooses its advertised address and when it changes it. The tests that
+// need real interfaces and routes are in platform_linux_test.go.
+
 import (
 	"net"
 	"net/netip"
@@ -12,8 +15,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Public is what lies outside the blocks of RFC 6890. For each block its
-// first and last address and its neighbours.
+// An address is public if it is outside the special-purpose blocks of RFC 6890. The table probes
+// the blocks at their first and last addresses and at the neighboring ones.
 func TestAdvertisePrivateAddressBlocks(t *testing.T) {
 	for addr, private := range map[string]bool{
 		"0.0.0.0": true, "0.255.255.255": true, "1.0.0.0": false,
@@ -48,31 +51,33 @@ func TestAdvertisePrivateAddressBlocks(t *testing.T) {
 	}
 }
 
-// What v0.7.0 chooses, and what is chosen where it finds nothing.
+// The table covers both the address that hashicorp/memberlist v0.7.0 chooses and the address that
+// is chosen where v0.7.0 finds none.
 func TestAdvertiseAddrPreferenceOrder(t *testing.T) {
-	const routed, temporary = "+", "~" // mark addresses of an interface with a default route, and those that will end
+	// These prefixes mark an address on an interface with a default route, and a temporary address.
+	const routed, temporary = "+", "~"
 	for name, test := range map[string]struct {
 		addrs []string
-		want  string // empty: none
+		want  string // empty if no address is usable
 	}{
-		"private at the default route":         {[]string{"127.0.0.1", "+10.0.0.5"}, "10.0.0.5"},
-		"the first of several":                 {[]string{"+192.168.1.2", "+10.0.0.5", "+172.16.0.1"}, "192.168.1.2"},
-		"the largest network":                  {[]string{"+10.0.0.9/32", "+10.0.0.5/24", "+10.0.0.6/24"}, "10.0.0.5"},
-		"IPv4 before a larger network":         {[]string{"+fd00::5/48", "+10.0.0.5/32"}, "10.0.0.5"},
-		"another interface is nearer":          {[]string{"172.17.0.1", "+10.0.0.5"}, "10.0.0.5"},
+		"private on the default route":         {[]string{"127.0.0.1", "+10.0.0.5"}, "10.0.0.5"},
+		"first of several":                     {[]string{"+192.168.1.2", "+10.0.0.5", "+172.16.0.1"}, "192.168.1.2"},
+		"largest subnet":                       {[]string{"+10.0.0.9/32", "+10.0.0.5/24", "+10.0.0.6/24"}, "10.0.0.5"},
+		"IPv4 before a larger subnet":          {[]string{"+fd00::5/48", "+10.0.0.5/32"}, "10.0.0.5"},
+		"default route before list order":      {[]string{"172.17.0.1", "+10.0.0.5"}, "10.0.0.5"},
 		"IPv4 before IPv6":                     {[]string{"+fd00::5", "+10.0.0.5"}, "10.0.0.5"},
 		"private before public":                {[]string{"+8.8.4.4", "+2a00::5", "+10.0.0.5"}, "10.0.0.5"},
 		"unique local before public":           {[]string{"+8.8.4.4", "+fd00::5"}, "fd00::5"},
 		"public only":                          {[]string{"127.0.0.1", "::1", "+8.8.4.4", "+fe80::1"}, "8.8.4.4"},
 		"public IPv4 before public IPv6":       {[]string{"+2a00::5", "+8.8.4.4"}, "8.8.4.4"},
 		"IPv6 only":                            {[]string{"127.0.0.1", "::1", "+fe80::1", "+2a00::5", "+2a00::6"}, "2a00::5"},
-		"private at another interface":         {[]string{"+8.8.4.4", "+2a00::5", "10.0.0.5"}, "10.0.0.5"},
-		"the first address of a VPN":           {[]string{"+8.8.4.4", "10.8.0.1"}, "10.8.0.1"},
-		"a private network beside Docker":      {[]string{"+8.8.4.4", "172.17.0.1/16", "172.20.0.5"}, "172.20.0.5"},
-		"IPv4 before the route of IPv6":        {[]string{"+fd00::5", "10.0.0.5"}, "10.0.0.5"},
-		"the route of IPv6 among its own":      {[]string{"fd00:1::5", "+fd00::5"}, "fd00::5"},
-		"public at the route before Docker":    {[]string{"172.17.0.1", "+8.8.4.4"}, "8.8.4.4"},
-		"public IPv6 at the route, too":        {[]string{"172.17.0.1", "+2a00::5"}, "2a00::5"},
+		"private on another interface":         {[]string{"+8.8.4.4", "+2a00::5", "10.0.0.5"}, "10.0.0.5"},
+		"first address of a VPN":               {[]string{"+8.8.4.4", "10.8.0.1"}, "10.8.0.1"},
+		"private before Docker":                {[]string{"+8.8.4.4", "172.17.0.1/16", "172.20.0.5"}, "172.20.0.5"},
+		"IPv4 before routed IPv6":              {[]string{"+fd00::5", "10.0.0.5"}, "10.0.0.5"},
+		"routed IPv6 before other IPv6":        {[]string{"fd00:1::5", "+fd00::5"}, "fd00::5"},
+		"routed public IPv4 before Docker":     {[]string{"172.17.0.1", "+8.8.4.4"}, "8.8.4.4"},
+		"routed public IPv6 before Docker":     {[]string{"172.17.0.1", "+2a00::5"}, "2a00::5"},
 		"no default route, private":            {[]string{"127.0.0.1", "10.0.0.5"}, "10.0.0.5"},
 		"no default route, private and public": {[]string{"8.8.4.4", "10.0.0.5"}, "10.0.0.5"},
 		"no default route, IPv6":               {[]string{"fe80::1", "2a00::5"}, "2a00::5"},
@@ -81,10 +86,10 @@ func TestAdvertiseAddrPreferenceOrder(t *testing.T) {
 		"link local":                           {[]string{"+169.254.1.1", "+fe80::1"}, ""},
 		"multicast and unspecified":            {[]string{"+224.0.0.1", "+ff02::1", "0.0.0.0", "::"}, ""},
 		"limited broadcast":                    {[]string{"+255.255.255.255"}, ""},
-		"lasting before temporary":             {[]string{"+~fd00::a", "+fd00::5", "+~fd00::b"}, "fd00::5"},
-		"lasting before another network":       {[]string{"+~fd00::a", "+2a00::5"}, "2a00::5"},
-		"temporary at the route":               {[]string{"172.17.0.1", "+~2a00::a"}, "2a00::a"},
-		"nothing":                              {nil, ""},
+		"stable before temporary":              {[]string{"+~fd00::a", "+fd00::5", "+~fd00::b"}, "fd00::5"},
+		"stable public before temporary":       {[]string{"+~fd00::a", "+2a00::5"}, "2a00::5"},
+		"routed temporary before Docker":       {[]string{"172.17.0.1", "+~2a00::a"}, "2a00::a"},
+		"no addresses":                         {nil, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var own []interfaceAddr
@@ -98,7 +103,9 @@ func TestAdvertiseAddrPreferenceOrder(t *testing.T) {
 				address := interfaceAddr{Prefix: netip.MustParsePrefix(a), temporary: isTemporary}
 				if isRouted {
 					address.ifIndex = 1
-					sources = append(sources[:0], address.Addr()) // one of them shows that the interface has the route
+					// One source address is enough to show that the interface has the default
+					// route.
+					sources = append(sources[:0], address.Addr())
 				}
 				own = append(own, address)
 			}
@@ -113,10 +120,10 @@ func TestAdvertiseAddrPreferenceOrder(t *testing.T) {
 
 func TestAdvertiseSourceAddrOfLoopback(t *testing.T) {
 	require.Equal(t, netip.MustParseAddr("127.0.0.1"), sourceAddr(netip.MustParseAddrPort("127.0.0.1:9")))
-	require.False(t, sourceAddr(netip.MustParseAddrPort("[::1]:9")).Is4(), "it is ::1, or none without IPv6")
+	require.False(t, sourceAddr(netip.MustParseAddrPort("[::1]:9")).Is4(), "want ::1, or no address without IPv6")
 }
 
-// What this machine has is not known, but the loopback interface is there.
+// The test machine's addresses are unknown, but it always has the loopback interface.
 func TestAdvertiseAddrComesFromInterfaces(t *testing.T) {
 	own, err := interfaceAddrs()
 	require.NoError(t, err)
@@ -127,11 +134,11 @@ func TestAdvertiseAddrComesFromInterfaces(t *testing.T) {
 		return
 	}
 	require.NoError(t, err)
-	requireLen(t, found, net.IPv6len, "W72: 16 bytes when found")
+	requireLen(t, found, net.IPv6len, "W72: want the 16-byte form for a detected address")
 	require.True(t, hasUsableAddr(own, addrPortOf(found, 0).Addr()))
 }
 
-// The log tells of another address only if the others are told as well.
+// A new address is logged only if it is also announced to the other members.
 func TestAdvertiseAddrDoesNotChangeAfterLeave(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		lines := new(logBuffer)
@@ -146,7 +153,8 @@ func TestAdvertiseAddrDoesNotChangeAfterLeave(t *testing.T) {
 	})
 }
 
-// A node that leaves on a stream does not wait for a proof, since it cannot move.
+// A node that announces its leave on a stream does not wait for a reachability check, because it
+// can no longer change its address.
 func TestAdvertiseSkipsReachabilityCheckAfterLeave(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		m := newTestCluster(t).addNode("n1")
@@ -158,21 +166,23 @@ func TestAdvertiseSkipsReachabilityCheckAfterLeave(t *testing.T) {
 	})
 }
 
-// vpnConn is a stream whose end has another address than the one that a node advertises.
+// vpnConn is a stream whose local address differs from the node's advertised address.
 type vpnConn struct{ net.Conn }
 
 func (vpnConn) LocalAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(10, 8, 0, 1), Port: 50000} }
 
 func (vpnConn) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(10, 8, 0, 2), Port: 7946} }
 
-// wildcardBoundTransport is a transport of a node for which the library chooses an address.
+// wildcardBoundTransport is a transport that appears to be bound to all interfaces, so that the
+// library chooses the node's address.
 type wildcardBoundTransport struct{ nodeTransport }
 
 func (wildcardBoundTransport) streamAddrs() []netip.AddrPort {
 	return []netip.AddrPort{netip.MustParseAddrPort("[::]:7946")}
 }
 
-// A node that leaves and returns advertises the address that it had found for itself, not the one of its start.
+// A node that leaves and rejoins advertises the address that it had discovered, not the one with
+// which it started.
 func TestAdvertiseKeepsDiscoveredAddressOnRejoin(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -190,7 +200,8 @@ func TestAdvertiseKeepsDiscoveredAddressOnRejoin(t *testing.T) {
 	})
 }
 
-// The proof of a new address comes during the Join, while the node still counts as left.
+// The evidence for a new address arrives during the Join, while the node is still in the left
+// state.
 func TestAdvertiseAddrMayChangeDuringRejoin(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -204,7 +215,8 @@ func TestAdvertiseAddrMayChangeDuringRejoin(t *testing.T) {
 	})
 }
 
-// An address of white space, as of an unset variable, is none: the library chooses one.
+// An address that consists of white space, as may result from an unset variable, counts as unset,
+// so the library chooses one.
 func TestAdvertiseBlankAddrIsAutoDetected(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		m := newTestCluster(t).addNode("n1", func(cfg *Config) { cfg.AdvertiseAddr = " " })
@@ -213,7 +225,8 @@ func TestAdvertiseBlankAddrIsAutoDetected(t *testing.T) {
 	})
 }
 
-// A node that moves while its program is asked for new metadata stays where it moved to.
+// If the address changes while UpdateNode is fetching metadata from the delegate, the node keeps
+// the new address.
 func TestUpdateNodeDoesNotUndoAddressChange(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var m *Memberlist
@@ -231,7 +244,7 @@ func TestUpdateNodeDoesNotUndoAddressChange(t *testing.T) {
 	})
 }
 
-// A temporary address is replaced by one that stays, if there is one in its network.
+// A temporary address is replaced with a stable one if its subnet has one.
 func TestAdvertisePrefersStableAddress(t *testing.T) {
 	own := []interfaceAddr{
 		{Prefix: netip.MustParsePrefix("fd00:1::a/64"), temporary: true},
@@ -246,7 +259,8 @@ func TestAdvertisePrefersStableAddress(t *testing.T) {
 	}
 }
 
-// ackRoutingTransport is a transport whose packets to the addresses of another node take the ways that a test chooses.
+// ackRoutingTransport is a transport that lets a test decide, for each address of another node,
+// whether and when a packet is delivered.
 type ackRoutingTransport struct {
 	*MockTransport
 	route func(addr string, deliver func())
@@ -259,8 +273,8 @@ func (r *ackRoutingTransport) WriteToAddress(b []byte, addr Address) (time.Time,
 	return time.Now(), nil
 }
 
-// wouldChangeAddr reports whether a node finds the proof for a move from one address to a second one, if the acks of another node
-// are routed in that way.
+// wouldChangeAddr reports whether a node finds evidence for changing from one address to a second
+// one, when its peer's acks are delivered by route.
 func wouldChangeAddr(t *testing.T, route func(toSecond bool, deliver func()), changes ...func(*Config)) bool {
 	first, second := netip.MustParseAddrPort("10.0.0.5:1"), netip.MustParseAddrPort("10.8.0.1:1")
 	c := newTestCluster(t)
@@ -270,11 +284,12 @@ func wouldChangeAddr(t *testing.T, route func(toSecond bool, deliver func()), ch
 			route(addr == second.String(), deliver)
 		}, m.LocalNode().FullAddress()}
 	})
-	defer time.Sleep(time.Second) // for what is under way
+	defer time.Sleep(time.Second) // let packets in flight arrive
 	return m.announcer.isReachableOnlyAt(t.Context(), second, first, other.LocalNode().FullAddress())
 }
 
-// An ack that is lost or comes later is no proof. With TLS, the one to the first address needs a new connection.
+// A lost or late ack does not prove that an address is unreachable. With TLS, the ack to the first
+// address needs a new connection.
 func TestAdvertiseKeepsAddressDespiteLateAck(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		firstAfter := func(lost int32) func(bool, func()) {
@@ -293,7 +308,8 @@ func TestAdvertiseKeepsAddressDespiteLateAck(t *testing.T) {
 	})
 }
 
-// The other side of the stream waits for its answer meanwhile, and only for TCPTimeout.
+// The peer at the other end of the stream is waiting for its response during the check, and waits
+// only for TCPTimeout.
 func TestAdvertiseReachabilityCheckFitsTCPTimeout(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var waited atomic.Int64

@@ -1,5 +1,9 @@
 package memberlist
 
+// This file tests NetTransport on loopback sockets: binding, sending and receiving, ingestion,
+// shutdown and the advertised address. It also tests Listener, through which a NetTransport or
+// TLSTransport shares its port with the application.
+
 import (
 	"bufio"
 	"bytes"
@@ -24,18 +28,18 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// waitLimit is how long a test on real sockets waits for what must happen.
+// waitLimit is how long a test on real sockets waits for an expected event.
 const waitLimit = time.Minute
 
 func newPlainIO(conn *net.UDPConn) (datagramIO, error) { return &plainIO{conn: conn}, nil }
 
-// forEachDatagramIO runs a test with every way to read and write datagrams.
+// forEachDatagramIO runs test with each implementation of datagramIO.
 func forEachDatagramIO(t *testing.T, test func(t *testing.T, newIO newDatagramIOFunc)) {
 	t.Run("plain", func(t *testing.T) { test(t, newPlainIO) })
 	t.Run("platform", func(t *testing.T) { test(t, newDatagramIO) })
 }
 
-// openTestNetTransport opens a transport that logs to nowhere and ends with the test.
+// openTestNetTransport opens a transport that discards its log and is shut down when the test ends.
 func openTestNetTransport(t *testing.T, newIO newDatagramIOFunc, binds ...string) *NetTransport {
 	t.Helper()
 	config := &NetTransportConfig{BindAddrs: binds}
@@ -58,24 +62,25 @@ func skipWithoutIPv6(t *testing.T) {
 	conn.Close()
 }
 
-// addrPortAt returns the address that others reach t at by a given IP.
+// addrPortAt returns the address at which peers reach t through the given IP address.
 func (t *NetTransport) addrPortAt(ip string) netip.AddrPort {
 	return netip.AddrPortFrom(netip.MustParseAddr(ip), uint16(t.GetAutoBindPort()))
 }
 
-// receive waits for something on a channel.
+// receive returns the next value from a channel, and fails the test if none arrives within
+// waitLimit.
 func receive[T any](t *testing.T, from <-chan T) T {
 	t.Helper()
 	select {
 	case v := <-from:
 		return v
 	case <-time.After(waitLimit):
-		t.Fatal("nothing came")
+		t.Fatal("timed out waiting to receive from a channel")
 		panic("unreachable")
 	}
 }
 
-// within fails the test if f does not return.
+// requireReturns fails the test if f does not return within waitLimit.
 func requireReturns(t *testing.T, f func()) {
 	t.Helper()
 	done := make(chan struct{})
@@ -115,14 +120,14 @@ func TestNetTransportBindsWildcardAddresses(t *testing.T) {
 	}
 }
 
-// Programs recognise the words of a Create that failed.
+// Applications match on the error text of a failed Create.
 func TestNetTransportClosesSocketsIfPortInUse(t *testing.T) {
 	first := openTestNetTransport(t, newDatagramIO, "127.0.0.1")
 	port := first.GetAutoBindPort()
 	config := &NetTransportConfig{BindAddrs: []string{"127.0.0.2", "127.0.0.1"}, BindPort: port}
 	l, err := net.Listen("tcp", "127.0.0.2:0")
 	if err != nil {
-		config.BindAddrs = config.BindAddrs[1:] // not every system has more of 127.0.0.0/8
+		config.BindAddrs = config.BindAddrs[1:] // not every system has all of 127.0.0.0/8
 	} else {
 		require.NoError(t, l.Close())
 	}
@@ -130,7 +135,7 @@ func TestNetTransportClosesSocketsIfPortInUse(t *testing.T) {
 	require.ErrorContains(t, err, `failed to start TCP listener on "127.0.0.1" port `+strconv.Itoa(port)+": ")
 	require.ErrorIs(t, err, syscall.EADDRINUSE)
 
-	// What was opened before is free again.
+	// The sockets that were opened before the failure have been closed.
 	if len(config.BindAddrs) == 2 {
 		config.BindAddrs = config.BindAddrs[:1]
 		second, err := NewNetTransport(config)
@@ -152,10 +157,10 @@ func TestNetTransportFailsIfUDPPortInUse(t *testing.T) {
 	}
 }
 
-// errNoIO is why a test's socket cannot be read.
+// errNoIO is the error that tests inject as a socket failure.
 var errNoIO = errors.New("no way to read")
 
-// A port that is not free for all listeners is given up for another one.
+// If the system chose a port that is not free for all listeners, the transport tries another one.
 func TestNetTransportRetriesEphemeralPort(t *testing.T) {
 	for failures, works := range map[int]bool{1: true, maxBindAttempts - 1: true, maxBindAttempts: false} {
 		ports := make(map[string]bool)
@@ -244,7 +249,7 @@ func TestNetTransportDeliversRightSizedPackets(t *testing.T) {
 			require.NoError(t, err)
 			p := receive(t, b.PacketCh())
 			require.Equal(t, bytes.Repeat([]byte{7}, size), p.Buf)
-			require.Less(t, cap(p.Buf), size+size/4+64, "no buffer of the largest size for each packet")
+			require.Less(t, cap(p.Buf), size+size/4+64, "a packet must not hold a maximum-size buffer")
 			require.Equal(t, a.addrPortAt("127.0.0.1").String(), p.From.String())
 			require.WithinRange(t, sent, before, time.Now())
 			require.WithinRange(t, p.Timestamp, before, time.Now())
@@ -252,7 +257,7 @@ func TestNetTransportDeliversRightSizedPackets(t *testing.T) {
 	})
 }
 
-// lockedBuffer is a log that can be read while it is written.
+// lockedBuffer is a log buffer that can be read while it is being written.
 type lockedBuffer struct {
 	mu  sync.Mutex
 	buf bytes.Buffer
@@ -286,7 +291,8 @@ func TestNetTransportLogsAndDropsEmptyDatagram(t *testing.T) {
 	})
 }
 
-// scriptedIO plays errors, then blocks until it is closed.
+// scriptedIO is a datagramIO whose receive method returns the errors in errs one by one, and then
+// blocks until the socket is closed.
 type scriptedIO struct {
 	errs      []error
 	exhausted chan struct{}
@@ -320,11 +326,11 @@ func TestNetTransportLogsReadErrorsAndContinues(t *testing.T) {
 	receive(t, script.exhausted)
 	require.NoError(t, transport.Shutdown())
 	line := "[ERR] memberlist: Error reading UDP packet: no way to read\n"
-	require.Equal(t, line+line, lines.String(), "closing is no error to log")
+	require.Equal(t, line+line, lines.String(), "closing the socket must not be logged as an error")
 }
 
 func TestNetTransportShutdownInterruptsReadBackoff(t *testing.T) {
-	errs := make([]error, 1000) // after which it would have paused for 10 s in all
+	errs := make([]error, 1000) // backing off after each would take 10 s in total
 	for i := range errs {
 		errs[i] = errNoIO
 	}
@@ -341,7 +347,7 @@ func TestNetTransportShutdownInterruptsReadBackoff(t *testing.T) {
 	require.Less(t, time.Since(before), time.Second)
 }
 
-// A listener that was closed behind the transport's back fails to accept from
+// The test closes the listener without the transport's knowledge, so that every Accept fails from
 // then on.
 func TestNetTransportLogsAcceptErrorsAndRetries(t *testing.T) {
 	var lines lockedBuffer
@@ -352,8 +358,8 @@ func TestNetTransportLogsAcceptErrorsAndRetries(t *testing.T) {
 		return bytes.Count([]byte(lines.String()), []byte("[ERR] memberlist: Error accepting TCP connection: ")) >= 3
 	}
 	require.Eventually(t, again, waitLimit, time.Millisecond)
-	require.ErrorIs(t, transport.Shutdown(), net.ErrClosed, "the error of closing is told")
-	require.ErrorIs(t, transport.Shutdown(), net.ErrClosed, "again")
+	require.ErrorIs(t, transport.Shutdown(), net.ErrClosed, "Shutdown must return the error from Close")
+	require.ErrorIs(t, transport.Shutdown(), net.ErrClosed, "a second Shutdown must return the same error")
 }
 
 func TestNetTransportChannelsAreUnbuffered(t *testing.T) {
@@ -375,7 +381,7 @@ func TestNetTransportPicksSocketByAddressFamily(t *testing.T) {
 			require.Equal(t, ip, string(p.Buf))
 			require.Equal(t, a.addrPortAt(from).String(), p.From.String())
 		}
-		// A batch is split by socket, and keeps its order.
+		// A batch is split by socket and keeps its order.
 		four, six := b.addrPortAt("127.0.0.1"), b.addrPortAt("::1")
 		batch := []outDatagram{{buf: []byte("1"), to: four}, {buf: []byte("2"), to: four}, {buf: []byte("3"), to: six}, {buf: []byte("4"), to: four}}
 		requireSent(t, a, batch...)
@@ -391,8 +397,8 @@ func TestNetTransportPicksSocketByAddressFamily(t *testing.T) {
 	})
 }
 
-// A socket for all interfaces is an IPv6 socket where there is IPv6. It must send
-// to IPv4 addresses in either form, and report senders as IPv4.
+// A socket that is bound to all interfaces is an IPv6 socket if the host has IPv6. It must be able
+// to send to IPv4 addresses in either form, and must report IPv4 senders as IPv4.
 func TestNetTransportWildcardSocketIsDualStack(t *testing.T) {
 	forEachDatagramIO(t, func(t *testing.T, newIO newDatagramIOFunc) {
 		for _, bind := range []string{"0.0.0.0", "::", ""} {
@@ -422,12 +428,12 @@ func TestNetTransportWriteToRejectsBadAddress(t *testing.T) {
 			require.Error(t, err, addr)
 		}
 		_, err := a.WriteTo(make([]byte, 65508), a.addrPortAt("127.0.0.1").String())
-		require.Error(t, err, "longer than a datagram can be")
+		require.Error(t, err, "the packet exceeds the maximum datagram size")
 		require.Error(t, sendError(a.sendPacket([]byte("x"), netip.AddrPort{}, "")))
 	})
 }
 
-// As in a connection that is dialled, no host is this machine.
+// As with net.Dial, an empty host means the local machine.
 func TestNetTransportWriteToEmptyHostIsLocal(t *testing.T) {
 	a := openTestNetTransport(t, newDatagramIO, "127.0.0.1")
 	_, err := a.WriteTo([]byte("hello"), ":"+strconv.Itoa(a.GetAutoBindPort()))
@@ -455,8 +461,9 @@ func TestNetTransportWriteToDoesNotAllocate(t *testing.T) {
 	require.Zero(t, fewestAllocs(func() { _, _ = a.sendPacket(buf, to, "") }))
 }
 
-// fewestAllocs is how often f allocates when the pools that it uses are full,
-// which they are not always, and with the race detector rarely.
+// fewestAllocs returns the number of allocations that f makes when the pools it uses are full. It
+// takes the minimum over many runs, because the pools are not always full, and rarely are under the
+// race detector.
 func fewestAllocs(f func()) float64 {
 	fewest := testing.AllocsPerRun(1, f)
 	for range 1000 {
@@ -468,7 +475,7 @@ func fewestAllocs(f func()) float64 {
 	return fewest
 }
 
-// requireSent sends a batch, all of which must succeed.
+// requireSent sends a batch and fails the test unless every datagram in it was sent.
 func requireSent(t *testing.T, from *NetTransport, batch ...outDatagram) {
 	t.Helper()
 	from.sendBatch(batch)
@@ -477,13 +484,13 @@ func requireSent(t *testing.T, from *NetTransport, batch ...outDatagram) {
 	}
 }
 
-// A bad address in a batch is told, and holds up none of the others.
+// A bad address in a batch is reported, and does not keep the other datagrams from being sent.
 func TestNetTransportSendBatchContinuesPastErrors(t *testing.T) {
 	forEachDatagramIO(t, func(t *testing.T, newIO newDatagramIOFunc) {
 		a := openTestNetTransport(t, newIO, "127.0.0.1")
 		good, wrong := a.addrPortAt("127.0.0.1"), a.addrPortAt("::1")
 		var batch []outDatagram
-		for i := range 100 { // several system calls
+		for i := range 100 { // enough for several system calls
 			d := outDatagram{buf: []byte{byte(i)}, to: good}
 			switch i % 10 {
 			case 3:
@@ -491,7 +498,7 @@ func TestNetTransportSendBatchContinuesPastErrors(t *testing.T) {
 			case 5:
 				d.to = netip.AddrPort{}
 			case 7:
-				d.to = netip.AddrPortFrom(good.Addr(), 0) // refused by the system
+				d.to = netip.AddrPortFrom(good.Addr(), 0) // rejected by the kernel
 			}
 			batch = append(batch, d)
 		}
@@ -525,7 +532,7 @@ func TestNetTransportShutdownReleasesEverything(t *testing.T) {
 	forEachDatagramIO(t, func(t *testing.T, newIO newDatagramIOFunc) {
 		transport := openTestNetTransport(t, newIO, "127.0.0.1")
 		to := transport.addrPortAt("127.0.0.1").String()
-		// A packet and a stream that nobody takes hold up the readers.
+		// Block the readers with a packet and a stream that are never received.
 		_, err := transport.WriteTo([]byte("x"), to)
 		require.NoError(t, err)
 		waiting, err := transport.DialTimeout(to, waitLimit)
@@ -543,7 +550,7 @@ func TestNetTransportShutdownReleasesEverything(t *testing.T) {
 		_, err = transport.DialTimeout(to, waitLimit)
 		require.Error(t, err)
 		require.ErrorIs(t, transport.IngestStream(waiting), net.ErrClosed)
-		// The connection that nobody took is closed.
+		// The connection that was never received has been closed.
 		_, err = waiting.Read(make([]byte, 1))
 		require.Error(t, err)
 		// The port is free again.
@@ -553,8 +560,8 @@ func TestNetTransportShutdownReleasesEverything(t *testing.T) {
 	})
 }
 
-// The library asks for packets while a reader may wait already for somebody to
-// take one from the channel: nothing is lost, and the order stays.
+// When a node attaches, a reader may already be blocked delivering a packet to PacketCh. No packet
+// may be lost or reordered in the handover.
 func TestNetTransportAttachTakesOverPacketChannel(t *testing.T) {
 	forEachDatagramIO(t, func(t *testing.T, newIO newDatagramIOFunc) {
 		transport := openTestNetTransport(t, newIO, "127.0.0.1")
@@ -616,7 +623,7 @@ func TestNetTransportAttachTakesOverStreamChannel(t *testing.T) {
 	require.Same(t, remote, receive(t, accepted))
 }
 
-// brokenConn fails to be read.
+// brokenConn is a connection on which every read fails.
 type brokenConn struct {
 	net.Conn
 	closed bool
@@ -645,7 +652,7 @@ func TestTransportIngestRejectsBadOrLateInput(t *testing.T) {
 		local, remote := net.Pipe()
 		require.ErrorIs(t, transport.IngestStream(remote), net.ErrClosed)
 		_, err := local.Read(make([]byte, 1))
-		require.ErrorIs(t, err, io.EOF, "the stream is closed")
+		require.ErrorIs(t, err, io.EOF, "the stream must be closed")
 	}
 }
 
@@ -655,7 +662,7 @@ func ingestBytes(to IngestionAwareTransport, payload []byte) error {
 	return to.IngestPacket(remote, &MockAddress{addr: "127.0.0.1:1"}, time.Now(), true)
 }
 
-// What waits to be taken is released by Shutdown.
+// Shutdown unblocks calls that are waiting for their packet or stream to be received.
 func TestTransportIngestUnblocksOnShutdown(t *testing.T) {
 	transports := map[string]interface {
 		Transport
@@ -700,7 +707,7 @@ func TestNetTransportFinalAdvertiseAddr(t *testing.T) {
 		ip, port, err := one.FinalAdvertiseAddr(test.ip, test.port)
 		require.NoError(t, err)
 		require.Equal(t, test.want, ip, test.ip)
-		require.Equal(t, test.port, port, "a given port is used as it is")
+		require.Equal(t, test.port, port, "a configured port must be used unchanged")
 	}
 	for bad, why := range map[string]string{
 		"no host": "is not an IP address or a known host name", "10.1.2.3:7946": "has a port, which belongs in AdvertisePort", "fe80::1%eth0": "has a zone",
@@ -712,8 +719,8 @@ func TestNetTransportFinalAdvertiseAddr(t *testing.T) {
 
 	ip, port, err := one.FinalAdvertiseAddr("", 9999)
 	require.NoError(t, err)
-	require.Equal(t, net.IP{127, 0, 0, 1}, ip, "W72: 4 bytes when bound to an IPv4 address")
-	require.Equal(t, bound, port, "without an address the given port is ignored")
+	require.Equal(t, net.IP{127, 0, 0, 1}, ip, "W72: want the 4-byte form when bound to an IPv4 address")
+	require.Equal(t, bound, port, "without an address, the configured port must be ignored")
 }
 
 func TestNetTransportFinalAdvertiseAddrForWildcard(t *testing.T) {
@@ -729,12 +736,12 @@ func TestNetTransportFinalAdvertiseAddrForWildcard(t *testing.T) {
 	for _, bind := range []string{"", "::", "[::]"} {
 		ip, _, err := openTestNetTransport(t, newDatagramIO, bind).FinalAdvertiseAddr("", 0)
 		require.Equal(t, noneErr, err)
-		require.Equal(t, want, ip, "%q is told to nobody", bind)
+		require.Equal(t, want, ip, "%q must not be advertised", bind)
 	}
 }
 
-// A loopback address in brackets is that address, and neither all interfaces nor
-// advertised as such.
+// A loopback address in brackets means that address. It is neither bound nor advertised as if it
+// meant all interfaces.
 func TestNetTransportAcceptsBracketedBindAddress(t *testing.T) {
 	if _, err := net.Listen("tcp6", "[::1]:0"); err != nil {
 		t.Skip("no IPv6: ", err)
@@ -754,7 +761,7 @@ func TestNetTransportFinalAdvertiseAddrAfterShutdown(t *testing.T) {
 	}
 }
 
-// The counters carry the labels of the transport.
+// The counters carry the transport's labels.
 func TestNetTransportCountsReceivedBytes(t *testing.T) {
 	sink := metrics.NewInmemSink(time.Hour, time.Hour)
 	config := metrics.DefaultConfig("")
@@ -815,7 +822,8 @@ func TestNetTransportDialReturnsTimeoutError(t *testing.T) {
 	require.True(t, timeout.Timeout())
 }
 
-// takePackets takes the packets of a transport without the channel. Its streams still go there.
+// takePackets delivers a transport's packets to a handler instead of PacketCh. Its streams still go
+// to StreamCh.
 func takePackets(g *baseTransport, newHandler func() func([]datagram)) {
 	_ = g.attach(&transportHandler{handlePackets: newHandler(), handleStream: func(conn net.Conn) {
 		g.wg.Go(func() {
@@ -830,14 +838,16 @@ func takePackets(g *baseTransport, newHandler func() func([]datagram)) {
 
 func sendError(_ time.Time, err error) error { return err }
 
-// clientHello returns the first message of a client in TLS.
+// Sharing the port with the application through Listener.
+
+// clientHello returns the first message of a TLS client that offers the given ALPN protocols.
 func clientHello(protocols ...string) []byte {
 	var sent bytes.Buffer
 	_ = tls.Client(recordingConn{Writer: &sent}, &tls.Config{ServerName: "n", NextProtos: protocols}).Handshake()
 	return sent.Bytes()
 }
 
-// recordingConn is a connection on which nobody answers.
+// recordingConn is a connection that passes writes to Writer and never has anything to read.
 type recordingConn struct {
 	net.Conn
 	io.Writer
@@ -849,28 +859,31 @@ func (recordingConn) Read([]byte) (int, error) { return 0, io.EOF }
 
 func (recordingConn) Close() error { return nil }
 
-// The first bytes tell whether a connection is from a node: with TLS by the protocols that it offers.
+// The first bytes of a connection show whether it comes from a node. With TLS, this is decided by
+// the ALPN protocols that the client offers.
 func TestListenerSniffsNodesByALPN(t *testing.T) {
 	node := []string{tlsProtocol + helloV2Suffix, tlsProtocol}
-	copied := baseTLSConfig(&tls.Config{NextProtos: []string{"h2", "http/1.1", "acme-tls/1"}}).NextProtos // from a web server
+	// These settings were copied from a web server.
+	copied := baseTLSConfig(&tls.Config{NextProtos: []string{"h2", "http/1.1", "acme-tls/1"}}).NextProtos
 	for what, test := range map[string]struct {
 		first     []byte
 		protocols []string
 		node      bool
 	}{
 		"node":                        {clientHello(node...), node, true},
-		"node of the first version":   {clientHello(tlsProtocol), node, true},
-		"node that offers more":       {clientHello("h2", tlsProtocol), node, true},
+		"node with hello version 1":   {clientHello(tlsProtocol), node, true},
+		"node with extra protocols":   {clientHello("h2", tlsProtocol), node, true},
 		"browser":                     {clientHello("h2", "http/1.1"), node, false},
 		"no protocols":                {clientHello(), node, false},
 		"node with copied settings":   {clientHello(copied...), copied, true},
 		"browser and copied settings": {clientHello("h2", "http/1.1"), copied, false},
 		"ACME and copied settings":    {clientHello("acme-tls/1"), copied, false},
-		"TLS, but nodes use none":     {clientHello(node...), nil, false},
+		"TLS, nodes without TLS":      {clientHello(node...), nil, false},
 		"HTTP":                        {[]byte("GET / HTTP/1.1"), node, false},
 		"HTTP, nodes without TLS":     {[]byte("GET / HTTP/1.1"), nil, false},
-		"no TLS":                      {appendUserMessage([]byte{byte(labelMsg), 1, 'x'}, nil), node, true}, // so that the log says it
-		"garbage":                     {append([]byte{22, 3, 1, 0, 9, 7}, "12345678"...), node, false},
+		// This is treated as a node, so that the mismatch is logged.
+		"no TLS":  {appendUserMessage([]byte{byte(labelMsg), 1, 'x'}, nil), node, true},
+		"garbage": {append([]byte{22, 3, 1, 0, 9, 7}, "12345678"...), node, false},
 	} {
 		got, decided := sniffPrefix(test.first, test.protocols)
 		require.True(t, decided, what)
@@ -878,17 +891,18 @@ func TestListenerSniffsNodesByALPN(t *testing.T) {
 	}
 }
 
-// A node begins a stream with few messages (W5). All else is for the program.
+// Only a few message types can begin a node's stream (W5). Any other connection goes to the
+// application.
 func TestListenerSniffsOtherProtocols(t *testing.T) {
 	const ciphertext = "\x01twelve bytes"
 	prefixes := map[string][]byte{
-		"ping":             (&ping{Node: borrow("b")}).appendTo(nil),
-		"push/pull":        (&pushPullHeader{Past: []byte{1}}).appendTo(nil),
-		"user message":     appendUserMessage(nil, []byte("x")),
-		"delta":            (&deltaHeader{Seed: make([]byte, 8), Sums: make([]byte, 8), Sync: true, UserStateLen: 1}).appendTo(nil),
-		"encrypted":        []byte("\x0a\x00\x00\x01\x00" + ciphertext),
-		"too long a frame": []byte("\x0a\x03\x00\x00\x00" + ciphertext),
-		"label of a zero":  appendUserMessage([]byte{byte(labelMsg), 1, 0}, nil),
+		"ping":                 (&ping{Node: borrow("b")}).appendTo(nil),
+		"push/pull":            (&pushPullHeader{Past: []byte{1}}).appendTo(nil),
+		"user message":         appendUserMessage(nil, []byte("x")),
+		"delta":                (&deltaHeader{Seed: make([]byte, 8), Sums: make([]byte, 8), Sync: true, UserStateLen: 1}).appendTo(nil),
+		"encrypted":            []byte("\x0a\x00\x00\x01\x00" + ciphertext),
+		"oversized frame":      []byte("\x0a\x03\x00\x00\x00" + ciphertext),
+		"label is a zero byte": appendUserMessage([]byte{byte(labelMsg), 1, 0}, nil),
 	}
 	for _, v := range allVectors(t, "out") {
 		if v.Kind == "stream" {
@@ -903,32 +917,33 @@ func TestListenerSniffsOtherProtocols(t *testing.T) {
 		require.True(t, got && decided, what)
 	}
 	for what, first := range map[string]string{
-		"PROXY protocol 2":            "\r\n\r\n\x00\r\nQUIT\n\x21\x11\x00\x0c",
-		"two labels":                  "\xf4\x01a\xf4",
-		"length of two bytes":         "\x00\xc8",
-		"DNS":                         "\x00\x85\xa4\x17\x01\x00",
-		"MongoDB, 244 bytes":          "\xf4\x00\x00\x00",
-		"MongoDB, 500 bytes":          "\xf4\x01\x00\x00\x01\x00",
-		"MongoDB, 266 bytes":          "\x0a\x01\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\xdd\x07\x00\x00\x00\x00",
-		"protobuf, a number":          "\x08\x96\x01",
-		"protobuf, a text":            "\x0a\x05alice",
-		"MQTT":                        "\x10\x0c\x00\x04MQTT",
-		"SOCKS 4":                     "\x04\x01\x00\x50",
-		"SOCKS 5":                     "\x05\x01\x00",
-		"PostgreSQL":                  "\x00\x00\x00\x08\x04\xd2\x16\x2f",
-		"Kafka":                       "\x00\x00\x00\x1a\x00\x12",
-		"empty line before HTTP":      "\r\nGET / HTTP/1.1\r\n",
-		"line feed before HTTP":       "\nGET / HTTP/1.1\r\n",
-		"text that is not in ASCII":   "é",
-		"an answer, not an opening":   "\x02\x82\xa7Payload",
-		"news, which opens no stream": "\x04\x86",
+		"PROXY protocol 2":           "\r\n\r\n\x00\r\nQUIT\n\x21\x11\x00\x0c",
+		"two labels":                 "\xf4\x01a\xf4",
+		"two-byte length prefix":     "\x00\xc8",
+		"DNS":                        "\x00\x85\xa4\x17\x01\x00",
+		"MongoDB, 244 bytes":         "\xf4\x00\x00\x00",
+		"MongoDB, 500 bytes":         "\xf4\x01\x00\x00\x01\x00",
+		"MongoDB, 266 bytes":         "\x0a\x01\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\xdd\x07\x00\x00\x00\x00",
+		"protobuf varint":            "\x08\x96\x01",
+		"protobuf string":            "\x0a\x05alice",
+		"MQTT":                       "\x10\x0c\x00\x04MQTT",
+		"SOCKS 4":                    "\x04\x01\x00\x50",
+		"SOCKS 5":                    "\x05\x01\x00",
+		"PostgreSQL":                 "\x00\x00\x00\x08\x04\xd2\x16\x2f",
+		"Kafka":                      "\x00\x00\x00\x1a\x00\x12",
+		"empty line before HTTP":     "\r\nGET / HTTP/1.1\r\n",
+		"line feed before HTTP":      "\nGET / HTTP/1.1\r\n",
+		"non-ASCII text":             "é",
+		"ack cannot open a stream":   "\x02\x82\xa7Payload",
+		"alive cannot open a stream": "\x04\x86",
 	} {
 		got, decided := sniffPrefix([]byte(first), nil)
 		require.True(t, !got && decided, what)
 	}
 }
 
-// The verdict about the first bytes does not depend on how they arrive, and more bytes do not change it.
+// The decision about a connection does not depend on how its first bytes arrive: once it has been
+// made, more bytes do not change it.
 func FuzzListenerSniffPrefix(f *testing.F) {
 	protocols := []string{tlsProtocol}
 	f.Add(clientHello(tlsProtocol), uint16(100))
@@ -938,12 +953,13 @@ func FuzzListenerSniffPrefix(f *testing.F) {
 	f.Fuzz(func(t *testing.T, first []byte, n uint16) {
 		before, decided := sniffPrefix(first[:min(int(n), len(first))], protocols)
 		if after, stillDecided := sniffPrefix(first, protocols); decided && (!stillDecided || after != before) {
-			t.Fatalf("%x is %v, and %v after %d bytes", first, after, before, n)
+			t.Fatalf("%x: fromNode is %v, but was %v after %d bytes", first, after, before, n)
 		}
 	})
 }
 
-// serve serves a page on the port of a transport. It says which protocol was used, and with how many certificates.
+// serveTestPage serves a web page on a transport's listener. The page shows the HTTP version of the
+// request and the number of client certificates.
 func serveTestPage(t *testing.T, l net.Listener, config *tls.Config) *http.Server {
 	t.Helper()
 	server := &http.Server{ErrorLog: quietLogger(), TLSConfig: config, Protocols: new(http.Protocols), Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -967,7 +983,7 @@ func serveTestPage(t *testing.T, l net.Listener, config *tls.Config) *http.Serve
 	return server
 }
 
-// getTestPage gets that page with one version of HTTP.
+// getTestPage fetches the page of serveTestPage with the given HTTP version.
 func getTestPage(url string, config *tls.Config, version int) (string, error) {
 	p := new(http.Protocols)
 	p.SetHTTP1(version == 1)
@@ -985,7 +1001,7 @@ func getTestPage(url string, config *tls.Config, version int) (string, error) {
 	return string(text), err
 }
 
-// A page and the nodes use one port, and neither gets what is for the other.
+// A web server and the nodes share one port, and neither receives the other's connections.
 func TestListenerSharesTLSPort(t *testing.T) {
 	ca, web := newTestCA(t), newTestCA(t)
 	a, b := ca.tlsTransport(), ca.tlsTransport()
@@ -1002,13 +1018,13 @@ func TestListenerSharesTLSPort(t *testing.T) {
 	require.Eventually(t, func() bool { return strings.Join(got.takeTexts(), "") == "packet" }, waitLimit, time.Millisecond)
 
 	for what, config := range map[string]*tls.Config{
-		"no certificate":              {RootCAs: ca.pool(), NextProtos: []string{tlsProtocol}},
-		"HTTP as well":                {RootCAs: ca.pool(), NextProtos: []string{"h2", tlsProtocol + helloV2Suffix}},
-		"certificate of another kind": {RootCAs: ca.pool(), NextProtos: []string{tlsProtocol}, Certificates: web.config(loopbackHost).Certificates},
-		"certificate of the page":     {RootCAs: web.pool(), NextProtos: []string{"h2"}, Certificates: web.config(loopbackHost).Certificates},
+		"no certificate":                {RootCAs: ca.pool(), NextProtos: []string{tlsProtocol}},
+		"HTTP as well":                  {RootCAs: ca.pool(), NextProtos: []string{"h2", tlsProtocol + helloV2Suffix}},
+		"certificate from another CA":   {RootCAs: ca.pool(), NextProtos: []string{tlsProtocol}, Certificates: web.config(loopbackHost).Certificates},
+		"certificate of the web server": {RootCAs: web.pool(), NextProtos: []string{"h2"}, Certificates: web.config(loopbackHost).Certificates},
 	} {
 		conn, err := tls.Dial("tcp", a.addr(), config)
-		if err == nil { // in TLS 1.3 the client learns it later
+		if err == nil { // in TLS 1.3, the client learns of a rejection only later
 			_, _ = conn.Write(tlsHello{kind: helloStream, v2: true, node: "intruder"}.appendTo(nil))
 			_ = conn.SetReadDeadline(time.Now().Add(waitLimit))
 			_, err = readHello(bufio.NewReader(conn))
@@ -1020,7 +1036,7 @@ func TestListenerSharesTLSPort(t *testing.T) {
 	require.Equal(t, uint64(1), a.Stats().PacketsReceived)
 }
 
-// The page of a program does not need the certificates of its node.
+// The application's web server does not depend on the node's certificates.
 func TestListenerWorksWithoutNodeCertificate(t *testing.T) {
 	ca := newTestCA(t)
 	good := ca.config(loopbackHost)
@@ -1039,7 +1055,8 @@ func TestListenerWorksWithoutNodeCertificate(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// Without TLS, the nodes of a cluster with a key and a label share their ports with pages.
+// Without TLS, the nodes of a cluster that uses a key and a label can share their ports with web
+// servers.
 func TestListenerSharesPlaintextPort(t *testing.T) {
 	var lists []*Memberlist
 	for _, name := range []string{"a", "b"} {
@@ -1057,7 +1074,8 @@ func TestListenerSharesPlaintextPort(t *testing.T) {
 	_, err := lists[1].Join([]string{lists[0].LocalNode().Address()})
 	require.NoError(t, err)
 	for _, m := range lists {
-		require.Eventually(t, func() bool { return m.NumMembers() == 2 }, 10*time.Second, time.Millisecond) // the other side merges after it has answered
+		// The seed merges the joiner's state only after it has responded.
+		require.Eventually(t, func() bool { return m.NumMembers() == 2 }, 10*time.Second, time.Millisecond)
 		for version, want := range map[int]string{1: "HTTP/1.1 0", 2: "HTTP/2.0 0"} {
 			text, err := getTestPage("http://"+m.LocalNode().Address(), nil, version)
 			require.NoError(t, err)
@@ -1066,7 +1084,7 @@ func TestListenerSharesPlaintextPort(t *testing.T) {
 	}
 }
 
-// connectAndWrite connects to a transport and says something.
+// connectAndWrite opens a plaintext connection to a transport and writes text to it.
 func (n *tlsNet) connectAndWrite(to *TLSTransport, text string) net.Conn {
 	n.t.Helper()
 	conn := newBufferedConn(n.dialPlaintext(to))
@@ -1076,8 +1094,9 @@ func (n *tlsNet) connectAndWrite(to *TLSTransport, text string) net.Conn {
 	return conn
 }
 
-// Who says nothing, or begins a message without an end, is sent away in time. Neither that nor
-// connections that the program does not accept keep nodes out.
+// A client that sends nothing, or only part of a message, is disconnected after the handshake
+// timeout. Neither such clients nor connections that the application has yet to accept keep nodes
+// from connecting.
 func TestListenerIdleClientsDoNotBlockNodes(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
@@ -1103,7 +1122,7 @@ func TestListenerIdleClientsDoNotBlockNodes(t *testing.T) {
 		require.Equal(t, a.config.HandshakeTimeout, time.Since(start))
 		synctest.Wait()
 		require.Zero(t, a.unroutedSlots.inUse())
-		time.Sleep(time.Hour) // the others have no deadline
+		time.Sleep(time.Hour) // connections waiting for Accept have no deadline
 		for range 100 {
 			conn, err := l.Accept()
 			require.NoError(t, err)
@@ -1116,7 +1135,8 @@ func TestListenerIdleClientsDoNotBlockNodes(t *testing.T) {
 	})
 }
 
-// A visitor whose few bytes could be those of a node reaches the program when no more follow. A label does not.
+// A client whose few bytes could be the start of a node's stream reaches the application if no more
+// bytes follow. A client that has sent a complete label header does not.
 func TestListenerGetsAmbiguousClientAfterTimeout(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
@@ -1139,8 +1159,8 @@ func TestListenerGetsAmbiguousClientAfterTimeout(t *testing.T) {
 	})
 }
 
-// The listener of a program ends with Close, with a further one, and with the transport. What the
-// program has accepted stays open.
+// The application's listener is closed by Close, by another call of Listener, and by the
+// transport's Shutdown. Connections that the application has accepted stay open.
 func TestListenerClosesButKeepsAcceptedConns(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
@@ -1161,7 +1181,8 @@ func TestListenerClosesButKeepsAcceptedConns(t *testing.T) {
 		waits = accept(second)
 		require.NoError(t, second.Close())
 		require.ErrorIs(t, <-waits, net.ErrClosed)
-		_, err := n.connectAndWrite(a, "GET / HTTP/1.1\r\n").Read(make([]byte, 1)) // as without a listener
+		// The connection is handled as if there were no listener.
+		_, err := n.connectAndWrite(a, "GET / HTTP/1.1\r\n").Read(make([]byte, 1))
 		require.Error(t, err)
 
 		third := a.Listener()
@@ -1184,7 +1205,7 @@ func TestListenerClosesButKeepsAcceptedConns(t *testing.T) {
 	})
 }
 
-// Shutdown closes no connection that the program has just accepted.
+// Shutdown does not close a connection that the application has just accepted.
 func TestListenerAcceptedConnsSurviveShutdownRace(t *testing.T) {
 	for range 50 {
 		transport, err := NewNetTransport(&NetTransportConfig{BindAddrs: []string{loopbackHost}, Logger: quietLogger()})
@@ -1225,7 +1246,8 @@ func TestListenerAcceptedConnsSurviveShutdownRace(t *testing.T) {
 	}
 }
 
-// Nodes of former versions offer only the first protocol. Certificates are replaced while a page is open.
+// Nodes of earlier versions offer only the ALPN protocol of hello version 1. They can connect to a
+// shared port, and certificates can be replaced while an application connection is open.
 func TestListenerCoexistsWithV1NodesAndRotation(t *testing.T) {
 	ca, next := newTestCA(t), newTestCA(t)
 	var current atomic.Pointer[tls.Config]
@@ -1259,7 +1281,8 @@ func TestListenerCoexistsWithV1NodesAndRotation(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// A node that joins can need as long for its LocalState as without a program on the port.
+// A joining node may take as long for its LocalState as it could if the port were not shared with
+// the application.
 func TestListenerWaitsForSlowJoiningNode(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var transport NetTransport
@@ -1278,7 +1301,8 @@ func TestListenerWaitsForSlowJoiningNode(t *testing.T) {
 	})
 }
 
-// Load balancers connect to see that a port is open, and some reset the connection then. That is no fault.
+// Load balancers connect to check that a port is open, and some then reset the connection. That is
+// not an error.
 func TestListenerDoesNotLogHealthCheckResets(t *testing.T) {
 	log := new(logBuffer)
 	ca := newTestCA(t)
@@ -1306,7 +1330,8 @@ func TestListenerDoesNotLogHealthCheckResets(t *testing.T) {
 	requireLen(t, log.containing("[WARN]"), 1)
 }
 
-// The beginning of a connection is read again, however it arrives.
+// The bytes that were read to identify a connection are replayed to its reader, however they
+// arrive.
 func TestListenerReplaysSniffedBytes(t *testing.T) {
 	var g baseTransport
 	g.init(newLogger(&Config{Logger: quietLogger()}), nil, func() error { return nil })

@@ -1,5 +1,12 @@
 package memberlist
 
+// This file contains the tests that need Linux. They cover the advertised address and name
+// resolution in network and mount namespaces, files that are mounted or block, batched UDP system
+// calls and socket options, a shared port under a flood of connections, and the timerfd alarm.
+//
+// Tests that need a namespace or a seccomp filter re-execute the test binary and select themselves
+// by name.
+
 import (
 	"bufio"
 	"context"
@@ -24,10 +31,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Set in the processes that run in a network of their own.
+// neighborEnv is the environment variable through which startNeighborAt passes its instructions to
+// the neighbor process.
 const neighborEnv = "MEMBERLIST_TEST_NEIGHBOUR"
 
-// inNetworkNamespace runs a test in a process that sees no network but its own, which is empty.
+// inNetworkNamespace runs test in a child process that has its own, initially empty, network
+// namespace.
 func inNetworkNamespace(t *testing.T, test func(t *testing.T)) {
 	t.Parallel()
 	if os.Getenv(ownNetworkEnv) == t.Name() {
@@ -35,7 +44,7 @@ func inNetworkNamespace(t *testing.T, test func(t *testing.T)) {
 		return
 	}
 	if _, err := exec.LookPath("ip"); err != nil {
-		t.Skip("no program to set up a network: ", err)
+		t.Skip("the ip command is not available: ", err)
 	}
 	child := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v")
 	child.Env = append(os.Environ(), ownNetworkEnv+"="+t.Name())
@@ -46,7 +55,7 @@ func inNetworkNamespace(t *testing.T, test func(t *testing.T)) {
 	}
 	out, err := child.CombinedOutput()
 	if len(out) == 0 && err != nil {
-		t.Skip("no network of its own is possible here: ", err)
+		t.Skip("cannot create a network namespace: ", err)
 	}
 	require.NoError(t, err, "%s", out)
 	if strings.Contains(string(out), "--- SKIP") {
@@ -54,7 +63,7 @@ func inNetworkNamespace(t *testing.T, test func(t *testing.T)) {
 	}
 }
 
-// runIPCommands runs commands of the program ip, one a line.
+// runIPCommands runs each line of commands as the arguments of ip(8).
 func runIPCommands(t *testing.T, commands string) {
 	t.Helper()
 	for line := range strings.Lines(commands) {
@@ -68,28 +77,30 @@ func runIPCommands(t *testing.T, commands string) {
 	}
 }
 
-// startWildcardNode creates a node with the addresses that the library chooses.
+// startWildcardNode creates a node that binds to all interfaces, so that the library chooses its
+// address.
 func startWildcardNode(t *testing.T, name string, changes ...func(*Config)) (*Memberlist, *logBuffer) {
 	t.Helper()
 	lines := new(logBuffer)
 	cfg := DefaultLocalConfig()
 	cfg.Name, cfg.BindAddr, cfg.LogOutput = name, "0.0.0.0", lines
-	cfg.TCPTimeout = waitLimit // a new interface can lose the first packets
+	cfg.TCPTimeout = waitLimit // a new interface may drop the first packets
 	for _, change := range changes {
 		change(cfg)
 	}
 	return createOnLoopback(t, cfg), lines
 }
 
-// startNeighbor starts another machine, whose interface eth0 is connected to that of this one. After
-// join is called, it configures its network, joins seed with a node "b", and changes its network. Without a seed, the
-// node is alone.
+// startNeighbor starts a process that simulates another machine, whose interface eth0 is connected
+// to the local eth0. When join is called, the neighbor runs the ip commands in setUp, creates a
+// node "b", joins seed, and runs the ip commands in then. If seed is empty, the node stays alone.
 func startNeighbor(t *testing.T, setUp, seed, then string) (join func()) {
 	t.Helper()
 	return startNeighborAt(t, "eth0", "b", setUp, seed, then)
 }
 
-// startNeighborAt is startNeighbor for another interface of this machine and another node.
+// startNeighborAt is like startNeighbor, but takes the name of the local interface and of the
+// neighbor's node.
 func startNeighborAt(t *testing.T, link, node, setUp, seed, then string) (join func()) {
 	t.Helper()
 	child := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v")
@@ -110,7 +121,8 @@ func startNeighborAt(t *testing.T, link, node, setUp, seed, then string) (join f
 	}
 }
 
-// runAsNeighbor reports whether this process is the other machine, and does what that does.
+// runAsNeighbor reports whether this process was started as a neighbor. If so, it first carries out
+// the neighbor's instructions and waits for the test to end.
 func runAsNeighbor(t *testing.T) bool {
 	plan := strings.Split(os.Getenv(neighborEnv), ";")
 	if len(plan) < 4 {
@@ -126,7 +138,7 @@ func runAsNeighbor(t *testing.T) bool {
 		require.NoError(t, err)
 	}
 	runIPCommands(t, plan[2])
-	_, _ = io.Copy(io.Discard, in) // until the test is over
+	_, _ = io.Copy(io.Discard, in) // blocks until the test ends
 	return true
 }
 
@@ -144,7 +156,10 @@ func waitForMemberIP(t *testing.T, m *Memberlist, name, want string) {
 	require.Eventually(t, func() bool { return memberIP(m, name) == want }, waitLimit, 20*time.Millisecond, "%s at %s", name, want)
 }
 
-// The address of a running machine changes, as with DHCP, another Wi-Fi or a VPN.
+// Choosing and revising the advertised address.
+
+// The address of a running machine changes, as it may with DHCP, a different Wi-Fi network or a
+// VPN.
 func TestAdvertiseFollowsHostAddressChange(t *testing.T) {
 	inNetworkNamespace(t, func(t *testing.T) {
 		if runAsNeighbor(t) {
@@ -165,8 +180,8 @@ func TestAdvertiseFollowsHostAddressChange(t *testing.T) {
 	})
 }
 
-// In a service of Docker Swarm the default route leads to a network in which containers cannot
-// reach each other.
+// In a Docker Swarm service, the default route leads to a network in which containers cannot reach
+// each other.
 func TestAdvertiseSwitchesToAddressPeersReach(t *testing.T) {
 	inNetworkNamespace(t, func(t *testing.T) {
 		if runAsNeighbor(t) {
@@ -183,7 +198,7 @@ func TestAdvertiseSwitchesToAddressPeersReach(t *testing.T) {
 		join := startNeighbor(t, fmt.Sprintf(machine, 5), "10.0.1.4", "")
 		runIPCommands(t, fmt.Sprintf(machine, 4))
 		m, lines := startWildcardNode(t, "a")
-		require.Equal(t, "172.18.0.4", memberIP(m, "a"), "nothing tells more while it is alone")
+		require.Equal(t, "172.18.0.4", memberIP(m, "a"), "a node that is alone has no evidence for another address")
 		join()
 		waitForMemberIP(t, m, "b", "10.0.1.5")
 		require.Equal(t, "10.0.1.4", memberIP(m, "a"))
@@ -191,7 +206,7 @@ func TestAdvertiseSwitchesToAddressPeersReach(t *testing.T) {
 	})
 }
 
-// A machine has an IPv4 and an IPv6 address, and the other one only an IPv6 address.
+// One machine has both an IPv4 and an IPv6 address, and the other has only an IPv6 address.
 func TestAdvertiseSwitchesFamilyForIPv6OnlyPeer(t *testing.T) {
 	inNetworkNamespace(t, func(t *testing.T) {
 		if runAsNeighbor(t) {
@@ -214,8 +229,8 @@ func TestAdvertiseSwitchesFamilyForIPv6OnlyPeer(t *testing.T) {
 	})
 }
 
-// twoNetworksSetup gives this machine the address 10.0.0.5 at the default route, and 10.8.0.1 at eth0, as with a VPN or a
-// bridge of containers.
+// twoNetworksSetup gives the local machine the address 10.0.0.5 on the interface with the default
+// route, and 10.8.0.1 on eth0, as with a VPN or a container bridge.
 const twoNetworksSetup = `
 	link add eth1 type veth peer name other
 	addr add 10.8.0.1/24 dev eth0
@@ -225,13 +240,13 @@ const twoNetworksSetup = `
 	link set other up
 	route add default via 10.0.0.1`
 
-// vpnPeerSetup is the other end of eth0, from which both addresses can be reached.
+// vpnPeerSetup configures the machine at the other end of eth0, which can reach both addresses.
 const vpnPeerSetup = `
 	addr add 10.8.0.2/24 dev eth0
 	link set eth0 up
 	route add 10.0.0.0/24 via 10.8.0.1`
 
-// The first guest comes to another address than the one that the node advertises, and reaches both.
+// The first joiner connects to an address other than the advertised one, but can reach both.
 func TestAdvertiseKeepsAddressReachableByJoiner(t *testing.T) {
 	inNetworkNamespace(t, func(t *testing.T) {
 		if runAsNeighbor(t) {
@@ -246,7 +261,8 @@ func TestAdvertiseKeepsAddressReachableByJoiner(t *testing.T) {
 	})
 }
 
-// The node joins another one, to which packets leave from another address than the one that it advertises.
+// The node joins a seed to which its packets are sent from an address other than the advertised
+// one.
 func TestAdvertiseKeepsAddressReachableBySeed(t *testing.T) {
 	inNetworkNamespace(t, func(t *testing.T) {
 		if runAsNeighbor(t) {
@@ -262,7 +278,7 @@ func TestAdvertiseKeepsAddressReachableBySeed(t *testing.T) {
 	})
 }
 
-// The first guest has only an IPv6 address, and all others have only IPv4 addresses.
+// The first joiner has only an IPv6 address, and all later ones have only IPv4 addresses.
 func TestAdvertiseRevertsForIPv4OnlyPeers(t *testing.T) {
 	inNetworkNamespace(t, func(t *testing.T) {
 		if runAsNeighbor(t) {
@@ -291,7 +307,9 @@ func TestAdvertiseRevertsForIPv4OnlyPeers(t *testing.T) {
 	})
 }
 
-// A machine starts at 10.0.0.5, at eth1. The machine there also reaches its other address, but not all its neighbours do.
+// With lanAndVPNSetup, the local node starts at 10.0.0.5 on eth1. The machine on that link,
+// configured by lanPeerSetup, can also reach the node's other address, but not all of its neighbors
+// can.
 const (
 	lanAndVPNSetup = `
 		addr add 10.8.0.1/24 dev eth0
@@ -304,10 +322,10 @@ const (
 		route add 10.8.0.0/24 via 10.0.0.5`
 )
 
-// withLongProbeTimeout gives other nodes the time to answer on a busy machine.
+// withLongProbeTimeout gives other nodes enough time to ack on a busy machine.
 func withLongProbeTimeout(c *Config) { c.ProbeTimeout, c.ProbeInterval = time.Second, 2*time.Second }
 
-// The first guest reaches only the second address, and the next one both.
+// The first joiner can reach only the second address, and the next joiner can reach both.
 func TestAdvertiseRevertsWhenPeerUsesFirstAddress(t *testing.T) {
 	inNetworkNamespace(t, func(t *testing.T) {
 		if runAsNeighbor(t) {
@@ -326,7 +344,8 @@ func TestAdvertiseRevertsWhenPeerUsesFirstAddress(t *testing.T) {
 	})
 }
 
-// The node has moved for a guest that was refused or has left. Nobody needs that address.
+// The node has changed its address for a joiner that was rejected or has left, so no peer needs
+// that address any longer.
 func TestAdvertiseRevertsWhenAlone(t *testing.T) {
 	inNetworkNamespace(t, func(t *testing.T) {
 		if runAsNeighbor(t) {
@@ -342,7 +361,8 @@ func TestAdvertiseRevertsWhenAlone(t *testing.T) {
 	})
 }
 
-// A machine loses an address for a while. That it cannot list its addresses proves nothing.
+// The machine loses an address for a while. A failure to list its addresses, here for lack of file
+// descriptors, is not evidence of such a loss.
 func TestAdvertiseRevertsWhenHostRegainsAddress(t *testing.T) {
 	inNetworkNamespace(t, func(t *testing.T) {
 		if runAsNeighbor(t) {
@@ -366,7 +386,7 @@ func TestAdvertiseRevertsWhenHostRegainsAddress(t *testing.T) {
 			}
 			open = append(open, file)
 		}
-		require.NoError(t, open[0].Close()) // for the stream
+		require.NoError(t, open[0].Close()) // leave one descriptor for the stream
 		require.Eventually(t, exchange, waitLimit, 20*time.Millisecond)
 		require.Equal(t, "10.0.0.5", memberIP(m, "a"))
 		for _, file := range open[1:] {
@@ -380,7 +400,8 @@ func TestAdvertiseRevertsWhenHostRegainsAddress(t *testing.T) {
 	})
 }
 
-// A node that has lost its address and may not use the other one has nothing to return from.
+// A node that has lost its address but is not allowed to use the other one does not move, so it
+// must not start a goroutine that waits to move back.
 func TestAdvertiseForbiddenChangeLeaksNoGoroutine(t *testing.T) {
 	inNetworkNamespace(t, func(t *testing.T) {
 		if runAsNeighbor(t) {
@@ -439,12 +460,13 @@ func TestAdvertiseSkipsDuplicateAddress(t *testing.T) {
 	})
 }
 
-// Desktops and many distributions have IPv6 addresses that live for a day, and the system prefers them.
+// Desktops and many distributions use temporary IPv6 addresses, which last for a day and which the
+// system prefers.
 func TestAdvertiseSkipsTemporaryAddress(t *testing.T) {
 	inNetworkNamespace(t, func(t *testing.T) {
 		const settings = "/proc/sys/net/ipv6/conf/default/"
 		if os.WriteFile(settings+"use_tempaddr", []byte("2"), 0) != nil || os.WriteFile(settings+"dad_transmits", []byte("0"), 0) != nil {
-			t.Skip("no temporary addresses are possible here")
+			t.Skip("cannot enable temporary addresses")
 		}
 		runIPCommands(t, `
 			link add eth0 type veth peer name eth1
@@ -463,8 +485,9 @@ func TestAdvertiseSkipsTemporaryAddress(t *testing.T) {
 	})
 }
 
-// Few programs change AdvertisePort together with BindPort. The port may be published, so it counts until another node
-// shows that it does not lead here.
+// Few applications change AdvertisePort when they change BindPort. The port might be published
+// through port forwarding, so the node advertises it until a peer shows that it does not lead to
+// the node.
 func TestAdvertisePortIsKeptUntilProvedWrong(t *testing.T) {
 	inNetworkNamespace(t, func(t *testing.T) {
 		if runAsNeighbor(t) {
@@ -485,7 +508,8 @@ func TestAdvertisePortIsKeptUntilProvedWrong(t *testing.T) {
 	})
 }
 
-// The first guest comes from inside, where nothing translates the port. All others reach only the published one.
+// The first joiner connects from inside the host, where the port is not translated. All other peers
+// can reach only the published port.
 func TestAdvertiseRevertsToPublishedPort(t *testing.T) {
 	inNetworkNamespace(t, func(t *testing.T) {
 		if runAsNeighbor(t) {
@@ -524,7 +548,8 @@ func TestAdvertiseRevertsToPublishedPort(t *testing.T) {
 	})
 }
 
-// A host of containers has thousands of interfaces. Asking the system for the addresses of each one takes minutes.
+// A container host has thousands of interfaces. Querying the system for the addresses of each one
+// separately takes minutes.
 func TestAdvertiseScalesToManyInterfaces(t *testing.T) {
 	inNetworkNamespace(t, func(t *testing.T) {
 		const pairs = 100
@@ -545,7 +570,8 @@ func TestAdvertiseScalesToManyInterfaces(t *testing.T) {
 	})
 }
 
-// The unit of a service can forbid the sockets with which addresses are listed (RestrictAddressFamilies).
+// A systemd unit can forbid the netlink sockets through which addresses are listed
+// (RestrictAddressFamilies).
 func TestAdvertiseWorksWithoutNetlink(t *testing.T) {
 	inNetworkNamespace(t, func(t *testing.T) {
 		runIPCommands(t, `
@@ -562,21 +588,20 @@ func TestAdvertiseWorksWithoutNetlink(t *testing.T) {
 	})
 }
 
-// Debian writes the name of the machine into the hosts file with an address that only the machine
-// itself can use.
+// Debian's hosts file maps the machine's name to an address that only the machine itself can use.
 func TestAdvertiseHostNameMappedToLoopback(t *testing.T) {
 	inNetworkNamespace(t, func(t *testing.T) {
 		hosts := t.TempDir() + "/hosts"
 		require.NoError(t, os.WriteFile(hosts, []byte("127.0.0.1 localhost\n127.0.1.1 machine\n127.0.0.7 test\n"), 0o600))
 		if err := syscall.Mount(hosts, "/etc/hosts", "", syscall.MS_BIND, ""); err != nil {
-			t.Skip("no other hosts file: ", err)
+			t.Skip("cannot replace the hosts file: ", err)
 		}
 		at := func(bind string) string {
 			m, _ := startWildcardNode(t, bind, func(cfg *Config) { cfg.BindAddr, cfg.BindPort = bind, 0 })
 			return memberIP(m, bind)
 		}
 		runIPCommands(t, "link set lo up")
-		require.Equal(t, "127.0.1.1", at("machine"), "there is no other")
+		require.Equal(t, "127.0.1.1", at("machine"), "the machine has no other address")
 		runIPCommands(t, `
 			link add eth0 type veth peer name eth1
 			addr add 10.1.2.3/24 dev eth0
@@ -584,11 +609,11 @@ func TestAdvertiseHostNameMappedToLoopback(t *testing.T) {
 			link set eth1 up`)
 		require.Equal(t, "10.1.2.3", at("machine"))
 		require.Equal(t, "127.0.0.1", at("localhost"))
-		require.Equal(t, "127.0.0.7", at("test"), "somebody wanted that")
+		require.Equal(t, "127.0.0.7", at("test"), "a deliberately chosen loopback address must be kept")
 	})
 }
 
-// A node advertises no address at which nobody can reach it.
+// A node does not advertise an address at which no peer could reach it.
 func TestAdvertiseIgnoresUnreachableAddresses(t *testing.T) {
 	for _, addr := range []string{
 		"0.0.0.0", "::", "::ffff:0.0.0.0", "224.0.0.1", "ff02::1", "255.255.255.255", "127.255.255.255", "fe80::1", "[::]", " 0.0.0.0 ",
@@ -608,7 +633,8 @@ func TestAdvertiseIgnoresUnreachableAddresses(t *testing.T) {
 	}
 }
 
-// A node that only asks others needs no address of its own, also on a machine that has only loopback.
+// A node that only pings other nodes does not need an address of its own, even on a machine that
+// has only loopback.
 func TestPingWorksWithoutAdvertisableAddress(t *testing.T) {
 	inNetworkNamespace(t, func(t *testing.T) {
 		runIPCommands(t, "link set lo up")
@@ -624,8 +650,10 @@ func TestPingWorksWithoutAdvertisableAddress(t *testing.T) {
 	})
 }
 
-// inResolverNamespace runs a test again in a process with its own network and its own files /etc/resolv.conf and
-// /etc/hosts. It reports whether this is that process.
+// Name resolution, default ports and files.
+
+// inResolverNamespace reruns the test in a child process that has its own network, /etc/resolv.conf
+// and /etc/hosts. It reports whether the caller is that child process.
 func inResolverNamespace(t *testing.T, resolvConf, hosts string) bool {
 	t.Helper()
 	const variable = "MEMBERLIST_OWN_SYSTEM"
@@ -633,7 +661,7 @@ func inResolverNamespace(t *testing.T, resolvConf, hosts string) bool {
 		return true
 	}
 	if out, err := exec.Command("unshare", "-rnm", "ip", "link", "set", "lo", "up").CombinedOutput(); err != nil {
-		t.Skipf("no namespaces here: %v %s", err, out)
+		t.Skipf("cannot create namespaces: %v %s", err, out)
 	}
 	dir := t.TempDir()
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "resolv.conf"), []byte(resolvConf), 0o644))
@@ -646,8 +674,8 @@ func inResolverNamespace(t *testing.T, resolvConf, hosts string) bool {
 	return false
 }
 
-// Join and Seeds look names up as every other program of the machine does: with the hosts file, the search
-// list and ndots. They ask few questions.
+// Join and Seeds resolve names as every other program on the machine does, using the hosts file,
+// the search list and ndots. They send few DNS queries.
 func TestResolverFollowsSystemConfiguration(t *testing.T) {
 	t.Parallel()
 	const kubernetes = "nameserver 127.0.0.1\nsearch default.svc.cluster.local svc.cluster.local cluster.local\noptions ndots:5\n"
@@ -686,7 +714,7 @@ func TestResolverFollowsSystemConfiguration(t *testing.T) {
 		{"gossip.dev:1", []string{"127.0.0.2:1"}, 4},
 		{"seed.example:1", []string{"127.0.0.2:1"}, 0},
 		{few + ":1", []string{"127.0.0.2:1", "127.0.0.3:1", "[::1]:1"}, 2},
-		{many + ":1", addrs, 8}, // half of them over TCP; a C library may ask twice
+		{many + ":1", addrs, 8}, // half of them over TCP; libc may send each query twice
 		{pods, addrs, 1},
 		{strings.TrimSuffix(pods, "."), addrs, 1},
 	} {
@@ -749,7 +777,7 @@ func TestJoinDefaultPortWhenBindPortIsZero(t *testing.T) {
 	})
 }
 
-// A file that is mounted by itself, as in a container, cannot be replaced.
+// A file that is bind-mounted on its own, as in a container, cannot be replaced.
 func TestPeersFileCanBeBindMounted(t *testing.T) {
 	t.Parallel()
 	if !inResolverNamespace(t, "", "") {
@@ -766,7 +794,7 @@ func TestPeersFileCanBeBindMounted(t *testing.T) {
 	require.Equal(t, []string{"n2"}, savedPeerNames(readSavedPeers(t, outside)))
 }
 
-// Nobody writes into this pipe, so reading it would take for ever.
+// The journal file is a FIFO without a writer, so reading it would block forever.
 func TestJournalBlockedFileDoesNotHangShutdown(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "peers")
 	if err := syscall.Mkfifo(path+".journal", 0o600); err != nil {
@@ -775,6 +803,8 @@ func TestJournalBlockedFileDoesNotHangShutdown(t *testing.T) {
 	m := loopbackNode(t, "a", func(cfg *Config) { cfg.PeersFile = path })
 	require.Less(t, measureDuration(func() { require.NoError(t, m.Shutdown()) }), 20*time.Second)
 }
+
+// Sockets and batched system calls.
 
 func TestNetTransportBatchReadDrainsSocket(t *testing.T) {
 	conn, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
@@ -800,16 +830,16 @@ func TestNetTransportBatchReadDrainsSocket(t *testing.T) {
 			}
 		}))
 	}
-	require.Equal(t, []int{1, 1, mmsgBatchSize, 3}, sizes, "single ones first, which cost little memory")
+	require.Equal(t, []int{1, 1, mmsgBatchSize, 3}, sizes, "the first reads must be single ones, which need little memory")
 }
 
-// A process can have thousands of nodes, so a socket needs no buffers while nothing arrives,
-// also after a burst.
+// A process can have thousands of nodes, so a socket must not hold buffers while it is idle, even
+// after a burst.
 func TestNetTransportIdleSocketsHoldNoBuffers(t *testing.T) {
 	const sockets, many = 100, 3 * mmsgBatchSize
 	heap := func() int {
 		runtime.GC()
-		runtime.GC() // the first one leaves what the pools contain
+		runtime.GC() // the first collection does not free the contents of pools
 		var stats runtime.MemStats
 		runtime.ReadMemStats(&stats)
 		return int(stats.HeapAlloc)
@@ -843,7 +873,7 @@ func TestNetTransportBatchReadReportsErrors(t *testing.T) {
 	require.NoError(t, err)
 	batched, err := newDatagramIO(conn)
 	require.NoError(t, err)
-	// With IP_RECVERR the refusal of the other side becomes an error here.
+	// With IP_RECVERR, the ICMP error for a closed port becomes an error on this socket.
 	raw, err := conn.SyscallConn()
 	require.NoError(t, err)
 	require.NoError(t, raw.Control(func(fd uintptr) {
@@ -854,7 +884,9 @@ func TestNetTransportBatchReadReportsErrors(t *testing.T) {
 	require.NoError(t, closed.Close())
 	received := make(chan error)
 	go func() { received <- batched.receive(func([]datagram) { t.Error("received something") }) }()
-	for err = nil; err == nil; { // one error can mean that only batches are refused
+	// A single error may be taken to mean only that batched calls are rejected, so keep causing
+	// errors.
+	for err = nil; err == nil; {
 		_, _ = conn.WriteToUDPAddrPort([]byte{1}, closed.LocalAddr().(*net.UDPAddr).AddrPort())
 		select {
 		case err = <-received:
@@ -871,7 +903,7 @@ func TestNetTransportBatchReadReportsErrors(t *testing.T) {
 	forceBufferSizes(new(net.UDPConn)) // does nothing
 }
 
-// Batches are sent on after single calls that were refused.
+// Batching stays enabled after isolated system calls have failed with "connection refused".
 func TestNetTransportBatchSendSurvivesICMPErrors(t *testing.T) {
 	conn, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	require.NoError(t, err)
@@ -886,7 +918,7 @@ func TestNetTransportBatchSendSurvivesICMPErrors(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, closed.Close())
 	batch := []outDatagram{{buf: []byte{1}, to: own}, {buf: []byte{2}, to: own}, {buf: []byte{3}, to: own}}
-	for range 100 { // the call after one to a port that is not open is refused
+	for range 100 { // a send to a closed port makes the next system call fail
 		_, _ = conn.WriteToUDPAddrPort([]byte{1}, closed.LocalAddr().(*net.UDPAddr).AddrPort())
 		sender.send(batch)
 		for _, d := range batch {
@@ -918,7 +950,7 @@ func socketOption(t *testing.T, conn *net.UDPConn, option int) (value int) {
 	return value
 }
 
-// A listener whose queue is full swallows connections.
+// The dials hang because a listener whose backlog is full ignores new connections.
 func TestNetTransportShutdownCancelsDials(t *testing.T) {
 	full, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -950,12 +982,13 @@ func TestNetTransportShutdownCancelsDials(t *testing.T) {
 	require.Less(t, succeeded, dials)
 }
 
-// deniedSyscallEnv is set in the process of TestNetTransportFallsBackWithoutBatchSyscalls that has no batches: to the
-// error of the system calls for them.
+// deniedSyscallEnv is the environment variable that marks a child process in which a test denies
+// system calls. For TestNetTransportFallsBackWithoutBatchSyscalls, it holds the errno with which
+// the batched calls fail.
 const deniedSyscallEnv = "MEMBERLIST_TEST_REFUSED"
 
-// Sandboxes and other systems can refuse recvmmsg and sendmmsg, with various errors. Then all
-// packets arrive nevertheless, and no line in the log is about it.
+// Sandboxes and other systems may reject recvmmsg and sendmmsg with various errors. All packets
+// must still arrive, and nothing is logged about it.
 func TestNetTransportFallsBackWithoutBatchSyscalls(t *testing.T) {
 	t.Parallel()
 	if errno, err := strconv.Atoi(os.Getenv(deniedSyscallEnv)); err == nil {
@@ -1007,7 +1040,7 @@ func checkPacketsWithoutBatchSyscalls(t *testing.T, errno unix.Errno) {
 	before := newPair()
 	before()
 	denySyscalls(t, errno, unix.SYS_RECVMMSG, unix.SYS_SENDMMSG)
-	before() // a program can enter a sandbox later
+	before() // an application may enter a sandbox after opening its sockets
 	before()
 	after := newPair()
 	after()
@@ -1015,10 +1048,11 @@ func checkPacketsWithoutBatchSyscalls(t *testing.T, errno unix.Errno) {
 	require.Empty(t, log.String())
 }
 
-// denySyscalls makes system calls fail in all threads of this process, for ever.
+// denySyscalls makes the given system calls fail permanently in all threads of this process.
 func denySyscalls(t *testing.T, errno unix.Errno, calls ...uint32) {
 	t.Helper()
-	filter := []unix.SockFilter{{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS}} // the number of the call
+	// Load the system call number.
+	filter := []unix.SockFilter{{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS}}
 	for _, call := range calls {
 		filter = append(filter,
 			unix.SockFilter{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: call, Jf: 1},
@@ -1027,10 +1061,10 @@ func denySyscalls(t *testing.T, errno unix.Errno, calls ...uint32) {
 	installSeccompFilter(t, filter)
 }
 
-// denySyscallWithArg makes a system call fail if its first argument has a certain value.
+// denySyscallWithArg makes a system call fail if its first argument has the given value.
 func denySyscallWithArg(t *testing.T, errno unix.Errno, call, argument uint32) {
 	t.Helper()
-	const firstArgument = 16 // in struct seccomp_data, where the machine has its lower half first
+	const firstArgument = 16 // offset in struct seccomp_data, on a little-endian machine
 	installSeccompFilter(t, []unix.SockFilter{
 		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS},
 		{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: call, Jf: 3},
@@ -1040,7 +1074,8 @@ func denySyscallWithArg(t *testing.T, errno unix.Errno, call, argument uint32) {
 	})
 }
 
-// installSeccompFilter filters the system calls of all threads of this process, for ever. The others are allowed.
+// installSeccompFilter permanently applies filter to all threads of this process. System calls that
+// it does not match are allowed.
 func installSeccompFilter(t *testing.T, filter []unix.SockFilter) {
 	t.Helper()
 	filter = append(filter, unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ALLOW})
@@ -1050,7 +1085,7 @@ func installSeccompFilter(t *testing.T, filter []unix.SockFilter) {
 	require.NoError(t, unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0))
 	_, _, err := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, unix.SECCOMP_FILTER_FLAG_TSYNC, uintptr(unsafe.Pointer(&program)))
 	if err != 0 {
-		t.Skip("no filter for system calls: ", err)
+		t.Skip("cannot install a seccomp filter: ", err)
 	}
 }
 
@@ -1058,7 +1093,8 @@ func (t *NetTransport) udpAddr() netip.AddrPort {
 	return t.udp[0].conn.LocalAddr().(*net.UDPAddr).AddrPort()
 }
 
-// What is too long for a tunnel on the way arrives in fragments, also if nobody tells the sender how long it may be.
+// A packet that is too large for a tunnel on its path arrives in fragments, even if the sender is
+// never told the path MTU.
 func TestNetTransportAllowsFragmentation(t *testing.T) {
 	inNetworkNamespace(t, func(t *testing.T) {
 		runIPCommands(t, "link set lo up")
@@ -1078,7 +1114,8 @@ func TestNetTransportAllowsFragmentation(t *testing.T) {
 	})
 }
 
-// waitForPing pings a node until it answers in time, which a busy machine does not always do.
+// waitForPing pings a node until an ack arrives in time, which does not always happen on a busy
+// machine.
 func waitForPing(t *testing.T, m *Memberlist, name string, ip net.IP) {
 	t.Helper()
 	require.Eventually(t, func() bool {
@@ -1087,7 +1124,8 @@ func waitForPing(t *testing.T, m *Memberlist, name string, ip net.IP) {
 	}, waitLimit, 20*time.Millisecond, "%s at %s", name, ip)
 }
 
-// A loopback address among others leads to no other machine, wherever it is in the list.
+// A loopback address among the bind addresses is not used to reach other machines, wherever it is
+// in the list.
 func TestNetTransportSkipsLoopbackForRemotePeers(t *testing.T) {
 	inNetworkNamespace(t, func(t *testing.T) {
 		if runAsNeighbor(t) {
@@ -1112,7 +1150,7 @@ func TestNetTransportSkipsLoopbackForRemotePeers(t *testing.T) {
 	})
 }
 
-// Nodes with link-local addresses know each other's without a zone.
+// Nodes with link-local addresses know each other's addresses without a zone.
 func TestTransportSupportsLinkLocalAddresses(t *testing.T) {
 	inNetworkNamespace(t, func(t *testing.T) {
 		runIPCommands(t, `
@@ -1149,7 +1187,8 @@ func TestTransportSupportsLinkLocalAddresses(t *testing.T) {
 	})
 }
 
-// The sender of a packet is reported as package net would report it, and can be answered there.
+// A packet's sender is reported as package net would report it, and a reply to that address
+// arrives.
 func TestNetTransportReportsSenderOfEachAddressKind(t *testing.T) {
 	inNetworkNamespace(t, func(t *testing.T) {
 		runIPCommands(t, "link set lo up\naddr add fe80::1/64 dev lo nodad")
@@ -1168,7 +1207,10 @@ func TestNetTransportReportsSenderOfEachAddressKind(t *testing.T) {
 	})
 }
 
-// A visitor can stay for long, so the system finds out when it is gone.
+// Sharing the port with the application through Listener.
+
+// An application's client may stay connected for a long time, so TCP keep-alives are needed to
+// detect when it is gone.
 func TestListenerEnablesKeepAlive(t *testing.T) {
 	transport := openTestNetTransport(t, newDatagramIO, loopbackHost)
 	l := transport.Listener()
@@ -1188,13 +1230,14 @@ func TestListenerEnablesKeepAlive(t *testing.T) {
 		require.Equal(t, 1, on)
 	}))
 	require.NoError(t, conn.(*replayedConn).CloseWrite())
-	rest, err := io.ReadAll(client) // ends, although the connection is open
+	rest, err := io.ReadAll(client) // returns although the connection is only half closed
 	require.NoError(t, err)
 	require.Empty(t, rest)
 }
 
-// A port that is open to everybody can have any number of visitors who say nothing, or who begin like a
-// node, from one address or from many. They keep no member out, and those of one address nobody.
+// A publicly reachable port can have any number of clients, from one address or from many, that
+// send nothing or begin like a node. They must not lock out any member, and clients from a single
+// address must not lock out anyone.
 func TestListenerFloodDoesNotLockOutMembers(t *testing.T) {
 	inNetworkNamespace(t, func(t *testing.T) {
 		runIPCommands(t, "link set lo up\naddr add 10.0.0.1/8 dev lo")
@@ -1230,7 +1273,7 @@ func TestListenerFloodDoesNotLockOutMembers(t *testing.T) {
 			_, err := b.Join([]string{a.LocalNode().Address()})
 			require.NoError(t, err)
 			member := addrPortOf(b.LocalNode().Addr, 0).Addr()
-			require.Eventually(t, func() bool { return a.inbound.isVerifiedSubnet(member) }, waitLimit, 10*time.Millisecond, "it has answered")
+			require.Eventually(t, func() bool { return a.inbound.isVerifiedSubnet(member) }, waitLimit, 10*time.Millisecond, "the member must have acked")
 			connect := func(host, text string) net.Conn {
 				conn, err := from(host).Dial("tcp", a.LocalNode().Address())
 				require.NoError(t, err)
@@ -1267,7 +1310,8 @@ func TestListenerFloodDoesNotLockOutMembers(t *testing.T) {
 	})
 }
 
-// All visitors can have the address of one load balancer, and connect before any of them speaks.
+// All clients may have the address of one load balancer, and may all connect before any of them
+// sends data.
 func TestListenerServesManyClientsFromOneAddress(t *testing.T) {
 	inNetworkNamespace(t, func(t *testing.T) {
 		runIPCommands(t, "link set lo up\naddr add 10.0.0.1/8 dev lo")
@@ -1294,6 +1338,8 @@ func TestListenerServesManyClientsFromOneAddress(t *testing.T) {
 	})
 }
 
+// The timerfd alarm.
+
 func TestKernelAlarmExpiresAtLastSetDeadline(t *testing.T) {
 	a := newKernelAlarm().(*kernelAlarm)
 	defer a.close()
@@ -1315,8 +1361,8 @@ func TestKernelAlarmExpiresAtLastSetDeadline(t *testing.T) {
 	receive(t, ended)
 }
 
-// Otherwise every deadline in a process that is short of CPU would look like a stall, and the node
-// would never accuse a member.
+// A kernel alarm that fires late is replaced with a runtime timer. Otherwise every deadline in a
+// process that is short of CPU would look like a stall, and the node would never accuse a member.
 func TestKernelAlarmIsReplacedWhenLate(t *testing.T) {
 	t.Parallel()
 	cfg := DefaultLocalConfig()

@@ -1,5 +1,8 @@
 package memberlist
 
+// This file tests how a node uses an application-supplied Transport: the adapter around it, and the
+// protocol's behavior when sending is slow or blocks on a dial. It also tests MockNetwork.
+
 import (
 	"errors"
 	"fmt"
@@ -28,7 +31,8 @@ func TestAddressString(t *testing.T) {
 	}
 }
 
-// plainTransport records what it is asked for. It knows no names.
+// plainTransport is a Transport that does not support node names. It records the last write and the
+// last dial.
 type plainTransport struct {
 	Transport
 	wrote, dialed string
@@ -58,8 +62,8 @@ func TestTransportWithoutNamesGetsAddressOnly(t *testing.T) {
 	require.Equal(t, "10.0.0.2:7946 within 1s", plain.dialed)
 }
 
-// A transport that embeds a NetTransport has its unexported methods too. It is not taken
-// for one, or what it adds would be passed by.
+// A transport that embeds a NetTransport inherits its unexported methods. It must not be mistaken
+// for a NetTransport, because its own methods would then be bypassed.
 func TestTransportEmbeddingNetTransportIsNotBypassed(t *testing.T) {
 	type wrapper struct{ *NetTransport }
 	embeds := wrapper{new(NetTransport)}
@@ -67,7 +71,8 @@ func TestTransportEmbeddingNetTransportIsNotBypassed(t *testing.T) {
 	require.Equal(t, nodeTransport(embeds.NetTransport), asNodeTransport(embeds.NetTransport, nodeDeps{}))
 }
 
-// Packets that wait together are handled together, a limited number at a time. None is lost or overtakes another.
+// Packets that are queued together are handled in batches of limited size, without loss or
+// reordering.
 func TestTransportBatchesPreservePacketOrder(t *testing.T) {
 	const size = 2*maxBatch + 1
 	waiting := make(chan *Packet, size)
@@ -88,7 +93,7 @@ func TestTransportBatchesPreservePacketOrder(t *testing.T) {
 	}
 }
 
-// lockedTransport guards its channel with a lock, and holds that while it delivers.
+// lockedTransport guards its packet channel with a lock, which it holds while delivering a packet.
 type lockedTransport struct {
 	channelClosingTransport
 	mu sync.Mutex
@@ -106,7 +111,8 @@ func (l *lockedTransport) deliver(p *Packet) {
 	l.packets <- p
 }
 
-// A transport is asked for its channel when its node begins to read, and not for each packet.
+// The node calls PacketCh when it starts reading and not for each packet, so a transport may hold a
+// lock in PacketCh that it also holds while delivering.
 func TestTransportMayHoldLockWhileDelivering(t *testing.T) {
 	s := newStandaloneDeps(new(Config))
 	defer s.tasks.close()
@@ -120,7 +126,7 @@ func TestTransportMayHoldLockWhileDelivering(t *testing.T) {
 	transport := &lockedTransport{channelClosingTransport: channelClosingTransport{packets: make(chan *Packet, 1)}}
 	transport.deliver(&Packet{Buf: []byte{0}})
 	require.NoError(t, asNodeTransport(transport, s).attach(node))
-	for len(got) == 0 { // now the channel is being read
+	for len(got) == 0 { // wait until the channel is being read
 		time.Sleep(time.Millisecond)
 	}
 	time.Sleep(10 * time.Millisecond)
@@ -134,12 +140,13 @@ func TestTransportMayHoldLockWhileDelivering(t *testing.T) {
 		case number := <-got:
 			require.Equal(t, byte(i), number)
 		case <-time.After(10 * time.Second):
-			t.Fatalf("packet %d does not arrive", i)
+			t.Fatalf("packet %d did not arrive", i)
 		}
 	}
 }
 
-// In a flood the program has time to handle the messages between two packets, also if these are handled together.
+// During a flood, the application gets time to handle messages between packets, even if the packets
+// are handled as a batch. Otherwise a short handoff queue would overflow.
 func TestTransportBatchesDoNotOverflowHandoffQueue(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
 	runBubble(t, func(t *testing.T) {
@@ -157,12 +164,15 @@ func TestTransportBatchesDoNotOverflowHandoffQueue(t *testing.T) {
 	})
 }
 
-// dialingTransport dials to send a packet, as transports on streams do: it waits for a machine that is lost.
+// Transports that send slowly or block on a dial, and delegates that delay acks.
+
+// dialingTransport dials in order to send a packet, as stream-based transports do, so a send to a
+// machine that is down blocks.
 type dialingTransport struct {
 	*MockTransport
 	downNode *atomic.Pointer[string]
-	dialTime time.Duration // how long a dial takes; 0 = until the end of the test
-	err      error         // of a dial
+	dialTime time.Duration // how long a dial takes; 0 means until the end of the test
+	err      error         // the error with which a dial fails
 	closed   chan struct{}
 }
 
@@ -182,15 +192,16 @@ func (d *dialingTransport) WriteToAddress(b []byte, to Address) (time.Time, erro
 	}
 }
 
-// forEachDialingTransport runs f for transports of that kind: the change gives a node one, and lost is who does not answer
-// it, "" for everybody.
+// forEachDialingTransport runs f with several variants of dialingTransport. change installs the
+// transport in a node's configuration. downNode holds the name of the node that does not respond to
+// its dials, or "" for all nodes.
 func forEachDialingTransport(t *testing.T, f func(t *testing.T, downNode *atomic.Pointer[string], change func(*Config))) {
 	dialed := &net.OpError{Op: "dial", Net: "tcp", Err: os.ErrDeadlineExceeded}
 	failures := []error{dialed, fmt.Errorf("failed to dial: %w", dialed), errors.New("no connection")}
 	for i, dial := range []time.Duration{0, time.Millisecond, 2 * time.Second, 10 * time.Second, 20 * time.Second} {
 		for j, packetsOnly := range []bool{false, true} {
 			err := failures[(i+j)%len(failures)]
-			t.Run(fmt.Sprintf("%v, only packets %v, %v", dial, packetsOnly, err), func(t *testing.T) {
+			t.Run(fmt.Sprintf("%v, DisableTcpPings=%v, %v", dial, packetsOnly, err), func(t *testing.T) {
 				inBubble(t, func(t *testing.T) {
 					downNode, closed := new(atomic.Pointer[string]), make(chan struct{})
 					defer close(closed)
@@ -204,7 +215,8 @@ func forEachDialingTransport(t *testing.T, f func(t *testing.T, downNode *atomic
 	}
 }
 
-// A machine that is lost is found on a transport whose sending dials, and nobody else is taken for dead.
+// When sending involves a dial, a machine that goes down is still detected, and no other member is
+// declared dead.
 func TestProbeDetectsFailureOnDialingTransport(t *testing.T) {
 	for _, n := range []int{3, 5, 10} {
 		forEachDialingTransport(t, func(t *testing.T, downNode *atomic.Pointer[string], useDialing func(*Config)) {
@@ -215,7 +227,7 @@ func TestProbeDetectsFailureOnDialingTransport(t *testing.T) {
 			downNode.Store(&last)
 			c.network.Partition([]string{last})
 			others := nodes[:n-1]
-			waitUntil(t, 8*time.Second, fmt.Sprintf("all %d know", n-1), func() bool {
+			waitUntil(t, 8*time.Second, fmt.Sprintf("all %d survivors detect the failure", n-1), func() bool {
 				return !slices.ContainsFunc(others, func(m *Memberlist) bool { return m.NumMembers() != n-1 })
 			})
 			time.Sleep(time.Minute)
@@ -226,7 +238,7 @@ func TestProbeDetectsFailureOnDialingTransport(t *testing.T) {
 	}
 }
 
-// serialDialingTransport sends nothing else while it dials.
+// serialDialingTransport does not send any other packet while it dials.
 type serialDialingTransport struct {
 	*dialingTransport
 	sendSlot chan struct{}
@@ -238,7 +250,8 @@ func (o serialDialingTransport) WriteToAddress(b []byte, to Address) (time.Time,
 	return o.dialingTransport.WriteToAddress(b, to)
 }
 
-// growWithDownNode returns the other nodes of a cluster in which the last machine has just been lost. Their dials take ten seconds.
+// growWithDownNode creates a cluster whose last node has just gone down, and returns the other
+// nodes. Their dials to it take ten seconds.
 func growWithDownNode(t *testing.T, c *testCluster, n int) (others []*Memberlist, downNode *atomic.Pointer[string]) {
 	downNode, closed := new(atomic.Pointer[string]), make(chan struct{})
 	t.Cleanup(func() { close(closed); time.Sleep(time.Second) })
@@ -252,7 +265,8 @@ func growWithDownNode(t *testing.T, c *testCluster, n int) (others []*Memberlist
 	return nodes[:n-1], downNode
 }
 
-// The search for a lost machine leaves the transport to the members most of the time, and still finds it.
+// Reconnect attempts to a machine that is down continue, but leave the transport free for traffic
+// between the members most of the time.
 func TestReconnectDoesNotMonopolizeDialingTransport(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -264,21 +278,21 @@ func TestReconnectDoesNotMonopolizeDialingTransport(t *testing.T) {
 			blocked += measureDuration(func() { require.NoError(t, nodes[0].SendBestEffort(nodes[1].LocalNode(), []byte("x"))) })
 		}
 		require.Less(t, blocked, 2*time.Minute)
-		require.Positive(t, blocked, "the search goes on")
+		require.Positive(t, blocked, "reconnect attempts must continue")
 		downNode.Store(nil)
 	})
 }
 
-// The last node does not wait for the dials to those that it has lost.
+// When the last node leaves, it does not wait for its dials to the members that it has lost.
 func TestLeaveByLastSurvivorDoesNotWaitForDials(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		nodes, _ := growWithDownNode(t, newTestCluster(t), 2)
-		waitUntil(t, time.Minute, "it is alone", func() bool { return nodes[0].NumMembers() == 1 })
+		waitUntil(t, time.Minute, "the survivor is alone", func() bool { return nodes[0].NumMembers() == 1 })
 		require.LessOrEqual(t, measureDuration(func() { require.NoError(t, nodes[0].Leave(time.Minute)) }), drainTimeout)
 	})
 }
 
-// The time for the answer to Ping begins when the transport has sent it.
+// Ping's timeout for the ack starts only when the transport has sent the ping.
 func TestPingTimeoutStartsAfterSlowSend(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -291,7 +305,7 @@ func TestPingTimeoutStartsAfterSlowSend(t *testing.T) {
 	})
 }
 
-// A node whose packets do not leave accuses nobody.
+// A node that cannot send packets does not suspect any member.
 func TestAccusationSuppressedWhileSendsFail(t *testing.T) {
 	forEachDialingTransport(t, func(t *testing.T, downNode *atomic.Pointer[string], useDialing func(*Config)) {
 		c := newTestCluster(t)
@@ -306,7 +320,8 @@ func TestAccusationSuppressedWhileSendsFail(t *testing.T) {
 	})
 }
 
-// The search for a lost machine goes on for a day. That it fails is no news.
+// Reconnect attempts to a machine that is down continue for a day. Their failure is expected, so it
+// is not logged as an error.
 func TestReconnectOnDialingTransportLogsNoErrors(t *testing.T) {
 	forEachDialingTransport(t, func(t *testing.T, downNode *atomic.Pointer[string], useDialing func(*Config)) {
 		c, lines, last := newTestCluster(t), new(logBuffer), "n3"
@@ -324,7 +339,8 @@ func TestReconnectOnDialingTransportLogsNoErrors(t *testing.T) {
 	})
 }
 
-// While its transport takes no packet, a node has asked nobody. So it takes nobody for dead, however short suspicions are.
+// While its transport does not accept packets, a node has not probed any member. It therefore does
+// not declare any member dead, however short the suspicion timeout is.
 func TestStallInTransportDeclaresNoMemberDead(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c, downNode, closed := newTestCluster(t), new(atomic.Pointer[string]), make(chan struct{})
@@ -342,7 +358,8 @@ func TestStallInTransportDeclaresNoMemberDead(t *testing.T) {
 	})
 }
 
-// The time that a transport takes to send a ping is no reason to send another one.
+// The time that a transport takes to send a ping does not trigger a retransmission, so each probe
+// costs one ping and one ack.
 func TestProbeDoesNotRetransmitOnSlowTransport(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		nodes := newTestCluster(t).grow(5, func(cfg *Config) {
@@ -363,7 +380,8 @@ func (*slowAckPayloadDelegate) AckPayload() []byte {
 	return []byte("late")
 }
 
-// More pings come than the program can answer.
+// Pings arrive faster than the application's AckPayload can serve them, but the node must still ack
+// in time.
 func TestDelegateSlowAckPayloadBuildsNoBacklog(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		nodes := newTestCluster(t).grow(3, func(cfg *Config) {
@@ -376,11 +394,12 @@ func TestDelegateSlowAckPayloadBuildsNoBacklog(t *testing.T) {
 		_, err := nodes[1].Ping("n1", net.UDPAddrFromAddrPort(addrPortOf(nodes[0].LocalNode().Addr, nodes[0].LocalNode().Port)))
 		require.NoError(t, err)
 		require.NoError(t, nodes[0].Shutdown())
-		time.Sleep(time.Second) // the last call ends
+		time.Sleep(time.Second) // let the last AckPayload call return
 	})
 }
 
-// So it is if answers carry broadcasts, and GetBroadcasts is slow. Some answers still have them.
+// The node also acks every ping in time if broadcasts are piggybacked on acks and GetBroadcasts is
+// slow. Some of the acks still carry broadcasts.
 func TestDelegateSlowGetBroadcastsBuildsNoBacklog(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		const pings = 100
@@ -407,7 +426,8 @@ func TestDelegateSlowGetBroadcastsBuildsNoBacklog(t *testing.T) {
 	})
 }
 
-// On a slow transport all answers take longer than ProbeTimeout. They still prove that a node hears.
+// On a slow transport, every ack takes longer than ProbeTimeout. Such acks still prove that the
+// node has connectivity.
 func TestProbeDetectsFailureOnSlowTransport(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -416,11 +436,11 @@ func TestProbeDetectsFailureOnSlowTransport(t *testing.T) {
 		})
 		time.Sleep(20 * time.Second)
 		c.network.Partition([]string{"n8"})
-		waitUntil(t, 15*time.Second, "all know", func() bool { return numSeeingState(nodes[:7], "n8", StateDead) == 7 })
+		waitUntil(t, 15*time.Second, "all survivors detect the failure", func() bool { return numSeeingState(nodes[:7], "n8", StateDead) == 7 })
 	})
 }
 
-// On a slow transport a ping that is lost is sent once more before its target is suspected.
+// On a slow transport, a lost ping is retransmitted before its target is suspected.
 func TestProbeRetriesLostPingOnSlowTransport(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -436,14 +456,15 @@ func TestProbeRetriesLostPingOnSlowTransport(t *testing.T) {
 			c.network.Heal()
 			time.Sleep(5130 * time.Millisecond)
 		}
-		require.Equal(t, before, incarnationOf(nodes[1], "n2"), "it had nothing to refute")
+		require.Equal(t, before, incarnationOf(nodes[1], "n2"), "n2 must not have been suspected")
 	})
 }
 
-// A member whose answers take longer than ProbeTimeout keeps its name, although a second node with that name answers sooner.
+// A member whose acks take longer than ProbeTimeout keeps its name, even though a second node with
+// the same name acks sooner.
 func TestNameConflictSlowMemberKeepsName(t *testing.T) {
-	t.Run("all send slowly", func(t *testing.T) { checkSlowMemberKeepsName(t, 300*time.Millisecond, 300*time.Millisecond) })
-	t.Run("only the member does", func(t *testing.T) { checkSlowMemberKeepsName(t, 0, 700*time.Millisecond) })
+	t.Run("all nodes are slow", func(t *testing.T) { checkSlowMemberKeepsName(t, 300*time.Millisecond, 300*time.Millisecond) })
+	t.Run("only the member is slow", func(t *testing.T) { checkSlowMemberKeepsName(t, 0, 700*time.Millisecond) })
 }
 
 func checkSlowMemberKeepsName(t *testing.T, others, member time.Duration) {
@@ -466,7 +487,9 @@ func checkSlowMemberKeepsName(t *testing.T, others, member time.Duration) {
 	})
 }
 
-// newMockPair is a new network with two endpoints, a and b.
+// Tests of MockNetwork and MockTransport.
+
+// newMockPair returns a new network with two endpoints, a and b.
 func newMockPair() (network *MockNetwork, a, b *MockTransport) {
 	network = new(MockNetwork)
 	return network, network.NewTransport("a"), network.NewTransport("b")
@@ -485,7 +508,8 @@ func sendText(t *testing.T, from, to *MockTransport, text string) {
 	require.NoError(t, err)
 }
 
-// drainPacketTexts returns what waits to be taken, without waiting.
+// drainPacketTexts returns the contents of the packets that are queued at transport. It does not
+// block.
 func drainPacketTexts(transport *MockTransport) (texts []string) {
 	for {
 		select {
@@ -497,7 +521,8 @@ func drainPacketTexts(transport *MockTransport) (texts []string) {
 	}
 }
 
-// acceptAll closes what b accepts, or passes it on, until it is shut down.
+// acceptMockStreams forwards the transport's incoming streams to the returned channel until the
+// transport is shut down.
 func acceptMockStreams(transport *MockTransport) <-chan net.Conn {
 	accepted := make(chan net.Conn, 100)
 	go func() {
@@ -519,7 +544,7 @@ func TestMockNetworkAssignsAddresses(t *testing.T) {
 		transport := network.NewTransport("same name")
 		ip, port, err := transport.FinalAdvertiseAddr("10.0.0.1", 7946)
 		require.NoError(t, err)
-		require.Equal(t, net.IPv4(127, 0, 0, 1), ip, "in 16-byte form, whatever is configured")
+		require.Equal(t, net.IPv4(127, 0, 0, 1), ip, "want loopback in 16-byte form, regardless of the configured address")
 		requireLen(t, ip, net.IPv6len)
 		require.Equal(t, i, port)
 		require.Equal(t, "mock", transport.addr.Network())
@@ -527,9 +552,9 @@ func TestMockNetworkAssignsAddresses(t *testing.T) {
 	}
 }
 
-// A known address is meant, whatever the name; the name finds nodes at others. The
-// mock network of hashicorp/memberlist has it the other way round, so that a
-// node that was restarted answers for its old address.
+// A known address takes precedence over the name, which is used only if the address is unknown. The
+// mock network of hashicorp/memberlist has the opposite precedence, with the result that a
+// restarted node responds at its old address.
 func TestMockNetworkRoutesByAddressThenName(t *testing.T) {
 	_, a, b := newMockPair()
 	for _, to := range []Address{
@@ -556,7 +581,7 @@ func TestMockNetworkRoutesByAddressThenName(t *testing.T) {
 	}
 }
 
-// A node that comes back has a new endpoint and its old name.
+// A restarted node has a new endpoint but keeps its name.
 func TestMockNetworkRoutesNameToNewEndpoint(t *testing.T) {
 	network, a, b := newMockPair()
 	shutdownAll(t, b)
@@ -579,7 +604,8 @@ func TestMockNetworkDeliversCopiesInOrder(t *testing.T) {
 	require.Equal(t, want, drainPacketTexts(b))
 }
 
-// Two nodes that send to each other while both queues are full get on again.
+// A full queue blocks the sender only for a limited time, so two nodes that send to each other
+// while both queues are full do not deadlock.
 func TestMockNetworkFullQueueBlocksSenderBriefly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		network, a, b := newMockPair()
@@ -591,11 +617,11 @@ func TestMockNetworkFullQueueBlocksSenderBriefly(t *testing.T) {
 		fill()
 		require.Equal(t, mockSendTimeout, measureDuration(func() { sendText(t, a, b, "too much") }))
 		require.EqualValues(t, 1, network.Dropped())
-		require.Zero(t, measureDuration(func() { sendText(t, a, b, "too much") }), "nobody takes anything, as is known now")
+		require.Zero(t, measureDuration(func() { sendText(t, a, b, "too much") }), "the receiver is now known to be stuck")
 		require.EqualValues(t, 2, network.Dropped())
 		requireLen(t, drainPacketTexts(b), mockQueueSize)
 
-		// Once there is room again, the sender waits again.
+		// Once the queue has been drained, a sender that finds it full waits again.
 		fill()
 		go func() {
 			time.Sleep(mockSendTimeout / 2)
@@ -653,7 +679,7 @@ func TestMockNetworkShutdownStopsDeliveries(t *testing.T) {
 	})
 }
 
-// Shutdown joins a delivery that is running.
+// Shutdown waits for a delivery that is in progress.
 func TestMockNetworkShutdownDuringDelayedDelivery(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		network, a, b := newMockPair()
@@ -662,7 +688,7 @@ func TestMockNetworkShutdownDuringDelayedDelivery(t *testing.T) {
 			sendText(t, a, b, "delayed")
 		}
 		time.Sleep(time.Second)
-		synctest.Wait() // the queue is full, and the delivery waits for room
+		synctest.Wait() // the queue is full, and the delivery is waiting for space
 		shutdownAll(t, b)
 		require.Empty(t, drainPacketTexts(b))
 		require.EqualValues(t, mockQueueSize+2, network.Dropped())
@@ -690,7 +716,7 @@ func TestMockNetworkLatencyDelaysPackets(t *testing.T) {
 			require.Equal(t, want.at*time.Millisecond, time.Since(start))
 			require.Equal(t, time.Now(), p.Timestamp)
 		}
-		// The delivery rests, and starts again.
+		// Delayed delivery restarts after it has been idle.
 		network.SetLatency(5*time.Millisecond, 0)
 		sendText(t, a, b, "again")
 		start = time.Now()
@@ -720,7 +746,7 @@ func TestMockNetworkJitterReordersPackets(t *testing.T) {
 		require.GreaterOrEqual(t, earliest, latency)
 		require.Less(t, latest, latency+jitter)
 		require.Greater(t, latest-earliest, jitter/2)
-		require.NotEqual(t, sent, order, "packets overtake each other")
+		require.NotEqual(t, sent, order, "jitter must reorder packets")
 		require.ElementsMatch(t, sent, order)
 	})
 }
@@ -738,7 +764,7 @@ func TestMockNetworkBoundsPacketsInFlight(t *testing.T) {
 	})
 }
 
-// sendNumberedPackets tells which of n packets from one to another arrive.
+// sendNumberedPackets sends n numbered packets and returns the contents of those that arrive.
 func sendNumberedPackets(t *testing.T, from, to *MockTransport, n int) []string {
 	t.Helper()
 	for i := range n {
@@ -762,8 +788,8 @@ func TestMockNetworkLossIsReproducible(t *testing.T) {
 	require.Equal(t, first, pattern(1))
 	require.NotEqual(t, first, pattern(2))
 
-	// Endpoints that come later are seeded too, and what others send does not
-	// matter.
+	// Endpoints that are created after Seed are seeded too, and traffic from other endpoints does
+	// not affect the pattern.
 	var network MockNetwork
 	network.Seed(1)
 	network.SetLoss(0.25)
@@ -780,7 +806,8 @@ func TestMockNetworkTotalAndZeroLoss(t *testing.T) {
 	requireLen(t, sendNumberedPackets(t, a, b, 10), 10)
 }
 
-// reachablePairs reports who gets packets of whom, as "ab" if b gets those of a.
+// reachablePairs lists the pairs of transports between which packets arrive. The entry "ab" means
+// that b receives packets from a.
 func reachablePairs(t *testing.T, transports ...*MockTransport) (pairs []string) {
 	t.Helper()
 	for _, from := range transports {
@@ -823,7 +850,8 @@ func TestMockNetworkCutsAndPartitions(t *testing.T) {
 	network.Heal()
 	check(all)
 
-	// Those that come later are on the side of those that were not named.
+	// An endpoint that is created later is on the same side as the endpoints that Partition did not
+	// name.
 	network.Partition([]string{"a"})
 	d := network.NewTransport("d")
 	require.Equal(t, []string{"aa", "bb", "bd", "db", "dd"}, reachablePairs(t, a, b, d))
@@ -847,7 +875,7 @@ func TestMockNetworkStreamsCarryData(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, "hello", string(text))
 		require.NoError(t, server.Close())
-		require.Empty(t, network.streams, "a network keeps no closed streams")
+		require.Empty(t, network.streams, "the network must not retain closed streams")
 		shutdownAll(t, a, b)
 	})
 }
@@ -861,7 +889,7 @@ func TestMockNetworkLatencyDelaysStreams(t *testing.T) {
 		var err error
 		require.Equal(t, 20*time.Millisecond, measureDuration(func() {
 			client, err = a.DialTimeout(b.addr.String(), time.Second)
-		}), "there and back")
+		}), "a dial takes one round trip")
 		require.NoError(t, err)
 		server := <-accepted
 		go func() { _, _ = client.Write([]byte("hello")) }()
@@ -873,24 +901,24 @@ func TestMockNetworkLatencyDelaysStreams(t *testing.T) {
 		require.Equal(t, 15*time.Millisecond, measureDuration(func() {
 			_, err = a.DialTimeout(b.addr.String(), 15*time.Millisecond)
 		}))
-		require.ErrorIs(t, err, os.ErrDeadlineExceeded, "nothing answers within the time")
+		require.ErrorIs(t, err, os.ErrDeadlineExceeded, "the timeout is shorter than the round trip")
 
 		go func() { time.Sleep(5 * time.Millisecond); network.Cut("b", "a") }()
 		require.Equal(t, 5*time.Millisecond, measureDuration(func() { _, err = client.Write([]byte("into the void")) }))
-		require.ErrorIs(t, err, syscall.ECONNRESET, "on its way")
+		require.ErrorIs(t, err, syscall.ECONNRESET, "a cut must reset a write that is in flight")
 		shutdownAll(t, a, b)
 	})
 }
 
-// A long way does not hold a writer beyond its deadline, whenever that is set, nor
-// beyond the end of its own side.
+// High latency does not block a writer beyond its deadline, whenever that is set, or after the
+// writer's end of the stream has been closed.
 func TestMockNetworkDelayedWriteIsInterruptible(t *testing.T) {
 	for name, run := range map[string]struct {
 		end  func(net.Conn)
 		want error
 	}{
-		"deadline set before": {func(c net.Conn) { _ = c.SetDeadline(time.Now().Add(5 * time.Millisecond)) }, os.ErrDeadlineExceeded},
-		"deadline set on the way": {func(c net.Conn) {
+		"deadline set before the write": {func(c net.Conn) { _ = c.SetDeadline(time.Now().Add(5 * time.Millisecond)) }, os.ErrDeadlineExceeded},
+		"deadline set during the write": {func(c net.Conn) {
 			time.AfterFunc(5*time.Millisecond, func() { _ = c.SetWriteDeadline(time.Unix(1, 0)) })
 		}, os.ErrDeadlineExceeded},
 		"closed": {func(c net.Conn) { time.AfterFunc(5*time.Millisecond, func() { _ = c.Close() }) }, io.ErrClosedPipe},
@@ -926,7 +954,7 @@ func TestMockNetworkDialAcrossCutTimesOut(t *testing.T) {
 			require.ErrorAs(t, err, &timeout)
 			require.True(t, timeout.Timeout())
 			require.EqualError(t, err, "dial mock 127.0.0.1:1->127.0.0.1:2: i/o timeout")
-			require.Equal(t, mockDialTimeout, dial(0), "without a timeout it does not take for ever either")
+			require.Equal(t, mockDialTimeout, dial(0), "a dial without a timeout must still end")
 			require.Zero(t, dial(-1))
 			require.ErrorIs(t, err, os.ErrDeadlineExceeded)
 
@@ -945,7 +973,7 @@ func TestMockNetworkDialWaitsForAccept(t *testing.T) {
 			return measureDuration(func() { _, err = a.DialTimeout(b.addr.String(), timeout) })
 		}
 		require.Equal(t, time.Second, dial(time.Second))
-		require.ErrorIs(t, err, os.ErrDeadlineExceeded, "nobody takes the stream")
+		require.ErrorIs(t, err, os.ErrDeadlineExceeded, "the peer does not accept the stream")
 		require.Empty(t, network.streams)
 
 		go func() { time.Sleep(time.Second); shutdownAll(t, b) }()
@@ -962,9 +990,9 @@ func TestMockNetworkDialWaitsForAccept(t *testing.T) {
 
 func TestMockNetworkCutBreaksStreams(t *testing.T) {
 	for name, cut := range map[string]func(*MockNetwork){
-		"there":     func(n *MockNetwork) { n.Cut("a", "b") },
-		"back":      func(n *MockNetwork) { n.Cut("b", "a") },
-		"partition": func(n *MockNetwork) { n.Partition([]string{"b"}) },
+		"dialer to acceptor": func(n *MockNetwork) { n.Cut("a", "b") },
+		"acceptor to dialer": func(n *MockNetwork) { n.Cut("b", "a") },
+		"partition":          func(n *MockNetwork) { n.Partition([]string{"b"}) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -987,17 +1015,17 @@ func TestMockNetworkCutBreaksStreams(t *testing.T) {
 
 				network.Heal()
 				_, err = client.Read(make([]byte, 1))
-				require.ErrorIs(t, err, syscall.ECONNRESET, "what is broken stays broken")
+				require.ErrorIs(t, err, syscall.ECONNRESET, "Heal must not restore a broken stream")
 				go func() { _, _ = other.Write([]byte("x")) }()
 				_, err = otherServer.Read(make([]byte, 1))
-				require.NoError(t, err, "others are not touched")
+				require.NoError(t, err, "other streams must be unaffected")
 				shutdownAll(t, a, b, c)
 			})
 		})
 	}
 }
 
-// The race detector watches.
+// This test relies on the race detector.
 func TestMockNetworkIsSafeForConcurrentUse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var network MockNetwork

@@ -1,5 +1,8 @@
 package memberlist
 
+// This file tests the certificate handling of TLSTransport: verifying peers, tracking expiry, and
+// loading and reloading PEM files with TLSFiles.
+
 import (
 	"crypto/ecdsa"
 	"crypto/rand"
@@ -41,8 +44,8 @@ func (ca *testCA) writePEM(dir string, cert tls.Certificate) (certFile, keyFile,
 		write("ca.pem", "CERTIFICATE", ca.cert.Raw)
 }
 
-// Files are read again when they have changed, and what they said holds while they are
-// damaged.
+// The files are reloaded when they change. While they are damaged, the previous configuration stays
+// in use.
 func TestTLSFilesReloadOnChange(t *testing.T) {
 	ca, dir := newTestCA(t), t.TempDir()
 	_, err := TLSFiles(dir+"/node.pem", dir+"/node.key", dir+"/ca.pem")
@@ -60,7 +63,7 @@ func TestTLSFilesReloadOnChange(t *testing.T) {
 	require.NoError(t, files.refresh(begin.Add(1*time.Millisecond)))
 	unchanged := files.current.Load()
 	require.NoError(t, files.refresh(begin.Add(2*time.Millisecond)))
-	require.Same(t, unchanged, files.current.Load(), "the same pointer as long as nothing changes")
+	require.Same(t, unchanged, files.current.Load(), "want the same pointer while nothing changes")
 	second := ca.issue(ca.template("second", "a longer name, so that the size differs as well"))
 	ca.writePEM(dir, second)
 	require.NoError(t, files.refresh(begin.Add(3*time.Millisecond)))
@@ -89,7 +92,8 @@ func TestTLSVerifyNodeNameMatchesCertificate(t *testing.T) {
 	require.ErrorIs(t, VerifyNodeName("", tls.ConnectionState{}), errNoPeerCertificate)
 }
 
-// A certificate ends soon when little of its life is left, however long it lives.
+// A certificate is due for renewal when a fifth of its lifetime remains, but no earlier than a week
+// before it expires.
 func TestTLSRenewalDeadlineScalesWithLifetime(t *testing.T) {
 	end, day := time.Unix(1<<31, 0), 24*time.Hour
 	for lifetime, before := range map[time.Duration]time.Duration{
@@ -99,14 +103,15 @@ func TestTLSRenewalDeadlineScalesWithLifetime(t *testing.T) {
 	}
 }
 
-// For whom a certificate has to be, as the documentation of TLSTransportConfig.TLS says.
+// The name for which a certificate must be valid follows the rules documented at
+// TLSTransportConfig.TLS.
 func TestTLSExpectedCertificateName(t *testing.T) {
 	ca := newTestCA(t)
 	anyName := func(string, tls.ConnectionState) error { return nil }
 	for _, test := range []struct {
 		serverName string
 		verify     func(string, tls.ConnectionState) error
-		cert       string // the name in it
+		cert       string // the name in the certificate
 		node       string
 		sni        string
 		ok         bool
@@ -137,8 +142,8 @@ func TestTLSExpectedCertificateName(t *testing.T) {
 	}
 }
 
-// VerifyPeerCertificate is called as package tls describes it, whichever side connects: with the
-// verified chains, and only if there are any.
+// VerifyPeerCertificate is called as crypto/tls documents it, whichever side dials: with the
+// verified chains, and only if verification succeeded.
 func TestTLSVerifyPeerCertificateGetsChains(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
@@ -169,11 +174,11 @@ func TestTLSVerifyPeerCertificateGetsChains(t *testing.T) {
 		foreign := n.open("stranger", func(c *TLSTransportConfig) { c.TLS = foreignNet.config("stranger", loopbackHost) })
 		require.Error(t, tlsStreamError(t, a, foreign, "stranger"))
 		require.Error(t, tlsStreamError(t, foreign, a, "a"))
-		requireLen(t, calls, 2, "not for certificates that are not valid")
+		requireLen(t, calls, 2, "the callback must not be called for invalid certificates")
 	})
 }
 
-// A resumed session has no new certificate to verify, so package tls calls only VerifyConnection.
+// A resumed session has no new certificate to verify, so crypto/tls calls only VerifyConnection.
 func TestTLSVerifyPeerCertificateSkippedOnResumption(t *testing.T) {
 	ca := newTestCA(t)
 	var certificates, connections atomic.Int32
@@ -191,7 +196,7 @@ func TestTLSVerifyPeerCertificateSkippedOnResumption(t *testing.T) {
 	for range 3 {
 		stream, err := a.DialTimeout(b.addr(), time.Minute)
 		require.NoError(t, err)
-		_, err = io.ReadAll(stream) // the ticket comes with the first data
+		_, err = io.ReadAll(stream) // the session ticket arrives with the first data
 		require.NoError(t, err)
 		stream.Close()
 	}
@@ -199,8 +204,8 @@ func TestTLSVerifyPeerCertificateSkippedOnResumption(t *testing.T) {
 	require.Equal(t, int32(3), connections.Load())
 }
 
-// A server or client that does not agree on the protocol is no node, even if its certificate is
-// good: it gets nothing.
+// A server or client that does not negotiate the library's ALPN protocol is not a node, even if its
+// certificate is valid, and nothing is sent to it.
 func TestTLSRejectsPeersWithoutALPNProtocol(t *testing.T) {
 	const notNodeText = "not a node of this library"
 	ca := newTestCA(t)
@@ -236,7 +241,8 @@ func TestTLSRejectsPeersWithoutALPNProtocol(t *testing.T) {
 	}
 }
 
-// A function of the program can read files on a disk that hangs. Connections are made with the former certificates.
+// The application's GetTLS may block while reading files from a stuck disk. Connections are then
+// opened with the previous certificates.
 func TestTLSBlockedGetTLSKeepsPreviousCertificates(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
@@ -267,7 +273,8 @@ func TestTLSBlockedGetTLSKeepsPreviousCertificates(t *testing.T) {
 	})
 }
 
-// The text of package x509 about an expired certificate has the present time, but the fault is the same.
+// The crypto/x509 error for an expired certificate includes the current time, but it still counts
+// as the same error.
 func TestTLSRepeatedErrorIsLoggedOncePerMinute(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		ca := newTestCA(t)
@@ -284,7 +291,7 @@ func TestTLSRepeatedErrorIsLoggedOncePerMinute(t *testing.T) {
 			}
 			time.Sleep(time.Second)
 		}
-		require.Equal(t, 2, logged, "once a minute")
+		require.Equal(t, 2, logged, "want one log line per minute")
 	})
 }
 
@@ -302,7 +309,7 @@ func TestTLSExpiryIgnoresUnusedCertificates(t *testing.T) {
 			return &testCA{t: t, cert: cert, key: issued.PrivateKey.(*ecdsa.PrivateKey)}
 		}
 		expired, short := intermediate("expired", -time.Minute), intermediate("short", 30*time.Minute)
-		renewed := *short.cert // the same name and key with a longer life
+		renewed := *short.cert // the same name and key with a longer lifetime
 		renewed.NotAfter = start.Add(45 * time.Minute)
 		renewedDER, err := x509.CreateCertificate(rand.Reader, &renewed, n.cert, short.key.Public(), n.key)
 		require.NoError(t, err)
@@ -326,11 +333,13 @@ func TestTLSExpiryIgnoresUnusedCertificates(t *testing.T) {
 	})
 }
 
+// PEM files and TLSFiles.
+
 func pemText(kind string, der []byte) string {
 	return string(pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}))
 }
 
-// utf16Text encodes a text as some editors save it.
+// utf16Text encodes text as UTF-16 with a byte order mark, as some editors save it.
 func utf16Text(text string) string {
 	b := []byte{0xff, 0xfe}
 	for _, unit := range utf16.Encode([]rune(text)) {
@@ -339,8 +348,8 @@ func utf16Text(text string) string {
 	return string(b)
 }
 
-// A file with authorities counts as a whole, however it was saved: all of them are read, or the
-// file is refused by name and those that were read before stay.
+// However a CA file was saved, it is used in full or not at all. Either all of its CAs are read, or
+// the file is rejected with an error that names it and the previous CAs stay in use.
 func TestTLSFilesReadAllCAsOrNone(t *testing.T) {
 	const bom = "\ufeff"
 	old, next := newTestCA(t), newTestCA(t)
@@ -357,28 +366,28 @@ func TestTLSFilesReadAllCAsOrNone(t *testing.T) {
 	key, err := x509.MarshalPKCS8PrivateKey(old.key)
 	require.NoError(t, err)
 	for what, text := range map[string]string{
-		"plain":                      a + b,
-		"UTF-16":                     utf16Text(a + b),
-		"UTF-16 after another file":  a + utf16Text(b),
-		"mark at the beginning":      bom + a + b,
-		"mark in between":            a + bom + b,
-		"marks before each line":     bom + strings.ReplaceAll(a+b, "\n", "\n"+bom),
-		"spaces":                     indented(a, "    ") + indented(b, "\t"),
-		"no line end in between":     strings.TrimSpace(a) + b,
-		"everything in one line":     strings.ReplaceAll(a+b, "\n", " "),
-		"CRLF":                       strings.ReplaceAll(a+b, "\n", "\r\n"),
-		"CR":                         strings.ReplaceAll(a+b, "\n", "\r"),
-		"spaces at the end of lines": strings.ReplaceAll(a+b, "\n", " \n"),
-		"older names":                renamed(a, "X509 CERTIFICATE") + renamed(b, "TRUSTED CERTIFICATE"),
-		"trust settings":             a + pemText("TRUSTED CERTIFICATE", append(next.cert.Raw[:len(next.cert.Raw):len(next.cert.Raw)], 0x30, 0)),
-		"escaped line ends":          strings.ReplaceAll(a+b, "\n", `\n`),
-		"JSON in JSON":               strings.NewReplacer("\n", `\\r\\n`, "/", `\\/`, "+", `\\u002B`, "=", `\\u003d`).Replace(a + b),
-		"folded in YAML":             `"` + strings.ReplaceAll(a+b, "\n", "\\n\\\n  ") + `"`,
-		"base64":                     base64.StdEncoding.EncodeToString([]byte(a + b)),
-		"base64 in lines":            strings.ReplaceAll(base64.StdEncoding.EncodeToString([]byte(bom+a+b)), "A", "A\r\n "),
-		"text around":                "the old one: ---- \nsha256 " + strings.Repeat("9f86d081", 8) + "\n" + a + "# the new one, from -----BEGIN CERTIFICATE-----\n" + b + "that is all",
-		"other blocks":               pemText("PRIVATE KEY", key) + a + pemText("X509 CRL", nil) + b,
-		"one that is commented out":  a + b + indented(strings.ReplaceAll(a, "A", "B"), "# "),
+		"plain":                     a + b,
+		"UTF-16":                    utf16Text(a + b),
+		"UTF-16 after another file": a + utf16Text(b),
+		"BOM at the beginning":      bom + a + b,
+		"BOM between blocks":        a + bom + b,
+		"BOM before each line":      bom + strings.ReplaceAll(a+b, "\n", "\n"+bom),
+		"indented":                  indented(a, "    ") + indented(b, "\t"),
+		"no newline between blocks": strings.TrimSpace(a) + b,
+		"all on one line":           strings.ReplaceAll(a+b, "\n", " "),
+		"CRLF":                      strings.ReplaceAll(a+b, "\n", "\r\n"),
+		"CR":                        strings.ReplaceAll(a+b, "\n", "\r"),
+		"trailing spaces":           strings.ReplaceAll(a+b, "\n", " \n"),
+		"legacy block types":        renamed(a, "X509 CERTIFICATE") + renamed(b, "TRUSTED CERTIFICATE"),
+		"trust settings":            a + pemText("TRUSTED CERTIFICATE", append(next.cert.Raw[:len(next.cert.Raw):len(next.cert.Raw)], 0x30, 0)),
+		"escaped newlines":          strings.ReplaceAll(a+b, "\n", `\n`),
+		"JSON in JSON":              strings.NewReplacer("\n", `\\r\\n`, "/", `\\/`, "+", `\\u002B`, "=", `\\u003d`).Replace(a + b),
+		"folded in YAML":            `"` + strings.ReplaceAll(a+b, "\n", "\\n\\\n  ") + `"`,
+		"base64":                    base64.StdEncoding.EncodeToString([]byte(a + b)),
+		"line-wrapped base64":       strings.ReplaceAll(base64.StdEncoding.EncodeToString([]byte(bom+a+b)), "A", "A\r\n "),
+		"surrounding text":          "the old one: ---- \nsha256 " + strings.Repeat("9f86d081", 8) + "\n" + a + "# the new one, from -----BEGIN CERTIFICATE-----\n" + b + "that is all",
+		"other blocks":              pemText("PRIVATE KEY", key) + a + pemText("X509 CRL", nil) + b,
+		"commented-out block":       a + b + indented(strings.ReplaceAll(a, "A", "B"), "# "),
 	} {
 		clean, err := normalizePEM(text)
 		require.NoError(t, err, what)
@@ -390,30 +399,31 @@ func TestTLSFilesReadAllCAsOrNone(t *testing.T) {
 	}
 	end := strings.Index(b, "-----END")
 	for what, text := range map[string]string{
-		"cut at the end":               a + b[:end],
-		"cut in the middle":            a + b[:100] + "\n",
-		"cut after the first line":     a + b[:strings.Index(b, "\n")],
-		"cut at the beginning":         b[100:] + a,
-		"cut before another one":       b[:100] + a,
-		"end in the middle":            a + b[:100] + "\n" + b[end:],
-		"a dash is missing":            a + b[1:],
-		"a dash is missing at the end": a + strings.TrimSpace(b)[:len(b)-2],
-		"first line damaged":           a + strings.Replace(b, "BEGIN", "BEG1N", 1),
-		"small letters":                a + strings.ToLower(b[:27]) + b[27:],
-		"not base64":                   a + b[:100] + "*" + b[101:],
-		"subject changed":              a + changed(next.cert, strings.Index(string(next.cert.Raw), "authority")),
-		"signature changed":            a + changed(next.cert, len(next.cert.Raw)-1),
-		"a line is missing":            a + b[:28+65] + b[28+2*65:],
-		"quoted":                       a + indented(b, "> "),
-		"unknown kind":                 a + renamed(b, "CERTIFICATES"),
-		"certificates in PKCS #7":      a + pemText("PKCS7", next.cert.Raw),
+		"END line missing":        a + b[:end],
+		"truncated in the middle": a + b[:100] + "\n",
+		"only the BEGIN line":     a + b[:strings.Index(b, "\n")],
+		"beginning missing":       b[100:] + a,
+		"truncated, then a block": b[:100] + a,
+		"END line too early":      a + b[:100] + "\n" + b[end:],
+		"first dash missing":      a + b[1:],
+		"last dash missing":       a + strings.TrimSpace(b)[:len(b)-2],
+		"first line damaged":      a + strings.Replace(b, "BEGIN", "BEG1N", 1),
+		"lowercase BEGIN line":    a + strings.ToLower(b[:27]) + b[27:],
+		"not base64":              a + b[:100] + "*" + b[101:],
+		"subject changed":         a + changed(next.cert, strings.Index(string(next.cert.Raw), "authority")),
+		"signature changed":       a + changed(next.cert, len(next.cert.Raw)-1),
+		"line missing":            a + b[:28+65] + b[28+2*65:],
+		"quoted":                  a + indented(b, "> "),
+		"unknown block type":      a + renamed(b, "CERTIFICATES"),
+		"certificates in PKCS #7": a + pemText("PKCS7", next.cert.Raw),
 	} {
 		_, err := normalizePEM(text)
 		require.Error(t, err, what)
 	}
 }
 
-// While a new file cannot be used, the former one stays in use, and the log says why, once.
+// While a new file cannot be used, the previous configuration stays in use, and the reason is
+// logged once.
 func TestTLSFilesLogUnreadableFileOnce(t *testing.T) {
 	runBubble(t, func(t *testing.T) {
 		lines := new(logBuffer)
@@ -452,8 +462,8 @@ func TestTLSFilesLogUnreadableFileOnce(t *testing.T) {
 	})
 }
 
-// A look can come while files are written. Then what was read before stays in use, and all
-// connections with it.
+// The files may be polled while they are being written. The previous configuration then stays in
+// use, so its connections stay open.
 func TestTLSFilesIgnorePartialWrites(t *testing.T) {
 	old, next := newTestCA(t), newTestCA(t)
 	f := newTLSFiles(old.writePEM(t.TempDir(), old.issue(old.template("a"))))
@@ -475,27 +485,28 @@ func TestTLSFilesIgnorePartialWrites(t *testing.T) {
 	save(one)
 	require.Same(t, current, poll(4*time.Second))
 	require.True(t, old.pool().Equal(poll(5*time.Second).RootCAs))
-	save(both) // a program that looks once an hour has no second look
+	save(both) // an application that polls once an hour cannot wait for a second poll
 	require.NotSame(t, current, poll(time.Hour))
 	require.True(t, current.RootCAs.Equal(f.current.Load().RootCAs))
 
-	f.mu.Lock() // as while a disk hangs
+	f.mu.Lock() // as if a read from the disk were stuck
 	config, err := f.get()
 	require.NoError(t, err)
 	require.Same(t, f.current.Load(), config)
 }
 
-// The clock of who issues certificates can be ahead of those of the nodes.
+// The issuer's clock may be ahead of the nodes' clocks, so a new certificate is presented only when
+// all nodes can be expected to accept it.
 func TestTLSFilesDelayNewCertificateForClockSkew(t *testing.T) {
 	const minute = time.Minute
 	ca, authority, begin := newTestCA(t), newTestCA(t), time.Now().Truncate(time.Second)
 	for name, test := range map[string]struct{ formerEnds, begins, shown time.Duration }{
-		"issued just now":            {30 * minute, 0, minute},
-		"dated back":                 {30 * minute, -minute, 0},
-		"valid from tomorrow on":     {72 * 60 * minute, 24 * 60 * minute, 24*60*minute + minute},
-		"the former one ends before": {minute + 20*time.Second, 0, 20 * time.Second},
-		"the former one has ended":   {-minute, 0, 0},
-		"a gap between the two":      {minute, 10 * minute, minute},
+		"issued just now":         {30 * minute, 0, minute},
+		"backdated":               {30 * minute, -minute, 0},
+		"valid from tomorrow":     {72 * 60 * minute, 24 * 60 * minute, 24*60*minute + minute},
+		"previous expires sooner": {minute + 20*time.Second, 0, 20 * time.Second},
+		"previous has expired":    {-minute, 0, 0},
+		"gap between the two":     {minute, 10 * minute, minute},
 	} {
 		t.Run(name, func(t *testing.T) {
 			valid := func(from, to time.Duration) tls.Certificate {
@@ -517,7 +528,7 @@ func TestTLSFilesDelayNewCertificateForClockSkew(t *testing.T) {
 			if test.shown > 0 {
 				require.Equal(t, previous.Certificate, shown(-time.Second))
 				require.Equal(t, previous.Certificate, shown(test.shown-time.Second))
-				require.False(t, ca.pool().Equal(f.current.Load().RootCAs), "new authorities count at once")
+				require.False(t, ca.pool().Equal(f.current.Load().RootCAs), "new CAs must take effect immediately")
 			}
 			require.Equal(t, next.Certificate, shown(test.shown))
 			current := f.current.Load()
@@ -527,9 +538,10 @@ func TestTLSFilesDelayNewCertificateForClockSkew(t *testing.T) {
 	}
 }
 
-// Nodes that have the new authority refuse the former certificate, so nothing is won by showing it any longer.
+// Nodes that have the new CA reject the previous certificate, so there is no benefit in presenting
+// it any longer.
 func TestTLSFilesSwitchImmediatelyWhenOldCAIsRemoved(t *testing.T) {
-	for name, caDelay := range map[string]time.Duration{"together": 0, "the authority later": 10 * time.Second} {
+	for name, caDelay := range map[string]time.Duration{"together": 0, "CA later": 10 * time.Second} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				old, ca, dir := newTestCA(t), newTestCA(t), t.TempDir()
@@ -557,10 +569,10 @@ func TestTLSFilesSwitchImmediatelyWhenOldCAIsRemoved(t *testing.T) {
 	}
 }
 
-// A pipe has its content only once, and also if it stands for several files.
+// A pipe can be read only once, even if it is given for several of the files.
 func TestTLSFilesCanBePipes(t *testing.T) {
 	if _, err := os.Stat("/dev/fd"); err != nil {
-		t.Skip("the system has no names for pipes")
+		t.Skip("no /dev/fd through which to open a pipe")
 	}
 	ca, all := newTestCA(t), ""
 	for _, name := range slices.Collect(func(yield func(string) bool) {
@@ -585,7 +597,7 @@ func TestTLSFilesCanBePipes(t *testing.T) {
 	requireLen(t, f.current.Load().Certificates, 1)
 }
 
-// The certificate of a node may stand behind those of its authorities.
+// In the certificate file, the node's certificate may come after those of its CAs.
 func TestTLSFilesFindLeafAnywhereInChain(t *testing.T) {
 	ca := newTestCA(t)
 	own := ca.issue(ca.template("a"))
@@ -599,14 +611,15 @@ func TestTLSFilesFindLeafAnywhereInChain(t *testing.T) {
 	require.Equal(t, [][]byte{own.Certificate[0], ca.cert.Raw, other}, config.Certificates[0].Certificate)
 }
 
-// The certificate of a node can have the same name as its authority.
+// A node's certificate may have the same name as its CA.
 func TestTLSFilesAcceptLeafNamedLikeCA(t *testing.T) {
 	ca := newTestCA(t)
 	_, err := TLSFiles(ca.writePEM(t.TempDir(), ca.issue(ca.template(ca.cert.Subject.CommonName))))
 	require.NoError(t, err)
 }
 
-// Certificates and keys are read in the same way, and an error says what is wrong with which file.
+// Certificate and key files are parsed in the same way as the CA file, and an error states what is
+// wrong with which file.
 func TestTLSFilesErrorNamesFileAndCause(t *testing.T) {
 	ca, dir := newTestCA(t), t.TempDir()
 	certFile, keyFile, caFile := ca.writePEM(dir, ca.issue(ca.template("a")))
@@ -629,7 +642,7 @@ func TestTLSFilesErrorNamesFileAndCause(t *testing.T) {
 
 	for _, content := range [][3]string{{certFile, read(keyFile), caFile}, {certFile, read(keyFile), ""}} {
 		_, err := TLSFiles(content[0], content[1], content[2])
-		require.EqualError(t, err, errKeyMaterialAsPath.Error(), "the key stays secret")
+		require.EqualError(t, err, errKeyMaterialAsPath.Error(), "the error must not reveal the key")
 	}
 
 	get, err = TLSFiles("", "", caFile)

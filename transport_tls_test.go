@@ -1,5 +1,9 @@
 package memberlist
 
+// This file tests TLSTransport: packet connections and their queues, streams, authentication,
+// configuration, logging, and the framing and hello formats. It ends with the helpers that all TLS
+// tests share. Certificate verification and TLSFiles are tested in transport_tls_certs_test.go.
+
 import (
 	"bytes"
 	"context"
@@ -29,8 +33,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Two nodes need one connection for packets both ways, and packets come from where the
-// other one can be reached.
+// Two nodes need only one connection for packets in both directions, and a packet's source is the
+// address at which its sender can be reached.
 func TestTLSPacketsShareOneConnection(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
@@ -54,7 +58,7 @@ func TestTLSPacketsShareOneConnection(t *testing.T) {
 	})
 }
 
-// What waits for a connection leaves in one write.
+// Packets that are queued while the connection is being opened are sent in a single write.
 func TestTLSPacketsAreBatched(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
@@ -70,7 +74,7 @@ func TestTLSPacketsAreBatched(t *testing.T) {
 		sendTLSPackets(t, a, b.namedAddr(), sent...)
 		time.Sleep(time.Second)
 		require.Equal(t, sent, atB.takeTexts())
-		require.LessOrEqual(t, writes.Load(), int32(2+1), "two of them belong to the handshake")
+		require.LessOrEqual(t, writes.Load(), int32(2+1), "want two writes for the handshake and one for the packets")
 	})
 }
 
@@ -85,8 +89,8 @@ func (c countingConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// newBlackHoleNet has nodes that are black holes: "silent" never takes a connection, and "deaf"
-// takes connections and reads nothing after the handshake.
+// newBlackHoleNet returns a network with two nodes that are black holes. "silent" never accepts a
+// connection from "a", and "deaf" accepts connections but does not read after the handshake.
 func newBlackHoleNet(t *testing.T) (n *tlsNet, unreachable, nonReading Address) {
 	n = newTLSNet(t)
 	s, d := n.open("silent"), n.open("deaf")
@@ -97,7 +101,7 @@ func newBlackHoleNet(t *testing.T) (n *tlsNet, unreachable, nonReading Address) 
 	return n, s.namedAddr(), d.namedAddr()
 }
 
-// A node that swallows everything delays no packet to another one.
+// A node that is a black hole does not delay packets to other nodes.
 func TestTLSBlackHolesDoNotDelayOtherPeers(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n, unreachable, nonReading := newBlackHoleNet(t)
@@ -115,7 +119,7 @@ func TestTLSBlackHolesDoNotDelayOtherPeers(t *testing.T) {
 			text := fmt.Sprint(i)
 			sendTLSPackets(t, a, b.namedAddr(), text)
 			require.Equal(t, []string{text}, atB.takeTexts())
-			require.Zero(t, time.Since(before), "sending has waited")
+			require.Zero(t, time.Since(before), "sending must not block")
 			time.Sleep(100 * time.Millisecond)
 		}
 		require.NotZero(t, a.Stats().PacketsDropped)
@@ -123,7 +127,7 @@ func TestTLSBlackHolesDoNotDelayOtherPeers(t *testing.T) {
 	})
 }
 
-// A connection on which nothing gets on is closed, and tried again.
+// A connection on which writes make no progress is closed and dialed again.
 func TestTLSStuckConnectionIsReplaced(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n, _, nonReading := newBlackHoleNet(t)
@@ -138,7 +142,7 @@ func TestTLSStuckConnectionIsReplaced(t *testing.T) {
 	})
 }
 
-// A queue is bounded in packets and in bytes. What does not fit is dropped and counted.
+// A queue is limited both in packets and in bytes. Packets that do not fit are dropped and counted.
 func TestTLSFullQueueDropsPackets(t *testing.T) {
 	for name, limit := range map[string]func(*TLSTransportConfig){
 		"packets": func(c *TLSTransportConfig) { c.MaxQueuePackets = 10 },
@@ -152,7 +156,8 @@ func TestTLSFullQueueDropsPackets(t *testing.T) {
 					sendTLSPackets(t, a, unreachable, strings.Repeat("x", 100))
 				}
 				require.Equal(t, uint64(15), a.Stats().PacketsDropped)
-				time.Sleep(a.config.HandshakeTimeout) // the attempt fails, and what waits is of no use any more
+				// The dial fails, which makes the queued packets useless.
+				time.Sleep(a.config.HandshakeTimeout)
 				synctest.Wait()
 				require.Equal(t, uint64(25), a.Stats().PacketsDropped)
 			})
@@ -184,7 +189,7 @@ func TestTLSIdleConnectionsAreClosed(t *testing.T) {
 	})
 }
 
-// A node that cannot be reached is tried again, less and less often.
+// An unreachable node is redialed at increasing intervals.
 func TestTLSRedialsBackOff(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
@@ -206,12 +211,12 @@ func TestTLSRedialsBackOff(t *testing.T) {
 			require.LessOrEqual(t, gap, maxRedialBackoff+10*time.Millisecond)
 			gaps[gap] = true
 		}
-		require.Greater(t, len(gaps), 5, "they are jittered")
+		require.Greater(t, len(gaps), 5, "the intervals must be jittered")
 		require.Equal(t, a.Stats().Dials, a.Stats().DialsFailed)
 	})
 }
 
-// So is one that ends each connection at once.
+// The backoff also applies to a node that closes each connection immediately.
 func TestTLSRedialsBackOffAfterRejection(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
@@ -229,8 +234,8 @@ func TestTLSRedialsBackOffAfterRejection(t *testing.T) {
 	})
 }
 
-// A node that comes back is reached soon: by its own connection at once, otherwise after
-// the wait.
+// A node that comes back is soon reachable again: immediately if it opens a connection itself, and
+// otherwise after the backoff.
 func TestTLSBrokenConnectionIsReestablished(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
@@ -252,7 +257,7 @@ func TestTLSBrokenConnectionIsReestablished(t *testing.T) {
 	})
 }
 
-// mute is a connection that loses what is written from some time on, and hears nothing.
+// muteConn is a connection that silently discards all writes once mute is set.
 type muteConn struct {
 	net.Conn
 	mute *atomic.Bool
@@ -265,8 +270,8 @@ func (c muteConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// A connection that has silently stopped working, as after a firewall has forgotten it, is
-// replaced as soon as it is used without an answer.
+// A connection that has silently stopped working, for example because a firewall has dropped its
+// state, is replaced once packets sent on it go unconfirmed.
 func TestTLSUnresponsiveConnectionIsReplaced(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
@@ -279,7 +284,8 @@ func TestTLSUnresponsiveConnectionIsReplaced(t *testing.T) {
 		}
 		a, b := n.open("a"), n.open("b")
 		atB := collectTLSPackets(b)
-		for range 60 { // one way only, and no answer but empty frames
+		// Packets flow in one direction only, so the only responses are empty frames.
+		for range 60 {
 			sendTLSPackets(t, a, b.namedAddr(), "x")
 			time.Sleep(time.Second)
 		}
@@ -295,8 +301,8 @@ func TestTLSUnresponsiveConnectionIsReplaced(t *testing.T) {
 	})
 }
 
-// While a long queue leaves over a slow line, the other side gets answers. They do not get into the
-// packets.
+// While a long queue drains over a slow link, the sender also writes keep-alives (empty frames) to
+// confirm the peer's packets. They must not be inserted in the middle of a packet.
 func TestTLSEmptyFramesDoNotSplitPackets(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
@@ -320,8 +326,8 @@ func TestTLSEmptyFramesDoNotSplitPackets(t *testing.T) {
 	})
 }
 
-// firewalledConn is a connection that a firewall has forgotten from some time on: nothing arrives
-// in either direction, and nobody is told.
+// firewalledConn is a connection whose state a firewall drops once mute is set. Nothing arrives in
+// either direction, and neither side is notified.
 type firewalledConn struct{ muteConn }
 
 func (c firewalledConn) Read(b []byte) (int, error) {
@@ -333,12 +339,12 @@ func (c firewalledConn) Read(b []byte) (int, error) {
 	}
 }
 
-// If a firewall forgets all connections, packets arrive again after an unanswered ping to each
-// node, which a stream answers.
+// If a firewall drops the state of all connections, packets to each node arrive again after one
+// ping to it has gone unacked and the TCP fallback ping has succeeded.
 func TestTLSRecoversFromFirewallStateLoss(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
-		var blackHoled atomic.Pointer[atomic.Bool] // of the connections that are made
+		var blackHoled atomic.Pointer[atomic.Bool] // the mute flag for new connections
 		blackHoled.Store(new(atomic.Bool))
 		n.wrap = func(conn net.Conn) net.Conn { return firewalledConn{muteConn{conn, blackHoled.Load()}} }
 		var nodes []*Memberlist
@@ -355,7 +361,7 @@ func TestTLSRecoversFromFirewallStateLoss(t *testing.T) {
 			joinNode(t, m, nodes[0])
 		}
 		time.Sleep(time.Minute)
-		blackHoled.Swap(new(atomic.Bool)).Store(true) // new connections work
+		blackHoled.Swap(new(atomic.Bool)).Store(true) // only new connections work
 		round := func() (missing int64) {
 			for i := range got {
 				got[i].Store(0)
@@ -381,7 +387,7 @@ func TestTLSRecoversFromFirewallStateLoss(t *testing.T) {
 	})
 }
 
-// dialPlaintext connects without TLS.
+// dialPlaintext connects to a transport without TLS.
 func (n *tlsNet) dialPlaintext(to *TLSTransport) net.Conn {
 	n.t.Helper()
 	conn, err := n.NewTransport("stranger").DialTimeout(to.addr(), time.Second)
@@ -389,7 +395,8 @@ func (n *tlsNet) dialPlaintext(to *TLSTransport) net.Conn {
 	return conn
 }
 
-// Nobody holds a place for longer than a handshake and a first message take.
+// A client cannot hold a slot for longer than the time allowed for the handshake and the first
+// message.
 func TestTLSHandshakeAndHelloHaveDeadline(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
@@ -415,7 +422,7 @@ func TestTLSHandshakeAndHelloHaveDeadline(t *testing.T) {
 	})
 }
 
-// Who connects says at which port it can be reached, but not at which address.
+// The dialing side states the port at which it can be reached, but cannot choose the IP address.
 func TestTLSSenderIPComesFromConnection(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
@@ -433,7 +440,7 @@ func TestTLSSenderIPComesFromConnection(t *testing.T) {
 	})
 }
 
-// Nodes that know only the first version of the hello can connect, and can be connected to.
+// Nodes that support only version 1 of the hello can both connect and be connected to.
 func TestTLSHelloV1IsSupported(t *testing.T) {
 	ca := newTestCA(t)
 	v1Config := ca.config("former", loopbackHost)
@@ -472,10 +479,11 @@ func TestTLSHelloV1IsSupported(t *testing.T) {
 	require.Equal(t, "hi", string((<-node.PacketCh()).Buf))
 	_, err = io.ReadFull(conn, got[:2])
 	require.NoError(t, err)
-	require.Equal(t, []byte{0, 0}, got[:2], "an empty frame")
+	require.Equal(t, []byte{0, 0}, got[:2], "want an empty frame")
 }
 
-// Shutdown of one side ends what the other one waits for.
+// A packet is rejected if it is too long for a frame, if its address has no port, or after
+// Shutdown.
 func TestTLSWriteToRejectsOversizedOrLatePackets(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
@@ -496,7 +504,7 @@ func TestTLSWriteToRejectsOversizedOrLatePackets(t *testing.T) {
 	})
 }
 
-// A full set of peers drops packets for others.
+// Once MaxPeers is reached, packets to additional nodes are dropped.
 func TestTLSPeersAreBounded(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
@@ -509,8 +517,7 @@ func TestTLSPeersAreBounded(t *testing.T) {
 	})
 }
 
-// Streams carry bytes, end in both directions, and are closed without waiting for one who
-// does not read.
+// Closing a stream does not wait for a peer that is not reading.
 func TestTLSStreamCloseDoesNotWaitForPeer(t *testing.T) {
 	ca := newTestCA(t)
 	a, b := ca.tlsTransport(), ca.tlsTransport()
@@ -521,15 +528,14 @@ func TestTLSStreamCloseDoesNotWaitForPeer(t *testing.T) {
 	other := <-accepted
 	defer other.Close()
 	require.NoError(t, stream.SetDeadline(time.Now().Add(50*time.Millisecond)))
-	_, err = stream.Write(make([]byte, 64<<20)) // nobody reads
+	_, err = stream.Write(make([]byte, 64<<20)) // the peer does not read
 	require.Error(t, err)
 	start := time.Now()
 	_ = stream.Close()
-	require.Less(t, time.Since(start), 2*time.Second) // 5 s if package tls were left to itself
+	require.Less(t, time.Since(start), 2*time.Second) // crypto/tls on its own would wait 5 s
 }
 
-// A cluster works as over any transport, and finds a node that has died.
-// Some programs may only speak TLS 1.2, and set nothing but MaxVersion.
+// Some applications are restricted to TLS 1.2 and set only MaxVersion.
 func TestTLSMaxVersionLowersMinVersion(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
@@ -548,6 +554,7 @@ func TestTLSMaxVersionLowersMinVersion(t *testing.T) {
 	})
 }
 
+// A cluster works as it does over any other transport, and detects a node that has died.
 func TestTLSClusterMessagesAndDetectsFailure(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
@@ -586,7 +593,7 @@ func TestTLSClusterMessagesAndDetectsFailure(t *testing.T) {
 	})
 }
 
-// A packet costs no memory beyond its place in the queue.
+// Sending a packet does not need any memory beyond its space in the queue.
 func TestTLSSendDoesNotAllocate(t *testing.T) {
 	ca := newTestCA(t)
 	a, b := ca.tlsTransport(), ca.tlsTransport()
@@ -595,7 +602,9 @@ func TestTLSSendDoesNotAllocate(t *testing.T) {
 	require.Zero(t, fewestAllocs(func() { _, _ = a.sendPacket(packet, to, "") }))
 }
 
-// tlsStreamError tells how a stream from a to b fails.
+// Authentication, certificate expiry and rotation.
+
+// tlsStreamError opens a stream from a to b, which must fail, and returns the error.
 func tlsStreamError(t *testing.T, a, b *TLSTransport, name string) error {
 	t.Helper()
 	stream, err := a.DialAddressTimeout(Address{Addr: b.addr(), Name: name}, time.Second)
@@ -609,7 +618,7 @@ func tlsStreamError(t *testing.T, a, b *TLSTransport, name string) error {
 	return err
 }
 
-// Both sides need a certificate of the authority.
+// Both sides need a certificate from the CA.
 func TestTLSNodesAuthenticateEachOther(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
@@ -621,7 +630,7 @@ func TestTLSNodesAuthenticateEachOther(t *testing.T) {
 				c.TLS = foreign.config("a", loopbackHost)
 				c.TLS.RootCAs = n.pool()
 			},
-			"foreign authority": func(c *TLSTransportConfig) { c.TLS.RootCAs = foreign.pool() },
+			"foreign CA": func(c *TLSTransportConfig) { c.TLS.RootCAs = foreign.pool() },
 			"no certificate": func(c *TLSTransportConfig) {
 				c.TLS = &tls.Config{RootCAs: n.pool(), GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return nil, nil }}
 				c.TLS.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return new(tls.Certificate), nil }
@@ -646,7 +655,8 @@ func TestTLSNodesAuthenticateEachOther(t *testing.T) {
 	})
 }
 
-// VerifyPeer hears the name that is expected, or that the other side says, and decides.
+// VerifyPeer receives the name that the local node expects or that the peer claims, and decides
+// whether the certificate matches it.
 func TestTLSVerifyPeerBindsCertificateToName(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
@@ -655,7 +665,7 @@ func TestTLSVerifyPeerBindsCertificateToName(t *testing.T) {
 		impostor := n.open("mallory", strict, func(c *TLSTransportConfig) { c.Name = "a" })
 		atB := collectTLSPackets(b)
 		require.ErrorContains(t, tlsStreamError(t, a, b, "c"), `not the certificate of node "c"`)
-		require.Error(t, tlsStreamError(t, impostor, b, "b"), "it says that it is a")
+		require.Error(t, tlsStreamError(t, impostor, b, "b"), "the impostor claims to be a")
 
 		sendTLSPackets(t, a, Address{Addr: b.addr(), Name: "c"}, "for c")
 		sendTLSPackets(t, impostor, b.namedAddr(), "from a")
@@ -666,7 +676,8 @@ func TestTLSVerifyPeerBindsCertificateToName(t *testing.T) {
 	})
 }
 
-// A packet for whoever is at an address waits until VerifyPeer has seen the name of that node.
+// A packet that is addressed without a node name is held until VerifyPeer has accepted the name of
+// the node at that address.
 func TestTLSPacketWaitsForNameVerification(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
@@ -688,8 +699,8 @@ func TestTLSPacketWaitsForNameVerification(t *testing.T) {
 	})
 }
 
-// A connection ends with the certificate of the other side, by the clock of the configuration. A
-// program that accepts certificates that have ended keeps its connections.
+// A connection is closed when the peer's certificate expires, according to the clock in the TLS
+// configuration. An application that accepts expired certificates keeps its connections.
 func TestTLSExpiryFollowsConfiguredVerification(t *testing.T) {
 	for name, test := range map[string]struct {
 		change func(*TLSTransportConfig)
@@ -710,7 +721,7 @@ func TestTLSExpiryFollowsConfiguredVerification(t *testing.T) {
 					sendTLSPackets(t, a, b.namedAddr(), "x")
 					time.Sleep(time.Minute)
 				}
-				if test.ends { // after an hour
+				if test.ends { // the certificates expire after an hour
 					require.InDelta(t, 60, len(atB.takeTexts()), 1)
 					return
 				}
@@ -721,8 +732,8 @@ func TestTLSExpiryFollowsConfiguredVerification(t *testing.T) {
 	}
 }
 
-// A connection that another node has opened is not used for packets to a third one, nor if
-// its certificate is none for servers.
+// An incoming connection is not used for packets to a third node, and is not used for sending at
+// all if the peer's certificate is not valid for server authentication.
 func TestTLSInboundConnectionServesOnlyItsPeer(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
@@ -732,7 +743,7 @@ func TestTLSInboundConnectionServesOnlyItsPeer(t *testing.T) {
 			template.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
 			c.TLS.Certificates = []tls.Certificate{n.issue(template)}
 		})
-		// It says that it is at the port of b.
+		// The client claims to be at b's port.
 		clientOnly.advertisePort.Store(uint32(b.GetAutoBindPort()))
 		atB, atClient := collectTLSPackets(b), collectTLSPackets(clientOnly)
 		sendTLSPackets(t, clientOnly, a.namedAddr(), "I am b")
@@ -743,7 +754,7 @@ func TestTLSInboundConnectionServesOnlyItsPeer(t *testing.T) {
 	})
 }
 
-// Certificates and authorities are exchanged while nodes talk.
+// Certificates and CAs can be replaced while nodes exchange packets.
 func TestTLSCertificatesRotateUnderTraffic(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
@@ -769,12 +780,12 @@ func TestTLSCertificatesRotateUnderTraffic(t *testing.T) {
 		}
 		sendTraffic()
 		steps := []func(name string) *tls.Config{
-			func(name string) *tls.Config { // both authorities are trusted
+			func(name string) *tls.Config { // trust both CAs
 				c := n.config(name, loopbackHost)
 				c.RootCAs = both
 				return c
 			},
-			func(name string) *tls.Config { // new certificates
+			func(name string) *tls.Config { // switch to new certificates
 				c := next.config(name, loopbackHost)
 				c.RootCAs = both
 				return c
@@ -787,13 +798,13 @@ func TestTLSCertificatesRotateUnderTraffic(t *testing.T) {
 				sendTraffic()
 			}
 		}
-		require.GreaterOrEqual(t, a.Stats().Dials+b.Stats().Dials, uint64(len(steps)), "on new connections")
+		require.GreaterOrEqual(t, a.Stats().Dials+b.Stats().Dials, uint64(len(steps)), "each step must open a new connection")
 		old := n.open("old")
 		require.ErrorContains(t, tlsStreamError(t, old, b, "b"), "certificate")
 	})
 }
 
-// The callbacks of package tls are called.
+// The callbacks in the application's tls.Config are called.
 func TestTLSConfigCallbacksAreCalled(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
@@ -822,11 +833,11 @@ func TestTLSConfigCallbacksAreCalled(t *testing.T) {
 		stream.Close()
 		require.Equal(t, int32(1111), calls.Load())
 		untrusted := n.open("nobody", func(c *TLSTransportConfig) { c.TLS.Certificates = newTestCA(t).config("x").Certificates })
-		require.ErrorContains(t, tlsStreamError(t, untrusted, a, "a"), "certificate", "the configuration for the client is as strict")
+		require.ErrorContains(t, tlsStreamError(t, untrusted, a, "a"), "certificate", "the result of GetConfigForClient must be just as strict")
 	})
 }
 
-// A connection does not outlive the certificate of the other side.
+// A connection does not outlive the peer's certificate.
 func TestTLSExpiryOfPeerCertificateClosesConnection(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
@@ -845,7 +856,9 @@ func TestTLSExpiryOfPeerCertificateClosesConnection(t *testing.T) {
 	})
 }
 
-// Create tells the transport the name of the node; a transport serves one node.
+// Configuration, timeouts, logging and node names.
+
+// Create passes the node's name to the transport, and a second node cannot use the same transport.
 func TestTLSTransportServesOneNode(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
@@ -864,7 +877,7 @@ func TestTLSTransportServesOneNode(t *testing.T) {
 	})
 }
 
-// What cannot work, or would let anybody in, is refused at the start.
+// NewTLSTransport rejects a configuration that cannot work or that would let anyone connect.
 func TestTLSConfigIsValidated(t *testing.T) {
 	ca := newTestCA(t)
 	good := ca.config("a")
@@ -886,7 +899,6 @@ func TestTLSConfigIsValidated(t *testing.T) {
 	}
 }
 
-// Dialling can be given up.
 func TestTLSDialHonorsContext(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n, unreachable, _ := newBlackHoleNet(t)
@@ -900,8 +912,8 @@ func TestTLSDialHonorsContext(t *testing.T) {
 	})
 }
 
-// A network that is slow but takes what is written breaks no connection, however long a write
-// takes as a whole.
+// A slow network that keeps accepting data does not cause the connection to be closed, however long
+// the whole write takes.
 func TestTLSSlowWriteKeepsConnection(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
@@ -919,7 +931,7 @@ func TestTLSSlowWriteKeepsConnection(t *testing.T) {
 	})
 }
 
-// slowConn takes half a second for each record.
+// slowConn takes half a second to write each TLS record.
 type slowConn struct{ net.Conn }
 
 func (c slowConn) Write(b []byte) (int, error) {
@@ -927,7 +939,7 @@ func (c slowConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// A number without a unit counts nanoseconds, in which nobody connects.
+// A duration without a unit is in nanoseconds, which is too short for any connection.
 func TestTLSWarnsOfDurationsWithoutUnit(t *testing.T) {
 	lines := new(logBuffer)
 	newTestCA(t).tlsTransport(func(c *TLSTransportConfig) {
@@ -937,7 +949,7 @@ func TestTLSWarnsOfDurationsWithoutUnit(t *testing.T) {
 	requireLen(t, lines.containing("[WARN]", "TLSTransportConfig.IdleTimeout", "time.Second"), 1)
 }
 
-// The longest time there is means never.
+// The largest possible duration means that the timeout never expires.
 func TestTLSMaxDurationDisablesTimeouts(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
@@ -951,7 +963,8 @@ func TestTLSMaxDurationDisablesTimeouts(t *testing.T) {
 	})
 }
 
-// The text of an expired certificate has the time of the attempt, so it is another one each second.
+// The error for an expired certificate includes the time of the attempt, so its text changes every
+// second. It still counts as the same error.
 func TestTLSExpiredCertificateErrorIsDeduplicated(t *testing.T) {
 	ca, filter := newTestCA(t), tlsErrorFilter{loggedAt: make(map[string]time.Time)}
 	cert, err := x509.ParseCertificate(ca.issue(ca.template("a")).Certificate[0])
@@ -963,8 +976,8 @@ func TestTLSExpiredCertificateErrorIsDeduplicated(t *testing.T) {
 	}
 }
 
-// Without a logger of its own, the transport writes to the log of the node, and repeats itself
-// once a minute at most.
+// Without a logger of its own, the transport writes to the node's log, and repeats a line at most
+// once a minute.
 func TestTLSLogsThroughNodeLogger(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
@@ -1033,8 +1046,8 @@ func TestTLSDoesNotWarnOfAbsentPeers(t *testing.T) {
 	})
 }
 
-// A packet reaches the node that it names or nobody, also if all nodes have the same certificate
-// and connect from the same address.
+// A packet reaches either the node that it names or no node, even if all nodes have the same
+// certificate and connect from the same address.
 func TestTLSPacketReachesOnlyNamedNode(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
@@ -1047,7 +1060,7 @@ func TestTLSPacketReachesOnlyNamedNode(t *testing.T) {
 		a, atA := open("a")
 		b, atB := open("b")
 		c, atC := open("c")
-		c.advertisePort.Store(uint32(b.GetAutoBindPort())) // as behind address translation
+		c.advertisePort.Store(uint32(b.GetAutoBindPort())) // as if behind NAT
 		for range 3 {
 			sendTLSPackets(t, c, a.namedAddr(), "from c")
 			sendTLSPackets(t, b, a.namedAddr(), "from b")
@@ -1057,14 +1070,15 @@ func TestTLSPacketReachesOnlyNamedNode(t *testing.T) {
 			time.Sleep(10 * time.Second)
 		}
 		require.Equal(t, []string{"for b", "for b", "for b"}, atB.takeTexts())
-		require.Equal(t, []string{"for c", "for c", "for c"}, atC.takeTexts(), "over the connection that c has opened")
+		require.Equal(t, []string{"for c", "for c", "for c"}, atC.takeTexts(), "the packets must use the connection that c opened")
 		requireLen(t, atA.takeTexts(), 6)
 		_, err := a.DialAddressTimeout(Address{Addr: b.addr(), Name: "d"}, time.Second)
 		require.ErrorContains(t, err, `this is node "b", not "d"`)
 	})
 }
 
-// TLSTransportConfig.Name is what the node says to others. They may also call it by its own name.
+// TLSTransportConfig.Name is the name that the node claims when it connects. Peers may address it
+// by that name or by its node name.
 func TestTLSNameMayDifferFromNodeName(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
@@ -1093,14 +1107,14 @@ func TestTLSNameMayDifferFromNodeName(t *testing.T) {
 	})
 }
 
-// A node whose certificate is wrong never becomes a member of anybody. Join says why, whichever
-// side it is.
+// A node with a wrong certificate never becomes a member of another node's cluster. Join reports
+// the reason, whichever side calls it.
 func TestTLSJoinErrorExplainsWrongCertificate(t *testing.T) {
 	for what, test := range map[string]struct {
 		change  func(c *TLSTransportConfig)
 		wrong   func(n *tlsNet, c *TLSTransportConfig)
-		fromBad string // in the error of Join on the node with the wrong certificate
-		toBad   string // on the other node
+		fromBad string // expected in Join's error on the node with the wrong certificate
+		toBad   string // expected in Join's error on the other node
 	}{
 		"name, VerifyNodeName": {
 			change:  func(c *TLSTransportConfig) { c.VerifyPeer = VerifyNodeName },
@@ -1114,7 +1128,7 @@ func TestTLSJoinErrorExplainsWrongCertificate(t *testing.T) {
 			fromBad: `not the certificate of node "bad": x509: certificate is valid for other, not bad`,
 			toBad:   `not the certificate of node "bad": x509: certificate is valid for other, not bad`,
 		},
-		"name of the cluster": {
+		"cluster name": {
 			change: func(c *TLSTransportConfig) { c.TLS.ServerName = "good" },
 			wrong: func(n *tlsNet, c *TLSTransportConfig) {
 				c.TLS = n.config("other")
@@ -1123,7 +1137,7 @@ func TestTLSJoinErrorExplainsWrongCertificate(t *testing.T) {
 			fromBad: `not the certificate of node "bad": x509: certificate is valid for other, not good`,
 			toBad:   `x509: certificate is valid for other, not good`,
 		},
-		"authority": {
+		"CA": {
 			change: func(c *TLSTransportConfig) {},
 			wrong: func(n *tlsNet, c *TLSTransportConfig) {
 				c.TLS.Certificates = newTestCA(n.t).config("bad", loopbackHost).Certificates
@@ -1153,14 +1167,15 @@ func TestTLSJoinErrorExplainsWrongCertificate(t *testing.T) {
 					require.ErrorContains(t, err, test.toBad)
 					time.Sleep(10 * time.Second)
 				}
-				requireLen(t, atGood.take(), 1, "its own")
+				requireLen(t, atGood.take(), 1, "want only the node's own join event")
 				requireLen(t, atBad.take(), 1)
 			})
 		})
 	}
 }
 
-// With Config.TLS the transport belongs to the node, which listens where its Config says.
+// With Config.TLS, the node creates the transport and shuts it down. The transport listens at the
+// bind address in the node's Config.
 func TestTLSTransportFromConfigIsOwnedByNode(t *testing.T) {
 	t.Parallel()
 	ca, lines := newTestCA(t), new(logBuffer)
@@ -1203,7 +1218,9 @@ func TestTLSTransportFromConfigIsOwnedByNode(t *testing.T) {
 	require.ErrorContains(t, err, "both Config.TLS and Config.Transport are set")
 }
 
-// readFrames reads all packets of a connection, and stops at an error.
+// Framing and the hello.
+
+// readFrames reads packets from r until an error occurs.
 func readFrames(r *frameReader) (packets [][]byte, err error) {
 	for {
 		if err := r.fill(); err != nil {
@@ -1215,7 +1232,7 @@ func readFrames(r *frameReader) (packets [][]byte, err error) {
 	}
 }
 
-// Packets come out as they went in, however their bytes arrive.
+// Packets are read exactly as they were written, however their bytes are split across reads.
 func TestTLSFramesSurviveFragmentedReads(t *testing.T) {
 	var stream []byte
 	var want [][]byte
@@ -1225,10 +1242,10 @@ func TestTLSFramesSurviveFragmentedReads(t *testing.T) {
 		stream = appendFrame(stream, packet)
 	}
 	for name, conn := range map[string]io.Reader{
-		"at once":    bytes.NewReader(stream),
-		"by bytes":   iotest.OneByteReader(bytes.NewReader(stream)),
-		"by halves":  iotest.HalfReader(bytes.NewReader(stream)),
-		"with error": iotest.DataErrReader(bytes.NewReader(stream)),
+		"single read":          bytes.NewReader(stream),
+		"byte by byte":         iotest.OneByteReader(bytes.NewReader(stream)),
+		"half reads":           iotest.HalfReader(bytes.NewReader(stream)),
+		"error with last data": iotest.DataErrReader(bytes.NewReader(stream)),
 	} {
 		packets, err := readFrames(&frameReader{conn: conn})
 		require.ErrorIs(t, err, io.EOF, name)
@@ -1239,8 +1256,8 @@ func TestTLSFramesSurviveFragmentedReads(t *testing.T) {
 	}
 }
 
-// What a frame says about its length costs nothing before its bytes are there, and a connection that
-// waits holds no more than a small buffer.
+// The length in a frame header does not cause an allocation before the data has arrived, and an
+// idle connection holds only a small buffer.
 func TestTLSFrameLengthDoesNotPreallocate(t *testing.T) {
 	r := frameReader{conn: bytes.NewReader([]byte{0xff, 0xff, 1, 2, 3})}
 	require.NoError(t, r.fill())
@@ -1255,8 +1272,8 @@ func TestTLSFrameLengthDoesNotPreallocate(t *testing.T) {
 	require.Equal(t, frameBufferSize, cap(r.buf))
 }
 
-// Whatever comes, no more is held than the longest frame takes, and what was read is what
-// was written.
+// For any input, the reader buffers no more than the longest frame needs, and the packets that it
+// returns are those that were written.
 func FuzzTLSFrames(f *testing.F) {
 	f.Add(appendFrame(appendFrame(nil, []byte("one")), nil), 3)
 	f.Add([]byte{0xff, 0xff, 0}, 1)
@@ -1264,7 +1281,7 @@ func FuzzTLSFrames(f *testing.F) {
 		r := frameReader{conn: &chunkedReader{stream, max(1, step)}}
 		packets, _ := readFrames(&r)
 		if cap(r.buf) > tlsFrameHeaderLen+maxTLSFrameLen {
-			t.Fatalf("%d bytes are held", cap(r.buf))
+			t.Fatalf("the reader holds %d bytes", cap(r.buf))
 		}
 		var again []byte
 		for _, p := range packets {
@@ -1276,7 +1293,7 @@ func FuzzTLSFrames(f *testing.F) {
 	})
 }
 
-// chunkedReader reads so many bytes at a time.
+// chunkedReader returns at most chunkSize bytes per read.
 type chunkedReader struct {
 	rest      []byte
 	chunkSize int
@@ -1291,7 +1308,7 @@ func (r *chunkedReader) Read(b []byte) (int, error) {
 	return n, nil
 }
 
-// A hello is read as it was written, byte for byte, or refused.
+// A hello is either rejected or decoded so that it encodes to exactly the same bytes.
 func FuzzTLSHello(f *testing.F) {
 	f.Add(tlsHello{kind: helloStream, port: 7946, node: "node"}.appendTo(nil))
 	f.Add(tlsHello{kind: helloPackets}.appendTo(nil))
@@ -1320,7 +1337,9 @@ func TestTLSHelloRejectsMalformedOrOversized(t *testing.T) {
 	require.ErrorIs(t, err, ErrTooLarge)
 }
 
-// testCA is an authority for the certificates of one test.
+// Helpers shared by the TLS tests.
+
+// testCA is a CA that issues the certificates for one test.
 type testCA struct {
 	t          *testing.T
 	cert       *x509.Certificate
@@ -1363,7 +1382,7 @@ func (ca *testCA) template(names ...string) *x509.Certificate {
 	return c
 }
 
-// issue signs a certificate.
+// issue generates a key and signs a certificate for it.
 func (ca *testCA) issue(template *x509.Certificate) tls.Certificate {
 	ca.t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -1373,23 +1392,23 @@ func (ca *testCA) issue(template *x509.Certificate) tls.Certificate {
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}
 }
 
-// pool has the certificate of the authority.
+// pool returns a pool that contains the CA's certificate.
 func (ca *testCA) pool() *x509.CertPool {
 	pool := x509.NewCertPool()
 	pool.AddCert(ca.cert)
 	return pool
 }
 
-// config is a configuration with a certificate for names.
+// config returns a TLS configuration that trusts the CA and has a certificate for names.
 func (ca *testCA) config(names ...string) *tls.Config {
 	ca.t.Helper()
 	return &tls.Config{Certificates: []tls.Certificate{ca.issue(ca.template(names...))}, RootCAs: ca.pool()}
 }
 
-// loopbackHost is the address that certificates of tests are for.
+// loopbackHost is the address for which the tests' certificates are valid.
 const loopbackHost = "127.0.0.1"
 
-// tlsTransport opens a transport on loopback that is shut down with the test.
+// tlsTransport opens a transport on loopback that is shut down when the test ends.
 func (ca *testCA) tlsTransport(change ...func(*TLSTransportConfig)) *TLSTransport {
 	ca.t.Helper()
 	config := &TLSTransportConfig{BindAddr: loopbackHost, TLS: ca.config(loopbackHost), Logger: quietLogger()}
@@ -1404,19 +1423,19 @@ func (ca *testCA) tlsTransport(change ...func(*TLSTransportConfig)) *TLSTranspor
 
 func quietLogger() *log.Logger { return log.New(io.Discard, "", 0) }
 
-// tlsNet lets transports connect over a mock network, so that they run in virtual time.
+// tlsNet connects TLS transports over a MockNetwork, so that they run in virtual time.
 type tlsNet struct {
 	*testCA
 	MockNetwork
-	wrap func(conn net.Conn) net.Conn // of those who dial, if set
+	wrap func(conn net.Conn) net.Conn // if set, wraps the dialing side of each connection
 }
 
 func newTLSNet(t *testing.T) *tlsNet {
-	t.Cleanup(func() { time.Sleep(2 * time.Second) }) // buffers run empty
+	t.Cleanup(func() { time.Sleep(2 * time.Second) }) // let the buffers drain
 	return &tlsNet{testCA: newTestCA(t)}
 }
 
-// open opens a transport whose certificate is for its name and for its address.
+// open opens a transport whose certificate is valid for its name and its address.
 func (n *tlsNet) open(name string, change ...func(*TLSTransportConfig)) *TLSTransport {
 	n.t.Helper()
 	endpoint := n.NewTransport(name)
@@ -1434,7 +1453,7 @@ func (n *tlsNet) open(name string, change ...func(*TLSTransportConfig)) *TLSTran
 	return t
 }
 
-// dial opens a connection with buffers.
+// dial opens a buffered connection.
 func (n *tlsNet) dial(ctx context.Context, from *MockTransport, addr string) (net.Conn, error) {
 	type result struct {
 		conn net.Conn
@@ -1465,7 +1484,7 @@ func (n *tlsNet) dial(ctx context.Context, from *MockTransport, addr string) (ne
 	}
 }
 
-// mockListener accepts the streams of an endpoint of a mock network.
+// mockListener accepts the incoming streams of a MockNetwork endpoint.
 type mockListener struct{ *MockTransport }
 
 func (l mockListener) Accept() (net.Conn, error) {
@@ -1481,13 +1500,14 @@ func (l mockListener) Close() error { return l.Shutdown() }
 
 func (l mockListener) Addr() net.Addr { return &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: l.port} }
 
-// bufferedConn is a connection on which some writes need nobody who reads.
+// bufferedConn is a connection that buffers a limited number of writes, so that they succeed
+// without a reader.
 type bufferedConn struct {
 	net.Conn
 	out           chan []byte
 	closed        chan struct{}
 	once          sync.Once
-	writeDeadline atomic.Pointer[time.Time] // for a write
+	writeDeadline atomic.Pointer[time.Time]
 }
 
 func newBufferedConn(conn net.Conn) *bufferedConn {
@@ -1547,7 +1567,8 @@ func (c *bufferedConn) Write(b []byte) (int, error) {
 	}
 }
 
-// What has been written is on its way, whatever deadline comes later.
+// SetDeadline sets both deadlines. It does not affect data that has already been written, which is
+// still delivered.
 func (c *bufferedConn) SetDeadline(t time.Time) error {
 	_ = c.SetWriteDeadline(t)
 	return c.SetReadDeadline(t)
@@ -1566,13 +1587,13 @@ func (c *bufferedConn) Close() error {
 	return c.SetReadDeadline(time.Unix(1, 0))
 }
 
-// tlsPacketCollector takes packets from a transport until the test ends.
+// tlsPacketCollector records the packets that a transport receives until the test ends.
 type tlsPacketCollector struct {
 	mu      sync.Mutex
 	packets []Packet
 }
 
-// collectTLSPackets takes over the packets of a transport.
+// collectTLSPackets starts collecting the packets that t receives.
 func collectTLSPackets(t *TLSTransport) *tlsPacketCollector {
 	r := new(tlsPacketCollector)
 	takePackets(&t.baseTransport, func() func([]datagram) {
@@ -1587,7 +1608,7 @@ func collectTLSPackets(t *TLSTransport) *tlsPacketCollector {
 	return r
 }
 
-// takeTexts are the packets that came, and forgets them.
+// takeTexts returns the contents of the packets collected so far, and discards the packets.
 func (r *tlsPacketCollector) takeTexts() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -1607,10 +1628,11 @@ func (r *tlsPacketCollector) last() Packet {
 
 func (t *TLSTransport) addr() string { return t.listeners[0].Addr().String() }
 
-// namedAddr is the address of a transport with the name that it says it has.
+// namedAddr returns the transport's address together with the name that it claims.
 func (t *TLSTransport) namedAddr() Address { return Address{Addr: t.addr(), Name: t.localName()} }
 
-// sendTLSPackets sends packets and lets them arrive.
+// sendTLSPackets sends packets and waits until all goroutines are idle, so that the packets can
+// arrive.
 func sendTLSPackets(t *testing.T, from *TLSTransport, to Address, packets ...string) {
 	t.Helper()
 	for _, p := range packets {
