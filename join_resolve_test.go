@@ -387,7 +387,8 @@ func TestResolverUsesDNSConfigPath(t *testing.T) {
 	t.Parallel()
 	records := dnsZone{
 		"web.example.com. A": {
-			"web.example.com. 60 IN CNAME web2.example.com.", "web2.example.com. 60 IN A 10.0.0.1", "web2.example.com. 60 IN A 10.0.0.1",
+			"web.example.com. 60 IN CNAME web2.example.com.",
+			"web2.example.com. 60 IN A 10.0.0.1", "web2.example.com. 60 IN A 10.0.0.1",
 			"", "ns.example.com. 60 IN A 10.9.9.9",
 		},
 		"web.example.com. AAAA": {"web.example.com. 60 IN AAAA 2001:db8::1"},
@@ -399,7 +400,11 @@ func TestResolverUsesDNSConfigPath(t *testing.T) {
 		entry         string
 		want, queries []string
 	}{
-		{"b/web.example.com:80", []string{"b (10.0.0.1:80)", "b ([2001:db8::1]:80)"}, []string{"web.example.com. A", "web.example.com. AAAA"}},
+		{
+			"b/web.example.com:80",
+			[]string{"b (10.0.0.1:80)", "b ([2001:db8::1]:80)"},
+			[]string{"web.example.com. A", "web.example.com. AAAA"},
+		},
 		{"web", []string{"10.0.0.1:7946", "[2001:db8::1]:7946"}, []string{"web.example.com. A", "web.example.com. AAAA"}},
 		{"v6.example.com.", []string{"[2001:db8::2]:7946"}, []string{"v6.example.com. A", "v6.example.com. AAAA"}},
 	} {
@@ -430,22 +435,37 @@ func TestResolverFallsBackOnlyIfInconclusive(t *testing.T) {
 		records dnsZone
 		want    string // "" if the system resolver is used, "none" if there is no such host
 	}{
-		"unknown name":            {dnsZone{}, "none"},
-		"no addresses":            {dnsZone{first + "A": {}, first + "AAAA": {}}, "none"},
-		"dangling CNAME":          {dnsZone{first + "A": {"web.example.com. 60 IN CNAME gone.example.com."}}, "none"},
-		"only IPv6":               {dnsZone{first + "A": {}, first + "AAAA": {"web.example.com. 60 IN AAAA 2001:db8::1"}}, "[2001:db8::1]:7946"},
-		"SERVFAIL, then found":    {dnsZone{first + "A": {"SERVFAIL"}, first + "AAAA": {"SERVFAIL"}, second + "A": found}, "10.0.0.1:7946"},
-		"SERVFAIL, then unknown":  {dnsZone{first + "A": {"SERVFAIL"}, first + "AAAA": {"SERVFAIL"}}, "none"},
-		"SERVFAIL for one family": {dnsZone{first + "A": {"web.example.com. 60 IN A 10.0.0.2"}, first + "AAAA": {"SERVFAIL"}}, "10.0.0.2:7946"},
-		"blocked":                 {dnsZone{first + "A": {"web.example.com. 60 IN A 0.0.0.0"}}, "none"},
-		"blocked, then found":     {dnsZone{first + "A": {"web.example.com. 60 IN A 0.0.0.0"}, second + "A": found}, "10.0.0.1:7946"},
-		"SERVFAIL for A, no AAAA": {dnsZone{first + "A": {"SERVFAIL"}, first + "AAAA": {}, second + "A": {"SERVFAIL"}, second + "AAAA": {}}, ""},
-		"all SERVFAIL":            {uniformZone("SERVFAIL"), ""},
-		"all REFUSED":             {uniformZone("REFUSED"), ""},
-		"not authoritative":       {uniformZone("not responsible"), ""},
-		"all truncated":           {uniformZone("cut off"), ""},
-		"truncated, then found":   {dnsZone{first + "A": {"cut off"}, first + "AAAA": {"cut off"}, second + "A": found}, "10.0.0.1:7946"},
-		"not authoritative for A": {dnsZone{first + "A": {"not responsible"}, first + "AAAA": {"web.example.com. 60 IN AAAA 2001:db8::1"}}, "[2001:db8::1]:7946"},
+		"unknown name":   {dnsZone{}, "none"},
+		"no addresses":   {dnsZone{first + "A": {}, first + "AAAA": {}}, "none"},
+		"dangling CNAME": {dnsZone{first + "A": {"web.example.com. 60 IN CNAME gone.example.com."}}, "none"},
+		"only IPv6": {
+			dnsZone{first + "A": {}, first + "AAAA": {"web.example.com. 60 IN AAAA 2001:db8::1"}}, "[2001:db8::1]:7946",
+		},
+		"SERVFAIL, then found": {
+			dnsZone{first + "A": {"SERVFAIL"}, first + "AAAA": {"SERVFAIL"}, second + "A": found}, "10.0.0.1:7946",
+		},
+		"SERVFAIL, then unknown": {dnsZone{first + "A": {"SERVFAIL"}, first + "AAAA": {"SERVFAIL"}}, "none"},
+		"SERVFAIL for one family": {
+			dnsZone{first + "A": {"web.example.com. 60 IN A 10.0.0.2"}, first + "AAAA": {"SERVFAIL"}}, "10.0.0.2:7946",
+		},
+		"blocked": {dnsZone{first + "A": {"web.example.com. 60 IN A 0.0.0.0"}}, "none"},
+		"blocked, then found": {
+			dnsZone{first + "A": {"web.example.com. 60 IN A 0.0.0.0"}, second + "A": found}, "10.0.0.1:7946",
+		},
+		"SERVFAIL for A, no AAAA": {
+			dnsZone{first + "A": {"SERVFAIL"}, first + "AAAA": {}, second + "A": {"SERVFAIL"}, second + "AAAA": {}}, "",
+		},
+		"all SERVFAIL":      {uniformZone("SERVFAIL"), ""},
+		"all REFUSED":       {uniformZone("REFUSED"), ""},
+		"not authoritative": {uniformZone("not responsible"), ""},
+		"all truncated":     {uniformZone("cut off"), ""},
+		"truncated, then found": {
+			dnsZone{first + "A": {"cut off"}, first + "AAAA": {"cut off"}, second + "A": found}, "10.0.0.1:7946",
+		},
+		"not authoritative for A": {
+			dnsZone{first + "A": {"not responsible"}, first + "AAAA": {"web.example.com. 60 IN AAAA 2001:db8::1"}},
+			"[2001:db8::1]:7946",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			server, _ := startNameServer(t, "127.0.0.1:0", test.records, "tcp")
@@ -480,7 +500,9 @@ func uniformZone(result string) dnsZone {
 
 // Names in the hosts file are found even if Config.DNSConfigPath names a different resolv.conf.
 func TestResolverChecksHostsFileFirst(t *testing.T) {
-	server, queries := startNameServer(t, "127.0.0.1:0", dnsZone{"localhost.example.com. A": {"localhost.example.com. 60 IN A 10.9.9.9"}}, "tcp", "udp")
+	server, queries := startNameServer(t, "127.0.0.1:0", dnsZone{
+		"localhost.example.com. A": {"localhost.example.com. 60 IN A 10.9.9.9"},
+	}, "tcp", "udp")
 	r, _ := testResolver(t, writeResolvConf(t, server), &fakeSystemResolver{})
 	r = newResolver(r.cfg, r.log)
 	list, err := r.resolve(t.Context(), "localhost:80", false)
@@ -507,7 +529,9 @@ func TestResolverDropsSinkholeAddresses(t *testing.T) {
 // All name servers in the file are read, whichever editor saved it.
 func TestResolverConfigAcceptsBOMAndLineEndings(t *testing.T) {
 	const text = "nameserver 10.0.0.1\nnameserver 10.0.0.2\n"
-	for _, saved := range []string{text, "\ufeff" + text, strings.ReplaceAll(text, "\n", "\r\n"), strings.ReplaceAll(text, "\n", "\r")} {
+	for _, saved := range []string{
+		text, "\ufeff" + text, strings.ReplaceAll(text, "\n", "\r\n"), strings.ReplaceAll(text, "\n", "\r"),
+	} {
 		path := filepath.Join(t.TempDir(), "resolv.conf")
 		require.NoError(t, os.WriteFile(path, []byte(saved), 0o600))
 		r, _ := testResolver(t, path, &fakeSystemResolver{})
@@ -867,7 +891,9 @@ func TestResolverSRVFallsBackToHostLookup(t *testing.T) {
 
 func TestResolverSRVFailsIfNoTargetResolves(t *testing.T) {
 	const name = "_memberlist._udp.example.com"
-	s := &fakeSystemResolver{srv: map[string][]*net.SRV{name: {{Target: "a.example.com.", Port: 1}, {Target: "b.example.com.", Port: 2}}}}
+	s := &fakeSystemResolver{srv: map[string][]*net.SRV{
+		name: {{Target: "a.example.com.", Port: 1}, {Target: "b.example.com.", Port: 2}},
+	}}
 	r, _ := testResolver(t, "", s)
 	list, err := r.resolve(t.Context(), name, false)
 	require.Empty(t, list)

@@ -31,7 +31,9 @@ func TestJoinContactsEveryEntryWithJoinFlag(t *testing.T) {
 		var received []func() []remoteState
 		for i := range 4 {
 			p := c.addFakePeer(fmt.Sprintf("p%d", i), nil)
-			received = append(received, p.servePushPulls(func(s remoteState) []byte { return p.encodePushPull(s.join, nil, p.selfEntry()) }))
+			received = append(received, p.servePushPulls(func(s remoteState) []byte {
+				return p.encodePushPull(s.join, nil, p.selfEntry())
+			}))
 			entries = append(entries, p.transport.addr.String())
 		}
 		joined, err := m.Join(entries)
@@ -134,7 +136,9 @@ func TestJoinIsNotDelayedByUnresponsiveSeeds(t *testing.T) {
 				require.Equal(t, 1, joined)
 			})
 		}()
-		waitUntil(t, time.Second, "the state has been exchanged", func() bool { return m.NumMembers() == 2 && good.NumMembers() == 2 })
+		waitUntil(t, time.Second, "the state has been exchanged", func() bool {
+			return m.NumMembers() == 2 && good.NumMembers() == 2
+		})
 		<-done
 		require.InDelta(t, m.config.TCPTimeout.Seconds(), took.Seconds(), 0.5)
 	})
@@ -470,7 +474,9 @@ func TestUpdateNodeSpreadsAfterTimeout(t *testing.T) {
 		}
 		require.Empty(t, m.LocalNode().Meta)
 		close(release)
-		waitUntil(t, 2*time.Second, "the other node has the newest metadata", func() bool { return string(statusOf(other, "n1").Node.Meta) == "newer" })
+		waitUntil(t, 2*time.Second, "the other node has the newest metadata", func() bool {
+			return string(statusOf(other, "n1").Node.Meta) == "newer"
+		})
 	})
 }
 
@@ -553,7 +559,9 @@ func TestUpdateNodeCoalescesTimedOutCalls(t *testing.T) {
 		synctest.Wait()
 		require.Equal(t, "last", string(m.LocalNode().Meta))
 		require.LessOrEqual(t, numCalls.Load(), int32(updates+1+2))
-		waitUntil(t, 10*time.Second, "the other node has the newest metadata", func() bool { return string(statusOf(other, "n1").Node.Meta) == "last" })
+		waitUntil(t, 10*time.Second, "the other node has the newest metadata", func() bool {
+			return string(statusOf(other, "n1").Node.Meta) == "last"
+		})
 	})
 }
 
@@ -855,7 +863,8 @@ func TestSeedsUnresponsiveDoNotDelayJoin(t *testing.T) {
 				for i := range stale {
 					at := netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, byte(i / 250), byte(i % 250)}), 7946)
 					c.addAddress(at.String(), blackHole)
-					ips, peers, entries = append(ips, at.Addr()), append(peers, savedPeer{name: fmt.Sprint("gone", i), addr: at}), append(entries, at.String())
+					ips, peers, entries = append(ips, at.Addr()),
+						append(peers, savedPeer{name: fmt.Sprint("gone", i), addr: at}), append(entries, at.String())
 				}
 				m := c.addNode("new", func(cfg *Config) {
 					switch kind {
@@ -872,7 +881,9 @@ func TestSeedsUnresponsiveDoNotDelayJoin(t *testing.T) {
 				m.engine.step(func(*core, instant) {
 					m.joiner.resolver.systemIPs = func(context.Context, string, string) ([]netip.Addr, error) { return ips, nil }
 				})
-				waitUntil(t, 2*m.config.TCPTimeout, fmt.Sprint("joined, with stale seeds from ", kind), func() bool { return m.NumMembers() == 2 })
+				waitUntil(t, 2*m.config.TCPTimeout, fmt.Sprint("joined, with stale seeds from ", kind), func() bool {
+					return m.NumMembers() == 2
+				})
 			})
 		}
 	}
@@ -1024,7 +1035,9 @@ func TestSeedsListMembersOncePerRound(t *testing.T) {
 		}
 		m.engine.step(func(c *core, now instant) {
 			for i := range members {
-				c.merger.handleAlive(now, &alive{Incarnation: 1, Node: borrow(fmt.Sprint("m", i)), Addr: at(i).Addr().AsSlice(), Port: 7946, Vsn: testVersions()})
+				c.merger.handleAlive(now, &alive{
+					Incarnation: 1, Node: borrow(fmt.Sprint("m", i)), Addr: at(i).Addr().AsSlice(), Port: 7946, Vsn: testVersions(),
+				})
 			}
 		})
 		w := &seedRound{rejoiner: m.rejoiner}

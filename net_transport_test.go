@@ -208,7 +208,9 @@ func TestNetTransportRejectsNonLocalBindAddress(t *testing.T) {
 
 func TestNetTransportRejectsOutOfRangePorts(t *testing.T) {
 	for _, port := range []int{-1, 65536, 65536 + 7946} {
-		_, err := NewNetTransport(&NetTransportConfig{BindAddrs: []string{"127.0.0.1"}, BindPort: port, Logger: log.New(io.Discard, "", 0)})
+		_, err := NewNetTransport(&NetTransportConfig{
+			BindAddrs: []string{"127.0.0.1"}, BindPort: port, Logger: log.New(io.Discard, "", 0),
+		})
 		require.ErrorContains(t, err, `failed to start TCP listener on "127.0.0.1"`)
 	}
 }
@@ -383,7 +385,10 @@ func TestNetTransportPicksSocketByAddressFamily(t *testing.T) {
 		}
 		// A batch is split by socket and keeps its order.
 		four, six := b.addrPortAt("127.0.0.1"), b.addrPortAt("::1")
-		batch := []outDatagram{{buf: []byte("1"), to: four}, {buf: []byte("2"), to: four}, {buf: []byte("3"), to: six}, {buf: []byte("4"), to: four}}
+		batch := []outDatagram{
+			{buf: []byte("1"), to: four}, {buf: []byte("2"), to: four},
+			{buf: []byte("3"), to: six}, {buf: []byte("4"), to: four},
+		}
 		requireSent(t, a, batch...)
 		got := make(map[string]string)
 		for range batch {
@@ -710,7 +715,9 @@ func TestNetTransportFinalAdvertiseAddr(t *testing.T) {
 		require.Equal(t, test.port, port, "a configured port must be used unchanged")
 	}
 	for bad, why := range map[string]string{
-		"no host": "is not an IP address or a known host name", "10.1.2.3:7946": "has a port, which belongs in AdvertisePort", "fe80::1%eth0": "has a zone",
+		"no host":          "is not an IP address or a known host name",
+		"10.1.2.3:7946":    "has a port, which belongs in AdvertisePort",
+		"fe80::1%eth0":     "has a zone",
 		"https://10.1.2.3": `has the URL prefix "https://"`, "10.1.2.3，10.1.2.4": `has the full-width character "，"`,
 	} {
 		_, _, err := one.FinalAdvertiseAddr(bad, 1)
@@ -896,10 +903,12 @@ func TestListenerSniffsNodesByALPN(t *testing.T) {
 func TestListenerSniffsOtherProtocols(t *testing.T) {
 	const ciphertext = "\x01twelve bytes"
 	prefixes := map[string][]byte{
-		"ping":                 (&ping{Node: borrow("b")}).appendTo(nil),
-		"push/pull":            (&pushPullHeader{Past: []byte{1}}).appendTo(nil),
-		"user message":         appendUserMessage(nil, []byte("x")),
-		"delta":                (&deltaHeader{Seed: make([]byte, 8), Sums: make([]byte, 8), Sync: true, UserStateLen: 1}).appendTo(nil),
+		"ping":         (&ping{Node: borrow("b")}).appendTo(nil),
+		"push/pull":    (&pushPullHeader{Past: []byte{1}}).appendTo(nil),
+		"user message": appendUserMessage(nil, []byte("x")),
+		"delta": (&deltaHeader{
+			Seed: make([]byte, 8), Sums: make([]byte, 8), Sync: true, UserStateLen: 1,
+		}).appendTo(nil),
 		"encrypted":            []byte("\x0a\x00\x00\x01\x00" + ciphertext),
 		"oversized frame":      []byte("\x0a\x03\x00\x00\x00" + ciphertext),
 		"label is a zero byte": appendUserMessage([]byte{byte(labelMsg), 1, 0}, nil),
@@ -962,13 +971,16 @@ func FuzzListenerSniffPrefix(f *testing.F) {
 // request and the number of client certificates.
 func serveTestPage(t *testing.T, l net.Listener, config *tls.Config) *http.Server {
 	t.Helper()
-	server := &http.Server{ErrorLog: quietLogger(), TLSConfig: config, Protocols: new(http.Protocols), Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		certificates := 0
-		if r.TLS != nil {
-			certificates = len(r.TLS.PeerCertificates)
-		}
-		fmt.Fprint(w, r.Proto, " ", certificates)
-	})}
+	server := &http.Server{
+		ErrorLog: quietLogger(), TLSConfig: config, Protocols: new(http.Protocols),
+		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			certificates := 0
+			if r.TLS != nil {
+				certificates = len(r.TLS.PeerCertificates)
+			}
+			fmt.Fprint(w, r.Proto, " ", certificates)
+		}),
+	}
 	server.Protocols.SetHTTP1(true)
 	server.Protocols.SetHTTP2(true)
 	server.Protocols.SetUnencryptedHTTP2(true)
@@ -1018,10 +1030,14 @@ func TestListenerSharesTLSPort(t *testing.T) {
 	require.Eventually(t, func() bool { return strings.Join(got.takeTexts(), "") == "packet" }, waitLimit, time.Millisecond)
 
 	for what, config := range map[string]*tls.Config{
-		"no certificate":                {RootCAs: ca.pool(), NextProtos: []string{tlsProtocol}},
-		"HTTP as well":                  {RootCAs: ca.pool(), NextProtos: []string{"h2", tlsProtocol + helloV2Suffix}},
-		"certificate from another CA":   {RootCAs: ca.pool(), NextProtos: []string{tlsProtocol}, Certificates: web.config(loopbackHost).Certificates},
-		"certificate of the web server": {RootCAs: web.pool(), NextProtos: []string{"h2"}, Certificates: web.config(loopbackHost).Certificates},
+		"no certificate": {RootCAs: ca.pool(), NextProtos: []string{tlsProtocol}},
+		"HTTP as well":   {RootCAs: ca.pool(), NextProtos: []string{"h2", tlsProtocol + helloV2Suffix}},
+		"certificate from another CA": {
+			RootCAs: ca.pool(), NextProtos: []string{tlsProtocol}, Certificates: web.config(loopbackHost).Certificates,
+		},
+		"certificate of the web server": {
+			RootCAs: web.pool(), NextProtos: []string{"h2"}, Certificates: web.config(loopbackHost).Certificates,
+		},
 	} {
 		conn, err := tls.Dial("tcp", a.addr(), config)
 		if err == nil { // in TLS 1.3, the client learns of a rejection only later
@@ -1290,7 +1306,10 @@ func TestListenerWaitsForSlowJoiningNode(t *testing.T) {
 		transport.listeners = []net.Listener{mockListener{new(MockNetwork).NewTransport("a")}}
 		defer transport.Shutdown()
 		streams := make(chan net.Conn, 1)
-		require.NoError(t, transport.attach(&transportHandler{firstByteTimeout: time.Minute, handleStream: func(conn net.Conn) { streams <- conn }}))
+		require.NoError(t, transport.attach(&transportHandler{
+			firstByteTimeout: time.Minute,
+			handleStream:     func(conn net.Conn) { streams <- conn },
+		}))
 		transport.Listener()
 		node, conn := net.Pipe()
 		transport.route(conn, transport.firstByteTimeout(), nil, func(conn net.Conn) { _ = transport.deliverStream(conn) })
@@ -1341,7 +1360,10 @@ func TestListenerReplaysSniffedBytes(t *testing.T) {
 		sent []byte
 		node bool
 	}{
-		"node": {clientHello(tlsProtocol), true}, "browser": {clientHello("h2"), false}, "too long": {long, false}, "HTTP": {[]byte("GET / HTTP/1.1\r\n\r\n"), false},
+		"node":     {clientHello(tlsProtocol), true},
+		"browser":  {clientHello("h2"), false},
+		"too long": {long, false},
+		"HTTP":     {[]byte("GET / HTTP/1.1\r\n\r\n"), false},
 	} {
 		for _, size := range []int{1, 100, 1 << 20} {
 			client, server := net.Pipe()

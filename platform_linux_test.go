@@ -272,7 +272,10 @@ func TestAdvertiseKeepsAddressReachableBySeed(t *testing.T) {
 		runIPCommands(t, twoNetworksSetup)
 		m, _ := startWildcardNode(t, "a")
 		join()
-		require.Eventually(t, func() bool { _, err := m.Join([]string{"10.8.0.2"}); return err == nil }, waitLimit, 20*time.Millisecond)
+		require.Eventually(t, func() bool {
+			_, err := m.Join([]string{"10.8.0.2"})
+			return err == nil
+		}, waitLimit, 20*time.Millisecond)
 		require.Equal(t, "10.0.0.5", memberIP(m, "a"))
 		require.Equal(t, "10.8.0.2", memberIP(m, "b"))
 	})
@@ -356,7 +359,10 @@ func TestAdvertiseRevertsWhenAlone(t *testing.T) {
 		m, _ := startWildcardNode(t, "a", withLongProbeTimeout)
 		m.announcer.changeAddr(netip.MustParseAddrPort("10.8.0.1:7946"))
 		other()
-		require.Eventually(t, func() bool { _, err := m.Join([]string{"10.0.0.6"}); return err == nil }, waitLimit, 20*time.Millisecond)
+		require.Eventually(t, func() bool {
+			_, err := m.Join([]string{"10.0.0.6"})
+			return err == nil
+		}, waitLimit, 20*time.Millisecond)
 		require.Equal(t, "10.0.0.5", memberIP(m, "a"))
 	})
 }
@@ -465,7 +471,8 @@ func TestAdvertiseSkipsDuplicateAddress(t *testing.T) {
 func TestAdvertiseSkipsTemporaryAddress(t *testing.T) {
 	inNetworkNamespace(t, func(t *testing.T) {
 		const settings = "/proc/sys/net/ipv6/conf/default/"
-		if os.WriteFile(settings+"use_tempaddr", []byte("2"), 0) != nil || os.WriteFile(settings+"dad_transmits", []byte("0"), 0) != nil {
+		if os.WriteFile(settings+"use_tempaddr", []byte("2"), 0) != nil ||
+			os.WriteFile(settings+"dad_transmits", []byte("0"), 0) != nil {
 			t.Skip("cannot enable temporary addresses")
 		}
 		runIPCommands(t, `
@@ -555,7 +562,8 @@ func TestAdvertiseScalesToManyInterfaces(t *testing.T) {
 		const pairs = 100
 		var commands strings.Builder
 		for i := range pairs {
-			fmt.Fprintf(&commands, "link add a%[1]d type veth peer name b%[1]d\naddr add 172.16.%[1]d.1/16 dev a%[1]d\nlink set a%[1]d up\n", i)
+			fmt.Fprintf(&commands,
+				"link add a%[1]d type veth peer name b%[1]d\naddr add 172.16.%[1]d.1/16 dev a%[1]d\nlink set a%[1]d up\n", i)
 		}
 		batch := exec.Command("ip", "-batch", "-")
 		batch.Stdin = strings.NewReader(commands.String())
@@ -616,7 +624,8 @@ func TestAdvertiseHostNameMappedToLoopback(t *testing.T) {
 // A node does not advertise an address at which no peer could reach it.
 func TestAdvertiseIgnoresUnreachableAddresses(t *testing.T) {
 	for _, addr := range []string{
-		"0.0.0.0", "::", "::ffff:0.0.0.0", "224.0.0.1", "ff02::1", "255.255.255.255", "127.255.255.255", "fe80::1", "[::]", " 0.0.0.0 ",
+		"0.0.0.0", "::", "::ffff:0.0.0.0", "224.0.0.1", "ff02::1",
+		"255.255.255.255", "127.255.255.255", "fe80::1", "[::]", " 0.0.0.0 ",
 	} {
 		lines := new(logBuffer)
 		cfg := loopbackConfig("a")
@@ -666,7 +675,8 @@ func inResolverNamespace(t *testing.T, resolvConf, hosts string) bool {
 	dir := t.TempDir()
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "resolv.conf"), []byte(resolvConf), 0o644))
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "hosts"), []byte(hosts), 0o644))
-	const setUp = `ip link set lo up && mount --bind "$1/resolv.conf" /etc/resolv.conf && mount --bind "$1/hosts" /etc/hosts && exec "$2" "$3"`
+	const setUp = `ip link set lo up && mount --bind "$1/resolv.conf" /etc/resolv.conf && ` +
+		`mount --bind "$1/hosts" /etc/hosts && exec "$2" "$3"`
 	cmd := exec.Command("unshare", "-rnm", "sh", "-c", setUp, "sh", dir, os.Args[0], "-test.run=^"+t.Name()+"$")
 	cmd.Env = append(os.Environ(), variable+"=1")
 	out, err := cmd.CombinedOutput()
@@ -682,7 +692,8 @@ func TestResolverFollowsSystemConfiguration(t *testing.T) {
 	if !inResolverNamespace(t, kubernetes, "127.0.0.1 localhost\n127.0.0.2 seed.example\n") {
 		return
 	}
-	const pods, few, many = "_gossip._tcp.kv.default.svc.cluster.local.", "kv.default.svc.cluster.local.", "many.default.svc.cluster.local."
+	const pods, few, many = "_gossip._tcp.kv.default.svc.cluster.local.", "kv.default.svc.cluster.local.",
+		"many.default.svc.cluster.local."
 	records := dnsZone{
 		"gossip.dev.svc.cluster.local. A": {"gossip.dev.svc.cluster.local. 5 IN A 127.0.0.2"},
 		"gossip.dev. A":                   {"gossip.dev. 5 IN A 127.0.0.99"},
@@ -1012,7 +1023,8 @@ func checkPacketsWithoutBatchSyscalls(t *testing.T, errno unix.Errno) {
 	var log lockedBuffer
 	newPair := func() (pass func()) {
 		open := func() *NetTransport {
-			transport, err := openNetTransport(&NetTransportConfig{BindAddrs: []string{"127.0.0.1"}}, testLogger(&log), newDatagramIO)
+			transport, err := openNetTransport(&NetTransportConfig{BindAddrs: []string{"127.0.0.1"}},
+				testLogger(&log), newDatagramIO)
 			require.NoError(t, err)
 			t.Cleanup(func() { require.NoError(t, transport.Shutdown()) })
 			return transport
@@ -1083,7 +1095,8 @@ func installSeccompFilter(t *testing.T, filter []unix.SockFilter) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	require.NoError(t, unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0))
-	_, _, err := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, unix.SECCOMP_FILTER_FLAG_TSYNC, uintptr(unsafe.Pointer(&program)))
+	_, _, err := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER,
+		unix.SECCOMP_FILTER_FLAG_TSYNC, uintptr(unsafe.Pointer(&program)))
 	if err != 0 {
 		t.Skip("cannot install a seccomp filter: ", err)
 	}
@@ -1273,7 +1286,8 @@ func TestListenerFloodDoesNotLockOutMembers(t *testing.T) {
 			_, err := b.Join([]string{a.LocalNode().Address()})
 			require.NoError(t, err)
 			member := addrPortOf(b.LocalNode().Addr, 0).Addr()
-			require.Eventually(t, func() bool { return a.inbound.isVerifiedSubnet(member) }, waitLimit, 10*time.Millisecond, "the member must have acked")
+			require.Eventually(t, func() bool { return a.inbound.isVerifiedSubnet(member) },
+				waitLimit, 10*time.Millisecond, "the member must have acked")
 			connect := func(host, text string) net.Conn {
 				conn, err := from(host).Dial("tcp", a.LocalNode().Address())
 				require.NoError(t, err)

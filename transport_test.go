@@ -256,7 +256,10 @@ func growWithDownNode(t *testing.T, c *testCluster, n int) (others []*Memberlist
 	downNode, closed := new(atomic.Pointer[string]), make(chan struct{})
 	t.Cleanup(func() { close(closed); time.Sleep(time.Second) })
 	nodes := c.grow(n, func(cfg *Config) {
-		cfg.Transport = serialDialingTransport{&dialingTransport{cfg.Transport.(*MockTransport), downNode, 10 * time.Second, errors.New("no connection"), closed}, make(chan struct{}, 1)}
+		cfg.Transport = serialDialingTransport{
+			&dialingTransport{cfg.Transport.(*MockTransport), downNode, 10 * time.Second, errors.New("no connection"), closed},
+			make(chan struct{}, 1),
+		}
 	})
 	time.Sleep(10 * time.Second)
 	last := nodes[n-1].LocalNode().Name
@@ -436,7 +439,9 @@ func TestProbeDetectsFailureOnSlowTransport(t *testing.T) {
 		})
 		time.Sleep(20 * time.Second)
 		c.network.Partition([]string{"n8"})
-		waitUntil(t, 15*time.Second, "all survivors detect the failure", func() bool { return numSeeingState(nodes[:7], "n8", StateDead) == 7 })
+		waitUntil(t, 15*time.Second, "all survivors detect the failure", func() bool {
+			return numSeeingState(nodes[:7], "n8", StateDead) == 7
+		})
 	})
 }
 
@@ -917,7 +922,9 @@ func TestMockNetworkDelayedWriteIsInterruptible(t *testing.T) {
 		end  func(net.Conn)
 		want error
 	}{
-		"deadline set before the write": {func(c net.Conn) { _ = c.SetDeadline(time.Now().Add(5 * time.Millisecond)) }, os.ErrDeadlineExceeded},
+		"deadline set before the write": {func(c net.Conn) {
+			_ = c.SetDeadline(time.Now().Add(5 * time.Millisecond))
+		}, os.ErrDeadlineExceeded},
 		"deadline set during the write": {func(c net.Conn) {
 			time.AfterFunc(5*time.Millisecond, func() { _ = c.SetWriteDeadline(time.Unix(1, 0)) })
 		}, os.ErrDeadlineExceeded},

@@ -99,7 +99,8 @@ func TestTLSRenewalDeadlineScalesWithLifetime(t *testing.T) {
 	for lifetime, before := range map[time.Duration]time.Duration{
 		time.Hour: 12 * time.Minute, day: day / 5, 35 * day: 7 * day, 90 * day: 7 * day, 3650 * day: 7 * day,
 	} {
-		require.Equal(t, end.Add(-before), renewalDeadline(&x509.Certificate{NotBefore: end.Add(-lifetime), NotAfter: end}), lifetime)
+		require.Equal(t, end.Add(-before),
+			renewalDeadline(&x509.Certificate{NotBefore: end.Add(-lifetime), NotAfter: end}), lifetime)
 	}
 }
 
@@ -137,7 +138,9 @@ func TestTLSExpectedCertificateName(t *testing.T) {
 		require.NoError(t, err)
 		dialing := setup.clientConfig(test.node, "10.0.0.1")
 		require.Equal(t, test.sni, dialing.ServerName)
-		err = dialing.VerifyConnection(tls.ConnectionState{NegotiatedProtocol: tlsProtocol, PeerCertificates: []*x509.Certificate{cert}})
+		err = dialing.VerifyConnection(tls.ConnectionState{
+			NegotiatedProtocol: tlsProtocol, PeerCertificates: []*x509.Certificate{cert},
+		})
 		require.Equal(t, test.ok, err == nil, "%+v: %v", test, err)
 	}
 }
@@ -192,7 +195,10 @@ func TestTLSVerifyPeerCertificateSkippedOnResumption(t *testing.T) {
 		}
 	})
 	b := ca.tlsTransport(func(c *TLSTransportConfig) { c.TLS.ClientSessionCache = tls.NewLRUClientSessionCache(1) })
-	require.NoError(t, b.attach(&transportHandler{handleStream: func(conn net.Conn) { _, _ = conn.Write([]byte("x")); conn.Close() }}))
+	require.NoError(t, b.attach(&transportHandler{handleStream: func(conn net.Conn) {
+		_, _ = conn.Write([]byte("x"))
+		conn.Close()
+	}}))
 	for range 3 {
 		stream, err := a.DialTimeout(b.addr(), time.Minute)
 		require.NoError(t, err)
@@ -379,15 +385,17 @@ func TestTLSFilesReadAllCAsOrNone(t *testing.T) {
 		"CR":                        strings.ReplaceAll(a+b, "\n", "\r"),
 		"trailing spaces":           strings.ReplaceAll(a+b, "\n", " \n"),
 		"legacy block types":        renamed(a, "X509 CERTIFICATE") + renamed(b, "TRUSTED CERTIFICATE"),
-		"trust settings":            a + pemText("TRUSTED CERTIFICATE", append(next.cert.Raw[:len(next.cert.Raw):len(next.cert.Raw)], 0x30, 0)),
-		"escaped newlines":          strings.ReplaceAll(a+b, "\n", `\n`),
-		"JSON in JSON":              strings.NewReplacer("\n", `\\r\\n`, "/", `\\/`, "+", `\\u002B`, "=", `\\u003d`).Replace(a + b),
-		"folded in YAML":            `"` + strings.ReplaceAll(a+b, "\n", "\\n\\\n  ") + `"`,
-		"base64":                    base64.StdEncoding.EncodeToString([]byte(a + b)),
-		"line-wrapped base64":       strings.ReplaceAll(base64.StdEncoding.EncodeToString([]byte(bom+a+b)), "A", "A\r\n "),
-		"surrounding text":          "the old one: ---- \nsha256 " + strings.Repeat("9f86d081", 8) + "\n" + a + "# the new one, from -----BEGIN CERTIFICATE-----\n" + b + "that is all",
-		"other blocks":              pemText("PRIVATE KEY", key) + a + pemText("X509 CRL", nil) + b,
-		"commented-out block":       a + b + indented(strings.ReplaceAll(a, "A", "B"), "# "),
+		"trust settings": a + pemText("TRUSTED CERTIFICATE",
+			append(next.cert.Raw[:len(next.cert.Raw):len(next.cert.Raw)], 0x30, 0)),
+		"escaped newlines":    strings.ReplaceAll(a+b, "\n", `\n`),
+		"JSON in JSON":        strings.NewReplacer("\n", `\\r\\n`, "/", `\\/`, "+", `\\u002B`, "=", `\\u003d`).Replace(a + b),
+		"folded in YAML":      `"` + strings.ReplaceAll(a+b, "\n", "\\n\\\n  ") + `"`,
+		"base64":              base64.StdEncoding.EncodeToString([]byte(a + b)),
+		"line-wrapped base64": strings.ReplaceAll(base64.StdEncoding.EncodeToString([]byte(bom+a+b)), "A", "A\r\n "),
+		"surrounding text": "the old one: ---- \nsha256 " + strings.Repeat("9f86d081", 8) + "\n" + a +
+			"# the new one, from -----BEGIN CERTIFICATE-----\n" + b + "that is all",
+		"other blocks":        pemText("PRIVATE KEY", key) + a + pemText("X509 CRL", nil) + b,
+		"commented-out block": a + b + indented(strings.ReplaceAll(a, "A", "B"), "# "),
 	} {
 		clean, err := normalizePEM(text)
 		require.NoError(t, err, what)
@@ -603,7 +611,8 @@ func TestTLSFilesFindLeafAnywhereInChain(t *testing.T) {
 	own := ca.issue(ca.template("a"))
 	cert, key, caFile := ca.writePEM(t.TempDir(), own)
 	other := newTestCA(t).cert.Raw
-	require.NoError(t, os.WriteFile(cert, []byte(pemText("CERTIFICATE", ca.cert.Raw)+pemText("CERTIFICATE", own.Certificate[0])+pemText("CERTIFICATE", other)), 0o600))
+	require.NoError(t, os.WriteFile(cert, []byte(pemText("CERTIFICATE", ca.cert.Raw)+
+		pemText("CERTIFICATE", own.Certificate[0])+pemText("CERTIFICATE", other)), 0o600))
 	get, err := TLSFiles(cert, key, caFile)
 	require.NoError(t, err)
 	config, err := get()

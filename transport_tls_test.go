@@ -543,7 +543,9 @@ func TestTLSMaxVersionLowersMinVersion(t *testing.T) {
 		for _, name := range []string{"a", "b"} {
 			cfg := DefaultLANConfig()
 			cfg.Name, cfg.LogOutput = name, io.Discard
-			cfg.Transport = n.open(name, func(c *TLSTransportConfig) { c.TLS.MaxVersion, c.VerifyPeer = tls.VersionTLS12, VerifyNodeName })
+			cfg.Transport = n.open(name, func(c *TLSTransportConfig) {
+				c.TLS.MaxVersion, c.VerifyPeer = tls.VersionTLS12, VerifyNodeName
+			})
 			m, err := Create(cfg)
 			require.NoError(t, err)
 			t.Cleanup(func() { _ = m.Shutdown() })
@@ -632,8 +634,13 @@ func TestTLSNodesAuthenticateEachOther(t *testing.T) {
 			},
 			"foreign CA": func(c *TLSTransportConfig) { c.TLS.RootCAs = foreign.pool() },
 			"no certificate": func(c *TLSTransportConfig) {
-				c.TLS = &tls.Config{RootCAs: n.pool(), GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return nil, nil }}
-				c.TLS.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return new(tls.Certificate), nil }
+				c.TLS = &tls.Config{
+					RootCAs:        n.pool(),
+					GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return nil, nil },
+				}
+				c.TLS.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+					return new(tls.Certificate), nil
+				}
 			},
 			"for servers only": func(c *TLSTransportConfig) {
 				template := n.template("a", loopbackHost)
@@ -816,10 +823,13 @@ func TestTLSConfigCallbacksAreCalled(t *testing.T) {
 				return &cert, nil
 			}}
 			c.TLS = &tls.Config{
-				RootCAs:              n.pool(),
-				GetConfigForClient:   func(*tls.ClientHelloInfo) (*tls.Config, error) { calls.Add(10); return inner, nil },
-				GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { calls.Add(100); return &cert, nil },
-				VerifyConnection:     func(tls.ConnectionState) error { calls.Add(1000); return nil },
+				RootCAs:            n.pool(),
+				GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { calls.Add(10); return inner, nil },
+				GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+					calls.Add(100)
+					return &cert, nil
+				},
+				VerifyConnection: func(tls.ConnectionState) error { calls.Add(1000); return nil },
 			}
 		})
 		b := n.open("b")
@@ -833,7 +843,8 @@ func TestTLSConfigCallbacksAreCalled(t *testing.T) {
 		stream.Close()
 		require.Equal(t, int32(1111), calls.Load())
 		untrusted := n.open("nobody", func(c *TLSTransportConfig) { c.TLS.Certificates = newTestCA(t).config("x").Certificates })
-		require.ErrorContains(t, tlsStreamError(t, untrusted, a, "a"), "certificate", "the result of GetConfigForClient must be just as strict")
+		require.ErrorContains(t, tlsStreamError(t, untrusted, a, "a"), "certificate",
+			"the result of GetConfigForClient must be just as strict")
 	})
 }
 
@@ -885,7 +896,10 @@ func TestTLSConfigIsValidated(t *testing.T) {
 		"TLS is missing":       {},
 		"set only one of them": {TLS: good, GetTLS: func() (*tls.Config, error) { return good, nil }},
 		"no certificate":       {TLS: &tls.Config{RootCAs: ca.pool()}},
-		"GetClientCertificate": {TLS: &tls.Config{RootCAs: ca.pool(), GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return nil, nil }}},
+		"GetClientCertificate": {TLS: &tls.Config{
+			RootCAs:        ca.pool(),
+			GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return nil, nil },
+		}},
 		"no RootCAs":           {TLS: &tls.Config{Certificates: good.Certificates}},
 		"no ClientCAs":         {TLS: &tls.Config{Certificates: good.Certificates, InsecureSkipVerify: true}},
 		"is nil":               {GetTLS: func() (*tls.Config, error) { return nil, nil }},
@@ -970,7 +984,9 @@ func TestTLSExpiredCertificateErrorIsDeduplicated(t *testing.T) {
 	cert, err := x509.ParseCertificate(ca.issue(ca.template("a")).Certificate[0])
 	require.NoError(t, err)
 	for i := range 3 {
-		_, err := cert.Verify(x509.VerifyOptions{Roots: ca.pool(), CurrentTime: cert.NotAfter.Add(time.Duration(i+1) * time.Second)})
+		_, err := cert.Verify(x509.VerifyOptions{
+			Roots: ca.pool(), CurrentTime: cert.NotAfter.Add(time.Duration(i+1) * time.Second),
+		})
 		require.ErrorContains(t, err, "current time")
 		require.Equal(t, i == 0, filter.shouldLog("a", err))
 	}
@@ -1446,9 +1462,10 @@ func (n *tlsNet) open(name string, change ...func(*TLSTransportConfig)) *TLSTran
 	config.setDefaults()
 	setup, err := config.loadSetup(nil)
 	require.NoError(n.t, err)
-	t := openTLSTransport(&config, setup, newLogger(&Config{Logger: config.Logger}), mockListener{endpoint}, func(ctx context.Context, _, addr string) (net.Conn, error) {
-		return n.dial(ctx, endpoint, addr)
-	})
+	t := openTLSTransport(&config, setup, newLogger(&Config{Logger: config.Logger}), mockListener{endpoint},
+		func(ctx context.Context, _, addr string) (net.Conn, error) {
+			return n.dial(ctx, endpoint, addr)
+		})
 	n.t.Cleanup(func() { require.NoError(n.t, t.Shutdown()) })
 	return t
 }
