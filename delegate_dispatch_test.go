@@ -1,5 +1,9 @@
 package memberlist
 
+// This file tests how a node calls the application's delegates: reentrancy, the order and
+// concurrency of callbacks, the notifier that queues events, and the built-in delegates
+// ChannelEventDelegate and ZoneSelection.
+
 import (
 	"context"
 	"fmt"
@@ -21,24 +25,27 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// callbackFixture is a node with a hook in every callback, and what it takes to make each of
-// them happen.
+// Reentrancy: calling the node's methods from its callbacks.
+
+// callbackFixture is a node with a hook in every callback, along with the peers that are needed to
+// trigger each callback.
 type callbackFixture struct {
 	*testCluster
-	callback  string // the one that is examined
-	action    func() // what it does, once
+	callback  string // name of the callback under test
+	action    func() // runs in that callback, once each time that armed is set
 	armed     atomic.Bool
 	returned  chan struct{}
 	closeOnce sync.Once
 
-	node  *Memberlist // whose callbacks are examined
-	other *Memberlist // a member that answers
-	peer  *fakePeer   // a member that can be accused
+	node  *Memberlist // the node whose callbacks are tested
+	other *Memberlist // a real member, which responds normally
+	peer  *fakePeer   // a fake member, which tests can accuse
 	queue TransmitLimitedQueue
-	calls sync.WaitGroup // what triggers the callback
+	calls sync.WaitGroup // goroutines that trigger the callback
 }
 
-// onCallback is what every callback does.
+// onCallback is called by every callback. It runs the action if the fixture is armed and callback
+// is the one under test.
 func (s *callbackFixture) onCallback(callback string) {
 	if callback == s.callback && s.armed.CompareAndSwap(true, false) {
 		s.action()
@@ -46,7 +53,7 @@ func (s *callbackFixture) onCallback(callback string) {
 	}
 }
 
-// fixtureDelegate is every interface that a program can implement.
+// fixtureDelegate implements every delegate interface, and reports each call to the fixture.
 type fixtureDelegate struct{ s *callbackFixture }
 
 func (d fixtureDelegate) NodeMeta(int) []byte { d.s.onCallback("NodeMeta"); return nil }
@@ -107,7 +114,7 @@ func (d fixtureDelegate) SelectNodes(c []*NodeState) ([]*NodeState, *NodeState) 
 	return c, nil
 }
 
-// hookedTransport is a program's transport that calls back.
+// hookedTransport is a custom transport that reports its writes and dials to the fixture.
 type hookedTransport struct {
 	*MockTransport
 	s *callbackFixture
@@ -123,7 +130,8 @@ func (h *hookedTransport) DialAddressTimeout(to Address, timeout time.Duration) 
 	return h.MockTransport.DialAddressTimeout(to, timeout)
 }
 
-// newCallbackFixture makes a cluster of the node, another one and a puppet.
+// newCallbackFixture starts a cluster of three members: the node under test, another real node and
+// a fake peer.
 func newCallbackFixture(t *testing.T, callback string, changes ...func(*callbackFixture, *Config)) *callbackFixture {
 	s := &callbackFixture{testCluster: newTestCluster(t), callback: callback, returned: make(chan struct{})}
 	d := fixtureDelegate{s}
@@ -131,7 +139,7 @@ func newCallbackFixture(t *testing.T, callback string, changes ...func(*callback
 		cfg.Delegate, cfg.Events, cfg.Conflict, cfg.Merge, cfg.Ping = d, d, d, d, d
 		cfg.DisableTcpPingsForNode = d.DisableTcpPings
 		switch callback {
-		case "NotifyAlive": // it changes the way of the messages
+		case "NotifyAlive": // set only when needed: it changes the path that messages take
 			cfg.Alive = d
 		case "SelectNodes":
 			cfg.NodeSelection = d
@@ -158,13 +166,13 @@ func newCallbackFixture(t *testing.T, callback string, changes ...func(*callback
 	return s
 }
 
-// callbackTriggers makes each callback happen.
+// callbackTriggers maps the name of each callback to a function that causes the node to call it.
 var callbackTriggers = map[string]func(s *callbackFixture){
 	"NodeMeta":                   func(s *callbackFixture) { _ = s.node.UpdateNode(time.Second) },
 	"NotifyMsg packet":           func(s *callbackFixture) { _ = s.other.SendBestEffort(s.node.LocalNode(), []byte("packet")) },
 	"NotifyMsg stream":           func(s *callbackFixture) { _ = s.other.SendReliable(s.node.LocalNode(), []byte("stream")) },
-	"GetBroadcasts":              func(*callbackFixture) {},         // with the next gossip
-	"LocalState":                 (*callbackFixture).removeFakePeer, // with the next push/pull
+	"GetBroadcasts":              func(*callbackFixture) {},         // at the next gossip round
+	"LocalState":                 (*callbackFixture).removeFakePeer, // at the next push/pull
 	"MergeRemoteState":           (*callbackFixture).removeFakePeer,
 	"LocalState of a join":       func(s *callbackFixture) { joinIgnoringError(s.other, s.node) },
 	"MergeRemoteState of a join": func(s *callbackFixture) { joinIgnoringError(s.other, s.node) },
@@ -191,26 +199,33 @@ var callbackTriggers = map[string]func(s *callbackFixture){
 	},
 	"NotifyAlive":        func(s *callbackFixture) { s.peer.send(s.node, s.peer.alive(2).appendTo(nil)) },
 	"AckPayload":         func(s *callbackFixture) { s.peer.send(s.node, (&ping{SeqNo: 1, Node: borrow("node")}).appendTo(nil)) },
-	"NotifyPingComplete": func(*callbackFixture) {}, // with the next probe
+	"NotifyPingComplete": func(*callbackFixture) {}, // at the next probe
 	"SelectNodes": func(s *callbackFixture) {
 		s.queue.QueueBroadcast(&plainBroadcast{msg: []byte("news")})
 	},
-	"DisableTcpPingsForNode": func(s *callbackFixture) { s.peer.setOnMessage(nil) }, // the puppet falls silent
+	// the fake peer stops acking
+	"DisableTcpPingsForNode": func(s *callbackFixture) { s.peer.setOnMessage(nil) },
 	"Broadcast Finished": func(s *callbackFixture) {
-		s.queue.QueueBroadcast(&finishHookBroadcast{plainBroadcast{msg: []byte("news")}, func() { s.onCallback("Broadcast Finished") }})
+		s.queue.QueueBroadcast(&finishHookBroadcast{
+			plainBroadcast{msg: []byte("news")}, func() { s.onCallback("Broadcast Finished") },
+		})
 	},
-	"slog handler":                 func(s *callbackFixture) { s.peer.send(s.node, (&ping{SeqNo: 1, Node: borrow("nobody")}).appendTo(nil)) },
+	"slog handler": func(s *callbackFixture) {
+		s.peer.send(s.node, (&ping{SeqNo: 1, Node: borrow("nobody")}).appendTo(nil))
+	},
 	"transport WriteToAddress":     func(*callbackFixture) {},
 	"transport DialAddressTimeout": func(s *callbackFixture) { joinIgnoringError(s.node, s.other) },
 }
 
-// removeFakePeer leaves the other node as the only partner for exchanges.
+// removeFakePeer makes the fake peer leave, so that the other real node is the only possible
+// partner for a state exchange.
 func (s *callbackFixture) removeFakePeer() {
 	s.peer.send(s.node, (&dead{Incarnation: 1, Node: borrow("p"), From: borrow("p")}).appendTo(nil))
 }
 
 func joinIgnoringError(m, to *Memberlist) { _, _ = m.Join([]string{to.LocalNode().Address()}) }
 
+// finishHookBroadcast is a broadcast whose Finished method calls a function.
 type finishHookBroadcast struct {
 	plainBroadcast
 	done func()
@@ -218,8 +233,8 @@ type finishHookBroadcast struct {
 
 func (f *finishHookBroadcast) Finished() { f.done() }
 
-// methodCalls calls each public method, without a limit of its own where one is
-// optional.
+// methodCalls maps the name of each exported method of Memberlist to a call of that method. Where a
+// timeout is optional, the call does not set one.
 var methodCalls = map[string]func(s *callbackFixture){
 	"Members":         func(s *callbackFixture) { s.node.Members() },
 	"Member":          func(s *callbackFixture) { s.node.Member("other") },
@@ -287,11 +302,12 @@ func (s *callbackFixture) otherAddr() net.Addr {
 	return &net.UDPAddr{IP: n.Addr, Port: int(n.Port)}
 }
 
-// Any public method may be called from any callback: none hangs, and the
-// node works on. In v0.7.0 most of these are deadlocks.
+// Any exported method may be called from any callback: the call returns, and the node keeps
+// working. In v0.7.0, most of these combinations deadlock.
 func TestDelegateMayCallAnyMethod(t *testing.T) {
 	t.Parallel()
-	nonFinal := slices.Sorted(maps.Keys(methodCalls)) // the node lives on, so one callback calls them all
+	// The node keeps running after these methods, so a single callback can call them all.
+	nonFinal := slices.Sorted(maps.Keys(methodCalls))
 	final := []string{"Leave", "LeaveContext", "Close", "Shutdown"}
 	nonFinal = slices.DeleteFunc(nonFinal, func(method string) bool { return slices.Contains(final, method) })
 	for callback := range callbackTriggers {
@@ -314,7 +330,7 @@ func TestDelegateMayCallAnyMethod(t *testing.T) {
 	}
 }
 
-// run lets the callback happen and waits for what it does.
+// run triggers the callback and waits for its action to return.
 func (s *callbackFixture) run(t *testing.T, trigger func(*callbackFixture)) {
 	t.Helper()
 	s.armed.Store(true)
@@ -322,12 +338,13 @@ func (s *callbackFixture) run(t *testing.T, trigger func(*callbackFixture)) {
 	select {
 	case <-s.returned:
 	case <-time.After(20 * time.Second):
-		require.False(t, s.armed.Load(), "the callback did not happen")
-		t.Fatalf("the method does not return:\n%s", strings.Join(bubbleGoroutines(), "\n\n"))
+		require.False(t, s.armed.Load(), "the callback was not called")
+		t.Fatalf("the method did not return:\n%s", strings.Join(bubbleGoroutines(), "\n\n"))
 	}
 }
 
-// check sees to it that the node is as alive as it should be after the method.
+// check verifies that the node still works after a call of method, unless that method shut it down,
+// and that all goroutines exit at Shutdown.
 func (s *callbackFixture) check(t *testing.T, method string) {
 	t.Helper()
 	if method != "Shutdown" && method != "Close" {
@@ -338,16 +355,17 @@ func (s *callbackFixture) check(t *testing.T, method string) {
 	require.LessOrEqual(t, measureDuration(func() { require.NoError(t, s.node.Shutdown()) }), callbackGraceTimeout)
 	require.NoError(t, s.other.Shutdown())
 	time.Sleep(time.Second)
-	require.Zero(t, measureDuration(func() { s.calls.Wait(); s.node.tasks.wait(); s.other.tasks.wait() }), "all have returned")
+	require.Zero(t, measureDuration(func() { s.calls.Wait(); s.node.tasks.wait(); s.other.tasks.wait() }),
+		"all goroutines should have exited")
 }
 
-// A callback that never returns holds up callers of other methods, and those that are inside it
-// themselves. Shutdown releases them all.
+// A callback that never returns blocks the call that it was made from, and the callers of other
+// methods. Shutdown releases them all.
 func TestShutdownReleasesCallersWhileCallbackHangs(t *testing.T) {
 	t.Parallel()
 	for callback := range callbackTriggers {
 		if strings.HasPrefix(callback, "transport") {
-			continue // a packet is sent on the goroutine of the caller
+			continue // packets are sent on the caller's goroutine
 		}
 		t.Run(callback, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
@@ -357,7 +375,7 @@ func TestShutdownReleasesCallersWhileCallbackHangs(t *testing.T) {
 				defer close(release)
 				var hung atomic.Bool
 				s.action = func() {
-					s.armed.Store(true) // so that all later calls hang as well
+					s.armed.Store(true) // re-arm, so that all later calls hang too
 					hung.Store(true)
 					<-release
 				}
@@ -387,8 +405,9 @@ func TestShutdownReleasesCallersWhileCallbackHangs(t *testing.T) {
 	}
 }
 
-// A program may wait for the node in each event, even if a thousand nodes join at once. That holds up the events for a
-// second in all, and nothing else.
+// The application may call a blocking method from every event callback, even if a thousand nodes
+// join at the same time. This delays the events by one second in total, and does not delay anything
+// else.
 func TestEventsMayEachCallBlockingMethod(t *testing.T) {
 	for _, method := range []string{"UpdateNode", "Join", "Sync", "Forget"} {
 		t.Run(method, func(t *testing.T) {
@@ -427,10 +446,12 @@ func TestEventsMayEachCallBlockingMethod(t *testing.T) {
 	}
 }
 
-// That is also so if the calls have less than a second, or if a packet waits for a dial all the time.
+// The delay is also bounded if the calls have a timeout of less than a second, or if the transport
+// is slow, as when a packet is always waiting for a dial.
 func TestEventsMayEachCallUpdateNode(t *testing.T) {
 	for name, tc := range map[string]struct{ limit, sending time.Duration }{
-		"short limit": {limit: 300 * time.Millisecond}, "slow transport": {limit: 5 * time.Second, sending: 400 * time.Millisecond},
+		"short timeout":  {limit: 300 * time.Millisecond},
+		"slow transport": {limit: 5 * time.Second, sending: 400 * time.Millisecond},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
@@ -456,6 +477,7 @@ func TestEventsMayEachCallUpdateNode(t *testing.T) {
 	}
 }
 
+// The reentrancy tests cover every method and callback only if their tables list them all.
 func TestDelegateReentrancyTablesAreComplete(t *testing.T) {
 	typ := reflect.TypeFor[*Memberlist]()
 	for i := range typ.NumMethod() {
@@ -478,8 +500,8 @@ func TestDelegateReentrancyTablesAreComplete(t *testing.T) {
 	}
 }
 
-// A callback that calls Join causes further callbacks, on both sides of the
-// exchange, before Join can return; these may call everything as well.
+// A callback that calls Join causes more callbacks, on both sides of the push/pull, before Join can
+// return. These nested callbacks may also call any method.
 func TestDelegateMayCallMethodsFromNestedCallbacks(t *testing.T) {
 	t.Parallel()
 	for _, outer := range []string{"NotifyJoin", "NotifyAlive", "NotifyMsg packet", "GetBroadcasts", "AckPayload"} {
@@ -493,6 +515,8 @@ func TestDelegateMayCallMethodsFromNestedCallbacks(t *testing.T) {
 	}
 }
 
+// runNestedCallbacks calls Join from the outer callback, and the named methods from the inner
+// callback that this causes.
 func runNestedCallbacks(t *testing.T, outer, inner string, methodNames []string) {
 	var armed, called atomic.Bool
 	s := newCallbackFixture(t, outer, func(s *callbackFixture, cfg *Config) {
@@ -524,13 +548,16 @@ func runNestedCallbacks(t *testing.T, outer, inner string, methodNames []string)
 		joinIgnoringError(s.node, s.other)
 	}
 	s.run(t, callbackTriggers[outer])
-	time.Sleep(callbackGraceTimeout) // Shutdown may still wait for the callback that called it
+	// Shutdown may still be waiting for the callback that called it.
+	time.Sleep(callbackGraceTimeout)
 	require.True(t, called.Load())
 	s.check(t, methodNames[0])
 }
 
-// Events are delivered one at a time and in order, whatever the callbacks do; and
-// per node they are join, updates, leave, in turn.
+// The order and concurrency of callbacks on a running node.
+
+// Events are delivered one at a time and in order, whatever the callbacks do. For each node, they
+// follow the cycle of join, updates and leave.
 func TestEventsAreSerializedAndOrderedPerNode(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -573,8 +600,7 @@ func TestEventsAreSerializedAndOrderedPerNode(t *testing.T) {
 	})
 }
 
-// A change can be seen in Members, and has been queued for broadcast, before its
-// event is delivered.
+// A change is visible in Members, and is queued for broadcast, before its event is delivered.
 func TestEventsFollowStateChange(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -602,7 +628,9 @@ func TestEventsFollowStateChange(t *testing.T) {
 		msg := p.alive(1)
 		for _, msg := range [][]byte{
 			msg.appendTo(nil),
-			(&alive{Incarnation: 2, Node: borrow("p"), Addr: msg.Addr, Port: msg.Port, Meta: []byte("m"), Vsn: msg.Vsn}).appendTo(nil),
+			(&alive{
+				Incarnation: 2, Node: borrow("p"), Addr: msg.Addr, Port: msg.Port, Meta: []byte("m"), Vsn: msg.Vsn,
+			}).appendTo(nil),
 			(&dead{Incarnation: 2, Node: borrow("p"), From: borrow("p")}).appendTo(nil),
 		} {
 			p.send(m, msg)
@@ -615,8 +643,8 @@ func TestEventsFollowStateChange(t *testing.T) {
 	})
 }
 
-// NotifyMsg for packets runs on one goroutine, one call at a time, which is not
-// that of the events; streams have a goroutine each.
+// For packets, NotifyMsg is called serially on a single goroutine, which is not the one that
+// delivers events. Each stream calls it on its own goroutine.
 func TestDelegateNotifyMsgIsSerialOnlyForPackets(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -646,7 +674,7 @@ func TestDelegateNotifyMsgIsSerialOnlyForPackets(t *testing.T) {
 			}}
 		})
 		sender := c.addNode("n2")
-		c.addFakePeer("p", nil).announceTo(m) // its event hangs
+		c.addFakePeer("p", nil).announceTo(m) // its join event blocks
 		to := m.LocalNode()
 		var work sync.WaitGroup
 		for range 5 {
@@ -656,17 +684,18 @@ func TestDelegateNotifyMsgIsSerialOnlyForPackets(t *testing.T) {
 			})
 		}
 		work.Wait()
-		// They are behind the event, but do not wait for ever.
+		// The messages are queued behind the blocked event, but they do not wait forever.
 		time.Sleep(m.config.TCPTimeout + time.Second)
 		require.EqualValues(t, 1, maxPackets.Load())
 		require.EqualValues(t, 5, maxStreams.Load())
-		require.EqualValues(t, 5, numPacketsDelivered.Load(), "nor each again")
+		require.EqualValues(t, 5, numPacketsDelivered.Load(), "the packets should not each wait for the event again")
 		close(hold)
 	})
 }
 
-// A program hears of a member before it gets a message that came with or after the
-// news of it, with and without an AliveDelegate: programs such as Serf rely on that.
+// The application gets the join event for a member before any user message that arrived with or
+// after the member's alive message, with or without an AliveDelegate. Applications such as Serf
+// rely on this order.
 func TestEventsPrecedeLaterUserMessages(t *testing.T) {
 	for name, alive := range map[string]AliveDelegate{
 		"no AliveDelegate": nil,
@@ -703,8 +732,8 @@ func TestEventsPrecedeLaterUserMessages(t *testing.T) {
 	}
 }
 
-// The AliveDelegate is asked for every alive message, one call at a time, before
-// the state changes; a refusal is logged and has no effect.
+// The AliveDelegate is called for every alive message, one call at a time, before the state
+// changes. A message that it rejects is logged and has no effect.
 func TestAliveDelegateSeesPacketsAndPushPulls(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -742,14 +771,14 @@ func TestAliveDelegateSeesPacketsAndPushPulls(t *testing.T) {
 		mu.Lock()
 		defer mu.Unlock()
 		require.GreaterOrEqual(t, numCalls["p"], 3)
-		require.GreaterOrEqual(t, numCalls["n1"], 2, "Create and the echo")
-		require.GreaterOrEqual(t, numCalls["n2"], 1, "through the exchange")
+		require.GreaterOrEqual(t, numCalls["n1"], 2, "once in Create and once for the echo")
+		require.GreaterOrEqual(t, numCalls["n2"], 1, "during the push/pull")
 		require.Equal(t, uint32(1), incarnationOf(m, "p"))
 		requireLen(t, lines.containing("[WARN] memberlist: Ignoring alive message for 'p'"), 1)
 	})
 }
 
-// NotifyConflict gets the member that is known, and the other node.
+// NotifyConflict receives both the existing member and the node that claims its name.
 func TestNameConflictReportsBothNodes(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -774,12 +803,14 @@ func TestNameConflictReportsBothNodes(t *testing.T) {
 		require.Equal(t, "n2", got.other.Name)
 		require.Equal(t, "mine", string(got.other.Meta))
 		require.Zero(t, got.other.PMax)
-		require.NotEmpty(t, lines.containing("[ERR] memberlist: Conflicting address for n2. Mine: 127.0.0.1:2 Theirs: 127.0.0.1:3 Old state: 0"))
+		require.NotEmpty(t,
+			lines.containing("[ERR] memberlist: Conflicting address for n2. Mine: 127.0.0.1:2 Theirs: 127.0.0.1:3 Old state: 0"))
 		require.Equal(t, "127.0.0.1:2", statusOf(m, "n2").Node.Address())
 	})
 }
 
-// So may a Broadcaster, which learns of its node with the next gossip.
+// A Broadcaster may be set as the Delegate after Create. It is attached to its node at the next
+// gossip round.
 func TestBroadcasterMayBeSetAfterCreate(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -795,7 +826,7 @@ func TestBroadcasterMayBeSetAfterCreate(t *testing.T) {
 	})
 }
 
-// Without delegates everything works, and user data is dropped.
+// A node without delegates works normally, and drops user messages and user state.
 func TestDelegatesMayBeNil(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -815,7 +846,8 @@ func TestDelegatesMayBeNil(t *testing.T) {
 	})
 }
 
-// overlapDetector stands for delegates that share their data without a lock.
+// overlapDetector counts calls that overlap. It stands in for delegates that share data without a
+// lock.
 type overlapDetector struct{ running, found atomic.Int32 }
 
 func (o *overlapDetector) call() {
@@ -847,7 +879,8 @@ func TestAliveDelegateDoesNotOverlapEvents(t *testing.T) {
 	})
 }
 
-// An event that waits for NotifyAlive does not use up the time of its call.
+// An event that waits for NotifyAlive to release the gate does not use up the whole timeout of the
+// call that caused it.
 func TestDelegateGateWaitsAtMostHalfOfDeadline(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		gate := callbackGate{held: make(chan struct{}, 1)}
@@ -864,7 +897,12 @@ func TestDelegateGateWaitsAtMostHalfOfDeadline(t *testing.T) {
 func TestDelegateDisableTcpPingsCallsDoNotOverlap(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		calls := new(overlapDetector)
-		m := newTestCluster(t).addNode("m", func(cfg *Config) { cfg.DisableTcpPingsForNode = func(string) bool { calls.call(); return true } })
+		m := newTestCluster(t).addNode("m", func(cfg *Config) {
+			cfg.DisableTcpPingsForNode = func(string) bool {
+				calls.call()
+				return true
+			}
+		})
 		var probes sync.WaitGroup
 		for range 3 {
 			probes.Go(func() { m.dispatcher.isFallbackPingDisabled("other") })
@@ -874,7 +912,9 @@ func TestDelegateDisableTcpPingsCallsDoNotOverlap(t *testing.T) {
 	})
 }
 
-// eventLog is an EventDelegate that writes down what it is told.
+// The notifier, tested without a node.
+
+// eventLog is an EventDelegate that records its calls, and fails the test if they overlap.
 type eventLog struct {
 	mu     sync.Mutex
 	lines  []string
@@ -887,7 +927,7 @@ func (l *eventLog) record(line string) {
 	l.mu.Lock()
 	l.inside++
 	if l.inside > 1 {
-		l.t.Error("two callbacks at the same time")
+		l.t.Error("two callbacks ran concurrently")
 	}
 	l.lines = append(l.lines, line)
 	l.mu.Unlock()
@@ -915,7 +955,7 @@ func (l *eventLog) all() []string {
 	return append([]string(nil), l.lines...)
 }
 
-// eventReasonLog wants the reasons as well.
+// eventReasonLog is an eventLog that also implements EventReasonDelegate.
 type eventReasonLog struct{ eventLog }
 
 func (l *eventReasonLog) NotifyChange(c Change) {
@@ -968,7 +1008,7 @@ func TestEventsAreNotQueuedWithoutDelegate(t *testing.T) {
 	require.NoError(t, n.wait(context.Background(), 0))
 }
 
-// Waiting ends with the delivery of the event that is waited for.
+// A wait returns as soon as the given event has been delivered, even if later events are queued.
 func TestEventsWaitReturnsOnDelivery(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		log := &eventLog{t: t, during: func(string) { time.Sleep(callbackTimeout / 2) }}
@@ -979,7 +1019,8 @@ func TestEventsWaitReturnsOnDelivery(t *testing.T) {
 		require.Equal(t, callbackTimeout/2, measureDuration(func() { require.NoError(t, n.wait(context.Background(), first)) }))
 		require.Equal(t, callbackTimeout, measureDuration(func() { require.NoError(t, n.wait(context.Background(), second)) }))
 		require.Equal(t, []string{"join a", "join b", "join c"}, log.all()[:3])
-		require.Zero(t, measureDuration(func() { require.NoError(t, n.wait(context.Background(), second)) }), "done already")
+		require.Zero(t, measureDuration(func() { require.NoError(t, n.wait(context.Background(), second)) }),
+			"the event was already delivered")
 		stopNotifier(n)
 	})
 }
@@ -996,8 +1037,8 @@ func TestEventsWaitHonorsContext(t *testing.T) {
 	})
 }
 
-// An event cannot wait for those behind it, so nobody waits for it longer than a second. As long as there are events,
-// later ones do not wait at all.
+// A callback cannot wait for the events that are queued behind it, so a wait for a callback times
+// out after one second. Later callbacks then do not wait at all until the queue is empty.
 func TestEventsWaitFromCallbacksTimesOutOnce(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		log := &eventLog{t: t}
@@ -1013,7 +1054,8 @@ func TestEventsWaitFromCallbacksTimesOutOnce(t *testing.T) {
 		}
 		for range 2 {
 			eventSeq := n.push(all)
-			require.Equal(t, callbackTimeout, measureDuration(func() { require.NoError(t, n.wait(context.Background(), eventSeq)) }))
+			require.Equal(t, callbackTimeout,
+				measureDuration(func() { require.NoError(t, n.wait(context.Background(), eventSeq)) }))
 			require.Zero(t, measureDuration(synctest.Wait))
 		}
 		requireLen(t, log.all(), 2000)
@@ -1021,7 +1063,7 @@ func TestEventsWaitFromCallbacksTimesOutOnce(t *testing.T) {
 	})
 }
 
-// After Shutdown nothing is delivered any more, and nobody waits.
+// After Shutdown, no more events are delivered and no caller waits.
 func TestEventsWaitReturnsAtShutdown(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		release := make(chan struct{})
@@ -1041,12 +1083,12 @@ func TestEventsWaitReturnsAtShutdown(t *testing.T) {
 	})
 }
 
-// eventGenerator makes up what happens to some nodes: joins, updates and leaves in an order
-// that can be.
+// eventGenerator generates a random but valid sequence of joins, updates and leaves for a set of
+// nodes.
 type eventGenerator struct {
 	rng     *rand.Rand
 	names   []string
-	present map[string]string // name → meta
+	present map[string]string // metadata of the current members, by name
 	version int
 }
 
@@ -1054,7 +1096,7 @@ func newEventGenerator(nodes int, seed uint64) *eventGenerator {
 	return &eventGenerator{rng: rand.New(rand.NewPCG(seed, 1)), names: nodeNames("n", nodes), present: map[string]string{}}
 }
 
-// next is one thing that happens, about a random node.
+// next returns the next event, which is about a random node.
 func (w *eventGenerator) next() event {
 	w.version++
 	name := w.names[w.rng.IntN(len(w.names))]
@@ -1077,10 +1119,11 @@ func (w *eventGenerator) event(kind eventKind, n *Node, from, to NodeStateType) 
 	return event{kind: kind, Change: Change{Node: n, From: from, To: to}}
 }
 
-// eventMirror is a program that believes what it is told, and checks that it makes sense.
+// eventMirror is an EventDelegate that builds a member list from its events, and checks that each
+// event is consistent with the earlier ones.
 type eventMirror struct {
 	t    *testing.T
-	gate chan struct{} // one for each event
+	gate chan struct{} // each callback waits for one receive from this channel
 
 	mu      sync.Mutex
 	members map[string]string
@@ -1093,11 +1136,12 @@ func (b *eventMirror) apply(n *Node, wasMember, isMember bool) {
 	defer b.mu.Unlock()
 	b.calls++
 	before, present := b.members[n.Name]
-	if present != wasMember && !b.t.Failed() { // all further ones follow from the first
-		b.t.Errorf("the event is for a node that is a member (%v), and the events before say %v of %s", wasMember, present, n.Name)
+	if present != wasMember && !b.t.Failed() { // later errors are consequences of the first
+		b.t.Errorf("event implies member = %v, but earlier events imply member = %v for %s",
+			wasMember, present, n.Name)
 	}
 	if newer, _ := strconv.Atoi(string(n.Meta)); present && newer <= atoi(before) {
-		b.t.Errorf("%s: %d after %s", n.Name, newer, before)
+		b.t.Errorf("%s: got version %d after version %s", n.Name, newer, before)
 	}
 	if isMember {
 		b.members[n.Name] = string(n.Meta)
@@ -1117,8 +1161,8 @@ func (b *eventMirror) NotifyUpdate(n *Node) { b.apply(n, true, true) }
 
 func (b *eventMirror) NotifyLeave(n *Node) { b.apply(n, true, false) }
 
-// However slow a program is, what waits for it is bounded, joins and leaves of a node
-// alternate, news of it come in order, and in the end it knows what is true.
+// However slow the delegate is, the event queue stays bounded, each node's joins and leaves
+// alternate, its updates arrive in order, and the delegate ends up with the correct member list.
 func TestEventsStayConsistentForSlowDelegate(t *testing.T) {
 	t.Parallel()
 	for _, nodes := range []int{3, 500, 2500} {
@@ -1146,8 +1190,8 @@ func TestEventsStayConsistentForSlowDelegate(t *testing.T) {
 	}
 }
 
-// Who waits for an event that was merged goes on when the program has heard of it, or
-// of what came of it.
+// A wait for an event that has been merged returns once the delegate has received that event or the
+// result of the merge.
 func TestEventsWaitCoversMergedEvent(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		w := newEventGenerator(100, 7)
@@ -1166,7 +1210,7 @@ func TestEventsWaitCoversMergedEvent(t *testing.T) {
 				b.mu.Lock()
 				defer b.mu.Unlock()
 				if held, present := b.members[e.Node.Name]; present && atoi(held) < atoi(string(e.Node.Meta)) {
-					t.Errorf("%s: %s is not %s yet", e.Node.Name, held, e.Node.Meta)
+					t.Errorf("%s: delegate has version %s, want at least %s", e.Node.Name, held, e.Node.Meta)
 				}
 			}()
 		}
@@ -1197,7 +1241,8 @@ func TestEventsMergeToNetChange(t *testing.T) {
 	}
 }
 
-// eventsOf makes events of words; the meta of their nodes counts them.
+// eventsOf parses a list such as "join a, leave a". The metadata of each event's node is the
+// event's position in the list, starting at 1.
 func eventsOf(text string) []event {
 	kinds := map[string]event{
 		"join":     {kind: eventJoin, Change: Change{From: StateDead, To: StateAlive}},
@@ -1230,11 +1275,13 @@ func formatEventLine(events []event) string {
 	return strings.Join(list, ", ")
 }
 
-// newTestNotifier returns a notifier for the delegates of a configuration, without a node.
+// newTestNotifier returns a notifier for the delegates in cfg, without a node.
 func newTestNotifier(cfg *Config) *notifier {
 	s := newStandaloneDeps(cfg)
 	return &notifier{tasks: s.tasks, dispatcher: s.dispatcher}
 }
+
+// ChannelEventDelegate.
 
 func TestEventsChannelGetsCopiesInOrder(t *testing.T) {
 	ch := make(chan NodeEvent, 3)
@@ -1278,7 +1325,7 @@ func TestEventsChannelBlocksUntilReceived(t *testing.T) {
 	}()
 	select {
 	case <-returned:
-		t.Fatal("the event was not delivered and the call returned")
+		t.Fatal("the call returned before the event was received")
 	case event := <-ch:
 		require.Equal(t, NodeJoin, event.Event)
 	}
@@ -1289,7 +1336,9 @@ func TestEventsTypeValuesAreStable(t *testing.T) {
 	require.Equal(t, []NodeEventType{0, 1, 2}, []NodeEventType{NodeJoin, NodeLeave, NodeUpdate})
 }
 
-// zoneCandidates are candidates whose metadata is their zone.
+// ZoneSelection.
+
+// zoneCandidates returns gossip candidates with the given names, whose metadata is their zone.
 func zoneCandidates(zone string, names ...string) []*NodeState {
 	list := make([]*NodeState, len(names))
 	for i, name := range names {
@@ -1300,7 +1349,8 @@ func zoneCandidates(zone string, names ...string) []*NodeState {
 
 func zoneInMeta(n *Node) string { return string(n.Meta) }
 
-// bridgeNames are the first n names that are, or are not, bridges by their hash.
+// bridgeNames returns the first n names with the given prefix whose hash makes them bridges or, if
+// bridges is false, does not.
 func bridgeNames(prefix string, n int, bridges bool) []string {
 	var list []string
 	for i := 0; len(list) < n; i++ {
@@ -1311,7 +1361,7 @@ func bridgeNames(prefix string, n int, bridges bool) []string {
 	return list
 }
 
-// newTestZone has four plain nodes and two bridges.
+// newTestZone returns a zone with two bridges and four ordinary nodes.
 func newTestZone(zone string) (bridges, plain, all []*NodeState) {
 	bridges = zoneCandidates(zone, bridgeNames(zone, 2, true)...)
 	plain = zoneCandidates(zone, bridgeNames(zone, 4, false)...)
@@ -1341,10 +1391,13 @@ func TestZoneSelectionRotatesOverLiveRemoteBridges(t *testing.T) {
 		require.Equal(t, east, selected)
 		contacted[preferred] = true
 	}
-	require.Equal(t, map[*NodeState]bool{westBridges[0]: true, westBridges[1]: true, northBridges[1]: true, northBridges[2]: true}, contacted)
+	require.Equal(t, map[*NodeState]bool{
+		westBridges[0]: true, westBridges[1]: true, northBridges[1]: true, northBridges[2]: true,
+	}, contacted)
 }
 
-// Without a name a node cannot tell whether the others take it for a bridge. Create knows the name.
+// Without its name, a node does not know whether its peers consider it a bridge, so it contacts
+// other zones. Create fills in the name.
 func TestZoneSelectionGetsNameFromCreate(t *testing.T) {
 	_, _, east := newTestZone("east")
 	_, _, west := newTestZone("west")
@@ -1380,7 +1433,7 @@ func TestZoneSelectionIncludesNodesWithoutZone(t *testing.T) {
 	require.Nil(t, preferred)
 }
 
-// A program can wrap a ZoneSelection, so that nobody tells it the name of its node.
+// If the application wraps a ZoneSelection, Create cannot give it the name of its node.
 func TestZoneSelectionWithoutNameActsAsBridge(t *testing.T) {
 	_, _, east := newTestZone("east")
 	_, _, west := newTestZone("west")
@@ -1388,7 +1441,7 @@ func TestZoneSelectionWithoutNameActsAsBridge(t *testing.T) {
 	require.NotNil(t, preferred)
 }
 
-// LocalZone can be misspelt, or have the line end of a file.
+// LocalZone may be misspelled, or may end in a newline because it was read from a file.
 func TestZoneSelectionSelectsAllIfLocalZoneIsEmpty(t *testing.T) {
 	candidates := []*NodeState{{Node: Node{Name: "a", Meta: []byte("east")}}, {Node: Node{Name: "b", Meta: []byte("west")}}}
 	for _, z := range []*ZoneSelection{{Name: "c", Zone: zoneInMeta, LocalZone: "east\n"}, nil} {

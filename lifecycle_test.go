@@ -1,5 +1,9 @@
 package memberlist
 
+// This file tests the task group that owns a node's goroutines, the lanes that run on it, and the
+// isolation that lanes provide: a slow delegate or a blocked transport must not delay failure
+// detection.
+
 import (
 	"context"
 	"errors"
@@ -34,12 +38,12 @@ func TestTaskGroupWaitsForGoroutines(t *testing.T) {
 	select {
 	case <-ended:
 	default:
-		t.Fatal("join returned before the goroutine had ended")
+		t.Fatal("wait returned before the goroutine had exited")
 	}
 	require.False(t, c.start(func() { t.Error("started after close") }))
 }
 
-// User code that does not return does not hold up Shutdown for ever.
+// Application code that never returns must not block Shutdown forever.
 func TestTaskGroupWaitIsBounded(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTaskGroup()
@@ -52,7 +56,7 @@ func TestTaskGroupWaitIsBounded(t *testing.T) {
 	})
 }
 
-// ---- queues
+// Lanes, tested without a node.
 
 func TestLaneServesSeriallyInOrder(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
@@ -60,7 +64,7 @@ func TestLaneServesSeriallyInOrder(t *testing.T) {
 		var got []int
 		l := newTestLane(c, 1000, func(i int) {
 			time.Sleep(time.Millisecond)
-			got = append(got, i) // the race detector would see a second one
+			got = append(got, i) // the race detector would report a second worker
 		})
 		for i := range 100 {
 			require.True(t, l.put(i))
@@ -80,18 +84,18 @@ func closeLane(c *taskGroup) {
 	waitForAll(c)
 }
 
-// waitForAll waits for all goroutines of a task group, however long that takes.
+// waitForAll waits for all of a task group's goroutines to exit, without a timeout.
 func waitForAll(c *taskGroup) {
 	c.running.Wait()
 }
 
-// newTestLane is a queue for a number of items of any size.
+// newTestLane returns a lane that holds up to limit items, regardless of their size.
 func newTestLane[T any](c *taskGroup, limit int, serve func(T)) *lane[T] {
 	return newLane(c, &Config{HandoffQueueDepth: limit, UDPBufferSize: 1}, func(T) int { return 0 }, serve)
 }
 
-// What does not fit is dropped and counted: the one that is being served counts
-// as waiting.
+// A full lane rejects new items, which the caller drops and counts. The item being served counts
+// toward the limit.
 func TestLaneIsBoundedInItems(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTaskGroup()
@@ -109,7 +113,7 @@ func TestLaneIsBoundedInItems(t *testing.T) {
 		require.False(t, l.put(4))
 		release <- struct{}{}
 		synctest.Wait()
-		require.True(t, l.put(5), "there is room again")
+		require.True(t, l.put(5), "serving an item should free a slot")
 		require.False(t, l.put(6))
 		close(release)
 		synctest.Wait()
@@ -134,7 +138,7 @@ func TestLaneDiscardsSilentlyAfterClose(t *testing.T) {
 		c.close()
 		close(release)
 		synctest.Wait()
-		require.Equal(t, 1, served, "the one that was being served")
+		require.Equal(t, 1, served, "only the item in progress should finish")
 		require.True(t, l.put(9))
 		synctest.Wait()
 		require.Equal(t, 1, served)
@@ -142,7 +146,6 @@ func TestLaneDiscardsSilentlyAfterClose(t *testing.T) {
 	})
 }
 
-// Nothing is lost or served twice when many put at once.
 func TestLaneServesConcurrentPutsExactlyOnce(t *testing.T) {
 	c := newTaskGroup()
 	var mu sync.Mutex
@@ -171,7 +174,7 @@ func TestLaneServesConcurrentPutsExactlyOnce(t *testing.T) {
 	}
 }
 
-// A queue is bounded in bytes as well; one that is empty takes what is larger.
+// A lane is also bounded in bytes, but an empty lane accepts an item that exceeds the limit.
 func TestLaneIsBoundedInBytes(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTaskGroup()
@@ -180,41 +183,120 @@ func TestLaneIsBoundedInBytes(t *testing.T) {
 		l.maxBytes, l.size = 10, func(i int) int { return i }
 		require.Equal(t, []bool{true, true, false}, []bool{l.put(4), l.put(5), l.put(2)})
 		synctest.Wait()
-		require.True(t, l.put(1), "what is being served counts")
+		require.True(t, l.put(1), "this should fill the lane, including the item being served")
 		require.False(t, l.put(1))
 		require.True(t, l.put(0))
 		close(hold)
 		synctest.Wait()
 		require.Zero(t, l.numBytes.Load())
-		require.True(t, l.put(1000), "it is empty")
+		require.True(t, l.put(1000), "an empty lane should accept any size")
 		synctest.Wait()
 		require.True(t, l.hasCapacity(10))
 		closeLane(c)
 	})
 }
 
-// newStandaloneDeps returns the services of a node that has been introduced, but has no other parts.
+// A lane never exceeds its limit, even while an item is being served.
+func TestLaneCountsItemBeingServed(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTaskGroup()
+		hold, served := make(chan struct{}), make(chan int, 10)
+		l := newTestLane(c, 3, func(i int) {
+			<-hold
+			served <- i
+		})
+		var fits []bool
+		for i := range 6 {
+			fits = append(fits, l.put(i))
+			synctest.Wait()
+		}
+		require.Equal(t, []bool{true, true, true, false, false, false}, fits)
+		close(hold)
+		synctest.Wait()
+		require.Equal(t, []int{0, 1, 2}, []int{<-served, <-served, <-served})
+
+		require.True(t, l.put(7), "the drained lane should accept items")
+		require.Equal(t, 7, <-served)
+		c.close()
+		require.True(t, l.put(8), "a closed lane should discard items silently")
+		synctest.Wait()
+		require.Empty(t, served)
+		c.wait()
+	})
+}
+
+func TestLaneCloseDropsQueuedItems(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTaskGroup()
+		hold := make(chan struct{})
+		var served atomic.Int32
+		l := newTestLane(c, 100, func(int) { <-hold; served.Add(1) })
+		for i := range 50 {
+			require.True(t, l.put(i))
+			synctest.Wait() // some items wait in the current batch, and some behind it
+		}
+		c.close()
+		close(hold)
+		synctest.Wait()
+		require.EqualValues(t, 1, served.Load())
+		require.Empty(t, bubbleGoroutines())
+		c.wait()
+	})
+}
+
+func TestLaneLosesNothingUnderLoad(t *testing.T) {
+	c := newTaskGroup()
+	var sum atomic.Int64
+	l := newTestLane(c, 64, func(i int) { sum.Add(int64(i)) })
+	var work sync.WaitGroup
+	for range 4 {
+		work.Go(func() {
+			for i := 1; i <= 2000; i++ {
+				for !l.put(i) {
+					runtime.Gosched()
+				}
+			}
+		})
+	}
+	work.Wait()
+	for l.numPending.Load() > 0 {
+		runtime.Gosched()
+	}
+	closeLane(c)
+	require.EqualValues(t, 4*2000*2001/2, sum.Load())
+}
+
+// The shared dependencies of a node, and contexts.
+
+// newStandaloneDeps returns the dependencies of a node that is marked as running but has no other
+// parts.
 func newStandaloneDeps(cfg *Config) nodeDeps {
 	s := newNodeDeps(cfg, newLogger(cfg))
 	close(s.lifecycle.started)
 	return s
 }
 
-// If a context ends that its owner gave a cause, the error of a method says both how it ended and the cause.
+// If a context is canceled or times out with a cause, a method's error wraps both the context's
+// error and the cause.
 func TestContextCauseIsWrappedInErrors(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
 		m := c.addNode("n1", func(cfg *Config) {
-			cfg.ProbeInterval, cfg.GossipInterval, cfg.TCPTimeout = 0, 0, time.Hour // so that no update is ever sent
+			// so that an update is never gossiped
+			cfg.ProbeInterval, cfg.GossipInterval, cfg.TCPTimeout = 0, 0, time.Hour
 		})
-		m.joiner.resolver.systemIPs = func(ctx context.Context, _, _ string) ([]netip.Addr, error) { <-ctx.Done(); return nil, ctx.Err() }
-		member, unresponsive, notAccepting := c.addFakePeer("member", nil), c.addFakePeer("silent", nil), c.addFakePeer("deaf", nil)
+		m.joiner.resolver.systemIPs = func(ctx context.Context, _, _ string) ([]netip.Addr, error) {
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}
+		member, unresponsive, notAccepting := c.addFakePeer("member", nil), c.addFakePeer("silent", nil),
+			c.addFakePeer("deaf", nil)
 		member.announceTo(m)
 		unresponsive.serveStreams(func(net.Conn) { <-t.Context().Done() })
 		join := func(entry string) func(context.Context) error {
 			return func(ctx context.Context) error { _, err := m.JoinContext(ctx, []string{entry}); return err }
 		}
-		errCause := errors.New("the program has other plans")
+		errCause := errors.New("application-defined cause")
 		for name, call := range map[string]func(context.Context) error{
 			"connecting":  join(notAccepting.transport.addr.String()),
 			"exchanging":  join(unresponsive.transport.addr.String()),
@@ -245,17 +327,18 @@ func TestContextCauseIsWrappedInErrors(t *testing.T) {
 	})
 }
 
-// With NotifyMsg sleeping for 100 ms and a flood of user messages, no membership
-// message is lost, or late by more than one gossip interval; and what is dropped of
-// the flood is counted. In v0.7.0 both share a queue, which a flood of user
-// messages fills.
+// Isolation from slow delegates, and the delivery of user messages.
+
+// During a flood of user messages, with NotifyMsg taking 100 ms for each, no membership message is
+// lost or delayed by more than one gossip interval, and the dropped user messages are counted. In
+// v0.7.0, both kinds of message share a queue, which such a flood fills.
 func TestUserMessageFloodDoesNotDelayMembership(t *testing.T) {
 	runBubble(t, func(t *testing.T) {
 		const flood, members = 3000, 60
 		s, c := recordMetrics(t), newTestCluster(t)
 		lines := new(logBuffer)
 		delivered := make(chan string, flood)
-		var seen sync.Map // event → when it came
+		var seen sync.Map // delivery time of each event
 		m := c.addNode("n1", s.addLabel, func(cfg *Config) {
 			cfg.LogOutput = lines
 			cfg.HandoffQueueDepth = 500
@@ -301,10 +384,11 @@ func TestUserMessageFloodDoesNotDelayMembership(t *testing.T) {
 		dropped := int(s.sum("msg.dropped", metrics.Label{Name: "kind", Value: userMsg.String()}))
 		require.Equal(t, flood, len(delivered)+dropped)
 		require.Greater(t, dropped, flood/2)
-		require.Equal(t, s.sum("msg.dropped"), float32(dropped), "nothing else was dropped")
+		require.Equal(t, s.sum("msg.dropped"), float32(dropped), "only user messages should be dropped")
 		require.NotEmpty(t, lines.containing("[WARN] memberlist: handler queue full, dropping message (8) from=127.0.0.1:"))
 
-		// Bursts come in reverse order; here what comes, comes in order.
+		// The messages that were not dropped arrive in order. In v0.7.0, a burst arrives in reverse
+		// order.
 		last := -1
 		for range len(delivered) {
 			i, err := strconv.Atoi(<-delivered)
@@ -315,77 +399,7 @@ func TestUserMessageFloodDoesNotDelayMembership(t *testing.T) {
 	})
 }
 
-// A queue holds no more than it may, also while one item is being served.
-func TestLaneCountsItemBeingServed(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newTaskGroup()
-		hold, served := make(chan struct{}), make(chan int, 10)
-		l := newTestLane(c, 3, func(i int) {
-			<-hold
-			served <- i
-		})
-		var fits []bool
-		for i := range 6 {
-			fits = append(fits, l.put(i))
-			synctest.Wait()
-		}
-		require.Equal(t, []bool{true, true, true, false, false, false}, fits)
-		close(hold)
-		synctest.Wait()
-		require.Equal(t, []int{0, 1, 2}, []int{<-served, <-served, <-served})
-
-		require.True(t, l.put(7), "there is room again")
-		require.Equal(t, 7, <-served)
-		c.close()
-		require.True(t, l.put(8), "nobody is told of what comes too late")
-		synctest.Wait()
-		require.Empty(t, served)
-		c.wait()
-	})
-}
-
-func TestLaneCloseDropsQueuedItems(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newTaskGroup()
-		hold := make(chan struct{})
-		var served atomic.Int32
-		l := newTestLane(c, 100, func(int) { <-hold; served.Add(1) })
-		for i := range 50 {
-			require.True(t, l.put(i))
-			synctest.Wait() // some wait in the batch that is served, some behind it
-		}
-		c.close()
-		close(hold)
-		synctest.Wait()
-		require.EqualValues(t, 1, served.Load())
-		require.Empty(t, bubbleGoroutines())
-		c.wait()
-	})
-}
-
-func TestLaneLosesNothingUnderLoad(t *testing.T) {
-	c := newTaskGroup()
-	var sum atomic.Int64
-	l := newTestLane(c, 64, func(i int) { sum.Add(int64(i)) })
-	var work sync.WaitGroup
-	for range 4 {
-		work.Go(func() {
-			for i := 1; i <= 2000; i++ {
-				for !l.put(i) {
-					runtime.Gosched()
-				}
-			}
-		})
-	}
-	work.Wait()
-	for l.numPending.Load() > 0 {
-		runtime.Gosched()
-	}
-	closeLane(c)
-	require.EqualValues(t, 4*2000*2001/2, sum.Load())
-}
-
-// What NotifyMsg gets is not used again for other messages.
+// The memory of a message passed to NotifyMsg is not reused for other messages.
 func TestUserMessagesArePrivateCopies(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -402,7 +416,7 @@ func TestUserMessagesArePrivateCopies(t *testing.T) {
 				parts = append(parts, append([]byte{byte(userMsg)}, text...))
 			}
 			p.send(m, appendCompound(nil, parts))
-			slices.Reverse(texts) // senders draw the newest broadcast first
+			slices.Reverse(texts) // senders pack the newest broadcast first
 			want = append(want, texts...)
 		}
 		synctest.Wait()
@@ -413,13 +427,13 @@ func TestUserMessagesArePrivateCopies(t *testing.T) {
 		}
 		require.Equal(t, want, got)
 		for i, msg := range kept {
-			require.Equal(t, want[i], string(msg), "it was written to")
+			require.Equal(t, want[i], string(msg), "the message was overwritten")
 		}
 	})
 }
 
-// The memory of a packet that is lent, and that of the reader, is used for the
-// next packet, which user messages must outlive.
+// A borrowed packet buffer and the packet reader's own buffers are reused for the next packet, so
+// user messages must not refer to them.
 func TestUserMessagesOutliveTheirPackets(t *testing.T) {
 	for name, change := range map[string]func(*Config){
 		"plain": func(cfg *Config) { cfg.EnableCompression = false },
@@ -428,7 +442,7 @@ func TestUserMessagesOutliveTheirPackets(t *testing.T) {
 		"both":  func(cfg *Config) { cfg.SecretKey, cfg.EnableCompression = make([]byte, 16), true },
 	} {
 		for _, borrowedBuffer := range []bool{true, false} {
-			t.Run(fmt.Sprint(name, ", lent: ", borrowedBuffer), func(t *testing.T) {
+			t.Run(fmt.Sprint(name, ", borrowed buffer: ", borrowedBuffer), func(t *testing.T) {
 				inBubble(t, func(t *testing.T) {
 					c := newTestCluster(t)
 					var kept [][]byte
@@ -461,8 +475,8 @@ func TestUserMessagesOutliveTheirPackets(t *testing.T) {
 	}
 }
 
-// A slow AliveDelegate holds up membership messages, whose queue is bounded and
-// counted, but neither pings nor user messages.
+// A slow AliveDelegate delays membership messages, whose lane is bounded and counts its drops. It
+// does not delay pings or user messages.
 func TestAliveDelegateCannotDelayAcks(t *testing.T) {
 	runBubble(t, func(t *testing.T) {
 		s, c := recordMetrics(t), newTestCluster(t)
@@ -500,8 +514,8 @@ func TestAliveDelegateCannotDelayAcks(t *testing.T) {
 	})
 }
 
-// A PingDelegate that is slow to take round trip times holds up nothing; what its
-// queue has no room for is counted.
+// A PingDelegate that is slow to accept round-trip times does not delay anything. Samples that do
+// not fit in its lane are counted as dropped.
 func TestPingDelegateCannotDelayProbes(t *testing.T) {
 	runBubble(t, func(t *testing.T) {
 		s, c := recordMetrics(t), newTestCluster(t)
@@ -521,8 +535,10 @@ func TestPingDelegateCannotDelayProbes(t *testing.T) {
 	})
 }
 
-// blockedTransport is one built on something that can block: each packet to a name
-// that is stuck waits until release.
+// Isolation from a transport that blocks.
+
+// blockedTransport is a transport whose writes can block: each packet to blockedName waits until
+// release is closed.
 type blockedTransport struct {
 	*MockTransport
 	blockedName string
@@ -538,7 +554,7 @@ func (b *blockedTransport) WriteToAddress(buf []byte, to Address) (time.Time, er
 	return b.MockTransport.WriteToAddress(buf, to)
 }
 
-// blockedNode starts a node on such a transport.
+// blockedNode starts a node whose transport blocks on packets to the node named "stuck".
 func (c *testCluster) blockedNode(changes ...func(*Config)) (*Memberlist, *blockedTransport) {
 	b := &blockedTransport{blockedName: "stuck", release: make(chan struct{})}
 	return c.addNode("n1", append(changes, func(cfg *Config) {
@@ -546,21 +562,21 @@ func (c *testCluster) blockedNode(changes ...func(*Config)) (*Memberlist, *block
 	})...), b
 }
 
-// On a transport whose sending blocks, gossip that is stuck holds up neither
-// answers nor probes, nor the reading of packets; what waits is bounded.
+// Gossip that is blocked in the transport does not delay acks, probes or the reading of packets,
+// and the number of queued packets stays bounded.
 func TestTransportBlockedGossipDoesNotDelayPings(t *testing.T) {
 	runBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
 		m, b := c.blockedNode(func(cfg *Config) {
 			cfg.HandoffQueueDepth = 4
-			cfg.ProbeInterval = 0 // only gossip goes there
+			cfg.ProbeInterval = 0 // so that only gossip is sent to the blocked peer
 			cfg.Delegate = &hookDelegate{broadcasts: func(int, int) [][]byte { return [][]byte{[]byte("news")} }}
 		})
 		stuck, p := c.addFakePeer("stuck", nil), c.addFakePeer("p", nil)
 		stuck.announceTo(m)
 		time.Sleep(5 * time.Second)
 		require.EqualValues(t, 1, b.numBlocked.Load())
-		require.LessOrEqual(t, m.outbound.numQueuedPackets(), 2, "the peer misses the later rounds")
+		require.LessOrEqual(t, m.outbound.numQueuedPackets(), 2, "the peer should miss later gossip rounds")
 
 		start := time.Now()
 		p.send(m, (&ping{SeqNo: 5, Node: borrow("n1")}).appendTo(nil))
@@ -574,7 +590,7 @@ func TestTransportBlockedGossipDoesNotDelayPings(t *testing.T) {
 	})
 }
 
-// The same for a probe that is stuck: answers go out.
+// Acks are still sent while a probe is blocked in the transport.
 func TestTransportBlockedProbeDoesNotDelayAcks(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -590,7 +606,8 @@ func TestTransportBlockedProbeDoesNotDelayAcks(t *testing.T) {
 	})
 }
 
-// When sending works again, no pings leave that nobody waits for any more.
+// When the transport recovers, the node does not send queued pings that it is no longer waiting
+// for.
 func TestTransportSkipsExpiredPingsWhenUnblocked(t *testing.T) {
 	runBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -605,7 +622,6 @@ func TestTransportSkipsExpiredPingsWhenUnblocked(t *testing.T) {
 	})
 }
 
-// Shutdown does not wait for a packet that is stuck.
 func TestShutdownDoesNotWaitForBlockedSend(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -619,12 +635,14 @@ func TestShutdownDoesNotWaitForBlockedSend(t *testing.T) {
 	})
 }
 
-// Somebody who gives up waiting for events does not make user messages overtake them.
+// Ordering and memory limits of queued messages.
+
+// A caller that abandons its wait for an event does not cause user messages to overtake that event.
 func TestEventsPrecedeUserMessagesAfterCanceledWait(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		events, messages := make(chan NodeEvent), make(chan struct{}, 1)
 		c := newTestCluster(t)
-		go func() { <-events }() // of the node itself
+		go func() { <-events }() // consume the local node's join event
 		m := c.addNode("n1", noPeriodicTasks, func(cfg *Config) {
 			cfg.Events = &ChannelEventDelegate{Ch: events}
 			cfg.Delegate = &hookDelegate{msg: func([]byte) { messages <- struct{}{} }}
@@ -645,8 +663,8 @@ func TestEventsPrecedeUserMessagesAfterCanceledWait(t *testing.T) {
 	})
 }
 
-// While NotifyMsg, the AliveDelegate or the PingDelegate blocks, what waits for it is
-// bounded in bytes, however well it was compressed.
+// While NotifyMsg, the AliveDelegate or the PingDelegate is blocked, its lane is bounded in bytes,
+// however well the packets were compressed.
 func TestLaneByteLimitsHoldWhileDelegatesBlock(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		hold := make(chan struct{})
@@ -676,7 +694,9 @@ func TestLaneByteLimitsHoldWhileDelegatesBlock(t *testing.T) {
 		}
 		flood(append([]byte{byte(userMsg)}, make([]byte, large)...))
 		require.InDelta(t, limit, m.inbound.users.queue.numBytes.Load(), 2*large)
-		msg := alive{Incarnation: 1, Node: borrow("x"), Addr: []byte{10, 0, 0, 1}, Port: 1, Meta: make([]byte, large), Vsn: testVersions()}
+		msg := alive{
+			Incarnation: 1, Node: borrow("x"), Addr: []byte{10, 0, 0, 1}, Port: 1, Meta: make([]byte, large), Vsn: testVersions(),
+		}
 		flood(msg.appendTo(nil))
 		require.LessOrEqual(t, m.inbound.aliveLane.numBytes.Load(), int64(limit))
 		rtt := roundTrip{payload: make([]byte, 5*large)}
@@ -688,7 +708,8 @@ func TestLaneByteLimitsHoldWhileDelegatesBlock(t *testing.T) {
 	})
 }
 
-// Many large messages that come together are not gathered before they are handed over.
+// Large messages that arrive in one burst are handed over immediately, instead of accumulating
+// until the end of the batch.
 func TestUserMessagesAreNotBatchedWhenLarge(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var got atomic.Int64

@@ -1,5 +1,9 @@
 package memberlist
 
+// This file tests the checks that alive messages and remote state must pass before they reach the
+// protocol core: protocol versions, allowed networks, the AliveDelegate and MergeDelegate, and the
+// bounds on message fields. Rule numbers such as W74 refer to docs/wire.md.
+
 import (
 	"bytes"
 	"context"
@@ -21,7 +25,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// newAdmissionDeps is what decides about admission on a node.
+// newAdmissionDeps returns the part of a node that performs the admission checks, for a default
+// configuration with the given change.
 func newAdmissionDeps(t *testing.T, change func(*Config)) *nodeDeps {
 	t.Helper()
 	cfg := DefaultLANConfig()
@@ -40,8 +45,8 @@ func withAllowedNetworks(t *testing.T, networks ...string) func(*Config) {
 	return func(cfg *Config) { cfg.CIDRsAllowed = parsed }
 }
 
-// Versions that are no range, or do not go with those of this node, are refused.
-// Arrays of fewer than six bytes are refused as well, unlike in v0.7.0.
+// A version array is rejected if its ranges are invalid or incompatible with the local node's.
+// Unlike in v0.7.0, an array of fewer than six bytes is also rejected.
 func TestAliveWithInvalidVersionsIsRejected(t *testing.T) {
 	m := newAdmissionDeps(t, func(*Config) {})
 	for _, row := range []struct {
@@ -89,9 +94,9 @@ func TestAliveDelegateDecidesAdmission(t *testing.T) {
 	a := aliveOf("good", 1, withMeta("meta"))
 	require.NoError(t, m.admitNode(context.Background(), a))
 	want := newNode("good", a.Addr, a.Port, a.Meta, a.Vsn, StateAlive)
-	require.Equal(t, want, seen, "it gets the data of the message")
+	require.Equal(t, want, seen, "the delegate should get the message's data")
 	clear(a.Meta)
-	require.Equal(t, "meta", string(seen.Meta), "in memory of its own")
+	require.Equal(t, "meta", string(seen.Meta), "the delegate should get a copy")
 
 	err := m.admitNode(context.Background(), aliveOf("bad", 1))
 	require.ErrorIs(t, err, errRejection)
@@ -101,11 +106,11 @@ func TestAliveDelegateDecidesAdmission(t *testing.T) {
 	short := aliveOf("good", 1)
 	short.Vsn = short.Vsn[:5]
 	require.Error(t, m.admitPeer(context.Background(), short))
-	require.Nil(t, seen, "it is not asked about arrays that are too short")
+	require.Nil(t, seen, "the delegate should not be called for a short version array")
 }
 
-// The delegate is asked about every alive message, stale and own ones included,
-// and what it refuses has no effect.
+// The delegate is called for every alive message, including stale messages and messages about the
+// local node. A message that it rejects has no effect.
 func TestAliveDelegateSeesStaleAndOwnMessages(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -133,7 +138,7 @@ func TestAliveDelegateSeesStaleAndOwnMessages(t *testing.T) {
 		}
 		synctest.Wait()
 		mu.Lock()
-		require.Equal(t, []string{"n1", "p", "p", "p", "n1"}, seen, "first about itself, in Create")
+		require.Equal(t, []string{"n1", "p", "p", "p", "n1"}, seen, "the first call should be for the local node, in Create")
 		mu.Unlock()
 
 		reject.Store(true)
@@ -147,8 +152,7 @@ func TestAliveDelegateSeesStaleAndOwnMessages(t *testing.T) {
 	})
 }
 
-// Addresses outside the allowed networks are refused, whatever the message comes
-// in.
+// An address outside the allowed networks is rejected, however the alive message arrives.
 func TestAllowedNetworksRestrictNodeAddress(t *testing.T) {
 	m := newAdmissionDeps(t, withAllowedNetworks(t, "10.0.0.0/24", "2001:db8::/64"))
 	for text, ok := range map[string]bool{
@@ -167,9 +171,11 @@ func TestAllowedNetworksRestrictNodeAddress(t *testing.T) {
 	noAddr := aliveOf("x", 1)
 	noAddr.Addr = nil
 	require.Error(t, m.admitNode(context.Background(), noAddr))
-	require.NoError(t, newAdmissionDeps(t, func(*Config) {}).admitNode(context.Background(), noAddr), "no filter, no check")
+	require.NoError(t, newAdmissionDeps(t, func(*Config) {}).admitNode(context.Background(), noAddr),
+		"without a filter, the address should not be checked")
 }
 
+// ipEncodings returns each encoding of an IP address: 4 and 16 bytes for IPv4, 16 bytes for IPv6.
 func ipEncodings(text string) []net.IP {
 	ip := net.ParseIP(text)
 	if v4 := ip.To4(); v4 != nil {
@@ -178,7 +184,8 @@ func ipEncodings(text string) []net.IP {
 	return []net.IP{ip}
 }
 
-// An alive packet is let in if both its sender and the address in it are allowed.
+// An alive message in a packet is admitted only if both the sender and the address in the message
+// are allowed.
 func TestAllowedNetworksCheckSenderAndAddress(t *testing.T) {
 	from := func(text string) destination { return destination{text: text} }
 	direct := func(text string) destination { return destination{addr: netip.MustParseAddrPort(text)} }
@@ -207,7 +214,6 @@ func TestAllowedNetworksCheckSenderAndAddress(t *testing.T) {
 	}
 }
 
-// The filter is for alive messages alone.
 func TestAllowedNetworksFilterOnlyAliveMessages(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -219,11 +225,11 @@ func TestAllowedNetworksFilterOnlyAliveMessages(t *testing.T) {
 		in.handlePacket(s.appendTo(nil), destination{text: "192.0.2.1:1"}, time.Now())
 		require.True(t, seesState(m, "p", StateSuspect))
 		in.handlePacket(p.alive(9).appendTo(nil), destination{text: "192.0.2.1:1"}, time.Now())
-		require.True(t, seesState(m, "p", StateSuspect), "from an address that is not allowed")
+		require.True(t, seesState(m, "p", StateSuspect), "an alive message from a disallowed address should be ignored")
 	})
 }
 
-// TestAliveAdmissionFillsInMissingPort checks W74.
+// A missing port is replaced with the bind port. In protocol version 1, every port is (W74).
 func TestAliveAdmissionFillsInMissingPort(t *testing.T) {
 	for _, row := range []struct {
 		version  uint8
@@ -245,9 +251,8 @@ func TestAliveAdmissionFillsInMissingPort(t *testing.T) {
 	}
 }
 
-// ---- asking one at a time
+// Serialization of calls to the AliveDelegate.
 
-// The delegate is never asked twice at once.
 func TestAliveDelegateCallsAreSerialized(t *testing.T) {
 	t.Parallel()
 	var inside, peak atomic.Int32
@@ -271,7 +276,7 @@ func TestAliveDelegateCallsAreSerialized(t *testing.T) {
 	require.EqualValues(t, 1, peak.Load())
 }
 
-// What the delegate causes while it is asked can ask it again, after a second.
+// If the delegate causes another call to itself, the nested call proceeds after one second.
 func TestAliveDelegateMayBeReentered(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var m *nodeDeps
@@ -292,7 +297,7 @@ func TestAliveDelegateMayBeReentered(t *testing.T) {
 	})
 }
 
-// Waiting for one's turn ends with the context.
+// A caller stops waiting for the previous call of the delegate when its context ends.
 func TestAliveDelegateWaitHonorsContext(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		g := newAdmissionDeps(t, withNotifyAlive(func(*Node) error {
@@ -307,14 +312,16 @@ func TestAliveDelegateWaitHonorsContext(t *testing.T) {
 		require.Equal(t, callbackTimeout/2, measureDuration(func() {
 			require.ErrorIs(t, g.dispatcher.callNotifyAlive(ctx, new(Node)), context.DeadlineExceeded)
 		}))
-		require.NoError(t, g.dispatcher.callNotifyAlive(context.Background(), new(Node)), "after the first")
+		require.NoError(t, g.dispatcher.callNotifyAlive(context.Background(), new(Node)),
+			"a call should succeed after the first")
 		require.NoError(t, <-first)
 	})
 }
 
-// ---- judging what the other side sent
+// Admission of remote state.
 
-// recordingMergeDelegate is a MergeDelegate that writes down what it was asked.
+// recordingMergeDelegate is a MergeDelegate that records the nodes that it is called with, and
+// returns err.
 type recordingMergeDelegate struct {
 	seen []string
 	err  error
@@ -339,11 +346,12 @@ func TestMergeDelegateRunsOnJoinAfterVersionCheck(t *testing.T) {
 	m := newAdmissionDeps(t, func(cfg *Config) { cfg.Merge = merge })
 
 	require.NoError(t, m.admitRemoteState(context.Background(), &stateExchange{local: local, join: true, remote: nodes()}))
-	require.Equal(t, []string{"a alive", "b dead", "d left"}, merge.seen, "about all nodes, with the sender's view")
+	require.Equal(t, []string{"a alive", "b dead", "d left"}, merge.seen,
+		"the delegate should see all nodes, in the states that the sender reports")
 
 	merge.seen = nil
 	require.NoError(t, m.admitRemoteState(context.Background(), &stateExchange{local: local, join: false, remote: nodes()}))
-	require.Empty(t, merge.seen, "only if this is a join")
+	require.Empty(t, merge.seen, "the delegate should be called only for a join")
 
 	merge.err = errors.New("our own words")
 	err := m.admitRemoteState(context.Background(), &stateExchange{local: local, join: true, remote: nodes()})
@@ -354,10 +362,10 @@ func TestMergeDelegateRunsOnJoinAfterVersionCheck(t *testing.T) {
 	wrong := append(nodes(), remoteNode("e", StateAlive, 1, 9, 9, 0, 0, 0))
 	err = m.admitRemoteState(context.Background(), &stateExchange{local: local, join: true, remote: wrong})
 	require.ErrorIs(t, err, ErrVersion)
-	require.Empty(t, merge.seen, "versions come first")
+	require.Empty(t, merge.seen, "versions should be checked before the delegate is called")
 }
 
-// Nodes that the gates refuse are taken out of a merge; the others stay.
+// Nodes that fail the admission checks are removed from the remote state, and the rest are merged.
 func TestMergeOmitsRejectedNodes(t *testing.T) {
 	m := newAdmissionDeps(t, func(cfg *Config) {
 		cfg.Alive = aliveFunc(func(n *Node) error {
@@ -379,7 +387,7 @@ func TestMergeOmitsRejectedNodes(t *testing.T) {
 	}
 	require.Equal(t, []string{"good alive", "bad dead"}, kept)
 
-	// A join of which nobody is let in fails, so that the joiner learns why.
+	// A join fails if all of its nodes are rejected, so that the joining node learns the reason.
 	only := stateExchange{local: local, join: true, remote: []pushNodeState{remoteNode("bad", StateAlive, testVersions()...)}}
 	require.ErrorIs(t, m.admitRemoteState(context.Background(), &only), ErrRejected)
 	only = stateExchange{local: local, remote: []pushNodeState{remoteNode("bad", StateAlive, testVersions()...)}}
@@ -387,7 +395,8 @@ func TestMergeOmitsRejectedNodes(t *testing.T) {
 	require.Empty(t, only.remote)
 }
 
-// A list can have dead nodes of other networks. This node would search for them there.
+// Remote state may list dead nodes outside the allowed networks. If the local node kept them, it
+// would try to reconnect to those addresses.
 func TestMergeDropsTombstonesOutsideAllowedNetworks(t *testing.T) {
 	s := newAdmissionDeps(t, withAllowedNetworks(t, "10.0.0.0/8"))
 	inside, outside := stateOf("a", 1, StateDead), stateOf("b", 1, StateDead)
@@ -397,7 +406,9 @@ func TestMergeDropsTombstonesOutsideAllowedNetworks(t *testing.T) {
 	require.Equal(t, []pushNodeState{inside}, e.remote)
 }
 
-// boundedMessage is a message that is held to bounds.
+// Bounds on message fields.
+
+// boundedMessage is a message whose fields have bounds.
 type boundedMessage interface{ checkBounds() error }
 
 func TestBoundsAreCheckedForEachField(t *testing.T) {
@@ -405,9 +416,13 @@ func TestBoundsAreCheckedForEachField(t *testing.T) {
 	tooLong := borrow(strings.Repeat("n", maxNameLen+1))
 	v4, v6 := make([]byte, 4), make([]byte, 16)
 	for name, m := range map[string]boundedMessage{
-		"alive, at its longest":    &alive{Node: longest, Addr: v6, Meta: make([]byte, MetaMaxSize), Vsn: make([]byte, maxVersionsLen)},
-		"alive, with little":       &alive{Node: borrow("n"), Addr: v4},
-		"entry, at its longest":    &pushNodeState{Name: longest, Addr: v6, Meta: make([]byte, MetaMaxSize), Vsn: make([]byte, maxVersionsLen)},
+		"alive, maximum size": &alive{
+			Node: longest, Addr: v6, Meta: make([]byte, MetaMaxSize), Vsn: make([]byte, maxVersionsLen),
+		},
+		"alive, minimum size": &alive{Node: borrow("n"), Addr: v4},
+		"entry, maximum size": &pushNodeState{
+			Name: longest, Addr: v6, Meta: make([]byte, MetaMaxSize), Vsn: make([]byte, maxVersionsLen),
+		},
 		"accusation":               &suspect{Node: longest, From: longest},
 		"ping":                     &ping{Node: longest, SourceNode: longest, SourceAddr: v6},
 		"ping without a source":    &ping{},
@@ -417,23 +432,23 @@ func TestBoundsAreCheckedForEachField(t *testing.T) {
 		require.NoError(t, m.checkBounds(), name)
 	}
 	for name, m := range map[string]boundedMessage{
-		"alive: name":        &alive{Node: tooLong, Addr: v4},
-		"alive: no name":     &alive{Addr: v4},
-		"alive: to many":     &alive{Node: borrow("n"), Addr: []byte{224, 0, 0, 1}},
-		"alive: to all":      &alive{Node: borrow("n"), Addr: net.IPv4bcast},
-		"alive: meta":        &alive{Node: borrow("n"), Addr: v4, Meta: make([]byte, MetaMaxSize+1)},
-		"alive: versions":    &alive{Node: borrow("n"), Addr: v4, Vsn: make([]byte, maxVersionsLen+1)},
-		"entry: name":        &pushNodeState{Name: tooLong, Addr: v4},
-		"entry: no name":     &pushNodeState{Addr: v4},
-		"entry: meta":        &pushNodeState{Name: borrow("n"), Addr: v4, Meta: make([]byte, MetaMaxSize+1)},
-		"accusation: node":   &suspect{Node: tooLong},
-		"accusation: nobody": &suspect{From: borrow("n")},
-		"accusation: from":   &suspect{Node: borrow("n"), From: tooLong},
-		"ping: name":         &ping{Node: tooLong},
-		"ping: source":       &ping{SourceNode: tooLong},
-		"indirect: name":     &indirectPing{Node: tooLong, Target: v4},
-		"indirect: source":   &indirectPing{SourceNode: tooLong, Target: v4},
-		"indirect: no place": &indirectPing{},
+		"alive: name":         &alive{Node: tooLong, Addr: v4},
+		"alive: no name":      &alive{Addr: v4},
+		"alive: multicast":    &alive{Node: borrow("n"), Addr: []byte{224, 0, 0, 1}},
+		"alive: broadcast":    &alive{Node: borrow("n"), Addr: net.IPv4bcast},
+		"alive: meta":         &alive{Node: borrow("n"), Addr: v4, Meta: make([]byte, MetaMaxSize+1)},
+		"alive: versions":     &alive{Node: borrow("n"), Addr: v4, Vsn: make([]byte, maxVersionsLen+1)},
+		"entry: name":         &pushNodeState{Name: tooLong, Addr: v4},
+		"entry: no name":      &pushNodeState{Addr: v4},
+		"entry: meta":         &pushNodeState{Name: borrow("n"), Addr: v4, Meta: make([]byte, MetaMaxSize+1)},
+		"accusation: node":    &suspect{Node: tooLong},
+		"accusation: no node": &suspect{From: borrow("n")},
+		"accusation: from":    &suspect{Node: borrow("n"), From: tooLong},
+		"ping: name":          &ping{Node: tooLong},
+		"ping: source":        &ping{SourceNode: tooLong},
+		"indirect: name":      &indirectPing{Node: tooLong, Target: v4},
+		"indirect: source":    &indirectPing{SourceNode: tooLong, Target: v4},
+		"indirect: no target": &indirectPing{},
 	} {
 		require.Error(t, m.checkBounds(), name)
 	}
@@ -449,21 +464,24 @@ func TestBoundsAreCheckedForEachField(t *testing.T) {
 	}
 }
 
-// The longest alive message fits into a default packet, under the longest label and
-// encrypted.
+// The longest valid alive message fits in a packet of the default size, even with encryption and
+// the longest label.
 func TestBoundsLetLargestMessagesFitInPacket(t *testing.T) {
 	cfg := DefaultLANConfig()
 	cfg.Label = strings.Repeat("l", LabelMaxSize)
 	cfg.Keyring = testRing(t, "a")
 	name := borrow(strings.Repeat("n", maxNameLen))
-	a := alive{Incarnation: 1 << 31, Node: name, Addr: make([]byte, 16), Port: 65535, Meta: make([]byte, MetaMaxSize), Vsn: make([]byte, 6)}
+	a := alive{
+		Incarnation: 1 << 31, Node: name, Addr: make([]byte, 16), Port: 65535,
+		Meta: make([]byte, MetaMaxSize), Vsn: make([]byte, 6),
+	}
 	s := suspect{Incarnation: 1 << 31, Node: name, From: name}
 	for _, msg := range []codecMessage{&a, &s} {
 		require.LessOrEqual(t, len(msg.appendTo(nil))+compoundOverhead, newFramer(cfg).gossipSpace())
 	}
 }
 
-// What is out of bounds in a packet changes nothing and is not kept. It is counted
+// An out-of-bounds message in a packet does not change any state and is not retained. It is counted
 // and logged.
 func TestBoundsViolationDropsMessage(t *testing.T) {
 	runBubble(t, func(t *testing.T) {
@@ -476,7 +494,10 @@ func TestBoundsViolationDropsMessage(t *testing.T) {
 			&alive{Incarnation: 1, Node: huge, Addr: make([]byte, 4), Vsn: testVersions()},
 			&alive{Incarnation: 1, Node: borrow("y"), Addr: make([]byte, 65_536), Vsn: testVersions()},
 			&alive{Incarnation: 1, Node: borrow("y"), Vsn: testVersions()},
-			&alive{Incarnation: 9, Node: borrow("x"), Addr: addrOfTestNode("x"), Port: 7946, Meta: make([]byte, 1000), Vsn: testVersions()},
+			&alive{
+				Incarnation: 9, Node: borrow("x"), Addr: addrOfTestNode("x"), Port: 7946,
+				Meta: make([]byte, 1000), Vsn: testVersions(),
+			},
 			&suspect{Incarnation: 1, Node: huge, From: borrow("x")},
 			&suspect{Incarnation: 1, Node: borrow("x"), From: huge},
 			&dead{Incarnation: 1, Node: huge, From: huge},
@@ -500,7 +521,8 @@ func TestBoundsViolationDropsMessage(t *testing.T) {
 	})
 }
 
-// A list that names one member again and again makes no lasting room for as many.
+// Remote state that lists the same member many times must not leave memory allocated for that many
+// members.
 func TestMergeOfDuplicateEntriesRetainsNoMemory(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("a", "b")
@@ -519,8 +541,8 @@ func heapSize() int64 {
 	return int64(s.HeapAlloc)
 }
 
-// An entry of a push/pull that is out of bounds is dropped, and the others count; the
-// MergeDelegate does not see it either.
+// An out-of-bounds entry in a push/pull is dropped before the MergeDelegate sees it, and the other
+// entries are merged.
 func TestBoundsViolationDropsPushPullEntry(t *testing.T) {
 	merge := &recordingMergeDelegate{}
 	m := newAdmissionDeps(t, func(cfg *Config) { cfg.Merge = merge })
@@ -542,13 +564,13 @@ func TestBoundsViolationDropsPushPullEntry(t *testing.T) {
 
 	remote = stateExchange{local: local, join: true, remote: entries()}
 	err := m.admitRemoteState(context.Background(), &remote)
-	require.ErrorIs(t, err, ErrRejected, "a join that brings nobody tells why")
+	require.ErrorIs(t, err, ErrRejected, "a join without any valid entry should report the reason")
 	remote = stateExchange{local: local, remote: entries()}
 	require.NoError(t, m.admitRemoteState(context.Background(), &remote))
 	require.Empty(t, remote.remote)
 }
 
-// A whole exchange with such entries succeeds without them.
+// A complete push/pull that contains out-of-bounds entries succeeds without those entries.
 func TestBoundsViolationDoesNotFailPushPull(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -566,8 +588,8 @@ func TestBoundsViolationDoesNotFailPushPull(t *testing.T) {
 	})
 }
 
-// Members that somebody makes up do not stay, wherever they are said to be: at the address of
-// a real node, of this one, of nobody, or where nothing can be sent.
+// Forged members are eventually removed, whatever address they claim: another real node's address,
+// the local node's, an unused one, or one that packets cannot be sent to.
 func TestAliveForgedMembersAreRemoved(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -590,7 +612,8 @@ func TestAliveForgedMembersAreRemoved(t *testing.T) {
 		forge("unspecified", net.IPv4zero, 0)
 		forge("group", net.IPv4(224, 0, 0, 1), 7946)
 		synctest.Wait()
-		require.Equal(t, len(names)+7, nodes[0].NumMembers(), "but for the one without a name, and the group")
+		require.Equal(t, len(names)+7, nodes[0].NumMembers(),
+			"all should be admitted except for the empty name and the multicast address")
 		time.Sleep(2 * time.Minute)
 		for _, m := range nodes {
 			require.Equal(t, names, memberNames(m))
@@ -598,8 +621,11 @@ func TestAliveForgedMembersAreRemoved(t *testing.T) {
 	})
 }
 
-// W65: what the spoken version changes, and what that of the other side does
-// instead, which is tested with stream pings (W60), nacks and checksums (W25).
+// Protocol versions and their compatibility.
+
+// This test covers the behavior that depends on the version that a node speaks (W65). The behavior
+// that depends on the peer's version is tested along with TCP fallback pings (W60), nacks and
+// checksums (W25).
 func TestVersionSelectsPaddingAndPortHandling(t *testing.T) {
 	for version := ProtocolVersionMin; version <= ProtocolVersionMax; version++ {
 		runBubble(t, func(t *testing.T) {
@@ -619,7 +645,7 @@ func TestVersionSelectsPaddingAndPortHandling(t *testing.T) {
 	}
 }
 
-// W8: nodes with the switch and without write the same and understand each other.
+// Nodes with and without MsgpackUseNewTimeFormat encode the same bytes and interoperate (W8).
 func TestConfigMsgpackTimeFormatHasNoEffect(t *testing.T) {
 	var packets [][]byte
 	for _, on := range []bool{false, true} {
@@ -640,8 +666,6 @@ func TestConfigMsgpackTimeFormatHasNoEffect(t *testing.T) {
 	})
 }
 
-// ---- versions of both sides
-
 func remoteNode(name string, state NodeStateType, vsn ...byte) pushNodeState {
 	return pushNodeState{Name: borrow(name), Addr: addrOfTestNode(name), State: state, Vsn: vsn}
 }
@@ -657,15 +681,15 @@ func TestVersionsOfBothSidesMustBeCompatible(t *testing.T) {
 		local  []nodeRecord
 		want   string
 	}{
-		"alike": {
+		"same versions": {
 			remote: []pushNodeState{remoteNode("r", StateAlive, 1, 5, 2, 0, 0, 0)},
 		},
-		"nobody else": {},
-		"they speak what we do not understand": {
+		"no remote nodes": {},
+		"remote version unsupported locally": {
 			remote: []pushNodeState{remoteNode("r", StateAlive, 1, 7, 6, 0, 0, 0)},
 			want:   "Node 'r' protocol version (6) is incompatible: [1, 5]",
 		},
-		"we speak what they do not understand": {
+		"local version unsupported remotely": {
 			remote: []pushNodeState{remoteNode("r", StateAlive, 3, 5, 4, 0, 0, 0)},
 			want:   "Node 'me' protocol version (2) is incompatible: [3, 5]",
 		},
@@ -673,62 +697,62 @@ func TestVersionsOfBothSidesMustBeCompatible(t *testing.T) {
 			remote: []pushNodeState{remoteNode("r", StateAlive, 3, 5, 6, 0, 0, 0)},
 			want:   "Node 'r' protocol version (6) is incompatible: [1, 5]",
 		},
-		"any node of theirs narrows the range": {
+		"any remote node narrows the range": {
 			remote: []pushNodeState{
 				remoteNode("r", StateAlive, 1, 5, 4, 0, 0, 0), remoteNode("s", StateAlive, 3, 4, 3, 0, 0, 0),
 			},
 			want: "Node 'me' protocol version (2) is incompatible: [3, 4]",
 		},
-		"but not for their own": {
+		"remote node does not constrain its own side": {
 			remote: []pushNodeState{
 				remoteNode("r", StateAlive, 1, 5, 4, 0, 0, 0), remoteNode("s", StateAlive, 1, 3, 2, 0, 0, 0),
 			},
 		},
-		"nor does one that both sides list": {
+		"node on both sides does not narrow the range": {
 			remote: []pushNodeState{remoteNode("r", StateAlive, 1, 5, 2, 0, 0, 0), remoteNode("s", StateAlive, 1, 2, 1, 0, 0, 0)},
 			local:  []nodeRecord{localNode("s", StateAlive, 1, 2, 1, 0, 0, 0), localNode("u", StateAlive, 2, 5, 2, 0, 0, 0)},
 		},
-		"unless it has other versions now": {
+		"node on both sides with changed versions is checked": {
 			remote: []pushNodeState{remoteNode("s", StateAlive, 1, 2, 1, 0, 0, 0)},
 			local:  []nodeRecord{localNode("s", StateAlive, 1, 2, 2, 0, 0, 0), localNode("u", StateAlive, 2, 5, 2, 0, 0, 0)},
 			want:   "Node 's' protocol version (1) is incompatible: [2, 2]",
 		},
-		"one that is not alive does not": {
+		"remote node that is not alive does not narrow the range": {
 			remote: []pushNodeState{
 				remoteNode("r", StateAlive, 1, 5, 4, 0, 0, 0), remoteNode("s", StateSuspect, 1, 3, 2, 0, 0, 0),
 				remoteNode("u", StateDead, 1, 3, 2, 0, 0, 0), remoteNode("v", StateLeft, 1, 3, 2, 0, 0, 0),
 			},
 		},
-		"but has to be in it": {
+		"remote suspect must be in range": {
 			remote: []pushNodeState{
 				remoteNode("r", StateAlive, 1, 5, 2, 0, 0, 0), remoteNode("s", StateSuspect, 1, 7, 6, 0, 0, 0),
 			},
 			want: "Node 's' protocol version (6) is incompatible: [1, 5]",
 		},
-		"a local suspect has to be in it": {
+		"local suspect must be in range": {
 			remote: []pushNodeState{remoteNode("r", StateAlive, 1, 5, 2, 0, 0, 0)},
 			local:  []nodeRecord{localNode("s", StateSuspect, 1, 9, 9, 0, 0, 0)},
 			want:   "Node 's' protocol version (9) is incompatible: [1, 5]",
 		},
-		"those that are gone do not matter": {
+		"dead and left nodes are ignored": {
 			remote: []pushNodeState{
 				remoteNode("r", StateAlive, 1, 5, 2, 0, 0, 0), remoteNode("s", StateDead, 1, 7, 6, 0, 0, 0),
 			},
 			local: []nodeRecord{localNode("gone", StateLeft, 1, 9, 9, 0, 0, 0)},
 		},
-		"a local one that is not alive does not narrow": {
+		"local node that is not alive does not narrow the range": {
 			local:  []nodeRecord{localNode("gone", StateDead, 2, 3, 2, 0, 0, 0)},
 			remote: []pushNodeState{remoteNode("r", StateAlive, 1, 5, 4, 0, 0, 0)},
 		},
-		"a short array speaks version 0": {
+		"short array means version 0": {
 			remote: []pushNodeState{remoteNode("r", StateAlive, 1, 5, 2, 0, 0)},
 			want:   "Node 'r' protocol version (0) is incompatible: [1, 5]",
 		},
-		"the users' protocol": {
+		"remote delegate protocol version": {
 			remote: []pushNodeState{remoteNode("r", StateAlive, 1, 5, 2, 3, 7, 5)},
 			want:   "Node 'r' delegate protocol version (5) is incompatible: [0, 0]",
 		},
-		"the users' protocol, here": {
+		"local delegate protocol version": {
 			local:  []nodeRecord{localNode("l", StateSuspect, 1, 5, 2, 2, 4, 3)},
 			remote: []pushNodeState{remoteNode("r", StateAlive, 1, 5, 2, 0, 0, 0)},
 			want:   "Node 'l' delegate protocol version (3) is incompatible: [0, 0]",
@@ -744,16 +768,17 @@ func TestVersionsOfBothSidesMustBeCompatible(t *testing.T) {
 	}
 }
 
-// Versions of the users' protocols that overlap.
+// The two sides may support different ranges of delegate protocol versions, as long as each side's
+// current version is in the other side's range.
 func TestVersionsOfDelegateProtocolMayOverlap(t *testing.T) {
 	me := localNode("me", StateAlive, 1, 5, 2, 2, 4, 3)
 	for current, ok := range map[byte]bool{3: true, 4: true, 5: false} {
 		err := checkCompatible([]pushNodeState{remoteNode("r", StateAlive, 1, 5, 2, 3, 6, current)}, []nodeRecord{me})
-		require.Equal(t, ok, err == nil, "they speak %d: %v", current, err)
+		require.Equal(t, ok, err == nil, "remote delegate version %d: %v", current, err)
 	}
 }
 
-// A node without versions is not let in, so that exchanges go on working.
+// A node without a version array is rejected, so that state exchanges keep working.
 func TestVersionlessNodeDoesNotBlockJoins(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -765,19 +790,18 @@ func TestVersionlessNodeDoesNotBlockJoins(t *testing.T) {
 		synctest.Wait()
 		require.Nil(t, statusOf(m, "bad"))
 		joinNode(t, c.addNode("n2"), m)
-		synctest.Wait() // the acceptor merges after it has answered
+		synctest.Wait() // the responder merges after it has sent its response
 		require.Equal(t, []string{"n1", "n2"}, memberNames(m))
 	})
 }
 
-// Members that somebody makes up, with versions that do not go with those of others, keep
-// nobody out of the cluster.
+// Forged members with incompatible versions do not prevent other nodes from joining.
 func TestVersionForgeryDoesNotBlockJoins(t *testing.T) {
 	for what, forged := range map[string][][]byte{
-		"speaks what it does not understand":    {{1, 5, 99, 0, 0, 0}},
-		"the users' protocol":                   {{1, 5, 2, 0, 0, 1}, {1, 5, 2, 1, 2, 1}},
-		"speaks what nobody understands":        {{9, 9, 9, 0, 0, 0}},
-		"two that do not understand each other": {{1, 2, 1, 0, 0, 0}, {2, 5, 2, 0, 0, 0}},
+		"current version outside own range": {{1, 5, 99, 0, 0, 0}},
+		"delegate protocol version":         {{1, 5, 2, 0, 0, 1}, {1, 5, 2, 1, 2, 1}},
+		"version that no node supports":     {{9, 9, 9, 0, 0, 0}},
+		"two mutually incompatible members": {{1, 2, 1, 0, 0, 0}, {2, 5, 2, 0, 0, 0}},
 	} {
 		runBubble(t, func(t *testing.T) {
 			c := newTestCluster(t)
@@ -801,8 +825,8 @@ func TestVersionForgeryDoesNotBlockJoins(t *testing.T) {
 	}
 }
 
-// A lost node that has only members that are new here belongs to this cluster, if that has a label: a partition has lasted
-// long.
+// After a long partition, a lost node may list only members that the local node does not know. If
+// the cluster has a label, the lost node is still recognized as part of it.
 func TestLabelIdentifiesClusterOnReconnect(t *testing.T) {
 	for _, label := range []string{"", "mine"} {
 		runBubble(t, func(t *testing.T) {

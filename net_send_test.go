@@ -1,5 +1,9 @@
 package memberlist
 
+// This file tests how a node sends packets: packet size, gossip targets, piggybacking, labels and
+// checksums, failing and slow transports, and batched sends on real sockets. Rule numbers such as
+// W16 refer to docs/wire.md.
+
 import (
 	"bytes"
 	"errors"
@@ -18,12 +22,12 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// endlessBroadcastDelegate gives out messages of one size, as many as fit.
+// endlessBroadcastDelegate is a Delegate that always returns as many broadcasts of one size as fit.
 type endlessBroadcastDelegate struct {
 	hookDelegate
 	size  int
 	mu    sync.Mutex
-	calls [][2]int // what GetBroadcasts was asked
+	calls [][2]int // the arguments of each GetBroadcasts call
 	sent  int
 }
 
@@ -39,8 +43,8 @@ func (e *endlessBroadcastDelegate) GetBroadcasts(overhead, limit int) (msgs [][]
 	return msgs
 }
 
-// Packets aim at UDPBufferSize and exceed it by at most 7 bytes, whatever
-// surrounds their content; and they make use of the room.
+// Gossip fills packets to nearly UDPBufferSize and exceeds it by at most packetSlack bytes,
+// whatever label and encryption wrap the content.
 func TestGossipFillsPacketsUpToBufferSize(t *testing.T) {
 	t.Parallel()
 	key := bytes.Repeat([]byte{1}, 16)
@@ -49,10 +53,10 @@ func TestGossipFillsPacketsUpToBufferSize(t *testing.T) {
 		"label":      func(cfg *Config) { cfg.Label = strings.Repeat("x", 100) },
 		"encryption": func(cfg *Config) { cfg.SecretKey = key },
 		"version 1":  func(cfg *Config) { cfg.SecretKey, cfg.ProtocolVersion = key, 1 },
-		"both, and small": func(cfg *Config) {
+		"label, encryption and small buffer": func(cfg *Config) {
 			cfg.SecretKey, cfg.Label, cfg.UDPBufferSize = key, "label", 512
 		},
-		"keys that are not used": func(cfg *Config) {
+		"unused keys": func(cfg *Config) {
 			cfg.SecretKey, cfg.GossipVerifyOutgoing, cfg.GossipVerifyIncoming = key, false, false
 		},
 	} {
@@ -78,14 +82,14 @@ func TestGossipFillsPacketsUpToBufferSize(t *testing.T) {
 				}
 				require.Greater(t, len(sizes), 10)
 				require.LessOrEqual(t, longest, m.config.UDPBufferSize+packetSlack)
-				require.Greater(t, longest, m.config.UDPBufferSize-60, "there was room")
+				require.Greater(t, longest, m.config.UDPBufferSize-60, "packets should be nearly full")
 			})
 		})
 	}
 }
 
-// Gossip goes to members and to those that died a short while ago, never to
-// those that left, nor to this node.
+// Gossip goes to members and to nodes that died recently. It never goes to nodes that left, or to
+// the local node.
 func TestGossipPacketsReachMembersAndRecentlyDead(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -124,8 +128,8 @@ func TestGossipPacketsReachMembersAndRecentlyDead(t *testing.T) {
 	})
 }
 
-// Each target has its broadcasts drawn for itself, and when nothing is left
-// nobody gets an empty packet. Each packet says for whom it is (W16).
+// Broadcasts are taken from the queue separately for each target, and no empty packet is sent once
+// the queue is exhausted. Each packet identifies its target (W16).
 func TestGossipSelectsBroadcastsPerTarget(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -144,7 +148,8 @@ func TestGossipSelectsBroadcastsPerTarget(t *testing.T) {
 			p.clearReceived()
 		}
 		m.broadcasts.Reset()
-		m.queueUpdate(&namedBroadcast{plainBroadcast{msg: []byte{byte(userMsg), '1'}}, "once"}) // limit 1
+		// retransmit limit of 1
+		m.queueUpdate(&namedBroadcast{plainBroadcast{msg: []byte{byte(userMsg), '1'}}, "once"})
 		time.Sleep(time.Second)
 		numReceived := 0
 		for _, p := range peers {
@@ -171,9 +176,9 @@ func TestGossipSelectsBroadcastsPerTarget(t *testing.T) {
 	})
 }
 
-// W17, W80: more messages than a compound can have go out in several, in gossip and
-// riding on a ping; none is lost or changed. One that is too long for a part of a
-// compound travels bare (and is cut short in v0.7.0).
+// Messages that exceed the capacity of one compound message are split across several, both in
+// gossip and when piggybacked on a ping, and none is lost or changed (W17, W80). A message that is
+// too long to be a part of a compound is sent on its own; v0.7.0 truncates it.
 func TestPacketSplitKeepsManyAndLongMessagesIntact(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -223,12 +228,13 @@ func TestPacketSplitKeepsManyAndLongMessagesIntact(t *testing.T) {
 	})
 }
 
-// Membership broadcasts ride on relayed acks, nacks and indirect pings as well.
+// Membership broadcasts are also piggybacked on the pings, acks and nacks that a relay sends.
 func TestPingReqRelayPiggybacksBroadcasts(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
 		m := c.addNode("n1", noPeriodicTasks, func(cfg *Config) { cfg.RetransmitMult = 100 })
-		m.queueUpdate(&namedBroadcast{plainBroadcast{msg: userPacket("piggybacked")}, "x"}) // stands for a membership message
+		// This broadcast stands in for a membership message.
+		m.queueUpdate(&namedBroadcast{plainBroadcast{msg: userPacket("piggybacked")}, "x"})
 		requester, target, unresponsive := c.addFakePeer("asker", nil), c.addFakePeer("target", nil), c.addFakePeer("silent", nil)
 		for _, p := range []*fakePeer{requester, target, unresponsive} {
 			p.announceTo(m)
@@ -256,7 +262,7 @@ func TestPingReqRelayPiggybacksBroadcasts(t *testing.T) {
 	})
 }
 
-// failingTransport fails to send pings to one name.
+// failingTransport returns err for every packet to the named node.
 type failingTransport struct {
 	*MockTransport
 	name string
@@ -270,8 +276,8 @@ func (f *failingTransport) WriteToAddress(b []byte, to Address) (time.Time, erro
 	return f.MockTransport.WriteToAddress(b, to)
 }
 
-// A ping that cannot be sent is the other end's fault if it looks so, or if others
-// answer.
+// A ping that cannot be sent counts against the target only if the error points to the remote end,
+// or if other members ack.
 func TestProbeSendErrorCountsOnlyIfRemote(t *testing.T) {
 	refused := func(network, op string) error { return &net.OpError{Op: op, Net: network, Err: os.ErrPermission} }
 	for name, test := range map[string]struct {
@@ -307,13 +313,13 @@ func TestProbeSendErrorCountsOnlyIfRemote(t *testing.T) {
 				time.Sleep(10 * time.Second)
 				require.NotEmpty(t, lines.containing("[ERR] memberlist: Failed to send UDP ping to target (127.0.0.1:2): "))
 				suspected := !seesState(m, "target", StateAlive)
-				require.Equal(t, test.remote || othersAck, suspected, "%s, others answer: %v", name, othersAck)
+				require.Equal(t, test.remote || othersAck, suspected, "%s, others ack: %v", name, othersAck)
 			})
 		}
 	}
 }
 
-// bufferKeepingTransport keeps the buffers that it is given.
+// bufferKeepingTransport retains each buffer that it is given, along with a copy of its contents.
 type bufferKeepingTransport struct {
 	*MockTransport
 	mu     sync.Mutex
@@ -328,7 +334,6 @@ func (k *bufferKeepingTransport) WriteToAddress(b []byte, to Address) (time.Time
 	return k.MockTransport.WriteToAddress(b, to)
 }
 
-// The library does not touch a buffer after handing it over.
 func TestTransportBuffersAreNotModifiedAfterWrite(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -348,7 +353,8 @@ func TestTransportBuffersAreNotModifiedAfterWrite(t *testing.T) {
 	})
 }
 
-// With a label every packet and every stream that is opened starts with it.
+// If a label is configured, every outgoing packet and every stream that the node opens starts with
+// the label header.
 func TestLabelPrefixesAllPacketsAndStreams(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -371,7 +377,7 @@ func TestLabelPrefixesAllPacketsAndStreams(t *testing.T) {
 		require.NoError(t, m.SendBestEffort(statusNode(m, "p"), []byte("x")))
 		_ = m.SendReliable(statusNode(m, "p"), []byte("x"))
 		_, _ = m.Join([]string{p.transport.addr.String()})
-		time.Sleep(3 * time.Second) // with pings on streams
+		time.Sleep(3 * time.Second) // long enough for TCP fallback pings
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		require.Greater(t, len(p.messages), 3)
@@ -384,8 +390,8 @@ func TestLabelPrefixesAllPacketsAndStreams(t *testing.T) {
 	})
 }
 
-// W25: by a quirk of the format a packet that goes to a bare address carries a
-// checksum if a member's name is that address.
+// Because of a quirk of the wire format, a packet sent to a bare address has a checksum if a
+// member's name equals that IP address (W25).
 func TestPacketChecksumForNodeNamedAfterAddress(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -406,8 +412,8 @@ func TestPacketChecksumForNodeNamedAfterAddress(t *testing.T) {
 	})
 }
 
-// A few messages of which one is too long for a part: it travels bare, the others
-// in compounds, in their order (W16, W17).
+// If one of a few messages is too long to be a part of a compound, it is sent on its own and the
+// others are sent in compounds, all in their original order (W16, W17).
 func TestPacketSplitKeepsOrderAroundLongMessage(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -435,7 +441,7 @@ func TestPacketSplitKeepsOrderAroundLongMessage(t *testing.T) {
 	})
 }
 
-// slowPeerTransport takes its time to send to one name.
+// slowPeerTransport delays every packet to the named node.
 type slowPeerTransport struct {
 	*MockTransport
 	name  string
@@ -449,8 +455,8 @@ func (l *slowPeerTransport) WriteToAddress(b []byte, to Address) (time.Time, err
 	return l.MockTransport.WriteToAddress(b, to)
 }
 
-// Answers on a transport that turns out to be slow go out in a queue of their own,
-// which is bounded: after the first one the reading of packets waits for none.
+// Once a transport has proved slow, acks are sent through a separate, bounded queue. The packet
+// reader therefore waits only for the first ack.
 func TestTransportSlowAcksDoNotBlockReader(t *testing.T) {
 	runBubble(t, func(t *testing.T) {
 		s, c := recordMetrics(t), newTestCluster(t)
@@ -483,7 +489,8 @@ func TestTransportSlowAcksDoNotBlockReader(t *testing.T) {
 	})
 }
 
-// A program that keeps its queues for incoming packets short loses none of its own for that.
+// An application that configures short queues for incoming packets does not lose outgoing packets
+// as a result.
 func TestTransportSendsSurviveSmallHandoffQueue(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c, lines := newTestCluster(t), new(logBuffer)
@@ -497,7 +504,10 @@ func TestTransportSendsSurviveSmallHandoffQueue(t *testing.T) {
 	})
 }
 
-// batchRecordingIO is the datagramIO of the platform and notes what is sent together.
+// Batched sends, on loopback sockets.
+
+// batchRecordingIO wraps the platform's datagramIO and records the size of each batch that it
+// sends.
 type batchRecordingIO struct {
 	datagramIO
 	sizes *[]int
@@ -508,8 +518,8 @@ func (b batchRecordingIO) send(batch []outDatagram) {
 	b.datagramIO.send(batch)
 }
 
-// startBatchingNode is a node on loopback that does nothing by itself, and the sizes of the
-// batches that it sends.
+// startBatchingNode starts a node on loopback without periodic tasks. It also returns a pointer to
+// the sizes of the batches that the node has sent.
 func startBatchingNode(t *testing.T, changes ...func(*Config)) (*Memberlist, *[]int) {
 	t.Helper()
 	sizes := new([]int)
@@ -528,7 +538,7 @@ func startBatchingNode(t *testing.T, changes ...func(*Config)) (*Memberlist, *[]
 	return createOnLoopback(t, cfg), sizes
 }
 
-// listenAsPeer is a socket in the place of another node.
+// listenAsPeer opens a UDP socket that stands in for another node.
 func listenAsPeer(t *testing.T) (*net.UDPConn, netip.AddrPort) {
 	t.Helper()
 	conn, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
@@ -538,7 +548,7 @@ func listenAsPeer(t *testing.T) (*net.UDPConn, netip.AddrPort) {
 	return conn, unmapAddrPort(conn.LocalAddr().(*net.UDPAddr).AddrPort())
 }
 
-// readNextPacket returns the messages of the next packet that comes.
+// readNextPacket reads one packet from conn and returns its messages.
 func readNextPacket(t *testing.T, m *Memberlist, conn *net.UDPConn) []message {
 	t.Helper()
 	buf := make([]byte, readBufferSize)
@@ -549,7 +559,8 @@ func readNextPacket(t *testing.T, m *Memberlist, conn *net.UDPConn) []message {
 	return msgs
 }
 
-// A gossip round is one batch, sealed and drawn for each target.
+// A gossip round is sent as one batch, in which each target's packet is filled and encoded
+// separately.
 func TestBatchCarriesWholeGossipRound(t *testing.T) {
 	for name, change := range map[string]func(*Config){
 		"plain":          func(cfg *Config) { cfg.EnableCompression = false },
@@ -580,8 +591,7 @@ func TestBatchCarriesWholeGossipRound(t *testing.T) {
 	}
 }
 
-// The answers to packets that were read together leave together, in batches of
-// bounded size.
+// The acks for pings that were read in one batch are also sent in batches, of bounded size.
 func TestBatchCarriesAcksForBurst(t *testing.T) {
 	m, sizes := startBatchingNode(t)
 	m.broadcasts.Reset()
@@ -602,8 +612,8 @@ func TestBatchCarriesAcksForBurst(t *testing.T) {
 	}
 }
 
-// What fails in a batch is logged with the node that it was for, and is nothing to
-// the rest of the batch.
+// A packet that fails in a batch is logged with the name of its target, and does not affect the
+// rest of the batch.
 func TestBatchFailureIsLoggedAndIsolated(t *testing.T) {
 	lines := new(logBuffer)
 	m, sizes := startBatchingNode(t, func(cfg *Config) { cfg.LogOutput = lines })
@@ -617,13 +627,14 @@ func TestBatchFailureIsLoggedAndIsolated(t *testing.T) {
 	require.Equal(t, []byte{byte(userMsg), 1}, []byte(readNextPacket(t, m, conn)[0]))
 	requireLen(t, lines.containing("[ERR] memberlist: ", "Failed to send gossip to bad ([::1]:1): "), 1)
 
-	// The name of one who asks is not kept, for it lies in a buffer that is used again.
+	// The error for an ack does not name the ping's sender, because that name is in a buffer that
+	// is reused.
 	p := ping{SeqNo: 1, Node: borrow("n1"), SourceAddr: net.IPv6loopback, SourcePort: 2, SourceNode: borrow("asker")}
 	newPacketHandler(m.inbound).handleBatch([]datagram{{buf: p.appendTo(nil), from: at}})
 	requireLen(t, lines.containing("[ERR] memberlist: ", "Failed to send ack to [::1]:2: "), 1)
 }
 
-// A node names its peers if it is told to, in batches as elsewhere.
+// RequireNodeNames also applies to packets that are sent in batches.
 func TestBatchHonorsRequireNodeNames(t *testing.T) {
 	m, sizes := startBatchingNode(t, func(cfg *Config) { cfg.RequireNodeNames = true })
 	_, at := listenAsPeer(t)

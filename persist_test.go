@@ -1,5 +1,8 @@
 package memberlist
 
+// This file tests the peers file and the journal file. It also checks compatibility with released
+// versions, using the files and the lists of fields, metrics and log lines in testdata/released.
+
 import (
 	"context"
 	"encoding/binary"
@@ -29,7 +32,8 @@ func testPeer(name string, port uint16, lost time.Time) savedPeer {
 	return savedPeer{name: name, addr: netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), port), lostAt: lost}
 }
 
-// readSavedPeers are the peers in a file: while there are members, the first one is the node itself.
+// readSavedPeers returns the peers in a peers file. It omits the node that wrote the file, which is
+// the first entry if the file lists any members.
 func readSavedPeers(t *testing.T, path string) []savedPeer {
 	t.Helper()
 	text, err := os.ReadFile(path)
@@ -43,8 +47,8 @@ func readSavedPeers(t *testing.T, path string) []savedPeer {
 	return list
 }
 
-// Who died is remembered for a time, who left or never answered is not, and a node that is
-// alone forgets nobody.
+// A peer that died is remembered for a limited time, but a peer that left or never acked is not. A
+// node that is alone does not let any peer expire.
 func TestPeersFileRemembersDeadPeers(t *testing.T) {
 	states := map[string]NodeStateType{"left": StateLeft, "died": StateDead}
 	stateByName := func(name string) NodeStateType { return states[name] }
@@ -52,7 +56,8 @@ func TestPeersFileRemembersDeadPeers(t *testing.T) {
 	members := []savedPeer{testPeer("there", 1, none)}
 	known := []savedPeer{
 		testPeer("there", 9, none), testPeer("left", 2, none), testPeer("died", 3, none), testPeer("made up", 4, none),
-		testPeer("replaced", 1, peersEpoch), testPeer("of the file", 5, peersEpoch), testPeer("old", 6, peersEpoch.Add(-2*time.Hour)),
+		testPeer("replaced", 1, peersEpoch), testPeer("of the file", 5, peersEpoch),
+		testPeer("old", 6, peersEpoch.Add(-2*time.Hour)),
 	}
 	now := peersEpoch.Add(time.Minute + time.Millisecond)
 	require.Equal(t, []savedPeer{
@@ -61,10 +66,10 @@ func TestPeersFileRemembersDeadPeers(t *testing.T) {
 	require.Equal(t, []savedPeer{
 		testPeer("died", 3, peersEpoch.Add(time.Minute)), testPeer("of the file", 5, peersEpoch),
 		testPeer("replaced", 1, peersEpoch), testPeer("old", 6, peersEpoch.Add(-2*time.Hour)),
-	}, mergePeers(known, nil, stateByName, now, time.Hour), "it is alone")
+	}, mergePeers(known, nil, stateByName, now, time.Hour), "a node that is alone should keep all lost peers")
 }
 
-// Of too many peers the members are kept, and then those that were lost last.
+// If there are too many peers, members are kept first, and then the most recently lost peers.
 func TestPeersFileLimitPrefersMembersAndRecentlyLost(t *testing.T) {
 	unknown := func(string) NodeStateType { return StateAlive }
 	var members, lost []savedPeer
@@ -88,14 +93,15 @@ func TestPeersFileRoundTrips(t *testing.T) {
 		{name: strings.Repeat("n", maxNameLen), addr: netip.MustParseAddrPort("[2001:db8::1]:7946")},
 	}
 	text := encodePeers(list, "")
-	require.True(t, strings.HasPrefix(text, "memberlist peers 1\n127.0.0.1:1 member \"n1\"\n127.0.0.1:2 lost 2026-11-28T12:00:00Z \""))
+	require.True(t, strings.HasPrefix(text,
+		"memberlist peers 1\n127.0.0.1:1 member \"n1\"\n127.0.0.1:2 lost 2026-11-28T12:00:00Z \""))
 	read, _, hasHeader, invalid := decodePeers(text, 1)
 	require.True(t, hasHeader)
 	require.Empty(t, invalid)
 	require.Equal(t, list, read)
 }
 
-// Names that take much room do not make a file that is too long.
+// Names that are long once they are quoted do not make the file exceed its size limit.
 func TestPeersFileSizeIsBounded(t *testing.T) {
 	var list []savedPeer
 	for i := range maxPeers {
@@ -107,7 +113,7 @@ func TestPeersFileSizeIsBounded(t *testing.T) {
 	require.Greater(t, len(read), 400)
 }
 
-// Good lines count, however the file was written or saved.
+// Valid lines are read however the file was edited or saved.
 func TestPeersFileToleratesManualEdits(t *testing.T) {
 	const text = "memberlist peers 1\n10.0.0.5:7946 member \"node 5\"\n10.0.0.6:7946 lost 2026-11-28T12:00:00Z \"node6\"\n"
 	toUTF16 := func(order binary.AppendByteOrder, bom ...uint16) string {
@@ -120,21 +126,21 @@ func TestPeersFileToleratesManualEdits(t *testing.T) {
 	for name, saved := range map[string]string{
 		"CRLF":             strings.ReplaceAll(text, "\n", "\r\n"),
 		"old Mac":          strings.ReplaceAll(text, "\n", "\r"),
-		"mark":             "\ufeff" + text,
+		"BOM":              "\ufeff" + text,
 		"UTF-16":           toUTF16(binary.LittleEndian, 0xfeff),
-		"UTF-16, big":      toUTF16(binary.BigEndian, 0xfeff),
-		"UTF-16, no mark":  toUTF16(binary.LittleEndian),
-		"no last line end": strings.TrimSpace(text),
+		"UTF-16BE":         toUTF16(binary.BigEndian, 0xfeff),
+		"UTF-16, no BOM":   toUTF16(binary.LittleEndian),
+		"no final newline": strings.TrimSpace(text),
 		"spaces":           strings.ReplaceAll(" "+strings.ReplaceAll(text, "6 ", "6   "), "\n", " \n\n "),
 		"tabs":             strings.NewReplacer(" member ", "\tmember\t", " lost ", "\tlost\t").Replace(text),
 		"comments":         "# rack 3\n\n" + text + "#10.0.0.7:7946 member \"gone\"\n",
-		"out of use":       "#node3/10.0.0.3\n" + text + "# node4/10.0.0.4:7946\n",
+		"commented out":    "#node3/10.0.0.3\n" + text + "# node4/10.0.0.4:7946\n",
 		"with commas":      strings.NewReplacer(" member ", ", member ", " lost ", "; lost ").Replace(text),
-		"later words":      strings.ReplaceAll(text, "\"\n", "\" zone=a weight=3\n"),
+		"trailing fields":  strings.ReplaceAll(text, "\"\n", "\" zone=a weight=3\n"),
 		"no header":        strings.TrimPrefix(text, peersHeader),
-		"by hand":          "10.0.0.5:7946\nnode6/10.0.0.6:7946 # the new one\n",
+		"handwritten":      "10.0.0.5:7946\nnode6/10.0.0.6:7946 # the new one\n",
 		"without ports":    "10.0.0.5\n10.0.0.6\n",
-		"in one line":      "10.0.0.5, 10.0.0.6:7946,\n",
+		"on one line":      "10.0.0.5, 10.0.0.6:7946,\n",
 	} {
 		list, _, _, invalid := decodePeers(saved, 7946)
 		require.Empty(t, invalid, name)
@@ -143,7 +149,8 @@ func TestPeersFileToleratesManualEdits(t *testing.T) {
 		require.Equal(t, "10.0.0.6:7946", list[1].addr.String(), name)
 	}
 	for line, name := range map[string]string{
-		"10.0.0.7 member \"node7\"": "node7", "10.0.0.7:7946 member 'node 7' zone='a'": "node 7", "10.0.0.7 member “node7”": "node7",
+		"10.0.0.7 member \"node7\"": "node7", "10.0.0.7:7946 member 'node 7' zone='a'": "node 7",
+		"10.0.0.7 member “node7”":                              "node7",
 		"10.0.0.7:7946 lost 2026-11-28T12:00:00Z ‘Anna’s Mac’": "Anna’s Mac", "10.0.0.7:7946 member node7": "node7",
 		"10.0.0.7:7946 member node7\u00a0# the new one": "node7",
 	} {
@@ -153,9 +160,12 @@ func TestPeersFileToleratesManualEdits(t *testing.T) {
 		require.Equal(t, "10.0.0.7:7946", list[2].addr.String())
 	}
 	for _, line := range []string{
-		"127.0.0.1:0 member \"n\"", "0.0.0.0:1 member \"n\"", "example.com:1 member \"n\"", "127.0.0.1 localhost", "::1 ip6-localhost",
-		"127.0.0.1:1 member \"" + strings.Repeat("n", maxNameLen+1) + "\"", "root:x:0:0:root:/root:/bin/sh", "memberlist peers 2", "example.com",
-		"10.0.0.7:7946 lost 2026-11-28 14:41:14+00:00 \"node7\"", "10.0.0.7:7946 lost 28.11.2026 \"node7\"", "10.0.0.7:7946 member Anna's Mac",
+		"127.0.0.1:0 member \"n\"", "0.0.0.0:1 member \"n\"", "example.com:1 member \"n\"",
+		"127.0.0.1 localhost", "::1 ip6-localhost",
+		"127.0.0.1:1 member \"" + strings.Repeat("n", maxNameLen+1) + "\"", "root:x:0:0:root:/root:/bin/sh",
+		"memberlist peers 2", "example.com",
+		"10.0.0.7:7946 lost 2026-11-28 14:41:14+00:00 \"node7\"", "10.0.0.7:7946 lost 28.11.2026 \"node7\"",
+		"10.0.0.7:7946 member Anna's Mac",
 	} {
 		list, _, _, invalid := decodePeers(text+line, 1)
 		require.Equal(t, line, invalid)
@@ -176,8 +186,8 @@ func FuzzPeersFile(f *testing.F) {
 	})
 }
 
-// A cluster whose nodes have all been restarted, at their old addresses, becomes one again
-// without seeds: after Shutdown, after all have left, and after the power failed.
+// If all nodes restart at their old addresses, they form one cluster again without seeds, whether
+// they were shut down, left the cluster or lost power.
 func TestPeersFileRestoresClusterAfterRestart(t *testing.T) {
 	for name, end := range map[string]func(*Memberlist){
 		"shutdown": func(m *Memberlist) { require.NoError(t, m.Shutdown()) },
@@ -212,8 +222,8 @@ func TestPeersFileRestoresClusterAfterRestart(t *testing.T) {
 	}
 }
 
-// runWithPeersFile starts a node with a file of the given content and another one that joins it, and returns the
-// file after Shutdown.
+// runWithPeersFile starts a node with the peers file at path, and a second node that joins it. It
+// returns the file's contents after Shutdown, and the first node's log.
 func runWithPeersFile(t *testing.T, path string) (after string, lines *logBuffer) {
 	t.Helper()
 	lines = new(logBuffer)
@@ -228,7 +238,7 @@ func runWithPeersFile(t *testing.T, path string) (after string, lines *logBuffer
 	return string(text), lines
 }
 
-// A file that is somebody else's, or of a later version, is left as it is.
+// A file that belongs to another program, or has a later format version, is left unchanged.
 func TestPeersFileOfUnknownFormatIsNotOverwritten(t *testing.T) {
 	t.Parallel()
 	for name, content := range map[string]string{
@@ -247,7 +257,8 @@ func TestPeersFileOfUnknownFormatIsNotOverwritten(t *testing.T) {
 	}
 }
 
-// An empty file is no error, a line that is wrong costs no other, and a missing directory is made.
+// An empty file is not an error, an invalid line does not affect the other lines, and a missing
+// directory is created.
 func TestPeersFileIsCreatedOrRepaired(t *testing.T) {
 	t.Parallel()
 	for content, want := range map[string][]string{
@@ -268,7 +279,7 @@ func TestPeersFileIsCreatedOrRepaired(t *testing.T) {
 	}
 }
 
-// Who may read the file decides the one who made it.
+// Whoever created the file decides who may read it.
 func TestPeersFileKeepsPermissions(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "peers")
@@ -280,11 +291,12 @@ func TestPeersFileKeepsPermissions(t *testing.T) {
 	require.Equal(t, os.FileMode(0o644), info.Mode().Perm())
 }
 
-// What people write into the file, and what cannot be read, is still there when the node has written it.
+// Comments and lines that cannot be parsed are still in the file after the node has rewritten it.
 func TestPeersFileKeepsCommentsAndInvalidLines(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "peers")
-	require.NoError(t, os.WriteFile(path, []byte(peersHeader+"\n# rack 3\n127.0.0.1:99 member \"n9\"\nnode5.example.com:7946\n"), 0o600))
+	require.NoError(t, os.WriteFile(path,
+		[]byte(peersHeader+"\n# rack 3\n127.0.0.1:99 member \"n9\"\nnode5.example.com:7946\n"), 0o600))
 	for range 2 {
 		after, lines := runWithPeersFile(t, path)
 		require.Contains(t, after, "\n# rack 3\n# node5.example.com:7946\n")
@@ -293,7 +305,8 @@ func TestPeersFileKeepsCommentsAndInvalidLines(t *testing.T) {
 	}
 }
 
-// While an error about the file is logged, nothing waits for it.
+// Nothing waits for the peers file's writer while it logs an error, so the log output may call
+// Leave.
 func TestPeersFileErrorLogMayCallLeave(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c, dir := newTestCluster(t), filepath.Join(t.TempDir(), "dir")
@@ -316,12 +329,11 @@ func TestPeersFileErrorLogMayCallLeave(t *testing.T) {
 	})
 }
 
-// writerFunc is a function as a writer.
+// writerFunc adapts a function to io.Writer.
 type writerFunc func([]byte)
 
 func (f writerFunc) Write(line []byte) (int, error) { f(line); return len(line), nil }
 
-// What cannot be written is logged once.
 func TestPeersFileUnusablePathIsLoggedOnce(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "file")
@@ -332,7 +344,7 @@ func TestPeersFileUnusablePathIsLoggedOnce(t *testing.T) {
 	requireLen(t, lines.containing("eers file"), 1)
 }
 
-// A symbolic link stays one, also if its target is not there yet.
+// A symbolic link stays a link, even if its target does not exist yet.
 func TestPeersFileKeepsSymlink(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -350,8 +362,8 @@ func TestPeersFileKeepsSymlink(t *testing.T) {
 	}
 }
 
-// The file is there as soon as the node has met another one, and when Leave or Shutdown has returned, also inside
-// a callback.
+// The file is written as soon as the node has met another node, and again before Leave or Shutdown
+// returns, even if they are called from a callback.
 func TestPeersFileIsWrittenOnJoinLeaveAndShutdown(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -386,8 +398,7 @@ func TestPeersFileIsWrittenOnJoinLeaveAndShutdown(t *testing.T) {
 	})
 }
 
-// The file is written when the members have changed, and not more often than once in three
-// quarters of a minute.
+// The file is written only when the members have changed, and at most once every 45 seconds.
 func TestPeersFileWritesAreRateLimited(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "peers")
@@ -409,10 +420,10 @@ func TestPeersFileWritesAreRateLimited(t *testing.T) {
 
 		joinNode(t, c.addNode("n2"), n1)
 		time.Sleep(5 * time.Minute)
-		require.Equal(t, []string{"n2"}, savedPeerNames(readSavedPeers(t, path)), "those that left are forgotten")
+		require.Equal(t, []string{"n2"}, savedPeerNames(readSavedPeers(t, path)), "peers that left should be removed")
 		require.NoError(t, os.Remove(path))
 		time.Sleep(10 * time.Minute)
-		require.NoFileExists(t, path, "there was nothing to write")
+		require.NoFileExists(t, path, "the file should not be written without a change")
 	})
 }
 
@@ -423,7 +434,8 @@ func savedPeerNames(list []savedPeer) (names []string) {
 	return names
 }
 
-// A member that died is in the file as lost, and after a restart a node still looks for it.
+// A member that died is saved as lost, and the node keeps trying to reconnect to it after a
+// restart.
 func TestPeersFileResumesReconnectAfterRestart(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "peers")
@@ -451,7 +463,8 @@ func TestPeersFileResumesReconnectAfterRestart(t *testing.T) {
 	})
 }
 
-// A node that is alone contacts all of its peers, and one that is not contacts a few at a time.
+// A node that is alone contacts all of its saved peers. Once it has another member, it contacts
+// only a few in each round.
 func TestPeersFileLimitsSeedsPerRoundOnceJoined(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "peers")
@@ -484,7 +497,8 @@ func TestPeersFileIsNotRebuiltForEachUpdate(t *testing.T) {
 		c, path := newTestCluster(t), filepath.Join(t.TempDir(), "peers")
 		m := c.addNode("a", func(cfg *Config) {
 			cfg.PeersFile = path
-			cfg.ProbeInterval, cfg.GossipInterval, cfg.PushPullInterval = 0, 0, 0 // the members do not exist
+			// The members do not really exist.
+			cfg.ProbeInterval, cfg.GossipInterval, cfg.PushPullInterval = 0, 0, 0
 		})
 		sender := c.addFakePeer("sender", nil)
 		announce := func(from, to int, incarnation uint32) {
@@ -509,8 +523,11 @@ func TestPeersFileIsNotRebuiltForEachUpdate(t *testing.T) {
 	})
 }
 
-// A node that was killed knows its last minutes when it is back. That its file of peers is read by an earlier commit is
-// what released_test.go checks.
+// The journal file.
+
+// A node that was killed still has the journal of its last minutes after it restarts. The journal
+// has its own file; TestReleasedPeersFileIsRead covers the compatibility of the peers file with
+// released versions.
 func TestJournalFileSurvivesCrash(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "peers")
@@ -520,7 +537,7 @@ func TestJournalFileSurvivesCrash(t *testing.T) {
 			c.journal.observe(newObservation(now, ReasonPaused, "a", "").withDuration(3*time.Second, 3*time.Second))
 		})
 		time.Sleep(20 * time.Second)
-		onDisk, err := os.ReadFile(path + ".journal") // what there is when it is killed
+		onDisk, err := os.ReadFile(path + ".journal") // the contents at the time of the crash
 		require.NoError(t, err)
 		require.NoError(t, first.Shutdown())
 		time.Sleep(time.Minute)
@@ -529,7 +546,7 @@ func TestJournalFileSurvivesCrash(t *testing.T) {
 		time.Sleep(time.Second)
 		entries := journalOf(restarted)
 		require.Equal(t, ReasonPaused, entries[0].Reason)
-		require.InDelta(t, -80_000, entries[0].At, 1000, "ms before it started")
+		require.InDelta(t, -80_000, entries[0].At, 1000, "milliseconds relative to the restart")
 		require.NoError(t, restarted.Shutdown())
 		require.Contains(t, readJournalSummary(t, path), "a paused")
 	})
@@ -540,7 +557,8 @@ func journalOf(m *Memberlist) (entries []journalEntry) {
 	return entries
 }
 
-// readJournalSummary is what the file beside that of the peers says.
+// readJournalSummary returns the node and reason of each entry in the journal file that belongs to
+// the peers file at path.
 func readJournalSummary(t *testing.T, path string) string {
 	text, err := os.ReadFile(path + ".journal")
 	require.NoError(t, err)
@@ -553,23 +571,24 @@ func readJournalSummary(t *testing.T, path string) string {
 	return strings.Join(lines, "\n")
 }
 
-// A damaged file is replaced. One of somebody else is left as it is. None of them holds up the node.
+// A damaged journal file is replaced, and another program's file is left unchanged. Neither blocks
+// the node.
 func TestJournalFileDamagedIsReplacedForeignIsKept(t *testing.T) {
 	intact := encodeJournal(journalSnapshot{Notes: []journalEntry{{Node: "x", Reason: ReasonPaused}}}, time.Now())
 	for name, file := range map[string]struct {
 		text string
 		ours bool
 	}{
-		"half":         {intact[:len(intact)-3], true},
-		"damaged":      {strings.Replace(intact, "x", "y", 1), true},
-		"empty":        {"", true},
-		"beginning":    {journalHeader[:5], true},
-		"zeros":        {string(make([]byte, 4096)), true},
-		"partly zeros": {journalHeader[:5] + string(make([]byte, 300)), true},
-		"binary":       {"\x00\x00\x00\x18ftyp", false},
-		"a later form": {"memberlist journal 1 later\n", true},
-		"foreign":      {"my notes\n", false},
-		"huge":         {intact + strings.Repeat(" ", 1<<20), false},
+		"truncated":      {intact[:len(intact)-3], true},
+		"damaged":        {strings.Replace(intact, "x", "y", 1), true},
+		"empty":          {"", true},
+		"partial header": {journalHeader[:5], true},
+		"zeros":          {string(make([]byte, 4096)), true},
+		"partly zeros":   {journalHeader[:5] + string(make([]byte, 300)), true},
+		"binary":         {"\x00\x00\x00\x18ftyp", false},
+		"later format":   {"memberlist journal 1 later\n", true},
+		"foreign":        {"my notes\n", false},
+		"huge":           {intact + strings.Repeat(" ", 1<<20), false},
 	} {
 		path := filepath.Join(t.TempDir(), "peers")
 		require.NoError(t, os.WriteFile(path+".journal", []byte(file.text), 0o600))
@@ -592,8 +611,10 @@ func TestJournalFileDamagedIsReplacedForeignIsKept(t *testing.T) {
 	}
 }
 
-// requireReleased checks that found has every line of a file that lists what a released version
-// offered. There may be more.
+// Compatibility with released versions.
+
+// requireReleased checks that found contains every line of a file that lists what a released
+// version offered. Additional entries in found are allowed.
 func requireReleased(t *testing.T, file string, found map[string]bool) {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join("testdata", "released", file))
@@ -604,10 +625,11 @@ func requireReleased(t *testing.T, file string, found map[string]bool) {
 			missing = append(missing, line)
 		}
 	}
-	require.Empty(t, missing, "programs that use them no longer work; found:\n%s", strings.Join(slices.Sorted(maps.Keys(found)), "\n"))
+	require.Empty(t, missing, "applications that use these would break; found:\n%s",
+		strings.Join(slices.Sorted(maps.Keys(found)), "\n"))
 }
 
-// addJSONFields adds the path and the type of each value in JSON.
+// addJSONFields adds the path and type of each leaf of the decoded JSON value v to found.
 func addJSONFields(found map[string]bool, path string, v any) {
 	switch v := v.(type) {
 	case map[string]any:
@@ -674,7 +696,8 @@ func TestReleasedMetricsRemain(t *testing.T) {
 	})
 }
 
-// Alerts compare the kinds of log lines, and filters their texts. In the list, "…" stands for the kind.
+// Alerts match the kinds of log lines, and log filters match their texts. In the released list, "…"
+// stands for the kind.
 func TestReleasedLogLinesRemain(t *testing.T) {
 	found := make(map[string]bool)
 	for _, row := range logRows(t) {
@@ -708,7 +731,8 @@ func TestReleasedPeersFileIsRead(t *testing.T) {
 	} {
 		want := map[string]string{
 			"10.0.0.1:7946": "node-1", "10.0.0.2:7946": "node 2", "[fd00::3]:7946": `nœud "trois"`, "10.0.0.4:7946": "a/b",
-			"10.0.0.5:7946": "node-5", "[fd00::5]:7946": "NODE-5", "192.168.7.6:7946": "узел-6", "10.0.0.7:7946": "x\xff\x00y",
+			"10.0.0.5:7946": "node-5", "[fd00::5]:7946": "NODE-5", "192.168.7.6:7946": "узел-6",
+			"10.0.0.7:7946": "x\xff\x00y",
 		}
 		maps.Copy(want, extra)
 		path := filepath.Join(t.TempDir(), "peers")
@@ -717,7 +741,8 @@ func TestReleasedPeersFileIsRead(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				for range 2 {
 					c, peers := newTestCluster(t), new(dialRecordingTransport)
-					require.NoError(t, c.network.NewTransport("writer").Shutdown()) // takes 127.0.0.1:1
+					// Take the address 127.0.0.1:1.
+					require.NoError(t, c.network.NewTransport("writer").Shutdown())
 					m := c.addNode("reader", func(cfg *Config) {
 						peers.MockTransport = cfg.Transport.(*MockTransport)
 						cfg.Transport, cfg.PeersFile = peers, path
@@ -743,7 +768,8 @@ func TestReleasedJournalFileIsRead(t *testing.T) {
 			want, err := os.ReadFile("testdata/released/38488e6/" + sample + "-content")
 			require.NoError(t, err)
 			inBubble(t, func(t *testing.T) {
-				restartAt := time.Date(2026, 12, 27, 0, 0, 0, 0, time.UTC) // after the file was written
+				// The restart is later than the time at which the file was written.
+				restartAt := time.Date(2026, 12, 27, 0, 0, 0, 0, time.UTC)
 				time.Sleep(time.Until(restartAt))
 				c := newTestCluster(t)
 				m := c.addNode(name, func(cfg *Config) { cfg.PeersFile = path })
@@ -770,7 +796,8 @@ func TestReleasedJournalFileIsRead(t *testing.T) {
 	}
 }
 
-// dialRecordingTransport is a transport that keeps the names by the addresses that were dialed.
+// dialRecordingTransport records each address that is dialed, with the node name that it was dialed
+// for.
 type dialRecordingTransport struct {
 	*MockTransport
 	mu     sync.Mutex

@@ -1,5 +1,8 @@
 package memberlist
 
+// This file tests logging and metrics: the classic and structured log outputs, rate limiting and
+// escaping, the table of log events, and the metrics that a node emits and reports.
+
 import (
 	"bytes"
 	"crypto/tls"
@@ -38,7 +41,7 @@ var (
 	nodeLine  = newLogEvent(levelWarn, "another", "node '%s' from=x", "node", "err")
 )
 
-// allLevels logs one line of each level.
+// allLevels logs one line at each level, and one more whose level overrides its event's level.
 func allLevels(l *logger) {
 	l.write(newLogEvent(levelDebug, "first", "one %s", "n"), 1)
 	l.write(newLogEvent(levelInfo, "second", "two %s", "x"), "x")
@@ -68,7 +71,8 @@ func TestLogOutputUsesStandardFlags(t *testing.T) {
 	require.Equal(t, log.LstdFlags, l.classic.Flags())
 }
 
-// Each of the ways to log leads to the line that asked for it, in both kinds of log.
+// Every logging method reports its caller as the source, in both the classic and the structured
+// log.
 func TestLogLinesReportCallSite(t *testing.T) {
 	var classic, structured bytes.Buffer
 	sources := &slog.HandlerOptions{AddSource: true, Level: slog.LevelDebug}
@@ -102,7 +106,7 @@ func TestLogClassicLinesWorkWithSlogAdapter(t *testing.T) {
 	require.Equal(t, allLines, text)
 }
 
-// parseJSONRecords parses the output of a JSON handler.
+// parseJSONRecords parses the output of a slog.JSONHandler.
 func parseJSONRecords(t *testing.T, out *bytes.Buffer) []map[string]any {
 	t.Helper()
 	var list []map[string]any
@@ -118,7 +122,8 @@ func TestLogRecordsHaveAttributes(t *testing.T) {
 	var out bytes.Buffer
 	l := newLogger(&Config{StructuredLogger: slog.New(slog.NewJSONHandler(&out, nil)).With("app", "test")})
 	l.write(newLogEvent(levelInfo, "bare", ""))
-	l.write(newLogEvent(levelWarn, "full", "", "node", "addr", "empty", "incarnation", "err"), "b", "10.0.0.1:7946", "", 7, errors.New("bad"))
+	l.write(newLogEvent(levelWarn, "full", "", "node", "addr", "empty", "incarnation", "err"),
+		"b", "10.0.0.1:7946", "", 7, errors.New("bad"))
 	list := parseJSONRecords(t, &out)
 	for _, record := range list {
 		require.NotEmpty(t, record["time"])
@@ -182,7 +187,9 @@ func TestLogStructuredOnlyDoesNotUseStderr(t *testing.T) {
 func TestLogDisabledLevelDoesNotAllocate(t *testing.T) {
 	quiet := slog.New(slog.NewTextHandler(&bytes.Buffer{}, &slog.HandlerOptions{Level: slog.LevelError}))
 	l := newLogger(&Config{StructuredLogger: quiet})
-	for range maxWarningsPerWindow { // the status page keeps the text of a warning
+	// Exhaust the rate limit first, because the text of a logged warning is kept for the status
+	// page.
+	for range maxWarningsPerWindow {
 		l.write(nodeLine, "b", os.ErrClosed)
 	}
 	allocations := testing.AllocsPerRun(100, func() {
@@ -219,7 +226,7 @@ func TestLogRateLimitsRepeatedWarnings(t *testing.T) {
 		time.Sleep(10*time.Second - 1)
 		l.write(badLine, 40)
 		l.write(errorLine)
-		require.Equal(t, "[ERR] memberlist: cannot send\n", out.String(), "other messages are not held back")
+		require.Equal(t, "[ERR] memberlist: cannot send\n", out.String(), "other events should not be suppressed")
 
 		out.Reset()
 		time.Sleep(time.Nanosecond)
@@ -231,7 +238,7 @@ func TestLogRateLimitsRepeatedWarnings(t *testing.T) {
 		for i := range 15 {
 			l.write(badLine, i)
 		}
-		require.Equal(t, 15, strings.Count(out.String(), "\n"), "a new window begins")
+		require.Equal(t, 15, strings.Count(out.String(), "\n"), "a new window should have begun")
 		l.write(badLine, 0)
 		require.Equal(t, 15, strings.Count(out.String(), "\n"))
 	})
@@ -252,7 +259,7 @@ func TestLogReportsSuppressedCountWithNextLine(t *testing.T) {
 
 		out.Reset()
 		l.write(badLine, 1)
-		require.Equal(t, "[WARN] memberlist: bad packet 1\n", out.String(), "it is told once")
+		require.Equal(t, "[WARN] memberlist: bad packet 1\n", out.String(), "the count should be reported only once")
 	})
 }
 
@@ -268,8 +275,8 @@ func TestLogReportsSuppressedCountOnDemand(t *testing.T) {
 	require.Equal(t, "[WARN] memberlist: 1 more like this within 10s were not logged: bad packet\n", out.String())
 }
 
-// Debug and info lines tell of what is usual, so there is room for many: a
-// thousand nodes can fail at once. What a peer can cause without end has an end.
+// Debug and info lines report normal activity, so their limit is high: a thousand nodes can fail at
+// the same time. They still need a limit, because a peer can cause any number of them.
 func TestLogRateLimitsDebugAndInfoLines(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var out bytes.Buffer
@@ -304,8 +311,8 @@ func TestLogIsSafeForConcurrentUse(t *testing.T) {
 	require.Equal(t, 16, strings.Count(out.String(), "memberlist: bad packet x\n"))
 }
 
-// An output that hangs, such as a pipe that nobody reads, holds up neither who logs nor the node. The
-// lines wait, and those for which there is no room are counted.
+// A blocked output, such as a pipe without a reader, does not block the caller or the node. Lines
+// are queued, and the lines that do not fit in the queue are counted.
 func TestLogQueuesLinesWhileOutputBlocks(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var out bytes.Buffer
@@ -322,7 +329,7 @@ func TestLogQueuesLinesWhileOutputBlocks(t *testing.T) {
 		time.Sleep(logWindowInterval)
 		l.writeAt(levelDebug, badLine, "the last")
 		require.Contains(t, out.String(), "10 more like this within 10s were not logged: bad packet\n")
-		require.Contains(t, out.String(), "the last\n", "it is written when the call returns")
+		require.Contains(t, out.String(), "the last\n", "the line should be written before the call returns")
 	})
 }
 
@@ -358,7 +365,7 @@ func TestLogOutputCannotBlockNode(t *testing.T) {
 	}
 }
 
-// An alert looks at the warnings even if nobody reads the log.
+// Alerts depend on the warning counts, even if the log is discarded.
 func TestLogCountsWarningsWithoutOutput(t *testing.T) {
 	for _, cfg := range []*Config{
 		{LogOutput: io.Discard},
@@ -394,7 +401,7 @@ func TestLogTransportLinesReachStructuredLogger(t *testing.T) {
 	require.Equal(t, "10.0.0.1:7946", list[0]["addr"])
 }
 
-// noRemoteAddrConn is a connection that does not know its far end.
+// noRemoteAddrConn is a connection whose RemoteAddr method returns nil.
 type noRemoteAddrConn struct{ net.Conn }
 
 func (noRemoteAddrConn) RemoteAddr() net.Addr { return nil }
@@ -421,7 +428,9 @@ func TestLogAddressHelpersFormatRemoteAddress(t *testing.T) {
 	require.Equal(t, "from=pipe", LogConn(near))
 }
 
-// logRow is an event as log_events.go has it.
+// The table of log events, and the lines that result from it.
+
+// logRow is the definition of a log event, as parsed from telemetry.go.
 type logRow struct {
 	level, kind, format string
 	names               []string
@@ -434,7 +443,7 @@ func parseSource(t *testing.T, name string) *ast.File {
 	return file
 }
 
-// logRows are all events, by the names of their variables.
+// logRows returns all log events, keyed by variable name.
 func logRows(t *testing.T) map[string]logRow {
 	t.Helper()
 	rows := make(map[string]logRow)
@@ -457,7 +466,8 @@ func logRows(t *testing.T) map[string]logRow {
 	return rows
 }
 
-// Each event is logged somewhere, with as many values as it has names.
+// Each event is logged somewhere, and every call passes one value for each of the event's attribute
+// names.
 func TestLogCallsMatchEventDefinitions(t *testing.T) {
 	rows := logRows(t)
 	used := make(map[string]bool)
@@ -475,7 +485,8 @@ func TestLogCallsMatchEventDefinitions(t *testing.T) {
 			for i, arg := range call.Args {
 				if event, ok := arg.(*ast.Ident); ok && rows[event.Name].kind != "" {
 					used[event.Name] = true
-					if name != "logging.go" || event.Name != "linesWithheld" { // it has a list of values
+					// That call passes its values as a slice.
+					if name != "logging.go" || event.Name != "linesWithheld" {
 						requireLen(t, call.Args[i+1:], len(rows[event.Name].names), "%s in %s", event.Name, name)
 					}
 				}
@@ -488,8 +499,8 @@ func TestLogCallsMatchEventDefinitions(t *testing.T) {
 	}
 }
 
-// Records are grouped by their messages, and alerts by the same text: each belongs to one event, and names no node,
-// address or number.
+// Structured records are grouped by their message, and alerts by the same text: the event's kind.
+// Each kind must therefore be unique, and must not contain a node name, an address or a number.
 func TestLogKindsAreUniqueAndConstant(t *testing.T) {
 	kinds := make(map[string]bool)
 	for name, row := range logRows(t) {
@@ -533,7 +544,8 @@ func TestLogRateLimitsDebugAndErrorsSeparately(t *testing.T) {
 	})
 }
 
-// Whoever reads a line in the log, or the kind in an alert, finds it in the guide.
+// An operator who sees a line in the log, or its kind in an alert, can look it up in the monitoring
+// guide.
 func TestLogLinesAreDocumented(t *testing.T) {
 	guide, err := os.ReadFile("docs/monitoring.md")
 	require.NoError(t, err)
@@ -551,7 +563,8 @@ func TestLogLinesAreDocumented(t *testing.T) {
 	}
 }
 
-// Names and addresses end up in attributes, whatever happens to a cluster.
+// Whatever happens in a cluster, names and addresses appear only in attributes, so that records can
+// be grouped by their message.
 func TestLogRecordsOfClusterUseKnownKinds(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -577,7 +590,7 @@ func TestLogRecordsOfClusterUseKnownKinds(t *testing.T) {
 		for range 40 {
 			p.send(m, []byte{200, 1, 2})
 		}
-		waitUntil(t, 2*time.Minute, "silence is death", func() bool { return seesState(m, "p", StateDead) })
+		waitUntil(t, 2*time.Minute, "p is declared dead", func() bool { return seesState(m, "p", StateDead) })
 		require.NoError(t, m.Shutdown())
 		var known []string
 		for _, row := range logRows(t) {
@@ -589,8 +602,8 @@ func TestLogRecordsOfClusterUseKnownKinds(t *testing.T) {
 	})
 }
 
-// The line stands where the reader looks for it, in both kinds of log; lines of the
-// core are written by somebody else than who asked for them.
+// The core's log lines are written later, by the shell. Their source must still be the place in the
+// core that logged them, in both the classic and the structured log.
 func TestLogRecordsFromCoreReportCallSite(t *testing.T) {
 	core := newTestCore(t)
 	core.fx.log(badLine, 1)
@@ -605,7 +618,7 @@ func TestLogRecordsFromCoreReportCallSite(t *testing.T) {
 	require.Contains(t, source["function"], t.Name())
 }
 
-// Whatever a peer puts into a name, it makes one line, and a short one.
+// Whatever a peer puts in a name, it results in a single, short log line.
 func TestLogLinesAreEscapedAndTruncated(t *testing.T) {
 	var classic, structured bytes.Buffer
 	l := newLogger(&Config{
@@ -635,7 +648,6 @@ func TestLogLinesAreEscapedAndTruncated(t *testing.T) {
 	}
 }
 
-// Whatever the arguments are, the line is short.
 func TestLogTruncatesLongValuesOfAnyType(t *testing.T) {
 	t.Parallel()
 	var classic bytes.Buffer
@@ -648,7 +660,7 @@ func TestLogTruncatesLongValuesOfAnyType(t *testing.T) {
 	require.Equal(t, 2, strings.Count(classic.String(), "\n"))
 }
 
-// An error of several lines becomes one, and stays the error that it was.
+// A multiline error is logged on one line, and still matches the errors that it wraps.
 func TestLogFlattensMultilineErrors(t *testing.T) {
 	var classic bytes.Buffer
 	records := new(slogRecorder)
@@ -662,14 +674,16 @@ func TestLogFlattensMultilineErrors(t *testing.T) {
 	require.ErrorIs(t, attrs["err"].(error), ErrTimeout)
 }
 
-// A ping for a made-up name is logged with that name.
+// A ping for an unknown node is logged with that node's name, which the sender controls.
 func TestLogLinesCannotBeForgedByPackets(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
 		lines := new(logBuffer)
 		m := c.addNode("n1", noPeriodicTasks, func(cfg *Config) { cfg.LogOutput = lines })
 		p := c.addFakePeer("p", nil)
-		p.send(m, (&ping{SeqNo: 1, Node: borrow("x' from=1.2.3.4:5\n[ERR] memberlist: Conflicting address for db")}).appendTo(nil))
+		p.send(m, (&ping{
+			SeqNo: 1, Node: borrow("x' from=1.2.3.4:5\n[ERR] memberlist: Conflicting address for db"),
+		}).appendTo(nil))
 		for range 40 {
 			p.send(m, (&ping{SeqNo: 1, Node: borrow(strings.Repeat("\n", 60000))}).appendTo(nil))
 		}
@@ -685,22 +699,24 @@ func TestLogLinesCannotBeForgedByPackets(t *testing.T) {
 	})
 }
 
-// emittedMetric is one value that was given to the metrics.
+// Metrics.
+
+// emittedMetric is one value that was emitted to a sink.
 type emittedMetric struct {
 	kind   string // "counter", "gauge" or "sample"
 	value  float32
 	labels []metrics.Label
 }
 
-// globalMetricsSink keeps the metrics that carry its label.
+// globalMetricsSink is a go-metrics sink that records the values that carry its label.
 type globalMetricsSink struct {
 	label metrics.Label
 	mu    sync.Mutex
 	got   map[string][]emittedMetric
 }
 
-// recordMetrics makes the global metrics go to a sink while the test runs. The
-// label is to be put into Config.MetricLabels.
+// recordMetrics sends the global metrics to a new sink for the duration of the test. A node's
+// values are recorded only if the sink's label is in Config.MetricLabels; see addLabel.
 func recordMetrics(t *testing.T) *globalMetricsSink {
 	t.Helper()
 	s := &globalMetricsSink{label: metrics.Label{Name: "test", Value: t.Name()}, got: map[string][]emittedMetric{}}
@@ -745,14 +761,14 @@ func (s *globalMetricsSink) AddSampleWithLabels(key []string, v float32, l []met
 	s.record("sample", key, v, l)
 }
 
-// all returns what was emitted under a name.
+// all returns the values that were emitted under a name.
 func (s *globalMetricsSink) all(name string) []emittedMetric {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.Clone(s.got["memberlist."+name])
 }
 
-// sum adds up a counter. With a label, only what carries it.
+// sum returns the total of a counter. If a label is given, it adds only the values that carry it.
 func (s *globalMetricsSink) sum(name string, label ...metrics.Label) float32 {
 	total := float32(0)
 	for _, e := range s.all(name) {
@@ -763,7 +779,7 @@ func (s *globalMetricsSink) sum(name string, label ...metrics.Label) float32 {
 	return total
 }
 
-// last is the value of a gauge.
+// last returns the latest value of a gauge.
 func (s *globalMetricsSink) last(t *testing.T, name string, label ...metrics.Label) float32 {
 	t.Helper()
 	found, value := false, float32(0)
@@ -782,10 +798,10 @@ func (s *globalMetricsSink) reset() {
 	clear(s.got)
 }
 
-// addLabel lets the metrics of a configuration go to the sink.
+// addLabel configures a node so that the sink records its metrics.
 func (s *globalMetricsSink) addLabel(cfg *Config) { cfg.MetricLabels = []metrics.Label{s.label} }
 
-// noPeriodicTasks switches off what a node does by itself.
+// noPeriodicTasks disables periodic probes, gossip and push/pull.
 func noPeriodicTasks(cfg *Config) {
 	cfg.ProbeInterval, cfg.GossipInterval, cfg.PushPullInterval = 0, 0, 0
 }
@@ -833,13 +849,13 @@ func TestMetricsCountStreams(t *testing.T) {
 		require.Equal(t, s.last(t, "size.local"), s.sum("tcp.sent"))
 		requireLen(t, s.all("pushPullNode"), 1)
 		require.Equal(t, "sample", s.all("pushPullNode")[0].kind)
-		require.Empty(t, s.all("size.remote"), "only of encrypted frames")
+		require.Empty(t, s.all("size.remote"), "only encrypted frames should be measured")
 		s.reset()
 
 		require.NoError(t, b.SendReliable(a.LocalNode(), []byte("x")))
 		synctest.Wait()
 		require.EqualValues(t, 1, s.sum("tcp.accept"))
-		require.Zero(t, s.sum("tcp.connect"), "only push/pulls count")
+		require.Zero(t, s.sum("tcp.connect"), "only push/pulls should be counted")
 		s.reset()
 		require.NoError(t, a.SendReliable(b.LocalNode(), []byte("0123456789")))
 		require.EqualValues(t, len((&userMsgHeader{UserMsgLen: 10, WantAck: true}).appendTo(nil))+10, s.sum("tcp.sent"))
@@ -849,16 +865,17 @@ func TestMetricsCountStreams(t *testing.T) {
 		s.reset()
 		joinNode(t, a, b)
 		require.Equal(t, "sample", s.all("size.remote")[0].kind)
-		// The answer has one node more, or as many: both sides know the same.
+		// Both sides know the same nodes, so the response lists as many as the request, or one
+		// more.
 		require.Greater(t, s.sum("size.remote"), s.last(t, "size.local"))
 		require.Equal(t, s.last(t, "size.local")+frameHeaderLen+boxOverheadPlain, s.sum("tcp.sent"))
 	})
 }
 
-// boxOverheadPlain is what version 1 of the encryption adds (W27).
+// boxOverheadPlain is the number of bytes that encryption version 1 adds (W27 in docs/wire.md).
 const boxOverheadPlain = 29
 
-// The size of this node's state is the real one.
+// The size.local gauge is the actual encoded size of the local state.
 func TestMetricsReportLocalStateSize(t *testing.T) {
 	runBubble(t, func(t *testing.T) {
 		s, c := recordMetrics(t), newTestCluster(t)
@@ -902,7 +919,7 @@ func TestMetricsCountAcceptedMessages(t *testing.T) {
 	runBubble(t, func(t *testing.T) {
 		s, c := recordMetrics(t), newTestCluster(t)
 		m := c.addNode("n1", s.addLabel, noPeriodicTasks)
-		require.EqualValues(t, 1, s.sum("msg.alive"), "its own one")
+		require.EqualValues(t, 1, s.sum("msg.alive"), "the local node's own alive message")
 		s.reset()
 		p := c.addFakePeer("p", nil)
 		own := m.LocalNode()
@@ -910,12 +927,16 @@ func TestMetricsCountAcceptedMessages(t *testing.T) {
 			p.alive(1).appendTo(nil),
 			p.alive(1).appendTo(nil), // stale
 			(&suspect{Incarnation: 1, Node: borrow("p"), From: borrow("x")}).appendTo(nil),
-			(&suspect{Incarnation: 1, Node: borrow("p"), From: borrow("y")}).appendTo(nil),                       // a confirmation
-			(&suspect{Incarnation: incarnationOf(m, "n1"), Node: borrow("n1"), From: borrow("x")}).appendTo(nil), // refuted
+			// a confirmation
+			(&suspect{Incarnation: 1, Node: borrow("p"), From: borrow("y")}).appendTo(nil),
+			// refuted
+			(&suspect{Incarnation: incarnationOf(m, "n1"), Node: borrow("n1"), From: borrow("x")}).appendTo(nil),
 			(&dead{Incarnation: 1, Node: borrow("p"), From: borrow("x")}).appendTo(nil),
-			(&dead{Incarnation: 1, Node: borrow("p"), From: borrow("y")}).appendTo(nil), // again
-			(&alive{ // refuted, and counts
-				Incarnation: 9, Node: borrow("n1"), Addr: own.Addr, Port: own.Port, Meta: []byte("?"), Vsn: []byte{1, 5, 2, 0, 0, 0},
+			// a duplicate
+			(&dead{Incarnation: 1, Node: borrow("p"), From: borrow("y")}).appendTo(nil),
+			(&alive{ // refuted, but counted
+				Incarnation: 9, Node: borrow("n1"), Addr: own.Addr, Port: own.Port, Meta: []byte("?"),
+				Vsn: []byte{1, 5, 2, 0, 0, 0},
 			}).appendTo(nil),
 		} {
 			p.send(m, msg)
@@ -924,14 +945,14 @@ func TestMetricsCountAcceptedMessages(t *testing.T) {
 		require.EqualValues(t, 2, s.sum("msg.alive"))
 		require.EqualValues(t, 1, s.sum("msg.suspect"))
 		require.EqualValues(t, 1, s.sum("msg.dead"))
-		// Each refutation is bad news about this node's health.
+		// Each refutation raises the local health score.
 		require.EqualValues(t, 2, s.last(t, "health.score"))
 		require.Equal(t, 2, m.GetHealthScore())
 	})
 }
 
-// A node that alone finds another one silent: its suspicion runs out without
-// confirmations, and the missing nacks of the relays slow it down.
+// If only one node finds a member unresponsive, its suspicion times out without confirmations, and
+// the missing nacks from its relays slow down its probes.
 func TestMetricsCountDegradedProbesAndTimeouts(t *testing.T) {
 	runBubble(t, func(t *testing.T) {
 		s, c := recordMetrics(t), newTestCluster(t)
@@ -943,14 +964,14 @@ func TestMetricsCountDegradedProbesAndTimeouts(t *testing.T) {
 			}
 			p.announceTo(m)
 		}
-		waitUntil(t, 5*time.Minute, "the verdict", func() bool { return seesState(m, "p0", StateDead) })
+		waitUntil(t, 5*time.Minute, "p0 is declared dead", func() bool { return seesState(m, "p0", StateDead) })
 		require.EqualValues(t, 1, s.sum("degraded.timeout"))
 		require.Positive(t, s.sum("degraded.probe"))
 		probes := s.all("probeNode")
 		require.NotEmpty(t, probes)
 		require.Equal(t, "sample", probes[0].kind)
 		longest := slices.MaxFunc(probes, func(a, b emittedMetric) int { return int(a.value - b.value) })
-		require.GreaterOrEqual(t, longest.value, float32(1000), "milliseconds of a failed probe")
+		require.GreaterOrEqual(t, longest.value, float32(1000), "duration of a failed probe, in milliseconds")
 	})
 }
 
@@ -992,8 +1013,8 @@ func TestMetricsTimeGossipRounds(t *testing.T) {
 	})
 }
 
-// metricValues are the metrics of a node by name, and by their first label where they
-// have one of their own.
+// metricValues returns a node's metrics, keyed by name. If a metric has labels of its own, the key
+// also contains the value of the first one.
 func metricValues(m *Memberlist) map[string]float64 {
 	values := make(map[string]float64)
 	for _, v := range m.Metrics() {
@@ -1006,8 +1027,9 @@ func metricValues(m *Memberlist) map[string]float64 {
 	return values
 }
 
-// A label of Config.MetricLabels does not hide one by which the values of a metric differ. Two of
-// one name are an error to Prometheus, and OpenTelemetry takes the last.
+// A label in Config.MetricLabels must not hide a metric's own label of the same name, which
+// distinguishes the metric's series. Prometheus treats duplicate label names as an error, and
+// OpenTelemetry uses the last one.
 func TestMetricsOwnLabelsOverrideConfigLabels(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		emitted := new(labelSink)
@@ -1030,7 +1052,7 @@ func TestMetricsOwnLabelsOverrideConfigLabels(t *testing.T) {
 	})
 }
 
-// labelSink keeps the labels of what was dropped last.
+// labelSink is a MetricSink that records the labels of the latest drop.
 type labelSink struct{ dropped []string }
 
 func (s *labelSink) IncrCounter(name []string, _ float64, labels []string) {
@@ -1043,7 +1065,6 @@ func (*labelSink) SetGauge([]string, float64, []string) {}
 
 func (*labelSink) AddSample([]string, float64, []string) {}
 
-// Each kind of what is dropped is counted under its own name.
 func TestMetricsCountDropsByKind(t *testing.T) {
 	m := &meter{emitter: newEmitter(nil, new(summingSink))}
 	for i, kind := range dropKinds {
@@ -1062,7 +1083,7 @@ func TestMetricsMethodReportsDrops(t *testing.T) {
 	})
 }
 
-// summingSink is a MetricSink that adds up what it gets.
+// summingSink is a MetricSink that adds up the values that it receives.
 type summingSink struct {
 	mu     sync.Mutex
 	values map[string]float64 // by kind, name and labels
@@ -1108,7 +1129,7 @@ func TestMetricsSinkReplacesGlobalSink(t *testing.T) {
 	})
 }
 
-// A NetTransport emits to the sink of the node that opens it.
+// A NetTransport emits its metrics to the sink of the node that opened it.
 func TestMetricsSinkReceivesTransportCounters(t *testing.T) {
 	own, cfg := new(summingSink), loopbackConfig("n1")
 	cfg.MetricSink = own
@@ -1122,7 +1143,7 @@ func TestMetricsSinkReceivesTransportCounters(t *testing.T) {
 	require.NotZero(t, own.values["counter memberlist.udp.received "])
 }
 
-// A node over TLS shows when the first of its certificates ends.
+// A node that uses TLS reports the earliest expiry time among its certificates.
 func TestMetricsReportCertificateExpiry(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n := newTLSNet(t)
@@ -1137,7 +1158,9 @@ func TestMetricsReportCertificateExpiry(t *testing.T) {
 		v := metricValues(m)
 		require.Equal(t, float64(time.Now().Add(time.Hour).Unix()), v["tls_certificate_expiry_seconds"])
 		require.Equal(t, float64(time.Now().Add(time.Hour-2*time.Hour/5).Unix()), v["tls_certificate_due_seconds"])
-		for _, name := range []string{"tls_connections", "tls_dials_total", "tls_dials_failed_total", "tls_refused_total", "tls_packets_dropped_total"} {
+		for _, name := range []string{
+			"tls_connections", "tls_dials_total", "tls_dials_failed_total", "tls_refused_total", "tls_packets_dropped_total",
+		} {
 			require.Contains(t, v, name)
 		}
 		require.NoError(t, m.Shutdown())
@@ -1149,7 +1172,7 @@ func TestMetricsCountersDoNotAllocate(t *testing.T) {
 	require.Zero(t, testing.AllocsPerRun(100, func() { m.add(packetsReceived, 1); m.add(packetBytesReceived, 100) }))
 }
 
-// Collectors describe the metrics once, and keys may come later.
+// Collectors describe the metrics only once, and keys may be added after that.
 func TestMetricsNamesAreUnchangedByFirstKey(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		m := newTestCluster(t).addNode("n1", func(cfg *Config) { cfg.Keyring = new(Keyring) })
@@ -1165,8 +1188,8 @@ func TestMetricsNamesAreUnchangedByFirstKey(t *testing.T) {
 	})
 }
 
-// Alerts of programs that come from v0.7.0 watch what its periodic push/pull measured. So the periodic exchange
-// measures that too if only differences are exchanged.
+// Applications that migrate from v0.7.0 have alerts on the metrics of its periodic push/pull, so
+// the periodic state exchange emits the same metrics even if it is a delta sync.
 func TestMetricsOfPushPullCoverDeltaSync(t *testing.T) {
 	runBubble(t, func(t *testing.T) {
 		s, c := recordMetrics(t), newTestCluster(t)
