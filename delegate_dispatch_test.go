@@ -185,17 +185,17 @@ var callbackTriggers = map[string]func(s *callbackFixture){
 		s.peer.send(s.node, (&dead{Incarnation: 1, Node: borrow("p"), From: borrow("p")}).appendTo(nil))
 	},
 	"NotifyUpdate": func(s *callbackFixture) {
-		says := s.peer.alive(2)
-		says.Meta = []byte("new")
-		s.peer.send(s.node, says.appendTo(nil))
+		msg := s.peer.alive(2)
+		msg.Meta = []byte("new")
+		s.peer.send(s.node, msg.appendTo(nil))
 	},
 	"NotifyChange": func(s *callbackFixture) {
 		s.peer.send(s.node, (&suspect{Incarnation: 1, Node: borrow("p"), From: borrow("other")}).appendTo(nil))
 	},
 	"NotifyConflict": func(s *callbackFixture) {
-		says := s.peer.alive(50)
-		says.Node = borrow("other")
-		s.peer.send(s.node, says.appendTo(nil))
+		msg := s.peer.alive(50)
+		msg.Node = borrow("other")
+		s.peer.send(s.node, msg.appendTo(nil))
 	},
 	"NotifyAlive":        func(s *callbackFixture) { s.peer.send(s.node, s.peer.alive(2).appendTo(nil)) },
 	"AckPayload":         func(s *callbackFixture) { s.peer.send(s.node, (&ping{SeqNo: 1, Node: borrow("node")}).appendTo(nil)) },
@@ -1222,7 +1222,7 @@ func TestEventsWaitCoversMergedEvent(t *testing.T) {
 }
 
 func TestEventsMergeToNetChange(t *testing.T) {
-	for _, row := range []struct{ happened, told string }{
+	for _, row := range []struct{ queued, want string }{
 		{"join a, update a, update a", "join a: dead to alive 3"},
 		{"join a, leave a", ""},
 		{"join a, update a, leave a, join a", "join a: dead to alive 4"},
@@ -1237,7 +1237,7 @@ func TestEventsMergeToNetChange(t *testing.T) {
 		{"suspect a, acquit a, update a", "update a: alive to alive 3"},
 		{"conflict a, join b, conflict a, leave a", "conflict a 3, join b: dead to alive 2, leave a: alive to dead 4"},
 	} {
-		require.Equal(t, row.told, formatEventLine(mergeEvents(eventsOf(row.happened))), row.happened)
+		require.Equal(t, row.want, formatEventLine(mergeEvents(eventsOf(row.queued))), row.queued)
 	}
 }
 
