@@ -36,19 +36,19 @@ func TestSelfCheckNeedsResponseFromThirdNode(t *testing.T) {
 		return func(c *testCore, probe *pendingProbe) { c.recordRoundTrip(name, sent(c, probe)) }
 	}
 	for desc, tc := range map[string]struct {
-		happens []func(*testCore, *pendingProbe)
-		want    string
+		responses []func(*testCore, *pendingProbe)
+		want      string
 	}{
 		"nothing is heard":                           {want: "alive@1"},
-		"a relay refuses":                            {happens: []func(*testCore, *pendingProbe){(*testCore).receiveNack}, want: "suspect@1"},
-		"somebody answers what was sent later":       {happens: []func(*testCore, *pendingProbe){ackFrom("a", later)}, want: "suspect@1"},
-		"somebody answers what was sent with it":     {happens: []func(*testCore, *pendingProbe){ackFrom("a", same)}, want: "suspect@1"},
-		"somebody answers what was sent before":      {happens: []func(*testCore, *pendingProbe){ackFrom("a", before)}, want: "alive@1"},
-		"somebody answers what was sent after all":   {happens: []func(*testCore, *pendingProbe){ackFrom("a", afterLast)}, want: "alive@1"},
-		"the accused answers something else":         {happens: []func(*testCore, *pendingProbe){ackFrom("x", later)}, want: "alive@1"},
-		"the accused answers and old mail comes":     {happens: []func(*testCore, *pendingProbe){ackFrom("x", later), ackFrom("a", before)}, want: "alive@1"},
-		"an older answer comes after a later one":    {happens: []func(*testCore, *pendingProbe){ackFrom("a", later), ackFrom("a", before)}, want: "suspect@1"},
-		"the accused answers, and others do as well": {happens: []func(*testCore, *pendingProbe){ackFrom("x", later), ackFrom("a", later)}, want: "suspect@1"},
+		"a relay refuses":                            {responses: []func(*testCore, *pendingProbe){(*testCore).receiveNack}, want: "suspect@1"},
+		"somebody answers what was sent later":       {responses: []func(*testCore, *pendingProbe){ackFrom("a", later)}, want: "suspect@1"},
+		"somebody answers what was sent with it":     {responses: []func(*testCore, *pendingProbe){ackFrom("a", same)}, want: "suspect@1"},
+		"somebody answers what was sent before":      {responses: []func(*testCore, *pendingProbe){ackFrom("a", before)}, want: "alive@1"},
+		"somebody answers what was sent after all":   {responses: []func(*testCore, *pendingProbe){ackFrom("a", afterLast)}, want: "alive@1"},
+		"the accused answers something else":         {responses: []func(*testCore, *pendingProbe){ackFrom("x", later)}, want: "alive@1"},
+		"the accused answers and old mail comes":     {responses: []func(*testCore, *pendingProbe){ackFrom("x", later), ackFrom("a", before)}, want: "alive@1"},
+		"an older answer comes after a later one":    {responses: []func(*testCore, *pendingProbe){ackFrom("a", later), ackFrom("a", before)}, want: "suspect@1"},
+		"the accused answers, and others do as well": {responses: []func(*testCore, *pendingProbe){ackFrom("x", later), ackFrom("a", later)}, want: "suspect@1"},
 	} {
 		t.Run(desc, func(t *testing.T) {
 			c := newTestCore(t)
@@ -56,8 +56,8 @@ func TestSelfCheckNeedsResponseFromThirdNode(t *testing.T) {
 			c.health.acks.lastPacketAt = c.now
 			probe := c.startProbeOf("x")
 			c.advanceAndSend(700*time.Millisecond, nil)
-			for _, event := range tc.happens {
-				event(c, probe)
+			for _, respond := range tc.responses {
+				respond(c, probe)
 			}
 			c.advanceAndSend(300*time.Millisecond, nil)
 			require.Equal(t, tc.want, c.view("x"))
@@ -69,8 +69,8 @@ func TestSelfCheckNeedsResponseFromThirdNode(t *testing.T) {
 // kept after that.
 func TestSelfCheckFailureRetriesProbeOnce(t *testing.T) {
 	for desc, tc := range map[string]struct {
-		react func(c *testCore) func(outPacket)
-		want  string
+		onPacket func(c *testCore) func(outPacket)
+		want     string
 	}{
 		"nobody answers":             {func(*testCore) func(outPacket) { return nil }, "alive@1"},
 		"all answer":                 {func(c *testCore) func(outPacket) { return c.ackPingsExcept() }, "alive@1"},
@@ -84,7 +84,7 @@ func TestSelfCheckFailureRetriesProbeOnce(t *testing.T) {
 			probe := c.startProbeOf("x")
 			c.advanceAndSend(time.Second-1, nil)
 			c.discardOutput()
-			sent := c.advanceAndSend(c.cfg.ProbeTimeout, tc.react(c))
+			sent := c.advanceAndSend(c.cfg.ProbeTimeout, tc.onPacket(c))
 			require.Contains(t, sent, "1ns x: ping x")
 			require.Equal(t, "alive@1", c.view("x"), "not before it had its time to answer")
 			c.advanceAndSend(1, nil)
@@ -318,9 +318,9 @@ func TestFallbackPingAckCountsOnlyAtRecordedAddress(t *testing.T) {
 // An accusation is not made, nor logged, if the table has moved on since the probe began.
 func TestAccusationIsDroppedIfProbeIsOutdated(t *testing.T) {
 	for desc, tc := range map[string]struct {
-		happens func(c *testCore)
-		view    string
-		logged  bool
+		meanwhile func(c *testCore)
+		view      string
+		logged    bool
 	}{
 		"nothing":      {func(c *testCore) {}, "suspect@1", true},
 		"it died":      {func(c *testCore) { c.receiveDead("x", 1, "x") }, "left@1", false},
@@ -337,7 +337,7 @@ func TestAccusationIsDroppedIfProbeIsOutdated(t *testing.T) {
 		c := newTestCore(t)
 		c.addMembers("x", "a", "b")
 		m := c.find("x")
-		tc.happens(c)
+		tc.meanwhile(c)
 		c.discardOutput()
 		c.suspicions.accuse(c.now, m, 1)
 		require.Equal(t, tc.view, c.view("x"), desc)
@@ -349,15 +349,15 @@ func TestAccusationIsDroppedIfProbeIsOutdated(t *testing.T) {
 // against a member that was last asked before that.
 func TestSelfCheckDatesAckByLastRetransmit(t *testing.T) {
 	for _, tc := range []struct {
-		repeated time.Duration // after the last ping to x
-		want     probeResult
+		retransmitDelay time.Duration // after the last ping to x
+		want            probeResult
 	}{{-time.Millisecond, probeUnresponsive}, {time.Millisecond, probeInconclusive}} {
 		c := newTestCore(t, func(cfg *Config) { cfg.DisableTcpPings = true })
 		c.addMembers("x", "a", "b", "d")
 		c.health.acks.lastPacketAt = c.now
 		probe := c.startProbeOf("x")
 		c.advanceAndSend(time.Second-1, nil)
-		c.health.recordAck(c.now, c.find("a"), probe.sentAt, probe.lastSentAt().add(tc.repeated))
+		c.health.recordAck(c.now, c.find("a"), probe.sentAt, probe.lastSentAt().add(tc.retransmitDelay))
 		require.Equal(t, tc.want, c.prober.resultOf(c.now, probe))
 	}
 }

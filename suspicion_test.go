@@ -39,21 +39,21 @@ func TestAccusationNeedsTrustedAccuser(t *testing.T) {
 		}
 	}
 	for desc, tc := range map[string]struct {
-		before func(c *testCore)
-		counts bool
+		before  func(c *testCore)
+		trusted bool
 	}{
-		"in good standing":    {counts: true},
+		"in good standing":    {trusted: true},
 		"suspect":             {before: func(c *testCore) { c.receiveSuspect("w", 1, "a") }},
 		"dead":                {before: func(c *testCore) { c.receiveDead("w", 1, "a") }},
 		"left":                {before: func(c *testCore) { c.receiveDead("w", 1, "w") }},
 		"dead and reaped":     {before: func(c *testCore) { c.receiveDead("w", 1, "a"); c.advance(time.Minute); c.reap(c.now) }},
 		"refuted just now":    {before: refutedAgo(short)},
-		"refuted a while ago": {before: refutedAgo(long), counts: true},
+		"refuted a while ago": {before: refutedAgo(long), trusted: true},
 		"back since just now": {before: returnedAgo(short)},
-		"back for a while":    {before: returnedAgo(long), counts: true},
+		"back for a while":    {before: returnedAgo(long), trusted: true},
 		"acquitted just now":  {before: clearedAgo(short)},
-		"acquitted long ago":  {before: clearedAgo(long), counts: true},
-		"never heard of":      {before: func(c *testCore) { removeRecord(&c.table, c.find("w")) }, counts: true},
+		"acquitted long ago":  {before: clearedAgo(long), trusted: true},
+		"never heard of":      {before: func(c *testCore) { removeRecord(&c.table, c.find("w")) }, trusted: true},
 	} {
 		for _, kind := range []string{"suspect", "dead"} {
 			t.Run(desc+"/"+kind, func(t *testing.T) {
@@ -69,7 +69,7 @@ func TestAccusationNeedsTrustedAccuser(t *testing.T) {
 					accuse = c.receiveDead
 				}
 				accuse("x", 1, "w")
-				if tc.counts {
+				if tc.trusted {
 					require.Equal(t, kind+"@1", c.view("x"))
 					require.Empty(t, c.takePackets())
 					require.Equal(t, []string{kind + " x@1 by w"}, c.takeBroadcasts())
@@ -124,9 +124,9 @@ func TestSuspicionConfirmationNeedsTrustedAccuser(t *testing.T) {
 // node is as new.
 func TestAccusationByNewMemberIsNotTrusted(t *testing.T) {
 	for desc, tc := range map[string]struct {
-		older time.Duration // how long this node was there before the witness
-		known time.Duration // how long it has known it
-		want  string
+		nodeAge    time.Duration // how long this node was there before the witness
+		accuserAge time.Duration // how long it has known it
+		want       string
 	}{
 		"newcomer":              {time.Hour, 3999 * time.Millisecond, "alive@1"},
 		"known for long enough": {time.Hour, 4 * time.Second, "dead@1"},
@@ -135,9 +135,9 @@ func TestAccusationByNewMemberIsNotTrusted(t *testing.T) {
 		t.Run(desc, func(t *testing.T) {
 			c := newTestCore(t)
 			c.addMembers("x", "a", "b", "d")
-			c.advance(tc.older)
+			c.advance(tc.nodeAge)
 			c.addMembers("new")
-			c.advance(tc.known)
+			c.advance(tc.accuserAge)
 			c.receiveDead("x", 1, "new")
 			require.Equal(t, tc.want, c.view("x"))
 			c.receiveDead("x", 1, "a")
@@ -178,9 +178,9 @@ func TestAccusationForwardingIsLimitedPerMember(t *testing.T) {
 // the accusation beats, tells it so. It does not matter who brings the word.
 func TestRefutationIsPromptedByStaleAlive(t *testing.T) {
 	for desc, tc := range map[string]struct {
-		held func(c *testCore)
-		says uint32
-		want []string
+		before      func(c *testCore)
+		incarnation uint32
+		want        []string
 	}{
 		"nothing is held":  {nil, 2, nil},
 		"suspected":        {func(c *testCore) { c.receiveSuspect("x", 2, "a") }, 2, []string{"x: suspect x@2 by me"}},
@@ -195,11 +195,11 @@ func TestRefutationIsPromptedByStaleAlive(t *testing.T) {
 		c.addMembers("a", "b")
 		c.receiveAlive("x", 2)
 		c.advance(time.Hour)
-		if tc.held != nil {
-			tc.held(c)
+		if tc.before != nil {
+			tc.before(c)
 		}
 		c.discardOutput()
-		c.receiveAlive("x", tc.says)
+		c.receiveAlive("x", tc.incarnation)
 		require.Equal(t, tc.want, c.takePackets(), desc)
 	}
 }
@@ -208,33 +208,33 @@ func TestRefutationIsPromptedByStaleAlive(t *testing.T) {
 // knows which is true. It is told when two nodes compare their lists.
 func TestMergeForwardsContradictionToSubject(t *testing.T) {
 	for desc, tc := range map[string]struct {
-		says   *alive
-		before bool // that was said before
-		told   bool
+		entry     *alive
+		repeated  bool // that was said before
+		forwarded bool
 	}{
-		"other metadata":          {says: aliveOf("x", 2, withMeta("b")), told: true},
-		"other versions":          {says: aliveOf("x", 2, withMeta("a"), withPMax(4)), told: true},
-		"the same":                {says: aliveOf("x", 2, withMeta("a"))},
-		"an older incarnation":    {says: aliveOf("x", 1, withMeta("b"))},
-		"again, a short time ago": {says: aliveOf("x", 2, withMeta("b")), before: true},
+		"other metadata":          {entry: aliveOf("x", 2, withMeta("b")), forwarded: true},
+		"other versions":          {entry: aliveOf("x", 2, withMeta("a"), withPMax(4)), forwarded: true},
+		"the same":                {entry: aliveOf("x", 2, withMeta("a"))},
+		"an older incarnation":    {entry: aliveOf("x", 1, withMeta("b"))},
+		"again, a short time ago": {entry: aliveOf("x", 2, withMeta("b")), repeated: true},
 	} {
 		mergeEntry := func(c *testCore) {
-			s := stateOf("x", tc.says.Incarnation, StateAlive)
-			s.Meta, s.Vsn = tc.says.Meta, tc.says.Vsn
+			s := stateOf("x", tc.entry.Incarnation, StateAlive)
+			s.Meta, s.Vsn = tc.entry.Meta, tc.entry.Vsn
 			c.merger.merge(c.now, false, "", []pushNodeState{s})
 		}
 		c := newTestCore(t)
 		c.addMembers("a", "b")
 		c.receiveAlive("x", 2, withMeta("a"))
 		c.advance(time.Hour)
-		if tc.before {
+		if tc.repeated {
 			mergeEntry(c)
 		}
 		c.discardOutput()
 		mergeEntry(c)
 		var want []string
-		if tc.told {
-			want = []string{"x: " + describeMessage(t, tc.says.appendTo(nil))}
+		if tc.forwarded {
+			want = []string{"x: " + describeMessage(t, tc.entry.appendTo(nil))}
 		}
 		require.Equal(t, want, c.takePackets(), desc)
 		require.Equal(t, "a", string(c.find("x").node.Meta), "what was heard first stays until then")
@@ -651,9 +651,9 @@ func TestFinalProbeStartsImmediatelyInShortSuspicion(t *testing.T) {
 // can be with a newer one, and declared dead by others.
 func TestFinalProbeAckSuppressesAccusations(t *testing.T) {
 	for desc, tc := range map[string]struct {
-		after time.Duration
-		hear  func(c *testCore)
-		want  string
+		after   time.Duration
+		receive func(c *testCore)
+		want    string
 	}{
 		"the same accusation": {3999 * time.Millisecond, func(c *testCore) { c.receiveSuspect("x", 1, "b") }, "alive@1"},
 		"a probe of its own":  {3999 * time.Millisecond, func(c *testCore) { c.suspicions.accuse(c.now, c.find("x"), 1) }, "alive@1"},
@@ -671,7 +671,7 @@ func TestFinalProbeAckSuppressesAccusations(t *testing.T) {
 		c.advanceAndSend(3600*time.Millisecond, nil)
 		c.receiveAck(s.probe)
 		c.advanceAndSend(tc.after, nil)
-		tc.hear(c)
+		tc.receive(c)
 		require.Equal(t, tc.want, c.view("x"), desc)
 	}
 }
