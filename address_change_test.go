@@ -1,5 +1,9 @@
 package memberlist
 
+// This file tests the address check, which decides whether a claim (an alive message with a known
+// name at a different address) is a move, a stale update or a name conflict. It also covers how a
+// move affects probes, accusations and merges, and the rate limits on checks.
+
 import (
 	"fmt"
 	"net"
@@ -16,15 +20,15 @@ const (
 	claimedPort  = 4711
 )
 
-// receiveClaim lets somebody claim the name of x at another address.
+// receiveClaim applies an alive message that claims the name x at the given port.
 func (c *testCore) receiveClaim(incarnation uint32, port uint16) {
 	c.receiveAlive("x", incarnation, withPort(port))
 }
 
 func (c *testCore) portOf(name string) uint16 { return c.find(name).node.Port }
 
-// ackAtPorts is a reaction for live: x answers at these ports only, by packets, and all
-// others do, and refuse as relays.
+// ackAtPorts returns a packet callback for advanceAndSend. With it, x acks packets only at the
+// given ports, and all other members ack pings and send nacks as relays.
 func (c *testCore) ackAtPorts(ports ...uint16) func(outPacket) {
 	others := c.respondExcept("x")
 	return func(p outPacket) {
@@ -35,7 +39,7 @@ func (c *testCore) ackAtPorts(ports ...uint16) func(outPacket) {
 	}
 }
 
-// ackStreamsAtPorts lets x answer on streams at these ports.
+// ackStreamsAtPorts makes x ack the TCP fallback pings that were sent to the given ports.
 func (c *testCore) ackStreamsAtPorts(ports ...uint16) {
 	for _, s := range c.fx.streams {
 		if s.kind == streamFallbackPing && slices.Contains(ports, s.node.Port) {
@@ -45,8 +49,8 @@ func (c *testCore) ackStreamsAtPorts(ports ...uint16) {
 	c.fx.streams = nil
 }
 
-// replyToIdentify lets the node at a port, which is asked for its own address, give one with
-// another port, or with 0 none.
+// replyToIdentify completes the identify exchange with the node at port at. That node reports own
+// as its port; if own is 0, it does not report an address.
 func (c *testCore) replyToIdentify(at, own uint16) {
 	c.t.Helper()
 	tasks := slices.DeleteFunc(c.fx.streams, func(s streamTask) bool { return s.kind != streamIdentify })
@@ -61,16 +65,16 @@ func (c *testCore) replyToIdentify(at, own uint16) {
 	c.addressChecker.handleIdentity(c.now, tasks[0].check, addrPortOf(target.Addr, own))
 }
 
-// identifyAsTwoNodes lets each of the nodes at the two addresses give its own.
+// identifyAsTwoNodes makes the node at each of the two addresses report that address as its own.
 func (c *testCore) identifyAsTwoNodes() {
 	c.t.Helper()
 	c.replyToIdentify(claimedPort, claimedPort)
 	c.replyToIdentify(recordedPort, recordedPort)
 }
 
-// While it is not known who is right, the known address counts. The name is asked for
-// at both, for a ProbeTimeout. If it answers at the claimed one only, the node has
-// moved: what was there is gone, and a node joins.
+// The recorded address remains in effect until the check has a result. The name is pinged at both
+// addresses for one ProbeTimeout. If only the claimed address acks, the node has moved: the old
+// process leaves, and the new one joins.
 func TestAddressChangeIfOnlyClaimedAddressAcks(t *testing.T) {
 	for _, reclaim := range []time.Duration{0, 30 * time.Second, time.Minute} {
 		for _, state := range []string{"alive", "suspect", "dead"} {
@@ -96,7 +100,8 @@ func TestAddressChangeIfOnlyClaimedAddressAcks(t *testing.T) {
 				require.Equal(t, "alive@1", c.view("x"))
 				require.Equal(t, uint16(claimedPort), c.portOf("x"))
 				require.Equal(t, events, c.takeEvents())
-				require.Equal(t, []string{"alive x@1"}, c.takeBroadcasts(), "the others hear of it and ask too")
+				require.Equal(t, []string{"alive x@1"}, c.takeBroadcasts(),
+					"the claim is gossiped, so that peers check it too")
 				require.Empty(t, c.takeLogs(levelError))
 				checkTable(t, &c.table)
 			})
@@ -104,7 +109,8 @@ func TestAddressChangeIfOnlyClaimedAddressAcks(t *testing.T) {
 	}
 }
 
-// If neither address answers packets, both are asked on streams too, and less and less often.
+// If neither address acks by packet, both also get a TCP fallback ping, and the pings become less
+// frequent.
 func TestAddressChangeCheckUsesPingsAndTCP(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("x", "a", "b")
@@ -124,7 +130,7 @@ func TestAddressChangeCheckUsesPingsAndTCP(t *testing.T) {
 	require.Empty(t, c.pinger.pending)
 }
 
-// Who has much to do answers late, and is not asked again for that.
+// A busy node acks late. Its ack still counts, so it does not have to be checked again.
 func TestAddressChangeAcceptsLateAck(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("x", "a", "b")
@@ -141,8 +147,8 @@ func TestAddressChangeAcceptsLateAck(t *testing.T) {
 	require.Equal(t, uint16(claimedPort), c.portOf("x"))
 }
 
-// Old news name an address where nobody of that name is. They displace
-// nobody, whatever becomes of the pings to the known address, and are no conflict.
+// A stale claim has an address at which no node of that name runs. It does not displace the member,
+// whether or not the recorded address acks, and it is not a conflict.
 func TestAddressChangeIgnoresStaleClaim(t *testing.T) {
 	for _, recordedAcks := range []bool{false, true} {
 		for _, reclaim := range []time.Duration{0, 30 * time.Second} {
@@ -164,7 +170,7 @@ func TestAddressChangeIgnoresStaleClaim(t *testing.T) {
 	}
 }
 
-// Old news do not raise those that are dead or have left, at no time.
+// A stale claim never revives a node that is dead or has left.
 func TestAddressChangeStaleClaimDoesNotReviveNode(t *testing.T) {
 	for _, from := range []string{"a", "x"} {
 		c := newTestCore(t, func(cfg *Config) { cfg.DeadNodeReclaimTime = time.Second })
@@ -179,27 +185,28 @@ func TestAddressChangeStaleClaimDoesNotReviveNode(t *testing.T) {
 		require.Empty(t, c.takeEvents())
 
 		c.receiveClaim(4, claimedPort)
-		require.Equal(t, "alive@4", c.view("x"), "news find the name free")
+		require.Equal(t, "alive@4", c.view("x"), "a newer claim finds the name free")
 		require.Equal(t, []string{"join x"}, c.takeEvents())
 	}
 }
 
-// A name that is free goes to who refutes at another address. A process that has left can linger there as well, and only
-// answers pings.
+// A name that is free goes to a node at another address only if that node refutes. An ack is not
+// enough, because a process that has left may still be running there and acking pings.
 func TestAddressChangeReclaimRequiresRefutation(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("x", "a", "b")
 	c.receiveDead("x", 3, "x")
 	c.discardOutput()
 	c.receiveClaim(1, claimedPort)
-	require.Equal(t, []string{"0s x: dead x@3 by x", "0s x: ping x"}, c.advanceAndSend(0, c.ackAtPorts(recordedPort, claimedPort)))
+	require.Equal(t, []string{"0s x: dead x@3 by x", "0s x: ping x"},
+		c.advanceAndSend(0, c.ackAtPorts(recordedPort, claimedPort)))
 	require.Equal(t, "left@3", c.view("x"))
 	c.receiveClaim(4, claimedPort)
 	require.Equal(t, "alive@4", c.view("x"))
 	require.Equal(t, []string{"join x"}, c.takeEvents())
 }
 
-// With UDP blocked, streams decide.
+// If UDP is blocked, the TCP fallback pings decide the check.
 func TestAddressChangeIsDecidedOverTCP(t *testing.T) {
 	for _, tc := range []struct {
 		up    []uint16
@@ -220,7 +227,7 @@ func TestAddressChangeIsDecidedOverTCP(t *testing.T) {
 	}
 }
 
-// Without a ProbeTimeout the addresses are asked all the same.
+// The addresses are probed even if ProbeTimeout is zero.
 func TestAddressChangeWithZeroProbeTimeout(t *testing.T) {
 	c := newTestCore(t, func(cfg *Config) { cfg.ProbeTimeout = 0 })
 	c.addMembers("x", "a")
@@ -229,8 +236,8 @@ func TestAddressChangeWithZeroProbeTimeout(t *testing.T) {
 	require.Equal(t, uint16(claimedPort), c.portOf("x"))
 }
 
-// If the name answers at both addresses, they are asked in full exchanges which address
-// they have. If both have the claimed one, it is one node.
+// If both addresses ack, a push/pull with each finds out at which address the responder lists
+// itself. If both report the claimed address, they are one node.
 func TestAddressChangeIfBothReportClaimedAddress(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("x", "a")
@@ -247,7 +254,7 @@ func TestAddressChangeIfBothReportClaimedAddress(t *testing.T) {
 	require.Empty(t, c.pinger.pending)
 }
 
-// If what is at the claimed address has the known one, it was old news.
+// If the node at the claimed address reports the recorded address as its own, the claim is stale.
 func TestAddressChangeIsRejectedForFormerAddress(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("x", "a")
@@ -260,16 +267,17 @@ func TestAddressChangeIsRejectedForFormerAddress(t *testing.T) {
 	require.Empty(t, c.pinger.pending)
 }
 
-// Else, or if it cannot be asked, two nodes have one name.
+// If both addresses ack and are not shown to be one node, or if the identify exchange fails, two
+// nodes have the same name.
 func TestNameConflictIfBothAddressesAck(t *testing.T) {
 	for desc, identify := range map[string]func(c *testCore){
-		"two":             (*testCore).identifyAsTwoNodes,
-		"not to be asked": func(c *testCore) { c.replyToIdentify(claimedPort, 0) },
-		"one is not to be asked": func(c *testCore) {
+		"two nodes": (*testCore).identifyAsTwoNodes,
+		"exchange with the claimed address fails": func(c *testCore) { c.replyToIdentify(claimedPort, 0) },
+		"exchange with the recorded address fails": func(c *testCore) {
 			c.replyToIdentify(claimedPort, claimedPort)
 			c.replyToIdentify(recordedPort, 0)
 		},
-		"a third": func(c *testCore) {
+		"a third address is reported": func(c *testCore) {
 			c.replyToIdentify(claimedPort, claimedPort)
 			c.replyToIdentify(recordedPort, 99)
 		},
@@ -290,9 +298,9 @@ func TestNameConflictIfBothAddressesAck(t *testing.T) {
 	}
 }
 
-// News of a new address is gossiped, so it comes many times. One is checked at a time, and
-// after a conflict the same one is not for ten probe intervals, and the full exchange
-// is not made again before the periodic one would be due.
+// A new address is gossiped, so the claim arrives many times. Only one claim is checked at a time.
+// After a conflict, the same claim is not checked again for ten probe intervals, and the identify
+// exchanges are not repeated before a periodic push/pull would be due.
 func TestNameConflictBacksOffFurtherChecks(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("x", "a")
@@ -303,7 +311,7 @@ func TestNameConflictBacksOffFurtherChecks(t *testing.T) {
 	requireLen(t, c.advanceAndSend(0, up), 2)
 	c.identifyAsTwoNodes()
 	requireLen(t, c.takeEvents(), 1)
-	require.Equal(t, []string{"x: alive x@1"}, c.takePackets(), "it may not know of the other")
+	require.Equal(t, []string{"x: alive x@1"}, c.takePackets(), "x may be unaware of its duplicate")
 	rejectedAt := c.now
 	for range 5 {
 		c.now = c.now.add(10*c.cfg.ProbeInterval - 1 - c.now.sub(rejectedAt))
@@ -315,7 +323,7 @@ func TestNameConflictBacksOffFurtherChecks(t *testing.T) {
 	c.receiveClaim(1, claimedPort)
 	require.Empty(t, c.takeEvents())
 	requireLen(t, c.advanceAndSend(0, up), 2)
-	requireLen(t, c.takeEvents(), 1, "it is known that they are two")
+	requireLen(t, c.takeEvents(), 1, "the two nodes have already been identified")
 	require.False(t, slices.ContainsFunc(c.fx.streams, func(s streamTask) bool { return s.kind == streamIdentify }))
 
 	c.now = rejectedAt.add(c.cfg.PushPullInterval + 1)
@@ -326,8 +334,8 @@ func TestNameConflictBacksOffFurtherChecks(t *testing.T) {
 	requireLen(t, c.takeEvents(), 1)
 }
 
-// After old news at one address, news of another are checked at once, and the same
-// after a probe interval: a node can move back.
+// After a stale claim, a claim for another address is checked immediately. A claim for the same
+// address is checked again after one probe interval, because a node can move back.
 func TestAddressChangeIsNotDelayedByStaleClaim(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("x", "a")
@@ -347,7 +355,7 @@ func TestAddressChangeIsNotDelayedByStaleClaim(t *testing.T) {
 	require.Equal(t, uint16(recordedPort), c.portOf("x"))
 }
 
-// A node that was restarted twice is where it was started last.
+// A node that was restarted twice ends up at the address of its last restart.
 func TestAddressChangeSecondClaimReplacesFirst(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("x", "a")
@@ -359,7 +367,7 @@ func TestAddressChangeSecondClaimReplacesFirst(t *testing.T) {
 	require.Empty(t, c.pinger.pending)
 }
 
-// Many names at once cost some packets each.
+// Simultaneous claims to many names cost only a few packets each.
 func TestAddressChangeOfManyNamesSendsFewPackets(t *testing.T) {
 	c := newTestCore(t)
 	names := nodeNames("n", 50)
@@ -382,8 +390,8 @@ func TestAddressChangeOfManyNamesSendsFewPackets(t *testing.T) {
 	require.Empty(t, c.pinger.pending)
 }
 
-// One packet can claim the addresses of a third party for all members. What that gets does not
-// depend on the number of claims.
+// A single packet can claim addresses of a third party for all members. The traffic that the third
+// party receives does not depend on the number of claims.
 func TestAddressChangeChecksAreLimitedPerSubnet(t *testing.T) {
 	for _, ip := range []string{"10.1.1.1", "2001:db8::1"} {
 		c := newTestCore(t)
@@ -406,8 +414,8 @@ func TestAddressChangeChecksAreLimitedPerSubnet(t *testing.T) {
 	}
 }
 
-// Where nodes answer, as many as there are can move to one address at once. The claims of those
-// that had to wait are heard again.
+// If the nodes ack, any number of them can move to one IP address at the same time. The claims that
+// exceeded the rate limit arrive again.
 func TestAddressChangeOfManyNodesToOneIP(t *testing.T) {
 	c := newTestCore(t)
 	names := nodeNames("n", 100)
@@ -427,14 +435,14 @@ func TestAddressChangeOfManyNodesToOneIP(t *testing.T) {
 	}
 }
 
-// What changed meanwhile is not undone: the node has moved elsewhere already, or was
-// reaped.
+// A check does not undo what has changed since it started, such as a move to a third address or the
+// reaping of the record.
 func TestAddressChangeDoesNotUndoLaterChanges(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("x", "a")
 	c.receiveClaim(2, claimedPort)
 	c.receiveDead("x", 1, "x")
-	c.receiveClaim(3, 99) // one that left is free to come back anywhere
+	c.receiveClaim(3, 99) // a node that has left may return at any address
 	c.advanceAndSend(time.Second, c.ackAtPorts(99))
 	c.discardOutput()
 	c.receiveClaim(2, claimedPort)
@@ -453,7 +461,8 @@ func TestAddressChangeDoesNotUndoLaterChanges(t *testing.T) {
 	checkTable(t, &c.table)
 }
 
-// The message outlives the packet that it came in, and newer words of it count.
+// The claim outlives the packet that contained it, and a newer claim for the same address replaces
+// it.
 func TestAddressChangeKeepsCopyOfLatestClaim(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("x", "a")
@@ -472,7 +481,7 @@ func TestAddressChangeKeepsCopyOfLatestClaim(t *testing.T) {
 	require.Equal(t, addrOfTestNode("x").String(), node.Addr.String())
 }
 
-// A check that is due while the process stands still waits for what has come in since.
+// A check that becomes due during a stall waits for the packets that have arrived in the meantime.
 func TestAddressChangeWaitsForAcksAfterStall(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("x", "a")
@@ -487,7 +496,7 @@ func TestAddressChangeWaitsForAcksAfterStall(t *testing.T) {
 	require.Equal(t, uint16(recordedPort), c.portOf("x"))
 }
 
-// pendingAt is the pending ping for a name at a port.
+// pendingAt returns the pending probe of the given port, or nil if there is none.
 func (c *testCore) pendingAt(port uint16) *pendingPing {
 	c.tick(c.now)
 	for _, p := range c.pinger.pending {
@@ -498,7 +507,7 @@ func (c *testCore) pendingAt(port uint16) *pendingPing {
 	return nil
 }
 
-// Within two seconds, on every preset but that for wide areas.
+// A move takes at most two seconds with every preset except the WAN preset.
 func TestAddressChangeCompletesWithinTwoSeconds(t *testing.T) {
 	for _, preset := range []*Config{DefaultLANConfig(), DefaultLocalConfig()} {
 		c := newTestCore(t, func(cfg *Config) { cfg.ProbeTimeout = preset.ProbeTimeout })
@@ -509,8 +518,10 @@ func TestAddressChangeCompletesWithinTwoSeconds(t *testing.T) {
 	}
 }
 
-// A node that hears of itself at another address looks whether somebody is there. If
-// not, it was about a process that it has followed, and is overruled.
+// Claims to the local node's own name.
+
+// A node that receives a claim to its own name checks whether a node runs at the claimed address.
+// If none does, the claim describes an earlier process of the local node, which refutes it.
 func TestAddressChangeRefutesOwnFormerAddress(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("a")
@@ -524,8 +535,8 @@ func TestAddressChangeRefutesOwnFormerAddress(t *testing.T) {
 	require.Empty(t, c.takeLogs(levelError))
 }
 
-// If somebody is there it is a conflict, unless the transport finds nodes by name and
-// has found this one.
+// If the claimed address acks, there is a conflict, unless the transport routes by name and has
+// reached the local node itself.
 func TestNameConflictIfOwnNameAcksElsewhere(t *testing.T) {
 	for _, own := range []uint16{recordedPort, claimedPort} {
 		c := newTestCore(t)
@@ -539,8 +550,10 @@ func TestNameConflictIfOwnNameAcksElsewhere(t *testing.T) {
 	}
 }
 
-// A probe that runs while its target moves leads to no verdict: the silence was that
-// of the old process. So does an accusation that waits for its self-check.
+// Probes, accusations and merges around a move.
+
+// A probe that is running while its target moves does not lead to an accusation, because it was the
+// old process that failed to ack. The same holds for a probe that is waiting for its self-check.
 func TestAddressChangeVoidsRunningProbe(t *testing.T) {
 	for desc, until := range map[string]time.Duration{"running": 900 * time.Millisecond, "waiting": 1500 * time.Millisecond} {
 		t.Run(desc, func(t *testing.T) {
@@ -565,8 +578,8 @@ func TestAddressChangeVoidsRunningProbe(t *testing.T) {
 	}
 }
 
-// For a while after a move, what others say about the incarnations before it is about
-// the old process. It is passed on to the new one, which refutes it.
+// For a while after a move, an accusation with an incarnation from before the move concerns the old
+// process. It is forwarded to the new process, which refutes it.
 func TestAddressChangeForwardsOldAccusations(t *testing.T) {
 	accusations := map[string]func(c *testCore, incarnation uint32){
 		"suspect": func(c *testCore, i uint32) { c.receiveSuspect("x", i, "a") },
@@ -595,7 +608,7 @@ func TestAddressChangeForwardsOldAccusations(t *testing.T) {
 		require.NotEqual(t, "alive@1", c.view("x"), desc)
 	}
 
-	// What this node found out itself at the new address counts.
+	// The local node's own failed probe of the new address does count.
 	c := newTestCore(t)
 	c.receiveAlive("x", 4)
 	c.addMembers("a", "b")
@@ -606,7 +619,7 @@ func TestAddressChangeForwardsOldAccusations(t *testing.T) {
 	require.Equal(t, "suspect@1", c.view("x"))
 }
 
-// Nodes of hashicorp/memberlist keep the old address until they have declared the former process dead.
+// hashicorp/memberlist nodes keep the old address until they have declared the former process dead.
 func TestAddressChangePromptsRefutationInMixedCluster(t *testing.T) {
 	for _, mixed := range []bool{false, true} {
 		c := newTestCore(t)
@@ -617,22 +630,25 @@ func TestAddressChangePromptsRefutationInMixedCluster(t *testing.T) {
 		}
 		c.receiveClaim(1, claimedPort)
 		sent := c.advanceAndSend(time.Second, c.ackAtPorts(claimedPort))
-		require.Equal(t, mixed, slices.Contains(sent, "500ms x: suspect x@4 by me"), "so that the new one refutes: %v", sent)
+		require.Equal(t, mixed, slices.Contains(sent, "500ms x: suspect x@4 by me"),
+			"the new process is prompted to refute: %v", sent)
 	}
 }
 
-// A suspect entry about a stranger makes a member of it that is suspect. It is a member
-// at once, and not only after it has refuted.
+// A suspect entry about an unknown node adds it as a suspect. The node is a member immediately,
+// rather than only after it has refuted.
 func TestMergeAddsUnknownSuspectAsMember(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("a", "b")
-	c.merger.merge(c.now, false, "", []pushNodeState{stateOf("x", 3, StateSuspect), stateOf("y", 3, StateDead), stateOf("z", 0, StateSuspect)})
+	c.merger.merge(c.now, false, "", []pushNodeState{
+		stateOf("x", 3, StateSuspect), stateOf("y", 3, StateDead), stateOf("z", 0, StateSuspect),
+	})
 	require.Equal(t, []string{"suspect@3", "unknown", "unknown"}, c.views("x", "y", "z"))
 	require.Equal(t, []string{"join x"}, c.takeEvents())
 	checkTable(t, &c.table)
 }
 
-// One that is known to be gone since does not come back by that.
+// A suspect entry does not revive a node that is known to have gone since.
 func TestMergeSuspectEntryDoesNotReviveLeftNode(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("a", "x")
@@ -643,9 +659,10 @@ func TestMergeSuspectEntryDoesNotReviveLeftNode(t *testing.T) {
 	require.Empty(t, c.takeEvents())
 }
 
-// An accusation of a push/pull is about the node at the address in it. At another one
-// it says that a suspect is there, which is checked like any other address; a dead one there
-// is no reason to suspect the one here, but it learns what is held against its name.
+// An accusation in a push/pull concerns the node at the address in the entry. A suspect entry with
+// a different address is a claim, which is checked like any other. A dead entry with a different
+// address is not a reason to suspect the member, but the member is sent the accusation against its
+// name.
 func TestMergeAccusationAtOtherAddressSparesMember(t *testing.T) {
 	elsewhere := func(state NodeStateType) pushNodeState {
 		s := stateOf("x", 3, state)
@@ -664,11 +681,11 @@ func TestMergeAccusationAtOtherAddressSparesMember(t *testing.T) {
 
 	c.receiveDead("x", 3, "x")
 	c.merger.merge(c.now, false, "", []pushNodeState{stateOf("x", 9, StateDead)})
-	require.Equal(t, "dead@9", c.view("x"), "it is the newest word about the name")
+	require.Equal(t, "dead@9", c.view("x"), "the entry is the newest information about the name")
 }
 
-// Without a ProbeTimeout a suspect is asked a last time as well, and the verdict waits
-// for the answer.
+// Even if ProbeTimeout is zero, a suspect gets a final probe, and is not declared dead before it
+// has had time to ack.
 func TestFinalProbeWithZeroProbeTimeout(t *testing.T) {
 	for _, unresponsive := range []bool{false, true} {
 		c := newTestCore(t, func(cfg *Config) { cfg.ProbeTimeout = 0 })
@@ -685,7 +702,9 @@ func TestFinalProbeWithZeroProbeTimeout(t *testing.T) {
 	}
 }
 
-// Claims to the names of all members cost few full exchanges.
+// Rate limits on checks, and further cases of a move.
+
+// Claims to the names of all members cause only a few identify exchanges.
 func TestAddressChangeLimitsIdentifyExchanges(t *testing.T) {
 	t.Parallel()
 	c := newTestCore(t, func(cfg *Config) { cfg.PushPullInterval = 0 })
@@ -712,7 +731,8 @@ func TestAddressChangeLimitsIdentifyExchanges(t *testing.T) {
 	require.Less(t, exchanges, 2*(c.limiter.limitFor(sendIdentify, 0).burst+10*60))
 }
 
-// exhaustSubnetLimit uses up what strangers of a network get, and returns a change that claims an address there.
+// exhaustSubnetLimit uses up the rate limit for unverified nodes in one subnet. It returns a
+// function that changes an alive message to claim an address in that subnet.
 func (c *testCore) exhaustSubnetLimit() func(*alive) {
 	inSubnet := func(a *alive) { a.Addr = net.IP{203, 0, 113, 1} }
 	for _, name := range nodeNames("n", unverifiedBurst) {
@@ -722,8 +742,8 @@ func (c *testCore) exhaustSubnetLimit() func(*alive) {
 	return inSubnet
 }
 
-// A claim that may not be checked takes nothing from the others: neither from one that is being checked, nor from the
-// next one in the packet.
+// A claim that exceeds the rate limit does not affect other claims: neither one that is being
+// checked, nor the next one in the packet.
 func TestAddressChangeRateLimitSparesOtherChecks(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers(append(nodeNames("n", unverifiedBurst), "x", "y")...)
@@ -743,7 +763,8 @@ func TestAddressChangeRateLimitSparesOtherChecks(t *testing.T) {
 	requireLen(t, c.advanceAndSend(0, nil), 2)
 }
 
-// A node that is dead here and suspect at another address in a list is asked there first.
+// If a node is dead locally but suspect at another address in a remote state, that address is
+// probed before the node joins.
 func TestMergeChecksNewAddressOfSuspectEntry(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("x", "a", "b")
@@ -766,7 +787,8 @@ func TestAddressChangeMarksMemberVerified(t *testing.T) {
 	require.True(t, c.find("x").isVerified())
 }
 
-// A node that counts from 1 again, far from the incarnation with which it left, cannot refute that. It is believed.
+// A node that has restarted at incarnation 1, far from the incarnation with which it left, cannot
+// refute its leave. Its claim is therefore accepted.
 func TestAddressChangeReclaimOutsideWindow(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("a")

@@ -1,5 +1,8 @@
 package memberlist
 
+// This file tests how the local node monitors its own health: the health score, the detection of
+// stalls and their effect on probes and suspicions, and the rate limits on final probes and gossip.
+
 import (
 	"math"
 	"net"
@@ -23,8 +26,8 @@ func TestAwarenessScoreIsClamped(t *testing.T) {
 	}
 }
 
-// A limit below 1 counts as 1, so that the score can neither become negative nor
-// the stretched interval zero.
+// A maximum multiplier below 1 counts as 1, so that the score cannot become negative and the scaled
+// interval cannot become zero.
 func TestAwarenessMaxMultiplierIsAtLeastOne(t *testing.T) {
 	for _, limit := range []int{1, 0, -1, math.MinInt} {
 		a := newAwareness(limit)
@@ -36,8 +39,10 @@ func TestAwarenessMaxMultiplierIsAtLeastOne(t *testing.T) {
 	}
 }
 
-// A timer that goes off late by more than a gossip interval says that the process
-// stood still. That counts against this node's health, once.
+// Stalls.
+
+// A timer that expires more than one gossip interval late indicates that the process was stalled.
+// The stall raises the health score once.
 func TestStallIsDetectedFromLateTimer(t *testing.T) {
 	for _, tc := range []struct {
 		gossip, late time.Duration
@@ -54,11 +59,11 @@ func TestStallIsDetectedFromLateTimer(t *testing.T) {
 	} {
 		c := newTestCore(t, func(cfg *Config) { cfg.GossipInterval = tc.gossip })
 		c.addMembers("x", "a")
-		c.nextRunAt[taskLeave] = c.now.add(time.Second) // nothing to do
+		c.nextRunAt[taskLeave] = c.now.add(time.Second) // a timer that has no work to do
 		c.tickLate(tc.late)
 		require.Equal(t, tc.health, c.health.score, "%+v", tc)
 		c.wakeOnTime()
-		require.Equal(t, tc.health, c.health.score, "%+v: once", tc)
+		require.Equal(t, tc.health, c.health.score, "%+v: a stall counts once", tc)
 	}
 }
 
@@ -69,20 +74,21 @@ func TestStallIsLogged(t *testing.T) {
 		20 * time.Second:       {"This process did not run for 20s, so other nodes may have declared it dead"},
 	} {
 		c := newTestCore(t)
-		c.nextRunAt[taskLeave] = c.now.add(time.Second) // nothing to do
+		c.nextRunAt[taskLeave] = c.now.add(time.Second) // a timer that has no work to do
 		c.tickLate(late)
 		c.wakeOnTime()
 		require.Equal(t, want, c.takeLogs(levelWarn))
 	}
 }
 
-// wakeOnTime lets a further timer go off in time.
+// wakeOnTime sets another timer and lets it expire on time.
 func (c *testCore) wakeOnTime() {
 	c.nextRunAt[taskLeave] = c.now.add(time.Second)
 	c.advance(time.Second)
 }
 
-// A suspect whose deadline passes during a stall still gets its final probe, and the time to answer it.
+// A suspect whose deadline passes during a stall still gets its final probe, and the time to ack
+// it.
 func TestStallDoesNotSkipFinalProbe(t *testing.T) {
 	// The final probe is due at 3.5 s.
 	for _, before := range []time.Duration{0, 2 * time.Second, 3499 * time.Millisecond, 3999 * time.Millisecond} {
@@ -98,8 +104,8 @@ func TestStallDoesNotSkipFinalProbe(t *testing.T) {
 	}
 }
 
-// A probe whose round ended during a stall gets the time back: neither the repeats
-// nor the relays' answers were looked at.
+// A probe whose deadline passed during a stall is extended, because the node has handled neither
+// the retransmissions nor the responses of the relays.
 func TestStallExtendsOverdueProbe(t *testing.T) {
 	for _, phase := range []time.Duration{100 * time.Millisecond, 900 * time.Millisecond} {
 		c := newTestCore(t)
@@ -113,14 +119,14 @@ func TestStallExtendsOverdueProbe(t *testing.T) {
 		require.Equal(t, p, c.prober.round.probe)
 		require.False(t, p.retried, "the probe has not timed out")
 		require.Equal(t, c.now.add(c.cfg.ProbeTimeout), c.prober.round.probe.deadline)
-		c.recordRoundTrip("a", c.now) // there is a self-check
-		c.receiveAck(p)               // but the answer is in the mail as well
+		c.recordRoundTrip("a", c.now) // the self-check passes
+		c.receiveAck(p)               // but the target's ack was waiting to be read too
 		require.Equal(t, "alive@1", c.view("x"))
 		require.Nil(t, c.prober.round.probe)
 	}
 }
 
-// A round that has not ended goes on as it would have.
+// A round that has not reached its deadline continues unchanged.
 func TestStallDoesNotExtendUnexpiredProbe(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("x", "a", "b", "d")
@@ -130,28 +136,27 @@ func TestStallDoesNotExtendUnexpiredProbe(t *testing.T) {
 	require.Equal(t, deadline, c.prober.round.probe.deadline)
 }
 
-// What was received during a stall is read after the timers went off. Nothing is
-// decided before: whatever has run out, the answer that lies in the mail clears the
-// suspect.
+// Packets that arrived during a stall are read only after the timers have expired, so nothing may
+// be decided before then. Whichever deadlines have passed, an unread ack still clears the suspect.
 func TestStallQueuedAckClearsSuspect(t *testing.T) {
 	for _, late := range []time.Duration{300 * time.Millisecond, 2 * time.Second, 5 * time.Second, time.Minute} {
 		for _, before := range []time.Duration{3510 * time.Millisecond, 3700 * time.Millisecond, 3990 * time.Millisecond} {
 			c := newTestCore(t, func(cfg *Config) { cfg.SuspicionMaxTimeoutMult = 1 })
 			c.addMembers("x", "a", "b", "d")
 			c.openSuspicion("x", "a")
-			c.advanceAndSend(before, nil) // the last question goes out
+			c.advanceAndSend(before, nil) // the final probe is sent
 			probe := c.find("x").suspicion().probe
 			require.NotNil(t, probe)
 			c.recordRoundTrip("a", c.now)
 			c.tickLate(late)
-			require.Equal(t, "suspect@1", c.view("x"), "nothing is decided on waking up")
+			require.Equal(t, "suspect@1", c.view("x"), "nothing is decided when the process resumes")
 			c.receiveAck(probe)
-			require.Equal(t, "alive@1", c.view("x"), "asked %v before, late by %v", before, late)
+			require.Equal(t, "alive@1", c.view("x"), "stalled after %v for %v", before, late)
 		}
 	}
 }
 
-// A refutation in the mail counts as well, of course.
+// A refutation that was unread during a stall also clears the suspect.
 func TestStallQueuedRefutationClearsSuspect(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("x", "a", "b", "d")
@@ -164,7 +169,8 @@ func TestStallQueuedRefutationClearsSuspect(t *testing.T) {
 	require.Equal(t, "alive@2", c.view("x"))
 }
 
-// A confirmation can bring a deadline into the past. That is no stall.
+// A confirmation can move a suspicion's deadline into the past, which must not be mistaken for a
+// stall.
 func TestStallIsNotInferredFromLateConfirmation(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("x", "a", "b", "d")
@@ -182,8 +188,8 @@ func TestStallIsNotInferredFromLateConfirmation(t *testing.T) {
 	require.Empty(t, c.takePushPulls())
 }
 
-// A node that slept for longer than three probe intervals does not know what was
-// said about it, and makes one full exchange.
+// A node that was stalled for more than three probe intervals does not know what was gossiped about
+// it, so it runs one push/pull.
 func TestStallTriggersPushPullIfLong(t *testing.T) {
 	for _, tc := range []struct {
 		late time.Duration
@@ -203,12 +209,12 @@ func TestStallTriggersPushPullIfLong(t *testing.T) {
 		c.receivePlainAck("a")
 		requireLen(t, c.takePushPulls(), tc.want, "%v", tc.late)
 		c.receivePlainAck("a")
-		require.Empty(t, c.takePushPulls(), "the first answer afterwards is no reason for another")
+		require.Empty(t, c.takePushPulls(), "a later ack does not trigger another push/pull")
 	}
 }
 
-// The time in which nobody listened is no silence: a node is not the lone survivor
-// because it slept.
+// The time during which the node could not receive does not count as time without acks, so a stall
+// does not make the node conclude that it is alone.
 func TestStallDoesNotCountAsIsolation(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("x", "a", "b", "d")
@@ -220,7 +226,8 @@ func TestStallDoesNotCountAsIsolation(t *testing.T) {
 	require.Equal(t, "alive@1", c.view("x"))
 }
 
-// A node that is always late has no more timers for its suspects after a while than at first.
+// On a node whose timers are always late, the number of timers for suspects does not grow over
+// time.
 func TestStallDoesNotMultiplyTimers(t *testing.T) {
 	c := newTestCore(t)
 	names := nodeNames("n", 50)
@@ -238,7 +245,8 @@ func TestStallDoesNotMultiplyTimers(t *testing.T) {
 	require.Less(t, most, 20*len(names))
 }
 
-// A journal that is read after a stall, but before the timers have run, shows a stall and no isolation.
+// If the journal is read after a stall but before the timers have run, it shows a stall rather than
+// isolation.
 func TestStallIsInJournalBeforeTimersRun(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("x", "y", "z")
@@ -251,9 +259,11 @@ func TestStallIsInJournalBeforeTimersRun(t *testing.T) {
 	require.EqualValues(t, 20_000, entries[0].Lasted)
 }
 
-// A node that hears nobody cannot declare its suspects dead, and asks them again until it takes it
-// that it is the one who survived. Many of them at one address that never answered, which may be
-// that of a third party, are asked a few at a time.
+// Rate limits.
+
+// A node that receives no responses cannot declare its suspects dead, so it probes them again until
+// it concludes that it is alone. Unverified suspects that share an IP address are probed only a few
+// at a time, because the address may belong to a third party.
 func TestRateLimitCapsFinalProbeRetriesWhenIsolated(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("a", "b", "c")
@@ -278,8 +288,9 @@ func TestRateLimitCapsFinalProbeRetriesWhenIsolated(t *testing.T) {
 	require.Less(t, numPackets, 5000)
 }
 
-// probeSuspectsAtOneIP has a node that hears others know so many members at one address, all of
-// them suspect, and returns to whom it writes there in a minute.
+// probeSuspectsAtOneIP gives c responsive peers, adds the named members as suspects at one IP
+// address, and runs c for a minute. It passes each ping for that address to respond, and returns
+// the ports that were pinged and the number of pings.
 func probeSuspectsAtOneIP(c *testCore, names []string, respond func(outPacket)) (probedPorts map[uint16]bool, packets int) {
 	peers := []string{"a", "b", "c"}
 	c.addMembers(peers...)
@@ -305,8 +316,8 @@ func probeSuspectsAtOneIP(c *testCore, names []string, respond func(outPacket)) 
 	return probedPorts, packets
 }
 
-// A packet can have thousands of suspects at the address of a third party. They are asked one after the other, a
-// few at a time.
+// A single packet can name thousands of suspects at the address of a third party. They are probed
+// in turn, a few at a time.
 func TestRateLimitCapsFinalProbesToUnverifiedSubnet(t *testing.T) {
 	c := newTestCore(t)
 	names := nodeNames("n", 500)
@@ -316,7 +327,8 @@ func TestRateLimitCapsFinalProbesToUnverifiedSubnet(t *testing.T) {
 	require.Equal(t, 4, c.table.numLive())
 }
 
-// Where members live each suspect is asked, and none that answers is declared dead.
+// If there really are members at the address, every suspect is probed, and no suspect that acks is
+// declared dead.
 func TestRateLimitAllowsFinalProbesToAckingSubnet(t *testing.T) {
 	c := newTestCore(t)
 	names := nodeNames("n", 500)
@@ -327,7 +339,8 @@ func TestRateLimitAllowsFinalProbesToAckingSubnet(t *testing.T) {
 	}
 }
 
-// Whoever may not send something learns when to ask again, and soon may, however late answers are.
+// When the limiter defers a send, it returns a time to try again, and soon allows the send, however
+// late the acks are.
 func TestRateLimitDelayIsBounded(t *testing.T) {
 	for kind := range numSendKinds {
 		c := newTestCore(t)
@@ -338,7 +351,7 @@ func TestRateLimitDelayIsBounded(t *testing.T) {
 			c.health.score = 7
 			if next := c.limiter.reserve(c.now, kind, x); next > c.now {
 				c.now = next
-				require.LessOrEqual(t, c.now, last.add(5*time.Minute), "errand %d", kind)
+				require.LessOrEqual(t, c.now, last.add(5*time.Minute), "send kind %d", kind)
 				continue
 			}
 			last, c.now = c.now, c.now.add(100*time.Millisecond)
@@ -346,7 +359,7 @@ func TestRateLimitDelayIsBounded(t *testing.T) {
 	}
 }
 
-// Lateness is forgotten, also by gossip.
+// The overload level expires for gossip too.
 func TestGossipThrottlingExpires(t *testing.T) {
 	c := newTestCore(t)
 	for range 4 {

@@ -1,5 +1,10 @@
 package memberlist
 
+// This file tests failure detection on small clusters of running nodes, nearly always in virtual
+// time. It has one scenario for each mechanism of the failure detector, followed by tests that slow
+// callbacks do not delay detection, and that events keep an application's copy of the membership in
+// sync.
+
 import (
 	"cmp"
 	"context"
@@ -20,10 +25,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// One scenario for each mechanism of the failure detector, on a small cluster in virtual time.
-
-// growTraced makes a cluster whose changes are recorded, by node. Each node joins all the
-// others: gossip alone misses somebody now and then, until the next full exchange.
+// growTraced starts a cluster of n nodes, and returns them with a trace of each node's changes, by
+// name. Each node joins all the others, because gossip alone occasionally misses a node until the
+// next push/pull.
 func (c *testCluster) growTraced(n int, changes ...func(*Config)) ([]*Memberlist, map[string]*changeRecorder) {
 	c.t.Helper()
 	traces := map[string]*changeRecorder{}
@@ -41,7 +45,7 @@ func (c *testCluster) growTraced(n int, changes ...func(*Config)) ([]*Memberlist
 	return c.nodes, traces
 }
 
-// countTransitions counts how often a node saw another one of the names enter a state.
+// countTransitions returns how often the traced node saw any of the named nodes enter the state to.
 func (r *changeRecorder) countTransitions(to NodeStateType, names ...string) int {
 	n := 0
 	for _, name := range names {
@@ -50,6 +54,7 @@ func (r *changeRecorder) countTransitions(to NodeStateType, names ...string) int
 	return n
 }
 
+// localNodeNames returns the names of the given nodes.
 func localNodeNames(nodes []*Memberlist) []string {
 	list := make([]string, len(nodes))
 	for i, m := range nodes {
@@ -58,7 +63,7 @@ func localNodeNames(nodes []*Memberlist) []string {
 	return list
 }
 
-// allSeeAllAlive reports whether each node has all of them as members in good standing.
+// allSeeAllAlive reports whether each of the nodes lists all of them as alive.
 func allSeeAllAlive(nodes []*Memberlist) bool {
 	for _, m := range nodes {
 		for _, other := range nodes {
@@ -70,14 +75,15 @@ func allSeeAllAlive(nodes []*Memberlist) bool {
 	return true
 }
 
+// noPushPull disables the periodic push/pull.
 func noPushPull(cfg *Config) { cfg.PushPullInterval = 0 }
 
-// routeByAddress is a transport that does not know the names of nodes.
+// routeByAddress wraps the transport so that it does not receive the names of nodes.
 func routeByAddress(cfg *Config) { cfg.Transport = struct{ Transport }{cfg.Transport} }
 
-// ---- 2. stalls
+// Stalls.
 
-// stallingTransport is a transport that keeps what arrives while its node stands still.
+// stallingTransport is a transport that holds back incoming packets while its node is stalled.
 type stallingTransport struct {
 	*MockTransport
 	packets chan *Packet
@@ -111,14 +117,14 @@ func newStallingTransport(t *testing.T, tr *MockTransport) *stallingTransport {
 
 func (f *stallingTransport) PacketCh() <-chan *Packet { return f.packets }
 
-// stall lets a node stand still for a time. Then its timers go off, and after that
-// it reads its mail.
+// stall suspends m for the duration d. Afterward, it lets the node's timers expire, calls
+// beforeDelivery, and only then delivers the packets that have arrived.
 func (f *stallingTransport) stall(m *Memberlist, d time.Duration, beforeDelivery func()) {
 	f.stalled.Store(true)
 	m.engine.locked.Lock()
 	alarm := m.engine.locked.alarm
 	alarm.set(0, never)
-	m.engine.locked.alarm = nil // nothing sets it again
+	m.engine.locked.alarm = nil // so that the alarm is not set again
 	m.engine.locked.Unlock()
 	time.Sleep(d)
 	m.engine.read(func(_ *core, now instant) {
@@ -132,7 +138,7 @@ func (f *stallingTransport) stall(m *Memberlist, d time.Duration, beforeDelivery
 	close(f.resumed)
 }
 
-// What ran out while the process stood still is not held against anybody.
+// Timeouts that expired while the process was stalled do not count against any peer.
 func TestStallCausesNoFalsePositivesInCluster(t *testing.T) {
 	runBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -148,8 +154,10 @@ func TestStallCausesNoFalsePositivesInCluster(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		m := nodes[3]
 		require.Zero(t, m.GetHealthScore())
-		m.engine.step(func(c *core, now instant) { // somebody's words arrive
-			c.suspicions.handleSuspect(now, &suspect{Incarnation: c.memberOrRecent(borrow("n1")).incarnation, Node: borrow("n1"), From: borrow("n2")})
+		m.engine.step(func(c *core, now instant) { // a suspect message arrives
+			c.suspicions.handleSuspect(now, &suspect{
+				Incarnation: c.memberOrRecent(borrow("n1")).incarnation, Node: borrow("n1"), From: borrow("n2"),
+			})
 		})
 		transport.stall(m, 4100*time.Millisecond, func() { require.Equal(t, 1, m.GetHealthScore()) })
 		time.Sleep(time.Minute)
@@ -158,9 +166,9 @@ func TestStallCausesNoFalsePositivesInCluster(t *testing.T) {
 	})
 }
 
-// ---- 3. the last question
+// The final probe.
 
-// packetDroppingTransport is a transport whose packets get lost on the way out. Streams work.
+// packetDroppingTransport drops all outgoing packets while drop is set. Streams still work.
 type packetDroppingTransport struct {
 	*MockTransport
 	drop *atomic.Bool
@@ -173,8 +181,8 @@ func (m packetDroppingTransport) WriteToAddress(b []byte, to Address) (time.Time
 	return m.MockTransport.WriteToAddress(b, to)
 }
 
-// A suspect whose refutation does not get through is asked once more in another way,
-// and lives.
+// A suspect whose refutation does not get through is probed once more by another route, and stays
+// alive.
 func TestFinalProbeSavesSuspectWithLostRefutation(t *testing.T) {
 	t.Parallel()
 	runBubble(t, func(t *testing.T) {
@@ -188,7 +196,9 @@ func TestFinalProbeSavesSuspectWithLostRefutation(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		lost.Store(true)
 		nodes[0].engine.step(func(c *core, now instant) {
-			c.suspicions.handleSuspect(now, &suspect{Incarnation: c.memberOrRecent(borrow("n4")).incarnation, Node: borrow("n4"), From: borrow("n2")})
+			c.suspicions.handleSuspect(now, &suspect{
+				Incarnation: c.memberOrRecent(borrow("n4")).incarnation, Node: borrow("n4"), From: borrow("n2"),
+			})
 		})
 		time.Sleep(time.Second)
 		require.True(t, seesState(nodes[0], "n4", StateSuspect))
@@ -200,9 +210,9 @@ func TestFinalProbeSavesSuspectWithLostRefutation(t *testing.T) {
 	})
 }
 
-// ---- 5. relays
+// Relays and forged members.
 
-// Where many do not answer, those are asked for help who do.
+// If many members are unresponsive, the ping-reqs go to the members that respond.
 func TestIndirectProbeUsesResponsiveRelaysInCluster(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -231,7 +241,7 @@ func TestIndirectProbeUsesResponsiveRelaysInCluster(t *testing.T) {
 	})
 }
 
-// forgeMembers makes all nodes believe in n members that do not exist.
+// forgeMembers adds n members that do not exist to the table of every node.
 func (c *testCluster) forgeMembers(n int) {
 	unresponsive := c.addFakePeer("silent", nil)
 	for _, m := range c.nodes {
@@ -245,29 +255,29 @@ func (c *testCluster) forgeMembers(n int) {
 	}
 }
 
-// A thousand members that were made up do not hide the death of a real one.
+// A thousand forged members do not hide the crash of a real one.
 func TestProbeDetectsCrashAmongForgedMembers(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
 		nodes := c.grow(5)
-		time.Sleep(10 * time.Second) // all have answered
+		time.Sleep(10 * time.Second) // every member has acked
 		c.forgeMembers(1000)
 		require.NoError(t, nodes[4].Shutdown())
-		waitUntil(t, time.Minute, "found", func() bool {
+		waitUntil(t, time.Minute, "the crash of n5 is detected", func() bool {
 			return !slices.ContainsFunc(nodes[:4], func(m *Memberlist) bool { return !seesState(m, "n5", StateDead) })
 		})
-		require.Greater(t, nodes[0].NumMembers(), 900, "it did not have to wait for all others")
+		require.Greater(t, nodes[0].NumMembers(), 900, "detection did not have to wait for the forged members")
 	})
 }
 
-// Nor do they keep user messages from the real ones.
+// Forged members do not keep user broadcasts from reaching the real members.
 func TestUserBroadcastSpreadsAmongForgedMembers(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
 		var numReceivers atomic.Int64
 		var broadcasters []*Broadcaster
 		c.grow(5, noPushPull, func(cfg *Config) {
-			known := cfg.Name == "n1" // who sends it
+			known := cfg.Name == "n1" // n1 is the sender
 			b := &Broadcaster{Receive: func([]byte) (string, bool) {
 				isNew := !known
 				if known = true; isNew {
@@ -282,11 +292,14 @@ func TestUserBroadcastSpreadsAmongForgedMembers(t *testing.T) {
 		c.forgeMembers(1000)
 		time.Sleep(5 * time.Second)
 		require.NoError(t, broadcasters[0].Broadcast("key", []byte("news")))
-		waitUntil(t, 10*time.Second, "all have heard it", func() bool { return numReceivers.Load() == 4 })
+		waitUntil(t, 10*time.Second,
+			"every member has received the broadcast", func() bool { return numReceivers.Load() == 4 })
 	})
 }
 
-// endpointAt makes an endpoint at the address of another one, which is shut down.
+// Seeds.
+
+// endpointAt returns a new transport at the address of one that has been shut down.
 func (c *testCluster) endpointAt(addr, name string) *MockTransport {
 	c.t.Helper()
 	tr, err := c.network.NewTransportAt(name, addr)
@@ -294,8 +307,8 @@ func (c *testCluster) endpointAt(addr, name string) *MockTransport {
 	return tr
 }
 
-// Seeds lead those who are left to the ones that came back at other addresses. Their
-// names are looked up again each time; SRV, A and AAAA records count.
+// The seeds lead the surviving nodes to nodes that have restarted at other addresses. The seeds'
+// names are resolved again on each attempt, using SRV, A and AAAA records.
 func TestSeedsLeadSurvivorsToRestartedNodes(t *testing.T) {
 	t.Parallel()
 	for _, noSeeds := range []bool{false, true} {
@@ -310,15 +323,17 @@ func TestSeedsLeadSurvivorsToRestartedNodes(t *testing.T) {
 			}
 			nodes, _ := c.growTraced(5, withSeeds)
 			for _, m := range nodes {
-				m.engine.step(func(*core, instant) { // before anybody looks
+				m.engine.step(func(*core, instant) { // before the first lookup
 					m.joiner.resolver.systemSRV = func(context.Context, string, string, string) (string, []*net.SRV, error) {
 						port := uint16(seedPort.Load())
-						return "", []*net.SRV{{Target: "v4.example.com.", Port: port}, {Target: "v6.example.com.", Port: port}}, nil
+						return "", []*net.SRV{
+							{Target: "v4.example.com.", Port: port}, {Target: "v6.example.com.", Port: port},
+						}, nil
 					}
 					m.joiner.resolver.dial = failDial
 					m.joiner.resolver.systemIPs = func(_ context.Context, _, host string) ([]netip.Addr, error) {
 						if strings.HasPrefix(host, "v6") {
-							return []netip.Addr{netip.IPv6Loopback()}, nil // nobody is there
+							return []netip.Addr{netip.IPv6Loopback()}, nil // no node listens there
 						}
 						return []netip.Addr{netip.MustParseAddr("127.0.0.1")}, nil
 					}
@@ -327,7 +342,9 @@ func TestSeedsLeadSurvivorsToRestartedNodes(t *testing.T) {
 			for _, m := range nodes[2:] {
 				require.NoError(t, m.Shutdown())
 			}
-			waitUntil(t, time.Minute, "two are left", func() bool { return nodes[0].NumMembers() == 2 && nodes[1].NumMembers() == 2 })
+			waitUntil(t, time.Minute, "two nodes are left", func() bool {
+				return nodes[0].NumMembers() == 2 && nodes[1].NumMembers() == 2
+			})
 			time.Sleep(2 * time.Minute)
 			restarted := c.addNode("new1")
 			joinNode(t, c.addNode("new2"), restarted)
@@ -343,8 +360,8 @@ func TestSeedsLeadSurvivorsToRestartedNodes(t *testing.T) {
 	}
 }
 
-// Without a RejoinInterval a cluster that is whole, and one that has lost its smaller part,
-// ask no seeds.
+// Without a RejoinInterval, a cluster does not contact its seeds while it is complete or has lost
+// only a minority of its nodes.
 func TestSeedsAreNotContactedWhileMajorityIsAlive(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -367,9 +384,9 @@ func TestSeedsAreNotContactedWhileMajorityIsAlive(t *testing.T) {
 	})
 }
 
-// ---- 8. tombstones
+// Tombstones.
 
-// Late gossip about a node that was forgotten raises nobody, anywhere.
+// Late gossip about a node that has been reaped does not revive it on any member.
 func TestTombstoneBlocksLateAliveInCluster(t *testing.T) {
 	runBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -378,7 +395,7 @@ func TestTombstoneBlocksLateAliveInCluster(t *testing.T) {
 		gone := nodes[3].LocalNode()
 		require.NoError(t, nodes[3].Shutdown())
 		nodes = nodes[:3]
-		waitUntil(t, 2*time.Minute, "forgotten", func() bool {
+		waitUntil(t, 2*time.Minute, "n4 is reaped", func() bool {
 			return !slices.ContainsFunc(nodes, func(m *Memberlist) bool { return statusOf(m, "n4") != nil })
 		})
 		for _, r := range traces {
@@ -394,16 +411,17 @@ func TestTombstoneBlocksLateAliveInCluster(t *testing.T) {
 	})
 }
 
-// ---- 12. packets blocked, streams not
+// Packets are blocked, but streams work.
 
-// dropPacketsWhile makes each packet of a node get lost while on is set.
+// dropPacketsWhile returns a configuration change that drops all of a node's outgoing packets while
+// drop is set.
 func dropPacketsWhile(drop *atomic.Bool) func(*Config) {
 	return func(cfg *Config) { cfg.Transport = packetDroppingTransport{cfg.Transport.(*MockTransport), drop} }
 }
 
-// A node that is cut off altogether accuses nobody, also where packets have been
-// blocked for so long that it could take itself for the survivor, and whenever the
-// network comes back: between two pings, or while an answer is awaited.
+// A node that is completely isolated does not accuse any peer, even if packets have been blocked
+// for so long that it could consider itself alone. This holds whenever the network recovers:
+// between two pings, or while the node waits for an ack.
 func TestSelfCheckPreventsAccusationsWithUDPBlocked(t *testing.T) {
 	durations := []time.Duration{8 * time.Second}
 	for at := 700 * time.Millisecond; at < 1900*time.Millisecond; at += 150 * time.Millisecond {
@@ -429,15 +447,14 @@ func TestSelfCheckPreventsAccusationsWithUDPBlocked(t *testing.T) {
 	}
 }
 
-// selfCheckWaivedAfter is when a node takes itself for the survivor.
+// selfCheckWaivedAfter returns the time without responses after which m considers itself alone.
 func selfCheckWaivedAfter(m *Memberlist) (d time.Duration) {
 	m.engine.step(func(c *core, _ instant) { d = c.health.aloneTimeout() })
 	return d
 }
 
-// A process that hangs takes streams and answers nothing. The stream pings of probe
-// rounds are errors; those of last questions, and what is tried for a self-check,
-// are not.
+// A hung process accepts streams but never responds. A failed TCP fallback ping is logged as an
+// error only for a periodic probe, not for a final probe or a self-check.
 func TestFallbackPingLogsOneErrorPerRound(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -450,7 +467,7 @@ func TestFallbackPingLogsOneErrorPerRound(t *testing.T) {
 		hung := c.addFakePeer("hung", nil)
 		hung.serveStreams(func(conn net.Conn) { _, _ = io.Copy(io.Discard, conn) })
 		hung.announceTo(nodes[0])
-		waitUntil(t, time.Minute, "it is found dead", func() bool { return seesState(nodes[0], "hung", StateDead) })
+		waitUntil(t, time.Minute, "the hung node is declared dead", func() bool { return seesState(nodes[0], "hung", StateDead) })
 		time.Sleep(2 * time.Minute)
 		rounds := lines.containing("[DEBUG]", "Failed UDP ping: hung")
 		require.NotEmpty(t, rounds)
@@ -459,24 +476,26 @@ func TestFallbackPingLogsOneErrorPerRound(t *testing.T) {
 	})
 }
 
-// partialPartitions are cuts after which each two nodes of five still have a third one in
-// common that reaches both.
+// Partial partitions.
+
+// partialPartitions lists sets of cut links in a cluster of five. With each set, every pair of
+// nodes still has a third node that can reach both.
 var partialPartitions = map[string][][2]string{
-	"one direction":            {{"n1", "n2"}},
-	"both directions":          {{"n1", "n2"}, {"n2", "n1"}},
-	"two pairs":                {{"n1", "n2"}, {"n2", "n1"}, {"n3", "n4"}, {"n4", "n3"}},
-	"two pairs, one direction": {{"n1", "n2"}, {"n3", "n4"}},
-	"one against two":          {{"n1", "n2"}, {"n2", "n1"}, {"n1", "n3"}, {"n3", "n1"}},
-	"deaf towards two":         {{"n2", "n1"}, {"n3", "n1"}},
-	"in a circle":              {{"n1", "n2"}, {"n2", "n3"}, {"n3", "n4"}, {"n4", "n5"}, {"n5", "n1"}},
+	"one direction":              {{"n1", "n2"}},
+	"both directions":            {{"n1", "n2"}, {"n2", "n1"}},
+	"two pairs":                  {{"n1", "n2"}, {"n2", "n1"}, {"n3", "n4"}, {"n4", "n3"}},
+	"two pairs, one direction":   {{"n1", "n2"}, {"n3", "n4"}},
+	"one node from two":          {{"n1", "n2"}, {"n2", "n1"}, {"n1", "n3"}, {"n3", "n1"}},
+	"one node from two, inbound": {{"n2", "n1"}, {"n3", "n1"}},
+	"ring":                       {{"n1", "n2"}, {"n2", "n3"}, {"n3", "n4"}, {"n4", "n5"}, {"n5", "n1"}},
 	"two halves with one bridge": {
 		{"n1", "n3"}, {"n3", "n1"}, {"n1", "n4"}, {"n4", "n1"}, {"n2", "n3"}, {"n3", "n2"}, {"n2", "n4"}, {"n4", "n2"},
 	},
 }
 
-// Nodes that cannot reach each other, while both reach others, stay members of each
-// other: the indirect probes get through (SWIM §3.1). Nobody is declared dead, and no
-// suspicion lasts. A stream to the other side fails within its time.
+// Two nodes that cannot reach each other, but can both reach other nodes, keep each other as
+// members because the indirect probes get through (SWIM §3.1). No node is declared dead, and no
+// suspicion persists. A stream across the cut fails within its timeout.
 func TestIndirectProbeBridgesPartialPartition(t *testing.T) {
 	t.Parallel()
 	for name, cuts := range partialPartitions {
@@ -491,7 +510,7 @@ func TestIndirectProbeBridgesPartialPartition(t *testing.T) {
 				for _, m := range nodes {
 					require.Zero(t, traces[m.LocalNode().Name].countTransitions(StateDead, localNodeNames(nodes)...))
 				}
-				waitUntil(t, 10*time.Second, "no suspicion lasts", func() bool { return allSeeAllAlive(nodes) })
+				waitUntil(t, 10*time.Second, "no suspicion persists", func() bool { return allSeeAllAlive(nodes) })
 				from, to := memberlistNamed(t, nodes, cuts[0][0]), memberlistNamed(t, nodes, cuts[0][1])
 				start := time.Now()
 				require.Error(t, from.SendReliable(to.LocalNode(), []byte("hello")))
@@ -501,12 +520,14 @@ func TestIndirectProbeBridgesPartialPartition(t *testing.T) {
 	}
 }
 
-// memberlistNamed is the node of that name.
+// memberlistNamed returns the node with the given name, and fails the test if there is none.
 func memberlistNamed(t *testing.T, nodes []*Memberlist, name string) *Memberlist {
 	i := slices.IndexFunc(nodes, func(m *Memberlist) bool { return m.LocalNode().Name == name })
 	require.GreaterOrEqual(t, i, 0, name)
 	return nodes[i]
 }
+
+// Slow callbacks.
 
 // allCallbacks lists every callback of the application that a running node calls.
 var allCallbacks = []string{
@@ -613,17 +634,19 @@ func awaitDetection(t *testing.T, nodes []*Memberlist, crashAfter, poll time.Dur
 		return detected
 	}
 	require.False(t, watch(crashAfter), "the victim was declared dead while it was running")
-	go victim.Shutdown() // which waits briefly for a slow callback
+	go victim.Shutdown() // Shutdown waits briefly for a slow callback
 	return measureDuration(func() { require.True(t, watch(2*time.Minute), "the crash was not detected") })
 }
 
 // Any callback may take from 50 ms to forever, on one node or on all. A crash is still detected
 // within twice the usual time, and no healthy node is declared dead.
 func TestDetectionDoesNotDependOnCallbacks(t *testing.T) {
-	// With instant callbacks, the LAN preset needs up to two probe intervals to suspect a member
-	// of so small a cluster, and then the minimum suspicion timeout of 4 s.
+	// With instant callbacks, the LAN preset needs up to two probe intervals to suspect a member of
+	// such a small cluster, and then the minimum suspicion timeout of 4 s.
 	const usual = 6 * time.Second
-	delays := []time.Duration{50 * time.Millisecond, 150 * time.Millisecond, 450 * time.Millisecond, 2 * time.Second, 15 * time.Second, forever}
+	delays := []time.Duration{
+		50 * time.Millisecond, 150 * time.Millisecond, 450 * time.Millisecond, 2 * time.Second, 15 * time.Second, forever,
+	}
 	transports := map[string]func(*testing.T) func(*Config){
 		"mock":   func(*testing.T) func(*Config) { return func(*Config) {} },
 		"custom": func(*testing.T) func(*Config) { return useCustomTransport },
@@ -641,7 +664,8 @@ func TestDetectionDoesNotDependOnCallbacks(t *testing.T) {
 						rng := rand.New(rand.NewPCG(c.seed, 0))
 						size, delay := 2+rng.IntN(5), delays[rng.IntN(len(delays))]
 						onlyFirst, noTCPPings := rng.IntN(4) == 0, rng.IntN(3) == 0
-						t.Logf("%d nodes, delay %v, only the first slow: %v, no TCP pings: %v", size, delay, onlyFirst, noTCPPings)
+						t.Logf("%d nodes, delay %v, only the first slow: %v, no TCP pings: %v",
+							size, delay, onlyFirst, noTCPPings)
 						app := newSlowApplication(callback, delay)
 						defer close(app.release)
 						nodes := c.grow(size, transports[transport](t), func(cfg *Config) {
@@ -701,7 +725,7 @@ func TestDetectionOverUDPWithBlockedCallbacks(t *testing.T) {
 			}
 			nodes = append(nodes, m)
 		}
-		waitUntil(t, waitLimit, "all have joined", func() bool { return allSeeAllAlive(nodes) })
+		waitUntil(t, waitLimit, "all nodes have joined", func() bool { return allSeeAllAlive(nodes) })
 		app.armed.Store(true)
 		triggerCallbacks(nodes)
 		clusters = append(clusters, nodes)
@@ -734,6 +758,8 @@ func TestLaneLogsBlockedCallbackOncePerNode(t *testing.T) {
 		})
 	}
 }
+
+// Replicas of the membership that an application builds from events.
 
 // replica is an application's copy of the member table. As an EventDelegate it also checks that the
 // joins and leaves of each node alternate.
@@ -788,7 +814,7 @@ func (r *replica) table() map[string]*Node {
 	return maps.Clone(r.nodes)
 }
 
-// reasonReplica is a replica that follows only NotifyChange, and so knows the suspects too.
+// reasonReplica is a replica that uses only NotifyChange, so it also tracks suspects.
 type reasonReplica struct{ *replica }
 
 func (reasonReplica) NotifyJoin(*Node) {}
@@ -815,6 +841,7 @@ type replicatedNode struct {
 	hasReasons             bool // events is a reasonReplica
 }
 
+// startReplicated starts a node whose replicas take delay to apply each event.
 func startReplicated(c *testCluster, name string, delay time.Duration, hasReasons bool) *replicatedNode {
 	n := &replicatedNode{
 		events: newReplica(c.t, delay), changes: newReplica(c.t, delay), views: newReplica(c.t, delay),
@@ -858,7 +885,7 @@ func (n *replicatedNode) mismatch() string {
 	)
 }
 
-// requireReplicasAgree waits for a moment at which the replicas of n have caught up.
+// requireReplicasAgree waits until the replicas of n have caught up with Members.
 func requireReplicasAgree(t *testing.T, n *replicatedNode) {
 	t.Helper()
 	for deadline := time.Now().Add(5 * time.Minute); ; time.Sleep(250 * time.Millisecond) {
@@ -880,7 +907,8 @@ func TestEventsReplicasAgreeWithMembers(t *testing.T) {
 	}
 }
 
-// playRandomMembership applies random operations to a cluster, and checks the replicas now and then.
+// playRandomMembership applies random operations to a cluster, and occasionally checks the
+// replicas.
 func playRandomMembership(t *testing.T) {
 	const numNodes, numSteps = 5, 40
 	t.Cleanup(func() { time.Sleep(time.Minute) }) // lets slow consumers return

@@ -1,5 +1,9 @@
 package memberlist
 
+// This file tests how a probe reaches its result: the self-check by packet and over streams, the
+// behavior of an isolated or slow node, the choice of relays, and the rate limits that apply to
+// probes and accusations under overload.
+
 import (
 	"slices"
 	"testing"
@@ -8,8 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// ackPingsExcept is a reaction for live: every member answers each ping, also a repeated one, but
-// for those that are named.
+// ackPingsExcept returns a packet callback for advanceAndSend. With it, all members but the named
+// ones ack every ping, including retransmissions.
 func (c *testCore) ackPingsExcept(unresponsive ...string) func(outPacket) {
 	return func(p outPacket) {
 		if messageType(p.msg[0]) != pingMsg {
@@ -25,8 +29,10 @@ func (c *testCore) ackPingsExcept(unresponsive ...string) func(outPacket) {
 	}
 }
 
-// A member that does not answer is silent only if somebody else answered something that was sent
-// no earlier than the first ping, and no later than the last.
+// The self-check and isolation.
+
+// A target that does not ack counts as unresponsive only if another node has responded to a message
+// that was sent no earlier than the first ping and no later than the last.
 func TestSelfCheckNeedsResponseFromThirdNode(t *testing.T) {
 	before := func(c *testCore, probe *pendingProbe) instant { return probe.sentAt - 1 }
 	same := func(c *testCore, probe *pendingProbe) instant { return probe.sentAt }
@@ -39,16 +45,43 @@ func TestSelfCheckNeedsResponseFromThirdNode(t *testing.T) {
 		responses []func(*testCore, *pendingProbe)
 		want      string
 	}{
-		"nothing is heard":                           {want: "alive@1"},
-		"a relay refuses":                            {responses: []func(*testCore, *pendingProbe){(*testCore).receiveNack}, want: "suspect@1"},
-		"somebody answers what was sent later":       {responses: []func(*testCore, *pendingProbe){ackFrom("a", later)}, want: "suspect@1"},
-		"somebody answers what was sent with it":     {responses: []func(*testCore, *pendingProbe){ackFrom("a", same)}, want: "suspect@1"},
-		"somebody answers what was sent before":      {responses: []func(*testCore, *pendingProbe){ackFrom("a", before)}, want: "alive@1"},
-		"somebody answers what was sent after all":   {responses: []func(*testCore, *pendingProbe){ackFrom("a", afterLast)}, want: "alive@1"},
-		"the accused answers something else":         {responses: []func(*testCore, *pendingProbe){ackFrom("x", later)}, want: "alive@1"},
-		"the accused answers and old mail comes":     {responses: []func(*testCore, *pendingProbe){ackFrom("x", later), ackFrom("a", before)}, want: "alive@1"},
-		"an older answer comes after a later one":    {responses: []func(*testCore, *pendingProbe){ackFrom("a", later), ackFrom("a", before)}, want: "suspect@1"},
-		"the accused answers, and others do as well": {responses: []func(*testCore, *pendingProbe){ackFrom("x", later), ackFrom("a", later)}, want: "suspect@1"},
+		"no response": {want: "alive@1"},
+		"relay sends a nack": {
+			responses: []func(*testCore, *pendingProbe){(*testCore).receiveNack},
+			want:      "suspect@1",
+		},
+		"peer acks a later message": {
+			responses: []func(*testCore, *pendingProbe){ackFrom("a", later)},
+			want:      "suspect@1",
+		},
+		"peer acks a simultaneous message": {
+			responses: []func(*testCore, *pendingProbe){ackFrom("a", same)},
+			want:      "suspect@1",
+		},
+		"peer acks an earlier message": {
+			responses: []func(*testCore, *pendingProbe){ackFrom("a", before)},
+			want:      "alive@1",
+		},
+		"peer acks a message sent after the last ping": {
+			responses: []func(*testCore, *pendingProbe){ackFrom("a", afterLast)},
+			want:      "alive@1",
+		},
+		"target acks another message": {
+			responses: []func(*testCore, *pendingProbe){ackFrom("x", later)},
+			want:      "alive@1",
+		},
+		"target acks, and peer acks an earlier message": {
+			responses: []func(*testCore, *pendingProbe){ackFrom("x", later), ackFrom("a", before)},
+			want:      "alive@1",
+		},
+		"older ack arrives after a newer one": {
+			responses: []func(*testCore, *pendingProbe){ackFrom("a", later), ackFrom("a", before)},
+			want:      "suspect@1",
+		},
+		"target and peer both ack": {
+			responses: []func(*testCore, *pendingProbe){ackFrom("x", later), ackFrom("a", later)},
+			want:      "suspect@1",
+		},
 	} {
 		t.Run(desc, func(t *testing.T) {
 			c := newTestCore(t)
@@ -65,17 +98,16 @@ func TestSelfCheckNeedsResponseFromThirdNode(t *testing.T) {
 	}
 }
 
-// If the result of a probe is unclear, the member is asked once more, in every way. Nothing is
-// kept after that.
+// If a probe is inconclusive, it is retried once, by every route. No state remains afterward.
 func TestSelfCheckFailureRetriesProbeOnce(t *testing.T) {
 	for desc, tc := range map[string]struct {
 		onPacket func(c *testCore) func(outPacket)
 		want     string
 	}{
-		"nobody answers":             {func(*testCore) func(outPacket) { return nil }, "alive@1"},
-		"all answer":                 {func(c *testCore) func(outPacket) { return c.ackPingsExcept() }, "alive@1"},
-		"all but the target answer":  {func(c *testCore) func(outPacket) { return c.ackPingsExcept("x") }, "suspect@1"},
-		"only the target is missing": {func(c *testCore) func(outPacket) { return c.respondExcept("x") }, "suspect@1"},
+		"no member acks":                 {func(*testCore) func(outPacket) { return nil }, "alive@1"},
+		"all members ack":                {func(c *testCore) func(outPacket) { return c.ackPingsExcept() }, "alive@1"},
+		"all but the target ack":         {func(c *testCore) func(outPacket) { return c.ackPingsExcept("x") }, "suspect@1"},
+		"only the target is unreachable": {func(c *testCore) func(outPacket) { return c.respondExcept("x") }, "suspect@1"},
 	} {
 		t.Run(desc, func(t *testing.T) {
 			c := newTestCore(t, func(cfg *Config) { cfg.ReconnectInterval = 0 })
@@ -86,7 +118,7 @@ func TestSelfCheckFailureRetriesProbeOnce(t *testing.T) {
 			c.discardOutput()
 			sent := c.advanceAndSend(c.cfg.ProbeTimeout, tc.onPacket(c))
 			require.Contains(t, sent, "1ns x: ping x")
-			require.Equal(t, "alive@1", c.view("x"), "not before it had its time to answer")
+			require.Equal(t, "alive@1", c.view("x"), "the target still has time to ack")
 			c.advanceAndSend(1, nil)
 			require.Equal(t, tc.want, c.view("x"))
 			require.Nil(t, c.prober.round.probe)
@@ -95,7 +127,8 @@ func TestSelfCheckFailureRetriesProbeOnce(t *testing.T) {
 	}
 }
 
-// In a cluster of two there is no third node. Those that are gone are none.
+// A cluster of two has no third node for the self-check. Nodes that are gone do not count as third
+// nodes.
 func TestSelfCheckIsWaivedInTwoNodeCluster(t *testing.T) {
 	for _, others := range []struct {
 		names []string
@@ -122,8 +155,8 @@ func TestSelfCheckIsWaivedInTwoNodeCluster(t *testing.T) {
 	}
 }
 
-// A nack does not say which relay it comes from. So a member whose own silence is to be judged is
-// not asked to be a relay.
+// A nack does not identify the relay that sent it, so the target of the current round is not used
+// as a relay for another probe.
 func TestIndirectProbeExcludesRoundTargetAsRelay(t *testing.T) {
 	c := newTestCore(t, func(cfg *Config) { cfg.IndirectChecks = 9 })
 	c.addMembers("x", "y", "a")
@@ -134,8 +167,8 @@ func TestIndirectProbeExcludesRoundTargetAsRelay(t *testing.T) {
 	require.Equal(t, []string{"a"}, c.takeTargets("indirect ping y nack"))
 }
 
-// A node that hears nobody doubts itself more with each round, and accuses nobody
-// until it takes it that it is the only one left.
+// A node that receives no responses raises its health score with each round. It does not accuse any
+// peer until it concludes that it is the only node left.
 func TestSelfCheckIsWaivedAfterAloneTimeout(t *testing.T) {
 	c := newTestCore(t, func(cfg *Config) {
 		cfg.GossipInterval, cfg.PushPullInterval, cfg.GossipToTheDeadTime = 0, 0, time.Hour
@@ -155,8 +188,8 @@ func TestSelfCheckIsWaivedAfterAloneTimeout(t *testing.T) {
 	require.Equal(t, []string{"dead@1", "dead@1", "dead@1", "dead@1"}, c.views(names...))
 }
 
-// Silence begins when there is somebody to hear: a node that was alone for hours
-// is not cut off when the first member comes.
+// The time without responses is counted only while there are peers. A node that had no peers for
+// hours does not consider itself isolated when the first member joins.
 func TestIsolationExcludesTimeWithoutPeers(t *testing.T) {
 	c := newTestCore(t, func(cfg *Config) { cfg.GossipInterval, cfg.PushPullInterval = 0, 0 })
 	c.start(c.now)
@@ -171,11 +204,11 @@ func TestIsolationExcludesTimeWithoutPeers(t *testing.T) {
 	c.advanceAndSend(time.Hour, nil)
 	c.addMembers("x", "a", "b")
 	c.advanceAndSend(10*time.Second, c.respondExcept())
-	require.Empty(t, c.takePushPulls(), "and there is nothing to catch up with")
+	require.Empty(t, c.takePushPulls(), "the node has nothing to catch up on")
 }
 
-// How long nobody may answer: with the suspicion that follows, as long as the suspicion of somebody
-// whom nobody confirms.
+// aloneTimeout is how long a node tolerates getting no responses. Together with the suspicion that
+// follows, it is as long as a suspicion without any confirmation.
 func TestIsolationAloneTimeoutValues(t *testing.T) {
 	for _, tc := range []struct {
 		mult, maxMult, nodes int
@@ -198,21 +231,25 @@ func TestIsolationAloneTimeoutValues(t *testing.T) {
 	}
 }
 
-// A node that hears nobody keeps its verdicts to itself: it may be the one that is cut off.
+// A node that receives no responses does not gossip its dead messages, because it may itself be the
+// one that is isolated.
 func TestIsolationSuppressesDeadBroadcasts(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
 		nodes := c.grow(3)
 		time.Sleep(10 * time.Second)
 		c.network.Partition([]string{"n1"})
-		waitUntil(t, time.Minute, "it is alone", func() bool { return nodes[0].NumMembers() == 1 })
+		waitUntil(t, time.Minute, "n1 is alone", func() bool { return nodes[0].NumMembers() == 1 })
 		for _, msg := range nodes[0].broadcasts.GetBroadcasts(0, 1<<16) {
 			require.NotEqual(t, deadMsg, message(msg).kind())
 		}
 	})
 }
 
-// takeFallbackTargets takes the stream pings: whom they go to.
+// The self-check over streams.
+
+// takeFallbackTargets returns the recipients of the TCP fallback pings, and clears the core's
+// stream tasks.
 func (c *testCore) takeFallbackTargets() []string {
 	var list []string
 	for _, s := range c.fx.streams {
@@ -224,7 +261,8 @@ func (c *testCore) takeFallbackTargets() []string {
 	return list
 }
 
-// ackStreamSelfChecks lets those who were asked on a stream together with a target answer now.
+// ackStreamSelfChecks delivers the acks of the members that were pinged over a stream as the
+// self-check for a probe.
 func (c *testCore) ackStreamSelfChecks() {
 	for _, s := range c.fx.streams {
 		if s.selfCheckFor != nil {
@@ -234,8 +272,8 @@ func (c *testCore) ackStreamSelfChecks() {
 	}
 }
 
-// Where packets are blocked, the target is asked on a stream once more, together with others. It is
-// accused if one of them answers and it does not.
+// If packets are blocked, the target is pinged once more over a stream, together with other
+// members. It is accused if one of those members acks and the target does not.
 func TestSelfCheckOverStreams(t *testing.T) {
 	noAck := func(*testCore, *pendingProbe) {}
 	peersAck := func(c *testCore, _ *pendingProbe) { c.ackStreamSelfChecks() }
@@ -243,14 +281,16 @@ func TestSelfCheckOverStreams(t *testing.T) {
 		inRound, after func(*testCore, *pendingProbe)
 		want           string
 	}{
-		"nobody answers":     {noAck, noAck, "alive@1"},
-		"another one does":   {noAck, peersAck, "suspect@1"},
-		"the target answers": {noAck, func(c *testCore, probe *pendingProbe) { c.handleFallbackAck(c.now, probe.seq) }, "alive@1"},
-		"both answer": {noAck, func(c *testCore, probe *pendingProbe) {
+		"no member acks":      {noAck, noAck, "alive@1"},
+		"another member acks": {noAck, peersAck, "suspect@1"},
+		"target acks": {noAck, func(c *testCore, probe *pendingProbe) {
+			c.handleFallbackAck(c.now, probe.seq)
+		}, "alive@1"},
+		"both ack": {noAck, func(c *testCore, probe *pendingProbe) {
 			c.ackStreamSelfChecks()
 			c.handleFallbackAck(c.now, probe.seq)
 		}, "alive@1"},
-		"it was not asked after all": {noAck, func(c *testCore, probe *pendingProbe) {
+		"fallback ping was skipped": {noAck, func(c *testCore, probe *pendingProbe) {
 			c.pinger.noteFallbackSkipped(probe.seq)
 			c.ackStreamSelfChecks()
 		}, "alive@1"},
@@ -276,14 +316,15 @@ func TestSelfCheckOverStreams(t *testing.T) {
 	}
 }
 
-// Those are members, and not those whose own silence is to be judged.
+// The self-check over streams uses only members, and skips those that are under suspicion
+// themselves.
 func TestSelfCheckOverStreamsPicksEligiblePeers(t *testing.T) {
 	for desc, tc := range map[string]struct {
 		change func(*Config)
 		want   []string
 	}{
-		"as usual":        {func(*Config) {}, []string{"x", "a", "b"}},
-		"no stream pings": {func(cfg *Config) { cfg.DisableTcpPings = true }, nil},
+		"default":            {func(*Config) {}, []string{"x", "a", "b"}},
+		"TCP pings disabled": {func(cfg *Config) { cfg.DisableTcpPings = true }, nil},
 	} {
 		c := newTestCore(t, tc.change)
 		c.addMembers("x", "a", "b", "d", "e", "f")
@@ -299,8 +340,8 @@ func TestSelfCheckOverStreamsPicksEligiblePeers(t *testing.T) {
 	}
 }
 
-// An answer on a stream counts for the node that lives at the address where it was
-// asked, and is remembered as its last one.
+// A response over a stream is recorded as a member's latest ack, but only if the member is at the
+// address to which the stream was opened.
 func TestFallbackPingAckCountsOnlyAtRecordedAddress(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("x", "a")
@@ -315,19 +356,26 @@ func TestFallbackPingAckCountsOnlyAtRecordedAddress(t *testing.T) {
 	require.Equal(t, c.now-1, c.health.acks.lastStreamAt)
 }
 
-// An accusation is not made, nor logged, if the table has moved on since the probe began.
+// Outdated probes and slow nodes.
+
+// An accusation is neither made nor logged if the member's record has changed since the probe
+// started.
 func TestAccusationIsDroppedIfProbeIsOutdated(t *testing.T) {
 	for desc, tc := range map[string]struct {
 		meanwhile func(c *testCore)
 		view      string
 		logged    bool
 	}{
-		"nothing":      {func(c *testCore) {}, "suspect@1", true},
-		"it died":      {func(c *testCore) { c.receiveDead("x", 1, "x") }, "left@1", false},
-		"it refuted":   {func(c *testCore) { c.receiveAlive("x", 2) }, "alive@2", false},
-		"it was found": {func(c *testCore) { c.receiveDead("x", 1, "a"); c.receiveAlive("x", 2) }, "alive@2", false},
-		"it is reaped": {func(c *testCore) { c.receiveDead("x", 1, "x"); c.now = c.now.add(time.Minute); c.reap(c.now) }, "unknown", false},
-		"it came again": {func(c *testCore) {
+		"no change":         {func(c *testCore) {}, "suspect@1", true},
+		"left":              {func(c *testCore) { c.receiveDead("x", 1, "x") }, "left@1", false},
+		"refuted":           {func(c *testCore) { c.receiveAlive("x", 2) }, "alive@2", false},
+		"died and returned": {func(c *testCore) { c.receiveDead("x", 1, "a"); c.receiveAlive("x", 2) }, "alive@2", false},
+		"reaped": {func(c *testCore) {
+			c.receiveDead("x", 1, "x")
+			c.now = c.now.add(time.Minute)
+			c.reap(c.now)
+		}, "unknown", false},
+		"reaped and rejoined": {func(c *testCore) {
 			c.receiveDead("x", 1, "x")
 			c.now = c.now.add(time.Minute)
 			c.reap(c.now)
@@ -345,11 +393,11 @@ func TestAccusationIsDroppedIfProbeIsOutdated(t *testing.T) {
 	}
 }
 
-// An answer to a ping that was repeated may be one to the repetition, so it does not count
-// against a member that was last asked before that.
+// The ack to a retransmitted ping may belong to the retransmission. It is therefore not evidence
+// against a member that was last pinged before that retransmission.
 func TestSelfCheckDatesAckByLastRetransmit(t *testing.T) {
 	for _, tc := range []struct {
-		retransmitDelay time.Duration // after the last ping to x
+		retransmitDelay time.Duration // relative to the last ping to x
 		want            probeResult
 	}{{-time.Millisecond, probeUnresponsive}, {time.Millisecond, probeInconclusive}} {
 		c := newTestCore(t, func(cfg *Config) { cfg.DisableTcpPings = true })
@@ -362,7 +410,7 @@ func TestSelfCheckDatesAckByLastRetransmit(t *testing.T) {
 	}
 }
 
-// A node of hashicorp/memberlist that is slow would get slower with each further ping.
+// Each additional ping would make a slow hashicorp/memberlist node even slower.
 func TestProbePingsSlowMemberOnceInMixedCluster(t *testing.T) {
 	pings := func(mixed bool, before func(*testCore)) (n int) {
 		c := newTestCore(t)
@@ -394,8 +442,9 @@ func TestProbePingsSlowMemberOnceInMixedCluster(t *testing.T) {
 	}
 }
 
-// Each relay pings the target, and a slow node of hashicorp/memberlist answers one ping at a time. So while sending is slow, relays
-// are asked only about a member whose answers have shown that it runs this library. Otherwise the probes slow down.
+// Each relay pings the target, and a slow hashicorp/memberlist node acks one ping at a time. While
+// sending is slow, ping-reqs are therefore sent only for a member whose acks have shown that it
+// runs this library. For any other member, the probes slow down instead.
 func TestIndirectProbeBySlowNodeRequiresDigest(t *testing.T) {
 	probe := func(slow bool, view []byte) (requests, score int) {
 		c := newTestCore(t, func(cfg *Config) { cfg.PushPullInterval = time.Hour })
@@ -425,7 +474,8 @@ func TestIndirectProbeBySlowNodeRequiresDigest(t *testing.T) {
 	require.Zero(t, score)
 }
 
-// A member that is asked gets more time if the process stood still: its answer may be unread.
+// The target of a probe gets more time if the local process was stalled, because its ack may still
+// be unread.
 func TestStallAcceptsAckAfterProbeDeadline(t *testing.T) {
 	c := newTestCore(t, func(cfg *Config) { cfg.DisableTcpPings = true })
 	c.addMembers("x", "a", "b", "d")
@@ -439,8 +489,9 @@ func TestStallAcceptsAckAfterProbeDeadline(t *testing.T) {
 	require.Equal(t, "alive@1", c.view("x"))
 }
 
-// In times of overload there may be nothing left for relays and repeats. Then the answer of another member that was
-// pinged at the same moment shows that this node can hear, although its ping leaves after the question.
+// Under overload, there may be no budget left for ping-reqs and retransmissions. An ack from
+// another member that was pinged at the same moment then shows that the local node has
+// connectivity, even though that ping is sent after the ping to the target.
 func TestSelfCheckPingsPeersUnderOverload(t *testing.T) {
 	c := newTestCore(t, func(cfg *Config) { cfg.DisableTcpPings = true })
 	c.addMembers("x", "a", "b")
@@ -449,21 +500,25 @@ func TestSelfCheckPingsPeersUnderOverload(t *testing.T) {
 	c.prober.startProbe(c.now, probe, c.now, c.now.add(c.cfg.ProbeTimeout))
 	c.advanceAndSend(c.cfg.ProbeTimeout, nil)
 
-	c.health.overload, c.limiter.debtClearsAt = overloadLevel{level: maxOverloadLevel - 1, lastLateAt: c.now}, c.now // enough for three pings
+	// leave enough budget for three pings
+	c.health.overload, c.limiter.debtClearsAt = overloadLevel{level: maxOverloadLevel - 1, lastLateAt: c.now}, c.now
 	c.prober.retryProbe(c.now, probe)
 	sent := c.advanceAndSend(c.cfg.ProbeTimeout/2, c.respondExcept("x"))
 	require.Equal(t, []string{"0s a: ping a", "0s b: ping b"}, sortedCopy(sent[1:]), sent)
 	require.Equal(t, probeUnresponsive, c.prober.resultOf(c.now, probe))
 }
 
-// countRelayPicks lets the relays for a target be chosen many times, and counts them.
+// The choice of relays.
+
+// countRelayPicks selects the relays for target the given number of times, and returns how often
+// each member was picked.
 func (c *testCore) countRelayPicks(target string, times int) map[string]int {
 	counts := map[string]int{}
 	for range times {
 		chosen := c.pickVerifiedFirst(c.cfg.IndirectChecks, func(m *member) bool { return c.prober.canRelay(m, c.find(target)) })
 		seen := map[string]bool{}
 		for _, m := range chosen {
-			require.False(c.t, seen[m.node.Name], "nobody is asked twice")
+			require.False(c.t, seen[m.node.Name], "no relay is picked twice")
 			seen[m.node.Name] = true
 			counts[m.node.Name]++
 		}
@@ -471,7 +526,7 @@ func (c *testCore) countRelayPicks(target string, times int) map[string]int {
 	return counts
 }
 
-// Relays are drawn among those that have answered before.
+// Relays are picked from the members that have acked before.
 func TestIndirectProbePrefersVerifiedRelays(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers(nodeNames("n", 100)...)
@@ -482,12 +537,12 @@ func TestIndirectProbePrefersVerifiedRelays(t *testing.T) {
 	}
 	counts := c.countRelayPicks("x", 100)
 	for _, name := range verified {
-		require.Greater(t, counts[name], 30, "each of them has its turn")
+		require.Greater(t, counts[name], 30, "each verified member is picked regularly")
 	}
 }
 
-// Thousands of suspects, each of which is asked for, help nobody. So few of them are looked at for
-// one target.
+// With thousands of suspects, each is probed and none can serve as a relay. The search for one
+// target's relays therefore examines only a few of them.
 func TestIndirectProbeRelaySearchIsBounded(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers(nodeNames("n", 5000)...)
@@ -499,7 +554,7 @@ func TestIndirectProbeRelaySearchIsBounded(t *testing.T) {
 	require.LessOrEqual(t, numExamined, 1000)
 }
 
-// Where too few answered, others fill up.
+// If too few members are verified, unverified members fill the remaining slots.
 func TestIndirectProbeFallsBackToUnverifiedRelays(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("x", "a", "b", "d", "e")
@@ -511,8 +566,8 @@ func TestIndirectProbeFallsBackToUnverifiedRelays(t *testing.T) {
 	}
 }
 
-// The target, this node, suspects and those that are gone are no relays, however
-// recently they answered.
+// The target, the local node, suspects and nodes that are gone are never relays, however recently
+// they have acked.
 func TestIndirectProbeRelaysAreAliveThirdNodes(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("x", "suspect", "dead", "left", "old", "a")
@@ -527,7 +582,7 @@ func TestIndirectProbeRelaysAreAliveThirdNodes(t *testing.T) {
 	require.Equal(t, map[string]int{"a": 50}, c.countRelayPicks("x", 50))
 }
 
-// In a whole round, three of them are asked once.
+// In a complete round, three relays receive one ping-req each.
 func TestIndirectProbeSendsOnePingReqPerRelay(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers(nodeNames("n", 50)...)
@@ -542,6 +597,8 @@ func TestIndirectProbeSendsOnePingReqPerRelay(t *testing.T) {
 	require.Equal(t, []string{"n001", "n002", "n003"}, c.takeTargets("indirect ping x nack"))
 }
 
+// Rate limits under overload.
+
 func TestRateLimitTightensWithLateAcks(t *testing.T) {
 	numAllowed := func(late, timely, score int) (n int) {
 		c := newCore(DefaultLANConfig(), nil)
@@ -553,27 +610,30 @@ func TestRateLimitTightensWithLateAcks(t *testing.T) {
 			c.health.overload.record(0, false)
 		}
 		for now := instant(0); now < instant(time.Minute); now = now.add(10 * time.Millisecond) {
-			c.health.overload.lastLateAt = now // answers go on to be late
+			c.health.overload.lastLateAt = now // acks continue to be late
 			if c.limiter.allow(now, sendIndirectProbe, nil) {
 				n++
 			}
 		}
 		return n
 	}
-	require.Equal(t, 6000, numAllowed(0, 0, 0), "there is no limit while answers are in time")
+	require.Equal(t, 6000, numAllowed(0, 0, 0), "there is no limit while acks are timely")
 	require.InDelta(t, (60+maxDebtIntervals)*budgetPerInterval/fanoutCost/8, numAllowed(1, 0, 0), 2)
-	require.InDelta(t, (60+maxDebtIntervals)*budgetPerInterval/fanoutCost/2, numAllowed(1, 2, 0), 2, "answers in time make it cheaper, but not as fast")
+	require.InDelta(t, (60+maxDebtIntervals)*budgetPerInterval/fanoutCost/2, numAllowed(1, 2, 0), 2,
+		"timely acks lower the cost, but more slowly than late acks raise it")
 	require.InDelta(t, (60+maxDebtIntervals)*budgetPerInterval/fanoutCost/8, numAllowed(0, 0, 7), 2)
 	require.LessOrEqual(t, numAllowed(100, 0, 7), 4)
 }
 
-// A node that is alone gets no answers at all. It must find that out, although the last ones were late.
+// A node that is alone does not receive any acks. It must be able to detect that it is alone, even
+// if the last acks were late.
 func TestRateLimitRecoversFromLateAcks(t *testing.T) {
 	c := newCore(DefaultLANConfig(), nil)
 	for range maxOverloadLevel {
 		c.health.overload.record(0, true)
 	}
-	require.True(t, c.limiter.allow(instant(9*time.Second), sendIndirectProbe, nil), "whoever owes nothing may ask, whatever it costs")
+	require.True(t, c.limiter.allow(instant(9*time.Second), sendIndirectProbe, nil),
+		"a node without debt may send at any cost")
 	require.False(t, c.limiter.allow(instant(9*time.Second), sendIndirectProbe, nil))
 	require.True(t, c.limiter.allow(instant(11*time.Second), sendIndirectProbe, nil))
 }
@@ -614,8 +674,8 @@ func TestGossipSlowsDownUnderOverload(t *testing.T) {
 	require.Equal(t, 20, rounds(3, 1))
 }
 
-// Hundreds of members are suspect, and this node is too slow to ask them. It does not wake up for each
-// of them again and again, which would keep it slow.
+// Hundreds of members are suspect, and the local node is too slow to probe them. It must not wake
+// up repeatedly for each of them, because that would keep it slow.
 func TestRateLimitDeferredProbesCauseFewWakeups(t *testing.T) {
 	c := newTestCore(t)
 	names := nodeNames("n", 500)

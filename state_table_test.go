@@ -1,5 +1,8 @@
 package memberlist
 
+// This file tests the member table, its records and the Node values that it publishes. It also
+// tests the adaptive probe timeout, which is computed from the round-trip times in a record.
+
 import (
 	"bytes"
 	"fmt"
@@ -15,12 +18,13 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// testNode returns the Node of a test node in the given state.
 func testNode(name string, state NodeStateType) *Node {
 	return newNode(name, addrOfTestNode(name), 7946, nil, testVersions(), state)
 }
 
-// A new record comes at a random place of the probe order, so that new nodes are
-// neither first nor last.
+// A new record is inserted at a random index of the table's order, so that new nodes are not always
+// first or last.
 func TestMemberTableInsertsAtRandomIndex(t *testing.T) {
 	rng := rand.New(rand.NewPCG(5, 6))
 	const rounds, before = 3000, 4
@@ -34,12 +38,13 @@ func TestMemberTableInsertsAtRandomIndex(t *testing.T) {
 		indexCounts[slices.Index(table.order, m)]++
 	}
 	for index, n := range indexCounts {
-		require.InDelta(t, rounds/len(indexCounts), n, float64(rounds/len(indexCounts)/4), "place %d of %v", index, indexCounts)
+		require.InDelta(t, rounds/len(indexCounts), n, float64(rounds/len(indexCounts)/4),
+			"index %d of %v", index, indexCounts)
 	}
 }
 
-// Whatever is done to a table, its indexes, its counts and what readers see of it
-// agree with a plain map.
+// After any sequence of operations, the table's indexes, its counts and the view that it gives to
+// readers agree with a plain map.
 func TestMemberTableAgreesWithModel(t *testing.T) {
 	rng := rand.New(rand.NewPCG(7, 8))
 	table := newMemberTable()
@@ -70,9 +75,10 @@ func TestMemberTableAgreesWithModel(t *testing.T) {
 // len counts the occupied slots.
 func (x *nameIndex) len() int { return len(x.tags) - bytes.Count(x.tags, []byte{0}) }
 
-// removeRecord removes a record by itself rather than its place.
+// removeRecord removes m from the table.
 func removeRecord(table *memberTable, m *member) { table.remove(m, 0) }
 
+// checkAgainstModel checks that the table has exactly the names and states in model.
 func checkAgainstModel(t *testing.T, table *memberTable, model map[string]NodeStateType) {
 	t.Helper()
 	var shown []string
@@ -90,7 +96,7 @@ func checkAgainstModel(t *testing.T, table *memberTable, model map[string]NodeSt
 	}
 	require.Equal(t, counts, table.counts)
 	require.Equal(t, len(shown), table.numLive())
-	require.EqualValues(t, len(model), table.view.clusterSize.Load(), "every state counts")
+	require.EqualValues(t, len(model), table.view.clusterSize.Load(), "the cluster size includes every state")
 	require.EqualValues(t, len(shown), table.view.numLive.Load())
 	require.EqualValues(t, addresses, table.view.numIPNames.Load())
 	var seen []string
@@ -101,7 +107,7 @@ func checkAgainstModel(t *testing.T, table *memberTable, model map[string]NodeSt
 	require.ElementsMatch(t, shown, seen, "members are alive or suspect")
 }
 
-// checkTable checks what ties the parts of a table together.
+// checkTable checks that the table's order, name index and hashes are consistent.
 func checkTable(t *testing.T, table *memberTable) {
 	t.Helper()
 	require.Equal(t, len(table.order), table.byName.len())
@@ -114,8 +120,8 @@ func checkTable(t *testing.T, table *memberTable) {
 	}
 }
 
-// When a record was made is known for as long as it is there, though it costs
-// nothing while it is also the time of the last change.
+// A record keeps its creation time for as long as it exists. That takes no extra memory while the
+// creation time is also the time of the last state change.
 func TestMemberTableKeepsKnownSince(t *testing.T) {
 	table := newMemberTable()
 	m := table.add(rand.New(rand.NewPCG(1, 1)), testNode("n", StateAlive), 1, 5)
@@ -130,8 +136,8 @@ func TestMemberTableKeepsKnownSince(t *testing.T) {
 	require.Equal(t, instant(11), m.stateChangedAt)
 }
 
-// Readers need the lock only after a change. Under the race detector this
-// also proves that no published node is written again.
+// Readers need the lock only after a change. Under the race detector, this test also shows that a
+// published Node is never written again.
 func TestMemberTableAllowsConcurrentReaders(t *testing.T) {
 	c := newTestCore(t)
 	e := newEngine(c.core, nil)
@@ -175,8 +181,8 @@ func TestMemberTableAllowsConcurrentReaders(t *testing.T) {
 	readers.Wait()
 }
 
-// checkSnapshot checks that a member that was there all the time is there, once,
-// and that every node is whole.
+// checkSnapshot checks that the member that is never removed appears exactly once, and that no Node
+// is partially written.
 func checkSnapshot(nodes []*Node) error {
 	count := map[string]int{}
 	for _, n := range nodes {
@@ -186,12 +192,12 @@ func checkSnapshot(nodes []*Node) error {
 		}
 	}
 	if count["first"] != 1 {
-		return fmt.Errorf("the first node is there %d times", count["first"])
+		return fmt.Errorf("the first node appears %d times", count["first"])
 	}
 	return nil
 }
 
-// A node owns its bytes: what it was made from may be used again.
+// A Node owns its bytes, so the buffers that it was created from can be reused.
 func TestNodeCopiesItsBytes(t *testing.T) {
 	name, addr, meta, vsn := []byte("name"), []byte{10, 0, 0, 1}, []byte("meta"), testVersions()
 	n := newNode(borrowBytes(name).clone(), addr, 1, meta, vsn, StateAlive)
@@ -203,7 +209,7 @@ func TestNodeCopiesItsBytes(t *testing.T) {
 	require.Equal(t, []byte("meta"), n.Meta)
 	require.Equal(t, [6]byte(testVersions()), n.versions())
 	grown := append(n.Addr, 'X')
-	require.Equal(t, []byte("meta"), n.Meta, "appending to the address does not reach the meta data")
+	require.Equal(t, []byte("meta"), n.Meta, "appending to the address does not overwrite the metadata")
 	requireLen(t, grown, 5)
 }
 
@@ -220,7 +226,8 @@ func TestNodeWithStateReturnsCopy(t *testing.T) {
 	require.Equal(t, n.Address(), s.Address())
 }
 
-// TestNodeShortVersionArrayCountsAsZero checks W67.
+// A version array that is too short counts as all zeros, and only the first six bytes of a longer
+// one are kept (W67).
 func TestNodeShortVersionArrayCountsAsZero(t *testing.T) {
 	require.Zero(t, newNode("n", nil, 1, nil, []byte{1, 5, 2, 0, 0}, StateAlive).versions())
 	n := newNode("n", nil, 1, nil, []byte{1, 5, 2, 6, 8, 7, 99}, StateAlive)
@@ -252,7 +259,7 @@ func TestNodeStateStringAndDeadOrLeft(t *testing.T) {
 	}
 }
 
-// The list that readers share is that of the last change, and a reader may change its copy.
+// The list that readers share reflects the last change, and a reader may modify its own copy.
 func TestMemberTableSnapshotReflectsLastChange(t *testing.T) {
 	c := newTestCore(t)
 	e := newEngine(c.core, nil)
@@ -277,13 +284,13 @@ func TestMemberTableSnapshotReflectsLastChange(t *testing.T) {
 	}
 }
 
-// Every probed member has a contact, and a record of it stays small.
+// Every member that has been probed has ackStats, so they and the record must stay small.
 func TestMemoryMemberRecordIsSmall(t *testing.T) {
 	require.EqualValues(t, 16, unsafe.Sizeof(ackStats{}))
 	require.LessOrEqual(t, unsafe.Sizeof(member{}), uintptr(48))
 }
 
-// A member that answers probes needs nothing beside its record.
+// A member that acks its probes does not need any memory besides its record.
 func TestMemoryAckAllocatesNoDetectorState(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("x")
@@ -296,10 +303,12 @@ func TestMemoryAckAllocatesNoDetectorState(t *testing.T) {
 	require.Nil(t, m.detector)
 }
 
+// The adaptive probe timeout.
+
 func adaptiveProbeTimeout(cfg *Config) { cfg.AdaptiveProbeTimeout = true }
 
-// The wait for a direct answer is the smoothed round trip time and four deviations,
-// between half and four times ProbeTimeout.
+// The timeout for a direct ack is the smoothed round-trip time plus four deviations, limited to
+// between half of ProbeTimeout and four times ProbeTimeout.
 func TestProbeTimeoutAdaptationIsBounded(t *testing.T) {
 	const ms = float32(time.Millisecond)
 	for _, tc := range []struct {
@@ -331,14 +340,15 @@ func TestProbeTimeoutAdaptationIsBounded(t *testing.T) {
 		c.advance(1)
 		requireLen(t, c.takeTargets("indirect ping x nack"), 2, "%+v", tc)
 		relayTime := c.prober.round.probe.deadline.sub(c.now)
-		require.GreaterOrEqual(t, relayTime, 500*time.Millisecond, "the relays have their time, %+v", tc)
+		require.GreaterOrEqual(t, relayTime, 500*time.Millisecond, "the relays get their full time: %+v", tc)
 		if tc.want <= 500*time.Millisecond {
 			require.Equal(t, time.Second, c.prober.round.probe.deadline.sub(began), "%+v", tc)
 		}
 	}
 }
 
-// The estimate follows RFC 6298 §2: an eighth and a quarter of what is new.
+// The estimate follows RFC 6298 §2: a new sample has a weight of 1/8 in the smoothed round-trip
+// time, and of 1/4 in the deviation.
 func TestProbeTimeoutAdaptsToRTT(t *testing.T) {
 	c := newTestCore(t, adaptiveProbeTimeout)
 	c.addMembers("x")
@@ -357,8 +367,9 @@ func TestProbeTimeoutAdaptsToRTT(t *testing.T) {
 	}
 }
 
-// A member that is slower than the repeats cannot be measured at first. It is given
-// more time until it can be (RFC 6298 §5.5), and then needs no relays.
+// A member that acks only after the ping has been retransmitted cannot be measured at first. Its
+// timeout grows until it can be measured (RFC 6298 §5.5), after which its probes do not need
+// relays.
 func TestProbeTimeoutBacksOffForSlowMembers(t *testing.T) {
 	for _, before := range []time.Duration{0, 10 * time.Millisecond} {
 		for _, rtt := range []time.Duration{260 * time.Millisecond, 480 * time.Millisecond, 900 * time.Millisecond} {
@@ -384,7 +395,7 @@ func TestProbeTimeoutBacksOffForSlowMembers(t *testing.T) {
 	}
 }
 
-// A lost packet makes a node more patient only until the next answer.
+// A lost packet lengthens the timeout only until the next ack.
 func TestProbeTimeoutRecoversAfterPacketLoss(t *testing.T) {
 	c := newTestCore(t, adaptiveProbeTimeout)
 	c.addMembers("x")

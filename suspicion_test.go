@@ -1,5 +1,9 @@
 package memberlist
 
+// This file tests the suspicion mechanism: which accusers are trusted, when an accusation is
+// forwarded so that the accused can refute it, Lifeguard's suspicion timeout, the final probe, and
+// the grace period of nodes that learn of a suspicion by gossip.
+
 import (
 	"fmt"
 	"math"
@@ -12,9 +16,10 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// An accusation counts only if its author is a member in good standing, and has been
-// so for as long as a suspicion takes at least. Else it is passed on to the accused,
-// which refutes it.
+// Trusted accusers.
+
+// An accusation takes effect only if the accuser is an alive member, and has been one for at least
+// the minimum suspicion timeout. Otherwise it is forwarded to the accused, which refutes it.
 func TestAccusationNeedsTrustedAccuser(t *testing.T) {
 	const long, short = 4 * time.Second, 4*time.Second - 1
 	refutedAgo := func(ago time.Duration) func(c *testCore) {
@@ -42,18 +47,18 @@ func TestAccusationNeedsTrustedAccuser(t *testing.T) {
 		before  func(c *testCore)
 		trusted bool
 	}{
-		"in good standing":    {trusted: true},
-		"suspect":             {before: func(c *testCore) { c.receiveSuspect("w", 1, "a") }},
-		"dead":                {before: func(c *testCore) { c.receiveDead("w", 1, "a") }},
-		"left":                {before: func(c *testCore) { c.receiveDead("w", 1, "w") }},
-		"dead and reaped":     {before: func(c *testCore) { c.receiveDead("w", 1, "a"); c.advance(time.Minute); c.reap(c.now) }},
-		"refuted just now":    {before: refutedAgo(short)},
-		"refuted a while ago": {before: refutedAgo(long), trusted: true},
-		"back since just now": {before: returnedAgo(short)},
-		"back for a while":    {before: returnedAgo(long), trusted: true},
-		"acquitted just now":  {before: clearedAgo(short)},
-		"acquitted long ago":  {before: clearedAgo(long), trusted: true},
-		"never heard of":      {before: func(c *testCore) { removeRecord(&c.table, c.find("w")) }, trusted: true},
+		"alive":                {trusted: true},
+		"suspect":              {before: func(c *testCore) { c.receiveSuspect("w", 1, "a") }},
+		"dead":                 {before: func(c *testCore) { c.receiveDead("w", 1, "a") }},
+		"left":                 {before: func(c *testCore) { c.receiveDead("w", 1, "w") }},
+		"dead and reaped":      {before: func(c *testCore) { c.receiveDead("w", 1, "a"); c.advance(time.Minute); c.reap(c.now) }},
+		"just refuted":         {before: refutedAgo(short)},
+		"refuted a while ago":  {before: refutedAgo(long), trusted: true},
+		"just returned":        {before: returnedAgo(short)},
+		"returned a while ago": {before: returnedAgo(long), trusted: true},
+		"just cleared":         {before: clearedAgo(short)},
+		"cleared a while ago":  {before: clearedAgo(long), trusted: true},
+		"unknown":              {before: func(c *testCore) { removeRecord(&c.table, c.find("w")) }, trusted: true},
 	} {
 		for _, kind := range []string{"suspect", "dead"} {
 			t.Run(desc+"/"+kind, func(t *testing.T) {
@@ -76,15 +81,16 @@ func TestAccusationNeedsTrustedAccuser(t *testing.T) {
 					return
 				}
 				require.Equal(t, "alive@1", c.view("x"))
-				require.Equal(t, []string{"x: " + kind + " x@1 by w"}, c.takePackets(), "the accused is told")
-				require.Empty(t, c.takeBroadcasts(), "and nobody else")
+				require.Equal(t, []string{"x: " + kind + " x@1 by w"}, c.takePackets(),
+					"the accusation is forwarded to the accused")
+				require.Empty(t, c.takeBroadcasts(), "the accusation is not gossiped")
 			})
 		}
 	}
 }
 
-// What is said about the dead and about this node itself is not checked, and neither
-// is a departure.
+// The accuser is not checked if the accused is dead or is the local node, or if the message is a
+// leave.
 func TestAccusationTrustAppliesOnlyToLivePeers(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("x", "y", "a", "w")
@@ -94,14 +100,14 @@ func TestAccusationTrustAppliesOnlyToLivePeers(t *testing.T) {
 	c.receiveDead("x", 7, "w")
 	require.Equal(t, "dead@7", c.view("x"))
 	c.receiveSuspect("x", 8, "w")
-	require.Equal(t, "suspect@8", c.view("x"), "it was back in between, whoever says so")
+	require.Equal(t, "suspect@8", c.view("x"), "x has returned in between, whichever node reports it")
 	c.receiveSuspect("me", 1, "w")
-	require.Equal(t, "alive@2", c.view("me"), "refuted")
+	require.Equal(t, "alive@2", c.view("me"), "the local node refutes")
 	c.receiveDead("y", 1, "y")
 	require.Equal(t, "left@1", c.view("y"))
 }
 
-// A discredited word does not confirm a suspicion either.
+// An accusation from an untrusted accuser does not confirm a suspicion either.
 func TestSuspicionConfirmationNeedsTrustedAccuser(t *testing.T) {
 	for _, trusted := range []bool{false, true} {
 		c := newTestCore(t)
@@ -120,17 +126,17 @@ func TestSuspicionConfirmationNeedsTrustedAccuser(t *testing.T) {
 	}
 }
 
-// Nor does the word of somebody who joined less than the shortest time of a suspicion ago, unless this
-// node is as new.
+// A member that joined less than the minimum suspicion timeout ago is not a trusted accuser, unless
+// the local node is just as new.
 func TestAccusationByNewMemberIsNotTrusted(t *testing.T) {
 	for desc, tc := range map[string]struct {
-		nodeAge    time.Duration // how long this node was there before the witness
-		accuserAge time.Duration // how long it has known it
+		nodeAge    time.Duration // how long the local node ran before the accuser joined
+		accuserAge time.Duration // how long the local node has known the accuser
 		want       string
 	}{
-		"newcomer":              {time.Hour, 3999 * time.Millisecond, "alive@1"},
-		"known for long enough": {time.Hour, 4 * time.Second, "dead@1"},
-		"both are new":          {0, 3999 * time.Millisecond, "dead@1"},
+		"new accuser":         {time.Hour, 3999 * time.Millisecond, "alive@1"},
+		"established accuser": {time.Hour, 4 * time.Second, "dead@1"},
+		"both are new":        {0, 3999 * time.Millisecond, "dead@1"},
 	} {
 		t.Run(desc, func(t *testing.T) {
 			c := newTestCore(t)
@@ -141,13 +147,15 @@ func TestAccusationByNewMemberIsNotTrusted(t *testing.T) {
 			c.receiveDead("x", 1, "new")
 			require.Equal(t, tc.want, c.view("x"))
 			c.receiveDead("x", 1, "a")
-			require.Equal(t, "dead@1", c.view("x"), "the word of an old member counts")
+			require.Equal(t, "dead@1", c.view("x"), "an established member's accusation counts")
 		})
 	}
 }
 
-// The accused is told once in a probe interval at most, whoever accuses it of what.
-// Each member has its own turn.
+// Forwarding accusations to the accused.
+
+// A member receives at most one forwarded accusation per probe interval, regardless of the accuser
+// and the kind of accusation. The limit applies to each member separately.
 func TestAccusationForwardingIsLimitedPerMember(t *testing.T) {
 	for _, interval := range []time.Duration{time.Second, 0} {
 		forwardInterval := max(interval, 100*time.Millisecond)
@@ -170,26 +178,30 @@ func TestAccusationForwardingIsLimitedPerMember(t *testing.T) {
 		forward("x")
 		require.Equal(t, 1, numForwarded())
 		forward("me")
-		require.Zero(t, numForwarded(), "not this node itself")
+		require.Zero(t, numForwarded(), "nothing is forwarded to the local node")
 	}
 }
 
-// Who holds something against a node that says it is alive, with an incarnation that
-// the accusation beats, tells it so. It does not matter who brings the word.
+// If an alive message does not override the accusation that is recorded against a node, the local
+// node sends that node the accusation. It does not matter which peer delivered the alive message.
 func TestRefutationIsPromptedByStaleAlive(t *testing.T) {
 	for desc, tc := range map[string]struct {
 		before      func(c *testCore)
 		incarnation uint32
 		want        []string
 	}{
-		"nothing is held":  {nil, 2, nil},
-		"suspected":        {func(c *testCore) { c.receiveSuspect("x", 2, "a") }, 2, []string{"x: suspect x@2 by me"}},
-		"dead":             {func(c *testCore) { c.receiveDead("x", 2, "a") }, 2, []string{"x: dead x@2 by me"}},
-		"left":             {func(c *testCore) { c.receiveDead("x", 2, "x") }, 2, []string{"x: dead x@2 by x"}},
-		"after a restart":  {func(c *testCore) { c.receiveDead("x", 9, "a") }, 1, []string{"x: dead x@9 by me"}},
-		"it has refuted":   {func(c *testCore) { c.receiveDead("x", 2, "a") }, 3, nil},
-		"dead and reaped":  {func(c *testCore) { c.receiveDead("x", 2, "a"); c.advance(31 * time.Second); c.reap(c.now) }, 1, []string{"x: dead x@2 by me"}},
-		"a short time ago": {func(c *testCore) { c.receiveDead("x", 2, "a"); c.receiveAlive("x", 1); c.discardOutput() }, 1, nil},
+		"not accused":     {nil, 2, nil},
+		"suspected":       {func(c *testCore) { c.receiveSuspect("x", 2, "a") }, 2, []string{"x: suspect x@2 by me"}},
+		"dead":            {func(c *testCore) { c.receiveDead("x", 2, "a") }, 2, []string{"x: dead x@2 by me"}},
+		"left":            {func(c *testCore) { c.receiveDead("x", 2, "x") }, 2, []string{"x: dead x@2 by x"}},
+		"after a restart": {func(c *testCore) { c.receiveDead("x", 9, "a") }, 1, []string{"x: dead x@9 by me"}},
+		"refuted":         {func(c *testCore) { c.receiveDead("x", 2, "a") }, 3, nil},
+		"dead and reaped": {func(c *testCore) {
+			c.receiveDead("x", 2, "a")
+			c.advance(31 * time.Second)
+			c.reap(c.now)
+		}, 1, []string{"x: dead x@2 by me"}},
+		"just prompted": {func(c *testCore) { c.receiveDead("x", 2, "a"); c.receiveAlive("x", 1); c.discardOutput() }, 1, nil},
 	} {
 		c := newTestCore(t)
 		c.addMembers("a", "b")
@@ -204,19 +216,19 @@ func TestRefutationIsPromptedByStaleAlive(t *testing.T) {
 	}
 }
 
-// Of two alive messages with the same incarnation and different content only the node itself
-// knows which is true. It is told when two nodes compare their lists.
+// If two alive messages have the same incarnation but different content, only the node that they
+// describe knows which is true. That node is notified when two nodes exchange their states.
 func TestMergeForwardsContradictionToSubject(t *testing.T) {
 	for desc, tc := range map[string]struct {
 		entry     *alive
-		repeated  bool // that was said before
+		repeated  bool // the same entry has been merged before
 		forwarded bool
 	}{
-		"other metadata":          {entry: aliveOf("x", 2, withMeta("b")), forwarded: true},
-		"other versions":          {entry: aliveOf("x", 2, withMeta("a"), withPMax(4)), forwarded: true},
-		"the same":                {entry: aliveOf("x", 2, withMeta("a"))},
-		"an older incarnation":    {entry: aliveOf("x", 1, withMeta("b"))},
-		"again, a short time ago": {entry: aliveOf("x", 2, withMeta("b")), repeated: true},
+		"different metadata": {entry: aliveOf("x", 2, withMeta("b")), forwarded: true},
+		"different versions": {entry: aliveOf("x", 2, withMeta("a"), withPMax(4)), forwarded: true},
+		"identical":          {entry: aliveOf("x", 2, withMeta("a"))},
+		"older incarnation":  {entry: aliveOf("x", 1, withMeta("b"))},
+		"just forwarded":     {entry: aliveOf("x", 2, withMeta("b")), repeated: true},
 	} {
 		mergeEntry := func(c *testCore) {
 			s := stateOf("x", tc.entry.Incarnation, StateAlive)
@@ -237,12 +249,12 @@ func TestMergeForwardsContradictionToSubject(t *testing.T) {
 			want = []string{"x: " + describeMessage(t, tc.entry.appendTo(nil))}
 		}
 		require.Equal(t, want, c.takePackets(), desc)
-		require.Equal(t, "a", string(c.find("x").node.Meta), "what was heard first stays until then")
+		require.Equal(t, "a", string(c.find("x").node.Meta), "the first version stays until x refutes")
 	}
 }
 
-// Of many accused at one address that never answered few are told at a time: they may be made up,
-// and the address that of a third party.
+// If many unverified members at one IP address are accused, only a few accusations are forwarded at
+// a time. The members may be forged, and the address may belong to a third party.
 func TestAccusationsToUnverifiedMembersAreRateLimited(t *testing.T) {
 	for _, verified := range []bool{false, true} {
 		c := newTestCore(t)
@@ -269,8 +281,8 @@ func TestAccusationsToUnverifiedMembersAreRateLimited(t *testing.T) {
 	}
 }
 
-// The accused refutes with an incarnation above the accusation, and that brings it
-// back where it was held to be gone.
+// The accused refutes with an incarnation above that of the accusation, which revives it on the
+// node that had it recorded as gone.
 func TestRefutationOfForwardedAccusationRevivesNode(t *testing.T) {
 	peer, accused := newTestCore(t), newTestCore(t, func(cfg *Config) { cfg.Name = "x" })
 	accused.requireOwnName("x")
@@ -286,14 +298,14 @@ func TestRefutationOfForwardedAccusationRevivesNode(t *testing.T) {
 	require.Equal(t, "alive@10", peer.view("x"))
 }
 
-// requireOwnName checks that the core is a member of that name.
+// requireOwnName fails the test unless the core's local node has the given name.
 func (c *testCore) requireOwnName(name string) {
 	c.t.Helper()
 	require.Equal(c.t, name, c.self.node.Name)
 }
 
-// After a restart of everybody at once all incarnations are back at 1. Who holds
-// a newer accusation tells the one it concerns, so that it can refute.
+// After all nodes restart together, every incarnation is back at 1. A node that has recorded a
+// newer accusation sends it to the accused, so that the accused can refute it.
 func TestRefutationIsPromptedAfterRestart(t *testing.T) {
 	for state, accuse := range map[string]func(c *testCore){
 		"suspect x@9 by me": func(c *testCore) { c.receiveSuspect("x", 9, "a") },
@@ -308,7 +320,7 @@ func TestRefutationIsPromptedAfterRestart(t *testing.T) {
 		require.Equal(t, []string{"x: " + state}, c.takePackets())
 
 		c.receiveAlive("x", 1)
-		require.Empty(t, c.takePackets(), "once a probe interval")
+		require.Empty(t, c.takePackets(), "at most one prompt per probe interval")
 		c.now = c.now.add(c.cfg.ProbeInterval)
 		c.receiveAlive("x", 1)
 		require.Equal(t, []string{"x: " + state}, c.takePackets())
@@ -324,8 +336,8 @@ func TestRefutationIsNotPromptedForAliveMember(t *testing.T) {
 	require.Empty(t, c.takePackets())
 }
 
-// Two nodes of which one restarts, or both, agree in the end, whatever they held
-// against each other.
+// If one or both of two nodes restart, their views converge, whatever each had recorded about the
+// other.
 func TestRefutationAfterRestartConverges(t *testing.T) {
 	for _, recorded := range allStateUpdates(3) {
 		old := newTestCore(t, func(cfg *Config) { cfg.Name = "old" })
@@ -340,8 +352,8 @@ func TestRefutationAfterRestartConverges(t *testing.T) {
 	}
 }
 
-// syncCores lets two cores sync and hear each other's packets and broadcasts,
-// until both have nothing to say.
+// syncCores merges the states of two cores into each other, and then exchanges their packets and
+// broadcasts until neither has anything left to send.
 func syncCores(a, b *testCore) {
 	a.merger.merge(a.now, false, "", pushStatesOf(b))
 	b.merger.merge(b.now, false, "", pushStatesOf(a))
@@ -351,6 +363,8 @@ func syncCores(a, b *testCore) {
 	}
 }
 
+// deliverPending delivers the broadcasts of from, and its packets for to, to the core to. It
+// discards all other effects of from.
 func deliverPending(from, to *testCore) {
 	msgs := from.updateQueue().GetBroadcasts(0, 1<<20)
 	from.updateQueue().Reset()
@@ -365,6 +379,7 @@ func deliverPending(from, to *testCore) {
 	}
 }
 
+// pushStatesOf returns the member table of c as the entries of a push/pull.
 func pushStatesOf(c *testCore) []pushNodeState {
 	var states []pushNodeState
 	for _, m := range c.table.order {
@@ -378,8 +393,10 @@ func pushStatesOf(c *testCore) []pushNodeState {
 	return states
 }
 
-// Names can be invented: an accuser that nobody knows can begin a suspicion, but not shorten it. The accused
-// hears of it.
+// The suspicion timeout.
+
+// Because names can be invented, an unknown accuser can start a suspicion but cannot shorten it.
+// Its accusation is forwarded to the accused.
 func TestSuspicionIsNotShortenedByUnknownAccusers(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("x", "a", "b")
@@ -405,9 +422,8 @@ func TestSuspicionTimeoutIsMinimalIfNoneExpected(t *testing.T) {
 	}
 }
 
-// Whatever the numbers: the first timeout is the longest, the last the shortest,
-// each confirmation shortens, and what lies between is whole milliseconds of the
-// formula of docs/protocol.md.
+// For any parameters, the timeout starts at the maximum, falls with each confirmation, and ends at
+// the minimum. The values in between follow the formula in docs/protocol.md, in whole milliseconds.
 func TestSuspicionTimeoutFollowsFormula(t *testing.T) {
 	for k := 1; k <= 6; k++ {
 		for _, shortest := range []time.Duration{100 * time.Millisecond, 4164 * time.Millisecond, 2 * time.Minute} {
@@ -419,7 +435,7 @@ func TestSuspicionTimeoutFollowsFormula(t *testing.T) {
 				total := s.suspicionTimeout()
 				formula := longest.Seconds() - (longest-shortest).Seconds()*math.Log(float64(c+1))/math.Log(float64(k+1))
 				require.InDelta(t, formula, total.Seconds(), 0.0011)
-				require.LessOrEqual(t, total, time.Duration(math.Round(formula*1e9)), "rounded down")
+				require.LessOrEqual(t, total, time.Duration(math.Round(formula*1e9)), "the timeout is rounded down")
 				require.Less(t, total, before)
 				require.Zero(t, total%time.Millisecond)
 				before = total
@@ -430,7 +446,7 @@ func TestSuspicionTimeoutFollowsFormula(t *testing.T) {
 	}
 }
 
-// Accusers outlive the packet that named them.
+// The names of the accusers outlive the packet that contained them.
 func TestSuspicionCopiesAccuserNames(t *testing.T) {
 	second := []byte("second")
 	s := newSuspicion(0, "first", 2, time.Second, time.Minute)
@@ -439,8 +455,11 @@ func TestSuspicionCopiesAccuserNames(t *testing.T) {
 	require.Equal(t, []string{"first", "second"}, s.accusers)
 }
 
-// openSuspicion makes x a suspect by the words of some accusers. This node does not leave the verdict
-// to others, as if its own probe had failed as well.
+// The final probe.
+
+// openSuspicion makes the named member a suspect, with a suspect message from each accuser. It
+// removes the grace period, as if the local node's own probe had failed too, so that the node does
+// not wait for another node's dead message.
 func (c *testCore) openSuspicion(name string, accusers ...string) *suspicion {
 	c.t.Helper()
 	for _, from := range accusers {
@@ -453,7 +472,8 @@ func (c *testCore) openSuspicion(name string, accusers ...string) *suspicion {
 	return s
 }
 
-// finalProbeTimes are the times at which the last question went to the suspect itself.
+// finalProbeTimes returns the times at which the suspect x was pinged directly, given the packets
+// that advanceAndSend has returned.
 func finalProbeTimes(sent []string) []string {
 	var times []string
 	for _, line := range sent {
@@ -464,8 +484,8 @@ func finalProbeTimes(sent []string) []string {
 	return times
 }
 
-// One ProbeTimeout before the deadline, the suspect is asked a last time: it gets the accusation with
-// the ping, and hears it four times. Relays and a stream are asked as well.
+// The final probe starts one ProbeTimeout before the deadline. The suspect is pinged four times,
+// each time with the accusation. The probe also uses relays and the TCP fallback ping.
 func TestFinalProbeUsesPingsRelaysAndTCP(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("x", "a", "b", "d")
@@ -498,12 +518,12 @@ func TestFinalProbeHonorsDisabledRelaysAndTCP(t *testing.T) {
 	require.Empty(t, c.fx.streams)
 }
 
-// An answer, in whatever way, ends the suspicion here and only here: no broadcast, no
-// event, no new incarnation. The suspect itself has to refute what others say.
+// An ack by any route ends the suspicion on the local node only: there is no broadcast, no event
+// and no new incarnation. The suspect itself has to refute the accusations of other nodes.
 func TestFinalProbeAckClearsSuspicionLocally(t *testing.T) {
 	for desc, respond := range map[string]func(c *testCore, p *pendingProbe){
-		"directly or by a relay": func(c *testCore, p *pendingProbe) { c.receiveAck(p) },
-		"on the stream":          func(c *testCore, p *pendingProbe) { c.handleFallbackAck(c.now, p.seq) },
+		"direct or relayed": func(c *testCore, p *pendingProbe) { c.receiveAck(p) },
+		"over TCP":          func(c *testCore, p *pendingProbe) { c.handleFallbackAck(c.now, p.seq) },
 	} {
 		c := newTestCore(t)
 		c.addMembers("x", "a", "b", "d")
@@ -523,7 +543,7 @@ func TestFinalProbeAckClearsSuspicionLocally(t *testing.T) {
 	}
 }
 
-// EventReasonDelegates are told.
+// An EventReasonDelegate is notified when an ack to the final probe ends a suspicion.
 func TestFinalProbeAckEmitsChange(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("x", "a", "b", "d")
@@ -542,7 +562,7 @@ func TestFinalProbeAckEmitsChange(t *testing.T) {
 	require.Equal(t, StateAlive, change.Node.State)
 }
 
-// An answer to the last question of an earlier suspicion clears nobody.
+// An ack to the final probe of an earlier suspicion does not end the current one.
 func TestFinalProbeAckOfEarlierSuspicionIsIgnored(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("x", "a", "b", "d")
@@ -555,13 +575,13 @@ func TestFinalProbeAckOfEarlierSuspicionIsIgnored(t *testing.T) {
 	require.Equal(t, "suspect@2", c.view("x"))
 }
 
-// The final probe does not delay the verdict beyond Lifeguard's suspicion timeout.
+// The final probe does not delay the dead message beyond Lifeguard's suspicion timeout.
 func TestFinalProbeDoesNotExtendSuspicion(t *testing.T) {
 	timeToDeath := func(maxMult int, confirmed ...time.Duration) time.Duration {
 		c := newTestCore(t, func(cfg *Config) { cfg.SuspicionMaxTimeoutMult = maxMult })
 		c.addMembers("x", "a", "b", "d")
 		began := c.now
-		c.openSuspicion("x", c.cfg.Name) // so that its own question confirms nothing
+		c.openSuspicion("x", c.cfg.Name) // so that the node's own probe does not add a confirmation
 		for i, at := range confirmed {
 			c.advanceAndSend(began.add(at).sub(c.now), c.respondExcept("x"))
 			c.receiveSuspect("x", 1, []string{"b", "d"}[i])
@@ -586,22 +606,23 @@ func TestFinalProbeDoesNotExtendSuspicion(t *testing.T) {
 				want = min(want, max(at, time.Duration(timeout)*ms))
 			}
 			later := timeToDeath(maxMult, confirmed...) - want
-			require.GreaterOrEqual(t, later, time.Duration(0), "confirmed at %v, %d times", confirmed, maxMult)
+			require.GreaterOrEqual(t, later, time.Duration(0), "confirmed at %v, max multiplier %d", confirmed, maxMult)
 			if at := slices.Max(append(confirmed, 0)); at < want-500*ms {
-				require.Zero(t, later, "confirmed at %v, %d times", confirmed, maxMult)
+				require.Zero(t, later, "confirmed at %v, max multiplier %d", confirmed, maxMult)
 			}
-			require.LessOrEqual(t, later, 500*ms, "confirmed at %v, %d times", confirmed, maxMult)
+			require.LessOrEqual(t, later, 500*ms, "confirmed at %v, max multiplier %d", confirmed, maxMult)
 		}
 	}
 	require.Equal(t, 11381*ms, timeToDeath(6, 10*time.Second))
 
-	// Only one that ends the suspicion at once costs the time for the answer, if the
-	// last question was asked long ago or never.
+	// Only a confirmation that ends the suspicion immediately adds the time to wait for an ack, and
+	// only if the suspect was last probed long ago or never.
 	late := []time.Duration{15 * time.Second, 15 * time.Second}
 	require.Equal(t, 15500*ms, timeToDeath(6, late...))
 }
 
-// A node need not wait for its turn to probe the suspect: silence after its question confirms the suspicion.
+// A node does not have to wait for its periodic probe of the suspect, because a failed final probe
+// confirms the suspicion.
 func TestFinalProbeFailureConfirmsSuspicion(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("x", "a", "b", "d")
@@ -611,7 +632,7 @@ func TestFinalProbeFailureConfirmsSuspicion(t *testing.T) {
 	require.Equal(t, "dead@1", c.view("x"))
 }
 
-// It is asked before the earliest possible deadline, and again before a later one.
+// The suspect is probed before the earliest possible deadline, and again before a later deadline.
 func TestFinalProbeTracksSuspicionDeadline(t *testing.T) {
 	c := newTestCore(t, func(cfg *Config) { cfg.ReconnectInterval = 0 })
 	c.addMembers("x", "a", "b", "d")
@@ -625,12 +646,12 @@ func TestFinalProbeTracksSuspicionDeadline(t *testing.T) {
 	c.addMembers("x", "a", "b", "d")
 	c.openSuspicion("x", c.cfg.Name)
 	c.advanceAndSend(5*time.Second, c.respondExcept("x"))
-	c.receiveSuspect("x", 1, "b") // 11.381 s in all
+	c.receiveSuspect("x", 1, "b") // the timeout is now 11.381 s in total
 	require.Equal(t, "5.881s", finalProbeTimes(c.advanceAndSend(time.Minute, c.respondExcept("x")))[0])
 }
 
-// Suspicions that are no longer than a probe begin with the last question, and wait
-// for the answer as long as a probe does.
+// A suspicion that is no longer than a probe starts with the final probe, and waits for the ack as
+// long as any probe does.
 func TestFinalProbeStartsImmediatelyInShortSuspicion(t *testing.T) {
 	for _, mult := range []int{0, 1} {
 		c := newTestCore(t, func(cfg *Config) {
@@ -646,24 +667,26 @@ func TestFinalProbeStartsImmediatelyInShortSuspicion(t *testing.T) {
 	}
 }
 
-// A member that answered is not suspected again with the same incarnation for as
-// long as a suspicion takes at least: what others say is older than its answer. It
-// can be with a newer one, and declared dead by others.
+// After a member has acked the final probe, it is not suspected again at the same incarnation for
+// the minimum suspicion timeout, because the accusations of other nodes are older than its ack. It
+// can still be suspected at a newer incarnation, or declared dead by another node.
 func TestFinalProbeAckSuppressesAccusations(t *testing.T) {
 	for desc, tc := range map[string]struct {
 		after   time.Duration
 		receive func(c *testCore)
 		want    string
 	}{
-		"the same accusation": {3999 * time.Millisecond, func(c *testCore) { c.receiveSuspect("x", 1, "b") }, "alive@1"},
-		"a probe of its own":  {3999 * time.Millisecond, func(c *testCore) { c.suspicions.accuse(c.now, c.find("x"), 1) }, "alive@1"},
-		"by a full exchange": {3999 * time.Millisecond, func(c *testCore) {
+		"same accusation": {3999 * time.Millisecond, func(c *testCore) { c.receiveSuspect("x", 1, "b") }, "alive@1"},
+		"own probe": {3999 * time.Millisecond, func(c *testCore) {
+			c.suspicions.accuse(c.now, c.find("x"), 1)
+		}, "alive@1"},
+		"push/pull": {3999 * time.Millisecond, func(c *testCore) {
 			c.merger.merge(c.now, false, "", []pushNodeState{{Name: borrow("x"), Incarnation: 1, State: StateDead}})
 		}, "alive@1"},
-		"after that time":        {4 * time.Second, func(c *testCore) { c.receiveSuspect("x", 1, "b") }, "suspect@1"},
-		"with a new incarnation": {0, func(c *testCore) { c.receiveSuspect("x", 2, "b") }, "suspect@2"},
-		"a death":                {0, func(c *testCore) { c.receiveDead("x", 1, "b") }, "dead@1"},
-		"a refutation":           {0, func(c *testCore) { c.receiveAlive("x", 2) }, "alive@2"},
+		"after the suppression": {4 * time.Second, func(c *testCore) { c.receiveSuspect("x", 1, "b") }, "suspect@1"},
+		"newer incarnation":     {0, func(c *testCore) { c.receiveSuspect("x", 2, "b") }, "suspect@2"},
+		"dead message":          {0, func(c *testCore) { c.receiveDead("x", 1, "b") }, "dead@1"},
+		"refutation":            {0, func(c *testCore) { c.receiveAlive("x", 2) }, "alive@2"},
 	} {
 		c := newTestCore(t)
 		c.addMembers("x", "a", "b", "d")
@@ -676,8 +699,8 @@ func TestFinalProbeAckSuppressesAccusations(t *testing.T) {
 	}
 }
 
-// An answer in the running probe round does not clear a suspect: it heard the
-// accusation with the ping (buddy system) and refutes it for everybody.
+// An ack to a periodic probe does not clear a suspect. The suspect has received the accusation with
+// the ping (the buddy system), and refutes it for all nodes.
 func TestSuspicionIsNotClearedByPeriodicProbe(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("x", "a", "b", "d")
@@ -686,7 +709,7 @@ func TestSuspicionIsNotClearedByPeriodicProbe(t *testing.T) {
 	require.Equal(t, "suspect@1", c.view("x"))
 }
 
-// Many suspects are asked side by side, and each answers for itself.
+// Many suspects are probed concurrently, and each ack clears only its sender.
 func TestFinalProbesRunConcurrently(t *testing.T) {
 	c := newTestCore(t)
 	names := nodeNames("n", 20)
@@ -709,7 +732,7 @@ func TestFinalProbesRunConcurrently(t *testing.T) {
 	require.Empty(t, c.pinger.pending)
 }
 
-// A node that is slow itself has a small allowance for questions. It still asks each suspect in the end.
+// A node that is slow itself has a small budget for probes, but eventually probes every suspect.
 func TestFinalProbesCompleteOnOverloadedNode(t *testing.T) {
 	c := newTestCore(t)
 	names := nodeNames("n", 100)
@@ -729,14 +752,18 @@ func TestFinalProbesCompleteOnOverloadedNode(t *testing.T) {
 	}
 }
 
-// largeCoreWithSuspect knows a hundred members besides x, which somebody suspects.
+// The grace period.
+
+// largeCoreWithSuspect returns a core that knows 100 members besides x, which other members
+// suspect. It runs the core for the given number of seconds, and also returns the packets that it
+// sent.
 func largeCoreWithSuspect(t *testing.T, seconds time.Duration, changes ...func(*Config)) (*testCore, []string) {
 	c := newTestCore(t, changes...)
 	c.addMembers("x")
 	for i := range 100 {
 		c.addMembers(fmt.Sprint("n", i))
 	}
-	c.rng.Uint64() // draws this node as no witness
+	c.rng.Uint64() // shift the random sequence, so that this node is not an early prober
 	for _, from := range []string{"n1", "n2", "n3"} {
 		c.receiveSuspect("x", 1, from)
 	}
@@ -744,25 +771,26 @@ func largeCoreWithSuspect(t *testing.T, seconds time.Duration, changes ...func(*
 	return c, c.advanceAndSend(seconds*time.Second, c.respondExcept("x"))
 }
 
-// A member that only heard of a suspicion leaves the verdict to others. If none
-// comes, it asks the suspect and comes to its own.
+// A member that has learned of a suspicion only by gossip waits for another node's dead message. If
+// none arrives, it probes the suspect and declares it dead itself.
 func TestSuspicionFromGossipHasGracePeriod(t *testing.T) {
 	c, sent := largeCoreWithSuspect(t, 8)
-	require.Empty(t, finalProbeTimes(sent), "until the deadline, 8.03 s")
+	require.Empty(t, finalProbeTimes(sent), "no probe before the deadline of 8.03 s")
 	require.NotEmpty(t, finalProbeTimes(c.advanceAndSend(4*time.Second, c.respondExcept("x"))))
 	require.Equal(t, "dead@1", c.view("x"))
 }
 
-// A member whose own probe was not answered asks the suspect in time, also if it heard of the
-// suspicion before.
+// A member whose own probe has failed probes the suspect on time, even if it had already learned of
+// the suspicion by gossip.
 func TestSuspicionGracePeriodEndsOnOwnProbeFailure(t *testing.T) {
 	c, _ := largeCoreWithSuspect(t, 3)
 	c.suspicions.accuse(c.now, c.find("x"), 1)
 	require.NotEmpty(t, finalProbeTimes(c.advanceAndSend(5*time.Second, c.respondExcept("x"))))
 }
 
-// If no verdict comes, a suspect in a large cluster hears from few members at a time. The suspicions of all
-// members here are draws of when one member would ask.
+// If no dead message arrives, a suspect in a large cluster is probed by only a few members at a
+// time. The test opens a suspicion of every member on one core, and treats each as a sample of when
+// a member would probe.
 func TestFinalProbesAreSpreadOutInLargeCluster(t *testing.T) {
 	c := newTestCore(t)
 	names := nodeNames("n", 4000)
