@@ -585,8 +585,9 @@ type subscriber struct {
 	wake      chan struct{} // signaled when an event is added
 }
 
-// subscribe registers a subscriber whose first events are members, which describe the current
-// membership. The caller must hold the engine's lock, so that no change is missed.
+// subscribe registers a subscriber and queues members, the events that describe the current
+// membership, as its first changes. The caller must hold the engine's lock, so that no change is
+// missed.
 func (n *notifier) subscribe(members []event) *subscriber {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -387,7 +387,8 @@ func (s *nodeDeps) reportQueueFull(kind messageType, n int, from destination) {
 const maxRejectedHosts = 8
 
 // keyRejections records the hosts that were most recently rejected for a key mismatch. They are
-// kept apart from the journal proper, because unauthenticated senders must not evict its entries.
+// stored outside the journal, because unauthenticated senders must not be able to evict its
+// entries.
 type keyRejections struct {
 	mu    sync.Mutex
 	hosts []rejectedHost // least recently rejected first

@@ -115,7 +115,7 @@ func (s *nodeDeps) dropOutOfBounds(e *stateExchange) (rejection error) {
 
 // dropRejected removes the nodes that are not admitted from the remote state. rejection is the
 // reason why entries were removed earlier, or nil. If the exchange is a join and no live node is
-// admitted, dropRejected fails the join with the last reason.
+// admitted, dropRejected fails the join with the last reason, if there is one.
 //
 // Two kinds of rejection never fail a join: a node outside the allowed networks, and a node that
 // the joining node's own AliveDelegate rejects. The rejected node lists the local node as a member

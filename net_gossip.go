@@ -8,9 +8,9 @@ package memberlist
 // immediately, while the Delegate is called on the gossip lane; see effectRunner.runGossipRound.
 // Piggybacking on pings and acks is done by outbound.send.
 //
-// Two mechanisms here are extensions of this library. A round may send a burst of up to GossipBurst
-// packets per target, so that a backlog clears quickly. And Leave drains the queued user
-// broadcasts, because the process may exit soon afterward.
+// The file also has two mechanisms that are specific to this library. A round may send a burst of
+// up to GossipBurst packets per target, so that a backlog clears quickly. Leave drains the queued
+// user broadcasts, because the process may exit soon afterward.
 
 import (
 	"bytes"
@@ -52,7 +52,8 @@ func (o *outbound) gossipUpdates(nodes []*Node) {
 }
 
 // sendUpdates sends the queued membership updates to one node, in as many packets as they need, up
-// to GossipBurst. An update that is too long to share a packet is sent in a packet of its own.
+// to GossipBurst. An update that is too long for a normal packet is sent in an oversized packet of
+// its own.
 func (o *outbound) sendUpdates(s *packetScratch, to destination) {
 	space := o.framer.gossipSpace()
 	maxPackets := max(o.config.GossipBurst, 1)
@@ -110,8 +111,9 @@ func (o *outbound) sendUserBroadcasts(s *packetScratch, n *Node, msgs [][]byte, 
 }
 
 // sendBurst sends the user broadcasts that did not fit into the packet for the first target. Each
-// additional packet goes to a different member. If they all went to one member and the application
-// does not rebroadcast, some members would receive the whole burst and others nothing.
+// additional packet goes to the next of the members that burstTargets returns, or to first if there
+// are none or that member has too long a gossip backlog. If they all went to one member and the
+// application does not rebroadcast, some members would receive the whole burst and others nothing.
 func (o *outbound) sendBurst(s *packetScratch, first *Node, msgs [][]byte) {
 	var next []*Node
 	burst := max(o.config.GossipBurst, 1)
@@ -155,9 +157,9 @@ func (s *packetScratch) addUserBroadcasts(msgs [][]byte, space int) (rest [][]by
 //
 // By default it requests one packet's worth of messages, because many delegates fill whatever space
 // they are offered. However, a queue drains much sooner if it is offered several packets at a time:
-// 300 broadcasts reach all of 8 nodes in 1 s instead of 11 s. The source therefore requests a whole
-// burst if every message that the Delegate has ever returned came from a [TransmitLimitedQueue],
-// which marks its results (see queueDraw).
+// in an 8-node cluster, 300 broadcasts reach every node in 1 s instead of 11 s. The source
+// therefore requests a whole burst if every message that the Delegate has ever returned came from a
+// [TransmitLimitedQueue], which marks its results (see queueDraw).
 type userBroadcastSource struct {
 	dispatcher    *dispatcher
 	transmitLimit int  // retransmit limit in the queue's last result; 0 if there is no queue
@@ -226,8 +228,8 @@ func (q *TransmitLimitedQueue) GetBroadcasts(overhead, limit int) [][]byte {
 	return msgs
 }
 
-// giveUpOversized drops the broadcasts that never fit into the space offered to GetBroadcasts,
-// reports them to GivenUp or the log, and finishes them.
+// giveUpOversized drops the broadcasts that are too long for the largest space that GetBroadcasts
+// has been offered, reports them to GivenUp or the log, and finishes them.
 func (q *TransmitLimitedQueue) giveUpOversized(space int) {
 	q.mu.Lock()
 	dropped := q.mu.dropOversized(space, q.idleSpace.Load())

@@ -57,8 +57,8 @@ type stateExchange struct {
 }
 
 // runAntiEntropyRound performs the state exchanges of one periodic anti-entropy round, one after
-// another. first shows how the first partner's digest compared with the local one, which determines
-// whether that partner gets a delta sync instead of a push/pull.
+// another. first is the result of comparing the first partner's digest with the local digest. It
+// determines whether the exchange with that partner is a delta sync instead of a push/pull.
 func (sm *streamManager) runAntiEntropyRound(partners []*Node, first digestMatch) {
 	defer sm.engine.step(func(c *core, _ instant) { c.antiEntropy.endPushPullRound() })
 	for i, n := range partners {
@@ -71,7 +71,8 @@ func (sm *streamManager) runAntiEntropyRound(partners []*Node, first digestMatch
 }
 
 // join performs the push/pull of a Join with one node. It returns the sequence number of the last
-// event that the exchange caused. cb may be nil.
+// event that the exchange caused. cb is nil unless the Join brings the local node back after a
+// leave.
 func (sm *streamManager) join(ctx context.Context, to Address, cb *reentry) (eventSeq uint64, err error) {
 	ps, err := sm.dialExchange(ctx, to, sm.config.TCPTimeout, pushPullMsg)
 	if err != nil {
@@ -239,9 +240,9 @@ func (ps *peerStream) serveExchange(kind messageType) error {
 	return err
 }
 
-// respond responds to the first message of a state exchange, and then merges. It does not copy the
-// member table until the exchange has a responder slot, because there can be more streams than
-// slots.
+// respond performs the responder's side of a state exchange whose first message has been read, and
+// then merges. It does not copy the member table until the exchange has a responder slot, because
+// there can be more streams than slots.
 func (ps *peerStream) respond() error {
 	slot := ps.codec.withBudget(ps.manager.responderSlots)
 	defer slot.release()
@@ -312,9 +313,9 @@ func (ps *peerStream) respondWithJournal() error {
 }
 
 // recordsWithTombstones returns the records to send in a push/pull: the local snapshot and, unless
-// the local node is joining, the tombstones of lost nodes. An inspecting client wants to see the
-// lost nodes, a member reports back if one of them has left or been forgotten, and a joining node
-// helps to reconnect to them.
+// the local node is joining, the tombstones of lost nodes. These let an inspecting client see the
+// lost nodes, a member report that one of them has left or been forgotten, and a joining node help
+// to reconnect to them. A responder also adds the tombstones that the initiator has missed.
 func (ps *peerStream) recordsWithTombstones() []nodeRecord {
 	all := slices.Clip(ps.exchange.local)
 	if !ps.exchange.join || !ps.exchange.initiator {
@@ -675,7 +676,7 @@ func (ps *peerStream) readState() error {
 		ps.exchange.join = join
 	}
 	for i := range ps.exchange.remote {
-		// Replace the port if W74 requires it.
+		// Substitute the default port if the record has none, or in protocol version 1 (W74).
 		ps.exchange.remote[i].Port = ps.manager.config.effectivePort(ps.exchange.remote[i].Port)
 	}
 	return err

@@ -319,8 +319,8 @@ type packetScratch struct {
 	batch     []outDatagram // destination of each batched packet
 }
 
-// maxBatch limits the number of packets in a batch, and therefore its memory, because a single read
-// from the transport can trigger many acks.
+// maxBatch limits the number of packets in a batch, and therefore its memory, because a single
+// batch of received packets can trigger many acks.
 const maxBatch = 16
 
 // getScratch returns a packetScratch from the pool. The caller must pass it to releaseScratch.

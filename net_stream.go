@@ -47,8 +47,8 @@ const (
 	streamMemoryAllowance = 16 << 10
 
 	// maxDeliveryMemory limits the bytes that user messages from streams hold until NotifyMsg
-	// returns. The upper half is reserved for legacy nodes, which cannot be told to retry. Each
-	// message counts as its length plus deliveryOverhead.
+	// returns. The upper half is reserved for legacy nodes (see net_reliable.go), which cannot be
+	// told to retry. Each message counts as its length plus deliveryOverhead.
 	maxDeliveryMemory = 128 << 20
 	deliveryOverhead  = 256
 )
@@ -245,7 +245,7 @@ func (sm *streamManager) accept(conn net.Conn) {
 // (W45). A message whose type cannot open a stream does not get a response (W47).
 func (ps *peerStream) serve() {
 	defer ps.close()
-	// Until the node is running, it has no state to respond with either.
+	// Until the node is running, it may not call its delegates and has no state to respond with.
 	if !ps.manager.dispatcher.waitUntilRunning() {
 		return
 	}
@@ -273,7 +273,8 @@ func (ps *peerStream) serve() {
 }
 
 // rejectUnreadable handles an inbound stream that failed before its message type was known. It logs
-// the cause, and sends an error response if W48 requires one or if the stream could not get memory.
+// the cause, and sends an error response if the encryption or compression layer failed (W48) or if
+// the stream could not get memory.
 func (ps *peerStream) rejectUnreadable(err error) {
 	if errors.Is(err, io.EOF) || ps.manager.lifecycle.isShutdown() {
 		return

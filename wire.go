@@ -62,7 +62,7 @@ func (t messageType) String() string {
 	return fmt.Sprintf("unknown type %d", uint8(t))
 }
 
-// The message structs. Their field names and order follow sections 4, 10, 11 and 12 of
+// The message structs. Their field names and order follow sections 4, 6, 10 to 12 and 17 of
 // docs/wire.md. The struct tags are used only by go-msgpack.
 //
 // The strings and byte slices of a decoded message alias the buffer that it was decoded from. Code
@@ -165,8 +165,8 @@ type (
 		WantAck bool `codec:",omitempty"` // checks whether the receiver acks user messages (W98)
 	}
 
-	// errorReply is an error response, which notifies the initiator of a stream why the stream was
-	// rejected (W48).
+	// errorReply is an error response, which gives the initiator of a stream the reason why the
+	// stream was rejected (W48).
 	errorReply struct {
 		Error borrowedString
 	}
@@ -496,8 +496,8 @@ func (m *errorReply) toError(addr string) *RemoteError {
 
 // The rest of this file implements the subset of MessagePack that the messages need. It writes and
 // reads values in the canonical form that nodes use (W6), and determines the size of values in any
-// form (W7). With it, a node handles a packet of already known gossip in 0.3 µs, compared with 1.4
-// µs with go-msgpack (BenchmarkGossipInOld in compare/bench).
+// form (W7). With this code, a node handles a packet of already known gossip in 0.3 µs; with
+// go-msgpack, it takes 1.4 µs (BenchmarkGossipInOld in compare/bench).
 
 // First bytes of MessagePack values. In the fix forms, the low bits hold a small size or value.
 // mpForms describes the remaining forms.

@@ -145,8 +145,10 @@ func appendBackref(out []byte, from, size int) []byte {
 // The LZW codec operates on whole buffers and implements the variant of W19: codes of 9 to 12 bits,
 // least significant bit first, with a clear code and an end code. It writes the same bits as
 // compress/lzw and accepts exactly the same input; fuzz tests check both properties. It exists
-// because compress/lzw takes 4 to 16 times as long to compress short gossip packets, and 2 to 3
-// times as long for decompression or for a large push/pull.
+// because compress/lzw takes 4 to 16 times as long to compress short gossip packets. Relative to
+// compress/lzw, this codec needs 6% of the time to compress a ping, 24% for a gossip packet and 41%
+// for a push/pull of 10,000 members. For decompression, the figures are 32%, 54% and 33% (all are
+// minima of twelve runs).
 //
 // In the code table, codes 0–255 stand for the bytes themselves, lzwClear empties the table, and
 // lzwEnd terminates the data. Each code that is written adds an entry, numbered from lzwEnd+1,
