@@ -47,10 +47,9 @@ type addressChecker struct {
 	joinedAsDuplicate bool
 }
 
-// handleClaim handles an alive message about m that has a different address. If the name can be
-// reclaimed, a claim that is newer than the record takes effect immediately, and for any other
-// claim, m's tombstone is sent to the claimant. If the name cannot be reclaimed, the claim is
-// checked.
+// handleClaim handles an alive message about m that has a different address. It starts an address
+// check unless the name can be reclaimed. In that case, a claim that is newer than the record takes
+// effect immediately, and any other claimant is sent m's tombstone.
 func (ac *addressChecker) handleClaim(now instant, m *member, claim *alive) {
 	switch reclaimable := ac.canReclaimName(now, m); {
 	case reclaimable && m.isSupersededBy(claim.Incarnation):
@@ -195,7 +194,7 @@ func (ac *addressChecker) decide(now instant, check *addressCheck) {
 // startIdentify begins to determine whether the two addresses, which have both acked, belong to the
 // same node.
 //
-// Every member runs a push/pull with both addresses for this, and while a claim is a small packet,
+// To do so, every member runs a push/pull with both addresses. A claim is only a small packet, but
 // a push/pull can take megabytes. The local node therefore does not repeat the exchanges for a name
 // before a periodic push/pull would be due, and all names share one rate limit.
 func (ac *addressChecker) startIdentify(now instant, check *addressCheck) {
@@ -264,8 +263,8 @@ func (ac *addressChecker) acceptClaim(now instant, check *addressCheck) {
 	m.markAcked(now)
 }
 
-// conflictBackoffMult multiplies the time for which a rejected address is not checked again if the
-// check found a conflict. After a stale claim the backoff is short, because a node can move back.
+// conflictBackoffMult is the factor by which a conflict lengthens the backoff before a rejected
+// address is checked again. After a stale claim the backoff is short, because a node can move back.
 const conflictBackoffMult = 10
 
 // rejectClaim ends a check and keeps the recorded address. If conflict is set, it also reports a
@@ -293,7 +292,7 @@ func (ac *addressChecker) rejectClaim(now instant, check *addressCheck, conflict
 	case check.m != ac.self && isNewConflict: // the member may be unaware of its duplicate
 		ac.refuter.forwardAccusation(now, check.m, check.latest.appendTo(nil), false)
 	case check.m == ac.self && !ac.joinedAsDuplicate && check.latest.Incarnation >= ac.self.incarnation:
-		// With a higher incarnation, every member will treat the duplicate's leave as stale.
+		// Raise the incarnation, so that every member treats the duplicate's leave as stale.
 		ac.refuter.refute(now, check.latest.Incarnation)
 	}
 }
@@ -360,8 +359,7 @@ func (ac *addressChecker) noteSelfEntry(s *pushNodeState, alone bool) {
 }
 
 // recheckNameOwner reports whether a node that had the local node's name first may still be
-// running. If it returns true, a check of that node's address is in progress, which
-// recheckNameOwner starts if necessary.
+// running. If so, it makes sure that a check of that node's address is in progress.
 func (ac *addressChecker) recheckNameOwner(now instant) bool {
 	if !ac.joinedAsDuplicate {
 		return false
@@ -396,7 +394,8 @@ type addressCheck struct {
 	identifyTarget *Node         // node whose own address is being requested in a push/pull, if any
 }
 
-// isRunning reports whether the check has not ended and its member has not been reaped.
+// isRunning reports whether the check is still in progress: it has not ended, and its member has
+// not been reaped.
 func (check *addressCheck) isRunning() bool {
 	history := check.m.detectorView().address
 	return history != nil && history.running == check

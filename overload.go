@@ -1,8 +1,9 @@
 package memberlist
 
-// This file implements rate limits and overload control for triggered sends. Neither SWIM nor
-// Lifeguard has them. They keep forged messages from directing traffic at a third party, and keep
-// retries from sustaining an overload; see sendLimiter.
+// This file implements rate limits and overload control for triggered sends, the traffic that a
+// node initiates in reaction to an event (see sendKind). Neither SWIM nor Lifeguard has such
+// limits. They keep forged messages from directing traffic at a third party, and keep retries from
+// sustaining an overload; see sendLimiter.
 
 import (
 	"net"
@@ -104,8 +105,8 @@ func (lim *sendLimiter) subnetAvailableAt(now instant, kind sendKind, l rateLimi
 }
 
 // creditSubnet allows unverifiedBurst more sends to the subnet of ip. It is called when an
-// unverified node has acked, which proves that its subnet does contain nodes. If many nodes start
-// at the same time, none of them therefore waits long.
+// unverified node has acked, which proves that its subnet does contain nodes. As a result, no node
+// waits long even if many start at the same time.
 func (lim *sendLimiter) creditSubnet(kind sendKind, ip net.IP) {
 	if n, subnet := lim.subnets[kind], subnetOfIP(ip); n != nil {
 		if _, counted := n.counts[subnet]; counted {

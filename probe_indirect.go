@@ -302,8 +302,8 @@ const (
 // resultOf evaluates a probe that has reached its deadline, and applies the self-check.
 //
 // The target is unresponsive if another node has responded to a message that was sent no earlier
-// than the first ping to the target and no later than the last. A message sent outside that period
-// proves nothing, because the network may have recovered in between. If packets are blocked,
+// than the first ping to the target and no later than the last. A message sent after the last ping
+// proves nothing, because the network may have recovered in the meantime. If packets are blocked,
 // streams provide the same evidence. Without a third node no self-check is possible, so none is
 // required. A node that is alone (see localHealth.isAlone) also does without it after a retry.
 func (pr *prober) resultOf(now instant, probe *pendingProbe) probeResult {

@@ -295,7 +295,9 @@ func retransmitLimit(mult, n int) int {
 
 // minUpdateTransmits is the minimum retransmit limit for membership updates. If every node sends an
 // update k times, one node in e^k misses it, which is one in seven with the two transmissions of
-// the Local preset. Even the eight transmissions of the LAN preset occasionally miss a node.
+// the Local preset. The eight transmissions of the LAN preset are not enough either: in a cluster
+// of 24 nodes, a node missed one of six address changes in 3 of 160 runs. With twelve
+// transmissions, that happened in none of the runs.
 //
 // A cluster with fewer nodes than this needs only one transmission per peer, plus one because pings
 // also carry updates to nodes that gossip reaches anyway.
@@ -382,8 +384,8 @@ func finishAll(broadcasts []finisher) {
 	}
 }
 
-// queueState is the state that the lock of a TransmitLimitedQueue guards. Every item is in order,
-// and every named item is also in byName.
+// queueState is the state that the lock of a TransmitLimitedQueue guards. The order field holds
+// every item, and byName additionally indexes the named items.
 type queueState struct {
 	len       int // number of queued items
 	maxMsgLen int // length of the longest message since the queue was last empty
@@ -442,7 +444,7 @@ func (s *queueState) newItem() *queueItem {
 	return it
 }
 
-// insert fills in an item and adds it to the order as the newest. plain reports whether a later
+// insert fills in an item and adds it to the order as the newest. plain is true if a later
 // broadcast can replace the item through Invalidates.
 func (s *queueState) insert(it *queueItem, msg []byte, owner finisher, plain bool) {
 	s.lastID++

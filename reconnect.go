@@ -1,9 +1,9 @@
 package memberlist
 
-// This file heals partitions, which is an extension of this library. In SWIM, the two sides of a
-// partition declare each other dead and never meet again. Here a node keeps pinging the nodes for
-// which it holds a tombstone, runs a push/pull with those that come back, and periodically contacts
-// its seeds.
+// This file implements recovery from partitions, which this library adds to SWIM. In SWIM, the two
+// sides of a partition declare each other dead and never meet again. In this library, a node keeps
+// pinging the nodes for which it holds a tombstone, runs a push/pull with those that come back, and
+// periodically contacts its seeds.
 
 import (
 	"cmp"
@@ -161,7 +161,7 @@ func (rc *reconnector) nextAttemptAt(now instant) instant {
 	return max(at, now.add(jitter(rc.rng, rc.cfg.minReconnectInterval())))
 }
 
-// dueAt returns the time at which the node of a tombstone may next be pinged. All unverified nodes
+// dueAt returns the time at which a dead or left node may next be pinged. All unverified nodes
 // together get only as many pings as one of them would: each waits for its own interval after a
 // ping to any of them. An attacker may have forged them, to make the local node ping a third party
 // or to delay reconnecting to a real node.
@@ -176,9 +176,9 @@ func (rc *reconnector) dueAt(now instant, ts *tombstone) instant {
 	return max(due, rc.lastUnverifiedPingAt.add(rc.pingInterval(now, ts)))
 }
 
-// pingInterval returns the time between the local node's reconnect pings to the node of a
-// tombstone. All members share the work, and together they find a node that has been away for a
-// time t within t / reconnectAgeDivisor.
+// pingInterval returns the time between the local node's reconnect pings to a dead or left node.
+// All members share the work, and together they find a node that has been away for a time t within
+// t / reconnectAgeDivisor.
 //
 // The interval is capped at ReconnectInterval, because the local node may be the only member that
 // can reach the lost node. Unverified nodes have no such cap and get half as many pings, because

@@ -128,7 +128,8 @@ func (m *member) recordRTT(rtt time.Duration) {
 }
 
 // backOffRTT records an ack whose round-trip time is unknown, because the ping was retransmitted or
-// was acked over a stream. This doubles m's adaptive probe timeout.
+// was acked over a stream. This doubles m's adaptive probe timeout, at most maxRTTBackoff times in
+// a row.
 func (m *member) backOffRTT() {
 	d := m.detectorState()
 	d.rttBackoff = min(d.rttBackoff+1, maxRTTBackoff)
@@ -184,7 +185,7 @@ func (ms *membership) lookup(now instant, name borrowedString) *member {
 }
 
 // memberOrRecent returns the record of the named node if it is a member or recently gone, and nil
-// otherwise.
+// otherwise. A node is recently gone for GossipToTheDeadTime after it died or left.
 func (ms *membership) memberOrRecent(name borrowedString) *member {
 	if m := ms.table.find(name); m != nil {
 		return m
@@ -242,7 +243,7 @@ func (ms *membership) localNode() *Node {
 }
 
 // hasLeft reports whether the local node has left: either Leave was called and Join has not been
-// called since, or admission rejected the node when it started.
+// called since, or the admission checks (net_admission.go) rejected the node when it started.
 func (ms *membership) hasLeft() bool { return ms.self != nil && ms.self.gone() }
 
 // startAsLeft adds the local node to the table in the left state, because admission has rejected
@@ -474,7 +475,7 @@ func (t *memberTable) add(rng *rand.Rand, n *Node, incarnation uint32, now insta
 	return m
 }
 
-// insert adds a record at a random position (SWIM §4.3).
+// insert adds a record at a random position.
 func (t *memberTable) insert(rng *rand.Rand, m *member, now instant) {
 	m.index = uint32(len(t.order))
 	t.order, t.hashes = append(t.order, m), append(t.hashes, 0)

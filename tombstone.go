@@ -13,8 +13,9 @@ package memberlist
 //     GossipToTheDeadTime if it left. The node is pinged periodically.
 //   - Lost (isLost), while a node that died is a reconnect target. Memberlist.Lost returns it, and
 //     joining nodes are informed of it.
-//   - Expired (isExpired), once all of the above have ended and twice GossipToTheDeadTime has
-//     passed. The node is treated as unknown, and reap removes the tombstone.
+//   - Expired (isExpired), after twice GossipToTheDeadTime or, if reconnecting is enabled, after
+//     ReconnectTimeout if that is longer. This applies whether the node died or left. The node is
+//     treated as unknown, and reap removes the tombstone.
 //
 // Until a tombstone has expired, only a newer alive message makes its node a member again, whatever
 // the order of arrival. The protocol's rules use membership.lookup, which returns members and all
@@ -44,8 +45,8 @@ const (
 	// recent.
 	maxTombstones = 4096
 
-	// maxSecondHandTombstones replaces maxTombstones when a second-hand tombstone is added: from
-	// this number on, it has to evict another tombstone.
+	// maxSecondHandTombstones is the stricter limit that applies when a second-hand tombstone is
+	// added. Once the set is this large, such a tombstone has to evict another one.
 	maxSecondHandTombstones = 1024
 )
 
@@ -266,8 +267,8 @@ func (m *member) toNodeRecord(now instant) nodeRecord {
 	return r
 }
 
-// secondsSince returns the number of seconds from then to now, rounded up. Otherwise, each node
-// that forwards the age of a death would make it younger.
+// secondsSince returns the number of seconds from then to now, rounded up. Rounding down would make
+// a death appear more recent each time that a node forwards its age.
 func secondsSince(now, then instant) uint32 {
 	return uint32(min((now.sub(then)+time.Second-1)/time.Second, math.MaxUint32))
 }
