@@ -356,8 +356,8 @@ func (a *selfAnnouncer) candidateAddr(conn net.Conn) netip.AddrPort {
 }
 
 // isReachableOnlyAt reports whether peer can reach the local node at the address at but not at
-// notAt. If notAt is the zero value, only at is tested. It pings the peer once with each address as
-// the source, which is where the peer sends the ack (W69).
+// notAt. If notAt is the zero value, only at is tested. It sends the peer pings that name each
+// address as their source, which is where the peer sends the ack (W69).
 func (a *selfAnnouncer) isReachableOnlyAt(ctx context.Context, at, notAt netip.AddrPort, peer Address) bool {
 	var packets [2]outPacket
 	waiters := [2]*pingWaiter{{done: make(chan struct{}, 1)}, {done: make(chan struct{}, 1)}}
@@ -669,7 +669,7 @@ func isAdvertisable(ip net.IP) bool {
 	case addr.IsUnspecified(), addr.IsMulticast(), addr.Is6() && addr.IsLinkLocalUnicast():
 		return false
 	}
-	if addr.Is6() || addr.As4()[3]&3 != 3 { // a broadcast address ends in one bits
+	if addr.Is6() || addr.As4()[3]&3 != 3 { // a broadcast address has its low bits set
 		return true
 	}
 	own, _ := interfaceAddrs()

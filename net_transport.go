@@ -53,8 +53,9 @@ type NetTransportConfig struct {
 	MetricSink MetricSink
 }
 
-// NetTransport carries packets over UDP and streams over TCP. Create uses one if Config.Transport
-// is nil. Its methods are safe for concurrent use. A NetTransport must not be copied.
+// NetTransport carries packets over UDP and streams over TCP. Create opens one if both
+// Config.Transport and Config.TLS are nil. Its methods are safe for concurrent use. A NetTransport
+// must not be copied.
 //
 // The transport listens from NewNetTransport until Shutdown. While nothing receives from PacketCh,
 // packets accumulate in the socket's receive buffer, and are lost once it is full.

@@ -86,8 +86,8 @@ func (c *TLSTransportConfig) loadSetup(current *tlsSetup) (*tlsSetup, error) {
 }
 
 // currentSetup reloads the TLS configuration and returns it. GetTLS may hang, for example while
-// reading files from a stuck disk. In that case only one caller waits, for at most callbackGrace,
-// and the previous configuration stays in use until GetTLS returns.
+// reading files from a stuck disk. In that case only one caller waits, for at most
+// callbackGraceTimeout, and the previous configuration stays in use until GetTLS returns.
 func (t *TLSTransport) currentSetup() (*tlsSetup, error) {
 	prev := t.current.Load()
 	if !t.reloadMu.TryLock() {
@@ -562,9 +562,9 @@ var (
 var pemEscapes = strings.NewReplacer(`\n`, "\n", `\r`, "\n", `\t`, " ", `\/`, "/", `\u002b`, "+", `\u002B`, "+",
 	`\u002f`, "/", `\u002F`, "/", `\u003d`, "=", `\u003D`, "=", `\`, "")
 
-// normalizePEM returns all PEM blocks in text, in the form that crypto/tls expects. encoding/pem
-// silently skips a block that it cannot parse, such as one that follows a byte order mark, whereas
-// normalizePEM returns an error for a block that it cannot parse.
+// normalizePEM returns all PEM blocks in text, in the form that crypto/tls expects. A block that
+// cannot be parsed is an error. In contrast, encoding/pem silently skips such blocks, and even a
+// valid block that follows a byte order mark.
 func normalizePEM(text string) ([]byte, error) {
 	text = pemComment.ReplaceAllString(unwrapPEM(text), "")
 	var clean []byte

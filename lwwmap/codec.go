@@ -114,6 +114,7 @@ type decoder struct {
 	bad  bool
 }
 
+// end returns an error if the input was malformed or has not been consumed completely.
 func (d *decoder) end() error {
 	if d.bad || len(d.rest) > 0 {
 		return errMalformed
@@ -121,6 +122,7 @@ func (d *decoder) end() error {
 	return nil
 }
 
+// format consumes the format byte, which must equal want.
 func (d *decoder) format(want byte) {
 	if d.byte() != want {
 		d.bad = true
@@ -139,6 +141,7 @@ func (d *decoder) entry() entry {
 	return entry{key: string(e.key), time: e.time, node: string(e.node), deleted: e.deleted, unknown: e.unknown, value: e.value}
 }
 
+// raw consumes an entry without copying its fields.
 func (d *decoder) raw() (e rawEntry) {
 	e.key = d.bytes()
 	if e.time = d.time(); e.time == 0 {

@@ -29,7 +29,7 @@
 //
 // A key can be up to 1 KiB long, and a value, as returned by Options.Encode, up to 64 KiB. A change
 // reaches all nodes within a second if it fits in a gossip packet, which has space for about 1,300
-// bytes. A larger change spreads through push/pull, which takes a few multiples of
+// bytes. A larger change spreads through push/pull, which takes a few times as long as
 // Config.PushPullInterval. Options.MaxBytes limits the size of the whole map.
 //
 // # Deletions

@@ -45,7 +45,8 @@ func (t *tombstones) expire(now time.Time, wall int64, age time.Duration) (keys 
 		return nil
 	}
 	t.scannedAt = now
-	t.elapsed += min(max(since, 0), age/8) // more is a jump of a non-monotonic clock
+	// Limit the step, because a clock without a monotonic reading may have jumped.
+	t.elapsed += min(max(since, 0), age/8)
 	var newest *entry
 	for _, e := range t.keys {
 		if t.elapsed < e.expiresAt || t.elapsed < e.expiryDeadline && wall-e.time < age.Microseconds() {

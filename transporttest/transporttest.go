@@ -321,7 +321,7 @@ func randomBytes(seed, length int) []byte {
 	return b
 }
 
-// The library calls FinalAdvertiseAddr at least twice and uses the last result.
+// The library may call FinalAdvertiseAddr several times and uses the last result.
 func testAdvertisedAddress(t *testing.T, a, b *endpoint) {
 	if a.addr == b.addr {
 		t.Errorf("both transports advertise %s", a.addr)
@@ -448,6 +448,7 @@ func testConcurrentSenders(t *testing.T, a, b *endpoint) {
 	}
 }
 
+// senderPacket returns the payload of packet number i in testConcurrentSenders.
 func senderPacket(i int) []byte {
 	return append(fmt.Appendf(nil, "packet %d ", i), randomBytes(i, 10+i)...)
 }

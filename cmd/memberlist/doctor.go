@@ -117,8 +117,8 @@ func (c *command) doctor(ctx context.Context, args []string) (int, error) {
 			return 0, ctx.Err()
 		}
 	}
-	// Escape the texts, so that no node name can add a line: only the second line of an advice is a
-	// command.
+	// The second line of the advice is a command to run, so escape the texts to keep a node name
+	// from adding such a line.
 	for i := range findings {
 		f := &findings[i]
 		f.Text, f.Advice = printable(f.Text), printable(f.Advice)
@@ -278,10 +278,10 @@ func numNodes(list *memberlist.PeekResult) int {
 	return len(list.Nodes)
 }
 
-// examine fetches the member lists from addrs, and then checks the listed members, allowing each
-// one limit to respond. If there are more than sample, it prefers the given addresses and the
-// members that are not alive, and picks the rest at random. seeds are the addresses that returned a
-// list.
+// examine fetches the member lists from addrs, and then checks the listed members. limit is how
+// long each member may take to respond. If there are more than sample members, it prefers the given
+// addresses and the members that are not alive, and picks the rest at random. seeds are the
+// addresses that returned a list.
 func (c *command) examine(ctx context.Context, pinger *memberlist.Memberlist, addrs []string, sample int, limit time.Duration) (nodes, seeds []*checkedNode, members int, err error) {
 	members, nodes, seeds, err = c.querySeeds(ctx, addrs, limit)
 	if err != nil {
@@ -338,6 +338,9 @@ type examination struct {
 	listSlots chan struct{} // semaphore for the member lists being read
 }
 
+// examine checks one node and stores the results in p. It fetches the node's member list and
+// concurrently pings it by name, without a name (to detect another node at its address), and at
+// each unlisted address (to detect a wrong advertised address).
 func (e *examination) examine(ctx context.Context, p *checkedNode) {
 	at, err := netip.ParseAddrPort(p.Addr)
 	if err != nil {

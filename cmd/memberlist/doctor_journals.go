@@ -109,6 +109,7 @@ func blockedPorts(ev *evidence) (findings []finding) {
 // age returns how long ago a journal time was, rounded to seconds.
 func age(at time.Duration) time.Duration { return max(-at, 0).Round(time.Second) }
 
+// persistsFor returns a sentence that warns that a finding can outlast its cause by d.
 func persistsFor(d time.Duration) string {
 	return fmt.Sprintf("This finding can persist for up to %.0f s after the fix.", d.Seconds())
 }

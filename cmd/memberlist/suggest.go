@@ -56,7 +56,8 @@ var flagVariables = map[string]string{
 	"tls-ca": "TLS_CA_FILE", "tls-cert": "TLS_CERT_FILE", "tls-key": "TLS_KEY_FILE",
 }
 
-// descriptorPath matches paths that are valid only in this process, as "<(command)" produces.
+// descriptorPath matches paths that are valid only in this process, such as the path that the shell
+// substitutes for "<(command)".
 var descriptorPath = regexp.MustCompile(`^/(dev/stdin$|dev/fd/|proc/self/)`)
 
 // accessFlags returns the flags that were given to reach the cluster, quoted for a shell and each

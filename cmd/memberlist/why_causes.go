@@ -46,8 +46,8 @@ func (ev *evidence) diagnose() (found []*outage) {
 		}
 	}
 	ev.extendPartitions(found)
-	// Lesser findings are usually symptoms of a nearby outage, so they are
-	// added last, in order of precedence.
+	// Lesser findings are usually symptoms of a nearby outage, so they are added last, in order of
+	// precedence.
 	for _, o := range slices.Concat(ev.quickRestarts(), ev.selfReported(mistaken), udpFaults, ev.lossFaults(), ev.tcpFaults()) {
 		isSymptomOf := func(other *outage) bool {
 			if o.kind == "restarted" {

@@ -3,6 +3,10 @@ package main
 // This file indexes the journals for the why command, and decides which entries can be trusted. A
 // member that was stalled or isolated accuses healthy peers, so its entries from that time are
 // evidence only about itself.
+//
+// A journal entry is either a member's change of state or an observation, such as a refused
+// connection. A stall is a period in which a member's process did not run, and a silence is a
+// period in which the member did not receive any acks.
 
 import (
 	"cmp"
@@ -25,7 +29,8 @@ type evidence struct {
 	reports map[string][]*deathReport // each member's deaths and leaves, trusted or not
 }
 
-// deathReport is the entries with which members recorded one death or leave, rightly or wrongly.
+// deathReport groups the journal entries that record one death or leave, which may be a false
+// positive.
 type deathReport struct {
 	entries         []*journalEntry
 	firstAt, lastAt time.Duration
@@ -241,7 +246,7 @@ func (ev *evidence) peersAt(o *observer, at time.Duration) (peers []*observer) {
 }
 
 // inferSilences returns the periods in which a member lost all of several peers. Its journal does
-// not have them, because a node that has declared its peers dead no longer expects acks.
+// not record these periods, because a node that has declared its peers dead no longer expects acks.
 func (ev *evidence) inferSilences(o *observer) (silences []span) {
 	var run []*journalEntry // deaths that o declared with no return in between
 	finish := func(to time.Duration) {
@@ -286,7 +291,7 @@ func (ev *evidence) inferSilences(o *observer) (silences []span) {
 }
 
 // peersWereDown reports whether none of a member's peers could have sent it an ack during a
-// silence. Such a silence is no evidence against the member's own network.
+// silence. Such a silence is not evidence of a fault in the member's own network.
 func (ev *evidence) peersWereDown(o *observer, silence span) bool {
 	return !slices.ContainsFunc(ev.peersAt(o, silence.from), func(peer *observer) bool {
 		stalled, _ := overlap(peer.stalls, silence.from, silence.to)
@@ -327,8 +332,9 @@ func (ev *evidence) isTrusted(e *journalEntry) bool {
 	return stalled < 3*ev.interval/2 && !isolated
 }
 
-// isOutvoted reports whether far more members considered the author of a death entry dead than its
-// subject. The minority side of a partition is not mistaken, but the majority has not failed.
+// isOutvoted reports whether the member that recorded the death e was itself declared dead, by more
+// than twice as many members as recorded that death. The minority side of a partition is not
+// mistaken, but the majority has not failed.
 func (ev *evidence) isOutvoted(e *journalEntry) bool {
 	numVotes := len(observersOf(ev.reportNear(e.about, e.at).entries))
 	return slices.ContainsFunc(ev.reports[e.observer.name], func(r *deathReport) bool {

@@ -15,9 +15,9 @@ type phase uint8
 
 const (
 	phaseSurvived phase = iota // the member had trouble, but was not declared dead
-	phaseSuspect               // it is still suspect
-	phaseGone                  // it died or left, and has not rejoined
-	phaseRejoined              // it died or left, and is a member again
+	phaseSuspect               // the member is still suspect
+	phaseGone                  // the member died or left, and has not rejoined
+	phaseRejoined              // the member died or left, and has rejoined
 )
 
 // outage is a period in which one member failed or had trouble.

@@ -19,7 +19,7 @@ import (
 const (
 	maxFailedQueried     = 200             // members queried in one round because they failed
 	maxConcurrentQueries = 32              // reading a journal takes a few hundred kilobytes
-	queryRoundTimeout    = 4 * time.Second // for a round of queries, unless -timeout is longer
+	queryRoundTimeout    = 4 * time.Second // limits a round of queries, unless -timeout is longer
 	minQueryTimeout      = time.Second     // a shorter wait would prove nothing about a member
 )
 
