@@ -12,7 +12,7 @@ type duplicateNames chan string
 func (d duplicateNames) NotifyConflict(existing, other *Node) {
 	select {
 	case d <- existing.Name:
-	default: // the call is repeated for as long as both nodes run
+	default: // safe to drop, because the call is repeated for as long as both nodes run
 	}
 }
 

@@ -49,7 +49,7 @@ func ExamplePingDelegate() {
 		log.Fatal(err)
 	}
 
-	sample := <-samples // after the first probe
+	sample := <-samples // arrives after the first probe
 	fmt.Println(sample.peer, "has load", sample.load)
 	// Output: b has load 0.75
 }

@@ -38,11 +38,14 @@ func (p *poolNode) bridges(context.Context) (addresses []string, err error) {
 	return addresses, nil
 }
 
-// startPoolNode starts a node. Across real data centers, use DefaultWANConfig for the WAN pool.
+// startPoolNode starts a node in the LAN pool of data center dc and, if it is a bridge, in the WAN
+// pool. Across real data centers, use DefaultWANConfig for the WAN pool.
 func startPoolNode(name, dc string, isBridge bool) *poolNode {
 	p := &poolNode{}
 	if isBridge {
-		p.wan = createPool("wan", name+"."+dc, func(config *Config) { config.SeedSource = p.bridges })
+		p.wan = createPool("wan", name+"."+dc, func(config *Config) {
+			config.SeedSource = p.bridges
+		})
 	}
 	p.lan.Store(createPool("lan-"+dc, name, func(config *Config) {
 		config.Delegate = &Broadcaster{Meta: p.meta}
@@ -50,8 +53,8 @@ func startPoolNode(name, dc string, isBridge bool) *poolNode {
 	return p
 }
 
-// createPool creates a node of one pool. The label keeps the pools from merging if an address is
-// used in the wrong pool.
+// createPool creates the Memberlist for one pool. The label keeps the pools from merging if an
+// address is used in the wrong pool.
 func createPool(label, name string, change func(*Config)) *Memberlist {
 	config := DefaultLocalConfig()
 	config.Name, config.Label = name, label
@@ -86,16 +89,22 @@ func printPool(pool string, list *Memberlist, members int) {
 //
 //   - Each pool has its own label, so the pools cannot merge by accident.
 //   - A bridge publishes its WAN address as its metadata in the LAN pool.
-//   - Those addresses are the SeedSource of the WAN pool. Every RejoinInterval, the library contacts
-//     the bridges that are not WAN members, so new and recovered bridges join by themselves.
+//   - Those addresses are the SeedSource of the WAN pool. Every RejoinInterval, the library
+//     contacts the bridges that are not WAN members, so new and recovered bridges join
+//     automatically.
 //
 // Only one bridge has to join a bridge of another data center, and only once. For redundancy, give
 // each bridge a few Seeds from the other data centers.
 func Example_twoPools() {
 	first := []*poolNode{
-		startPoolNode("bridge1", "dc1", true), startPoolNode("bridge2", "dc1", true), startPoolNode("worker", "dc1", false),
+		startPoolNode("bridge1", "dc1", true),
+		startPoolNode("bridge2", "dc1", true),
+		startPoolNode("worker", "dc1", false),
 	}
-	second := []*poolNode{startPoolNode("bridge1", "dc2", true), startPoolNode("worker", "dc2", false)}
+	second := []*poolNode{
+		startPoolNode("bridge1", "dc2", true),
+		startPoolNode("worker", "dc2", false),
+	}
 	join := func(from, to *Memberlist) {
 		if _, err := from.Join([]string{to.LocalNode().Address()}); err != nil {
 			log.Fatal(err)
@@ -106,7 +115,7 @@ func Example_twoPools() {
 			join(p.lan.Load(), dc[0].lan.Load())
 		}
 	}
-	join(first[0].wan, second[0].wan) // once; bridge2 follows
+	join(first[0].wan, second[0].wan) // bridge2 then joins automatically
 
 	printPool("dc1", first[2].lan.Load(), 3)
 	printPool("dc2", second[1].lan.Load(), 2)

@@ -15,7 +15,7 @@ func (p priceUpdate) Message() []byte            { return fmt.Appendf(nil, "%s=%
 func (p priceUpdate) Invalidates(Broadcast) bool { return false } // not called for named broadcasts
 func (p priceUpdate) Finished()                  { fmt.Printf("finished: %s\n", p.Message()) }
 
-// Queue broadcasts, and take them out as Delegate.GetBroadcasts would.
+// Queue broadcasts, and retrieve them as Delegate.GetBroadcasts would.
 func ExampleTransmitLimitedQueue() {
 	queue := &TransmitLimitedQueue{
 		NumNodes:       func() int { return 5 }, // usually Memberlist.NumMembers

@@ -19,8 +19,8 @@ import (
 	"time"
 )
 
-// Start from a preset, change what differs, and create the node. It is a cluster of one until it
-// joins other nodes or they join it.
+// Start from a preset, adjust the settings that you need, and create the node. It forms a cluster
+// of one until it joins other nodes or they join it.
 func ExampleCreate() {
 	config := DefaultLANConfig()
 	config.Name = "web-1"         // must be unique in the cluster; the default is the host name
@@ -134,8 +134,8 @@ func ExampleMemberlist_Changes() {
 	// a alive
 }
 
-// Encrypt all traffic with a shared key, and name the cluster with a label. A node with another
-// key cannot join.
+// Encrypt all traffic with a shared key, and name the cluster with a label. A node with a
+// different key cannot join.
 func ExampleConfig_encryption() {
 	start := func(name string, key []byte) *Memberlist {
 		config := DefaultLANConfig()
@@ -150,7 +150,7 @@ func ExampleConfig_encryption() {
 		}
 		return list
 	}
-	// An application reads its key with ParseKey or KeyFile.
+	// A real application would read its key with ParseKey or KeyFile.
 	key, wrongKey := make([]byte, 32), make([]byte, 32)
 	rand.Read(key) // crypto/rand
 	rand.Read(wrongKey)

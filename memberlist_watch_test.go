@@ -1,5 +1,8 @@
 package memberlist
 
+// This file tests the ways in which an application observes the cluster: Changes, settling,
+// Snapshot and EventReasonDelegate. It also covers the choice of partners on a running node.
+
 import (
 	"context"
 	"fmt"
@@ -13,7 +16,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// watchChanges prints the changes of a node as a program would.
+// watchChanges consumes m.Changes on a goroutine as an application would, sleeping for delay after
+// each change. lines returns one line for each change so far, and ended is closed when the loop
+// ends.
 func watchChanges(m *Memberlist, ctx context.Context, delay time.Duration) (lines func() []string, ended <-chan struct{}) {
 	var mu sync.Mutex
 	var all []string
@@ -59,13 +64,13 @@ func TestChangesReportsJoinsLeavesAndDeaths(t *testing.T) {
 		require.Equal(t, []string{"b is left\n", "d is alive\n", "d is dead\n"}, atA()[2:])
 		again, ended := watchChanges(a, context.Background(), 0)
 		synctest.Wait()
-		require.Equal(t, []string{"a is alive\n"}, again(), "of the present members")
+		require.Equal(t, []string{"a is alive\n"}, again(), "a new loop starts with the current members")
 		require.NoError(t, a.Close())
 		<-ended
 	})
 }
 
-// A loop that is slow gets the newest state of each member, and no queue.
+// A slow consumer receives the newest state of each member instead of an ever-growing backlog.
 func TestChangesCoalescesForSlowConsumer(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -79,7 +84,9 @@ func TestChangesCoalescesForSlowConsumer(t *testing.T) {
 				msg.Meta = fmt.Append(nil, i)
 				core.merger.handleAlive(now, msg)
 				core.merger.handleAlive(now, aliveOf(fmt.Sprint("guest", i), 1))
-				core.suspicions.handleDead(now, &dead{Incarnation: 1, Node: borrow(fmt.Sprint("guest", i)), From: borrow(fmt.Sprint("guest", i))})
+				core.suspicions.handleDead(now, &dead{
+					Incarnation: 1, Node: borrow(fmt.Sprint("guest", i)), From: borrow(fmt.Sprint("guest", i)),
+				})
 			}
 		})
 		m.events.mu.Lock()
@@ -94,12 +101,14 @@ func TestChangesCoalescesForSlowConsumer(t *testing.T) {
 		time.Sleep(90 * time.Minute)
 		require.Equal(t, []string{"m is alive\n", "x is alive\n"}, lines()[:2])
 		require.NoError(t, m.Shutdown())
-		time.Sleep(time.Hour) // for the loop
+		time.Sleep(time.Hour) // let the consumer finish its sleep
 	})
 }
 
-// A new node settles soon in a cluster that changes all the time: a member announces other metadata
-// every second, or members leave and others join.
+// Settling.
+
+// A new node settles quickly even if the cluster changes constantly, either because a member
+// updates its metadata every second or because members leave and others join.
 func TestSettleSucceedsDuringChurn(t *testing.T) {
 	for name, change := range map[string]func(c *testCluster, nodes []*Memberlist, i int){
 		"metadata": func(_ *testCluster, nodes []*Memberlist, _ int) { _ = nodes[1].UpdateNode(time.Second) },
@@ -118,7 +127,7 @@ func TestSettleSucceedsDuringChurn(t *testing.T) {
 				nodes := c.grow(10, func(cfg *Config) {
 					cfg.Delegate = &Broadcaster{Meta: func() []byte { return fmt.Append(nil, changes.Add(1)) }}
 				})
-				nodes = slices.Clone(nodes) // some are replaced while the mesh grows
+				nodes = slices.Clone(nodes) // some are replaced while the cluster grows
 				ctx, stop := context.WithCancel(t.Context())
 				stopped := make(chan struct{})
 				go func() {
@@ -132,7 +141,9 @@ func TestSettleSucceedsDuringChurn(t *testing.T) {
 					late := c.addNode(fmt.Sprint("late", i))
 					_, err := late.Join([]string{nodes[0].LocalNode().Address()})
 					require.NoError(t, err)
-					took := measureDuration(func() { require.NoError(t, late.WaitSettled(t.Context(), SettleOptions{MinMembers: 3})) })
+					took := measureDuration(func() {
+						require.NoError(t, late.WaitSettled(t.Context(), SettleOptions{MinMembers: 3}))
+					})
 					require.LessOrEqual(t, took, 15*time.Second)
 					require.GreaterOrEqual(t, late.NumMembers(), len(nodes)-2)
 				}
@@ -143,7 +154,7 @@ func TestSettleSucceedsDuringChurn(t *testing.T) {
 	}
 }
 
-// aliveStates is the list of an exchange, with members that are alive.
+// aliveStates returns a remote state that lists the named nodes as alive.
 func aliveStates(names ...string) (states []pushNodeState) {
 	for _, name := range names {
 		states = append(states, stateOf(name, 1, StateAlive))
@@ -151,9 +162,9 @@ func aliveStates(names ...string) (states []pushNodeState) {
 	return states
 }
 
-// After a node has learned of the cluster, a member whose answer shows a different view holds it up,
-// until an exchange with it has changed nothing. Answers without a digest do not, and neither does
-// news that may be on its way.
+// After a node has learned the membership, an ack with a different digest delays settling, until a
+// delta sync with that member has changed nothing. Acks without a digest do not delay it, and
+// neither does a mismatch that an update in flight may explain.
 func TestSettleWaitsForDigestMismatch(t *testing.T) {
 	c := newCoreWithMembers(t, "a", "b")
 	options := SettleOptions{MinMembers: 1, Quiet: 4 * time.Second}
@@ -165,23 +176,24 @@ func TestSettleWaitsForDigestMismatch(t *testing.T) {
 	c.receiveDigest("a", 6)
 	c.receiveDigest("b", c.antiEntropy.viewDigest())
 	c.now = c.now.add(3 * time.Second)
-	require.Equal(t, time.Second, remaining(), "no digest, the same, or not to be expected yet")
+	require.Equal(t, time.Second, remaining(), "absent, equal and premature digests do not delay settling")
 
 	require.Equal(t, []string{"b"}, c.persistMismatch(7))
 	require.Equal(t, options.Quiet, remaining())
-	require.ErrorContains(t, options.timeoutError(c.viewAge(c.now, 1)), "found 4, need 1, the last change was 4s ago, a member had a different view 0s ago")
+	require.ErrorContains(t, options.timeoutError(c.viewAge(c.now, 1)),
+		"found 4, need 1, the last change was 4s ago, a member had a different view 0s ago")
 	c.now = c.now.add(3 * time.Second)
 	require.Equal(t, time.Second, remaining())
 	c.finishDeltaSync(deltaSyncResult{})
 	c.receiveDigest("a", 7)
-	require.Equal(t, time.Second, remaining(), "comparing has shown that it remains")
+	require.Equal(t, time.Second, remaining(), "a delta sync has shown that the difference is permanent")
 	c.now = c.now.add(time.Second)
 	require.Zero(t, remaining())
 	c.receiveDigest("a", 8)
-	require.Equal(t, options.Quiet, remaining(), "another difference")
+	require.Equal(t, options.Quiet, remaining(), "a new difference delays settling again")
 }
 
-// Whatever members say, they hold up a node no longer than until the next periodic exchange.
+// Whatever digests the members send, they delay settling by at most one push/pull interval.
 func TestSettleWaitForMismatchIsBounded(t *testing.T) {
 	c := newCoreWithMembers(t, "a", "b")
 	options := SettleOptions{MinMembers: 1, Quiet: 10 * time.Second}
@@ -193,8 +205,8 @@ func TestSettleWaitForMismatchIsBounded(t *testing.T) {
 	require.EqualValues(t, options.Quiet+c.cfg.PushPullInterval, time.Duration(waited)*time.Second)
 }
 
-// Members of which an exchange tells this node begin the quiet time again, but not the one that has
-// just joined through it.
+// The quiet period restarts when a state exchange reveals members that the node had missed, but not
+// for a member that has just joined through this node.
 func TestSettleRestartsOnMissedMembers(t *testing.T) {
 	c := newTestCore(t)
 	remaining := func() time.Duration {
@@ -211,7 +223,7 @@ func TestSettleRestartsOnMissedMembers(t *testing.T) {
 	require.Equal(t, 4*time.Second, remaining())
 }
 
-// A node that returns has to get to know the cluster again, whether or not somebody asked while it was away.
+// A node that rejoins has to settle again, whether or not Settled was called while it was away.
 func TestSettleResetsOnRejoin(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		nodes := newTestCluster(t).grow(4)
@@ -230,6 +242,8 @@ func TestSettleResetsOnRejoin(t *testing.T) {
 		require.LessOrEqual(t, len(m.settle.mu.settled), maxSettledOptions)
 	})
 }
+
+// Snapshots and change reasons.
 
 func TestSnapshotDescribesEveryNode(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
@@ -294,13 +308,13 @@ func TestSnapshotDescribesEveryNode(t *testing.T) {
 		require.Equal(t, []string{"first", "other"}, s.Accusers)
 		require.Equal(t, 1, s.Confirmations())
 		require.Equal(t, 0, live.Confirmations())
-		// k = 2 of the four members, one of them has confirmed.
-		// Others may get up to three seconds more for the verdict.
+		// With four members, k = 2 confirmations are expected, and one has arrived. The node may
+		// allow its peers up to three more seconds to send the dead message.
 		require.WithinRange(t, s.Deadline, accused.Add(11380*time.Millisecond), accused.Add(14383*time.Millisecond))
 	})
 }
 
-// Each change of state comes with its reason (EventReasonDelegate).
+// An EventReasonDelegate receives every state change together with its reason.
 func TestEventsReachEventReasonDelegate(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -312,7 +326,7 @@ func TestEventsReachEventReasonDelegate(t *testing.T) {
 		require.Equal(t, Change{
 			Node: m.LocalNode(), From: StateDead, To: StateAlive, New: true, By: "n1", Incarnation: 1,
 		}, events.changesTo("n1", StateAlive)[0])
-		for _, name := range []string{"p2", "p3", "p4"} { // who could confirm
+		for _, name := range []string{"p2", "p3", "p4"} { // members that can confirm a suspicion
 			c.addFakePeer(name, nil).announceTo(m)
 		}
 		p := c.addFakePeer("p", nil)
@@ -349,14 +363,15 @@ func TestEventsReachEventReasonDelegate(t *testing.T) {
 		require.Equal(t, "p4", events.changesTo("p", StateDead)[0].By)
 		msg.Incarnation = 5
 		step(msg.appendTo(nil), "p dead>alive", "join p")
-		require.False(t, events.changesTo("p", StateAlive)[3].New, "it was known before")
+		require.False(t, events.changesTo("p", StateAlive)[3].New, "p was known before")
 		step((&dead{Incarnation: 5, Node: borrow("p"), From: borrow("p")}).appendTo(nil), "p alive>left", "leave p")
 		require.Equal(t, "p", events.changesTo("p", StateLeft)[0].By)
 	})
 }
 
-// PushPullNodes different nodes are exchanged with in each round, one after the
-// other.
+// Choice of partners.
+
+// Each round runs a push/pull with PushPullNodes distinct members, one after the other.
 func TestPushPullPartnersAreContactedSequentially(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -391,7 +406,7 @@ func TestPushPullPartnersAreContactedSequentially(t *testing.T) {
 		require.InDelta(t, 40*3, len(order), 20)
 		contacted := map[string]int{}
 		for round := range slices.Chunk(order[:len(order)/3*3], 3) {
-			requireLen(t, slices.Compact(slices.Sorted(slices.Values(round))), 3, "each once a round")
+			requireLen(t, slices.Compact(slices.Sorted(slices.Values(round))), 3, "the partners of a round are distinct")
 			for _, name := range round {
 				contacted[name]++
 			}
@@ -400,8 +415,8 @@ func TestPushPullPartnersAreContactedSequentially(t *testing.T) {
 	})
 }
 
-// The NodeSelectionDelegate narrows down gossip and exchanges, not probes; what
-// must not be chosen stays excluded, and the preferred node is always chosen.
+// A NodeSelectionDelegate restricts gossip and push/pull, but not probes. Nodes that are not
+// eligible stay excluded, and the preferred node is always chosen.
 func TestNodeSelectionRestrictsGossipAndPushPull(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -449,7 +464,7 @@ func TestNodeSelectionRestrictsGossipAndPushPull(t *testing.T) {
 		require.Greater(t, gossip("chosen"), 200)
 		require.InDelta(t, gossip("chosen"), gossip("preferred"), 20)
 		require.Zero(t, gossip("other"))
-		require.Greater(t, len(peers["other"].received(pingMsg)), 10, "probes cover everybody")
+		require.Greater(t, len(peers["other"].received(pingMsg)), 10, "probes cover every member")
 		require.Greater(t, len(exchanges["chosen"]()), 8)
 		require.Greater(t, len(exchanges["preferred"]()), 8)
 		require.Empty(t, exchanges["other"]())
@@ -461,8 +476,8 @@ func TestNodeSelectionRestrictsGossipAndPushPull(t *testing.T) {
 	})
 }
 
-// With one node to choose it is the preferred one, whether or not it is in the
-// pool; returning the input means all.
+// If only one node is needed, the preferred node is chosen, whether or not it is among the selected
+// nodes. A delegate that returns its input selects all nodes.
 func TestNodeSelectionHonorsPreferredAndFullList(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -484,7 +499,9 @@ func TestNodeSelectionHonorsPreferredAndFullList(t *testing.T) {
 			c.addFakePeer(fmt.Sprint("p", i), nil).announceTo(m)
 		}
 		names := func(k int) (names []string) {
-			for _, n := range m.runner.chooseFrom(m.runner.callSelectNodes((*membership).isGossipTarget), k, (*membership).isGossipTarget) {
+			for _, n := range m.runner.chooseFrom(
+				m.runner.callSelectNodes((*membership).isGossipTarget), k, (*membership).isGossipTarget,
+			) {
 				names = append(names, n.Name)
 			}
 			slices.Sort(names)
@@ -498,6 +515,8 @@ func TestNodeSelectionHonorsPreferredAndFullList(t *testing.T) {
 	})
 }
 
+// Values that are handed to the application.
+
 func TestNodeStateReportsAddressAndLiveness(t *testing.T) {
 	s := &NodeState{Node: Node{Name: "a", Addr: []byte{10, 0, 0, 1}, Port: 7}, State: StateSuspect}
 	require.Equal(t, "10.0.0.1:7", s.Address())
@@ -508,7 +527,7 @@ func TestNodeStateReportsAddressAndLiveness(t *testing.T) {
 	}
 }
 
-// What was published of a node stays as it was, whatever happens to the node.
+// A Node that has been handed out is never modified, whatever happens to the member afterward.
 func TestNodeIsImmutableOncePublished(t *testing.T) {
 	c := newTestCore(t)
 	var published []*Node
@@ -535,8 +554,8 @@ func TestNodeIsImmutableOncePublished(t *testing.T) {
 	}
 }
 
-// The event of a change shows the node as the change left it, and the broadcast
-// about it is queued by then.
+// An event shows the node as it is after the change, and the corresponding update is already queued
+// by then.
 func TestEventsFollowQueuedUpdate(t *testing.T) {
 	c := newTestCore(t)
 	c.receiveAlive("x", 1, withMeta("m"))
@@ -545,15 +564,16 @@ func TestEventsFollowQueuedUpdate(t *testing.T) {
 	require.Equal(t, StateAlive, c.fx.events[0].Node.State)
 }
 
-// The times of a snapshot are right after the machine slept, and after its clock was set.
+// The times in a snapshot remain correct after the machine has been suspended or its clock has been
+// set.
 func TestSnapshotTimesFollowWallClock(t *testing.T) {
 	began := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	for what, run := range map[string]struct {
 		now, passed, want time.Duration
 	}{
-		"as usual":          {time.Hour, time.Hour + time.Millisecond, 0},
-		"it slept":          {time.Hour, 9 * time.Hour, 8 * time.Hour},
-		"its clock was set": {time.Hour, -time.Hour, -2 * time.Hour},
+		"normal":            {time.Hour, time.Hour + time.Millisecond, 0},
+		"machine suspended": {time.Hour, 9 * time.Hour, 8 * time.Hour},
+		"clock set back":    {time.Hour, -time.Hour, -2 * time.Hour},
 	} {
 		require.Equal(t, began.Add(run.want), correctedEpoch(began, instant(run.now), began.Add(run.passed)), what)
 	}

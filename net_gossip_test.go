@@ -1,5 +1,8 @@
 package memberlist
 
+// This file tests user broadcasts on running nodes: how they are fetched from the Delegate and
+// distributed, the Broadcaster, and the handling of messages that do not fit into a packet.
+
 import (
 	"bytes"
 	"fmt"
@@ -19,7 +22,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// gossipApp is a program that broadcasts texts: with a queue, or without one by what next returns.
+// gossipApp is a Delegate that broadcasts strings. It takes them from queue if that is set, and
+// otherwise from outbox by calling next.
 type gossipApp struct {
 	hookDelegate
 	queue        *TransmitLimitedQueue
@@ -41,7 +45,7 @@ func (g *gossipApp) broadcast(text string) {
 	}
 }
 
-// NotifyMsg takes a text for a new one if it was not heard in the last two seconds.
+// NotifyMsg treats a text as new if it has not been received in the last two seconds.
 func (g *gossipApp) NotifyMsg(msg []byte) {
 	g.mu.Lock()
 	text, now := string(msg), time.Now()
@@ -72,8 +76,10 @@ func (g *gossipApp) numReceived() int {
 	return g.numNew
 }
 
-// growGossipApps makes a cluster whose nodes run the program.
-func growGossipApps(c *testCluster, n int, newApp func() *gossipApp, changes ...func(*Config)) (nodes []*Memberlist, apps []*gossipApp) {
+// growGossipApps builds a cluster of n nodes, each with its own application from newApp.
+func growGossipApps(
+	c *testCluster, n int, newApp func() *gossipApp, changes ...func(*Config),
+) (nodes []*Memberlist, apps []*gossipApp) {
 	return c.grow(n, append(changes, func(cfg *Config) {
 		g := newApp()
 		g.receivedAt = make(map[string]time.Time)
@@ -83,7 +89,8 @@ func growGossipApps(c *testCluster, n int, newApp func() *gossipApp, changes ...
 
 func newQueueApp(n int) *gossipApp { return &gossipApp{queue: newTestQueue(n, 4)} }
 
-// takeFirstText returns each text for one node.
+// takeFirstText is a next function that returns one text per call, so each text is sent to exactly
+// one node.
 func takeFirstText(outbox []string, limit int) (msgs [][]byte, rest []string) {
 	if len(outbox) == 0 || len(outbox[0]) > limit {
 		return nil, outbox
@@ -91,9 +98,9 @@ func takeFirstText(outbox []string, limit int) (msgs [][]byte, rest []string) {
 	return [][]byte{[]byte(outbox[0])}, outbox[1:]
 }
 
-// Each member hears its share of what a node broadcasts, whatever the program is like: whether others pass it on, whether
-// it says the same again, and whether it has a queue. With hashicorp/memberlist the member that hears least hears more
-// than twice as much as is asked for here, in the mean.
+// Every member receives a fair share of a node's broadcasts, whether or not the application
+// rebroadcasts, repeats the same text, or uses a queue. With hashicorp/memberlist, the least-served
+// member receives on average more than twice the number that this test requires.
 func TestUserBroadcastsReachMembersFairly(t *testing.T) {
 	const numTexts = 60
 	for name, app := range map[string]struct {
@@ -101,28 +108,30 @@ func TestUserBroadcastsReachMembersFairly(t *testing.T) {
 		equal bool
 		share func(n int) float64
 	}{
-		"nobody passes on": {make: newQueueApp, share: func(n int) float64 {
+		"no rebroadcast": {make: newQueueApp, share: func(n int) float64 {
 			return 1 - math.Pow(1-1/float64(n-1), float64(retransmitLimit(4, n)))
 		}},
-		"all pass on": {
+		"all rebroadcast": {
 			make:  func(n int) *gossipApp { return &gossipApp{queue: newTestQueue(n, 4), rebroadcasts: true} },
 			share: func(int) float64 { return 1 },
 		},
-		"equal texts": {
+		"identical texts": {
 			make:  func(n int) *gossipApp { return &gossipApp{queue: newTestQueue(n, 4), rebroadcasts: true} },
 			equal: true, share: func(int) float64 { return 1 },
 		},
-		"each text once, which others pass on": {
+		"each text sent once and rebroadcast": {
 			make:  func(int) *gossipApp { return &gossipApp{next: takeFirstText, rebroadcasts: true} },
 			share: func(n int) float64 { return 1.5 / float64(n) },
 		},
-		"long texts once": {
+		"long texts sent once": {
 			make: func(int) *gossipApp {
-				return &gossipApp{rebroadcasts: true, next: func(outbox []string, _ int) ([][]byte, []string) { return takeFirstText(outbox, math.MaxInt) }}
+				return &gossipApp{rebroadcasts: true, next: func(outbox []string, _ int) ([][]byte, []string) {
+					return takeFirstText(outbox, math.MaxInt)
+				}}
 			},
 			share: func(n int) float64 { return 1.5 / float64(n) },
 		},
-		"the newest text, for ever": {
+		"newest text repeated forever": {
 			make: func(int) *gossipApp {
 				return &gossipApp{next: func(outbox []string, limit int) ([][]byte, []string) {
 					msgs, _ := takeFirstText(outbox[max(0, len(outbox)-1):], limit)
@@ -134,7 +143,7 @@ func TestUserBroadcastsReachMembersFairly(t *testing.T) {
 	} {
 		for _, n := range []int{3, 8, 30} {
 			if n == 30 && app.share(n) == 1 {
-				n = 13 // enough, and quicker
+				n = 13 // large enough, and faster
 			}
 			t.Run(fmt.Sprintf("%s/%d nodes", name, n), func(t *testing.T) {
 				inBubble(t, func(t *testing.T) {
@@ -166,8 +175,8 @@ func TestUserBroadcastsReachMembersFairly(t *testing.T) {
 	}
 }
 
-// A Delegate without a queue can fill any room. It is asked once for each packet, for what fits into that.
-// The first messages may come from a queue.
+// A Delegate without a queue may fill any space that it is offered, so it is called once per packet
+// and offered only that packet's space. This holds even if its first messages come from a queue.
 func TestUserBroadcastsWithoutQueueGetOnePacket(t *testing.T) {
 	text := func(i, size int) []byte { return fmt.Appendf(nil, "%0*d", size, i) }
 	for name, fill := range map[string]func(call, space int) [][]byte{
@@ -183,15 +192,15 @@ func TestUserBroadcastsWithoutQueueGetOnePacket(t *testing.T) {
 			}
 			return msgs
 		},
-		"the same texts in turn": func(call, space int) (msgs [][]byte) {
+		"the same texts in rotation": func(call, space int) (msgs [][]byte) {
 			for i := range space / 103 {
 				msgs = append(msgs, text((call*7+i)%50, 100))
 			}
 			return msgs
 		},
-		"one as long as the room": func(call, space int) [][]byte { return [][]byte{text(call, space-userOverhead)} },
-		"a few":                   func(int, int) [][]byte { return [][]byte{text(1, 10), text(2, 10)} },
-		"none":                    func(int, int) [][]byte { return nil },
+		"one text that fills the space": func(call, space int) [][]byte { return [][]byte{text(call, space-userOverhead)} },
+		"a few texts":                   func(int, int) [][]byte { return [][]byte{text(1, 10), text(2, 10)} },
+		"none":                          func(int, int) [][]byte { return nil },
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
@@ -224,16 +233,16 @@ func TestUserBroadcastsWithoutQueueGetOnePacket(t *testing.T) {
 				defer mu.Unlock()
 				require.LessOrEqual(t, maxLimit, nodes[0].outbound.framer.gossipSpace())
 				if name == "none" {
-					require.InDelta(t, 100, calls, 10, "once a round")
+					require.InDelta(t, 100, calls, 10, "one call per round")
 				} else {
-					require.InDelta(t, 340, calls, 30, "three times a round, and twice for each probe")
+					require.InDelta(t, 340, calls, 30, "three calls per round and two per probe")
 				}
 			})
 		})
 	}
 }
 
-// A new member hears what is said as soon as all list it.
+// A new member receives user broadcasts as soon as every node lists it.
 func TestUserBroadcastsReachNewMemberPromptly(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		const n = 60
@@ -244,30 +253,31 @@ func TestUserBroadcastsReachNewMemberPromptly(t *testing.T) {
 			g := newApp()
 			g.receivedAt = make(map[string]time.Time)
 			joinNode(t, c.addNode(fmt.Sprint("new", i), noPeriodicPushPull, func(cfg *Config) { cfg.Delegate = g }), c.nodes[0])
-			waitUntil(t, 10*time.Second, "all list it", func() bool {
+			waitUntil(t, 10*time.Second, "every node lists the new member", func() bool {
 				return !slices.ContainsFunc(c.nodes, func(m *Memberlist) bool { return m.NumMembers() < len(c.nodes) })
 			})
 			apps[i].broadcast(fmt.Sprint("text ", i))
-			waitUntil(t, 5*time.Second, "it hears", func() bool { return g.numReceived() > 0 })
+			waitUntil(t, 5*time.Second, "the new member receives the broadcast", func() bool { return g.numReceived() > 0 })
 			time.Sleep(3 * time.Second)
 		}
 	})
 }
 
-// Pings carry broadcasts if gossip is not more frequent.
+// User broadcasts are piggybacked on pings if gossip rounds are no more frequent than probes.
 func TestUserBroadcastsPiggybackIfGossipIsRare(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
 		_, apps := growGossipApps(c, 4, func() *gossipApp { return &gossipApp{queue: newTestQueue(4, 4), rebroadcasts: true} },
 			noPeriodicPushPull, func(cfg *Config) { cfg.GossipInterval = time.Hour })
 		apps[0].broadcast("text")
-		waitUntil(t, 10*time.Second, "all hear it", func() bool {
+		waitUntil(t, 10*time.Second, "every peer receives the broadcast", func() bool {
 			return apps[1].numReceived()+apps[2].numReceived()+apps[3].numReceived() == 3
 		})
 	})
 }
 
-// With a GossipBurst of 1, a queue that is kept full gets as many packets as from hashicorp/memberlist: 17 a second.
+// With a GossipBurst of 1, a queue that is always full is drained at the same rate as in
+// hashicorp/memberlist: 17 packets per second.
 func TestGossipBurstOfOneLimitsPacketRate(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var taken atomic.Int64
@@ -290,10 +300,12 @@ func TestGossipBurstOfOneLimitsPacketRate(t *testing.T) {
 	})
 }
 
-// A node that has left may ask many times for a confirmation. The answers use up no copies of a broadcast.
+// A node that has left may send many pings to get its leave confirmed. The acks must not use up the
+// transmissions of a broadcast.
 func TestUserBroadcastsSkipAcksToLeftNode(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		nodes, apps := growGossipApps(newTestCluster(t), 2, func() *gossipApp { return newQueueApp(2) }, func(cfg *Config) { cfg.GossipNodes = 0 })
+		nodes, apps := growGossipApps(newTestCluster(t), 2, func() *gossipApp { return newQueueApp(2) },
+			func(cfg *Config) { cfg.GossipNodes = 0 })
 		time.Sleep(5 * time.Second)
 		require.NoError(t, nodes[1].Leave(time.Second))
 		apps[0].broadcast("text")
@@ -305,11 +317,13 @@ func TestUserBroadcastsSkipAcksToLeftNode(t *testing.T) {
 	})
 }
 
-// Each member hears a part of a burst that nobody passes on, also if the queue makes fewer copies than the node does of its news.
+// Every member receives part of a burst that is not rebroadcast, even if the application's queue
+// has a lower retransmit limit than the node's own updates.
 func TestGossipBurstSpreadsByQueueRetransmitLimit(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		_, apps := growGossipApps(newTestCluster(t), 8, func() *gossipApp { return newQueueApp(8) }, noPeriodicPushPull, func(cfg *Config) { cfg.RetransmitMult = 10 })
-		apps[0].broadcast("first") // now the node knows that there is a queue
+		_, apps := growGossipApps(newTestCluster(t), 8, func() *gossipApp { return newQueueApp(8) },
+			noPeriodicPushPull, func(cfg *Config) { cfg.RetransmitMult = 10 })
+		apps[0].broadcast("first") // lets the node detect that the Delegate has a queue
 		time.Sleep(5 * time.Second)
 		for i := range 300 {
 			apps[0].broadcast(fmt.Sprintf("%030d", i))
@@ -321,7 +335,7 @@ func TestGossipBurstSpreadsByQueueRetransmitLimit(t *testing.T) {
 	})
 }
 
-// A burst that GetBroadcasts returns late does not go into the packet of a ping.
+// A burst that GetBroadcasts returns late must not end up in the packet of a ping.
 func TestGossipBurstReturnedLateKeepsPacketSize(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		queue := newTestQueue(2, 4)
@@ -351,7 +365,7 @@ func TestGossipBurstReturnedLateKeepsPacketSize(t *testing.T) {
 	})
 }
 
-// longestPacketTransport notes the length of the longest packet.
+// longestPacketTransport records the length of the longest packet that it has sent.
 type longestPacketTransport struct {
 	*MockTransport
 	longest *atomic.Uint64
@@ -362,7 +376,8 @@ func (m longestPacketTransport) WriteToAddress(b []byte, to Address) (time.Time,
 	return m.MockTransport.WriteToAddress(b, to)
 }
 
-// What waits in a queue is sent in few rounds, also if the program adds it to that of another queue.
+// A backlog in a queue is sent within a few rounds, even if the application adds the messages to
+// the backlog of another queue by rebroadcasting them.
 func TestGossipBurstDrainsQueueInFewRounds(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -382,7 +397,7 @@ func TestGossipBurstDrainsQueueInFewRounds(t *testing.T) {
 			}
 			before := all()
 			took := measureDuration(func() {
-				waitUntil(t, 10*time.Second, "nearly all have arrived", func() bool { return all()-before >= 7*300*99/100 })
+				waitUntil(t, 10*time.Second, "nearly all broadcasts arrive", func() bool { return all()-before >= 7*300*99/100 })
 			})
 			require.Less(t, took, 2*time.Second, round)
 			time.Sleep(3 * time.Second)
@@ -390,12 +405,16 @@ func TestGossipBurstDrainsQueueInFewRounds(t *testing.T) {
 	})
 }
 
-// If nobody passes a burst on, each member hears a part of it.
+// Every member receives part of a burst, even if the application does not rebroadcast.
 func TestGossipBurstIsSpreadOverMembers(t *testing.T) {
-	for name, change := range map[string]func(*Config){"transport of the library": func(*Config) {}, "of the program": useCustomTransport} {
+	for name, change := range map[string]func(*Config){
+		"built-in transport": func(*Config) {},
+		"custom transport":   useCustomTransport,
+	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				_, apps := growGossipApps(newTestCluster(t), 8, func() *gossipApp { return newQueueApp(8) }, noPeriodicPushPull, change)
+				_, apps := growGossipApps(newTestCluster(t), 8, func() *gossipApp { return newQueueApp(8) },
+					noPeriodicPushPull, change)
 				time.Sleep(5 * time.Second)
 				for i := range 600 {
 					apps[0].broadcast(fmt.Sprintf("%030d", i))
@@ -409,12 +428,14 @@ func TestGossipBurstIsSpreadOverMembers(t *testing.T) {
 	}
 }
 
-// useCustomTransport makes the transport one of which the node does not know whether it blocks.
+// useCustomTransport wraps the mock transport, so that the node cannot tell whether writes may
+// block.
 func useCustomTransport(cfg *Config) {
 	cfg.Transport = &slowTransport{cfg.Transport.(*MockTransport), 0}
 }
 
-// While the program has broadcasts, news about members needs no packets of its own, and still reaches everybody.
+// While the application has broadcasts to send, membership updates do not need packets of their
+// own, and still reach every member.
 func TestGossipPiggybacksUpdatesOnUserBroadcasts(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		nodes := newTestCluster(t).grow(8, noPeriodicPushPull, func(cfg *Config) {
@@ -426,7 +447,8 @@ func TestGossipPiggybacksUpdatesOnUserBroadcasts(t *testing.T) {
 		for range 50 {
 			require.NoError(t, nodes[0].UpdateNode(time.Second))
 		}
-		const rounds, probes = 5*3 + 2, 2 // packets of a second; two turns follow each probe
+		// These are packets per second. Each probe is followed by two extra gossip packets.
+		const rounds, probes = 5*3 + 2, 2
 		require.InDelta(t, rounds+probes, float64(sent.Load()-before)/time.Since(began).Seconds(), 2)
 		time.Sleep(time.Second)
 		for _, m := range nodes {
@@ -450,7 +472,7 @@ func TestGossipPollsIdleDelegateOncePerRound(t *testing.T) {
 	}
 }
 
-// A node that misses answers sends the broadcasts of its program as often as ever.
+// A node that is missing acks still sends user broadcasts at the usual rate.
 func TestUserBroadcastsAreNotThrottled(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -467,7 +489,8 @@ func TestUserBroadcastsAreNotThrottled(t *testing.T) {
 	})
 }
 
-// A broadcast may speak of a member. So it does not overtake news that an unhealthy node holds back.
+// A user broadcast may refer to a member, so it must not overtake the updates that an unhealthy
+// node is holding back.
 func TestUserBroadcastDoesNotOvertakeUpdates(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c, g := newTestCluster(t), &gossipApp{next: takeFirstText, receivedAt: map[string]time.Time{}}
@@ -494,7 +517,7 @@ func TestUserBroadcastDoesNotOvertakeUpdates(t *testing.T) {
 	})
 }
 
-// slowWriteTransport is a transport that takes longer for a packet than a round of gossip lasts.
+// slowWriteTransport takes longer than a gossip interval to write each packet.
 type slowWriteTransport struct{ NodeAwareTransport }
 
 func (s slowWriteTransport) WriteToAddress(b []byte, to Address) (time.Time, error) {
@@ -502,7 +525,8 @@ func (s slowWriteTransport) WriteToAddress(b []byte, to Address) (time.Time, err
 	return s.NodeAwareTransport.WriteToAddress(b, to)
 }
 
-// While the program always has broadcasts, news does not wait behind the rounds that a slow transport has not made yet.
+// Even if the application always has broadcasts, an update does not wait behind a backlog of rounds
+// that a slow transport has yet to send.
 func TestGossipRoundsDoNotPileUpOnSlowTransport(t *testing.T) {
 	runBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -519,7 +543,8 @@ func TestGossipRoundsDoNotPileUpOnSlowTransport(t *testing.T) {
 	})
 }
 
-// Without probes, rounds of gossip are not rare beside them. So no broadcast is spent on an answer, as to a node that leaves.
+// If probes are disabled, gossip never counts as rare compared with them. A user broadcast is
+// therefore not spent on an ack, which may be going to a node that is leaving.
 func TestUserBroadcastsSkipAcksIfProbesAreOff(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c, g := newTestCluster(t), &gossipApp{next: takeFirstText, receivedAt: map[string]time.Time{}}
@@ -535,10 +560,12 @@ func TestUserBroadcastsSkipAcksIfProbesAreOff(t *testing.T) {
 	})
 }
 
-// While there is news, a message that the program hands out once still goes to each member as often.
+// A message that the application returns only once is equally likely to reach each member, even
+// while membership updates are being gossiped.
 func TestUserBroadcastTargetsAreUnbiasedByUpdates(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		nodes, apps := growGossipApps(newTestCluster(t), 4, func() *gossipApp { return &gossipApp{next: takeFirstText} }, noPeriodicPushPull, useCustomTransport)
+		nodes, apps := growGossipApps(newTestCluster(t), 4, func() *gossipApp { return &gossipApp{next: takeFirstText} },
+			noPeriodicPushPull, useCustomTransport)
 		const messages = 300
 		for i := range messages {
 			apps[0].broadcast(fmt.Sprint(i))
@@ -551,11 +578,13 @@ func TestUserBroadcastTargetsAreUnbiasedByUpdates(t *testing.T) {
 	})
 }
 
-// Four copies for four members take two rounds. The last one goes to the member that has none, and so more are heard than the 81 %
-// that chance gives, also if each packet has a goroutine.
+// Sending four copies to four members takes two rounds. The last copy goes to the member that has
+// not had one, so delivery exceeds the 81% that random targets achieve, even if each packet is sent
+// by its own goroutine.
 func TestUserBroadcastLastCopyGoesToLongestWaiting(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		_, apps := growGossipApps(newTestCluster(t), 5, func() *gossipApp { return newQueueApp(5) }, noPeriodicPushPull, useCustomTransport)
+		_, apps := growGossipApps(newTestCluster(t), 5, func() *gossipApp { return newQueueApp(5) },
+			noPeriodicPushPull, useCustomTransport)
 		const messages = 200
 		for i := range messages {
 			apps[0].broadcast(fmt.Sprint(i))
@@ -569,7 +598,7 @@ func TestUserBroadcastLastCopyGoesToLongestWaiting(t *testing.T) {
 	})
 }
 
-// As with hashicorp/memberlist, one message can wait while the program handles another one.
+// As in hashicorp/memberlist, one message can wait while the application is handling another.
 func TestHandoffQueueDepthOfOneHoldsOneMessage(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -588,7 +617,8 @@ func TestHandoffQueueDepthOfOneHoldsOneMessage(t *testing.T) {
 	})
 }
 
-// Broadcasts that have no room beside news wait for the next round. They are not taken for messages that are too long for a packet.
+// User broadcasts that do not fit into a packet together with updates wait for the next round. They
+// must not be mistaken for oversized messages, which are sent in extra packets.
 func TestGossipBurstLimitHoldsWithQueuedUpdates(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		nodes, apps := growGossipApps(newTestCluster(t), 4, func() *gossipApp { return newQueueApp(4) }, noPeriodicPushPull,
@@ -604,7 +634,10 @@ func TestGossipBurstLimitHoldsWithQueuedUpdates(t *testing.T) {
 	})
 }
 
-// textSet is a set of texts that a cluster shares by a Broadcaster. A text is news once.
+// Broadcaster.
+
+// textSet is a set of strings that a cluster replicates with a Broadcaster. A node rebroadcasts a
+// string only the first time that it receives it.
 type textSet struct {
 	Broadcaster
 	mu    sync.Mutex
@@ -639,7 +672,7 @@ func (s *textSet) all() []string {
 	return slices.Clone(s.items)
 }
 
-// growTextSets makes a cluster whose nodes share texts.
+// growTextSets builds a cluster of n nodes, each with its own textSet.
 func growTextSets(c *testCluster, n int, changes ...func(*Config)) (nodes []*Memberlist, shared []*textSet) {
 	share := func(cfg *Config) {
 		s := newTextSet()
@@ -654,14 +687,14 @@ func TestBroadcasterRebroadcastsNewMessages(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
 		_, shared := growTextSets(c, 4, noPeriodicPushPull)
-		// What n1 sends reaches n2 alone.
+		// n1 can reach only n2.
 		c.network.Cut("n1", "n3")
 		c.network.Cut("n1", "n4")
 		require.NoError(t, shared[0].Broadcast("k", []byte("hello")))
-		waitUntil(t, 5*time.Second, "all have it", func() bool {
+		waitUntil(t, 5*time.Second, "every peer has the message", func() bool {
 			return len(shared[1].all()) == 1 && len(shared[2].all()) == 1 && len(shared[3].all()) == 1
 		})
-		// It comes to rest: each node sends it for a while, and no longer.
+		// The gossip dies down, because each node retransmits only for a limited time.
 		time.Sleep(20 * time.Second)
 		for _, s := range shared {
 			require.Zero(t, s.attached.Load().queue.NumQueued())
@@ -685,7 +718,6 @@ func TestBroadcasterExchangesStateAndMeta(t *testing.T) {
 	})
 }
 
-// All fields are optional.
 func TestBroadcasterCallbacksAreOptional(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -695,7 +727,7 @@ func TestBroadcasterCallbacksAreOptional(t *testing.T) {
 		joinNode(t, first, c.addNode("b", func(cfg *Config) { cfg.Delegate = second }))
 		require.NoError(t, b.Broadcast("", []byte("hello")))
 		require.NoError(t, first.SendReliable(first.LocalNode(), []byte("to itself")))
-		waitUntil(t, 5*time.Second, "it arrives", func() bool { return len(second.all()) == 1 })
+		waitUntil(t, 5*time.Second, "the broadcast arrives", func() bool { return len(second.all()) == 1 })
 	})
 }
 
@@ -713,7 +745,7 @@ func TestBroadcasterKeepsNewestMessagePerKey(t *testing.T) {
 
 func TestBroadcasterSerializesReceive(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		running, calls := 0, 0 // not guarded: the race detector looks
+		running, calls := 0, 0 // deliberately unguarded, for the race detector to check
 		b := &Broadcaster{Receive: func([]byte) (string, bool) {
 			running++
 			calls++
@@ -731,13 +763,13 @@ func TestBroadcasterSerializesReceive(t *testing.T) {
 			require.NoError(t, sender.SendBestEffort(m.LocalNode(), []byte("packet")))
 		}
 		time.Sleep(10 * time.Second)
-		b.attached.Load().receiveSem <- struct{}{} // all are done
+		b.attached.Load().receiveSem <- struct{}{} // waits until all calls have returned
 		require.Equal(t, 6, calls)
 	})
 }
 
-// BroadcastLimit is what one packet takes: such a message arrives in a packet of
-// the usual size, and a longer one is refused.
+// BroadcastLimit is the longest message that fits into one packet. Such a message arrives in a
+// packet of the usual size, and a longer message is rejected.
 func TestBroadcasterLimitMatchesPacketSpace(t *testing.T) {
 	key := bytes.Repeat([]byte{1}, 16)
 	for name, change := range map[string]func(*Config){
@@ -746,10 +778,10 @@ func TestBroadcasterLimitMatchesPacketSpace(t *testing.T) {
 		"label":       func(cfg *Config) { cfg.Label = strings.Repeat("x", 100) },
 		"encryption":  func(cfg *Config) { cfg.SecretKey = key },
 		"version 1":   func(cfg *Config) { cfg.SecretKey, cfg.ProtocolVersion = key, 1 },
-		"all, small": func(cfg *Config) {
+		"encryption, label and small buffer": func(cfg *Config) {
 			cfg.SecretKey, cfg.Label, cfg.UDPBufferSize = key, "label", 300
 		},
-		"large": func(cfg *Config) { cfg.UDPBufferSize = 1 << 20 },
+		"large buffer": func(cfg *Config) { cfg.UDPBufferSize = 1 << 20 },
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
@@ -762,14 +794,14 @@ func TestBroadcasterLimitMatchesPacketSpace(t *testing.T) {
 				cfg := *m.config
 				p := c.addFakePeer("p", &cfg)
 				p.announceTo(m)
-				time.Sleep(10 * time.Second) // the news of p has been told
+				time.Sleep(10 * time.Second) // until the update about p has been gossiped
 				p.clearReceived()
 
 				limit := m.BroadcastLimit()
 				require.ErrorIs(t, s.Broadcast("k", make([]byte, limit+1)), ErrTooLarge)
 				random := make([]byte, limit)
 				for i := range random {
-					random[i] = byte(i * i * 7 >> 3) // hardly compressible
+					random[i] = byte(i * i * 7 >> 3) // barely compressible
 				}
 				require.NoError(t, s.Broadcast("k", random))
 				time.Sleep(2 * time.Second)
@@ -780,15 +812,16 @@ func TestBroadcasterLimitMatchesPacketSpace(t *testing.T) {
 					require.LessOrEqual(t, h.packetSize, m.config.UDPBufferSize+packetSlack)
 				}
 				require.NotEmpty(t, (&fixedSizeBroadcaster{limit}).GetBroadcasts(userOverhead, m.outbound.framer.gossipSpace()))
-				if limit < maxPartLen-1 { // and one more byte would not fit
-					require.Empty(t, (&fixedSizeBroadcaster{limit + 1}).GetBroadcasts(userOverhead, m.outbound.framer.gossipSpace()))
+				if limit < maxPartLen-1 { // one more byte must not fit
+					require.Empty(t,
+						(&fixedSizeBroadcaster{limit + 1}).GetBroadcasts(userOverhead, m.outbound.framer.gossipSpace()))
 				}
 			})
 		})
 	}
 }
 
-// fixedSizeBroadcaster has one message of a size, if there is room for it.
+// fixedSizeBroadcaster returns one message of the given size whenever it fits.
 type fixedSizeBroadcaster struct{ size int }
 
 func (o *fixedSizeBroadcaster) GetBroadcasts(overhead, limit int) [][]byte {
@@ -809,7 +842,8 @@ func TestBroadcasterDoesNotRebroadcastOversized(t *testing.T) {
 	})
 }
 
-// Without gossip, a message that does not fit beside a ping is given up in the end.
+// Without gossip rounds, a message that is too long to be piggybacked on a ping is eventually
+// dropped.
 func TestBroadcasterDropsMessageTooLongToPiggyback(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -828,7 +862,7 @@ func TestBroadcasterQueueIsBounded(t *testing.T) {
 			require.NoError(t, b.Broadcast(fmt.Sprint(i), []byte("x")))
 		}
 		require.ErrorIs(t, b.Broadcast("one more", []byte("x")), ErrQueueFull)
-		require.NoError(t, b.Broadcast("7", []byte("newer")), "it replaces another one")
+		require.NoError(t, b.Broadcast("7", []byte("newer")), "a full queue accepts a replacement")
 		b.NotifyMsg([]byte("y"))
 		require.Equal(t, maxUserBroadcasts, b.attached.Load().queue.NumQueued())
 		for _, metric := range m.Metrics() {
@@ -848,7 +882,7 @@ func TestBroadcasterServesOneNode(t *testing.T) {
 		require.Nil(t, s.GetBroadcasts(0, 1000))
 		s.NotifyMsg([]byte("nobody hears"))
 
-		// A Create that fails leaves it free.
+		// After a failed Create, the Broadcaster can still be attached to another node.
 		rejected := c.config("n1")
 		use(rejected)
 		_, network, err := net.ParseCIDR("192.0.2.0/24")
@@ -864,7 +898,7 @@ func TestBroadcasterServesOneNode(t *testing.T) {
 		use(second)
 		_, err = Create(second)
 		require.ErrorIs(t, err, errDelegateInUse)
-		require.NoError(t, s.Broadcast("k", []byte("x")), "it still serves the first one")
+		require.NoError(t, s.Broadcast("k", []byte("x")), "the Broadcaster still serves the first node")
 
 		require.NoError(t, m.Shutdown())
 		require.ErrorIs(t, s.Broadcast("k", nil), ErrShutdown)
@@ -873,7 +907,7 @@ func TestBroadcasterServesOneNode(t *testing.T) {
 	})
 }
 
-// attachHookDelegate is told its node, and does something with it.
+// attachHookDelegate is a Delegate that calls onAttach from AttachMemberlist.
 type attachHookDelegate struct {
 	hookDelegate
 	onAttach func(*Memberlist) error
@@ -881,7 +915,7 @@ type attachHookDelegate struct {
 
 func (a *attachHookDelegate) AttachMemberlist(m *Memberlist) error { return a.onAttach(m) }
 
-// Methods may be called from any callback, AttachMemberlist too.
+// The methods of Memberlist may be called from any callback, including AttachMemberlist.
 func TestDelegateMayCallMethodsDuringAttach(t *testing.T) {
 	for name, call := range map[string]func(*Memberlist){
 		"members": func(m *Memberlist) {
@@ -889,7 +923,7 @@ func TestDelegateMayCallMethodsDuringAttach(t *testing.T) {
 			require.Zero(t, m.NumMembers())
 			require.Nil(t, m.LocalNode())
 		},
-		"reports": func(m *Memberlist) {
+		"status": func(m *Memberlist) {
 			m.Snapshot()
 			m.GetHealthScore()
 			m.Metrics()
@@ -898,7 +932,7 @@ func TestDelegateMayCallMethodsDuringAttach(t *testing.T) {
 			require.False(t, m.Settled())
 			m.StatusHandler(StatusOptions{}).ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil))
 		},
-		"what sends or changes": func(m *Memberlist) {
+		"operations that need a running node": func(m *Memberlist) {
 			to := newNode("n2", net.IPv4(127, 0, 0, 1), 1, nil, testVersions(), StateAlive)
 			require.ErrorIs(t, m.Leave(time.Second), errNotRunning)
 			_, err := m.Join([]string{"127.0.0.1:1"})
@@ -930,13 +964,15 @@ func TestDelegateMayCallMethodsDuringAttach(t *testing.T) {
 	}
 }
 
-// News of this node reaches the others also if no packet of the wanted size has room for
-// them: name and metadata at their longest, packets at their smallest.
+// Oversized messages and size limits.
+
+// A node's updates reach its peers even if they do not fit into a packet of the configured size.
+// The test combines the longest name and metadata with the smallest UDPBufferSize.
 func TestGossipSendsOversizedUpdateAlone(t *testing.T) {
 	for name, change := range map[string]func(*Config){
-		"by gossip":      func(*Config) {},
+		"with gossip":    func(*Config) {},
 		"without gossip": func(cfg *Config) { cfg.GossipInterval = 0 },
-		"sealed":         func(cfg *Config) { cfg.SecretKey = make([]byte, 32) },
+		"encrypted":      func(cfg *Config) { cfg.SecretKey = make([]byte, 32) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
@@ -963,14 +999,15 @@ func TestGossipSendsOversizedUpdateAlone(t *testing.T) {
 				for _, m := range nodes {
 					requireLen(t, m.Members(), 3)
 					require.Equal(t, meta, statusOf(m, nodes[2].LocalNode().Name).Node.Meta)
-					require.Zero(t, m.broadcasts.NumQueued(), "nothing waits for ever")
+					require.Zero(t, m.broadcasts.NumQueued(), "no update stays queued forever")
 				}
 			})
 		})
 	}
 }
 
-// User broadcasts that fit no packet of the usual size are sent as well, each alone.
+// User broadcasts that do not fit into a packet of the usual size are sent too, each in its own
+// packet.
 func TestUserBroadcastIsSentAloneIfOversized(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -1002,8 +1039,8 @@ func TestUserBroadcastIsSentAloneIfOversized(t *testing.T) {
 	})
 }
 
-// What is sent alone over UDP is accepted by the system, under the longest label and
-// encryption.
+// The operating system accepts the longest message that is sent by itself over UDP, even with the
+// longest label and encryption.
 func TestPacketWithLongestMessageFitsDatagram(t *testing.T) {
 	for _, version := range []uint8{1, 2} {
 		cfg := loopbackConfig("n1")
@@ -1021,13 +1058,13 @@ func TestPacketWithLongestMessageFitsDatagram(t *testing.T) {
 	}
 }
 
-// Packets over UDP are no longer than UDP carries, whatever UDPBufferSize says, so
-// that nothing counts as sent that was not.
+// Whatever UDPBufferSize is, packets never exceed the maximum size of a UDP datagram. Otherwise
+// messages would count as transmitted without having been sent.
 func TestGossipPacketsNeverExceedDatagramSize(t *testing.T) {
 	for _, size := range []int{65_535, 10 << 20} {
 		cfg := loopbackConfig("n1")
 		cfg.UDPBufferSize, cfg.EnableCompression, cfg.RetransmitMult = size, false, 1
-		cfg.GossipBurst = 1 // hear takes one packet
+		cfg.GossipBurst = 1 // readNextPacket reads only one packet
 		lines := new(logBuffer)
 		cfg.LogOutput = lines
 		noPeriodicTasks(cfg)
@@ -1050,11 +1087,13 @@ func TestGossipPacketsNeverExceedDatagramSize(t *testing.T) {
 	}
 }
 
-// drawOversized follows the order of the queue, counts, and finishes.
+// drawOversized follows the queue order, counts transmissions, and finishes broadcasts at the
+// retransmit limit.
 func TestQueueDrawOversizedFollowsOrderAndLimit(t *testing.T) {
 	q := &TransmitLimitedQueue{NumNodes: func() int { return 1 }, RetransmitMult: 2}
 	require.Nil(t, q.drawOversized(0))
-	long, longer, short := &plainBroadcast{msg: make([]byte, 50)}, &plainBroadcast{msg: make([]byte, 60)}, &plainBroadcast{msg: make([]byte, 10)}
+	long, longer, short := &plainBroadcast{msg: make([]byte, 50)}, &plainBroadcast{msg: make([]byte, 60)},
+		&plainBroadcast{msg: make([]byte, 10)}
 	for _, b := range []*plainBroadcast{long, longer, short} {
 		q.QueueBroadcast(b)
 	}
@@ -1071,7 +1110,7 @@ func TestQueueDrawOversizedFollowsOrderAndLimit(t *testing.T) {
 	require.Zero(t, q.maxMsgLen.Load())
 }
 
-// A message that is sent alone is sent as often as the others.
+// An update that is sent by itself is transmitted as often as any other update.
 func TestQueueDrawOversizedKeepsMinTransmits(t *testing.T) {
 	q := &TransmitLimitedQueue{NumNodes: func() int { return 20 }, RetransmitMult: 2, holdsUpdates: true}
 	q.QueueBroadcast(&plainBroadcast{msg: make([]byte, 50)})
@@ -1082,8 +1121,9 @@ func TestQueueDrawOversizedKeepsMinTransmits(t *testing.T) {
 	require.Equal(t, minUpdateTransmits, sends)
 }
 
-// What is longer than the most room that is ever offered is given up and finished,
-// however often less room is offered; what fits that room waits for it.
+// The queue gives up on a broadcast that is longer than the largest space ever offered, and
+// finishes it. A broadcast that fits into that space waits for it, however often less space is
+// offered.
 func TestQueueFinishesBroadcastsThatNeverFit(t *testing.T) {
 	q := newTestQueue(1, 1)
 	finished := map[int]bool{}
@@ -1091,7 +1131,7 @@ func TestQueueFinishesBroadcastsThatNeverFit(t *testing.T) {
 		q.QueueBroadcast(&uniqueBroadcast{plainBroadcast{msg: make([]byte, size), finished: func() { finished[size] = true }}})
 	}
 	add(1000)
-	requireLen(t, q.GetBroadcasts(2, 1002), 1, "the most that is ever offered")
+	requireLen(t, q.GetBroadcasts(2, 1002), 1, "this is the largest space offered so far")
 	add(1001)
 	add(900)
 	for range 10 * oversizedCheckPeriod {
@@ -1101,19 +1141,19 @@ func TestQueueFinishesBroadcastsThatNeverFit(t *testing.T) {
 	for range oversizedCheckPeriod {
 		q.GetBroadcasts(2, 1002)
 	}
-	require.Equal(t, map[int]bool{1000: true, 900: true}, finished, "the other one has its chance")
+	require.Equal(t, map[int]bool{1000: true, 900: true}, finished, "the oversized broadcast gets a grace period")
 	add(2000)
 	for range oversizedCheckPeriod {
 		q.GetBroadcasts(2, 1002)
 	}
 	require.True(t, finished[1001])
-	require.False(t, finished[2000], "each one has it")
-	requireLen(t, q.GetBroadcasts(2, 2002), 1, "until more room is offered")
+	require.False(t, finished[2000], "each broadcast gets its own grace period")
+	requireLen(t, q.GetBroadcasts(2, 2002), 1, "the broadcast is sent once more space is offered")
 	require.Zero(t, q.NumQueued())
 }
 
-// The program hears of a broadcast that is given up, before it is finished; or the log
-// does, once for all that are given up together.
+// The queue reports each broadcast that it gives up on to GivenUp, before finishing it. Without
+// GivenUp, it logs one warning for all the broadcasts that it gives up on together.
 func TestQueueReportsBroadcastsThatNeverFit(t *testing.T) {
 	queue := func() *TransmitLimitedQueue {
 		q := newTestQueue(1, 1)
@@ -1134,7 +1174,8 @@ func TestQueueReportsBroadcastsThatNeverFit(t *testing.T) {
 	log.SetFlags(0)
 	defer func() { log.SetOutput(os.Stderr); log.SetFlags(flags) }()
 	drain(queue())
-	require.Equal(t, "[WARN] memberlist: Giving up broadcasts for which no packet has room count=2 longest=3000 room=1000\n", lines.String())
+	require.Equal(t,
+		"[WARN] memberlist: Giving up broadcasts for which no packet has room count=2 longest=3000 room=1000\n", lines.String())
 
 	lines.Reset()
 	var reported []int
@@ -1146,8 +1187,8 @@ func TestQueueReportsBroadcastsThatNeverFit(t *testing.T) {
 	require.Empty(t, lines.String())
 }
 
-// A queue of the program without RetransmitMult sends each broadcast once, and says so once. The queues of a node
-// do not: their RetransmitMult is that of the Config.
+// An application's queue without a RetransmitMult sends each broadcast once, and logs a single
+// warning. A node's own queues do not warn, because their RetransmitMult comes from the Config.
 func TestQueueWithoutRetransmitMultWarns(t *testing.T) {
 	lines := new(logBuffer)
 	log.SetOutput(lines)
@@ -1172,7 +1213,6 @@ func TestQueueWithoutRetransmitMultWarns(t *testing.T) {
 	})
 }
 
-// A user broadcast that no packet can carry ends as well.
 func TestUserBroadcastTooLongForAnyPacketIsFinished(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)

@@ -1,5 +1,8 @@
 package memberlist
 
+// This file tests how a cluster heals: reconnecting to lost nodes, contacting the seeds, and the
+// tombstones that record nodes that have died or left.
+
 import (
 	"context"
 	"fmt"
@@ -15,8 +18,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// newReconnectCore is a core with every part of the detector and no rhythm but that of
-// reconnecting.
+// newReconnectCore returns a core with the complete failure detector and reconnecting, but without
+// gossip rounds, periodic push/pull or queue sampling.
 func newReconnectCore(t testing.TB, changes ...func(*Config)) *testCore {
 	t.Helper()
 	return newTestCore(t, append([]func(*Config){func(cfg *Config) {
@@ -24,8 +27,8 @@ func newReconnectCore(t testing.TB, changes ...func(*Config)) *testCore {
 	}}, changes...)...)
 }
 
-// runReconnect lets time go by in which only lost nodes are looked for, and returns when
-// each of them was pinged.
+// runReconnect advances the clock by up to d, running only the reconnect task. It returns the times
+// at which each node was pinged.
 func (c *testCore) runReconnect(d time.Duration) map[string][]instant {
 	c.t.Helper()
 	pings := map[string][]instant{}
@@ -33,11 +36,11 @@ func (c *testCore) runReconnect(d time.Duration) map[string][]instant {
 		c.now = max(c.now, c.nextRunAt[taskReconnect])
 		c.reconnector.reconnectDue(c.now)
 		for i, p := range c.fx.packets {
-			if i == 0 && len(c.fx.packets) == 2 { // it left, and gets the departure as well
+			if i == 0 && len(c.fx.packets) == 2 { // a left node also gets its leave message
 				require.Equal(c.t, StateLeft, c.find(p.to.name).state())
 				continue
 			}
-			require.Equal(c.t, "ping "+p.to.name, describeMessage(c.t, p.msg), "by name")
+			require.Equal(c.t, "ping "+p.to.name, describeMessage(c.t, p.msg), "the ping names its target")
 			require.Equal(c.t, p.to.node.Address(), p.to.addr.String())
 			pings[p.to.name] = append(pings[p.to.name], c.now)
 		}
@@ -46,7 +49,7 @@ func (c *testCore) runReconnect(d time.Duration) map[string][]instant {
 	return pings
 }
 
-// makeReconnectsDue makes all lost nodes due.
+// makeReconnectsDue makes a reconnect ping due for every tombstone.
 func (c *testCore) makeReconnectsDue() {
 	c.nextRunAt[taskReconnect] = c.now
 	for _, ts := range c.tombstones.byName {
@@ -54,7 +57,7 @@ func (c *testCore) makeReconnectsDue() {
 	}
 }
 
-// addVerifiedDead makes nodes known and dead that have answered this one.
+// addVerifiedDead adds members that have acked the local node, and then declares them dead.
 func (c *testCore) addVerifiedDead(names ...string) {
 	c.addMembers(names...)
 	for _, name := range names {
@@ -64,7 +67,7 @@ func (c *testCore) addVerifiedDead(names ...string) {
 	c.discardOutput()
 }
 
-// addUnverifiedDead makes nodes known and dead.
+// addUnverifiedDead adds members that have never acked the local node, and then declares them dead.
 func (c *testCore) addUnverifiedDead(names ...string) {
 	for _, name := range names {
 		c.receiveAlive(name, 1)
@@ -73,48 +76,55 @@ func (c *testCore) addUnverifiedDead(names ...string) {
 	c.discardOutput()
 }
 
-// Nodes that died are looked for, also when the table has long forgotten them. Those
-// that left are only asked while they are in the table, whenever that became known.
+// A node keeps pinging dead nodes, even long after they have been reaped from the table. It pings a
+// node that left only while that node is in the table, regardless of when it learned of the leave.
 func TestReconnectTargetsDeadButNotLeftNodes(t *testing.T) {
 	reaped := func(c *testCore) { c.advance(time.Hour); c.reap(c.now) }
 	for what, run := range map[string]struct {
 		fate func(c *testCore)
 		want bool
 	}{
-		"died":                  {func(c *testCore) { c.receiveDead("x", 1, "a") }, true},
-		"died and was reaped":   {func(c *testCore) { c.receiveDead("x", 1, "a"); reaped(c) }, true},
-		"alive":                 {func(c *testCore) {}, false},
-		"suspected":             {func(c *testCore) { c.receiveSuspect("x", 1, "a") }, false},
-		"left":                  {func(c *testCore) { c.receiveDead("x", 1, "x") }, false},
-		"left and was reaped":   {func(c *testCore) { c.receiveDead("x", 1, "x"); reaped(c) }, false},
-		"died and came back":    {func(c *testCore) { c.receiveDead("x", 1, "a"); c.receiveAlive("x", 2) }, false},
-		"died and is suspected": {func(c *testCore) { c.receiveDead("x", 1, "a"); c.receiveSuspect("x", 2, "a"); c.advance(time.Minute) }, true},
-		"died, but had left":    {func(c *testCore) { c.receiveDead("x", 1, "a"); c.receiveDead("x", 1, "x") }, false},
-		"reaped, but had left":  {func(c *testCore) { c.receiveDead("x", 1, "a"); reaped(c); c.receiveDead("x", 1, "x") }, false},
-		"reaped, and left before": {func(c *testCore) {
+		"died":                {func(c *testCore) { c.receiveDead("x", 1, "a") }, true},
+		"died and was reaped": {func(c *testCore) { c.receiveDead("x", 1, "a"); reaped(c) }, true},
+		"alive":               {func(c *testCore) {}, false},
+		"suspected":           {func(c *testCore) { c.receiveSuspect("x", 1, "a") }, false},
+		"left":                {func(c *testCore) { c.receiveDead("x", 1, "x") }, false},
+		"left and was reaped": {func(c *testCore) { c.receiveDead("x", 1, "x"); reaped(c) }, false},
+		"died and came back":  {func(c *testCore) { c.receiveDead("x", 1, "a"); c.receiveAlive("x", 2) }, false},
+		"died, then suspected": {func(c *testCore) {
+			c.receiveDead("x", 1, "a")
+			c.receiveSuspect("x", 2, "a")
+			c.advance(time.Minute)
+		}, true},
+		"died, then left":   {func(c *testCore) { c.receiveDead("x", 1, "a"); c.receiveDead("x", 1, "x") }, false},
+		"reaped, then left": {func(c *testCore) { c.receiveDead("x", 1, "a"); reaped(c); c.receiveDead("x", 1, "x") }, false},
+		"reaped, then stale leave": {func(c *testCore) {
 			c.receiveAlive("x", 5)
 			c.receiveDead("x", 5, "a")
 			reaped(c)
 			c.receiveDead("x", 4, "x")
 		}, true},
-		"left, in a full exchange": {func(c *testCore) {
+		"left according to push/pull": {func(c *testCore) {
 			c.receiveDead("x", 1, "a")
 			reaped(c)
 			c.merger.merge(c.now, false, "", []pushNodeState{{Name: borrow("x"), Incarnation: 1, State: StateLeft}})
 		}, false},
-		"moved to another address": {func(c *testCore) { c.receiveAlive("x", 1, withPort(claimedPort)); c.advanceAndSend(time.Second, nil) }, false},
-		"dead, in a full exchange": {func(c *testCore) {
+		"moved to another address": {func(c *testCore) {
+			c.receiveAlive("x", 1, withPort(claimedPort))
+			c.advanceAndSend(time.Second, nil)
+		}, false},
+		"dead according to push/pull": {func(c *testCore) {
 			c.receiveDead("x", 1, "a")
 			c.merger.merge(c.now, false, "", []pushNodeState{{Name: borrow("x"), Incarnation: 1, State: StateDead}})
 		}, true},
 		"left, then declared dead": {func(c *testCore) { c.receiveDead("x", 1, "x"); c.receiveDead("x", 1, "a") }, false},
-		"reaped, came, died again": {func(c *testCore) {
+		"reaped, returned, died again": {func(c *testCore) {
 			c.receiveDead("x", 1, "a")
 			reaped(c)
 			c.receiveAlive("x", 2)
 			c.receiveDead("x", 2, "a")
 		}, true},
-		"reaped, and old news came": {func(c *testCore) { c.receiveDead("x", 1, "a"); reaped(c); c.receiveAlive("x", 1) }, true},
+		"reaped, then stale alive": {func(c *testCore) { c.receiveDead("x", 1, "a"); reaped(c); c.receiveAlive("x", 1) }, true},
 	} {
 		t.Run(what, func(t *testing.T) {
 			c := newReconnectCore(t)
@@ -130,8 +140,9 @@ func TestReconnectTargetsDeadButNotLeftNodes(t *testing.T) {
 	}
 }
 
-// A lost node is due every two probe intervals, later on every 240th part of the time since
-// its death, and at least once in ReconnectInterval. The members share the work.
+// A lost node is pinged every two probe intervals at first, and later at intervals of 1/240 of the
+// time since its death. The members share this work, but each pings at least once per
+// ReconnectInterval.
 func TestReconnectIntervalGrowsWithAge(t *testing.T) {
 	for _, run := range []struct {
 		others    int
@@ -154,15 +165,18 @@ func TestReconnectIntervalGrowsWithAge(t *testing.T) {
 		c.verifyTombstones()
 		require.Equal(t, run.want, c.reconnector.pingInterval(c.now.add(run.age), c.tombstones.byName["x"]), "%+v", run)
 	}
-	for interval, want := range map[time.Duration]time.Duration{0: 30 * time.Second, -1: 30 * time.Second, time.Hour: 30 * time.Second, math.MaxInt64: 30 * time.Second, 5 * time.Second: 10 * time.Second} {
+	for interval, want := range map[time.Duration]time.Duration{
+		0: 30 * time.Second, -1: 30 * time.Second, time.Hour: 30 * time.Second, math.MaxInt64: 30 * time.Second,
+		5 * time.Second: 10 * time.Second,
+	} {
 		c := newReconnectCore(t, func(cfg *Config) { cfg.ProbeInterval = interval })
 		c.addVerifiedDead("x")
-		require.Equal(t, want, c.reconnector.pingInterval(c.now, c.tombstones.byName["x"]), "probes each %v", interval)
+		require.Equal(t, want, c.reconnector.pingInterval(c.now, c.tombstones.byName["x"]), "ProbeInterval %v", interval)
 	}
 }
 
-// Each has its turn, and all together not more than one in a probe interval. The times are
-// jittered.
+// Every lost node is pinged in turn, with at most one ping per probe interval in total. The times
+// are jittered.
 func TestReconnectIsRateLimitedAndJittered(t *testing.T) {
 	for _, lost := range []int{1, 2, 3, 10, 30, 300} {
 		c := newReconnectCore(t)
@@ -177,7 +191,7 @@ func TestReconnectIsRateLimitedAndJittered(t *testing.T) {
 		var all []instant
 		distinct := map[time.Duration]bool{}
 		for _, name := range names {
-			require.InDelta(t, rounds, len(found[name]), 3, "%d lost: each has its turn", lost)
+			require.InDelta(t, rounds, len(found[name]), 3, "%d lost: every node is pinged in turn", lost)
 			all = append(all, found[name]...)
 		}
 		slices.Sort(all)
@@ -186,12 +200,12 @@ func TestReconnectIsRateLimitedAndJittered(t *testing.T) {
 			require.GreaterOrEqual(t, gap, 900*time.Millisecond, "%d lost", lost)
 			distinct[gap] = true
 		}
-		require.Greater(t, len(distinct), 5, "jittered")
+		require.Greater(t, len(distinct), 5, "the gaps are jittered")
 	}
 }
 
-// Looking for one that is gone for good costs a node no more than looking for it every half
-// minute would, and an eighth.
+// Reconnecting to a node that never returns costs not much more than pinging it every 30 seconds
+// would: about 3,550 pings a day instead of 2,880.
 func TestReconnectToPermanentlyLostNodeIsCheap(t *testing.T) {
 	c := newReconnectCore(t)
 	c.addUnverifiedDead("x")
@@ -201,7 +215,8 @@ func TestReconnectToPermanentlyLostNodeIsCheap(t *testing.T) {
 	require.InDelta(t, 3550, pings, 150)
 }
 
-// The pause is an interval where probes are rarer than that, and hardly one without probes.
+// The minimum time between reconnect pings is the probe interval. It is capped at ReconnectInterval
+// if probes are rarer than that, and is negligible if they are disabled.
 func TestReconnectMinIntervalFollowsProbeInterval(t *testing.T) {
 	for interval, want := range map[time.Duration]time.Duration{
 		time.Second: time.Second, time.Hour: 30 * time.Second, 0: time.Millisecond,
@@ -211,7 +226,8 @@ func TestReconnectMinIntervalFollowsProbeInterval(t *testing.T) {
 	}
 }
 
-// When many are lost at once the search begins at once, and no faster than it goes on.
+// If many nodes are lost at the same time, reconnecting starts immediately, but no faster than its
+// steady rate.
 func TestReconnectStartsSoonAfterMassFailure(t *testing.T) {
 	c := newReconnectCore(t)
 	c.addMembers("a")
@@ -230,7 +246,7 @@ func TestReconnectStartsSoonAfterMassFailure(t *testing.T) {
 			pings = append(pings, c.now)
 		})
 		if i%5 == 0 {
-			c.addVerifiedDead(fmt.Sprint("more", i)) // hurries nothing
+			c.addVerifiedDead(fmt.Sprint("more", i)) // must not speed up the pings
 		}
 	}
 	require.InDelta(t, 60, len(pings), 6)
@@ -241,9 +257,9 @@ func TestReconnectStartsSoonAfterMassFailure(t *testing.T) {
 	}
 }
 
-// Those that never answered get half as many pings together as one lost node that did, however many
-// they are: they may be made up, all at the address of a third party. They take no turns from a real
-// one.
+// All unverified nodes together get half as many pings as one verified node, however many there
+// are, because they may be forged and all point at the address of a third party. They do not take
+// pings away from a real node.
 func TestReconnectLimitsPingsToUnverifiedNodes(t *testing.T) {
 	for _, forged := range []int{1, 20, 1000} {
 		c := newReconnectCore(t)
@@ -253,18 +269,18 @@ func TestReconnectLimitsPingsToUnverifiedNodes(t *testing.T) {
 		c.makeReconnectsDue()
 		found := c.runReconnect(9 * time.Minute)
 		real := len(found["real"])
-		require.Greater(t, real, 80, "%d made up", forged)
+		require.Greater(t, real, 80, "%d forged", forged)
 		delete(found, "real")
 		pings := 0
 		for _, at := range found {
 			pings += len(at)
 		}
-		require.InDelta(t, real/2, pings, 10, "%d made up", forged)
+		require.InDelta(t, real/2, pings, 10, "%d forged", forged)
 	}
 }
 
-// One that died long ago is rarely asked. That does not delay the search for one that died just now, although this node
-// has an answer of neither.
+// A node that died long ago is rarely pinged. That must not delay reconnecting to a node that has
+// just died, even though both are unverified.
 func TestReconnectIsNotDelayedByOldTombstone(t *testing.T) {
 	c := newReconnectCore(t)
 	c.addMembers("a", "b")
@@ -276,7 +292,7 @@ func TestReconnectIsNotDelayedByOldTombstone(t *testing.T) {
 	require.NotEmpty(t, c.runReconnect(5 * time.Minute)["new"])
 }
 
-// The order is another one on each node, so that not all look for the same one.
+// Each node uses a different order, so that they do not all ping the same lost node.
 func TestReconnectOrderIsRandom(t *testing.T) {
 	t.Parallel()
 	firsts := map[string]int{}
@@ -294,7 +310,8 @@ func TestReconnectOrderIsRandom(t *testing.T) {
 	}
 }
 
-// While more are lost than can be asked in a period, each has its turn once in a pass, whoever is lost meanwhile.
+// If more nodes are lost than can be pinged in one period, each is pinged once per pass, even if
+// more nodes are lost in the meantime.
 func TestReconnectIsFairUnderBacklog(t *testing.T) {
 	c := newReconnectCore(t)
 	c.addMembers("a")
@@ -308,15 +325,15 @@ func TestReconnectIsFairUnderBacklog(t *testing.T) {
 	}
 }
 
-// verifyTombstones makes the lost nodes such as have answered once.
+// verifyTombstones marks every node with a tombstone as having acked in the past.
 func (c *testCore) verifyTombstones() {
 	for _, ts := range c.tombstones.byName {
 		ts.markAcked(1)
 	}
 }
 
-// They are remembered for ReconnectTimeout after their death; without one until they
-// leave the table.
+// Lost nodes are remembered for ReconnectTimeout after their death. Without a timeout, they are
+// remembered until they are reaped from the table.
 func TestReconnectStopsAfterTimeout(t *testing.T) {
 	for _, run := range []struct {
 		timeout, looks time.Duration
@@ -344,7 +361,8 @@ func TestReconnectStopsAfterTimeout(t *testing.T) {
 	}
 }
 
-// Without a ReconnectInterval nothing is remembered, asked or tried.
+// Without a ReconnectInterval, the node does not track or ping lost nodes, and does not try its
+// seeds.
 func TestReconnectIsOffWithoutInterval(t *testing.T) {
 	c := newReconnectCore(t, func(cfg *Config) {
 		cfg.ReconnectInterval, cfg.RejoinInterval, cfg.Seeds = 0, 0, []string{"seed"}
@@ -362,7 +380,8 @@ func TestReconnectIsOffWithoutInterval(t *testing.T) {
 	}
 }
 
-// A lost node that answers gets a full exchange, and is a member when it refutes.
+// An ack from a lost node triggers a push/pull. The node becomes a member again only when it
+// refutes its death.
 func TestReconnectAckTriggersPushPull(t *testing.T) {
 	c := newReconnectCore(t)
 	c.addMembers("a")
@@ -374,14 +393,15 @@ func TestReconnectAckTriggersPushPull(t *testing.T) {
 	require.Empty(t, c.takePushPulls())
 	c.receiveAck(p)
 	require.Equal(t, []string{"x"}, c.takePushPulls())
-	require.Equal(t, "dead@1", c.view("x"), "the answer alone is no refutation")
+	require.Equal(t, "dead@1", c.view("x"), "an ack alone is not a refutation")
 	c.receiveAck(p)
-	require.Empty(t, c.takePushPulls(), "it counts once")
+	require.Empty(t, c.takePushPulls(), "a duplicate ack is ignored")
 	c.receiveAlive("x", 2)
 	require.Empty(t, c.tombstones.byName)
 }
 
-// A machine that was cut off can have another address when it is back. So half of the time lost nodes answer to where the ping came from.
+// A host that was isolated may come back with a different address. Half of the pings therefore omit
+// the reply address, so that the lost node acks to the packet's source.
 func TestReconnectOmitsReplyAddressInHalfOfPings(t *testing.T) {
 	c := newReconnectCore(t)
 	c.addVerifiedDead("x")
@@ -401,7 +421,8 @@ func TestReconnectOmitsReplyAddressInHalfOfPings(t *testing.T) {
 	require.InDelta(t, 200, without, 70)
 }
 
-// One that answers and never comes back is asked less and less: it may belong to another cluster, or be refused.
+// A node that acks but never rejoins is pinged less and less often, because it may belong to
+// another cluster or be rejected.
 func TestReconnectBacksOffIfNodeNeverRejoins(t *testing.T) {
 	c := newReconnectCore(t)
 	c.addMembers("a")
@@ -415,7 +436,7 @@ func TestReconnectBacksOffIfNodeNeverRejoins(t *testing.T) {
 	require.Less(t, exchanges, 40)
 }
 
-// Without an answer nothing happens, and the ping is forgotten.
+// A reconnect ping that is not acked simply expires.
 func TestReconnectWithoutAckChangesNothing(t *testing.T) {
 	c := newReconnectCore(t)
 	c.addMembers("a")
@@ -429,7 +450,8 @@ func TestReconnectWithoutAckChangesNothing(t *testing.T) {
 	require.Zero(t, c.health.score)
 }
 
-// Each node that comes back exchanges state with about three members, with all if they are few.
+// A node that returns runs a push/pull with about three members, or with all members of a small
+// cluster.
 func TestReconnectSyncsWithReturnedNodes(t *testing.T) {
 	t.Parallel()
 	countSyncs := func(others, lost int, changes ...func(*Config)) (n int) {
@@ -445,7 +467,7 @@ func TestReconnectSyncsWithReturnedNodes(t *testing.T) {
 			}
 			partners := c.takePushPulls()
 			if lost > others && others > 0 && changes == nil {
-				require.NotEmpty(t, partners, "each has its part if many return")
+				require.NotEmpty(t, partners, "every member syncs with some node if many return")
 			}
 			require.LessOrEqual(t, len(partners), maxSizeAllSync)
 			for _, name := range partners {
@@ -460,10 +482,11 @@ func TestReconnectSyncsWithReturnedNodes(t *testing.T) {
 	require.Equal(t, 600, countSyncs(1, 6))
 	require.InDelta(t, 200, countSyncs(11, 12), 50)
 	require.InDelta(t, 210, countSyncs(100, 100), 50)
-	require.Equal(t, 800, countSyncs(1, 100), "not with many at once")
+	require.Equal(t, 800, countSyncs(1, 100), "the push/pulls are rate-limited")
 	require.InDelta(t, 12, countSyncs(23, 1), 8)
 	require.InDelta(t, 1, countSyncs(299, 1), 3)
-	require.Zero(t, countSyncs(2, 1, func(cfg *Config) { cfg.NodeSelection = selectFunc(nil) }), "it decides on partners")
+	require.Zero(t, countSyncs(2, 1, func(cfg *Config) { cfg.NodeSelection = selectFunc(nil) }),
+		"the NodeSelectionDelegate chooses the partners")
 
 	c := newReconnectCore(t)
 	c.addMembers("a", "left")
@@ -472,11 +495,10 @@ func TestReconnectSyncsWithReturnedNodes(t *testing.T) {
 	c.receiveSuspect("a", 1, "me")
 	c.receiveAlive("a", 2)
 	c.receiveAlive("new", 1)
-	require.Empty(t, c.takePushPulls(), "none of them was lost")
-
+	require.Empty(t, c.takePushPulls(), "none of these nodes was lost")
 }
 
-// A node on its way out looks for nobody, and one that came back does again.
+// A node stops reconnecting when it leaves, and resumes when it rejoins.
 func TestReconnectEndsWithLeave(t *testing.T) {
 	c := newReconnectCore(t, func(cfg *Config) { cfg.Seeds = []string{"seed"} })
 	c.addMembers("a")
@@ -495,12 +517,15 @@ func TestReconnectEndsWithLeave(t *testing.T) {
 	require.NotEmpty(t, c.runReconnect(10 * time.Minute)["x"])
 }
 
-// seedsWithoutRejoin are seeds that are not contacted all the time.
+// Seeds.
+
+// seedsWithoutRejoin configures a seed but no RejoinInterval, so that the seed is contacted only
+// while the node has few peers.
 func seedsWithoutRejoin(cfg *Config) { cfg.Seeds, cfg.RejoinInterval = []string{"seed"}, 0 }
 
-// Without a RejoinInterval seeds are tried by a node that is alone, and by one that has at most two others left
-// and has lost more than that. Others leave them in peace: healthy clusters of any
-// size, small ones that lost their smaller part, and large ones.
+// Without a RejoinInterval, a node tries its seeds if it is alone, or if it has at most two peers
+// and has lost more nodes than that. Other nodes do not contact the seeds: those in healthy
+// clusters of any size, in small clusters that have lost their smaller part, and in large clusters.
 func TestSeedsAreTriedWhenFewPeersRemain(t *testing.T) {
 	for _, run := range []struct {
 		others, lost int
@@ -521,16 +546,16 @@ func TestSeedsAreTriedWhenFewPeersRemain(t *testing.T) {
 	c := newReconnectCore(t)
 	c.start(c.now)
 	c.advance(time.Minute)
-	require.Empty(t, c.takePushPulls(), "there are none")
+	require.Empty(t, c.takePushPulls(), "no seeds are configured")
 }
 
-// With one they are contacted whoever is there, at that interval alone if it is no longer
-// than ReconnectInterval.
+// With a RejoinInterval, the seeds are contacted regardless of the number of members. That interval
+// alone sets the pace, unless it is longer than ReconnectInterval.
 func TestSeedsAreContactedEveryRejoinInterval(t *testing.T) {
 	for _, run := range []struct {
 		others, lost int
 		interval     time.Duration
-		want         int // in an hour
+		want         int // attempts per hour
 	}{
 		{0, 0, 30 * time.Second, 120}, {0, 10, 30 * time.Second, 120}, {50, 0, 30 * time.Second, 120}, {50, 0, time.Minute, 60},
 		{0, 0, 10 * time.Minute, 126}, {50, 0, 0, 0},
@@ -551,7 +576,7 @@ func TestSeedsAreContactedEveryRejoinInterval(t *testing.T) {
 	}
 }
 
-// Those that left are not missed.
+// Peers that have left do not count as lost.
 func TestSeedsAreNotTriedAfterPeersLeave(t *testing.T) {
 	c := newReconnectCore(t, seedsWithoutRejoin)
 	c.addMembers("a", "x", "y", "z")
@@ -562,8 +587,8 @@ func TestSeedsAreNotTriedAfterPeersLeave(t *testing.T) {
 	require.Empty(t, c.takePushPulls())
 }
 
-// They are tried once in ReconnectInterval, however many nodes were lost, and not
-// while an attempt lasts.
+// The seeds are tried once per ReconnectInterval, however many nodes are lost, and never while the
+// previous attempt is still running.
 func TestSeedsAreTriedOncePerInterval(t *testing.T) {
 	for _, lost := range []int{0, 1, 100} {
 		c := newReconnectCore(t, seedsWithoutRejoin)
@@ -591,8 +616,10 @@ func TestSeedsAreTriedOncePerInterval(t *testing.T) {
 	require.Empty(t, c.takePushPulls(), "the first attempt has not ended")
 }
 
-// Made-up names that are declared dead do not push a real node out of the memory, nor
-// keep one out that dies later: who answered once has precedence.
+// Forged nodes and unusual addresses.
+
+// The tombstones of forged nodes do not evict the tombstone of a real node, and do not keep out a
+// real node that dies later, because verified nodes take precedence.
 func TestReconnectSurvivesFloodOfForgedNodes(t *testing.T) {
 	t.Parallel()
 	for _, when := range []string{"before", "after", "both"} {
@@ -617,8 +644,8 @@ func TestReconnectSurvivesFloodOfForgedNodes(t *testing.T) {
 	}
 }
 
-// Among those that never answered it is chance who stays, so that nobody can fill the memory first. When
-// all have answered, a new one is left out, whoever it is.
+// Unverified tombstones are evicted at random, so that an attacker gains nothing by filling the set
+// first. Once all tombstones are verified, any new tombstone is rejected.
 func TestTombstoneEvictionSparesVerifiedNodes(t *testing.T) {
 	set := tombstoneSet{cfg: DefaultLANConfig()}
 	rng := rand.New(rand.NewPCG(1, 1))
@@ -636,7 +663,7 @@ func TestTombstoneEvictionSparesVerifiedNodes(t *testing.T) {
 			third[i/maxTombstones]++
 		}
 	}
-	e := math.Exp(-1) // what is left of 4096 after 4096 were replaced at random
+	e := math.Exp(-1) // fraction of 4096 entries that survives 4096 random evictions
 	for i, share := range []float64{e * e, e * (1 - e), 1 - e} {
 		require.InDelta(t, share*maxTombstones, third[i], 150)
 	}
@@ -646,37 +673,37 @@ func TestTombstoneEvictionSparesVerifiedNodes(t *testing.T) {
 	require.Nil(t, add("new", 0))
 	require.Nil(t, add("new", 1))
 	set.byName["real7"].node = testNode("real7", StateLeft)
-	require.NotNil(t, add("new", 1), "instead of one that left")
+	require.NotNil(t, add("new", 1), "the new tombstone replaces that of a node that left")
 }
 
-// A lost node is not looked for at an address where a member of another name lives:
-// that would warn of each ping. It is again when that one is gone, or has moved.
+// A lost node is not pinged at an address that a member with another name now has, because that
+// member would log a warning for every ping. The pings resume once the member is gone or has moved.
 func TestReconnectSkipsReusedAddress(t *testing.T) {
 	for what, run := range map[string]struct {
 		happens func(c *testCore)
 		want    bool
 	}{
-		"an answering member":     {func(c *testCore) { c.recordRoundTrip("y", c.now) }, false},
-		"one that never answered": {func(c *testCore) {}, true},
-		"a suspect":               {func(c *testCore) { c.recordRoundTrip("y", c.now); c.receiveSuspect("y", 1, "a") }, false},
-		"one that died": {func(c *testCore) {
+		"verified member":   {func(c *testCore) { c.recordRoundTrip("y", c.now) }, false},
+		"unverified member": {func(c *testCore) {}, true},
+		"suspect member":    {func(c *testCore) { c.recordRoundTrip("y", c.now); c.receiveSuspect("y", 1, "a") }, false},
+		"member died": {func(c *testCore) {
 			c.recordRoundTrip("y", c.now)
 			c.runReconnect(time.Minute)
 			c.receiveDead("y", 1, "a")
 		}, true},
-		"one that left": {func(c *testCore) { c.recordRoundTrip("y", c.now); c.receiveDead("y", 1, "y") }, true},
-		"the lost one as a suspect": {func(c *testCore) {
+		"member left": {func(c *testCore) { c.recordRoundTrip("y", c.now); c.receiveDead("y", 1, "y") }, true},
+		"lost node is suspected again": {func(c *testCore) {
 			c.recordRoundTrip("x", c.now)
 			c.receiveDead("y", 1, "y")
 			c.receiveSuspect("x", 2, "a")
 			c.advance(time.Minute)
 		}, true},
-		"one at another port": {func(c *testCore) {
+		"member moved to another port": {func(c *testCore) {
 			c.recordRoundTrip("y", c.now)
 			c.receiveDead("y", 1, "y")
 			c.receiveAlive("y", 2, withPort(1))
 		}, true},
-		"this node": {func(c *testCore) {
+		"local node": {func(c *testCore) {
 			c.receiveDead("y", 1, "y")
 			c.self.node = newNode("me", addrOfTestNode("x"), 7946, nil, nil, StateAlive)
 		}, false},
@@ -690,11 +717,11 @@ func TestReconnectSkipsReusedAddress(t *testing.T) {
 		c.nextRunAt[taskReconnect] = c.now
 		require.Equal(t, run.want, len(c.runReconnect(10 * time.Minute)["x"]) > 0, what)
 		c.discardOutput()
-		require.Equal(t, what == "one that died", len(c.runReconnect(10 * time.Minute)["y"]) > 0, what)
+		require.Equal(t, what == "member died", len(c.runReconnect(10 * time.Minute)["y"]) > 0, what)
 	}
 }
 
-// Lost nodes whose address is taken do not use up the turns of the others.
+// Lost nodes whose address has been reused do not take pings away from other lost nodes.
 func TestReconnectIsNotStarvedByReusedAddresses(t *testing.T) {
 	c := newReconnectCore(t)
 	c.addMembers("real", "successor", "a")
@@ -712,8 +739,8 @@ func TestReconnectIsNotStarvedByReusedAddresses(t *testing.T) {
 	require.Greater(t, len(found["real"]), 20)
 }
 
-// A process that is started again and again at one address under fresh names is not
-// warned of pings for its former names.
+// A process that keeps restarting at the same address under new names does not log warnings about
+// pings for its former names.
 func TestReconnectCausesNoWarningsAfterRename(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -734,7 +761,8 @@ func TestReconnectCausesNoWarningsAfterRename(t *testing.T) {
 	})
 }
 
-// The search for nodes that never answered does not wait for a period after the start of this node.
+// A node that has just started does not wait a full ping interval before it first pings an
+// unverified lost node.
 func TestReconnectToUnverifiedStartsSoonAfterCreate(t *testing.T) {
 	c := newTestCore(t)
 	young := &testCore{core: newCore(c.cfg, rand.New(rand.NewPCG(1, 2))), t: t, now: instant(time.Second)}
@@ -746,7 +774,8 @@ func TestReconnectToUnverifiedStartsSoonAfterCreate(t *testing.T) {
 	require.Less(t, young.reconnector.nextAttemptAt(young.now), instant(time.Minute))
 }
 
-// ephemeralPortTransport delivers packets with a source port at which nobody listens, as transports on streams do.
+// ephemeralPortTransport delivers packets with a source port on which nothing listens, as
+// stream-based transports do.
 type ephemeralPortTransport struct {
 	*MockTransport
 	packets chan *Packet
@@ -754,7 +783,7 @@ type ephemeralPortTransport struct {
 
 func (f ephemeralPortTransport) PacketCh() <-chan *Packet { return f.packets }
 
-// Parts find each other also if an answer arrives only at the advertised address.
+// A partition heals even if acks can be delivered only to the advertised address.
 func TestPartitionHealsWithUnreachableSourcePort(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -764,20 +793,23 @@ func TestPartitionHealsWithUnreachableSourcePort(t *testing.T) {
 				p.From = &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 40000}
 				f.packets <- p
 			})
-			cfg.Transport = struct{ Transport }{f} // by address, not by name
+			cfg.Transport = struct{ Transport }{f} // routes by address, not by name
 		})
 		time.Sleep(10 * time.Second)
 		c.network.Partition([]string{"n1", "n2"})
 		time.Sleep(2 * time.Minute)
 		require.Equal(t, 2, nodes[0].NumMembers())
 		c.network.Heal()
-		waitUntil(t, time.Minute, "all see all", func() bool {
+		waitUntil(t, time.Minute, "every node sees all members", func() bool {
 			return !slices.ContainsFunc(nodes, func(m *Memberlist) bool { return m.NumMembers() != 4 })
 		})
 	})
 }
 
-// Of what is said about a node that is gone the newest counts, and at one incarnation a departure.
+// Tombstones.
+
+// Of all reports about a node that is gone, the one with the highest incarnation wins. At the same
+// incarnation, a leave takes precedence over a death.
 func TestTombstoneKeepsNewestReport(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("x")
@@ -798,9 +830,8 @@ func TestTombstoneKeepsNewestReport(t *testing.T) {
 	}
 }
 
-// What was known of a reaped node overrules late news about it for as long as the
-// other side of a partition may come back with them; a newer incarnation does not
-// need to care.
+// The tombstone of a reaped node overrides stale updates for as long as the other side of a
+// partition might come back with them. It does not affect an update with a higher incarnation.
 func TestTombstonesOverrideStaleUpdates(t *testing.T) {
 	reaped := func(t *testing.T, changes ...func(*Config)) *testCore {
 		c := newTestCore(t, changes...)
@@ -818,7 +849,7 @@ func TestTombstonesOverrideStaleUpdates(t *testing.T) {
 		c.receiveAlive("x", 3)
 		require.Equal(t, "unknown", c.view("x"), later)
 		require.Empty(t, c.takeEvents())
-		require.Contains(t, c.takePackets(), "x: dead x@3 by me", "it may be back, and then refutes")
+		require.Contains(t, c.takePackets(), "x: dead x@3 by me", "the node may be back, and can then refute")
 		c.receiveAlive("x", 4)
 		require.Equal(t, "alive@4", c.view("x"))
 	}
@@ -826,12 +857,12 @@ func TestTombstonesOverrideStaleUpdates(t *testing.T) {
 	c := reaped(t)
 	c.now = c.now.add(24*time.Hour + time.Second)
 	c.receiveAlive("x", 3)
-	require.Equal(t, "alive@3", c.view("x"), "forgotten")
+	require.Equal(t, "alive@3", c.view("x"), "the tombstone has expired")
 
 	c = reaped(t, func(cfg *Config) { cfg.ReconnectInterval = 0 })
 	c.now = c.now.add(c.cfg.GossipToTheDeadTime + time.Second)
 	c.receiveAlive("x", 3)
-	require.Equal(t, "alive@3", c.view("x"), "without looking for lost nodes the memory is short")
+	require.Equal(t, "alive@3", c.view("x"), "without reconnecting, tombstones expire early")
 
 	c = reaped(t)
 	c.receiveSuspect("x", 4, "y")
@@ -839,8 +870,8 @@ func TestTombstonesOverrideStaleUpdates(t *testing.T) {
 	require.Equal(t, "suspect@4", c.view("x"))
 }
 
-// Neither thousands of made-up deaths nor as many accusations of unknown names make this node forget a real
-// one before its time.
+// Neither thousands of forged deaths nor as many accusations of unknown names make the node forget
+// a real node early.
 func TestTombstonesSurviveFloodOfForgedNames(t *testing.T) {
 	t.Parallel()
 	c := newTestCore(t)
@@ -861,7 +892,8 @@ func TestTombstonesSurviveFloodOfForgedNames(t *testing.T) {
 	}
 }
 
-// addReaped makes a node known, gone in a way, and reaped.
+// addReaped adds a member, marks it dead (or left, if by is its own name), and reaps it from the
+// table.
 func (c *testCore) addReaped(name string, incarnation uint32, by string) {
 	c.t.Helper()
 	c.receiveAlive(name, incarnation)
@@ -872,7 +904,8 @@ func (c *testCore) addReaped(name string, incarnation uint32, by string) {
 	c.discardOutput()
 }
 
-// Late gossip does not raise a node that was reaped; its own new life does.
+// Stale gossip does not resurrect a reaped node, but an alive message with a higher incarnation
+// does.
 func TestTombstonesPreventResurrection(t *testing.T) {
 	for what, run := range map[string]struct {
 		by     string
@@ -880,11 +913,11 @@ func TestTombstonesPreventResurrection(t *testing.T) {
 		want   string
 		events []string
 	}{
-		"old news of the dead":     {by: "a", says: 2, want: "unknown"},
-		"last news of the dead":    {by: "a", says: 3, want: "unknown"},
-		"a new life of the dead":   {by: "a", says: 4, want: "alive@4", events: []string{"join x"}},
-		"old news of one who left": {by: "x", says: 3, want: "unknown"},
-		"back after leaving":       {by: "x", says: 4, want: "alive@4", events: []string{"join x"}},
+		"dead, older incarnation": {by: "a", says: 2, want: "unknown"},
+		"dead, same incarnation":  {by: "a", says: 3, want: "unknown"},
+		"dead, newer incarnation": {by: "a", says: 4, want: "alive@4", events: []string{"join x"}},
+		"left, same incarnation":  {by: "x", says: 3, want: "unknown"},
+		"left, newer incarnation": {by: "x", says: 4, want: "alive@4", events: []string{"join x"}},
 	} {
 		t.Run(what, func(t *testing.T) {
 			c := newTestCore(t)
@@ -894,10 +927,11 @@ func TestTombstonesPreventResurrection(t *testing.T) {
 			require.Equal(t, run.want, c.view("x"))
 			require.Equal(t, run.events, c.takeEvents())
 			if run.events == nil {
-				require.Empty(t, c.takeBroadcasts(), "the old news is not gossiped on")
+				require.Empty(t, c.takeBroadcasts(), "the stale update is not rebroadcast")
 				c.receiveAlive("x", run.says)
-				require.Equal(t, run.want, c.view("x"), "nor believed the next time")
-				c.addReaped("x", 1, run.by) // the record that keeps it down goes like any other
+				require.Equal(t, run.want, c.view("x"), "a repeated stale update is ignored too")
+				// The record that blocks the stale update is reaped like any other.
+				c.addReaped("x", 1, run.by)
 				c.receiveAlive("x", run.says)
 				require.Equal(t, run.want, c.view("x"))
 			}
@@ -905,7 +939,7 @@ func TestTombstonesPreventResurrection(t *testing.T) {
 	}
 }
 
-// They last as long as lost nodes are looked for, and no longer.
+// A tombstone lasts exactly as long as the attempts to reconnect to its node.
 func TestTombstonesExpireAfterReconnectTimeout(t *testing.T) {
 	for _, run := range []struct {
 		after time.Duration
@@ -924,7 +958,7 @@ func TestTombstonesExpireAfterReconnectTimeout(t *testing.T) {
 	}
 }
 
-// At most 4096 nodes are remembered.
+// A node keeps at most maxTombstones (4096) tombstones.
 func TestTombstoneCountIsBounded(t *testing.T) {
 	t.Parallel()
 	c := newTestCore(t)
@@ -940,7 +974,7 @@ func TestTombstoneCountIsBounded(t *testing.T) {
 	require.Empty(t, c.tombstones.byName)
 }
 
-// A member that is not gone is never reaped, and leaves no tombstone.
+// An alive or suspect member is never reaped, and does not get a tombstone.
 func TestTombstonesAreNotCreatedForMembers(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("alive", "suspect")
@@ -951,7 +985,7 @@ func TestTombstonesAreNotCreatedForMembers(t *testing.T) {
 	require.Empty(t, c.tombstones.byName)
 }
 
-// numReconnecting reports how many of the nodes still search for a name.
+// numReconnecting returns how many of the nodes are still trying to reconnect to the named node.
 func numReconnecting(nodes []*Memberlist, name string) (n int) {
 	for _, m := range nodes {
 		for _, s := range m.Lost() {
@@ -963,8 +997,8 @@ func numReconnecting(nodes []*Memberlist, name string) (n int) {
 	return n
 }
 
-// The same on real sockets, as programs and operators see it: the views, the status page, the metrics and the log of another
-// member tell of a death, and Forget ends that.
+// This test follows a death on real sockets, as applications and operators see it. Another member
+// reports the death in its views, status page, metrics and log, until Forget is called.
 func TestForgetClearsLostMemberOnSockets(t *testing.T) {
 	t.Parallel()
 	lines := new(logBuffer)
@@ -999,15 +1033,18 @@ func TestForgetClearsLostMemberOnSockets(t *testing.T) {
 	report := statusJSON(t, page, "")
 	require.Contains(t, report.Verdict.Reasons, "c has been declared dead.")
 	require.Equal(t, "c", report.Lost[0].Name)
-	waitUntil(t, time.Minute, "a line in the log", func() bool { return len(lines.containing("[INFO] memberlist: 2 members; ", "died: c")) == 1 })
-	waitUntil(t, time.Minute, "b knows too", func() bool { return numReconnecting([]*Memberlist{a, b}, "c") == 2 })
+	waitUntil(t, time.Minute, "the death is logged", func() bool {
+		return len(lines.containing("[INFO] memberlist: 2 members; ", "died: c")) == 1
+	})
+	waitUntil(t, time.Minute, "b also lists c as lost", func() bool { return numReconnecting([]*Memberlist{a, b}, "c") == 2 })
 	require.NoError(t, b.Forget(ctx, "c"))
-	waitUntil(t, time.Minute, "all forget", func() bool { return numReconnecting([]*Memberlist{a, b}, "c") == 0 })
-	require.Contains(t, a.Metrics(), Metric{"memberlist_lost", "Dead members that this node is still trying to reconnect to.", "gauge", "", 0, nil})
+	waitUntil(t, time.Minute, "both nodes forget c", func() bool { return numReconnecting([]*Memberlist{a, b}, "c") == 0 })
+	require.Contains(t, a.Metrics(),
+		Metric{"memberlist_lost", "Dead members that this node is still trying to reconnect to.", "gauge", "", 0, nil})
 }
 
-// The list of an exchange has a newer death than the departure that this node remembers. That one counts, and
-// the old departure is not spread again.
+// If a remote state has a death that is newer than the leave in the local tombstone, the death
+// wins, and the old leave is not rebroadcast.
 func TestTombstoneTakesNewerDeathFromRemoteState(t *testing.T) {
 	c := newTestCore(t)
 	c.addMembers("x", "b")
@@ -1023,8 +1060,9 @@ func TestTombstoneTakesNewerDeathFromRemoteState(t *testing.T) {
 	require.Equal(t, "alive@7", c.view("x"))
 }
 
-// A forged list can name thousands of lost members. They take bounded memory, no room from members that died, and an
-// end that is not later than that of others.
+// A forged remote state can list thousands of lost members. Their tombstones use bounded memory, do
+// not evict the tombstones of members that really died, and expire no later than any other
+// tombstone.
 func TestTombstonesFromRemoteStateAreBounded(t *testing.T) {
 	c := newReconnectCore(t)
 	c.addVerifiedDead("real")
@@ -1035,7 +1073,7 @@ func TestTombstonesFromRemoteStateAreBounded(t *testing.T) {
 	old := stateOf("old", 1, StateDead)
 	old.Gone = uint32(c.cfg.ReconnectTimeout/time.Second) + 1
 	c.merger.merge(c.now, false, "", list)
-	requireLen(t, c.tombstones.lost(c.now), 1, "nobody asked for it")
+	requireLen(t, c.tombstones.lost(c.now), 1, "tombstones from an unsolicited state are ignored")
 	c.merger.merge(c.now, true, "", append(list, old))
 	requireLen(t, c.tombstones.lost(c.now), maxSecondHandTombstones+1)
 	require.NotNil(t, c.tombstones.get(borrow("real")))
