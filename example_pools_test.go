@@ -96,12 +96,12 @@ func printPool(pool string, list *Memberlist, members int) {
 // Only one bridge has to join a bridge of another data center, and only once. For redundancy, give
 // each bridge a few Seeds from the other data centers.
 func Example_twoPools() {
-	first := []*poolNode{
+	dc1 := []*poolNode{
 		startPoolNode("bridge1", "dc1", true),
 		startPoolNode("bridge2", "dc1", true),
 		startPoolNode("worker", "dc1", false),
 	}
-	second := []*poolNode{
+	dc2 := []*poolNode{
 		startPoolNode("bridge1", "dc2", true),
 		startPoolNode("worker", "dc2", false),
 	}
@@ -110,17 +110,17 @@ func Example_twoPools() {
 			log.Fatal(err)
 		}
 	}
-	for _, dc := range [][]*poolNode{first, second} {
+	for _, dc := range [][]*poolNode{dc1, dc2} {
 		for _, p := range dc[1:] {
 			join(p.lan.Load(), dc[0].lan.Load())
 		}
 	}
-	join(first[0].wan, second[0].wan) // bridge2 then joins automatically
+	join(dc1[0].wan, dc2[0].wan) // bridge2 then joins automatically
 
-	printPool("dc1", first[2].lan.Load(), 3)
-	printPool("dc2", second[1].lan.Load(), 2)
-	printPool("all", first[1].wan, 3)
-	for _, p := range append(first, second...) {
+	printPool("dc1", dc1[2].lan.Load(), 3)
+	printPool("dc2", dc2[1].lan.Load(), 2)
+	printPool("all", dc1[1].wan, 3)
+	for _, p := range append(dc1, dc2...) {
 		p.lan.Load().Shutdown()
 		if p.wan != nil {
 			p.wan.Shutdown()

@@ -164,11 +164,11 @@ func TestUserBroadcastsReachMembersFairly(t *testing.T) {
 						}
 					}
 					time.Sleep(5 * time.Second)
-					var heard []int
+					var received []int
 					for _, p := range apps[1:] {
-						heard = append(heard, p.numReceived())
+						received = append(received, p.numReceived())
 					}
-					require.GreaterOrEqual(t, slices.Min(heard), int(app.share(n)*numTexts/3), "%v", heard)
+					require.GreaterOrEqual(t, slices.Min(received), int(app.share(n)*numTexts/3), "%v", received)
 				})
 			})
 		}
@@ -590,11 +590,11 @@ func TestUserBroadcastLastCopyGoesToLongestWaiting(t *testing.T) {
 			apps[0].broadcast(fmt.Sprint(i))
 			time.Sleep(time.Second)
 		}
-		heard := 0
+		received := 0
 		for _, p := range apps[1:] {
-			heard += p.numReceived()
+			received += p.numReceived()
 		}
-		require.Greater(t, heard, 4*messages*85/100)
+		require.Greater(t, received, 4*messages*85/100)
 	})
 }
 
@@ -602,10 +602,10 @@ func TestUserBroadcastLastCopyGoesToLongestWaiting(t *testing.T) {
 func TestHandoffQueueDepthOfOneHoldsOneMessage(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
-		var heard atomic.Int64
+		var received atomic.Int64
 		m := c.addNode("node", func(cfg *Config) {
 			cfg.HandoffQueueDepth = 1
-			cfg.Delegate = &hookDelegate{msg: func([]byte) { time.Sleep(100 * time.Millisecond); heard.Add(1) }}
+			cfg.Delegate = &hookDelegate{msg: func([]byte) { time.Sleep(100 * time.Millisecond); received.Add(1) }}
 		})
 		p := c.addFakePeer("puppet", nil)
 		for range 3 {
@@ -613,7 +613,7 @@ func TestHandoffQueueDepthOfOneHoldsOneMessage(t *testing.T) {
 			time.Sleep(time.Millisecond)
 		}
 		time.Sleep(time.Second)
-		require.EqualValues(t, 2, heard.Load())
+		require.EqualValues(t, 2, received.Load())
 	})
 }
 
@@ -805,9 +805,9 @@ func TestBroadcasterLimitMatchesPacketSpace(t *testing.T) {
 				}
 				require.NoError(t, s.Broadcast("k", random))
 				time.Sleep(2 * time.Second)
-				heard := p.received(userMsg)
-				require.NotEmpty(t, heard)
-				for _, h := range heard {
+				received := p.received(userMsg)
+				require.NotEmpty(t, received)
+				for _, h := range received {
 					require.Equal(t, random, h.body)
 					require.LessOrEqual(t, h.packetSize, m.config.UDPBufferSize+packetSlack)
 				}
@@ -1077,12 +1077,12 @@ func TestGossipPacketsNeverExceedDatagramSize(t *testing.T) {
 			m.broadcasts.QueueBroadcast(&uniqueBroadcast{plainBroadcast{msg: userPacket(strings.Repeat("x", length-1))}})
 		}
 		to := &Node{Name: "p", Addr: net.IP(at.Addr().AsSlice()), Port: at.Port()}
-		heard := 0
+		received := 0
 		for m.broadcasts.NumQueued() > 0 {
 			m.runner.runGossipRound(&effects{updateTargets: []*Node{to}})
-			heard += len(readNextPacket(t, m, conn))
+			received += len(readNextPacket(t, m, conn))
 		}
-		require.Equal(t, count, heard)
+		require.Equal(t, count, received)
 		require.Empty(t, lines.containing("[ERR]"))
 	}
 }

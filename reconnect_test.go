@@ -81,8 +81,8 @@ func (c *testCore) addUnverifiedDead(names ...string) {
 func TestReconnectTargetsDeadButNotLeftNodes(t *testing.T) {
 	reaped := func(c *testCore) { c.advance(time.Hour); c.reap(c.now) }
 	for what, run := range map[string]struct {
-		fate func(c *testCore)
-		want bool
+		setup func(c *testCore)
+		want  bool
 	}{
 		"died":                {func(c *testCore) { c.receiveDead("x", 1, "a") }, true},
 		"died and was reaped": {func(c *testCore) { c.receiveDead("x", 1, "a"); reaped(c) }, true},
@@ -130,7 +130,7 @@ func TestReconnectTargetsDeadButNotLeftNodes(t *testing.T) {
 			c := newReconnectCore(t)
 			c.addMembers("x", "a", "b")
 			c.find("x").markAcked(c.now)
-			run.fate(c)
+			run.setup(c)
 			c.discardOutput()
 			c.nextRunAt[taskReconnect] = c.now
 			c.runReconnect(time.Minute)
@@ -336,8 +336,8 @@ func (c *testCore) verifyTombstones() {
 // remembered until they are reaped from the table.
 func TestReconnectStopsAfterTimeout(t *testing.T) {
 	for _, run := range []struct {
-		timeout, looks time.Duration
-		answered       bool
+		timeout, lifetime time.Duration
+		verified          bool
 	}{
 		{24 * time.Hour, 24 * time.Hour, true},
 		{24 * time.Hour, 24 * time.Hour, false},
@@ -350,10 +350,10 @@ func TestReconnectStopsAfterTimeout(t *testing.T) {
 		c.addMembers("a")
 		c.addUnverifiedDead("x", "y")
 		died := c.now
-		if run.answered {
+		if run.verified {
 			c.verifyTombstones()
 		}
-		c.now = died.add(run.looks)
+		c.now = died.add(run.lifetime)
 		require.NotNil(t, c.reconnector.nextTarget(c.now), "%v", run.timeout)
 		c.now++
 		require.Nil(t, c.reconnector.nextTarget(c.now), "%v", run.timeout)
@@ -680,8 +680,8 @@ func TestTombstoneEvictionSparesVerifiedNodes(t *testing.T) {
 // member would log a warning for every ping. The pings resume once the member is gone or has moved.
 func TestReconnectSkipsReusedAddress(t *testing.T) {
 	for what, run := range map[string]struct {
-		happens func(c *testCore)
-		want    bool
+		setup func(c *testCore)
+		want  bool
 	}{
 		"verified member":   {func(c *testCore) { c.recordRoundTrip("y", c.now) }, false},
 		"unverified member": {func(c *testCore) {}, true},
@@ -712,7 +712,7 @@ func TestReconnectSkipsReusedAddress(t *testing.T) {
 		c.addMembers("x", "a")
 		c.receiveDead("x", 1, "a")
 		c.receiveAlive("y", 1, func(a *alive) { a.Addr = addrOfTestNode("x").To16() })
-		run.happens(c)
+		run.setup(c)
 		c.discardOutput()
 		c.nextRunAt[taskReconnect] = c.now
 		require.Equal(t, run.want, len(c.runReconnect(10 * time.Minute)["x"]) > 0, what)
@@ -908,31 +908,31 @@ func (c *testCore) addReaped(name string, incarnation uint32, by string) {
 // does.
 func TestTombstonesPreventResurrection(t *testing.T) {
 	for what, run := range map[string]struct {
-		by     string
-		says   uint32
-		want   string
-		events []string
+		by          string
+		incarnation uint32
+		want        string
+		events      []string
 	}{
-		"dead, older incarnation": {by: "a", says: 2, want: "unknown"},
-		"dead, same incarnation":  {by: "a", says: 3, want: "unknown"},
-		"dead, newer incarnation": {by: "a", says: 4, want: "alive@4", events: []string{"join x"}},
-		"left, same incarnation":  {by: "x", says: 3, want: "unknown"},
-		"left, newer incarnation": {by: "x", says: 4, want: "alive@4", events: []string{"join x"}},
+		"dead, older incarnation": {by: "a", incarnation: 2, want: "unknown"},
+		"dead, same incarnation":  {by: "a", incarnation: 3, want: "unknown"},
+		"dead, newer incarnation": {by: "a", incarnation: 4, want: "alive@4", events: []string{"join x"}},
+		"left, same incarnation":  {by: "x", incarnation: 3, want: "unknown"},
+		"left, newer incarnation": {by: "x", incarnation: 4, want: "alive@4", events: []string{"join x"}},
 	} {
 		t.Run(what, func(t *testing.T) {
 			c := newTestCore(t)
 			c.addMembers("a")
 			c.addReaped("x", 3, run.by)
-			c.receiveAlive("x", run.says)
+			c.receiveAlive("x", run.incarnation)
 			require.Equal(t, run.want, c.view("x"))
 			require.Equal(t, run.events, c.takeEvents())
 			if run.events == nil {
 				require.Empty(t, c.takeBroadcasts(), "the stale update is not rebroadcast")
-				c.receiveAlive("x", run.says)
+				c.receiveAlive("x", run.incarnation)
 				require.Equal(t, run.want, c.view("x"), "a repeated stale update is ignored too")
 				// The record that blocks the stale update is reaped like any other.
 				c.addReaped("x", 1, run.by)
-				c.receiveAlive("x", run.says)
+				c.receiveAlive("x", run.incarnation)
 				require.Equal(t, run.want, c.view("x"))
 			}
 		})
