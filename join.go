@@ -164,7 +164,7 @@ const (
 	seedWarningInterval = time.Hour
 
 	// maxSeedBackoffRounds is the maximum number of rounds for which an address is skipped because
-	// varying members respond at it. See isMemberAlias.
+	// it leads to a different member each time, as a load balancer does. See isMemberAlias.
 	maxSeedBackoffRounds = 128
 )
 
@@ -295,8 +295,9 @@ func (r *seedRound) contactAddrs(list []Address, fromPeersFile bool) {
 	}
 }
 
-// startStaggered runs f on a new goroutine of the round. It returns when f does, or when f has used
-// up one seed's share of TCPTimeout.
+// startStaggered runs f on a new goroutine of the round. It returns when f does, or after
+// TCPTimeout / maxSeedsPerRound, so that even a full round of slow seeds is started within
+// TCPTimeout.
 func (r *seedRound) startStaggered(f func()) {
 	done := make(chan struct{})
 	r.wg.Go(func() {
@@ -309,8 +310,8 @@ func (r *seedRound) startStaggered(f func()) {
 	}
 }
 
-// pushPullIfUnknown does a joining push/pull with a, unless the address leads to a current member
-// or might lead to another cluster.
+// pushPullIfUnknown does a joining push/pull with the node at address a, unless the address leads
+// to a current member or might lead to another cluster.
 func (r *seedRound) pushPullIfUnknown(a Address, fromPeersFile bool) error {
 	// This is checked repeatedly, because another push/pull may make the node known at any time.
 	isKnown := func() bool { return r.isKnown(a, fromPeersFile) }
@@ -340,10 +341,10 @@ func (r *seedRound) pushPullIfUnknown(a Address, fromPeersFile bool) error {
 	return err
 }
 
-// isMemberAlias reports whether a can be skipped because a member responded there earlier, although
-// it does not advertise that address, and is assumed to still do so. Without this check, a member's
-// second address or the address of a load balancer would cause a push/pull in every round. Each
-// round verifies one such address with a ping.
+// isMemberAlias reports whether address a can be skipped because it is an alias of a member: the
+// member responded there earlier without advertising that address, and is assumed to still be
+// there. Without this check, a member's second address or the address of a load balancer would
+// cause a push/pull in every round. Each round verifies one such address with a ping.
 //
 // Behind a load balancer, the ping can reach a different member. A push/pull then follows, because
 // it may connect parts of a cluster that have never met, but with a backoff that grows as long as
@@ -404,16 +405,16 @@ func (r *seedRound) verifyPeerCluster(a *Address) bool {
 	return r.peers.hasPeer(a.Name)
 }
 
-// pingByName pings a over a stream, and returns nil if the node there has the given name.
+// pingByName pings address a over a stream, and returns nil if the node there has the given name.
 func (r *seedRound) pingByName(a Address, name string) error {
 	ctx, cancel := context.WithTimeout(r.lifecycle.ctx, 2*r.config.TCPTimeout)
 	defer cancel()
 	return r.joiner.streams.ping(ctx, Address{Addr: a.Addr, Name: name}, 0, r.config.TCPTimeout)
 }
 
-// isKnown reports whether a belongs to a live member or to the local node. An address with a node
-// name refers to the node of that name, whatever its current address. The exception is a saved peer
-// with the local node's name: that is a former address of the local node.
+// isKnown reports whether address a belongs to a live member or to the local node. An address with
+// a node name refers to the node of that name, whatever its current address. The exception is a
+// saved peer with the local node's name: that is a former address of the local node.
 func (r *seedRound) isKnown(a Address, fromPeersFile bool) bool {
 	isLocal, isTaken := r.lookupAddr(comparableAddr(a))
 	if isLocal || a.Name == "" || fromPeersFile && a.Name == r.config.Name {
@@ -475,8 +476,9 @@ func (r *seedRound) recordLookup(seed string, err error) {
 	r.log.writeAt(level, seedUnresolved, seed, err)
 }
 
-// warnIfRejected logs a warning if the local node is alone although the seed at a responded, which
-// points to a wrong key or label. It warns once per seedWarningInterval for each address.
+// warnIfRejected logs a warning if the local node is alone although the seed at address a
+// responded, which points to a wrong key or label. It warns once per seedWarningInterval for each
+// address.
 func (r *seedRound) warnIfRejected(a Address, err error) {
 	if !r.isAlone() || !peerResponded(err) || r.lifecycle.isShutdown() {
 		return

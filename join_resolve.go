@@ -211,9 +211,10 @@ func (r *resolver) resolve(ctx context.Context, entry string, isRetry bool) ([]A
 	return r.resolveTarget(ctx, target)
 }
 
-// fallback returns the address to try when no node is listening at addr, which entry resolved to.
-// There is one only if the entry has no port and the system chose this node's port: the peer is
-// then expected at the default port, but may have been given the same port as this node.
+// fallback returns the address to try when no node is listening at addr, which entry resolved to. A
+// fallback exists only if the entry lacks a port and the system chose the local node's port. The
+// peer is then expected at the default port, but may have been given the same port as the local
+// node.
 func (r *resolver) fallback(entry string, addr Address) (Address, bool) {
 	target, err := parseJoinTarget(entry, r.cfg.BindPort)
 	at, _ := netip.ParseAddrPort(addr.Addr)

@@ -429,8 +429,8 @@ func parseKeys(text string) (keys [][]byte, err error) {
 // A key is 16, 24 or 32 random bytes, written in hexadecimal or in base64. Both base64 alphabets
 // are accepted, with or without padding. Surrounding white space, quotation marks and byte-order
 // marks are ignored, as are a "0x" prefix and any spaces, colons and hyphens between hexadecimal
-// digits. JSON escapes are decoded. Text that contains more than one key is an error. 32
-// hexadecimal digits are read as 16 bytes, even though they are also valid base64.
+// digits. JSON escapes are decoded. Text that contains more than one key is an error. A string of
+// 32 hexadecimal digits is read as 16 bytes, even though it is also valid base64.
 //
 // Some passphrases and file paths happen to be base64 of the right length, and so does a key that
 // was encoded twice. ParseKey accepts these, and [Create] logs a warning about them. The error
@@ -572,8 +572,9 @@ func isEncodedKey(key []byte) bool {
 }
 
 // looksLikePassphrase reports whether text looks like a passphrase or a path rather than a key: it
-// has no capital letters or digits, or it begins with a slash and has at most two. One in five
-// million random 16-byte keys looks like that in base64, and practically no longer key does.
+// has no capital letters or digits, or it begins with a slash and has at most two such characters.
+// In base64, one in five million random 16-byte keys looks like that, and longer keys practically
+// never do.
 func looksLikePassphrase(text string) bool {
 	numUpperOrDigit := 0
 	for _, r := range text {

@@ -29,8 +29,8 @@ import (
 // still a member; use an [EventReasonDelegate] to see them.
 //
 // Any number of loops can run concurrently. A loop ends when ctx ends or the node shuts down. It
-// does not begin until Create has added the local node, so AttachMemberlist must run it on a
-// separate goroutine.
+// does not begin until Create has added the local node, so a loop that AttachMemberlist starts must
+// run on a separate goroutine.
 func (m *Memberlist) Changes(ctx context.Context) iter.Seq[Change] {
 	return func(yield func(Change) bool) {
 		ctx, cancel := m.lifecycle.withShutdown(ctx)
