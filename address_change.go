@@ -96,7 +96,7 @@ func (ac *addressChecker) checkClaim(now instant, m *member, claim *alive) {
 		if claim.Incarnation > check.latest.Incarnation && check.claimed.node.hasAddress(claim.Addr, claim.Port) {
 			check.latest = claim.clone()
 		}
-	case m.gone() || now >= history.recheckAt || history.rejected != addrPortOf(claim.Addr, claim.Port):
+	case m.isGone() || now >= history.recheckAt || history.rejected != addrPortOf(claim.Addr, claim.Port):
 		if m == ac.self || ac.limiter.reserveFor(now, sendAddressCheck, claim.Addr, 0, 1) <= now {
 			if check != nil {
 				ac.endCheck(check)
@@ -341,7 +341,7 @@ func (ac *addressChecker) appendConflicts(now instant, list []nodeRecord, includ
 	retention := 2 * scalePushPullInterval(ac.cfg.PushPullInterval, ac.table.clusterSize())
 	for _, m := range ac.table.order {
 		history := m.detectorView().address
-		if history == nil || !history.conflict || m.gone() || m == ac.self && !includeSelf ||
+		if history == nil || !history.conflict || m.isGone() || m == ac.self && !includeSelf ||
 			now > history.recheckAt.add(retention) {
 			continue
 		}

@@ -281,7 +281,7 @@ func (l *logger) reportSuppressed(minAge time.Duration) {
 	}
 	l.mu.Unlock()
 	for _, w := range reports {
-		l.output(w.level, linesWithheld, []any{w.numSuppressed, logWindowInterval, w.event.kind}, callerPC(0))
+		l.output(w.level, linesSuppressed, []any{w.numSuppressed, logWindowInterval, w.event.kind}, callerPC(0))
 	}
 }
 

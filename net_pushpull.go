@@ -392,7 +392,7 @@ func numBucketsFor(members int, manyDiffer bool) int {
 }
 
 // errUnexpectedDelta is the error for a message that is not valid at its point in a delta sync.
-var errUnexpectedDelta = newKindError(ErrMalformed, "not a message that a delta exchange can go on with")
+var errUnexpectedDelta = newKindError(ErrMalformed, "unexpected message in a delta sync")
 
 // runDeltaSync performs a background delta sync with n, and reports the result to the core.
 func (sm *streamManager) runDeltaSync(n *Node, periodic, manyDiffer bool) {

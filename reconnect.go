@@ -144,7 +144,7 @@ func (rc *reconnector) nextTarget(now instant) *tombstone {
 // of the cluster.
 func (rc *reconnector) isAddressReused(n *Node) bool {
 	return slices.ContainsFunc(rc.table.order, func(m *member) bool {
-		return !m.gone() && m.node.Name != n.Name && (m == rc.self || m.isVerified()) &&
+		return !m.isGone() && m.node.Name != n.Name && (m == rc.self || m.isVerified()) &&
 			m.node.hasAddress(n.Addr, n.Port)
 	})
 }
@@ -353,7 +353,7 @@ func (rc *reconnector) endSeedRound(now instant, lookupFailed, sourceHangs, resp
 // through another node, so every part of a cluster has such a link to the rest.
 func (rc *reconnector) markSeedVerified(now instant, seed netip.AddrPort) {
 	for _, m := range rc.table.order {
-		if m != rc.self && !m.gone() && addrPortOf(m.node.Addr, m.node.Port) == seed {
+		if m != rc.self && !m.isGone() && addrPortOf(m.node.Addr, m.node.Port) == seed {
 			m.markAcked(now)
 		}
 	}

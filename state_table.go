@@ -52,8 +52,8 @@ const maxRTTBackoff = 3
 
 func (m *member) state() NodeStateType { return m.node.State }
 
-// gone reports whether m has died or left.
-func (m *member) gone() bool { return m.node.isGone() }
+// isGone reports whether m has died or left.
+func (m *member) isGone() bool { return m.node.isGone() }
 
 // isVerified reports whether m has ever responded at its address. Names can be forged, but acks
 // cannot.
@@ -244,7 +244,7 @@ func (ms *membership) localNode() *Node {
 
 // hasLeft reports whether the local node has left: either Leave was called and Join has not been
 // called since, or the admission checks (net_admission.go) rejected the node when it started.
-func (ms *membership) hasLeft() bool { return ms.self != nil && ms.self.gone() }
+func (ms *membership) hasLeft() bool { return ms.self != nil && ms.self.isGone() }
 
 // startAsLeft adds the local node to the table in the left state, because admission has rejected
 // it.
@@ -321,10 +321,10 @@ func (ms *membership) numLive() int { return ms.table.numLive() }
 // numOthers returns the number of members other than the local node and m.
 func (ms *membership) numOthers(m *member) int {
 	n := ms.table.numLive()
-	if !ms.self.gone() {
+	if !ms.self.isGone() {
 		n--
 	}
-	if !m.gone() {
+	if !m.isGone() {
 		n--
 	}
 	return n
@@ -343,7 +343,7 @@ func (ms *membership) countByState() (counts [4]int) {
 func (ms *membership) reachedSizeAt(n int) instant {
 	var since []instant
 	for _, m := range ms.table.order {
-		if !m.gone() {
+		if !m.isGone() {
 			since = append(since, m.knownSince())
 		}
 	}
@@ -454,7 +454,7 @@ func (t *memberTable) find(name borrowedString) *member { return t.byName.find(n
 func (t *memberTable) members() []*Node {
 	list := make([]*Node, 0, t.numLive())
 	for _, m := range t.order {
-		if !m.gone() {
+		if !m.isGone() {
 			list = append(list, m.node)
 		}
 	}
@@ -500,7 +500,7 @@ func (t *memberTable) remove(m *member, now instant) {
 // setNode replaces the Node of m, updates the totals, and publishes the change.
 func (t *memberTable) setNode(m *member, n *Node, incarnation uint32, now instant) {
 	t.digest ^= m.digest()
-	viewChanged := m.gone() != n.isGone() || !n.hasAddress(m.node.Addr, m.node.Port)
+	viewChanged := m.isGone() != n.isGone() || !n.hasAddress(m.node.Addr, m.node.Port)
 	if viewChanged || !n.hasMetaAndVersions(m.node.Meta, m.node.vsn()) {
 		t.changedAt = now
 	}
@@ -583,7 +583,7 @@ func (t *memberTable) swap(i, j int) {
 // updateHash recomputes the entry for m in t.hashes.
 func (t *memberTable) updateHash(m *member) {
 	t.hashes[m.index] = 0
-	if !m.gone() {
+	if !m.isGone() {
 		t.hashes[m.index] = hashName(m.node.Name)
 	}
 }
@@ -693,7 +693,7 @@ func (x *nameIndex) findSlot(name borrowedString) (slot int, tag uint8) {
 
 // digest returns the contribution of m to the view digest.
 func (m *member) digest() uint64 {
-	if m.gone() {
+	if m.isGone() {
 		return 0
 	}
 	return hashNodeData(hashBytes(0, m.node.Name), m.node, m.incarnation)

@@ -114,7 +114,7 @@ func checkTable(t *testing.T, table *memberTable) {
 	requireLen(t, table.hashes, len(table.order))
 	for i, m := range table.order {
 		require.Same(t, m, table.find(borrow(m.node.Name)))
-		if hash := table.hashes[i]; m.gone() && hash != 0 || !m.gone() && hash != hashName(m.node.Name) {
+		if hash := table.hashes[i]; m.isGone() && hash != 0 || !m.isGone() && hash != hashName(m.node.Name) {
 			t.Fatal("the hash of", m.node.Name, "is wrong")
 		}
 	}

@@ -294,7 +294,7 @@ var (
 		"", "path", "err")
 
 	// The logger itself.
-	linesWithheld = newLogEvent(levelWarn, "Lines were not logged",
+	linesSuppressed = newLogEvent(levelWarn, "Lines were not logged",
 		"%s more like this within %s were not logged: %s", "count", "period", "of")
 )
 

@@ -486,7 +486,7 @@ func TestLogCallsMatchEventDefinitions(t *testing.T) {
 				if event, ok := arg.(*ast.Ident); ok && rows[event.Name].kind != "" {
 					used[event.Name] = true
 					// That call passes its values as a slice.
-					if name != "logging.go" || event.Name != "linesWithheld" {
+					if name != "logging.go" || event.Name != "linesSuppressed" {
 						requireLen(t, call.Args[i+1:], len(rows[event.Name].names), "%s in %s", event.Name, name)
 					}
 				}

@@ -261,7 +261,7 @@ func (ms *membership) appendMissedTombstones(now instant, list []nodeRecord, rem
 // toNodeRecord returns the entry for m in the state that a push/pull sends.
 func (m *member) toNodeRecord(now instant) nodeRecord {
 	r := nodeRecord{node: m.node, incarnation: m.incarnation}
-	if m.gone() {
+	if m.isGone() {
 		r.goneSeconds = secondsSince(now, m.stateChangedAt)
 	}
 	return r

@@ -620,8 +620,8 @@ type streamBudget struct {
 	mu struct {
 		sync.Mutex
 		quota
-		beyond *reservation  // the one reservation that may exceed the budget
-		shrunk chan struct{} // closed when a reservation shrinks; nil if there are no waiters
+		overdrawn *reservation  // the one reservation that may exceed the budget
+		released  chan struct{} // closed when a reservation shrinks; nil if there are no waiters
 	}
 }
 
@@ -716,23 +716,23 @@ func (r *reservation) tryAdd(size int) (released <-chan struct{}) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if delta > 0 && !b.mu.fits(r.source, delta) {
-		if b.mu.beyond != nil && b.mu.beyond != r {
+		if b.mu.overdrawn != nil && b.mu.overdrawn != r {
 			r.held -= size
-			if b.mu.shrunk == nil {
-				b.mu.shrunk = make(chan struct{})
+			if b.mu.released == nil {
+				b.mu.released = make(chan struct{})
 			}
-			return b.mu.shrunk
+			return b.mu.released
 		}
-		b.mu.beyond = r
+		b.mu.overdrawn = r
 	}
 	b.mu.add(r.source, delta)
 	if delta < 0 {
-		if b.mu.beyond == r && (r.held == 0 || b.mu.fits(r.source, 0)) {
-			b.mu.beyond = nil
+		if b.mu.overdrawn == r && (r.held == 0 || b.mu.fits(r.source, 0)) {
+			b.mu.overdrawn = nil
 		}
-		if b.mu.shrunk != nil {
-			close(b.mu.shrunk)
-			b.mu.shrunk = nil
+		if b.mu.released != nil {
+			close(b.mu.released)
+			b.mu.released = nil
 		}
 	}
 	return nil
