@@ -5,7 +5,7 @@ package lint
 import (
 	"go/ast"
 	"go/token"
-	"path/filepath"
+	"path"
 	"regexp"
 	"slices"
 	"strings"
@@ -22,7 +22,7 @@ var (
 
 // pages returns the paths of the Markdown pages.
 func pages() []string {
-	return slices.Concat(must(filepath.Glob("*.md")), must(filepath.Glob("docs/*.md")))
+	return slices.Concat(glob("*.md"), glob("docs/*.md"))
 }
 
 // fragments returns the link targets in a page: its anchors, and its headings as GitHub names them.
@@ -37,28 +37,28 @@ func fragments(text string) (all []string) {
 	return all
 }
 
-// inMissingModule reports whether a path is in a nested module that is absent. A download of the
+// inMissingModule reports whether a file is in a nested module that is absent. A download of the
 // root module does not include nested modules.
-func inMissingModule(path string) bool {
+func inMissingModule(name string) bool {
 	return slices.ContainsFunc([]string{"compare", "monitoring", "examples/oneport"}, func(module string) bool {
-		return strings.HasPrefix(filepath.ToSlash(path)+"/", module+"/") && !exists(module)
+		return strings.HasPrefix(name+"/", module+"/") && !exists(module)
 	})
 }
 
 func TestDocsLinksResolve(t *testing.T) {
 	link := regexp.MustCompile(`\]\(([^)#:]*)(?:#([^)]*))?\)`)
 	for _, page := range pages() {
-		for _, m := range link.FindAllStringSubmatch(readFile(t, page), -1) {
+		for _, m := range link.FindAllStringSubmatch(readFile(page), -1) {
 			target, fragment := page, m[2]
 			if m[1] != "" {
-				target = filepath.Join(filepath.Dir(page), filepath.FromSlash(m[1]))
+				target = path.Join(path.Dir(page), m[1])
 			}
 			switch {
 			case inMissingModule(target):
 			case !exists(target):
 				t.Errorf("%s links to %s, which does not exist", page, m[1])
 			case fragment == "" || !strings.HasSuffix(target, ".md"):
-			case !slices.Contains(fragments(readFile(t, target)), fragment):
+			case !slices.Contains(fragments(readFile(target)), fragment):
 				t.Errorf("%s links to #%s, which %s does not have", page, fragment, target)
 			}
 		}
@@ -79,8 +79,8 @@ func TestDocsNamesExist(t *testing.T) {
 	name := regexp.MustCompile("`([A-Za-z]\\w*(?:\\.[A-Za-z]\\w*)*)`")
 	exported := regexp.MustCompile(`^[A-Z][a-z]`)
 	for _, page := range pages() {
-		forMaintainers := page == "ARCHITECTURE.md" || filepath.Base(page) == "protocol.md"
-		for _, m := range name.FindAllStringSubmatch(readFile(t, page), -1) {
+		forMaintainers := page == "ARCHITECTURE.md" || path.Base(page) == "protocol.md"
+		for _, m := range name.FindAllStringSubmatch(readFile(page), -1) {
 			if !exported.MatchString(m[1]) && !forMaintainers || exists(m[1]) {
 				continue
 			}
@@ -93,10 +93,10 @@ func TestDocsNamesExist(t *testing.T) {
 
 // The figures in the README repeat rows of the page that explains how they were measured.
 func TestDocsREADMEFiguresAreMeasured(t *testing.T) {
-	_, table, _ := strings.Cut(readFile(t, "README.md"), "|---|---:|---:|---:|\n")
+	_, table, _ := strings.Cut(readFile("README.md"), "|---|---:|---:|---:|\n")
 	table, _, _ = strings.Cut(table, "\n\n")
 	require.NotEmpty(t, table)
-	measurements := readFile(t, "docs/measurements.md")
+	measurements := readFile("docs/measurements.md")
 	for row := range strings.Lines(table) {
 		if !strings.Contains(measurements, "\n"+strings.TrimSpace(row)) {
 			t.Errorf("docs/measurements.md does not have the row %s", row)
@@ -107,7 +107,7 @@ func TestDocsREADMEFiguresAreMeasured(t *testing.T) {
 // Comments, tests and pages cite the rules of docs/wire.md by number, such as W5.
 func TestDocsCitedWireRulesExist(t *testing.T) {
 	defined := make(map[string]bool)
-	for _, m := range anchor.FindAllStringSubmatch(readFile(t, "docs/wire.md"), -1) {
+	for _, m := range anchor.FindAllStringSubmatch(readFile("docs/wire.md"), -1) {
 		rule := strings.ToUpper(m[1])
 		require.False(t, defined[rule], "%s is defined twice", rule)
 		defined[rule] = true
@@ -120,9 +120,9 @@ func TestDocsCitedWireRulesExist(t *testing.T) {
 			}
 		}
 	}
-	vectors := must(filepath.Glob("testdata/vectors/*.json"))
+	vectors := glob("testdata/vectors/*.json")
 	for _, name := range slices.Concat(pages(), vectors, []string{"testdata/vectors/README.md"}) {
-		check(readFile(t, name), name)
+		check(readFile(name), name)
 	}
 	for _, file := range allFiles() {
 		for _, comment := range file.Comments {

@@ -8,7 +8,6 @@ import (
 	"go/types"
 	"maps"
 	"path"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -56,7 +55,7 @@ var upwardReferences = map[string]string{
 }
 
 func TestLayersContainEveryFile(t *testing.T) {
-	for _, name := range must(filepath.Glob("*.go")) {
+	for _, name := range glob("*.go") {
 		if !strings.HasSuffix(name, "_test.go") && layerOf(name) < 0 {
 			t.Errorf("%s is not in any layer; add it to layerFiles", name)
 		}
@@ -153,7 +152,7 @@ func TestUnexportedTypesHaveFewMethods(t *testing.T) {
 // this module's own path do not resolve there. That includes imports in tests, because go mod tidy
 // loads the tests of the packages that an application imports.
 func TestImportablePackagesDoNotImportOwnModule(t *testing.T) {
-	module := strings.Fields(readFile(t, "go.mod"))[1]
+	module := strings.Fields(readFile("go.mod"))[1]
 	importable := map[string]bool{"prometheus": true, "otel": true} // modules of their own
 	for name, file := range allFiles() {
 		inRootModule := true

@@ -1,5 +1,4 @@
 // Package lint checks the architecture of the root package and the consistency of the documents.
-// Its tests read the repository's files, and run in its root directory.
 package lint
 
 // This file parses and type-checks the sources for the other files.
@@ -13,23 +12,16 @@ import (
 	"go/types"
 	"io"
 	"io/fs"
-	"log"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"sync"
-	"testing"
-
-	"github.com/stretchr/testify/require"
 )
 
-func TestMain(m *testing.M) {
-	if err := os.Chdir("../.."); err != nil {
-		log.Fatal(err)
-	}
-	m.Run()
-}
+const rootDir = "../.."
+
+// repo is the repository. All file names in this package are relative to it.
+var repo = os.DirFS(rootDir)
 
 var fset = token.NewFileSet()
 
@@ -40,37 +32,33 @@ func must[T any](value T, err error) T {
 	return value
 }
 
-// parse parses a Go file. If text is nil, it reads the file.
-func parse(name string, text any) *ast.File {
+func parse(name, text string) *ast.File {
 	return must(parser.ParseFile(fset, name, text, parser.ParseComments|parser.SkipObjectResolution))
 }
 
 // fileOf returns the name of the file that contains pos.
 func fileOf(pos token.Pos) string { return fset.Position(pos).Filename }
 
-func readFile(t *testing.T, name string) string {
-	t.Helper()
-	text, err := os.ReadFile(name)
-	require.NoError(t, err)
-	return string(text)
-}
+func readFile(name string) string { return string(must(fs.ReadFile(repo, name))) }
+
+func glob(pattern string) []string { return must(fs.Glob(repo, pattern)) }
 
 func exists(name string) bool {
-	_, err := os.Stat(name)
+	_, err := fs.Stat(repo, name)
 	return err == nil
 }
 
 // allFiles returns every Go file of the repository by its path, including those of other modules.
 var allFiles = sync.OnceValue(func() map[string]*ast.File {
 	files := make(map[string]*ast.File)
-	return must(files, filepath.WalkDir(".", func(name string, entry fs.DirEntry, err error) error {
+	return must(files, fs.WalkDir(repo, ".", func(name string, entry fs.DirEntry, err error) error {
 		switch {
 		case err != nil:
 			return err
 		case entry.IsDir() && name != "." && strings.HasPrefix(entry.Name(), "."):
-			return filepath.SkipDir
+			return fs.SkipDir
 		case strings.HasSuffix(name, ".go"):
-			files[filepath.ToSlash(name)] = parse(name, nil)
+			files[name] = parse(name, readFile(name))
 		}
 		return nil
 	}))
@@ -86,7 +74,7 @@ type checkedPackage struct {
 // rootPackage returns the root package without its tests, as it is built for this platform.
 var rootPackage = sync.OnceValue(func() *checkedPackage {
 	var files []*ast.File
-	for _, name := range must(build.ImportDir(".", 0)).GoFiles {
+	for _, name := range must(build.ImportDir(rootDir, 0)).GoFiles {
 		files = append(files, allFiles()[name])
 	}
 	return typeCheck(files...)
@@ -94,7 +82,7 @@ var rootPackage = sync.OnceValue(func() *checkedPackage {
 
 // exportData maps the import path of each dependency of the root package to its compiled form.
 var exportData = sync.OnceValue(func() map[string]string {
-	list := exec.Command("go", "list", "-export", "-deps", "-f", "{{.ImportPath}}={{.Export}}", ".")
+	list := exec.Command("go", "list", "-export", "-deps", "-f", "{{.ImportPath}}={{.Export}}", rootDir)
 	list.Stderr = os.Stderr
 	files := make(map[string]string)
 	for line := range strings.Lines(string(must(list.Output()))) {
