@@ -19,65 +19,65 @@ import (
 
 // Nodes that change their addresses, in whole clusters.
 
-// conditions are what the network is like, and the way that nodes are found on it.
-type conditions struct {
-	loss     float64
-	noUDP    bool // packets are blocked, streams open
-	named    bool // by name where no endpoint is up, as the network in memory does it
-	reclaim  time.Duration
-	timeless bool // no ProbeTimeout
-	oneSeed  bool // who comes back joins one node, and gossip does the rest
+// scenario are what the network is like, and the way that nodes are found on it.
+type scenario struct {
+	loss           float64
+	noUDP          bool // packets are blocked, streams open
+	routeByName    bool // by name where no endpoint is up, as the network in memory does it
+	reclaim        time.Duration
+	noProbeTimeout bool // no ProbeTimeout
+	oneSeed        bool // who comes back joins one node, and gossip does the rest
 }
 
-func (w conditions) String() string {
-	type plain conditions
-	return fmt.Sprintf("%+v", plain(w))
+func (sc scenario) String() string {
+	type plain scenario
+	return fmt.Sprintf("%+v", plain(sc))
 }
 
-// settledCluster is a cluster that has formed on a good network before it gets worse.
-type settledCluster struct {
+// scenarioCluster is a cluster that has formed on a good network before it gets worse.
+type scenarioCluster struct {
 	*cluster
-	conditions
-	blocked atomic.Bool
-	traces  map[string]*changeRecorder
-	lines   *logRecorder
-	byName  map[string]*memberlist.Memberlist
+	scenario
+	blocked   atomic.Bool
+	recorders map[string]*changeRecorder
+	lines     *logRecorder
+	byName    map[string]*memberlist.Memberlist
 }
 
-func newSettledCluster(base *cluster, n int, w conditions) *settledCluster {
-	c := &settledCluster{
-		cluster: base, conditions: w, traces: map[string]*changeRecorder{}, lines: new(logRecorder),
+func newScenarioCluster(base *cluster, n int, sc scenario) *scenarioCluster {
+	c := &scenarioCluster{
+		cluster: base, scenario: sc, recorders: map[string]*changeRecorder{}, lines: new(logRecorder),
 		byName: map[string]*memberlist.Memberlist{},
 	}
 	for i := range n {
-		m := c.run(fmt.Sprintf("n%d", i+1))
+		m := c.startNode(fmt.Sprintf("n%d", i+1))
 		for _, other := range c.nodes[:i] {
 			join(c.t, m, other)
 		}
 	}
 	time.Sleep(5 * time.Second)
-	c.network.SetLoss(w.loss)
-	c.blocked.Store(w.noUDP)
+	c.network.SetLoss(sc.loss)
+	c.blocked.Store(sc.noUDP)
 	return c
 }
 
-// run starts a node of that name at the next address.
-func (c *settledCluster) run(name string) *memberlist.Memberlist {
-	return c.runOn(name, c.network.NewTransport(name))
+// startNode starts a node of that name at the next address.
+func (c *scenarioCluster) startNode(name string) *memberlist.Memberlist {
+	return c.startNodeOn(name, c.network.NewTransport(name))
 }
 
-func (c *settledCluster) runOn(name string, tr *memberlist.MockTransport) *memberlist.Memberlist {
-	if c.traces[name] == nil {
-		c.traces[name] = new(changeRecorder)
+func (c *scenarioCluster) startNodeOn(name string, tr *memberlist.MockTransport) *memberlist.Memberlist {
+	if c.recorders[name] == nil {
+		c.recorders[name] = new(changeRecorder)
 	}
 	cfg := memberlist.DefaultLANConfig()
-	cfg.Name, cfg.LogOutput, cfg.Events = name, c.lines, c.traces[name]
+	cfg.Name, cfg.LogOutput, cfg.Events = name, c.lines, c.recorders[name]
 	cfg.DeadNodeReclaimTime = c.reclaim
-	if c.timeless {
+	if c.noProbeTimeout {
 		cfg.ProbeTimeout = 0
 	}
 	cfg.Transport = packetDropper{tr, &c.blocked}
-	if !c.named {
+	if !c.routeByName {
 		byAddress(cfg)
 	}
 	m := c.add(cfg)
@@ -85,15 +85,15 @@ func (c *settledCluster) runOn(name string, tr *memberlist.MockTransport) *membe
 	return m
 }
 
-// stop ends the process of a node without a farewell.
-func (c *settledCluster) stop(name string) {
+// crash ends the process of a node without a farewell.
+func (c *scenarioCluster) crash(name string) {
 	m := c.byName[name]
 	require.NoError(c.t, m.Shutdown())
 	c.nodes = slices.DeleteFunc(c.nodes, func(other *memberlist.Memberlist) bool { return other == m })
 }
 
 // rejoin lets a node join all that run, or one.
-func (c *settledCluster) rejoin(m *memberlist.Memberlist) {
+func (c *scenarioCluster) rejoin(m *memberlist.Memberlist) {
 	var addrs []string
 	for _, other := range c.nodes {
 		if other != m && !(c.oneSeed && len(addrs) > 0) {
@@ -104,8 +104,8 @@ func (c *settledCluster) rejoin(m *memberlist.Memberlist) {
 	require.NoError(c.t, err)
 }
 
-// right reports whether each node holds each for alive at its address.
-func (c *settledCluster) right() bool {
+// converged reports whether each node holds each for alive at its address.
+func (c *scenarioCluster) converged() bool {
 	for _, m := range c.nodes {
 		for _, other := range c.nodes {
 			self := other.LocalNode()
@@ -118,12 +118,12 @@ func (c *settledCluster) right() bool {
 	return true
 }
 
-// deaths are the leave events, of all nodes, about those that are named. Members can be
+// takeLeaveEvents are the leave events, of all nodes, about those that are named. Members can be
 // ahead of events, so those that are under way are awaited.
-func (c *settledCluster) deaths(names ...string) []string {
+func (c *scenarioCluster) takeLeaveEvents(names ...string) []string {
 	synctest.Wait()
 	var found []string
-	for observer, r := range c.traces {
+	for observer, r := range c.recorders {
 		for _, e := range r.take() {
 			if name, ok := strings.CutPrefix(e, "leave "); ok && slices.Contains(names, name) {
 				found = append(found, observer+": "+e)
@@ -137,16 +137,16 @@ func (c *settledCluster) deaths(names ...string) []string {
 // A quarter of a cluster restarts at other addresses at once, as when a deployment
 // rolls. Every node has them right within five seconds, nobody else dies for anybody, and
 // nothing is a conflict.
-func TestClusterTakesManyNodesThatMovedAtOnce(t *testing.T) {
+func TestAddressChangeOfManyNodesConverges(t *testing.T) {
 	t.Parallel()
 	n := numRuns(8, 24)
-	for _, w := range []conditions{
-		{loss: 0.25, reclaim: time.Minute}, {oneSeed: true}, {}, {loss: 0.25}, {noUDP: true}, {named: true},
-		{reclaim: 30 * time.Second}, {oneSeed: true, named: true},
+	for _, sc := range []scenario{
+		{loss: 0.25, reclaim: time.Minute}, {oneSeed: true}, {}, {loss: 0.25}, {noUDP: true}, {routeByName: true},
+		{reclaim: 30 * time.Second}, {oneSeed: true, routeByName: true},
 	}[:numRuns(2, 8)] {
-		t.Run(w.String(), func(t *testing.T) {
+		t.Run(sc.String(), func(t *testing.T) {
 			runCluster(t, func(t *testing.T, base *cluster) {
-				c := newSettledCluster(base, n, w)
+				c := newScenarioCluster(base, n, sc)
 				var moved, stayed []string
 				for i := range n {
 					name := fmt.Sprintf("n%d", i+1)
@@ -155,31 +155,31 @@ func TestClusterTakesManyNodesThatMovedAtOnce(t *testing.T) {
 						continue
 					}
 					moved = append(moved, name)
-					c.stop(name)
+					c.crash(name)
 				}
 				require.Len(t, moved, n/4)
 				time.Sleep(time.Second)
-				c.deaths()
+				c.takeLeaveEvents()
 				for _, name := range moved {
-					c.run(name)
+					c.startNode(name)
 				}
 				began := time.Now()
 				for _, name := range moved {
 					c.rejoin(c.byName[name])
 				}
-				eventually(t, 5*time.Second-time.Since(began), "all are right", c.right)
+				eventually(t, 5*time.Second-time.Since(began), "all are right", c.converged)
 				took := time.Since(began)
 				synctest.Wait()
-				for observer, r := range c.traces { // the old ones leave, once
+				for observer, r := range c.recorders { // the old ones leave, once
 					for _, name := range moved {
-						require.LessOrEqual(t, len(r.about(name, memberlist.StateDead)), 1, "%s about %s", observer, name)
+						require.LessOrEqual(t, len(r.changesTo(name, memberlist.StateDead)), 1, "%s about %s", observer, name)
 					}
 				}
-				c.deaths()
+				c.takeLeaveEvents()
 				time.Sleep(30 * time.Second)
-				require.True(t, c.right())
-				require.Empty(t, c.deaths(append(moved, stayed...)...))
-				require.Empty(t, c.lines.with("[ERR]", "Conflicting address"))
+				require.True(t, c.converged())
+				require.Empty(t, c.takeLeaveEvents(append(moved, stayed...)...))
+				require.Empty(t, c.lines.containing("[ERR]", "Conflicting address"))
 				t.Log(took)
 			})
 		})
@@ -188,67 +188,67 @@ func TestClusterTakesManyNodesThatMovedAtOnce(t *testing.T) {
 
 // A process that stood still while a node moved holds its old address, and spreads it in
 // full exchanges. The node that moved stays where it is, for everybody.
-func TestClusterOldNewsOfAStoppedNodeDisplaceNobody(t *testing.T) {
+func TestAddressChangeSurvivesStaleState(t *testing.T) {
 	t.Parallel()
-	for _, w := range []conditions{
-		{}, {noUDP: true, reclaim: time.Minute}, {loss: 0.25}, {noUDP: true}, {named: true}, {reclaim: 30 * time.Second},
+	for _, sc := range []scenario{
+		{}, {noUDP: true, reclaim: time.Minute}, {loss: 0.25}, {noUDP: true}, {routeByName: true}, {reclaim: 30 * time.Second},
 	}[:numRuns(2, 6)] {
-		t.Run(w.String(), func(t *testing.T) {
+		t.Run(sc.String(), func(t *testing.T) {
 			runCluster(t, func(t *testing.T, base *cluster) {
-				c := newSettledCluster(base, 6, conditions{named: w.named, reclaim: w.reclaim})
-				stopped := c.byName["n1"]
+				c := newScenarioCluster(base, 6, scenario{routeByName: sc.routeByName, reclaim: sc.reclaim})
+				stale := c.byName["n1"]
 				c.network.Partition([]string{"n1"})
-				c.stop("n6")
-				again := c.run("n6")
+				c.crash("n6")
+				restarted := c.startNode("n6")
 				for _, other := range c.nodes[1:5] {
-					join(t, again, other)
+					join(t, restarted, other)
 				}
 				time.Sleep(3 * time.Second)
 				c.network.Heal()
-				c.network.SetLoss(w.loss)
-				c.blocked.Store(w.noUDP)
-				require.NotEqual(t, again.LocalNode().Address(), statusOf(stopped, "n6").Node.Address())
-				c.deaths()
+				c.network.SetLoss(sc.loss)
+				c.blocked.Store(sc.noUDP)
+				require.NotEqual(t, restarted.LocalNode().Address(), statusOf(stale, "n6").Node.Address())
+				c.takeLeaveEvents()
 				for _, other := range c.nodes[1:] {
-					_, err := stopped.Join([]string{other.LocalNode().Address()})
+					_, err := stale.Join([]string{other.LocalNode().Address()})
 					require.NoError(t, err)
 				}
 				for range 300 {
 					time.Sleep(200 * time.Millisecond)
 					for _, m := range c.nodes[1:] {
-						require.Equal(t, again.LocalNode().Address(), statusOf(m, "n6").Node.Address())
+						require.Equal(t, restarted.LocalNode().Address(), statusOf(m, "n6").Node.Address())
 					}
 				}
-				require.True(t, c.right())
-				require.Empty(t, slices.DeleteFunc(c.deaths("n1", "n2", "n3", "n4", "n5", "n6"), func(e string) bool {
+				require.True(t, c.converged())
+				require.Empty(t, slices.DeleteFunc(c.takeLeaveEvents("n1", "n2", "n3", "n4", "n5", "n6"), func(e string) bool {
 					return strings.HasPrefix(e, "n1: ") // it has to learn of the move
 				}))
-				require.Empty(t, c.lines.with("[ERR]", "Conflicting address"))
+				require.Empty(t, c.lines.containing("[ERR]", "Conflicting address"))
 			})
 		})
 	}
 }
 
 // Two nodes that swap their addresses are found within two seconds.
-func TestClusterTwoNodesSwapAddresses(t *testing.T) {
+func TestAddressChangeWithSwappedAddresses(t *testing.T) {
 	t.Parallel()
-	for _, w := range []conditions{{}, {reclaim: time.Minute}, {reclaim: 30 * time.Second}, {timeless: true}}[:numRuns(2, 4)] {
-		t.Run(w.String(), func(t *testing.T) {
+	for _, sc := range []scenario{{}, {reclaim: time.Minute}, {reclaim: 30 * time.Second}, {noProbeTimeout: true}}[:numRuns(2, 4)] {
+		t.Run(sc.String(), func(t *testing.T) {
 			runCluster(t, func(t *testing.T, base *cluster) {
-				c := newSettledCluster(base, 5, w)
-				c.stop("n4")
-				c.stop("n5")
-				n4 := c.runOn("n4", c.endpointAt("127.0.0.1:5", "n4"))
-				n5 := c.runOn("n5", c.endpointAt("127.0.0.1:4", "n5"))
+				c := newScenarioCluster(base, 5, sc)
+				c.crash("n4")
+				c.crash("n5")
+				n4 := c.startNodeOn("n4", c.endpointAt("127.0.0.1:5", "n4"))
+				n5 := c.startNodeOn("n5", c.endpointAt("127.0.0.1:4", "n5"))
 				began := time.Now()
 				join(t, n4, c.nodes[0])
 				join(t, n5, c.nodes[1])
-				eventually(t, 3*time.Second, "all are right", c.right)
+				eventually(t, 3*time.Second, "all are right", c.converged)
 				t.Log(time.Since(began))
-				c.deaths()
+				c.takeLeaveEvents()
 				time.Sleep(time.Minute)
-				require.True(t, c.right())
-				require.Empty(t, c.deaths("n1", "n2", "n3", "n4", "n5"))
+				require.True(t, c.converged())
+				require.Empty(t, c.takeLeaveEvents("n1", "n2", "n3", "n4", "n5"))
 			})
 		})
 	}
@@ -256,60 +256,60 @@ func TestClusterTwoNodesSwapAddresses(t *testing.T) {
 
 // A node that was restarted on the network in memory, within the time of a suspicion, is
 // taken at its new port, and there is no conflict about it on either side.
-func TestClusterOnMockNetworkTakesARestartAtAnotherPort(t *testing.T) {
+func TestAddressChangeWithRoutingByName(t *testing.T) {
 	for _, after := range []time.Duration{0, time.Second, 4 * time.Second, 20 * time.Second} {
 		runClusterSerial(t, func(t *testing.T, base *cluster) {
-			c := newSettledCluster(base, 3, conditions{named: true})
-			c.stop("n3")
+			c := newScenarioCluster(base, 3, scenario{routeByName: true})
+			c.crash("n3")
 			time.Sleep(after)
-			again := c.run("n3")
-			join(t, again, c.nodes[0])
-			eventually(t, 3*time.Second, "all are right", c.right)
+			restarted := c.startNode("n3")
+			join(t, restarted, c.nodes[0])
+			eventually(t, 3*time.Second, "all are right", c.converged)
 			time.Sleep(time.Minute)
-			require.True(t, c.right())
-			require.Empty(t, c.lines.with("[ERR]"))
+			require.True(t, c.converged())
+			require.Empty(t, c.lines.containing("[ERR]"))
 		})
 	}
 }
 
 // Two nodes of one name that both live are in conflict, also on transports that find
 // nodes by address only, and the first one stays.
-func TestClusterTellsTwoNodesOfOneName(t *testing.T) {
+func TestNameConflictIsLoggedAndFirstNodeWins(t *testing.T) {
 	for _, named := range []bool{false, true} {
 		runClusterSerial(t, func(t *testing.T, base *cluster) {
-			c := newSettledCluster(base, 4, conditions{named: named})
+			c := newScenarioCluster(base, 4, scenario{routeByName: named})
 			first := c.byName["n4"]
-			c.deaths()
-			second := c.run("n4")
+			c.takeLeaveEvents()
+			second := c.startNode("n4")
 			c.nodes = c.nodes[:4]
 			_, err := second.Join([]string{c.nodes[0].LocalNode().Address()})
 			require.NoError(t, err)
 			time.Sleep(30 * time.Second)
-			require.NotEmpty(t, c.lines.with("[ERR]", "Conflicting address for n4"))
+			require.NotEmpty(t, c.lines.containing("[ERR]", "Conflicting address for n4"))
 			for _, m := range c.nodes {
 				require.Equal(t, first.LocalNode().Address(), statusOf(m, "n4").Node.Address())
 			}
-			require.Empty(t, c.deaths("n1", "n2", "n3", "n4"))
+			require.Empty(t, c.takeLeaveEvents("n1", "n2", "n3", "n4"))
 		})
 	}
 }
 
 // If a second node with the name of a member leaves, no program is told that the member has left, or has
 // changed. The member's own departure is believed soon, and so is its death.
-func TestClusterDepartureOfATwinIsNotThatOfTheMember(t *testing.T) {
+func TestNameConflictIgnoresLeaveOfDuplicate(t *testing.T) {
 	for _, size := range []int{3, 10, 30} {
-		for _, lives := range []time.Duration{0, 50 * time.Millisecond, 3 * time.Second, 8 * time.Second, 5 * time.Minute} {
+		for _, lifetime := range []time.Duration{0, 50 * time.Millisecond, 3 * time.Second, 8 * time.Second, 5 * time.Minute} {
 			for _, named := range []bool{false, true} {
-				t.Run(fmt.Sprint(size, lives, named), func(t *testing.T) {
+				t.Run(fmt.Sprint(size, lifetime, named), func(t *testing.T) {
 					runCluster(t, func(t *testing.T, base *cluster) {
-						c := newSettledCluster(base, size, conditions{named: named})
+						c := newScenarioCluster(base, size, scenario{routeByName: named})
 						first := c.byName["n3"]
-						second := c.run("n3")
+						second := c.startNode("n3")
 						c.nodes = c.nodes[:size]
 						_, err := second.Join([]string{c.nodes[0].LocalNode().Address()})
 						require.NoError(t, err)
-						time.Sleep(lives)
-						if lives == 3*time.Second { // so its incarnation is higher than that of the member
+						time.Sleep(lifetime)
+						if lifetime == 3*time.Second { // so its incarnation is higher than that of the member
 							for range 3 {
 								require.NoError(t, second.UpdateNode(5*time.Second))
 							}
@@ -317,7 +317,7 @@ func TestClusterDepartureOfATwinIsNotThatOfTheMember(t *testing.T) {
 						require.NoError(t, second.Leave(5*time.Second))
 						require.NoError(t, second.Shutdown())
 						time.Sleep(10 * time.Second)
-						seen := slices.DeleteFunc(c.deaths("n3"), func(e string) bool { return strings.HasPrefix(e, "n3: ") }) // the twin's own
+						seen := slices.DeleteFunc(c.takeLeaveEvents("n3"), func(e string) bool { return strings.HasPrefix(e, "n3: ") }) // the twin's own
 						require.Empty(t, seen)
 						for _, m := range c.nodes {
 							require.True(t, sees(m, "n3", memberlist.StateAlive))
@@ -335,11 +335,11 @@ func TestClusterDepartureOfATwinIsNotThatOfTheMember(t *testing.T) {
 }
 
 // A node that came second, and has the name for itself by now, leaves as any other.
-func TestClusterTwinThatHasBecomeTheMemberLeaves(t *testing.T) {
+func TestNameConflictSuccessorCanLeave(t *testing.T) {
 	runCluster(t, func(t *testing.T, base *cluster) {
-		c := newSettledCluster(base, 3, conditions{})
+		c := newScenarioCluster(base, 3, scenario{})
 		first := c.byName["n3"]
-		second := c.run("n3")
+		second := c.startNode("n3")
 		join(t, second, c.nodes[0])
 		time.Sleep(3 * time.Second)
 		require.NoError(t, first.Shutdown())
@@ -352,12 +352,12 @@ func TestClusterTwinThatHasBecomeTheMemberLeaves(t *testing.T) {
 }
 
 // A joiner that gets to know a member as a suspect has it as a member at once.
-func TestClusterJoinerKnowsASuspectAtOnce(t *testing.T) {
+func TestJoinAddsSuspectsAsMembers(t *testing.T) {
 	runCluster(t, func(t *testing.T, base *cluster) {
-		c := newSettledCluster(base, 3, conditions{})
+		c := newScenarioCluster(base, 3, scenario{})
 		c.network.Partition([]string{"n3"})
 		eventually(t, 20*time.Second, "n3 is suspect", func() bool { return sees(c.nodes[0], "n3", memberlist.StateSuspect) })
-		m := c.run("n4")
+		m := c.startNode("n4")
 		join(t, m, c.nodes[0])
 		synctest.Wait()
 		require.Equal(t, []string{"n1", "n2", "n3", "n4"}, memberNames(m))
@@ -383,9 +383,9 @@ func newTwoClusters(base *cluster, run int) *twoClusters {
 	return c
 }
 
-// reuse ends x and starts a node of b at its address after a time. Cluster a cannot reach it before it has
+// reuseAddress ends x and starts a node of b at its address after a time. Cluster a cannot reach it before it has
 // joined b: nothing would tell it from the old node then.
-func (c *twoClusters) reuse(name string, after time.Duration) {
+func (c *twoClusters) reuseAddress(name string, after time.Duration) {
 	require.NoError(c.t, c.x.Shutdown())
 	time.Sleep(after)
 	cfg := c.config(name)
@@ -395,8 +395,8 @@ func (c *twoClusters) reuse(name string, after time.Duration) {
 	c.network.Heal()
 }
 
-// stayApart checks for two minutes that no member of b is one of a.
-func (c *twoClusters) stayApart(run ...any) {
+// requireSeparate checks for two minutes that no member of b is one of a.
+func (c *twoClusters) requireSeparate(run ...any) {
 	c.t.Helper()
 	for range 120 {
 		time.Sleep(time.Second)
@@ -407,15 +407,15 @@ func (c *twoClusters) stayApart(run ...any) {
 
 // The address of a node that died belongs to a node of another cluster now. News of the first
 // cluster do not get there (W16, W18).
-func TestAddressOfADeadNodeGoesToAnotherCluster(t *testing.T) {
+func TestAddressReuseKeepsClustersSeparate(t *testing.T) {
 	t.Parallel()
 	for _, after := range []time.Duration{500 * time.Millisecond, 5 * time.Second, 20 * time.Second} {
 		for run := range numRuns(5, 200) {
 			runClusterSerial(t, func(t *testing.T, base *cluster) {
 				c := newTwoClusters(base, run)
-				c.reuse("b3", after)
+				c.reuseAddress("b3", after)
 				join(t, c.start("a3"), c.a)
-				c.stayApart("after %v, run %d", after, run)
+				c.requireSeparate("after %v, run %d", after, run)
 				require.Equal(t, 3, c.a.NumMembers())
 				require.Equal(t, 3, c.b.NumMembers())
 			})
@@ -425,15 +425,15 @@ func TestAddressOfADeadNodeGoesToAnotherCluster(t *testing.T) {
 
 // The new node has the dead one's name as well, as in two namespaces with the same stateful set.
 // The search finds it, but asks it for its members first.
-func TestNameAndAddressOfADeadNodeGoToAnotherCluster(t *testing.T) {
+func TestAddressReuseWithSameNameKeepsClustersSeparate(t *testing.T) {
 	t.Parallel()
 	for _, after := range []time.Duration{15 * time.Second, 5 * time.Minute} {
 		for run := range numRuns(5, 200) {
 			runClusterSerial(t, func(t *testing.T, base *cluster) {
 				c := newTwoClusters(base, run)
-				c.reuse("x", after)
+				c.reuseAddress("x", after)
 				join(t, c.start("a3"), c.a)
-				c.stayApart("after %v, run %d", after, run)
+				c.requireSeparate("after %v, run %d", after, run)
 			})
 		}
 	}
@@ -441,7 +441,7 @@ func TestNameAndAddressOfADeadNodeGoToAnotherCluster(t *testing.T) {
 
 // The address of a remembered peer belongs to another cluster now. The peer itself is found when
 // it is back.
-func TestAddressOfAPeerGoesToAnotherCluster(t *testing.T) {
+func TestPeersFileIgnoresReusedAddress(t *testing.T) {
 	for _, name := range []string{"x", "dc1/x"} {
 		runClusterSerial(t, func(t *testing.T, c *cluster) {
 			remember := func(cfg *memberlist.Config) { cfg.PeersFile = filepath.Join(t.TempDir(), "peers") }
@@ -460,9 +460,9 @@ func TestAddressOfAPeerGoesToAnotherCluster(t *testing.T) {
 			}
 			b := start("b", x)
 			join(t, c.start("b2"), b)
-			again := c.config("a")
-			again.PeersFile = file.PeersFile
-			a = c.add(again)
+			restarted := c.config("a")
+			restarted.PeersFile = file.PeersFile
+			a = c.add(restarted)
 			time.Sleep(2 * time.Minute)
 			require.Equal(t, []string{"a"}, memberNames(a), name)
 			require.Equal(t, 2, b.NumMembers())

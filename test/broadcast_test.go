@@ -13,7 +13,7 @@ import (
 )
 
 // What a program says while it receives is newer than what it receives.
-func TestReceivedMessageDoesNotReplaceABroadcastOfMeanwhile(t *testing.T) {
+func TestBroadcasterPrefersBroadcastFromReceive(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		b := new(memberlist.Broadcaster)
 		b.Receive = func(msg []byte) (string, bool) {
@@ -38,7 +38,7 @@ func TestReceivedMessageDoesNotReplaceABroadcastOfMeanwhile(t *testing.T) {
 }
 
 // The memory of a packet is used again; what Receive gets is not.
-func TestReceivedMessageBelongsToTheProgram(t *testing.T) {
+func TestBroadcasterCopiesReceivedMessage(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		var kept []byte
 		b := &memberlist.Broadcaster{Receive: func(msg []byte) (string, bool) { kept = msg; return "k", true }}
@@ -52,7 +52,7 @@ func TestReceivedMessageBelongsToTheProgram(t *testing.T) {
 }
 
 // News of which each node sends a single copy goes round on a ring. Sent to random members, it would reach 40 % of them.
-func TestSingleCopyOfNewsStaysOnTheRings(t *testing.T) {
+func TestGossipSingleTransmitFollowsRing(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(9, noPushPull, func(cfg *memberlist.Config) {
 			cfg.RetransmitMult, cfg.ProbeInterval = 1, 0
@@ -74,28 +74,28 @@ func TestSingleCopyOfNewsStaysOnTheRings(t *testing.T) {
 }
 
 // Messages are handled in order, also after a call that took long. A program that cannot keep up gets the newest first.
-func TestSlowProgramHearsNewMessagesFirst(t *testing.T) {
-	hear := func(t *testing.T, takes func(number int) time.Duration) (numbers []int) {
+func TestNotifyMsgOrderDependsOnBacklog(t *testing.T) {
+	deliveryOrder := func(t *testing.T, takes func(number int) time.Duration) (numbers []int) {
 		runClusterSerial(t, func(t *testing.T, c *cluster) {
-			heard := make(chan int, 100)
+			received := make(chan int, 100)
 			nodes := c.growSettled(2, func(cfg *memberlist.Config) {
 				cfg.Delegate = &delegateFuncs{notifyMsg: func(msg []byte) {
-					heard <- int(msg[0])
+					received <- int(msg[0])
 					time.Sleep(takes(int(msg[0])))
 				}}
 			})
-			for i := range cap(heard) {
+			for i := range cap(received) {
 				require.NoError(t, nodes[0].SendBestEffort(nodes[1].LocalNode(), []byte{byte(i)}))
 				time.Sleep(100 * time.Millisecond)
 			}
-			for range cap(heard) {
-				numbers = append(numbers, <-heard)
+			for range cap(received) {
+				numbers = append(numbers, <-received)
 			}
 			time.Sleep(time.Second)
 		})
 		return numbers
 	}
-	once := hear(t, func(number int) time.Duration {
+	once := deliveryOrder(t, func(number int) time.Duration {
 		if number == 10 {
 			return 5 * time.Second
 		}
@@ -103,7 +103,7 @@ func TestSlowProgramHearsNewMessagesFirst(t *testing.T) {
 	})
 	require.True(t, slices.IsSorted(once), once)
 
-	always := hear(t, func(int) time.Duration { return 450 * time.Millisecond })
+	always := deliveryOrder(t, func(int) time.Duration { return 450 * time.Millisecond })
 	require.Less(t, slices.Index(always, 99), 30, "the last one is handled when it has come: %v", always)
 	require.Len(t, slices.Compact(slices.Sorted(slices.Values(always))), 100)
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-func TestFiveNodesFindEachOtherAndTheDead(t *testing.T) {
+func TestClusterConvergesAndDetectsCrash(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		events := new(eventRecorder)
 		c.start("n1", func(cfg *memberlist.Config) { cfg.Events = events })
@@ -38,7 +38,7 @@ func TestFiveNodesFindEachOtherAndTheDead(t *testing.T) {
 	})
 }
 
-func TestQueriesTellTheOwnNode(t *testing.T) {
+func TestCreateInitializesLocalNode(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		m := c.start("n1", func(cfg *memberlist.Config) { cfg.ProtocolVersion = 3 })
 		require.EqualValues(t, 3, m.ProtocolVersion())
@@ -52,7 +52,7 @@ func TestQueriesTellTheOwnNode(t *testing.T) {
 
 // A callback that hung during Shutdown may return later, and no other one begins then, so that a
 // program can release what its callbacks use.
-func TestNoCallbackBeginsAfterShutdown(t *testing.T) {
+func TestShutdownPreventsNewCallbacks(t *testing.T) {
 	for name, join := range map[string]func(m, other *memberlist.Memberlist) error{
 		"of the one who joins": func(m, other *memberlist.Memberlist) error {
 			_, err := m.Join([]string{other.LocalNode().Address()})
@@ -63,10 +63,10 @@ func TestNoCallbackBeginsAfterShutdown(t *testing.T) {
 			return err
 		},
 	} {
-		for _, hanging := range []string{"NotifyMerge", "NotifyAlive", "LocalState", "NotifyChange", "NotifyMsg", "GetBroadcasts"} {
-			t.Run(hanging+" "+name, func(t *testing.T) {
+		for _, callback := range []string{"NotifyMerge", "NotifyAlive", "LocalState", "NotifyChange", "NotifyMsg", "GetBroadcasts"} {
+			t.Run(callback+" "+name, func(t *testing.T) {
 				runCluster(t, func(t *testing.T, c *cluster) {
-					h := &hangingCallback{name: hanging, entered: make(chan struct{}), leave: make(chan struct{})}
+					h := &blockingCallbacks{name: callback, entered: make(chan struct{}), release: make(chan struct{})}
 					m := c.start("n1", h.configure)
 					other := c.start("n2", func(cfg *memberlist.Config) {
 						cfg.Delegate = &delegateFuncs{localState: func(bool) []byte { return []byte("state") }}
@@ -75,33 +75,33 @@ func TestNoCallbackBeginsAfterShutdown(t *testing.T) {
 					go func() { _ = join(m, other); _ = other.SendReliable(m.LocalNode(), []byte("x")) }()
 					<-h.entered
 					require.NoError(t, m.Shutdown())
-					h.late.Store(0)
-					close(h.leave)
+					h.numCalls.Store(0)
+					close(h.release)
 					synctest.Wait()
-					require.Zero(t, h.late.Load(), "callbacks began")
+					require.Zero(t, h.numCalls.Load(), "callbacks began")
 				})
 			})
 		}
 	}
 }
 
-// hangingCallback has all callbacks, and hangs in the first call of one of them.
-type hangingCallback struct {
-	name           string
-	armed          atomic.Bool
-	entered, leave chan struct{}
-	late           atomic.Int32 // calls that began
+// blockingCallbacks has all callbacks, and hangs in the first call of one of them.
+type blockingCallbacks struct {
+	name             string
+	armed            atomic.Bool
+	entered, release chan struct{}
+	numCalls         atomic.Int32 // calls that began
 }
 
-func (h *hangingCallback) begin(name string) {
-	h.late.Add(1)
+func (h *blockingCallbacks) begin(name string) {
+	h.numCalls.Add(1)
 	if name == h.name && h.armed.Swap(false) {
 		close(h.entered)
-		<-h.leave
+		<-h.release
 	}
 }
 
-func (h *hangingCallback) configure(cfg *memberlist.Config) {
+func (h *blockingCallbacks) configure(cfg *memberlist.Config) {
 	cfg.GossipBurst = 1
 	cfg.Merge = mergeFunc(func([]*memberlist.Node) error { h.begin("NotifyMerge"); return nil })
 	cfg.Alive = aliveFunc(func(*memberlist.Node) error { h.begin("NotifyAlive"); return nil })
@@ -118,7 +118,7 @@ func (h *hangingCallback) configure(cfg *memberlist.Config) {
 	}
 }
 
-func (h *hangingCallback) NotifyJoin(*memberlist.Node)    { h.begin("NotifyJoin") }
-func (h *hangingCallback) NotifyLeave(*memberlist.Node)   { h.begin("NotifyLeave") }
-func (h *hangingCallback) NotifyUpdate(*memberlist.Node)  { h.begin("NotifyUpdate") }
-func (h *hangingCallback) NotifyChange(memberlist.Change) { h.begin("NotifyChange") }
+func (h *blockingCallbacks) NotifyJoin(*memberlist.Node)    { h.begin("NotifyJoin") }
+func (h *blockingCallbacks) NotifyLeave(*memberlist.Node)   { h.begin("NotifyLeave") }
+func (h *blockingCallbacks) NotifyUpdate(*memberlist.Node)  { h.begin("NotifyUpdate") }
+func (h *blockingCallbacks) NotifyChange(memberlist.Change) { h.begin("NotifyChange") }

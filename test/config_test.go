@@ -12,20 +12,20 @@ import (
 )
 
 // A changed name would be another node, and a changed path another file.
-func TestSettingsThatCountAsTypedAreWarnedOf(t *testing.T) {
+func TestConfigWarnsOfSuspiciousStrings(t *testing.T) {
 	lines := new(logRecorder)
 	cfg := loopbackConfig("n1\n")
 	cfg.Label, cfg.PeersFile, cfg.LogOutput = "'prod'", t.TempDir()+"/$PEERS", lines
 	m := createNode(t, cfg)
 	require.Equal(t, "n1\n", m.LocalNode().Name)
-	require.Len(t, lines.with(`[WARN] memberlist: Config.Name is "n1\n", with white space at an end`), 1)
-	require.Len(t, lines.with(`[WARN] memberlist: Config.Label is "'prod'", with quotation marks`), 1)
-	require.Len(t, lines.with(`[WARN] memberlist: Config.PeersFile is "`, `with the unexpanded variable "$PEERS"`), 1)
-	require.Len(t, lines.with("counts"), 3)
+	require.Len(t, lines.containing(`[WARN] memberlist: Config.Name is "n1\n", with white space at an end`), 1)
+	require.Len(t, lines.containing(`[WARN] memberlist: Config.Label is "'prod'", with quotation marks`), 1)
+	require.Len(t, lines.containing(`[WARN] memberlist: Config.PeersFile is "`, `with the unexpanded variable "$PEERS"`), 1)
+	require.Len(t, lines.containing("counts"), 3)
 }
 
 // The variable with the addresses is not set.
-func TestJoinOfAnUnsetVariableIsAnError(t *testing.T) {
+func TestJoinRejectsBlankAddresses(t *testing.T) {
 	m := createNode(t, loopbackConfig("a"))
 	for _, list := range []string{"", " ", ",", "\n"} {
 		_, err := m.Join(strings.Split(list, ","))
@@ -36,7 +36,7 @@ func TestJoinOfAnUnsetVariableIsAnError(t *testing.T) {
 }
 
 // Versions with which nobody could join are an error before the node starts.
-func TestDelegateVersionsHaveToFit(t *testing.T) {
+func TestConfigRejectsInconsistentDelegateVersions(t *testing.T) {
 	for _, versions := range [][3]uint8{{1, 0, 0}, {0, 1, 2}, {2, 3, 2}} {
 		cfg := loopbackConfig("a")
 		cfg.DelegateProtocolVersion, cfg.DelegateProtocolMin, cfg.DelegateProtocolMax = versions[0], versions[1], versions[2]

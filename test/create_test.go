@@ -22,7 +22,7 @@ const defaultPort = 7946
 
 // A node that its own delegate refuses runs, but takes no part, and no method of
 // it panics. Serf relies on Create succeeding then.
-func TestNodeRefusedByItsOwnDelegateStandsAside(t *testing.T) {
+func TestCreateSucceedsIfAliveDelegateRejectsSelf(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		cfg := c.config("n1")
 		veto := true
@@ -46,7 +46,7 @@ func TestNodeRefusedByItsOwnDelegateStandsAside(t *testing.T) {
 	})
 }
 
-func TestLongestMetaAndLabelAreAccepted(t *testing.T) {
+func TestCreateAcceptsMaximumMetaAndLabel(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		meta := bytes.Repeat([]byte("m"), memberlist.MetaMaxSize)
 		nodes := c.growSettled(2, func(cfg *memberlist.Config) {
@@ -57,7 +57,7 @@ func TestLongestMetaAndLabelAreAccepted(t *testing.T) {
 	})
 }
 
-func TestChosenPortIsWrittenBack(t *testing.T) {
+func TestCreateStoresDynamicPortInConfig(t *testing.T) {
 	cfg := loopbackConfig("n1")
 	cfg.AdvertisePort = 4321
 	lines := new(logRecorder)
@@ -66,7 +66,7 @@ func TestChosenPortIsWrittenBack(t *testing.T) {
 	require.NotZero(t, cfg.BindPort)
 	require.Equal(t, cfg.BindPort, cfg.AdvertisePort, "what was set is overwritten")
 	require.EqualValues(t, cfg.BindPort, m.LocalNode().Port)
-	require.Len(t, lines.with("[DEBUG] memberlist: ", fmt.Sprint("dynamic bind port ", cfg.BindPort)), 1)
+	require.Len(t, lines.containing("[DEBUG] memberlist: ", fmt.Sprint("dynamic bind port ", cfg.BindPort)), 1)
 
 	// The same port serves both protocols.
 	conn, err := net.Dial("tcp", m.LocalNode().Address())
@@ -76,7 +76,7 @@ func TestChosenPortIsWrittenBack(t *testing.T) {
 	require.NoError(t, err)
 }
 
-func TestPortInUse(t *testing.T) {
+func TestCreateFailsIfPortIsInUse(t *testing.T) {
 	first := loopbackConfig("n1")
 	createNode(t, first)
 	second := loopbackConfig("n2")
@@ -91,7 +91,7 @@ func TestPortInUse(t *testing.T) {
 
 // Few programs change AdvertisePort together with BindPort. A port at which nothing listens is not advertised where that
 // is certain, and warned of where an address translation may explain it.
-func TestAdvertisePort(t *testing.T) {
+func TestAdvertisePortFallsBackToBoundPort(t *testing.T) {
 	const bound = -1
 	for _, test := range []struct {
 		addr       string
@@ -117,12 +117,12 @@ func TestAdvertisePort(t *testing.T) {
 			test.want = transport.GetAutoBindPort()
 		}
 		require.EqualValues(t, test.want, m.LocalNode().Port, "%v", test)
-		require.Equal(t, test.warned, len(lines.with("[WARN]", "set Config.AdvertisePort")) == 1, "%v", test)
+		require.Equal(t, test.warned, len(lines.containing("[WARN]", "set Config.AdvertisePort")) == 1, "%v", test)
 	}
 }
 
 // The answer to a ping of a node that is no member goes back to where the ping came from, whatever that node advertises.
-func TestNodeThatIsNoMemberGetsAnswers(t *testing.T) {
+func TestPingFromNonMemberIsAckedAtSource(t *testing.T) {
 	other := createNode(t, loopbackConfig("n1"))
 	cfg := loopbackConfig("outsider")
 	cfg.AdvertiseAddr, cfg.ProbeInterval = "127.0.0.250", 0 // nobody is there
@@ -135,22 +135,22 @@ func TestNodeThatIsNoMemberGetsAnswers(t *testing.T) {
 	require.NoError(t, err)
 }
 
-func TestAdvertiseAddressThatIsNone(t *testing.T) {
+func TestAdvertiseRejectsInvalidAddress(t *testing.T) {
 	cfg := loopbackConfig("n1")
 	cfg.AdvertiseAddr = "nonsense"
 	_, err := memberlist.Create(cfg)
 	require.ErrorContains(t, err, `failed to get final advertise address: failed to parse advertise address "nonsense"`)
 }
 
-// forbidden lets no node exist.
-func forbidden(cfg *memberlist.Config) {
+// excludeOwnAddress lets no node exist.
+func excludeOwnAddress(cfg *memberlist.Config) {
 	_, elsewhere, _ := net.ParseCIDR("203.0.113.0/24")
 	cfg.CIDRsAllowed = []net.IPNet{*elsewhere}
 }
 
 // What goes wrong in Create leaves the transport of the caller as it was: with the
 // mistake mended, the same configuration makes a node that is heard and hears.
-func TestCreateCanBeTriedAgainWithTheSameTransport(t *testing.T) {
+func TestCreateRetryWithSameTransport(t *testing.T) {
 	for name, wrap := range map[string]func(memberlist.Transport) memberlist.Transport{
 		"in memory": func(t memberlist.Transport) memberlist.Transport { return t },
 		"foreign":   func(t memberlist.Transport) memberlist.Transport { return plainTransport{t} },
@@ -160,7 +160,7 @@ func TestCreateCanBeTriedAgainWithTheSameTransport(t *testing.T) {
 				cfg := c.config("n1")
 				cfg.Transport = wrap(cfg.Transport)
 				for range 3 {
-					forbidden(cfg)
+					excludeOwnAddress(cfg)
 					_, err := memberlist.Create(cfg)
 					require.ErrorIs(t, err, memberlist.ErrRejected)
 				}
@@ -178,12 +178,12 @@ func TestCreateCanBeTriedAgainWithTheSameTransport(t *testing.T) {
 	}
 }
 
-func TestCreateCanBeTriedAgainWithTheSameNetTransport(t *testing.T) {
+func TestCreateRetryWithSameNetTransport(t *testing.T) {
 	transport, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{BindAddrs: []string{"127.0.0.1"}})
 	require.NoError(t, err)
 	cfg := loopbackConfig("n1")
 	cfg.Transport = transport
-	forbidden(cfg)
+	excludeOwnAddress(cfg)
 	_, err = memberlist.Create(cfg)
 	require.ErrorIs(t, err, memberlist.ErrRejected)
 	cfg.CIDRsAllowed = nil
@@ -197,10 +197,10 @@ func TestCreateCanBeTriedAgainWithTheSameNetTransport(t *testing.T) {
 }
 
 // A Create that fails has decided nothing.
-func TestFailedCreateTakesBackTheChosenPort(t *testing.T) {
+func TestCreateFailureRestoresPortsInConfig(t *testing.T) {
 	cfg := loopbackConfig("n1")
 	cfg.AdvertisePort = 4321
-	forbidden(cfg)
+	excludeOwnAddress(cfg)
 	_, err := memberlist.Create(cfg)
 	require.ErrorIs(t, err, memberlist.ErrRejected)
 	require.Zero(t, cfg.BindPort)

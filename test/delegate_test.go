@@ -15,28 +15,28 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-func TestDelegateIsToldItsNodeBeforeAnythingElse(t *testing.T) {
+func TestDelegateAttachPrecedesOtherCallbacks(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		var calls []string
-		var told *memberlist.Memberlist
+		var attached *memberlist.Memberlist
 		a := &attachFunc{attach: func(m *memberlist.Memberlist) error {
-			told, calls = m, append(calls, "attach")
+			attached, calls = m, append(calls, "attach")
 			return nil
 		}}
 		a.nodeMeta = func() []byte { calls = append(calls, "meta"); return nil }
 		m := c.start("n1", noPeriodicTasks, func(cfg *memberlist.Config) { cfg.Delegate = a })
-		require.Same(t, m, told)
+		require.Same(t, m, attached)
 		require.Equal(t, []string{"attach", "meta"}, calls)
 	})
 }
 
-func TestDelegateCanObjectToItsNode(t *testing.T) {
+func TestDelegateAttachErrorFailsCreate(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		objection := errors.New("not this one")
+		errAttach := errors.New("not this one")
 		cfg := c.config("n1")
-		cfg.Delegate = &attachFunc{attach: func(*memberlist.Memberlist) error { return objection }}
+		cfg.Delegate = &attachFunc{attach: func(*memberlist.Memberlist) error { return errAttach }}
 		_, err := memberlist.Create(cfg)
-		require.ErrorIs(t, err, objection)
+		require.ErrorIs(t, err, errAttach)
 		cfg.Delegate = nil
 		c.add(cfg) // the transport is free
 	})
@@ -55,17 +55,17 @@ func TestPingDelegateCanBeReplaced(t *testing.T) {
 		cfg.Ping = second
 		_, err := other.Ping("n1", &net.UDPAddr{IP: m.LocalNode().Addr, Port: int(m.LocalNode().Port)})
 		require.NoError(t, err)
-		require.Equal(t, int32(1), second.asked.Load())
+		require.Equal(t, int32(1), second.numCalls.Load())
 	})
 }
 
-type countingPing struct{ asked atomic.Int32 }
+type countingPing struct{ numCalls atomic.Int32 }
 
-func (p *countingPing) AckPayload() []byte                                         { p.asked.Add(1); return nil }
+func (p *countingPing) AckPayload() []byte                                         { p.numCalls.Add(1); return nil }
 func (p *countingPing) NotifyPingComplete(*memberlist.Node, time.Duration, []byte) {}
 
 // Whoever does not read the events, or reads them only after Create, does not hang, and learns why it takes a second.
-func TestNobodyReadsTheEvents(t *testing.T) {
+func TestEventsUnreadChannelDoesNotBlockNode(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		lines, events := new(logRecorder), make(chan memberlist.NodeEvent)
 		other := c.start("n2")
@@ -75,7 +75,7 @@ func TestNobodyReadsTheEvents(t *testing.T) {
 				cfg.Events, cfg.LogOutput = &memberlist.ChannelEventDelegate{Ch: events}, lines
 			})
 		}))
-		require.Len(t, lines.with("[WARN] memberlist: Config.Events, whose channel is full or not read, has not returned for 1s"), 1)
+		require.Len(t, lines.containing("[WARN] memberlist: Config.Events, whose channel is full or not read, has not returned for 1s"), 1)
 		require.LessOrEqual(t, elapsed(func() { join(t, m, other) }), callbackTimeout)
 		require.LessOrEqual(t, elapsed(func() { require.NoError(t, m.UpdateNode(0)) }), callbackTimeout)
 		require.LessOrEqual(t, elapsed(func() { require.NoError(t, m.Leave(0)) }), callbackTimeout)
@@ -84,32 +84,32 @@ func TestNobodyReadsTheEvents(t *testing.T) {
 	})
 }
 
-type hangingInChange struct {
+type blockingChangeDelegate struct {
 	eventRecorder
-	end chan struct{}
+	release chan struct{}
 }
 
-func (h *hangingInChange) NotifyChange(c memberlist.Change) {
+func (h *blockingChangeDelegate) NotifyChange(c memberlist.Change) {
 	if c.Node.Name != "x" {
-		<-h.end
+		<-h.release
 	}
 }
 
 // A callback that has hung for long does not take the time of a later call, and the log names it.
-func TestCallbackThatHasHungForLongHoldsNobodyUp(t *testing.T) {
+func TestEventsStuckCallbackDoesNotDelayLeave(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		lines, events := new(logRecorder), &hangingInChange{end: make(chan struct{})}
-		defer close(events.end)
+		lines, events := new(logRecorder), &blockingChangeDelegate{release: make(chan struct{})}
+		defer close(events.release)
 		m := c.start("x", func(cfg *memberlist.Config) { cfg.LogOutput, cfg.Events = lines, events })
 		join(t, c.start("other"), m)
 		time.Sleep(time.Minute)
 		require.NoError(t, m.Leave(900*time.Millisecond))
-		require.NotEmpty(t, lines.with("Config.Events has not returned"))
+		require.NotEmpty(t, lines.containing("Config.Events has not returned"))
 	})
 }
 
 // A node that leaves and stops in a callback is one that has left, and not one that died.
-func TestDepartureInACallbackArrives(t *testing.T) {
+func TestLeaveFromCallbackReachesPeers(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		events := new(changeRecorder)
 		nodes := c.growSettled(5, func(cfg *memberlist.Config) {
@@ -130,15 +130,15 @@ func TestDepartureInACallbackArrives(t *testing.T) {
 		ready.Store(true)
 		join(t, m, nodes[0])
 		time.Sleep(time.Minute)
-		require.Len(t, events.about("guest", memberlist.StateLeft), 1)
-		require.Empty(t, events.about("guest", memberlist.StateDead))
+		require.Len(t, events.changesTo("guest", memberlist.StateLeft), 1)
+		require.Empty(t, events.changesTo("guest", memberlist.StateDead))
 	})
 }
 
 // What GetBroadcasts returns too late is sent all the same, since the program's queue has counted it.
-func TestLateBroadcastsAreSent(t *testing.T) {
+func TestUserBroadcastIsSentIfReturnedLate(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		heard := new(inbox)
+		received := new(inbox)
 		var calls atomic.Int32
 		m := c.start("n1", func(cfg *memberlist.Config) {
 			cfg.Delegate = &delegateFuncs{getBroadcasts: func(int, int) [][]byte {
@@ -149,17 +149,17 @@ func TestLateBroadcastsAreSent(t *testing.T) {
 				return [][]byte{[]byte("late")}
 			}}
 		})
-		join(t, c.start("n2", func(cfg *memberlist.Config) { cfg.Delegate = heard }), m)
+		join(t, c.start("n2", func(cfg *memberlist.Config) { cfg.Delegate = received }), m)
 		time.Sleep(4 * time.Second)
 		require.EqualValues(t, 1, calls.Load(), "it is not called again before it has returned")
 		require.NoError(t, m.UpdateNode(0), "other gossip goes on")
 		time.Sleep(2 * time.Second)
-		require.Equal(t, []string{"late"}, heard.all())
+		require.Equal(t, []string{"late"}, received.all())
 	})
 }
 
 // A program that needs the Memberlist for its delegates may set them after Create.
-func TestDelegatesMayBeSetAfterCreate(t *testing.T) {
+func TestDelegateCanBeSetAfterCreate(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		cfg := c.config("n1")
 		m := c.add(cfg)
@@ -172,12 +172,12 @@ func TestDelegatesMayBeSetAfterCreate(t *testing.T) {
 		var conflicts atomic.Int32
 		cfg.Conflict = conflictFunc(func(_, _ *memberlist.Node) { conflicts.Add(1) })
 
-		heard := new(inbox)
-		other := c.start("n2", func(cfg *memberlist.Config) { cfg.Delegate = heard })
+		received := new(inbox)
+		other := c.start("n2", func(cfg *memberlist.Config) { cfg.Delegate = received })
 		join(t, other, m)
 		require.Equal(t, []string{"join n2"}, events.take())
 		time.Sleep(time.Second)
-		require.Contains(t, heard.all(), "news")
+		require.Contains(t, received.all(), "news")
 		require.NoError(t, other.SendReliable(m.LocalNode(), []byte("hello")))
 		require.Equal(t, "hello", <-messages)
 
@@ -189,7 +189,7 @@ func TestDelegatesMayBeSetAfterCreate(t *testing.T) {
 	})
 }
 
-func TestAliveDelegateThatIsSetAfterCreateJudgesAJoin(t *testing.T) {
+func TestAliveDelegateSetAfterCreateCanRejectJoin(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		cfg := c.config("n1")
 		m := c.add(cfg)
@@ -200,25 +200,25 @@ func TestAliveDelegateThatIsSetAfterCreateJudgesAJoin(t *testing.T) {
 	})
 }
 
-// attachable is any delegate that wants to know its node.
-type attachable struct {
+// attachRecorder is any delegate that wants to know its node.
+type attachRecorder struct {
 	eventRecorder
-	told []*memberlist.Memberlist
+	attached []*memberlist.Memberlist
 }
 
-func (a *attachable) AttachMemberlist(m *memberlist.Memberlist) error {
-	a.told = append(a.told, m)
+func (a *attachRecorder) AttachMemberlist(m *memberlist.Memberlist) error {
+	a.attached = append(a.attached, m)
 	return nil
 }
-func (a *attachable) NotifyAlive(*memberlist.Node) error   { return nil }
-func (a *attachable) NotifyConflict(_, _ *memberlist.Node) {}
+func (a *attachRecorder) NotifyAlive(*memberlist.Node) error   { return nil }
+func (a *attachRecorder) NotifyConflict(_, _ *memberlist.Node) {}
 
 // Each delegate can learn of its node, and learns it once.
-func TestEveryDelegateCanLearnOfItsNode(t *testing.T) {
+func TestDelegateOfEachKindIsAttachedOnce(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		both, conflict := new(attachable), new(attachable)
+		both, conflict := new(attachRecorder), new(attachRecorder)
 		m := c.start("m", func(cfg *memberlist.Config) { cfg.Events, cfg.Alive, cfg.Conflict = both, both, conflict })
-		require.Equal(t, []*memberlist.Memberlist{m}, both.told)
-		require.Equal(t, []*memberlist.Memberlist{m}, conflict.told)
+		require.Equal(t, []*memberlist.Memberlist{m}, both.attached)
+		require.Equal(t, []*memberlist.Memberlist{m}, conflict.attached)
 	})
 }

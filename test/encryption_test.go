@@ -28,7 +28,7 @@ var (
 )
 
 // The steps of docs/security.md introduce a label, or change it, without parting the cluster, with and without keys.
-func TestLabelIsIntroducedStepByStep(t *testing.T) {
+func TestLabelRolloutKeepsClusterConnected(t *testing.T) {
 	t.Parallel()
 	for _, key := range [][]byte{nil, make([]byte, 16)} {
 		var steps []func(*memberlist.Config)
@@ -40,12 +40,12 @@ func TestLabelIsIntroducedStepByStep(t *testing.T) {
 				cfg.SecretKey, cfg.Label, cfg.SkipInboundLabelCheck = key, step.label, step.skip
 			})
 		}
-		restartStepByStep(t, func(cfg *memberlist.Config) { cfg.SecretKey = key }, steps)
+		rollOut(t, func(cfg *memberlist.Config) { cfg.SecretKey = key }, steps)
 	}
 }
 
 // So do those that introduce encryption.
-func TestEncryptionIsIntroducedStepByStep(t *testing.T) {
+func TestEncryptionRolloutKeepsClusterConnected(t *testing.T) {
 	t.Parallel()
 	var steps []func(*memberlist.Config)
 	for _, step := range []struct{ outgoing, incoming bool }{{false, false}, {true, false}, {true, true}} {
@@ -53,11 +53,11 @@ func TestEncryptionIsIntroducedStepByStep(t *testing.T) {
 			cfg.SecretKey, cfg.GossipVerifyOutgoing, cfg.GossipVerifyIncoming = make([]byte, 16), step.outgoing, step.incoming
 		})
 	}
-	restartStepByStep(t, func(*memberlist.Config) {}, steps)
+	rollOut(t, func(*memberlist.Config) {}, steps)
 }
 
-// restartStepByStep restarts all nodes of a cluster for each step, one after the other. All have to list all.
-func restartStepByStep(t *testing.T, first func(*memberlist.Config), steps []func(*memberlist.Config)) {
+// rollOut restarts all nodes of a cluster for each step, one after the other. All have to list all.
+func rollOut(t *testing.T, first func(*memberlist.Config), steps []func(*memberlist.Config)) {
 	runClusterSerial(t, func(t *testing.T, c *cluster) {
 		c.growSettled(4, first)
 		for _, step := range steps {
@@ -76,7 +76,7 @@ func restartStepByStep(t *testing.T, first func(*memberlist.Config), steps []fun
 
 // Two nodes that speak no common dialect in label or key stay apart, and those
 // with both together: the whole way through the shell.
-func TestLabelledEncryptedCluster(t *testing.T) {
+func TestEncryptionWithLabelEndToEnd(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		key := bytes.Repeat([]byte{7}, 16)
 		box := new(inbox)
@@ -91,40 +91,40 @@ func TestLabelledEncryptedCluster(t *testing.T) {
 		synctest.Wait()
 		require.ElementsMatch(t, []string{"packet", "stream"}, box.all())
 
-		stranger := c.start("stranger", func(cfg *memberlist.Config) { cfg.SecretKey = bytes.Clone(key) })
-		_, err := stranger.Join([]string{nodes[0].LocalNode().Address()})
+		unlabeled := c.start("stranger", func(cfg *memberlist.Config) { cfg.SecretKey = bytes.Clone(key) })
+		_, err := unlabeled.Join([]string{nodes[0].LocalNode().Address()})
 		require.Error(t, err)
 		require.Equal(t, 3, nodes[0].NumMembers())
 	})
 }
 
 // A program can pass an empty key on purpose, so that is no error.
-func TestEmptyKeysAreWarnedOf(t *testing.T) {
+func TestKeyringWarnsOfEmptyKeys(t *testing.T) {
 	empty, err := memberlist.NewKeyring(nil, []byte(os.Getenv("MEMBERLIST_NO_SUCH_KEY")))
 	require.NoError(t, err)
 	none, err := memberlist.NewKeyring(nil, nil)
 	require.NoError(t, err)
 	path := filepath.Join(t.TempDir(), "keys")
 	require.NoError(t, os.WriteFile(path, []byte(hex.EncodeToString(firstKey)), 0o600))
-	followed, err := memberlist.KeyFile(path)
+	fromFile, err := memberlist.KeyFile(path)
 	require.NoError(t, err)
 	copied := make([]byte, 32)
 	copy(copied, os.Getenv("MEMBERLIST_NO_SUCH_KEY"))
-	const clear, beside = "The key is empty", "write all keys into the file"
+	const emptyWarning, fileWarning = "The key is empty", "write all keys into the file"
 	for _, test := range []struct {
 		ring *memberlist.Keyring
 		key  []byte
 		want string
 	}{
-		{nil, nil, ""}, {none, nil, ""}, {nil, secondKey, ""}, {followed, nil, ""}, {followed, []byte{}, ""},
-		{nil, []byte(""), clear}, {empty, nil, clear}, {none, []byte(""), clear}, {followed, secondKey, beside},
+		{nil, nil, ""}, {none, nil, ""}, {nil, secondKey, ""}, {fromFile, nil, ""}, {fromFile, []byte{}, ""},
+		{nil, []byte(""), emptyWarning}, {empty, nil, emptyWarning}, {none, []byte(""), emptyWarning}, {fromFile, secondKey, fileWarning},
 		{nil, copied, "ends with zeros"},
 	} {
 		lines := new(logRecorder)
 		cfg := loopbackConfig("a")
 		cfg.Keyring, cfg.SecretKey, cfg.LogOutput = test.ring, test.key, lines
 		createNode(t, cfg)
-		if warnings := lines.with("[WARN]"); test.want == "" {
+		if warnings := lines.containing("[WARN]"); test.want == "" {
 			require.Empty(t, warnings)
 		} else {
 			require.Len(t, warnings, 1)
@@ -139,24 +139,24 @@ func TestRotateKeyWarnsOfUndecodedKey(t *testing.T) {
 		lines := new(logRecorder)
 		m := c.start("a", func(cfg *memberlist.Config) { cfg.SecretKey, cfg.LogOutput = firstKey, lines })
 		require.NoError(t, m.RotateKey(t.Context(), secondKey, time.Minute))
-		require.Empty(t, lines.with("[WARN]"))
+		require.Empty(t, lines.containing("[WARN]"))
 		undecoded := []byte(base64.StdEncoding.EncodeToString(secondKey))
 		require.NoError(t, m.RotateKey(t.Context(), undecoded, time.Minute))
-		require.Len(t, lines.with("[WARN]", memberlist.KeyFingerprint(undecoded), "the text of another key"), 1)
-		require.Empty(t, lines.with(string(undecoded)))
+		require.Len(t, lines.containing("[WARN]", memberlist.KeyFingerprint(undecoded), "the text of another key"), 1)
+		require.Empty(t, lines.containing(string(undecoded)))
 	})
 }
 
 // Nodes with keys also run in a program that Go restricts to approved cryptography. The test runs
 // itself again in that mode.
-func TestClusterInFIPS140OnlyMode(t *testing.T) {
+func TestEncryptionInFIPS140OnlyMode(t *testing.T) {
 	t.Parallel()
 	if !strings.Contains(os.Getenv("GODEBUG"), "fips140=only") {
 		program, err := os.Executable()
 		require.NoError(t, err)
-		again := exec.Command(program, "-test.run=^"+t.Name()+"$")
-		again.Env = append(os.Environ(), "GODEBUG=fips140=only")
-		output, err := again.CombinedOutput()
+		cmd := exec.Command(program, "-test.run=^"+t.Name()+"$")
+		cmd.Env = append(os.Environ(), "GODEBUG=fips140=only")
+		output, err := cmd.CombinedOutput()
 		require.NoError(t, err, string(output))
 		return
 	}

@@ -16,7 +16,7 @@ import (
 )
 
 // No single event is slow, but together they take twice as long as TCPTimeout.
-func TestEventsPrecedeUserStateHoweverLongTheyTakeInTotal(t *testing.T) {
+func TestEventsPrecedeUserStateDespiteLongBacklog(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		const numPeers = 4
 		peers := c.grow(numPeers, func(cfg *memberlist.Config) {
@@ -57,7 +57,7 @@ func collect[T any](seq iter.Seq[T]) func() []T {
 	}
 }
 
-func TestViewsBeginWithTheLocalNode(t *testing.T) {
+func TestViewsStartWithLocalNode(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		var views func() []memberlist.View
 		c.start("a", func(cfg *memberlist.Config) {

@@ -27,7 +27,7 @@ const libraryPath = "github.com/memberlist/memberlist"
 
 // The examples are in package memberlist, so the compiler lets them use unexported names and test
 // helpers. A reader sees neither, only the code that go/doc extracts.
-func TestExamplesCompileOutsideThePackage(t *testing.T) {
+func TestExamplesCompileOutsidePackage(t *testing.T) {
 	t.Parallel()
 	fset := token.NewFileSet()
 	names, err := filepath.Glob("../example*_test.go")

@@ -191,8 +191,8 @@ func (r *changeRecorder) NotifyChange(c memberlist.Change) {
 	r.list = append(r.list, fmt.Sprintf("%s %s>%s", c.Node.Name, c.From, c.To))
 }
 
-// about returns the changes that took the named node to a state.
-func (r *changeRecorder) about(name string, to memberlist.NodeStateType) (found []memberlist.Change) {
+// changesTo returns the changes that took the named node to a state.
+func (r *changeRecorder) changesTo(name string, to memberlist.NodeStateType) (found []memberlist.Change) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, c := range r.changes {
@@ -206,7 +206,7 @@ func (r *changeRecorder) about(name string, to memberlist.NodeStateType) (found 
 // count returns how often any of the named nodes entered a state.
 func (r *changeRecorder) count(to memberlist.NodeStateType, names ...string) (n int) {
 	for _, name := range names {
-		n += len(r.about(name, to))
+		n += len(r.changesTo(name, to))
 	}
 	return n
 }
@@ -219,8 +219,8 @@ func (l *logRecorder) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// with returns the lines that contain all of the texts, without their timestamps.
-func (l *logRecorder) with(texts ...string) (found []string) {
+// containing returns the lines that contain all of the texts, without their timestamps.
+func (l *logRecorder) containing(texts ...string) (found []string) {
 	for line := range strings.Lines(strings.Join(l.all(), "")) {
 		if !slices.ContainsFunc(texts, func(text string) bool { return !strings.Contains(line, text) }) {
 			_, line, _ = strings.Cut(line, "[")

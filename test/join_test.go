@@ -30,7 +30,7 @@ func numPushPulls(m *memberlist.Memberlist) (sum float64) {
 }
 
 // What is in the list more than once, in whatever form, is contacted once, and counts as often as it is there.
-func TestEqualSeedsAreContactedOnce(t *testing.T) {
+func TestJoinContactsDuplicateSeedsOnce(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		a := c.start("n1", noPushPull)
 		m := c.start("n2", noPushPull)
@@ -42,7 +42,7 @@ func TestEqualSeedsAreContactedOnce(t *testing.T) {
 	})
 }
 
-func TestJoiningNobodyIsNoError(t *testing.T) {
+func TestJoinWithEmptyListSucceeds(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		m := c.start("n1")
 		for _, entries := range [][]string{nil, {}} {
@@ -70,7 +70,7 @@ func TestJoinReturnsAfterItsEvents(t *testing.T) {
 }
 
 // An ended context beforehand: nobody is contacted.
-func TestJoinContextThatHasEnded(t *testing.T) {
+func TestJoinWithCanceledContextContactsNoSeed(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		a, b := c.start("n1"), c.start("n2")
 		ctx, cancel := context.WithCancel(t.Context())
@@ -85,7 +85,7 @@ func TestJoinContextThatHasEnded(t *testing.T) {
 
 // The words of the delegate that refuses a join reach the joiner, whichever
 // delegate it is and on which side (W89).
-func TestJoinerLearnsWhyItWasRejected(t *testing.T) {
+func TestJoinErrorIncludesRejectionReason(t *testing.T) {
 	errVeto := errors.New("only on Thursdays")
 	veto := func(n *memberlist.Node) error {
 		if n.Name == "joiner" {
@@ -135,7 +135,7 @@ func TestJoinerLearnsWhyItWasRejected(t *testing.T) {
 					require.Equal(t, seed.LocalNode().Address(), rejected.By)
 					require.Equal(t, seed.LocalNode().Address(), remote.Addr)
 					require.ErrorContains(t, err, "remote error: ")
-					require.NotEmpty(t, lines.with("[ERR] memberlist: ", "only on Thursdays", "from="))
+					require.NotEmpty(t, lines.containing("[ERR] memberlist: ", "only on Thursdays", "from="))
 				} else {
 					require.Empty(t, rejected.By)
 					require.ErrorIs(t, err, errVeto, "the delegate's own error comes through")
@@ -150,7 +150,7 @@ func TestJoinerLearnsWhyItWasRejected(t *testing.T) {
 }
 
 // Every reason why a join fails can be told by errors.Is.
-func TestCausesOfAFailedJoin(t *testing.T) {
+func TestJoinErrorsMatchSentinels(t *testing.T) {
 	key, other := make([]byte, 16), []byte("another key, too")
 	for name, test := range map[string]struct {
 		seed, joiner func(*memberlist.Config)
@@ -225,7 +225,7 @@ func TestCausesOfAFailedJoin(t *testing.T) {
 	}
 }
 
-func TestNamedSeedsPassWhereNamesAreRequired(t *testing.T) {
+func TestJoinWithNamedSeedSatisfiesRequireNodeNames(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		named := func(cfg *memberlist.Config) { cfg.RequireNodeNames = true }
 		a, b := c.start("n1", named), c.start("n2", named)
@@ -239,7 +239,7 @@ func TestNamedSeedsPassWhereNamesAreRequired(t *testing.T) {
 
 // A node that left comes back with Join, with a higher incarnation than that of
 // its departure. The reference stays away.
-func TestNodeThatLeftJoinsAgain(t *testing.T) {
+func TestJoinAfterLeaveRevivesNode(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		events := new(eventRecorder)
 		nodes := c.growSettled(4, func(cfg *memberlist.Config) {
@@ -276,7 +276,7 @@ func TestNodeThatLeftJoinsAgain(t *testing.T) {
 }
 
 // A node that returns contacts the seeds at once, also if its program takes long to hear that it is back.
-func TestReturnDoesNotWaitForASlowEventDelegate(t *testing.T) {
+func TestJoinAfterLeaveDoesNotWaitForSlowEvents(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		events := new(eventRecorder)
 		other, m := c.start("n1"), c.start("n2", func(cfg *memberlist.Config) { cfg.Events = events })
@@ -293,7 +293,7 @@ func TestReturnDoesNotWaitForASlowEventDelegate(t *testing.T) {
 }
 
 // The texts of a multierror are those of its parts.
-func TestErrorListsAllFailures(t *testing.T) {
+func TestJoinErrorListsAllFailures(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		m := c.start("n1")
 		_, err := m.Join([]string{"/a", "/b"})
@@ -302,7 +302,7 @@ func TestErrorListsAllFailures(t *testing.T) {
 }
 
 // A node that cannot announce itself does not come back by Join.
-func TestNodeThatCannotComeBack(t *testing.T) {
+func TestJoinAfterLeaveFailsWithOversizedMeta(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		meta := new(metaDelegate)
 		a := c.start("n1")
@@ -321,7 +321,7 @@ func TestNodeThatCannotComeBack(t *testing.T) {
 
 // Six nodes that join one after the other know each other before the first periodic
 // exchange, with the few sends of the Local preset too.
-func TestNodesThatJoinInTurnMissNobody(t *testing.T) {
+func TestJoinInSequenceConvergesWithoutPushPull(t *testing.T) {
 	t.Parallel()
 	clusters := numRuns(2, 50)
 	for name, preset := range map[string]func() *memberlist.Config{"Local": memberlist.DefaultLocalConfig, "LAN": memberlist.DefaultLANConfig} {
@@ -351,7 +351,7 @@ func TestNodesThatJoinInTurnMissNobody(t *testing.T) {
 
 // W41: a stream with another label is closed without an answer, so this is all that
 // a joiner gets to see. It can be told from other failures by errors.Is.
-func TestJoinerCanTellThatTheLabelsDiffer(t *testing.T) {
+func TestJoinReportsLabelMismatch(t *testing.T) {
 	for name, labels := range map[string][2]string{
 		"another label":  {"blue", "red"},
 		"none where one": {"blue", ""},
@@ -371,7 +371,7 @@ func TestJoinerCanTellThatTheLabelsDiffer(t *testing.T) {
 }
 
 // Who closes a TCP connection with input that is not read resets it (W41).
-func TestJoinerWithALargeStateCanTellThatTheLabelsDiffer(t *testing.T) {
+func TestJoinReportsLabelMismatchWithLargeState(t *testing.T) {
 	t.Parallel()
 	seed := loopbackConfig("seed")
 	seed.Label = "blue"
@@ -388,7 +388,7 @@ func TestJoinerWithALargeStateCanTellThatTheLabelsDiffer(t *testing.T) {
 
 // Who refuses a stream does not read the rest of it. What it said of the reason
 // reaches the joiner all the same (W48, W89).
-func TestRefusalReachesAJoinerWithALargeState(t *testing.T) {
+func TestJoinReportsRejectionWithLargeState(t *testing.T) {
 	t.Parallel()
 	key := []byte("sixteen bytes ok")
 	for name, test := range map[string]struct {
@@ -416,7 +416,7 @@ func TestRefusalReachesAJoinerWithALargeState(t *testing.T) {
 }
 
 // A node may join others that its own AliveDelegate refuses: they list it, and it does not list them.
-func TestJoinOfNodesThatTheOwnDelegateRefuses(t *testing.T) {
+func TestJoinSucceedsIfAliveDelegateRejectsSeed(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		seed := c.start("seed")
 		m := c.start("m", func(cfg *memberlist.Config) {

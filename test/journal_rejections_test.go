@@ -14,16 +14,16 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-// acceptFrom is a transport whose inbound streams can appear to come from any host.
-type acceptFrom struct {
+// anySourceTransport is a transport whose inbound streams can appear to come from any host.
+type anySourceTransport struct {
 	*memberlist.MockTransport
 	streams chan net.Conn
 }
 
-func (a *acceptFrom) StreamCh() <-chan net.Conn { return a.streams }
+func (a *anySourceTransport) StreamCh() <-chan net.Conn { return a.streams }
 
 // dial opens a stream to the transport's node from the given host.
-func (a *acceptFrom) dial(host string) net.Conn {
+func (a *anySourceTransport) dial(host string) net.Conn {
 	client, server := net.Pipe()
 	a.streams <- remoteConn{server, &net.TCPAddr{IP: net.ParseIP(host), Port: 40000}}
 	return client
@@ -36,27 +36,27 @@ type remoteConn struct {
 
 func (c remoteConn) RemoteAddr() net.Addr { return c.remote }
 
-// dialVia is a transport that opens all of its streams with a function.
-type dialVia struct {
+// customDialTransport is a transport that opens all of its streams with a function.
+type customDialTransport struct {
 	*memberlist.MockTransport
 	dial func() net.Conn
 }
 
-func (d dialVia) DialAddressTimeout(memberlist.Address, time.Duration) (net.Conn, error) {
+func (d customDialTransport) DialAddressTimeout(memberlist.Address, time.Duration) (net.Conn, error) {
 	return d.dial(), nil
 }
 
-func TestJournalKeepsTheLatestKeyRejections(t *testing.T) {
+func TestJournalKeepsLatestKeyRejections(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		ring, err := memberlist.NewKeyring(nil, []byte("0123456789abcdef"))
 		require.NoError(t, err)
-		target, host := &acceptFrom{streams: make(chan net.Conn)}, ""
+		target, host := &anySourceTransport{streams: make(chan net.Conn)}, ""
 		addr := c.start("a", func(cfg *memberlist.Config) {
 			target.MockTransport = cfg.Transport.(*memberlist.MockTransport)
 			cfg.Transport, cfg.Keyring = target, ring
 		}).LocalNode().Address()
 		peer := c.start("b", func(cfg *memberlist.Config) {
-			cfg.Transport = dialVia{cfg.Transport.(*memberlist.MockTransport), func() net.Conn { return target.dial(host) }}
+			cfg.Transport = customDialTransport{cfg.Transport.(*memberlist.MockTransport), func() net.Conn { return target.dial(host) }}
 			cfg.SecretKey = []byte("fedcba9876543210")
 		})
 		for _, last := range []int{1, 2, 3, 4, 5, 6, 7, 8, 1, 9, 10} {

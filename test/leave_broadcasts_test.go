@@ -117,7 +117,7 @@ func queueNumbered(queue func([]byte), count, size int) (msgs [][]byte) {
 	return msgs
 }
 
-func TestLeaveSendsTheBacklogOrFails(t *testing.T) {
+func TestLeaveSendsBacklogOrFails(t *testing.T) {
 	for name, source := range broadcastSources {
 		for i := range numRuns(4, 100) {
 			t.Run(fmt.Sprint(name, "/", i), func(t *testing.T) {
@@ -150,7 +150,7 @@ func TestLeaveSendsTheBacklogOrFails(t *testing.T) {
 	}
 }
 
-func TestCloseSendsALargeBacklog(t *testing.T) {
+func TestCloseSendsLargeBacklog(t *testing.T) {
 	for name, source := range broadcastSources {
 		t.Run(name, func(t *testing.T) {
 			runCluster(t, func(t *testing.T, c *cluster) {
@@ -167,7 +167,7 @@ func TestCloseSendsALargeBacklog(t *testing.T) {
 	}
 }
 
-func TestQueueKeepsMessagesWhileAnotherQueueTakesTheSpace(t *testing.T) {
+func TestQueueKeepsMessagesThatTemporarilyDoNotFit(t *testing.T) {
 	q := newBroadcastQueue(3)
 	require.Empty(t, q.GetBroadcasts(3, 1400))
 	q.QueueBroadcast(make(plainBroadcast, 1200))
@@ -177,7 +177,7 @@ func TestQueueKeepsMessagesWhileAnotherQueueTakesTheSpace(t *testing.T) {
 	require.Len(t, q.GetBroadcasts(3, 1400), 1)
 }
 
-func TestLeaveIsAnnouncedAlthoughTheBacklogTimesOut(t *testing.T) {
+func TestLeaveIsAnnouncedIfBacklogTimesOut(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		peer, q := c.grow(1)[0], newBroadcastQueue(2)
 		m := c.grow(1, getBroadcastsOption(q.GetBroadcasts), noCompression, writeDelay(50*time.Millisecond))[1]
@@ -225,7 +225,7 @@ func TestLeaveSucceedsIfGetBroadcastsNeverRunsEmpty(t *testing.T) {
 	}
 }
 
-func TestMassLeaveLosesNoBroadcast(t *testing.T) {
+func TestLeaveOfManyNodesDeliversAllBroadcasts(t *testing.T) {
 	for i := range numRuns(4, 100) {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
 			runCluster(t, func(t *testing.T, c *cluster) {
@@ -260,7 +260,7 @@ func TestMassLeaveLosesNoBroadcast(t *testing.T) {
 	}
 }
 
-func TestBroadcastKeepsWorkingOnALoneNode(t *testing.T) {
+func TestBroadcasterKeepsRecentMessagesWhileAlone(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		delegate, queue := broadcastSources["Broadcaster"](t, 1)
 		m := c.start("lone", delegate, noCompression, func(cfg *memberlist.Config) { cfg.ProbeInterval = time.Minute })

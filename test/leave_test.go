@@ -24,8 +24,8 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-// cutOff lets nothing that a node sends reach the others. They still reach it.
-func (c *cluster) cutOff(from string, to ...string) {
+// cutOutbound lets nothing that a node sends reach the others. They still reach it.
+func (c *cluster) cutOutbound(from string, to ...string) {
 	for _, name := range to {
 		c.network.Cut(from, name)
 	}
@@ -33,10 +33,10 @@ func (c *cluster) cutOff(from string, to ...string) {
 
 // Leave returns once the departure has provably arrived, and not before: as long as nothing that the node sends arrives,
 // it waits. In the reference it waits until the message was sent often enough.
-func TestLeaveReturnsWhenAnotherNodeProvablyKnows(t *testing.T) {
+func TestLeaveWaitsForConfirmation(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growMeshed(6, func(cfg *memberlist.Config) { cfg.ProbeInterval = 0 })
-		c.cutOff("n1", "n2", "n3", "n4", "n5", "n6")
+		c.cutOutbound("n1", "n2", "n3", "n4", "n5", "n6")
 		var done atomic.Bool
 		result := make(chan error, 1)
 		go func() {
@@ -56,7 +56,7 @@ func TestLeaveReturnsWhenAnotherNodeProvablyKnows(t *testing.T) {
 
 // A host that has just failed, which nobody knows yet, does not make a Leave fail that others
 // have confirmed.
-func TestLeaveSucceedsWhileAHostIsDown(t *testing.T) {
+func TestLeaveSucceedsDespiteUndetectedFailure(t *testing.T) {
 	for size := 2; size <= 4; size++ {
 		runClusterSerial(t, func(t *testing.T, c *cluster) {
 			nodes := c.growSettled(size)
@@ -73,7 +73,7 @@ func TestLeaveSucceedsWhileAHostIsDown(t *testing.T) {
 }
 
 // In a small cluster one silent member does not hold up a Leave.
-func TestLeaveDoesNotWaitForASilentMember(t *testing.T) {
+func TestLeaveDoesNotWaitForUnresponsiveMember(t *testing.T) {
 	for size := 3; size <= 5; size++ {
 		runClusterSerial(t, func(t *testing.T, c *cluster) {
 			nodes := c.growSettled(size)
@@ -99,7 +99,7 @@ func TestLeaveDoesNotWaitForGossip(t *testing.T) {
 
 // What arrives counts, not what is acknowledged on the way: as long as the acks
 // are lost nothing is proved.
-func TestLeaveNeedsTheAnswer(t *testing.T) {
+func TestLeaveTimesOutIfAcksAreLost(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(3, func(cfg *memberlist.Config) { cfg.SuspicionMult = 100 })
 		c.network.Cut("n2", "n1")
@@ -112,7 +112,7 @@ func TestLeaveNeedsTheAnswer(t *testing.T) {
 
 // After Leave has returned the departure goes on spreading, to far more nodes than
 // have confirmed it.
-func TestLeaveGoesOnSpreadingByGossip(t *testing.T) {
+func TestLeaveKeepsSpreadingByGossip(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(10)
 		require.NoError(t, nodes[0].Leave(5*time.Second))
@@ -122,7 +122,7 @@ func TestLeaveGoesOnSpreadingByGossip(t *testing.T) {
 }
 
 // With fewer than three others, all of them have to know.
-func TestLeaveOfSmallClusters(t *testing.T) {
+func TestLeaveReachesAllPeersInSmallCluster(t *testing.T) {
 	for n := 1; n <= 4; n++ {
 		t.Run(fmt.Sprint(n, " nodes"), func(t *testing.T) {
 			runCluster(t, func(t *testing.T, c *cluster) {
@@ -140,7 +140,7 @@ func TestLeaveOfSmallClusters(t *testing.T) {
 
 // A node that is dead need not confirm, and one that dies while Leave waits for
 // it neither.
-func TestLeaveDoesNotWaitForTheDead(t *testing.T) {
+func TestLeaveDoesNotWaitForDeadPeers(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(3)
 		require.NoError(t, nodes[2].Shutdown())
@@ -152,7 +152,7 @@ func TestLeaveDoesNotWaitForTheDead(t *testing.T) {
 
 // The node counts as left at once, in its own table too, and tells its delegate
 // before Leave returns.
-func TestLeaveIsAppliedToTheOwnTable(t *testing.T) {
+func TestLeaveUpdatesLocalMemberTable(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		events := new(changeRecorder)
 		nodes := c.growSettled(3, func(cfg *memberlist.Config) {
@@ -165,11 +165,11 @@ func TestLeaveIsAppliedToTheOwnTable(t *testing.T) {
 		require.Equal(t, []string{"n1 alive>left", "leave n1"}, events.take())
 		require.Equal(t, []string{"n2", "n3"}, memberNames(nodes[0]))
 		require.Equal(t, memberlist.StateLeft, nodes[0].LocalNode().State)
-		require.Equal(t, "n1", events.about("n1", memberlist.StateLeft)[0].By)
+		require.Equal(t, "n1", events.changesTo("n1", memberlist.StateLeft)[0].By)
 	})
 }
 
-func TestConcurrentLeavesAllWait(t *testing.T) {
+func TestLeaveConcurrentCallsAllWait(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(4)
 		c.network.SetLatency(100*time.Millisecond, 0)
@@ -185,7 +185,7 @@ func TestConcurrentLeavesAllWait(t *testing.T) {
 	})
 }
 
-func TestLeaveTimesOutAndHasLeftAllTheSame(t *testing.T) {
+func TestLeaveTakesEffectDespiteTimeout(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(2, func(cfg *memberlist.Config) { cfg.SuspicionMult = 100 })
 		c.network.Partition([]string{"n1"})
@@ -206,7 +206,7 @@ func TestLeaveTimesOutAndHasLeftAllTheSame(t *testing.T) {
 }
 
 // A node that knows that nobody hears it does not hold up the end of its process.
-func TestLeaveOfANodeThatHearsNobodyEndsSoon(t *testing.T) {
+func TestLeaveTimesOutEarlyWhenIsolated(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(5)
 		time.Sleep(5 * time.Second)
@@ -217,7 +217,7 @@ func TestLeaveOfANodeThatHearsNobodyEndsSoon(t *testing.T) {
 }
 
 // That nobody has answered does not show that nobody can: a member may be cut off together with this node.
-func TestLeaveFindsTheOneMemberThatCanHear(t *testing.T) {
+func TestLeaveFindsOnlyReachablePeer(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(30)
 		time.Sleep(5 * time.Second)
@@ -231,7 +231,7 @@ func TestLeaveFindsTheOneMemberThatCanHear(t *testing.T) {
 
 // Without a limit, nobody to confirm and nothing that would find the others dead, Leave
 // ends all the same.
-func TestLeaveWithoutLimitEnds(t *testing.T) {
+func TestLeaveWithZeroTimeoutEnds(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(2, func(cfg *memberlist.Config) { cfg.ProbeInterval = 0 })
 		c.network.Partition([]string{"n1"})
@@ -243,7 +243,7 @@ func TestLeaveWithoutLimitEnds(t *testing.T) {
 	})
 }
 
-func TestLeaveContextIsCancelled(t *testing.T) {
+func TestLeaveContextEndsOnCancel(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(2, func(cfg *memberlist.Config) { cfg.SuspicionMult = 100 })
 		c.network.Partition([]string{"n1"})
@@ -260,7 +260,7 @@ func TestLeaveContextIsCancelled(t *testing.T) {
 }
 
 // Leave waits for the event that it causes, but no longer than it may.
-func TestLeaveContextIsCancelledWhileTheDelegateIsSlow(t *testing.T) {
+func TestLeaveTimesOutDuringSlowEvent(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		events := &eventRecorder{hook: func(kind string, _ *memberlist.Node) {
 			if kind == "leave" {
@@ -274,7 +274,7 @@ func TestLeaveContextIsCancelledWhileTheDelegateIsSlow(t *testing.T) {
 }
 
 // V0.7.0 panics.
-func TestLeaveAfterShutdownIsAnError(t *testing.T) {
+func TestLeaveAfterShutdownFails(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		m := c.start("n1")
 		require.NoError(t, m.Shutdown())
@@ -285,7 +285,7 @@ func TestLeaveAfterShutdownIsAnError(t *testing.T) {
 
 // After the time in which the dead are remembered this node's entry is still there;
 // in v0.7.0 LocalNode panics then.
-func TestOwnEntryIsKeptAfterLeave(t *testing.T) {
+func TestLeaveKeepsLocalNodeAfterReaping(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		box := new(inbox)
 		nodes := c.growSettled(3, func(cfg *memberlist.Config) {
@@ -319,7 +319,7 @@ func TestOwnEntryIsKeptAfterLeave(t *testing.T) {
 
 // Every method after Shutdown: an error where there is something to fail, and
 // never a panic.
-func TestMethodsAfterShutdown(t *testing.T) {
+func TestShutdownLeavesMethodsSafeToCall(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(2)
 		m, node := nodes[0], nodes[1].LocalNode()
@@ -356,7 +356,7 @@ func TestMethodsAfterShutdown(t *testing.T) {
 }
 
 // Every method that needs a member after Leave.
-func TestMethodsAfterLeave(t *testing.T) {
+func TestLeaveKeepsMessagingUsable(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(2)
 		m, node := nodes[0], nodes[1].LocalNode()
@@ -384,7 +384,7 @@ func TestMethodsAfterLeave(t *testing.T) {
 
 // leaveAll lets the nodes leave within a time, each at a random moment, and shuts each
 // down as soon as its Leave has returned. It returns how long they took.
-func leaveAll(nodes []*memberlist.Memberlist, within, timeout time.Duration, random *rand.Rand, end func(*memberlist.Memberlist)) (took []time.Duration, failed int) {
+func leaveAll(nodes []*memberlist.Memberlist, within, timeout time.Duration, random *rand.Rand, stop func(*memberlist.Memberlist)) (took []time.Duration, failed int) {
 	var work sync.WaitGroup
 	var mu sync.Mutex
 	for _, m := range nodes {
@@ -393,7 +393,7 @@ func leaveAll(nodes []*memberlist.Memberlist, within, timeout time.Duration, ran
 			time.Sleep(wait)
 			var err error
 			d := elapsed(func() { err = m.Leave(timeout) })
-			end(m)
+			stop(m)
 			mu.Lock()
 			defer mu.Unlock()
 			took = append(took, d)
@@ -407,9 +407,9 @@ func leaveAll(nodes []*memberlist.Memberlist, within, timeout time.Duration, ran
 	return took, failed
 }
 
-// vanish cuts a node off from the others and then ends it: nobody refuses a connection
+// powerOff cuts a node off from the others and then ends it: nobody refuses a connection
 // to it, as when its host is taken down too.
-func (c *cluster) vanish(m *memberlist.Memberlist, from []*memberlist.Memberlist) {
+func (c *cluster) powerOff(m *memberlist.Memberlist, from []*memberlist.Memberlist) {
 	name := m.LocalNode().Name
 	for _, other := range names(from) {
 		if other != name {
@@ -422,9 +422,9 @@ func (c *cluster) vanish(m *memberlist.Memberlist, from []*memberlist.Memberlist
 
 // Everybody leaves at once and is shut down at once, as when a deployment is taken
 // down: nobody waits in vain for those who are gone already.
-func TestEverybodyLeavesAtOnce(t *testing.T) {
+func TestLeaveOfWholeClusterSucceeds(t *testing.T) {
 	t.Parallel()
-	same := func(*memberlist.Config) {}
+	unchanged := func(*memberlist.Config) {}
 	for i, run := range []struct {
 		loss    float64
 		latency time.Duration
@@ -432,12 +432,12 @@ func TestEverybodyLeavesAtOnce(t *testing.T) {
 		vanish  bool
 		change  func(*memberlist.Config)
 	}{
-		{0, 0, 0, false, same},
-		{0, time.Millisecond, 0, false, same},
-		{0, time.Millisecond, 300 * time.Millisecond, false, same},
-		{0, 20 * time.Millisecond, time.Second, false, same},
-		{0.25, time.Millisecond, 300 * time.Millisecond, false, same},
-		{0, time.Millisecond, 300 * time.Millisecond, true, same},
+		{0, 0, 0, false, unchanged},
+		{0, time.Millisecond, 0, false, unchanged},
+		{0, time.Millisecond, 300 * time.Millisecond, false, unchanged},
+		{0, 20 * time.Millisecond, time.Second, false, unchanged},
+		{0.25, time.Millisecond, 300 * time.Millisecond, false, unchanged},
+		{0, time.Millisecond, 300 * time.Millisecond, true, unchanged},
 		{0, time.Millisecond, 300 * time.Millisecond, true, byAddress}, // packets wait in queues
 	} {
 		for _, n := range []int{2, 5, 3, 8, 24}[:numRuns(2, 5)] {
@@ -445,13 +445,13 @@ func TestEverybodyLeavesAtOnce(t *testing.T) {
 				runCluster(t, func(t *testing.T, c *cluster) {
 					seed := c.seed
 					nodes := c.growSettled(n, run.change)
-					end := func(m *memberlist.Memberlist) { _ = m.Shutdown() }
+					stop := func(m *memberlist.Memberlist) { _ = m.Shutdown() }
 					if run.vanish {
-						end = func(m *memberlist.Memberlist) { c.vanish(m, nodes) }
+						stop = func(m *memberlist.Memberlist) { c.powerOff(m, nodes) }
 					}
 					c.network.SetLatency(run.latency, run.latency)
 					c.network.SetLoss(run.loss)
-					took, failed := leaveAll(nodes, run.within, 5*time.Second, rand.New(rand.NewPCG(seed, 1)), end)
+					took, failed := leaveAll(nodes, run.within, 5*time.Second, rand.New(rand.NewPCG(seed, 1)), stop)
 					t.Logf("median %v, longest %v", took[n/2], took[n-1])
 					require.Zero(t, failed, "seed %d: %v", seed, took)
 				})
@@ -462,7 +462,7 @@ func TestEverybodyLeavesAtOnce(t *testing.T) {
 
 // Of those who leave at once, each has told a member that stays, though it is shut down
 // as soon as it may be.
-func TestThoseWhoStayLearnOfAllWhoLeaveAtOnce(t *testing.T) {
+func TestLeaveOfManyNodesReachesRemainingMembers(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(5) {
 		runClusterSerial(t, func(t *testing.T, c *cluster) {
@@ -481,7 +481,7 @@ func TestThoseWhoStayLearnOfAllWhoLeaveAtOnce(t *testing.T) {
 
 // Where packets are blocked and streams are not, the departure goes over streams: at
 // once if that is known, and when the pings have not been answered if it is not.
-func TestLeaveGoesOverStreamsWherePacketsAreBlocked(t *testing.T) {
+func TestLeaveFallsBackToStreams(t *testing.T) {
 	t.Parallel()
 	for blockedFor, limit := range map[time.Duration]time.Duration{
 		time.Minute: 250 * time.Millisecond,
@@ -503,10 +503,10 @@ func TestLeaveGoesOverStreamsWherePacketsAreBlocked(t *testing.T) {
 	}
 }
 
-// proxied is a transport whose streams go through a proxy.
-type proxied struct{ *memberlist.MockTransport }
+// proxiedTransport is a transport whose streams go through a proxy.
+type proxiedTransport struct{ *memberlist.MockTransport }
 
-func (p proxied) DialAddressTimeout(to memberlist.Address, timeout time.Duration) (net.Conn, error) {
+func (p proxiedTransport) DialAddressTimeout(to memberlist.Address, timeout time.Duration) (net.Conn, error) {
 	conn, err := p.MockTransport.DialAddressTimeout(to, timeout)
 	if err != nil {
 		return resetConn{}, nil
@@ -525,7 +525,7 @@ func (resetConn) RemoteAddr() net.Addr          { return &net.TCPAddr{} }
 
 // A process that is gone, but not found dead yet, is not waited for: it refuses the
 // connection. One that cannot be reached is, unless as many have just left.
-func TestLeaveDoesNotWaitForThoseWhoRefuse(t *testing.T) {
+func TestLeaveSkipsPeersThatRefuseConnections(t *testing.T) {
 	runClusterSerial(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(2)
 		require.NoError(t, nodes[1].Shutdown())
@@ -533,7 +533,9 @@ func TestLeaveDoesNotWaitForThoseWhoRefuse(t *testing.T) {
 		require.Less(t, took, time.Second)
 	})
 	runClusterSerial(t, func(t *testing.T, c *cluster) { // nor behind a proxy that accepts each stream, and resets it if there is no node
-		a := c.start("a", func(cfg *memberlist.Config) { cfg.Transport = proxied{cfg.Transport.(*memberlist.MockTransport)} })
+		a := c.start("a", func(cfg *memberlist.Config) {
+			cfg.Transport = proxiedTransport{cfg.Transport.(*memberlist.MockTransport)}
+		})
 		b := c.start("b")
 		join(t, a, b)
 		require.NoError(t, b.Shutdown())
@@ -555,7 +557,7 @@ func TestLeaveDoesNotWaitForThoseWhoRefuse(t *testing.T) {
 }
 
 // A machine that was lost a moment ago is still a member. If all others leave, they wait for it as long as for a ping.
-func TestAllLeaveSoonBesideALostMachine(t *testing.T) {
+func TestLeaveOfWholeClusterToleratesLostHost(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(5, func(cfg *memberlist.Config) { cfg.ProbeInterval, cfg.ProbeTimeout = time.Hour, 3*time.Second })
 		c.network.Partition([]string{"n5"})
@@ -572,7 +574,7 @@ func TestAllLeaveSoonBesideALostMachine(t *testing.T) {
 }
 
 // A node that really left and still runs gets a few packets, and stays what it is.
-func TestNodeThatLeftIsAskedAFewTimes(t *testing.T) {
+func TestLeavePersistsWhileNodeKeepsRunning(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(3)
 		require.NoError(t, nodes[2].Leave(10*time.Second))

@@ -12,7 +12,7 @@ import (
 )
 
 // The log tells who came and went, in one line for many changes.
-func TestLogTellsWhoCameAndWent(t *testing.T) {
+func TestLogReportsMembershipChanges(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		lines := new(logRecorder)
 		nodes := c.growSettled(5)
@@ -27,40 +27,40 @@ func TestLogTellsWhoCameAndWent(t *testing.T) {
 			require.NoError(t, node.Leave(time.Second))
 		}
 		time.Sleep(3 * time.Second)
-		told := append(lines.with("[INFO] memberlist: ", " members; "), lines.with("[INFO] memberlist: ", " member; ")...)
+		logged := append(lines.containing("[INFO] memberlist: ", " members; "), lines.containing("[INFO] memberlist: ", " member; ")...)
 		require.Equal(t, []string{
 			"[INFO] memberlist: 6 members; joined: n1, n2, n3, n4 and n5",
 			"[INFO] memberlist: 5 members; left: n5",
 			"[INFO] memberlist: 4 members; died: n4",
 			"[INFO] memberlist: 1 member; left: n1, n2 and n3",
-		}, told)
+		}, logged)
 	})
 }
 
 // When many members join or die at once, the log has a few lines about it.
-func TestLogOfMassChangesIsShort(t *testing.T) {
+func TestLogSummarizesMassChanges(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		lines := new(logRecorder)
 		nodes := c.growSettled(40)
 		first := c.start("n0", func(cfg *memberlist.Config) { cfg.LogOutput = lines })
 		join(t, first, nodes[0])
 		time.Sleep(time.Minute)
-		require.Equal(t, []string{"[INFO] memberlist: 41 members; joined: n1, n10, n11, n12, n13 and 35 others"}, lines.with("[INFO]"))
+		require.Equal(t, []string{"[INFO] memberlist: 41 members; joined: n1, n10, n11, n12, n13 and 35 others"}, lines.containing("[INFO]"))
 		for _, m := range nodes[20:] {
 			require.NoError(t, m.Shutdown())
 		}
 		time.Sleep(5 * time.Minute)
 		require.Equal(t, 21, first.NumMembers())
-		require.LessOrEqual(t, len(lines.with("[INFO]")), 15)
+		require.LessOrEqual(t, len(lines.containing("[INFO]")), 15)
 	})
 }
 
 // A node that finds none of its seeds says that it is alone, once.
-func TestLogTellsThatANodeIsAlone(t *testing.T) {
+func TestLogReportsUnreachableSeedsOnce(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		lines := new(logRecorder)
 		c.start("a", func(cfg *memberlist.Config) { cfg.LogOutput, cfg.Seeds = lines, []string{"127.0.0.1:99"} })
 		time.Sleep(10 * time.Minute)
-		require.Len(t, lines.with("[INFO]", "Alone: none of the seeds answers"), 1)
+		require.Len(t, lines.containing("[INFO]", "Alone: none of the seeds answers"), 1)
 	})
 }

@@ -29,7 +29,7 @@ func (d dialCounter) DialAddressTimeout(a memberlist.Address, timeout time.Durat
 }
 
 // Many applications of hashicorp/memberlist set their metadata by assigning LocalNode().Meta.
-func TestAssignedMetaSpreadsAndLeavesTheClusterIdle(t *testing.T) {
+func TestMetaAssignedDirectlySpreadsAndSettles(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		var numDials atomic.Int32
 		for _, name := range []string{"a", "b", "c", "d"} {
@@ -55,7 +55,7 @@ func TestAssignedMetaSpreadsAndLeavesTheClusterIdle(t *testing.T) {
 	})
 }
 
-func TestHealthScoreOfALoneSurvivorReturnsToZero(t *testing.T) {
+func TestAwarenessOfLoneSurvivorReturnsToZero(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.grow(8)
 		for _, m := range nodes[1:] {
@@ -78,8 +78,8 @@ func (v *mergeVeto) NotifyMerge([]*memberlist.Node) error {
 	return nil
 }
 
-// requireLeftForGood checks that m has left, and that peer does not take its shutdown for a failure.
-func requireLeftForGood(t *testing.T, m, peer *memberlist.Memberlist) {
+// requireStaysLeft checks that m has left, and that peer does not take its shutdown for a failure.
+func requireStaysLeft(t *testing.T, m, peer *memberlist.Memberlist) {
 	t.Helper()
 	time.Sleep(3 * time.Second)
 	require.Equal(t, memberlist.StateLeft, m.LocalNode().State)
@@ -89,7 +89,7 @@ func requireLeftForGood(t *testing.T, m, peer *memberlist.Memberlist) {
 	require.Empty(t, peer.Lost())
 }
 
-func TestJoinThatFailsAfterLeaveDoesNotReviveTheNode(t *testing.T) {
+func TestJoinFailureAfterLeaveDoesNotReviveNode(t *testing.T) {
 	for _, cause := range []string{"down", "unreachable", "remote veto", "local veto"} {
 		t.Run(cause, func(t *testing.T) {
 			runCluster(t, func(t *testing.T, c *cluster) {
@@ -113,13 +113,13 @@ func TestJoinThatFailsAfterLeaveDoesNotReviveTheNode(t *testing.T) {
 				}
 				_, err := m.Join([]string{target.LocalNode().Address()})
 				require.Error(t, err)
-				requireLeftForGood(t, m, peer)
+				requireStaysLeft(t, m, peer)
 			})
 		})
 	}
 }
 
-func TestJoinThatSucceedsAfterAFailedOneRevivesTheNode(t *testing.T) {
+func TestJoinRetryAfterLeaveRevivesNode(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		var veto mergeVeto
 		nodes := c.grow(3)
@@ -142,7 +142,7 @@ func TestJoinThatSucceedsAfterAFailedOneRevivesTheNode(t *testing.T) {
 
 // Serf's reconnect loop keeps calling Join during Leave. Here every Join succeeds. With a latency of
 // 100 ms, Leave takes at least 200 ms and Join 400 ms.
-func TestJoinThatOverlapsLeaveDoesNotReviveTheNode(t *testing.T) {
+func TestJoinOverlappingLeaveDoesNotReviveNode(t *testing.T) {
 	const ms = time.Millisecond
 	for name, row := range map[string]struct {
 		hasLeft         bool
@@ -166,7 +166,7 @@ func TestJoinThatOverlapsLeaveDoesNotReviveTheNode(t *testing.T) {
 				time.Sleep(row.joinAt)
 				join(t, m, peer)
 				require.NoError(t, <-left)
-				requireLeftForGood(t, m, peer)
+				requireStaysLeft(t, m, peer)
 			})
 		})
 	}
@@ -174,7 +174,7 @@ func TestJoinThatOverlapsLeaveDoesNotReviveTheNode(t *testing.T) {
 
 // Many programs without a Delegate set their metadata by writing to the local node before they
 // join. The others get it, as from v0.7.0.
-func TestMetaWrittenToTheLocalNodeIsSent(t *testing.T) {
+func TestMetaAssignedDirectlyIsSentOnJoin(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		first, second, late := c.start("n1"), c.start("n2"), c.start("n3")
 		second.LocalNode().Meta = []byte("8080")
@@ -187,7 +187,7 @@ func TestMetaWrittenToTheLocalNodeIsSent(t *testing.T) {
 }
 
 // The same meta again is announced, but is no event.
-func TestUpdateWithTheSameMetaIsNoEvent(t *testing.T) {
+func TestUpdateNodeWithSameMetaEmitsNoEvent(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		events := new(eventRecorder)
 		nodes := c.growSettled(2, func(cfg *memberlist.Config) {
@@ -204,7 +204,7 @@ func TestUpdateWithTheSameMetaIsNoEvent(t *testing.T) {
 	})
 }
 
-func TestUpdateOfALonelyNodeReturnsAtOnce(t *testing.T) {
+func TestUpdateNodeWithoutPeersReturnsImmediately(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		m := c.start("n1")
 		require.Zero(t, elapsed(func() { require.NoError(t, m.UpdateNode(0)) }))
@@ -212,7 +212,7 @@ func TestUpdateOfALonelyNodeReturnsAtOnce(t *testing.T) {
 }
 
 // Meta over the limit is an error, where v0.7.0 panics, and changes nothing.
-func TestUpdateWithTooMuchMetaIsAnError(t *testing.T) {
+func TestUpdateNodeRejectsOversizedMeta(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		meta := new(metaDelegate)
 		m := c.start("n1", func(cfg *memberlist.Config) { cfg.Delegate = meta })
@@ -238,7 +238,7 @@ func TestMetaIsCopied(t *testing.T) {
 }
 
 // Of two updates at the same time the newest metadata remains, whichever is made first.
-func TestNewestMetaRemains(t *testing.T) {
+func TestUpdateNodeConcurrentCallsKeepNewestMeta(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		meta, events := new(metaDelegate), new(eventRecorder)
 		var slow atomic.Bool
@@ -266,7 +266,7 @@ func TestNewestMetaRemains(t *testing.T) {
 	})
 }
 
-func TestUpdateThatTheAliveDelegateRefuses(t *testing.T) {
+func TestUpdateNodeFailsIfAliveDelegateRejects(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		meta := new(metaDelegate)
 		errVeto := errors.New("not with this meta")
@@ -289,7 +289,7 @@ func TestUpdateThatTheAliveDelegateRefuses(t *testing.T) {
 
 // After Leave an update is refused at once; in v0.7.0 it runs into its
 // timeout.
-func TestUpdateAfterLeaveIsAnError(t *testing.T) {
+func TestUpdateNodeAfterLeaveFails(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(2)
 		require.NoError(t, nodes[0].Leave(time.Second))
@@ -299,7 +299,7 @@ func TestUpdateAfterLeaveIsAnError(t *testing.T) {
 
 // An announcement that is done, or replaced by a newer one, before its caller
 // waits is not lost. Nobody here has a time limit.
-func TestFinishedUpdatesAreNeverMissed(t *testing.T) {
+func TestUpdateNodeNeverMissesCompletion(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(3, func(cfg *memberlist.Config) {
 			// The event makes the callers wait for it while the broadcast is sent.
@@ -328,7 +328,7 @@ func TestFinishedUpdatesAreNeverMissed(t *testing.T) {
 
 // UpdateNode and Forget wait until their news has been gossiped. If the last other member leaves before that, nobody is
 // left who could get it, and they return.
-func TestNobodyIsWaitedForWhenTheLastOtherMemberHasLeft(t *testing.T) {
+func TestUpdateNodeAndForgetReturnWhenLastPeerLeaves(t *testing.T) {
 	for name, call := range map[string]func(*memberlist.Memberlist, context.Context) error{
 		"UpdateNode": (*memberlist.Memberlist).UpdateNodeContext,
 		"Forget":     func(m *memberlist.Memberlist, ctx context.Context) error { return m.Forget(ctx, "n3") },
@@ -351,7 +351,7 @@ func TestNobodyIsWaitedForWhenTheLastOtherMemberHasLeft(t *testing.T) {
 }
 
 // A program says that it drains and ends, while one of its event callbacks takes long.
-func TestUpdateHasLeftWhenItReturnsDuringASlowEvent(t *testing.T) {
+func TestUpdateNodeIsSentDespiteSlowEvent(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		meta := new(metaDelegate)
 		a := c.start("a", func(cfg *memberlist.Config) {
@@ -372,7 +372,7 @@ func TestUpdateHasLeftWhenItReturnsDuringASlowEvent(t *testing.T) {
 	})
 }
 
-func TestNoDelegateNoMeta(t *testing.T) {
+func TestMetaIsNilWithoutDelegate(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		m := c.start("n1")
 		require.Nil(t, m.LocalNode().Meta)

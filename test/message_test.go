@@ -18,7 +18,7 @@ import (
 )
 
 // Member returns nil for a node that has just gone, and programs pass its result on.
-func TestANodeThatIsNoMemberIsUnreachable(t *testing.T) {
+func TestSendToNilNodeIsUnreachable(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		m := c.start("m")
 		gone := m.Member("gone")
@@ -28,7 +28,7 @@ func TestANodeThatIsNoMemberIsUnreachable(t *testing.T) {
 	})
 }
 
-func TestTooLargeForADatagram(t *testing.T) {
+func TestSendBestEffortRejectsOversizedDatagram(t *testing.T) {
 	cfg := loopbackConfig("n1")
 	cfg.EnableCompression = false
 	m := createNode(t, cfg)
@@ -37,21 +37,21 @@ func TestTooLargeForADatagram(t *testing.T) {
 }
 
 // A program may know only the name of a member.
-func TestSendToANodeWithoutItsAddress(t *testing.T) {
-	heard := new(inbox)
+func TestSendLooksUpAddressByName(t *testing.T) {
+	received := new(inbox)
 	cfg := loopbackConfig("b")
-	cfg.Delegate = heard
+	cfg.Delegate = received
 	a, b := createNode(t, loopbackConfig("a")), createNode(t, cfg)
 	_, err := a.Join([]string{b.LocalNode().Address()})
 	require.NoError(t, err)
 	require.NoError(t, a.SendReliable(&memberlist.Node{Name: "b"}, []byte("stream")))
 	require.NoError(t, a.SendBestEffort(&memberlist.Node{Name: "b"}, []byte("packet")))
-	require.Eventually(t, func() bool { return len(heard.all()) == 2 }, socketTimeout, time.Millisecond)
+	require.Eventually(t, func() bool { return len(received.all()) == 2 }, socketTimeout, time.Millisecond)
 	require.ErrorContains(t, a.SendReliable(&memberlist.Node{Name: "c"}, []byte("x")), "its name is unknown")
 	require.ErrorContains(t, a.SendBestEffort(&memberlist.Node{Name: "c"}, []byte("x")), "its name is unknown")
 }
 
-func TestSendToUnknownAddressIsAnError(t *testing.T) {
+func TestSendToUnknownAddressFails(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		m := c.start("n1")
 		require.ErrorContains(t, m.SendToAddress(memberlist.Address{Addr: "127.0.0.1:99"}, []byte("x")), "no route to")
@@ -64,7 +64,7 @@ func TestSendToUnknownAddressIsAnError(t *testing.T) {
 }
 
 // W58: a message on a stream of its own; an empty one is delivered nowhere.
-func TestReliableMessages(t *testing.T) {
+func TestSendReliableDeliversNonEmptyMessages(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		box := new(inbox)
 		a := c.start("n1", func(cfg *memberlist.Config) { cfg.Delegate = box })
@@ -92,7 +92,7 @@ func TestPingWithoutProbeTimeout(t *testing.T) {
 }
 
 // With AdaptiveProbeTimeout, members that are far away are alive for the failure detector. So Ping waits for them too.
-func TestPingOfAMemberThatIsFarAway(t *testing.T) {
+func TestPingTimeoutAdaptsToDistantMember(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(2, func(cfg *memberlist.Config) { cfg.AdaptiveProbeTimeout = true })
 		for _, latency := range []time.Duration{350 * time.Millisecond, 600 * time.Millisecond} {
@@ -106,7 +106,7 @@ func TestPingOfAMemberThatIsFarAway(t *testing.T) {
 	})
 }
 
-func TestPingThatCannotBeSent(t *testing.T) {
+func TestPingReturnsSendErrorImmediately(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		m := c.start("n1")
 		var err error

@@ -16,7 +16,7 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-func TestMetricsAreNamedAndExplained(t *testing.T) {
+func TestMetricsFollowNamingConventions(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		m := c.start("n1", func(cfg *memberlist.Config) { cfg.MetricLabels = []metrics.Label{{Name: "zone", Value: "a"}} })
 		seen, last := map[string]bool{}, ""
@@ -38,7 +38,7 @@ func TestMetricsAreNamedAndExplained(t *testing.T) {
 	})
 }
 
-func TestWhatIsCountedCanBeReadPerNode(t *testing.T) {
+func TestMetricsAreReportedPerNode(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(3)
 		nodes[2].Shutdown()
@@ -61,23 +61,25 @@ func TestWhatIsCountedCanBeReadPerNode(t *testing.T) {
 	})
 }
 
-// certified is a transport with a metric of its own.
-type certified struct{ *memberlist.MockTransport }
+// metricsTransport is a transport with a metric of its own.
+type metricsTransport struct{ *memberlist.MockTransport }
 
-func (certified) EachMetric(yield func(name, help, kind, unit string, value float64, labels []string)) {
+func (metricsTransport) EachMetric(yield func(name, help, kind, unit string, value float64, labels []string)) {
 	yield("memberlist_tls_certificate_expiry_seconds", "When it ends.", "gauge", "seconds", 5, nil)
 	yield("memberlist_tls_certificate_due_seconds", "When it should be replaced.", "gauge", "seconds", 4, nil)
 }
 
-func TestTransportAddsItsMetrics(t *testing.T) {
+func TestMetricsIncludeTransportMetrics(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		m := c.start("n1", func(cfg *memberlist.Config) { cfg.Transport = certified{cfg.Transport.(*memberlist.MockTransport)} })
+		m := c.start("n1", func(cfg *memberlist.Config) {
+			cfg.Transport = metricsTransport{cfg.Transport.(*memberlist.MockTransport)}
+		})
 		require.EqualValues(t, 5, metricValues(m)["tls_certificate_expiry_seconds"])
 	})
 }
 
 // The guide explains the metrics that somebody acts on as a scrape does.
-func TestGuideExplainsMetricsAsAScrapeDoes(t *testing.T) {
+func TestMetricsMatchMonitoringGuide(t *testing.T) {
 	text, err := os.ReadFile("../docs/monitoring.md")
 	require.NoError(t, err)
 	runCluster(t, func(t *testing.T, c *cluster) {
@@ -94,7 +96,7 @@ func TestGuideExplainsMetricsAsAScrapeDoes(t *testing.T) {
 }
 
 // A look from outside is no exchange: it would hide that exchanges fail.
-func TestPeekIsNoFullExchange(t *testing.T) {
+func TestPeekDoesNotCountAsPushPull(t *testing.T) {
 	m := createNode(t, loopbackConfig("n1"))
 	_, err := memberlist.Peek(t.Context(), m.LocalNode().Address(), memberlist.PeekOptions{})
 	require.NoError(t, err)

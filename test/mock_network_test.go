@@ -13,7 +13,7 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-func TestNewTransportAtReusesOnlyAFreeAddress(t *testing.T) {
+func TestMockNetworkReusesOnlyFreeAddresses(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		_, err := c.network.NewTransportAt("a", "127.0.0.1:1")
 		require.ErrorContains(t, err, "no address")
@@ -37,20 +37,20 @@ func TestNewTransportAtReusesOnlyAFreeAddress(t *testing.T) {
 	})
 }
 
-// firstPacket is a transport that records when its node first sends a packet.
-type firstPacket struct {
+// firstPacketSpy is a transport that records when its node first sends a packet.
+type firstPacketSpy struct {
 	*memberlist.MockTransport
 	once sync.Once
 	sent chan time.Time
 }
 
-func (f *firstPacket) WriteToAddress(b []byte, to memberlist.Address) (time.Time, error) {
+func (f *firstPacketSpy) WriteToAddress(b []byte, to memberlist.Address) (time.Time, error) {
 	f.once.Do(func() { f.sent <- time.Now() })
 	return f.MockTransport.WriteToAddress(b, to)
 }
 
 // A node sends its first probe after a random delay, which reveals its random source.
-func TestSeedDeterminesTheRandomChoicesOfNodes(t *testing.T) {
+func TestMockNetworkSeedDeterminesNodeRandomness(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		// delays returns the delay of a node, of the same node after a restart, and of another node.
 		delays := func(seed ...uint64) (list []time.Duration) {
@@ -59,7 +59,7 @@ func TestSeedDeterminesTheRandomChoicesOfNodes(t *testing.T) {
 				c.network.Seed(s)
 			}
 			measure := func(tr *memberlist.MockTransport) {
-				spy, start := &firstPacket{MockTransport: tr, sent: make(chan time.Time, 1)}, time.Now()
+				spy, start := &firstPacketSpy{MockTransport: tr, sent: make(chan time.Time, 1)}, time.Now()
 				m := c.start("node", func(cfg *memberlist.Config) {
 					cfg.Transport, cfg.GossipInterval = spy, 0
 				})

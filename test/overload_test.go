@@ -16,7 +16,7 @@ import (
 
 // Each packet carries one new message and many old ones, as those of a busy retransmit queue do.
 // The application has time for only a few of them, and must get the new one.
-func TestOverloadedNotifyMsgReceivesNewestMessages(t *testing.T) {
+func TestNotifyMsgOverloadFavorsNewestMessages(t *testing.T) {
 	for _, depth := range []int{8, 1024} {
 		t.Run(strconv.Itoa(depth), func(t *testing.T) {
 			runCluster(t, func(t *testing.T, c *cluster) {

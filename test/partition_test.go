@@ -18,8 +18,8 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-// searchers reports how many of the nodes still search for a name.
-func searchers(nodes []*memberlist.Memberlist, name string) (n int) {
+// numReconnecting reports how many of the nodes still search for a name.
+func numReconnecting(nodes []*memberlist.Memberlist, name string) (n int) {
 	for _, m := range nodes {
 		for _, s := range m.Lost() {
 			if s.Node.Name == name {
@@ -32,7 +32,7 @@ func searchers(nodes []*memberlist.Memberlist, name string) (n int) {
 
 // A member that died stays visible for as long as it is searched for, with who declared it dead.
 // When one node forgets it, all do, whether it is still in their tables or not.
-func TestForgottenNodeIsForgottenByAll(t *testing.T) {
+func TestForgetSpreadsToAllNodes(t *testing.T) {
 	for _, after := range []time.Duration{20 * time.Second, 5 * time.Minute} {
 		runClusterSerial(t, func(t *testing.T, c *cluster) {
 			nodes := c.growSettled(5)
@@ -41,7 +41,7 @@ func TestForgottenNodeIsForgottenByAll(t *testing.T) {
 			require.NoError(t, nodes[4].Shutdown())
 			time.Sleep(after)
 			nodes = nodes[:4]
-			require.Equal(t, 4, searchers(nodes, "n5"))
+			require.Equal(t, 4, numReconnecting(nodes, "n5"))
 			lost := nodes[0].Lost()[0]
 			require.Equal(t, memberlist.StateDead, lost.Node.State)
 			require.WithinDuration(t, died, lost.Since, 20*time.Second)
@@ -53,33 +53,33 @@ func TestForgottenNodeIsForgottenByAll(t *testing.T) {
 			require.ErrorContains(t, nodes[0].Forget(t.Context(), "nobody"), "no dead node")
 			require.NoError(t, nodes[0].Forget(t.Context(), "n5"))
 			time.Sleep(time.Second)
-			require.Zero(t, searchers(nodes, "n5"))
+			require.Zero(t, numReconnecting(nodes, "n5"))
 		})
 	}
 }
 
 // A node that was cut off while others left or were forgotten learns that when it is back.
-func TestNodeThatWasCutOffForgetsToo(t *testing.T) {
+func TestForgetReachesNodeAfterIsolation(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(6)
 		time.Sleep(time.Minute)
 		require.NoError(t, nodes[5].Shutdown())
 		time.Sleep(time.Minute)
 		c.network.Partition([]string{"n1", "n2", "n3", "n5"}, []string{"n4"})
-		eventually(t, 5*time.Minute, "n4 searches for n5", func() bool { return searchers(nodes[3:4], "n5") == 1 })
+		eventually(t, 5*time.Minute, "n4 searches for n5", func() bool { return numReconnecting(nodes[3:4], "n5") == 1 })
 		require.NoError(t, nodes[0].Forget(t.Context(), "n6"))
 		require.NoError(t, nodes[4].Leave(time.Second))
 		require.NoError(t, nodes[4].Shutdown())
 		time.Sleep(5 * time.Minute)
 		c.network.Heal()
 		eventually(t, time.Minute, "nobody is lost", func() bool {
-			return nodes[3].NumMembers() == 4 && searchers(nodes[:4], "n5")+searchers(nodes[:4], "n6") == 0
+			return nodes[3].NumMembers() == 4 && numReconnecting(nodes[:4], "n5")+numReconnecting(nodes[:4], "n6") == 0
 		})
 	})
 }
 
 // A node that was only cut off refutes that it has left, and is a member again.
-func TestForgottenNodeThatLivesReturns(t *testing.T) {
+func TestForgetIsRefutedByLiveNode(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(5)
 		c.network.Partition([]string{"n1", "n2", "n3", "n4"}, []string{"n5"})
@@ -132,43 +132,43 @@ func (d *textSet) MergeRemoteState(state []byte, _ bool) {
 
 // healingTimes is how long it takes, from the end of a partition, until …
 type healingTimes struct {
-	met     time.Duration // … user state of either side is on the other
-	members time.Duration // … everybody is a member everywhere
-	state   time.Duration // … everybody has everybody's user state
+	firstState time.Duration // … user state of either side is on the other
+	members    time.Duration // … everybody is a member everywhere
+	allState   time.Duration // … everybody has everybody's user state
 }
 
-// heal parts a cluster in the middle for a time and measures how it becomes whole.
-func heal(t *testing.T, size int, apart time.Duration, seed uint64, changes ...option) (h healingTimes) {
+// measureHealing parts a cluster in the middle for a time and measures how it becomes whole.
+func measureHealing(t *testing.T, size int, duration time.Duration, seed uint64, changes ...option) (h healingTimes) {
 	runClusterSerial(t, func(t *testing.T, c *cluster) {
-		var pads []*textSet
+		var states []*textSet
 		nodes, _ := c.growRecorded(size, append(changes, func(cfg *memberlist.Config) {
-			pads = append(pads, newTextSet())
-			cfg.Delegate = pads[len(pads)-1]
+			states = append(states, newTextSet())
+			cfg.Delegate = states[len(states)-1]
 		})...)
 		c.network.SetLatency(time.Millisecond, time.Millisecond)
 		rng := rand.New(rand.NewPCG(seed, 1))
 		time.Sleep(time.Duration(rng.Int64N(int64(time.Minute))))
 		near := names(nodes)[:size/2]
 		c.network.Partition(near)
-		for i, d := range pads {
+		for i, d := range states {
 			if i < size/2 {
 				d.write("near")
 			} else {
 				d.write("far")
 			}
 		}
-		time.Sleep(apart)
+		time.Sleep(duration)
 		c.network.Heal()
 		began := time.Now()
-		note := func(at *time.Duration, holds bool) {
+		recordWhen := func(at *time.Duration, holds bool) {
 			if *at == 0 && holds {
 				*at = max(time.Since(began), 1)
 			}
 		}
-		for h.members == 0 || h.state == 0 {
-			note(&h.met, anyHas(pads[:size/2], "far") && anyHas(pads[size/2:], "near"))
-			note(&h.members, allAlive(nodes))
-			note(&h.state, !slices.ContainsFunc(pads, func(d *textSet) bool { return !d.has("near", "far") }))
+		for h.members == 0 || h.allState == 0 {
+			recordWhen(&h.firstState, anyHas(states[:size/2], "far") && anyHas(states[size/2:], "near"))
+			recordWhen(&h.members, allAlive(nodes))
+			recordWhen(&h.allState, !slices.ContainsFunc(states, func(d *textSet) bool { return !d.has("near", "far") }))
 			require.Less(t, time.Since(began), 10*time.Minute)
 			time.Sleep(20 * time.Millisecond)
 		}
@@ -176,50 +176,50 @@ func heal(t *testing.T, size int, apart time.Duration, seed uint64, changes ...o
 	return h
 }
 
-func anyHas(pads []*textSet, text string) bool {
-	return slices.ContainsFunc(pads, func(d *textSet) bool { return d.has(text) })
+func anyHas(states []*textSet, text string) bool {
+	return slices.ContainsFunc(states, func(d *textSet) bool { return d.has(text) })
 }
 
 // However small the cluster, all are members everywhere soon after the end of a partition,
 // and have what programs keep. -v prints the figures: median, 90th percentile and worst.
-func TestPartedClusterIsWholeWithinSeconds(t *testing.T) {
+func TestPartitionHealsWithinSeconds(t *testing.T) {
 	for _, size := range []int{2, 5, 3, 8, 24}[:numRuns(2, 5)] {
-		for _, apart := range []time.Duration{30 * time.Second, 2 * time.Minute, 10 * time.Minute}[:numRuns(2, 3)] {
-			t.Run(fmt.Sprint(size, " nodes ", apart), func(t *testing.T) {
+		for _, duration := range []time.Duration{30 * time.Second, 2 * time.Minute, 10 * time.Minute}[:numRuns(2, 3)] {
+			t.Run(fmt.Sprint(size, " nodes ", duration), func(t *testing.T) {
 				t.Parallel()
-				checkHealing(t, size, apart)
+				checkHealing(t, size, duration)
 			})
 		}
 	}
 }
 
-func checkHealing(t *testing.T, size int, apart time.Duration) {
+func checkHealing(t *testing.T, size int, duration time.Duration) {
 	count := numRuns(1, 6)
 	if size > 8 {
 		count = 1
 	}
-	var met, members, state []time.Duration
+	var firstState, members, allState []time.Duration
 	for seed := range count {
-		h := heal(t, size, apart, uint64(seed))
-		met, members, state = append(met, h.met), append(members, h.members), append(state, h.state)
+		h := measureHealing(t, size, duration, uint64(seed))
+		firstState, members, allState = append(firstState, h.firstState), append(members, h.members), append(allState, h.allState)
 	}
 	t.Logf("%2d nodes, %5s apart: first user state %s, members %s, all user state %s",
-		size, apart, quantiles(met), quantiles(members), quantiles(state))
+		size, duration, quantiles(firstState), quantiles(members), quantiles(allState))
 	if count > 1 {
 		require.LessOrEqual(t, members[count/2], 3*time.Second, "the median")
 	}
 	require.LessOrEqual(t, members[count-1], 8*time.Second, "the worst")
-	require.LessOrEqual(t, met[count-1], 8*time.Second)
-	if apart > time.Minute { // before, some are still suspects on one side, and so not lost
-		require.LessOrEqual(t, state[count-1], 8*time.Second)
+	require.LessOrEqual(t, firstState[count-1], 8*time.Second)
+	if duration > time.Minute { // before, some are still suspects on one side, and so not lost
+		require.LessOrEqual(t, allState[count-1], 8*time.Second)
 	}
 }
 
 // A partition that begins right after the joins, before anybody was pinged, heals like any
 // other, however long it lasts.
-func TestClusterThatIsPartedAtOnceHeals(t *testing.T) {
+func TestPartitionRightAfterJoinHeals(t *testing.T) {
 	t.Parallel()
-	for apart, limit := range map[time.Duration]time.Duration{time.Minute: 10 * time.Second, time.Hour: 45 * time.Second} {
+	for duration, limit := range map[time.Duration]time.Duration{time.Minute: 10 * time.Second, time.Hour: 45 * time.Second} {
 		for run := range numRuns(2, 200) {
 			runClusterSerial(t, func(t *testing.T, c *cluster) {
 				c.network.SetLatency(time.Millisecond, time.Millisecond)
@@ -231,7 +231,7 @@ func TestClusterThatIsPartedAtOnceHeals(t *testing.T) {
 					}
 				}
 				c.network.Partition(names(c.nodes)[:size/2])
-				time.Sleep(apart)
+				time.Sleep(duration)
 				c.network.Heal()
 				eventually(t, limit, "the cluster is whole", func() bool { return allAlive(c.nodes) })
 			})
@@ -248,23 +248,23 @@ func quantiles(times []time.Duration) string {
 
 // A node that was away for an hour, and one that was away for longer, is found within the
 // time that searchAge and ReconnectInterval say.
-func TestLongLostNodeIsFoundWithinTheStatedTime(t *testing.T) {
+func TestReconnectIsPromptAfterLongPartition(t *testing.T) {
 	t.Parallel()
-	for _, away := range []struct{ apart, limit time.Duration }{
+	for _, away := range []struct{ duration, limit time.Duration }{
 		{time.Hour, 18 * time.Second},
 		{12 * time.Hour, 35 * time.Second},
 	}[:numRuns(1, 2)] {
-		h := heal(t, 2, away.apart, 1, func(cfg *memberlist.Config) {
+		h := measureHealing(t, 2, away.duration, 1, func(cfg *memberlist.Config) {
 			cfg.PushPullInterval, cfg.QueueCheckInterval, cfg.GossipInterval = 0, 0, time.Second
 		})
-		t.Logf("2 nodes, %s apart: members after %.1f s", away.apart, h.members.Seconds())
+		t.Logf("2 nodes, %s apart: members after %.1f s", away.duration, h.members.Seconds())
 		require.LessOrEqual(t, h.members, away.limit)
 	}
 }
 
 // A node is cut off while all others are replaced, one after the other. Each newcomer takes over the search for it, so it
 // is found when it is back. Members that left meanwhile do not come back with it, although it knows nothing of that.
-func TestNodeIsFoundAfterAllOthersWereReplaced(t *testing.T) {
+func TestReconnectSurvivesReplacementOfAllPeers(t *testing.T) {
 	for cut, pause := range map[time.Duration]time.Duration{15 * time.Second: time.Second, 10 * time.Minute: 20 * time.Second} {
 		t.Run(cut.String(), func(t *testing.T) {
 			runCluster(t, func(t *testing.T, c *cluster) {
@@ -306,7 +306,7 @@ func TestNodeIsFoundAfterAllOthersWereReplaced(t *testing.T) {
 }
 
 // A node was killed, starts at another address, and leaves a second later. It is gone, and nobody searches for it.
-func TestNodeThatLeavesSoonAfterAMoveIsGone(t *testing.T) {
+func TestLeaveSoonAfterAddressChange(t *testing.T) {
 	runClusterSerial(t, func(t *testing.T, c *cluster) {
 		wan := func(cfg *memberlist.Config) {
 			w := memberlist.DefaultWANConfig()
@@ -335,7 +335,7 @@ func TestNodeThatLeavesSoonAfterAMoveIsGone(t *testing.T) {
 }
 
 // A node is cut off while another one dies or leaves. It learns that soon after, and which of the two it was.
-func TestWhatHappenedDuringACutIsLearned(t *testing.T) {
+func TestPartitionedNodeLearnsOfMissedDeathOrLeave(t *testing.T) {
 	for _, run := range []struct {
 		nodes  int
 		cut    time.Duration
@@ -361,18 +361,18 @@ func TestWhatHappenedDuringACutIsLearned(t *testing.T) {
 	}
 }
 
-type merged struct{ at atomic.Int64 }
+type mergeTimeRecorder struct{ at atomic.Int64 }
 
-func (d *merged) NodeMeta(int) []byte             { return nil }
-func (d *merged) NotifyMsg([]byte)                {}
-func (d *merged) GetBroadcasts(int, int) [][]byte { return nil }
-func (d *merged) LocalState(bool) []byte          { return []byte("x") }
-func (d *merged) MergeRemoteState([]byte, bool)   { d.at.Store(time.Now().UnixNano()) }
+func (d *mergeTimeRecorder) NodeMeta(int) []byte             { return nil }
+func (d *mergeTimeRecorder) NotifyMsg([]byte)                {}
+func (d *mergeTimeRecorder) GetBroadcasts(int, int) [][]byte { return nil }
+func (d *mergeTimeRecorder) LocalState(bool) []byte          { return []byte("x") }
+func (d *mergeTimeRecorder) MergeRemoteState([]byte, bool)   { d.at.Store(time.Now().UnixNano()) }
 
 // Also two nodes exchange the state of their programs soon after a cut.
-func TestPairExchangesStateAfterACut(t *testing.T) {
+func TestPartitionOfTwoNodesTriggersStateExchange(t *testing.T) {
 	runClusterSerial(t, func(t *testing.T, c *cluster) {
-		d := &merged{}
+		d := &mergeTimeRecorder{}
 		set := func(cfg *memberlist.Config) { cfg.PushPullInterval, cfg.Delegate = 5*time.Minute, d }
 		a, b := c.start("a", set), c.start("b", set)
 		join(t, b, a)
@@ -386,7 +386,7 @@ func TestPairExchangesStateAfterACut(t *testing.T) {
 }
 
 // Where packets are blocked, a node that left and is not listed any more hears of that on a stream when it is back.
-func TestNodeComesBackWherePacketsAreBlocked(t *testing.T) {
+func TestJoinAfterReapingWithPacketsBlocked(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		var on atomic.Bool
 		on.Store(true)
@@ -403,7 +403,7 @@ func TestNodeComesBackWherePacketsAreBlocked(t *testing.T) {
 
 // A node that left returns through one that does not know that. If this one asks an old member before that has heard the
 // refutation, it does not believe that the node left again.
-func TestReturnThroughANewcomerIsNoDeparture(t *testing.T) {
+func TestJoinThroughNewMemberIgnoresStaleLeave(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		c.network.SetLatency(time.Millisecond, time.Millisecond)
 		c.growSettled(5)

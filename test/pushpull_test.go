@@ -29,7 +29,7 @@ func TestSyncReturnsAfterItsEvents(t *testing.T) {
 	})
 }
 
-func TestSyncWithItself(t *testing.T) {
+func TestSyncWithSelfSucceeds(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		m := c.start("n1")
 		require.NoError(t, m.Sync(t.Context(), m.LocalNode()))
@@ -37,14 +37,14 @@ func TestSyncWithItself(t *testing.T) {
 	})
 }
 
-func TestSyncFails(t *testing.T) {
+func TestSyncReportsCauseOfFailure(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(2, func(cfg *memberlist.Config) { cfg.ProbeInterval = 0 })
 		m, other := nodes[0], nodes[1].LocalNode()
 
-		over, cancel := context.WithCancel(t.Context())
+		canceled, cancel := context.WithCancel(t.Context())
 		cancel()
-		require.ErrorIs(t, m.Sync(over, other), context.Canceled)
+		require.ErrorIs(t, m.Sync(canceled, other), context.Canceled)
 
 		c.network.Partition([]string{"n1"}, []string{"n2"})
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -61,7 +61,7 @@ func TestSyncFails(t *testing.T) {
 }
 
 // A node without an address is found by its name, as by SendReliable.
-func TestSyncWithANodeWithoutItsAddress(t *testing.T) {
+func TestSyncLooksUpAddressByName(t *testing.T) {
 	a, b := createNode(t, loopbackConfig("a")), createNode(t, loopbackConfig("b"))
 	_, err := a.Join([]string{b.LocalNode().Address()})
 	require.NoError(t, err)
@@ -70,7 +70,7 @@ func TestSyncWithANodeWithoutItsAddress(t *testing.T) {
 }
 
 // Inside an event Sync cannot wait for the events behind it.
-func TestSyncFromAnEvent(t *testing.T) {
+func TestSyncFromEventCallbackDoesNotDeadlock(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		b := c.start("b", noPeriodicTasks)
 		join(t, c.start("x", noPeriodicTasks), b)
@@ -89,28 +89,28 @@ func TestSyncFromAnEvent(t *testing.T) {
 	})
 }
 
-// happened is what a program was told, in order.
-type happened struct {
-	mu  sync.Mutex
-	all []string
+// callLog is what a program was told, in order.
+type callLog struct {
+	mu    sync.Mutex
+	calls []string
 }
 
-func (h *happened) add(what string) {
+func (h *callLog) add(what string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.all = append(h.all, what)
+	h.calls = append(h.calls, what)
 }
 
-func (h *happened) String() string {
+func (h *callLog) String() string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return strings.Join(h.all, ", ")
+	return strings.Join(h.calls, ", ")
 }
 
-// toldSlowly makes a node whose events take their time, and which sends and gets
+// startWithSlowEvents makes a node whose events take their time, and which sends and gets
 // user state.
-func toldSlowly(c *cluster, name string, slow time.Duration) (*memberlist.Memberlist, *happened) {
-	h := new(happened)
+func startWithSlowEvents(c *cluster, name string, slow time.Duration) (*memberlist.Memberlist, *callLog) {
+	h := new(callLog)
 	m := c.start(name, func(cfg *memberlist.Config) {
 		cfg.PushPullInterval = 0
 		cfg.Events = &eventRecorder{hook: func(kind string, n *memberlist.Node) {
@@ -129,10 +129,10 @@ func toldSlowly(c *cluster, name string, slow time.Duration) (*memberlist.Member
 
 // A program that keeps something for each member, made by NotifyJoin, finds it
 // when the member's state is merged, on both sides of the exchange.
-func TestEventsComeBeforeTheUserState(t *testing.T) {
+func TestEventsPrecedeUserStateOnBothSides(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		one, atOne := toldSlowly(c, "one", callbackTimeout/2)
-		two, atTwo := toldSlowly(c, "two", callbackTimeout/2)
+		one, atOne := startWithSlowEvents(c, "one", callbackTimeout/2)
+		two, atTwo := startWithSlowEvents(c, "two", callbackTimeout/2)
 		_, err := two.Join([]string{one.LocalNode().Address()})
 		require.NoError(t, err)
 		require.Equal(t, "join two, join one, state of one", atTwo.String())
@@ -143,10 +143,10 @@ func TestEventsComeBeforeTheUserState(t *testing.T) {
 }
 
 // Events that hang hold up the user state of an exchange for a second, not longer.
-func TestUserStateDoesNotWaitForEver(t *testing.T) {
+func TestEventsDelayUserStateOnlyBriefly(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		one, atOne := toldSlowly(c, "one", time.Hour)
-		two, _ := toldSlowly(c, "two", 0)
+		one, atOne := startWithSlowEvents(c, "one", time.Hour)
+		two, _ := startWithSlowEvents(c, "two", 0)
 		_, err := two.Join([]string{one.LocalNode().Address()})
 		require.NoError(t, err)
 		time.Sleep(callbackTimeout / 2)
@@ -160,7 +160,7 @@ func TestUserStateDoesNotWaitForEver(t *testing.T) {
 
 // Versions that do not go together, on both sides of a real exchange: nothing is merged anywhere, and only the
 // opener that finds it out itself has an error (W57).
-func TestIncompatibleNodesDoNotMerge(t *testing.T) {
+func TestPushPullRejectsIncompatibleVersions(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		lines := new(logRecorder)
 		a := c.start("a", func(cfg *memberlist.Config) {
@@ -173,6 +173,6 @@ func TestIncompatibleNodesDoNotMerge(t *testing.T) {
 		require.ErrorContains(t, err, "Node 'a' delegate protocol version (3) is incompatible: [0, 2]")
 		require.Equal(t, []string{"a"}, memberNames(a))
 		require.Equal(t, []string{"b"}, memberNames(b))
-		require.NotEmpty(t, lines.with("[ERR] memberlist: ", "is incompatible"))
+		require.NotEmpty(t, lines.containing("[ERR] memberlist: ", "is incompatible"))
 	})
 }

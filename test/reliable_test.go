@@ -33,8 +33,8 @@ const (
 	maxUndelivered = 64 * mebibyte
 )
 
-// ledger numbers reliable messages, and records what their senders and their receiver report.
-type ledger struct {
+// deliveryTracker numbers reliable messages, and records what their senders and their receiver report.
+type deliveryTracker struct {
 	mu              sync.Mutex
 	results         []error     // of SendReliable, by message number
 	deliveries      map[int]int // by message number
@@ -42,7 +42,7 @@ type ledger struct {
 	peakUndelivered int
 }
 
-func (l *ledger) send(from, to *memberlist.Memberlist, size int) error {
+func (l *deliveryTracker) send(from, to *memberlist.Memberlist, size int) error {
 	l.mu.Lock()
 	id := len(l.results)
 	l.results = append(l.results, nil)
@@ -60,7 +60,7 @@ func (l *ledger) send(from, to *memberlist.Memberlist, size int) error {
 }
 
 // receiver returns the option for a node whose NotifyMsg calls handle and records the message.
-func (l *ledger) receiver(handle func()) option {
+func (l *deliveryTracker) receiver(handle func()) option {
 	l.deliveries = make(map[int]int)
 	return notifyMsgOption(func(msg []byte) {
 		handle()
@@ -72,7 +72,7 @@ func (l *ledger) receiver(handle func()) option {
 }
 
 // tally counts the calls that failed, and the messages that were accepted but not delivered once.
-func (l *ledger) tally() (failed, lost int) {
+func (l *deliveryTracker) tally() (failed, lost int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for id, err := range l.results {
@@ -112,7 +112,7 @@ func TestSendReliableLosesNothingUnderRandomLoad(t *testing.T) {
 				stall, handle := time.Now().Add(millis(0, 7000, 60_000)), serially(millis(0, 1, 200))
 				c.network.SetLatency(millis(0, 1, 40), millis(0, 5))
 
-				var l ledger
+				var l deliveryTracker
 				receiver := c.start("receiver", noCompression, l.receiver(func() {
 					time.Sleep(time.Until(stall))
 					handle()
@@ -144,9 +144,9 @@ func TestSendReliableLosesNothingUnderRandomLoad(t *testing.T) {
 	}
 }
 
-func TestSendReliableBurstOutlastsAStalledReceiver(t *testing.T) {
+func TestSendReliableBurstOutlastsStalledReceiver(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		var l ledger
+		var l deliveryTracker
 		stall := time.Now().Add(20 * time.Second)
 		receiver := c.start("receiver", l.receiver(func() { time.Sleep(time.Until(stall)) }))
 		sender := c.start("sender")
@@ -159,9 +159,9 @@ func TestSendReliableBurstOutlastsAStalledReceiver(t *testing.T) {
 	})
 }
 
-func TestSendReliableWaitsForASlowReceiver(t *testing.T) {
+func TestSendReliableWaitsForSlowReceiver(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		var l ledger
+		var l deliveryTracker
 		receiver := c.start("receiver", noCompression, l.receiver(serially(time.Second)))
 		sender := c.start("sender", noCompression)
 		for range 30 {
@@ -173,8 +173,8 @@ func TestSendReliableWaitsForASlowReceiver(t *testing.T) {
 	})
 }
 
-// fill sends messages until the receiver's queue is full, and returns the error.
-func fill(t *testing.T, l *ledger, from, to *memberlist.Memberlist, size int) error {
+// fillQueue sends messages until the receiver's queue is full, and returns the error.
+func fillQueue(t *testing.T, l *deliveryTracker, from, to *memberlist.Memberlist, size int) error {
 	for range 2 * maxUndelivered / size {
 		if err := l.send(from, to, size); err != nil {
 			return err
@@ -186,13 +186,13 @@ func fill(t *testing.T, l *ledger, from, to *memberlist.Memberlist, size int) er
 
 func TestSendReliableFloodDoesNotStarveOtherStreams(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		var l ledger
+		var l deliveryTracker
 		stuck, resume := context.WithCancel(t.Context())
 		defer resume()
 		receiver := c.start("receiver", noCompression, l.receiver(func() { <-stuck.Done() }))
 		sender := c.start("sender", noCompression)
 		join(t, sender, receiver)
-		require.ErrorIs(t, fill(t, &l, sender, receiver, mebibyte), memberlist.ErrTimeout)
+		require.ErrorIs(t, fillQueue(t, &l, sender, receiver, mebibyte), memberlist.ErrTimeout)
 
 		c.network.SetLatency(5*time.Millisecond, 0)
 		c.network.SetLoss(1) // only TCP fallback pings succeed
@@ -264,7 +264,7 @@ func serveAsLegacyNode(t *testing.T, tr *memberlist.MockTransport, notifyMsg tim
 	}
 }
 
-func TestSendReliableDoesNotWaitForALegacyApplication(t *testing.T) {
+func TestSendReliableDoesNotWaitForLegacyApplication(t *testing.T) {
 	for _, notifyMsg := range []time.Duration{0, 5 * time.Millisecond, time.Minute} {
 		t.Run(notifyMsg.String(), func(t *testing.T) {
 			runCluster(t, func(t *testing.T, c *cluster) {
@@ -283,7 +283,7 @@ func TestSendReliableDoesNotWaitForALegacyApplication(t *testing.T) {
 	}
 }
 
-func TestSendReliableToANodeThatWasDowngraded(t *testing.T) {
+func TestSendReliableToDowngradedNode(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		sender, receiver := c.start("sender", noCompression), c.start("receiver")
 		require.NoError(t, sender.SendReliable(receiver.LocalNode(), []byte("text")))
@@ -295,7 +295,7 @@ func TestSendReliableToANodeThatWasDowngraded(t *testing.T) {
 	})
 }
 
-func TestSendReliableReportsAWrongKey(t *testing.T) {
+func TestSendReliableReportsMissingKey(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		receiver := c.start("receiver", func(cfg *memberlist.Config) { cfg.SecretKey = make([]byte, 16) })
 		require.ErrorIs(t, c.start("sender").SendReliable(receiver.LocalNode(), []byte("text")), memberlist.ErrEncrypted)
@@ -345,7 +345,7 @@ func TestSendReliableLosesNothingOnLoopback(t *testing.T) {
 				t.Cleanup(func() { _ = m.Shutdown() })
 				return m
 			}
-			var l ledger
+			var l deliveryTracker
 			stuck := make(chan struct{})
 			resume := sync.OnceFunc(func() { close(stuck) })
 			defer resume()

@@ -21,7 +21,7 @@ import (
 
 // After the restart, each node has the address of another one. Without a label, the names in the files prove that it is
 // the same cluster. With one, the names may have changed, too.
-func TestRestartedClusterWhoseNodesChangedPlaces(t *testing.T) {
+func TestPeersFileReunitesNodesWithRotatedAddresses(t *testing.T) {
 	for _, nodes := range []int{2, 3, 5} {
 		for _, label := range []string{"", "mine"} {
 			runClusterSerial(t, func(t *testing.T, c *cluster) {
@@ -61,9 +61,9 @@ func TestRestartedClusterWhoseNodesChangedPlaces(t *testing.T) {
 }
 
 // An address of one link is dialed with its zone, since it leads nowhere without.
-func TestPeerOnTheSameLinkIsReachedWithItsZone(t *testing.T) {
+func TestPeersFileKeepsZoneOfLinkLocalAddress(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		path, peers := filepath.Join(t.TempDir(), "peers"), new(dialTrace)
+		path, peers := filepath.Join(t.TempDir(), "peers"), new(dialRecorder)
 		require.NoError(t, os.WriteFile(path, []byte("[fe80::1%eth0]:7946 member \"n2\"\n"), 0o600))
 		c.start("n1", func(cfg *memberlist.Config) {
 			peers.MockTransport = cfg.Transport.(*memberlist.MockTransport)
@@ -78,11 +78,11 @@ func TestPeerOnTheSameLinkIsReachedWithItsZone(t *testing.T) {
 
 // A SeedSource that fails, or hangs until its context ends, is asked again. It is warned of
 // once an hour, like a seed that cannot be resolved.
-func TestSeedSourceThatFailsIsAskedAgain(t *testing.T) {
+func TestSeedSourceIsRetriedAfterFailure(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		lines := new(logRecorder)
 		other := c.start("n1")
-		var asked atomic.Int64
+		var numCalls atomic.Int64
 		m := c.start("n2", func(cfg *memberlist.Config) {
 			cfg.LogOutput = lines
 			cfg.Seeds = []string{"127.0.0.1:no port"}
@@ -90,7 +90,7 @@ func TestSeedSourceThatFailsIsAskedAgain(t *testing.T) {
 				deadline, limited := ctx.Deadline()
 				require.True(t, limited)
 				require.Equal(t, cfg.RejoinInterval, time.Until(deadline))
-				switch n := asked.Add(1); {
+				switch n := numCalls.Add(1); {
 				case n == 1:
 					<-ctx.Done()
 					return nil, ctx.Err()
@@ -102,19 +102,19 @@ func TestSeedSourceThatFailsIsAskedAgain(t *testing.T) {
 		})
 		time.Sleep(40 * time.Minute)
 		require.Equal(t, 1, m.NumMembers())
-		require.Len(t, lines.with("[WARN] memberlist: Failed to get seeds: context deadline exceeded"), 1)
-		require.Len(t, lines.with("[WARN] memberlist: failed to resolve 127.0.0.1:no port: "), 1)
-		require.InDelta(t, 80, len(lines.with("[DEBUG] memberlist: Failed to get seeds: no registry")), 5)
+		require.Len(t, lines.containing("[WARN] memberlist: Failed to get seeds: context deadline exceeded"), 1)
+		require.Len(t, lines.containing("[WARN] memberlist: failed to resolve 127.0.0.1:no port: "), 1)
+		require.InDelta(t, 80, len(lines.containing("[DEBUG] memberlist: Failed to get seeds: no registry")), 5)
 		time.Sleep(30 * time.Minute)
-		require.Len(t, lines.with("[WARN] memberlist: Failed to get seeds: "), 2)
-		require.Len(t, lines.with("[WARN] memberlist: failed to resolve 127.0.0.1:no port: "), 2)
+		require.Len(t, lines.containing("[WARN] memberlist: Failed to get seeds: "), 2)
+		require.Len(t, lines.containing("[WARN] memberlist: failed to resolve 127.0.0.1:no port: "), 2)
 		require.Equal(t, 2, m.NumMembers())
-		require.Empty(t, lines.with("[ERR]"))
+		require.Empty(t, lines.containing("[ERR]"))
 	})
 }
 
 // With a wrong key or label, a node that is alone warns once that a seed answers, but cannot be joined.
-func TestSeedThatCannotBeJoinedIsWarnedOf(t *testing.T) {
+func TestSeedsWarnOfKeyOrLabelMismatch(t *testing.T) {
 	for name, change := range map[string]func(*memberlist.Config){
 		"key":   func(cfg *memberlist.Config) { cfg.SecretKey = []byte("0123456789abcdef") },
 		"label": func(cfg *memberlist.Config) { cfg.Label = "other" },
@@ -125,24 +125,24 @@ func TestSeedThatCannotBeJoinedIsWarnedOf(t *testing.T) {
 				seeds := addresses(c.start("n1", change))
 				c.start("n2", func(cfg *memberlist.Config) { cfg.Seeds, cfg.LogOutput = seeds, lines })
 				time.Sleep(30 * time.Minute)
-				require.Len(t, lines.with("[WARN] memberlist: seed "+seeds[0]+" answers, but cannot be joined: "), 1)
+				require.Len(t, lines.containing("[WARN] memberlist: seed "+seeds[0]+" answers, but cannot be joined: "), 1)
 			})
 		})
 	}
 }
 
 // A seed that refuses, whatever the reason, is tried each time. That is no error.
-func TestSeedThatRefusesIsNoError(t *testing.T) {
+func TestSeedsAreRetriedAfterRejection(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		lines := new(logRecorder)
-		labelled := c.start("labelled", func(cfg *memberlist.Config) { cfg.Label = "other" })
-		refusing := c.start("refusing", func(cfg *memberlist.Config) {
+		labeled := c.start("labelled", func(cfg *memberlist.Config) { cfg.Label = "other" })
+		rejecting := c.start("refusing", func(cfg *memberlist.Config) {
 			cfg.Merge = mergeFunc(func([]*memberlist.Node) error { return errors.New("not you") })
 		})
 		m := c.start("n1", func(cfg *memberlist.Config) {
-			cfg.LogOutput, cfg.Seeds = lines, addresses(labelled, refusing)
+			cfg.LogOutput, cfg.Seeds = lines, addresses(labeled, rejecting)
 		})
-		picky := c.start("picky", func(cfg *memberlist.Config) {
+		selective := c.start("picky", func(cfg *memberlist.Config) {
 			cfg.LogOutput, cfg.Seeds = lines, addresses(m)
 			cfg.Alive = aliveFunc(func(n *memberlist.Node) error {
 				if n.Name != "picky" {
@@ -152,66 +152,66 @@ func TestSeedThatRefusesIsNoError(t *testing.T) {
 			})
 		})
 		time.Sleep(10 * time.Minute)
-		require.Equal(t, 1, picky.NumMembers())
-		require.InDelta(t, 20, len(lines.with("failed to join "+addresses(labelled)[0])), 3)
-		require.InDelta(t, 20, len(lines.with("failed to join "+addresses(refusing)[0])), 3)
-		require.Empty(t, lines.with("[ERR]"))
+		require.Equal(t, 1, selective.NumMembers())
+		require.InDelta(t, 20, len(lines.containing("failed to join "+addresses(labeled)[0])), 3)
+		require.InDelta(t, 20, len(lines.containing("failed to join "+addresses(rejecting)[0])), 3)
+		require.Empty(t, lines.containing("[ERR]"))
 	})
 }
 
 // Without a RejoinInterval a SeedSource is asked when Seeds would be tried; after Leave not at
 // all, and after Join again.
-func TestSeedSourceIsAskedWhenSeedsAreWanted(t *testing.T) {
+func TestSeedSourceIsCalledOnlyWhenNeeded(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		var asked atomic.Int64
+		var numCalls atomic.Int64
 		source := func(cfg *memberlist.Config) {
-			cfg.SeedSource = func(context.Context) ([]string, error) { asked.Add(1); return nil, nil }
+			cfg.SeedSource = func(context.Context) ([]string, error) { numCalls.Add(1); return nil, nil }
 		}
 		alone := c.start("n1", source, func(cfg *memberlist.Config) { cfg.RejoinInterval = 0 })
 		time.Sleep(5 * time.Minute)
-		require.InDelta(t, 15, asked.Load(), 2, "it is alone")
+		require.InDelta(t, 15, numCalls.Load(), 2, "it is alone")
 		join(t, c.start("n2"), alone)
 		time.Sleep(time.Minute)
-		asked.Store(0)
+		numCalls.Store(0)
 		time.Sleep(5 * time.Minute)
-		require.Zero(t, asked.Load())
+		require.Zero(t, numCalls.Load())
 		require.NoError(t, alone.Shutdown())
 
 		m := c.start("n3", source)
 		join(t, m, c.nodes[1])
 		time.Sleep(5 * time.Minute)
-		require.InDelta(t, 10, asked.Load(), 2)
+		require.InDelta(t, 10, numCalls.Load(), 2)
 		require.NoError(t, m.Leave(time.Second))
 		time.Sleep(time.Minute)
-		asked.Store(0)
+		numCalls.Store(0)
 		time.Sleep(5 * time.Minute)
-		require.Zero(t, asked.Load())
+		require.Zero(t, numCalls.Load())
 		join(t, m, c.nodes[1])
 		time.Sleep(5 * time.Minute)
-		require.InDelta(t, 10, asked.Load(), 2)
+		require.InDelta(t, 10, numCalls.Load(), 2)
 	})
 }
 
-func TestSeedsThatAreNeverContactedAreWarnedOf(t *testing.T) {
+func TestSeedsWarnIfNeverContacted(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		for name, interval := range map[string]time.Duration{"off": 0, "on": time.Minute} {
 			lines := new(logRecorder)
 			c.start(name, func(cfg *memberlist.Config) {
 				cfg.Seeds, cfg.RejoinInterval, cfg.ReconnectInterval, cfg.LogOutput = []string{"127.0.0.1:1"}, 0, interval, lines
 			})
-			require.Equal(t, interval == 0, len(lines.with("[WARN]", "never contacted")) > 0, name)
+			require.Equal(t, interval == 0, len(lines.containing("[WARN]", "never contacted")) > 0, name)
 		}
 	})
 }
 
-// dialTrace is a transport that keeps the names by the addresses that were dialed.
-type dialTrace struct {
+// dialRecorder is a transport that keeps the names by the addresses that were dialed.
+type dialRecorder struct {
 	*memberlist.MockTransport
 	mu     sync.Mutex
 	dialed map[string]string
 }
 
-func (d *dialTrace) DialAddressTimeout(to memberlist.Address, timeout time.Duration) (net.Conn, error) {
+func (d *dialRecorder) DialAddressTimeout(to memberlist.Address, timeout time.Duration) (net.Conn, error) {
 	d.mu.Lock()
 	if d.dialed == nil {
 		d.dialed = make(map[string]string)

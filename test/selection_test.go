@@ -92,9 +92,9 @@ func TestSelectionIsReusedWhileGetBroadcastsBlocks(t *testing.T) {
 }
 
 // A change of metadata reaches all nodes of both zones, whatever name a program gives or forgets.
-func TestNewsCrossZones(t *testing.T) {
+func TestSelectionByZoneSpreadsUpdatesAcrossZones(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		box := &metaDelegate{}
+		meta := &metaDelegate{}
 		const nodes = 30
 		for i := range nodes {
 			zone := fmt.Sprint("zone", i%2)
@@ -104,7 +104,7 @@ func TestNewsCrossZones(t *testing.T) {
 					return fmt.Sprint("zone", (n.Name[len(n.Name)-1]-'0')%2)
 				}}
 				if i == 0 {
-					cfg.Delegate = box
+					cfg.Delegate = meta
 				}
 			})
 			if i > 0 {
@@ -119,7 +119,7 @@ func TestNewsCrossZones(t *testing.T) {
 			}
 			return true
 		})
-		box.set("changed")
+		meta.set("changed")
 		require.NoError(t, c.nodes[0].UpdateNode(10*time.Second))
 		eventually(t, 5*time.Second, "all have heard of the change", func() bool {
 			for _, m := range c.nodes[1:] {

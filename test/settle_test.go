@@ -17,7 +17,7 @@ import (
 
 // WaitSettled returns when this node has known enough members for the time of quiet. What they
 // announce meanwhile does not matter.
-func TestWaitSettledReturnsAfterQuiet(t *testing.T) {
+func TestWaitSettledReturnsAfterQuietPeriod(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		meta := &metaDelegate{}
 		n1 := c.start("n1")
@@ -47,14 +47,14 @@ func TestWaitSettledReturnsAfterQuiet(t *testing.T) {
 }
 
 // SettledBy and ReadyHandler have options of their own, whatever WaitSettled is called with.
-func TestReadyHandler(t *testing.T) {
+func TestReadyHandlerUsesItsOwnOptions(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		n1 := c.start("n1")
 		two := memberlist.SettleOptions{MinMembers: 2}
 		status := func() int {
-			answer := httptest.NewRecorder()
-			n1.ReadyHandler(two).ServeHTTP(answer, httptest.NewRequest(http.MethodGet, "/ready", nil))
-			return answer.Code
+			response := httptest.NewRecorder()
+			n1.ReadyHandler(two).ServeHTTP(response, httptest.NewRequest(http.MethodGet, "/ready", nil))
+			return response.Code
 		}
 		require.NoError(t, n1.WaitSettled(t.Context(), memberlist.SettleOptions{}))
 		require.True(t, n1.Settled())
@@ -76,30 +76,30 @@ func TestReadyHandler(t *testing.T) {
 }
 
 // ReadyHandler says why a node is not ready, at any time.
-func TestReadyHandlerSaysWhatIsMissing(t *testing.T) {
+func TestReadyHandlerExplainsWhyNotReady(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		answer := func(m *memberlist.Memberlist) string {
+		response := func(m *memberlist.Memberlist) string {
 			r := httptest.NewRecorder()
 			m.ReadyHandler(memberlist.SettleOptions{}).ServeHTTP(r, httptest.NewRequest(http.MethodGet, "/ready", nil))
 			return r.Body.String()
 		}
 		early := ""
 		m := c.start("n1", func(cfg *memberlist.Config) {
-			cfg.Delegate = &attachFunc{attach: func(m *memberlist.Memberlist) error { early = answer(m); return nil }}
+			cfg.Delegate = &attachFunc{attach: func(m *memberlist.Memberlist) error { early = response(m); return nil }}
 			cfg.SeedSource = func(context.Context) ([]string, error) { return nil, errors.New("no registry") }
 		})
 		require.Contains(t, early, "this node is not running")
 		time.Sleep(5 * time.Second)
-		require.Contains(t, answer(m), "no seed has responded yet")
+		require.Contains(t, response(m), "no seed has responded yet")
 		require.NoError(t, m.Leave(0))
-		require.Contains(t, answer(m), "this node has left")
+		require.Contains(t, response(m), "this node has left")
 		require.NoError(t, m.Shutdown())
-		require.Contains(t, answer(m), "this node is not running")
+		require.Contains(t, response(m), "this node is not running")
 	})
 }
 
 // A node that settled stays so when others die, until it leaves.
-func TestSettledIsForReadinessProbes(t *testing.T) {
+func TestSettledStaysTrueUntilLeave(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		n1 := c.start("n1")
 		require.False(t, n1.Settled())
@@ -138,7 +138,7 @@ func TestSettledIsForReadinessProbes(t *testing.T) {
 }
 
 // Shutdown and the context end the waiting.
-func TestWaitSettledEndsWithShutdown(t *testing.T) {
+func TestWaitSettledEndsOnShutdownOrCancel(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		m := c.start("n1")
 		time.AfterFunc(3*time.Second, func() { _ = m.Shutdown() })
@@ -151,7 +151,7 @@ func TestWaitSettledEndsWithShutdown(t *testing.T) {
 }
 
 // Who waits for nearly no quiet does not keep the node busy.
-func TestWaitSettledLooksSeldom(t *testing.T) {
+func TestWaitSettledDoesNotBusyPoll(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		m := c.start("n1")
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -161,7 +161,7 @@ func TestWaitSettledLooksSeldom(t *testing.T) {
 }
 
 // WaitSettled can be called inside a callback. Others do not wait for that for long.
-func TestWaitSettledInACallback(t *testing.T) {
+func TestWaitSettledInCallback(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		var m *memberlist.Memberlist
 		events := new(eventRecorder)
@@ -178,7 +178,7 @@ func TestWaitSettledInACallback(t *testing.T) {
 }
 
 // A node that is alone has not settled before its seeds were tried.
-func TestNodeSettlesAfterItsSeedsWereTried(t *testing.T) {
+func TestSettledRequiresAttemptOnSeeds(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		release := make(chan struct{})
 		m := c.start("n1", func(cfg *memberlist.Config) {
@@ -195,7 +195,7 @@ func TestNodeSettlesAfterItsSeedsWereTried(t *testing.T) {
 
 // In a cluster a lasting difference delays settling by the exchange that looks into it.
 // Members that send no digests delay nothing.
-func TestNodesSettleDespiteMembersThatDiffer(t *testing.T) {
+func TestWaitSettledToleratesDifferingViews(t *testing.T) {
 	quiet := memberlist.SettleOptions{MinMembers: 3, Quiet: 5 * time.Second}
 	for name, test := range map[string]struct {
 		change   func(*memberlist.Config)

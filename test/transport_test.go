@@ -25,14 +25,14 @@ func (b *brokenTransport) Shutdown() error {
 }
 
 // Shutdown always returns nil; what goes wrong is logged.
-func TestFailureOfTheTransportIsLogged(t *testing.T) {
+func TestShutdownLogsTransportError(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		lines := new(logRecorder)
 		m := c.start("n1", func(cfg *memberlist.Config) {
 			cfg.Transport, cfg.LogOutput = &brokenTransport{cfg.Transport.(*memberlist.MockTransport)}, lines
 		})
 		require.NoError(t, m.Shutdown())
-		require.Equal(t, []string{"[ERR] memberlist: Failed to shutdown transport: does not end well"}, lines.with("transport: "))
+		require.Equal(t, []string{"[ERR] memberlist: Failed to shutdown transport: does not end well"}, lines.containing("transport: "))
 	})
 }
 
@@ -43,14 +43,14 @@ func TestTransportWithoutNamesIsWrapped(t *testing.T) {
 			cfg.Transport = plainTransport{cfg.Transport}
 			cfg.LogOutput = lines
 		})
-		require.Len(t, lines.with("[DEBUG] memberlist: ", "not a NodeAwareTransport"), 3)
+		require.Len(t, lines.containing("[DEBUG] memberlist: ", "not a NodeAwareTransport"), 3)
 		require.NoError(t, nodes[0].SendReliable(nodeOf(nodes[0], "n2"), []byte("by address")))
 	})
 }
 
 // Everything once on real sockets: joining, messages both ways, an update and a
 // departure.
-func TestRealSocketsCarryACluster(t *testing.T) {
+func TestNetTransportEndToEnd(t *testing.T) {
 	t.Parallel()
 	events := make(chan memberlist.NodeEvent, 64)
 	got := make(chan string, 16)
@@ -118,7 +118,7 @@ func TestRealSocketsCarryACluster(t *testing.T) {
 }
 
 // A host name is listened on at its address alone, and not at all interfaces.
-func TestBindAddressCanBeAHostName(t *testing.T) {
+func TestNetTransportBindsToHostName(t *testing.T) {
 	cfg := loopbackConfig("n1")
 	cfg.BindAddr = " localhost\n"
 	m := createNode(t, cfg)
@@ -126,7 +126,7 @@ func TestBindAddressCanBeAHostName(t *testing.T) {
 }
 
 // What is no address is an error that says what to do.
-func TestBindAddressThatIsNoneSaysSo(t *testing.T) {
+func TestNetTransportExplainsInvalidBindAddress(t *testing.T) {
 	for bind, want := range map[string]string{
 		"[::1":           `bind address "[::1" is not an IP address or a known host name (lookup [::1: no such host): use an IP address, or leave it empty for all interfaces`,
 		"127.0.0.1:7946": `bind address "127.0.0.1:7946" has a port, which belongs in BindPort: use an IP address, or leave it empty for all interfaces`,
@@ -150,7 +150,7 @@ type withUnusedNetTransport struct {
 
 type unusedNetTransport struct{ *memberlist.NetTransport }
 
-func TestTransportMayEmbedANilNetTransport(t *testing.T) {
+func TestTransportMayEmbedNilNetTransport(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		m := c.start("m", func(cfg *memberlist.Config) {
 			cfg.Transport = withUnusedNetTransport{Transport: cfg.Transport}
@@ -160,17 +160,17 @@ func TestTransportMayEmbedANilNetTransport(t *testing.T) {
 }
 
 // What a transport has received before it gets its node is not lost.
-func TestPacketThatWaitsAtTheStartIsHandled(t *testing.T) {
+func TestTransportDeliversPacketsQueuedBeforeCreate(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		early := c.start("early")
-		heard := make(chan string, 1)
+		received := make(chan string, 1)
 		config := c.config("late")
-		config.Delegate = &delegateFuncs{notifyMsg: func(msg []byte) { heard <- string(msg) }}
+		config.Delegate = &delegateFuncs{notifyMsg: func(msg []byte) { received <- string(msg) }}
 		require.NoError(t, early.SendToAddress(memberlist.Address{Addr: "127.0.0.1:2", Name: "late"}, []byte("hello")))
 		time.Sleep(time.Second)
 		late, err := memberlist.Create(config)
 		require.NoError(t, err)
 		defer late.Shutdown()
-		require.Equal(t, "hello", <-heard)
+		require.Equal(t, "hello", <-received)
 	})
 }

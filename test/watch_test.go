@@ -17,7 +17,7 @@ import (
 )
 
 // The snapshot belongs to the caller.
-func TestSnapshotIsACopy(t *testing.T) {
+func TestSnapshotIsDeepCopy(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		m := c.start("n1", noPeriodicTasks, func(cfg *memberlist.Config) {
 			cfg.Delegate = &delegateFuncs{nodeMeta: func() []byte { return []byte("meta") }}
@@ -31,7 +31,7 @@ func TestSnapshotIsACopy(t *testing.T) {
 }
 
 // A death that this node finds itself: its own word, after so long a suspicion.
-func TestReasonOfADeath(t *testing.T) {
+func TestChangeDescribesDeath(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		events := new(changeRecorder)
 		nodes := c.growSettled(5, func(cfg *memberlist.Config) {
@@ -40,8 +40,8 @@ func TestReasonOfADeath(t *testing.T) {
 			}
 		})
 		require.NoError(t, nodes[4].Shutdown())
-		eventually(t, time.Minute, "the death", func() bool { return len(events.about("n5", memberlist.StateDead)) == 1 })
-		death := events.about("n5", memberlist.StateDead)[0]
+		eventually(t, time.Minute, "the death", func() bool { return len(events.changesTo("n5", memberlist.StateDead)) == 1 })
+		death := events.changesTo("n5", memberlist.StateDead)[0]
 		require.Equal(t, memberlist.StateSuspect, death.From)
 		require.NotEmpty(t, death.By)
 		require.NotEqual(t, "n5", death.By)
@@ -71,7 +71,7 @@ func viewsOf(m *memberlist.Memberlist, interval time.Duration) (all func() []mem
 
 // When many members die and others join, every node gets a few views, and not an event for each.
 // Soon after the last report all have the same one.
-func TestManyChangesAreFewViews(t *testing.T) {
+func TestViewsCoalesceManyChanges(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(20)
 		var all []func() []memberlist.View
@@ -99,7 +99,7 @@ func TestManyChangesAreFewViews(t *testing.T) {
 }
 
 // Nothing but the names and addresses of the members makes a new view.
-func TestViewsAreCalm(t *testing.T) {
+func TestViewsIgnoreMetadataUpdates(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		meta := []byte("0")
 		nodes := c.growSettled(3, func(cfg *memberlist.Config) {
@@ -119,7 +119,7 @@ func TestViewsAreCalm(t *testing.T) {
 	})
 }
 
-func TestViewsOfTheLongestIntervalShowNoChange(t *testing.T) {
+func TestViewsWithMaximumIntervalYieldOnce(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(3)
 		views := viewsOf(nodes[0], math.MaxInt64)
@@ -130,7 +130,7 @@ func TestViewsOfTheLongestIntervalShowNoChange(t *testing.T) {
 	})
 }
 
-func TestViewsEnd(t *testing.T) {
+func TestViewsEndOnBreakCancelOrShutdown(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		m := c.start("a")
 		for range m.Views(t.Context(), time.Second) {
