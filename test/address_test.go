@@ -17,16 +17,14 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-// Nodes that change their addresses, in whole clusters.
-
-// scenario are what the network is like, and the way that nodes are found on it.
+// scenario describes the state of the network, how it routes, and how the nodes are configured.
 type scenario struct {
 	loss           float64
-	noUDP          bool // packets are blocked, streams open
-	routeByName    bool // by name where no endpoint is up, as the network in memory does it
+	noUDP          bool // packets are blocked, but streams work
+	routeByName    bool // if no endpoint is up at an address, MockNetwork routes by name
 	reclaim        time.Duration
-	noProbeTimeout bool // no ProbeTimeout
-	oneSeed        bool // who comes back joins one node, and gossip does the rest
+	noProbeTimeout bool // ProbeTimeout is 0
+	oneSeed        bool // a restarted node joins one peer, and gossip informs the rest
 }
 
 func (sc scenario) String() string {
@@ -34,7 +32,8 @@ func (sc scenario) String() string {
 	return fmt.Sprintf("%+v", plain(sc))
 }
 
-// scenarioCluster is a cluster that has formed on a good network before it gets worse.
+// scenarioCluster is a cluster that forms on a healthy network, which then degrades as the scenario
+// specifies.
 type scenarioCluster struct {
 	*cluster
 	scenario
@@ -61,7 +60,7 @@ func newScenarioCluster(base *cluster, n int, sc scenario) *scenarioCluster {
 	return c
 }
 
-// startNode starts a node of that name at the next address.
+// startNode starts a node with the given name at the next free address.
 func (c *scenarioCluster) startNode(name string) *memberlist.Memberlist {
 	return c.startNodeOn(name, c.network.NewTransport(name))
 }
@@ -85,14 +84,14 @@ func (c *scenarioCluster) startNodeOn(name string, tr *memberlist.MockTransport)
 	return m
 }
 
-// crash ends the process of a node without a farewell.
+// crash shuts a node down without a leave message.
 func (c *scenarioCluster) crash(name string) {
 	m := c.byName[name]
 	require.NoError(c.t, m.Shutdown())
 	c.nodes = slices.DeleteFunc(c.nodes, func(other *memberlist.Memberlist) bool { return other == m })
 }
 
-// rejoin lets a node join all that run, or one.
+// rejoin joins m to all running nodes, or to only one if oneSeed is set.
 func (c *scenarioCluster) rejoin(m *memberlist.Memberlist) {
 	var addrs []string
 	for _, other := range c.nodes {
@@ -104,13 +103,14 @@ func (c *scenarioCluster) rejoin(m *memberlist.Memberlist) {
 	require.NoError(c.t, err)
 }
 
-// converged reports whether each node holds each for alive at its address.
+// converged reports whether every node lists every node as a member, at its current address.
 func (c *scenarioCluster) converged() bool {
 	for _, m := range c.nodes {
 		for _, other := range c.nodes {
 			self := other.LocalNode()
 			s := statusOf(m, self.Name)
-			if s == nil || s.Node.State == memberlist.StateDead || s.Node.State == memberlist.StateLeft || s.Node.Address() != self.Address() {
+			if s == nil || s.Node.State == memberlist.StateDead || s.Node.State == memberlist.StateLeft ||
+				s.Node.Address() != self.Address() {
 				return false
 			}
 		}
@@ -118,8 +118,8 @@ func (c *scenarioCluster) converged() bool {
 	return true
 }
 
-// takeLeaveEvents are the leave events, of all nodes, about those that are named. Members can be
-// ahead of events, so those that are under way are awaited.
+// takeLeaveEvents clears the events of all nodes, and returns the leave events about the named
+// nodes. It first waits for pending events, because the member list can be ahead of them.
 func (c *scenarioCluster) takeLeaveEvents(names ...string) []string {
 	synctest.Wait()
 	var found []string
@@ -134,9 +134,8 @@ func (c *scenarioCluster) takeLeaveEvents(names ...string) []string {
 	return found
 }
 
-// A quarter of a cluster restarts at other addresses at once, as when a deployment
-// rolls. Every node has them right within five seconds, nobody else dies for anybody, and
-// nothing is a conflict.
+// A quarter of the cluster restarts at new addresses at the same time, as in a rolling deployment.
+// Every node has the new addresses within five seconds, without false positives or name conflicts.
 func TestAddressChangeOfManyNodesConverges(t *testing.T) {
 	t.Parallel()
 	n := numRuns(8, 24)
@@ -167,10 +166,11 @@ func TestAddressChangeOfManyNodesConverges(t *testing.T) {
 				for _, name := range moved {
 					c.rejoin(c.byName[name])
 				}
-				eventually(t, 5*time.Second-time.Since(began), "all are right", c.converged)
+				eventually(t, 5*time.Second-time.Since(began), "the cluster converges", c.converged)
 				took := time.Since(began)
 				synctest.Wait()
-				for observer, r := range c.recorders { // the old ones leave, once
+				// Each old node is declared dead at most once.
+				for observer, r := range c.recorders {
 					for _, name := range moved {
 						require.LessOrEqual(t, len(r.changesTo(name, memberlist.StateDead)), 1, "%s about %s", observer, name)
 					}
@@ -186,8 +186,8 @@ func TestAddressChangeOfManyNodesConverges(t *testing.T) {
 	}
 }
 
-// A process that stood still while a node moved holds its old address, and spreads it in
-// full exchanges. The node that moved stays where it is, for everybody.
+// A process that was stalled while a node moved still has the node's old address, and spreads it by
+// push/pull. All other nodes keep the new address.
 func TestAddressChangeSurvivesStaleState(t *testing.T) {
 	t.Parallel()
 	for _, sc := range []scenario{
@@ -221,7 +221,7 @@ func TestAddressChangeSurvivesStaleState(t *testing.T) {
 				}
 				require.True(t, c.converged())
 				require.Empty(t, slices.DeleteFunc(c.takeLeaveEvents("n1", "n2", "n3", "n4", "n5", "n6"), func(e string) bool {
-					return strings.HasPrefix(e, "n1: ") // it has to learn of the move
+					return strings.HasPrefix(e, "n1: ") // n1 still has to learn of the move
 				}))
 				require.Empty(t, c.lines.containing("[ERR]", "Conflicting address"))
 			})
@@ -229,7 +229,7 @@ func TestAddressChangeSurvivesStaleState(t *testing.T) {
 	}
 }
 
-// Two nodes that swap their addresses are found within two seconds.
+// When two nodes swap their addresses, the cluster converges within three seconds.
 func TestAddressChangeWithSwappedAddresses(t *testing.T) {
 	t.Parallel()
 	for _, sc := range []scenario{{}, {reclaim: time.Minute}, {reclaim: 30 * time.Second}, {noProbeTimeout: true}}[:numRuns(2, 4)] {
@@ -243,7 +243,7 @@ func TestAddressChangeWithSwappedAddresses(t *testing.T) {
 				began := time.Now()
 				join(t, n4, c.nodes[0])
 				join(t, n5, c.nodes[1])
-				eventually(t, 3*time.Second, "all are right", c.converged)
+				eventually(t, 3*time.Second, "the cluster converges", c.converged)
 				t.Log(time.Since(began))
 				c.takeLeaveEvents()
 				time.Sleep(time.Minute)
@@ -254,8 +254,8 @@ func TestAddressChangeWithSwappedAddresses(t *testing.T) {
 	}
 }
 
-// A node that was restarted on the network in memory, within the time of a suspicion, is
-// taken at its new port, and there is no conflict about it on either side.
+// A node that restarts on a MockNetwork before its suspicion has expired is accepted at its new
+// port, and neither side reports a name conflict.
 func TestAddressChangeWithRoutingByName(t *testing.T) {
 	for _, after := range []time.Duration{0, time.Second, 4 * time.Second, 20 * time.Second} {
 		runClusterSerial(t, func(t *testing.T, base *cluster) {
@@ -264,7 +264,7 @@ func TestAddressChangeWithRoutingByName(t *testing.T) {
 			time.Sleep(after)
 			restarted := c.startNode("n3")
 			join(t, restarted, c.nodes[0])
-			eventually(t, 3*time.Second, "all are right", c.converged)
+			eventually(t, 3*time.Second, "the cluster converges", c.converged)
 			time.Sleep(time.Minute)
 			require.True(t, c.converged())
 			require.Empty(t, c.lines.containing("[ERR]"))
@@ -272,8 +272,8 @@ func TestAddressChangeWithRoutingByName(t *testing.T) {
 	}
 }
 
-// Two nodes of one name that both live are in conflict, also on transports that find
-// nodes by address only, and the first one stays.
+// Two live nodes with the same name are in conflict, even on transports that route only by address.
+// The first node remains the member.
 func TestNameConflictIsLoggedAndFirstNodeWins(t *testing.T) {
 	for _, named := range []bool{false, true} {
 		runClusterSerial(t, func(t *testing.T, base *cluster) {
@@ -294,8 +294,8 @@ func TestNameConflictIsLoggedAndFirstNodeWins(t *testing.T) {
 	}
 }
 
-// If a second node with the name of a member leaves, no program is told that the member has left, or has
-// changed. The member's own departure is believed soon, and so is its death.
+// If a second node with a member's name leaves, no application is notified that the member has left
+// or changed. The member's own leave is still accepted promptly.
 func TestNameConflictIgnoresLeaveOfDuplicate(t *testing.T) {
 	for _, size := range []int{3, 10, 30} {
 		for _, lifetime := range []time.Duration{0, 50 * time.Millisecond, 3 * time.Second, 8 * time.Second, 5 * time.Minute} {
@@ -309,7 +309,7 @@ func TestNameConflictIgnoresLeaveOfDuplicate(t *testing.T) {
 						_, err := second.Join([]string{c.nodes[0].LocalNode().Address()})
 						require.NoError(t, err)
 						time.Sleep(lifetime)
-						if lifetime == 3*time.Second { // so its incarnation is higher than that of the member
+						if lifetime == 3*time.Second { // raise its incarnation above the member's
 							for range 3 {
 								require.NoError(t, second.UpdateNode(5*time.Second))
 							}
@@ -317,15 +317,20 @@ func TestNameConflictIgnoresLeaveOfDuplicate(t *testing.T) {
 						require.NoError(t, second.Leave(5*time.Second))
 						require.NoError(t, second.Shutdown())
 						time.Sleep(10 * time.Second)
-						seen := slices.DeleteFunc(c.takeLeaveEvents("n3"), func(e string) bool { return strings.HasPrefix(e, "n3: ") }) // the twin's own
+						// The duplicate does report its own leave.
+						seen := slices.DeleteFunc(c.takeLeaveEvents("n3"), func(e string) bool {
+							return strings.HasPrefix(e, "n3: ")
+						})
 						require.Empty(t, seen)
 						for _, m := range c.nodes {
 							require.True(t, sees(m, "n3", memberlist.StateAlive))
 							require.Equal(t, first.LocalNode().Address(), statusOf(m, "n3").Node.Address())
 						}
 						require.NoError(t, first.Leave(5*time.Second))
-						eventually(t, 10*time.Second, "the real one has left", func() bool {
-							return !slices.ContainsFunc(c.nodes, func(m *memberlist.Memberlist) bool { return m != first && !sees(m, "n3", memberlist.StateLeft) })
+						eventually(t, 10*time.Second, "every peer sees the member as left", func() bool {
+							return !slices.ContainsFunc(c.nodes, func(m *memberlist.Memberlist) bool {
+								return m != first && !sees(m, "n3", memberlist.StateLeft)
+							})
 						})
 					})
 				})
@@ -334,7 +339,7 @@ func TestNameConflictIgnoresLeaveOfDuplicate(t *testing.T) {
 	}
 }
 
-// A node that came second, and has the name for itself by now, leaves as any other.
+// A duplicate that has since become the only node with its name can leave like any other member.
 func TestNameConflictSuccessorCanLeave(t *testing.T) {
 	runCluster(t, func(t *testing.T, base *cluster) {
 		c := newScenarioCluster(base, 3, scenario{})
@@ -343,15 +348,16 @@ func TestNameConflictSuccessorCanLeave(t *testing.T) {
 		join(t, second, c.nodes[0])
 		time.Sleep(3 * time.Second)
 		require.NoError(t, first.Shutdown())
-		eventually(t, 5*time.Minute, "the second one is the member", func() bool {
-			return sees(c.nodes[0], "n3", memberlist.StateAlive) && statusOf(c.nodes[0], "n3").Node.Address() == second.LocalNode().Address()
+		eventually(t, 5*time.Minute, "the second node is the member", func() bool {
+			return sees(c.nodes[0], "n3", memberlist.StateAlive) &&
+				statusOf(c.nodes[0], "n3").Node.Address() == second.LocalNode().Address()
 		})
 		require.NoError(t, second.Leave(5*time.Second))
-		eventually(t, 3*time.Second, "it has left", func() bool { return sees(c.nodes[0], "n3", memberlist.StateLeft) })
+		eventually(t, 3*time.Second, "n1 sees n3 as left", func() bool { return sees(c.nodes[0], "n3", memberlist.StateLeft) })
 	})
 }
 
-// A joiner that gets to know a member as a suspect has it as a member at once.
+// A joiner that first learns of a node as a suspect lists it as a member immediately.
 func TestJoinAddsSuspectsAsMembers(t *testing.T) {
 	runCluster(t, func(t *testing.T, base *cluster) {
 		c := newScenarioCluster(base, 3, scenario{})
@@ -365,8 +371,8 @@ func TestJoinAddsSuspectsAsMembers(t *testing.T) {
 	})
 }
 
-// twoClusters are clusters without labels on one network. The names of their nodes begin with a
-// and b, except x, which is in a.
+// twoClusters is two unlabeled clusters on one network. The names of their nodes begin with a and b
+// respectively, except for x, which belongs to cluster a.
 type twoClusters struct {
 	*cluster
 	a, x, b *memberlist.Memberlist
@@ -383,8 +389,9 @@ func newTwoClusters(base *cluster, run int) *twoClusters {
 	return c
 }
 
-// reuseAddress ends x and starts a node of b at its address after a time. Cluster a cannot reach it before it has
-// joined b: nothing would tell it from the old node then.
+// reuseAddress crashes x and, after a delay, starts a node of cluster b at its address. Cluster a
+// cannot reach the new node until it has joined b, because until then nothing distinguishes it from
+// the old node.
 func (c *twoClusters) reuseAddress(name string, after time.Duration) {
 	require.NoError(c.t, c.x.Shutdown())
 	time.Sleep(after)
@@ -395,18 +402,22 @@ func (c *twoClusters) reuseAddress(name string, after time.Duration) {
 	c.network.Heal()
 }
 
-// requireSeparate checks for two minutes that no member of b is one of a.
+// requireSeparate checks for two minutes that neither cluster lists a node of the other.
 func (c *twoClusters) requireSeparate(run ...any) {
 	c.t.Helper()
 	for range 120 {
 		time.Sleep(time.Second)
-		require.False(c.t, slices.ContainsFunc(memberNames(c.b), func(name string) bool { return strings.HasPrefix(name, "a") }), run...)
-		require.False(c.t, slices.ContainsFunc(memberNames(c.a), func(name string) bool { return strings.HasPrefix(name, "b") }), run...)
+		require.False(c.t, slices.ContainsFunc(memberNames(c.b), func(name string) bool {
+			return strings.HasPrefix(name, "a")
+		}), run...)
+		require.False(c.t, slices.ContainsFunc(memberNames(c.a), func(name string) bool {
+			return strings.HasPrefix(name, "b")
+		}), run...)
 	}
 }
 
-// The address of a node that died belongs to a node of another cluster now. News of the first
-// cluster do not get there (W16, W18).
+// The address of a dead node now belongs to a node of another cluster. Membership updates of the
+// first cluster do not reach the second (W16, W18).
 func TestAddressReuseKeepsClustersSeparate(t *testing.T) {
 	t.Parallel()
 	for _, after := range []time.Duration{500 * time.Millisecond, 5 * time.Second, 20 * time.Second} {
@@ -423,8 +434,8 @@ func TestAddressReuseKeepsClustersSeparate(t *testing.T) {
 	}
 }
 
-// The new node has the dead one's name as well, as in two namespaces with the same stateful set.
-// The search finds it, but asks it for its members first.
+// The new node also has the dead node's name, as when two namespaces run the same StatefulSet. A
+// reconnect attempt finds the node, but requests its member list first.
 func TestAddressReuseWithSameNameKeepsClustersSeparate(t *testing.T) {
 	t.Parallel()
 	for _, after := range []time.Duration{15 * time.Second, 5 * time.Minute} {
@@ -439,8 +450,8 @@ func TestAddressReuseWithSameNameKeepsClustersSeparate(t *testing.T) {
 	}
 }
 
-// The address of a remembered peer belongs to another cluster now. The peer itself is found when
-// it is back.
+// An address in the peers file now belongs to another cluster. The original peer is still found
+// when it returns.
 func TestPeersFileIgnoresReusedAddress(t *testing.T) {
 	for _, name := range []string{"x", "dc1/x"} {
 		runClusterSerial(t, func(t *testing.T, c *cluster) {
@@ -468,9 +479,11 @@ func TestPeersFileIgnoresReusedAddress(t *testing.T) {
 			require.Equal(t, 2, b.NumMembers())
 
 			require.NoError(t, b.Shutdown())
-			time.Sleep(time.Minute) // b2 makes no exchange at that address any more
+			time.Sleep(time.Minute) // until b2 no longer starts state exchanges with that address
 			x = start(name, b)
-			eventually(t, time.Minute, fmt.Sprint(name, " is back"), func() bool { return a.NumMembers() == 2 && x.NumMembers() == 2 })
+			eventually(t, time.Minute, fmt.Sprint(name, " has rejoined"), func() bool {
+				return a.NumMembers() == 2 && x.NumMembers() == 2
+			})
 		})
 	}
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-// What a program says while it receives is newer than what it receives.
+// A message that the application broadcasts during Receive is newer than the received message.
 func TestBroadcasterPrefersBroadcastFromReceive(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		b := new(memberlist.Broadcaster)
@@ -37,7 +37,7 @@ func TestBroadcasterPrefersBroadcastFromReceive(t *testing.T) {
 	})
 }
 
-// The memory of a packet is used again; what Receive gets is not.
+// Packet buffers are reused, but the slice that Receive gets is not.
 func TestBroadcasterCopiesReceivedMessage(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		var kept []byte
@@ -51,7 +51,8 @@ func TestBroadcasterCopiesReceivedMessage(t *testing.T) {
 	})
 }
 
-// News of which each node sends a single copy goes round on a ring. Sent to random members, it would reach 40 % of them.
+// An update that each node sends only once travels around a ring. If it were sent to random
+// members, it would reach 40% of them.
 func TestGossipSingleTransmitFollowsRing(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(9, noPushPull, func(cfg *memberlist.Config) {
@@ -73,7 +74,8 @@ func TestGossipSingleTransmitFollowsRing(t *testing.T) {
 	})
 }
 
-// Messages are handled in order, also after a call that took long. A program that cannot keep up gets the newest first.
+// Messages are delivered in order, even after one slow call. An application that cannot keep up
+// gets the newest messages first.
 func TestNotifyMsgOrderDependsOnBacklog(t *testing.T) {
 	deliveryOrder := func(t *testing.T, takes func(number int) time.Duration) (numbers []int) {
 		runClusterSerial(t, func(t *testing.T, c *cluster) {
@@ -104,6 +106,6 @@ func TestNotifyMsgOrderDependsOnBacklog(t *testing.T) {
 	require.True(t, slices.IsSorted(once), once)
 
 	always := deliveryOrder(t, func(int) time.Duration { return 450 * time.Millisecond })
-	require.Less(t, slices.Index(always, 99), 30, "the last one is handled when it has come: %v", always)
+	require.Less(t, slices.Index(always, 99), 30, "the last message was not delivered promptly: %v", always)
 	require.Len(t, slices.Compact(slices.Sorted(slices.Values(always))), 100)
 }

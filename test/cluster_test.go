@@ -22,14 +22,16 @@ func TestClusterConvergesAndDetectsCrash(t *testing.T) {
 		for i := 2; i <= 5; i++ {
 			join(t, c.start("n"+strconv.Itoa(i)), c.nodes[0])
 		}
-		eventually(t, 5*time.Second, "all know all", func() bool {
+		eventually(t, 5*time.Second, "every node knows every other", func() bool {
 			return !slices.ContainsFunc(c.nodes, func(m *memberlist.Memberlist) bool { return m.NumMembers() != 5 })
 		})
 		require.ElementsMatch(t, []string{"join n1", "join n2", "join n3", "join n4", "join n5"}, events.take())
 
 		require.NoError(t, c.nodes[4].Shutdown())
-		eventually(t, 30*time.Second, "the dead node is found", func() bool {
-			return !slices.ContainsFunc(c.nodes[:4], func(m *memberlist.Memberlist) bool { return !sees(m, "n5", memberlist.StateDead) })
+		eventually(t, 30*time.Second, "every node sees n5 as dead", func() bool {
+			return !slices.ContainsFunc(c.nodes[:4], func(m *memberlist.Memberlist) bool {
+				return !sees(m, "n5", memberlist.StateDead)
+			})
 		})
 		require.Equal(t, []string{"leave n5"}, events.take())
 		for _, m := range c.nodes[:4] {
@@ -50,20 +52,22 @@ func TestCreateInitializesLocalNode(t *testing.T) {
 	})
 }
 
-// A callback that hung during Shutdown may return later, and no other one begins then, so that a
-// program can release what its callbacks use.
+// A callback that was blocked during Shutdown may return later. No other callback starts after
+// that, so the application can release the resources that its callbacks use.
 func TestShutdownPreventsNewCallbacks(t *testing.T) {
 	for name, join := range map[string]func(m, other *memberlist.Memberlist) error{
-		"of the one who joins": func(m, other *memberlist.Memberlist) error {
+		"on the joiner": func(m, other *memberlist.Memberlist) error {
 			_, err := m.Join([]string{other.LocalNode().Address()})
 			return err
 		},
-		"of the one joined": func(m, other *memberlist.Memberlist) error {
+		"on the seed": func(m, other *memberlist.Memberlist) error {
 			_, err := other.Join([]string{m.LocalNode().Address()})
 			return err
 		},
 	} {
-		for _, callback := range []string{"NotifyMerge", "NotifyAlive", "LocalState", "NotifyChange", "NotifyMsg", "GetBroadcasts"} {
+		for _, callback := range []string{
+			"NotifyMerge", "NotifyAlive", "LocalState", "NotifyChange", "NotifyMsg", "GetBroadcasts",
+		} {
 			t.Run(callback+" "+name, func(t *testing.T) {
 				runCluster(t, func(t *testing.T, c *cluster) {
 					h := &blockingCallbacks{name: callback, entered: make(chan struct{}), release: make(chan struct{})}
@@ -78,19 +82,20 @@ func TestShutdownPreventsNewCallbacks(t *testing.T) {
 					h.numCalls.Store(0)
 					close(h.release)
 					synctest.Wait()
-					require.Zero(t, h.numCalls.Load(), "callbacks began")
+					require.Zero(t, h.numCalls.Load(), "callbacks started after Shutdown")
 				})
 			})
 		}
 	}
 }
 
-// blockingCallbacks has all callbacks, and hangs in the first call of one of them.
+// blockingCallbacks implements the delegates' callbacks. Once armed, it blocks in the first call of
+// the named callback.
 type blockingCallbacks struct {
 	name             string
 	armed            atomic.Bool
 	entered, release chan struct{}
-	numCalls         atomic.Int32 // calls that began
+	numCalls         atomic.Int32 // callbacks that have started
 }
 
 func (h *blockingCallbacks) begin(name string) {

@@ -11,7 +11,8 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-// A changed name would be another node, and a changed path another file.
+// Suspicious values are used unchanged, because a corrected name would identify a different node,
+// and a corrected path a different file.
 func TestConfigWarnsOfSuspiciousStrings(t *testing.T) {
 	lines := new(logRecorder)
 	cfg := loopbackConfig("n1\n")
@@ -24,7 +25,7 @@ func TestConfigWarnsOfSuspiciousStrings(t *testing.T) {
 	require.Len(t, lines.containing("counts"), 3)
 }
 
-// The variable with the addresses is not set.
+// An application passes such lists when the variable that holds its addresses is not set.
 func TestJoinRejectsBlankAddresses(t *testing.T) {
 	m := createNode(t, loopbackConfig("a"))
 	for _, list := range []string{"", " ", ",", "\n"} {
@@ -35,7 +36,7 @@ func TestJoinRejectsBlankAddresses(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// Versions with which nobody could join are an error before the node starts.
+// Delegate versions that would make every join fail are rejected before the node starts.
 func TestConfigRejectsInconsistentDelegateVersions(t *testing.T) {
 	for _, versions := range [][3]uint8{{1, 0, 0}, {0, 1, 2}, {2, 3, 2}} {
 		cfg := loopbackConfig("a")

@@ -20,8 +20,8 @@ import (
 // defaultPort is the port of the presets.
 const defaultPort = 7946
 
-// A node that its own delegate refuses runs, but takes no part, and no method of
-// it panics. Serf relies on Create succeeding then.
+// A node that its own AliveDelegate rejects runs without taking part in the cluster, and its
+// methods do not panic. Serf relies on Create succeeding in this case.
 func TestCreateSucceedsIfAliveDelegateRejectsSelf(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		cfg := c.config("n1")
@@ -64,7 +64,7 @@ func TestCreateStoresDynamicPortInConfig(t *testing.T) {
 	cfg.LogOutput = lines
 	m := createNode(t, cfg)
 	require.NotZero(t, cfg.BindPort)
-	require.Equal(t, cfg.BindPort, cfg.AdvertisePort, "what was set is overwritten")
+	require.Equal(t, cfg.BindPort, cfg.AdvertisePort, "the configured AdvertisePort is overwritten")
 	require.EqualValues(t, cfg.BindPort, m.LocalNode().Port)
 	require.Len(t, lines.containing("[DEBUG] memberlist: ", fmt.Sprint("dynamic bind port ", cfg.BindPort)), 1)
 
@@ -84,13 +84,15 @@ func TestCreateFailsIfPortIsInUse(t *testing.T) {
 	m, err := memberlist.Create(second)
 	require.Nil(t, m)
 	require.ErrorContains(t, err, fmt.Sprintf(
-		`could not set up network transport: failed to obtain an address: failed to start TCP listener on "127.0.0.1" port %d: `, first.BindPort))
+		`could not set up network transport: failed to obtain an address: failed to start TCP listener on "127.0.0.1" port %d: `,
+		first.BindPort))
 	require.ErrorContains(t, err, "address already in use")
 	require.Equal(t, first.BindPort, second.BindPort)
 }
 
-// Few programs change AdvertisePort together with BindPort. A port at which nothing listens is not advertised where that
-// is certain, and warned of where an address translation may explain it.
+// Few applications change AdvertisePort together with BindPort. A node does not advertise a port
+// that is certain to have no listener. If address translation could explain the port, the node logs
+// a warning instead.
 func TestAdvertisePortFallsBackToBoundPort(t *testing.T) {
 	const bound = -1
 	for _, test := range []struct {
@@ -108,7 +110,9 @@ func TestAdvertisePortFallsBackToBoundPort(t *testing.T) {
 	} {
 		lines := new(logRecorder)
 		cfg := loopbackConfig("n1")
-		transport, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{BindAddrs: []string{"127.0.0.1"}, Logger: log.New(io.Discard, "", 0)})
+		transport, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{
+			BindAddrs: []string{"127.0.0.1"}, Logger: log.New(io.Discard, "", 0),
+		})
 		require.NoError(t, err)
 		cfg.Transport, cfg.BindPort, cfg.LogOutput = transport, defaultPort, lines
 		cfg.AdvertiseAddr, cfg.AdvertisePort = test.addr, test.port
@@ -121,12 +125,15 @@ func TestAdvertisePortFallsBackToBoundPort(t *testing.T) {
 	}
 }
 
-// The answer to a ping of a node that is no member goes back to where the ping came from, whatever that node advertises.
+// The ack to a ping from a node that is not a member goes to the ping's source address, whatever
+// that node advertises.
 func TestPingFromNonMemberIsAckedAtSource(t *testing.T) {
 	other := createNode(t, loopbackConfig("n1"))
 	cfg := loopbackConfig("outsider")
-	cfg.AdvertiseAddr, cfg.ProbeInterval = "127.0.0.250", 0 // nobody is there
-	transport, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{BindAddrs: []string{"127.0.0.1"}, Logger: log.New(io.Discard, "", 0)})
+	cfg.AdvertiseAddr, cfg.ProbeInterval = "127.0.0.250", 0 // nothing listens there
+	transport, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{
+		BindAddrs: []string{"127.0.0.1"}, Logger: log.New(io.Discard, "", 0),
+	})
 	require.NoError(t, err)
 	cfg.Transport, cfg.ProbeTimeout = transport, socketTimeout
 	cfg.Alive = aliveFunc(func(*memberlist.Node) error { return errors.New("nobody") })
@@ -142,18 +149,18 @@ func TestAdvertiseRejectsInvalidAddress(t *testing.T) {
 	require.ErrorContains(t, err, `failed to get final advertise address: failed to parse advertise address "nonsense"`)
 }
 
-// excludeOwnAddress lets no node exist.
+// excludeOwnAddress makes Create fail, because CIDRsAllowed does not contain the node's address.
 func excludeOwnAddress(cfg *memberlist.Config) {
 	_, elsewhere, _ := net.ParseCIDR("203.0.113.0/24")
 	cfg.CIDRsAllowed = []net.IPNet{*elsewhere}
 }
 
-// What goes wrong in Create leaves the transport of the caller as it was: with the
-// mistake mended, the same configuration makes a node that is heard and hears.
+// A failed Create leaves the caller's transport untouched. Once the mistake is corrected, the same
+// configuration yields a node that can send and receive.
 func TestCreateRetryWithSameTransport(t *testing.T) {
 	for name, wrap := range map[string]func(memberlist.Transport) memberlist.Transport{
-		"in memory": func(t memberlist.Transport) memberlist.Transport { return t },
-		"foreign":   func(t memberlist.Transport) memberlist.Transport { return plainTransport{t} },
+		"MockTransport": func(t memberlist.Transport) memberlist.Transport { return t },
+		"custom":        func(t memberlist.Transport) memberlist.Transport { return plainTransport{t} },
 	} {
 		t.Run(name, func(t *testing.T) {
 			runCluster(t, func(t *testing.T, c *cluster) {
@@ -196,7 +203,6 @@ func TestCreateRetryWithSameNetTransport(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// A Create that fails has decided nothing.
 func TestCreateFailureRestoresPortsInConfig(t *testing.T) {
 	cfg := loopbackConfig("n1")
 	cfg.AdvertisePort = 4321

@@ -38,7 +38,7 @@ func TestDelegateAttachErrorFailsCreate(t *testing.T) {
 		_, err := memberlist.Create(cfg)
 		require.ErrorIs(t, err, errAttach)
 		cfg.Delegate = nil
-		c.add(cfg) // the transport is free
+		c.add(cfg) // the transport can still be used
 	})
 }
 
@@ -64,7 +64,8 @@ type countingPing struct{ numCalls atomic.Int32 }
 func (p *countingPing) AckPayload() []byte                                         { p.numCalls.Add(1); return nil }
 func (p *countingPing) NotifyPingComplete(*memberlist.Node, time.Duration, []byte) {}
 
-// Whoever does not read the events, or reads them only after Create, does not hang, and learns why it takes a second.
+// An application that never reads the events, or reads them only after Create, does not hang. The
+// log explains why the call takes a second.
 func TestEventsUnreadChannelDoesNotBlockNode(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		lines, events := new(logRecorder), make(chan memberlist.NodeEvent)
@@ -75,7 +76,8 @@ func TestEventsUnreadChannelDoesNotBlockNode(t *testing.T) {
 				cfg.Events, cfg.LogOutput = &memberlist.ChannelEventDelegate{Ch: events}, lines
 			})
 		}))
-		require.Len(t, lines.containing("[WARN] memberlist: Config.Events, whose channel is full or not read, has not returned for 1s"), 1)
+		require.Len(t, lines.containing(
+			"[WARN] memberlist: Config.Events, whose channel is full or not read, has not returned for 1s"), 1)
 		require.LessOrEqual(t, elapsed(func() { join(t, m, other) }), callbackTimeout)
 		require.LessOrEqual(t, elapsed(func() { require.NoError(t, m.UpdateNode(0)) }), callbackTimeout)
 		require.LessOrEqual(t, elapsed(func() { require.NoError(t, m.Leave(0)) }), callbackTimeout)
@@ -84,6 +86,7 @@ func TestEventsUnreadChannelDoesNotBlockNode(t *testing.T) {
 	})
 }
 
+// blockingChangeDelegate blocks in NotifyChange, for every node but x, until release is closed.
 type blockingChangeDelegate struct {
 	eventRecorder
 	release chan struct{}
@@ -95,7 +98,8 @@ func (h *blockingChangeDelegate) NotifyChange(c memberlist.Change) {
 	}
 }
 
-// A callback that has hung for long does not take the time of a later call, and the log names it.
+// A callback that has been blocked for a long time does not use up the timeout of a later call, and
+// the log names the callback.
 func TestEventsStuckCallbackDoesNotDelayLeave(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		lines, events := new(logRecorder), &blockingChangeDelegate{release: make(chan struct{})}
@@ -108,7 +112,7 @@ func TestEventsStuckCallbackDoesNotDelayLeave(t *testing.T) {
 	})
 }
 
-// A node that leaves and stops in a callback is one that has left, and not one that died.
+// A node that leaves and shuts down inside a callback is reported as left, not as dead.
 func TestLeaveFromCallbackReachesPeers(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		events := new(changeRecorder)
@@ -135,7 +139,8 @@ func TestLeaveFromCallbackReachesPeers(t *testing.T) {
 	})
 }
 
-// What GetBroadcasts returns too late is sent all the same, since the program's queue has counted it.
+// Messages that GetBroadcasts returns too late are still sent, because the application's queue has
+// counted them as transmitted.
 func TestUserBroadcastIsSentIfReturnedLate(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		received := new(inbox)
@@ -151,14 +156,14 @@ func TestUserBroadcastIsSentIfReturnedLate(t *testing.T) {
 		})
 		join(t, c.start("n2", func(cfg *memberlist.Config) { cfg.Delegate = received }), m)
 		time.Sleep(4 * time.Second)
-		require.EqualValues(t, 1, calls.Load(), "it is not called again before it has returned")
-		require.NoError(t, m.UpdateNode(0), "other gossip goes on")
+		require.EqualValues(t, 1, calls.Load(), "calls to GetBroadcasts do not overlap")
+		require.NoError(t, m.UpdateNode(0), "other gossip continues")
 		time.Sleep(2 * time.Second)
 		require.Equal(t, []string{"late"}, received.all())
 	})
 }
 
-// A program that needs the Memberlist for its delegates may set them after Create.
+// An application whose delegates need the Memberlist may set them after Create.
 func TestDelegateCanBeSetAfterCreate(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		cfg := c.config("n1")
@@ -185,7 +190,7 @@ func TestDelegateCanBeSetAfterCreate(t *testing.T) {
 		join(t, c.start("n3"), m)
 		require.Empty(t, events.take())
 		join(t, c.start("n2"), m)
-		eventually(t, 5*time.Second, "the conflict", func() bool { return conflicts.Load() > 0 })
+		eventually(t, 5*time.Second, "the conflict is reported", func() bool { return conflicts.Load() > 0 })
 	})
 }
 
@@ -200,7 +205,7 @@ func TestAliveDelegateSetAfterCreateCanRejectJoin(t *testing.T) {
 	})
 }
 
-// attachRecorder is any delegate that wants to know its node.
+// attachRecorder is an event, alive and conflict delegate that records the nodes it is attached to.
 type attachRecorder struct {
 	eventRecorder
 	attached []*memberlist.Memberlist
@@ -213,7 +218,6 @@ func (a *attachRecorder) AttachMemberlist(m *memberlist.Memberlist) error {
 func (a *attachRecorder) NotifyAlive(*memberlist.Node) error   { return nil }
 func (a *attachRecorder) NotifyConflict(_, _ *memberlist.Node) {}
 
-// Each delegate can learn of its node, and learns it once.
 func TestDelegateOfEachKindIsAttachedOnce(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		both, conflict := new(attachRecorder), new(attachRecorder)

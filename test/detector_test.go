@@ -16,7 +16,7 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-// A node that is cut off accuses nobody, and when it is back nobody has suffered.
+// An isolated node does not accuse its peers, and no peer is suspected after the node returns.
 func TestSelfCheckPreventsAccusationsWhenIsolated(t *testing.T) {
 	runClusterSerial(t, func(t *testing.T, c *cluster) {
 		nodes, recorders := c.growRecorded(5)
@@ -26,17 +26,18 @@ func TestSelfCheckPreventsAccusationsWhenIsolated(t *testing.T) {
 		require.Greater(t, nodes[4].GetHealthScore(), 3)
 		accused := recorders["n5"].count(memberlist.StateSuspect, names(nodes[:4])...)
 		require.Zero(t, accused)
-		require.True(t, sees(nodes[0], "n5", memberlist.StateDead), "the others pass their self-checks")
+		require.True(t, sees(nodes[0], "n5", memberlist.StateDead), "the peers pass their self-checks")
 		c.network.Heal()
-		eventually(t, 45*time.Second, "whole", func() bool { return allAlive(nodes) })
+		eventually(t, 45*time.Second, "the cluster heals", func() bool { return allAlive(nodes) })
 		for _, m := range nodes[:4] {
 			require.Zero(t, recorders[m.LocalNode().Name].count(memberlist.StateSuspect, names(nodes[:4])...))
 		}
 	})
 }
 
-// A survivor finds out about as soon as a node of hashicorp/memberlist: that one needs 5.4 to 10.4 s for two lost
-// machines, and 25 to 59 s for four. Somebody who is cut off for five seconds takes nobody for dead.
+// A lone survivor declares its peers dead about as soon as a hashicorp/memberlist node does, which
+// takes 5.4 to 10.4 s for two lost machines and 25 to 59 s for four. A node that is isolated for
+// five seconds does not declare any peer dead.
 func TestSelfCheckExpiresForLoneSurvivor(t *testing.T) {
 	for nodes, limit := range map[int][2]time.Duration{
 		3: {7 * time.Second, 10 * time.Second}, 4: {30 * time.Second, 50 * time.Second}, 5: {30 * time.Second, 55 * time.Second},
@@ -49,14 +50,16 @@ func TestSelfCheckExpiresForLoneSurvivor(t *testing.T) {
 				start := time.Now()
 				time.Sleep(5 * time.Second)
 				require.Zero(t, recorders["n1"].count(memberlist.StateDead, names(all)...))
-				eventually(t, limit[0]-time.Since(start), "the first", func() bool { return all[0].NumMembers() < nodes })
-				eventually(t, limit[1]-time.Since(start), "all", func() bool { return all[0].NumMembers() == 1 })
+				eventually(t, limit[0]-time.Since(start), "the first peer is dead", func() bool {
+					return all[0].NumMembers() < nodes
+				})
+				eventually(t, limit[1]-time.Since(start), "all peers are dead", func() bool { return all[0].NumMembers() == 1 })
 			})
 		})
 	}
 }
 
-// Some loss of packets raises no suspicion, also without relays and streams.
+// Light packet loss does not cause suspicions, even without indirect probes and TCP fallback pings.
 func TestProbeToleratesLightPacketLoss(t *testing.T) {
 	t.Parallel()
 	runClusterSerial(t, func(t *testing.T, c *cluster) {
@@ -72,8 +75,8 @@ func TestProbeToleratesLightPacketLoss(t *testing.T) {
 	})
 }
 
-// Where round trips take longer than ProbeTimeout, nodes find out how long, and no
-// relays are needed.
+// If round trips take longer than ProbeTimeout, nodes adapt the timeout to them and do not need
+// indirect probes.
 func TestProbeTimeoutAdaptsToClusterRTT(t *testing.T) {
 	for _, on := range []bool{false, true} {
 		runClusterSerial(t, func(t *testing.T, c *cluster) {
@@ -86,14 +89,14 @@ func TestProbeTimeoutAdaptsToClusterRTT(t *testing.T) {
 			time.Sleep(20 * time.Second)
 			direct.Store(0)
 			time.Sleep(20 * time.Second)
-			require.Equal(t, on, direct.Load() > 20, "%d direct answers", direct.Load())
+			require.Equal(t, on, direct.Load() > 20, "%d direct acks", direct.Load())
 			require.True(t, allAlive(nodes))
 		})
 	}
 }
 
-// A cluster that was parted for longer than the dead are remembered becomes whole, and
-// nobody is declared dead for it. Those that left stay away.
+// A cluster that was partitioned for longer than dead nodes stay in the member table heals, and no
+// node is declared dead in the process. Nodes that left do not return.
 func TestReconnectHealsPartitionAfterReaping(t *testing.T) {
 	t.Parallel()
 	for _, off := range []bool{false, true} {
@@ -109,7 +112,7 @@ func TestReconnectHealsPartitionAfterReaping(t *testing.T) {
 			c.network.Partition([]string{"n1", "n2", "n3"})
 			time.Sleep(3 * time.Minute)
 			require.Equal(t, []string{"n1", "n2", "n3"}, memberNames(nodes[0]))
-			require.Nil(t, statusOf(nodes[0], "n4"), "the table has forgotten the other side")
+			require.Nil(t, statusOf(nodes[0], "n4"), "the other side has been reaped")
 			for _, r := range recorders {
 				r.take()
 				r.changes = nil
@@ -120,7 +123,7 @@ func TestReconnectHealsPartitionAfterReaping(t *testing.T) {
 				require.Equal(t, 3, nodes[0].NumMembers())
 				return
 			}
-			eventually(t, 45*time.Second, "whole", func() bool { return allAlive(nodes) })
+			eventually(t, 45*time.Second, "the cluster heals", func() bool { return allAlive(nodes) })
 			time.Sleep(time.Minute)
 			for _, m := range nodes {
 				require.Equal(t, names(nodes), memberNames(m))
@@ -130,8 +133,8 @@ func TestReconnectHealsPartitionAfterReaping(t *testing.T) {
 	}
 }
 
-// A node of another name that has got the address of a lost one does not answer for
-// it, and nothing happens. The lost one, at last, does.
+// A node that has a lost node's address but another name does not ack for the lost node, so nothing
+// changes. If the lost node itself returns, it is found.
 func TestReconnectRequiresMatchingName(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"stranger", "n3"} {
@@ -139,17 +142,19 @@ func TestReconnectRequiresMatchingName(t *testing.T) {
 			nodes, recorders := c.growRecorded(3, byAddress)
 			old := nodes[2].LocalNode().Address()
 			require.NoError(t, nodes[2].Shutdown())
-			eventually(t, 30*time.Second, "dead", func() bool { return nodes[0].NumMembers() == 2 && nodes[1].NumMembers() == 2 })
+			eventually(t, 30*time.Second, "n3 is dead", func() bool {
+				return nodes[0].NumMembers() == 2 && nodes[1].NumMembers() == 2
+			})
 			time.Sleep(time.Minute)
 			for _, r := range recorders {
 				r.take()
 			}
-			cfg := c.config("other") // an endpoint that is not used
+			cfg := c.config("other") // its endpoint is not used
 			cfg.Name, cfg.Transport = name, c.endpointAt(old, name)
 			byAddress(cfg)
 			other := c.add(cfg)
 			if name == "n3" {
-				eventually(t, 40*time.Second, "found", func() bool { return other.NumMembers() == 3 })
+				eventually(t, 40*time.Second, "n3 is reconnected", func() bool { return other.NumMembers() == 3 })
 				return
 			}
 			time.Sleep(10 * time.Minute)
@@ -160,8 +165,8 @@ func TestReconnectRequiresMatchingName(t *testing.T) {
 	}
 }
 
-// A node that comes back at another address, without having left, is taken by all
-// within two seconds: the old one leaves, the new one joins.
+// A node that returns at another address without having left is accepted by all peers within two
+// seconds. They report a leave for the old node and a join for the new one.
 func TestAddressChangeEmitsLeaveAndJoin(t *testing.T) {
 	runClusterSerial(t, func(t *testing.T, c *cluster) {
 		nodes, recorders := c.growRecorded(4, byAddress)
@@ -179,13 +184,16 @@ func TestAddressChangeEmitsLeaveAndJoin(t *testing.T) {
 			s := statusOf(m, "n4")
 			require.Equal(t, restarted.LocalNode().Port, s.Node.Port)
 			require.Equal(t, memberlist.StateAlive, s.Node.State)
-			events := slices.DeleteFunc(recorders[m.LocalNode().Name].take(), func(e string) bool { return strings.Contains(e, ">") })
+			events := slices.DeleteFunc(recorders[m.LocalNode().Name].take(), func(e string) bool {
+				return strings.Contains(e, ">")
+			})
 			require.Equal(t, []string{"leave n4", "join n4"}, events)
 		}
 	})
 }
 
-// If the old one is there and answers, the two are in conflict, and nothing changes.
+// If the node at the old address is still running and acks, the two nodes are in conflict and the
+// member does not change.
 func TestNameConflictNotifiesDelegateAndKeepsMember(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		var conflicts atomic.Int64
@@ -211,8 +219,8 @@ func TestNameConflictNotifiesDelegateAndKeepsMember(t *testing.T) {
 	})
 }
 
-// A node that was cut off for some probe intervals makes a full exchange as soon as it
-// hears somebody again, and refutes what was said about it.
+// A node that was isolated for several probe intervals starts a push/pull as soon as a peer
+// responds again, and refutes the accusations against it.
 func TestPushPullFollowsIsolation(t *testing.T) {
 	runClusterSerial(t, func(t *testing.T, c *cluster) {
 		var exchanges atomic.Int64
@@ -228,32 +236,32 @@ func TestPushPullFollowsIsolation(t *testing.T) {
 			}
 		})
 		time.Sleep(10 * time.Second)
-		require.Zero(t, exchanges.Load(), "there are none of its own accord")
+		require.Zero(t, exchanges.Load(), "no push/pull before the partition")
 		c.network.Partition([]string{"n5"})
 		time.Sleep(4500 * time.Millisecond)
 		c.network.Heal()
 		time.Sleep(12 * time.Second)
-		require.Equal(t, int64(1), exchanges.Load(), "it makes one at once")
+		require.Equal(t, int64(1), exchanges.Load(), "one push/pull right after the partition")
 		require.True(t, allAlive(nodes))
 		suspected := 0
 		for _, m := range nodes[:4] {
 			require.Zero(t, recorders[m.LocalNode().Name].count(memberlist.StateDead, "n5"))
 			suspected += recorders[m.LocalNode().Name].count(memberlist.StateSuspect, "n5")
 		}
-		require.Equal(t, suspected > 0, incarnationOf(nodes[4], "n5") > 1, "it has refuted what was said")
+		require.Equal(t, suspected > 0, incarnationOf(nodes[4], "n5") > 1, "n5 refutes if and only if it was suspected")
 	})
 }
 
-// One that was parted from the rest for two minutes believed all of them dead. When
-// it is back its words harm nobody.
+// A node is isolated until it has declared all of its peers dead, which takes up to two minutes.
+// When it returns, its accusations do not make any peer declare another dead.
 func TestAccusationsFromIsolatedNodeAreHarmless(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes, recorders := c.growRecorded(6)
 		time.Sleep(5 * time.Second)
 		c.network.Partition([]string{"n6"})
-		eventually(t, 2*time.Minute, "all are dead for it", func() bool { return nodes[5].NumMembers() == 1 })
+		eventually(t, 2*time.Minute, "n6 declares all peers dead", func() bool { return nodes[5].NumMembers() == 1 })
 		c.network.Heal()
-		eventually(t, 45*time.Second, "whole", func() bool { return allAlive(nodes) })
+		eventually(t, 45*time.Second, "the cluster heals", func() bool { return allAlive(nodes) })
 		time.Sleep(time.Minute)
 		for _, m := range nodes[:5] {
 			require.Zero(t, recorders[m.LocalNode().Name].count(memberlist.StateDead, names(nodes[:5])...))
@@ -261,9 +269,9 @@ func TestAccusationsFromIsolatedNodeAreHarmless(t *testing.T) {
 	})
 }
 
-// While packets are blocked nobody is accused falsely, and a node that dies is found in
-// the time that a suspicion without confirmations has, however long they have been
-// blocked: round trips on streams are the self-check of those who find it.
+// While packets are blocked, there are no false accusations, and a crash is detected within the
+// timeout of an unconfirmed suspicion, however long packets have been blocked. Round trips over
+// streams serve as the self-check.
 func TestFallbackPingDetectsCrashWithPacketsBlocked(t *testing.T) {
 	for _, since := range []time.Duration{0, 10 * time.Second, time.Second, 3 * time.Second, 5 * time.Minute}[:numRuns(2, 5)] {
 		for seed := range uint64(numRuns(1, 3)) {
@@ -279,7 +287,7 @@ func TestFallbackPingDetectsCrashWithPacketsBlocked(t *testing.T) {
 					require.NoError(t, nodes[4].Shutdown())
 					died := time.Now()
 					for _, m := range nodes[:4] {
-						eventually(t, 40*time.Second, "found", func() bool { return sees(m, "n5", memberlist.StateDead) })
+						eventually(t, 40*time.Second, "n5 is dead", func() bool { return sees(m, "n5", memberlist.StateDead) })
 					}
 					require.Less(t, time.Since(died), 34*time.Second)
 					time.Sleep(2 * time.Minute)
@@ -293,7 +301,7 @@ func TestFallbackPingDetectsCrashWithPacketsBlocked(t *testing.T) {
 	}
 }
 
-// A caller of SendReliable that cannot wait for TCPTimeout gives a context.
+// A caller that cannot wait for TCPTimeout passes a context.
 func TestSendReliableContextEndsAtDeadline(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(3)
@@ -307,8 +315,8 @@ func TestSendReliableContextEndsAtDeadline(t *testing.T) {
 	})
 }
 
-// With half of all packets lost for a minute nobody is declared dead, and a node that is
-// really dead is found by all within two and a half times what it takes without loss.
+// With 50% packet loss for a minute, no live node is declared dead. All nodes detect a real failure
+// within 2.5 times the time that they need without loss.
 func TestProbeToleratesHeavyPacketLoss(t *testing.T) {
 	t.Parallel()
 	count := numRuns(2, 6)
@@ -317,12 +325,12 @@ func TestProbeToleratesHeavyPacketLoss(t *testing.T) {
 		clean += measureDetectionTime(t, seed, 0)
 		lossy += measureDetectionTime(t, seed, 0.5)
 	}
-	t.Logf("found after %v without loss, %v with loss", clean/time.Duration(count), lossy/time.Duration(count))
+	t.Logf("detected after %v without loss, %v with loss", clean/time.Duration(count), lossy/time.Duration(count))
 	require.LessOrEqual(t, lossy, clean*5/2)
 }
 
-// measureDetectionTime is how long it takes until all of eight nodes know of a death, on a
-// network that has lost packets for a minute.
+// measureDetectionTime returns how long it takes a cluster of eight nodes to detect a failure
+// everywhere, on a network that has been losing packets for a minute.
 func measureDetectionTime(t *testing.T, seed uint64, loss float64) (took time.Duration) {
 	runClusterSerial(t, func(t *testing.T, c *cluster) {
 		c.network.Seed(c.seed + seed)
@@ -334,7 +342,7 @@ func measureDetectionTime(t *testing.T, seed uint64, loss float64) (took time.Du
 		}
 		c.network.Partition([]string{"n8"})
 		start := time.Now()
-		eventually(t, 2*time.Minute, "all know of the death", func() bool {
+		eventually(t, 2*time.Minute, "every peer sees n8 as dead", func() bool {
 			for _, m := range nodes[:7] {
 				if !sees(m, "n8", memberlist.StateDead) {
 					return false
@@ -350,24 +358,25 @@ func measureDetectionTime(t *testing.T, seed uint64, loss float64) (took time.Du
 	return took
 }
 
-// Where packets never worked, streams show who is dead. In a cluster of three, the only other
-// node that can confirm this is probed all the time.
+// If packets have never worked, streams show which node is dead. In a cluster of three, the only
+// other node that can confirm this is itself being probed all the time.
 func TestFallbackPingDetectsCrashIfUDPNeverWorked(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		c.network.SetLoss(1)
 		nodes := c.growMeshed(3)
 		time.Sleep(30 * time.Second)
 		require.NoError(t, nodes[2].Shutdown())
-		eventually(t, 10*time.Second, "both others know", func() bool {
+		eventually(t, 10*time.Second, "both peers remove n3", func() bool {
 			return nodes[0].NumMembers() == 2 && nodes[1].NumMembers() == 2
 		})
 		time.Sleep(time.Minute)
-		require.Equal(t, 2, nodes[0].NumMembers(), "they keep each other")
+		require.Equal(t, 2, nodes[0].NumMembers(), "the survivors still list each other")
 		require.Equal(t, 2, nodes[1].NumMembers())
 	})
 }
 
-// A program shortens ProbeInterval, and leaves the long ProbeTimeout of its preset. hashicorp/memberlist then needs 2 s.
+// An application shortens ProbeInterval but keeps the long ProbeTimeout of its preset. With these
+// settings, hashicorp/memberlist detects a failure in 2 s.
 func TestProbeIntervalCapsLongProbeTimeout(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(8, func(cfg *memberlist.Config) {
@@ -378,26 +387,28 @@ func TestProbeIntervalCapsLongProbeTimeout(t *testing.T) {
 	})
 }
 
-// The last of three nodes can afford to find out that the others are dead, also if it probes often.
+// The rate limit lets the last of three nodes detect that its peers are dead, even if it probes
+// frequently.
 func TestRateLimitLetsLoneSurvivorAccuse(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(3, func(cfg *memberlist.Config) {
-			cfg.ProbeInterval, cfg.ProbeTimeout, cfg.PushPullInterval = 200*time.Millisecond, 50*time.Millisecond, 200*time.Millisecond
+			cfg.ProbeInterval, cfg.ProbeTimeout, cfg.PushPullInterval =
+				200*time.Millisecond, 50*time.Millisecond, 200*time.Millisecond
 		})
 		time.Sleep(time.Second)
 		nodes[2].Shutdown()
 		nodes[1].Shutdown()
-		eventually(t, 20*time.Second, "both are dead", func() bool { return nodes[0].NumMembers() == 1 })
+		eventually(t, 20*time.Second, "both peers are dead", func() bool { return nodes[0].NumMembers() == 1 })
 	})
 }
 
-// If most nodes die at once, the last one finds all of them. It is quicker if their machines refuse its
-// streams, which shows that it is not cut off.
+// If all other nodes crash at the same time, the survivor detects every crash. It is faster if
+// their hosts refuse its connections, which shows that it is not isolated.
 func TestProbeDetectsCrashOfAllPeers(t *testing.T) {
 	for name, run := range map[string]struct {
 		noStreams bool
 		limit     time.Duration
-	}{"refused": {false, 30 * time.Second}, "no answer": {true, 90 * time.Second}} {
+	}{"connections refused": {false, 30 * time.Second}, "no fallback pings": {true, 90 * time.Second}} {
 		t.Run(name, func(t *testing.T) {
 			runCluster(t, func(t *testing.T, c *cluster) {
 				nodes := c.growSettled(5, func(cfg *memberlist.Config) {
@@ -407,13 +418,14 @@ func TestProbeDetectsCrashOfAllPeers(t *testing.T) {
 				for _, n := range nodes[1:] {
 					n.Shutdown()
 				}
-				eventually(t, run.limit, "all are dead", func() bool { return nodes[0].NumMembers() == 1 })
+				eventually(t, run.limit, "all peers are dead", func() bool { return nodes[0].NumMembers() == 1 })
 			})
 		})
 	}
 }
 
-// A long way is no overload: where each answer takes longer than ProbeTimeout, the dead are found as well.
+// High latency is not overload: crashes are detected even if every ack takes longer than
+// ProbeTimeout.
 func TestProbeDetectsCrashWithHighLatency(t *testing.T) {
 	for _, oneWay := range []time.Duration{125 * time.Millisecond, 400 * time.Millisecond} {
 		t.Run(oneWay.String(), func(t *testing.T) {
@@ -422,7 +434,7 @@ func TestProbeDetectsCrashWithHighLatency(t *testing.T) {
 				nodes := c.growSettled(8, func(cfg *memberlist.Config) { cfg.ProbeTimeout = 100 * time.Millisecond })
 				time.Sleep(time.Minute)
 				require.NoError(t, nodes[7].Shutdown())
-				eventually(t, 20*time.Second, "all know that it is dead", func() bool {
+				eventually(t, 20*time.Second, "every peer removes n8", func() bool {
 					return !slices.ContainsFunc(nodes[:7], func(m *memberlist.Memberlist) bool { return m.NumMembers() != 7 })
 				})
 			})
@@ -430,7 +442,7 @@ func TestProbeDetectsCrashWithHighLatency(t *testing.T) {
 	}
 }
 
-// A node that was alone for a while before it joined hears of a death like the others.
+// A node that ran alone for a while before it joined learns of a death as quickly as its peers.
 func TestAccusationsAreTrustedByLateJoiner(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		c.network.SetLatency(time.Millisecond, time.Millisecond)
@@ -440,7 +452,7 @@ func TestAccusationsAreTrustedByLateJoiner(t *testing.T) {
 		_ = nodes[8].Shutdown()
 		time.Sleep(4 * time.Second)
 		join(t, z, nodes[0])
-		eventually(t, 10*time.Second, "the others drop n9", func() bool { return !slices.Contains(memberNames(nodes[0]), "n9") })
-		eventually(t, 2*time.Second, "z drops n9", func() bool { return !slices.Contains(memberNames(z), "n9") })
+		eventually(t, 10*time.Second, "n1 removes n9", func() bool { return !slices.Contains(memberNames(nodes[0]), "n9") })
+		eventually(t, 2*time.Second, "z removes n9", func() bool { return !slices.Contains(memberNames(z), "n9") })
 	})
 }

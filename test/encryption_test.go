@@ -27,7 +27,8 @@ var (
 	secondKey = []byte("fedcba9876543210")
 )
 
-// The steps of docs/security.md introduce a label, or change it, without parting the cluster, with and without keys.
+// The steps in docs/security.md introduce or change a label without partitioning the cluster, with
+// and without encryption.
 func TestLabelRolloutKeepsClusterConnected(t *testing.T) {
 	t.Parallel()
 	for _, key := range [][]byte{nil, make([]byte, 16)} {
@@ -44,7 +45,7 @@ func TestLabelRolloutKeepsClusterConnected(t *testing.T) {
 	}
 }
 
-// So do those that introduce encryption.
+// The steps in docs/security.md enable encryption without partitioning the cluster.
 func TestEncryptionRolloutKeepsClusterConnected(t *testing.T) {
 	t.Parallel()
 	var steps []func(*memberlist.Config)
@@ -56,7 +57,8 @@ func TestEncryptionRolloutKeepsClusterConnected(t *testing.T) {
 	rollOut(t, func(*memberlist.Config) {}, steps)
 }
 
-// rollOut restarts all nodes of a cluster for each step, one after the other. All have to list all.
+// rollOut performs a rolling restart of a cluster for each step, and checks that every node keeps
+// listing all members.
 func rollOut(t *testing.T, first func(*memberlist.Config), steps []func(*memberlist.Config)) {
 	runClusterSerial(t, func(t *testing.T, c *cluster) {
 		c.growSettled(4, first)
@@ -74,8 +76,8 @@ func rollOut(t *testing.T, first func(*memberlist.Config), steps []func(*memberl
 	})
 }
 
-// Two nodes that speak no common dialect in label or key stay apart, and those
-// with both together: the whole way through the shell.
+// Nodes that share both label and key form a cluster and exchange messages, through all layers of
+// the shell. A node that has the key but not the label cannot join.
 func TestEncryptionWithLabelEndToEnd(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		key := bytes.Repeat([]byte{7}, 16)
@@ -98,7 +100,8 @@ func TestEncryptionWithLabelEndToEnd(t *testing.T) {
 	})
 }
 
-// A program can pass an empty key on purpose, so that is no error.
+// An empty key causes a warning rather than an error, because an application can pass one on
+// purpose.
 func TestKeyringWarnsOfEmptyKeys(t *testing.T) {
 	empty, err := memberlist.NewKeyring(nil, []byte(os.Getenv("MEMBERLIST_NO_SUCH_KEY")))
 	require.NoError(t, err)
@@ -117,7 +120,8 @@ func TestKeyringWarnsOfEmptyKeys(t *testing.T) {
 		want string
 	}{
 		{nil, nil, ""}, {none, nil, ""}, {nil, secondKey, ""}, {fromFile, nil, ""}, {fromFile, []byte{}, ""},
-		{nil, []byte(""), emptyWarning}, {empty, nil, emptyWarning}, {none, []byte(""), emptyWarning}, {fromFile, secondKey, fileWarning},
+		{nil, []byte(""), emptyWarning}, {empty, nil, emptyWarning}, {none, []byte(""), emptyWarning},
+		{fromFile, secondKey, fileWarning},
 		{nil, copied, "ends with zeros"},
 	} {
 		lines := new(logRecorder)
@@ -147,7 +151,7 @@ func TestRotateKeyWarnsOfUndecodedKey(t *testing.T) {
 	})
 }
 
-// Nodes with keys also run in a program that Go restricts to approved cryptography. The test runs
+// Encryption also works in a program that Go restricts to FIPS-approved cryptography. The test runs
 // itself again in that mode.
 func TestEncryptionInFIPS140OnlyMode(t *testing.T) {
 	t.Parallel()

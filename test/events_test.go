@@ -38,7 +38,7 @@ func TestEventsPrecedeUserStateDespiteLongBacklog(t *testing.T) {
 	})
 }
 
-// collect runs an iterator in the background. The result returns the values so far.
+// collect runs an iterator in the background. The returned function reports the values so far.
 func collect[T any](seq iter.Seq[T]) func() []T {
 	var mu sync.Mutex
 	var values []T

@@ -191,7 +191,7 @@ func (r *changeRecorder) NotifyChange(c memberlist.Change) {
 	r.list = append(r.list, fmt.Sprintf("%s %s>%s", c.Node.Name, c.From, c.To))
 }
 
-// changesTo returns the changes that took the named node to a state.
+// changesTo returns the changes in which the named node entered a state.
 func (r *changeRecorder) changesTo(name string, to memberlist.NodeStateType) (found []memberlist.Change) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

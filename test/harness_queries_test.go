@@ -31,13 +31,13 @@ func incarnationOf(m *memberlist.Memberlist, name string) uint32 {
 	return 0
 }
 
-// sees reports whether m has the named node in a state.
+// sees reports whether the named node is in the given state in m's view.
 func sees(m *memberlist.Memberlist, name string, state memberlist.NodeStateType) bool {
 	s := statusOf(m, name)
 	return s != nil && s.Node.State == state
 }
 
-// numSeeing returns how many of the nodes have the named node in a state.
+// numSeeing returns how many of the nodes see the named node in the given state.
 func numSeeing(nodes []*memberlist.Memberlist, name string, state memberlist.NodeStateType) (n int) {
 	for _, m := range nodes {
 		if sees(m, name, state) {

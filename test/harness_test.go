@@ -43,7 +43,7 @@ func numRuns(few, many int) int {
 
 // TestMain fails if a goroutine of the library outlives the tests.
 func TestMain(m *testing.M) {
-	_, _ = net.LookupHost("localhost") // the first lookup makes a channel, which no bubble may own
+	_, _ = net.LookupHost("localhost") // the first lookup creates a channel that no bubble may own
 	if m.Run() != 0 {
 		return
 	}
@@ -64,7 +64,7 @@ type cluster struct {
 	t       *testing.T
 	network *memberlist.MockNetwork
 	seed    uint64
-	rand    *rand.Rand // for the test's own choices; derived from the same seed as the network
+	rand    *rand.Rand // for the test's own choices; has the same seed as the network
 	mu      sync.Mutex // guards additions to nodes, for tests that start nodes concurrently
 	nodes   []*memberlist.Memberlist
 }
@@ -257,7 +257,7 @@ func eventually(t *testing.T, limit time.Duration, what string, holds func() boo
 	t.Helper()
 	for deadline := time.Now().Add(limit); !holds(); time.Sleep(limit / 1000) {
 		if time.Now().After(deadline) {
-			t.Fatalf("not within %v: %s", limit, what)
+			t.Fatalf("timed out after %v waiting until %s", limit, what)
 		}
 	}
 }

@@ -29,7 +29,8 @@ func numPushPulls(m *memberlist.Memberlist) (sum float64) {
 	return sum
 }
 
-// What is in the list more than once, in whatever form, is contacted once, and counts as often as it is there.
+// An address that is listed several times, in any notation, is contacted once but counted once per
+// entry.
 func TestJoinContactsDuplicateSeedsOnce(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		a := c.start("n1", noPushPull)
@@ -53,8 +54,8 @@ func TestJoinWithEmptyListSucceeds(t *testing.T) {
 	})
 }
 
-// Join blocks until the exchange is over and its events are delivered, and can be
-// called again.
+// Join blocks until the push/pull has finished and its events have been delivered. It can be called
+// repeatedly.
 func TestJoinReturnsAfterItsEvents(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		c.network.SetLatency(20*time.Millisecond, 0)
@@ -65,11 +66,10 @@ func TestJoinReturnsAfterItsEvents(t *testing.T) {
 		join(t, m, nodes[0])
 		require.ElementsMatch(t, []string{"join n1", "join n2", "join n3"}, events.take())
 		join(t, m, nodes[1])
-		require.Empty(t, events.take(), "nothing new")
+		require.Empty(t, events.take(), "the second Join learns nothing new")
 	})
 }
 
-// An ended context beforehand: nobody is contacted.
 func TestJoinWithCanceledContextContactsNoSeed(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		a, b := c.start("n1"), c.start("n2")
@@ -83,8 +83,8 @@ func TestJoinWithCanceledContextContactsNoSeed(t *testing.T) {
 	})
 }
 
-// The words of the delegate that refuses a join reach the joiner, whichever
-// delegate it is and on which side (W89).
+// The error text of the delegate that rejects a join reaches the joiner, whichever delegate it is
+// and on whichever side it runs (W89).
 func TestJoinErrorIncludesRejectionReason(t *testing.T) {
 	errVeto := errors.New("only on Thursdays")
 	veto := func(n *memberlist.Node) error {
@@ -105,7 +105,7 @@ func TestJoinErrorIncludesRejectionReason(t *testing.T) {
 			seed:   func(cfg *memberlist.Config) { cfg.Alive = aliveFunc(veto) },
 			remote: true,
 		},
-		"own merge delegate": {
+		"local merge delegate": {
 			joiner: func(cfg *memberlist.Config) { cfg.Merge = mergeFunc(func([]*memberlist.Node) error { return errVeto }) },
 		},
 	} {
@@ -138,7 +138,7 @@ func TestJoinErrorIncludesRejectionReason(t *testing.T) {
 					require.NotEmpty(t, lines.containing("[ERR] memberlist: ", "only on Thursdays", "from="))
 				} else {
 					require.Empty(t, rejected.By)
-					require.ErrorIs(t, err, errVeto, "the delegate's own error comes through")
+					require.ErrorIs(t, err, errVeto, "the delegate's error is wrapped")
 				}
 				require.Equal(t, []string{"joiner"}, memberNames(joiner), "nothing was merged")
 				if test.remote {
@@ -149,7 +149,7 @@ func TestJoinErrorIncludesRejectionReason(t *testing.T) {
 	}
 }
 
-// Every reason why a join fails can be told by errors.Is.
+// errors.Is identifies each cause of a failed join.
 func TestJoinErrorsMatchSentinels(t *testing.T) {
 	key, other := make([]byte, 16), []byte("another key, too")
 	for name, test := range map[string]struct {
@@ -160,7 +160,7 @@ func TestJoinErrorsMatchSentinels(t *testing.T) {
 		"keys differ": {
 			seed:   func(cfg *memberlist.Config) { cfg.SecretKey = key },
 			joiner: func(cfg *memberlist.Config) { cfg.SecretKey = other },
-			// The refusal is sealed with the key that the joiner does not have.
+			// The rejection is encrypted with a key that the joiner does not have.
 			want: memberlist.ErrDecrypt, text: "no installed keys could decrypt the message",
 		},
 		"joiner has no keys": {
@@ -169,10 +169,10 @@ func TestJoinErrorsMatchSentinels(t *testing.T) {
 		},
 		"seed has no keys": {
 			joiner: func(cfg *memberlist.Config) { cfg.SecretKey = key },
-			// It says that it has none, in clear text.
+			// The seed reports in plaintext that it has no keys.
 			want: memberlist.ErrNotEncrypted, text: "encryption is configured but remote state is not encrypted",
 		},
-		"seed has no keys, and clear text is taken": {
+		"seed has no keys, and joiner accepts plaintext": {
 			joiner: func(cfg *memberlist.Config) { cfg.SecretKey, cfg.GossipVerifyIncoming = key, false },
 			want:   memberlist.ErrEncrypted, text: "remote error: remote state is encrypted and encryption is not configured",
 		},
@@ -180,7 +180,7 @@ func TestJoinErrorsMatchSentinels(t *testing.T) {
 			seed: func(cfg *memberlist.Config) { cfg.Label = "blue" }, joiner: func(cfg *memberlist.Config) { cfg.Label = "red" },
 			want: io.EOF, text: "the labels differ",
 		},
-		"versions": {
+		"versions differ": {
 			seed: func(cfg *memberlist.Config) {
 				cfg.DelegateProtocolMin, cfg.DelegateProtocolMax, cfg.DelegateProtocolVersion = 2, 3, 2
 			},
@@ -194,7 +194,7 @@ func TestJoinErrorsMatchSentinels(t *testing.T) {
 			want:   memberlist.ErrNodeNameRequired,
 			text:   "memberlist: node names are required by configuration but one was not provided",
 		},
-		"out of time": {
+		"timeout": {
 			seed: func(cfg *memberlist.Config) {
 				cfg.Delegate = &delegateFuncs{localState: func(bool) []byte { time.Sleep(11 * time.Second); return nil }}
 			},
@@ -219,7 +219,7 @@ func TestJoinErrorsMatchSentinels(t *testing.T) {
 				require.ErrorContains(t, err, "failed to join "+seed.LocalNode().Address()+": ")
 				require.ErrorContains(t, err, test.text)
 				require.Equal(t, []string{"joiner"}, memberNames(joiner))
-				time.Sleep(2 * time.Second) // for the callback that is slow
+				time.Sleep(2 * time.Second) // lets the slow callback return
 			})
 		})
 	}
@@ -237,8 +237,8 @@ func TestJoinWithNamedSeedSatisfiesRequireNodeNames(t *testing.T) {
 	})
 }
 
-// A node that left comes back with Join, with a higher incarnation than that of
-// its departure. The reference stays away.
+// Join brings back a node that has left, with a higher incarnation than its leave message had. In
+// hashicorp/memberlist, the node stays out of the cluster.
 func TestJoinAfterLeaveRevivesNode(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		events := new(eventRecorder)
@@ -249,8 +249,9 @@ func TestJoinAfterLeaveRevivesNode(t *testing.T) {
 		})
 		gone := nodes[3]
 		require.NoError(t, gone.Leave(5*time.Second))
-		eventually(t, 5*time.Second, "all know", func() bool {
-			return sees(nodes[0], "n4", memberlist.StateLeft) && sees(nodes[1], "n4", memberlist.StateLeft) && sees(nodes[2], "n4", memberlist.StateLeft)
+		eventually(t, 5*time.Second, "every peer sees n4 as left", func() bool {
+			return sees(nodes[0], "n4", memberlist.StateLeft) && sees(nodes[1], "n4", memberlist.StateLeft) &&
+				sees(nodes[2], "n4", memberlist.StateLeft)
 		})
 		synctest.Wait()
 		before := incarnationOf(nodes[0], "n4")
@@ -259,7 +260,7 @@ func TestJoinAfterLeaveRevivesNode(t *testing.T) {
 
 		join(t, gone, nodes[1])
 		require.Contains(t, memberNames(gone), "n4")
-		eventually(t, 5*time.Second, "all see it again", func() bool {
+		eventually(t, 5*time.Second, "every node sees n4 as alive", func() bool {
 			for _, m := range nodes {
 				if !sees(m, "n4", memberlist.StateAlive) {
 					return false
@@ -269,13 +270,14 @@ func TestJoinAfterLeaveRevivesNode(t *testing.T) {
 		})
 		require.Greater(t, incarnationOf(nodes[0], "n4"), before)
 		require.Equal(t, []string{"join n4"}, events.take())
-		require.NoError(t, gone.UpdateNode(5*time.Second), "it is a member as before")
-		require.NoError(t, gone.Leave(5*time.Second), "and can leave again")
-		eventually(t, 5*time.Second, "n1 knows", func() bool { return sees(nodes[0], "n4", memberlist.StateLeft) })
+		require.NoError(t, gone.UpdateNode(5*time.Second), "n4 is a regular member again")
+		require.NoError(t, gone.Leave(5*time.Second), "n4 can leave again")
+		eventually(t, 5*time.Second, "n1 sees n4 as left", func() bool { return sees(nodes[0], "n4", memberlist.StateLeft) })
 	})
 }
 
-// A node that returns contacts the seeds at once, also if its program takes long to hear that it is back.
+// A returning node contacts its seeds immediately, even if the application is slow to handle the
+// node's own join event.
 func TestJoinAfterLeaveDoesNotWaitForSlowEvents(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		events := new(eventRecorder)
@@ -292,7 +294,7 @@ func TestJoinAfterLeaveDoesNotWaitForSlowEvents(t *testing.T) {
 	})
 }
 
-// The texts of a multierror are those of its parts.
+// The text of a multierror includes the text of each error in it.
 func TestJoinErrorListsAllFailures(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		m := c.start("n1")
@@ -301,7 +303,7 @@ func TestJoinErrorListsAllFailures(t *testing.T) {
 	})
 }
 
-// A node that cannot announce itself does not come back by Join.
+// Join does not revive a node that cannot announce itself.
 func TestJoinAfterLeaveFailsWithOversizedMeta(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		meta := new(metaDelegate)
@@ -319,12 +321,14 @@ func TestJoinAfterLeaveFailsWithOversizedMeta(t *testing.T) {
 	})
 }
 
-// Six nodes that join one after the other know each other before the first periodic
-// exchange, with the few sends of the Local preset too.
+// Six nodes that join one after another all know each other before the first periodic push/pull,
+// even with the few retransmissions of the Local preset.
 func TestJoinInSequenceConvergesWithoutPushPull(t *testing.T) {
 	t.Parallel()
 	clusters := numRuns(2, 50)
-	for name, preset := range map[string]func() *memberlist.Config{"Local": memberlist.DefaultLocalConfig, "LAN": memberlist.DefaultLANConfig} {
+	for name, preset := range map[string]func() *memberlist.Config{
+		"Local": memberlist.DefaultLocalConfig, "LAN": memberlist.DefaultLANConfig,
+	} {
 		missed := 0
 		for seed := range uint64(clusters) {
 			runClusterSerial(t, func(t *testing.T, c *cluster) {
@@ -345,17 +349,17 @@ func TestJoinInSequenceConvergesWithoutPushPull(t *testing.T) {
 				}
 			})
 		}
-		require.Zero(t, missed, "of %d with the %s preset", clusters, name)
+		require.Zero(t, missed, "clusters that did not converge, out of %d with the %s preset", clusters, name)
 	}
 }
 
-// W41: a stream with another label is closed without an answer, so this is all that
-// a joiner gets to see. It can be told from other failures by errors.Is.
+// A stream with the wrong label is closed without a response (W41), so the joiner sees only the
+// close. errors.Is still distinguishes this from other failures.
 func TestJoinReportsLabelMismatch(t *testing.T) {
 	for name, labels := range map[string][2]string{
-		"another label":  {"blue", "red"},
-		"none where one": {"blue", ""},
-		"one where none": {"", "red"},
+		"different labels":    {"blue", "red"},
+		"joiner has no label": {"blue", ""},
+		"seed has no label":   {"", "red"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			runCluster(t, func(t *testing.T, c *cluster) {
@@ -370,7 +374,7 @@ func TestJoinReportsLabelMismatch(t *testing.T) {
 	}
 }
 
-// Who closes a TCP connection with input that is not read resets it (W41).
+// Closing a TCP connection that has unread input resets the connection (W41).
 func TestJoinReportsLabelMismatchWithLargeState(t *testing.T) {
 	t.Parallel()
 	seed := loopbackConfig("seed")
@@ -386,8 +390,8 @@ func TestJoinReportsLabelMismatchWithLargeState(t *testing.T) {
 	require.ErrorIs(t, err, memberlist.ErrLabelMismatch)
 }
 
-// Who refuses a stream does not read the rest of it. What it said of the reason
-// reaches the joiner all the same (W48, W89).
+// A node that rejects a stream does not read the rest of it. The reason that it sent still reaches
+// the joiner (W48, W89).
 func TestJoinReportsRejectionWithLargeState(t *testing.T) {
 	t.Parallel()
 	key := []byte("sixteen bytes ok")
@@ -415,7 +419,8 @@ func TestJoinReportsRejectionWithLargeState(t *testing.T) {
 	}
 }
 
-// A node may join others that its own AliveDelegate refuses: they list it, and it does not list them.
+// A node may join peers that its own AliveDelegate rejects. They list the node, but the node does
+// not list them.
 func TestJoinSucceedsIfAliveDelegateRejectsSeed(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		seed := c.start("seed")
@@ -430,7 +435,7 @@ func TestJoinSucceedsIfAliveDelegateRejectsSeed(t *testing.T) {
 		joined, err := m.Join([]string{seed.LocalNode().Address()})
 		require.NoError(t, err)
 		require.Equal(t, 1, joined)
-		synctest.Wait() // for the seed, which merges after it has answered
+		synctest.Wait() // the seed merges after it has responded
 		require.Equal(t, []string{"m"}, memberNames(m))
 		require.Equal(t, []string{"m", "seed"}, memberNames(seed))
 	})

@@ -56,7 +56,9 @@ func TestJournalKeepsLatestKeyRejections(t *testing.T) {
 			cfg.Transport, cfg.Keyring = target, ring
 		}).LocalNode().Address()
 		peer := c.start("b", func(cfg *memberlist.Config) {
-			cfg.Transport = customDialTransport{cfg.Transport.(*memberlist.MockTransport), func() net.Conn { return target.dial(host) }}
+			cfg.Transport = customDialTransport{cfg.Transport.(*memberlist.MockTransport), func() net.Conn {
+				return target.dial(host)
+			}}
 			cfg.SecretKey = []byte("fedcba9876543210")
 		})
 		for _, last := range []int{1, 2, 3, 4, 5, 6, 7, 8, 1, 9, 10} {
@@ -66,7 +68,9 @@ func TestJournalKeepsLatestKeyRejections(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 
-		options := memberlist.PeekOptions{Dial: func(context.Context, string) (net.Conn, error) { return target.dial("10.0.0.99"), nil }}
+		options := memberlist.PeekOptions{Dial: func(context.Context, string) (net.Conn, error) {
+			return target.dial("10.0.0.99"), nil
+		}}
 		options.Keyring, err = memberlist.NewKeyring(nil, []byte("an operator typo"))
 		require.NoError(t, err)
 		_, err = memberlist.PeekJournal(t.Context(), addr, options)

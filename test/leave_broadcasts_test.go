@@ -94,7 +94,7 @@ var broadcastSources = map[string]func(t *testing.T, numNodes int) (option, func
 	},
 }
 
-// delayedTransport takes some time for each packet.
+// delayedTransport delays each packet that it sends.
 type delayedTransport struct {
 	memberlist.Transport
 	delay time.Duration
@@ -131,7 +131,9 @@ func TestLeaveSendsBacklogOrFails(t *testing.T) {
 					var received messageSet
 					c.grow(numPeers, received.record, noCompression)
 					delegate, queue := source(t, numPeers+1)
-					m := c.grow(1, delegate, noCompression, writeDelay(delay), func(cfg *memberlist.Config) { cfg.GossipBurst = burst })[numPeers]
+					m := c.grow(1, delegate, noCompression, writeDelay(delay), func(cfg *memberlist.Config) {
+						cfg.GossipBurst = burst
+					})[numPeers]
 					time.Sleep(time.Second + time.Duration(c.rand.Int64N(int64(2*time.Second))))
 					msgs := queueNumbered(queue, count, size)
 					err := m.Leave(timeout)
@@ -202,8 +204,10 @@ func TestLeaveSucceedsIfGetBroadcastsNeverRunsEmpty(t *testing.T) {
 		get   func(overhead, limit int) [][]byte
 		limit time.Duration
 	}{
-		"heartbeat":       {func(int, int) [][]byte { return [][]byte{[]byte("beat")} }, 100 * time.Millisecond},
-		"full packets":    {func(overhead, limit int) [][]byte { return [][]byte{make([]byte, limit-overhead)} }, 100 * time.Millisecond},
+		"heartbeat": {func(int, int) [][]byte { return [][]byte{[]byte("beat")} }, 100 * time.Millisecond},
+		"full packets": {func(overhead, limit int) [][]byte {
+			return [][]byte{make([]byte, limit-overhead)}
+		}, 100 * time.Millisecond},
 		"queue kept full": {refilled(500, 0), 100 * time.Millisecond},
 		"slow queue":      {refilled(2, 300*time.Millisecond), 2 * time.Second},
 		"stuck":           {func(int, int) [][]byte { time.Sleep(time.Hour); return nil }, time.Second},

@@ -24,15 +24,17 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-// cutOutbound lets nothing that a node sends reach the others. They still reach it.
+// cutOutbound drops everything that one node sends to the others. The opposite direction still
+// works.
 func (c *cluster) cutOutbound(from string, to ...string) {
 	for _, name := range to {
 		c.network.Cut(from, name)
 	}
 }
 
-// Leave returns once the departure has provably arrived, and not before: as long as nothing that the node sends arrives,
-// it waits. In the reference it waits until the message was sent often enough.
+// Leave returns once a peer has provably received the leave message, and keeps waiting as long as
+// nothing that the node sends arrives. hashicorp/memberlist only waits until the message has been
+// sent often enough.
 func TestLeaveWaitsForConfirmation(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growMeshed(6, func(cfg *memberlist.Config) { cfg.ProbeInterval = 0 })
@@ -44,18 +46,20 @@ func TestLeaveWaitsForConfirmation(t *testing.T) {
 			done.Store(true)
 		}()
 		time.Sleep(20 * time.Second)
-		require.False(t, done.Load(), "nobody can know")
+		require.False(t, done.Load(), "Leave returned although no peer is reachable")
 		require.Zero(t, numSeeing(nodes[1:], "n1", memberlist.StateLeft))
 
 		c.network.Mend("n1", "n4")
 		require.NoError(t, <-result)
 		require.True(t, sees(nodes[3], "n1", memberlist.StateLeft))
-		eventually(t, 3*time.Second, "it tells the others", func() bool { return numSeeing(nodes[1:], "n1", memberlist.StateLeft) == 5 })
+		eventually(t, 3*time.Second, "n4 informs the other peers", func() bool {
+			return numSeeing(nodes[1:], "n1", memberlist.StateLeft) == 5
+		})
 	})
 }
 
-// A host that has just failed, which nobody knows yet, does not make a Leave fail that others
-// have confirmed.
+// A host whose failure has not been detected yet does not fail a Leave that other peers have
+// confirmed.
 func TestLeaveSucceedsDespiteUndetectedFailure(t *testing.T) {
 	for size := 2; size <= 4; size++ {
 		runClusterSerial(t, func(t *testing.T, c *cluster) {
@@ -63,7 +67,7 @@ func TestLeaveSucceedsDespiteUndetectedFailure(t *testing.T) {
 			c.network.Partition([]string{"n2"})
 			err := nodes[0].Leave(3 * time.Second)
 			if size == 2 {
-				require.ErrorIs(t, err, memberlist.ErrTimeout, "nobody has confirmed it")
+				require.ErrorIs(t, err, memberlist.ErrTimeout, "no peer has confirmed the leave")
 				return
 			}
 			require.NoError(t, err)
@@ -72,7 +76,7 @@ func TestLeaveSucceedsDespiteUndetectedFailure(t *testing.T) {
 	}
 }
 
-// In a small cluster one silent member does not hold up a Leave.
+// In a small cluster, one unresponsive member does not delay Leave.
 func TestLeaveDoesNotWaitForUnresponsiveMember(t *testing.T) {
 	for size := 3; size <= 5; size++ {
 		runClusterSerial(t, func(t *testing.T, c *cluster) {
@@ -80,13 +84,15 @@ func TestLeaveDoesNotWaitForUnresponsiveMember(t *testing.T) {
 			c.network.Partition([]string{"n2"})
 			took := elapsed(func() { require.NoError(t, nodes[0].Leave(10*time.Second)) })
 			require.Less(t, took, time.Second)
-			eventually(t, 3*time.Second, "the others know", func() bool { return numSeeing(nodes[2:], "n1", memberlist.StateLeft) == size-2 })
+			eventually(t, 3*time.Second, "the other peers see n1 as left", func() bool {
+				return numSeeing(nodes[2:], "n1", memberlist.StateLeft) == size-2
+			})
 		})
 	}
 }
 
-// A program can switch gossip off by an interval that never ends. Its departures are confirmed as
-// soon as those of others.
+// An application can disable gossip with an infinite interval. That does not delay the confirmation
+// of its leave.
 func TestLeaveDoesNotWaitForGossip(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growMeshed(3, func(cfg *memberlist.Config) { cfg.GossipInterval = math.MaxInt64 })
@@ -97,8 +103,8 @@ func TestLeaveDoesNotWaitForGossip(t *testing.T) {
 	})
 }
 
-// What arrives counts, not what is acknowledged on the way: as long as the acks
-// are lost nothing is proved.
+// It is not enough that the leave message arrives: as long as the acks are lost, the leaving node
+// has no proof.
 func TestLeaveTimesOutIfAcksAreLost(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(3, func(cfg *memberlist.Config) { cfg.SuspicionMult = 100 })
@@ -110,18 +116,20 @@ func TestLeaveTimesOutIfAcksAreLost(t *testing.T) {
 	})
 }
 
-// After Leave has returned the departure goes on spreading, to far more nodes than
-// have confirmed it.
+// After Leave has returned, the leave message continues to spread, to many more nodes than
+// confirmed it.
 func TestLeaveKeepsSpreadingByGossip(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(10)
 		require.NoError(t, nodes[0].Leave(5*time.Second))
 		require.GreaterOrEqual(t, numSeeing(nodes[1:], "n1", memberlist.StateLeft), 3)
-		eventually(t, 3*time.Second, "all know", func() bool { return numSeeing(nodes[1:], "n1", memberlist.StateLeft) == 9 })
+		eventually(t, 3*time.Second, "every peer sees n1 as left", func() bool {
+			return numSeeing(nodes[1:], "n1", memberlist.StateLeft) == 9
+		})
 	})
 }
 
-// With fewer than three others, all of them have to know.
+// With up to three peers, all of them have the leave message when Leave returns.
 func TestLeaveReachesAllPeersInSmallCluster(t *testing.T) {
 	for n := 1; n <= 4; n++ {
 		t.Run(fmt.Sprint(n, " nodes"), func(t *testing.T) {
@@ -138,8 +146,8 @@ func TestLeaveReachesAllPeersInSmallCluster(t *testing.T) {
 	}
 }
 
-// A node that is dead need not confirm, and one that dies while Leave waits for
-// it neither.
+// A dead node does not have to confirm, and neither does a node that dies while Leave is waiting
+// for it.
 func TestLeaveDoesNotWaitForDeadPeers(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(3)
@@ -150,7 +158,7 @@ func TestLeaveDoesNotWaitForDeadPeers(t *testing.T) {
 	})
 }
 
-// The node counts as left at once, in its own table too, and tells its delegate
+// The node immediately marks itself as left in its own member table, and notifies its delegate
 // before Leave returns.
 func TestLeaveUpdatesLocalMemberTable(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
@@ -181,7 +189,7 @@ func TestLeaveConcurrentCallsAllWait(t *testing.T) {
 			})
 		}
 		work.Wait()
-		require.Zero(t, elapsed(func() { require.NoError(t, nodes[0].Leave(0)) }), "it has left already")
+		require.Zero(t, elapsed(func() { require.NoError(t, nodes[0].Leave(0)) }), "the node has already left")
 	})
 }
 
@@ -201,11 +209,13 @@ func TestLeaveTakesEffectDespiteTimeout(t *testing.T) {
 		require.Zero(t, took, "a second call returns nil")
 
 		c.network.Heal()
-		eventually(t, 20*time.Second, "gossip still tells the other", func() bool { return sees(nodes[1], "n1", memberlist.StateLeft) })
+		eventually(t, 20*time.Second, "gossip still informs the peer", func() bool {
+			return sees(nodes[1], "n1", memberlist.StateLeft)
+		})
 	})
 }
 
-// A node that knows that nobody hears it does not hold up the end of its process.
+// A node that knows that it is isolated does not delay the exit of its process.
 func TestLeaveTimesOutEarlyWhenIsolated(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(5)
@@ -216,7 +226,8 @@ func TestLeaveTimesOutEarlyWhenIsolated(t *testing.T) {
 	})
 }
 
-// That nobody has answered does not show that nobody can: a member may be cut off together with this node.
+// A lack of acks does not prove that no peer is reachable: a member may be on the same side of a
+// partition as the leaving node.
 func TestLeaveFindsOnlyReachablePeer(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(30)
@@ -229,8 +240,8 @@ func TestLeaveFindsOnlyReachablePeer(t *testing.T) {
 	})
 }
 
-// Without a limit, nobody to confirm and nothing that would find the others dead, Leave
-// ends all the same.
+// Leave returns even if it is given no timeout, no peer confirms, and there are no probes that
+// would declare the peers dead.
 func TestLeaveWithZeroTimeoutEnds(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(2, func(cfg *memberlist.Config) { cfg.ProbeInterval = 0 })
@@ -259,7 +270,7 @@ func TestLeaveContextEndsOnCancel(t *testing.T) {
 	})
 }
 
-// Leave waits for the event that it causes, but no longer than it may.
+// Leave waits for the event that it causes, but not beyond its timeout.
 func TestLeaveTimesOutDuringSlowEvent(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		events := &eventRecorder{hook: func(kind string, _ *memberlist.Node) {
@@ -268,12 +279,14 @@ func TestLeaveTimesOutDuringSlowEvent(t *testing.T) {
 			}
 		}}
 		m := c.start("n1", func(cfg *memberlist.Config) { cfg.Events = events })
-		require.Equal(t, callbackTimeout/2, elapsed(func() { require.ErrorIs(t, m.Leave(callbackTimeout/2), memberlist.ErrTimeout) }))
+		require.Equal(t, callbackTimeout/2, elapsed(func() {
+			require.ErrorIs(t, m.Leave(callbackTimeout/2), memberlist.ErrTimeout)
+		}))
 		time.Sleep(5 * time.Second)
 	})
 }
 
-// V0.7.0 panics.
+// hashicorp/memberlist v0.7.0 panics in this case.
 func TestLeaveAfterShutdownFails(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		m := c.start("n1")
@@ -283,8 +296,8 @@ func TestLeaveAfterShutdownFails(t *testing.T) {
 	})
 }
 
-// After the time in which the dead are remembered this node's entry is still there;
-// in v0.7.0 LocalNode panics then.
+// A node that has left keeps its own entry beyond the time for which dead nodes are kept. In
+// v0.7.0, LocalNode panics after that time.
 func TestLeaveKeepsLocalNodeAfterReaping(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		box := new(inbox)
@@ -296,7 +309,7 @@ func TestLeaveKeepsLocalNodeAfterReaping(t *testing.T) {
 		})
 		gone := nodes[0]
 		require.NoError(t, gone.Leave(5*time.Second))
-		eventually(t, time.Minute, "the others have reaped it", func() bool {
+		eventually(t, time.Minute, "the peers have reaped n1", func() bool {
 			return statusOf(nodes[1], "n1") == nil && statusOf(nodes[2], "n1") == nil
 		})
 		time.Sleep(time.Minute)
@@ -317,8 +330,7 @@ func TestLeaveKeepsLocalNodeAfterReaping(t *testing.T) {
 	})
 }
 
-// Every method after Shutdown: an error where there is something to fail, and
-// never a panic.
+// After Shutdown, every method that can fail returns an error, and no method panics.
 func TestShutdownLeavesMethodsSafeToCall(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(2)
@@ -328,7 +340,7 @@ func TestShutdownLeavesMethodsSafeToCall(t *testing.T) {
 		for name, call := range map[string]func() error{
 			"Join":                func() error { _, err := m.Join([]string{node.Address()}); return err },
 			"JoinContext":         func() error { _, err := m.JoinContext(t.Context(), []string{node.Address()}); return err },
-			"Join nobody":         func() error { _, err := m.Join(nil); return err },
+			"Join(nil)":           func() error { _, err := m.Join(nil); return err },
 			"Leave":               func() error { return m.Leave(time.Second) },
 			"LeaveContext":        func() error { return m.LeaveContext(t.Context()) },
 			"UpdateNode":          func() error { return m.UpdateNode(time.Second) },
@@ -355,7 +367,7 @@ func TestShutdownLeavesMethodsSafeToCall(t *testing.T) {
 	})
 }
 
-// Every method that needs a member after Leave.
+// This test calls every method that needs a member after Leave. Only updates fail.
 func TestLeaveKeepsMessagingUsable(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(2)
@@ -382,9 +394,12 @@ func TestLeaveKeepsMessagingUsable(t *testing.T) {
 	})
 }
 
-// leaveAll lets the nodes leave within a time, each at a random moment, and shuts each
-// down as soon as its Leave has returned. It returns how long they took.
-func leaveAll(nodes []*memberlist.Memberlist, within, timeout time.Duration, random *rand.Rand, stop func(*memberlist.Memberlist)) (took []time.Duration, failed int) {
+// leaveAll makes each node leave at a random time within a period, and calls stop for the node as
+// soon as its Leave has returned. It returns the sorted durations of the calls and the number that
+// failed.
+func leaveAll(
+	nodes []*memberlist.Memberlist, within, timeout time.Duration, random *rand.Rand, stop func(*memberlist.Memberlist),
+) (took []time.Duration, failed int) {
 	var work sync.WaitGroup
 	var mu sync.Mutex
 	for _, m := range nodes {
@@ -407,8 +422,8 @@ func leaveAll(nodes []*memberlist.Memberlist, within, timeout time.Duration, ran
 	return took, failed
 }
 
-// powerOff cuts a node off from the others and then ends it: nobody refuses a connection
-// to it, as when its host is taken down too.
+// powerOff isolates a node and then shuts it down. Connections to the node are therefore not
+// refused, as if its host had gone down too.
 func (c *cluster) powerOff(m *memberlist.Memberlist, from []*memberlist.Memberlist) {
 	name := m.LocalNode().Name
 	for _, other := range names(from) {
@@ -420,8 +435,8 @@ func (c *cluster) powerOff(m *memberlist.Memberlist, from []*memberlist.Memberli
 	_ = m.Shutdown()
 }
 
-// Everybody leaves at once and is shut down at once, as when a deployment is taken
-// down: nobody waits in vain for those who are gone already.
+// All nodes leave at the same time and shut down immediately afterward, as when a deployment is
+// torn down. No node times out waiting for peers that are already gone.
 func TestLeaveOfWholeClusterSucceeds(t *testing.T) {
 	t.Parallel()
 	unchanged := func(*memberlist.Config) {}
@@ -460,8 +475,8 @@ func TestLeaveOfWholeClusterSucceeds(t *testing.T) {
 	}
 }
 
-// Of those who leave at once, each has told a member that stays, though it is shut down
-// as soon as it may be.
+// When many nodes leave at the same time, each of them notifies a member that stays, even though it
+// is shut down as soon as Leave returns.
 func TestLeaveOfManyNodesReachesRemainingMembers(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(5) {
@@ -479,8 +494,8 @@ func TestLeaveOfManyNodesReachesRemainingMembers(t *testing.T) {
 	}
 }
 
-// Where packets are blocked and streams are not, the departure goes over streams: at
-// once if that is known, and when the pings have not been answered if it is not.
+// If packets are blocked but streams work, the leave message is sent over streams: immediately if
+// the node knows that packets are blocked, and otherwise once its pings have gone unacked.
 func TestLeaveFallsBackToStreams(t *testing.T) {
 	t.Parallel()
 	for blockedFor, limit := range map[time.Duration]time.Duration{
@@ -496,14 +511,15 @@ func TestLeaveFallsBackToStreams(t *testing.T) {
 				time.Sleep(blockedFor)
 				took := elapsed(func() { require.NoError(t, nodes[0].Leave(5*time.Second)) })
 				require.Less(t, took, limit)
-				synctest.Wait() // a node answers before it merges
+				synctest.Wait() // a node responds before it merges
 				require.GreaterOrEqual(t, numSeeing(nodes[1:], "n1", memberlist.StateLeft), min(3, n-1))
 			})
 		}
 	}
 }
 
-// proxiedTransport is a transport whose streams go through a proxy.
+// proxiedTransport is a transport whose streams go through a proxy. The proxy accepts every
+// connection, and resets it if no node is listening.
 type proxiedTransport struct{ *memberlist.MockTransport }
 
 func (p proxiedTransport) DialAddressTimeout(to memberlist.Address, timeout time.Duration) (net.Conn, error) {
@@ -523,8 +539,9 @@ func (resetConn) SetDeadline(_ time.Time) error { return nil }
 func (resetConn) LocalAddr() net.Addr           { return &net.TCPAddr{} }
 func (resetConn) RemoteAddr() net.Addr          { return &net.TCPAddr{} }
 
-// A process that is gone, but not found dead yet, is not waited for: it refuses the
-// connection. One that cannot be reached is, unless as many have just left.
+// Leave does not wait for a process that has exited but has not been declared dead yet, because its
+// host refuses the connection. It does wait for unreachable peers, unless the same number of peers
+// have just left.
 func TestLeaveSkipsPeersThatRefuseConnections(t *testing.T) {
 	runClusterSerial(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(2)
@@ -532,7 +549,7 @@ func TestLeaveSkipsPeersThatRefuseConnections(t *testing.T) {
 		took := elapsed(func() { require.NoError(t, nodes[0].Leave(5*time.Second)) })
 		require.Less(t, took, time.Second)
 	})
-	runClusterSerial(t, func(t *testing.T, c *cluster) { // nor behind a proxy that accepts each stream, and resets it if there is no node
+	runClusterSerial(t, func(t *testing.T, c *cluster) { // a reset by a proxy counts as a refusal
 		a := c.start("a", func(cfg *memberlist.Config) {
 			cfg.Transport = proxiedTransport{cfg.Transport.(*memberlist.MockTransport)}
 		})
@@ -548,15 +565,16 @@ func TestLeaveSkipsPeersThatRefuseConnections(t *testing.T) {
 			for _, m := range nodes[3:] {
 				require.NoError(t, m.Leave(5*time.Second))
 			}
-			eventually(t, 5*time.Second, "all know", func() bool { return nodes[0].NumMembers() == 3 })
+			eventually(t, 5*time.Second, "n1 has removed the nodes that left", func() bool { return nodes[0].NumMembers() == 3 })
 			c.network.Partition([]string{"n1"})
 			err := nodes[0].Leave(5 * time.Second)
-			require.Equal(t, left < 2, err != nil, "%d have left, two are silent: %v", left, err)
+			require.Equal(t, left < 2, err != nil, "%d have left, two are unresponsive: %v", left, err)
 		})
 	}
 }
 
-// A machine that was lost a moment ago is still a member. If all others leave, they wait for it as long as for a ping.
+// A machine that has only just failed is still a member. If all other nodes leave, they wait for it
+// only as long as they would wait for an ack.
 func TestLeaveOfWholeClusterToleratesLostHost(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(5, func(cfg *memberlist.Config) { cfg.ProbeInterval, cfg.ProbeTimeout = time.Hour, 3*time.Second })
@@ -573,14 +591,15 @@ func TestLeaveOfWholeClusterToleratesLostHost(t *testing.T) {
 	})
 }
 
-// A node that really left and still runs gets a few packets, and stays what it is.
+// A node that has left but keeps running still receives a few packets, which do not make it a
+// member again.
 func TestLeavePersistsWhileNodeKeepsRunning(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(3)
 		require.NoError(t, nodes[2].Leave(10*time.Second))
 		time.Sleep(time.Minute)
 		for _, m := range nodes {
-			require.Equal(t, 2, m.NumMembers(), "the two that stay")
+			require.Equal(t, 2, m.NumMembers(), "only n1 and n2 are members")
 		}
 	})
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-// The log tells who came and went, in one line for many changes.
+// The log names the nodes that joined, left or died, and combines several changes in one line.
 func TestLogReportsMembershipChanges(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		lines := new(logRecorder)
@@ -27,7 +27,8 @@ func TestLogReportsMembershipChanges(t *testing.T) {
 			require.NoError(t, node.Leave(time.Second))
 		}
 		time.Sleep(3 * time.Second)
-		logged := append(lines.containing("[INFO] memberlist: ", " members; "), lines.containing("[INFO] memberlist: ", " member; ")...)
+		logged := append(lines.containing("[INFO] memberlist: ", " members; "),
+			lines.containing("[INFO] memberlist: ", " member; ")...)
 		require.Equal(t, []string{
 			"[INFO] memberlist: 6 members; joined: n1, n2, n3, n4 and n5",
 			"[INFO] memberlist: 5 members; left: n5",
@@ -37,7 +38,7 @@ func TestLogReportsMembershipChanges(t *testing.T) {
 	})
 }
 
-// When many members join or die at once, the log has a few lines about it.
+// When many members join or die at the same time, the log has only a few lines about them.
 func TestLogSummarizesMassChanges(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		lines := new(logRecorder)
@@ -45,7 +46,8 @@ func TestLogSummarizesMassChanges(t *testing.T) {
 		first := c.start("n0", func(cfg *memberlist.Config) { cfg.LogOutput = lines })
 		join(t, first, nodes[0])
 		time.Sleep(time.Minute)
-		require.Equal(t, []string{"[INFO] memberlist: 41 members; joined: n1, n10, n11, n12, n13 and 35 others"}, lines.containing("[INFO]"))
+		require.Equal(t, []string{"[INFO] memberlist: 41 members; joined: n1, n10, n11, n12, n13 and 35 others"},
+			lines.containing("[INFO]"))
 		for _, m := range nodes[20:] {
 			require.NoError(t, m.Shutdown())
 		}
@@ -55,7 +57,6 @@ func TestLogSummarizesMassChanges(t *testing.T) {
 	})
 }
 
-// A node that finds none of its seeds says that it is alone, once.
 func TestLogReportsUnreachableSeedsOnce(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		lines := new(logRecorder)

@@ -78,7 +78,8 @@ func (v *mergeVeto) NotifyMerge([]*memberlist.Node) error {
 	return nil
 }
 
-// requireStaysLeft checks that m has left, and that peer does not take its shutdown for a failure.
+// requireStaysLeft checks that m has left, and that peer does not mistake its shutdown for a
+// failure.
 func requireStaysLeft(t *testing.T, m, peer *memberlist.Memberlist) {
 	t.Helper()
 	time.Sleep(3 * time.Second)
@@ -132,7 +133,7 @@ func TestJoinRetryAfterLeaveRevivesNode(t *testing.T) {
 		veto.Store(false)
 		join(t, m, nodes[1])
 		require.Equal(t, memberlist.StateAlive, m.LocalNode().State)
-		require.NotNil(t, nodes[1].Member("m"), "the peer learns it from the exchange")
+		require.NotNil(t, nodes[1].Member("m"), "the peer learns of the return from the push/pull")
 		time.Sleep(time.Minute)
 		for _, n := range nodes {
 			require.NotNil(t, n.Member("m"))
@@ -140,8 +141,8 @@ func TestJoinRetryAfterLeaveRevivesNode(t *testing.T) {
 	})
 }
 
-// Serf's reconnect loop keeps calling Join during Leave. Here every Join succeeds. With a latency of
-// 100 ms, Leave takes at least 200 ms and Join 400 ms.
+// Serf's reconnect loop keeps calling Join during Leave. In this test, every Join succeeds. With a
+// latency of 100 ms, Leave takes at least 200 ms and Join 400 ms.
 func TestJoinOverlappingLeaveDoesNotReviveNode(t *testing.T) {
 	const ms = time.Millisecond
 	for name, row := range map[string]struct {
@@ -172,8 +173,8 @@ func TestJoinOverlappingLeaveDoesNotReviveNode(t *testing.T) {
 	}
 }
 
-// Many programs without a Delegate set their metadata by writing to the local node before they
-// join. The others get it, as from v0.7.0.
+// Many applications without a Delegate set their metadata by writing to the local node before they
+// join. Peers receive that metadata, as they do from v0.7.0.
 func TestMetaAssignedDirectlyIsSentOnJoin(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		first, second, late := c.start("n1"), c.start("n2"), c.start("n3")
@@ -186,7 +187,7 @@ func TestMetaAssignedDirectlyIsSentOnJoin(t *testing.T) {
 	})
 }
 
-// The same meta again is announced, but is no event.
+// Unchanged metadata is announced again, but does not cause an event.
 func TestUpdateNodeWithSameMetaEmitsNoEvent(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		events := new(eventRecorder)
@@ -211,7 +212,7 @@ func TestUpdateNodeWithoutPeersReturnsImmediately(t *testing.T) {
 	})
 }
 
-// Meta over the limit is an error, where v0.7.0 panics, and changes nothing.
+// Oversized metadata causes an error and does not change the node. v0.7.0 panics instead.
 func TestUpdateNodeRejectsOversizedMeta(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		meta := new(metaDelegate)
@@ -227,7 +228,6 @@ func TestUpdateNodeRejectsOversizedMeta(t *testing.T) {
 	})
 }
 
-// The library keeps a copy of the meta.
 func TestMetaIsCopied(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		buf := []byte("abc")
@@ -237,7 +237,7 @@ func TestMetaIsCopied(t *testing.T) {
 	})
 }
 
-// Of two updates at the same time the newest metadata remains, whichever is made first.
+// When two updates overlap, the newest metadata wins, whichever update is applied first.
 func TestUpdateNodeConcurrentCallsKeepNewestMeta(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		meta, events := new(metaDelegate), new(eventRecorder)
@@ -287,8 +287,7 @@ func TestUpdateNodeFailsIfAliveDelegateRejects(t *testing.T) {
 	})
 }
 
-// After Leave an update is refused at once; in v0.7.0 it runs into its
-// timeout.
+// After Leave, UpdateNode fails immediately. In v0.7.0, it runs until its timeout.
 func TestUpdateNodeAfterLeaveFails(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(2)
@@ -297,12 +296,12 @@ func TestUpdateNodeAfterLeaveFails(t *testing.T) {
 	})
 }
 
-// An announcement that is done, or replaced by a newer one, before its caller
-// waits is not lost. Nobody here has a time limit.
+// A caller is not left waiting if its announcement finishes, or is superseded, before the caller
+// starts to wait. None of the calls in this test has a timeout.
 func TestUpdateNodeNeverMissesCompletion(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(3, func(cfg *memberlist.Config) {
-			// The event makes the callers wait for it while the broadcast is sent.
+			// The slow event keeps the callers busy while the broadcast is sent.
 			cfg.Events = &eventRecorder{hook: func(string, *memberlist.Node) { time.Sleep(300 * time.Millisecond) }}
 			cfg.GossipInterval = time.Millisecond
 		})
@@ -318,7 +317,7 @@ func TestUpdateNodeNeverMissesCompletion(t *testing.T) {
 		}
 		work.Wait()
 		for _, m := range nodes {
-			// Each update of a caller takes one announcement, which callers may share.
+			// Each call needs an announcement, but concurrent calls may share one.
 			announced := incarnationOf(m, m.LocalNode().Name) - 1
 			require.GreaterOrEqual(t, announced, uint32(5))
 			require.LessOrEqual(t, announced, uint32(4*5))
@@ -326,8 +325,8 @@ func TestUpdateNodeNeverMissesCompletion(t *testing.T) {
 	})
 }
 
-// UpdateNode and Forget wait until their news has been gossiped. If the last other member leaves before that, nobody is
-// left who could get it, and they return.
+// UpdateNode and Forget wait until their update has been gossiped. If the last peer leaves before
+// then, the update has no recipient, so they return.
 func TestUpdateNodeAndForgetReturnWhenLastPeerLeaves(t *testing.T) {
 	for name, call := range map[string]func(*memberlist.Memberlist, context.Context) error{
 		"UpdateNode": (*memberlist.Memberlist).UpdateNodeContext,
@@ -337,7 +336,7 @@ func TestUpdateNodeAndForgetReturnWhenLastPeerLeaves(t *testing.T) {
 			runCluster(t, func(t *testing.T, c *cluster) {
 				nodes := c.growSettled(3)
 				require.NoError(t, nodes[2].Shutdown())
-				time.Sleep(2 * time.Minute) // it is dead, and gets no more gossip
+				time.Sleep(2 * time.Minute) // until n3 is dead and no longer receives gossip
 				go func() {
 					_ = nodes[1].Leave(0)
 					_ = nodes[1].Shutdown()
@@ -350,7 +349,8 @@ func TestUpdateNodeAndForgetReturnWhenLastPeerLeaves(t *testing.T) {
 	}
 }
 
-// A program says that it drains and ends, while one of its event callbacks takes long.
+// An application announces that it is draining and then exits, while one of its event callbacks is
+// slow. The update must have been sent when UpdateNode returns.
 func TestUpdateNodeIsSentDespiteSlowEvent(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		meta := new(metaDelegate)

@@ -17,12 +17,15 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-// Member returns nil for a node that has just gone, and programs pass its result on.
+// Member returns nil for a node that has just left or died, and applications pass its result on
+// unchecked.
 func TestSendToNilNodeIsUnreachable(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		m := c.start("m")
 		gone := m.Member("gone")
-		for _, err := range []error{m.SendBestEffort(gone, []byte("x")), m.SendReliable(gone, []byte("x")), m.Sync(t.Context(), gone)} {
+		for _, err := range []error{
+			m.SendBestEffort(gone, []byte("x")), m.SendReliable(gone, []byte("x")), m.Sync(t.Context(), gone),
+		} {
 			require.ErrorAs(t, err, new(*memberlist.UnreachableError))
 		}
 	})
@@ -36,7 +39,7 @@ func TestSendBestEffortRejectsOversizedDatagram(t *testing.T) {
 	require.ErrorIs(t, m.SendTo(udpAddr(m.LocalNode()), make([]byte, 70_000)), memberlist.ErrTooLarge)
 }
 
-// A program may know only the name of a member.
+// An application may know only the name of a member.
 func TestSendLooksUpAddressByName(t *testing.T) {
 	received := new(inbox)
 	cfg := loopbackConfig("b")
@@ -63,7 +66,7 @@ func TestSendToUnknownAddressFails(t *testing.T) {
 	})
 }
 
-// W58: a message on a stream of its own; an empty one is delivered nowhere.
+// Each message uses its own stream, and an empty message is not delivered (W58).
 func TestSendReliableDeliversNonEmptyMessages(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		box := new(inbox)
@@ -80,7 +83,7 @@ func TestSendReliableDeliversNonEmptyMessages(t *testing.T) {
 	})
 }
 
-// Without a ProbeTimeout, Ping gives the answer half a second.
+// If ProbeTimeout is 0, Ping waits half a second for the ack.
 func TestPingWithoutProbeTimeout(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		m, other := c.start("n1", func(cfg *memberlist.Config) { cfg.ProbeTimeout = 0 }), c.start("n2")
@@ -91,7 +94,8 @@ func TestPingWithoutProbeTimeout(t *testing.T) {
 	})
 }
 
-// With AdaptiveProbeTimeout, members that are far away are alive for the failure detector. So Ping waits for them too.
+// With AdaptiveProbeTimeout, the failure detector considers distant members alive, so Ping waits
+// for them too.
 func TestPingTimeoutAdaptsToDistantMember(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(2, func(cfg *memberlist.Config) { cfg.AdaptiveProbeTimeout = true })

@@ -31,7 +31,7 @@ func TestMetricsFollowNamingConventions(t *testing.T) {
 			}
 			require.Equal(t, []string{"zone", "a"}, v.Labels[:2])
 			if v.Name != last {
-				require.False(t, seen[v.Name], "%s does not stand together", v.Name)
+				require.False(t, seen[v.Name], "the series of %s are not adjacent", v.Name)
 			}
 			seen[v.Name], last = true, v.Name
 		}
@@ -42,13 +42,14 @@ func TestMetricsAreReportedPerNode(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(3)
 		nodes[2].Shutdown()
-		eventually(t, time.Minute, "death", func() bool { return sees(nodes[0], "n3", memberlist.StateDead) })
+		eventually(t, time.Minute, "n3 is dead", func() bool { return sees(nodes[0], "n3", memberlist.StateDead) })
 		v := metricValues(nodes[0])
 		for _, name := range []string{
 			"packets_sent_total", "packets_sent_bytes_total", "packets_received_total", "packets_received_bytes_total",
 			"streams_sent_bytes_total", "streams_received_bytes_total", "alive_messages_total", "suspect_messages_total",
-			"dead_messages_total", "deaths_total", "probes_total", "probes_failed_total", "probes_seconds_total", "gossip_rounds_total",
-			"push_pull_sent_size_bytes", "health_score_max", "up", "start_time_seconds", "push_pull_last_success_seconds",
+			"dead_messages_total", "deaths_total", "probes_total", "probes_failed_total", "probes_seconds_total",
+			"gossip_rounds_total", "push_pull_sent_size_bytes", "health_score_max", "up", "start_time_seconds",
+			"push_pull_last_success_seconds",
 		} {
 			require.NotZero(t, v[name], name)
 		}
@@ -61,7 +62,7 @@ func TestMetricsAreReportedPerNode(t *testing.T) {
 	})
 }
 
-// metricsTransport is a transport with a metric of its own.
+// metricsTransport is a transport that reports metrics of its own.
 type metricsTransport struct{ *memberlist.MockTransport }
 
 func (metricsTransport) EachMetric(yield func(name, help, kind, unit string, value float64, labels []string)) {
@@ -78,7 +79,7 @@ func TestMetricsIncludeTransportMetrics(t *testing.T) {
 	})
 }
 
-// The guide explains the metrics that somebody acts on as a scrape does.
+// The metrics that the guide lists for operators have the same type and help text as in a scrape.
 func TestMetricsMatchMonitoringGuide(t *testing.T) {
 	text, err := os.ReadFile("../docs/monitoring.md")
 	require.NoError(t, err)
@@ -90,12 +91,12 @@ func TestMetricsMatchMonitoringGuide(t *testing.T) {
 		rows := regexp.MustCompile("(?m)^\\| `memberlist_\\w+` \\| (counter|gauge) .*$").FindAllString(string(text), -1)
 		require.Greater(t, len(rows), 10)
 		for _, row := range rows {
-			require.True(t, exist[row], "a node has no metric like that: %s", row)
+			require.True(t, exist[row], "no metric matches this row: %s", row)
 		}
 	})
 }
 
-// A look from outside is no exchange: it would hide that exchanges fail.
+// If Peek counted as a successful push/pull, it would hide that real ones are failing.
 func TestPeekDoesNotCountAsPushPull(t *testing.T) {
 	m := createNode(t, loopbackConfig("n1"))
 	_, err := memberlist.Peek(t.Context(), m.LocalNode().Address(), memberlist.PeekOptions{})

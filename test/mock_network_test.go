@@ -33,7 +33,8 @@ func TestMockNetworkReusesOnlyFreeAddresses(t *testing.T) {
 
 		m := c.start("a", func(cfg *memberlist.Config) { cfg.Transport = restarted })
 		require.Equal(t, "127.0.0.1:1", m.LocalNode().Address())
-		require.Equal(t, "127.0.0.1:4", c.start("c").LocalNode().Address()) // start("a") took port 3
+		// Port 3 went to the unused endpoint that start("a") created.
+		require.Equal(t, "127.0.0.1:4", c.start("c").LocalNode().Address())
 	})
 }
 
@@ -52,7 +53,7 @@ func (f *firstPacketSpy) WriteToAddress(b []byte, to memberlist.Address) (time.T
 // A node sends its first probe after a random delay, which reveals its random source.
 func TestMockNetworkSeedDeterminesNodeRandomness(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		// delays returns the delay of a node, of the same node after a restart, and of another node.
+		// delays returns the delays of a node, of that node after a restart, and of another node.
 		delays := func(seed ...uint64) (list []time.Duration) {
 			c.network = new(memberlist.MockNetwork)
 			for _, s := range seed {

@@ -14,8 +14,8 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-// Each packet carries one new message and many old ones, as those of a busy retransmit queue do.
-// The application has time for only a few of them, and must get the new one.
+// Each packet carries one new message and many old ones, like the packets of a busy retransmit
+// queue. The application has time for only a few messages, and must get the new one.
 func TestNotifyMsgOverloadFavorsNewestMessages(t *testing.T) {
 	for _, depth := range []int{8, 1024} {
 		t.Run(strconv.Itoa(depth), func(t *testing.T) {

@@ -18,7 +18,7 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-// numReconnecting reports how many of the nodes still search for a name.
+// numReconnecting returns how many of the nodes are still trying to reconnect to the named node.
 func numReconnecting(nodes []*memberlist.Memberlist, name string) (n int) {
 	for _, m := range nodes {
 		for _, s := range m.Lost() {
@@ -30,13 +30,14 @@ func numReconnecting(nodes []*memberlist.Memberlist, name string) (n int) {
 	return n
 }
 
-// A member that died stays visible for as long as it is searched for, with who declared it dead.
-// When one node forgets it, all do, whether it is still in their tables or not.
+// A dead member stays visible, along with its accuser, for as long as reconnect attempts continue.
+// When one node forgets the member, all nodes do, whether or not it is still in their member
+// tables.
 func TestForgetSpreadsToAllNodes(t *testing.T) {
 	for _, after := range []time.Duration{20 * time.Second, 5 * time.Minute} {
 		runClusterSerial(t, func(t *testing.T, c *cluster) {
 			nodes := c.growSettled(5)
-			time.Sleep(time.Minute) // so that all have answered each other
+			time.Sleep(time.Minute) // until every node has acked every other
 			died := time.Now()
 			require.NoError(t, nodes[4].Shutdown())
 			time.Sleep(after)
@@ -58,7 +59,7 @@ func TestForgetSpreadsToAllNodes(t *testing.T) {
 	}
 }
 
-// A node that was cut off while others left or were forgotten learns that when it is back.
+// A node that was isolated while other nodes left or were forgotten learns of that when it returns.
 func TestForgetReachesNodeAfterIsolation(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(6)
@@ -66,19 +67,19 @@ func TestForgetReachesNodeAfterIsolation(t *testing.T) {
 		require.NoError(t, nodes[5].Shutdown())
 		time.Sleep(time.Minute)
 		c.network.Partition([]string{"n1", "n2", "n3", "n5"}, []string{"n4"})
-		eventually(t, 5*time.Minute, "n4 searches for n5", func() bool { return numReconnecting(nodes[3:4], "n5") == 1 })
+		eventually(t, 5*time.Minute, "n4 tries to reconnect to n5", func() bool { return numReconnecting(nodes[3:4], "n5") == 1 })
 		require.NoError(t, nodes[0].Forget(t.Context(), "n6"))
 		require.NoError(t, nodes[4].Leave(time.Second))
 		require.NoError(t, nodes[4].Shutdown())
 		time.Sleep(5 * time.Minute)
 		c.network.Heal()
-		eventually(t, time.Minute, "nobody is lost", func() bool {
+		eventually(t, time.Minute, "no node is lost", func() bool {
 			return nodes[3].NumMembers() == 4 && numReconnecting(nodes[:4], "n5")+numReconnecting(nodes[:4], "n6") == 0
 		})
 	})
 }
 
-// A node that was only cut off refutes that it has left, and is a member again.
+// A forgotten node that was only isolated refutes the leave message and becomes a member again.
 func TestForgetIsRefutedByLiveNode(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(5)
@@ -86,7 +87,7 @@ func TestForgetIsRefutedByLiveNode(t *testing.T) {
 		time.Sleep(time.Minute)
 		require.NoError(t, nodes[0].Forget(t.Context(), "n5"))
 		c.network.Heal()
-		eventually(t, 20*time.Second, "all list all", func() bool {
+		eventually(t, 20*time.Second, "every node lists every other", func() bool {
 			for _, m := range nodes {
 				if m.NumMembers() != 5 {
 					return false
@@ -97,7 +98,7 @@ func TestForgetIsRefutedByLiveNode(t *testing.T) {
 	})
 }
 
-// textSet is a Delegate whose state is a set of texts, which grows by merging.
+// textSet is a Delegate whose user state is a grow-only set of strings.
 type textSet struct {
 	delegateFuncs
 	mu  sync.Mutex
@@ -130,14 +131,14 @@ func (d *textSet) MergeRemoteState(state []byte, _ bool) {
 	}
 }
 
-// healingTimes is how long it takes, from the end of a partition, until …
+// healingTimes holds the times from the end of a partition until each stage of recovery.
 type healingTimes struct {
-	firstState time.Duration // … user state of either side is on the other
-	members    time.Duration // … everybody is a member everywhere
-	allState   time.Duration // … everybody has everybody's user state
+	firstState time.Duration // some node on each side has the other side's user state
+	members    time.Duration // every node sees every node as alive
+	allState   time.Duration // every node has the user state of both sides
 }
 
-// measureHealing parts a cluster in the middle for a time and measures how it becomes whole.
+// measureHealing splits a cluster in half for the given time, and measures how fast it recovers.
 func measureHealing(t *testing.T, size int, duration time.Duration, seed uint64, changes ...option) (h healingTimes) {
 	runClusterSerial(t, func(t *testing.T, c *cluster) {
 		var states []*textSet
@@ -180,8 +181,8 @@ func anyHas(states []*textSet, text string) bool {
 	return slices.ContainsFunc(states, func(d *textSet) bool { return d.has(text) })
 }
 
-// However small the cluster, all are members everywhere soon after the end of a partition,
-// and have what programs keep. -v prints the figures: median, 90th percentile and worst.
+// However small the cluster is, every node has all members and all user state soon after a
+// partition ends. With -v, the test prints the median, the 90th percentile and the maximum.
 func TestPartitionHealsWithinSeconds(t *testing.T) {
 	for _, size := range []int{2, 5, 3, 8, 24}[:numRuns(2, 5)] {
 		for _, duration := range []time.Duration{30 * time.Second, 2 * time.Minute, 10 * time.Minute}[:numRuns(2, 3)] {
@@ -208,14 +209,14 @@ func checkHealing(t *testing.T, size int, duration time.Duration) {
 	if count > 1 {
 		require.LessOrEqual(t, members[count/2], 3*time.Second, "the median")
 	}
-	require.LessOrEqual(t, members[count-1], 8*time.Second, "the worst")
+	require.LessOrEqual(t, members[count-1], 8*time.Second, "the maximum")
 	require.LessOrEqual(t, firstState[count-1], 8*time.Second)
-	if duration > time.Minute { // before, some are still suspects on one side, and so not lost
+	if duration > time.Minute { // any sooner, some nodes are still suspect rather than lost
 		require.LessOrEqual(t, allState[count-1], 8*time.Second)
 	}
 }
 
-// A partition that begins right after the joins, before anybody was pinged, heals like any
+// A partition that begins right after the joins, before any node has been pinged, heals like any
 // other, however long it lasts.
 func TestPartitionRightAfterJoinHeals(t *testing.T) {
 	t.Parallel()
@@ -233,21 +234,21 @@ func TestPartitionRightAfterJoinHeals(t *testing.T) {
 				c.network.Partition(names(c.nodes)[:size/2])
 				time.Sleep(duration)
 				c.network.Heal()
-				eventually(t, limit, "the cluster is whole", func() bool { return allAlive(c.nodes) })
+				eventually(t, limit, "the cluster heals", func() bool { return allAlive(c.nodes) })
 			})
 		}
 	}
 }
 
-// quantiles sorts times and returns the median, the 90th percentile and the worst.
+// quantiles sorts times and formats their median, 90th percentile and maximum.
 func quantiles(times []time.Duration) string {
 	slices.Sort(times)
 	p := func(q float64) float64 { return times[min(int(q*float64(len(times))), len(times)-1)].Seconds() }
 	return fmt.Sprintf("%.1f/%.1f/%.1f s", p(.5), p(.9), p(1))
 }
 
-// A node that was away for an hour, and one that was away for longer, is found within the
-// time that searchAge and ReconnectInterval say.
+// A node that was unreachable for an hour or longer is found within the time that
+// reconnectAgeDivisor and ReconnectInterval imply.
 func TestReconnectIsPromptAfterLongPartition(t *testing.T) {
 	t.Parallel()
 	for _, away := range []struct{ duration, limit time.Duration }{
@@ -262,8 +263,9 @@ func TestReconnectIsPromptAfterLongPartition(t *testing.T) {
 	}
 }
 
-// A node is cut off while all others are replaced, one after the other. Each newcomer takes over the search for it, so it
-// is found when it is back. Members that left meanwhile do not come back with it, although it knows nothing of that.
+// A node is isolated while all of its peers are replaced one by one. Each new node takes over the
+// reconnect attempts, so the isolated node is found when it returns. It does not bring back the
+// members that left in the meantime, although it is unaware that they did.
 func TestReconnectSurvivesReplacementOfAllPeers(t *testing.T) {
 	for cut, pause := range map[time.Duration]time.Duration{15 * time.Second: time.Second, 10 * time.Minute: 20 * time.Second} {
 		t.Run(cut.String(), func(t *testing.T) {
@@ -290,7 +292,7 @@ func TestReconnectSurvivesReplacementOfAllPeers(t *testing.T) {
 				}
 				events.take()
 				c.network.Heal()
-				eventually(t, time.Minute, "it is found", func() bool {
+				eventually(t, time.Minute, "the isolated node is reconnected", func() bool {
 					return !slices.ContainsFunc(nodes, func(m *memberlist.Memberlist) bool { return m.NumMembers() < 4 })
 				})
 				time.Sleep(time.Minute)
@@ -298,14 +300,15 @@ func TestReconnectSurvivesReplacementOfAllPeers(t *testing.T) {
 					require.Equal(t, 4, m.NumMembers())
 				}
 				for _, e := range events.take() {
-					require.Equal(t, "join "+name, e, "nobody else returned")
+					require.Equal(t, "join "+name, e, "only the isolated node returns")
 				}
 			})
 		})
 	}
 }
 
-// A node was killed, starts at another address, and leaves a second later. It is gone, and nobody searches for it.
+// A node is killed, restarts at another address, and leaves a second later. Its peers remove it and
+// do not try to reconnect to it.
 func TestLeaveSoonAfterAddressChange(t *testing.T) {
 	runClusterSerial(t, func(t *testing.T, c *cluster) {
 		wan := func(cfg *memberlist.Config) {
@@ -334,7 +337,8 @@ func TestLeaveSoonAfterAddressChange(t *testing.T) {
 	})
 }
 
-// A node is cut off while another one dies or leaves. It learns that soon after, and which of the two it was.
+// A node is isolated while another node dies or leaves. Soon after it returns, it learns that the
+// other node is gone, and whether that node died or left.
 func TestPartitionedNodeLearnsOfMissedDeathOrLeave(t *testing.T) {
 	for _, run := range []struct {
 		nodes  int
@@ -354,13 +358,16 @@ func TestPartitionedNodeLearnsOfMissedDeathOrLeave(t *testing.T) {
 			_ = x.Shutdown()
 			time.Sleep(run.cut - 5*time.Second)
 			c.network.Heal()
-			eventually(t, 20*time.Second, "n1 drops it", func() bool { return !slices.Contains(memberNames(nodes[0]), x.LocalNode().Name) })
+			eventually(t, 20*time.Second, "n1 removes the node", func() bool {
+				return !slices.Contains(memberNames(nodes[0]), x.LocalNode().Name)
+			})
 			time.Sleep(8 * time.Second)
 			require.Equal(t, run.leaves, len(nodes[0].Lost()) == 0)
 		})
 	}
 }
 
+// mergeTimeRecorder is a Delegate that records when it last merged user state.
 type mergeTimeRecorder struct{ at atomic.Int64 }
 
 func (d *mergeTimeRecorder) NodeMeta(int) []byte             { return nil }
@@ -369,7 +376,7 @@ func (d *mergeTimeRecorder) GetBroadcasts(int, int) [][]byte { return nil }
 func (d *mergeTimeRecorder) LocalState(bool) []byte          { return []byte("x") }
 func (d *mergeTimeRecorder) MergeRemoteState([]byte, bool)   { d.at.Store(time.Now().UnixNano()) }
 
-// Also two nodes exchange the state of their programs soon after a cut.
+// Even a cluster of two exchanges user state soon after a partition ends.
 func TestPartitionOfTwoNodesTriggersStateExchange(t *testing.T) {
 	runClusterSerial(t, func(t *testing.T, c *cluster) {
 		d := &mergeTimeRecorder{}
@@ -381,11 +388,12 @@ func TestPartitionOfTwoNodesTriggersStateExchange(t *testing.T) {
 		time.Sleep(4 * time.Second)
 		c.network.Heal()
 		healed := time.Now().UnixNano()
-		eventually(t, 5*time.Second, "an exchange", func() bool { return d.at.Load() > healed })
+		eventually(t, 5*time.Second, "user state is exchanged", func() bool { return d.at.Load() > healed })
 	})
 }
 
-// Where packets are blocked, a node that left and is not listed any more hears of that on a stream when it is back.
+// A node returns after it has left and its peer no longer lists it. If packets are blocked, it
+// learns of its earlier leave over a stream.
 func TestJoinAfterReapingWithPacketsBlocked(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		var on atomic.Bool
@@ -397,12 +405,13 @@ func TestJoinAfterReapingWithPacketsBlocked(t *testing.T) {
 		require.NoError(t, x.Shutdown())
 		time.Sleep(5 * time.Minute)
 		join(t, c.restart(1, dropPackets(&on)), a)
-		eventually(t, 3*time.Minute, "it is a member", func() bool { return a.NumMembers() == 2 })
+		eventually(t, 3*time.Minute, "x is a member again", func() bool { return a.NumMembers() == 2 })
 	})
 }
 
-// A node that left returns through one that does not know that. If this one asks an old member before that has heard the
-// refutation, it does not believe that the node left again.
+// A node that has left rejoins through a new member, which is unaware of the leave. If the new
+// member syncs with an old member that has not yet received the refutation, it does not conclude
+// that the node has left again.
 func TestJoinThroughNewMemberIgnoresStaleLeave(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		c.network.SetLatency(time.Millisecond, time.Millisecond)

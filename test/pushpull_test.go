@@ -16,7 +16,7 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-// What becomes known by the exchange has been told when Sync returns.
+// When Sync returns, the events for everything that it learned have been delivered.
 func TestSyncReturnsAfterItsEvents(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		events := new(eventRecorder)
@@ -24,7 +24,7 @@ func TestSyncReturnsAfterItsEvents(t *testing.T) {
 		b := c.start("b", noPeriodicTasks)
 		join(t, c.start("x", noPeriodicTasks), b)
 		events.take()
-		require.NoError(t, a.Sync(t.Context(), b.LocalNode()), "a node that is no member")
+		require.NoError(t, a.Sync(t.Context(), b.LocalNode()), "the peer does not have to be a member")
 		require.ElementsMatch(t, []string{"join b", "join x"}, events.take())
 	})
 }
@@ -60,7 +60,7 @@ func TestSyncReportsCauseOfFailure(t *testing.T) {
 	})
 }
 
-// A node without an address is found by its name, as by SendReliable.
+// Like SendReliable, Sync looks up a node that has no address by its name.
 func TestSyncLooksUpAddressByName(t *testing.T) {
 	a, b := createNode(t, loopbackConfig("a")), createNode(t, loopbackConfig("b"))
 	_, err := a.Join([]string{b.LocalNode().Address()})
@@ -69,7 +69,7 @@ func TestSyncLooksUpAddressByName(t *testing.T) {
 	require.ErrorContains(t, a.Sync(t.Context(), &memberlist.Node{Name: "c"}), "its name is unknown")
 }
 
-// Inside an event Sync cannot wait for the events behind it.
+// Inside an event callback, Sync cannot wait for the events that are queued behind that callback.
 func TestSyncFromEventCallbackDoesNotDeadlock(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		b := c.start("b", noPeriodicTasks)
@@ -89,7 +89,7 @@ func TestSyncFromEventCallbackDoesNotDeadlock(t *testing.T) {
 	})
 }
 
-// callLog is what a program was told, in order.
+// callLog records the callbacks that an application has received, in order.
 type callLog struct {
 	mu    sync.Mutex
 	calls []string
@@ -107,8 +107,8 @@ func (h *callLog) String() string {
 	return strings.Join(h.calls, ", ")
 }
 
-// startWithSlowEvents makes a node whose events take their time, and which sends and gets
-// user state.
+// startWithSlowEvents starts a node that has slow event callbacks, and that sends and receives user
+// state.
 func startWithSlowEvents(c *cluster, name string, slow time.Duration) (*memberlist.Memberlist, *callLog) {
 	h := new(callLog)
 	m := c.start(name, func(cfg *memberlist.Config) {
@@ -127,8 +127,8 @@ func startWithSlowEvents(c *cluster, name string, slow time.Duration) (*memberli
 	return m, h
 }
 
-// A program that keeps something for each member, made by NotifyJoin, finds it
-// when the member's state is merged, on both sides of the exchange.
+// An application that creates per-member data in NotifyJoin can rely on that data when the member's
+// user state is merged, on both sides of the push/pull.
 func TestEventsPrecedeUserStateOnBothSides(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		one, atOne := startWithSlowEvents(c, "one", callbackTimeout/2)
@@ -142,7 +142,7 @@ func TestEventsPrecedeUserStateOnBothSides(t *testing.T) {
 	})
 }
 
-// Events that hang hold up the user state of an exchange for a second, not longer.
+// A blocked event callback delays the user state of a push/pull by one second at most.
 func TestEventsDelayUserStateOnlyBriefly(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		one, atOne := startWithSlowEvents(c, "one", time.Hour)
@@ -154,12 +154,12 @@ func TestEventsDelayUserStateOnlyBriefly(t *testing.T) {
 		time.Sleep(callbackTimeout)
 		require.Equal(t, "join one, state of two", atOne.String())
 		require.NoError(t, one.Shutdown())
-		time.Sleep(time.Hour) // for the callback
+		time.Sleep(time.Hour) // lets the callback return
 	})
 }
 
-// Versions that do not go together, on both sides of a real exchange: nothing is merged anywhere, and only the
-// opener that finds it out itself has an error (W57).
+// If the two sides of a real push/pull have incompatible versions, neither side merges anything.
+// Only the initiator, which detects the mismatch itself, returns an error (W57).
 func TestPushPullRejectsIncompatibleVersions(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		lines := new(logRecorder)

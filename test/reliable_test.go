@@ -29,11 +29,13 @@ import (
 const (
 	mebibyte = 1 << 20
 
-	// maxUndelivered is the documented limit on acked messages for which NotifyMsg has not returned.
+	// maxUndelivered is the documented limit on acked messages for which NotifyMsg has not
+	// returned.
 	maxUndelivered = 64 * mebibyte
 )
 
-// deliveryTracker numbers reliable messages, and records what their senders and their receiver report.
+// deliveryTracker numbers reliable messages, and records what their senders and their receiver
+// report.
 type deliveryTracker struct {
 	mu              sync.Mutex
 	results         []error     // of SendReliable, by message number

@@ -19,8 +19,9 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-// After the restart, each node has the address of another one. Without a label, the names in the files prove that it is
-// the same cluster. With one, the names may have changed, too.
+// After the restart, each node has the former address of another node. Without a label, the names
+// in the peers files prove that it is the same cluster. With a label, the names may have changed
+// too.
 func TestPeersFileReunitesNodesWithRotatedAddresses(t *testing.T) {
 	for _, nodes := range []int{2, 3, 5} {
 		for _, label := range []string{"", "mine"} {
@@ -54,13 +55,15 @@ func TestPeersFileReunitesNodesWithRotatedAddresses(t *testing.T) {
 					cfg.Transport = c.endpointAt(before[(i+1)%nodes].LocalNode().Address(), name)
 					c.add(cfg)
 				}
-				eventually(t, 10*time.Second, fmt.Sprint(nodes, " nodes are one cluster again, with label ", label), func() bool { return allAlive(c.nodes) })
+				eventually(t, 10*time.Second, fmt.Sprint(nodes, " nodes reunite, with label ", label), func() bool {
+					return allAlive(c.nodes)
+				})
 			})
 		}
 	}
 }
 
-// An address of one link is dialed with its zone, since it leads nowhere without.
+// A link-local address is dialed with its zone, because it is not routable without one.
 func TestPeersFileKeepsZoneOfLinkLocalAddress(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		path, peers := filepath.Join(t.TempDir(), "peers"), new(dialRecorder)
@@ -76,8 +79,8 @@ func TestPeersFileKeepsZoneOfLinkLocalAddress(t *testing.T) {
 	})
 }
 
-// A SeedSource that fails, or hangs until its context ends, is asked again. It is warned of
-// once an hour, like a seed that cannot be resolved.
+// A SeedSource that fails, or blocks until its context ends, is called again. The node warns about
+// it once an hour, as it does about a seed that cannot be resolved.
 func TestSeedSourceIsRetriedAfterFailure(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		lines := new(logRecorder)
@@ -95,7 +98,8 @@ func TestSeedSourceIsRetriedAfterFailure(t *testing.T) {
 					<-ctx.Done()
 					return nil, ctx.Err()
 				case n < 130:
-					return addresses(other), errors.New("no registry") // what comes with an error does not count
+					// Addresses that come with an error must be ignored.
+					return addresses(other), errors.New("no registry")
 				}
 				return addresses(other), nil
 			}
@@ -113,7 +117,8 @@ func TestSeedSourceIsRetriedAfterFailure(t *testing.T) {
 	})
 }
 
-// With a wrong key or label, a node that is alone warns once that a seed answers, but cannot be joined.
+// A node that is alone because of a wrong key or label warns once that a seed responds but cannot
+// be joined.
 func TestSeedsWarnOfKeyOrLabelMismatch(t *testing.T) {
 	for name, change := range map[string]func(*memberlist.Config){
 		"key":   func(cfg *memberlist.Config) { cfg.SecretKey = []byte("0123456789abcdef") },
@@ -131,7 +136,8 @@ func TestSeedsWarnOfKeyOrLabelMismatch(t *testing.T) {
 	}
 }
 
-// A seed that refuses, whatever the reason, is tried each time. That is no error.
+// A seed that rejects the node, for whatever reason, is tried again in every round. The rejection
+// is not logged as an error.
 func TestSeedsAreRetriedAfterRejection(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		lines := new(logRecorder)
@@ -159,8 +165,8 @@ func TestSeedsAreRetriedAfterRejection(t *testing.T) {
 	})
 }
 
-// Without a RejoinInterval a SeedSource is asked when Seeds would be tried; after Leave not at
-// all, and after Join again.
+// Without a RejoinInterval, SeedSource is called only when Seeds would be tried. The calls stop
+// after Leave and resume after Join.
 func TestSeedSourceIsCalledOnlyWhenNeeded(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		var numCalls atomic.Int64
@@ -169,7 +175,7 @@ func TestSeedSourceIsCalledOnlyWhenNeeded(t *testing.T) {
 		}
 		alone := c.start("n1", source, func(cfg *memberlist.Config) { cfg.RejoinInterval = 0 })
 		time.Sleep(5 * time.Minute)
-		require.InDelta(t, 15, numCalls.Load(), 2, "it is alone")
+		require.InDelta(t, 15, numCalls.Load(), 2, "calls while the node is alone")
 		join(t, c.start("n2"), alone)
 		time.Sleep(time.Minute)
 		numCalls.Store(0)
@@ -204,7 +210,7 @@ func TestSeedsWarnIfNeverContacted(t *testing.T) {
 	})
 }
 
-// dialRecorder is a transport that keeps the names by the addresses that were dialed.
+// dialRecorder is a transport that records the node name for each address that it dials.
 type dialRecorder struct {
 	*memberlist.MockTransport
 	mu     sync.Mutex

@@ -91,7 +91,8 @@ func TestSelectionIsReusedWhileGetBroadcastsBlocks(t *testing.T) {
 	})
 }
 
-// A change of metadata reaches all nodes of both zones, whatever name a program gives or forgets.
+// A metadata update reaches all nodes in both zones, even if the application omits or misspells
+// ZoneSelection.Name.
 func TestSelectionByZoneSpreadsUpdatesAcrossZones(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		meta := &metaDelegate{}
@@ -100,9 +101,10 @@ func TestSelectionByZoneSpreadsUpdatesAcrossZones(t *testing.T) {
 			zone := fmt.Sprint("zone", i%2)
 			c.start(fmt.Sprint("n", i), func(cfg *memberlist.Config) {
 				cfg.PushPullInterval = 0
-				cfg.NodeSelection = &memberlist.ZoneSelection{Name: []string{"", "typo"}[i/2%2], LocalZone: zone, Zone: func(n *memberlist.Node) string {
-					return fmt.Sprint("zone", (n.Name[len(n.Name)-1]-'0')%2)
-				}}
+				cfg.NodeSelection = &memberlist.ZoneSelection{
+					Name: []string{"", "typo"}[i/2%2], LocalZone: zone,
+					Zone: func(n *memberlist.Node) string { return fmt.Sprint("zone", (n.Name[len(n.Name)-1]-'0')%2) },
+				}
 				if i == 0 {
 					cfg.Delegate = meta
 				}
@@ -111,7 +113,7 @@ func TestSelectionByZoneSpreadsUpdatesAcrossZones(t *testing.T) {
 				join(t, c.nodes[i], c.nodes[0])
 			}
 		}
-		eventually(t, 20*time.Second, "all know all", func() bool {
+		eventually(t, 20*time.Second, "every node knows every other", func() bool {
 			for _, m := range c.nodes {
 				if m.NumMembers() != nodes {
 					return false
@@ -121,7 +123,7 @@ func TestSelectionByZoneSpreadsUpdatesAcrossZones(t *testing.T) {
 		})
 		meta.set("changed")
 		require.NoError(t, c.nodes[0].UpdateNode(10*time.Second))
-		eventually(t, 5*time.Second, "all have heard of the change", func() bool {
+		eventually(t, 5*time.Second, "every node has the new metadata", func() bool {
 			for _, m := range c.nodes[1:] {
 				if n := statusOf(m, "n0"); n == nil || string(n.Node.Meta) != "changed" {
 					return false

@@ -15,8 +15,8 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-// WaitSettled returns when this node has known enough members for the time of quiet. What they
-// announce meanwhile does not matter.
+// WaitSettled returns once the node has had enough members for the quiet period. Metadata updates
+// during that period do not restart it.
 func TestWaitSettledReturnsAfterQuietPeriod(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		meta := &metaDelegate{}
@@ -42,11 +42,11 @@ func TestWaitSettledReturnsAfterQuietPeriod(t *testing.T) {
 
 		start = time.Now()
 		go wait()
-		require.Zero(t, <-done, "it has settled already")
+		require.Zero(t, <-done, "the node has already settled")
 	})
 }
 
-// SettledBy and ReadyHandler have options of their own, whatever WaitSettled is called with.
+// SettledBy and ReadyHandler use their own options, whatever options WaitSettled is called with.
 func TestReadyHandlerUsesItsOwnOptions(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		n1 := c.start("n1")
@@ -62,20 +62,20 @@ func TestReadyHandlerUsesItsOwnOptions(t *testing.T) {
 		require.Equal(t, http.StatusServiceUnavailable, status())
 		n2 := c.start("n2")
 		join(t, n2, n1)
-		require.Equal(t, http.StatusServiceUnavailable, status(), "n2 has just come")
+		require.Equal(t, http.StatusServiceUnavailable, status(), "n2 has only just joined")
 		time.Sleep(3 * time.Second)
 		require.Equal(t, http.StatusOK, status())
 		require.NoError(t, n2.Leave(time.Second))
 		require.NoError(t, n2.Shutdown())
 		time.Sleep(time.Minute)
-		require.Equal(t, http.StatusOK, status(), "others do not make it unready")
+		require.Equal(t, http.StatusOK, status(), "a peer's leave does not affect readiness")
 		require.True(t, n1.SettledBy(two))
 		require.NoError(t, n1.Leave(time.Second))
 		require.Equal(t, http.StatusServiceUnavailable, status())
 	})
 }
 
-// ReadyHandler says why a node is not ready, at any time.
+// ReadyHandler gives the reason at every stage of a node's life.
 func TestReadyHandlerExplainsWhyNotReady(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		response := func(m *memberlist.Memberlist) string {
@@ -98,13 +98,14 @@ func TestReadyHandlerExplainsWhyNotReady(t *testing.T) {
 	})
 }
 
-// A node that settled stays so when others die, until it leaves.
+// A node that has settled stays settled when its peers die, until it leaves. That makes Settled
+// suitable for readiness probes.
 func TestSettledStaysTrueUntilLeave(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		n1 := c.start("n1")
 		require.False(t, n1.Settled())
 		time.Sleep(2 * time.Second)
-		require.True(t, n1.Settled(), "by the defaults")
+		require.True(t, n1.Settled(), "with the default options")
 
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
@@ -118,12 +119,14 @@ func TestSettledStaysTrueUntilLeave(t *testing.T) {
 		join(t, n2, n1)
 		require.False(t, n1.Settled())
 		time.Sleep(3 * time.Second)
-		require.True(t, n1.Settled(), "the options of the call count")
+		require.True(t, n1.Settled(), "with the options of the last WaitSettled")
 		require.NoError(t, n2.Shutdown())
 		time.Sleep(time.Minute)
 		require.Equal(t, 1, n1.NumMembers())
 		require.True(t, n1.Settled())
-		require.Zero(t, elapsed(func() { require.NoError(t, n1.WaitSettled(t.Context(), memberlist.SettleOptions{MinMembers: 2})) }))
+		require.Zero(t, elapsed(func() {
+			require.NoError(t, n1.WaitSettled(t.Context(), memberlist.SettleOptions{MinMembers: 2}))
+		}))
 
 		require.NoError(t, n1.Leave(time.Second))
 		require.False(t, n1.Settled())
@@ -137,7 +140,6 @@ func TestSettledStaysTrueUntilLeave(t *testing.T) {
 	})
 }
 
-// Shutdown and the context end the waiting.
 func TestWaitSettledEndsOnShutdownOrCancel(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		m := c.start("n1")
@@ -150,7 +152,7 @@ func TestWaitSettledEndsOnShutdownOrCancel(t *testing.T) {
 	})
 }
 
-// Who waits for nearly no quiet does not keep the node busy.
+// A very short quiet period does not keep the node busy.
 func TestWaitSettledDoesNotBusyPoll(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		m := c.start("n1")
@@ -160,7 +162,7 @@ func TestWaitSettledDoesNotBusyPoll(t *testing.T) {
 	})
 }
 
-// WaitSettled can be called inside a callback. Others do not wait for that for long.
+// WaitSettled can be called inside a callback, and does not block other callers for long.
 func TestWaitSettledInCallback(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		var m *memberlist.Memberlist
@@ -177,7 +179,7 @@ func TestWaitSettledInCallback(t *testing.T) {
 	})
 }
 
-// A node that is alone has not settled before its seeds were tried.
+// A node that is alone does not settle until it has tried its seeds.
 func TestSettledRequiresAttemptOnSeeds(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		release := make(chan struct{})
@@ -193,8 +195,8 @@ func TestSettledRequiresAttemptOnSeeds(t *testing.T) {
 	})
 }
 
-// In a cluster a lasting difference delays settling by the exchange that looks into it.
-// Members that send no digests delay nothing.
+// A permanent difference between views delays settling only by the state exchange that investigates
+// it. Members that do not send digests cause no delay.
 func TestWaitSettledToleratesDifferingViews(t *testing.T) {
 	quiet := memberlist.SettleOptions{MinMembers: 3, Quiet: 5 * time.Second}
 	for name, test := range map[string]struct {
@@ -203,7 +205,7 @@ func TestWaitSettledToleratesDifferingViews(t *testing.T) {
 	}{
 		"all agree":  {func(*memberlist.Config) {}, 4 * time.Second, 6 * time.Second},
 		"no digests": {noPushPull, 4 * time.Second, 6 * time.Second},
-		"one refuses another": {func(cfg *memberlist.Config) {
+		"one node rejects another": {func(cfg *memberlist.Config) {
 			cfg.Alive = aliveFunc(func(n *memberlist.Node) error {
 				if n.Name == "n2" {
 					return errors.New("refused")

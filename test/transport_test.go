@@ -24,7 +24,7 @@ func (b *brokenTransport) Shutdown() error {
 	return errors.New("does not end well")
 }
 
-// Shutdown always returns nil; what goes wrong is logged.
+// Shutdown always returns nil, and logs errors instead.
 func TestShutdownLogsTransportError(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		lines := new(logRecorder)
@@ -32,7 +32,8 @@ func TestShutdownLogsTransportError(t *testing.T) {
 			cfg.Transport, cfg.LogOutput = &brokenTransport{cfg.Transport.(*memberlist.MockTransport)}, lines
 		})
 		require.NoError(t, m.Shutdown())
-		require.Equal(t, []string{"[ERR] memberlist: Failed to shutdown transport: does not end well"}, lines.containing("transport: "))
+		require.Equal(t, []string{"[ERR] memberlist: Failed to shutdown transport: does not end well"},
+			lines.containing("transport: "))
 	})
 }
 
@@ -48,8 +49,8 @@ func TestTransportWithoutNamesIsWrapped(t *testing.T) {
 	})
 }
 
-// Everything once on real sockets: joining, messages both ways, an update and a
-// departure.
+// This test runs each basic operation once on real sockets: a join, both kinds of message, an
+// update and a leave.
 func TestNetTransportEndToEnd(t *testing.T) {
 	t.Parallel()
 	events := make(chan memberlist.NodeEvent, 64)
@@ -60,7 +61,7 @@ func TestNetTransportEndToEnd(t *testing.T) {
 	for i := range 3 {
 		cfg := loopbackConfig(fmt.Sprintf("n%d", i+1))
 		cfg.Label, cfg.SecretKey = "real", bytes.Clone(key)
-		cfg.RetransmitMult = 8 // so that chance does not leave somebody out
+		cfg.RetransmitMult = 8 // so that gossip does not miss a node by chance
 		switch i {
 		case 0:
 			cfg.Events = &memberlist.ChannelEventDelegate{Ch: events}
@@ -70,7 +71,7 @@ func TestNetTransportEndToEnd(t *testing.T) {
 		}
 		nodes = append(nodes, createNode(t, cfg))
 	}
-	var passed []memberlist.NodeEvent // read, but not awaited so far
+	var passed []memberlist.NodeEvent // events read so far, which a later call may await
 	await := func(kind memberlist.NodeEventType, name string) *memberlist.Node {
 		t.Helper()
 		is := func(e memberlist.NodeEvent) bool { return e.Event == kind && e.Node.Name == name }
@@ -117,7 +118,7 @@ func TestNetTransportEndToEnd(t *testing.T) {
 	require.Equal(t, memberlist.StateLeft, await(memberlist.NodeLeave, "n3").State)
 }
 
-// A host name is listened on at its address alone, and not at all interfaces.
+// A node listens only on the address of the host name, not on all interfaces.
 func TestNetTransportBindsToHostName(t *testing.T) {
 	cfg := loopbackConfig("n1")
 	cfg.BindAddr = " localhost\n"
@@ -125,7 +126,7 @@ func TestNetTransportBindsToHostName(t *testing.T) {
 	require.True(t, m.LocalNode().Addr.IsLoopback(), "%v", m.LocalNode())
 }
 
-// What is no address is an error that says what to do.
+// The error for an invalid address includes the remedy.
 func TestNetTransportExplainsInvalidBindAddress(t *testing.T) {
 	for bind, want := range map[string]string{
 		"[::1":           `bind address "[::1" is not an IP address or a known host name (lookup [::1: no such host): use an IP address, or leave it empty for all interfaces`,
@@ -139,10 +140,12 @@ func TestNetTransportExplainsInvalidBindAddress(t *testing.T) {
 	cfg := loopbackConfig("n1")
 	cfg.BindAddr = "[::1"
 	_, err := memberlist.Create(cfg)
-	require.ErrorContains(t, err, `could not set up network transport: failed to obtain an address: bind address "[::1" is not an IP address`)
+	require.ErrorContains(t, err,
+		`could not set up network transport: failed to obtain an address: bind address "[::1" is not an IP address`)
 }
 
-// The methods that count are one level above those of the NetTransport.
+// withUnusedNetTransport embeds a nil NetTransport one level deeper than the Transport, so the
+// Transport's methods take precedence.
 type withUnusedNetTransport struct {
 	memberlist.Transport
 	unusedNetTransport
@@ -159,7 +162,6 @@ func TestTransportMayEmbedNilNetTransport(t *testing.T) {
 	})
 }
 
-// What a transport has received before it gets its node is not lost.
 func TestTransportDeliversPacketsQueuedBeforeCreate(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		early := c.start("early")

@@ -16,7 +16,7 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-// The snapshot belongs to the caller.
+// The caller owns the snapshot and may modify it.
 func TestSnapshotIsDeepCopy(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		m := c.start("n1", noPeriodicTasks, func(cfg *memberlist.Config) {
@@ -30,7 +30,7 @@ func TestSnapshotIsDeepCopy(t *testing.T) {
 	})
 }
 
-// A death that this node finds itself: its own word, after so long a suspicion.
+// The Change for a death names the accuser and reports how long the node was a suspect.
 func TestChangeDescribesDeath(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		events := new(changeRecorder)
@@ -40,18 +40,22 @@ func TestChangeDescribesDeath(t *testing.T) {
 			}
 		})
 		require.NoError(t, nodes[4].Shutdown())
-		eventually(t, time.Minute, "the death", func() bool { return len(events.changesTo("n5", memberlist.StateDead)) == 1 })
+		eventually(t, time.Minute, "n5 is declared dead", func() bool {
+			return len(events.changesTo("n5", memberlist.StateDead)) == 1
+		})
 		death := events.changesTo("n5", memberlist.StateDead)[0]
 		require.Equal(t, memberlist.StateSuspect, death.From)
 		require.NotEmpty(t, death.By)
 		require.NotEqual(t, "n5", death.By)
-		// Three seconds, less what the suspicion took from whoever judges first to n1.
+		// Three seconds, minus the time that the suspicion took to reach n1 from the node that
+		// declares the death first.
 		require.Greater(t, death.SuspectFor, 2*time.Second)
 		require.LessOrEqual(t, death.Confirmations, 2)
 	})
 }
 
-// viewsOf collects the views of a node in the background. The result returns them.
+// viewsOf collects the views of a node in the background. The returned function reports the views
+// so far.
 func viewsOf(m *memberlist.Memberlist, interval time.Duration) (all func() []memberlist.View) {
 	var mu sync.Mutex
 	var views []memberlist.View
@@ -69,8 +73,8 @@ func viewsOf(m *memberlist.Memberlist, interval time.Duration) (all func() []mem
 	}
 }
 
-// When many members die and others join, every node gets a few views, and not an event for each.
-// Soon after the last report all have the same one.
+// When many members die and others join, every node gets a few views rather than one per change.
+// Soon after the last change, all nodes have the same view.
 func TestViewsCoalesceManyChanges(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.growSettled(20)
@@ -79,7 +83,7 @@ func TestViewsCoalesceManyChanges(t *testing.T) {
 			all = append(all, viewsOf(m, time.Second))
 		}
 		synctest.Wait()
-		require.Len(t, all[0](), 1, "the present one comes at once")
+		require.Len(t, all[0](), 1, "the current view is yielded immediately")
 		for _, m := range nodes[16:] {
 			require.NoError(t, m.Shutdown())
 		}
@@ -98,7 +102,7 @@ func TestViewsCoalesceManyChanges(t *testing.T) {
 	})
 }
 
-// Nothing but the names and addresses of the members makes a new view.
+// Only a change in the names or addresses of the members produces a new view.
 func TestViewsIgnoreMetadataUpdates(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		meta := []byte("0")
