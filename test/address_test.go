@@ -1,6 +1,7 @@
 package test
 
-// This file tests nodes that change their address, and nodes that share a name.
+// This file tests nodes that change their address, nodes that share a name, and addresses that are
+// reused by another cluster.
 
 import (
 	"fmt"
@@ -272,6 +273,33 @@ func TestAddressChangeWithRoutingByName(t *testing.T) {
 	}
 }
 
+// A node that returns at another address without having left is accepted by all peers within two
+// seconds. They report a leave for the old node and a join for the new one.
+func TestAddressChangeEmitsLeaveAndJoin(t *testing.T) {
+	runClusterSerial(t, func(t *testing.T, c *cluster) {
+		nodes, recorders := c.growRecorded(4, byAddress)
+		time.Sleep(5 * time.Second)
+		require.NoError(t, nodes[3].Shutdown())
+		for _, r := range recorders {
+			r.take()
+		}
+		restarted := c.start("n4", byAddress)
+		for _, m := range nodes[:3] {
+			join(t, restarted, m)
+		}
+		time.Sleep(2 * time.Second)
+		for _, m := range nodes[:3] {
+			s := statusOf(m, "n4")
+			require.Equal(t, restarted.LocalNode().Port, s.Node.Port)
+			require.Equal(t, memberlist.StateAlive, s.Node.State)
+			events := slices.DeleteFunc(recorders[m.LocalNode().Name].take(), func(e string) bool {
+				return strings.Contains(e, ">")
+			})
+			require.Equal(t, []string{"leave n4", "join n4"}, events)
+		}
+	})
+}
+
 // Two live nodes with the same name are in conflict, even on transports that route only by address.
 // The first node remains the member.
 func TestNameConflictIsLoggedAndFirstNodeWins(t *testing.T) {
@@ -354,6 +382,33 @@ func TestNameConflictSuccessorCanLeave(t *testing.T) {
 		})
 		require.NoError(t, second.Leave(5*time.Second))
 		eventually(t, 3*time.Second, "n1 sees n3 as left", func() bool { return sees(c.nodes[0], "n3", memberlist.StateLeft) })
+	})
+}
+
+// If the node at the old address is still running and acks, the two nodes are in conflict and the
+// member does not change.
+func TestNameConflictNotifiesDelegateAndKeepsMember(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var conflicts atomic.Int64
+		nodes, recorders := c.growRecorded(4, byAddress, func(cfg *memberlist.Config) {
+			cfg.Conflict = conflictFunc(func(existing, other *memberlist.Node) {
+				if existing.Name == "n4" && existing.Port != other.Port {
+					conflicts.Add(1)
+				}
+			})
+		})
+		time.Sleep(5 * time.Second)
+		for _, r := range recorders {
+			r.take()
+		}
+		duplicate := c.start("n4", byAddress)
+		_, _ = duplicate.Join([]string{nodes[0].LocalNode().Address()})
+		time.Sleep(20 * time.Second)
+		require.NotZero(t, conflicts.Load())
+		for _, m := range nodes[:3] {
+			require.Equal(t, nodes[3].LocalNode().Port, statusOf(m, "n4").Node.Port)
+			require.NotContains(t, recorders[m.LocalNode().Name].take(), "leave n4")
+		}
 	})
 }
 

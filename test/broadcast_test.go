@@ -3,7 +3,6 @@ package test
 // This file tests user broadcasts and the Broadcaster.
 
 import (
-	"slices"
 	"testing"
 	"time"
 
@@ -51,6 +50,28 @@ func TestBroadcasterCopiesReceivedMessage(t *testing.T) {
 	})
 }
 
+func TestQueueKeepsMessagesThatTemporarilyDoNotFit(t *testing.T) {
+	q := newBroadcastQueue(3)
+	require.Empty(t, q.GetBroadcasts(3, 1400))
+	q.QueueBroadcast(make(plainBroadcast, 1200))
+	for range 2000 {
+		require.Empty(t, q.GetBroadcasts(3, 100))
+	}
+	require.Len(t, q.GetBroadcasts(3, 1400), 1)
+}
+
+func TestBroadcasterKeepsRecentMessagesWhileAlone(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		delegate, queue := broadcastSources["Broadcaster"](t, 1)
+		m := c.start("lone", delegate, noCompression, func(cfg *memberlist.Config) { cfg.ProbeInterval = time.Minute })
+		msgs := queueNumbered(func(msg []byte) { queue(msg); time.Sleep(time.Millisecond) }, 20_000, 8)
+		var received messageSet
+		join(t, c.start("second", received.record), m)
+		time.Sleep(time.Minute)
+		require.Zero(t, received.numMissing(msgs[len(msgs)-4096:]), "recent messages are kept")
+	})
+}
+
 // An update that each node sends only once travels around a ring. If it were sent to random
 // members, it would reach 40% of them.
 func TestGossipSingleTransmitFollowsRing(t *testing.T) {
@@ -72,40 +93,4 @@ func TestGossipSingleTransmitFollowsRing(t *testing.T) {
 		}
 		require.Greater(t, reached, 8*updates*9/10)
 	})
-}
-
-// Messages are delivered in order, even after one slow call. An application that cannot keep up
-// gets the newest messages first.
-func TestNotifyMsgOrderDependsOnBacklog(t *testing.T) {
-	deliveryOrder := func(t *testing.T, takes func(number int) time.Duration) (numbers []int) {
-		runClusterSerial(t, func(t *testing.T, c *cluster) {
-			received := make(chan int, 100)
-			nodes := c.growSettled(2, func(cfg *memberlist.Config) {
-				cfg.Delegate = &delegateFuncs{notifyMsg: func(msg []byte) {
-					received <- int(msg[0])
-					time.Sleep(takes(int(msg[0])))
-				}}
-			})
-			for i := range cap(received) {
-				require.NoError(t, nodes[0].SendBestEffort(nodes[1].LocalNode(), []byte{byte(i)}))
-				time.Sleep(100 * time.Millisecond)
-			}
-			for range cap(received) {
-				numbers = append(numbers, <-received)
-			}
-			time.Sleep(time.Second)
-		})
-		return numbers
-	}
-	once := deliveryOrder(t, func(number int) time.Duration {
-		if number == 10 {
-			return 5 * time.Second
-		}
-		return 0
-	})
-	require.True(t, slices.IsSorted(once), once)
-
-	always := deliveryOrder(t, func(int) time.Duration { return 450 * time.Millisecond })
-	require.Less(t, slices.Index(always, 99), 30, "the last message was not delivered promptly: %v", always)
-	require.Len(t, slices.Compact(slices.Sorted(slices.Values(always))), 100)
 }

@@ -1,6 +1,7 @@
 package test
 
-// This file tests Create: what it accepts, what it reports, and what a failure leaves behind.
+// This file tests Create: which configurations it accepts, what it reports, and what a failure
+// leaves behind.
 
 import (
 	"bytes"
@@ -19,6 +20,18 @@ import (
 
 // defaultPort is the port of the presets.
 const defaultPort = 7946
+
+func TestCreateInitializesLocalNode(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		m := c.start("n1", func(cfg *memberlist.Config) { cfg.ProtocolVersion = 3 })
+		require.EqualValues(t, 3, m.ProtocolVersion())
+		require.Zero(t, m.GetHealthScore())
+		n := m.LocalNode()
+		require.Equal(t, "n1", n.Name)
+		require.Equal(t, []uint8{1, 5, 3}, []uint8{n.PMin, n.PMax, n.PCur})
+		require.Same(t, n, m.Members()[0])
+	})
+}
 
 // A node that its own AliveDelegate rejects runs without taking part in the cluster, and its
 // methods do not panic. Serf relies on Create succeeding in this case.
@@ -211,4 +224,31 @@ func TestCreateFailureRestoresPortsInConfig(t *testing.T) {
 	require.ErrorIs(t, err, memberlist.ErrRejected)
 	require.Zero(t, cfg.BindPort)
 	require.Equal(t, 4321, cfg.AdvertisePort)
+}
+
+// Validation of the configuration.
+
+// Suspicious values are used unchanged, because a corrected name would identify a different node,
+// and a corrected path a different file.
+func TestConfigWarnsOfSuspiciousStrings(t *testing.T) {
+	lines := new(logRecorder)
+	cfg := loopbackConfig("n1\n")
+	cfg.Label, cfg.PeersFile, cfg.LogOutput = "'prod'", t.TempDir()+"/$PEERS", lines
+	m := createNode(t, cfg)
+	require.Equal(t, "n1\n", m.LocalNode().Name)
+	require.Len(t, lines.containing(`[WARN] memberlist: Config.Name is "n1\n", with white space at an end`), 1)
+	require.Len(t, lines.containing(`[WARN] memberlist: Config.Label is "'prod'", with quotation marks`), 1)
+	require.Len(t, lines.containing(`[WARN] memberlist: Config.PeersFile is "`, `with the unexpanded variable "$PEERS"`), 1)
+	require.Len(t, lines.containing("counts"), 3)
+}
+
+// Delegate versions that would make every join fail are rejected before the node starts.
+func TestConfigRejectsInconsistentDelegateVersions(t *testing.T) {
+	for _, versions := range [][3]uint8{{1, 0, 0}, {0, 1, 2}, {2, 3, 2}} {
+		cfg := loopbackConfig("a")
+		cfg.DelegateProtocolVersion, cfg.DelegateProtocolMin, cfg.DelegateProtocolMax = versions[0], versions[1], versions[2]
+		_, err := memberlist.Create(cfg)
+		require.ErrorIs(t, err, memberlist.ErrVersion)
+		require.ErrorContains(t, err, "DelegateProtocolMax")
+	}
 }

@@ -1,6 +1,6 @@
 package test
 
-// This file tests how a node attaches delegates and copes with slow ones.
+// This file tests how a node attaches delegates, copes with slow ones, and stops calling them.
 
 import (
 	"errors"
@@ -226,3 +226,81 @@ func TestDelegateOfEachKindIsAttachedOnce(t *testing.T) {
 		require.Equal(t, []*memberlist.Memberlist{m}, conflict.attached)
 	})
 }
+
+// Callbacks and Shutdown.
+
+// A callback that was blocked during Shutdown may return later. No other callback starts after
+// that, so the application can release the resources that its callbacks use.
+func TestShutdownPreventsNewCallbacks(t *testing.T) {
+	for name, join := range map[string]func(m, other *memberlist.Memberlist) error{
+		"on the joiner": func(m, other *memberlist.Memberlist) error {
+			_, err := m.Join([]string{other.LocalNode().Address()})
+			return err
+		},
+		"on the seed": func(m, other *memberlist.Memberlist) error {
+			_, err := other.Join([]string{m.LocalNode().Address()})
+			return err
+		},
+	} {
+		for _, callback := range []string{
+			"NotifyMerge", "NotifyAlive", "LocalState", "NotifyChange", "NotifyMsg", "GetBroadcasts",
+		} {
+			t.Run(callback+" "+name, func(t *testing.T) {
+				runCluster(t, func(t *testing.T, c *cluster) {
+					h := &blockingCallbacks{name: callback, entered: make(chan struct{}), release: make(chan struct{})}
+					m := c.start("n1", h.configure)
+					other := c.start("n2", func(cfg *memberlist.Config) {
+						cfg.Delegate = &delegateFuncs{localState: func(bool) []byte { return []byte("state") }}
+					})
+					h.armed.Store(true)
+					go func() { _ = join(m, other); _ = other.SendReliable(m.LocalNode(), []byte("x")) }()
+					<-h.entered
+					require.NoError(t, m.Shutdown())
+					h.numCalls.Store(0)
+					close(h.release)
+					synctest.Wait()
+					require.Zero(t, h.numCalls.Load(), "callbacks started after Shutdown")
+				})
+			})
+		}
+	}
+}
+
+// blockingCallbacks implements the delegates' callbacks. Once armed, it blocks in the first call of
+// the named callback.
+type blockingCallbacks struct {
+	name             string
+	armed            atomic.Bool
+	entered, release chan struct{}
+	numCalls         atomic.Int32 // callbacks that have started
+}
+
+func (h *blockingCallbacks) begin(name string) {
+	h.numCalls.Add(1)
+	if name == h.name && h.armed.Swap(false) {
+		close(h.entered)
+		<-h.release
+	}
+}
+
+func (h *blockingCallbacks) configure(cfg *memberlist.Config) {
+	cfg.GossipBurst = 1
+	cfg.Merge = mergeFunc(func([]*memberlist.Node) error { h.begin("NotifyMerge"); return nil })
+	cfg.Alive = aliveFunc(func(*memberlist.Node) error { h.begin("NotifyAlive"); return nil })
+	cfg.Ping = &pingFuncs{
+		payload:  func() []byte { h.begin("AckPayload"); return nil },
+		complete: func(*memberlist.Node, time.Duration, []byte) { h.begin("NotifyPingComplete") },
+	}
+	cfg.Events = h
+	cfg.Delegate = &delegateFuncs{
+		notifyMsg:        func([]byte) { h.begin("NotifyMsg") },
+		getBroadcasts:    func(int, int) [][]byte { h.begin("GetBroadcasts"); return nil },
+		localState:       func(bool) []byte { h.begin("LocalState"); return nil },
+		mergeRemoteState: func([]byte, bool) { h.begin("MergeRemoteState") },
+	}
+}
+
+func (h *blockingCallbacks) NotifyJoin(*memberlist.Node)    { h.begin("NotifyJoin") }
+func (h *blockingCallbacks) NotifyLeave(*memberlist.Node)   { h.begin("NotifyLeave") }
+func (h *blockingCallbacks) NotifyUpdate(*memberlist.Node)  { h.begin("NotifyUpdate") }
+func (h *blockingCallbacks) NotifyChange(memberlist.Change) { h.begin("NotifyChange") }

@@ -3,10 +3,9 @@ package test
 // This file tests failure detection in whole clusters.
 
 import (
-	"context"
 	"fmt"
 	"slices"
-	"strings"
+	"strconv"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -15,6 +14,31 @@ import (
 
 	"github.com/memberlist/memberlist"
 )
+
+func TestClusterConvergesAndDetectsCrash(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		events := new(eventRecorder)
+		c.start("n1", func(cfg *memberlist.Config) { cfg.Events = events })
+		for i := 2; i <= 5; i++ {
+			join(t, c.start("n"+strconv.Itoa(i)), c.nodes[0])
+		}
+		eventually(t, 5*time.Second, "every node knows every other", func() bool {
+			return !slices.ContainsFunc(c.nodes, func(m *memberlist.Memberlist) bool { return m.NumMembers() != 5 })
+		})
+		require.ElementsMatch(t, []string{"join n1", "join n2", "join n3", "join n4", "join n5"}, events.take())
+
+		require.NoError(t, c.nodes[4].Shutdown())
+		eventually(t, 30*time.Second, "every node sees n5 as dead", func() bool {
+			return !slices.ContainsFunc(c.nodes[:4], func(m *memberlist.Memberlist) bool {
+				return !sees(m, "n5", memberlist.StateDead)
+			})
+		})
+		require.Equal(t, []string{"leave n5"}, events.take())
+		for _, m := range c.nodes[:4] {
+			require.Equal(t, []string{"n1", "n2", "n3", "n4"}, memberNames(m))
+		}
+	})
+}
 
 // An isolated node does not accuse its peers, and no peer is suspected after the node returns.
 func TestSelfCheckPreventsAccusationsWhenIsolated(t *testing.T) {
@@ -59,6 +83,19 @@ func TestSelfCheckExpiresForLoneSurvivor(t *testing.T) {
 	}
 }
 
+func TestAwarenessOfLoneSurvivorReturnsToZero(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		nodes := c.grow(8)
+		for _, m := range nodes[1:] {
+			require.NoError(t, m.Shutdown())
+		}
+		m := nodes[0]
+		eventually(t, time.Minute, "the score rises", func() bool { return m.GetHealthScore() > 0 })
+		eventually(t, 5*time.Minute, "the peers are dead", func() bool { return m.NumMembers() == 1 })
+		eventually(t, time.Minute, "the score is 0", func() bool { return m.GetHealthScore() == 0 })
+	})
+}
+
 // Light packet loss does not cause suspicions, even without indirect probes and TCP fallback pings.
 func TestProbeToleratesLightPacketLoss(t *testing.T) {
 	t.Parallel()
@@ -93,130 +130,6 @@ func TestProbeTimeoutAdaptsToClusterRTT(t *testing.T) {
 			require.True(t, allAlive(nodes))
 		})
 	}
-}
-
-// A cluster that was partitioned for longer than dead nodes stay in the member table heals, and no
-// node is declared dead in the process. Nodes that left do not return.
-func TestReconnectHealsPartitionAfterReaping(t *testing.T) {
-	t.Parallel()
-	for _, off := range []bool{false, true} {
-		runClusterSerial(t, func(t *testing.T, c *cluster) {
-			nodes, recorders := c.growRecorded(7, func(cfg *memberlist.Config) {
-				if off {
-					cfg.ReconnectInterval = 0
-				}
-			})
-			require.NoError(t, nodes[6].Leave(time.Second))
-			nodes = nodes[:6]
-			time.Sleep(10 * time.Second)
-			c.network.Partition([]string{"n1", "n2", "n3"})
-			time.Sleep(3 * time.Minute)
-			require.Equal(t, []string{"n1", "n2", "n3"}, memberNames(nodes[0]))
-			require.Nil(t, statusOf(nodes[0], "n4"), "the other side has been reaped")
-			for _, r := range recorders {
-				r.take()
-				r.changes = nil
-			}
-			c.network.Heal()
-			if off {
-				time.Sleep(2 * time.Minute)
-				require.Equal(t, 3, nodes[0].NumMembers())
-				return
-			}
-			eventually(t, 45*time.Second, "the cluster heals", func() bool { return allAlive(nodes) })
-			time.Sleep(time.Minute)
-			for _, m := range nodes {
-				require.Equal(t, names(nodes), memberNames(m))
-				require.Zero(t, recorders[m.LocalNode().Name].count(memberlist.StateDead, names(nodes)...))
-			}
-		})
-	}
-}
-
-// A node that has a lost node's address but another name does not ack for the lost node, so nothing
-// changes. If the lost node itself returns, it is found.
-func TestReconnectRequiresMatchingName(t *testing.T) {
-	t.Parallel()
-	for _, name := range []string{"stranger", "n3"} {
-		runClusterSerial(t, func(t *testing.T, c *cluster) {
-			nodes, recorders := c.growRecorded(3, byAddress)
-			old := nodes[2].LocalNode().Address()
-			require.NoError(t, nodes[2].Shutdown())
-			eventually(t, 30*time.Second, "n3 is dead", func() bool {
-				return nodes[0].NumMembers() == 2 && nodes[1].NumMembers() == 2
-			})
-			time.Sleep(time.Minute)
-			for _, r := range recorders {
-				r.take()
-			}
-			cfg := c.config("other") // its endpoint is not used
-			cfg.Name, cfg.Transport = name, c.endpointAt(old, name)
-			byAddress(cfg)
-			other := c.add(cfg)
-			if name == "n3" {
-				eventually(t, 40*time.Second, "n3 is reconnected", func() bool { return other.NumMembers() == 3 })
-				return
-			}
-			time.Sleep(10 * time.Minute)
-			require.Equal(t, 1, other.NumMembers())
-			require.Empty(t, recorders["n1"].take())
-			require.Empty(t, recorders["n2"].take())
-		})
-	}
-}
-
-// A node that returns at another address without having left is accepted by all peers within two
-// seconds. They report a leave for the old node and a join for the new one.
-func TestAddressChangeEmitsLeaveAndJoin(t *testing.T) {
-	runClusterSerial(t, func(t *testing.T, c *cluster) {
-		nodes, recorders := c.growRecorded(4, byAddress)
-		time.Sleep(5 * time.Second)
-		require.NoError(t, nodes[3].Shutdown())
-		for _, r := range recorders {
-			r.take()
-		}
-		restarted := c.start("n4", byAddress)
-		for _, m := range nodes[:3] {
-			join(t, restarted, m)
-		}
-		time.Sleep(2 * time.Second)
-		for _, m := range nodes[:3] {
-			s := statusOf(m, "n4")
-			require.Equal(t, restarted.LocalNode().Port, s.Node.Port)
-			require.Equal(t, memberlist.StateAlive, s.Node.State)
-			events := slices.DeleteFunc(recorders[m.LocalNode().Name].take(), func(e string) bool {
-				return strings.Contains(e, ">")
-			})
-			require.Equal(t, []string{"leave n4", "join n4"}, events)
-		}
-	})
-}
-
-// If the node at the old address is still running and acks, the two nodes are in conflict and the
-// member does not change.
-func TestNameConflictNotifiesDelegateAndKeepsMember(t *testing.T) {
-	runCluster(t, func(t *testing.T, c *cluster) {
-		var conflicts atomic.Int64
-		nodes, recorders := c.growRecorded(4, byAddress, func(cfg *memberlist.Config) {
-			cfg.Conflict = conflictFunc(func(existing, other *memberlist.Node) {
-				if existing.Name == "n4" && existing.Port != other.Port {
-					conflicts.Add(1)
-				}
-			})
-		})
-		time.Sleep(5 * time.Second)
-		for _, r := range recorders {
-			r.take()
-		}
-		duplicate := c.start("n4", byAddress)
-		_, _ = duplicate.Join([]string{nodes[0].LocalNode().Address()})
-		time.Sleep(20 * time.Second)
-		require.NotZero(t, conflicts.Load())
-		for _, m := range nodes[:3] {
-			require.Equal(t, nodes[3].LocalNode().Port, statusOf(m, "n4").Node.Port)
-			require.NotContains(t, recorders[m.LocalNode().Name].take(), "leave n4")
-		}
-	})
 }
 
 // A node that was isolated for several probe intervals starts a push/pull as soon as a peer
@@ -299,20 +212,6 @@ func TestFallbackPingDetectsCrashWithPacketsBlocked(t *testing.T) {
 			})
 		}
 	}
-}
-
-// A caller that cannot wait for TCPTimeout passes a context.
-func TestSendReliableContextEndsAtDeadline(t *testing.T) {
-	runCluster(t, func(t *testing.T, c *cluster) {
-		nodes := c.growSettled(3)
-		c.network.Cut("n1", "n2")
-		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
-		defer cancel()
-		start := time.Now()
-		err := nodes[0].SendReliableContext(ctx, nodes[1].LocalNode(), []byte("hello"))
-		require.ErrorIs(t, err, context.DeadlineExceeded)
-		require.Equal(t, 300*time.Millisecond, time.Since(start))
-	})
 }
 
 // With 50% packet loss for a minute, no live node is declared dead. All nodes detect a real failure

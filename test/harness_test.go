@@ -2,8 +2,8 @@
 // Most of them run whole clusters on a MockNetwork in virtual time.
 package test
 
-// This file is the core of the shared harness: it starts nodes on a MockNetwork or on loopback.
-// The other harness_*_test.go files hold delegates, common options and queries.
+// This file is the shared harness: it starts nodes on a MockNetwork or on loopback, and has common
+// options and queries. The delegates are in harness_delegates_test.go.
 
 import (
 	"cmp"
@@ -19,6 +19,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -267,4 +268,130 @@ func elapsed(f func()) time.Duration {
 	start := time.Now()
 	f()
 	return time.Since(start)
+}
+
+// Common options, and the transports behind them.
+
+// noPushPull disables the periodic push/pull.
+func noPushPull(cfg *memberlist.Config) { cfg.PushPullInterval = 0 }
+
+// noPeriodicTasks disables probes, gossip and the periodic push/pull.
+func noPeriodicTasks(cfg *memberlist.Config) {
+	cfg.ProbeInterval, cfg.GossipInterval, cfg.PushPullInterval = 0, 0, 0
+}
+
+func noCompression(cfg *memberlist.Config) { cfg.EnableCompression = false }
+
+// byAddress hides node names from the transport, so that it routes by address like a real network.
+func byAddress(cfg *memberlist.Config) { cfg.Transport = plainTransport{cfg.Transport} }
+
+// plainTransport hides every method that is not part of Transport.
+type plainTransport struct{ memberlist.Transport }
+
+// dropPackets makes a node lose its outgoing packets while on is set.
+func dropPackets(on *atomic.Bool) option {
+	return func(cfg *memberlist.Config) {
+		cfg.Transport = packetDropper{cfg.Transport.(*memberlist.MockTransport), on}
+	}
+}
+
+// packetDropper is a transport that loses outgoing packets while on is set. Streams still work.
+type packetDropper struct {
+	*memberlist.MockTransport
+	on *atomic.Bool
+}
+
+func (d packetDropper) WriteToAddress(b []byte, to memberlist.Address) (time.Time, error) {
+	if d.on.Load() {
+		return time.Now(), nil
+	}
+	return d.MockTransport.WriteToAddress(b, to)
+}
+
+// Queries about what nodes know.
+
+// statusOf returns what m knows about the named node, or nil.
+func statusOf(m *memberlist.Memberlist, name string) *memberlist.NodeStatus {
+	for _, s := range m.Snapshot() {
+		if s.Node.Name == name {
+			return &s
+		}
+	}
+	return nil
+}
+
+// nodeOf returns m's record of the named node, which must exist.
+func nodeOf(m *memberlist.Memberlist, name string) *memberlist.Node { return &statusOf(m, name).Node }
+
+// incarnationOf returns the incarnation that m has for the named node, or 0.
+func incarnationOf(m *memberlist.Memberlist, name string) uint32 {
+	if s := statusOf(m, name); s != nil {
+		return s.Incarnation
+	}
+	return 0
+}
+
+// sees reports whether the named node is in the given state in m's view.
+func sees(m *memberlist.Memberlist, name string, state memberlist.NodeStateType) bool {
+	s := statusOf(m, name)
+	return s != nil && s.Node.State == state
+}
+
+// numSeeing returns how many of the nodes see the named node in the given state.
+func numSeeing(nodes []*memberlist.Memberlist, name string, state memberlist.NodeStateType) (n int) {
+	for _, m := range nodes {
+		if sees(m, name, state) {
+			n++
+		}
+	}
+	return n
+}
+
+// allAlive reports whether each of the nodes sees all of them as alive.
+func allAlive(nodes []*memberlist.Memberlist) bool {
+	return !slices.ContainsFunc(names(nodes), func(name string) bool {
+		return numSeeing(nodes, name, memberlist.StateAlive) < len(nodes)
+	})
+}
+
+// memberNames returns the sorted names of m's members.
+func memberNames(m *memberlist.Memberlist) (list []string) {
+	for _, n := range m.Members() {
+		list = append(list, n.Name)
+	}
+	slices.Sort(list)
+	return list
+}
+
+// names returns the names of the nodes.
+func names(nodes []*memberlist.Memberlist) (list []string) {
+	for _, m := range nodes {
+		list = append(list, m.LocalNode().Name)
+	}
+	return list
+}
+
+// addresses returns the advertised addresses of the nodes.
+func addresses(nodes ...*memberlist.Memberlist) (list []string) {
+	for _, m := range nodes {
+		list = append(list, m.LocalNode().Address())
+	}
+	return list
+}
+
+// udpAddr returns the address of n in the form that Ping takes.
+func udpAddr(n *memberlist.Node) net.Addr { return &net.UDPAddr{IP: n.Addr, Port: int(n.Port)} }
+
+// metricValues returns the metrics of a node that has no Config.MetricLabels. A key is the name
+// without its prefix, followed by the value of the first label if there is one.
+func metricValues(m *memberlist.Memberlist) map[string]float64 {
+	values := make(map[string]float64)
+	for _, v := range m.Metrics() {
+		name := strings.TrimPrefix(v.Name, "memberlist_")
+		if len(v.Labels) > 0 {
+			name += " " + v.Labels[1]
+		}
+		values[name] = v.Value
+	}
+	return values
 }

@@ -1,6 +1,6 @@
 package test
 
-// This file tests Join.
+// This file tests Join, including its errors and how it brings back a node that has left.
 
 import (
 	"context"
@@ -10,6 +10,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -52,6 +53,17 @@ func TestJoinWithEmptyListSucceeds(t *testing.T) {
 			require.Zero(t, joined)
 		}
 	})
+}
+
+// An application passes such lists when the variable that holds its addresses is not set.
+func TestJoinRejectsBlankAddresses(t *testing.T) {
+	m := createNode(t, loopbackConfig("a"))
+	for _, list := range []string{"", " ", ",", "\n"} {
+		_, err := m.Join(strings.Split(list, ","))
+		require.Error(t, err, "%q", list)
+	}
+	_, err := m.Join(nil)
+	require.NoError(t, err)
 }
 
 // Join blocks until the push/pull has finished and its events have been delivered. It can be called
@@ -292,6 +304,111 @@ func TestJoinAfterLeaveDoesNotWaitForSlowEvents(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, 1, joined)
 	})
+}
+
+// mergeVeto is a MergeDelegate that rejects every Join while it is set.
+type mergeVeto struct{ atomic.Bool }
+
+func (v *mergeVeto) NotifyMerge([]*memberlist.Node) error {
+	if v.Load() {
+		return errors.New("vetoed")
+	}
+	return nil
+}
+
+// requireStaysLeft checks that m has left, and that peer does not mistake its shutdown for a
+// failure.
+func requireStaysLeft(t *testing.T, m, peer *memberlist.Memberlist) {
+	t.Helper()
+	time.Sleep(3 * time.Second)
+	require.Equal(t, memberlist.StateLeft, m.LocalNode().State)
+	require.Nil(t, peer.Member(m.LocalNode().Name))
+	require.NoError(t, m.Shutdown())
+	time.Sleep(time.Minute)
+	require.Empty(t, peer.Lost())
+}
+
+func TestJoinFailureAfterLeaveDoesNotReviveNode(t *testing.T) {
+	for _, cause := range []string{"down", "unreachable", "remote veto", "local veto"} {
+		t.Run(cause, func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *cluster) {
+				var localVeto, remoteVeto mergeVeto
+				peer := c.start("peer", func(cfg *memberlist.Config) { cfg.Merge = &remoteVeto })
+				m := c.start("m", func(cfg *memberlist.Config) { cfg.Merge = &localVeto })
+				join(t, m, peer)
+				require.NoError(t, m.Leave(time.Second))
+				target := peer
+				switch cause {
+				case "down":
+					target = c.start("other")
+					require.NoError(t, target.Shutdown())
+				case "unreachable":
+					target = c.start("other")
+					c.network.Partition([]string{"other"})
+				case "remote veto":
+					remoteVeto.Store(true)
+				case "local veto": // the peer has merged the state by then
+					localVeto.Store(true)
+				}
+				_, err := m.Join([]string{target.LocalNode().Address()})
+				require.Error(t, err)
+				requireStaysLeft(t, m, peer)
+			})
+		})
+	}
+}
+
+func TestJoinRetryAfterLeaveRevivesNode(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var veto mergeVeto
+		nodes := c.grow(3)
+		m := c.start("m", func(cfg *memberlist.Config) { cfg.Merge = &veto })
+		join(t, m, nodes[0])
+		require.NoError(t, m.Leave(time.Second))
+		veto.Store(true)
+		_, err := m.Join([]string{nodes[0].LocalNode().Address()})
+		require.Error(t, err)
+		veto.Store(false)
+		join(t, m, nodes[1])
+		require.Equal(t, memberlist.StateAlive, m.LocalNode().State)
+		require.NotNil(t, nodes[1].Member("m"), "the peer learns of the return from the push/pull")
+		time.Sleep(time.Minute)
+		for _, n := range nodes {
+			require.NotNil(t, n.Member("m"))
+		}
+	})
+}
+
+// Serf's reconnect loop keeps calling Join during Leave. In this test, every Join succeeds. With a
+// latency of 100 ms, Leave takes at least 200 ms and Join 400 ms.
+func TestJoinOverlappingLeaveDoesNotReviveNode(t *testing.T) {
+	const ms = time.Millisecond
+	for name, row := range map[string]struct {
+		hasLeft         bool
+		joinAt, leaveAt time.Duration
+	}{
+		"Join during Leave":               {joinAt: 50 * ms},
+		"Leave during Join":               {leaveAt: 250 * ms},
+		"second Leave before the request": {hasLeft: true, leaveAt: 50 * ms},
+		"second Leave after the request":  {hasLeft: true, leaveAt: 250 * ms},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *cluster) {
+				nodes := c.grow(3)
+				m, peer := nodes[0], nodes[1]
+				c.network.SetLatency(100*ms, 0)
+				if row.hasLeft {
+					require.NoError(t, m.Leave(5*time.Second))
+				}
+				left := make(chan error)
+				time.AfterFunc(row.leaveAt, func() { left <- m.Leave(5 * time.Second) })
+				time.Sleep(row.joinAt)
+				join(t, m, peer)
+				require.NoError(t, <-left)
+				requireStaysLeft(t, m, peer)
+			})
+		})
+	}
 }
 
 // The text of a multierror includes the text of each error in it.

@@ -169,16 +169,6 @@ func TestCloseSendsLargeBacklog(t *testing.T) {
 	}
 }
 
-func TestQueueKeepsMessagesThatTemporarilyDoNotFit(t *testing.T) {
-	q := newBroadcastQueue(3)
-	require.Empty(t, q.GetBroadcasts(3, 1400))
-	q.QueueBroadcast(make(plainBroadcast, 1200))
-	for range 2000 {
-		require.Empty(t, q.GetBroadcasts(3, 100))
-	}
-	require.Len(t, q.GetBroadcasts(3, 1400), 1)
-}
-
 func TestLeaveIsAnnouncedIfBacklogTimesOut(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		peer, q := c.grow(1)[0], newBroadcastQueue(2)
@@ -262,18 +252,6 @@ func TestLeaveOfManyNodesDeliversAllBroadcasts(t *testing.T) {
 			})
 		})
 	}
-}
-
-func TestBroadcasterKeepsRecentMessagesWhileAlone(t *testing.T) {
-	runCluster(t, func(t *testing.T, c *cluster) {
-		delegate, queue := broadcastSources["Broadcaster"](t, 1)
-		m := c.start("lone", delegate, noCompression, func(cfg *memberlist.Config) { cfg.ProbeInterval = time.Minute })
-		msgs := queueNumbered(func(msg []byte) { queue(msg); time.Sleep(time.Millisecond) }, 20_000, 8)
-		var received messageSet
-		join(t, c.start("second", received.record), m)
-		time.Sleep(time.Minute)
-		require.Zero(t, received.numMissing(msgs[len(msgs)-4096:]), "recent messages are kept")
-	})
 }
 
 // hookedTransport calls a function before it sends a packet.

@@ -1,6 +1,6 @@
 package test
 
-// This file tests the state of the local node: its metadata, its health score, and Join after Leave.
+// This file tests a node's metadata: how it is set, updated with UpdateNode, and spread.
 
 import (
 	"context"
@@ -53,124 +53,6 @@ func TestMetaAssignedDirectlySpreadsAndSettles(t *testing.T) {
 		time.Sleep(numIntervals * memberlist.DefaultLANConfig().PushPullInterval)
 		require.LessOrEqual(t, int(numDials.Load()), (numIntervals+2)*len(c.nodes), "only periodic exchanges")
 	})
-}
-
-func TestAwarenessOfLoneSurvivorReturnsToZero(t *testing.T) {
-	runCluster(t, func(t *testing.T, c *cluster) {
-		nodes := c.grow(8)
-		for _, m := range nodes[1:] {
-			require.NoError(t, m.Shutdown())
-		}
-		m := nodes[0]
-		eventually(t, time.Minute, "the score rises", func() bool { return m.GetHealthScore() > 0 })
-		eventually(t, 5*time.Minute, "the peers are dead", func() bool { return m.NumMembers() == 1 })
-		eventually(t, time.Minute, "the score is 0", func() bool { return m.GetHealthScore() == 0 })
-	})
-}
-
-// mergeVeto is a MergeDelegate that rejects every Join while it is set.
-type mergeVeto struct{ atomic.Bool }
-
-func (v *mergeVeto) NotifyMerge([]*memberlist.Node) error {
-	if v.Load() {
-		return errors.New("vetoed")
-	}
-	return nil
-}
-
-// requireStaysLeft checks that m has left, and that peer does not mistake its shutdown for a
-// failure.
-func requireStaysLeft(t *testing.T, m, peer *memberlist.Memberlist) {
-	t.Helper()
-	time.Sleep(3 * time.Second)
-	require.Equal(t, memberlist.StateLeft, m.LocalNode().State)
-	require.Nil(t, peer.Member(m.LocalNode().Name))
-	require.NoError(t, m.Shutdown())
-	time.Sleep(time.Minute)
-	require.Empty(t, peer.Lost())
-}
-
-func TestJoinFailureAfterLeaveDoesNotReviveNode(t *testing.T) {
-	for _, cause := range []string{"down", "unreachable", "remote veto", "local veto"} {
-		t.Run(cause, func(t *testing.T) {
-			runCluster(t, func(t *testing.T, c *cluster) {
-				var localVeto, remoteVeto mergeVeto
-				peer := c.start("peer", func(cfg *memberlist.Config) { cfg.Merge = &remoteVeto })
-				m := c.start("m", func(cfg *memberlist.Config) { cfg.Merge = &localVeto })
-				join(t, m, peer)
-				require.NoError(t, m.Leave(time.Second))
-				target := peer
-				switch cause {
-				case "down":
-					target = c.start("other")
-					require.NoError(t, target.Shutdown())
-				case "unreachable":
-					target = c.start("other")
-					c.network.Partition([]string{"other"})
-				case "remote veto":
-					remoteVeto.Store(true)
-				case "local veto": // the peer has merged the state by then
-					localVeto.Store(true)
-				}
-				_, err := m.Join([]string{target.LocalNode().Address()})
-				require.Error(t, err)
-				requireStaysLeft(t, m, peer)
-			})
-		})
-	}
-}
-
-func TestJoinRetryAfterLeaveRevivesNode(t *testing.T) {
-	runCluster(t, func(t *testing.T, c *cluster) {
-		var veto mergeVeto
-		nodes := c.grow(3)
-		m := c.start("m", func(cfg *memberlist.Config) { cfg.Merge = &veto })
-		join(t, m, nodes[0])
-		require.NoError(t, m.Leave(time.Second))
-		veto.Store(true)
-		_, err := m.Join([]string{nodes[0].LocalNode().Address()})
-		require.Error(t, err)
-		veto.Store(false)
-		join(t, m, nodes[1])
-		require.Equal(t, memberlist.StateAlive, m.LocalNode().State)
-		require.NotNil(t, nodes[1].Member("m"), "the peer learns of the return from the push/pull")
-		time.Sleep(time.Minute)
-		for _, n := range nodes {
-			require.NotNil(t, n.Member("m"))
-		}
-	})
-}
-
-// Serf's reconnect loop keeps calling Join during Leave. In this test, every Join succeeds. With a
-// latency of 100 ms, Leave takes at least 200 ms and Join 400 ms.
-func TestJoinOverlappingLeaveDoesNotReviveNode(t *testing.T) {
-	const ms = time.Millisecond
-	for name, row := range map[string]struct {
-		hasLeft         bool
-		joinAt, leaveAt time.Duration
-	}{
-		"Join during Leave":               {joinAt: 50 * ms},
-		"Leave during Join":               {leaveAt: 250 * ms},
-		"second Leave before the request": {hasLeft: true, leaveAt: 50 * ms},
-		"second Leave after the request":  {hasLeft: true, leaveAt: 250 * ms},
-	} {
-		t.Run(name, func(t *testing.T) {
-			runCluster(t, func(t *testing.T, c *cluster) {
-				nodes := c.grow(3)
-				m, peer := nodes[0], nodes[1]
-				c.network.SetLatency(100*ms, 0)
-				if row.hasLeft {
-					require.NoError(t, m.Leave(5*time.Second))
-				}
-				left := make(chan error)
-				time.AfterFunc(row.leaveAt, func() { left <- m.Leave(5 * time.Second) })
-				time.Sleep(row.joinAt)
-				join(t, m, peer)
-				require.NoError(t, <-left)
-				requireStaysLeft(t, m, peer)
-			})
-		})
-	}
 }
 
 // Many applications without a Delegate set their metadata by writing to the local node before they

@@ -1,13 +1,17 @@
 package test
 
-// This file tests messages and pings to a single node.
+// This file tests messages and pings to a single node, and the order in which messages are
+// delivered.
 
 //lint:file-ignore SA1019 The deprecated methods are tested too.
 
 import (
 	"errors"
 	"net"
+	"slices"
+	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -118,4 +122,80 @@ func TestPingReturnsSendErrorImmediately(t *testing.T) {
 		require.ErrorContains(t, err, "no route to")
 		require.False(t, errors.As(err, new(memberlist.NoPingResponseError)))
 	})
+}
+
+// Delivery to a NotifyMsg that is slow.
+
+// Messages are delivered in order, even after one slow call. An application that cannot keep up
+// gets the newest messages first.
+func TestNotifyMsgOrderDependsOnBacklog(t *testing.T) {
+	deliveryOrder := func(t *testing.T, takes func(number int) time.Duration) (numbers []int) {
+		runClusterSerial(t, func(t *testing.T, c *cluster) {
+			received := make(chan int, 100)
+			nodes := c.growSettled(2, func(cfg *memberlist.Config) {
+				cfg.Delegate = &delegateFuncs{notifyMsg: func(msg []byte) {
+					received <- int(msg[0])
+					time.Sleep(takes(int(msg[0])))
+				}}
+			})
+			for i := range cap(received) {
+				require.NoError(t, nodes[0].SendBestEffort(nodes[1].LocalNode(), []byte{byte(i)}))
+				time.Sleep(100 * time.Millisecond)
+			}
+			for range cap(received) {
+				numbers = append(numbers, <-received)
+			}
+			time.Sleep(time.Second)
+		})
+		return numbers
+	}
+	once := deliveryOrder(t, func(number int) time.Duration {
+		if number == 10 {
+			return 5 * time.Second
+		}
+		return 0
+	})
+	require.True(t, slices.IsSorted(once), once)
+
+	always := deliveryOrder(t, func(int) time.Duration { return 450 * time.Millisecond })
+	require.Less(t, slices.Index(always, 99), 30, "the last message was not delivered promptly: %v", always)
+	require.Len(t, slices.Compact(slices.Sorted(slices.Values(always))), 100)
+}
+
+// Each packet carries one new message and many old ones, like the packets of a busy retransmit
+// queue. The application has time for only a few messages, and must get the new one.
+func TestNotifyMsgOverloadFavorsNewestMessages(t *testing.T) {
+	for _, depth := range []int{8, 1024} {
+		t.Run(strconv.Itoa(depth), func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *cluster) {
+				var mu sync.Mutex
+				var sentAt []time.Time
+				var numPrompt int
+				c.grow(1, func(cfg *memberlist.Config) {
+					cfg.HandoffQueueDepth = depth
+					cfg.Delegate = &delegateFuncs{notifyMsg: func(msg []byte) {
+						mu.Lock()
+						if i, err := strconv.Atoi(string(msg)); err == nil && time.Since(sentAt[i]) < time.Second {
+							numPrompt++
+						}
+						mu.Unlock()
+						time.Sleep(20 * time.Millisecond)
+					}}
+				})
+				c.grow(1, func(cfg *memberlist.Config) {
+					cfg.Delegate = &delegateFuncs{getBroadcasts: func(int, int) [][]byte {
+						mu.Lock()
+						defer mu.Unlock()
+						sentAt = append(sentAt, time.Now())
+						newest := [][]byte{[]byte(strconv.Itoa(len(sentAt) - 1))}
+						return append(newest, slices.Repeat([][]byte{[]byte("old")}, 60)...)
+					}}
+				})
+				time.Sleep(5 * time.Minute) // long enough to fill the queue
+				mu.Lock()
+				defer mu.Unlock()
+				require.Greater(t, numPrompt, len(sentAt)*9/10)
+			})
+		})
+	}
 }

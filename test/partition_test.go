@@ -307,6 +307,76 @@ func TestReconnectSurvivesReplacementOfAllPeers(t *testing.T) {
 	}
 }
 
+// A cluster that was partitioned for longer than dead nodes stay in the member table heals, and no
+// node is declared dead in the process. Nodes that left do not return.
+func TestReconnectHealsPartitionAfterReaping(t *testing.T) {
+	t.Parallel()
+	for _, off := range []bool{false, true} {
+		runClusterSerial(t, func(t *testing.T, c *cluster) {
+			nodes, recorders := c.growRecorded(7, func(cfg *memberlist.Config) {
+				if off {
+					cfg.ReconnectInterval = 0
+				}
+			})
+			require.NoError(t, nodes[6].Leave(time.Second))
+			nodes = nodes[:6]
+			time.Sleep(10 * time.Second)
+			c.network.Partition([]string{"n1", "n2", "n3"})
+			time.Sleep(3 * time.Minute)
+			require.Equal(t, []string{"n1", "n2", "n3"}, memberNames(nodes[0]))
+			require.Nil(t, statusOf(nodes[0], "n4"), "the other side has been reaped")
+			for _, r := range recorders {
+				r.take()
+				r.changes = nil
+			}
+			c.network.Heal()
+			if off {
+				time.Sleep(2 * time.Minute)
+				require.Equal(t, 3, nodes[0].NumMembers())
+				return
+			}
+			eventually(t, 45*time.Second, "the cluster heals", func() bool { return allAlive(nodes) })
+			time.Sleep(time.Minute)
+			for _, m := range nodes {
+				require.Equal(t, names(nodes), memberNames(m))
+				require.Zero(t, recorders[m.LocalNode().Name].count(memberlist.StateDead, names(nodes)...))
+			}
+		})
+	}
+}
+
+// A node that has a lost node's address but another name does not ack for the lost node, so nothing
+// changes. If the lost node itself returns, it is found.
+func TestReconnectRequiresMatchingName(t *testing.T) {
+	t.Parallel()
+	for _, name := range []string{"stranger", "n3"} {
+		runClusterSerial(t, func(t *testing.T, c *cluster) {
+			nodes, recorders := c.growRecorded(3, byAddress)
+			old := nodes[2].LocalNode().Address()
+			require.NoError(t, nodes[2].Shutdown())
+			eventually(t, 30*time.Second, "n3 is dead", func() bool {
+				return nodes[0].NumMembers() == 2 && nodes[1].NumMembers() == 2
+			})
+			time.Sleep(time.Minute)
+			for _, r := range recorders {
+				r.take()
+			}
+			cfg := c.config("other") // its endpoint is not used
+			cfg.Name, cfg.Transport = name, c.endpointAt(old, name)
+			byAddress(cfg)
+			other := c.add(cfg)
+			if name == "n3" {
+				eventually(t, 40*time.Second, "n3 is reconnected", func() bool { return other.NumMembers() == 3 })
+				return
+			}
+			time.Sleep(10 * time.Minute)
+			require.Equal(t, 1, other.NumMembers())
+			require.Empty(t, recorders["n1"].take())
+			require.Empty(t, recorders["n2"].take())
+		})
+	}
+}
+
 // A node is killed, restarts at another address, and leaves a second later. Its peers remove it and
 // do not try to reconnect to it.
 func TestLeaveSoonAfterAddressChange(t *testing.T) {

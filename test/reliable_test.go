@@ -91,8 +91,6 @@ func notifyMsgOption(f func([]byte)) option {
 	return func(cfg *memberlist.Config) { cfg.Delegate = &delegateFuncs{notifyMsg: f} }
 }
 
-func noCompression(cfg *memberlist.Config) { cfg.EnableCompression = false }
-
 // serially returns a handler that takes d for each message, one message at a time.
 func serially(d time.Duration) func() {
 	busy := make(chan struct{}, 1)
@@ -301,6 +299,20 @@ func TestSendReliableReportsMissingKey(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		receiver := c.start("receiver", func(cfg *memberlist.Config) { cfg.SecretKey = make([]byte, 16) })
 		require.ErrorIs(t, c.start("sender").SendReliable(receiver.LocalNode(), []byte("text")), memberlist.ErrEncrypted)
+	})
+}
+
+// A caller that cannot wait for TCPTimeout passes a context.
+func TestSendReliableContextEndsAtDeadline(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		nodes := c.growSettled(3)
+		c.network.Cut("n1", "n2")
+		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+		defer cancel()
+		start := time.Now()
+		err := nodes[0].SendReliableContext(ctx, nodes[1].LocalNode(), []byte("hello"))
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.Equal(t, 300*time.Millisecond, time.Since(start))
 	})
 }
 

@@ -5,6 +5,7 @@ package test
 import (
 	"context"
 	"fmt"
+	"iter"
 	"math"
 	"sync"
 	"testing"
@@ -52,6 +53,25 @@ func TestChangeDescribesDeath(t *testing.T) {
 		require.Greater(t, death.SuspectFor, 2*time.Second)
 		require.LessOrEqual(t, death.Confirmations, 2)
 	})
+}
+
+// collect runs an iterator in the background. The returned function reports the values so far.
+func collect[T any](seq iter.Seq[T]) func() []T {
+	var mu sync.Mutex
+	var values []T
+	go func() {
+		for v := range seq {
+			mu.Lock()
+			values = append(values, v)
+			mu.Unlock()
+		}
+	}()
+	return func() []T {
+		synctest.Wait()
+		mu.Lock()
+		defer mu.Unlock()
+		return values
+	}
 }
 
 // viewsOf collects the views of a node in the background. The returned function reports the views
@@ -152,5 +172,36 @@ func TestViewsEndOnBreakCancelOrShutdown(t *testing.T) {
 		for range m.Views(context.Background(), time.Second) {
 			t.Error("a view after Shutdown")
 		}
+	})
+}
+
+func TestViewsStartWithLocalNode(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var views func() []memberlist.View
+		c.start("a", func(cfg *memberlist.Config) {
+			cfg.Delegate = &attachFunc{attach: func(m *memberlist.Memberlist) error {
+				views = collect(m.Views(t.Context(), time.Second))
+				require.Empty(t, views(), "during Create")
+				return nil
+			}}
+		})
+		require.Len(t, views(), 1)
+		require.Len(t, views()[0].Members, 1)
+	})
+}
+
+func TestViewsAreNotDelayedByMetadataUpdates(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		const interval = 10 * time.Second
+		m := c.start("a", func(cfg *memberlist.Config) {
+			cfg.Delegate = &delegateFuncs{nodeMeta: func() []byte { return []byte(time.Now().String()) }}
+		})
+		views := collect(m.Views(t.Context(), interval))
+		time.Sleep(interval)
+		join(t, c.start("b"), m)
+		for start := time.Now(); time.Since(start) < interval; time.Sleep(time.Second) {
+			require.NoError(t, m.UpdateNode(0))
+		}
+		require.Len(t, views(), 2)
 	})
 }
