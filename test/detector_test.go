@@ -83,16 +83,41 @@ func TestSelfCheckExpiresForLoneSurvivor(t *testing.T) {
 	}
 }
 
+// The health score rises only while a node cannot tell whether it or its peers have failed. It
+// returns to zero once the peers are dead, although there are no acks left to lower it.
+//
+// The peers' hosts must be unreachable. If only their processes exited, the hosts would refuse the
+// TCP fallback pings, which passes the self-check.
 func TestAwarenessOfLoneSurvivorReturnsToZero(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		nodes := c.grow(8)
-		for _, m := range nodes[1:] {
-			require.NoError(t, m.Shutdown())
+		nodes := c.growSettled(8)
+		m, maxScore := nodes[0], memberlist.DefaultLANConfig().AwarenessMaxMultiplier-1
+		require.Zero(t, m.GetHealthScore())
+		for _, peer := range nodes[1:] {
+			c.powerOff(peer, nodes)
 		}
-		m := nodes[0]
-		eventually(t, time.Minute, "the score rises", func() bool { return m.GetHealthScore() > 0 })
+		eventually(t, 15*time.Second, "the score is at its maximum", func() bool { return m.GetHealthScore() == maxScore })
 		eventually(t, 5*time.Minute, "the peers are dead", func() bool { return m.NumMembers() == 1 })
 		eventually(t, time.Minute, "the score is 0", func() bool { return m.GetHealthScore() == 0 })
+	})
+}
+
+// A refused connection shows that the local node has connectivity, so missing acks and nacks do not
+// raise its health score. Only a cluster of two has no self-check, so the test stops before that.
+func TestAwarenessIgnoresPeersThatRefuseConnections(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		nodes := c.growSettled(8)
+		for _, peer := range nodes[1:] {
+			require.NoError(t, peer.Shutdown())
+		}
+		eventually(t, time.Minute, "at most one peer is left", func() bool {
+			score := nodes[0].GetHealthScore()
+			if nodes[0].NumMembers() <= 2 {
+				return true
+			}
+			require.Zero(t, score)
+			return false
+		})
 	})
 }
 
