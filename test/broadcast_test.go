@@ -76,7 +76,7 @@ func TestBroadcasterKeepsRecentMessagesWhileAlone(t *testing.T) {
 // members, it would reach 40% of them.
 func TestGossipSingleTransmitFollowsRing(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		nodes := c.growSettled(9, noPushPull, func(cfg *memberlist.Config) {
+		nodes := c.grow(9, noPushPull, func(cfg *memberlist.Config) {
 			cfg.RetransmitMult, cfg.ProbeInterval = 1, 0
 			cfg.Delegate = &delegateFuncs{getBroadcasts: func(int, int) [][]byte { return [][]byte{[]byte("text")} }}
 		})

@@ -62,7 +62,7 @@ func TestCreateSucceedsIfAliveDelegateRejectsSelf(t *testing.T) {
 func TestCreateAcceptsMaximumMetaAndLabel(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		meta := bytes.Repeat([]byte("m"), memberlist.MetaMaxSize)
-		nodes := c.growSettled(2, func(cfg *memberlist.Config) {
+		nodes := c.grow(2, func(cfg *memberlist.Config) {
 			cfg.Delegate = &delegateFuncs{nodeMeta: func() []byte { return meta }}
 			cfg.Label = string(bytes.Repeat([]byte("x"), memberlist.LabelMaxSize))
 		})

@@ -116,7 +116,7 @@ func TestEventsStuckCallbackDoesNotDelayLeave(t *testing.T) {
 func TestLeaveFromCallbackReachesPeers(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		events := new(changeRecorder)
-		nodes := c.growSettled(5, func(cfg *memberlist.Config) {
+		nodes := c.grow(5, func(cfg *memberlist.Config) {
 			if cfg.Name == "n1" {
 				cfg.Events = events
 			}

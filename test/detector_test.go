@@ -90,7 +90,7 @@ func TestSelfCheckExpiresForLoneSurvivor(t *testing.T) {
 // TCP fallback pings, which passes the self-check.
 func TestAwarenessOfLoneSurvivorReturnsToZero(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		nodes := c.growSettled(8)
+		nodes := c.grow(8)
 		m, maxScore := nodes[0], memberlist.DefaultLANConfig().AwarenessMaxMultiplier-1
 		require.Zero(t, m.GetHealthScore())
 		for _, peer := range nodes[1:] {
@@ -106,7 +106,7 @@ func TestAwarenessOfLoneSurvivorReturnsToZero(t *testing.T) {
 // raise its health score. Only a cluster of two has no self-check, so the test stops before that.
 func TestAwarenessIgnoresPeersThatRefuseConnections(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		nodes := c.growSettled(8)
+		nodes := c.grow(8)
 		for _, peer := range nodes[1:] {
 			require.NoError(t, peer.Shutdown())
 		}
@@ -303,7 +303,7 @@ func TestFallbackPingDetectsCrashIfUDPNeverWorked(t *testing.T) {
 // settings, hashicorp/memberlist detects a failure in 2 s.
 func TestProbeIntervalCapsLongProbeTimeout(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		nodes := c.growSettled(8, func(cfg *memberlist.Config) {
+		nodes := c.grow(8, func(cfg *memberlist.Config) {
 			cfg.ProbeInterval, cfg.ProbeTimeout = 200*time.Millisecond, 3*time.Second
 		})
 		c.network.Partition([]string{"n8"})
@@ -315,7 +315,7 @@ func TestProbeIntervalCapsLongProbeTimeout(t *testing.T) {
 // frequently.
 func TestRateLimitLetsLoneSurvivorAccuse(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		nodes := c.growSettled(3, func(cfg *memberlist.Config) {
+		nodes := c.grow(3, func(cfg *memberlist.Config) {
 			cfg.ProbeInterval, cfg.ProbeTimeout, cfg.PushPullInterval =
 				200*time.Millisecond, 50*time.Millisecond, 200*time.Millisecond
 		})
@@ -335,7 +335,7 @@ func TestProbeDetectsCrashOfAllPeers(t *testing.T) {
 	}{"connections refused": {false, 30 * time.Second}, "no fallback pings": {true, 90 * time.Second}} {
 		t.Run(name, func(t *testing.T) {
 			runCluster(t, func(t *testing.T, c *cluster) {
-				nodes := c.growSettled(5, func(cfg *memberlist.Config) {
+				nodes := c.grow(5, func(cfg *memberlist.Config) {
 					cfg.ProbeTimeout, cfg.SuspicionMult, cfg.DisableTcpPings = 200*time.Millisecond, 3, run.noStreams
 				})
 				time.Sleep(5 * time.Second)
@@ -355,7 +355,7 @@ func TestProbeDetectsCrashWithHighLatency(t *testing.T) {
 		t.Run(oneWay.String(), func(t *testing.T) {
 			runCluster(t, func(t *testing.T, c *cluster) {
 				c.network.SetLatency(oneWay, 0)
-				nodes := c.growSettled(8, func(cfg *memberlist.Config) { cfg.ProbeTimeout = 100 * time.Millisecond })
+				nodes := c.grow(8, func(cfg *memberlist.Config) { cfg.ProbeTimeout = 100 * time.Millisecond })
 				time.Sleep(time.Minute)
 				require.NoError(t, nodes[7].Shutdown())
 				eventually(t, 20*time.Second, "every peer removes n8", func() bool {
@@ -370,7 +370,7 @@ func TestProbeDetectsCrashWithHighLatency(t *testing.T) {
 func TestAccusationsAreTrustedByLateJoiner(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		c.network.SetLatency(time.Millisecond, time.Millisecond)
-		nodes := c.growSettled(9)
+		nodes := c.grow(9)
 		z := c.start("z")
 		time.Sleep(20 * time.Second)
 		_ = nodes[8].Shutdown()

@@ -61,7 +61,7 @@ func TestEncryptionRolloutKeepsClusterConnected(t *testing.T) {
 // listing all members.
 func rollOut(t *testing.T, first func(*memberlist.Config), steps []func(*memberlist.Config)) {
 	runClusterSerial(t, func(t *testing.T, c *cluster) {
-		c.growSettled(4, first)
+		c.grow(4, first)
 		for _, step := range steps {
 			for i := range c.nodes {
 				join(t, c.restart(i, step), c.nodes[(i+1)%len(c.nodes)])
@@ -82,7 +82,7 @@ func TestEncryptionWithLabelEndToEnd(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		key := bytes.Repeat([]byte{7}, 16)
 		box := new(inbox)
-		nodes := c.growSettled(3, func(cfg *memberlist.Config) {
+		nodes := c.grow(3, func(cfg *memberlist.Config) {
 			cfg.Label, cfg.SecretKey = "team", bytes.Clone(key)
 			if cfg.Name == "n3" {
 				cfg.Delegate = box

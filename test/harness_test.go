@@ -157,25 +157,9 @@ func (c *cluster) endpointAt(addr, name string) *memberlist.MockTransport {
 	return tr
 }
 
-// grow starts n more nodes, named n1, n2 and so on, and waits until every node knows every other.
+// grow starts n more nodes, named n1, n2 and so on, joins them to the first, and gives gossip five
+// seconds to die down. Every node then knows every other, even without the periodic push/pull.
 func (c *cluster) grow(n int, options ...option) []*memberlist.Memberlist {
-	c.t.Helper()
-	for range n {
-		if m := c.start(fmt.Sprint("n", len(c.nodes)+1), options...); m != c.nodes[0] {
-			join(c.t, m, c.nodes[0])
-		}
-	}
-	eventually(c.t, 2*time.Minute, "every node knows every other", func() bool {
-		return !slices.ContainsFunc(c.nodes, func(m *memberlist.Memberlist) bool {
-			return m.NumMembers() != len(c.nodes)
-		})
-	})
-	return c.nodes
-}
-
-// growSettled starts n nodes, joins them to the first, and gives gossip five seconds to die down.
-// Unlike grow, it does not rely on periodic push/pull to reach a node that gossip has missed.
-func (c *cluster) growSettled(n int, options ...option) []*memberlist.Memberlist {
 	c.t.Helper()
 	for range n {
 		if m := c.start(fmt.Sprint("n", len(c.nodes)+1), options...); m != c.nodes[0] {

@@ -71,7 +71,7 @@ func TestJoinRejectsBlankAddresses(t *testing.T) {
 func TestJoinReturnsAfterItsEvents(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		c.network.SetLatency(20*time.Millisecond, 0)
-		nodes := c.growSettled(3)
+		nodes := c.grow(3)
 		events := &eventRecorder{hook: func(string, *memberlist.Node) { time.Sleep(100 * time.Millisecond) }}
 		m := c.start("n4", func(cfg *memberlist.Config) { cfg.Events = events })
 		require.Equal(t, []string{"join n4"}, events.take())
@@ -254,7 +254,7 @@ func TestJoinWithNamedSeedSatisfiesRequireNodeNames(t *testing.T) {
 func TestJoinAfterLeaveRevivesNode(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		events := new(eventRecorder)
-		nodes := c.growSettled(4, func(cfg *memberlist.Config) {
+		nodes := c.grow(4, func(cfg *memberlist.Config) {
 			if cfg.Name == "n1" {
 				cfg.Events = events
 			}

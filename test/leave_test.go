@@ -63,7 +63,7 @@ func TestLeaveWaitsForConfirmation(t *testing.T) {
 func TestLeaveSucceedsDespiteUndetectedFailure(t *testing.T) {
 	for size := 2; size <= 4; size++ {
 		runClusterSerial(t, func(t *testing.T, c *cluster) {
-			nodes := c.growSettled(size)
+			nodes := c.grow(size)
 			c.network.Partition([]string{"n2"})
 			err := nodes[0].Leave(3 * time.Second)
 			if size == 2 {
@@ -80,7 +80,7 @@ func TestLeaveSucceedsDespiteUndetectedFailure(t *testing.T) {
 func TestLeaveDoesNotWaitForUnresponsiveMember(t *testing.T) {
 	for size := 3; size <= 5; size++ {
 		runClusterSerial(t, func(t *testing.T, c *cluster) {
-			nodes := c.growSettled(size)
+			nodes := c.grow(size)
 			c.network.Partition([]string{"n2"})
 			took := elapsed(func() { require.NoError(t, nodes[0].Leave(10*time.Second)) })
 			require.Less(t, took, time.Second)
@@ -107,7 +107,7 @@ func TestLeaveDoesNotWaitForGossip(t *testing.T) {
 // has no proof.
 func TestLeaveTimesOutIfAcksAreLost(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		nodes := c.growSettled(3, func(cfg *memberlist.Config) { cfg.SuspicionMult = 100 })
+		nodes := c.grow(3, func(cfg *memberlist.Config) { cfg.SuspicionMult = 100 })
 		c.network.Cut("n2", "n1")
 		c.network.Cut("n3", "n1")
 		err := nodes[0].Leave(5 * time.Second)
@@ -120,7 +120,7 @@ func TestLeaveTimesOutIfAcksAreLost(t *testing.T) {
 // confirmed it.
 func TestLeaveKeepsSpreadingByGossip(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		nodes := c.growSettled(10)
+		nodes := c.grow(10)
 		require.NoError(t, nodes[0].Leave(5*time.Second))
 		require.GreaterOrEqual(t, numSeeing(nodes[1:], "n1", memberlist.StateLeft), 3)
 		eventually(t, 3*time.Second, "every peer sees n1 as left", func() bool {
@@ -134,7 +134,7 @@ func TestLeaveReachesAllPeersInSmallCluster(t *testing.T) {
 	for n := 1; n <= 4; n++ {
 		t.Run(fmt.Sprint(n, " nodes"), func(t *testing.T) {
 			runCluster(t, func(t *testing.T, c *cluster) {
-				nodes := c.growSettled(n)
+				nodes := c.grow(n)
 				took := elapsed(func() { require.NoError(t, nodes[0].Leave(10*time.Second)) })
 				require.Equal(t, n-1, numSeeing(nodes[1:], "n1", memberlist.StateLeft))
 				if n == 1 {
@@ -150,7 +150,7 @@ func TestLeaveReachesAllPeersInSmallCluster(t *testing.T) {
 // for it.
 func TestLeaveDoesNotWaitForDeadPeers(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		nodes := c.growSettled(3)
+		nodes := c.grow(3)
 		require.NoError(t, nodes[2].Shutdown())
 		took := elapsed(func() { require.NoError(t, nodes[0].Leave(time.Minute)) })
 		require.Less(t, took, 30*time.Second)
@@ -163,7 +163,7 @@ func TestLeaveDoesNotWaitForDeadPeers(t *testing.T) {
 func TestLeaveUpdatesLocalMemberTable(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		events := new(changeRecorder)
-		nodes := c.growSettled(3, func(cfg *memberlist.Config) {
+		nodes := c.grow(3, func(cfg *memberlist.Config) {
 			if cfg.Name == "n1" {
 				cfg.Events = events
 			}
@@ -179,7 +179,7 @@ func TestLeaveUpdatesLocalMemberTable(t *testing.T) {
 
 func TestLeaveConcurrentCallsAllWait(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		nodes := c.growSettled(4)
+		nodes := c.grow(4)
 		c.network.SetLatency(100*time.Millisecond, 0)
 		var work sync.WaitGroup
 		for range 5 {
@@ -195,7 +195,7 @@ func TestLeaveConcurrentCallsAllWait(t *testing.T) {
 
 func TestLeaveTakesEffectDespiteTimeout(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		nodes := c.growSettled(2, func(cfg *memberlist.Config) { cfg.SuspicionMult = 100 })
+		nodes := c.grow(2, func(cfg *memberlist.Config) { cfg.SuspicionMult = 100 })
 		c.network.Partition([]string{"n1"})
 		var err error
 		took := elapsed(func() { err = nodes[0].Leave(3 * time.Second) })
@@ -218,7 +218,7 @@ func TestLeaveTakesEffectDespiteTimeout(t *testing.T) {
 // A node that knows that it is isolated does not delay the exit of its process.
 func TestLeaveTimesOutEarlyWhenIsolated(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		nodes := c.growSettled(5)
+		nodes := c.grow(5)
 		time.Sleep(5 * time.Second)
 		c.network.Partition([]string{"n1"})
 		time.Sleep(5 * time.Second)
@@ -230,7 +230,7 @@ func TestLeaveTimesOutEarlyWhenIsolated(t *testing.T) {
 // partition as the leaving node.
 func TestLeaveFindsOnlyReachablePeer(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		nodes := c.growSettled(30)
+		nodes := c.grow(30)
 		time.Sleep(5 * time.Second)
 		c.network.Partition([]string{"n1", "n2"})
 		time.Sleep(4 * time.Second)
@@ -244,7 +244,7 @@ func TestLeaveFindsOnlyReachablePeer(t *testing.T) {
 // would declare the peers dead.
 func TestLeaveWithZeroTimeoutEnds(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		nodes := c.growSettled(2, func(cfg *memberlist.Config) { cfg.ProbeInterval = 0 })
+		nodes := c.grow(2, func(cfg *memberlist.Config) { cfg.ProbeInterval = 0 })
 		c.network.Partition([]string{"n1"})
 		var err error
 		took := elapsed(func() { err = nodes[0].Leave(0) })
@@ -256,7 +256,7 @@ func TestLeaveWithZeroTimeoutEnds(t *testing.T) {
 
 func TestLeaveContextEndsOnCancel(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		nodes := c.growSettled(2, func(cfg *memberlist.Config) { cfg.SuspicionMult = 100 })
+		nodes := c.grow(2, func(cfg *memberlist.Config) { cfg.SuspicionMult = 100 })
 		c.network.Partition([]string{"n1"})
 		ctx, cancel := context.WithCancel(t.Context())
 		time.AfterFunc(time.Second, cancel)
@@ -301,7 +301,7 @@ func TestLeaveAfterShutdownFails(t *testing.T) {
 func TestLeaveKeepsLocalNodeAfterReaping(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		box := new(inbox)
-		nodes := c.growSettled(3, func(cfg *memberlist.Config) {
+		nodes := c.grow(3, func(cfg *memberlist.Config) {
 			cfg.GossipToTheDeadTime = time.Second
 			if cfg.Name == "n2" {
 				cfg.Delegate = box
@@ -333,7 +333,7 @@ func TestLeaveKeepsLocalNodeAfterReaping(t *testing.T) {
 // After Shutdown, every method that can fail returns an error, and no method panics.
 func TestShutdownLeavesMethodsSafeToCall(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		nodes := c.growSettled(2)
+		nodes := c.grow(2)
 		m, node := nodes[0], nodes[1].LocalNode()
 		addr := &net.UDPAddr{IP: node.Addr, Port: int(node.Port)}
 		require.NoError(t, m.Shutdown())
@@ -370,7 +370,7 @@ func TestShutdownLeavesMethodsSafeToCall(t *testing.T) {
 // This test calls every method that needs a member after Leave. Only updates fail.
 func TestLeaveKeepsMessagingUsable(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		nodes := c.growSettled(2)
+		nodes := c.grow(2)
 		m, node := nodes[0], nodes[1].LocalNode()
 		addr := &net.UDPAddr{IP: node.Addr, Port: int(node.Port)}
 		require.NoError(t, m.Leave(time.Second))
@@ -459,7 +459,7 @@ func TestLeaveOfWholeClusterSucceeds(t *testing.T) {
 			t.Run(fmt.Sprintf("%d nodes, run %d", n, i), func(t *testing.T) {
 				runCluster(t, func(t *testing.T, c *cluster) {
 					seed := c.seed
-					nodes := c.growSettled(n, run.change)
+					nodes := c.grow(n, run.change)
 					stop := func(m *memberlist.Memberlist) { _ = m.Shutdown() }
 					if run.vanish {
 						stop = func(m *memberlist.Memberlist) { c.powerOff(m, nodes) }
@@ -482,7 +482,7 @@ func TestLeaveOfManyNodesReachesRemainingMembers(t *testing.T) {
 	for seed := range uint64(5) {
 		runClusterSerial(t, func(t *testing.T, c *cluster) {
 			c.network.Seed(c.seed + seed)
-			nodes := c.growSettled(8)
+			nodes := c.grow(8)
 			c.network.SetLatency(time.Millisecond, time.Millisecond)
 			_, failed := leaveAll(nodes[:6], 300*time.Millisecond, 5*time.Second, rand.New(rand.NewPCG(seed, 1)),
 				func(m *memberlist.Memberlist) { _ = m.Shutdown() })
@@ -544,7 +544,7 @@ func (resetConn) RemoteAddr() net.Addr          { return &net.TCPAddr{} }
 // have just left.
 func TestLeaveSkipsPeersThatRefuseConnections(t *testing.T) {
 	runClusterSerial(t, func(t *testing.T, c *cluster) {
-		nodes := c.growSettled(2)
+		nodes := c.grow(2)
 		require.NoError(t, nodes[1].Shutdown())
 		took := elapsed(func() { require.NoError(t, nodes[0].Leave(5*time.Second)) })
 		require.Less(t, took, time.Second)
@@ -561,7 +561,7 @@ func TestLeaveSkipsPeersThatRefuseConnections(t *testing.T) {
 	})
 	for left := range 3 {
 		runClusterSerial(t, func(t *testing.T, c *cluster) {
-			nodes := c.growSettled(2 + left + 1)
+			nodes := c.grow(2 + left + 1)
 			for _, m := range nodes[3:] {
 				require.NoError(t, m.Leave(5*time.Second))
 			}
@@ -577,7 +577,7 @@ func TestLeaveSkipsPeersThatRefuseConnections(t *testing.T) {
 // only as long as they would wait for an ack.
 func TestLeaveOfWholeClusterToleratesLostHost(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		nodes := c.growSettled(5, func(cfg *memberlist.Config) { cfg.ProbeInterval, cfg.ProbeTimeout = time.Hour, 3*time.Second })
+		nodes := c.grow(5, func(cfg *memberlist.Config) { cfg.ProbeInterval, cfg.ProbeTimeout = time.Hour, 3*time.Second })
 		c.network.Partition([]string{"n5"})
 		var leaving sync.WaitGroup
 		for _, m := range nodes[:4] {
@@ -595,7 +595,7 @@ func TestLeaveOfWholeClusterToleratesLostHost(t *testing.T) {
 // member again.
 func TestLeavePersistsWhileNodeKeepsRunning(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		nodes := c.growSettled(3)
+		nodes := c.grow(3)
 		require.NoError(t, nodes[2].Leave(10*time.Second))
 		time.Sleep(time.Minute)
 		for _, m := range nodes {

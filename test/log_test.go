@@ -19,7 +19,7 @@ import (
 func TestLogReportsMembershipChanges(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		lines := new(logRecorder)
-		nodes := c.growSettled(5)
+		nodes := c.grow(5)
 		first := c.start("n0", func(cfg *memberlist.Config) { cfg.LogOutput = lines })
 		join(t, first, nodes[0])
 		time.Sleep(3 * time.Second)
@@ -46,7 +46,7 @@ func TestLogReportsMembershipChanges(t *testing.T) {
 func TestLogSummarizesMassChanges(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		lines := new(logRecorder)
-		nodes := c.growSettled(40)
+		nodes := c.grow(40)
 		first := c.start("n0", func(cfg *memberlist.Config) { cfg.LogOutput = lines })
 		join(t, first, nodes[0])
 		time.Sleep(time.Minute)

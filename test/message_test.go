@@ -102,7 +102,7 @@ func TestPingWithoutProbeTimeout(t *testing.T) {
 // for them too.
 func TestPingTimeoutAdaptsToDistantMember(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		nodes := c.growSettled(2, func(cfg *memberlist.Config) { cfg.AdaptiveProbeTimeout = true })
+		nodes := c.grow(2, func(cfg *memberlist.Config) { cfg.AdaptiveProbeTimeout = true })
 		for _, latency := range []time.Duration{350 * time.Millisecond, 600 * time.Millisecond} {
 			c.network.SetLatency(latency, 0)
 			time.Sleep(5 * time.Minute)
@@ -132,7 +132,7 @@ func TestNotifyMsgOrderDependsOnBacklog(t *testing.T) {
 	deliveryOrder := func(t *testing.T, takes func(number int) time.Duration) (numbers []int) {
 		runClusterSerial(t, func(t *testing.T, c *cluster) {
 			received := make(chan int, 100)
-			nodes := c.growSettled(2, func(cfg *memberlist.Config) {
+			nodes := c.grow(2, func(cfg *memberlist.Config) {
 				cfg.Delegate = &delegateFuncs{notifyMsg: func(msg []byte) {
 					received <- int(msg[0])
 					time.Sleep(takes(int(msg[0])))

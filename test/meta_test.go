@@ -73,7 +73,7 @@ func TestMetaAssignedDirectlyIsSentOnJoin(t *testing.T) {
 func TestUpdateNodeWithSameMetaEmitsNoEvent(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		events := new(eventRecorder)
-		nodes := c.growSettled(2, func(cfg *memberlist.Config) {
+		nodes := c.grow(2, func(cfg *memberlist.Config) {
 			cfg.Delegate = &delegateFuncs{nodeMeta: func() []byte { return []byte("same") }}
 			if cfg.Name == "n1" {
 				cfg.Events = events
@@ -172,7 +172,7 @@ func TestUpdateNodeFailsIfAliveDelegateRejects(t *testing.T) {
 // After Leave, UpdateNode fails immediately. In v0.7.0, it runs until its timeout.
 func TestUpdateNodeAfterLeaveFails(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		nodes := c.growSettled(2)
+		nodes := c.grow(2)
 		require.NoError(t, nodes[0].Leave(time.Second))
 		require.Zero(t, elapsed(func() { require.ErrorIs(t, nodes[0].UpdateNode(0), memberlist.ErrLeft) }))
 	})
@@ -182,7 +182,7 @@ func TestUpdateNodeAfterLeaveFails(t *testing.T) {
 // starts to wait. None of the calls in this test has a timeout.
 func TestUpdateNodeNeverMissesCompletion(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		nodes := c.growSettled(3, func(cfg *memberlist.Config) {
+		nodes := c.grow(3, func(cfg *memberlist.Config) {
 			// The slow event keeps the callers busy while the broadcast is sent.
 			cfg.Events = &eventRecorder{hook: func(string, *memberlist.Node) { time.Sleep(300 * time.Millisecond) }}
 			cfg.GossipInterval = time.Millisecond
@@ -216,7 +216,7 @@ func TestUpdateNodeAndForgetReturnWhenLastPeerLeaves(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			runCluster(t, func(t *testing.T, c *cluster) {
-				nodes := c.growSettled(3)
+				nodes := c.grow(3)
 				require.NoError(t, nodes[2].Shutdown())
 				time.Sleep(2 * time.Minute) // until n3 is dead and no longer receives gossip
 				go func() {

@@ -40,7 +40,7 @@ func TestMetricsFollowNamingConventions(t *testing.T) {
 
 func TestMetricsAreReportedPerNode(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		nodes := c.growSettled(3)
+		nodes := c.grow(3)
 		nodes[2].Shutdown()
 		eventually(t, time.Minute, "n3 is dead", func() bool { return sees(nodes[0], "n3", memberlist.StateDead) })
 		v := metricValues(nodes[0])

@@ -36,7 +36,7 @@ func numReconnecting(nodes []*memberlist.Memberlist, name string) (n int) {
 func TestForgetSpreadsToAllNodes(t *testing.T) {
 	for _, after := range []time.Duration{20 * time.Second, 5 * time.Minute} {
 		runClusterSerial(t, func(t *testing.T, c *cluster) {
-			nodes := c.growSettled(5)
+			nodes := c.grow(5)
 			time.Sleep(time.Minute) // until every node has acked every other
 			died := time.Now()
 			require.NoError(t, nodes[4].Shutdown())
@@ -62,7 +62,7 @@ func TestForgetSpreadsToAllNodes(t *testing.T) {
 // A node that was isolated while other nodes left or were forgotten learns of that when it returns.
 func TestForgetReachesNodeAfterIsolation(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		nodes := c.growSettled(6)
+		nodes := c.grow(6)
 		time.Sleep(time.Minute)
 		require.NoError(t, nodes[5].Shutdown())
 		time.Sleep(time.Minute)
@@ -82,7 +82,7 @@ func TestForgetReachesNodeAfterIsolation(t *testing.T) {
 // A forgotten node that was only isolated refutes the leave message and becomes a member again.
 func TestForgetIsRefutedByLiveNode(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		nodes := c.growSettled(5)
+		nodes := c.grow(5)
 		c.network.Partition([]string{"n1", "n2", "n3", "n4"}, []string{"n5"})
 		time.Sleep(time.Minute)
 		require.NoError(t, nodes[0].Forget(t.Context(), "n5"))
@@ -271,7 +271,7 @@ func TestReconnectSurvivesReplacementOfAllPeers(t *testing.T) {
 		t.Run(cut.String(), func(t *testing.T) {
 			runCluster(t, func(t *testing.T, c *cluster) {
 				events := new(eventRecorder)
-				nodes := slices.Clone(c.growSettled(4))
+				nodes := slices.Clone(c.grow(4))
 				lost := nodes[3]
 				name := lost.LocalNode().Name
 				c.network.Partition([]string{name})
@@ -387,7 +387,7 @@ func TestLeaveSoonAfterAddressChange(t *testing.T) {
 			*cfg = *w
 		}
 		isX := func(cfg *memberlist.Config) { cfg.Name = "x" }
-		nodes := c.growSettled(4, wan)
+		nodes := c.grow(4, wan)
 		x := c.start("x-old", wan, isX)
 		join(t, x, nodes[0])
 		time.Sleep(20 * time.Second)
@@ -417,7 +417,7 @@ func TestPartitionedNodeLearnsOfMissedDeathOrLeave(t *testing.T) {
 	}{{5, 15 * time.Second, false}, {9, 60 * time.Second, true}, {9, 65 * time.Second, true}, {9, 70 * time.Second, true}} {
 		runClusterSerial(t, func(t *testing.T, c *cluster) {
 			c.network.SetLatency(time.Millisecond, time.Millisecond)
-			nodes := c.growSettled(run.nodes)
+			nodes := c.grow(run.nodes)
 			time.Sleep(25 * time.Second)
 			c.network.Partition([]string{"n1"})
 			time.Sleep(5 * time.Second)
@@ -485,7 +485,7 @@ func TestJoinAfterReapingWithPacketsBlocked(t *testing.T) {
 func TestJoinThroughNewMemberIgnoresStaleLeave(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		c.network.SetLatency(time.Millisecond, time.Millisecond)
-		c.growSettled(5)
+		c.grow(5)
 		require.NoError(t, c.nodes[4].Leave(5*time.Second))
 		require.NoError(t, c.nodes[4].Shutdown())
 		time.Sleep(3 * time.Minute)

@@ -40,7 +40,7 @@ func TestSyncWithSelfSucceeds(t *testing.T) {
 
 func TestSyncReportsCauseOfFailure(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		nodes := c.growSettled(2, func(cfg *memberlist.Config) { cfg.ProbeInterval = 0 })
+		nodes := c.grow(2, func(cfg *memberlist.Config) { cfg.ProbeInterval = 0 })
 		m, other := nodes[0], nodes[1].LocalNode()
 
 		canceled, cancel := context.WithCancel(t.Context())

@@ -305,7 +305,7 @@ func TestSendReliableReportsMissingKey(t *testing.T) {
 // A caller that cannot wait for TCPTimeout passes a context.
 func TestSendReliableContextEndsAtDeadline(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		nodes := c.growSettled(3)
+		nodes := c.grow(3)
 		c.network.Cut("n1", "n2")
 		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 		defer cancel()

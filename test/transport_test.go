@@ -41,7 +41,7 @@ func TestShutdownLogsTransportError(t *testing.T) {
 func TestTransportWithoutNamesIsWrapped(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		lines := new(logRecorder)
-		nodes := c.growSettled(3, func(cfg *memberlist.Config) {
+		nodes := c.grow(3, func(cfg *memberlist.Config) {
 			cfg.Transport = plainTransport{cfg.Transport}
 			cfg.LogOutput = lines
 		})

@@ -35,7 +35,7 @@ func TestSnapshotIsDeepCopy(t *testing.T) {
 func TestChangeDescribesDeath(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		events := new(changeRecorder)
-		nodes := c.growSettled(5, func(cfg *memberlist.Config) {
+		nodes := c.grow(5, func(cfg *memberlist.Config) {
 			if cfg.Name == "n1" {
 				cfg.Events = events
 			}
@@ -74,35 +74,15 @@ func collect[T any](seq iter.Seq[T]) func() []T {
 	}
 }
 
-// viewsOf collects the views of a node in the background. The returned function reports the views
-// so far.
-func viewsOf(m *memberlist.Memberlist, interval time.Duration) (all func() []memberlist.View) {
-	var mu sync.Mutex
-	var views []memberlist.View
-	go func() {
-		for v := range m.Views(context.Background(), interval) {
-			mu.Lock()
-			views = append(views, v)
-			mu.Unlock()
-		}
-	}()
-	return func() []memberlist.View {
-		mu.Lock()
-		defer mu.Unlock()
-		return views
-	}
-}
-
 // When many members die and others join, every node gets a few views rather than one per change.
 // Soon after the last change, all nodes have the same view.
 func TestViewsCoalesceManyChanges(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		nodes := c.growSettled(20)
+		nodes := c.grow(20)
 		var all []func() []memberlist.View
 		for _, m := range nodes[:16] {
-			all = append(all, viewsOf(m, time.Second))
+			all = append(all, collect(m.Views(t.Context(), time.Second)))
 		}
-		synctest.Wait()
 		require.Len(t, all[0](), 1, "the current view is yielded immediately")
 		for _, m := range nodes[16:] {
 			require.NoError(t, m.Shutdown())
@@ -126,10 +106,10 @@ func TestViewsCoalesceManyChanges(t *testing.T) {
 func TestViewsIgnoreMetadataUpdates(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		meta := []byte("0")
-		nodes := c.growSettled(3, func(cfg *memberlist.Config) {
+		nodes := c.grow(3, func(cfg *memberlist.Config) {
 			cfg.Delegate = &memberlist.Broadcaster{Meta: func() []byte { return meta }}
 		})
-		views := viewsOf(nodes[0], time.Second)
+		views := collect(nodes[0].Views(t.Context(), time.Second))
 		for i := range 20 {
 			meta = fmt.Append(nil, i)
 			require.NoError(t, nodes[1].UpdateNode(time.Second))
@@ -145,8 +125,8 @@ func TestViewsIgnoreMetadataUpdates(t *testing.T) {
 
 func TestViewsWithMaximumIntervalYieldOnce(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		nodes := c.growSettled(3)
-		views := viewsOf(nodes[0], math.MaxInt64)
+		nodes := c.grow(3)
+		views := collect(nodes[0].Views(t.Context(), math.MaxInt64))
 		time.Sleep(time.Second)
 		require.NoError(t, nodes[2].Leave(time.Second))
 		time.Sleep(time.Hour)
