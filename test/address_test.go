@@ -325,7 +325,7 @@ func TestNameConflictIsLoggedAndFirstNodeWins(t *testing.T) {
 // If a second node with a member's name leaves, no application is notified that the member has left
 // or changed. The member's own leave is still accepted promptly.
 func TestNameConflictIgnoresLeaveOfDuplicate(t *testing.T) {
-	for _, size := range []int{3, 10, 30} {
+	for _, size := range []int{3, 10, 30}[:numRuns(2, 3)] {
 		for _, lifetime := range []time.Duration{0, 50 * time.Millisecond, 3 * time.Second, 8 * time.Second, 5 * time.Minute} {
 			for _, named := range []bool{false, true} {
 				t.Run(fmt.Sprint(size, lifetime, named), func(t *testing.T) {

@@ -31,10 +31,10 @@ import (
 
 var (
 	seedFlag = flag.Uint64("seed", 0, "replay a failed test with this random seed; 0 picks a new seed")
-	thorough = flag.Bool("thorough", false, "run each property test many times")
+	thorough = flag.Bool("thorough", false, "run more and larger scenarios")
 )
 
-// numRuns returns how many random scenarios a property test runs: few, or many with -thorough.
+// numRuns returns the number or size of a test's scenarios: few by default, many with -thorough.
 func numRuns(few, many int) int {
 	if *thorough {
 		return many
