@@ -83,8 +83,8 @@ func TestSelfCheckExpiresForLoneSurvivor(t *testing.T) {
 	}
 }
 
-// The health score rises only while a node cannot tell whether it or its peers have failed. It
-// returns to zero once the peers are dead, although there are no acks left to lower it.
+// The health score rises while a node cannot determine whether it is isolated or its peers have
+// failed. It returns to zero once the peers are dead, although there are no acks left to lower it.
 //
 // The peers' hosts must be unreachable. If only their processes exited, the hosts would refuse the
 // TCP fallback pings, which passes the self-check.
