@@ -531,8 +531,8 @@ func TestCreateWarnsOfDurationsWithoutUnit(t *testing.T) {
 	require.ErrorContains(t, err, "the timeout is 5ns: write 5 * time.Second for seconds")
 }
 
-// Having keys is not enough to turn on encryption. The node reports whether it sends or accepts
-// plaintext, even if the keys are added later.
+// Having keys is not enough to turn on encryption. A node that starts with keys warns if it still
+// sends or accepts plaintext. Its use of plaintext also reflects keys that are added later.
 func TestConfigWarnsOfPlaintextDespiteKeys(t *testing.T) {
 	key := secondKey
 	const sends, accepts = "This node has keys, but sends clear text", "This node has keys, but accepts clear text"
@@ -564,6 +564,15 @@ func TestConfigWarnsOfPlaintextDespiteKeys(t *testing.T) {
 			}
 		})
 	}
+
+	ring, err := NewKeyring(nil, nil)
+	require.NoError(t, err)
+	cfg := Config{Keyring: ring, GossipVerifyOutgoing: true}
+	sent, accepted := cfg.plaintextUse()
+	require.Equal(t, []bool{true, true}, []bool{sent, accepted})
+	require.NoError(t, ring.AddKey(key))
+	sent, accepted = cfg.plaintextUse()
+	require.Equal(t, []bool{false, true}, []bool{sent, accepted}, "after the first key is added")
 }
 
 // A Transport listens on the address it was created with. If that address is known and the Config

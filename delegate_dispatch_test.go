@@ -1317,19 +1317,19 @@ func TestEventsChannelKeepsNilMeta(t *testing.T) {
 }
 
 func TestEventsChannelBlocksUntilReceived(t *testing.T) {
-	ch := make(chan NodeEvent)
-	returned := make(chan struct{})
-	go func() {
-		(&ChannelEventDelegate{Ch: ch}).NotifyJoin(&Node{Name: "a"})
-		close(returned)
-	}()
-	select {
-	case <-returned:
-		t.Fatal("the call returned before the event was received")
-	case event := <-ch:
-		require.Equal(t, NodeJoin, event.Event)
-	}
-	<-returned
+	inBubble(t, func(t *testing.T) {
+		ch := make(chan NodeEvent)
+		var returned atomic.Bool
+		go func() {
+			(&ChannelEventDelegate{Ch: ch}).NotifyJoin(&Node{Name: "a"})
+			returned.Store(true)
+		}()
+		time.Sleep(time.Hour)
+		require.False(t, returned.Load(), "the call returned before the event was received")
+		require.Equal(t, NodeJoin, (<-ch).Event)
+		synctest.Wait()
+		require.True(t, returned.Load())
+	})
 }
 
 func TestEventsTypeValuesAreStable(t *testing.T) {

@@ -967,8 +967,9 @@ func TestPingSequenceNumbersAreUnpredictable(t *testing.T) {
 	})
 }
 
-// An ack or nack counts only if it matches a pending ping, and only once. All others are ignored
-// without being logged (W77).
+// An ack counts only if it matches a pending ping, and only once. Other acks, and nacks that were
+// not requested, are not logged (W77). TestIndirectProbeIgnoresNackForOtherPing and
+// TestIndirectProbeIgnoresUnrequestedNack check which nacks count.
 func TestAckCountsOnceAndOnlyForPendingPing(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)

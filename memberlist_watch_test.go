@@ -554,14 +554,17 @@ func TestNodeIsImmutableOncePublished(t *testing.T) {
 	}
 }
 
-// An event shows the node as it is after the change, and the corresponding update is already queued
-// by then.
-func TestEventsFollowQueuedUpdate(t *testing.T) {
+// An event shows the node as it is after the change. TestEventsFollowStateChange checks that the
+// corresponding update is already queued when the event is delivered.
+func TestEventsShowNodeAfterChange(t *testing.T) {
 	c := newTestCore(t)
-	c.receiveAlive("x", 1, withMeta("m"))
-	require.Equal(t, 1, c.updateQueue().NumQueued())
-	require.Equal(t, "m", string(c.fx.events[0].Node.Meta))
-	require.Equal(t, StateAlive, c.fx.events[0].Node.State)
+	c.receiveAlive("x", 1, withMeta("first"))
+	c.receiveAlive("x", 2, withMeta("second"))
+	requireLen(t, c.fx.events, 2)
+	for i, meta := range []string{"first", "second"} {
+		require.Equal(t, meta, string(c.fx.events[i].Node.Meta))
+		require.Equal(t, StateAlive, c.fx.events[i].Node.State)
+	}
 }
 
 // The times in a snapshot remain correct after the machine has been suspended or its clock has been

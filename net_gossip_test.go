@@ -865,11 +865,7 @@ func TestBroadcasterQueueIsBounded(t *testing.T) {
 		require.NoError(t, b.Broadcast("7", []byte("newer")), "a full queue accepts a replacement")
 		b.NotifyMsg([]byte("y"))
 		require.Equal(t, maxUserBroadcasts, b.attached.Load().queue.NumQueued())
-		for _, metric := range m.Metrics() {
-			if metric.Name == "memberlist_dropped_total" && slices.Contains(metric.Labels, dropKindBroadcast) {
-				require.EqualValues(t, 2, metric.Value)
-			}
-		}
+		require.EqualValues(t, 2, metricValues(m)["dropped_total "+dropKindBroadcast])
 	})
 }
 

@@ -1317,8 +1317,8 @@ func digestOf(m *Memberlist) (digest uint64) {
 }
 
 // After a delta sync, both sides have the newer record of every member, regardless of the size of
-// the views, the kind of delta sync, and which side initiated it. Only the records in buckets that
-// differ are transferred (W93).
+// the views, the kind of delta sync, and which side initiated it (W93).
+// TestDeltaSyncSendsLessThanPushPull checks how much is transferred.
 func TestDeltaSyncMakesViewsEqual(t *testing.T) {
 	for _, size := range []int{0, 3, 40, 300} {
 		for _, periodic := range []bool{false, true} {
@@ -1388,14 +1388,15 @@ func (t streamSpyTransport) DialAddressTimeout(addr Address, timeout time.Durati
 }
 
 // The initiator of a delta sync sends less than 60 bytes if the views are equal, however large they
-// are. If they differ, it sends at most about as much as in a push/pull.
+// are. If they differ, it sends at most about as much as in a push/pull. If large views differ in
+// a few members, both sides send much less, because only buckets that differ are transferred.
 func TestDeltaSyncSendsLessThanPushPull(t *testing.T) {
 	for _, size := range []int{0, 3, 16, 17, 100, 1000} {
 		runBubble(t, func(t *testing.T) {
 			c := newTestCluster(t)
 			a := c.addNode("a", quietWithDigests, func(cfg *Config) { cfg.EnableCompression = false })
 			sent := func() int { return int(a.meter.counts[streamBytesSent].Load()) }
-			b := c.addNode("b", quietWithDigests)
+			b := c.addNode("b", quietWithDigests, func(cfg *Config) { cfg.EnableCompression = false })
 			addPhantomMembers(a, nodeNames("n", size), 1)
 			addPhantomMembers(b, nodeNames("n", size), 1)
 			cost := func(f func() error) int {
@@ -1409,6 +1410,7 @@ func TestDeltaSyncSendsLessThanPushPull(t *testing.T) {
 				return err
 			}
 			differing := cost(delta)
+			responded := int(b.meter.counts[streamBytesSent].Load())
 			full := cost(func() error {
 				_, err := a.streams.pushPullWith(context.Background(), b.LocalNode())
 				return err
@@ -1417,6 +1419,7 @@ func TestDeltaSyncSendsLessThanPushPull(t *testing.T) {
 			require.Less(t, cost(delta), 60)
 			if size >= 100 {
 				require.Less(t, differing, full/4)
+				require.Less(t, responded, full/2)
 			}
 		})
 	}

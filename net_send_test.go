@@ -166,13 +166,16 @@ func TestGossipSelectsBroadcastsPerTarget(t *testing.T) {
 			p.clearReceived()
 		}
 		time.Sleep(time.Second)
+		numTargets := 0
 		for _, p := range peers {
 			if got := p.received(userMsg); len(got) > 0 {
+				numTargets++
 				requireLen(t, got, 2)
 				require.Equal(t, got[0].packetIndex, got[1].packetIndex)
 				require.Equal(t, compoundMsg, messageType(got[0].raw[checksumLen]))
 			}
 		}
+		require.Equal(t, 1, numTargets)
 	})
 }
 

@@ -750,9 +750,11 @@ func TestNetTransportFinalAdvertiseAddrForWildcard(t *testing.T) {
 // A loopback address in brackets means that address. It is neither bound nor advertised as if it
 // meant all interfaces.
 func TestNetTransportAcceptsBracketedBindAddress(t *testing.T) {
-	if _, err := net.Listen("tcp6", "[::1]:0"); err != nil {
+	probe, err := net.Listen("tcp6", "[::1]:0")
+	if err != nil {
 		t.Skip("no IPv6: ", err)
 	}
+	require.NoError(t, probe.Close())
 	transport := openTestNetTransport(t, newDatagramIO, "[::1]")
 	ip, _, err := transport.FinalAdvertiseAddr("", 0)
 	require.NoError(t, err)

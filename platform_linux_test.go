@@ -879,6 +879,18 @@ func TestNetTransportIdleSocketsHoldNoBuffers(t *testing.T) {
 	require.Less(t, (heap()-before)/sockets, readBufferSize/2)
 }
 
+// reserveClosedUDPPort returns a loopback address that responds to packets as a closed port does,
+// and that no other process can bind until the test ends. The port belongs to a connected socket,
+// which receives only from its peer.
+func reserveClosedUDPPort(t *testing.T) netip.AddrPort {
+	t.Helper()
+	_, peer := listenAsPeer(t)
+	conn, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(peer))
+	require.NoError(t, err)
+	t.Cleanup(func() { conn.Close() })
+	return conn.LocalAddr().(*net.UDPAddr).AddrPort()
+}
+
 func TestNetTransportBatchReadReportsErrors(t *testing.T) {
 	conn, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	require.NoError(t, err)
@@ -890,15 +902,13 @@ func TestNetTransportBatchReadReportsErrors(t *testing.T) {
 	require.NoError(t, raw.Control(func(fd uintptr) {
 		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_RECVERR, 1)
 	}))
-	closed, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
-	require.NoError(t, err)
-	require.NoError(t, closed.Close())
+	closed := reserveClosedUDPPort(t)
 	received := make(chan error)
 	go func() { received <- batched.receive(func([]datagram) { t.Error("received something") }) }()
 	// A single error may be taken to mean only that batched calls are rejected, so keep causing
 	// errors.
 	for err = nil; err == nil; {
-		_, _ = conn.WriteToUDPAddrPort([]byte{1}, closed.LocalAddr().(*net.UDPAddr).AddrPort())
+		_, _ = conn.WriteToUDPAddrPort([]byte{1}, closed)
 		select {
 		case err = <-received:
 		default:
@@ -925,12 +935,10 @@ func TestNetTransportBatchSendSurvivesICMPErrors(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, raw.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_RECVERR, 1) }))
 	own := conn.LocalAddr().(*net.UDPAddr).AddrPort()
-	closed, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
-	require.NoError(t, err)
-	require.NoError(t, closed.Close())
+	closed := reserveClosedUDPPort(t)
 	batch := []outDatagram{{buf: []byte{1}, to: own}, {buf: []byte{2}, to: own}, {buf: []byte{3}, to: own}}
 	for range 100 { // a send to a closed port makes the next system call fail
-		_, _ = conn.WriteToUDPAddrPort([]byte{1}, closed.LocalAddr().(*net.UDPAddr).AddrPort())
+		_, _ = conn.WriteToUDPAddrPort([]byte{1}, closed)
 		sender.send(batch)
 		for _, d := range batch {
 			require.NoError(t, d.err)
@@ -939,14 +947,18 @@ func TestNetTransportBatchSendSurvivesICMPErrors(t *testing.T) {
 	require.Zero(t, sender.(*batchIO).numWriteFailures.Load())
 }
 
+// The transport's buffers are at least as large as those of a socket that has requested
+// socketBufferSize, which the system may cap.
 func TestNetTransportEnlargesSocketBuffers(t *testing.T) {
 	transport := openTestNetTransport(t, newDatagramIO, "127.0.0.1")
-	small, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	reference, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	require.NoError(t, err)
-	defer small.Close()
+	defer reference.Close()
+	require.NoError(t, reference.SetReadBuffer(socketBufferSize))
+	require.NoError(t, reference.SetWriteBuffer(socketBufferSize))
 	for _, option := range []int{unix.SO_RCVBUF, unix.SO_SNDBUF} {
 		size := socketOption(t, transport.udp[0].conn, option)
-		require.Greater(t, size, socketOption(t, small, option)-1)
+		require.GreaterOrEqual(t, size, socketOption(t, reference, option))
 	}
 }
 
@@ -1006,9 +1018,10 @@ func TestNetTransportFallsBackWithoutBatchSyscalls(t *testing.T) {
 		checkPacketsWithoutBatchSyscalls(t, unix.Errno(errno))
 		return
 	}
+	selectTest := "-test.run=^" + t.Name() + "$"
 	for _, errno := range []unix.Errno{unix.EPERM, unix.ENOSYS, unix.EINVAL} {
 		t.Run(unix.ErrnoName(errno), func(t *testing.T) {
-			child := exec.Command(os.Args[0], "-test.run=^TestNetTransportFallsBackWithoutBatchSyscalls$", "-test.v")
+			child := exec.Command(os.Args[0], selectTest, "-test.v")
 			child.Env = append(os.Environ(), fmt.Sprintf("%s=%d", deniedSyscallEnv, int(errno)))
 			out, err := child.CombinedOutput()
 			require.NoError(t, err, "%s", out)

@@ -278,19 +278,19 @@ func TestSelfCheckOverStreams(t *testing.T) {
 	noAck := func(*testCore, *pendingProbe) {}
 	peersAck := func(c *testCore, _ *pendingProbe) { c.ackStreamSelfChecks() }
 	for desc, tc := range map[string]struct {
-		inRound, after func(*testCore, *pendingProbe)
-		want           string
+		after func(*testCore, *pendingProbe)
+		want  string
 	}{
-		"no member acks":      {noAck, noAck, "alive@1"},
-		"another member acks": {noAck, peersAck, "suspect@1"},
-		"target acks": {noAck, func(c *testCore, probe *pendingProbe) {
+		"no member acks":      {noAck, "alive@1"},
+		"another member acks": {peersAck, "suspect@1"},
+		"target acks": {func(c *testCore, probe *pendingProbe) {
 			c.handleFallbackAck(c.now, probe.seq)
 		}, "alive@1"},
-		"both ack": {noAck, func(c *testCore, probe *pendingProbe) {
+		"both ack": {func(c *testCore, probe *pendingProbe) {
 			c.ackStreamSelfChecks()
 			c.handleFallbackAck(c.now, probe.seq)
 		}, "alive@1"},
-		"fallback ping was skipped": {noAck, func(c *testCore, probe *pendingProbe) {
+		"fallback ping was skipped": {func(c *testCore, probe *pendingProbe) {
 			c.pinger.noteFallbackSkipped(probe.seq)
 			c.ackStreamSelfChecks()
 		}, "alive@1"},
@@ -304,7 +304,6 @@ func TestSelfCheckOverStreams(t *testing.T) {
 			require.Equal(t, "x", c.fx.streams[0].node.Name)
 			require.False(t, c.fx.streams[0].quiet)
 			c.fx.streams = nil
-			tc.inRound(c, probe)
 			c.advanceAndSend(400*time.Millisecond, nil)
 			tc.after(c, probe)
 			c.advanceAndSend(399*time.Millisecond, nil)

@@ -681,32 +681,32 @@ func TestTombstoneEvictionSparesVerifiedNodes(t *testing.T) {
 func TestReconnectSkipsReusedAddress(t *testing.T) {
 	for what, run := range map[string]struct {
 		setup func(c *testCore)
-		want  bool
+		want  []string // the lost nodes that are pinged
 	}{
-		"verified member":   {func(c *testCore) { c.recordRoundTrip("y", c.now) }, false},
-		"unverified member": {func(c *testCore) {}, true},
-		"suspect member":    {func(c *testCore) { c.recordRoundTrip("y", c.now); c.receiveSuspect("y", 1, "a") }, false},
+		"verified member":   {func(c *testCore) { c.recordRoundTrip("y", c.now) }, nil},
+		"unverified member": {func(c *testCore) {}, []string{"x"}},
+		"suspect member":    {func(c *testCore) { c.recordRoundTrip("y", c.now); c.receiveSuspect("y", 1, "a") }, nil},
 		"member died": {func(c *testCore) {
 			c.recordRoundTrip("y", c.now)
 			c.runReconnect(time.Minute)
 			c.receiveDead("y", 1, "a")
-		}, true},
-		"member left": {func(c *testCore) { c.recordRoundTrip("y", c.now); c.receiveDead("y", 1, "y") }, true},
+		}, []string{"x", "y"}},
+		"member left": {func(c *testCore) { c.recordRoundTrip("y", c.now); c.receiveDead("y", 1, "y") }, []string{"x"}},
 		"lost node is suspected again": {func(c *testCore) {
 			c.recordRoundTrip("x", c.now)
 			c.receiveDead("y", 1, "y")
 			c.receiveSuspect("x", 2, "a")
 			c.advance(time.Minute)
-		}, true},
+		}, []string{"x"}},
 		"member moved to another port": {func(c *testCore) {
 			c.recordRoundTrip("y", c.now)
 			c.receiveDead("y", 1, "y")
 			c.receiveAlive("y", 2, withPort(1))
-		}, true},
+		}, []string{"x"}},
 		"local node": {func(c *testCore) {
 			c.receiveDead("y", 1, "y")
 			c.self.node = newNode("me", addrOfTestNode("x"), 7946, nil, nil, StateAlive)
-		}, false},
+		}, nil},
 	} {
 		c := newReconnectCore(t)
 		c.addMembers("x", "a")
@@ -715,9 +715,11 @@ func TestReconnectSkipsReusedAddress(t *testing.T) {
 		run.setup(c)
 		c.discardOutput()
 		c.nextRunAt[taskReconnect] = c.now
-		require.Equal(t, run.want, len(c.runReconnect(10 * time.Minute)["x"]) > 0, what)
-		c.discardOutput()
-		require.Equal(t, what == "member died", len(c.runReconnect(10 * time.Minute)["y"]) > 0, what)
+		for _, name := range []string{"x", "y"} {
+			pinged := len(c.runReconnect(10 * time.Minute)[name]) > 0
+			require.Equal(t, slices.Contains(run.want, name), pinged, "%s: %s", what, name)
+			c.discardOutput()
+		}
 	}
 }
 

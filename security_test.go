@@ -12,7 +12,6 @@ import (
 	"io/fs"
 	"log"
 	"math/rand/v2"
-	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -468,27 +467,31 @@ func TestEncryptionForgedVersionNeedsPaddedLength(t *testing.T) {
 // they are genuine or have a forged version byte. Without the setting, it accepts both versions
 // (W86).
 func TestEncryptionMinVersionIsEnforced(t *testing.T) {
+	// The message fills one block and ends in valid padding, so its version 1 box also decrypts if
+	// it is relabeled as version 0.
+	msg := userPacket(strings.Repeat("x", paddingBlock-2) + "\x01")
 	for minVersion, acceptsV0 := range []bool{true, false} {
-		for version := range uint8(2) {
+		for _, box := range []struct{ written, claimed uint8 }{{0, 0}, {1, 1}, {1, 0}} {
 			cfg := &Config{
 				Keyring: testRing(t, "a"), ProtocolVersion: 2, MinEncryptionVersion: uint8(minVersion),
 				GossipVerifyIncoming: true, GossipVerifyOutgoing: true,
 			}
 			writer := *cfg
-			writer.ProtocolVersion = 1 + version
-			msg := append([]byte{byte(userMsg)}, "hello"...)
+			writer.ProtocolVersion = 1 + box.written
 			packet := newFramer(&writer).appendPacket(nil, msg, false)
-			require.Equal(t, version, packet[0])
+			require.Equal(t, box.written, packet[0])
+			packet[0] = box.claimed
 			_, err := newPacketReader(newFramer(cfg)).read(packet)
-			requireDecrypted(t, err, acceptsV0 || version == 1)
+			requireDecrypted(t, err, acceptsV0 || box.claimed == 1)
 
-			near, far := net.Pipe()
-			go func() { _, _ = newFramer(&writer).writeUserMessage(near, []byte("hello")) }()
-			_, kind, err := newFramer(cfg).openInbound(far)
-			requireDecrypted(t, err, acceptsV0 || version == 1)
+			const versionOffset = 5 // after the frame's type and length
+			frame := encodeStream(t, &writer, msg)
+			require.Equal(t, box.written, frame[versionOffset])
+			frame[versionOffset] = box.claimed
+			_, kind, err := newFramer(cfg).openInbound(&memoryConn{unread: frame})
+			requireDecrypted(t, err, acceptsV0 || box.claimed == 1)
 			require.Equal(t, err == nil, kind == userMsg)
 			require.Equal(t, err != nil, getsErrorResponse(err), "the sender gets an error response")
-			require.NoError(t, near.Close())
 		}
 	}
 }

@@ -602,8 +602,8 @@ func TestLogRecordsOfClusterUseKnownKinds(t *testing.T) {
 	})
 }
 
-// The core's log lines are written later, by the shell. Their source must still be the place in the
-// core that logged them, in both the classic and the structured log.
+// The core's log lines are written later, by the shell. The source of a structured record must
+// still be the place in the core that logged it.
 func TestLogRecordsFromCoreReportCallSite(t *testing.T) {
 	core := newTestCore(t)
 	core.fx.log(badLine, 1)

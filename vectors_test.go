@@ -753,7 +753,6 @@ func (n *vectorNode) feed(packet []byte, from string) {
 func (n *vectorNode) resetObservations() {
 	n.m.broadcasts.Reset()
 	n.tr.takeSent()
-	n.log.containing() // the result is not used
 	n.log.mu.Lock()
 	n.log.buf.Reset()
 	n.log.mu.Unlock()
