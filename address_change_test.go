@@ -39,16 +39,6 @@ func (c *testCore) ackAtPorts(ports ...uint16) func(outPacket) {
 	}
 }
 
-// ackStreamsAtPorts makes x ack the TCP fallback pings that were sent to the given ports.
-func (c *testCore) ackStreamsAtPorts(ports ...uint16) {
-	for _, s := range c.fx.streams {
-		if s.kind == streamFallbackPing && slices.Contains(ports, s.node.Port) {
-			c.handleFallbackAck(c.now, s.seq)
-		}
-	}
-	c.fx.streams = nil
-}
-
 // replyToIdentify completes the identify exchange with the node at port at. That node reports own
 // as its port; if own is 0, it does not report an address.
 func (c *testCore) replyToIdentify(at, own uint16) {
@@ -220,7 +210,11 @@ func TestAddressChangeIsDecidedOverTCP(t *testing.T) {
 		c.addMembers("x", "a", "b")
 		c.receiveClaim(1, claimedPort)
 		c.advanceAndSend(c.cfg.ProbeTimeout, nil)
-		c.ackStreamsAtPorts(tc.up...)
+		for _, s := range c.fx.streams {
+			if s.kind == streamFallbackPing && slices.Contains(tc.up, s.node.Port) {
+				c.handleFallbackAck(c.now, s.seq)
+			}
+		}
 		c.advanceAndSend(2*c.cfg.ProbeTimeout, nil)
 		require.Equal(t, tc.moves, c.portOf("x") == claimedPort)
 		require.Empty(t, c.takeLogs(levelError))

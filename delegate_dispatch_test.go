@@ -967,11 +967,6 @@ func eventOf(kind eventKind, name string) event {
 	return event{kind: kind, other: &Node{Name: "other"}, Change: Change{Node: n, To: StateSuspect}}
 }
 
-func stopNotifier(n *notifier) {
-	n.tasks.close()
-	waitForAll(n.tasks)
-}
-
 func TestEventsNotifierDeliversSeriallyInOrder(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		log := &eventLog{t: t, during: func(string) { time.Sleep(time.Millisecond) }}
@@ -986,7 +981,7 @@ func TestEventsNotifierDeliversSeriallyInOrder(t *testing.T) {
 		synctest.Wait()
 		time.Sleep(time.Second)
 		require.Equal(t, want, log.all())
-		stopNotifier(n)
+		stopTasks(n.tasks)
 	})
 }
 
@@ -997,7 +992,7 @@ func TestEventsFollowNotifyChange(t *testing.T) {
 		n.push([]event{eventOf(eventNone, "a"), eventOf(eventJoin, "b")})
 		synctest.Wait()
 		require.Equal(t, []string{"a: alive to suspect", "b: alive to suspect", "join b"}, log.all())
-		stopNotifier(n)
+		stopTasks(n.tasks)
 	})
 }
 
@@ -1021,7 +1016,7 @@ func TestEventsWaitReturnsOnDelivery(t *testing.T) {
 		require.Equal(t, []string{"join a", "join b", "join c"}, log.all()[:3])
 		require.Zero(t, measureDuration(func() { require.NoError(t, n.wait(context.Background(), second)) }),
 			"the event was already delivered")
-		stopNotifier(n)
+		stopTasks(n.tasks)
 	})
 }
 
@@ -1033,7 +1028,7 @@ func TestEventsWaitHonorsContext(t *testing.T) {
 		ctx, cancel := context.WithTimeout(context.Background(), callbackTimeout/2)
 		defer cancel()
 		require.ErrorIs(t, n.wait(ctx, eventSeq), context.DeadlineExceeded)
-		stopNotifier(n)
+		stopTasks(n.tasks)
 	})
 }
 
@@ -1059,7 +1054,7 @@ func TestEventsWaitFromCallbacksTimesOutOnce(t *testing.T) {
 			require.Zero(t, measureDuration(synctest.Wait))
 		}
 		requireLen(t, log.all(), 2000)
-		stopNotifier(n)
+		stopTasks(n.tasks)
 	})
 }
 
@@ -1079,7 +1074,7 @@ func TestEventsWaitReturnsAtShutdown(t *testing.T) {
 		close(release)
 		synctest.Wait()
 		require.Equal(t, []string{"join a"}, log.all())
-		stopNotifier(n)
+		stopTasks(n.tasks)
 	})
 }
 
@@ -1185,7 +1180,7 @@ func TestEventsStayConsistentForSlowDelegate(t *testing.T) {
 			require.NoError(t, n.wait(context.Background(), n.lastSeq()))
 			require.Equal(t, w.present, b.members)
 			require.Less(t, b.calls, max(maxUnmergedEvents, 4*nodes)+400)
-			stopNotifier(n)
+			stopTasks(n.tasks)
 		})
 	}
 }
@@ -1217,7 +1212,7 @@ func TestEventsWaitCoversMergedEvent(t *testing.T) {
 		close(b.gate)
 		synctest.Wait()
 		require.True(t, n.isDelivered(n.lastSeq()))
-		stopNotifier(n)
+		stopTasks(n.tasks)
 	})
 }
 

@@ -75,9 +75,6 @@ func allSeeAllAlive(nodes []*Memberlist) bool {
 	return true
 }
 
-// noPushPull disables the periodic push/pull.
-func noPushPull(cfg *Config) { cfg.PushPullInterval = 0 }
-
 // routeByAddress wraps the transport so that it does not receive the names of nodes.
 func routeByAddress(cfg *Config) { cfg.Transport = struct{ Transport }{cfg.Transport} }
 

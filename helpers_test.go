@@ -914,10 +914,19 @@ func newTestCore(t testing.TB, changes ...func(*Config)) *testCore {
 	return c
 }
 
-// noBackgroundWork turns off a running node's periodic tasks, except that it probes once an hour.
+// noPushPull turns off the periodic push/pull.
+func noPushPull(cfg *Config) { cfg.PushPullInterval = 0 }
+
+// noPeriodicTasks turns off periodic probes, gossip and push/pull.
+func noPeriodicTasks(cfg *Config) {
+	cfg.ProbeInterval, cfg.GossipInterval, cfg.PushPullInterval = 0, 0, 0
+}
+
+// noBackgroundWork is like noPeriodicTasks, but also turns off reconnecting and queue checks. It
+// leaves probing enabled, at one probe per hour, because features such as digests depend on it.
 func noBackgroundWork(cfg *Config) {
-	cfg.ProbeInterval, cfg.GossipInterval, cfg.PushPullInterval, cfg.ReconnectInterval = time.Hour, 0, 0, 0
-	cfg.QueueCheckInterval = 0
+	noPeriodicTasks(cfg)
+	cfg.ProbeInterval, cfg.ReconnectInterval, cfg.QueueCheckInterval = time.Hour, 0, 0
 }
 
 // noReconnect turns off reconnecting to dead nodes.

@@ -52,7 +52,7 @@ func TestTaskGroupWaitIsBounded(t *testing.T) {
 		c.close()
 		require.Equal(t, callbackGraceTimeout, measureDuration(c.wait))
 		close(release)
-		waitForAll(c)
+		c.running.Wait()
 	})
 }
 
@@ -73,20 +73,16 @@ func TestLaneServesSeriallyInOrder(t *testing.T) {
 			}
 		}
 		time.Sleep(time.Second)
-		closeLane(c)
+		stopTasks(c)
 		requireLen(t, got, 100)
 		require.True(t, slices.IsSorted(got))
 	})
 }
 
-func closeLane(c *taskGroup) {
-	c.close()
-	waitForAll(c)
-}
-
-// waitForAll waits for all of a task group's goroutines to exit, without a timeout.
-func waitForAll(c *taskGroup) {
-	c.running.Wait()
+// stopTasks closes a task group and waits for all of its goroutines to exit, without a timeout.
+func stopTasks(tasks *taskGroup) {
+	tasks.close()
+	tasks.running.Wait()
 }
 
 // newTestLane returns a lane that holds up to limit items, regardless of their size.
@@ -118,7 +114,7 @@ func TestLaneIsBoundedInItems(t *testing.T) {
 		close(release)
 		synctest.Wait()
 		require.Equal(t, 4, served)
-		closeLane(c)
+		stopTasks(c)
 	})
 }
 
@@ -142,7 +138,7 @@ func TestLaneDiscardsSilentlyAfterClose(t *testing.T) {
 		require.True(t, l.put(9))
 		synctest.Wait()
 		require.Equal(t, 1, served)
-		closeLane(c)
+		stopTasks(c)
 	})
 }
 
@@ -168,7 +164,7 @@ func TestLaneServesConcurrentPutsExactlyOnce(t *testing.T) {
 		}()
 	}
 	<-done
-	closeLane(c)
+	stopTasks(c)
 	for s, n := range count {
 		require.Equal(t, 1, n, s)
 	}
@@ -192,7 +188,7 @@ func TestLaneIsBoundedInBytes(t *testing.T) {
 		require.True(t, l.put(1000), "an empty lane should accept any size")
 		synctest.Wait()
 		require.True(t, l.hasCapacity(10))
-		closeLane(c)
+		stopTasks(c)
 	})
 }
 
@@ -262,7 +258,7 @@ func TestLaneLosesNothingUnderLoad(t *testing.T) {
 	for l.numPending.Load() > 0 {
 		runtime.Gosched()
 	}
-	closeLane(c)
+	stopTasks(c)
 	require.EqualValues(t, 4*2000*2001/2, sum.Load())
 }
 

@@ -184,7 +184,7 @@ func TestSettleWaitsForDigestMismatch(t *testing.T) {
 		"found 4, need 1, the last change was 4s ago, a member had a different view 0s ago")
 	c.now = c.now.add(3 * time.Second)
 	require.Equal(t, time.Second, remaining())
-	c.finishDeltaSync(deltaSyncResult{})
+	c.antiEntropy.handleDeltaSyncResult(c.now, deltaSyncResult{})
 	c.receiveDigest("a", 7)
 	require.Equal(t, time.Second, remaining(), "a delta sync has shown that the difference is permanent")
 	c.now = c.now.add(time.Second)

@@ -148,7 +148,7 @@ func TestUserBroadcastsReachMembersFairly(t *testing.T) {
 			t.Run(fmt.Sprintf("%s/%d nodes", name, n), func(t *testing.T) {
 				inBubble(t, func(t *testing.T) {
 					c := newTestCluster(t)
-					_, apps := growGossipApps(c, n, func() *gossipApp { return app.make(n) }, noPeriodicPushPull)
+					_, apps := growGossipApps(c, n, func() *gossipApp { return app.make(n) }, noPushPull)
 					for i := range numTexts {
 						text := fmt.Sprint("text ", i)
 						if app.equal {
@@ -248,11 +248,11 @@ func TestUserBroadcastsReachNewMemberPromptly(t *testing.T) {
 		const n = 60
 		c := newTestCluster(t)
 		newApp := func() *gossipApp { return &gossipApp{queue: newTestQueue(n, 6), rebroadcasts: true} }
-		_, apps := growGossipApps(c, n, newApp, noPeriodicPushPull)
+		_, apps := growGossipApps(c, n, newApp, noPushPull)
 		for i := range 10 {
 			g := newApp()
 			g.receivedAt = make(map[string]time.Time)
-			joinNode(t, c.addNode(fmt.Sprint("new", i), noPeriodicPushPull, func(cfg *Config) { cfg.Delegate = g }), c.nodes[0])
+			joinNode(t, c.addNode(fmt.Sprint("new", i), noPushPull, func(cfg *Config) { cfg.Delegate = g }), c.nodes[0])
 			waitUntil(t, 10*time.Second, "every node lists the new member", func() bool {
 				return !slices.ContainsFunc(c.nodes, func(m *Memberlist) bool { return m.NumMembers() < len(c.nodes) })
 			})
@@ -268,7 +268,7 @@ func TestUserBroadcastsPiggybackIfGossipIsRare(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
 		_, apps := growGossipApps(c, 4, func() *gossipApp { return &gossipApp{queue: newTestQueue(4, 4), rebroadcasts: true} },
-			noPeriodicPushPull, func(cfg *Config) { cfg.GossipInterval = time.Hour })
+			noPushPull, func(cfg *Config) { cfg.GossipInterval = time.Hour })
 		apps[0].broadcast("text")
 		waitUntil(t, 10*time.Second, "every peer receives the broadcast", func() bool {
 			return apps[1].numReceived()+apps[2].numReceived()+apps[3].numReceived() == 3
@@ -322,7 +322,7 @@ func TestUserBroadcastsSkipAcksToLeftNode(t *testing.T) {
 func TestGossipBurstSpreadsByQueueRetransmitLimit(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		_, apps := growGossipApps(newTestCluster(t), 8, func() *gossipApp { return newQueueApp(8) },
-			noPeriodicPushPull, func(cfg *Config) { cfg.RetransmitMult = 10 })
+			noPushPull, func(cfg *Config) { cfg.RetransmitMult = 10 })
 		apps[0].broadcast("first") // lets the node detect that the Delegate has a queue
 		time.Sleep(5 * time.Second)
 		for i := range 300 {
@@ -383,7 +383,7 @@ func TestGossipBurstDrainsQueueInFewRounds(t *testing.T) {
 		c := newTestCluster(t)
 		_, apps := growGossipApps(c, 8, func() *gossipApp {
 			return &gossipApp{queue: newTestQueue(8, 4), rebroadcasts: true}
-		}, noPeriodicPushPull)
+		}, noPushPull)
 		for round := range 10 {
 			for i := range 300 {
 				apps[round%8].broadcast(fmt.Sprintf("%0200d", 1000*round+i))
@@ -414,7 +414,7 @@ func TestGossipBurstIsSpreadOverMembers(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				_, apps := growGossipApps(newTestCluster(t), 8, func() *gossipApp { return newQueueApp(8) },
-					noPeriodicPushPull, change)
+					noPushPull, change)
 				time.Sleep(5 * time.Second)
 				for i := range 600 {
 					apps[0].broadcast(fmt.Sprintf("%030d", i))
@@ -438,7 +438,7 @@ func useCustomTransport(cfg *Config) {
 // own, and still reach every member.
 func TestGossipPiggybacksUpdatesOnUserBroadcasts(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		nodes := newTestCluster(t).grow(8, noPeriodicPushPull, func(cfg *Config) {
+		nodes := newTestCluster(t).grow(8, noPushPull, func(cfg *Config) {
 			cfg.Delegate = &hookDelegate{broadcasts: func(int, int) [][]byte { return [][]byte{[]byte("text")} }}
 		})
 		time.Sleep(5 * time.Second)
@@ -565,7 +565,7 @@ func TestUserBroadcastsSkipAcksIfProbesAreOff(t *testing.T) {
 func TestUserBroadcastTargetsAreUnbiasedByUpdates(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		nodes, apps := growGossipApps(newTestCluster(t), 4, func() *gossipApp { return &gossipApp{next: takeFirstText} },
-			noPeriodicPushPull, useCustomTransport)
+			noPushPull, useCustomTransport)
 		const messages = 300
 		for i := range messages {
 			apps[0].broadcast(fmt.Sprint(i))
@@ -584,7 +584,7 @@ func TestUserBroadcastTargetsAreUnbiasedByUpdates(t *testing.T) {
 func TestUserBroadcastLastCopyGoesToLongestWaiting(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		_, apps := growGossipApps(newTestCluster(t), 5, func() *gossipApp { return newQueueApp(5) },
-			noPeriodicPushPull, useCustomTransport)
+			noPushPull, useCustomTransport)
 		const messages = 200
 		for i := range messages {
 			apps[0].broadcast(fmt.Sprint(i))
@@ -621,7 +621,7 @@ func TestHandoffQueueDepthOfOneHoldsOneMessage(t *testing.T) {
 // must not be mistaken for oversized messages, which are sent in extra packets.
 func TestGossipBurstLimitHoldsWithQueuedUpdates(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		nodes, apps := growGossipApps(newTestCluster(t), 4, func() *gossipApp { return newQueueApp(4) }, noPeriodicPushPull,
+		nodes, apps := growGossipApps(newTestCluster(t), 4, func() *gossipApp { return newQueueApp(4) }, noPushPull,
 			func(cfg *Config) { cfg.GossipBurst = 1 })
 		for i := range 300 {
 			apps[0].broadcast(fmt.Sprintf("%0*d", nodes[0].BroadcastLimit()-20, i))
@@ -681,12 +681,10 @@ func growTextSets(c *testCluster, n int, changes ...func(*Config)) (nodes []*Mem
 	return c.grow(n, append(changes, share)...), shared
 }
 
-func noPeriodicPushPull(cfg *Config) { cfg.PushPullInterval = 0 }
-
 func TestBroadcasterRebroadcastsNewMessages(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
-		_, shared := growTextSets(c, 4, noPeriodicPushPull)
+		_, shared := growTextSets(c, 4, noPushPull)
 		// n1 can reach only n2.
 		c.network.Cut("n1", "n3")
 		c.network.Cut("n1", "n4")
@@ -847,7 +845,7 @@ func TestBroadcasterDoesNotRebroadcastOversized(t *testing.T) {
 func TestBroadcasterDropsMessageTooLongToPiggyback(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
-		nodes, shared := growTextSets(c, 2, noPeriodicPushPull, func(cfg *Config) { cfg.GossipInterval = 0 })
+		nodes, shared := growTextSets(c, 2, noPushPull, func(cfg *Config) { cfg.GossipInterval = 0 })
 		require.NoError(t, shared[0].Broadcast("k", make([]byte, nodes[0].BroadcastLimit())))
 		time.Sleep(time.Hour)
 		require.Zero(t, shared[0].attached.Load().queue.NumQueued())

@@ -32,7 +32,7 @@ import (
 func TestSyncExchangesUserStateImmediately(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
-		nodes, shared := growTextSets(c, 3, noPeriodicPushPull)
+		nodes, shared := growTextSets(c, 3, noPushPull)
 		shared[0].add("one")
 		shared[2].add("three")
 		shared[2].add("late")

@@ -248,19 +248,6 @@ func TestIsolationSuppressesDeadBroadcasts(t *testing.T) {
 
 // The self-check over streams.
 
-// takeFallbackTargets returns the recipients of the TCP fallback pings, and clears the core's
-// stream tasks.
-func (c *testCore) takeFallbackTargets() []string {
-	var list []string
-	for _, s := range c.fx.streams {
-		if s.kind == streamFallbackPing {
-			list = append(list, s.node.Name)
-		}
-	}
-	c.fx.streams = nil
-	return list
-}
-
 // ackStreamSelfChecks delivers the acks of the members that were pinged over a stream as the
 // self-check for a probe.
 func (c *testCore) ackStreamSelfChecks() {
@@ -335,7 +322,13 @@ func TestSelfCheckOverStreamsPicksEligiblePeers(t *testing.T) {
 		c.advanceAndSend(999*time.Millisecond, nil)
 		c.fx.streams = nil
 		c.advanceAndSend(time.Millisecond, nil)
-		require.ElementsMatch(t, tc.want, c.takeFallbackTargets(), desc)
+		var targets []string
+		for _, s := range c.fx.streams {
+			if s.kind == streamFallbackPing {
+				targets = append(targets, s.node.Name)
+			}
+		}
+		require.ElementsMatch(t, tc.want, targets, desc)
 	}
 }
 

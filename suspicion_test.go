@@ -285,7 +285,6 @@ func TestAccusationsToUnverifiedMembersAreRateLimited(t *testing.T) {
 // node that had it recorded as gone.
 func TestRefutationOfForwardedAccusationRevivesNode(t *testing.T) {
 	peer, accused := newTestCore(t), newTestCore(t, func(cfg *Config) { cfg.Name = "x" })
-	accused.requireOwnName("x")
 	peer.addMembers("a", "b")
 	peer.receiveAlive("x", 9)
 	peer.receiveDead("x", 9, "a")
@@ -296,12 +295,6 @@ func TestRefutationOfForwardedAccusationRevivesNode(t *testing.T) {
 	require.Equal(t, []string{"alive x@10"}, accused.takeBroadcasts())
 	peer.receiveAlive("x", 10)
 	require.Equal(t, "alive@10", peer.view("x"))
-}
-
-// requireOwnName fails the test unless the core's local node has the given name.
-func (c *testCore) requireOwnName(name string) {
-	c.t.Helper()
-	require.Equal(c.t, name, c.self.node.Name)
 }
 
 // After all nodes restart together, every incarnation is back at 1. A node that has recorded a

@@ -406,12 +406,6 @@ type noRemoteAddrConn struct{ net.Conn }
 
 func (noRemoteAddrConn) RemoteAddr() net.Addr { return nil }
 
-type textAddr string
-
-func (textAddr) Network() string { return "test" }
-
-func (a textAddr) String() string { return string(a) }
-
 func TestLogAddressHelpersFormatRemoteAddress(t *testing.T) {
 	const unknown = "from=<unknown address>"
 	near, far := net.Pipe()
@@ -419,7 +413,7 @@ func TestLogAddressHelpersFormatRemoteAddress(t *testing.T) {
 	defer far.Close()
 
 	require.Equal(t, unknown, LogAddress(nil))
-	require.Equal(t, unknown, LogAddress(textAddr("")))
+	require.Equal(t, unknown, LogAddress(textAddress("")))
 	require.Equal(t, "from=[::1]:7946", LogAddress(&net.UDPAddr{IP: net.IPv6loopback, Port: 7946}))
 	require.Equal(t, unknown, LogStringAddress(""))
 	require.Equal(t, "from=10.0.0.1:7946", LogStringAddress("10.0.0.1:7946"))
@@ -653,7 +647,7 @@ func TestLogTruncatesLongValuesOfAnyType(t *testing.T) {
 	var classic bytes.Buffer
 	l := newLogger(&Config{Logger: log.New(&classic, "", 0)})
 	long := strings.Repeat("\n", 1<<20)
-	values := []any{long, errors.New(long), []byte(long), net.IP(long), textAddr(long)}
+	values := []any{long, errors.New(long), []byte(long), net.IP(long), textAddress(long)}
 	l.write(newLogEvent(levelError, "message", "%s|%s|%s|%s|%s", "a", "b", "c", "d", "e"), values...)
 	l.write(newLogEvent(levelError, "message", "", "a", "b", "c", "d", "e"), values...)
 	require.Less(t, classic.Len(), 2*(maxLogLine+64))
@@ -800,11 +794,6 @@ func (s *globalMetricsSink) reset() {
 
 // addLabel configures a node so that the sink records its metrics.
 func (s *globalMetricsSink) addLabel(cfg *Config) { cfg.MetricLabels = []metrics.Label{s.label} }
-
-// noPeriodicTasks disables periodic probes, gossip and push/pull.
-func noPeriodicTasks(cfg *Config) {
-	cfg.ProbeInterval, cfg.GossipInterval, cfg.PushPullInterval = 0, 0, 0
-}
 
 func TestMetricsUDPSentExcludesLabel(t *testing.T) {
 	runBubble(t, func(t *testing.T) {
