@@ -6,6 +6,7 @@ package memberlist
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -732,13 +733,14 @@ func TestEventsPrecedeLaterUserMessages(t *testing.T) {
 	}
 }
 
-// The AliveDelegate is called for every alive message, one call at a time, before the state
-// changes. A message that it rejects is logged and has no effect.
+// The AliveDelegate is called for every alive message, including stale messages and messages about
+// the local node, one call at a time and before the state changes. A message that it rejects is
+// logged and has no effect.
 func TestAliveDelegateSeesPacketsAndPushPulls(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
 		var mu sync.Mutex
-		numCalls := map[string]int{}
+		var seen []string
 		var inside atomic.Int32
 		lines := new(logBuffer)
 		m := c.addNode("n1", func(cfg *Config) {
@@ -749,20 +751,28 @@ func TestAliveDelegateSeesPacketsAndPushPulls(t *testing.T) {
 				time.Sleep(time.Millisecond)
 				mu.Lock()
 				defer mu.Unlock()
-				numCalls[n.Name]++
+				seen = append(seen, n.Name)
 				if string(n.Meta) == "bad" {
-					return context.Canceled
+					return errors.New("not today")
 				}
 				return nil
 			})
 		})
 		p := c.addFakePeer("p", nil)
-		msg := p.alive(1)
-		bad := p.alive(2)
-		bad.Meta = []byte("bad")
 		own := m.LocalNode()
 		echo := alive{Incarnation: 1, Node: borrow("n1"), Addr: own.Addr, Port: own.Port, Vsn: []byte{1, 5, 2, 0, 0, 0}}
-		for _, msg := range []*alive{msg, msg, bad, &echo} { // the second is stale
+		for _, msg := range []*alive{p.alive(5), p.alive(5), p.alive(4), &echo} {
+			p.send(m, msg.appendTo(nil))
+		}
+		time.Sleep(100 * time.Millisecond)
+		mu.Lock()
+		first := slices.Clone(seen)
+		mu.Unlock()
+		require.Equal(t, []string{"n1", "p", "p", "p", "n1"}, first, "Create should make the first call")
+
+		// These messages compete with the push/pull for the delegate.
+		for _, msg := range []*alive{p.alive(9), aliveOf("stranger", 1)} {
+			msg.Meta = []byte("bad")
 			p.send(m, msg.appendTo(nil))
 		}
 		other := c.addNode("n2")
@@ -770,11 +780,12 @@ func TestAliveDelegateSeesPacketsAndPushPulls(t *testing.T) {
 		time.Sleep(100 * time.Millisecond)
 		mu.Lock()
 		defer mu.Unlock()
-		require.GreaterOrEqual(t, numCalls["p"], 3)
-		require.GreaterOrEqual(t, numCalls["n1"], 2, "once in Create and once for the echo")
-		require.GreaterOrEqual(t, numCalls["n2"], 1, "during the push/pull")
-		require.Equal(t, uint32(1), incarnationOf(m, "p"))
-		requireLen(t, lines.containing("[WARN] memberlist: Ignoring alive message for 'p'"), 1)
+		require.Contains(t, seen, "n2", "during the push/pull")
+		require.EqualValues(t, 5, incarnationOf(m, "p"))
+		require.Nil(t, statusOf(m, "stranger"))
+		for _, name := range []string{"'p'", "'stranger'"} {
+			requireLen(t, lines.containing("[WARN] memberlist: Ignoring alive message for "+name, "not today"), 1)
+		}
 	})
 }
 
@@ -1392,7 +1403,7 @@ func TestZoneSelectionRotatesOverLiveRemoteBridges(t *testing.T) {
 }
 
 // Without its name, a node does not know whether its peers consider it a bridge, so it contacts
-// other zones. Create fills in the name.
+// other zones. Create fills in the name, unless the application has wrapped the ZoneSelection.
 func TestZoneSelectionGetsNameFromCreate(t *testing.T) {
 	_, _, east := newTestZone("east")
 	_, _, west := newTestZone("west")
@@ -1426,14 +1437,6 @@ func TestZoneSelectionIncludesNodesWithoutZone(t *testing.T) {
 	selected, preferred := z.SelectNodes(east)
 	require.Equal(t, east, selected)
 	require.Nil(t, preferred)
-}
-
-// If the application wraps a ZoneSelection, Create cannot give it the name of its node.
-func TestZoneSelectionWithoutNameActsAsBridge(t *testing.T) {
-	_, _, east := newTestZone("east")
-	_, _, west := newTestZone("west")
-	_, preferred := (&ZoneSelection{Zone: zoneInMeta, LocalZone: "east"}).SelectNodes(append(east, west...))
-	require.NotNil(t, preferred)
 }
 
 // LocalZone may be misspelled, or may end in a newline because it was read from a file.

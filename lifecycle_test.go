@@ -96,15 +96,15 @@ func TestLaneIsBoundedInItems(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTaskGroup()
 		release := make(chan struct{})
-		served := 0
-		l := newTestLane(c, 3, func(int) {
+		var served []int
+		l := newTestLane(c, 3, func(i int) {
 			<-release
-			served++
+			served = append(served, i)
 		})
 		for i := range 3 {
 			require.True(t, l.put(i))
+			synctest.Wait()
 		}
-		synctest.Wait()
 		require.False(t, l.put(3))
 		require.False(t, l.put(4))
 		release <- struct{}{}
@@ -113,31 +113,9 @@ func TestLaneIsBoundedInItems(t *testing.T) {
 		require.False(t, l.put(6))
 		close(release)
 		synctest.Wait()
-		require.Equal(t, 4, served)
-		stopTasks(c)
-	})
-}
-
-func TestLaneDiscardsSilentlyAfterClose(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newTaskGroup()
-		release := make(chan struct{})
-		served := 0
-		l := newTestLane(c, 10, func(int) {
-			<-release
-			served++
-		})
-		for i := range 5 {
-			l.put(i)
-		}
+		require.True(t, l.put(7), "the drained lane should accept items")
 		synctest.Wait()
-		c.close()
-		close(release)
-		synctest.Wait()
-		require.Equal(t, 1, served, "only the item in progress should finish")
-		require.True(t, l.put(9))
-		synctest.Wait()
-		require.Equal(t, 1, served)
+		require.Equal(t, []int{0, 1, 2, 5, 7}, served)
 		stopTasks(c)
 	})
 }
@@ -192,35 +170,7 @@ func TestLaneIsBoundedInBytes(t *testing.T) {
 	})
 }
 
-// A lane never exceeds its limit, even while an item is being served.
-func TestLaneCountsItemBeingServed(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newTaskGroup()
-		hold, served := make(chan struct{}), make(chan int, 10)
-		l := newTestLane(c, 3, func(i int) {
-			<-hold
-			served <- i
-		})
-		var fits []bool
-		for i := range 6 {
-			fits = append(fits, l.put(i))
-			synctest.Wait()
-		}
-		require.Equal(t, []bool{true, true, true, false, false, false}, fits)
-		close(hold)
-		synctest.Wait()
-		require.Equal(t, []int{0, 1, 2}, []int{<-served, <-served, <-served})
-
-		require.True(t, l.put(7), "the drained lane should accept items")
-		require.Equal(t, 7, <-served)
-		c.close()
-		require.True(t, l.put(8), "a closed lane should discard items silently")
-		synctest.Wait()
-		require.Empty(t, served)
-		c.wait()
-	})
-}
-
+// After close, only the item in progress finishes. Queued and new items are discarded silently.
 func TestLaneCloseDropsQueuedItems(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTaskGroup()
@@ -229,12 +179,18 @@ func TestLaneCloseDropsQueuedItems(t *testing.T) {
 		l := newTestLane(c, 100, func(int) { <-hold; served.Add(1) })
 		for i := range 50 {
 			require.True(t, l.put(i))
-			synctest.Wait() // some items wait in the current batch, and some behind it
+			synctest.Wait()
+			if i == 25 { // start a new batch, so that some items wait in it and some behind it
+				hold <- struct{}{}
+				synctest.Wait()
+			}
 		}
 		c.close()
 		close(hold)
 		synctest.Wait()
-		require.EqualValues(t, 1, served.Load())
+		require.True(t, l.put(50), "a closed lane should not report that it is full")
+		synctest.Wait()
+		require.EqualValues(t, 2, served.Load(), "one item before the close, and the one in progress")
 		require.Empty(t, bubbleGoroutines())
 		c.wait()
 	})

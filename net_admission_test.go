@@ -109,49 +109,6 @@ func TestAliveDelegateDecidesAdmission(t *testing.T) {
 	require.Nil(t, seen, "the delegate should not be called for a short version array")
 }
 
-// The delegate is called for every alive message, including stale messages and messages about the
-// local node. A message that it rejects has no effect.
-func TestAliveDelegateSeesStaleAndOwnMessages(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newTestCluster(t)
-		var mu sync.Mutex
-		var seen []string
-		var reject atomic.Bool
-		log := new(logBuffer)
-		m := c.addNode("n1", func(cfg *Config) {
-			cfg.LogOutput = log
-			cfg.Alive = aliveFunc(func(n *Node) error {
-				mu.Lock()
-				defer mu.Unlock()
-				seen = append(seen, n.Name)
-				if reject.Load() {
-					return errors.New("not today")
-				}
-				return nil
-			})
-		})
-		p := c.addFakePeer("p", nil)
-		own := aliveOf("n1", 1)
-		own.Addr, own.Port = m.LocalNode().Addr, m.LocalNode().Port
-		for _, msg := range []*alive{p.alive(5), p.alive(5), p.alive(4), own} {
-			p.send(m, msg.appendTo(nil))
-		}
-		synctest.Wait()
-		mu.Lock()
-		require.Equal(t, []string{"n1", "p", "p", "p", "n1"}, seen, "the first call should be for the local node, in Create")
-		mu.Unlock()
-
-		reject.Store(true)
-		p.send(m, p.alive(9).appendTo(nil))
-		unknown := aliveOf("stranger", 1)
-		p.send(m, unknown.appendTo(nil))
-		synctest.Wait()
-		require.EqualValues(t, 5, incarnationOf(m, "p"))
-		require.Nil(t, statusOf(m, "stranger"))
-		requireLen(t, log.containing("[WARN] memberlist: Ignoring alive message for 'stranger'", "not today"), 1)
-	})
-}
-
 // An address outside the allowed networks is rejected, however the alive message arrives.
 func TestAllowedNetworksRestrictNodeAddress(t *testing.T) {
 	m := newAdmissionDeps(t, withAllowedNetworks(t, "10.0.0.0/24", "2001:db8::/64"))

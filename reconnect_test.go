@@ -833,7 +833,8 @@ func TestTombstoneKeepsNewestReport(t *testing.T) {
 }
 
 // The tombstone of a reaped node overrides stale updates for as long as the other side of a
-// partition might come back with them. It does not affect an update with a higher incarnation.
+// partition might come back with them, which is exactly as long as the attempts to reconnect to the
+// node. It does not affect an update with a higher incarnation.
 func TestTombstonesOverrideStaleUpdates(t *testing.T) {
 	reaped := func(t *testing.T, changes ...func(*Config)) *testCore {
 		c := newTestCore(t, changes...)
@@ -845,7 +846,9 @@ func TestTombstonesOverrideStaleUpdates(t *testing.T) {
 		require.Equal(t, "unknown", c.view("x"))
 		return c
 	}
-	for _, later := range []time.Duration{0, time.Minute, 24*time.Hour - time.Minute} {
+	// remaining is how long the tombstone lasts after reaped has returned.
+	remaining := 24*time.Hour - DefaultLANConfig().GossipToTheDeadTime - time.Second
+	for _, later := range []time.Duration{0, time.Minute, remaining} {
 		c := reaped(t)
 		c.now = c.now.add(later)
 		c.receiveAlive("x", 3)
@@ -857,7 +860,7 @@ func TestTombstonesOverrideStaleUpdates(t *testing.T) {
 	}
 
 	c := reaped(t)
-	c.now = c.now.add(24*time.Hour + time.Second)
+	c.now = c.now.add(remaining + 1)
 	c.receiveAlive("x", 3)
 	require.Equal(t, "alive@3", c.view("x"), "the tombstone has expired")
 
@@ -938,25 +941,6 @@ func TestTombstonesPreventResurrection(t *testing.T) {
 				require.Equal(t, run.want, c.view("x"))
 			}
 		})
-	}
-}
-
-// A tombstone lasts exactly as long as the attempts to reconnect to its node.
-func TestTombstonesExpireAfterReconnectTimeout(t *testing.T) {
-	for _, run := range []struct {
-		after time.Duration
-		want  string
-	}{
-		{24 * time.Hour, "unknown"},
-		{24*time.Hour + 1, "alive@3"},
-	} {
-		c := newTestCore(t)
-		c.addMembers("a")
-		died := c.now
-		c.addReaped("x", 3, "a")
-		c.now = died.add(run.after)
-		c.receiveAlive("x", 3)
-		require.Equal(t, run.want, c.view("x"), "%v", run.after)
 	}
 }
 

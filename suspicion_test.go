@@ -184,24 +184,35 @@ func TestAccusationForwardingIsLimitedPerMember(t *testing.T) {
 
 // If an alive message does not override the accusation that is recorded against a node, the local
 // node sends that node the accusation. It does not matter which peer delivered the alive message.
+// A restarted node needs this prompt, because its incarnation is back at 1. A node is prompted at
+// most once per probe interval.
 func TestRefutationIsPromptedByStaleAlive(t *testing.T) {
 	for desc, tc := range map[string]struct {
 		before      func(c *testCore)
 		incarnation uint32
 		want        []string
 	}{
-		"not accused":     {nil, 2, nil},
-		"suspected":       {func(c *testCore) { c.receiveSuspect("x", 2, "a") }, 2, []string{"x: suspect x@2 by me"}},
-		"dead":            {func(c *testCore) { c.receiveDead("x", 2, "a") }, 2, []string{"x: dead x@2 by me"}},
-		"left":            {func(c *testCore) { c.receiveDead("x", 2, "x") }, 2, []string{"x: dead x@2 by x"}},
-		"after a restart": {func(c *testCore) { c.receiveDead("x", 9, "a") }, 1, []string{"x: dead x@9 by me"}},
-		"refuted":         {func(c *testCore) { c.receiveDead("x", 2, "a") }, 3, nil},
+		"not accused": {nil, 2, nil},
+		"suspected":   {func(c *testCore) { c.receiveSuspect("x", 2, "a") }, 2, []string{"x: suspect x@2 by me"}},
+		"dead":        {func(c *testCore) { c.receiveDead("x", 2, "a") }, 2, []string{"x: dead x@2 by me"}},
+		"left":        {func(c *testCore) { c.receiveDead("x", 2, "x") }, 2, []string{"x: dead x@2 by x"}},
+		"refuted":     {func(c *testCore) { c.receiveDead("x", 2, "a") }, 3, nil},
+
+		"suspected, then restarted": {func(c *testCore) { c.receiveSuspect("x", 9, "a") }, 1, []string{"x: suspect x@9 by me"}},
+		"dead, then restarted":      {func(c *testCore) { c.receiveDead("x", 9, "a") }, 1, []string{"x: dead x@9 by me"}},
+		"left, then restarted":      {func(c *testCore) { c.receiveDead("x", 9, "x") }, 1, []string{"x: dead x@9 by x"}},
+
 		"dead and reaped": {func(c *testCore) {
 			c.receiveDead("x", 2, "a")
 			c.advance(31 * time.Second)
 			c.reap(c.now)
 		}, 1, []string{"x: dead x@2 by me"}},
 		"just prompted": {func(c *testCore) { c.receiveDead("x", 2, "a"); c.receiveAlive("x", 1); c.discardOutput() }, 1, nil},
+		"prompted a probe interval ago": {func(c *testCore) {
+			c.receiveDead("x", 2, "a")
+			c.receiveAlive("x", 1)
+			c.now = c.now.add(c.cfg.ProbeInterval)
+		}, 1, []string{"x: dead x@2 by me"}},
 	} {
 		c := newTestCore(t)
 		c.addMembers("a", "b")
@@ -213,6 +224,9 @@ func TestRefutationIsPromptedByStaleAlive(t *testing.T) {
 		c.discardOutput()
 		c.receiveAlive("x", tc.incarnation)
 		require.Equal(t, tc.want, c.takePackets(), desc)
+		if tc.want != nil {
+			require.Empty(t, c.takeEvents(), desc)
+		}
 	}
 }
 
@@ -295,30 +309,6 @@ func TestRefutationOfForwardedAccusationRevivesNode(t *testing.T) {
 	require.Equal(t, []string{"alive x@10"}, accused.takeBroadcasts())
 	peer.receiveAlive("x", 10)
 	require.Equal(t, "alive@10", peer.view("x"))
-}
-
-// After all nodes restart together, every incarnation is back at 1. A node that has recorded a
-// newer accusation sends it to the accused, so that the accused can refute it.
-func TestRefutationIsPromptedAfterRestart(t *testing.T) {
-	for state, accuse := range map[string]func(c *testCore){
-		"suspect x@9 by me": func(c *testCore) { c.receiveSuspect("x", 9, "a") },
-		"dead x@9 by me":    func(c *testCore) { c.receiveDead("x", 9, "a") },
-		"dead x@9 by x":     func(c *testCore) { c.receiveDead("x", 9, "x") },
-	} {
-		c := newTestCore(t)
-		c.addMembers("x")
-		accuse(c)
-		c.discardOutput()
-		c.receiveAlive("x", 1)
-		require.Equal(t, []string{"x: " + state}, c.takePackets())
-
-		c.receiveAlive("x", 1)
-		require.Empty(t, c.takePackets(), "at most one prompt per probe interval")
-		c.now = c.now.add(c.cfg.ProbeInterval)
-		c.receiveAlive("x", 1)
-		require.Equal(t, []string{"x: " + state}, c.takePackets())
-		require.Empty(t, c.takeEvents())
-	}
 }
 
 func TestRefutationIsNotPromptedForAliveMember(t *testing.T) {

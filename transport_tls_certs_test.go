@@ -291,7 +291,7 @@ func TestTLSRepeatedErrorIsLoggedOncePerMinute(t *testing.T) {
 		filter, logged := tlsErrorFilter{loggedAt: make(map[string]time.Time)}, 0
 		for range 120 {
 			_, err := cert.Verify(x509.VerifyOptions{Roots: ca.pool()})
-			require.ErrorContains(t, err, "expired")
+			require.ErrorContains(t, err, "current time")
 			if filter.shouldLog("a", err) {
 				logged++
 			}

@@ -710,26 +710,38 @@ func TestTLSPacketWaitsForNameVerification(t *testing.T) {
 // configuration. An application that accepts expired certificates keeps its connections.
 func TestTLSExpiryFollowsConfiguredVerification(t *testing.T) {
 	for name, test := range map[string]struct {
-		change func(*TLSTransportConfig)
-		ends   bool
+		change   func(*TLSTransportConfig)
+		validity time.Duration // of the receiver's certificate; the sender's is valid for an hour
+		ends     bool
 	}{
-		"verified": {func(*TLSTransportConfig) {}, true},
-		"clock":    {func(c *TLSTransportConfig) { c.TLS.Time = func() time.Time { return time.Now().Add(-time.Hour) } }, false},
+		"verified":                    {func(*TLSTransportConfig) {}, time.Hour, true},
+		"only the receiver's expires": {func(*TLSTransportConfig) {}, time.Minute, true},
+		"clock": {func(c *TLSTransportConfig) {
+			c.TLS.Time = func() time.Time { return time.Now().Add(-time.Hour) }
+		}, time.Hour, false},
 		"pinned": {func(c *TLSTransportConfig) {
 			c.TLS.RootCAs, c.TLS.InsecureSkipVerify, c.TLS.ClientAuth = nil, true, tls.RequireAnyClientCert
-		}, false},
+		}, time.Hour, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				n := newTLSNet(t)
-				a, b := n.open("a", test.change), n.open("b", test.change)
+				a := n.open("a", test.change)
+				b := n.open("b", test.change, func(c *TLSTransportConfig) {
+					template := n.template("b", loopbackHost)
+					template.NotAfter = time.Now().Add(test.validity)
+					c.TLS.Certificates = []tls.Certificate{n.issue(template)}
+				})
 				atB := collectTLSPackets(b)
+				interval := test.validity / 60
 				for range 90 {
 					sendTLSPackets(t, a, b.namedAddr(), "x")
-					time.Sleep(time.Minute)
+					time.Sleep(interval)
 				}
-				if test.ends { // the certificates expire after an hour
-					require.InDelta(t, 60, len(atB.takeTexts()), 1)
+				if test.ends {
+					lasted := time.Duration(len(atB.takeTexts())) * interval
+					require.GreaterOrEqual(t, lasted, test.validity-interval)
+					require.LessOrEqual(t, lasted, test.validity+interval+tlsCheckInterval)
 					return
 				}
 				requireLen(t, atB.takeTexts(), 90)
@@ -848,25 +860,6 @@ func TestTLSConfigCallbacksAreCalled(t *testing.T) {
 	})
 }
 
-// A connection does not outlive the peer's certificate.
-func TestTLSExpiryOfPeerCertificateClosesConnection(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		n := newTLSNet(t)
-		a := n.open("a")
-		b := n.open("b", func(c *TLSTransportConfig) {
-			template := n.template("b", loopbackHost)
-			template.NotAfter = time.Now().Add(time.Minute)
-			c.TLS.Certificates = []tls.Certificate{n.issue(template)}
-		})
-		atB := collectTLSPackets(b)
-		for range 120 {
-			sendTLSPackets(t, a, b.namedAddr(), "x")
-			time.Sleep(time.Second)
-		}
-		require.InDelta(t, 62, len(atB.takeTexts()), 5)
-	})
-}
-
 // Configuration, timeouts, logging and node names.
 
 // Create passes the node's name to the transport, and a second node cannot use the same transport.
@@ -975,21 +968,6 @@ func TestTLSMaxDurationDisablesTimeouts(t *testing.T) {
 		require.Equal(t, 1, a.Stats().Connections)
 		require.Equal(t, 1, b.Stats().Connections)
 	})
-}
-
-// The error for an expired certificate includes the time of the attempt, so its text changes every
-// second. It still counts as the same error.
-func TestTLSExpiredCertificateErrorIsDeduplicated(t *testing.T) {
-	ca, filter := newTestCA(t), tlsErrorFilter{loggedAt: make(map[string]time.Time)}
-	cert, err := x509.ParseCertificate(ca.issue(ca.template("a")).Certificate[0])
-	require.NoError(t, err)
-	for i := range 3 {
-		_, err := cert.Verify(x509.VerifyOptions{
-			Roots: ca.pool(), CurrentTime: cert.NotAfter.Add(time.Duration(i+1) * time.Second),
-		})
-		require.ErrorContains(t, err, "current time")
-		require.Equal(t, i == 0, filter.shouldLog("a", err))
-	}
 }
 
 // Without a logger of its own, the transport writes to the node's log, and repeats a line at most

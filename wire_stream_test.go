@@ -184,6 +184,13 @@ func TestStreamErrorsThatGetResponse(t *testing.T) {
 			require.Equal(t, tc.wantResponse, getsErrorResponse(err))
 		})
 	}
+
+	// Unlike an empty plaintext, a plaintext of one byte is valid: a type with an empty body (W81).
+	typeOnly := encryptedFrameOf(t, encrypted, []byte{byte(userMsg)})
+	r, kind, err := newFramer(encrypted).openInbound(&memoryConn{unread: typeOnly})
+	require.NoError(t, err)
+	require.Equal(t, userMsg, kind)
+	require.Empty(t, r.unread())
 }
 
 // A stream is encrypted with the primary key, and any keyring that has this key can decrypt it
@@ -197,20 +204,6 @@ func TestEncryptionOfStreamsUsesPrimaryKey(t *testing.T) {
 		_, _, err := newFramer(with(keys)).openInbound(&memoryConn{unread: stream})
 		require.ErrorIs(t, err, want, keys)
 	}
-}
-
-// A frame with an empty plaintext has no message type, so it is malformed. A plaintext of one byte
-// is a type with an empty body (W81).
-func TestStreamEmptyFrames(t *testing.T) {
-	encrypted := &Config{Keyring: testRing(t, "ab"), ProtocolVersion: 2, GossipVerifyIncoming: true, GossipVerifyOutgoing: true}
-	_, _, err := newFramer(encrypted).openInbound(&memoryConn{unread: encryptedFrameOf(t, encrypted, nil)})
-	require.ErrorIs(t, err, ErrMalformed)
-	require.True(t, getsErrorResponse(err))
-
-	r, kind, err := newFramer(encrypted).openInbound(&memoryConn{unread: encryptedFrameOf(t, encrypted, []byte{byte(userMsg)})})
-	require.NoError(t, err)
-	require.Equal(t, userMsg, kind)
-	require.Empty(t, r.unread())
 }
 
 // encryptedFrameOf returns an encrypted frame whose plaintext is exactly content.
@@ -371,17 +364,6 @@ func TestPushPullHeaderLimits(t *testing.T) {
 	}
 }
 
-// The length of a user message is checked against its limit (W62).
-func TestStreamUserMessageLimits(t *testing.T) {
-	for length, want := range map[int]error{
-		-1: ErrTooLarge, 20971521: ErrTooLarge, 20971520: io.ErrUnexpectedEOF, 1: io.ErrUnexpectedEOF,
-	} {
-		header := userMsgHeader{UserMsgLen: length}
-		_, err := readUserMessage(streamReaderOf(string(header.appendTo(nil)[1:])))
-		require.ErrorIs(t, err, want, "%d", length)
-	}
-}
-
 // A push/pull that is truncated at any byte fails with io.ErrUnexpectedEOF, not io.EOF (W51).
 func TestPushPullTruncatedIsUnexpectedEOF(t *testing.T) {
 	body := samplePushPull(2, []byte("user state"))[1:]
@@ -392,7 +374,7 @@ func TestPushPullTruncatedIsUnexpectedEOF(t *testing.T) {
 	}
 }
 
-// User messages of various sizes are read back, and invalid ones are rejected (W58).
+// User messages of various sizes are read back, and invalid ones are rejected (W58, W62).
 func TestStreamUserMessageRoundTrip(t *testing.T) {
 	t.Parallel()
 	for _, size := range []int{0, 1, 127, 128, 5000, 3 << 20} {
@@ -406,10 +388,12 @@ func TestStreamUserMessageRoundTrip(t *testing.T) {
 			require.True(t, bytes.Equal(payload, got))
 		}
 	}
-	for _, size := range []int{-1, 20<<20 + 1} {
-		header := userMsgHeader{UserMsgLen: size}
+	for length, want := range map[int]error{
+		-1: ErrTooLarge, 20<<20 + 1: ErrTooLarge, 20 << 20: io.ErrUnexpectedEOF, 1: io.ErrUnexpectedEOF,
+	} {
+		header := userMsgHeader{UserMsgLen: length}
 		_, err := readUserMessage(streamReaderOf(string(header.appendTo(nil)[1:])))
-		require.ErrorIs(t, err, ErrTooLarge)
+		require.ErrorIs(t, err, want, "%d", length)
 	}
 	header := userMsgHeader{UserMsgLen: 5}
 	_, err := readUserMessage(streamReaderOf(string(header.appendTo(nil)[1:]) + "four"))
