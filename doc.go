@@ -84,9 +84,9 @@
 //
 // Every method of [Memberlist] may be called from any goroutine at any time, including from a
 // callback and after Leave or Shutdown. Such a call may return an error, but it does not deadlock
-// or panic. The library does not hold a lock during a callback. [Delegate] lists the rules for
-// callbacks, and docs/delegates.md shows which of them run concurrently and what happens when one
-// is slow.
+// or panic. The library does not hold a lock while it calls a delegate. [Delegate] lists the rules
+// for callbacks and their exceptions, and docs/delegates.md shows which of them run concurrently
+// and what happens when one is slow.
 //
 // A [Node] is an immutable snapshot: the library never changes one after handing it out.
 //

@@ -68,7 +68,8 @@ func (ms *membership) currentMemberEvents(now instant) (all []event) {
 }
 
 // View is a member list for applications that use the members to place data, for example on a hash
-// ring.
+// ring. Only names and addresses distinguish one View from another, whereas the views that nodes
+// compare in the protocol also include metadata and incarnations.
 type View struct {
 	// Members holds the nodes that are alive or suspect, including the local node, sorted by name.
 	// As in Memberlist.Members, the nodes are shared snapshots.
@@ -150,10 +151,9 @@ func newView(members []*Node) View {
 	return v
 }
 
-// Snapshot returns everything that the local node knows about each node in its member table: the
-// members, and the nodes that died or left but have not been removed yet. The result is a
-// consistent snapshot, sorted by name. It is intended for diagnostics; [Memberlist.Members] is
-// cheaper.
+// Snapshot returns everything that the local node knows about each member, and about each node that
+// died or left within about the last Config.GossipToTheDeadTime. The result is a consistent
+// snapshot, sorted by name. It is intended for diagnostics; [Memberlist.Members] is cheaper.
 func (m *Memberlist) Snapshot() []NodeStatus {
 	all := m.preallocStatuses()
 	m.engine.read(func(c *core, now instant) { all = c.appendStatuses(all, m.engine.wallEpoch(now)) })
@@ -189,10 +189,15 @@ type SettleOptions struct {
 	// 1.
 	MinMembers int
 
-	// Quiet is how long the local node must have known the cluster. Throughout that time it must
-	// have known MinMembers members, must not have learned from a peer about members that it had
-	// missed, and must not have seen a peer whose view differs, other than by recent membership
-	// updates. Peers reveal their views when they ack probes, so a period shorter than twice
+	// Quiet is how long the local node must have known the cluster. All of the following must hold
+	// throughout that time:
+	//
+	//   - The node knows at least MinMembers members.
+	//   - It does not learn from a peer about members that it had missed.
+	//   - It does not see a peer whose view differs from its own, other than by recent membership
+	//     updates.
+	//
+	// The node compares views when a peer acks a probe, so a period shorter than twice
 	// Config.ProbeInterval may pass without any ack.
 	//
 	// Zero or less means the longest of twice Config.ProbeInterval, ten times
@@ -215,7 +220,7 @@ type SettleOptions struct {
 // The views of two nodes can differ permanently, for example if one of them rejects a member that
 // the other accepts. WaitSettled ignores such a difference once a state exchange has failed to
 // change anything, and at the latest after the time between two periodic push/pulls. It does not
-// wait for hashicorp/memberlist nodes, because they do not reveal their views.
+// wait for hashicorp/memberlist nodes, because it cannot compare views with them.
 //
 // If ctx ends first, the error reports the number of members, and matches [ErrTimeout] if the
 // deadline passed. WaitSettled returns [ErrLeft] after Leave, and [ErrShutdown] after Shutdown.
@@ -406,8 +411,8 @@ func (o SettleOptions) timeoutError(v viewAge) error {
 }
 
 // Metrics returns the node's counters, accumulated since Create, and the current values of its
-// gauges. Metrics with the same name are adjacent. It works with or without Config.MetricSink,
-// blocks for at most microseconds, and may be called after Shutdown.
+// gauges. Metrics with the same name are adjacent. It works with or without Config.MetricSink, and
+// may be called after Shutdown. It waits only for locks that are held for microseconds.
 func (m *Memberlist) Metrics() []Metric {
 	all := make([]Metric, 0, 64)
 	m.EachMetric(func(name, help, kind, unit string, value float64, labels []string) {

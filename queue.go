@@ -35,9 +35,10 @@ type Broadcast interface {
 	Message() []byte
 
 	// Finished is called exactly once, when the broadcast leaves the queue because it has reached
-	// the retransmit limit, has been replaced or given up, or has been removed by Prune or Reset.
-	// No lock is held during the call, so Finished may use the queue. The last caller of
-	// GetBroadcasts to receive the message may still be using its bytes.
+	// the retransmit limit, has been replaced, has been dropped as too long (see
+	// TransmitLimitedQueue.GivenUp), or has been removed by Prune or Reset. No lock is held during
+	// the call, so Finished may use the queue. The last caller of GetBroadcasts to receive the
+	// message may still be using its bytes.
 	Finished()
 }
 

@@ -566,7 +566,8 @@ func (t *memberTable) updateTotals(m *member, delta int, now instant) {
 	t.publish()
 }
 
-// publish updates the memberView, which can be read without the lock.
+// publish makes a change visible in the memberView, which can be read without the lock. It
+// invalidates the cached member list, and updates the member count and the cluster size.
 func (t *memberTable) publish() {
 	t.view.list.Store(nil)
 	t.view.numLive.Store(int64(t.numLive()))

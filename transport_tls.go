@@ -61,8 +61,8 @@ type TLSTransportConfig struct {
 	// replaced while the transport is running.
 	//
 	// GetTLS must return the same pointer until something changes. If it returns an error, the new
-	// connection fails. While it blocks, the previous configuration is used. [TLSFiles] returns a
-	// suitable function.
+	// connection fails. Calls never overlap, and while one blocks, the previous configuration is
+	// used. [TLSFiles] returns a suitable function.
 	GetTLS func() (*tls.Config, error)
 
 	// VerifyPeer, if not nil, checks that a certificate belongs to the named node. If it returns an
@@ -167,7 +167,8 @@ type TLSTransport struct {
 	}
 }
 
-// TLSTransportStats holds a TLSTransport's statistics. The counters start at NewTLSTransport.
+// TLSTransportStats holds a TLSTransport's statistics. Peers and Connections are current values.
+// The other fields are totals since the transport was created.
 type TLSTransportStats struct {
 	Peers       int // nodes that the transport sends packets to
 	Connections int // open packet connections, both outgoing and incoming
@@ -538,11 +539,11 @@ func (t *TLSTransport) servePacketConn(c *tlsConn, h tlsHello) error {
 	return nil
 }
 
-// tlsErrorFilter suppresses repeated log lines about the same peer, because a node that is down
-// causes the same error for every packet.
+// tlsErrorFilter suppresses log lines that repeat the same error for the same peer, because a node
+// that is down causes that error for every packet. A different error for the peer is still logged.
 type tlsErrorFilter struct {
 	mu       sync.Mutex
-	loggedAt map[string]time.Time
+	loggedAt map[string]time.Time // keyed by the peer and the text of the error
 }
 
 const (

@@ -185,10 +185,11 @@ type nodeRecord struct {
 	goneSeconds uint32 // seconds since the node died or left
 }
 
-// Each appendTo method appends its message, including the type byte, in the canonical form that
-// nodes write (W6). Messages that a node sends or receives in large numbers have dedicated encoders
-// and decoders. The others go through go-msgpack.
+// Each appendTo method appends its message in the canonical form that nodes write (W6). Messages
+// that a node sends or receives in large numbers have dedicated encoders and decoders. The others
+// go through go-msgpack.
 
+// appendTo appends the ping, including its type byte.
 func (m *ping) appendTo(dst []byte) []byte {
 	head := len(dst) + 1
 	dst = append(dst, byte(pingMsg), mpFixMap|2)
@@ -209,7 +210,8 @@ func (m *ping) appendTo(dst []byte) []byte {
 	return dst
 }
 
-// appendTo appends the ack. It omits an empty payload only if the ack carries a digest (W91).
+// appendTo appends the ack, including its type byte. It omits an empty payload only if the ack
+// carries a digest (W91).
 func (m *ack) appendTo(dst []byte) []byte {
 	head := len(dst) + 1
 	dst = append(dst, byte(ackMsg), mpFixMap|1)
@@ -225,8 +227,10 @@ func (m *ack) appendTo(dst []byte) []byte {
 	return dst
 }
 
+// appendTo appends the suspect message, including its type byte.
 func (m *suspect) appendTo(dst []byte) []byte { return m.appendAs(dst, suspectMsg) }
 
+// appendTo appends the dead message, including its type byte.
 func (m *dead) appendTo(dst []byte) []byte { return (*suspect)(m).appendAs(dst, deadMsg) }
 
 // appendAs appends a suspect or dead message. The two differ only in their type byte.
@@ -236,6 +240,7 @@ func (m *suspect) appendAs(dst []byte, kind messageType) []byte {
 	return appendText(append(dst, "\xa4Node"...), m.Node)
 }
 
+// appendTo appends the alive message, including its type byte.
 func (m *alive) appendTo(dst []byte) []byte {
 	dst = append(dst, byte(aliveMsg))
 	dst = appendBytes(append(dst, "\x86\xa4Addr"...), m.Addr)
@@ -246,6 +251,7 @@ func (m *alive) appendTo(dst []byte) []byte {
 	return appendBytes(append(dst, "\xa3Vsn"...), m.Vsn)
 }
 
+// appendTo appends one entry of a state exchange. An entry does not have a type byte.
 func (m *pushNodeState) appendTo(dst []byte) []byte {
 	head := len(dst)
 	dst = appendBytes(append(dst, "\x87\xa4Addr"...), m.Addr)
@@ -261,28 +267,36 @@ func (m *pushNodeState) appendTo(dst []byte) []byte {
 	return appendBytes(append(dst, "\xa3Vsn"...), m.Vsn)
 }
 
+// appendTo appends the compressed message, including its type byte.
 func (m *compressed) appendTo(dst []byte) []byte {
 	dst = append(dst, byte(compressMsg))
 	dst = appendUint(append(dst, "\x82\xa4Algo"...), uint32(m.Algo))
 	return appendBytes(append(dst, "\xa3Buf"...), m.Buf)
 }
 
+// appendTo appends the ping-req, including its type byte.
 func (m *indirectPing) appendTo(dst []byte) []byte { return appendReflect(dst, indirectPingMsg, m) }
 
+// appendTo appends the nack, including its type byte.
 func (m *nack) appendTo(dst []byte) []byte { return appendReflect(dst, nackMsg, m) }
 
+// appendTo appends the header of a push/pull, including its type byte.
 func (m *pushPullHeader) appendTo(dst []byte) []byte { return appendReflect(dst, pushPullMsg, m) }
 
+// appendTo appends the header of a delta sync, including its type byte.
 func (m *deltaHeader) appendTo(dst []byte) []byte { return appendReflect(dst, deltaMsg, m) }
 
+// appendTo appends the header of a user message on a stream, including its type byte.
 func (m *userMsgHeader) appendTo(dst []byte) []byte { return appendReflect(dst, userMsg, m) }
 
+// appendTo appends the error response, including its type byte.
 func (m *errorReply) appendTo(dst []byte) []byte { return appendReflect(dst, errorMsg, m) }
 
-// Each decode method reads its message from b, which starts after the type byte. It first tries the
-// canonical form that nodes write. That path does not allocate, and takes a tenth of the time of
-// go-msgpack, which handles all other forms that W7 allows. After an error, the message is zero.
+// Each decode method first tries the canonical form that nodes write. That path does not allocate,
+// and takes a tenth of the time of go-msgpack, which handles all other forms that W7 allows. After
+// an error, the message is zero.
 
+// decode reads a ping from b, which starts after the type byte.
 func (m *ping) decode(b []byte) error {
 	*m = ping{} // omitted fields must not keep the values of an earlier message
 	fields, at := readMapSize(b, 0)
@@ -311,6 +325,7 @@ func (m *ping) decode(b []byte) error {
 	return finishDecode(at, b, m)
 }
 
+// decode reads an ack from b, which starts after the type byte.
 func (m *ack) decode(b []byte) error {
 	*m = ack{}
 	fields, at := readMapSize(b, 0)
@@ -331,6 +346,7 @@ func (m *ack) decode(b []byte) error {
 	return finishDecode(at, b, m)
 }
 
+// decode reads a suspect or dead message from b, which starts after the type byte.
 func (m *suspect) decode(b []byte) error {
 	at := readLiteral(b, 0, "\x83\xa4From")
 	m.From, at = readText(b, at)
@@ -341,6 +357,7 @@ func (m *suspect) decode(b []byte) error {
 	return finishDecode(at, b, m)
 }
 
+// decode reads an alive message from b, which starts after the type byte.
 func (m *alive) decode(b []byte) error {
 	at := readLiteral(b, 0, "\x86\xa4Addr")
 	m.Addr, at = readBytes(b, at)
@@ -390,6 +407,7 @@ func (m *pushNodeState) parse(b []byte) int {
 	return at
 }
 
+// decode reads a compressed message from b, which starts after the type byte.
 func (m *compressed) decode(b []byte) error {
 	at := readLiteral(b, 0, "\x82\xa4Algo")
 	algo, at := readUint(b, at, math.MaxUint8)
