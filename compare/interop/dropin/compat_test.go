@@ -186,6 +186,8 @@ func TestMetricNames(t *testing.T) {
 	conf.EnableHostname, conf.EnableRuntimeMetrics = false, false
 	_, err := metrics.NewGlobal(conf, sink)
 	require.NoError(t, err)
+	// An InmemSink creates channels on use, so it must not outlive this test and enter a bubble.
+	t.Cleanup(func() { _, _ = metrics.NewGlobal(conf, new(metrics.BlackholeSink)) })
 	var nodes []*memberlist.Memberlist
 	for _, name := range []string{"one", "two", "three"} {
 		cfg := loopbackConfig(name, new(logBuffer))
