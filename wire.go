@@ -230,6 +230,9 @@ func (m *ack) appendTo(dst []byte) []byte {
 // appendTo appends the suspect message, including its type byte.
 func (m *suspect) appendTo(dst []byte) []byte { return m.appendAs(dst, suspectMsg) }
 
+// isLeave reports whether m is a leave message, which names the node as its own accuser (W13).
+func (m *dead) isLeave() bool { return m.From == m.Node }
+
 // appendTo appends the dead message, including its type byte.
 func (m *dead) appendTo(dst []byte) []byte { return (*suspect)(m).appendAs(dst, deadMsg) }
 
