@@ -466,7 +466,7 @@ func (m *Memberlist) eachGauge(put func(name, help, unit string, value float64, 
 	var members [4]int
 	m.engine.read(func(c *core, _ instant) { members = c.countByState() })
 	for state, n := range members {
-		put("members", "Nodes in the member table, by state, this node included.",
+		put("members", "Members and recently gone nodes, by state, this node included.",
 			"", float64(n), "state", NodeStateType(state).String())
 	}
 	put("lost", "Dead members that this node is still trying to reconnect to.", "", float64(len(m.Lost())))

@@ -296,9 +296,8 @@ func retransmitLimit(mult, n int) int {
 
 // minUpdateTransmits is the minimum retransmit limit for membership updates. If every node sends an
 // update k times, one node in e^k misses it, which is one in seven with the two transmissions of
-// the Local preset. The eight transmissions of the LAN preset are not enough either: in a cluster
-// of 24 nodes, a node missed one of six address changes in 3 of 160 runs. With twelve
-// transmissions, that happened in none of the runs.
+// the Local preset. Even with the eight transmissions of the LAN preset, some node of 24 misses one
+// of six address changes about 2% of the time.
 //
 // A cluster with fewer nodes than this needs only one transmission per peer, plus one because pings
 // also carry updates to nodes that gossip reaches anyway.
