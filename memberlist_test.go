@@ -188,8 +188,8 @@ func TestCreateFailureLeaksNothing(t *testing.T) {
 	}
 }
 
-// Create first passes the local node to the AliveDelegate, reports its join event before returning,
-// and starts at incarnation 1.
+// Create passes the local node to the AliveDelegate and then delivers its join event, both before
+// it returns. The node starts at incarnation 1.
 func TestCreateAnnouncesLocalNode(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -550,7 +550,7 @@ func TestPingTimesOutWithoutAck(t *testing.T) {
 				lines := new(logBuffer)
 				m := c.addNode("n1", func(cfg *Config) {
 					cfg.ProbeInterval, cfg.ProbeTimeout, cfg.LogOutput = test.interval, test.timeout, lines
-					// Otherwise the mock network would route the ping by name.
+					// Send by address alone, so that the name appears only in the ping itself.
 					cfg.Transport = addressOnlyTransport{cfg.Transport}
 				})
 				target := net.Addr(&c.addFakePeer("p", nil).transport.addr)

@@ -15,8 +15,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// An address is public if it is outside the special-purpose blocks of RFC 6890. The table probes
-// the blocks at their first and last addresses and at the neighboring ones.
+// An address is public if it is outside the special-purpose blocks of RFC 6890. The table has
+// addresses inside each block, mostly the first and the last, and neighboring addresses outside it.
 func TestAdvertisePrivateAddressBlocks(t *testing.T) {
 	for addr, private := range map[string]bool{
 		"0.0.0.0": true, "0.255.255.255": true, "1.0.0.0": false,

@@ -845,6 +845,7 @@ func takePackets(g *baseTransport, newHandler func() func([]datagram)) {
 	}})
 }
 
+// sendError returns only the error from the results of sendPacket.
 func sendError(_ time.Time, err error) error { return err }
 
 // Sharing the port with the application through Listener.

@@ -525,9 +525,9 @@ func TestPeersFileIsNotRebuiltForEachUpdate(t *testing.T) {
 
 // The journal file.
 
-// A node that was killed still has the journal of its last minutes after it restarts. The journal
-// has its own file; TestReleasedPeersFileIsRead covers the compatibility of the peers file with
-// released versions.
+// A node that was killed still has the journal of its last minutes after it restarts. Compatibility
+// with released versions is covered by TestReleasedJournalFileIsRead and
+// TestReleasedPeersFileIsRead.
 func TestJournalFileSurvivesCrash(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "peers")

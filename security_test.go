@@ -496,6 +496,8 @@ func TestEncryptionMinVersionIsEnforced(t *testing.T) {
 	}
 }
 
+// requireDecrypted checks that err is nil if decrypted is true, and otherwise that it is the error
+// for a rejected version 0 box.
 func requireDecrypted(t *testing.T, err error, decrypted bool) {
 	t.Helper()
 	if decrypted {

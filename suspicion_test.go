@@ -18,8 +18,9 @@ import (
 
 // Trusted accusers.
 
-// An accusation takes effect only if the accuser is an alive member, and has been one for at least
-// the minimum suspicion timeout. Otherwise it is forwarded to the accused, which refutes it.
+// An accusation from a known node takes effect only if that node is an alive member, and has been
+// one for at least the minimum suspicion timeout. Otherwise it is forwarded to the accused, which
+// refutes it. An accusation from an unknown node takes effect.
 func TestAccusationNeedsTrustedAccuser(t *testing.T) {
 	const long, short = 4 * time.Second, 4*time.Second - 1
 	refutedAgo := func(ago time.Duration) func(c *testCore) {
@@ -336,7 +337,7 @@ func TestRefutationAfterRestartConverges(t *testing.T) {
 }
 
 // syncCores merges the states of two cores into each other, and then exchanges their packets and
-// broadcasts until neither has anything left to send.
+// broadcasts for ten rounds, by which time neither has anything left to send.
 func syncCores(a, b *testCore) {
 	a.merger.merge(a.now, false, "", pushStatesOf(b))
 	b.merger.merge(b.now, false, "", pushStatesOf(a))
@@ -746,7 +747,9 @@ func largeCoreWithSuspect(t *testing.T, seconds time.Duration, changes ...func(*
 	for i := range 100 {
 		c.addMembers(fmt.Sprint("n", i))
 	}
-	c.rng.Uint64() // shift the random sequence, so that this node is not an early prober
+	// Shift the random sequence, so that this node is not among the numEarlyProbers nodes that skip
+	// the grace period.
+	c.rng.Uint64()
 	for _, from := range []string{"n1", "n2", "n3"} {
 		c.receiveSuspect("x", 1, from)
 	}

@@ -506,7 +506,8 @@ func TestLogKindsAreUniqueAndConstant(t *testing.T) {
 	}
 }
 
-// A ReplaceAttr function assumes the types of slog's built-in attributes, and a JSON record must
+// An event's attributes must not share a key with each other or with slog's built-in attributes. A
+// ReplaceAttr function may assume that a built-in key has its usual type, and a JSON record must
 // not repeat a key.
 func TestLogAttributesHaveUniqueKeys(t *testing.T) {
 	for event, row := range logRows(t) {
@@ -854,8 +855,8 @@ func TestMetricsCountStreams(t *testing.T) {
 		s.reset()
 		joinNode(t, a, b)
 		require.Equal(t, "sample", s.all("size.remote")[0].kind)
-		// Both sides know the same nodes, so the response lists as many as the request, or one
-		// more.
+		// The response lists at least as many nodes as the request, and its measured size also
+		// includes the encryption overhead.
 		require.Greater(t, s.sum("size.remote"), s.last(t, "size.local"))
 		require.Equal(t, s.last(t, "size.local")+frameHeaderLen+boxOverheadPlain, s.sum("tcp.sent"))
 	})

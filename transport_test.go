@@ -472,6 +472,9 @@ func TestNameConflictSlowMemberKeepsName(t *testing.T) {
 	t.Run("only the member is slow", func(t *testing.T) { checkSlowMemberKeepsName(t, 0, 700*time.Millisecond) })
 }
 
+// checkSlowMemberKeepsName checks that n4 keeps its address in n1's view when a second node joins
+// under its name. member is how long n4 takes to send a packet, and others is how long the other
+// original nodes take.
 func checkSlowMemberKeepsName(t *testing.T, others, member time.Duration) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)

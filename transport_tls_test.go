@@ -1356,6 +1356,8 @@ func newTestCA(t *testing.T) *testCA {
 	return ca
 }
 
+// template returns a template for a client and server certificate for the given DNS names or IP
+// addresses. The certificate is valid from an hour ago until an hour from now.
 func (ca *testCA) template(names ...string) *x509.Certificate {
 	ca.lastSerial++
 	c := &x509.Certificate{
@@ -1511,6 +1513,8 @@ func newBufferedConn(conn net.Conn) *bufferedConn {
 	return c
 }
 
+// pump copies buffered writes to the underlying connection. After Close, it flushes the remaining
+// writes and closes that connection.
 func (c *bufferedConn) pump() {
 	defer c.Conn.Close()
 	for {

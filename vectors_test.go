@@ -719,6 +719,7 @@ func (n *vectorNode) localState() []byte {
 	return *n.cfg.LocalState
 }
 
+// fixedPayload is a PingDelegate that attaches the same payload to every ack.
 type fixedPayload []byte
 
 func (p fixedPayload) AckPayload() []byte { return p }
@@ -1020,6 +1021,7 @@ func (n *vectorNode) decompress(b []byte) []byte {
 	return plain
 }
 
+// splitParts returns the parts of a compound message, given its body (W16).
 func splitParts(t *testing.T, b []byte) [][]byte {
 	count := int(b[0])
 	lengths, rest := b[1:1+2*count], b[1+2*count:]

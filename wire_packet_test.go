@@ -134,6 +134,8 @@ func TestPacketPlaintextAcceptedWithoutVerifyIncoming(t *testing.T) {
 	}
 }
 
+// The label and the encryption overhead reduce the space for broadcasts, both in a gossip packet
+// and when piggybacking on a 100-byte message.
 func TestPacketSpaceForBroadcasts(t *testing.T) {
 	for _, tc := range []struct {
 		label, keys       string
