@@ -433,6 +433,8 @@ type twoClusters struct {
 	a, x, b *memberlist.Memberlist
 }
 
+// newTwoClusters starts both clusters and lets them run for about ten seconds. The exact time
+// depends on run, so that each run catches the periodic tasks in a different phase.
 func newTwoClusters(base *cluster, run int) *twoClusters {
 	t, c := base.t, &twoClusters{cluster: base}
 	c.network.SetLatency(time.Millisecond, time.Millisecond)
@@ -444,9 +446,9 @@ func newTwoClusters(base *cluster, run int) *twoClusters {
 	return c
 }
 
-// reuseAddress crashes x and, after a delay, starts a node of cluster b at its address. Cluster a
-// cannot reach the new node until it has joined b, because until then nothing distinguishes it from
-// the old node.
+// reuseAddress crashes x and, after a delay, starts a node of cluster b at its address. A partition
+// keeps cluster a away from the new node until that node has joined b, because until then nothing
+// distinguishes it from a restarted x.
 func (c *twoClusters) reuseAddress(name string, after time.Duration) {
 	require.NoError(c.t, c.x.Shutdown())
 	time.Sleep(after)

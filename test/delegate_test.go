@@ -275,6 +275,7 @@ type blockingCallbacks struct {
 	numCalls         atomic.Int32 // callbacks that have started
 }
 
+// begin counts the start of a callback, and blocks if this is the call that h is armed for.
 func (h *blockingCallbacks) begin(name string) {
 	h.numCalls.Add(1)
 	if name == h.name && h.armed.Swap(false) {

@@ -103,7 +103,8 @@ func TestAwarenessOfLoneSurvivorReturnsToZero(t *testing.T) {
 }
 
 // A refused connection shows that the local node has connectivity, so missing acks and nacks do not
-// raise its health score. Only a cluster of two has no self-check, so the test stops before that.
+// raise its health score. A cluster of two has no self-check, so the test stops checking the score
+// when only one peer is left.
 func TestAwarenessIgnoresPeersThatRefuseConnections(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.grow(8)

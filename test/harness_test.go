@@ -123,7 +123,7 @@ func (c *cluster) start(name string, options ...option) *memberlist.Memberlist {
 	return c.add(c.config(name), options...)
 }
 
-// add is start for a configuration that the test has prepared.
+// add is like start, but takes a configuration that the test has prepared.
 func (c *cluster) add(cfg *memberlist.Config, options ...option) *memberlist.Memberlist {
 	c.t.Helper()
 	m := createNode(c.t, cfg, options...)
@@ -139,7 +139,7 @@ func (c *cluster) restart(i int, options ...option) *memberlist.Memberlist {
 	return c.restartAs(i, c.nodes[i].LocalNode().Name, options...)
 }
 
-// restartAs is restart under another name.
+// restartAs is like restart, but gives the new node the specified name.
 func (c *cluster) restartAs(i int, name string, options ...option) *memberlist.Memberlist {
 	c.t.Helper()
 	require.NoError(c.t, c.nodes[i].Shutdown())
@@ -193,7 +193,8 @@ func (c *cluster) growMeshed(n int, options ...option) []*memberlist.Memberlist 
 	return c.nodes
 }
 
-// growRecorded is growMeshed that also records the changes that each node sees, by its name.
+// growRecorded is like growMeshed, but also records the changes that each node sees. It returns the
+// recorders by node name.
 func (c *cluster) growRecorded(n int, options ...option) ([]*memberlist.Memberlist, map[string]*changeRecorder) {
 	c.t.Helper()
 	recorders := map[string]*changeRecorder{}
@@ -228,7 +229,8 @@ func createNode(t *testing.T, cfg *memberlist.Config, options ...option) *member
 	return m
 }
 
-// join joins m to peer, and lets peer merge the state, which it does after it has responded.
+// join joins m to peer. It also waits until peer has merged the state, which peer does only after
+// it has responded.
 func join(t *testing.T, m, peer *memberlist.Memberlist) {
 	t.Helper()
 	joined, err := m.Join(addresses(peer))

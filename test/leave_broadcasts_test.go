@@ -34,6 +34,7 @@ func (s *messageSet) add(msg []byte) bool {
 	return !known
 }
 
+// record is an option that adds every user message that the node receives to the set.
 func (s *messageSet) record(cfg *memberlist.Config) {
 	cfg.Delegate = &delegateFuncs{notifyMsg: func(msg []byte) { s.add(msg) }}
 }
@@ -105,10 +106,12 @@ func (d delayedTransport) WriteTo(b []byte, addr string) (time.Time, error) {
 	return d.Transport.WriteTo(b, addr)
 }
 
+// writeDelay returns an option that makes each of the node's packet writes take d.
 func writeDelay(d time.Duration) option {
 	return func(cfg *memberlist.Config) { cfg.Transport = delayedTransport{cfg.Transport, d} }
 }
 
+// queueNumbered queues count distinct messages of size bytes each, and returns them.
 func queueNumbered(queue func([]byte), count, size int) (msgs [][]byte) {
 	for i := range count {
 		msgs = append(msgs, fmt.Appendf(nil, "%0*d", size, i))

@@ -367,7 +367,8 @@ func TestShutdownLeavesMethodsSafeToCall(t *testing.T) {
 	})
 }
 
-// This test calls every method that needs a member after Leave. Only updates fail.
+// After Leave, a node can still send messages and pings. Of the methods called here, only
+// UpdateNode and UpdateNodeContext fail.
 func TestLeaveKeepsMessagingUsable(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		nodes := c.grow(2)
@@ -540,7 +541,7 @@ func (resetConn) LocalAddr() net.Addr           { return &net.TCPAddr{} }
 func (resetConn) RemoteAddr() net.Addr          { return &net.TCPAddr{} }
 
 // Leave does not wait for a process that has exited but has not been declared dead yet, because its
-// host refuses the connection. It does wait for unreachable peers, unless the same number of peers
+// host refuses the connection. It does wait for unreachable peers, unless at least as many members
 // have just left.
 func TestLeaveSkipsPeersThatRefuseConnections(t *testing.T) {
 	runClusterSerial(t, func(t *testing.T, c *cluster) {

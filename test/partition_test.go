@@ -194,6 +194,8 @@ func TestPartitionHealsWithinSeconds(t *testing.T) {
 	}
 }
 
+// checkHealing partitions clusters of the given size for the given duration, logs how long they
+// take to recover, and checks those times against their limits.
 func checkHealing(t *testing.T, size int, duration time.Duration) {
 	count := numRuns(1, 6)
 	if size > 8 {
@@ -211,7 +213,7 @@ func checkHealing(t *testing.T, size int, duration time.Duration) {
 	}
 	require.LessOrEqual(t, members[count-1], 8*time.Second, "the maximum")
 	require.LessOrEqual(t, firstState[count-1], 8*time.Second)
-	if duration > time.Minute { // any sooner, some nodes are still suspect rather than lost
+	if duration > time.Minute { // a shorter partition leaves some nodes suspect rather than lost
 		require.LessOrEqual(t, allState[count-1], 8*time.Second)
 	}
 }

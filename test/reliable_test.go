@@ -29,8 +29,8 @@ import (
 const (
 	mebibyte = 1 << 20
 
-	// maxUndelivered is the documented limit on acked messages for which NotifyMsg has not
-	// returned.
+	// maxUndelivered is the documented limit on the total size of the acked messages for which
+	// NotifyMsg has not returned.
 	maxUndelivered = 64 * mebibyte
 )
 
@@ -38,12 +38,14 @@ const (
 // report.
 type deliveryTracker struct {
 	mu              sync.Mutex
-	results         []error     // of SendReliable, by message number
-	deliveries      map[int]int // by message number
+	results         []error     // result of SendReliable, by message number
+	deliveries      map[int]int // number of deliveries, by message number
 	undelivered     int         // bytes that were accepted, minus bytes that were delivered
 	peakUndelivered int
 }
 
+// send sends a numbered message with SendReliable and records the result. The message has the given
+// size, but at least the four bytes that its number needs.
 func (l *deliveryTracker) send(from, to *memberlist.Memberlist, size int) error {
 	l.mu.Lock()
 	id := len(l.results)

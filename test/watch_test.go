@@ -1,6 +1,6 @@
 package test
 
-// This file tests Snapshot, Views and Changes.
+// This file tests Snapshot, Views, and the Change that is passed to NotifyChange.
 
 import (
 	"context"
