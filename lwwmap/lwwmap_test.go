@@ -371,6 +371,7 @@ func sameEntries(a, b *replica) bool {
 	})
 }
 
+// eachSeed calls f with a random source for each of 60 fixed seeds, and stops at the first failure.
 func eachSeed(t *testing.T, f func(t *testing.T, random *rand.Rand)) {
 	t.Helper()
 	for seed := range uint64(60) {

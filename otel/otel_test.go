@@ -1,5 +1,7 @@
 package otel
 
+// This file tests Register with stub metric sources.
+
 import (
 	"context"
 	"errors"

@@ -1,5 +1,7 @@
 package prometheus
 
+// This file tests the collector with stub metric sources.
+
 import (
 	"strings"
 	"testing"

@@ -31,6 +31,8 @@ type faultyTransport struct {
 	once    atomic.Bool
 }
 
+// start starts the goroutine that forwards received packets to PacketCh, passing each to deliver
+// first. It returns w.
 func (w *faultyTransport) start() *faultyTransport {
 	w.packets, w.ended = make(chan *memoryPacket), make(chan struct{})
 	go func() {

@@ -144,7 +144,8 @@ func TestDoctorAcceptsAddressesInAnyOrder(t *testing.T) {
 	require.Contains(t, stderr, "no installed keys could decrypt")
 }
 
-// A peer with the wrong key appears in no member list. An operator's wrong key is not such a peer.
+// Doctor reports a peer with the wrong key, although that peer appears in no member list. It does
+// not report an operator who has run a command with the wrong key.
 func TestDoctorReportsPeerRejectedForItsKey(t *testing.T) {
 	t.Parallel()
 	const good, bad = "0123456789abcdef", "fedcba9876543210"

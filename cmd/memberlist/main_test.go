@@ -48,6 +48,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
+// cliCommand returns a command that runs the test binary as the command line tool. The command does
+// not inherit MEMBERLIST_KEY.
 func cliCommand(ctx context.Context, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, os.Args[0], args...)
 	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "MEMBERLIST_KEY=") })
@@ -141,7 +143,8 @@ func TestHintForWebServerPort(t *testing.T) {
 	require.Contains(t, stderr, ": memberlist peek 127.0.0.1\n")
 }
 
-// pemFiles writes a CA certificate, a certificate signed by it and its key, and returns the paths.
+// pemFiles writes a self-signed certificate and its key, and returns their paths. The certificate
+// is its own CA, so ca and cert are the same file.
 func pemFiles(t *testing.T) (ca, cert, key string) {
 	t.Helper()
 	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)

@@ -108,6 +108,7 @@ func (c *faultyCluster) dial(ctx context.Context, from int, addr string) (net.Co
 	}
 }
 
+// change calls apply with c.mu held.
 func (c *faultyCluster) change(apply func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -183,8 +184,8 @@ func hangs(c *faultyCluster, numVictims int) func() {
 	}
 }
 
-// filters drops what the rule selects. Its arguments report whether the sender and the
-// receiver are victims.
+// filters returns a fault that drops the traffic that rule selects. The rule's arguments from and
+// to report whether the sender and the receiver are victims.
 func filters(rule func(from, to, tcp bool, r *rand.Rand) bool) clusterFault {
 	return func(c *faultyCluster, numVictims int) func() {
 		c.change(func() {
@@ -246,6 +247,8 @@ func TestWhyNamesNoWrongCauseAtAnyMoment(t *testing.T) {
 	}
 }
 
+// run injects the fault into a new cluster and queries the cluster from several hosts, both during
+// the fault and after it. It checks the incidents of every query that succeeds.
 func (trial faultTrial) run(t *testing.T) {
 	c := &faultyCluster{
 		t: t, nodes: make([]*memberlist.Memberlist, trial.size), addrs: make([]string, trial.size),
