@@ -64,6 +64,8 @@ type node struct {
 	last atomic.Pointer[string]
 }
 
+// receive stores a broadcast. It returns the message as its own key, and reports whether it differs
+// from the previous one, in which case the Broadcaster rebroadcasts it.
 func (n *node) receive(message []byte) (string, bool) {
 	text := string(message)
 	before := n.last.Swap(&text)
@@ -121,6 +123,8 @@ func (d *demo) start(name string) error {
 	return err
 }
 
+// run performs the steps of the demo with count nodes. If web is not empty, it also serves the
+// status pages at that address until ctx is done.
 func (d *demo) run(ctx context.Context, count int, web string) error {
 	if web != "" {
 		listener, err := net.Listen("tcp", web)

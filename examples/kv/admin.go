@@ -20,6 +20,7 @@ type adminAPI struct {
 	minMembers int // minimum number of members for the node to be ready
 }
 
+// handle registers the endpoints with mux.
 func (o *adminAPI) handle(mux *http.ServeMux) {
 	// By the time membership has settled, the node has exchanged its values with a peer.
 	mux.Handle("GET /ready", o.list.ReadyHandler(memberlist.SettleOptions{MinMembers: o.minMembers}))

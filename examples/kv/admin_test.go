@@ -144,7 +144,8 @@ func (p *process) await(path string, wanted func(status int, body string) bool) 
 	}, func() string { return path + " returns " + http.StatusText(status) + " " + body })
 }
 
-// awaitThat waits until holds returns true.
+// awaitThat waits until holds returns true. On timeout, it fails the test with the text that
+// otherwise returns.
 func (p *process) awaitThat(holds func() bool, otherwise func() string) {
 	p.t.Helper()
 	ticker := time.NewTicker(20 * time.Millisecond)
@@ -260,6 +261,7 @@ func startTrio(t *testing.T) *trio {
 
 func (s *trio) all() []*process { return []*process{s.a, s.b, s.c} }
 
+// set stores a value on one node, and adds it to the content that every node should hold.
 func (s *trio) set(on *process, key, value string) {
 	s.t.Helper()
 	on.put(key, value)

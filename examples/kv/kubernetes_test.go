@@ -238,8 +238,8 @@ func TestKubernetesPodsDiscoverEachOther(t *testing.T) {
 	runPods(t, ips)
 }
 
-// The same test with IPv6 addresses, which can be added to loopback only in a separate network
-// namespace.
+// The pods also discover each other over IPv6. The test runs itself again in a separate network
+// namespace, where it can add their addresses to loopback.
 func TestKubernetesPodsDiscoverEachOtherOverIPv6(t *testing.T) {
 	t.Parallel()
 	const inNetwork = "KV_TEST_IN_NETWORK"
@@ -257,6 +257,8 @@ func TestKubernetesPodsDiscoverEachOtherOverIPv6(t *testing.T) {
 	require.NoError(t, err, string(out))
 }
 
+// runPods starts three of the manifest's pods as processes at the given addresses, and checks that
+// they form a cluster, replicate a value and exit cleanly.
 func runPods(t *testing.T, ips []string) {
 	m := readManifest(t)
 	resolv := serveDNS(t, m.service.Metadata.Name+"."+zone+".", ips...)

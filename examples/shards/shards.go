@@ -101,6 +101,7 @@ func (s *shards) isSelf(node *memberlist.Node) bool { return node.Name == s.list
 // passedBy is the header that lists the nodes that have forwarded a request.
 const passedBy = "Passed-By"
 
+// headerName returns the local node's name as it appears in the passedBy header.
 func (s *shards) headerName() string { return url.PathEscape(s.list.LocalNode().Name) }
 
 // address returns the address at which a node accepts requests. It consults the current members,
