@@ -490,7 +490,8 @@ func TestAddressChangeWaitsForAcksAfterStall(t *testing.T) {
 	require.Equal(t, uint16(recordedPort), c.portOf("x"))
 }
 
-// pendingAt returns the pending probe of the given port, or nil if there is none.
+// pendingAt ticks the core, and then returns the pending probe of the given port, or nil if there
+// is none.
 func (c *testCore) pendingAt(port uint16) *pendingPing {
 	c.tick(c.now)
 	for _, p := range c.pinger.pending {

@@ -41,8 +41,8 @@ func TestAwarenessMaxMultiplierIsAtLeastOne(t *testing.T) {
 
 // Stalls.
 
-// A timer that expires more than one gossip interval late indicates that the process was stalled.
-// The stall raises the health score once.
+// A timer that expires late by more than one gossip interval, and by more than 100 ms, indicates
+// that the process was stalled. The stall raises the health score once.
 func TestStallIsDetectedFromLateTimer(t *testing.T) {
 	for _, tc := range []struct {
 		gossip, late time.Duration

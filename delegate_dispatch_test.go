@@ -447,8 +447,9 @@ func TestEventsMayEachCallBlockingMethod(t *testing.T) {
 	}
 }
 
-// The delay is also bounded if the calls have a timeout of less than a second, or if the transport
-// is slow, as when a packet is always waiting for a dial.
+// If every event callback calls UpdateNode, the total delay of the events stays bounded even if
+// each call has a timeout of less than a second, or if the transport is slow, as when a packet is
+// always waiting for a dial.
 func TestEventsMayEachCallUpdateNode(t *testing.T) {
 	for name, tc := range map[string]struct{ limit, sending time.Duration }{
 		"short timeout":  {limit: 300 * time.Millisecond},
@@ -1268,6 +1269,8 @@ func eventsOf(text string) []event {
 	return events
 }
 
+// formatEventLine formats events as a comma-separated list. Each item has the kind, the name, the
+// state transition (except for a conflict) and the metadata: "join a: dead to alive 3".
 func formatEventLine(events []event) string {
 	kinds := []string{"none", "join", "leave", "update", "conflict"}
 	var list []string
@@ -1439,7 +1442,9 @@ func TestZoneSelectionIncludesNodesWithoutZone(t *testing.T) {
 	require.Nil(t, preferred)
 }
 
-// LocalZone may be misspelled, or may end in a newline because it was read from a file.
+// If no candidate is in the local zone, all candidates are selected, because LocalZone may be
+// misspelled, or may end in a newline from the file that it was read from. A nil ZoneSelection also
+// selects all candidates.
 func TestZoneSelectionSelectsAllIfLocalZoneIsEmpty(t *testing.T) {
 	candidates := []*NodeState{{Node: Node{Name: "a", Meta: []byte("east")}}, {Node: Node{Name: "b", Meta: []byte("west")}}}
 	for _, z := range []*ZoneSelection{{Name: "c", Zone: zoneInMeta, LocalZone: "east\n"}, nil} {

@@ -112,6 +112,7 @@ func (b *fuzzBounds) requireEqual(want, got int, what string) {
 	}
 }
 
+// check checks all the bounds that must hold after every step.
 func (b *fuzzBounds) check() {
 	b.m.engine.locked.Lock()
 	records := len(b.m.engine.locked.core.table.order)
@@ -247,8 +248,8 @@ const (
 	documentedPiggybackBurst = 32
 )
 
-// checkSent checks what the node has sent: the responses to each input, no more to non-members than
-// they asked for, and the node's own periodic traffic.
+// checkSent checks the bounds on what the node has sent: its responses to the input, its traffic to
+// non-members, which must not exceed what they requested, and its own periodic traffic.
 func (b *fuzzBounds) checkSent(records int) {
 	b.net.mu.Lock()
 	defer b.net.mu.Unlock()
@@ -385,8 +386,8 @@ func FuzzNodeGetsPackets(f *testing.F) {
 	})
 }
 
-// The node also withstands any data written to streams, however slowly it arrives and however the
-// streams end.
+// Whatever a peer writes to streams, however slowly it arrives and however the streams end, the
+// node stays within its bounds and keeps working.
 func FuzzNodeGetsStreams(f *testing.F) {
 	addScriptSeeds(f, "stream")
 	f.Fuzz(func(t *testing.T, input []byte) {
@@ -492,6 +493,9 @@ func newFuzzedNode(t *testing.T, s *fuzzScript) *fuzzedNode {
 	return startFuzzedNode(t, s, cfg, !on(12), on(13))
 }
 
+// startFuzzedNode starts a node with the given configuration on a new scriptedNetwork. If slow is
+// set, the callbacks that deliver events, user messages, user state and round-trip times take 10 ms
+// each.
 func startFuzzedNode(t *testing.T, s *fuzzScript, cfg *Config, withAliveDelegate, slow bool) *fuzzedNode {
 	t.Helper()
 	f := &fuzzedNode{t: t, s: s, retainer: new(retainer), app: newObservingApp()}
@@ -1330,6 +1334,8 @@ func (s *fuzzScript) stream(w *framer) []byte {
 	return s.frameStream(w, msg)
 }
 
+// pushPull returns a push/pull message, whose header may misstate the number of entries or the
+// length of the user state.
 func (s *fuzzScript) pushPull() []byte {
 	count := s.intN(6)
 	if s.oneIn(8) {

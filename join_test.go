@@ -448,7 +448,8 @@ func TestUpdateNodeIsNotThrottledWhenUnhealthy(t *testing.T) {
 	})
 }
 
-// The AliveDelegate is busy with another node until after UpdateNode has timed out.
+// If the AliveDelegate is busy with another node until after UpdateNode has timed out, the newest
+// metadata still spreads once the delegate returns.
 func TestUpdateNodeSpreadsAfterTimeout(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
@@ -768,7 +769,8 @@ func TestSeedsAlreadyKnownAreNotContacted(t *testing.T) {
 			cfg.SeedSource = func(context.Context) ([]string, error) {
 				numLookups.Add(1)
 				return []string{
-					p.transport.addr.String(), "[::ffff:127.0.0.1]:1", "p/127.0.0.1:77", // p, at any address
+					// p, at any address
+					p.transport.addr.String(), "[::ffff:127.0.0.1]:1", "p/127.0.0.1:77",
 					// the local node
 					cfg.Transport.(*MockTransport).addr.String(), "n1/127.0.0.1:78",
 					"seeds.example.com:1",

@@ -283,7 +283,7 @@ func TestContextCauseIsWrappedInErrors(t *testing.T) {
 
 // During a flood of user messages, with NotifyMsg taking 100 ms for each, no membership message is
 // lost or delayed by more than one gossip interval, and the dropped user messages are counted. In
-// v0.7.0, both kinds of message share a queue, which such a flood fills.
+// v0.7.0, suspect and dead messages share a queue with user messages, and such a flood fills it.
 func TestUserMessageFloodDoesNotDelayMembership(t *testing.T) {
 	runBubble(t, func(t *testing.T) {
 		const flood, members = 3000, 60
