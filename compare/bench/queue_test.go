@@ -97,6 +97,7 @@ func BenchmarkQueueContended(b *testing.B) {
 	m.report(done)
 }
 
+// contend runs eight writers and one reader concurrently, each of which makes ops calls.
 func contend(q *lib.TransmitLimitedQueue, ops int) {
 	const aboutEight = 660
 	var wg sync.WaitGroup

@@ -83,7 +83,8 @@ func TestUserStateLimit(t *testing.T) {
 	})
 }
 
-// joinWithState makes from join to, and checks that to receives the given user state.
+// joinWithState joins the peer from through the peer to, and checks that the given user state
+// arrives.
 func (c *cluster) joinWithState(from, to *peer, state string) {
 	c.t.Helper()
 	from.App.SetState(state)

@@ -26,6 +26,7 @@ type security struct {
 	label string
 }
 
+// aes returns a list with one key of the given length in bytes.
 func aes(length int) [][]byte { return [][]byte{bytes.Repeat([]byte{byte(length)}, length)} }
 
 var securityModes = []security{
@@ -221,8 +222,8 @@ func collectBaselineWarnings(t *testing.T) *warningSet {
 	return &collect
 }
 
-// lifecycle is a six-node cluster that goes through everything that can happen to a cluster. The
-// nodes are named a1–a3 (theirs) and b1–b3 (ours).
+// lifecycle is a six-node cluster that goes through the steps listed in run, from the joins to a
+// name conflict. The nodes are named a1–a3 (theirs) and b1–b3 (ours).
 type lifecycle struct {
 	*cluster
 	setting
@@ -429,6 +430,7 @@ func (l *lifecycle) userState() {
 	}
 }
 
+// hasState reports whether p has received user state with the given prefix in a periodic push/pull.
 func hasState(p *peer, prefix string) bool {
 	for _, s := range p.App.States() {
 		if s.Prefix == prefix && !s.Join {
@@ -438,6 +440,8 @@ func hasState(p *peer, prefix string) bool {
 	return false
 }
 
+// pings checks the ack payloads and round-trip times of probes, and the result of Ping, between all
+// nodes on different sides.
 func (l *lifecycle) pings() {
 	roundTrip := 2 * latency
 	l.forEachMixedPair(func(from, to *peer) {

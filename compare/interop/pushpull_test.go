@@ -41,6 +41,8 @@ func TestPushPullTransfersManyMembers(t *testing.T) {
 	}
 }
 
+// transferStates checks that a joining node receives all 300 members and the user state of the node
+// that holds them.
 func transferStates(t *testing.T, holderLib, joinerLib node.Library, s setting, holderOpts, joinerOpts node.Options) {
 	c := newCluster(t)
 	defer c.stop()

@@ -34,8 +34,8 @@ func rejectAlive(self string) func(*node.App) {
 	}
 }
 
-// runEachPairing runs a test in every setting, with each library on either side. With -short it
-// runs only enough settings to cover each value.
+// runEachPairing runs a test in every setting, with each library on either side and with this
+// library on both sides. With -short it runs only enough settings to cover each value.
 func runEachPairing(t *testing.T, f func(t *testing.T, s setting, first, second node.Library)) {
 	for _, s := range minimalSettings() {
 		for _, pair := range [][2]node.Library{{theirs, thisLibrary}, {thisLibrary, theirs}, {thisLibrary, thisLibrary}} {
@@ -67,10 +67,11 @@ func TestAliveDelegateRejectsNode(t *testing.T) {
 	})
 }
 
-// When a delegate on either side rejects a join, the joining node gets its error and does not merge
-// anything. If the accepting node runs this library, it sends the error in an error response, which
-// v0.7.0 understands. v0.7.0 responds before it calls its delegates (W57 in docs/wire.md) and only
-// logs their errors, except for an error from the joining node's merge delegate.
+// A join fails with a delegate's error, and the joining node does not merge anything, in two cases:
+// its own merge delegate rejects the join, or a delegate rejects it on an accepting node that runs
+// this library. That node sends an error response, which v0.7.0 understands. An accepting v0.7.0
+// node responds before it calls its delegates (W57 in docs/wire.md) and only logs their errors. The
+// joining node only logs the errors of its own alive delegate.
 func TestJoinReturnsDelegateRejection(t *testing.T) {
 	runEachPairing(t, func(t *testing.T, s setting, acceptor, joiner node.Library) {
 		for _, strict := range []string{"acceptor", "joiner"} {
@@ -132,6 +133,8 @@ func TestRejectedNodeStaysOutOfCluster(t *testing.T) {
 	}
 }
 
+// rejectOutsider adds a node whose delegates, installed by hook, reject the node "outsider". It
+// checks that the outsider, which runs lib, cannot join through that node.
 func rejectOutsider(t *testing.T, c *cluster, lib node.Library, hook func(*node.App), s setting) {
 	defer c.stop()
 	gate := c.add(thisLibrary, s.options(1, "gate"), hook)

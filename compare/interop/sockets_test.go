@@ -110,6 +110,7 @@ func runSocketLifecycle(t *testing.T, s setting, index int) {
 	c.socketCrashAndLeave(timeout)
 }
 
+// socketMessages checks that packets, streams and pings pass between all pairs of nodes.
 func (c *cluster) socketMessages(timeout time.Duration) {
 	c.t.Helper()
 	for _, from := range c.running() {
@@ -129,6 +130,8 @@ func (c *cluster) socketMessages(timeout time.Duration) {
 	}
 }
 
+// socketUpdate changes the metadata of one node of each library, and waits until all peers have
+// received it.
 func (c *cluster) socketUpdate(timeout time.Duration) {
 	c.t.Helper()
 	for _, p := range c.peers[:2] {

@@ -38,6 +38,7 @@ func monitorTraffic(net *simnet.Network, s setting) *trafficMonitor {
 	return tr
 }
 
+// sideOf returns the side of a lifecycle's node by its address: 'a' for theirs, 'b' for ours.
 func sideOf(a netip.AddrPort) byte {
 	if a.Addr().As4()[3]%2 == 1 {
 		return 'a'

@@ -41,6 +41,7 @@ func RunChild() {
 	os.Exit(0)
 }
 
+// runAs decodes the role's parameters from the command line and calls run with them.
 func runAs[Spec any](run func(Spec) error) error {
 	var spec Spec
 	if err := json.Unmarshal([]byte(os.Args[2]), &spec); err != nil {

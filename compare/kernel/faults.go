@@ -111,8 +111,8 @@ func stallPeriodically(count int, period, part time.Duration) fault {
 	}
 }
 
-// exhaustFiles takes away the file descriptors of count nodes, so that they cannot open files or
-// sockets, or accept streams.
+// exhaustFiles lowers the file descriptor limit of count nodes to zero, so that they cannot open
+// files or sockets, or accept streams.
 func exhaustFiles(count int) fault {
 	return func(c *Cluster, d time.Duration) {
 		nodes, _ := c.pick(count)
@@ -220,8 +220,8 @@ func (c *Cluster) filterInputs(rules ...string) {
 	}
 }
 
-// delayPackets delays each packet by a random time, and delivers the fraction duplicates of them
-// twice.
+// delayPackets delays each packet by a random time of up to most, and delivers it twice with the
+// probability duplicates.
 func delayPackets(most time.Duration, duplicates float64) fault {
 	return func(c *Cluster, d time.Duration) {
 		restore, err := c.replaceBridge(switchSpec{MaxDelay: most, Duplicates: duplicates})

@@ -134,6 +134,7 @@ func measureTimerDelay(ctx context.Context) (most time.Duration) {
 	return most
 }
 
+// runOn runs the schedule on a new cluster of the named library.
 func (s *Schedule) runOn(ctx context.Context, library string, o Options) (outcome Outcome) {
 	var logs io.Writer
 	if o.Logs != "" {

@@ -17,7 +17,7 @@ import (
 )
 
 // switchSpec configures a switch process. The switch delays each frame by a random time of up to
-// MaxDelay, which reorders frames, and delivers the fraction Duplicates of them twice.
+// MaxDelay, which reorders frames, and delivers it twice with the probability Duplicates.
 type switchSpec struct {
 	Ports      []string // the network devices to connect
 	MaxDelay   time.Duration

@@ -100,8 +100,9 @@ func buildTool(t *testing.T) string {
 	return tool
 }
 
-// countExplained returns how many deaths have an incident of a correct kind, and how many victims
-// were reported dead by another node.
+// countExplained returns how many deaths have an incident of a correct kind, and the number of
+// deaths. A victim counts as dead if a healthy node, or more than a third of all nodes, reported it
+// gone.
 func (c *Cluster) countExplained(t *testing.T, kinds []string, found []incident) (right, deaths int) {
 	gone := c.takeDeathReports()
 	for _, node := range c.victims {

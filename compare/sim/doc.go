@@ -25,11 +25,11 @@
 //   - A false positive ("false death" in the tables) is a NotifyLeave call on one node about
 //     another node that is running and has no fault itself.
 //   - Stalls follow the Lifeguard paper. All faulty nodes are blocked for a time D, just before
-//     each send and just after each receive, and then run for a time I. This cycle repeats for 120
-//     s, and observation continues for another 30 s. Timers keep running during a stall. Incoming
-//     packets wait in the socket (up to 256), and the kernel accepts connections on behalf of the
-//     process. A send either blocks its caller (stall-mult2) or queues the packet and returns
-//     (stall-32).
+//     each send and just after each receive, and then run for a time I. This cycle repeats for
+//     120 s, and observation continues for another 30 s. Timers keep running during a stall.
+//     Incoming packets wait in the socket (up to 256), and the kernel accepts connections on behalf
+//     of the process. A send either blocks its caller (stall-mult2) or queues the packet and
+//     returns (stall-32).
 //   - A stream's handshake is retransmitted after 1, 2, 4 … s, and a lost segment after 0.2, 0.4,
 //     0.8 … s. Streams have a window of 256 KiB, deadlines and resets. Partitions, cuts, loss and
 //     stalls affect segments in the same way as packets.

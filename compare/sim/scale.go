@@ -184,6 +184,7 @@ func overload(slow time.Duration, disturb func(*Cluster)) func(*Run) {
 
 func burstOfLoss(c *Cluster) { c.NetworkLoss(0.25).For(20 * time.Second) }
 
+// kill returns a disturbance that kills the given number of nodes simultaneously.
 func kill(number int) func(*Cluster) {
 	return func(c *Cluster) {
 		for i := range number {
@@ -290,7 +291,7 @@ func measureLarge(r *Run) {
 	r.Values["cpu"] = (report.ProcessTime() - cpu).Seconds()
 }
 
-// measureIdle measures an idle cluster.
+// measureIdle forms a cluster and measures its CPU time, traffic and heap while it is idle.
 func measureIdle(r *Run) {
 	r.Cluster = NewCluster(r.options)
 	defer r.Close()

@@ -59,7 +59,8 @@ func killAllButOne(machines bool) func(*Run) {
 }
 
 // isolateInTurn isolates one random node after another, and lets the cluster recover for 10 to 40 s
-// each time.
+// each time. If refused is true, the isolated node's connection attempts are refused instead of
+// timing out.
 func isolateInTurn(refused bool) func(*Run) {
 	return func(r *Run) {
 		healthy, returned := 0.0, 0.0

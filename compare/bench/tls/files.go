@@ -61,6 +61,7 @@ func WriteFiles(dir string) (*Files, error) {
 	return f, nil
 }
 
+// template returns a certificate template with the given serial number, valid for a day.
 func template(serial int64) *x509.Certificate {
 	return &x509.Certificate{
 		SerialNumber: big.NewInt(serial),

@@ -69,7 +69,7 @@ func (c *Cluster[A]) RejectStreams(number int) Fault {
 	return c.toggle([]int{number}, (*simnet.Endpoint).RefuseStreams)
 }
 
-// Cut drops all traffic from one node to some others, and also their traffic to it if runBothDirections is
+// Cut drops all traffic from one node to some others, and also their traffic to it if bothWays is
 // true.
 func (c *Cluster[A]) Cut(from int, to []int, bothWays bool) Fault {
 	source := c.Process(from).Endpoint

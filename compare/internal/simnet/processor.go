@@ -26,14 +26,14 @@ func (e *Endpoint) RunOn(p *Processor) {
 	e.processor = p
 }
 
-// reserve queues work of the given cost and returns when it will be done. The caller holds net.mu.
+// reserve queues work of the given cost and returns its completion time. The caller holds net.mu.
 func (p *Processor) reserve(now, cost time.Duration) time.Duration {
 	p.idleAt = max(p.idleAt, now) + cost
 	return p.idleAt
 }
 
-// reserveCPU charges the endpoint's processor for one packet, or for one stream, and returns when
-// that work will be done. The caller holds net.mu.
+// reserveCPU charges the endpoint's processor for one packet, or for one stream, and returns the
+// time at which that work will be done. The caller holds net.mu.
 func (e *Endpoint) reserveCPU(now time.Duration, stream bool) time.Duration {
 	switch {
 	case e.processor == nil:

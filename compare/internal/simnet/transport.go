@@ -105,8 +105,8 @@ func (t *Transport[P, A]) classifyStreams(take func(c net.Conn, first byte) net.
 	}()
 }
 
-// readPacket delivers the packet that a stream carries and returns nil. It returns any other stream
-// unchanged.
+// readPacket delivers the packet that a stream carries and returns nil. If the type byte, first,
+// does not announce a packet, it returns the rest of the stream.
 func (t *Transport[P, A]) readPacket(c net.Conn, first byte) net.Conn {
 	if first != carriesPacket {
 		return c

@@ -141,7 +141,7 @@ func create(t *testing.T, cfg *memberlist.Config) *memberlist.Memberlist {
 	return m
 }
 
-// join makes m join the cluster of to.
+// join makes the first node join the cluster of the second.
 func join(t *testing.T, m, to *memberlist.Memberlist) {
 	t.Helper()
 	n, err := m.Join([]string{to.LocalNode().Address()})

@@ -80,6 +80,7 @@ func Decode(b []byte, keys [][]byte) (Packet, error) {
 	return p, p.unpack(b)
 }
 
+// unpack adds a message to p, or the messages inside it if it is compressed or compound.
 func (p *Packet) unpack(b []byte) error {
 	if len(b) == 0 {
 		return errShort
@@ -99,6 +100,7 @@ func (p *Packet) unpack(b []byte) error {
 	return nil
 }
 
+// split unpacks each part of the body of a compound message.
 func (p *Packet) split(b []byte) error {
 	if len(b) < 1 || len(b) < 1+2*int(b[0]) {
 		return errShort

@@ -122,7 +122,7 @@ func (w *simulation) update(p *process, timeout time.Duration) {
 	w.call(p.Number, "UpdateNode", func() error { return p.Update(timeout) })
 }
 
-// The kinds of direct messages.
+// The kinds of direct messages, which are user messages addressed to a single node.
 const (
 	kindReliable    = "SendReliable"
 	kindBestEffort  = "SendBestEffort"
@@ -161,6 +161,7 @@ func (w *simulation) numAppSends() int {
 	return w.sent[kindReliable] + w.sent[kindBestEffort] + int(w.repeated.Load())
 }
 
+// numBeforeLeave returns how many of the direct messages sent just before Leave have arrived.
 func (w *simulation) numBeforeLeave() int {
 	w.mu.Lock()
 	defer w.mu.Unlock()

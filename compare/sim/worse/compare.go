@@ -25,6 +25,7 @@ func (f Finding) String() string {
 	return fmt.Sprintf("%s: here %s, v0.7.0 %s", f.Metric.Name, list(f.Ours), list(f.Theirs))
 }
 
+// list formats values with four significant digits, separated by spaces.
 func list(values []float64) string {
 	texts := make([]string, len(values))
 	for i, v := range values {

@@ -115,9 +115,11 @@ func (o Outcome) recordDelays(delays []float64) {
 	o.useDelays(1)
 }
 
+// delayOf returns the key under which an Outcome stores a percentile of the delays.
 func delayOf(percent float64) string { return fmt.Sprintf("delay of %.0f %%", percent) }
 
-// useDelays sets the delay metrics from the fastest fraction part of the delivered broadcasts.
+// useDelays sets the delay metrics from the fastest of the delivered broadcasts. part is the
+// fraction of them to use.
 func (o Outcome) useDelays(part float64) {
 	o[medianDelay.Name], o[p95Delay.Name] = o[delayOf(50*part)], o[delayOf(95*part)]
 }

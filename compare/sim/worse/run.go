@@ -256,7 +256,8 @@ func (w *simulation) changeMembership(n int) error {
 	return nil
 }
 
-// broadcastWord broadcasts a word from a node.
+// broadcastWord makes a node broadcast its name and a word, "before" or "after", which indicates
+// whether it was sent just before or just after a call of Join or Leave.
 func (w *simulation) broadcastWord(number int, word string) {
 	if w.scenario.hasDelegate() {
 		w.Process(number).App.send(nameOf(number) + " " + word)
@@ -344,7 +345,8 @@ func (w *simulation) crashAndLeave(n int) {
 		if w.scenario.Get("crash") == "half" {
 			rest = (len(all) + 1) / 2
 		}
-		// A node that has already lost a member would not have to detect its failure.
+		// The time counts only if the views are correct beforehand, because a node that has already
+		// dropped a member does not have to detect its failure.
 		known := w.Views.Converged()
 		for _, p := range all[rest:] {
 			w.kill(p.Number, true)

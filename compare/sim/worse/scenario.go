@@ -85,7 +85,7 @@ var dimensions = []dimension{
 	{"dial", 6, "1s 5s 20s"},
 	// only: no datagrams. short: only the first Write to a stream arrives.
 	{"streams", 4, "only short"},
-	{"ip", 4, "same"}, // all nodes share an IP address
+	{"ip", 4, "same"}, // all nodes share an IP address and use different ports
 	// The apparent source address: another port, one address for all nodes, or a second interface.
 	{"from", 6, "port gateway second"},
 	{"net", 4, "wan"},
@@ -126,7 +126,7 @@ var dimensions = []dimension{
 	{"crash", 4, "half most"},
 	{"blackout", 4, "3s 20s"}, // all nodes but the first crash, and return together after this time
 	{"swap", 4, "0s 5s"},      // two nodes restart with each other's address
-	{"rolling", 5, "0s 5s"},   // all nodes leave in turn and return at new addresses
+	{"rolling", 5, "0s 5s"},   // all but the first leave in turn and return at new addresses
 	// A second node has the last node's name, from the start of the restarts or 3 s earlier.
 	{"twin", 3, "yes early"},
 }
@@ -160,6 +160,7 @@ func Draw(seed uint64) Scenario {
 	return p
 }
 
+// drawDimension chooses a dimension at random, in proportion to the weights.
 func drawDimension(rng *rand.Rand) dimension {
 	sum := 0
 	for _, t := range dimensions {
@@ -198,6 +199,7 @@ func (p Scenario) Get(name string) string {
 	return ""
 }
 
+// number returns the numeric value of a setting, or usual if the scenario does not have it.
 func (p Scenario) number(name string, usual float64) float64 {
 	if n, err := strconv.ParseFloat(p.Get(name), 64); err == nil {
 		return n
@@ -205,6 +207,7 @@ func (p Scenario) number(name string, usual float64) float64 {
 	return usual
 }
 
+// duration returns the value of a setting as a duration, or 0 if the scenario does not have it.
 func (p Scenario) duration(name string) time.Duration {
 	d, _ := time.ParseDuration(p.Get(name))
 	return d

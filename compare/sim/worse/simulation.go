@@ -126,6 +126,7 @@ func (w *simulation) mark(number int, change func(*slot)) {
 	change(&w.slots[number])
 }
 
+// count returns the number of running nodes.
 func (w *simulation) count() int { return len(w.Running()) }
 
 // eventHandler returns the function that receives a node's events. A slow application queues them.
@@ -200,6 +201,7 @@ func observe(p *process, kind string, m node.Member) {
 	}
 }
 
+// wrongShare returns the percentage of wrong entries in the views of all running nodes.
 func (w *simulation) wrongShare() float64 {
 	n := w.count()
 	return 100 * float64(w.Views.Wrong()) / float64(n*n)

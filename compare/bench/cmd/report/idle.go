@@ -224,6 +224,7 @@ func (c *idleCluster) cost(from, to int) (cpu, wakeUps float64) {
 	return float64(b.cpu-a.cpu) / nodeSeconds, float64(b.wakeUps-a.wakeUps) / nodeSeconds
 }
 
+// ratioTo returns the CPU time of c divided by the CPU time of other, between two samples.
 func (c *idleCluster) ratioTo(other *idleCluster, from, to int) float64 {
 	own, _ := c.cost(from, to)
 	others, _ := other.cost(from, to)

@@ -1,7 +1,7 @@
 // Report runs the benchmarks of compare/bench alternately with this library and with
 // hashicorp/memberlist, and writes the results side by side.
 //
-//	go run ./bench/cmd/report -quick                      all benchmarks; faster but less precise
+//	go run ./bench/cmd/report -quick                      all benchmarks in minutes; less precise
 //	go run ./bench/cmd/report -full -out results          all benchmarks; writes the results
 //	go run ./bench/cmd/report -run 'Queue'                only benchmarks whose name matches
 //	go run ./bench/cmd/report -ref 8fe12fc -rounds 9      compares with a commit of this library
@@ -70,6 +70,8 @@ func main() {
 	}
 }
 
+// measure runs the benchmarks, or measures idle clusters if o.idle is set, in a temporary
+// directory.
 func measure(ctx context.Context, o options) error {
 	dir, err := os.MkdirTemp("", "bench")
 	if err != nil {

@@ -14,8 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A row is reported if it costs over 10% more than recorded, even if higher values are better for
-// its unit, and if it can no longer be measured.
+// A row is reported if it can no longer be measured, or if it costs over 10% more than recorded.
+// For a unit in which higher values are better, a lower value counts as a higher cost.
 func TestCheckRecordReportsRegressions(t *testing.T) {
 	all := []row{{label: "slower", bench: "A", unit: cpu}, {label: "the same", bench: "B", unit: cpu}, {label: "fewer arrive", bench: "C", unit: "arrived/s"}}
 	before, now := &runner{samples: map[sampleKey][]float64{}}, &runner{samples: map[sampleKey][]float64{}}

@@ -9,7 +9,7 @@ type row struct {
 	bench string // the benchmark's name without the prefix "Benchmark"
 	unit  string // the unit of the metric to compare
 	time  string // -benchtime, if the default is not suitable
-	slow  bool   // whether a quick run measures the row only once
+	slow  bool   // the benchmark takes long, so a quick run measures it only once
 }
 
 const (

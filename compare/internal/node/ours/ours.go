@@ -49,10 +49,12 @@ func (Library) Start(o node.Options) (node.Node, error) {
 	return running, nil
 }
 
+// describe converts the library's Node to a Member.
 func describe(n *memberlist.Node) node.Member {
 	return node.Member{Name: n.Name, Addr: n.Address(), Meta: string(n.Meta), PMin: n.PMin, PMax: n.PMax, PCur: n.PCur}
 }
 
+// entry converts a Member at the given address to the library's Node.
 func entry(m node.Member, ip net.IP, port uint16) *memberlist.Node {
 	return &memberlist.Node{Name: m.Name, Addr: ip, Port: port, PMin: m.PMin, PMax: m.PMax, PCur: m.PCur}
 }

@@ -61,7 +61,7 @@ type peer struct {
 	received []string
 }
 
-// start creates a node with the LAN preset, sped up by a factor of five.
+// start creates a node with the LAN preset, except that probes and gossip run five times as fast.
 func start(name, key string, port int) (*peer, error) {
 	p := &peer{meta: "first"}
 	p.queue = &memberlist.TransmitLimitedQueue{NumNodes: func() int { return 8 }, RetransmitMult: 4}

@@ -1,6 +1,6 @@
 package main
 
-// This file holds the configuration for every version except Grafana's fork.
+// This file holds the configuration for clusters that do not include Grafana's fork.
 
 import "github.com/hashicorp/memberlist"
 
