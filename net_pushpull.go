@@ -557,14 +557,15 @@ func (ps *peerStream) initExchange(kind messageType) {
 	ps.exchange.kind = kind
 }
 
-// releaseRecords returns the exchange's record slices to the pool, for use by later exchanges.
-func (ps *peerStream) releaseRecords() {
+// releaseExchange discards the exchange's data, and returns its record slices to the pool for use
+// by later exchanges.
+func (ps *peerStream) releaseExchange() {
 	clear(ps.exchange.local)
 	clear(ps.exchange.remote[:cap(ps.exchange.remote)])
 	if size := max(cap(ps.exchange.local), cap(ps.exchange.remote)); 0 < size && size <= maxPooledRecords {
 		ps.manager.exchangePool.Put(&stateExchange{local: ps.exchange.local[:0], remote: ps.exchange.remote[:0]})
 	}
-	ps.exchange.local, ps.exchange.remote = nil, nil
+	ps.exchange = stateExchange{}
 }
 
 // loadLocalState takes a snapshot of the local member table and stores it in ps.exchange.local.

@@ -22,6 +22,7 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+	"weak"
 
 	metrics "github.com/hashicorp/go-metrics"
 	"github.com/stretchr/testify/require"
@@ -151,6 +152,56 @@ func TestStreamMemoryStaysWithinBudget(t *testing.T) {
 		synctest.Wait()
 		require.Zero(t, m.streams.memory.inUse())
 	})
+}
+
+// bufferWatchingConn keeps a weak pointer to the buffer of its most recent Read.
+type bufferWatchingConn struct {
+	net.Conn
+	buffer *weak.Pointer[byte]
+}
+
+func (c bufferWatchingConn) Read(b []byte) (int, error) {
+	*c.buffer = weak.Make(&b[0])
+	return c.Conn.Read(b)
+}
+
+// Memory that a stream has returned to the budget can be collected, even if the stream is still
+// reachable: from a stopped timer after a push/pull, or because the peer does not read the error
+// response.
+func TestStreamMemoryIsUnreachableOnceReleased(t *testing.T) {
+	for name, rejection := range map[string]error{"merged": nil, "rejected": errors.New("not welcome")} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				var readBuffer, userState weak.Pointer[byte]
+				c := newTestCluster(t)
+				m := c.addNode("n1", noPeriodicTasks, func(cfg *Config) {
+					cfg.Merge = mergeFunc(func([]*Node) error {
+						// The runtime keeps a stopped timer while it is among pending timers.
+						for i := range 100 {
+							time.AfterFunc(time.Duration(i+1)*10*time.Millisecond, func() {})
+						}
+						return rejection
+					})
+					cfg.Delegate = &hookDelegate{merge: func(state []byte, _ bool) { userState = weak.Make(&state[0]) }}
+				}, wrapAcceptedConns(t, func(conn net.Conn) net.Conn { return bufferWatchingConn{conn, &readBuffer} }))
+				p := c.addFakePeer("p", nil)
+				conn := p.dial(m)
+				const size = 5 << 20 // too large for the buffer pool
+				_, err := conn.Write(p.encodePushPull(true, make([]byte, size), p.selfEntry()))
+				require.NoError(t, err)
+				if rejection == nil {
+					_, err = io.Copy(io.Discard, conn)
+					require.NoError(t, err)
+				}
+				synctest.Wait()
+				require.Equal(t, rejection == nil, seesState(m, "p", StateAlive))
+				require.Zero(t, m.streams.memory.inUse())
+				runtime.GC()
+				require.True(t, userState.Value() == nil, "the user state is still reachable")
+				require.True(t, readBuffer.Value() == nil, "the read buffer is still reachable")
+			})
+		})
+	}
 }
 
 // If each state fills the memory budget by itself, the push/pulls complete one after another.

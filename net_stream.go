@@ -140,12 +140,19 @@ func (ps *peerStream) close() {
 		return
 	}
 	ps.closed = true
-	ps.releaseRecords()
-	ps.codec.releaseBuffers()
+	ps.releaseMemory()
 	ps.stopWatch()
 	ps.closeConn()
 	ps.manager.numOpen.Add(-1)
 	ps.releaseSlot()
+}
+
+// releaseMemory returns the stream's memory to the budget, and drops all references to that memory.
+// The stream itself can remain reachable for much longer: it may wait for the peer to read an error
+// response, and the runtime keeps the function of a stopped timer until it cleans up its timers.
+func (ps *peerStream) releaseMemory() {
+	ps.releaseExchange()
+	ps.codec.releaseBuffers()
 }
 
 // Read reads from the connection. If the connection was closed because the stream's context ended,
@@ -313,7 +320,7 @@ func (ps *peerStream) rejectStream() {
 // It also reads and discards up to drainLimit bytes. The peer may not read the response until it
 // has sent its whole message, and closing a connection with unread data would discard the response.
 func (ps *peerStream) sendErrorAndDrain(text string, drainLimit int, timeout time.Duration) {
-	ps.codec.releaseBuffers()
+	ps.releaseMemory()
 	_ = ps.conn.SetDeadline(time.Now().Add(timeout))
 	drain := sync.OnceFunc(func() { _, _ = io.CopyN(io.Discard, ps.conn, int64(drainLimit)) })
 	// Give the response a head start, because a custom transport's stream may be unable to write

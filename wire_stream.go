@@ -458,9 +458,10 @@ func (s *streamCodec) releaseBuffer(b []byte) {
 	})
 }
 
-// releaseBuffers releases all of the stream's buffers and its reservation. The codec and the
-// reservation can be used again afterward.
+// releaseBuffers releases all of the stream's buffers, including any unread input, and its
+// reservation. The codec and the reservation can be used again afterward.
 func (s *streamCodec) releaseBuffers() {
+	s.buf, s.pos = nil, 0
 	for len(s.pooled) > 0 {
 		s.releaseBuffer(s.pooled[0])
 	}
