@@ -352,12 +352,81 @@ func swapLibraries(t *testing.T, s setting) {
 	defer c.stop()
 	o := &outageTracker{cluster: c}
 	load := c.startBroadcastLoad()
-	for i, lib := range []node.Library{thisLibrary, theirs} {
-		for j, p := range c.peers {
-			o.restart(load, p, restartMode((i+j)%3), lib, s.options(i, p.Name))
+	for i, p := range c.peers {
+		o.restart(load, p, restartMode(i%3), thisLibrary, s.options(0, p.Name))
+	}
+	// A peer that has not yet learned of a downgrade may start one more delta sync with the node
+	// (see TestDowngradeStopsDeltaSyncs). That cannot happen after the node was declared dead.
+	rejected := make(map[*peer][]string)
+	for i, p := range c.peers {
+		how := restartMode((i + 1) % 3)
+		o.restart(load, p, how, theirs, s.options(1, p.Name))
+		if how != crashDetected {
+			rejected[p] = rejectedDeltaSyncs(p)
 		}
 	}
 	load.finish()
 	o.requireLeavesOnlyInOutages()
-	c.requireNoWarnings("Refuting a", "Push/Pull with")
+	for _, p := range c.peers {
+		senders := rejectedDeltaSyncs(p)
+		require.Equal(t, rejected[p], senders, "delta syncs with %s after its downgrade was known", p.Name)
+		require.Equal(t, senders, slices.Compact(slices.Clone(senders)), "repeated delta syncs with %s", p.Name)
+	}
+	c.requireNoWarnings("Refuting a", "Push/Pull with", deltaSyncRejection)
+}
+
+// deltaSyncRejection is what a v0.7.0 node logs when a peer starts a delta sync with it.
+const deltaSyncRejection = "Received invalid msgType (200)"
+
+// rejectedDeltaSyncs returns the sender's IP address for each delta sync that a v0.7.0 node has
+// rejected, in sorted order.
+func rejectedDeltaSyncs(p *peer) (senders []string) {
+	for _, line := range p.App.Log.Lines(0) {
+		if _, from, found := strings.Cut(line, deltaSyncRejection+" from="); found {
+			ip, _, _ := strings.Cut(from, ":")
+			senders = append(senders, ip)
+		}
+	}
+	slices.Sort(senders)
+	return senders
+}
+
+// TestDowngradeStopsDeltaSyncs restarts a node as v0.7.0 at different times between the probes and
+// push/pulls of its only peer. A peer that knows of the restart does not start a delta sync. After
+// a crash that it has not noticed, it may start one within two probe intervals, because the last
+// ack still came from this library. In both cases its next push/pull delivers the user state.
+func TestDowngradeStopsDeltaSyncs(t *testing.T) {
+	for name, tc := range map[string]struct {
+		how         restartMode
+		maxRejected int
+	}{"leave": {leaveFirst, 0}, "crash": {crashUndetected, 1}} {
+		t.Run(name, func(t *testing.T) {
+			for i := range 20 {
+				synctest.Test(t, func(t *testing.T) {
+					c := newCluster(t)
+					defer c.stop()
+					sender := c.add(thisLibrary, node.Options{Name: "sender", PushPullInterval: time.Second})
+					p := c.add(thisLibrary, node.Options{Name: "downgraded", PushPullInterval: time.Hour})
+					c.join(p, sender)
+					time.Sleep(5*time.Second + time.Duration(i)*50*time.Millisecond)
+					if tc.how == leaveFirst {
+						require.NoError(t, p.Leave(time.Second))
+					}
+					c.kill(p)
+					time.Sleep(10 * latency) // a stream that is being opened must not reach the new process
+					p.lib = theirs
+					c.start(p)
+					c.join(p, sender)
+
+					time.Sleep(2 * time.Second)
+					rejected := rejectedDeltaSyncs(p)
+					require.LessOrEqual(t, len(rejected), tc.maxRejected, "rejected delta syncs")
+					sender.App.SetState("after the downgrade")
+					time.Sleep(2 * time.Second)
+					require.True(t, hasState(p, "after the downgrade"))
+					require.Equal(t, rejected, rejectedDeltaSyncs(p))
+				})
+			}
+		})
+	}
 }
