@@ -31,9 +31,10 @@ type reconnector struct {
 
 	// lastOldPingAt is the time of the last ping to a node whose tombstone is no longer recent.
 	lastOldPingAt instant
-	// maxSendDelay is the longest time that the transport has taken to send a ping to a member
-	// since lastOldPingAt.
-	maxSendDelay time.Duration
+	// oldPingDelay is how long the ping at lastOldPingAt held up the next ping to a member.
+	oldPingDelay time.Duration
+	// measuringDelay is true from lastOldPingAt until oldPingDelay is known. See noteSendTime.
+	measuringDelay bool
 	// lastUnverifiedPingAt is the time of the last ping to a lost node that has never responded.
 	// See dueAt.
 	lastUnverifiedPingAt instant
@@ -96,7 +97,7 @@ func (rc *reconnector) reconnectDue(now instant) {
 		return
 	}
 	if !ts.recent {
-		rc.lastOldPingAt, rc.maxSendDelay = now, 0
+		rc.lastOldPingAt, rc.oldPingDelay, rc.measuringDelay = now, 0, true
 	}
 	if ts.state() == StateLeft {
 		rc.refuter.promptRefutation(now, ts.member, true)
@@ -202,21 +203,30 @@ func (rc *reconnector) pingInterval(now instant, ts *tombstone) time.Duration {
 // yieldDeadline returns the time until which pings to long-gone nodes are suspended in favor of
 // probes. A transport may be unable to send anything else while it dials a lost host, to which
 // hashicorp/memberlist would no longer send at all. These pings therefore wait while a probe is
-// stuck in the transport. If a probe was delayed, they wait thirty times as long as the delay, up
-// to ten minutes.
+// stuck in the transport. If one of them has delayed a probe, they wait thirty times as long as the
+// delay, up to ten minutes.
 func (rc *reconnector) yieldDeadline(now instant) instant {
 	const delayFactor, maxYield = 30, 10 * time.Minute
 	if rc.prober.isWaitingForTransport(now) {
 		return now.add(rc.cfg.minReconnectInterval())
 	}
-	return rc.lastOldPingAt.add(min(delayFactor*rc.maxSendDelay, maxYield))
+	return rc.lastOldPingAt.add(min(delayFactor*rc.oldPingDelay, maxYield))
 }
 
-// noteSendTime records how long the transport took to send a ping, if that was longer than the ack
-// timeout. See yieldDeadline.
-func (rc *reconnector) noteSendTime(d time.Duration) {
+// noteSendTime handles a ping to a member that the transport has just sent, after taking d to do
+// so. If d is longer than the ack timeout, it counts as a delay for yieldDeadline.
+//
+// Only the first write that follows a ping to a long-gone node shows whether that ping held up the
+// transport. An earlier write was ahead of the ping, and a later one began when the transport was
+// free again. If either is slow, the cause is something else, such as a stall or a dial to the
+// member itself, and suspending the pings would only prolong a partition.
+func (rc *reconnector) noteSendTime(now instant, d time.Duration) {
+	if !rc.measuringDelay || now.add(-d) <= rc.lastOldPingAt {
+		return
+	}
+	rc.measuringDelay = false
 	if d > rc.cfg.ackTimeout() {
-		rc.maxSendDelay = max(rc.maxSendDelay, d)
+		rc.oldPingDelay = d
 	}
 }
 

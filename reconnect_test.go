@@ -12,6 +12,7 @@ import (
 	"net"
 	"slices"
 	"strconv"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -806,6 +807,75 @@ func TestPartitionHealsWithUnreachableSourcePort(t *testing.T) {
 			return !slices.ContainsFunc(nodes, func(m *Memberlist) bool { return m.NumMembers() != 4 })
 		})
 	})
+}
+
+// gatedTransport blocks every write while its gate is shut, and sends the packet afterward.
+type gatedTransport struct {
+	*MockTransport
+	opensAt *atomic.Pointer[time.Time]
+}
+
+func (g gatedTransport) WriteToAddress(b []byte, to Address) (time.Time, error) {
+	time.Sleep(time.Until(*g.opensAt.Load()))
+	return g.MockTransport.WriteToAddress(b, to)
+}
+
+// A probe that was stuck in the transport before any reconnect ping was sent does not suspend
+// reconnecting, whether it is released before the first such ping or after several.
+func TestPartitionHealsAfterStallInTransport(t *testing.T) {
+	for _, stall := range []time.Duration{25 * time.Second, 100 * time.Second} {
+		t.Run(stall.String(), func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				c, opensAt := newTestCluster(t), new(atomic.Pointer[time.Time])
+				opensAt.Store(new(time.Time))
+				nodes := c.grow(2, func(cfg *Config) {
+					cfg.Transport = gatedTransport{cfg.Transport.(*MockTransport), opensAt}
+				})
+				end := time.Now().Add(stall)
+				opensAt.Store(&end)
+				c.network.Partition([]string{"n1"})
+				time.Sleep(3 * time.Minute)
+				require.Equal(t, 2, nodes[0].NumMembers()+nodes[1].NumMembers())
+				c.network.Heal()
+				waitUntil(t, 5*time.Second, "both nodes see each other", func() bool {
+					return nodes[0].NumMembers() == 2 && nodes[1].NumMembers() == 2
+				})
+			})
+		})
+	}
+}
+
+// A slow write suspends the pings to long-gone nodes only if such a ping can have delayed it.
+func TestReconnectYieldsOnlyToProbesThatItDelayed(t *testing.T) {
+	// The times of a write are relative to the reconnect ping.
+	type write struct{ start, end time.Duration }
+	const s = time.Second
+	for what, run := range map[string]struct {
+		writes []write
+		want   time.Duration
+	}{
+		"next write is prompt":          {[]write{{s, s}}, 0},
+		"next write is slow":            {[]write{{s, 10 * s}}, 270 * s},
+		"next write is very slow":       {[]write{{s, 60 * s}}, 10 * time.Minute},
+		"slow, then prompt":             {[]write{{s, 10 * s}, {11 * s, 11 * s}}, 270 * s},
+		"prompt, then slow":             {[]write{{s, s}, {2 * s, 60 * s}}, 0},
+		"stuck before the ping":         {[]write{{-50 * s, s}}, 0},
+		"one before the ping, one slow": {[]write{{-s, s}, {s, 10 * s}}, 270 * s},
+	} {
+		c := newReconnectCore(t)
+		c.addMembers("a")
+		c.addVerifiedDead("x")
+		c.now = c.now.add(time.Minute)
+		c.reap(c.now)
+		c.makeReconnectsDue()
+		requireLen(t, c.runReconnect(0)["x"], 1)
+		pingedAt := c.now
+		for _, w := range run.writes {
+			c.now = pingedAt.add(w.end)
+			c.recordPingCost(c.now, w.end-w.start, 0)
+		}
+		require.Equal(t, run.want, c.reconnector.yieldDeadline(c.now).sub(pingedAt), what)
+	}
 }
 
 // Tombstones.
