@@ -448,10 +448,10 @@ func TestMemoryShrinksAfterFlood(t *testing.T) {
 		time.Sleep(5 * time.Minute)
 		synctest.Wait()
 		after := takeCensus(f.m, f.handler)
-		require.Empty(t, after.grownSince(before, retainedCapacity(before)))
-		require.ElementsMatch(t, opaqueFields, slices.Collect(maps.Keys(after.opaque)))
 		require.NoError(t, f.m.Shutdown())
 		close(f.net.done)
+		require.Empty(t, after.grownSince(before, retainedCapacity(before)))
+		require.ElementsMatch(t, opaqueFields, slices.Collect(maps.Keys(after.opaque)))
 	})
 }
 
@@ -465,6 +465,7 @@ func retainedCapacity(before *census) map[string]int {
 		"packetReader.msgs":          maxRetainedMessages,
 		"timers.list":                minTimersToSweep,
 		"lane.mu.queue":              queues,
+		"sendQueue.writers":          2 * minShrinkSize * int(numPriorities), // one map per priority
 		"journalBuffer.entries":      (maxFailureBytes + maxRoutineBytes) / int(unsafe.Sizeof(journalEntry{})),
 	}
 }
