@@ -689,6 +689,41 @@ func TestDetectionDoesNotDependOnCallbacks(t *testing.T) {
 	}
 }
 
+// A member announces an update and crashes while the update waits for its peer's NotifyAlive. When
+// the callback returns at last, the update does not bring the member back.
+func TestDetectionIsNotUndoneByDelayedAlive(t *testing.T) {
+	for _, path := range []string{"gossip", "push/pull"} {
+		t.Run(path, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				c := newTestCluster(t)
+				slow, fast := newSlowApplication("NotifyAlive", forever), newSlowApplication("", 0)
+				nodes := c.grow(2, func(cfg *Config) {
+					if cfg.PushPullInterval = 0; cfg.Name == "n1" {
+						slow.install(cfg)
+					} else {
+						fast.install(cfg)
+					}
+				})
+				slow.armed.Store(true)
+				if path == "gossip" {
+					require.NoError(t, nodes[1].UpdateNode(time.Minute))
+				} else {
+					// Raise the incarnation without queuing a broadcast.
+					nodes[1].engine.step(func(c *core, _ instant) {
+						c.table.setIncarnation(c.self, c.refuter.advanceIncarnation())
+					})
+					_, err := nodes[1].Join([]string{nodes[0].LocalNode().Address()})
+					require.NoError(t, err)
+				}
+				awaitDetection(t, nodes, 0, 100*time.Millisecond)
+				close(slow.release)
+				time.Sleep(100 * time.Millisecond)
+				require.Nil(t, nodes[0].Member("n2"))
+			})
+		})
+	}
+}
+
 // A cluster without hashicorp/memberlist nodes keeps retransmitting pings and probing indirectly
 // while AckPayload is slow, so it suspects a crashed member as soon as it usually does.
 func TestDetectionIsNotDelayedBySlowAckPayload(t *testing.T) {

@@ -692,10 +692,20 @@ func (ps *peerStream) admit() error {
 	return ps.manager.admitRemoteState(ps.codec.ctx, &ps.exchange)
 }
 
-// prepareAdmission loads the local state that admitRemoteState needs, and charges the memory that
-// admission will use.
+// prepareAdmission loads the local state that admitRemoteState needs, tells the core which records
+// will wait for the AliveDelegate, and charges the memory that admission will use.
 func (ps *peerStream) prepareAdmission() error {
 	ps.loadLocalState()
+	if ps.manager.config.effectiveAlive() != nil {
+		ps.manager.engine.read(func(c *core, _ instant) {
+			for i := range ps.exchange.remote {
+				if s := &ps.exchange.remote[i]; s.State == StateAlive {
+					a := s.alive()
+					c.merger.noteUnadmitted(&a)
+				}
+			}
+		})
+	}
 	// The MergeDelegate receives a copy of the remote nodes.
 	if ps.exchange.join && ps.manager.config.effectiveMerge() != nil {
 		return ps.codec.charge(ps.codec.consumed + len(ps.exchange.remote)*int(unsafe.Sizeof(Node{})))
