@@ -10,7 +10,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"math/rand/v2"
 	"net/netip"
 	"slices"
 	"strings"
@@ -257,7 +256,7 @@ type memberAddrSet struct {
 // to lookupTimeout.
 func (r *seedRound) contactEntries(list []string, lookupTimeout time.Duration) {
 	entries := splitEntries(list)
-	rand.Shuffle(len(entries), func(i, j int) { entries[i], entries[j] = entries[j], entries[i] })
+	shuffleSeeds(r.engine, entries)
 	for _, seed := range entries[:min(len(entries), maxSeedsPerRound)] {
 		r.startStaggered(func() {
 			ctx, cancel := context.WithTimeout(r.ctx, lookupTimeout)
@@ -282,7 +281,7 @@ func (r *seedRound) contactAddrs(list []Address, fromPeersFile bool) {
 		_, seen := r.seen.LoadOrStore([2]any{a, fromPeersFile}, true)
 		return seen || r.isKnown(a, fromPeersFile)
 	})
-	rand.Shuffle(len(list), func(i, j int) { list[i], list[j] = list[j], list[i] })
+	shuffleSeeds(r.engine, list)
 	for _, a := range list {
 		if r.ctx.Err() != nil {
 			return
@@ -293,6 +292,14 @@ func (r *seedRound) contactAddrs(list []Address, fromPeersFile bool) {
 			}
 		})
 	}
+}
+
+// shuffleSeeds puts list in random order. It uses the node's source of randomness, which a test can
+// seed, and takes the engine's lock because that source is not safe for concurrent use.
+func shuffleSeeds[T any](e *engine, list []T) {
+	e.read(func(c *core, _ instant) {
+		c.rng.Shuffle(len(list), func(i, j int) { list[i], list[j] = list[j], list[i] })
+	})
 }
 
 // startStaggered runs f on a new goroutine of the round. It returns when f does, or after

@@ -128,7 +128,7 @@ func (n *MockNetwork) SetLoss(probability float64) {
 // Nodes that are created after the call also derive the protocol's random choices, such as probe
 // order and gossip targets, from the seed and their endpoint. This requires that Config.Transport
 // is a *MockTransport or embeds one. It helps to reproduce a failure, but does not make a run
-// deterministic: goroutine scheduling, retry delays and the order of Config.Seeds still vary.
+// deterministic: goroutine scheduling and retry delays still vary.
 func (n *MockNetwork) Seed(seed uint64) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

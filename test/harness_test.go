@@ -84,9 +84,9 @@ func runCluster(t *testing.T, f func(t *testing.T, c *cluster)) {
 //
 // If the test fails, it prints the command that replays it with the same seed. The seed determines
 // packet loss, jitter, c.rand and the protocol's random choices in each node. It does not determine
-// the order of goroutines that wake at the same instant, map iteration, the order of Config.Seeds,
-// retry delays, or the hash seed of a push/pull. Nor does it reach a node whose transport hides the
-// MockTransport behind an interface, as byAddress does. A replay may therefore need -count.
+// the order of goroutines that wake at the same instant, map iteration, retry delays, or the hash
+// seed of a push/pull. Nor does it reach a node whose transport hides the MockTransport behind an
+// interface, as byAddress does. A replay may therefore need -count.
 func runClusterSerial(t *testing.T, f func(t *testing.T, c *cluster)) {
 	t.Helper()
 	// Virtual time stops while a goroutine waits for a mutex, so a deadlock would hang the test.
