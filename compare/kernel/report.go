@@ -73,7 +73,7 @@ The two run concurrently on separate networks, and the fault hits the same nodes
 
 - **False positives**: how often a node reported the death of a peer that had been running and
   reachable for at least %.0f seconds.
-- **Convergence**: the time from the end of the last fault until every node lists exactly the
+- **Time to converge**: the time from the end of the last fault until every node lists exactly the
   running nodes, at their addresses, and continues to do so for at least %.0f seconds. *Never* means
   that this took more than %.0f seconds.
 - **Timer delay**: the longest delay of a timer in the process that injects the faults.
@@ -85,11 +85,11 @@ func Page(o Options, results []Result) string {
 	page := &strings.Builder{}
 	fmt.Fprintf(page, intro, o.Size, gracePeriod.Seconds(), o.StableFor.Seconds(), o.Timeout.Seconds())
 	rows := [][]string{{
-		"fault", "duration", "false positives: v0.7.0", "this library",
-		"convergence: v0.7.0", "this library", "timer delay",
+		"Fault", "Duration", "False positives, v0.7.0", "False positives, this library",
+		"Time to converge, v0.7.0", "Time to converge, this library", "Timer delay",
 	}}
 	for _, r := range results {
-		rows = append(rows, []string{r.Name, seconds(r.For), r.Theirs.formatFalsePositives(), r.Ours.formatFalsePositives(), r.Theirs.formatConvergence(), r.Ours.formatConvergence(),
+		rows = append(rows, []string{r.Title, seconds(r.For), r.Theirs.formatFalsePositives(), r.Ours.formatFalsePositives(), r.Theirs.formatConvergence(), r.Ours.formatConvergence(),
 			fmt.Sprintf("%d ms", r.MaxTimerDelay.Milliseconds())})
 	}
 	page.WriteString(report.Table(1, rows...) + detectionIntro + detectionTable(results) + usageIntro + usageTable(results))
@@ -126,7 +126,7 @@ new process started before the report.
 
 // detectionTable returns a table of the times from a kill to its first report.
 func detectionTable(results []Result) string {
-	rows := [][]string{{"", "kills", "median", "longest"}}
+	rows := [][]string{{"", "Kills", "Median", "Maximum"}}
 	for i, name := range libraryNames {
 		var after []float64
 		for _, r := range results {
@@ -152,11 +152,11 @@ The highest value of any node, before the fault → after convergence.
 // usageTable returns a table of the processes' resource usage.
 func usageTable(results []Result) string {
 	rows := [][]string{{
-		"fault", "duration", "goroutines: v0.7.0", "this library",
-		"heap in KiB: v0.7.0", "this library", "open files: v0.7.0", "this library",
+		"Fault", "Duration", "Goroutines, v0.7.0", "Goroutines, this library",
+		"Heap in KiB, v0.7.0", "Heap in KiB, this library", "Open files, v0.7.0", "Open files, this library",
 	}}
 	for _, r := range results {
-		row := []string{r.Name, seconds(r.For)}
+		row := []string{r.Title, seconds(r.For)}
 		for _, figure := range []func(Usage) int{
 			func(u Usage) int { return u.Goroutines },
 			func(u Usage) int { return u.Heap >> 10 },
@@ -185,12 +185,12 @@ func writeMissedGoals(page *strings.Builder, results []Result) {
 	missed := false
 	for _, r := range results {
 		for _, miss := range r.MissedGoals() {
-			fmt.Fprintf(page, "- missed: %s, %s: %s\n", r.Name, seconds(r.For), miss)
+			fmt.Fprintf(page, "- missed: %s, %s: %s\n", r.Title, seconds(r.For), miss)
 			missed = true
 		}
 		for _, outcome := range r.outcomes() {
 			if outcome.Err != nil {
-				fmt.Fprintf(page, "- no results: %s, %s: %v\n", r.Name, seconds(r.For), outcome.Err)
+				fmt.Fprintf(page, "- no results: %s, %s: %v\n", r.Title, seconds(r.For), outcome.Err)
 			}
 		}
 	}

@@ -18,12 +18,11 @@
 //   - All nodes of a cluster join through the first node. The cluster then idles for 10 s plus a
 //     random time of up to 90 s. With v0.7.0, all nodes push/pull in the same third of every 90 s,
 //     so the time that a cluster takes to heal depends on when the fault occurs.
-//   - A view has converged ("is whole" in the tables) if, according to its event delegate, the node
-//     lists exactly the running nodes at their addresses. Wrong entries are the deviations from
-//     this, summed over the views of all running nodes. At the end of a run, the events are
-//     compared with Members.
-//   - A false positive ("false death" in the tables) is a NotifyLeave call on one node about
-//     another node that is running and has no fault itself.
+//   - A view has converged if, according to its event delegate, the node lists exactly the running
+//     nodes at their addresses. Wrong entries are the deviations from this, summed over the views
+//     of all running nodes. At the end of a run, the events are compared with Members.
+//   - A false positive is a NotifyLeave call on one node about another node that is running and has
+//     no fault itself.
 //   - Stalls follow the Lifeguard paper. All faulty nodes are blocked for a time D, just before
 //     each send and just after each receive, and then run for a time I. This cycle repeats for
 //     120 s, and observation continues for another 30 s. Timers keep running during a stall.

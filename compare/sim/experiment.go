@@ -42,7 +42,8 @@ type Run struct {
 
 // Variant is a library with a particular configuration.
 type Variant struct {
-	Name     string   `json:"name"`
+	Name     string   `json:"name"` // identifies the variant in flags and in the JSON results
+	Title    string   `json:"-"`    // the variant's label in the tables
 	Theirs   bool     `json:"theirs,omitempty"`
 	Settings []string `json:"settings,omitempty"`
 	Rejoin   bool     `json:"rejoin,omitempty"` // rejoin the seed nodes periodically
@@ -51,11 +52,16 @@ type Variant struct {
 // tunedVariant is v0.7.0 with the workarounds that its users apply. MetalLB, Antrea, Weaviate and
 // Serf rejoin their seed nodes periodically; other users let a new address replace a dead node
 // early, and lengthen the suspicion timeout.
-var tunedVariant = Variant{Name: Tuned, Theirs: true, Rejoin: true, Settings: []string{"DeadNodeReclaimTime=1s", "SuspicionMult=10"}}
+var tunedVariant = Variant{Name: Tuned, Title: "v0.7.0, tuned", Theirs: true, Rejoin: true, Settings: []string{"DeadNodeReclaimTime=1s", "SuspicionMult=10"}}
 
 // Variants returns the standard variants.
 func Variants() []Variant {
-	return []Variant{{Name: Theirs, Theirs: true}, tunedVariant, {Name: Ours}, {Name: Mixed}}
+	return []Variant{
+		{Name: Theirs, Title: "v0.7.0", Theirs: true},
+		tunedVariant,
+		{Name: Ours, Title: "This library"},
+		{Name: Mixed, Title: "Mixed"},
+	}
 }
 
 // The names of the standard variants. Any other name denotes a custom variant.

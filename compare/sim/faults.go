@@ -19,41 +19,41 @@ const (
 
 // Detector returns the failure detector experiments.
 func Detector() []*Experiment {
-	convergence := Row{Key: "whole", Label: "until every view is whole", Unit: " s"}
+	convergence := Row{Key: "whole", Label: "time to converge after the fault ends", Unit: " s"}
 	return append([]*Experiment{
-		{Name: "kill", Title: "one node killed", Size: 128, Spare: 25, Run: killInTurn, Rows: []Row{
-			{Key: "first", Label: "first report, p50", Quantile: 0.5, Unit: " s"},
-			{Key: "first", Label: "first report, p99", Quantile: 0.99, Unit: " s"},
-			{Key: "all", Label: "all know, p50", Quantile: 0.5, Unit: " s"},
+		{Name: "kill", Title: "One node crashes", Size: 128, Spare: 25, Run: killInTurn, Rows: []Row{
+			{Key: "first", Label: "time to first detection, median", Quantile: 0.5, Unit: " s"},
+			{Key: "first", Label: "time to first detection, 99th percentile", Quantile: 0.99, Unit: " s"},
+			{Key: "all", Label: "time until all nodes know, median", Quantile: 0.5, Unit: " s"},
 		}},
-		{Name: "stall-32", Title: "32 nodes stall 32.8 s, live 1 s; sends queue up", Size: 128, Mixed: true,
+		{Name: "stall-32", Title: "32 nodes repeatedly stall for 32.8 s and run for 1 s; sends are queued", Size: 128, Mixed: true,
 			Run:  stallScenario{32, stall32768, 1024 * time.Millisecond, simnet.StallQueues}.run,
-			Rows: []Row{{Key: "fp", Label: "false deaths of healthy nodes"}, {Key: "fp-healthy", Label: "the same at healthy nodes"}}},
-		{Name: "stall-mult2", Title: "32 nodes stall 16.4 s, live 1 s, SuspicionMult 2; sends block", Size: 128, Settings: []string{"SuspicionMult=2"},
+			Rows: []Row{{Key: "fp", Label: "false positives about healthy nodes, at all nodes"}, {Key: "fp-healthy", Label: "false positives about healthy nodes, at healthy nodes"}}},
+		{Name: "stall-mult2", Title: "32 nodes repeatedly stall for 16.4 s and run for 1 s; sends block; SuspicionMult 2", Size: 128, Settings: []string{"SuspicionMult=2"},
 			Run:  stallScenario{32, stall16384, 1024 * time.Millisecond, simnet.StallBlocks}.run,
-			Rows: []Row{{Key: "fp", Label: "false deaths of healthy nodes"}}},
-		{Name: "split", Title: "split in halves for 120 s", Size: 64, Mixed: true, Run: split, Rows: []Row{convergence}},
-		{Name: "alone-short", Title: "one against the rest for 20 s", Size: 64, Run: isolateOne(20 * time.Second), Rows: []Row{convergence}},
-		{Name: "alone", Title: "one against the rest for 120 s", Size: 64, Run: isolateOne(2 * time.Minute), Rows: []Row{
-			convergence, {Key: "false-deaths", Label: "false deaths among the rest after healing"},
+			Rows: []Row{{Key: "fp", Label: "false positives about healthy nodes, at all nodes"}}},
+		{Name: "split", Title: "The cluster is split in half for 120 s", Size: 64, Mixed: true, Run: split, Rows: []Row{convergence}},
+		{Name: "alone-short", Title: "One node is isolated for 20 s", Size: 64, Run: isolateOne(20 * time.Second), Rows: []Row{convergence}},
+		{Name: "alone", Title: "One node is isolated for 120 s", Size: 64, Run: isolateOne(2 * time.Minute), Rows: []Row{
+			convergence, {Key: "false-deaths", Label: "false positives among the other nodes after the network heals"},
 		}},
-		{Name: "lossy", Title: "one node loses 80 % of what it sends, 180 s", Size: 100, Run: lossySender,
-			Rows: []Row{{Key: "views-changed", Label: "views changed per healthy node"}}},
-		{Name: "flip-flop", Title: "one node cut off and back, 20 s each, 180 s", Size: 128, Mixed: true, Run: flipFlop,
-			Rows: []Row{{Key: "fp", Label: "false deaths of healthy nodes"}}},
-		{Name: "deaf", Title: "one node hears nothing for 60 s", Size: 128, Run: dropInbound, Rows: []Row{convergence}},
-		{Name: "loss", Title: "25 % loss everywhere", Size: 128, Run: heavyLoss, Rows: []Row{
-			{Key: "bytes", Label: "packet bytes per node-second"}, {Key: "fp", Label: "false deaths"},
+		{Name: "lossy", Title: "One node has 80% outbound packet loss for 180 s", Size: 100, Run: lossySender,
+			Rows: []Row{{Key: "views-changed", Label: "membership events per healthy node"}}},
+		{Name: "flip-flop", Title: "One node is repeatedly isolated for 20 s and reconnected for 20 s, over 180 s", Size: 128, Mixed: true, Run: flipFlop,
+			Rows: []Row{{Key: "fp", Label: "false positives about healthy nodes, at all nodes"}}},
+		{Name: "deaf", Title: "All traffic to one node is dropped for 60 s", Size: 128, Run: dropInbound, Rows: []Row{convergence}},
+		{Name: "loss", Title: "25% packet loss on all links", Size: 128, Run: heavyLoss, Rows: []Row{
+			{Key: "bytes", Label: "packet traffic per node, bytes/s"}, {Key: "fp", Label: "false positives"},
 		}},
-		{Name: "churn", Title: "nodes leave, die, and return with the same name at another address", Size: 256, Run: churn, Rows: []Row{
-			{Key: "wrong-30", Label: "wrong entries 30 s after the end"}, {Key: "wrong-60", Label: "wrong entries after 60 s"},
+		{Name: "churn", Title: "Churn: nodes leave or crash, and most return with the same name at a new address", Size: 256, Run: churn, Rows: []Row{
+			{Key: "wrong-30", Label: "wrong member list entries 30 s after the scenario ends"}, {Key: "wrong-60", Label: "wrong member list entries 60 s after the scenario ends"},
 		}},
-		{Name: "ghost", Title: "one node dies while another is cut off for 90 s", Size: 32, Run: killDuringIsolation,
-			Rows: []Row{{Key: "ghosts", Label: "times that the dead node is taken for alive again"}}},
-		{Name: "healthy", Title: "nothing happens", Size: 128, Run: measureIdleCost, Rows: []Row{
-			{Key: "bytes", Label: "packet bytes per node-second"},
-			{Key: "stream-bytes", Label: "stream bytes per node-second"},
-			{Key: "cpu", Label: "CPU per node-second, with the simulation", Unit: " µs"},
+		{Name: "ghost", Title: "One node crashes while another is isolated for 90 s", Size: 32, Run: killDuringIsolation,
+			Rows: []Row{{Key: "ghosts", Label: "reports that the dead node is alive again"}}},
+		{Name: "healthy", Title: "Idle cluster", Size: 128, Run: measureIdleCost, Rows: []Row{
+			{Key: "bytes", Label: "packet traffic per node, bytes/s"},
+			{Key: "stream-bytes", Label: "stream traffic per node, bytes/s"},
+			{Key: "cpu", Label: "CPU time per node per second, including the simulator", Unit: " µs"},
 		}},
 	}, Small()...)
 }
@@ -300,12 +300,13 @@ func Frontier(size int) []*Experiment {
 // frontier. ProbeTimeout is half of ProbeInterval.
 func FrontierVariants() []Variant {
 	var variants []Variant
-	for _, library := range []string{"theirs", "ours"} {
+	for _, library := range []struct{ name, title string }{{"theirs", "v0.7.0"}, {"ours", "This library"}} {
 		for _, interval := range []time.Duration{250 * time.Millisecond, 500 * time.Millisecond, time.Second} {
 			for _, mult := range []int{1, 2, 4, 6} {
 				variants = append(variants, Variant{
-					Name:   fmt.Sprintf("%s mult %d %s", library, mult, interval),
-					Theirs: library == "theirs",
+					Name:   fmt.Sprintf("%s mult %d %s", library.name, mult, interval),
+					Title:  fmt.Sprintf("%s, SuspicionMult %d, ProbeInterval %s", library.title, mult, interval),
+					Theirs: library.name == "theirs",
 					Settings: []string{
 						fmt.Sprintf("SuspicionMult=%d", mult),
 						fmt.Sprintf("ProbeInterval=%s", interval),
@@ -320,7 +321,10 @@ func FrontierVariants() []Variant {
 
 // FrontierTable returns a table with a row for each library and setting.
 func FrontierTable(size int, outcomes []Outcome) string {
-	rows := [][]string{{"", "first report, p50", "p99", "false deaths, stalls: at healthy nodes", "at stalled nodes", "bytes at rest"}}
+	rows := [][]string{{
+		"Configuration", "Time to first detection, median, s", "Time to first detection, 99th percentile, s",
+		"False positives at healthy nodes", "False positives at stalled nodes", "Idle packet traffic per node, bytes/s",
+	}}
 	for _, v := range FrontierVariants() {
 		figure := func(what, key string, q float64) Summary {
 			return Row{Key: key, Quantile: q}.summarize(fmt.Sprintf("frontier-%d/%s", size, what), v.Name, outcomes)
@@ -331,7 +335,7 @@ func FrontierTable(size int, outcomes []Outcome) string {
 			report.Number(all.Median - healthy.Median), figure("healthy", "bytes", 0).String(),
 		}
 		if slices.ContainsFunc(cells, func(cell string) bool { return cell != "" }) {
-			rows = append(rows, append([]string{v.Name}, cells...))
+			rows = append(rows, append([]string{v.Title}, cells...))
 		}
 	}
 	return report.Table(1, rows...)

@@ -31,87 +31,87 @@ import (
 // 512 nodes: a cluster of 1024 needs 300 s of CPU time for its first minute.
 func Scale() []*Experiment {
 	list := []*Experiment{
-		{Name: "repair-128", Title: "News of 48 members each lost on the way to one node", Size: 128, Unformed: true, Run: repair, Rows: repairRows},
-		{Name: "repair", Title: "News of 48 members each lost on the way to one node", Size: 512, Unformed: true, Run: repair, Rows: repairRows},
-		{Name: "exchange", Title: "A full push/pull between two nodes that know the same 10,000 members", Size: 2, Unformed: true, Run: largePushPull,
-			Rows: []Row{{Key: "bytes", Label: "bytes of both", Unit: " B"}}},
-		{Name: "zones", Title: "ZoneSelection with three zones of 32 nodes, 20 user broadcasts a second", Size: 96, OnlyOurs: true, Unformed: true, Run: zones,
+		{Name: "repair-128", Title: "48 nodes each miss one membership update", Size: 128, Unformed: true, Run: repair, Rows: repairRows},
+		{Name: "repair", Title: "48 nodes each miss one membership update", Size: 512, Unformed: true, Run: repair, Rows: repairRows},
+		{Name: "exchange", Title: "Push/pull between two nodes that know the same 10,000 members", Size: 2, Unformed: true, Run: largePushPull,
+			Rows: []Row{{Key: "bytes", Label: "traffic in both directions", Unit: " B"}}},
+		{Name: "zones", Title: "ZoneSelection with three zones of 32 nodes and 20 user broadcasts/s", Size: 96, OnlyOurs: true, Unformed: true, Run: zones,
 			Rows: []Row{
-				{Key: "cross", Label: "bytes between zones, of those without it"},
-				{Key: "p99", Label: "time until a broadcast is everywhere, p99, of that without it"},
-				{Key: "missed", Label: "deliveries missed of a million"},
-				{Key: "missed-without", Label: "the same without it"},
+				{Key: "cross", Label: "cross-zone traffic, relative to no ZoneSelection"},
+				{Key: "p99", Label: "time for a broadcast to reach all nodes, 99th percentile, relative to no ZoneSelection"},
+				{Key: "missed", Label: "missed deliveries per million"},
+				{Key: "missed-without", Label: "missed deliveries per million without ZoneSelection"},
 			}},
 		{Name: "redundancy", Title: "User broadcasts, one at a time", Size: 128, Unformed: true, Run: broadcasts(600, 250*time.Millisecond),
-			Rows: []Row{{Key: "copies", Label: "times that a node receives one"}}},
+			Rows: []Row{{Key: "copies", Label: "copies of each broadcast received per node"}}},
 	}
 	for _, size := range []int{256, 1024} {
 		list = append(list, &Experiment{
-			Name: fmt.Sprintf("join-%d", size), Title: "All join through one seed within 10 ms", Size: size, OnlyOurs: size > 512, Unformed: true, Run: joinStorm,
-			Rows: []Row{{Key: "whole", Label: "everybody sees everybody after", Unit: " s"}, {Key: "cpu", Label: "CPU for the first minute", Unit: " s"}},
+			Name: fmt.Sprintf("join-%d", size), Title: "All nodes join through one seed within 10 ms", Size: size, OnlyOurs: size > 512, Unformed: true, Run: joinStorm,
+			Rows: []Row{{Key: "whole", Label: "time to converge", Unit: " s"}, {Key: "cpu", Label: "CPU time for the first minute", Unit: " s"}},
 		})
 	}
 	for _, size := range []int{256, 1024} {
 		list = append(list, &Experiment{
-			Name: fmt.Sprintf("overload-%d", size), Title: "On two processors that are just fast enough, all join at once", Size: size, OnlyOurs: true, Unformed: true, Run: overload(1, nil),
+			Name: fmt.Sprintf("overload-%d", size), Title: "Two CPUs that are just fast enough: all nodes join simultaneously", Size: size, OnlyOurs: true, Unformed: true, Run: overload(1, nil),
 			Rows: recoveryRows,
 		})
 	}
 	list = append(list,
-		&Experiment{Name: "overload-loss", Title: "On such processors, 25 % of all packets are lost for 20 s", Size: 256, OnlyOurs: true, Unformed: true, Run: overload(1, burstOfLoss), Rows: recoveryRows},
-		&Experiment{Name: "overload-stop", Title: "On such processors, nobody runs for 20 s", Size: 256, OnlyOurs: true, Unformed: true, Run: overload(1, stallEvery(1, 20*time.Second)), Rows: recoveryRows},
-		&Experiment{Name: "overload-half", Title: "On such processors, one is gone for a minute", Size: 256, OnlyOurs: true, Unformed: true, Run: overload(1, stallEvery(2, time.Minute)), Rows: recoveryRows},
-		&Experiment{Name: "overload-half-1000", Title: "On such processors, one is gone for a minute", Size: 1000, OnlyOurs: true, Unformed: true, Run: overload(1, stallEvery(2, time.Minute)), Rows: recoveryRows},
-		&Experiment{Name: "overload-killed", Title: "On processors half as fast, 10 are killed", Size: 256, OnlyOurs: true, Unformed: true, Run: overload(2, kill(10)), Rows: recoveryRows},
+		&Experiment{Name: "overload-loss", Title: "Two CPUs that are just fast enough: 25% packet loss for 20 s", Size: 256, OnlyOurs: true, Unformed: true, Run: overload(1, burstOfLoss), Rows: recoveryRows},
+		&Experiment{Name: "overload-stop", Title: "Two CPUs that are just fast enough: all nodes stall for 20 s", Size: 256, OnlyOurs: true, Unformed: true, Run: overload(1, stallEvery(1, 20*time.Second)), Rows: recoveryRows},
+		&Experiment{Name: "overload-half", Title: "Two CPUs that are just fast enough: half of the nodes stall for 1 min", Size: 256, OnlyOurs: true, Unformed: true, Run: overload(1, stallEvery(2, time.Minute)), Rows: recoveryRows},
+		&Experiment{Name: "overload-half-1000", Title: "Two CPUs that are just fast enough: half of the nodes stall for 1 min", Size: 1000, OnlyOurs: true, Unformed: true, Run: overload(1, stallEvery(2, time.Minute)), Rows: recoveryRows},
+		&Experiment{Name: "overload-killed", Title: "Two CPUs at half the required speed: 10 nodes crash", Size: 256, OnlyOurs: true, Unformed: true, Run: overload(2, kill(10)), Rows: recoveryRows},
 	)
 	list = append(list, &Experiment{
-		Name: "views", Title: "50 nodes are killed at once, and 50 others join", Size: 1000, Spare: 50, OnlyOurs: true, Unformed: true, Run: countViews,
+		Name: "views", Title: "50 nodes crash simultaneously while 50 others join", Size: 1000, Spare: 50, OnlyOurs: true, Unformed: true, Run: countViews,
 		Rows: []Row{
-			{Key: "events", Label: "events on each node"},
-			{Key: "views", Label: "views on each node, mean"},
-			{Key: "most", Label: "views on the node with most"},
-			{Key: "same", Label: "nodes with the same view a second after the last event", Unit: " %"},
+			{Key: "events", Label: "events per node"},
+			{Key: "views", Label: "views per node, mean"},
+			{Key: "most", Label: "views per node, maximum"},
+			{Key: "same", Label: "nodes with the same view 1 s after the last event", Unit: " %"},
 		},
 	})
 	for _, size := range []int{1250, 5000} { // the larger size takes ten minutes and 15 GB
 		list = append(list, &Experiment{
-			Name: fmt.Sprintf("large-%d", size), Title: "A processor for 50 nodes each; all join at once, one is killed, 10 restart", Size: size, OnlyOurs: true, Unformed: true, Run: measureLarge,
+			Name: fmt.Sprintf("large-%d", size), Title: "One CPU per 50 nodes: all nodes join simultaneously, one crashes, then 10 restart", Size: size, OnlyOurs: true, Unformed: true, Run: measureLarge,
 			Rows: []Row{
-				{Key: "joined", Label: "all views right after the join", Unit: " s"},
-				{Key: "killed", Label: "after the death", Unit: " s"},
-				{Key: "restarted", Label: "after the restarts at other addresses", Unit: " s"},
-				{Key: "deaths", Label: "false deaths"},
-				{Key: "bytes", Label: "packets at rest: bytes per node-second", Unit: " B"},
-				{Key: "heap", Label: "heap per node and member, with the simulation", Unit: " B"},
-				{Key: "cpu", Label: "CPU for all that", Unit: " s"},
+				{Key: "joined", Label: "time to converge after the joins", Unit: " s"},
+				{Key: "killed", Label: "time to converge after the crash", Unit: " s"},
+				{Key: "restarted", Label: "time to converge after the restarts at new addresses", Unit: " s"},
+				{Key: "deaths", Label: "false positives"},
+				{Key: "bytes", Label: "idle packet traffic per node per second", Unit: " B"},
+				{Key: "heap", Label: "heap per node for each member, including the simulator", Unit: " B"},
+				{Key: "cpu", Label: "CPU time for the whole scenario", Unit: " s"},
 			},
 		})
 	}
 	list = append(list, &Experiment{
-		Name: "faults", Title: "One random fault after the other for 20 hours: a death, a stall, a cut, or half of the packets lost", Size: 128, OnlyOurs: true, Run: randomFaults(20 * time.Hour),
-		Rows: []Row{{Key: "node-seconds", Label: "node-seconds", Unit: " million"}, {Key: "deaths", Label: "false deaths"}},
+		Name: "faults", Title: "20 hours of consecutive random faults: a node crashes, stalls, is isolated or has 50% packet loss", Size: 128, OnlyOurs: true, Run: randomFaults(20 * time.Hour),
+		Rows: []Row{{Key: "node-seconds", Label: "node-seconds simulated", Unit: " million"}, {Key: "deaths", Label: "false positives"}},
 	})
 	for _, rate := range []int{50, 200, 500} {
 		list = append(list, &Experiment{
-			Name: fmt.Sprintf("broadcast-%d", rate), Title: fmt.Sprintf("%d user broadcasts a second from one node for 20 s", rate),
+			Name: fmt.Sprintf("broadcast-%d", rate), Title: fmt.Sprintf("%d user broadcasts/s from one node for 20 s", rate),
 			Size: 128, Unformed: true, Run: broadcasts(20*rate, time.Second/time.Duration(rate)),
 			Rows: []Row{
-				{Key: "within3", Label: "complete at all nodes within 3 s", Unit: " %"},
-				{Key: "delivered5", Label: "delivered within 5 s", Unit: " %"},
+				{Key: "within3", Label: "broadcasts that reach all nodes within 3 s", Unit: " %"},
+				{Key: "delivered5", Label: "deliveries made by 5 s after the last broadcast", Unit: " %"},
 			},
 		})
 	}
 	list = append(list, &Experiment{
-		Name: "broadcast-dead", Title: "20 user broadcasts a second for 8 s after a quarter of the nodes died at once", Size: 128, Unformed: true, Run: broadcastAfterCrash,
-		Rows: []Row{{Key: "missed", Label: "deliveries to the living missed of a million"}},
+		Name: "broadcast-dead", Title: "20 user broadcasts/s for 8 s after a quarter of the nodes crash simultaneously", Size: 128, Unformed: true, Run: broadcastAfterCrash,
+		Rows: []Row{{Key: "missed", Label: "missed deliveries to running nodes, per million"}},
 	})
 	for _, size := range []int{128, 500} {
 		list = append(list, &Experiment{
-			Name: fmt.Sprintf("quiet-%d", size), Title: "A cluster in which nothing happens", Size: size, Unformed: true, Run: measureIdle,
+			Name: fmt.Sprintf("quiet-%d", size), Title: "Idle cluster", Size: size, Unformed: true, Run: measureIdle,
 			Rows: []Row{
-				{Key: "cpu", Label: "CPU per node-second, with the simulation", Unit: " µs"},
-				{Key: "heap", Label: "heap per node and member", Unit: " B"},
-				{Key: "sum", Label: "packets and streams: bytes per node-second", Unit: " B"},
+				{Key: "cpu", Label: "CPU time per node per second, including the simulator", Unit: " µs"},
+				{Key: "heap", Label: "heap per node for each member", Unit: " B"},
+				{Key: "sum", Label: "packet and stream traffic per node per second", Unit: " B"},
 			},
 		})
 	}
@@ -148,7 +148,7 @@ func (c *Cluster) joinConcurrently(random *rand.Rand) {
 	}
 }
 
-var recoveryRows = []Row{{Key: "whole", Label: "everybody sees everybody after", Unit: " s"}, {Key: "rest", Label: "the traffic is that of a quiet cluster after", Unit: " s"}}
+var recoveryRows = []Row{{Key: "whole", Label: "time to converge", Unit: " s"}, {Key: "rest", Label: "time until traffic is back to idle", Unit: " s"}}
 
 // overload runs a join storm on two simulated CPUs, optionally followed by a disturbance a minute
 // later. Acks are then late, and the nodes' reaction must not keep them late. The CPU costs are
@@ -341,8 +341,8 @@ type metaDelegate struct {
 func (a *metaDelegate) NodeMeta(int) []byte { return strconv.AppendInt(nil, a.version.Load(), 10) }
 
 var repairRows = []Row{
-	{Key: "p50", Label: "until it is right, p50", Unit: " s"},
-	{Key: "p99", Label: "until it is right, p99", Unit: " s"},
+	{Key: "p50", Label: "time until the update is repaired, median", Unit: " s"},
+	{Key: "p99", Label: "time until the update is repaired, 99th percentile", Unit: " s"},
 }
 
 // repair measures anti-entropy. Members change their metadata, and until the gossip about the

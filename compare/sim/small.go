@@ -10,11 +10,11 @@ import (
 // Small returns the experiments with few nodes, in which most nodes fail simultaneously or one is
 // isolated. In such clusters, few peers are available to respond to a node's self-check.
 func Small() (list []*Experiment) {
-	found := []Row{{Key: "first", Label: "the first is found dead", Unit: " s"}, {Key: "last", Label: "all are", Unit: " s"}}
+	found := []Row{{Key: "first", Label: "time to first detection", Unit: " s"}, {Key: "last", Label: "time until the survivor has detected all failures", Unit: " s"}}
 	accuracy := []Row{
-		{Key: "fp", Label: "false deaths of healthy nodes at healthy nodes"},
-		{Key: "fp-one", Label: "false deaths at the one that was cut off, once it is back"},
-		{Key: "wrong", Label: "wrong entries 30 s after the end"},
+		{Key: "fp", Label: "false positives about healthy nodes, at healthy nodes"},
+		{Key: "fp-one", Label: "false positives at the isolated node after it reconnects"},
+		{Key: "wrong", Label: "wrong member list entries 30 s after the scenario ends"},
 	}
 	add := func(name, title, preset string, size int, mixed bool, run func(*Run), rows []Row) {
 		e := &Experiment{Name: fmt.Sprintf("%s-%d", name, size), Title: title, Preset: preset, Size: size, Mixed: mixed, Run: run, Rows: rows}
@@ -25,13 +25,13 @@ func Small() (list []*Experiment) {
 	}
 	for _, preset := range []string{"", "local"} {
 		for _, size := range []int{3, 5, 10} {
-			add("survivor", "all processes but one killed", preset, size, false, killAllButOne(false), found)
-			add("survivor-machines", "all machines but one lost", preset, size, false, killAllButOne(true), found)
+			add("survivor", "All processes but one crash", preset, size, false, killAllButOne(false), found)
+			add("survivor-machines", "All machines but one fail", preset, size, false, killAllButOne(true), found)
 		}
 	}
 	for _, size := range []int{3, 5, 10} {
-		add("cut", "one after the other cut off for 5 to 60 s, 20 times", "", size, true, isolateInTurn(false), accuracy)
-		add("cut-refused", "the same by a firewall that refuses streams", "", size, true, isolateInTurn(true), accuracy)
+		add("cut", "A random node is isolated for 5 to 60 s, 20 times", "", size, true, isolateInTurn(false), accuracy)
+		add("cut-refused", "A firewall that refuses connections isolates a random node for 5 to 60 s, 20 times", "", size, true, isolateInTurn(true), accuracy)
 	}
 	return list
 }

@@ -32,10 +32,10 @@ type Kind struct {
 
 // Kinds lists the transports to measure, beginning with this library's.
 var Kinds = []Kind{
-	{"this library", openOurs},
-	{"alertmanager", openAlertmanager},
+	{"This library", openOurs},
+	{"Alertmanager", openAlertmanager},
 	{"dskit", openDskit},
-	{"bare TLS", openBare},
+	{"Bare connection", openBare},
 }
 
 // Rounds returns the number of rounds to measure: few for a transport that opens a connection for

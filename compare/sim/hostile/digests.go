@@ -17,7 +17,7 @@ var viewCases = []*Case{{
 	Name:  "forged-digests",
 	Title: "Forged digests",
 	Input: "For ten minutes, a member acks each ping with a different view digest and immediately closes each state exchange",
-	Unit:  Number, What: "exchanges that the node opens", Limit: 60,
+	Unit:  Number, What: "state exchanges that the node starts", Limit: 60,
 	Bound: "A digest triggers at most one exchange. If an exchange yields nothing new, the backoff before the next exchange for a new difference doubles, up to the interval of periodic exchanges. The ten minutes include 20 periodic exchanges.",
 	Why:   "When a digest differs, the node opens a stream to find the difference.",
 	run:   forgedDigests,
@@ -25,9 +25,9 @@ var viewCases = []*Case{{
 	harmless: true,
 }, {
 	Name:  "delta-exchange-bomb",
-	Title: "A decompression bomb in a delta exchange",
+	Title: "Decompression bomb in a delta sync",
 	Input: "Four delta syncs with 2²⁰ empty entries, compressed",
-	Unit:  Bytes, What: "maximum heap", Limit: 128 << 20,
+	Unit:  Bytes, What: "peak heap size", Limit: 128 << 20,
 	Bound: "The limits are the same as for a push/pull.",
 	Why:   "The entries are the same as in a push/pull.",
 	run: func(s *testbed) Outcome {
@@ -37,9 +37,9 @@ var viewCases = []*Case{{
 	harmless: true,
 }, {
 	Name:  "sums-of-many-parts",
-	Title: "Checksums of many parts",
+	Title: "Delta syncs with many bucket digests",
 	Input: "A thousand consecutive delta syncs, each with the digests of 4,096 buckets of a view",
-	Unit:  Bytes, What: "bytes sent as answers", Limit: 1 << 20,
+	Unit:  Bytes, What: "bytes sent in response", Limit: 1 << 20,
 	Bound: "A view has at most 4096 buckets. The response has one bit for each bucket that differs, and the records in those buckets.",
 	Why:   "The node computes the same number of digests and responds.",
 	run:   manyBucketDigests,

@@ -20,7 +20,7 @@ func TestLimitsHoldUnderHostileInput(t *testing.T) {
 		}
 		t.Run(c.Name, func(t *testing.T) {
 			ours := c.Run(t, ourlib.Library{}, true)
-			t.Logf("here: %d bytes in: %s, %s", ours.In, c.cell(ours), formatCPU(ours.CPU))
+			t.Logf("this library: %d bytes in: %s, %s", ours.In, c.cell(ours), formatCPU(ours.CPU))
 			require.NoError(t, c.Check(ours))
 			theirs := c.Run(t, theirlib.Library{}, true)
 			t.Logf("v0.7.0: %d bytes in: %s, %s", theirs.In, c.cell(theirs), formatCPU(theirs.CPU))

@@ -20,15 +20,15 @@ import (
 // packetCases send packets that cost a node work, responses, log lines or memory.
 var packetCases = []*Case{{
 	Name:  "pings",
-	Title: "Pings in one packet",
+	Title: "Packets full of pings with a forged source",
 	Input: "Two packets with 65,025 and 3,825 pings from the forged address of a third party, compressed",
-	Unit:  Bytes, What: "sent to the third party", Limit: 2 * 2 * 1400,
+	Unit:  Bytes, What: "traffic to the forged address, and amplification", Limit: 2 * 2 * 1400,
 	Bound: "At most two pings per packet are acked, each with one packet of at most `UDPBufferSize`. Packets with more than 4096 parts are dropped.",
 	Why:   "Each ping gets an ack, so a small packet causes a flood.",
 	run:   pings,
 }, {
 	Name:  "indirect-pings",
-	Title: "Indirect pings in one packet",
+	Title: "Packets full of indirect pings",
 	Input: "Two packets with 5,100 and 3,825 indirect pings, compressed",
 	Unit:  Number, What: "pings sent to the target", Limit: 2 * 2,
 	Bound: "At most two indirect pings per packet are relayed.",
@@ -46,31 +46,31 @@ var packetCases = []*Case{{
 	Name:  "failing-decompression",
 	Title: "Decompression that fails",
 	Input: "A datagram with compressed parts that are compressed again; each fails after 40 MiB",
-	Unit:  Bytes, What: "maximum heap", Limit: 16 << 20,
+	Unit:  Bytes, What: "peak heap size", Limit: 16 << 20,
 	Bound: "All parts of a datagram together decompress to at most 1 MiB, including those that fail.",
 	Why:   "If only successful decompression counts toward a limit, parts that fail cost the attacker nothing.",
 	run:   failingDecompression,
 }, {
 	Name:  "one-large-packet",
-	Title: "One large packet",
+	Title: "Packets with thousands of messages",
 	Input: "A packet with 4,080 messages, and one with 65,025, compressed",
-	Unit:  Bytes, What: "heap held after another minute with small packets", Limit: 1 << 20,
+	Unit:  Bytes, What: "heap retained after 1 min of small packets", Limit: 1 << 20,
 	Bound: "Lists and buffers that have grown beyond their usual size (1024 messages, 256 KiB) are not reused.",
 	Why:   "A reused buffer stays as large as the largest packet.",
 	run:   oneLargePacket, harmless: true,
 }, {
 	Name:  "user-messages",
-	Title: "Large user messages, and a slow program",
+	Title: "Large user messages to a slow application",
 	Input: "User messages of 0.9 and 16 MiB, compressed, while `NotifyMsg` blocks",
-	Unit:  Bytes, What: "heap held", Limit: 18 << 20,
+	Unit:  Bytes, What: "heap retained", Limit: 18 << 20,
 	Bound: "At most `HandoffQueueDepth` packets are queued, with a total of at most 16 MiB or `HandoffQueueDepth` × `UDPBufferSize`, whichever is more. The packet being delivered is not counted.",
 	Why:   "A queue that limits only the number of its entries can hold any number of bytes.",
 	run:   userMessages,
 }, {
 	Name:  "events",
-	Title: "Events, and a slow program",
+	Title: "Membership events for a slow application",
 	Input: "Updates of a member while `NotifyUpdate` blocks",
-	Unit:  Bytes, What: "heap held, and whether the node answers a ping", Limit: 4 << 20,
+	Unit:  Bytes, What: "heap retained, and whether the node acks a ping", Limit: 4 << 20,
 	Bound: "When 8192 events are queued, each member's events are coalesced into at most two.",
 	Why:   "An unbounded event queue keeps growing. v0.7.0 has no queue: it calls the application while holding its lock, so the node stops responding and is declared dead.",
 	run:   events, real: true,
@@ -78,15 +78,15 @@ var packetCases = []*Case{{
 	Name:  "long-log-lines",
 	Title: "Long log lines",
 	Input: "Pings to names of 0.9 and 16 MiB, compressed",
-	Unit:  Bytes, What: "written to the log", Limit: 17 * 4096,
+	Unit:  Bytes, What: "log output", Limit: 17 * 4096,
 	Bound: "The log truncates names to 512 bytes and lines to 4096 bytes. It writes at most 16 lines of each kind in ten seconds, plus one line with the number suppressed.",
 	Why:   "A warning contains the name.",
 	run:   longLogLines,
 }, {
 	Name:  "log-flood",
-	Title: "Bad packets",
+	Title: "Packets of an unknown type",
 	Input: "50,000 packets of an unknown type",
-	Unit:  Bytes, What: "written to the log in 50 seconds", Limit: 17 * 6 * 256,
+	Unit:  Bytes, What: "log output in 50 s", Limit: 17 * 6 * 256,
 	Bound: "The log writes at most 16 lines of each kind in ten seconds, plus one line with the number suppressed.",
 	Why:   "One line for each packet fills disks and hides important lines.",
 	run:   logFlood,
@@ -94,7 +94,7 @@ var packetCases = []*Case{{
 	Name:  "forged-log-lines",
 	Title: "Forged log lines",
 	Input: "A ping to a name with line breaks",
-	Unit:  Number, What: "lines in the log that the node did not write", Limit: 0,
+	Unit:  Number, What: "forged lines in the log", Limit: 0,
 	Bound: "Everything that comes from the network is escaped.",
 	Why:   "The log contains events that never happened.",
 	run:   forgedLogLines,
@@ -102,15 +102,15 @@ var packetCases = []*Case{{
 	Name:  "unsendable-broadcasts",
 	Title: "Broadcasts that do not fit into a packet",
 	Input: "The application's own broadcasts of 1,380 to 100,000 bytes, between two nodes",
-	Unit:  Number, What: "still queued ten minutes later, and arrived", Limit: 0,
+	Unit:  Number, What: "broadcasts still queued 10 min later, and broadcasts delivered", Limit: 0,
 	Bound: "A broadcast that does not fit in a packet of the usual size is sent alone, up to the datagram limit of 65,507 bytes. A broadcast that cannot be sent is dropped and logged.",
 	Why:   "A broadcast that never fits into a packet stays in the queue forever, and is examined for each packet.",
 	run:   unsendableBroadcasts,
 }, {
 	Name:  "relabelled-boxes",
-	Title: "Packets with a changed version",
+	Title: "Packets with a downgraded encryption version",
 	Input: "32 encrypted messages whose unauthenticated encryption version was changed from 1 to 0 by an attacker without the key",
-	Unit:  Number, What: "delivered with bytes missing", Limit: 2,
+	Unit:  Number, What: "messages delivered truncated", Limit: 2,
 	Bound: "Version 0 is accepted only if the length is a multiple of 16. With `MinEncryptionVersion: 1` all such messages are rejected.",
 	Why:   "Version 0 removes padding, so such a message loses bytes that look like padding.",
 	run:   downgradedPackets,
@@ -218,9 +218,9 @@ func events(s *testbed) Outcome {
 		honest.send(wire.Ping(1, "n1", wire.Member{Name: "honest", Addr: []byte{10, 9, 0, 2}, Port: 7946}), v)
 		cluster.Until(5*time.Second, 10*time.Millisecond, func() bool { return honest.packets.Load() > 0 })
 	})
-	o.Note = "answered"
+	o.Note = "acked"
 	if honest.packets.Load() == 0 {
-		o.Note, o.Failed = "no answer", true
+		o.Note, o.Failed = "no ack", true
 	}
 	return o
 }

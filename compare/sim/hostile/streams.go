@@ -20,17 +20,17 @@ import (
 // streamCases make a node hold memory or connections, or reject streams.
 var streamCases = []*Case{{
 	Name:  "push-pull-bomb",
-	Title: "A decompression bomb in a full exchange",
+	Title: "Decompression bomb in a push/pull",
 	Input: "Four push/pulls with 2²⁰ empty entries, compressed",
-	Unit:  Bytes, What: "maximum heap", Limit: 128 << 20,
+	Unit:  Bytes, What: "peak heap size", Limit: 128 << 20,
 	Bound: "A push/pull is rejected if its entries average less than 16 bytes, or if it is compressed and has more entries than bytes. Memory grows only with the data that has arrived, up to 128 MiB of entries.",
 	Why:   "An empty entry takes one byte on the wire, less when compressed, and a hundred times as much in memory.",
 	run:   func(s *testbed) Outcome { return pushPullBombs(s, 4) },
 }, {
 	Name:  "push-pull-bombs",
-	Title: "127 such exchanges at once",
+	Title: "Decompression bombs in 127 concurrent push/pulls",
 	Input: "127 concurrent push/pulls with 2²⁰ empty entries, compressed, from 8 addresses",
-	Unit:  Bytes, What: "maximum heap", Limit: 192 << 20,
+	Unit:  Bytes, What: "peak heap size", Limit: 192 << 20,
 	Bound: "As above. All streams of a node together may use 128 MiB, not counting the first 16 KiB of each.",
 	Why:   "The cost of one push/pull is multiplied by the number of streams that are read concurrently.",
 	run:   func(s *testbed) Outcome { return pushPullBombs(s, 127) },
@@ -38,9 +38,9 @@ var streamCases = []*Case{{
 	Slow: true,
 }, {
 	Name:  "large-loads",
-	Title: "Large streams of honest nodes at once",
+	Title: "Concurrent large streams from honest nodes",
 	Input: "Twelve push/pulls with 10,000 members, twelve with 15 MiB of user state, and twelve user messages of 20 MiB, concurrently from 12 addresses",
-	Unit:  Bytes, What: "maximum heap, and how many streams succeeded", Limit: 600 << 20,
+	Unit:  Bytes, What: "peak heap size, and streams that succeeded", Limit: 600 << 20,
 	Bound: "All streams together may use 128 MiB. One stream at a time may exceed that limit, and the others wait until memory is available. User messages being delivered may use another 128 MiB, or 64 MiB if the sender can retry, which v0.7.0 cannot. The measured heap also includes uncollected garbage, which these limits do not count.",
 	Why:   "A limit must not affect honest nodes: everything has to arrive.",
 	run:   largeLoads,
@@ -48,9 +48,9 @@ var streamCases = []*Case{{
 	harmless: true,
 }, {
 	Name:  "announced-entries",
-	Title: "Announced entries",
+	Title: "Push/pulls that announce entries but never send them",
 	Input: "Four push/pulls that announce 2²⁰ entries but do not send any",
-	Unit:  Bytes, What: "heap held while they are open", Limit: 4 << 20,
+	Unit:  Bytes, What: "heap held while the streams are open", Limit: 4 << 20,
 	Bound: "Memory is allocated only for data that has arrived.",
 	Why:   "If a node allocates memory for everything that is announced, the attacker needs only 40 bytes.",
 	run: func(s *testbed) Outcome {
@@ -58,9 +58,9 @@ var streamCases = []*Case{{
 	},
 }, {
 	Name:  "unfinished-frames",
-	Title: "Unfinished frames",
+	Title: "Incomplete encrypted frames",
 	Input: "Four encrypted frames, sent without the key, of which 19 of 20 MiB arrive",
-	Unit:  Bytes, What: "heap held while they are open", Limit: 5 * 19 << 20,
+	Unit:  Bytes, What: "heap held while the streams are open", Limit: 5 * 19 << 20,
 	Bound: "A frame has at most 20 MiB, and memory grows only with the data that has arrived. All streams of a node together may use 128 MiB, not counting the first 16 KiB of each.",
 	Why:   "A frame can be decrypted only when it is complete, so the node has to keep it until then.",
 	run: func(s *testbed) Outcome {
@@ -70,9 +70,9 @@ var streamCases = []*Case{{
 	harmless: true,
 }, {
 	Name:  "one-large-exchange",
-	Title: "One large exchange",
+	Title: "One large push/pull",
 	Input: "A push/pull with 15 MiB of user state",
-	Unit:  Bytes, What: "heap held a minute later", Limit: 1 << 20,
+	Unit:  Bytes, What: "heap retained 1 min later", Limit: 1 << 20,
 	Bound: "Memory is released once its data has been delivered. Buffers larger than 4 MiB are not reused.",
 	Why:   "A reused buffer stays as large as the largest push/pull.",
 	run: func(s *testbed) Outcome {
@@ -86,7 +86,7 @@ var streamCases = []*Case{{
 	harmless: true,
 }, {
 	Name:  "long-refusals",
-	Title: "Long error answers",
+	Title: "Long error responses",
 	Input: "16 joins each get a compressed error response of 0.9 or 16 MiB",
 	Unit:  Bytes, What: "heap held by the errors of `Join`", Limit: 1 << 20,
 	Bound: "An error retains at most 4096 bytes of the response.",
@@ -94,7 +94,7 @@ var streamCases = []*Case{{
 	run:   longErrorResponses,
 }, {
 	Name:  "unfinished-exchanges",
-	Title: "Unfinished exchanges",
+	Title: "Push/pulls that never finish",
 	Input: "130 push/pulls that start but never finish",
 	Unit:  Seconds, What: "time until a node can join, and its first error", Limit: 1,
 	Bound: "At most 127 state exchanges are served concurrently. An exchange counts toward this limit only after its request has been read.",
@@ -104,7 +104,7 @@ var streamCases = []*Case{{
 	Name:  "idle-connections",
 	Title: "Idle connections",
 	Input: "4,000 connections from 16 addresses on which nothing is sent",
-	Unit:  Number, What: "open at once, and for how long", Limit: 1024 + 32,
+	Unit:  Number, What: "peak number of open connections, and how long they stay open", Limit: 1024 + 32,
 	Bound: "At most 1024 streams may be open, and one address may open only as many as remain free. Up to 32 more get an error response. While more than 256 are open, the first byte must arrive within a quarter of `TCPTimeout`.",
 	Why:   "Each connection needs a goroutine, a descriptor and memory.",
 	run:   idleConnections,

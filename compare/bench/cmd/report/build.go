@@ -25,7 +25,7 @@ type library struct {
 
 var (
 	hashicorp   = library{name: "v0.7.0"}
-	workingTree = library{name: "working tree", flags: []string{"-tags=ours"}}
+	workingTree = library{name: "this library", flags: []string{"-tags=ours"}}
 )
 
 // checkOut extracts a commit of this repository into dir. The benchmarks remain those of the

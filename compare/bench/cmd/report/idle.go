@@ -72,7 +72,7 @@ func measureIdle(ctx context.Context, o options, dir string, libraries []library
 	}
 	programs = slices.Insert(programs, 0, idleProgram{"bare sockets", []string{programs[0].command[0], "-bare"}})
 
-	lines := [][]string{{"64 nodes", "program", "CPU time", "wake-ups", "system calls", "CPU time of the working tree as a ratio"}}
+	lines := [][]string{{"Deployment of 64 nodes", "Implementation", "CPU time", "Wake-ups", "System calls", "Relative CPU time of this library"}}
 	for _, s := range idleScenarios {
 		if !pattern.MatchString(s.name) {
 			continue
@@ -88,8 +88,8 @@ func measureIdle(ctx context.Context, o options, dir string, libraries []library
 	if len(lines) == 1 {
 		return fmt.Errorf("nothing matches %q", o.run)
 	}
-	return report.Write(o.out, "idle.txt", fmt.Sprintf("%s\nMeans per node and second over %d rounds of %s. "+
-		"The range of the ratio over the rounds is in parentheses.\n\n%s",
+	return report.Write(o.out, "idle.txt", fmt.Sprintf("%s\nMeans per node per second over %d rounds of %s.\n"+
+		"The last column is this library's CPU time divided by the row's, with the range over the rounds in parentheses.\n\n%s",
 		made, o.rounds, o.idle, report.Table(2, lines...)))
 }
 

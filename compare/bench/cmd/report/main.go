@@ -27,6 +27,10 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/report"
 )
 
+// legend explains the columns of performance.txt.
+const legend = `Times are CPU time per operation. The relative cost compares this library with the reference;
+below 1 is better. Allocations are per operation, for the reference → this library.`
+
 type options struct {
 	full    bool
 	rounds  int
@@ -45,7 +49,7 @@ func main() {
 	o := options{time: "100ms"}
 	flag.Bool("quick", true, "run three short rounds (the default)")
 	flag.BoolVar(&o.full, "full", false, "run seven longer rounds")
-	flag.StringVar(&o.run, "run", "", "run only rows whose benchmark or description matches this `regexp`")
+	flag.StringVar(&o.run, "run", "", "run only rows whose benchmark name or key in performance.json matches this `regexp`")
 	report.OutVar(&o.out, "`directory` for performance.txt and performance.json")
 	flag.StringVar(&o.profile, "profile", "", "write profiles of this library to `directory` instead of comparing")
 	flag.StringVar(&o.against, "against", "", "report rows whose cost relative to hashicorp/memberlist is over 10 % higher than in this performance.json `file`")
@@ -114,7 +118,7 @@ func runBenchmarks(ctx context.Context, o options, dir string, reference library
 	} else if o.full {
 		command = "make bench-compare"
 	}
-	page := fmt.Sprintf("%s\nMedians of %d rounds of %s, alternating between the libraries.\n\n", report.Provenance(command), o.rounds, o.time)
+	page := fmt.Sprintf("%s\nMedians of %d rounds of %s, alternating between the libraries.\n%s\n\n", report.Provenance(command), o.rounds, o.time, legend)
 	if err := report.Write(o.out, "performance.txt", page+r.table(selected)); err != nil {
 		return err
 	}
@@ -129,7 +133,7 @@ func runBenchmarks(ctx context.Context, o options, dir string, reference library
 	return r.checkRecord(ctx, o, selected)
 }
 
-// selectRows returns the rows whose benchmark name or label matches pattern.
+// selectRows returns the rows whose name or benchmark name matches pattern.
 func selectRows(pattern string) ([]row, error) {
 	re, err := regexp.Compile(pattern)
 	if err != nil {
@@ -137,7 +141,7 @@ func selectRows(pattern string) ([]row, error) {
 	}
 	var selected []row
 	for _, r := range rows {
-		if re.MatchString(r.bench) || re.MatchString(r.label) {
+		if re.MatchString(r.bench) || re.MatchString(r.name) {
 			selected = append(selected, r)
 		}
 	}

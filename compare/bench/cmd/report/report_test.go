@@ -17,7 +17,7 @@ import (
 // A row is reported if it can no longer be measured, or if it costs over 10% more than recorded.
 // For a unit in which higher values are better, a lower value counts as a higher cost.
 func TestCheckRecordReportsRegressions(t *testing.T) {
-	all := []row{{label: "slower", bench: "A", unit: cpu}, {label: "the same", bench: "B", unit: cpu}, {label: "fewer arrive", bench: "C", unit: "arrived/s"}}
+	all := []row{{name: "slower", title: "Slower", bench: "A", unit: cpu}, {name: "the same", bench: "B", unit: cpu}, {name: "fewer arrive", bench: "C", unit: "arrived/s"}}
 	before, now := &runner{samples: map[sampleKey][]float64{}}, &runner{samples: map[sampleKey][]float64{}}
 	for i, figures := range [][4]string{{"100", "10", "100", "11.1"}, {"100", "10", "200", "21.9"}, {"10", "100", "10", "90"}} {
 		for j, r := range []*runner{before, before, now, now} {
@@ -29,7 +29,7 @@ func TestCheckRecordReportsRegressions(t *testing.T) {
 	require.NoError(t, before.checkRecord(t.Context(), options{against: file}, all))
 	require.ErrorContains(t, now.checkRecord(t.Context(), options{against: file}, all), "2 rows")
 	require.True(t, math.IsNaN(now.cost(row{bench: "gone", unit: cpu})))
-	require.Contains(t, now.table(all), "| slower | 100 ns | 11.1 ns | 0.11 | 3 → 3 |")
+	require.Contains(t, now.table(all), "| Slower | 100 ns | 11.1 ns | 0.11 | 3 → 3 |")
 }
 
 func TestCheckOutReplacesTheLibrary(t *testing.T) {

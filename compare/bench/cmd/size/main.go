@@ -61,9 +61,11 @@ func main() {
 	limit := flag.Duration("limit", 10*time.Minute, "maximum `time` to wait for a cluster to converge")
 	flag.Parse()
 	made := report.Provenance("make size")
-	rows := [][]string{{"nodes", "convergence after the last join", "idle CPU time per node-second", "heap per node and member",
-		"convergence after 1 % are killed", "convergence after 10 % restart on new ports",
-		"deliveries of 10 broadcasts/s", "false positives", "idle traffic per node-second"}}
+	rows := [][]string{{
+		"Cluster", "Time to converge after the last join", "Idle CPU time per node per second",
+		"Heap per node for each member", "Time to converge after 1% crash", "Time to converge after 10% restart on new ports",
+		"Deliveries made at 10 broadcasts/s", "False positives", "Idle traffic per node per second",
+	}}
 	for _, spec := range flag.Args() {
 		row := measure(spec, *idleTime, *limit)
 		log.Print(strings.Join(row, " | "))
@@ -88,13 +90,14 @@ func measure(spec string, idleTime, limit time.Duration) []string {
 	if err != nil || inSteps && err2 != nil {
 		log.Fatalf("%s is not of the form [v0.7.0:]NODES[/INTERVAL]", spec)
 	}
-	title := number + ", all join at once"
-	if inSteps {
-		title = fmt.Sprintf("%s, one joins each %v", number, interval)
-	}
+	library, pace := "This library", "simultaneously"
 	if isTheirs {
-		title += ", v0.7.0"
+		library = "v0.7.0"
 	}
+	if inSteps {
+		pace = fmt.Sprintf("%v apart", interval)
+	}
+	title := fmt.Sprintf("%s, %d nodes join %s", library, n, pace)
 	c.nodes, c.addrs, c.views = make([]node.Node, n), make([]atomic.Pointer[string], n), cluster.NewViews(n)
 	for i := range n {
 		c.start(i)

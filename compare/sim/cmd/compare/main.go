@@ -32,6 +32,13 @@ import (
 	"github.com/memberlist/memberlist/compare/sim"
 )
 
+// intro precedes the table in the results file.
+const intro = `
+Each value is the median of the runs, followed by the worst run in parentheses if that differs.
+Percentiles are taken over the samples of all runs. Times are virtual, except for CPU times.
+
+`
+
 // options are the values of the flags.
 type options struct {
 	run, only, out, log string
@@ -47,7 +54,7 @@ func main() {
 	log.SetPrefix("compare: ")
 	var o options
 	flag.StringVar(&o.run, "run", "", "run only the experiments whose name matches this regular `expression`; -out keeps the results of other runs")
-	flag.StringVar(&o.only, "only", "", "run only these comma-separated variants, such as 'v0.7.0,here,half and half'")
+	flag.StringVar(&o.only, "only", "", "run only these comma-separated variants: 'v0.7.0', 'here' (this library), 'half and half' (mixed), 'v0.7.0 as people run it' (tuned), or with -frontier names such as 'ours mult 1 500ms' and 'theirs mult 4 1s'")
 	flag.IntVar(&o.seeds, "seeds", 1, "`number` of seeds")
 	flag.Func("variant", "add a variant, given as `name:Field=value,…`; it runs v0.7.0 if its name begins with v0.7.0; may be repeated", func(text string) error {
 		name, settings, found := strings.Cut(text, ":")
@@ -123,7 +130,7 @@ func run(o options) error {
 		return cmp.Or(cmp.Compare(a.Experiment, b.Experiment), cmp.Compare(a.Variant, b.Variant), cmp.Compare(a.Seed, b.Seed))
 	})
 	_, command, table := result(o, outcomes)
-	text := report.Provenance(command) + "\nMedians over the seeds, with the worst in brackets, or quantiles of all samples; times are virtual.\n\n" + table
+	text := report.Provenance(command) + intro + table
 	if err := report.Write(o.out, name+".txt", text); err != nil {
 		return err
 	}

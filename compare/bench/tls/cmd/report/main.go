@@ -30,7 +30,7 @@ func main() {
 	}
 }
 
-const intro = "Processor time of sender and receiver for a packet of 200 bytes, and allocations. Medians of"
+const intro = "Combined CPU time and allocations of sender and receiver per 200-byte packet. Medians of"
 
 // repetitions is the number of measurements of each transport and workload. The transports are
 // measured in round-robin order.
@@ -48,18 +48,18 @@ func measure(parts int) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	rows := [][]string{{"work"}}
+	rows := [][]string{{"Workload"}}
 	for _, k := range tls.Kinds {
 		rows[0] = append(rows[0], k.Name)
 	}
-	rows[0] = append(rows[0], "allocations")
+	rows[0] = append(rows[0], "Allocations, in column order")
 	for _, w := range []struct {
 		name                          string
 		receivers, burst, rounds, few int
 	}{
-		{"one packet at a time", 1, 1, 10000, 60},
-		{"a round of gossip: a packet to each of 3", 3, 1, 4000, 20},
-		{"64 packets to one node", 1, 64, 800, 1},
+		{"One packet at a time", 1, 1, 10000, 60},
+		{"Gossip round: one packet to each of 3 nodes", 3, 1, 4000, 20},
+		{"Bursts of 64 packets to one node", 1, 64, 800, 1},
 	} {
 		times, allocs := make([][]float64, len(tls.Kinds)), make([][]float64, len(tls.Kinds))
 		for range repetitions {
