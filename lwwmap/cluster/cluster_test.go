@@ -62,6 +62,12 @@ func startCluster(t *testing.T, n int, change func(*memberlist.Config)) *cluster
 	for i := range n {
 		c.start(fmt.Sprintf("n%d", i+1))
 	}
+	// Gossip can miss a node, so each node fetches the complete member list from the first one.
+	synctest.Wait()
+	for _, n := range c.nodes[1:] {
+		_, err := n.list.Join([]string{c.nodes[0].list.LocalNode().Address()})
+		require.NoError(t, err)
+	}
 	time.Sleep(10 * time.Second)
 	for _, n := range c.nodes {
 		require.Equal(t, len(c.nodes), n.list.NumMembers())
@@ -208,15 +214,16 @@ func TestPushPullCarriesValueTooLargeForGossip(t *testing.T) {
 // deleted. It must not resurrect the value.
 func TestPartitionLongerThanTombstoneAgeResurrectsNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
+		const key = "deleted key" // too long to appear by chance in the binary state
 		c := startCluster(t, 3, nil)
-		require.NoError(t, c.nodes[0].Set("k", "x"))
-		c.await(5*time.Second, map[string]string{"k": "x"})
+		require.NoError(t, c.nodes[0].Set(key, "x"))
+		c.await(5*time.Second, map[string]string{key: "x"})
 		c.network.Partition([]string{"n1", "n2"}, []string{"n3"})
 		time.Sleep(time.Minute)
-		require.NoError(t, c.nodes[0].Delete("k"))
+		require.NoError(t, c.nodes[0].Delete(key))
 		require.NoError(t, c.nodes[0].Delete("later"))
 		time.Sleep(30 * time.Minute)
-		require.NotContains(t, string(c.nodes[0].State()), "k", "the tombstone should have been dropped")
+		require.NotContains(t, string(c.nodes[0].State()), key, "the tombstone should have been dropped")
 		require.Equal(t, 1, c.nodes[2].Len())
 		c.network.Heal()
 		c.await(2*time.Minute, nil)
