@@ -109,7 +109,7 @@ func TestDoctorOutputMatchesGuide(t *testing.T) {
 	require.NoError(t, err)
 	_, shown, _ := strings.Cut(string(guide), "$ memberlist doctor 10.0.0.5 10.0.0.9\n")
 	shown, _, _ = strings.Cut(shown, "```")
-	a, b, c := startNode(t, "a", fixedTimeouts), startNode(t, "b", fixedTimeouts), startNode(t, "c", fixedTimeouts)
+	a, b, c := startNode(t, "a", fixedTimeouts), startNode(t, "b", fixedTimeouts), startNode(t, "c", fixedTimeouts, onOwnIP)
 	join(t, b, a)
 	join(t, c, a)
 	require.Eventually(t, func() bool { return b.NumMembers() == 3 }, time.Minute, 5*time.Millisecond)
@@ -227,7 +227,7 @@ func TestDoctorDiagnosesFaults(t *testing.T) {
 	one, two := []byte("0123456789abcdef"), []byte("fedcba9876543210")
 	for kind, faulty := range map[string]func(t *testing.T) (args []string, nodes []string){
 		"silent": func(t *testing.T) ([]string, []string) { // the process was killed
-			a, b := startNode(t, "a"), startNode(t, "b")
+			a, b := startNode(t, "a"), startNode(t, "b", onOwnIP)
 			join(t, b, a)
 			require.NoError(t, b.Shutdown())
 			return []string{a.LocalNode().Address()}, []string{"b"}
@@ -385,7 +385,7 @@ func TestDoctorDiagnosesLoneFailingAddress(t *testing.T) {
 // packetsOnly returns the address of a proxy that forwards packets to a node, but not streams.
 func packetsOnly(t *testing.T, addr string) string {
 	t.Helper()
-	outer, err := net.ListenPacket("udp", "127.0.0.1:0")
+	outer, err := net.ListenPacket("udp", ownLoopbackIP()+":0") // keeps the TCP port closed
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = outer.Close() })
 	go func() {
@@ -542,7 +542,7 @@ func TestDoctorChecksCertificateOfNonMember(t *testing.T) {
 func TestDoctorEscapesNamesInAdvice(t *testing.T) {
 	t.Parallel()
 	const name = "db\necho this runs #"
-	a, b := startNode(t, "a"), startNode(t, name)
+	a, b := startNode(t, "a"), startNode(t, name, onOwnIP)
 	join(t, b, a)
 	require.NoError(t, b.Shutdown())
 	for _, f := range runDoctor(t, a.LocalNode().Address()) {
@@ -703,7 +703,7 @@ func TestForget(t *testing.T) {
 	a, b, c := startNode(t, "a", fixedTimeouts, func(cfg *memberlist.Config) {
 		cfg.ProbeInterval, cfg.ProbeTimeout, cfg.GossipToTheDeadTime = 300*time.Millisecond, 150*time.Millisecond, time.Millisecond
 		cfg.Events = watcher{changes}
-	}), startNode(t, "b"), startNode(t, "c")
+	}), startNode(t, "b", onOwnIP), startNode(t, "c")
 	join(t, b, a)
 	join(t, c, a)
 	addr := a.LocalNode().Address()
@@ -739,7 +739,7 @@ func TestForget(t *testing.T) {
 // After finding a dead member, doctor suggests the why command.
 func TestDoctorSuggestsWhyCommand(t *testing.T) {
 	t.Parallel()
-	a, b := startNode(t, "a", fixedTimeouts), startNode(t, "b")
+	a, b := startNode(t, "a", fixedTimeouts), startNode(t, "b", onOwnIP)
 	join(t, b, a)
 	require.NoError(t, b.Shutdown())
 	at := a.LocalNode().Address()

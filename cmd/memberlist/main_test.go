@@ -15,9 +15,11 @@ import (
 	"encoding/pem"
 	"errors"
 	"flag"
+	"fmt"
 	"io"
 	"log"
 	"math/big"
+	mathrand "math/rand/v2"
 	"net"
 	"net/http"
 	"os"
@@ -261,7 +263,7 @@ func TestPeekOverTLS(t *testing.T) {
 // peek exits with status 1 if a member is suspect or dead.
 func TestPeekExitStatusReportsFailedMembers(t *testing.T) {
 	t.Parallel()
-	a, b := startNode(t, "a", fixedTimeouts), startNode(t, "b")
+	a, b := startNode(t, "a", fixedTimeouts), startNode(t, "b", onOwnIP)
 	join(t, b, a)
 	addr := a.LocalNode().Address()
 	_, stderr, status := runCLI(t, "peek", addr)
@@ -546,6 +548,22 @@ func TestPingExplainsMissingAck(t *testing.T) {
 		})
 	}
 }
+
+// ownLoopbackIP returns a random loopback address, which no other test binds. A port that is
+// released there is not assigned to another test's socket on 127.0.0.1. On systems that do not have
+// all of 127.0.0.0/8, it returns 127.0.0.1.
+func ownLoopbackIP() string {
+	ip := fmt.Sprintf("127.%d.%d.%d", 100+mathrand.IntN(100), mathrand.IntN(256), 1+mathrand.IntN(254))
+	listener, err := net.Listen("tcp", ip+":0")
+	if err != nil {
+		return "127.0.0.1"
+	}
+	_ = listener.Close()
+	return ip
+}
+
+// onOwnIP is for a node that the test shuts down, and whose address must then stay unreachable.
+func onOwnIP(cfg *memberlist.Config) { cfg.BindAddr = ownLoopbackIP() }
 
 // streamsOnly returns the address of a proxy that forwards streams to a node, but not packets.
 // Given several addresses, it uses each for one stream in order, and the last one for all further

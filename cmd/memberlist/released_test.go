@@ -45,7 +45,7 @@ func TestJSONIsDocumented(t *testing.T) {
 	a := startNode(t, "a", fixedTimeouts, func(cfg *memberlist.Config) {
 		cfg.Delegate, cfg.ProbeInterval, cfg.ProbeTimeout, cfg.Events = metaDelegate("m"), 300*time.Millisecond, 150*time.Millisecond, watcher{changes}
 	})
-	b := startNode(t, "b")
+	b := startNode(t, "b", onOwnIP)
 	join(t, b, a)
 	require.NoError(t, b.Shutdown())
 	for awaitChange(t, changes) != memberlist.StateDead {
