@@ -652,8 +652,10 @@ func TestDelegateNotifyMsgIsSerialOnlyForPackets(t *testing.T) {
 		c := newTestCluster(t)
 		var packets, streams, maxPackets, maxStreams, numPacketsDelivered atomic.Int32
 		enter := func(active, peak *atomic.Int32) {
-			if n := active.Add(1); n > peak.Load() {
-				peak.Store(n)
+			for n := active.Add(1); ; {
+				if old := peak.Load(); n <= old || peak.CompareAndSwap(old, n) {
+					break
+				}
 			}
 			time.Sleep(50 * time.Millisecond)
 			active.Add(-1)

@@ -524,9 +524,10 @@ func startFuzzedNode(t *testing.T, s *fuzzScript, cfg *Config, withAliveDelegate
 
 // addMembers adds two members: "friend", which responds, and "mute", which does not.
 func (f *fuzzedNode) addMembers() {
-	for name, addr := range map[string]net.IP{"friend": friendAddr, "mute": muteAddr} {
-		a := aliveOf(name, 1)
-		a.Addr, a.Port = addr, scriptedPort
+	// The order is fixed so that an input always takes the same course.
+	for _, n := range []Node{{Name: "friend", Addr: friendAddr}, {Name: "mute", Addr: muteAddr}} {
+		a := aliveOf(n.Name, 1)
+		a.Addr, a.Port = n.Addr, scriptedPort
 		packet := f.peerFramer.appendPacket(nil, a.appendTo(nil), false)
 		f.receive(friendAddr, packet)
 	}

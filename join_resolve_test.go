@@ -6,7 +6,6 @@ package memberlist
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -20,6 +19,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -247,23 +247,17 @@ func startNameServer(t *testing.T, listenOn string, z dnsZone, networks ...strin
 		}
 		_ = w.WriteMsg(response)
 	}
-	for _, network := range networks {
-		server := &dns.Server{Net: network, Handler: dns.HandlerFunc(handle)}
-		var err error
-		if network == "tcp" {
-			server.Listener, err = net.Listen(network, cmp.Or(addr, listenOn))
-		} else {
-			server.PacketConn, err = net.ListenPacket(network, cmp.Or(addr, listenOn))
-		}
-		if err != nil && strings.Contains(listenOn, "::1") {
-			t.Skip("IPv6 is not available")
-		}
-		require.NoError(t, err)
-		if network == "tcp" {
-			addr = server.Listener.Addr().String()
-		} else {
-			addr = server.PacketConn.LocalAddr().String()
-		}
+	addr, servers, err := bindNameServers(listenOn, networks)
+	// The port that the system chose for the first network may be in use on the second.
+	for attempt := 1; errors.Is(err, syscall.EADDRINUSE) && attempt < maxBindAttempts; attempt++ {
+		addr, servers, err = bindNameServers(listenOn, networks)
+	}
+	if err != nil && strings.Contains(listenOn, "::1") {
+		t.Skip("IPv6 is not available")
+	}
+	require.NoError(t, err)
+	for _, server := range servers {
+		server.Handler = dns.HandlerFunc(handle)
 		started, done := make(chan struct{}), make(chan error, 1)
 		server.NotifyStartedFunc = func() { close(started) }
 		go func() { done <- server.ActivateAndServe() }()
@@ -278,6 +272,31 @@ func startNameServer(t *testing.T, listenOn string, z dnsZone, networks ...strin
 		defer mu.Unlock()
 		return slices.Clone(seen)
 	}
+}
+
+// bindNameServers returns a server for each network, all bound to the same address but not yet
+// started. If it fails, it closes the sockets that it has opened.
+func bindNameServers(listenOn string, networks []string) (addr string, servers []*dns.Server, err error) {
+	addr = listenOn
+	var sockets []io.Closer
+	for _, network := range networks {
+		server := &dns.Server{Net: network}
+		if network == "tcp" {
+			if server.Listener, err = net.Listen(network, addr); err == nil {
+				addr, sockets = server.Listener.Addr().String(), append(sockets, server.Listener)
+			}
+		} else if server.PacketConn, err = net.ListenPacket(network, addr); err == nil {
+			addr, sockets = server.PacketConn.LocalAddr().String(), append(sockets, server.PacketConn)
+		}
+		if err != nil {
+			for _, socket := range sockets {
+				_ = socket.Close()
+			}
+			return "", nil, err
+		}
+		servers = append(servers, server)
+	}
+	return addr, servers, nil
 }
 
 // writeResolvConf writes a resolv.conf file that names server, and returns its path.
@@ -374,7 +393,7 @@ func TestResolverSkipsLookupOfIPLiterals(t *testing.T) {
 func TestResolverDefaultPortFollowsBindPort(t *testing.T) {
 	for bindPort, want := range map[int]string{0: "10.0.0.1:7946", 12345: "10.0.0.1:12345"} {
 		cfg := loopbackConfig("n1")
-		cfg.BindPort = bindPort
+		cfg.BindAddr, cfg.BindPort = ownLoopbackIP(), bindPort
 		list, err := createOnLoopback(t, cfg).joiner.resolver.resolve(t.Context(), "10.0.0.1", false)
 		require.NoError(t, err)
 		require.Equal(t, []string{want}, addressStrings(list))
@@ -569,11 +588,10 @@ func TestResolverConfigUnusableFallsBackToSystem(t *testing.T) {
 	}
 }
 
-// closedPort returns a loopback address without a listener. A node that is created later may be
-// assigned the same port.
+// closedPort returns a loopback address without a listener.
 func closedPort(t *testing.T) string {
 	t.Helper()
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	listener, err := net.Listen("tcp", ownLoopbackIP()+":0")
 	require.NoError(t, err)
 	defer listener.Close()
 	return listener.Addr().String()

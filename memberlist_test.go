@@ -274,6 +274,7 @@ func TestCreateRejectsClosedOrUsedTransport(t *testing.T) {
 	require.NoError(t, err)
 	first, second := loopbackConfig("n1"), loopbackConfig("n2")
 	first.Transport, second.Transport = transport, transport
+	longPingTimeout(first)
 	m := createOnLoopback(t, first)
 	_, err = Create(second)
 	require.ErrorIs(t, err, errTransportInUse)
@@ -322,10 +323,13 @@ func TestCreateRejectsClosedInMemoryTransport(t *testing.T) {
 
 // A Config can be reused, both for further nodes that run alongside the first and have their own
 // delegates, and after Shutdown.
+//
+// The test is not parallel, because a child process that another test is starting holds a copy of
+// every socket until it calls exec, which would keep the released port bound.
 func TestConfigIsReusable(t *testing.T) {
-	t.Parallel()
 	cfg := DefaultLocalConfig()
-	cfg.BindAddr, cfg.BindPort, cfg.LogOutput = "127.0.0.1", 0, io.Discard
+	cfg.BindAddr, cfg.BindPort, cfg.LogOutput = ownLoopbackIP(), 0, io.Discard
+	cfg.TCPTimeout = waitLimit
 	cfg.SecretKey = []byte("a key of 16 byte")
 	var nodes []*Memberlist
 	var recorders []*eventRecorder
@@ -340,13 +344,17 @@ func TestConfigIsReusable(t *testing.T) {
 		if nodes = append(nodes, m); len(nodes) > 1 {
 			_, err := m.Join([]string{nodes[0].LocalNode().Address()})
 			require.NoError(t, err)
+			// Join can return before the seed has merged the state.
+			require.Eventually(t, func() bool { return nodes[0].NumMembers() == len(nodes) }, waitLimit, time.Millisecond)
 		}
 		recorders = append(recorders, events)
 	}
+	var delivered []string
 	require.Eventually(t, func() bool {
-		return nodes[0].NumMembers() == 3 && nodes[0].events.numQueued() == 0
-	}, 10*time.Second, time.Millisecond)
-	require.Equal(t, []string{"join a", "join b", "join c"}, recorders[0].take())
+		delivered = append(delivered, recorders[0].take()...)
+		return len(delivered) >= 3 && nodes[0].events.numQueued() == 0
+	}, waitLimit, time.Millisecond)
+	require.Equal(t, []string{"join a", "join b", "join c"}, delivered)
 	require.Contains(t, recorders[2].take(), "join c")
 	require.NoError(t, nodes[2].Close())
 	port := cfg.BindPort

@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"io"
 	"log"
+	"math/rand/v2"
 	"net"
 	"net/http"
 	"net/netip"
@@ -52,6 +53,23 @@ func openTestNetTransport(t *testing.T, newIO newDatagramIOFunc, binds ...string
 func testLogger(w io.Writer) *logger {
 	return newLogger(&Config{Logger: log.New(w, "", 0)})
 }
+
+// ownLoopbackIP returns a random loopback address, which no other test binds. A port that is
+// released there is not assigned to another test's socket on 127.0.0.1. On systems that do not have
+// all of 127.0.0.0/8, it returns 127.0.0.1.
+func ownLoopbackIP() string {
+	ip := fmt.Sprintf("127.%d.%d.%d", 100+rand.IntN(100), rand.IntN(256), 1+rand.IntN(254))
+	listener, err := net.Listen("tcp", ip+":0")
+	if err != nil {
+		return "127.0.0.1"
+	}
+	_ = listener.Close()
+	return ip
+}
+
+// longPingTimeout lets Ping wait for waitLimit, because a busy machine can delay an ack for longer
+// than the presets allow. Ping waits for the shorter of ProbeTimeout and ProbeInterval.
+func longPingTimeout(cfg *Config) { cfg.ProbeTimeout, cfg.ProbeInterval = waitLimit, 2*waitLimit }
 
 func skipWithoutIPv6(t *testing.T) {
 	t.Helper()
@@ -162,6 +180,7 @@ var errNoIO = errors.New("no way to read")
 
 // If the system chose a port that is not free for all listeners, the transport tries another one.
 func TestNetTransportRetriesEphemeralPort(t *testing.T) {
+	ip := ownLoopbackIP() // a UDP port that another test has bound would use up an attempt
 	for failures, works := range map[int]bool{1: true, maxBindAttempts - 1: true, maxBindAttempts: false} {
 		ports := make(map[string]bool)
 		calls := 0
@@ -172,27 +191,28 @@ func TestNetTransportRetriesEphemeralPort(t *testing.T) {
 			}
 			return newDatagramIO(conn)
 		}
-		config := &NetTransportConfig{BindAddrs: []string{"127.0.0.1"}}
+		config := &NetTransportConfig{BindAddrs: []string{ip}}
 		transport, err := openNetTransport(config, testLogger(io.Discard), newIO)
 		if !works {
 			require.ErrorIs(t, err, errNoIO)
-			require.ErrorContains(t, err, `failed to start UDP listener on "127.0.0.1" port `)
+			require.ErrorContains(t, err, `failed to start UDP listener on "`+ip+`" port `)
 			require.Equal(t, maxBindAttempts, calls)
 			continue
 		}
 		require.NoError(t, err)
 		require.Equal(t, failures+1, calls)
-		require.Contains(t, ports, transport.addrPortAt("127.0.0.1").String())
+		require.Contains(t, ports, transport.addrPortAt(ip).String())
 		require.NoError(t, transport.Shutdown())
 	}
 }
 
 func TestNetTransportTriesFixedPortOnce(t *testing.T) {
-	free := openTestNetTransport(t, newDatagramIO, "127.0.0.1")
+	ip := ownLoopbackIP()
+	free := openTestNetTransport(t, newDatagramIO, ip)
 	port := free.GetAutoBindPort()
 	require.NoError(t, free.Shutdown())
 	calls := 0
-	config := &NetTransportConfig{BindAddrs: []string{"127.0.0.1"}, BindPort: port}
+	config := &NetTransportConfig{BindAddrs: []string{ip}, BindPort: port}
 	_, err := openNetTransport(config, testLogger(io.Discard), func(*net.UDPConn) (datagramIO, error) {
 		calls++
 		return nil, errNoIO
@@ -332,7 +352,7 @@ func TestNetTransportLogsReadErrorsAndContinues(t *testing.T) {
 }
 
 func TestNetTransportShutdownInterruptsReadBackoff(t *testing.T) {
-	errs := make([]error, 1000) // backing off after each would take 10 s in total
+	errs := make([]error, 100_000) // backing off after each would take far longer than waitLimit
 	for i := range errs {
 		errs[i] = errNoIO
 	}
@@ -344,9 +364,8 @@ func TestNetTransportShutdownInterruptsReadBackoff(t *testing.T) {
 	})
 	require.NoError(t, err)
 	require.Eventually(t, func() bool { return lines.String() != "" }, waitLimit, time.Millisecond)
-	before := time.Now()
-	require.NoError(t, transport.Shutdown())
-	require.Less(t, time.Since(before), time.Second)
+	requireReturns(t, func() { err = transport.Shutdown() })
+	require.NoError(t, err)
 }
 
 // The test closes the listener without the transport's knowledge, so that every Accept fails from
@@ -535,8 +554,9 @@ func TestNetTransportSendBatchFailsAfterShutdown(t *testing.T) {
 
 func TestNetTransportShutdownReleasesEverything(t *testing.T) {
 	forEachDatagramIO(t, func(t *testing.T, newIO newDatagramIOFunc) {
-		transport := openTestNetTransport(t, newIO, "127.0.0.1")
-		to := transport.addrPortAt("127.0.0.1").String()
+		ip := ownLoopbackIP()
+		transport := openTestNetTransport(t, newIO, ip)
+		to := transport.addrPortAt(ip).String()
 		// Block the readers with a packet and a stream that are never received.
 		_, err := transport.WriteTo([]byte("x"), to)
 		require.NoError(t, err)
@@ -559,7 +579,7 @@ func TestNetTransportShutdownReleasesEverything(t *testing.T) {
 		_, err = waiting.Read(make([]byte, 1))
 		require.Error(t, err)
 		// The port is free again.
-		again, err := NewNetTransport(&NetTransportConfig{BindAddrs: []string{"127.0.0.1"}, BindPort: transport.GetAutoBindPort()})
+		again, err := NewNetTransport(&NetTransportConfig{BindAddrs: []string{ip}, BindPort: transport.GetAutoBindPort()})
 		require.NoError(t, err)
 		require.NoError(t, again.Shutdown())
 	})
@@ -772,7 +792,9 @@ func TestNetTransportFinalAdvertiseAddrAfterShutdown(t *testing.T) {
 
 // The counters carry the transport's labels.
 func TestNetTransportCountsReceivedBytes(t *testing.T) {
-	sink := metrics.NewInmemSink(time.Hour, time.Hour)
+	// The sink resets its counters whenever the clock reaches a multiple of the interval.
+	const interval = 100 * 365 * 24 * time.Hour
+	sink := metrics.NewInmemSink(interval, interval)
 	config := metrics.DefaultConfig("")
 	config.EnableHostname, config.EnableRuntimeMetrics = false, false
 	_, err := metrics.NewGlobal(config, sink)

@@ -284,6 +284,7 @@ func TestPeersFileKeepsPermissions(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "peers")
 	require.NoError(t, os.WriteFile(path, nil, 0o644))
+	require.NoError(t, os.Chmod(path, 0o644)) // WriteFile applies the umask
 	runWithPeersFile(t, path)
 	info, err := os.Stat(path)
 	require.NoError(t, err)

@@ -648,7 +648,7 @@ func TestPingWorksWithoutAdvertisableAddress(t *testing.T) {
 	inNetworkNamespace(t, func(t *testing.T) {
 		runIPCommands(t, "link set lo up")
 		other := createOnLoopback(t, loopbackConfig("other"))
-		pinger, _ := startWildcardNode(t, "asks", func(c *Config) {
+		pinger, _ := startWildcardNode(t, "asks", longPingTimeout, func(c *Config) {
 			c.AdvertiseAddr, c.AdvertisePort = "0.0.0.0", 0
 			c.Alive = aliveFunc(func(*Node) error { return errors.New("nobody is a member here") })
 		})

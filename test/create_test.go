@@ -75,7 +75,7 @@ func TestCreateStoresDynamicPortInConfig(t *testing.T) {
 	cfg.AdvertisePort = 4321
 	lines := new(logRecorder)
 	cfg.LogOutput = lines
-	m := createNode(t, cfg)
+	m := createNode(t, cfg, longPingTimeout)
 	require.NotZero(t, cfg.BindPort)
 	require.Equal(t, cfg.BindPort, cfg.AdvertisePort, "the configured AdvertisePort is overwritten")
 	require.EqualValues(t, cfg.BindPort, m.LocalNode().Port)
@@ -208,7 +208,7 @@ func TestCreateRetryWithSameNetTransport(t *testing.T) {
 	require.ErrorIs(t, err, memberlist.ErrRejected)
 	cfg.CIDRsAllowed = nil
 	m := createNode(t, cfg)
-	other := createNode(t, loopbackConfig("n2"))
+	other := createNode(t, loopbackConfig("n2"), longPingTimeout)
 	joined, err := other.Join([]string{m.LocalNode().Address()})
 	require.NoError(t, err)
 	require.Equal(t, 1, joined)

@@ -169,6 +169,7 @@ func TestDelegateCanBeSetAfterCreate(t *testing.T) {
 		cfg := c.config("n1")
 		m := c.add(cfg)
 		events, messages := new(eventRecorder), make(chan string, 1)
+		synctest.Wait() // the node reads cfg without a lock, so change it only while the node is idle
 		cfg.Events = events
 		cfg.Delegate = &delegateFuncs{
 			notifyMsg:     func(msg []byte) { messages <- string(msg) },
@@ -186,6 +187,7 @@ func TestDelegateCanBeSetAfterCreate(t *testing.T) {
 		require.NoError(t, other.SendReliable(m.LocalNode(), []byte("hello")))
 		require.Equal(t, "hello", <-messages)
 
+		synctest.Wait()
 		cfg.Events = nil
 		join(t, c.start("n3"), m)
 		require.Empty(t, events.take())

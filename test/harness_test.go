@@ -209,6 +209,12 @@ func (c *cluster) growRecorded(n int, options ...option) ([]*memberlist.Memberli
 // socketTimeout is how long a test on real sockets waits. It allows for a busy machine.
 const socketTimeout = time.Minute
 
+// longPingTimeout lets Ping wait for socketTimeout. Ping waits for the shorter of ProbeTimeout and
+// ProbeInterval.
+func longPingTimeout(cfg *memberlist.Config) {
+	cfg.ProbeTimeout, cfg.ProbeInterval = socketTimeout, 2*socketTimeout
+}
+
 // loopbackConfig returns the Local preset for a free port on 127.0.0.1, without log output.
 func loopbackConfig(name string) *memberlist.Config {
 	cfg := memberlist.DefaultLocalConfig()

@@ -329,7 +329,9 @@ func TestReconnectHealsPartitionAfterReaping(t *testing.T) {
 			require.Nil(t, statusOf(nodes[0], "n4"), "the other side has been reaped")
 			for _, r := range recorders {
 				r.take()
+				r.mu.Lock()
 				r.changes = nil
+				r.mu.Unlock()
 			}
 			c.network.Heal()
 			if off {

@@ -67,6 +67,8 @@ func TestNetTransportEndToEnd(t *testing.T) {
 		case 0:
 			cfg.Events = &memberlist.ChannelEventDelegate{Ch: events}
 			cfg.Delegate = &delegateFuncs{notifyMsg: func(msg []byte) { got <- string(msg) }}
+		case 1:
+			longPingTimeout(cfg)
 		case 2:
 			cfg.Delegate = meta
 		}
