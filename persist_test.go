@@ -284,12 +284,12 @@ func TestPeersFileKeepsPermissions(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "peers")
 	require.NoError(t, os.WriteFile(path, nil, 0o644))
-	require.NoError(t, os.Chmod(path, 0o644)) // WriteFile applies the umask
+	require.NoError(t, os.Chmod(path, 0o666)) // has bits that the usual umasks clear
 	runWithPeersFile(t, path)
 	info, err := os.Stat(path)
 	require.NoError(t, err)
 	require.Positive(t, info.Size())
-	require.Equal(t, os.FileMode(0o644), info.Mode().Perm())
+	require.Equal(t, os.FileMode(0o666), info.Mode().Perm())
 }
 
 // Comments and lines that cannot be parsed are still in the file after the node has rewritten it.
