@@ -216,10 +216,10 @@ func (rc *reconnector) yieldDeadline(now instant) instant {
 // noteSendTime handles a ping to a member that the transport has just sent, after taking d to do
 // so. If d is longer than the ack timeout, it counts as a delay for yieldDeadline.
 //
-// Only the first write that follows a ping to a long-gone node shows whether that ping held up the
-// transport. An earlier write was ahead of the ping, and a later one began when the transport was
-// free again. If either is slow, the cause is something else, such as a stall or a dial to the
-// member itself, and suspending the pings would only prolong a partition.
+// Of the writes that begin after a ping to a long-gone node, the first to complete shows whether
+// that ping held up the whole transport. Other slow writes usually have another cause, such as a
+// stall or a dial to the member itself, and suspending the pings would only prolong a partition. A
+// stall that hits that very write cannot be told from a slow dial.
 func (rc *reconnector) noteSendTime(now instant, d time.Duration) {
 	if !rc.measuringDelay || now.add(-d) <= rc.lastOldPingAt {
 		return
