@@ -43,7 +43,7 @@ type detectorState struct {
 	knownSince    instant         // when the record was created, if not at stateChangedAt
 	nextForwardAt instant         // earliest time to forward another accusation to the member
 	suppression   suppression     // covers accusations that the member has not refuted
-	unadmitted    uint32          // highest incarnation that was passed to the AliveDelegate
+	unadmitted    uint32          // highest incarnation that has waited for the AliveDelegate
 	sentDigest    bool            // the member's last ack while sending was slow had a digest
 	rttBackoff    uint8           // consecutive acks without an RTT sample, up to maxRTTBackoff
 }
