@@ -47,7 +47,7 @@ type stateExchange struct {
 	kind        messageType     // type of all messages: pushPullMsg or deltaMsg
 	join        bool            // whether the exchange is a join
 	initiator   bool            // the local node opened the stream, so a join is its own
-	local       []nodeRecord    // snapshot of the local member table
+	local       []nodeRecord    // snapshot of the members and the recently gone nodes
 	remote      []pushNodeState // records in the peer's latest message
 	delta       deltaHeader     // header of the peer's latest message in a delta sync
 	userState   []byte          // the peer's user state, which arrives with one of its messages
@@ -241,7 +241,7 @@ func (ps *peerStream) serveExchange(kind messageType) error {
 }
 
 // respond performs the responder's side of a state exchange whose first message has been read, and
-// then merges. It does not copy the member table until the exchange has a responder slot, because
+// then merges. It does not load the local state until the exchange has a responder slot, because
 // there can be more streams than slots.
 func (ps *peerStream) respond() error {
 	slot := ps.codec.withBudget(ps.manager.responderSlots)
@@ -568,7 +568,8 @@ func (ps *peerStream) releaseExchange() {
 	ps.exchange = stateExchange{}
 }
 
-// loadLocalState takes a snapshot of the local member table and stores it in ps.exchange.local.
+// loadLocalState takes a snapshot of the members and the recently gone nodes, and stores it in
+// ps.exchange.local.
 func (ps *peerStream) loadLocalState() {
 	ps.manager.engine.read(func(c *core, now instant) {
 		ps.exchange.local = c.appendRecords(now, ps.exchange.local[:0])
@@ -684,7 +685,7 @@ func (ps *peerStream) readState() error {
 }
 
 // admit decides which of the peer's records will be merged. It takes a new snapshot of the local
-// member table, which may have changed since the previous one.
+// state, which may have changed since the previous one.
 func (ps *peerStream) admit() error {
 	if err := ps.prepareAdmission(); err != nil {
 		return err

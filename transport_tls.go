@@ -394,8 +394,10 @@ func (t *TLSTransport) dialNode(ctx context.Context, c *tlsConn, p *tlsPeer, to 
 	return nil
 }
 
-// exchangeHello sends a hello to the node named to and reads the reply. If to is empty because the
-// name is not known yet, it verifies the peer's certificate against the name in the reply.
+// exchangeHello sends a hello to the node named to. p is the peer if c carries packets, and nil if
+// c is a stream. With version 2 of the hello, it reads the reply and, if to is empty because the
+// name is not known yet, verifies the peer's certificate against the name in the reply. With
+// version 1, it waits for an empty frame if c carries packets, and does not wait on a stream.
 func (t *TLSTransport) exchangeHello(c *tlsConn, p *tlsPeer, to string) error {
 	v2 := strings.HasSuffix(c.ConnectionState().NegotiatedProtocol, helloV2Suffix)
 	h := tlsHello{
