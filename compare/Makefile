@@ -61,7 +61,7 @@ bench-tls: ## * the TLS transports of this library, Alertmanager and dskit
 profile: ## CPU and allocation profiles for BENCH=regexp, in bin/profiles of the repository
 	$(GO) run ./bench/cmd/report -run '$(BENCH)' -profile ../bin/profiles
 
-size: ## * thousands of nodes on loopback sockets in one process; takes 15 minutes
+size: ## * thousands of nodes on loopback sockets in one process; takes 30 minutes
 	$(GO) run ./bench/cmd/size -out results 1000 2000/40ms v0.7.0:300/60ms
 
 # Real processes

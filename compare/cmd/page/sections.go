@@ -131,7 +131,8 @@ var sections = []section{
 	},
 	{
 		title: "Many real nodes",
-		text: "All nodes run in one process, with real sockets and the LAN preset. Restarted nodes " +
+		text: "All nodes run in one process, with real sockets, the LAN preset and a `Delegate`. They " +
+			"compete for the CPUs, which limits how fast the largest cluster converges. Restarted nodes " +
 			"get new addresses, which v0.7.0 rejects by default.",
 		file: "size.txt",
 		header: []string{
