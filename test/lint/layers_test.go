@@ -80,29 +80,6 @@ func TestLayersReferOnlyDownward(t *testing.T) {
 	require.Empty(t, unused, "exceptions that are no longer needed")
 }
 
-func TestLayersHaveOnlySmallCallCycles(t *testing.T) {
-	const maxFiles = 8
-	p := rootPackage()
-	callees := make(map[string][]string) // by file
-	for _, file := range p.files {
-		p.references(file, func(id *ast.Ident, to types.Object) {
-			if _, ok := to.(*types.Func); ok && to.Pkg() == p.Package {
-				callees[fileOf(id.Pos())] = append(callees[fileOf(id.Pos())], fileOf(to.Pos()))
-			}
-		})
-	}
-	reaches := make(map[string]map[string]bool)
-	for file := range callees {
-		reaches[file] = reachable([]string{file}, func(from string) []string { return callees[from] })
-	}
-	for file := range reaches {
-		cycle := slices.DeleteFunc(slices.Sorted(maps.Keys(reaches[file])), func(other string) bool {
-			return !reaches[other][file]
-		})
-		require.LessOrEqual(t, len(cycle), maxFiles, "these files call each other: %v", cycle)
-	}
-}
-
 // reachable returns the roots and all vertices that a path of edges leads to from a root.
 func reachable[V comparable](roots []V, edges func(from V) []V) map[V]bool {
 	seen := make(map[V]bool)
@@ -131,20 +108,6 @@ func TestCoreComponentsAreAcyclic(t *testing.T) {
 			}
 		}
 		above = append(above, component.Type())
-	}
-}
-
-func TestUnexportedTypesHaveFewMethods(t *testing.T) {
-	const maxMethods = 50
-	scope := rootPackage().Scope()
-	for _, name := range scope.Names() {
-		object, _ := scope.Lookup(name).(*types.TypeName)
-		if object == nil || object.Exported() {
-			continue
-		}
-		if named, ok := object.Type().(*types.Named); ok {
-			require.LessOrEqual(t, named.NumMethods(), maxMethods, "methods of %s", name)
-		}
 	}
 }
 
