@@ -674,6 +674,7 @@ func TestReleasedStatusFieldsRemain(t *testing.T) {
 		collectFields()
 		requireReleased(t, "8fe12fc/status-fields", found)
 		requireReleased(t, "38488e6/status-fields", found)
+		requireReleased(t, "bb37cbd/status-fields", found)
 	})
 }
 
@@ -694,6 +695,7 @@ func TestReleasedMetricsRemain(t *testing.T) {
 		}
 		requireReleased(t, "8fe12fc/metrics", found)
 		requireReleased(t, "38488e6/metrics", found)
+		requireReleased(t, "bb37cbd/metrics", found)
 	})
 }
 
@@ -713,6 +715,7 @@ func TestReleasedLogLinesRemain(t *testing.T) {
 		found[row.kind+" | "+text] = true
 	}
 	requireReleased(t, "a91eba3/log-lines", found)
+	requireReleased(t, "bb37cbd/log-lines", found)
 }
 
 // copyReleased copies a sample that a released version wrote to path.
@@ -729,6 +732,7 @@ func TestReleasedPeersFileIsRead(t *testing.T) {
 	for version, extra := range map[string]map[string]string{
 		"8fe12fc": nil,
 		"38488e6": {"127.0.0.1:1": "writer"}, // the file also lists the node that wrote it
+		"bb37cbd": {"127.0.0.1:1": "writer"},
 	} {
 		want := map[string]string{
 			"10.0.0.1:7946": "node-1", "10.0.0.2:7946": "node 2", "[fd00::3]:7946": `nœud "trois"`, "10.0.0.4:7946": "a/b",
@@ -762,15 +766,19 @@ func TestReleasedPeersFileIsRead(t *testing.T) {
 // A node loads the same entries from a journal file as the released version that wrote it. The
 // test compares entries, because an unreadable journal loads as an empty one.
 func TestReleasedJournalFileIsRead(t *testing.T) {
-	for sample, name := range map[string]string{"peers.journal": "web1", "paused.journal": "web4"} {
+	for sample, name := range map[string]string{
+		"38488e6/peers.journal":  "web1",
+		"38488e6/paused.journal": "web4",
+		"bb37cbd/peers.journal":  "writer",
+	} {
 		t.Run(sample, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "peers")
-			copyReleased(t, "38488e6/"+sample, path+".journal")
-			want, err := os.ReadFile("testdata/released/38488e6/" + sample + "-content")
+			copyReleased(t, sample, path+".journal")
+			want, err := os.ReadFile("testdata/released/" + sample + "-content")
 			require.NoError(t, err)
 			inBubble(t, func(t *testing.T) {
 				// The restart is later than the time at which the file was written.
-				restartAt := time.Date(2026, 12, 27, 0, 0, 0, 0, time.UTC)
+				restartAt := time.Date(2026, 12, 27, 10, 0, 0, 0, time.UTC)
 				time.Sleep(time.Until(restartAt))
 				c := newTestCluster(t)
 				m := c.addNode(name, func(cfg *Config) { cfg.PeersFile = path })

@@ -26,36 +26,43 @@ const (
 	stepTimeout = 20 * time.Second // much longer than any step needs
 	fork        = "github.com/grafana/memberlist@v0.3.1-0.20260515134459-1798cf41aca7"
 	checkout    = "../../.."
-	released    = "8fe12fc82ee1613c67dcad6033a06a4e6fdd2f71" // a commit of this library
+
+	// Released commits of this library.
+	earlyRelease = "8fe12fc82ee1613c67dcad6033a06a4e6fdd2f71"
+	lastRelease  = "bb37cbdf8a94704de9f1ce20b093bd1b12ddddec"
 )
 
 // TestAllVersionsFormOneCluster takes nodes of all versions through joins, updates, broadcasts,
 // crashes, restarts and leaves, with and without encryption. In each step every version acts once,
 // and all other nodes must observe the result.
 func TestAllVersionsFormOneCluster(t *testing.T) {
-	runLifecycle(t, []string{"v0.2.0", "v0.3.0", "v0.5.0", "v0.7.0", released, ours}, "plain.go")
+	runLifecycle(t, []string{"v0.2.0", "v0.3.0", "v0.5.0", "v0.7.0", earlyRelease, lastRelease, ours}, "plain.go")
 }
 
-// TestReleasedVersionPassesInteropTests runs the mixed-cluster tests of package interop with a
-// released version of this library in place of hashicorp/memberlist.
+// TestReleasedVersionPassesInteropTests runs the mixed-cluster tests of package interop with
+// released versions of this library in place of hashicorp/memberlist.
 func TestReleasedVersionPassesInteropTests(t *testing.T) {
 	if testing.Short() {
 		t.Skip("-short: it builds the tests of another package")
 	}
 	root, err := filepath.Abs(checkout)
 	require.NoError(t, err)
-	modfile := child.Modfile(t, "-replace="+child.Ours+"="+root, "-replace="+child.Theirs+"="+releasedSource(t))
-	child.Go(t, "..", "test", "-short", "-modfile="+modfile, "-tags=released",
-		"-run=MixedWithReleased|Matrix|KeyRotation|Rollout|RollingUpgrade|Leave", ".")
+	for _, commit := range []string{earlyRelease, lastRelease} {
+		t.Run(commit[:7], func(t *testing.T) {
+			modfile := child.Modfile(t, "-replace="+child.Ours+"="+root, "-replace="+child.Theirs+"="+releasedSource(t, commit))
+			child.Go(t, "..", "test", "-short", "-modfile="+modfile, "-tags=released",
+				"-run=MixedWithReleased|Matrix|KeyRotation|Rollout|RollingUpgrade|Leave", ".")
+		})
+	}
 }
 
-// releasedSource returns a directory with the source of the released version. In a shallow clone it
+// releasedSource returns a directory with the source of a released commit. In a shallow clone it
 // fetches the commit first.
-func releasedSource(t *testing.T) string {
+func releasedSource(t *testing.T, commit string) string {
 	t.Helper()
 	dir := t.TempDir()
 	const get = `git cat-file -e "$1" 2>/dev/null || git fetch --quiet --depth=1 origin "$1"; git archive "$1" | tar -x -C "$2"`
-	command := exec.Command("sh", "-ec", get, "sh", released, dir)
+	command := exec.Command("sh", "-ec", get, "sh", commit, dir)
 	command.Dir = checkout
 	out, err := command.CombinedOutput()
 	require.NoError(t, err, "%s", out)
@@ -107,8 +114,8 @@ func build(t *testing.T, versions []string, settings string) map[string]string {
 			root, err := filepath.Abs(checkout)
 			require.NoError(t, err)
 			child.Go(t, dir, "mod", "edit", "-replace="+child.Theirs+"="+root)
-		case version == released:
-			child.Go(t, dir, "mod", "edit", "-replace="+child.Theirs+"="+releasedSource(t))
+		case version == earlyRelease, version == lastRelease:
+			child.Go(t, dir, "mod", "edit", "-replace="+child.Theirs+"="+releasedSource(t, version))
 		case version == fork:
 			child.Go(t, dir, "mod", "edit", "-replace="+child.Theirs+"="+fork)
 		default:
