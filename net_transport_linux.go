@@ -34,9 +34,6 @@ const (
 // batchIO reads and writes datagrams with recvmmsg and sendmmsg, which under load is several times
 // as fast as one system call per datagram. If a sandbox rejects these calls, it falls back to
 // plainIO. It borrows buffers only while it reads, so an idle socket does not hold any.
-//
-// The socket is non-blocking, so the calls are made without notifying the Go scheduler. In an idle
-// process, that notification wakes the runtime's monitor thread, which costs more than the packet.
 type batchIO struct {
 	plain            plainIO
 	raw              syscall.RawConn
@@ -196,8 +193,11 @@ func (c *mmsgCall) addOutgoing(buf []byte, to netip.AddrPort, ipv6 bool) {
 }
 
 // invoke makes the system call. It returns false if the socket is not ready.
+//
+// The call never blocks, but must still go through the scheduler. In an idle process, that wakes
+// the runtime's monitor thread, without which a computing callback is never preempted.
 func (c *mmsgCall) invoke(trap, fd uintptr) bool {
-	n, _, errno := unix.RawSyscall6(trap, fd,
+	n, _, errno := unix.Syscall6(trap, fd,
 		uintptr(unsafe.Pointer(&c.headers)), uintptr(c.numAdded), unix.MSG_DONTWAIT, 0, 0)
 	if c.errno = errno; errno == 0 {
 		c.numDone = int(n)

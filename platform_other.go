@@ -34,6 +34,3 @@ func interfaceAddrs() (own []interfaceAddr, err error) {
 	}
 	return own, err
 }
-
-// newKernelAlarm returns a runtimeAlarm, because only Linux has a cheaper alarm.
-func newKernelAlarm() alarm { return newRuntimeAlarm() }

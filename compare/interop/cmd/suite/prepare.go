@@ -71,11 +71,6 @@ func (s *suite) setUp(ctx context.Context, source, want string, goMod []string) 
 	if err := os.CopyFS(s.dir, os.DirFS(source)); err != nil {
 		return err
 	}
-	for _, e := range s.shim {
-		if err := e.apply(s.dir); err != nil {
-			return err
-		}
-	}
 	steps := [][]string{
 		// The go.mod may replace memberlist with a fork.
 		{"mod", "edit", "-dropreplace", memberlistPath},

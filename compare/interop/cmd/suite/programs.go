@@ -4,8 +4,6 @@ package main
 
 import (
 	"fmt"
-	"os"
-	"path/filepath"
 	"regexp"
 	"strings"
 )
@@ -19,20 +17,11 @@ type program struct {
 	tests    string // -run pattern that selects the tests
 	get      string // other modules to require, as path@version
 	fork     string // path@version of the fork of memberlist that it needs, if any
-	shim     []edit // edits needed to build with a memberlist release or with this library
 	note     string // printed before the program's tests run
 }
 
-// edit replaces all matches of a regular expression in some files of a program.
-type edit struct{ files, find, replacement string }
-
-// addedFields are the exported fields of Config that v0.7.0 does not have.
-const addedFields = `"AdaptiveProbeTimeout", "CompressionAlgorithm", "Detector", "GossipBurst", "MetricSink", "MinEncryptionVersion", ` +
-	`"NodeSelection", "PeersFile", "PushPullNodes", "ReconnectInterval", "ReconnectTimeout", "RejoinInterval", ` +
-	`"SeedSource", "Seeds", "StructuredLogger", "TLS",`
-
-// programs lists the known programs that use memberlist, have tests for it, and are available from
-// the module proxy.
+// programs lists the known open-source programs that use memberlist, have tests for it, and are
+// available from the module proxy.
 var programs = []program{
 	{
 		name: "Serf", module: "github.com/hashicorp/serf@v0.11.0", packages: "./...",
@@ -80,30 +69,6 @@ var programs = []program{
 	{
 		name: "MetalLB", module: "go.universe.tf/metallb@v0.16.2", packages: "./internal/speakerlist",
 		note: "Its only test derives a key, so the run shows little more than that it builds.",
-	},
-	{
-		name: "Nomad, peers", module: "github.com/hashicorp/nomad@v1.11.1", packages: "./nomad/peers",
-		get:  "github.com/hashicorp/serf@v0.11.0 github.com/hashicorp/nomad/api@v0.0.0-20261016150620-df630b26e78a",
-		shim: []edit{{"go.mod", `(?m)^replace github.com/hashicorp/nomad/api .*$`, ``}},
-	},
-	{
-		name: "Consul, servers", module: "github.com/hashicorp/consul@v1.20.0", packages: "./agent/consul ./agent/consul/wanfed",
-		tests: "Serf|LAN|WAN|Join|Leave|Member|Merge|Keyring|SplitNodeName",
-		get:   "github.com/hashicorp/serf@v0.11.0",
-		shim: []edit{
-			{"go.mod", `(?ms)^replace \(.*?^\)$`, ``},
-			// Only Consul's commands need the troubleshoot module.
-			{"go.mod", `(?m)^\tgithub.com/hashicorp/consul/troubleshoot .*$`, ``},
-			{"agent/consul/server_ce.go", `"github.com/armon/go-metrics"`, `"github.com/hashicorp/go-metrics"`},
-			{"agent/consul/server_serf.go", `"github.com/armon/go-metrics"`, `"github.com/hashicorp/go-metrics"`},
-			{"agent/consul/config_test.go", `"AwarenessMaxMultiplier",`, `"AwarenessMaxMultiplier", "MsgpackUseNewTimeFormat", ` + addedFields},
-			{"agent/consul/config_test.go", `"BroadcastTimeout",`, `"BroadcastTimeout", "MsgpackUseNewTimeFormat",`},
-		},
-		note: "It requires older versions of memberlist and Serf. Two of its files use the type of metric labels from armon/go-metrics; " +
-			"they are changed to use hashicorp/go-metrics, as v0.7.0 does. TestCloneSerfLANConfig lists the fields of the " +
-			"configurations, and fails if there are others. `MsgpackUseNewTimeFormat`, which v0.7.0 has, and the fields that only " +
-			"this library has are added to its lists. TestServer_Leave sometimes fails with either library, because its two servers " +
-			"lose their leader: 14 of 48 runs with v0.7.0 and 4 of 48 with this library, at the same time on a busy machine.",
 	},
 }
 
@@ -155,35 +120,4 @@ func (p program) heading() string {
 		text += ", made for " + p.fork
 	}
 	return text
-}
-
-// apply makes the edit in a copy of the program. An edit that matches nothing is out of date, and
-// is an error.
-func (e edit) apply(dir string) error {
-	find, err := regexp.Compile(e.find)
-	if err != nil {
-		return err
-	}
-	files, err := filepath.Glob(filepath.Join(dir, e.files))
-	if err != nil {
-		return err
-	}
-	changed := false
-	for _, file := range files {
-		text, err := os.ReadFile(file)
-		if err != nil {
-			return err
-		}
-		if !find.Match(text) {
-			continue
-		}
-		changed = true
-		if err := os.WriteFile(file, find.ReplaceAllLiteral(text, []byte(e.replacement)), 0o644); err != nil {
-			return err
-		}
-	}
-	if !changed {
-		return fmt.Errorf("no file %s contains a match for %q", e.files, e.find)
-	}
-	return nil
 }

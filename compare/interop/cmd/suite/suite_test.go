@@ -5,15 +5,10 @@ package main
 import (
 	"os"
 	"path/filepath"
-	"reflect"
-	"strconv"
 	"strings"
 	"testing"
 
-	reference "github.com/hashicorp/memberlist"
 	"github.com/stretchr/testify/require"
-
-	"github.com/memberlist/memberlist"
 )
 
 // sample is a module with a test for every possible outcome. Its memberlist is an empty package.
@@ -148,16 +143,4 @@ func TestRecordRoundTrips(t *testing.T) {
 	p.module = "example.com/program@v2"
 	_, err = readRecord(dir, p)
 	require.ErrorContains(t, err, "record it again")
-}
-
-// One of Consul's tests fails if addedFields is incomplete.
-func TestAddedFieldsAreComplete(t *testing.T) {
-	var added []string
-	known := reflect.TypeFor[reference.Config]()
-	for _, field := range reflect.VisibleFields(reflect.TypeFor[memberlist.Config]()) {
-		if _, ok := known.FieldByName(field.Name); field.IsExported() && !ok {
-			added = append(added, strconv.Quote(field.Name))
-		}
-	}
-	require.ElementsMatch(t, added, strings.Fields(strings.ReplaceAll(addedFields, ",", " ")))
 }
