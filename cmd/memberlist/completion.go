@@ -1,0 +1,43 @@
+package main
+
+// This file implements the completion command.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+)
+
+func (c *command) completion(_ context.Context, args []string) (int, error) {
+	shell, err := c.parse(args, 0, 1)
+	if err != nil {
+		return 0, err
+	}
+	if len(shell) == 0 || shell[0] != "bash" && shell[0] != "zsh" {
+		return 0, errors.New("expected bash or zsh, for example: source <(memberlist completion bash)")
+	}
+	script := fmt.Sprintf(completionScript, strings.Join(c.commands, " "))
+	if shell[0] == "zsh" {
+		script = "autoload -U +X compinit bashcompinit && compinit && bashcompinit\n" + script
+	}
+	if c.json {
+		return exitOK, c.printJSON(map[string]any{"version": jsonVersion, "script": script}, "")
+	}
+	_, err = io.WriteString(c.out, script)
+	return exitOK, err
+}
+
+// completionScript completes commands, their flags, and files.
+const completionScript = `_memberlist() {
+	local word=${COMP_WORDS[COMP_CWORD]} words
+	case $COMP_CWORD:$word in
+	1:*) words=%q ;;
+	*:-*) words=$(memberlist help "${COMP_WORDS[1]}" | sed -n 's/^  \(-[a-z-]*\).*/\1/p') ;;
+	*) COMPREPLY=($(compgen -f -- "$word")); return ;;
+	esac
+	COMPREPLY=($(compgen -W "$words" -- "$word"))
+}
+complete -F _memberlist memberlist
+`

@@ -1,0 +1,73 @@
+package main
+
+// This file implements the forget command.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/memberlist/memberlist"
+)
+
+func (c *command) forget(ctx context.Context, args []string) (int, error) {
+	c.clusterFlags()
+	given, err := c.parse(args, 1, 1000)
+	if err != nil {
+		return 0, err
+	}
+	if len(given) != 2 {
+		return 0, errors.New("expected the address of a live member and the name of the dead member; quote a name that contains spaces")
+	}
+	before, err := c.peek(ctx, given[0]) // also finds the key that the node uses
+	if err != nil {
+		return 0, err
+	}
+	name, addr := splitName(given[0])
+	options, err := c.peekOptions(name, nil)
+	if err != nil {
+		return 0, err
+	}
+	if err := memberlist.ForgetAt(ctx, addr, given[1], options); err != nil {
+		return 0, withDeadMembers(err, before)
+	}
+	for tries := 10; ; tries-- {
+		found, err := c.peek(ctx, given[0])
+		if err != nil {
+			return 0, err
+		}
+		if !slices.ContainsFunc(found.Nodes, func(n memberlist.NodeState) bool { return n.Name == given[1] && n.State == memberlist.StateDead }) {
+			break
+		}
+		if tries == 0 {
+			return 0, fmt.Errorf("%s still lists %s as dead. If it runs hashicorp/memberlist, which cannot remove members, use another node's address", given[0], given[1])
+		}
+		time.Sleep(200 * time.Millisecond)
+	}
+	if c.json {
+		return exitOK, c.printJSON(map[string]any{"version": jsonVersion, "forgotten": given[1]}, "")
+	}
+	fmt.Fprintf(c.out, "Removed %s from the cluster.\n", printable(given[1]))
+	return exitOK, nil
+}
+
+// withDeadMembers adds the list of dead members to an error from forget, if the error is that no
+// dead node has the given name.
+func withDeadMembers(err error, list *memberlist.PeekResult) error {
+	if !strings.Contains(err.Error(), "no dead node has") {
+		return err
+	}
+	var dead []string
+	for i := range list.Nodes {
+		if n := &list.Nodes[i]; n.State == memberlist.StateDead {
+			dead = append(dead, quoted(n.Name)+" at "+n.Address())
+		}
+	}
+	if len(dead) > 0 {
+		return fmt.Errorf("%w. Dead members: %s", err, strings.Join(dead, ", "))
+	}
+	return fmt.Errorf("%w. hashicorp/memberlist lists a dead node for only about 30 seconds, so try another node's address", err)
+}

@@ -1,0 +1,32 @@
+package main
+
+// This file implements the version command.
+
+import (
+	"context"
+	"fmt"
+	"runtime"
+	"runtime/debug"
+	"strings"
+)
+
+func (c *command) version(_ context.Context, args []string) (int, error) {
+	if _, err := c.parse(args, 0, 0); err != nil {
+		return 0, err
+	}
+	info, _ := debug.ReadBuildInfo()
+	version, revision := "unknown", ""
+	if info != nil {
+		version = info.Main.Version
+		for _, s := range info.Settings {
+			if s.Key == "vcs.revision" {
+				revision = s.Value
+			}
+		}
+	}
+	if c.json {
+		return exitOK, c.printJSON(map[string]any{"version": jsonVersion, "program": version, "revision": revision, "go": runtime.Version()}, "")
+	}
+	_, err := fmt.Fprintln(c.out, strings.Join(strings.Fields("memberlist "+version+" "+revision+" "+runtime.Version()), " "))
+	return exitOK, err
+}
