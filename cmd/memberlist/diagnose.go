@@ -57,11 +57,11 @@ func blameLocalHost(findings []finding, nodes []*checkedNode) []finding {
 			continue
 		}
 		f, _ := p.unreachable(nodes)
-		if f.Kind == "silent" && reached {
+		if f.Kind == findingSilent && reached {
 			// This member is down, which proves nothing about the path to the others.
 			continue
 		}
-		if kind = cmp.Or(kind, f.Kind); f.Kind != kind || !slices.Contains([]string{"udp", "tcp", "silent"}, kind) || p.hasInvalidCert() {
+		if kind = cmp.Or(kind, f.Kind); f.Kind != kind || !slices.Contains([]string{findingUDP, findingTCP, findingSilent}, kind) || p.hasInvalidCert() {
 			return findings
 		}
 		names = append(names, p.Name)
@@ -71,8 +71,8 @@ func blameLocalHost(findings []finding, nodes []*checkedNode) []finding {
 	}
 	first := finding{kind, names, "None of the members on other hosts is reachable from here: " + joinNames(names) + ".",
 		"Check the network and firewall of this host first, or run doctor on another host. Do not remove any member until you have.", nil}
-	if kind != "silent" {
-		fails, works := strings.ToUpper(kind), map[string]string{"udp": "TCP", "tcp": "UDP"}[kind]
+	if kind != findingSilent {
+		fails, works := strings.ToUpper(kind), map[string]string{findingUDP: "TCP", findingTCP: "UDP"}[kind]
 		first.Text = fmt.Sprintf("None of the members on other hosts is reachable from here over %s, although %s respond over %s.", fails, joinNames(names), works)
 		first.Advice = fmt.Sprintf("Check this host first: it must allow outbound %s to their ports. If doctor reports the same on other hosts, open those ports.", fails)
 		findings = slices.DeleteFunc(findings, func(f finding) bool { return f.Kind == kind && slices.Contains(names, f.Nodes[0]) })
@@ -133,9 +133,9 @@ func (p *checkedNode) stateFindings() []finding {
 	who := fmt.Sprintf("%s at %s", p.Name, p.Addr)
 	switch p.node.State {
 	case memberlist.StateDead:
-		return []finding{{"silent", []string{p.Name}, who + " is dead: it stopped responding to the other members.", restartOrRemove, p}}
+		return []finding{{findingSilent, []string{p.Name}, who + " is dead: it stopped responding to the other members.", restartOrRemove, p}}
 	case memberlist.StateSuspect:
-		return []finding{{"silent", []string{p.Name}, who + " is suspect: it did not respond to another member's probe.", "Check again in a minute, when it will be either alive or dead.", nil}}
+		return []finding{{findingSilent, []string{p.Name}, who + " is suspect: it did not respond to another member's probe.", "Check again in a minute, when it will be either alive or dead.", nil}}
 	}
 	return nil
 }
@@ -173,17 +173,17 @@ func findAccused(healthy []string, nodes []*checkedNode) (findings []finding) {
 			joinNames(names), byNumber(names, "is", "are"), joinNames(by), byNumber(by, "lists", "list"), byNumber(names, "it", "them"))
 		switch others := all.of(names).names; {
 		case familiesDiffer(names, by, nodes):
-			findings = append(findings, finding{"accused", names,
+			findings = append(findings, finding{findingAccused, names,
 				text + " One side advertises IPv4 addresses and the other IPv6.",
 				"Every node must be able to reach every advertised address. Set Config.AdvertiseAddr on " + joinNames(names) + " to an address that " + joinNames(by) + " can reach.", nil})
 		case len(by) == 1 && len(names) > 1 && !slices.Equal(others, by):
-			findings = append(findings, finding{"accused", names, text,
+			findings = append(findings, finding{findingAccused, names, text,
 				"No other examined member does, so check " + by[0] + " first: its host's inbound and outbound firewall rules, and its container's resource limits.", nil})
 		case !slices.Equal(others, by):
-			findings = append(findings, finding{"accused", names, text,
+			findings = append(findings, finding{findingAccused, names, text,
 				fmt.Sprintf("Either packets between these nodes are being lost, or %s %s starved of CPU. Check the firewalls along that path and the container resource limits.", joinNames(names), byNumber(names, "was", "were")), nil})
 		case names[0] < by[0]:
-			findings = append(findings, finding{"accused", slices.Concat(names, by),
+			findings = append(findings, finding{findingAccused, slices.Concat(names, by),
 				fmt.Sprintf("The cluster is partitioned, with %s on one side and %s on the other. All are reachable from here, but each side lists the other as dead or suspect.", joinNames(names), joinNames(by)),
 				"Check the firewalls, routes and switches between the two sides. They reconnect automatically once the network is repaired.", nil})
 		}
@@ -227,31 +227,31 @@ func (p *checkedNode) unreachable(nodes []*checkedNode) (finding, bool) {
 	var otherName x509.HostnameError
 	switch {
 	case p.actualAddr != "":
-		return about("address", fmt.Sprintf("%s advertises %s but does not respond there; it is running at %s.%s", p.Name, p.Addr, p.actualAddr, seen),
+		return about(findingAddress, fmt.Sprintf("%s advertises %s but does not respond there; it is running at %s.%s", p.Name, p.Addr, p.actualAddr, seen),
 			"Set Config.AdvertiseAddr on "+p.Name+" to an address that the other members can reach.")
 	case errors.As(p.err, &otherName):
-		return orRemove("certificate", who+" presents a certificate for a different name: "+p.reason()+"."+seen,
+		return orRemove(findingCertificate, who+" presents a certificate for a different name: "+p.reason()+"."+seen,
 			"If "+p.Name+" is running there, give it a certificate for its name. If another node has taken over the address, restart "+p.Name)
 	case errors.As(p.err, new(x509.UnknownAuthorityError)):
-		return about("certificate", who+" presents a certificate from an unknown CA: "+p.reason()+"."+seen,
+		return about(findingCertificate, who+" presents a certificate from an unknown CA: "+p.reason()+"."+seen,
 			"Give it a certificate issued by the cluster's CA.")
 	case p.replaced:
-		return orRemove("replaced", who+" does not respond, but a node with a different name does."+seen,
+		return orRemove(findingReplaced, who+" does not respond, but a node with a different name does."+seen,
 			"Another node has taken over its address. Restart "+p.Name)
 	case errors.Is(p.err, memberlist.ErrDecrypt), errors.Is(p.err, memberlist.ErrEncrypted), errors.Is(p.err, memberlist.ErrNotEncrypted):
-		return about("keys", who+" does not accept the key: "+p.reason()+"."+seen, "Give "+p.Name+" the same keys as the other members.")
+		return about(findingKeys, who+" does not accept the key: "+p.reason()+"."+seen, "Give "+p.Name+" the same keys as the other members.")
 	case errors.Is(p.err, memberlist.ErrLabelMismatch):
-		return about("label", who+" may have a different label: "+p.reason()+"."+seen, "Give "+p.Name+" the same Config.Label as the other members. "+tunnelHint)
+		return about(findingLabel, who+" may have a different label: "+p.reason()+"."+seen, "Give "+p.Name+" the same Config.Label as the other members. "+tunnelHint)
 	case p.err != nil && strings.Contains(p.err.Error(), "rejected the client certificate"):
-		return about("certificate", who+" does not accept this program's certificate: "+p.reason()+"."+seen,
+		return about(findingCertificate, who+" does not accept this program's certificate: "+p.reason()+"."+seen,
 			"If the other nodes accept it, "+p.Name+" has a wrong clock or a different CA file. Compare both with another member's.")
 	case p.err != nil && p.noAck:
 		advice, remove := p.adviceForUnresponsive(nodes)
-		return finding{"silent", []string{p.Name}, who + " does not respond to pings or streams: " + p.reason() + "." + seen, advice, remove}, true
+		return finding{findingSilent, []string{p.Name}, who + " does not respond to pings or streams: " + p.reason() + "." + seen, advice, remove}, true
 	case p.noAck:
-		return about("udp", who+" is reachable over TCP but not over UDP."+seen, openPort("UDP"))
+		return about(findingUDP, who+" is reachable over TCP but not over UDP."+seen, openPort("UDP"))
 	case p.err != nil:
-		return about("tcp", who+" is reachable over UDP but not over TCP: "+p.reason()+"."+seen, openPort("TCP"))
+		return about(findingTCP, who+" is reachable over UDP but not over TCP: "+p.reason()+"."+seen, openPort("TCP"))
 	}
 	return finding{}, false
 }
@@ -363,7 +363,7 @@ func (p *checkedNode) nameConflicts(nodes []*checkedNode) []finding {
 	if lists[few] < lists[many] {
 		advice = fmt.Sprintf("Change Config.Name on the node at %s, because most members list the one at %s.", few, many)
 	}
-	return []finding{{"name", []string{p.Name},
+	return []finding{{findingName, []string{p.Name},
 		fmt.Sprintf("Two nodes are named %s: one at %s and one at %s.", p.Name, p.Addr, otherAddr), advice, nil}}
 }
 
@@ -385,7 +385,7 @@ func (p *checkedNode) certificateFindings() []finding {
 	default:
 		return nil
 	}
-	return []finding{{"certificate", []string{p.Name}, text, advice, nil}}
+	return []finding{{findingCertificate, []string{p.Name}, text, advice, nil}}
 }
 
 // hasInvalidCert reports whether the member's certificate has expired or is not valid yet, which
@@ -415,7 +415,7 @@ func findIncompatible(nodes []*checkedNode) (findings []finding) {
 				continue
 			}
 			if a.PCur < b.PMin || a.PCur > b.PMax || a.DCur < b.DMin || a.DCur > b.DMax {
-				findings = append(findings, finding{"version", []string{p.Name, other.Name},
+				findings = append(findings, finding{findingVersion, []string{p.Name, other.Name},
 					fmt.Sprintf("%s uses protocol version %d and delegate protocol version %d, a combination that %s does not support.", p.Name, a.PCur, a.DCur, other.Name),
 					"Upgrade the older application, or set Config.ProtocolVersion and DelegateProtocolVersion to versions that all members support.", nil})
 				break
@@ -459,7 +459,7 @@ func findUnlisted(nodes []*checkedNode) (findings []finding) {
 			}
 			text = fmt.Sprintf("There are two separate clusters, one with %s and one with %s.", joinNames(names), joinNames(unlisted))
 		}
-		findings = append(findings, finding{"views", names, text,
+		findings = append(findings, finding{findingViews, names, text,
 			"These nodes either cannot reach each other or never joined each other. Join them, or set Config.Seeds. Also check that Config.CIDRsAllowed includes every node.", nil})
 	}
 	return findings

@@ -42,6 +42,22 @@ func (p *checkedNode) recordCertificate(state tls.ConnectionState) {
 	}
 }
 
+// The values of finding.Kind, which appear in the JSON output.
+const (
+	findingAccused     = "accused"
+	findingAddress     = "address"
+	findingCertificate = "certificate"
+	findingKeys        = "keys"
+	findingLabel       = "label"
+	findingName        = "name"
+	findingReplaced    = "replaced"
+	findingSilent      = "silent"
+	findingTCP         = "tcp"
+	findingUDP         = "udp"
+	findingVersion     = "version"
+	findingViews       = "views"
+)
+
 // finding describes a problem and what to do about it.
 type finding struct {
 	Kind   string       `json:"kind"`

@@ -10,7 +10,6 @@ import (
 	"math/rand/v2"
 	"net"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/memberlist/memberlist"
@@ -63,7 +62,7 @@ func rejectedPeers(observers []*observer, nodes []*checkedNode) []finding {
 	findings := []finding{}
 	for _, host := range slices.Sorted(maps.Keys(rejecters)) {
 		by := slices.Sorted(slices.Values(rejecters[host]))
-		findings = append(findings, finding{"keys", []string{host},
+		findings = append(findings, finding{findingKeys, []string{host},
 			fmt.Sprintf("%s rejected a node at %s because their encryption keys do not match, most recently %v ago.", joinNames(by), host, age(lastAt[host])),
 			"Give that node the same keys as the cluster, or stop it if it belongs to another cluster. " + persistsFor(rejectionWindow), nil})
 	}
@@ -83,19 +82,28 @@ func joinedSince(o *observer, host string, at time.Duration, nodes []*checkedNod
 // blockedPorts reports members whose UDP or TCP traffic with several peers has recently failed.
 func blockedPorts(ev *evidence) (findings []finding) {
 	for _, o := range ev.diagnose() {
-		kind, blocked := strings.CutSuffix(o.kind, "-blocked")
-		// TCP has the longer window because push/pulls are rarer than probes.
-		window := ev.intervals(map[string]int{"udp": 15, "tcp": 120}[kind])
-		if !blocked || o.phase != phaseSurvived || len(o.peers) < 2 || o.lastSeenAt < -window {
+		var kind string
+		var window time.Duration
+		switch o.kind {
+		case kindUDPBlocked:
+			kind = findingUDP
+			window = ev.intervals(15)
+		case kindTCPBlocked:
+			kind = findingTCP
+			window = ev.intervals(120) // push/pulls are rarer than probes
+		default:
+			continue
+		}
+		if o.phase != phaseSurvived || len(o.peers) < 2 || o.lastSeenAt < -window {
 			continue
 		}
 		if ev.member(o.name).mayHaveExited(o.lastSeenAt) {
 			continue
 		}
 		text, advice := "%[2]s could not reach %[1]s over TCP", openPort("TCP")
-		if kind == "udp" {
+		if kind == findingUDP {
 			text, advice = "probes between %s and %s succeeded over TCP but not over UDP", "Allow UDP in both directions in the firewall of "+o.name+"."
-		} else if o.variant == "outgoing" {
+		} else if o.variant == variantOutgoing {
 			text, advice = "%s could not reach %s over TCP", "Check the host of "+o.name+" first: it must allow outbound TCP to their ports."
 		}
 		text = fmt.Sprintf(text, o.name, joinNames(o.peers))

@@ -16,10 +16,49 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
+// incidentKind is the class of a cause. Its values appear in the JSON output.
+type incidentKind string
+
+const (
+	kindNone       incidentKind = "" // there is nothing to report
+	kindLeft       incidentKind = "left"
+	kindMoved      incidentKind = "moved"
+	kindRestarted  incidentKind = "restarted"
+	kindEnded      incidentKind = "ended"
+	kindFrozen     incidentKind = "frozen"
+	kindSlow       incidentKind = "slow"
+	kindCutOff     incidentKind = "cut-off"
+	kindOneWay     incidentKind = "one-way"
+	kindSplit      incidentKind = "split"
+	kindUDPBlocked incidentKind = "udp-blocked"
+	kindTCPBlocked incidentKind = "tcp-blocked"
+	kindLoss       incidentKind = "loss"
+	kindUnknown    incidentKind = "unknown"
+)
+
+// causeVariant selects among the wordings of an incidentKind.
+type causeVariant string
+
+const (
+	variantNone               causeVariant = ""
+	variantEarlier            causeVariant = "earlier"
+	variantHung               causeVariant = "hung"
+	variantLink               causeVariant = "link"
+	variantOutgoing           causeVariant = "outgoing"
+	variantUnreachable        causeVariant = "unreachable"
+	variantNoJournal          causeVariant = "no journal"
+	variantJournalUnavailable causeVariant = "journal unavailable"
+	variantTooEarly           causeVariant = "too early"
+	variantNoAcks             causeVariant = "no acks"
+	variantIntermittent       causeVariant = "intermittent"
+	variantRan                causeVariant = "ran"
+	variantFalsePositive      causeVariant = "false positive"
+)
+
 // cause is the explanation of an outage.
 type cause struct {
-	kind       string        // as in the JSON output
-	variant    string        // selects among the wordings of a kind
+	kind       incidentKind
+	variant    causeVariant
 	from, to   time.Duration // the period of the fault; to is never if it has not ended
 	lasted     time.Duration // total duration of a stall or silence
 	peers      []string      // the other side of a partition or link, or the members it accused
@@ -40,7 +79,7 @@ func (ev *evidence) diagnose() (found []*outage) {
 		outages, wrong := ev.outagesOf(name)
 		mistaken = append(mistaken, wrong...)
 		for _, o := range outages {
-			if o.cause = ev.causeOf(o, udpFaults); o.kind != "" {
+			if o.cause = ev.causeOf(o, udpFaults); o.kind != kindNone {
 				found = append(found, o)
 			}
 		}
@@ -50,7 +89,7 @@ func (ev *evidence) diagnose() (found []*outage) {
 	// precedence.
 	for _, o := range slices.Concat(ev.quickRestarts(), ev.selfReported(mistaken), udpFaults, ev.lossFaults(), ev.tcpFaults()) {
 		isSymptomOf := func(other *outage) bool {
-			if o.kind == "restarted" {
+			if o.kind == kindRestarted {
 				return other.name == o.name && other.onsetAt <= o.to && o.from <= other.to+ev.intervals(5)
 			}
 			return other.name == o.name && (ev.isNear(other, o.from) || ev.isNear(other, o.to)) && (o.to != never || other.to == never)
@@ -65,14 +104,14 @@ func (ev *evidence) diagnose() (found []*outage) {
 // extendPartitions attributes an isolation to a partition that coincides with it, because members
 // on a small side may receive no acks at all.
 func (ev *evidence) extendPartitions(outages []*outage) {
-	splits := slices.DeleteFunc(slices.Clone(outages), func(o *outage) bool { return o.kind != "split" })
+	splits := slices.DeleteFunc(slices.Clone(outages), func(o *outage) bool { return o.kind != kindSplit })
 	for _, o := range outages {
-		if o.kind != "cut-off" && o.variant != "ran" {
+		if o.kind != kindCutOff && o.variant != variantRan {
 			continue
 		}
 		for _, split := range splits {
 			if ev.beganWith(o, split) && ev.lastedAsLongAs(o, split) {
-				o.cause = cause{kind: "split", from: o.suspectedAt, to: o.rejoinedAt, peers: split.peers}
+				o.cause = cause{kind: kindSplit, from: o.suspectedAt, to: o.rejoinedAt, peers: split.peers}
 				break
 			}
 		}
@@ -107,13 +146,13 @@ func (ev *evidence) causeOf(o *outage, udpFaults []*outage) cause {
 	isRunningAgain := o.phase == phaseRejoined || m.result == queryOK
 	switch {
 	case o.isLeave():
-		c.kind, c.from, c.to = "left", o.declaredAt, o.declaredAt
+		c.kind, c.from, c.to = kindLeft, o.declaredAt, o.declaredAt
 	case m.ranSince(o.onsetAt):
 		return ev.causeInJournal(m, o, c, udpFaults)
 	case move != nil:
-		c.kind, c.formerAddr, c.newAddr = "moved", move.source, ev.addrAfter(move, restartDeadline)
+		c.kind, c.formerAddr, c.newAddr = kindMoved, move.source, ev.addrAfter(move, restartDeadline)
 	case m.hasJournal && m.startedAt < restartDeadline, refused && isRunningAgain:
-		c.kind = "restarted"
+		c.kind = kindRestarted
 	default:
 		c.kind, c.variant = ev.causeFromQuery(m.result, o.phase, refused)
 	}
@@ -164,26 +203,26 @@ func (ev *evidence) addrAfter(move *journalEntry, restartDeadline time.Duration)
 // causeFromQuery returns the cause of an outage that the member's own journal does not cover. The
 // remaining evidence is the result of the query for that journal, and whether the member's host
 // refused a peer's connection during the outage. The kind is empty for an unconfirmed suspicion.
-func (ev *evidence) causeFromQuery(result queryResult, p phase, refused bool) (kind, variant string) {
+func (ev *evidence) causeFromQuery(result queryResult, p phase, refused bool) (incidentKind, causeVariant) {
 	switch {
 	case result == queryOK && p == phaseSuspect:
-		return "", ""
+		return kindNone, variantNone
 	case result == queryOK:
-		return "unknown", "no journal"
+		return kindUnknown, variantNoJournal
 	case p == phaseRejoined:
-		return "unknown", "journal unavailable"
+		return kindUnknown, variantJournalUnavailable
 	case result == queryRefused:
-		return "ended", ""
+		return kindEnded, variantNone
 	case refused:
-		return "ended", "earlier"
+		return kindEnded, variantEarlier
 	case result == queryHung:
-		return "frozen", "hung"
+		return kindFrozen, variantHung
 	case result == queryUnreachable && p == phaseSuspect && ev.queriesMostlyFail():
-		return "", ""
+		return kindNone, variantNone
 	case result == queryUnreachable:
-		return "unknown", "unreachable"
+		return kindUnknown, variantUnreachable
 	}
-	return "unknown", "journal unavailable"
+	return kindUnknown, variantJournalUnavailable
 }
 
 // queriesMostlyFail reports whether most members that are listed as alive were unreachable. A
@@ -220,36 +259,36 @@ func (ev *evidence) causeInJournal(m *observer, o *outage, c cause, udpFaults []
 		c.kind = udpFaults[udp].kind
 	case o.phase == phaseGone && !ev.isSettled(o.onsetAt),
 		o.phase == phaseGone && numNonAccusers == 0 && silent > 0 && !ev.isSettled(-silence.lasted):
-		c.kind, c.variant = "unknown", "too early"
+		c.kind, c.variant = kindUnknown, variantTooEarly
 	case numNonAccusers > numAccusers, silent > 0 && ev.reportersWereSilent(o):
-		c.kind = "split"
+		c.kind = kindSplit
 		for _, e := range ev.reportNear(o.name, o.declaredAt).entries {
 			c.peers = append(c.peers, e.observer.name)
 		}
 	case numAccusers > 0 && silent > 0:
-		c.kind, c.lasted = "one-way", silence.lasted
+		c.kind, c.lasted = kindOneWay, silence.lasted
 	case 4*silent > length:
-		c.kind, c.lasted, c.from = "cut-off", silence.lasted, silence.from
+		c.kind, c.lasted, c.from = kindCutOff, silence.lasted, silence.from
 	case m.refutedBetween(o.onsetAt, min(until, c.to-3*ev.interval)):
-		c.kind = "loss"
+		c.kind = kindLoss
 	default:
-		c.kind, c.variant = "unknown", "ran"
+		c.kind, c.variant = kindUnknown, variantRan
 	}
 	return c
 }
 
 // stallCause returns the cause for a period in which a member's process did not run.
 func stallCause(stall span) cause {
-	c := cause{kind: "frozen", from: stall.from, to: stall.to, lasted: stall.lasted}
+	c := cause{kind: kindFrozen, from: stall.from, to: stall.to, lasted: stall.lasted}
 	if stall.times > 2 {
-		c.kind = "slow"
+		c.kind = kindSlow
 	}
 	return c
 }
 
 // silenceCause returns the cause for a period in which a member received no acks.
 func (ev *evidence) silenceCause(m *observer, silence span) cause {
-	c := cause{kind: "unknown", variant: "no acks", from: silence.from, to: silence.to, lasted: silence.lasted}
+	c := cause{kind: kindUnknown, variant: variantNoAcks, from: silence.from, to: silence.to, lasted: silence.lasted}
 	if silence.isOpen() {
 		c.to = never
 	}
@@ -258,10 +297,10 @@ func (ev *evidence) silenceCause(m *observer, silence span) cause {
 		// The small side of a partition looks the same, so the cause stays unknown.
 	case ev.hasTrustingPeer(m, silence):
 	case numAccusers > 0:
-		c.kind, c.variant = "one-way", ""
+		c.kind, c.variant = kindOneWay, variantNone
 	case m.refutedBetween(silence.from-ev.intervals(30), silence.to): // some packets get through
 	default:
-		c.kind, c.variant = "cut-off", ""
+		c.kind, c.variant = kindCutOff, variantNone
 	}
 	return c
 }
@@ -335,7 +374,7 @@ func (ev *evidence) quickRestarts() (found []*outage) {
 		for _, e := range ev.about[name] {
 			if m.hasJournal && e.reason == memberlist.ReasonRefused && e.at < m.startedAt+ev.interval &&
 				e.at > m.startedAt-ev.intervals(5) && ev.reportNear(name, e.at) == nil {
-				found = append(found, survivedOutage(name, cause{kind: "restarted", from: e.firstAt, to: m.startedAt}))
+				found = append(found, survivedOutage(name, cause{kind: kindRestarted, from: e.firstAt, to: m.startedAt}))
 				break
 			}
 		}
@@ -363,7 +402,7 @@ func (ev *evidence) selfReported(mistaken []*journalEntry) (found []*outage) {
 			from, to := r.firstAt-ev.intervals(15), r.lastAt+ev.interval
 			_, stall := overlap(m.stalls, from, to)
 			_, silence := overlap(silences, from, to)
-			c := cause{kind: "unknown", variant: "false positive", from: r.firstAt, to: r.lastAt}
+			c := cause{kind: kindUnknown, variant: variantFalsePositive, from: r.firstAt, to: r.lastAt}
 			if silence.lasted > stall.lasted {
 				c = ev.silenceCause(m, silence)
 			} else if stall.lasted > 0 {

@@ -32,9 +32,9 @@ func (ev *evidence) udpFaults() []*outage {
 			}
 		}
 	}
-	kind := "udp-blocked"
+	kind := kindUDPBlocked
 	if ev.usesTLS {
-		kind = "loss"
+		kind = kindLoss
 	}
 	// Occasional fallbacks are normal, so require one in about every third probe interval.
 	return slices.DeleteFunc(ev.attribute(kind, failures, 5), func(o *outage) bool {
@@ -64,7 +64,7 @@ func (ev *evidence) tcpFaults() []*outage {
 			}
 		}
 	}
-	return ev.attribute("tcp-blocked", failures, 2)
+	return ev.attribute(kindTCPBlocked, failures, 2)
 }
 
 // wasHealthy reports whether probes to and from a member worked throughout a period: it was not
@@ -105,15 +105,15 @@ func (ev *evidence) lossFaults() []*outage {
 			}
 		}
 	}
-	faults := slices.DeleteFunc(ev.attribute("loss", failures, 5), func(o *outage) bool {
+	faults := slices.DeleteFunc(ev.attribute(kindLoss, failures, 5), func(o *outage) bool {
 		return o.lastSeenAt-o.from < 5*ev.interval
 	})
 	for _, o := range faults { // only the member's own journal can tell packet loss from stalls
 		m := ev.member(o.name)
 		if stalled, stall := overlap(m.stalls, o.from, o.lastSeenAt); stalled > 3*ev.interval/2 {
-			o.kind, o.variant, o.lasted = "slow", "", stall.lasted
+			o.kind, o.variant, o.lasted = kindSlow, variantNone, stall.lasted
 		} else if !m.ranSince(o.from) {
-			o.kind, o.variant = "unknown", "intermittent"
+			o.kind, o.variant = kindUnknown, variantIntermittent
 		}
 	}
 	return faults
@@ -121,7 +121,7 @@ func (ev *evidence) lossFaults() []*outage {
 
 // attribute splits failures into episodes, and returns an outage of the given kind for each member
 // that is involved in at least minTimes failures of an episode.
-func (ev *evidence) attribute(kind string, failures []linkFailure, minTimes int) (found []*outage) {
+func (ev *evidence) attribute(kind incidentKind, failures []linkFailure, minTimes int) (found []*outage) {
 	slices.SortStableFunc(failures, func(a, b linkFailure) int { return cmp.Compare(a.firstAt, b.firstAt) })
 	for len(failures) > 0 {
 		end, lastAt := 1, failures[0].at
@@ -135,7 +135,7 @@ func (ev *evidence) attribute(kind string, failures []linkFailure, minTimes int)
 			}
 			// A fault at one member soon involves a second peer, so a single link needs more
 			// evidence.
-			if o := ev.linkOutage(kind, name, episode); o.variant != "link" || times >= 2*minTimes {
+			if o := ev.linkOutage(kind, name, episode); o.variant != variantLink || times >= 2*minTimes {
 				found = append(found, o)
 			}
 			episode = slices.DeleteFunc(episode, func(f linkFailure) bool { return f.involves(name) })
@@ -171,7 +171,7 @@ func (ev *evidence) standsOut(name string) bool {
 }
 
 // linkOutage returns the outage that consists of a member's failures.
-func (ev *evidence) linkOutage(kind, name string, failures []linkFailure) *outage {
+func (ev *evidence) linkOutage(kind incidentKind, name string, failures []linkFailure) *outage {
 	c := cause{kind: kind, from: never, to: -never}
 	peers, onlyOutgoing := make(map[string]bool), true
 	for _, f := range failures {
@@ -184,12 +184,12 @@ func (ev *evidence) linkOutage(kind, name string, failures []linkFailure) *outag
 	c.peers = sortedKeys(peers)
 	switch {
 	case len(c.peers) == 1 && !ev.standsOut(name): // either end may be at fault
-		c.variant = "link"
-	case kind == "tcp-blocked" && onlyOutgoing:
-		c.variant = "outgoing"
+		c.variant = variantLink
+	case kind == kindTCPBlocked && onlyOutgoing:
+		c.variant = variantOutgoing
 	}
 	o := survivedOutage(name, c)
-	if !ev.isSettled(c.to) || kind == "tcp-blocked" && ev.member(name).result > queryOK && c.to > -ev.intervals(120) {
+	if !ev.isSettled(c.to) || kind == kindTCPBlocked && ev.member(name).result > queryOK && c.to > -ev.intervals(120) {
 		o.to = never // nothing shows that the fault has ended
 	}
 	return o

@@ -31,81 +31,87 @@ const (
 	tcpAdvice     = "Allow TCP to the memberlist port in the host's firewall and along the path."
 )
 
+// wordingKey selects one of the wordings.
+type wordingKey struct {
+	kind    incidentKind
+	variant causeVariant
+}
+
 // wordings has the summary and the advice for each kind, or kind and variant. {a|b} is a for one
 // member and b for several. Words in capitals are placeholders; STATE is "suspect" or "dead".
-var wordings = map[string]struct{ summary, advice string }{
-	"left": {
+var wordings = map[wordingKey]struct{ summary, advice string }{
+	{kindLeft, variantNone}: {
 		"WHO left the cluster gracefully",
 		"No action is needed: the application called Leave."},
-	"moved": {
+	{kindMoved, variantNone}: {
 		"WHO restarted at {a new address|new addresses}WHERE",
 		"This is normal when hosts or containers are replaced. If it was not planned, find out why the old {process|processes} exited."},
-	"restarted": {
+	{kindRestarted, variantNone}: {
 		"WHO restarted",
 		"If this was not planned, check the application's log for a crash and the kernel log for an out-of-memory kill."},
-	"ended": {
+	{kindEnded, variantNone}: {
 		"WHO {is|are} STATE; {its host refuses|their hosts refuse} connections, so the {process has|processes have} probably exited",
 		crashAdvice + " Then restart {it|them}."},
-	"ended earlier": {
+	{kindEnded, variantEarlier}: {
 		"WHO {is|are} STATE; {its host|their hosts} refused connections at the time, so the {process|processes} had probably exited",
 		crashAdvice + " Then restart {it|them}."},
-	"frozen": {
+	{kindFrozen, variantNone}: {
 		"WHO stalled for LASTED: {its process|their processes} did not run",
 		"Check whether the host was suspended, migrated or out of memory or CPU at that time, or whether the process was stopped."},
-	"frozen hung": {
+	{kindFrozen, variantHung}: {
 		"WHO {is|are} STATE; {its host accepts|their hosts accept} connections, but the {process does|processes do} not respond",
 		"Check whether the process is stopped or starved of CPU. If it is neither, restart it."},
-	"slow": {
+	{kindSlow, variantNone}: {
 		"WHO stalled repeatedly, for LASTED in total",
 		"The process probably gets too little CPU time. Raise the container's CPU limit, or move other work off the host."},
-	"cut-off": {
+	{kindCutOff, variantNone}: {
 		"WHO {was|were} isolated for LASTED: {its process was|their processes were} running, but no member responded to {it|them}",
 		networkAdvice + " If they work, check whether the other members were down."},
-	"one-way": {
+	{kindOneWay, variantNone}: {
 		"WHO received packets from other members, but got no response to {its|their} own for LASTED",
 		"Outgoing packets are probably being dropped. Check the firewall and the routes from {its host|their hosts} to the other members."},
-	"split": {
+	{kindSplit, variantNone}: {
 		"The cluster was partitioned, with ONESIDE on one side and OTHERSIDE on the other",
 		"Check the switches, routes and firewalls between the two sides."},
-	"udp-blocked": {
+	{kindUDPBlocked, variantNone}: {
 		"Probes to or from WHO succeeded over TCP but not over UDP", udpAdvice},
-	"udp-blocked link": {
+	{kindUDPBlocked, variantLink}: {
 		"Probes between WHO succeeded over TCP but not over UDP", udpAdvice},
-	"tcp-blocked": {
+	{kindTCPBlocked, variantNone}: {
 		"TCP connections to WHO failed, although {it|they} kept responding to probes", tcpAdvice},
-	"tcp-blocked link": {
+	{kindTCPBlocked, variantLink}: {
 		"TCP connections between WHO failed, although they kept responding to probes", tcpAdvice},
-	"tcp-blocked outgoing": {
+	{kindTCPBlocked, variantOutgoing}: {
 		"WHO could not open TCP connections to other members, although probes kept succeeding",
 		"Allow outgoing TCP from {its host|their hosts} to the memberlist port of the other members."},
-	"loss": {
+	{kindLoss, variantNone}: {
 		"Packets between WHO and other members were lost or delayed",
 		"Check {its host|their hosts} for packet loss and a saturated network."},
-	"loss link": {
+	{kindLoss, variantLink}: {
 		"Packets between WHO were lost or delayed",
 		"Check their hosts and the path between them for packet loss."},
-	"unknown unreachable": {
+	{kindUnknown, variantUnreachable}: {
 		"WHO {is|are} STATE and unreachable from this host",
 		"The cause is unknown. Check whether {its host is|their hosts are} running, and whether the network is partitioned."},
-	"unknown no journal": {
+	{kindUnknown, variantNoJournal}: {
 		"WHO stopped responding to probes, and {has|have} no journal for that time",
 		"The cause is unknown; check the host's logs. A journal survives a restart only with Config.PeersFile, and hashicorp/memberlist does not keep one."},
-	"unknown journal unavailable": {
+	{kindUnknown, variantJournalUnavailable}: {
 		"WHO stopped responding to probes, and {its journal was|their journals were} not available",
 		"The cause is unknown. Check the host's logs, or run this command again with {its name|their names} when {it responds|they respond}."},
-	"unknown too early": {
+	{kindUnknown, variantTooEarly}: {
 		"WHO {is|are} STATE to other members, but responded to this query",
 		"It is too early to name a cause. Run this command again in a few seconds."},
-	"unknown no acks": {
+	{kindUnknown, variantNoAcks}: {
 		"WHO received no acks for LASTED",
 		"The journals do not show why. Check the network of {its host|their hosts}; if the incident is open, run this command again in a few seconds."},
-	"unknown intermittent": {
+	{kindUnknown, variantIntermittent}: {
 		"WHO responded to probes only intermittently",
 		"Without {its journal|their journals}, packet loss and a lack of CPU time look the same. Check {its host|their hosts} for both."},
-	"unknown ran": {
+	{kindUnknown, variantRan}: {
 		"WHO stopped responding to probes, but {its own journal shows|their own journals show} no cause",
 		"Check the host's logs and network. A host that is suspended together with its clock does not record a stall."},
-	"unknown false positive": {
+	{kindUnknown, variantFalsePositive}: {
 		"WHO declared ACCUSED dead, but the rest of the cluster did not",
 		networkAdvice},
 }
@@ -124,7 +130,7 @@ func inflect(text string, names []string) string {
 // sentence is true of every member in the group. A partition is one incident until it has healed.
 func (ev *evidence) incidents(outages []*outage, now time.Time) []incident {
 	compareKeys := func(a, b *outage) int {
-		if a.kind == "split" && b.kind == "split" {
+		if a.kind == kindSplit && b.kind == kindSplit {
 			return 0
 		}
 		return cmp.Or(cmp.Compare(a.kind, b.kind), cmp.Compare(a.variant, b.variant), cmp.Compare(a.phase, b.phase))
@@ -135,7 +141,7 @@ func (ev *evidence) incidents(outages []*outage, now time.Time) []incident {
 		n, end := 1, outages[0].to
 		for ; n < len(outages) && compareKeys(outages[0], outages[n]) == 0; n++ {
 			o := outages[n]
-			if o.from >= outages[n-1].from+ev.intervals(5) && (o.kind != "split" || o.from >= end) {
+			if o.from >= outages[n-1].from+ev.intervals(5) && (o.kind != kindSplit || o.from >= end) {
 				break
 			}
 			end = max(end, o.to)
@@ -149,15 +155,15 @@ func (ev *evidence) incidents(outages []*outage, now time.Time) []incident {
 
 // isOpen reports whether the outage may still be going on.
 func (o *outage) isOpen() bool {
-	return o.kind != "left" && (o.phase == phaseSuspect || o.phase == phaseGone || o.to == never)
+	return o.kind != kindLeft && (o.phase == phaseSuspect || o.phase == phaseGone || o.to == never)
 }
 
 // describe returns the incident for a group of outages.
 func (ev *evidence) describe(group []*outage, now time.Time) incident {
 	first := group[0]
-	words, ok := wordings[first.kind+" "+first.variant]
+	words, ok := wordings[wordingKey{first.kind, first.variant}]
 	if !ok {
-		words = wordings[first.kind]
+		words = wordings[wordingKey{first.kind, variantNone}]
 	}
 	names, accused := make(map[string]bool), make(map[string]bool)
 	to, open := first.to, false
@@ -165,7 +171,7 @@ func (ev *evidence) describe(group []*outage, now time.Time) incident {
 		names[o.name], to, open = true, max(to, o.to), open || o.isOpen()
 		for _, peer := range o.peers {
 			accused[peer] = true
-			if o.variant == "link" {
+			if o.variant == variantLink {
 				names[peer] = true
 			}
 		}
@@ -185,7 +191,7 @@ func (ev *evidence) describe(group []*outage, now time.Time) incident {
 	fill := func(text string) string { return placeholders.Replace(inflect(text, nodes)) }
 	summary := fill(words.summary)
 	return incident{
-		Kind: first.kind, Nodes: nodes, From: now.Add(first.from).UTC(), To: now.Add(max(to, first.from)).UTC(), Open: open,
+		Kind: string(first.kind), Nodes: nodes, From: now.Add(first.from).UTC(), To: now.Add(max(to, first.from)).UTC(), Open: open,
 		Text:   strings.Join(append([]string{summary}, ev.timeline(group, fill, now)...), ". ") + ".",
 		Advice: fill(words.advice), summary: summary,
 	}
@@ -251,9 +257,9 @@ func (h *history) survivalText() string {
 	switch {
 	case h.times > 0:
 		return fmt.Sprintf("This happened at least %d times, most recently at %s", h.times, h.clock(h.lastSeenAt))
-	case len(h.first.peers) > 0 && h.first.variant != "false positive":
+	case len(h.first.peers) > 0 && h.first.variant != variantFalsePositive:
 		return "During that time {it|they} declared ACCUSED dead"
-	case h.first.kind == "restarted":
+	case h.first.kind == kindRestarted:
 		return "{It was|They were} back before being declared dead"
 	}
 	return ""
@@ -277,9 +283,9 @@ func (h *history) deathText() string {
 	suspected, declared := h.clock(h.suspectedAt), h.clock(h.declaredAt)
 	wasSuspect := h.suspectedAt < h.declaredAt
 	switch {
-	case h.first.kind == "left":
+	case h.first.kind == kindLeft:
 		return ""
-	case h.first.kind == "split" || h.numOutages > 1 && wasSuspect:
+	case h.first.kind == kindSplit || h.numOutages > 1 && wasSuspect:
 		return fmt.Sprintf("The first suspicion was at %s and the first death at %s", suspected, declared)
 	case wasSuspect:
 		return fmt.Sprintf("It became suspect at %s and was declared dead at %s", suspected, declared)
@@ -289,14 +295,14 @@ func (h *history) deathText() string {
 
 // rejoinText states whether and when the members rejoined.
 func (h *history) rejoinText() string {
-	switch isSplit := h.first.kind == "split"; {
+	switch isSplit := h.first.kind == kindSplit; {
 	case isSplit && h.numPending > 0:
 		return "The two sides have not fully merged again"
 	case isSplit && h.rejoinedAt == never:
 		return "The two sides have since merged"
 	case isSplit:
 		return "The two sides merged at " + h.clock(h.rejoinedAt)
-	case h.numPending > 0 && h.first.kind == "left":
+	case h.numPending > 0 && h.first.kind == kindLeft:
 		return ""
 	case h.numPending > 0:
 		return "{It has|They have} not rejoined"
@@ -310,7 +316,7 @@ func (h *history) rejoinText() string {
 // restarted, and otherwise "". Such a stall is known from the member's journal file.
 func (ev *evidence) priorStallText(group []*outage) string {
 	o := group[0]
-	if len(group) > 1 || o.kind != "restarted" && o.kind != "moved" {
+	if len(group) > 1 || o.kind != kindRestarted && o.kind != kindMoved {
 		return ""
 	}
 	stalled, _ := overlap(ev.member(o.name).stalls, o.onsetAt-time.Minute, o.declaredAt)
