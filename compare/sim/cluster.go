@@ -42,6 +42,9 @@ type ClusterOptions struct {
 	Delegate func(number int) node.Delegate // may be nil
 	Adjust   func(number int, config any)   // modifies a node's Config; may be nil
 
+	// Profile is the host profile, if any. It turns compression off, to save CPU time.
+	Profile *cluster.Profile
+
 	// Processors are shared among the nodes. Without any, work takes no time.
 	Processors []*simnet.Processor
 }
@@ -56,7 +59,7 @@ type Change struct {
 
 // NewCluster creates a cluster with no running nodes.
 func NewCluster(options ClusterOptions) *Cluster {
-	o := cluster.Options{Conditions: simnet.LAN(), Seed: options.Seed}
+	o := cluster.Options{Conditions: simnet.LAN(), Seed: options.Seed, Profile: options.Profile}
 	o.NumViews = options.Size + options.Spare
 	return &Cluster{Cluster: cluster.New[struct{}](o), options: options}
 }
@@ -101,7 +104,8 @@ func (c *Cluster) configure(p *process, o *node.Options) {
 	if all := options.Processors; len(all) > 0 {
 		p.Endpoint.RunOn(all[p.Number%len(all)])
 	}
-	o.Name, o.EnableCompression = nodeName(p.Number), true
+	o.Name = nodeName(p.Number)
+	o.EnableCompression = options.Profile == nil
 	o.Preset, o.Settings, o.Log = options.Preset, options.Settings, options.Log
 	o.Changed = func(kind string, m node.Member) { c.record(p, kind, m) }
 	if options.Delegate != nil {

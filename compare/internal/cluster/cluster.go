@@ -10,6 +10,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/memberlist/memberlist/compare/internal/node"
@@ -23,6 +24,7 @@ type Options struct {
 	Keys       [][]byte  // the initial keyring of every node, with the primary key first
 	Log        io.Writer // receives the output of Logf; may be nil
 	NumViews   int       // the number of nodes that Views tracks; see Number for their names
+	Profile    *Profile  // the host profile of every node; may be nil
 }
 
 // Cluster is a set of processes on one network. A is the type of their applications. All methods
@@ -34,6 +36,7 @@ type Cluster[A any] struct {
 	options    Options
 	closing    chan struct{}
 	background sync.WaitGroup
+	quiet      atomic.Bool // see PauseBroadcasts
 
 	mu        sync.Mutex    // protects the following fields and the state of each process
 	processes []*Process[A] // the latest process of each number
@@ -63,6 +66,7 @@ type Process[A any] struct {
 
 	cluster *Cluster[A]
 	state   state
+	left    bool // the process has begun to leave, and may have stopped since
 }
 
 // state is the stage of a process's life.
@@ -88,6 +92,10 @@ func (c *Cluster[A]) Start(
 	o := node.Options{Endpoint: p.Endpoint, Keys: c.Keys()}
 	configure(p, &o)
 	p.Name = o.Name
+	var periodic task
+	if profile := c.options.Profile; profile != nil {
+		periodic = profile.apply(p, &o)
+	}
 
 	c.mu.Lock()
 	for len(c.processes) <= number {
@@ -105,6 +113,7 @@ func (c *Cluster[A]) Start(
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	p.Node, p.state = n, running
+	p.startTask(periodic)
 	return p, nil
 }
 

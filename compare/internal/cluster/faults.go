@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"sync/atomic"
 	"time"
 
 	"github.com/memberlist/memberlist/compare/internal/node"
@@ -91,6 +92,12 @@ func (c *Cluster[A]) Block(number int, matches func(packet []byte) bool) Fault {
 	return func() { c.Net.SetFilter(nil) }
 }
 
+// BlockDatagrams drops all UDP traffic. It replaces the network's filter.
+func (c *Cluster[A]) BlockDatagrams() Fault {
+	c.Net.SetFilter(func(_, _ netip.AddrPort, packet []byte) bool { return packet == nil })
+	return func() { c.Net.SetFilter(nil) }
+}
+
 // Loss makes a node lose the given fractions of its inbound and outbound traffic.
 func (c *Cluster[A]) Loss(number int, in, out float64) Fault {
 	return c.toggle([]int{number}, func(e *simnet.Endpoint, on bool) {
@@ -112,6 +119,21 @@ func (c *Cluster[A]) Stall(d time.Duration, mode simnet.StallMode, numbers ...in
 	return func() {}
 }
 
+// StallRepeatedly makes nodes alternate between stalling for d and running for interval. A stall
+// that is under way when the fault ends is completed.
+func (c *Cluster[A]) StallRepeatedly(d, interval time.Duration, numbers ...int) Fault {
+	var ended atomic.Bool
+	var stall func()
+	stall = func() {
+		if !ended.Load() {
+			c.Stall(d, simnet.StallBlocks, numbers...)
+			c.Net.After(d+interval, stall)
+		}
+	}
+	stall()
+	return func() { ended.Store(true) }
+}
+
 // advance moves a process that is up to a later state, and reports whether it did. p may be nil.
 func (p *Process[A]) advance(to state, verb string) bool {
 	if p == nil {
@@ -124,6 +146,7 @@ func (p *Process[A]) advance(to state, verb string) bool {
 		return false
 	}
 	p.state = to
+	p.left = p.left || to == leaving
 	c.Views.SetAddr(p.Number, "")
 	c.Logf("%s %s", p.Name, verb)
 	return true
@@ -148,6 +171,12 @@ func (c *Cluster[A]) Kill(number int) error {
 		return p.Shutdown()
 	}
 	return nil
+}
+
+// Vanish is like Kill, but the node's host disappears too, so packets and dials get no response.
+func (c *Cluster[A]) Vanish(number int) error {
+	c.Process(number).Endpoint.Vanish()
+	return c.Kill(number)
 }
 
 // Leave makes a running node leave the cluster. The caller then stops the node.

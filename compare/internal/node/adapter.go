@@ -18,6 +18,7 @@ type Adapter[N, B any] struct {
 	Options  Options
 	Describe func(*N) Member
 	Entry    func(m Member, ip net.IP, port uint16) *N
+	HasLeft  func(*N) bool
 	Queues   queue[B]
 	Ring     ring
 	list     atomic.Pointer[list[N]]
@@ -83,12 +84,19 @@ func Start[N, B, C any, L list[N]](r *Adapter[N, B], config *C, create func(*C) 
 func (r *Adapter[N, B]) configure(config any) error {
 	o := &r.Options
 	to, from := reflect.ValueOf(config).Elem(), reflect.ValueOf(o).Elem()
-	for i := range from.NumField() {
-		field := to.FieldByName(from.Type().Field(i).Name)
-		if value := from.Field(i); field.IsValid() && (value.Kind() == reflect.Bool || !value.IsZero()) {
-			field.Set(value)
+	copyFields := func(wanted func(reflect.Value) bool) {
+		for i := range from.NumField() {
+			field := to.FieldByName(from.Type().Field(i).Name)
+			if value := from.Field(i); field.IsValid() && wanted(value) {
+				field.Set(value)
+			}
 		}
 	}
+	copyFields(func(v reflect.Value) bool { return v.Kind() == reflect.Bool })
+	if err := Apply(config, o.Defaults); err != nil {
+		return err
+	}
+	copyFields(func(v reflect.Value) bool { return !v.IsZero() })
 	if o.Log == nil {
 		o.Log = io.Discard
 	}
@@ -143,6 +151,11 @@ func (r *Adapter[N, B]) Queued() int                { return r.Queues.NumQueued(
 // Queue implements [Node].
 func (r *Adapter[N, B]) Queue(msg []byte) {
 	r.Queues.QueueBroadcast(any(broadcast[B]{msg, r.Options.Finished}).(B))
+}
+
+// QueueNamed implements [Node].
+func (r *Adapter[N, B]) QueueNamed(name string, msg []byte) {
+	r.Queues.QueueBroadcast(any(namedBroadcast[B]{name, msg}).(B))
 }
 
 // Members implements [Node].
@@ -204,7 +217,9 @@ func (r *Adapter[N, B]) NotifyAlive(n *N) error { return r.Options.RejectAlive(r
 func (r *Adapter[N, B]) NotifyMerge(others []*N) error {
 	var all []Member
 	for _, n := range others {
-		all = append(all, r.Describe(n))
+		m := r.Describe(n)
+		m.Left = r.HasLeft(n)
+		all = append(all, m)
 	}
 	return r.Options.RejectMerge(all)
 }
@@ -217,6 +232,17 @@ func (r *Adapter[N, B]) AckPayload() []byte {
 func (r *Adapter[N, B]) NotifyPingComplete(n *N, rtt time.Duration, payload []byte) {
 	r.Options.PingCompleted(nameOf(n), rtt, payload)
 }
+
+// namedBroadcast is a queued user message that replaces the message with the same name.
+type namedBroadcast[B any] struct {
+	name string
+	msg  []byte
+}
+
+func (b namedBroadcast[B]) Invalidates(B) bool { return false }
+func (b namedBroadcast[B]) Message() []byte    { return b.msg }
+func (b namedBroadcast[B]) Name() string       { return b.name }
+func (b namedBroadcast[B]) Finished()          {}
 
 // broadcast is a queued user message that does not invalidate any other.
 type broadcast[B any] struct {

@@ -28,6 +28,8 @@ type Traffic struct {
 	Packets, PacketBytes int // sent, whether or not they arrived
 	Streams, StreamBytes int // streams opened, and bytes written to streams
 	Overflow             int // packets dropped because the socket queue was full
+	Dropped              int // packets that a Carrier dropped because it was busy
+	Failed               int // packets that a Carrier tried and failed to send
 }
 
 func (t *Traffic) add(more Traffic) {
@@ -36,6 +38,8 @@ func (t *Traffic) add(more Traffic) {
 	t.Streams += more.Streams
 	t.StreamBytes += more.StreamBytes
 	t.Overflow += more.Overflow
+	t.Dropped += more.Dropped
+	t.Failed += more.Failed
 }
 
 // Endpoint is an address on the network, with a packet socket and a stream listener. Faults set on
@@ -59,6 +63,7 @@ type Endpoint struct {
 
 	// The following fields are protected by net.mu.
 	closed          bool
+	vanished        bool // the host neither sends nor responds
 	side            int
 	streamsRefused  bool // outgoing streams are refused
 	lossIn, lossOut float64
@@ -177,6 +182,15 @@ func (e *Endpoint) Close() {
 	e.stallEnd.Broadcast()
 }
 
+// Vanish is like Close, but as if the host had lost power: peers get neither resets nor refusals,
+// and have to time out. The endpoint may already be closed.
+func (e *Endpoint) Vanish() {
+	e.net.mu.Lock()
+	e.vanished = true
+	e.net.mu.Unlock()
+	e.Close()
+}
+
 // SetSide sets the endpoint's side of a partition. Only endpoints on the same side can reach each
 // other. All endpoints start on side 0.
 func (e *Endpoint) SetSide(side int) {
@@ -241,6 +255,13 @@ func (o *stallEndEvent) fire(n *Network, now time.Duration) {
 		}
 	}
 	e.stallEnd.Broadcast()
+}
+
+// WaitWhileStalled blocks for as long as a send would block. It extends a stall to other work.
+func (e *Endpoint) WaitWhileStalled() {
+	e.net.mu.Lock()
+	defer e.net.mu.Unlock()
+	e.waitWhileBlocked()
 }
 
 // waitWhileBlocked waits until the endpoint may send. The caller holds net.mu.

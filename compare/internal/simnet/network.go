@@ -273,6 +273,9 @@ func (n *Network) schedule(at time.Duration, e event) {
 // reachable reports whether one endpoint can reach another with a packet, or with a stream if
 // packet is nil. The caller holds n.mu.
 func (n *Network) reachable(from, to *Endpoint, packet []byte) bool {
+	if from.vanished || to.vanished {
+		return false
+	}
 	if n.filter != nil && !n.filter(from.addr, to.addr, packet) {
 		return false
 	}

@@ -124,7 +124,7 @@ func (h *handshake) fire(n *Network, now time.Duration) {
 		h.complete(n, peer, now)
 	case h.from.stalled:
 		n.schedule(h.from.stalledUntil, h)
-	case peer != nil && n.passes(h.from, peer, nil) && n.passes(peer, h.from, nil) && len(peer.accept)+len(peer.heldStreams) < acceptBacklog:
+	case peer != nil && n.passes(h.from, peer, nil) && n.passes(peer, h.from, nil) && len(peer.accept)+len(peer.heldStreams) < cap(peer.accept):
 		h.arrived = true
 		n.schedule(now+n.delay(h.from, peer)+n.delay(peer, h.from), h)
 	default:
@@ -142,6 +142,19 @@ func (h *handshake) complete(n *Network, peer *Endpoint, now time.Duration) {
 	h.from.traffic.Streams++
 	h.result <- dialResult{conn: near}
 	n.schedule(now+n.delay(h.from, peer), (*streamArrival)(far))
+}
+
+// openSibling opens another stream to the same peer without a handshake, as a multiplexing protocol
+// does.
+func (s *stream) openSibling() net.Conn {
+	s.net.mu.Lock()
+	defer s.net.mu.Unlock()
+	if s.err != nil {
+		return s // every call on it fails
+	}
+	h := &handshake{from: s.local, result: make(chan dialResult, 1)}
+	h.complete(s.net, s.remote, s.net.Now())
+	return (<-h.result).conn
 }
 
 // streamArrival is the event in which a new stream reaches the listening host.
@@ -186,6 +199,8 @@ func backoff(first time.Duration, tries int) time.Duration {
 func (g *segment) fire(n *Network, now time.Duration) {
 	from, to := g.to.peer.local, g.to.local
 	switch {
+	case to.vanished && n.endpoints[to.text] == to: // a new host at the address would send a reset
+		g.retransmit(n, now)
 	case g.to.closed || g.to.err != nil:
 		g.to.peer.discard(g.to)
 	case g.tries == arrived && to.processor != nil:
@@ -199,12 +214,19 @@ func (g *segment) fire(n *Network, now time.Duration) {
 	case n.passes(from, to, nil):
 		g.tries = arrived
 		n.schedule(now+n.delay(from, to), g)
-	case g.tries < maxRetransmits:
-		g.tries++
-		n.schedule(now+backoff(segmentBackoff, g.tries), g)
 	default:
-		g.to.peer.fail(syscall.ETIMEDOUT)
+		g.retransmit(n, now)
 	}
+}
+
+// retransmit schedules another attempt to send a lost segment, or gives up on the stream.
+func (g *segment) retransmit(n *Network, now time.Duration) {
+	if g.tries >= maxRetransmits {
+		g.to.peer.fail(syscall.ETIMEDOUT)
+		return
+	}
+	g.tries = max(g.tries, 0) + 1
+	n.schedule(now+backoff(segmentBackoff, g.tries), g)
 }
 
 // arrive delivers a segment, along with any later segments that were waiting for it.

@@ -63,6 +63,14 @@ func NewTransport[P packet, A address](e *Endpoint, streamsOnly, stripLabels boo
 	return t
 }
 
+// NewCarrierTransport returns a transport that uses a carrier of the endpoint.
+func NewCarrierTransport[P packet, A address](e *Endpoint, c Carrier) *Transport[P, A] {
+	t := NewTransport[P, A](e, false, false)
+	t.sender = c
+	t.streams = c.Streams()
+	return t
+}
+
 // NewStreamTransport returns a transport without datagrams, as in applications that use only TCP or
 // TLS. Either all nodes of a cluster use it or none.
 func NewStreamTransport[P packet, A address](h Host) *Transport[P, A] {

@@ -1,26 +1,71 @@
 package ours
 
-// This file lets a simulated node use the send path of the built-in transports.
+// This file makes a simulated node behave like a real process in ways for which the library has no
+// option, hence the reflection.
 
 import (
-	"errors"
+	"fmt"
 	"reflect"
+	"strings"
 
 	"github.com/memberlist/memberlist"
+
+	"github.com/memberlist/memberlist/compare/internal/node"
+	"github.com/memberlist/memberlist/compare/internal/simnet"
 )
 
-// directSender is an EventDelegate that removes its node's send queues before the node starts. The
-// node then writes packets on the goroutine that produced them, as it does with UDP, TLS and
-// MockNetwork. The library offers no such option for a custom transport, hence the reflection.
-type directSender struct{ memberlist.EventDelegate }
+// patcher is an EventDelegate that modifies its node before the node starts.
+type patcher struct {
+	memberlist.EventDelegate
+	options *node.Options
+}
 
-func (directSender) AttachMemberlist(m *memberlist.Memberlist) error {
-	field := reflect.ValueOf(m)
-	for _, name := range []string{"outbound", "queues"} {
-		if field = field.Elem().FieldByName(name); !field.IsValid() {
-			return errors.New("ours: the library no longer has the field outbound.queues")
+func (p patcher) AttachMemberlist(m *memberlist.Memberlist) error {
+	if p.options.DirectSend {
+		if err := removeSendQueues(m); err != nil {
+			return err
 		}
 	}
-	reflect.NewAt(field.Type(), field.Addr().UnsafePointer()).Elem().SetZero()
+	if p.options.StallTimers {
+		return stallTimers(m, p.options.Endpoint)
+	}
 	return nil
+}
+
+// removeSendQueues makes a node write packets on the goroutine that produced them, as it does with
+// UDP, TLS and MockNetwork.
+func removeSendQueues(m *memberlist.Memberlist) error {
+	queues, err := privateField(m, "outbound.queues")
+	if err != nil {
+		return err
+	}
+	queues.SetZero()
+	return nil
+}
+
+// stallTimers blocks a goroutine that is about to carry out effects while the endpoint is stalled.
+// The timer goroutine thus stops at its first tick that has an effect, and later timers are late.
+func stallTimers(m *memberlist.Memberlist, e *simnet.Endpoint) error {
+	field, err := privateField(m, "engine.runEffects")
+	if err != nil {
+		return err
+	}
+	runEffects := reflect.ValueOf(field.Interface())
+	field.Set(reflect.MakeFunc(field.Type(), func(args []reflect.Value) []reflect.Value {
+		e.WaitWhileStalled()
+		return runEffects.Call(args)
+	}))
+	return nil
+}
+
+// privateField returns a settable field of a node. All but the last field of the path are pointers.
+func privateField(m *memberlist.Memberlist, path string) (reflect.Value, error) {
+	field := reflect.ValueOf(m)
+	for name := range strings.SplitSeq(path, ".") {
+		field = field.Elem().FieldByName(name)
+		if !field.IsValid() {
+			return field, fmt.Errorf("ours: the library no longer has the field %s", path)
+		}
+	}
+	return reflect.NewAt(field.Type(), field.Addr().UnsafePointer()).Elem(), nil
 }

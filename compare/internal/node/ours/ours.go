@@ -25,9 +25,15 @@ func (Library) Start(o node.Options) (node.Node, error) {
 	case "local":
 		config = memberlist.DefaultLocalConfig()
 	}
-	n := &node.Adapter[memberlist.Node, memberlist.Broadcast]{Options: o, Describe: describe, Entry: entry}
+	if o.UnderSerf {
+		config.ReconnectInterval = 0
+	}
+	n := &node.Adapter[memberlist.Node, memberlist.Broadcast]{Options: o, Describe: describe, Entry: entry, HasLeft: hasLeft}
 	n.Queues = &memberlist.TransmitLimitedQueue{NumNodes: n.NumMembers, RetransmitMult: config.RetransmitMult}
-	if o.Endpoint != nil {
+	switch {
+	case o.Carrier != nil:
+		config.Transport = simnet.NewCarrierTransport[memberlist.Packet, memberlist.Address](o.Endpoint, o.Carrier)
+	case o.Endpoint != nil:
 		config.Transport = simnet.NewTransport[memberlist.Packet, memberlist.Address](o.Endpoint, o.Streams, o.StripLabels)
 	}
 	if len(o.Keys) > 0 {
@@ -38,8 +44,8 @@ func (Library) Start(o node.Options) (node.Node, error) {
 		config.Keyring, n.Ring = ring, ring
 	}
 	running, err := node.Start(n, config, func(config *memberlist.Config) (*memberlist.Memberlist, error) {
-		if o.DirectSend {
-			config.Events = directSender{config.Events}
+		if o.DirectSend || o.StallTimers {
+			config.Events = patcher{config.Events, &o}
 		}
 		return memberlist.Create(config)
 	})
@@ -53,6 +59,8 @@ func (Library) Start(o node.Options) (node.Node, error) {
 func describe(n *memberlist.Node) node.Member {
 	return node.Member{Name: n.Name, Addr: n.Address(), Meta: string(n.Meta), PMin: n.PMin, PMax: n.PMax, PCur: n.PCur}
 }
+
+func hasLeft(n *memberlist.Node) bool { return n.State == memberlist.StateLeft }
 
 // entry converts a Member at the given address to the library's Node.
 func entry(m node.Member, ip net.IP, port uint16) *memberlist.Node {

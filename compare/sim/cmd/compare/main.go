@@ -4,6 +4,7 @@
 //	go run ./sim/cmd/compare -out results                the failure detector
 //	go run ./sim/cmd/compare -frontier 128 -out results  detection time versus false positives
 //	go run ./sim/cmd/compare -scale -out results         large clusters
+//	go run ./sim/cmd/compare -profiles -out results      faults under the host profiles
 //
 // The experiments run in worker processes, one per CPU. The workers are copies of this executable,
 // so that each synctest bubble has its own CPU and heap.
@@ -43,7 +44,7 @@ Percentiles are taken over the samples of all runs. Times are virtual, except fo
 type options struct {
 	run, only, out, log string
 	seeds, frontier     int
-	scale               bool
+	scale, profiles     bool
 	variants            []sim.Variant
 	workers             int
 	limit               time.Duration
@@ -68,6 +69,7 @@ func main() {
 	flag.StringVar(&o.log, "log", "", "append the log lines of all nodes to this `file`; useful for a single run")
 	flag.IntVar(&o.frontier, "frontier", 0, "measure detection time and false positives in clusters of this `number` of nodes, for many settings")
 	flag.BoolVar(&o.scale, "scale", false, "measure large clusters")
+	flag.BoolVar(&o.profiles, "profiles", false, "measure failure detection under the host profiles")
 	flag.IntVar(&o.workers, "workers", runtime.NumCPU(), "`number` of worker processes")
 	flag.DurationVar(&o.limit, "limit", time.Hour, "maximum `time` for a single run")
 	isWorker := flag.Bool("worker", false, "run as a worker process (internal)")
@@ -86,6 +88,8 @@ func main() {
 // experiments returns the experiments that the flags select.
 func experiments(o options) []*sim.Experiment {
 	switch {
+	case o.profiles:
+		return sim.Profiles()
 	case o.scale:
 		return sim.Scale()
 	case o.frontier > 0:
@@ -103,6 +107,8 @@ func find(o options, name string) *sim.Experiment {
 // result returns the base name of the result files, the command that produces them, and the table.
 func result(o options, outcomes []sim.Outcome) (name, command, table string) {
 	switch {
+	case o.profiles:
+		return "profiles", "make compare-profiles", sim.ProfilesTable(outcomes)
 	case o.scale:
 		return "scale", "make compare-scale", sim.Table(sim.Scale(), outcomes)
 	case o.frontier > 0:
@@ -158,6 +164,9 @@ func plan(o options) ([]sim.Job, error) {
 	if o.frontier > 0 {
 		variants = append(sim.FrontierVariants(), o.variants...)
 	}
+	if o.profiles && o.only == "" {
+		variants = slices.DeleteFunc(variants, func(v sim.Variant) bool { return v.Name == sim.Tuned || v.Name == sim.Mixed })
+	}
 	var jobs []sim.Job
 	for seed := range uint64(o.seeds) {
 		for _, e := range experiments(o) {
@@ -171,7 +180,11 @@ func plan(o options) ([]sim.Job, error) {
 	jobs = slices.DeleteFunc(jobs, func(j sim.Job) bool {
 		return !match.MatchString(j.Experiment) || j.Variant.Theirs && find(o, j.Experiment).OnlyOurs || o.only != "" && !slices.Contains(strings.Split(o.only, ","), j.Variant.Name)
 	})
-	slices.SortStableFunc(jobs, func(a, b sim.Job) int { return find(o, b.Experiment).Size - find(o, a.Experiment).Size })
+	sizes := make(map[string]int)
+	for _, e := range experiments(o) {
+		sizes[e.Name] = e.Size
+	}
+	slices.SortStableFunc(jobs, func(a, b sim.Job) int { return sizes[b.Experiment] - sizes[a.Experiment] })
 	return jobs, nil
 }
 
@@ -184,7 +197,7 @@ func sameJob(a, b sim.Job) bool {
 func execute(o options, jobs []sim.Job) []sim.Outcome {
 	var mu sync.Mutex
 	var outcomes []sim.Outcome
-	args := []string{"-worker", "-log", o.log, fmt.Sprint("-frontier=", o.frontier), fmt.Sprint("-scale=", o.scale)}
+	args := []string{"-worker", "-log", o.log, fmt.Sprint("-frontier=", o.frontier), fmt.Sprint("-scale=", o.scale), fmt.Sprint("-profiles=", o.profiles)}
 	worker.Each(o.workers, args, o.limit, jobs, func(w *worker.Worker, job sim.Job) {
 		outcome := sim.Outcome{Experiment: job.Experiment, Variant: job.Variant.Name, Seed: job.Seed}
 		if err := w.Do(job, &outcome); err != nil {
