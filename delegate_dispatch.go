@@ -41,7 +41,6 @@ type dispatcher struct {
 	aliveSlot        chan struct{} // semaphore, held during a call to NotifyAlive
 	memberGate       callbackGate  // serializes NotifyAlive and event callbacks
 	fallbackPingGate callbackGate  // serializes DisableTcpPingsForNode
-	lastPayload      atomic.Value  // []byte from the latest AckPayload; nil until the first returns
 
 	broadcastsLatency, payloadLatency callLatency // time in GetBroadcasts and AckPayload
 }
@@ -183,17 +182,14 @@ func (d *dispatcher) callSeedSource(ctx context.Context) ([]string, error) {
 	return d.config.SeedSource(ctx)
 }
 
-// callAckPayload returns a copy of the PingDelegate's ack payload. It also stores the copy in
-// lastPayload, for acking pings that arrive during the next call. It runs on the ack lane.
+// callAckPayload returns a copy of the PingDelegate's ack payload. It runs on the ack lane.
 func (d *dispatcher) callAckPayload() []byte {
 	delegate := d.config.effectivePing()
 	if delegate == nil || !d.isRunning() {
 		return nil
 	}
 	defer d.payloadLatency.recordSince(time.Now())
-	payload := slices.Clone(delegate.AckPayload())
-	d.lastPayload.Store(payload)
-	return payload
+	return slices.Clone(delegate.AckPayload())
 }
 
 // callNotifyPingComplete reports an ack and its round-trip time to the PingDelegate. It runs on the
@@ -650,22 +646,20 @@ func (s *subscriber) merge() {
 // peerStream.serveUserMessage.
 type userDelivery struct {
 	nodeDeps
-	events *notifier
-	queue  *lane[userBatch]
-	lists  sync.Pool // empty *[][]byte; the messages themselves belong to the application
+	order *deliveryOrder
+	queue *lane[userBatch]
+	lists sync.Pool // empty *[][]byte; the messages themselves belong to the application
 }
 
-// userBatch holds the user messages from one packet. As in hashicorp/memberlist v0.7.0, they are
-// delivered after the events caused by that packet and earlier packets, so that the application
-// already knows the members that a message may refer to.
+// userBatch holds the user messages from one packet.
 type userBatch struct {
-	msgs     *[][]byte // in delivery order; taken from userDelivery.lists
-	size     int       // bytes that the batch retains
-	eventSeq uint64    // last event that must be delivered before the messages
+	msgs   *[][]byte    // in delivery order; taken from userDelivery.lists
+	size   int          // bytes that the batch retains
+	before predecessors // what must be delivered before the messages
 }
 
-func newUserDelivery(s nodeDeps, events *notifier) *userDelivery {
-	d := &userDelivery{nodeDeps: s, events: events}
+func newUserDelivery(s nodeDeps, order *deliveryOrder) *userDelivery {
+	d := &userDelivery{nodeDeps: s, order: order}
 	d.queue = newLane(s.tasks, s.config, func(b userBatch) int { return b.size }, d.deliver)
 	d.lists.New = func() any { return new([][]byte) }
 	// With plain FIFO, an application that cannot keep up would receive only stale messages.
@@ -673,12 +667,12 @@ func newUserDelivery(s nodeDeps, events *notifier) *userDelivery {
 	return d
 }
 
-// put queues a packet's user messages for delivery after the event eventSeq. If the lane is full,
-// it drops the messages, and counts and logs that. It runs on a packet reader or on the alive lane.
+// put queues a packet's user messages for delivery. If the lane is full, it drops the messages, and
+// counts and logs that. It runs on a packet reader or on the alive lane.
 //
 // ownedSize is the size of the buffer that holds the messages if the node may keep that buffer, and
 // 0 otherwise. The messages are copied unless the buffer may be kept and little of it is wasted.
-func (d *userDelivery) put(msgs [][]byte, ownedSize int, eventSeq uint64, from destination) {
+func (d *userDelivery) put(msgs [][]byte, ownedSize int, from destination) {
 	size, listSize := totalLen(msgs), sliceHeaderSize*len(msgs)
 	keep := 0 < ownedSize && ownedSize <= 2*size+listSize
 	if keep {
@@ -695,7 +689,7 @@ func (d *userDelivery) put(msgs [][]byte, ownedSize int, eventSeq uint64, from d
 		if !d.queue.behind.Load() {
 			slices.Reverse(*list)
 		}
-		if d.queue.put(userBatch{list, size, eventSeq}) {
+		if d.queue.put(userBatch{list, size, d.order.snapshot()}) {
 			return
 		}
 	}
@@ -709,7 +703,7 @@ func (d *userDelivery) deliver(b userBatch) {
 		*b.msgs = resetSlice(*b.msgs)
 		d.lists.Put(b.msgs)
 	}()
-	_ = d.events.wait(d.lifecycle.ctx, b.eventSeq) // fails only after Shutdown
+	d.order.wait(d.lifecycle.ctx, b.before)
 	delegate := d.dispatcher.delegate()
 	if delegate == nil || !d.dispatcher.waitUntilRunning() {
 		return

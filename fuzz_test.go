@@ -206,7 +206,7 @@ func (b *fuzzBounds) checkPending(c *core) {
 // checkQueues checks the queues of work for the application and of packets to be sent.
 func (b *fuzzBounds) checkQueues() {
 	checkLane(b, b.m.inbound.users.queue)
-	checkLane(b, b.m.inbound.ackLane)
+	checkLane(b, b.m.inbound.ackPayloads.lane)
 	checkLane(b, b.m.runner.gossipLane)
 	checkLane(b, b.m.runner.roundTrips)
 	checkLane(b, b.m.inbound.aliveLane)

@@ -371,6 +371,16 @@ type longestPacketTransport struct {
 	longest *atomic.Uint64
 }
 
+// storeMax atomically sets *a to the larger of *a and n.
+func storeMax(a *atomic.Uint64, n uint64) {
+	for {
+		before := a.Load()
+		if before >= n || a.CompareAndSwap(before, n) {
+			return
+		}
+	}
+}
+
 func (m longestPacketTransport) WriteToAddress(b []byte, to Address) (time.Time, error) {
 	storeMax(m.longest, uint64(len(b)))
 	return m.MockTransport.WriteToAddress(b, to)

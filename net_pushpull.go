@@ -52,6 +52,7 @@ type stateExchange struct {
 	delta       deltaHeader     // header of the peer's latest message in a delta sync
 	userState   []byte          // the peer's user state, which arrives with one of its messages
 	hashSeed    uint64          // seed of the bucket digests in a delta sync
+	admission   *admission      // holds back user messages until a join has been merged
 	viewChanged bool            // whether the merge changed the local view
 	journal     []byte          // the peer's journal request, or its journal (W97)
 }
@@ -560,6 +561,7 @@ func (ps *peerStream) initExchange(kind messageType) {
 // releaseExchange discards the exchange's data, and returns its record slices to the pool for use
 // by later exchanges.
 func (ps *peerStream) releaseExchange() {
+	ps.manager.order.endJoin(ps.exchange.admission)
 	clear(ps.exchange.local)
 	clear(ps.exchange.remote[:cap(ps.exchange.remote)])
 	if size := max(cap(ps.exchange.local), cap(ps.exchange.remote)); 0 < size && size <= maxPooledRecords {
@@ -696,13 +698,16 @@ func (ps *peerStream) admit() error {
 // prepareAdmission loads the local state that admitRemoteState needs, tells the core which records
 // will wait for the AliveDelegate, and charges the memory that admission will use.
 func (ps *peerStream) prepareAdmission() error {
+	if ps.exchange.join {
+		ps.exchange.admission = ps.manager.order.beginJoin()
+	}
 	ps.loadLocalState()
 	if ps.manager.config.effectiveAlive() != nil {
-		ps.manager.engine.read(func(c *core, _ instant) {
+		ps.manager.engine.read(func(c *core, now instant) {
 			for i := range ps.exchange.remote {
 				if s := &ps.exchange.remote[i]; s.State == StateAlive {
 					a := s.alive()
-					c.merger.noteUnadmitted(&a)
+					c.merger.noteUnadmitted(now, &a)
 				}
 			}
 		})
@@ -730,6 +735,7 @@ func (ps *peerStream) merge() (eventSeq uint64) {
 		ps.exchange.viewChanged = c.merger.merge(now, true, "", ps.exchange.remote)
 		c.reconnector.markSeedVerified(now, comparableAddr(ps.to))
 	})
+	ps.manager.order.endJoin(ps.exchange.admission)
 	if len(ps.exchange.userState) > 0 && ps.manager.config.effectiveDelegate() != nil {
 		// The application learns of the nodes before it receives their state, unless the caller's
 		// context ends first.

@@ -327,8 +327,10 @@ func (ps *peerStream) serveUserMessage() error {
 		_ = ps.write(new(ack).appendTo(nil))
 	}
 	ps.close()
+	before := sm.order.snapshotWithAliveLane()
 	sm.deliveryQueue.push(sm.tasks, func() {
 		if len(msg) > 0 {
+			sm.order.wait(sm.lifecycle.ctx, before)
 			sm.dispatcher.callNotifyMsg(msg)
 		}
 		release()

@@ -61,6 +61,7 @@ type streamManager struct {
 	transport nodeTransport
 	engine    *engine
 	announcer *selfAnnouncer
+	order     *deliveryOrder
 
 	numOpen          atomic.Int64  // open streams in both directions
 	inboundSlots     *streamBudget // one unit per open inbound stream
