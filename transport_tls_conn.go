@@ -173,8 +173,12 @@ type tlsStream struct{ *tls.Conn }
 // Close sends the close_notify alert and closes the connection. It takes at most tlsCloseTimeout,
 // even if the peer is not reading.
 func (s tlsStream) Close() error {
-	defer time.AfterFunc(tlsCloseTimeout, func() { _ = s.NetConn().Close() }).Stop()
-	return s.Conn.Close()
+	timeout := time.AfterFunc(tlsCloseTimeout, func() { _ = s.NetConn().Close() })
+	err := s.Conn.Close()
+	if !timeout.Stop() {
+		return nil // the timer has closed the connection, which is the cause of any error
+	}
+	return err
 }
 
 // These constants describe the data that a TLSTransport sends inside TLS. Numbers are big-endian,

@@ -1640,3 +1640,17 @@ func sendTLSPackets(t *testing.T, from *TLSTransport, to Address, packets ...str
 	}
 	synctest.Wait()
 }
+
+// Close has done its work even if the peer is too slow for the close_notify alert.
+func TestTLSStreamCloseSucceedsAfterTimeout(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		config := newTestCA(t).config("a")
+		config.ServerName = "a"
+		config.SessionTicketsDisabled = true
+		near, far := net.Pipe()
+		go func() { _ = tls.Server(far, config).Handshake() }()
+		stream := tlsStream{tls.Client(near, config)}
+		require.NoError(t, stream.Handshake())
+		require.NoError(t, stream.Close())
+	})
+}
