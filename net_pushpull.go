@@ -309,6 +309,8 @@ func (ps *peerStream) respondWithJournal() error {
 		report.Now, report.Notes = millis(now), c.health.journalEntries(now)
 	})
 	report.Notes = ps.manager.rejections.appendJournalEntries(report.Notes, ps.manager.config.Name, report.Now)
+	certificates := certRejectionsOf(ps.manager.config.Transport)
+	report.Notes = certificates.appendJournalEntries(report.Notes, ps.manager.config.Name, report.Now)
 	ps.extendDeadline()
 	return ps.write((&pushPullHeader{Past: report.appendTo(nil)}).appendTo(nil))
 }
@@ -795,7 +797,9 @@ func (sm *streamManager) reportFailure(level logLevel, n *Node, err error) {
 		case noticeConnRefused:
 			sm.recordObservation(ReasonRefused, n)
 		case noticeNoResponse:
-			sm.recordObservation(ReasonNoStream, n)
+			if !isCertificateRejection(err) { // the transport records those
+				sm.recordObservation(ReasonNoStream, n)
+			}
 		}
 		sm.log.writeAt(level, pushPullFailed, n.Name, err, n.Address())
 	}

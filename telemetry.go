@@ -138,6 +138,8 @@ var (
 		"This node has keys, but accepts clear text: set Config.GossipVerifyIncoming once all nodes encrypt")
 	publicPlaintext = newLogEvent(levelWarn, "Public address without encryption",
 		"Binding to public address without encryption! The address is %s", "addr")
+	certificateDeferred = newLogEvent(levelInfo, "The new certificate is not presented yet",
+		"The new certificate in %s is not presented yet, because it has not been valid for a minute", "path")
 	tlsFilesUnusable = newLogEvent(levelWarn,
 		"The TLS files have changed and cannot be used, so the former ones stay in use",
 		"", "err")

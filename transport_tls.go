@@ -151,6 +151,7 @@ type TLSTransport struct {
 	current     atomic.Pointer[tlsSetup]
 	reloadMu    sync.Mutex // held during a call of GetTLS
 	errorFilter tlsErrorFilter
+	rejections  certRejections
 	emit        emitter
 	dialRaw     func(ctx context.Context, network, addr string) (net.Conn, error)
 
@@ -387,6 +388,7 @@ func (t *TLSTransport) dialNode(ctx context.Context, c *tlsConn, p *tlsPeer, to 
 	if !stop() {
 		err = ctx.Err()
 	}
+	t.rejections.recordDial(to.Name, err)
 	if err != nil {
 		_ = raw.Close()
 		return &net.OpError{Op: "dial", Net: "tls", Addr: raw.RemoteAddr(), Err: wrapHandshakeError(err)}
@@ -425,6 +427,8 @@ func (t *TLSTransport) exchangeHello(c *tlsConn, p *tlsPeer, to string) error {
 		return fmt.Errorf("the peer refuses the certificate of this node: %w", err)
 	case err != nil:
 		return err
+	case reply.kind == helloRejected && strings.HasPrefix(reply.node, wrongCertificatePrefix):
+		return newKindError(errOwnCertRejected, "the peer refuses this node: %s", reply.node)
 	case reply.kind == helloRejected:
 		return fmt.Errorf("the peer refuses this node: %s", reply.node)
 	case to == "":
@@ -479,6 +483,7 @@ func (t *TLSTransport) acceptNode(c *tlsConn, raw net.Conn) (h tlsHello, err err
 	if err := c.Handshake(); isConnReset(err) && c.ConnectionState().Version == 0 {
 		return h, io.EOF // the peer sent nothing, like a load balancer's port check
 	} else if err != nil {
+		t.rejections.recordFailedHandshake(c, err)
 		return h, wrapHandshakeError(err)
 	}
 	if c.ConnectionState().NegotiatedProtocol == "" {
@@ -487,6 +492,7 @@ func (t *TLSTransport) acceptNode(c *tlsConn, raw net.Conn) (h tlsHello, err err
 	h, err = readHello(c)
 	if err == nil {
 		err = t.replyToHello(c, h)
+		t.rejections.recordNamed(h.node, err)
 	}
 	_ = raw.SetDeadline(time.Time{})
 	return h, err

@@ -154,7 +154,10 @@ func (s *tlsSetup) clientConfig(node, host string) *tls.Config {
 		if err == nil {
 			err = s.callVerifyPeer(node, state)
 		}
-		return err
+		if err != nil {
+			return newKindError(errPeerCertRejected, "%w", err)
+		}
+		return nil
 	}
 	return c
 }
@@ -196,7 +199,7 @@ func (s *tlsSetup) verifyClaimedName(node string, state tls.ConnectionState) err
 	if name := s.expectedName(node, ""); node != "" && name != "" && !s.source.InsecureSkipVerify {
 		if _, err := s.verifyServer("", state); err == nil {
 			if err := state.PeerCertificates[0].VerifyHostname(name); err != nil {
-				return fmt.Errorf("not the certificate of node %q: %w", node, err)
+				return newWrongCertificateError(node, err)
 			}
 		}
 	}
@@ -210,9 +213,19 @@ func (s *tlsSetup) callVerifyPeer(node string, state tls.ConnectionState) error 
 		return nil
 	}
 	if err := s.verifyPeer(node, state); err != nil {
-		return fmt.Errorf("not the certificate of node %q: %w", node, err)
+		return newWrongCertificateError(node, err)
 	}
 	return nil
+}
+
+// wrongCertificatePrefix starts the error for a certificate that does not pass as a node's. The
+// peer receives that error in the reply to its hello, and recognizes it by this prefix.
+const wrongCertificatePrefix = "not the certificate of node "
+
+// newWrongCertificateError returns the error for a trusted certificate that does not pass as the
+// certificate of node.
+func newWrongCertificateError(node string, cause error) error {
+	return newKindError(errPeerCertRejected, wrongCertificatePrefix+"%q: %w", node, cause)
 }
 
 // validateTLSConfig rejects a configuration that would prevent nodes from connecting, or would
@@ -303,7 +316,8 @@ func isTLSAlert(err error) bool {
 // peerResponded reports whether the error of a failed join shows that a node was present at the
 // address, which means that one side rejected the other, possibly because of its certificate.
 func peerResponded(err error) bool {
-	return !isUnreachable(err) || isTLSAlert(err) || errors.As(err, new(x509.UnknownAuthorityError)) ||
+	return !isUnreachable(err) || isTLSAlert(err) || isCertificateRejection(err) ||
+		errors.As(err, new(x509.UnknownAuthorityError)) ||
 		errors.As(err, new(x509.CertificateInvalidError)) || errors.As(err, new(x509.HostnameError))
 }
 
@@ -385,7 +399,8 @@ func renewalDeadline(cert *x509.Certificate) time.Time {
 //
 // Because the clocks of other nodes may be behind, a new certificate is presented only after it has
 // been valid for a minute, or sooner if the previous certificate expires or its CA is removed from
-// caFile.
+// caFile. The delay is logged. A certificate from another CA in caFile is presented as soon as it
+// is valid, because peers may stop trusting the previous CA at any moment.
 //
 // PEM blocks may be indented and surrounded by other text, and lines that begin with "#" are
 // comments. A damaged or incomplete block makes the whole file an error, so that no certificate is
@@ -448,10 +463,15 @@ func (f *tlsFiles) refresh(now time.Time) error {
 	f.checkedAt = now
 	deferred := f.certDeferred
 	f.certDeferred = false
-	if changed, err := f.poll(now); err != nil || !changed && !deferred {
+	changed, err := f.poll(now)
+	if err != nil || (!changed && !deferred) {
 		return err
 	}
-	return f.parse(now)
+	err = f.parse(now)
+	if f.certDeferred && !deferred {
+		logWithoutNode(certificateDeferred, f.paths[1])
+	}
+	return err
 }
 
 // maxClockSkew is how long a certificate must have been valid before all nodes can be expected to
@@ -491,9 +511,8 @@ func (f *tlsFiles) parse(now time.Time) error {
 		if err != nil {
 			return err
 		}
-		age, remaining := now.Sub(leaf.NotBefore), f.expiresAt.Sub(now)
-		tooNew := age < maxClockSkew && remaining > maxClockSkew || age < 0 && remaining > 0
-		if f.certDeferred = tooNew && isTrusted(f.current.Load().Certificates[0], config.RootCAs, now); f.certDeferred {
+		f.certDeferred = f.shouldDefer(cert, leaf.NotBefore, config.RootCAs, now)
+		if f.certDeferred {
 			config.Certificates = f.current.Load().Certificates
 			clean[1], clean[2] = f.blocks[1], f.blocks[2]
 		} else {
@@ -507,12 +526,31 @@ func (f *tlsFiles) parse(now time.Time) error {
 	return nil
 }
 
-// isTrusted reports whether cert chains to one of roots at the time now, regardless of its names
-// and key usages.
-func isTrusted(cert tls.Certificate, roots *x509.CertPool, now time.Time) bool {
+// shouldDefer reports whether the current certificate is a safer choice than next, which is valid
+// from validAt.
+func (f *tlsFiles) shouldDefer(next tls.Certificate, validAt time.Time, roots *x509.CertPool, now time.Time) bool {
+	age := now.Sub(validAt)
+	remaining := f.expiresAt.Sub(now)
+	isNotValidYet := age < 0 && remaining > 0
+	isWithinSkew := age < maxClockSkew && remaining > maxClockSkew
+	if !isNotValidYet && !isWithinSkew {
+		return false
+	}
+	currentCAs := rootsOf(f.current.Load().Certificates[0], roots, now)
+	for _, ca := range rootsOf(next, roots, now) {
+		if !slices.ContainsFunc(currentCAs, ca.Equal) {
+			return false // the CA is being replaced, so peers may soon trust only the new CA
+		}
+	}
+	return len(currentCAs) > 0
+}
+
+// rootsOf returns the certificates in roots to which cert chains at the time now, regardless of its
+// names and key usages.
+func rootsOf(cert tls.Certificate, roots *x509.CertPool, now time.Time) (found []*x509.Certificate) {
 	chain, err := x509.ParseCertificates(bytes.Join(cert.Certificate, nil))
 	if err != nil {
-		return false
+		return nil
 	}
 	options := x509.VerifyOptions{
 		Roots: roots, Intermediates: x509.NewCertPool(), CurrentTime: now,
@@ -521,8 +559,11 @@ func isTrusted(cert tls.Certificate, roots *x509.CertPool, now time.Time) bool {
 	for _, issuer := range chain[1:] {
 		options.Intermediates.AddCert(issuer)
 	}
-	_, err = chain[0].Verify(options)
-	return err == nil
+	paths, _ := chain[0].Verify(options) // an untrusted certificate has no paths
+	for _, path := range paths {
+		found = append(found, path[len(path)-1])
+	}
+	return found
 }
 
 // parseKeyPair returns a chain that starts with the certificate matching key, followed by the other

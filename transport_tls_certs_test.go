@@ -682,3 +682,81 @@ func TestTLSFilesErrorNamesFileAndCause(t *testing.T) {
 		require.ErrorContains(t, err, test.cause)
 	}
 }
+
+// The three steps of "Replace the CA" in docs/tls.md lose no member, however quickly they follow
+// each other. Like openssl, the test issues certificates that are valid from the current second.
+func TestTLSCAReplacementLosesNoMember(t *testing.T) {
+	for name, pace := range map[string]struct{ betweenSteps, betweenNodes time.Duration }{
+		"by hand":   {10 * time.Second, 14 * time.Second},
+		"by script": {0, time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				n := newTLSNet(t)
+				names := []string{"a", "b", "c"}
+				dirs := make(map[string]string)
+				nodes := n.startCluster(names, func(c *TLSTransportConfig) {
+					dirs[c.Name] = t.TempDir()
+					files, err := TLSFiles(n.writePEM(dirs[c.Name], c.TLS.Certificates[0]))
+					require.NoError(t, err)
+					c.GetTLS = files
+				})
+				write := func(node, file, text string) {
+					require.NoError(t, os.WriteFile(filepath.Join(dirs[node], file), []byte(text), 0o600))
+				}
+				step := func(apply func(node string)) {
+					for _, node := range names {
+						time.Sleep(pace.betweenNodes)
+						apply(node)
+					}
+					time.Sleep(pace.betweenSteps)
+				}
+				ca := newTestCA(t)
+				oldCA := pemText("CERTIFICATE", n.cert.Raw)
+				newCA := pemText("CERTIFICATE", ca.cert.Raw)
+
+				step(func(node string) { write(node, "ca.pem", oldCA+newCA) })
+				step(func(node string) {
+					template := ca.template(node)
+					template.NotBefore = time.Now()
+					cert := ca.issue(template)
+					key, err := x509.MarshalPKCS8PrivateKey(cert.PrivateKey)
+					require.NoError(t, err)
+					write(node, "node.pem", pemText("CERTIFICATE", cert.Certificate[0]))
+					write(node, "node.key", pemText("PRIVATE KEY", key))
+				})
+				step(func(node string) { write(node, "ca.pem", newCA) })
+				time.Sleep(time.Minute)
+
+				for _, m := range nodes {
+					report := statusJSON(t, m.StatusHandler(StatusOptions{}), "")
+					for _, change := range report.Changes {
+						require.NotEqual(t, "dead", change.To, "%s %s", change.Node, change.Text)
+					}
+					require.Equal(t, len(names), report.Counts["alive"])
+				}
+			})
+		})
+	}
+}
+
+func TestTLSFilesLogDeferredCertificateOnce(t *testing.T) {
+	runBubble(t, func(t *testing.T) {
+		var lines strings.Builder
+		log.SetOutput(&lines)
+		defer log.SetOutput(os.Stderr)
+		ca, dir := newTestCA(t), t.TempDir()
+		get, err := TLSFiles(ca.writePEM(dir, ca.issue(ca.template("a"))))
+		require.NoError(t, err)
+		template := ca.template("a")
+		template.NotBefore = time.Now()
+		ca.writePEM(dir, ca.issue(template))
+		for range 5 {
+			time.Sleep(time.Second)
+			_, err = get()
+			require.NoError(t, err)
+		}
+		synctest.Wait()
+		require.Equal(t, 1, strings.Count(lines.String(), "is not presented yet"), lines.String())
+	})
+}
