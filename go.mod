@@ -3,6 +3,7 @@ module github.com/memberlist/memberlist
 go 1.25.0
 
 require (
+	github.com/armon/go-metrics v0.4.1
 	github.com/hashicorp/go-metrics v0.6.0
 	github.com/hashicorp/go-msgpack/v2 v2.1.5
 	github.com/hashicorp/go-multierror v1.1.1

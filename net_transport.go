@@ -16,8 +16,6 @@ import (
 	"slices"
 	"sync"
 	"time"
-
-	metrics "github.com/hashicorp/go-metrics"
 )
 
 const (
@@ -46,10 +44,10 @@ type NetTransportConfig struct {
 	Logger *log.Logger
 
 	// MetricLabels are attached to the transport's metrics.
-	MetricLabels []metrics.Label
+	MetricLabels []MetricLabel
 
 	// MetricSink receives the transport's metrics. If it is nil, they go to the global instance of
-	// github.com/hashicorp/go-metrics.
+	// go-metrics; see [MetricLabel].
 	MetricSink MetricSink
 }
 

@@ -19,8 +19,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-
-	metrics "github.com/hashicorp/go-metrics"
 )
 
 // TLSTransportConfig configures a [TLSTransport]. Exactly one of TLS and GetTLS must be set. All
@@ -108,10 +106,10 @@ type TLSTransportConfig struct {
 	Logger *log.Logger
 
 	// MetricLabels are attached to the transport's metrics.
-	MetricLabels []metrics.Label
+	MetricLabels []MetricLabel
 
 	// MetricSink receives the transport's metrics. If it is nil, they go to the global instance of
-	// github.com/hashicorp/go-metrics.
+	// go-metrics; see [MetricLabel].
 	MetricSink MetricSink
 }
 

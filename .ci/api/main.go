@@ -220,6 +220,8 @@ func formatType(p *types.Package, t types.Type) string {
 	switch s := t.(type) {
 	case *types.Basic: // for example "untyped int"
 		return s.String()
+	case *types.Slice: // an alias of the element type does not change the type
+		t = types.NewSlice(types.Unalias(s.Elem()))
 	case *types.Signature: // drop the type parameters, which an expression cannot contain
 		t = types.NewSignatureType(nil, nil, nil, s.Params(), s.Results(), s.Variadic())
 	}

@@ -28,7 +28,7 @@ const (
 // layerFiles lists the file name patterns of each layer.
 var layerFiles = [...]string{
 	api:   "doc memberlist* join* broadcast status* peek persist*",
-	shell: "engine* net* transport* delegate_* lane lifecycle logging metrics platform_*",
+	shell: "engine* net* transport* delegate_* lane lifecycle logging metrics* platform_*",
 	core: "core* state* tombstone probe* suspicion awareness gossip queue anti_entropy reconnect " +
 		"address_change leave overload journal",
 	wire: "wire* security*",
@@ -49,6 +49,7 @@ var upwardReferences = map[string]string{
 	"Config -> Transport":                      "Config.Transport plugs in a transport",
 	"Config -> TLSTransportConfig":             "Config.TLS configures the TLS transport",
 	"Config -> MetricSink":                     "Config.MetricSink receives the metrics",
+	"Config -> MetricLabel":                    "a build tag selects the type of Config.MetricLabels",
 	"Config -> CompressionAlgorithm":           "Config.CompressionAlgorithm selects a codec",
 	"AttachableDelegate -> Memberlist":         "AttachMemberlist receives the node",
 	"dispatcher.attachDelegates -> Memberlist": "it calls AttachMemberlist",
