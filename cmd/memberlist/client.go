@@ -14,15 +14,13 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-type dialer = func(ctx context.Context, addr string) (net.Conn, error)
-
 // peek fetches the member list of the node at addr, which may have a "name/" prefix.
 func (c *command) peek(ctx context.Context, addr string) (*memberlist.PeekResult, error) {
 	name, addr, err := parseTarget(addr)
 	if err != nil {
 		return nil, err
 	}
-	return c.peekNamed(ctx, name, addr, nil, nil)
+	return c.peekNamed(ctx, name, addr, nil, c.dial)
 }
 
 // parseTarget splits "[name/]address" into the name and the address with its port. It uses Peek's
@@ -50,7 +48,7 @@ func splitName(addr string) (name, rest string) {
 
 // peekNamed fetches a node's member list, trying each configured key. With TLS, the node's
 // certificate must be valid for name, unless name is empty. If not nil, inspect receives the state
-// of the TLS connection, and dial opens the connection.
+// of the TLS connection. dial opens the connection.
 func (c *command) peekNamed(ctx context.Context, name, addr string, inspect func(tls.ConnectionState), dial dialer) (*memberlist.PeekResult, error) {
 	options, err := c.peekOptions(name, inspect)
 	if err != nil {
@@ -98,7 +96,7 @@ func (c *command) peekOptions(name string, inspect func(tls.ConnectionState)) (m
 	if secure != nil {
 		verifyByName(secure, cmp.Or(secure.ServerName, name), inspect)
 	}
-	return memberlist.PeekOptions{Label: c.label, Keyring: ring, TLS: secure, Timeout: c.timeout}, nil
+	return memberlist.PeekOptions{Label: c.label, Keyring: ring, TLS: secure, Timeout: c.timeout, Dial: c.dial}, nil
 }
 
 // verifyByName makes config verify a node's certificate against the node's name, because node

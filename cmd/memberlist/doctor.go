@@ -10,7 +10,6 @@ import (
 	"fmt"
 	"maps"
 	"math"
-	"math/rand/v2"
 	"net"
 	"net/netip"
 	"slices"
@@ -246,7 +245,7 @@ func (c *command) querySeeds(ctx context.Context, addrs []string, limit time.Dur
 		seeds[i] = p
 		all.Go(func() {
 			name, at := splitName(addr)
-			if found[i], p.err = c.peekNamed(limited, name, at, p.recordCertificate, nil); p.err == nil {
+			if found[i], p.err = c.peekNamed(limited, name, at, p.recordCertificate, c.dial); p.err == nil {
 				time.AfterFunc(time.Until(began.Add(limit)), cancel)
 			}
 		})
@@ -312,7 +311,7 @@ func (c *command) examine(ctx context.Context, pinger *memberlist.Memberlist, ad
 		limit = c.timeout
 	}
 	if sample > 0 && len(nodes) > sample {
-		rand.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
+		c.random.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
 		priority := func(p *checkedNode) int {
 			if given[p.Addr] {
 				return math.MaxInt
@@ -413,7 +412,7 @@ func (e *examination) acksPing(ctx context.Context, name string, at netip.AddrPo
 func (e *examination) readList(ctx context.Context, p *checkedNode) error {
 	limited, cancel := context.WithTimeout(ctx, e.limit)
 	defer cancel()
-	conn, dialErr := new(net.Dialer).DialContext(limited, "tcp", p.Addr)
+	conn, dialErr := e.dial(limited, p.Addr)
 	if dialErr == nil {
 		e.listSlots <- struct{}{}
 		defer func() { <-e.listSlots }()
@@ -425,7 +424,7 @@ func (e *examination) readList(ctx context.Context, p *checkedNode) error {
 			conn = nil
 			return first, dialErr
 		}
-		return new(net.Dialer).DialContext(ctx, "tcp", addr) // a retry with another key
+		return e.dial(ctx, addr) // a retry with another key
 	})
 	if conn != nil { // the request was never sent
 		_ = conn.Close()

@@ -7,7 +7,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"math/rand/v2"
 	"net"
 	"slices"
 	"time"
@@ -23,7 +22,7 @@ func (c *command) checkJournals(ctx context.Context, nodes, seeds []*checkedNode
 		sources = seeds
 	}
 	var sample []*observer
-	for _, i := range rand.Perm(len(sources)) {
+	for _, i := range c.random.Perm(len(sources)) {
 		p := sources[i]
 		given := slices.ContainsFunc(seeds, func(a *checkedNode) bool { return a.Addr == p.Addr })
 		if given || p.onThisHost || len(sample) < maxDoctorJournals {

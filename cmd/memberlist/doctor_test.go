@@ -13,37 +13,44 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"log"
 	"maps"
 	"math/big"
 	"net"
+	"net/netip"
 	"os"
 	"os/exec"
 	"regexp"
 	"runtime"
 	"slices"
-	"strconv"
 	"strings"
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
-	"github.com/memberlist/memberlist"
 	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist"
 )
 
 func join(t *testing.T, m, to *memberlist.Memberlist) {
 	t.Helper()
 	_, err := m.Join([]string{to.LocalNode().Address()})
 	require.NoError(t, err)
-	require.Eventually(t, func() bool { return m.NumMembers() > 1 && to.NumMembers() > 1 }, time.Minute, 5*time.Millisecond)
+	await(t, func() bool { return m.NumMembers() > 1 && to.NumMembers() > 1 })
 }
 
-// runDoctor runs doctor and returns its findings by kind.
+// runDoctor runs doctor as a process and returns its findings by kind.
 func runDoctor(t *testing.T, args ...string) map[string]finding {
 	t.Helper()
-	out, stderr, status := runCLI(t, append([]string{"doctor", "-json", "-timeout", "2s"}, args...)...)
+	out, stderr, status := runCLI(t, append([]string{"doctor", "-json"}, args...)...)
+	return parseFindings(t, out, stderr, status)
+}
+
+// parseFindings returns the findings in the JSON output of doctor, by kind.
+func parseFindings(t *testing.T, out, stderr string, status int) map[string]finding {
+	t.Helper()
 	var got struct{ Findings []finding }
 	require.NoError(t, json.Unmarshal([]byte(out), &got), out+stderr)
 	require.Equal(t, len(got.Findings) > 0, status == exitProblem, stderr)
@@ -54,100 +61,58 @@ func runDoctor(t *testing.T, args ...string) map[string]finding {
 	return byKind
 }
 
-// fixedTimeouts keeps failure detection fast on a busy machine, where the health score would rise.
-func fixedTimeouts(cfg *memberlist.Config) { cfg.AwarenessMaxMultiplier = 1 }
-
-// advertising makes a node advertise an address other than the one that it listens on.
-func advertising(t *testing.T, addr string) func(*memberlist.Config) {
-	host, port, err := net.SplitHostPort(addr)
-	require.NoError(t, err)
-	number, err := strconv.Atoi(port)
-	require.NoError(t, err)
-	transport, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{BindAddrs: []string{"127.0.0.1"}, Logger: log.New(io.Discard, "", 0)})
-	require.NoError(t, err)
-	return func(cfg *memberlist.Config) {
-		cfg.Transport, cfg.AdvertiseAddr, cfg.AdvertisePort = transport, host, number
-	}
-}
-
-// oneWayTransport cannot reach the address cut while on is set.
-type oneWayTransport struct {
-	*memberlist.NetTransport
-	cut string
-	on  atomic.Bool
-}
-
-func (o *oneWayTransport) WriteToAddress(b []byte, to memberlist.Address) (time.Time, error) {
-	if o.on.Load() && to.Addr == o.cut {
-		return time.Now(), nil
-	}
-	return o.NetTransport.WriteToAddress(b, to)
-}
-
-func (o *oneWayTransport) DialAddressTimeout(to memberlist.Address, timeout time.Duration) (net.Conn, error) {
-	if o.on.Load() && to.Addr == o.cut {
-		return nil, errors.New("cut")
-	}
-	return o.NetTransport.DialAddressTimeout(to, timeout)
-}
-
 func TestDoctorPassesHealthyCluster(t *testing.T) {
-	t.Parallel()
-	a, b, c := startNode(t, "a"), startNode(t, "b"), startNode(t, "c")
-	join(t, b, a)
-	join(t, c, a)
-	out, stderr, status := runCLI(t, "doctor", a.LocalNode().Address())
-	require.Zero(t, status, out+stderr)
-	require.Contains(t, out, "these 3 nodes agree")
-	require.Contains(t, out, "were not checked")
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		a, b, c := n.startNode("a"), n.startNode("b"), n.startNode("c")
+		join(t, b, a)
+		join(t, c, a)
+		out, stderr, status := n.runCLI("doctor", a.LocalNode().Address())
+		require.Zero(t, status, out+stderr)
+		require.Contains(t, out, "these 3 nodes agree")
+		require.Contains(t, out, "were not checked")
+	})
 }
 
 // The operations guide shows what doctor prints after one of three nodes has been killed.
 func TestDoctorOutputMatchesGuide(t *testing.T) {
-	t.Parallel()
-	guide, err := os.ReadFile("../../docs/operations.md")
-	require.NoError(t, err)
-	_, shown, _ := strings.Cut(string(guide), "$ memberlist doctor 10.0.0.5 10.0.0.9\n")
-	shown, _, _ = strings.Cut(shown, "```")
-	a, b, c := startNode(t, "a", fixedTimeouts), startNode(t, "b", fixedTimeouts), startNode(t, "c", fixedTimeouts, onOwnIP)
-	join(t, b, a)
-	join(t, c, a)
-	require.Eventually(t, func() bool { return b.NumMembers() == 3 }, time.Minute, 5*time.Millisecond)
-	require.NoError(t, c.Shutdown())
-	address := regexp.MustCompile(`[0-9]+(\.[0-9]+){3}(:[0-9]+)?`)
-	want, got := address.ReplaceAllString(shown, "ADDR"), ""
-	// Repeat until the other nodes have detected the failure.
-	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); {
-		out, _, _ := runCLI(t, "doctor", a.LocalNode().Address())
-		if got = address.ReplaceAllString(out, "ADDR"); got == want {
-			return
-		}
-		time.Sleep(500 * time.Millisecond)
-	}
-	require.Equal(t, want, got)
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		guide, err := os.ReadFile("../../docs/operations.md")
+		require.NoError(t, err)
+		_, shown, _ := strings.Cut(strings.ReplaceAll(string(guide), "\r\n", "\n"), "$ memberlist doctor 10.0.0.5 10.0.0.9\n")
+		shown, _, _ = strings.Cut(shown, "```")
+		a, b, c := n.startNode("a"), n.startNode("b"), n.startNode("c")
+		join(t, b, a)
+		join(t, c, a)
+		await(t, func() bool { return b.NumMembers() == 3 })
+		require.NoError(t, c.Shutdown())
+		address := regexp.MustCompile(`[0-9]+(\.[0-9]+){3}(:[0-9]+)?`)
+		time.Sleep(30 * time.Second)
+		out, _, _ := n.runCLI("doctor", a.LocalNode().Address())
+		require.Equal(t, address.ReplaceAllString(shown, "ADDR"), address.ReplaceAllString(out, "ADDR"))
+	})
 }
 
 // Doctor finds a node that rejects the key regardless of the order of the addresses. If every node
 // rejects the key, doctor fails with that error.
 func TestDoctorAcceptsAddressesInAnyOrder(t *testing.T) {
-	t.Parallel()
-	key := func(key string) func(*memberlist.Config) {
-		return func(cfg *memberlist.Config) { cfg.SecretKey = []byte(key) }
-	}
-	good, bad := startNode(t, "a", key("0123456789abcdef")).LocalNode().Address(), startNode(t, "b", key("fedcba9876543210")).LocalNode().Address()
-	flag := "-key=" + base64.StdEncoding.EncodeToString([]byte("0123456789abcdef"))
-	want := runDoctor(t, flag, good, bad)
-	require.Equal(t, []string{bad}, want["keys"].Nodes)
-	require.Equal(t, want, runDoctor(t, flag, bad, good))
-	_, stderr, status := runCLI(t, "doctor", flag, bad, bad)
-	require.Equal(t, exitError, status)
-	require.Contains(t, stderr, "no installed keys could decrypt")
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		key := func(key string) func(*memberlist.Config) {
+			return func(cfg *memberlist.Config) { cfg.SecretKey = []byte(key) }
+		}
+		good, bad := n.startNode("a", key("0123456789abcdef")).LocalNode().Address(), n.startNode("b", key("fedcba9876543210")).LocalNode().Address()
+		flag := "-key=" + base64.StdEncoding.EncodeToString([]byte("0123456789abcdef"))
+		want := n.runDoctor(flag, good, bad)
+		require.Equal(t, []string{bad}, want["keys"].Nodes)
+		require.Equal(t, want, n.runDoctor(flag, bad, good))
+		_, stderr, status := n.runCLI("doctor", flag, bad, bad)
+		require.Equal(t, exitError, status)
+		require.Contains(t, stderr, "no installed keys could decrypt")
+	})
 }
 
 // Doctor reports a peer with the wrong key, although that peer appears in no member list. It does
 // not report an operator who has run a command with the wrong key.
 func TestDoctorReportsPeerRejectedForItsKey(t *testing.T) {
-	t.Parallel()
 	const good, bad = "0123456789abcdef", "fedcba9876543210"
 	withKey := func(key string) func(*memberlist.Config) {
 		return func(cfg *memberlist.Config) {
@@ -163,21 +128,23 @@ func TestDoctorReportsPeerRejectedForItsKey(t *testing.T) {
 		"wrong key": {good, bad}, "peer without key": {good, ""}, "cluster without key": {"", bad},
 	} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			a := startNode(t, "a", withKey(keys.cluster))
-			addr := a.LocalNode().Address()
-			_, stderr, status := runCLI(t, append([]string{"members"}, flags(keys.peer, addr)...)...)
-			require.Equal(t, exitError, status, stderr)
-			require.Empty(t, runDoctor(t, flags(keys.cluster, addr)...))
+			inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+				a := n.startNode("a", withKey(keys.cluster))
+				addr := a.LocalNode().Address()
+				_, stderr, status := n.runCLI(append([]string{"members"}, flags(keys.peer, addr)...)...)
+				require.Equal(t, exitError, status, stderr)
+				require.Empty(t, n.runDoctor(flags(keys.cluster, addr)...))
 
-			_, err := startNode(t, "b", withKey(keys.peer)).Join([]string{addr})
-			require.Error(t, err)
-			got := runDoctor(t, flags(keys.cluster, addr)...)["keys"]
-			require.Equal(t, []string{"127.0.0.1"}, got.Nodes)
-			require.Contains(t, got.Text, "a rejected a node at 127.0.0.1 because their encryption keys do not match")
+				_, err := n.startNode("b", withKey(keys.peer)).Join([]string{addr})
+				require.Error(t, err)
+				got := n.runDoctor(flags(keys.cluster, addr)...)["keys"]
+				require.Equal(t, []string{"127.0.0.1"}, got.Nodes)
+				require.Contains(t, got.Text, "a rejected a node at 127.0.0.1 because their encryption keys do not match")
 
-			join(t, startNode(t, "b", withKey(keys.cluster)), a)
-			require.Empty(t, runDoctor(t, flags(keys.cluster, addr)...), "the peer has the right key now")
+				time.Sleep(time.Second)
+				join(t, n.startNode("b", withKey(keys.cluster)), a)
+				require.Empty(t, n.runDoctor(flags(keys.cluster, addr)...), "the peer has the right key now")
+			})
 		})
 	}
 }
@@ -223,194 +190,157 @@ func TestDoctorPicksNodeToRename(t *testing.T) {
 }
 
 func TestDoctorDiagnosesFaults(t *testing.T) {
-	t.Parallel()
 	one, two := []byte("0123456789abcdef"), []byte("fedcba9876543210")
-	for kind, faulty := range map[string]func(t *testing.T) (args []string, nodes []string){
-		"silent": func(t *testing.T) ([]string, []string) { // the process was killed
-			a, b := startNode(t, "a"), startNode(t, "b", onOwnIP)
+	for kind, faulty := range map[string]func(t *testing.T, n *testNetwork) (args []string, nodes []string){
+		"silent": func(t *testing.T, n *testNetwork) ([]string, []string) { // the process was killed
+			a, b := n.startNode("a"), n.startNode("b")
 			join(t, b, a)
 			require.NoError(t, b.Shutdown())
 			return []string{a.LocalNode().Address()}, []string{"b"}
 		},
-		"udp": func(t *testing.T) ([]string, []string) { // the port is open only for TCP
-			a, b := startNode(t, "a"), startNode(t, "b")
-			c := startNode(t, "c", advertising(t, streamsOnly(t, b.LocalNode().Address())))
+		"udp": func(t *testing.T, n *testNetwork) ([]string, []string) { // the port is open only for TCP
+			a, b := n.startNode("a"), n.startNode("b")
+			c := n.startNode("c", advertising(n.streamsOnly(b.LocalNode().Address())))
 			join(t, b, a)
 			join(t, c, a)
-			require.Eventually(t, func() bool { return b.NumMembers() == 3 }, time.Minute, 5*time.Millisecond)
+			await(t, func() bool { return b.NumMembers() == 3 })
 			// Doctor always checks a given address, whatever the sample size.
 			return []string{"-sample", "1", c.LocalNode().Address()}, []string{"c"}
 		},
-		"address": func(t *testing.T) ([]string, []string) { // it advertises a dead address
-			a := startNode(t, "a")
+		"address": func(t *testing.T, n *testNetwork) ([]string, []string) { // it advertises a dead address
+			a := n.startNode("a")
 			var at string
-			c := startNode(t, "c", advertising(t, closedAddr(t)), func(cfg *memberlist.Config) {
-				at = net.JoinHostPort("127.0.0.1", strconv.Itoa(cfg.Transport.(*memberlist.NetTransport).GetAutoBindPort()))
-			})
+			c := n.startNode("c", func(cfg *memberlist.Config) { at = endpointOf(cfg).advertised.String() }, advertising(n.closedAddr()))
 			join(t, c, a)
 			return []string{a.LocalNode().Address(), at}, []string{"c"}
 		},
-		"name": func(t *testing.T) ([]string, []string) { // two nodes share a name
-			a, b, x, y := startNode(t, "a"), startNode(t, "b"), startNode(t, "x"), startNode(t, "x")
+		"name": func(t *testing.T, n *testNetwork) ([]string, []string) { // two nodes share a name
+			a, b, x, y := n.startNode("a"), n.startNode("b"), n.startNode("x"), n.startNode("x")
 			join(t, x, a)
 			join(t, y, b)
 			join(t, b, a)
 			return []string{a.LocalNode().Address()}, []string{"x"}
 		},
-		"second name": func(t *testing.T) ([]string, []string) {
+		"second name": func(t *testing.T, n *testNetwork) ([]string, []string) {
 			// The second node is not a member, but Peek reports it.
-			a, x, y := startNode(t, "a"), startNode(t, "x"), startNode(t, "x")
+			a, x, y := n.startNode("a"), n.startNode("x"), n.startNode("x")
 			join(t, x, a)
 			_, err := y.Join([]string{a.LocalNode().Address()})
 			require.NoError(t, err)
-			require.Eventually(t, func() bool {
-				found, err := memberlist.Peek(t.Context(), a.LocalNode().Address(), memberlist.PeekOptions{})
+			await(t, func() bool {
+				found, err := memberlist.Peek(t.Context(), a.LocalNode().Address(), memberlist.PeekOptions{Dial: n.environment().dial})
 				return err == nil && len(found.Nodes) == 3
-			}, time.Minute, 50*time.Millisecond)
+			})
 			return []string{a.LocalNode().Address()}, []string{"x"}
 		},
-		"frozen": func(t *testing.T) ([]string, []string) {
+		"frozen": func(t *testing.T, n *testNetwork) ([]string, []string) {
 			// The process is stopped, but its host accepts connections.
-			a := startNode(t, "a")
-			join(t, startNode(t, "b", advertising(t, unresponsiveAddr(t))), a)
+			a := n.startNode("a")
+			join(t, n.startNode("b", advertising(n.unresponsiveAddr())), a)
 			return []string{a.LocalNode().Address()}, []string{"b"}
 		},
-		"keys": func(t *testing.T) ([]string, []string) { // a key was rotated too early
+		"keys": func(t *testing.T, n *testNetwork) ([]string, []string) { // a key was rotated too early
 			ring, err := memberlist.NewKeyring(nil, one)
 			require.NoError(t, err)
-			a := startNode(t, "a", func(cfg *memberlist.Config) { cfg.SecretKey = one })
-			join(t, startNode(t, "b", func(cfg *memberlist.Config) { cfg.Keyring = ring }), a)
+			a := n.startNode("a", func(cfg *memberlist.Config) { cfg.SecretKey = one })
+			join(t, n.startNode("b", func(cfg *memberlist.Config) { cfg.Keyring = ring }), a)
 			require.NoError(t, ring.AddKey(two))
 			require.NoError(t, ring.UseKey(two))
 			require.NoError(t, ring.RemoveKey(one))
 			return []string{"-key", base64.StdEncoding.EncodeToString(one), a.LocalNode().Address()}, []string{"b"}
 		},
-		"label": func(t *testing.T) ([]string, []string) { // not all nodes have the label yet
+		"label": func(t *testing.T, n *testNetwork) ([]string, []string) { // not all nodes have the label yet
 			lax := func(cfg *memberlist.Config) { cfg.SkipInboundLabelCheck = true }
-			a, b := startNode(t, "a", lax), startNode(t, "b", func(cfg *memberlist.Config) { cfg.Label = "lab" })
+			a, b := n.startNode("a", lax), n.startNode("b", func(cfg *memberlist.Config) { cfg.Label = "lab" })
 			_, err := b.Join([]string{a.LocalNode().Address()})
 			require.NoError(t, err)
 			return []string{a.LocalNode().Address()}, []string{"b"}
 		},
-		"certificate": func(t *testing.T) ([]string, []string) { // it expires within an hour
-			ca, cert, key := pemFiles(t)
-			a := startTLSNode(t, ca, cert, key)
-			return []string{"-tls-ca", ca, "-tls-cert", cert, "-tls-key", key, a.LocalNode().Address()}, []string{"node"}
-		},
-		"other label": func(t *testing.T) ([]string, []string) { // the node could not join
-			a, b := startNode(t, "a"), startNode(t, "b", func(cfg *memberlist.Config) { cfg.Label = "lab" }).LocalNode().Address()
+		"other label": func(t *testing.T, n *testNetwork) ([]string, []string) { // the node could not join
+			a, b := n.startNode("a"), n.startNode("b", func(cfg *memberlist.Config) { cfg.Label = "lab" }).LocalNode().Address()
 			return []string{a.LocalNode().Address(), b}, []string{b}
 		},
-		"other port": func(t *testing.T) ([]string, []string) {
+		"other port": func(t *testing.T, n *testNetwork) ([]string, []string) {
 			// The port belongs to a server that waits for more input, such as a web server.
-			listener, err := net.Listen("tcp", "127.0.0.1:0")
-			require.NoError(t, err)
-			t.Cleanup(func() { _ = listener.Close() })
-			return []string{startNode(t, "a").LocalNode().Address(), listener.Addr().String()}, []string{listener.Addr().String()}
+			server := n.unresponsiveAddr()
+			return []string{n.startNode("a").LocalNode().Address(), server}, []string{server}
 		},
-		"other cluster": func(t *testing.T) ([]string, []string) { // the nodes never joined
-			return []string{startNode(t, "a").LocalNode().Address(), startNode(t, "b").LocalNode().Address()}, []string{"a"}
+		"other cluster": func(t *testing.T, n *testNetwork) ([]string, []string) { // the nodes never joined
+			return []string{n.startNode("a").LocalNode().Address(), n.startNode("b").LocalNode().Address()}, []string{"a"}
 		},
-		"version": func(t *testing.T) ([]string, []string) { // an application was not upgraded
+		"version": func(t *testing.T, n *testNetwork) ([]string, []string) { // an application was not upgraded
 			speaks := func(version uint8) func(*memberlist.Config) {
 				return func(cfg *memberlist.Config) {
 					cfg.DelegateProtocolMin, cfg.DelegateProtocolMax, cfg.DelegateProtocolVersion = version, version, version
 				}
 			}
-			return []string{startNode(t, "a", speaks(4)).LocalNode().Address(), startNode(t, "b", speaks(5)).LocalNode().Address()}, []string{"b", "a"}
+			return []string{n.startNode("a", speaks(4)).LocalNode().Address(), n.startNode("b", speaks(5)).LocalNode().Address()}, []string{"b", "a"}
 		},
-		"accused": func(t *testing.T) ([]string, []string) {
+		"accused": func(t *testing.T, n *testNetwork) ([]string, []string) {
 			// The node can reach doctor, but not its peer.
-			changes := make(chan memberlist.NodeStateType, 10)
-			a := startNode(t, "a", func(cfg *memberlist.Config) {
-				cfg.DisableTcpPings, cfg.ProbeInterval, cfg.ProbeTimeout, cfg.Events = true, 100*time.Millisecond, 50*time.Millisecond, watcher{changes}
-			})
-			addr := a.LocalNode().Address()
-			transport, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{BindAddrs: []string{"127.0.0.1"}, Logger: log.New(io.Discard, "", 0)})
-			require.NoError(t, err)
-			cut := &oneWayTransport{NetTransport: transport, cut: addr}
-			b := startNode(t, "b", func(cfg *memberlist.Config) { cfg.Transport, cfg.ProbeInterval = cut, 0 })
-			join(t, b, a)
-			cut.on.Store(true)
-			for awaitChange(t, changes) != memberlist.StateDead {
-			}
-			return []string{addr}, []string{"b"}
+			a := n.startNode("a")
+			join(t, n.startNode("b", func(cfg *memberlist.Config) { cfg.ProbeInterval = 0 }), a)
+			n.Cut("b", "a")
+			await(t, func() bool { return len(a.Lost()) == 1 })
+			return []string{a.LocalNode().Address()}, []string{"b"}
 		},
-		"views": func(t *testing.T) ([]string, []string) { // CIDRsAllowed omits a node
+		"views": func(t *testing.T, n *testNetwork) ([]string, []string) { // CIDRsAllowed omits a node
 			networks, err := memberlist.ParseCIDRs([]string{"127.0.0.2/32"})
 			require.NoError(t, err)
-			a := startNode(t, "a")
-			b := startNode(t, "b", func(cfg *memberlist.Config) { cfg.BindAddr, cfg.CIDRsAllowed = "127.0.0.2", networks })
+			a := n.startNode("a")
+			b := n.startNode("b", func(cfg *memberlist.Config) {
+				e := endpointOf(cfg)
+				e.advertised = netip.AddrPortFrom(netip.MustParseAddr("127.0.0.2"), e.advertised.Port())
+				cfg.CIDRsAllowed = networks
+			})
 			_, err = b.Join([]string{a.LocalNode().Address()})
 			require.NoError(t, err)
 			return []string{a.LocalNode().Address()}, []string{"b"}
 		},
 	} {
 		t.Run(kind, func(t *testing.T) {
-			t.Parallel()
-			args, nodes := faulty(t)
-			got := runDoctor(t, args...)
-			kind := cmp.Or(map[string]string{"second name": "name", "frozen": "silent", "other label": "label", "other port": "silent", "other cluster": "views"}[kind], kind)
-			require.Contains(t, got, kind)
-			require.Equal(t, nodes, got[kind].Nodes)
-			require.NotEmpty(t, got[kind].Advice)
-			hangs := strings.HasSuffix(t.Name(), "/frozen") || strings.HasSuffix(t.Name(), "/other_port")
-			require.Equal(t, hangs, strings.Contains(got[kind].Advice, "hung or stopped"))
+			inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+				args, nodes := faulty(t, n)
+				got := n.runDoctor(args...)
+				kind := cmp.Or(map[string]string{"second name": "name", "frozen": "silent", "other label": "label", "other port": "silent", "other cluster": "views"}[kind], kind)
+				require.Contains(t, got, kind)
+				require.Equal(t, nodes, got[kind].Nodes)
+				require.NotEmpty(t, got[kind].Advice)
+				hangs := strings.HasSuffix(t.Name(), "/frozen") || strings.HasSuffix(t.Name(), "/other_port")
+				require.Equal(t, hangs, strings.Contains(got[kind].Advice, "hung or stopped"))
+			})
 		})
 	}
+}
+
+func TestDoctorReportsExpiringCertificate(t *testing.T) {
+	t.Parallel()
+	ca, cert, key := pemFiles(t)
+	addr := startTLSNode(t, ca, cert, key).LocalNode().Address()
+	got := runDoctor(t, "-tls-ca", ca, "-tls-cert", cert, "-tls-key", key, addr)["certificate"]
+	require.Equal(t, []string{"node"}, got.Nodes)
+	require.NotEmpty(t, got.Advice)
 }
 
 // An operator who knows which node is failing may give only that node's address.
 func TestDoctorDiagnosesLoneFailingAddress(t *testing.T) {
-	t.Parallel()
-	for want, addr := range map[string]string{
-		"hung or stopped":                   unresponsiveAddr(t),
-		"the process has probably exited":   closedAddr(t),
-		"Open its port for TCP":             packetsOnly(t, startNode(t, "a").LocalNode().Address()),
-		"add the address of another member": unresponsiveAddr(t),
-		"not a metrics or HTTP port":        unresponsiveAddr(t),
-	} {
-		t.Run(want, func(t *testing.T) {
-			t.Parallel()
-			out, stderr, status := runCLI(t, "doctor", "-timeout", "2s", addr)
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		packetsOnly := n.startNode("a", func(cfg *memberlist.Config) { endpointOf(cfg).blocksInboundTCP = true })
+		for want, addr := range map[string]string{
+			"hung or stopped":                   n.unresponsiveAddr(),
+			"the process has probably exited":   n.closedAddr(),
+			"Open its port for TCP":             packetsOnly.LocalNode().Address(),
+			"add the address of another member": n.unresponsiveAddr(),
+			"not a metrics or HTTP port":        n.unresponsiveAddr(),
+		} {
+			out, stderr, status := n.runCLI("doctor", "-timeout", "2s", addr)
 			require.Equal(t, exitProblem, status, stderr)
 			require.Contains(t, out, want)
 			require.Contains(t, out, addr)
-		})
-	}
-	_, stderr, status := runCLI(t, "doctor", "no such host")
-	require.Equal(t, exitError, status, stderr)
-}
-
-// packetsOnly returns the address of a proxy that forwards packets to a node, but not streams.
-func packetsOnly(t *testing.T, addr string) string {
-	t.Helper()
-	outer, err := net.ListenPacket("udp", ownLoopbackIP()+":0") // keeps the TCP port closed
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = outer.Close() })
-	go func() {
-		buf := make([]byte, 1<<16)
-		for {
-			n, from, err := outer.ReadFrom(buf)
-			if err != nil {
-				return
-			}
-			inner, err := net.Dial("udp", addr)
-			if err != nil {
-				return
-			}
-			_, _ = inner.Write(buf[:n])
-			go func() {
-				defer inner.Close()
-				_ = inner.SetReadDeadline(time.Now().Add(10 * time.Second))
-				response := make([]byte, 1<<16)
-				if n, err := inner.Read(response); err == nil {
-					_, _ = outer.WriteTo(response[:n], from)
-				}
-			}()
 		}
-	}()
-	return outer.LocalAddr().String()
+		_, stderr, status := n.runCLI("doctor", "no such host")
+		require.Equal(t, exitError, status, stderr)
+	})
 }
 
 // A tunnel to a node that is down accepts a connection and then closes it, just as a node with a
@@ -437,7 +367,7 @@ func TestDoctorSuspectsTunnelToDeadNode(t *testing.T) {
 		}
 	}()
 	named := func(args ...string) {
-		out, stderr, _ := runCLI(t, append([]string{"doctor", "-timeout", "2s", tunnel.Addr().String()}, args...)...)
+		out, stderr, _ := runCLI(t, append([]string{"doctor", tunnel.Addr().String()}, args...)...)
 		require.Contains(t, out+stderr, "is a tunnel or a proxy", args)
 	}
 	named()
@@ -451,53 +381,40 @@ func TestDoctorSuspectsTunnelToDeadNode(t *testing.T) {
 // Through a tunnel to one node, no member is reachable at its advertised address. Doctor must not
 // blame the members for that.
 func TestDoctorWorksThroughTunnel(t *testing.T) {
-	t.Parallel()
-	var at string
-	idle := func(cfg *memberlist.Config) {
-		cfg.ProbeInterval = 0
-		at = net.JoinHostPort("127.0.0.1", strconv.Itoa(cfg.Transport.(*memberlist.NetTransport).GetAutoBindPort()))
-	}
-	a := startNode(t, "a", advertising(t, closedAddr(t)), idle)
-	tunnel := streamsOnly(t, at)
-	b := startNode(t, "b", advertising(t, closedAddr(t)), idle)
-	_, err := b.Join([]string{tunnel})
-	require.NoError(t, err)
-	require.Equal(t, 2, a.NumMembers())
-	secondTunnel := streamsOnly(t, at)
-	startNode(t, "apart", advertising(t, closedAddr(t)), idle)
-	otherCluster, closed := streamsOnly(t, at), closedAddr(t)
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		var at string
+		idle := func(cfg *memberlist.Config) {
+			cfg.ProbeInterval = 0
+			at = endpointOf(cfg).advertised.String()
+		}
+		a := n.startNode("a", idle, advertising(n.closedAddr()))
+		tunnel := n.streamsOnly(at)
+		b := n.startNode("b", idle, advertising(n.closedAddr()))
+		_, err := b.Join([]string{tunnel})
+		require.NoError(t, err)
+		synctest.Wait()
+		require.Equal(t, 2, a.NumMembers())
+		secondTunnel := n.streamsOnly(at)
+		n.startNode("apart", idle, advertising(n.closedAddr()))
+		otherCluster, closed := n.streamsOnly(at), n.closedAddr()
 
-	t.Run("JSON", func(t *testing.T) {
-		t.Parallel()
-		require.Empty(t, runDoctor(t, tunnel))
-	})
-	t.Run("text", func(t *testing.T) {
-		t.Parallel()
-		out, stderr, status := runCLI(t, "doctor", tunnel)
+		require.Empty(t, n.runDoctor(tunnel))
+		out, stderr, status := n.runCLI("doctor", tunnel)
 		require.Zero(t, status, stderr)
 		require.Contains(t, out, "unreachable from here")
-	})
-	t.Run("two tunnels to one cluster", func(t *testing.T) {
-		t.Parallel()
-		require.Empty(t, runDoctor(t, tunnel, secondTunnel))
-	})
-	t.Run("tunnels to two clusters", func(t *testing.T) {
-		t.Parallel()
-		require.Contains(t, runDoctor(t, tunnel, otherCluster), "views")
-	})
-	t.Run("tunnel and closed port", func(t *testing.T) {
-		t.Parallel()
-		out, _, status := runCLI(t, "doctor", "-timeout", "2s", closed, tunnel)
+		require.Empty(t, n.runDoctor(tunnel, secondTunnel))
+		require.Contains(t, n.runDoctor(tunnel, otherCluster), "views")
+		out, _, status = n.runCLI("doctor", "-timeout", "2s", closed, tunnel)
 		require.Equal(t, exitProblem, status, out)
 		require.Contains(t, out, tunnel+" lists 2 members")
 		require.Contains(t, out, closed+" does not respond to pings or streams")
-	})
 
-	dead := &checkedNode{nodeInfo: nodeInfo{Name: "c", Addr: "10.0.0.3:7946"}, node: listed("c", 7946, memberlist.StateDead), noAck: true, err: memberlist.ErrTimeout}
-	alive := &checkedNode{nodeInfo: nodeInfo{Name: "a", Addr: "10.0.0.1:7946"}, node: listed("a", 7946, memberlist.StateAlive), noAck: true, err: memberlist.ErrTimeout}
-	got := diagnose([]*checkedNode{alive, dead})
-	require.Len(t, got, 1)
-	require.Equal(t, []string{"c"}, got[0].Nodes)
+		dead := &checkedNode{nodeInfo: nodeInfo{Name: "c", Addr: "10.0.0.3:7946"}, node: listed("c", 7946, memberlist.StateDead), noAck: true, err: memberlist.ErrTimeout}
+		alive := &checkedNode{nodeInfo: nodeInfo{Name: "a", Addr: "10.0.0.1:7946"}, node: listed("a", 7946, memberlist.StateAlive), noAck: true, err: memberlist.ErrTimeout}
+		got := diagnose([]*checkedNode{alive, dead})
+		require.Len(t, got, 1)
+		require.Equal(t, []string{"c"}, got[0].Nodes)
+	})
 }
 
 // Doctor also checks the certificate of a node that is not in any member list.
@@ -530,7 +447,7 @@ func TestDoctorChecksCertificateOfNonMember(t *testing.T) {
 		for name, members := range map[string][]string{"alone": nil, "with a member": {startTLSNode(t, ca, cert, key).LocalNode().Address()}} {
 			t.Run(want+" "+name, func(t *testing.T) {
 				t.Parallel()
-				out, stderr, _ := runCLI(t, slices.Concat([]string{"doctor", "-timeout", "2s"}, flags, members, []string{listener.Addr().String()})...)
+				out, stderr, _ := runCLI(t, slices.Concat([]string{"doctor"}, flags, members, []string{listener.Addr().String()})...)
 				require.Contains(t, out, "The certificate of "+listener.Addr().String()+" "+want, stderr)
 				require.NotContains(t, out, "does not respond to pings")
 			})
@@ -540,23 +457,24 @@ func TestDoctorChecksCertificateOfNonMember(t *testing.T) {
 
 // A node name cannot inject a command into the advice that an operator copies.
 func TestDoctorEscapesNamesInAdvice(t *testing.T) {
-	t.Parallel()
-	const name = "db\necho this runs #"
-	a, b := startNode(t, "a"), startNode(t, name, onOwnIP)
-	join(t, b, a)
-	require.NoError(t, b.Shutdown())
-	for _, f := range runDoctor(t, a.LocalNode().Address()) {
-		lines := strings.Split(f.Advice, "\n")
-		require.Len(t, lines, 2)
-		require.Equal(t, "memberlist forget "+a.LocalNode().Address()+` $'db\x0aecho this runs #'`, lines[1])
-		require.NotContains(t, f.Text, "\n")
-		require.Equal(t, []string{name}, f.Nodes)
-	}
-	names := newNodeIndex()
-	accuser := &checkedNode{nodeInfo: nodeInfo{Name: name}, list: names.addList([]memberlist.NodeState{listed("x", 1, memberlist.StateDead)})}
-	got := findAccused([]string{"x"}, []*checkedNode{accuser, {nodeInfo: nodeInfo{Name: "x"}, list: names.addList(nil)}})
-	require.Len(t, got, 1)
-	require.Contains(t, got[0].Text, name+" lists it as dead")
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		const name = "db\necho this runs #"
+		a, b := n.startNode("a"), n.startNode(name)
+		join(t, b, a)
+		require.NoError(t, b.Shutdown())
+		for _, f := range n.runDoctor(a.LocalNode().Address()) {
+			lines := strings.Split(f.Advice, "\n")
+			require.Len(t, lines, 2)
+			require.Equal(t, "memberlist forget "+a.LocalNode().Address()+` $'db\x0aecho this runs #'`, lines[1])
+			require.NotContains(t, f.Text, "\n")
+			require.Equal(t, []string{name}, f.Nodes)
+		}
+		names := newNodeIndex()
+		accuser := &checkedNode{nodeInfo: nodeInfo{Name: name}, list: names.addList([]memberlist.NodeState{listed("x", 1, memberlist.StateDead)})}
+		got := findAccused([]string{"x"}, []*checkedNode{accuser, {nodeInfo: nodeInfo{Name: "x"}, list: names.addList(nil)}})
+		require.Len(t, got, 1)
+		require.Contains(t, got[0].Text, name+" lists it as dead")
+	})
 }
 
 func TestDoctorAllowsShortLivedCertificates(t *testing.T) {
@@ -567,35 +485,17 @@ func TestDoctorAllowsShortLivedCertificates(t *testing.T) {
 	}
 }
 
-// unresponsiveAddr returns an address that accepts connections but never responds.
-func unresponsiveAddr(t *testing.T) string {
-	t.Helper()
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = listener.Close() })
-	return listener.Addr().String()
-}
-
-// closedAddr returns an address that refuses connections. It is the local end of an open
-// connection, which keeps the port from being assigned to another test's node.
-func closedAddr(t *testing.T) string {
-	t.Helper()
-	conn, err := net.Dial("tcp", unresponsiveAddr(t))
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = conn.Close() })
-	return conn.LocalAddr().String()
-}
-
 // Doctor queries unresponsive addresses concurrently.
 func TestDoctorQueriesAddressesConcurrently(t *testing.T) {
-	t.Parallel()
-	args := []string{"-timeout", "1s", startNode(t, "a").LocalNode().Address()}
-	for range 40 {
-		args = append(args, unresponsiveAddr(t))
-	}
-	began := time.Now()
-	require.Contains(t, runDoctor(t, args...), "silent")
-	require.Less(t, time.Since(began), 20*time.Second)
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		args := []string{"-timeout", "1s", n.startNode("a").LocalNode().Address()}
+		for range 40 {
+			args = append(args, n.unresponsiveAddr())
+		}
+		began := time.Now()
+		require.Contains(t, n.runDoctor(args...), "silent")
+		require.Less(t, time.Since(began), 20*time.Second)
+	})
 }
 
 // Doctor names the cause if a certificate is for another name, or is not valid by this host's
@@ -652,10 +552,7 @@ func TestNodeListsAreCompact(t *testing.T) {
 
 // A shell parses a quoted name as one word, whatever the name contains.
 func TestAdviceQuotesNamesForShell(t *testing.T) {
-	bash, err := exec.LookPath("bash")
-	if err != nil {
-		t.Skip(err)
-	}
+	bash := findBash(t)
 	for _, name := range []string{"web-1", "Anna's Mac", "dep 1", "node $HOME", "a;b", "`id`", `back\slash`, `"`, "", "tab\there'", "\x1b[2J\xff\\", "[::1]:7946", "*", "~", "ü", "a\u202eb'!c"} {
 		word := quoted(name)
 		require.Equal(t, word, printable(word))
@@ -698,55 +595,52 @@ func TestAdviceRepeatsAccessFlagsWithoutKeys(t *testing.T) {
 
 // A dead member is listed until it is forgotten.
 func TestForget(t *testing.T) {
-	t.Parallel()
-	changes := make(chan memberlist.NodeStateType, 10)
-	a, b, c := startNode(t, "a", fixedTimeouts, func(cfg *memberlist.Config) {
-		cfg.ProbeInterval, cfg.ProbeTimeout, cfg.GossipToTheDeadTime = 300*time.Millisecond, 150*time.Millisecond, time.Millisecond
-		cfg.Events = watcher{changes}
-	}), startNode(t, "b", onOwnIP), startNode(t, "c")
-	join(t, b, a)
-	join(t, c, a)
-	addr := a.LocalNode().Address()
-	_, stderr, status := runCLI(t, "forget", addr, "b")
-	require.Equal(t, exitError, status)
-	require.Contains(t, stderr, "only a dead")
-	_, stderr, status = runCLI(t, "forget", addr)
-	require.Equal(t, exitError, status)
-	require.Contains(t, stderr, "the name of the dead member")
-	require.NoError(t, b.Shutdown())
-	for awaitChange(t, changes) != memberlist.StateDead {
-	}
-	time.Sleep(500 * time.Millisecond) // until only its tombstone remains
-	out, _, status := runCLI(t, "peek", addr)
-	require.Equal(t, exitProblem, status)
-	require.Regexp(t, `(?m)^b .* dead `, out)
-	_, stderr, _ = runCLI(t, "forget", addr, "B")
-	require.Contains(t, stderr, "Dead members: b at "+b.LocalNode().Address())
-	// Send the request to another node, so that the first one keeps b, as hashicorp/memberlist
-	// would.
-	elsewhere := startNode(t, "elsewhere").LocalNode().Address()
-	_, stderr, status = runCLI(t, "forget", streamsOnly(t, addr, addr, elsewhere, addr), "b")
-	require.Equal(t, exitError, status)
-	require.Contains(t, stderr, "still lists b as dead")
-	out, stderr, status = runCLI(t, "force-leave", addr, "b")
-	require.Zero(t, status, stderr)
-	require.Equal(t, "Removed b from the cluster.\n", out)
-	require.Eventually(t, func() bool { return len(a.Lost()) == 0 }, time.Minute, 5*time.Millisecond)
-	out, _, status = runCLI(t, "peek", addr)
-	require.Zero(t, status, out)
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		a := n.startNode("a", func(cfg *memberlist.Config) { cfg.GossipToTheDeadTime = time.Millisecond })
+		b, c := n.startNode("b"), n.startNode("c")
+		join(t, b, a)
+		join(t, c, a)
+		addr := a.LocalNode().Address()
+		_, stderr, status := n.runCLI("forget", addr, "b")
+		require.Equal(t, exitError, status)
+		require.Contains(t, stderr, "only a dead")
+		_, stderr, status = n.runCLI("forget", addr)
+		require.Equal(t, exitError, status)
+		require.Contains(t, stderr, "the name of the dead member")
+		require.NoError(t, b.Shutdown())
+		time.Sleep(30 * time.Second) // until only its tombstone remains
+		out, _, status := n.runCLI("peek", addr)
+		require.Equal(t, exitProblem, status)
+		require.Regexp(t, `(?m)^b .* dead `, out)
+		_, stderr, _ = n.runCLI("forget", addr, "B")
+		require.Contains(t, stderr, "Dead members: b at "+b.LocalNode().Address())
+		// Send the request to another node, so that the first one keeps b, as hashicorp/memberlist
+		// would.
+		elsewhere := n.startNode("elsewhere").LocalNode().Address()
+		_, stderr, status = n.runCLI("forget", n.streamsOnly(addr, addr, elsewhere, addr), "b")
+		require.Equal(t, exitError, status)
+		require.Contains(t, stderr, "still lists b as dead")
+		out, stderr, status = n.runCLI("force-leave", addr, "b")
+		require.Zero(t, status, stderr)
+		require.Equal(t, "Removed b from the cluster.\n", out)
+		await(t, func() bool { return len(a.Lost()) == 0 })
+		out, _, status = n.runCLI("peek", addr)
+		require.Zero(t, status, out)
+	})
 }
 
 // After finding a dead member, doctor suggests the why command.
 func TestDoctorSuggestsWhyCommand(t *testing.T) {
-	t.Parallel()
-	a, b := startNode(t, "a", fixedTimeouts), startNode(t, "b", onOwnIP)
-	join(t, b, a)
-	require.NoError(t, b.Shutdown())
-	at := a.LocalNode().Address()
-	require.Eventually(t, func() bool { return len(a.Lost()) == 1 }, time.Minute, 100*time.Millisecond)
-	out, _, status := runCLI(t, "doctor", at)
-	require.Equal(t, exitProblem, status)
-	require.Contains(t, out, "\nTo find out why members died, run: memberlist why "+at+"\n")
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		a, b := n.startNode("a"), n.startNode("b")
+		join(t, b, a)
+		require.NoError(t, b.Shutdown())
+		at := a.LocalNode().Address()
+		await(t, func() bool { return len(a.Lost()) == 1 })
+		out, _, status := n.runCLI("doctor", at)
+		require.Equal(t, exitProblem, status)
+		require.Contains(t, out, "\nTo find out why members died, run: memberlist why "+at+"\n")
+	})
 }
 
 // If all members on other hosts fail in the same way, doctor suspects this host first.
@@ -789,29 +683,16 @@ func TestDoctorBlamesLocalHostFirst(t *testing.T) {
 // A member that cannot open streams passes all of doctor's direct checks. Only its journal shows
 // the fault.
 func TestDoctorFindsBlockedOutgoingTCP(t *testing.T) {
-	t.Parallel()
-	transport, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{BindAddrs: []string{"127.0.0.1"}, Logger: log.New(io.Discard, "", 0)})
-	require.NoError(t, err)
-	idle := func(cfg *memberlist.Config) { cfg.ProbeInterval = 0 }
-	x := startNode(t, "x", idle, func(cfg *memberlist.Config) {
-		cfg.Transport, cfg.PushPullInterval = noDialTransport{transport}, 20*time.Millisecond
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		x := n.startNode("x", func(cfg *memberlist.Config) { endpointOf(cfg).blocksOutboundTCP = true })
+		join(t, n.startNode("a"), x)
+		b := n.startNode("b")
+		join(t, b, x)
+		time.Sleep(5 * time.Minute)
+		got := n.runDoctor(b.LocalNode().Address())["tcp"]
+		require.Contains(t, got.Text, "x could not reach a and b over TCP")
+		require.Equal(t, []string{"x"}, got.Nodes)
 	})
-	join(t, startNode(t, "a", idle), x)
-	b := startNode(t, "b", idle)
-	join(t, b, x)
-	var got finding
-	require.Eventually(t, func() bool {
-		got = runDoctor(t, "-timeout", "10s", b.LocalNode().Address())["tcp"]
-		return strings.Contains(got.Text, "x could not reach a and b over TCP")
-	}, time.Minute, 50*time.Millisecond)
-	require.Equal(t, []string{"x"}, got.Nodes)
-}
-
-// noDialTransport fails to open any stream.
-type noDialTransport struct{ *memberlist.NetTransport }
-
-func (noDialTransport) DialAddressTimeout(memberlist.Address, time.Duration) (net.Conn, error) {
-	return nil, os.ErrDeadlineExceeded
 }
 
 // Journal entries count only if they are recent, involve several peers, and concern the current

@@ -1,6 +1,7 @@
 package main
 
-// This file runs the commands as processes against nodes on loopback, and has the helpers for that.
+// This file tests the simpler commands, and has the helpers that run a command as a process against
+// nodes on loopback.
 
 import (
 	"bufio"
@@ -15,24 +16,24 @@ import (
 	"encoding/pem"
 	"errors"
 	"flag"
-	"fmt"
 	"io"
 	"log"
 	"math/big"
-	mathrand "math/rand/v2"
 	"net"
 	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
-	"github.com/memberlist/memberlist"
 	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist"
 )
 
 // If this environment variable is set, the test binary runs main instead of the tests.
@@ -42,20 +43,84 @@ func TestMain(m *testing.M) {
 	if os.Getenv(runMainEnv) != "" {
 		main()
 	}
-	// These tests spend their time waiting, so the default of one test per core is far too low.
-	// A -parallel flag on the command line still takes precedence.
-	if err := flag.Set("test.parallel", "32"); err != nil {
+	if err := os.Unsetenv("MEMBERLIST_KEY"); err != nil {
+		panic(err)
+	}
+	// The tests in real time mostly wait, so the default of one test per core is too low. A
+	// -parallel flag on the command line still takes precedence.
+	if err := flag.Set("test.parallel", "8"); err != nil {
 		panic(err)
 	}
 	os.Exit(m.Run())
 }
 
-// cliCommand returns a command that runs the test binary as the command line tool. The command does
-// not inherit MEMBERLIST_KEY.
+// generousTimeout limits every wait in real time. A passing test never waits that long.
+const generousTimeout = 2 * time.Minute
+
+// await waits until condition holds. Unlike require.Eventually, it calls condition on the test's
+// goroutine, so condition may fail the test.
+func await(t *testing.T, condition func() bool) {
+	t.Helper()
+	deadline := time.Now().Add(generousTimeout)
+	for !condition() {
+		require.True(t, time.Now().Before(deadline), "timed out waiting for a condition")
+		time.Sleep(100 * time.Millisecond)
+	}
+}
+
+// skipIfUnavailable skips the test if err shows that the host lacks something that the test needs.
+// With MEMBERLIST_TEST_NO_SKIP=1, the test fails instead.
+func skipIfUnavailable(t *testing.T, what string, err error) {
+	t.Helper()
+	if err == nil {
+		return
+	}
+	if os.Getenv("MEMBERLIST_TEST_NO_SKIP") == "1" {
+		t.Fatalf("the test needs %s: %v", what, err)
+	}
+	t.Skipf("the test needs %s: %v", what, err)
+}
+
+// skipOnWindows skips a test of a feature that Windows does not have.
+func skipOnWindows(t *testing.T, feature string) {
+	t.Helper()
+	if runtime.GOOS == "windows" {
+		t.Skip("Windows does not have ", feature)
+	}
+}
+
+// findBash returns the path of Bash, or skips the test.
+func findBash(t *testing.T) string {
+	t.Helper()
+	skipOnWindows(t, "a native Bash")
+	bash, err := exec.LookPath("bash")
+	skipIfUnavailable(t, "Bash", err)
+	return bash
+}
+
+// interrupt ends a command as Ctrl-C does, and requires it to succeed. On Windows, where that
+// signal cannot be sent, it kills the command.
+func interrupt(t *testing.T, cmd *exec.Cmd) {
+	t.Helper()
+	if runtime.GOOS == "windows" {
+		require.NoError(t, cmd.Process.Kill())
+		_ = cmd.Wait()
+		return
+	}
+	require.NoError(t, cmd.Process.Signal(os.Interrupt))
+	require.NoError(t, cmd.Wait())
+}
+
+// cliCommand returns a command that runs the test binary as the command line tool. Requests to
+// nodes get a generous timeout.
 func cliCommand(ctx context.Context, args ...string) *exec.Cmd {
+	for _, spec := range commandSpecs {
+		if len(args) > 0 && slices.Contains(spec.names(), args[0]) && strings.HasPrefix(spec.args, "ADDR") {
+			args = slices.Concat(args[:1], []string{"-timeout", generousTimeout.String()}, args[1:])
+		}
+	}
 	cmd := exec.CommandContext(ctx, os.Args[0], args...)
-	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "MEMBERLIST_KEY=") })
-	cmd.Env = append(cmd.Env, runMainEnv+"=1", "GORACE=atexit_sleep_ms=0")
+	cmd.Env = append(os.Environ(), runMainEnv+"=1", "GORACE=atexit_sleep_ms=0")
 	return cmd
 }
 
@@ -80,10 +145,22 @@ func (metaDelegate) GetBroadcasts(int, int) [][]byte      { return nil }
 func (metaDelegate) LocalState(bool) []byte               { return nil }
 func (metaDelegate) MergeRemoteState(_ []byte, join bool) {}
 
+// startNode starts a node on loopback. It does not probe, so a busy host cannot cause suspicions.
 func startNode(t *testing.T, name string, changes ...func(*memberlist.Config)) *memberlist.Memberlist {
 	t.Helper()
 	cfg := memberlist.DefaultLocalConfig()
-	cfg.Name, cfg.BindAddr, cfg.BindPort, cfg.LogOutput = name, "127.0.0.1", 0, io.Discard
+	cfg.BindAddr = "127.0.0.1"
+	cfg.BindPort = 0
+	cfg.TCPTimeout = generousTimeout
+	cfg.ProbeInterval = 0
+	return createNode(t, name, cfg, changes)
+}
+
+// createNode creates a node that is shut down when the test ends.
+func createNode(t *testing.T, name string, cfg *memberlist.Config, changes []func(*memberlist.Config)) *memberlist.Memberlist {
+	t.Helper()
+	cfg.Name = name
+	cfg.LogOutput = io.Discard
 	for _, change := range changes {
 		change(cfg)
 	}
@@ -95,54 +172,50 @@ func startNode(t *testing.T, name string, changes ...func(*memberlist.Config)) *
 
 // peek prints the members, and escapes hostile names and metadata.
 func TestPeek(t *testing.T) {
-	t.Parallel()
-	m := startNode(t, "evil\x1b[2J\u009b2J", func(cfg *memberlist.Config) { cfg.Delegate = metaDelegate("\x1b]0;title\x07") })
-	addr := m.LocalNode().Address()
-	out, stderr, status := runCLI(t, "peek", addr)
-	require.Zero(t, status, stderr)
-	require.NotContains(t, out, "\x1b")
-	require.Contains(t, out, `evil\x1b[2J\u009b2J`)
-	require.Contains(t, out, "alive")
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		m := n.startNode("evil\x1b[2J\u009b2J", func(cfg *memberlist.Config) { cfg.Delegate = metaDelegate("\x1b]0;title\x07") })
+		addr := m.LocalNode().Address()
+		out, stderr, status := n.runCLI("peek", addr)
+		require.Zero(t, status, stderr)
+		require.NotContains(t, out, "\x1b")
+		require.Contains(t, out, `evil\x1b[2J\u009b2J`)
+		require.Contains(t, out, "alive")
 
-	out, _, status = runCLI(t, "peek", "-json", addr)
-	require.Zero(t, status)
-	require.NotContains(t, out, "\u009b")
-	var got struct{ Nodes []nodeInfo }
-	require.NoError(t, json.Unmarshal([]byte(out), &got))
-	require.Equal(t, "evil\x1b[2J\u009b2J", got.Nodes[0].Name)
-	require.Equal(t, 1, m.NumMembers())
+		out, _, status = n.runCLI("peek", "-json", addr)
+		require.Zero(t, status)
+		require.NotContains(t, out, "\u009b")
+		var got struct{ Nodes []nodeInfo }
+		require.NoError(t, json.Unmarshal([]byte(out), &got))
+		require.Equal(t, "evil\x1b[2J\u009b2J", got.Nodes[0].Name)
+		require.Equal(t, 1, m.NumMembers())
 
-	_, stderr, status = runCLI(t, "peek", "-label", "other", addr)
-	require.Equal(t, exitError, status)
-	require.Contains(t, stderr, "wrong label")
-	require.NotContains(t, stderr, "set -label")
-	_, stderr, _ = runCLI(t, "peek", startNode(t, "a", func(cfg *memberlist.Config) { cfg.Label = "lab" }).LocalNode().Address())
-	require.Contains(t, stderr, "set -label")
+		_, stderr, status = n.runCLI("peek", "-label", "other", addr)
+		require.Equal(t, exitError, status)
+		require.Contains(t, stderr, "wrong label")
+		require.NotContains(t, stderr, "set -label")
+		_, stderr, _ = n.runCLI("peek", n.startNode("a", func(cfg *memberlist.Config) { cfg.Label = "lab" }).LocalNode().Address())
+		require.Contains(t, stderr, "set -label")
+	})
 }
 
 // An operator may copy a web server's port from an alert. The error suggests the gossip port
 // instead.
 func TestHintForWebServerPort(t *testing.T) {
-	t.Parallel()
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	defer listener.Close()
-	go func() {
-		if conn, err := listener.Accept(); err == nil {
-			_, _ = io.WriteString(conn, "HTTP/1.1 400 Bad Request\r\n\r\n")
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		addr := n.serve(func(conn net.Conn) {
+			go func() { _, _ = io.WriteString(conn, "HTTP/1.1 400 Bad Request\r\n\r\n") }()
 			_, _ = io.Copy(io.Discard, conn)
-			_ = conn.Close()
-		}
-	}()
-	_, port, err := net.SplitHostPort(listener.Addr().String())
-	require.NoError(t, err)
-	_, stderr, status := runCLI(t, "doctor", "-label", "lab", "127.0.0.1:"+port, "127.0.0.2:"+port)
-	require.Equal(t, exitError, status)
-	require.Contains(t, stderr, "belongs to a web server")
-	require.Contains(t, stderr, ": memberlist doctor -label lab 127.0.0.1 127.0.0.2\n")
-	// Some web servers do not respond, but wait for the rest of a request.
-	_, stderr, _ = runCLI(t, "peek", "-timeout", "100ms", "127.0.0.1:"+port)
-	require.Contains(t, stderr, ": memberlist peek 127.0.0.1\n")
+		})
+		_, port, err := net.SplitHostPort(addr)
+		require.NoError(t, err)
+		_, stderr, status := n.runCLI("doctor", "-label", "lab", "127.0.0.1:"+port, "127.0.0.2:"+port)
+		require.Equal(t, exitError, status)
+		require.Contains(t, stderr, "belongs to a web server")
+		require.Contains(t, stderr, ": memberlist doctor -label lab 127.0.0.1 127.0.0.2\n")
+		// Some web servers do not respond, but wait for the rest of a request.
+		_, stderr, _ = n.runCLI("peek", n.unresponsiveAddr())
+		require.Contains(t, stderr, ": memberlist peek 127.0.0.1\n")
+	})
 }
 
 // pemFiles writes a self-signed certificate and its key, and returns their paths. The certificate
@@ -177,6 +250,7 @@ func startTLSNode(t *testing.T, ca, cert, key string) *memberlist.Memberlist {
 	require.NoError(t, err)
 	transport, err := memberlist.NewTLSTransport(&memberlist.TLSTransportConfig{
 		BindAddr: "127.0.0.1", GetTLS: files, VerifyPeer: memberlist.VerifyNodeName, Logger: log.New(io.Discard, "", 0),
+		HandshakeTimeout: generousTimeout,
 	})
 	require.NoError(t, err)
 	return startNode(t, "node", func(cfg *memberlist.Config) { cfg.Transport = transport })
@@ -197,8 +271,7 @@ func TestAgentAndPingOverTLS(t *testing.T) {
 	printed := startLines(t, agent)
 	require.Contains(t, nextLine(t, printed), "node other is listening on 127.0.0.1:")
 	require.Equal(t, "joined, 2 members", nextLine(t, printed))
-	require.NoError(t, agent.Process.Signal(os.Interrupt))
-	require.NoError(t, agent.Wait())
+	interrupt(t, agent)
 
 	_, stderr, status = runCLI(t, "agent", "-bind", "127.0.0.1:0", "-tls-ca", ca)
 	require.Equal(t, exitError, status)
@@ -208,9 +281,9 @@ func TestAgentAndPingOverTLS(t *testing.T) {
 // The TLS files can be pipes, which can be read only once.
 func TestTLSFilesAreReadOnce(t *testing.T) {
 	t.Parallel()
-	if _, err := os.Stat("/dev/fd"); err != nil {
-		t.Skip("this system has no /dev/fd")
-	}
+	skipOnWindows(t, "/dev/fd")
+	_, err := os.Stat("/dev/fd")
+	skipIfUnavailable(t, "/dev/fd", err)
 	ca, cert, key := pemFiles(t)
 	a := startTLSNode(t, ca, cert, key)
 	text, err := os.ReadFile(ca)
@@ -250,7 +323,7 @@ func TestPeekOverTLS(t *testing.T) {
 		"rejected the client certificate":     {"peek", "-tls-ca", ca, "-tls-name", "node", addr},
 		"valid for node, other, not third":    {"peek", "-tls-ca", ca, "-tls-cert", cert, "-tls-key", key, "third/" + addr},
 		"require -tls-ca":                     {"peek", "-tls-name", "node", addr},
-		"no such file":                        {"peek", "-tls-ca", ca + "x", addr},
+		"cert.pemx":                           {"peek", "-tls-ca", ca + "x", addr},
 		"has no certificate in PEM format":    {"peek", "-tls-ca", key, addr},
 		"failed to find certificate PEM data": {"peek", "-tls-ca", ca, "-tls-cert", key, "-tls-key", key, addr},
 	} {
@@ -262,93 +335,74 @@ func TestPeekOverTLS(t *testing.T) {
 
 // peek exits with status 1 if a member is suspect or dead.
 func TestPeekExitStatusReportsFailedMembers(t *testing.T) {
-	t.Parallel()
-	a, b := startNode(t, "a", fixedTimeouts), startNode(t, "b", onOwnIP)
-	join(t, b, a)
-	addr := a.LocalNode().Address()
-	_, stderr, status := runCLI(t, "peek", addr)
-	require.Zero(t, status, stderr)
-	require.NoError(t, b.Shutdown())
-	for _, state := range []memberlist.NodeStateType{memberlist.StateSuspect, memberlist.StateDead} {
-		require.Eventually(t, func() bool {
-			return slices.ContainsFunc(a.Snapshot(), func(s memberlist.NodeStatus) bool { return s.Node.State >= state })
-		}, time.Minute, 20*time.Millisecond)
-		out, stderr, status := runCLI(t, "peek", addr)
-		require.Equal(t, exitProblem, status, stderr)
-		require.Regexp(t, `(?m)^b .* (suspect|dead) `, out)
-	}
-}
-
-// watcher sends the new state of each member that changes to a channel.
-type watcher struct{ changes chan memberlist.NodeStateType }
-
-func (watcher) NotifyJoin(*memberlist.Node)        {}
-func (watcher) NotifyLeave(*memberlist.Node)       {}
-func (watcher) NotifyUpdate(*memberlist.Node)      {}
-func (w watcher) NotifyChange(c memberlist.Change) { w.changes <- c.To }
-
-func awaitChange(t *testing.T, changes <-chan memberlist.NodeStateType) memberlist.NodeStateType {
-	t.Helper()
-	select {
-	case state := <-changes:
-		return state
-	case <-time.After(time.Minute):
-		t.Fatal("timed out waiting for a state change")
-		return 0
-	}
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		a, b := n.startNode("a"), n.startNode("b")
+		join(t, b, a)
+		addr := a.LocalNode().Address()
+		_, stderr, status := n.runCLI("peek", addr)
+		require.Zero(t, status, stderr)
+		require.NoError(t, b.Shutdown())
+		for _, state := range []memberlist.NodeStateType{memberlist.StateSuspect, memberlist.StateDead} {
+			await(t, func() bool {
+				return slices.ContainsFunc(a.Snapshot(), func(s memberlist.NodeStatus) bool { return s.Node.State >= state })
+			})
+			out, stderr, status := n.runCLI("peek", addr)
+			require.Equal(t, exitProblem, status, stderr)
+			require.Regexp(t, `(?m)^b .* (suspect|dead) `, out)
+		}
+	})
 }
 
 // diff shows the members that only one of the nodes lists.
 func TestDiff(t *testing.T) {
-	t.Parallel()
-	a, b := startNode(t, "a"), startNode(t, "b")
-	one, two := a.LocalNode().Address(), b.LocalNode().Address()
-	out, _, status := runCLI(t, "diff", one, two)
-	require.Equal(t, exitProblem, status)
-	require.Contains(t, out, two+": not listed")
-	out, _, status = runCLI(t, "diff", one, one)
-	require.Zero(t, status)
-	require.Empty(t, out)
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		a, b := n.startNode("a"), n.startNode("b")
+		one, two := a.LocalNode().Address(), b.LocalNode().Address()
+		out, _, status := n.runCLI("diff", one, two)
+		require.Equal(t, exitProblem, status)
+		require.Contains(t, out, two+": not listed")
+		out, _, status = n.runCLI("diff", one, one)
+		require.Zero(t, status)
+		require.Empty(t, out)
+	})
 }
 
 // Members can be selected by state and name.
 func TestPeekFiltersByStateAndName(t *testing.T) {
-	t.Parallel()
-	a, b, c := startNode(t, "web-1"), startNode(t, "web-2"), startNode(t, "db-1")
-	join(t, b, a)
-	join(t, c, a)
-	require.NoError(t, b.Leave(time.Minute))
-	addr := a.LocalNode().Address()
-	for args, want := range map[string][]string{
-		"-name ^web": {"web-1", "web-2"}, "-state left": {"web-2"}, "-state alive,suspect": {"db-1", "web-1"}, "-state alive -name ^web": {"web-1"},
-	} {
-		out, stderr, status := runCLI(t, append(append([]string{"peek", "-json"}, strings.Fields(args)...), addr)...)
-		require.Zero(t, status, stderr)
-		var got struct{ Nodes []nodeInfo }
-		require.NoError(t, json.Unmarshal([]byte(out), &got))
-		var names []string
-		for _, n := range got.Nodes {
-			names = append(names, n.Name)
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		a, b, c := n.startNode("web-1"), n.startNode("web-2"), n.startNode("db-1")
+		join(t, b, a)
+		join(t, c, a)
+		require.NoError(t, b.Leave(time.Minute))
+		addr := a.LocalNode().Address()
+		for args, want := range map[string][]string{
+			"-name ^web": {"web-1", "web-2"}, "-state left": {"web-2"}, "-state alive,suspect": {"db-1", "web-1"}, "-state alive -name ^web": {"web-1"},
+		} {
+			out, stderr, status := n.runCLI(append(append([]string{"peek", "-json"}, strings.Fields(args)...), addr)...)
+			require.Zero(t, status, stderr)
+			var got struct{ Nodes []nodeInfo }
+			require.NoError(t, json.Unmarshal([]byte(out), &got))
+			var names []string
+			for _, node := range got.Nodes {
+				names = append(names, node.Name)
+			}
+			require.Equal(t, want, names, args)
 		}
-		require.Equal(t, want, names, args)
-	}
-	_, stderr, status := runCLI(t, "peek", "-state", "lame", addr)
-	require.Equal(t, exitError, status)
-	require.Contains(t, stderr, "use alive, suspect, dead or left")
+		_, stderr, status := n.runCLI("peek", "-state", "lame", addr)
+		require.Equal(t, exitError, status)
+		require.Contains(t, stderr, "use alive, suspect, dead or left")
+	})
 }
 
 // The script for bash completes commands and flags.
 func TestCompletion(t *testing.T) {
 	t.Parallel()
-	bash, err := exec.LookPath("bash")
-	if err != nil {
-		t.Skip(err)
-	}
+	bash := findBash(t)
 	script, _, status := runCLI(t, "completion", "bash")
 	require.Zero(t, status)
 	for typed, want := range map[string]string{"memberlist pe": "peek", "memberlist for": "forget\nforce-leave", "memberlist peek -tls-c": "-tls-ca\n-tls-cert"} {
 		cmd := cliCommand(t.Context())
-		cmd.Path, cmd.Args = bash, []string{"bash", "-c", "memberlist() { " + os.Args[0] + ` "$@"; }` + "\n" + script + `
+		cmd.Path, cmd.Args = bash, []string{"bash", "-c", "memberlist() { " + quoted(os.Args[0]) + ` "$@"; }` + "\n" + script + `
 COMP_WORDS=(` + typed + `) COMP_CWORD=$((${#COMP_WORDS[@]} - 1))
 _memberlist
 printf '%s\n' "${COMPREPLY[@]}"`}
@@ -372,9 +426,7 @@ func TestPing(t *testing.T) {
 func TestPingReachesNodeThatHasOnlyIPv6(t *testing.T) {
 	t.Parallel()
 	l, err := net.Listen("tcp", "[::1]:0")
-	if err != nil {
-		t.Skip("no IPv6 loopback: ", err)
-	}
+	skipIfUnavailable(t, "IPv6 on loopback", err)
 	l.Close()
 	m := startNode(t, "a", func(cfg *memberlist.Config) { cfg.BindAddr = "::1" })
 	out, stderr, status := runCLI(t, "ping", m.LocalNode().Address())
@@ -402,7 +454,7 @@ func TestPingIsAckedAtSourceAddress(t *testing.T) {
 			if _, err := inside.Write(buf[:n]); err != nil {
 				return err
 			}
-			_ = inside.SetReadDeadline(time.Now().Add(10 * time.Second))
+			_ = inside.SetReadDeadline(time.Now().Add(generousTimeout))
 			if n, err = inside.Read(buf); err != nil {
 				return err
 			}
@@ -410,7 +462,7 @@ func TestPingIsAckedAtSourceAddress(t *testing.T) {
 			return err
 		}()
 	}()
-	out, stderr, status := runCLI(t, "ping", "-timeout", "20s", listener.LocalAddr().String())
+	out, stderr, status := runCLI(t, "ping", listener.LocalAddr().String())
 	require.NoError(t, <-proxied)
 	require.Zero(t, status, out+stderr)
 }
@@ -449,6 +501,7 @@ func TestAgentJoinsAtTheDefaultPort(t *testing.T) {
 // Keys can be read from a pipe, so that they never touch a disk.
 func TestKeyFileCanBePipe(t *testing.T) {
 	t.Parallel()
+	skipOnWindows(t, "/dev/stdin")
 	addr := startNode(t, "a", func(cfg *memberlist.Config) { cfg.SecretKey = []byte("0123456789abcdef") }).LocalNode().Address()
 	for _, command := range []string{"peek", "ping", "doctor"} {
 		run := cliCommand(t.Context(), command, "-key-file", "/dev/stdin", addr)
@@ -464,7 +517,7 @@ func TestPingDoesNotAdvertiseAddress(t *testing.T) {
 	t.Parallel()
 	ca, cert, key := pemFiles(t)
 	for _, args := range [][]string{nil, {"-tls-ca", ca, "-tls-cert", cert, "-tls-key", key}} {
-		c := &command{flags: flag.NewFlagSet("ping", flag.ContinueOnError)}
+		c := &command{environment: hostEnvironment(), flags: flag.NewFlagSet("ping", flag.ContinueOnError)}
 		c.loadTLS = sync.OnceValues(c.readTLS)
 		c.clusterFlags()
 		_, err := c.parse(args, 0, 0)
@@ -478,24 +531,25 @@ func TestPingDoesNotAdvertiseAddress(t *testing.T) {
 
 // Every key in the file is tried, so the commands work at any stage of a key rotation.
 func TestKeyFileTriesEveryKey(t *testing.T) {
-	t.Parallel()
-	addr := startNode(t, "a", func(cfg *memberlist.Config) { cfg.SecretKey = []byte("0123456789abcdef") }).LocalNode().Address()
-	path := filepath.Join(t.TempDir(), "keys")
-	keys := "# next\nfedcba98765432100123456789abcdef\n\n# now\n30313233343536373839616263646566\n"
-	require.NoError(t, os.WriteFile(path, []byte(keys), 0o600))
-	for _, command := range []string{"peek", "ping", "doctor"} {
-		out, stderr, status := runCLI(t, command, "-key-file", path, addr)
-		require.Zero(t, status, out+stderr)
-	}
-	for want, args := range map[string][]string{
-		"no such file":       {"-key-file", path + "x"},
-		"mutually exclusive": {"-key-file", path, "-key", "30313233343536373839616263646566"},
-		"use -key-file":      {"-key", path},
-	} {
-		_, stderr, status := runCLI(t, append(append([]string{"peek"}, args...), addr)...)
-		require.Equal(t, exitError, status)
-		require.Contains(t, stderr, want)
-	}
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		addr := n.startNode("a", func(cfg *memberlist.Config) { cfg.SecretKey = []byte("0123456789abcdef") }).LocalNode().Address()
+		path := filepath.Join(t.TempDir(), "keys")
+		keys := "# next\nfedcba98765432100123456789abcdef\n\n# now\n30313233343536373839616263646566\n"
+		require.NoError(t, os.WriteFile(path, []byte(keys), 0o600))
+		for _, command := range []string{"peek", "ping", "doctor"} {
+			out, stderr, status := n.runCLI(command, "-key-file", path, addr)
+			require.Zero(t, status, out+stderr)
+		}
+		for want, args := range map[string][]string{
+			"keysx":              {"-key-file", path + "x"},
+			"mutually exclusive": {"-key-file", path, "-key", "30313233343536373839616263646566"},
+			"use -key-file":      {"-key", path},
+		} {
+			_, stderr, status := n.runCLI(append(append([]string{"peek"}, args...), addr)...)
+			require.Equal(t, exitError, status)
+			require.Contains(t, stderr, want)
+		}
+	})
 }
 
 // watch survives a key rotation if the new key is in the key file.
@@ -523,77 +577,41 @@ func TestWatchFollowsTheKeyFile(t *testing.T) {
 
 // ping explains why it may not have received an ack.
 func TestPingExplainsMissingAck(t *testing.T) {
-	t.Parallel()
-	key := []byte("0123456789abcdef")
-	encrypted := startNode(t, "sealed", func(cfg *memberlist.Config) { cfg.SecretKey, cfg.Label = key, "lab" }).LocalNode().Address()
-	ca, cert, private := pemFiles(t)
-	secure := startTLSNode(t, ca, cert, private).LocalNode().Address()
-	streams := streamsOnly(t, startNode(t, "streams").LocalNode().Address())
-	for want, args := range map[string][]string{
-		"connection refused":            {"127.0.0.1:1"},
-		"wrong label":                   {"-key", base64.StdEncoding.EncodeToString(key), encrypted},
-		"requires a key":                {"-label", "lab", encrypted},
-		"the key or the label does not": {"-label", "lab", "-key", base64.StdEncoding.EncodeToString([]byte("fedcba9876543210")), encrypted},
-		"it speaks TLS":                 {secure},
-		"not over UDP":                  {streams},
-		"is not named two":              {"two/" + startNode(t, "one").LocalNode().Address()},
-		"the node does not speak TLS":   {"-tls-ca", ca, "-tls-cert", cert, "-tls-key", private, streams},
-	} {
-		t.Run(want, func(t *testing.T) {
-			t.Parallel()
-			out, stderr, status := runCLI(t, append([]string{"ping", "-timeout", "2s"}, args...)...)
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		key := []byte("0123456789abcdef")
+		encrypted := n.startNode("sealed", func(cfg *memberlist.Config) { cfg.SecretKey, cfg.Label = key, "lab" }).LocalNode().Address()
+		streams := n.streamsOnly(n.startNode("streams").LocalNode().Address())
+		for want, args := range map[string][]string{
+			"connection refused":            {n.closedAddr()},
+			"wrong label":                   {"-key", base64.StdEncoding.EncodeToString(key), encrypted},
+			"requires a key":                {"-label", "lab", encrypted},
+			"the key or the label does not": {"-label", "lab", "-key", base64.StdEncoding.EncodeToString([]byte("fedcba9876543210")), encrypted},
+			"not over UDP":                  {streams},
+			"is not named two":              {"two/" + n.startNode("one").LocalNode().Address()},
+		} {
+			out, stderr, status := n.runCLI(append([]string{"ping", "-timeout", "2s"}, args...)...)
 			require.Equal(t, exitProblem, status, stderr)
 			require.Contains(t, out, "no ack")
 			require.Contains(t, out, want)
-		})
-	}
-}
-
-// ownLoopbackIP returns a random loopback address, which no other test binds. A port that is
-// released there is not assigned to another test's socket on 127.0.0.1. On systems that do not have
-// all of 127.0.0.0/8, it returns 127.0.0.1.
-func ownLoopbackIP() string {
-	ip := fmt.Sprintf("127.%d.%d.%d", 100+mathrand.IntN(100), mathrand.IntN(256), 1+mathrand.IntN(254))
-	listener, err := net.Listen("tcp", ip+":0")
-	if err != nil {
-		return "127.0.0.1"
-	}
-	_ = listener.Close()
-	return ip
-}
-
-// onOwnIP is for a node that the test shuts down, and whose address must then stay unreachable.
-func onOwnIP(cfg *memberlist.Config) { cfg.BindAddr = ownLoopbackIP() }
-
-// streamsOnly returns the address of a proxy that forwards streams to a node, but not packets.
-// Given several addresses, it uses each for one stream in order, and the last one for all further
-// streams.
-func streamsOnly(t *testing.T, addrs ...string) string {
-	t.Helper()
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = listener.Close() })
-	go func() {
-		for {
-			conn, err := listener.Accept()
-			if err != nil {
-				return
-			}
-			addr := addrs[0]
-			addrs = addrs[min(1, len(addrs)-1):]
-			go func() {
-				defer conn.Close()
-				to, err := net.Dial("tcp", addr)
-				if err != nil {
-					return
-				}
-				defer to.Close()
-				go io.Copy(to, conn)
-				_, _ = io.Copy(conn, to)
-			}()
 		}
-	}()
-	return listener.Addr().String()
+	})
+}
+
+// The test skips the ping itself, which would have to time out in real time.
+func TestPingExplainsTLSOnOneSide(t *testing.T) {
+	t.Parallel()
+	ca, cert, key := pemFiles(t)
+	for want, args := range map[string][]string{
+		"it speaks TLS":               {startTLSNode(t, ca, cert, key).LocalNode().Address()},
+		"the node does not speak TLS": {"-tls-ca", ca, startNode(t, "plain").LocalNode().Address()},
+	} {
+		c := &command{environment: hostEnvironment(), flags: flag.NewFlagSet("ping", flag.ContinueOnError)}
+		c.loadTLS = c.readTLS
+		c.clusterFlags()
+		addrs, err := c.parse(append(args, "-timeout", generousTimeout.String()), 1, 1)
+		require.NoError(t, err)
+		require.Contains(t, c.explainNoAck(t.Context(), addrs[0]), want)
+	}
 }
 
 func TestKeygen(t *testing.T) {
@@ -631,11 +649,11 @@ func TestAgentAndWatch(t *testing.T) {
 	require.Equal(t, http.StatusOK, response.StatusCode)
 
 	require.Contains(t, nextLine(t, seen), "b: alive")
-	require.NoError(t, agent.Process.Signal(os.Interrupt))
-	require.NoError(t, agent.Wait())
-	require.Contains(t, nextLine(t, seen), "b: left")
-	require.NoError(t, watch.Process.Signal(os.Interrupt))
-	require.NoError(t, watch.Wait())
+	interrupt(t, agent)
+	if runtime.GOOS != "windows" { // a killed agent does not leave
+		require.Contains(t, nextLine(t, seen), "b: left")
+	}
+	interrupt(t, watch)
 }
 
 // If a script passes an unset variable as a secret, the agent still runs, but warns that its
@@ -659,8 +677,7 @@ func TestAgentWarnsOfEmptySecrets(t *testing.T) {
 		agent := cliCommand(t.Context(), append([]string{"agent", "-name", "a", "-bind", "127.0.0.1:0"}, test.args...)...)
 		agent.Env, agent.Stderr = append(agent.Env, test.env...), &logged
 		require.Contains(t, nextLine(t, startLines(t, agent)), "is listening on")
-		require.NoError(t, agent.Process.Signal(os.Interrupt))
-		require.NoError(t, agent.Wait())
+		interrupt(t, agent)
 		require.Equal(t, test.warns, strings.Contains(logged.String(), "clear text"), "%v: %s", test, &logged)
 	}
 }
@@ -686,36 +703,46 @@ func nextLine(t *testing.T, all <-chan string) string {
 	select {
 	case text := <-all:
 		return text
-	case <-time.After(time.Minute):
+	case <-time.After(generousTimeout):
 		t.Fatal("timed out waiting for a line of output")
 		return ""
 	}
 }
 
 func TestUsage(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		addr := n.startNode("a").LocalNode().Address()
+		for _, args := range [][]string{
+			{"ping", ""}, {"ping", ":7946"}, {"doctor", addr, ""}, {"doctor", addr, "http://10.0.0.1"}, {"doctor", addr, "10.0.0.1:99999"},
+			{"agent", "-bind", "127.0.0.1:0", "-join", ":"}, {"peek", "-timeout", "soon", addr}, {"peek", "-timeout", "-1s", addr}, nil, {"unknown"}, {"peek"}, {"diff", "a"}, {"peek", "-unknown", "a"}, {"peek", "-key", "?", "127.0.0.1:1"}} {
+			_, stderr, status := n.runCLI(args...)
+			require.Equal(t, exitError, status, args)
+			require.NotEmpty(t, stderr)
+		}
+		for _, command := range []string{"peek", "watch", "why", "ping", "doctor"} {
+			_, stderr, _ := n.runCLI(command, "127.0.0.1:7946/tcp") // as Docker writes ports
+			require.Contains(t, stderr, "names a protocol", command)
+		}
+		_, stderr, _ := n.runCLI("peek", "—json", addr)
+		require.Contains(t, stderr, "a typographic dash")
+		out, stderr, status := n.runCLI("peek", "-help")
+		require.Zero(t, status)
+		require.Empty(t, stderr)
+		require.Contains(t, out, "-label")
+		out, _, status = n.runCLI("help")
+		require.Zero(t, status)
+		require.Contains(t, out, "list the members that a node knows (alias: peek)")
+	})
+}
+
+func TestAgentReportsFailedJoinOnOneLine(t *testing.T) {
 	t.Parallel()
-	addr := startNode(t, "a").LocalNode().Address()
-	for _, args := range [][]string{
-		{"ping", ""}, {"ping", ":7946"}, {"doctor", addr, ""}, {"doctor", addr, "http://10.0.0.1"}, {"doctor", addr, "10.0.0.1:99999"},
-		{"agent", "-bind", "127.0.0.1:0", "-join", ":"}, {"peek", "-timeout", "soon", addr}, {"peek", "-timeout", "-1s", addr}, nil, {"unknown"}, {"peek"}, {"diff", "a"}, {"peek", "-unknown", "a"}, {"peek", "-key", "?", "127.0.0.1:1"}} {
-		_, stderr, status := runCLI(t, args...)
-		require.Equal(t, exitError, status, args)
-		require.NotEmpty(t, stderr)
-	}
-	for _, command := range []string{"peek", "watch", "why", "ping", "doctor"} {
-		_, stderr, _ := runCLI(t, command, "127.0.0.1:7946/tcp") // as Docker writes ports
-		require.Contains(t, stderr, "names a protocol", command)
-	}
-	_, stderr, _ := runCLI(t, "peek", "—json", addr)
-	require.Contains(t, stderr, "a typographic dash")
-	out, stderr, status := runCLI(t, "peek", "-help")
-	require.Zero(t, status)
-	require.Empty(t, stderr)
-	require.Contains(t, out, "-label")
-	out, _, status = runCLI(t, "help")
-	require.Zero(t, status)
-	require.Contains(t, out, "list the members that a node knows (alias: peek)")
-	_, stderr, status = runCLI(t, "agent", "-bind", "127.0.0.1:0", "-join", "127.0.0.1:1")
+	addr := startNode(t, "a", func(cfg *memberlist.Config) { cfg.SecretKey = []byte("0123456789abcdef") }).LocalNode().Address()
+	_, stderr, status := runCLI(t, "agent", "-bind", "127.0.0.1:0", "-join", addr)
 	require.Equal(t, exitError, status)
-	require.Regexp(t, `(?m)^memberlist agent: failed to join 127.0.0.1:1: .*refused$`, stderr)
+	require.Regexp(t, `(?m)^memberlist agent: failed to join `+addr+`: .*encryption is not configured$`, stderr)
+
+	ca, cert, key := pemFiles(t)
+	_, stderr, _ = runCLI(t, "agent", "-bind", "127.0.0.1:0", "-join", startTLSNode(t, ca, cert, key).LocalNode().Address())
+	require.Contains(t, stderr, ": set -tls-ca, -tls-cert and -tls-key\n")
 }

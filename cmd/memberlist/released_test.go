@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -17,14 +16,15 @@ import (
 
 // Scripts rely on the fields that a released version printed. There may be more fields now.
 func TestPeekKeepsReleasedJSONFields(t *testing.T) {
-	t.Parallel()
-	m := startNode(t, "n1", func(cfg *memberlist.Config) { cfg.Delegate = metaDelegate("blue") })
-	out, _, _ := runCLI(t, "peek", "-json", m.LocalNode().Address())
-	var got map[string]any
-	require.NoError(t, json.Unmarshal([]byte(out), &got))
-	require.Subset(t, got, map[string]any{"version": 1.0, "addr": m.LocalNode().Address(), "user_state_bytes": 0.0})
-	require.Subset(t, got["nodes"].([]any)[0], map[string]any{
-		"name": "n1", "addr": m.LocalNode().Address(), "state": "alive", "incarnation": 1.0, "protocol": 2.0, "meta": "Ymx1ZQ==",
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		m := n.startNode("n1", func(cfg *memberlist.Config) { cfg.Delegate = metaDelegate("blue") })
+		out, _, _ := n.runCLI("peek", "-json", m.LocalNode().Address())
+		var got map[string]any
+		require.NoError(t, json.Unmarshal([]byte(out), &got))
+		require.Subset(t, got, map[string]any{"version": 1.0, "addr": m.LocalNode().Address(), "user_state_bytes": 0.0})
+		require.Subset(t, got["nodes"].([]any)[0], map[string]any{
+			"name": "n1", "addr": m.LocalNode().Address(), "state": "alive", "incarnation": 1.0, "protocol": 2.0, "meta": "Ymx1ZQ==",
+		})
 	})
 }
 
@@ -41,49 +41,36 @@ func TestJSONIsDocumented(t *testing.T) {
 		}
 		return fields
 	}
-	changes := make(chan memberlist.NodeStateType, 10)
-	a := startNode(t, "a", fixedTimeouts, func(cfg *memberlist.Config) {
-		cfg.Delegate, cfg.ProbeInterval, cfg.ProbeTimeout, cfg.Events = metaDelegate("m"), 300*time.Millisecond, 150*time.Millisecond, watcher{changes}
-	})
-	b := startNode(t, "b", onOwnIP)
-	join(t, b, a)
-	require.NoError(t, b.Shutdown())
-	for awaitChange(t, changes) != memberlist.StateDead {
-	}
-	at, dead, other := a.LocalNode().Address(), b.LocalNode().Address(), startNode(t, "c").LocalNode().Address()
 	printed := make(map[string][]string)
-	for _, args := range [][]string{
-		{"doctor", at}, {"peek", at}, {"diff", at, other}, {"watch", at}, {"ping", at}, {"ping", "-timeout", "100ms", dead}, {"forget", at, "b"},
-		{"keygen"}, {"agent", "-name", "d", "-bind", "127.0.0.1:0", "-http", "127.0.0.1:0", "-join", at}, {"version"}, {"completion", "bash"},
-	} {
-		var collect func(any)
-		collect = func(value any) {
-			switch value := value.(type) {
-			case map[string]any:
-				for name, field := range value {
-					printed[args[0]] = append(printed[args[0]], name)
-					collect(field)
-				}
-			case []any:
-				for _, entry := range value {
-					collect(entry)
-				}
-			}
+	// collect records the fields of the first JSON object in a command's output.
+	collect := func(t *testing.T, command, out string) {
+		var object map[string]any
+		require.NoError(t, json.NewDecoder(strings.NewReader(out)).Decode(&object), command)
+		require.EqualValues(t, 1, object["version"])
+		delete(object, "version")
+		printed[command] = append(printed[command], fieldNames(object)...)
+	}
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		a := n.startNode("a", func(cfg *memberlist.Config) { cfg.Delegate = metaDelegate("m") })
+		b := n.startNode("b")
+		join(t, b, a)
+		require.NoError(t, b.Shutdown())
+		await(t, func() bool { return len(a.Lost()) == 1 })
+		at, dead, other := a.LocalNode().Address(), b.LocalNode().Address(), n.startNode("c").LocalNode().Address()
+		for _, args := range [][]string{
+			{"doctor", at}, {"peek", at}, {"diff", at, other}, {"watch", at}, {"ping", at}, {"ping", dead}, {"forget", at, "b"},
+			{"keygen"}, {"version"}, {"completion", "bash"},
+		} {
+			out, _, _ := n.runCLI(append(args, "-json")...)
+			collect(t, args[0], out)
 		}
-		run := cliCommand(t.Context(), append(args[:1:1], append([]string{"-json"}, args[1:]...)...)...)
-		out, err := run.StdoutPipe()
-		require.NoError(t, err)
-		require.NoError(t, run.Start())
-		objects := json.NewDecoder(out)
-		for range max(1, map[string]int{"agent": 3}[args[0]]) {
-			var object map[string]any
-			require.NoError(t, objects.Decode(&object), args)
-			require.EqualValues(t, 1, object["version"])
-			delete(object, "version")
-			collect(object)
-		}
-		_ = run.Process.Kill()
-		_ = run.Wait()
+	})
+	seed := startNode(t, "a").LocalNode().Address()
+	agent := cliCommand(t.Context(), "agent", "-json", "-name", "d", "-bind", "127.0.0.1:0", "-http", "127.0.0.1:0", "-join", seed)
+	t.Cleanup(func() { _ = agent.Wait() })
+	events := startLines(t, agent)
+	for range 3 {
+		collect(t, "agent", nextLine(t, events))
 	}
 	for command, fields := range printed {
 		known := documented(command)
@@ -95,4 +82,20 @@ func TestJSONIsDocumented(t *testing.T) {
 		slices.Sort(known)
 		require.Equal(t, slices.Compact(known), slices.Compact(fields), command)
 	}
+}
+
+// fieldNames returns the names of the fields in a decoded JSON value, at any depth.
+func fieldNames(value any) (names []string) {
+	switch value := value.(type) {
+	case map[string]any:
+		for name, field := range value {
+			names = append(names, name)
+			names = append(names, fieldNames(field)...)
+		}
+	case []any:
+		for _, entry := range value {
+			names = append(names, fieldNames(entry)...)
+		}
+	}
+	return names
 }

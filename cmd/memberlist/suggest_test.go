@@ -14,19 +14,19 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 )
 
 func TestMembersAndPeekAreOneCommand(t *testing.T) {
-	t.Parallel()
-	addr := startNode(t, "a").LocalNode().Address()
-	members, stderr, status := runCLI(t, "members", addr)
-	require.Zero(t, status, stderr)
-	require.Regexp(t, `(?m)^a +`+addr+` +alive`, members)
-	peek, _, _ := runCLI(t, "peek", addr)
-	require.Equal(t, members, peek)
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		addr := n.startNode("a").LocalNode().Address()
+		members, stderr, status := n.runCLI("members", addr)
+		require.Zero(t, status, stderr)
+		require.Regexp(t, `(?m)^a +`+addr+` +alive`, members)
+		peek, _, _ := n.runCLI("peek", addr)
+		require.Equal(t, members, peek)
+	})
 }
 
 func TestUnknownCommandSuggestsNearest(t *testing.T) {
@@ -48,14 +48,11 @@ func TestUnknownCommandSuggestsNearest(t *testing.T) {
 // paste runs a command line in bash, in an empty directory, and requires it to succeed.
 func paste(t *testing.T, line string, env []string) string {
 	t.Helper()
-	bash, err := exec.LookPath("bash")
-	if err != nil {
-		t.Skip(err)
-	}
+	bash := findBash(t)
 	self, err := os.Executable()
 	require.NoError(t, err)
 	cmd := cliCommand(t.Context())
-	cmd.Path, cmd.Args = bash, []string{"bash", "-c", `memberlist() { "$0" "$@"; }; ` + line, self}
+	cmd.Path, cmd.Args = bash, []string{"bash", "-c", `memberlist() { "$0" "$1" -timeout ` + generousTimeout.String() + ` "${@:2}"; }; ` + line, self}
 	cmd.Dir, cmd.Env = t.TempDir(), append(cmd.Env, env...)
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, "%s\n%s", line, out)
@@ -66,6 +63,7 @@ func paste(t *testing.T, line string, env []string) string {
 // doctor's.
 func TestSuggestedCommandsWorkWhenPasted(t *testing.T) {
 	t.Parallel()
+	findBash(t)
 	key := base64.StdEncoding.EncodeToString([]byte("0123456789abcdef"))
 	dir := t.TempDir()
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "it's keys"), []byte(key), 0o600))
@@ -114,7 +112,7 @@ func TestSuggestedCommandsWorkWhenPasted(t *testing.T) {
 				}
 				return found
 			}
-			require.Eventually(t, func() bool { return len(commands()) == 3 }, time.Minute, 200*time.Millisecond)
+			await(t, func() bool { return len(commands()) == 3 })
 			require.NotContains(t, html.UnescapeString(page()), key)
 			require.Equal(t, c.env != nil, strings.Contains(page(), "Export MEMBERLIST_KEY before"))
 			fromPage := commands() // why, then forget for each victim
@@ -128,7 +126,7 @@ func TestSuggestedCommandsWorkWhenPasted(t *testing.T) {
 			require.Contains(t, paste(t, fromDoctor[1], c.env), `c\u202e`)
 			require.Equal(t, fromPage[2][strings.Index(fromPage[2], addr):], fromDoctor[0][strings.Index(fromDoctor[0], addr):])
 			paste(t, fromDoctor[0], c.env)
-			require.Eventually(t, func() bool { return len(commands()) == 0 }, time.Minute, 50*time.Millisecond)
+			await(t, func() bool { return len(commands()) == 0 })
 		})
 	}
 }

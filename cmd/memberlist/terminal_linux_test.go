@@ -17,9 +17,7 @@ import (
 func TestWatchOnATerminal(t *testing.T) {
 	t.Parallel()
 	screen, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
-	if err != nil {
-		t.Skip("no terminals: ", err)
-	}
+	skipIfUnavailable(t, "a pseudoterminal", err)
 	defer screen.Close()
 	require.NoError(t, unix.IoctlSetPointerInt(int(screen.Fd()), unix.TIOCSPTLCK, 0))
 	number, err := unix.IoctlGetInt(int(screen.Fd()), unix.TIOCGPTN)
@@ -40,15 +38,14 @@ func TestWatchOnATerminal(t *testing.T) {
 		shown.Write(buf[:n])
 	}
 	require.Contains(t, shown.String(), "\x1b[32malive\x1b[0m")
-	require.NoError(t, watch.Process.Signal(os.Interrupt))
-	require.NoError(t, watch.Wait())
+	interrupt(t, watch)
 }
 
 // A failed write to standard output, as on a full disk, is an error.
 func TestOutputErrorFailsCommand(t *testing.T) {
 	t.Parallel()
 	full, err := os.OpenFile("/dev/full", os.O_WRONLY, 0)
-	require.NoError(t, err)
+	skipIfUnavailable(t, "/dev/full", err)
 	defer full.Close()
 	addr := startNode(t, "a").LocalNode().Address()
 	for _, command := range []string{"doctor", "peek", "ping", "help"} {

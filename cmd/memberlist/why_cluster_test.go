@@ -27,6 +27,7 @@ import (
 type faultyCluster struct {
 	t     *testing.T
 	nodes []*memberlist.Memberlist
+	seeds memberlist.MockNetwork
 
 	mu        sync.Mutex
 	rand      *rand.Rand
@@ -36,8 +37,31 @@ type faultyCluster struct {
 	hung      map[int]bool                      // nodes that accept connections but never read them
 }
 
+// newFaultyCluster returns a healthy cluster that has settled.
+func newFaultyCluster(t *testing.T, size int) *faultyCluster {
+	seed := testSeed(t)
+	c := &faultyCluster{
+		t: t, nodes: make([]*memberlist.Memberlist, size), addrs: make([]string, size),
+		rand: rand.New(rand.NewPCG(seed, 2)), endpoints: make(map[string]*faultyEndpoint), hung: make(map[int]bool),
+	}
+	c.seeds.Seed(seed)
+	t.Cleanup(func() {
+		for _, m := range c.nodes {
+			_ = m.Shutdown()
+		}
+		time.Sleep(time.Minute) // pending dials time out
+	})
+	for node := range slices.Backward(c.nodes) {
+		c.start(node, 0)
+	}
+	time.Sleep(40*time.Second + 300*time.Millisecond)
+	return c
+}
+
 // faultyEndpoint is the transport of one process.
 type faultyEndpoint struct {
+	*memberlist.MockTransport // carries no traffic, but gives the node a seeded random source
+
 	cluster *faultyCluster
 	node    int
 	addr    *net.UDPAddr
@@ -57,8 +81,8 @@ func (e *faultyEndpoint) PacketCh() <-chan *memberlist.Packet { return e.packets
 func (e *faultyEndpoint) StreamCh() <-chan net.Conn           { return e.streams }
 func (e *faultyEndpoint) Shutdown() error                     { close(e.closed); return nil }
 
-func (e *faultyEndpoint) WriteTo(b []byte, addr string) (time.Time, error) {
-	if peer := e.cluster.route(e.node, addr, false); peer != nil {
+func (e *faultyEndpoint) WriteToAddress(b []byte, to memberlist.Address) (time.Time, error) {
+	if peer := e.cluster.route(e.node, to.Addr, false); peer != nil {
 		select {
 		case peer.packets <- &memberlist.Packet{Buf: slices.Clone(b), From: e.addr, Timestamp: time.Now()}:
 		default:
@@ -67,10 +91,10 @@ func (e *faultyEndpoint) WriteTo(b []byte, addr string) (time.Time, error) {
 	return time.Now(), nil
 }
 
-func (e *faultyEndpoint) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
+func (e *faultyEndpoint) DialAddressTimeout(to memberlist.Address, timeout time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	return e.cluster.dial(ctx, e.node, addr)
+	return e.cluster.dial(ctx, e.node, to.Addr)
 }
 
 // route returns the endpoint at addr, or nil if the network drops the packet or the handshake.
@@ -120,7 +144,8 @@ func faultyName(node int) string { return fmt.Sprintf("n%02d", node) }
 // start starts a process for a node in the given subnet. It joins the last node, which never fails.
 func (c *faultyCluster) start(node int, subnet byte) {
 	e := &faultyEndpoint{
-		cluster: c, node: node, addr: &net.UDPAddr{IP: net.IP{10, 0, subnet, byte(node + 1)}, Port: 7946},
+		MockTransport: c.seeds.NewTransport(faultyName(node)),
+		cluster:       c, node: node, addr: &net.UDPAddr{IP: net.IP{10, 0, subnet, byte(node + 1)}, Port: 7946},
 		packets: make(chan *memberlist.Packet, 256), streams: make(chan net.Conn), closed: make(chan struct{}),
 	}
 	c.change(func() { c.addrs[node], c.endpoints[e.addr.String()] = e.addr.String(), e })
@@ -250,20 +275,7 @@ func TestWhyNamesNoWrongCauseAtAnyMoment(t *testing.T) {
 // run injects the fault into a new cluster and queries the cluster from several hosts, both during
 // the fault and after it. It checks the incidents of every query that succeeds.
 func (trial faultTrial) run(t *testing.T) {
-	c := &faultyCluster{
-		t: t, nodes: make([]*memberlist.Memberlist, trial.size), addrs: make([]string, trial.size),
-		rand: rand.New(rand.NewPCG(1, 2)), endpoints: make(map[string]*faultyEndpoint), hung: make(map[int]bool),
-	}
-	defer func() {
-		for _, m := range c.nodes {
-			_ = m.Shutdown()
-		}
-		time.Sleep(time.Minute) // pending dials time out
-	}()
-	for node := range slices.Backward(c.nodes) {
-		c.start(node, 0)
-	}
-	time.Sleep(40*time.Second + 300*time.Millisecond)
+	c := newFaultyCluster(t, trial.size)
 
 	var queries sync.WaitGroup
 	examine := func(when string, seconds, limit int, vantages ...int) {

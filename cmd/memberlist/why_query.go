@@ -6,8 +6,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"math/rand/v2"
-	"net"
 	"slices"
 	"strings"
 	"sync"
@@ -26,7 +24,6 @@ const (
 // survey is one run of queries and their results.
 type survey struct {
 	*command
-	dial       dialer      // nil means TCP
 	now        time.Time   // when the run began; journal times are relative to it
 	numMembers int         // members that have not left
 	observers  []*observer // the members that were queried, sorted by name
@@ -96,7 +93,7 @@ func (s *survey) run(ctx context.Context, addr string, names []string, sample in
 		}
 	}
 	for _, group := range [][]*observer{urgent, others} {
-		rand.Shuffle(len(group), func(a, b int) { group[a], group[b] = group[b], group[a] })
+		s.random.Shuffle(len(group), func(a, b int) { group[a], group[b] = group[b], group[a] })
 	}
 	all := slices.Concat(urgent, others)
 	s.numMembers = len(all)
@@ -159,7 +156,7 @@ func (s *survey) query(ctx context.Context, o *observer, timeout time.Duration) 
 	if err != nil {
 		return queryFailed
 	}
-	options.Dial, options.Timeout = s.dial, timeout
+	options.Timeout = timeout
 	journal, _, err := tryEachKey(ctx, o.addr, options, memberlist.PeekJournal)
 	switch {
 	case err == nil:
@@ -181,15 +178,9 @@ func (s *survey) query(ctx context.Context, o *observer, timeout time.Duration) 
 // retransmit a SYN. That distinguishes a hung process from a lossy path on which one got through.
 func (s *survey) acceptsConnections(ctx context.Context, addr string) bool {
 	const attempts, timeout = 4, 900 * time.Millisecond
-	dial := s.dial
-	if dial == nil {
-		dial = func(ctx context.Context, addr string) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, "tcp", addr)
-		}
-	}
 	for range attempts {
 		attempt, cancel := context.WithTimeout(ctx, timeout)
-		conn, err := dial(attempt, addr)
+		conn, err := s.dial(attempt, addr)
 		cancel()
 		if err != nil {
 			return false
