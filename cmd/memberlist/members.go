@@ -83,7 +83,7 @@ func (c *command) printNodes(lines []nodeInfo) error {
 	rows := make([][]string, len(lines))
 	for i, l := range lines {
 		rows[i] = []string{
-			printable(l.Name), l.Addr, c.colorize(l.State), strconv.Itoa(int(l.Incarnation)), strconv.Itoa(int(l.Protocol)), printable(string(l.Meta)),
+			printable(l.Name), l.Addr, c.colorize(l.State), strconv.Itoa(int(l.Incarnation)), strconv.Itoa(int(l.Protocol)), metaText(l.Meta),
 		}
 	}
 	return c.table("NAME\tADDRESS\t"+c.colorize("STATE")+"\tINCARNATION\tPROTOCOL\tMETA", rows)
