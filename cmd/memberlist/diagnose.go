@@ -61,6 +61,9 @@ func blameLocalHost(findings []finding, nodes []*checkedNode) []finding {
 			// This member is down, which proves nothing about the path to the others.
 			continue
 		}
+		if p.usesTLS && f.Kind != findingSilent {
+			return findings // pings and streams both use TCP, so no firewall rule blocks only one of them
+		}
 		if kind = cmp.Or(kind, f.Kind); f.Kind != kind || !slices.Contains([]string{findingUDP, findingTCP, findingSilent}, kind) || p.hasInvalidCert() {
 			return findings
 		}
@@ -248,8 +251,14 @@ func (p *checkedNode) unreachable(nodes []*checkedNode) (finding, bool) {
 	case p.err != nil && p.noAck:
 		advice, remove := p.adviceForUnresponsive(nodes)
 		return finding{findingSilent, []string{p.Name}, who + " does not respond to pings or streams: " + p.reason() + "." + seen, advice, remove}, true
+	case p.noAck && p.usesTLS:
+		return about(findingPackets, who+" responds on streams, but not on a TLS connection that carries packets."+seen,
+			"Check its log for failed or rejected connections.")
 	case p.noAck:
 		return about(findingUDP, who+" is reachable over TCP but not over UDP."+seen, openPort("UDP"))
+	case p.err != nil && p.usesTLS:
+		return about(findingTCP, who+" responds to pings, but not on a stream: "+p.reason()+"."+seen,
+			"Check its log for failed or rejected connections.")
 	case p.err != nil:
 		return about(findingTCP, who+" is reachable over UDP but not over TCP: "+p.reason()+"."+seen, openPort("TCP"))
 	}

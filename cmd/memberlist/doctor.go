@@ -28,6 +28,7 @@ type checkedNode struct {
 	err        error     // why the member list request, which uses a stream, failed
 	noAck      bool      // it did not ack a ping
 	replaced   bool      // a node with a different name acked at its address
+	usesTLS    bool      // pings to it travel over TLS instead of UDP
 	onThisHost bool      // it has a routable address of this host
 	notBefore  time.Time // validity period of its certificate; zero without TLS
 	notAfter   time.Time
@@ -49,6 +50,7 @@ const (
 	findingKeys        = "keys"
 	findingLabel       = "label"
 	findingName        = "name"
+	findingPackets     = "packets"
 	findingReplaced    = "replaced"
 	findingSilent      = "silent"
 	findingTCP         = "tcp"
@@ -127,10 +129,9 @@ func (c *command) doctor(ctx context.Context, args []string) (int, error) {
 		}
 		findings = diagnose(nodes, seeds...)
 	}
-	if len(findings) == 0 {
-		if findings = c.checkJournals(ctx, nodes, seeds); ctx.Err() != nil {
-			return 0, ctx.Err()
-		}
+	findings = c.checkJournals(ctx, findings, nodes, seeds)
+	if ctx.Err() != nil {
+		return 0, ctx.Err()
 	}
 	// The second line of the advice is a command to run, so escape the texts to keep a node name
 	// from adding such a line.
@@ -332,6 +333,7 @@ func (c *command) examine(ctx context.Context, pinger *memberlist.Memberlist, ad
 	var all sync.WaitGroup
 	for _, p := range nodes {
 		p.onThisHost = p.hasAddrIn(own)
+		p.usesTLS = c.tls.ca != ""
 		all.Go(func() {
 			slots <- struct{}{}
 			defer func() { <-slots }()

@@ -6,7 +6,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"maps"
 	"net"
 	"slices"
 	"time"
@@ -14,9 +13,36 @@ import (
 	"github.com/memberlist/memberlist"
 )
 
-// checkJournals reads the journals of a sample of the checked nodes. If those cannot be reached at
+// checkJournals adds what the journals show to the findings of the direct checks. Those findings
+// usually explain the journals' entries too. The exception is a rejected certificate, which looks
+// like a network fault from the outside.
+func (c *command) checkJournals(ctx context.Context, findings []finding, nodes, seeds []*checkedNode) []finding {
+	if len(findings) > 0 && c.tls.ca == "" {
+		return findings
+	}
+	s := c.readJournals(ctx, nodes, seeds)
+	ev := s.evidence()
+	if rejected := rejectedCertificates(ev, nodes); len(rejected) > 0 {
+		// The accusations by and against these nodes are explained, so diagnose only the rest.
+		rest := slices.DeleteFunc(slices.Clone(nodes), func(p *checkedNode) bool {
+			return slices.ContainsFunc(rejected, func(f finding) bool { return f.Nodes[0] == p.Name })
+		})
+		return append(rejected, diagnose(rest, seeds...)...)
+	}
+	if len(findings) > 0 {
+		return findings
+	}
+	findings = rejectedPeers(s.observers, nodes)
+	if len(nodes) > 2 && !isOutsideNetwork(nodes) {
+		// This needs three members, because with two a fault could be at either end.
+		findings = append(findings, blockedPorts(ev)...)
+	}
+	return findings
+}
+
+// readJournals reads the journals of a sample of the checked nodes. If those cannot be reached at
 // their advertised addresses, it reads the journals at the given addresses instead.
-func (c *command) checkJournals(ctx context.Context, nodes, seeds []*checkedNode) []finding {
+func (c *command) readJournals(ctx context.Context, nodes, seeds []*checkedNode) *survey {
 	sources := nodes
 	if isOutsideNetwork(nodes) {
 		sources = seeds
@@ -24,6 +50,9 @@ func (c *command) checkJournals(ctx context.Context, nodes, seeds []*checkedNode
 	var sample []*observer
 	for _, i := range c.random.Perm(len(sources)) {
 		p := sources[i]
+		if p.err != nil { // a second request would only fail again
+			continue
+		}
 		given := slices.ContainsFunc(seeds, func(a *checkedNode) bool { return a.Addr == p.Addr })
 		if given || p.onThisHost || len(sample) < maxDoctorJournals {
 			sample = append(sample, &observer{name: p.node.Name, addr: p.Addr})
@@ -31,25 +60,44 @@ func (c *command) checkJournals(ctx context.Context, nodes, seeds []*checkedNode
 	}
 	s := &survey{command: c, now: time.Now()}
 	s.queryAll(ctx, sample)
-	findings := rejectedPeers(s.observers, nodes)
-	if len(nodes) > 2 && !isOutsideNetwork(nodes) {
-		// This needs three members, because with two a fault could be at either end.
-		findings = append(findings, blockedPorts(s.evidence())...)
-	}
-	return findings
+	return s
 }
 
 // rejectionWindow is how long doctor reports a rejected peer: twice the longest RejoinInterval of
 // the presets, so a peer that keeps retrying is reported without gaps.
 const rejectionWindow = 2 * time.Minute
 
-// rejectedPeers reports the hosts whose connections members have recently rejected because of a key
-// mismatch, unless a node on that host has joined since.
+// rejectedPeers reports the hosts that have recently failed to connect to members because of a key
+// or a certificate, unless a node on that host has joined since.
 func rejectedPeers(observers []*observer, nodes []*checkedNode) []finding {
+	findings := []finding{}
+	otherwise := ", or stop it if it belongs to another cluster. " + persistsFor(rejectionWindow)
+	for _, r := range rejectedHosts(memberlist.ReasonKeyMismatch, observers, nodes) {
+		findings = append(findings, finding{findingKeys, []string{r.host},
+			fmt.Sprintf("%s rejected a node at %s because their encryption keys do not match, most recently %v ago.", joinNames(r.by), r.host, age(r.lastAt)),
+			"Give that node the same keys as the cluster" + otherwise, nil})
+	}
+	for _, r := range rejectedHosts(memberlist.ReasonCertificateMismatch, observers, nodes) {
+		findings = append(findings, finding{findingCertificate, []string{r.host},
+			fmt.Sprintf("A node at %s could not connect to %s because one side rejected the other's certificate, most recently %v ago.", r.host, joinNames(r.by), age(r.lastAt)),
+			"Give that node the cluster's CA file and a valid certificate from that CA" + otherwise, nil})
+	}
+	return findings
+}
+
+// rejectedHost is a host whose connections to some members have failed.
+type rejectedHost struct {
+	host   string
+	by     []string // the members
+	lastAt time.Duration
+}
+
+// rejectedHosts returns the hosts in the recent journal entries with the given reason.
+func rejectedHosts(reason memberlist.ChangeReason, observers []*observer, nodes []*checkedNode) (hosts []rejectedHost) {
 	rejecters, lastAt := make(map[string][]string), make(map[string]time.Duration) // by host
 	for _, o := range observers {
 		for _, e := range o.entries {
-			if e.reason != memberlist.ReasonKeyMismatch || e.at < -rejectionWindow || joinedSince(o, e.source, e.at, nodes) {
+			if e.reason != reason || e.at < -rejectionWindow || joinedSince(o, e.source, e.at, nodes) {
 				continue
 			}
 			if at, known := lastAt[e.source]; !known || e.at > at {
@@ -58,14 +106,10 @@ func rejectedPeers(observers []*observer, nodes []*checkedNode) []finding {
 			rejecters[e.source] = append(rejecters[e.source], e.about)
 		}
 	}
-	findings := []finding{}
-	for _, host := range slices.Sorted(maps.Keys(rejecters)) {
-		by := slices.Sorted(slices.Values(rejecters[host]))
-		findings = append(findings, finding{findingKeys, []string{host},
-			fmt.Sprintf("%s rejected a node at %s because their encryption keys do not match, most recently %v ago.", joinNames(by), host, age(lastAt[host])),
-			"Give that node the same keys as the cluster, or stop it if it belongs to another cluster. " + persistsFor(rejectionWindow), nil})
+	for _, host := range sortedKeys(rejecters) {
+		hosts = append(hosts, rejectedHost{host, slices.Sorted(slices.Values(rejecters[host])), lastAt[host]})
 	}
-	return findings
+	return hosts
 }
 
 // joinedSince reports whether o saw a member on host join or return after the given time.

@@ -725,3 +725,43 @@ func TestDoctorNotesUntestedFirewall(t *testing.T) {
 	require.Empty(t, untestedNote([]*checkedNode{here, here}))
 	require.Empty(t, untestedNote([]*checkedNode{there, there}))
 }
+
+// A journal merges repeated failures into one entry, of which a stall explains only a part.
+func TestDoctorFindsLastingTCPBlockDespiteStall(t *testing.T) {
+	for _, ago := range []float64{290, 150, 5} {
+		for _, lasted := range []float64{2.5, 15} {
+			s := newScenario("a", "b", "x")
+			for _, peer := range []string{"a", "b"} {
+				s.add("x", journalEntry{
+					about: peer, firstAt: at(queryTime - 300), at: at(queryTime - 10), times: 10, reason: memberlist.ReasonNoStream,
+				})
+			}
+			end := queryTime - ago
+			s.observe("x", end, lasted, memberlist.ReasonPaused, "x", "")
+			if lasted > 7 {
+				s.dies("x", end-lasted+7, end, "a", "b")
+			}
+			got := blockedPorts(s.survey().evidence())
+			require.Len(t, got, 1, "a stall of %v s, %v s ago", lasted, ago)
+			require.Contains(t, got[0].Text, "x could not reach a and b over TCP, most recently 10s ago")
+		}
+	}
+}
+
+func TestDoctorDoesNotMentionUDPWithTLS(t *testing.T) {
+	dropped := &memberlist.UnreachableError{Err: os.ErrDeadlineExceeded}
+	for _, faulty := range []checkedNode{{noAck: true}, {err: dropped}} {
+		for _, nodes := range [][]checkedNode{{faulty, {}}, {faulty, faulty}} {
+			var checked []*checkedNode
+			for i, p := range nodes {
+				p.nodeInfo = nodeInfo{Name: fmt.Sprint("n", i), Addr: fmt.Sprintf("10.0.0.%d:7946", i+1)}
+				p.node.Name = p.Name
+				p.usesTLS = true
+				checked = append(checked, &p)
+			}
+			got := diagnose(checked)
+			require.NotEmpty(t, got)
+			require.NotRegexp(t, "(?i)udp", fmt.Sprint(got))
+		}
+	}
+}

@@ -9,6 +9,8 @@ import (
 	"log"
 	"math/rand/v2"
 	"net"
+	"runtime"
+	"time"
 
 	"github.com/memberlist/memberlist"
 )
@@ -21,12 +23,22 @@ type environment struct {
 	dial dialer
 	// openPingTransport opens the transport for pings to nodes that do not use TLS.
 	openPingTransport func() (memberlist.NodeAwareTransport, error)
-	random            *rand.Rand // samples the members; not safe for concurrent use
+	// refusalDelay is how long dial keeps retrying before it reports a refused connection.
+	refusalDelay time.Duration
+	random       *rand.Rand // samples the members; not safe for concurrent use
 }
+
+// windowsRefusalDelay is how long Windows retransmits a SYN that another host has reset.
+const windowsRefusalDelay = 2 * time.Second
 
 // hostEnvironment returns the environment of the operating system.
 func hostEnvironment() environment {
+	var refusalDelay time.Duration
+	if runtime.GOOS == "windows" {
+		refusalDelay = windowsRefusalDelay
+	}
 	return environment{
+		refusalDelay: refusalDelay,
 		dial: func(ctx context.Context, addr string) (net.Conn, error) {
 			return new(net.Dialer).DialContext(ctx, "tcp", addr)
 		},

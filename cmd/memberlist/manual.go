@@ -7,8 +7,9 @@ package main
 var manuals = map[string]string{
 	"doctor": `
 Doctor fetches and compares the members' lists, and pings each member. If that reveals no problem, it checks their
-journals for recent UDP or TCP failures between them, and for peers that they reject because of a wrong key. If an alert
-names a node, add its address: doctor examines it even if no member lists it. All addresses must belong to the same cluster.
+journals for recent UDP or TCP failures between them, and for peers that they reject because of a key or a certificate.
+If an alert names a node, add its address: doctor examines it even if no member lists it.
+All addresses must belong to the same cluster.
 
 The exit status is 1 if the cluster has a problem, and 2 on error.
 
@@ -35,7 +36,7 @@ A journal is lost when its process exits, unless Config.PeersFile is set: the jo
 The exit status is 2 on error, and 0 otherwise.
 
 With -json it prints "incidents", each with "kind", "nodes", "from", "to", "open", "text" and "advice". The kinds are ended,
-restarted, moved, left, frozen, slow, cut-off, split, one-way, udp-blocked, tcp-blocked, loss and unknown.
+restarted, moved, left, frozen, slow, cut-off, split, one-way, udp-blocked, tcp-blocked, loss, certificate and unknown.
 
 Examples:
 
@@ -52,6 +53,8 @@ The journals show no incident involving b since 2026-12-22 13:44:43.
 A full journal drops entries, so the history may have gaps.
 `,
 	"members": `
+The META column shows the tags of Serf and Consul agents as key=value pairs, and other metadata as escaped text.
+
 The exit status is 1 if a listed node is suspect or dead, and 2 on error.
 
 With -json it prints "addr"; "nodes", each with "name", "addr", "state", "incarnation", "protocol" and "meta" (in base64,

@@ -20,20 +20,21 @@ import (
 type incidentKind string
 
 const (
-	kindNone       incidentKind = "" // there is nothing to report
-	kindLeft       incidentKind = "left"
-	kindMoved      incidentKind = "moved"
-	kindRestarted  incidentKind = "restarted"
-	kindEnded      incidentKind = "ended"
-	kindFrozen     incidentKind = "frozen"
-	kindSlow       incidentKind = "slow"
-	kindCutOff     incidentKind = "cut-off"
-	kindOneWay     incidentKind = "one-way"
-	kindSplit      incidentKind = "split"
-	kindUDPBlocked incidentKind = "udp-blocked"
-	kindTCPBlocked incidentKind = "tcp-blocked"
-	kindLoss       incidentKind = "loss"
-	kindUnknown    incidentKind = "unknown"
+	kindNone        incidentKind = "" // there is nothing to report
+	kindLeft        incidentKind = "left"
+	kindMoved       incidentKind = "moved"
+	kindRestarted   incidentKind = "restarted"
+	kindEnded       incidentKind = "ended"
+	kindFrozen      incidentKind = "frozen"
+	kindSlow        incidentKind = "slow"
+	kindCutOff      incidentKind = "cut-off"
+	kindOneWay      incidentKind = "one-way"
+	kindSplit       incidentKind = "split"
+	kindUDPBlocked  incidentKind = "udp-blocked"
+	kindTCPBlocked  incidentKind = "tcp-blocked"
+	kindLoss        incidentKind = "loss"
+	kindCertificate incidentKind = "certificate"
+	kindUnknown     incidentKind = "unknown"
 )
 
 // causeVariant selects among the wordings of an incidentKind.
@@ -51,6 +52,7 @@ const (
 	variantTooEarly           causeVariant = "too early"
 	variantNoAcks             causeVariant = "no acks"
 	variantIntermittent       causeVariant = "intermittent"
+	variantRejecting          causeVariant = "rejecting"
 	variantRan                causeVariant = "ran"
 	variantFalsePositive      causeVariant = "false positive"
 )
@@ -61,7 +63,7 @@ type cause struct {
 	variant    causeVariant
 	from, to   time.Duration // the period of the fault; to is never if it has not ended
 	lasted     time.Duration // total duration of a stall or silence
-	peers      []string      // the other side of a partition or link, or the members it accused
+	peers      []string      // the other side of the fault, or the members that it accused
 	times      int           // occurrences of a link fault
 	formerAddr string        // the address from which the member moved
 	newAddr    string        // the address to which the member moved, or "" if that is unknown
@@ -87,18 +89,29 @@ func (ev *evidence) diagnose() (found []*outage) {
 	ev.extendPartitions(found)
 	// Lesser findings are usually symptoms of a nearby outage, so they are added last, in order of
 	// precedence.
-	for _, o := range slices.Concat(ev.quickRestarts(), ev.selfReported(mistaken), udpFaults, ev.lossFaults(), ev.tcpFaults()) {
-		isSymptomOf := func(other *outage) bool {
-			if o.kind == kindRestarted {
-				return other.name == o.name && other.onsetAt <= o.to && o.from <= other.to+ev.intervals(5)
-			}
-			return other.name == o.name && (ev.isNear(other, o.from) || ev.isNear(other, o.to)) && (o.to != never || other.to == never)
-		}
-		if !slices.ContainsFunc(found, isSymptomOf) {
+	lesser := slices.Concat(
+		ev.quickRestarts(), ev.certificateFaults(), ev.selfReported(mistaken), udpFaults, ev.lossFaults(), ev.tcpFaults())
+	for _, o := range lesser {
+		if !slices.ContainsFunc(found, func(other *outage) bool { return ev.isSymptom(o, other) }) {
 			found = append(found, o)
 		}
 	}
 	return found
+}
+
+// isSymptom reports whether the lesser finding o is explained by another outage.
+func (ev *evidence) isSymptom(o, other *outage) bool {
+	switch {
+	case other.name != o.name:
+		return false
+	case o.kind == kindRestarted:
+		return other.onsetAt <= o.to && o.from <= other.to+ev.intervals(5)
+	case o.to == never && other.to != never:
+		return false
+	case o.kind == kindTCPBlocked: // an outage explains only the failures of its own time
+		return ev.isNear(other, o.from) && ev.isNear(other, o.to)
+	}
+	return ev.isNear(other, o.from) || ev.isNear(other, o.to)
 }
 
 // extendPartitions attributes an isolation to a partition that coincides with it, because members
@@ -141,16 +154,23 @@ func (ev *evidence) causeOf(o *outage, udpFaults []*outage) cause {
 		c.to = o.lastSeenAt
 	}
 	restartDeadline := c.to + ev.intervals(5)
-	move := ev.moveNear(o.name, c.to, o.onsetAt, restartDeadline)
+	move := ev.moveEnding(o, restartDeadline)
+	rejections := ev.rejectionsBetween(o.name, o.onsetAt, o.lastSeenAt)
 	refused := ev.refusedBetween(o.name, o.onsetAt, min(o.lastSeenAt+ev.intervals(5), c.to))
 	isRunningAgain := o.phase == phaseRejoined || m.result == queryOK
 	switch {
 	case o.isLeave():
 		c.kind, c.from, c.to = kindLeft, o.declaredAt, o.declaredAt
-	case m.ranSince(o.onsetAt):
+	case len(rejections) > 0 && !refused:
+		c.kind = kindCertificate
+		c.variant, c.peers = summarizeRejections(o.name, rejections)
+	case m.ranSince(o.onsetAt) && o.entries[0].reason != memberlist.ReasonMoved:
 		return ev.causeInJournal(m, o, c, udpFaults)
 	case move != nil:
 		c.kind, c.formerAddr, c.newAddr = kindMoved, move.source, ev.addrAfter(move, restartDeadline)
+		if m.ranSince(o.onsetAt) {
+			c.variant = variantRan
+		}
 	case m.hasJournal && m.startedAt < restartDeadline, refused && isRunningAgain:
 		c.kind = kindRestarted
 	default:
@@ -168,16 +188,25 @@ func (o *outage) isLeave() bool {
 	return 2*numLeaves > len(o.entries)
 }
 
-// moveNear returns the entry about a member's change of address that is closest to the time at, or
-// nil if there is no such entry between from and to.
-func (ev *evidence) moveNear(name string, at, from, to time.Duration) (nearest *journalEntry) {
-	for _, e := range ev.about[name] {
-		if e.reason == memberlist.ReasonReplaced && e.at > from && e.at < to &&
-			(nearest == nil || (e.at-at).Abs() < (nearest.at-at).Abs()) {
-			nearest = e
+// moveEnding returns the entry about the change of address with which a member came back from an
+// outage, or nil if there is no such entry before the deadline. A change that follows the member's
+// return belongs to a later outage.
+func (ev *evidence) moveEnding(o *outage, deadline time.Duration) *journalEntry {
+	returnedAt := make(map[*observer]time.Duration) // only the times within one journal are exact
+	for _, e := range ev.about[o.name] {
+		at, hasReturned := returnedAt[e.observer]
+		switch {
+		case e.at < o.suspectedAt || e.at >= deadline:
+		case slices.Contains(o.entries, e):
+			delete(returnedAt, e.observer)
+		case hasReturned && e.at > at:
+		case e.isReturn():
+			returnedAt[e.observer] = e.at
+		case e.reason == memberlist.ReasonReplaced:
+			return e
 		}
 	}
-	return nearest
+	return nil
 }
 
 // addrAfter returns the address to which a member moved, or "" if that is unknown. An entry has

@@ -29,6 +29,8 @@ type faultyCluster struct {
 	nodes []*memberlist.Memberlist
 	seeds memberlist.MockNetwork
 
+	refusalDelay time.Duration // how long a dial takes to report a closed port
+
 	mu        sync.Mutex
 	rand      *rand.Rand
 	addrs     []string // the current address of each node
@@ -128,7 +130,12 @@ func (c *faultyCluster) dial(ctx context.Context, from int, addr string) (net.Co
 	case peer.streams <- far:
 		return near, nil
 	case <-peer.closed:
+	}
+	select {
+	case <-time.After(c.refusalDelay):
 		return nil, &net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}
+	case <-ctx.Done():
+		return nil, &net.OpError{Op: "dial", Err: os.ErrDeadlineExceeded}
 	}
 }
 
@@ -164,6 +171,8 @@ func (c *faultyCluster) start(node int, subnet byte) {
 func (c *faultyCluster) why(vantage int) ([]incident, error) {
 	s := newTestSurvey()
 	s.dial = func(ctx context.Context, addr string) (net.Conn, error) { return c.dial(ctx, vantage, addr) }
+	s.refusalDelay = c.refusalDelay
+	s.timeout += c.refusalDelay
 	var addr string
 	c.change(func() { addr = c.addrs[(vantage+len(c.addrs))%len(c.addrs)] })
 	err := s.run(context.Background(), addr, nil, 0)
@@ -327,5 +336,58 @@ func (trial faultTrial) check(t *testing.T, when string, found []incident) {
 		} else if slices.Max(i.Nodes) >= faultyName(trial.numVictims) && trial.kinds[0] != "split" {
 			t.Errorf("%s: a healthy node is blamed: %s", when, i.Text)
 		}
+	}
+}
+
+// On Windows, a refused connection takes longer than a TCP fallback ping may, so the command's own
+// query is the only evidence of a crash.
+func TestWhyFindsCrashesDespiteSlowRefusals(t *testing.T) {
+	for _, size := range []int{3, 6} {
+		synctest.Test(t, func(t *testing.T) {
+			c := newFaultyCluster(t, size)
+			c.change(func() { c.refusalDelay = windowsRefusalDelay })
+			exits(false, 0)(c, 2)
+			time.Sleep(25 * time.Second)
+			found, err := c.why(size - 1)
+			require.NoError(t, err)
+			var names []string
+			for _, i := range found {
+				require.Equal(t, "ended", i.Kind, i.Text)
+				names = append(names, i.Nodes...)
+			}
+			require.ElementsMatch(t, []string{faultyName(0), faultyName(1)}, names)
+		})
+	}
+}
+
+// A fault that begins seconds after a member has come back is an incident of its own.
+func TestWhySeparatesFaultsInQuickSuccession(t *testing.T) {
+	type step struct {
+		fault clusterFault
+		lasts time.Duration
+		kind  string
+	}
+	move := step{exits(false, 1), 0, "moved"}
+	for name, steps := range map[string][]step{
+		"move, then isolation": {move, {isolates, 25 * time.Second, "cut-off"}},
+		"restart, then move":   {{exits(false, 0), 20 * time.Second, "restarted"}, move},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c := newFaultyCluster(t, 5)
+				var want []string
+				for _, step := range steps {
+					end := step.fault(c, 1)
+					time.Sleep(step.lasts)
+					end()
+					time.Sleep(3 * time.Second)
+					want = append(want, step.kind)
+				}
+				time.Sleep(time.Minute)
+				found, err := c.why(externalHost)
+				require.NoError(t, err)
+				require.Equal(t, want, kindsOf(found), "%+v", found)
+			})
+		})
 	}
 }

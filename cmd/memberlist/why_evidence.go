@@ -27,6 +27,8 @@ type evidence struct {
 	// about holds what other members recorded about each member, oldest first.
 	about   map[string][]*journalEntry
 	reports map[string][]*deathReport // each member's deaths and leaves, trusted or not
+	// rejections holds the entries about rejected certificates, by the node that is at fault.
+	rejections map[string][]*journalEntry
 }
 
 // deathReport groups the journal entries that record one death or leave, which may be a false
@@ -61,6 +63,7 @@ func newEvidence(observers []*observer) *evidence {
 		slices.SortStableFunc(entries, func(a, b *journalEntry) int { return cmp.Compare(a.at, b.at) })
 		ev.reports[name] = ev.groupReports(entries, (*journalEntry).isEnd)
 	}
+	ev.rejections = ev.attributeRejections()
 	for _, o := range ev.members {
 		o.findSelfObservations()
 	}
@@ -113,16 +116,26 @@ func (ev *evidence) member(name string) *observer {
 func (ev *evidence) groupReports(entries []*journalEntry, selected func(*journalEntry) bool) (reports []*deathReport) {
 	var latest *deathReport
 	sawReturn := make(map[*observer]bool) // since the latest report began
+	hasMoved := false                     // since the latest report began
+	isNewFault := func(e *journalEntry) bool {
+		if latest == nil || e.at-latest.lastAt > ev.intervals(15) {
+			return true
+		}
+		suspectedAt := latest.firstAt - latest.entries[0].lasted
+		mayBeNewProcess := hasMoved || e.reason == memberlist.ReasonMoved || ev.member(e.about).mayHaveExited(suspectedAt)
+		return sawReturn[e.observer] && mayBeNewProcess
+	}
 	for _, e := range entries {
 		if !selected(e) {
+			hasMoved = hasMoved || e.reason == memberlist.ReasonReplaced
 			sawReturn[e.observer] = sawReturn[e.observer] || e.isReturn()
 			continue
 		}
-		if latest == nil || e.at-latest.lastAt > ev.intervals(15) ||
-			sawReturn[e.observer] && ev.member(e.about).mayHaveExited(latest.firstAt) {
+		if isNewFault(e) {
 			latest = &deathReport{firstAt: e.at}
 			reports = append(reports, latest)
 			clear(sawReturn)
+			hasMoved = false
 		}
 		latest.entries, latest.lastAt = append(latest.entries, e), e.at
 	}
@@ -323,13 +336,15 @@ func (ev *evidence) refusedBetween(name string, from, to time.Duration) bool {
 	})
 }
 
-// isTrusted reports whether the member that recorded an entry was running and receiving acks then.
+// isTrusted reports whether the member that recorded an entry was running and receiving acks then,
+// and was not shut out because of a certificate.
 func (ev *evidence) isTrusted(e *journalEntry) bool {
 	stalled, _ := overlap(e.observer.stalls, e.at-10*ev.interval, e.at)
 	silent, _ := overlap(e.observer.silences, e.at-10*ev.interval, e.at+ev.interval)
 	_, current := overlap(e.observer.silences, e.at-1, e.at)
 	isolated := silent >= 5*ev.interval || current.lasted >= 5*ev.interval || current.lasted > 0 && current.isOpen()
-	return stalled < 3*ev.interval/2 && !isolated
+	shutOut := len(ev.rejectionsBetween(e.observer.name, e.at-e.lasted-10*ev.interval, e.at)) > 0
+	return stalled < 3*ev.interval/2 && !isolated && !shutOut
 }
 
 // isOutvoted reports whether the member that recorded the death e was itself declared dead, by more

@@ -52,19 +52,34 @@ func (ev *evidence) tcpFaults() []*outage {
 			if e.reason != memberlist.ReasonNoStream && e.reason != memberlist.ReasonRefused {
 				continue
 			}
-			f := linkFailure{e.observer.name, name, e.firstAt, e.at, e.times}
-			if !ev.isSettled(e.firstAt) {
-				f.times = 0
-			} else if !ev.isSettled(e.at) {
-				f.times--
-			}
-			from, to := e.firstAt-ev.intervals(30), e.at+ev.intervals(30)
-			if ev.wasHealthy(f.from, from, to) && ev.wasHealthy(f.to, from, to) {
-				failures = append(failures, f)
+			if times, ok := ev.unexplainedFailures(e); ok {
+				failures = append(failures, linkFailure{e.observer.name, name, e.firstAt, e.at, times})
 			}
 		}
 	}
 	return ev.attribute(kindTCPBlocked, failures, 2)
+}
+
+// unexplainedFailures returns how many of an entry's failed connections are settled and happened
+// while both ends were healthy, or false if other trouble explains all of them. An entry has only
+// the times of its first and last failure, so the failures are assumed to be evenly spaced.
+func (ev *evidence) unexplainedFailures(e *journalEntry) (times int, ok bool) {
+	const maxSamples = 8
+	numSamples := min(max(e.times, 1), maxSamples)
+	spacing := (e.at - e.firstAt) / time.Duration(max(numSamples-1, 1))
+	numSettled := 0
+	for i := range numSamples {
+		at := e.firstAt + time.Duration(i)*spacing
+		if last := e.observer.lastChange(e.about, at); last != nil && last.to != memberlist.StateAlive {
+			continue
+		}
+		from, to := at-ev.intervals(30), at+ev.intervals(30)
+		if ev.wasHealthy(e.observer.name, from, to) && ev.wasHealthy(e.about, from, to) {
+			ok = true
+			numSettled += btoi(ev.isSettled(at))
+		}
+	}
+	return e.times * numSettled / numSamples, ok
 }
 
 // wasHealthy reports whether probes to and from a member worked throughout a period: it was not

@@ -126,18 +126,19 @@ func (s *survey) run(ctx context.Context, addr string, names []string, sample in
 // which the round has too little time left, so that they are not mistaken for unreachable ones.
 func (s *survey) queryAll(ctx context.Context, members []*observer) {
 	deadline := time.Now().Add(max(queryRoundTimeout, s.timeout))
+	minTimeout := minQueryTimeout + s.refusalDelay
 	slots := make(chan struct{}, maxConcurrentQueries)
 	var queries sync.WaitGroup
 	for _, o := range members {
 		queries.Go(func() {
 			timeout := cmp.Or(s.timeout, queryRoundTimeout)
 			if o.state == memberlist.StateDead { // dead members must not delay the others
-				timeout = min(timeout, minQueryTimeout)
+				timeout = min(timeout, minTimeout)
 			} else {
 				slots <- struct{}{}
 				defer func() { <-slots }()
 			}
-			if left := time.Until(deadline); left >= minQueryTimeout {
+			if left := time.Until(deadline); left >= minTimeout {
 				o.result = s.query(ctx, o, min(timeout, left))
 			}
 		})

@@ -46,6 +46,13 @@ var wordings = map[wordingKey]struct{ summary, advice string }{
 	{kindMoved, variantNone}: {
 		"WHO restarted at {a new address|new addresses}WHERE",
 		"This is normal when hosts or containers are replaced. If it was not planned, find out why the old {process|processes} exited."},
+	{kindMoved, variantRan}: {
+		"WHO moved to {a new address|new addresses}WHERE",
+		"This is normal when hosts or containers are replaced, or when a host's address changes."},
+	{kindCertificate, variantNone}: {
+		"The {certificate|certificates} of WHO {was|were} rejected by PEERS", rejectedAdvice},
+	{kindCertificate, variantRejecting}: {
+		"WHO rejected the certificate of PEERS", rejectingAdvice},
 	{kindRestarted, variantNone}: {
 		"WHO restarted",
 		"If this was not planned, check the application's log for a crash and the kernel log for an out-of-memory kill."},
@@ -112,7 +119,7 @@ var wordings = map[wordingKey]struct{ summary, advice string }{
 		"WHO stopped responding to probes, but {its own journal shows|their own journals show} no cause",
 		"Check the host's logs and network. A host that is suspended together with its clock does not record a stall."},
 	{kindUnknown, variantFalsePositive}: {
-		"WHO declared ACCUSED dead, but the rest of the cluster did not",
+		"WHO declared PEERS dead, but the rest of the cluster did not",
 		networkAdvice},
 }
 
@@ -165,12 +172,12 @@ func (ev *evidence) describe(group []*outage, now time.Time) incident {
 	if !ok {
 		words = wordings[wordingKey{first.kind, variantNone}]
 	}
-	names, accused := make(map[string]bool), make(map[string]bool)
+	names, peers := make(map[string]bool), make(map[string]bool)
 	to, open := first.to, false
 	for _, o := range group {
 		names[o.name], to, open = true, max(to, o.to), open || o.isOpen()
 		for _, peer := range o.peers {
-			accused[peer] = true
+			peers[peer] = true
 			if o.variant == variantLink {
 				names[peer] = true
 			}
@@ -187,7 +194,7 @@ func (ev *evidence) describe(group []*outage, now time.Time) incident {
 	oneSide, otherSide := sides(group)
 	placeholders := strings.NewReplacer(
 		"WHO", joinNames(nodes), "STATE", state, "LASTED", lastedText(group), "WHERE", moveText(group),
-		"ONESIDE", joinNames(oneSide), "OTHERSIDE", joinNames(otherSide), "ACCUSED", joinNames(sortedKeys(accused)))
+		"ONESIDE", joinNames(oneSide), "OTHERSIDE", joinNames(otherSide), "PEERS", joinNames(sortedKeys(peers)))
 	fill := func(text string) string { return placeholders.Replace(inflect(text, nodes)) }
 	summary := fill(words.summary)
 	return incident{
@@ -258,7 +265,7 @@ func (h *history) survivalText() string {
 	case h.times > 0:
 		return fmt.Sprintf("This happened at least %d times, most recently at %s", h.times, h.clock(h.lastSeenAt))
 	case len(h.first.peers) > 0 && h.first.variant != variantFalsePositive:
-		return "During that time {it|they} declared ACCUSED dead"
+		return "During that time {it|they} declared PEERS dead"
 	case h.first.kind == kindRestarted:
 		return "{It was|They were} back before being declared dead"
 	}

@@ -1,0 +1,208 @@
+package main
+
+// This file tests how doctor and why report rejected certificates.
+
+import (
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"math/big"
+	"os"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist"
+)
+
+// revoker adds a list of revoked certificates to the function that TLSFiles returns.
+type revoker struct {
+	files func() (*tls.Config, error)
+
+	mu      sync.Mutex
+	serials []*big.Int
+	source  *tls.Config // the latest result of files
+	current *tls.Config // a clone of source; nil after a revocation
+}
+
+func (r *revoker) Revoke(serial *big.Int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.serials = append(r.serials, serial)
+	r.current = nil // a new configuration makes the node reconnect
+}
+
+func (r *revoker) GetTLS() (*tls.Config, error) {
+	source, err := r.files()
+	if err != nil {
+		return nil, err
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.current == nil || source != r.source {
+		r.source = source
+		r.current = source.Clone()
+	}
+	return r.current, nil
+}
+
+func (r *revoker) VerifyPeer(node string, state tls.ConnectionState) error {
+	if err := memberlist.VerifyNodeName(node, state); err != nil {
+		return err
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, serial := range r.serials {
+		if serial.Cmp(state.PeerCertificates[0].SerialNumber) == 0 {
+			return fmt.Errorf("certificate %X is revoked", serial)
+		}
+	}
+	return nil
+}
+
+func TestRevokerMatchesGuide(t *testing.T) {
+	guide, err := os.ReadFile("../../docs/tls.md")
+	require.NoError(t, err)
+	source, err := os.ReadFile("certificates_test.go")
+	require.NoError(t, err)
+	_, example, found := strings.Cut(string(guide), "// revoker adds")
+	require.True(t, found)
+	example, _, _ = strings.Cut(example, "```")
+	require.Contains(t, string(source), example)
+}
+
+// The node x is revoked as docs/tls.md describes.
+func TestCertificateRevocationIsNamed(t *testing.T) {
+	t.Parallel()
+	ca, cert, key := pemFiles(t)
+	issuer, err := tls.LoadX509KeyPair(cert, key)
+	require.NoError(t, err)
+	roots := x509.NewCertPool()
+	roots.AddCert(issuer.Leaf)
+	start := func(name string, serial int64) (*memberlist.Memberlist, *revoker) {
+		template := &x509.Certificate{
+			SerialNumber: big.NewInt(serial), DNSNames: []string{name},
+			NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour),
+		}
+		der, err := x509.CreateCertificate(rand.Reader, template, issuer.Leaf, issuer.Leaf.PublicKey, issuer.PrivateKey)
+		require.NoError(t, err)
+		config := &tls.Config{RootCAs: roots, Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: issuer.PrivateKey}}}
+		r := &revoker{files: func() (*tls.Config, error) { return config, nil }}
+		return startNode(t, name, func(cfg *memberlist.Config) {
+			cfg.ProbeInterval = time.Second
+			cfg.TLS = &memberlist.TLSTransportConfig{GetTLS: r.GetTLS, VerifyPeer: r.VerifyPeer, HandshakeTimeout: generousTimeout}
+		}), r
+	}
+	a, atA := start("a", 2)
+	b, atB := start("b", 3)
+	x, _ := start("x", 4)
+	join(t, b, a)
+	join(t, x, a)
+	await(t, func() bool { return b.NumMembers() == 3 })
+	atA.Revoke(big.NewInt(4))
+	atB.Revoke(big.NewInt(4))
+	await(t, func() bool { return a.Member("x") == nil && b.Member("x") == nil })
+
+	args := []string{"-tls-ca", ca, "-tls-cert", cert, "-tls-key", key, a.LocalNode().Address()}
+	await(t, func() bool { // a busy host can cause other findings for a while
+		findings := runDoctor(t, args...)
+		t.Log(findings)
+		return len(findings) == 1 && strings.HasPrefix(findings["certificate"].Text, "The certificate of x was rejected by a and b")
+	})
+	out, _, _ := runCLI(t, append([]string{"why"}, args...)...)
+	require.Contains(t, out, "The certificate of x was rejected by ")
+}
+
+// rejects records in the journal of observer that rejecter rejected the certificate of holder
+// during a period. The rejection is resolved unless it lasts until the query.
+func (s scenario) rejects(observer, rejecter, holder string, from, to float64) {
+	e := journalEntry{
+		about: holder, source: rejecter, firstAt: at(from), at: at(to), times: 5, reason: memberlist.ReasonCertificateRejected,
+	}
+	if to < queryTime {
+		e.lasted = length(to - from + 1)
+	}
+	s.add(observer, e)
+}
+
+func TestCertificateRejectionsExplainOutages(t *testing.T) {
+	revoke := func(s scenario, until float64) {
+		for _, peer := range []string{"a", "b"} {
+			s.rejects(peer, peer, "x", -8, until)
+			s.rejects("x", peer, "x", -8, until)
+		}
+	}
+	isolate := func(s scenario) {
+		s.dies("x", 0, 0, "a", "b")
+		s.dies("a", 20, 0, "x")
+		s.dies("b", 20, 0, "x")
+		s["x"].state = memberlist.StateDead
+	}
+	const rejected = "The certificate of x was rejected by a and b"
+	for name, c := range map[string]struct {
+		setUp   func(s scenario)
+		summary string
+		isOpen  bool
+	}{
+		"revoked": {func(s scenario) {
+			revoke(s, queryTime)
+			isolate(s)
+		}, rejected, true},
+		"journal unreadable": {func(s scenario) {
+			revoke(s, queryTime)
+			isolate(s)
+			s.fails("x", memberlist.StateDead, queryFailed)
+		}, rejected, true},
+		"connections still open": {func(s scenario) { revoke(s, queryTime) }, rejected, true},
+		"restarted with a new certificate": {func(s scenario) {
+			revoke(s, queryTime-20)
+			s.dies("x", 0, queryTime-19, "a", "b")
+			s["x"].startedAt = at(queryTime - 20)
+		}, rejected, false},
+		"lacks the new CA": {func(s scenario) {
+			s.rejects("a", "x", "a", -8, queryTime)
+			s.rejects("b", "x", "b", -8, queryTime)
+			isolate(s)
+		}, "x rejected the certificate of a and b", true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newScenario("a", "b", "x")
+			c.setUp(s)
+			found := s.explain()
+			require.Equal(t, []string{"certificate"}, kindsOf(found), "%+v", found)
+			require.Equal(t, c.summary, found[0].summary)
+			require.Equal(t, c.isOpen, found[0].Open)
+
+			findings := rejectedCertificates(s.survey().evidence(), nil)
+			require.Len(t, findings, btoi(c.isOpen))
+			for _, f := range findings {
+				require.Contains(t, f.Text, c.summary)
+			}
+		})
+	}
+}
+
+func TestCertificateRejectionDoesNotExplainOtherFaults(t *testing.T) {
+	s := newScenario("a", "b", "c", "x")
+	for _, peer := range []string{"a", "b", "c"} {
+		s.rejects(peer, peer, "x", -8, queryTime)
+	}
+	s.dies("x", 0, 0, "a", "b", "c")
+	s.fails("x", memberlist.StateDead, queryFailed)
+	s.dies("c", 600, 620, "a", "b")
+	s.observe("c", 620, 28, memberlist.ReasonHeardNobody, "c", "")
+	require.Equal(t, []string{"certificate", "cut-off"}, kindsOf(s.explain()))
+}
+
+func TestCertificateOfJoiningNodeIsReportedByHost(t *testing.T) {
+	s := newScenario("a")
+	s.observe("a", queryTime-5, 0, memberlist.ReasonCertificateMismatch, "a", "10.0.0.9")
+	got := rejectedPeers(s.survey().observers, nil)
+	require.Len(t, got, 1)
+	require.Equal(t, "certificate", got[0].Kind)
+	require.Equal(t, []string{"10.0.0.9"}, got[0].Nodes)
+}
