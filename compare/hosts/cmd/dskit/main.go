@@ -1,0 +1,82 @@
+// Command dskit runs dskit's key-value store with its default settings, and writes a heartbeat
+// every five seconds. See package agent.
+package main
+
+import (
+	"context"
+	"html/template"
+	"math/rand/v2"
+	"net/http"
+	"net/http/httptest"
+	"net/netip"
+	"strings"
+	"time"
+
+	"github.com/go-kit/log"
+	"github.com/go-kit/log/level"
+	"github.com/grafana/dskit/flagext"
+	"github.com/grafana/dskit/kv/codec"
+	"github.com/grafana/dskit/kv/memberlist"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/memberlist/memberlist/compare/hosts/agent"
+)
+
+const heartbeatInterval = 5 * time.Second
+
+func main() { agent.Main(start) }
+
+type node struct {
+	store  *memberlist.KV
+	status http.Handler // lists the members, which the store does not expose otherwise
+	joined bool
+}
+
+func start(addr netip.AddrPort, logger log.Logger) (agent.Node, error) {
+	var config memberlist.KVConfig
+	flagext.DefaultValues(&config)
+	config.NodeName = addr.String()
+	config.RandomizeNodeName = false
+	config.TCPTransport.BindAddrs = []string{addr.Addr().String()}
+	config.TCPTransport.BindPort = int(addr.Port())
+	config.Codecs = []codec.Codec{heartbeatCodec{}}
+	service := memberlist.NewKVInitService(&config, logger, nil, prometheus.NewRegistry())
+	store, err := service.GetMemberlistKV()
+	if err != nil {
+		return nil, err
+	}
+	if err := store.AwaitRunning(context.Background()); err != nil {
+		return nil, err
+	}
+	go writeHeartbeats(store, config.NodeName, logger)
+	names := template.Must(template.New("names").Parse("{{range .SortedMembers}}{{.Name}} {{end}}"))
+	return &node{store: store, status: memberlist.NewHTTPStatusHandler(service, names)}, nil
+}
+
+func writeHeartbeats(store *memberlist.KV, name string, logger log.Logger) {
+	time.Sleep(rand.N(heartbeatInterval))
+	for now := range time.Tick(heartbeatInterval) {
+		update := func(any) (value any, retry bool, err error) {
+			return heartbeats{name: now.Unix()}, true, nil
+		}
+		if err := store.CAS(context.Background(), "ring", heartbeatCodec{}, update); err != nil {
+			level.Error(logger).Log("msg", "writing the heartbeat failed", "err", err)
+		}
+	}
+}
+
+// SetPeers joins only once, because dskit does not rejoin by default.
+func (n *node) SetPeers(addrs []string) error {
+	if n.joined {
+		return nil
+	}
+	n.joined = true
+	_, err := n.store.JoinMembers(addrs)
+	return err
+}
+
+func (n *node) Members() []string {
+	page := httptest.NewRecorder()
+	n.status.ServeHTTP(page, httptest.NewRequest(http.MethodGet, "/", nil))
+	return strings.Fields(page.Body.String())
+}
