@@ -195,7 +195,7 @@ func (c hostCase) run(r *Run) {
 // form starts the nodes at random times. In an aged cluster, the last node joins after the workers
 // have been lost.
 func (c hostCase) form(r *Run) error {
-	resume := r.PauseBroadcasts()
+	resume := r.PauseTasks()
 	defer resume()
 	for number := range r.Size {
 		if c.aged && number == r.Size-1 {

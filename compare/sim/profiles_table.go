@@ -5,6 +5,7 @@ package sim
 import (
 	"math"
 
+	"github.com/memberlist/memberlist/compare/internal/cluster"
 	"github.com/memberlist/memberlist/compare/internal/report"
 )
 
@@ -35,6 +36,12 @@ func (c hostCase) result(variant string, outcomes []Outcome) hostResult {
 	return result
 }
 
+func (r hostResult) isMeasured() bool { return !math.IsNaN(r.detection.Median) }
+
+func detectionRatio(theirs, ours hostResult) float64 {
+	return ours.detection.Median / theirs.detection.Median
+}
+
 // missesGoal reports whether this library was too slow or had a false positive.
 func (c hostCase) missesGoal(theirs, ours hostResult) bool {
 	maxRatio := maxDetectionRatio
@@ -42,20 +49,66 @@ func (c hostCase) missesGoal(theirs, ours hostResult) bool {
 		maxRatio = maxBusyDetectionRatio
 	}
 	undetected := math.IsInf(ours.detection.Worst, 1)
-	return undetected || ours.falsePositives > 0 || ours.detection.Median > maxRatio*theirs.detection.Median
+	return undetected || ours.falsePositives > 0 || detectionRatio(theirs, ours) > maxRatio
 }
 
-// ProfilesTable returns a table with a row for each experiment of [Profiles] that has outcomes.
+// ProfilesTable returns the results of [Profiles]. An overview precedes the details if every
+// experiment has outcomes.
 func ProfilesTable(outcomes []Outcome) string {
+	for _, c := range hostCases() {
+		if !c.result(Ours, outcomes).isMeasured() {
+			return detailTable(outcomes)
+		}
+	}
+	return overviewTable(outcomes) + "\n" + detailTable(outcomes)
+}
+
+// overviewTable has a column for each profile. A cell gives the fresh and then the aged cluster.
+func overviewTable(outcomes []Outcome) string {
+	rows := [][]string{{"Fresh / aged cluster"}}
+	for _, profile := range cluster.Profiles() {
+		rows[0] = append(rows[0], profile.Title)
+	}
+	addRow := func(label string, figure func(profile *cluster.Profile, aged bool) float64) {
+		row := []string{label}
+		for _, profile := range cluster.Profiles() {
+			cell := report.Number(figure(profile, false))
+			if cell != "" {
+				cell += " / " + report.Number(figure(profile, true))
+			}
+			row = append(row, cell)
+		}
+		rows = append(rows, row)
+	}
+	for _, s := range hostScenarios {
+		addRow("Ratio for "+s.name+": "+s.title, func(profile *cluster.Profile, aged bool) float64 {
+			c := hostCase{s, profile, aged}
+			return detectionRatio(c.result(Theirs, outcomes), c.result(Ours, outcomes))
+		})
+	}
+	for _, variant := range []string{Theirs, Ours} {
+		addRow(variantTitle(variant)+": false positives in all runs", func(profile *cluster.Profile, aged bool) float64 {
+			sum := 0.0
+			for _, s := range hostScenarios {
+				sum += hostCase{s, profile, aged}.result(variant, outcomes).falsePositives
+			}
+			return sum
+		})
+	}
+	return report.Table(1, rows...)
+}
+
+// detailTable has a row for each case that has outcomes.
+func detailTable(outcomes []Outcome) string {
 	rows := [][]string{{
 		"Experiment", "Detection, v0.7.0, s", "Detection, this library, s", "Ratio",
-		"False positives, v0.7.0", "False positives, this library",
+		"False positives in all runs, v0.7.0", "False positives in all runs, this library",
 		"Unsent packets, v0.7.0", "Unsent packets, this library", "Goal",
 	}}
 	for _, c := range hostCases() {
 		theirs := c.result(Theirs, outcomes)
 		ours := c.result(Ours, outcomes)
-		if math.IsNaN(theirs.detection.Median) && math.IsNaN(ours.detection.Median) {
+		if !theirs.isMeasured() && !ours.isMeasured() {
 			continue
 		}
 		goal := ""
@@ -64,7 +117,7 @@ func ProfilesTable(outcomes []Outcome) string {
 		}
 		rows = append(rows, []string{
 			c.fullName(), theirs.detection.String(), ours.detection.String(),
-			report.Number(ours.detection.Median / theirs.detection.Median),
+			report.Number(detectionRatio(theirs, ours)),
 			report.Number(theirs.falsePositives), report.Number(ours.falsePositives),
 			report.Number(theirs.unsent), report.Number(ours.unsent), goal,
 		})

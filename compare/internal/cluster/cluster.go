@@ -33,10 +33,10 @@ type Cluster[A any] struct {
 	Net   *simnet.Network
 	Views *Views
 
-	options    Options
-	closing    chan struct{}
-	background sync.WaitGroup
-	quiet      atomic.Bool // see PauseBroadcasts
+	options     Options
+	closing     chan struct{}
+	background  sync.WaitGroup
+	tasksPaused atomic.Bool
 
 	mu        sync.Mutex    // protects the following fields and the state of each process
 	processes []*Process[A] // the latest process of each number

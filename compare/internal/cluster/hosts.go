@@ -24,7 +24,6 @@ type host interface {
 	random(purpose string) *rand.Rand
 	discoverPeers() []string
 	hasLeft(name string) bool
-	isQuiet() bool
 }
 
 // random returns a new random source for the process.
@@ -50,16 +49,6 @@ func (p *Process[A]) hasLeft(name string) bool {
 	return slices.ContainsFunc(p.cluster.processes, func(peer *Process[A]) bool {
 		return peer != nil && peer.Name == name && peer.left
 	})
-}
-
-// isQuiet reports whether the application's broadcasts are paused.
-func (p *Process[A]) isQuiet() bool { return p.cluster.quiet.Load() }
-
-// PauseBroadcasts stops the periodic broadcasts of the profile's application until resume is
-// called. It makes the preparation of a scenario cheap to simulate.
-func (c *Cluster[A]) PauseBroadcasts() (resume func()) {
-	c.quiet.Store(true)
-	return func() { c.quiet.Store(false) }
 }
 
 const (
@@ -196,7 +185,7 @@ func embedInDskit(h host, o *node.Options) task {
 		r.mu.Lock()
 		r.node = h
 		r.mu.Unlock()
-		if h.IsRunning() && !h.isQuiet() {
+		if h.IsRunning() {
 			r.merge(r.name, time.Now().Unix())
 		}
 	}

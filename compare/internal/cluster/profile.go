@@ -82,6 +82,13 @@ type task struct {
 	run      func()
 }
 
+// PauseTasks suspends the periodic tasks of the profile's application until resume is called. It
+// makes the preparation of a scenario cheaper to simulate.
+func (c *Cluster[A]) PauseTasks() (resume func()) {
+	c.tasksPaused.Store(true)
+	return func() { c.tasksPaused.Store(false) }
+}
+
 // startTask runs a task until the process stops, beginning at a random phase.
 func (p *Process[A]) startTask(t task) {
 	if t.run == nil {
@@ -99,7 +106,9 @@ func (p *Process[A]) startTask(t task) {
 				return
 			}
 			p.Endpoint.WaitWhileStalled()
-			t.run()
+			if !c.tasksPaused.Load() {
+				t.run()
+			}
 			delay = t.interval
 		}
 	})
