@@ -9,11 +9,12 @@ FIRST    ?= 1
 HUNT     ?= 10m
 FRONTIER ?= 32
 SEEDS    ?= 5
+RUNS     ?= 15
 PROGRAMS ?= .
 
-.PHONY: help compare compare-frontier compare-scale compare-parts hostile seeds worse
+.PHONY: help compare compare-frontier compare-scale compare-profiles compare-parts hostile seeds worse
 .PHONY: bench-quick bench-compare bench-against bench-idle bench-tls profile size
-.PHONY: kernel-quick kernel why serf-suite program-suites
+.PHONY: kernel-quick kernel real-hosts why serf-suite program-suites
 
 help: ## list the targets; those marked * write to results/
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  %-17s %s\n", $$1, $$2}' Makefile
@@ -28,6 +29,9 @@ compare-frontier: ## * detection time versus false positives with FRONTIER=32 no
 
 compare-scale: ## * large clusters; takes 30 minutes and 16 GB of memory
 	$(GO) run ./sim/cmd/compare -scale -out results
+
+compare-profiles: ## * failure detection under the host profiles, with RUNS=15 seeds; FLAGS takes -run, -only
+	$(GO) run ./sim/cmd/compare -profiles -seeds $(RUNS) -out results $(FLAGS)
 
 compare-parts: ## print where the effect of each mechanism is documented
 	@echo "The effect of each mechanism is listed in docs/protocol.md."
@@ -71,6 +75,9 @@ kernel-quick: ## * processes under real faults; takes 10 minutes and needs root
 
 kernel: ## * kernel-quick with more faults; takes an hour
 	$(GO) run ./kernel/cmd/kernel -out results
+
+real-hosts: ## * the loss of hosts with real ckit and dskit; takes 8 minutes and needs root
+	cd hosts && $(GO) test -count=1 -v -timeout 30m . -out ../results
 
 why: ## check that the why command identifies the causes of real faults; takes 20 minutes and needs root
 	$(GO) test -count=1 -v -timeout 60m -run TestWhyExplainsEveryDeath ./kernel -why

@@ -12,6 +12,7 @@
 //	go run ./sim/cmd/compare -run deaf -only here -log /tmp/deaf.log
 //	go run ./sim/cmd/compare -run stall -variant 'no healing:ReconnectInterval=0s'
 //	go run ./sim/cmd/compare -scale -run '^join-256$' -only here
+//	go run ./sim/cmd/compare -profiles -run ckit/aged/vanish -seeds 5
 //
 // # Methods
 //
@@ -36,6 +37,21 @@
 //   - Work takes no virtual time, unless an experiment assigns the nodes to simulated CPUs.
 //   - CPU time is measured for the whole process with GOGC=400, and includes the simulator (about
 //     5%).
+//
+// # Host profiles
+//
+// The experiments of [Profiles] run small clusters under the profiles of internal/cluster, which
+// model the applications that embed the library. They differ from the other experiments as follows:
+//
+//   - A vanished host drops packets and dials silently. The host of a crashed process refuses dials.
+//   - The detection time lasts until every healthy node has removed every failed node. A false
+//     positive counts if both nodes are healthy. A fault that hits all nodes leaves all healthy.
+//   - An aged cluster lost 300 workers a few minutes earlier. The workers are stubs that ack pings.
+//   - A stall also makes this library's timers late, because it reacts to late timers. The timers of
+//     v0.7.0 keep running.
+//   - Unsent packets are packets that a transport dropped or failed to deliver.
+//
+// # Repeatability
 //
 // The seed determines the network and the faults. However, the libraries use their own random
 // numbers and goroutine scheduling varies, so runs with the same seed are similar but not
