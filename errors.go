@@ -34,6 +34,10 @@ var (
 	// ErrEncrypted means that a node without keys received an encrypted message.
 	ErrEncrypted = errors.New("remote state is encrypted and encryption is not configured")
 
+	// ErrTLSMismatch means that a node uses TLS although the caller of Join or Peek does not. Peek
+	// also returns it in the opposite case.
+	ErrTLSMismatch = errors.New("only one side uses TLS")
+
 	// ErrVersion means that protocol versions are incompatible: the configured version is out of
 	// range, or a node does not understand the version that a peer speaks.
 	ErrVersion = errors.New("incompatible protocol version")
@@ -171,6 +175,21 @@ func (e *RejectedError) Unwrap() error { return e.Reason }
 
 // Is reports whether target is ErrRejected.
 func (e *RejectedError) Is(target error) bool { return target == ErrRejected }
+
+// UnknownProtocolError means that [Peek] reached a service that is not a node. It matches
+// [ErrMalformed].
+type UnknownProtocolError struct {
+	// Prefix holds the first bytes of the response, which may identify the service.
+	Prefix string
+}
+
+// Error returns a message that quotes Prefix.
+func (e *UnknownProtocolError) Error() string {
+	return fmt.Sprintf("not a memberlist node: the response begins with %q", e.Prefix)
+}
+
+// Is reports whether target is ErrMalformed.
+func (e *UnknownProtocolError) Is(target error) bool { return target == ErrMalformed }
 
 // RemoteError is the error response from a peer that rejected an exchange.
 //

@@ -106,7 +106,7 @@ func (j *joiner) detectTLSMismatch(ctx context.Context, addr Address, err error)
 	ctx, cancel := context.WithTimeout(ctx, j.config.TCPTimeout)
 	defer cancel()
 	if p := (peekRequest{addr: addr.Addr}); p.usesTLS(ctx) {
-		return fmt.Errorf("%w: it speaks TLS: set Config.TLS on this node too", errClosedSilently)
+		return newKindError(ErrTLSMismatch, "%w: it speaks TLS: set Config.TLS on this node too", errClosedSilently)
 	}
 	return err
 }

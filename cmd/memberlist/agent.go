@@ -192,7 +192,11 @@ func flattenJoinError(err error) error {
 	for _, one := range all.Errors {
 		texts = append(texts, one.Error())
 	}
-	return errors.New(strings.Join(texts, "; "))
+	line := strings.Join(texts, "; ")
+	if errors.Is(err, memberlist.ErrTLSMismatch) {
+		line += tlsHint
+	}
+	return errors.New(line)
 }
 
 // serveStatus serves the status page until the process exits.

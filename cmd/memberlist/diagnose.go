@@ -245,7 +245,7 @@ func (p *checkedNode) unreachable(nodes []*checkedNode) (finding, bool) {
 		return about(findingKeys, who+" does not accept the key: "+p.reason()+"."+seen, "Give "+p.Name+" the same keys as the other members.")
 	case errors.Is(p.err, memberlist.ErrLabelMismatch):
 		return about(findingLabel, who+" may have a different label: "+p.reason()+"."+seen, "Give "+p.Name+" the same Config.Label as the other members. "+tunnelHint)
-	case p.err != nil && strings.Contains(p.err.Error(), "rejected the client certificate"):
+	case isTLSAlert(p.err):
 		return about(findingCertificate, who+" does not accept this program's certificate: "+p.reason()+"."+seen,
 			"If the other nodes accept it, "+p.Name+" has a wrong clock or a different CA file. Compare both with another member's.")
 	case p.err != nil && p.noAck:
@@ -330,6 +330,13 @@ func (p *checkedNode) adviceForUnresponsive(nodes []*checkedNode) (advice string
 	}
 	return "Its host or the network may be down. If the node has moved, add its new address to this command. " +
 		"If you are sure that it is gone for good, remove it with:", p
+}
+
+// isTLSAlert reports whether the peer ended a TLS connection with an alert, as it does when it
+// rejects a certificate. crypto/tls marks alerts only by the name of the operation.
+func isTLSAlert(err error) bool {
+	var opErr *net.OpError
+	return errors.As(err, &opErr) && opErr.Op == "remote error"
 }
 
 // isReset reports whether the peer accepted a connection and then reset it.

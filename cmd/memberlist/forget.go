@@ -32,7 +32,7 @@ func (c *command) forget(ctx context.Context, args []string) (int, error) {
 		return 0, err
 	}
 	if err := memberlist.ForgetAt(ctx, addr, given[1], options); err != nil {
-		return 0, withDeadMembers(err, before)
+		return 0, withDeadMembers(err, given[1], before)
 	}
 	for tries := 10; ; tries-- {
 		found, err := c.peek(ctx, given[0])
@@ -54,10 +54,10 @@ func (c *command) forget(ctx context.Context, args []string) (int, error) {
 	return exitOK, nil
 }
 
-// withDeadMembers adds the list of dead members to an error from forget, if the error is that no
-// dead node has the given name.
-func withDeadMembers(err error, list *memberlist.PeekResult) error {
-	if !strings.Contains(err.Error(), "no dead node has") {
+// withDeadMembers adds the list of dead members to an error from forget, if the member list does
+// not have the given name.
+func withDeadMembers(err error, name string, list *memberlist.PeekResult) error {
+	if slices.ContainsFunc(list.Nodes, func(n memberlist.NodeState) bool { return n.Name == name }) {
 		return err
 	}
 	var dead []string

@@ -318,7 +318,7 @@ func TestPeekOverTLS(t *testing.T) {
 
 	plain := startNode(t, "plain").LocalNode().Address()
 	for want, args := range map[string][]string{
-		"it speaks TLS":                       {"peek", addr},
+		"it speaks TLS: set -tls-ca":          {"peek", addr},
 		"the node does not speak TLS":         append(append([]string{"peek"}, flags...), plain),
 		"rejected the client certificate":     {"peek", "-tls-ca", ca, "-tls-name", "node", addr},
 		"valid for node, other, not third":    {"peek", "-tls-ca", ca, "-tls-cert", cert, "-tls-key", key, "third/" + addr},
