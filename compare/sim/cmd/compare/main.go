@@ -193,7 +193,7 @@ func sameJob(a, b sim.Job) bool {
 }
 
 // execute runs the jobs on workers and logs the progress. Each job gets a new process, so that its
-// heap can be measured.
+// heap can be measured, except for the many short jobs of the host profiles.
 func execute(o options, jobs []sim.Job) []sim.Outcome {
 	var mu sync.Mutex
 	var outcomes []sim.Outcome
@@ -203,7 +203,9 @@ func execute(o options, jobs []sim.Job) []sim.Outcome {
 		if err := w.Do(job, &outcome); err != nil {
 			outcome.Error = err.Error()
 		}
-		w.Stop()
+		if !o.profiles {
+			w.Stop()
+		}
 		mu.Lock()
 		defer mu.Unlock()
 		outcomes = append(outcomes, outcome)
