@@ -155,6 +155,9 @@ func (b *Broadcaster) GetBroadcasts(overhead, limit int) [][]byte {
 	return s.queue.GetBroadcasts(overhead, limit)
 }
 
+// keepsState implements stateKeeper.
+func (b *Broadcaster) keepsState() bool { return b.State != nil }
+
 // LocalState implements [Delegate].
 func (b *Broadcaster) LocalState(bool) []byte {
 	if b.State == nil {

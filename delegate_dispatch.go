@@ -656,6 +656,7 @@ type userBatch struct {
 	msgs   *[][]byte    // in delivery order; taken from userDelivery.lists
 	size   int          // bytes that the batch retains
 	before predecessors // what must be delivered before the messages
+	job    func()       // if set, runs in place of the messages; see runOnLane
 }
 
 func newUserDelivery(s nodeDeps, order *deliveryOrder) *userDelivery {
@@ -689,7 +690,7 @@ func (d *userDelivery) put(msgs [][]byte, ownedSize int, from destination) {
 		if !d.queue.behind.Load() {
 			slices.Reverse(*list)
 		}
-		if d.queue.put(userBatch{list, size, d.order.snapshot()}) {
+		if d.queue.put(userBatch{msgs: list, size: size, before: d.order.snapshot()}) {
 			return
 		}
 	}
@@ -699,11 +700,15 @@ func (d *userDelivery) put(msgs [][]byte, ownedSize int, from destination) {
 // deliver waits for the events that precede a batch, then calls NotifyMsg for each of its messages.
 // If the lane is behind, newer batches may interrupt it. It runs on the lane's worker.
 func (d *userDelivery) deliver(b userBatch) {
+	d.order.wait(d.lifecycle.ctx, b.before)
+	if b.job != nil {
+		b.job()
+		return
+	}
 	defer func() {
 		*b.msgs = resetSlice(*b.msgs)
 		d.lists.Put(b.msgs)
 	}()
-	d.order.wait(d.lifecycle.ctx, b.before)
 	delegate := d.dispatcher.delegate()
 	if delegate == nil || !d.dispatcher.waitUntilRunning() {
 		return

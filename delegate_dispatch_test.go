@@ -356,7 +356,11 @@ func (s *callbackFixture) check(t *testing.T, method string) {
 	require.LessOrEqual(t, measureDuration(func() { require.NoError(t, s.node.Shutdown()) }), callbackGraceTimeout)
 	require.NoError(t, s.other.Shutdown())
 	time.Sleep(time.Second)
-	require.Zero(t, measureDuration(func() { s.calls.Wait(); s.node.tasks.wait(); s.other.tasks.wait() }),
+	require.Zero(t, measureDuration(func() {
+		s.calls.Wait()
+		s.node.tasks.wait(callbackGraceTimeout)
+		s.other.tasks.wait(callbackGraceTimeout)
+	}),
 		"all goroutines should have exited")
 }
 

@@ -195,10 +195,9 @@ func (g *taskGroup) close(cleanups ...func()) {
 
 func (g *taskGroup) isClosed() bool { return g.ctx.Err() != nil }
 
-// wait blocks until all of the group's goroutines have exited, but for at most
-// callbackGraceTimeout, because a goroutine that is in application code cannot exit until that code
-// returns.
-func (g *taskGroup) wait() {
+// wait blocks until all of the group's goroutines have exited, but for at most timeout, because a
+// goroutine that is in application code cannot exit until that code returns.
+func (g *taskGroup) wait(timeout time.Duration) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -206,7 +205,7 @@ func (g *taskGroup) wait() {
 	}()
 	select {
 	case <-done:
-	case <-time.After(callbackGraceTimeout):
+	case <-time.After(timeout):
 	}
 }
 

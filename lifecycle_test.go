@@ -34,7 +34,7 @@ func TestTaskGroupWaitsForGoroutines(t *testing.T) {
 	}))
 	close(release)
 	c.close()
-	c.wait()
+	c.wait(callbackGraceTimeout)
 	select {
 	case <-ended:
 	default:
@@ -50,7 +50,7 @@ func TestTaskGroupWaitIsBounded(t *testing.T) {
 		release := make(chan struct{})
 		c.start(func() { <-release })
 		c.close()
-		require.Equal(t, callbackGraceTimeout, measureDuration(c.wait))
+		require.Equal(t, callbackGraceTimeout, measureDuration(func() { c.wait(callbackGraceTimeout) }))
 		close(release)
 		c.running.Wait()
 	})
@@ -192,7 +192,7 @@ func TestLaneCloseDropsQueuedItems(t *testing.T) {
 		synctest.Wait()
 		require.EqualValues(t, 2, served.Load(), "one item before the close, and the one in progress")
 		require.Empty(t, bubbleGoroutines())
-		c.wait()
+		c.wait(callbackGraceTimeout)
 	})
 }
 

@@ -158,6 +158,11 @@ func (a *selfAnnouncer) admitSelf(ctx context.Context, ip net.IP, port uint16, m
 	})
 }
 
+// isLeaving reports whether a call to Leave is in progress, or the node has left.
+func (a *selfAnnouncer) isLeaving() bool {
+	return a.numLeavesEnded.Load() != a.numLeavesBegun.Load() || a.engine.self.Load().isGone()
+}
+
 // reentry is one Join call's attempt to bring back a node that has left. The push/pulls of that
 // Join offer the node as alive, but it becomes a member only when one of them has been accepted. A
 // Join that fails therefore leaves the node as it was.

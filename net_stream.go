@@ -61,6 +61,7 @@ type streamManager struct {
 	transport nodeTransport
 	engine    *engine
 	announcer *selfAnnouncer
+	handovers *handoverReceiver
 	order     *deliveryOrder
 
 	numOpen          atomic.Int64  // open streams in both directions
@@ -469,6 +470,9 @@ func (ps *peerStream) servePing() error {
 	if !p.Node.isEmpty() && !p.Node.equals(ps.manager.config.Name) {
 		ps.manager.log.write(misdirectedPing, p.Node.clone(), remoteAddrString(ps.conn))
 		return nil
+	}
+	if len(p.Handover) > 0 {
+		return ps.manager.handovers.serveStream(ps, p.SeqNo, p.Handover)
 	}
 	reply := ack{SeqNo: p.SeqNo}
 	if p.WantAck {

@@ -225,6 +225,10 @@ var (
 		"%s has not returned for %s, and the node goes on without it", "callback", "duration")
 	userMessageTooLong = newLogEvent(levelWarn, "A user message is too long to be passed on",
 		"", "size", "limit")
+	broadcastsNotExhausted = newLogEvent(levelWarn, "Leaving although GetBroadcasts has not run empty",
+		"", "dropped")
+	handoverUnacked = newLogEvent(levelWarn, "Leaving although no member has acked the data",
+		"", "unresponsive")
 	oversizedBroadcastsDropped = newLogEvent(levelWarn, "Giving up broadcasts for which no packet has room",
 		"", "count", "longest", "room")
 	queueSendsOnce = newLogEvent(levelWarn, "A queue sends each broadcast only once",

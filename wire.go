@@ -163,6 +163,8 @@ type (
 	streamPingMsg struct {
 		ping
 		WantAck bool `codec:",omitempty"` // checks whether the receiver acks user messages (W98)
+
+		Handover []byte `codec:",omitempty"` // an encoded handoverRequest (W110)
 	}
 
 	// errorReply is an error response, which gives the initiator of a stream the reason why the

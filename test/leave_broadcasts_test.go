@@ -174,8 +174,11 @@ func TestCloseSendsLargeBacklog(t *testing.T) {
 
 func TestLeaveIsAnnouncedIfBacklogTimesOut(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
-		peer, q := c.grow(1)[0], newBroadcastQueue(2)
-		m := c.grow(1, getBroadcastsOption(q.GetBroadcasts), noCompression, writeDelay(50*time.Millisecond))[1]
+		peer := c.grow(1, new(messageSet).record)[0]
+		q := newBroadcastQueue(2)
+		var faults linkFaults
+		m := c.grow(1, getBroadcastsOption(q.GetBroadcasts), noCompression, faults.apply, writeDelay(50*time.Millisecond))[1]
+		faults.dropStreams.Store(true)
 		queueNumbered(func(msg []byte) { q.QueueBroadcast(plainBroadcast(msg)) }, 3000, 100)
 		require.ErrorIs(t, m.Close(), memberlist.ErrTimeout)
 		require.Equal(t, 1, peer.NumMembers())

@@ -29,7 +29,7 @@ const (
 var layerFiles = [...]string{
 	api:   "doc memberlist* join* broadcast status* peek persist*",
 	shell: "engine* net* transport* delegate_* lane lifecycle logging metrics* platform_*",
-	core: "core* state* tombstone probe* suspicion awareness gossip queue anti_entropy reconnect " +
+	core: "core* state* tombstone probe* suspicion awareness gossip queue* anti_entropy reconnect " +
 		"address_change leave overload journal",
 	wire: "wire* security*",
 	base: "config delegate errors keyring node telemetry util",

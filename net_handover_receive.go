@@ -1,0 +1,240 @@
+package memberlist
+
+// This file is the receiving side of a handover; see net_handover.go.
+
+import (
+	"context"
+	"slices"
+	"sync/atomic"
+	"time"
+)
+
+// handoverReceiver takes over the broadcasts and the user state of leaving members.
+//
+// The broadcasts wait in a lane of their own, which never drops what it has accepted. From there
+// they pass in small batches through the lane for user messages from packets, so that NotifyMsg
+// receives them one at a time, like gossip.
+type handoverReceiver struct {
+	nodeDeps
+	outbound  *outbound
+	announcer *selfAnnouncer
+	users     *userDelivery
+
+	queue        *lane[handedMessages]
+	numDelivered atomic.Uint64 // messages for which NotifyMsg has returned
+	comparing    atomic.Bool   // a digest from a packet is being compared with the user state
+}
+
+// handedMessages holds the broadcasts of one handover request.
+type handedMessages struct {
+	list      messageList
+	delivered chan struct{} // closed when NotifyMsg has returned for all of the messages
+}
+
+func newHandoverReceiver(s nodeDeps, o *outbound, announcer *selfAnnouncer, users *userDelivery) *handoverReceiver {
+	r := &handoverReceiver{nodeDeps: s, outbound: o, announcer: announcer, users: users}
+	r.queue = newLane(s.tasks, s.config, func(m handedMessages) int { return cap(m.list) }, r.deliver)
+	return r
+}
+
+// serveStream handles a handover request on a stream. field is the ping's Handover field.
+func (r *handoverReceiver) serveStream(ps *peerStream, seq uint32, field []byte) error {
+	request, err := decodeHandoverRequest(field)
+	if err != nil {
+		return err
+	}
+	list, err := ps.codec.nextCopy(request.messagesLen)
+	if err != nil {
+		return err
+	}
+	state, err := ps.codec.nextCopy(request.stateLen)
+	if err != nil {
+		return err
+	}
+	if !messageList(list).isValid() {
+		return errBadHandover
+	}
+	receipt, err := r.accept(ps, request, list, state)
+	if err != nil {
+		return err
+	}
+	ps.extendDeadline()
+	// A failed write is not worth a log line: the sender stops waiting if another member is faster.
+	_ = ps.write(appendAck(nil, seq, receipt.payload(), 0))
+	return nil
+}
+
+// accept passes the data of a request on a stream to the application, and returns the receipt.
+func (r *handoverReceiver) accept(
+	ps *peerStream, request handoverRequest, list messageList, state []byte,
+) (handoverReceipt, error) {
+	if r.receipt() == receiptDeclined {
+		return receiptDeclined, nil
+	}
+	if len(list) > 0 {
+		ctx, cancel := context.WithTimeout(r.lifecycle.ctx, r.config.TCPTimeout)
+		defer cancel()
+		msgs := handedMessages{list, make(chan struct{})}
+		if !putWhenFree(ctx, r.queue, msgs) || !r.awaitDelivery(msgs, request.ackDelay) {
+			return 0, errDeliveryQueueFull
+		}
+	}
+	if len(state) > 0 {
+		r.dispatcher.callMergeRemoteState(state, false)
+	}
+	if request.stateDigest != "" {
+		local, err := ps.localUserState(true)
+		if err != nil || digestOfState(local) != request.stateDigest {
+			return receiptDiffers, nil
+		}
+	}
+	return r.receipt(), nil
+}
+
+// handlePacket handles a packet whose user messages, if any, are followed by the handover request
+// p. It runs on a packet reader. If the node lacks the capacity, it does not ack, and the sender
+// retransmits the packet.
+func (r *handoverReceiver) handlePacket(p *ping, field []byte, userMessages [][]byte, from destination) {
+	request, err := decodeHandoverRequest(field)
+	if err != nil || request.messagesLen+request.stateLen > 0 {
+		r.log.write(messageDecodeFailed, pingMsg.String(), errBadHandover, from.hostPort())
+		return
+	}
+	if !p.Node.equals(r.config.Name) {
+		r.log.write(misdirectedPing, p.Node.clone(), from.hostPort())
+		return
+	}
+	if !r.dispatcher.isRunning() {
+		return
+	}
+	a := pendingAck{to: replyDestination(p.SourceAddr, p.SourcePort, from), seq: p.SeqNo}
+	a.to.name = p.SourceNode.clone()
+	switch {
+	case r.receipt() == receiptDeclined:
+		r.sendReceipt(a, receiptDeclined)
+	case request.stateDigest != "":
+		r.ackWithComparison(a, request.stateDigest)
+	default:
+		r.ackWhenQueued(a, userMessages, request.ackDelay)
+	}
+}
+
+// ackWhenQueued queues the broadcasts of a packet, and acks them as awaitDelivery allows.
+func (r *handoverReceiver) ackWhenQueued(a pendingAck, userMessages [][]byte, ackDelay time.Duration) {
+	msgs := handedMessages{delivered: make(chan struct{})}
+	for _, msg := range slices.Backward(userMessages) { // a packet has the newest message first
+		msgs.list = msgs.list.add(msg)
+	}
+	if !r.queue.put(msgs) {
+		return
+	}
+	if ackDelay == 0 {
+		r.sendReceipt(a, r.receipt())
+		return
+	}
+	r.tasks.start(func() { // at most one goroutine for each item of the lane
+		if r.awaitDelivery(msgs, ackDelay) {
+			r.sendReceipt(a, r.receipt())
+		}
+	})
+}
+
+// ackWithComparison responds whether the local user state has the given digest. LocalState can be
+// expensive and packets can be forged, so it is called only for a known node, and for one packet
+// per handoverPollInterval at most.
+func (r *handoverReceiver) ackWithComparison(a pendingAck, digest string) {
+	if r.outbound.engine.nodeNamed(a.to.name) == nil || r.comparing.Swap(true) {
+		return
+	}
+	r.tasks.start(func() {
+		defer r.comparing.Store(false)
+		state, err := r.dispatcher.callLocalState(false)
+		if err == nil && digestOfState(state) == digest {
+			r.sendReceipt(a, r.receipt())
+		} else {
+			r.sendReceipt(a, receiptDiffers)
+		}
+		sleepContext(r.lifecycle.ctx, handoverPollInterval)
+	})
+}
+
+// sendReceipt acks a request by packet.
+func (r *handoverReceiver) sendReceipt(a pendingAck, receipt handoverReceipt) {
+	r.outbound.sendAll([]outPacket{{to: a.to, msg: appendAck(nil, a.seq, receipt.payload(), 0), priority: priorityReply}})
+}
+
+// receipt returns whether the node accepts or declines data at this moment. The receipt in an ack
+// must be determined after the data was passed on, so that a later Leave finds that data.
+func (r *handoverReceiver) receipt() handoverReceipt {
+	if r.announcer.isLeaving() || r.lifecycle.isShutdown() || r.config.effectiveDelegate() == nil {
+		return receiptDeclined
+	}
+	return receiptAccepted
+}
+
+// awaitDelivery waits until queued messages may be acked, and reports whether they may. That is the
+// case once they have been delivered. A slow application must not make the sender's Leave fail, so
+// after ackDelay it is enough that NotifyMsg is making progress.
+func (r *handoverReceiver) awaitDelivery(msgs handedMessages, ackDelay time.Duration) bool {
+	if ackDelay == 0 {
+		return true
+	}
+	ctx, cancel := context.WithTimeout(r.lifecycle.ctx, 2*r.config.TCPTimeout)
+	defer cancel()
+	numDelivered := r.numDelivered.Load()
+	for wait := min(ackDelay, r.config.TCPTimeout); ; wait = handoverPollInterval {
+		select {
+		case <-msgs.delivered:
+			return true
+		case <-ctx.Done():
+			return false
+		case <-time.After(wait):
+			if r.numDelivered.Load() > numDelivered {
+				return true
+			}
+		}
+	}
+}
+
+// deliver passes messages to NotifyMsg, in batches between which gossip is delivered. It runs on
+// the worker of r.queue.
+func (r *handoverReceiver) deliver(msgs handedMessages) {
+	const batchSize = 16
+	rest := msgs.list
+	for len(rest) > 0 {
+		finished := r.users.runOnLane(func() {
+			for i := 0; i < batchSize && len(rest) > 0; i++ {
+				var msg []byte
+				msg, rest, _ = rest.cut()
+				// The application may keep the message, which must not retain the whole list.
+				r.dispatcher.callNotifyMsg(slices.Clone(msg))
+				r.numDelivered.Add(1)
+			}
+		})
+		if !finished {
+			return
+		}
+	}
+	close(msgs.delivered)
+}
+
+// runOnLane runs job in place of a packet's messages, and waits for it to return. It returns false
+// if the node shuts down first.
+func (d *userDelivery) runOnLane(job func()) bool {
+	done := make(chan struct{})
+	batch := userBatch{before: d.order.snapshot(), job: func() {
+		defer close(done)
+		job()
+	}}
+	return putWhenFree(d.lifecycle.ctx, d.queue, batch) && d.waitFor(d.lifecycle.ctx, done, ErrTimeout) == nil
+}
+
+// putWhenFree queues an item as soon as the lane has space. It returns false if ctx ends first.
+func putWhenFree[T any](ctx context.Context, q *lane[T], item T) bool {
+	for backoff := time.Millisecond; !q.put(item); backoff = min(2*backoff, handoverPollInterval) {
+		if !sleepContext(ctx, backoff) {
+			return false
+		}
+	}
+	return true
+}

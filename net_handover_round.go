@@ -1,0 +1,234 @@
+package memberlist
+
+// This file chooses the members that receive the data of a handover, and decides whether the
+// handover has succeeded; see net_handover.go.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+)
+
+// massLeaveInterval is how long before a handover a member may have left and still count as leaving
+// together with the local node.
+const massLeaveInterval = 5 * time.Second
+
+// handoverRound delivers the same data to as many members as gossip would, and to at least
+// numLeaveConfirmations. One ack suffices for success. The other copies serve applications that do
+// not rebroadcast, and protect against the failure of that one member.
+type handoverRound struct {
+	*handover
+	data      handoverData
+	startedAt time.Time
+	transfers map[Address]*transfer
+	changed   chan struct{} // signaled when a transfer ends
+	wasAcked  bool          // a member has acked all of the data
+}
+
+func (h *handover) newRound(data handoverData) *handoverRound {
+	return &handoverRound{
+		handover: h, data: data, startedAt: time.Now(),
+		transfers: make(map[Address]*transfer), changed: make(chan struct{}, 1),
+	}
+}
+
+// roundTally summarizes the transfers of a round to the nodes that are still members.
+type roundTally struct {
+	numAcked    int // members that have all of the data
+	numActive   int // members that are responding, or were contacted only just now
+	numStalled  int // members that are unresponsive but may be running
+	numDeclined int // members that are leaving, or do not have a Delegate
+	numLeft     int // nodes that have left since massLeaveInterval before the round
+
+	stalledConfirmed bool      // one of the stalled members has confirmed the leave
+	lastProgressAt   time.Time // the latest progress of an unfinished transfer
+	err              error     // the reason why a transfer cannot succeed, if any
+}
+
+// hasNoRecipient reports whether none of the members that were contacted can be expected to ack.
+//
+// When a whole cluster stops, a node misses some of the leaves. As in leaver.isMassLeave, members
+// that stay unresponsive are therefore assumed to have left if at least as many others are leaving.
+// A member that has confirmed the leave is given all of the time in ctx first.
+func (r *handoverRound) hasNoRecipient(ctx context.Context, tally roundTally) bool {
+	switch {
+	case tally.numActive > 0, tally.numStalled > tally.numDeclined+tally.numLeft:
+		return false
+	case tally.numStalled == 0, errors.Is(ctx.Err(), context.DeadlineExceeded):
+		return true
+	}
+	timeout := 4 * max(r.config.ackTimeout(), handoverStallTimeout)
+	return !tally.stalledConfirmed && time.Since(tally.lastProgressAt) >= timeout
+}
+
+// run returns nil if a member has acked all of the data, or if no member remains that could. If it
+// fails, the collector keeps the unacked broadcasts.
+func (r *handoverRound) run(ctx context.Context) error {
+	if len(r.data.msgs) == 0 && len(r.data.state) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel() // ends the remaining transfers
+	if err := r.awaitFirstAck(ctx); err != nil {
+		numAcked := 0
+		for _, t := range r.transfers {
+			numAcked = max(numAcked, t.currentStatus().numAcked)
+		}
+		r.collector.putBack(r.data.msgs[numAcked:])
+		return err
+	}
+	r.awaitOtherAcks(ctx)
+	return nil
+}
+
+// awaitFirstAck starts transfers until one has succeeded. It replaces a member that declines, and
+// adds two for each member that stalls, so that it soon finds the few survivors of a large cluster.
+func (r *handoverRound) awaitFirstAck(ctx context.Context) error {
+	for {
+		tally := r.tally()
+		if tally.numAcked > 0 {
+			r.wasAcked = true
+			return nil
+		}
+		allStalled := tally.numActive == 0 && tally.numStalled > 0
+		if allStalled || tally.numDeclined >= leaveFanout {
+			r.allowAnnouncement()
+		}
+		numWanted := min(max(r.data.numCopies, numLeaveConfirmations)+tally.numStalled, maxLeaveFanout)
+		members, known := r.untriedMembers(ctx, numWanted-tally.numActive, tally.numActive == 0)
+		if known && len(members) == 0 && r.hasNoRecipient(ctx, tally) {
+			if tally.numStalled > 0 {
+				r.log.write(handoverUnacked, tally.numStalled)
+			}
+			return tally.err
+		}
+		if ctx.Err() != nil {
+			return r.timeoutError(ctx)
+		}
+		r.startTransfers(ctx, members)
+		r.awaitChange(ctx)
+	}
+}
+
+// awaitOtherAcks lets the remaining transfers finish, for as long as they make progress at a rate
+// comparable to the first, but for at most half of the remaining time.
+func (r *handoverRound) awaitOtherAcks(ctx context.Context) {
+	progressTimeout := handoverStallTimeout + time.Since(r.startedAt)
+	ctx, cancel := context.WithTimeout(ctx, timeLeft(ctx)/2)
+	defer cancel()
+	for ctx.Err() == nil {
+		tally := r.tally()
+		if tally.numActive == 0 || time.Since(tally.lastProgressAt) >= progressTimeout {
+			return
+		}
+		r.awaitChange(ctx)
+	}
+}
+
+// awaitChange waits until a transfer ends or ctx does, but for at most handoverPollInterval.
+func (r *handoverRound) awaitChange(ctx context.Context) {
+	select {
+	case <-r.changed:
+	case <-ctx.Done():
+	case <-time.After(handoverPollInterval):
+	}
+}
+
+// timeoutError returns the error for a round that was ended by ctx.
+func (r *handoverRound) timeoutError(ctx context.Context) error {
+	if len(r.data.state) > 0 {
+		return waitError(ctx, errStateUnsent)
+	}
+	return waitError(ctx, errBroadcastsUnsent)
+}
+
+// startTransfers starts a transfer to each of the members.
+func (r *handoverRound) startTransfers(ctx context.Context, members []*Node) {
+	numMembers := len(r.transfers) + len(members)
+	for _, n := range members {
+		t := newTransfer(r.effectRunner, n, r.data, (r.data.numCopies+numMembers-1)/numMembers)
+		transferCtx, cancel := context.WithCancel(ctx)
+		t.cancel = cancel
+		r.transfers[n.FullAddress()] = t
+		r.tasks.start(func() {
+			defer cancel()
+			t.run(transferCtx)
+			trySignal(r.changed)
+		})
+	}
+}
+
+// tally summarizes the transfers, and cancels those to nodes that are no longer members.
+func (r *handoverRound) tally() (tally roundTally) {
+	transfers := slices.Collect(maps.Values(r.transfers))
+	standings := make([]memberStanding, len(transfers))
+	r.engine.read(func(c *core, now instant) {
+		for i, t := range transfers {
+			standings[i] = c.leaver.standingOf(t.node)
+		}
+		tally.numLeft = c.leaver.numLeftWithin(now, time.Since(r.startedAt)+massLeaveInterval)
+	})
+	for i, t := range transfers {
+		status := t.currentStatus()
+		switch {
+		case standings[i] == standingGone:
+			t.cancel()
+			delete(r.transfers, t.node.FullAddress()) // the node may come back
+		case status.done && status.err == nil:
+			tally.numAcked++
+		case status.err == errHandoverDeclined:
+			tally.numDeclined++
+		case status.done:
+			tally.err = fmt.Errorf("cannot hand over data to node %q: %w", t.node.Name, status.err)
+		case status.hasExited() && standings[i] == standingUnconfirmed:
+			// The member does not count, but its transfer continues in case it is restarted.
+		case status.isStalled():
+			tally.numStalled++
+			tally.stalledConfirmed = tally.stalledConfirmed || standings[i] == standingConfirmed
+		default:
+			tally.numActive++
+		}
+		if !status.done && status.progressAt.After(tally.lastProgressAt) {
+			tally.lastProgressAt = status.progressAt
+		}
+	}
+	return tally
+}
+
+// hasLostItsMembers reports whether the finished round was acked, but only by nodes that are no
+// longer members.
+func (r *handoverRound) hasLostItsMembers() bool { return r.wasAcked && r.tally().numAcked == 0 }
+
+// untriedMembers returns up to k members that the round has not contacted yet. known is false if
+// there may be more of them than it could find.
+//
+// A NodeSelectionDelegate may widen its selection if it is offered only those members, so it is
+// called only if needed is set, meaning that the members that it selected earlier have all failed.
+func (r *handoverRound) untriedMembers(ctx context.Context, k int, needed bool) (members []*Node, known bool) {
+	tried := maps.Clone(r.transfers) // SelectNodes may run after this call has returned
+	isUntried := func(ms *membership, _ instant, m *member) bool {
+		return m != ms.self && !m.isGone() && tried[m.node.FullAddress()] == nil
+	}
+	r.engine.read(func(c *core, now instant) {
+		members = c.leaver.handoverTargets(now, k, func(m *member) bool { return isUntried(&c.membership, now, m) })
+	})
+	if r.config.NodeSelection == nil || len(members) == 0 {
+		return members, true
+	}
+	if !needed {
+		return nil, false
+	}
+	selected := make(chan *nodeSelection, 1)
+	r.gossipLane.put(gossipRound{job: func() { selected <- r.callSelectNodes(isUntried) }})
+	select {
+	case selection := <-selected:
+		return r.chooseFrom(selection, k, isUntried), true
+	case <-time.After(min(callbackTimeout, timeLeft(ctx)/2)):
+		return r.chooseFrom(r.lastSelection.Load(), k, isUntried), false
+	case <-ctx.Done():
+		return nil, false
+	}
+}

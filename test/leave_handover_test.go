@@ -1,0 +1,448 @@
+package test
+
+// This file tests the handover of broadcasts and user state in Leave, under faults.
+
+import (
+	"bytes"
+	"fmt"
+	"net"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist"
+	"github.com/memberlist/memberlist/lwwmap"
+)
+
+// linkFaults blocks and measures what some nodes send.
+type linkFaults struct {
+	dropPackets, dropStreams, refuseStreams atomic.Bool
+	longestPacket                           atomic.Int64
+}
+
+// apply is an option that subjects the node to the faults.
+func (f *linkFaults) apply(cfg *memberlist.Config) { cfg.Transport = faultyLink{cfg.Transport, f} }
+
+type faultyLink struct {
+	memberlist.Transport
+	faults *linkFaults
+}
+
+func (l faultyLink) WriteTo(b []byte, addr string) (time.Time, error) {
+	if longest := l.faults.longestPacket.Load(); int64(len(b)) > longest {
+		l.faults.longestPacket.CompareAndSwap(longest, int64(len(b)))
+	}
+	if l.faults.dropPackets.Load() {
+		return time.Now(), nil
+	}
+	return l.Transport.WriteTo(b, addr)
+}
+
+func (l faultyLink) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
+	switch {
+	case l.faults.refuseStreams.Load():
+		return nil, syscall.ECONNREFUSED
+	case l.faults.dropStreams.Load():
+		time.Sleep(timeout)
+		return nil, os.ErrDeadlineExceeded
+	}
+	return l.Transport.DialTimeout(addr, timeout)
+}
+
+// runWithBlockedPaths runs a test once for each way in which a firewall may interfere. The test
+// calls block when the cluster has formed.
+func runWithBlockedPaths(t *testing.T, test func(t *testing.T, c *cluster, faults *linkFaults, block func())) {
+	for _, name := range []string{"open", "no packets", "no streams", "streams refused"} {
+		t.Run(name, func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *cluster) {
+				faults := new(linkFaults)
+				test(t, c, faults, func() {
+					faults.dropPackets.Store(name == "no packets")
+					faults.dropStreams.Store(name == "no streams")
+					faults.refuseStreams.Store(name == "streams refused")
+				})
+			})
+		})
+	}
+}
+
+// copyingQueue returns the option for a Delegate that returns copies of a queue's messages, and a
+// function that queues a message.
+func copyingQueue(numNodes int) (option, func([]byte)) {
+	q := newBroadcastQueue(numNodes)
+	return getBroadcastsOption(func(overhead, limit int) (copies [][]byte) {
+		for _, msg := range q.GetBroadcasts(overhead, limit) {
+			copies = append(copies, bytes.Clone(msg))
+		}
+		return copies
+	}), func(msg []byte) { q.QueueBroadcast(plainBroadcast(msg)) }
+}
+
+// recordSlowly is like record, but takes delay for each new message.
+func (s *messageSet) recordSlowly(delay time.Duration) option {
+	return func(cfg *memberlist.Config) {
+		cfg.Delegate = &delegateFuncs{notifyMsg: func(msg []byte) {
+			if s.add(msg) {
+				time.Sleep(delay)
+			}
+		}}
+	}
+}
+
+func TestHandoverReachesSlowReceiverBeforeLeaveEvent(t *testing.T) {
+	runWithBlockedPaths(t, func(t *testing.T, c *cluster, faults *linkFaults, block func()) {
+		var received messageSet
+		var numCalls, numBeforeEvent atomic.Int32
+		var busy atomic.Bool
+		c.grow(1, func(cfg *memberlist.Config) {
+			cfg.HandoffQueueDepth = 64
+			cfg.Delegate = &delegateFuncs{notifyMsg: func(msg []byte) {
+				if busy.Swap(true) {
+					t.Error("calls to NotifyMsg overlap")
+				}
+				defer busy.Store(false)
+				if received.add(msg) {
+					time.Sleep(2 * time.Millisecond)
+					numCalls.Add(1)
+				}
+			}}
+			cfg.Events = eventFunc(func(memberlist.NodeEventType, *memberlist.Node) { numBeforeEvent.Store(numCalls.Load()) })
+		})
+		delegate, queue := copyingQueue(2)
+		m := c.grow(1, delegate, faults.apply, noCompression)[1]
+		block()
+		msgs := queueNumbered(queue, 600, 800)
+		require.NoError(t, m.Leave(time.Minute))
+		require.NoError(t, m.Shutdown())
+		time.Sleep(time.Second)
+		require.Zero(t, received.numMissing(msgs))
+		require.EqualValues(t, len(msgs), numBeforeEvent.Load())
+	})
+}
+
+func TestHandoverFindsSurvivorDespiteLoss(t *testing.T) {
+	runWithBlockedPaths(t, func(t *testing.T, c *cluster, faults *linkFaults, block func()) {
+		var received messageSet
+		peers := slices.Clone(c.grow(8, received.record))
+		delegate, queue := copyingQueue(9)
+		m := c.grow(1, delegate, faults.apply, noCompression)[8]
+		for _, crashed := range peers[1:] {
+			c.powerOff(crashed, c.nodes)
+		}
+		block()
+		c.network.SetLoss(0.05)
+		msgs := queueNumbered(queue, 300, 200)
+		require.NoError(t, m.Leave(time.Minute))
+		synctest.Wait()
+		require.Zero(t, received.numMissing(msgs))
+	})
+}
+
+func TestHandoverPacketsStayWithinBufferSize(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var received messageSet
+		var faults linkFaults
+		secure := func(cfg *memberlist.Config) {
+			cfg.Label = "label"
+			cfg.SecretKey = []byte("0123456789abcdef")
+		}
+		c.grow(1, received.record, secure)
+		delegate, queue := copyingQueue(2)
+		m := c.grow(1, delegate, faults.apply, noCompression, secure)[1]
+		faults.dropStreams.Store(true)
+		msgs := queueNumbered(queue, 1000, 3)
+		for size := 1150; size < m.BroadcastLimit()-16; size++ {
+			msgs = append(msgs, queueNumbered(queue, 1, size)...)
+		}
+		require.NoError(t, m.Close())
+		require.Zero(t, received.numMissing(msgs))
+		require.LessOrEqual(t, faults.longestPacket.Load(), int64(memberlist.DefaultLANConfig().UDPBufferSize))
+	})
+}
+
+// Packets overtake the stream on a distant network, but their acks cannot cover a full packet.
+func TestHandoverOfFullPacketsSurvivesLoss(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var received messageSet
+		c.grow(1, received.record)
+		b := new(memberlist.Broadcaster)
+		m := c.grow(1, func(cfg *memberlist.Config) {
+			cfg.Delegate = b
+			cfg.RetransmitMult = 1
+		})[1]
+		c.network.SetLatency(50*time.Millisecond, 0)
+		c.network.SetLoss(0.3)
+		msgs := queueNumbered(func(msg []byte) { require.NoError(t, b.Broadcast("", msg)) }, 10, m.BroadcastLimit())
+		require.NoError(t, m.Close())
+		require.Zero(t, received.numMissing(msgs))
+	})
+}
+
+func TestHandoverSucceedsIfReceiverOutlastsTimeout(t *testing.T) {
+	runWithBlockedPaths(t, func(t *testing.T, c *cluster, faults *linkFaults, block func()) {
+		var received messageSet
+		c.grow(1, received.recordSlowly(100*time.Millisecond))
+		delegate, queue := copyingQueue(2)
+		m := c.grow(1, delegate, faults.apply)[1]
+		block()
+		msgs := queueNumbered(queue, 100, 100)
+		require.NoError(t, m.Close())
+		time.Sleep(10 * time.Second)
+		require.Zero(t, received.numMissing(msgs))
+	})
+}
+
+func TestHandoverFailsIfReceiverIsStuck(t *testing.T) {
+	runWithBlockedPaths(t, func(t *testing.T, c *cluster, faults *linkFaults, block func()) {
+		peer := c.grow(1, new(messageSet).recordSlowly(time.Minute))[0]
+		delegate, queue := copyingQueue(2)
+		m := c.grow(1, delegate, faults.apply)[1]
+		block()
+		queueNumbered(queue, 2, 100)
+		require.ErrorIs(t, m.Close(), memberlist.ErrTimeout)
+		require.Equal(t, 1, peer.NumMembers())
+	})
+}
+
+func TestHandoverResumesInSecondLeave(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var received messageSet
+		c.grow(2, received.record)
+		delegate, queue := copyingQueue(3)
+		m := c.grow(1, delegate)[2]
+		c.network.Partition([]string{"n3"})
+		msgs := queueNumbered(queue, 10, 100)
+		require.ErrorIs(t, m.Leave(time.Second), memberlist.ErrTimeout)
+		c.network.Heal()
+		require.NoError(t, m.Leave(time.Second))
+		require.Zero(t, received.numMissing(msgs))
+	})
+}
+
+func TestHandoverSkipsMembersWithoutDelegate(t *testing.T) {
+	runWithBlockedPaths(t, func(t *testing.T, c *cluster, faults *linkFaults, block func()) {
+		var received messageSet
+		c.grow(7)
+		c.grow(1, received.record)
+		delegate, queue := copyingQueue(9)
+		m := c.grow(1, delegate, faults.apply)[8]
+		block()
+		msgs := queueNumbered(queue, 1, 100)
+		require.NoError(t, m.Close())
+		require.Zero(t, received.numMissing(msgs))
+	})
+}
+
+// firstByName selects the candidate whose name sorts first.
+type firstByName struct{}
+
+func (firstByName) SelectNodes(all []*memberlist.NodeState) ([]*memberlist.NodeState, *memberlist.NodeState) {
+	return nil, slices.MinFunc(all, func(a, b *memberlist.NodeState) int { return strings.Compare(a.Name, b.Name) })
+}
+
+func TestHandoverReplacesSelectedMemberThatCrashed(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var selected, unselected messageSet
+		crashed := c.grow(2, selected.record)[0]
+		c.grow(2, unselected.record)
+		delegate, queue := copyingQueue(5)
+		m := c.grow(1, delegate, func(cfg *memberlist.Config) { cfg.NodeSelection = firstByName{} })[4]
+		c.powerOff(crashed, c.nodes)
+		msgs := queueNumbered(queue, 5, 100)
+		require.NoError(t, m.Close())
+		require.Zero(t, selected.numMissing(msgs))
+		require.Equal(t, len(msgs), unselected.numMissing(msgs))
+	})
+}
+
+func TestHandoverTakesOneMessagePerCall(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var received messageSet
+		c.grow(1, received.record)
+		pending := make(chan []byte, 2000)
+		m := c.grow(1, getBroadcastsOption(func(int, int) [][]byte {
+			if len(pending) == 0 {
+				return nil
+			}
+			return [][]byte{<-pending}
+		}))[1]
+		msgs := queueNumbered(func(msg []byte) { pending <- msg }, cap(pending), 10)
+		require.NoError(t, m.Close())
+		require.Zero(t, received.numMissing(msgs))
+	})
+}
+
+func TestHandoverOfEndlessMessagesIsBounded(t *testing.T) {
+	for _, size := range []int{10, 1300} {
+		runClusterSerial(t, func(t *testing.T, c *cluster) {
+			var numBytes, numCalls atomic.Int64
+			c.grow(4, func(cfg *memberlist.Config) {
+				cfg.Delegate = &delegateFuncs{notifyMsg: func(msg []byte) { numBytes.Add(int64(len(msg))) }}
+			})
+			lines := new(logRecorder)
+			m := c.grow(1, noCompression, func(cfg *memberlist.Config) { cfg.LogOutput = lines },
+				getBroadcastsOption(func(int, int) [][]byte {
+					return [][]byte{fmt.Append(make([]byte, size-10, size), numCalls.Add(1))}
+				}))[4]
+			require.NoError(t, m.Close())
+			require.Less(t, numBytes.Load(), int64(2<<20))
+			require.Len(t, lines.containing("GetBroadcasts has not run empty"), 1)
+		})
+	}
+}
+
+// replicas holds an lwwmap for each node of a cluster.
+type replicas []*lwwmap.Map[string]
+
+// add is an option that gives the node a map.
+func (r *replicas) add(cfg *memberlist.Config) {
+	b := new(memberlist.Broadcaster)
+	data := lwwmap.New(lwwmap.Options[string]{Node: cfg.Name, Spread: b.Broadcast})
+	b.Receive, b.State, b.Merge = data.Receive, data.State, data.Merge
+	cfg.Delegate = b
+	*r = append(*r, data)
+}
+
+func TestHandoverKeepsWritesThatGossipMissed(t *testing.T) {
+	for name, test := range map[string]struct {
+		numKeys, size int
+		outage        time.Duration
+	}{
+		"large value":      {numKeys: 1, size: 2000},
+		"import":           {numKeys: 8300, size: 1},
+		"gossip in outage": {numKeys: 1, size: 10, outage: 2 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *cluster) {
+				var maps replicas
+				m := c.grow(2, maps.add, noPushPull, noCompression)[0]
+				c.network.Partition([]string{"n1"})
+				for i := range test.numKeys {
+					require.NoError(t, maps[0].Set(fmt.Sprint(i), strings.Repeat("v", test.size)))
+				}
+				time.Sleep(test.outage)
+				c.network.Heal()
+				require.NoError(t, m.Close())
+				require.Equal(t, test.numKeys, maps[1].Len())
+			})
+		})
+	}
+}
+
+func TestHandoverPassesStateFromLeaverToLeaver(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var maps replicas
+		nodes := c.grow(8, maps.add, noPushPull)
+		c.network.SetLatency(time.Millisecond, 0)
+		for i := range 7 {
+			require.NoError(t, maps[i].Set(fmt.Sprint(i), strings.Repeat("v", 2000)))
+		}
+		_, numFailed := leaveAll(nodes[:7], 20*time.Millisecond, 5*time.Second, c.rand,
+			func(m *memberlist.Memberlist) { _ = m.Shutdown() })
+		require.Zero(t, numFailed)
+		require.Equal(t, 7, maps[7].Len())
+	})
+}
+
+// Without streams, Close succeeds exactly if the broadcasts have carried all changes.
+func TestHandoverComparesStateByPacket(t *testing.T) {
+	for size, want := range map[int]error{10: nil, 2000: memberlist.ErrTimeout} {
+		runClusterSerial(t, func(t *testing.T, c *cluster) {
+			var maps replicas
+			var faults linkFaults
+			m := c.grow(3, maps.add, faults.apply)[0]
+			faults.refuseStreams.Store(true)
+			require.NoError(t, maps[0].Set("key", strings.Repeat("v", size)))
+			require.ErrorIs(t, m.Close(), want)
+		})
+	}
+}
+
+func TestHandoverDoesNotSendStateThatMemberHas(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var numMerges atomic.Int32
+		m := c.grow(2, noPushPull, func(cfg *memberlist.Config) {
+			cfg.Delegate = &memberlist.Broadcaster{
+				State: func() []byte { return make([]byte, 100_000) },
+				Merge: func([]byte) { numMerges.Add(1) },
+			}
+		})[0]
+		synctest.Wait()
+		numMerges.Store(0)
+		require.NoError(t, m.Close())
+		require.Zero(t, numMerges.Load())
+	})
+}
+
+func TestHandoverSucceedsIfAllNodesLeave(t *testing.T) {
+	runWithBlockedPaths(t, func(t *testing.T, c *cluster, faults *linkFaults, block func()) {
+		var broadcasters []*memberlist.Broadcaster
+		nodes := c.grow(8, faults.apply, func(cfg *memberlist.Config) {
+			b := &memberlist.Broadcaster{State: func() []byte { return []byte("state") }}
+			cfg.Delegate = b
+			broadcasters = append(broadcasters, b)
+		})
+		block()
+		c.network.SetLatency(time.Millisecond, time.Millisecond)
+		c.network.SetLoss(0.1)
+		var leaving sync.WaitGroup
+		for i, m := range nodes {
+			delay := time.Duration(c.rand.IntN(300)) * time.Millisecond
+			leaving.Go(func() {
+				time.Sleep(delay)
+				_ = broadcasters[i].Broadcast("", []byte("goodbye"))
+				if err := m.Close(); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		leaving.Wait()
+	})
+}
+
+// signalingBroadcast closes its channel when it is finished.
+type signalingBroadcast struct {
+	plainBroadcast
+	finished chan struct{}
+}
+
+func (b signalingBroadcast) Finished() { close(b.finished) }
+
+func TestShutdownWritesFinishedBroadcast(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var received messageSet
+		c.grow(3, received.record)
+		q := newBroadcastQueue(4)
+		q.RetransmitMult = 1
+		m := c.grow(1, getBroadcastsOption(q.GetBroadcasts), writeDelay(2*time.Millisecond))[3]
+		b := signalingBroadcast{plainBroadcast("goodbye"), make(chan struct{})}
+		q.QueueBroadcast(b)
+		<-b.finished
+		require.NoError(t, m.Shutdown())
+		time.Sleep(time.Second)
+		require.Zero(t, received.numMissing([][]byte{b.Message()}))
+	})
+}
+
+func TestLeaveWritesBurstThatGossipHasTaken(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var received messageSet
+		c.grow(1, received.record)
+		q := newBroadcastQueue(2)
+		q.RetransmitMult = 1
+		m := c.grow(1, getBroadcastsOption(q.GetBroadcasts), writeDelay(200*time.Millisecond))[1]
+		msgs := queueNumbered(func(msg []byte) { q.QueueBroadcast(plainBroadcast(msg)) }, 16, 1000)
+		eventually(t, time.Minute, "gossip has taken the messages", func() bool { return q.NumQueued() == 0 })
+		require.NoError(t, m.Close())
+		synctest.Wait()
+		require.Zero(t, received.numMissing(msgs))
+	})
+}
