@@ -62,7 +62,10 @@ func TestConfigPresetValues(t *testing.T) {
 		"RejoinInterval":          {30 * s, 60 * s, 30 * s},
 	}
 	for i, preset := range []func() *Config{DefaultLANConfig, DefaultWANConfig, DefaultLocalConfig} {
-		c := reflect.ValueOf(*preset())
+		cfg := preset()
+		require.Equal(t, cfg.reconnectSettings(), cfg.presetReconnect, "preset %d", i)
+		cfg.presetReconnect = reconnectSettings{}
+		c := reflect.ValueOf(*cfg)
 		for j := range c.NumField() {
 			name := c.Type().Field(j).Name
 			if want, ok := table[name]; ok {
@@ -335,7 +338,8 @@ func numericFields(v reflect.Value) map[string]reflect.Value {
 			}
 		}
 	}
-	for _, other := range []string{"BindPort", "AdvertisePort"} {
+	// The last two are the fields of presetReconnect, which an application cannot set.
+	for _, other := range []string{"BindPort", "AdvertisePort", "interval", "timeout"} {
 		delete(fields, other)
 	}
 	return fields

@@ -170,7 +170,7 @@ func measureHealing(t *testing.T, size int, duration time.Duration, seed uint64,
 			recordWhen(&h.firstState, anyHas(states[:size/2], "far") && anyHas(states[size/2:], "near"))
 			recordWhen(&h.members, allAlive(nodes))
 			recordWhen(&h.allState, !slices.ContainsFunc(states, func(d *textSet) bool { return !d.has("near", "far") }))
-			require.Less(t, time.Since(began), 10*time.Minute)
+			require.Less(t, time.Since(began), 20*time.Minute)
 			time.Sleep(20 * time.Millisecond)
 		}
 	})
@@ -208,21 +208,23 @@ func checkHealing(t *testing.T, size int, duration time.Duration) {
 	}
 	t.Logf("%2d nodes, %5s apart: first user state %s, members %s, all user state %s",
 		size, duration, quantiles(firstState), quantiles(members), quantiles(allState))
+	slowdown := max(1, duration/(100*time.Second)) // reconnect pings become rarer with time
 	if count > 1 {
-		require.LessOrEqual(t, members[count/2], 3*time.Second, "the median")
+		require.LessOrEqual(t, members[count/2], slowdown*3*time.Second, "the median")
 	}
-	require.LessOrEqual(t, members[count-1], 8*time.Second, "the maximum")
-	require.LessOrEqual(t, firstState[count-1], 8*time.Second)
+	require.LessOrEqual(t, members[count-1], slowdown*8*time.Second, "the maximum")
+	require.LessOrEqual(t, firstState[count-1], slowdown*8*time.Second)
 	if duration > time.Minute { // a shorter partition leaves some nodes suspect rather than lost
-		require.LessOrEqual(t, allState[count-1], 8*time.Second)
+		require.LessOrEqual(t, allState[count-1], slowdown*8*time.Second)
 	}
 }
 
 // A partition that begins right after the joins, before any node has been pinged, heals like any
-// other, however long it lasts.
+// other, however long it lasts. At worst, one of three members pings across it, at intervals of
+// 3/50 of its duration.
 func TestPartitionRightAfterJoinHeals(t *testing.T) {
 	t.Parallel()
-	for duration, limit := range map[time.Duration]time.Duration{time.Minute: 10 * time.Second, time.Hour: 45 * time.Second} {
+	for duration, limit := range map[time.Duration]time.Duration{time.Minute: 10 * time.Second, time.Hour: 4 * time.Minute} {
 		for run := range numRuns(2, 200) {
 			runClusterSerial(t, func(t *testing.T, c *cluster) {
 				c.network.SetLatency(time.Millisecond, time.Millisecond)
@@ -249,15 +251,19 @@ func quantiles(times []time.Duration) string {
 	return fmt.Sprintf("%.1f/%.1f/%.1f s", p(.5), p(.9), p(1))
 }
 
-// A node that was unreachable for an hour or longer is found within the time that
-// reconnectAgeDivisor and ReconnectInterval imply.
+// A node that was unreachable for an hour or longer is found within 1/50 of that time, or within
+// the ReconnectInterval that the application has chosen. The limits allow for jitter.
 func TestReconnectIsPromptAfterLongPartition(t *testing.T) {
 	t.Parallel()
-	for _, away := range []struct{ duration, limit time.Duration }{
-		{time.Hour, 18 * time.Second},
-		{12 * time.Hour, 35 * time.Second},
-	}[:numRuns(1, 2)] {
+	preset := memberlist.DefaultLANConfig().ReconnectInterval
+	for _, away := range []struct{ duration, interval, limit time.Duration }{
+		{time.Hour, preset, 82 * time.Second},
+		{time.Hour, 15 * time.Second, 18 * time.Second},
+		{12 * time.Hour, preset, 16 * time.Minute},
+		{12 * time.Hour, 15 * time.Second, 18 * time.Second},
+	}[:numRuns(2, 4)] {
 		h := measureHealing(t, 2, away.duration, 1, func(cfg *memberlist.Config) {
+			cfg.ReconnectInterval = away.interval
 			cfg.PushPullInterval, cfg.QueueCheckInterval, cfg.GossipInterval = 0, 0, time.Second
 		})
 		t.Logf("2 nodes, %s apart: members after %.1f s", away.duration, h.members.Seconds())
