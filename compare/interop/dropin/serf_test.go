@@ -1,0 +1,85 @@
+package dropin
+
+// This file tests that Serf alone decides which failed members are reconnected.
+
+import (
+	"io"
+	"net/netip"
+	"reflect"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/memberlist"
+	"github.com/hashicorp/serf/serf"
+	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist/compare/internal/simnet"
+)
+
+// Two agents are partitioned, and an operator may remove each from the other's member list. After
+// such a force-leave they stay apart, unless the application has configured the library to
+// reconnect.
+func TestSerfControlsReconnecting(t *testing.T) {
+	for name, run := range map[string]struct {
+		preset     func() *memberlist.Config
+		setting    string // a duration in Config that the application doubles
+		forceLeave bool
+		wantMerged bool
+	}{
+		"partition":          {preset: memberlist.DefaultWANConfig, wantMerged: true},
+		"force-leave on WAN": {preset: memberlist.DefaultWANConfig, forceLeave: true},
+		"force-leave on LAN": {preset: memberlist.DefaultLANConfig, forceLeave: true},
+		"other setting":      {preset: memberlist.DefaultLANConfig, setting: "ProbeInterval", forceLeave: true},
+		"chosen interval":    {preset: memberlist.DefaultLANConfig, setting: "ReconnectInterval", forceLeave: true, wantMerged: true},
+		"chosen timeout":     {preset: memberlist.DefaultWANConfig, setting: "ReconnectTimeout", forceLeave: true, wantMerged: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if _, ok := reflect.TypeFor[memberlist.Config]().FieldByName(run.setting); run.setting != "" && !ok {
+				t.Skip("hashicorp/memberlist does not have this setting")
+			}
+			synctest.Test(t, func(t *testing.T) {
+				network := newNetwork(t)
+				start := func(name, addr string) (*serf.Serf, *simnet.Endpoint) {
+					endpoint := network.Listen(netip.MustParseAddrPort(addr))
+					cfg := serf.DefaultConfig()
+					cfg.NodeName = name
+					cfg.LogOutput = io.Discard
+					cfg.MemberlistConfig = run.preset()
+					cfg.MemberlistConfig.LogOutput = io.Discard
+					cfg.MemberlistConfig.Transport = simnet.NewTransport[memberlist.Packet, memberlist.Address](endpoint, false, false)
+					if run.setting != "" {
+						field := reflect.ValueOf(cfg.MemberlistConfig).Elem().FieldByName(run.setting)
+						field.SetInt(2 * field.Int())
+					}
+					agent, err := serf.Create(cfg)
+					require.NoError(t, err)
+					t.Cleanup(func() { _ = agent.Shutdown() })
+					return agent, endpoint
+				}
+				a, endpointA := start("a", "10.0.0.1:7946")
+				b, endpointB := start("b", "10.0.0.2:7946")
+				setPartitioned := func(on bool) {
+					network.Cut(endpointA, endpointB, on)
+					network.Cut(endpointB, endpointA, on)
+				}
+				numMembers := func() int { return a.Memberlist().NumMembers() + b.Memberlist().NumMembers() }
+				_, err := b.Join([]string{"10.0.0.1:7946"}, true)
+				require.NoError(t, err)
+				time.Sleep(10 * time.Second)
+
+				setPartitioned(true)
+				time.Sleep(4 * time.Minute)
+				require.Equal(t, 2, numMembers())
+				if run.forceLeave {
+					require.NoError(t, a.RemoveFailedNodePrune("b"))
+					require.NoError(t, b.RemoveFailedNodePrune("a"))
+				}
+				time.Sleep(time.Minute) // Serf's last dial times out
+				setPartitioned(false)
+				time.Sleep(2 * time.Minute)
+				require.Equal(t, run.wantMerged, numMembers() > 2)
+			})
+		})
+	}
+}
