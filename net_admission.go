@@ -14,6 +14,7 @@ import (
 	"errors"
 	"net"
 	"slices"
+	"time"
 )
 
 // pipeAddress is the address of both ends of a net.Pipe. It does not belong to any network, so for
@@ -83,15 +84,26 @@ func (s *nodeDeps) admitRemoteState(ctx context.Context, e *stateExchange) error
 		return err
 	}
 	if e.join && s.config.effectiveMerge() != nil {
-		nodes := make([]*Node, len(e.remote))
-		for i, n := range e.remote {
-			nodes[i] = newNode(n.Name.clone(), n.Addr, n.Port, n.Meta, n.Vsn, n.State)
-		}
-		if err := s.config.effectiveMerge().NotifyMerge(nodes); err != nil {
+		if err := s.config.effectiveMerge().NotifyMerge(s.nodesForMergeDelegate(e.remote)); err != nil {
 			return &RejectedError{Reason: err}
 		}
 	}
 	return s.dropRejected(ctx, e, rejection)
+}
+
+// nodesForMergeDelegate returns the nodes of a remote state without its old tombstones, which
+// hashicorp/memberlist would have forgotten. A delegate that rejects duplicate IDs would otherwise
+// fail every join for as long as the former name of a renamed node is remembered. The first entry
+// is the peer itself (W54), which is included even if it left long ago.
+func (s *nodeDeps) nodesForMergeDelegate(remote []pushNodeState) []*Node {
+	nodes := make([]*Node, 0, len(remote))
+	for i, n := range remote {
+		isOld := !isMember(n.State) && time.Duration(n.Gone)*time.Second > s.config.GossipToTheDeadTime
+		if i == 0 || !isOld {
+			nodes = append(nodes, newNode(n.Name.clone(), n.Addr, n.Port, n.Meta, n.Vsn, n.State))
+		}
+	}
+	return nodes
 }
 
 // dropOutOfBounds removes the entries of the remote state that fail checkBounds, and counts and

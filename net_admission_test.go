@@ -798,3 +798,46 @@ func TestLabelIdentifiesClusterOnReconnect(t *testing.T) {
 		})
 	}
 }
+
+// Old tombstones are hidden from the MergeDelegate on both sides of a join, whichever peer sends
+// them, but a joining node still adopts them. A live node cannot hide by claiming an age.
+func TestMergeDelegateDoesNotSeeOldTombstones(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		calls := make(chan []string, 1)
+		m := c.addNode("m", noPeriodicTasks, func(cfg *Config) {
+			cfg.ReconnectInterval = time.Minute
+			cfg.Merge = mergeFunc(func(nodes []*Node) error {
+				var names []string
+				for _, n := range nodes {
+					names = append(names, n.Name)
+				}
+				calls <- names
+				return nil
+			})
+		})
+		aged := func(name string, state NodeStateType, seconds uint32) pushNodeState {
+			s := stateOf(name, 1, state)
+			s.Gone = seconds
+			return s
+		}
+		p := c.addFakePeer("p", nil)
+		state := p.encodePushPull(true, nil, aged("p", StateLeft, 3600), aged("alive", StateAlive, 3600),
+			aged("recent", StateDead, 30), aged("old", StateDead, 31), aged("left", StateLeft, 3600))
+		p.servePushPulls(func(remoteState) []byte { return state })
+		want := []string{"p", "alive", "recent"}
+
+		_, err := m.Join([]string{p.transport.addr.String()})
+		require.NoError(t, err)
+		require.Equal(t, want, <-calls)
+		require.Equal(t, 1, numReconnecting(c.nodes, "old"))
+
+		conn := p.dial(m)
+		_, err = conn.Write(state)
+		require.NoError(t, err)
+		require.Equal(t, want, <-calls)
+		_, response, _, err := p.readReply(conn)
+		require.NoError(t, err)
+		requireLen(t, response.remote, 2, "a peer that does not ask for tombstones receives only members")
+	})
+}

@@ -55,6 +55,7 @@ type stateExchange struct {
 	admission   *admission      // holds back user messages until a join has been merged
 	viewChanged bool            // whether the merge changed the local view
 	journal     []byte          // the peer's journal request, or its journal (W97)
+	wantsGone   bool            // the joining peer asked for old tombstones (W54)
 }
 
 // runAntiEntropyRound performs the state exchanges of one periodic anti-entropy round, one after
@@ -315,13 +316,16 @@ func (ps *peerStream) respondWithJournal() error {
 	return ps.write((&pushPullHeader{Past: report.appendTo(nil)}).appendTo(nil))
 }
 
-// recordsWithTombstones returns the records to send in a push/pull: the local snapshot and, unless
-// the local node is joining, the tombstones of lost nodes. These let an inspecting client see the
-// lost nodes, a member report that one of them has left or been forgotten, and a joining node help
-// to reconnect to them. A responder also adds the tombstones that the initiator has missed.
+// recordsWithTombstones returns the records to send in a push/pull: the local snapshot and the
+// tombstones of lost nodes. These let an inspecting client see the lost nodes, a member report that
+// one of them has left or been forgotten, and a joining node help to reconnect to them. A responder
+// also adds the tombstones that the initiator has missed.
+//
+// In a join, old tombstones go only to a peer that asked for them, because any other peer would
+// pass them to its MergeDelegate (W54).
 func (ps *peerStream) recordsWithTombstones() []nodeRecord {
 	all := slices.Clip(ps.exchange.local)
-	if !ps.exchange.join || !ps.exchange.initiator {
+	if !ps.exchange.join || ps.exchange.wantsGone {
 		ps.manager.engine.read(func(c *core, now instant) {
 			all = c.appendLost(now, all, ps.exchange.join)
 			if !ps.exchange.initiator {
@@ -814,7 +818,9 @@ func (sm *streamManager) recordObservation(reason ChangeReason, about *Node) {
 // appendTo appends one message of the exchange (W51, W94). delta is nil in a push/pull.
 func (e *stateExchange) appendTo(dst []byte, delta *deltaHeader, records []nodeRecord, userState []byte) []byte {
 	if delta == nil {
-		dst = (&pushPullHeader{Nodes: len(records), UserStateLen: len(userState), Join: e.join}).appendTo(dst)
+		header := pushPullHeader{Nodes: len(records), UserStateLen: len(userState), Join: e.join}
+		header.WantGone = e.join && e.initiator
+		dst = header.appendTo(dst)
 	} else {
 		delta.Nodes, delta.UserStateLen = len(records), len(userState)
 		dst = delta.appendTo(dst)
@@ -866,6 +872,7 @@ func (e *stateExchange) read(s *streamCodec) (err error) {
 	} else {
 		err = decodeValue(s, &header)
 		e.join, e.journal = header.Join, header.Past
+		e.wantsGone = header.WantGone
 	}
 	switch {
 	case err != nil:

@@ -129,6 +129,7 @@ type (
 		UserStateLen int
 		Join         bool
 		Past         []byte `codec:",omitempty"` // journal request or response (W97)
+		WantGone     bool   `codec:",omitempty"` // a joining node asks for old tombstones (W54)
 	}
 
 	// pushNodeState is the state of one node in a push/pull (W53). It does not have a type byte.
