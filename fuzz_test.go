@@ -355,7 +355,7 @@ func (b *fuzzBounds) checkEmpty(budget *streamBudget, what string) {
 	defer budget.mu.Unlock()
 	b.requireEqual(0, budget.mu.used, "memory of "+what)
 	b.requireEqual(0, len(budget.mu.bySubnet), "memory reservations of "+what)
-	require.Nil(b.t, budget.mu.overdrawn, what)
+	require.Zero(b.t, budget.mu.overdrawn, what)
 }
 
 // Fuzz targets.

@@ -38,6 +38,7 @@ type joiner struct {
 // node is returning after a leave.
 func (j *joiner) joinAll(ctx context.Context, entries []string, cb *reentry) (int, error) {
 	sem := make(chan struct{}, maxConcurrentJoins)
+	window := newJoinWindow(j.streams)
 	resolve := func(entry string, isRetry bool) ([]Address, error) {
 		// An entry that needs no DNS lookup does not take a slot.
 		if target, err := parseJoinTarget(entry, maxPort); err != nil || len(target.ips) > 0 {
@@ -48,7 +49,7 @@ func (j *joiner) joinAll(ctx context.Context, entries []string, cb *reentry) (in
 	pushPull := memoize(func(addr Address) (uint64, error) {
 		eventSeq, err := withSemaphore(ctx, sem, func() (uint64, error) {
 			return runDetached(&j.nodeDeps, ctx, func(ctx context.Context) (uint64, error) {
-				return j.streams.join(ctx, addr, cb)
+				return window.join(ctx, addr, cb)
 			})
 		})
 		if err != nil {
@@ -197,7 +198,7 @@ func (r *rejoiner) rejoin() {
 	interval := r.config.seedInterval()
 	ctx, cancel := context.WithTimeout(r.lifecycle.ctx, interval)
 	defer cancel()
-	round := &seedRound{rejoiner: r, ctx: ctx}
+	round := &seedRound{rejoiner: r, ctx: ctx, window: newJoinWindow(r.joiner.streams)}
 	if len(r.results) > maxSeedsPerRound { // a SeedSource can return new entries each time
 		clear(r.results)
 	}
@@ -238,6 +239,7 @@ func (r *rejoiner) hasMember(name string) bool {
 type seedRound struct {
 	*rejoiner
 	ctx           context.Context
+	window        *joinWindow
 	wg            sync.WaitGroup
 	seen          sync.Map    // addresses already handled in this round
 	pingedAlias   atomic.Bool // isMemberAlias has used this round's one ping
@@ -325,27 +327,30 @@ func (r *seedRound) pushPullIfUnknown(a Address, fromPeersFile bool) error {
 	if isKnown() || r.isMemberAlias(a) || fromPeersFile && !r.verifyPeerCluster(&a) {
 		return nil
 	}
-	ps, err := r.joiner.streams.dialExchange(r.lifecycle.ctx, a, r.config.TCPTimeout, pushPullMsg)
-	if err != nil {
-		return err
-	}
-	defer ps.close()
-	if isKnown() {
-		return nil
-	}
-	if _, err = ps.pushPull(true, nil); err == nil {
-		r.seedResponded.Store(true)
-	}
-	if len(ps.exchange.remote) > 0 && !isKnown() { // nodes list themselves first
-		r.mu.Lock()
-		defer r.mu.Unlock()
-		backoff := 0
-		if before, ok := r.results[a.Addr]; ok && !ps.exchange.viewChanged {
-			backoff = min(32*before.backoffRounds+1, maxSeedBackoffRounds)
+	return r.window.run(r.lifecycle.ctx, a, func(ps *peerStream) error {
+		if isKnown() {
+			return nil
 		}
-		r.results[a.Addr] = seedResult{ps.exchange.remote[0].Name.clone(), backoff, backoff}
+		_, err := ps.pushPull(true, nil)
+		if err == nil {
+			r.seedResponded.Store(true)
+		}
+		if len(ps.exchange.remote) > 0 && !isKnown() {
+			r.recordResponder(a, &ps.exchange)
+		}
+		return err
+	})
+}
+
+// recordResponder records which node responded at address a, which no member advertises.
+func (r *seedRound) recordResponder(a Address, e *stateExchange) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	backoff := 0
+	if before, ok := r.results[a.Addr]; ok && !e.viewChanged {
+		backoff = min(32*before.backoffRounds+1, maxSeedBackoffRounds)
 	}
-	return err
+	r.results[a.Addr] = seedResult{e.remote[0].Name.clone(), backoff, backoff} // nodes list themselves first
 }
 
 // isMemberAlias reports whether address a can be skipped because it is an alias of a member: the

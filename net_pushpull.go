@@ -56,6 +56,8 @@ type stateExchange struct {
 	viewChanged bool            // whether the merge changed the local view
 	journal     []byte          // the peer's journal request, or its journal (W97)
 	wantsGone   bool            // the joining peer asked for old tombstones (W54)
+	openedAt    time.Time       // when the initiator's dial completed
+	share       *windowShare    // the initiator's part of a join window, or nil
 }
 
 // runAntiEntropyRound performs the state exchanges of one periodic anti-entropy round, one after
@@ -70,18 +72,6 @@ func (sm *streamManager) runAntiEntropyRound(partners []*Node, first digestMatch
 			sm.runPushPull(n, levelError)
 		}
 	}
-}
-
-// join performs the push/pull of a Join with one node. It returns the sequence number of the last
-// event that the exchange caused. cb is nil unless the Join brings the local node back after a
-// leave.
-func (sm *streamManager) join(ctx context.Context, to Address, cb *reentry) (eventSeq uint64, err error) {
-	ps, err := sm.dialExchange(ctx, to, sm.config.TCPTimeout, pushPullMsg)
-	if err != nil {
-		return 0, err
-	}
-	defer ps.close()
-	return ps.pushPull(true, cb)
 }
 
 // runPushPull performs a background push/pull with n, and logs a failure at the given level.
@@ -545,10 +535,12 @@ func (sm *streamManager) dialExchange(
 	if err != nil {
 		return nil, err
 	}
+	openedAt := time.Now()
 	sm.meter.add(pushPullConnections, 1)
 	sm.announcer.reviseAddr(ctx, ps.conn, to)
 	ps.initExchange(kind)
 	ps.exchange.initiator = true
+	ps.exchange.openedAt = openedAt
 	return ps, nil
 }
 
@@ -592,7 +584,34 @@ func (ps *peerStream) roundTrip(delta *deltaHeader, records []nodeRecord, withUs
 	if sendErr != nil && !closedByPeer(sendErr) {
 		return sendErr
 	}
-	return cmp.Or(ps.receiveState(), sendErr)
+	ps.codec.endRequest()
+	err := cmp.Or(ps.receiveState(), sendErr)
+	if ps.exchange.initiator && isStreamEnd(err) {
+		return ps.explainStreamEnd(err)
+	}
+	return err
+}
+
+// explainStreamEnd adds the likely cause to err, which reports that the responder ended the stream
+// without a complete response. That is the only symptom of several different problems (W41, W47,
+// W48).
+func (ps *peerStream) explainStreamEnd(err error) error {
+	elapsed := time.Since(ps.exchange.openedAt)
+	switch {
+	// The responder's deadline starts at about the same time as the local one, and may pass first.
+	case elapsed >= ps.manager.config.TCPTimeout/10*9:
+		return newKindError(ErrTimeout,
+			"timeout: the peer closed the stream after %v; a large state or a slow link needs a longer TCPTimeout: %w",
+			elapsed.Round(time.Millisecond), err)
+	case errors.Is(err, errResetEarly), errors.Is(err, ErrMalformed): // already specific
+		return err
+	case ps.codec.hasReceived():
+		return fmt.Errorf("the peer closed the stream during the exchange: %w", err)
+	case ps.exchange.kind == deltaMsg:
+		return fmt.Errorf("the peer closed the stream; it may not support delta sync: %w", err)
+	}
+	return newKindError(ErrLabelMismatch,
+		"no answer, which can mean that the labels differ, or that only one side uses TLS: %w", err)
 }
 
 // sendState sends one message with the given records and, if withUserState is set, the
@@ -603,11 +622,15 @@ func (ps *peerStream) roundTrip(delta *deltaHeader, records []nodeRecord, withUs
 // error (W62).
 func (ps *peerStream) sendState(delta *deltaHeader, records []nodeRecord, withUserState bool) error {
 	ps.extendDeadline()
+	recordsLen := maxEncodedStateLen(records, 0)
+	if err := ps.exchange.share.chargeRequest(recordsLen); err != nil {
+		return err
+	}
 	userState, err := ps.localUserState(withUserState)
 	if err != nil {
 		return err
 	}
-	msg, err := ps.codec.grow(nil, maxEncodedStateLen(records, len(userState)))
+	msg, err := ps.codec.grow(nil, recordsLen+len(userState))
 	if err != nil {
 		return err
 	}
@@ -630,7 +653,7 @@ func (ps *peerStream) localUserState(wanted bool) ([]byte, error) {
 		return nil, nil
 	}
 	expected := int(ps.manager.userStateLen.Load())
-	if err := ps.codec.charge(expected); err != nil {
+	if err := ps.chargeUserState(expected); err != nil {
 		return nil, err
 	}
 	userState, err := ps.manager.dispatcher.callLocalState(ps.exchange.join)
@@ -642,7 +665,17 @@ func (ps *peerStream) localUserState(wanted bool) ([]byte, error) {
 		return nil, newKindError(ErrTooLarge,
 			"user state of %d bytes is over the limit of %d", len(userState), maxUserState)
 	}
-	return userState, ps.codec.charge(max(0, len(userState)-expected))
+	return userState, ps.chargeUserState(max(0, len(userState)-expected))
+}
+
+// chargeUserState charges size bytes of the local user state to the join window, and then to the
+// stream. In this order, a push/pull that waits for the window does not hold the memory that the
+// push/pull ahead of it needs.
+func (ps *peerStream) chargeUserState(size int) error {
+	if err := ps.exchange.share.chargeRequest(size); err != nil {
+		return err
+	}
+	return ps.codec.charge(size)
 }
 
 // receiveState reads the peer's next message, or returns the peer's error response as an error
@@ -654,12 +687,7 @@ func (ps *peerStream) receiveState() error {
 		defer time.AfterFunc(ps.manager.config.TCPTimeout/2, ps.closeConn).Stop()
 	}
 	kind, err := ps.readResponseType()
-	switch {
-	case closedByPeer(err) && !errors.Is(err, errResetEarly) && ps.exchange.initiator:
-		// A closed stream is the only symptom that the initiator gets to see (W41, W48).
-		return newKindError(ErrLabelMismatch,
-			"no answer, which can mean that the labels differ, or that only one side uses TLS: %w", err)
-	case err != nil:
+	if err != nil {
 		return err
 	}
 	ps.reportFrameSize()

@@ -1717,3 +1717,30 @@ func TestDeltaSyncFailsForUnreachableMember(t *testing.T) {
 		require.Equal(t, deltaSyncResult{failed: true}, result)
 	})
 }
+
+// hashicorp/memberlist closes a stream of an unknown type. The peer is a member, so its label and
+// TLS settings are known to match.
+func TestDeltaSyncRejectionIsNotLabelMismatch(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		m := c.addNode("m", noPeriodicTasks)
+		p := c.addFakePeer("p", nil)
+		p.serveStreams(func(conn net.Conn) { _ = conn.Close() })
+		p.announceTo(m)
+		_, err := m.streams.deltaSync(t.Context(), statusNode(m, "p"), true, false)
+		require.ErrorContains(t, err, "may not support delta sync")
+		require.NotErrorIs(t, err, ErrLabelMismatch)
+	})
+}
+
+// A peer that has begun to respond has accepted the label.
+func TestPushPullTruncatedResponseIsNotLabelMismatch(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		p := c.addFakePeer("p", nil)
+		p.servePushPulls(func(remoteState) []byte { return []byte{byte(compressMsg)} })
+		_, err := c.addNode("m").Join([]string{p.transport.addr.String()})
+		require.ErrorIs(t, err, io.EOF)
+		require.NotErrorIs(t, err, ErrLabelMismatch)
+	})
+}

@@ -133,6 +133,7 @@ func (sm *streamManager) dial(ctx context.Context, to Address, timeout time.Dura
 	sm.meter.add(streamsOpened, 1)
 	ps := sm.newPeerStream(ctx, conn, netip.Prefix{}, timeout)
 	ps.to, ps.dialedAt, ps.codec.needsLabel = to, dialedAt, true
+	ps.codec.stage = stageRequest
 	return ps, nil
 }
 

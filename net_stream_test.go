@@ -392,13 +392,13 @@ func TestStreamBudgetWaitsForRelease(t *testing.T) {
 		y.release()
 		synctest.Wait()
 		require.Equal(t, 1, len(first)+len(second), "only one of the waiters may exceed the budget")
-		b.mu.overdrawn.release()
+		b.mu.overdrawn[stageServe].release()
 		synctest.Wait()
 		require.Equal(t, 2, len(first)+len(second))
 		x.release()
 		z.release()
 		require.Zero(t, b.inUse())
-		require.Nil(t, b.mu.overdrawn)
+		require.Nil(t, b.mu.overdrawn[stageServe])
 	})
 }
 
@@ -439,7 +439,7 @@ func TestStreamBudgetLimitsMemoryPerSource(t *testing.T) {
 		}
 		beyond := open(greedy)
 		require.NoError(t, beyond.charge(1), "one reservation may exceed its share")
-		require.Same(t, beyond, b.mu.overdrawn)
+		require.Same(t, beyond, b.mu.overdrawn[stageServe])
 		require.Equal(t, time.Minute, measureDuration(func() { require.ErrorIs(t, open(greedy).charge(1), errStreamMemory) }))
 		a := open(other)
 		require.NoError(t, a.charge(24))

@@ -173,6 +173,14 @@ func closedByPeer(err error) bool {
 	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrClosedPipe) || isConnReset(err)
 }
 
+// isStreamEnd reports whether err means that the peer ended the stream before or within a message.
+func isStreamEnd(err error) bool {
+	return closedByPeer(err) || errors.Is(err, io.ErrUnexpectedEOF)
+}
+
+// hasReceived reports whether any part of the current message has arrived.
+func (s *streamCodec) hasReceived() bool { return s.consumed > 0 || len(s.unread()) > 0 }
+
 // streamDecodeError wraps a failure in the encryption or compression layer, which prevents a stream
 // from being read as far as its message type. The peer receives an error response for such a
 // failure, unlike for a stream that ends, a wrong label or a broken connection (W48).
@@ -468,6 +476,15 @@ func (s *streamCodec) releaseBuffers() {
 	s.reservation.release()
 }
 
+// endRequest releases the memory of an outbound stream's first message, which has been written, and
+// moves the stream to stageResponse. It does nothing in the other stages.
+func (s *streamCodec) endRequest() {
+	if s.stage == stageRequest {
+		s.releaseBuffers()
+		s.stage = stageResponse
+	}
+}
+
 // decodeFrom reads one node state from a stream, like decodeValue. It skips the preliminary scan if
 // the entry is in canonical form and has arrived completely.
 func (m *pushNodeState) decodeFrom(s *streamCodec) error {
@@ -614,6 +631,19 @@ func (c *replayedConn) CloseWrite() error {
 // Senders match its text (W89).
 var errStreamMemory = errors.New("too much memory is in use by streams")
 
+// streamStage is the part of an exchange for which a stream holds memory. A request cannot be
+// written until the peer serves it, and the peer cannot finish serving until its response is read.
+// If one stage had to wait for the memory of another, nodes that contact each other simultaneously
+// would therefore deadlock.
+type streamStage uint8
+
+const (
+	stageServe    streamStage = iota // an inbound stream; also used by budgets without stages
+	stageRequest                     // an outbound stream that sends its first message
+	stageResponse                    // an outbound stream that has sent its first message
+	numStreamStages
+)
+
 // streamBudget limits the total amount of a resource that streams hold: slots, bytes or messages.
 type streamBudget struct {
 	allowance int // units that each reservation may hold without being counted
@@ -621,8 +651,8 @@ type streamBudget struct {
 	mu struct {
 		sync.Mutex
 		quota
-		overdrawn *reservation  // the one reservation that may exceed the budget
-		released  chan struct{} // closed when a reservation shrinks; nil if there are no waiters
+		overdrawn [numStreamStages]*reservation // the reservations that may exceed the budget
+		released  chan struct{}                 // closed when a reservation shrinks; nil if there are no waiters
 	}
 }
 
@@ -661,13 +691,14 @@ func (b *streamBudget) reserve(source netip.Prefix, size, headroom int) (release
 // not safe for concurrent use. If the budget is nil, nothing is counted.
 //
 // A reservation that needs more than is available waits for others to release some. However, one
-// reservation at a time may exceed the budget instead of waiting. This prevents reservations from
+// reservation per stage may exceed the budget instead of waiting. This prevents reservations from
 // deadlocking on each other, and lets a reservation that needs most of the budget make progress.
 type reservation struct {
 	budget       *streamBudget
 	ctx          context.Context // cancels all waits
 	source       netip.Prefix    // the peer's subnet; invalid for outbound streams
 	waitDeadline time.Time       // when waits time out
+	stage        streamStage     // may change only while nothing is held
 	held         int
 }
 
@@ -717,19 +748,19 @@ func (r *reservation) tryAdd(size int) (released <-chan struct{}) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if delta > 0 && !b.mu.fits(r.source, delta) {
-		if b.mu.overdrawn != nil && b.mu.overdrawn != r {
+		if b.mu.overdrawn[r.stage] != nil && b.mu.overdrawn[r.stage] != r {
 			r.held -= size
 			if b.mu.released == nil {
 				b.mu.released = make(chan struct{})
 			}
 			return b.mu.released
 		}
-		b.mu.overdrawn = r
+		b.mu.overdrawn[r.stage] = r
 	}
 	b.mu.add(r.source, delta)
 	if delta < 0 {
-		if b.mu.overdrawn == r && (r.held == 0 || b.mu.fits(r.source, 0)) {
-			b.mu.overdrawn = nil
+		if b.mu.overdrawn[r.stage] == r && (r.held == 0 || b.mu.fits(r.source, 0)) {
+			b.mu.overdrawn[r.stage] = nil
 		}
 		if b.mu.released != nil {
 			close(b.mu.released)

@@ -1,0 +1,167 @@
+package memberlist
+
+// This file implements flow control for the push/pulls of one Join or seed round. Seeds are
+// contacted concurrently, so that the timeouts of dead seeds overlap. However, each push/pull has
+// its own deadline on both sides, and large states that share a slow link would all miss it. The
+// join window therefore makes large transfers take turns.
+
+import (
+	"context"
+	"errors"
+	"net"
+	"strings"
+	"sync/atomic"
+	"time"
+)
+
+// joinWindowSize is the number of bytes that the unfinished push/pulls of a join may transfer
+// together, not counting streamMemoryAllowance for each. One push/pull at a time may exceed it.
+const joinWindowSize = 1 << 20
+
+// joinWindow limits the data that a group of concurrent push/pulls has in transit.
+type joinWindow struct {
+	streams  *streamManager
+	budget   *streamBudget
+	numLarge atomic.Int32 // push/pulls that have needed more than their allowance
+}
+
+func newJoinWindow(streams *streamManager) *joinWindow {
+	return &joinWindow{streams: streams, budget: newStreamBudget(joinWindowSize, streamMemoryAllowance)}
+}
+
+// join performs the push/pull of a Join with one node. It returns the sequence number of the last
+// event that the exchange caused. cb is nil unless the Join brings the local node back after a
+// leave.
+func (w *joinWindow) join(ctx context.Context, to Address, cb *reentry) (eventSeq uint64, err error) {
+	err = w.run(ctx, to, func(ps *peerStream) (err error) {
+		eventSeq, err = ps.pushPull(true, cb)
+		return err
+	})
+	return eventSeq, err
+}
+
+// run opens a stream to a seed and calls pushPull with it. If competition with other large
+// transfers may have made the push/pull fail, run repeats it once, when it is the seed's turn.
+func (w *joinWindow) run(ctx context.Context, to Address, pushPull func(*peerStream) error) error {
+	share := &windowShare{window: w, reservation: reservation{budget: w.budget, ctx: ctx}}
+	err := w.attempt(ctx, to, share, pushPull)
+	share.reservation.release()
+	competed := share.isLarge() && w.numLarge.Load() > 1
+	if !competed || !mayBeCongestion(err) || ctx.Err() != nil {
+		return err
+	}
+	// A frozen process or a proxy still accepts streams, and each would hold its turn for a whole
+	// timeout. Pings identify all such seeds concurrently.
+	if err := w.streams.ping(ctx, to, 0, w.streams.config.TCPTimeout); isPeerAbsent(err) {
+		return err
+	}
+	// The turn is a reservation that exceeds the window. The wait for it does not need a deadline,
+	// because the push/pulls ahead have theirs.
+	turn := &reservation{budget: w.budget, ctx: ctx, waitDeadline: time.Now().Add(maxPeriod)}
+	defer turn.release()
+	if err := turn.charge(streamMemoryAllowance + joinWindowSize + 1); err != nil {
+		return err
+	}
+	return w.attempt(ctx, to, nil, pushPull)
+}
+
+// attempt opens a stream and calls pushPull with it. The stream's data is charged to share, which
+// is nil if the caller has reserved the whole window.
+func (w *joinWindow) attempt(
+	ctx context.Context, to Address, share *windowShare, pushPull func(*peerStream) error,
+) error {
+	ps, err := w.streams.dialExchange(ctx, to, w.streams.config.TCPTimeout, pushPullMsg)
+	if err != nil {
+		return err
+	}
+	defer ps.close()
+	if share != nil {
+		ps.exchange.share = share
+		ps.conn = windowedConn{ps.conn, share}
+	}
+	return pushPull(ps)
+}
+
+// mayBeCongestion reports whether a push/pull may have failed because either side ran out of time
+// or of stream memory.
+func mayBeCongestion(err error) bool {
+	if errors.Is(err, ErrRejected) { // wraps an arbitrary error from a delegate
+		return false
+	}
+	var remote *RemoteError
+	if errors.As(err, &remote) {
+		return strings.HasSuffix(remote.Message, errStreamMemory.Error())
+	}
+	return isTimeout(err) || isStreamEnd(err) || errors.Is(err, errStreamMemory)
+}
+
+// windowShare is the part of a joinWindow that one push/pull holds until it ends.
+type windowShare struct {
+	window      *joinWindow
+	reservation reservation
+	numBytes    int       // bytes that the push/pull needs, whether or not it holds them
+	lastFitAt   time.Time // when the response began, or last had space in the window
+}
+
+// errJoinWindowFull ends a push/pull that did not get space in the join window in time.
+var errJoinWindowFull = newKindError(ErrTimeout, "timeout waiting for the push/pulls with other seeds")
+
+// spaceTimeout returns how long a push/pull may lack space in the window. The deadlines of the
+// seeds are already running, so most of TCPTimeout must remain for the transfers.
+func (w *joinWindow) spaceTimeout() time.Duration { return w.streams.config.TCPTimeout / 4 }
+
+// chargeRequest adds size bytes that are about to be sent, and waits for space in the window if
+// necessary. It does nothing if s is nil.
+func (s *windowShare) chargeRequest(size int) error {
+	if s == nil {
+		return nil
+	}
+	s.count(size)
+	s.reservation.waitDeadline = time.Now().Add(s.window.spaceTimeout())
+	err := s.reservation.charge(size)
+	if errors.Is(err, errStreamMemory) {
+		return errJoinWindowFull
+	}
+	return err
+}
+
+// chargeResponse adds size bytes that have arrived, and fails if the response has lacked space for
+// too long. It does not wait: an unread response holds the seed's stream memory, for which the
+// push/pulls that occupy the windows of other nodes may be waiting.
+func (s *windowShare) chargeResponse(size int) error {
+	s.count(size)
+	fits := s.reservation.tryAdd(s.numBytes-s.reservation.held) == nil
+	if fits || s.lastFitAt.IsZero() {
+		s.lastFitAt = time.Now()
+	} else if time.Since(s.lastFitAt) > s.window.spaceTimeout() {
+		return errJoinWindowFull
+	}
+	return nil
+}
+
+// count adds size to the bytes that the push/pull needs.
+func (s *windowShare) count(size int) {
+	wasLarge := s.isLarge()
+	s.numBytes += size
+	if s.isLarge() && !wasLarge {
+		s.window.numLarge.Add(1)
+	}
+}
+
+// isLarge reports whether the push/pull needs more than its allowance.
+func (s *windowShare) isLarge() bool { return s.numBytes > streamMemoryAllowance }
+
+// windowedConn charges a response to the window as it arrives, because its size is not known in
+// advance.
+type windowedConn struct {
+	net.Conn
+	share *windowShare
+}
+
+func (c windowedConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	if chargeErr := c.share.chargeResponse(n); chargeErr != nil {
+		return 0, chargeErr
+	}
+	return n, err
+}

@@ -1,0 +1,229 @@
+package memberlist
+
+// This file tests joins with large states: on slow links, among dead seeds, and between nodes that
+// join each other simultaneously.
+
+import (
+	"context"
+	"io"
+	"net"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// withStateOfSize gives nodes a user state that takes size bytes on the wire.
+func withStateOfSize(size int) func(*Config) {
+	state := make([]byte, size)
+	return func(cfg *Config) {
+		cfg.EnableCompression = false
+		cfg.Delegate = &hookDelegate{local: func(bool) []byte { return state }}
+	}
+}
+
+// withLinkRate makes the streams that a node dials share one link of the given speed.
+func withLinkRate(bitsPerSecond int) func(*Config) {
+	busy := make(chan struct{}, 1)
+	return wrapDialedConns(func(conn net.Conn) net.Conn { return sharedLinkConn{conn, busy, bitsPerSecond} })
+}
+
+// sharedLinkConn is a connection that takes turns with others on a link, segment by segment.
+type sharedLinkConn struct {
+	net.Conn
+	busy          chan struct{}
+	bitsPerSecond int
+}
+
+const sharedLinkSegment = 16 << 10
+
+func (c sharedLinkConn) transmit(size int) {
+	c.busy <- struct{}{}
+	time.Sleep(time.Duration(size) * 8 * time.Second / time.Duration(c.bitsPerSecond))
+	<-c.busy
+}
+
+func (c sharedLinkConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b[:min(len(b), sharedLinkSegment)])
+	c.transmit(n)
+	return n, err
+}
+
+func (c sharedLinkConn) Write(b []byte) (sent int, err error) {
+	for segment := range slices.Chunk(b, sharedLinkSegment) {
+		c.transmit(len(segment))
+		n, err := c.Conn.Write(segment)
+		sent += n
+		if err != nil {
+			return sent, err
+		}
+	}
+	return sent, nil
+}
+
+// addSeeds starts n nodes that do not know each other, and returns their addresses.
+func (c *testCluster) addSeeds(n, stateSize int) (addrs []string) {
+	state := withStateOfSize(stateSize)
+	for _, name := range nodeNames("seed", n) {
+		addrs = append(addrs, c.addNode(name, noPeriodicTasks, state).LocalNode().Address())
+	}
+	return addrs
+}
+
+// The link can carry one state within TCPTimeout, but not eight.
+func TestJoinReachesAllSeedsOnSlowLink(t *testing.T) {
+	for name, run := range map[string]struct {
+		rate, request, response int
+		lostSeconds             float64 // relative to joining one seed at a time
+	}{
+		"both states are large":       {20e6, 4e6, 4e6, 1},
+		"only the request is large":   {5e6, 1e6, 0, 1},
+		"only the response is large":  {5e6, 0, 1e6, 6},
+		"one state takes 9 s":         {1e6, 1.1e6, 0, 1},
+		"the window exceeds the link": {500e3, 0, 100e3, 15},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				c := newTestCluster(t)
+				m := c.addNode("m", noPeriodicTasks, withStateOfSize(run.request), withLinkRate(run.rate))
+				start := time.Now()
+				joined, err := m.Join(c.addSeeds(8, run.response))
+				require.NoError(t, err)
+				require.Equal(t, 8, joined)
+				sequential := 8 * float64(run.request+run.response) * 8 / float64(run.rate)
+				require.Less(t, time.Since(start).Seconds(), sequential+run.lostSeconds)
+			})
+		})
+	}
+}
+
+func TestSeedsAreJoinedOnSlowLink(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		seeds := c.addSeeds(8, 0)
+		m := c.addNode("m", withStateOfSize(1e6), withLinkRate(5e6), func(cfg *Config) { cfg.Seeds = seeds })
+		waitUntil(t, 20*time.Second, "all seeds are members", func() bool { return m.NumMembers() == 9 })
+	})
+}
+
+func TestJoinOnFastLinkRepeatsNoExchange(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		m := c.addNode("m", noPeriodicTasks, withStateOfSize(500e3), withLinkRate(1e9))
+		joined, err := m.Join(c.addSeeds(8, 500e3))
+		require.NoError(t, err)
+		require.Equal(t, 8, joined)
+		require.EqualValues(t, 8, totalPushPulls(m))
+	})
+}
+
+// The timeouts of dead seeds overlap, whether their hosts have vanished or still accept streams.
+func TestJoinTimeoutsOfDeadSeedsOverlap(t *testing.T) {
+	for name, run := range map[string]struct {
+		accepts     bool
+		stateSize   int
+		numTimeouts time.Duration
+	}{
+		"vanished, large state": {false, 2e6, 1},
+		"frozen, small state":   {true, 100, 1},
+		"frozen, large state":   {true, 2e6, 2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				c := newTestCluster(t)
+				seeds := c.addSeeds(2, 0)
+				for _, name := range nodeNames("dead", 20) {
+					p := c.addFakePeer(name, nil)
+					if run.accepts {
+						p.serveStreams(func(conn net.Conn) { _, _ = io.Copy(io.Discard, conn) })
+					}
+					seeds = append(seeds, p.transport.addr.String())
+				}
+				m := c.addNode("m", noPeriodicTasks, withStateOfSize(run.stateSize))
+				start := time.Now()
+				joined, err := m.Join(seeds)
+				require.NoError(t, err)
+				require.Equal(t, 2, joined)
+				require.LessOrEqual(t, time.Since(start), run.numTimeouts*m.config.TCPTimeout)
+			})
+		})
+	}
+}
+
+func TestJoinContextEndsWaitForWindow(t *testing.T) {
+	for _, timeout := range []time.Duration{time.Second, 5 * time.Second} {
+		runBubble(t, func(t *testing.T) {
+			c := newTestCluster(t)
+			m := c.addNode("m", noPeriodicTasks, withStateOfSize(2e6), withLinkRate(2e6))
+			ctx, cancel := context.WithTimeout(t.Context(), timeout)
+			defer cancel()
+			start := time.Now()
+			_, err := m.JoinContext(ctx, c.addSeeds(3, 0))
+			require.ErrorIs(t, err, context.DeadlineExceeded)
+			require.Less(t, time.Since(start), timeout+200*time.Millisecond)
+			time.Sleep(time.Second) // the last segment leaves the link
+		})
+	}
+}
+
+// Five nodes join each other simultaneously, with states of the maximum size. To keep the test
+// quick, the states and the memory budget are scaled down by the same factor.
+func TestJoinMutualWithLargeStatesDoesNotDeadlock(t *testing.T) {
+	const scale = 32
+	for name, seedsPerCall := range map[string]int{"one call": 4, "concurrent calls": 1} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				c := newTestCluster(t)
+				c.network.SetLatency(time.Millisecond, 0)
+				addrs := c.addSeeds(5, maxUserState/scale)
+				for _, m := range c.nodes {
+					m.streams.memory.mu.limit /= scale
+				}
+				start := time.Now()
+				var joins sync.WaitGroup
+				for i, m := range c.nodes {
+					for seeds := range slices.Chunk(slices.Concat(addrs[:i], addrs[i+1:]), seedsPerCall) {
+						joins.Go(func() {
+							joined, err := m.Join(seeds)
+							assert.NoError(t, err)
+							assert.Equal(t, len(seeds), joined)
+						})
+					}
+				}
+				joins.Wait()
+				require.Less(t, time.Since(start), time.Second, "no stream waits for a timeout")
+			})
+		})
+	}
+}
+
+// The seed's deadline passes first, so the joining node sees only that the stream ends.
+func TestJoinReportsSeedTimeoutAsTimeout(t *testing.T) {
+	for name, run := range map[string]struct {
+		request, response int
+		key               []byte
+	}{
+		"request":            {request: 200e3},
+		"response":           {response: 200e3},
+		"encrypted request":  {request: 200e3, key: make([]byte, 16)},
+		"encrypted response": {response: 200e3, key: make([]byte, 16)},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				c := newTestCluster(t)
+				withKey := func(cfg *Config) { cfg.SecretKey = run.key }
+				seed := c.addNode("seed", withKey, withStateOfSize(run.response), func(cfg *Config) {
+					cfg.TCPTimeout -= 500 * time.Millisecond
+				})
+				m := c.addNode("m", withKey, withStateOfSize(run.request), withLinkRate(100e3))
+				_, err := m.Join([]string{seed.LocalNode().Address()})
+				require.ErrorIs(t, err, ErrTimeout)
+				require.NotErrorIs(t, err, ErrLabelMismatch)
+				require.EqualValues(t, 1, totalPushPulls(m), "an exchange that had the link to itself is not repeated")
+			})
+		})
+	}
+}
