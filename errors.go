@@ -19,8 +19,9 @@ import (
 var (
 	// ErrLabelMismatch means that the label of a packet or stream differs from Config.Label. A node
 	// closes a stream with the wrong label without responding, so Join returns this error for every
-	// stream that is closed without a response, even if the real reason is that the peer is
-	// shutting down. If the connection is reset, the error is an UnreachableError instead.
+	// stream that is closed early without a response, even if the real reason is that the peer is
+	// shutting down. If the connection is reset, the error is an UnreachableError instead. If it is
+	// closed when Config.TCPTimeout has nearly passed, the error matches ErrTimeout.
 	ErrLabelMismatch = errors.New("label does not match")
 
 	// ErrDecrypt means that no key in the Keyring can decrypt a message. Either the two nodes do

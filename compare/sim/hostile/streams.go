@@ -41,7 +41,7 @@ var streamCases = []*Case{{
 	Title: "Concurrent large streams from honest nodes",
 	Input: "Twelve push/pulls with 10,000 members, twelve with 15 MiB of user state, and twelve user messages of 20 MiB, concurrently from 12 addresses",
 	Unit:  Bytes, What: "peak heap size, and streams that succeeded", Limit: 600 << 20,
-	Bound: "All streams together may use 128 MiB. One stream at a time may exceed that limit, and the others wait until memory is available. User messages being delivered may use another 128 MiB, or 64 MiB if the sender can retry, which v0.7.0 cannot. The measured heap also includes uncollected garbage, which these limits do not count.",
+	Bound: "All streams together may use 128 MiB. One inbound stream at a time may exceed that limit, and the others wait until memory is available. User messages being delivered may use another 128 MiB, or 64 MiB if the sender can retry, which v0.7.0 cannot. The measured heap also includes uncollected garbage, which these limits do not count.",
 	Why:   "A limit must not affect honest nodes: everything has to arrive.",
 	run:   largeLoads,
 
