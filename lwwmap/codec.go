@@ -170,8 +170,10 @@ func (d *decoder) take(n int) []byte {
 
 func (d *decoder) byte() byte { return d.take(1)[0] }
 
+func (d *decoder) uint64() uint64 { return binary.BigEndian.Uint64(d.take(8)) }
+
 func (d *decoder) time() int64 {
-	t := binary.BigEndian.Uint64(d.take(8))
+	t := d.uint64()
 	if t > maxTimestamp {
 		d.bad = true
 		return 0

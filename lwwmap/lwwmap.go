@@ -6,6 +6,7 @@
 //	b := new(memberlist.Broadcaster)
 //	colors := lwwmap.New(lwwmap.Options[string]{Node: config.Name, Spread: b.Broadcast})
 //	b.Receive, b.State, b.Merge = colors.Receive, colors.State, colors.Merge
+//	b.Reconcile = colors.Reconcile
 //	config.Delegate = b
 //	list, err := memberlist.Create(config)
 //	…
@@ -19,18 +20,25 @@
 //
 // A hybrid logical clock decides which change is later. It follows the node's wall clock, but
 // always gives a change a later timestamp than any change that the node has seen. A node that reads
-// a value and then changes it therefore wins, even if its clock is behind. A clock that is
-// temporarily wrong, even by years, does not prevent later writes from winning. If two nodes change
+// a value and then changes it therefore wins, even if a clock is wrong by years. If two nodes change
 // a key without having seen each other's change, their clocks decide, and one of the changes is
 // lost. The map is therefore not suitable for counters, locks, or other data that must not lose an
 // update.
 //
+// One write from a clock that is ahead advances the timestamps of all nodes until real time catches
+// up. A node that starts during that time has not seen those timestamps, so its writes can lose to
+// older values, including its own. Write only after Join or WaitSettled has returned.
+//
+// The map lives in memory, so its content is lost when the last node stops. To keep it, save the
+// result of [Map.State], and pass it to [Map.Merge] before the node joins.
+//
 // # Sizes
 //
-// A key can be up to 1 KiB long, and a value, as returned by Options.Encode, up to 64 KiB. A change
-// reaches all nodes within a second if it fits in a gossip packet, which has space for about 1,300
-// bytes. A larger change spreads through push/pull, which takes a few times as long as
-// Config.PushPullInterval. Options.MaxBytes limits the size of the whole map.
+// A key can be up to 1 KiB long, and a value, as returned by Options.Encode, up to 64 KiB.
+// Options.MaxBytes limits the size of the whole map. A change spreads by gossip if it fits in a
+// packet, which has space for about 1,300 bytes. Larger changes, bursts of thousands of changes and
+// changes that a node has missed spread within seconds through [Map.Reconcile]. If that method is
+// not connected, they take a few times as long as Config.PushPullInterval.
 //
 // # Deletions
 //
@@ -100,13 +108,13 @@ type Options[V any] struct {
 	//
 	// If Spread returns an error, the change is not made. The exception is an error with a TooLarge
 	// method that returns true, such as ErrTooLarge in package memberlist: the change is then made,
-	// and reaches other nodes through State and Merge. If Spread is nil, all changes travel that
-	// way. Spread must not use the map, which is locked during the call.
+	// and reaches other nodes through Reconcile, or State and Merge. If Spread is nil, all changes
+	// travel that way. Spread must not use the map, which is locked during the call.
 	Spread func(key string, msg []byte) error
 
 	// Changed, if not nil, is called after a change from another node has been applied. Use Get to
-	// read the key's current value, if any. Changed runs on the goroutine that called Receive or
-	// Merge, with no lock held. Calls may be concurrent.
+	// read the key's current value, if any. Changed runs on the goroutine that called Receive,
+	// Merge or Reconcile, with no lock held. Calls may be concurrent.
 	Changed func(key string)
 
 	// Encode and Decode convert values to and from bytes. Decode must accept everything that Encode
@@ -156,7 +164,8 @@ type Map[V any] struct {
 		bytes      int
 		tombstones tombstones
 		rejected   rejections
-		full       bool // an entry from another node has been rejected for lack of space
+		tree       *hashTree // nil until the first call to Reconcile
+		full       bool      // an entry from another node has been rejected for lack of space
 	}
 }
 
@@ -280,13 +289,11 @@ func (m *Map[V]) applyLocal(e *entry) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.dropExpired()
-	known := m.mu.entries[e.key]
-	numTombstones := len(m.mu.tombstones.keys)
-	if limit := m.options.MaxTombstones; !m.fits(e) || e.deleted && limit > 0 && numTombstones >= limit && (known == nil || !known.deleted) {
-		return fmt.Errorf("%w: %d of its %d entries are tombstones, which are kept for %v (TombstoneAge)", ErrFull, numTombstones, len(m.mu.entries), m.options.TombstoneAge)
+	if err := m.checkSpace(e); err != nil {
+		return err
 	}
 	before := int64(-1)
-	if known != nil {
+	if known := m.mu.entries[e.key]; known != nil {
 		before = known.time
 	}
 	var err error
@@ -299,6 +306,27 @@ func (m *Map[V]) applyLocal(e *entry) error {
 	e.setAt = m.options.Now()
 	m.store(e)
 	return nil
+}
+
+// checkSpace returns an error that names the limit if a local change would exceed one. The caller
+// must hold the lock.
+func (m *Map[V]) checkSpace(e *entry) error {
+	known := m.mu.entries[e.key]
+	addsTombstone := e.deleted && (known == nil || !known.deleted)
+	numTombstones := len(m.mu.tombstones.keys)
+	var err error
+	switch limit := m.options.MaxTombstones; {
+	case !m.fits(e):
+		err = fmt.Errorf("%w: it holds %d of %d bytes (MaxBytes), and the entry takes %d",
+			ErrFull, m.mu.bytes, m.options.MaxBytes, e.size())
+	case addsTombstone && limit > 0 && numTombstones >= limit:
+		err = fmt.Errorf("%w: it has reached the limit of %d tombstones (MaxTombstones)", ErrFull, limit)
+	}
+	if err == nil || numTombstones == 0 {
+		return err
+	}
+	return fmt.Errorf("%w; %d of its %d entries are tombstones, which are kept for %v (TombstoneAge)",
+		err, numTombstones, len(m.mu.entries), m.options.TombstoneAge)
 }
 
 // spread broadcasts an entry. An entry that is too large to broadcast is not an error. The caller
@@ -334,6 +362,9 @@ func (m *Map[V]) store(e *entry) {
 	m.drop(e.key)
 	m.mu.entries[e.key] = e
 	m.mu.bytes += e.size()
+	if m.mu.tree != nil {
+		m.mu.tree.add(e)
+	}
 	m.mu.rejected.resolve(e)
 	if e.deleted {
 		m.mu.tombstones.add(e, m.mu.wall(), m.options.TombstoneAge)
@@ -346,6 +377,9 @@ func (m *Map[V]) drop(key string) {
 		m.mu.bytes -= known.size()
 		delete(m.mu.entries, key)
 		delete(m.mu.tombstones.keys, key)
+		if m.mu.tree != nil {
+			m.mu.tree.remove(known)
+		}
 	}
 }
 

@@ -481,3 +481,11 @@ func TestOptionsWarnOfLikelyMistakes(t *testing.T) {
 	require.Equal(t, time.Minute, m.options.TombstoneAge)
 	require.Empty(t, out.String())
 }
+
+func TestErrFullNamesTheLimit(t *testing.T) {
+	m := New(Options[string]{MaxBytes: 200, MaxTombstones: 1})
+	err := m.Set("k", strings.Repeat("x", 200))
+	require.EqualError(t, err, "lwwmap: the map is full: it holds 0 of 200 bytes (MaxBytes), and the entry takes 267")
+	require.NoError(t, m.Delete("first"))
+	require.ErrorContains(t, m.Delete("second"), "(MaxTombstones); 1 of its 1 entries are tombstones")
+}
