@@ -55,6 +55,20 @@ type Broadcaster struct {
 	// Calls may be concurrent. If Merge is nil, remote user state is dropped.
 	Merge func(state []byte)
 
+	// Reconcile, if not nil, lets two nodes exchange only the differences between their user states.
+	// Set it to the Reconcile method of an lwwmap.Map. It replaces the periodic transfer of the whole
+	// state, spreads a change immediately if Broadcast fails with ErrTooLarge or ErrQueueFull, and
+	// repairs a missed broadcast within seconds. State and Merge are still needed for joins and for
+	// peers without Reconcile.
+	//
+	// To begin, a node calls Reconcile with nil, which must return a short digest of the whole state.
+	// Each reply is then passed to Reconcile on the other node, until a reply is empty or a call
+	// fails. Each node may send 16 replies of up to 20 MiB. Calls may be concurrent, and calls for
+	// different peers are interleaved, so a reply must depend only on msg and the state. The unsent
+	// result reports that the call has changed the state without broadcasting the change, in which
+	// case the node goes on to reconcile with other peers.
+	Reconcile func(msg []byte) (reply []byte, unsent bool, err error)
+
 	// Meta returns the local node's metadata, at most MetaMaxSize bytes; see Delegate.NodeMeta.
 	// Call Memberlist.UpdateNode when the metadata changes. If Meta is nil, the node has no
 	// metadata.
@@ -67,7 +81,8 @@ var _ AttachableDelegate = (*Broadcaster)(nil)
 
 var (
 	errDelegateInUse = errors.New("Config.Delegate is already in use by another node")
-	errNotAttached   = errors.New("memberlist: Broadcaster is not attached: pass it to Create as Config.Delegate")
+	errNotAttached   = errors.New(
+		"memberlist: Broadcaster is not attached: Create has not been called yet with it as Config.Delegate")
 )
 
 // Broadcast queues a message for all nodes, to be sent with the next packets. It replaces any
@@ -94,13 +109,16 @@ func (b *Broadcaster) Broadcast(key string, msg []byte) error {
 		return ErrShutdown
 	}
 	if limit := s.node.BroadcastLimit(); len(msg) > limit {
+		b.reconcileNow()
 		return newKindError(ErrTooLarge, "message of %d bytes is over the limit of %d for a gossip packet",
 			len(msg), limit)
 	}
 	if !s.queueLocal(key, msg) {
 		s.node.meter.drop(dropKindBroadcast, 1)
+		b.reconcileNow()
 		return ErrQueueFull
 	}
+	b.reconcileLater()
 	return nil
 }
 
@@ -143,6 +161,7 @@ func (b *Broadcaster) NotifyMsg(msg []byte) {
 	defer s.trackNewerKeys(nil)
 	if key, isNew := b.Receive(msg); isNew {
 		s.rebroadcast(key, msg)
+		b.reconcileLater()
 	}
 }
 
@@ -167,9 +186,44 @@ func (b *Broadcaster) LocalState(bool) []byte {
 }
 
 // MergeRemoteState implements [Delegate].
-func (b *Broadcaster) MergeRemoteState(state []byte, _ bool) {
+func (b *Broadcaster) MergeRemoteState(state []byte, join bool) {
 	if b.Merge != nil {
 		b.Merge(state)
+	}
+	// The state may have held changes that other nodes lack. After a join, the other side is probably
+	// still merging, and would receive everything a second time.
+	if join {
+		b.reconcileLater()
+	} else {
+		b.reconcileNow()
+	}
+}
+
+// reconcileFunc implements reconcilingDelegate.
+func (b *Broadcaster) reconcileFunc() reconcileFunc {
+	if b == nil || b.Reconcile == nil {
+		return nil
+	}
+	return func(msg []byte) ([]byte, error) {
+		reply, unsent, err := b.Reconcile(msg)
+		if unsent {
+			b.reconcileNow()
+		}
+		return reply, err
+	}
+}
+
+// reconcileNow passes on a change that gossip does not carry, if the application has opted in.
+func (b *Broadcaster) reconcileNow() {
+	if s := b.attached.Load(); s != nil && b.Reconcile != nil {
+		s.node.reconciler.spreadNow()
+	}
+}
+
+// reconcileLater schedules a check that a change has spread, if the application has opted in.
+func (b *Broadcaster) reconcileLater() {
+	if s := b.attached.Load(); s != nil && b.Reconcile != nil {
+		s.node.reconciler.checkLater()
 	}
 }
 

@@ -210,6 +210,10 @@ type SettleOptions struct {
 // changing: once the node knows its peers, metadata updates and later joins and leaves do not delay
 // it.
 //
+// A node that has peers and a [Delegate] also waits until it has received the cluster's user state
+// and MergeRemoteState has returned. A node that is alone cannot know that it is missing anything,
+// so set o.MinMembers to at least 2 if a node may restart without seeds.
+//
 // A node that is alone and has Seeds, a SeedSource or a PeersFile does not settle until it has
 // tried them once. A name that cannot be resolved delays this, for up to 30 seconds after Create.
 //
@@ -274,6 +278,7 @@ func (m *Memberlist) ReadyHandler(o SettleOptions) http.Handler {
 type settleTracker struct {
 	nodeDeps
 	engine         *engine
+	initialState   *initialState
 	defaultQuiet   time.Duration                 // default for SettleOptions.Quiet
 	waitOptions    atomic.Pointer[SettleOptions] // from the latest WaitSettled
 	handlerOptions atomic.Pointer[SettleOptions] // from the latest ReadyHandler, or nil
@@ -290,9 +295,9 @@ type settleTracker struct {
 // that the node has settled. Callers should use only a few.
 const maxSettledOptions = 1000
 
-func newSettleTracker(deps nodeDeps, e *engine) *settleTracker {
+func newSettleTracker(deps nodeDeps, e *engine, state *initialState) *settleTracker {
 	st := &settleTracker{
-		nodeDeps: deps, engine: e,
+		nodeDeps: deps, engine: e, initialState: state,
 		defaultQuiet: max(10*deps.config.GossipInterval, 2*deps.config.ProbeInterval, time.Second),
 	}
 	defaults := st.withDefaults(SettleOptions{})
@@ -314,10 +319,24 @@ func (s *settleTracker) wait(ctx context.Context, o SettleOptions) error {
 		case s.isSettled(o):
 			return nil
 		}
-		if !sleepContext(ctx, o.timeToSettle(v)) && !s.lifecycle.isShutdown() {
-			return waitError(ctx, o.timeoutError(s.view(o)))
+		// If only the user state is missing, look again after a gossip round.
+		wait := cmp.Or(o.timeToSettle(v), s.config.gossipPeriod())
+		if !sleepContext(ctx, wait) && !s.lifecycle.isShutdown() {
+			return waitError(ctx, s.timeoutError(o))
 		}
 	}
+}
+
+// awaitingUserState is the reason why a node that knows the members has not settled.
+const awaitingUserState = "the user state has not arrived yet"
+
+// timeoutError returns the error for a wait that timed out, whatever the node was waiting for.
+func (s *settleTracker) timeoutError(o SettleOptions) error {
+	err := o.timeoutError(s.view(o))
+	if !s.initialState.request() {
+		return fmt.Errorf("%w, %s", err, awaitingUserState)
+	}
+	return err
 }
 
 // isSettled reports whether the node has settled for o, and remembers a positive result for as long
@@ -336,6 +355,9 @@ func (s *settleTracker) isSettled(o SettleOptions) bool {
 		return true
 	}
 	if v := s.view(o); v.left || v.joinedAt != since || o.timeToSettle(v) > 0 {
+		return false
+	}
+	if !s.initialState.request() {
 		return false
 	}
 	s.mu.Lock()
@@ -367,6 +389,8 @@ func (s *settleTracker) unsettledReason(o SettleOptions) string {
 		return fmt.Sprintf("%s of %d", plural(v.numMembers, "member"), o.MinMembers)
 	case v.awaitingSeeds:
 		return "no seed has responded yet"
+	case o.timeToSettle(v) == 0:
+		return awaitingUserState
 	}
 	return "the members changed a moment ago"
 }

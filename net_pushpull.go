@@ -58,6 +58,12 @@ type stateExchange struct {
 	wantsGone   bool            // the joining peer asked for old tombstones (W54)
 	openedAt    time.Time       // when the initiator's dial completed
 	share       *windowShare    // the initiator's part of a join window, or nil
+
+	omitUserState    bool // the messages carry the length of the user state instead (W121)
+	localStateLen    int  // length of the local user state, if it is omitted
+	remoteStateLen   int  // length of the peer's user state, whether or not it is omitted
+	localIncomplete  bool // the local user state is incomplete (W124)
+	remoteIncomplete bool // the peer's user state is incomplete (W124)
 }
 
 // runAntiEntropyRound performs the state exchanges of one periodic anti-entropy round, one after
@@ -76,7 +82,10 @@ func (sm *streamManager) runAntiEntropyRound(partners []*Node, first digestMatch
 
 // runPushPull performs a background push/pull with n, and logs a failure at the given level.
 func (sm *streamManager) runPushPull(n *Node, level logLevel) {
-	_, err := sm.pushPullWith(sm.lifecycle.ctx, n)
+	err := sm.exchangeAndReconcile(sm.lifecycle.ctx, n, func(omitUserState bool) error {
+		_, err := sm.dialPushPull(sm.lifecycle.ctx, n, omitUserState)
+		return err
+	})
 	sm.reportFailure(level, n, err)
 }
 
@@ -84,11 +93,17 @@ func (sm *streamManager) runPushPull(n *Node, level logLevel) {
 // event that the exchange caused. Another node may have taken over the member's address, in which
 // case the exchange does not count as contact with the member.
 func (sm *streamManager) pushPullWith(ctx context.Context, n *Node) (eventSeq uint64, err error) {
+	return sm.dialPushPull(ctx, n, false)
+}
+
+// dialPushPull is like pushPullWith, but can omit the user state.
+func (sm *streamManager) dialPushPull(ctx context.Context, n *Node, omitUserState bool) (eventSeq uint64, err error) {
 	ps, err := sm.dialExchange(ctx, n.FullAddress(), sm.config.TCPTimeout, pushPullMsg)
 	if err != nil {
 		return 0, err
 	}
 	defer ps.close()
+	ps.exchange.omitUserState = omitUserState
 	eventSeq, err = ps.pushPull(false, nil)
 	isTarget := func(s pushNodeState) bool {
 		return s.State == StateAlive && s.Name.equals(n.Name) && n.hasAddress(s.Addr, s.Port)
@@ -187,6 +202,7 @@ func (sm *streamManager) fetchRemoteState(
 		return err
 	}
 	defer ps.close()
+	ps.exchange.omitUserState = true
 	if err = ps.roundTrip(nil, records, false); err == nil {
 		inspect(ps.exchange.remote)
 	}
@@ -409,6 +425,21 @@ func (sm *streamManager) runDeltaSync(n *Node, periodic, manyDiffer bool) {
 
 // deltaSync performs a delta sync with a member, as the initiator, and merges the result.
 func (sm *streamManager) deltaSync(ctx context.Context, n *Node, periodic, manyDiffer bool) (deltaSyncResult, error) {
+	if !periodic { // only a periodic exchange covers the user state
+		return sm.dialDeltaSync(ctx, n, periodic, manyDiffer, true)
+	}
+	result := deltaSyncResult{periodic: true, failed: true}
+	err := sm.exchangeAndReconcile(ctx, n, func(omitUserState bool) (err error) {
+		result, err = sm.dialDeltaSync(ctx, n, periodic, manyDiffer, omitUserState)
+		return err
+	})
+	return result, err
+}
+
+// dialDeltaSync performs the part of deltaSync that uses the stream of the state exchange.
+func (sm *streamManager) dialDeltaSync(
+	ctx context.Context, n *Node, periodic, manyDiffer, omitUserState bool,
+) (deltaSyncResult, error) {
 	result := deltaSyncResult{periodic: periodic, failed: true}
 	ps, err := sm.dialExchange(ctx, n.FullAddress(), sm.config.TCPTimeout, deltaMsg)
 	if err != nil {
@@ -419,6 +450,7 @@ func (sm *streamManager) deltaSync(ctx context.Context, n *Node, periodic, manyD
 		defer ps.manager.meter.observeSince(pushPullTime, ps.dialedAt)
 	}
 	ps.loadLocalState()
+	ps.exchange.omitUserState = omitUserState
 	result.equal, err = ps.initiateDeltaSync(periodic, manyDiffer)
 	result.failed = err != nil
 	if err == nil {
@@ -443,7 +475,7 @@ func (ps *peerStream) initiateDeltaSync(periodic, manyDiffer bool) (equal bool, 
 	first := deltaHeader{
 		Seed: binary.BigEndian.AppendUint64(nil, ps.exchange.hashSeed),
 		Sums: local.encode(),
-		Sync: periodic,
+		Sync: periodic && !ps.exchange.omitUserState,
 	}
 	if err := ps.roundTrip(&first, nil, periodic); err != nil {
 		return false, err
@@ -626,7 +658,14 @@ func (ps *peerStream) sendState(delta *deltaHeader, records []nodeRecord, withUs
 	if err := ps.exchange.share.chargeRequest(recordsLen); err != nil {
 		return err
 	}
-	userState, err := ps.localUserState(withUserState)
+	ps.exchange.localIncomplete = withUserState && ps.manager.initialState.isIncomplete(&ps.exchange)
+	var userState []byte
+	var err error
+	if withUserState && ps.exchange.omitUserState {
+		ps.exchange.localStateLen, err = ps.measureUserState()
+	} else {
+		userState, err = ps.localUserState(withUserState)
+	}
 	if err != nil {
 		return err
 	}
@@ -641,7 +680,7 @@ func (ps *peerStream) sendState(delta *deltaHeader, records []nodeRecord, withUs
 			// Report the approximate size that a push/pull would have had.
 			fullSize = maxEncodedStateLen(ps.exchange.local, len(userState))
 		}
-		ps.reportLocalState(fullSize)
+		ps.reportLocalState(fullSize + ps.exchange.localStateLen)
 	}
 	return ps.write(msg)
 }
@@ -756,6 +795,8 @@ func (ps *peerStream) prepareAdmission() error {
 // merge applies the peer's records and user state, which admit must have accepted. It returns the
 // sequence number of the last event.
 func (ps *peerStream) merge() (eventSeq uint64) {
+	merged := ps.manager.initialState.trackMerge(&ps.exchange)
+	defer merged()
 	sender := ""
 	if !ps.exchange.initiator && len(ps.exchange.remote) == 1 { // a member would list more nodes
 		sender = remoteAddrString(ps.conn)
@@ -846,11 +887,15 @@ func (sm *streamManager) recordObservation(reason ChangeReason, about *Node) {
 // appendTo appends one message of the exchange (W51, W94). delta is nil in a push/pull.
 func (e *stateExchange) appendTo(dst []byte, delta *deltaHeader, records []nodeRecord, userState []byte) []byte {
 	if delta == nil {
-		header := pushPullHeader{Nodes: len(records), UserStateLen: len(userState), Join: e.join}
+		header := pushPullHeader{
+			Nodes: len(records), UserStateLen: len(userState), Join: e.join,
+			Omit: e.omitUserState, OmittedLen: e.localStateLen, Incomplete: e.localIncomplete,
+		}
 		header.WantGone = e.join && e.initiator
 		dst = header.appendTo(dst)
 	} else {
 		delta.Nodes, delta.UserStateLen = len(records), len(userState)
+		delta.Incomplete = e.localIncomplete
 		dst = delta.appendTo(dst)
 	}
 	for i := range records {
@@ -897,10 +942,14 @@ func (e *stateExchange) read(s *streamCodec) (err error) {
 	if e.remote = e.remote[:0]; e.kind == deltaMsg {
 		err = decodeValue(s, &e.delta)
 		header.Nodes, header.UserStateLen = e.delta.Nodes, e.delta.UserStateLen
+		e.remoteIncomplete = e.remoteIncomplete || e.delta.Incomplete
 	} else {
 		err = decodeValue(s, &header)
 		e.join, e.journal = header.Join, header.Past
 		e.wantsGone = header.WantGone
+		e.omitUserState = header.Omit
+		e.remoteStateLen = clamp(max(header.UserStateLen, header.OmittedLen), 0, maxUserState)
+		e.remoteIncomplete = header.Incomplete
 	}
 	switch {
 	case err != nil:

@@ -68,6 +68,7 @@ type streamManager struct {
 	inboundSlots     *streamBudget // one unit per open inbound stream
 	numRejecting     atomic.Int32  // excess streams that are being sent an error response
 	responderSlots   *streamBudget // one unit per inbound state exchange being served
+	reconcileSlots   *streamBudget // one unit per reconciliation response being prepared
 	memory           *streamBudget // bytes held by streams
 	deliveryMemory   *streamBudget // bytes of user messages that await NotifyMsg
 	numFallbackPings atomic.Int32  // TCP fallback pings in progress
@@ -79,6 +80,9 @@ type streamManager struct {
 	userStateLen atomic.Int64 // length of the most recent result of LocalState
 	lastExchange atomic.Pointer[lastExchange]
 	rejections   keyRejections
+
+	initialState      *initialState
+	lastUserStateSize atomic.Pointer[userStateSize] // see measureUserState
 }
 
 // peerStream is one open stream between the local node and a peer. It ends when close is called or
@@ -274,6 +278,8 @@ func (ps *peerStream) serve() {
 		err = ps.serveUserMessage()
 	case pushPullMsg, deltaMsg:
 		err = ps.serveExchange(kind)
+	case reconcileMsg:
+		err = ps.serveReconcile()
 	default:
 		err = fmt.Errorf("received invalid msgType (%d)", kind)
 	}
@@ -462,7 +468,7 @@ func (ps *peerStream) ping(msg []byte) (a ack, err error) {
 }
 
 // servePing acks a TCP fallback ping (W59), or a ping that checks whether this node acks user
-// messages (W98).
+// messages (W98). A ping can also begin a reconciliation (W120).
 func (ps *peerStream) servePing() error {
 	var p streamPingMsg
 	if err := decodeValue(&ps.codec, &p); err != nil {
@@ -474,6 +480,9 @@ func (ps *peerStream) servePing() error {
 	}
 	if len(p.Handover) > 0 {
 		return ps.manager.handovers.serveStream(ps, p.SeqNo, p.Handover)
+	}
+	if len(p.Reconcile) > 0 {
+		return ps.respondToReconcile(slices.Clone(p.Reconcile))
 	}
 	reply := ack{SeqNo: p.SeqNo}
 	if p.WantAck {

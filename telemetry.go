@@ -270,6 +270,8 @@ var (
 		"Initiating push/pull sync with: %s from=%s", "node", "addr")
 	pushPullFailed = newLogEvent(levelError, "Push/pull failed",
 		"Push/Pull with %s failed: %s", "node", "err", "addr")
+	reconcileFailed = newLogEvent(levelWarn, "Reconciliation failed",
+		"Reconciliation with %s failed: %s", "node", "err", "addr")
 	remoteStateLarge = newLogEvent(levelWarn, "Remote node state is large",
 		"Remote node state is %s bytes, more than 60%% of the limit of %s from=%s", "bytes", "limit", "addr")
 

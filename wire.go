@@ -32,6 +32,7 @@ const (
 	checksumMsg     messageType = 12
 	errorMsg        messageType = 13
 	deltaMsg        messageType = 200
+	reconcileMsg    messageType = 201
 	labelMsg        messageType = 244
 )
 
@@ -51,6 +52,7 @@ var messageNames = map[messageType]string{
 	checksumMsg:     "checksum",
 	errorMsg:        "error",
 	deltaMsg:        "delta",
+	reconcileMsg:    "reconcile",
 	labelMsg:        "label",
 }
 
@@ -130,6 +132,9 @@ type (
 		Join         bool
 		Past         []byte `codec:",omitempty"` // journal request or response (W97)
 		WantGone     bool   `codec:",omitempty"` // a joining node asks for old tombstones (W54)
+		Omit         bool   `codec:",omitempty"` // the exchange omits the user state (W121)
+		OmittedLen   int    `codec:",omitempty"` // length of the omitted user state (W121)
+		Incomplete   bool   `codec:",omitempty"` // the sender's user state is incomplete (W124)
 	}
 
 	// pushNodeState is the state of one node in a push/pull (W53). It does not have a type byte.
@@ -147,6 +152,7 @@ type (
 	// deltaHeader precedes the node states and the user state in a delta message (W94).
 	deltaHeader struct {
 		Differ       []byte `codec:",omitempty"` // bucketSet of the buckets that differ
+		Incomplete   bool   `codec:",omitempty"` // the sender's user state is incomplete (W124)
 		Nodes        int    `codec:",omitempty"`
 		Seed         []byte `codec:",omitempty"` // eight-byte hash seed
 		Sums         []byte `codec:",omitempty"` // encoded bucketDigests
@@ -165,7 +171,13 @@ type (
 		ping
 		WantAck bool `codec:",omitempty"` // checks whether the receiver acks user messages (W98)
 
-		Handover []byte `codec:",omitempty"` // an encoded handoverRequest (W110)
+		Handover  []byte `codec:",omitempty"` // an encoded handoverRequest (W110)
+		Reconcile []byte `codec:",omitempty"` // the first request of a reconciliation (W120)
+	}
+
+	// reconcileHeader precedes a request or a response of a reconciliation (W120).
+	reconcileHeader struct {
+		Len int
 	}
 
 	// errorReply is an error response, which gives the initiator of a stream the reason why the

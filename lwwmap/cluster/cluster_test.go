@@ -3,9 +3,12 @@
 package cluster_test
 
 import (
+	"cmp"
+	"flag"
 	"fmt"
 	"io"
 	"maps"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"testing"
@@ -16,6 +19,8 @@ import (
 	"github.com/memberlist/memberlist/lwwmap"
 	"github.com/stretchr/testify/require"
 )
+
+var seedFlag = flag.Uint64("seed", 1, "random seed; 0 picks a new one")
 
 // node is a cluster member and its replica of the map.
 type node struct {
@@ -29,36 +34,60 @@ type cluster struct {
 	network memberlist.MockNetwork
 	change  func(*memberlist.Config)
 	nodes   []*node
+
+	reconciles bool // nodes that start from now on set Broadcaster.Reconcile
 }
 
 // start creates a node and joins it to the first node.
 func (c *cluster) start(name string) *node {
 	c.t.Helper()
-	config := memberlist.DefaultLANConfig()
-	config.Name = name
-	config.Transport = c.network.NewTransport(name)
-	config.LogOutput = io.Discard
-	if c.change != nil {
-		c.change(config)
-	}
-	b := new(memberlist.Broadcaster)
-	m := lwwmap.New(lwwmap.Options[string]{Node: name, Spread: b.Broadcast, TombstoneAge: 20 * time.Minute})
-	b.Receive, b.State, b.Merge = m.Receive, m.State, m.Merge
-	config.Delegate = b
-	list, err := memberlist.Create(config)
-	require.NoError(c.t, err)
-	c.t.Cleanup(func() { _ = list.Shutdown() })
-	n := &node{m, list}
+	n := c.create(name, c.network.NewTransport(name))
 	if len(c.nodes) > 0 {
-		_, err := list.Join([]string{c.nodes[0].list.LocalNode().Address()})
-		require.NoError(c.t, err)
+		n.join(c.t, c.nodes[0])
 	}
 	c.nodes = append(c.nodes, n)
 	return n
 }
 
+func (n *node) join(t *testing.T, seed *node) {
+	t.Helper()
+	_, err := n.list.Join([]string{seed.list.LocalNode().Address()})
+	require.NoError(t, err)
+}
+
+// create creates a node that is alone.
+func (c *cluster) create(name string, transport memberlist.Transport) *node {
+	c.t.Helper()
+	config := memberlist.DefaultLANConfig()
+	config.Name = name
+	config.Transport = transport
+	config.LogOutput = io.Discard
+	b := new(memberlist.Broadcaster)
+	m := lwwmap.New(lwwmap.Options[string]{Node: name, Spread: b.Broadcast, TombstoneAge: 20 * time.Minute})
+	b.Receive, b.State, b.Merge = m.Receive, m.State, m.Merge
+	if c.reconciles {
+		b.Reconcile = m.Reconcile
+	}
+	config.Delegate = b
+	if c.change != nil {
+		c.change(config)
+	}
+	list, err := memberlist.Create(config)
+	require.NoError(c.t, err)
+	c.t.Cleanup(func() { _ = list.Shutdown() })
+	return &node{m, list}
+}
+
 func startCluster(t *testing.T, n int, change func(*memberlist.Config)) *cluster {
-	c := &cluster{t: t, change: change}
+	return (&cluster{t: t, change: change}).form(n)
+}
+
+// form starts n nodes, and waits until they all know each other.
+func (c *cluster) form(n int) *cluster {
+	t := c.t
+	seed := cmp.Or(*seedFlag, rand.Uint64N(1e9)+1)
+	c.network.Seed(seed)
+	t.Logf("to reproduce: go test ./lwwmap/cluster -cpu 1 -run '^%s$' -seed %d", t.Name(), seed)
 	for i := range n {
 		c.start(fmt.Sprintf("n%d", i+1))
 	}
@@ -86,7 +115,7 @@ func (c *cluster) await(limit time.Duration, want map[string]string) time.Durati
 	start := time.Now()
 	for !c.hasContent(want) {
 		if time.Since(start) > limit {
-			c.t.Fatalf("after %v, the nodes have not converged on %v", limit, want)
+			c.t.Fatalf("after %v, the nodes have not converged on %.20v", limit, want)
 		}
 		time.Sleep(10 * time.Millisecond)
 	}

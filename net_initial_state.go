@@ -1,0 +1,224 @@
+package memberlist
+
+// This file makes sure that a node receives the cluster's user state before it counts as settled.
+// A join delivers that state along with the members. However, a node that restarts without joining
+// is found by its former peers, and learns the members from gossip or a delta sync. It then fetches
+// the user state with a push/pull.
+
+import (
+	"slices"
+	"sync"
+)
+
+// maxStateSources limits the peers of one group with which a fetch exchanges state in a row.
+const maxStateSources = 8
+
+// initialStatePhase is how far a node has come in receiving the cluster's user state.
+type initialStatePhase uint8
+
+const (
+	// initialStateMissing means that no exchange has delivered the state of the known members.
+	initialStateMissing initialStatePhase = iota
+
+	// initialStateReceived means that an exchange has done so. Those members may still turn out to be
+	// a few nodes of a larger cluster that restarted together.
+	initialStateReceived
+
+	// initialStateFetching and initialStateFetched are the phases of a fetch, which a node performs
+	// at most once.
+	initialStateFetching
+	initialStateFetched
+)
+
+// initialState tracks whether the local node has received the user state of its cluster.
+type initialState struct {
+	nodeDeps
+	engine  *engine
+	streams *streamManager
+
+	mu struct {
+		sync.Mutex
+		phase      initialStatePhase
+		numMerging int // merges in progress that will deliver the missing state
+	}
+}
+
+// isIncomplete reports whether the local node is about to list members in e without having their
+// user state (W124). The concurrent joins of a cluster that is forming do not count, because each
+// of them would cause a fetch.
+func (is *initialState) isIncomplete(e *stateExchange) bool {
+	is.mu.Lock()
+	defer is.mu.Unlock()
+	if is.mu.phase != initialStateMissing {
+		return is.mu.phase == initialStateFetching
+	}
+	if !e.initiator && !e.join && !e.remoteIncomplete {
+		return false // the initiator is not looking for the state
+	}
+	numKnown, _ := e.countMembers()
+	isForming := e.join && is.mu.numMerging > 0
+	return numKnown > 1 && !isForming && is.config.effectiveDelegate() != nil
+}
+
+// request reports whether the node has the user state of its cluster, and starts to fetch the state
+// if it is not on its way. A node without peers or without a Delegate has nothing to wait for.
+func (is *initialState) request() (received bool) {
+	if is.config.effectiveDelegate() == nil || is.engine.view.numLive.Load() <= 1 {
+		return true
+	}
+	is.mu.Lock()
+	defer is.mu.Unlock()
+	if is.mu.phase == initialStateMissing && is.mu.numMerging == 0 {
+		is.startFetch(nil)
+	}
+	return is.mu.phase == initialStateReceived || is.mu.phase == initialStateFetched
+}
+
+// trackMerge is called before an admitted exchange is merged. The caller must call the result after
+// it has merged both the records and the user state.
+func (is *initialState) trackMerge(e *stateExchange) (merged func()) {
+	numKnown, numListed := e.countMembers()
+	listsPeer := slices.ContainsFunc(e.remote, func(s pushNodeState) bool {
+		return isMember(s.State) && !s.Name.equals(is.config.Name)
+	})
+	deliversState := listsPeer && e.hasWholeUserState()
+	// If the peer lists at least half as many members again, the local node has missed a part of
+	// the cluster, and so perhaps its state.
+	revealsCluster := listsPeer && 2*numListed >= 3*numKnown
+
+	is.mu.Lock()
+	defer is.mu.Unlock()
+	if revealsCluster && is.mu.phase == initialStateReceived {
+		is.mu.phase = initialStateMissing
+	}
+	if is.mu.phase != initialStateMissing || !(deliversState || revealsCluster) {
+		return func() {}
+	}
+	is.mu.numMerging++
+	return func() {
+		is.mu.Lock()
+		defer is.mu.Unlock()
+		is.mu.numMerging--
+		switch {
+		case is.mu.phase >= initialStateFetching:
+		case deliversState || is.config.effectiveDelegate() == nil:
+			is.mu.phase = initialStateReceived
+		default:
+			is.startFetch(e.local)
+		}
+	}
+}
+
+// startFetch starts to fetch the user state. formerView holds the members that the local node knew
+// before it found the cluster. The caller must hold is.mu.
+func (is *initialState) startFetch(formerView []nodeRecord) {
+	is.mu.phase = initialStateFetching
+	knownBefore := make(map[string]bool)
+	for _, r := range formerView {
+		knownBefore[r.node.Name] = isMember(r.node.State)
+	}
+	is.tasks.start(func() { is.fetch(knownBefore) })
+}
+
+// fetch gets the user state from a newly discovered member, retrying until it succeeds. The members
+// in knownBefore may have restarted together with the local node, so they are not good sources.
+// If there are only a few of them, they are given the state afterward.
+func (is *initialState) fetch(knownBefore map[string]bool) {
+	backoff := is.config.gossipPeriod()
+	discovered, former := is.splitPeers(knownBefore)
+	for !is.fetchFromAny(discovered, former) {
+		if !sleepContext(is.lifecycle.ctx, backoff) {
+			return
+		}
+		backoff = min(2*backoff, max(is.config.PushPullInterval, is.config.TCPTimeout))
+		discovered, former = is.splitPeers(knownBefore)
+	}
+	is.mu.Lock()
+	is.mu.phase = initialStateFetched
+	is.mu.Unlock()
+	if len(former) <= maxStateSources {
+		for _, n := range former {
+			is.streams.runPushPull(n, levelDebug)
+		}
+	}
+}
+
+// splitPeers returns the other members in random order, divided by whether they were known before.
+func (is *initialState) splitPeers(knownBefore map[string]bool) (discovered, former []*Node) {
+	members := is.engine.members()
+	var order []int
+	is.engine.read(func(c *core, _ instant) { order = c.rng.Perm(len(members)) })
+	for _, i := range order {
+		switch n := members[i]; {
+		case n.Name == is.config.Name:
+		case knownBefore[n.Name]:
+			former = append(former, n)
+		default:
+			discovered = append(discovered, n)
+		}
+	}
+	return discovered, former
+}
+
+// fetchFromAny runs push/pulls until a peer has the whole user state. It turns to the former peers
+// only if all discovered peers lack the state. It also succeeds if every peer lacks the state and
+// none knows of further members, because nodes would otherwise wait for each other forever.
+func (is *initialState) fetchFromAny(discovered, former []*Node) (ok bool) {
+	for _, sources := range [][]*Node{discovered, former} {
+		allResponded := true
+		for _, n := range sources[:min(len(sources), maxStateSources)] {
+			isWhole, err := is.fetchFrom(n)
+			if err != nil {
+				is.streams.reportFailure(levelDebug, n, err)
+				allResponded = false
+			} else if isWhole {
+				return true
+			}
+		}
+		if !allResponded {
+			return false
+		}
+	}
+	numPeers := len(discovered) + len(former)
+	return numPeers > 0 && int(is.engine.view.numLive.Load()) <= numPeers+1
+}
+
+// fetchFrom runs a push/pull with n, and reports whether n had the whole user state.
+func (is *initialState) fetchFrom(n *Node) (isWhole bool, err error) {
+	ps, err := is.streams.dialExchange(is.lifecycle.ctx, n.FullAddress(), is.config.TCPTimeout, pushPullMsg)
+	if err != nil {
+		return false, err
+	}
+	defer ps.close()
+	if _, err := ps.pushPull(false, nil); err != nil {
+		return false, err
+	}
+	return ps.exchange.hasWholeUserState(), nil
+}
+
+// hasWholeUserState reports whether the peer has sent a user state that stands for the cluster's.
+// That is not so if the peer reports its state as incomplete, or if it does not know most of the
+// members, like a node that has just started.
+func (e *stateExchange) hasWholeUserState() bool {
+	carriesState := len(e.userState) > 0 || (e.kind == pushPullMsg && !e.omitUserState)
+	if !carriesState || e.remoteIncomplete {
+		return false
+	}
+	numKnown, numListed := e.countMembers()
+	return 2*numListed > numKnown
+}
+
+// countMembers returns the number of members in the local snapshot and in the peer's records.
+func (e *stateExchange) countMembers() (numKnown, numListed int) {
+	for i := range e.local {
+		if isMember(e.local[i].node.State) {
+			numKnown++
+		}
+	}
+	for i := range e.remote {
+		if isMember(e.remote[i].State) {
+			numListed++
+		}
+	}
+	return numKnown, numListed
+}
