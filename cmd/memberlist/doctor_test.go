@@ -684,7 +684,10 @@ func TestDoctorBlamesLocalHostFirst(t *testing.T) {
 // the fault.
 func TestDoctorFindsBlockedOutgoingTCP(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
-		x := n.startNode("x", func(cfg *memberlist.Config) { endpointOf(cfg).blocksOutboundTCP = true })
+		x := n.startNode("x", func(cfg *memberlist.Config) {
+			endpointOf(cfg).blocksOutboundTCP = true
+			cfg.PushPullNodes = 2 // failures with a single partner would not show which end is at fault
+		})
 		join(t, n.startNode("a"), x)
 		b := n.startNode("b")
 		join(t, b, x)
