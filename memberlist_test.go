@@ -474,11 +474,11 @@ func TestSendReliableRejectsOversizedMessage(t *testing.T) {
 	})
 }
 
-// Dialing takes at most TCPTimeout, and the error includes the address.
+// Without probes, dialing takes up to TCPTimeout. The error includes the address.
 func TestSendReliableDialTimesOut(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)
-		m := c.addNode("n1")
+		m := c.addNode("n1", noPeriodicTasks)
 		unresponsive := c.addFakePeer("deaf", nil)
 		unresponsive.announceTo(m)
 		var err error
@@ -499,7 +499,7 @@ func TestSendReliableContextCancellation(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				c := newTestCluster(t)
-				m := c.addNode("n1", func(cfg *Config) { cfg.TCPTimeout = time.Hour })
+				m := c.addNode("n1", noPeriodicTasks, func(cfg *Config) { cfg.TCPTimeout = time.Hour })
 				p := c.addFakePeer("p", nil)
 				p.announceTo(m)
 				prepare(p)

@@ -4,12 +4,14 @@ package memberlist
 // receiver acks a message once it is queued for NotifyMsg, and the sender retries while the
 // receiver is overloaded (W98). A legacy node (hashicorp/memberlist or an earlier version of this
 // library) does not send this ack, so the sender tracks which kind of node each receiver is.
+//
+// net_reliable_window.go limits the messages in flight, and net_reliable_probe.go ends the wait for
+// a receiver that does not respond.
 
 import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"math/rand/v2"
 	"net"
@@ -20,10 +22,6 @@ import (
 )
 
 const (
-	// maxSendsPerPeer limits the concurrent messages to one node, so that a burst uses only a small
-	// part of the receiver's maxStreams.
-	maxSendsPerPeer = 64
-
 	// maxConcurrentDeliveries limits the concurrent NotifyMsg calls for messages from streams.
 	maxConcurrentDeliveries = 4096
 
@@ -36,20 +34,26 @@ var errDeliveryQueueFull = errors.New("too many user messages wait for the appli
 
 // reliablePeer is the sender's state for one receiver of user messages.
 type reliablePeer struct {
-	slots    chan struct{} // semaphore with one element per message in flight
-	numUsers int           // calls that use this entry; guarded by reliablePeers.mu
-	numSent  atomic.Uint64 // messages that were sent successfully
+	addr   Address
+	window sendWindow
+	health receiverHealth
+
+	numUsers int       // calls that use this entry; guarded by reliablePeers.mu
+	usedAt   time.Time // when the last such call ended; guarded by reliablePeers.mu
 
 	mu         sync.Mutex
 	acks       bool      // whether the receiver acks messages; false for a legacy node
 	observedAt time.Time // when acks was last set; zero if it never was
 }
 
-// setAcks records an observation of whether the receiver acks user messages.
-func (p *reliablePeer) setAcks(acks bool) {
+// recordResponse records a response on a stream, which shows whether the receiver acks messages.
+func (p *reliablePeer) recordResponse(acks bool) {
+	now := time.Now()
+	p.health.recordResponse(now)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.acks, p.observedAt = acks, time.Now()
+	p.acks = acks
+	p.observedAt = now
 }
 
 // kind reports whether the receiver is known to ack or known to be a legacy node. An observation
@@ -61,27 +65,6 @@ func (p *reliablePeer) kind(maxAge time.Duration) (acks, legacy bool) {
 	return known && p.acks, known && !p.acks
 }
 
-// acquireSlot waits until fewer than maxSendsPerPeer messages to the receiver are in flight, and
-// takes a slot. It gives up if none of those messages succeeds for an entire timeout.
-func (p *reliablePeer) acquireSlot(ctx context.Context, timeout time.Duration) error {
-	if trySignal(p.slots) { // fast path that avoids a timer
-		return nil
-	}
-	for {
-		numSent := p.numSent.Load()
-		select {
-		case p.slots <- struct{}{}:
-			return nil
-		case <-ctx.Done():
-			return contextError(ctx)
-		case <-time.After(timeout):
-			if p.numSent.Load() == numSent {
-				return newKindError(ErrTimeout, "earlier messages to the node have made no progress for %v", timeout)
-			}
-		}
-	}
-}
-
 // reliablePeers holds an entry for each receiver of recent user messages.
 type reliablePeers struct {
 	mu      sync.Mutex
@@ -89,16 +72,15 @@ type reliablePeers struct {
 	sweptAt time.Time
 }
 
-// acquire returns the entry for a receiver, which the caller must release. Unused entries are
-// removed when their observation is older than maxAge.
+// acquire returns the entry for a receiver, which the caller must release. Entries are removed when
+// they have not been used for maxAge.
 func (rp *reliablePeers) acquire(to Address, maxAge time.Duration) *reliablePeer {
 	rp.mu.Lock()
 	defer rp.mu.Unlock()
 	if time.Since(rp.sweptAt) > maxAge {
 		rp.sweptAt = time.Now()
 		maps.DeleteFunc(rp.byAddr, func(_ Address, p *reliablePeer) bool {
-			acks, legacy := p.kind(maxAge)
-			return p.numUsers == 0 && !acks && !legacy
+			return p.numUsers == 0 && time.Since(p.usedAt) > maxAge
 		})
 	}
 	if len(rp.byAddr) == 0 {
@@ -106,7 +88,7 @@ func (rp *reliablePeers) acquire(to Address, maxAge time.Duration) *reliablePeer
 	}
 	p := rp.byAddr[to]
 	if p == nil {
-		p = &reliablePeer{slots: make(chan struct{}, maxSendsPerPeer)}
+		p = &reliablePeer{addr: to}
 		rp.byAddr[to] = p
 	}
 	p.numUsers++
@@ -118,100 +100,154 @@ func (rp *reliablePeers) release(p *reliablePeer) {
 	rp.mu.Lock()
 	defer rp.mu.Unlock()
 	p.numUsers--
+	p.usedAt = time.Now()
 }
 
-// sendUserMessage sends a user message on a stream. If the receiver is overloaded, it retries with
-// backoff for up to TCPTimeout. A rejected message was not delivered, so retries do not cause
-// duplicates.
+// sendUserMessage sends a user message on a stream, once it fits in the receiver's window. It gives
+// up early if the receiver fails a probe.
 func (sm *streamManager) sendUserMessage(ctx context.Context, to Address, msg []byte) error {
-	timeout := sm.config.TCPTimeout
-	peer := sm.reliablePeers.acquire(to, timeout)
+	peer := sm.reliablePeers.acquire(to, sm.config.TCPTimeout)
 	defer sm.reliablePeers.release(peer)
-	if err := peer.acquireSlot(ctx, timeout); err != nil {
+	if err := peer.window.acquire(ctx, len(msg), sm.config.TCPTimeout); err != nil {
 		return &UnreachableError{Addr: to.Addr, Err: err}
 	}
-	defer func() { <-peer.slots }()
+	defer peer.window.release(len(msg))
+	ctx, stop := sm.watchReceiver(ctx, peer)
+	defer stop()
+	err := sm.retryUserMessage(ctx, peer, msg)
+	if err != nil && context.Cause(ctx) == errReceiverUnresponsive {
+		return &UnreachableError{Addr: to.Addr, Err: errReceiverUnresponsive}
+	}
+	return err
+}
+
+// retryUserMessage sends a user message, and retries with backoff for up to TCPTimeout while the
+// receiver is overloaded. A rejected message was not delivered, so retries do not cause duplicates.
+func (sm *streamManager) retryUserMessage(ctx context.Context, peer *reliablePeer, msg []byte) error {
+	timeout := sm.config.TCPTimeout
 	deadline := time.Now().Add(timeout)
 	for backoff := minSendBackoff; ; backoff = min(2*backoff, maxSendBackoff) {
-		err := sm.trySendUserMessage(ctx, peer, to, msg)
-		switch {
-		case err == nil:
-			peer.numSent.Add(1)
-			return nil
-		case !isOverloaded(err):
+		overloaded, err := sm.trySendUserMessage(ctx, peer, msg)
+		if !overloaded {
 			return err
-		case !time.Now().Before(deadline):
-			return newKindError(ErrTimeout, "node at %s has been overloaded for %v: %w", to.Addr, timeout, err)
-		case !sleepContext(ctx, min(backoff/2+rand.N(backoff/2), time.Until(deadline))):
+		}
+		if !time.Now().Before(deadline) {
+			return newKindError(ErrTimeout, "node at %s has been overloaded for %v: %w", peer.addr.Addr, timeout, err)
+		}
+		if !sleepContext(ctx, min(backoff/2+rand.N(backoff/2), time.Until(deadline))) {
 			return err
 		}
 	}
 }
 
-// trySendUserMessage makes one attempt to send a user message, and waits for the ack unless the
-// receiver is a legacy node.
-func (sm *streamManager) trySendUserMessage(ctx context.Context, peer *reliablePeer, to Address, msg []byte) error {
-	ps, err := sm.dial(ctx, to, sm.config.TCPTimeout)
+// trySendUserMessage makes one attempt to send a user message. If that fails, it reports whether
+// the receiver rejected the message for lack of capacity.
+func (sm *streamManager) trySendUserMessage(
+	ctx context.Context, peer *reliablePeer, msg []byte,
+) (overloaded bool, err error) {
+	if !peer.health.awaitDialPermit(ctx) {
+		return false, contextError(ctx)
+	}
+	ps, err := sm.dial(ctx, peer.addr, sm.config.TCPTimeout)
 	if err != nil {
-		return err
+		if context.Cause(ctx) == errReceiverUnresponsive {
+			peer.health.recordAbandonedDial()
+		}
+		// TLSTransport can reject an excess handshake only by closing the connection.
+		acceptsOthers, _ := peer.kind(maxSendBackoff)
+		return acceptsOthers && closedByPeer(err), err
 	}
 	defer ps.close()
+	err = ps.transferUserMessage(peer, msg)
+	if err == nil {
+		peer.window.recordSuccess(time.Since(ps.dialedAt))
+	}
+	return isOverloaded(err), err
+}
+
+// transferUserMessage writes a user message to a new stream, and waits for the ack unless the
+// receiver is a legacy node.
+func (ps *peerStream) transferUserMessage(peer *reliablePeer, msg []byte) error {
+	sm := ps.manager
 	dialTime := time.Since(ps.dialedAt)
-	acks, legacy := peer.kind(sm.config.TCPTimeout)
 	_, adapted := sm.transport.(*transportAdapter)
-	ps.conn = &chunkedWriteConn{ps.conn, sm.config.TCPTimeout, adapted}
-	err = ps.writeUserMessage(msg, !legacy)
-	// The longest encrypted messages do not leave space for the WantAck field, so omit it.
-	if errors.Is(err, ErrTooLarge) && !legacy {
-		ps.codec.needsLabel = true
-		return ps.writeUserMessage(msg, false)
-	}
-	if legacy || err != nil && !closedByPeer(err) {
+	ps.conn = &chunkedWriteConn{ps.conn, sm.config, &peer.health, adapted}
+	ps.stopWatch()
+	ps.stopWatch = context.AfterFunc(ps.codec.ctx, ps.interrupt)
+	acks, legacy := peer.kind(sm.config.TCPTimeout)
+	err := ps.writeUserMessage(msg, !legacy)
+	switch {
+	case legacy:
 		return err
-	}
-	if err != nil { // the receiver may have sent a rejection before it closed the stream
+	case errors.Is(err, ErrTooLarge):
+		return ps.transferWithoutAck(peer, msg)
+	case closedByPeer(err): // the receiver may have sent a rejection before it closed the stream
 		if rejection := ps.readUserAck(); errors.As(rejection, new(*RemoteError)) {
 			return rejection
 		}
 		return err
+	case err != nil:
+		return err
 	}
-
-	// hashicorp/memberlist keeps the stream open until NotifyMsg returns, which may take a long
-	// time or even wait for this caller. If the ack is late, a ping therefore checks whether the
-	// receiver sends acks at all.
 	checkDelay := 2*dialTime + minSendBackoff
-	if acks {
+	if acks || peer.health.isUnresponsive() { // a late ack then probably has another cause
 		checkDelay = max(checkDelay, min(callbackTimeout, sm.config.TCPTimeout/2))
 	}
+	return ps.awaitUserAck(peer, checkDelay)
+}
+
+// transferWithoutAck writes one of the longest encrypted messages, which do not leave space for the
+// WantAck field. A ping then confirms at least that there is a node at the address.
+func (ps *peerStream) transferWithoutAck(peer *reliablePeer, msg []byte) error {
+	ps.codec.needsLabel = true
+	if err := ps.writeUserMessage(msg, false); err != nil {
+		return err
+	}
+	_, err := ps.manager.identifyReceiver(ps.codec.ctx, peer)
+	return err
+}
+
+// awaitUserAck waits until the receiver has acked a message or has proved to be a legacy node. The
+// end of the stream proves neither, because a proxy without a node behind it ends streams too.
+//
+// hashicorp/memberlist keeps the stream open until NotifyMsg returns, which may take a long time or
+// even wait for this caller. The receiver is therefore identified after checkDelay at the latest.
+func (ps *peerStream) awaitUserAck(peer *reliablePeer, checkDelay time.Duration) error {
+	sm := ps.manager
 	ps.extendDeadline()
 	var foundLegacy atomic.Bool
 	// The check may outlive this call, because the receiver would log an abandoned stream as an
 	// error.
 	check := func() {
-		if sm.isLegacyNode(sm.lifecycle.ctx, peer, to) {
+		if legacy, _ := sm.identifyReceiver(sm.lifecycle.ctx, peer); legacy {
 			foundLegacy.Store(true)
-			// Closing a custom transport's stream may not interrupt a read.
-			_ = ps.conn.SetDeadline(time.Now())
-			ps.closeConn()
+			ps.interrupt()
 		}
 	}
-	defer time.AfterFunc(checkDelay, func() { sm.tasks.start(check) }).Stop()
-
-	switch err = ps.readUserAck(); {
+	timer := time.AfterFunc(checkDelay, func() { sm.tasks.start(check) })
+	err := ps.readUserAck()
+	timer.Stop()
+	switch {
 	case err == nil, isOverloaded(err):
-		peer.setAcks(true)
+		peer.recordResponse(true)
 		return err
 	case errors.As(err, new(*RemoteError)):
 		return err
 	case foundLegacy.Load():
 		return nil
-	case errors.Is(err, io.EOF) && !acks: // a node that acks would have sent an error or a reset
-		peer.setAcks(false)
-		return nil
-	case !isTimeout(err) && sm.isLegacyNode(ctx, peer, to):
-		return nil
+	case !isTimeout(err) && ps.codec.ctx.Err() == nil:
+		if legacy, _ := sm.identifyReceiver(ps.codec.ctx, peer); legacy {
+			return nil
+		}
 	}
-	return fmt.Errorf("node at %s did not ack the message: %w", to.Addr, err)
+	return fmt.Errorf("node at %s did not ack the message: %w", peer.addr.Addr, err)
+}
+
+// interrupt ends a read or write from another goroutine. It sets a deadline, because closing a
+// custom transport's stream may not be enough.
+func (ps *peerStream) interrupt() {
+	_ = ps.conn.SetDeadline(time.Now())
+	ps.closeConn()
 }
 
 // writeUserMessage writes a user message. Its buffers are not charged to the stream budget, for two
@@ -243,22 +279,22 @@ func (ps *peerStream) readUserAck() error {
 	return nil
 }
 
-// isLegacyNode reports whether a peer is a legacy node, that is, one that does not ack user
-// messages. It finds out with a ping on a stream (W98) and records the result in peer. It returns
-// false if the ping fails.
-func (sm *streamManager) isLegacyNode(ctx context.Context, peer *reliablePeer, to Address) bool {
-	ps, err := sm.dial(ctx, to, sm.config.TCPTimeout)
+// identifyReceiver reports whether a peer is a legacy node, that is, one that does not ack user
+// messages. It finds out with a ping on a stream (W98) and records the result in peer.
+func (sm *streamManager) identifyReceiver(ctx context.Context, peer *reliablePeer) (legacy bool, err error) {
+	ps, err := sm.dial(ctx, peer.addr, sm.config.TCPTimeout)
 	if err != nil {
-		return false
+		return false, err
 	}
 	defer ps.close()
 	ps.extendDeadline()
 	a, err := ps.ping(appendReflect(nil, pingMsg, &streamPingMsg{WantAck: true}))
 	if err != nil {
-		return false
+		return false, err
 	}
-	peer.setAcks(len(a.Payload) > 0)
-	return len(a.Payload) == 0
+	legacy = len(a.Payload) == 0
+	peer.recordResponse(!legacy)
+	return legacy, nil
 }
 
 // isOverloaded reports whether err means that the peer rejected a stream for lack of capacity
@@ -270,14 +306,15 @@ func isOverloaded(err error) bool {
 }
 
 // chunkedWriteConn lets a long write succeed if the receiver reads slowly, but fail if the receiver
-// stops reading. It writes in chunks, and the receiver must read each chunk within the timeout.
+// stops reading. It writes in chunks, and the receiver must read each chunk within TCPTimeout.
 //
 // A custom transport may rely on a message arriving in a single write, as it does with
 // hashicorp/memberlist. With singleWrite set, the data is therefore not split, and the timeout is
 // extended by one second per chunk instead.
 type chunkedWriteConn struct {
 	net.Conn
-	timeout     time.Duration
+	config      *Config
+	health      *receiverHealth
 	singleWrite bool
 }
 
@@ -286,11 +323,18 @@ func (c *chunkedWriteConn) Write(b []byte) (written int, err error) {
 	if c.singleWrite {
 		size = max(len(b), 1)
 	}
+	startedAt := time.Now()
 	for chunk := range slices.Chunk(b, size) {
-		_ = c.SetDeadline(time.Now().Add(c.timeout + time.Duration(len(chunk)/tlsWriteChunkSize)*time.Second))
+		timeout := c.config.TCPTimeout + time.Duration(len(chunk)/tlsWriteChunkSize)*time.Second
+		_ = c.SetDeadline(time.Now().Add(timeout))
 		n, err := c.Conn.Write(chunk)
 		if written += n; err != nil {
 			return written, err
+		}
+		// Socket buffers fill quickly, so later progress shows that the receiver is reading, even
+		// if the message congests the link so much that pings are late.
+		if time.Since(startedAt) > c.config.retryTimeout() {
+			c.health.recordResponse(time.Now())
 		}
 	}
 	return written, nil

@@ -775,7 +775,7 @@ func TestStreamWriteTimeoutIsPerChunk(t *testing.T) {
 				_, _ = io.ReadFull(far, make([]byte, tlsWriteChunkSize))
 			}
 		}()
-		c := &chunkedWriteConn{Conn: near, timeout: 10 * time.Second}
+		c := &chunkedWriteConn{Conn: near, config: &Config{TCPTimeout: 10 * time.Second}, health: new(receiverHealth)}
 		require.Equal(t, chunks*9*time.Second, measureDuration(func() {
 			n, err := c.Write(make([]byte, chunks*tlsWriteChunkSize))
 			require.NoError(t, err)

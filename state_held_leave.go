@@ -20,8 +20,8 @@ type heldLeave struct {
 
 func (h *heldLeave) stale() bool { return h.member.detectorView().heldLeave != h }
 
-// awaitsUpdate reports whether an update of m is waiting for the AliveDelegate, and precedes a leave
-// with the given incarnation.
+// awaitsUpdate reports whether an update of m is waiting for the AliveDelegate, and precedes a
+// leave with the given incarnation.
 func (m *member) awaitsUpdate(now instant, leaveIncarnation uint32) bool {
 	d := m.detectorView()
 	return now < d.admissionDeadline && m.incarnation < min(d.unadmitted, leaveIncarnation)

@@ -1,0 +1,233 @@
+package memberlist
+
+// This file keeps a paused or vanished receiver from blocking SendReliable for all of TCPTimeout.
+// When a message is overdue, the sender probes the receiver, because its next periodic probe of
+// that member may be minutes away. If the probe fails, so do the messages in flight. Later messages
+// are still sent, since a paused process reads them when it resumes, but they wait only briefly.
+//
+// The probe does not change the membership. It has no relays and no self-check, because a message
+// needs the direct path, and it does not matter which side is at fault.
+
+import (
+	"context"
+	"os"
+	"sync"
+	"time"
+)
+
+const (
+	// minAckWait is the least time that a message gets, even if the receiver has failed a probe.
+	minAckWait = 10 * time.Millisecond
+
+	// minReceiverProbeTimeout is the least time that a member in good standing has to respond. It
+	// is the initial retransmission timeout of TCP (RFC 6298).
+	minReceiverProbeTimeout = time.Second
+
+	// numReceiverPings is the number of pings that a probe sends by packet.
+	numReceiverPings = 5
+
+	// maxAbandonedDials limits the dials that are cut short while a receiver stays unresponsive.
+	// Such a dial delivers nothing, and a custom transport continues it until TCPTimeout.
+	maxAbandonedDials = 64
+)
+
+var errReceiverUnresponsive = newKindError(ErrTimeout,
+	"the node has failed a probe, but may still receive the message: %w", os.ErrDeadlineExceeded)
+
+// receiverTiming is what the failure detector's record of a receiver means for a message.
+type receiverTiming struct {
+	node         *Node
+	probeDelay   time.Duration // how long a message waits before it starts a probe
+	probeTimeout time.Duration // how long the receiver has to respond to that probe
+	ackWait      time.Duration // how long a message waits once a probe has failed
+	contactAt    time.Time     // when the receiver last acked a ping or became alive
+}
+
+// receiverTiming returns the timing for messages to a node. It returns false if the node must not
+// be probed, because probing is disabled or no node of that name is known at that address.
+func (sm *streamManager) receiverTiming(to Address) (t receiverTiming, ok bool) {
+	sm.engine.read(func(c *core, now instant) {
+		m := c.lookup(now, borrow(to.Name))
+		ok = m != nil && m.node.Address() == to.Addr && sm.config.ProbeInterval > 0
+		if !ok {
+			return
+		}
+		t.node = m.node
+		t.ackWait = max(minAckWait, 3*time.Duration(m.acks.srtt))
+		t.probeTimeout = c.pinger.pingTimeout(to.Name)
+		contactAt := m.acks.lastAckAt
+		if m.state() == StateAlive {
+			t.probeDelay = sm.config.retryTimeout()
+			t.probeTimeout = max(t.probeTimeout, sm.config.ProbeInterval, minReceiverProbeTimeout)
+			contactAt = max(contactAt, m.stateChangedAt)
+		}
+		t.probeTimeout += c.policy.extraWait()
+		t.contactAt = sm.engine.epoch.Add(time.Duration(contactAt))
+	})
+	return t, ok
+}
+
+// receiverHealth records whether a receiver responds. All messages to the receiver share it, so
+// that only one probe runs at a time.
+type receiverHealth struct {
+	mu                sync.Mutex
+	respondedAt       time.Time     // last response of any kind
+	failedAt          time.Time     // start of the last probe that failed
+	failureDeadline   time.Time     // until then, that failure counts; zero after a response
+	numAbandonedDials int           // dials that were cut short since the last response
+	probeDone         chan struct{} // closed when the running probe ends; nil if there is none
+}
+
+// recordResponse records that the receiver was responsive at the given time.
+func (h *receiverHealth) recordResponse(at time.Time) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if at.After(h.respondedAt) {
+		h.respondedAt = at
+	}
+	if !at.Before(h.failedAt) {
+		h.failureDeadline = time.Time{}
+		h.numAbandonedDials = 0
+	}
+}
+
+func (h *receiverHealth) lastResponseAt() time.Time {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.respondedAt
+}
+
+// isUnresponsive reports whether the receiver has recently failed a probe, and has not responded
+// since.
+func (h *receiverHealth) isUnresponsive() bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return time.Now().Before(h.failureDeadline)
+}
+
+func (h *receiverHealth) recordAbandonedDial() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.numAbandonedDials++
+}
+
+// awaitDialPermit blocks while maxAbandonedDials forbids dialing. It returns false if ctx ends.
+func (h *receiverHealth) awaitDialPermit(ctx context.Context) bool {
+	for {
+		h.mu.Lock()
+		exhausted := h.numAbandonedDials >= maxAbandonedDials
+		h.mu.Unlock()
+		if !exhausted || !h.isUnresponsive() {
+			return true
+		}
+		if !sleepContext(ctx, minAckWait/2) {
+			return false
+		}
+	}
+}
+
+// endProbe records the result of the running probe. A failure counts for long enough that a steady
+// flow of messages renews it without a gap.
+func (h *receiverHealth) endProbe(startedAt time.Time, timeout time.Duration) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.respondedAt.Before(startedAt) {
+		h.failedAt = startedAt
+		h.failureDeadline = time.Now().Add(2 * timeout)
+	}
+	close(h.probeDone)
+	h.probeDone = nil
+}
+
+// watchReceiver returns a context for one message, which ends with the cause
+// errReceiverUnresponsive when the sender should give up. The caller must call stop.
+func (sm *streamManager) watchReceiver(ctx context.Context, peer *reliablePeer) (_ context.Context, stop func()) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	sentAt := time.Now()
+	watch := func() {
+		if sm.awaitFailedProbe(ctx, peer, sentAt) {
+			cancel(errReceiverUnresponsive)
+		}
+	}
+	if peer.health.isUnresponsive() { // probe immediately, in case the receiver has recovered
+		sm.tasks.start(watch)
+		return ctx, func() { cancel(nil) }
+	}
+	// Most messages are acked before they need a goroutine or the engine's lock.
+	timer := time.AfterFunc(minAckWait, func() { sm.tasks.start(watch) })
+	return ctx, func() {
+		timer.Stop()
+		cancel(nil)
+	}
+}
+
+// awaitFailedProbe probes the receiver of a message whenever it has not responded for a while. It
+// returns true when the message should fail, and false if ctx ends or probing is not possible.
+func (sm *streamManager) awaitFailedProbe(ctx context.Context, peer *reliablePeer, sentAt time.Time) bool {
+	health := &peer.health
+	for ctx.Err() == nil {
+		timing, ok := sm.receiverTiming(peer.addr)
+		if !ok {
+			return false
+		}
+		health.recordResponse(timing.contactAt)
+		if health.isUnresponsive() {
+			sm.startReceiverProbe(peer, timing)
+			remaining := timing.ackWait - time.Since(sentAt)
+			if remaining <= 0 {
+				return true
+			}
+			sleepContext(ctx, remaining)
+			continue
+		}
+		untilOverdue := timing.probeDelay - time.Since(sentAt)
+		untilStale := sm.config.retryTimeout() - time.Since(health.lastResponseAt())
+		if delay := max(untilOverdue, untilStale); delay > 0 {
+			sleepContext(ctx, delay)
+			continue
+		}
+		select {
+		case <-sm.startReceiverProbe(peer, timing):
+		case <-ctx.Done():
+		}
+	}
+	return false
+}
+
+// startReceiverProbe starts a probe unless one is running, and returns a channel that is closed
+// when the probe ends.
+func (sm *streamManager) startReceiverProbe(peer *reliablePeer, timing receiverTiming) <-chan struct{} {
+	h := &peer.health
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.probeDone == nil {
+		h.probeDone = make(chan struct{})
+		sm.tasks.start(func() { sm.probeReceiver(peer, timing) })
+	}
+	return h.probeDone
+}
+
+// probeReceiver pings a receiver until it responds in any way or the probe times out. Each ping has
+// its own share of the timeout, so a stall of the local process does not use up all of it.
+func (sm *streamManager) probeReceiver(peer *reliablePeer, timing receiverTiming) {
+	startedAt := time.Now()
+	defer peer.health.endProbe(startedAt, timing.probeTimeout)
+	waiter := &pingWaiter{done: make(chan struct{}, 1)}
+	var packet outPacket
+	sm.engine.read(func(c *core, now instant) { packet = c.pinger.registerWaiter(now, toNode(timing.node), waiter) })
+	defer sm.engine.read(func(c *core, _ instant) { c.pinger.cancelWaiter(waiter) })
+	packet.priority = priorityProbe
+	for i := 0; i < numReceiverPings && peer.health.lastResponseAt().Before(startedAt); i++ {
+		if i == 1 { // packets may be blocked, so also ping on a stream
+			sm.tasks.start(func() { _, _ = sm.identifyReceiver(sm.lifecycle.ctx, peer) })
+		}
+		sm.engine.step(func(c *core, _ instant) { c.fx.send(packet) })
+		select {
+		case <-waiter.done:
+			peer.health.recordResponse(time.Now())
+		case <-time.After(timing.probeTimeout / numReceiverPings):
+		case <-sm.lifecycle.ctx.Done():
+			return
+		}
+	}
+}
