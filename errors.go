@@ -288,12 +288,18 @@ func isTimeout(err error) bool {
 // syscall do not match any error that a socket returns.
 const (
 	winSharingViolation = 32 // another process has the file open
+	winAddrInUse        = 10048
 	winConnAborted      = 10053
 	winConnReset        = 10054
 	winShutdown         = 10058
 	winConnRefused      = 10061
 	winHostUnreach      = 10065
 )
+
+// isAddrInUse reports whether binding a socket failed because another socket has the address.
+func isAddrInUse(err error) bool {
+	return errors.Is(err, syscall.EADDRINUSE) || isWindowsError(err, winAddrInUse)
+}
 
 // isConnRefused reports whether a dial failed because nothing is listening at the address.
 func isConnRefused(err error) bool {

@@ -8,6 +8,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"time"
@@ -21,6 +22,7 @@ type nodeDeps struct {
 	lifecycle  *lifecycle
 	tasks      *taskGroup
 	dispatcher *dispatcher
+	random     *rand.Rand // for the shell's random choices; safe for concurrent use
 }
 
 // waitFor blocks until done is closed, ctx is done or the node shuts down. A nil channel counts as

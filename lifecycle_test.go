@@ -223,7 +223,7 @@ func TestLaneLosesNothingUnderLoad(t *testing.T) {
 // newStandaloneDeps returns the dependencies of a node that is marked as running but has no other
 // parts.
 func newStandaloneDeps(cfg *Config) nodeDeps {
-	s := newNodeDeps(cfg, newLogger(cfg))
+	s := newNodeDeps(cfg, newLogger(cfg), forkRandom(newRandom()))
 	close(s.lifecycle.started)
 	return s
 }

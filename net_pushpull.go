@@ -20,7 +20,6 @@ import (
 	"fmt"
 	"io"
 	"math/bits"
-	"math/rand/v2"
 	"net/netip"
 	"slices"
 	"time"
@@ -466,7 +465,7 @@ func (sm *streamManager) dialDeltaSync(
 // initiateDeltaSync exchanges the messages of a delta sync on the initiator's side. It reports
 // whether the two views are equal.
 func (ps *peerStream) initiateDeltaSync(periodic, manyDiffer bool) (equal bool, err error) {
-	ps.exchange.hashSeed = rand.Uint64()
+	ps.exchange.hashSeed = ps.manager.random.Uint64()
 	numBuckets := 1
 	if !periodic {
 		numBuckets = numBucketsFor(len(ps.exchange.local), manyDiffer)

@@ -13,7 +13,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"math/rand/v2"
 	"net"
 	"slices"
 	"sync"
@@ -134,7 +133,7 @@ func (sm *streamManager) retryUserMessage(ctx context.Context, peer *reliablePee
 		if !time.Now().Before(deadline) {
 			return newKindError(ErrTimeout, "node at %s has been overloaded for %v: %w", peer.addr.Addr, timeout, err)
 		}
-		if !sleepContext(ctx, min(backoff/2+rand.N(backoff/2), time.Until(deadline))) {
+		if !sleepContext(ctx, min(backoff/2+randomDuration(sm.random, backoff/2), time.Until(deadline))) {
 			return err
 		}
 	}

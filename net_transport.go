@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"io"
 	"log"
+	"math/rand/v2"
 	"net"
 	"net/netip"
 	"slices"
@@ -19,9 +20,16 @@ import (
 )
 
 const (
-	// maxBindAttempts is how many system-chosen ports are tried. More than one may be needed,
-	// because a port that is free for TCP can be in use for UDP.
+	// maxBindAttempts is how many ports are tried for port 0. More than one may be needed, because
+	// a port that is free for TCP can be in use for UDP.
 	maxBindAttempts = 10
+
+	// maxSystemPorts is how many of those ports the system chooses. The others are random, because
+	// Windows assigns TCP ports in sequence, and Hyper-V reserves blocks of 100 or more UDP ports.
+	maxSystemPorts = 3
+
+	// firstDynamicPort is the start of the range that is not assigned to services (RFC 6335).
+	firstDynamicPort = 49152
 
 	// maxIngestedPacketLen is the maximum length of a packet passed to IngestPacket. It is far
 	// larger than any datagram.
@@ -98,7 +106,13 @@ func openNetTransport(config *NetTransportConfig, log *logger, newIO newDatagram
 // port is taken for one of the others, listen starts over with another port.
 func (t *NetTransport) listen(config *NetTransportConfig, newIO newDatagramIOFunc) error {
 	for attempt := 1; ; attempt++ {
-		err := t.bind(config.BindAddrs, config.BindPort, newIO)
+		var err error
+		if attempt > maxSystemPorts {
+			err = t.bind(config.BindAddrs, firstDynamicPort+rand.IntN(1<<16-firstDynamicPort), newIO)
+		}
+		if len(t.listeners) == 0 { // no random port was tried, or it is taken for TCP
+			err = t.bind(config.BindAddrs, config.BindPort, newIO)
+		}
 		if err == nil {
 			return nil
 		}

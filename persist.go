@@ -11,7 +11,6 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io/fs"
-	"math/rand/v2"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -132,7 +131,7 @@ func (p *peersFile) run() {
 		// Get the channel before reading the members, so that no change is missed.
 		changed := p.engine.viewChanged()
 		if p.save() {
-			sleepContext(p.lifecycle.ctx, peersWriteInterval*3/4+rand.N(peersWriteInterval/2))
+			sleepContext(p.lifecycle.ctx, peersWriteInterval*3/4+randomDuration(p.random, peersWriteInterval/2))
 			continue // the write may have failed
 		}
 		// Most changes, such as metadata updates, do not affect the file. Finding that out takes
@@ -226,7 +225,7 @@ func (p *peersFile) seeds() (list []Address) {
 	p.updateList()
 	known := slices.Clone(*p.known.Load())
 	alone := !slices.ContainsFunc(known, func(p savedPeer) bool { return !p.isLost() })
-	rand.Shuffle(len(known), func(i, j int) { known[i], known[j] = known[j], known[i] })
+	p.random.Shuffle(len(known), func(i, j int) { known[i], known[j] = known[j], known[i] })
 	for _, peer := range known {
 		if (alone || len(list) < maxPeersPerRound) && peer.isLost() && p.lastState(peer.name) != StateDead {
 			list = append(list, Address{Addr: peer.addr.String(), Name: peer.name})
@@ -429,7 +428,7 @@ func (f *journalFile) run() {
 	f.dispatcher.waitUntilRunning() // until then, there is nothing to write
 	for !f.lifecycle.isShutdown() {
 		f.save()
-		sleepContext(f.lifecycle.ctx, journalWriteInterval*3/4+rand.N(journalWriteInterval/2))
+		sleepContext(f.lifecycle.ctx, journalWriteInterval*3/4+randomDuration(f.random, journalWriteInterval/2))
 	}
 }
 

@@ -125,10 +125,10 @@ func (n *MockNetwork) SetLoss(probability float64) {
 // Seed restarts the random sequences of all endpoints, existing and future ones. The default seed
 // is 0. Each endpoint has its own sequence for what it sends.
 //
-// Nodes that are created after the call also derive the protocol's random choices, such as probe
-// order and gossip targets, from the seed and their endpoint. This requires that Config.Transport
-// is a *MockTransport or embeds one. It helps to reproduce a failure, but does not make a run
-// deterministic: goroutine scheduling and retry delays still vary.
+// Nodes that are created after the call also derive their random choices, such as probe order,
+// gossip targets and retry delays, from the seed and their endpoint. This requires that
+// Config.Transport is a *MockTransport or embeds one. It helps to reproduce a failure, but does not
+// make a run deterministic, because goroutine scheduling still varies.
 func (n *MockNetwork) Seed(seed uint64) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

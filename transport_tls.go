@@ -13,6 +13,7 @@ import (
 	"io"
 	"log"
 	"maps"
+	"math/rand/v2"
 	"net"
 	"net/netip"
 	"strings"
@@ -153,6 +154,9 @@ type TLSTransport struct {
 	emit        emitter
 	dialRaw     func(ctx context.Context, network, addr string) (net.Conn, error)
 
+	// random jitters redials. It is replaced by the node's generator, which a test can seed.
+	random atomic.Pointer[rand.Rand]
+
 	handshakeSlots *streamBudget // limits connections whose peer is not identified yet
 	inboundSlots   *streamBudget // limits incoming packet connections
 
@@ -226,6 +230,7 @@ func openTLSTransport(
 		inboundSlots:   newStreamBudget(c.MaxPeers, 0),
 	}
 	t.current.Store(setup)
+	t.random.Store(forkRandom(newRandom()))
 	t.listeners = []net.Listener{l}
 	t.errorFilter.loggedAt = make(map[string]time.Time)
 	t.advertisePort.Store(uint32(t.GetAutoBindPort()))
@@ -340,6 +345,9 @@ func (t *TLSTransport) attach(node *transportHandler) error {
 	}
 	if t.config.Logger == nil {
 		t.log.Store(node.log)
+	}
+	if node.random != nil {
+		t.random.Store(node.random)
 	}
 	return nil
 }

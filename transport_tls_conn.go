@@ -10,7 +10,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"net/netip"
 	"os"
 	"slices"
@@ -529,7 +528,7 @@ func (p *tlsPeer) connEnded(c *tlsConn, accepted bool) bool {
 		p.backoff, p.redialAt = 0, time.Time{}
 	} else {
 		p.backoff = clamp(2*p.backoff, minRedialBackoff, maxRedialBackoff)
-		delay := p.backoff/2 + rand.N(p.backoff/2)
+		delay := p.backoff/2 + randomDuration(p.transport.random.Load(), p.backoff/2)
 		p.redialAt = time.Now().Add(delay)
 		time.AfterFunc(delay+redialResetTimeout, func() {
 			p.transport.mu.Lock()
