@@ -57,7 +57,7 @@ func TestMain(m *testing.M) {
 		}
 	}
 	code := m.Run()
-	if leaked := leakedGoroutines(time.Second); len(leaked) > 0 && code == 0 {
+	if leaked := leakedGoroutines(waitLimit); len(leaked) > 0 && code == 0 {
 		fmt.Fprintf(os.Stderr, "%d goroutines were left behind:\n\n%s\n", len(leaked), strings.Join(leaked, "\n\n"))
 		code = 1
 	}
@@ -211,18 +211,19 @@ type testCluster struct {
 	t          *testing.T
 	network    *MockNetwork
 	nodes      []*Memberlist
-	seed       uint64 // seeds the nodes' random sources
+	seed       uint64 // seeds the network and the nodes
 	numStarted atomic.Uint64
 	nodesMu    sync.Mutex // guards appends to nodes, since some tests start nodes concurrently
 }
 
-var seedFlag = flag.Uint64("seed", 0, "random seed for nodes in virtual time, as printed by a failed test; 0 picks a new one")
+var seedFlag = flag.Uint64("seed", 1, "random seed for nodes in virtual time, as printed by a failed test; 0 picks a new one")
 
 // newTestCluster returns an empty cluster. If the test fails, it logs a command that reruns the
 // test with the same random seed. Goroutines that wake at the same instant may still run in a
 // different order.
 func newTestCluster(t *testing.T) *testCluster {
 	c := &testCluster{t: t, network: new(MockNetwork), seed: cmp.Or(*seedFlag, rand.Uint64N(1e9)+1)}
+	c.network.Seed(c.seed)
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Logf("to reproduce: go test -run '^%s$' -cpu 1 . -seed %d", t.Name(), c.seed)

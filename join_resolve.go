@@ -163,7 +163,8 @@ type resolver struct {
 	log        *logger
 	configPath string // a file in resolv.conf format
 
-	// Tests replace these functions.
+	// Tests replace these fields.
+	queryTimeout time.Duration
 	dial         func(ctx context.Context, network, addr string) (net.Conn, error)
 	systemIPs    func(ctx context.Context, network, host string) ([]netip.Addr, error)
 	systemSRV    func(ctx context.Context, service, proto, name string) (string, []*net.SRV, error)
@@ -176,6 +177,7 @@ func newResolver(cfg *Config, log *logger) *resolver {
 		cfg:          cfg,
 		log:          log,
 		configPath:   cmp.Or(cfg.DNSConfigPath, systemDNSConfig),
+		queryTimeout: dnsQueryTimeout,
 		dial:         new(net.Dialer).DialContext,
 		systemIPs:    net.DefaultResolver.LookupNetIP,
 		systemSRV:    net.DefaultResolver.LookupSRV,
@@ -395,7 +397,7 @@ func (r *resolver) queryServers(ctx context.Context, servers *[]string, req *dns
 // It returns both a response and an error if the server responded but could not help: it failed,
 // refused the query, is not responsible for the name, or had no space for any record.
 func (r *resolver) queryServer(ctx context.Context, network, server string, req *dns.Msg) (*dns.Msg, error) {
-	timeout := min(r.cfg.TCPTimeout, dnsQueryTimeout)
+	timeout := min(r.cfg.TCPTimeout, r.queryTimeout)
 	if deadline, ok := ctx.Deadline(); ok {
 		timeout = min(timeout, time.Until(deadline)/4)
 	}
@@ -407,7 +409,8 @@ func (r *resolver) queryServer(ctx context.Context, network, server string, req 
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	resp, _, err := new(dns.Client).ExchangeWithConnContext(ctx, req, &dns.Conn{Conn: conn})
+	client := dns.Client{Timeout: r.queryTimeout}
+	resp, _, err := client.ExchangeWithConnContext(ctx, req, &dns.Conn{Conn: conn})
 	switch {
 	case err != nil:
 		return nil, wrapContextError(ctx, err)

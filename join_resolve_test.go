@@ -247,13 +247,11 @@ func startNameServer(t *testing.T, listenOn string, z dnsZone, networks ...strin
 		}
 		_ = w.WriteMsg(response)
 	}
+	skipWithoutAddress(t, hostOf(listenOn))
 	addr, servers, err := bindNameServers(listenOn, networks)
 	// The port that the system chose for the first network may be in use on the second.
-	for attempt := 1; errors.Is(err, syscall.EADDRINUSE) && attempt < maxBindAttempts; attempt++ {
+	for attempt := 1; isAddrInUse(err) && attempt < maxBindAttempts; attempt++ {
 		addr, servers, err = bindNameServers(listenOn, networks)
-	}
-	if err != nil && strings.Contains(listenOn, "::1") {
-		t.Skip("IPv6 is not available")
 	}
 	require.NoError(t, err)
 	for _, server := range servers {
@@ -280,7 +278,7 @@ func bindNameServers(listenOn string, networks []string) (addr string, servers [
 	addr = listenOn
 	var sockets []io.Closer
 	for _, network := range networks {
-		server := &dns.Server{Net: network}
+		server := &dns.Server{Net: network, ReadTimeout: waitLimit, WriteTimeout: waitLimit}
 		if network == "tcp" {
 			if server.Listener, err = net.Listen(network, addr); err == nil {
 				addr, sockets = server.Listener.Addr().String(), append(sockets, server.Listener)
@@ -342,6 +340,9 @@ func (s *fakeSystemResolver) lookupSRV(_ context.Context, service, proto, name s
 	return "", s.srv[name], s.err
 }
 
+// testQueryTimeout replaces dnsQueryTimeout, to allow for a busy machine.
+const testQueryTimeout = 15 * time.Second
+
 // testResolver returns a resolver that reads its name servers from the file at path, and the buffer
 // that receives its log.
 func testResolver(t *testing.T, path string, s *fakeSystemResolver) (*resolver, *bytes.Buffer) {
@@ -350,6 +351,7 @@ func testResolver(t *testing.T, path string, s *fakeSystemResolver) (*resolver, 
 	cfg := &Config{DNSConfigPath: path, BindPort: 7946, TCPTimeout: time.Hour, Logger: log.New(out, "", 0)}
 	l := newLogger(cfg)
 	r := newResolver(cfg, l)
+	r.queryTimeout = testQueryTimeout
 	r.systemIPs, r.systemSRV = s.lookupIPs, s.lookupSRV
 	r.hostsFileIPs = func(context.Context, string, string) ([]netip.Addr, error) { return nil, errors.New("not there") }
 	if path == "" {
@@ -402,8 +404,10 @@ func TestResolverDefaultPortFollowsBindPort(t *testing.T) {
 
 // The name servers in a file other than the system's resolv.conf are queried for both address
 // families, using that file's search list.
+//
+// The test is not parallel, because another test could bind the port on the network that a server
+// does not use, and would then receive the query.
 func TestResolverUsesDNSConfigPath(t *testing.T) {
-	t.Parallel()
 	records := dnsZone{
 		"web.example.com. A": {
 			"web.example.com. 60 IN CNAME web2.example.com.",
@@ -428,8 +432,8 @@ func TestResolverUsesDNSConfigPath(t *testing.T) {
 		{"v6.example.com.", []string{"[2001:db8::2]:7946"}, []string{"v6.example.com. A", "v6.example.com. AAAA"}},
 	} {
 		for _, networks := range [][]string{{"tcp"}, {"udp"}, {"tcp", "udp"}} {
-			for _, loopback := range []string{"127.0.0.1:0", "[::1]:0"} {
-				t.Run(fmt.Sprint(test.entry, networks, loopback), func(t *testing.T) {
+			for i, loopback := range []string{ownLoopbackIP() + ":0", "[::1]:0"} {
+				t.Run(fmt.Sprint(test.entry, networks, i), func(t *testing.T) {
 					server, queries := startNameServer(t, loopback, records, networks...)
 					s := &fakeSystemResolver{ips: map[string][]string{"web": {"10.9.9.9"}}}
 					r, out := testResolver(t, writeResolvConf(t, server), s)
@@ -519,6 +523,7 @@ func uniformZone(result string) dnsZone {
 
 // Names in the hosts file are found even if Config.DNSConfigPath names a different resolv.conf.
 func TestResolverChecksHostsFileFirst(t *testing.T) {
+	skipOnWindows(t, "localhost in its hosts file")
 	server, queries := startNameServer(t, "127.0.0.1:0", dnsZone{
 		"localhost.example.com. A": {"localhost.example.com. 60 IN A 10.9.9.9"},
 	}, "tcp", "udp")
@@ -567,7 +572,7 @@ func TestResolverConfigUnusableFallsBackToSystem(t *testing.T) {
 	empty := filepath.Join(directory, "empty")
 	require.NoError(t, os.WriteFile(empty, []byte("search example.com\n"), 0o600))
 	for path, text := range map[string]string{
-		filepath.Join(directory, "missing"): "no such file or directory",
+		filepath.Join(directory, "missing"): syscall.ENOENT.Error(),
 		empty:                               "no name server in " + empty,
 		writeResolvConf(t, "[::1"):          "missing ']'",
 		writeResolvConf(t, closedPort(t)):   "",
@@ -640,6 +645,7 @@ func TestResolverUnknownNameIsUnreachableError(t *testing.T) {
 
 // serveDNSOverPipe connects the resolver to serve instead of a real name server.
 func serveDNSOverPipe(t *testing.T, r *resolver, serve func(server net.Conn)) {
+	r.queryTimeout = dnsQueryTimeout // pipes work in virtual time
 	t.Helper()
 	var wg sync.WaitGroup
 	t.Cleanup(wg.Wait)

@@ -54,9 +54,7 @@ func TestJoinContactsEveryResolvedAddress(t *testing.T) {
 	a := createOnLoopback(t, first)
 	second.BindPort = first.BindPort
 	b, err := Create(second)
-	if err != nil {
-		t.Skipf("cannot bind a second loopback address: %v", err)
-	}
+	skipIfUnavailable(t, "the same port on a second loopback address", err)
 	defer func() { _ = b.Shutdown() }()
 
 	third := loopbackConfig("n3")
@@ -333,6 +331,7 @@ func TestJoinReportsTLSMismatch(t *testing.T) {
 	t.Parallel()
 	ca := newTestCA(t)
 	cfg := DefaultLocalConfig()
+	cfg.TCPTimeout = waitLimit
 	cfg.Name, cfg.LogOutput = "seed", io.Discard
 	transport := ca.tlsTransport(func(c *TLSTransportConfig) { c.Name, c.TLS = "seed", ca.config("seed", loopbackHost) })
 	cfg.Transport = transport

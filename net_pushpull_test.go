@@ -335,9 +335,7 @@ func TestPushPullSlotsAreLimitedPerSource(t *testing.T) {
 // why it was rejected. So does a node whose state is truncated inside the compression layer (W89).
 func TestJoinWithUnreadableStateGetsErrorResponse(t *testing.T) {
 	t.Parallel()
-	cfg := DefaultLocalConfig()
-	cfg.BindAddr, cfg.BindPort, cfg.LogOutput, cfg.Name = "127.0.0.1", 0, io.Discard, "n1"
-	m, err := Create(cfg)
+	m, err := Create(loopbackConfig("n1"))
 	require.NoError(t, err)
 	defer func() { require.NoError(t, m.Shutdown()) }()
 	header := pushPullHeader{UserStateLen: maxUserState + 1}

@@ -71,15 +71,6 @@ func ownLoopbackIP() string {
 // than the presets allow. Ping waits for the shorter of ProbeTimeout and ProbeInterval.
 func longPingTimeout(cfg *Config) { cfg.ProbeTimeout, cfg.ProbeInterval = waitLimit, 2*waitLimit }
 
-func skipWithoutIPv6(t *testing.T) {
-	t.Helper()
-	conn, err := net.ListenUDP("udp6", &net.UDPAddr{IP: net.IPv6loopback})
-	if err != nil {
-		t.Skip("no IPv6 loopback: ", err)
-	}
-	conn.Close()
-}
-
 // addrPortAt returns the address at which peers reach t through the given IP address.
 func (t *NetTransport) addrPortAt(ip string) netip.AddrPort {
 	return netip.AddrPortFrom(netip.MustParseAddr(ip), uint16(t.GetAutoBindPort()))
@@ -467,9 +458,8 @@ func TestNetTransportWriteToEmptyHostIsLocal(t *testing.T) {
 
 func TestNetTransportWriteToResolvesHostName(t *testing.T) {
 	a := openTestNetTransport(t, newDatagramIO, "127.0.0.1")
-	if _, err := net.ResolveUDPAddr("udp4", "localhost:1"); err != nil {
-		t.Skip("localhost does not resolve: ", err)
-	}
+	_, lookupErr := net.ResolveUDPAddr("udp4", "localhost:1")
+	skipIfUnavailable(t, "the name localhost", lookupErr)
 	_, err := a.WriteTo([]byte("by name"), "localhost:"+strconv.Itoa(a.GetAutoBindPort()))
 	require.NoError(t, err)
 	require.Equal(t, "by name", string(receive(t, a.PacketCh()).Buf))
@@ -771,9 +761,7 @@ func TestNetTransportFinalAdvertiseAddrForWildcard(t *testing.T) {
 // meant all interfaces.
 func TestNetTransportAcceptsBracketedBindAddress(t *testing.T) {
 	probe, err := net.Listen("tcp6", "[::1]:0")
-	if err != nil {
-		t.Skip("no IPv6: ", err)
-	}
+	skipIfUnavailable(t, "IPv6 on loopback", err)
 	require.NoError(t, probe.Close())
 	transport := openTestNetTransport(t, newDatagramIO, "[::1]")
 	ip, _, err := transport.FinalAdvertiseAddr("", 0)
@@ -1105,6 +1093,7 @@ func TestListenerSharesPlaintextPort(t *testing.T) {
 		require.NoError(t, err)
 		serveTestPage(t, transport.Listener(), nil)
 		cfg := DefaultLocalConfig()
+		cfg.TCPTimeout = waitLimit
 		cfg.Name, cfg.Transport, cfg.LogOutput = name, transport, io.Discard
 		cfg.Label, cfg.SecretKey = "pages", make([]byte, 32)
 		list, err := Create(cfg)
@@ -1116,7 +1105,7 @@ func TestListenerSharesPlaintextPort(t *testing.T) {
 	require.NoError(t, err)
 	for _, m := range lists {
 		// The seed merges the joiner's state only after it has responded.
-		require.Eventually(t, func() bool { return m.NumMembers() == 2 }, 10*time.Second, time.Millisecond)
+		require.Eventually(t, func() bool { return m.NumMembers() == 2 }, waitLimit, time.Millisecond)
 		for version, want := range map[int]string{1: "HTTP/1.1 0", 2: "HTTP/2.0 0"} {
 			text, err := getTestPage("http://"+m.LocalNode().Address(), nil, version)
 			require.NoError(t, err)

@@ -350,9 +350,7 @@ func TestPeersFileKeepsSymlink(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	link, target := filepath.Join(dir, "link"), filepath.Join(dir, "target")
-	if err := os.Symlink("target", link); err != nil {
-		t.Skip(err)
-	}
+	skipIfUnavailable(t, "symbolic links", os.Symlink("target", link))
 	for range 2 {
 		runWithPeersFile(t, link)
 		info, err := os.Lstat(link)

@@ -17,10 +17,12 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"runtime"
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -42,25 +44,50 @@ func inNetworkNamespace(t *testing.T, test func(t *testing.T)) {
 		test(t)
 		return
 	}
-	if _, err := exec.LookPath("ip"); err != nil {
-		t.Skip("the ip command is not available: ", err)
-	}
-	child := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v")
+	skipIfUnavailable(t, "a network namespace that it can configure", probeNamespaces())
+	child := commandInNamespaces(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v")
 	child.Env = append(os.Environ(), ownNetworkEnv+"="+t.Name())
-	root := []syscall.SysProcIDMap{{HostID: os.Getuid(), Size: 1}}
-	child.SysProcAttr = &syscall.SysProcAttr{
-		Cloneflags:  syscall.CLONE_NEWUSER | syscall.CLONE_NEWNET | syscall.CLONE_NEWNS,
-		UidMappings: root, GidMappings: []syscall.SysProcIDMap{{HostID: os.Getgid(), Size: 1}},
-	}
 	out, err := child.CombinedOutput()
-	if len(out) == 0 && err != nil {
-		t.Skip("cannot create a network namespace: ", err)
-	}
 	require.NoError(t, err, "%s", out)
 	if strings.Contains(string(out), "--- SKIP") {
 		t.Skipf("%s", out)
 	}
 }
+
+// commandInNamespaces returns a command that runs as root of new user, network and mount
+// namespaces.
+func commandInNamespaces(name string, args ...string) *exec.Cmd {
+	cmd := exec.Command(name, args...)
+	cmd.SysProcAttr = &syscall.SysProcAttr{
+		Cloneflags:  syscall.CLONE_NEWUSER | syscall.CLONE_NEWNET | syscall.CLONE_NEWNS,
+		UidMappings: []syscall.SysProcIDMap{{HostID: os.Getuid(), Size: 1}},
+		GidMappings: []syscall.SysProcIDMap{{HostID: os.Getgid(), Size: 1}},
+	}
+	return cmd
+}
+
+// probeNamespaces checks that a new network namespace can be configured. On Ubuntu 24.04, an
+// unprivileged user can create a namespace, but does not get any capabilities in it.
+var probeNamespaces = sync.OnceValue(func() error {
+	if out, err := commandInNamespaces("ip", "link", "set", "lo", "up").CombinedOutput(); err != nil {
+		return fmt.Errorf("%w: %s", err, out)
+	}
+	return nil
+})
+
+// skipWithoutOpenFiles skips the test unless the process may open n files. Go has already raised
+// the soft limit as far as possible.
+func skipWithoutOpenFiles(t *testing.T, n uint64) {
+	t.Helper()
+	var limit unix.Rlimit
+	require.NoError(t, unix.Getrlimit(unix.RLIMIT_NOFILE, &limit))
+	if limit.Cur < n {
+		skipIfUnavailable(t, fmt.Sprint(n, " open files"), fmt.Errorf("the limit is %d", limit.Cur))
+	}
+}
+
+// missingKernelFeature matches the errors of ip(8) for a kernel without a device type or IPv6.
+var missingKernelFeature = regexp.MustCompile("not supported|Unknown device type|IPv6 is disabled")
 
 // runIPCommands runs each line of commands as the arguments of ip(8).
 func runIPCommands(t *testing.T, commands string) {
@@ -68,8 +95,8 @@ func runIPCommands(t *testing.T, commands string) {
 	for line := range strings.Lines(commands) {
 		if args := strings.Fields(line); len(args) > 0 {
 			out, err := exec.Command("ip", args...).CombinedOutput()
-			if strings.Contains(string(out), "Operation not supported") {
-				t.Skipf("ip %s: %s", strings.TrimSpace(line), out)
+			if missingKernelFeature.Match(out) {
+				skipIfUnavailable(t, "ip "+strings.TrimSpace(line), errors.New(string(out)))
 			}
 			require.NoError(t, err, "ip %s: %s", line, out)
 		}
@@ -470,10 +497,9 @@ func TestAdvertiseSkipsDuplicateAddress(t *testing.T) {
 func TestAdvertiseSkipsTemporaryAddress(t *testing.T) {
 	inNetworkNamespace(t, func(t *testing.T) {
 		const settings = "/proc/sys/net/ipv6/conf/default/"
-		if os.WriteFile(settings+"use_tempaddr", []byte("2"), 0) != nil ||
-			os.WriteFile(settings+"dad_transmits", []byte("0"), 0) != nil {
-			t.Skip("cannot enable temporary addresses")
-		}
+		skipIfUnavailable(t, "temporary IPv6 addresses", errors.Join(
+			os.WriteFile(settings+"use_tempaddr", []byte("2"), 0),
+			os.WriteFile(settings+"dad_transmits", []byte("0"), 0)))
 		runIPCommands(t, `
 			link add eth0 type veth peer name eth1
 			link set eth0 up
@@ -580,6 +606,9 @@ func TestAdvertiseScalesToManyInterfaces(t *testing.T) {
 // A systemd unit can forbid the netlink sockets through which addresses are listed
 // (RestrictAddressFamilies).
 func TestAdvertiseWorksWithoutNetlink(t *testing.T) {
+	if runtime.GOARCH == "386" || runtime.GOARCH == "s390x" {
+		t.Skip("Go opens sockets with socketcall, whose arguments a seccomp filter cannot read")
+	}
 	inNetworkNamespace(t, func(t *testing.T) {
 		runIPCommands(t, `
 			link add eth0 type veth peer name eth1
@@ -600,9 +629,7 @@ func TestAdvertiseHostNameMappedToLoopback(t *testing.T) {
 	inNetworkNamespace(t, func(t *testing.T) {
 		hosts := t.TempDir() + "/hosts"
 		require.NoError(t, os.WriteFile(hosts, []byte("127.0.0.1 localhost\n127.0.1.1 machine\n127.0.0.7 test\n"), 0o600))
-		if err := syscall.Mount(hosts, "/etc/hosts", "", syscall.MS_BIND, ""); err != nil {
-			t.Skip("cannot replace the hosts file: ", err)
-		}
+		skipIfUnavailable(t, "its own hosts file", syscall.Mount(hosts, "/etc/hosts", "", syscall.MS_BIND, ""))
 		at := func(bind string) string {
 			m, _ := startWildcardNode(t, bind, func(cfg *Config) { cfg.BindAddr, cfg.BindPort = bind, 0 })
 			return memberIP(m, bind)
@@ -668,15 +695,13 @@ func inResolverNamespace(t *testing.T, resolvConf, hosts string) bool {
 	if os.Getenv(variable) != "" {
 		return true
 	}
-	if out, err := exec.Command("unshare", "-rnm", "ip", "link", "set", "lo", "up").CombinedOutput(); err != nil {
-		t.Skipf("cannot create namespaces: %v %s", err, out)
-	}
+	skipIfUnavailable(t, "a network namespace that it can configure", probeNamespaces())
 	dir := t.TempDir()
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "resolv.conf"), []byte(resolvConf), 0o644))
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "hosts"), []byte(hosts), 0o644))
 	const setUp = `ip link set lo up && mount --bind "$1/resolv.conf" /etc/resolv.conf && ` +
 		`mount --bind "$1/hosts" /etc/hosts && exec "$2" "$3"`
-	cmd := exec.Command("unshare", "-rnm", "sh", "-c", setUp, "sh", dir, os.Args[0], "-test.run=^"+t.Name()+"$")
+	cmd := commandInNamespaces("sh", "-c", setUp, "sh", dir, os.Args[0], "-test.run=^"+t.Name()+"$")
 	cmd.Env = append(os.Environ(), variable+"=1")
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, string(out))
@@ -740,7 +765,8 @@ func TestResolverFollowsSystemConfiguration(t *testing.T) {
 	}
 }
 
-// For a node with BindPort 0, an address without a port means 7946 or the port that the system chose.
+// For a node with BindPort 0, an address without a port means 7946 or the port that the system
+// chose.
 func TestJoinDefaultPortWhenBindPortIsZero(t *testing.T) {
 	inNetworkNamespace(t, func(t *testing.T) {
 		runIPCommands(t, "link set lo up")
@@ -807,9 +833,7 @@ func TestPeersFileCanBeBindMounted(t *testing.T) {
 // The journal file is a FIFO without a writer, so reading it would block forever.
 func TestJournalBlockedFileDoesNotHangShutdown(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "peers")
-	if err := syscall.Mkfifo(path+".journal", 0o600); err != nil {
-		t.Skip(err)
-	}
+	skipIfUnavailable(t, "a FIFO", syscall.Mkfifo(path+".journal", 0o600))
 	m := loopbackNode(t, "a", func(cfg *Config) { cfg.PeersFile = path })
 	require.Less(t, measureDuration(func() { require.NoError(t, m.Shutdown()) }), 20*time.Second)
 }
@@ -1110,7 +1134,7 @@ func installSeccompFilter(t *testing.T, filter []unix.SockFilter) {
 	_, _, err := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER,
 		unix.SECCOMP_FILTER_FLAG_TSYNC, uintptr(unsafe.Pointer(&program)))
 	if err != 0 {
-		t.Skip("cannot install a seccomp filter: ", err)
+		skipIfUnavailable(t, "a seccomp filter", err)
 	}
 }
 
@@ -1264,6 +1288,7 @@ func TestListenerEnablesKeepAlive(t *testing.T) {
 // send nothing or begin like a node. They must not lock out any member, and clients from a single
 // address must not lock out anyone.
 func TestListenerFloodDoesNotLockOutMembers(t *testing.T) {
+	skipWithoutOpenFiles(t, 6400)
 	inNetworkNamespace(t, func(t *testing.T) {
 		runIPCommands(t, "link set lo up\naddr add 10.0.0.1/8 dev lo")
 		ca := newTestCA(t)
@@ -1275,6 +1300,7 @@ func TestListenerFloodDoesNotLockOutMembers(t *testing.T) {
 			var l net.Listener
 			for _, host := range []string{"10.0.0.3", "10.0.0.2"} {
 				cfg := DefaultLocalConfig()
+				cfg.TCPTimeout = waitLimit
 				cfg.Name, cfg.LogOutput = host, io.Discard
 				if secure {
 					transport := ca.tlsTransport(func(c *TLSTransportConfig) {
@@ -1339,6 +1365,7 @@ func TestListenerFloodDoesNotLockOutMembers(t *testing.T) {
 // All clients may have the address of one load balancer, and may all connect before any of them
 // sends data.
 func TestListenerServesManyClientsFromOneAddress(t *testing.T) {
+	skipWithoutOpenFiles(t, 3200)
 	inNetworkNamespace(t, func(t *testing.T) {
 		runIPCommands(t, "link set lo up\naddr add 10.0.0.1/8 dev lo")
 		transport, err := NewNetTransport(&NetTransportConfig{BindAddrs: []string{"10.0.0.1"}, Logger: quietLogger()})
@@ -1361,5 +1388,20 @@ func TestListenerServesManyClientsFromOneAddress(t *testing.T) {
 			require.NoError(t, err)
 			defer conn.Close()
 		}
+	})
+}
+
+// Every port that the system assigns for TCP is taken for UDP, as in a block that Hyper-V reserves.
+func TestNetTransportEscapesReservedPortBlock(t *testing.T) {
+	inNetworkNamespace(t, func(t *testing.T) {
+		runIPCommands(t, "link set lo up")
+		skipIfUnavailable(t, "its own range of ephemeral ports",
+			os.WriteFile("/proc/sys/net/ipv4/ip_local_port_range", []byte("40000 40099"), 0))
+		for i := range 100 {
+			conn, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 40000 + i})
+			require.NoError(t, err)
+			defer conn.Close()
+		}
+		createOnLoopback(t, loopbackConfig("a"))
 	})
 }

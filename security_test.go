@@ -672,9 +672,7 @@ func TestKeyFileErrorsNameWrongFormat(t *testing.T) {
 
 // A pipe is read once, up to EOF. If it has too much data, none of its keys are used.
 func TestKeyFileReadsPipe(t *testing.T) {
-	if _, err := os.Stat("/dev/fd"); err != nil {
-		t.Skip("the system does not have /dev/fd")
-	}
+	skipWithoutDevFD(t)
 	read := func(text string) (*Keyring, error) {
 		r, w, err := os.Pipe()
 		require.NoError(t, err)

@@ -579,9 +579,7 @@ func TestTLSFilesSwitchImmediatelyWhenOldCAIsRemoved(t *testing.T) {
 
 // A pipe can be read only once, even if it is given for several of the files.
 func TestTLSFilesCanBePipes(t *testing.T) {
-	if _, err := os.Stat("/dev/fd"); err != nil {
-		t.Skip("no /dev/fd through which to open a pipe")
-	}
+	skipWithoutDevFD(t)
 	ca, all := newTestCA(t), ""
 	for _, name := range slices.Collect(func(yield func(string) bool) {
 		cert, key, caFile := ca.writePEM(t.TempDir(), ca.issue(ca.template("a")))

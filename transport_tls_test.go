@@ -519,20 +519,21 @@ func TestTLSPeersAreBounded(t *testing.T) {
 
 // Closing a stream does not wait for a peer that is not reading.
 func TestTLSStreamCloseDoesNotWaitForPeer(t *testing.T) {
-	ca := newTestCA(t)
-	a, b := ca.tlsTransport(), ca.tlsTransport()
-	accepted := make(chan net.Conn, 1)
-	require.NoError(t, b.attach(&transportHandler{handleStream: func(conn net.Conn) { accepted <- conn }}))
-	stream, err := a.DialTimeout(b.addr(), time.Minute)
-	require.NoError(t, err)
-	other := <-accepted
-	defer other.Close()
-	require.NoError(t, stream.SetDeadline(time.Now().Add(50*time.Millisecond)))
-	_, err = stream.Write(make([]byte, 64<<20)) // the peer does not read
-	require.Error(t, err)
-	start := time.Now()
-	_ = stream.Close()
-	require.Less(t, time.Since(start), 2*time.Second) // crypto/tls on its own would wait 5 s
+	inBubble(t, func(t *testing.T) {
+		n := newTLSNet(t)
+		a, b := n.open("a"), n.open("b")
+		accepted := make(chan net.Conn, 1)
+		require.NoError(t, b.attach(&transportHandler{handleStream: func(conn net.Conn) { accepted <- conn }}))
+		stream, err := a.DialTimeout(b.addr(), time.Minute)
+		require.NoError(t, err)
+		other := <-accepted
+		defer other.Close()
+		require.NoError(t, stream.SetDeadline(time.Now().Add(50*time.Millisecond)))
+		_, err = stream.Write(make([]byte, 1<<20)) // the peer does not read
+		require.Error(t, err)
+		took := measureDuration(func() { require.NoError(t, stream.Close()) })
+		require.Equal(t, tlsCloseTimeout, took) // crypto/tls on its own would wait 5 s
+	})
 }
 
 // Some applications are restricted to TLS 1.2 and set only MaxVersion.
@@ -1408,6 +1409,7 @@ const loopbackHost = "127.0.0.1"
 func (ca *testCA) tlsTransport(change ...func(*TLSTransportConfig)) *TLSTransport {
 	ca.t.Helper()
 	config := &TLSTransportConfig{BindAddr: loopbackHost, TLS: ca.config(loopbackHost), Logger: quietLogger()}
+	config.HandshakeTimeout = waitLimit
 	for _, f := range change {
 		f(config)
 	}

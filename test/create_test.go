@@ -10,6 +10,7 @@ import (
 	"io"
 	"log"
 	"net"
+	"runtime"
 	"testing"
 	"time"
 
@@ -99,7 +100,9 @@ func TestCreateFailsIfPortIsInUse(t *testing.T) {
 	require.ErrorContains(t, err, fmt.Sprintf(
 		`could not set up network transport: failed to obtain an address: failed to start TCP listener on "127.0.0.1" port %d: `,
 		first.BindPort))
-	require.ErrorContains(t, err, "address already in use")
+	if runtime.GOOS != "windows" { // Windows has its own, localized text
+		require.ErrorContains(t, err, "address already in use")
+	}
 	require.Equal(t, first.BindPort, second.BindPort)
 }
 

@@ -7,7 +7,6 @@ import (
 	"encoding/base64"
 	"encoding/hex"
 	"fmt"
-	"io"
 	"net"
 	"os"
 	"os/exec"
@@ -167,8 +166,7 @@ func TestEncryptionInFIPS140OnlyMode(t *testing.T) {
 	var nodes []*memberlist.Memberlist
 	var err error
 	for _, size := range []int{16, 32} { // both nodes have both keys
-		cfg := memberlist.DefaultLocalConfig()
-		cfg.Name, cfg.BindAddr, cfg.BindPort, cfg.LogOutput = fmt.Sprint("n", size), "127.0.0.1", 0, io.Discard
+		cfg := loopbackConfig(fmt.Sprint("n", size))
 		cfg.ProbeInterval, cfg.ProbeTimeout = 0, time.Minute // Ping waits that long
 		cfg.Keyring, err = memberlist.NewKeyring([][]byte{bytes.Repeat([]byte("k"), 48-size)}, bytes.Repeat([]byte("k"), size))
 		require.NoError(t, err)

@@ -30,7 +30,7 @@ import (
 )
 
 var (
-	seedFlag = flag.Uint64("seed", 0, "replay a failed test with this random seed; 0 picks a new seed")
+	seedFlag = flag.Uint64("seed", 1, "random seed for the tests in virtual time; 0 picks a new one")
 	thorough = flag.Bool("thorough", false, "run more and larger scenarios")
 )
 
@@ -48,7 +48,7 @@ func TestMain(m *testing.M) {
 	if m.Run() != 0 {
 		return
 	}
-	for deadline := time.Now().Add(time.Second); ; time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(socketTimeout); ; time.Sleep(10 * time.Millisecond) {
 		var stacks strings.Builder
 		_ = pprof.Lookup("goroutine").WriteTo(&stacks, 2)
 		if !strings.Contains(stacks.String(), libraryPath+".") {
@@ -83,10 +83,8 @@ func runCluster(t *testing.T, f func(t *testing.T, c *cluster)) {
 // runClusterSerial is runCluster without t.Parallel, so a test can call it more than once.
 //
 // If the test fails, it prints the command that replays it with the same seed. The seed determines
-// packet loss, jitter, c.rand and the protocol's random choices in each node. It does not determine
-// the order of goroutines that wake at the same instant, map iteration, retry delays, or the hash
-// seed of a push/pull. Nor does it reach a node whose transport hides the MockTransport behind an
-// interface, as byAddress does. A replay may therefore need -count.
+// packet loss, jitter, c.rand and the random choices in each node. It does not determine the order
+// of goroutines that wake at the same instant, or map iteration, so a replay may need -count.
 func runClusterSerial(t *testing.T, f func(t *testing.T, c *cluster)) {
 	t.Helper()
 	// Virtual time stops while a goroutine waits for a mutex, so a deadlock would hang the test.
@@ -275,7 +273,20 @@ func noPeriodicTasks(cfg *memberlist.Config) {
 func noCompression(cfg *memberlist.Config) { cfg.EnableCompression = false }
 
 // byAddress hides node names from the transport, so that it routes by address like a real network.
-func byAddress(cfg *memberlist.Config) { cfg.Transport = plainTransport{cfg.Transport} }
+func byAddress(cfg *memberlist.Config) {
+	mock, _ := cfg.Transport.(*memberlist.MockTransport)
+	cfg.Transport = addressedTransport{Transport: cfg.Transport, seedSource: seedSource{mock}}
+}
+
+// addressedTransport is not a NodeAwareTransport, but still passes the network's seed to its node.
+type addressedTransport struct {
+	memberlist.Transport
+	seedSource
+	WriteToAddress, DialAddressTimeout struct{} // hide the methods of the MockTransport
+}
+
+// seedSource embeds a MockTransport one level deeper, so that other methods take precedence.
+type seedSource struct{ *memberlist.MockTransport }
 
 // plainTransport hides every method that is not part of Transport.
 type plainTransport struct{ memberlist.Transport }

@@ -48,7 +48,7 @@ func TestSendLooksUpAddressByName(t *testing.T) {
 	received := new(inbox)
 	cfg := loopbackConfig("b")
 	cfg.Delegate = received
-	a, b := createNode(t, loopbackConfig("a")), createNode(t, cfg)
+	a, b := createNode(t, loopbackConfig("a"), longPingTimeout), createNode(t, cfg)
 	_, err := a.Join([]string{b.LocalNode().Address()})
 	require.NoError(t, err)
 	require.NoError(t, a.SendReliable(&memberlist.Node{Name: "b"}, []byte("stream")))

@@ -351,11 +351,10 @@ func TestSendReliableLosesNothingOnLoopback(t *testing.T) {
 	for name, tlsConfig := range map[string]*tls.Config{"TCP": nil, "TLS": selfSignedTLS(t)} {
 		t.Run(name, func(t *testing.T) {
 			start := func(name string, apply option) *memberlist.Memberlist {
-				cfg := memberlist.DefaultLocalConfig()
-				cfg.Name, cfg.BindAddr, cfg.BindPort, cfg.LogOutput = name, "127.0.0.1", 0, io.Discard
+				cfg := loopbackConfig(name)
 				cfg.EnableCompression = false
 				if tlsConfig != nil {
-					cfg.TLS = &memberlist.TLSTransportConfig{TLS: tlsConfig}
+					cfg.TLS = &memberlist.TLSTransportConfig{TLS: tlsConfig, HandshakeTimeout: socketTimeout}
 				}
 				apply(cfg)
 				m, err := memberlist.Create(cfg)
@@ -378,10 +377,17 @@ func TestSendReliableLosesNothingOnLoopback(t *testing.T) {
 					}
 				})
 			}
+			eventually(t, 5*socketTimeout, "the receiver's queue is almost full", func() bool {
+				l.mu.Lock()
+				defer l.mu.Unlock()
+				return l.undelivered >= maxUndelivered-2*mebibyte
+			})
+			time.Sleep(300 * time.Millisecond) // gives a receiver without a limit time to exceed it
+			require.NoError(t, sender.Shutdown())
 			senders.Wait()
 			require.Less(t, liveHeap()-before, maxUndelivered+16*mebibyte)
 			resume()
-			eventually(t, 30*time.Second, "every accepted message is delivered", func() bool {
+			eventually(t, socketTimeout, "every accepted message is delivered", func() bool {
 				_, lost := l.tally()
 				return lost == 0
 			})

@@ -141,8 +141,8 @@ func TestSuiteDetectsFaults(t *testing.T) {
 func TestTransportWithFault(t *testing.T) {
 	fault := faults[os.Getenv(faultEnv)]
 	if fault.make != nil { // lost data never arrives, so a shorter timeout is enough
+		defer func(usual time.Duration) { waitTimeout = usual }(waitTimeout)
 		waitTimeout = 500 * time.Millisecond
-		defer func() { waitTimeout = 10 * time.Second }()
 	}
 	Run(t, func(*testing.T) (a, b *faultyTransport) {
 		var network memoryNetwork

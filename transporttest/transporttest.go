@@ -38,7 +38,7 @@ import (
 
 // waitTimeout is how long the suite waits for anything that must happen. Only the suite's own tests
 // change it.
-var waitTimeout = 10 * time.Second
+var waitTimeout = 30 * time.Second
 
 const (
 	// retransmitInterval is how long the suite waits for a packet before sending it again.
@@ -580,7 +580,7 @@ func testDialTimeout(t *testing.T, a, b *endpoint) {
 		conn.Close()
 		t.Fatal("a stream was opened to an endpoint that is shut down")
 	}
-	if took := time.Since(before); took > timeout+waitTimeout/2 {
+	if took := time.Since(before); took > timeout+min(waitTimeout/2, 5*time.Second) {
 		t.Errorf("DialTimeout with a timeout of %v took %v", timeout, took)
 	}
 }
@@ -733,9 +733,14 @@ func testShutdownUnderLoad(t *testing.T, a, b *endpoint) {
 	}
 	repeat(func() { _, _ = a.WriteTo(randomBytes(1, packetSize), b.addr) })
 	repeat(func() { _, _ = b.WriteTo(randomBytes(2, packetSize), a.addr) })
+	// The last dial may use up its timeout, so start with a short one and adapt it to the machine.
+	dialTimeout := retransmitInterval
 	repeat(func() {
-		if conn, err := a.DialTimeout(b.addr, retransmitInterval); err == nil {
+		startedAt := time.Now()
+		if conn, err := a.DialTimeout(b.addr, dialTimeout); err == nil {
 			conn.Close()
+		} else {
+			dialTimeout = max(dialTimeout, 2*time.Since(startedAt))
 		}
 	})
 	b.accept(t)

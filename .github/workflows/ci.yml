@@ -1,4 +1,4 @@
-# Runs .ci/run for every change, and .ci/nightly once a day or on request.
+# Runs .ci/run, and the tests on three systems, for every change. Runs .ci/nightly once a day or on request.
 name: CI
 
 on:
@@ -23,17 +23,35 @@ jobs:
       group: run-${{ github.ref }}
       cancel-in-progress: ${{ github.event_name == 'pull_request' }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # the checks clone the repository and build released commits
           persist-credentials: false
-      - uses: actions/setup-go@v5
+      - uses: actions/setup-go@v7
         with:
           go-version: ${{ env.GO_VERSION }}
           cache-dependency-path: "**/go.sum"
-      - name: Allow tests to create network namespaces without root
-        run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
-      - run: .ci/run
+      - name: Run the checks as root, so that no test has to be skipped
+        run: sudo env "PATH=$PATH" CI=true "GOCACHE=$(go env GOCACHE)" "GOMODCACHE=$(go env GOMODCACHE)" .ci/run
+
+  # Runs the demo and the tests as a user would, without preparing the machine.
+  test:
+    if: github.event_name == 'push' || github.event_name == 'pull_request'
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [ubuntu-24.04, macos-latest, windows-latest]
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v7
+        with:
+          go-version: ${{ env.GO_VERSION }}
+      - run: go run ./examples/cluster
+      - run: go test ./...
 
   # Together, the nightly parts may exceed the six hours that a job can take, so each gets a job.
   list-parts:
@@ -43,7 +61,7 @@ jobs:
     outputs:
       parts: ${{ steps.list.outputs.parts }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - id: list
@@ -59,18 +77,17 @@ jobs:
     timeout-minutes: 240
     env:
       PART: ${{ matrix.part }}
-      NEEDS_ROOT: ${{ matrix.part == 'kernel' || matrix.part == 'simulations' }}
+      # These parts use network namespaces.
+      NEEDS_ROOT: ${{ contains(fromJSON('["coverage", "race", "simulations", "oldest", "386", "wine", "stress", "kernel", "hosts"]'), matrix.part) }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0
           persist-credentials: false
-      - uses: actions/setup-go@v5
+      - uses: actions/setup-go@v7
         with:
           go-version: ${{ env.GO_VERSION }}
           cache: false # the parts build different things, but would share one cache key
-      - name: Allow tests to create network namespaces without root
-        run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
       - name: Run the part
         if: env.NEEDS_ROOT == 'false'
         run: .ci/nightly "$PART"
@@ -83,7 +100,7 @@ jobs:
       - name: Show the report
         if: always()
         run: cat bin/nightly/report.md >>"$GITHUB_STEP_SUMMARY"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         if: always()
         with:
           name: nightly-${{ matrix.part }}

@@ -105,7 +105,8 @@ func (d *demo) start(name string) error {
 	config.Name, config.SecretKey = name, []byte("0123456789abcdef")
 	config.BindAddr, config.BindPort = "127.0.0.1", 0
 	config.Logger = log.New(d.logs, name+" ", log.Ltime|log.Lmicroseconds)
-	config.SuspicionMaxTimeoutMult = 2 // detects the crash sooner
+	config.TCPTimeout = 30 * time.Second // lets a join succeed on a busy machine
+	config.SuspicionMaxTimeoutMult = 2   // detects the crash sooner
 	// The local preset retransmits so little that a broadcast often misses a node, which then has
 	// to wait for a push/pull. Retransmit as on a LAN, and keep that wait short.
 	config.RetransmitMult, config.PushPullInterval = 4, 3*time.Second

@@ -16,6 +16,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"syscall"
@@ -128,6 +129,9 @@ func (d *deployment) restart(ended *process) *process {
 // terminate sends SIGTERM to the process and returns its exit status.
 func (p *process) terminate() int {
 	p.t.Helper()
+	if runtime.GOOS == "windows" {
+		p.t.Skip("the rest of the test needs SIGTERM, which Windows does not have")
+	}
 	require.NoError(p.t, p.cmd.Process.Signal(syscall.SIGTERM))
 	_ = p.cmd.Wait()
 	return p.cmd.ProcessState.ExitCode()

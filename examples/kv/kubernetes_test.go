@@ -181,7 +181,7 @@ func TestKubernetesManifestMatchesFlags(t *testing.T) {
 	for _, path := range []string{s.peers, s.keys} {
 		found := false
 		for _, mount := range container.VolumeMounts {
-			found = found || mount.MountPath == filepath.Dir(path) && slices.Contains(volumes, mount.Name)
+			found = found || mount.MountPath == filepath.ToSlash(filepath.Dir(path)) && slices.Contains(volumes, mount.Name)
 		}
 		require.True(t, found, path)
 	}
@@ -231,9 +231,7 @@ func TestKubernetesPodsDiscoverEachOther(t *testing.T) {
 	t.Parallel()
 	ips := []string{"127.79.46.1", "127.79.46.2", "127.79.46.3"}
 	probe, err := net.Listen("tcp", net.JoinHostPort(ips[0], "7946"))
-	if err != nil {
-		t.Skip("loopback has only 127.0.0.1, or the port is in use: ", err)
-	}
+	skipIfUnavailable(t, "port 7946 on further loopback addresses", err)
 	probe.Close()
 	runPods(t, ips)
 }
@@ -249,7 +247,7 @@ func TestKubernetesPodsDiscoverEachOtherOverIPv6(t *testing.T) {
 	}
 	const setUp = "ip link set lo up && for i in 1 2 3; do ip addr add 2001:db8::$i/128 dev lo || exit; done"
 	if out, err := exec.Command("unshare", "-rn", "sh", "-c", setUp).CombinedOutput(); err != nil {
-		t.Skipf("cannot create a network namespace with IPv6: %v %s", err, out)
+		skipIfUnavailable(t, "a network namespace with IPv6", fmt.Errorf("%w: %s", err, out))
 	}
 	cmd := exec.Command("unshare", "-rn", "sh", "-c", setUp+` && exec "$0" "$1"`, os.Args[0], "-test.run=^"+t.Name()+"$")
 	cmd.Env = append(os.Environ(), inNetwork+"=1")
@@ -303,4 +301,17 @@ func TestKubernetesGuideQuotesTheManifest(t *testing.T) {
 		quote, _, _ := strings.Cut(rest, "```")
 		require.Contains(t, string(content), quote)
 	}
+}
+
+// skipIfUnavailable skips the test if err shows that the host lacks something that the test needs.
+// With MEMBERLIST_TEST_NO_SKIP=1, the test fails instead.
+func skipIfUnavailable(t *testing.T, what string, err error) {
+	t.Helper()
+	if err == nil {
+		return
+	}
+	if os.Getenv("MEMBERLIST_TEST_NO_SKIP") == "1" {
+		t.Fatalf("the test needs %s: %v", what, err)
+	}
+	t.Skipf("the test needs %s: %v", what, err)
 }

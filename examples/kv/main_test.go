@@ -17,12 +17,19 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist"
 )
 
 // If this environment variable is set, the test binary runs as a node of the store.
 const runAsNode = "KV_TEST_RUN_AS_NODE"
 
 func TestMain(m *testing.M) {
+	presets["local"] = func() *memberlist.Config {
+		config := memberlist.DefaultLocalConfig()
+		config.TCPTimeout = waitTimeout / 4 // allows for a busy machine
+		return config
+	}
 	if os.Getenv(runAsNode) != "" {
 		main()
 	}

@@ -11,6 +11,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"os/exec"
+	"runtime"
 	"strconv"
 	"strings"
 	"testing"
@@ -42,6 +43,7 @@ type cluster struct {
 
 func newCluster(t *testing.T, names ...string) *cluster {
 	c := &cluster{t: t, running: make(map[string]*shards)}
+	c.network.Seed(1)
 	for _, name := range names {
 		c.start(name)
 	}
@@ -274,6 +276,9 @@ func TestHandoverPreservesValuesDuringRestart(t *testing.T) {
 		}
 	}
 	all(b)
+	if runtime.GOOS == "windows" {
+		t.Skip("the rest of the test interrupts a process, which Windows does not support")
+	}
 	require.NoError(t, c.cmd.Process.Signal(os.Interrupt))
 	ended := make(chan error, 1)
 	go func() { ended <- c.cmd.Wait() }()

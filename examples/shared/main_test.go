@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
+	"runtime"
 	"strconv"
 	"strings"
 	"testing"
@@ -39,6 +40,11 @@ func start(t *testing.T, key string, args ...string) {
 	cmd.Stderr = t.Output()
 	require.NoError(t, cmd.Start())
 	t.Cleanup(func() {
+		if runtime.GOOS == "windows" { // a process cannot be interrupted there
+			require.NoError(t, cmd.Process.Kill())
+			_ = cmd.Wait()
+			return
+		}
 		require.NoError(t, cmd.Process.Signal(os.Interrupt))
 		require.NoError(t, cmd.Wait())
 	})

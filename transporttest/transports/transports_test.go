@@ -13,6 +13,7 @@ import (
 	"log"
 	"math/big"
 	"net"
+	"os"
 	"testing"
 	"time"
 
@@ -44,7 +45,10 @@ func TestNetTransportIPv4(t *testing.T) {
 func TestNetTransportIPv6(t *testing.T) {
 	l, err := net.Listen("tcp", "[::1]:0")
 	if err != nil {
-		t.Skip("no IPv6 loopback: ", err)
+		if os.Getenv("MEMBERLIST_TEST_NO_SKIP") == "1" {
+			t.Fatal("the test needs IPv6 on loopback:", err)
+		}
+		t.Skip("the test needs IPv6 on loopback:", err)
 	}
 	l.Close()
 	transporttest.Run(t, newNetPair("::1"))
@@ -55,9 +59,10 @@ func newTLSPair(t *testing.T) (a, b *memberlist.TLSTransport) {
 	config := tlsConfig(t)
 	open := func() *memberlist.TLSTransport {
 		transport, err := memberlist.NewTLSTransport(&memberlist.TLSTransportConfig{
-			BindAddr: "127.0.0.1",
-			TLS:      config,
-			Logger:   log.New(io.Discard, "", 0),
+			BindAddr:         "127.0.0.1",
+			TLS:              config,
+			HandshakeTimeout: time.Minute, // allows for a busy machine
+			Logger:           log.New(io.Discard, "", 0),
 		})
 		if err != nil {
 			t.Fatal(err)
