@@ -424,7 +424,9 @@ func (f *journalFile) path() string { return f.config.PeersFile + ".journal" }
 
 // run loads the file, then rewrites it whenever the journal has changed, until Shutdown.
 func (f *journalFile) run() {
-	f.load()
+	if err := f.load(); err != nil { // logged without the lock, because the log output may block
+		f.log.write(journalFileUnusable, f.path(), err)
+	}
 	f.dispatcher.waitUntilRunning() // until then, there is nothing to write
 	for !f.lifecycle.isShutdown() {
 		f.save()
@@ -433,8 +435,8 @@ func (f *journalFile) run() {
 }
 
 // load restores the entries that a previous process saved, and decides whether the file may be
-// overwritten.
-func (f *journalFile) load() {
+// overwritten. If not, it returns the reason.
+func (f *journalFile) load() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	file := readFile(f.path(), 2*maxJournalBytes, false)
@@ -444,15 +446,16 @@ func (f *journalFile) load() {
 	} else if err == nil && !looksLikeJournal(file.text) {
 		err = errNotJournal
 	}
-	if f.writable = err == nil; !f.writable {
-		f.log.write(journalFileUnusable, f.path(), err)
-		return
+	if err != nil {
+		return err
 	}
+	f.writable = true
 	saved, savedAt, ok := decodeJournal(file.text)
 	if !ok { // the file is missing, or was truncated when the machine stopped
-		return
+		return nil
 	}
 	f.engine.read(func(c *core, now instant) { c.journal.restore(saved, now.add(-max(time.Since(savedAt), 0))) })
+	return nil
 }
 
 // save writes the journal if it has changed. A failed write is harmless, and the next call retries
