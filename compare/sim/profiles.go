@@ -36,6 +36,7 @@ type hostScenario struct {
 var hostScenarios = []hostScenario{
 	{name: "crash", title: "1 of 6 processes crashes", size: 6, numVictims: 1, crash: true},
 	{name: "vanish-1", title: "1 of 6 hosts vanishes", size: 6, numVictims: 1},
+	{name: "vanish-3", title: "3 of 6 hosts vanish", size: 6, numVictims: 3},
 	{name: "vanish-4", title: "4 of 12 hosts vanish", size: 12, numVictims: 4},
 	{
 		name: "leave", title: "1 of 6 hosts vanishes after another has left", size: 6, numVictims: 1, numFaulty: 1,

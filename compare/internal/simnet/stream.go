@@ -285,7 +285,11 @@ func (s *stream) Read(p []byte) (int, error) {
 			return 0, s.opError("read", net.ErrClosed)
 		case s.reading.expired:
 			return 0, s.opError("read", os.ErrDeadlineExceeded)
-		case s.local.stalled && !s.net.closed:
+		case s.local.stalled && !s.local.closed && !s.net.closed:
+			if s.err != nil { // the network no longer tracks the stream, so it would not signal it
+				s.local.stallEnd.Wait()
+				continue
+			}
 		case len(s.unread) > 0:
 			read := copy(p, s.unread)
 			s.unread = s.unread[read:]
