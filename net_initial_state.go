@@ -38,8 +38,9 @@ type initialState struct {
 
 	mu struct {
 		sync.Mutex
-		phase      initialStatePhase
-		numMerging int // merges in progress that will deliver the missing state
+		phase       initialStatePhase
+		numMerging  int             // merges in progress that will call endMerge
+		knownBefore map[string]bool // the members before the node found the rest of the cluster
 	}
 }
 
@@ -69,7 +70,7 @@ func (is *initialState) request() (received bool) {
 	is.mu.Lock()
 	defer is.mu.Unlock()
 	if is.mu.phase == initialStateMissing && is.mu.numMerging == 0 {
-		is.startFetch(nil)
+		is.startFetch()
 	}
 	return is.mu.phase == initialStateReceived || is.mu.phase == initialStateFetched
 }
@@ -95,28 +96,40 @@ func (is *initialState) trackMerge(e *stateExchange) (merged func()) {
 		return func() {}
 	}
 	is.mu.numMerging++
-	return func() {
-		is.mu.Lock()
-		defer is.mu.Unlock()
-		is.mu.numMerging--
-		switch {
-		case is.mu.phase >= initialStateFetching:
-		case deliversState || is.config.effectiveDelegate() == nil:
-			is.mu.phase = initialStateReceived
-		default:
-			is.startFetch(e.local)
-		}
+	return func() { is.endMerge(e, deliversState) }
+}
+
+// endMerge records the end of a merge that has delivered the missing state, or has shown that the
+// state is missing.
+func (is *initialState) endMerge(e *stateExchange, deliveredState bool) {
+	is.mu.Lock()
+	defer is.mu.Unlock()
+	is.mu.numMerging--
+	if is.mu.phase >= initialStateFetching {
+		return
+	}
+	if deliveredState || is.config.effectiveDelegate() == nil {
+		is.mu.phase = initialStateReceived
+		is.mu.knownBefore = nil
+		return
+	}
+	is.mu.phase = initialStateMissing
+	is.mu.knownBefore = make(map[string]bool)
+	for _, r := range e.local {
+		is.mu.knownBefore[r.node.Name] = isMember(r.node.State)
+	}
+	// With hashicorp/memberlist, a member list always comes with the sender's user state. More than
+	// that is fetched only if the application asks whether the node has settled.
+	if !e.carriesUserState() {
+		is.startFetch()
 	}
 }
 
-// startFetch starts to fetch the user state. formerView holds the members that the local node knew
-// before it found the cluster. The caller must hold is.mu.
-func (is *initialState) startFetch(formerView []nodeRecord) {
+// startFetch starts to fetch the user state. The caller must hold is.mu.
+func (is *initialState) startFetch() {
 	is.mu.phase = initialStateFetching
-	knownBefore := make(map[string]bool)
-	for _, r := range formerView {
-		knownBefore[r.node.Name] = isMember(r.node.State)
-	}
+	knownBefore := is.mu.knownBefore
+	is.mu.knownBefore = nil
 	is.tasks.start(func() { is.fetch(knownBefore) })
 }
 
@@ -196,12 +209,16 @@ func (is *initialState) fetchFrom(n *Node) (isWhole bool, err error) {
 	return ps.exchange.hasWholeUserState(), nil
 }
 
+// carriesUserState reports whether the peer has sent its user state, which may be empty.
+func (e *stateExchange) carriesUserState() bool {
+	return len(e.userState) > 0 || (e.kind == pushPullMsg && !e.omitUserState)
+}
+
 // hasWholeUserState reports whether the peer has sent a user state that stands for the cluster's.
 // That is not so if the peer reports its state as incomplete, or if it does not know most of the
 // members, like a node that has just started.
 func (e *stateExchange) hasWholeUserState() bool {
-	carriesState := len(e.userState) > 0 || (e.kind == pushPullMsg && !e.omitUserState)
-	if !carriesState || e.remoteIncomplete {
+	if !e.carriesUserState() || e.remoteIncomplete {
 		return false
 	}
 	numKnown, numListed := e.countMembers()
