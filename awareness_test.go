@@ -363,7 +363,7 @@ func TestRateLimitDelayIsBounded(t *testing.T) {
 func TestGossipThrottlingExpires(t *testing.T) {
 	c := newTestCore(t)
 	for range 4 {
-		c.health.overload.record(c.now, true)
+		c.health.overload.record(c.now, c.cfg, true)
 	}
 	c.gossip.lastUpdateAt = c.now
 	require.True(t, c.gossip.gossipThrottled(c.now.add(c.cfg.GossipInterval)))

@@ -1240,7 +1240,11 @@ func (c *testCore) respondExcept(unresponsive ...string) func(outPacket) {
 			c.prober.handleNack(c.now, &nack{SeqNo: in.SeqNo})
 			return
 		}
-		c.handleAck(c.now, &ack{SeqNo: p.seq}, c.now)
+		request := ping{SeqNo: p.seq}
+		if messageType(p.msg[0]) == pingMsg { // p.seq is set only for the first ping of a probe
+			require.NoError(c.t, request.decode(p.msg[1:]))
+		}
+		c.handleAck(c.now, &ack{SeqNo: request.SeqNo}, c.now)
 	}
 }
 

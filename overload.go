@@ -23,6 +23,9 @@ import (
 //     "Metastable failures in distributed systems", 2021). All such sends therefore draw on one
 //     budget, which does not grow with demand. A node that observes late acks or late timers pays
 //     more for each packet, and gossips less often.
+//
+// Cheap sends can use up that budget forever, so it may postpone the steps of a detection only for
+// a limited time; see starvationDeadline.
 type sendLimiter struct {
 	*coreContext
 	cluster *clusterConditions
@@ -30,6 +33,7 @@ type sendLimiter struct {
 
 	debtClearsAt instant                     // when the budget will have paid for all sends so far
 	refilledAt   [numSendKinds]instant       // when each kind's full burst is available again
+	deniedSince  [numSendKinds]instant       // each kind's first denial since its last send, or 0
 	subnets      [numSendKinds]*subnetCounts // sends to unverified nodes; nil until first needed
 }
 
@@ -72,22 +76,70 @@ func (lim *sendLimiter) reserveFor(
 	if l.burst > 0 && !l.perSubnet {
 		at = max(at, refilledAt.add(-mulDuration(l.interval, l.burst)))
 	}
-	interval := max(lim.cfg.ProbeInterval, 100*time.Millisecond)
-	debtClearsAt := max(lim.debtClearsAt, now)
-	if l.cost > 0 && costFactor > 1 {
-		cost := mulDuration(interval/budgetPerInterval, costFactor*l.cost)
-		// A send that costs more than the maximum debt is allowed once there is no debt.
-		at = max(at, debtClearsAt.add(-max(mulDuration(interval, maxDebtIntervals)-cost, 0)))
-		debtClearsAt = debtClearsAt.add(cost)
+	var cost time.Duration
+	if costFactor > 1 {
+		cost = mulDuration(lim.budgetInterval()/budgetPerInterval, costFactor*l.cost)
+	}
+	if affordableAt := lim.affordableAt(cost); affordableAt > now {
+		at = max(at, min(affordableAt, lim.starvationDeadline(now, kind)))
+		cost = 0 // a starved send is free, or the debt would grow without limit
 	}
 	if at > now {
 		return at
 	}
-	lim.refilledAt[kind], lim.debtClearsAt = refilledAt, debtClearsAt
+	lim.deniedSince[kind] = 0
+	lim.refilledAt[kind] = refilledAt
+	if cost > 0 {
+		lim.addDebt(now, cost)
+	}
 	if subnet.IsValid() {
 		lim.subnets[kind].counts[subnet]++
 	}
 	return now
+}
+
+// budgetInterval returns the time in which the budget grows by budgetPerInterval packets.
+func (lim *sendLimiter) budgetInterval() time.Duration {
+	return max(lim.cfg.ProbeInterval, 100*time.Millisecond)
+}
+
+// affordableAt returns when the budget allows a send of the given cost. A send that costs more than
+// the maximum debt is allowed once there is no debt.
+func (lim *sendLimiter) affordableAt(cost time.Duration) instant {
+	if cost == 0 {
+		return 0
+	}
+	maxDebt := mulDuration(lim.budgetInterval(), maxDebtIntervals)
+	return lim.debtClearsAt.add(-max(maxDebt-cost, 0))
+}
+
+// addDebt charges the budget for a send.
+func (lim *sendLimiter) addDebt(now instant, cost time.Duration) {
+	if now.sub(lim.debtClearsAt) > lim.starvationTimeout() {
+		clear(lim.deniedSince[:]) // the denials belong to an earlier overload
+	}
+	lim.debtClearsAt = max(lim.debtClearsAt, now).add(cost)
+}
+
+// starvationDeadline records that the budget has denied a send, and returns when one send of that
+// kind is allowed regardless of the budget. Only the steps of a detection have such a deadline.
+func (lim *sendLimiter) starvationDeadline(now instant, kind sendKind) instant {
+	if kind != sendIndirectProbe && kind != sendAccusation && kind != sendFinalProbe {
+		return never
+	}
+	if lim.deniedSince[kind] == 0 {
+		lim.deniedSince[kind] = now
+	}
+	return lim.deniedSince[kind].add(lim.starvationTimeout())
+}
+
+// starvationTimeout returns how long the budget may deny a step of a detection: the time in which
+// it pays for one accusation at the highest overload level, which is 20 probe intervals. In a larger
+// cluster it is one interval per member, because these sends would sustain an overload if their
+// total rate grew with the cluster.
+func (lim *sendLimiter) starvationTimeout() time.Duration {
+	const minIntervals = (fanoutCost << maxOverloadLevel) / budgetPerInterval
+	return mulDuration(lim.budgetInterval(), max(minIntervals, lim.table.clusterSize()))
 }
 
 // subnetAvailableAt returns when the limit l allows the next send to an unverified node in subnet.
@@ -128,7 +180,8 @@ func (lim *sendLimiter) limitFor(kind sendKind, clusterSize int) rateLimit {
 		}
 	case sendFinalProbe: // each takes several packets and a stream, hence the long interval
 		return rateLimit{
-			cost: pingCost, burst: unverifiedBurst, interval: mulDuration(cfg.ackTimeout(), 16), perSubnet: true,
+			cost:  pingsPerRetry * pingCost,
+			burst: unverifiedBurst, interval: mulDuration(cfg.ackTimeout(), 16), perSubnet: true,
 		}
 	case sendAddressCheck:
 		return rateLimit{burst: unverifiedBurst, interval: cfg.addressCheckTimeout(), perSubnet: true}
