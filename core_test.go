@@ -205,7 +205,11 @@ func (s *story) recordEffects(c *testCore, fx *effects) {
 	for _, p := range fx.packets {
 		var item decodedMessage
 		require.NoError(s.t, item.decode(compoundParts(p.msg)[0]))
-		pingKey := fmt.Sprint(node, item.ping.SeqNo)
+		seq := item.ping.SeqNo
+		if probe := c.pinger.findProbe(seq); probe != nil {
+			seq = probe.seq // a retransmission may have another sequence number
+		}
+		pingKey := fmt.Sprint(node, seq)
 		switch {
 		case item.msg.kind() == indirectPingMsg:
 			s.record(node, "sent indirect probes (ping-req) for "+item.pingReq.Node.clone())

@@ -408,7 +408,7 @@ func TestProbeTimeoutRecoversAfterPacketLoss(t *testing.T) {
 	require.Equal(t, 250*time.Millisecond, probeTimeout(c.cfg, x))
 	c.startProbeOf("x")
 	c.advanceAndSend(200*time.Millisecond, nil)
-	c.receiveAck(c.prober.round.probe)
+	c.handleAck(c.now, &ack{SeqNo: c.prober.round.probe.altSeq}, c.now)
 	require.Equal(t, 500*time.Millisecond, probeTimeout(c.cfg, x))
 	c.startProbeOf("x")
 	c.advanceAndSend(time.Millisecond, nil)
