@@ -103,9 +103,7 @@ func (g *dialGate) applyRule(to Address, p queuedPacket, rule dialRule) (held bo
 		return false
 	}
 	peer.rule = rule
-	// An earlier dial may have lost a segment, and TCP takes a second or more to retransmit it.
-	needsDial := peer.numDials == 0 || now.sub(peer.dialedAt) >= g.config.slowThreshold()
-	if needsDial && g.numDials < maxDialChecks {
+	if g.mayDial(now, peer) {
 		g.startCheck(now, to, peer)
 	}
 	if rule == dialAlongside || peer.numDials == 0 {
@@ -113,6 +111,16 @@ func (g *dialGate) applyRule(to Address, p queuedPacket, rule dialRule) (held bo
 	}
 	g.hold(peer, p)
 	return true
+}
+
+// mayDial reports whether another dial to a peer may start. Dials overlap, because an earlier one
+// may have lost a segment, which TCP takes a second or more to retransmit. Such dials leave half of
+// the limit to other peers. The caller must hold g.mu.
+func (g *dialGate) mayDial(now instant, peer *gatedPeer) bool {
+	if peer.numDials == 0 {
+		return g.numDials < maxDialChecks
+	}
+	return g.numDials < maxDialChecks/2 && now.sub(peer.dialedAt) >= g.config.slowThreshold()
 }
 
 // hold keeps a packet until a check ends, or drops it if the limits of a send queue are exceeded.
@@ -217,16 +225,19 @@ func (g *dialGate) numHeld() int {
 	return g.numPackets
 }
 
-// numHeldFor returns the number of packets for n that are waiting for a check.
-func (g *dialGate) numHeldFor(n *Node) int {
+// backlog returns the number of packets for n that are waiting for a recent dial. An older dial
+// must not keep gossip from n, which may have returned since.
+func (g *dialGate) backlog(n *Node) int {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.numPackets > 0 { // saves formatting the address
-		if peer := g.peers[n.FullAddress()]; peer != nil {
-			return len(peer.held)
-		}
+	if g.numPackets == 0 { // saves formatting the address
+		return 0
 	}
-	return 0
+	peer := g.peers[n.FullAddress()]
+	if peer == nil || g.engine.now().sub(peer.dialedAt) >= g.config.dialCheckInterval() {
+		return 0
+	}
+	return len(peer.held)
 }
 
 // runDialCheck dials a peer and passes the result to report. It then pings the peer on the stream,

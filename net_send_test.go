@@ -14,6 +14,7 @@ import (
 	"os"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -669,4 +670,27 @@ func TestPingAckReachesSenderOfAnyAddressType(t *testing.T) {
 	}()
 	require.NoError(t, m.transport.(*NetTransport).IngestPacket(near, textAddress(at.String()), time.Now(), true))
 	require.Equal(t, ackMsg, readNextPacket(t, m, conn)[0].kind())
+}
+
+// A transport may route by name, so a blocked write does not delay another peer at the same address.
+func TestSendQueueSeparatesPeersByName(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		lost := "lost"
+		transport := &dialingTransport{downNode: new(atomic.Pointer[string]), closed: make(chan struct{})}
+		transport.downNode.Store(&lost)
+		defer close(transport.closed)
+		m := c.addNode("n1", func(cfg *Config) {
+			transport.MockTransport = cfg.Transport.(*MockTransport)
+			cfg.Transport = transport
+		})
+		peer := c.addFakePeer("peer", nil)
+		self := peer.selfEntry()
+		for _, name := range []string{lost, "peer"} {
+			request := ping{SeqNo: 1, SourceNode: borrow(name), SourceAddr: self.Addr, SourcePort: self.Port}
+			peer.send(m, request.appendTo(nil))
+		}
+		time.Sleep(time.Second)
+		requireLen(t, peer.received(ackMsg), 1)
+	})
 }

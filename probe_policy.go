@@ -182,11 +182,16 @@ func (pp *peerPolicy) dialRuleFor(now instant, name string, seq uint32, round *p
 	case !pp.dialsFail(now):
 		return dialFirst
 	}
-	// Without working dials, only retransmissions and gossip to unresponsive members are held.
+	// Without working dials, only unresponsive members lose packets, and each probe still sends
+	// its first ping.
 	m := pp.table.find(borrow(name))
-	isSuspect := m != nil && m.state() == StateSuspect
-	isProbed := round != nil && round.target == m
-	if seq == 0 && (isSuspect || isProbed) {
+	if m == nil {
+		return dialAlongside
+	}
+	if s := m.suspicion(); s != nil && (s.probe == nil || s.probe.seq != seq) {
+		return dialFirst
+	}
+	if round != nil && round.target == m && seq == 0 {
 		return dialFirst
 	}
 	return dialAlongside
