@@ -68,6 +68,8 @@ type Endpoint struct {
 	streamsRefused  bool // outgoing streams are refused
 	lossIn, lossOut float64
 	traffic         Traffic
+	uplink          link
+	downlink        link
 	processor       *Processor // if nil, work takes no time
 	unread          int        // packets waiting for the processor
 	stalled         bool
@@ -325,7 +327,7 @@ func (n *Network) transmit(from, to *Endpoint, buf []byte) {
 		if n.happens(n.conditions.Reorder) {
 			delay += time.Duration(n.rng.Float64() * float64(n.conditions.ReorderBy))
 		}
-		n.schedule(from.reserveCPU(n.Now(), false)+delay, &datagram{buf: buf, from: from, to: to})
+		n.carry(from, to, len(buf), from.reserveCPU(n.Now(), false), delay, &datagram{buf: buf, from: from, to: to})
 	}
 }
 

@@ -21,6 +21,9 @@ import (
 type Conditions struct {
 	// Latency is the one-way delay of a packet. If it is nil, there is no delay.
 	Latency Latency
+	// Bandwidth is the speed of each host's link in each direction, in bits per second. 0 means
+	// unlimited.
+	Bandwidth int
 	// Loss is the probability that a packet, or one attempt to send a stream segment, is lost.
 	Loss float64
 	// Duplicate is the probability that a packet arrives twice.

@@ -213,7 +213,7 @@ func (g *segment) fire(n *Network, now time.Duration) {
 		n.schedule(from.stalledUntil, g)
 	case n.passes(from, to, nil):
 		g.tries = arrived
-		n.schedule(now+n.delay(from, to), g)
+		n.carry(from, to, len(g.data), now, n.delay(from, to), g)
 	default:
 		g.retransmit(n, now)
 	}

@@ -1,0 +1,42 @@
+package simnet
+
+// This file tests the bandwidth of links.
+
+import (
+	"io"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestLinkIsSharedPerHostAndDirection(t *testing.T) {
+	const size = 100_000 // takes a second
+	for name, test := range map[string]struct {
+		transfers [][2]int // indexes of the sender and the receiver
+		seconds   float64
+	}{
+		"both directions": {[][2]int{{0, 1}, {1, 0}}, 1},
+		"same sender":     {[][2]int{{0, 1}, {0, 2}}, 2},
+		"same receiver":   {[][2]int{{1, 0}, {2, 0}}, 2},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			n := NewNetwork(Conditions{Bandwidth: 8 * size}, 1)
+			defer n.Close()
+			hosts := []*Endpoint{n.Listen(n.NewAddr()), n.Listen(n.NewAddr()), n.Listen(n.NewAddr())}
+			var readers sync.WaitGroup
+			for _, transfer := range test.transfers {
+				to := hosts[transfer[1]]
+				conn, err := hosts[transfer[0]].Dial(to.Addr().String(), time.Second)
+				require.NoError(t, err)
+				_, err = conn.Write(make([]byte, size))
+				require.NoError(t, err)
+				readers.Go(func() { io.CopyN(io.Discard, <-to.Streams(), size) })
+			}
+			readers.Wait()
+			require.InEpsilon(t, test.seconds, n.Now().Seconds(), 0.1, name)
+		})
+	}
+}
