@@ -118,6 +118,7 @@ func (b *Broadcaster) Broadcast(key string, msg []byte) error {
 		b.reconcileNow()
 		return ErrQueueFull
 	}
+	s.node.engine.wake()
 	b.reconcileLater()
 	return nil
 }
@@ -132,6 +133,9 @@ func (b *Broadcaster) AttachMemberlist(m *Memberlist) error {
 	queue.skipMultWarning.Store(true)
 	if !b.attached.CompareAndSwap(prev, &broadcasterState{node: m, queue: queue, receiveSem: make(chan struct{}, 1)}) {
 		return errDelegateInUse
+	}
+	if m.config.Delegate == Delegate(b) { // a type that embeds b may have other broadcasts
+		m.engine.step(func(c *core, _ instant) { c.gossip.watchUserQueue(queue) })
 	}
 	return nil
 }
@@ -161,6 +165,7 @@ func (b *Broadcaster) NotifyMsg(msg []byte) {
 	defer s.trackNewerKeys(nil)
 	if key, isNew := b.Receive(msg); isNew {
 		s.rebroadcast(key, msg)
+		s.node.engine.wake()
 		b.reconcileLater()
 	}
 }
