@@ -13,6 +13,7 @@ type (
 	Address              = memberlist.Address
 	Broadcast            = memberlist.Broadcast
 	Config               = memberlist.Config
+	Delegate             = memberlist.Delegate
 	Keyring              = memberlist.Keyring
 	Memberlist           = memberlist.Memberlist
 	Node                 = memberlist.Node
@@ -25,3 +26,6 @@ var (
 	DefaultLANConfig = memberlist.DefaultLANConfig
 	NewKeyring       = memberlist.NewKeyring
 )
+
+// NewBroadcasterOr returns fallback, because hashicorp/memberlist does not have a Broadcaster.
+func NewBroadcasterOr(fallback Delegate) Delegate { return fallback }

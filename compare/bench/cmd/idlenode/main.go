@@ -36,14 +36,28 @@ func main() {
 	first := flag.Int("first", 0, "number in the name of the first node")
 	bare := flag.Bool("bare", false, "exchange pings and acks on bare sockets, without a library")
 	delegate := flag.Bool("delegate", false, "set a Delegate that has nothing to send")
+	broadcaster := flag.Bool("broadcaster", false, "like -delegate, but with a Broadcaster if the library has one")
 	flag.Parse()
+
+	newDelegate := func() lib.Delegate {
+		switch {
+		case *broadcaster:
+			return lib.NewBroadcasterOr(idleDelegate{})
+		case *delegate:
+			return idleDelegate{}
+		}
+		return nil
+	}
 
 	nodes := make([]node, *count)
 	for i := range nodes {
+		// Nodes of hashicorp/memberlist that start together tick together and share wake-ups, which
+		// nodes on separate hosts cannot. A cluster of 64 nodes therefore starts over about a second.
+		time.Sleep(rand.N(30 * time.Millisecond))
 		if name := fmt.Sprintf("node-%02d.dc1.example", *first+i); *bare {
 			nodes[i] = newBareNode(name)
 		} else {
-			nodes[i] = newMember(name, *delegate)
+			nodes[i] = newMember(name, newDelegate())
 		}
 		fmt.Print(nodes[i].address(), " ")
 	}
@@ -70,12 +84,10 @@ func check(err error) {
 // member is a node of the library under test, with the LAN preset.
 type member struct{ list *lib.Memberlist }
 
-func newMember(name string, withDelegate bool) member {
+func newMember(name string, delegate lib.Delegate) member {
 	c := lib.DefaultLANConfig()
 	c.Name, c.BindAddr, c.BindPort, c.LogOutput = name, "127.0.0.1", 0, io.Discard
-	if withDelegate {
-		c.Delegate = idleDelegate{}
-	}
+	c.Delegate = delegate
 	list, err := lib.Create(c)
 	check(err)
 	return member{list}

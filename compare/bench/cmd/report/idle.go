@@ -46,6 +46,7 @@ var idleScenarios = []idleScenario{
 	{"one process, with a Delegate", 1, []string{"-delegate"}},
 	{"a process per node", clusterSize, nil},
 	{"a process per node, with a Delegate", clusterSize, []string{"-delegate"}},
+	{"a process per node, with a Broadcaster", clusterSize, []string{"-broadcaster"}},
 }
 
 // idleProgram is a build of idlenode.
