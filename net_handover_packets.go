@@ -201,7 +201,7 @@ func (s *packetSender) transmit(ctx context.Context, p *handoverPacket) {
 	// Behind NAT, only one of the two addresses may work, so try the other if nothing was acked
 	// since the packet's last transmission.
 	if p.transmitNumber > s.lastAcked {
-		s.ackToSource = !s.ackToSource
+		s.engine.read(func(c *core, _ instant) { s.ackToSource = !s.ackToSource && !c.policy.needsReplyAddress() })
 	}
 	s.numTransmits++
 	p.transmitNumber = s.numTransmits
