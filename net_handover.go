@@ -89,7 +89,7 @@ func (s *handoverSender) begin(ctx context.Context) *handover {
 	}
 	h.allowAnnouncement = sync.OnceFunc(func() { close(h.mayAnnounce) })
 	hasPeers := false
-	s.engine.read(func(c *core, _ instant) { hasPeers = c.leaver.hasPeers() })
+	s.engine.read(func(c *core, _ instant) { hasPeers = c.leaver.mayHavePeers() })
 	if s.config.effectiveDelegate() == nil || !hasPeers {
 		h.result <- nil
 		return h
@@ -117,12 +117,12 @@ func (h *handover) run(ctx context.Context) error {
 		return waitError(ctx, errBroadcastsUnsent)
 	}
 	broadcasts, ranEmpty, err := h.sendBroadcasts(ctx)
-	if err != nil {
+	if err != nil || broadcasts.foundNoRecipient {
 		return err
 	}
 	h.allowAnnouncement()
 	state, err := h.sendState(ctx)
-	if err != nil {
+	if err != nil || state.foundNoRecipient {
 		return err
 	}
 
@@ -133,12 +133,14 @@ func (h *handover) run(ctx context.Context) error {
 		if !round.hasLostItsMembers() {
 			continue
 		}
-		if err := h.newRound(round.data).run(ctx); err != nil {
+		again := h.newRound(round.data)
+		if err := again.run(ctx); err != nil || again.foundNoRecipient {
 			return err
 		}
 	}
 	h.handedDigest = state.data.stateDigest
-	if ranEmpty && ctx.Err() == nil { // the application may have queued more in the meantime
+	// The application may have queued more in the meantime.
+	if ranEmpty && ctx.Err() == nil && timeLeft(ctx) > handoverPollInterval {
 		_, _, err = h.sendBroadcasts(ctx)
 	}
 	return err

@@ -25,7 +25,10 @@ type handoverRound struct {
 	startedAt time.Time
 	transfers map[Address]*transfer
 	changed   chan struct{} // signaled when a transfer ends
-	wasAcked  bool          // a member has acked all of the data
+
+	triedFormer      bool // the round has turned to former members
+	wasAcked         bool // a member has acked all of the data
+	foundNoRecipient bool // the round has ended because no member could ack
 }
 
 func (h *handover) newRound(data handoverData) *handoverRound {
@@ -35,7 +38,7 @@ func (h *handover) newRound(data handoverData) *handoverRound {
 	}
 }
 
-// roundTally summarizes the transfers of a round to the nodes that are still members.
+// roundTally summarizes the transfers of a round.
 type roundTally struct {
 	numAcked    int // members that have all of the data
 	numActive   int // members that are responding, or were contacted only just now
@@ -99,10 +102,14 @@ func (r *handoverRound) awaitFirstAck(ctx context.Context) error {
 		}
 		numWanted := min(max(r.data.numCopies, numLeaveConfirmations)+tally.numStalled, maxLeaveFanout)
 		members, known := r.untriedMembers(ctx, numWanted-tally.numActive, tally.numActive == 0)
+		if known && len(members) == 0 && tally.numActive == 0 && r.tryFormerMembers(ctx) {
+			continue
+		}
 		if known && len(members) == 0 && r.hasNoRecipient(ctx, tally) {
 			if tally.numStalled > 0 {
 				r.log.write(handoverUnacked, tally.numStalled)
 			}
+			r.foundNoRecipient = true
 			return tally.err
 		}
 		if ctx.Err() != nil {
@@ -114,10 +121,11 @@ func (r *handoverRound) awaitFirstAck(ctx context.Context) error {
 }
 
 // awaitOtherAcks lets the remaining transfers finish, for as long as they make progress at a rate
-// comparable to the first, but for at most half of the remaining time.
+// comparable to the first, but for at most half of the remaining time, and less if the first has
+// used up much of the round's time.
 func (r *handoverRound) awaitOtherAcks(ctx context.Context) {
 	progressTimeout := handoverStallTimeout + time.Since(r.startedAt)
-	ctx, cancel := context.WithTimeout(ctx, timeLeft(ctx)/2)
+	ctx, cancel := context.WithTimeout(ctx, max(timeLeft(ctx)-time.Since(r.startedAt), timeLeft(ctx)/4)/2)
 	defer cancel()
 	for ctx.Err() == nil {
 		tally := r.tally()
@@ -149,19 +157,38 @@ func (r *handoverRound) timeoutError(ctx context.Context) error {
 func (r *handoverRound) startTransfers(ctx context.Context, members []*Node) {
 	numMembers := len(r.transfers) + len(members)
 	for _, n := range members {
-		t := newTransfer(r.effectRunner, n, r.data, (r.data.numCopies+numMembers-1)/numMembers)
-		transferCtx, cancel := context.WithCancel(ctx)
-		t.cancel = cancel
-		r.transfers[n.FullAddress()] = t
-		r.tasks.start(func() {
-			defer cancel()
-			t.run(transferCtx)
-			trySignal(r.changed)
-		})
+		r.start(ctx, newTransfer(r.effectRunner, n, r.data, (r.data.numCopies+numMembers-1)/numMembers))
 	}
 }
 
-// tally summarizes the transfers, and cancels those to nodes that are no longer members.
+// tryFormerMembers starts transfers to the nodes that have recently left or died, as a last resort
+// and only once, and reports whether it did. In a fast rolling restart, or just after an outage, they
+// may be running although their refutations have not arrived yet.
+func (r *handoverRound) tryFormerMembers(ctx context.Context) bool {
+	if r.triedFormer || r.config.NodeSelection != nil || ctx.Err() != nil {
+		return false
+	}
+	r.triedFormer = true
+	var nodes []*Node
+	r.engine.read(func(c *core, _ instant) { nodes = c.leaver.formerMembers() })
+	for _, n := range nodes {
+		r.start(ctx, newTransfer(r.effectRunner, n, r.data, 0))
+	}
+	return true
+}
+
+// start runs a transfer on a new goroutine.
+func (r *handoverRound) start(ctx context.Context, t *transfer) {
+	ctx, t.cancel = context.WithCancel(ctx)
+	r.transfers[t.node.FullAddress()] = t
+	r.tasks.start(func() {
+		defer t.cancel()
+		t.run(ctx)
+		trySignal(r.changed)
+	})
+}
+
+// tally summarizes the transfers, and cancels those whose member has left or died.
 func (r *handoverRound) tally() (tally roundTally) {
 	transfers := slices.Collect(maps.Values(r.transfers))
 	standings := make([]memberStanding, len(transfers))
@@ -174,7 +201,7 @@ func (r *handoverRound) tally() (tally roundTally) {
 	for i, t := range transfers {
 		status := t.currentStatus()
 		switch {
-		case standings[i] == standingGone:
+		case standings[i] == standingGone && !t.node.isGone(), status.err == errStillGone:
 			t.cancel()
 			delete(r.transfers, t.node.FullAddress()) // the node may come back
 		case status.done && status.err == nil:

@@ -24,13 +24,14 @@ const (
 
 var (
 	errHandoverDeclined = errors.New("the member declined the handover")
+	errStillGone        = errors.New("the former member has not come back")
 	errNoReceipt        = errors.New("the member did not accept the handover request")
 )
 
 // transfer sends the data of a handoverRound to one member.
 type transfer struct {
 	*effectRunner
-	node   *Node
+	node   *Node // the member, or former member, as of the start of the transfer
 	data   handoverData
 	cancel context.CancelFunc
 
@@ -99,7 +100,7 @@ func (t *transfer) noteResponse(numAcked int) {
 func (t *transfer) run(ctx context.Context) {
 	for backoff := handoverPollInterval; ; backoff = min(2*backoff, t.config.TCPTimeout) {
 		err := t.attempt(ctx)
-		if err == nil || err == errHandoverDeclined || errors.Is(err, ErrTooLarge) {
+		if err == nil || err == errHandoverDeclined || err == errStillGone || errors.Is(err, ErrTooLarge) {
 			t.updateStatus(func(s *transferStatus) {
 				s.done = true
 				s.err = err
@@ -114,6 +115,9 @@ func (t *transfer) run(ctx context.Context) {
 
 // attempt sends the offer, and then the remaining data in the way that the response calls for.
 func (t *transfer) attempt(ctx context.Context) error {
+	if t.node.isGone() {
+		return t.attemptFormerMember(ctx)
+	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var receipt handoverReceipt // valid once offered is closed
@@ -147,6 +151,19 @@ func (t *transfer) attempt(ctx context.Context) error {
 		}
 	}
 	return t.sendOnStreams(ctx, receipt == receiptLegacy)
+}
+
+// attemptFormerMember sends the data to a node that has left or died if it promptly accepts an offer.
+// A legacy node's ack does not count, because such a node also acks after it has left.
+func (t *transfer) attemptFormerMember(ctx context.Context) error {
+	timeout := min(handoverStallTimeout-handoverPollInterval, timeLeft(ctx)/2)
+	offerCtx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	if receipt, err := t.request(offerCtx, timeout, handoverRequest{}, nil); err != nil || receipt != receiptAccepted {
+		return errStillGone
+	}
+	t.noteResponse(0)
+	return t.sendOnStreams(ctx, false)
 }
 
 // closesWithin reports whether done is closed before timeout has passed and before ctx ends.

@@ -352,6 +352,37 @@ func TestHandoverPassesStateFromLeaverToLeaver(t *testing.T) {
 	})
 }
 
+// The leaver has declared its only peer dead, and has not learned yet that the peer is running.
+func TestHandoverReachesFormerMember(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var maps replicas
+		m := c.grow(2, maps.add)[0]
+		c.network.Partition([]string{"n1"})
+		require.NoError(t, maps[0].Set("key", "value"))
+		eventually(t, 10*time.Minute, "n1 is alone", func() bool { return m.NumMembers() == 1 })
+		c.network.Heal()
+		require.NoError(t, m.Close())
+		require.Equal(t, 1, maps[1].Len())
+	})
+}
+
+func TestHandoverOfWholeClusterToleratesLostHost(t *testing.T) {
+	for _, probeTimeout := range []time.Duration{500 * time.Millisecond, 2 * time.Second} {
+		runClusterSerial(t, func(t *testing.T, c *cluster) {
+			var maps replicas
+			nodes := c.grow(4, maps.add, func(cfg *memberlist.Config) {
+				cfg.ProbeInterval = 5 * time.Second
+				cfg.ProbeTimeout = probeTimeout
+			})
+			c.powerOff(nodes[3], nodes)
+			require.NoError(t, maps[0].Set("key", "value"))
+			_, numFailed := leaveAll(nodes[:3], 100*time.Millisecond, 5*time.Second, c.rand,
+				func(m *memberlist.Memberlist) { _ = m.Shutdown() })
+			require.Zero(t, numFailed)
+		})
+	}
+}
+
 // Without streams, Close succeeds exactly if the broadcasts have carried all changes.
 func TestHandoverComparesStateByPacket(t *testing.T) {
 	for size, want := range map[int]error{10: nil, 2000: memberlist.ErrTimeout} {
