@@ -26,7 +26,6 @@ type handoverRound struct {
 	transfers map[Address]*transfer
 	changed   chan struct{} // signaled when a transfer ends
 
-	triedFormer      bool // the round has turned to former members
 	wasAcked         bool // a member has acked all of the data
 	foundNoRecipient bool // the round has ended because no member could ack
 }
@@ -51,16 +50,16 @@ type roundTally struct {
 	err              error     // the reason why a transfer cannot succeed, if any
 }
 
-// hasNoRecipient reports whether none of the members that were contacted can be expected to ack.
+// mayIgnoreStalled reports whether the round may end without an ack from the stalled members.
 //
 // When a whole cluster stops, a node misses some of the leaves. As in leaver.isMassLeave, members
 // that stay unresponsive are therefore assumed to have left if at least as many others are leaving.
-// A member that has confirmed the leave is given all of the time in ctx first.
-func (r *handoverRound) hasNoRecipient(ctx context.Context, tally roundTally) bool {
+// A member that has confirmed the leave is given all of the time first.
+func (r *handoverRound) mayIgnoreStalled(tally roundTally, timedOut bool) bool {
 	switch {
-	case tally.numActive > 0, tally.numStalled > tally.numDeclined+tally.numLeft:
+	case tally.numStalled > tally.numDeclined+tally.numLeft:
 		return false
-	case tally.numStalled == 0, errors.Is(ctx.Err(), context.DeadlineExceeded):
+	case tally.numStalled == 0, timedOut:
 		return true
 	}
 	timeout := 4 * max(r.config.ackTimeout(), handoverStallTimeout)
@@ -89,7 +88,9 @@ func (r *handoverRound) run(ctx context.Context) error {
 
 // awaitFirstAck starts transfers until one has succeeded. It replaces a member that declines, and
 // adds two for each member that stalls, so that it soon finds the few survivors of a large cluster.
+// It tries the former members when it runs out of members, and again before it gives up.
 func (r *handoverRound) awaitFirstAck(ctx context.Context) error {
+	var triedFormer, triedFormerLast bool
 	for {
 		tally := r.tally()
 		if tally.numAcked > 0 {
@@ -102,21 +103,27 @@ func (r *handoverRound) awaitFirstAck(ctx context.Context) error {
 		}
 		numWanted := min(max(r.data.numCopies, numLeaveConfirmations)+tally.numStalled, maxLeaveFanout)
 		members, known := r.untriedMembers(ctx, numWanted-tally.numActive, tally.numActive == 0)
-		if known && len(members) == 0 && tally.numActive == 0 && r.tryFormerMembers(ctx) {
-			continue
-		}
-		if known && len(members) == 0 && r.hasNoRecipient(ctx, tally) {
+		ctxErr := ctx.Err()
+		outOfMembers := known && len(members) == 0 && tally.numActive == 0
+		noRecipient := outOfMembers && r.mayIgnoreStalled(tally, errors.Is(ctxErr, context.DeadlineExceeded))
+		switch {
+		case noRecipient && (triedFormerLast || ctxErr != nil):
 			if tally.numStalled > 0 {
 				r.log.write(handoverUnacked, tally.numStalled)
 			}
 			r.foundNoRecipient = true
 			return tally.err
-		}
-		if ctx.Err() != nil {
+		case ctxErr != nil:
 			return r.timeoutError(ctx)
+		case noRecipient, outOfMembers && !triedFormer:
+			triedFormer = true
+			triedFormerLast = noRecipient
+			r.allowAnnouncement()
+			r.tryFormerMembers(ctx)
+		default:
+			r.startTransfers(ctx, members)
+			r.awaitChange(ctx)
 		}
-		r.startTransfers(ctx, members)
-		r.awaitChange(ctx)
 	}
 }
 
@@ -161,20 +168,20 @@ func (r *handoverRound) startTransfers(ctx context.Context, members []*Node) {
 	}
 }
 
-// tryFormerMembers starts transfers to the nodes that have recently left or died, as a last resort
-// and only once, and reports whether it did. In a fast rolling restart, or just after an outage, they
-// may be running although their refutations have not arrived yet.
-func (r *handoverRound) tryFormerMembers(ctx context.Context) bool {
-	if r.triedFormer || r.config.NodeSelection != nil || ctx.Err() != nil {
-		return false
+// tryFormerMembers starts transfers to the nodes that have recently left or died. In a fast rolling
+// restart, or just after an outage, they may be running although their refutations have not arrived
+// yet. A NodeSelectionDelegate is never offered such nodes, so it rules them out.
+func (r *handoverRound) tryFormerMembers(ctx context.Context) {
+	if r.config.NodeSelection != nil {
+		return
 	}
-	r.triedFormer = true
 	var nodes []*Node
 	r.engine.read(func(c *core, _ instant) { nodes = c.leaver.formerMembers() })
 	for _, n := range nodes {
-		r.start(ctx, newTransfer(r.effectRunner, n, r.data, 0))
+		if r.transfers[n.FullAddress()] == nil {
+			r.start(ctx, newTransfer(r.effectRunner, n, r.data, 0))
+		}
 	}
-	return true
 }
 
 // start runs a transfer on a new goroutine.

@@ -238,10 +238,14 @@ func (t *transfer) sendMessages(ctx context.Context) error {
 	return nil
 }
 
-// sendState sends the user state, unless it is large and the member has the same state already.
+// sendState sends the user state. For a large state, it first tries to send only the differences,
+// and then checks whether the member has the same state already.
 func (t *transfer) sendState(ctx context.Context) error {
 	state := t.data.state
 	if len(state) > minHandoverChunk {
+		if t.streams.reconcile(ctx, t.node, t.config.TCPTimeout) == nil {
+			return t.deliver(ctx, handoverRequest{}, nil) // the member may have begun to leave
+		}
 		if err := t.deliver(ctx, handoverRequest{stateDigest: t.data.stateDigest}, nil); err != errNoReceipt {
 			return err
 		}

@@ -413,6 +413,27 @@ func TestHandoverDoesNotSendStateThatMemberHas(t *testing.T) {
 	})
 }
 
+func TestHandoverReconcilesLargeState(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var maps replicas
+		m := c.grow(2, maps.add, noPushPull, func(cfg *memberlist.Config) {
+			b := cfg.Delegate.(*memberlist.Broadcaster)
+			b.Reconcile = maps[len(maps)-1].Reconcile
+			b.Merge = nil // a whole state has no effect
+		})[0]
+		for i := range 3 {
+			require.NoError(t, maps[0].Set(fmt.Sprint(i), strings.Repeat("v", 30_000)))
+		}
+		time.Sleep(10 * time.Second)
+		c.network.Partition([]string{"n1"})
+		require.NoError(t, maps[0].Set("last", "value"))
+		time.Sleep(1500 * time.Millisecond)
+		c.network.Heal()
+		require.NoError(t, m.Close())
+		require.Equal(t, 4, maps[1].Len())
+	})
+}
+
 func TestHandoverSucceedsIfAllNodesLeave(t *testing.T) {
 	runWithBlockedPaths(t, func(t *testing.T, c *cluster, faults *linkFaults, block func()) {
 		var broadcasters []*memberlist.Broadcaster
