@@ -48,6 +48,8 @@ type Broadcaster struct {
 
 	// State returns the user state for a push/pull; see Delegate.LocalState for the limits. Calls
 	// may be concurrent. If State is nil, no user state is sent.
+	//
+	// Memberlist.Leave also calls State, and hands the result to members that stay.
 	State func() []byte
 
 	// Merge receives the result of State from another node; see Delegate.MergeRemoteState. The

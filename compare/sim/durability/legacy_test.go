@@ -1,0 +1,98 @@
+package durability
+
+// This file tests the handover to v0.7.0 nodes, which know nothing of it.
+
+import (
+	"fmt"
+	"net/netip"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist"
+	"github.com/memberlist/memberlist/compare/internal/cluster"
+	"github.com/memberlist/memberlist/compare/internal/node"
+	"github.com/memberlist/memberlist/compare/internal/node/ours"
+	"github.com/memberlist/memberlist/compare/internal/node/theirs"
+	"github.com/memberlist/memberlist/compare/internal/simnet"
+)
+
+// counter is a delegate that counts distinct messages and user states.
+type counter struct {
+	node.NoDelegate
+	delay       time.Duration // time for each new message
+	seen        sync.Map
+	numDistinct atomic.Int64
+}
+
+func (c *counter) NotifyMsg(msg []byte) {
+	if _, known := c.seen.LoadOrStore(string(msg), true); !known {
+		c.numDistinct.Add(1)
+		time.Sleep(c.delay)
+	}
+}
+
+func (c *counter) MergeRemoteState(state []byte, join bool) {
+	if !join {
+		c.NotifyMsg(state)
+	}
+}
+
+func TestHandoverReachesLegacyNode(t *testing.T) {
+	for name, test := range map[string]struct {
+		numMessages, size int
+		delay             time.Duration
+		loss              float64
+		noDatagrams       bool
+	}{
+		"slow receiver": {numMessages: 3000, size: 100, delay: 2 * time.Millisecond},
+		"loss":          {numMessages: 300, size: 800, loss: 0.1},
+		"full packets":  {numMessages: 20, size: 1390},
+		"no datagrams":  {numMessages: 20, size: 100, noDatagrams: true},
+	} {
+		for _, profile := range cluster.Profiles() {
+			t.Run(name+"/"+profile.Name, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					c := cluster.New[struct{}](cluster.Options{Conditions: simnet.LAN(), Profile: profile})
+					defer c.Close()
+					start := func(number int, library node.Library, delegate node.Delegate) node.Node {
+						p, err := c.Start(number, netip.AddrPort{}, func(p *cluster.Process[struct{}], o *node.Options) {
+							p.Library = library
+							o.Name = fmt.Sprint("n", number)
+							o.Delegate = delegate
+							o.PushPullInterval = time.Hour
+						})
+						require.NoError(t, err)
+						return p
+					}
+					receiver := &counter{delay: test.delay}
+					start(0, theirs.Library{}, receiver)
+					b := &memberlist.Broadcaster{
+						Meta:  func() []byte { return []byte("id") },
+						State: func() []byte { return []byte("state") },
+					}
+					leaver := start(1, ours.Library{}, b)
+					_, err := leaver.Join(c.Addr(0))
+					require.NoError(t, err)
+					time.Sleep(time.Second)
+
+					c.Net.SetLoss(test.loss)
+					if test.noDatagrams {
+						c.BlockDatagrams()
+					}
+					for i := range test.numMessages {
+						require.NoError(t, b.Broadcast("", fmt.Appendf(nil, "%*d", test.size, i)))
+					}
+					require.NoError(t, leaver.Leave(30*time.Second))
+					require.NoError(t, c.Kill(1))
+					time.Sleep(10 * time.Second)
+					require.EqualValues(t, test.numMessages+1, receiver.numDistinct.Load())
+				})
+			})
+		}
+	}
+}
