@@ -30,7 +30,8 @@ type peerPolicy struct {
 	usesConnections    bool    // the transport is a custom one that sends packets over connections
 	hostLossDeadline   instant // when the last sign of a vanished host expires
 	dialSucceededAt    instant // when a dial check last succeeded
-	ackedWithoutDialAt instant // when a member acked although no dial check succeeded; 0 if none did
+	dialCheckAckedAt   instant // when a member last acked the ping of a dial check
+	ackedWithoutDialAt instant // when a member acked while dials did not succeed, or 0
 }
 
 // Slow sending.
@@ -225,7 +226,15 @@ func (cfg *Config) dialCheckInterval() time.Duration { return cfg.ackTimeout() }
 func (pp *peerPolicy) noteDialCheckAck(now instant, from Address) {
 	if m := pp.table.find(borrow(from.Name)); m != nil && m.node.Address() == from.Addr {
 		m.markAcked(now)
+		pp.dialCheckAckedAt = now
 	}
+}
+
+// isBlockedByTarget reports whether another member acked a dial check during a probe, but the
+// target did not. The ping-reqs were then probably stuck behind the ping to a vanished host, so the
+// missing nacks do not indicate that the local node is slow.
+func (pp *peerPolicy) isBlockedByTarget(probe *pendingProbe) bool {
+	return pp.dialCheckAckedAt > probe.startedAt && probe.target.acks.lastAckAt < probe.startedAt
 }
 
 // mayBeCongested reports whether m is a suspect that still responds on streams. Packets to a

@@ -41,6 +41,22 @@ func TestPolicyStopsHoldingPacketsWhileOnlyDialsFail(t *testing.T) {
 	require.Equal(t, dialFirst, c.prober.dialRuleFor(c.now, "a", 0))
 }
 
+func TestPolicyKeepsHealthScoreIfOnlyTargetFailsDialCheck(t *testing.T) {
+	scoreAfterAcksFrom := func(names ...string) int {
+		c := newConnectionCore(t)
+		c.startProbeOf("x")
+		c.advanceAndSend(600*time.Millisecond, nil)
+		for _, name := range names {
+			c.policy.noteDialCheckAck(c.now, c.find(name).node.FullAddress())
+		}
+		c.advanceAndSend(400*time.Millisecond, nil)
+		return c.health.score
+	}
+	require.Zero(t, scoreAfterAcksFrom("a"))
+	require.Positive(t, scoreAfterAcksFrom("a", "x"))
+	require.Positive(t, scoreAfterAcksFrom())
+}
+
 func TestPolicyRequiresReplyAddressOnConnections(t *testing.T) {
 	c := newConnectionCore(t)
 	var p ping
