@@ -26,6 +26,7 @@ type checkedNode struct {
 	node       memberlist.NodeState
 	list       *nodeList // its member list; nil if it did not return one
 	err        error     // why the member list request, which uses a stream, failed
+	stateLen   int       // length of its user state in bytes
 	noAck      bool      // it did not ack a ping
 	replaced   bool      // a node with a different name acked at its address
 	usesTLS    bool      // pings to it travel over TLS instead of UDP
@@ -53,6 +54,7 @@ const (
 	findingPackets     = "packets"
 	findingReplaced    = "replaced"
 	findingSilent      = "silent"
+	findingState       = "state"
 	findingTCP         = "tcp"
 	findingUDP         = "udp"
 	findingVersion     = "version"
@@ -117,7 +119,8 @@ func (c *command) doctor(ctx context.Context, args []string) (int, error) {
 	if by != "" {
 		forgetAt, addrs = by, append(addrs, by)
 	}
-	if members > 0 && (by != "" || len(findings) > 0) { // gossip may still be converging
+	hasProblem := by != "" || len(findings) > 0 || len(findSmallStates(nodes)) > 0
+	if members > 0 && hasProblem { // gossip may still be converging
 		c.progress("Found a possible problem. Checking again, for up to %v…", secondPassDelay+c.timeout)
 		select {
 		case <-time.After(time.Until(began.Add(secondPassDelay))):
@@ -133,6 +136,8 @@ func (c *command) doctor(ctx context.Context, args []string) (int, error) {
 	if ctx.Err() != nil {
 		return 0, ctx.Err()
 	}
+	// This comes last, because a fault in the journals may be the cause.
+	findings = append(findings, findSmallStates(nodes)...)
 	// The second line of the advice is a command to run, so escape the texts to keep a node name
 	// from adding such a line.
 	for i := range findings {
@@ -433,6 +438,7 @@ func (e *examination) readList(ctx context.Context, p *checkedNode) error {
 	}
 	if err == nil {
 		p.list = e.names.addList(found.Nodes)
+		p.stateLen = found.UserStateLen
 	}
 	return err
 }

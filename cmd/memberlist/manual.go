@@ -8,6 +8,7 @@ var manuals = map[string]string{
 	"doctor": `
 Doctor fetches and compares the members' lists, and pings each member. If that reveals no problem, it checks their
 journals for recent UDP or TCP failures between them, and for peers that they reject because of a key or a certificate.
+It also reports members whose user state is much smaller than another member's.
 If an alert names a node, add its address: doctor examines it even if no member lists it.
 All addresses must belong to the same cluster.
 
