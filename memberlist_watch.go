@@ -319,8 +319,8 @@ func (s *settleTracker) wait(ctx context.Context, o SettleOptions) error {
 		case s.isSettled(o):
 			return nil
 		}
-		// If only the user state is missing, look again after a gossip round.
-		wait := cmp.Or(o.timeToSettle(v), s.config.gossipPeriod())
+		// If only the user state is missing, look again soon.
+		wait := cmp.Or(o.timeToSettle(v), min(s.config.gossipPeriod(), o.Quiet))
 		if !sleepContext(ctx, wait) && !s.lifecycle.isShutdown() {
 			return waitError(ctx, s.timeoutError(o))
 		}

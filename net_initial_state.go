@@ -159,9 +159,7 @@ func (is *initialState) fetch(knownBefore map[string]bool) {
 // splitPeers returns the other members in random order, divided by whether they were known before.
 func (is *initialState) splitPeers(knownBefore map[string]bool) (discovered, former []*Node) {
 	members := is.engine.members()
-	var order []int
-	is.engine.read(func(c *core, _ instant) { order = c.rng.Perm(len(members)) })
-	for _, i := range order {
+	for _, i := range is.random.Perm(len(members)) {
 		switch n := members[i]; {
 		case n.Name == is.config.Name:
 		case knownBefore[n.Name]:

@@ -12,7 +12,7 @@ SEEDS    ?= 5
 RUNS     ?= 15
 PROGRAMS ?= .
 
-.PHONY: help compare compare-frontier compare-scale compare-profiles compare-parts hostile seeds worse
+.PHONY: help compare compare-frontier compare-scale compare-data compare-profiles compare-parts hostile seeds worse
 .PHONY: bench-quick bench-compare bench-against bench-idle bench-tls profile size
 .PHONY: kernel-quick kernel real-hosts why serf-suite program-suites
 

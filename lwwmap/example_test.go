@@ -8,6 +8,7 @@ import "fmt"
 //	b := new(memberlist.Broadcaster)
 //	colors := lwwmap.New(lwwmap.Options[string]{Node: config.Name, Spread: b.Broadcast})
 //	b.Receive, b.State, b.Merge = colors.Receive, colors.State, colors.Merge
+//	b.Reconcile = colors.Reconcile
 //	config.Delegate = b
 func ExampleMap() {
 	var here, there *Map[string]

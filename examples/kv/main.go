@@ -14,10 +14,9 @@
 // The node's status page is at http://127.0.0.1:8001/status. /ready serves readiness probes,
 // /metrics serves Prometheus metrics, and /keys shows when each encryption key was last used.
 //
-// A value can be any JSON of up to 64 KiB. A value that does not fit in a gossip packet (about
-// 1,300 bytes) takes a few minutes to reach the other nodes. On startup, a node prints its
-// addresses as one line of JSON. It leaves the cluster when it is interrupted. The data survives as
-// long as at least one node is running.
+// A value can be any JSON of up to 64 KiB. On startup, a node prints its addresses as one line of
+// JSON. It leaves the cluster when it is interrupted. The data survives as long as at least one
+// node is running.
 //
 // With -seeds and -peers, a node discovers its peers automatically, even after a restart. With
 // -tls, the nodes use TLS. The certificates and the keys in -keys can be replaced while the node
@@ -160,6 +159,7 @@ func newSharedMap(config *memberlist.Config) *lwwmap.Map[json.RawMessage] {
 	b := new(memberlist.Broadcaster)
 	values := lwwmap.New(lwwmap.Options[json.RawMessage]{Node: config.Name, Spread: b.Broadcast})
 	b.Receive, b.State, b.Merge = values.Receive, values.State, values.Merge
+	b.Reconcile = values.Reconcile
 	config.Delegate = b
 	return values
 }

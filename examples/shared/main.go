@@ -63,6 +63,7 @@ func main() {
 	b := new(memberlist.Broadcaster)
 	values := lwwmap.New(lwwmap.Options[string]{Node: *name, Spread: b.Broadcast})
 	b.Receive, b.State, b.Merge = values.Receive, values.State, values.Merge
+	b.Reconcile = values.Reconcile
 	config.Delegate = b
 
 	list, err := memberlist.Create(config)

@@ -200,3 +200,15 @@ func TestReconcileSpreadsStateOfJoiningNode(t *testing.T) {
 		require.Equal(t, 1, c.start("later").Len())
 	})
 }
+
+func TestReconcileSpreadsStateOfLeavingNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startReconciling(t, 8, noPushPull)
+		source := c.create("source", c.network.NewTransport("source"))
+		want := source.setRandom(t, 2000)
+		c.nodes[0].Merge(source.State()) // an empty map does not spread it, so only the handover can
+		require.NoError(t, c.nodes[0].list.Close())
+		c.nodes = c.nodes[1:]
+		c.await(time.Second, want)
+	})
+}

@@ -107,6 +107,25 @@ var sections = []section{
 		},
 	},
 	{
+		title: "Shared data",
+		text: "A [replicated map](data.md#a-replicated-map) on 100 nodes of this library, with the LAN preset and " +
+			"encryption. Each node has a simulated link of 100 Mbit/s with a delay of about 0.25 ms. The times " +
+			"do not include CPU time or TCP slow start, so real clusters are slower. A repair is timed from the " +
+			"end of the outage, and traffic is what a node sends, without TCP and IP overhead. The first column " +
+			"is a single run, which is stopped after 30 s; the second is the median.",
+		file:   "data.txt",
+		header: []string{"Without `Reconcile`", "With `Reconcile`", "Worst run", "Runs"},
+		cells:  []int{1, 2, 3, 4},
+		rows: []rowSelector{
+			{"A value of 2 KB reaches all nodes", `^A value of 2 KB`},
+			{"A value of 64 KB reaches all nodes", `^A value of 64 KB`},
+			{"An import of 10,000 keys (2.5 MB) reaches all nodes", `^An import`},
+			{"Repair after a 5 s partition with 600 writes", `^Repair after a 5 s`},
+			{"Repair after a node missed a write in a 2 s outage", `^Repair after a node`},
+			{"Idle traffic per node with a 10 MB map", `^Idle traffic`},
+		},
+	},
+	{
 		title: "Real faults",
 		text: "24 processes of each library with the LAN preset, each in its own network namespace." +
 			" Both clusters are subjected to the same faults at the same time. The time to " +
