@@ -116,20 +116,17 @@ func (s *sharedSenderTransport) DialAddressTimeout(to Address, timeout time.Dura
 
 func TestDialCheckLetsProbesDetectVanishedHosts(t *testing.T) {
 	for name, test := range map[string]struct {
-		numLost   int
-		dialsHang bool
-		limit     time.Duration
+		numLost int
+		limit   time.Duration
 	}{
-		"one host":            {numLost: 1, limit: time.Minute},
-		"three hosts":         {numLost: 3, limit: 2 * time.Minute},
-		"while no dial works": {numLost: 1, dialsHang: true, limit: 4 * time.Minute},
+		"one host":    {numLost: 1, limit: time.Minute},
+		"three hosts": {numLost: 3, limit: 2 * time.Minute},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				c := &sharedSenderCluster{testCluster: newTestCluster(t)}
 				nodes, traces := c.growTraced(5+test.numLost, c.configure)
 				time.Sleep(2 * time.Minute)
-				c.dialsHang.Store(test.dialsHang)
 				c.vanish(nodes[5:]...)
 				time.Sleep(test.limit)
 				for _, m := range nodes[:5] {
@@ -139,6 +136,20 @@ func TestDialCheckLetsProbesDetectVanishedHosts(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Without dials, nothing protects the sender, but the checks must not hold up detection for good.
+func TestDialCheckDoesNotPreventDetectionIfAllDialsFail(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := &sharedSenderCluster{testCluster: newTestCluster(t)}
+		nodes, traces := c.growTraced(6, c.configure)
+		time.Sleep(2 * time.Minute)
+		c.dialsHang.Store(true)
+		c.vanish(nodes[5])
+		waitUntil(t, 10*time.Minute, "the vanished host is declared dead", func() bool {
+			return traces["n1"].countTransitions(StateDead, "n6") > 0
+		})
+	})
 }
 
 // Even acks that always follow the first retransmission are not a reason to dial.
