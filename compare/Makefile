@@ -33,7 +33,7 @@ compare-scale: ## * large clusters; takes 30 minutes and 16 GB of memory
 compare-profiles: ## * failure detection under the host profiles, with RUNS=15 seeds; FLAGS takes -run, -only
 	$(GO) run ./sim/cmd/compare -profiles -seeds $(RUNS) -out results $(FLAGS)
 
-compare-data: ## * how fast a replicated map spreads changes; needs 2 GB of memory
+compare-data: ## * how fast a replicated map spreads changes; needs 3 GB of memory
 	$(GO) run ./sim/data -out results
 
 compare-parts: ## print where the effect of each mechanism is documented

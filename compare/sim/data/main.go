@@ -35,7 +35,7 @@ func main() {
 	isWorker := flag.Bool("worker", false, "run jobs from standard input (internal)")
 	flag.Parse()
 	if *isWorker {
-		debug.SetMemoryLimit(1500 << 20) // the idle maps alone take 1 GB
+		debug.SetMemoryLimit(3 << 30) // the idle maps alone take 1 GB
 		worker.Serve(run)
 		return
 	}
