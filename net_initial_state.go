@@ -11,6 +11,7 @@ import (
 )
 
 // maxStateSources limits the peers of one group with which a fetch exchanges state in a row.
+// It is also the size of the largest group that is suspected of having restarted together.
 const maxStateSources = 8
 
 // initialStatePhase is how far a node has come in receiving the cluster's user state.
@@ -89,7 +90,8 @@ func (is *initialState) trackMerge(e *stateExchange) (merged func()) {
 
 	is.mu.Lock()
 	defer is.mu.Unlock()
-	if revealsCluster && is.mu.phase == initialStateReceived {
+	// The state of a larger group is trusted, or most nodes of a mass join would fetch it again.
+	if revealsCluster && is.mu.phase == initialStateReceived && numKnown <= maxStateSources {
 		is.mu.phase = initialStateMissing
 	}
 	if is.mu.phase != initialStateMissing || !(deliversState || revealsCluster) {

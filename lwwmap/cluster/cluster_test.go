@@ -117,7 +117,9 @@ func (c *cluster) await(limit time.Duration, want map[string]string) time.Durati
 		if time.Since(start) > limit {
 			c.t.Fatalf("after %v, the nodes have not converged on %.20v", limit, want)
 		}
-		time.Sleep(10 * time.Millisecond)
+		// Long waits poll less often, because each poll decodes all values.
+		waited := time.Since(start)
+		time.Sleep(max(10*time.Millisecond, min(waited/10, limit-waited)))
 	}
 	return time.Since(start)
 }
