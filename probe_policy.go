@@ -170,21 +170,21 @@ const (
 // dialRuleFor returns the rule for a packet to the named node, other than an ack or nack. seq is
 // the packet's outPacket.seq, and round is the periodic probe in progress, or nil.
 //
-// The first ping of a round never waits, so that the membership of a node that acks packets does
-// not depend on dials.
+// The first ping of a round does not wait, so that the membership of a node that acks packets does
+// not depend on dials. That ends once several members have sent such a ping without getting an ack.
 func (pp *peerPolicy) dialRuleFor(now instant, name string, seq uint32, round *pendingProbe) dialRule {
 	switch {
 	case pp.tombstones.get(borrow(name)) != nil:
 		return dialGone
 	case !pp.checksAllHosts(now):
 		return dialNever
-	case round != nil && round.seq == seq:
+	case round != nil && round.seq == seq && !isConfirmedSuspect(round.target):
 		return dialAlongside
 	case !pp.dialsFail(now):
 		return dialFirst
 	}
-	// Without working dials, only unresponsive members lose packets, and each probe still sends
-	// its first ping.
+	// Without working dials, only unresponsive members lose packets, and the probe of a suspect
+	// still sends its first ping.
 	m := pp.table.find(borrow(name))
 	if m == nil {
 		return dialAlongside
@@ -196,6 +196,13 @@ func (pp *peerPolicy) dialRuleFor(now instant, name string, seq uint32, round *p
 		return dialFirst
 	}
 	return dialAlongside
+}
+
+// isConfirmedSuspect reports whether m is a suspect that has failed the probes of several members,
+// and needs no further confirmation.
+func isConfirmedSuspect(m *member) bool {
+	s := m.suspicion()
+	return s != nil && s.numConfirmations() > 0 && s.isFullyConfirmed()
 }
 
 // noteAck records that a periodic probe was acked by packet, for dialsFail.

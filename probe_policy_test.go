@@ -30,6 +30,17 @@ func TestPolicyChecksAllHostsAfterLateAck(t *testing.T) {
 	require.Equal(t, dialNever, c.prober.dialRuleFor(c.now, "a", 0))
 }
 
+func TestPolicyHoldsFirstPingOnlyForConfirmedSuspect(t *testing.T) {
+	c := newConnectionCore(t)
+	c.advance(time.Minute)
+	probe := c.startProbeOf("x")
+	for _, accuser := range []string{"a", "b", "me"} {
+		require.NotEqual(t, dialFirst, c.prober.dialRuleFor(c.now, "x", probe.seq))
+		c.suspicions.handleSuspect(c.now, &suspect{Incarnation: 1, Node: borrow("x"), From: borrow(accuser)})
+	}
+	require.Equal(t, dialFirst, c.prober.dialRuleFor(c.now, "x", probe.seq))
+}
+
 func TestPolicyStopsHoldingPacketsWhileOnlyDialsFail(t *testing.T) {
 	c := newConnectionCore(t)
 	c.policy.noteSignOfHostLoss(c.now)
@@ -41,7 +52,7 @@ func TestPolicyStopsHoldingPacketsWhileOnlyDialsFail(t *testing.T) {
 	require.Equal(t, dialFirst, c.prober.dialRuleFor(c.now, "a", 0))
 }
 
-func TestPolicyKeepsHealthScoreIfOnlyTargetFailsDialCheck(t *testing.T) {
+func TestPolicyIgnoresMissingNacksIfOnlyTargetFailsDialCheck(t *testing.T) {
 	scoreAfterAcksFrom := func(names ...string) int {
 		c := newConnectionCore(t)
 		c.startProbeOf("x")
@@ -52,9 +63,9 @@ func TestPolicyKeepsHealthScoreIfOnlyTargetFailsDialCheck(t *testing.T) {
 		c.advanceAndSend(400*time.Millisecond, nil)
 		return c.health.score
 	}
-	require.Zero(t, scoreAfterAcksFrom("a"))
-	require.Positive(t, scoreAfterAcksFrom("a", "x"))
-	require.Positive(t, scoreAfterAcksFrom())
+	require.Equal(t, 1, scoreAfterAcksFrom("a"))
+	require.Equal(t, 2, scoreAfterAcksFrom("a", "x"))
+	require.Equal(t, 2, scoreAfterAcksFrom())
 }
 
 func TestPolicyRequiresReplyAddressOnConnections(t *testing.T) {
