@@ -432,8 +432,8 @@ func TestResolverUsesDNSConfigPath(t *testing.T) {
 		{"v6.example.com.", []string{"[2001:db8::2]:7946"}, []string{"v6.example.com. A", "v6.example.com. AAAA"}},
 	} {
 		for _, networks := range [][]string{{"tcp"}, {"udp"}, {"tcp", "udp"}} {
-			for i, loopback := range []string{ownLoopbackIP() + ":0", "[::1]:0"} {
-				t.Run(fmt.Sprint(test.entry, networks, i), func(t *testing.T) {
+			for _, loopback := range []string{"127.0.0.1:0", "[::1]:0"} {
+				t.Run(fmt.Sprint(test.entry, networks, loopback), func(t *testing.T) {
 					server, queries := startNameServer(t, loopback, records, networks...)
 					s := &fakeSystemResolver{ips: map[string][]string{"web": {"10.9.9.9"}}}
 					r, out := testResolver(t, writeResolvConf(t, server), s)

@@ -321,7 +321,8 @@ func TestPeersFileErrorLogMayCallLeave(t *testing.T) {
 				}
 			})
 		})
-		require.NoError(t, os.Remove(dir))
+		synctest.Wait() // the node may be writing its journal
+		require.NoError(t, os.RemoveAll(dir))
 		require.NoError(t, os.WriteFile(dir, nil, 0o600))
 		joinNode(t, c.addNode("n2"), m)
 		time.Sleep(time.Minute)
@@ -337,11 +338,13 @@ func (f writerFunc) Write(line []byte) (int, error) { f(line); return len(line),
 
 func TestPeersFileUnusablePathIsLoggedOnce(t *testing.T) {
 	t.Parallel()
+	_, lines := runWithPeersFile(t, t.TempDir())
+	requireLen(t, lines.containing("eers file"), 1)
+
+	skipOnWindows(t, "a distinct error for a path below a file")
 	file := filepath.Join(t.TempDir(), "file")
 	require.NoError(t, os.WriteFile(file, nil, 0o600))
-	_, lines := runWithPeersFile(t, filepath.Join(file, "peers"))
-	requireLen(t, lines.containing("eers file"), 1)
-	_, lines = runWithPeersFile(t, t.TempDir())
+	_, lines = runWithPeersFile(t, filepath.Join(file, "peers"))
 	requireLen(t, lines.containing("eers file"), 1)
 }
 

@@ -18,6 +18,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -731,6 +732,7 @@ func TestKeyFileChangesReachRunningNodes(t *testing.T) {
 		requireKeys(secondKey, firstKey)
 		require.GreaterOrEqual(t, nodes[0].KeyringStatus()[1].Packets, decrypted, "a retained key keeps its usage counts")
 
+		synctest.Wait() // Windows cannot remove the file while a node is reading it
 		require.NoError(t, os.Remove(path))
 		time.Sleep(time.Minute)
 		requireKeys(secondKey, firstKey)

@@ -329,7 +329,9 @@ func TestKilledNodeRejoinsAtAnotherAddress(t *testing.T) {
 		return strings.Contains(string(peers), s.a.Gossip)
 	}, func() string { return "the peers file does not list a" })
 	s.c.kill()
-	require.Equal(t, -1, s.c.cmd.ProcessState.ExitCode())
+	if runtime.GOOS != "windows" { // there, a killed process has an ordinary exit status
+		require.Equal(t, -1, s.c.cmd.ProcessState.ExitCode())
+	}
 	s.set(s.b, "meanwhile", `2`)
 	for _, p := range []*process{s.a, s.b} {
 		p.awaitMembers(2)
