@@ -280,6 +280,23 @@ func TestHandoverTakesOneMessagePerCall(t *testing.T) {
 	})
 }
 
+func TestHandoverExceedsLimitsForBacklogOfQueue(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var received messageSet
+		c.grow(1, received.record)
+		q := newBroadcastQueue(2)
+		q.RetransmitMult = 1
+		m := c.grow(1, noCompression, getBroadcastsOption(func(overhead, limit int) [][]byte {
+			time.Sleep(10 * time.Millisecond)
+			return q.GetBroadcasts(overhead, limit)
+		}))[1]
+		msgs := queueNumbered(func(msg []byte) { q.QueueBroadcast(plainBroadcast(msg)) }, 8000, 1300)
+		require.ErrorIs(t, m.Leave(100*time.Millisecond), memberlist.ErrTimeout)
+		require.NoError(t, m.Leave(6*time.Second))
+		require.Zero(t, received.numMissing(msgs))
+	})
+}
+
 func TestHandoverOfEndlessMessagesIsBounded(t *testing.T) {
 	for _, size := range []int{10, 1300} {
 		runClusterSerial(t, func(t *testing.T, c *cluster) {
