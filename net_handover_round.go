@@ -62,8 +62,25 @@ func (r *handoverRound) mayIgnoreStalled(tally roundTally, timedOut bool) bool {
 	case tally.numStalled == 0, timedOut:
 		return true
 	}
-	timeout := 4 * max(r.config.ackTimeout(), handoverStallTimeout)
-	return !tally.stalledConfirmed && time.Since(tally.lastProgressAt) >= timeout
+	return !tally.stalledConfirmed && time.Since(tally.lastProgressAt) >= r.absenceTimeout()
+}
+
+// hasExited reports whether the process of a transfer's member is gone. A firewall can refuse
+// connections too, so the member must also have ignored the packets, and the leave notice.
+//
+// A member can also exit after it has confirmed the leave. That shows only in a round for the user
+// state, because the ack for broadcasts may be waiting for NotifyMsg.
+func (r *handoverRound) hasExited(status transferStatus, standing memberStanding) bool {
+	if !status.refused || !status.isStalled() {
+		return false
+	}
+	ignoresDigests := len(r.data.state) > 0 && time.Since(status.progressAt) >= r.absenceTimeout()
+	return standing == standingUnconfirmed || ignoresDigests
+}
+
+// absenceTimeout returns how long a member must be unresponsive before it can count as gone.
+func (r *handoverRound) absenceTimeout() time.Duration {
+	return 4 * max(r.config.ackTimeout(), handoverStallTimeout)
 }
 
 // run returns nil if a member has acked all of the data, or if no member remains that could. If it
@@ -217,7 +234,7 @@ func (r *handoverRound) tally() (tally roundTally) {
 			tally.numDeclined++
 		case status.done:
 			tally.err = fmt.Errorf("cannot hand over data to node %q: %w", t.node.Name, status.err)
-		case status.hasExited() && standings[i] == standingUnconfirmed:
+		case r.hasExited(status, standings[i]):
 			// The member does not count, but its transfer continues in case it is restarted.
 		case status.isStalled():
 			tally.numStalled++

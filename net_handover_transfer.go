@@ -63,10 +63,6 @@ func (s transferStatus) isStalled() bool {
 	return !s.streaming && time.Since(s.progressAt) >= timeout
 }
 
-// hasExited reports whether the member's process is gone. A firewall can refuse connections too, so
-// the member must also have ignored the packets.
-func (s transferStatus) hasExited() bool { return s.refused && s.isStalled() }
-
 func newTransfer(r *effectRunner, n *Node, data handoverData, numBlindCopies int) *transfer {
 	return &transfer{
 		effectRunner: r, node: n, data: data, numBlindCopies: max(numBlindCopies, 1),
