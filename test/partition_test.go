@@ -300,7 +300,9 @@ func TestReconnectSurvivesReplacementOfAllPeers(t *testing.T) {
 				}
 				events.take()
 				c.network.Heal()
-				eventually(t, time.Minute, "the isolated node is reconnected", func() bool {
+				// Each of the three members pings an unverified node every 6/50 of its absence.
+				limit := max(time.Minute, (cut+6*pause)/7)
+				eventually(t, limit, "the isolated node is reconnected", func() bool {
 					return !slices.ContainsFunc(nodes, func(m *memberlist.Memberlist) bool { return m.NumMembers() < 4 })
 				})
 				time.Sleep(time.Minute)
