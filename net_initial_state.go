@@ -57,7 +57,7 @@ func (is *initialState) isIncomplete(e *stateExchange) bool {
 	if !e.initiator && !e.join && !e.remoteIncomplete {
 		return false // the initiator is not looking for the state
 	}
-	numKnown, _ := e.countMembers()
+	numKnown := e.countKnown() // admission may be filtering e.remote concurrently
 	isForming := e.join && is.mu.numMerging > 0
 	return numKnown > 1 && !isForming && is.config.effectiveDelegate() != nil
 }
@@ -225,17 +225,22 @@ func (e *stateExchange) hasWholeUserState() bool {
 	return 2*numListed > numKnown
 }
 
-// countMembers returns the number of members in the local snapshot and in the peer's records.
-func (e *stateExchange) countMembers() (numKnown, numListed int) {
+// countKnown returns the number of members in the local snapshot.
+func (e *stateExchange) countKnown() (numKnown int) {
 	for i := range e.local {
 		if isMember(e.local[i].node.State) {
 			numKnown++
 		}
 	}
+	return numKnown
+}
+
+// countMembers returns the number of members in the local snapshot and in the peer's records.
+func (e *stateExchange) countMembers() (numKnown, numListed int) {
 	for i := range e.remote {
 		if isMember(e.remote[i].State) {
 			numListed++
 		}
 	}
-	return numKnown, numListed
+	return e.countKnown(), numListed
 }
