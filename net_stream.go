@@ -96,7 +96,7 @@ type peerStream struct {
 	stopWatch   func() bool // stops watching the context
 	closeConn   func()      // closes conn; safe to call from any goroutine
 	releaseSlot func()      // releases the slot of an inbound stream; idempotent
-	connClosed  atomic.Bool // a custom transport's stream may not tolerate a second Close
+	guard       closeGuard
 	closed      bool
 	exchange    stateExchange // used only if the stream carries a state exchange
 }
@@ -112,11 +112,8 @@ func (sm *streamManager) newPeerStream(
 	ps.codec.reservation = reservation{
 		budget: sm.memory, ctx: ctx, source: source, waitDeadline: time.Now().Add(timeout / 2),
 	}
-	ps.closeConn = func() {
-		if !ps.connClosed.Swap(true) {
-			_ = conn.Close()
-		}
-	}
+	ps.guard.conn = conn
+	ps.closeConn = ps.guard.close
 	ps.stopWatch = context.AfterFunc(ctx, ps.closeConn)
 	return ps
 }
@@ -220,6 +217,9 @@ func (ps *peerStream) readResponseType() (messageType, error) {
 func (ps *peerStream) write(msg []byte) error {
 	var w io.Writer = ps.conn
 	if !supportsMultipleWrites(ps.manager.transport) { // a custom transport
+		if inbound := ps.dialedAt.IsZero(); inbound {
+			w = &ps.guard
+		}
 		w = copyingWriter{w}
 	}
 	sent, err := ps.codec.writeTo(w, msg)
