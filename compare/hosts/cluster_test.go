@@ -57,6 +57,7 @@ func startCluster(t *testing.T, program string, size int) *cluster {
 	require.NoError(t, err)
 	t.Cleanup(hosts.Close)
 	c := &cluster{t: t, hosts: hosts}
+	t.Cleanup(c.saveLogs)
 	for host := range size {
 		time.Sleep(rand.N(time.Second))
 		n := &node{host: host, addr: hosts.IP(host) + ":7946"}
@@ -105,7 +106,6 @@ func (c *cluster) lose(count int) outcome {
 	o.logLines = c.logLinesPerNode() - linesAtLoss
 	o.lastLogLines = c.logLinesPerNode() - linesBeforeLastMinute
 	o.numFalsePositives = c.numFalsePositives
-	c.saveLogs()
 	return o
 }
 

@@ -22,7 +22,7 @@ import (
 )
 
 var (
-	numRuns  = flag.Int("runs", 5, "`number` of concurrent clusters for each scenario and library")
+	numRuns  = flag.Int("runs", 6, "`number` of clusters for each scenario and library")
 	logDir   = flag.String("logs", "", "`directory` for the logs of the surviving nodes")
 	checkout = flag.String("checkout", "../..", "`directory` of the version of this library to test")
 	outDir   string
@@ -37,6 +37,9 @@ type scenario struct {
 
 var scenarios = []scenario{{"ckit", 6, 1}, {"ckit", 6, 3}, {"dskit", 12, 4}}
 
+// maxConcurrentRuns limits the clusters of one scenario and library. More would overload two cores.
+const maxConcurrentRuns = 3
+
 const intro = `
 The reference is v0.7.0 for ckit, and Grafana's fork for dskit. Each value is the median of %d runs,
 followed by the worst run in parentheses. False positives are summed over the runs.
@@ -48,7 +51,7 @@ func TestVanishedHostsAreRemoved(t *testing.T) {
 	require.NoError(t, kernel.RemoveLeftovers())
 	ourPrograms, referencePrograms := build(t)
 
-	// All clusters run concurrently, so that both libraries see the same load.
+	// Both libraries run concurrently, so that they see the same load.
 	ours := make([]outcomes, len(scenarios))
 	reference := make([]outcomes, len(scenarios))
 	var running sync.WaitGroup
@@ -101,7 +104,10 @@ func (s scenario) runAll(t *testing.T, library, programs string) outcomes {
 		all     outcomes
 		running sync.WaitGroup
 	)
+	slots := make(chan struct{}, maxConcurrentRuns)
 	runOnce := func(t *testing.T) {
+		slots <- struct{}{}
+		t.Cleanup(func() { <-slots })
 		o := startCluster(t, filepath.Join(programs, s.application), s.size).lose(s.numLost)
 		t.Logf("%+v", o)
 		mu.Lock()
