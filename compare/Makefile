@@ -9,7 +9,6 @@ FIRST    ?= 1
 HUNT     ?= 10m
 FRONTIER ?= 32
 SEEDS    ?= 5
-RUNS     ?= 15
 PROGRAMS ?= .
 
 .PHONY: help compare compare-frontier compare-scale compare-data compare-profiles compare-parts hostile seeds worse
@@ -30,8 +29,10 @@ compare-frontier: ## * detection time versus false positives with FRONTIER=32 no
 compare-scale: ## * large clusters; takes 30 minutes and 16 GB of memory
 	$(GO) run ./sim/cmd/compare -scale -out results
 
-compare-profiles: ## * failure detection under the host profiles, with RUNS=15 seeds; FLAGS takes -run, -only
-	$(GO) run ./sim/cmd/compare -profiles -seeds $(RUNS) -out results $(FLAGS)
+# The second command adds runs to the experiments whose detection times vary the most.
+compare-profiles: ## * failure detection under the host profiles; FLAGS='-only here' keeps the results of v0.7.0
+	$(GO) run ./sim/cmd/compare -profiles -seeds 15 -out results $(FLAGS)
+	$(GO) run ./sim/cmd/compare -profiles -seeds 101 -run 'kit/.*/loss|dskit/.*/no-streams' -out results $(FLAGS)
 
 compare-data: ## * how fast a replicated map spreads changes; needs 3 GB of memory
 	$(GO) run ./sim/data -out results

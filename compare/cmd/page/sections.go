@@ -46,6 +46,63 @@ var sections = []section{
 		},
 	},
 	{
+		title: "Inside applications",
+		text: "Simulated clusters under *host profiles*, which model the transport, timing and " +
+			"delegates of an application. Serf runs with Consul's merge rule. A vanished host " +
+			"drops packets and dials silently. Each ratio is this library's median time until all" +
+			" healthy nodes have removed the failed nodes, divided by the median of v0.7.0. A " +
+			"cell gives a fresh cluster, and then a cluster that has lost 300 workers. The goal " +
+			"is at most 1.1, or 2 if all nodes stall, without false positives among healthy " +
+			"nodes. Each library has 15 runs per figure, or 101 where the times vary the most: " +
+			"for packet loss under ckit and dskit, and for the host that cannot connect under " +
+			"dskit.",
+		file:   "profiles.txt",
+		header: []string{"Plain UDP", "Serf", "ckit", "dskit"},
+		cells:  []int{1, 2, 3, 4},
+		rows: []rowSelector{
+			{"1 of 6 processes crashes", `^Ratio for crash:`},
+			{"1 of 6 hosts vanishes", `^Ratio for vanish-1:`},
+			{"3 of 6 hosts vanish", `^Ratio for vanish-3:`},
+			{"4 of 12 hosts vanish", `^Ratio for vanish-4:`},
+			{"1 of 6 hosts vanishes after another has left", `^Ratio for leave:`},
+			{"1 of 8 hosts vanishes while 3 are partitioned off", `^Ratio for split:`},
+			{"1 of 6 hosts vanishes while a link is cut", `^Ratio for cut:`},
+			{"1 of 6 hosts vanishes while another receives nothing", `^Ratio for deaf:`},
+			{"1 of 6 hosts vanishes while another cannot connect", `^Ratio for no-streams:`},
+			{"1 of 6 hosts vanishes while another stalls for 16 s at a time", `^Ratio for stall:`},
+			{"1 of 6 hosts vanishes during 25% packet loss", `^Ratio for loss:`},
+			{"1 of 5 processes crashes while all stall for half of each second", `^Ratio for busy:`},
+			{"1 of 6 hosts vanishes after 25% loss, with all UDP blocked and stalls", `^Ratio for no-udp:`},
+			{"False positives in all runs, v0.7.0", `^v0.7.0: false positives`},
+			{"False positives in all runs, this library", `^This library: false positives`},
+		},
+	},
+	{
+		title: "Real ckit and dskit",
+		text: "Processes that import ckit or dskit, each in its own network namespace. The " +
+			"*reference* is v0.7.0 for ckit, and Grafana's fork for dskit. The ckit nodes rejoin " +
+			"their peers every minute, and the dskit nodes write a heartbeat every 5 s. Detection" +
+			" lasts until no survivor lists a vanished host; member lists are polled twice per " +
+			"second. Log lines at the level info or above are counted until 90 s after the " +
+			"detection. False positives are summed over a few runs, and the other figures give " +
+			"the median and the worst run.",
+		file: "hosts.txt",
+		header: []string{
+			"Detection, reference, s",
+			"Detection, this library, s",
+			"False positives, reference",
+			"False positives, this library",
+			"Log lines per node, reference",
+			"Log lines per node, this library",
+		},
+		cells: []int{1, 2, 4, 5, 6, 7},
+		rows: []rowSelector{
+			{"ckit, 1 of 6 hosts vanishes", `^ckit, 1 of 6`},
+			{"ckit, 3 of 6 hosts vanish", `^ckit, 3 of 6`},
+			{"dskit, 4 of 12 hosts vanish", `^dskit, 4 of 12`},
+		},
+	},
+	{
 		title: "Faster detection",
 		text: "A simulated cluster of 128 nodes with different failure detector settings. Detection" +
 			" times run from a crash to its first report. The false positives are about healthy " +
