@@ -180,8 +180,7 @@ func (lim *sendLimiter) limitFor(kind sendKind, clusterSize int) rateLimit {
 		}
 	case sendFinalProbe: // each takes several packets and a stream, hence the long interval
 		return rateLimit{
-			cost:  pingsPerRetry * pingCost,
-			burst: unverifiedBurst, interval: mulDuration(cfg.ackTimeout(), 16), perSubnet: true,
+			cost: pingCost, burst: unverifiedBurst, interval: mulDuration(cfg.ackTimeout(), 16), perSubnet: true,
 		}
 	case sendAddressCheck:
 		return rateLimit{burst: unverifiedBurst, interval: cfg.addressCheckTimeout(), perSubnet: true}
