@@ -736,6 +736,20 @@ func TestFinalProbesCompleteOnOverloadedNode(t *testing.T) {
 	}
 }
 
+// A suspect that receives no packets cannot refute, and its final probes may fall into stalls.
+func TestSuspicionEndsWithFallbackAckToLaterPeriodicProbe(t *testing.T) {
+	c := newTestCore(t)
+	c.addMembers("x", "a", "b", "d")
+	earlier := c.startProbeOf("x")
+	c.advance(time.Millisecond)
+	c.receiveSuspect("x", 1, "a")
+	c.handleFallbackAck(c.now, earlier.seq)
+	require.Equal(t, "suspect@1", c.view("x"), "the ack may predate the failure")
+	c.advance(c.cfg.ProbeInterval)
+	c.handleFallbackAck(c.now, c.startProbeOf("x").seq)
+	require.Equal(t, "alive@1", c.view("x"))
+}
+
 // The grace period.
 
 // largeCoreWithSuspect returns a core that knows 100 members besides x, which other members
