@@ -20,15 +20,19 @@ const (
 // flush waits until the queued packets have been written, the transport stops making progress, or
 // ctx ends.
 func (o *outbound) flush(ctx context.Context) {
-	fewest := o.numQueuedPackets()
+	fewest := o.numUnsentPackets()
 	progressAt := time.Now()
 	for fewest > 0 && time.Since(progressAt) < o.flushTimeout() && sleepContext(ctx, time.Millisecond) {
-		if n := o.numQueuedPackets(); n < fewest {
+		if n := o.numUnsentPackets(); n < fewest {
 			fewest = n
 			progressAt = time.Now()
 		}
 	}
 }
+
+// numUnsentPackets returns the number of packets in the dial gate and the send queues. It counts
+// them in the order in which they move, so that it does not overlook any.
+func (o *outbound) numUnsentPackets() int { return o.gate.numHeld() + o.numQueuedPackets() }
 
 // flushTimeout returns how long flush waits for the next packet to be written.
 func (o *outbound) flushTimeout() time.Duration {
