@@ -92,15 +92,22 @@ func (r *handoverRound) run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // ends the remaining transfers
 	if err := r.awaitFirstAck(ctx); err != nil {
-		numAcked := 0
-		for _, t := range r.transfers {
-			numAcked = max(numAcked, t.currentStatus().numAcked)
-		}
-		r.collector.putBack(r.data.msgs[numAcked:])
+		r.collector.putBack(r.unackedMessages())
 		return err
 	}
 	r.awaitOtherAcks(ctx)
 	return nil
+}
+
+// unackedMessages returns the broadcasts that the most advanced transfer has yet to deliver.
+func (r *handoverRound) unackedMessages() []string {
+	unacked := r.data.msgs
+	for _, t := range r.transfers {
+		if rest := t.data.msgs[t.currentStatus().numAcked:]; len(rest) < len(unacked) {
+			unacked = rest
+		}
+	}
+	return unacked
 }
 
 // awaitFirstAck starts transfers until one has succeeded. It replaces a member that declines, and
@@ -181,8 +188,33 @@ func (r *handoverRound) timeoutError(ctx context.Context) error {
 func (r *handoverRound) startTransfers(ctx context.Context, members []*Node) {
 	numMembers := len(r.transfers) + len(members)
 	for _, n := range members {
-		r.start(ctx, newTransfer(r.effectRunner, n, r.data, (r.data.numCopies+numMembers-1)/numMembers))
+		r.start(ctx, newTransfer(r.effectRunner, n, r.dataForMember(), (r.data.numCopies+numMembers-1)/numMembers))
 	}
+}
+
+// dataForMember returns the data for one more transfer.
+//
+// A hashicorp/memberlist node may not rebroadcast the first of several packets that arrive in quick
+// succession. If some members depend on such rebroadcasts, each transfer therefore begins with a
+// different message.
+func (r *handoverRound) dataForMember() handoverData {
+	data := r.data
+	size := 0
+	for _, msg := range data.msgs {
+		size += len(msg) + userOverhead
+	}
+	if size <= r.outbound.framer.gossipSpace() {
+		return data
+	}
+	var needsLegacyRebroadcasts bool
+	r.engine.read(func(c *core, now instant) {
+		needsLegacyRebroadcasts = c.policy.mayBeMixed(now) && c.table.numLive()-1 > data.numCopies
+	})
+	if needsLegacyRebroadcasts {
+		first := r.random.IntN(len(data.msgs))
+		data.msgs = slices.Concat(data.msgs[first:], data.msgs[:first])
+	}
+	return data
 }
 
 // tryFormerMembers starts transfers to the nodes that have recently left or died. In a fast rolling

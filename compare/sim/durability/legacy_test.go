@@ -96,3 +96,42 @@ func TestHandoverReachesLegacyNode(t *testing.T) {
 		}
 	}
 }
+
+// The members that the handover does not serve depend on the rebroadcasts of those that it does.
+func TestHandoverSpreadsAmongRebroadcastingLegacyNodes(t *testing.T) {
+	const numLegacy, numMessages = 20, 100
+	synctest.Test(t, func(t *testing.T) {
+		c := cluster.New[struct{}](cluster.Options{Conditions: simnet.LAN()})
+		defer c.Close()
+		apps := make([]node.App, numLegacy+1)
+		for number := range apps {
+			p, err := c.Start(number, netip.AddrPort{}, func(p *cluster.Process[struct{}], o *node.Options) {
+				p.Library = theirs.Library{}
+				if number == numLegacy {
+					p.Library = ours.Library{}
+				}
+				apps[number].Configure(o)
+				o.Name = fmt.Sprint("n", number)
+				o.PushPullInterval = time.Hour
+			})
+			require.NoError(t, err)
+			for seed := range number {
+				_, err = p.Join(c.Addr(seed))
+				require.NoError(t, err)
+			}
+		}
+		time.Sleep(10 * time.Second)
+
+		for i := range numMessages {
+			apps[numLegacy].Broadcast(fmt.Sprintf("%200d", i))
+		}
+		require.NoError(t, c.Node(numLegacy).Leave(5*time.Second))
+		require.NoError(t, c.Kill(numLegacy))
+		time.Sleep(30 * time.Second)
+		numDelivered := 0
+		for number := range numLegacy {
+			numDelivered += apps[number].Broadcasts()
+		}
+		require.GreaterOrEqual(t, numDelivered, numLegacy*numMessages*98/100)
+	})
+}
