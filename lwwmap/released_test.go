@@ -3,8 +3,10 @@ package lwwmap
 // This file tests compatibility with data written by released versions.
 
 import (
+	"encoding/hex"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -13,7 +15,7 @@ import (
 
 // The states and messages of every released version must decode completely.
 func TestReleasedFormatsAreRead(t *testing.T) {
-	for _, version := range []string{"8fe12fc", "38488e6", "bb37cbd"} {
+	for _, version := range []string{"8fe12fc", "38488e6", "bb37cbd", "00e29814"} {
 		t.Run(version, func(t *testing.T) { checkReleasedFormats(t, version) })
 	}
 }
@@ -42,4 +44,34 @@ func checkReleasedFormats(t *testing.T, version string) {
 		require.Equal(t, key, got)
 	}
 	require.Equal(t, map[string]any{"colour": "blue"}, content(m))
+}
+
+// Two maps reconcile with the same messages as two maps of a released version, so each of them
+// could have been talking to that version.
+func TestReleasedReconciliationIsReplayed(t *testing.T) {
+	recording, err := os.ReadFile("testdata/released/00e29814/reconcile")
+	require.NoError(t, err)
+	now := func() time.Time { return time.Date(2026, 12, 28, 0, 0, 0, 0, time.UTC) }
+	a := New(Options[string]{Node: "a", Now: now})
+	require.NoError(t, a.Set("sky", "blue"))
+	require.NoError(t, a.Set("sea", "gray"))
+	b := New(Options[string]{Node: "b", Now: now})
+	b.Merge(a.State())
+	require.NoError(t, a.Delete("sea"))
+	require.NoError(t, a.Set("sun", "red"))
+	require.NoError(t, b.Set("grass", "green"))
+
+	var sent []string
+	var msg []byte
+	for turn := 0; turn == 0 || len(msg) > 0; turn++ {
+		msg, _, err = []*Map[string]{a, b}[turn%2].Reconcile(msg)
+		require.NoError(t, err)
+		if len(msg) > 0 {
+			sent = append(sent, hex.EncodeToString(msg))
+		}
+	}
+	require.Equal(t, strings.Fields(string(recording)), sent)
+	want := map[string]string{"sky": "blue", "sun": "red", "grass": "green"}
+	require.Equal(t, want, content(a))
+	require.Equal(t, want, content(b))
 }

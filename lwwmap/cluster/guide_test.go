@@ -105,6 +105,14 @@ func TestGuideLoadsOnlyIntactFile(t *testing.T) {
 	require.Equal(t, saved.State(), loaded.State())
 }
 
+func TestGuideLoadsFileOfReleasedVersion(t *testing.T) {
+	m := lwwmap.New(lwwmap.Options[string]{})
+	require.NoError(t, load(m, "../testdata/released/00e29814/saved.gz"))
+	require.Equal(t, 521, m.Len())
+	value, _ := m.Get("during-stop")
+	require.Equal(t, "v", value)
+}
+
 func TestGuideSweepRemovesEntriesUntilOwnerReturns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startReconciling(t, 3, nil)

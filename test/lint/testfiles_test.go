@@ -16,7 +16,7 @@ var crossCuttingTests = []string{
 	"helpers*_test.go",    // fixtures that several test files share
 	"memory_test.go",      // the memory that a complete node retains or hands out
 	"paper_test.go",       // the rules of SWIM and Lifeguard
-	"released_test.go",    // compatibility with released versions
+	"released*_test.go",   // compatibility with released versions
 	"state_model_test.go", // the model check of all state transitions
 	"vectors_test.go",     // the messages recorded from hashicorp/memberlist
 }

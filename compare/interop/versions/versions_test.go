@@ -28,15 +28,16 @@ const (
 	checkout    = "../../.."
 
 	// Released commits of this library.
-	earlyRelease = "8fe12fc82ee1613c67dcad6033a06a4e6fdd2f71"
-	lastRelease  = "bb37cbdf8a94704de9f1ce20b093bd1b12ddddec"
+	earlyRelease  = "8fe12fc82ee1613c67dcad6033a06a4e6fdd2f71"
+	middleRelease = "bb37cbdf8a94704de9f1ce20b093bd1b12ddddec" // the last one without the handover
+	lastRelease   = "00e29814ed3d64ffa506eb14a488a97be5e7aecc"
 )
 
 // TestAllVersionsFormOneCluster takes nodes of all versions through joins, updates, broadcasts,
 // crashes, restarts and leaves, with and without encryption. In each step every version acts once,
 // and all other nodes must observe the result.
 func TestAllVersionsFormOneCluster(t *testing.T) {
-	runLifecycle(t, []string{"v0.2.0", "v0.3.0", "v0.5.0", "v0.7.0", earlyRelease, lastRelease, ours}, "plain.go")
+	runLifecycle(t, []string{"v0.2.0", "v0.3.0", "v0.5.0", "v0.7.0", earlyRelease, middleRelease, lastRelease, ours}, "plain.go")
 }
 
 // TestReleasedVersionPassesInteropTests runs the mixed-cluster tests of package interop with
@@ -114,7 +115,7 @@ func build(t *testing.T, versions []string, settings string) map[string]string {
 			root, err := filepath.Abs(checkout)
 			require.NoError(t, err)
 			child.Go(t, dir, "mod", "edit", "-replace="+child.Theirs+"="+root)
-		case version == earlyRelease, version == lastRelease:
+		case version == earlyRelease, version == middleRelease, version == lastRelease:
 			child.Go(t, dir, "mod", "edit", "-replace="+child.Theirs+"="+releasedSource(t, version))
 		case version == fork:
 			child.Go(t, dir, "mod", "edit", "-replace="+child.Theirs+"="+fork)
