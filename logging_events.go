@@ -129,6 +129,8 @@ var (
 		"This node has keys, but accepts clear text: set Config.GossipVerifyIncoming once all nodes encrypt")
 	publicPlaintext = newLogEvent(slog.LevelWarn, "Public address without encryption",
 		"Binding to public address without encryption! The address is %s", "addr")
+	peersUnverified = newLogEvent(slog.LevelWarn, "TLS does not verify all peers",
+		"TLS admits peers without a verified certificate, unless the application's callbacks reject them: %s", "setting")
 	certificateDeferred = newLogEvent(slog.LevelInfo, "The new certificate is not presented yet",
 		"The new certificate in %s is not presented yet, because it has not been valid for a minute", "path")
 	tlsFilesUnusable = newLogEvent(slog.LevelWarn,

@@ -49,6 +49,10 @@ type TLSTransportConfig struct {
 	//
 	// GetCertificate, GetClientCertificate, GetConfigForClient, VerifyConnection and
 	// VerifyPeerCertificate work as they do in crypto/tls.
+	//
+	// With InsecureSkipVerify or any other ClientAuth, a peer without a verified certificate can
+	// become a member unless the application's callbacks reject it, and the transport logs a
+	// warning.
 	TLS *tls.Config
 
 	// GetTLS returns the configuration to use from now on, under the same rules as the TLS field.
@@ -151,6 +155,8 @@ type TLSTransport struct {
 	rejections  certRejections
 	emit        emitter
 	dialRaw     func(ctx context.Context, network, addr string) (net.Conn, error)
+
+	hasWarnedOfLaxSetting atomic.Bool // see warnOfLaxSetting
 
 	// random jitters redials. It is replaced by the node's generator, which a test can seed.
 	random atomic.Pointer[rand.Rand]
@@ -348,6 +354,7 @@ func (t *TLSTransport) attach(node *transportHandler) error {
 	if node.random != nil {
 		t.random.Store(node.random)
 	}
+	t.warnOfLaxSetting(t.current.Load())
 	return nil
 }
 

@@ -18,6 +18,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 	"time"
 )
 
@@ -49,6 +50,10 @@ type tlsSetup struct {
 	source     *tls.Config
 	server     *tls.Config                                        // for incoming connections
 	verifyPeer func(node string, state tls.ConnectionState) error // nil if VerifyPeer is not set
+
+	// laxSetting describes a setting with which crypto/tls admits a peer without a verified
+	// certificate. It is nil if there is none, or until GetConfigForClient has returned one.
+	laxSetting atomic.Pointer[string]
 }
 
 // loadSetup calls GetTLS and builds a tlsSetup from the result. It returns current if the
@@ -64,7 +69,25 @@ func (c *TLSTransportConfig) loadSetup(current *tlsSetup) (*tlsSetup, error) {
 	if err := validateTLSConfig(source); err != nil {
 		return nil, fmt.Errorf("TLSTransportConfig: %w", err)
 	}
-	return &tlsSetup{source: source, server: serverTLSConfig(source), verifyPeer: c.VerifyPeer}, nil
+	s := &tlsSetup{source: source, verifyPeer: c.VerifyPeer}
+	s.server = s.serverConfig(source)
+	if source.InsecureSkipVerify {
+		s.noteLaxSetting("InsecureSkipVerify is set")
+	}
+	return s, nil
+}
+
+func (s *tlsSetup) noteLaxSetting(description string) { s.laxSetting.Store(&description) }
+
+// warnOfLaxSetting logs a warning, once per transport, if s admits peers without a verified
+// certificate. The application's callbacks do not suppress it, because what they check is unknown:
+// VerifyNodeName, for example, accepts a self-signed certificate.
+func (t *TLSTransport) warnOfLaxSetting(s *tlsSetup) {
+	if setting := s.laxSetting.Load(); setting != nil {
+		if !t.hasWarnedOfLaxSetting.Swap(true) {
+			t.log.Load().write(peersUnverified, *setting)
+		}
+	}
 }
 
 // currentSetup reloads the TLS configuration and returns it. GetTLS may hang, for example while
@@ -211,7 +234,7 @@ func newWrongCertificateError(node string, cause error) error {
 }
 
 // validateTLSConfig rejects a configuration that would prevent nodes from connecting, or would
-// allow outsiders to connect.
+// trust public CAs by default.
 func validateTLSConfig(c *tls.Config) error {
 	if c == nil {
 		return errors.New("TLS is missing: the configuration is nil")
@@ -249,12 +272,15 @@ func baseTLSConfig(c *tls.Config) *tls.Config {
 	return c
 }
 
-// serverTLSConfig returns the configuration for incoming connections, on which the peer must
-// present a certificate.
-func serverTLSConfig(c *tls.Config) *tls.Config {
+// serverConfig returns the configuration for incoming connections. The peer must present a trusted
+// certificate, unless the application has chosen another ClientAuth.
+func (s *tlsSetup) serverConfig(c *tls.Config) *tls.Config {
 	server := baseTLSConfig(c)
 	if server.ClientAuth == tls.NoClientCert {
 		server.ClientAuth = tls.RequireAndVerifyClientCert
+	}
+	if server.ClientAuth != tls.RequireAndVerifyClientCert {
+		s.noteLaxSetting("ClientAuth is " + server.ClientAuth.String())
 	}
 	server.ClientCAs = cmp.Or(server.ClientCAs, server.RootCAs)
 	if server.ClientSessionCache == nil {
@@ -274,7 +300,7 @@ func serverTLSConfig(c *tls.Config) *tls.Config {
 		if chosen.ClientCAs == nil && chosen.RootCAs == nil {
 			chosen.ClientCAs = server.ClientCAs
 		}
-		return serverTLSConfig(chosen), nil
+		return s.serverConfig(chosen), nil
 	}
 	return server
 }

@@ -9,6 +9,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
+	"fmt"
 	"io"
 	"log"
 	"net"
@@ -534,4 +535,82 @@ func TestTLSConfigCallbacksAreCalled(t *testing.T) {
 		require.ErrorContains(t, tlsStreamError(t, untrusted, a, "a"), "certificate",
 			"the result of GetConfigForClient must be just as strict")
 	})
+}
+
+// RFC 5280 gives a certificate that does not expire the date 9999-12-31.
+func TestTLSExpiryMetricsHoldDistantDates(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		n := newTLSNet(t)
+		template := n.template("a")
+		template.NotAfter = time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC)
+		a := n.open("a", func(c *TLSTransportConfig) { c.TLS.Certificates = []tls.Certificate{n.issue(template)} })
+		got := make(map[string]float64)
+		a.EachMetric(func(name, _, _, _ string, value float64, _ []string) { got[name] = value })
+		require.Equal(t, float64(template.NotAfter.Unix()), got["memberlist_tls_certificate_expiry_seconds"])
+		require.Equal(t, float64(template.NotAfter.AddDate(0, 0, -7).Unix()), got["memberlist_tls_certificate_due_seconds"])
+	})
+}
+
+func TestTLSWarnsOnceAboutUnverifiedPeers(t *testing.T) {
+	const warning = "without a verified certificate"
+	clientAuth := func(auth tls.ClientAuthType) func(*tls.Config) {
+		return func(c *tls.Config) { c.ClientAuth = auth }
+	}
+	perClient := func(change func(*tls.Config)) func(*tls.Config) {
+		return func(c *tls.Config) {
+			chosen := c.Clone()
+			change(chosen)
+			c.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) { return chosen, nil }
+		}
+	}
+	skipVerify := func(c *tls.Config) { c.InsecureSkipVerify = true }
+	for name, test := range map[string]struct {
+		change  func(*tls.Config)
+		setting string // empty if all peers are verified
+	}{
+		"default":             {clientAuth(tls.NoClientCert), ""},
+		"required":            {clientAuth(tls.RequireAndVerifyClientCert), ""},
+		"requested":           {clientAuth(tls.RequestClientCert), "ClientAuth is RequestClientCert"},
+		"any":                 {clientAuth(tls.RequireAnyClientCert), "ClientAuth is RequireAnyClientCert"},
+		"if given":            {clientAuth(tls.VerifyClientCertIfGiven), "ClientAuth is VerifyClientCertIfGiven"},
+		"undefined":           {clientAuth(5), "ClientAuth is ClientAuthType(5)"},
+		"skipped":             {skipVerify, "InsecureSkipVerify is set"},
+		"if given per client": {perClient(clientAuth(tls.VerifyClientCertIfGiven)), "ClientAuth is VerifyClientCertIfGiven"},
+		"skipped per client":  {perClient(skipVerify), ""}, // a server ignores the field
+	} {
+		for _, isReloaded := range []bool{false, true} {
+			t.Run(fmt.Sprint(name, ", reloaded ", isReloaded), func(t *testing.T) {
+				inBubble(t, func(t *testing.T) {
+					n := newTLSNet(t)
+					changed := n.config("a")
+					test.change(changed)
+					var current atomic.Pointer[tls.Config]
+					current.Store(changed)
+					if isReloaded {
+						current.Store(n.config("a"))
+					}
+					a := n.open("a", func(c *TLSTransportConfig) {
+						c.Logger = nil // the node's log
+						c.GetTLS = func() (*tls.Config, error) { return current.Load(), nil }
+					})
+					var lines logBuffer
+					cfg := DefaultLANConfig()
+					cfg.Name, cfg.Transport, cfg.LogOutput = "a", a, &lines
+					newTestCluster(t).start(cfg)
+					want := min(len(test.setting), 1)
+					if !isReloaded && changed.GetConfigForClient == nil {
+						require.Len(t, lines.containing(warning, test.setting), want, "before the first connection")
+					}
+					b := n.open("b")
+					for range 2 {
+						current.Store(changed.Clone())
+						conn, err := b.DialAddressTimeout(a.namedAddr(), time.Second)
+						require.NoError(t, err)
+						require.NoError(t, conn.Close())
+					}
+					require.Len(t, lines.containing(warning, test.setting), want)
+				})
+			})
+		}
+	}
 }

@@ -30,6 +30,7 @@ func (t *TLSTransport) dialNode(ctx context.Context, c *tlsConn, p *tlsPeer, to 
 	if err != nil {
 		return err
 	}
+	t.warnOfLaxSetting(setup)
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(timeout, maxPeriod))
 	defer cancel()
 	defer context.AfterFunc(t.ctx, cancel)()
@@ -146,6 +147,7 @@ func (t *TLSTransport) acceptNode(c *tlsConn, raw net.Conn) (h tlsHello, err err
 		t.rejections.recordFailedHandshake(c, err)
 		return h, wrapHandshakeError(err)
 	}
+	t.warnOfLaxSetting(setup) // after the handshake, which calls GetConfigForClient
 	if c.ConnectionState().NegotiatedProtocol == "" {
 		return h, errNotANode
 	}

@@ -85,7 +85,7 @@ func unixSeconds(t time.Time) float64 {
 	if t.IsZero() {
 		return 0
 	}
-	return math.Round(float64(t.UnixNano())/1e6) / 1e3
+	return float64(t.Round(time.Millisecond).UnixMilli()) / 1e3 // UnixNano overflows after 2262
 }
 
 // secondsSince returns the number of seconds from then to now, rounded up. Rounding down would make
