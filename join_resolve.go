@@ -245,10 +245,16 @@ func (r *resolver) resolveSRVTargets(ctx context.Context, entry string, hosts []
 	return found[:min(len(found), maxSRVAddrs)], nil
 }
 
-// resolveTarget returns the addresses of a single host, looking it up if necessary.
+// resolveTarget returns the addresses of a single host, looking it up if necessary. It returns at
+// least one address or an error.
 func (r *resolver) resolveTarget(ctx context.Context, t joinTarget) (list []Address, err error) {
 	if len(t.ips) == 0 {
-		if t.ips, err = r.lookupIPs(ctx, t.host); err != nil {
+		t.ips, err = r.lookupIPs(ctx, t.host)
+		t.ips = usableAddrs(t.ips)
+		if err == nil && len(t.ips) == 0 {
+			err = errors.New("no addresses found")
+		}
+		if err != nil {
 			if strings.ContainsFunc(t.host, func(r rune) bool { return r > unicode.MaxASCII }) {
 				err = fmt.Errorf("%w (write a non-ASCII name in its Punycode form, which begins with xn--)", err)
 			}
@@ -268,19 +274,14 @@ func (r *resolver) resolveTarget(ctx context.Context, t joinTarget) (list []Addr
 func (r *resolver) lookupIPs(ctx context.Context, host string) ([]netip.Addr, error) {
 	if r.hasCustomServers() {
 		if ips, err := r.hostsFileIPs(ctx, "ip", host); err == nil {
-			return usableAddrs(ips), nil
+			return ips, nil
 		}
 		records, _, notFound := r.query(ctx, host, dns.TypeA, dns.TypeAAAA)
 		if ips := usableAddrs(recordAddrs(records)); len(ips) > 0 || notFound != nil {
 			return ips, notFound
 		}
 	}
-	ips, err := r.systemIPs(ctx, "ip", host)
-	ips = usableAddrs(ips)
-	if err == nil && len(ips) == 0 {
-		err = errors.New("no addresses found")
-	}
-	return ips, err
+	return r.systemIPs(ctx, "ip", host)
 }
 
 // lookupSRV returns the hosts in the SRV records of target. It queries the name servers directly,

@@ -389,17 +389,21 @@ func TestResolverChecksHostsFileFirst(t *testing.T) {
 	require.Empty(t, queries())
 }
 
-// Name servers that block a name respond with addresses that lead nowhere, or back to the client.
+// Name servers and hosts files block a name with addresses that lead nowhere, or back to the
+// client. A name without any other address is an error.
 func TestResolverDropsSinkholeAddresses(t *testing.T) {
 	const host = "blocked.example.com"
-	s := &fakeSystemResolver{ips: map[string][]string{host: {"0.0.0.0", "::", "224.0.0.1"}}}
-	r, _ := testResolver(t, "", s)
-	_, err := r.resolve(t.Context(), host, false)
-	require.ErrorContains(t, err, "no addresses found")
-	s.ips[host] = append(s.ips[host], "10.0.0.1")
-	list, err := r.resolve(t.Context(), host, false)
-	require.NoError(t, err)
-	require.Equal(t, []string{"10.0.0.1:7946"}, addressStrings(list))
+	for source, path := range map[string]string{"system resolver": "", "hosts file": writeResolvConf(t, closedPort(t))} {
+		s := &fakeSystemResolver{ips: map[string][]string{host: {"0.0.0.0", "::", "224.0.0.1"}}}
+		r, _ := testResolver(t, path, s)
+		r.hostsFileIPs = s.lookupIPs
+		_, err := r.resolve(t.Context(), host, false)
+		require.ErrorContains(t, err, "no addresses found", source)
+		s.ips[host] = append(s.ips[host], "10.0.0.1")
+		list, err := r.resolve(t.Context(), host, false)
+		require.NoError(t, err, source)
+		require.Equal(t, []string{"10.0.0.1:7946"}, addressStrings(list), source)
+	}
 }
 
 // All name servers in the file are read, whichever editor saved it.
