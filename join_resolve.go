@@ -1,7 +1,7 @@
 package memberlist
 
-// This file parses seeds and resolves them to addresses. A seed, or entry, is an IP address, a host
-// name or a DNS SRV name, with an optional node name and port.
+// This file resolves seeds to addresses, with the system resolver or the name servers in
+// Config.DNSConfigPath.
 
 import (
 	"cmp"
@@ -10,137 +10,12 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
-	"slices"
-	"strconv"
 	"strings"
 	"time"
 	"unicode"
 
 	"github.com/miekg/dns"
 )
-
-// splitEntries normalizes a seed list: it trims white space and drops empty entries. An element
-// that contains commas, semicolons or line breaks, as users type them into a flag or a file, is
-// split into several entries.
-func splitEntries(list []string) []string {
-	var entries []string
-	for _, text := range list {
-		parts := []string{text}
-		if !isSingleEntry(text) {
-			parts = strings.FieldsFunc(text, isSeparator)
-		}
-		for _, part := range parts {
-			part = trimSpace(part)
-			if part != "" {
-				entries = append(entries, part)
-			}
-		}
-	}
-	return entries
-}
-
-// isSingleEntry reports whether text is one entry even if it contains separators. That is the case
-// if the separators are all in the node name, before the slash, and the text before the first one
-// is not a valid entry by itself.
-func isSingleEntry(text string) bool {
-	name, host, named := strings.Cut(text, "/")
-	parts := strings.FieldsFunc(name, isSeparator)
-	if !named || len(parts) == 0 || strings.ContainsFunc(host, isSeparator) {
-		return false
-	}
-	_, err := parseJoinTarget(parts[0], maxPort)
-	return err != nil
-}
-
-// joinTarget is a parsed seed entry, or one of the hosts that an SRV entry expands to.
-type joinTarget struct {
-	node string // node name before the first slash; may be empty
-	host string // name to look up, or the IP address as written in the entry
-	port uint16
-	ips  []netip.Addr // the host's addresses, if known without a lookup
-}
-
-// parseJoinTarget parses an entry of the form "[node/]host[:port]", where host is a host name, an
-// IPv4 address or an IPv6 address.
-func parseJoinTarget(entry string, defaultPort int) (joinTarget, error) {
-	var t joinTarget
-	rest := trimSpace(entry)
-	if scheme, _, ok := strings.Cut(rest, "://"); ok {
-		return joinTarget{}, fmt.Errorf("%q is a URL: give the host and the port without %q", rest, scheme+"://")
-	}
-	if node, afterSlash, ok := strings.Cut(rest, "/"); ok {
-		t.node = trimSpace(node)
-		ip, port, _ := splitHostPort(t.node, "")
-		_, ipErr := netip.ParseAddr(ip)
-		if _, prefixLenErr := strconv.ParseUint(afterSlash, 10, 8); ipErr == nil && prefixLenErr == nil {
-			return joinTarget{}, fmt.Errorf("%q is a network: give the address of a node", rest)
-		}
-		if (ipErr == nil || port != "") &&
-			(strings.EqualFold(afterSlash, "tcp") || strings.EqualFold(afterSlash, "udp")) {
-			return joinTarget{}, fmt.Errorf("%q names a protocol: give the host and the port without %q",
-				rest, "/"+afterSlash)
-		}
-		rest = trimSpace(afterSlash)
-		switch {
-		case t.node == "":
-			return joinTarget{}, errEmptyNodeName
-		case rest == "":
-			return joinTarget{}, fmt.Errorf("nothing follows the slash in %q", trimSpace(entry))
-		}
-	}
-	host, port, err := splitHostPort(rest, strconv.Itoa(defaultPort))
-	if err != nil {
-		return joinTarget{}, err
-	}
-	number, err := strconv.ParseUint(port, 10, 16)
-	if err != nil || number == 0 {
-		return joinTarget{}, withSuspiciousChar(fmt.Errorf("port %q is not a number from 1 to %d", port, maxPort), port)
-	}
-	t.host = host
-	t.port = uint16(number)
-	if ip, err := netip.ParseAddr(host); err == nil {
-		t.ips = []netip.Addr{ip.Unmap()}
-	}
-	switch {
-	case host == "":
-		return t, errors.New("host name is empty")
-	case strings.ContainsAny(host, "[]\"',;/"), strings.ContainsFunc(host, isBlank),
-		len(t.ips) == 0 && (strings.Contains(host, ":") || suspiciousChar(host) != ""):
-		return t, withSuspiciousChar(fmt.Errorf("%q is neither a host name nor an IP address", host), host)
-	}
-	return t, nil
-}
-
-// splitHostPort splits "host:port", and returns defaultPort if s has no port. A host in brackets
-// has a port if a colon follows the closing bracket. Any other host has a port if s contains
-// exactly one colon, so a bare IPv6 address has no port and "host:" has an empty one.
-func splitHostPort(s, defaultPort string) (host, port string, err error) {
-	if !strings.HasPrefix(s, "[") {
-		host, port, _ = strings.Cut(s, ":")
-		if strings.Count(s, ":") == 1 {
-			return host, port, nil
-		}
-		return s, defaultPort, nil
-	}
-	host, rest, closed := strings.Cut(s[1:], "]")
-	if !closed {
-		return "", "", fmt.Errorf("missing ']' in %q", s)
-	}
-	if rest == "" {
-		return host, defaultPort, nil
-	}
-	port, hasPort := strings.CutPrefix(rest, ":")
-	if !hasPort {
-		return "", "", fmt.Errorf("expected a port after ']', found %q", rest)
-	}
-	return host, port, nil
-}
-
-// isSRVName reports whether host has the form of an SRV name, "_service._proto.name".
-func isSRVName(host string) bool {
-	labels := strings.SplitN(host, ".", 3)
-	return len(labels) == 3 && strings.HasPrefix(labels[0], "_") && strings.HasPrefix(labels[1], "_") && labels[2] != ""
-}
 
 // Limits on the number of hosts, and of their addresses, that are used from one SRV name.
 const (
@@ -150,14 +25,6 @@ const (
 
 // systemDNSConfig is the configuration file of the system resolver.
 const systemDNSConfig = "/etc/resolv.conf"
-
-// ednsUDPSize is the largest UDP response, in bytes, that name servers may send (RFC 6891).
-// Datagrams of this size pass through all networks.
-const ednsUDPSize = 1232
-
-// dnsQueryTimeout limits a single DNS query. Many networks drop TCP traffic to name servers, and
-// there must be time left for the alternatives.
-const dnsQueryTimeout = 2 * time.Second
 
 // resolver resolves the entries of Join and Config.Seeds to addresses. It does not cache, so every
 // call sees the current DNS records. It is safe for concurrent use.
@@ -316,170 +183,13 @@ func (r *resolver) lookupSRV(ctx context.Context, target joinTarget, isRetry boo
 	return found[:min(len(found), maxSRVTargets)]
 }
 
-// query requests records of the given types for host from the name servers in r.configPath. Like
-// the system resolver, it tries the names of the search list in order. extra holds the additional
-// records of the responses. notFound is non-nil only if the servers responded, and there are either
-// no such records or only unusable addresses.
-func (r *resolver) query(ctx context.Context, host string, types ...uint16) (records, extra []dns.RR, notFound error) {
-	config, err := r.loadDNSConfig()
-	if err != nil {
-		return nil, nil, nil
-	}
-	hasWantedType := func(rr dns.RR) bool { return slices.Contains(types, rr.Header().Rrtype) }
-	isUsable := func(rr dns.RR) bool {
-		ips := recordAddrs([]dns.RR{rr})
-		return hasWantedType(rr) && len(usableAddrs(ips)) == len(ips)
-	}
-	// Some servers drop only AAAA queries. Each type therefore has its own list of servers, so that
-	// a server that does not respond to one type is still queried for the types before it.
-	servers := make([][]string, len(types))
-	for i := range servers {
-		servers[i] = slices.Clone(config.Servers)
-	}
-	for _, name := range config.NameList(host) {
-		if _, valid := dns.IsDomainName(name); !valid {
-			continue
-		}
-		numResponses := 0
-		for i, t := range types {
-			servers[i] = slices.DeleteFunc(servers[i], func(server string) bool {
-				return !slices.Contains(servers[0], server)
-			})
-			if len(servers[i]) == 0 {
-				continue
-			}
-			req := new(dns.Msg).SetQuestion(name, t).SetEdns0(ednsUDPSize, false)
-			resp, err := r.queryServers(ctx, &servers[i], req)
-			if err != nil {
-				r.log.write(nameServersUnresponsive, host, err)
-				if len(servers[0]) == 0 {
-					return records, extra, nil
-				}
-				continue
-			}
-			// An empty response implies nothing about the other types, whereas a response that
-			// denies or blocks the name does.
-			numResponses++
-			if numResponses == len(types) || resp.Rcode == dns.RcodeNameError ||
-				slices.ContainsFunc(resp.Answer, hasWantedType) {
-				notFound = &net.DNSError{Err: "no such host", Name: host, Server: servers[i][0], IsNotFound: true}
-			}
-			records = append(records, resp.Answer...)
-			extra = append(extra, resp.Extra...)
-		}
-		if slices.ContainsFunc(records, isUsable) {
-			return records, extra, nil
-		}
-	}
-	return records, extra, notFound
-}
-
-// queryServers sends req to each server in order until one gives a definitive response. It tries
-// TCP first, because a long list of addresses does not fit in a datagram, and then UDP. A truncated
-// response is accepted, since some records are better than none. A server that does not respond is
-// removed from *servers, because every further query to it would take as long.
-func (r *resolver) queryServers(ctx context.Context, servers *[]string, req *dns.Msg) (resp *dns.Msg, err error) {
-	for i := 0; i < len(*servers); {
-		for _, network := range []string{"tcp", "udp"} {
-			if resp, err = r.queryServer(ctx, network, (*servers)[i], req); resp != nil {
-				break
-			}
-		}
-		switch {
-		case err == nil:
-			return resp, nil
-		case resp == nil:
-			*servers = slices.Delete(*servers, i, i+1)
-		default:
-			i++
-		}
-	}
-	return nil, err
-}
-
-// queryServer sends req to one server. It waits no longer than dnsQueryTimeout, Config.TCPTimeout,
-// or a quarter of the time left until the deadline of ctx.
-//
-// It returns both a response and an error if the server responded but could not help: it failed,
-// refused the query, is not responsible for the name, or had no space for any record.
-func (r *resolver) queryServer(ctx context.Context, network, server string, req *dns.Msg) (*dns.Msg, error) {
-	timeout := min(r.cfg.TCPTimeout, r.queryTimeout)
-	if deadline, ok := ctx.Deadline(); ok {
-		timeout = min(timeout, time.Until(deadline)/4)
-	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	conn, err := r.dial(ctx, network, server)
-	if err != nil {
-		return nil, err
-	}
-	defer conn.Close()
-	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	client := dns.Client{Timeout: r.queryTimeout}
-	resp, _, err := client.ExchangeWithConnContext(ctx, req, &dns.Conn{Conn: conn})
-	switch {
-	case err != nil:
-		return nil, wrapContextError(ctx, err)
-	case !resp.Response:
-		return nil, fmt.Errorf("name server %s sent a query instead of a response", server)
-	case resp.Rcode == dns.RcodeNameError, len(resp.Answer) > 0 && resp.Rcode == dns.RcodeSuccess:
-		return resp, nil
-	case resp.Rcode != dns.RcodeSuccess, resp.Truncated, !resp.Authoritative && !resp.RecursionAvailable:
-		return resp, fmt.Errorf("name server %s returned %s and no records", server, dns.RcodeToString[resp.Rcode])
-	}
-	return resp, nil
-}
-
 // hasCustomServers reports whether Config.DNSConfigPath selects name servers other than the
 // system's.
 func (r *resolver) hasCustomServers() bool { return r.configPath != systemDNSConfig }
 
-// loadDNSConfig reads the file at r.configPath. Servers are returned as "host:port", because each
-// may have its own port.
-func (r *resolver) loadDNSConfig() (*dns.ClientConfig, error) {
-	const maxFileSize = 1 << 20
-	file := readFile(r.configPath, maxFileSize, false)
-	if file.err != nil {
-		return nil, file.err
-	}
-	text := strings.ReplaceAll(stripEncodingMarks(file.text), "\r", "\n")
-	config, err := dns.ClientConfigFromReader(strings.NewReader(text))
-	if err != nil {
-		return nil, err
-	}
-	if len(config.Servers) == 0 {
-		return nil, fmt.Errorf("no name server in %s", r.configPath)
-	}
-	for i, server := range config.Servers {
-		host, port, err := splitHostPort(server, config.Port)
-		if err != nil {
-			return nil, fmt.Errorf("name server in %s: %w", r.configPath, err)
-		}
-		config.Servers[i] = net.JoinHostPort(host, port)
-	}
-	return config, nil
-}
-
 // failDial is a dial function that always fails. It restricts a net.Resolver to the hosts file.
 func failDial(context.Context, string, string) (net.Conn, error) {
 	return nil, errors.New("DNS queries are disabled")
-}
-
-// recordAddrs returns the IP addresses in the A and AAAA records.
-func recordAddrs(records []dns.RR) (ips []netip.Addr) {
-	for _, rr := range records {
-		var raw net.IP
-		switch rr := rr.(type) {
-		case *dns.A:
-			raw = rr.A
-		case *dns.AAAA:
-			raw = rr.AAAA
-		}
-		if ip, ok := netip.AddrFromSlice(raw); ok {
-			ips = append(ips, ip)
-		}
-	}
-	return ips
 }
 
 // usableAddrs returns ips in order, without duplicates and with IPv4 addresses in their 4-byte
