@@ -30,6 +30,11 @@ func (m *Memberlist) Join(existing []string) (int, error) {
 //     like any other name on the system (see Config.DNSConfigPath), and all of its addresses are
 //     contacted.
 //   - "_service._proto.name", which stands for the hosts in the DNS SRV records of that name.
+//   - A name with a prefix that selects the lookup, as in Alloy, Loki, Mimir and Thanos.
+//     "dns+host:port" uses only A and AAAA records. "dnssrv+name" and "dnssrvnoa+name" use only SRV
+//     records, whatever the form of the name, and a port after the name replaces the ports in the
+//     records. Both resolve the hosts in the records, because a node dials IP addresses. A node name
+//     comes before the prefix.
 //   - A comma-separated list of the above.
 //
 // White space and empty entries are ignored, but it is an error if the entries contain nothing
@@ -147,7 +152,7 @@ func (j *joiner) joinEntry(
 		}
 		return []uint64{eventSeq}, nil
 	})
-	if target, _ := parseJoinTarget(entry, maxPort); len(joined) == 0 && !isRetry && isSRVName(target.host) {
+	if target, _ := parseJoinTarget(entry, maxPort); len(joined) == 0 && !isRetry && target.lookup != hostLookup {
 		joined, _ = j.joinEntry(entry, true, resolve, pushPull)
 	}
 	return joined, multierror.Append(nil, errs...).ErrorOrNil()

@@ -1,7 +1,7 @@
 package memberlist
 
 // This file parses seeds. A seed, or entry, is an IP address, a host name or a DNS SRV name, with
-// an optional node name and port.
+// an optional node name, lookup prefix and port.
 
 import (
 	"errors"
@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"strconv"
 	"strings"
+	"unicode"
 )
 
 // splitEntries normalizes a seed list: it trims white space and drops empty entries. An element
@@ -46,14 +47,52 @@ func isSingleEntry(text string) bool {
 
 // joinTarget is a parsed seed entry, or one of the hosts that an SRV entry expands to.
 type joinTarget struct {
-	node string // node name before the first slash; may be empty
-	host string // name to look up, or the IP address as written in the entry
-	port uint16
-	ips  []netip.Addr // the host's addresses, if known without a lookup
+	node   string // node name before the first slash; may be empty
+	lookup lookupKind
+	host   string       // name to look up, or the IP address as written in the entry
+	port   uint16       // 0 if the SRV records supply the ports
+	ips    []netip.Addr // the host's addresses, if known without a lookup
 }
 
-// parseJoinTarget parses an entry of the form "[node/]host[:port]", where host is a host name, an
-// IPv4 address or an IPv6 address.
+// lookupKind selects the DNS records that an entry stands for.
+type lookupKind uint8
+
+const (
+	hostLookup      lookupKind = iota // A and AAAA records
+	srvLookup                         // SRV records; a port in the entry replaces their ports
+	srvOrHostLookup                   // SRV records with their own ports, or else A and AAAA records
+)
+
+// cutLookupPrefix removes the prefix with which Thanos, Mimir, Loki and Alloy select a kind of
+// lookup. In those applications, "dnssrvnoa+" leaves the hosts of the SRV records to be resolved
+// when they are dialed. A node dials IP addresses, so it treats that prefix like "dnssrv+".
+//
+// An unknown prefix stays part of the name, because a hosts file may define a name with a plus
+// sign. If the lookup then fails, withLookupHint lists the prefixes.
+func cutLookupPrefix(text string) (kind lookupKind, rest string, found bool) {
+	prefix, rest, hasPlus := strings.Cut(text, "+")
+	switch prefix = strings.ToLower(trimSpace(prefix)); {
+	case hasPlus && prefix == "dns":
+		return hostLookup, trimSpace(rest), true
+	case hasPlus && (prefix == "dnssrv" || prefix == "dnssrvnoa"):
+		return srvLookup, trimSpace(rest), true
+	}
+	return hostLookup, text, false
+}
+
+// withLookupHint adds a hint to the error of a failed lookup if host is probably mistyped.
+func withLookupHint(err error, host string) error {
+	switch {
+	case strings.Contains(host, "+"):
+		return fmt.Errorf("%w (a name can have one of the prefixes dns+, dnssrv+ and dnssrvnoa+)", err)
+	case strings.ContainsFunc(host, func(r rune) bool { return r > unicode.MaxASCII }):
+		return fmt.Errorf("%w (write a non-ASCII name in its Punycode form, which begins with xn--)", err)
+	}
+	return err
+}
+
+// parseJoinTarget parses an entry of the form "[node/][prefix+]host[:port]", where host is a DNS
+// name, an IPv4 address or an IPv6 address.
 func parseJoinTarget(entry string, defaultPort int) (joinTarget, error) {
 	var t joinTarget
 	rest := trimSpace(entry)
@@ -80,6 +119,7 @@ func parseJoinTarget(entry string, defaultPort int) (joinTarget, error) {
 			return joinTarget{}, fmt.Errorf("nothing follows the slash in %q", trimSpace(entry))
 		}
 	}
+	lookup, rest, hasPrefix := cutLookupPrefix(rest)
 	host, port, err := splitHostPort(rest, strconv.Itoa(defaultPort))
 	if err != nil {
 		return joinTarget{}, err
@@ -88,6 +128,7 @@ func parseJoinTarget(entry string, defaultPort int) (joinTarget, error) {
 	if err != nil || number == 0 {
 		return joinTarget{}, withSuspiciousChar(fmt.Errorf("port %q is not a number from 1 to %d", port, maxPort), port)
 	}
+	t.lookup = lookup
 	t.host = host
 	t.port = uint16(number)
 	if ip, err := netip.ParseAddr(host); err == nil {
@@ -99,6 +140,12 @@ func parseJoinTarget(entry string, defaultPort int) (joinTarget, error) {
 	case strings.ContainsAny(host, "[]\"',;/"), strings.ContainsFunc(host, isBlank),
 		len(t.ips) == 0 && (strings.Contains(host, ":") || suspiciousChar(host) != ""):
 		return t, withSuspiciousChar(fmt.Errorf("%q is neither a host name nor an IP address", host), host)
+	case lookup == srvLookup && len(t.ips) > 0:
+		return t, fmt.Errorf("the IP address %q has no SRV records: give it without a prefix", host)
+	case lookup == srvLookup && !strings.Contains(rest, ":"):
+		t.port = 0
+	case !hasPrefix && isSRVName(host):
+		t.lookup = srvOrHostLookup
 	}
 	return t, nil
 }

@@ -4,7 +4,6 @@ package memberlist
 
 import (
 	"fmt"
-	"net"
 	"net/netip"
 	"strings"
 	"testing"
@@ -61,6 +60,35 @@ func TestJoinParsesEntries(t *testing.T) {
 	}
 }
 
+func TestJoinParsesLookupPrefixes(t *testing.T) {
+	ipv6 := []netip.Addr{netip.IPv6Loopback()}
+	for entry, want := range map[string]joinTarget{
+		"dns+host:80":         {host: "host", port: 80},
+		"dns+host.":           {host: "host.", port: 7946},
+		" DNS + Host:80\n":    {host: "Host", port: 80},
+		"dns+_a._b.c":         {host: "_a._b.c", port: 7946},
+		"dns+[::1]:80":        {host: "::1", port: 80, ips: ipv6},
+		"dns+::1":             {host: "::1", port: 7946, ips: ipv6},
+		"node/dns+host":       {node: "node", host: "host", port: 7946},
+		"dnssrv+_a._b.c":      {lookup: srvLookup, host: "_a._b.c"},
+		"DnsSrvNoA+_a._b.c.":  {lookup: srvLookup, host: "_a._b.c."},
+		"dnssrvnoa+kv.svc:80": {lookup: srvLookup, host: "kv.svc", port: 80},
+		"a:1/dnssrv+kv":       {node: "a:1", lookup: srvLookup, host: "kv"},
+
+		// These entries do not have a prefix.
+		"_a._b.c:80":       {lookup: srvOrHostLookup, host: "_a._b.c", port: 80},
+		"dns":              {host: "dns", port: 7946},
+		"dnssrv:80":        {host: "dnssrv", port: 80},
+		"a+b":              {host: "a+b", port: 7946},
+		"a+b/host":         {node: "a+b", host: "host", port: 7946},
+		"dnssrv+node/host": {node: "dnssrv+node", host: "host", port: 7946},
+	} {
+		target, err := parseJoinTarget(entry, 7946)
+		require.NoError(t, err, entry)
+		require.Equal(t, want, target, entry)
+	}
+}
+
 func TestJoinRejectsMalformedEntries(t *testing.T) {
 	for entry, text := range map[string]string{
 		"/host":            "empty node name provided",
@@ -108,6 +136,12 @@ func TestJoinRejectsMalformedEntries(t *testing.T) {
 		"10.0.0.5/UDP":        `"10.0.0.5/UDP" names a protocol: give the host and the port without "/UDP"`,
 		"seed.example:80/tcp": `"seed.example:80/tcp" names a protocol: give the host and the port without "/tcp"`,
 		" /host":              "empty node name provided",
+
+		"dns+":            "host name is empty",
+		"dnssrv+:80":      "host name is empty",
+		"dnssrv+kv:":      `port "" is not a number from 1 to 65535`,
+		"dnssrv+[::1]:80": `the IP address "::1" has no SRV records: give it without a prefix`,
+		"dns+http://host": `"dns+http://host" is a URL: give the host and the port without "dns+http://"`,
 	} {
 		_, err := parseJoinTarget(entry, 7946)
 		require.EqualError(t, err, text, entry)
@@ -127,6 +161,7 @@ func TestJoinSplitsEntryLists(t *testing.T) {
 		"a name, with comma/host":    {"a name, with comma/host"},
 		"10.0.0.5,web/10.0.0.6":      {"10.0.0.5", "web/10.0.0.6"},
 		"10.0.0.5:80\nweb/[::1]":     {"10.0.0.5:80", "web/[::1]"},
+		"dns+[::1]:80, web/dnssrv+b": {"dns+[::1]:80", "web/dnssrv+b"},
 	} {
 		require.Equal(t, want, splitEntries([]string{text}), "%q", text)
 		require.Equal(t, append([]string{"first"}, want...), splitEntries([]string{"first", text}))
@@ -137,7 +172,8 @@ func FuzzParseJoinTarget(f *testing.F) {
 	for _, entry := range []string{
 		"host", "host:80", "10.0.0.1", "10.0.0.1:80", "::1", "[::1]", "[::1]:80", "node/host:80", "node/[fe80::1%eth0]:1",
 		"/host", "", ":", "host:", "[", "]", "[]", "a/b/c", "::ffff:1.2.3.4", "_a._b.c", "\x00", "[::1%a]b]:1",
-		"a/[\u00a0]:80", "[ ]", "a/ [\t]",
+		"a/[\u00a0]:80", "[ ]", "a/ [\t]", "dns+host:80", "a+b/DNSSRV+_a._b.c.", "dnssrvnoa+ kv:1", "dns+[::1]", "dns+dns+a",
+		"[dns+a]", "dns+_a._b.c", "dnssrv+", "+",
 	} {
 		f.Add(entry)
 	}
@@ -149,8 +185,12 @@ func FuzzParseJoinTarget(f *testing.F) {
 		require.NotEmpty(t, target.host)
 		require.Contains(t, entry, target.host)
 		require.Equal(t, strings.Contains(entry, "/"), target.node != "")
+		require.True(t, target.port != 0 || target.lookup == srvLookup)
 		// The canonical form of an entry parses to the same target.
-		canonical := net.JoinHostPort(target.host, fmt.Sprint(target.port))
+		canonical := map[lookupKind]string{hostLookup: "dns+", srvLookup: "dnssrv+"}[target.lookup] + "[" + target.host + "]"
+		if target.port != 0 {
+			canonical += fmt.Sprint(":", target.port)
+		}
 		if target.node != "" {
 			canonical = target.node + "/" + canonical
 		}

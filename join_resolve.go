@@ -7,12 +7,10 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"net"
 	"net/netip"
 	"strings"
 	"time"
-	"unicode"
 
 	"github.com/miekg/dns"
 )
@@ -63,10 +61,9 @@ func newResolver(cfg *Config, log *logger) *resolver {
 	return r
 }
 
-// resolve returns the addresses of a seed entry, each with the entry's node name. If the host is an
-// SRV name that has records, their hosts and ports are used and the entry's port is ignored. Hosts
-// that cannot be resolved are skipped, and resolve fails only if none remain. A failed lookup is
-// reported as an *UnreachableError.
+// resolve returns the addresses of a seed entry, each with the entry's node name. Hosts of SRV
+// records that cannot be resolved are skipped, and resolve fails only if none remain. A failed
+// lookup is reported as an *UnreachableError.
 //
 // isRetry means that no node responded at the addresses from an earlier call. The addresses that
 // accompany SRV records can be incomplete, so a retry ignores them and looks up each host.
@@ -75,12 +72,22 @@ func (r *resolver) resolve(ctx context.Context, entry string, isRetry bool) ([]A
 	if err != nil {
 		return nil, err
 	}
-	if isSRVName(target.host) {
-		if hosts := r.lookupSRV(ctx, target, isRetry); len(hosts) > 0 {
-			return r.resolveSRVTargets(ctx, entry, hosts)
-		}
+	if target.lookup == hostLookup {
+		return r.resolveTarget(ctx, target)
 	}
-	return r.resolveTarget(ctx, target)
+	hosts, err := r.lookupSRV(ctx, target, isRetry)
+	switch {
+	case err == nil:
+		return r.resolveSRVTargets(ctx, entry, hosts)
+	case target.lookup == srvOrHostLookup:
+		return r.resolveTarget(ctx, target)
+	}
+	return nil, lookupError(ctx, target.host, err)
+}
+
+// lookupError returns the error to report if the lookup of host failed with err.
+func lookupError(ctx context.Context, host string, err error) error {
+	return &UnreachableError{Addr: host, Err: wrapContextError(ctx, withLookupHint(err, host))}
 }
 
 // fallback returns the address to try when no node is listening at addr, which entry resolved to. A
@@ -90,7 +97,7 @@ func (r *resolver) resolve(ctx context.Context, entry string, isRetry bool) ([]A
 func (r *resolver) fallback(entry string, addr Address) (Address, bool) {
 	target, err := parseJoinTarget(entry, r.cfg.BindPort)
 	at, _ := netip.ParseAddrPort(addr.Addr)
-	if err != nil || target.port == at.Port() || isSRVName(target.host) {
+	if err != nil || target.port == at.Port() || target.lookup != hostLookup {
 		return Address{}, false
 	}
 	return Address{Addr: netip.AddrPortFrom(at.Addr(), target.port).String(), Name: addr.Name}, true
@@ -122,10 +129,7 @@ func (r *resolver) resolveTarget(ctx context.Context, t joinTarget) (list []Addr
 			err = errors.New("no addresses found")
 		}
 		if err != nil {
-			if strings.ContainsFunc(t.host, func(r rune) bool { return r > unicode.MaxASCII }) {
-				err = fmt.Errorf("%w (write a non-ASCII name in its Punycode form, which begins with xn--)", err)
-			}
-			return nil, &UnreachableError{Addr: t.host, Err: wrapContextError(ctx, err)}
+			return nil, lookupError(ctx, t.host, err)
 		}
 	}
 	for _, ip := range t.ips {
@@ -151,11 +155,11 @@ func (r *resolver) lookupIPs(ctx context.Context, host string) ([]netip.Addr, er
 	return r.systemIPs(ctx, "ip", host)
 }
 
-// lookupSRV returns the hosts in the SRV records of target. It queries the name servers directly,
-// because the system resolver does not return the addresses that accompany the records, and uses
-// the system resolver only as a fallback.
-func (r *resolver) lookupSRV(ctx context.Context, target joinTarget, isRetry bool) []joinTarget {
-	records, extra, notFound := r.query(ctx, target.host, dns.TypeSRV)
+// lookupSRV returns the hosts in the SRV records of target, or an error if there are none. It
+// queries the name servers directly, because the system resolver does not return the addresses that
+// accompany the records, and uses the system resolver only as a fallback.
+func (r *resolver) lookupSRV(ctx context.Context, target joinTarget, isRetry bool) ([]joinTarget, error) {
+	records, extra, err := r.query(ctx, target.host, dns.TypeSRV)
 	if isRetry {
 		extra = nil
 	}
@@ -165,22 +169,31 @@ func (r *resolver) lookupSRV(ctx context.Context, target joinTarget, isRetry boo
 		ips[host] = append(ips[host], recordAddrs([]dns.RR{rr})...)
 	}
 	var found []joinTarget
+	add := func(host string, port uint16) {
+		if target.lookup == srvLookup {
+			port = cmp.Or(target.port, port)
+		}
+		addrs := usableAddrs(ips[strings.ToLower(host)])
+		found = append(found, joinTarget{node: target.node, host: host, port: port, ips: addrs})
+	}
 	for _, rr := range records {
 		if srv, ok := rr.(*dns.SRV); ok {
-			addrs := usableAddrs(ips[strings.ToLower(srv.Target)])
-			found = append(found, joinTarget{target.node, srv.Target, srv.Port, addrs})
+			add(srv.Target, srv.Port)
 		}
 	}
-	if len(found) == 0 && notFound == nil {
-		_, records, err := r.systemSRV(ctx, "", "", target.host)
-		if err != nil {
+	if len(found) == 0 && err == nil {
+		var records []*net.SRV
+		if _, records, err = r.systemSRV(ctx, "", "", target.host); err != nil {
 			r.log.write(noSRVRecords, target.host, err)
 		}
 		for _, srv := range records {
-			found = append(found, joinTarget{node: target.node, host: srv.Target, port: srv.Port})
+			add(srv.Target, srv.Port)
 		}
 	}
-	return found[:min(len(found), maxSRVTargets)]
+	if len(found) == 0 {
+		return nil, cmp.Or(err, errors.New("no SRV records found"))
+	}
+	return found[:min(len(found), maxSRVTargets)], nil
 }
 
 // hasCustomServers reports whether Config.DNSConfigPath selects name servers other than the

@@ -634,3 +634,68 @@ func TestResolverDefaultResolvesLocalhost(t *testing.T) {
 		require.True(t, netip.MustParseAddrPort(a.Addr).Addr().IsLoopback(), a.Addr)
 	}
 }
+
+// Lookup prefixes.
+
+// The zone gives each name both SRV and address records, so the result shows which were used.
+func TestResolverPrefixSelectsRecords(t *testing.T) {
+	records := dnsZone{
+		"pod.example.com. A":         {"pod.example.com. 60 IN A 10.0.0.1"},
+		"pod.example.com. AAAA":      {"pod.example.com. 60 IN AAAA 2001:db8::1"},
+		"a+b.example.com. A":         {"a+b.example.com. 60 IN A 10.0.0.3"},
+		"_only._host.example.com. A": {"_only._host.example.com. 60 IN A 10.0.0.4"},
+	}
+	for _, name := range []string{"kv.example.com.", "_gossip._tcp.example.com."} {
+		records[name+" SRV"] = []string{name + " 60 IN SRV 0 0 8001 pod.example.com."}
+		records[name+" A"] = []string{name + " 60 IN A 10.0.0.2"}
+	}
+	server, _ := startNameServer(t, "127.0.0.1:0", records, "tcp", "udp")
+	r, _ := testResolver(t, writeResolvConf(t, server), &fakeSystemResolver{})
+	pod := func(port string) []string { return []string{"10.0.0.1:" + port, "[2001:db8::1]:" + port} }
+	for entry, want := range map[string][]string{
+		"dns+pod.example.com:80":              pod("80"),
+		"dns+kv":                              {"10.0.0.2:7946"},
+		"dns+_gossip._tcp.example.com":        {"10.0.0.2:7946"},
+		"n/dns+kv.example.com.:80":            {"n (10.0.0.2:80)"},
+		"dnssrv+_gossip._tcp.example.com":     pod("8001"),
+		"dnssrvnoa+_gossip._tcp.example.com.": pod("8001"),
+		"dnssrv+kv":                           pod("8001"),
+		"dnssrvnoa+kv.example.com:80":         pod("80"),
+		"_gossip._tcp.example.com:80":         pod("8001"),
+		"a+b":                                 {"10.0.0.3:7946"},
+	} {
+		list, err := r.resolve(t.Context(), entry, false)
+		require.NoError(t, err, entry)
+		require.Equal(t, want, addressStrings(list), entry)
+	}
+	const prefixes = "no such host (a name can have one of the prefixes dns+, dnssrv+ and dnssrvnoa+)"
+	for entry, text := range map[string]string{
+		"dnssrv+_only._host.example.com": "no such host",
+		"srv+_gossip._tcp.example.com":   prefixes,
+		"dnsa+kv:80":                     prefixes,
+		"dnssrv+dns+kv":                  prefixes,
+	} {
+		_, err := r.resolve(t.Context(), entry, false)
+		require.ErrorContains(t, err, text, entry)
+		require.ErrorAs(t, err, new(*UnreachableError), entry)
+	}
+}
+
+func TestJoinAndSeedsAcceptLookupPrefixes(t *testing.T) {
+	port := createOnLoopback(t, loopbackConfig("seed")).LocalNode().Port
+	server, _ := startNameServer(t, "127.0.0.1:0", dnsZone{
+		"kv.example.com. SRV": {fmt.Sprintf("kv.example.com. 60 IN SRV 0 0 %d pod.example.com.", port)},
+		"pod.example.com. A":  {"pod.example.com. 60 IN A 127.0.0.1"},
+	}, "tcp", "udp")
+	newNode := func(name string, seeds ...string) *Memberlist {
+		cfg := loopbackConfig(name)
+		cfg.DNSConfigPath = writeResolvConf(t, server)
+		cfg.Seeds = seeds
+		return createOnLoopback(t, cfg)
+	}
+	n, err := newNode("joiner").Join([]string{fmt.Sprintf("dns+pod.example.com.:%d, dnssrv+kv.example.com.", port)})
+	require.NoError(t, err)
+	require.Equal(t, 2, n)
+	seeded := newNode("seeded", "dnssrvnoa+kv.example.com.")
+	require.Eventually(t, func() bool { return seeded.Member("seed") != nil }, waitLimit, time.Millisecond)
+}

@@ -74,6 +74,10 @@ func parseTargets(list string) (addrs []string, err error) {
 		if text = strings.TrimSpace(text); text == "" {
 			continue
 		}
+		if _, _, isSRV := cutSRVPrefix(text); isSRV {
+			addrs = append(addrs, text) // the records supply the ports
+			continue
+		}
 		name, addr, err := parseTarget(text)
 		if err != nil {
 			return nil, err

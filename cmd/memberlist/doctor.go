@@ -95,7 +95,7 @@ const (
 func (c *command) doctor(ctx context.Context, args []string) (int, error) {
 	c.clusterFlags()
 	sample := c.flags.Int("sample", 64, "`number` of members to examine; 0 means all")
-	addrs, err := c.parse(args, 1, 1000)
+	addrs, err := c.parseAddrs(ctx, args, 1, 1000)
 	if err != nil {
 		return 0, err
 	}

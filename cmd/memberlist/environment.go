@@ -20,7 +20,8 @@ type dialer = func(ctx context.Context, addr string) (net.Conn, error)
 
 // environment is the network and the random source of one invocation.
 type environment struct {
-	dial dialer
+	dial     dialer
+	resolver *net.Resolver // looks up SRV records
 	// openPingTransport opens the transport for pings to nodes that do not use TLS.
 	openPingTransport func() (memberlist.NodeAwareTransport, error)
 	// refusalDelay is how long dial keeps retrying before it reports a refused connection.
@@ -39,6 +40,7 @@ func hostEnvironment() environment {
 	}
 	return environment{
 		refusalDelay: refusalDelay,
+		resolver:     net.DefaultResolver,
 		dial: func(ctx context.Context, addr string) (net.Conn, error) {
 			return new(net.Dialer).DialContext(ctx, "tcp", addr)
 		},

@@ -15,7 +15,7 @@ import (
 
 func (c *command) forget(ctx context.Context, args []string) (int, error) {
 	c.clusterFlags()
-	given, err := c.parse(args, 1, 1000)
+	given, err := c.parseFirstAddr(ctx, args, 1000)
 	if err != nil {
 		return 0, err
 	}

@@ -485,9 +485,10 @@ func TestAgentJoinsAtTheDefaultPort(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []string{"127.0.0.1:7946", "web/10.0.0.5:80", "[fd00::1]:7946"}, got)
 	for list, want := range map[string][]string{
-		"127.0.0.1;":                              {"127.0.0.1:7946"},
-		"one/127.0.0.1 127.0.0.2\n":               {"one/127.0.0.1:7946", "127.0.0.2:7946"},
-		"one/127.0.0.1,Anna's Mac/127.0.0.9:80, ": {"one/127.0.0.1:7946", "Anna's Mac/127.0.0.9:80"},
+		"127.0.0.1;":                                {"127.0.0.1:7946"},
+		"one/127.0.0.1 127.0.0.2\n":                 {"one/127.0.0.1:7946", "127.0.0.2:7946"},
+		"one/127.0.0.1,Anna's Mac/127.0.0.9:80, ":   {"one/127.0.0.1:7946", "Anna's Mac/127.0.0.9:80"},
+		"dns+kv dnssrv+_a._b.c web/DNSSRVNOA+kv:80": {"kv:7946", "dnssrv+_a._b.c", "web/DNSSRVNOA+kv:80"},
 		"": nil,
 	} {
 		got, err := parseTargets(list)

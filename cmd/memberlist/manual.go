@@ -17,7 +17,8 @@ func printUsage(to io.Writer) {
 	fmt.Fprint(to, "\n"+addrForm+"Run \"memberlist COMMAND -help\" for flags and examples.\n")
 }
 
-const addrForm = "ADDR is [NAME/]HOST[:PORT], where NAME is the node's name. The default port is 7946.\n"
+const addrForm = "ADDR is [NAME/]HOST[:PORT], where NAME is the node's name. The default port is 7946.\n" +
+	"HOST may have the prefix dns+, or dnssrv+ or dnssrvnoa+ for the nodes in its SRV records.\n"
 
 // printManual prints the help of a command.
 func (k *commandSpec) printManual(to io.Writer, flags *flag.FlagSet) {

@@ -89,7 +89,7 @@ func (c *command) printNodes(lines []nodeInfo) error {
 func (c *command) members(ctx context.Context, args []string) (int, error) {
 	c.clusterFlags()
 	selection := c.filterFlags()
-	addrs, err := c.parse(args, 1, 1)
+	addrs, err := c.parseFirstAddr(ctx, args, 1)
 	if err != nil {
 		return 0, err
 	}

@@ -17,7 +17,7 @@ func (c *command) watch(ctx context.Context, args []string) (int, error) {
 	selection := c.filterFlags()
 	interval := time.Second
 	c.flags.Var((*durationFlag)(&interval), "interval", "`duration` between requests")
-	addrs, err := c.parse(args, 1, 1)
+	addrs, err := c.parseFirstAddr(ctx, args, 1)
 	if err != nil {
 		return 0, err
 	}

@@ -1,0 +1,97 @@
+package main
+
+// This file resolves addresses with the prefix dnssrv+ or dnssrvnoa+ to the nodes in their SRV
+// records. The library's parser handles dns+, and Join handles all prefixes for the agent.
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"strconv"
+	"strings"
+
+	"github.com/memberlist/memberlist"
+)
+
+// maxSRVNodes limits how many records of one SRV name are used.
+const maxSRVNodes = 128
+
+// cutSRVPrefix splits "[name/]dnssrv+address", and reports whether text has that form.
+func cutSRVPrefix(text string) (name, addr string, found bool) {
+	name, rest := splitName(text)
+	prefix, addr, hasPlus := strings.Cut(rest, "+")
+	prefix = strings.ToLower(strings.TrimSpace(prefix))
+	return name, addr, hasPlus && (prefix == "dnssrv" || prefix == "dnssrvnoa")
+}
+
+// resolveSRV returns the addresses of the nodes that text stands for, in the order of RFC 2782. The
+// result is text itself unless it has an SRV prefix.
+func (c *command) resolveSRV(ctx context.Context, text string) ([]string, error) {
+	name, addr, found := cutSRVPrefix(text)
+	if !found {
+		return []string{text}, nil
+	}
+	_, parsed, err := parseTarget(addr)
+	if err != nil {
+		return nil, err
+	}
+	host, port, _ := net.SplitHostPort(parsed)
+	if !strings.Contains(addr, ":") {
+		port = ""
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	_, records, err := c.resolver.LookupSRV(ctx, "", "", host)
+	if len(records) == 0 {
+		return nil, fmt.Errorf("%s: %w", printable(text), cmp.Or(err, errors.New("no SRV records found")))
+	}
+	var addrs []string
+	for _, srv := range records[:min(len(records), maxSRVNodes)] {
+		addr := net.JoinHostPort(srv.Target, cmp.Or(port, strconv.Itoa(int(srv.Port))))
+		if name != "" {
+			addr = name + "/" + addr
+		}
+		addrs = append(addrs, addr)
+	}
+	return addrs, nil
+}
+
+// parseAddrs is parse for a command whose arguments are all addresses. It replaces each SRV name
+// with all of its nodes.
+func (c *command) parseAddrs(ctx context.Context, args []string, least, most int) ([]string, error) {
+	given, err := c.parse(args, least, most)
+	if err != nil {
+		return nil, err
+	}
+	var all []string
+	for _, text := range given {
+		addrs, err := c.resolveSRV(ctx, text)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, addrs...)
+	}
+	return all, nil
+}
+
+// parseFirstAddr is parse for a command whose first argument is the address of one node. It
+// replaces an SRV name with the first of its nodes that is reachable, or else with the last one.
+func (c *command) parseFirstAddr(ctx context.Context, args []string, most int) ([]string, error) {
+	given, err := c.parse(args, 1, most)
+	if err != nil {
+		return nil, err
+	}
+	addrs, err := c.resolveSRV(ctx, given[0])
+	if err != nil {
+		return nil, err
+	}
+	for len(addrs) > 1 {
+		if _, err := c.peek(ctx, addrs[0]); !errors.As(err, new(*memberlist.UnreachableError)) {
+			break
+		}
+		addrs = addrs[1:]
+	}
+	return append([]string{addrs[0]}, given[1:]...), nil
+}
