@@ -7,13 +7,15 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
 // KeyFile returns a Keyring, for use as Config.Keyring, that holds the keys in the file at path.
 // The first key is the primary key. While a node is running with this Keyring, the library reads
 // the file once a second and applies any changes. If the file becomes unreadable or contains
-// anything that is not a key, the Keyring keeps its current keys and the node logs the reason.
+// anything that is not a key, the Keyring keeps its current keys, and the node reports the reason
+// in its log, on its status page and in its journal.
 //
 // The file holds one key per line, in any form that [ParseKey] accepts, or a JSON array of keys.
 // Empty lines and everything after a "#" are ignored. A key that was added through Config.SecretKey
@@ -48,7 +50,23 @@ const maxKeyFileSize = 1 << 20
 type keyFile struct {
 	mu sync.Mutex // held during a read, which can be slow
 	watchedFiles
-	keys [][]byte // the file's keys as last applied to the keyring
+	keys  [][]byte                     // the file's keys as last applied to the keyring
+	fault atomic.Pointer[keyFileFault] // nil while the file is usable
+}
+
+// keyFileFault describes why a key file is unusable. The node keeps running with its keys, but
+// KeyFile would fail at the next start.
+type keyFileFault struct {
+	err     error
+	foundAt time.Time
+}
+
+// fileFault returns why the keyring's file is unusable, or nil if it is usable or there is none.
+func (k *Keyring) fileFault() *keyFileFault {
+	if k == nil || k.file == nil {
+		return nil
+	}
+	return k.file.fault.Load()
 }
 
 // reloadFile applies the keys in the key file to the keyring, and reports whether they have
@@ -57,9 +75,24 @@ func (k *Keyring) reloadFile() (changed bool, err error) {
 	f := k.file
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if changed, err = f.poll(time.Now()); err != nil || !changed {
+	if changed, err = f.poll(time.Now()); !changed {
+		return false, nil
+	}
+	if err == nil {
+		changed, err = k.applyFile()
+	}
+	if err != nil {
+		f.fault.Store(&keyFileFault{err, time.Now()})
 		return false, err
 	}
+	f.fault.Store(nil)
+	return changed, nil
+}
+
+// applyFile parses the file's content, replaces the keyring's keys if the file's keys have changed,
+// and reports whether they have. The file's mutex is held.
+func (k *Keyring) applyFile() (changed bool, err error) {
+	f := k.file
 	keys, err := parseKeys(f.contents[0])
 	if err != nil && isRawBytes(f.contents[0]) {
 		err = errRawKey // line numbers and comments are meaningless in binary data

@@ -213,6 +213,12 @@ func (ps *peerStream) respondWithJournal() error {
 	report.Notes = ps.manager.rejections.appendJournalEntries(report.Notes, ps.manager.config.Name, report.Now)
 	certificates := certRejectionsOf(ps.manager.config.Transport)
 	report.Notes = certificates.appendJournalEntries(report.Notes, ps.manager.config.Name, report.Now)
+	if fault := ps.manager.config.Keyring.fileFault(); fault != nil {
+		report.Notes = append(report.Notes, journalEntry{
+			At: report.Now - time.Since(fault.foundAt).Milliseconds(), Times: 1,
+			Reason: ReasonKeyFileUnusable, Node: ps.manager.config.Name, By: errorText(fault.err),
+		})
+	}
 	ps.extendDeadline()
 	return ps.write((&pushPullHeader{Past: report.appendTo(nil)}).appendTo(nil))
 }

@@ -160,6 +160,8 @@ func (c Change) Text() string {
 		return "presented a certificate that " + displayText(c.By) + " rejected"
 	case ReasonCertificateMismatch:
 		return "failed a TLS handshake with a peer at " + displayText(c.By) + " because of a rejected certificate"
+	case ReasonKeyFileUnusable:
+		return "cannot load its key file: " + displayText(c.By)
 	case ReasonReplaced:
 		return "replaced an earlier process at " + displayText(c.By)
 	}
@@ -216,6 +218,8 @@ func (n *Node) eventForChange(next *Node) eventKind {
 // them.
 func (p *Change) groupText() string {
 	switch {
+	case p.Reason >= ReasonPaused: // an observation has no states, and concerns a single node
+		return p.Text()
 	case p.To == StateSuspect:
 		return "became suspect"
 	case p.To == StateDead:

@@ -57,6 +57,7 @@ func (h *statusHandler) diagnose(r *statusReport) verdictReport {
 		h.checkConnectivity(&v, r, &w)
 	}
 	h.checkMembers(&v, r)
+	h.checkKeyFile(&v)
 	h.checkProgress(&v, r)
 	if certificate.Level == "warning" {
 		v.addReason(certificate.Level, certificate.Text, certificate.Reasons[0])
@@ -295,6 +296,15 @@ func (f joinFailure) describe() string {
 		reason = reason[at+len(f.addr)+2:]
 	}
 	return displayText("Failed to join " + f.addr + ": " + strings.TrimPrefix(reason, "connect: ") + ".")
+}
+
+// checkKeyFile reports a key file that can no longer be loaded.
+func (h *statusHandler) checkKeyFile(v *verdictReport) {
+	if fault := h.list.config.Keyring.fileFault(); fault != nil {
+		v.addReason("warning", "Key file is not usable",
+			"This node keeps its current keys, but its next start would fail: "+
+				displayText(errorText(fault.err))+". Correct the key file.")
+	}
 }
 
 // checkProgress reports work that is overdue: a state exchange, saving the peers file, or becoming

@@ -402,3 +402,65 @@ func TestStatusDoesNotMentionUDPForBlockedTLSConnections(t *testing.T) {
 		require.Contains(t, headlines, "TCP is blocked")
 	})
 }
+
+// recordStall adds a stall that has just ended to a node's journal.
+func recordStall(m *Memberlist, lasted time.Duration) {
+	m.engine.step(func(c *core, now instant) {
+		c.journal.observe(newObservation(now, ReasonPaused, m.config.Name, "").withDuration(lasted, lasted))
+	})
+}
+
+func TestStatusDoesNotInheritStallOfEarlierProcess(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		path := filepath.Join(t.TempDir(), "peers")
+		withFile := func(cfg *Config) { cfg.PeersFile = path }
+		first := c.addNode("a", withFile)
+		time.Sleep(10 * time.Second)
+		recordStall(first, 8*time.Second)
+		require.NoError(t, first.Shutdown())
+
+		restarted := c.addNode("a", withFile)
+		h := restarted.StatusHandler(StatusOptions{})
+		time.Sleep(3 * time.Second)
+		require.NotEqual(t, "Stood still", verdictOf(t, h).Text)
+		require.Regexp(t, `stalled for 8.0 s [a-z ]+ \(recorded by an earlier process\)`, statusText(t, h, ""))
+
+		recordStall(restarted, 2*time.Second)
+		verdict := verdictOf(t, h)
+		require.Equal(t, "Stood still", verdict.Text)
+		require.Contains(t, verdict.Reasons[0], "stalled for 2.0 s")
+	})
+}
+
+func TestStatusReportsUnusableKeyFileUntilItIsRepaired(t *testing.T) {
+	good := fmt.Sprintf("%x\n", firstKey)
+	for cause, damage := range map[string]func(path string) error{
+		"line 2":  func(path string) error { return os.WriteFile(path, []byte(good+"oops\n"), 0o600) },
+		"no keys": func(path string) error { return os.WriteFile(path, nil, 0o600) },
+		"keys: ":  os.Remove,
+	} {
+		t.Run(cause, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				path := filepath.Join(t.TempDir(), "keys")
+				require.NoError(t, os.WriteFile(path, []byte(good), 0o600))
+				ring, err := KeyFile(path)
+				require.NoError(t, err)
+				c := newTestCluster(t)
+				m := c.addNode("a", func(cfg *Config) { cfg.Keyring = ring })
+				joinNode(t, c.addNode("b", func(cfg *Config) { cfg.SecretKey = firstKey }), m)
+				h := m.StatusHandler(StatusOptions{})
+
+				require.NoError(t, damage(path))
+				time.Sleep(2 * maxWarningAge)
+				verdict := verdictOf(t, h)
+				require.Equal(t, "Key file is not usable", verdict.Text)
+				require.Contains(t, verdict.Reasons[0], cause)
+
+				require.NoError(t, os.WriteFile(path, []byte(good), 0o600))
+				time.Sleep(3 * time.Second)
+				require.Equal(t, "Healthy", verdictOf(t, h).Text)
+			})
+		})
+	}
+}

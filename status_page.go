@@ -251,23 +251,28 @@ type historyLine struct {
 
 // History returns the lines under "Recent changes", newest first. Changes of the same kind that
 // happened to several nodes at about the same time share a line, unless the query requests all
-// changes.
+// changes or that would put a node's changes out of order.
 func (v *statusView) History() (lines []historyLine) {
+	nextLine := make(map[string]int) // for each node, the first line below all of its later changes
 	for _, c := range v.Changes {
-		if at := slices.IndexFunc(lines, func(h historyLine) bool { return !v.AllChanges && h.canGroup(c) }); at >= 0 {
-			lines[at].Names = append(lines[at].Names, c.Node)
-			lines[at].firstAt = c.Time
-			continue
+		at := nextLine[c.Node]
+		for at < len(lines) && (v.AllChanges || !lines[at].canGroup(c)) {
+			at++
 		}
-		lines = append(lines, historyLine{c, c.Time, []string{c.Node}})
+		if at == len(lines) {
+			lines = append(lines, historyLine{changeReport: c})
+		}
+		lines[at].Names = append(lines[at].Names, c.Node)
+		lines[at].firstAt = c.Time
+		nextLine[c.Node] = at + 1
 	}
 	return lines
 }
 
-// canGroup reports whether the earlier change c can be added to the line.
+// canGroup reports whether the earlier change c is of the line's kind, and close enough in time.
 func (h *historyLine) canGroup(c changeReport) bool {
 	const maxGap = 5 * time.Second
-	return h.groupText == c.groupText && h.firstAt.Sub(c.Time) < maxGap && !slices.Contains(h.Names, c.Node)
+	return h.groupText == c.groupText && h.firstAt.Sub(c.Time) < maxGap
 }
 
 // Several summarizes a line that covers several nodes, as in "3 members joined".

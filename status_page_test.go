@@ -514,3 +514,21 @@ func TestStatusStyleHashIgnoresLineEndings(t *testing.T) {
 		require.Equal(t, styleHash("a {}\nb {}\n"), styleHash("a {}"+ending+"b {}"+ending))
 	}
 }
+
+// A shared line has the time of its latest change, which must not put an earlier change of a node
+// after that node's next change.
+func TestStatusKeepsOrderOfEachNodesChanges(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		m, x, y := c.addNode("m"), c.addNode("x"), c.addNode("y")
+		joinNode(t, x, m)
+		joinNode(t, y, m)
+		time.Sleep(time.Minute)
+		require.NoError(t, x.Leave(time.Second))
+		time.Sleep(time.Second)
+		joinNode(t, x, m)
+		time.Sleep(time.Second)
+		require.NoError(t, y.Leave(time.Second))
+		require.Regexp(t, `y left .* x rejoined .* x left`, statusText(t, m.StatusHandler(StatusOptions{}), ""))
+	})
+}
