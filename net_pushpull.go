@@ -210,13 +210,13 @@ func (ps *peerStream) respondWithJournal() error {
 		report.Now = millis(now)
 		report.Notes = q.journal(now)
 	})
-	report.Notes = ps.manager.rejections.appendJournalEntries(report.Notes, ps.manager.config.Name, report.Now)
-	certificates := certRejectionsOf(ps.manager.config.Transport)
-	report.Notes = certificates.appendJournalEntries(report.Notes, ps.manager.config.Name, report.Now)
+	self := ps.manager.config.Name
+	ps.manager.rejections.appendTo(&report, ReasonKeyMismatch, self)
+	certRejectionsOf(ps.manager.config.Transport).appendTo(&report, self)
 	if fault := ps.manager.config.Keyring.fileFault(); fault != nil {
 		report.Notes = append(report.Notes, journalEntry{
 			At: report.Now - time.Since(fault.foundAt).Milliseconds(), Times: 1,
-			Reason: ReasonKeyFileUnusable, Node: ps.manager.config.Name, By: errorText(fault.err),
+			Reason: ReasonKeyFileUnusable, Node: self, By: errorText(fault.err),
 		})
 	}
 	ps.extendDeadline()

@@ -97,8 +97,8 @@ func (h *statusHandler) checkCertificate(now time.Time) (v verdictReport) {
 
 // currentRejections returns the unresolved rejections of certificates that concern a member and are
 // recent, or that shortly preceded the death of a lost node.
-func (h *statusHandler) currentRejections(all, lost []NodeStatus) (current []certRejection) {
-	for _, r := range certRejectionsOf(h.list.config.Transport).unresolved() {
+func (h *statusHandler) currentRejections(all, lost []NodeStatus) (current []rejection) {
+	for _, r := range certRejectionsOf(h.list.config.Transport).named.unresolved() {
 		affectsMember := slices.ContainsFunc(all, func(s NodeStatus) bool {
 			hasRecovered := s.Node.State == StateAlive && s.Since.After(r.lastAt)
 			return s.Node.Name == r.peer && isMember(s.Node.State) && !hasRecovered && time.Since(r.lastAt) < maxWarningAge
@@ -119,7 +119,7 @@ func checkRejections(v *verdictReport, r *statusReport) {
 	const headline = "Certificate is rejected"
 	var rejecting, rejected []string
 	for _, rejection := range r.rejections {
-		if rejection.isOwnCert {
+		if rejection.isByPeer {
 			rejecting = append(rejecting, displayText(rejection.peer))
 		} else {
 			rejected = append(rejected, displayText(rejection.peer))

@@ -9,10 +9,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"net"
-	"slices"
 	"strings"
-	"sync"
-	"time"
 )
 
 // These errors classify failed connections. Their texts are not shown.
@@ -43,22 +40,9 @@ func isCertificateRejection(err error) bool {
 // maxCertRejections is the number of rejections of named peers that certRejections remembers.
 const maxCertRejections = 32
 
-// certRejection summarizes the consecutive rejections between the local node and one peer.
-type certRejection struct {
-	peer            string // the peer's name or, if that is unknown, its host
-	isOwnCert       bool   // whether the peer rejected the local node's certificate, rather than the reverse
-	firstAt, lastAt time.Time
-	count           uint32
-	resolvedAt      time.Time // when a connection with the peer next succeeded; zero if none has
-}
-
-// certRejections holds the latest rejections, least recent first. Hosts have a list of their own,
-// so that unauthenticated clients cannot evict the entries about members.
-type certRejections struct {
-	mu    sync.Mutex
-	named []certRejection
-	hosts []certRejection
-}
+// certRejections holds the latest rejections of certificates. Hosts have a list of their own, so
+// that unauthenticated clients cannot evict the entries about members.
+type certRejections struct{ named, hosts rejectionList }
 
 // certRejectionsOf returns the rejections that a transport has recorded. There are none unless it
 // is a TLSTransport or embeds one.
@@ -85,17 +69,11 @@ func (r *certRejections) recordNamed(peer string, err error) {
 	if peer == "" || len(peer) > maxNameLen {
 		return
 	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
 	switch {
 	case err == nil:
-		for i := range r.named {
-			if entry := &r.named[i]; entry.peer == peer && entry.resolvedAt.IsZero() {
-				entry.resolvedAt = time.Now()
-			}
-		}
+		r.named.resolve(peer)
 	case isCertificateRejection(err):
-		r.named = addRejection(r.named, maxCertRejections, certRejection{peer: peer, isOwnCert: isOwnCertRejected(err)})
+		r.named.add(maxCertRejections, rejection{peer: peer, isByPeer: isOwnCertRejected(err)})
 	}
 }
 
@@ -106,65 +84,13 @@ func (r *certRejections) recordFailedHandshake(c *tlsConn, err error) {
 	state := c.ConnectionState()
 	isNode := strings.HasSuffix(state.NegotiatedProtocol, helloV2Suffix)
 	askedForMember := state.ServerName != "" && state.ServerName != c.setup.source.ServerName
-	if !isNode || askedForMember || !isCertificateRejection(err) {
-		return
+	if isNode && !askedForMember && isCertificateRejection(err) {
+		r.hosts.add(maxRejectedHosts, rejection{peer: hostOf(remoteAddrString(c))})
 	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.hosts = addRejection(r.hosts, maxRejectedHosts, certRejection{peer: hostOf(remoteAddrString(c))})
 }
 
-// addRejection counts one occurrence of entry in list, which holds at most limit entries.
-func addRejection(list []certRejection, limit int, entry certRejection) []certRejection {
-	now := time.Now()
-	entry.firstAt = now
-	i := slices.IndexFunc(list, func(other certRejection) bool {
-		return other.peer == entry.peer && other.isOwnCert == entry.isOwnCert && other.resolvedAt.IsZero()
-	})
-	if i >= 0 {
-		entry = list[i]
-		list = slices.Delete(list, i, i+1)
-	} else if len(list) == limit {
-		list = slices.Delete(list, 0, 1)
-	}
-	entry.lastAt = now
-	entry.count++
-	return append(list, entry)
-}
-
-// unresolved returns the rejections of named peers with which no connection has succeeded since.
-func (r *certRejections) unresolved() []certRejection {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return slices.DeleteFunc(slices.Clone(r.named), func(entry certRejection) bool { return !entry.resolvedAt.IsZero() })
-}
-
-// appendJournalEntries appends the rejections as observations of the node named self. nowMillis is
-// the current time on the journal's clock.
-func (r *certRejections) appendJournalEntries(entries []journalEntry, self string, nowMillis int64) []journalEntry {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for _, rejection := range r.named {
-		entry := rejection.asJournalEntry(ReasonCertificateRejected, self, nowMillis)
-		if !rejection.isOwnCert {
-			entry.Node, entry.By = entry.By, entry.Node
-		}
-		entries = append(entries, entry)
-	}
-	for _, rejection := range r.hosts {
-		entries = append(entries, rejection.asJournalEntry(ReasonCertificateMismatch, self, nowMillis))
-	}
-	return entries
-}
-
-// asJournalEntry returns an observation about the node named self, with the peer in By.
-func (r certRejection) asJournalEntry(reason ChangeReason, self string, nowMillis int64) journalEntry {
-	entry := journalEntry{
-		At: nowMillis - time.Since(r.lastAt).Milliseconds(), Span: millis32(r.lastAt.Sub(r.firstAt)),
-		Times: r.count, Reason: reason, Node: self, By: r.peer,
-	}
-	if !r.resolvedAt.IsZero() {
-		entry.Lasted = max(millis32(r.resolvedAt.Sub(r.firstAt)), 1)
-	}
-	return entry
+// appendTo appends the rejections to the journal of the node named self.
+func (r *certRejections) appendTo(journal *journalSnapshot, self string) {
+	r.named.appendTo(journal, ReasonCertificateRejected, self)
+	r.hosts.appendTo(journal, ReasonCertificateMismatch, self)
 }

@@ -99,6 +99,13 @@ func TestTLSRejectionBySeedCountsAsResponse(t *testing.T) {
 	})
 }
 
+// rejectionEntries returns the journal entries for a transport's rejections.
+func rejectionEntries(t *TLSTransport) []journalEntry {
+	var journal journalSnapshot
+	t.rejections.appendTo(&journal, t.localName())
+	return journal.Notes
+}
+
 // A node that tries to join is recorded by its host. A member that looks for the previous owner of
 // an address is not recorded by either side.
 func TestTLSRejectionsRecordOnlyCertificateFaults(t *testing.T) {
@@ -106,8 +113,8 @@ func TestTLSRejectionsRecordOnlyCertificateFaults(t *testing.T) {
 		n := newTLSNet(t)
 		a, b := n.open("a", verifyingNodeNames), n.open("b", verifyingNodeNames)
 		sendTLSPackets(t, b, Address{Addr: a.addr(), Name: "previous"}, "ping")
-		require.Empty(t, a.rejections.appendJournalEntries(nil, "a", 0))
-		require.Empty(t, b.rejections.appendJournalEntries(nil, "b", 0))
+		require.Empty(t, rejectionEntries(a))
+		require.Empty(t, rejectionEntries(b))
 
 		foreign := n.open("x", verifyingNodeNames, func(c *TLSTransportConfig) {
 			c.TLS.Certificates = newTestCA(t).config("x").Certificates
@@ -118,9 +125,9 @@ func TestTLSRejectionsRecordOnlyCertificateFaults(t *testing.T) {
 		}
 		synctest.Wait()
 		require.Equal(t, []journalEntry{{Times: 1, Reason: ReasonCertificateMismatch, Node: "a", By: loopbackHost}},
-			a.rejections.appendJournalEntries(nil, "a", 0))
+			rejectionEntries(a))
 		require.Equal(t, []journalEntry{{Times: 1, Reason: ReasonCertificateRejected, Node: "x", By: "a"}},
-			foreign.rejections.appendJournalEntries(nil, "x", 0))
+			rejectionEntries(foreign))
 	})
 }
 
@@ -130,9 +137,10 @@ func TestTLSRejectionsFitIntoFullJournal(t *testing.T) {
 	longName := func(i int) string { return fmt.Sprintf("%0*d", maxNameLen, i) }
 	for i := range 1000 {
 		r.recordNamed(longName(i), errPeerCertRejected)
-		r.hosts = addRejection(r.hosts, maxRejectedHosts, certRejection{peer: fmt.Sprint(i)})
+		r.hosts.add(maxRejectedHosts, rejection{peer: fmt.Sprint(i)})
 	}
-	snapshot := journalSnapshot{Notes: r.appendJournalEntries(nil, longName(0), 0)}
-	const keyRejectionBytes = maxRejectedHosts * 2 * maxNameLen
-	require.Less(t, len(snapshot.appendTo(nil)), maxJournalBytes-maxFailureBytes-maxRoutineBytes-keyRejectionBytes)
+	var snapshot journalSnapshot
+	r.appendTo(&snapshot, longName(0))
+	const keyFaultBytes = (maxRejectedHosts + 1) * 2 * maxNameLen // rejected hosts and the key file
+	require.Less(t, len(snapshot.appendTo(nil)), maxJournalBytes-maxFailureBytes-maxRoutineBytes-keyFaultBytes)
 }
