@@ -11,8 +11,8 @@ FRONTIER ?= 32
 SEEDS    ?= 5
 PROGRAMS ?= .
 
-.PHONY: help compare compare-frontier compare-scale compare-data compare-profiles compare-parts hostile seeds worse
-.PHONY: bench-quick bench-compare bench-against bench-idle bench-tls profile size
+.PHONY: help compare compare-frontier compare-scale compare-data compare-profiles hostile seeds worse
+.PHONY: bench-quick bench-compare bench-against bench-idle profile size
 .PHONY: kernel-quick kernel real-hosts why serf-suite program-suites
 
 help: ## list the targets; those marked * write to results/
@@ -38,9 +38,6 @@ compare-profiles: ## * failure detection under the host profiles; FLAGS='-only h
 compare-data: ## * how fast a replicated map spreads changes; needs 3 GB of memory
 	$(GO) run ./sim/data -out results
 
-compare-parts: ## print where the effect of each mechanism is documented
-	@echo "The effect of each mechanism is listed in compare/mechanisms.md."
-
 hostile: ## * hostile input
 	$(GO) run ./sim/cmd/hostile -out results
 
@@ -63,9 +60,6 @@ bench-against: ## compare the working tree with commit REF=HEAD, for BENCH=regex
 
 bench-idle: ## * idle clusters and bare sockets; takes 15 minutes
 	$(GO) run ./bench/cmd/report -idle 15s -rounds 4 -out results
-
-bench-tls: ## * the TLS transports of this library, Alertmanager and dskit
-	cd bench/tls && $(GO) run ./cmd/report -out ../../results
 
 profile: ## CPU and allocation profiles for BENCH=regexp, in bin/profiles of the repository
 	$(GO) run ./bench/cmd/report -run '$(BENCH)' -profile ../bin/profiles

@@ -285,20 +285,6 @@ var sections = []section{
 		},
 	},
 	{
-		title: "Packets over TLS",
-		text: "The combined CPU time of sender and receiver for 200-byte packets over TLS 1.3 on " +
-			"loopback, compared with the transports of Alertmanager and dskit. All but dskit's " +
-			"verify client certificates.",
-		file:   "performance-tls.txt",
-		header: []string{"This library", "Alertmanager", "dskit", "Bare connection"},
-		cells:  []int{1, 2, 3, 4},
-		rows: []rowSelector{
-			{"One packet at a time: CPU time per packet", `^One packet at a time`},
-			{"One packet to each of 3 nodes: CPU time per packet", `^Gossip round`},
-			{"Bursts of 64 packets to one node: CPU time per packet", `^Bursts of 64 packets`},
-		},
-	},
-	{
 		title: "Hostile input",
 		text: "The effect of input that anyone can send to a node without encryption keys; the " +
 			"complete results have more cases. *Stopped*: the experiment ended before the effect " +

@@ -1,6 +1,5 @@
-package tls
-
-// This file tests Peek against Alertmanager, which only this module depends on.
+// Package alertmanager tests Peek against the cluster package of real Alertmanager.
+package alertmanager
 
 import (
 	"context"
