@@ -187,7 +187,9 @@ func (t *NetTransport) WriteToAddress(b []byte, addr Address) (time.Time, error)
 	return t.WriteTo(b, addr.Addr)
 }
 
-// IngestPacket implements [IngestionAwareTransport]. It blocks until the packet has been received.
+// IngestPacket reads conn until EOF and delivers the data as one packet, with addr as its sender
+// and now as its arrival time. It blocks until the packet has been received. If shouldClose is set,
+// it closes conn, even after an error.
 func (t *NetTransport) IngestPacket(conn net.Conn, addr net.Addr, now time.Time, shouldClose bool) error {
 	packet, err := readIngested(conn, addr, now, shouldClose)
 	if err != nil {

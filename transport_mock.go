@@ -378,7 +378,7 @@ func (t *MockTransport) WriteToAddress(b []byte, addr Address) (time.Time, error
 // PacketCh returns the channel of received packets.
 func (t *MockTransport) PacketCh() <-chan *Packet { return t.packets }
 
-// IngestPacket implements [IngestionAwareTransport]. It blocks until the packet channel has space.
+// IngestPacket is like [NetTransport.IngestPacket]. It blocks until the packet channel has space.
 func (t *MockTransport) IngestPacket(conn net.Conn, addr net.Addr, now time.Time, shouldClose bool) error {
 	packet, err := readIngested(conn, addr, now, shouldClose)
 	if err != nil {
