@@ -308,6 +308,20 @@ func TestJoinReportsTLSMismatch(t *testing.T) {
 	require.ErrorContains(t, err, "the peer may not be using TLS")
 }
 
+// The application may keep or log the error, so it holds only the start of a long rejection.
+func TestJoinTruncatesRemoteError(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		m, p := c.addNode("n1", noPeriodicTasks), c.addFakePeer("p", nil)
+		p.servePushPulls(func(receivedPushPull) []byte {
+			return (&errorReply{Error: borrow(strings.Repeat("no ", 300_000))}).appendTo(nil)
+		})
+		_, err := m.Join([]string{p.transport.addr.String()})
+		require.ErrorAs(t, err, new(*RemoteError))
+		require.Less(t, len(err.Error()), 2*maxRemoteErrorLen)
+	})
+}
+
 // A node that has no capacity for a stream, or even for sending a rejection, is not mistaken for a
 // node with a different label.
 func TestJoinOverloadIsNotLabelMismatch(t *testing.T) {

@@ -665,6 +665,15 @@ func TestPushPullRejectsImplausibleNodeCount(t *testing.T) {
 	}
 }
 
+// The records of a delta sync have the same limit (W88).
+func TestDeltaSyncRejectsImplausibleNodeCount(t *testing.T) {
+	content := (&deltaHeader{Nodes: maxStateNodes}).appendTo(nil)[1:]
+	content = append(content, bytes.Repeat([]byte{0x80}, maxStateNodes)...)
+	e := stateExchange{kind: deltaMsg}
+	require.ErrorIs(t, e.read(streamReaderOf(string(content))), ErrMalformed)
+	require.LessOrEqual(t, cap(e.remote), 4*initialNodeStates)
+}
+
 // writeUserMessage writes a user message, as the initiator of a stream does.
 func (w *framer) writeUserMessage(conn net.Conn, payload []byte) (sent int, err error) {
 	return w.writeStream(conn, appendUserMessage(nil, payload), true)
