@@ -7,11 +7,11 @@ import (
 	"cmp"
 	"encoding/base64"
 	"encoding/hex"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"unicode"
 	"unicode/utf8"
@@ -44,11 +44,7 @@ var (
 
 // decodeKey is ParseKey without the diagnosis of other formats.
 func decodeKey(text string) ([]byte, error) {
-	text = trimKey(text)
-	var unescaped string
-	if strings.Contains(text, `\`) && json.Unmarshal([]byte(`"`+text+`"`), &unescaped) == nil {
-		text = trimKey(unescaped)
-	}
+	text = trimKey(unescapeJSON(trimKey(text)))
 	if text == "" {
 		return nil, errors.New("key is empty: want 16, 24 or 32 bytes in hex or base64")
 	}
@@ -77,6 +73,21 @@ func decodeKey(text string) ([]byte, error) {
 	}
 	return nil, fmt.Errorf("key of %d characters is neither hex nor base64 of random bytes%s: "+
 		"give the key itself, not a passphrase or a file path", len(text), space)
+}
+
+// jsonEscape matches an escape sequence in a JSON string (RFC 8259, section 7).
+var jsonEscape = regexp.MustCompile(`\\(["\\/bfnrt]|u[0-9A-Fa-f]{4})`)
+
+// unescapeJSON decodes the JSON escapes in text. Surrogates, which no key contains, remain escaped.
+// Create parses keys, so using encoding/json would link that package into every application.
+func unescapeJSON(text string) string {
+	return jsonEscape.ReplaceAllStringFunc(text, func(escape string) string {
+		if escape == `\/` { // the only escape that Go lacks
+			return "/"
+		}
+		char, _ := strconv.Unquote(`"` + escape + `"`)
+		return cmp.Or(char, escape)
+	})
 }
 
 // countKeys returns the number of keys in text if it is a list of keys, and otherwise 1. It tries

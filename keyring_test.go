@@ -7,6 +7,7 @@ import (
 	"bytes"
 	"encoding/base64"
 	"encoding/hex"
+	"encoding/json"
 	"fmt"
 	"log"
 	"math/rand/v2"
@@ -14,6 +15,7 @@ import (
 	"sync"
 	"testing"
 	"time"
+	"unicode/utf8"
 
 	"github.com/stretchr/testify/require"
 )
@@ -128,4 +130,19 @@ func TestKeyringIsSafeForConcurrentUse(t *testing.T) {
 		})
 	}
 	wg.Wait()
+}
+
+func FuzzUnescapeJSON(f *testing.F) {
+	for _, text := range []string{"", `a\/b\u002B\u003d`, `\\u002b`, `\\\/`, `\"\b\f\n\r\t`, `\u0000\u00e9`, `\ud800`, `\x41`, `\`} {
+		f.Add(text)
+	}
+	f.Fuzz(func(t *testing.T, text string) {
+		got := unescapeJSON(text)
+		var want string
+		isValid := json.Unmarshal([]byte(`"`+text+`"`), &want) == nil
+		// encoding/json joins or replaces surrogates, and replaces invalid UTF-8.
+		if isValid && !strings.ContainsFunc(want, func(r rune) bool { return r >= utf8.RuneError }) {
+			require.Equal(t, want, got)
+		}
+	})
 }
