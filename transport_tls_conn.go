@@ -358,8 +358,8 @@ func (p *tlsPeer) dial(c *tlsConn) {
 	}
 }
 
-// queueHello puts the hello in front of the queued packets and starts the writer, so that they are
-// sent together.
+// queueHello starts the writer, which sends the hello together with the queued packets. The hello
+// does not pass through the queue, because the peer's own connection can take that over.
 func (p *tlsPeer) queueHello(c *tlsConn, hello []byte) {
 	p.transport.mu.Lock()
 	defer p.transport.mu.Unlock()
@@ -367,8 +367,12 @@ func (p *tlsPeer) queueHello(c *tlsConn, hello []byte) {
 		c.abort() // the peer opened its own connection while this one was being dialed
 		return
 	}
-	p.frames = append(hello, p.frames...)
-	p.transport.wg.Go(func() { p.writeQueue(c) })
+	frames := append(hello, p.takeFrames(nil)...)
+	p.transport.wg.Go(func() {
+		if c.writeFrames(frames) == nil {
+			p.writeQueue(c)
+		}
+	})
 }
 
 // writeQueue writes queued packets to c until a write fails or the peer stops using c.
@@ -394,9 +398,15 @@ func (p *tlsPeer) dequeue(c *tlsConn, written []byte) []byte {
 	if p.conn != c {
 		return nil
 	}
+	return p.takeFrames(written)
+}
+
+// takeFrames empties the queue, which continues in the memory of spare, and returns its frames. The
+// transport's mutex is held.
+func (p *tlsPeer) takeFrames(spare []byte) []byte {
 	frames := p.frames
 	p.transport.numSent.Add(uint64(p.numPackets))
-	p.frames = written[:0]
+	p.frames = spare[:0]
 	p.numPackets = 0
 	return frames
 }

@@ -419,3 +419,46 @@ func TestTLSPeersAreBounded(t *testing.T) {
 		require.Equal(t, uint64(1), a.Stats().PacketsDropped)
 	})
 }
+
+// If both nodes dial at the same time, the peer's connection can replace one whose hello has not
+// been written yet. The peer would misread that hello as the start of a long packet.
+func TestTLSHelloStaysOnItsOwnConnection(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		n := newTLSNet(t)
+		a := n.open("a")
+		connect := func() (*tlsConn, *tls.Conn) {
+			near, far := net.Pipe()
+			t.Cleanup(func() { _ = near.Close() })
+			c := new(tlsConn)
+			c.init(tls.Client(near, &tls.Config{RootCAs: n.pool(), ServerName: "b"}), a.current.Load())
+			peer := tls.Server(far, n.config("b"))
+			go func() { _ = peer.Handshake() }()
+			require.NoError(t, c.Handshake())
+			return c, peer
+		}
+		for i := range 10 { // the order of the goroutines varies
+			dialed, atDialed := connect()
+			adopted, atAdopted := connect()
+			key := peerKey{hostPort: "b:7946", node: fmt.Sprint(i)}
+			a.mu.Lock()
+			p := a.getOrAddPeer(key)
+			p.conn = dialed
+			a.mu.Unlock()
+			require.True(t, a.enqueue(key, []byte("first")))
+
+			p.queueHello(dialed, []byte("hello"))
+			a.adoptConn(key, adopted)
+			defer p.connEnded(adopted, true)
+			require.True(t, a.enqueue(key, []byte("second")))
+
+			for conn, want := range map[*tls.Conn][]byte{
+				atDialed:  appendFrame([]byte("hello"), []byte("first")),
+				atAdopted: appendFrame(nil, []byte("second")),
+			} {
+				require.NoError(t, conn.SetReadDeadline(time.Now().Add(time.Second)))
+				got, _ := io.ReadAll(conn)
+				require.Equal(t, string(want), string(got))
+			}
+		}
+	})
+}
