@@ -1,162 +1,268 @@
 package main
 
-// This file interprets the journal entries about rejected certificates, for doctor and why. Such an
-// entry is about the holder of the certificate, and its source is the node that rejected it.
+// This file interprets the journal entries about rejected certificates, for doctor and why.
+//
+// A rejection does not show which side is wrong: the holder's certificate, or the rejecter's CA
+// file or clock. Counting does not show it either, because a healthy node rejects every faulty
+// peer. Counts therefore only choose the subject of a sentence, and a node is blamed only if this
+// command's own connection to it fails too (evidence.isAtFault).
 
 import (
 	"cmp"
-	"fmt"
+	"crypto/x509"
+	"errors"
 	"slices"
 	"time"
 
 	"github.com/memberlist/memberlist"
 )
 
-// The advice for a node whose certificate is rejected, and for a node that rejects its peers'.
+// handshakeFault is how a certificate made this command's connection to a member fail.
+type handshakeFault uint8
+
 const (
-	rejectedAdvice = "The logs of the rejecting nodes have the reason. " +
-		"Unless the certificate was revoked on purpose, replace it with a valid one from the cluster's CA."
-	rejectingAdvice = "The log of the rejecting node has the reason. Compare its CA file and its clock with another member's."
+	handshakeNoFault   handshakeFault = iota
+	handshakeUntrusted                // this command rejected the member's certificate
+	handshakeRejected                 // the member rejected this command's certificate
 )
 
-// attributeRejections returns the rejections by the node that is at fault, ordered by their start.
-// That node is the holder, unless the rejecter rejected more nodes at the time than rejected the
-// holder, as a node with an outdated CA file does.
-func (ev *evidence) attributeRejections() map[string][]*journalEntry {
-	var all []*journalEntry
-	byHolder := make(map[string][]*journalEntry)
-	byRejecter := make(map[string][]*journalEntry)
+// handshakeFaultOf classifies the error of a request to a member.
+func handshakeFaultOf(err error) handshakeFault {
+	switch {
+	case errors.As(err, new(x509.UnknownAuthorityError)), errors.As(err, new(x509.CertificateInvalidError)),
+		errors.As(err, new(x509.HostnameError)):
+		return handshakeUntrusted
+	case isTLSAlert(err):
+		return handshakeRejected
+	}
+	return handshakeNoFault
+}
+
+// rejection is one member's record of consecutive rejections of a certificate.
+type rejection struct {
+	holder, rejecter string
+	firstAt, lastAt  time.Duration
+	endAt            time.Duration // when it ended at the latest, or never if it may still go on
+	times            int
+}
+
+// newRejection converts an entry with ReasonCertificateRejected. A rejection goes on until the two
+// nodes connect. Without such a connection, it counts as ended once it is no longer repeated,
+// unless it shortly preceded the peer's death, after which attempts are rare.
+func newRejection(e *journalEntry) *rejection {
+	r := &rejection{holder: e.about, rejecter: e.source, firstAt: e.firstAt, lastAt: e.at, times: e.times}
+	r.endAt = e.at + rejectionWindow
+	switch last := e.observer.lastChange(r.peerOf(e.observer.name), never); {
+	case e.lasted > 0:
+		r.endAt = min(r.endAt, max(e.firstAt+e.lasted, e.at))
+	case last != nil && last.isReturn() && last.at > e.at:
+		r.endAt = min(r.endAt, last.at)
+	case r.endAt > 0, last != nil && last.isDeath() && r.endAt > last.at:
+		r.endAt = never
+	}
+	return r
+}
+
+// peerOf returns the other node of a rejection that involves the named node.
+func (r *rejection) peerOf(name string) string {
+	if r.holder == name {
+		return r.rejecter
+	}
+	return r.holder
+}
+
+// rejectionIndex holds rejections under the names of both of their nodes.
+type rejectionIndex map[string][]*rejection
+
+func (index rejectionIndex) add(r *rejection) {
+	index[r.holder] = append(index[r.holder], r)
+	index[r.rejecter] = append(index[r.rejecter], r)
+}
+
+// peersDuring returns the nodes that rejected the named node's certificate during a period, and
+// the nodes whose certificates it rejected.
+func (index rejectionIndex) peersDuring(name string, from, to time.Duration) (rejecters, holders []string) {
+	for _, r := range index[name] {
+		switch {
+		case r.endAt < from || r.firstAt > to:
+		case r.holder == name:
+			rejecters = append(rejecters, r.rejecter)
+		default:
+			holders = append(holders, r.holder)
+		}
+	}
+	slices.Sort(rejecters)
+	slices.Sort(holders)
+	return slices.Compact(rejecters), slices.Compact(holders)
+}
+
+// rejectionEpisode is a series of rejections that overlap in time and have a node in common.
+type rejectionEpisode struct {
+	name            string // the common node, which is not necessarily at fault
+	firstAt, lastAt time.Duration
+	endAt           time.Duration // never if the episode may still go on
+	times           int
+}
+
+func (ep *rejectionEpisode) add(r *rejection) {
+	ep.lastAt = max(ep.lastAt, r.lastAt)
+	ep.endAt = max(ep.endAt, r.endAt)
+	ep.times = max(ep.times, r.times) // a sum would count the records of both ends
+}
+
+// indexRejections fills in ev.rejections and ev.episodes.
+func (ev *evidence) indexRejections() {
+	var all []*rejection
 	for _, name := range sortedKeys(ev.members) {
 		m := ev.members[name]
 		for i := range m.entries {
 			if e := &m.entries[i]; e.reason == memberlist.ReasonCertificateRejected {
-				all = append(all, e)
-				byHolder[e.about] = append(byHolder[e.about], e)
-				byRejecter[e.source] = append(byRejecter[e.source], e)
+				all = append(all, newRejection(e))
 			}
 		}
 	}
-	slices.SortStableFunc(all, func(a, b *journalEntry) int { return cmp.Compare(a.firstAt, b.firstAt) })
-	byFaulty := make(map[string][]*journalEntry)
-	for _, e := range all {
-		faulty := e.about
-		numRejected := ev.countPeersNear(e, e.source, byRejecter[e.source])
-		if numRejected > 1 && numRejected > ev.countPeersNear(e, e.about, byHolder[e.about]) {
-			faulty = e.source
-		}
-		byFaulty[faulty] = append(byFaulty[faulty], e)
-	}
-	return byFaulty
-}
-
-// countPeersNear counts the named node's peers in the rejections that are close in time to e.
-func (ev *evidence) countPeersNear(e *journalEntry, name string, rejections []*journalEntry) int {
-	peers := make(map[string]bool)
-	for _, other := range rejections {
-		if other.overlaps(e.firstAt-ev.intervals(60), e.at+ev.intervals(60)) {
-			peers[other.peerOf(name)] = true
+	slices.SortStableFunc(all, func(a, b *rejection) int { return cmp.Compare(a.firstAt, b.firstAt) })
+	ev.rejections = make(rejectionIndex)
+	unconfirmed := make(rejectionIndex)
+	for _, r := range all {
+		ev.rejections.add(r)
+		if ev.sideFailingQuery(r) == "" {
+			unconfirmed.add(r)
 		}
 	}
-	return len(peers)
-}
-
-// overlaps reports whether the time from the entry's first to its last occurrence touches a period.
-func (e *journalEntry) overlaps(from, to time.Duration) bool { return e.at >= from && e.firstAt <= to }
-
-// peerOf returns the other node of a rejection that involves the named node.
-func (e *journalEntry) peerOf(name string) string {
-	if e.about == name {
-		return e.source
+	ev.episodes = make(map[string][]*rejectionEpisode)
+	for _, r := range all {
+		name := ev.sideFailingQuery(r)
+		if name == "" {
+			name = unconfirmed.commonSide(r)
+		}
+		episodes := ev.episodes[name]
+		if n := len(episodes); n == 0 || r.firstAt > episodes[n-1].endAt+ev.intervals(5) {
+			episodes = append(episodes, newEpisode(name, r))
+		}
+		episodes[len(episodes)-1].add(r)
+		ev.episodes[name] = episodes
 	}
-	return e.about
 }
 
-// isOngoingRejection reports whether the two nodes of a rejection have not connected since, and the
-// rejection is recent or shortly preceded the peer's death.
-func (e *journalEntry) isOngoingRejection() bool {
-	last := e.observer.lastChange(e.peerOf(e.observer.name), never)
+func newEpisode(name string, first *rejection) *rejectionEpisode {
+	return &rejectionEpisode{name: name, firstAt: first.firstAt, lastAt: first.lastAt, endAt: first.endAt, times: first.times}
+}
+
+// sideFailingQuery returns the node of an ongoing rejection with which this command's own handshake
+// failed in the same way, or "" if there is none.
+func (ev *evidence) sideFailingQuery(r *rejection) string {
 	switch {
-	case e.lasted > 0: // a connection has succeeded
-		return false
-	case last != nil && last.isReturn() && last.at > e.at:
-		return false
-	case last != nil && last.isDeath():
-		return e.at > last.at-rejectionWindow
+	case r.endAt != never:
+	case ev.member(r.holder).handshake == handshakeUntrusted:
+		return r.holder
+	case ev.member(r.rejecter).handshake == handshakeRejected:
+		return r.rejecter
 	}
-	return e.at > -rejectionWindow
+	return ""
 }
 
-// rejectionsBetween returns the rejections of a period for which the named node is at fault.
-func (ev *evidence) rejectionsBetween(name string, from, to time.Duration) []*journalEntry {
-	return slices.DeleteFunc(slices.Clone(ev.rejections[name]), func(e *journalEntry) bool { return !e.overlaps(from, to) })
+// commonSide returns the holder of r, unless the rejecter rejected more nodes at the time than
+// rejected the holder.
+func (index rejectionIndex) commonSide(r *rejection) string {
+	rejecters, _ := index.peersDuring(r.holder, r.firstAt, r.endAt)
+	_, holders := index.peersDuring(r.rejecter, r.firstAt, r.endAt)
+	if len(holders) > len(rejecters) {
+		return r.rejecter
+	}
+	return r.holder
 }
 
-// summarizeRejections returns the peers that rejected the named node's certificate. If there are
-// none, it returns variantRejecting and the peers whose certificates the node rejected.
-func summarizeRejections(name string, rejections []*journalEntry) (causeVariant, []string) {
-	rejecters := make(map[string]bool)
-	holders := make(map[string]bool)
-	for _, e := range rejections {
-		if e.about == name {
-			rejecters[e.source] = true
-		} else {
-			holders[e.about] = true
+// isAtFault reports whether the evidence shows that a member's certificate, or its CA file or
+// clock, is wrong now. This command's handshake with the member must have failed, like an ongoing
+// one of a peer. Because this command's own files or clock may be the wrong ones, most members must
+// also accept this command, and have rejections with the member or have lost it.
+func (ev *evidence) isAtFault(name string) bool {
+	if !slices.ContainsFunc(ev.rejections[name], func(r *rejection) bool { return ev.sideFailingQuery(r) == name }) {
+		return false
+	}
+	rejecters, holders := ev.rejections.peersDuring(name, never, never)
+	numAgainst, numOthers := 0, 0
+	for _, m := range ev.members {
+		last := m.lastChange(name, never)
+		hasLost := last != nil && last.isAccusation()
+		switch hasConflict := hasLost || slices.Contains(rejecters, m.name) || slices.Contains(holders, m.name); {
+		case m.result == queryOK && hasConflict:
+			numAgainst++
+		case m.result == queryOK, m.handshake == ev.member(name).handshake:
+			numOthers++
 		}
 	}
-	if len(rejecters) > 0 {
-		return variantNone, sortedKeys(rejecters)
+	return numAgainst > numOthers
+}
+
+// episodeDuring returns the named node's latest episode with rejections in a period, or nil.
+func (ev *evidence) episodeDuring(name string, from, to time.Duration) *rejectionEpisode {
+	for _, ep := range slices.Backward(ev.episodes[name]) {
+		if ep.lastAt >= from && ep.firstAt <= to {
+			return ep
+		}
 	}
-	return variantRejecting, sortedKeys(holders)
+	return nil
+}
+
+// episodeCausing returns the rejections that explain an outage, or nil. They are an episode of the
+// member itself or, if several members are rejected at once, its rejections with at least half of
+// the members that accused it.
+func (ev *evidence) episodeCausing(o *outage) *rejectionEpisode {
+	ep := ev.episodeDuring(o.name, o.onsetAt, o.lastSeenAt)
+	if ep != nil {
+		return ep
+	}
+	accusers := observersOf(o.entries)
+	involved := make(map[string]bool)
+	for _, r := range ev.rejections[o.name] {
+		if peer := r.peerOf(o.name); accusers[ev.members[peer]] && r.lastAt >= o.onsetAt && r.firstAt <= o.lastSeenAt {
+			involved[peer] = true
+			ep = cmp.Or(ep, newEpisode(o.name, r))
+			ep.add(r)
+		}
+	}
+	if 2*len(involved) < len(accusers) {
+		return nil
+	}
+	return ep
+}
+
+// summarizeEpisode returns the wording for an episode, and the nodes on the other side.
+func (ev *evidence) summarizeEpisode(ep *rejectionEpisode) (causeVariant, []string) {
+	rejecters, holders := ev.rejections.peersDuring(ep.name, ep.firstAt, ep.endAt)
+	isOngoing := ep.endAt == never
+	isAtFault := isOngoing && ev.isAtFault(ep.name)
+	isRejecting := len(holders) > len(rejecters)
+	switch {
+	case isAtFault && ev.member(ep.name).handshake == handshakeUntrusted:
+		return variantBadCertificate, rejecters
+	case isAtFault:
+		return variantBadVerifier, holders
+	case isOngoing && isRejecting:
+		return variantRejecting, holders
+	case isOngoing:
+		return variantNone, rejecters
+	case isRejecting:
+		return variantWasRejecting, holders
+	}
+	return variantWasRejected, rejecters
 }
 
 // certificateFaults returns an outage for each episode of rejections. A member survives such an
 // episode for as long as its packet connections stay open.
 func (ev *evidence) certificateFaults() (found []*outage) {
-	for _, name := range sortedKeys(ev.rejections) {
-		for rest := ev.rejections[name]; len(rest) > 0; {
-			c := cause{kind: kindCertificate, from: rest[0].firstAt, to: rest[0].at, times: 1}
-			end := 1
-			for ; end < len(rest) && rest[end].firstAt < c.to+rejectionWindow; end++ {
-				c.to = max(c.to, rest[end].at)
-			}
-			episode := rest[:end]
-			rest = rest[end:]
-			for _, e := range episode {
-				c.times = max(c.times, e.times) // a sum would count the records of both ends
-			}
-			c.variant, c.peers = summarizeRejections(name, episode)
+	for _, name := range sortedKeys(ev.episodes) {
+		for _, ep := range ev.episodes[name] {
+			c := cause{kind: kindCertificate, from: ep.firstAt, to: ep.lastAt, times: ep.times, episode: ep}
+			c.variant, c.peers = ev.summarizeEpisode(ep)
 			o := survivedOutage(name, c)
-			if slices.ContainsFunc(episode, (*journalEntry).isOngoingRejection) {
+			if ep.endAt == never {
 				o.to = never
 			}
 			found = append(found, o)
 		}
 	}
 	return found
-}
-
-// rejectedCertificates returns doctor's findings about the nodes that are shut out because of a
-// certificate. It omits the nodes in which doctor's own checks have found a fault.
-func rejectedCertificates(ev *evidence, nodes []*checkedNode) (findings []finding) {
-	for _, name := range sortedKeys(ev.rejections) {
-		ongoing := slices.DeleteFunc(slices.Clone(ev.rejections[name]), func(e *journalEntry) bool { return !e.isOngoingRejection() })
-		failedChecks := slices.ContainsFunc(nodes, func(p *checkedNode) bool { return p.Name == name && p.err != nil })
-		if len(ongoing) == 0 || (failedChecks && !isOutsideNetwork(nodes)) {
-			continue
-		}
-		variant, peers := summarizeRejections(name, ongoing)
-		text := "The certificate of " + name + " was rejected by " + joinNames(peers)
-		advice := rejectedAdvice
-		if variant == variantRejecting {
-			text = name + " rejected the certificate of " + joinNames(peers)
-			advice = rejectingAdvice
-		}
-		latest := slices.MaxFunc(ongoing, func(a, b *journalEntry) int { return cmp.Compare(a.at, b.at) })
-		findings = append(findings, finding{
-			Kind: findingCertificate, Nodes: []string{name},
-			Text:   fmt.Sprintf("%s, most recently %v ago.", text, age(latest.at)),
-			Advice: advice + " " + persistsFor(rejectionWindow),
-		})
-	}
-	return findings
 }

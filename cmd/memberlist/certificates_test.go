@@ -6,8 +6,10 @@ import (
 	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"fmt"
 	"math/big"
+	"net"
 	"os"
 	"strings"
 	"sync"
@@ -177,12 +179,147 @@ func TestCertificateRejectionsExplainOutages(t *testing.T) {
 			require.Equal(t, c.summary, found[0].summary)
 			require.Equal(t, c.isOpen, found[0].Open)
 
-			findings := rejectedCertificates(s.survey().evidence(), nil)
+			findings, _ := diagnoseWithRejections(s.survey().evidence(), nil, nil)
 			require.Len(t, findings, btoi(c.isOpen))
 			for _, f := range findings {
 				require.Contains(t, f.Text, c.summary)
 			}
 		})
+	}
+}
+
+// excludes records that each rejecter rejected each holder's certificate during a period.
+func (s scenario) excludes(rejecters, holders string, from, to float64) {
+	for rejecter := range strings.FieldsSeq(rejecters) {
+		for holder := range strings.FieldsSeq(holders) {
+			if holder != rejecter {
+				s.rejects(rejecter, rejecter, holder, from, to)
+				s.rejects(holder, rejecter, holder, from, to)
+			}
+		}
+	}
+}
+
+// failsHandshake makes the queries for the named members' journals fail because of a certificate.
+func (s scenario) failsHandshake(names string, fault handshakeFault) {
+	for name := range strings.FieldsSeq(names) {
+		s.fails(name, memberlist.StateDead, queryFailed)
+		s[name].handshake = fault
+	}
+}
+
+func TestCertificateAdviceNeedsEvidence(t *testing.T) {
+	const (
+		now       = queryTime
+		replace   = " → Members reject its certificate"
+		compare   = " → Most members accept this command's certificate"
+		undecided = " → The evidence does not show which side is wrong"
+		ended     = " → The rejections have ended"
+	)
+	for name, test := range map[string]struct {
+		setUp func(s scenario)
+		want  []string // the summary of each incident, and the start of its advice
+	}{
+		"a hasty CA replacement, then a wrong certificate": {func(s scenario) {
+			s.excludes("b c", "a d", now-90, now-88)
+			s.excludes("a b c", "d", now-30, now)
+			s.failsHandshake("d", handshakeUntrusted)
+		}, []string{
+			"The certificates of a and d were rejected by b and c" + ended,
+			"The certificate of d was rejected by a, b and c" + replace,
+		}},
+		"a wrong certificate, then a wrong CA file": {func(s scenario) {
+			s.excludes("a b c", "d", now-90, now-60)
+			s.excludes("a", "b c d", now-30, now)
+			s.failsHandshake("a", handshakeRejected)
+		}, []string{
+			"The certificate of d was rejected by a, b and c" + ended,
+			"a rejected the certificate of b, c and d" + compare,
+		}},
+		"a revoked and a wrong certificate": {func(s scenario) {
+			s.excludes("a d", "c", now-90, now)
+			s.excludes("a d", "b", now-30, now)
+			s.dies("b", now-20, 0, "a", "c", "d")
+			s.failsHandshake("b", handshakeUntrusted)
+		}, []string{
+			"The certificate of c was rejected by a and d" + undecided,
+			"The certificate of b was rejected by a and d" + replace,
+		}},
+		"only one node has met the two wrong certificates": {func(s scenario) {
+			s.excludes("a", "c d", now-2, now)
+			s.failsHandshake("d", handshakeUntrusted)
+		}, []string{"The certificates of c and d were rejected by a" + undecided}},
+		"an expired certificate and a wrong clock": {func(s scenario) {
+			s.excludes("a b", "c", now-90, now)
+			s.excludes("d", "a b", now-30, now)
+			s.failsHandshake("c", handshakeUntrusted)
+			s.failsHandshake("d", handshakeRejected)
+		}, []string{
+			"The certificate of c was rejected by a and b" + replace,
+			"d rejected the certificate of a and b" + compare,
+		}},
+		"a node dies that others reject": {func(s scenario) {
+			s.excludes("a b", "c", now-90, now)
+			s.excludes("a b", "d", now-90, now)
+			s.excludes("a", "b", now-90, now)
+			s.excludes("b", "a", now-90, now)
+			s.observe("d", now, 88, memberlist.ReasonHeardNobody, "d", "")
+			s.dies("d", now-80, 0, "a", "b")
+		}, []string{
+			"b rejected the certificate of a, c and d" + undecided,
+			"a rejected the certificate of b, c and d" + undecided,
+			"The certificate of d was rejected by a and b" + undecided,
+		}},
+		"a clock is behind, and so is this host's": {func(s scenario) {
+			s.excludes("a", "b", now-30, now)
+			s.failsHandshake("b", handshakeUntrusted)
+		}, []string{"The certificate of b was rejected by a" + undecided}},
+		"one node and this command lack the new CA": {func(s scenario) {
+			s.excludes("a", "b c d", now-30, now)
+			s.failsHandshake("b c d", handshakeUntrusted)
+		}, []string{"The certificates of b, c and d were rejected by a" + undecided}},
+		"one node and this command still have old certificates": {func(s scenario) {
+			s.excludes("b c d", "a", now-30, now)
+			s.failsHandshake("b c d", handshakeRejected)
+		}, []string{"b, c and d rejected the certificate of a" + undecided}},
+		"all peers of a healthy node are faulty": {func(s scenario) {
+			s.excludes("a", "b c", now-60, now)
+			s.excludes("d", "a", now-60, now)
+			s.observe("a", now, 58, memberlist.ReasonHeardNobody, "a", "")
+			s.failsHandshake("b c", handshakeUntrusted)
+			s.failsHandshake("d", handshakeRejected)
+		}, []string{
+			"The certificates of b and c were rejected by a" + undecided,
+			"d rejected the certificate of a" + undecided,
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newScenario("a", "b", "c", "d")
+			test.setUp(s)
+			found := s.explain()
+			require.Len(t, found, len(test.want), "%+v", found)
+			for i, want := range test.want {
+				require.Contains(t, found[i].summary+" → "+found[i].Advice, want)
+				require.Equal(t, !strings.HasSuffix(want, ended), found[i].Open, want)
+			}
+		})
+	}
+}
+
+// The same failures follow from a wrong flag of the command, so they alone do not blame a member.
+func TestCertificateErrorsOfCommandDoNotBlameMember(t *testing.T) {
+	for _, err := range []error{
+		x509.UnknownAuthorityError{},
+		x509.HostnameError{Certificate: new(x509.Certificate), Host: "a"},
+		&net.OpError{Op: "remote error", Err: errors.New("tls: certificate required")},
+		memberlist.ErrLabelMismatch, // a node closes the connection silently if VerifyPeer fails
+		memberlist.ErrDecrypt,
+	} {
+		p := &checkedNode{nodeInfo: nodeInfo{Name: "a"}, err: err, noAck: true, usesTLS: true}
+		p.node.Name = "a"
+		findings := diagnose([]*checkedNode{p})
+		require.Len(t, findings, 1)
+		require.Contains(t, findings[0].Advice, "The evidence does not show which side is wrong", err)
 	}
 }
 

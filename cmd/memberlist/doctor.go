@@ -31,6 +31,7 @@ type checkedNode struct {
 	replaced   bool      // a node with a different name acked at its address
 	usesTLS    bool      // pings to it travel over TLS instead of UDP
 	onThisHost bool      // it has a routable address of this host
+	isAtFault  bool      // the journals confirm that its certificate, CA file or clock is wrong
 	notBefore  time.Time // validity period of its certificate; zero without TLS
 	notAfter   time.Time
 	actualAddr string // where it acks, if not at its advertised address
@@ -48,6 +49,7 @@ const (
 	findingAccused     = "accused"
 	findingAddress     = "address"
 	findingCertificate = "certificate"
+	findingKeyFile     = "key-file"
 	findingKeys        = "keys"
 	findingLabel       = "label"
 	findingName        = "name"

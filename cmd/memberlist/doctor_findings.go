@@ -227,27 +227,40 @@ func (p *checkedNode) unreachable(nodes []*checkedNode) (finding, bool) {
 	if by := accusers(p.Name, nodes); len(by) > 0 {
 		seen = fmt.Sprintf(" %s %s it as dead or suspect.", joinNames(by), byNumber(by, "lists", "list"))
 	}
+	// If the other members have no trouble with the node, this command's flags may be what is wrong.
+	isAccepted := p.node.Name != "" && p.node.State == memberlist.StateAlive && seen == "" && !p.isAtFault
 	var otherName x509.HostnameError
 	switch {
 	case p.actualAddr != "":
 		return about(findingAddress, fmt.Sprintf("%s advertises %s but does not respond there; it is running at %s.%s", p.Name, p.Addr, p.actualAddr, seen),
 			"Set Config.AdvertiseAddr on "+p.Name+" to an address that the other members can reach.")
+	case errors.As(p.err, &otherName) && isAccepted:
+		return about(findingCertificate, who+" presents a certificate for a different name: "+p.reason()+".",
+			unknownSide+", because it is listed as alive. If all nodes' certificates share a name, set -tls-name. "+
+				"If nodes are verified by their own names, give it a certificate for its name.")
 	case errors.As(p.err, &otherName):
 		return orRemove(findingCertificate, who+" presents a certificate for a different name: "+p.reason()+"."+seen,
 			"If "+p.Name+" is running there, give it a certificate for its name. If another node has taken over the address, restart "+p.Name)
 	case errors.As(p.err, new(x509.UnknownAuthorityError)):
 		return about(findingCertificate, who+" presents a certificate from an unknown CA: "+p.reason()+"."+seen,
-			"Give it a certificate issued by the cluster's CA.")
+			p.adviceIfAtFault(badCertificateAdvice, "its certificate, or the file in -tls-ca, which must hold both CAs while the CA is being replaced"))
 	case p.replaced:
 		return orRemove(findingReplaced, who+" does not respond, but a node with a different name does."+seen,
 			"Another node has taken over its address. Restart "+p.Name)
 	case errors.Is(p.err, memberlist.ErrDecrypt), errors.Is(p.err, memberlist.ErrEncrypted), errors.Is(p.err, memberlist.ErrNotEncrypted):
-		return about(findingKeys, who+" does not accept the key: "+p.reason()+"."+seen, "Give "+p.Name+" the same keys as the other members.")
+		advice := "Give " + p.Name + " the same keys as the other members."
+		if isAccepted {
+			advice = unknownSide + ", because it is listed as alive. During a key rotation, give this command all keys with -key-file."
+		}
+		return about(findingKeys, who+" does not accept the key: "+p.reason()+"."+seen, advice)
+	case errors.Is(p.err, memberlist.ErrLabelMismatch) && p.usesTLS:
+		return about(findingLabel, who+" may have a different label, or reject this program's certificate: "+p.reason()+"."+seen,
+			unknownSide+". Its log has the reason; the certificate in -tls-cert may be revoked. "+tunnelHint)
 	case errors.Is(p.err, memberlist.ErrLabelMismatch):
 		return about(findingLabel, who+" may have a different label: "+p.reason()+"."+seen, "Give "+p.Name+" the same Config.Label as the other members. "+tunnelHint)
 	case isTLSAlert(p.err):
 		return about(findingCertificate, who+" does not accept this program's certificate: "+p.reason()+"."+seen,
-			"If the other nodes accept it, "+p.Name+" has a wrong clock or a different CA file. Compare both with another member's.")
+			p.adviceIfAtFault(badVerifierAdvice, "its CA file or clock, or the certificate in -tls-cert"))
 	case p.err != nil && p.noAck:
 		advice, remove := p.adviceForUnresponsive(nodes)
 		return finding{findingSilent, []string{p.Name}, who + " does not respond to pings or streams: " + p.reason() + "." + seen, advice, remove}, true
@@ -263,6 +276,15 @@ func (p *checkedNode) unreachable(nodes []*checkedNode) (finding, bool) {
 		return about(findingTCP, who+" is reachable over UDP but not over TCP: "+p.reason()+"."+seen, openPort("TCP"))
 	}
 	return finding{}, false
+}
+
+// adviceIfAtFault returns advice, in the notation of wordings, if the journals confirm that the
+// member is at fault. Otherwise it names the possible causes.
+func (p *checkedNode) adviceIfAtFault(advice, causes string) string {
+	if p.isAtFault {
+		return inflect(advice, []string{p.Name})
+	}
+	return unknownSide + ": " + causes + "."
 }
 
 // reason returns the error of the member list request, without the address that prefixes it.
@@ -392,7 +414,8 @@ func (p *checkedNode) certificateFindings() []finding {
 	case p.notAfter.IsZero():
 		return nil
 	case left < 0:
-		text = fmt.Sprintf("The certificate of %s expired on %s, so the other nodes reject it.", p.Name, at(p.notAfter))
+		text = fmt.Sprintf("The certificate of %s expired on %s, according to this host's clock, which shows %s.", p.Name, at(p.notAfter), at(time.Now()))
+		advice = "If that clock is right, replace the certificate, because the other nodes reject it."
 	case time.Now().Before(p.notBefore):
 		text = fmt.Sprintf("The certificate of %s is not valid until %s, but this host's clock shows %s.", p.Name, at(p.notBefore), at(time.Now()))
 		advice = "A clock is wrong. Compare the clocks of this host, " + p.Name + " and the certificate's issuer. If the issuer's clock was wrong, replace the certificate."

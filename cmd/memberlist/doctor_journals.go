@@ -8,35 +8,90 @@ import (
 	"fmt"
 	"net"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/memberlist/memberlist"
 )
 
 // checkJournals adds what the journals show to the findings of the direct checks. Those findings
-// usually explain the journals' entries too. The exception is a rejected certificate, which looks
-// like a network fault from the outside.
+// usually explain the journals' entries too. The exceptions are a rejected certificate, which looks
+// like a network fault from the outside, and a broken key file, which has no effect yet.
 func (c *command) checkJournals(ctx context.Context, findings []finding, nodes, seeds []*checkedNode) []finding {
-	if len(findings) > 0 && c.tls.ca == "" {
-		return findings
-	}
 	s := c.readJournals(ctx, nodes, seeds)
 	ev := s.evidence()
-	if rejected := rejectedCertificates(ev, nodes); len(rejected) > 0 {
-		// The accusations by and against these nodes are explained, so diagnose only the rest.
-		rest := slices.DeleteFunc(slices.Clone(nodes), func(p *checkedNode) bool {
-			return slices.ContainsFunc(rejected, func(f finding) bool { return f.Nodes[0] == p.Name })
+	if explained, ok := diagnoseWithRejections(ev, nodes, seeds); ok {
+		findings = explained
+	} else if len(findings) == 0 {
+		findings = rejectedPeers(s.observers, nodes)
+		if len(nodes) > 2 && !isOutsideNetwork(nodes) {
+			// This needs three members, because with two a fault could be at either end.
+			findings = append(findings, blockedPorts(ev)...)
+		}
+	}
+	return append(findings, unusableKeyFiles(s.observers)...)
+}
+
+// diagnoseWithRejections is like diagnose, but adds the ongoing rejections of certificates, and
+// omits the accusations that they explain. It reports false if there are no such rejections.
+func diagnoseWithRejections(ev *evidence, nodes, seeds []*checkedNode) (findings []finding, ok bool) {
+	rest := slices.Clone(nodes)
+	for _, o := range ev.certificateFaults() {
+		if !o.isOpen() {
+			continue
+		}
+		ok = true
+		i := slices.IndexFunc(rest, func(p *checkedNode) bool { return p.Name == o.name })
+		if i >= 0 && rest[i].err != nil && !isOutsideNetwork(nodes) { // its direct finding has the error
+			rest[i].isAtFault = ev.isAtFault(o.name)
+			continue
+		}
+		if i >= 0 {
+			rest = slices.Delete(rest, i, i+1)
+		}
+		words := wordings[wordingKey{o.kind, o.variant}]
+		names := []string{o.name}
+		summary := strings.NewReplacer("WHO", o.name, "PEERS", joinNames(o.peers)).Replace(inflect(words.summary, names))
+		findings = append(findings, finding{
+			Kind: findingCertificate, Nodes: names,
+			Text:   fmt.Sprintf("%s, most recently %v ago.", summary, age(o.lastSeenAt)),
+			Advice: inflect(words.advice, names) + " " + persistsFor(rejectionWindow),
 		})
-		return append(rejected, diagnose(rest, seeds...)...)
 	}
-	if len(findings) > 0 {
-		return findings
+	if !ok {
+		return nil, false
 	}
-	findings = rejectedPeers(s.observers, nodes)
-	if len(nodes) > 2 && !isOutsideNetwork(nodes) {
-		// This needs three members, because with two a fault could be at either end.
-		findings = append(findings, blockedPorts(ev)...)
+	for _, f := range diagnose(rest, seeds...) {
+		if f.Kind != findingAccused || !ev.rejectionsExplain(f.Nodes, rest) {
+			findings = append(findings, f)
+		}
 	}
+	return findings, true
+}
+
+// rejectionsExplain reports whether each of the named members has an ongoing rejection with a
+// member that accuses it.
+func (ev *evidence) rejectionsExplain(accused []string, nodes []*checkedNode) bool {
+	return !slices.ContainsFunc(accused, func(name string) bool {
+		peers := slices.Concat(ev.rejections.peersDuring(name, never, never))
+		return !slices.ContainsFunc(accusers(name, nodes), func(by string) bool { return slices.Contains(peers, by) })
+	})
+}
+
+// unusableKeyFiles reports the members that can no longer load their key file.
+func unusableKeyFiles(observers []*observer) (findings []finding) {
+	for _, o := range observers {
+		for _, e := range o.entries {
+			if e.reason == memberlist.ReasonKeyFileUnusable {
+				findings = append(findings, finding{
+					Kind: findingKeyFile, Nodes: []string{e.about},
+					Text:   fmt.Sprintf("%s can no longer load its key file: %s.", e.about, e.source),
+					Advice: "Correct the file. The node keeps its current keys, but its next start would fail.",
+				})
+			}
+		}
+	}
+	slices.SortFunc(findings, func(a, b finding) int { return slices.Compare(a.Nodes, b.Nodes) })
 	return findings
 }
 
@@ -47,10 +102,14 @@ func (c *command) readJournals(ctx context.Context, nodes, seeds []*checkedNode)
 	if isOutsideNetwork(nodes) {
 		sources = seeds
 	}
+	s := &survey{command: c, now: time.Now()}
 	var sample []*observer
 	for _, i := range c.random.Perm(len(sources)) {
 		p := sources[i]
 		if p.err != nil { // a second request would only fail again
+			if fault := handshakeFaultOf(p.err); fault != handshakeNoFault {
+				s.observers = append(s.observers, &observer{name: p.Name, result: queryFailed, handshake: fault})
+			}
 			continue
 		}
 		given := slices.ContainsFunc(seeds, func(a *checkedNode) bool { return a.Addr == p.Addr })
@@ -58,7 +117,6 @@ func (c *command) readJournals(ctx context.Context, nodes, seeds []*checkedNode)
 			sample = append(sample, &observer{name: p.node.Name, addr: p.Addr})
 		}
 	}
-	s := &survey{command: c, now: time.Now()}
 	s.queryAll(ctx, sample)
 	return s
 }
@@ -71,16 +129,15 @@ const rejectionWindow = 2 * time.Minute
 // or a certificate, unless a node on that host has joined since.
 func rejectedPeers(observers []*observer, nodes []*checkedNode) []finding {
 	findings := []finding{}
-	otherwise := ", or stop it if it belongs to another cluster. " + persistsFor(rejectionWindow)
 	for _, r := range rejectedHosts(memberlist.ReasonKeyMismatch, observers, nodes) {
 		findings = append(findings, finding{findingKeys, []string{r.host},
 			fmt.Sprintf("%s rejected a node at %s because their encryption keys do not match, most recently %v ago.", joinNames(r.by), r.host, age(r.lastAt)),
-			"Give that node the same keys as the cluster" + otherwise, nil})
+			"Give that node the same keys as the cluster, or stop it if it belongs to another cluster. " + persistsFor(rejectionWindow), nil})
 	}
 	for _, r := range rejectedHosts(memberlist.ReasonCertificateMismatch, observers, nodes) {
 		findings = append(findings, finding{findingCertificate, []string{r.host},
 			fmt.Sprintf("A node at %s could not connect to %s because one side rejected the other's certificate, most recently %v ago.", r.host, joinNames(r.by), age(r.lastAt)),
-			"Give that node the cluster's CA file and a valid certificate from that CA" + otherwise, nil})
+			unknownSide + ". The logs of that node and of those members have the reason. " + persistsFor(rejectionWindow), nil})
 	}
 	return findings
 }

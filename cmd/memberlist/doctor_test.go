@@ -19,6 +19,7 @@ import (
 	"net/netip"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"runtime"
 	"slices"
@@ -767,4 +768,30 @@ func TestDoctorDoesNotMentionUDPWithTLS(t *testing.T) {
 			require.NotRegexp(t, "(?i)udp", fmt.Sprint(got))
 		}
 	}
+}
+
+// Another finding must not hide the key file, because its advice may be to restart nodes.
+func TestDoctorReportsUnusableKeyFile(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, n *testNetwork) {
+		const key = "8f3a6c01d2b94e57a1c07e6f5b2d9843"
+		path := filepath.Join(t.TempDir(), "keys")
+		require.NoError(t, os.WriteFile(path, []byte(key), 0o600))
+		ring, err := memberlist.KeyFile(path)
+		require.NoError(t, err)
+		a := n.startNode("a", func(cfg *memberlist.Config) { cfg.SecretKey = ring.GetPrimaryKey() })
+		join(t, n.startNode("b", func(cfg *memberlist.Config) { cfg.Keyring = ring }), a)
+		args := []string{"-key", key, a.LocalNode().Address()}
+
+		require.NoError(t, os.WriteFile(path, []byte(key+"\n"+key[1:]), 0o600))
+		time.Sleep(time.Hour)
+		findings := n.runDoctor(append(args, n.closedAddr())...)
+		require.Contains(t, findings, "silent")
+		require.Equal(t, []string{"b"}, findings["key-file"].Nodes)
+		require.Contains(t, findings["key-file"].Text, "line 2")
+		require.NotContains(t, findings["key-file"].Text, key[1:9])
+
+		require.NoError(t, os.WriteFile(path, []byte(key), 0o600))
+		time.Sleep(3 * time.Second)
+		require.Empty(t, n.runDoctor(args...))
+	})
 }

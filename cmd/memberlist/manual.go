@@ -38,7 +38,7 @@ var manuals = map[string]string{
 	"doctor": `
 Doctor fetches and compares the members' lists, and pings each member. If that reveals no problem, it checks their
 journals for recent UDP or TCP failures between them, and for peers that they reject because of a key or a certificate.
-It also reports members whose user state is much smaller than another member's.
+It also reports members whose key file no longer loads, or whose user state is much smaller than another member's.
 If an alert names a node, add its address: doctor examines it even if no member lists it.
 All addresses must belong to the same cluster.
 
@@ -59,7 +59,7 @@ memberlist doctor: 10.0.0.5:7946: the node closed the connection without respond
 `,
 	"why": `
 It reads the members' journals of recent changes, and prints each incident with its cause and what to do. With names, it
-prints only the incidents that involve those members. An incident is open while a member is suspect or has not rejoined,
+prints only the incidents that involve those members. An incident is open while a member is suspect or is listed as dead,
 or while a network fault may still last. If the evidence does not show a cause, or not yet, the kind is unknown.
 
 A journal is lost when its process exits, unless Config.PeersFile is set: the journal is then saved next to that file.
@@ -81,7 +81,6 @@ $ memberlist why 10.0.0.5 b
 Queried 3 members at 2026-12-22 13:45:10 UTC.
 c is listed as dead and refused the connection.
 The journals show no incident involving b since 2026-12-22 13:44:43.
-A full journal drops entries, so the history may have gaps.
 `,
 	"members": `
 The META column shows the tags of Serf and Consul agents as key=value pairs, and other metadata as escaped text.

@@ -53,6 +53,10 @@ const (
 	variantNoAcks             causeVariant = "no acks"
 	variantIntermittent       causeVariant = "intermittent"
 	variantRejecting          causeVariant = "rejecting"
+	variantBadCertificate     causeVariant = "bad certificate"
+	variantBadVerifier        causeVariant = "bad verifier"
+	variantWasRejected        causeVariant = "was rejected"
+	variantWasRejecting       causeVariant = "was rejecting"
 	variantRan                causeVariant = "ran"
 	variantFalsePositive      causeVariant = "false positive"
 )
@@ -67,6 +71,8 @@ type cause struct {
 	times      int           // occurrences of a link fault
 	formerAddr string        // the address from which the member moved
 	newAddr    string        // the address to which the member moved, or "" if that is unknown
+
+	episode *rejectionEpisode // the rejections behind kindCertificate
 }
 
 // isSettled reports whether the failure detector has had time to react to a failure at the given
@@ -108,6 +114,8 @@ func (ev *evidence) isSymptom(o, other *outage) bool {
 		return other.onsetAt <= o.to && o.from <= other.to+ev.intervals(5)
 	case o.to == never && other.to != never:
 		return false
+	case o.kind == kindCertificate: // no other fault causes rejections
+		return o.episode == other.episode
 	case o.kind == kindTCPBlocked: // an outage explains only the failures of its own time
 		return ev.isNear(other, o.from) && ev.isNear(other, o.to)
 	}
@@ -155,15 +163,15 @@ func (ev *evidence) causeOf(o *outage, udpFaults []*outage) cause {
 	}
 	restartDeadline := c.to + ev.intervals(5)
 	move := ev.moveEnding(o, restartDeadline)
-	rejections := ev.rejectionsBetween(o.name, o.onsetAt, o.lastSeenAt)
+	episode := ev.episodeCausing(o)
 	refused := ev.refusedBetween(o.name, o.onsetAt, min(o.lastSeenAt+ev.intervals(5), c.to))
 	isRunningAgain := o.phase == phaseRejoined || m.result == queryOK
 	switch {
 	case o.isLeave():
 		c.kind, c.from, c.to = kindLeft, o.declaredAt, o.declaredAt
-	case len(rejections) > 0 && !refused:
-		c.kind = kindCertificate
-		c.variant, c.peers = summarizeRejections(o.name, rejections)
+	case episode != nil && !refused:
+		c.kind, c.episode = kindCertificate, episode
+		c.variant, c.peers = ev.summarizeEpisode(episode)
 	case m.ranSince(o.onsetAt) && o.entries[0].reason != memberlist.ReasonMoved:
 		return ev.causeInJournal(m, o, c, udpFaults)
 	case move != nil:
@@ -173,6 +181,8 @@ func (ev *evidence) causeOf(o *outage, udpFaults []*outage) cause {
 		}
 	case m.hasJournal && m.startedAt < restartDeadline, refused && isRunningAgain:
 		c.kind = kindRestarted
+	case ev.isCorroborated(o.name, o.onsetAt, o.declaredAt): // by the journal of an earlier process
+		return ev.causeInJournal(m, o, c, udpFaults)
 	default:
 		c.kind, c.variant = ev.causeFromQuery(m.result, o.phase, refused)
 	}

@@ -27,8 +27,9 @@ type evidence struct {
 	// about holds what other members recorded about each member, oldest first.
 	about   map[string][]*journalEntry
 	reports map[string][]*deathReport // each member's deaths and leaves, trusted or not
-	// rejections holds the entries about rejected certificates, by the node that is at fault.
-	rejections map[string][]*journalEntry
+
+	rejections rejectionIndex                 // all rejections of certificates
+	episodes   map[string][]*rejectionEpisode // each node's episodes of rejections, oldest first
 }
 
 // deathReport groups the journal entries that record one death or leave, which may be a false
@@ -63,7 +64,7 @@ func newEvidence(observers []*observer) *evidence {
 		slices.SortStableFunc(entries, func(a, b *journalEntry) int { return cmp.Compare(a.at, b.at) })
 		ev.reports[name] = ev.groupReports(entries, (*journalEntry).isEnd)
 	}
-	ev.rejections = ev.attributeRejections()
+	ev.indexRejections()
 	for _, o := range ev.members {
 		o.findSelfObservations()
 	}
@@ -95,6 +96,12 @@ func (e *journalEntry) isAccusation() bool { return e.isSuspicion() || e.isDeath
 // isEnd reports whether the entry records that a member died or left.
 func (e *journalEntry) isEnd() bool {
 	return e.isDeath() || e.isChangeTo(memberlist.StateLeft) && e.from != memberlist.StateDead
+}
+
+// isRemoval reports whether the entry records that a dead member was forgotten, or turned out to
+// have left.
+func (e *journalEntry) isRemoval() bool {
+	return e.isChangeTo(memberlist.StateLeft) && e.from == memberlist.StateDead
 }
 
 // isReturn reports whether the entry records that a node joined or rejoined.
@@ -306,13 +313,14 @@ func (ev *evidence) inferSilences(o *observer) (silences []span) {
 // peersWereDown reports whether none of a member's peers could have sent it an ack during a
 // silence. Such a silence is not evidence of a fault in the member's own network.
 func (ev *evidence) peersWereDown(o *observer, silence span) bool {
+	unconnectable := slices.Concat(ev.rejections.peersDuring(o.name, silence.from, silence.to))
 	return !slices.ContainsFunc(ev.peersAt(o, silence.from), func(peer *observer) bool {
 		stalled, _ := overlap(peer.stalls, silence.from, silence.to)
 		last := o.lastChange(peer.name, silence.to)
 		down := 2*stalled > silence.lasted || !silence.isOpen() && peer.neverRecovered(o, silence.from) ||
 			peer.hasJournal && peer.startedAt > silence.from && peer.startedAt < silence.to ||
 			silence.isOpen() && (peer.result == queryRefused || peer.result == queryHung) ||
-			last != nil && last.to == memberlist.StateLeft ||
+			last != nil && last.to == memberlist.StateLeft || slices.Contains(unconnectable, peer.name) ||
 			!peer.ranSince(silence.from) && ev.refusedBetween(peer.name, silence.from, silence.to)
 		return !down
 	})
@@ -343,7 +351,7 @@ func (ev *evidence) isTrusted(e *journalEntry) bool {
 	silent, _ := overlap(e.observer.silences, e.at-10*ev.interval, e.at+ev.interval)
 	_, current := overlap(e.observer.silences, e.at-1, e.at)
 	isolated := silent >= 5*ev.interval || current.lasted >= 5*ev.interval || current.lasted > 0 && current.isOpen()
-	shutOut := len(ev.rejectionsBetween(e.observer.name, e.at-e.lasted-10*ev.interval, e.at)) > 0
+	shutOut := ev.episodeDuring(e.observer.name, e.at-e.lasted-10*ev.interval, e.at) != nil
 	return stalled < 3*ev.interval/2 && !isolated && !shutOut
 }
 

@@ -31,6 +31,7 @@ type outage struct {
 	declaredAt time.Duration
 	lastSeenAt time.Duration // the time of the last of the entries
 	rejoinedAt time.Duration // never if it has not rejoined, or if no journal has the time
+	removal    *journalEntry // records that the dead member was forgotten; nil if it was not
 
 	cause
 }
@@ -64,12 +65,36 @@ func (ev *evidence) outagesOf(name string) (outages []*outage, mistaken []*journ
 		}
 		outages = append(outages, o)
 	}
+	if n := len(outages); n > 0 && outages[n-1].phase == phaseGone {
+		outages[n-1].removal = ev.removalAfter(name, outages[n-1].declaredAt)
+	}
 	if len(outages) == 0 || outages[len(outages)-1].phase == phaseRejoined {
 		if suspicions := ev.openSuspicions(name); len(suspicions) > 0 {
 			outages = append(outages, ev.newOutage(name, phaseSuspect, suspicions))
 		}
 	}
 	return outages, mistaken
+}
+
+// removalAfter returns the first record that a member was forgotten after a time, or nil.
+func (ev *evidence) removalAfter(name string, declaredAt time.Duration) *journalEntry {
+	for _, e := range ev.about[name] {
+		if e.isRemoval() && e.at >= declaredAt {
+			return e
+		}
+	}
+	return nil
+}
+
+// isRemoved reports whether the outage ended with the member's removal from the cluster.
+func (o *outage) isRemoved() bool { return o.removal != nil }
+
+// endAt returns when the fault ended or the member was removed, or never.
+func (o *outage) endAt() time.Duration {
+	if o.isRemoved() {
+		return min(o.to, o.removal.at)
+	}
+	return o.to
 }
 
 // newOutage returns the outage that some entries record.

@@ -47,6 +47,7 @@ type observer struct {
 	addr       string
 	state      memberlist.NodeStateType // in the member list of the node given on the command line
 	result     queryResult
+	handshake  handshakeFault // set if a certificate made the query fail
 	hasJournal bool
 	startedAt  time.Duration  // when its process started, relative to survey.now
 	interval   time.Duration  // its Config.ProbeInterval
@@ -159,6 +160,7 @@ func (s *survey) query(ctx context.Context, o *observer, timeout time.Duration) 
 	}
 	options.Timeout = timeout
 	journal, _, err := tryEachKey(ctx, o.addr, options, memberlist.PeekJournal)
+	o.handshake = handshakeFaultOf(err)
 	switch {
 	case err == nil:
 		o.setJournal(journal, s.now)

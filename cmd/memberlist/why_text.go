@@ -29,6 +29,22 @@ const (
 	networkAdvice = "Check the network interface, switch port, routes and firewall of {its host|their hosts}."
 	udpAdvice     = "Allow UDP to and from the memberlist port in the host's firewall and along the path."
 	tcpAdvice     = "Allow TCP to the memberlist port in the host's firewall and along the path."
+	removedAdvice = "No action is needed, because {it is no longer a member|they are no longer members}."
+)
+
+// The sentences about rejected certificates, which doctor uses too.
+const (
+	rejectedSummary  = "The {certificate|certificates} of WHO {was|were} rejected by PEERS"
+	rejectingSummary = "WHO rejected the certificate of PEERS"
+
+	unknownSide     = "The evidence does not show which side is wrong"
+	undecidedAdvice = unknownSide + ": a certificate may be revoked or invalid, or a rejecting node may have a wrong CA file or clock. " +
+		"Read the reason in the log of a rejecting node before you change anything."
+	badCertificateAdvice = "Members reject {its certificate|their certificates}, and so does this command, which accepts most others. " +
+		"Give {it a valid certificate|them valid certificates} from the cluster's CA."
+	badVerifierAdvice = "Most members accept this command's certificate, but {it does|they do} not. " +
+		"Compare {its|their} CA file and clock with another member's."
+	rejectionsEndedAdvice = "The rejections have ended, so no action is needed. The logs of the rejecting nodes have the reason."
 )
 
 // wordingKey selects one of the wordings.
@@ -49,10 +65,12 @@ var wordings = map[wordingKey]struct{ summary, advice string }{
 	{kindMoved, variantRan}: {
 		"WHO moved to {a new address|new addresses}WHERE",
 		"This is normal when hosts or containers are replaced, or when a host's address changes."},
-	{kindCertificate, variantNone}: {
-		"The {certificate|certificates} of WHO {was|were} rejected by PEERS", rejectedAdvice},
-	{kindCertificate, variantRejecting}: {
-		"WHO rejected the certificate of PEERS", rejectingAdvice},
+	{kindCertificate, variantNone}:           {rejectedSummary, undecidedAdvice},
+	{kindCertificate, variantRejecting}:      {rejectingSummary, undecidedAdvice},
+	{kindCertificate, variantBadCertificate}: {rejectedSummary, badCertificateAdvice},
+	{kindCertificate, variantBadVerifier}:    {rejectingSummary, badVerifierAdvice},
+	{kindCertificate, variantWasRejected}:    {rejectedSummary, rejectionsEndedAdvice},
+	{kindCertificate, variantWasRejecting}:   {rejectingSummary, rejectionsEndedAdvice},
 	{kindRestarted, variantNone}: {
 		"WHO restarted",
 		"If this was not planned, check the application's log for a crash and the kernel log for an out-of-memory kill."},
@@ -140,7 +158,12 @@ func (ev *evidence) incidents(outages []*outage, now time.Time) []incident {
 		if a.kind == kindSplit && b.kind == kindSplit {
 			return 0
 		}
-		return cmp.Or(cmp.Compare(a.kind, b.kind), cmp.Compare(a.variant, b.variant), cmp.Compare(a.phase, b.phase))
+		order := cmp.Or(cmp.Compare(a.kind, b.kind), cmp.Compare(a.variant, b.variant), cmp.Compare(a.phase, b.phase),
+			cmp.Compare(btoi(a.isRemoved()), btoi(b.isRemoved())))
+		if order == 0 && a.kind == kindCertificate {
+			return slices.Compare(a.peers, b.peers)
+		}
+		return order
 	}
 	slices.SortStableFunc(outages, func(a, b *outage) int { return cmp.Or(compareKeys(a, b), cmp.Compare(a.from, b.from)) })
 	incidents := []incident{}
@@ -162,7 +185,7 @@ func (ev *evidence) incidents(outages []*outage, now time.Time) []incident {
 
 // isOpen reports whether the outage may still be going on.
 func (o *outage) isOpen() bool {
-	return o.kind != kindLeft && (o.phase == phaseSuspect || o.phase == phaseGone || o.to == never)
+	return o.kind != kindLeft && !o.isRemoved() && (o.phase == phaseSuspect || o.phase == phaseGone || o.to == never)
 }
 
 // describe returns the incident for a group of outages.
@@ -172,10 +195,13 @@ func (ev *evidence) describe(group []*outage, now time.Time) incident {
 	if !ok {
 		words = wordings[wordingKey{first.kind, variantNone}]
 	}
+	if first.isRemoved() && first.kind != kindSplit {
+		words.advice = removedAdvice
+	}
 	names, peers := make(map[string]bool), make(map[string]bool)
-	to, open := first.to, false
+	to, open := -never, false
 	for _, o := range group {
-		names[o.name], to, open = true, max(to, o.to), open || o.isOpen()
+		names[o.name], to, open = true, max(to, o.endAt()), open || o.isOpen()
 		for _, peer := range o.peers {
 			peers[peer] = true
 			if o.variant == variantLink {
@@ -232,24 +258,29 @@ type history struct {
 	phase      phase     // the most advanced in the group; only a partition mixes phases
 	now        time.Time // the time of the query, to which the other times are relative
 	numOutages int
-	numPending int  // outages whose member is still suspect or has not rejoined
+	numPending int  // outages whose member is still suspect, or has neither rejoined nor been removed
 	times      int  // total occurrences of link faults
 	open       bool // some outage may still be going on
 
 	suspectedAt, declaredAt time.Duration // the earliest in the group
 	lastSeenAt, rejoinedAt  time.Duration // the latest in the group
+	removedAt               time.Duration // the earliest in the group
 }
 
 func newHistory(group []*outage, now time.Time) *history {
 	h := &history{
 		first: group[0], now: now, numOutages: len(group),
-		suspectedAt: never, declaredAt: never, lastSeenAt: -never, rejoinedAt: -never,
+		suspectedAt: never, declaredAt: never, lastSeenAt: -never, rejoinedAt: -never, removedAt: never,
 	}
 	for _, o := range group {
 		h.suspectedAt, h.declaredAt = min(h.suspectedAt, o.suspectedAt), min(h.declaredAt, o.declaredAt)
 		h.lastSeenAt, h.rejoinedAt = max(h.lastSeenAt, o.lastSeenAt), max(h.rejoinedAt, o.rejoinedAt)
 		h.phase = max(h.phase, o.phase)
-		h.numPending += btoi(o.phase == phaseSuspect || o.phase == phaseGone)
+		if o.isRemoved() {
+			h.removedAt = min(h.removedAt, o.removal.at)
+		} else {
+			h.numPending += btoi(o.phase == phaseSuspect || o.phase == phaseGone)
+		}
 		h.times += o.times
 		h.open = h.open || o.isOpen()
 	}
@@ -305,10 +336,14 @@ func (h *history) rejoinText() string {
 	switch isSplit := h.first.kind == kindSplit; {
 	case isSplit && h.numPending > 0:
 		return "The two sides have not fully merged again"
+	case isSplit && h.removedAt != never:
+		return "The members that did not rejoin were removed from the cluster"
 	case isSplit && h.rejoinedAt == never:
 		return "The two sides have since merged"
 	case isSplit:
 		return "The two sides merged at " + h.clock(h.rejoinedAt)
+	case h.removedAt != never:
+		return "{It was|The first of them was} removed from the cluster at " + h.clock(h.removedAt)
 	case h.numPending > 0 && h.first.kind == kindLeft:
 		return ""
 	case h.numPending > 0:
