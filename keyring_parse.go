@@ -44,7 +44,10 @@ var (
 
 // decodeKey is ParseKey without the diagnosis of other formats.
 func decodeKey(text string) ([]byte, error) {
-	text = trimKey(unescapeJSON(trimKey(text)))
+	text = trimKey(text)
+	if unescaped := unescapeJSON(text); !strings.Contains(unescaped, `\`) { // not a Windows path
+		text = trimKey(unescaped)
+	}
 	if text == "" {
 		return nil, errors.New("key is empty: want 16, 24 or 32 bytes in hex or base64")
 	}

@@ -146,3 +146,8 @@ func FuzzUnescapeJSON(f *testing.F) {
 		}
 	})
 }
+
+func TestParseKeyDoesNotUnescapeWindowsPath(t *testing.T) {
+	_, err := ParseKey(`C:\temp\key`)
+	require.ErrorContains(t, err, "key of 11 characters is neither hex nor base64 of random bytes: give")
+}
