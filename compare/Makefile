@@ -4,14 +4,13 @@ GO       ?= go
 BENCH    ?= .
 REF      ?= HEAD
 ROUNDS   ?= 5
-N        ?= 4096
+N        ?= 1000
 FIRST    ?= 1
-HUNT     ?= 10m
 FRONTIER ?= 32
 SEEDS    ?= 5
 PROGRAMS ?= .
 
-.PHONY: help compare compare-frontier compare-scale compare-data compare-profiles hostile seeds worse
+.PHONY: help compare compare-frontier compare-scale compare-data compare-profiles hostile search
 .PHONY: bench-quick bench-compare bench-against bench-idle profile size
 .PHONY: kernel-quick kernel real-hosts why serf-suite program-suites
 
@@ -41,11 +40,8 @@ compare-data: ## * how fast a replicated map spreads changes; needs 3 GB of memo
 hostile: ## * hostile input
 	$(GO) run ./sim/cmd/hostile -out results
 
-seeds: ## check invariants in N=4096 clusters with random faults, starting at seed FIRST=1
-	$(GO) run ./sim/cmd/seeds -n $(N) -first $(FIRST)
-
-worse: ## spend HUNT=10m searching for scenarios in which v0.7.0 does better
-	$(GO) run ./sim/cmd/worse -for $(HUNT) -known sim/worse/known.txt
+search: ## look for violations of the guarantees in N=1000 random plans from seed FIRST=1; FLAGS='-out results' records it
+	$(GO) run ./sim/cmd/search -n $(N) -first $(FIRST) $(FLAGS)
 
 # Benchmarks, which need an otherwise idle machine
 

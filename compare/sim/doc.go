@@ -2,9 +2,8 @@
 //
 // An [Experiment] applies the same faults, with the same seed, to clusters of each library and to
 // mixed clusters, and the tables show the results side by side. The subpackages are further suites:
-// seeds checks invariants under random faults, worse searches for applications that are better off
-// with v0.7.0, and hostile sends hostile input. All of them run the unmodified libraries on the
-// harness in internal/cluster.
+// search looks for violations of the guarantees in random plans, and hostile sends hostile input.
+// All of them run the unmodified libraries on the harness in internal/cluster.
 //
 // The command in cmd/compare runs the experiments and writes the tables. In compare/:
 //

@@ -198,7 +198,7 @@ func (r *hashRing) merge(name string, at int64) {
 	defer r.mu.Unlock()
 	if r.node != nil && at > r.heartbeats[name] {
 		r.heartbeats[name] = at
-		r.node.QueueNamed(name, fmt.Appendf(nil, "%d %s", at, name))
+		r.node.QueueNamed(name, fmt.Appendf(nil, "%d %s", at, name), nil)
 	}
 }
 

@@ -56,8 +56,14 @@ func Profiles() []*Profile { return []*Profile{UDP, Serf, Ckit, Dskit} }
 // UsesDatagrams reports whether packets travel as datagrams rather than on connections.
 func (pr *Profile) UsesDatagrams() bool { return pr.newCarrier == nil }
 
-// carrierFor starts the profile's transport on an endpoint.
-func (pr *Profile) carrierFor(e *simnet.Endpoint) simnet.Carrier {
+// Settings returns the changes that the application makes to the LAN preset, in the form that
+// [node.Apply] takes.
+func (pr *Profile) Settings() []string {
+	return append(slices.Clone(pr.settings), "ProbeInterval="+pr.ProbeInterval.String())
+}
+
+// NewCarrier starts the profile's transport on an endpoint.
+func (pr *Profile) NewCarrier(e *simnet.Endpoint) simnet.Carrier {
 	if pr.UsesDatagrams() {
 		return e
 	}
@@ -66,10 +72,10 @@ func (pr *Profile) carrierFor(e *simnet.Endpoint) simnet.Carrier {
 
 // apply completes the options of a node, and returns the application's periodic task.
 func (pr *Profile) apply(h host, o *node.Options) task {
-	o.Carrier = pr.carrierFor(o.Endpoint)
+	o.Carrier = pr.NewCarrier(o.Endpoint)
 	o.DirectSend = pr.UsesDatagrams()
 	o.StallTimers = true
-	o.Defaults = append(slices.Clone(pr.settings), "ProbeInterval="+pr.ProbeInterval.String())
+	o.Defaults = pr.Settings()
 	if o.Changed == nil {
 		o.Changed = func(string, node.Member) {}
 	}

@@ -50,7 +50,7 @@ func (c *Cluster[A]) LoseWorkers(count int) {
 
 // serveStubs makes an endpoint ack all pings and close all streams.
 func (c *Cluster[A]) serveStubs(e *simnet.Endpoint) {
-	carrier := c.options.Profile.carrierFor(e)
+	carrier := c.options.Profile.NewCarrier(e)
 	e.OnPacket(func(buf []byte, from net.Addr, _ time.Time) bool {
 		if seq, err := wire.SeqNo(buf); err == nil {
 			// The source port may be ephemeral, but all nodes listen on the same port.
@@ -75,7 +75,7 @@ func (c *Cluster[A]) serveStubs(e *simnet.Endpoint) {
 func (c *Cluster[A]) gossipToAll(msgs [][]byte) {
 	e := c.Net.Listen(c.Net.NewAddr())
 	defer e.Close()
-	carrier := c.options.Profile.carrierFor(e)
+	carrier := c.options.Profile.NewCarrier(e)
 	packets, _ := wire.Fill(msgs, 1400)
 	for _, packet := range packets {
 		for _, p := range c.Running() {

@@ -154,8 +154,8 @@ func (r *Adapter[N, B]) Queue(msg []byte) {
 }
 
 // QueueNamed implements [Node].
-func (r *Adapter[N, B]) QueueNamed(name string, msg []byte) {
-	r.Queues.QueueBroadcast(any(namedBroadcast[B]{name, msg}).(B))
+func (r *Adapter[N, B]) QueueNamed(name string, msg []byte, finished func()) {
+	r.Queues.QueueBroadcast(any(namedBroadcast[B]{name, msg, finished}).(B))
 }
 
 // Members implements [Node].
@@ -235,14 +235,19 @@ func (r *Adapter[N, B]) NotifyPingComplete(n *N, rtt time.Duration, payload []by
 
 // namedBroadcast is a queued user message that replaces the message with the same name.
 type namedBroadcast[B any] struct {
-	name string
-	msg  []byte
+	name     string
+	msg      []byte
+	finished func()
 }
 
 func (b namedBroadcast[B]) Invalidates(B) bool { return false }
 func (b namedBroadcast[B]) Message() []byte    { return b.msg }
 func (b namedBroadcast[B]) Name() string       { return b.name }
-func (b namedBroadcast[B]) Finished()          {}
+func (b namedBroadcast[B]) Finished() {
+	if b.finished != nil {
+		b.finished()
+	}
+}
 
 // broadcast is a queued user message that does not invalidate any other.
 type broadcast[B any] struct {

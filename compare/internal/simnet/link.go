@@ -21,6 +21,13 @@ func (l *link) enqueue(at time.Duration, size, bandwidth int) time.Duration {
 	return l.idleAt
 }
 
+// Backlog returns how long new data would wait for the endpoint's link, in the busier direction.
+func (e *Endpoint) Backlog() time.Duration {
+	e.net.mu.Lock()
+	defer e.net.mu.Unlock()
+	return max(0, max(e.uplink.idleAt, e.downlink.idleAt)-e.net.Now())
+}
+
 // carry schedules the arrival of size bytes that are sent at the given time. They pass the sender's
 // link, travel for delay, and pass the receiver's link. The caller holds n.mu.
 func (n *Network) carry(from, to *Endpoint, size int, at, delay time.Duration, arrival event) {

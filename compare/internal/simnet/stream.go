@@ -33,7 +33,7 @@ type stream struct {
 	peer          *stream
 	changed       *sync.Cond // uses net.mu; wakes blocked readers and writers
 	incoming      bool
-	written       bool
+	written       bool // a call to Write has been completed
 
 	nextOut     int              // number of the next segment to send
 	outstanding int              // bytes sent that the peer has not read yet
@@ -312,8 +312,6 @@ func (s *stream) Write(p []byte) (int, error) {
 	s.net.mu.Lock()
 	defer s.net.mu.Unlock()
 	written := 0
-	later := s.written
-	s.written = true
 	for {
 		switch {
 		case s.closed:
@@ -322,9 +320,10 @@ func (s *stream) Write(p []byte) (int, error) {
 			return written, s.opError("write", s.err)
 		case s.writing.expired:
 			return written, s.opError("write", os.ErrDeadlineExceeded)
-		case later && s.local.oneWrite:
+		case s.written && s.local.oneWrite:
 			return len(p), nil
 		case written == len(p):
+			s.written = true
 			return written, nil
 		case s.local.stalled && s.local.stallMode == StallBlocks:
 			s.changed.Wait()

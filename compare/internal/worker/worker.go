@@ -1,10 +1,11 @@
-// Package worker runs jobs in child processes, each of which is a copy of the current executable
-// limited to one CPU. Jobs and outcomes are values that can be encoded as JSON.
+// Package worker runs jobs in child processes, each of which is limited to one CPU. Jobs and
+// outcomes are values that can be encoded as JSON.
 package worker
 
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -21,6 +22,7 @@ import (
 // Worker is a child process that runs jobs one at a time. If the process dies, only the current job
 // fails, and the next job gets a new process. A Worker is not safe for concurrent use.
 type Worker struct {
+	Path  string        // the executable; if empty, the current one
 	Args  []string      // arguments of the process, which must call Serve
 	Limit time.Duration // maximum time for a job
 
@@ -36,7 +38,7 @@ func (w *Worker) start() error {
 	if err != nil {
 		return err
 	}
-	w.process = exec.Command(self, w.Args...)
+	w.process = exec.Command(cmp.Or(w.Path, self), w.Args...)
 	// Virtual time advances when no goroutine can run, which is detected fastest with one CPU. GOGC
 	// is raised because memory is plentiful and garbage collection would otherwise take most of the
 	// time. On a busy machine, preemption signals would take a fifth of the time.

@@ -1,0 +1,98 @@
+package search
+
+// This file implements the applications that replicate an lwwmap.
+
+import (
+	"github.com/memberlist/memberlist/compare/internal/node"
+	"github.com/memberlist/memberlist/compare/internal/node/ours"
+)
+
+// mapSharer stores each write in an lwwmap.
+type mapSharer struct {
+	*app
+	data node.Map
+}
+
+// newMapSharer connects a map to a Broadcaster. Under v0.7.0, which lacks that type, it connects the
+// map to a Delegate that does the same without Reconcile.
+func newMapSharer(a *app) (sharer, node.Delegate) {
+	m := &mapSharer{app: a}
+	name := nameOf(a.process.Number)
+	library, isExtended := a.version.library().(node.ExtendedLibrary)
+	if !isExtended {
+		d := mapDelegate{m}
+		m.data = ours.Library{}.NewMap(name, d.broadcast, m.recordChange)
+		return m, d
+	}
+	var b node.Broadcaster
+	m.data = library.NewMap(name, func(key string, msg []byte) error { return b.Broadcast(key, msg) }, m.recordChange)
+	h := node.Handlers{Receive: m.receive, State: m.state, Merge: m.merge, Meta: func() []byte { return a.NodeMeta(0) }}
+	if a.sim.setup.App == appReconcile {
+		h.Reconcile = m.data.Reconcile
+	}
+	b = library.NewBroadcaster(h)
+	return m, b
+}
+
+func (m *mapSharer) share(w *write) {
+	if err := m.data.Set(w.key, string(encode(tagWrite, w.id, w.size))); err != nil {
+		panic(err) // no plan comes near the limits of the map and the queue
+	}
+}
+
+// recordChange records the write that another node has sent for a key.
+func (m *mapSharer) recordChange(key string) {
+	const maxHead = 20
+	value, _ := m.data.Get(key)
+	tag, id := decode([]byte(value[:min(len(value), maxHead)]))
+	s := m.sim
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if w := s.writeWithID(id); tag == tagWrite && w != nil && m.stoppedAt == never {
+		m.replica.held.add(w, s.Net.Now())
+	}
+}
+
+func (m *mapSharer) receive(msg []byte) (key string, isNew bool) {
+	if m.receiveMessage(msg) {
+		return "", false
+	}
+	key, isNew = m.data.Receive(msg)
+	if isNew {
+		m.work(m.sim.setup.NotifyMsgDelay)
+	}
+	return key, isNew
+}
+
+func (m *mapSharer) state() []byte {
+	m.work(m.sim.setup.LocalStateDelay)
+	return m.data.State()
+}
+
+func (m *mapSharer) merge(state []byte) {
+	m.work(m.sim.setup.MergeDelay)
+	m.data.Merge(state)
+}
+
+// mapDelegate is the Delegate of a map under v0.7.0. It lacks GetBroadcasts, so the node uses its
+// TransmitLimitedQueue.
+type mapDelegate struct{ *mapSharer }
+
+func (d mapDelegate) broadcast(key string, msg []byte) error {
+	d.sim.mu.Lock()
+	n := d.node
+	d.sim.mu.Unlock()
+	if n != nil && len(msg) <= maxBroadcastSize {
+		n.QueueNamed(key, msg, nil)
+	}
+	return nil
+}
+
+func (d mapDelegate) NotifyMsg(msg []byte) {
+	if key, isNew := d.receive(msg); isNew {
+		d.broadcast(key, append([]byte(nil), msg...))
+	}
+}
+
+func (d mapDelegate) LocalState(bool) []byte                { return d.state() }
+func (d mapDelegate) MergeRemoteState(state []byte, _ bool) { d.merge(state) }

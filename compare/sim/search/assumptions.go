@@ -1,0 +1,170 @@
+package search
+
+// This file implements the assumptions and the time formulas of docs/reference/guarantees.md.
+
+import (
+	"math"
+	"time"
+
+	"github.com/memberlist/memberlist"
+)
+
+// isOrdinary reports whether the setup has the ordinary conditions that all time bounds assume.
+func (su *Setup) isOrdinary() bool {
+	const (
+		maxLoss  = 0.05
+		maxDelay = 20 * time.Millisecond
+	)
+	c := su.config
+	slowest := max(su.NotifyMsgDelay, su.GetBroadcastsDelay, su.LocalStateDelay, su.MergeDelay,
+		su.NotifyMergeDelay, su.AckDelay, su.PingCompleteDelay, su.WriteDelay, su.DialDelay)
+	isNetworkOrdinary := su.Loss <= maxLoss && su.SocketQueue == 0 && !su.FirstWriteOnly &&
+		su.roundTrip() <= min(2*c.ProbeInterval, c.TCPTimeout/8)
+	return isNetworkOrdinary && slowest <= maxDelay && su.hasOrdinaryConfig()
+}
+
+// hasOrdinaryConfig reports whether all nodes have the same configuration, in which every mechanism is
+// on and no limit is below that of the local preset.
+func (su *Setup) hasOrdinaryConfig() bool {
+	c := su.config
+	least := memberlist.DefaultLocalConfig()
+	isOn := c.GossipInterval > 0 && c.GossipInterval <= c.ProbeInterval && c.PushPullInterval > 0 &&
+		c.ProbeTimeout < c.ProbeInterval
+	return isOn && su.ThirdPreset == "" &&
+		c.TCPTimeout >= least.TCPTimeout &&
+		c.ProbeTimeout >= least.ProbeTimeout &&
+		c.IndirectChecks >= least.IndirectChecks &&
+		c.SuspicionMult >= least.SuspicionMult &&
+		c.SuspicionMaxTimeoutMult >= least.SuspicionMaxTimeoutMult &&
+		c.AwarenessMaxMultiplier >= least.AwarenessMaxMultiplier &&
+		c.GossipNodes >= least.GossipNodes &&
+		c.GossipToTheDeadTime >= least.GossipToTheDeadTime &&
+		c.RetransmitMult >= least.RetransmitMult &&
+		c.HandoffQueueDepth >= least.HandoffQueueDepth &&
+		c.UDPBufferSize >= least.UDPBufferSize
+}
+
+// isLossless reports whether the conditions are ordinary, and the network does not lose or reorder
+// packets.
+func (su *Setup) isLossless() bool { return su.isOrdinary() && su.Loss == 0 && !su.Disorder }
+
+// roundTrip returns R, the longest time from a ping to its ack.
+func (su *Setup) roundTrip() time.Duration {
+	r := su.RoundTrip
+	if su.Host == hostDskit || su.Host == hostStreams {
+		r *= 3 // the ping and the ack each need a handshake first
+	}
+	if su.Disorder && su.usesDatagrams() {
+		r += 2 * reorderDelay
+	}
+	return r
+}
+
+// isForged reports whether the plan forges messages in the name of members, or duplicates a name.
+func (p Plan) isForged() bool {
+	return p.hasStep(stepForgeAccusations, stepForgeIdentities, stepForgeStates, stepMutate, stepTwin)
+}
+
+// minSuspicion returns S, the minimum suspicion timeout.
+func (s *simulation) minSuspicion() time.Duration {
+	c := s.setup.config
+	scale := max(1, math.Log10(float64(s.setup.Nodes)))
+	return time.Duration(float64(c.SuspicionMult) * scale * float64(c.ProbeInterval))
+}
+
+// maxSuspicion returns M, the maximum suspicion timeout.
+func (s *simulation) maxSuspicion() time.Duration {
+	return time.Duration(s.setup.config.SuspicionMaxTimeoutMult) * s.minSuspicion()
+}
+
+// pushPullPeriod returns P, the time between a node's periodic state exchanges.
+func (s *simulation) pushPullPeriod() time.Duration {
+	const unscaledSize = 32
+	numDoublings := max(0, math.Ceil(math.Log2(float64(s.setup.Nodes)/unscaledSize)))
+	return time.Duration(1+numDoublings) * s.setup.config.PushPullInterval
+}
+
+// detectionBound returns D, the time within which a node removes a failed member. The caller holds
+// s.mu.
+func (s *simulation) detectionBound() time.Duration {
+	failed := make(map[int]bool)
+	for _, p := range s.processes {
+		if p.App.exit == exitCrash || p.App.exit == exitVanish {
+			failed[p.Number] = true
+		}
+	}
+	c := s.setup.config
+	numFailed := max(1, len(failed)+s.numForgedNames)
+	return 2*s.maxSuspicion() + time.Duration(numFailed*c.AwarenessMaxMultiplier)*c.ProbeInterval
+}
+
+// healingBound returns H, the time after the last fault within which all member lists are right. The
+// caller holds s.mu.
+func (s *simulation) healingBound() time.Duration { return s.detectionBound() + 2*s.pushPullPeriod() }
+
+// dataAt returns the size and the number of the writes that had not been replaced at a time. No queue
+// and no user state was larger. The caller holds s.mu.
+func (s *simulation) dataAt(at time.Duration) (numBytes, numWrites int) {
+	const overhead = 40 // a key, a node name and a timestamp
+	for _, w := range s.writes {
+		if w.at <= at && at <= w.replacedAt {
+			numBytes += w.size + overhead
+			numWrites++
+		}
+	}
+	return numBytes, numWrites
+}
+
+// transferTime returns X, the time that one node needs to pass the data that exists at a time to
+// another. The caller holds s.mu.
+func (s *simulation) transferTime(at time.Duration) time.Duration {
+	const (
+		windowSize   = 256 << 10            // what a connection carries per round trip
+		legacyPacing = 4 * time.Millisecond // per message for a node that does not ack
+	)
+	su := s.setup
+	numBytes, numWrites := s.dataAt(at)
+	total := su.roundTrip() * time.Duration(1+numBytes/windowSize)
+	if su.Bandwidth > 0 {
+		total += time.Duration(8*numBytes) * time.Second / time.Duration(su.Bandwidth)
+	}
+	perMessage := su.NotifyMsgDelay + su.WriteDelay + su.GetBroadcastsDelay
+	if s.isMixed() {
+		perMessage += legacyPacing
+	}
+	return total + time.Duration(numWrites)*perMessage
+}
+
+// numTransfers is the multiple of X that the time bounds allow for. A node sends its data to several
+// members over one link, and each exchange takes several round trips.
+const numTransfers = 12
+
+// broadcastBound returns the time within which a node sends a broadcast that it queues at a time. The
+// caller holds s.mu.
+func (s *simulation) broadcastBound(at time.Duration) time.Duration {
+	const packetSize = 1400
+	_, numWrites := s.dataAt(at)
+	numPackets := numWrites * min(maxBroadcastSize, s.largestWrite()) / packetSize
+	return time.Duration(10+numPackets)*s.setup.config.GossipInterval + numTransfers*s.transferTime(at)
+}
+
+// largestWrite returns the size of the largest write. The caller holds s.mu.
+func (s *simulation) largestWrite() (size int) {
+	for _, w := range s.writes {
+		size = max(size, w.size)
+	}
+	return size
+}
+
+// convergenceBound returns the time within which all replicas become equal, and false if the data is
+// too large for any promise. The caller holds s.mu.
+func (s *simulation) convergenceBound() (time.Duration, bool) {
+	transfer := s.transferTime(s.Net.Now())
+	numHops := time.Duration(math.Ceil(math.Log2(float64(s.setup.Nodes))))
+	if s.setup.App == appReconcile && !s.isMixed() {
+		// ckit ends every stream after TCPTimeout, whatever its progress.
+		fits := s.setup.Host != hostCkit || 4*transfer <= s.setup.config.TCPTimeout
+		return s.pushPullPeriod() + 4*numHops*transfer + time.Minute, fits
+	}
+	return (numHops + 8) * s.pushPullPeriod(), 4*transfer <= s.setup.config.TCPTimeout
+}

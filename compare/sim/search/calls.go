@@ -1,0 +1,152 @@
+package search
+
+// This file makes and records the calls of the applications.
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"time"
+
+	"github.com/memberlist/memberlist/compare/internal/simnet"
+)
+
+// callKind names a method of the libraries.
+type callKind string
+
+const (
+	callJoin        callKind = "Join"
+	callLeave       callKind = "Leave"
+	callClusterStop callKind = "Leave of all nodes"
+	callShutdown    callKind = "Shutdown"
+	callUpdate      callKind = "UpdateNode"
+	callReliable    callKind = "SendReliable"
+	callBestEffort  callKind = "SendBestEffort"
+	callPing        callKind = "Ping"
+	callWaitSettled callKind = "WaitSettled"
+)
+
+// call is a call of a library method.
+type call struct {
+	span
+	kind   callKind
+	caller *process
+	peers  []*process // the processes that the call addresses
+	id     int
+	err    error
+
+	numDeliveries int           // how often the receiver of a message got it
+	timeout       time.Duration // the argument of Leave
+	lastWrites    []*write      // the writes just before Leave
+	lacking       knowledge     // what the caller lacked when WaitSettled returned
+}
+
+func (c *call) String() string {
+	text := fmt.Sprintf("%s on %s at %.3f s", c.kind, c.caller.Name, c.from.Seconds())
+	if len(c.peers) == 1 && c.kind != callWaitSettled {
+		text += " to " + c.peers[0].Name
+	}
+	return text
+}
+
+// call runs f, and records its time and result in c.
+func (s *simulation) call(c *call, f func() error) error {
+	s.locked(func() {
+		c.span = span{s.Net.Now(), never}
+		c.id = len(s.calls)
+		s.calls = append(s.calls, c)
+	})
+	err := f()
+	s.locked(func() {
+		c.to = s.Net.Now()
+		c.err = err
+	})
+	if err != nil || c.kind == callLeave || c.kind == callClusterStop {
+		s.Logf("%s returns %v", c, err)
+	}
+	return err
+}
+
+// callsOf returns the calls of some kinds.
+func (s *simulation) callsOf(kinds ...callKind) (calls []*call) {
+	for _, c := range s.calls {
+		for _, kind := range kinds {
+			if c.kind == kind {
+				calls = append(calls, c)
+			}
+		}
+	}
+	return calls
+}
+
+// sendMessage sends a direct message with SendReliable or SendBestEffort.
+func (s *simulation) sendMessage(kind callKind, from, to *process) {
+	c := &call{kind: kind, caller: from, peers: []*process{to}}
+	s.call(c, func() error {
+		msg := encode(tagMessage, c.id, s.setup.MessageSize)
+		if kind == callBestEffort {
+			return from.SendBestEffort(to.Name, msg[:min(len(msg), 100)])
+		}
+		return from.SendReliable(to.Name, msg)
+	})
+}
+
+func (s *simulation) ping(from, to *process) {
+	s.call(&call{kind: callPing, caller: from, peers: []*process{to}}, func() error {
+		_, err := from.Ping(to.Name)
+		return err
+	})
+}
+
+// update changes the metadata of a process.
+func (s *simulation) update(p *process) {
+	const timeout = 5 * time.Second
+	s.locked(func() { p.App.numUpdates++ })
+	s.call(&call{kind: callUpdate, caller: p}, func() error { return p.Update(timeout) })
+}
+
+// startWorkload starts the periodic calls of the setup, which continue until the given time. Each
+// call runs on its own goroutine, so that a slow library does not get fewer calls than a fast one.
+func (s *simulation) startWorkload(until time.Duration) {
+	su := s.setup
+	every := func(purpose string, interval time.Duration, f func(from, to *process)) {
+		rng := simnet.Random(s.seed, purpose)
+		s.repeat(rng, interval, until, func() {
+			// The choice does not depend on which nodes are running, which differs between libraries.
+			first := rng.IntN(su.Nodes)
+			from := s.Process(first)
+			to := s.Process((first + 1 + rng.IntN(su.Nodes-1)) % su.Nodes)
+			if from.IsRunning() && to.IsRunning() && from.App.hasJoined() {
+				s.Go(func() { f(from, to) })
+			}
+		})
+	}
+	every("ping", su.PingInterval, s.ping)
+	every("rejoin", su.RejoinInterval, func(from, to *process) { s.joinThrough(from, to) })
+	if !su.hasDelegate() {
+		return
+	}
+	const numKeys = 8
+	every("write", su.WriteInterval, func(from, to *process) { s.write(from, fmt.Sprint(to.Number%numKeys), su.WriteSize) })
+	every("message", su.MessageInterval, func(from, to *process) { s.sendMessage(callReliable, from, to) })
+	every("update", su.UpdateInterval, func(from, _ *process) { s.update(from) })
+	for number := range su.Nodes {
+		s.repeat(simnet.Random(s.seed, "heartbeat", number), su.Heartbeat, until, func() {
+			if p := s.Process(number); p.IsRunning() {
+				s.write(p, "0", su.WriteSize)
+			}
+		})
+	}
+}
+
+// repeat calls f in the background at about the given interval, unless that is zero. The jitter keeps
+// the calls out of step with the gossip rounds of v0.7.0, which have none.
+func (s *simulation) repeat(rng *rand.Rand, interval, until time.Duration, f func()) {
+	if interval <= 0 {
+		return
+	}
+	s.Go(func() {
+		for time.Sleep(between(rng, 0, interval)); s.Net.Now() < until; time.Sleep(between(rng, interval*3/4, interval*5/4)) {
+			f()
+		}
+	})
+}

@@ -1,0 +1,153 @@
+package search
+
+// This file checks guarantees 6, 7, 11 and 12, which concern the data of running nodes.
+
+import (
+	"fmt"
+	"slices"
+	"time"
+)
+
+// checkReliable checks a call to SendReliable.
+func (s *simulation) checkReliable(c *call) {
+	receiver := c.peers[0]
+	if !s.isSubject(c.caller) || s.plan.isForged() {
+		return
+	}
+	s.expect(checkReliableOnce, c.numDeliveries <= 1, "%s is delivered %d times", c, c.numDeliveries)
+	if !s.isSubject(receiver) || !s.keepsRunning(receiver) {
+		return
+	}
+	s.expect(checkReliableOnce, c.err != nil || c.numDeliveries > 0, "%s returns nil, but is not delivered", c)
+	if !s.setup.isLossless() || !s.keepsRunning(c.caller) {
+		return
+	}
+	timeout := s.setup.config.TCPTimeout
+	around := span{c.from - timeout, c.to}
+	downtime := s.history.downtime(c.caller.Number, around, pause) + s.history.downtime(receiver.Number, around, pause)
+	switch {
+	case downtime == 0:
+		s.expect(checkReliableSucceeds, c.err == nil, "%s returns %v", c, c.err)
+	case downtime <= timeout/2-s.setup.roundTrip() && s.hasSingleOutage(c, around):
+		s.expect(checkReliableOutage, c.numDeliveries > 0, "%s is lost in an outage of %s: %v", c, downtime, c.err)
+	}
+}
+
+// hasSingleOutage reports whether all faults of a call's nodes within a span began at the same time.
+// Two short outages can hit successive retransmissions.
+func (s *simulation) hasSingleOutage(c *call, during span) bool {
+	first := never
+	return !s.history.hasFault(during, func(f *fault) bool {
+		if !f.affects(c.caller.Number) && !f.affects(c.peers[0].Number) {
+			return false
+		}
+		if first == never {
+			first = f.from
+		}
+		return f.from != first
+	})
+}
+
+// keepsRunning reports whether a process runs until the whole cluster stops, and has handled its
+// messages by then.
+func (s *simulation) keepsRunning(p *process) bool {
+	const maxDelay = 20 * time.Millisecond
+	return p.App.stoppedAt >= s.stopBeganAt && s.setup.NotifyMsgDelay <= maxDelay
+}
+
+// checkBroadcast checks a write that a process has queued in a TransmitLimitedQueue.
+func (s *simulation) checkBroadcast(w *write) {
+	if s.setup.App != appQueue || !w.isQueued || !s.isSubject(w.origin) {
+		return
+	}
+	s.expect(checkBroadcastEnds, w.numFinished <= 1, "%s is finished %d times", w, w.numFinished)
+	if !s.setup.isLossless() || s.plan.isForged() || s.plan.hasStep(stepReplay) {
+		return
+	}
+	firstAt, lastAt := never, time.Duration(0)
+	for _, p := range s.processes {
+		if p != w.origin {
+			firstAt = min(firstAt, p.App.replica.received.since(w))
+			lastAt = max(lastAt, p.App.replica.direct[w.id].to)
+		}
+	}
+	bound := s.broadcastBound(w.at)
+	sending := span{w.at, w.at + bound}
+	if s.history.isCalm(sending, w.origin.Number) && sending.to < w.origin.App.stoppedAt && s.hasPeerAt(w.origin, w.at) {
+		s.expectWithin(checkBroadcastSent, firstAt-w.at, bound, "the first arrival of %s", w)
+	}
+	if w.replacedAt == never {
+		return
+	}
+	inFlight := span{w.replacedAt, w.replacedAt + s.broadcastBound(w.replacedAt)}
+	if s.history.isCalm(inFlight, w.origin.Number) && s.history.isFaultless(span{w.at, inFlight.to}) {
+		s.expect(checkBroadcastEnds, lastAt <= inFlight.to, "%s is replaced at %s, but arrives at %s", w, w.replacedAt, lastAt)
+	}
+}
+
+// hasPeerAt reports whether a process listed another running process at a time.
+func (s *simulation) hasPeerAt(p *process, at time.Duration) bool {
+	return slices.ContainsFunc(s.processes, func(peer *process) bool {
+		return peer != p && at < peer.App.stoppedAt && p.App.listsAt(peer, at)
+	})
+}
+
+// checkSettled checks a call to WaitSettled, which a process makes when it starts.
+func (s *simulation) checkSettled(c *call) {
+	p := c.caller
+	if !s.isSubject(p) || !s.setup.isOrdinary() || s.plan.isForged() {
+		return
+	}
+	waiting := span{c.from, min(c.to, p.App.stoppedAt)}
+	hasSource := slices.ContainsFunc(c.peers, func(peer *process) bool { return s.history.isHealthy(peer.Number, waiting) })
+	if !hasSource {
+		return
+	}
+	// A node that has not joined anybody may get its state from a node that restarted with it.
+	hasWholeSource := p.App.joinedAt <= waiting.to && !p.App.isPassive
+	if c.err == nil && (hasWholeSource || !s.startsWithOthers(p, waiting)) && !s.plan.hasStep(stepRejectAlives) {
+		if s.setup.hasState() {
+			s.expect(checkSettledKnows, len(c.lacking.writes) == 0, "%s returns without %v", c, c.lacking.writes)
+		}
+		for _, member := range c.lacking.members {
+			isHealthy := s.history.isHealthy(member.Number, span{c.from - s.maxSuspicion(), c.to})
+			s.expect(checkSettledKnows, !isHealthy, "%s returns without the member %s", c, member.Name)
+		}
+	}
+
+	joinedAt := p.App.joinedAt
+	if joinedAt > waiting.to {
+		return
+	}
+	bound := s.pushPullPeriod() + 10*s.setup.config.ProbeInterval + numTransfers*s.transferTime(waiting.to)
+	settling := span{joinedAt, min(waiting.to, joinedAt+bound)}
+	hasWaitedEnough := c.err == nil || settling.to < waiting.to
+	if hasWaitedEnough && s.history.isCalm(settling, p.Number) && s.history.isHealthy(p.Number, span{settling.from + 1, settling.to}) {
+		s.expectWithin(checkSettledTime, waiting.to-joinedAt, bound, "%s", c)
+	}
+}
+
+// startsWithOthers reports whether another process had not joined yet while p waited to settle.
+func (s *simulation) startsWithOthers(p *process, waiting span) bool {
+	return slices.ContainsFunc(s.processes, func(other *process) bool {
+		a := other.App
+		return other != p && waiting.overlaps(span{a.startedAt, min(a.joinedAt, a.stoppedAt)})
+	})
+}
+
+// dataDifference describes a write that one running process holds and another lacks. It returns an
+// empty string if all replicas are equal.
+func (s *simulation) dataDifference() string {
+	running := s.Running()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for i, p := range running {
+		next := running[(i+1)%len(running)]
+		for key := range p.App.replica.held {
+			if id := p.App.replica.held.latest(key); next.App.replica.held.latest(key) < id {
+				return fmt.Sprintf("%s lacks %s", next.Name, s.writes[id])
+			}
+		}
+	}
+	return ""
+}

@@ -1,0 +1,139 @@
+package search
+
+// This file checks guarantees 8 to 10, which concern Leave.
+
+import (
+	"slices"
+	"time"
+)
+
+// checkLeave checks a call to Leave.
+func (s *simulation) checkLeave(c *call) {
+	if !s.isSubject(c.caller) {
+		return
+	}
+	s.checkLeaveDuration(c)
+	s.checkLeaveOrder(c)
+	if s.setup.hasMap() || s.setup.neverRunsEmpty() || s.setup.Intent || !s.promisesData(c) {
+		return
+	}
+	for _, w := range c.lastWrites {
+		arrives := slices.ContainsFunc(s.processes, func(p *process) bool {
+			return p != c.caller && p.App.replica.held.since(w) != never
+		})
+		s.expect(checkLeaveBroadcasts, arrives || !w.isQueued, "%s returns nil, but %s is lost", c, w)
+	}
+}
+
+// promisesData reports whether a member that stays must have the data of a node that has called Leave.
+func (s *simulation) promisesData(c *call) bool {
+	if c.err != nil || !s.isSubject(c.caller) || s.plan.isForged() {
+		return false
+	}
+	// A node of another version drops what its queue cannot hold, and acks only packets.
+	isAckWeak := !s.setup.isOrdinary() || s.plan.hasStep(stepBlockPackets, stepBlockLarge, stepSlow)
+	if s.isMixed() && isAckWeak {
+		return false
+	}
+	const (
+		massLeaveInterval = 5 * time.Second  // how long ago a peer may have left and still count as leaving
+		deliveryTimeout   = 30 * time.Second // how long a member may need to deliver what it has acked
+	)
+	var stayers []*process
+	numLeavers := 0
+	for _, p := range s.processes {
+		a := p.App
+		switch {
+		case p == c.caller:
+		case s.stopsAbruptly(p, span{c.from, c.to + deliveryTimeout}):
+			return false
+		case a.startedAt <= c.from && c.to < a.stoppedAt && !s.history.isAbsent(p.Number, c.span):
+			if c.caller.App.listsAt(p, c.from) && c.caller.App.listsAt(p, c.to) {
+				stayers = append(stayers, p)
+			}
+		case span{a.startedAt, a.stoppedAt}.overlaps(span{c.from - massLeaveInterval, c.to}):
+			numLeavers++
+		}
+	}
+	// If half of the peers are leaving, an unresponsive member is presumed to have left too.
+	isReachable := func(p *process) bool {
+		return s.history.isUndisturbed(p.Number, c.span) && s.history.isUndisturbed(c.caller.Number, c.span)
+	}
+	return len(stayers) > numLeavers || slices.ContainsFunc(stayers, isReachable)
+}
+
+// stopsAbruptly reports whether a process stops within a span without passing on what it has acked.
+func (s *simulation) stopsAbruptly(p *process, during span) bool {
+	if !during.contains(p.App.stoppedAt) || p.App.stoppedAt >= s.stopBeganAt {
+		return false
+	}
+	leave := p.App.lastLeave
+	return leave == nil || leave.err != nil || !s.isSubject(p)
+}
+
+// checkDurability checks that a write to a map survives as long as every process that holds it stops
+// with a successful Leave.
+func (s *simulation) checkDurability() {
+	if !s.setup.hasMap() {
+		return
+	}
+	passesOn := make(map[*process]bool)
+	for _, p := range s.processes {
+		leave := p.App.lastLeave
+		passesOn[p] = leave != nil && leave.kind == callLeave && s.promisesData(leave)
+	}
+	for _, w := range s.writes {
+		if !passesOn[w.origin] {
+			continue
+		}
+		survives := slices.ContainsFunc(s.processes, func(p *process) bool {
+			return !passesOn[p] && p.App.replica.held.since(w) != never
+		})
+		s.expect(checkLeaveState, survives, "%s is lost, although Leave returned nil on every node that had it", w)
+	}
+}
+
+func (s *simulation) checkLeaveDuration(c *call) {
+	p := c.caller
+	isStalled := s.history.hasFault(c.span, func(f *fault) bool { return f.class == stall && f.affects(p.Number) })
+	if !isStalled {
+		s.expectWithin(checkLeaveTimeout, c.length(), c.timeout, "%s", c)
+	}
+	if !s.setup.isLossless() || s.plan.isForged() {
+		return
+	}
+	transfers := numTransfers * s.transferTime(c.from)
+	if c.kind == callClusterStop {
+		if s.isHealedAtStop {
+			s.expectWithin(checkLeaveTogether, c.length(), 5*time.Second+transfers, "%s", c)
+		}
+		return
+	}
+	bound := 2*time.Second + transfers
+	if s.history.isCalm(c.span, p.Number) && bound <= c.timeout {
+		s.expect(checkLeaveCalm, c.err == nil, "%s returns %v", c, c.err)
+		s.expectWithin(checkLeaveCalm, c.length(), bound, "%s", c)
+	}
+}
+
+// checkLeaveOrder checks that no member gets a broadcast from the leaving node after NotifyLeave.
+func (s *simulation) checkLeaveOrder(c *call) {
+	su := s.setup
+	applies := c.kind == callLeave && c.err == nil && su.App == appQueue && su.isLossless() && su.NotifyMsgDelay == 0 &&
+		!s.plan.isForged() && 2*time.Second+numTransfers*s.transferTime(c.from) <= c.timeout
+	if !applies || !s.history.isCalm(c.span, c.caller.Number) {
+		return
+	}
+	for _, p := range s.processes {
+		removedAt := p.App.removedAt(c.caller, c.from)
+		if p == c.caller || !s.isSubject(p) || removedAt == never {
+			continue
+		}
+		for _, w := range c.lastWrites {
+			if arrivals, isDirect := p.App.replica.direct[w.id]; isDirect {
+				s.expect(checkLeaveOrder, p.App.replica.held.since(w) <= removedAt,
+					"%s gets %s from its origin %s after NotifyLeave", p.Name, w, arrivals.from-removedAt)
+			}
+		}
+	}
+}

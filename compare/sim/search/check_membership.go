@@ -1,0 +1,240 @@
+package search
+
+// This file checks guarantees 1 to 5, which concern the membership.
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/memberlist/memberlist/compare/internal/node"
+)
+
+// inspect checks the member table and the metrics of every process. All goroutines must be blocked.
+func (s *simulation) inspect() {
+	subjects := s.Select(func(p *process) bool { return p.IsUp() && s.isSubject(p) })
+	tables := make([][]node.Record, len(subjects))
+	for i, p := range subjects {
+		tables[i] = s.recordIncarnation(p)
+	}
+	for i, p := range subjects {
+		metrics := p.App.extensions.Metrics()
+		s.checkMembers(p, tables[i])
+		s.locked(func() {
+			s.checkIncarnations(p, tables[i])
+			s.checkLimits(p, tables[i], metrics)
+			if p.App.numCallbacks == 0 && metrics["events_waiting"] == 0 {
+				s.checkEventsMatch(p, tables[i])
+			}
+		})
+	}
+}
+
+// recordIncarnation records the incarnation that a process has reached, and returns its member table.
+func (s *simulation) recordIncarnation(p *process) []node.Record {
+	if p.App.extensions == nil {
+		return nil
+	}
+	table := p.App.extensions.Records()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, r := range table {
+		if slot := s.slots[p.Number]; r.Name == p.Name {
+			slot.maxIncarnation = max(slot.maxIncarnation, r.Incarnation)
+		}
+	}
+	return table
+}
+
+// checkMembers compares Members and NumMembers with the member table.
+func (s *simulation) checkMembers(p *process, table []node.Record) {
+	var listed, members []string
+	for _, m := range p.Members() {
+		listed = append(listed, m.Name)
+	}
+	for _, r := range table {
+		if r.IsMember {
+			members = append(members, r.Name)
+		}
+	}
+	slices.Sort(listed)
+	agree := slices.Equal(listed, members) && p.NumMembers() == len(members)
+	s.expect(checkEventsMatch, agree, "%s has the members %v, but Members lists %v", p.Name, members, listed)
+	listsItself := slices.Contains(listed, p.Name) || !p.IsRunning()
+	s.expect(checkEventsMatch, listsItself, "%s does not list itself", p.Name)
+}
+
+// checkEventsMatch compares the member table with the events, none of which is pending. The caller
+// holds s.mu.
+func (s *simulation) checkEventsMatch(p *process, table []node.Record) {
+	numMembers := 0
+	for _, r := range table {
+		m, isListed := p.App.members[r.Name]
+		if r.IsMember {
+			numMembers++
+		}
+		if isListed != r.IsMember || (isListed && (m.Addr != r.Addr || m.Meta != r.Meta)) {
+			s.expect(checkEventsMatch, false, "at %s, %s has %+v, but the events give %+v", s.Net.Now(), p.Name, r, m)
+		}
+	}
+	s.expect(checkEventsMatch, numMembers == len(p.App.members),
+		"at %s, %s has %d members, but the events give %d", s.Net.Now(), p.Name, numMembers, len(p.App.members))
+}
+
+// checkEventOrder checks that joins and leaves alternate, and that updates concern members.
+func (s *simulation) checkEventOrder(p *process) {
+	s.outcome.verdict(checkEventOrder)
+	for _, e := range p.App.events {
+		if e.wasMember == (e.kind == "join") {
+			s.expect(checkEventOrder, false, "at %s, %s gets a %s event for %s out of order", e.at, p.Name, e.kind, e.member.Name)
+		}
+	}
+}
+
+// checkIncarnations compares a member table with the previous one, and with the incarnations that the
+// nodes have reached. The caller holds s.mu.
+func (s *simulation) checkIncarnations(p *process, table []node.Record) {
+	s.outcome.verdict(checkIncarnations)
+	records := make(map[string]node.Record, len(table))
+	for _, is := range table {
+		records[is.Name] = is
+		was, wasKnown := p.App.lastRecords[is.Name]
+		if wasKnown && is == was {
+			continue
+		}
+		number, exists := s.numberOf(is.Name)
+		if exists && !s.plan.isForged() && s.versionOf(number) == s.subject {
+			reached := s.slots[number].maxIncarnation
+			s.expect(checkIncarnations, is.Incarnation <= reached, "%s has %+v, which has only reached %d", p.Name, is, reached)
+		}
+		hasRestarted := exists && s.slots[number].numStarts > 1
+		if wasKnown && is.Addr == was.Addr && !hasRestarted {
+			hasReturned := is.IsMember && !was.IsMember
+			advances := is.Incarnation > was.Incarnation || (is.Incarnation == was.Incarnation && !hasReturned)
+			s.expect(checkIncarnations, advances, "at %s, %s goes back from %+v to %+v", s.Net.Now(), p.Name, was, is)
+		}
+	}
+	p.App.lastRecords = records
+}
+
+// falsePositives returns the events in which one node reported another as gone, although neither had
+// been out of action for more than half of the minimum suspicion timeout.
+func (s *simulation) falsePositives() (descriptions []string) {
+	isAvailable := func(number int, at time.Duration) bool {
+		return s.history.downtime(number, span{at - s.maxSuspicion(), at}, pause, stall) <= s.minSuspicion()/2
+	}
+	for _, p := range s.processes {
+		for _, e := range p.App.events {
+			if e.kind != "leave" {
+				continue
+			}
+			number, exists := s.numberOf(e.member.Name)
+			if exists && isAvailable(number, e.at) && isAvailable(p.Number, e.at) {
+				descriptions = append(descriptions, fmt.Sprintf("at %s, %s reports %s as gone", e.at, p.Name, e.member.Name))
+			}
+		}
+	}
+	return descriptions
+}
+
+func (s *simulation) checkAccuracy() {
+	if s.setup.isOrdinary() && !s.isMixed() {
+		wrong := s.falsePositives()
+		s.expect(checkAccuracy, len(wrong) == 0, "%d false positives, such as %v", len(wrong), wrong[:min(len(wrong), 1)])
+	}
+}
+
+// detection is the time that a healthy node took to remove a process that had stopped.
+type detection struct {
+	observer, stopped *process
+	took              time.Duration
+}
+
+// detections returns the detections that the run gave enough time to.
+func (s *simulation) detections() (all []detection) {
+	bound := s.detectionBound()
+	for _, stopped := range s.processes {
+		at := stopped.App.stoppedAt
+		returnedAt := never
+		for _, p := range s.processes {
+			if p.Number == stopped.Number && p.App.startedAt >= at && p != stopped {
+				returnedAt = min(returnedAt, p.App.startedAt)
+			}
+		}
+		for _, observer := range s.processes {
+			if observer.App.stoppedAt <= at || !observer.App.listsAt(stopped, at) {
+				continue
+			}
+			removedAt := observer.App.removedAt(stopped, at)
+			waiting := span{at, min(removedAt, at+bound)}
+			if waiting.to < returnedAt && s.history.isHealthy(observer.Number, waiting) {
+				all = append(all, detection{observer, stopped, removedAt - at})
+			}
+		}
+	}
+	return all
+}
+
+func (s *simulation) checkDetection() {
+	if !s.setup.isOrdinary() || s.plan.isForged() {
+		return
+	}
+	bound := s.detectionBound()
+	for _, d := range s.detections() {
+		if s.isSubject(d.observer) {
+			s.expectWithin(checkDetection, d.took, bound, "the removal of %s, stopped at %s, on %s",
+				d.stopped.Name, d.stopped.App.stoppedAt, d.observer.Name)
+		}
+	}
+}
+
+// wrongEntries describes a wrong entry in the member lists of all running processes, and one in what
+// the subjects list about each other. A description is empty if there is no such entry.
+func (s *simulation) wrongEntries() (ofAll, ofSubjects string) {
+	running := s.Running()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	truth := make(map[string]node.Member, len(running))
+	for _, p := range running {
+		truth[p.Name] = node.Member{Addr: p.Addr.String(), Meta: p.App.metadata()}
+	}
+	for _, p := range running {
+		compare := func(name string) {
+			m, right := p.App.members[name], truth[name]
+			if ofSubjects != "" || (m.Addr == right.Addr && m.Meta == right.Meta) {
+				return
+			}
+			ofAll = fmt.Sprintf("%s lists %s as (%q, %.20q) instead of (%q, %.20q)", p.Name, name, m.Addr, m.Meta, right.Addr, right.Meta)
+			number, exists := s.numberOf(name)
+			if s.isSubject(p) && (!s.isMixed() || (exists && s.versionOf(number) == s.subject)) {
+				ofSubjects = ofAll
+			}
+		}
+		for name := range p.App.members {
+			compare(name)
+		}
+		for name := range truth {
+			compare(name)
+		}
+	}
+	return ofAll, ofSubjects
+}
+
+// mustHeal reports whether the guarantee of healing applies. Serf reconnects to dead members itself,
+// at its own pace. The caller holds s.mu.
+func (s *simulation) mustHeal() bool {
+	return s.subject != Reference && s.setup.isOrdinary() && (s.setup.Host != hostSerf || !s.hasRemovedRunningProcess())
+}
+
+// hasRemovedRunningProcess reports whether any process was reported as gone before it began to stop.
+// The caller holds s.mu.
+func (s *simulation) hasRemovedRunningProcess() bool {
+	for _, p := range s.processes {
+		for _, e := range p.App.events {
+			if number, exists := s.numberOf(e.member.Name); e.kind == "leave" && exists && !s.history.isAbsent(number, span{e.at, e.at}) {
+				return true
+			}
+		}
+	}
+	return false
+}

@@ -1,0 +1,93 @@
+package search
+
+// This file checks guarantee 13, which concerns memory and idle traffic.
+
+import (
+	"fmt"
+	"runtime"
+	"time"
+
+	"github.com/memberlist/memberlist/compare/internal/node"
+)
+
+// checkLimits checks the size of a process's member table and queues. The caller holds s.mu.
+func (s *simulation) checkLimits(p *process, table []node.Record, metrics map[string]float64) {
+	numNames := len(s.slots) + s.numForgedNames
+	s.expect(checkLimits, len(table) <= numNames, "%s has %d records, but only %d names exist", p.Name, len(table), numNames)
+	for name, limit := range map[string]int{
+		"broadcast_queue":       4 * numNames,
+		"events_waiting":        8192,
+		"user_messages_waiting": max(1024, s.setup.config.HandoffQueueDepth),
+		"packets_waiting":       3 * 1024,
+		"streams_open":          1024,
+		"streams_memory_bytes":  64 << 20,
+		"health_score":          s.setup.config.AwarenessMaxMultiplier - 1,
+	} {
+		if metrics[name] > float64(limit) {
+			s.expect(checkLimits, false, "at %s, %s has %s = %g, more than %d", s.Net.Now(), p.Name, name, metrics[name], limit)
+		}
+	}
+}
+
+// awaitIdle checks that the cluster becomes idle once its member lists and replicas agree.
+func (s *simulation) awaitIdle() {
+	su := s.setup
+	if s.subject == Reference || s.isMixed() || !su.isOrdinary() || su.roundTrip() > su.config.ProbeTimeout/2 {
+		return
+	}
+	defer s.PauseTasks()()
+	var bound time.Duration
+	s.locked(func() {
+		s.isQuiet = true
+		bound = s.healingBound()
+	})
+	defer s.locked(func() { s.isQuiet = false })
+
+	for began := s.Net.Now(); ; {
+		waited := s.Net.Now() - began
+		activity := s.observeActivity()
+		if activity == "" || waited > bound {
+			s.expectWithin(checkIdle, waited, bound, "ending the activity (%s)", activity)
+			return
+		}
+	}
+}
+
+// observeActivity watches the cluster for ten probe intervals, and describes how it exceeds the limits
+// of an idle cluster. It returns an empty string if the cluster is idle.
+func (s *simulation) observeActivity() string {
+	const (
+		numIntervals  = 10
+		maxSends      = 4  // packets and streams per node and probe interval
+		maxGoroutines = 20 // per node, including those of the simulation
+	)
+	running := s.Running()
+	countSends := func() (total float64) {
+		for _, p := range running {
+			metrics := p.App.extensions.Metrics()
+			total += metrics["packets_sent_total"] + metrics["streams_opened_total"]
+		}
+		return total
+	}
+	before := countSends()
+	s.advance(numIntervals * s.setup.config.ProbeInterval)
+	if rate := (countSends() - before) / numIntervals / float64(len(running)); rate > maxSends {
+		return fmt.Sprintf("%.1f sends per node and probe interval", rate)
+	}
+	for _, p := range running {
+		metrics := p.App.extensions.Metrics()
+		for _, name := range []string{"broadcast_queue", "events_waiting", "user_messages_waiting", "streams_memory_bytes"} {
+			if metrics[name] > 0 {
+				return fmt.Sprintf("%s has %s = %g", p.Name, name, metrics[name])
+			}
+		}
+		if p.Queued() > 0 {
+			return fmt.Sprintf("%s has %d user broadcasts queued", p.Name, p.Queued())
+		}
+	}
+	// The connections of other transports have goroutines of their own.
+	if n := runtime.NumGoroutine() - s.numOtherGoroutines; s.setup.usesDatagrams() && n > maxGoroutines*len(running) {
+		return fmt.Sprintf("%d goroutines", n)
+	}
+	return ""
+}

@@ -1,0 +1,152 @@
+package search
+
+// This file records the faults of a run, so that the checks can tell which assumptions held when.
+
+import (
+	"math"
+	"slices"
+	"sync"
+	"time"
+)
+
+// never is later than any time of a run. Times count from the start of the run.
+const never = time.Duration(math.MaxInt64 / 4)
+
+// span is a closed interval of time. It ends at never while it is still open.
+type span struct{ from, to time.Duration }
+
+func (a span) overlaps(b span) bool          { return a.from <= b.to && b.from <= a.to }
+func (a span) contains(t time.Duration) bool { return a.from <= t && t <= a.to }
+func (a span) length() time.Duration         { return a.to - a.from }
+
+// faultClass says how a fault affects a node.
+type faultClass int
+
+const (
+	pause       faultClass = iota // the node is off the network
+	stall                         // its process does not run
+	disturbance                   // any other fault of its network, its application or its name
+	absence                       // it is leaving, has left or has stopped
+)
+
+// everyNode is the node number of a fault that affects all nodes.
+const everyNode = -1
+
+type fault struct {
+	span
+	class  faultClass
+	number int
+
+	isFirst bool // the node has had no earlier fault, so an absence is the time before its first start
+}
+
+func (f *fault) affects(number int) bool { return f.number == number || f.number == everyNode }
+
+// history holds the faults of a run. All methods are safe for concurrent use.
+type history struct {
+	now func() time.Duration
+
+	// hasLastingConnections is set if packets travel on connections that outlive a network fault. TCP
+	// doubles its retransmission timeout, so the fault can last twice as long for those connections.
+	hasLastingConnections bool
+
+	mu       sync.Mutex
+	faults   []*fault
+	healedAt []time.Duration // the times at which all member lists were seen to be right
+}
+
+// beginFault records a fault of some nodes, and returns the function that records its end.
+func (h *history) beginFault(class faultClass, numbers ...int) (end func()) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	first := len(h.faults)
+	for _, number := range numbers {
+		isFirst := !slices.ContainsFunc(h.faults, func(f *fault) bool { return f.number == number })
+		h.faults = append(h.faults, &fault{span{h.now(), never}, class, number, isFirst})
+	}
+	return func() {
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		for _, f := range h.faults[first : first+len(numbers)] {
+			f.to = h.now()
+			if h.hasLastingConnections && (class == pause || class == disturbance) {
+				f.to += f.length()
+			}
+		}
+	}
+}
+
+// recordPastFault records a fault that has already ended.
+func (h *history) recordPastFault(class faultClass, number int, during span) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.faults = append(h.faults, &fault{span: during, class: class, number: number})
+}
+
+// recordHealed records that all member lists are right.
+func (h *history) recordHealed() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.healedAt = append(h.healedAt, h.now())
+}
+
+// hasFault reports whether a fault for which matches returns true overlaps a span.
+func (h *history) hasFault(during span, matches func(*fault) bool) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return slices.ContainsFunc(h.faults, func(f *fault) bool { return f.overlaps(during) && matches(f) })
+}
+
+// isHealthy reports whether a node was a member without any fault throughout a span.
+func (h *history) isHealthy(number int, during span) bool {
+	return !h.hasFault(during, func(f *fault) bool { return f.affects(number) })
+}
+
+// isUndisturbed is like isHealthy, but the node may be leaving or have stopped.
+func (h *history) isUndisturbed(number int, during span) bool {
+	return !h.hasFault(during, func(f *fault) bool { return f.affects(number) && f.class != absence })
+}
+
+// isAbsent reports whether a node was not a member at some time within a span.
+func (h *history) isAbsent(number int, during span) bool {
+	return h.hasFault(during, func(f *fault) bool { return f.number == number && f.class == absence })
+}
+
+// isFaultless reports whether all nodes were undisturbed throughout a span.
+func (h *history) isFaultless(during span) bool {
+	return !h.hasFault(during, func(f *fault) bool { return f.class != absence })
+}
+
+// downtime returns the total length of a node's faults that overlap a span. It returns never if one
+// of them is not of the given classes. The time before the node's first start does not count.
+func (h *history) downtime(number int, during span, classes ...faultClass) (total time.Duration) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, f := range h.faults {
+		if !f.affects(number) || !f.overlaps(during) || (f.class == absence && f.isFirst) {
+			continue
+		}
+		if !slices.Contains(classes, f.class) {
+			return never
+		}
+		total = min(total+f.length(), never)
+	}
+	return total
+}
+
+// isCalm reports whether all member lists were right before a span, and nothing has happened from
+// then until its end: no fault, and no node has started, stopped or left, except for the given one.
+func (h *history) isCalm(during span, except int) bool {
+	h.mu.Lock()
+	i, _ := slices.BinarySearch(h.healedAt, during.from)
+	if i > 0 {
+		during.from = h.healedAt[i-1]
+	}
+	h.mu.Unlock()
+	return i > 0 && !h.hasFault(during, func(f *fault) bool {
+		if f.class != absence {
+			return true
+		}
+		return f.number != except && (during.contains(f.from) || during.contains(f.to))
+	})
+}

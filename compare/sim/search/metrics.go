@@ -1,0 +1,254 @@
+package search
+
+// This file measures what a user would notice about a run, for the comparison with other versions.
+
+import (
+	"slices"
+	"time"
+
+	"github.com/memberlist/memberlist/compare/internal/report"
+	"github.com/memberlist/memberlist/compare/internal/simnet"
+)
+
+// Metric names something that a run measures. Lower values are better.
+type Metric string
+
+// The metrics that do not belong to a kind of call.
+const (
+	metricFormation      Metric = "time to form the cluster, s"
+	metricHealing        Metric = "time to heal the member lists, s"
+	metricConvergence    Metric = "time until the replicas are equal, s"
+	metricDetection      Metric = "time to remove a failed member, s"
+	metricLeaveSeen      Metric = "time to remove a member that has left, s"
+	metricFalsePositives Metric = "false positives"
+	metricLateWrites     Metric = "writes that a member lacks after 30 s, %"
+	metricSpread         Metric = "time until a member has a write, s"
+	metricLastWritesLost Metric = "writes just before Leave that are lost, %"
+	metricOvertaken      Metric = "members that see a leave before the last write, %"
+	metricTraffic        Metric = "traffic per node, bytes/s"
+)
+
+// The metrics of each kind of call. Calls that begin during a fault of their nodes are kept apart,
+// because a library that waits for an ack has to wait for the end of the fault.
+func metricFailed(kind callKind, isFaulty bool) Metric {
+	return callMetric(kind, isFaulty, "failed, %")
+}
+func metricLongest(kind callKind, isFaulty bool) Metric {
+	return callMetric(kind, isFaulty, "longest, s")
+}
+func metricLost(kind callKind, isFaulty bool) Metric { return callMetric(kind, isFaulty, "lost, %") }
+
+func callMetric(kind callKind, isFaulty bool, what string) Metric {
+	if isFaulty {
+		return Metric(string(kind) + " during a fault: " + what)
+	}
+	return Metric(string(kind) + ": " + what)
+}
+
+// Measurement is the value of a metric in one run.
+type Measurement struct {
+	Value  float64
+	Margin float64 // a smaller difference does not matter
+
+	// Buys lists what a higher value can pay for. The metric is not compared with a run that is worse
+	// in one of these, because failing is fast and cheap.
+	Buys []Metric
+}
+
+// Margins for the metrics of calls and writes.
+const (
+	marginSeconds = 2
+	marginPercent = 2
+)
+
+// measure records one of the metrics that do not belong to a kind of call.
+func (s *simulation) measure(metric Metric, value float64) {
+	m := Measurement{Value: value, Margin: marginPercent}
+	switch metric {
+	case metricFormation, metricHealing, metricDetection, metricLeaveSeen:
+		m.Margin = max(marginSeconds, 5*s.setup.config.ProbeInterval.Seconds())
+		m.Buys = []Metric{metricFalsePositives}
+	case metricConvergence:
+		m.Margin = max(marginSeconds, s.setup.config.PushPullInterval.Seconds())
+		m.Buys = []Metric{metricLastWritesLost}
+	case metricSpread:
+		m.Margin = marginSeconds
+	case metricFalsePositives:
+		m.Margin = 0.5
+	case metricTraffic:
+		m.Margin = 2000
+		m.Buys = []Metric{metricFalsePositives, metricHealing, metricConvergence, metricLateWrites, metricSpread}
+	}
+	s.outcome.Measurements[metric] = m
+}
+
+// measureTraffic records the traffic since the network had the given totals.
+func (s *simulation) measureTraffic(before simnet.Traffic, elapsed time.Duration) {
+	after := s.Net.Traffic()
+	numBytes := after.PacketBytes + after.StreamBytes - before.PacketBytes - before.StreamBytes
+	s.measure(metricTraffic, float64(numBytes)/float64(s.setup.Nodes)/elapsed.Seconds())
+}
+
+// share counts how often something happened.
+type share struct{ numCases, numHits int }
+
+func (sh *share) add(isHit bool) {
+	sh.numCases++
+	if isHit {
+		sh.numHits++
+	}
+}
+
+func (sh share) percent() float64 { return 100 * float64(sh.numHits) / float64(max(1, sh.numCases)) }
+
+// measureShare records a percentage, unless it has no cases.
+func (s *simulation) measureShare(metric Metric, sh share) {
+	if sh.numCases > 0 {
+		s.measure(metric, sh.percent())
+	}
+}
+
+// measureMedian records the median of some times in seconds, unless there are none.
+func (s *simulation) measureMedian(metric Metric, seconds []float64) {
+	if len(seconds) > 0 {
+		s.measure(metric, report.Quantile(seconds, 0.5))
+	}
+}
+
+// measureHistory records the metrics that look back on the whole run, after the cluster has stopped.
+func (s *simulation) measureHistory() {
+	for _, p := range s.processes {
+		s.outcome.NodeTime += p.App.stoppedAt - p.App.startedAt
+	}
+	s.measure(metricFalsePositives, float64(len(s.falsePositives())))
+	s.measureRemovals()
+	s.measureWrites()
+	s.measureLastWrites()
+	for _, isFaulty := range []bool{false, true} {
+		for _, kind := range []callKind{
+			callJoin, callLeave, callClusterStop, callShutdown, callUpdate, callReliable, callBestEffort, callPing,
+		} {
+			s.measureCalls(kind, isFaulty)
+		}
+	}
+}
+
+func (s *simulation) measureRemovals() {
+	var failed, left []float64
+	for _, d := range s.detections() {
+		seconds := min(d.took, s.detectionBound()).Seconds()
+		if d.stopped.App.exit == exitLeave {
+			left = append(left, seconds)
+		} else {
+			failed = append(failed, seconds)
+		}
+	}
+	s.measureMedian(metricDetection, failed)
+	// A node that has seen the leave before the process stops is not among the detections.
+	if len(left) > 0 {
+		s.measure(metricLeaveSeen, slices.Max(left))
+	}
+}
+
+// measureWrites measures how writes spread between healthy nodes.
+func (s *simulation) measureWrites() {
+	const deadline = 30 * time.Second
+	var late share
+	var seconds []float64
+	for _, w := range s.writes {
+		spreading := span{w.at, w.at + deadline}
+		if !s.history.isHealthy(w.origin.Number, span{w.at, w.at + 5*time.Second}) {
+			continue
+		}
+		for _, p := range s.processes {
+			isRunning := p.App.startedAt <= spreading.from && min(spreading.to, s.stopBeganAt) <= p.App.stoppedAt
+			isObserved := spreading.to <= s.stopBeganAt || p.App.replica.held.since(w) <= s.stopBeganAt
+			if p != w.origin && isRunning && isObserved && s.history.isHealthy(p.Number, span{w.at, w.at + 5*time.Second}) {
+				took := p.App.replica.held.since(w) - w.at
+				late.add(took > deadline)
+				seconds = append(seconds, min(took, deadline).Seconds())
+			}
+		}
+	}
+	s.measureShare(metricLateWrites, late)
+	s.measureMedian(metricSpread, seconds)
+}
+
+// measureLastWrites measures what becomes of the writes that a node makes just before it leaves.
+func (s *simulation) measureLastWrites() {
+	var lost, overtaken share
+	for _, c := range s.callsOf(callLeave) {
+		for _, w := range c.lastWrites {
+			lost.add(!slices.ContainsFunc(s.processes, func(p *process) bool {
+				return p != c.caller && p.App.replica.held.since(w) != never
+			}))
+		}
+		if len(c.lastWrites) == 0 || !s.history.isUndisturbed(c.caller.Number, c.span) {
+			continue
+		}
+		last := c.lastWrites[len(c.lastWrites)-1]
+		for _, p := range s.processes {
+			removedAt := p.App.removedAt(c.caller, c.from)
+			if removedAt != never && s.history.isHealthy(p.Number, span{c.from, removedAt}) {
+				overtaken.add(removedAt < p.App.replica.held.since(last))
+			}
+		}
+	}
+	s.measureShare(metricLastWritesLost, lost)
+	s.measureShare(metricOvertaken, overtaken)
+}
+
+// measureCalls measures the calls of one kind that began either during a fault or between healthy
+// nodes.
+func (s *simulation) measureCalls(kind callKind, isFaulty bool) {
+	var failed, lost share
+	var longest time.Duration
+	for _, c := range s.callsOf(kind) {
+		if s.isDuringFault(c) != isFaulty || s.isInterrupted(c) {
+			continue
+		}
+		failed.add(c.err != nil)
+		lost.add(c.numDeliveries == 0)
+		longest = max(longest, c.length())
+	}
+	if failed.numCases == 0 {
+		return
+	}
+	m := s.outcome.Measurements
+	buys := []Metric{metricLost(kind, isFaulty), metricLastWritesLost}
+	m[metricFailed(kind, isFaulty)] = Measurement{Value: failed.percent(), Margin: marginPercent, Buys: buys}
+	m[metricLongest(kind, isFaulty)] = Measurement{
+		Value: longest.Seconds(), Margin: marginSeconds, Buys: append(buys, metricFailed(kind, isFaulty)),
+	}
+	if kind == callReliable || kind == callBestEffort {
+		m[metricLost(kind, isFaulty)] = Measurement{Value: lost.percent(), Margin: marginPercent}
+	}
+}
+
+// nearCall returns the time around the start of a call. It does not depend on the duration of the
+// call, which differs between libraries.
+func nearCall(c *call) span {
+	const distance = 5 * time.Second
+	return span{c.from - distance, c.from + distance}
+}
+
+// isDuringFault reports whether a call began close to a fault of the nodes that it involves. Leave
+// and UpdateNode involve all nodes.
+func (s *simulation) isDuringFault(c *call) bool {
+	return s.history.hasFault(nearCall(c), func(f *fault) bool {
+		isPeer := slices.ContainsFunc(c.peers, func(p *process) bool { return f.affects(p.Number) })
+		if f.class == absence {
+			stopsNearby := f.number != c.caller.Number && !f.isFirst && nearCall(c).contains(f.from)
+			return (isPeer && !f.isFirst) || (len(c.peers) == 0 && c.kind != callClusterStop && stopsNearby)
+		}
+		return f.affects(c.caller.Number) || isPeer || len(c.peers) == 0
+	})
+}
+
+// isInterrupted reports whether the caller of a call stopped soon after it began.
+func (s *simulation) isInterrupted(c *call) bool {
+	if c.kind == callLeave || c.kind == callClusterStop || c.kind == callShutdown {
+		return false
+	}
+	return c.caller.App.stoppedAt <= c.to || s.history.isAbsent(c.caller.Number, span{c.from + 1, nearCall(c).to})
+}

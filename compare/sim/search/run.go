@@ -1,0 +1,305 @@
+package search
+
+// This file runs the phases of a plan.
+
+import (
+	"io"
+	"net/netip"
+	"slices"
+	"sync"
+	"testing/synctest"
+	"time"
+
+	"github.com/memberlist/memberlist/compare/internal/simnet"
+)
+
+// Job is one run of a plan.
+type Job struct {
+	Plan    Plan
+	Subject Version // the version of all nodes, except those that Setup.Mixed selects
+	Seed    uint64  // for the network, and the timing of the applications
+}
+
+// Run runs the job, and logs its events to log, which may be nil. It must be called in a synctest
+// bubble.
+func (j Job) Run(log io.Writer) (Outcome, error) {
+	s, err := newSimulation(j, log)
+	if err != nil {
+		return Outcome{}, err
+	}
+	s.form()
+	s.runWorkload()
+	if s.recover() {
+		s.awaitIdle()
+		s.replaceNode()
+	}
+	s.stopCluster()
+	s.Close()
+	s.checkHistory()
+	s.measureHistory()
+	return s.outcome, nil
+}
+
+// form starts the nodes, and waits until they know each other.
+func (s *simulation) form() {
+	rng := simnet.Random(s.seed, "form")
+	for number := range s.setup.Nodes {
+		// Otherwise all v0.7.0 nodes would gossip and probe in the same nanosecond.
+		gap := between(rng, time.Millisecond, 500*time.Millisecond)
+		if s.setup.StartTogether {
+			gap /= 100
+		}
+		time.Sleep(gap)
+		s.start(number, netip.AddrPort{}, false)
+	}
+	s.formedAt = s.Net.Now()
+	took, _ := s.awaitHealing(0)
+	s.measure(metricFormation, took.Seconds())
+	// The faults then fall at a random phase of all periodic tasks.
+	s.advance(between(rng, 5*time.Second, 35*time.Second))
+}
+
+// runWorkload runs the steps while the applications make their periodic calls.
+func (s *simulation) runWorkload() {
+	began, before := s.Net.Now(), s.Net.Traffic()
+	duration := s.plan.workloadDuration()
+	s.startWorkload(began + duration)
+	stepsEnded := make(chan struct{})
+	var steps sync.WaitGroup
+	for _, st := range s.plan.Steps {
+		steps.Go(func() { s.runStep(st) })
+	}
+	go func() {
+		steps.Wait()
+		close(stepsEnded)
+	}()
+	s.advance(duration)
+	s.measureTraffic(before, s.Net.Now()-began)
+	for {
+		select {
+		case <-stepsEnded:
+			return
+		default:
+			s.advance(time.Second)
+		}
+	}
+}
+
+// recover waits until the member lists and the replicas agree, and reports whether they do.
+func (s *simulation) recover() bool {
+	s.Logf("THE FAULTS HAVE ENDED")
+	s.rejoinAfterFaults()
+	began := s.Net.Now()
+	equalAt := s.watchReplicas()
+	took, isHealed := s.awaitHealing(10 * s.setup.config.ProbeInterval)
+	s.measure(metricHealing, took.Seconds())
+	if !isHealed || !s.setup.hasState() {
+		return isHealed
+	}
+
+	s.mu.Lock()
+	bound, isPromised := s.convergenceBound()
+	s.mu.Unlock()
+	healedAt := began + took
+	for equalAt() == never && s.Net.Now() <= healedAt+bound && s.Net.Now() <= began+maxWait {
+		s.advance(time.Second)
+	}
+	converging := max(0, equalAt()-healedAt)
+	s.measure(metricConvergence, (min(equalAt(), s.Net.Now()) - began).Seconds())
+	// A corrupted message can give a replica a value that no node wrote.
+	isPromised = isPromised && s.subject != Reference && s.setup.isOrdinary() && !s.plan.hasStep(stepMutate)
+	if isPromised && min(converging, bound) < maxWait {
+		s.expectWithin(checkConvergence, converging, bound, "the convergence of the replicas (%s)", s.dataDifference())
+	}
+	return equalAt() != never
+}
+
+// maxWait limits the wait for something that an unusual configuration makes very slow.
+const maxWait = 30 * time.Minute
+
+// watchReplicas returns a function that returns when the replicas were first seen to be equal, or
+// never.
+func (s *simulation) watchReplicas() (equalAt func() time.Duration) {
+	at := never
+	s.Go(func() {
+		for !s.isClosing() {
+			if s.dataDifference() == "" {
+				now := s.Net.Now()
+				s.locked(func() { at = now })
+				return
+			}
+			s.Sleep(time.Second)
+		}
+	})
+	return func() time.Duration {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		return at
+	}
+}
+
+func (s *simulation) isClosing() bool {
+	select {
+	case <-s.Closing():
+		return true
+	default:
+		return false
+	}
+}
+
+// rejoinAfterFaults makes the processes that started or returned during a fault join the oldest
+// process, as service discovery would. Otherwise they might form a cluster of their own.
+func (s *simulation) rejoinAfterFaults() {
+	running := s.Running()
+	oldest := slices.MinFunc(running, func(a, b *process) int { return int(a.App.startedAt - b.App.startedAt) })
+	for _, p := range running {
+		var changedAt, joinedAt time.Duration
+		s.locked(func() {
+			changedAt = s.slots[p.Number].changedAt
+			joinedAt = max(changedAt, p.App.joinedAt)
+		})
+		isDisrupted := s.history.hasFault(span{changedAt, joinedAt}, func(f *fault) bool {
+			return f.number != p.Number || f.class != absence
+		})
+		if p != oldest && changedAt > s.formedAt && isDisrupted {
+			s.Go(func() {
+				for p.IsRunning() && s.joinThrough(p, oldest) != nil {
+					s.Sleep(joinRetryInterval)
+				}
+			})
+		}
+	}
+}
+
+// wrongLists records the latest wrong entries in the member lists.
+type wrongLists struct {
+	ofAllAt      time.Duration
+	ofSubjectsAt time.Duration
+	ofSubjects   string // describes the entry that was seen at ofSubjectsAt
+}
+
+// awaitHealing waits until all member lists have been right for some time, or have had enough time to
+// become right. It returns how long they took, and whether they are right.
+func (s *simulation) awaitHealing(stableFor time.Duration) (took time.Duration, isHealed bool) {
+	began := s.Net.Now()
+	var bound time.Duration
+	s.locked(func() { bound = min(s.healingBound(), maxWait) })
+	for !isHealed && s.lastWrong.ofAllAt <= began+bound {
+		s.advance(time.Second)
+		isHealed = s.Net.Now()-max(began, s.lastWrong.ofAllAt) > stableFor
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.mustHeal() {
+		s.expectWithin(checkHealing, max(0, s.lastWrong.ofSubjectsAt-began), bound, "healing (%s)", s.lastWrong.ofSubjects)
+	}
+	return max(0, s.lastWrong.ofAllAt-began), isHealed
+}
+
+// advance lets whole seconds pass, and observes the cluster after each.
+func (s *simulation) advance(d time.Duration) {
+	// An inspection costs time in proportion to the square of the cluster's size.
+	ticksPerInspection := 1 + s.setup.Nodes/8
+	for end := s.Net.Now() + d; s.Net.Now() < end; {
+		time.Sleep(time.Second)
+		synctest.Wait()
+		s.observeLists()
+		s.observeLinks()
+		s.numTicks++
+		if s.numTicks%ticksPerInspection == 0 {
+			s.inspect()
+		}
+	}
+}
+
+// observeLists records whether the member lists are right.
+func (s *simulation) observeLists() {
+	ofAll, ofSubjects := s.wrongEntries()
+	if ofAll == "" {
+		s.history.recordHealed()
+		return
+	}
+	s.lastWrong.ofAllAt = s.Net.Now()
+	if ofSubjects != "" {
+		s.lastWrong.ofSubjectsAt = s.Net.Now()
+		s.lastWrong.ofSubjects = ofSubjects
+	}
+}
+
+// observeLinks records a fault for each process whose link is so busy that its probes time out.
+func (s *simulation) observeLinks() {
+	if s.setup.Bandwidth == 0 {
+		return
+	}
+	now := s.Net.Now()
+	for _, p := range s.Up() {
+		if backlog := p.Endpoint.Backlog(); backlog > s.setup.config.ProbeTimeout {
+			s.history.recordPastFault(disturbance, p.Number, span{now - time.Second, now + backlog + time.Second})
+		}
+	}
+}
+
+// replaceNode lets a new node join the calm cluster, and then lets an old one leave.
+func (s *simulation) replaceNode() {
+	s.Logf("A NODE IS REPLACED")
+	rng := simnet.Random(s.seed, "replace")
+	leaver := pick(rng, s.Running()...)
+	s.start(s.addSlot(), netip.AddrPort{}, false)
+	s.awaitHealing(5 * s.setup.config.ProbeInterval)
+	time.Sleep(between(rng, 0, time.Second))
+	s.stop(leaver, exitLeave)
+	s.awaitHealing(5 * time.Second)
+}
+
+// stopCluster lets Setup.LostHosts hosts vanish, and stops all other processes at about the same time.
+func (s *simulation) stopCluster() {
+	s.advance(time.Second)
+	s.Logf("THE CLUSTER STOPS")
+	s.stopBeganAt = s.Net.Now()
+	s.isHealedAtStop = s.lastWrong.ofAllAt < s.stopBeganAt
+	running := s.Running()
+	numLost := min(s.setup.LostHosts, (len(running)-1)/2)
+	rng := simnet.Random(s.seed, "stop")
+	var stopping sync.WaitGroup
+	for i, p := range running {
+		if i < numLost {
+			s.stop(p, exitVanish)
+			continue
+		}
+		delay := between(rng, 0, s.setup.StopSpread)
+		stopping.Go(func() {
+			time.Sleep(delay)
+			s.leave(p, callClusterStop, s.setup.LeaveTimeout)
+			s.shutDown(p)
+		})
+	}
+	stopping.Wait()
+}
+
+// checkHistory runs the checks that look back on the whole run, after the cluster has stopped.
+func (s *simulation) checkHistory() {
+	if s.subject == Reference {
+		return
+	}
+	for _, p := range s.processes {
+		if s.isSubject(p) {
+			s.checkEventOrder(p)
+		}
+	}
+	s.checkAccuracy()
+	s.checkDetection()
+	for _, c := range s.calls {
+		switch c.kind {
+		case callReliable:
+			s.checkReliable(c)
+		case callLeave, callClusterStop:
+			s.checkLeave(c)
+		case callWaitSettled:
+			s.checkSettled(c)
+		}
+	}
+	for _, w := range s.writes {
+		s.checkBroadcast(w)
+	}
+	s.checkDurability()
+}

@@ -1,0 +1,101 @@
+package search
+
+// This file implements the steps of applications and operators.
+
+import (
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/memberlist/memberlist/compare/internal/cluster"
+)
+
+// writeBurst makes a node write Step.Items keys at once, which replace those of its last burst.
+func (s *simulation) writeBurst(st Step) {
+	if p := s.target(st); p != nil {
+		for i := range st.Items {
+			s.write(p, fmt.Sprint(i), st.Size)
+		}
+	}
+}
+
+// importData makes a node write Step.Items new keys at once.
+func (s *simulation) importData(st Step) {
+	if p := s.target(st); p != nil {
+		for i := range st.Items {
+			s.write(p, fmt.Sprint("import/", st.At, "/", i), st.Size)
+		}
+	}
+}
+
+// flood makes each affected node send Step.Items messages of both kinds to one node, concurrently.
+func (s *simulation) flood(st Step) {
+	to := s.Process((st.Node + s.setup.Nodes - 1) % s.setup.Nodes)
+	var sending sync.WaitGroup
+	for _, number := range s.numbers(st) {
+		from := s.Process(number)
+		if from == to || !from.IsRunning() || !to.IsRunning() {
+			continue
+		}
+		for range st.Items {
+			sending.Go(func() { s.sendMessage(callReliable, from, to) })
+			sending.Go(func() { s.sendMessage(callBestEffort, from, to) })
+		}
+	}
+	sending.Wait()
+}
+
+// updateRepeatedly changes the metadata of a node four times.
+func (s *simulation) updateRepeatedly(st Step) {
+	const numUpdates = 4
+	for range numUpdates {
+		if p := s.target(st); p != nil {
+			s.Go(func() { s.update(p) })
+		}
+		time.Sleep(st.For / numUpdates)
+	}
+}
+
+// rotateKey replaces the cluster's key. It leaves enough time between the phases for the messages
+// that are in flight.
+func (s *simulation) rotateKey(st Step) {
+	defer s.rotation.acquire()()
+	rng := s.randomFor(st)
+	key := make([]byte, s.setup.KeySize)
+	for i := range key {
+		key[i] = byte(rng.Uint32())
+	}
+	pace := cluster.Rotation{AfterAdd: st.For / 2, AfterUse: max(st.For/2, s.setup.config.TCPTimeout)}
+	if err := s.RotateKey(key, pace); err != nil {
+		s.Logf("key rotation: %v", err)
+	}
+}
+
+// slowDown makes all callbacks of a node take Step.Delay.
+func (s *simulation) slowDown(st Step) {
+	s.misbehave(st, func(m *misbehavior) { m.delay = st.Delay })
+}
+
+// rejectAlives makes a node's AliveDelegate, if it has one, reject Step.Share of the names.
+func (s *simulation) rejectAlives(st Step) {
+	s.misbehave(st, func(m *misbehavior) { m.rejectedShare = st.Share })
+}
+
+// rejectMerges makes a node's MergeDelegate reject all joins.
+func (s *simulation) rejectMerges(st Step) {
+	s.misbehave(st, func(m *misbehavior) { m.rejectsMerges = true })
+}
+
+// misbehave changes the behavior of a node's application for Step.For.
+func (s *simulation) misbehave(st Step, change func(*misbehavior)) {
+	p := s.target(st)
+	if p == nil {
+		return
+	}
+	defer s.history.beginFault(disturbance, p.Number)()
+	m := p.App.misbehavior()
+	change(&m)
+	p.App.setMisbehavior(m)
+	time.Sleep(st.For)
+	p.App.setMisbehavior(misbehavior{})
+}

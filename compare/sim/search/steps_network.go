@@ -1,0 +1,89 @@
+package search
+
+// This file implements the faults of networks and hosts. Each lasts for Step.For.
+
+import (
+	"time"
+
+	"github.com/memberlist/memberlist/compare/internal/cluster"
+	"github.com/memberlist/memberlist/compare/internal/simnet"
+)
+
+// outage takes each affected node off the network.
+func (s *simulation) outage(st Step) {
+	numbers := s.numbers(st)
+	defer s.history.beginFault(pause, numbers...)()
+	for _, number := range numbers {
+		defer s.Separate(-1-number, number)()
+	}
+	time.Sleep(st.For)
+}
+
+// partition separates the affected nodes from the others, even if they restart in the meantime.
+func (s *simulation) partition(st Step) {
+	numbers := s.numbers(st)
+	defer s.history.beginFault(disturbance, numbers...)()
+	side := 1 + s.firstNumber(st)
+	for end := time.Now().Add(st.For); time.Now().Before(end); {
+		s.Separate(side, numbers...)
+		time.Sleep(min(time.Until(end), time.Second))
+	}
+	s.Separate(0, numbers...)
+}
+
+// stall stops the processes of the affected nodes, whose hosts keep accepting connections.
+func (s *simulation) stall(st Step) {
+	numbers := s.numbers(st)
+	defer s.history.beginFault(stall, numbers...)()
+	mode := pick(s.randomFor(st), simnet.StallBlocks, simnet.StallQueues)
+	s.Stall(st.For, mode, numbers...).For(st.For)
+}
+
+// networkLoss makes the whole network lose Step.Share of its traffic.
+func (s *simulation) networkLoss(st Step) {
+	defer s.history.beginFault(disturbance, everyNode)()
+	s.NetworkLoss(st.Share).For(st.For)
+}
+
+// nodeLoss makes a node lose Step.Share of its traffic in each direction.
+func (s *simulation) nodeLoss(st Step) { s.disturb(st, s.Loss(s.firstNumber(st), st.Share, st.Share)) }
+
+// deafen drops the traffic to a node.
+func (s *simulation) deafen(st Step) { s.disturb(st, s.Loss(s.firstNumber(st), 1, 0)) }
+
+// mute drops the traffic from a node.
+func (s *simulation) mute(st Step) { s.disturb(st, s.Loss(s.firstNumber(st), 0, 1)) }
+
+// blockPackets drops the datagrams to and from a node.
+func (s *simulation) blockPackets(st Step) {
+	s.disturb(st, s.Block(s.firstNumber(st), func(packet []byte) bool { return packet != nil }))
+}
+
+// blockStreams drops the connections to and from a node.
+func (s *simulation) blockStreams(st Step) {
+	s.disturb(st, s.Block(s.firstNumber(st), func(packet []byte) bool { return packet == nil }))
+}
+
+// blockLargePackets drops a node's datagrams of more than 1,000 bytes, like a link with a small MTU.
+func (s *simulation) blockLargePackets(st Step) {
+	s.disturb(st, s.Block(s.firstNumber(st), func(packet []byte) bool { return len(packet) > 1000 }))
+}
+
+// disturb records a fault of one node that has just begun, and ends it after Step.For.
+func (s *simulation) disturb(st Step, active cluster.Fault) {
+	defer s.history.beginFault(disturbance, s.firstNumber(st))()
+	active.For(st.For)
+}
+
+// cutOneWay drops the traffic from the node before the affected nodes to those nodes.
+func (s *simulation) cutOneWay(st Step) { s.cut(st, false) }
+
+// cutBothWays is like cutOneWay, but also drops the traffic in the other direction.
+func (s *simulation) cutBothWays(st Step) { s.cut(st, true) }
+
+func (s *simulation) cut(st Step, bothWays bool) {
+	from := (st.Node + s.setup.Nodes - 1) % s.setup.Nodes
+	to := s.numbers(st)
+	defer s.history.beginFault(disturbance, append(to, from)...)()
+	s.Cut(from, to, bothWays).For(st.For)
+}
