@@ -493,7 +493,7 @@ func TestStreamWriteTimeoutIsPerChunk(t *testing.T) {
 				_, _ = io.ReadFull(far, make([]byte, tlsWriteChunkSize))
 			}
 		}()
-		c := &chunkedWriteConn{Conn: near, config: &Config{TCPTimeout: 10 * time.Second}, health: new(receiverHealth)}
+		c := &chunkedWriteConn{Conn: near, config: &Config{TCPTimeout: 10 * time.Second}}
 		require.Equal(t, chunks*9*time.Second, measureDuration(func() {
 			n, err := c.Write(make([]byte, chunks*tlsWriteChunkSize))
 			require.NoError(t, err)
