@@ -254,7 +254,7 @@ func (sm *streamManager) runDialCheck(to Address, report func(err error)) {
 	}
 	defer ps.close()
 	// Set a deadline, because closing a custom transport's stream may not interrupt a read.
-	_ = ps.conn.SetDeadline(ps.dialedAt.Add(timeout))
+	ps.deadline.fixAt(ps.dialedAt.Add(timeout))
 	request := ping{SeqNo: 1, Node: borrow(to.Name)}
 	if _, err := ps.ping(request.appendTo(nil)); err == nil {
 		sm.engine.reportStream(dialCheckAcked{peer: to})

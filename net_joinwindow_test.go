@@ -200,7 +200,8 @@ func TestJoinMutualWithLargeStatesDoesNotDeadlock(t *testing.T) {
 	}
 }
 
-// The seed's deadline passes first, so the joining node sees only that the stream ends.
+// The link has an eighth of the minimum rate. The seed's deadline passes first, so the joining
+// node sees only that the stream ends.
 func TestJoinReportsSeedTimeoutAsTimeout(t *testing.T) {
 	for name, run := range map[string]struct {
 		request, response int
@@ -218,7 +219,7 @@ func TestJoinReportsSeedTimeoutAsTimeout(t *testing.T) {
 				seed := c.addNode("seed", withKey, withStateOfSize(run.response), func(cfg *Config) {
 					cfg.TCPTimeout -= 500 * time.Millisecond
 				})
-				m := c.addNode("m", withKey, withStateOfSize(run.request), withLinkRate(100e3))
+				m := c.addNode("m", withKey, withStateOfSize(run.request), withLinkRate(minStreamRate))
 				_, err := m.Join([]string{seed.LocalNode().Address()})
 				require.ErrorIs(t, err, ErrTimeout)
 				require.NotErrorIs(t, err, ErrLabelMismatch)

@@ -222,7 +222,7 @@ func (ps *peerStream) explainStreamEnd(err error) error {
 }
 
 // sendState sends one message with the given records and, if withUserState is set, the
-// application's user state. delta is nil in a push/pull. Sending may take up to TCPTimeout.
+// application's user state. delta is nil in a push/pull.
 //
 // All memory that the message needs is charged to the stream: the user state, the encoded message,
 // and its compressed or encrypted form. A message that is too long for any node to accept is an
@@ -293,7 +293,7 @@ func (ps *peerStream) chargeUserState(size int) error {
 }
 
 // receiveState reads the peer's next message, or returns the peer's error response as an error
-// (W50). It may take up to TCPTimeout.
+// (W50).
 func (ps *peerStream) receiveState() error {
 	ps.extendDeadline()
 	// With a custom transport, the initiator may not receive the response until the stream ends.

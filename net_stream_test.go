@@ -481,31 +481,6 @@ func TestTransportHangDoesNotBlockCallers(t *testing.T) {
 	})
 }
 
-// A long message reaches a peer that reads slowly, but the write times out if the peer stops
-// reading.
-func TestStreamWriteTimeoutIsPerChunk(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		near, far := net.Pipe()
-		const chunks = 10
-		go func() {
-			for range chunks {
-				time.Sleep(9 * time.Second)
-				_, _ = io.ReadFull(far, make([]byte, tlsWriteChunkSize))
-			}
-		}()
-		c := &chunkedWriteConn{Conn: near, config: &Config{TCPTimeout: 10 * time.Second}}
-		require.Equal(t, chunks*9*time.Second, measureDuration(func() {
-			n, err := c.Write(make([]byte, chunks*tlsWriteChunkSize))
-			require.NoError(t, err)
-			require.Equal(t, chunks*tlsWriteChunkSize, n)
-		}))
-		require.LessOrEqual(t, measureDuration(func() {
-			_, err := c.Write(make([]byte, chunks*tlsWriteChunkSize))
-			require.True(t, isTimeout(err))
-		}), 11*time.Second)
-	})
-}
-
 // Transports that support only one write per side of a stream.
 
 // singleWriteTransport is a transport whose streams deliver only the first write of each side.

@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"sync/atomic"
 	"testing"
@@ -104,6 +105,56 @@ func TestReconcileRespondersAreLimited(t *testing.T) {
 		require.Greater(t, a.numFailures(), 8.0)
 		require.LessOrEqual(t, numCalls.Load(), int32(8))
 		require.Equal(t, 2, a.list.NumMembers())
+	})
+}
+
+// slowReadConn reads 16 KiB per second.
+type slowReadConn struct{ net.Conn }
+
+func (c slowReadConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b[:min(len(b), 16<<10)])
+	time.Sleep(time.Duration(n) * time.Second / (16 << 10))
+	return n, err
+}
+
+// Each response takes a minute. The peers that have to wait must not fetch the whole state instead.
+func TestReconcileResponsesTakeTurns(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		large := make([]byte, 1<<20)
+		source := &memberlist.Broadcaster{
+			State:     func() []byte { return []byte("state") },
+			Reconcile: func([]byte) ([]byte, bool, error) { return large, false, nil },
+		}
+		m := c.addNode("source", noCompression, func(cfg *memberlist.Config) {
+			cfg.Delegate = source
+			cfg.PushPullInterval = 0
+		})
+		var numMerges, numResponses atomic.Int32
+		for i := range 4 {
+			peer := &memberlist.Broadcaster{
+				Merge: func([]byte) { numMerges.Add(1) },
+				Reconcile: func(msg []byte) ([]byte, bool, error) {
+					if len(msg) == len(large) {
+						numResponses.Add(1)
+					}
+					if msg == nil {
+						return []byte("digest"), false, nil
+					}
+					return nil, false, nil
+				},
+			}
+			joinNode(t, c.addNode(fmt.Sprint("peer", i), func(cfg *memberlist.Config) {
+				cfg.Delegate = peer
+				cfg.PushPullInterval = time.Second
+			}, wrapDialedConns(func(conn net.Conn) net.Conn { return slowReadConn{conn} })), m)
+		}
+		time.Sleep(100 * time.Second)
+		require.EqualValues(t, 2, numResponses.Load())
+		require.EqualValues(t, 4, numMerges.Load(), "only the joins")
+		for _, n := range c.nodes {
+			require.NoError(t, n.Shutdown())
+		}
+		time.Sleep(time.Second) // the last reads return
 	})
 }
 

@@ -1,0 +1,144 @@
+package memberlist
+
+// This file tests that a stream lasts for as long as its message makes progress, and no longer.
+
+import (
+	"crypto/tls"
+	"io"
+	"net"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// Each message takes more than a minute.
+func TestStreamOutlastsTimeoutOnSlowLink(t *testing.T) {
+	const size = 1 << 20
+	join := func(m, peer *Memberlist) error {
+		_, err := m.Join([]string{peer.LocalNode().Address()})
+		return err
+	}
+	for name, run := range map[string]struct {
+		ownState, peerState int
+		call                func(m, peer *Memberlist) error
+	}{
+		"request of a join":  {ownState: size, call: join},
+		"response of a join": {peerState: size, call: join},
+		"reliable message": {call: func(m, peer *Memberlist) error {
+			return m.SendReliable(peer.LocalNode(), make([]byte, size))
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				c := newTestCluster(t)
+				peer := c.addNode("peer", noPeriodicTasks, withStateOfSize(run.peerState))
+				m := c.addNode("m", noPeriodicTasks, withStateOfSize(run.ownState), withLinkRate(128e3))
+				took := measureDuration(func() { require.NoError(t, run.call(m, peer)) })
+				require.InEpsilon(t, size*8/128e3, took.Seconds(), 0.2) // the link repeats interrupted segments
+			})
+		})
+	}
+}
+
+// A fast start does not buy time for later.
+func TestStreamEndsIfSenderStallsOrTrickles(t *testing.T) {
+	for name, run := range map[string]struct {
+		bytesPerSecond int
+		wantSeconds    float64
+	}{
+		"stalled":               {0, 10},
+		"one byte per second":   {1, 10},
+		"half the minimum rate": {minStreamRate / 2, 20},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				c := newTestCluster(t)
+				m := c.addNode("m")
+				conn := c.addFakePeer("p", nil).dial(m)
+				header := userMsgHeader{UserMsgLen: maxUserMessage}
+				_, err := conn.Write(append(header.appendTo(nil), make([]byte, 1<<20)...))
+				require.NoError(t, err)
+				go func() {
+					for run.bytesPerSecond > 0 && sleepContext(t.Context(), time.Second) {
+						_, _ = conn.Write(make([]byte, run.bytesPerSecond))
+					}
+				}()
+				took := measureDuration(func() { _, _ = io.Copy(io.Discard, conn) })
+				require.InDelta(t, run.wantSeconds, took.Seconds(), 2)
+				time.Sleep(time.Second)
+				require.Zero(t, numInboundStreams(m))
+			})
+		})
+	}
+}
+
+// TLS is written in chunks, and any other connection by resuming a write.
+func TestStreamWriteEndsWhenReaderStalls(t *testing.T) {
+	const timeout = 10 * time.Second
+	for name, maxStall := range map[string]time.Duration{"TLS": timeout, "pipe": 2 * timeout} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				near, far := net.Pipe()
+				if name == "TLS" {
+					config := newTestCA(t).config("node", loopbackHost)
+					config.ServerName = "node"
+					near, far = tls.Client(near, config), tls.Server(far, config)
+				}
+				const numReads = 60
+				go func() {
+					for range numReads {
+						_, _ = io.ReadFull(far, make([]byte, 2*minStreamRate))
+						time.Sleep(time.Second)
+					}
+				}()
+				d := &streamDeadline{conn: near, timeout: timeout}
+				d.restart()
+				startedAt := time.Now()
+				n, err := progressWriter{near, d}.Write(make([]byte, 2<<20))
+				require.True(t, isTimeout(err))
+				require.InDelta(t, numReads*2*minStreamRate, n, streamChunkSize)
+				require.LessOrEqual(t, time.Since(startedAt), numReads*time.Second+maxStall)
+			})
+		})
+	}
+}
+
+// deepBufferConn has a send buffer of 16 segments.
+type deepBufferConn struct {
+	net.Conn
+	segments chan []byte
+}
+
+// SetDeadline does not affect the data in the buffer.
+func (c deepBufferConn) SetDeadline(t time.Time) error { return c.SetReadDeadline(t) }
+
+func (c deepBufferConn) Write(b []byte) (int, error) {
+	for segment := range slices.Chunk(b, sharedLinkSegment) {
+		c.segments <- segment
+	}
+	return len(b), nil
+}
+
+// The write returns 16 s before the peer has the whole request.
+func TestStreamWaitsForSendBufferToDrain(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		seed := c.addNode("seed", noPeriodicTasks)
+		m := c.addNode("m", noPeriodicTasks, withStateOfSize(600e3), wrapDialedConns(func(conn net.Conn) net.Conn {
+			buffered := deepBufferConn{conn, make(chan []byte, 16)}
+			go func() {
+				for ctx := t.Context(); sleepContext(ctx, time.Second); {
+					select {
+					case segment := <-buffered.segments:
+						_, _ = conn.Write(segment)
+					default:
+					}
+				}
+			}()
+			return buffered
+		}))
+		joinNode(t, m, seed)
+	})
+}
