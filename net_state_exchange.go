@@ -237,7 +237,7 @@ func (ps *peerStream) sendState(delta *deltaHeader, records []nodeRecord, withUs
 	var userState []byte
 	var err error
 	if withUserState && ps.exchange.omitUserState {
-		ps.exchange.localStateLen, err = ps.measureUserState()
+		ps.exchange.localStateLen = ps.measureUserState()
 	} else {
 		userState, err = ps.localUserState(withUserState)
 	}
@@ -262,6 +262,7 @@ func (ps *peerStream) sendState(delta *deltaHeader, records []nodeRecord, withUs
 
 // localUserState calls the delegate's LocalState, if wanted is set, and charges the length of the
 // result to the stream. The length of the previous result is charged in advance, as an estimate.
+// A state that is too large to send is returned along with the error.
 func (ps *peerStream) localUserState(wanted bool) ([]byte, error) {
 	if !wanted || ps.manager.config.effectiveDelegate() == nil {
 		return nil, nil
@@ -276,7 +277,7 @@ func (ps *peerStream) localUserState(wanted bool) ([]byte, error) {
 	}
 	ps.manager.userStateLen.Store(int64(min(len(userState), maxUserState)))
 	if len(userState) > maxUserState {
-		return nil, newKindError(ErrTooLarge,
+		return userState, newKindError(ErrTooLarge,
 			"user state of %d bytes is over the limit of %d", len(userState), maxUserState)
 	}
 	return userState, ps.chargeUserState(max(0, len(userState)-expected))

@@ -21,6 +21,7 @@ type reconcilingNode struct {
 	memberlist.Broadcaster
 	list                 *memberlist.Memberlist
 	numStates, numMerges atomic.Int32
+	state                atomic.Pointer[[]byte] // the user state, whose length is its digest
 }
 
 // startReconciling starts a node that replies to reconciliation messages with reply, and joins it
@@ -29,14 +30,16 @@ func (c *cluster) startReconciling(
 	name string, reply func(msg []byte) ([]byte, error), seeds ...*reconcilingNode,
 ) *reconcilingNode {
 	n := new(reconcilingNode)
+	state := []byte("state")
+	n.state.Store(&state)
 	n.State = func() []byte {
 		n.numStates.Add(1)
-		return []byte("state")
+		return *n.state.Load()
 	}
 	n.Merge = func([]byte) { n.numMerges.Add(1) }
 	n.Reconcile = func(msg []byte) ([]byte, bool, error) {
 		if msg == nil {
-			return []byte("digest"), false, nil
+			return fmt.Append(nil, len(*n.state.Load())), false, nil
 		}
 		next, err := reply(msg)
 		return next, false, err
@@ -67,6 +70,21 @@ func TestReconcileReplacesPeriodicTransfer(t *testing.T) {
 		require.EqualValues(t, 1, a.numMerges.Load(), "only the join")
 		require.EqualValues(t, 2, a.numStates.Load(), "the join, and one measurement of the size")
 		require.Zero(t, a.numFailures())
+	})
+}
+
+func TestReconcileHealsPartitionDespiteOversizedState(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		a := c.startReconciling("a", replyEqual)
+		b := c.startReconciling("b", replyEqual, a)
+		oversized := make([]byte, 20<<20+1)
+		a.state.Store(&oversized)
+		b.state.Store(&oversized)
+		c.network.Partition([]string{"a"})
+		waitUntil(t, time.Minute, "a is alone", func() bool { return a.list.NumMembers() == 1 })
+		time.Sleep(2 * time.Minute)
+		c.network.Heal()
+		waitUntil(t, 2*time.Minute, "the partition heals", func() bool { return a.list.NumMembers()+b.list.NumMembers() == 4 })
 	})
 }
 
