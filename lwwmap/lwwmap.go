@@ -346,14 +346,16 @@ func (m *Map[V]) spread(e *entry) error {
 // limit by an eighth: deletions are what eventually frees space, yet a tombstone is larger than a
 // short value if its node name is longer. The caller must hold the lock.
 func (m *Map[V]) fits(e *entry) bool {
-	growth, limit := e.size(), m.options.MaxBytes
+	growth := e.size()
+	free := m.options.MaxBytes - m.mu.bytes
+	reserve := 0
 	if known := m.mu.entries[e.key]; known != nil {
 		growth -= known.size()
 		if e.deleted {
-			limit += limit / 8
+			reserve = m.options.MaxBytes / 8
 		}
 	}
-	return growth <= 0 || m.mu.bytes+growth <= limit
+	return growth <= 0 || growth-reserve <= free
 }
 
 // store makes e the current entry for its key. The caller must hold the lock.

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -480,6 +481,16 @@ func TestOptionsWarnOfLikelyMistakes(t *testing.T) {
 	m = New(Options[string]{TombstoneAge: time.Minute, MaxBytes: 16 << 20, Logger: log})
 	require.Equal(t, time.Minute, m.options.TombstoneAge)
 	require.Empty(t, out.String())
+}
+
+// The tombstone is larger than the value, because its node name is longer.
+func TestDeleteSucceedsWithLargestMaxBytes(t *testing.T) {
+	source := New(Options[string]{Node: "a"})
+	require.NoError(t, source.Set("k", ""))
+	m := New(Options[string]{Node: "a longer name", MaxBytes: math.MaxInt, Logger: slog.New(slog.DiscardHandler)})
+	m.Merge(source.State())
+	require.NoError(t, m.Delete("k"))
+	require.Zero(t, m.Len())
 }
 
 func TestErrFullNamesTheLimit(t *testing.T) {
