@@ -60,8 +60,9 @@
 //     tombstones sooner deletes a value by mistake, only the node that set the value can correct
 //     that, which it does by setting the value again.
 //   - A node that has just started learns from its peers up to which timestamp tombstones have been
-//     dropped, and begins to rely on that an hour later. If every node has started within that
-//     hour, a returning node resurrects its values.
+//     dropped, and begins to rely on that after a sixteenth of TombstoneAge (10.5 hours by default),
+//     or after an hour or two if that is longer. If every node has started within that time, a
+//     returning node resurrects its values.
 //   - A node does not treat a value as deleted if it has previously rejected a value for that key,
 //     because the map was full or Decode failed. It tracks up to 1,024 such keys. Beyond that, it
 //     accepts all values up to the timestamp of the latest rejected one. If every node is in that
