@@ -88,6 +88,27 @@ func TestRestartSettlesOnlyWithTheMap(t *testing.T) {
 	}
 }
 
+// A node that only serves as a seed does not have the map.
+func TestJoinThroughSeedWithoutDelegateSettlesWithTheMap(t *testing.T) {
+	for name, reconciles := range map[string]bool{"whole states": false, "reconciling": true} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c := (&cluster{t: t, reconciles: reconciles, change: func(config *memberlist.Config) {
+					config.PushPullInterval = time.Hour
+					if config.Name == "n1" {
+						config.Delegate = nil
+					}
+				}}).form(3)
+				require.NoError(t, c.nodes[1].Set("k", "x"))
+				time.Sleep(20 * time.Second)
+				late := c.start("late")
+				require.NoError(t, late.list.WaitSettled(t.Context(), memberlist.SettleOptions{MinMembers: 4}))
+				require.Equal(t, 1, late.Len())
+			})
+		})
+	}
+}
+
 // firewalledTransport cannot open streams while blocked is set.
 type firewalledTransport struct {
 	memberlist.Transport
