@@ -193,7 +193,7 @@ func sniffStreamHeader(prefix []byte) (fromNode, decided bool) {
 			fromNode, decided = sniffStreamHeader(rest)
 		}
 		return fromNode || !decided, decided
-	case pingMsg, pushPullMsg, userMsg, compressMsg, deltaMsg:
+	case pingMsg, pushPullMsg, userMsg, compressMsg, deltaMsg, reconcileMsg:
 		return sniffMessageMap(prefix[1:])
 	case encryptMsg:
 		return sniffEncryptedFrame(prefix[1:])
@@ -205,6 +205,7 @@ func sniffStreamHeader(prefix []byte) (fromNode, decided bool) {
 // (W6).
 var firstMapKeys = []string{
 	"\xa4Node", "\xa5SeqNo", "\xa4Join", "\xa5Nodes", "\xaaUserMsgLen", "\xa4Algo", "\xa4Seed", "\xa4Sums",
+	"\xa3Len", "\xaaIncomplete", handoverKey,
 }
 
 // sniffMessageMap reports whether b starts with a msgpack map as a node would write it.
