@@ -32,15 +32,16 @@ func (s *simulation) checkLimits(p *process, table []node.Record, metrics map[st
 // awaitIdle checks that the cluster becomes idle once its member lists and replicas agree.
 func (s *simulation) awaitIdle() {
 	su := s.setup
-	if s.subject == Reference || s.isMixed() || !su.isOrdinary() || su.roundTrip() > su.config.ProbeTimeout/2 {
+	var bound, transfer time.Duration
+	s.locked(func() {
+		bound = s.healingBound()
+		transfer = s.transferTime(s.Net.Now())
+	})
+	if s.subject == Reference || s.isMixed() || !su.isOrdinary() || transfer > su.config.ProbeTimeout/2 {
 		return
 	}
 	defer s.PauseTasks()()
-	var bound time.Duration
-	s.locked(func() {
-		s.isQuiet = true
-		bound = s.healingBound()
-	})
+	s.locked(func() { s.isQuiet = true })
 	defer s.locked(func() { s.isQuiet = false })
 
 	for began := s.Net.Now(); ; {

@@ -217,8 +217,12 @@ func (s *simulation) measureCalls(kind callKind, isFaulty bool) {
 	m := s.outcome.Measurements
 	buys := []Metric{metricLost(kind, isFaulty), metricLastWritesLost}
 	m[metricFailed(kind, isFaulty)] = Measurement{Value: failed.percent(), Margin: marginPercent, Buys: buys}
+	margin := float64(marginSeconds)
+	if isFaulty { // a moment decides whether a connection has to wait for another retransmission
+		margin += s.setup.config.TCPTimeout.Seconds()
+	}
 	m[metricLongest(kind, isFaulty)] = Measurement{
-		Value: longest.Seconds(), Margin: marginSeconds, Buys: append(buys, metricFailed(kind, isFaulty)),
+		Value: longest.Seconds(), Margin: margin, Buys: append(buys, metricFailed(kind, isFaulty)),
 	}
 	if kind == callReliable || kind == callBestEffort {
 		m[metricLost(kind, isFaulty)] = Measurement{Value: lost.percent(), Margin: marginPercent}

@@ -56,8 +56,9 @@ func (s *simulation) restartRolling(st Step) {
 // restart restarts those of the nodes that are running, and returns their new processes.
 func (s *simulation) restart(numbers []int, st Step) (started []*process) {
 	defer s.lockNodes(numbers)()
+	restartAt := time.Now().Add(st.For) // the same for all libraries, however long Leave takes
 	stopped := s.stopTogether(numbers, st.Exit)
-	time.Sleep(st.For)
+	time.Sleep(time.Until(restartAt))
 	for i, p := range stopped {
 		addr := p.Addr
 		switch st.Return {
@@ -80,8 +81,9 @@ func (s *simulation) leaveAndJoin(st Step) {
 		return
 	}
 	s.writeBurst(st)
+	joinAt := time.Now().Add(st.For)
 	s.leave(p, callLeave, st.Delay)
-	time.Sleep(st.For)
+	time.Sleep(time.Until(joinAt))
 	if p.App.version == Reference || !s.rejoin(p) {
 		s.shutDown(p)
 		s.awaitJoined(s.start(p.Number, p.Addr, false))

@@ -44,7 +44,7 @@ type searcher struct {
 
 	mu          sync.Mutex
 	tallies     map[search.Check]*tally
-	isShrunk    map[findingKind]bool
+	hasFailed   map[findingKind]bool
 	numExamined int
 	numFailures int
 	numRuns     int
@@ -57,7 +57,7 @@ func (o *options) search() error {
 	if err != nil {
 		return err
 	}
-	s := &searcher{options: o, tallies: make(map[search.Check]*tally), isShrunk: make(map[findingKind]bool)}
+	s := &searcher{options: o, tallies: make(map[search.Check]*tally), hasFailed: make(map[findingKind]bool)}
 	for _, check := range search.Checks {
 		s.tallies[check] = new(tally)
 	}
@@ -113,9 +113,7 @@ func (s *searcher) work(tasks <-chan task) {
 	for t := range tasks {
 		verdicts, findings := e.Examine(t.plan, runSeed(t.seed))
 		s.count(verdicts)
-		for _, f := range findings {
-			s.report(e, t, f)
-		}
+		s.report(e, t, findings)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -138,34 +136,48 @@ func (s *searcher) count(verdicts map[search.Check]*search.Verdict) {
 	}
 }
 
-// report prints a finding with the command that replays it. It shrinks the first finding of each kind.
-func (s *searcher) report(e *search.Examiner, t task, f search.Finding) {
+// report prints the findings of a plan, with the commands that replay them.
+func (s *searcher) report(e *search.Examiner, t task, findings []search.Finding) {
 	const numReplays = 10
 	seed := runSeed(t.seed) + 1000
-	verb := "violates"
-	if s.mustRecur {
-		if _, recurs := e.Reproduce(f, f.Plan, seed, numReplays); !recurs {
-			verb = "violated once, but not in its replays,"
+	var text strings.Builder
+	for i, f := range findings {
+		isFailure := true
+		if s.mustRecur {
+			_, isFailure = e.Reproduce(f, f.Plan, seed, numReplays)
+		}
+		if !isFailure {
+			fmt.Fprintf(&text, "%s failed %q once, but not in its replays: %s\n", t.name, f.Check, f.Description)
+		} else {
+			if s.recordFailure(f) {
+				f = s.shrink(e, f, seed)
+			}
+			fmt.Fprintf(&text, "%s violates %q: %s\n", t.name, f.Check, f.Description)
+		}
+		if i == len(findings)-1 || f.Plan.String() != t.plan.String() {
+			fmt.Fprintf(&text, "  %s\n", s.replayCommand(f.Plan))
 		}
 	}
-	isFailure := verb == "violates"
+	fmt.Print(&text)
+}
 
-	kind := findingKind{f.Check, f.Metric}
+// recordFailure counts a finding, and reports whether it is the first of its kind.
+func (s *searcher) recordFailure(f search.Finding) (isFirst bool) {
 	s.mu.Lock()
-	isFirst := isFailure && !s.isShrunk[kind]
-	if isFailure {
-		s.isShrunk[kind] = true
-		s.numFailures++
-	}
-	s.mu.Unlock()
-	if isFirst {
-		f = s.shrink(e, f, seed)
-	}
-	flags := ""
+	defer s.mu.Unlock()
+	s.numFailures++
+	kind := findingKind{f.Check, f.Metric}
+	isFirst = !s.hasFailed[kind]
+	s.hasFailed[kind] = true
+	return isFirst
+}
+
+func (s *searcher) replayCommand(plan search.Plan) string {
+	command := "go run ./sim/cmd/search"
 	if s.subject != search.Current {
-		flags = fmt.Sprintf(" -subject %s", s.subject)
+		command += fmt.Sprint(" -subject ", s.subject)
 	}
-	fmt.Printf("%s %s %q: %s\n  go run ./sim/cmd/search%s -plan '%s'\n", t.name, verb, f.Check, f.Description, flags, f.Plan)
+	return fmt.Sprintf("%s -plan '%s'", command, plan)
 }
 
 // shrink returns a finding of the same kind with a shorter plan, if it finds one in time.

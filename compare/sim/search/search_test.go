@@ -1,0 +1,165 @@
+package search
+
+import (
+	"math/rand/v2"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestPlanIsDeterministicAndParses(t *testing.T) {
+	for seed := range uint64(300) {
+		p := Draw(seed)
+		require.Equal(t, p, Draw(seed))
+		parsed, err := Parse(p.String())
+		require.NoError(t, err)
+		require.Equal(t, p.String(), parsed.String())
+		require.Equal(t, p.Steps, parsed.Steps)
+	}
+}
+
+func TestPlansUseEverySettingAndStep(t *testing.T) {
+	var all strings.Builder
+	for seed := range uint64(2000) {
+		all.WriteString(" " + Draw(seed).String() + " ")
+	}
+	for _, d := range slices.Concat(ordinaryDimensions, unusualDimensions) {
+		require.True(t, strings.Contains(all.String(), " "+d.name+"="), d.name)
+	}
+	for _, kind := range stepKinds() {
+		require.True(t, strings.Contains(all.String(), "; "+string(kind.name)+" "), kind.name)
+	}
+}
+
+func TestParseRejectsMistakes(t *testing.T) {
+	for text, want := range map[string]string{
+		"Nodse=3":                     "no field Nodse",
+		"Nodes=1":                     "at least two nodes",
+		"Host=consul":                 `unknown Host "consul"`,
+		"Config.ProbeInterval=3":      "missing unit",
+		"Host=dskit Preset=wan":       "LAN preset",
+		"; outgae For=1s":             `unknown step "outgae"`,
+		"; rotate":                    "does not work with these settings",
+		"; restart Exit=kill":         `unknown Exit "kill"`,
+		"; outage Node=-1":            "negative",
+		"Nodes=3; outage For=1s; ; x": "empty step",
+	} {
+		_, err := Parse(text)
+		require.ErrorContains(t, err, want, text)
+	}
+}
+
+func TestShrinkFindsTheCause(t *testing.T) {
+	p, err := Parse("Nodes=40 KeySize=16 Loss=0.05 App=map; rotate For=3s; outage For=2s Count=9; stall For=5s")
+	require.NoError(t, err)
+	shrunk := Shrink(p, func(p Plan) bool {
+		su, err := p.setup()
+		require.NoError(t, err)
+		return su.Nodes >= 3 && su.hasMap() && p.hasStep("rotate") && p.hasStep("outage")
+	})
+	require.Equal(t, "Nodes=3 KeySize=16 App=map; rotate For=3s; outage For=2s", shrunk.String())
+}
+
+// compareFake returns the findings for a plan whose only metric has the values that value returns.
+func compareFake(value func(Version) float64) []Finding {
+	e := &Examiner{Subject: Current, Baselines: []Version{Released}, Run: func(j Job) (Outcome, error) {
+		o := newOutcome()
+		o.Measurements[metricHealing] = Measurement{Value: value(j.Subject), Margin: 2}
+		return o, nil
+	}}
+	_, findings := e.Examine(Plan{}, 1)
+	return findings
+}
+
+// The worst case for a comparison is a metric that is either very low or very high, with both versions.
+func TestComparisonIgnoresChance(t *testing.T) {
+	const numPlans = 20_000
+	rng := rand.New(rand.NewPCG(1, 1))
+	numFindings := 0
+	for range numPlans {
+		numFindings += len(compareFake(func(Version) float64 { return pick(rng, 1.0, 50.0) }))
+	}
+	require.Less(t, numFindings, numPlans/2000)
+}
+
+func TestComparisonFindsFrequentDifference(t *testing.T) {
+	const numPlans = 200
+	rng := rand.New(rand.NewPCG(1, 1))
+	numFindings := 0
+	for range numPlans {
+		numFindings += len(compareFake(func(v Version) float64 {
+			if v == Current {
+				return pick(rng, 1.0, 50.0, 50.0, 50.0)
+			}
+			return 1
+		}))
+	}
+	require.Greater(t, numFindings, numPlans/2)
+}
+
+func TestComparisonAllowsCostThatBuysBetterResult(t *testing.T) {
+	outcome := func(traffic, falsePositives float64) Outcome {
+		o := newOutcome()
+		o.Measurements[metricTraffic] = Measurement{Value: traffic, Buys: []Metric{metricFalsePositives}}
+		o.Measurements[metricFalsePositives] = Measurement{Value: falsePositives}
+		return o
+	}
+	c := comparison{baseline: Released}
+	require.Equal(t, []Metric{metricTraffic}, c.worseMetrics(pair{outcome(100, 0), outcome(1, 0)}))
+	require.Empty(t, c.worseMetrics(pair{outcome(100, 0), outcome(1, 5)}))
+}
+
+func readDoc(t *testing.T, name string) string {
+	text, err := os.ReadFile("../../../docs/reference/" + name)
+	require.NoError(t, err)
+	return string(text)
+}
+
+func TestEveryGuaranteeHasChecks(t *testing.T) {
+	var stated, checked []string
+	heading := regexp.MustCompile(`(?m)^(\d+)\. <a id="[a-z-]+"></a>\*\*(.*?)\.\*\*`)
+	for _, match := range heading.FindAllStringSubmatch(readDoc(t, "guarantees.md"), -1) {
+		stated = append(stated, match[1]+" "+strings.ReplaceAll(match[2], "`", ""))
+	}
+	for _, check := range Checks {
+		if name, _, _ := strings.Cut(string(check), ":"); '1' <= name[0] && name[0] <= '9' {
+			checked = append(checked, name)
+		}
+	}
+	require.Equal(t, stated, slices.Compact(checked))
+}
+
+func TestEveryCostIsDocumented(t *testing.T) {
+	page := readDoc(t, "costs.md")
+	for _, k := range costs {
+		require.True(t, strings.Contains(page, "\n| "+k.situation), k.situation)
+	}
+}
+
+// A check can only fail if the simulation makes the calls and records their results.
+func TestRunAppliesChecksAndMeasures(t *testing.T) {
+	plan, err := Parse("Nodes=4 MessageInterval=200ms WriteInterval=500ms LastWrites=3; stop Exit=vanish Node=3")
+	require.NoError(t, err)
+	for _, subject := range []Version{Current, Reference} {
+		synctest.Test(t, func(t *testing.T) {
+			o, err := Job{Plan: plan, Subject: subject, Seed: 1}.Run(nil)
+			require.NoError(t, err)
+			require.Greater(t, o.Measurements[metricDetection].Value, 4.0, "the minimum suspicion timeout")
+			require.Contains(t, o.Measurements, metricLost(callReliable, false))
+			require.Zero(t, o.Measurements[metricLost(callReliable, false)].Value)
+			if subject == Reference {
+				require.Empty(t, o.Verdicts)
+				return
+			}
+			for _, check := range []Check{checkDetection, checkReliableSucceeds, checkLeaveBroadcasts, checkIdle} {
+				require.Contains(t, o.Verdicts, check)
+				require.Empty(t, o.Verdicts[check].Violation)
+			}
+		})
+	}
+}
