@@ -40,12 +40,12 @@ type SettleOptions struct {
 // changing: once the node knows its peers, metadata updates and later joins and leaves do not delay
 // it.
 //
-// A node that has peers and a [Delegate] also waits until it has received the user state of a member
-// and MergeRemoteState has returned. It passes over members that have no Delegate or report that
-// they lack the state, unless eight in a row, or all, do so. Nodes that restart together with their
-// seed may take each other's empty state for the cluster's; they then get the rest from a later
-// push/pull, or sooner with Broadcaster.Reconcile. A node that is alone cannot know that it is
-// missing anything, so set o.MinMembers to at least 2 if a node may restart without seeds.
+// A node that has peers and a [Delegate] also waits until it has received the user state of a
+// member and MergeRemoteState has returned. It passes over members that have no Delegate or report
+// that they lack the state, unless eight in a row, or all, do so. Nodes that restart together with
+// their seed may take each other's empty state for the cluster's; they then get the rest from a
+// later push/pull, or sooner with Broadcaster.Reconcile. A node that is alone cannot know that it
+// is missing anything, so set o.MinMembers to at least 2 if a node may restart without seeds.
 //
 // A node that is alone and has Seeds, a SeedSource or a PeersFile does not settle until it has
 // tried them once. A name that cannot be resolved delays this, for up to 30 seconds after Create.

@@ -21,7 +21,8 @@ const (
 
 // streamDeadline is the I/O deadline of a stream. Each byte that is transferred postpones it by
 // 1/minStreamRate seconds, but never to more than the timeout from now. A stalled peer is therefore
-// cut off after the timeout, and a slower one than minStreamRate when it has fallen that far behind.
+// cut off after the timeout, and a slower one than minStreamRate when it has fallen that far
+// behind.
 type streamDeadline struct {
 	conn    net.Conn
 	timeout time.Duration
@@ -73,9 +74,10 @@ func timeAtMinRate(n int) time.Duration { return time.Duration(n) * time.Second 
 
 // progressWriter writes to a stream, and postpones the stream's deadline as the data is accepted.
 //
-// A socket gets the data in chunks. Any other connection gets it in a single write, because a custom
-// transport may rely on that, as it can with hashicorp/memberlist. If that write times out after a
-// part of the data, the connection has proved to be a byte stream, and the write is resumed.
+// A socket gets the data in chunks. Any other connection gets it in a single write, because a
+// custom transport may rely on that, as it can with hashicorp/memberlist. If that write times out
+// after a part of the data, the connection has proved to be a byte stream, and the write is
+// resumed.
 type progressWriter struct {
 	to       io.Writer // the deadline's connection, or a wrapper of it
 	deadline *streamDeadline

@@ -20,10 +20,10 @@
 //
 // A hybrid logical clock decides which change is later. It follows the node's wall clock, but
 // always gives a change a later timestamp than any change that the node has seen. A node that reads
-// a value and then changes it therefore wins, even if a clock is wrong by years. If two nodes change
-// a key without having seen each other's change, their clocks decide, and one of the changes is
-// lost. The map is therefore not suitable for counters, locks, or other data that must not lose an
-// update.
+// a value and then changes it therefore wins, even if a clock is wrong by years. If two nodes
+// change a key without having seen each other's change, their clocks decide, and one of the changes
+// is lost. The map is therefore not suitable for counters, locks, or other data that must not lose
+// an update.
 //
 // One write from a clock that is ahead advances the timestamps of all nodes until real time catches
 // up. A node that starts during that time has not seen those timestamps, so its writes can lose to
@@ -60,9 +60,9 @@
 //     tombstones sooner deletes a value by mistake, only the node that set the value can correct
 //     that, which it does by setting the value again.
 //   - A node that has just started learns from its peers up to which timestamp tombstones have been
-//     dropped, and begins to rely on that after a sixteenth of TombstoneAge (10.5 hours by default),
-//     or after an hour or two if that is longer. If every node has started within that time, a
-//     returning node resurrects its values.
+//     dropped, and begins to rely on that after a sixteenth of TombstoneAge (10.5 hours by
+//     default), or after an hour or two if that is longer. If every node has started within that
+//     time, a returning node resurrects its values.
 //   - A node does not treat a value as deleted if it has previously rejected a value for that key,
 //     because the map was full or Decode failed. It tracks up to 1,024 such keys. Beyond that, it
 //     accepts all values up to the timestamp of the latest rejected one. If every node is in that
