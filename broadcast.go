@@ -229,14 +229,14 @@ func (b *Broadcaster) reconcileFunc() reconcileFunc {
 // reconcileNow passes on a change that gossip does not carry, if the application has opted in.
 func (b *Broadcaster) reconcileNow() {
 	if s := b.attached.Load(); s != nil && b.Reconcile != nil {
-		s.node.reconciler.spreadNow()
+		s.node.reconciliations.spreadNow()
 	}
 }
 
 // reconcileLater schedules a check that a change has spread, if the application has opted in.
 func (b *Broadcaster) reconcileLater() {
 	if s := b.attached.Load(); s != nil && b.Reconcile != nil {
-		s.node.reconciler.checkLater()
+		s.node.reconciliations.checkLater()
 	}
 }
 

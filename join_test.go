@@ -327,7 +327,7 @@ func TestJoinTruncatesRemoteError(t *testing.T) {
 func TestJoinOverloadIsNotLabelMismatch(t *testing.T) {
 	t.Parallel()
 	seed, joiner := createOnLoopback(t, loopbackConfig("seed")), createOnLoopback(t, loopbackConfig("joiner"))
-	seed.streams.numRejecting.Store(maxConcurrentRejections)
+	seed.server.numRejecting.Store(maxConcurrentRejections)
 	_, ok := seed.streams.inboundSlots.reserveSlot(netip.Prefix{})
 	require.True(t, ok)
 	seed.streams.inboundSlots.mu.Lock()

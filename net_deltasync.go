@@ -81,7 +81,7 @@ func (sm *streamManager) deltaSync(ctx context.Context, n *Node, opts deltaSyncO
 		return sm.dialDeltaSync(ctx, n, opts, omitUserState)
 	}
 	result := deltaSyncResult{periodic: true, failed: true}
-	err := sm.exchangeAndReconcile(ctx, n, func(omitUserState bool) (err error) {
+	err := sm.reconciler.exchangeAndReconcile(ctx, n, func(omitUserState bool) (err error) {
 		result, err = sm.dialDeltaSync(ctx, n, opts, omitUserState)
 		return err
 	})
@@ -93,119 +93,121 @@ func (sm *streamManager) dialDeltaSync(
 	ctx context.Context, n *Node, opts deltaSyncOptions, omitUserState bool,
 ) (deltaSyncResult, error) {
 	result := deltaSyncResult{periodic: opts.periodic, failed: true}
-	ps, err := sm.dialExchange(ctx, n.FullAddress(), sm.config.TCPTimeout, deltaMsg)
+	es, err := sm.dialExchange(ctx, n.FullAddress(), sm.config.TCPTimeout, deltaMsg)
 	if err != nil {
 		return result, err
 	}
-	defer ps.close()
+	defer es.close()
 	if opts.periodic {
-		defer ps.manager.meter.observeSince(pushPullTime, ps.dialedAt)
+		defer es.manager.meter.observeSince(pushPullTime, es.dialedAt)
 	}
-	ps.loadLocalState()
-	ps.exchange.omitUserState = omitUserState
-	result.equal, err = ps.initiateDeltaSync(opts)
+	es.loadLocalState()
+	es.exchange.omitUserState = omitUserState
+	result.equal, err = deltaSyncStream{es}.initiate(opts)
 	result.failed = err != nil
 	if err == nil {
-		err = ps.admit()
+		err = es.admit()
 	}
 	if err == nil {
-		ps.merge()
+		es.merge()
 	}
-	result.changed = ps.exchange.viewChanged
+	result.changed = es.exchange.viewChanged
 	return result, err
 }
 
-// initiateDeltaSync exchanges the messages of a delta sync on the initiator's side. It reports
-// whether the two views are equal.
-func (ps *peerStream) initiateDeltaSync(opts deltaSyncOptions) (equal bool, err error) {
-	ps.exchange.hashSeed = ps.manager.random.Uint64()
+// deltaSyncStream is a state exchange of the kind deltaMsg.
+type deltaSyncStream struct{ *exchangeStream }
+
+// initiate exchanges the messages of a delta sync on the initiator's side. It reports whether the
+// two views are equal.
+func (ds deltaSyncStream) initiate(opts deltaSyncOptions) (equal bool, err error) {
+	ds.exchange.hashSeed = ds.manager.random.Uint64()
 	numBuckets := 1
 	if !opts.periodic {
-		numBuckets = numBucketsFor(len(ps.exchange.local), opts.manyDiffer)
+		numBuckets = numBucketsFor(len(ds.exchange.local), opts.manyDiffer)
 	}
-	local := ps.exchange.digests(numBuckets)
+	local := ds.exchange.digests(numBuckets)
 	first := deltaHeader{
-		Seed: binary.BigEndian.AppendUint64(nil, ps.exchange.hashSeed),
+		Seed: binary.BigEndian.AppendUint64(nil, ds.exchange.hashSeed),
 		Sums: local.encode(),
-		Sync: opts.periodic && !ps.exchange.omitUserState,
+		Sync: opts.periodic && !ds.exchange.omitUserState,
 	}
-	if err := ps.roundTrip(&first, nil, opts.periodic); err != nil {
+	if err := ds.roundTrip(&first, nil, opts.periodic); err != nil {
 		return false, err
 	}
-	remote, ok := parseBucketDigests(ps.exchange.delta.Sums)
+	remote, ok := parseBucketDigests(ds.exchange.delta.Sums)
 	switch {
 	case ok && len(remote) == 1 && remote.total() == local.total():
 		return true, nil
-	case len(ps.exchange.delta.Differ) > 0:
-		return false, ps.ignoreLostMessage(ps.sendRequestedBuckets(numBuckets))
+	case len(ds.exchange.delta.Differ) > 0:
+		return false, ds.ignoreLostMessage(ds.sendRequestedBuckets(numBuckets))
 	case !ok:
 		return false, errUnexpectedDelta
 	}
-	return false, ps.exchangeDifferingBuckets(remote, false)
+	return false, ds.exchangeDifferingBuckets(remote, false)
 }
 
-// respondToDeltaSync performs the responder's side of a delta sync, up to but not including the
-// merge.
-func (ps *peerStream) respondToDeltaSync() error {
-	first := ps.exchange.delta
+// respond performs the responder's side of a delta sync, up to but not including the merge.
+func (ds deltaSyncStream) respond() error {
+	first := ds.exchange.delta
 	remote, ok := parseBucketDigests(first.Sums)
-	if !ok || len(first.Seed) != 8 || len(ps.exchange.remote) > 0 {
+	if !ok || len(first.Seed) != 8 || len(ds.exchange.remote) > 0 {
 		return errUnexpectedDelta
 	}
-	ps.exchange.hashSeed = binary.BigEndian.Uint64(first.Seed)
-	ps.loadLocalState()
-	total := ps.exchange.digests(1)
-	numBuckets := numBucketsFor(len(ps.exchange.local), false)
+	ds.exchange.hashSeed = binary.BigEndian.Uint64(first.Seed)
+	ds.loadLocalState()
+	total := ds.exchange.digests(1)
+	numBuckets := numBucketsFor(len(ds.exchange.local), false)
 	var err error
 	switch {
 	case total[0] == remote.total():
-		return ps.sendState(&deltaHeader{Sums: total.encode()}, nil, first.Sync)
-	case len(remote) > 1 || numBuckets == 1 || !supportsMultipleWrites(ps.manager.transport):
-		err = ps.ignoreLostMessage(ps.exchangeDifferingBuckets(remote, first.Sync))
+		return ds.sendState(&deltaHeader{Sums: total.encode()}, nil, first.Sync)
+	case len(remote) > 1 || numBuckets == 1 || !supportsMultipleWrites(ds.manager.transport):
+		err = ds.ignoreLostMessage(ds.exchangeDifferingBuckets(remote, first.Sync))
 	default: // let the initiator determine which buckets differ
-		err = ps.roundTrip(&deltaHeader{Sums: ps.exchange.digests(numBuckets).encode()}, nil, first.Sync)
+		err = ds.roundTrip(&deltaHeader{Sums: ds.exchange.digests(numBuckets).encode()}, nil, first.Sync)
 		if err == nil {
-			err = ps.sendRequestedBuckets(numBuckets)
+			err = ds.sendRequestedBuckets(numBuckets)
 		}
 	}
 	if err != nil {
 		return err
 	}
-	return ps.admit()
+	return ds.admit()
 }
 
 // exchangeDifferingBuckets names the buckets whose digests differ from remote, sends the local
 // records in those buckets, and receives the peer's records (messages 3 and 4 of W93).
-func (ps *peerStream) exchangeDifferingBuckets(remote bucketDigests, withUserState bool) error {
-	set := ps.exchange.digests(len(remote)).diff(remote)
-	return ps.roundTrip(&deltaHeader{Differ: set},
-		set.appendRecords(nil, ps.exchange.local, ps.exchange.hashSeed, len(remote)), withUserState)
+func (ds deltaSyncStream) exchangeDifferingBuckets(remote bucketDigests, withUserState bool) error {
+	set := ds.exchange.digests(len(remote)).diff(remote)
+	return ds.roundTrip(&deltaHeader{Differ: set},
+		set.appendRecords(nil, ds.exchange.local, ds.exchange.hashSeed, len(remote)), withUserState)
 }
 
 // sendRequestedBuckets sends the local records in the buckets that the peer named (message 4 of
 // W93).
-func (ps *peerStream) sendRequestedBuckets(numBuckets int) error {
-	set := bucketSet(ps.exchange.delta.Differ)
+func (ds deltaSyncStream) sendRequestedBuckets(numBuckets int) error {
+	set := bucketSet(ds.exchange.delta.Differ)
 	if !set.hasSize(numBuckets) {
 		return errUnexpectedDelta
 	}
-	return ps.sendState(new(deltaHeader),
-		set.appendRecords(nil, ps.exchange.local, ps.exchange.hashSeed, numBuckets), false)
+	return ds.sendState(new(deltaHeader),
+		set.appendRecords(nil, ds.exchange.local, ds.exchange.hashSeed, numBuckets), false)
 }
 
 // ignoreLostMessage filters the error from sending or receiving the initiator's second message. It
 // returns nil if the message merely failed to arrive, because the data that each side received
 // earlier is complete without it.
-func (ps *peerStream) ignoreLostMessage(err error) error {
+func (ds deltaSyncStream) ignoreLostMessage(err error) error {
 	if err == nil {
 		return nil
 	}
-	isLost := closedByPeer(err) || (!supportsMultipleWrites(ps.manager.transport) && ps.errorResponseText(err) == "")
+	isLost := closedByPeer(err) || (!supportsMultipleWrites(ds.manager.transport) && ds.errorResponseText(err) == "")
 	if !isLost {
 		return err
 	}
-	if !ps.exchange.initiator {
-		ps.exchange.remote = ps.exchange.remote[:0]
+	if !ds.exchange.initiator {
+		ds.exchange.remote = ds.exchange.remote[:0]
 	}
 	return nil
 }

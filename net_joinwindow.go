@@ -33,8 +33,8 @@ func newJoinWindow(streams *streamManager) *joinWindow {
 // event that the exchange caused. reentry is nil unless the Join brings the local node back after a
 // leave.
 func (w *joinWindow) join(ctx context.Context, to Address, reentry *reentry) (eventSeq uint64, err error) {
-	err = w.run(ctx, to, func(ps *peerStream) (err error) {
-		eventSeq, err = ps.pushPull(true, reentry)
+	err = w.run(ctx, to, func(ps pushPullStream) (err error) {
+		eventSeq, err = ps.initiate(true, reentry)
 		return err
 	})
 	return eventSeq, err
@@ -42,7 +42,7 @@ func (w *joinWindow) join(ctx context.Context, to Address, reentry *reentry) (ev
 
 // run opens a stream to a seed and calls pushPull with it. If competition with other large
 // transfers may have made the push/pull fail, run repeats it once, when it is the seed's turn.
-func (w *joinWindow) run(ctx context.Context, to Address, pushPull func(*peerStream) error) error {
+func (w *joinWindow) run(ctx context.Context, to Address, pushPull func(pushPullStream) error) error {
 	share := &windowShare{window: w, reservation: reservation{budget: w.budget, ctx: ctx}}
 	err := w.attempt(ctx, to, share, pushPull)
 	share.reservation.release()
@@ -68,18 +68,18 @@ func (w *joinWindow) run(ctx context.Context, to Address, pushPull func(*peerStr
 // attempt opens a stream and calls pushPull with it. The stream's data is charged to share, which
 // is nil if the caller has reserved the whole window.
 func (w *joinWindow) attempt(
-	ctx context.Context, to Address, share *windowShare, pushPull func(*peerStream) error,
+	ctx context.Context, to Address, share *windowShare, pushPull func(pushPullStream) error,
 ) error {
-	ps, err := w.streams.dialExchange(ctx, to, w.streams.config.TCPTimeout, pushPullMsg)
+	es, err := w.streams.dialExchange(ctx, to, w.streams.config.TCPTimeout, pushPullMsg)
 	if err != nil {
 		return err
 	}
-	defer ps.close()
+	defer es.close()
 	if share != nil {
-		ps.exchange.share = share
-		ps.conn = windowedConn{ps.conn, share}
+		es.exchange.share = share
+		es.conn = windowedConn{es.conn, share}
 	}
-	return pushPull(ps)
+	return pushPull(pushPullStream{es})
 }
 
 // mayBeCongestion reports whether a push/pull may have failed because either side ran out of time

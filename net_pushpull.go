@@ -17,7 +17,7 @@ import (
 
 // runPushPull performs a background push/pull with n, and logs a failure at the given level.
 func (sm *streamManager) runPushPull(n *Node, level slog.Level) {
-	err := sm.exchangeAndReconcile(sm.lifecycle.ctx, n, func(omitUserState bool) error {
+	err := sm.reconciler.exchangeAndReconcile(sm.lifecycle.ctx, n, func(omitUserState bool) error {
 		_, err := sm.dialPushPull(sm.lifecycle.ctx, n, omitUserState)
 		return err
 	})
@@ -33,17 +33,17 @@ func (sm *streamManager) pushPullWith(ctx context.Context, n *Node) (eventSeq ui
 
 // dialPushPull is like pushPullWith, but can omit the user state.
 func (sm *streamManager) dialPushPull(ctx context.Context, n *Node, omitUserState bool) (eventSeq uint64, err error) {
-	ps, err := sm.dialExchange(ctx, n.FullAddress(), sm.config.TCPTimeout, pushPullMsg)
+	es, err := sm.dialExchange(ctx, n.FullAddress(), sm.config.TCPTimeout, pushPullMsg)
 	if err != nil {
 		return 0, err
 	}
-	defer ps.close()
-	ps.exchange.omitUserState = omitUserState
-	eventSeq, err = ps.pushPull(false, nil)
+	defer es.close()
+	es.exchange.omitUserState = omitUserState
+	eventSeq, err = pushPullStream{es}.initiate(false, nil)
 	isTarget := func(s pushNodeState) bool {
 		return s.State == StateAlive && s.Name.equals(n.Name) && n.hasAddress(s.Addr, s.Port)
 	}
-	if err == nil && slices.ContainsFunc(ps.exchange.remote, isTarget) {
+	if err == nil && slices.ContainsFunc(es.exchange.remote, isTarget) {
 		sm.engine.reportStream(peerReached{node: n})
 	}
 	return eventSeq, err
@@ -135,21 +135,24 @@ func leaveNoticeResultOf(err error) leaveNoticeResult {
 func (sm *streamManager) fetchRemoteState(
 	ctx context.Context, to Address, timeout time.Duration, records []nodeRecord, inspect func([]pushNodeState),
 ) error {
-	ps, err := sm.dialExchange(ctx, to, timeout, pushPullMsg)
+	es, err := sm.dialExchange(ctx, to, timeout, pushPullMsg)
 	if err != nil {
 		return err
 	}
-	defer ps.close()
-	ps.exchange.omitUserState = true
-	if err = ps.roundTrip(nil, records, false); err == nil {
-		inspect(ps.exchange.remote)
+	defer es.close()
+	es.exchange.omitUserState = true
+	if err = es.roundTrip(nil, records, false); err == nil {
+		inspect(es.exchange.remote)
 	}
 	return err
 }
 
-// pushPull performs a push/pull as the initiator on an open stream: each side sends its complete
+// pushPullStream is a state exchange of the kind pushPullMsg.
+type pushPullStream struct{ *exchangeStream }
+
+// initiate performs a push/pull as the initiator on an open stream: each side sends its complete
 // state. reentry is nil unless the exchange is meant to bring the local node back after a leave.
-func (ps *peerStream) pushPull(join bool, reentry *reentry) (eventSeq uint64, err error) {
+func (ps pushPullStream) initiate(join bool, reentry *reentry) (eventSeq uint64, err error) {
 	ps.manager.log.write(pushPullStarted, ps.to.Name, remoteAddrString(ps.conn))
 	defer ps.manager.meter.observeSince(pushPullTime, ps.dialedAt)
 	ps.exchange.join = join
@@ -173,11 +176,11 @@ func (ps *peerStream) pushPull(join bool, reentry *reentry) (eventSeq uint64, er
 // initiator's timeout is unknown, so this is half the TCPTimeout of DefaultLocalConfig.
 const maxAdmissionWait = 500 * time.Millisecond
 
-// respondToPushPull runs admission on the initiator's records and sends the local state, echoing
+// respond runs admission on the initiator's records and sends the local state, echoing
 // the Join flag (W56). If the versions are incompatible, it still sends the state, and the
 // initiator detects the same problem (W57). If the delegates take so long that the initiator might
 // time out, it sends the state before they have decided, as hashicorp/memberlist always does.
-func (ps *peerStream) respondToPushPull() error {
+func (ps pushPullStream) respond() error {
 	if err := ps.prepareAdmission(); err != nil {
 		return fmt.Errorf("push/pull refused: %w", err)
 	}
@@ -201,7 +204,7 @@ func (ps *peerStream) respondToPushPull() error {
 
 // respondWithJournal responds to a journal request with the local journal and nothing else (W97).
 // The requester already knows the members, and the user state can be large.
-func (ps *peerStream) respondWithJournal() error {
+func (ps pushPullStream) respondWithJournal() error {
 	report := journalSnapshot{ProbeInterval: ps.manager.config.ProbeInterval.Milliseconds()}
 	if err := ps.codec.charge(2 * maxJournalBytes); err != nil {
 		return err
@@ -230,7 +233,7 @@ func (ps *peerStream) respondWithJournal() error {
 //
 // In a join, old tombstones go only to a peer that asked for them, because any other peer would
 // pass them to its MergeDelegate (W54).
-func (ps *peerStream) recordsWithTombstones() []nodeRecord {
+func (ps pushPullStream) recordsWithTombstones() []nodeRecord {
 	all := slices.Clip(ps.exchange.local)
 	if !ps.exchange.join || ps.exchange.wantsGone {
 		remote := ps.receivedState()

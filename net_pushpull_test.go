@@ -111,7 +111,7 @@ func TestJoinBurstFromOneSubnetSucceeds(t *testing.T) {
 		var joiners sync.WaitGroup
 		for i := range 300 {
 			near, client := net.Pipe()
-			m.streams.accept(addressedConn{near, fmt.Sprintf("[2001:db8::%x]:7", i+1)})
+			m.server.accept(addressedConn{near, fmt.Sprintf("[2001:db8::%x]:7", i+1)})
 			joiners.Go(func() {
 				_, err := client.Write(full)
 				require.NoError(t, err)
@@ -134,7 +134,7 @@ func TestPushPullSlotsAreLimitedPerSource(t *testing.T) {
 		full := p.encodePushPull(false, nil, p.selfEntry())
 		open := func(from string) net.Conn {
 			near, client := net.Pipe()
-			m.streams.accept(addressedConn{near, from})
+			m.server.accept(addressedConn{near, from})
 			_, err := client.Write(full)
 			require.NoError(t, err)
 			return client

@@ -1,8 +1,9 @@
 package memberlist
 
 // This file implements the steps that all state exchanges share: dialing or serving, sending the
-// local state, and admitting and merging the remote state. The messages have the same form in a
-// push/pull and a delta sync: a header, node records, and the application's user state (W51, W94).
+// local state, and receiving the remote state, which net_state_merge.go merges. The messages have
+// the same form in a push/pull and a delta sync: a header, node records, and the application's user
+// state (W51, W94).
 //
 // A state exchange is a stream on which two nodes send each other their member lists, for joins and
 // anti-entropy. It is either a push/pull (net_pushpull.go) or a delta sync (net_deltasync.go).
@@ -12,7 +13,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"net/netip"
 	"slices"
@@ -59,6 +59,12 @@ type stateExchange struct {
 	remoteIncomplete bool // the peer's user state is incomplete (W124)
 }
 
+// exchangeStream is a stream that carries a state exchange.
+type exchangeStream struct {
+	*peerStream
+	exchange stateExchange
+}
+
 // runAntiEntropyRound performs the state exchanges of one periodic anti-entropy round, one after
 // another. first is the result of comparing the first partner's digest with the local digest. It
 // determines whether the exchange with that partner is a delta sync instead of a push/pull.
@@ -76,68 +82,52 @@ func (sm *streamManager) runAntiEntropyRound(partners []*Node, first digestMatch
 // errTooManyPushPulls rejects an inbound state exchange that did not get a slot in time (W89).
 var errTooManyPushPulls = errors.New("Too many pending push/pull requests")
 
-// serveExchange serves a state exchange that a peer initiated: it reads the first message,
+// serve serves a state exchange that a peer initiated: it reads the first message,
 // responds, and merges (W57). If it rejects the exchange, it sends the reason to the peer (W89).
-func (ps *peerStream) serveExchange(kind messageType) error {
-	ps.initExchange(kind)
-	err := ps.readState()
+func (es *exchangeStream) serve() error {
+	defer es.releaseExchange()
+	err := es.readState()
 	if err == nil {
-		err = ps.respond()
+		err = es.respondAndMerge()
 	}
-	if reason := ps.errorResponseText(err); reason != "" {
-		ps.sendErrorAndDrain(reason, maxNodeStatesLen, ps.manager.firstByteTimeout())
+	if reason := es.errorResponseText(err); reason != "" {
+		es.releaseExchange()
+		es.sendErrorAndDrain(reason, maxNodeStatesLen, es.manager.firstByteTimeout())
 	}
 	return err
 }
 
-// respond performs the responder's side of a state exchange whose first message has been read, and
-// then merges. It does not load the local state until the exchange has a responder slot, because
-// there can be more streams than slots.
-func (ps *peerStream) respond() error {
-	slot := ps.codec.withBudget(ps.manager.responderSlots)
+// respondAndMerge performs the responder's side of a state exchange whose first message has been
+// read. It does not load the local state until the exchange has a responder slot, because there can
+// be more streams than slots.
+func (es *exchangeStream) respondAndMerge() error {
+	slot := es.codec.withBudget(es.manager.responderSlots)
 	defer slot.release()
-	slot.waitDeadline = time.Now().Add(ps.manager.config.TCPTimeout * 3 / 4)
+	slot.waitDeadline = time.Now().Add(es.manager.config.TCPTimeout * 3 / 4)
 	if slot.charge(1) != nil {
 		return errTooManyPushPulls
 	}
-	if string(ps.exchange.journal) == journalFormat {
-		return ps.respondWithJournal()
+	if string(es.exchange.journal) == journalFormat {
+		return pushPullStream{es}.respondWithJournal()
 	}
-	if len(ps.exchange.remote) > 0 { // without records, the initiator is only inspecting
-		ps.manager.announcer.reviseAddr(ps.codec.ctx, ps.conn, ps.initiatorAddress())
+	if len(es.exchange.remote) > 0 { // without records, the initiator is only inspecting
+		es.manager.announcer.reviseAddr(es.codec.ctx, es.conn, es.initiatorAddress())
 	}
-	respond := ps.respondToPushPull
-	if ps.exchange.kind == deltaMsg {
-		respond = ps.respondToDeltaSync
+	respond := pushPullStream{es}.respond
+	if es.exchange.kind == deltaMsg {
+		respond = deltaSyncStream{es}.respond
 	}
 	err := respond()
 	if err == nil {
-		ps.merge()
+		es.merge()
 	}
 	return err
-}
-
-// errorResponseText returns the text of the error response for err, or "" if no response should be
-// sent. A peer whose stream has ended cannot receive one. v0.7.0 accepts an error response at any
-// point, although it sends them in fewer cases.
-func (ps *peerStream) errorResponseText(err error) string {
-	rejected := (*RejectedError)(nil)
-	switch {
-	case errors.As(err, &rejected):
-		return rejectionPrefix + rejected.Error()
-	case ps.codec.src != nil && errors.Is(err, io.ErrUnexpectedEOF):
-		return ""
-	case errors.Is(err, ErrTooLarge), errors.Is(err, ErrMalformed),
-		errors.Is(err, errStreamMemory), err == errTooManyPushPulls:
-		return err.Error()
-	}
-	return ""
 }
 
 // dialExchange opens a stream for a state exchange that the local node initiates.
 func (sm *streamManager) dialExchange(
 	ctx context.Context, to Address, timeout time.Duration, kind messageType,
-) (*peerStream, error) {
+) (*exchangeStream, error) {
 	ps, err := sm.dial(ctx, to, timeout)
 	if err != nil {
 		return nil, err
@@ -145,56 +135,66 @@ func (sm *streamManager) dialExchange(
 	openedAt := time.Now()
 	sm.meter.add(pushPullConnections, 1)
 	sm.announcer.reviseAddr(ctx, ps.conn, to)
-	ps.initExchange(kind)
-	ps.exchange.initiator = true
-	ps.exchange.openedAt = openedAt
-	return ps, nil
+	es := newExchangeStream(ps, kind)
+	es.exchange.initiator = true
+	es.exchange.openedAt = openedAt
+	return es, nil
 }
 
 // maxPooledRecords is the largest capacity of a record slice that is reused.
 const maxPooledRecords = 16 << 10
 
-// initExchange prepares the stream for a state exchange of the given kind, reusing the record
+// newExchangeStream prepares a stream for a state exchange of the given kind, reusing the record
 // slices of an earlier exchange if possible.
-func (ps *peerStream) initExchange(kind messageType) {
+func newExchangeStream(ps *peerStream, kind messageType) *exchangeStream {
+	es := &exchangeStream{peerStream: ps}
 	if pooled, ok := ps.manager.exchangePool.Get().(*stateExchange); ok {
-		ps.exchange = *pooled
+		es.exchange = *pooled
 	}
-	ps.exchange.kind = kind
+	es.exchange.kind = kind
+	return es
+}
+
+// close ends the exchange and closes its stream. It is idempotent.
+func (es *exchangeStream) close() {
+	es.releaseExchange()
+	es.peerStream.close()
 }
 
 // releaseExchange discards the exchange's data, and returns its record slices to the pool for use
-// by later exchanges.
-func (ps *peerStream) releaseExchange() {
-	ps.manager.order.endJoin(ps.exchange.admission)
-	clear(ps.exchange.local)
-	clear(ps.exchange.remote[:cap(ps.exchange.remote)])
-	if size := max(cap(ps.exchange.local), cap(ps.exchange.remote)); 0 < size && size <= maxPooledRecords {
-		ps.manager.exchangePool.Put(&stateExchange{local: ps.exchange.local[:0], remote: ps.exchange.remote[:0]})
+// by later exchanges. The stream itself can remain reachable for much longer: it may wait for the
+// peer to read an error response, and the runtime keeps the function of a stopped timer for a
+// while.
+func (es *exchangeStream) releaseExchange() {
+	es.manager.order.endJoin(es.exchange.admission)
+	clear(es.exchange.local)
+	clear(es.exchange.remote[:cap(es.exchange.remote)])
+	if size := max(cap(es.exchange.local), cap(es.exchange.remote)); 0 < size && size <= maxPooledRecords {
+		es.manager.exchangePool.Put(&stateExchange{local: es.exchange.local[:0], remote: es.exchange.remote[:0]})
 	}
-	ps.exchange = stateExchange{}
+	es.exchange = stateExchange{}
 }
 
 // loadLocalState takes a snapshot of the members and the recently gone nodes, and stores it in
-// ps.exchange.local.
-func (ps *peerStream) loadLocalState() {
-	ps.manager.engine.read(func(q coreQueries, now instant) {
-		ps.exchange.local = q.appendRecords(now, ps.exchange.local[:0])
+// es.exchange.local.
+func (es *exchangeStream) loadLocalState() {
+	es.manager.engine.read(func(q coreQueries, now instant) {
+		es.exchange.local = q.appendRecords(now, es.exchange.local[:0])
 	})
 }
 
 // roundTrip sends one message and reads the peer's response. A peer that rejects a stream may
 // respond and close it before reading the whole message, so there can be a response even if sending
 // fails.
-func (ps *peerStream) roundTrip(delta *deltaHeader, records []nodeRecord, withUserState bool) error {
-	sendErr := ps.sendState(delta, records, withUserState)
+func (es *exchangeStream) roundTrip(delta *deltaHeader, records []nodeRecord, withUserState bool) error {
+	sendErr := es.sendState(delta, records, withUserState)
 	if sendErr != nil && !closedByPeer(sendErr) {
 		return sendErr
 	}
-	ps.codec.endRequest()
-	err := cmp.Or(ps.receiveState(), sendErr)
-	if ps.exchange.initiator && isStreamEnd(err) {
-		return ps.explainStreamEnd(err)
+	es.codec.endRequest()
+	err := cmp.Or(es.receiveState(), sendErr)
+	if es.exchange.initiator && isStreamEnd(err) {
+		return es.explainStreamEnd(err)
 	}
 	return err
 }
@@ -202,19 +202,19 @@ func (ps *peerStream) roundTrip(delta *deltaHeader, records []nodeRecord, withUs
 // explainStreamEnd adds the likely cause to err, which reports that the responder ended the stream
 // without a complete response. That is the only symptom of several different problems (W41, W47,
 // W48).
-func (ps *peerStream) explainStreamEnd(err error) error {
-	elapsed := time.Since(ps.exchange.openedAt)
+func (es *exchangeStream) explainStreamEnd(err error) error {
+	elapsed := time.Since(es.exchange.openedAt)
 	switch {
 	// The responder's deadline starts at about the same time as the local one, and may pass first.
-	case elapsed >= ps.manager.config.TCPTimeout/10*9:
+	case elapsed >= es.manager.config.TCPTimeout/10*9:
 		return newKindError(ErrTimeout,
 			"timeout: the peer closed the stream after %v; a large state or a slow link needs a longer TCPTimeout: %w",
 			elapsed.Round(time.Millisecond), err)
 	case errors.Is(err, errResetEarly), errors.Is(err, ErrMalformed): // already specific
 		return err
-	case ps.codec.hasReceived():
+	case es.codec.hasReceived():
 		return fmt.Errorf("the peer closed the stream during the exchange: %w", err)
-	case ps.exchange.kind == deltaMsg:
+	case es.exchange.kind == deltaMsg:
 		return fmt.Errorf("the peer closed the stream; it may not support delta sync: %w", err)
 	}
 	return newKindError(ErrLabelMismatch,
@@ -227,202 +227,97 @@ func (ps *peerStream) explainStreamEnd(err error) error {
 // All memory that the message needs is charged to the stream: the user state, the encoded message,
 // and its compressed or encrypted form. A message that is too long for any node to accept is an
 // error (W62).
-func (ps *peerStream) sendState(delta *deltaHeader, records []nodeRecord, withUserState bool) error {
-	ps.extendDeadline()
+func (es *exchangeStream) sendState(delta *deltaHeader, records []nodeRecord, withUserState bool) error {
+	es.extendDeadline()
 	recordsLen := maxEncodedStateLen(records, 0)
-	if err := ps.exchange.share.chargeRequest(recordsLen); err != nil {
+	if err := es.exchange.share.chargeRequest(recordsLen); err != nil {
 		return err
 	}
-	ps.exchange.localIncomplete = withUserState && ps.manager.initialState.isIncomplete(&ps.exchange)
+	es.exchange.localIncomplete = withUserState && es.manager.initialState.isIncomplete(&es.exchange)
 	var userState []byte
-	var err error
-	if withUserState && ps.exchange.omitUserState {
-		ps.exchange.localStateLen = ps.measureUserState()
-	} else {
-		userState, err = ps.localUserState(withUserState)
+	switch source := es.manager.userState; {
+	case withUserState && es.exchange.omitUserState:
+		es.exchange.localStateLen = source.measure(es.exchange.join, es.chargeUserState)
+	case withUserState:
+		var err error
+		if userState, err = source.load(es.exchange.join, es.chargeUserState); err != nil {
+			return err
+		}
 	}
+	msg, err := es.codec.grow(nil, recordsLen+len(userState))
 	if err != nil {
 		return err
 	}
-	msg, err := ps.codec.grow(nil, recordsLen+len(userState))
-	if err != nil {
-		return err
-	}
-	msg = ps.exchange.appendTo(msg, delta, records, userState)
+	msg = es.exchange.appendTo(msg, delta, records, userState)
 	if withUserState {
 		fullSize := len(msg)
-		if ps.exchange.kind != pushPullMsg {
+		if es.exchange.kind != pushPullMsg {
 			// Report the approximate size that a push/pull would have had.
-			fullSize = maxEncodedStateLen(ps.exchange.local, len(userState))
+			fullSize = maxEncodedStateLen(es.exchange.local, len(userState))
 		}
-		ps.reportLocalState(fullSize + ps.exchange.localStateLen)
+		es.reportLocalState(fullSize + es.exchange.localStateLen)
 	}
-	return ps.write(msg)
-}
-
-// localUserState calls the delegate's LocalState, if wanted is set, and charges the length of the
-// result to the stream. The length of the previous result is charged in advance, as an estimate.
-// A state that is too large to send is returned along with the error.
-func (ps *peerStream) localUserState(wanted bool) ([]byte, error) {
-	if !wanted || ps.manager.config.effectiveDelegate() == nil {
-		return nil, nil
-	}
-	expected := int(ps.manager.userStateLen.Load())
-	if err := ps.chargeUserState(expected); err != nil {
-		return nil, err
-	}
-	userState, err := ps.manager.dispatcher.callLocalState(ps.exchange.join)
-	if err != nil {
-		return nil, err
-	}
-	ps.manager.userStateLen.Store(int64(min(len(userState), maxUserState)))
-	if len(userState) > maxUserState {
-		return userState, newKindError(ErrTooLarge,
-			"user state of %d bytes is over the limit of %d", len(userState), maxUserState)
-	}
-	return userState, ps.chargeUserState(max(0, len(userState)-expected))
+	return es.write(msg)
 }
 
 // chargeUserState charges size bytes of the local user state to the join window, and then to the
 // stream. In this order, a push/pull that waits for the window does not hold the memory that the
 // push/pull ahead of it needs.
-func (ps *peerStream) chargeUserState(size int) error {
-	if err := ps.exchange.share.chargeRequest(size); err != nil {
+func (es *exchangeStream) chargeUserState(size int) error {
+	if err := es.exchange.share.chargeRequest(size); err != nil {
 		return err
 	}
-	return ps.codec.charge(size)
+	return es.codec.charge(size)
 }
 
 // receiveState reads the peer's next message, or returns the peer's error response as an error
 // (W50).
-func (ps *peerStream) receiveState() error {
-	ps.extendDeadline()
+func (es *exchangeStream) receiveState() error {
+	es.extendDeadline()
 	// With a custom transport, the initiator may not receive the response until the stream ends.
-	if !ps.exchange.initiator && !supportsMultipleWrites(ps.manager.transport) {
-		defer time.AfterFunc(ps.manager.config.TCPTimeout/2, ps.closeConn).Stop()
+	if !es.exchange.initiator && !supportsMultipleWrites(es.manager.transport) {
+		defer time.AfterFunc(es.manager.config.TCPTimeout/2, es.closeConn).Stop()
 	}
-	kind, err := ps.readResponseType()
+	kind, err := es.readResponseType()
 	if err != nil {
 		return err
 	}
-	ps.reportFrameSize()
+	es.reportFrameSize()
 	switch kind {
-	case ps.exchange.kind:
-		return ps.readState()
+	case es.exchange.kind:
+		return es.readState()
 	case errorMsg:
-		return readErrorReply(&ps.codec, cmp.Or(ps.to.Addr, remoteAddrString(ps.conn)))
+		return readErrorReply(&es.codec, cmp.Or(es.to.Addr, remoteAddrString(es.conn)))
 	}
 	wanted := "pushPullMsg"
-	if ps.exchange.kind == deltaMsg {
+	if es.exchange.kind == deltaMsg {
 		wanted = "deltaMsg"
 	}
 	return newKindError(ErrMalformed, "received invalid msgType (%d), expected %s (%d) %s",
-		kind, wanted, ps.exchange.kind, LogConn(ps.conn))
+		kind, wanted, es.exchange.kind, LogConn(es.conn))
 }
 
 // readState reads the body of the peer's message, whose type byte has already been consumed. The
 // initiator ignores the Join flag of a response (W56).
-func (ps *peerStream) readState() error {
-	join := ps.exchange.join
-	err := ps.exchange.read(&ps.codec)
-	if ps.exchange.initiator {
-		ps.exchange.join = join
+func (es *exchangeStream) readState() error {
+	join := es.exchange.join
+	err := es.exchange.read(&es.codec)
+	if es.exchange.initiator {
+		es.exchange.join = join
 	}
-	for i := range ps.exchange.remote {
+	for i := range es.exchange.remote {
 		// Substitute the default port if the record has none, or in protocol version 1 (W74).
-		ps.exchange.remote[i].Port = ps.manager.config.effectivePort(ps.exchange.remote[i].Port)
+		es.exchange.remote[i].Port = es.manager.config.effectivePort(es.exchange.remote[i].Port)
 	}
 	return err
-}
-
-// admit decides which of the peer's records will be merged. It takes a new snapshot of the local
-// state, which may have changed since the previous one.
-func (ps *peerStream) admit() error {
-	if err := ps.prepareAdmission(); err != nil {
-		return err
-	}
-	return ps.manager.admitRemoteState(ps.codec.ctx, &ps.exchange)
-}
-
-// prepareAdmission loads the local state that admitRemoteState needs, tells the core which records
-// will wait for the AliveDelegate, and charges the memory that admission will use.
-func (ps *peerStream) prepareAdmission() error {
-	if ps.exchange.join {
-		ps.exchange.admission = ps.manager.order.beginJoin()
-	}
-	ps.loadLocalState()
-	if ps.manager.config.effectiveAlive() != nil {
-		ps.manager.engine.step(func(c *core, now instant) {
-			for i := range ps.exchange.remote {
-				if s := &ps.exchange.remote[i]; s.State == StateAlive {
-					a := s.alive()
-					c.handleUnadmitted(now, &a)
-				}
-			}
-		})
-	}
-	// The MergeDelegate receives a copy of the remote nodes.
-	if ps.exchange.join && ps.manager.config.effectiveMerge() != nil {
-		return ps.codec.charge(ps.codec.consumed + len(ps.exchange.remote)*int(unsafe.Sizeof(Node{})))
-	}
-	return nil
-}
-
-// merge applies the peer's records and user state, which admit must have accepted. It returns the
-// sequence number of the last event.
-func (ps *peerStream) merge() (eventSeq uint64) {
-	merged := ps.manager.initialState.trackMerge(&ps.exchange)
-	defer merged()
-	remote := ps.receivedState()
-	switch {
-	case remote.initiator && remote.join:
-		remote.seed = comparableAddr(ps.to)
-	case remote.initiator:
-		remote.partner = ps.to.Name
-	case len(remote.entries) == 1: // a member would list more nodes
-		remote.requester = remoteAddrString(ps.conn)
-	}
-	eventSeq = ps.manager.engine.step(func(c *core, now instant) {
-		ps.exchange.viewChanged = c.handleRemoteState(now, remote)
-	})
-	ps.manager.order.endJoin(ps.exchange.admission)
-	if len(ps.exchange.userState) > 0 && ps.manager.config.effectiveDelegate() != nil {
-		// The application learns of the nodes before it receives their state, unless the caller's
-		// context ends first.
-		_ = ps.manager.engine.events.wait(ps.codec.ctx, eventSeq)
-		ps.manager.dispatcher.callMergeRemoteState(ps.exchange.userState, ps.exchange.join)
-	}
-	// An inbound exchange without records is only an inspection, such as Peek, and does not count.
-	if ps.exchange.initiator || len(ps.exchange.remote) > 0 {
-		ps.manager.lastExchange.Store(&lastExchange{time.Now(), ps.peerName()})
-	}
-	return eventSeq
-}
-
-// receivedState returns the peer's records, with the local node's role in the exchange.
-func (ps *peerStream) receivedState() remoteState {
-	return remoteState{entries: ps.exchange.remote, initiator: ps.exchange.initiator, join: ps.exchange.join}
-}
-
-// peerName returns the peer's name, or its address if the name is unknown. A responder identifies
-// the initiator as the first node listed at the connection's remote IP address, because nodes of
-// this library list themselves first (W54).
-func (ps *peerStream) peerName() string {
-	from := remoteAddrPort(ps.conn).Addr()
-	for i := range ps.exchange.remote {
-		if n := &ps.exchange.remote[i]; !ps.exchange.initiator && addrPortOf(n.Addr, 0).Addr() == from {
-			return n.Name.clone()
-		}
-	}
-	return cmp.Or(ps.to.Name, ps.to.Addr, remoteAddrString(ps.conn))
 }
 
 // initiatorAddress returns the address at which the initiator receives packets. It combines the
 // connection's remote IP address with the port of the node listed at that address or, if there is
 // no such node, with the port of the first node listed.
-func (ps *peerStream) initiatorAddress() Address {
-	from := remoteAddrPort(ps.conn).Addr()
-	n := &ps.exchange.remote[max(0, slices.IndexFunc(ps.exchange.remote, func(n pushNodeState) bool {
+func (es *exchangeStream) initiatorAddress() Address {
+	from := remoteAddrPort(es.conn).Addr()
+	n := &es.exchange.remote[max(0, slices.IndexFunc(es.exchange.remote, func(n pushNodeState) bool {
 		return addrPortOf(n.Addr, 0).Addr() == from
 	}))]
 	return Address{Addr: netip.AddrPortFrom(from, n.Port).String(), Name: n.Name.clone()}
@@ -430,16 +325,16 @@ func (ps *peerStream) initiatorAddress() Address {
 
 // reportLocalState updates the metrics for the size of the local state, in bytes, and for the
 // number of nodes in each state.
-func (ps *peerStream) reportLocalState(size int) {
+func (es *exchangeStream) reportLocalState(size int) {
 	var counts [4]int
-	for i := range ps.exchange.local {
-		counts[ps.exchange.local[i].node.State]++
+	for i := range es.exchange.local {
+		counts[es.exchange.local[i].node.State]++
 	}
 	for state, n := range counts {
-		ps.manager.meter.gauge(metricInstances, n, "node_state", NodeStateType(state).String())
+		es.manager.meter.gauge(metricInstances, n, "node_state", NodeStateType(state).String())
 	}
-	ps.manager.meter.localStateSize.Store(int64(size))
-	ps.manager.meter.gauge(metricSizeLocal, size)
+	es.manager.meter.localStateSize.Store(int64(size))
+	es.manager.meter.gauge(metricSizeLocal, size)
 }
 
 // reportFailure logs the error, if any, of a background state exchange. It also records an

@@ -799,7 +799,7 @@ func TestStreamCountIsBounded(t *testing.T) {
 		var clients []net.Conn
 		open := func(from string) net.Conn {
 			near, client := net.Pipe()
-			m.streams.accept(addressedConn{near, from})
+			m.server.accept(addressedConn{near, from})
 			clients = append(clients, client)
 			return client
 		}
@@ -847,10 +847,10 @@ func TestShutdownClosesStreamsBeingRejected(t *testing.T) {
 		for range maxStreams/2 + 1 {
 			near, far := net.Pipe()
 			defer far.Close()
-			m.streams.accept(addressedConn{near, "192.0.2.1:7"})
+			m.server.accept(addressedConn{near, "192.0.2.1:7"})
 		}
 		synctest.Wait()
-		require.EqualValues(t, 1, m.streams.numRejecting.Load())
+		require.EqualValues(t, 1, m.server.numRejecting.Load())
 		require.Zero(t, measureDuration(func() { _ = m.Shutdown() }))
 		synctest.Wait()
 		require.Empty(t, bubbleGoroutinesOf("*streamManager"))
