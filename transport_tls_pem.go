@@ -145,7 +145,8 @@ func (f *tlsFiles) parse(now time.Time) error {
 		if err != nil {
 			return err
 		}
-		f.certDeferred = f.shouldDefer(cert, leaf.NotBefore, config.RootCAs, now)
+		isInUse := clean[1] == f.blocks[1]
+		f.certDeferred = !isInUse && f.shouldDefer(cert, leaf.NotBefore, config.RootCAs, now)
 		if f.certDeferred {
 			config.Certificates = f.current.Load().Certificates
 			clean[1], clean[2] = f.blocks[1], f.blocks[2]

@@ -462,3 +462,21 @@ func TestTLSFilesLogDeferredCertificateOnce(t *testing.T) {
 		require.Equal(t, 1, strings.Count(lines.String(), "is not presented yet"), lines.String())
 	})
 }
+
+// The last step of replacing the CA changes only the CA file, while the certificate is still new.
+func TestTLSFilesDoNotDeferCertificateInUse(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		ca := newTestCA(t)
+		template := ca.template("a")
+		template.NotBefore = time.Now()
+		certFile, keyFile, caFile := ca.writePEM(t.TempDir(), ca.issue(template))
+		files := newTLSFiles(certFile, keyFile, caFile)
+		require.NoError(t, files.refresh(time.Now()))
+		bothCAs := pemText("CERTIFICATE", ca.cert.Raw) + pemText("CERTIFICATE", newTestCA(t).cert.Raw)
+		require.NoError(t, os.WriteFile(caFile, []byte(bothCAs), 0o600))
+		for range 2 { // a change counts once it has been read twice
+			require.NoError(t, files.refresh(time.Now()))
+		}
+		require.False(t, files.certDeferred)
+	})
+}
