@@ -45,7 +45,8 @@ type SettleOptions struct {
 // that they lack the state, unless eight in a row, or all, do so. Nodes that restart together with
 // their seed may take each other's empty state for the cluster's; they then get the rest from a
 // later push/pull, or sooner with Broadcaster.Reconcile. A node that is alone cannot know that it
-// is missing anything, so set o.MinMembers to at least 2 if a node may restart without seeds.
+// is missing anything, so set o.MinMembers to at least 2 if a node may restart without seeds. See
+// docs/reference/guarantees.md#settling.
 //
 // A node that is alone and has Seeds, a SeedSource or a PeersFile does not settle until it has
 // tried them once. A name that cannot be resolved delays this, for up to 30 seconds after Create.
