@@ -21,9 +21,9 @@ import (
 //	…
 //	err = b.Broadcast("key", message)
 //
-// Every node rebroadcasts a message that is new to it, so the message reaches each node within a
-// few gossip rounds, with high probability. A node can still miss a message, because packets were
-// lost or because the node was unavailable. The user state should therefore include the data that
+// Every node rebroadcasts a message that is new to it, so the message typically reaches each node
+// within a few gossip rounds. Gossip can still miss a node; see
+// docs/reference/guarantees.md#broadcasts. The user state should therefore include the data that
 // the messages carry, so that such a node catches up in a push/pull. Package lwwmap replicates a
 // map in this way.
 //
@@ -33,11 +33,11 @@ import (
 // All fields are optional, and must not be changed after the call to Create. A Broadcaster serves a
 // single node: passing it to Create again fails while the first node is running. All methods are
 // safe for concurrent use, but only the library should call those that implement [Delegate]. A
-// Broadcaster must not be copied after first use.
+// Broadcaster must not be copied after first use. docs/reference/callbacks.md shows which of the
+// functions can run concurrently, and docs/reference/limits.md has the size limits.
 type Broadcaster struct {
 	// Receive is called for each user message that arrives; see Delegate.NotifyMsg. The application
-	// may keep msg but must not modify it. Calls never overlap. If Receive is nil, messages are
-	// dropped.
+	// may keep msg but must not modify it. If Receive is nil, messages are dropped.
 	//
 	// The isNew result reports whether the message contained anything new to this node. If so, the
 	// node rebroadcasts it as if the application had called Broadcast with the returned key, unless
@@ -46,29 +46,29 @@ type Broadcaster struct {
 	// back from its peers, and must not report those as new.
 	Receive func(msg []byte) (key string, isNew bool)
 
-	// State returns the user state for a push/pull; see Delegate.LocalState for the limits. Calls
-	// may be concurrent. If State is nil, no user state is sent.
+	// State returns the user state for a push/pull; see Delegate.LocalState. If State is nil, no
+	// user state is sent.
 	//
 	// Memberlist.Leave also calls State, and hands the result to members that stay.
 	State func() []byte
 
 	// Merge receives the result of State from another node; see Delegate.MergeRemoteState. The
 	// slice is valid only during the call. Merge may call Broadcast to spread whatever was new.
-	// Calls may be concurrent. If Merge is nil, remote user state is dropped.
+	// If Merge is nil, remote user state is dropped.
 	Merge func(state []byte)
 
-	// Reconcile, if not nil, lets two nodes exchange only the differences between their user states.
-	// Set it to the Reconcile method of an lwwmap.Map. It replaces the periodic transfer of the whole
-	// state, spreads a change immediately if Broadcast fails with ErrTooLarge or ErrQueueFull, and
-	// repairs a missed broadcast within seconds. State and Merge are still needed for joins and for
-	// peers without Reconcile.
+	// Reconcile, if not nil, lets two nodes exchange only the differences between their user
+	// states. Set it to the Reconcile method of an lwwmap.Map. It replaces the periodic transfer of
+	// the whole state, spreads a change immediately if Broadcast fails with ErrTooLarge or
+	// ErrQueueFull, and repairs missed broadcasts; see docs/reference/guarantees.md#convergence.
+	// State and Merge are still needed for joins and for peers without Reconcile.
 	//
-	// To begin, a node calls Reconcile with nil, which must return a short digest of the whole state.
-	// Each reply is then passed to Reconcile on the other node, until a reply is empty or a call
-	// fails. Each node may send 16 replies of up to 20 MiB. Calls may be concurrent, and calls for
-	// different peers are interleaved, so a reply must depend only on msg and the state. The unsent
-	// result reports that the call has changed the state without broadcasting the change, in which
-	// case the node goes on to reconcile with other peers.
+	// To begin, a node calls Reconcile with nil, which must return a short digest of the whole
+	// state. Each reply is then passed to Reconcile on the other node, until a reply is empty, a
+	// call fails, or the replies exceed their limit in number or size. Calls for different peers
+	// are interleaved, so a reply must depend only on msg and the state. The unsent result reports
+	// that the call has changed the state without broadcasting the change, in which case the node
+	// goes on to reconcile with other peers.
 	Reconcile func(msg []byte) (reply []byte, unsent bool, err error)
 
 	// Meta returns the local node's metadata, at most MetaMaxSize bytes; see Delegate.NodeMeta.
@@ -96,10 +96,10 @@ var (
 // while holding the lock that guards the data. A message that Receive is handling concurrently does
 // not replace the message that the application broadcasts.
 //
-// Broadcast fails with [ErrQueueFull] if 8192 messages are already queued and msg does not replace
-// one of them, with [ErrTooLarge] if msg is longer than [Memberlist.BroadcastLimit], and with
-// [ErrShutdown] once Close or Shutdown has been called. It also fails if the Broadcaster has not
-// been passed to Create yet.
+// Broadcast fails with [ErrQueueFull] if the queue is full (see docs/reference/limits.md) and msg
+// does not replace a queued message, with [ErrTooLarge] if msg is longer than
+// [Memberlist.BroadcastLimit], and with [ErrShutdown] once Close or Shutdown has been called. It
+// also fails if the Broadcaster has not been passed to Create yet.
 //
 // A node without peers keeps recent messages for the first member that joins. When its queue is
 // full, it drops the older half, at most ten times per second.

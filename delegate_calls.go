@@ -22,7 +22,7 @@ const callbackTimeout = time.Second
 // the local node.
 //
 // A callback may call any public method, and so may itself be waiting for the node. To avoid
-// deadlock, nothing waits indefinitely for another callback. docs/delegates.md lists the
+// deadlock, nothing waits indefinitely for another callback. docs/reference/callbacks.md lists the
 // concurrency rules and timeouts.
 //
 // Some applications set their delegates after Create, because the delegates need the Memberlist.

@@ -84,13 +84,13 @@
 //
 // Every method of [Memberlist] may be called from any goroutine at any time, including from a
 // callback and after Leave or Shutdown. Such a call may return an error, but it does not deadlock
-// or panic. The library does not hold a lock while it calls a delegate. [Delegate] lists the rules
-// for callbacks and their exceptions, and docs/delegates.md shows which of them run concurrently
-// and what happens when one is slow.
+// or panic. docs/reference/callbacks.md has the rules for callbacks.
 //
 // A [Node] is an immutable snapshot: the library never changes one after handing it out.
 //
 // Membership is eventually consistent, so nodes can briefly have different member lists.
+// docs/reference/guarantees.md states what an application can rely on, and under which conditions.
+// docs/reference/limits.md lists the size limits.
 //
 // # Compatibility
 //

@@ -54,7 +54,8 @@ var (
 	// ErrShutdown means that the node was shut down, or that Close is shutting it down.
 	ErrShutdown = errors.New("memberlist: the node is shut down")
 
-	// ErrTooLarge means that a message, state, label or metadata exceeds its size limit.
+	// ErrTooLarge means that a message, state, label or metadata exceeds its size limit; see
+	// docs/reference/limits.md.
 	ErrTooLarge error = sizeError{}
 
 	// ErrQueueFull means that a Broadcaster cannot accept a message because too many are already

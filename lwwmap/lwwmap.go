@@ -37,8 +37,9 @@
 // A key can be up to 1 KiB long, and a value, as returned by Options.Encode, up to 64 KiB.
 // Options.MaxBytes limits the size of the whole map. A change spreads by gossip if it fits in a
 // packet, which has space for about 1,300 bytes. Larger changes, bursts of thousands of changes and
-// changes that a node has missed spread within seconds through [Map.Reconcile]. If that method is
-// not connected, they take a few times as long as Config.PushPullInterval.
+// changes that a node has missed spread through [Map.Reconcile], typically within seconds. If that
+// method is not connected, they take a few times as long as Config.PushPullInterval.
+// docs/reference/guarantees.md#convergence in the repository has the upper bounds.
 //
 // # Deletions
 //
