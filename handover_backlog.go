@@ -2,6 +2,9 @@ package memberlist
 
 // This file tracks the broadcasts that a node has taken over but has not delivered yet. Their sender
 // may have exited, so the node must pass them on or deliver them if it leaves too.
+//
+// A node acks such broadcasts because its sender's Close would otherwise time out whenever NotifyMsg
+// needs more than five seconds for them, as with 300 messages of 20 ms.
 
 import (
 	"context"

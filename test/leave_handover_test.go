@@ -217,6 +217,19 @@ func TestHandoverOfFullPacketsSurvivesLoss(t *testing.T) {
 	})
 }
 
+func TestHandoverOfLargeBacklogCrossesWAN(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var received messageSet
+		c.grow(1, received.record)
+		q := newBroadcastQueue(2)
+		m := c.grow(1, getBroadcastsOption(q.GetBroadcasts), noCompression)[1]
+		c.network.SetLatency(100*time.Millisecond, 0)
+		msgs := queueNumbered(func(msg []byte) { q.QueueBroadcast(plainBroadcast(msg)) }, 2000, 1000)
+		require.NoError(t, m.Close())
+		require.Zero(t, received.numMissing(msgs))
+	})
+}
+
 func TestHandoverSucceedsIfReceiverOutlastsTimeout(t *testing.T) {
 	runWithBlockedPaths(t, func(t *testing.T, c *cluster, faults *linkFaults, block func()) {
 		var received messageSet
@@ -329,6 +342,46 @@ func TestHandoverResumesInSecondLeave(t *testing.T) {
 	})
 }
 
+func TestHandoverIncludesBroadcastOfOwnLeaveEvent(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var received messageSet
+		c.grow(1, received.record)
+		delegate, queue := copyingQueue(2)
+		m := c.grow(1, delegate, func(cfg *memberlist.Config) {
+			cfg.Events = eventFunc(func(event memberlist.NodeEventType, _ *memberlist.Node) {
+				if event == memberlist.NodeLeave {
+					queue([]byte("goodbye"))
+				}
+			})
+		})[1]
+		c.network.SetLatency(time.Millisecond, 0)
+		require.NoError(t, m.Close())
+		require.Zero(t, received.numMissing([][]byte{[]byte("goodbye")}))
+	})
+}
+
+// The only selected member acks, and leaves without rebroadcasting before it confirms the leave.
+func TestHandoverIsRepeatedIfRecipientLeaves(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var first, second messageSet
+		recipient := c.grow(1, first.record)[0]
+		c.grow(1, second.record)
+		delegate, queue := copyingQueue(3)
+		m := c.grow(1, delegate, func(cfg *memberlist.Config) { cfg.NodeSelection = firstByName{} })[2]
+		c.network.SetLatency(5*time.Millisecond, 0)
+		msgs := queueNumbered(queue, 1, 100)
+		closed := make(chan error, 1)
+		go func() { closed <- m.Close() }()
+		for first.len() == 0 {
+			time.Sleep(time.Millisecond)
+		}
+		time.Sleep(time.Millisecond)
+		require.NoError(t, recipient.Close())
+		require.NoError(t, <-closed)
+		require.Zero(t, second.numMissing(msgs))
+	})
+}
+
 // A member without a Delegate does not suggest that the unresponsive members have left.
 func TestHandoverOutlastsOutageDespiteMemberWithoutDelegate(t *testing.T) {
 	runWithBlockedPaths(t, func(t *testing.T, c *cluster, faults *linkFaults, block func()) {
@@ -432,6 +485,32 @@ func TestHandoverOfEndlessMessagesIsBounded(t *testing.T) {
 			require.NoError(t, m.Close())
 			require.Less(t, numBytes.Load(), int64(2<<20))
 			require.Len(t, lines.containing("GetBroadcasts has not run empty"), 1)
+		})
+	}
+}
+
+func TestHandoverOfEndlessMessagesIsPrompt(t *testing.T) {
+	for _, test := range []struct{ getDelay, notifyDelay time.Duration }{
+		{0, 2 * time.Millisecond},
+		{0, 20 * time.Millisecond},
+		{5 * time.Millisecond, 0},
+	} {
+		runClusterSerial(t, func(t *testing.T, c *cluster) {
+			var received messageSet
+			var numCalls atomic.Int64
+			peer := c.grow(2, received.recordSlowly(test.notifyDelay))[0]
+			m := c.grow(1, getBroadcastsOption(func(int, int) [][]byte {
+				time.Sleep(test.getDelay)
+				return [][]byte{fmt.Appendf(nil, "%100d", numCalls.Add(1))}
+			}))[2]
+			numBefore := received.len()
+			closed := make(chan error, 1)
+			go func() { closed <- m.Close() }()
+			time.Sleep(600 * time.Millisecond)
+			require.Equal(t, 2, peer.NumMembers(), "the leave was announced late")
+			require.NoError(t, <-closed)
+			time.Sleep(time.Minute)
+			require.Less(t, received.len()-numBefore, 150)
 		})
 	}
 }
@@ -569,6 +648,83 @@ func TestHandoverOfWholeClusterToleratesLostHost(t *testing.T) {
 	}
 }
 
+// grafanaProbeTiming is the probe timing of dskit and ckit.
+func grafanaProbeTiming(cfg *memberlist.Config) {
+	cfg.ProbeInterval = 5 * time.Second
+	cfg.ProbeTimeout = 2 * time.Second
+}
+
+func TestHandoverOfWholeClusterEndsWithinFiveSeconds(t *testing.T) {
+	for _, size := range []int{3, 12} {
+		for _, within := range []time.Duration{0, 3 * time.Second} {
+			for _, hasData := range []bool{false, true} {
+				runClusterSerial(t, func(t *testing.T, c *cluster) {
+					var maps replicas
+					nodes := c.grow(size, grafanaProbeTiming, func(cfg *memberlist.Config) {
+						if hasData {
+							maps.add(cfg)
+						}
+					})
+					c.powerOff(nodes[0], nodes)
+					for _, m := range maps[min(len(maps), 1):] {
+						require.NoError(t, m.Set("key", "value"))
+					}
+					took, numFailed := leaveAll(nodes[1:], within, 20*time.Second, c.rand,
+						func(m *memberlist.Memberlist) { _ = m.Shutdown() })
+					require.Zero(t, numFailed)
+					require.Less(t, slices.Max(took), 5*time.Second, "%d nodes within %v, data: %v", size, within, hasData)
+				})
+			}
+		}
+	}
+}
+
+func TestHandoverFailsInOutageWhileLeaveIsUnconfirmed(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var maps replicas
+		nodes := c.grow(3, maps.add, grafanaProbeTiming)
+		require.NoError(t, nodes[2].Close())
+		time.Sleep(3 * time.Second)
+		c.network.Partition([]string{"n1"})
+		require.NoError(t, maps[0].Set("key", "value"))
+		require.ErrorIs(t, nodes[0].Close(), memberlist.ErrTimeout)
+	})
+}
+
+// When the outage ends, the node that has left refuses connections well before the member responds.
+func TestHandoverOutlastsOutageThatEndsUnevenly(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var maps replicas
+		nodes := c.grow(3, maps.add, noPushPull, longSuspicion)
+		require.NoError(t, nodes[2].Close())
+		c.network.Partition([]string{"n1"})
+		time.AfterFunc(5*time.Second, func() { c.network.Partition([]string{"n2"}) })
+		time.AfterFunc(9*time.Second, c.network.Heal)
+		require.NoError(t, maps[0].Set("key", strings.Repeat("v", 2000)))
+		require.NoError(t, nodes[0].Leave(time.Minute))
+		require.Equal(t, 1, maps[1].Len())
+	})
+}
+
+// Half of the peers have left and refuse connections, but the member has begun to take the data.
+func TestHandoverWaitsForMemberThatHasResponded(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var received messageSet
+		var faults linkFaults
+		c.grow(2, received.record, longSuspicion)
+		delegate, queue := copyingQueue(3)
+		nodes := c.grow(1, delegate, faults.apply, longSuspicion, noCompression)
+		require.NoError(t, nodes[0].Close())
+		c.network.SetLatency(10*time.Millisecond, 0)
+		faults.dropStreams.Store(true)
+		time.AfterFunc(110*time.Millisecond, func() { c.network.Partition([]string{"n2"}) })
+		time.AfterFunc(10*time.Second, c.network.Heal)
+		msgs := queueNumbered(queue, 100, 1000)
+		require.NoError(t, nodes[2].Leave(time.Minute))
+		require.Zero(t, received.numMissing(msgs))
+	})
+}
+
 // longSuspicion keeps an unresponsive node a member for more than a minute.
 func longSuspicion(cfg *memberlist.Config) { cfg.SuspicionMult = 100 }
 
@@ -612,7 +768,7 @@ func TestHandoverReachesFormerMemberThatRestartsMeanwhile(t *testing.T) {
 		require.NoError(t, maps[0].Set("key", strings.Repeat("v", 2000)))
 		left := make(chan error, 1)
 		go func() { left <- nodes[0].Leave(time.Minute) }()
-		time.Sleep(10 * time.Second)
+		time.Sleep(3 * time.Second)
 		c.restart(2, maps.add, noPushPull)
 		require.NoError(t, <-left)
 		require.Equal(t, 1, maps[3].Len())
@@ -703,6 +859,36 @@ type signalingBroadcast struct {
 }
 
 func (b signalingBroadcast) Finished() { close(b.finished) }
+
+// Serf waits until its leave intent is finished, and reports a failure if NotifyLeave comes first.
+func TestLeaveDoesNotOvertakeFinishedBroadcast(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		const size = 5
+		b := signalingBroadcast{plainBroadcast("leaving"), make(chan struct{})}
+		var calls [size - 1]recorder
+		for i := range calls {
+			c.grow(1, func(cfg *memberlist.Config) {
+				cfg.Delegate = &hookDelegate{msg: func(msg []byte) { calls[i].record(string(msg)) }}
+				cfg.Events = eventFunc(func(event memberlist.NodeEventType, _ *memberlist.Node) {
+					if event == memberlist.NodeLeave {
+						calls[i].record("left")
+					}
+				})
+			})
+		}
+		q := newBroadcastQueue(size)
+		q.RetransmitMult = 8
+		m := c.grow(1, getBroadcastsOption(q.GetBroadcasts))[size-1]
+		c.network.SetLatency(10*time.Millisecond, 150*time.Millisecond)
+		q.QueueBroadcast(b)
+		<-b.finished
+		require.NoError(t, m.Close())
+		time.Sleep(2 * time.Second)
+		for i := range calls {
+			require.Equal(t, []string{"leaving", "left"}, slices.Compact(calls[i].all()))
+		}
+	})
+}
 
 func TestShutdownWritesFinishedBroadcast(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {

@@ -1,0 +1,399 @@
+package memberlist
+
+// This file chooses the recipients of a handover, and decides its result; see handover.go.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+)
+
+// massLeaveInterval is how long before a call to Leave a member may have left and still count as
+// leaving together with the local node.
+const massLeaveInterval = 5 * time.Second
+
+// handoverRound delivers the same data to as many members as gossip would, and to at least
+// numLeaveConfirmations. One ack suffices for success. The other copies serve applications that do
+// not rebroadcast, and protect against the failure of that one member.
+type handoverRound struct {
+	data       handoverData
+	recipients map[Address]*recipient
+	startedAt  time.Time
+	hasContact bool // a node has responded or refused a connection, so the local network works
+}
+
+// recipient is what a round knows about a node that it has contacted.
+type recipient struct {
+	round  *handoverRound
+	node   *Node    // the member, or former member, as of contactedAt
+	msgs   []string // the broadcasts, in the order in which the node gets them
+	cancel context.CancelFunc
+
+	status      transferStatus
+	err         error     // the reason for transferFailed
+	numAcked    int       // how many of the first msgs the node has acked
+	contactedAt time.Time // the start of the transfer
+	respondedAt time.Time // the node's latest response; zero if there was none
+
+	// responseTime is how long the node takes to respond, according to probes and to the transfer.
+	responseTime time.Duration
+}
+
+// unresponsiveFor returns the time since the latest response, or since the start of the transfer.
+func (rc *recipient) unresponsiveFor() time.Duration {
+	return min(time.Since(rc.contactedAt), time.Since(rc.respondedAt))
+}
+
+// handleReport records the progress of a transfer.
+func (h *handover) handleReport(report transferReport) {
+	rc := report.recipient
+	if rc.status.isFinal() {
+		return
+	}
+	rc.status = report.status
+	rc.err = report.err
+	if rc.status == transferDeclined {
+		h.declined[rc.node.FullAddress()] = true
+	}
+	if rc.status == transferDeclined || rc.status == transferAbsent {
+		h.service.engine.step(func(c *core, now instant) { c.noteDeparting(now, rc.node.Name) })
+	}
+	rc.numAcked = max(rc.numAcked, report.numAcked)
+	if rc.status == transferWaiting || rc.status == transferFailed {
+		return
+	}
+	if !rc.round.hasContact {
+		rc.round.hasContact = true
+		h.responseTime = max(h.responseTime, time.Since(rc.round.startedAt))
+	}
+	if rc.status == transferAbsent {
+		return
+	}
+	if rc.respondedAt.IsZero() {
+		rc.responseTime = max(rc.responseTime, time.Since(rc.contactedAt))
+		h.responseTime = max(h.responseTime, time.Since(rc.contactedAt))
+	}
+	rc.respondedAt = time.Now()
+}
+
+// deliver runs a round. It returns nil once a member has acked all of the data, and errNoRecipient
+// if no member remains that could.
+func (h *handover) deliver(ctx context.Context, data handoverData) (*handoverRound, error) {
+	r := &handoverRound{data: data, recipients: make(map[Address]*recipient)}
+	if data.isEmpty() {
+		return r, nil
+	}
+	for time.Now().Before(h.timeline.offerAt) && ctx.Err() == nil {
+		h.wait(ctx, h.timeline.offerAt)
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel() // ends the remaining transfers
+	r.startedAt = time.Now()
+	if err := h.awaitFirstAck(ctx, r); err != nil {
+		h.unacked = r.unackedData()
+		return nil, err
+	}
+	h.awaitOtherAcks(ctx, r)
+	return r, nil
+}
+
+// unackedData returns the round's data without the broadcasts that the most advanced recipient has.
+func (r *handoverRound) unackedData() handoverData {
+	data := r.data
+	for _, rc := range r.recipients {
+		if rest := rc.msgs[rc.numAcked:]; len(rest) < len(data.msgs) {
+			data.msgs = rest
+		}
+	}
+	return data
+}
+
+// awaitFirstAck contacts members until one has acked.
+func (h *handover) awaitFirstAck(ctx context.Context, r *handoverRound) error {
+	for {
+		tally := h.tally(r)
+		if tally.numAcked > 0 {
+			return nil
+		}
+		if !tally.hasResponder && h.skipsOptionalRounds() {
+			return errNoRecipient
+		}
+		isIdle := tally.numActive == 0
+		if (isIdle && tally.numStalled+tally.numExited > 0) || tally.numDeclined+tally.numUnwanted >= leaveFanout {
+			// An ack is not in sight, and other leavers may be waiting for the local node.
+			h.announceBy(time.Now())
+		}
+		members, isKnown := h.untriedMembers(ctx, r, r.numWanted(tally)-tally.numActive, isIdle)
+		outOfMembers := isIdle && isKnown && len(members) == 0
+
+		if ctx.Err() != nil {
+			if outOfMembers && h.mayPresumeGoneAtDeadline(ctx, tally) {
+				return h.giveUp(tally)
+			}
+			return r.timeoutError(ctx)
+		}
+		h.startTransfers(ctx, r, members)
+		if outOfMembers {
+			h.announceBy(time.Now())
+			if h.tryFormerMembers(ctx, r) {
+				continue
+			}
+			if tally.numFormer == 0 && (tally.numStalled == 0 || h.mayPresumeGone(r, tally)) {
+				return h.giveUp(tally)
+			}
+		}
+		h.wait(ctx, h.timeline.deadline)
+	}
+}
+
+// numWanted returns how many recipients should be active. A member that fails is replaced by two, so
+// that the round soon finds the few survivors of a large cluster. A member that declines is replaced
+// by only one while others accept, because each further copy costs bandwidth.
+func (r *handoverRound) numWanted(tally roundTally) int {
+	numCopies := max(r.data.numCopies, numLeaveConfirmations)
+	numFailed := tally.numStalled + tally.numExited
+	if !tally.hasResponder && tally.numDeclined >= numCopies {
+		numFailed += tally.numDeclined
+	}
+	return min(numCopies+numFailed, maxLeaveFanout)
+}
+
+// isMassLeave reports whether at least as many members are leaving or have exited as are
+// stalled. The whole cluster is then probably stopping, in which case a node misses some of the
+// leaves, and some hosts may be lost already.
+func (h *handover) isMassLeave(tally roundTally) bool {
+	return tally.numStalled <= tally.numDeclined+tally.numExited+h.numLeft
+}
+
+// mayPresumeGone reports whether the stalled members count as gone before the deadline.
+//
+// To a node that leaves just after others, an outage of its own network looks like a cluster that
+// stops. As in the self-check of a probe, some other node must therefore have been in contact. If
+// that took long, the stalled members get a multiple of that time, because TCP backs off during an
+// outage. A member that has responded meant to stay, so it gets all of the time.
+func (h *handover) mayPresumeGone(r *handoverRound, tally roundTally) bool {
+	timeout := absenceTimeout(max(h.responseTime, tally.responseTime))
+	isOverdue := !time.Now().Before(h.timeline.clusterStopAt) && tally.stalledFor >= timeout
+	return isOverdue && h.isMassLeave(tally) && r.hasContact && !tally.hasStalledResponder
+}
+
+// mayPresumeGoneAtDeadline reports whether the stalled members count as gone now that ctx has ended.
+// An outage can no longer be waited for, but the members must have had the time to respond.
+func (h *handover) mayPresumeGoneAtDeadline(ctx context.Context, tally roundTally) bool {
+	timedOut := errors.Is(ctx.Err(), context.DeadlineExceeded)
+	return timedOut && h.isMassLeave(tally) && tally.stalledFor >= 2*tally.responseTime
+}
+
+// giveUp returns the result of a round that has run out of members.
+func (h *handover) giveUp(tally roundTally) error {
+	if tally.err != nil {
+		return tally.err
+	}
+	if tally.numStalled > 0 {
+		h.service.log.write(handoverUnacked, tally.numStalled)
+	}
+	return errNoRecipient
+}
+
+// timeoutError returns the error for a round that was ended by ctx.
+func (r *handoverRound) timeoutError(ctx context.Context) error {
+	if len(r.data.state) > 0 {
+		return waitError(ctx, errStateUnsent)
+	}
+	return waitError(ctx, errBroadcastsUnsent)
+}
+
+// awaitOtherAcks lets the remaining transfers finish while they make progress at a rate comparable
+// to the first. It waits until announceAt or for copyTimeout, whichever is later, but not beyond
+// wrapUpAt.
+func (h *handover) awaitOtherAcks(ctx context.Context, r *handoverRound) {
+	firstTook := time.Since(r.startedAt)
+	timeout := max(time.Until(h.timeline.announceAt), h.timeline.copyTimeout)
+	deadline := time.Now().Add(min(timeout, time.Until(h.timeline.wrapUpAt)))
+	for time.Now().Before(deadline) && ctx.Err() == nil {
+		tally := h.tally(r)
+		if tally.numActive == 0 || tally.activeQuietFor >= h.timeline.stallTimeout+firstTook {
+			return
+		}
+		h.wait(ctx, deadline)
+	}
+}
+
+// roundTally summarizes the recipients of a round.
+type roundTally struct {
+	numAcked    int // nodes that have all of the data
+	numActive   int // nodes that are responding, and members that were contacted only just now
+	numStalled  int // members that are unresponsive but may be running
+	numExited   int // members that refuse connections and ignore packets
+	numDeclined int // members that are leaving
+	numUnwanted int // members that stay, but do not take user data
+	numFormer   int // former members that were contacted only just now, and may be back
+
+	hasResponder        bool          // an active node has responded
+	activeQuietFor      time.Duration // the shortest time without a response among the active nodes
+	stalledFor          time.Duration // the shortest time without a response among the stalled members
+	responseTime        time.Duration // the longest responseTime among the stalled members
+	hasStalledResponder bool          // a stalled member has responded
+
+	err error // the reason why a transfer cannot succeed, if any
+}
+
+// tally brings a round up to date with the membership, and summarizes it.
+func (h *handover) tally(r *handoverRound) roundTally {
+	h.applyMembership(r)
+	tally := roundTally{activeQuietFor: math.MaxInt64, stalledFor: math.MaxInt64}
+	for addr, rc := range r.recipients {
+		switch {
+		case rc.status == transferAcked:
+			tally.numAcked++
+		case rc.status == transferDeclined:
+			tally.numDeclined++
+		case rc.status == transferUnwanted:
+			tally.numUnwanted++
+		case rc.status == transferFailed:
+			tally.err = fmt.Errorf("cannot hand over data to node %q: %w", rc.node.Name, rc.err)
+		case rc.node.isGone() && rc.status != transferStreaming:
+			if rc.status == transferWaiting && !h.isStalled(rc) && !h.declined[addr] {
+				tally.numFormer++
+			}
+		case !h.isStalled(rc):
+			tally.numActive++
+			tally.hasResponder = tally.hasResponder || !rc.respondedAt.IsZero()
+			tally.activeQuietFor = min(tally.activeQuietFor, rc.unresponsiveFor())
+		case rc.status == transferAbsent:
+			tally.numExited++ // its transfer continues in case the process is restarted
+		case h.declined[addr] && rc.respondedAt.IsZero():
+			tally.numDeclined++ // its leave message was missed
+		default:
+			tally.numStalled++
+			tally.stalledFor = min(tally.stalledFor, rc.unresponsiveFor())
+			tally.responseTime = max(tally.responseTime, rc.responseTime)
+			tally.hasStalledResponder = tally.hasStalledResponder || !rc.respondedAt.IsZero()
+		}
+	}
+	return tally
+}
+
+// isStalled reports whether a recipient is unresponsive. A node that has responded before gets more
+// time, which lets its transfer change from packets to streams. A stream has a timeout of its own.
+func (h *handover) isStalled(rc *recipient) bool {
+	timeout := h.timeline.stallTimeout
+	if !rc.respondedAt.IsZero() {
+		timeout *= 2
+	}
+	return rc.status != transferStreaming && rc.unresponsiveFor() >= timeout
+}
+
+// applyMembership counts the nodes that have left. It drops the recipients that are no longer
+// members, and the former members that have returned without responding, so that the round can
+// contact them again in their new role.
+func (h *handover) applyMembership(r *handoverRound) {
+	h.service.engine.read(func(q coreQueries, now instant) {
+		h.numLeft = max(h.numLeft, q.numLeftWithin(now, time.Since(h.timeline.startedAt)+massLeaveInterval))
+		for addr, rc := range r.recipients {
+			rtt, isMember := q.memberRTT(rc.node)
+			rc.responseTime = max(rc.responseTime, 2*rtt) // a dial and a request
+			hasGone := !rc.node.isGone() && !isMember
+			hasReturned := rc.node.isGone() && isMember && rc.status != transferStreaming && rc.status != transferAcked
+			if hasGone || hasReturned {
+				rc.cancel()
+				delete(r.recipients, addr)
+			}
+		}
+	})
+}
+
+// untriedMembers returns up to k members that the round has not contacted yet. isKnown is false if
+// there may be more of them than it could find.
+//
+// A NodeSelectionDelegate may widen its selection if it is offered only those members, so it is
+// called only if the round is idle, meaning that the members that it selected earlier have failed.
+func (h *handover) untriedMembers(
+	ctx context.Context, r *handoverRound, k int, isIdle bool,
+) (members []*Node, isKnown bool) {
+	if k <= 0 {
+		return nil, false
+	}
+	s := h.service
+	untried := targetFilter{purpose: forHandover, tried: make(map[Address]bool, len(r.recipients))}
+	for addr := range r.recipients {
+		untried.tried[addr] = true
+	}
+	s.engine.step(func(c *core, now instant) { members = c.drawHandoverTargets(now, k, untried) })
+	if s.config.NodeSelection == nil || len(members) == 0 {
+		return members, true
+	}
+	if !isIdle {
+		return nil, false
+	}
+	isKnown = h.selectNodes(ctx, untried)
+	return s.runner.chooseFrom(h.selection, k, untried), isKnown
+}
+
+// selectNodes sets h.selection to a new result of SelectNodes, and reports whether the delegate
+// returned in time. Otherwise gossip's latest selection takes its place.
+func (h *handover) selectNodes(ctx context.Context, filter targetFilter) bool {
+	runner := h.service.runner
+	selected := make(chan *nodeSelection, 1)
+	runner.gossipLane.put(gossipRound{job: func() { selected <- runner.callSelectNodes(filter) }})
+	h.selected = selected
+	h.selection = runner.lastSelection.Load()
+	deadline := time.Now().Add(2 * h.timeline.stallTimeout)
+	for h.selected != nil && time.Now().Before(deadline) && ctx.Err() == nil {
+		h.wait(ctx, deadline)
+	}
+	return h.selected == nil
+}
+
+// tryFormerMembers starts transfers to the nodes that have recently left or died, and reports
+// whether there were new ones. In a fast rolling restart, or just after an outage, they may be
+// running although their refutations have not arrived yet. A NodeSelectionDelegate is never offered
+// such nodes, so it rules them out.
+func (h *handover) tryFormerMembers(ctx context.Context, r *handoverRound) bool {
+	if h.service.config.NodeSelection != nil {
+		return false
+	}
+	untried := slices.DeleteFunc(h.service.engine.handoverPeers().former, func(n *Node) bool {
+		return r.recipients[n.FullAddress()] != nil
+	})
+	h.startTransfers(ctx, r, untried)
+	return len(untried) > 0
+}
+
+// startTransfers adds nodes to the recipients, and starts a goroutine for each that sends the data.
+func (h *handover) startTransfers(ctx context.Context, r *handoverRound, nodes []*Node) {
+	s := h.service
+	numRecipients := len(r.recipients) + len(nodes)
+	for _, n := range nodes {
+		data := h.dataForRecipient(r)
+		// Each recipient gets its share of the copies that no ack covers; see packetSender.
+		data.numCopies = max((data.numCopies+numRecipients-1)/numRecipients, 1)
+		ctx, cancel := context.WithCancel(ctx)
+		rc := &recipient{round: r, node: n, msgs: data.msgs, cancel: cancel, contactedAt: time.Now()}
+		r.recipients[n.FullAddress()] = rc
+		t := &transfer{
+			service: s, timeline: h.timeline, node: n, data: data,
+			recipient: rc, reports: h.reports,
+		}
+		s.tasks.start(func() { t.run(ctx) })
+	}
+}
+
+// dataForRecipient returns the data for one more transfer.
+//
+// A hashicorp/memberlist node may not rebroadcast the first of several packets that arrive in quick
+// succession. If some members depend on such rebroadcasts, each transfer therefore begins with a
+// different message.
+func (h *handover) dataForRecipient(r *handoverRound) handoverData {
+	s := h.service
+	data := r.data
+	fitsOnePacket := numFitting(data.msgs, s.outbound.framer.gossipSpace()) == len(data.msgs)
+	if !fitsOnePacket && !data.isOrdered && data.numCopies < s.engine.handoverPeers().numCopiesNeeded {
+		first := s.random.IntN(len(data.msgs))
+		data.msgs = slices.Concat(data.msgs[first:], data.msgs[:first])
+	}
+	return data
+}

@@ -1,0 +1,145 @@
+package memberlist
+
+// This file gossips held broadcasts: user broadcasts that Leave has taken from the Delegate, but
+// that no member has acked. They cannot be put back into the application's queue.
+//
+// A message that the Delegate returns later may replace a held broadcast, and must not arrive first.
+// Gossip therefore calls GetBroadcasts again only when the held broadcasts have been sent.
+
+import (
+	"slices"
+	"sync"
+)
+
+// heldBroadcasts is a FIFO queue of user broadcasts. It has a lock because Leave uses it even while
+// the gossip lane is blocked.
+type heldBroadcasts struct {
+	mu        sync.Mutex
+	msgs      []string // oldest first
+	numCopies int      // how many members gossip sends each message to
+	numSent   int      // how many members have been sent the first burst of msgs
+	burstLen  int      // the number of messages in that burst, if numSent is positive
+	needAck   bool     // Leave has failed, so the next call has to hand the messages over
+
+	isReserved bool // Leave is sending older messages, so gossip must wait
+}
+
+// take empties the queue, and returns the messages that still need an ack. If there are any, it
+// also has the effect of reserve.
+func (hb *heldBroadcasts) take() (msgs []string, numCopies int) {
+	hb.mu.Lock()
+	defer hb.mu.Unlock()
+	if hb.needAck && len(hb.msgs) > 0 {
+		msgs = hb.msgs
+		numCopies = hb.numCopies
+		hb.isReserved = true
+	}
+	hb.msgs = nil
+	hb.numSent = 0
+	return msgs, numCopies
+}
+
+// reserve stops the gossip of user broadcasts until release is called.
+func (hb *heldBroadcasts) reserve() {
+	hb.mu.Lock()
+	defer hb.mu.Unlock()
+	hb.isReserved = true
+}
+
+// release ends a reservation, and puts msgs at the front of the queue.
+func (hb *heldBroadcasts) release(msgs []string, numCopies int, needAck bool) {
+	hb.mu.Lock()
+	defer hb.mu.Unlock()
+	hb.msgs = slices.Concat(msgs, hb.msgs)
+	hb.numCopies = numCopies
+	hb.numSent = 0
+	hb.needAck = needAck
+	hb.isReserved = false
+}
+
+// add puts msgs, which are a result of GetBroadcasts, at the end of the queue.
+func (hb *heldBroadcasts) add(msgs [][]byte) {
+	hb.mu.Lock()
+	defer hb.mu.Unlock()
+	for _, msg := range slices.Backward(msgs) { // a queue returns the newest message first
+		hb.msgs = append(hb.msgs, string(msg))
+	}
+}
+
+// isEmpty reports whether there are no held broadcasts, neither in the queue nor in a handover.
+func (hb *heldBroadcasts) isEmpty() bool {
+	hb.mu.Lock()
+	defer hb.mu.Unlock()
+	return len(hb.msgs) == 0 && !hb.isReserved
+}
+
+// nextBurst returns the oldest messages, up to space bytes, for one member. They leave the queue
+// once enough members have been sent them.
+func (hb *heldBroadcasts) nextBurst(space int) []string {
+	hb.mu.Lock()
+	defer hb.mu.Unlock()
+	if hb.isReserved || len(hb.msgs) == 0 {
+		return nil
+	}
+	if hb.numSent == 0 {
+		hb.burstLen = max(numFitting(hb.msgs, space), 1)
+	}
+	burst := hb.msgs[:hb.burstLen]
+	hb.numSent++
+	if hb.numSent >= hb.numCopies {
+		hb.msgs = hb.msgs[hb.burstLen:]
+		hb.numSent = 0
+	}
+	if len(hb.msgs) == 0 {
+		hb.msgs = nil
+	}
+	return burst
+}
+
+// numFitting returns how many of the first user messages fit into space bytes of a packet.
+func numFitting(msgs []string, space int) int {
+	for i, msg := range msgs {
+		space -= len(msg) + userOverhead
+		if space < 0 {
+			return i
+		}
+	}
+	return len(msgs)
+}
+
+// reportHeldBroadcasts tells the core whether there are held broadcasts, because gossip sleeps while
+// it has nothing to send. Call it after a change.
+func (o *outbound) reportHeldBroadcasts() {
+	o.engine.step(func(c *core, _ instant) { c.setHasHeldBroadcasts(!o.held.isEmpty()) })
+}
+
+// gossipHeldBroadcasts sends held broadcasts to the targets of a round. It saves them while no
+// member has confirmed the leave, because the network is then probably down.
+func (o *outbound) gossipHeldBroadcasts(s *packetScratch, r gossipRound) {
+	isUnconfirmed := o.engine.isLeaveUnconfirmed()
+	space := o.framer.gossipSpace()
+	for _, n := range r.targets {
+		var burst []string
+		if !isUnconfirmed {
+			burst = o.held.nextBurst(space * max(o.config.GossipBurst, 1))
+		}
+		if r.withUpdates || (r.throttled && len(burst) > 0) {
+			o.sendUpdates(s, toNode(n))
+		}
+		for len(burst) > 0 {
+			numMsgs := max(numFitting(burst, space), 1)
+			s.addUserMessages(burst[:numMsgs])
+			o.sendCompound(s, toNode(n))
+			burst = burst[numMsgs:]
+		}
+	}
+	o.reportHeldBroadcasts()
+}
+
+// addUserMessages adds user messages to the packet in s. msgs has the oldest message first, and a
+// packet the newest.
+func (s *packetScratch) addUserMessages(msgs []string) {
+	for _, msg := range slices.Backward(msgs) {
+		s.messages = append(s.messages, append([]byte{byte(userMsg)}, msg...))
+	}
+}
