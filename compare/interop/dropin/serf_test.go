@@ -1,8 +1,10 @@
 package dropin
 
-// This file tests that Serf alone decides which failed members are reconnected.
+// This file tests real Serf agents in virtual time.
 
 import (
+	"flag"
+	"fmt"
 	"io"
 	"net/netip"
 	"reflect"
@@ -16,6 +18,8 @@ import (
 
 	"github.com/memberlist/memberlist/compare/internal/simnet"
 )
+
+var numSerfLeaves = flag.Int("leaves", 10, "number of clusters in TestSerfReportsGracefulLeaveOnWAN")
 
 // Two agents are partitioned, and an operator may remove each from the other's member list. After
 // such a force-leave they stay apart, unless the application has configured the library to
@@ -82,4 +86,54 @@ func TestSerfControlsReconnecting(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Serf reports a member as failed if the leave overtakes the leave intent, which the agent has just
+// gossiped.
+func TestSerfReportsGracefulLeaveOnWAN(t *testing.T) {
+	const size = 5
+	numFailed, numEvents := 0, 0
+	for seed := range uint64(*numSerfLeaves) {
+		synctest.Test(t, func(t *testing.T) {
+			network := simnet.NewNetwork(simnet.WAN(), seed)
+			defer network.Close()
+			events := make(chan serf.Event, 1000)
+			var agent *serf.Serf
+			var addrs []string
+			for i := range size {
+				addr := network.NewAddr()
+				cfg := serf.DefaultConfig()
+				cfg.NodeName = fmt.Sprint("n", i)
+				cfg.LogOutput = io.Discard
+				cfg.EventCh = events
+				cfg.MemberlistConfig = memberlist.DefaultWANConfig()
+				cfg.MemberlistConfig.LogOutput = io.Discard
+				cfg.MemberlistConfig.Transport = simnet.NewTransport[memberlist.Packet, memberlist.Address](
+					network.Listen(addr), false, false)
+				var err error
+				agent, err = serf.Create(cfg)
+				require.NoError(t, err)
+				defer agent.Shutdown()
+				if i > 0 {
+					_, err = agent.Join(addrs, true)
+					require.NoError(t, err)
+				}
+				addrs = append(addrs, addr.String())
+			}
+			time.Sleep(20 * time.Second)
+			require.NoError(t, agent.Leave())
+			time.Sleep(5 * time.Second)
+			for len(events) > 0 {
+				switch (<-events).EventType() {
+				case serf.EventMemberFailed:
+					numFailed++
+				case serf.EventMemberLeave:
+					numEvents++
+				}
+			}
+		})
+	}
+	t.Logf("%d of %d peers reported a failure", numFailed, *numSerfLeaves*(size-1))
+	require.Equal(t, *numSerfLeaves*size, numEvents)
+	require.Zero(t, numFailed)
 }

@@ -47,16 +47,22 @@ func TestHandoverReachesLegacyNode(t *testing.T) {
 		delay             time.Duration
 		loss              float64
 		noDatagrams       bool
+		isWAN             bool
 	}{
 		"slow receiver": {numMessages: 3000, size: 100, delay: 2 * time.Millisecond},
 		"loss":          {numMessages: 300, size: 800, loss: 0.1},
+		"WAN":           {numMessages: 300, size: 700, isWAN: true},
 		"full packets":  {numMessages: 20, size: 1390},
 		"no datagrams":  {numMessages: 20, size: 100, noDatagrams: true},
 	} {
 		for _, profile := range cluster.Profiles() {
 			t.Run(name+"/"+profile.Name, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					c := cluster.New[struct{}](cluster.Options{Conditions: simnet.LAN(), Profile: profile})
+					conditions := simnet.LAN()
+					if test.isWAN { // one packet per round trip would take a minute
+						conditions.Latency = simnet.Fixed(100 * time.Millisecond)
+					}
+					c := cluster.New[struct{}](cluster.Options{Conditions: conditions, Profile: profile})
 					defer c.Close()
 					start := func(number int, library node.Library, delegate node.Delegate) node.Node {
 						p, err := c.Start(number, netip.AddrPort{}, func(p *cluster.Process[struct{}], o *node.Options) {

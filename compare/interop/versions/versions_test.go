@@ -53,6 +53,9 @@ func TestReleasedVersionPassesInteropTests(t *testing.T) {
 			modfile := child.Modfile(t, "-replace="+child.Ours+"="+root, "-replace="+child.Theirs+"="+releasedSource(t, commit))
 			child.Go(t, "..", "test", "-short", "-modfile="+modfile, "-tags=released",
 				"-run=MixedWithReleased|Matrix|KeyRotation|Rollout|RollingUpgrade|Leave", ".")
+			if commit == lastRelease { // it accepts handovers
+				child.Go(t, "..", "test", "-modfile="+modfile, "-run=ReachesLegacyNode", "./handover")
+			}
 		})
 	}
 }
