@@ -103,6 +103,7 @@ func (sm *streamManager) dialDeltaSync(
 	}
 	es.loadLocalState()
 	es.exchange.omitUserState = omitUserState
+	es.deadline.ignoresProgress = true
 	result.equal, err = deltaSyncStream{es}.initiate(opts)
 	result.failed = err != nil
 	if err == nil {

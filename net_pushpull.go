@@ -18,7 +18,7 @@ import (
 // runPushPull performs a background push/pull with n, and logs a failure at the given level.
 func (sm *streamManager) runPushPull(n *Node, level slog.Level) {
 	err := sm.reconciler.exchangeAndReconcile(sm.lifecycle.ctx, n, func(omitUserState bool) error {
-		_, err := sm.dialPushPull(sm.lifecycle.ctx, n, omitUserState)
+		_, err := sm.dialPushPull(sm.lifecycle.ctx, n, pushPullOptions{background: true, omitUserState: omitUserState})
 		return err
 	})
 	sm.reportFailure(level, n, err)
@@ -28,17 +28,24 @@ func (sm *streamManager) runPushPull(n *Node, level slog.Level) {
 // event that the exchange caused. Another node may have taken over the member's address, in which
 // case the exchange does not count as contact with the member.
 func (sm *streamManager) pushPullWith(ctx context.Context, n *Node) (eventSeq uint64, err error) {
-	return sm.dialPushPull(ctx, n, false)
+	return sm.dialPushPull(ctx, n, pushPullOptions{})
 }
 
-// dialPushPull is like pushPullWith, but can omit the user state.
-func (sm *streamManager) dialPushPull(ctx context.Context, n *Node, omitUserState bool) (eventSeq uint64, err error) {
+// pushPullOptions describes a push/pull with a member that the local node initiates.
+type pushPullOptions struct {
+	background    bool // the application is not waiting for the push/pull
+	omitUserState bool
+}
+
+// dialPushPull is like pushPullWith, but takes options.
+func (sm *streamManager) dialPushPull(ctx context.Context, n *Node, opts pushPullOptions) (eventSeq uint64, err error) {
 	es, err := sm.dialExchange(ctx, n.FullAddress(), sm.config.TCPTimeout, pushPullMsg)
 	if err != nil {
 		return 0, err
 	}
 	defer es.close()
-	es.exchange.omitUserState = omitUserState
+	es.exchange.omitUserState = opts.omitUserState
+	es.deadline.ignoresProgress = opts.background
 	eventSeq, err = pushPullStream{es}.initiate(false, nil)
 	isTarget := func(s pushNodeState) bool {
 		return s.State == StateAlive && s.Name.equals(n.Name) && n.hasAddress(s.Addr, s.Port)

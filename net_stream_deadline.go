@@ -27,6 +27,11 @@ type streamDeadline struct {
 	conn    net.Conn
 	timeout time.Duration
 
+	// ignoresProgress limits each message to the timeout. It is set for background state exchanges,
+	// which repeat a large user state. They would otherwise saturate a slow link for good, and the
+	// resulting false positives would start further exchanges.
+	ignoresProgress bool
+
 	earnedAt  time.Time // the deadline, given the progress so far; zero if the deadline is fixed
 	appliedAt time.Time // the deadline of conn, which follows earnedAt in steps
 
@@ -37,6 +42,10 @@ type streamDeadline struct {
 
 // restart starts the timeout of the next message.
 func (d *streamDeadline) restart() {
+	if d.ignoresProgress {
+		d.fixAt(time.Now().Add(d.timeout))
+		return
+	}
 	d.startAt(time.Now().Add(d.timeout + d.extraTime))
 	d.extraTime = 0
 }

@@ -42,6 +42,33 @@ func TestStreamOutlastsTimeoutOnSlowLink(t *testing.T) {
 	}
 }
 
+// The state takes longer than PushPullInterval, so unlimited exchanges would never leave the link
+// idle.
+func TestPeriodicExchangeEndsAtTimeoutOnSlowLink(t *testing.T) {
+	for name, change := range map[string]func(*Config){
+		"delta sync": func(*Config) {},
+		"push/pull":  func(cfg *Config) { cfg.ProbeInterval = 0 }, // the node does not learn any digests
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				c := newTestCluster(t)
+				peer := c.addNode("peer", func(cfg *Config) { cfg.PushPullInterval = time.Hour })
+				m := c.addNode("m", change, withStateOfSize(1<<20), withLinkRate(128e3))
+				joinNode(t, peer, m)
+				const numSamples = 300
+				numBusy := 0
+				for range numSamples {
+					time.Sleep(time.Second)
+					numBusy += min(numInboundStreams(peer), 1)
+				}
+				require.InDelta(t, numSamples/3, numBusy, numSamples/10)
+				require.NoError(t, m.Shutdown())
+				time.Sleep(2 * time.Second) // the last segment leaves the link
+			})
+		})
+	}
+}
+
 // A fast start does not buy time for later.
 func TestStreamEndsIfSenderStallsOrTrickles(t *testing.T) {
 	for name, run := range map[string]struct {
