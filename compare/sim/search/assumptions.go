@@ -135,6 +135,12 @@ func (s *simulation) transferTime(at time.Duration) time.Duration {
 	return total + time.Duration(numWrites)*perMessage
 }
 
+// fitsInStream reports whether the data is small enough for a state exchange to succeed on a stream
+// that ends after TCPTimeout. The caller holds s.mu.
+func (s *simulation) fitsInStream() bool {
+	return 4*s.transferTime(s.Net.Now()) <= s.setup.config.TCPTimeout
+}
+
 // numTransfers is the multiple of X that the time bounds allow for. A node sends its data to several
 // members over one link, and each exchange takes several round trips.
 const numTransfers = 12
@@ -163,8 +169,7 @@ func (s *simulation) convergenceBound() (time.Duration, bool) {
 	numHops := time.Duration(math.Ceil(math.Log2(float64(s.setup.Nodes))))
 	if s.setup.App == appReconcile && !s.isMixed() {
 		// ckit ends every stream after TCPTimeout, whatever its progress.
-		fits := s.setup.Host != hostCkit || 4*transfer <= s.setup.config.TCPTimeout
-		return s.pushPullPeriod() + 4*numHops*transfer + time.Minute, fits
+		return s.pushPullPeriod() + 4*numHops*transfer + time.Minute, s.setup.Host != hostCkit || s.fitsInStream()
 	}
-	return (numHops + 8) * s.pushPullPeriod(), 4*transfer <= s.setup.config.TCPTimeout
+	return (numHops + 8) * s.pushPullPeriod(), s.fitsInStream()
 }

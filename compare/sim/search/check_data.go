@@ -122,7 +122,7 @@ func (s *simulation) checkSettled(c *call) {
 	bound := s.pushPullPeriod() + 10*s.setup.config.ProbeInterval + numTransfers*s.transferTime(waiting.to)
 	settling := span{joinedAt, min(waiting.to, joinedAt+bound)}
 	hasWaitedEnough := c.err == nil || settling.to < waiting.to
-	if hasWaitedEnough && s.history.isCalm(settling, p.Number) && s.history.isHealthy(p.Number, span{settling.from + 1, settling.to}) {
+	if hasWaitedEnough && s.fitsInStream() && s.history.isCalm(settling, p.Number) && s.history.isHealthy(p.Number, span{settling.from + 1, settling.to}) {
 		s.expectWithin(checkSettledTime, waiting.to-joinedAt, bound, "%s", c)
 	}
 }

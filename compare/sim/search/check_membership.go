@@ -223,7 +223,8 @@ func (s *simulation) wrongEntries() (ofAll, ofSubjects string) {
 // mustHeal reports whether the guarantee of healing applies. Serf reconnects to dead members itself,
 // at its own pace. The caller holds s.mu.
 func (s *simulation) mustHeal() bool {
-	return s.subject != Reference && s.setup.isOrdinary() && (s.setup.Host != hostSerf || !s.hasRemovedRunningProcess())
+	mayReconnect := s.setup.Host != hostSerf || !s.hasRemovedRunningProcess()
+	return s.subject != Reference && s.setup.isOrdinary() && s.fitsInStream() && mayReconnect
 }
 
 // hasRemovedRunningProcess reports whether any process was reported as gone before it began to stop.

@@ -32,12 +32,13 @@ func (s *simulation) checkLimits(p *process, table []node.Record, metrics map[st
 // awaitIdle checks that the cluster becomes idle once its member lists and replicas agree.
 func (s *simulation) awaitIdle() {
 	su := s.setup
-	var bound, transfer time.Duration
+	var bound time.Duration
+	var isStateSmall bool
 	s.locked(func() {
 		bound = s.healingBound()
-		transfer = s.transferTime(s.Net.Now())
+		isStateSmall = s.fitsInStream() && s.transferTime(s.Net.Now()) <= su.config.ProbeTimeout/2
 	})
-	if s.subject == Reference || s.isMixed() || !su.isOrdinary() || transfer > su.config.ProbeTimeout/2 {
+	if s.subject == Reference || s.isMixed() || !su.isOrdinary() || !isStateSmall {
 		return
 	}
 	defer s.PauseTasks()()

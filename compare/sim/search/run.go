@@ -162,11 +162,7 @@ func (s *simulation) rejoinAfterFaults() {
 			return f.number != p.Number || f.class != absence
 		})
 		if p != oldest && changedAt > s.formedAt && isDisrupted {
-			s.Go(func() {
-				for p.IsRunning() && s.joinThrough(p, oldest) != nil {
-					s.Sleep(joinRetryInterval)
-				}
-			})
+			s.Go(func() { s.retry(p, func() bool { return s.joinThrough(p, oldest) == nil }) })
 		}
 	}
 }
