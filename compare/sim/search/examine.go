@@ -29,7 +29,7 @@ var comparisonChecks = map[Version]Check{Reference: checkBeatsReference, Release
 // RequiredChecks returns the checks that must apply to some plans of a search with these baselines.
 func RequiredChecks(baselines []Version) (checks []Check) {
 	for _, check := range Checks {
-		if _, isComparison := baselineOf(check); !isComparison {
+		if !check.IsComparison() {
 			checks = append(checks, check)
 		}
 	}
@@ -37,6 +37,12 @@ func RequiredChecks(baselines []Version) (checks []Check) {
 		checks = append(checks, comparisonChecks[baseline])
 	}
 	return checks
+}
+
+// IsComparison reports whether the check compares the subject with another version.
+func (c Check) IsComparison() bool {
+	_, isComparison := baselineOf(c)
+	return isComparison
 }
 
 // baselineOf returns the version with which a check compares, and false if it is not a comparison.

@@ -222,14 +222,16 @@ func (s *simulation) observeLists() {
 	}
 }
 
-// observeLinks records a fault for each process whose link is so busy that its probes time out.
+// observeLinks records a fault for each process whose link is saturated, so that the queue alone
+// exceeds the round trip that its probes or streams allow for.
 func (s *simulation) observeLinks() {
 	if s.setup.Bandwidth == 0 {
 		return
 	}
 	now := s.Net.Now()
+	maxBacklog := min(s.setup.config.ProbeTimeout, s.setup.config.TCPTimeout/8)
 	for _, p := range s.Up() {
-		if backlog := p.Endpoint.Backlog(); backlog > s.setup.config.ProbeTimeout {
+		if backlog := p.Endpoint.Backlog(); backlog > maxBacklog {
 			s.history.recordPastFault(disturbance, p.Number, span{now - time.Second, now + backlog + time.Second})
 		}
 	}

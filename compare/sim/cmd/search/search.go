@@ -205,8 +205,14 @@ func (s *searcher) summarize() error {
 		errs = append(errs, fmt.Errorf("%d violations", s.numFailures))
 	}
 	rows := [][]string{{"Check", "Plans to which it applied", "Violations", "Largest share of a time bound"}}
+	numViolations, numWorse := 0, 0
 	for _, check := range search.RequiredChecks(s.baselines) {
 		t := s.tallies[check]
+		if check.IsComparison() {
+			numWorse += t.numViolated
+		} else {
+			numViolations += t.numViolated
+		}
 		used := ""
 		if t.boundUsed > 0 {
 			used = fmt.Sprintf("%.0f%%", 100*t.boundUsed)
@@ -221,6 +227,8 @@ func (s *searcher) summarize() error {
 		[]string{"Plans", fmt.Sprint(s.numExamined)},
 		[]string{"Runs of this library, including repetitions", fmt.Sprint(s.numRuns)},
 		[]string{"Simulated node-hours of those runs", fmt.Sprintf("%.0f", s.nodeTime.Hours())},
+		[]string{"Violations of a guarantee", fmt.Sprint(numViolations)},
+		[]string{"Worse results in a comparison", fmt.Sprint(numWorse)},
 	)
 	text := report.Table(1, rows...) + "\n" + totals
 	if s.out != "" {
