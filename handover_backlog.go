@@ -1,10 +1,10 @@
 package memberlist
 
-// This file tracks the broadcasts that a node has taken over but has not delivered yet. Their sender
-// may have exited, so the node must pass them on or deliver them if it leaves too.
+// This file tracks the broadcasts that a node has taken over but has not delivered yet. Their
+// sender may have exited, so the node must pass them on or deliver them if it leaves too.
 //
-// A node acks such broadcasts because its sender's Close would otherwise time out whenever NotifyMsg
-// needs more than five seconds for them, as with 300 messages of 20 ms.
+// A node acks such broadcasts because its sender's Close would otherwise time out whenever
+// NotifyMsg needs more than five seconds for them, as with 300 messages of 20 ms.
 
 import (
 	"context"
@@ -101,8 +101,9 @@ func (b *handoverBacklog) distinctMessages() (msgs []string) {
 	return msgs
 }
 
-// drain waits until the backlog has been delivered. It stops after callbackTimeout without progress,
-// because NotifyMsg may be the caller, and fails if a message has not been passed to NotifyMsg.
+// drain waits until the backlog has been delivered. It stops after callbackTimeout without
+// progress, because NotifyMsg may be the caller, and fails if a message has not been passed to
+// NotifyMsg.
 func (b *handoverBacklog) drain(ctx context.Context) error {
 	last := b.progress()
 	progressAt := time.Now()

@@ -149,9 +149,9 @@ func (h *handover) awaitFirstAck(ctx context.Context, r *handoverRound) error {
 	}
 }
 
-// numWanted returns how many recipients should be active. A member that fails is replaced by two, so
-// that the round soon finds the few survivors of a large cluster. A member that declines is replaced
-// by only one while others accept, because each further copy costs bandwidth.
+// numWanted returns how many recipients should be active. A member that fails is replaced by two,
+// so that the round soon finds the few survivors of a large cluster. A member that declines is
+// replaced by only one while others accept, because each further copy costs bandwidth.
 func (r *handoverRound) numWanted(tally roundTally) int {
 	numCopies := max(r.data.numCopies, numLeaveConfirmations)
 	numFailed := tally.numStalled + tally.numExited
@@ -180,8 +180,8 @@ func (h *handover) mayPresumeGone(r *handoverRound, tally roundTally) bool {
 	return isOverdue && h.isMassLeave(tally) && r.hasContact && !tally.hasStalledResponder
 }
 
-// mayPresumeGoneAtDeadline reports whether the stalled members count as gone now that ctx has ended.
-// An outage can no longer be waited for, but the members must have had the time to respond.
+// mayPresumeGoneAtDeadline reports whether the stalled members count as gone now that ctx has
+// ended. An outage can no longer be waited for, but the members must have had the time to respond.
 func (h *handover) mayPresumeGoneAtDeadline(ctx context.Context, tally roundTally) bool {
 	timedOut := errors.Is(ctx.Err(), context.DeadlineExceeded)
 	return timedOut && h.isMassLeave(tally) && tally.stalledFor >= 2*tally.responseTime

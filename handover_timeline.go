@@ -88,8 +88,8 @@ func newLeaveTimeline(cfg *Config, now, deadline time.Time) *leaveTimeline {
 	}
 }
 
-// ackDelay returns how long a receiver may delay its ack to wait for NotifyMsg. It is never 0, which
-// would let the receiver ack although its NotifyMsg is stuck (W112).
+// ackDelay returns how long a receiver may delay its ack to wait for NotifyMsg. It is never 0,
+// which would let the receiver ack although its NotifyMsg is stuck (W112).
 func (t *leaveTimeline) ackDelay() time.Duration {
 	return max(time.Until(t.announceAt), time.Millisecond)
 }

@@ -3,8 +3,8 @@ package memberlist
 // This file gossips held broadcasts: user broadcasts that Leave has taken from the Delegate, but
 // that no member has acked. They cannot be put back into the application's queue.
 //
-// A message that the Delegate returns later may replace a held broadcast, and must not arrive first.
-// Gossip therefore calls GetBroadcasts again only when the held broadcasts have been sent.
+// A message that the Delegate returns later may replace a held broadcast, and must not arrive
+// first. Gossip therefore calls GetBroadcasts again only when the held broadcasts have been sent.
 
 import (
 	"slices"
@@ -107,8 +107,8 @@ func numFitting(msgs []string, space int) int {
 	return len(msgs)
 }
 
-// reportHeldBroadcasts tells the core whether there are held broadcasts, because gossip sleeps while
-// it has nothing to send. Call it after a change.
+// reportHeldBroadcasts tells the core whether there are held broadcasts, because gossip sleeps
+// while it has nothing to send. Call it after a change.
 func (o *outbound) reportHeldBroadcasts() {
 	o.engine.step(func(c *core, _ instant) { c.setHasHeldBroadcasts(!o.held.isEmpty()) })
 }
