@@ -40,7 +40,8 @@
 // # Host profiles
 //
 // The experiments of [Profiles] run small clusters under the profiles of internal/cluster, which
-// model the applications that embed the library. They differ from the other experiments as follows:
+// model the applications that embed the library. So do those of [Mass], with 40 nodes. They differ
+// from the other experiments as follows:
 //
 //   - A vanished host drops packets and dials silently. The host of a crashed process refuses dials.
 //   - The detection time lasts until every healthy node has removed every failed node. A false

@@ -55,7 +55,7 @@ func Detector() []*Experiment {
 			{Key: "stream-bytes", Label: "stream traffic per node, bytes/s"},
 			{Key: "cpu", Label: "CPU time per node per second, including the simulator", Unit: " µs"},
 		}},
-	}, Small()...)
+	}, append(Small(), Mass()...)...)
 }
 
 // killInTurn measures how quickly a healthy cluster detects single crashes. It kills one node at a

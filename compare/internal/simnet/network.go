@@ -203,6 +203,13 @@ func (n *Network) SetLoss(rate float64) {
 	n.conditions.Loss = rate
 }
 
+// SetLatency changes the one-way delay of the whole network.
+func (n *Network) SetLatency(latency Latency) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.conditions.Latency = latency
+}
+
 // Cut blocks all traffic from one endpoint to another, in that direction only. If on is false, it
 // removes the block.
 func (n *Network) Cut(from, to *Endpoint, on bool) {
