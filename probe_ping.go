@@ -63,9 +63,14 @@ func (p *pendingPing) stale() bool { return !p.pending }
 // That way, the ack proves that the local node had connectivity at the time of a probe that is sent
 // in the same step (see prober.resultOf).
 func (pg *pinger) pingMember(now instant, m *member, purpose pingPurpose) {
+	pg.pingMemberUntil(now, m, purpose, now.add(pg.cfg.ackTimeout()+pg.policy.extraWait()))
+}
+
+// pingMemberUntil is like pingMember, but waits for the ack until deadline.
+func (pg *pinger) pingMemberUntil(now instant, m *member, purpose pingPurpose, deadline instant) {
 	p := &pendingPing{target: m, node: m.node}
 	pg.register(now, p, purpose)
-	pg.timers.set(now.add(pg.cfg.ackTimeout()+pg.policy.extraWait()), p)
+	pg.timers.set(deadline, p)
 	to := toNodeWithoutChecksum(m.node)
 	pg.fx.send(outPacket{to: to, msg: pg.encodePing(p.seq, m.node.Name), piggyback: true, priority: priorityProbe})
 }

@@ -133,6 +133,19 @@ func (pp *peerPolicy) setUsesConnections(uses bool) { pp.usesConnections = uses 
 // transport like a packet to a vanished host.
 func (pp *peerPolicy) needsReplyAddress() bool { return pp.usesConnections }
 
+// selfCheckDeadline returns until when the other members may ack the self-check of a probe.
+//
+// That is normally long after the probe has ended. Under severe overload no other ack arrives while
+// its ping is pending, so only these acks can raise the overload level. On connections, however, an
+// ack is that late after a lost segment or behind a packet to a vanished host, and backing off would
+// only delay detection.
+func (pp *peerPolicy) selfCheckDeadline(now instant, probe *pendingProbe) instant {
+	if pp.usesConnections {
+		return probe.deadline
+	}
+	return now.add(overloadTimeout(pp.cfg))
+}
+
 // noteSignOfHostLoss records a sign that a host may have vanished. The sign stays in effect for
 // long enough for a probe and its retry to raise a suspicion.
 func (pp *peerPolicy) noteSignOfHostLoss(now instant) {

@@ -25,7 +25,7 @@ import (
 //     more for each packet, and gossips less often.
 //
 // Cheap sends can use up that budget forever, so it may postpone the steps of a detection only for
-// a limited time; see starvationDeadline.
+// a limited time; see starvationDeadline and suspicions.reserveAttempt.
 type sendLimiter struct {
 	*coreContext
 	cluster *clusterConditions
@@ -47,15 +47,24 @@ func (lim *sendLimiter) allow(now instant, kind sendKind, to *member) bool {
 // or, if to is nil, to no particular recipient. Costs also rise with the health score, because
 // under severe overload no ack arrives soon enough even to be counted as late.
 func (lim *sendLimiter) reserve(now instant, kind sendKind, to *member) instant {
-	var unverifiedIP net.IP
-	if to != nil && !to.isVerified() {
-		unverifiedIP = to.node.Addr
-	}
 	factor := lim.health.costFactor(now)
 	if lim.cluster.inMassJoin(now) {
 		factor = max(factor, massJoinCostFactor)
 	}
-	return lim.reserveFor(now, kind, unverifiedIP, lim.table.clusterSize(), factor)
+	return lim.reserveFor(now, kind, unverifiedIPOf(to), lim.table.clusterSize(), factor)
+}
+
+// reserveOutsideBudget is like reserve, but the send is free even during overload.
+func (lim *sendLimiter) reserveOutsideBudget(now instant, kind sendKind, to *member) instant {
+	return lim.reserveFor(now, kind, unverifiedIPOf(to), lim.table.clusterSize(), 1)
+}
+
+// unverifiedIPOf returns the address of m if m has never acked, and nil if it has or if m is nil.
+func unverifiedIPOf(m *member) net.IP {
+	if m == nil || m.isVerified() {
+		return nil
+	}
+	return m.node.Addr
 }
 
 // reserveFor counts a send of the given kind and returns now if the limits allow it. Otherwise it
@@ -123,9 +132,10 @@ func (lim *sendLimiter) addDebt(now instant, cost time.Duration) {
 }
 
 // starvationDeadline records that the budget has denied a send, and returns when one send of that
-// kind is allowed regardless of the budget. Only the steps of a detection have such a deadline.
+// kind is allowed regardless of the budget. Only the steps that lead to a suspicion have such a
+// deadline.
 func (lim *sendLimiter) starvationDeadline(now instant, kind sendKind) instant {
-	if kind != sendIndirectProbe && kind != sendAccusation && kind != sendFinalProbe {
+	if kind != sendIndirectProbe && kind != sendAccusation {
 		return never
 	}
 	if lim.deniedSince[kind] == 0 {
@@ -182,7 +192,7 @@ func (lim *sendLimiter) limitFor(kind sendKind, clusterSize int) rateLimit {
 		}
 	case sendFinalProbe: // each takes several packets and a stream, hence the long interval
 		return rateLimit{
-			cost: pingCost, burst: unverifiedBurst, interval: mulDuration(cfg.ackTimeout(), 16), perSubnet: true,
+			cost: attemptCost, burst: unverifiedBurst, interval: mulDuration(cfg.ackTimeout(), 16), perSubnet: true,
 		}
 	case sendAddressCheck:
 		return rateLimit{burst: unverifiedBurst, interval: cfg.addressCheckTimeout(), perSubnet: true}
@@ -203,11 +213,11 @@ func (lim *sendLimiter) limitFor(kind sendKind, clusterSize int) rateLimit {
 type sendKind uint8
 
 const (
-	sendRetransmit          sendKind = iota // a retransmitted ping, or a self-check ping
+	sendRetransmit          sendKind = iota // a retransmitted ping
 	sendIndirectProbe                       // ping-reqs to relays, and the TCP fallback ping
 	sendAccusation                          // an accusation, to which other nodes react
 	sendForwardedAccusation                 // an accusation sent to the accused node itself
-	sendFinalProbe                          // a probe of a suspect
+	sendFinalProbe                          // an attempt of the probe of a suspect
 	sendAddressCheck                        // pings to an address that a message claims
 	sendIdentify                            // a push/pull to find out a node's own address
 	sendReconnectSync                       // a push/pull with a node that has returned
@@ -228,7 +238,8 @@ type rateLimit struct {
 // per ProbeInterval, and may run up a debt of maxDebtIntervals such budgets.
 const (
 	pingCost          = 1
-	fanoutCost        = 10 // ping-reqs plus a stream, or an accusation that other nodes react to
+	attemptCost       = 1 + numSelfChecks // the pings of prober.retryProbe
+	fanoutCost        = 10                // ping-reqs plus a stream, or an accusation that other nodes react to
 	budgetPerInterval = 64
 	maxDebtIntervals  = 3
 )

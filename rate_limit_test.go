@@ -73,13 +73,13 @@ func probeSuspectsAtOneIP(c *testCore, names []string, respond func(outPacket)) 
 }
 
 // A single packet can name thousands of suspects at the address of a third party. They are probed
-// in turn, a few at a time.
+// in turn, a few at a time, until their suspicions expire.
 func TestRateLimitCapsFinalProbesToUnverifiedSubnet(t *testing.T) {
 	c := newTestCore(t)
 	names := nodeNames("n", 500)
 	_, packets := probeSuspectsAtOneIP(c, names, func(outPacket) {})
 	require.Less(t, packets, 200)
-	c.advanceAndSend(10*time.Minute, c.respondExcept(names...))
+	c.advanceAndSend(30*time.Second, c.respondExcept(names...))
 	require.Equal(t, 4, c.table.numLive())
 }
 
@@ -213,7 +213,7 @@ func TestOverloadFromPeriodicStallsAtMostDoublesDetectionTime(t *testing.T) {
 
 // Retransmissions are cheap enough to take all of the budget as it accrues.
 func TestOverloadBudgetDoesNotStarveDetection(t *testing.T) {
-	for _, kind := range []sendKind{sendIndirectProbe, sendAccusation, sendFinalProbe} {
+	for _, kind := range []sendKind{sendIndirectProbe, sendAccusation} {
 		c := newTestCore(t)
 		var allowedAt []int
 		for second := range 60 {
@@ -254,6 +254,29 @@ func TestRateLimitTightensWithLateAcks(t *testing.T) {
 		"timely acks lower the cost, but more slowly than late acks raise it")
 	require.InDelta(t, (60+maxDebtIntervals)*budgetPerInterval/fanoutCost/8, numAllowed(0, 0, 7), 2)
 	require.LessOrEqual(t, numAllowed(100, 0, 7), 4)
+}
+
+// Under severe overload, acks arrive long after their probes have ended. They must still count as
+// late, or the budget would be most generous when the overload is worst. On connections, such acks
+// are a result of packet loss instead.
+func TestRateLimitTightensWithAcksAfterEndOfProbe(t *testing.T) {
+	levelAfterLateAcks := func(usesConnections bool) int {
+		c := newTestCore(t)
+		c.prober.policy.setUsesConnections(usesConnections)
+		c.addMembers("x", "a", "b", "d")
+		c.health.resetIsolation(c.now)
+		c.startProbeOf("x")
+		var delayed []outPacket
+		c.advanceAndSend(6*time.Second, func(p outPacket) { delayed = append(delayed, p) })
+		require.Nil(t, c.prober.round.probe)
+		respond := c.ackPingsExcept()
+		for _, p := range delayed {
+			respond(p)
+		}
+		return c.health.overload.levelAt(c.now, c.cfg)
+	}
+	require.Equal(t, numSelfChecks*lateWeight, levelAfterLateAcks(false))
+	require.Zero(t, levelAfterLateAcks(true))
 }
 
 // A node that is alone does not receive any acks. It must be able to detect that it is alone, even

@@ -705,32 +705,88 @@ func TestFinalProbesRunConcurrently(t *testing.T) {
 	require.Empty(t, c.pinger.pending)
 }
 
-// A node that stays slow has a small budget for probes, but declares about one suspect dead per
-// starvation timeout. Its periodic probes are acked, so it cannot skip the self-check as a node
-// that is alone would.
-func TestFinalProbesCompleteOnOverloadedNode(t *testing.T) {
-	c := newTestCore(t, noPushPull, noReconnect)
+// newCoreWithSuspects returns a running core with 100 peers that have all acked before, and the names
+// of those among them that are suspect, with all confirmations.
+func newCoreWithSuspects(t *testing.T, numSuspects int, changes ...func(*Config)) (*testCore, []string) {
+	c := newTestCore(t, append(changes, noPushPull)...)
 	names := nodeNames("n", 100)
 	c.addMembers(names...)
-	lost := names[:30]
-	for _, name := range lost {
+	for _, name := range names {
+		c.recordRoundTrip(name, c.now)
+	}
+	for _, name := range names[:numSuspects] {
 		for _, from := range names[97:] {
 			c.receiveSuspect(name, 1, from)
 		}
 	}
 	c.start(c.now)
-	respond := c.respondExcept(lost...)
-	for c.table.counts[StateSuspect] > 0 {
-		numSuspects := c.table.counts[StateSuspect]
-		c.discardOutput()
-		c.advanceAndSend(c.limiter.starvationTimeout()+10*time.Second, func(p outPacket) {
+	c.discardOutput()
+	return c, names[:numSuspects]
+}
+
+// suspicionBound is the longest time that a suspicion lasts in a core from newCoreWithSuspects,
+// according to docs/reference/guarantees.md.
+const suspicionBound = (48+8+10)*time.Second + 101*2*time.Millisecond
+
+// A node that stays slow has a small budget for probes, but each attempt that it can afford leads to
+// a result, long before the suspicions expire. Its periodic probes are acked, so it cannot skip the
+// self-check as a node that is alone would.
+func TestFinalProbesCompleteOnOverloadedNode(t *testing.T) {
+	for _, score := range []int{3, 7} {
+		c, lost := newCoreWithSuspects(t, 30, noReconnect)
+		respond := c.respondExcept(lost...)
+		c.advanceAndSend(48*time.Second, func(p outPacket) {
 			respond(p)
-			c.health.score = 7
+			c.health.score = score
 		})
 		require.False(t, c.health.isAlone(c.now))
-		require.Less(t, c.table.counts[StateSuspect], numSuspects)
+		require.Equal(t, 71, c.table.numLive(), "score %d", score)
 	}
-	require.Equal(t, 71, c.table.numLive())
+}
+
+// At the highest overload level, the budget pays for one attempt in six seconds. Every suspect is
+// nevertheless probed within the bound, so that only the lost ones are declared dead.
+func TestSuspicionsEndWithinBoundWithoutBudget(t *testing.T) {
+	c, suspects := newCoreWithSuspects(t, 90)
+	lost, running := suspects[:70], suspects[70:]
+	respond := c.respondExcept(lost...)
+	c.advanceAndSend(suspicionBound, func(p outPacket) {
+		respond(p)
+		c.health.overload = overloadLevel{level: maxOverloadLevel, lastLateAt: c.now}
+	})
+	require.Equal(t, slices.Repeat([]string{"dead@1"}, len(lost)), c.views(lost...))
+	require.Equal(t, slices.Repeat([]string{"alive@1"}, len(running)), c.views(running...))
+}
+
+// If no self-check passes, a suspicion expires. The node may be at fault, so it keeps the death to
+// itself.
+func TestSuspicionExpiresWithoutSelfCheck(t *testing.T) {
+	c := newTestCore(t)
+	c.addMembers("x", "a", "b", "d")
+	c.openSuspicion("x", "a", "b", "d")
+	c.discardOutput()
+	for range 28 { // the maximum and the minimum suspicion timeout, in seconds
+		require.Equal(t, "suspect@1", c.view("x"))
+		c.health.resetIsolation(c.now)
+		c.advanceAndSend(time.Second, nil)
+	}
+	require.Equal(t, "dead@1", c.view("x"))
+	require.Empty(t, c.takeBroadcasts())
+}
+
+// A node that was stalled for longer than any suspicion lasts still probes the suspect, and waits for
+// the ack for the minimum suspicion timeout.
+func TestSuspicionDoesNotExpireDuringStall(t *testing.T) {
+	c := newTestCore(t)
+	c.addMembers("x", "a", "b", "d")
+	c.health.resetIsolation(c.now)
+	s := c.openSuspicion("x", "a", "b", "d")
+	c.tickLate(time.Hour)
+	c.advanceAndSend(4*time.Second-1, nil)
+	require.Equal(t, "suspect@1", c.view("x"))
+	c.tickLate(time.Hour) // the ack has arrived during this second stall
+	c.receiveAck(s.probe)
+	require.Equal(t, "alive@1", c.view("x"))
 }
 
 // A suspect that receives no packets cannot refute, and its final probes may fall into stalls.
