@@ -3,7 +3,10 @@ package node
 // This file describes what this library offers beyond v0.7.0, in types that do not belong to one of
 // its versions.
 
-import "context"
+import (
+	"context"
+	"time"
+)
 
 // ExtendedLibrary is a version of this library.
 type ExtendedLibrary interface {
@@ -30,7 +33,8 @@ type Extensions interface {
 type Record struct {
 	Name, Addr, Meta string
 	Incarnation      uint32
-	IsMember         bool // the node is alive or suspect
+	IsMember         bool          // the node is alive or suspect
+	SuspectFor       time.Duration // how long the node has been suspect; 0 if it is not
 }
 
 // Handlers are the fields of a Broadcaster.

@@ -98,6 +98,16 @@ func (s *simulation) detectionBound() time.Duration {
 	return 2*s.maxSuspicion() + time.Duration(numFailed*c.AwarenessMaxMultiplier)*c.ProbeInterval
 }
 
+// suspicionBound returns the longest time that a suspicion lasts on a node that is not stalled, and
+// false if the nodes do not share a configuration with suspicion timeouts. The caller holds s.mu.
+func (s *simulation) suspicionBound() (time.Duration, bool) {
+	c := s.setup.config
+	n := len(s.slots) + s.numForgedNames
+	shortest := float64(c.SuspicionMult) * max(1, math.Log10(float64(n))) * float64(c.ProbeInterval)
+	timeouts := time.Duration(float64(c.SuspicionMaxTimeoutMult+1) * shortest)
+	return timeouts + 10*c.ProbeInterval + time.Duration(n)*2*time.Millisecond, shortest > 0 && s.setup.ThirdPreset == ""
+}
+
 // healingBound returns H, the time after the last fault within which all member lists are right. The
 // caller holds s.mu.
 func (s *simulation) healingBound() time.Duration { return s.detectionBound() + 2*s.pushPullPeriod() }

@@ -22,6 +22,7 @@ func (s *simulation) inspect() {
 		s.checkMembers(p, tables[i])
 		s.locked(func() {
 			s.checkIncarnations(p, tables[i])
+			s.checkSuspicionsEnd(p, tables[i])
 			s.checkLimits(p, tables[i], metrics)
 			if p.App.numCallbacks == 0 && metrics["events_waiting"] == 0 {
 				s.checkEventsMatch(p, tables[i])
@@ -184,6 +185,22 @@ func (s *simulation) checkDetection() {
 		if s.isSubject(d.observer) {
 			s.expectWithin(checkDetection, d.took, bound, "the removal of %s, stopped at %s, on %s",
 				d.stopped.Name, d.stopped.App.stoppedAt, d.observer.Name)
+		}
+	}
+}
+
+// checkSuspicionsEnd checks the age of the suspicions of a process that has not stalled since they
+// began. The caller holds s.mu.
+func (s *simulation) checkSuspicionsEnd(p *process, table []node.Record) {
+	bound, isBounded := s.suspicionBound()
+	if !isBounded {
+		return
+	}
+	now := s.Net.Now()
+	isStall := func(f *fault) bool { return f.class == stall && f.affects(p.Number) }
+	for _, r := range table {
+		if r.SuspectFor > 0 && !s.history.hasFault(span{now - r.SuspectFor, now}, isStall) {
+			s.expectWithin(checkSuspicionEnds, r.SuspectFor, bound, "at %s, the suspicion of %s on %s", now, r.Name, p.Name)
 		}
 	}
 }

@@ -13,12 +13,13 @@ type Check string
 
 // The checks of the guarantees.
 const (
-	checkEventOrder   Check = "1 Events: order"
-	checkEventsMatch  Check = "1 Events: match Members"
-	checkIncarnations Check = "2 Incarnations"
-	checkAccuracy     Check = "3 Accuracy"
-	checkDetection    Check = "4 Detection"
-	checkHealing      Check = "5 Healing"
+	checkEventOrder    Check = "1 Events: order"
+	checkEventsMatch   Check = "1 Events: match Members"
+	checkIncarnations  Check = "2 Incarnations"
+	checkAccuracy      Check = "3 Accuracy"
+	checkDetection     Check = "4 Detection"
+	checkSuspicionEnds Check = "4 Detection: suspicions end"
+	checkHealing       Check = "5 Healing"
 
 	checkReliableOnce     Check = "6 Reliable messages: nil means delivered once"
 	checkReliableSucceeds Check = "6 Reliable messages: succeed between healthy nodes"
@@ -49,7 +50,8 @@ const (
 
 // Checks lists all checks.
 var Checks = []Check{
-	checkEventOrder, checkEventsMatch, checkIncarnations, checkAccuracy, checkDetection, checkHealing,
+	checkEventOrder, checkEventsMatch, checkIncarnations, checkAccuracy, checkDetection, checkSuspicionEnds,
+	checkHealing,
 	checkReliableOnce, checkReliableSucceeds, checkReliableOutage, checkBroadcastSent, checkBroadcastEnds,
 	checkLeaveBroadcasts, checkLeaveState, checkLeaveTimeout, checkLeaveCalm, checkLeaveTogether, checkLeaveOrder,
 	checkSettledKnows, checkSettledTime, checkConvergence, checkLimits, checkIdle,

@@ -5,6 +5,7 @@ package ours
 import (
 	"context"
 	"strings"
+	"time"
 
 	"github.com/memberlist/memberlist"
 	"github.com/memberlist/memberlist/lwwmap"
@@ -48,6 +49,9 @@ func (e extensions) Records() []node.Record {
 		records[i] = node.Record{
 			Name: n.Name, Addr: n.Address(), Meta: string(n.Meta), Incarnation: status.Incarnation,
 			IsMember: n.State == memberlist.StateAlive || n.State == memberlist.StateSuspect,
+		}
+		if n.State == memberlist.StateSuspect {
+			records[i].SuspectFor = time.Since(status.Since)
 		}
 	}
 	return records
