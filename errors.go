@@ -224,8 +224,9 @@ func (e *RemoteError) Unwrap() error {
 // delegate's error message. Nodes that do not recognize the prefix show the whole text.
 const rejectionPrefix = "rejected: "
 
-// remoteRefusals maps the responses that peers send for input that they cannot read (W48) to
-// sentinel errors. It matches on the text, because that is all that a response contains.
+// remoteRefusals maps to sentinel errors the responses that peers send for input that they cannot
+// read (W48), or for a state that is too large to send (W64). It matches on the text, because that
+// is all that a response contains.
 var remoteRefusals = []struct {
 	text string
 	kind error
@@ -234,6 +235,7 @@ var remoteRefusals = []struct {
 	{ErrEncrypted.Error(), ErrEncrypted},
 	{ErrDecrypt.Error(), ErrDecrypt},
 	{"is larger than limit (", ErrTooLarge},
+	{"over the limit of ", ErrTooLarge},
 	{"decompressed message is empty", ErrMalformed},
 	{"cannot decompress unknown algorithm ", ErrMalformed},
 	{ErrMalformed.Error(), ErrMalformed},

@@ -137,6 +137,8 @@ func TestRemoteErrorMapsTextToSentinel(t *testing.T) {
 		"no installed keys could decrypt the message":                                 ErrDecrypt,
 		"remote node state is larger than limit (20971521)":                           ErrTooLarge,
 		"decompressed message is larger than limit (41943040)":                        ErrTooLarge,
+		"user state of 20971521 bytes is over the limit of 20971520":                  ErrTooLarge,
+		"message of 990 bytes takes an encrypted frame of 1019, over the limit of 10": ErrTooLarge,
 		"decompressed message is empty":                                               ErrMalformed,
 		"cannot decompress unknown algorithm 7":                                       ErrMalformed,
 		"decompressing: malformed message: lzw: invalid code":                         ErrMalformed,

@@ -668,12 +668,8 @@ func TestPushPullOversizedStateFailsAtSender(t *testing.T) {
 			first.outbound.framer.maxFrameLen, second.outbound.framer.maxFrameLen = limit, limit
 			_, err := second.Join([]string{first.LocalNode().Address()})
 			require.ErrorContains(t, err, fmt.Sprint("over the limit of ", limit), "from %s", large)
-			if large == "n2" {
-				require.ErrorIs(t, err, ErrTooLarge)
-			} else {
-				remote := (*RemoteError)(nil)
-				require.ErrorAs(t, err, &remote)
-			}
+			require.ErrorIs(t, err, ErrTooLarge)
+			require.Equal(t, large == "n1", errors.As(err, new(*RemoteError)))
 			require.NotErrorIs(t, err, ErrLabelMismatch)
 		})
 	}
