@@ -851,9 +851,10 @@ func TestShutdownClosesStreamsBeingRejected(t *testing.T) {
 		}
 		synctest.Wait()
 		require.EqualValues(t, 1, m.server.numRejecting.Load())
+		require.NotEmpty(t, bubbleGoroutinesOf("*streamServer"))
 		require.Zero(t, measureDuration(func() { _ = m.Shutdown() }))
 		synctest.Wait()
-		require.Empty(t, bubbleGoroutinesOf("*streamManager"))
+		require.Empty(t, bubbleGoroutinesOf("*streamServer"))
 	})
 }
 
