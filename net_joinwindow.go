@@ -1,9 +1,9 @@
 package memberlist
 
 // This file implements flow control for the push/pulls of one Join or seed round. Seeds are
-// contacted concurrently, so that the timeouts of dead seeds overlap. However, each push/pull has
-// its own deadline on both sides, and large states that share a slow link would all miss it. The
-// join window therefore makes large transfers take turns.
+// contacted concurrently, so that the timeouts of dead seeds overlap. However, large states that
+// share a slow link could all fall below minStreamRate, or miss the fixed deadline of an older
+// seed. The join window therefore makes large transfers take turns.
 
 import (
 	"context"

@@ -27,7 +27,7 @@ const (
 )
 
 // The messages themselves do not bound these sizes. Without a limit, a peer could make a node
-// accumulate bytes until the stream's deadline.
+// accumulate bytes for as long as it keeps sending.
 const (
 	// maxStreamValue limits one MessagePack map.
 	maxStreamValue = 1 << 20
