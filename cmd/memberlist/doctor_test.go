@@ -783,7 +783,7 @@ func TestDoctorReportsUnusableKeyFile(t *testing.T) {
 		args := []string{"-key", key, a.LocalNode().Address()}
 
 		require.NoError(t, os.WriteFile(path, []byte(key+"\n"+key[1:]), 0o600))
-		time.Sleep(time.Hour)
+		time.Sleep(2 * rejectionWindow) // unlike a rejection, the fault does not expire
 		findings := n.runDoctor(append(args, n.closedAddr())...)
 		require.Contains(t, findings, "silent")
 		require.Equal(t, []string{"b"}, findings["key-file"].Nodes)
