@@ -71,7 +71,7 @@ kernel-quick: ## * processes under real faults; takes 10 minutes and needs root
 kernel: ## * kernel-quick with more faults; takes an hour
 	$(GO) run ./kernel/cmd/kernel -out results
 
-real-hosts: ## * the loss of hosts with real ckit and dskit; takes 15 minutes and needs root
+real-hosts: ## * lost hosts and rolling restarts with real ckit and dskit; takes 15 minutes and needs root
 	cd hosts && $(GO) test -count=1 -v -timeout 30m . -out ../results
 
 why: ## check that the why command identifies the causes of real faults; takes 20 minutes and needs root

@@ -1,7 +1,7 @@
-// Package hosts tests failure detection in real ckit and dskit, and so checks the models behind the
-// simulation's host profiles. Each node is a process in its own network namespace, built with either
-// this library or the library that it replaces. The test needs Linux, root and the command ip, and
-// takes about 15 minutes on an otherwise idle machine:
+// Package hosts tests failure detection and rolling restarts in real ckit and dskit, and so checks
+// the models behind the simulation's host profiles. Each node is a process in its own network
+// namespace, built with either this library or the library that it replaces. The test needs Linux,
+// root and the commands ip and setsid, and takes about 15 minutes on two otherwise idle cores:
 //
 //	go test -v -timeout 30m .
 //	go test -v -run /dskit.*/ours -runs 1 -logs ../../bin/logs .

@@ -2,9 +2,10 @@
 
 package hosts
 
-// This file runs the scenarios with both libraries, and checks and reports the results.
+// This file runs the scenarios with both libraries, and checks the results.
 
 import (
+	"cmp"
 	"flag"
 	"fmt"
 	"math"
@@ -22,8 +23,8 @@ import (
 )
 
 var (
-	numRuns  = flag.Int("runs", 6, "`number` of clusters for each scenario and library")
-	logDir   = flag.String("logs", "", "`directory` for the logs of the surviving nodes")
+	numRuns  = flag.Int("runs", 0, "`number` of clusters for each scenario and library; by default it depends on the scenario")
+	logDir   = flag.String("logs", "", "`directory` for the logs of the nodes")
 	checkout = flag.String("checkout", "../..", "`directory` of the version of this library to test")
 	outDir   string
 )
@@ -33,47 +34,47 @@ func init() { report.OutVar(&outDir, "`directory` for the table; by default it i
 type scenario struct {
 	application   string // the name of a program in cmd
 	size, numLost int
+	restarts      bool // a rolling restart of the survivors follows the loss
+	numRuns       int  // clusters for each library
 }
 
-var scenarios = []scenario{{"ckit", 6, 1}, {"ckit", 6, 3}, {"dskit", 12, 4}}
-
-// maxConcurrentRuns limits the clusters of one scenario and library. More would overload two cores.
-const maxConcurrentRuns = 3
-
-const intro = `
-The reference is v0.7.0 for ckit, and Grafana's fork for dskit. Each value is the median of %d runs,
-followed by the worst run in parentheses. False positives are summed over the runs.
-
-`
+// stages run one after another, because together they would overload two cores. The scenarios of a
+// stage run concurrently.
+var stages = [][]scenario{
+	{
+		{application: "ckit", size: 6, numLost: 1, numRuns: 6},
+		{application: "ckit", size: 6, numLost: 3, numRuns: 6},
+		{application: "dskit", size: 12, numLost: 4, numRuns: 6},
+	},
+	{
+		{application: "ckit", size: 40, numLost: 4, restarts: true, numRuns: 1},
+		{application: "dskit", size: 40, numLost: 4, restarts: true, numRuns: 1},
+	},
+}
 
 func TestVanishedHostsAreRemoved(t *testing.T) {
 	require.Zero(t, os.Geteuid(), "creating network namespaces requires root")
 	require.NoError(t, kernel.RemoveLeftovers())
 	ourPrograms, referencePrograms := build(t)
+	t.Setenv("GOMAXPROCS", "1") // keeps the idle threads of hundreds of nodes from spinning
 
-	// Both libraries run concurrently, so that they see the same load.
-	ours := make([]outcomes, len(scenarios))
-	reference := make([]outcomes, len(scenarios))
-	var running sync.WaitGroup
-	for i, s := range scenarios {
-		running.Go(func() { ours[i] = s.runAll(t, "ours", ourPrograms) })
-		running.Go(func() { reference[i] = s.runAll(t, "reference", referencePrograms) })
+	var results []*result
+	for _, stage := range stages {
+		// Both libraries run concurrently, so that they see the same load.
+		var running sync.WaitGroup
+		for _, s := range stage {
+			r := &result{scenario: s}
+			results = append(results, r)
+			running.Go(func() { r.ours = s.runAll(t, "ours", ourPrograms) })
+			running.Go(func() { r.reference = s.runAll(t, "reference", referencePrograms) })
+		}
+		running.Wait()
 	}
-	running.Wait()
 
-	rows := [][]string{{
-		"Scenario", "Detection, reference, s", "Detection, this library, s", "Ratio",
-		"False positives, reference", "False positives, this library",
-		"Log lines per node, reference", "Log lines per node, this library",
-		"Log lines per node in the last minute, reference", "Log lines per node in the last minute, this library",
-	}}
-	for i, s := range scenarios {
-		title := fmt.Sprintf("%s, %d of %d hosts lost", s.application, s.numLost, s.size)
-		rows = append(rows, tableRow(title, reference[i], ours[i]))
-		check(t, title, reference[i], ours[i])
+	for _, r := range results {
+		r.check(t)
 	}
-	text := report.Provenance("make real-hosts") + fmt.Sprintf(intro, *numRuns) + report.Table(1, rows...)
-	require.NoError(t, report.Write(outDir, "hosts.txt", text))
+	require.NoError(t, report.Write(outDir, "hosts.txt", report.Provenance("make real-hosts")+formatResults(results)))
 }
 
 // build returns the directories of the programs that use this library and the reference.
@@ -92,10 +93,35 @@ func build(t *testing.T) (ours, reference string) {
 	return ours, reference
 }
 
+// result holds the outcomes of a scenario with both libraries.
+type result struct {
+	scenario
+	reference, ours outcomes
+}
+
 // outcomes holds the results of all runs of a scenario with one library.
 type outcomes struct {
 	detection, logLines, lastLogLines []float64
+	dialRate, lastDialRate            []float64
 	numFalsePositives                 int
+
+	restartDuration, convergence []float64
+	numRestartFalsePositives     int
+}
+
+func (all *outcomes) addLoss(o lossOutcome) {
+	all.detection = append(all.detection, o.detection)
+	all.logLines = append(all.logLines, o.logLines)
+	all.lastLogLines = append(all.lastLogLines, o.lastLogLines)
+	all.dialRate = append(all.dialRate, o.dialRate)
+	all.lastDialRate = append(all.lastDialRate, o.lastDialRate)
+	all.numFalsePositives += o.numFalsePositives
+}
+
+func (all *outcomes) addRestart(o restartOutcome) {
+	all.restartDuration = append(all.restartDuration, o.duration)
+	all.convergence = append(all.convergence, o.convergence)
+	all.numRestartFalsePositives += o.numFalsePositives
 }
 
 func (s scenario) runAll(t *testing.T, library, programs string) outcomes {
@@ -104,20 +130,23 @@ func (s scenario) runAll(t *testing.T, library, programs string) outcomes {
 		all     outcomes
 		running sync.WaitGroup
 	)
-	slots := make(chan struct{}, maxConcurrentRuns)
-	runOnce := func(t *testing.T) {
-		slots <- struct{}{}
-		t.Cleanup(func() { <-slots })
-		o := startCluster(t, filepath.Join(programs, s.application), s.size).lose(s.numLost)
-		t.Logf("%+v", o)
+	record := func(add func()) {
 		mu.Lock()
 		defer mu.Unlock()
-		all.detection = append(all.detection, o.detection)
-		all.logLines = append(all.logLines, o.logLines)
-		all.lastLogLines = append(all.lastLogLines, o.lastLogLines)
-		all.numFalsePositives += o.numFalsePositives
+		add()
 	}
-	for run := range *numRuns {
+	runOnce := func(t *testing.T) {
+		c := startCluster(t, filepath.Join(programs, s.application), s.size, s.numSpareHosts())
+		loss := c.lose(s.numLost)
+		t.Logf("%+v", loss)
+		record(func() { all.addLoss(loss) })
+		if s.restarts {
+			restart := c.restartAll()
+			t.Logf("%+v", restart)
+			record(func() { all.addRestart(restart) })
+		}
+	}
+	for run := range cmp.Or(*numRuns, s.numRuns) {
 		name := fmt.Sprintf("%s-%d-of-%d/%s/%d", s.application, s.numLost, s.size, library, run+1)
 		running.Go(func() { t.Run(name, runOnce) })
 	}
@@ -125,35 +154,46 @@ func (s scenario) runAll(t *testing.T, library, programs string) outcomes {
 	return all
 }
 
+// numSpareHosts returns the number of hosts that the restart needs.
+func (s scenario) numSpareHosts() int {
+	if s.restarts {
+		return s.size - s.numLost
+	}
+	return 0
+}
+
+func (s scenario) lossTitle() string {
+	return fmt.Sprintf("%s, %d of %d hosts lost", s.application, s.numLost, s.size)
+}
+
+func (s scenario) restartTitle() string {
+	return fmt.Sprintf("%s, rolling restart of %d nodes", s.application, s.size-s.numLost)
+}
+
+// singleRunTolerance is the time by which two runs may differ only because their probes fall at
+// different moments.
+const singleRunTolerance = 2 * probeInterval
+
 // check compares this library's median with the reference's worst run, because the medians of so few
 // runs often differ by more than a tenth by chance.
-func check(t *testing.T, title string, reference, ours outcomes) {
-	assert.Zero(t, ours.numFalsePositives, "%s: false positives", title)
-	assert.NotContains(t, ours.detection, math.Inf(1), "%s: a vanished host stayed a member", title)
-	if len(ours.detection) == 0 || len(reference.detection) == 0 {
-		return
+func (r result) check(t *testing.T) {
+	ours, reference := r.ours, r.reference
+	loss, restart := r.lossTitle(), r.restartTitle()
+	assert.Zero(t, ours.numFalsePositives, "%s: false positives", loss)
+	assert.NotContains(t, ours.detection, math.Inf(1), "%s: a vanished host stayed a member", loss)
+	if len(ours.detection) > 0 && len(reference.detection) > 0 {
+		limit := 1.1 * worst(reference.detection)
+		if len(reference.detection) == 1 {
+			limit += singleRunTolerance.Seconds()
+		}
+		assert.LessOrEqual(t, median(ours.detection), limit, "%s: detection time", loss)
+		assert.LessOrEqual(t, median(ours.logLines), 2*worst(reference.logLines), "%s: log lines", loss)
 	}
-	assert.LessOrEqual(t, median(ours.detection), 1.1*worst(reference.detection), "%s: detection time", title)
-	assert.LessOrEqual(t, median(ours.logLines), 2*worst(reference.logLines), "%s: log lines", title)
-}
 
-func tableRow(title string, reference, ours outcomes) []string {
-	return []string{
-		title, summarize(reference.detection), summarize(ours.detection),
-		report.Number(median(ours.detection) / median(reference.detection)),
-		fmt.Sprint(reference.numFalsePositives), fmt.Sprint(ours.numFalsePositives),
-		summarize(reference.logLines), summarize(ours.logLines),
-		summarize(reference.lastLogLines), summarize(ours.lastLogLines),
+	assert.Zero(t, ours.numRestartFalsePositives, "%s: false positives", restart)
+	assert.NotContains(t, ours.convergence, math.Inf(1), "%s: the member lists stayed wrong", restart)
+	if len(ours.convergence) > 0 && len(reference.convergence) > 0 {
+		limit := worst(reference.convergence) + singleRunTolerance.Seconds()
+		assert.LessOrEqual(t, median(ours.convergence), limit, "%s: time to converge", restart)
 	}
-}
-
-func median(values []float64) float64 { return report.Quantile(values, 0.5) }
-func worst(values []float64) float64  { return report.Quantile(values, 1) }
-
-func summarize(values []float64) string {
-	text := report.Number(median(values))
-	if worst(values) > median(values) {
-		text += " (" + report.Number(worst(values)) + ")"
-	}
-	return text
 }

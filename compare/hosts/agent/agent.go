@@ -17,34 +17,42 @@ type Node interface {
 	// SetPeers passes the current result of service discovery. The first call joins the peers.
 	SetPeers(addrs []string) error
 
-	// Members returns the names of the members. A node's name is its address.
+	// Members returns the addresses of the members.
 	Members() []string
+
+	// Stop leaves the cluster and shuts the node down.
+	Stop() error
 }
 
 // Request is a line of the standard input. The response is the result of Members.
 type Request struct {
 	Peers []string // if not empty, the argument for SetPeers
+	Stop  bool     // stop the node and exit, without a response
 }
 
-// Main starts a node at the address in the first argument, and serves requests until the standard
-// input ends. The node logs to the standard error at the level info.
-func Main(start func(netip.AddrPort, log.Logger) (Node, error)) {
+// StartFunc starts a node of an application.
+type StartFunc func(name string, addr netip.AddrPort, logger log.Logger) (Node, error)
+
+// Main starts a node with the name and address in the arguments, and serves requests until the
+// standard input ends or a request stops the node. The node logs to the standard error at the level
+// info.
+func Main(start StartFunc) {
 	if err := run(start); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
 }
 
-func run(start func(netip.AddrPort, log.Logger) (Node, error)) error {
-	if len(os.Args) != 2 {
-		return fmt.Errorf("usage: %s IP:PORT", os.Args[0])
+func run(start StartFunc) error {
+	if len(os.Args) != 3 {
+		return fmt.Errorf("usage: %s NAME IP:PORT", os.Args[0])
 	}
-	addr, err := netip.ParseAddrPort(os.Args[1])
+	addr, err := netip.ParseAddrPort(os.Args[2])
 	if err != nil {
 		return err
 	}
 	logger := log.With(log.NewLogfmtLogger(log.NewSyncWriter(os.Stderr)), "ts", log.DefaultTimestampUTC)
-	node, err := start(addr, level.NewFilter(logger, level.AllowInfo()))
+	node, err := start(os.Args[1], addr, level.NewFilter(logger, level.AllowInfo()))
 	if err != nil {
 		return err
 	}
@@ -53,6 +61,9 @@ func run(start func(netip.AddrPort, log.Logger) (Node, error)) error {
 		var request Request
 		if err := json.Unmarshal(lines.Bytes(), &request); err != nil {
 			return err
+		}
+		if request.Stop {
+			return node.Stop()
 		}
 		if len(request.Peers) > 0 {
 			if err := node.SetPeers(request.Peers); err != nil {

@@ -27,7 +27,7 @@ type node struct {
 	peers  atomic.Pointer[[]string]
 }
 
-func start(addr netip.AddrPort, logger log.Logger) (agent.Node, error) {
+func start(name string, addr netip.AddrPort, logger log.Logger) (agent.Node, error) {
 	listener, err := net.Listen("tcp", addr.String())
 	if err != nil {
 		return nil, err
@@ -35,7 +35,7 @@ func start(addr netip.AddrPort, logger log.Logger) (agent.Node, error) {
 	var protocols http.Protocols
 	protocols.SetUnencryptedHTTP2(true)
 	client := &http.Client{Transport: &http.Transport{Protocols: &protocols}}
-	n, err := ckit.NewNode(client, ckit.Config{Name: addr.String(), AdvertiseAddr: addr.String(), Log: logger})
+	n, err := ckit.NewNode(client, ckit.Config{Name: name, AdvertiseAddr: addr.String(), Log: logger})
 	if err != nil {
 		return nil, err
 	}
@@ -50,24 +50,33 @@ func (n *node) SetPeers(addrs []string) error {
 	if previous != nil {
 		return nil
 	}
+	n.join()
 	go n.rejoin()
-	return n.ckit.Start(addrs)
+	return nil
+}
+
+// join only logs a failure, such as a conflict with the node's former address, because rejoin
+// retries it.
+func (n *node) join() {
+	if err := n.ckit.Start(*n.peers.Load()); err != nil {
+		level.Error(n.logger).Log("msg", "joining failed", "err", err)
+	}
 }
 
 func (n *node) rejoin() {
 	time.Sleep(rand.N(rejoinInterval))
 	for {
-		if err := n.ckit.Start(*n.peers.Load()); err != nil {
-			level.Error(n.logger).Log("msg", "rejoining failed", "err", err)
-		}
+		n.join()
 		time.Sleep(rejoinInterval)
 	}
 }
 
 func (n *node) Members() []string {
-	var names []string
+	var addrs []string
 	for _, peer := range n.ckit.Peers() {
-		names = append(names, peer.Name)
+		addrs = append(addrs, peer.Addr)
 	}
-	return names
+	return addrs
 }
+
+func (n *node) Stop() error { return n.ckit.Stop() }

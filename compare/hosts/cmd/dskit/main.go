@@ -32,11 +32,10 @@ type node struct {
 	joined bool
 }
 
-func start(addr netip.AddrPort, logger log.Logger) (agent.Node, error) {
+func start(name string, addr netip.AddrPort, logger log.Logger) (agent.Node, error) {
 	var config memberlist.KVConfig
 	flagext.DefaultValues(&config)
-	config.NodeName = addr.String()
-	config.RandomizeNodeName = false
+	config.NodeName = name // dskit appends a random suffix, so a restarted node has a new name
 	config.TCPTransport.BindAddrs = []string{addr.Addr().String()}
 	config.TCPTransport.BindPort = int(addr.Port())
 	config.Codecs = []codec.Codec{heartbeatCodec{}}
@@ -48,9 +47,9 @@ func start(addr netip.AddrPort, logger log.Logger) (agent.Node, error) {
 	if err := store.AwaitRunning(context.Background()); err != nil {
 		return nil, err
 	}
-	go writeHeartbeats(store, config.NodeName, logger)
-	names := template.Must(template.New("names").Parse("{{range .SortedMembers}}{{.Name}} {{end}}"))
-	return &node{store: store, status: memberlist.NewHTTPStatusHandler(service, names)}, nil
+	go writeHeartbeats(store, name, logger)
+	addrs := template.Must(template.New("addrs").Parse("{{range .SortedMembers}}{{.Address}} {{end}}"))
+	return &node{store: store, status: memberlist.NewHTTPStatusHandler(service, addrs)}, nil
 }
 
 func writeHeartbeats(store *memberlist.KV, name string, logger log.Logger) {
@@ -79,4 +78,9 @@ func (n *node) Members() []string {
 	page := httptest.NewRecorder()
 	n.status.ServeHTTP(page, httptest.NewRequest(http.MethodGet, "/", nil))
 	return strings.Fields(page.Body.String())
+}
+
+func (n *node) Stop() error {
+	n.store.StopAsync()
+	return n.store.AwaitTerminated(context.Background())
 }
