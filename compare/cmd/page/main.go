@@ -4,11 +4,13 @@ package main
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"log"
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"unicode/utf8"
 
@@ -27,6 +29,9 @@ type section struct {
 	header []string
 	cells  []int // for each header, the index of its column in the results file
 	rows   []rowSelector
+
+	// optionalRows follow rows if the results file has them. A section without any row is omitted.
+	optionalRows []rowSelector
 }
 
 // rowSelector is a row of the page: its label, and a regular expression that selects one row of the
@@ -67,8 +72,11 @@ func renderPage(results string) (string, error) {
 			provenance += fmt.Sprintf(" Runs per scenario: %d.", n)
 		}
 		table := [][]string{append([]string{""}, s.header...)}
-		for _, p := range s.rows {
+		for n, p := range slices.Concat(s.rows, s.optionalRows) {
 			cells, err := findRow(rows, p.pattern)
+			if n >= len(s.rows) && errors.Is(err, errNoRow) {
+				continue
+			}
 			if err != nil {
 				return "", fmt.Errorf("%s: %w", s.file, err)
 			}
@@ -80,6 +88,9 @@ func renderPage(results string) (string, error) {
 				}
 			}
 			table = append(table, row)
+		}
+		if len(table) == 1 {
+			continue
 		}
 		fmt.Fprintf(&b, "\n## %s\n\n%s\n\n%s\n%s\n", s.title, wrap(s.text), report.Table(1, table...), wrap(provenance))
 	}
@@ -132,6 +143,8 @@ func tableRows(text string) (rows [][]string) {
 	return rows
 }
 
+var errNoRow = errors.New("no row matches")
+
 // findRow returns the row that matches pattern. It is an error if none or several do.
 func findRow(rows [][]string, pattern string) ([]string, error) {
 	re, err := regexp.Compile(pattern)
@@ -144,7 +157,10 @@ func findRow(rows [][]string, pattern string) ([]string, error) {
 			found = append(found, cells)
 		}
 	}
-	if len(found) != 1 {
+	if len(found) == 0 {
+		return nil, fmt.Errorf("%w %q", errNoRow, pattern)
+	}
+	if len(found) > 1 {
 		return nil, fmt.Errorf("%d rows match %q", len(found), pattern)
 	}
 	return found[0], nil

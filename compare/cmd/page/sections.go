@@ -102,6 +102,29 @@ var sections = []section{
 			{"ckit, 3 of 6 hosts vanish", `^ckit, 3 of 6`},
 			{"dskit, 4 of 12 hosts vanish", `^dskit, 4 of 12`},
 		},
+		optionalRows: []rowSelector{
+			{"ckit, 4 of 40 hosts vanish (one run)", `^ckit, 4 of 40`},
+			{"dskit, 4 of 40 hosts vanish (one run)", `^dskit, 4 of 40`},
+		},
+	},
+	{
+		title: "Rolling restart of real ckit and dskit",
+		text: "After 4 of 40 hosts have vanished, the survivors restart in batches of four, with 5 s " +
+			"between batches. Each node leaves, its address vanishes, and it starts again at a new " +
+			"address. A ckit node keeps its name, and a dskit node gets a new one. The time to " +
+			"converge runs from the last restart. Each library has one run.",
+		file: "hosts.txt",
+		header: []string{
+			"Time to converge, reference, s",
+			"Time to converge, this library, s",
+			"False positives, reference",
+			"False positives, this library",
+		},
+		cells: []int{3, 4, 5, 6},
+		optionalRows: []rowSelector{
+			{"ckit", `^ckit, rolling restart`},
+			{"dskit", `^dskit, rolling restart`},
+		},
 	},
 	{
 		title: "Faster detection",
