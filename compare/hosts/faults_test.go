@@ -17,7 +17,7 @@ import (
 
 const (
 	detectionTimeout   = 5 * time.Minute
-	convergenceTimeout = 3 * time.Minute
+	convergenceTimeout = 2 * time.Minute
 	stopTimeout        = time.Minute // dskit waits for up to 30 s
 	restartBatchSize   = 4
 )

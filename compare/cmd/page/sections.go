@@ -112,7 +112,7 @@ var sections = []section{
 		text: "After 4 of 40 hosts have vanished, the survivors restart in batches of four, with 5 s " +
 			"between batches. Each node leaves, its address vanishes, and it starts again at a new " +
 			"address. A ckit node keeps its name, and a dskit node gets a new one. The time to " +
-			"converge runs from the last restart. Each library has one run.",
+			"converge runs from the last restart, and its limit is 2 min. Each library has one run.",
 		file: "hosts.txt",
 		header: []string{
 			"Time to converge, reference, s",
