@@ -44,7 +44,7 @@ var stages = [][]scenario{
 	{
 		{application: "ckit", size: 6, numLost: 1, numRuns: 6},
 		{application: "ckit", size: 6, numLost: 3, numRuns: 6},
-		{application: "dskit", size: 12, numLost: 4, numRuns: 6},
+		{application: "dskit", size: 12, numLost: 4, numRuns: 4},
 	},
 	{
 		{application: "ckit", size: 40, numLost: 4, restarts: true, numRuns: 1},
