@@ -55,28 +55,37 @@ func (s *simulation) keepsRunning(p *process) bool {
 	return p.App.stoppedAt >= s.stopBeganAt && s.setup.NotifyMsgDelay <= maxDelay
 }
 
-// checkBroadcast checks a write that a process has queued in a TransmitLimitedQueue.
+// checkBroadcast checks a write that a process has queued in a TransmitLimitedQueue or a Broadcaster.
 func (s *simulation) checkBroadcast(w *write) {
-	if s.setup.App != appQueue || !w.isQueued || !s.isSubject(w.origin) {
+	isInQueue := s.setup.App == appQueue && w.isQueued
+	isInBroadcaster := s.setup.hasMap() && w.size <= maxBroadcastSize
+	if !s.isSubject(w.origin) || !(isInQueue || isInBroadcaster) {
 		return
 	}
-	s.expect(checkBroadcastEnds, w.numFinished <= 1, "%s is finished %d times", w, w.numFinished)
+	if isInQueue {
+		s.expect(checkBroadcastEnds, w.numFinished <= 1, "%s is finished %d times", w, w.numFinished)
+	}
 	if !s.setup.isLossless() || s.plan.isForged() || s.plan.hasStep(stepReplay) {
 		return
 	}
 	firstAt, lastAt := never, time.Duration(0)
 	for _, p := range s.processes {
-		if p != w.origin {
-			firstAt = min(firstAt, p.App.replica.received.since(w))
-			lastAt = max(lastAt, p.App.replica.direct[w.id].to)
+		if p == w.origin {
+			continue
 		}
+		arrivals := p.App.replica.received
+		if isInBroadcaster {
+			arrivals = p.App.replica.held // a map does not report how a write has arrived
+		}
+		firstAt = min(firstAt, arrivals.since(w))
+		lastAt = max(lastAt, p.App.replica.direct[w.id].to)
 	}
 	bound := s.broadcastBound(w.at)
 	sending := span{w.at, w.at + bound}
 	if s.history.isCalm(sending, w.origin.Number) && sending.to < w.origin.App.stoppedAt && s.hasPeerAt(w.origin, w.at) {
 		s.expectWithin(checkBroadcastSent, firstAt-w.at, bound, "the first arrival of %s", w)
 	}
-	if w.replacedAt == never {
+	if !isInQueue || w.replacedAt == never {
 		return
 	}
 	inFlight := span{w.replacedAt, w.replacedAt + s.broadcastBound(w.replacedAt)}
@@ -119,12 +128,39 @@ func (s *simulation) checkSettled(c *call) {
 	if joinedAt > waiting.to {
 		return
 	}
-	bound := s.pushPullPeriod() + 10*s.setup.config.ProbeInterval + numTransfers*s.transferTime(waiting.to)
+	bound := s.settlingBound(waiting.to)
 	settling := span{joinedAt, min(waiting.to, joinedAt+bound)}
 	hasWaitedEnough := c.err == nil || settling.to < waiting.to
 	if hasWaitedEnough && s.fitsInStream() && s.history.isCalm(settling, p.Number) && s.history.isHealthy(p.Number, span{settling.from + 1, settling.to}) {
 		s.expectWithin(checkSettledTime, waiting.to-joinedAt, bound, "%s", c)
 	}
+}
+
+// settlingBound returns the time after the join within which a node settles, for the data that exists
+// at a time. The caller holds s.mu.
+func (s *simulation) settlingBound(at time.Duration) time.Duration {
+	return s.pushPullPeriod() + 10*s.setup.config.ProbeInterval + numTransfers*s.transferTime(at)
+}
+
+// awaitSettled keeps the cluster calm until a process that has joined has settled, or has had enough
+// time to. A late return from WaitSettled counts only if nothing else has happened in the meantime.
+func (s *simulation) awaitSettled(p *process) {
+	if !s.isSubject(p) || !s.setup.isOrdinary() {
+		return
+	}
+	for s.isSettling(p) {
+		s.advance(time.Second)
+	}
+}
+
+// isSettling reports whether a process has joined, and still has time to return from WaitSettled.
+func (s *simulation) isSettling(p *process) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	now := s.Net.Now()
+	settling := span{p.App.joinedAt, p.App.joinedAt + s.settlingBound(now)}
+	isWaiting := func(c *call) bool { return c.caller == p && c.to == never }
+	return settling.contains(now) && slices.ContainsFunc(s.callsOf(callWaitSettled), isWaiting)
 }
 
 // startsWithOthers reports whether another process had not joined yet while p waited to settle.
