@@ -43,6 +43,7 @@ func (d *delegate) enqueueInLibrary(w *write, tag byte) {
 			defer s.mu.Unlock()
 			w.numFinished++
 			if w.numFinished == 1 {
+				w.finishedAt = s.Net.Now()
 				close(w.finished)
 			}
 		}

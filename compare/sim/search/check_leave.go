@@ -14,15 +14,37 @@ func (s *simulation) checkLeave(c *call) {
 	}
 	s.checkLeaveDuration(c)
 	s.checkLeaveOrder(c)
-	if s.setup.hasMap() || s.setup.neverRunsEmpty() || s.setup.Intent || !s.promisesData(c) {
+	if s.setup.hasMap() || s.setup.neverRunsEmpty() || !s.promisesData(c) {
 		return
 	}
-	for _, w := range c.lastWrites {
+	for _, w := range s.broadcastsBefore(c) {
+		// An application's own queue does not report when it is done with a write.
+		isStillQueued := w.at == c.from || (s.setup.App == appQueue && (w.numFinished == 0 || w.finishedAt > c.from))
+		if !isStillQueued {
+			continue
+		}
 		arrives := slices.ContainsFunc(s.processes, func(p *process) bool {
-			return p != c.caller && p.App.replica.held.since(w) != never
+			return p != c.caller && s.countsAsRecipient(p, c) && p.App.replica.held.since(w) != never
 		})
-		s.expect(checkLeaveBroadcasts, arrives || !w.isQueued, "%s returns nil, but %s is lost", c, w)
+		s.expect(checkLeaveBroadcasts, arrives, "%s returns nil, but no member that stays has %s", c, w)
 	}
+}
+
+// broadcastsBefore returns the writes that a process has queued as broadcasts before a call.
+func (s *simulation) broadcastsBefore(c *call) (writes []*write) {
+	for _, w := range s.writes {
+		if w.origin == c.caller && w.isQueued && w.at <= c.from {
+			writes = append(writes, w)
+		}
+	}
+	return writes
+}
+
+// countsAsRecipient reports whether a call to Leave may hand its data to a process. It may not if the
+// process is already leaving, unless that process runs an older version, which may be unable to decline.
+func (s *simulation) countsAsRecipient(p *process, c *call) bool {
+	leave := p.App.lastLeave
+	return leave == nil || leave.from > c.from || !s.isSubject(p)
 }
 
 // promisesData reports whether a member that stays must have the data of a node that has called Leave.
@@ -104,8 +126,9 @@ func (s *simulation) checkLeaveDuration(c *call) {
 	}
 	transfers := numTransfers * s.transferTime(c.from)
 	if c.kind == callClusterStop {
-		if s.isHealedAtStop {
-			s.expectWithin(checkLeaveTogether, c.length(), 5*time.Second+transfers, "%s", c)
+		// With a shorter timeout, this check could not fail.
+		if bound := 5*time.Second + transfers; s.isHealedAtStop && bound < c.timeout {
+			s.expectWithin(checkLeaveTogether, c.length(), bound, "%s", c)
 		}
 		return
 	}
@@ -124,12 +147,13 @@ func (s *simulation) checkLeaveOrder(c *call) {
 	if !applies || !s.history.isCalm(c.span, c.caller.Number) {
 		return
 	}
+	writes := s.broadcastsBefore(c)
 	for _, p := range s.processes {
 		removedAt := p.App.removedAt(c.caller, c.from)
 		if p == c.caller || !s.isSubject(p) || removedAt == never {
 			continue
 		}
-		for _, w := range c.lastWrites {
+		for _, w := range writes {
 			if arrivals, isDirect := p.App.replica.direct[w.id]; isDirect {
 				s.expect(checkLeaveOrder, p.App.replica.held.since(w) <= removedAt,
 					"%s gets %s from its origin %s after NotifyLeave", p.Name, w, arrivals.from-removedAt)

@@ -28,6 +28,7 @@ type write struct {
 	replacedAt  time.Duration // when the origin wrote the key again
 	isQueued    bool          // the origin has queued the write as a broadcast
 	finished    chan struct{} // closed when the origin's TransmitLimitedQueue is done with it
+	finishedAt  time.Duration // when that happened
 	numFinished int
 }
 
