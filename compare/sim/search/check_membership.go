@@ -5,6 +5,7 @@ package search
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/memberlist/memberlist/compare/internal/node"
@@ -108,14 +109,26 @@ func (s *simulation) checkIncarnations(p *process, table []node.Record) {
 			reached := s.slots[number].maxIncarnation
 			s.expect(checkIncarnations, is.Incarnation <= reached, "%s has %+v, which has only reached %d", p.Name, is, reached)
 		}
-		hasRestarted := exists && s.slots[number].numStarts > 1
-		if wasKnown && is.Addr == was.Addr && !hasRestarted {
+		if wasKnown && s.isSameProcess(was, is) {
 			hasReturned := is.IsMember && !was.IsMember
 			advances := is.Incarnation > was.Incarnation || (is.Incarnation == was.Incarnation && !hasReturned)
 			s.expect(checkIncarnations, advances, "at %s, %s goes back from %+v to %+v", s.Net.Now(), p.Name, was, is)
 		}
 	}
 	p.App.lastRecords = records
+}
+
+// isSameProcess reports whether two records of one name are known to describe the same process. After a
+// restart, only the metadata shows that. The caller holds s.mu.
+func (s *simulation) isSameProcess(a, b node.Record) bool {
+	if a.Addr != b.Addr {
+		return false
+	}
+	if number, exists := s.numberOf(a.Name); !exists || s.slots[number].numStarts <= 1 {
+		return true
+	}
+	life, _, hasLife := strings.Cut(a.Meta, ",") // see app.metadata
+	return hasLife && strings.HasPrefix(b.Meta, life+",") && !s.plan.isForged()
 }
 
 // falsePositives returns the events in which one node reported another as gone, although neither had

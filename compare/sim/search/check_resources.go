@@ -14,8 +14,13 @@ import (
 func (s *simulation) checkLimits(p *process, table []node.Record, metrics map[string]float64) {
 	numNames := len(s.slots) + s.numForgedNames
 	s.expect(checkLimits, len(table) <= numNames, "%s has %d records, but only %d names exist", p.Name, len(table), numNames)
+	for i := 1; i < len(table); i++ { // the table is sorted by name
+		if table[i].Name == table[i-1].Name {
+			s.expect(checkLimits, false, "%s has two records of %s", p.Name, table[i].Name)
+		}
+	}
 	for name, limit := range map[string]int{
-		"broadcast_queue":       4 * numNames,
+		"broadcast_queue":       numNames + 1, // one update about each node, and a refutation
 		"events_waiting":        8192,
 		"user_messages_waiting": max(1024, s.setup.config.HandoffQueueDepth),
 		"packets_waiting":       3 * 1024,
@@ -66,20 +71,19 @@ func (s *simulation) observeActivity() string {
 		maxGoroutines = 20 // per node, including those of the simulation
 	)
 	running := s.Running()
-	countSends := func() (total float64) {
-		for _, p := range running {
-			metrics := p.App.extensions.Metrics()
-			total += metrics["packets_sent_total"] + metrics["streams_opened_total"]
-		}
-		return total
+	countSends := func(metrics map[string]float64) float64 {
+		return metrics["packets_sent_total"] + metrics["streams_opened_total"]
 	}
-	before := countSends()
+	before := make([]float64, len(running))
+	for i, p := range running {
+		before[i] = countSends(p.App.extensions.Metrics())
+	}
 	s.advance(numIntervals * s.setup.config.ProbeInterval)
-	if rate := (countSends() - before) / numIntervals / float64(len(running)); rate > maxSends {
-		return fmt.Sprintf("%.1f sends per node and probe interval", rate)
-	}
-	for _, p := range running {
+	for i, p := range running {
 		metrics := p.App.extensions.Metrics()
+		if rate := (countSends(metrics) - before[i]) / numIntervals; rate > maxSends {
+			return fmt.Sprintf("%s sends %.1f times per probe interval", p.Name, rate)
+		}
 		for _, name := range []string{"broadcast_queue", "events_waiting", "user_messages_waiting", "streams_memory_bytes"} {
 			if metrics[name] > 0 {
 				return fmt.Sprintf("%s has %s = %g", p.Name, name, metrics[name])
