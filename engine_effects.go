@@ -20,6 +20,7 @@ type effectRunner struct {
 	rejoin     func()             // contacts the seeds
 	roundTrips *lane[roundTrip]   // calls NotifyPingComplete
 	gossipLane *lane[gossipRound] // calls SelectNodes and GetBroadcasts
+	polled     polledRound        // used only on the gossip lane
 
 	// lastSelection is the most recent result of SelectNodes for gossip. It supplies the targets
 	// for membership updates while the gossip lane is busy.
@@ -38,6 +39,8 @@ func (r *effectRunner) run(fx *effects) {
 	for _, done := range fx.signals { // after the packets, because a waiter may call Shutdown
 		close(done)
 	}
+	// A stuck lane does not start rounds, so every step has to check for it.
+	r.gossipLane.warnIfStuck(r.log, "Config.Delegate: GetBroadcasts, or Config.NodeSelection,")
 	r.runGossipRound(fx)
 	if fx.metrics.probeEnded {
 		r.gossipUserBroadcastsAfterProbe()

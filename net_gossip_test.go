@@ -267,6 +267,139 @@ func TestGossipPollsIdleDelegateOncePerRound(t *testing.T) {
 	}
 }
 
+// startPolledNode starts a node whose Delegate calls onCall and has nothing to send, and returns
+// when the node has a peer and no updates left. Gossip is its only frequent task.
+func startPolledNode(c *testCluster, name string, onCall func(), changes ...func(*Config)) (*Memberlist, *fakePeer) {
+	m := c.addNode(name, noBackgroundWork, func(cfg *Config) {
+		cfg.GossipInterval = 200 * time.Millisecond
+		cfg.Delegate = &hookDelegate{broadcasts: func(int, int) [][]byte { onCall(); return nil }}
+		for _, change := range changes {
+			change(cfg)
+		}
+	})
+	p := c.addFakePeer(name+"-peer", nil)
+	p.announceTo(m)
+	time.Sleep(time.Minute)
+	return m, p
+}
+
+// An empty round does not take a step of the core, so it neither sets the alarm nor wakes the timer
+// goroutine.
+func TestGossipPollsIdleDelegateWithoutCore(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		var numCalls atomic.Int64
+		m, _ := startPolledNode(newTestCluster(t), "n1", func() { numCalls.Add(1) })
+		numCalls.Store(0)
+		numSteps := m.engine.numSteps.Load()
+		time.Sleep(10 * time.Second)
+		require.InDelta(t, 50, numCalls.Load(), 1)
+		require.Less(t, m.engine.numSteps.Load()-numSteps, uint64(10), "only a probe may have been due")
+	})
+}
+
+// The rounds keep their rate while they move between the gossip lane and the timer goroutine.
+func TestGossipPollingAlternatesWithScheduledRounds(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		calls := make(chan time.Time, 1000)
+		m, _ := startPolledNode(newTestCluster(t), "n1", func() { calls <- time.Now() })
+		for range 5 {
+			require.NoError(t, m.UpdateNode(time.Minute))
+			time.Sleep(1010 * time.Millisecond)
+		}
+		require.Greater(t, len(calls), 300)
+		for last := <-calls; len(calls) > 0; {
+			next := <-calls
+			require.InDelta(t, 200*time.Millisecond, next.Sub(last), float64(20*time.Millisecond))
+			last = next
+		}
+	})
+}
+
+// A GetBroadcasts that blocks in a polled round also blocks the polling. The node still reports the
+// callback, and gossips its membership updates.
+func TestGossipContinuesWhilePolledDelegateBlocks(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		var blocks atomic.Bool
+		var logs logBuffer
+		m, p := startPolledNode(newTestCluster(t), "n1", func() {
+			if blocks.Load() {
+				<-t.Context().Done()
+			}
+		}, func(cfg *Config) {
+			cfg.LogOutput = &logs
+			cfg.QueueCheckInterval = time.Second // like a probe, a step that notices the callback
+		})
+		blocks.Store(true)
+		time.Sleep(time.Minute)
+		requireLen(t, logs.containing("GetBroadcasts"), 1)
+
+		p.clearReceived()
+		require.NoError(t, m.UpdateNode(5*time.Second))
+		synctest.Wait()
+		require.NotEmpty(t, p.received(aliveMsg))
+	})
+}
+
+// The targets of an empty round are not reused once the membership has changed, even if no update
+// is gossiped about the change.
+func TestGossipPollingFollowsMembership(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		queue := newTestQueue(1, 1)
+		m, p := startPolledNode(c, "n1", nil, func(cfg *Config) {
+			cfg.Delegate = &hookDelegate{broadcasts: queue.GetBroadcasts}
+		})
+		m.engine.step(func(c *core, now instant) {
+			peer := c.memberOrRecent(borrow("n1-peer"))
+			n := peer.node
+			c.transition(now, peer, newNode(n.Name, n.Addr, n.Port, nil, n.vsn(), StateLeft), peer.incarnation, n.Name, fromMessage)
+		})
+		queue.QueueBroadcast(&uniqueBroadcast{plainBroadcast{msg: []byte("a")}})
+		time.Sleep(time.Second)
+		require.Empty(t, p.received(userMsg))
+		require.Equal(t, 1, queue.NumQueued())
+	})
+}
+
+// A round that falls into a slow call is skipped, rather than started when the call returns.
+func TestGossipPollingSkipsRoundsOfSlowDelegate(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		var numCalls atomic.Int64
+		startPolledNode(newTestCluster(t), "n1", func() {
+			numCalls.Add(1)
+			time.Sleep(250 * time.Millisecond)
+		})
+		numCalls.Store(0)
+		time.Sleep(10 * time.Second)
+		require.InDelta(t, 25, numCalls.Load(), 1)
+	})
+}
+
+// Nodes that are created together do not poll their Delegates at the same time.
+func TestGossipPollingIsNotInStep(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		const numNodes = 5
+		var polledAt sync.Map
+		var isIdle atomic.Bool
+		newTestCluster(t).grow(numNodes, func(cfg *Config) {
+			cfg.Delegate = &hookDelegate{broadcasts: func(int, int) [][]byte {
+				if isIdle.Load() {
+					polledAt.Store(time.Now().UnixNano(), true)
+				}
+				return nil
+			}}
+		})
+		time.Sleep(10 * time.Second)
+		isIdle.Store(true)
+		time.Sleep(time.Second)
+		numInstants := 0
+		for range polledAt.Range {
+			numInstants++
+		}
+		require.InDelta(t, 5*numNodes, numInstants, 1)
+	})
+}
+
 // A node that is missing acks still sends user broadcasts at the usual rate.
 func TestUserBroadcastsAreNotThrottled(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
