@@ -5,7 +5,6 @@ package bench
 import (
 	"bytes"
 	"fmt"
-	"io"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -75,7 +74,7 @@ func (v variant) outboundStream(msg []byte) []byte {
 func (v variant) config() *lib.Config {
 	c := lib.DefaultLANConfig()
 	c.Name = selfName
-	c.LogOutput = io.Discard
+	c.LogOutput = lib.LogFile()
 	c.EnableCompression = v.lzw
 	c.Label = v.label
 	if len(v.keys) > 0 {

@@ -4,7 +4,6 @@ package bench
 
 import (
 	"fmt"
-	"io"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -20,7 +19,7 @@ func loopbackConfig(name string) *lib.Config {
 	c := lib.DefaultLANConfig()
 	c.Name = name
 	c.BindAddr, c.BindPort = "127.0.0.1", 0
-	c.LogOutput = io.Discard
+	c.LogOutput = lib.LogFile()
 	return c
 }
 

@@ -10,7 +10,6 @@ import (
 	"bufio"
 	"flag"
 	"fmt"
-	"io"
 	"log"
 	"math/rand/v2"
 	"net"
@@ -86,7 +85,7 @@ type member struct{ list *lib.Memberlist }
 
 func newMember(name string, delegate lib.Delegate) member {
 	c := lib.DefaultLANConfig()
-	c.Name, c.BindAddr, c.BindPort, c.LogOutput = name, "127.0.0.1", 0, io.Discard
+	c.Name, c.BindAddr, c.BindPort, c.LogOutput = name, "127.0.0.1", 0, lib.LogFile()
 	c.Delegate = delegate
 	list, err := lib.Create(c)
 	check(err)

@@ -4,6 +4,7 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"os"
 	"os/exec"
@@ -15,6 +16,7 @@ import (
 const (
 	module       = "github.com/memberlist/memberlist"
 	benchPackage = module + "/compare/bench"
+	forkTitle    = "Grafana's fork"
 )
 
 // library is a version of memberlist, and the build flags that select it.
@@ -31,22 +33,59 @@ var (
 // checkOut extracts a commit of this repository into dir. The benchmarks remain those of the
 // working tree: only the replace directive for the library differs.
 func checkOut(ctx context.Context, ref, dir string) (library, error) {
-	archive, tree, modfile := filepath.Join(dir, "ref.tar"), filepath.Join(dir, "ref"), filepath.Join(dir, "ref.mod")
+	archive, tree := filepath.Join(dir, "ref.tar"), filepath.Join(dir, "ref")
 	if err := os.Mkdir(tree, 0o755); err != nil {
 		return library{}, err
 	}
 	for _, args := range [][]string{
 		{"git", "-C", "..", "archive", "--output", archive, "--end-of-options", ref},
 		{"tar", "-xf", archive, "-C", tree},
-		{"cp", "go.mod", modfile},
-		{"cp", "go.sum", filepath.Join(dir, "ref.sum")},
-		{"go", "mod", "edit", "-replace", module + "=" + tree, modfile},
 	} {
 		if err := execute(ctx, args...); err != nil {
 			return library{}, err
 		}
 	}
-	return library{name: ref, flags: []string{"-tags=ours", "-mod=mod", "-modfile=" + modfile}}, nil
+	flags, err := writeModfile(ctx, filepath.Join(dir, "ref"), "-replace="+module+"="+tree)
+	return library{name: ref, flags: append(flags, "-tags=ours")}, err
+}
+
+// grafanaFork returns Grafana's fork of hashicorp/memberlist, in the version that the tests of dskit
+// use. It applies the replace directives of their module, except those that name a directory.
+func grafanaFork(ctx context.Context, dir string) (library, error) {
+	const hostsModfile = "hosts/go.mod"
+	out, err := exec.CommandContext(ctx, "go", "mod", "edit", "-json", hostsModfile).Output()
+	if err != nil {
+		return library{}, fmt.Errorf("reading %s: %w", hostsModfile, err)
+	}
+	type version struct{ Path, Version string }
+	var hosts struct{ Replace []struct{ Old, New version } }
+	if err := json.Unmarshal(out, &hosts); err != nil {
+		return library{}, fmt.Errorf("reading %s: %w", hostsModfile, err)
+	}
+	var edits []string
+	for _, r := range hosts.Replace {
+		if r.New.Version != "" {
+			edits = append(edits, "-replace="+r.Old.Path+"="+r.New.Path+"@"+r.New.Version)
+		}
+	}
+	flags, err := writeModfile(ctx, filepath.Join(dir, "fork"), edits...)
+	return library{name: forkTitle, flags: flags}, err
+}
+
+// writeModfile copies go.mod and go.sum to base.mod and base.sum, and applies the flags of
+// "go mod edit" in edits. It returns the build flags that select the copy.
+func writeModfile(ctx context.Context, base string, edits ...string) (flags []string, err error) {
+	modfile := base + ".mod"
+	for _, args := range [][]string{
+		{"cp", "go.mod", modfile},
+		{"cp", "go.sum", base + ".sum"},
+		slices.Concat([]string{"go", "mod", "edit"}, edits, []string{modfile}),
+	} {
+		if err := execute(ctx, args...); err != nil {
+			return nil, err
+		}
+	}
+	return []string{"-mod=mod", "-modfile=" + modfile}, nil
 }
 
 // build compiles pkg into the file binary. command is either "build", or "test" and "-c". The

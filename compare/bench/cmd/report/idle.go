@@ -31,7 +31,7 @@ const (
 	settleTime = time.Minute
 
 	// traceTime is how long strace counts system calls.
-	traceTime = 10 * time.Second
+	traceTime = 5 * time.Second
 )
 
 // idleScenario describes how the nodes of a cluster are configured and spread over processes.
@@ -61,7 +61,7 @@ func measureIdle(ctx context.Context, o options, dir string, libraries []library
 	if err != nil {
 		return err
 	}
-	// Record the commit that is built, because HEAD may move during the 15-minute run.
+	// Record the commit that is built, because HEAD may move during the run.
 	made := report.Provenance("make bench-idle")
 	var programs []idleProgram
 	for i, l := range libraries {

@@ -1,5 +1,5 @@
-// Report runs the benchmarks of compare/bench alternately with this library and with
-// hashicorp/memberlist, and writes the results side by side.
+// Report runs the benchmarks of compare/bench in turn with this library, hashicorp/memberlist and
+// Grafana's fork of it, and writes the results side by side.
 //
 //	go run ./bench/cmd/report -quick                      all benchmarks in minutes; less precise
 //	go run ./bench/cmd/report -full -out results          all benchmarks; writes the results
@@ -29,7 +29,7 @@ import (
 
 // legend explains the columns of performance.txt.
 const legend = `Times are CPU time per operation. The relative cost compares this library with the reference;
-below 1 is better. Allocations are per operation, for the reference → this library.`
+below 1 is better. Allocations are per operation, for the reference → this library. Nodes log to a file.`
 
 type options struct {
 	full    bool
@@ -84,28 +84,33 @@ func measure(ctx context.Context, o options) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	libraries := []library{hashicorp}
+	var other library
 	if o.ref != "" {
-		commit, err := checkOut(ctx, o.ref, dir)
-		if err != nil {
-			return err
-		}
-		libraries = append(libraries, commit)
+		other, err = checkOut(ctx, o.ref, dir)
+	} else {
+		other, err = grafanaFork(ctx, dir)
 	}
-	if o.idle > 0 {
-		return measureIdle(ctx, o, dir, append(libraries, workingTree))
+	switch {
+	case err != nil:
+		return err
+	case o.idle > 0:
+		return measureIdle(ctx, o, dir, []library{hashicorp, other, workingTree})
+	case o.profile != "":
+		return runBenchmarks(ctx, o, dir, map[string]library{ours: workingTree})
+	case o.ref != "":
+		return runBenchmarks(ctx, o, dir, map[string]library{theirs: other, ours: workingTree})
 	}
-	return runBenchmarks(ctx, o, dir, libraries[len(libraries)-1])
+	return runBenchmarks(ctx, o, dir, map[string]library{theirs: hashicorp, fork: other, ours: workingTree})
 }
 
-// runBenchmarks compares the working tree with the reference library.
-func runBenchmarks(ctx context.Context, o options, dir string, reference library) error {
+// runBenchmarks compares the libraries, which are keyed by their roles.
+func runBenchmarks(ctx context.Context, o options, dir string, libraries map[string]library) error {
 	selected, err := selectRows(o.run)
 	if err != nil {
 		return err
 	}
 	r := &runner{dir: dir, time: o.time, ref: o.ref, samples: map[sampleKey][]float64{}}
-	if err := r.build(ctx, reference); err != nil {
+	if err := r.build(ctx, libraries); err != nil {
 		return err
 	}
 	if o.profile != "" {

@@ -1,6 +1,7 @@
 package main
 
-// This file tests the regression check, the checkout of a commit and the idle cost calculation.
+// This file tests the table, the regression check, the selection of the libraries and the idle cost
+// calculation.
 
 import (
 	"math"
@@ -30,6 +31,28 @@ func TestCheckRecordReportsRegressions(t *testing.T) {
 	require.ErrorContains(t, now.checkRecord(t.Context(), options{against: file}, all), "2 rows")
 	require.True(t, math.IsNaN(now.cost(row{bench: "gone", unit: cpu})))
 	require.Contains(t, now.table(all), "| Slower | 100 ns | 11.1 ns | 0.11 | 3 → 3 |")
+}
+
+// The fork's columns come last, because cmd/page selects the others by position.
+func TestTableComparesWithFork(t *testing.T) {
+	r := &runner{roles: []string{fork, ours, theirs}, samples: map[sampleKey][]float64{}}
+	for role, figure := range map[string]string{theirs: "100", fork: "40", ours: "10"} {
+		r.parseOutput(role, "A", "BenchmarkA-2 \t 100\t "+figure+" "+cpu+"\t 3 heap-allocs/op\n")
+	}
+	table := r.table([]row{{title: "Ping", bench: "A", unit: cpu}})
+	require.Contains(t, table, "| Allocations | Grafana's fork | Cost relative to the fork |")
+	require.Contains(t, table, "| Ping | 100 ns | 10 ns | 0.10 | 3 → 3 | 40 ns | 0.25 |")
+}
+
+func TestGrafanaForkReplacesTheReference(t *testing.T) {
+	t.Chdir("../../..")
+	dir := t.TempDir()
+	_, err := grafanaFork(t.Context(), dir)
+	require.NoError(t, err)
+	modfile, err := os.ReadFile(filepath.Join(dir, "fork.mod"))
+	require.NoError(t, err)
+	require.Contains(t, string(modfile), "github.com/hashicorp/memberlist => github.com/grafana/memberlist v")
+	require.Contains(t, string(modfile), module+" => ../\n")
 }
 
 func TestCheckOutReplacesTheLibrary(t *testing.T) {

@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"log"
+	"maps"
 	"math"
 	"os"
 	"os/exec"
@@ -18,28 +19,34 @@ import (
 	"github.com/memberlist/memberlist/compare/internal/report"
 )
 
-// runner runs the two test binaries and collects their measurements.
+// runner runs a test binary for each library and collects the measurements.
 type runner struct {
-	dir      string // the directory of the binaries
-	time     string // -benchtime
-	ref      string // the commit that replaces hashicorp/memberlist as the reference, if any
+	roles    []string // the libraries that have been built
+	dir      string   // the directory of the binaries
+	time     string   // -benchtime
+	ref      string   // the commit that replaces hashicorp/memberlist as the reference, if any
 	samples  map[sampleKey][]float64
 	failures []string
 }
 
 type sampleKey struct{ library, bench, unit string }
 
-// The names of the libraries, which are also the file names of their binaries.
+// The roles of the libraries, which are also the file names of their binaries.
 const (
 	theirs = "reference"
+	fork   = "fork"
 	ours   = "ours"
 )
 
-func (r *runner) build(ctx context.Context, reference library) error {
-	if err := reference.build(ctx, filepath.Join(r.dir, theirs), benchPackage, "test", "-c"); err != nil {
-		return err
+// build compiles the benchmarks with each of the libraries, which are keyed by their roles.
+func (r *runner) build(ctx context.Context, libraries map[string]library) error {
+	r.roles = slices.Sorted(maps.Keys(libraries))
+	for _, role := range r.roles {
+		if err := libraries[role].build(ctx, filepath.Join(r.dir, role), benchPackage, "test", "-c"); err != nil {
+			return err
+		}
 	}
-	return workingTree.build(ctx, filepath.Join(r.dir, ours), benchPackage, "test", "-c")
+	return nil
 }
 
 // measure runs a row's benchmark once and stores its samples. A failed benchmark is recorded and
@@ -97,10 +104,13 @@ func (r *runner) median(library, bench, unit string) float64 {
 	return report.Quantile(r.samples[sampleKey{library, bench, unit}], 0.5)
 }
 
-// cost returns a row's cost relative to the reference; lower is better. It returns NaN if the row
-// has no meaningful ratio.
-func (r *runner) cost(row row) float64 {
-	ratio := r.median(ours, row.bench, row.unit) / r.median(theirs, row.bench, row.unit)
+// cost returns a row's cost relative to the reference.
+func (r *runner) cost(row row) float64 { return r.costRelativeTo(theirs, row) }
+
+// costRelativeTo returns a row's cost relative to another library; lower is better. It returns NaN
+// if the row has no meaningful ratio.
+func (r *runner) costRelativeTo(library string, row row) float64 {
+	ratio := r.median(ours, row.bench, row.unit) / r.median(library, row.bench, row.unit)
 	if row.unit == "arrived/s" {
 		ratio = 1 / ratio
 	}
@@ -110,9 +120,8 @@ func (r *runner) cost(row row) float64 {
 	return ratio
 }
 
-// runRounds measures the rows count times with each library, alternating which library runs first.
+// runRounds measures the rows count times with each library, rotating which library runs first.
 func (r *runner) runRounds(ctx context.Context, count int, rows []row, quick bool) error {
-	order := []string{theirs, ours}
 	for n := range count {
 		log.Printf("round %d of %d", n+1, count)
 		seen := map[string]bool{}
@@ -121,8 +130,8 @@ func (r *runner) runRounds(ctx context.Context, count int, rows []row, quick boo
 				continue
 			}
 			seen[row.bench] = true
-			for i := range order {
-				if err := r.measure(ctx, order[(i+n)%2], row); err != nil {
+			for i := range r.roles {
+				if err := r.measure(ctx, r.roles[(i+n)%len(r.roles)], row); err != nil {
 					return err
 				}
 			}
