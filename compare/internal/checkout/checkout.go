@@ -1,4 +1,4 @@
-// Package checkout builds programs of this module together with a released commit of the library.
+// Package checkout extracts released commits of the library, and builds programs with them.
 package checkout
 
 import (
@@ -25,7 +25,7 @@ func BuildWithRelease(command, commit, out string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	source, err := extract(filepath.Dir(module), commit)
+	source, err := Extract(filepath.Dir(module), commit)
 	if err != nil {
 		return "", err
 	}
@@ -42,10 +42,10 @@ func BuildWithRelease(command, commit, out string) (string, error) {
 	return executable, err
 }
 
-// extract returns a directory with the source of a commit, which it fetches first in a shallow
+// Extract returns a directory with the source of a commit, which it fetches first in a shallow
 // clone. The directory is kept, because Go's build cache depends on its path. It is outside the
 // repository, so that tools that walk the tree do not find it.
-func extract(repository, commit string) (string, error) {
+func Extract(repository, commit string) (string, error) {
 	cache, err := os.UserCacheDir()
 	if err != nil {
 		return "", err

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -18,6 +17,7 @@ import (
 
 	"github.com/memberlist/memberlist"
 
+	"github.com/memberlist/memberlist/compare/internal/checkout"
 	"github.com/memberlist/memberlist/compare/interop/child"
 )
 
@@ -25,12 +25,12 @@ const (
 	ours        = "ours"
 	stepTimeout = 20 * time.Second // much longer than any step needs
 	fork        = "github.com/grafana/memberlist@v0.3.1-0.20260515134459-1798cf41aca7"
-	checkout    = "../../.."
+	repository  = "../../.."
 
 	// Released commits of this library.
 	earlyRelease  = "8fe12fc82ee1613c67dcad6033a06a4e6fdd2f71"
 	middleRelease = "bb37cbdf8a94704de9f1ce20b093bd1b12ddddec" // the last one without the handover
-	lastRelease   = "00e29814ed3d64ffa506eb14a488a97be5e7aecc"
+	lastRelease   = checkout.LatestRelease
 )
 
 // TestAllVersionsFormOneCluster takes nodes of all versions through joins, updates, broadcasts,
@@ -46,7 +46,7 @@ func TestReleasedVersionPassesInteropTests(t *testing.T) {
 	if testing.Short() {
 		t.Skip("-short: it builds the tests of another package")
 	}
-	root, err := filepath.Abs(checkout)
+	root, err := filepath.Abs(repository)
 	require.NoError(t, err)
 	for _, commit := range []string{earlyRelease, lastRelease} {
 		t.Run(commit[:7], func(t *testing.T) {
@@ -60,17 +60,11 @@ func TestReleasedVersionPassesInteropTests(t *testing.T) {
 	}
 }
 
-// releasedSource returns a directory with the source of a released commit. In a shallow clone it
-// fetches the commit first.
+// releasedSource returns a directory with the source of a released commit.
 func releasedSource(t *testing.T, commit string) string {
 	t.Helper()
-	dir := t.TempDir()
-	const get = `git cat-file -e "$1" 2>/dev/null || git fetch --quiet --depth=1 origin "$1"; git archive "$1" | tar -x -C "$2"`
-	command := exec.Command("sh", "-ec", get, "sh", commit, dir)
-	command.Dir = checkout
-	out, err := command.CombinedOutput()
-	require.NoError(t, err, "%s", out)
-	require.FileExists(t, filepath.Join(dir, "go.mod"))
+	dir, err := checkout.Extract(repository, commit)
+	require.NoError(t, err)
 	return dir
 }
 
@@ -115,7 +109,7 @@ func build(t *testing.T, versions []string, settings string) map[string]string {
 		child.Go(t, dir, "mod", "init", "peer")
 		switch {
 		case strings.HasSuffix(version, ours):
-			root, err := filepath.Abs(checkout)
+			root, err := filepath.Abs(repository)
 			require.NoError(t, err)
 			child.Go(t, dir, "mod", "edit", "-replace="+child.Theirs+"="+root)
 		case version == earlyRelease, version == middleRelease, version == lastRelease:
