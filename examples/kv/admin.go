@@ -1,9 +1,8 @@
 package main
 
-// This file implements what operators need: readiness, key status, metrics and a graceful leave.
+// This file implements what operators need: readiness, key status and metrics.
 
 import (
-	"context"
 	"fmt"
 	"io"
 	"net/http"
@@ -77,18 +76,4 @@ func labelText(labels []string) string {
 		return ""
 	}
 	return "{" + strings.Join(pairs, ",") + "}"
-}
-
-// leave leaves the cluster. It first pushes the values to another member, because recent changes
-// may not have been gossiped yet.
-func leave(list *memberlist.Memberlist) error {
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
-	defer cancel()
-	self := list.LocalNode()
-	for _, node := range list.Members() {
-		if node.Name != self.Name && list.Sync(ctx, node) == nil {
-			break
-		}
-	}
-	return list.LeaveContext(ctx)
 }

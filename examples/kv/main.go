@@ -151,7 +151,7 @@ func run(ctx context.Context, s settings, out, errOut io.Writer) error {
 	if err := serve(ctx, listener, newAPI(values, list, &adminAPI{list, s.members})); err != nil {
 		return err
 	}
-	return leave(list)
+	return list.Leave(5 * time.Second) // hands the map to a member that stays
 }
 
 // newSharedMap returns the replicated map, and installs the delegate that replicates it.
