@@ -50,7 +50,8 @@ func (su *Setup) isLossless() bool { return su.isOrdinary() && su.Loss == 0 && !
 
 // roundTrip returns R, the longest time from a ping to its ack.
 func (su *Setup) roundTrip() time.Duration {
-	r := su.RoundTrip
+	const lanRoundTrip = 2 * time.Millisecond // simnet.LAN rarely takes longer
+	r := max(su.RoundTrip, lanRoundTrip)
 	if su.Host == hostDskit || su.Host == hostStreams {
 		r *= 3 // the ping and the ack each need a handshake first
 	}
