@@ -44,7 +44,7 @@ var claimCases = []*Case{{
 	Title: "Forged moves of members to the address of a third party",
 	Input: "For ten seconds, every 100 ms: 500 members have moved to one address",
 	Unit:  Number, What: "packets and connections to that address in 1 min", Limit: 1000,
-	Bound: "For each address, or IPv6 /64 network, 8 claims are verified per `ProbeTimeout`, each with four pings and a connection.",
+	Bound: "For each address, or IPv6 /64 network, 8 claims are verified per four times `ProbeTimeout`, each with four pings and a connection.",
 	Why:   "When a message claims that a node has moved, this library first pings the node at the new address. v0.7.0 does not, but it accepts a new address only for a node that is dead or has left.",
 	run:   claimedAddresses, harmless: true,
 }, {
@@ -52,7 +52,7 @@ var claimCases = []*Case{{
 	Title: "Suspects at the address of a third party",
 	Input: "For ten seconds, every 100 ms: 500 members at one address are alive, and then suspect",
 	Unit:  Number, What: "packets and connections to that address in 1 min", Limit: 3000,
-	Bound: "Among the suspects at one address that never acked, 8 per second are sent the accusation. Per 16 times `ProbeTimeout`, 8 get the final probe before they are declared dead, and the rest wait. The remaining packets are the probes and gossip that every member receives.",
+	Bound: "Among the suspects at one address that never acked, 8 per second are sent the accusation. Per 16 times `ProbeTimeout`, 8 get the final probe before they are declared dead, and the rest wait until their suspicions expire. The remaining packets are the probes and gossip that every member receives.",
 	Why:   "A suspect is sent the accusation and probed again, so that it can refute. Thousands of suspects may share the address of a third party.",
 	run:   accusedUnverified, harmless: true,
 }, {

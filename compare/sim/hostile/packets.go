@@ -63,7 +63,7 @@ var packetCases = []*Case{{
 	Title: "Large user messages to a slow application",
 	Input: "User messages of 0.9 and 16 MiB, compressed, while `NotifyMsg` blocks",
 	Unit:  Bytes, What: "heap retained", Limit: 18 << 20,
-	Bound: "At most `HandoffQueueDepth` packets are queued, with a total of at most 16 MiB or `HandoffQueueDepth` × `UDPBufferSize`, whichever is more. The packet being delivered is not counted.",
+	Bound: "At most `HandoffQueueDepth` packets are queued, with a total of at most 16 MiB or `HandoffQueueDepth` × `UDPBufferSize`, whichever is more. That includes the packet being delivered.",
 	Why:   "A queue that limits only the number of its entries can hold any number of bytes.",
 	run:   userMessages,
 }, {
