@@ -241,7 +241,8 @@ type roundTally struct {
 	err error // the reason why a transfer cannot succeed, if any
 }
 
-// tally brings a round up to date with the membership, and summarizes it.
+// tally brings a round up to date with the membership, which can drop recipients, and summarizes it.
+// Each recipient counts in at most one category, the first that applies.
 func (h *handover) tally(r *handoverRound) roundTally {
 	h.applyMembership(r)
 	tally := roundTally{activeQuietFor: math.MaxInt64, stalledFor: math.MaxInt64}
@@ -350,12 +351,8 @@ func (h *handover) selectNodes(ctx context.Context, filter targetFilter) bool {
 
 // tryFormerMembers starts transfers to the nodes that have recently left or died, and reports
 // whether there were new ones. In a fast rolling restart, or just after an outage, they may be
-// running although their refutations have not arrived yet. A NodeSelectionDelegate is never offered
-// such nodes, so it rules them out.
+// running although their refutations have not arrived yet.
 func (h *handover) tryFormerMembers(ctx context.Context, r *handoverRound) bool {
-	if h.service.config.NodeSelection != nil {
-		return false
-	}
 	untried := slices.DeleteFunc(h.service.engine.handoverPeers().former, func(n *Node) bool {
 		return r.recipients[n.FullAddress()] != nil
 	})

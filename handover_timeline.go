@@ -12,7 +12,7 @@ type leaveTimeline struct {
 	// together the time to call Leave, so that they decline each other's data.
 	offerAt time.Time
 
-	// endlessAt is when the leave is announced if the Delegate keeps returning new messages.
+	// endlessAt is when the leave is announced if the Delegate does not seem to run empty.
 	endlessAt time.Time
 
 	// announceAt is when the leave is announced at the latest. It is also when a member acks
@@ -52,7 +52,8 @@ type leaveTimeline struct {
 //	        The leave is announced once the recipients have acked or are unresponsive, but no
 //	        sooner than a GossipInterval (at most 0.5 s) after gossip last sent a user broadcast.
 //	        The user state is then handed over, while members confirm the leave.
-//	0.5 s   endlessAt: the leave is announced if the Delegate keeps returning new messages.
+//	0.5 s   endlessAt: the leave is announced if the Delegate does not seem to run empty.
+//	        Collecting from it ends after a second without a half-full packet, or at T/2.
 //	2 s     lastRoundAt: if the cluster is stopping, optional rounds are skipped.
 //	4 s     clusterStopAt: if the cluster is stopping, unresponsive members count as gone.
 //	        In any cluster, one confirmation is enough, and the node does not linger.

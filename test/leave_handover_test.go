@@ -266,6 +266,27 @@ func TestHandoverBacklogIsPassedOnByLeavingReceiver(t *testing.T) {
 	})
 }
 
+// The leaver's own broadcast may replace one in its backlog, so the backlog must not follow it.
+func TestHandoverBacklogPrecedesOwnBroadcasts(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		delegate, queue := copyingQueue(2)
+		slow := c.grow(1, delegate, func(cfg *memberlist.Config) {
+			cfg.Delegate.(*hookDelegate).msg = func([]byte) { time.Sleep(200 * time.Millisecond) }
+		})[0]
+		handOverBacklog(t, c, new(linkFaults), func() {})
+		var received recorder
+		joinNode(t, c.addNode("successor", func(cfg *memberlist.Config) {
+			cfg.Delegate = &hookDelegate{msg: func(msg []byte) { received.record(string(msg)) }}
+		}), slow)
+		synctest.Wait()
+		queue([]byte("newest"))
+		require.NoError(t, slow.Close())
+		all := received.all()
+		require.Greater(t, len(all), 1)
+		require.Equal(t, "newest", all[len(all)-1])
+	})
+}
+
 func TestHandoverBacklogIsDeliveredByLastNode(t *testing.T) {
 	runWithBlockedPaths(t, func(t *testing.T, c *cluster, faults *linkFaults, block func()) {
 		var received messageSet
@@ -467,6 +488,51 @@ func TestHandoverExceedsLimitsForBacklogOfQueue(t *testing.T) {
 		require.ErrorIs(t, m.Leave(100*time.Millisecond), memberlist.ErrTimeout)
 		require.NoError(t, m.Leave(6*time.Second))
 		require.Zero(t, received.numMissing(msgs))
+	})
+}
+
+// slowQueueWithHeartbeat returns the option for a Delegate that takes 5 ms per call, and returns one of
+// the given messages together with a new heartbeat.
+func slowQueueWithHeartbeat(pending chan []byte) option {
+	var numCalls atomic.Int32
+	return getBroadcastsOption(func(int, int) [][]byte {
+		time.Sleep(5 * time.Millisecond)
+		msgs := [][]byte{fmt.Append(nil, "heartbeat ", numCalls.Add(1))}
+		if len(pending) > 0 {
+			msgs = append(msgs, <-pending)
+		}
+		return msgs
+	})
+}
+
+func TestHandoverKeepsBacklogBesideHeartbeats(t *testing.T) {
+	for _, bufferSize := range []int{1400, 10 << 20} {
+		runClusterSerial(t, func(t *testing.T, c *cluster) {
+			var received messageSet
+			c.grow(1, received.record)
+			pending := make(chan []byte, 100)
+			m := c.grow(1, slowQueueWithHeartbeat(pending), func(cfg *memberlist.Config) {
+				cfg.UDPBufferSize = bufferSize
+			})[1]
+			msgs := queueNumbered(func(msg []byte) { pending <- msg }, cap(pending), 1000)
+			require.NoError(t, m.Leave(2*time.Second))
+			require.Zero(t, received.numMissing(msgs))
+		})
+	}
+}
+
+func TestHandoverOfRepeatedHeartbeatIsAnnouncedPromptly(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		peer := c.grow(1, new(messageSet).record)[0]
+		m := c.grow(1, getBroadcastsOption(func(int, int) [][]byte {
+			time.Sleep(20 * time.Millisecond)
+			return [][]byte{bytes.Repeat([]byte("h"), 1000)}
+		}))[1]
+		left := make(chan error, 1)
+		go func() { left <- m.Leave(time.Minute) }()
+		time.Sleep(time.Second - time.Millisecond)
+		require.Equal(t, 1, peer.NumMembers())
+		require.NoError(t, <-left)
 	})
 }
 
@@ -737,6 +803,19 @@ func TestHandoverOfLastNodeToleratesLostHostWithLongTimeout(t *testing.T) {
 		c.powerOff(nodes[1], nodes)
 		require.NoError(t, maps[0].Set("key", "value"))
 		require.NoError(t, nodes[0].Leave(time.Minute))
+	})
+}
+
+func TestHandoverOfLastNodeToleratesLostHostWithNodeSelection(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var maps replicas
+		nodes := c.grow(3, maps.add, longSuspicion, func(cfg *memberlist.Config) { cfg.NodeSelection = firstByName{} })
+		require.NoError(t, nodes[2].Close())
+		c.powerOff(nodes[1], nodes)
+		require.NoError(t, maps[0].Set("key", "value"))
+		startedAt := time.Now()
+		require.NoError(t, nodes[0].Leave(20*time.Second))
+		require.Less(t, time.Since(startedAt), 5*time.Second)
 	})
 }
 
