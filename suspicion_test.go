@@ -789,6 +789,20 @@ func TestSuspicionDoesNotExpireDuringStall(t *testing.T) {
 	require.Equal(t, "alive@1", c.view("x"))
 }
 
+// After a migration or a sleep, the network often returns a little later than the process.
+func TestSuspicionIsRetriedUntilItExpires(t *testing.T) {
+	c, suspects := newCoreWithSuspects(t, 1)
+	s := c.table.find(borrow(suspects[0])).suspicion()
+	c.tickLate(time.Hour)
+	c.advanceAndSend(1500*time.Millisecond, nil)
+	c.advanceAndSend(4*time.Second, func(p outPacket) {
+		if p.to.name == suspects[0] {
+			c.receiveAck(s.probe)
+		}
+	})
+	require.Equal(t, "alive@1", c.view(suspects[0]))
+}
+
 // A suspect that receives no packets cannot refute, and its final probes may fall into stalls.
 func TestSuspicionEndsWithFallbackAckToLaterPeriodicProbe(t *testing.T) {
 	c := newTestCore(t)
