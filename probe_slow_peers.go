@@ -133,6 +133,13 @@ func (pp *peerPolicy) setUsesConnections(uses bool) { pp.usesConnections = uses 
 // transport like a packet to a vanished host.
 func (pp *peerPolicy) needsReplyAddress() bool { return pp.usesConnections }
 
+// isRetryFree reports whether the pings of a probe's retry are exempt from the overload budget. On
+// connections, those of a round are not. When ckit's sender is behind, every round fails, and three
+// more packets for each round and their acks would keep it from catching up.
+func (pp *peerPolicy) isRetryFree(probe *pendingProbe) bool {
+	return probe.kind != periodicProbe || !pp.usesConnections
+}
+
 // selfCheckDeadline returns until when the other members may ack the self-check of a probe.
 //
 // That is normally long after the probe has ended. Under severe overload no other ack arrives while

@@ -279,6 +279,23 @@ func TestRateLimitTightensWithAcksAfterEndOfProbe(t *testing.T) {
 	require.Zero(t, levelAfterLateAcks(true))
 }
 
+// A transport on connections has little capacity, and a failing round is often a sign that it is behind.
+func TestRateLimitAppliesToRetryOfRoundOnConnections(t *testing.T) {
+	numRetryPings := func(usesConnections bool) int {
+		c := newTestCore(t)
+		c.prober.policy.setUsesConnections(usesConnections)
+		c.addMembers("x", "a", "b", "d")
+		probe := c.startProbeOf("x")
+		c.advanceAndSend(0, nil)
+		c.health.overload = overloadLevel{level: maxOverloadLevel, lastLateAt: c.now}
+		c.limiter.debtClearsAt = c.now.add(time.Minute)
+		c.prober.retryProbe(c.now, probe)
+		return len(c.advanceAndSend(0, nil))
+	}
+	require.Equal(t, 1+numSelfChecks, numRetryPings(false))
+	require.Zero(t, numRetryPings(true))
+}
+
 // A node that is alone does not receive any acks. It must be able to detect that it is alone, even
 // if the last acks were late.
 func TestRateLimitRecoversFromLateAcks(t *testing.T) {
