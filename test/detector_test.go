@@ -3,6 +3,7 @@ package test
 // This file tests failure detection in whole clusters.
 
 import (
+	"bytes"
 	"fmt"
 	"slices"
 	"strconv"
@@ -138,24 +139,52 @@ func TestProbeToleratesLightPacketLoss(t *testing.T) {
 	})
 }
 
-// If round trips take longer than ProbeTimeout, nodes adapt the timeout to them and do not need
-// indirect probes.
+// If round trips take longer than ProbeTimeout, nodes wait for them and do not need indirect probes.
+// Without AdaptiveProbeTimeout, that applies only if all round trips are that long.
 func TestProbeTimeoutAdaptsToClusterRTT(t *testing.T) {
-	for _, on := range []bool{false, true} {
+	for _, test := range []struct{ isAdaptive, hasNearMember, wantDirect bool }{
+		{isAdaptive: true, hasNearMember: true, wantDirect: true},
+		{isAdaptive: false, hasNearMember: true, wantDirect: false},
+		{isAdaptive: false, hasNearMember: false, wantDirect: true},
+	} {
 		runClusterSerial(t, func(t *testing.T, c *cluster) {
-			c.network.SetLatency(140*time.Millisecond, 10*time.Millisecond)
 			var direct atomic.Int64
-			nodes, _ := c.growRecorded(3, func(cfg *memberlist.Config) {
-				cfg.AdaptiveProbeTimeout, cfg.ProbeTimeout = on, 200*time.Millisecond
-				cfg.Ping = &hookPingDelegate{complete: func(*memberlist.Node, time.Duration, []byte) { direct.Add(1) }}
+			c.grow(1, func(cfg *memberlist.Config) {
+				cfg.AdaptiveProbeTimeout = test.isAdaptive
+				cfg.ProbeTimeout = 200 * time.Millisecond
+				cfg.Ping = &hookPingDelegate{complete: func(n *memberlist.Node, _ time.Duration, _ []byte) {
+					if n.Name == "n2" {
+						direct.Add(1)
+					}
+				}}
 			})
-			time.Sleep(20 * time.Second)
+			nodes := c.grow(1, delayPackets(280*time.Millisecond))
+			if test.hasNearMember {
+				nodes = c.grow(1)
+			}
+			time.Sleep(40 * time.Second)
 			direct.Store(0)
-			time.Sleep(20 * time.Second)
-			require.Equal(t, on, direct.Load() > 20, "%d direct acks", direct.Load())
+			time.Sleep(40 * time.Second)
+			require.Equal(t, test.wantDirect, direct.Load() > 10, "%+v: %d direct acks", test, direct.Load())
 			require.True(t, allSeeAllAlive(nodes))
 		})
 	}
+}
+
+// delayPackets returns an option that makes the node's packets arrive late.
+func delayPackets(delay time.Duration) option {
+	return func(cfg *memberlist.Config) { cfg.Transport = delayingLink{cfg.Transport, delay} }
+}
+
+type delayingLink struct {
+	memberlist.Transport
+	delay time.Duration
+}
+
+func (l delayingLink) WriteTo(b []byte, addr string) (time.Time, error) {
+	packet := bytes.Clone(b)
+	time.AfterFunc(l.delay, func() { _, _ = l.Transport.WriteTo(packet, addr) })
+	return time.Now(), nil
 }
 
 // A node that was isolated for several probe intervals starts a push/pull as soon as a peer
