@@ -48,6 +48,12 @@ func (su *Setup) hasOrdinaryConfig() bool {
 // packets.
 func (su *Setup) isLossless() bool { return su.isOrdinary() && su.Loss == 0 && !su.Disorder }
 
+// hasSlowTransport reports whether the transport cannot send ten packets per second. ckit waits for the
+// response to each packet before it sends the next.
+func (su *Setup) hasSlowTransport() bool {
+	return su.Host == hostCkit && su.RoundTrip > 100*time.Millisecond
+}
+
 // roundTrip returns R, the longest time from a ping to its ack.
 func (su *Setup) roundTrip() time.Duration {
 	const lanRoundTrip = 2 * time.Millisecond // simnet.LAN rarely takes longer

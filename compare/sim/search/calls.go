@@ -115,7 +115,7 @@ func (s *simulation) startWorkload(until time.Duration) {
 			first := rng.IntN(su.Nodes)
 			from := s.Process(first)
 			to := s.Process((first + 1 + rng.IntN(su.Nodes-1)) % su.Nodes)
-			if from.IsRunning() && to.IsRunning() && from.App.hasJoined() {
+			if s.canCall(from) && to.IsRunning() && from.App.hasJoined() {
 				s.Go(func() { f(from, to) })
 			}
 		})
@@ -131,11 +131,18 @@ func (s *simulation) startWorkload(until time.Duration) {
 	every("update", su.UpdateInterval, func(from, _ *process) { s.update(from) })
 	for number := range su.Nodes {
 		s.repeat(simnet.Random(s.seed, "heartbeat", number), su.Heartbeat, until, func() {
-			if p := s.Process(number); p.IsRunning() {
+			if p := s.Process(number); s.canCall(p) {
 				s.write(p, "0", su.WriteSize)
 			}
 		})
 	}
+}
+
+// canCall reports whether the application of a process can make a call now. A simulated stall stops
+// only the traffic of a process, but a real one stops its application too.
+func (s *simulation) canCall(p *process) bool {
+	now := s.Net.Now()
+	return p.IsRunning() && !s.history.isStalled(p.Number, span{now, now})
 }
 
 // repeat calls f in the background at about the given interval, unless that is zero. The jitter keeps

@@ -117,11 +117,12 @@ func (s *simulation) checkDurability() {
 
 func (s *simulation) checkLeaveDuration(c *call) {
 	p := c.caller
-	isStalled := s.history.hasFault(c.span, func(f *fault) bool { return f.class == stall && f.affects(p.Number) })
-	if !isStalled {
+	if !s.history.isStalled(p.Number, c.span) {
 		s.expectWithin(checkLeaveTimeout, c.length(), c.timeout, "%s", c)
 	}
-	if !s.setup.isLossless() || s.plan.isForged() {
+	// In virtual time, a delegate without a delay reaches the limit of the collection immediately.
+	fillsPacketsSlowly := s.setup.App == appFill && s.setup.GetBroadcastsDelay > 0
+	if !s.setup.isLossless() || s.plan.isForged() || fillsPacketsSlowly {
 		return
 	}
 	transfers := numTransfers * s.transferTime(c.from)

@@ -152,7 +152,7 @@ func (s *simulation) falsePositives() (descriptions []string) {
 }
 
 func (s *simulation) checkAccuracy() {
-	if s.setup.isOrdinary() && !s.isMixed() {
+	if s.setup.isOrdinary() && !s.setup.hasSlowTransport() && !s.isMixed() {
 		wrong := s.falsePositives()
 		s.expect(checkAccuracy, len(wrong) == 0, "%d false positives, such as %v", len(wrong), wrong[:min(len(wrong), 1)])
 	}

@@ -43,9 +43,7 @@ func (s *simulation) awaitIdle() {
 		bound = s.healingBound()
 		isStateSmall = s.fitsInStream() && s.transferTime(s.Net.Now()) <= su.config.ProbeTimeout/2
 	})
-	// ckit waits for the response to each packet before it sends the next.
-	isTransportSlow := su.Host == hostCkit && su.RoundTrip > 100*time.Millisecond
-	if s.subject == Reference || s.isMixed() || !su.isOrdinary() || !isStateSmall || isTransportSlow {
+	if s.subject == Reference || s.isMixed() || !su.isOrdinary() || !isStateSmall || su.hasSlowTransport() {
 		return
 	}
 	defer s.PauseTasks()()

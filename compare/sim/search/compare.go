@@ -20,6 +20,12 @@ type comparison struct {
 	baseline Version
 }
 
+// isFair reports whether a difference would be due to the subject. v0.7.0 always runs alone, so a
+// subject that shares the cluster with the latest release would be blamed for that release's faults.
+func (c comparison) isFair() bool {
+	return c.baseline != Reference || !slices.Contains(c.plan.Settings, "Mixed="+string(Released))
+}
+
 // worseMetrics returns the metrics in which the subject is worse.
 func (c comparison) worseMetrics(p pair) []Metric {
 	metrics := slices.Sorted(maps.Keys(p.subject.Measurements))

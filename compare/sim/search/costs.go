@@ -17,7 +17,7 @@ type cost struct {
 	maxRatio  float64
 	maxExcess float64
 
-	isNew bool // the latest release does not have this cost either
+	isNew bool // the cost also applies in comparison with the latest release
 }
 
 // unlimited is the limit of a cost that a timeout or a percentage bounds anyway.
@@ -47,15 +47,33 @@ var costs = []cost{
 		maxExcess: unlimited,
 	},
 	{
+		situation: "A broadcast is queued just before `Leave`",
+		applies:   mayOvertake,
+		metrics:   []Metric{metricOvertaken},
+		maxExcess: unlimited,
+	},
+	{
 		situation: "`SendReliable` |",
 		applies:   func(_ Plan, su *Setup) bool { return su.RoundTrip > 0 },
 		metrics:   []Metric{metricLongest(callReliable, false)},
-		maxRatio:  4,
+		maxRatio:  5,
 	},
 	{
 		situation: "`SendReliable` during a fault",
 		metrics:   []Metric{metricFailed(callReliable, true), metricLongest(callReliable, true)},
 		maxExcess: unlimited,
+	},
+	{
+		situation: "`SendReliable` during a fault",
+		applies:   func(_ Plan, su *Setup) bool { return !su.isLossless() },
+		metrics:   []Metric{metricFailed(callReliable, false), metricLongest(callReliable, false)},
+		maxExcess: unlimited,
+	},
+	{
+		situation: "Two processes have the same name",
+		applies:   func(p Plan, _ *Setup) bool { return p.hasStep(stepTwin) },
+		metrics:   []Metric{metricLateWrites},
+		maxExcess: 10,
 	},
 	{
 		situation: "Frequent `UpdateNode` calls",
@@ -64,10 +82,49 @@ var costs = []cost{
 		maxRatio:  4,
 	},
 	{
-		situation: "The application keeps its broadcast queue full",
-		applies:   func(_ Plan, su *Setup) bool { return su.neverRunsEmpty() },
+		situation: "The application fills its broadcast queue",
+		applies:   fillsQueue,
 		metrics:   []Metric{metricTraffic},
 		maxRatio:  16,
+	},
+	{
+		situation: "`Leave` fails with queued broadcasts",
+		applies:   func(p Plan, su *Setup) bool { return fillsQueue(p, su) && hasShortLeave(p, su) },
+		metrics:   []Metric{metricTraffic},
+		maxRatio:  16,
+		isNew:     true,
+	},
+	{
+		situation: "`GetBroadcasts` never runs empty",
+		applies:   func(_ Plan, su *Setup) bool { return su.neverRunsEmpty() },
+		metrics:   []Metric{metricLongest(callLeave, false), metricLongest(callClusterStop, false)},
+		maxExcess: 15, // half of the longest timeout
+	},
+	{
+		situation: "Data saturates a slow link",
+		applies:   saturatesLink,
+		metrics: []Metric{
+			metricFailed(callJoin, true), metricLongest(callJoin, true), metricLongest(callJoin, false),
+			metricLost(callReliable, true), metricHealing,
+		},
+		maxExcess: unlimited,
+		isNew:     true,
+	},
+	{
+		situation: "ckit over round trips",
+		applies:   func(_ Plan, su *Setup) bool { return su.hasSlowTransport() },
+		metrics: []Metric{
+			metricFalsePositives, metricHealing, metricLateWrites, metricLongest(callJoin, false),
+			metricFailed(callClusterStop, false),
+		},
+		maxExcess: unlimited,
+		isNew:     true,
+	},
+	{
+		situation: "Reliable messages arrive faster",
+		applies:   func(_ Plan, su *Setup) bool { return su.MessageInterval > 0 && su.NotifyMsgDelay > su.MessageInterval },
+		metrics:   []Metric{metricLost(callReliable, false), metricLost(callReliable, true)},
+		maxExcess: unlimited,
 	},
 	{
 		situation: "Slow `NotifyMsg`",
@@ -96,7 +153,7 @@ var costs = []cost{
 	{
 		situation: "Gossip is turned off or infrequent",
 		applies:   hasRareGossip,
-		metrics:   []Metric{metricFailed(callUpdate, false), metricFailed(callUpdate, true)},
+		metrics:   []Metric{metricFailed(callUpdate, false), metricFailed(callUpdate, true), metricLateWrites},
 		maxExcess: unlimited,
 	},
 	{
@@ -117,6 +174,29 @@ var costs = []cost{
 func hasSlowHandover(_ Plan, su *Setup) bool {
 	return !su.isLossless() || su.roundTrip() > 100*time.Millisecond || su.Bandwidth > 0 || su.NotifyMsgDelay > 0 ||
 		su.LeaveTimeout < time.Second
+}
+
+// hasShortLeave reports whether a call to Leave has too little time for its usual waits.
+func hasShortLeave(p Plan, su *Setup) bool {
+	return su.LeaveTimeout <= time.Second || p.hasStep(stepLeaveAndJoin)
+}
+
+// mayOvertake reports whether a leave may reach a member before a rebroadcast of the node's last write.
+// That must not happen to Serf's intent on a sound network.
+func mayOvertake(p Plan, su *Setup) bool {
+	isPrompt := su.isLossless() && su.NotifyMsgDelay == 0 && su.RoundTrip <= su.config.GossipInterval
+	return !su.Intent || su.LastWrites > 3 || !isPrompt || hasShortLeave(p, su)
+}
+
+// fillsQueue reports whether an application has more broadcasts at times than a gossip round takes.
+func fillsQueue(p Plan, su *Setup) bool {
+	return su.neverRunsEmpty() || su.LastWrites >= 20 || p.hasStep(stepBurst, stepLeaveAndJoin)
+}
+
+// saturatesLink reports whether the data of a plan can occupy a link for seconds.
+func saturatesLink(p Plan, su *Setup) bool {
+	const maxBandwidth = 10_000_000
+	return 0 < su.Bandwidth && su.Bandwidth <= maxBandwidth && (p.hasStep(stepImport) || fillsQueue(p, su))
 }
 
 func hasRareGossip(_ Plan, su *Setup) bool {

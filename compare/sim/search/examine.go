@@ -65,13 +65,16 @@ func (e *Examiner) Examine(plan Plan, seed uint64) (map[Check]*Verdict, []Findin
 		}
 	}
 	for _, baseline := range e.Baselines {
+		c := comparison{plan, baseline}
+		if !c.isFair() {
+			continue
+		}
 		base, err := e.Run(Job{Plan: plan, Subject: baseline, Seed: seed})
 		if err != nil {
 			continue // there is nothing to compare with
 		}
 		check := comparisonChecks[baseline]
 		verdict := outcome.verdict(check)
-		c := comparison{plan, baseline}
 		// The metrics share their further pairs, because they are often worse for the same reason.
 		pairs := e.pairs(c, seed+1)
 		for _, metric := range c.worseMetrics(pair{outcome, base}) {

@@ -112,6 +112,11 @@ func (h *history) isAbsent(number int, during span) bool {
 	return h.hasFault(during, func(f *fault) bool { return f.number == number && f.class == absence })
 }
 
+// isStalled reports whether a node was stalled at some time within a span.
+func (h *history) isStalled(number int, during span) bool {
+	return h.hasFault(during, func(f *fault) bool { return f.class == stall && f.affects(number) })
+}
+
 // isFaultless reports whether all nodes were undisturbed throughout a span.
 func (h *history) isFaultless(during span) bool {
 	return !h.hasFault(during, func(f *fault) bool { return f.class != absence })

@@ -23,6 +23,7 @@ const (
 	metricFalsePositives Metric = "false positives"
 	metricLateWrites     Metric = "writes that a member lacks after 30 s, %"
 	metricSpread         Metric = "time until a member has a write, s"
+	metricWritesLost     Metric = "writes that no node has in the end, %"
 	metricLastWritesLost Metric = "writes just before Leave that are lost, %"
 	metricOvertaken      Metric = "members that see a leave before the last write, %"
 	metricTraffic        Metric = "traffic per node, bytes/s"
@@ -70,14 +71,17 @@ func (s *simulation) measure(metric Metric, value float64) {
 		m.Buys = []Metric{metricFalsePositives}
 	case metricConvergence:
 		m.Margin = max(marginSeconds, s.setup.config.PushPullInterval.Seconds())
-		m.Buys = []Metric{metricLastWritesLost}
+		m.Buys = []Metric{metricWritesLost, metricLastWritesLost}
 	case metricSpread:
 		m.Margin = marginSeconds
 	case metricFalsePositives:
 		m.Margin = 0.5
 	case metricTraffic:
 		m.Margin = 2000
-		m.Buys = []Metric{metricFalsePositives, metricHealing, metricConvergence, metricLateWrites, metricSpread}
+		m.Buys = []Metric{
+			metricFalsePositives, metricHealing, metricConvergence, metricLateWrites, metricSpread,
+			metricWritesLost, metricLastWritesLost,
+		}
 	}
 	s.outcome.Measurements[metric] = m
 }
@@ -123,6 +127,7 @@ func (s *simulation) measureHistory() {
 	s.measure(metricFalsePositives, float64(len(s.falsePositives())))
 	s.measureRemovals()
 	s.measureWrites()
+	s.measureLostWrites()
 	s.measureLastWrites()
 	for _, isFaulty := range []bool{false, true} {
 		for _, kind := range []callKind{
@@ -174,16 +179,38 @@ func (s *simulation) measureWrites() {
 	s.measureMedian(metricSpread, seconds)
 }
 
-// measureLastWrites measures what becomes of the writes that a node makes just before it leaves.
+// measureLostWrites measures how many writes are missing from the user states when the cluster stops.
+// A run with crashes does not count. Steps wait for each other, so the duration of an earlier Leave
+// decides whether a crash hits a write before it has spread.
+func (s *simulation) measureLostWrites() {
+	hasCrashed := func(p *process) bool { return p.App.stoppedAt < s.stopBeganAt && p.App.exit != exitLeave }
+	if !s.setup.hasState() || slices.ContainsFunc(s.processes, hasCrashed) {
+		return
+	}
+	var lost share
+	for _, w := range s.writes {
+		if w.at < s.stopBeganAt {
+			lost.add(!slices.ContainsFunc(s.processes, func(p *process) bool {
+				return p.App.stoppedAt >= s.stopBeganAt && p.App.replica.held.since(w) != never
+			}))
+		}
+	}
+	s.measureShare(metricWritesLost, lost)
+}
+
+// measureLastWrites measures what becomes of the writes that a member makes just before it leaves.
 func (s *simulation) measureLastWrites() {
 	var lost, overtaken share
 	for _, c := range s.callsOf(callLeave) {
+		if c.caller.App.joinedAt > c.from {
+			continue
+		}
 		for _, w := range c.lastWrites {
 			lost.add(!slices.ContainsFunc(s.processes, func(p *process) bool {
 				return p != c.caller && p.App.replica.held.since(w) != never
 			}))
 		}
-		if len(c.lastWrites) == 0 || !s.history.isUndisturbed(c.caller.Number, c.span) {
+		if len(c.lastWrites) == 0 || c.err != nil || !s.history.isUndisturbed(c.caller.Number, c.span) {
 			continue
 		}
 		last := c.lastWrites[len(c.lastWrites)-1]

@@ -19,6 +19,9 @@ const (
 	stepBlockStreams StepKind = "block-streams"
 	stepBlockLarge   StepKind = "block-large"
 	stepTwin         StepKind = "twin"
+	stepLeaveAndJoin StepKind = "leave-and-join"
+	stepBurst        StepKind = "burst"
+	stepImport       StepKind = "import"
 	stepUpdate       StepKind = "update"
 	stepSlow         StepKind = "slow"
 	stepRejectAlives StepKind = "reject-alives"
@@ -66,13 +69,13 @@ func stepKinds() []stepKind {
 		{"stop", 6, nil, drawStop, sim.stopForGood},
 		{"restart", 10, nil, drawRestart, sim.restartGroup},
 		{"rolling", 5, nil, drawRollingRestart, sim.restartRolling},
-		{"leave-and-join", 7, nil, drawLeaveAndJoin, sim.leaveAndJoin},
+		{stepLeaveAndJoin, 7, nil, drawLeaveAndJoin, sim.leaveAndJoin},
 		{"visits", 2, nil, drawVisits, sim.receiveVisitors},
 		{stepTwin, 1, nil, drawFault, sim.startTwin},
 
-		{"burst", 4, hasDelegate, drawBurst, sim.writeBurst},
-		{"import", 4, (*Setup).hasState, drawImport, sim.importData},
-		{"import", 25, hasSlowLinks, drawImport, sim.importData}, // only bulk data fills a link
+		{stepBurst, 4, hasDelegate, drawBurst, sim.writeBurst},
+		{stepImport, 4, (*Setup).hasState, drawImport, sim.importData},
+		{stepImport, 25, hasSlowLinks, drawImport, sim.importData}, // only bulk data fills a link
 		{"flood", 1, hasDelegate, drawFlood, sim.flood},
 		{stepUpdate, 2, hasDelegate, drawFault, sim.updateRepeatedly},
 		{"rotate", 3, hasKey, drawFault, sim.rotateKey},
