@@ -39,7 +39,7 @@ func (r *effectRunner) run(fx *effects) {
 	for _, done := range fx.signals { // after the packets, because a waiter may call Shutdown
 		close(done)
 	}
-	// A stuck lane does not start rounds, so every step has to check for it.
+	// A stuck lane does not start rounds, so every step with effects checks for it.
 	r.gossipLane.warnIfStuck(r.log, "Config.Delegate: GetBroadcasts, or Config.NodeSelection,")
 	r.runGossipRound(fx)
 	if fx.metrics.probeEnded {

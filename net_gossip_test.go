@@ -361,6 +361,46 @@ func TestGossipPollingFollowsMembership(t *testing.T) {
 	})
 }
 
+// blockedHostTransport blocks on the packets to one address once it is set.
+type blockedHostTransport struct {
+	Transport
+	addr    atomic.Pointer[string]
+	unblock <-chan struct{}
+}
+
+func (tr *blockedHostTransport) WriteTo(b []byte, addr string) (time.Time, error) {
+	if blocked := tr.addr.Load(); blocked != nil && *blocked == addr {
+		<-tr.unblock
+	}
+	return tr.Transport.WriteTo(b, addr)
+}
+
+// A round whose only target has a backlog sends nothing, but the next round must not reuse that target.
+func TestGossipPollingMovesOnFromCongestedTarget(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		queue := newTestQueue(1, 1)
+		transport := &blockedHostTransport{unblock: t.Context().Done()}
+		m, healthy := startPolledNode(c, "n1", nil, func(cfg *Config) {
+			cfg.GossipNodes = 1
+			cfg.Delegate = &hookDelegate{broadcasts: queue.GetBroadcasts}
+			transport.Transport = cfg.Transport
+			cfg.Transport = transport
+		})
+		c.addFakePeer("vanished", nil).announceTo(m)
+		time.Sleep(time.Minute)
+		addr := m.Member("vanished").Address()
+		transport.addr.Store(&addr)
+
+		const numRounds = 20
+		for range numRounds {
+			queue.QueueBroadcast(&uniqueBroadcast{plainBroadcast{msg: []byte("a")}})
+			time.Sleep(200 * time.Millisecond)
+		}
+		require.Greater(t, len(healthy.received(userMsg)), numRounds/2)
+	})
+}
+
 // A round that falls into a slow call is skipped, rather than started when the call returns.
 func TestGossipPollingSkipsRoundsOfSlowDelegate(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
