@@ -521,6 +521,21 @@ func TestHandoverKeepsBacklogBesideHeartbeats(t *testing.T) {
 	}
 }
 
+// The time for collecting ends long before the limit of size is reached.
+func TestHandoverOfSlowEndlessMessagesIsBounded(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var received messageSet
+		var numCalls atomic.Int64
+		c.grow(1, received.record)
+		m := c.grow(1, getBroadcastsOption(func(int, int) [][]byte {
+			time.Sleep(time.Millisecond)
+			return [][]byte{fmt.Appendf(nil, "%1000d", numCalls.Add(1))}
+		}))[1]
+		require.NoError(t, m.Close())
+		require.InDelta(t, 550, received.len(), 100)
+	})
+}
+
 func TestHandoverOfRepeatedHeartbeatIsAnnouncedPromptly(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *cluster) {
 		peer := c.grow(1, new(messageSet).record)[0]
