@@ -190,7 +190,7 @@ func (lim *sendLimiter) limitFor(kind sendKind, clusterSize int) rateLimit {
 		return rateLimit{
 			cost: fanoutCost, burst: unverifiedBurst, interval: accusationForwardInterval(cfg), perSubnet: true,
 		}
-	case sendFinalProbe: // each takes several packets and a stream, hence the long interval
+	case sendProbeAttempt: // each takes several packets and a stream, hence the long interval
 		return rateLimit{
 			cost: attemptCost, burst: unverifiedBurst, interval: mulDuration(cfg.ackTimeout(), 16), perSubnet: true,
 		}
@@ -217,7 +217,7 @@ const (
 	sendIndirectProbe                       // ping-reqs to relays, and the TCP fallback ping
 	sendAccusation                          // an accusation, to which other nodes react
 	sendForwardedAccusation                 // an accusation sent to the accused node itself
-	sendFinalProbe                          // an attempt of the probe of a suspect
+	sendProbeAttempt                        // an attempt of a final probe, or the retry of a round
 	sendAddressCheck                        // pings to an address that a message claims
 	sendIdentify                            // a push/pull to find out a node's own address
 	sendReconnectSync                       // a push/pull with a node that has returned
