@@ -83,6 +83,15 @@ func (o Outcome) verdict(check Check) *Verdict {
 	return o.Verdicts[check]
 }
 
+// addViolations adds the violations of another run of the same plan.
+func (o Outcome) addViolations(other Outcome) {
+	for check, v := range other.Verdicts {
+		if v.Violation != "" && o.verdict(check).Violation == "" {
+			o.verdict(check).Violation = v.Violation
+		}
+	}
+}
+
 // expect records that a check has applied, and whether it holds.
 func (s *simulation) expect(check Check, holds bool, format string, args ...any) {
 	v := s.outcome.verdict(check)

@@ -53,7 +53,7 @@ func exceeds(a, b Measurement) bool { return a.Value > minRatio*b.Value && a.Val
 // chance. It keeps a score, which rises when the metric is worse, and falls faster when it is better
 // than when it is similar. If neither version is better, the score reaches its goal in fewer than one
 // of 1,000 attempts.
-func (c comparison) recurs(metric Metric, next func() (pair, error)) (description string, isWorse bool) {
+func (c comparison) recurs(metric Metric, pairAt func(int) (pair, error)) (description string, isWorse bool) {
 	const (
 		goal       = 16
 		maxPairs   = 40
@@ -64,9 +64,9 @@ func (c comparison) recurs(metric Metric, next func() (pair, error)) (descriptio
 	var subject, baseline []float64
 	score := forWorse
 	for score > 0 && score < goal && len(subject) < maxPairs {
-		p, err := next()
+		p, err := pairAt(len(subject))
 		if err != nil {
-			return "", false // a failure of the subject is a finding of its own
+			return "", false // there is nothing to compare with
 		}
 		ours := p.subject.Measurements[metric]
 		theirs := p.baseline.Measurements[metric]

@@ -58,33 +58,43 @@ func baselineOf(check Check) (Version, bool) {
 // Examine runs a plan. It returns the verdicts of the checks that applied, and the violations.
 func (e *Examiner) Examine(plan Plan, seed uint64) (map[Check]*Verdict, []Finding) {
 	outcome := e.runSubject(plan, seed)
+	var worse []Finding
+	for _, baseline := range e.Baselines {
+		worse = append(worse, e.compare(comparison{plan, baseline}, outcome, seed)...)
+	}
 	var findings []Finding
 	for _, check := range Checks {
-		if v := outcome.Verdicts[check]; v != nil && v.Violation != "" {
+		if v := outcome.Verdicts[check]; v != nil && v.Violation != "" && !check.IsComparison() {
 			findings = append(findings, Finding{Plan: plan, Check: check, Description: v.Violation})
 		}
 	}
-	for _, baseline := range e.Baselines {
-		c := comparison{plan, baseline}
-		if !c.isFair() {
-			continue
-		}
-		base, err := e.Run(Job{Plan: plan, Subject: baseline, Seed: seed})
-		if err != nil {
-			continue // there is nothing to compare with
-		}
-		check := comparisonChecks[baseline]
-		verdict := outcome.verdict(check)
-		// The metrics share their further pairs, because they are often worse for the same reason.
-		pairs := e.pairs(c, seed+1)
-		for _, metric := range c.worseMetrics(pair{outcome, base}) {
-			if description, isWorse := c.recurs(metric, pairs()); isWorse {
-				verdict.Violation = description
-				findings = append(findings, Finding{Plan: plan, Check: check, Metric: metric, Description: description})
-			}
+	return outcome.Verdicts, append(findings, worse...)
+}
+
+// compare returns the metrics in which the subject is worse than a baseline. outcome is the subject's
+// run with the given seed. compare adds its own verdict to it, and the violations in any further runs.
+func (e *Examiner) compare(c comparison, outcome Outcome, seed uint64) (findings []Finding) {
+	if !c.isFair() {
+		return nil
+	}
+	base, err := e.Run(Job{Plan: c.plan, Subject: c.baseline, Seed: seed})
+	if err != nil {
+		return nil // there is nothing to compare with
+	}
+	check := comparisonChecks[c.baseline]
+	verdict := outcome.verdict(check)
+	// The metrics share their further pairs, because they are often worse for the same reason.
+	further := &pairSeries{examiner: e, comparison: c, firstSeed: seed + 1}
+	for _, metric := range c.worseMetrics(pair{outcome, base}) {
+		if description, isWorse := c.recurs(metric, further.at); isWorse {
+			verdict.Violation = description
+			findings = append(findings, Finding{Plan: c.plan, Check: check, Metric: metric, Description: description})
 		}
 	}
-	return outcome.Verdicts, findings
+	for _, p := range further.pairs {
+		outcome.addViolations(p.subject)
+	}
+	return findings
 }
 
 // runSubject runs a plan with the subject. A run that fails violates checkCompletes.
@@ -100,25 +110,26 @@ func (e *Examiner) runSubject(plan Plan, seed uint64) Outcome {
 	return outcome
 }
 
-// pairs returns a function that starts an iteration over the pairs with consecutive seeds. Each pair
-// is run only once.
-func (e *Examiner) pairs(c comparison, firstSeed uint64) func() (next func() (pair, error)) {
-	var all []pair
-	return func() func() (pair, error) {
-		numUsed := 0
-		return func() (pair, error) {
-			if numUsed == len(all) {
-				seed := firstSeed + uint64(numUsed)
-				base, err := e.Run(Job{Plan: c.plan, Subject: c.baseline, Seed: seed})
-				if err != nil {
-					return pair{}, err
-				}
-				all = append(all, pair{e.runSubject(c.plan, seed), base})
-			}
-			numUsed++
-			return all[numUsed-1], nil
+// pairSeries holds the pairs of a comparison that have consecutive seeds.
+type pairSeries struct {
+	examiner   *Examiner
+	comparison comparison
+	firstSeed  uint64
+	pairs      []pair
+}
+
+// at returns a pair, which it runs if it has not yet. It fails if the baseline does.
+func (ps *pairSeries) at(index int) (pair, error) {
+	c := ps.comparison
+	for len(ps.pairs) <= index {
+		seed := ps.firstSeed + uint64(len(ps.pairs))
+		base, err := ps.examiner.Run(Job{Plan: c.plan, Subject: c.baseline, Seed: seed})
+		if err != nil {
+			return pair{}, err
 		}
+		ps.pairs = append(ps.pairs, pair{ps.examiner.runSubject(c.plan, seed), base})
 	}
+	return ps.pairs[index], nil
 }
 
 // Reproduce runs a plan up to numRuns times, and returns a violation of the same kind as f if one
@@ -127,7 +138,8 @@ func (e *Examiner) Reproduce(f Finding, plan Plan, seed uint64, numRuns int) (Fi
 	f.Plan = plan
 	if baseline, isComparison := baselineOf(f.Check); isComparison {
 		c := comparison{plan, baseline}
-		description, isWorse := c.recurs(f.Metric, e.pairs(c, seed)())
+		series := &pairSeries{examiner: e, comparison: c, firstSeed: seed}
+		description, isWorse := c.recurs(f.Metric, series.at)
 		f.Description = description
 		return f, isWorse
 	}

@@ -1,6 +1,7 @@
 package search
 
 import (
+	"errors"
 	"math/rand/v2"
 	"os"
 	"regexp"
@@ -100,6 +101,23 @@ func TestComparisonFindsFrequentDifference(t *testing.T) {
 		}))
 	}
 	require.Greater(t, numFindings, numPlans/2)
+}
+
+func TestComparisonReportsFailureInFurtherRun(t *testing.T) {
+	const firstSeed = 1
+	e := &Examiner{Subject: Current, Baselines: []Version{Released}, Run: func(j Job) (Outcome, error) {
+		o := newOutcome()
+		o.Measurements[metricHealing] = Measurement{Value: 1}
+		if j.Subject == Current && j.Seed != firstSeed {
+			return o, errors.New("panic")
+		}
+		if j.Subject == Current {
+			o.Measurements[metricHealing] = Measurement{Value: 50}
+		}
+		return o, nil
+	}}
+	_, findings := e.Examine(Plan{}, firstSeed)
+	require.Equal(t, []Finding{{Check: checkCompletes, Description: "panic"}}, findings)
 }
 
 func TestComparisonAllowsCostThatBuysBetterResult(t *testing.T) {
