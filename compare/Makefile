@@ -28,6 +28,7 @@ compare-frontier: ## * detection time versus false positives with FRONTIER=32 no
 compare-scale: ## * large clusters; takes 30 minutes and 16 GB of memory
 	$(GO) run ./sim/cmd/compare -scale -out results
 	$(GO) run ./sim/cmd/compare -scale -seeds 5 -run overload-killed -out results
+	$(GO) run ./sim/cmd/compare -scale -seeds 20 -run overload-killed -only here -out results
 
 # The second command adds runs to the experiments whose detection times vary the most.
 compare-profiles: ## * failure detection under the host profiles; FLAGS='-only here' keeps the results of v0.7.0
