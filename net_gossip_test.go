@@ -383,6 +383,7 @@ func TestGossipPollingMovesOnFromCongestedTarget(t *testing.T) {
 		transport := &blockedHostTransport{unblock: t.Context().Done()}
 		m, healthy := startPolledNode(c, "n1", nil, func(cfg *Config) {
 			cfg.GossipNodes = 1
+			cfg.ProbeInterval = 0 // the fake peers do not ack
 			cfg.Delegate = &hookDelegate{broadcasts: queue.GetBroadcasts}
 			transport.Transport = cfg.Transport
 			cfg.Transport = transport
