@@ -3,8 +3,10 @@ package search
 // This file checks guarantees 6, 7, 11 and 12, which concern the data of running nodes.
 
 import (
+	"errors"
 	"fmt"
 	"slices"
+	"syscall"
 	"time"
 )
 
@@ -19,7 +21,7 @@ func (s *simulation) checkReliable(c *call) {
 		return
 	}
 	s.expect(checkReliableOnce, c.err != nil || c.numDeliveries > 0, "%s returns nil, but is not delivered", c)
-	if !s.setup.isLossless() || !s.keepsRunning(c.caller) {
+	if !s.setup.isLossless() || !s.keepsRunning(c.caller) || s.usedStaleConnection(c) {
 		return
 	}
 	timeout := s.setup.config.TCPTimeout
@@ -31,6 +33,15 @@ func (s *simulation) checkReliable(c *call) {
 	case downtime <= timeout/2-s.setup.roundTrip() && s.hasSingleOutage(c, around):
 		s.expect(checkReliableOutage, c.numDeliveries > 0, "%s is lost in an outage of %s: %v", c, downtime, c.err)
 	}
+}
+
+// usedStaleConnection reports whether a call failed because the transport still had a connection to an
+// earlier process at the receiver's address.
+func (s *simulation) usedStaleConnection(c *call) bool {
+	receiver := c.peers[0]
+	isPredecessor := func(p *process) bool { return p != receiver && p.Addr == receiver.Addr }
+	return s.history.hasLastingConnections && errors.Is(c.err, syscall.ECONNRESET) &&
+		slices.ContainsFunc(s.processes, isPredecessor)
 }
 
 // hasSingleOutage reports whether all faults of a call's nodes within a span began at the same time.

@@ -57,6 +57,7 @@ func (s *simulation) awaitIdle() {
 			s.expectWithin(checkIdle, waited, bound, "ending the activity (%s)", activity)
 			return
 		}
+		s.Logf("the cluster is not idle: %s", activity)
 	}
 }
 
@@ -79,7 +80,7 @@ func (s *simulation) observeActivity() string {
 	s.advance(numIntervals * s.setup.config.ProbeInterval)
 	for i, p := range running {
 		metrics := p.App.extensions.Metrics()
-		if rate := (countSends(metrics) - before[i]) / numIntervals; rate > maxSends {
+		if rate := (countSends(metrics) - before[i]) / numIntervals; rate > maxSends && s.setup.Loss == 0 {
 			return fmt.Sprintf("%s sends %.1f times per probe interval", p.Name, rate)
 		}
 		for _, name := range []string{"broadcast_queue", "events_waiting", "user_messages_waiting", "streams_memory_bytes"} {

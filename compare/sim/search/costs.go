@@ -167,6 +167,7 @@ var costs = []cost{
 		applies:   func(_ Plan, su *Setup) bool { return su.Mixed == Reference },
 		metrics:   []Metric{metricFailed(callClusterStop, false), metricLongest(callClusterStop, false)},
 		maxExcess: unlimited,
+		isNew:     true, // their Leave times out or not, depending on when exactly the other leaves arrive
 	},
 }
 

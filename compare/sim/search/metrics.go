@@ -17,7 +17,7 @@ type Metric string
 const (
 	metricFormation      Metric = "time to form the cluster, s"
 	metricHealing        Metric = "time to heal the member lists, s"
-	metricConvergence    Metric = "time until the replicas are equal, s"
+	metricConvergence    Metric = "time from the last write to equal replicas, s"
 	metricDetection      Metric = "time to remove a failed member, s"
 	metricLeaveSeen      Metric = "time to remove a member that has left, s"
 	metricFalsePositives Metric = "false positives"
@@ -155,14 +155,26 @@ func (s *simulation) measureRemovals() {
 	}
 }
 
-// measureWrites measures how writes spread between healthy nodes.
+// measureConvergence records when the replicas were equal. The time counts from the last write, because
+// the steps end later with a library whose calls are slower, which would give it a head start.
+func (s *simulation) measureConvergence(equalAt time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.writes) > 0 {
+		s.measure(metricConvergence, max(0, equalAt-s.writes[len(s.writes)-1].at).Seconds())
+	}
+}
+
+// measureWrites measures how writes spread between healthy nodes. It leaves out those that wait for a
+// periodic exchange, whose phase depends on how fast the cluster has formed.
 func (s *simulation) measureWrites() {
 	const deadline = 30 * time.Second
 	var late share
 	var seconds []float64
 	for _, w := range s.writes {
 		spreading := span{w.at, w.at + deadline}
-		if !s.history.isHealthy(w.origin.Number, span{w.at, w.at + 5*time.Second}) {
+		waitsForExchange := w.size > maxBroadcastSize && s.setup.App != appReconcile
+		if waitsForExchange || !s.history.isHealthy(w.origin.Number, span{w.at, w.at + 5*time.Second}) {
 			continue
 		}
 		for _, p := range s.processes {
@@ -276,10 +288,13 @@ func (s *simulation) isDuringFault(c *call) bool {
 	})
 }
 
-// isInterrupted reports whether the caller of a call stopped soon after it began.
+// isInterrupted reports whether the caller of a call stopped soon after it began, or its receiver
+// stopped during a stall. How long such a receiver lasts depends on the duration of earlier steps.
 func (s *simulation) isInterrupted(c *call) bool {
 	if c.kind == callLeave || c.kind == callClusterStop || c.kind == callShutdown {
 		return false
 	}
-	return c.caller.App.stoppedAt <= c.to || s.history.isAbsent(c.caller.Number, span{c.from + 1, nearCall(c).to})
+	stopsInStall := func(p *process) bool { return s.history.isStalled(p.Number, span{p.App.stoppedAt, p.App.stoppedAt}) }
+	return c.caller.App.stoppedAt <= c.to || s.history.isAbsent(c.caller.Number, span{c.from + 1, nearCall(c).to}) ||
+		slices.ContainsFunc(c.peers, stopsInStall)
 }

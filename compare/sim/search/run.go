@@ -105,7 +105,7 @@ func (s *simulation) recover() bool {
 		s.advance(time.Second)
 	}
 	converging := max(0, equalAt()-healedAt)
-	s.measure(metricConvergence, (min(equalAt(), s.Net.Now()) - began).Seconds())
+	s.measureConvergence(min(equalAt(), s.Net.Now()))
 	// A corrupted message can give a replica a value that no node wrote.
 	isPromised = isPromised && s.subject != Reference && s.setup.isOrdinary() && !s.plan.hasStep(stepMutate)
 	if isPromised && min(converging, bound) < maxWait {
