@@ -148,6 +148,10 @@ func (h *history) isCalm(during span, except int) bool {
 		during.from = h.healedAt[i-1]
 	}
 	h.mu.Unlock()
+	if h.hasLastingConnections {
+		const drainTime = 5 * time.Second // for the packets that an earlier event has left in ckit's queue
+		during.from -= drainTime
+	}
 	return i > 0 && !h.hasFault(during, func(f *fault) bool {
 		if f.class != absence {
 			return true
