@@ -47,6 +47,24 @@ var sections = []section{
 		},
 	},
 	{
+		title: "Guarantees",
+		text: "[The search](../../CONTRIBUTING.md#the-search) checks [the guarantees](guarantees.md) in random " +
+			"plans, each of which combines a cluster of 2 to 64 nodes, a network, an application and a few " +
+			"faults. It also runs each plan with v0.7.0 and with the latest release, and reports a result that " +
+			"is several times worse, unless it is a [known cost](costs.md). The complete results show how " +
+			"often each check applied.",
+		file:   "search.txt",
+		header: []string{"This library"},
+		cells:  []int{1},
+		rows: []rowSelector{
+			{"Plans", `^Plans \|`},
+			{"Runs, including repetitions", `^Runs of this library`},
+			{"Simulated node-hours", `^Simulated node-hours`},
+			{"Violations of a guarantee", `^Violations of a guarantee`},
+			{"Worse results in a comparison", `^Worse results`},
+		},
+	},
+	{
 		title: "Inside applications",
 		text: "Simulated clusters under *host profiles*, which model the transport, timing and " +
 			"delegates of an application. Serf runs with Consul's merge rule. A vanished host " +
