@@ -205,13 +205,7 @@ func (c hostCase) form(r *Run) error {
 			time.Sleep(time.Minute)
 		}
 		time.Sleep(r.randomDuration(time.Second))
-		if err := r.Start(number); err != nil {
-			return err
-		}
-		if number == 0 {
-			continue
-		}
-		if _, err := r.Node(number).Join(r.Addr(0)); err != nil {
+		if err := r.startAndJoinFirst(number); err != nil {
 			return err
 		}
 	}
@@ -222,6 +216,15 @@ func (c hostCase) form(r *Run) error {
 	cycle := time.Duration(r.Size) * c.profile.ProbeInterval
 	time.Sleep(2*cycle + r.randomDuration(cycle))
 	return nil
+}
+
+// startAndJoinFirst starts a node, and joins it through node 0 unless it is that node.
+func (r *Run) startAndJoinFirst(number int) error {
+	if err := r.Start(number); err != nil || number == 0 {
+		return err
+	}
+	_, err := r.Node(number).Join(r.Addr(0))
+	return err
 }
 
 // fail makes a node's process crash, or its host vanish. It does not wait for Shutdown, which may
