@@ -132,13 +132,13 @@ func (s *simulation) dataAt(at time.Duration) (numBytes, numWrites int) {
 	return numBytes, numWrites
 }
 
+// windowSize is the number of bytes that a connection carries per round trip.
+const windowSize = 256 << 10
+
 // transferTime returns X, the time that one node needs to pass the data that exists at a time to
 // another. The caller holds s.mu.
 func (s *simulation) transferTime(at time.Duration) time.Duration {
-	const (
-		windowSize   = 256 << 10            // what a connection carries per round trip
-		legacyPacing = 4 * time.Millisecond // per message for a node that does not ack
-	)
+	const legacyPacing = 4 * time.Millisecond // per message for a node that does not ack
 	su := s.setup
 	numBytes, numWrites := s.dataAt(at)
 	total := su.roundTrip() * time.Duration(1+numBytes/windowSize)
@@ -156,6 +156,15 @@ func (s *simulation) transferTime(at time.Duration) time.Duration {
 // that ends after TCPTimeout. The caller holds s.mu.
 func (s *simulation) fitsInStream() bool {
 	return 4*s.transferTime(s.Net.Now()) <= s.setup.config.TCPTimeout
+}
+
+// stallsStreams reports whether a retransmitted segment can wait in a link's queue for TCPTimeout,
+// so that its stream makes no progress for that long.
+func (su *Setup) stallsStreams() bool {
+	if su.isLossless() || su.Bandwidth == 0 {
+		return false
+	}
+	return 8*windowSize*time.Second/time.Duration(su.Bandwidth) >= su.config.TCPTimeout
 }
 
 // numTransfers is the multiple of X that the time bounds allow for. A node sends its data to several
@@ -186,7 +195,8 @@ func (s *simulation) convergenceBound() (time.Duration, bool) {
 	numHops := time.Duration(math.Ceil(math.Log2(float64(s.setup.Nodes))))
 	if s.setup.App == appReconcile && !s.isMixed() {
 		// ckit ends every stream after TCPTimeout, whatever its progress.
-		return s.pushPullPeriod() + 4*numHops*transfer + time.Minute, s.setup.Host != hostCkit || s.fitsInStream()
+		endsStreams := s.setup.Host == hostCkit || s.setup.stallsStreams()
+		return s.pushPullPeriod() + 4*numHops*transfer + time.Minute, !endsStreams || s.fitsInStream()
 	}
 	return (numHops + 8) * s.pushPullPeriod(), s.fitsInStream()
 }

@@ -111,14 +111,27 @@ var costs = []cost{
 		isNew:     true,
 	},
 	{
+		situation: "Data saturates a slow link",
+		applies:   func(p Plan, su *Setup) bool { return saturatesLink(p, su) && hasShortLeave(p, su) },
+		metrics:   []Metric{metricFailed(callLeave, false)},
+		maxExcess: unlimited,
+		isNew:     true, // the handover takes a quarter longer, which decides whether it meets a short timeout
+	},
+	{
 		situation: "ckit over round trips",
 		applies:   func(_ Plan, su *Setup) bool { return su.hasSlowTransport() },
 		metrics: []Metric{
-			metricFalsePositives, metricHealing, metricLateWrites, metricLongest(callJoin, false),
+			metricFalsePositives, metricHealing, metricSpread, metricLateWrites, metricLongest(callJoin, false),
 			metricFailed(callClusterStop, false),
 		},
 		maxExcess: unlimited,
 		isNew:     true,
+	},
+	{
+		situation: "ckit over round trips",
+		applies:   func(p Plan, su *Setup) bool { return su.hasSlowTransport() && p.hasStep(stepImport) },
+		metrics:   []Metric{metricFailed(callJoin, false), metricFailed(callJoin, true)},
+		maxExcess: unlimited,
 	},
 	{
 		situation: "Reliable messages arrive faster",
@@ -143,6 +156,12 @@ var costs = []cost{
 		applies:   func(p Plan, _ *Setup) bool { return p.hasStep(stepRejectMerges) },
 		metrics:   []Metric{metricFailed(callJoin, true)},
 		maxExcess: unlimited,
+	},
+	{
+		situation: "`Join` with several seeds",
+		applies:   rejoinsWithoutReconcile,
+		metrics:   []Metric{metricConvergence},
+		maxExcess: unlimited, // guarantee 12 is the limit
 	},
 	{
 		situation: "Gossip is turned off or infrequent",
@@ -198,6 +217,12 @@ func fillsQueue(p Plan, su *Setup) bool {
 func saturatesLink(p Plan, su *Setup) bool {
 	const maxBandwidth = 10_000_000
 	return 0 < su.Bandwidth && su.Bandwidth <= maxBandwidth && (p.hasStep(stepImport) || fillsQueue(p, su))
+}
+
+// rejoinsWithoutReconcile reports whether nodes join a running cluster in which only push/pulls repair
+// what gossip has missed.
+func rejoinsWithoutReconcile(p Plan, su *Setup) bool {
+	return su.App != appReconcile && (su.RejoinInterval > 0 || p.hasStep(stepRestart, stepRolling, stepLeaveAndJoin))
 }
 
 func hasRareGossip(_ Plan, su *Setup) bool {

@@ -289,12 +289,17 @@ func (s *simulation) isDuringFault(c *call) bool {
 }
 
 // isInterrupted reports whether the caller of a call stopped soon after it began, or its receiver
-// stopped during a stall. How long such a receiver lasts depends on the duration of earlier steps.
+// stopped during or after a stall that it was in. How long such a receiver lasts depends on the
+// duration of earlier steps.
 func (s *simulation) isInterrupted(c *call) bool {
 	if c.kind == callLeave || c.kind == callClusterStop || c.kind == callShutdown {
 		return false
 	}
-	stopsInStall := func(p *process) bool { return s.history.isStalled(p.Number, span{p.App.stoppedAt, p.App.stoppedAt}) }
+	stopsInStall := func(p *process) bool {
+		stoppedAt := p.App.stoppedAt
+		return s.history.isStalled(p.Number, span{stoppedAt, stoppedAt}) ||
+			(stoppedAt < s.stopBeganAt && s.history.isStalled(p.Number, nearCall(c)))
+	}
 	return c.caller.App.stoppedAt <= c.to || s.history.isAbsent(c.caller.Number, span{c.from + 1, nearCall(c).to}) ||
 		slices.ContainsFunc(c.peers, stopsInStall)
 }

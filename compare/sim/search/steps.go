@@ -19,6 +19,8 @@ const (
 	stepBlockStreams StepKind = "block-streams"
 	stepBlockLarge   StepKind = "block-large"
 	stepTwin         StepKind = "twin"
+	stepRestart      StepKind = "restart"
+	stepRolling      StepKind = "rolling"
 	stepLeaveAndJoin StepKind = "leave-and-join"
 	stepBurst        StepKind = "burst"
 	stepImport       StepKind = "import"
@@ -67,8 +69,8 @@ func stepKinds() []stepKind {
 		{"stall", 6, nil, drawGroupFault, sim.stall},
 
 		{"stop", 6, nil, drawStop, sim.stopForGood},
-		{"restart", 10, nil, drawRestart, sim.restartGroup},
-		{"rolling", 5, nil, drawRollingRestart, sim.restartRolling},
+		{stepRestart, 10, nil, drawRestart, sim.restartGroup},
+		{stepRolling, 5, nil, drawRollingRestart, sim.restartRolling},
 		{stepLeaveAndJoin, 7, nil, drawLeaveAndJoin, sim.leaveAndJoin},
 		{"visits", 2, nil, drawVisits, sim.receiveVisitors},
 		{stepTwin, 1, nil, drawFault, sim.startTwin},
