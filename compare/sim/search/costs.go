@@ -38,6 +38,13 @@ var costs = []cost{
 		maxExcess: 5,
 	},
 	{
+		situation: "All nodes stop at once",
+		applies:   func(_ Plan, su *Setup) bool { return su.LostHosts > 0 && su.LeaveTimeout < 4*su.roundTrip() },
+		metrics:   []Metric{metricFailed(callClusterStop, false)},
+		maxExcess: unlimited,
+		isNew:     true, // the release presumes a member gone even if it had no time to respond
+	},
+	{
 		situation: "`Leave` with data",
 		applies:   hasSlowHandover,
 		metrics: []Metric{
