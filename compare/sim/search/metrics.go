@@ -74,6 +74,7 @@ func (s *simulation) measure(metric Metric, value float64) {
 		m.Buys = []Metric{metricWritesLost, metricLastWritesLost}
 	case metricSpread:
 		m.Margin = marginSeconds
+		m.Buys = []Metric{metricLateWrites}
 	case metricFalsePositives:
 		m.Margin = 0.5
 	case metricTraffic:
@@ -166,7 +167,8 @@ func (s *simulation) measureConvergence(equalAt time.Duration) {
 }
 
 // measureWrites measures how writes spread between healthy nodes. It leaves out those that wait for a
-// periodic exchange, whose phase depends on how fast the cluster has formed.
+// periodic exchange, whose phase depends on how fast the cluster has formed. A write is either late or
+// counts for the median, which would otherwise jump to the deadline when half of them are late.
 func (s *simulation) measureWrites() {
 	const deadline = 30 * time.Second
 	var late share
@@ -183,7 +185,9 @@ func (s *simulation) measureWrites() {
 			if p != w.origin && isRunning && isObserved && s.history.isHealthy(p.Number, span{w.at, w.at + 5*time.Second}) {
 				took := p.App.replica.held.since(w) - w.at
 				late.add(took > deadline)
-				seconds = append(seconds, min(took, deadline).Seconds())
+				if took <= deadline {
+					seconds = append(seconds, took.Seconds())
+				}
 			}
 		}
 	}
