@@ -78,11 +78,13 @@ func (m *mapSharer) merge(state []byte) {
 // TransmitLimitedQueue.
 type mapDelegate struct{ *mapSharer }
 
+// broadcast queues every message that fits in a packet, as a Broadcaster does.
 func (d mapDelegate) broadcast(key string, msg []byte) error {
+	const packetOverhead = 200
 	d.sim.mu.Lock()
 	n := d.node
 	d.sim.mu.Unlock()
-	if n != nil && len(msg) <= maxBroadcastSize {
+	if n != nil && len(msg) <= max(maxBroadcastSize, d.sim.setup.config.UDPBufferSize-packetOverhead) {
 		n.QueueNamed(key, msg, nil)
 	}
 	return nil
