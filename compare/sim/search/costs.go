@@ -95,6 +95,12 @@ var costs = []cost{
 		maxRatio:  16,
 	},
 	{
+		situation: "An import with `Reconcile`",
+		applies:   func(p Plan, su *Setup) bool { return su.App == appReconcile && p.hasStep(stepImport) },
+		metrics:   []Metric{metricTraffic},
+		maxExcess: unlimited, // v0.7.0 may send none of it while the traffic is measured
+	},
+	{
 		situation: "`Leave` fails with queued broadcasts",
 		applies:   func(p Plan, su *Setup) bool { return fillsQueue(p, su) && hasShortLeave(p, su) },
 		metrics:   []Metric{metricTraffic},
