@@ -47,6 +47,28 @@ var sections = []section{
 		},
 	},
 	{
+		title: "Mass failures",
+		text: "In a simulated cluster of 40 nodes, 20 hosts vanish at once. The time runs until all healthy " +
+			"nodes have removed all of them. The nodes use plain UDP and the LAN preset, except in the rows " +
+			"that name a [host profile](#inside-applications).",
+		file:   "detector.txt",
+		runs:   "detector.json",
+		header: []string{"hashicorp v0.7.0", "This library"},
+		cells:  []int{2, 3},
+		rows: []rowSelector{
+			{"Healthy network: time", `^Plain UDP: half of the hosts vanish, .*\| time`},
+			{"10% packet loss: time", `^Plain UDP: half .* packet loss.*\| time`},
+			{"Round trips of 1.2 s: time", `^Plain UDP: half .* round trip.*\| time`},
+			{"Round trips of 1.2 s: false positives", `^Plain UDP: half .* round trip.*\| false positives`},
+			{"All survivors stall for up to 1.2 s at a time: time", `^Plain UDP: half .* the others stall.*\| time`},
+			{"5 survivors stall for 16 s at a time: time", `^Plain UDP: half .* 5 others stall.*\| time`},
+			{"5 survivors stall for 16 s at a time: traffic per survivor, bytes/s", `^Plain UDP: half .* 5 others stall.*\| packet and stream`},
+			{"ckit: time", `^ckit: half .*\| time`},
+			{"dskit: time", `^dskit: half .*\| time`},
+			{"dskit: false positives", `^dskit: half .*\| false positives`},
+		},
+	},
+	{
 		title: "Guarantees",
 		text: "[The search](../../CONTRIBUTING.md#the-search) checks [the guarantees](guarantees.md) in random " +
 			"plans, each of which combines a cluster of 2 to 64 nodes, a network, an application and a few " +
@@ -175,7 +197,7 @@ var sections = []section{
 		text: "The LAN preset on a simulated network in virtual time. *CPU-limited* nodes share two" +
 			" simulated CPUs that are just fast enough. *Left out*: not run with v0.7.0, which " +
 			"takes too long to simulate at that size. The command needs 16 GB of memory. Each scenario " +
-			"has one run, except for the one with half the CPU, which varies the most and has five.",
+			"has one run, except for the one with half the CPU, which varies the most and has 20 with this library.",
 		file:   "scale.txt",
 		header: []string{"hashicorp v0.7.0", "This library"},
 		cells:  []int{2, 3},
