@@ -295,8 +295,8 @@ var sections = []section{
 		text: "Benchmarks of single operations. CPU time and allocations are measured for the whole" +
 			" process, and each figure is the median of several rounds.",
 		file:   "performance.txt",
-		header: []string{"hashicorp v0.7.0", "This library", "Allocations, v0.7.0 → this library"},
-		cells:  []int{1, 2, 4},
+		header: []string{"hashicorp v0.7.0", "Grafana's fork", "This library", "Allocations, v0.7.0 → this library"},
+		cells:  []int{1, 5, 2, 4},
 		rows: []rowSelector{
 			{"Receive gossip with new updates: CPU time per update", `^Receive gossip with new updates, per update: plain`},
 			{"Receive gossip with known updates: CPU time per update", `^Receive gossip with known updates, per update: plain`},
@@ -337,6 +337,7 @@ var sections = []section{
 			{"One process per node: v0.7.0", `^a process per node \| v0.7.0`},
 			{"One process per node: this library", `^a process per node \| this library`},
 			{"One process per node, with a `Delegate`: v0.7.0", `^a process per node, with a Delegate \| v0.7.0`},
+			{"One process per node, with a `Delegate`: Grafana's fork", `^a process per node, with a Delegate \| Grafana`},
 			{"One process per node, with a `Delegate`: this library", `^a process per node, with a Delegate \| this library`},
 			{"One process per node, with a `Broadcaster`: v0.7.0", `^a process per node, with a Broadcaster \| v0.7.0`},
 			{"One process per node, with a `Broadcaster`: this library", `^a process per node, with a Broadcaster \| this library`},
