@@ -297,6 +297,53 @@ func TestGossipPollsIdleDelegateWithoutCore(t *testing.T) {
 	})
 }
 
+// Probes coincide with the polls of an idle Delegate, and keep their rate. They do not coincide with
+// rounds that send broadcasts.
+func TestGossipPollingSharesWakeUpsWithProbes(t *testing.T) {
+	const numSeconds, pollsPerSecond = 100, 5
+	for _, tc := range []struct {
+		name             string
+		broadcasts       [][]byte
+		wakeUpsPerSecond int
+	}{
+		{"idle", nil, pollsPerSecond},
+		{"busy", [][]byte{[]byte("text")}, pollsPerSecond + 1},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				c := newTestCluster(t)
+				calls := make(chan time.Time, 100*numSeconds)
+				m := c.addNode("n1", noPushPull, func(cfg *Config) {
+					cfg.Delegate = &hookDelegate{broadcasts: func(int, int) [][]byte {
+						calls <- time.Now()
+						return tc.broadcasts
+					}}
+				})
+				p := c.addFakePeer("peer", nil)
+				p.ackPings(m)
+				p.announceTo(m)
+				time.Sleep(10 * time.Second)
+				p.clearReceived()
+				began := time.Now()
+				time.Sleep(numSeconds * time.Second)
+
+				wakeUps := map[time.Duration]bool{}
+				pings := p.received(pingMsg)
+				for _, ping := range pings {
+					wakeUps[ping.at.Sub(began)] = true
+				}
+				for range len(calls) {
+					if at := <-calls; at.After(began) {
+						wakeUps[at.Sub(began)] = true
+					}
+				}
+				require.InDelta(t, numSeconds, len(pings), 1)
+				require.InDelta(t, tc.wakeUpsPerSecond*numSeconds, len(wakeUps), 2)
+			})
+		})
+	}
+}
+
 // The rounds keep their rate while they move between the gossip lane and the timer goroutine.
 func TestGossipPollingAlternatesWithScheduledRounds(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
