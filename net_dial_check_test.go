@@ -213,6 +213,32 @@ func TestDialCheckPostponesDeathOfCongestedNode(t *testing.T) {
 	})
 }
 
+// The first dial hangs, as it does when its segment is lost. A later packet starts another dial.
+func TestDialCheckDoesNotWaitForHangingDial(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := &sharedSenderCluster{testCluster: newTestCluster(t)}
+		gate := c.addNode("n1", c.configure).outbound.gate
+		var numReceived atomic.Int32
+		receiver := c.addNode("n2", c.configure, func(cfg *Config) {
+			cfg.Delegate = &hookDelegate{msg: func([]byte) { numReceived.Add(1) }}
+		})
+		to := receiver.LocalNode().FullAddress()
+		packet := queuedPacket{buf: []byte{byte(userMsg), 'x'}}
+		c.dialsHang.Store(true)
+		for range 2 {
+			require.True(t, gate.applyRule(to, packet, dialFirst))
+		}
+		time.Sleep(gate.config.slowThreshold())
+		require.EqualValues(t, 1, c.numDials.Load(), "simultaneous packets share a dial")
+		require.Zero(t, numReceived.Load())
+
+		c.dialsHang.Store(false)
+		require.True(t, gate.applyRule(to, packet, dialFirst))
+		synctest.Wait()
+		require.EqualValues(t, 3, numReceived.Load())
+	})
+}
+
 func TestDialCheckLimitsDialsAndHeldPackets(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := &sharedSenderCluster{testCluster: newTestCluster(t)}
