@@ -963,18 +963,24 @@ func TestSuspicionCountsDegradedTimeouts(t *testing.T) {
 	}
 }
 
-// The deadline of an earlier suspicion does not end a later one.
+// The deadline of an earlier suspicion does not end a later one, even on a node that has missed the
+// refutation between them. That node may still be probing the member's former address, and its dead
+// message would kill the new process on all other nodes.
 func TestSuspicionIgnoresEarlierSuspicionsDeadline(t *testing.T) {
-	c := newTestCore(t)
-	c.addMembers("x", "a", "b")
-	c.receiveSuspect("x", 1, "a")
-	c.advance(20 * time.Second)
-	c.receiveAlive("x", 2)
-	c.receiveSuspect("x", 2, "a")
-	c.advance(24*time.Second - 1)
-	require.Equal(t, "suspect@2", c.view("x"))
-	c.advance(1)
-	require.Equal(t, "dead@2", c.view("x"))
+	for _, refutationArrives := range []bool{true, false} {
+		c := newTestCore(t)
+		c.addMembers("x", "a", "b")
+		c.receiveSuspect("x", 1, "a")
+		c.advance(20 * time.Second)
+		if refutationArrives {
+			c.receiveAlive("x", 2)
+		}
+		c.receiveSuspect("x", 2, "a")
+		c.advance(24*time.Second - 1)
+		require.Equal(t, "suspect@2", c.view("x"), "refutation arrives: %v", refutationArrives)
+		c.advance(1)
+		require.Equal(t, "dead@2", c.view("x"), "refutation arrives: %v", refutationArrives)
+	}
 }
 
 // Dead and leave messages.
