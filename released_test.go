@@ -83,6 +83,7 @@ func TestReleasedStatusFieldsRemain(t *testing.T) {
 		requireReleased(t, "38488e6/status-fields", found)
 		requireReleased(t, "bb37cbd/status-fields", found)
 		requireReleased(t, "00e29814/status-fields", found)
+		requireReleased(t, "c86596fa/status-fields", found)
 	})
 }
 
@@ -105,6 +106,7 @@ func TestReleasedMetricsRemain(t *testing.T) {
 		requireReleased(t, "38488e6/metrics", found)
 		requireReleased(t, "bb37cbd/metrics", found)
 		requireReleased(t, "00e29814/metrics", found)
+		requireReleased(t, "c86596fa/metrics", found)
 	})
 }
 
@@ -126,6 +128,7 @@ func TestReleasedLogLinesRemain(t *testing.T) {
 	requireReleased(t, "a91eba3/log-lines", found)
 	requireReleased(t, "bb37cbd/log-lines", found)
 	requireReleased(t, "00e29814/log-lines", found)
+	requireReleased(t, "c86596fa/log-lines", found)
 }
 
 // copyReleased copies a sample that a released version wrote to path.
@@ -144,6 +147,7 @@ func TestReleasedPeersFileIsRead(t *testing.T) {
 		"38488e6":  {"127.0.0.1:1": "writer"}, // the file also lists the node that wrote it
 		"bb37cbd":  {"127.0.0.1:1": "writer"},
 		"00e29814": {"127.0.0.1:1": "writer"},
+		"c86596fa": {"127.0.0.1:1": "writer"},
 	} {
 		want := map[string]string{
 			"10.0.0.1:7946": "node-1", "10.0.0.2:7946": "node 2", "[fd00::3]:7946": `nœud "trois"`, "10.0.0.4:7946": "a/b",
@@ -182,6 +186,7 @@ func TestReleasedJournalFileIsRead(t *testing.T) {
 		"38488e6/paused.journal": "web4",
 		"bb37cbd/peers.journal":  "writer",
 		"00e29814/peers.journal": "writer",
+		"c86596fa/peers.journal": "writer",
 	} {
 		t.Run(sample, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "peers")
@@ -190,7 +195,7 @@ func TestReleasedJournalFileIsRead(t *testing.T) {
 			require.NoError(t, err)
 			inBubble(t, func(t *testing.T) {
 				// The restart is later than the time at which the file was written.
-				restartAt := time.Date(2026, 12, 28, 4, 0, 0, 0, time.UTC)
+				restartAt := time.Date(2026, 12, 29, 6, 0, 0, 0, time.UTC)
 				time.Sleep(time.Until(restartAt))
 				c := newTestCluster(t)
 				m := c.addNode(name, func(cfg *Config) { cfg.PeersFile = path })

@@ -30,6 +30,7 @@ const (
 	// Released commits of this library.
 	earlyRelease  = "8fe12fc82ee1613c67dcad6033a06a4e6fdd2f71"
 	middleRelease = "bb37cbdf8a94704de9f1ce20b093bd1b12ddddec" // the last one without the handover
+	lateRelease   = "00e29814ed3d64ffa506eb14a488a97be5e7aecc" // the first one with the handover
 	lastRelease   = checkout.LatestRelease
 )
 
@@ -37,7 +38,7 @@ const (
 // crashes, restarts and leaves, with and without encryption. In each step every version acts once,
 // and all other nodes must observe the result.
 func TestAllVersionsFormOneCluster(t *testing.T) {
-	runLifecycle(t, []string{"v0.2.0", "v0.3.0", "v0.5.0", "v0.7.0", earlyRelease, middleRelease, lastRelease, ours}, "plain.go")
+	runLifecycle(t, []string{"v0.2.0", "v0.3.0", "v0.5.0", "v0.7.0", earlyRelease, middleRelease, lateRelease, lastRelease, ours}, "plain.go")
 }
 
 // TestReleasedVersionPassesInteropTests runs the mixed-cluster tests of package interop with
