@@ -208,12 +208,20 @@ var firstMapKeys = []string{
 	"\xa3Len", "\xaaIncomplete", handoverKey,
 }
 
-// sniffMessageMap reports whether b starts with a msgpack map as a node would write it.
+// shortMap32Prefix precedes the last byte of the number of fields in a msgpack map 32 (W121).
+const shortMap32Prefix = "\xdf\x00\x00\x00"
+
+// sniffMessageMap reports whether b starts with a msgpack map as a node or Peek would write it.
 func sniffMessageMap(b []byte) (fromNode, decided bool) {
-	if len(b) == 0 {
+	if len(b) <= len(shortMap32Prefix) && string(b) == shortMap32Prefix[:len(b)] {
 		return false, false
 	}
-	if b[0] <= 0x80 || b[0] > 0x8f {
+	b, isMap32 := bytes.CutPrefix(b, []byte(shortMap32Prefix))
+	numFields := b[0]
+	if !isMap32 {
+		numFields -= mpFixMap
+	}
+	if numFields == 0 || numFields > 15 {
 		return false, true
 	}
 	for _, key := range firstMapKeys {
