@@ -50,19 +50,12 @@ const maxKeyFileSize = 1 << 20
 type keyFile struct {
 	mu sync.Mutex // held during a read, which can be slow
 	watchedFiles
-	keys  [][]byte                     // the file's keys as last applied to the keyring
-	fault atomic.Pointer[keyFileFault] // nil while the file is usable
-}
-
-// keyFileFault describes why a key file is unusable. The node keeps running with its keys, but
-// KeyFile would fail at the next start.
-type keyFileFault struct {
-	err     error
-	foundAt time.Time
+	keys  [][]byte                  // the file's keys as last applied to the keyring
+	fault atomic.Pointer[fileFault] // nil while the file is usable
 }
 
 // fileFault returns why the keyring's file is unusable, or nil if it is usable or there is none.
-func (k *Keyring) fileFault() *keyFileFault {
+func (k *Keyring) fileFault() *fileFault {
 	if k == nil || k.file == nil {
 		return nil
 	}
@@ -82,7 +75,7 @@ func (k *Keyring) reloadFile() (changed bool, err error) {
 		changed, err = k.applyFile()
 	}
 	if err != nil {
-		f.fault.Store(&keyFileFault{err, time.Now()})
+		f.fault.Store(&fileFault{err, time.Now()})
 		return false, err
 	}
 	f.fault.Store(nil)

@@ -257,6 +257,9 @@ func validateTLSConfig(c *tls.Config) error {
 // baseTLSConfig returns a copy of c with the settings that the client and server sides share.
 func baseTLSConfig(c *tls.Config) *tls.Config {
 	c = c.Clone()
+	if tlsFilesStatusOf(c) != nil {
+		c.ClientSessionCache = nil // the application has not asked to resume sessions
+	}
 	if c.MinVersion == 0 && (c.MaxVersion == 0 || c.MaxVersion >= tls.VersionTLS13) {
 		c.MinVersion = tls.VersionTLS13
 	}

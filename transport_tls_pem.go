@@ -31,6 +31,11 @@ import (
 // each other, it returns the previous configuration and logs the reason once to log.Default(). A
 // pipe is read only once.
 //
+// A node also reports unusable files in its own log, on its status page and in its journal, because
+// its next start would fail. It finds the fault through the configuration's ClientSessionCache,
+// which does not cache any sessions. A GetTLS that wraps the function may clone the configuration,
+// but should keep that field.
+//
 // Because the clocks of other nodes may be behind, a new certificate is presented only after it has
 // been valid for a minute, or sooner if the previous certificate expires or its CA is removed from
 // caFile. The delay is logged. A certificate from another CA in caFile is presented as soon as it
@@ -67,6 +72,7 @@ type tlsFiles struct {
 	blocks       [3]string // normalized PEM of each file that current was built from
 	expiresAt    time.Time // expiry of the certificate in current
 	certDeferred bool      // whether the files hold a certificate too new to present
+	status       tlsFilesStatus
 }
 
 func newTLSFiles(certFile, keyFile, caFile string) *tlsFiles {
@@ -98,14 +104,21 @@ func (f *tlsFiles) refresh(now time.Time) error {
 	deferred := f.certDeferred
 	f.certDeferred = false
 	changed, err := f.poll(now)
-	if err != nil || (!changed && !deferred) {
+	if !changed && !deferred {
+		return nil
+	}
+	if err == nil {
+		err = f.parse(now)
+	}
+	if err != nil {
+		f.status.fault.Store(&fileFault{err, now})
 		return err
 	}
-	err = f.parse(now)
+	f.status.fault.Store(nil)
 	if f.certDeferred && !deferred {
 		logWithoutNode(certificateDeferred, f.paths[1])
 	}
-	return err
+	return nil
 }
 
 // maxClockSkew is how long a certificate must have been valid before all nodes can be expected to
@@ -129,7 +142,7 @@ func (f *tlsFiles) parse(now time.Time) error {
 	if f.current.Load() != nil && clean == f.blocks {
 		return nil
 	}
-	config := &tls.Config{RootCAs: x509.NewCertPool()}
+	config := &tls.Config{RootCAs: x509.NewCertPool(), ClientSessionCache: &f.status}
 	if !config.RootCAs.AppendCertsFromPEM([]byte(clean[0])) {
 		return fmt.Errorf("%s has no certificate in PEM format", f.paths[0])
 	}
