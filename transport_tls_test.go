@@ -251,7 +251,9 @@ func TestTLSLogsThroughNodeLogger(t *testing.T) {
 	})
 }
 
-// As over UDP, a peer that has left, crashed or become unreachable does not cause warnings.
+// As over UDP, a peer that has left, crashed or become unreachable does not cause warnings. The
+// exception with any transport is a periodic push/pull that picks a crashed peer before the failure
+// is detected.
 func TestTLSDoesNotWarnOfAbsentPeers(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		n, lines := newTLSNet(t), new(logBuffer)
@@ -276,7 +278,8 @@ func TestTLSDoesNotWarnOfAbsentPeers(t *testing.T) {
 		time.Sleep(5 * time.Minute)
 		require.Equal(t, 3, nodes[0].NumMembers())
 		require.Empty(t, lines.containing("[WARN]"))
-		require.Empty(t, lines.containing("[ERR]"))
+		require.Equal(t, lines.containing("[ERR] memberlist: Push/Pull with n3 failed: ", "connection refused"),
+			lines.containing("[ERR]"))
 		require.NotEmpty(t, lines.containing("[DEBUG] memberlist: Failed to connect to "+nodes[3].LocalNode().Address()))
 		require.NotEmpty(t, lines.containing("[DEBUG] memberlist: Failed to connect to "+silent.addr.String()))
 	})
