@@ -8,42 +8,26 @@
 //
 // # Getting started
 //
-// Start from a preset such as [DefaultLANConfig], set the addresses of a few other nodes as seeds,
-// and call [Create]. The node keeps contacting its seeds in the background until they are members.
-// This program joins a cluster, prints each membership change, and leaves when it is interrupted:
+// Start from a preset such as [DefaultLANConfig], call [Create], and join the cluster through any
+// of its members:
 //
-//	package main
+//	list, err := memberlist.Create(memberlist.DefaultLANConfig())
+//	if err != nil {
+//		return err
+//	}
+//	defer list.Close() // announces the leave, then stops the node
 //
-//	import (
-//		"context"
-//		"fmt"
-//		"log"
-//		"os"
-//		"os/signal"
-//
-//		"github.com/memberlist/memberlist"
-//	)
-//
-//	func main() {
-//		ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
-//		defer stop()
-//
-//		config := memberlist.DefaultLANConfig()
-//		config.Seeds = os.Args[1:] // for example, 10.0.0.1:7946
-//		list, err := memberlist.Create(config)
-//		if err != nil {
-//			log.Fatal(err)
-//		}
-//		defer list.Close() // announces the leave, then stops the node
-//
-//		for change := range list.Changes(ctx) {
-//			fmt.Println(change.Node.Name, "is", change.Node.State)
-//		}
+//	if _, err := list.Join([]string{"10.0.0.1:7946"}); err != nil {
+//		return err
+//	}
+//	for _, member := range list.Members() {
+//		fmt.Println(member.Name, member.Address())
 //	}
 //
-// In the repository, docs/getting-started.md continues from here, and docs/reference/protocol.md
-// explains the protocol. The examples in this documentation are self-contained. To copy one into an
-// application, prefix the names from this package with "memberlist.".
+// In the repository, README.md has a complete program, docs/getting-started.md continues from it,
+// and docs/reference/protocol.md explains the protocol. The examples in this documentation are
+// self-contained. To copy one into an application, prefix the names from this package with
+// "memberlist.".
 //
 // # Core API
 //
@@ -51,11 +35,11 @@
 //
 //   - Start and stop a node: [Create] and [Memberlist.Close], which combines [Memberlist.Leave] and
 //     [Memberlist.Shutdown].
-//   - Join a cluster: [Config.Seeds] retries in the background; [Memberlist.Join] tries once and
-//     returns the error.
+//   - Join a cluster: [Memberlist.Join] tries once and returns the error; [Config.Seeds] retries in
+//     the background, so that nodes can start in any order.
 //   - List the members: [Memberlist.Members].
-//   - Follow membership changes: [Memberlist.Changes], or an [EventDelegate] for a callback on
-//     every event.
+//   - Follow membership changes: an [EventDelegate] gets a callback for every event, and
+//     [Memberlist.Changes] is an iterator.
 //   - Publish metadata about the local node: [Delegate.NodeMeta] and [Memberlist.UpdateNode].
 //   - Send a message to one node: [Memberlist.SendReliable] uses a stream, and
 //     [Memberlist.SendBestEffort] a packet.
