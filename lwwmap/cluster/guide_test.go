@@ -3,6 +3,7 @@ package cluster_test
 // This file tests the functions that docs/data.md offers for copying.
 
 import (
+	"bytes"
 	"compress/gzip"
 	"errors"
 	"fmt"
@@ -76,12 +77,34 @@ func sweep(list *memberlist.Memberlist, m *lwwmap.Map[string], own map[string]st
 	return err
 }
 
+func withDirectMessages(b *memberlist.Broadcaster, node string, handle func(msg []byte)) *lwwmap.Map[string] {
+	m := lwwmap.New(lwwmap.Options[string]{
+		Node:   node,
+		Spread: func(key string, msg []byte) error { return b.Broadcast(key, append([]byte{'m'}, msg...)) },
+	})
+	b.Receive = func(msg []byte) (key string, isNew bool) {
+		if change, ok := bytes.CutPrefix(msg, []byte{'m'}); ok {
+			return m.Receive(change)
+		}
+		if direct, ok := bytes.CutPrefix(msg, []byte{'d'}); ok {
+			handle(direct)
+		}
+		return "", false // a direct message is not rebroadcast
+	}
+	b.State, b.Merge, b.Reconcile = m.State, m.Merge, m.Reconcile
+	return m
+}
+
+func sendDirect(list *memberlist.Memberlist, to *memberlist.Node, msg []byte) error {
+	return list.SendReliable(to, append([]byte{'d'}, msg...))
+}
+
 func TestGuideShowsTheTestedFunctions(t *testing.T) {
 	source, err := os.ReadFile("guide_test.go")
 	require.NoError(t, err)
 	guide, err := os.ReadFile("../../docs/data.md")
 	require.NoError(t, err)
-	functions := regexp.MustCompile(`(?ms)^func (save|load|sweep)\(.*?^}`)
+	functions := regexp.MustCompile(`(?ms)^func (save|load|sweep|withDirectMessages|sendDirect)\(.*?^}`)
 	require.Equal(t, functions.FindAllString(string(source), -1), functions.FindAllString(string(guide), -1))
 }
 
@@ -132,5 +155,31 @@ func TestGuideSweepRemovesEntriesUntilOwnerReturns(t *testing.T) {
 		c.network.Heal()
 		sweepAll()
 		c.await(5*time.Second, all)
+	})
+}
+
+func TestGuideSeparatesMapFromDirectMessages(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		maps := make(map[string]*lwwmap.Map[string])
+		handled := make(chan string, 10)
+		c := startReconciling(t, 3, func(config *memberlist.Config) {
+			b := new(memberlist.Broadcaster)
+			name := config.Name
+			maps[name] = withDirectMessages(b, name, func(msg []byte) { handled <- name + " got " + string(msg) })
+			b.Reconcile = nil // the change must arrive as a broadcast
+			config.Delegate = b
+			config.PushPullInterval = 0
+		})
+		sender := c.nodes[0].list
+		require.NoError(t, maps["n1"].Set("sky", "blue"))
+		require.NoError(t, sendDirect(sender, sender.Member("n2"), []byte("message")))
+		time.Sleep(5 * time.Second)
+
+		for name, m := range maps {
+			color, _ := m.Get("sky")
+			require.Equal(t, "blue", color, name)
+		}
+		require.Len(t, handled, 1)
+		require.Equal(t, "n2 got message", <-handled)
 	})
 }
