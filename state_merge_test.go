@@ -3,6 +3,7 @@ package memberlist
 // This file tests how the remote state of a push/pull or delta sync is merged into the membership.
 
 import (
+	"strconv"
 	"testing"
 	"time"
 
@@ -174,4 +175,63 @@ func TestMergeOfKnownStateBarelyAllocates(t *testing.T) {
 	c.discardOutput()
 	require.LessOrEqual(t, testing.AllocsPerRun(10, func() { c.merger.merge(c.now, remoteState{entries: list}) }), 1.0)
 	require.Zero(t, cap(c.fx.events)/100)
+}
+
+// A delta sync can carry a suspect without the successor that has its address.
+func TestMergeSkipsUnknownSuspectAtAddressOfMember(t *testing.T) {
+	for _, successor := range []string{"me", "a"} {
+		c := newTestCore(t)
+		c.addMembers("a")
+		former := stateOf("x", 1, StateSuspect)
+		former.Addr = addrOfTestNode(successor)
+		c.merger.merge(c.now, remoteState{entries: []pushNodeState{former}})
+		require.Equal(t, "unknown", c.view("x"), successor)
+
+		c.receiveAlive("x", 2, func(a *alive) { a.Addr = former.Addr })
+		require.Equal(t, "alive@2", c.view("x"), "a node that does share the address refutes")
+	}
+}
+
+func TestMergeAddsRepeatedSuspectOnce(t *testing.T) {
+	c := newTestCore(t)
+	c.merger.merge(c.now, remoteState{entries: []pushNodeState{
+		stateOf("x", 1, StateSuspect), stateOf("x", 1, StateSuspect),
+	}})
+	require.Equal(t, []string{"join x"}, c.takeEvents())
+	checkTable(t, &c.table)
+}
+
+// halfSuspectStates returns the entries of n members, of which every other one is suspect. The first
+// suspect has the address of the last member.
+func halfSuspectStates(n int) []pushNodeState {
+	states := make([]pushNodeState, n)
+	for i, name := range nodeNames("n", n) {
+		states[i] = stateOf(name, 1, []NodeStateType{StateSuspect, StateAlive}[i%2])
+		states[i].Addr = []byte{172, 16, byte(i >> 8), byte(i)}
+	}
+	states[0].Addr = states[n-1].Addr
+	return states
+}
+
+func TestMergeAddsSuspectsOfLargeCluster(t *testing.T) {
+	t.Parallel()
+	const n = 40_000
+	c := newTestCore(t)
+	c.merger.merge(c.now, remoteState{entries: halfSuspectStates(n), initiator: true, join: true})
+	require.Equal(t, n/2-1, c.table.counts[StateSuspect])
+	require.Equal(t, n/2+1, c.table.counts[StateAlive])
+}
+
+// The time per member must not grow with the size of the cluster.
+func BenchmarkMergeHalfSuspect(b *testing.B) {
+	for _, n := range []int{4_000, 40_000} {
+		b.Run(strconv.Itoa(n), func(b *testing.B) {
+			states := halfSuspectStates(n)
+			for b.Loop() {
+				c := newTestCore(b)
+				c.merger.merge(c.now, remoteState{entries: states, initiator: true, join: true})
+			}
+			b.ReportMetric(float64(b.Elapsed())/float64(b.N*n), "ns/member")
+		})
+	}
 }
