@@ -491,6 +491,47 @@ func TestHandoverExceedsLimitsForBacklogOfQueue(t *testing.T) {
 	})
 }
 
+// The time for collecting ends before the Delegate has run empty. Gossip sends the rest.
+func TestHandoverKeepsBacklogOfSlowDelegate(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var received messageSet
+		c.grow(1, received.record)
+		pending := make(chan []byte, 900)
+		m := c.grow(1, getBroadcastsOption(func(int, int) [][]byte {
+			if len(pending) == 0 {
+				return nil
+			}
+			time.Sleep(1200 * time.Microsecond)
+			return [][]byte{<-pending}
+		}))[1]
+		msgs := queueNumbered(func(msg []byte) { pending <- msg }, cap(pending), 100)
+		require.NoError(t, m.Leave(30*time.Second))
+		time.Sleep(time.Minute)
+		require.Zero(t, received.numMissing(msgs))
+	})
+}
+
+// The heartbeats end the collection, by its limit of calls or of size.
+func TestHandoverKeepsBacklogThatHeartbeatsFollow(t *testing.T) {
+	for _, heartbeatLen := range []int{100, 600} {
+		runClusterSerial(t, func(t *testing.T, c *cluster) {
+			var received messageSet
+			var numCalls atomic.Int32
+			c.grow(1, received.record)
+			pending := make(chan []byte, 500)
+			m := c.grow(1, getBroadcastsOption(func(int, int) [][]byte {
+				if len(pending) == 0 {
+					return [][]byte{fmt.Appendf(nil, "h%*d", heartbeatLen, numCalls.Add(1))}
+				}
+				return [][]byte{<-pending}
+			}))[1]
+			msgs := queueNumbered(func(msg []byte) { pending <- msg }, cap(pending), 1000)
+			require.NoError(t, m.Close())
+			require.Zero(t, received.numMissing(msgs))
+		})
+	}
+}
+
 // slowQueueWithHeartbeat returns the option for a Delegate that takes 5 ms per call, and returns one of
 // the given messages together with a new heartbeat.
 func slowQueueWithHeartbeat(pending chan []byte) option {
@@ -571,10 +612,14 @@ func TestHandoverOfEndlessMessagesIsBounded(t *testing.T) {
 }
 
 func TestHandoverOfEndlessMessagesIsPrompt(t *testing.T) {
-	for _, test := range []struct{ getDelay, notifyDelay time.Duration }{
-		{0, 2 * time.Millisecond},
-		{0, 20 * time.Millisecond},
-		{5 * time.Millisecond, 0},
+	for _, test := range []struct {
+		getDelay, notifyDelay time.Duration
+		maxMessages           int
+	}{
+		{0, 2 * time.Millisecond, 150},
+		{0, 20 * time.Millisecond, 150},
+		{5 * time.Millisecond, 0, 210},                       // all that are taken in a second
+		{200 * time.Microsecond, 2 * time.Millisecond, 1000}, // 128 KiB
 	} {
 		runClusterSerial(t, func(t *testing.T, c *cluster) {
 			var received messageSet
@@ -591,7 +636,7 @@ func TestHandoverOfEndlessMessagesIsPrompt(t *testing.T) {
 			require.Equal(t, 2, peer.NumMembers(), "the leave was announced late")
 			require.NoError(t, <-closed)
 			time.Sleep(time.Minute)
-			require.Less(t, received.len()-numBefore, 150)
+			require.Less(t, received.len()-numBefore, test.maxMessages)
 		})
 	}
 }
