@@ -114,13 +114,14 @@ func (o *outbound) reportHeldBroadcasts() {
 }
 
 // gossipHeldBroadcasts sends held broadcasts to the targets of a round. It saves them while no
-// member has confirmed the leave, because the network is then probably down.
+// member has confirmed the leave, because the network is then probably down, and does not spend
+// them on dead nodes.
 func (o *outbound) gossipHeldBroadcasts(s *packetScratch, r gossipRound) {
 	isUnconfirmed := o.engine.isLeaveUnconfirmed()
 	space := o.framer.gossipSpace()
 	for _, n := range r.targets {
 		var burst []string
-		if !isUnconfirmed {
+		if !isUnconfirmed && !n.isGone() {
 			burst = o.held.nextBurst(space * max(o.config.GossipBurst, 1))
 		}
 		if r.withUpdates || (r.throttled && len(burst) > 0) {

@@ -1,0 +1,176 @@
+package test
+
+// This file tests how many copies of a broadcast the handover in Leave delivers.
+
+import (
+	"net"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist"
+)
+
+// queueWithCopies returns the option for a Delegate that sends each broadcast numCopies times, and a
+// function that queues a message.
+func queueWithCopies(numCopies int) (option, func([]byte)) {
+	q := newBroadcastQueue(5)
+	q.RetransmitMult = numCopies
+	return getBroadcastsOption(q.GetBroadcasts), func(msg []byte) { q.QueueBroadcast(plainBroadcast(msg)) }
+}
+
+// countMessages returns the option for a Delegate that counts the calls to NotifyMsg, each of which
+// takes delay.
+func countMessages(numCalls *atomic.Int32, delay time.Duration) option {
+	return func(cfg *memberlist.Config) {
+		cfg.Delegate = &hookDelegate{msg: func([]byte) {
+			numCalls.Add(1)
+			time.Sleep(delay)
+		}}
+	}
+}
+
+// everyNode selects all candidates.
+type everyNode struct{}
+
+func (everyNode) SelectNodes(all []*memberlist.NodeState) ([]*memberlist.NodeState, *memberlist.NodeState) {
+	return all, nil
+}
+
+func TestHandoverSendsAsManyCopiesAsQueue(t *testing.T) {
+	for name, test := range map[string]struct {
+		numCopies, numMessages int
+		latency, notifyDelay   time.Duration
+		noStreams              bool
+		selection              memberlist.NodeSelectionDelegate
+	}{
+		"one copy":                {numCopies: 1, numMessages: 10},
+		"two copies":              {numCopies: 2, numMessages: 10},
+		"NodeSelection":           {numCopies: 1, numMessages: 10, selection: everyNode{}},
+		"slow NotifyMsg":          {numCopies: 1, numMessages: 100, notifyDelay: 100 * time.Millisecond},
+		"stream overtakes packet": {numCopies: 1, numMessages: 10, latency: 20 * time.Millisecond},
+		"stream follows packets":  {numCopies: 1, numMessages: 200, latency: 60 * time.Millisecond},
+		"retransmitted packet":    {numCopies: 1, numMessages: 10, notifyDelay: 30 * time.Millisecond, noStreams: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *cluster) {
+				var numReceived atomic.Int32
+				var faults linkFaults
+				c.grow(4, countMessages(&numReceived, test.notifyDelay))
+				delegate, queue := queueWithCopies(test.numCopies)
+				m := c.grow(1, delegate, faults.apply, func(cfg *memberlist.Config) { cfg.NodeSelection = test.selection })[4]
+				c.network.SetLatency(test.latency, 0)
+				faults.dropStreams.Store(test.noStreams)
+				time.Sleep(10 * time.Millisecond) // the next gossip round must not take the messages
+				queueNumbered(queue, test.numMessages, 100)
+				require.NoError(t, m.Close())
+				time.Sleep(time.Minute)
+				require.EqualValues(t, test.numCopies*test.numMessages, numReceived.Load())
+			})
+		})
+	}
+}
+
+func TestHandoverDeliversPacketsOnceDespiteLoss(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var numReceived atomic.Int32
+		var faults linkFaults
+		c.grow(1, countMessages(&numReceived, 0))
+		delegate, queue := queueWithCopies(1)
+		m := c.grow(1, delegate, faults.apply, noCompression)[1]
+		faults.dropStreams.Store(true)
+		c.network.SetLoss(0.05)
+		time.Sleep(10 * time.Millisecond)
+		msgs := queueNumbered(queue, 500, 1000)
+		require.NoError(t, m.Leave(time.Minute))
+		time.Sleep(time.Minute)
+		require.EqualValues(t, len(msgs), numReceived.Load())
+	})
+}
+
+func TestHandoverOfSingleCopyReplacesStuckRecipient(t *testing.T) {
+	for name, selection := range map[string]memberlist.NodeSelectionDelegate{
+		"no selection": nil, "all selected": everyNode{}, "one selected": firstByName{},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *cluster) {
+				var received messageSet
+				var isOneStuck atomic.Bool
+				c.grow(4, func(cfg *memberlist.Config) {
+					cfg.Delegate = &hookDelegate{msg: func(msg []byte) {
+						if !isOneStuck.Swap(true) {
+							time.Sleep(10 * time.Minute)
+						}
+						received.add(msg)
+					}}
+				})
+				delegate, queue := queueWithCopies(1)
+				m := c.grow(1, delegate, func(cfg *memberlist.Config) { cfg.NodeSelection = selection })[4]
+				time.Sleep(10 * time.Millisecond)
+				msgs := queueNumbered(queue, 10, 100)
+				require.Less(t, measureDuration(func() { require.NoError(t, m.Leave(time.Minute)) }), 3*time.Second)
+				require.Zero(t, received.numMissing(msgs))
+			})
+		})
+	}
+}
+
+// slowConn carries 128 kbit/s.
+type slowConn struct{ net.Conn }
+
+func (c slowConn) Write(b []byte) (n int, err error) {
+	for chunk := range slices.Chunk(b, 1600) {
+		time.Sleep(time.Duration(len(chunk)) * time.Second / 16_000)
+		written, err := c.Conn.Write(chunk)
+		n += written
+		if err != nil {
+			return n, err
+		}
+	}
+	return n, nil
+}
+
+func TestHandoverOfSingleCopyReplacesRecipientBehindSlowLink(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var received messageSet
+		var isLeaving atomic.Bool
+		var slowAddr atomic.Pointer[string] // the first member that is dialed
+		c.grow(3, received.record)
+		delegate, queue := queueWithCopies(1)
+		m := c.grow(1, delegate, noCompression, noPushPull, wrapDialedConns(func(conn net.Conn) net.Conn {
+			addr := conn.RemoteAddr().String()
+			if !isLeaving.Load() {
+				return conn
+			}
+			slowAddr.CompareAndSwap(nil, &addr)
+			if *slowAddr.Load() == addr {
+				return slowConn{conn}
+			}
+			return conn
+		}))[3]
+		time.Sleep(10 * time.Millisecond)
+		isLeaving.Store(true)
+		msgs := queueNumbered(queue, 200, 1000)
+		require.NoError(t, m.Close())
+		require.Zero(t, received.numMissing(msgs))
+	})
+}
+
+func TestLeaveTimeoutGossipsAsManyCopiesAsQueue(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var numReceived atomic.Int32
+		c.grow(4, countMessages(&numReceived, 0))
+		delegate, queue := queueWithCopies(1)
+		m := c.grow(1, delegate)[4]
+		c.network.Partition([]string{"n5"})
+		time.Sleep(10 * time.Millisecond)
+		msgs := queueNumbered(queue, 10, 100)
+		require.ErrorIs(t, m.Leave(time.Second), memberlist.ErrTimeout)
+		c.network.Heal()
+		time.Sleep(time.Minute)
+		require.EqualValues(t, len(msgs), numReceived.Load())
+	})
+}

@@ -1,0 +1,210 @@
+package test
+
+// This file tests the result and the warning of Leave if no member acks the data.
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/memberlist/memberlist"
+)
+
+const unackedWarning = "no member has acked the data"
+
+// logTo is an option that writes the node's log to b.
+func (b *logBuffer) logTo(cfg *memberlist.Config) { cfg.LogOutput = b }
+
+// withState is an option that gives the node a user state, which Leave has to hand over.
+func withState(cfg *memberlist.Config) {
+	cfg.Delegate = &memberlist.Broadcaster{State: func() []byte { return []byte("state") }, Merge: func([]byte) {}}
+}
+
+func noReconnect(cfg *memberlist.Config) { cfg.ReconnectInterval = 0 }
+
+func TestLeaveFailsPromptlyIfMembersDieWithoutAck(t *testing.T) {
+	for name, configure := range map[string]option{
+		"LAN":           func(*memberlist.Config) {},
+		"dskit":         grafanaProbeTiming,
+		"NodeSelection": func(cfg *memberlist.Config) { cfg.NodeSelection = firstByName{} },
+		"no tombstones": func(cfg *memberlist.Config) {
+			noReconnect(cfg)
+			cfg.GossipToTheDeadTime = 0
+		},
+	} {
+		for size := 2; size <= 3; size++ {
+			t.Run(fmt.Sprint(name, "/", size), func(t *testing.T) {
+				runCluster(t, func(t *testing.T, c *cluster) {
+					var lines logBuffer
+					c.grow(size-1, withState, configure)
+					m := c.grow(1, withState, configure, lines.logTo)[size-1]
+					c.network.Partition([]string{m.LocalNode().Name})
+					left := make(chan error, 1)
+					go func() { left <- m.Leave(time.Hour) }()
+					waitUntil(t, 10*time.Minute, "the peers are dead", func() bool { return m.NumMembers() == 0 })
+					time.Sleep(time.Second)
+					require.Len(t, left, 1, "Leave has not returned")
+					require.ErrorIs(t, <-left, memberlist.ErrTimeout)
+					require.Empty(t, lines.containing(unackedWarning))
+				})
+			})
+		}
+	}
+}
+
+// The timeouts lie around the moment at which the peer is declared dead.
+func TestLeaveFailsInOutageWithAnyTimeout(t *testing.T) {
+	for timeout := 4 * time.Second; timeout < 8*time.Second; timeout += 150 * time.Millisecond {
+		runClusterSerial(t, func(t *testing.T, c *cluster) {
+			m := c.grow(2, withState)[0]
+			c.network.Partition([]string{"n1"})
+			require.ErrorIs(t, m.Leave(timeout), memberlist.ErrTimeout, "timeout %v", timeout)
+		})
+	}
+}
+
+func TestLeaveAfterMembersDiedFailsUntilOneAcks(t *testing.T) {
+	for name, firstTimeout := range map[string]time.Duration{"death in call": time.Minute, "death between calls": time.Second} {
+		t.Run(name, func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *cluster) {
+				var received messageSet
+				c.grow(1, received.record, noReconnect) // gossip then goes to dead nodes too
+				delegate, queue := copyingQueue(2)
+				m := c.grow(1, delegate, noReconnect)[1]
+				c.network.Partition([]string{"n2"})
+				msgs := queueNumbered(queue, 10, 100)
+				require.ErrorIs(t, m.Leave(firstTimeout), memberlist.ErrTimeout)
+				time.Sleep(10 * time.Second)
+				require.Zero(t, m.NumMembers())
+				took := measureDuration(func() { require.ErrorIs(t, m.Leave(time.Minute), memberlist.ErrTimeout) })
+				require.Less(t, took, time.Second)
+				c.network.Heal()
+				require.NoError(t, m.Close())
+				require.Zero(t, received.numMissing(msgs))
+			})
+		})
+	}
+}
+
+func TestLeaveWithoutDataSucceedsIfMembersDie(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var lines logBuffer
+		m := c.grow(2, new(messageSet).record, lines.logTo)[0]
+		c.network.Partition([]string{"n1"})
+		require.NoError(t, m.Leave(time.Minute))
+		require.Empty(t, lines.containing(unackedWarning))
+	})
+}
+
+// The peer is declared dead before, during or after the check of its refusal.
+func TestLeaveSucceedsIfPeerDiesAfterExit(t *testing.T) {
+	for delay := 3 * time.Second; delay < 7*time.Second; delay += 250 * time.Millisecond {
+		runClusterSerial(t, func(t *testing.T, c *cluster) {
+			nodes := c.grow(2, withState)
+			require.NoError(t, nodes[1].Shutdown())
+			time.Sleep(delay)
+			require.NoError(t, nodes[0].Close(), "%v after the exit", delay)
+		})
+	}
+}
+
+func TestLeaveWithShortTimeoutSucceedsAfterPeerExit(t *testing.T) {
+	for name, source := range broadcastSources {
+		t.Run(name, func(t *testing.T) {
+			runCluster(t, func(t *testing.T, c *cluster) {
+				peer := c.grow(1, withState)[0]
+				delegate, queue := source(t, 2)
+				m := c.grow(1, delegate)[1]
+				require.NoError(t, peer.Shutdown())
+				queue([]byte("goodbye"))
+				require.NoError(t, m.Leave(time.Second))
+			})
+		})
+	}
+}
+
+// Half of the peers have left, and the lost host is declared dead during Leave or the Close after it.
+func TestLeaveOfLastNodeToleratesDeathOfLostHost(t *testing.T) {
+	for _, otherHostIsLost := range []bool{false, true} {
+		runClusterSerial(t, func(t *testing.T, c *cluster) {
+			nodes := c.grow(3, withState)
+			require.NoError(t, nodes[2].Close())
+			if otherHostIsLost {
+				c.powerOff(nodes[2], nodes)
+			}
+			time.Sleep(3 * time.Second)
+			c.powerOff(nodes[1], nodes)
+			require.Less(t, measureDuration(func() {
+				require.NoError(t, nodes[0].Leave(time.Minute))
+				require.NoError(t, nodes[0].Close())
+			}), 10*time.Second)
+		})
+	}
+}
+
+func TestLeaveWarnsOnceOfUnackedData(t *testing.T) {
+	for name, test := range map[string]struct {
+		peer        option // nil if the node never has a peer
+		prepare     func(c *cluster, peer *memberlist.Memberlist)
+		numWarnings int
+	}{
+		"never had a peer":  {},
+		"peer stays":        {withState, func(*cluster, *memberlist.Memberlist) {}, 0},
+		"peer takes none":   {func(*memberlist.Config) {}, func(*cluster, *memberlist.Memberlist) {}, 1},
+		"peer has exited":   {withState, func(_ *cluster, peer *memberlist.Memberlist) { _ = peer.Shutdown() }, 1},
+		"peer has left":     {withState, func(_ *cluster, peer *memberlist.Memberlist) { _ = peer.Close() }, 1},
+		"peer leaves too":   {withState, func(_ *cluster, peer *memberlist.Memberlist) { go peer.Close() }, 1},
+		"peer is dead":      {withState, powerOffFor(15 * time.Second), 1},
+		"peer is forgotten": {withState, powerOffFor(5 * time.Minute), 1},
+	} {
+		for _, data := range []string{"state", "broadcast", "both", "none"} {
+			t.Run(name+"/"+data, func(t *testing.T) {
+				runCluster(t, func(t *testing.T, c *cluster) {
+					var lines logBuffer
+					b := &memberlist.Broadcaster{Merge: func([]byte) {}, State: func() []byte { return nil }}
+					if data == "state" || data == "both" {
+						b.State = func() []byte { return []byte("state") }
+					}
+					m := c.grow(1, lines.logTo, noReconnect, func(cfg *memberlist.Config) { cfg.Delegate = b })[0]
+					if test.peer != nil {
+						test.prepare(c, c.grow(1, test.peer)[1])
+					}
+					if data == "broadcast" || data == "both" {
+						require.NoError(t, b.Broadcast("", []byte("goodbye")))
+					}
+					require.NoError(t, m.Close())
+					if data == "none" {
+						require.Empty(t, lines.containing(unackedWarning))
+					} else {
+						require.Len(t, lines.containing(unackedWarning), test.numWarnings)
+					}
+				})
+			})
+		}
+	}
+}
+
+// powerOffFor returns a function that makes a peer's host vanish, and then waits for d.
+func powerOffFor(d time.Duration) func(*cluster, *memberlist.Memberlist) {
+	return func(c *cluster, peer *memberlist.Memberlist) {
+		c.powerOff(peer, c.nodes)
+		time.Sleep(d)
+	}
+}
+
+func TestLeaveWarnsOfBroadcastThatNoAckCovers(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *cluster) {
+		var lines logBuffer
+		var faults linkFaults
+		c.grow(1, new(messageSet).record)
+		delegate, queue := copyingQueue(2)
+		m := c.grow(1, delegate, faults.apply, lines.logTo)[1]
+		faults.dropStreams.Store(true)
+		time.Sleep(10 * time.Millisecond) // the next gossip round must not take the message
+		queueNumbered(queue, 1, m.BroadcastLimit())
+		require.NoError(t, m.Close())
+		require.Len(t, lines.containing(unackedWarning), 1)
+	})
+}
