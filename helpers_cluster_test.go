@@ -348,7 +348,9 @@ func numSeeingState(nodes []*Memberlist, name string, state NodeStateType) int {
 }
 
 // numInboundStreams returns the number of open streams that peers initiated.
-func numInboundStreams(m *Memberlist) int { return m.streams.inboundSlots.inUse() }
+func numInboundStreams(m *Memberlist) int {
+	return m.streams.inboundSlots.inUse() + m.streams.overtimeSlots.inUse()
+}
 
 // numReconnecting returns how many of the nodes are still trying to reconnect to the named node.
 func numReconnecting(nodes []*Memberlist, name string) (n int) {

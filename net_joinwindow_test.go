@@ -100,6 +100,86 @@ func TestJoinReachesAllSeedsOnSlowLink(t *testing.T) {
 	}
 }
 
+// addSlowSeed starts a node whose inbound streams share a link of the given speed, and returns its
+// address.
+func (c *testCluster) addSlowSeed(name string, stateSize, bitsPerSecond int) string {
+	busy := make(chan struct{}, 1)
+	link := wrapAcceptedConns(c.t, func(conn net.Conn) net.Conn { return sharedLinkConn{conn, busy, bitsPerSecond} })
+	return c.addNode(name, noPeriodicTasks, withStateOfSize(stateSize), link).LocalNode().Address()
+}
+
+// The fast seed is the last to accept its stream, and each slow push/pull takes about a minute.
+func TestJoinReachesFastSeedDespiteSlowSeeds(t *testing.T) {
+	for _, numSlow := range []int{1, 3} {
+		runBubble(t, func(t *testing.T) {
+			c := newTestCluster(t)
+			var seeds []string
+			for _, name := range nodeNames("slow", numSlow) {
+				seeds = append(seeds, c.addSlowSeed(name, 2e6, 512e3))
+			}
+			fast := c.addNode("fast", noPeriodicTasks, withStateOfSize(2e6)).LocalNode().Address()
+			m := c.addNode("m", noPeriodicTasks, withStateOfSize(2e6), wrapDialedConns(func(conn net.Conn) net.Conn {
+				if conn.RemoteAddr().String() == fast {
+					time.Sleep(time.Millisecond)
+				}
+				return conn
+			}))
+			var join sync.WaitGroup
+			defer join.Wait()
+			join.Go(func() {
+				joined, err := m.Join(append(seeds, fast))
+				assert.NoError(t, err)
+				assert.Equal(t, numSlow+1, joined, "no seed is abandoned")
+			})
+			limit := time.Duration(numSlow) * (m.config.TCPTimeout + 2*time.Second)
+			waitUntil(t, limit, "the fast seed is a member", func() bool { return seesState(m, "fast", StateAlive) })
+		})
+	}
+}
+
+// The slow link is the node's own, and one push/pull takes 64 s. If every seed could start its
+// transfer after TCPTimeout, none would finish for minutes.
+func TestJoinOnOwnSlowLinkFinishesOneSeedEarly(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		seeds := c.addSeeds(6, 0)
+		m := c.addNode("m", noPeriodicTasks, withStateOfSize(2e6), withLinkRate(250e3))
+		var join sync.WaitGroup
+		defer join.Wait()
+		join.Go(func() {
+			joined, err := m.Join(seeds)
+			assert.NoError(t, err)
+			assert.Equal(t, len(seeds), joined)
+		})
+		time.Sleep(110 * time.Second)
+		require.Equal(t, 2, m.NumMembers())
+	})
+}
+
+// An application may be waiting to try its next seed.
+func TestJoinGivesUpOnSeedBelowMinimumRate(t *testing.T) {
+	for _, bytesPerSecond := range []int{500, minStreamRate / 2} {
+		runBubble(t, func(t *testing.T) {
+			c := newTestCluster(t)
+			seed := c.addFakePeer("seed", nil)
+			seed.serveStreams(func(conn net.Conn) {
+				go func() { _, _ = io.Copy(io.Discard, conn) }()
+				for part := range slices.Chunk(seed.encodePushPull(true, make([]byte, 1<<20), seed.selfEntry()), bytesPerSecond) {
+					if _, err := conn.Write(part); err != nil || !sleepContext(t.Context(), time.Second) {
+						return
+					}
+				}
+			})
+			m := c.addNode("m", noPeriodicTasks)
+			took := measureDuration(func() {
+				_, err := m.Join([]string{seed.transport.addr.String()})
+				require.ErrorIs(t, err, ErrTimeout)
+			})
+			require.LessOrEqual(t, took, 2*m.config.TCPTimeout)
+		})
+	}
+}
+
 func TestSeedsAreJoinedOnSlowLink(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t)

@@ -79,6 +79,21 @@ func (sm *streamManager) runAntiEntropyRound(partners []*Node, first digestMatch
 	}
 }
 
+// responderSlotTimeout returns how long an inbound state exchange waits for a responder slot: three
+// quarters of TCPTimeout, so that the response or the rejection arrives before the initiator's
+// deadline.
+func (cfg *Config) responderSlotTimeout() time.Duration { return cfg.TCPTimeout * 3 / 4 }
+
+// secondMessageTimeout returns how long a responder on a custom transport waits for the initiator's
+// second message before it ends the stream: half of TCPTimeout, because the initiator may not
+// receive the response until then.
+func (cfg *Config) secondMessageTimeout() time.Duration { return cfg.TCPTimeout / 2 }
+
+// earliestPeerTimeout returns the age of a stream from which its end is attributed to the
+// responder's deadline: nine tenths of TCPTimeout, because that deadline starts at about the same
+// time as the local one, and may pass first.
+func (cfg *Config) earliestPeerTimeout() time.Duration { return cfg.TCPTimeout / 10 * 9 }
+
 // errTooManyPushPulls rejects an inbound state exchange that did not get a slot in time (W89).
 var errTooManyPushPulls = errors.New("Too many pending push/pull requests")
 
@@ -99,13 +114,17 @@ func (es *exchangeStream) serve() error {
 
 // respondAndMerge performs the responder's side of a state exchange whose first message has been
 // read. It does not load the local state until the exchange has a responder slot, because there can
-// be more streams than slots.
+// be more streams than slots. A response in overtime gives up the slot.
 func (es *exchangeStream) respondAndMerge() error {
 	slot := es.codec.withBudget(es.manager.responderSlots)
 	defer slot.release()
-	slot.waitDeadline = time.Now().Add(es.manager.config.TCPTimeout * 3 / 4)
+	slot.waitDeadline = time.Now().Add(es.manager.config.responderSlotTimeout())
 	if slot.charge(1) != nil {
 		return errTooManyPushPulls
+	}
+	es.onOvertime = func() bool {
+		slot.release()
+		return true
 	}
 	if string(es.exchange.journal) == journalFormat {
 		return pushPullStream{es}.respondWithJournal()
@@ -205,8 +224,7 @@ func (es *exchangeStream) roundTrip(delta *deltaHeader, records []nodeRecord, wi
 func (es *exchangeStream) explainStreamEnd(err error) error {
 	elapsed := time.Since(es.exchange.openedAt)
 	switch {
-	// The responder's deadline starts at about the same time as the local one, and may pass first.
-	case elapsed >= es.manager.config.TCPTimeout/10*9:
+	case elapsed >= es.manager.config.earliestPeerTimeout():
 		return newKindError(ErrTimeout,
 			"timeout: the peer closed the stream after %v; a large state or a slow link needs a longer TCPTimeout: %w",
 			elapsed.Round(time.Millisecond), err)
@@ -274,9 +292,8 @@ func (es *exchangeStream) chargeUserState(size int) error {
 // (W50).
 func (es *exchangeStream) receiveState() error {
 	es.extendDeadline()
-	// With a custom transport, the initiator may not receive the response until the stream ends.
 	if !es.exchange.initiator && !supportsMultipleWrites(es.manager.transport) {
-		defer time.AfterFunc(es.manager.config.TCPTimeout/2, es.closeConn).Stop()
+		defer time.AfterFunc(es.manager.config.secondMessageTimeout(), es.closeConn).Stop()
 	}
 	kind, err := es.readResponseType()
 	if err != nil {

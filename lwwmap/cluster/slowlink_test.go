@@ -15,23 +15,26 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// slowLinkTransport is a transport whose outbound streams share one link.
+// slowLinkTransport is a transport whose outbound streams may pass through a slow link.
 type slowLinkTransport struct {
 	memberlist.Transport
-	link chan struct{} // held while a segment passes
+	linkTo func(addr string) slowLink // returns nil if the path is fast
 }
+
+// slowLink is shared by streams, each of which holds it while a segment passes.
+type slowLink chan struct{}
 
 func (s slowLinkTransport) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
 	conn, err := s.Transport.DialTimeout(addr, timeout)
-	if err != nil {
-		return nil, err
+	if link := s.linkTo(addr); err == nil && link != nil {
+		return slowLinkConn{conn, link}, nil
 	}
-	return slowLinkConn{conn, s.link}, nil
+	return conn, err
 }
 
 type slowLinkConn struct {
 	net.Conn
-	link chan struct{}
+	link slowLink
 }
 
 const (
@@ -63,30 +66,61 @@ func (c slowLinkConn) Write(b []byte) (written int, err error) {
 	return written, nil
 }
 
-// One copy takes 30 s, so three concurrent copies would take 90 s.
+// importValues sets the keys from first to last-1 to values of 10 KB, and adds them to want.
+func (n *node) importValues(t *testing.T, want map[string]string, first, last int) {
+	for i := first; i < last; i++ {
+		key := fmt.Sprint(i)
+		want[key] = strings.Repeat("x", 10_000)
+		require.NoError(t, n.Set(key, want[key]))
+	}
+}
+
+// Each node has a slow link, on which its three concurrent reconciliations get less than 64 kbit/s
+// each. They need three times as long as one copy, and the last node then needs one copy more.
 func TestReconcileSpreadsImportOnSlowLinks(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		t.Cleanup(func() { time.Sleep(time.Second) }) // the last segments pass
-		c := startReconciling(t, 5, func(config *memberlist.Config) {
-			config.EnableCompression = false
-			config.PushPullInterval = 0 // a responder's writes would bypass its link
-			config.Transport = slowLinkTransport{config.Transport, make(chan struct{}, 1)}
+	for _, numValues := range []int{20, 60} {
+		synctest.Test(t, func(t *testing.T) {
+			t.Cleanup(func() { time.Sleep(time.Second) }) // the last segments pass
+			c := startReconciling(t, 5, func(config *memberlist.Config) {
+				config.EnableCompression = false
+				config.PushPullInterval = 0 // a responder's writes would bypass its link
+				link := make(slowLink, 1)
+				config.Transport = slowLinkTransport{config.Transport, func(string) slowLink { return link }}
+			})
+			want := make(map[string]string)
+			c.nodes[0].importValues(t, want, 0, numValues)
+			copyTime := time.Duration(numValues) * 10_000 * time.Second / slowLinkRate
+			c.await(5*copyTime, want)
 		})
-		want := make(map[string]string)
-		for i := range 60 {
-			want[fmt.Sprint(i)] = strings.Repeat("x", 10_000)
-			require.NoError(t, c.nodes[0].Set(fmt.Sprint(i), want[fmt.Sprint(i)]))
-		}
-		// Two peers get the data first, and can then pass it on.
-		time.Sleep(82 * time.Second)
-		numComplete := 0
-		for _, n := range c.nodes[1:] {
-			if n.Len() == len(want) {
-				numComplete++
-			}
-		}
-		require.Equal(t, 2, numComplete)
-		time.Sleep(70 * time.Second)
-		require.True(t, c.hasContent(want))
-	})
+	}
+}
+
+// Two of four members are behind slow links. The writer is still sending its first import to them
+// when it makes the second.
+func TestReconcileWithSlowMembersDoesNotDelayFastMember(t *testing.T) {
+	for name, closes := range map[string]bool{"writer stays": false, "writer closes": true} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				t.Cleanup(func() { time.Sleep(time.Second) }) // the last segments pass
+				links := map[string]slowLink{"127.0.0.1:2": make(slowLink, 1), "127.0.0.1:3": make(slowLink, 1)}
+				c := startReconciling(t, 4, func(config *memberlist.Config) {
+					config.EnableCompression = false
+					config.Transport = slowLinkTransport{config.Transport, func(addr string) slowLink { return links[addr] }}
+				})
+				writer := c.nodes[0]
+				fast := c.nodes[3]
+				require.NotNil(t, links[c.nodes[1].list.LocalNode().Address()])
+				want := make(map[string]string)
+				writer.importValues(t, want, 0, 60)
+				time.Sleep(2 * time.Second)
+				writer.importValues(t, want, 60, 100)
+				if closes {
+					require.NoError(t, writer.list.Close())
+				} else {
+					time.Sleep(time.Second)
+				}
+				require.Equal(t, len(want), fast.Len())
+			})
+		})
+	}
 }
