@@ -106,6 +106,8 @@ func newEndpoint(n *Network, addr netip.AddrPort) *Endpoint {
 		accept:   make(chan net.Conn, acceptBacklog),
 		done:     make(chan struct{}),
 		stallEnd: sync.NewCond(&n.mu),
+		uplink:   link{bandwidth: n.conditions.Bandwidth},
+		downlink: link{bandwidth: n.conditions.Bandwidth},
 	}
 }
 
@@ -117,6 +119,19 @@ func (e *Endpoint) Traffic() Traffic {
 	e.net.mu.Lock()
 	defer e.net.mu.Unlock()
 	return e.traffic
+}
+
+// NumOpenStreams returns the number of streams that the endpoint has not closed, and that have not
+// failed.
+func (e *Endpoint) NumOpenStreams() (count int) {
+	e.net.mu.Lock()
+	defer e.net.mu.Unlock()
+	for s := range e.net.streams {
+		if s.local == e {
+			count++
+		}
+	}
+	return count
 }
 
 // OnPacket sets the handler for incoming packets, which reports whether it had space for the

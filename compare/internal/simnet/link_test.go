@@ -40,3 +40,30 @@ func TestLinkIsSharedPerHostAndDirection(t *testing.T) {
 		})
 	}
 }
+
+func TestFairLinkLetsShortStreamOvertake(t *testing.T) {
+	const size = 30_000 // takes three seconds
+	for isFair, seconds := range map[bool]float64{false: 3.2, true: 0.16} {
+		synctest.Test(t, func(t *testing.T) {
+			n := NewNetwork(Conditions{FairLinks: isFair}, 1)
+			defer n.Close()
+			fast, slow := n.Listen(n.NewAddr()), n.Listen(n.NewAddr())
+			slow.SetBandwidth(80_000)
+			for _, length := range []int{size, 1} {
+				conn, err := fast.Dial(slow.Addr().String(), time.Second)
+				require.NoError(t, err)
+				_, err = conn.Write(make([]byte, length))
+				require.NoError(t, err)
+			}
+			long, short := <-slow.Streams(), <-slow.Streams()
+			_, err := io.CopyN(io.Discard, short, 1)
+			require.NoError(t, err)
+			require.InEpsilon(t, seconds, n.Now().Seconds(), 0.1)
+			_, err = io.CopyN(io.Discard, long, size)
+			require.NoError(t, err)
+			require.InEpsilon(t, 3.2, n.Now().Seconds(), 0.1)
+			require.InEpsilon(t, 3.2, slow.TakePeakBacklog().Seconds(), 0.1)
+			require.Zero(t, fast.TakePeakBacklog())
+		})
+	}
+}

@@ -24,6 +24,9 @@ type Conditions struct {
 	// Bandwidth is the speed of each host's link in each direction, in bits per second. 0 means
 	// unlimited.
 	Bandwidth int
+	// FairLinks makes the streams on a link take turns, and keeps their buffers small. Otherwise each
+	// stream can fill the link's queue with a whole window, which delays everything behind it.
+	FairLinks bool
 	// Loss is the probability that a packet, or one attempt to send a stream segment, is lost.
 	Loss float64
 	// Duplicate is the probability that a packet arrives twice.

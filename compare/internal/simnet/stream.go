@@ -238,7 +238,11 @@ func (s *stream) arrive(g *segment) {
 	for next := s.early[s.nextIn]; next != nil; next = s.early[s.nextIn] {
 		delete(s.early, s.nextIn)
 		s.nextIn++
-		s.unread = append(s.unread, next.data...)
+		if len(s.unread) == 0 {
+			s.unread = next.data
+		} else {
+			s.unread = append(s.unread, next.data...)
+		}
 		s.ended = s.ended || len(next.data) == 0
 	}
 	s.changed.Broadcast()
@@ -327,9 +331,9 @@ func (s *stream) Write(p []byte) (int, error) {
 			return written, nil
 		case s.local.stalled && s.local.stallMode == StallBlocks:
 			s.changed.Wait()
-		case s.outstanding >= windowSize && s.ended: // the peer will not read any more
+		case s.outstanding >= s.window() && s.ended: // the peer will not read any more
 			return written, s.opError("write", syscall.EPIPE)
-		case s.outstanding >= windowSize:
+		case s.outstanding >= s.window():
 			s.changed.Wait()
 		default:
 			size := min(len(p)-written, segmentSize)
